@@ -179,7 +179,7 @@ func (s *State) ExceedsLimits(c *Command) bool {
 	case OpPut:
 		more = s.added(c.Key, c.Value)
 	case OpTxn:
-		more = s.addedByTxn(c.Txn)
+		more = s.addedByTxn(c.Txn, c.Txn.SeparateRevisions)
 	}
 	used = used.plus(more)
 	return t.Limits.Bytes > 0 && more.Bytes > 0 && used.Bytes > t.Limits.Bytes ||
@@ -195,15 +195,18 @@ func (s *State) added(key string, value []byte) Usage {
 	return Usage{int64(len(key) + len(value)), 1}
 }
 
-// addedByTxn returns the maximum that a transaction can add, ignoring its deletes.
-func (s *State) addedByTxn(t *Txn) Usage {
+// addedByTxn returns the maximum that a transaction can add, ignoring its deletes. If it can put a key several
+// times, values that shrink are ignored too, because they would free the same bytes each time.
+func (s *State) addedByTxn(t *Txn, repeatsKeys bool) Usage {
 	sum := func(ops []TxnOp) (u Usage) {
 		for _, o := range ops {
 			switch {
 			case o.Op == OpPut && !o.KeepValue:
-				u = u.plus(s.added(o.Key, o.Value))
+				if more := s.added(o.Key, o.Value); more.Bytes > 0 || !repeatsKeys {
+					u = u.plus(more)
+				}
 			case o.Op == OpTxn:
-				u = u.plus(s.addedByTxn(o.Txn))
+				u = u.plus(s.addedByTxn(o.Txn, repeatsKeys))
 			}
 		}
 		return u

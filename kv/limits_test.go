@@ -92,6 +92,9 @@ func TestExceedsLimits(t *testing.T) {
 		{"a nested transaction", txn(TxnOp{Op: OpTxn, Txn: &Txn{Else: []TxnOp{
 			{Op: OpPut, Key: "a/2"}, {Op: OpPut, Key: "a/3"},
 		}}}), true},
+		{"an import that shrinks a value several times", Command{Op: OpTxn, Txn: &Txn{SeparateRevisions: true, Then: []TxnOp{
+			opPut("a/1", ""), opPut("a/1", ""), opPut("a/2", "123456789012345"),
+		}}}, true},
 		{"a delete", Command{Op: OpDelete, Key: "a/1"}, false},
 	} {
 		x.c.By = app.Holder
