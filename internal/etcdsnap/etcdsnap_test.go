@@ -272,7 +272,7 @@ func TestRefused(t *testing.T) {
 			return append(make([]byte, 512), sum[:]...)
 		}), "is not a snapshot of etcd"},
 		{"a long key", create(t, func(w *writer) { put(w, 2, strings.Repeat("k", kv.MaxKeySize+1)) }), "delete it"},
-		{"too much data", create(t, func(w *writer) { put(w, 2, "a"); put(w, 3, "b") }), "more memory"},
+		{"too much data", create(t, func(w *writer) { put(w, 2, "a") }), "more memory"},
 		{"passwords", create(t, func(w *writer) { w.addBytes(authBucket, authEnabled, []byte{1}) }), "--secret-file"},
 		{"a negative lease", create(t, func(w *writer) {
 			w.add(leaseBucket, []byte("12345678"), &leasepb.Lease{ID: -1, TTL: 60})

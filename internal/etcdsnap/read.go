@@ -31,7 +31,7 @@ func Read(path string, l Limits) (s *kv.State, err error) {
 	}
 	db, err := bbolt.Open(path, 0, &bbolt.Options{ReadOnly: true, Timeout: time.Second}) // another program may lock it
 	if err != nil {
-		return nil, fmt.Errorf("%s is not a snapshot of etcd: %w", path, err)
+		return nil, fmt.Errorf("%s is not a snapshot of etcd: %w; create one with etcdctl snapshot save", path, err)
 	}
 	defer func() { err = errors.Join(err, db.Close()) }()
 	err = db.View(func(tx *bbolt.Tx) error {
@@ -55,8 +55,8 @@ func verify(path string) error {
 		return err
 	}
 	if info.Size()%512 != sha256.Size { // the size of a database is a multiple of 512
-		return fmt.Errorf("%s has no checksum; create the file with etcdctl snapshot save, "+
-			"because a copy of etcd's database lacks what is only in its log", path)
+		return fmt.Errorf("%s has no checksum; if it is incomplete, copy it again; otherwise, create it with "+
+			"etcdctl snapshot save, because a copy of etcd's database lacks what is only in its log", path)
 	}
 	sum, want := sha256.New(), make([]byte, sha256.Size)
 	if _, err := io.CopyN(sum, f, info.Size()-sha256.Size); err != nil {
@@ -98,11 +98,14 @@ func readData(tx *bbolt.Tx, l Limits) (*kv.State, error) {
 				return fmt.Errorf("invalid revision %x", key)
 			}
 			revision = max(revision, int64(binary.BigEndian.Uint64(key)))
+			if err := readChange(loader, revision, len(key) > revisionSize, value); err != nil {
+				return err
+			}
 			if l.Memory > 0 && loader.Memory() > l.Memory {
 				return fmt.Errorf("the data needs more than %d MiB of memory (--max-data-bytes); "+
 					"give all members more memory", l.Memory>>20)
 			}
-			return readChange(loader, revision, len(key) > revisionSize, value)
+			return nil
 		})
 		if err != nil {
 			return nil, err
