@@ -38,6 +38,9 @@ var newestOps = [...]Op{OpCompact, OpRenew}
 // introduce a new Op, add it to newestOps; until then, its level is higher than any that a cluster
 // reaches.
 func (c *Command) Level() int {
+	if c.Op == OpTxn && c.Txn.SeparateRevisions && (len(c.Txn.If) > 0 || c.Txn.depth() > 0) {
+		return 2
+	}
 	before, _ := slices.BinarySearch(newestOps[:], c.Op)
 	return before + 1
 }
@@ -173,9 +176,9 @@ type Txn struct {
 	If   []Compare
 	Then []TxnOp
 	Else []TxnOp
-	// SeparateRevisions gives every put and delete a revision of its own, if it changes something.
-	// A key can then occur any number of times. It is for imports, and excludes comparisons, gets
-	// and Else.
+	// SeparateRevisions gives every put, delete and nested transaction in Then a revision of its own,
+	// if it changes something. A key can then occur any number of times. It is for imports and
+	// mirroring, and excludes gets and Else. Comparisons and nested transactions require level 2.
 	SeparateRevisions bool
 	// CountsOnly omits TxnResult.Ops.
 	CountsOnly bool
@@ -236,6 +239,7 @@ type TxnOp struct {
 	Limit    int  // OpGet: maximum number of entries, less than 2^31; 0: MaxTxnItems
 	KeysOnly bool // OpGet: omit the values
 	holds    bool // OpTxn: whether its comparisons hold; set by State.plan
+	nested   bool // it belongs to a nested transaction; set by State.plan
 	Txn      *Txn // OpTxn: without SeparateRevisions and CountsOnly
 }
 

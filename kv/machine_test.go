@@ -189,10 +189,11 @@ func (m *machine) drawTick(t *rapid.T) Tick {
 func (m *machine) drawTxn(t *rapid.T) *Txn {
 	txn := &Txn{CountsOnly: rapid.Bool().Draw(t, "brief"), SeparateRevisions: rapid.IntRange(0, 3).Draw(t, "each") == 0}
 	txn.Then = m.drawBranch(t, txn.SeparateRevisions, 0)
-	if txn.SeparateRevisions {
-		return txn
+	if !txn.SeparateRevisions {
+		txn.Else = m.drawBranch(t, false, 0)
+	} else if nested := inside(m.drawBranch(t, false, 1)...); !nested.Txn.has(func(o Op) bool { return o == OpGet }) {
+		txn.Then = slices.Insert(txn.Then, len(txn.Then)/2, nested)
 	}
-	txn.Else = m.drawBranch(t, false, 0)
 	txn.If = m.drawCompares(t)
 	return txn
 }

@@ -33,6 +33,9 @@ func (s *State) txn(c *Command, index uint64) Result {
 		before = s.Clone()
 	}
 	for i := range ops {
+		if t.SeparateRevisions && !ops[i].nested {
+			s.commit() // the previous operation
+		}
 		r := run.op(&ops[i])
 		if run.items > MaxTxnItems || run.size > run.limit {
 			if before != nil {
@@ -42,9 +45,6 @@ func (s *State) txn(c *Command, index uint64) Result {
 		}
 		if !t.CountsOnly {
 			run.out.Ops = append(run.out.Ops, r)
-		}
-		if t.SeparateRevisions {
-			s.commit()
 		}
 	}
 	s.commit()
@@ -85,7 +85,11 @@ func (s *State) plan(t *Txn) (holds bool, ops []TxnOp) {
 		if o.Op == OpTxn {
 			o.holds, inside = s.plan(o.Txn)
 		}
-		all = append(append(all, o), inside...)
+		all = append(all, o)
+		for _, o := range inside {
+			o.nested = true
+			all = append(all, o)
+		}
 	}
 	return holds, all
 }

@@ -464,7 +464,7 @@ func TestValidate(t *testing.T) {
 		"long start in a get":           then(opGet(Span{Start: long + "k"})),
 		"get in an import":              txn(Txn{SeparateRevisions: true, Then: []TxnOp{opGet(Span{})}}),
 		"else in an import":             txn(Txn{SeparateRevisions: true, Else: putA}),
-		"comparison in an import":       txn(Txn{SeparateRevisions: true, If: is}),
+		"nested get in an import":       txn(Txn{SeparateRevisions: true, If: is, Then: []TxnOp{inside(opGet(Span{}))}}),
 		"invalid put in an import":      txn(Txn{SeparateRevisions: true, Then: []TxnOp{opPut("", "")}}),
 	} {
 		if err := (&Batch{Commands: []Command{put("a", ""), c}}).validate(); err == nil {
@@ -525,6 +525,24 @@ func TestPreconditions(t *testing.T) {
 				r.Existed != exists || !reflect.DeepEqual(r.Entry, present):
 				t.Errorf("%s: refused with %+v", name, r)
 			}
+		}
+	}
+}
+
+// Members at level 1 reject separate revisions with comparisons or nested transactions, and would stop.
+func TestTxnLevel(t *testing.T) {
+	is, nested := []Compare{{Key: "a", Target: TargetVersion, Op: Equal}}, []TxnOp{inside(opPut("a", ""))}
+	for _, tt := range []struct {
+		txn  Txn
+		want int
+	}{
+		{Txn{If: is, Then: nested}, 1},
+		{Txn{SeparateRevisions: true, Then: []TxnOp{opPut("a", "")}}, 1},
+		{Txn{SeparateRevisions: true, If: is}, 2},
+		{Txn{SeparateRevisions: true, Then: nested}, 2},
+	} {
+		if c := txn(tt.txn); c.Level() != tt.want {
+			t.Errorf("%+v: level %d, want %d", tt.txn, c.Level(), tt.want)
 		}
 	}
 }

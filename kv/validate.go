@@ -207,9 +207,6 @@ func (t *Txn) depth() (most int) {
 }
 
 func (t *Txn) validate() error {
-	if t.SeparateRevisions && (len(t.If) > 0 || len(t.Else) > 0) {
-		return errors.New("separate revisions cannot be combined with comparisons or else")
-	}
 	for i := range t.If {
 		if err := t.If[i].validate(); err != nil {
 			return fmt.Errorf("comparison %d: %w", i, err)
@@ -217,7 +214,7 @@ func (t *Txn) validate() error {
 	}
 	for _, branch := range [...][]TxnOp{t.Then, t.Else} {
 		for i := range branch {
-			if err := branch[i].validate(t.SeparateRevisions); err != nil {
+			if err := branch[i].validate(); err != nil {
 				return fmt.Errorf("operation %d: %w", i, err)
 			}
 		}
@@ -226,6 +223,9 @@ func (t *Txn) validate() error {
 				return err
 			}
 		}
+	}
+	if t.SeparateRevisions && (len(t.Else) > 0 || t.has(func(o Op) bool { return o == OpGet })) {
+		return errors.New("separate revisions cannot be combined with gets or else")
 	}
 	return nil
 }
@@ -253,7 +253,7 @@ func (c *Compare) validate() error {
 	return fmt.Errorf("unknown target %d", c.Target)
 }
 
-func (o *TxnOp) validate(each bool) error {
+func (o *TxnOp) validate() error {
 	switch o.Op {
 	case OpPut:
 		if o.KeepValue && len(o.Value) > 0 || o.KeepLease && (o.TTL != 0 || o.Lease != 0) {
@@ -269,15 +269,12 @@ func (o *TxnOp) validate(each bool) error {
 	case OpDeleteRange:
 		return o.Span.validate()
 	case OpGet:
-		if each {
-			return errors.New("separate revisions cannot be combined with gets")
-		}
 		if o.Limit < 0 || o.Limit > 1<<31-1 {
 			return fmt.Errorf("invalid limit %d", o.Limit)
 		}
 		return o.Span.validate()
 	case OpTxn:
-		if each || o.Txn == nil || o.Txn.SeparateRevisions || o.Txn.CountsOnly {
+		if o.Txn == nil || o.Txn.SeparateRevisions || o.Txn.CountsOnly {
 			return errors.New("the nested transaction is missing or invalid")
 		}
 		return o.Txn.validate()

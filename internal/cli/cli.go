@@ -1,5 +1,5 @@
 // Package cli implements the commands of pontoon, except the server, which runs if there is no command. Most commands
-// access a cluster, always through package client.
+// access a cluster, through package client.
 //
 //	code := cli.Main(ctx, "0.2.0", []string{"get", "my-key"}, os.Stdout, os.Stderr)
 //
@@ -157,7 +157,7 @@ func commands(version string, stdout io.Writer) *cobra.Command {
 		getCommand(), putCommand(), updateCommand(), delCommand(), lsCommand(), watchCommand(),
 		statusCommand(), membersCommand(), leaderCommand(),
 		lockCommand(), registerCommand(),
-		backupCommand(), restoreCommand(), verifyCommand(),
+		backupCommand(), restoreCommand(), verifyCommand(), mirrorCommand(),
 		benchCommand(),
 		secretCommand(), caCommand(), tokenCommand(),
 		recoverCommand(),

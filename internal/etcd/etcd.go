@@ -14,6 +14,7 @@
 //	lock.go     locks and elections, built on the calls above
 //	cluster.go  members, status, alarms, authentication
 //	snapshot.go snapshots in etcd's format
+//	mirror.go   an additional call, which speeds up pontoon mirror
 //	json.go     the same calls as JSON, /version, and health checks
 //
 // This is a package of its own because nothing else needs gRPC. It accesses the member through a Node, as package httpd
@@ -155,6 +156,7 @@ func newServer(id uint64, node Node, disk Disk, who *access.Access, l httpd.Limi
 		rpc.RegisterService(d, s)
 		s.addJSON(d)
 	}
+	rpc.RegisterService(s.limited(&mirrorService), s)
 	healthpb.RegisterHealthServer(rpc, health.NewServer()) // reports that the process responds, as in etcd
 	s.port = &Port{httpd.NewHTTP1Server(s, log), rpc, &rpcListener{ready: make(chan net.Conn), closed: make(chan struct{})}}
 	return s
@@ -224,6 +226,7 @@ var errorTable = []struct{ err, answer error }{
 	{errs.TooManyWatches, rpctypes.ErrGRPCRequestTooManyRequests},
 	{errs.ReadsTooMuch, rpctypes.ErrGRPCRequestTooManyRequests},
 	{errs.NoLeader, rpctypes.ErrGRPCNoLeader},
+	{errs.NewCluster, rpctypes.ErrGRPCNoLeader},
 	{errs.NoState, rpctypes.ErrGRPCNoLeader},
 	{errs.StateSuspect, rpctypes.ErrGRPCNoLeader},
 	{errs.Stopping, rpctypes.ErrGRPCStopped},

@@ -355,7 +355,7 @@ func TestLocks(t *testing.T) {
 // Each declared error has one of etcd's, except those that etcd's API cannot return.
 func TestErrorsAreTranslated(t *testing.T) {
 	never := []error{
-		errs.Internal, errs.Canceled, errs.NoCluster, errs.NewCluster, errs.KeyNotFound, errs.MemberUnreachable,
+		errs.Internal, errs.Canceled, errs.NoCluster, errs.KeyNotFound, errs.MemberUnreachable,
 		errs.IdempotencyMismatch, errs.IdempotencyExpired, errs.TooManyIdempotencyKeys,
 		errs.TokenNotFound, errs.TooManyTokens, errs.HostNotAllowed, errs.CrossOrigin,
 		errs.PathNotFound, errs.AmbiguousPath, errs.MethodNotAllowed, errs.Incomplete,

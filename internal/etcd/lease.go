@@ -170,7 +170,8 @@ func (s *Server) LeaseTimeToLive(ctx context.Context, r *pb.LeaseTimeToLiveReque
 			return nil // as for a lease that does not exist
 		}
 		// Round down to whole seconds below the remaining time, so that waiting one second more is enough.
-		resp.TTL, resp.GrantedTTL = int64((l.Remaining-time.Millisecond)/time.Second), int64(l.TTL/time.Second)
+		resp.TTL = int64((l.Remaining - time.Millisecond) / time.Second)
+		resp.GrantedTTL = int64((l.TTL + time.Second - 1) / time.Second) // rounded up, so that a copy does not end early
 		if r.Keys {
 			for _, key := range keys {
 				resp.Keys = append(resp.Keys, []byte(key))

@@ -236,6 +236,12 @@ func serve(t testing.TB) *testNode {
 
 func (n *testNode) start(t testing.TB) {
 	t.Helper()
+	n.startAs(t, n)
+}
+
+// startAs serves a node that overrides some methods of n.
+func (n *testNode) startAs(t testing.TB, node Node) {
+	t.Helper()
 	limits := httpd.Limits{MaxInFlight: 1000, MaxConns: 100, DefaultTimeout: 5 * time.Second, Memory: access.NewMemory(64 << 20)}
 	who := &access.Access{Tokens: n, Log: zap.NewNop()}
 	l, err := httpd.Listen("127.0.0.1:0", "--listen-etcd", 100)
@@ -243,7 +249,7 @@ func (n *testNode) start(t testing.TB) {
 		t.Fatal(err)
 	}
 	n.url = "http://" + l.Addr().String()
-	n.server = newServer(1, n, &n.disk, who, limits, zap.NewNop())
+	n.server = newServer(1, node, &n.disk, who, limits, zap.NewNop())
 	s := n.server.port
 	served := make(chan error)
 	go func() { served <- s.Serve(l) }()

@@ -57,7 +57,7 @@ var lintEdges = []struct {
 	{"internal/cli", "github.com/spf13/cobra", false, "flags, help and completion"},
 	{"internal/cli", "github.com/spf13/pflag", false, "the flags of cobra's commands"},
 	{"internal/cli", "pontoon/api", false, "the JSON of the API"},
-	{"internal/cli", "pontoon/client", false, "the only way in which commands access a cluster"},
+	{"internal/cli", "pontoon/client", false, "the only way in which commands use the HTTP API"},
 	{"internal/cli", "pontoon/internal/backup", false, "writes a backup durably"},
 	{"internal/cli", "pontoon/internal/bench", false, "pontoon bench"},
 	{"internal/cli", "pontoon/internal/config", false, "the help for the server"},
@@ -66,6 +66,7 @@ var lintEdges = []struct {
 	{"internal/cli", "pontoon/internal/httpd", false, "checks that a backup can be restored"},
 	{"internal/cli", "pontoon/internal/join", false, "pontoon recover"},
 	{"internal/cli", "pontoon/internal/logging", false, "detects terminals, where progress is shown"},
+	{"internal/cli", "pontoon/internal/mirror", false, "pontoon mirror"},
 	{"internal/cli", "pontoon/internal/errs", true, "the hints that commands adapt"},
 	{"internal/cli", "pontoon/internal/secret", false, "pontoon secret, ca and token"},
 	{"internal/cli", "go.uber.org/zap", false, "the logger for opening a data directory"},
@@ -232,6 +233,7 @@ var lintEdges = []struct {
 	{"internal/etcd", "go.etcd.io/etcd/client/v3", false, "implements locks and elections on the server"},
 	{"internal/etcd", "go.etcd.io/etcd/server/v3/etcdserver/api/v3lock", false, "the same"},
 	{"internal/etcd", "go.etcd.io/etcd/server/v3/etcdserver/api/v3election", false, "the same"},
+	{"internal/etcd", "pontoon/internal/mirror", true, "its tests need two servers"},
 	{"internal/etcd", "pontoon/internal/replica", true, "a node without raft"},
 	{"internal/etcd", "github.com/prometheus/client_golang", true, "the HTTP API next to etcd's needs a registry"},
 
@@ -244,6 +246,12 @@ var lintEdges = []struct {
 
 	{"internal/httpd/fastpath", lintStd, false, "an http.Server with a fast path for simple requests, for any handler"},
 	{"internal/httpd/fastpath", "go.uber.org/zap", false, "the log"},
+
+	{"internal/mirror", lintStd, false, "pontoon mirror; it uses only etcd's API, so that it works in both directions"},
+	{"internal/mirror", "go.etcd.io/etcd/api/v3", false, "the messages and errors of this API"},
+	{"internal/mirror", "google.golang.org/grpc", false, "its protocol"},
+	{"internal/mirror", "google.golang.org/protobuf/proto", false, "compares entries"},
+	{"internal/mirror", "golang.org/x/sync/errgroup", false, "copies leases concurrently"},
 
 	{"internal/metrics", lintStd, false, "definitions of the metrics"},
 	{"internal/metrics", "github.com/prometheus/client_golang", false, "counters and gauges"},

@@ -1,0 +1,201 @@
+package mirror
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"slices"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/mvccpb"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+)
+
+// applyMethod is like Txn, but gives each operation its own revision. Only Pontoon has it.
+const applyMethod = "/pontoon.Mirror/Apply"
+
+const (
+	maxChanges = 1_000   // in one request, unless they belong to one revision
+	maxBytes   = 1 << 20 // the same for their keys and values
+	maxOps     = 32      // on each level of a transaction; etcd allows 128 on all levels together
+)
+
+// apply writes consecutive revisions to the target.
+func (m *mirror) apply(ctx context.Context, revisions []revision) error {
+	var leases []int64
+	for _, e := range slices.Concat(revisions...) {
+		if e.Type == mvccpb.PUT && e.Kv.Version == 1 && e.PrevKv != nil {
+			return fmt.Errorf("revision %d deletes and creates key %.200q in one transaction, which etcd's API cannot do; "+
+				"stop the client that does this, %s", e.Kv.ModRevision, e.Kv.Key, startOver)
+		}
+		leases = append(leases, e.Kv.Lease)
+	}
+	if err := m.copyLeases(ctx, leases); err != nil {
+		return err
+	}
+	for len(revisions) > 0 {
+		n, err := m.applySome(ctx, revisions)
+		if status.Code(err) == codes.Unimplemented && !m.oneByOne {
+			m.oneByOne = true
+			continue
+		}
+		if err != nil {
+			return err
+		}
+		revisions = revisions[n:]
+	}
+	return nil
+}
+
+// applySome writes the first n revisions in one request.
+func (m *mirror) applySome(ctx context.Context, revisions []revision) (n int, err error) {
+	if m.oneByOne {
+		revisions = revisions[:1]
+	}
+	var ops []*pb.RequestOp // one per revision
+	changes, size := 0, 0
+	for _, r := range revisions {
+		var parts []*pb.RequestOp
+		for _, e := range r {
+			parts = append(parts, operation(e))
+			size += len(e.Kv.Key) + len(e.Kv.Value)
+		}
+		if changes += len(r); changes > maxChanges || size > maxBytes {
+			break
+		}
+		ops = append(ops, combine(parts))
+	}
+	if len(ops) == 0 {
+		return 1, m.applyLarge(ctx, revisions[0])
+	}
+	return len(ops), m.write(ctx, revisions[0][0], ops...)
+}
+
+// applyLarge writes a revision that may be too large for a request with one operation per key. The source has created
+// it from a smaller request, which has ended a lease or deleted ranges, so the mirror does the same.
+func (m *mirror) applyLarge(ctx context.Context, r revision) error {
+	lease, err := m.leaseEndedBy(ctx, r)
+	if err != nil {
+		return err
+	}
+	if lease != 0 {
+		delete(m.leases, lease)
+		resp, err := m.target.LeaseRevoke(ctx, &pb.LeaseRevokeRequest{ID: lease})
+		if err != nil {
+			return err
+		}
+		return m.advance(1, resp.Header)
+	}
+	var puts []*pb.RequestOp
+	var changed [][]byte
+	deleted := map[string]bool{}
+	for _, e := range r {
+		if e.Type == mvccpb.PUT {
+			puts = append(puts, operation(e))
+		}
+		changed, deleted[string(e.Kv.Key)] = append(changed, e.Kv.Key), e.Type == mvccpb.DELETE
+	}
+	deletes, err := m.deleteRanges(ctx, changed, deleted)
+	if err != nil {
+		return err
+	}
+	return m.write(ctx, r[0], combine(append(deletes, puts...)))
+}
+
+// deleteRanges returns as few operations as possible for the deleted keys of a revision. Their ranges contain neither
+// the other keys that it has changed, nor other keys of the target.
+func (m *mirror) deleteRanges(
+	ctx context.Context, changed [][]byte, deleted map[string]bool,
+) (ops []*pb.RequestOp, err error) {
+	keys := slices.SortedFunc(slices.Values(changed), bytes.Compare)
+	between := &pb.RangeRequest{Key: keys[0], RangeEnd: after(keys[len(keys)-1]), Revision: m.revision, KeysOnly: true}
+	for e, err := range m.target.entries(ctx, between) {
+		if err != nil {
+			return nil, err
+		}
+		keys = append(keys, e.Key)
+	}
+	slices.SortFunc(keys, bytes.Compare)
+	var open *pb.DeleteRangeRequest // the range that contains the previous key
+	for _, key := range slices.CompactFunc(keys, bytes.Equal) {
+		switch {
+		case !deleted[string(key)]:
+			open = nil
+		case open != nil:
+			open.RangeEnd = after(key)
+		default:
+			ops = append(ops, deleteKey(key))
+			open = ops[len(ops)-1].GetRequestDeleteRange()
+		}
+	}
+	return ops, nil
+}
+
+// write creates one revision per operation. first is the first change that they make.
+func (m *mirror) write(ctx context.Context, first *mvccpb.Event, ops ...*pb.RequestOp) error {
+	method := applyMethod
+	if m.oneByOne {
+		method = pb.KV_Txn_FullMethodName
+	}
+	req, resp := &pb.TxnRequest{Compare: []*pb.Compare{notApplied(first)}, Success: ops}, &pb.TxnResponse{}
+	if err := m.target.Invoke(ctx, method, req, resp); err != nil {
+		return err
+	}
+	switch {
+	case resp.Succeeded:
+		return m.advance(len(ops), resp.Header)
+	case resp.Header.Revision != m.revision:
+		return errTargetMoved
+	}
+	return fmt.Errorf("key %.200q differs at revision %d; %s", first.Kv.Key, m.revision, whyDiffer)
+}
+
+// advance records that n revisions were written, and checks that the target has given them the right numbers.
+func (m *mirror) advance(n int, target *pb.ResponseHeader) error {
+	if m.revision += int64(n); target.Revision != m.revision {
+		return fmt.Errorf("revision %d became revision %d in the target; %s", m.revision, target.Revision, whyDiffer)
+	}
+	return nil
+}
+
+// notApplied returns a condition that holds before a change, but not after it. A request that had timed out can still
+// take effect; then either this request or its retry fails the condition.
+func notApplied(e *mvccpb.Event) *pb.Compare {
+	c := &pb.Compare{Key: e.Kv.Key, Target: pb.Compare_VERSION}
+	switch {
+	case e.PrevKv != nil: // etcd omits it if it is compacted
+		c.Target, c.TargetUnion = pb.Compare_MOD, &pb.Compare_ModRevision{ModRevision: e.PrevKv.ModRevision}
+	case e.Type == mvccpb.PUT:
+		c.TargetUnion = &pb.Compare_Version{Version: e.Kv.Version - 1}
+	default:
+		c.Result, c.TargetUnion = pb.Compare_GREATER, &pb.Compare_Version{Version: 0}
+	}
+	return c
+}
+
+// operation returns the operation that repeats a change.
+func operation(e *mvccpb.Event) *pb.RequestOp {
+	if e.Type == mvccpb.DELETE {
+		return deleteKey(e.Kv.Key)
+	}
+	put := &pb.PutRequest{Key: e.Kv.Key, Value: e.Kv.Value, Lease: e.Kv.Lease}
+	return &pb.RequestOp{Request: &pb.RequestOp_RequestPut{RequestPut: put}}
+}
+
+func deleteKey(key []byte) *pb.RequestOp {
+	return &pb.RequestOp{Request: &pb.RequestOp_RequestDeleteRange{RequestDeleteRange: &pb.DeleteRangeRequest{Key: key}}}
+}
+
+// combine returns one operation that executes all of ops, in nested transactions.
+func combine(ops []*pb.RequestOp) *pb.RequestOp {
+	if len(ops) == 1 {
+		return ops[0]
+	}
+	var groups []*pb.RequestOp
+	for group := range slices.Chunk(ops, maxOps) {
+		txn := &pb.TxnRequest{Success: group}
+		groups = append(groups, &pb.RequestOp{Request: &pb.RequestOp_RequestTxn{RequestTxn: txn}})
+	}
+	return combine(groups)
+}

@@ -1,0 +1,167 @@
+package mirror
+
+import (
+	"context"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"math"
+	"sync/atomic"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/backoff"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/credentials/insecure"
+	"google.golang.org/grpc/keepalive"
+	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/status"
+)
+
+const callTimeout = 15 * time.Second
+
+// Endpoint specifies how to reach etcd's API of a cluster. The credentials must give access to all keys.
+type Endpoint struct {
+	Addresses      []string    // of at least one member, as HOST:PORT
+	TLS            *tls.Config // nil: plain text
+	User, Password string      // of a user of etcd; optional
+	Token          string      // of Pontoon; optional
+}
+
+// cluster sends all calls to one member, and switches to the next one after a failure. Unlike etcd's client, it never
+// retries a call, and its errors show why a connection has failed. It is safe for concurrent use.
+type cluster struct {
+	pb.KVClient
+	pb.LeaseClient
+	name     string // "source" or "target"
+	endpoint Endpoint
+	members  []*grpc.ClientConn
+	current  atomic.Uint64          // index in members, modulo their number
+	login    atomic.Pointer[string] // the token that the user has received; nil: not logged in
+}
+
+// connect returns a cluster without waiting for its members.
+func connect(name string, e Endpoint) (*cluster, error) {
+	c := &cluster{name: name, endpoint: e}
+	c.KVClient, c.LeaseClient = pb.NewKVClient(c), pb.NewLeaseClient(c)
+	security := insecure.NewCredentials()
+	if e.TLS != nil {
+		security = credentials.NewTLS(e.TLS)
+	}
+	// The delay between attempts does not grow, because the leases of a new target are already running.
+	reconnect := backoff.Config{BaseDelay: DefaultTick, Multiplier: 1, MaxDelay: DefaultTick}
+	for _, address := range e.Addresses {
+		member, err := grpc.NewClient("passthrough:///"+address,
+			grpc.WithTransportCredentials(security),
+			grpc.WithConnectParams(grpc.ConnectParams{Backoff: reconnect, MinConnectTimeout: 5 * time.Second}),
+			grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: callTimeout, Timeout: callTimeout}),
+			grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(math.MaxInt32)))
+		if err != nil {
+			c.close()
+			return nil, fmt.Errorf("invalid address %q: %w", address, err)
+		}
+		c.members = append(c.members, member)
+	}
+	return c, nil
+}
+
+func (c *cluster) close() {
+	for _, member := range c.members {
+		_ = member.Close() // it fails only if it is already closed
+	}
+}
+
+// header returns the ID and the current revision of the cluster.
+func (c *cluster) header(ctx context.Context) (*pb.ResponseHeader, error) {
+	resp, err := c.Range(ctx, &pb.RangeRequest{Key: firstKey, CountOnly: true})
+	return resp.GetHeader(), err
+}
+
+// probe checks that at least one member responds.
+func (c *cluster) probe(ctx context.Context) (err error) {
+	for range c.members {
+		if _, err = c.header(ctx); !isTemporary(err) {
+			break
+		}
+	}
+	return err
+}
+
+// Invoke implements grpc.ClientConnInterface.
+func (c *cluster) Invoke(ctx context.Context, method string, req, resp any, o ...grpc.CallOption) error {
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
+	defer cancel()
+	member, failed := c.pick()
+	ctx, err := c.authenticate(ctx, member)
+	if err != nil {
+		return failed(err)
+	}
+	return failed(member.Invoke(ctx, method, req, resp, o...))
+}
+
+// NewStream implements grpc.ClientConnInterface.
+func (c *cluster) NewStream(
+	ctx context.Context, d *grpc.StreamDesc, method string, o ...grpc.CallOption,
+) (grpc.ClientStream, error) {
+	member, failed := c.pick()
+	ctx, err := c.authenticate(ctx, member)
+	if err != nil {
+		return nil, failed(err)
+	}
+	s, err := member.NewStream(ctx, d, method, o...)
+	return stream{s, failed}, failed(err)
+}
+
+// stream handles errors in the same way as Invoke.
+type stream struct {
+	grpc.ClientStream
+	failed func(error) error
+}
+
+func (s stream) SendMsg(m any) error { return s.failed(s.ClientStream.SendMsg(m)) }
+func (s stream) RecvMsg(m any) error { return s.failed(s.ClientStream.RecvMsg(m)) }
+
+// pick returns the member for a call, and a function through which the call's errors must pass.
+func (c *cluster) pick() (member *grpc.ClientConn, failed func(error) error) {
+	current := c.current.Load()
+	return c.members[current%uint64(len(c.members))], func(err error) error {
+		if err == nil {
+			return nil
+		}
+		if c.endpoint.User != "" && isAny(err, rpctypes.ErrGRPCInvalidAuthToken, rpctypes.ErrGRPCAuthOldRevision) {
+			c.login.Store(nil)
+			err = status.Error(codes.Unavailable, "the login has expired")
+		}
+		if isTemporary(err) && status.Code(err) != codes.Canceled {
+			c.current.CompareAndSwap(current, current+1)
+		}
+		return &callError{c.name, err}
+	}
+}
+
+// authenticate returns the context for a call, and logs in first if necessary.
+func (c *cluster) authenticate(ctx context.Context, member *grpc.ClientConn) (context.Context, error) {
+	// Without this header, a watch would wait forever on a member that is isolated from the others.
+	ctx = metadata.AppendToOutgoingContext(ctx, rpctypes.MetadataRequireLeaderKey, rpctypes.MetadataHasLeader)
+	token := c.endpoint.Token
+	if login := c.login.Load(); login != nil {
+		token = *login
+	} else if c.endpoint.User != "" {
+		user := &pb.AuthenticateRequest{Name: c.endpoint.User, Password: c.endpoint.Password}
+		resp, err := pb.NewAuthClient(member).Authenticate(ctx, user)
+		if errors.Is(err, rpctypes.ErrGRPCAuthNotEnabled) { // but it may be enabled later
+			return ctx, nil
+		} else if err != nil {
+			return nil, err
+		}
+		token = resp.Token
+		c.login.Store(&resp.Token)
+	}
+	if token == "" {
+		return ctx, nil
+	}
+	return metadata.AppendToOutgoingContext(ctx, rpctypes.TokenFieldNameGRPC, token), nil
+}

@@ -1,0 +1,83 @@
+package mirror
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+)
+
+// Hints for errors after which the target is of no use.
+const (
+	startOver = "delete the target's data, start pontoon mirror, and then start the target from a new snapshot"
+	whyDiffer = "another client has written to the target, one of its leases has expired, or its snapshot was not " +
+		"from this source; " + startOver
+)
+
+// errTargetMoved means that the target has an unexpected revision. This is harmless if the cause is a request of the
+// mirror that had timed out; the comparison of all keys decides.
+var errTargetMoved = errors.New("the target has changed unexpectedly")
+
+// callError is the error of a call to a cluster.
+type callError struct {
+	cluster string
+	err     error
+}
+
+func (e *callError) Unwrap() error { return e.err }
+
+func (e *callError) Error() string {
+	text := status.Convert(e.err).Message()
+	if strings.Contains(text, "connection refused") { // gRPC's text is long, and differs for each member
+		return "the " + e.cluster + " is not accepting connections"
+	}
+	return "a request to the " + e.cluster + " failed: " + text
+}
+
+func isAny(err error, targets ...error) bool {
+	return slices.ContainsFunc(targets, func(target error) bool { return errors.Is(err, target) })
+}
+
+// isTLSError reports whether a handshake was rejected. gRPC keeps only the text of such errors.
+func isTLSError(err error) bool { return strings.Contains(err.Error(), "tls: ") }
+
+// isTemporary reports whether another attempt can succeed without the help of the user.
+func isTemporary(err error) bool {
+	switch status.Code(err) {
+	case codes.Unavailable, codes.DeadlineExceeded, codes.Canceled:
+		return !isTLSError(err)
+	}
+	// A lease can be missing after an outage, or after applyLarge. The next attempt creates it again.
+	return isAny(err, errTargetMoved, io.EOF, rpctypes.ErrGRPCRequestTooManyRequests, rpctypes.ErrGRPCLeaseNotFound,
+		rpctypes.ErrGRPCNotLeader, status.Error(codes.Unknown, context.DeadlineExceeded.Error()))
+}
+
+// withHint adds what to do next to the error of a call.
+func withHint(err error) error {
+	if _, ok := errors.AsType[*callError](err); !ok {
+		return err
+	}
+	hint := "check that the members are running, and that the URLs have the scheme and the port of etcd's API"
+	switch code := status.Code(err); {
+	case isTLSError(err):
+		hint = "check the scheme of the URLs, the CA and the client certificate (pontoon mirror --help)"
+	case code == codes.Unauthenticated, code == codes.PermissionDenied,
+		isAny(err, rpctypes.ErrGRPCUserEmpty, rpctypes.ErrGRPCAuthFailed):
+		hint = "use credentials that give access to all keys (pontoon mirror --help)"
+	case errors.Is(err, rpctypes.ErrGRPCCompacted):
+		hint = "suspend compaction if possible, " + startOver
+	case errors.Is(err, rpctypes.ErrGRPCNoSpace):
+		hint = "give the target more space, and run the command again"
+	case code == codes.ResourceExhausted, isAny(err, rpctypes.ErrGRPCRequestTooLarge, rpctypes.ErrGRPCTooManyOps):
+		hint = "if the target is etcd, raise its --max-request-bytes and --max-txn-ops; otherwise, " + startOver
+	case code == codes.InvalidArgument:
+		hint = "remove this key or lease from the source, " + startOver
+	}
+	return fmt.Errorf("%w; %s", err, hint)
+}

@@ -1,0 +1,196 @@
+package mirror
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/mvccpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"golang.org/x/sync/errgroup"
+)
+
+const (
+	minTTL        = 2               // seconds; both stores raise shorter TTLs
+	endedTTL      = 3_600           // seconds, for the copy of a lease that has already ended in the source
+	maxLeaseCalls = 64              // that are in progress at the same time
+	renewTimeout  = 2 * time.Second // after which renewals are sent to another member
+)
+
+// keepLeases renews all leases of a cluster until ctx ends, or a request fails permanently.
+func keepLeases(ctx context.Context, c *cluster, tick time.Duration) error {
+	due := map[int64]time.Time{} // when to renew each lease
+	for {
+		if err := c.renewDue(ctx, due); err != nil && !isTemporary(err) {
+			return err
+		}
+		select {
+		case <-time.After(tick):
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+}
+
+// renewDue renews the leases that are new or due.
+func (c *cluster) renewDue(ctx context.Context, due map[int64]time.Time) error {
+	short, cancel := context.WithTimeout(ctx, renewTimeout)
+	defer cancel()
+	all, err := c.leaseIDs(short)
+	if err != nil {
+		return err
+	}
+	maps.DeleteFunc(due, func(id int64, at time.Time) bool { return !all[id] || time.Now().After(at) })
+	maps.DeleteFunc(all, func(id int64, _ bool) bool { return !due[id].IsZero() })
+	for ids := range slices.Chunk(slices.Collect(maps.Keys(all)), maxLeaseCalls) {
+		if err := c.renew(ctx, ids, due); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// renew renews leases, and makes them due after a quarter of their TTL.
+func (c *cluster) renew(ctx context.Context, ids []int64, due map[int64]time.Time) error {
+	ctx, cancel := context.WithTimeout(ctx, renewTimeout)
+	defer cancel()
+	stream, err := c.LeaseKeepAlive(ctx)
+	if err != nil {
+		return err
+	}
+	for _, id := range ids {
+		if err := stream.Send(&pb.LeaseKeepAliveRequest{ID: id}); err != nil {
+			return err
+		}
+	}
+	for range ids {
+		resp, err := stream.Recv()
+		if err != nil {
+			return err
+		}
+		due[resp.ID] = time.Now().Add(time.Duration(resp.TTL) * time.Second / 4)
+	}
+	return nil
+}
+
+func (c *cluster) leaseIDs(ctx context.Context) (map[int64]bool, error) {
+	list, err := c.LeaseLeases(ctx, &pb.LeaseLeasesRequest{})
+	ids := map[int64]bool{}
+	for _, l := range list.GetLeases() {
+		ids[l.ID] = true
+	}
+	return ids, err
+}
+
+// grantedTTL returns the full TTL of a lease in seconds, or endedTTL if it does not exist.
+func (c *cluster) grantedTTL(ctx context.Context, id int64) (int64, error) {
+	l, err := c.LeaseTimeToLive(ctx, &pb.LeaseTimeToLiveRequest{ID: id})
+	if l.GetGrantedTTL() == 0 {
+		return endedTTL, err
+	}
+	return max(l.GrantedTTL, minTTL), nil
+}
+
+// forEach calls f for several leases at a time, and returns the first error.
+func forEach(ctx context.Context, ids []int64, f func(ctx context.Context, id int64) error) error {
+	calls, ctx := errgroup.WithContext(ctx)
+	calls.SetLimit(maxLeaseCalls)
+	for _, id := range ids {
+		// goroutine: mirror-lease
+		calls.Go(func() error { return f(ctx, id) })
+	}
+	return calls.Wait()
+}
+
+// copyLeases creates leases in the target, unless they exist. It ignores the ID 0, which stands for no lease.
+func (m *mirror) copyLeases(ctx context.Context, ids []int64) error {
+	var missing []int64
+	for _, id := range ids {
+		if id != 0 && !m.leases[id] {
+			missing, m.leases[id] = append(missing, id), true // after an error, resume clears m.leases
+		}
+	}
+	return forEach(ctx, missing, func(ctx context.Context, id int64) error {
+		ttl, err := m.source.grantedTTL(ctx, id)
+		if err == nil {
+			_, err = m.target.LeaseGrant(ctx, &pb.LeaseGrantRequest{ID: id, TTL: ttl})
+		}
+		if err != nil && !errors.Is(err, rpctypes.ErrGRPCLeaseExist) {
+			return fmt.Errorf("could not copy lease %x: %w", uint64(id), err)
+		}
+		return nil
+	})
+}
+
+// revokeEndedLeases revokes the target's leases that have ended in the source, and returns those of the source. Leases
+// that still have keys remain, because the deletion of these keys is a revision that has yet to be copied.
+func (m *mirror) revokeEndedLeases(ctx context.Context) (source map[int64]bool, err error) {
+	if source, err = m.source.leaseIDs(ctx); err != nil {
+		return nil, err
+	}
+	if m.leases, err = m.target.leaseIDs(ctx); err != nil {
+		return nil, err
+	}
+	var ended []int64
+	for id := range m.leases {
+		if !source[id] {
+			ended = append(ended, id)
+			delete(m.leases, id)
+		}
+	}
+	return source, forEach(ctx, ended, func(ctx context.Context, id int64) error {
+		l, err := m.target.LeaseTimeToLive(ctx, &pb.LeaseTimeToLiveRequest{ID: id, Keys: true})
+		if err == nil && len(l.Keys) == 0 {
+			_, err = m.target.LeaseRevoke(ctx, &pb.LeaseRevokeRequest{ID: id})
+		}
+		return err
+	})
+}
+
+// syncLeases gives a target that has caught up the same leases as the source, and returns their number. It only warns
+// about different TTLs, because etcd's API cannot change a TTL.
+func (m *mirror) syncLeases(ctx context.Context) (int, error) {
+	source, err := m.revokeEndedLeases(ctx)
+	if err != nil {
+		return 0, err
+	}
+	ids := slices.Collect(maps.Keys(source))
+	if err := m.copyLeases(ctx, ids); err != nil {
+		return 0, err
+	}
+	var example atomic.Int64
+	err = forEach(ctx, ids, func(ctx context.Context, id int64) error {
+		want, err := m.source.grantedTTL(ctx, id)
+		if err != nil {
+			return err
+		}
+		got, err := m.target.grantedTTL(ctx, id)
+		if got != want {
+			example.Store(id)
+		}
+		return err
+	})
+	if id := example.Load(); id != 0 && err == nil {
+		m.report("warning: some leases, such as %x, have a different TTL in the target", uint64(id))
+	}
+	return len(ids), err
+}
+
+// leaseEndedBy returns the ID of a lease if a revision does nothing but delete all of its keys; otherwise 0.
+func (m *mirror) leaseEndedBy(ctx context.Context, r revision) (int64, error) {
+	id := r[0].PrevKv.GetLease()
+	isOther := func(e *mvccpb.Event) bool { return e.Type != mvccpb.DELETE || e.PrevKv.GetLease() != id }
+	if id == 0 || slices.ContainsFunc(r, isOther) {
+		return 0, nil
+	}
+	l, err := m.target.LeaseTimeToLive(ctx, &pb.LeaseTimeToLiveRequest{ID: id, Keys: true})
+	if len(l.GetKeys()) != len(r) {
+		return 0, err
+	}
+	return id, nil
+}

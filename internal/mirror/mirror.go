@@ -1,0 +1,234 @@
+// Package mirror copies the changes of one cluster (the source) to another one (the target), so that both have the same
+// keys, revisions and leases. Each of them can be etcd or Pontoon. docs/move-from-etcd.md is the guide for users.
+//
+// The target starts from a snapshot of the source. The mirror then watches the source, and writes each revision to the
+// target as one transaction. As long as nothing else changes the target, it assigns the same revision. For this reason,
+// the target's leases must not expire: their keys are deleted when those in the source are.
+//
+// The mirror has no state of its own: it continues after the target's revision. But equal revisions do not prove equal
+// data, so it compares all keys at the start, at the end, and whenever the target has an unexpected revision.
+//
+//	mirror.go   the steps: resume, follow, finish
+//	watch.go    reads revisions from the source
+//	apply.go    writes them to the target
+//	compare.go  compares all keys
+//	leases.go   creates, renews and revokes the target's leases
+//	cluster.go  the connection to a cluster
+//	errors.go   which errors are temporary, and hints for the others
+package mirror
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"sync"
+	"time"
+)
+
+// Intervals, in ticks.
+const (
+	quietTicks    = 8   // without a change in the source, before the mirror may finish
+	progressTicks = 8   // between messages about the progress
+	cleanupTicks  = 120 // between searches for leases that have ended in the source
+)
+
+// Options configure Run.
+type Options struct {
+	Source, Target Endpoint
+	Progress       io.Writer     // receives lines of text for the user
+	Tick           time.Duration // between retries, and between checks of both clusters; DefaultTick except in tests
+}
+
+// DefaultTick is short enough to renew leases with the minimum TTL, which is 2 seconds.
+const DefaultTick = 250 * time.Millisecond
+
+// Result describes the data that both clusters have.
+type Result struct {
+	Revision int64 `json:"revision"`
+	Keys     int   `json:"keys"`
+	Leases   int   `json:"leases"`
+}
+
+type mirror struct {
+	Options
+	source, target *cluster
+	stop           <-chan struct{}
+
+	revision int64          // at which both clusters are known to be equal; 0: not compared yet
+	leases   map[int64]bool // some of the leases that the target has
+	oneByOne bool           // the target accepts only one revision per request
+	reported string         // the last line of progress
+}
+
+// Run waits for the target, and copies changes until stop is closed and the source has stopped changing. It returns
+// without an error only if both clusters are equal then. It retries after failures of members and of the network, and
+// returns an error with a hint for anything else. Canceling ctx aborts it; a later Run can continue.
+func Run(ctx context.Context, stop <-chan struct{}, o Options) (r Result, err error) {
+	m := &mirror{Options: o, stop: stop}
+	if m.source, err = connect("source", o.Source); err != nil {
+		return r, err
+	}
+	defer m.source.close()
+	if m.target, err = connect("target", o.Target); err != nil {
+		return r, err
+	}
+	defer m.target.close()
+	if err := m.source.probe(ctx); err != nil {
+		return r, withHint(err)
+	}
+
+	var renewer sync.WaitGroup
+	defer renewer.Wait()
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	// goroutine: mirror-renewer
+	renewer.Go(func() { cancel(keepLeases(ctx, m.target, m.Tick)) })
+	if r, err = m.run(ctx); err != nil && ctx.Err() != nil {
+		err = context.Cause(ctx)
+	}
+	return r, withHint(err)
+}
+
+// run resumes after each temporary failure.
+func (m *mirror) run(ctx context.Context) (r Result, err error) {
+	for {
+		if err = m.resume(ctx); err == nil {
+			r, err = m.follow(ctx)
+		}
+		if !isTemporary(err) {
+			return r, err
+		}
+		if m.revision == 0 && m.stopping() {
+			return r, fmt.Errorf("stopped before anything was copied: %w", err)
+		}
+		m.report("%v; trying again", err)
+		select {
+		case <-time.After(m.Tick):
+		case <-ctx.Done():
+			return r, ctx.Err()
+		}
+	}
+}
+
+// resume determines the revision after which to continue, and checks that the target has the right data.
+func (m *mirror) resume(ctx context.Context) error {
+	m.leases = map[int64]bool{}
+	target, err := m.target.header(ctx)
+	if err != nil {
+		return err
+	}
+	source, err := m.source.header(ctx)
+	switch {
+	case err != nil:
+		return err
+	case source.ClusterId == target.ClusterId:
+		return errors.New("the source and the target have the same cluster ID; check --from and --to")
+	case target.Revision > source.Revision:
+		return fmt.Errorf("the target is at revision %d, ahead of the source (%d); unless --from and --to are swapped, %s",
+			target.Revision, source.Revision, whyDiffer)
+	case target.Revision == m.revision:
+		return nil
+	}
+	keys, err := m.compare(ctx, target.Revision)
+	if err != nil {
+		return err
+	}
+	m.revision = target.Revision
+	m.report("the target has the same %d keys at revision %d", keys, m.revision)
+	return nil
+}
+
+// follow copies changes until the mirror has finished, or a request fails.
+func (m *mirror) follow(ctx context.Context) (Result, error) {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	w := startWatch(ctx, m.source, m.revision+1)
+	ticker := time.NewTicker(m.Tick)
+	defer ticker.Stop()
+	for ticks, lastChange := 0, 0; ; {
+		select {
+		case first, open := <-w.revisions:
+			if !open {
+				return Result{}, w.err
+			}
+			if err := m.apply(ctx, w.withWaiting(first)); err != nil {
+				return Result{}, err
+			}
+			lastChange = ticks
+		case <-ticker.C:
+			ticks++
+			caughtUp, err := m.check(ctx, ticks)
+			if err != nil {
+				return Result{}, err
+			}
+			if caughtUp && m.stopping() && ticks-lastChange > quietTicks {
+				if r, done, err := m.finish(ctx); done || err != nil {
+					return r, err
+				}
+			}
+		}
+	}
+}
+
+// check does the periodic work, and reports whether the target has all changes.
+func (m *mirror) check(ctx context.Context, ticks int) (caughtUp bool, err error) {
+	behind, err := m.lag(ctx)
+	if err != nil {
+		return false, err
+	}
+	if ticks%progressTicks == 1 {
+		if m.stopping() {
+			m.report("revision %d, %d behind; waiting until the source stops changing (Ctrl-C aborts)", m.revision, behind)
+		} else {
+			m.report("revision %d, %d behind the source", m.revision, behind)
+		}
+	}
+	if ticks%cleanupTicks == 0 {
+		_, err = m.revokeEndedLeases(ctx)
+	}
+	return behind == 0, err
+}
+
+// lag returns the number of revisions that the target lacks.
+func (m *mirror) lag(ctx context.Context) (int64, error) {
+	target, err := m.target.header(ctx)
+	if err != nil {
+		return 0, err
+	}
+	if target.Revision != m.revision {
+		return 0, errTargetMoved
+	}
+	source, err := m.source.header(ctx)
+	return source.GetRevision() - m.revision, err
+}
+
+// finish compares all keys and makes the leases equal. done is false if the source has changed in the meantime.
+func (m *mirror) finish(ctx context.Context) (r Result, done bool, err error) {
+	r.Revision = m.revision
+	if r.Keys, err = m.compare(ctx, m.revision); err != nil {
+		return r, false, err
+	}
+	if r.Leases, err = m.syncLeases(ctx); err != nil {
+		return r, false, err
+	}
+	behind, err := m.lag(ctx)
+	return r, behind == 0, err
+}
+
+func (m *mirror) stopping() bool {
+	select {
+	case <-m.stop:
+		return true
+	default:
+		return false
+	}
+}
+
+// report prints a line of progress, unless it repeats the previous one.
+func (m *mirror) report(format string, args ...any) {
+	if line := fmt.Sprintf(format, args...); line != m.reported {
+		m.reported = line
+		fmt.Fprintln(m.Progress, line)
+	}
+}

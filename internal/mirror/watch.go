@@ -1,0 +1,90 @@
+package mirror
+
+import (
+	"context"
+	"fmt"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/mvccpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+)
+
+// maxWaiting limits the revisions that wait to be written. Then the watch stops reading.
+const maxWaiting = 256
+
+// revision has all changes of one revision; there is at least one.
+type revision []*mvccpb.Event
+
+func (r revision) number() int64 { return r[0].Kv.ModRevision }
+
+// watch delivers the revisions of a cluster in order, without gaps. It does not use etcd's client, which keeps
+// reading even if nobody takes the events.
+type watch struct {
+	revisions chan revision
+	err       error // why revisions is closed
+}
+
+// startWatch watches all keys from a revision on, until ctx ends.
+func startWatch(ctx context.Context, c *cluster, from int64) *watch {
+	w := &watch{revisions: make(chan revision, maxWaiting)}
+	// goroutine: mirror-watch
+	go func() {
+		defer close(w.revisions)
+		w.err = w.receive(ctx, c, from)
+	}()
+	return w
+}
+
+func (w *watch) receive(ctx context.Context, c *cluster, next int64) error {
+	stream, err := pb.NewWatchClient(c).Watch(ctx)
+	if err != nil {
+		return err
+	}
+	all := &pb.WatchCreateRequest{Key: firstKey, RangeEnd: noEnd, StartRevision: next, PrevKv: true}
+	if err := stream.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: all}}); err != nil {
+		return err
+	}
+	for {
+		resp, err := stream.Recv()
+		switch {
+		case err != nil:
+			return err
+		case resp.CompactRevision != 0:
+			return &callError{c.name, rpctypes.ErrGRPCCompacted}
+		case resp.Canceled:
+			return fmt.Errorf("the %s has canceled the watch: %s; run the command again", c.name, resp.CancelReason)
+		}
+		for _, r := range splitRevisions(resp.Events) {
+			if r.number() != next {
+				return fmt.Errorf("the %s has sent revision %d instead of %d; %s", c.name, r.number(), next, startOver)
+			}
+			select {
+			case w.revisions <- r:
+				next++
+			case <-ctx.Done():
+				return ctx.Err()
+			}
+		}
+	}
+}
+
+// splitRevisions groups the events of a response, which always contains complete revisions.
+func splitRevisions(events []*mvccpb.Event) (all []revision) {
+	start := 0
+	for i, e := range events {
+		if i+1 == len(events) || events[i+1].Kv.ModRevision != e.Kv.ModRevision {
+			all = append(all, events[start:i+1])
+			start = i + 1
+		}
+	}
+	return all
+}
+
+// withWaiting returns first, followed by the revisions that have already arrived.
+func (w *watch) withWaiting(first revision) []revision {
+	all := []revision{first}
+	for range len(w.revisions) {
+		all = append(all, <-w.revisions)
+	}
+	return all
+}
