@@ -8,7 +8,6 @@ import (
 	"io"
 	"net/http"
 	"os/exec"
-	"path/filepath"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -21,42 +20,50 @@ const (
 	writers = 20
 )
 
+// store describes how a client of etcd's API connects to a cluster of Pontoon or of etcd.
+type store struct {
+	addrs []string // of the members
+	ca    string   // file with the CA of the members' certificates
+	pair  string   // file with the client's certificate and its key
+}
+
+// endpoints returns the URLs of the members, separated by commas.
+func (s store) endpoints() string { return "https://" + strings.Join(s.addrs, ",https://") }
+
 // kubernetes is a Kubernetes API server and its controllers.
 type kubernetes struct {
-	*cluster
+	*workspace
 	addr    string // of the API server
 	url     string // of the API server
-	cert    string // file with the certificate for the store, and its key
 	kubectl string // path of the program
 	config  string // kubeconfig file
 	client  http.Client
 }
 
-// newKubernetes prepares an API server that stores its data in the cluster, with the rights of a token.
-func newKubernetes(c *cluster, token string) *kubernetes {
-	c.Helper()
-	addr := free(c.T)
-	transport := &http.Transport{TLSClientConfig: c.tls, MaxIdleConnsPerHost: writers}
+// newKubernetes prepares an API server.
+func newKubernetes(w *workspace) *kubernetes {
+	w.Helper()
+	addr := free(w.T)
+	transport := &http.Transport{TLSClientConfig: w.tls, MaxIdleConnsPerHost: writers}
 	k := &kubernetes{
-		cluster: c, addr: addr, url: "https://" + addr, kubectl: program(c.T, "kubectl", "kubernetes-client"),
-		cert: filepath.Join(c.dir, "kubernetes.pem"), client: http.Client{Transport: transport},
+		workspace: w, addr: addr, url: "https://" + addr, kubectl: program(w.T, "kubectl", "kubernetes-client"),
+		client: http.Client{Transport: transport},
 	}
-	k.config = c.file("kubeconfig", fmt.Sprintf(`
+	k.config = w.file("kubeconfig", fmt.Sprintf(`
 clusters: [{name: c, cluster: {server: "%s", certificate-authority: %s}}]
 users: [{name: u, user: {client-certificate: %s, client-key: %[3]s}}]
 contexts: [{name: c, context: {cluster: c, user: u}}]
 current-context: c
-`, k.url, c.ca, c.pair))
-	c.pontoon("ca", "issue", token, k.cert, "--secret-file", c.secret)
+`, k.url, w.ca, w.pair))
 	return k
 }
 
-// serve starts the API server, and waits until it is ready.
-func (k *kubernetes) serve(flags ...string) *exec.Cmd {
+// serve starts the API server, and waits until it is ready. After it has ended, it can be started again at the same
+// address, also with another store.
+func (k *kubernetes) serve(s store, flags ...string) *exec.Cmd {
 	k.Helper()
 	server := k.spawn(exec.Command(program(k.T, "kube-apiserver", "kubernetes-server"), append(flags,
-		"--etcd-servers=https://"+strings.Join(k.etcd, ",https://"),
-		"--etcd-cafile="+k.ca, "--etcd-certfile="+k.cert, "--etcd-keyfile="+k.cert,
+		"--etcd-servers="+s.endpoints(), "--etcd-cafile="+s.ca, "--etcd-certfile="+s.pair, "--etcd-keyfile="+s.pair,
 		"--bind-address=127.0.0.1", "--secure-port="+k.addr[strings.LastIndexByte(k.addr, ':')+1:],
 		"--tls-cert-file="+k.pair, "--tls-private-key-file="+k.pair, "--client-ca-file="+k.ca,
 		"--authorization-mode=RBAC", "--endpoint-reconciler-type=none", "--service-cluster-ip-range=10.96.0.0/16",
@@ -78,19 +85,19 @@ func (k *kubernetes) control(flags ...string) {
 func TestKubernetes(t *testing.T) {
 	program(t, "kube-apiserver", "kubernetes-server")
 	c := start(t)
-	k := newKubernetes(c, "root")
-	server := k.serve()
+	k := newKubernetes(c.workspace)
+	server := k.serve(c.store("root"))
 	k.control()
 
-	k.applyManifests()
+	k.applyManifests(c.secret)
 	text := strings.Repeat("0123456789abcdef", 1<<16)
 	k.ctl("create", "configmap", "large", "--from-file=text="+c.file("large", text))
 	if got := k.ctl("get", "configmap", "large", "--output=jsonpath={.data.text}"); got != text {
 		t.Errorf("an object of %d bytes was read back with %d", len(text), len(got))
 	}
-	k.killLeader()
+	k.killLeader(c)
 	end(server, syscall.SIGKILL)
-	k.serve("--etcd-compaction-interval=2s")
+	k.serve(c.store("root"), "--etcd-compaction-interval=2s")
 	got := k.ctl("get", "configmap", "c1", "--namespace=many", "--output=jsonpath={.data.text}")
 	if got != fmt.Sprintf("%0500d", 1) {
 		t.Errorf("after a restart, an object has %q", got)
@@ -119,11 +126,11 @@ func (k *kubernetes) ctl(args ...string) string {
 }
 
 // applyManifests applies the manifests in deploy/. The controllers then create a pod for each member.
-func (k *kubernetes) applyManifests() {
+func (k *kubernetes) applyManifests(secret string) {
 	k.Helper()
 	file := "../../../deploy/kubernetes.yaml"
 	k.ctl("apply", "--dry-run=server", "--filename="+file)
-	k.ctl("create", "secret", "generic", "pontoon", "--from-file=cluster.secret="+k.secret)
+	k.ctl("create", "secret", "generic", "pontoon", "--from-file=cluster.secret="+secret)
 	k.ctl("apply", "--filename="+file)
 	k.waitFor("three pods", func() bool {
 		return k.ctl("get", "pods", "--output=name") == "pod/pontoon-1\npod/pontoon-2\npod/pontoon-3\n"
@@ -131,7 +138,7 @@ func (k *kubernetes) applyManifests() {
 }
 
 // killLeader writes many objects, and kills the leader in between. A watch must return each object exactly once.
-func (k *kubernetes) killLeader() {
+func (k *kubernetes) killLeader(c *cluster) {
 	k.Helper()
 	from := k.ctl("create", "namespace", "many", "--output=jsonpath={.metadata.resourceVersion}")
 	var next, failed atomic.Int64
@@ -145,20 +152,20 @@ func (k *kubernetes) killLeader() {
 			}
 		})
 	}
-	leader, seen := k.leader(), map[string]bool{}
+	leader, seen := c.leader(), map[string]bool{}
 	for len(seen) < objects {
 		from = k.watch(from, func(name string) bool {
 			if seen[name] {
 				k.Errorf("the watch returned %s twice", name)
 			}
 			if seen[name] = true; len(seen) == objects/2 {
-				k.members[leader].Kill()
+				c.members[leader].Kill()
 			}
 			return len(seen) < objects
 		})
 	}
 	wg.Wait()
-	k.startMember(leader)
+	c.startMember(leader)
 	k.Logf("%d requests were repeated", failed.Load())
 	k.checkList()
 }

@@ -40,8 +40,8 @@ func TestNodes(t *testing.T) {
 			simulator := buildKwok(t)
 			c := start(t)
 			c.pontoon("token", "create", "team-a", "--write", "/team-a/", "--max-bytes", "2000000000")
-			k := newKubernetes(c, "team-a")
-			k.serve("--etcd-prefix=/team-a", "--etcd-compaction-interval=0",
+			k := newKubernetes(c.workspace)
+			k.serve(c.store("team-a"), "--etcd-prefix=/team-a", "--etcd-compaction-interval=0",
 				"--max-requests-inflight=2000", "--max-mutating-requests-inflight=1000")
 			k.control("--kube-api-qps=1000", "--kube-api-burst=1000")
 			k.spawn(exec.Command(program(t, "kube-scheduler", "kubernetes-server"), "--kubeconfig="+k.config,
@@ -52,19 +52,19 @@ func TestNodes(t *testing.T) {
 			k.createPods(size.pods)
 			lists := k.lists()
 
-			for i := range k.members {
-				k.members[i].Kill()
+			for i := range c.members {
+				c.members[i].Kill()
 				ended := time.After(size.outage)
 				k.scale(i, podsPerDeployment/2)
 				<-ended
-				k.startMember(i)
+				c.startMember(i)
 				k.scale(i, podsPerDeployment)
 			}
-			k.members[2].Kill()
-			if err := os.RemoveAll(k.data(2)); err != nil {
+			c.members[2].Kill()
+			if err := os.RemoveAll(c.data(2)); err != nil {
 				t.Fatal(err)
 			}
-			k.startMember(2, "--replace")
+			c.startMember(2, "--replace")
 			k.scale(0, podsPerDeployment/2)
 			k.scale(0, podsPerDeployment)
 

@@ -50,23 +50,17 @@ func program(t *testing.T, name, pkg string) string {
 	return path
 }
 
-// cluster is a cluster of three members.
-type cluster struct {
+// workspace has what all programs of a test share.
+type workspace struct {
 	*testing.T
-	dir     string      // readable by all users
-	secret  string      // file with the cluster's secret
-	token   string      // the root token, derived from the secret
-	pair    string      // file with the certificate and its key, for members and clients
-	ca      string      // file with only the certificate, which is its own CA
-	tls     *tls.Config // for clients, with this certificate
-	peers   []string    // URLs
-	clients []string    // addresses of the client ports
-	etcd    []string    // addresses of the ports for etcd's API
-	members []*node.Member
+	dir  string      // readable by all users
+	pair string      // file with the certificate and its key, for members and clients
+	ca   string      // file with only the certificate, which is its own CA
+	tls  *tls.Config // for clients, with this certificate
 }
 
-// start starts a cluster, which runs until the test ends.
-func start(t *testing.T) *cluster {
+// newWorkspace creates a directory with a certificate, which exists until the test ends.
+func newWorkspace(t *testing.T) *workspace {
 	t.Helper()
 	dir, err := os.MkdirTemp("", "pontoon-programs-")
 	if err == nil {
@@ -76,22 +70,47 @@ func start(t *testing.T) *cluster {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { os.RemoveAll(dir) })
-	c := &cluster{T: t, dir: dir, members: make([]*node.Member, 3)}
-	c.certify()
+	w := &workspace{T: t, dir: dir}
+	w.certify()
+	return w
+}
+
+// cluster is a Pontoon cluster of three members.
+type cluster struct {
+	*workspace
+	secret  string   // file with the cluster's secret
+	token   string   // the root token, derived from the secret
+	peers   []string // URLs
+	clients []string // addresses of the client ports
+	etcd    []string // addresses of the ports for etcd's API
+	members []*node.Member
+}
+
+// start starts a cluster in a new workspace.
+func start(t *testing.T) *cluster {
+	t.Helper()
+	return newWorkspace(t).startPontoon()
+}
+
+// startPontoon starts a cluster, which runs until the test ends. All members get the flags. A workspace can have only
+// one such cluster.
+func (w *workspace) startPontoon(flags ...string) *cluster {
+	w.Helper()
+	c := &cluster{workspace: w, members: make([]*node.Member, 3)}
 	c.secret = c.file("secret", c.pontoon("secret"))
 	c.token = strings.TrimSpace(c.pontoon("token", "--secret-file", c.secret))
 	for range c.members {
-		c.peers = append(c.peers, "https://"+free(t))
-		c.clients = append(c.clients, free(t))
-		c.etcd = append(c.etcd, free(t))
+		c.peers = append(c.peers, "https://"+free(w.T))
+		c.clients = append(c.clients, free(w.T))
+		c.etcd = append(c.etcd, free(w.T))
 	}
 	var wg sync.WaitGroup
 	for i := range c.members {
-		wg.Go(func() { c.startMember(i) })
+		wg.Go(func() { c.startMember(i, slices.Clip(flags)...) })
 	}
 	wg.Wait()
-	if t.Failed() {
-		t.FailNow()
+	if w.Failed() {
+		w.FailNow()
 	}
 	return c
 }
@@ -123,6 +142,14 @@ func (c *cluster) startMember(i int, flags ...string) {
 	c.Cleanup(m.Kill)
 }
 
+// store returns how a client with the rights of a token connects to the cluster.
+func (c *cluster) store(token string) store {
+	c.Helper()
+	pair := filepath.Join(c.TempDir(), token+".pem")
+	c.pontoon("ca", "issue", token, pair, "--secret-file", c.secret)
+	return store{addrs: c.etcd, ca: c.ca, pair: pair}
+}
+
 // leader returns the index of the leader.
 func (c *cluster) leader() int {
 	c.Helper()
@@ -146,34 +173,34 @@ func (c *cluster) pontoon(args ...string) string {
 }
 
 // output runs a command, and returns its standard output.
-func (c *cluster) output(cmd *exec.Cmd) string {
-	c.Helper()
+func (w *workspace) output(cmd *exec.Cmd) string {
+	w.Helper()
 	var errs bytes.Buffer
 	cmd.Stderr = &errs
 	out, err := cmd.Output()
 	if err != nil {
-		c.Fatalf("%v: %v\n%s", cmd.Args, err, &errs)
+		w.Fatalf("%v: %v\n%s", cmd.Args, err, &errs)
 	}
 	return string(out)
 }
 
 // file writes a file, and returns its path.
-func (c *cluster) file(name, text string) string {
-	c.Helper()
-	name = filepath.Join(c.dir, name)
+func (w *workspace) file(name, text string) string {
+	w.Helper()
+	name = filepath.Join(w.dir, name)
 	if err := os.WriteFile(name, []byte(text), 0o600); err != nil {
-		c.Fatal(err)
+		w.Fatal(err)
 	}
 	return name
 }
 
 // certify creates a certificate that everyone uses. It is its own CA, names the members' address and the token root,
 // and belongs to an administrator in Kubernetes.
-func (c *cluster) certify() {
-	c.Helper()
+func (w *workspace) certify() {
+	w.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
-		c.Fatal(err)
+		w.Fatal(err)
 	}
 	template := &x509.Certificate{
 		SerialNumber: big.NewInt(1),
@@ -186,29 +213,29 @@ func (c *cluster) certify() {
 	}
 	der, err := x509.CreateCertificate(rand.Reader, template, template, key.Public(), key)
 	if err != nil {
-		c.Fatal(err)
+		w.Fatal(err)
 	}
 	private, err := x509.MarshalECPrivateKey(key)
 	if err != nil {
-		c.Fatal(err)
+		w.Fatal(err)
 	}
 	cert := pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der})
 	text := slices.Concat(cert, pem.EncodeToMemory(&pem.Block{Type: "EC PRIVATE KEY", Bytes: private}))
-	c.ca, c.pair = c.file("ca.pem", string(cert)), c.file("pair.pem", string(text))
+	w.ca, w.pair = w.file("ca.pem", string(cert)), w.file("pair.pem", string(text))
 	pair, err := tls.X509KeyPair(text, text)
 	if err != nil {
-		c.Fatal(err)
+		w.Fatal(err)
 	}
-	c.tls = &tls.Config{RootCAs: x509.NewCertPool(), Certificates: []tls.Certificate{pair}}
-	c.tls.RootCAs.AppendCertsFromPEM(text)
+	w.tls = &tls.Config{RootCAs: x509.NewCertPool(), Certificates: []tls.Certificate{pair}}
+	w.tls.RootCAs.AppendCertsFromPEM(text)
 }
 
 // spawn starts a program, which runs until the test ends. If the test fails, it prints the end of the program's log.
-func (c *cluster) spawn(cmd *exec.Cmd) *exec.Cmd {
-	c.Helper()
-	log, err := os.CreateTemp(c.dir, filepath.Base(cmd.Path)+"-*.log")
+func (w *workspace) spawn(cmd *exec.Cmd) *exec.Cmd {
+	w.Helper()
+	log, err := os.CreateTemp(w.dir, filepath.Base(cmd.Path)+"-*.log")
 	if err != nil {
-		c.Fatal(err)
+		w.Fatal(err)
 	}
 	defer log.Close()
 	cmd.Stdout, cmd.Stderr = log, log
@@ -217,12 +244,12 @@ func (c *cluster) spawn(cmd *exec.Cmd) *exec.Cmd {
 	}
 	cmd.SysProcAttr.Pdeathsig = syscall.SIGKILL
 	if err := cmd.Start(); err != nil {
-		c.Fatal(err)
+		w.Fatal(err)
 	}
-	c.Cleanup(func() {
+	w.Cleanup(func() {
 		end(cmd, syscall.SIGTERM)
-		if text, _ := os.ReadFile(log.Name()); c.Failed() {
-			c.Logf("the log of %s ends with:\n%s", cmd.Path, text[max(0, len(text)-4000):])
+		if text, _ := os.ReadFile(log.Name()); w.Failed() {
+			w.Logf("the log of %s ends with:\n%s", cmd.Path, text[max(0, len(text)-4000):])
 		}
 	})
 	return cmd
@@ -236,14 +263,14 @@ func end(cmd *exec.Cmd, s syscall.Signal) {
 }
 
 // waitFor waits until ok returns true.
-func (c *cluster) waitFor(what string, ok func() bool) {
-	c.Helper()
+func (w *workspace) waitFor(what string, ok func() bool) {
+	w.Helper()
 	limit := time.After(5 * time.Minute)
 	for !ok() {
 		select {
 		case <-time.After(20 * time.Millisecond):
 		case <-limit:
-			c.Fatal("timed out waiting for ", what)
+			w.Fatal("timed out waiting for ", what)
 		}
 	}
 }
@@ -269,10 +296,10 @@ func (c *cluster) checkChanges(change func(n int), seen func(n int) bool) {
 }
 
 // get sends a GET request. The code is 0 if there is no response, for example because the server has not started yet.
-func (c *cluster) get(url string) (code int, body string) {
-	c.Helper()
+func (w *workspace) get(url string) (code int, body string) {
+	w.Helper()
 	client := http.Client{
-		Transport: &http.Transport{TLSClientConfig: c.tls, DisableKeepAlives: true},
+		Transport: &http.Transport{TLSClientConfig: w.tls, DisableKeepAlives: true},
 		Timeout:   30 * time.Second,
 	}
 	resp, err := client.Get(url)
