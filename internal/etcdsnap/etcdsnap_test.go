@@ -283,3 +283,29 @@ func TestRefused(t *testing.T) {
 		}
 	}
 }
+
+// Whatever a record contains, Read either rejects the file or returns a state that a member can save and load.
+func FuzzRecord(f *testing.F) {
+	f.Add(int64(3), false, "a", int64(2), int64(3), int64(2), int64(0))
+	f.Add(int64(3), true, "a", int64(0), int64(0), int64(0), int64(0))
+	f.Add(int64(3), false, "b", int64(3), int64(3), int64(1), int64(7)) // the lease does not exist
+	f.Add(int64(3), false, "b", int64(3), int64(9), int64(1), int64(0)) // the revisions differ
+	f.Fuzz(func(t *testing.T, revision int64, deleted bool, key string, created, modified, version, lease int64) {
+		s, err := Read(create(t, func(w *writer) {
+			put(w, 2, "a")
+			at := revisionKey(revision, 1)
+			if deleted {
+				at = append(at, deletionMark)
+			}
+			w.add(keyBucket, at, KeyValue(&kv.Entry{
+				Key: key, CreateRevision: created, ModRevision: modified, Version: version, Lease: lease,
+			}))
+		}), Limits{})
+		if err != nil {
+			return
+		}
+		if err := s.Check(); err != nil {
+			t.Error(err)
+		}
+	})
+}

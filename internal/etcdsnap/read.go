@@ -94,11 +94,11 @@ func readData(tx *bbolt.Tx, l Limits) (*kv.State, error) {
 	}
 	if b := tx.Bucket(keyBucket); b != nil {
 		err := b.ForEach(func(key, value []byte) error {
-			if len(key) < revisionSize {
+			if len(key) < revisionSize || binary.BigEndian.Uint64(key) > kv.MaxRestored {
 				return fmt.Errorf("invalid revision %x", key)
 			}
 			revision = max(revision, int64(binary.BigEndian.Uint64(key)))
-			if err := readChange(loader, revision, len(key) > revisionSize, value); err != nil {
+			if err := readChange(loader, revision, key, value); err != nil {
 				return err
 			}
 			if l.Memory > 0 && loader.Memory() > l.Memory {
@@ -111,7 +111,20 @@ func readData(tx *bbolt.Tx, l Limits) (*kv.State, error) {
 			return nil, err
 		}
 	}
-	return loader.State(revision), nil
+	s := loader.State(revision)
+	return s, checkLeases(s)
+}
+
+// checkLeases returns an error if a key has a lease that does not exist. etcd tolerates this.
+func checkLeases(s *kv.State) (err error) {
+	s.Ascend("", func(e kv.Entry) bool {
+		if _, exists := s.Lease(e.Lease); e.Lease != 0 && !exists {
+			err = fmt.Errorf("key %.100q has lease %x, which does not exist; delete the key or write it again, "+
+				"and create a new snapshot", e.Key, e.Lease)
+		}
+		return err == nil
+	})
+	return err
 }
 
 func readLease(loader *kv.Loader, value []byte) error {
@@ -126,13 +139,17 @@ func readLease(loader *kv.Loader, value []byte) error {
 	return nil
 }
 
-func readChange(loader *kv.Loader, revision int64, deleted bool, value []byte) error {
+func readChange(loader *kv.Loader, revision int64, key, value []byte) error {
 	var e mvccpb.KeyValue
 	if err := proto.Unmarshal(value, &e); err != nil {
 		return err
 	}
 	if len(e.Key) == 0 {
 		return nil // added by etcdutl snapshot restore --bump-revision
+	}
+	deleted := len(key) > revisionSize
+	if !deleted && e.ModRevision != int64(binary.BigEndian.Uint64(key)) {
+		return fmt.Errorf("key %.100q is damaged; create a snapshot on another member", e.Key)
 	}
 	err := loader.Add(&kv.Event{Revision: revision, Deleted: deleted, Entry: kv.Entry{
 		Key: string(e.Key), Value: e.Value, Lease: e.Lease,
