@@ -152,7 +152,11 @@ func (m *mirror) follow(ctx context.Context) (Result, error) {
 			if !open {
 				return Result{}, w.err
 			}
-			if err := m.apply(ctx, w.withWaiting(first)); err != nil {
+			revisions := []revision{first}
+			for !m.oneByOne && len(w.revisions) > 0 && len(revisions) < maxWaiting {
+				revisions = append(revisions, <-w.revisions)
+			}
+			if err := m.apply(ctx, revisions); err != nil {
 				return Result{}, err
 			}
 			lastChange = ticks

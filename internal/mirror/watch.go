@@ -79,12 +79,3 @@ func splitRevisions(events []*mvccpb.Event) (all []revision) {
 	}
 	return all
 }
-
-// withWaiting returns first, followed by the revisions that have already arrived.
-func (w *watch) withWaiting(first revision) []revision {
-	all := []revision{first}
-	for range len(w.revisions) {
-		all = append(all, <-w.revisions)
-	}
-	return all
-}

@@ -18,7 +18,9 @@ import (
 
 // patroni has three Patroni processes, each with its PostgreSQL server.
 type patroni struct {
-	*cluster
+	*workspace
+	hosts    []string            // addresses of the store
+	login    string              // settings with the credentials for it
 	program  string              // path of Patroni
 	postgres string              // directory of PostgreSQL's programs
 	names    []string            // of the Patroni nodes
@@ -31,6 +33,9 @@ type patroni struct {
 // switchover, or if it fails, but not if a member of Pontoon fails.
 func TestPatroni(t *testing.T) {
 	p := newPatroni(t)
+	c := p.newPontoon()
+	c.start()
+	p.hosts, p.login = c.etcd, "username: root, password: "+c.token
 	for i := range p.running {
 		p.launch(i)
 	}
@@ -46,19 +51,52 @@ func TestPatroni(t *testing.T) {
 	resp.Body.Close()
 	p.waitFor("the switchover", func() bool { return p.primary(3) == next })
 
-	leader := p.leader()
+	leader := c.leader()
 	_, history := p.get("http://" + p.web[next] + "/history") // contains each change of the primary
-	p.members[leader].Kill()
+	c.members[leader].Kill()
 	<-time.After(2 * ttl) // the primary must not change in this time
 	if _, now := p.get("http://" + p.web[next] + "/history"); now != history || p.primary(3) != next {
 		t.Errorf("while a member of Pontoon was down, the history of primaries changed from %s to %s", history, now)
 	}
-	p.startMember(leader)
+	c.startMember(leader)
 
 	p.kill(next)
 	p.waitFor("another primary", func() bool { now := p.primary(2); return now >= 0 && now != next })
 	p.launch(next)
 	p.waitFor("the old primary to become a replica", func() bool { now := p.primary(3); return now >= 0 && now != next })
+}
+
+// Patroni moves from etcd to Pontoon and back, as in docs/move-from-etcd.md, while PostgreSQL keeps running.
+func TestPatroniMigration(t *testing.T) {
+	p := newPatroni(t)
+	p.must(os.Chown(p.pair, int(p.user.Uid), int(p.user.Gid)))
+	first := p.newEtcd(3)
+	first.start()
+	from := first.side()
+	launch := func() {
+		p.hosts, p.login = from.addrs, fmt.Sprintf("cert: %s, key: %[1]s", p.pair)
+		for i := range p.running {
+			p.launch(i)
+		}
+		p.waitFor("a primary with two replicas", func() bool { return p.primary(3) >= 0 })
+	}
+	launch()
+	primary := p.primary(3)
+	pid, config := p.postgresPID(primary), filepath.Join(p.dir, "patroni0", "config.yml")
+	for _, to := range []side{p.newPontoon().side(), p.newEtcd(3).side()} {
+		m := p.beginMigration(from, to)
+		p.output(exec.Command("patronictl", "-c", config, "pause", "--wait"))
+		for _, cmd := range p.running {
+			end(cmd, syscall.SIGTERM)
+		}
+		m.finish()
+		from = to
+		launch()
+		p.output(exec.Command("patronictl", "-c", config, "resume", "--wait"))
+		if p.primary(3) != primary || p.postgresPID(primary) != pid {
+			t.Fatal("the primary has changed, or was restarted")
+		}
+	}
 }
 
 // ttl is the TTL of the primary's lease. Patroni does not accept a shorter one.
@@ -92,7 +130,7 @@ func newPatroni(t *testing.T) *patroni {
 			*field = uint32(n)
 		}
 	}
-	p.cluster = start(t)
+	p.workspace = newWorkspace(t)
 	for i := range p.running {
 		p.names = append(p.names, fmt.Sprint("p", i))
 		p.web = append(p.web, free(t))
@@ -116,7 +154,7 @@ func (p *patroni) launch(i int) {
 scope: db
 name: %s
 restapi: {listen: %[2]s, connect_address: %[2]s}
-etcd3: {hosts: [%[3]s], protocol: https, cacert: %[4]s/ca.pem, username: root, password: %[5]s}
+etcd3: {hosts: [%[3]s], protocol: https, cacert: %[4]s/ca.pem, %[5]s}
 bootstrap:
   dcs: {ttl: %[6]v, loop_wait: 5, retry_timeout: 5}
   initdb: [data-checksums]
@@ -129,7 +167,7 @@ postgresql:
   pgpass: %[4]s/pgpass
   authentication: {superuser: {username: postgres, password: a}, replication: {username: replicator, password: b}}
   parameters: {unix_socket_directories: %[4]s}
-`, p.names[i], p.web[i], strings.Join(p.etcd, ", "), dir, p.token, ttl.Seconds(), p.sql[i], p.postgres)} {
+`, p.names[i], p.web[i], strings.Join(p.hosts, ", "), dir, p.login, ttl.Seconds(), p.sql[i], p.postgres)} {
 		name = p.file(filepath.Join(filepath.Base(dir), name), text)
 		if err := os.Chown(name, int(p.user.Uid), int(p.user.Gid)); err != nil {
 			p.Fatal(err)
@@ -147,17 +185,16 @@ postgresql:
 func (p *patroni) kill(i int) {
 	p.Helper()
 	end(p.running[i], syscall.SIGKILL)
+	p.must(syscall.Kill(p.postgresPID(i), syscall.SIGKILL))
+}
+
+func (p *patroni) postgresPID(i int) int {
+	p.Helper()
 	text, err := os.ReadFile(filepath.Join(p.dir, fmt.Sprint("patroni", i), "data", "postmaster.pid"))
-	if err != nil {
-		p.Fatal(err)
-	}
+	p.must(err)
 	pid, err := strconv.Atoi(strings.Fields(string(text))[0])
-	if err == nil {
-		err = syscall.Kill(pid, syscall.SIGKILL)
-	}
-	if err != nil {
-		p.Fatal(err)
-	}
+	p.must(err)
+	return pid
 }
 
 // primary returns the index of the primary, or -1 if there is none or fewer nodes than this number are running.

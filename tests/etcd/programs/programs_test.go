@@ -89,12 +89,13 @@ type cluster struct {
 // start starts a cluster in a new workspace.
 func start(t *testing.T) *cluster {
 	t.Helper()
-	return newWorkspace(t).startPontoon()
+	c := newWorkspace(t).newPontoon()
+	c.start()
+	return c
 }
 
-// startPontoon starts a cluster, which runs until the test ends. All members get the flags. A workspace can have only
-// one such cluster.
-func (w *workspace) startPontoon(flags ...string) *cluster {
+// newPontoon prepares a cluster. A workspace can have only one.
+func (w *workspace) newPontoon() *cluster {
 	w.Helper()
 	c := &cluster{workspace: w, members: make([]*node.Member, 3)}
 	c.secret = c.file("secret", c.pontoon("secret"))
@@ -104,15 +105,20 @@ func (w *workspace) startPontoon(flags ...string) *cluster {
 		c.clients = append(c.clients, free(w.T))
 		c.etcd = append(c.etcd, free(w.T))
 	}
+	return c
+}
+
+// start starts all members with the flags. They run until the test ends.
+func (c *cluster) start(flags ...string) {
+	c.Helper()
 	var wg sync.WaitGroup
 	for i := range c.members {
 		wg.Go(func() { c.startMember(i, slices.Clip(flags)...) })
 	}
 	wg.Wait()
-	if w.Failed() {
-		w.FailNow()
+	if c.Failed() {
+		c.FailNow()
 	}
-	return c
 }
 
 // free returns an unused address.
