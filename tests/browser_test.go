@@ -2,6 +2,7 @@ package tests
 
 import (
 	"context"
+	_ "embed"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -134,6 +135,24 @@ func (b *tab) scheme(name string) {
 	}
 	if _, err := chromedp.Call(b.ctx, emulation.SetEmulatedMedia, params); err != nil {
 		b.t.Fatal(err)
+	}
+}
+
+// The screen of a small phone, in CSS pixels.
+const phoneWidth, phoneHeight = 360, 640
+
+//go:embed testdata/legible.js
+var legibleScript string
+
+// checkLegible checks that the page fits the width of its window, and that its text has enough contrast in both color
+// schemes. It leaves the page in the light one.
+func (b *tab) checkLegible() {
+	b.t.Helper()
+	for _, scheme := range []string{"dark", "light"} {
+		b.scheme(scheme)
+		if problems := b.eval(legibleScript); problems != "" {
+			b.t.Errorf("in the %s color scheme:\n%s", scheme, problems)
+		}
 	}
 }
 

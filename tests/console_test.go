@@ -466,47 +466,68 @@ func TestLongConsoleHidden(t *testing.T) {
 	b.waitForText("#list .row", "while-hidden")
 }
 
-// The page fits its window, has a single pane on a phone, and follows the system's color scheme.
-// With -console.pictures, the test also writes screenshots.
-func TestLongConsoleLayout(t *testing.T) {
+// On a phone, the page has a single pane. All views and dialogs are legible there, even with long keys.
+func TestLongConsolePhone(t *testing.T) {
+	t.Parallel()
+	b := fakeConsole(t, "small", phoneWidth, phoneHeight)
+	checkDialog := func(text string) {
+		t.Helper()
+		b.waitForText("dialog", text)
+		b.checkLegible()
+		b.click("dialog form .bar :last-child, #help form button", "") // Cancel or Close
+	}
+	long := strings.Repeat("a", 100)
+	b.waitFor(fmt.Sprintf("fake.put('%s', '%s')", long, long))
+	b.waitForText("#list .row", long)
+	b.checkLegible()
+
+	b.clickRow(long)
+	b.waitForText("#content", long)
+	b.waitFor("!document.querySelector('#browse').checkVisibility()")
+	b.checkLegible()
+	b.click("#value button", "Delete")
+	checkDialog("Delete this key?")
+	b.click(".back", "All keys")
+	b.waitFor("!document.querySelector('#value').checkVisibility()")
+
+	b.click("button", "New key")
+	b.waitFor("document.querySelector('#edit-key').value = " + quote(long))
+	b.click("#editor button", "Save")
+	b.waitForText("#conflict", "already exists")
+	b.checkLegible()
+
+	b.click("nav a", "Cluster")
+	b.waitForText("#members", "leader")
+	b.checkLegible()
+	b.click("#changes button", "Remove a member")
+	checkDialog("Its process will stop")
+	b.click("#help-open", "?")
+	b.click("#languages button", "Python")
+	checkDialog("pontoon.py")
+}
+
+// The views that the documents show are legible. With -console.pictures, the test also writes their screenshots.
+func TestLongConsoleDesktop(t *testing.T) {
 	t.Parallel()
 	b := fakeConsole(t, "small", 1280, 800)
-	b.scheme("light")
-	fits := func() {
-		t.Helper()
-		b.waitFor("document.documentElement.scrollWidth <= innerWidth")
-	}
 	b.clickRow("config/")
 	b.clickRow("checkout/")
 	b.clickRow("vouchers")
 	b.waitForText("#content", "vouchers")
-	fits()
-	paper := b.eval("getComputedStyle(document.body).backgroundColor")
+	b.checkLegible()
 	b.screenshot("console")
-	b.scheme("dark")
-	b.waitFor("getComputedStyle(document.body).backgroundColor !== " + quote(paper))
+
+	b.do(chromedp.EmulateViewport(1280, 920))
 	b.click("nav a", "Cluster")
-	b.waitForText("#members", "leader")
-	fits()
-
-	b.do(chromedp.EmulateViewport(390, 844))
-	b.waitFor("document.querySelector('#members thead').checkVisibility() === false")
-	fits()
-	b.scheme("light")
-	b.click("nav a", "Keys")
-	b.waitFor("document.querySelector('#value').checkVisibility() && !document.querySelector('#browse').checkVisibility()")
-	fits()
-	b.click(".back", "All keys")
-	b.waitFor("!document.querySelector('#value').checkVisibility() && document.querySelector('#browse').checkVisibility()")
-	fits()
-
+	b.waitForText("#verdict", "member 2 is the leader")
 	if *screenshotDir != "" {
-		b = fakeConsole(t, "election", 1280, 800)
-		b.click("nav a", "Cluster")
-		b.waitForText("#election", "is the leader in term")
-		b.waitForText("#verdict", "2 of 3 members are up")
-		b.screenshot("console-election")
+		b.waitFor("performance.now() > 24000") // until the charts are nearly full
 	}
+	b.waitFor("!fake.kill(2)")
+	b.waitForText("#election", "is the leader in term")
+	b.waitForText("#verdict", "2 of 3 members are up")
+	b.checkLegible()
+	b.screenshot("console-election")
 }
 
 func (b *tab) screenshot(name string) {

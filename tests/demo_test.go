@@ -14,8 +14,6 @@ import (
 	"syscall"
 	"testing"
 	"time"
-
-	"github.com/chromedp/chromedp"
 )
 
 // demo is a running pontoon demo.
@@ -199,20 +197,17 @@ func TestDemoConsole(t *testing.T) {
 	t.Parallel()
 	needChromium(t)
 	d := startDemo(t)
-	b := newTab(t, 1280, 800)
+	b := newTab(t, phoneWidth, phoneHeight)
 	b.open(d.address)
 	b.waitForText("#demo", "increases twice a second")
 	b.waitFor("location.hash === '#cluster'") // the secret is no longer there
 	b.waitForText("#verdict", "All three members are up")
-	b.screenshot("demo-1")
 	b.click("#demo button", "Stop the leader")
 	b.waitForText("#demo", "ms, and none was lost")
 	b.waitForText("#election", "is the leader in term")
-	b.screenshot("demo-2")
+	b.checkLegible()
 	b.click("#demo button", "Start member")
 	b.waitForText("#verdict", "All three members are up")
-	b.do(chromedp.EmulateViewport(390, 844))
-	b.screenshot("demo-3")
 	d.stop()
 	b.waitForText("#demo", "The demo has ended")
 }

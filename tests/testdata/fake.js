@@ -1,5 +1,5 @@
 // A simulated cluster for tests of the page. It replaces fetch, and responds like the HTTP API of member 1 of three.
-// window.scene = 'empty'|'token'|'reader'|'election'|'lost'|'small' selects the initial state.
+// window.scene = 'empty'|'token'|'reader'|'lost'|'small' selects the initial state.
 // fake.kill(2) stops a member, or starts it again.
 // fake.put(key, value) and fake.remove(key) change a key. fake.busy(1000) sets the number of writes per second.
 // fake.calls lists the requests.
@@ -159,7 +159,7 @@
     electing = true;
     if (leader && !leader.up) leader = null;
     await sleep(250);
-    for (let tie = scene === 'election' || Math.random() < 0.3; up().length >= quorum() && !leader; tie = false) {
+    for (let tie = Math.random() < 0.3; up().length >= quorum() && !leader; tie = false) {
       const running = tie ? up().slice(0, 2) : [pick(up())];
       for (const m of running) Object.assign(m, {role: 'candidate', term: m.term + 1, vote: m.id});
       await sleep(200);
@@ -393,7 +393,6 @@
   if (scene !== 'empty') seed();
   applied = revision;
   setInterval(tick, 100);
-  if (scene === 'election') setTimeout(kill, 3600, 2);
   if (scene === 'lost') {
     setTimeout(kill, 500, 2);
     setTimeout(kill, 600, 3);

@@ -97,18 +97,8 @@ for (const button of $('changes').querySelectorAll('button'))
 const send = (method, path, body) => call(path, {method, body: body && JSON.stringify(body)});
 
 async function askMember(question, text, action, choice) {
-  if (!choice.length)
-    return void (await ask(
-      question,
-      [
-        el(
-          'p',
-          {},
-          'Not possible now: the remaining members would have no majority. Start the members that are down first.',
-        ),
-      ],
-      '',
-    ));
+  const impossible = 'Not possible now: too few voters are up. Start the members that are down first.';
+  if (!choice.length) return ask(question, [el('p', {}, impossible)]);
   const names = choice.map(({id}) =>
     el('option', {value: id}, `Member ${id}${clients.get(id) ? `, ${clients.get(id)}` : ''}`),
   );

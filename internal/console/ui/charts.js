@@ -111,6 +111,6 @@ function plot(name, x) {
     'div',
     {className: 'plot'},
     svg,
-    el('small', {}, samples.some(point => point[name]) ? (most < 10 ? most.toFixed(1) : number(most)) : ''),
+    el('small', {}, samples.some(point => point[name]) ? `max. ${most < 10 ? most.toFixed(1) : number(most)}` : ''),
   );
 }

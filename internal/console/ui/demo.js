@@ -55,6 +55,7 @@ function draw(now) {
   stop.hidden = start.hidden = unusable;
   if (unusable) return;
   stop.disabled = !now.leader || now.stopped.includes(now.leader);
+  stop.hidden = now.stopped.length > 1; // there can be no leader
   start.hidden = !now.stopped.length;
   start.disabled = false;
   setText(start, `Start ${members(now.stopped)}`);

@@ -34,19 +34,21 @@ export const field = (name, input) => el('label', {className: 'field'}, name, in
 export function copyButton(text) {
   const button = el('button', {type: 'button'}, 'Copy');
   button.onclick = async () => {
-    await copy(text()).catch(() => {});
-    button.textContent = 'Copied';
+    const copied = await copy(text()).catch(() => false);
+    button.textContent = copied ? 'Copied' : 'Could not copy';
     setTimeout(() => (button.textContent = 'Copy'), 1500);
   };
   return button;
 }
 
+// copy reports whether the text is in the clipboard.
 async function copy(text) {
-  if (navigator.clipboard) return navigator.clipboard.writeText(text);
+  if (navigator.clipboard) return navigator.clipboard.writeText(text).then(() => true);
   // Without TLS, browsers offer only this, except on the user's own machine.
   const area = el('textarea', {className: 'unseen', value: text});
   (document.querySelector('dialog[open]') || document.body).append(area);
   area.select();
-  document.execCommand('copy');
+  const copied = document.execCommand('copy');
   area.remove();
+  return copied;
 }

@@ -17,8 +17,7 @@ async function remove(prefix, count, revision) {
   const name = keyText(prefix),
     prefix_b64 = btoa(prefix),
     all = `Delete ${plural(count, 'key')}`;
-  if (!(await ask(`Delete ${name}?`, [el('p', {}, `This deletes all ${plural(count, 'key')} in ${name}`)], all)))
-    return;
+  if (!(await ask(`Delete ${name}?`, [el('p', {}, 'This deletes all keys in the folder.')], all))) return;
   const body = {if: [{prefix_b64, op: '<', mod_revision: revision + 1}], then: [{delete: {prefix_b64}}]};
   const tooMany = count > 10000; // to compare
   if (!tooMany && (await (await call('/v1/txn', {method: 'POST', body: JSON.stringify(body)})).json()).succeeded)
