@@ -37,7 +37,7 @@ func TestConsoleKeys(t *testing.T) {
 	b.open(s.nodes[1].url)
 
 	b.waitForText("#empty", "No keys yet")
-	b.waitForText("#empty pre", "curl -X PUT -d hello "+s.nodes[1].url+"/my-key")
+	b.waitForText("#empty pre", "curl -X PUT -d hello "+s.nodes[1].url+"/v1/kv/my-key")
 	s.nodes[2].put("my-key", "hello") // to another member
 	b.waitForText("#list .row", "my-key")
 
@@ -364,6 +364,12 @@ func TestLongConsoleToken(t *testing.T) {
 	b.waitForText("#value", "Your token can only read this key")
 	b.waitFor("!document.querySelector('#new-key').checkVisibility()")
 
+	b.waitFor("!sessionStorage.setItem('token', 'ptn_flags')")
+	b.do(chromedp.Reload())
+	b.waitForText("#count", "This token can read config/, flags/ (and write flags/)")
+	b.click("button", "New key")
+	b.waitFor("document.querySelector('#edit-key').value === 'flags/'")
+
 	b.waitFor("!sessionStorage.setItem('token', 'ptn_none')")
 	b.do(chromedp.Reload())
 	b.waitForText("#empty", "This token cannot read any keys")
@@ -406,6 +412,7 @@ func TestLongConsoleWithTLS(t *testing.T) {
 	b.fill("#ask input[placeholder^='app/']", "web/")
 	b.click("#ask button", "Create")
 	b.waitForText("#ask .key", "ptn_web_")
+	b.checkLegible()
 	b.waitFor("!sessionStorage.setItem('token', document.querySelector('#ask .key').innerText)")
 	b.open(s.nodes[1].url) // loads nothing, because only the hash differs
 	b.do(chromedp.Reload())
@@ -414,11 +421,13 @@ func TestLongConsoleWithTLS(t *testing.T) {
 	b.waitForText("#content", "blue")
 	b.fill("#search", "e")
 	b.waitForText("#count", "1 of 1 key")
+	b.waitFor("location.hash = 'keys/my-key'")
+	b.waitForText(".facts", "Your token cannot read this key")
 
 	b.click("#help-open", "?")
 	b.click("#languages button", "Python")
 	b.waitForText("#usage", `"PONTOON_ENDPOINTS", "`+s.nodes[1].url+`"`)
-	b.waitForText("#run", "PONTOON_CA=ca.pem python3 pontoon.py get my-key")
+	b.waitForText("#run", "PONTOON_CA=ca.pem python3 pontoon.py get web/my-key")
 	b.waitForText("#version", "logged in with the token web")
 	b.click("#log-out", "Log out")
 	b.waitForText("#locked", "This cluster requires a token")

@@ -348,6 +348,14 @@
     return new Response(null, {status: 204});
   }
 
+  const grants = {
+    'Bearer ptn_none': [],
+    'Bearer ptn_flags': [
+      {prefix: 'config/', access: 'read'},
+      {prefix: 'flags/', access: 'write'},
+    ],
+  };
+
   window.fetch = async (url, options = {}) => {
     const {pathname, search, searchParams: query} = new URL(url, location.href),
       path = decodeURIComponent(pathname);
@@ -362,7 +370,7 @@
     if (path === '/v1/whoami')
       return json({
         name: 'console',
-        grants: token.endsWith('ptn_none') ? [] : [{prefix: '', access: scene === 'reader' ? 'read' : 'write'}],
+        grants: grants[token] || [{prefix: '', access: scene === 'reader' ? 'read' : 'write'}],
         cluster: scene !== 'reader',
         tokens: false,
       });

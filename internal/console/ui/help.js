@@ -1,9 +1,9 @@
 // The help: keyboard shortcuts, and a client program for each of several languages, with the addresses of this cluster.
 
-import {$, address, el, example, get, home, setText} from './lib.js';
+import {$, address, el, example, get, home, keyText, setText} from './lib.js';
 import {copyButton} from './dialog.js';
 import {clients} from './members.js';
-import {rights} from './rights.js';
+import {exampleKey, rights} from './rights.js';
 
 export async function openHelp() {
   const token = sessionStorage.getItem('token'),
@@ -11,7 +11,7 @@ export async function openHelp() {
   setText($('version'), `Pontoon ${home.status?.version || ''}${token ? `, logged in with the token ${rights.name}` : ''}`);
   $('log-out').hidden = !token;
   $('credentials').hidden = !token && !usesTLS;
-  setText($('usage'), example());
+  setText($('usage'), example(exampleKey()));
   setText($('run'), '');
   $('help').showModal();
   const {endpoints, programs} = await get('/ui/examples.json'),
@@ -20,7 +20,7 @@ export async function openHelp() {
   const show = ({file, run, text}, chosen) => {
     for (const button of buttons) button.ariaPressed = button === chosen;
     setText($('usage'), text.replace(endpoints, urls));
-    setText($('run'), `Save it as ${file}, and run it: ${ca}${run} get my-key`);
+    setText($('run'), `Save it as ${file}, and run it: ${ca}${run} get ${keyText(exampleKey())}`);
   };
   const buttons = programs.map(program =>
     el('button', {type: 'button', onclick: event => show(program, event.target)}, program.language),

@@ -24,7 +24,7 @@ import {
 import {changedShown, noteChange, showAgain, shown, summary} from './value.js';
 import {noteDeletion, searchDeleted} from './deleted.js';
 import {openFolder} from './folder.js';
-import {scopeOf, scopeText, scopes, seesAll} from './rights.js';
+import {exampleKey, mayRead, scopeOf, scopeText, scopes, seesAll} from './rights.js';
 
 const most = 100000; // names per folder, and names that the search looks through
 const folders = new Map(); // prefix → {prefix, flat, ids, revision, cut, late}; late: changes while it was loading
@@ -215,7 +215,7 @@ function terms() {
   if (!isBusy() && scopes.length <= 100) return scopes.map(prefix => query({prefix})).join('&');
   const prefixes = termsOf(top()),
     seen = slots.filter(slot => !slot.hidden && !slot.data.folder).map(slot => slot.data.id);
-  const keys = [shown.key, ...seen].filter(key => key && !prefixes.some(prefix => key.startsWith(prefix)));
+  const keys = [shown.key, ...seen].filter(key => key && mayRead(key) && !prefixes.some(p => key.startsWith(p)));
   const all = [...new Set(keys)].map(key => ({key})).concat(prefixes.map(prefix => ({prefix})));
   return all.slice(0, 100).map(query).sort().join('&') || 'key=%00';
 }
@@ -403,7 +403,7 @@ function drawEmpty() {
     first: [
       el('h1', {}, 'No keys yet'),
       el('p', {}, 'Create the first key in a terminal. It will appear here automatically.'),
-      el('pre', {}, example()),
+      el('pre', {}, example(exampleKey())),
     ],
   };
   $('empty').className = kind;
@@ -532,7 +532,7 @@ export function onListKey(event) {
   keys[event.key]();
 }
 
-export const folderAtCursor = () => tree.cursor.slice(0, tree.cursor.lastIndexOf('/') + 1) || scopes[0] || '';
+export const folderAtCursor = () => tree.cursor.slice(0, tree.cursor.lastIndexOf('/') + 1);
 
 // ---- The search looks through the names of all keys. They are loaded once, and then kept up to date by the watch.
 

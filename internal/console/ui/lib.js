@@ -83,7 +83,11 @@ export const curl = () =>
   (location.protocol === 'https:' ? ' --cacert ca.pem' : '') +
   (sessionStorage.getItem('token') ? ' -H "Authorization: Bearer $PONTOON_TOKEN"' : '');
 
-export const example = () => `${curl()} -X PUT -d hello ${address()}/my-key\n${curl()} ${address()}/my-key`;
+// example returns commands that write and read a key.
+export function example(key) {
+  const url = `${address()}/v1/kv/${keyPath(key)}`;
+  return `${curl()} -X PUT -d hello ${url}\n${curl()} ${url}`;
+}
 
 // ---- Requests. They go to one member: the one that serves this page or, if that one stops, another one.
 

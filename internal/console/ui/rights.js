@@ -15,11 +15,19 @@ export async function learnRights() {
 
 export const scopeOf = key => scopes.find(scope => key.startsWith(scope));
 export const seesAll = () => scopes[0] === '';
-export const mayWrite = key =>
-  rights.grants.some(grant => grant.access === 'write' && key.startsWith(toKey(grant.prefix)));
-export const isReadOnly = () => !rights.grants.some(grant => grant.access === 'write');
+export const mayRead = key => scopeOf(key) !== undefined;
+
+const writable = () => rights.grants.filter(grant => grant.access === 'write').map(grant => toKey(grant.prefix));
+export const mayWrite = key => writable().some(prefix => key.startsWith(prefix));
+export const isReadOnly = () => !writable().length;
+
+// suggestedPrefix is for new keys and examples: a prefix that the token can write, or at least read.
+export const suggestedPrefix = () => writable()[0] ?? scopes[0] ?? '';
+export const exampleKey = () => `${suggestedPrefix()}my-key`;
 
 export function scopeText() {
   if (!scopes.length) return 'This token cannot read any keys';
-  return `This token can read ${scopes.length > 3 ? `${scopes.length} prefixes` : scopes.map(keyText).join(', ')}`;
+  const names = prefixes => (prefixes.length > 3 ? `${prefixes.length} prefixes` : prefixes.map(keyText).join(', '));
+  if (scopes.every(mayWrite)) return `This token can read and write ${names(scopes)}`;
+  return `This token can read ${names(scopes)}${isReadOnly() ? '' : ` (and write ${names(writable())})`}`;
 }

@@ -21,7 +21,7 @@ import {
 } from './lib.js';
 import {ask, copyButton} from './dialog.js';
 import {folderAtCursor, light, ready, reveal, rewatch} from './keys.js';
-import {mayWrite} from './rights.js';
+import {isReadOnly, mayRead, mayWrite, suggestedPrefix} from './rights.js';
 import {timeOf} from './times.js';
 
 // The selected key. entry is null if the key does not exist, and undefined while it is loading.
@@ -184,6 +184,7 @@ function facts() {
   const {entry, history} = shown,
     line = el('p', {className: 'facts'});
   if (entry === undefined) line.append('Loading…');
+  else if (!mayRead(shown.key)) line.append('Your token cannot read this key');
   else if (!entry)
     line.append(history.length ? `Deleted at revision ${number(history[0].mod_revision)}` : 'This key does not exist');
   else
@@ -319,9 +320,10 @@ export function edit(text) {
 }
 
 export function create() {
+  if (isReadOnly()) return;
   const key = el('input', {
     id: 'edit-key',
-    value: keyText(folderAtCursor()),
+    value: keyText(mayWrite(folderAtCursor()) ? folderAtCursor() : suggestedPrefix()),
     required: true,
     spellcheck: false,
     autocomplete: 'off',
