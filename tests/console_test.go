@@ -3,6 +3,7 @@ package tests
 import (
 	"flag"
 	"fmt"
+	"net/http"
 	"os"
 	"strings"
 	"testing"
@@ -102,6 +103,12 @@ func TestLongConsoleConflict(t *testing.T) {
 	s.nodes[2].put("plan", "three")
 	b.waitFor("document.querySelector('#edit-value').value === 'three'")
 	b.click("#editor button", "Cancel")
+
+	// A restored version counts as typed.
+	b.click(".history button", "Restore")
+	s.nodes[2].put("plan", "four")
+	b.waitForText("#conflict ins", "two")
+	b.click("#conflict button", "Keep theirs")
 
 	edit("mine", "theirs")
 	b.click("#conflict button", "Keep theirs")
@@ -266,6 +273,24 @@ func TestLongConsoleLateValue(t *testing.T) {
 	b.waitForText(".facts", "Loading")
 	b.waitFor("!fake.kill(1)")
 	b.waitForText("#content", "v214")
+}
+
+// The time until a key expires follows the renewals of its lease.
+func TestLongConsoleRenewal(t *testing.T) {
+	t.Parallel()
+	needChromium(t)
+	s := newCluster(t, 1, 0)
+	s.start(1)
+	s.nodes[1].want(http.StatusCreated, "PUT", "/v1/kv/service?ttl=100s", "up")
+	b := newTab(t, 1280, 800)
+	b.open(s.nodes[1].url + "/#keys/service")
+	const seconds = `+document.querySelector('#expires').innerText.match(/(\d+) s/)[1]`
+	b.waitFor("(window.before = " + seconds + ") < 98")
+	renewal := fmt.Sprint("/v1/leases/", s.nodes[1].export("")["service"].Lease)
+	waitFor(t, "the remaining time to increase", func() bool {
+		s.nodes[1].want(http.StatusOK, "PUT", renewal, "")
+		return b.eval(seconds+" > window.before") == "true"
+	})
 }
 
 // A folder that grows while it is first counted is counted again.

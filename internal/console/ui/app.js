@@ -2,7 +2,7 @@
 
 import {$, duration, el, home, keyOfPath, number, pause, setText} from './lib.js';
 import {begin, follow, onListKey, pace, redraw, search, unfollow} from './keys.js';
-import {closeEditor, create, drawExpiry, drawValue, edit, show, shown} from './value.js';
+import {closeEditor, create, drawValue, edit, show, shown, updateExpiry} from './value.js';
 import {isReadOnly, learnRights} from './rights.js';
 import {learnClients, observe, otherMembers, summarise, switchMember, verdict} from './members.js';
 import {changesPerSecond, sample} from './charts.js';
@@ -197,7 +197,7 @@ async function step() {
     beat.begun = true;
   }
   follow();
-  drawExpiry();
+  if (isOpen('keys')) await updateExpiry();
 }
 
 function wait() {

@@ -15,6 +15,7 @@ import {
   number,
   pause,
   plural,
+  setText,
   size,
   toKey,
   write,
@@ -201,8 +202,14 @@ function facts() {
 const expiry = () =>
   shown.entry.expires ? `expires in ${duration((new Date(shown.entry.expires) - Date.now()) / 1000)}` : 'expires';
 
-export function drawExpiry() {
-  if ($('expires') && shown.entry?.lease) $('expires').textContent = expiry();
+// updateExpiry reads the key again, because the watch does not report that its lease was renewed.
+export async function updateExpiry() {
+  const {key, entry} = shown;
+  if (!$('expires') || !entry?.lease) return;
+  const [current] = await entries(key);
+  if (shown.entry !== entry || current?.lease !== entry.lease) return; // the key has changed in the meantime
+  entry.expires = current.expires;
+  if ($('expires')) setText($('expires'), expiry());
 }
 
 function tools() {
@@ -335,7 +342,7 @@ export function create() {
 function openEditor(state, head, text) {
   const {base, isNew} = state,
     value = el('textarea', {id: 'edit-value', spellcheck: false, value: text, oninput: onInput});
-  shown.edit = {...state, text};
+  shown.edit = state;
   $('value').replaceChildren(
     el(
       'form',
@@ -370,8 +377,9 @@ function openEditor(state, head, text) {
 }
 
 function changedEdited() {
-  // If the user has not typed anything yet, the new value can replace the old one.
-  const untouched = $('edit-value').value === shown.edit.text && shown.edit.theirs === undefined;
+  // If the user has neither typed nor restored anything, the new value can replace the old one.
+  const {base, theirs} = shown.edit,
+    untouched = base && $('edit-value').value === asText(base) && theirs === undefined;
   if (untouched && shown.entry && isPlain(shown.entry)) edit();
   else drawConflict();
 }
