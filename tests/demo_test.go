@@ -152,6 +152,15 @@ func TestDemo(t *testing.T) {
 	d.control("POST", "start", d.secret)
 	d.waitForState("the member to start", func(st demoState) bool { return len(st.Stopped) == 0 })
 
+	// A removed member is not mistaken for one that can be started again.
+	waitFor(t, "member 3 to be removed", func() bool {
+		_, _ = d.try("DELETE", "/v1/members/3", "") // rejected until the restarted member is up
+		return strings.Contains(d.stdout.String(), "Member 3 was removed")
+	})
+	if _, st := d.control("GET", "state", d.secret); len(st.Stopped) != 0 {
+		t.Errorf("after the removal, the console offers to start %v", st.Stopped)
+	}
+
 	d.signal(syscall.SIGINT)
 	if code := d.wait(); code != 0 {
 		t.Errorf("exit code %d after Ctrl-C", code)

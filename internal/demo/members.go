@@ -107,7 +107,7 @@ func (s *supervisor) start(m *member) error {
 	id := strconv.FormatUint(m.id, 10)
 	cmd := exec.Command(program, "--id", id, "--cluster", s.ports.cluster(),
 		"--port", strconv.Itoa(s.ports.client(m.id)), "--listen-etcd", local(s.ports.etcd(m.id)),
-		"--data-dir", filepath.Join(s.dir, "pontoon-"+id),
+		"--data-dir", s.dataDir(m),
 		"--moved", // with --keep, the ports may have been different before
 		"--disk-reserve", "128MiB", "--log-format", "console")
 	cmd.Env = slices.DeleteFunc(os.Environ(), func(v string) bool { return strings.HasPrefix(v, "PONTOON_") })
@@ -128,13 +128,21 @@ func (s *supervisor) start(m *member) error {
 	return nil
 }
 
+func (s *supervisor) dataDir(m *member) string {
+	return filepath.Join(s.dir, fmt.Sprintf("pontoon-%d", m.id))
+}
+
 func (s *supervisor) logFile(m *member) string {
-	return filepath.Join(s.dir, fmt.Sprintf("pontoon-%d.log", m.id))
+	return s.dataDir(m) + ".log"
 }
 
 // memberEnded handles the end of a member. code is -1 if it was killed.
 func (s *supervisor) memberEnded(m *member, code int) {
 	m.running = false
+	if _, err := os.Stat(filepath.Join(s.dataDir(m), "removed")); err == nil {
+		s.memberRemoved(m)
+		return
+	}
 	if !s.ready {
 		s.fail(fmt.Errorf("member %d did not start: %s", m.id, s.lastLogLine(m)))
 		return
@@ -159,6 +167,16 @@ func (s *supervisor) memberEnded(m *member, code int) {
 	case s.hurry <- struct{}{}:
 	default:
 	}
+}
+
+// memberRemoved handles a member that the user has removed from the cluster. It can never start again.
+func (s *supervisor) memberRemoved(m *member) {
+	if !s.ready {
+		s.fail(fmt.Errorf("member %d was removed, but the demo needs all three; use another directory for --keep", m.id))
+		return
+	}
+	s.members = slices.DeleteFunc(s.members, func(other *member) bool { return other == m })
+	fmt.Fprintf(s.out, "\nMember %d was removed from the cluster, and cannot be started again.\n", m.id)
 }
 
 func (s *supervisor) countRunning() (n int) {
