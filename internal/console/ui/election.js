@@ -73,9 +73,9 @@ function headline() {
   const {since, until, leader, term} = election,
     took = `${(((until || Date.now()) - since) / 1000).toFixed(1)} s`,
     ago = until > 1 ? `, ${duration((Date.now() - until) / 1000)} ago` : '';
-  if (!until) return `No leader for up to ${took}`;
+  if (!until) return `No leader for about ${took}`;
   return since
-    ? `The last election${ago}: no leader for up to ${took}`
+    ? `The last election${ago}, took up to ${took}`
     : `The last election: member ${leader} became the leader in term ${term}${ago}`;
 }
 
