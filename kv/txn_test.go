@@ -546,3 +546,15 @@ func TestTxnLevel(t *testing.T) {
 		}
 	}
 }
+
+// Every member validates a command, so a client must not be able to make this take quadratic time (here: minutes).
+func TestValidateManyNestedTxns(t *testing.T) {
+	var ops []TxnOp
+	for i := range 40_000 {
+		ops = append(ops, opPut(fmt.Sprint(i), ""))
+	}
+	c, start := then(append(ops, slices.Repeat([]TxnOp{inside()}, len(ops))...)...), time.Now()
+	if err := c.Validate(); err != nil || time.Since(start) > 20*time.Second {
+		t.Errorf("%v after %v", err, time.Since(start))
+	}
+}

@@ -293,9 +293,9 @@ func checkBranch(ops []TxnOp) error {
 	return err
 }
 
-// checkPuts checks a branch, after operations that may have put some keys. It returns those and the
-// keys that the branch may put.
-func checkPuts(ops []TxnOp, put *btree.Set[string]) (*btree.Set[string], error) {
+// checkPuts checks a branch, after operations that may have put some keys. It adds the keys that the
+// branch may put to this set, and returns them.
+func checkPuts(ops []TxnOp, put *btree.Set[string]) (added []string, err error) {
 	for i := range ops {
 		o := &ops[i]
 		switch o.Op {
@@ -304,8 +304,8 @@ func checkPuts(ops []TxnOp, put *btree.Set[string]) (*btree.Set[string], error) 
 				return nil, fmt.Errorf("operation %d: key %q is put twice", i, o.Key)
 			}
 			put.Insert(o.Key)
+			added = append(added, o.Key)
 		case OpDeleteRange:
-			var err error
 			put.Ascend(o.Span.Start, func(key string) bool {
 				if o.Span.Contains(key) {
 					err = fmt.Errorf("operation %d: key %q is put and then deleted", i, key)
@@ -320,14 +320,15 @@ func checkPuts(ops []TxnOp, put *btree.Set[string]) (*btree.Set[string], error) 
 			if err != nil {
 				return nil, err
 			}
-			if put, err = checkPuts(o.Txn.Else, put); err != nil {
+			otherwise, err := checkPuts(o.Txn.Else, put)
+			if err != nil {
 				return nil, err
 			}
-			then.Scan(func(key string) bool {
+			for _, key := range then {
 				put.Insert(key)
-				return true
-			})
+			}
+			added = append(append(added, then...), otherwise...)
 		}
 	}
-	return put, nil
+	return added, nil
 }
