@@ -3,6 +3,7 @@ package etcd
 import (
 	"context"
 	"fmt"
+	"slices"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
@@ -28,8 +29,8 @@ var mirrorService = grpc.ServiceDesc{
 	}},
 }
 
-// applyRevisions is like Txn, but each operation in r.Success gets its own revision. They must not read, and the
-// response omits their results. The request may exceed maxRequest, so that it has space for the largest put.
+// applyRevisions is like Txn, but each operation in r.Success gets its own revision. The response omits their
+// results. The request may exceed maxRequest, so that it has space for the largest put.
 func (s *Server) applyRevisions(ctx context.Context, r *pb.TxnRequest) (*pb.TxnResponse, error) {
 	c, err := s.caller(ctx)
 	if err != nil {
@@ -38,12 +39,14 @@ func (s *Server) applyRevisions(ctx context.Context, r *pb.TxnRequest) (*pb.TxnR
 	if err := checkTxn(r, maxTxnTotal, 0, new(int)); err != nil {
 		return nil, err
 	}
-	w := txnWriter{s: s, ctx: ctx, past: map[*pb.RangeRequest]*pb.RangeResponse{}}
+	if len(r.Failure) > 0 || slices.ContainsFunc(r.Success, isComplex) {
+		return nil, fmt.Errorf("%w: this call accepts only plain puts and deletes", errs.BadRequest)
+	}
+	var w txnWriter // it needs its fields only for reads
 	command := kv.Command{Op: kv.OpTxn, Txn: &kv.Txn{
-		If: comparisons(r.Compare), Then: w.ops(r.Success), Else: w.ops(r.Failure),
-		SeparateRevisions: true, CountsOnly: true,
+		If: comparisons(r.Compare), Then: w.ops(r.Success), SeparateRevisions: true, CountsOnly: true,
 	}}
-	if err := command.Validate(); err != nil { // it rejects reads, which are the only cause of w.err
+	if err := command.Validate(); err != nil {
 		return nil, fmt.Errorf("%w: %w", errs.BadRequest, err)
 	}
 	res, err := s.execute(ctx, c, command)
@@ -51,4 +54,13 @@ func (s *Server) applyRevisions(ctx context.Context, r *pb.TxnRequest) (*pb.TxnR
 		return nil, err
 	}
 	return &pb.TxnResponse{Header: s.header(res.Revision), Succeeded: res.Txn.Succeeded}, nil
+}
+
+// isComplex reports whether an operation reads, has a condition, or keeps a value. Repeated for the same large value, the
+// last would let a small request allocate gigabytes.
+func isComplex(op *pb.RequestOp) bool {
+	if t := op.GetRequestTxn(); t != nil {
+		return len(t.Compare)+len(t.Failure) > 0 || slices.ContainsFunc(t.Success, isComplex)
+	}
+	return op.GetRequestRange() != nil || op.GetRequestPut().GetIgnoreValue() || op.GetRequestPut().GetIgnoreLease()
 }

@@ -10,6 +10,12 @@ import (
 	"testing"
 	"time"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/encoding/prototext"
+
 	"pontoon/internal/errs"
 	"pontoon/internal/httpd"
 	"pontoon/internal/mirror"
@@ -226,7 +232,7 @@ func TestMirrorRetries(t *testing.T) {
 				}
 				return nil
 			}
-			m.source.put(m.T, "a", "1", "a", "2")
+			m.do(m.source, putCommand("a", "1", 0), putCommand("a", "2", 0), kv.Command{Op: kv.OpDelete, Key: "a"})
 			m.wantEqual(m.run())
 		})
 	}
@@ -242,6 +248,47 @@ func TestMirrorLateChange(t *testing.T) {
 		}
 	}
 	m.wantEqual(m.run())
+}
+
+// A key expires during every comparison. The mirror must finish before all of them have expired.
+func TestMirrorWhileKeysExpire(t *testing.T) {
+	m := newMirrorTest(t, 2)
+	for id := int64(1); id <= 10; id++ {
+		m.both(grantCommand(id, time.Hour), putCommand(fmt.Sprint(id), "", id))
+	}
+	var expired atomic.Int64
+	m.target.onRead = func(o httpd.ReadOptions) {
+		if o.Revision != 0 {
+			m.do(m.source, kv.Command{Op: kv.OpRevoke, Lease: expired.Add(1)})
+		}
+	}
+	if err := m.run(); err != nil || expired.Load() != 2 || m.target.txns.Load() != 2 {
+		t.Errorf("%v after %d comparisons and %d writes, want 2 of each", err, expired.Load(), m.target.txns.Load())
+	}
+}
+
+func TestApplyRevisionsRejects(t *testing.T) {
+	n := serve(t)
+	n.put(t, "a/1", "large")
+	n.token(t, "admin", kv.AllRights)
+	token := n.token(t, "app", kv.Rights{Grants: []kv.Grant{{Prefix: "a/", Write: true}}})
+	conn := n.dial(t, clientv3.Config{Username: "app", Password: token}).ActiveConnection()
+	for op, want := range map[string]codes.Code{
+		`request_put {key: "a/2"}`:                                       codes.OK,
+		`request_put {key: "b"}`:                                         codes.PermissionDenied,
+		`request_put {key: "a/1" ignore_value: true}`:                    codes.InvalidArgument,
+		`request_put {key: "a/1" prev_kv: true}`:                         codes.InvalidArgument,
+		`request_range {key: "a/1" revision: 2}`:                         codes.InvalidArgument,
+		`request_txn {failure {request_range {key: "a/1" revision: 2}}}`: codes.InvalidArgument,
+	} {
+		var r pb.TxnRequest
+		if err := prototext.Unmarshal([]byte("success {request_txn {success {"+op+"}}}"), &r); err != nil {
+			t.Fatal(err)
+		}
+		if err := conn.Invoke(t.Context(), "/pontoon.Mirror/Apply", &r, &pb.TxnResponse{}); status.Code(err) != want {
+			t.Errorf("%s: %v, want %v", op, err, want)
+		}
+	}
 }
 
 func TestMirrorConnections(t *testing.T) {
@@ -297,6 +344,9 @@ func TestMirrorErrors(t *testing.T) {
 		"give the target more space": func(m *mirrorTest) {
 			m.source.put(m.T, "x", "")
 			m.target.before = func(*kv.Command) error { return errs.MemoryLow }
+		},
+		"belong to different clusters": func(m *mirrorTest) {
+			m.options.Target.Addresses = append(m.options.Target.Addresses, m.options.Source.Addresses...)
 		},
 		"the same cluster ID":                func(m *mirrorTest) { m.options.Target = m.options.Source },
 		"use credentials":                    func(m *mirrorTest) { m.target.token(m.T, "admin", kv.AllRights) },

@@ -54,8 +54,8 @@ var mutants = []mutant{
 	},
 	{
 		name: "the mirror finishes although the source has changed again", file: "internal/mirror/mirror.go",
-		before: "return r, behind == 0, err",
-		after:  "return r, behind >= 0, err",
+		before: "lastWrite, m.result = ticks, nil",
+		after:  "lastWrite = ticks",
 		test:   "TestMirrorLateChange", in: "./internal/etcd",
 	},
 	{

@@ -54,8 +54,11 @@ func (m *mirror) applySome(ctx context.Context, revisions []revision) (n int, er
 		revisions = revisions[:1]
 	}
 	var ops []*pb.RequestOp // one per revision
-	changes, size := 0, 0
+	first, changes, size := revisions[0][0], 0, 0
 	for _, r := range revisions {
+		if first.Kv.Version == 1 && r.deletes(first.Kv.Key) {
+			break // otherwise, notApplied would hold again after the request
+		}
 		var parts []*pb.RequestOp
 		for _, e := range r {
 			parts = append(parts, operation(e))
@@ -69,7 +72,7 @@ func (m *mirror) applySome(ctx context.Context, revisions []revision) (n int, er
 	if len(ops) == 0 {
 		return 1, m.applyLarge(ctx, revisions[0])
 	}
-	return len(ops), m.write(ctx, revisions[0][0], ops...)
+	return len(ops), m.write(ctx, first, ops...)
 }
 
 // applyLarge writes a revision that may be too large for a request with one operation per key. The source has created

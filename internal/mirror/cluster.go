@@ -90,6 +90,26 @@ func (c *cluster) probe(ctx context.Context) (err error) {
 	return err
 }
 
+// checkMembers checks that all members that respond belong to one cluster. Members of etcd that were restored with
+// different values of --initial-cluster do not, and only one of them would receive the changes.
+func (c *cluster) checkMembers(ctx context.Context) error {
+	ids := map[uint64]bool{}
+	for _, member := range c.members {
+		short, cancel := context.WithTimeout(ctx, time.Second)
+		if short, err := c.authenticate(short, member); err == nil {
+			if resp, err := pb.NewKVClient(member).Range(short, &pb.RangeRequest{Key: firstKey, CountOnly: true}); err == nil {
+				ids[resp.Header.ClusterId] = true
+			}
+		}
+		cancel()
+	}
+	if len(ids) > 1 {
+		return fmt.Errorf("the URLs of the %s belong to different clusters; check them, and check that all its members "+
+			"were started with the same list of members", c.name)
+	}
+	return nil
+}
+
 // Invoke implements grpc.ClientConnInterface.
 func (c *cluster) Invoke(ctx context.Context, method string, req, resp any, o ...grpc.CallOption) error {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
@@ -135,10 +155,11 @@ func (c *cluster) pick() (member *grpc.ClientConn, failed func(error) error) {
 			c.login.Store(nil)
 			err = status.Error(codes.Unavailable, "the login has expired")
 		}
+		err = &callError{c.name, err}
 		if isTemporary(err) && status.Code(err) != codes.Canceled {
 			c.current.CompareAndSwap(current, current+1)
 		}
-		return &callError{c.name, err}
+		return err
 	}
 }
 

@@ -2,6 +2,7 @@ package mirror
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"fmt"
 	"iter"
@@ -30,6 +31,9 @@ func after(key []byte) []byte { return append(slices.Clip(key), 0) }
 
 // compare checks that both clusters have the same entries at a revision, and returns their number.
 func (m *mirror) compare(ctx context.Context, revision int64) (keys int, err error) {
+	if err := cmp.Or(m.source.checkMembers(ctx), m.target.checkMembers(ctx)); err != nil {
+		return 0, err
+	}
 	all := &pb.RangeRequest{Key: firstKey, RangeEnd: noEnd, Revision: revision}
 	nextSource, stopSource := iter.Pull2(m.source.entries(ctx, all))
 	defer stopSource()

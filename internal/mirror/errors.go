@@ -1,10 +1,8 @@
 package mirror
 
 import (
-	"context"
 	"errors"
 	"fmt"
-	"io"
 	"slices"
 	"strings"
 
@@ -49,13 +47,18 @@ func isTLSError(err error) bool { return strings.Contains(err.Error(), "tls: ") 
 
 // isTemporary reports whether another attempt can succeed without the help of the user.
 func isTemporary(err error) bool {
+	if _, ok := errors.AsType[*callError](err); !ok {
+		return errors.Is(err, errTargetMoved)
+	}
 	switch status.Code(err) {
 	case codes.Unavailable, codes.DeadlineExceeded, codes.Canceled:
 		return !isTLSError(err)
+	case codes.Unknown: // etcd has no codes for some errors during elections and overload
+		return true
 	}
 	// A lease can be missing after an outage, or after applyLarge. The next attempt creates it again.
-	return isAny(err, errTargetMoved, io.EOF, rpctypes.ErrGRPCRequestTooManyRequests, rpctypes.ErrGRPCLeaseNotFound,
-		rpctypes.ErrGRPCNotLeader, status.Error(codes.Unknown, context.DeadlineExceeded.Error()))
+	return isAny(err, rpctypes.ErrGRPCLeaseNotFound,
+		rpctypes.ErrGRPCRequestTooManyRequests, rpctypes.ErrGRPCNotLeader, rpctypes.ErrGRPCNotSupportedForLearner)
 }
 
 // withHint adds what to do next to the error of a call.

@@ -1,6 +1,7 @@
 package mirror
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -10,7 +11,6 @@ import (
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"golang.org/x/sync/errgroup"
 )
@@ -22,11 +22,17 @@ const (
 	renewTimeout  = 2 * time.Second // after which renewals are sent to another member
 )
 
+// renewal is the schedule of a lease. It is zero until the first renewal.
+type renewal struct {
+	ttl int64 // in seconds
+	due time.Time
+}
+
 // keepLeases renews all leases of a cluster until ctx ends, or a request fails permanently.
 func keepLeases(ctx context.Context, c *cluster, tick time.Duration) error {
-	due := map[int64]time.Time{} // when to renew each lease
+	leases := map[int64]renewal{}
 	for {
-		if err := c.renewDue(ctx, due); err != nil && !isTemporary(err) {
+		if err := c.renewDue(ctx, leases); err != nil && !isTemporary(err) {
 			return err
 		}
 		select {
@@ -37,26 +43,29 @@ func keepLeases(ctx context.Context, c *cluster, tick time.Duration) error {
 	}
 }
 
-// renewDue renews the leases that are new or due.
-func (c *cluster) renewDue(ctx context.Context, due map[int64]time.Time) error {
+// renewDue renews the leases that are new or due, the shortest ones first.
+func (c *cluster) renewDue(ctx context.Context, leases map[int64]renewal) error {
 	short, cancel := context.WithTimeout(ctx, renewTimeout)
 	defer cancel()
-	all, err := c.leaseIDs(short)
-	if err != nil {
-		return err
+	listed, listErr := c.leaseIDs(short) // if this fails, the known leases must still be renewed
+	for id := range listed {
+		if _, known := leases[id]; !known {
+			leases[id] = renewal{}
+		}
 	}
-	maps.DeleteFunc(due, func(id int64, at time.Time) bool { return !all[id] || time.Now().After(at) })
-	maps.DeleteFunc(all, func(id int64, _ bool) bool { return !due[id].IsZero() })
-	for ids := range slices.Chunk(slices.Collect(maps.Keys(all)), maxLeaseCalls) {
-		if err := c.renew(ctx, ids, due); err != nil {
+	now := time.Now()
+	due := slices.DeleteFunc(slices.Collect(maps.Keys(leases)), func(id int64) bool { return leases[id].due.After(now) })
+	slices.SortFunc(due, func(a, b int64) int { return cmp.Compare(leases[a].ttl, leases[b].ttl) })
+	for ids := range slices.Chunk(due, maxLeaseCalls) {
+		if err := c.renew(ctx, ids, leases); err != nil {
 			return err
 		}
 	}
-	return nil
+	return listErr
 }
 
 // renew renews leases, and makes them due after a quarter of their TTL.
-func (c *cluster) renew(ctx context.Context, ids []int64, due map[int64]time.Time) error {
+func (c *cluster) renew(ctx context.Context, ids []int64, leases map[int64]renewal) error {
 	ctx, cancel := context.WithTimeout(ctx, renewTimeout)
 	defer cancel()
 	stream, err := c.LeaseKeepAlive(ctx)
@@ -73,7 +82,10 @@ func (c *cluster) renew(ctx context.Context, ids []int64, due map[int64]time.Tim
 		if err != nil {
 			return err
 		}
-		due[resp.ID] = time.Now().Add(time.Duration(resp.TTL) * time.Second / 4)
+		leases[resp.ID] = renewal{resp.TTL, time.Now().Add(time.Duration(resp.TTL) * time.Second / 4)}
+		if resp.TTL <= 0 { // it has ended
+			delete(leases, resp.ID)
+		}
 	}
 	return nil
 }
@@ -183,11 +195,10 @@ func (m *mirror) syncLeases(ctx context.Context) (int, error) {
 
 // leaseEndedBy returns the ID of a lease if a revision does nothing but delete all of its keys; otherwise 0.
 func (m *mirror) leaseEndedBy(ctx context.Context, r revision) (int64, error) {
-	id := r[0].PrevKv.GetLease()
-	isOther := func(e *mvccpb.Event) bool { return e.Type != mvccpb.DELETE || e.PrevKv.GetLease() != id }
-	if id == 0 || slices.ContainsFunc(r, isOther) {
+	if !r.isExpiry() {
 		return 0, nil
 	}
+	id := r[0].PrevKv.Lease
 	l, err := m.target.LeaseTimeToLive(ctx, &pb.LeaseTimeToLiveRequest{ID: id, Keys: true})
 	if len(l.GetKeys()) != len(r) {
 		return 0, err

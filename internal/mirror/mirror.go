@@ -22,13 +22,14 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"sync"
 	"time"
 )
 
 // Intervals, in ticks.
 const (
-	quietTicks    = 8   // without a change in the source, before the mirror may finish
+	quietTicks    = 8   // without a write in the source, before the mirror may finish
 	progressTicks = 8   // between messages about the progress
 	cleanupTicks  = 120 // between searches for leases that have ended in the source
 )
@@ -43,7 +44,7 @@ type Options struct {
 // DefaultTick is short enough to renew leases with the minimum TTL, which is 2 seconds.
 const DefaultTick = 250 * time.Millisecond
 
-// Result describes the data that both clusters have.
+// Result describes the data that both clusters had at the final comparison. Keys may have expired since.
 type Result struct {
 	Revision int64 `json:"revision"`
 	Keys     int   `json:"keys"`
@@ -58,6 +59,7 @@ type mirror struct {
 	revision int64          // at which both clusters are known to be equal; 0: not compared yet
 	leases   map[int64]bool // some of the leases that the target has
 	oneByOne bool           // the target accepts only one revision per request
+	result   *Result        // of the final comparison; nil until then, and after a later write
 	reported string         // the last line of progress
 }
 
@@ -113,7 +115,7 @@ func (m *mirror) run(ctx context.Context) (r Result, err error) {
 
 // resume determines the revision after which to continue, and checks that the target has the right data.
 func (m *mirror) resume(ctx context.Context) error {
-	m.leases = map[int64]bool{}
+	m.leases, m.result = map[int64]bool{}, nil
 	target, err := m.target.header(ctx)
 	if err != nil {
 		return err
@@ -146,7 +148,7 @@ func (m *mirror) follow(ctx context.Context) (Result, error) {
 	w := startWatch(ctx, m.source, m.revision+1)
 	ticker := time.NewTicker(m.Tick)
 	defer ticker.Stop()
-	for ticks, lastChange := 0, 0; ; {
+	for ticks, lastWrite := 0, 0; ; {
 		select {
 		case first, open := <-w.revisions:
 			if !open {
@@ -159,16 +161,22 @@ func (m *mirror) follow(ctx context.Context) (Result, error) {
 			if err := m.apply(ctx, revisions); err != nil {
 				return Result{}, err
 			}
-			lastChange = ticks
+			// Leases continue to expire when all clients are stopped, so this must not delay the end.
+			if slices.ContainsFunc(revisions, func(r revision) bool { return !r.isExpiry() }) {
+				lastWrite, m.result = ticks, nil
+			}
 		case <-ticker.C:
 			ticks++
 			caughtUp, err := m.check(ctx, ticks)
 			if err != nil {
 				return Result{}, err
 			}
-			if caughtUp && m.stopping() && ticks-lastChange > quietTicks {
-				if r, done, err := m.finish(ctx); done || err != nil {
-					return r, err
+			switch {
+			case caughtUp && m.result != nil:
+				return *m.result, nil
+			case caughtUp && m.stopping() && ticks-lastWrite > quietTicks:
+				if err := m.finish(ctx); err != nil {
+					return Result{}, err
 				}
 			}
 		}
@@ -207,17 +215,17 @@ func (m *mirror) lag(ctx context.Context) (int64, error) {
 	return source.GetRevision() - m.revision, err
 }
 
-// finish compares all keys and makes the leases equal. done is false if the source has changed in the meantime.
-func (m *mirror) finish(ctx context.Context) (r Result, done bool, err error) {
-	r.Revision = m.revision
-	if r.Keys, err = m.compare(ctx, m.revision); err != nil {
-		return r, false, err
+// finish compares all keys, makes the leases equal, and sets m.result. The source may change in the meantime.
+func (m *mirror) finish(ctx context.Context) error {
+	keys, err := m.compare(ctx, m.revision)
+	if err != nil {
+		return err
 	}
-	if r.Leases, err = m.syncLeases(ctx); err != nil {
-		return r, false, err
+	leases, err := m.syncLeases(ctx)
+	if err == nil {
+		m.result = &Result{m.revision, keys, leases}
 	}
-	behind, err := m.lag(ctx)
-	return r, behind == 0, err
+	return err
 }
 
 func (m *mirror) stopping() bool {

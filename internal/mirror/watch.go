@@ -1,8 +1,10 @@
 package mirror
 
 import (
+	"bytes"
 	"context"
 	"fmt"
+	"slices"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
@@ -16,6 +18,17 @@ const maxWaiting = 256
 type revision []*mvccpb.Event
 
 func (r revision) number() int64 { return r[0].Kv.ModRevision }
+
+// isExpiry reports whether the revision only deletes keys of one lease, as the end of this lease does.
+func (r revision) isExpiry() bool {
+	id := r[0].PrevKv.GetLease()
+	isOther := func(e *mvccpb.Event) bool { return e.Type != mvccpb.DELETE || e.PrevKv.GetLease() != id }
+	return id != 0 && !slices.ContainsFunc(r, isOther)
+}
+
+func (r revision) deletes(key []byte) bool {
+	return slices.ContainsFunc(r, func(e *mvccpb.Event) bool { return e.Type == mvccpb.DELETE && bytes.Equal(e.Kv.Key, key) })
+}
 
 // watch delivers the revisions of a cluster in order, without gaps. It does not use etcd's client, which keeps
 // reading even if nobody takes the events.
@@ -51,8 +64,8 @@ func (w *watch) receive(ctx context.Context, c *cluster, next int64) error {
 			return err
 		case resp.CompactRevision != 0:
 			return &callError{c.name, rpctypes.ErrGRPCCompacted}
-		case resp.Canceled:
-			return fmt.Errorf("the %s has canceled the watch: %s; run the command again", c.name, resp.CancelReason)
+		case resp.Canceled: // because of overload, or because the login has expired
+			return &callError{c.name, fmt.Errorf("the watch was canceled: %s", resp.CancelReason)}
 		}
 		for _, r := range splitRevisions(resp.Events) {
 			if r.number() != next {
