@@ -17,6 +17,9 @@ import (
 	"sync"
 	"testing"
 	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/protobuf/proto"
 )
 
 var (
@@ -143,9 +146,29 @@ var intrusions = map[string]func(*intruder){
 	"watches with long keys": func(a *intruder) {
 		field := func(text string) string { return string(binary.AppendUvarint([]byte{0x0a}, uint64(len(text)))) + text }
 		message := field(field("a/" + strings.Repeat("x", 1<<20)))
-		message = string(binary.BigEndian.AppendUint32([]byte{0}, uint32(len(message)))) + message
-		messages := strings.Repeat(message, 10)
+		messages := strings.Repeat(grpcMessage(message), 10)
 		a.together(5, func() { a.post("/etcdserverpb.Watch/Watch", a.reader, "application/grpc", messages) })
+	},
+	"gRPC responses that nobody reads": func(a *intruder) {
+		key, end := []byte("a/"), []byte("a0")
+		past := &pb.RequestOp{Request: &pb.RequestOp_RequestRange{
+			RequestRange: &pb.RangeRequest{Key: key, RangeEnd: end, Revision: 30},
+		}}
+		watch := &pb.WatchRequest_CreateRequest{CreateRequest: &pb.WatchCreateRequest{Key: key, RangeEnd: end, StartRevision: 2}}
+		text := pick(a.rand, []string{
+			a.calls("KV/Range", &pb.RangeRequest{Key: []byte("a/small")}),
+			a.calls("KV/Range", &pb.RangeRequest{Key: key, RangeEnd: end}),
+			a.calls("KV/RangeStream", &pb.RangeRequest{Key: key, RangeEnd: end}),
+			a.calls("KV/Txn", &pb.TxnRequest{Success: slices.Repeat([]*pb.RequestOp{past}, 100)}),
+			a.calls("Watch/Watch", &pb.WatchRequest{RequestUnion: watch}),
+		})
+		for range 10 {
+			if c := a.connect(a.ports[1], "h2"); c != nil {
+				defer c.Close()
+				_, _ = io.WriteString(c, http2Start+text)
+			}
+		}
+		a.hold()
 	},
 	"watches that nobody reads": func(a *intruder) {
 		for range 20 {
@@ -168,6 +191,26 @@ func http2Frame(kind, flags byte, stream uint32, data string) string {
 	n := len(data)
 	head := []byte{byte(n >> 16), byte(n >> 8), byte(n), kind, flags}
 	return string(binary.BigEndian.AppendUint32(head, stream)) + data
+}
+
+// calls returns the frames of 500 equal calls of etcd's API, with the token that can read.
+func (a *intruder) calls(method string, request proto.Message) string {
+	field := func(name, value string) string {
+		return fmt.Sprintf("\x00%c%s%c%s", len(name), name, len(value), value)
+	}
+	headers := "\x83\x87\x01\x01x" + field(":path", "/etcdserverpb."+method) + // POST https://x
+		field("content-type", "application/grpc") + field("token", a.reader)
+	message, _ := proto.Marshal(request) // it fails only for invalid strings
+	var frames strings.Builder
+	for stream := uint32(1); stream < 1000; stream += 2 {
+		frames.WriteString(http2Frame(1, 4, stream, headers) + http2Frame(0, 1, stream, grpcMessage(string(message))))
+	}
+	return frames.String()
+}
+
+// grpcMessage adds the length to an encoded message.
+func grpcMessage(m string) string {
+	return string(binary.BigEndian.AppendUint32([]byte{0}, uint32(len(m)))) + m
 }
 
 func pick[T any](r *rand.Rand, from []T) T { return from[r.IntN(len(from))] }
@@ -282,8 +325,8 @@ func TestLongAttack(t *testing.T) {
 	for i := range 30 {
 		good.want(http.StatusCreated, http.MethodPut, fmt.Sprint("/v1/kv/a/", i), strings.Repeat("x", 1<<20))
 	}
-	message := strings.Repeat("\x0a\x00", 1<<20-100)
-	a.large = string(binary.BigEndian.AppendUint32([]byte{0}, uint32(len(message)))) + message
+	good.want(http.StatusCreated, http.MethodPut, "/v1/kv/a/small", strings.Repeat("x", 60_000))
+	a.large = grpcMessage(strings.Repeat("\x0a\x00", 1<<20-100))
 	a.nested = `{"compare":[{}` + strings.Repeat(",{}", 900_000) + `]}`
 
 	names := make([]string, 0, len(intrusions))
