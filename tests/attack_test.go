@@ -155,20 +155,28 @@ var intrusions = map[string]func(*intruder){
 			RequestRange: &pb.RangeRequest{Key: key, RangeEnd: end, Revision: 30},
 		}}
 		watch := &pb.WatchRequest_CreateRequest{CreateRequest: &pb.WatchCreateRequest{Key: key, RangeEnd: end, StartRevision: 2}}
-		text := pick(a.rand, []string{
+		a.sendCalls(pick(a.rand, []string{
 			a.calls("KV/Range", &pb.RangeRequest{Key: []byte("a/small")}),
 			a.calls("KV/Range", &pb.RangeRequest{Key: key, RangeEnd: end}),
 			a.calls("KV/RangeStream", &pb.RangeRequest{Key: key, RangeEnd: end}),
 			a.calls("KV/Txn", &pb.TxnRequest{Success: slices.Repeat([]*pb.RequestOp{past}, 100)}),
 			a.calls("Watch/Watch", &pb.WatchRequest{RequestUnion: watch}),
-		})
-		for range 10 {
-			if c := a.connect(a.ports[1], "h2"); c != nil {
-				defer c.Close()
-				_, _ = io.WriteString(c, http2Start+text)
-			}
+		}))
+	},
+	"small gRPC requests that need much memory": func(a *intruder) {
+		get := func(key, end string) *pb.RequestOp {
+			r := &pb.RangeRequest{Key: []byte(key), RangeEnd: []byte(end), Limit: 9_000}
+			return &pb.RequestOp{Request: &pb.RequestOp_RequestRange{RequestRange: r}}
 		}
-		a.hold()
+		repeat := func(op *pb.RequestOp, n int) *pb.TxnRequest {
+			return &pb.TxnRequest{Success: slices.Repeat([]*pb.RequestOp{op}, n)}
+		}
+		nested := &pb.RequestOp{Request: &pb.RequestOp_RequestTxn{RequestTxn: repeat(get("a/", ""), 30)}}
+		a.sendCalls(pick(a.rand, []string{
+			a.calls("KV/Txn", repeat(nested, 45)),
+			a.calls("KV/Txn", repeat(get("a/many/", "a/many0"), 1)),
+			a.calls("Lease/LeaseTimeToLive", &pb.LeaseTimeToLiveRequest{ID: 1, Keys: true}),
+		}))
 	},
 	"watches that nobody reads": func(a *intruder) {
 		for range 20 {
@@ -206,6 +214,17 @@ func (a *intruder) calls(method string, request proto.Message) string {
 		frames.WriteString(http2Frame(1, 4, stream, headers) + http2Frame(0, 1, stream, grpcMessage(string(message))))
 	}
 	return frames.String()
+}
+
+// sendCalls sends the result of calls on several connections.
+func (a *intruder) sendCalls(text string) {
+	for range 10 {
+		if c := a.connect(a.ports[1], "h2"); c != nil {
+			defer c.Close()
+			_, _ = io.WriteString(c, http2Start+text)
+		}
+	}
+	a.hold()
 }
 
 // grpcMessage adds the length to an encoded message.
@@ -311,7 +330,7 @@ func TestLongAttack(t *testing.T) {
 	p.url, p.via = s.clientURL(1), s.via
 	p.ready()
 	good := p.as(root)
-	a := intruder{ports: []string{strings.TrimPrefix(p.url, "https://"), etcd}, until: time.Now().Add(*attackDuration)}
+	a := intruder{ports: []string{strings.TrimPrefix(p.url, "https://"), etcd}}
 	for name, grants := range map[string]string{"none": "", "reader": `{"prefix":"a/","access":"read"}`} {
 		token := good.want(http.StatusCreated, http.MethodPost, "/v1/tokens", fmt.Sprintf(`{"name":%q,"grants":[%s]}`, name, grants)).body
 		_, token, _ = strings.Cut(token, `"token":"`)
@@ -326,6 +345,15 @@ func TestLongAttack(t *testing.T) {
 		good.want(http.StatusCreated, http.MethodPut, fmt.Sprint("/v1/kv/a/", i), strings.Repeat("x", 1<<20))
 	}
 	good.want(http.StatusCreated, http.MethodPut, "/v1/kv/a/small", strings.Repeat("x", 60_000))
+	good.want(http.StatusCreated, http.MethodPost, "/v1/leases", `{"ttl":"8000h"}`)
+	for i := range 200 {
+		var puts []string
+		for j := range 100 {
+			puts = append(puts, fmt.Sprintf(`{"put":{"key":"a/many/%d/%d","value":"","lease":"1"}}`, i, j))
+		}
+		good.want(http.StatusOK, http.MethodPost, "/v1/txn", `{"then":[`+strings.Join(puts, ",")+`]}`)
+	}
+	a.until = time.Now().Add(*attackDuration)
 	a.large = grpcMessage(strings.Repeat("\x0a\x00", 1<<20-100))
 	a.nested = `{"compare":[{}` + strings.Repeat(",{}", 900_000) + `]}`
 

@@ -260,17 +260,19 @@ func (j *jsonStream) SetTrailer(metadata.MD)       {}
 func (j *jsonStream) Context() context.Context     { return j.ctx }
 
 // RecvMsg reads the next message. It ignores unknown fields, as etcd does.
-func (j *jsonStream) RecvMsg(m any) error {
+func (j *jsonStream) RecvMsg(v any) error {
+	m, r := messageOf(v)
 	var text json.RawMessage
 	err := j.in.Decode(&text)
 	if errors.Is(err, io.EOF) {
 		return err
 	}
-	if tooManyParts(text) {
+	parts := jsonParts(text)
+	if parts > maxParts {
 		return rpctypes.ErrGRPCRequestTooLarge
 	}
-	if err == nil {
-		err = protojson.UnmarshalOptions{DiscardUnknown: true}.Unmarshal(text, m.(proto.Message))
+	if err == nil && r.reserve(parts) {
+		err = protojson.UnmarshalOptions{DiscardUnknown: true}.Unmarshal(text, m)
 	}
 	if err != nil {
 		return status.Error(codes.InvalidArgument, err.Error())

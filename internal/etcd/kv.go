@@ -160,8 +160,7 @@ func (s *Server) read(ctx context.Context, r *pb.RangeRequest, span kv.Span) (*p
 	}
 	var resp *pb.RangeResponse
 	var reserved int64 // for the entries of a large response
-	from := share{&s.limits.Memory.Responses, callOf(ctx).holder}
-	most := min(maxResponse, 2*from.Limit)
+	most := min(maxResponse, 2*s.limits.Memory.Responses.Limit)
 	read := func(whole bool) error {
 		return s.node.Read(ctx, o, whole, func(v *kv.View) (err error) {
 			count := v.Count(span)
@@ -179,10 +178,11 @@ func (s *Server) read(ctx context.Context, r *pb.RangeRequest, span kv.Span) (*p
 	}
 	err := read(false)
 	if errors.Is(err, errLarge) {
-		if err := s.reserve(ctx, from, reserved); err != nil {
+		var release func()
+		if release, err = s.reserveResult(ctx, reserved); err != nil {
 			return nil, err
 		}
-		defer from.Release(from.holder, reserved)
+		defer release()
 		o.Stale = true
 		err = read(true)
 	}

@@ -13,6 +13,7 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
 	"pontoon/internal/errs"
+	"pontoon/internal/etcdsnap"
 	"pontoon/internal/httpd"
 	"pontoon/kv"
 )
@@ -160,6 +161,11 @@ func (s *Server) LeaseTimeToLive(ctx context.Context, r *pb.LeaseTimeToLiveReque
 			return err
 		}
 		l := page[0]
+		release, err := s.reserveResult(ctx, int64(l.Lease.Keys)*entryBytes)
+		if err != nil {
+			return err
+		}
+		defer release()
 		keys := l.Keys
 		if len(keys) < l.Lease.Keys {
 			if keys, err = s.allKeys(ctx, r.ID); err != nil {
@@ -174,7 +180,7 @@ func (s *Server) LeaseTimeToLive(ctx context.Context, r *pb.LeaseTimeToLiveReque
 		resp.GrantedTTL = int64((l.TTL + time.Second - 1) / time.Second) // rounded up, so that a copy does not end early
 		if r.Keys {
 			for _, key := range keys {
-				resp.Keys = append(resp.Keys, []byte(key))
+				resp.Keys = append(resp.Keys, etcdsnap.KeyBytes(key))
 			}
 		}
 		return nil
@@ -207,8 +213,19 @@ func (s *Server) LeaseLeases(ctx context.Context, _ *pb.LeaseLeasesRequest) (*pb
 	}
 	resp := &pb.LeaseLeasesResponse{}
 	err = s.wait(ctx, c, func(ctx context.Context) error {
-		h, err := s.node.History(ctx, httpd.ReadOptions{})
-		resp.Header = s.header(h.Revision())
+		var count int64
+		err := s.node.Read(ctx, httpd.ReadOptions{}, false, func(v *kv.View) error {
+			resp.Header, count = s.header(v.Revision()), int64(v.State().Leases())
+			return nil
+		})
+		if err != nil {
+			return err
+		}
+		release, err := s.reserveResult(ctx, count*entryBytes)
+		if err != nil {
+			return err
+		}
+		defer release()
 		for from, more := int64(1), true; more && err == nil; {
 			var page []httpd.LeaseInfo
 			page, more, err = s.node.Leases(ctx, from, leasePage, httpd.ReadOptions{Stale: true})

@@ -18,11 +18,16 @@ import (
 )
 
 // A small message can need fifty times its size when it is decoded: an empty comparison takes two bytes in a message,
-// and more than a hundred in memory. So only messages of identified clients are decoded, and only if they have few
-// enough parts.
+// and more than a hundred in memory. So only messages of identified clients are decoded, only if they have few
+// enough parts, and only when there is memory for these.
 
 // maxParts limits the nested messages and list elements of a message. The largest valid transaction has fewer.
 const maxParts = 4 * maxTxnTotal
+
+const (
+	partBytes = 256                   // memory for a decoded part, and for its share of the command
+	freeParts = callBytes / partBytes // messages with fewer parts need no reservation
+)
 
 // needNoToken are the methods that clients may call before they have a token. Their messages have no lists.
 var needNoToken = []string{"MemberList", "Authenticate"}
@@ -41,10 +46,62 @@ func (s *Server) limited(d *grpc.ServiceDesc) *grpc.ServiceDesc {
 				return nil, s.fail(ctx, err)
 			}
 			defer end()
-			return m.Handler(srv, ctx, decode, interceptor)
+			if slices.Contains(needNoToken, m.MethodName) { // it must not use the memory of other clients
+				return m.Handler(srv, ctx, decode, interceptor)
+			}
+			r := &request{s: s, ctx: ctx}
+			defer r.release()
+			return m.Handler(srv, ctx, func(message any) error { return r.decode(message, decode) }, interceptor)
 		}
 	}
 	return &out
+}
+
+// request is the message of a call that is not a stream. Decoders get it instead of the message itself, so that they can
+// reserve memory between counting the parts and decoding them.
+type request struct {
+	s        *Server
+	ctx      context.Context
+	message  proto.Message
+	reserved int64
+	err      error // why it was not decoded; gRPC would report a decoder's error as an internal one
+}
+
+func (r *request) decode(message any, decoder func(any) error) error {
+	r.message = message.(proto.Message)
+	if err := decoder(r); err != nil {
+		return err
+	}
+	return r.s.fail(r.ctx, r.err)
+}
+
+// messageOf returns the message for the argument of a decoder. The request is nil for streams, whose messages are decoded
+// one at a time, and have no lists of messages.
+func messageOf(v any) (proto.Message, *request) {
+	if r, ok := v.(*request); ok {
+		return r.message, r
+	}
+	return v.(proto.Message), nil
+}
+
+// reserve waits for memory for the parts of the message, and reports whether it may be decoded.
+func (r *request) reserve(parts int) bool {
+	if r == nil || parts < freeParts {
+		return true
+	}
+	ctx, cancel := context.WithTimeout(r.ctx, r.s.limits.DefaultTimeout)
+	defer cancel()
+	n := int64(parts) * partBytes
+	if r.err = r.s.reserve(ctx, share{&r.s.limits.Memory.Requests, callOf(ctx).holder}, n); r.err == nil {
+		r.reserved = n
+	}
+	return r.err == nil
+}
+
+func (r *request) release() {
+	if r.reserved > 0 {
+		r.s.limits.Memory.Requests.Release(callOf(r.ctx).holder, r.reserved)
+	}
 }
 
 // begin starts a call, unless it needs a token and its sender is not identified. Until end is called, its connection is
@@ -103,13 +160,17 @@ type codec struct{ encoding.CodecV2 }
 
 var limitedCodec = codec{encoding.GetCodecV2(grpcproto.Name)}
 
-func (c codec) Unmarshal(data mem.BufferSlice, m any) error {
-	if data.Len() >= 2*maxParts { // each part has at least two bytes
+func (c codec) Unmarshal(data mem.BufferSlice, v any) error {
+	m, r := messageOf(v)
+	if data.Len() >= 2*freeParts { // each part has at least two bytes
 		whole := data.MaterializeToBuffer(bufferPool)
 		defer whole.Free()
 		left := maxParts
-		if !countParts(whole.ReadOnlyData(), m.(proto.Message).ProtoReflect().Descriptor(), &left) {
+		if !countParts(whole.ReadOnlyData(), m.ProtoReflect().Descriptor(), &left) {
 			return errs.TooLarge
+		}
+		if !r.reserve(maxParts - left) {
+			return nil
 		}
 		data = mem.BufferSlice{whole}
 	}
@@ -145,7 +206,7 @@ func countParts(data []byte, d protoreflect.MessageDescriptor, left *int) bool {
 	return true
 }
 
-// tooManyParts reports whether a message in JSON has too many parts. It counts the fields as well.
-func tooManyParts(text []byte) bool {
-	return bytes.Count(text, []byte("{"))+bytes.Count(text, []byte(",")) > 4*maxParts
+// jsonParts estimates the parts of a message in JSON, from the number of its objects and fields.
+func jsonParts(text []byte) int {
+	return (bytes.Count(text, []byte("{")) + bytes.Count(text, []byte(",")) + 3) / 4
 }

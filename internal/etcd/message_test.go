@@ -6,8 +6,11 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
 	epb "go.etcd.io/etcd/server/v3/etcdserver/api/v3election/v3electionpb"
 	lpb "go.etcd.io/etcd/server/v3/etcdserver/api/v3lock/v3lockpb"
 	"google.golang.org/grpc"
@@ -69,5 +72,19 @@ func TestMessagesWithManyPartsAreNotDecoded(t *testing.T) {
 	many := `{"compare":[` + strings.Repeat("{},", 2*maxParts) + "{}]}"
 	if _, got := n.post(t, "/v3/kv/txn", many); !strings.Contains(got, "requestistoolarge") {
 		t.Errorf("by JSON: %.200s", got)
+	}
+}
+
+func TestMessagesAreNotDecodedWithoutMemory(t *testing.T) {
+	n := serve(t)
+	n.server.limits.DefaultTimeout = time.Millisecond
+	budget, c := &n.server.limits.Memory.Requests, n.dial(t, clientv3.Config{})
+	txn := clientv3.OpTxn(nil, slices.Repeat([]clientv3.Op{clientv3.OpDelete("a")}, 100), nil)
+	if _, err := c.Do(t.Context(), txn); err != nil || budget.Used() != 0 {
+		t.Errorf("%v; %d bytes are still reserved", err, budget.Used())
+	}
+	budget.Force("other", 2*budget.Limit)
+	if _, err := c.Do(t.Context(), txn); !errors.Is(err, rpctypes.ErrTooManyRequests) {
+		t.Errorf("without memory: %v", err)
 	}
 }

@@ -49,6 +49,11 @@ func (s *Server) applyRevisions(ctx context.Context, r *pb.TxnRequest) (*pb.TxnR
 	if err := command.Validate(); err != nil {
 		return nil, fmt.Errorf("%w: %w", errs.BadRequest, err)
 	}
+	release, err := s.reserveTxn(ctx, command.Txn)
+	if err != nil {
+		return nil, err
+	}
+	defer release()
 	res, err := s.execute(ctx, c, command)
 	if err != nil {
 		return nil, err

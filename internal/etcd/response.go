@@ -54,6 +54,18 @@ func (s *Server) newReply(ctx context.Context, m proto.Message, n int) (*reply, 
 	return r, nil
 }
 
+// reserveResult reserves n bytes for building a response, unless it is small. It waits until ctx ends.
+func (s *Server) reserveResult(ctx context.Context, n int64) (release func(), err error) {
+	if n <= smallResponse {
+		return func() {}, nil
+	}
+	from := share{&s.limits.Memory.Responses, callOf(ctx).holder}
+	if err := s.reserve(ctx, from, n); err != nil {
+		return nil, err
+	}
+	return func() { from.Release(from.holder, n) }, nil
+}
+
 // reserve reserves n bytes. It waits until ctx ends, unless too many others are waiting.
 func (s *Server) reserve(ctx context.Context, from share, n int64) error {
 	if from.TryReserve(from.holder, n) {

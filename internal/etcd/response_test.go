@@ -2,11 +2,16 @@ package etcd
 
 import (
 	"context"
+	"errors"
+	"fmt"
 	"runtime"
+	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials/insecure"
@@ -98,3 +103,33 @@ func heapSize() int64 {
 func largeResponses(m *access.Memory) *access.Budget  { return &m.Responses }
 func publicResponses(m *access.Memory) *access.Budget { return &m.Public }
 func smallResponses(m *access.Memory) *access.Budget  { return &m.Calls }
+
+// A small transaction that needs much memory reserves it before it is proposed.
+func TestTxnMemory(t *testing.T) {
+	n := serve(t)
+	var keep []clientv3.Op
+	for i := range 5 {
+		n.put(t, fmt.Sprint("large", i), strings.Repeat("v", 1<<20))
+		keep = append(keep, clientv3.OpPut(fmt.Sprint("large", i), "", clientv3.WithIgnoreValue()))
+	}
+	for i := range 3_000 {
+		n.put(t, fmt.Sprint("small", i), "")
+	}
+	var reserved atomic.Int64
+	budget, c := &n.server.limits.Memory.Responses, n.dial(t, clientv3.Config{})
+	n.propose = func() { reserved.Store(budget.Used()) }
+	deletes := clientv3.OpTxn(nil, slices.Repeat([]clientv3.Op{clientv3.OpDelete("a")}, 50), nil)
+	for name, ops := range map[string][]clientv3.Op{
+		"a kept value":    keep[:1],
+		"many entries":    {clientv3.OpDelete("small", clientv3.WithPrefix(), clientv3.WithPrevKV())},
+		"many operations": slices.Repeat([]clientv3.Op{deletes}, 50),
+	} {
+		if _, err := c.Txn(t.Context()).Then(ops...).Commit(); err != nil || reserved.Load() < 1<<20 {
+			t.Errorf("%s: reserved %d bytes: %v", name, reserved.Load(), err)
+		}
+		n.until(t, "the memory is released", func() bool { return budget.Used() == 0 })
+	}
+	if _, err := c.Txn(t.Context()).Then(keep...).Commit(); !errors.Is(err, rpctypes.ErrRequestTooLarge) {
+		t.Errorf("5 MiB of kept values: %v", err)
+	}
+}

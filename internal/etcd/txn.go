@@ -10,6 +10,7 @@ import (
 
 	"pontoon/internal/errs"
 	"pontoon/internal/etcdsnap"
+	"pontoon/internal/httpd"
 	"pontoon/kv"
 )
 
@@ -125,6 +126,11 @@ func (s *Server) runTxn(ctx context.Context, r proto.Message, t *pb.TxnRequest) 
 	if w.err != nil {
 		return nil, w.err
 	}
+	release, err := s.reserveTxn(ctx, txn)
+	if err != nil {
+		return nil, err
+	}
+	defer release()
 	res, err := s.propose(ctx, r, kv.Command{Op: kv.OpTxn, Txn: txn})
 	if err != nil {
 		return nil, err
@@ -142,6 +148,25 @@ func (s *Server) runTxn(ctx context.Context, r proto.Message, t *pb.TxnRequest) 
 	resp := out.txn(t, res.Txn.Succeeded)
 	resp.Header = s.header(res.Revision)
 	return resp, nil
+}
+
+// reserveTxn reserves the memory for the execution of a transaction.
+func (s *Server) reserveTxn(ctx context.Context, txn *kv.Txn) (release func(), err error) {
+	cost := txn.Cost()
+	if cost.Low() {
+		return func() {}, nil
+	}
+	c, err := s.caller(ctx)
+	if err != nil {
+		return nil, err
+	}
+	ctx, cancel := s.deadline(ctx)
+	defer cancel()
+	n, err := httpd.TxnMemory(ctx, s.node, c, cost)
+	if err != nil {
+		return nil, err
+	}
+	return s.reserveResult(ctx, n)
 }
 
 // txnWriter converts requests to a command.

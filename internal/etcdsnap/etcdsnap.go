@@ -17,6 +17,7 @@ package etcdsnap
 
 import (
 	"encoding/binary"
+	"unsafe"
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
 
@@ -46,10 +47,14 @@ func revisionKey(revision, change int64) []byte {
 	return binary.BigEndian.AppendUint64(b, uint64(change))
 }
 
-// KeyValue converts an entry to etcd's format. The value is not copied, because nobody changes it.
+// KeyValue converts an entry to etcd's format. The key and the value are not copied, and must not be changed.
 func KeyValue(e *kv.Entry) *mvccpb.KeyValue {
 	return &mvccpb.KeyValue{
-		Key: []byte(e.Key), Value: e.Value, Lease: e.Lease,
+		Key: KeyBytes(e.Key), Value: e.Value, Lease: e.Lease,
 		CreateRevision: e.CreateRevision, ModRevision: e.ModRevision, Version: e.Version,
 	}
 }
+
+// KeyBytes converts a key without copying it, because responses are built before their memory is reserved. The result must
+// not be changed.
+func KeyBytes(key string) []byte { return unsafe.Slice(unsafe.StringData(key), len(key)) }

@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"pontoon/internal/access"
 	"pontoon/internal/errs"
 	"pontoon/kv"
 )
@@ -35,6 +36,22 @@ func Execute(ctx context.Context, s Store, command *kv.Command) (kv.Result, erro
 		return kv.Result{}, err
 	}
 	return res, rejection(&res)
+}
+
+// TxnMemory estimates the memory in bytes that a transaction will need, from the current data of this member. It returns
+// errs.TooLarge if the transaction would copy too many values.
+func TxnMemory(ctx context.Context, s Store, c *access.Caller, cost kv.TxnCost) (n int64, err error) {
+	if err := c.CheckRead(cost.Kept...); err != nil { // otherwise, the error would reveal the sizes of their values
+		return 0, err
+	}
+	err = s.Read(ctx, ReadOptions{Stale: true}, false, func(v *kv.View) error {
+		if cost.KeptBytes(v) > kv.MaxKeptBytes {
+			return errs.TooLarge
+		}
+		n = cost.Memory(v)
+		return nil
+	})
+	return n, err
 }
 
 // grantsLeases reports whether a put of the transaction has a TTL.

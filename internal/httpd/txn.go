@@ -47,8 +47,8 @@ func (c *apiCall) runTxn() (*kv.Txn, kv.Result, error) {
 	if err != nil {
 		return nil, kv.Result{}, err
 	}
-	if reads(txn) && !c.canReserveResponse() {
-		return nil, kv.Result{}, c.responseLimitError()
+	if err := c.reserveResult(txn); err != nil {
+		return nil, kv.Result{}, err
 	}
 	if err := c.acquire(); err != nil {
 		return nil, kv.Result{}, err
@@ -56,6 +56,27 @@ func (c *apiCall) runTxn() (*kv.Txn, kv.Result, error) {
 	defer c.release()
 	res, err := c.propose(kv.Command{Op: kv.OpTxn, Txn: txn, Once: c.once(*buf)})
 	return txn, res, err
+}
+
+// reserveResult reserves the memory for the entries that a transaction will return, without their values.
+func (c *apiCall) reserveResult(txn *kv.Txn) error {
+	if !reads(txn) {
+		return nil
+	}
+	if !c.canReserveResponse() {
+		return c.responseLimitError()
+	}
+	cost := txn.Cost()
+	if cost.Low() {
+		return nil
+	}
+	ctx, cancel := c.bounded()
+	defer cancel()
+	n, err := TxnMemory(ctx, c.api.b, &c.caller, cost)
+	if err != nil {
+		return err
+	}
+	return c.reserveResponse(n, true)
 }
 
 func reads(txn *kv.Txn) bool {

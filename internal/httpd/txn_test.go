@@ -320,7 +320,8 @@ func TestTxnThatOnlyReads(t *testing.T) {
 	runStory(t, addr, []httpStep{{call: "POST /v1/txn",
 		body: `{"if":[{"key":"a","exists":true}],"then":[],"else":[{"get":{"prefix":"b"}}]}`, status: 200,
 		text: `~"count":0`}})
-	if calls := b.takeCalls(); !slices.Equal(calls, []string{"read whole=false"}) {
+	// The first read estimates the memory for the result.
+	if calls := b.takeCalls(); !slices.Equal(calls, []string{"read stale whole=false", "read whole=false"}) {
 		t.Errorf("calls %q", calls)
 	}
 }

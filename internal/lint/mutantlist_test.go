@@ -65,6 +65,18 @@ var mutants = []mutant{
 		test:   "TestMirrorLeases", in: "./internal/etcd",
 	},
 	{
+		name: "a transaction reserves no memory for its execution", file: "internal/etcd/txn.go",
+		before: "if cost.Low() {",
+		after:  "if true {",
+		test:   "TestTxnMemory",
+	},
+	{
+		name: "a message is decoded without memory for its parts", file: "internal/etcd/message.go",
+		before: "r == nil || parts < freeParts",
+		after:  "true",
+		test:   "TestMessagesAreNotDecodedWithoutMemory",
+	},
+	{
 		name: "pontoon demo does not notice that a write was lost", file: "internal/demo/counter.go",
 		before: "if newest < c.revision {",
 		after:  "if false {",
