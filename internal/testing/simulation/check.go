@@ -37,15 +37,14 @@ func (h *history) check() {
 	if err := st.Check(); err != nil {
 		h.w.failf("the data at the end: %v", err)
 	}
-	if c := st.History().Compacted(); c != 0 {
-		h.w.failf("the history begins after revision %d: the run is too long to be checked", c)
+	for _, m := range h.w.up() {
+		h.checkRetained(m.process)
 	}
-	st.History().Events(1, func(e kv.Event) bool {
+	for _, e := range h.events {
 		t.events = append(t.events, e)
 		t.keys[e.Entry.Key] = append(t.keys[e.Entry.Key], e)
 		t.at[e.Revision] = append(t.at[e.Revision], e)
-		return true
-	})
+	}
 	h.checkEvents(t)
 	for _, op := range h.ops {
 		if op.outcome == outcomeDone {

@@ -33,6 +33,9 @@ type history struct {
 	terms    []termSpan
 	shown    map[int64]time.Duration // revision → when the first member applied it
 	newest   int64                   // newest revision in shown
+
+	events    []kv.Event // see recordEvents
+	compacted int64      // the highest revision in a compaction that was proposed
 }
 
 // outcome is what a client knows about a request.
@@ -65,6 +68,7 @@ func newHistory(w *world, r *engine.Rand) *history {
 }
 
 func (h *history) begin() {
+	h.shorten()
 	for c := range h.w.prof.clients {
 		h.w.q.After(h.rand.Between(0, 500*ms), func() { h.client(c) })
 	}
@@ -442,6 +446,7 @@ func (h *history) read(p *process, client int, kind string, span kv.Span, o http
 				v.Ascend(span, func(e kv.Entry) bool { op.entries = append(op.entries, e); return true })
 				return nil
 			})
+			h.checkCompacted(o.Revision, err)
 			if errors.Is(err, errs.FutureRevision) && h.lastRev > 0 && o.Revision > 0 && !op.stale {
 				h.w.failf("a linearizable read of revision %d: %v", o.Revision, err)
 			}

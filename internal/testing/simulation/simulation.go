@@ -10,7 +10,8 @@
 //     lets a process crash between any two effects: before a save, before its sync, between two messages.
 //   - disk.go replaces package storage, and knows what a crash removes. transport.go replaces rafthttp.
 //   - clients.go has clients that write, read, watch and hold leases, and records what they were told.
-//   - check.go compares these records with the history that the store keeps, at the end of a run. Before, compare.go
+//   - retention.go records the events of the store, and makes the members archive and compact them.
+//   - check.go compares the records of the clients with these events, at the end of a run. Before, compare.go
 //     compares the members whenever one of them applies an entry, and invariants.go checks the invariants of raft, from
 //     what disks have synced and which messages are sent.
 //
@@ -182,5 +183,6 @@ func Markers() (markers []string) {
 		"removed", "removed/refused", "removed/asks to come back", "changed/add", "changed/remove",
 		"once/retried", "once/replayed", "lease/ended", "lease/kept alive", "lease/kept alive in memory", "watch/cut", "watch/resumed",
 		"apply/behind", "write/done", "write/unknown", "read/done", "read/failed",
+		"history/compacted", "read/compacted",
 		"level/1", "level/2", "level/3", "level/refused", "level/ended")
 }

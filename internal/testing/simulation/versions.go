@@ -22,6 +22,14 @@ const (
 	levelPrefix = "level/" // prefix of the keys in these commands, which delete a key that does not exist
 )
 
+// firstLevel returns the level of a new cluster. Like real ones, most clusters have all features from the start.
+func (w *world) firstLevel() int {
+	if w.prof.versions {
+		return 1
+	}
+	return newestLevel
+}
+
 // chooseVersion chooses the version of the next process. A version that is too old for the cluster refuses to start.
 func (w *world) chooseVersion(m *member, r *storage.Loaded) {
 	if w.prof.versions && !w.healed && w.versions.Chance(0.4) {
@@ -60,16 +68,16 @@ func (w *world) publishLevel(p *process) {
 		update := membership.Member{ID: p.member.id, Level: p.cfg.Level}
 		w.proposeChange(p, membership.Change{Op: membership.OpUpdate, Member: update})
 	}
-	for _, command := range []*kv.Command{
-		{Op: kv.OpDelete, Key: fmt.Sprint(levelPrefix, table.Level())},
-		{Op: kv.OpLongHistory, Bytes: 5000}, // so short that most reads of older revisions need the archive
-	} {
-		if command.Level() > table.Level() {
-			continue
-		}
-		if _, err := p.node.Propose(command); err == nil {
-			w.wake(p)
-		}
+	w.proposeIfSupported(p, &kv.Command{Op: kv.OpDelete, Key: fmt.Sprint(levelPrefix, table.Level())})
+}
+
+// proposeIfSupported proposes a command if the level of the cluster allows it. It does not wait for the result.
+func (w *world) proposeIfSupported(p *process, c *kv.Command) {
+	if c.Level() > p.table().Level() {
+		return
+	}
+	if _, err := p.node.Propose(c); err == nil {
+		w.wake(p)
 	}
 }
 

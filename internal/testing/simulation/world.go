@@ -75,6 +75,7 @@ func newWorld(seed uint64, start Start, all io.Writer) *world {
 		w.founded = append(w.founded, membership.Peer{ID: uint64(i + 1), URL: peerURL(uint64(i + 1))})
 	}
 	table := membership.New("sim", w.founded, nil)
+	table.ClusterLevel = w.firstLevel()
 	w.tables[1] = tableText(table)
 	for _, c := range w.founded {
 		w.addMember(c.ID).disk.bootstrap(c.ID, table, false)
@@ -85,7 +86,7 @@ func newWorld(seed uint64, start Start, all io.Writer) *world {
 func peerURL(id uint64) string { return fmt.Sprintf("http://10.0.0.%d:1", id) }
 
 func (w *world) addMember(id uint64) *member {
-	m := &member{w: w, id: id, level: 1, rate: 1 + w.faults.Float(-w.prof.rates, w.prof.rates)}
+	m := &member{w: w, id: id, level: w.firstLevel(), rate: 1 + w.faults.Float(-w.prof.rates, w.prof.rates)}
 	w.rate = max(w.rate, m.rate)
 	m.disk = &Disk{m: m, keep: 2, snaps: map[uint64][]byte{}, spoiled: map[uint64]bool{}}
 	w.members = append(w.members, m)
@@ -219,6 +220,7 @@ func (w *world) runUntil(t time.Duration) {
 
 // afterApply runs after a process has applied entries.
 func (w *world) afterApply(p *process) {
+	w.history.recordEvents(p)
 	w.history.checkLeases(p)
 	// A new member is started as soon as any process has it in its member table.
 	table := p.table()

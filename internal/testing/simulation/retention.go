@@ -1,0 +1,89 @@
+package simulation
+
+import (
+	"errors"
+	"reflect"
+	"slices"
+	"time"
+
+	"pontoon/internal/errs"
+	"pontoon/internal/testing/simulation/engine"
+	"pontoon/kv"
+)
+
+// The store moves its older events to an archive, and drops them when they are compacted. So the simulation records
+// the events when they first occur, and compares what the members have retained with this record.
+
+// historyBytes is so low that most reads of older revisions need the archive, and that it has many segments.
+const historyBytes = 5000
+
+// shorten keeps proposing commands that move events to the archive or drop them.
+func (h *history) shorten() {
+	if h.stopped {
+		return
+	}
+	h.w.q.After(h.rand.Between(100*ms, time.Second), h.shorten)
+	up := h.w.up()
+	if len(up) == 0 {
+		return
+	}
+	p := engine.Pick(h.rand, up).process
+	if p.paused > h.w.q.Now() {
+		return
+	}
+	command := &kv.Command{Op: kv.OpLongHistory, Bytes: historyBytes}
+	if to := h.deliveredToAll() - int64(h.rand.IntN(50)); to > h.compacted && h.rand.Chance(0.2) {
+		command, h.compacted = &kv.Command{Op: kv.OpCompact, Revision: to}, to
+	}
+	h.w.proposeIfSupported(p, command)
+}
+
+// deliveredToAll returns the revision up to which no watcher needs the history anymore.
+func (h *history) deliveredToAll() int64 {
+	revision := h.lastRev
+	for _, x := range h.watchers {
+		revision = min(revision, x.delivered)
+	}
+	return revision
+}
+
+// recordEvents records the events that a process is the first to apply.
+func (h *history) recordEvents(p *process) {
+	from := int64(1)
+	if n := len(h.events); n > 0 {
+		from = h.events[n-1].Revision + 1
+	}
+	h.events = append(h.events, eventsFrom(p.machine.Data.State.History(), from)...)
+}
+
+func eventsFrom(h kv.History, from int64) []kv.Event {
+	return slices.Collect(func(yield func(kv.Event) bool) { h.Events(from, yield) })
+}
+
+// checkCompacted checks that a read of a revision fails because of a compaction only if there was one.
+func (h *history) checkCompacted(revision int64, err error) {
+	if _, ok := errors.AsType[*errs.CompactedError](err); !ok {
+		return
+	}
+	if revision >= h.compacted {
+		h.w.failf("revision %d cannot be read, although only those before %d were compacted", revision, h.compacted)
+	}
+	h.w.cover.Hit("read/compacted")
+}
+
+// checkRetained checks that a process has exactly the events that were not compacted.
+func (h *history) checkRetained(p *process) {
+	retained := p.machine.Data.State.History()
+	if dropped := retained.Compacted(); dropped > 0 {
+		if dropped >= h.compacted {
+			h.w.failf("member %d has dropped revision %d, which was not compacted", p.member.id, dropped)
+		}
+		h.w.cover.Hit("history/compacted")
+	}
+	want := slices.DeleteFunc(slices.Clone(h.events), func(e kv.Event) bool {
+		return e.Revision <= retained.Compacted() || e.Revision > retained.Revision()
+	})
+	if !slices.EqualFunc(eventsFrom(retained, 1), want, func(a, b kv.Event) bool { return reflect.DeepEqual(a, b) }) {
+		h.w.failf("the history of member %d differs from the events that were applied", p.member.id)
+	}
+}
