@@ -304,7 +304,7 @@ const maxRetries = 5
 
 // test runs go test, and adds the results.
 func (r results) test(run string, args []string, list []*known, verbose bool) error {
-	test := []string{"test", "-json", "-vet=off", "-count=1", "-timeout=30m", "-run", run}
+	test := []string{"test", "-json", "-vet=off", "-count=1", "-timeout=1h", "-run", run}
 	cmd := command("go", slices.Concat(test, args)...)
 	out, err := cmd.StdoutPipe()
 	if err != nil {

@@ -7,6 +7,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
+	"math/rand/v2"
 	"net"
 	"net/http"
 	"os"
@@ -51,6 +52,30 @@ func Start(t Test, flags ...string) string {
 		t.Fatal("the member's status has no etcd_url: ", err)
 	}
 	return status.URL
+}
+
+// ports returns the numbers from 20,000 to 31,999 in random order, each once.
+var ports = sync.OnceValue(func() <-chan int {
+	all := make(chan int, 12_000)
+	for _, n := range rand.Perm(cap(all)) {
+		all <- 20_000 + n
+	}
+	close(all)
+	return all
+})
+
+// FreeAddress returns an unused address. Its port is below the range from which systems choose the local port of a
+// connection, so a program that is restarted finds its port free.
+func FreeAddress(t Test) string {
+	t.Helper()
+	for port := range ports() {
+		if l, err := net.Listen("tcp", fmt.Sprint("127.0.0.1:", port)); err == nil {
+			l.Close()
+			return l.Addr().String()
+		}
+	}
+	t.Fatal("could not find a free port")
+	return ""
 }
 
 var servesClients = regexp.MustCompile(`serves clients on ([^ ,]+),`)

@@ -3,6 +3,7 @@ package programs
 import (
 	"fmt"
 	"net/http"
+	"os"
 	"os/exec"
 	"path/filepath"
 	"slices"
@@ -27,8 +28,15 @@ func (w *workspace) tool(name string, args ...string) *exec.Cmd {
 // etcdctl runs etcdctl on a store, and returns its output.
 func (w *workspace) etcdctl(s store, args ...string) string {
 	w.Helper()
-	flags := []string{"--endpoints=" + s.endpoints(), "--cacert=" + s.ca, "--cert=" + s.pair, "--key=" + s.pair}
-	return w.output(w.tool(etcdctl, slices.Concat(flags, []string{"--dial-timeout=1m", "--command-timeout=1m"}, args)...))
+	return w.output(w.etcdctlCommand(s, args...))
+}
+
+func (w *workspace) etcdctlCommand(s store, args ...string) *exec.Cmd {
+	w.Helper()
+	return w.tool(etcdctl, append([]string{
+		"--endpoints=" + s.endpoints(), "--cacert=" + s.ca, "--cert=" + s.pair, "--key=" + s.pair,
+		"--dial-timeout=1m", "--command-timeout=1m",
+	}, args...)...)
 }
 
 // etcdCluster is a cluster of real etcd members. Clients and peers need TLS and the workspace's certificate.
@@ -81,6 +89,25 @@ func (e *etcdCluster) startMember(i int, flags ...string) {
 }
 
 func (e *etcdCluster) killMember(i int) { end(e.members[i], syscall.SIGKILL) }
+
+// replaceMember replaces a member that is down with one that has no data. etcd rejects both steps until the other
+// members have been connected for five seconds.
+func (e *etcdCluster) replaceMember(i int) {
+	e.Helper()
+	member := func(args ...string) string {
+		return e.retry(e.etcdctlCommand(e.store(), append([]string{"member"}, args...)...))
+	}
+	for line := range strings.Lines(member("list")) {
+		if id, rest, _ := strings.Cut(line, ","); strings.Contains(rest, e.peers[i]) {
+			member("remove", id)
+		}
+	}
+	member("add", etcdName(i), "--peer-urls="+e.peers[i])
+	if err := os.RemoveAll(e.data(i)); err != nil {
+		e.Fatal(err)
+	}
+	e.startMember(i, "--initial-cluster-state=existing")
+}
 
 func (e *etcdCluster) spawnMember(i int, flags ...string) {
 	e.Helper()

@@ -15,6 +15,9 @@ import (
 	"testing"
 )
 
+// kubernetesPackage has all programs of Kubernetes, including kubectl.
+const kubernetesPackage = "kubernetes-server=1.34"
+
 const (
 	objects = 2_000
 	writers = 20
@@ -46,7 +49,7 @@ func newKubernetes(w *workspace) *kubernetes {
 	addr := free(w.T)
 	transport := &http.Transport{TLSClientConfig: w.tls, MaxIdleConnsPerHost: writers}
 	k := &kubernetes{
-		workspace: w, addr: addr, url: "https://" + addr, kubectl: program(w.T, "kubectl", "kubernetes-client"),
+		workspace: w, addr: addr, url: "https://" + addr, kubectl: program(w.T, "kubectl", kubernetesPackage),
 		client: http.Client{Transport: transport},
 	}
 	k.config = w.file("kubeconfig", fmt.Sprintf(`
@@ -62,13 +65,14 @@ current-context: c
 // address, also with another store.
 func (k *kubernetes) serve(s store, flags ...string) *exec.Cmd {
 	k.Helper()
-	server := k.spawn(exec.Command(program(k.T, "kube-apiserver", "kubernetes-server"), append(flags,
+	server := k.spawn(exec.Command(program(k.T, "kube-apiserver", kubernetesPackage), append(flags,
 		"--etcd-servers="+s.endpoints(), "--etcd-cafile="+s.ca, "--etcd-certfile="+s.pair, "--etcd-keyfile="+s.pair,
 		"--bind-address=127.0.0.1", "--secure-port="+k.addr[strings.LastIndexByte(k.addr, ':')+1:],
 		"--tls-cert-file="+k.pair, "--tls-private-key-file="+k.pair, "--client-ca-file="+k.ca,
 		"--authorization-mode=RBAC", "--endpoint-reconciler-type=none", "--service-cluster-ip-range=10.96.0.0/16",
 		"--service-account-issuer=https://kubernetes.default.svc",
 		"--service-account-key-file="+k.pair, "--service-account-signing-key-file="+k.pair)...))
+	k.Cleanup(func() { end(server, syscall.SIGKILL) }) // after SIGTERM, it would wait for its store
 	k.waitFor("the API server", func() bool { code, _ := k.get(k.url + "/readyz"); return code == http.StatusOK })
 	return server
 }
@@ -76,14 +80,14 @@ func (k *kubernetes) serve(s store, flags ...string) *exec.Cmd {
 // control starts the controllers.
 func (k *kubernetes) control(flags ...string) {
 	k.Helper()
-	k.spawn(exec.Command(program(k.T, "kube-controller-manager", "kubernetes-server"), append(flags,
+	k.spawn(exec.Command(program(k.T, "kube-controller-manager", kubernetesPackage), append(flags,
 		"--kubeconfig="+k.config, "--leader-elect=false", "--secure-port=0",
 		"--service-account-private-key-file="+k.pair, "--root-ca-file="+k.ca)...))
 }
 
 // Kubernetes stores all its data in etcd. The test kills the leader during writes, and then the API server.
 func TestKubernetes(t *testing.T) {
-	program(t, "kube-apiserver", "kubernetes-server")
+	program(t, "kube-apiserver", kubernetesPackage)
 	c := start(t)
 	k := newKubernetes(c.workspace)
 	server := k.serve(c.store("root"))
@@ -123,6 +127,12 @@ func TestKubernetes(t *testing.T) {
 func (k *kubernetes) ctl(args ...string) string {
 	k.Helper()
 	return k.output(exec.Command(k.kubectl, append(args, "--kubeconfig="+k.config)...))
+}
+
+// retryCtl is like ctl, but repeats the command if it fails, as it may when a member of the store has just failed.
+func (k *kubernetes) retryCtl(args ...string) string {
+	k.Helper()
+	return k.retry(exec.Command(k.kubectl, append(args, "--kubeconfig="+k.config)...))
 }
 
 // applyManifests applies the manifests in deploy/. The controllers then create a pod for each member.

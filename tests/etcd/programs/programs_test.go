@@ -69,7 +69,13 @@ func newWorkspace(t *testing.T) *workspace {
 	if err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(func() { os.RemoveAll(dir) })
+	t.Cleanup(func() {
+		if t.Failed() {
+			t.Log("logs and data are in ", dir)
+		} else {
+			os.RemoveAll(dir)
+		}
+	})
 	w := &workspace{T: t, dir: dir}
 	w.certify()
 	return w
@@ -122,15 +128,7 @@ func (c *cluster) start(flags ...string) {
 }
 
 // free returns an unused address.
-func free(t *testing.T) string {
-	t.Helper()
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer l.Close()
-	return l.Addr().String()
-}
+func free(t *testing.T) string { return node.FreeAddress(t) }
 
 // data returns the data directory of a member.
 func (c *cluster) data(i int) string { return filepath.Join(c.dir, fmt.Sprint("member", i)) }
@@ -146,6 +144,17 @@ func (c *cluster) startMember(i int, flags ...string) {
 	}
 	c.members[i] = m
 	c.Cleanup(m.Kill)
+}
+
+func (c *cluster) killMember(i int) { c.members[i].Kill() }
+
+// replaceMember replaces a member that is down with one that has no data.
+func (c *cluster) replaceMember(i int) {
+	c.Helper()
+	if err := os.RemoveAll(c.data(i)); err != nil {
+		c.Fatal(err)
+	}
+	c.startMember(i, "--replace")
 }
 
 // store returns how a client with the rights of a token connects to the cluster.
@@ -236,7 +245,8 @@ func (w *workspace) certify() {
 	w.tls.RootCAs.AppendCertsFromPEM(text)
 }
 
-// spawn starts a program, which runs until the test ends. If the test fails, it prints the end of the program's log.
+// spawn starts a program, which runs until the test ends. Its log is a file *.log in the workspace. If the test fails,
+// spawn prints the end of the log.
 func (w *workspace) spawn(cmd *exec.Cmd) *exec.Cmd {
 	w.Helper()
 	log, err := os.CreateTemp(w.dir, filepath.Base(cmd.Path)+"-*.log")
@@ -268,17 +278,34 @@ func end(cmd *exec.Cmd, s syscall.Signal) {
 	_ = cmd.Wait() // reports the signal
 }
 
-// waitFor waits until ok returns true.
+// waitFor waits until ok returns true. The longer this takes, the less often it calls ok.
 func (w *workspace) waitFor(what string, ok func() bool) {
 	w.Helper()
-	limit := time.After(5 * time.Minute)
+	start, limit := time.Now(), time.After(5*time.Minute)
 	for !ok() {
 		select {
-		case <-time.After(20 * time.Millisecond):
+		case <-time.After(20*time.Millisecond + time.Since(start)/20):
 		case <-limit:
 			w.Fatal("timed out waiting for ", what)
 		}
 	}
+}
+
+// retry repeats a command until it succeeds, and returns its standard output.
+func (w *workspace) retry(cmd *exec.Cmd) string {
+	w.Helper()
+	var out []byte
+	w.waitFor(cmd.String(), func() bool {
+		var errs bytes.Buffer
+		var err error
+		attempt := exec.Command(cmd.Path, cmd.Args[1:]...)
+		attempt.Stderr = &errs
+		if out, err = attempt.Output(); err != nil {
+			w.Logf("retrying %s: %v: %s", filepath.Base(cmd.Path), err, &errs)
+		}
+		return err == nil
+	})
+	return string(out)
 }
 
 // checkChanges stops and restarts one member after another. Each time, it makes a change, and checks that the program

@@ -9,7 +9,6 @@ package robustness
 import (
 	"context"
 	"flag"
-	"fmt"
 	"math/rand/v2"
 	"net"
 	"path/filepath"
@@ -62,11 +61,7 @@ func TestRobustness(t *testing.T) {
 // check runs one kind of traffic, and checks the responses. It returns false if the history is incomplete, because the
 // traffic compacted revisions before a watch returned them.
 func check(t *testing.T, kind traffic.Traffic) bool {
-	seed := *seed
-	if seed == 0 {
-		seed = rand.Uint64N(1 << 32)
-	}
-	t.Logf("-seed %d", seed)
+	random := newRandom(t)
 	log := zaptest.NewLogger(t)
 	c := start(t)
 
@@ -89,7 +84,7 @@ func check(t *testing.T, kind traffic.Traffic) bool {
 
 	finish := make(chan struct{})
 	work := startTraffic(t, kind, c.etcd, workers, finish)
-	for random, end := rand.New(rand.NewPCG(seed, 0)), time.After(*duration); c.fault(random, end); {
+	for end := time.After(*duration); c.fault(random, end); {
 	}
 	close(finish)
 	work.Wait()
@@ -127,6 +122,16 @@ func check(t *testing.T, kind traffic.Traffic) bool {
 	return true
 }
 
+// newRandom returns the random numbers for the faults, and logs their seed.
+func newRandom(t *testing.T) *rand.Rand {
+	seed := *seed
+	if seed == 0 {
+		seed = rand.Uint64N(1 << 32)
+	}
+	t.Logf("-seed %d", seed)
+	return rand.New(rand.NewPCG(seed, 0))
+}
+
 // startTraffic starts clients, which run until finish is closed. Their number and rate are those of etcd's own tests.
 func startTraffic(
 	t *testing.T, kind traffic.Traffic, endpoints []string, clients *client.ClientSet, finish <-chan struct{},
@@ -160,6 +165,7 @@ func startTraffic(
 type cluster struct {
 	t         *testing.T
 	args      [3][]string
+	flags     []string // for all members, in addition to args
 	members   [3]*node.Member
 	etcd, web []string  // addresses of the ports for etcd's API and for Pontoon's
 	peers     []string  // two addresses of each member: the one that its peers use, and the one that it listens on
@@ -168,10 +174,13 @@ type cluster struct {
 }
 
 // start starts a cluster, which runs until the test ends.
-func start(t *testing.T) *cluster {
+func start(t *testing.T, flags ...string) *cluster {
 	t.Helper()
-	c := &cluster{t: t}
-	ports := freePorts(t, 12)
+	c := &cluster{t: t, flags: flags}
+	ports := make([]string, 12)
+	for i := range ports {
+		ports[i] = node.FreeAddress(t)
+	}
 	c.etcd, c.web, c.peers = ports[:3], ports[3:6], ports[6:]
 	dir := t.TempDir()
 	for i := range c.members {
@@ -193,30 +202,12 @@ func start(t *testing.T) *cluster {
 	return c
 }
 
-// freePorts returns unused addresses. Their ports are below the range from which systems choose the local port of a
-// connection, so a member that is restarted finds its port free.
-func freePorts(t *testing.T, n int) (addrs []string) {
-	t.Helper()
-	for range 10_000 {
-		l, err := net.Listen("tcp", fmt.Sprintf("127.0.0.1:%d", 20_000+rand.IntN(12_000)))
-		if err != nil {
-			continue
-		}
-		defer l.Close() // at the end, so that no port is returned twice
-		if addrs = append(addrs, l.Addr().String()); len(addrs) == n {
-			return addrs
-		}
-	}
-	t.Fatal("could not find enough free ports")
-	return nil
-}
-
 // run starts members, and returns when they have a leader.
 func (c *cluster) run(ids ...int) {
 	var all errgroup.Group
 	for _, i := range ids {
 		all.Go(func() (err error) {
-			c.members[i], err = node.Run(c.args[i]...)
+			c.members[i], err = node.Run(slices.Concat(c.args[i], c.flags)...)
 			return err
 		})
 	}
