@@ -110,6 +110,36 @@ func heartbeat(node int, at time.Time) Command {
 	return put(key, value)
 }
 
+// BenchmarkHistoryMemory reports the bytes of heap per heartbeat of 10,000 nodes, and what they are used for.
+func BenchmarkHistoryMemory(b *testing.B) {
+	const nodes = 10_000
+	for _, minutes := range []int{5, 10} {
+		b.Run(fmt.Sprint(minutes, "m"), func(b *testing.B) {
+			for b.Loop() {
+				s, at := NewState(), time.Date(2026, 12, 24, 8, 0, 0, 0, time.UTC)
+				s.history.limit(256<<20, true)
+				write := func(changes int) {
+					for i := range changes {
+						at = at.Add(10*time.Second/nodes + 7*time.Microsecond) // all digits change
+						s.Apply(s.Applied()+1, &Batch{Commands: []Command{heartbeat(i%nodes, at)}}, nil)
+					}
+				}
+				write(nodes)
+				before, changes := heapInUse(), nodes*6*minutes
+				write(changes)
+				parts := map[string]int64{"heap": int64(heapInUse() - before), "recent": s.history.size + s.history.trimmedSize}
+				for i := range s.history.archive.len() {
+					parts["bases"] += s.history.archive.segment(i).baseBytes
+					parts["differences"] += s.history.archive.segment(i).eventBytes
+				}
+				for name, bytes := range parts {
+					b.ReportMetric(float64(bytes)/float64(changes), name+"/change")
+				}
+			}
+		})
+	}
+}
+
 func BenchmarkArchive(b *testing.B) {
 	const nodes, rounds = 10_000, 30
 	events, at := make([]event, 0, nodes*rounds), time.Date(2026, 12, 24, 8, 0, 0, 0, time.UTC)
@@ -123,15 +153,11 @@ func BenchmarkArchive(b *testing.B) {
 	}
 	b.Run("add", func(b *testing.B) {
 		for range b.N {
-			before := heapInUse()
 			a := archive{minEvents: minSegment, maxSize: 1 << 30}
 			for i := range events {
 				a.add(&events[i])
 			}
 			b.ReportMetric(float64(b.Elapsed().Nanoseconds())/float64(b.N*len(events)), "ns/event")
-			b.ReportMetric(float64(a.bytes())/float64(len(events)), "size/event")
-			b.ReportMetric(float64(heapInUse()-before)/float64(len(events)), "heap/event")
-			b.ReportMetric(float64(a.len()), "segments")
 		}
 	})
 	b.Run("read", func(b *testing.B) {
