@@ -561,6 +561,12 @@ var mutants = []mutant{
 		test:   "TestPolicy", in: "./internal/retention",
 	},
 	{
+		name: "a compaction drops later changes from the archive", file: "kv/archive.go",
+		before: "n := a.find(to + 1)",
+		after:  "n := a.find(to + 2)",
+		test:   "TestSim$", in: ".",
+	},
+	{
 		name: "old revisions have keys that were created later", file: "kv/segment.go",
 		before: "if base.entry().ModRevision >= s.first {",
 		after:  "if false {",
