@@ -15,10 +15,10 @@ import (
 type inventory map[string]int
 
 var (
-	// Only the existence of these fields is compared: times, random IDs, the certificate of the workspace, and the node
-	// and address of a pod, which depend on the order of events.
+	// Only the existence of these fields is compared: times, random IDs, the API server's certificate and port, and the
+	// node and address of a pod, which depend on the order of events.
 	varyingField = regexp.MustCompile(`(Time|Timestamp|\.(startedAt|resourceVersion|uid|holderIdentity|` +
-		`ca\.crt|client-ca-file|nodeName|podIP|podIPs\[\]\.ip))$`)
+		`ca\.crt|client-ca-file|targetPort|nodeName|podIP|podIPs\[\]\.ip))$`)
 	// The names of pods and of their volumes end in five random characters.
 	randomName = regexp.MustCompile(`^(app-\d+-\w+-|kube-api-access-)\w{5}$`)
 )

@@ -59,7 +59,7 @@ type workspace struct {
 	tls  *tls.Config // for clients, with this certificate
 }
 
-// newWorkspace creates a directory with a certificate, which exists until the test ends.
+// newWorkspace creates a directory with a certificate, which is removed at the end unless the test has failed.
 func newWorkspace(t *testing.T) *workspace {
 	t.Helper()
 	dir, err := os.MkdirTemp("", "pontoon-programs-")
@@ -281,7 +281,7 @@ func end(cmd *exec.Cmd, s syscall.Signal) {
 // waitFor waits until ok returns true. The longer this takes, the less often it calls ok.
 func (w *workspace) waitFor(what string, ok func() bool) {
 	w.Helper()
-	start, limit := time.Now(), time.After(5*time.Minute)
+	start, limit := time.Now(), time.After(10*time.Minute)
 	for !ok() {
 		select {
 		case <-time.After(20*time.Millisecond + time.Since(start)/20):

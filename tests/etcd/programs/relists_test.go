@@ -85,8 +85,9 @@ func (k *kubernetes) checkAuditLog(since time.Time) {
 }
 
 // reportRelist fails the test, with one exception. KWOK never resumes a watch: it sets resourceVersion=0 in all of them
-// (Option.setup in its package informer), which requests all objects. This happens on any store, because client-go
-// renews each watch after 5 to 10 minutes. If a watch of KWOK ends with an error, a list follows, which does count.
+// (Option.setup in its package informer), which requests all objects. This happens on any store: client-go renews each
+// watch after 5 to 10 minutes, and the API server closes the watches of slow clients. If a watch of KWOK ends with an
+// error, a list follows, which does count.
 func (k *kubernetes) reportRelist(e, previous *auditEvent) {
 	if e.program() == "kwok" && e.Verb == "watch" {
 		k.Logf("KWOK has renewed a watch:\n%v\n%v", previous, e)
