@@ -154,8 +154,8 @@ func (e *auditEvent) cache() string {
 	return fmt.Sprintln(e.UserAgent, e.url.Path, query["labelSelector"], query["fieldSelector"])
 }
 
-// fillsCache reports whether the event is a request for all objects of a cache. Lists for a cache name a version, unlike
-// those that some controllers send periodically.
+// fillsCache reports whether the event is a request for all objects of a cache. Lists for a cache name a version,
+// unlike those that some controllers send periodically.
 func (e *auditEvent) fillsCache() bool {
 	query := e.url.Query()
 	version := query.Get("resourceVersion")
