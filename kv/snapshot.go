@@ -368,7 +368,9 @@ func ReadSnapshot(r io.Reader) (header []byte, s *State, err error) {
 		err = s.history.archive.restore(&archived, bases, pages)
 	}
 	if err == nil {
-		s.linkHistory(events)
+		err = errors.Join(s.history.archive.check(s.revision), s.linkHistory(events))
+	}
+	if err == nil {
 		s.countUsage()
 		if uint64(hash) != s.Hash() {
 			err = fmt.Errorf("the state has hash %016x instead of %016x: %w", s.Hash(), hash, ErrCorrupt)
@@ -417,7 +419,7 @@ func (a *archive) restore(saved *savedArchive, bases []record, pages []page) err
 }
 
 // linkHistory creates the history from its saved events. All entries must have been read before.
-func (s *State) linkHistory(saved []savedEvent) {
+func (s *State) linkHistory(saved []savedEvent) error {
 	h := &s.history
 	h.events = make([]event, len(saved))
 	present := map[string]record{} // by key: the record after the event, if the key has a later one
@@ -427,6 +429,9 @@ func (s *State) linkHistory(saved []savedEvent) {
 		if !ok {
 			next, _ = s.items.Get(pivot(e.key))
 		}
+		if e.prev == "" && next == "" {
+			return fmt.Errorf("revision %d changes key %q, which does not exist: %w", e.revision, e.key, ErrCorrupt)
+		}
 		h.events[i] = event{revision: e.revision, prev: e.prev, next: next}
 		present[e.key] = e.prev
 	}
@@ -435,6 +440,7 @@ func (s *State) linkHistory(saved []savedEvent) {
 	for _, e := range events {
 		h.add(e)
 	}
+	return nil
 }
 
 // VerifySnapshot checks that a file is complete and undamaged, and returns its header. It needs

@@ -1,0 +1,130 @@
+package kv
+
+import (
+	"bytes"
+	"errors"
+	"slices"
+	"strings"
+	"testing"
+)
+
+// readSegment writes and reads a snapshot with correct checksums, whose archive has one page with two events for
+// revisions 2 and 3. Its only key was written at revision 1, with a value of five bytes.
+func readSegment(t *testing.T, events []byte) (*State, error) {
+	t.Helper()
+	s := NewState()
+	s.revision = 3
+	s.history.limit(MinLongHistory, true)
+	base := newRecord(&Entry{Key: "k", Value: []byte("value"), CreateRevision: 1, ModRevision: 1, Version: 1})
+	s.history.archive.append(newSegment(segmentTotals{last: 3, events: 2}, []record{base}, []page{{2, events}}))
+	_, s, err := ReadSnapshot(bytes.NewReader(snapshot(t, nil, s)))
+	return s, err
+}
+
+// validEvents change "value" to "vXue", and then delete the key.
+var validEvents = []byte{0, 0, 0, 8, 0, 1, 0, 1, 2, 1, 'X', 1, 0, 11, 0}
+
+func TestInvalidSegments(t *testing.T) {
+	if _, err := readSegment(t, validEvents); err != nil {
+		t.Fatal(err)
+	}
+	with := func(at int, b byte) []byte { return slices.Replace(slices.Clone(validEvents), at, at+1, b) }
+	for name, events := range map[string][]byte{
+		"no events":                    nil,
+		"truncated":                    validEvents[:13],
+		"revisions out of order":       with(0, 2),
+		"unknown key":                  with(1, 1),
+		"event longer than its page":   with(3, 99),
+		"patch keeps too much":         with(7, 6),
+		"patch skips too much":         with(8, 5),
+		"patch lacks bytes":            with(9, 2),
+		"revision after the last one":  with(11, 2),
+		"link into the previous event": with(13, 3),
+		"deleted twice":                {0, 0, 0, 0, 1, 0, 4, 0},
+	} {
+		if _, err := readSegment(t, events); !errors.Is(err, ErrCorrupt) {
+			t.Errorf("%s: %v", name, err)
+		}
+	}
+}
+
+// Each segment is either rejected, or can be read.
+func FuzzSegment(f *testing.F) {
+	f.Add(validEvents)
+	f.Fuzz(func(t *testing.T, events []byte) {
+		s, err := readSegment(t, events)
+		if err != nil {
+			return
+		}
+		for c := range s.History().Revisions(0) {
+			if c.In(SingleKey("k")).Len() != c.Len() {
+				t.Errorf("revision %d has events of other keys", c.Revision())
+			}
+		}
+	})
+}
+
+// The hash of a state does not include the key of an event that created it.
+func TestEventOfUnknownKey(t *testing.T) {
+	s := NewState()
+	apply(t, s, put("k", "v"))
+	s.history.events[0].next = pivot("unknown")
+	if _, _, err := ReadSnapshot(bytes.NewReader(snapshot(t, nil, s))); !errors.Is(err, ErrCorrupt) {
+		t.Errorf("got %v", err)
+	}
+}
+
+// fillPages adds an event for each key, which fills a page.
+func fillPages(s *segment, revision int64, keys ...string) {
+	for _, key := range keys {
+		e := Entry{Key: key, CreateRevision: 1, ModRevision: 1, Version: 1}
+		prev := newRecord(&e)
+		e.Value, e.ModRevision, e.Version = bytes.Repeat([]byte(key), pageSize), revision, 2
+		s.add(&event{revision: revision, prev: prev, next: newRecord(&e)})
+	}
+}
+
+// keysFrom returns the keys of the events from a revision on.
+func keysFrom(s *segment, revision int64) string {
+	var keys strings.Builder
+	for e := range s.from(revision) {
+		keys.WriteString(s.unpack(e).key())
+	}
+	return keys.String()
+}
+
+func TestRevisionOnSeveralPages(t *testing.T) {
+	var s segment
+	fillPages(&s, 2, "a")
+	fillPages(&s, 3, "b", "c", "d")
+	if got := keysFrom(&s, 3); got != "bcd" {
+		t.Errorf("revision 3 has the keys %q", got)
+	}
+}
+
+func TestSegmentClonesHaveTheirOwnPages(t *testing.T) {
+	s := segment{pages: make([]page, 0, 10)}
+	fillPages(&s, 2, "a")
+	clone := s.clone()
+	fillPages(&s, 4, "b", "c")
+	fillPages(&clone, 3, "x", "y")
+	if got := keysFrom(&s, 4); got != "bc" {
+		t.Errorf("revision 4 has the keys %q", got)
+	}
+}
+
+// A segment stays until all of its revisions are compacted, but those that are must not be returned.
+func TestCompactionWithinSegment(t *testing.T) {
+	s := NewState()
+	s.history.maxEvents = 1
+	apply(t, s, Command{Op: OpLongHistory, Bytes: MinLongHistory})
+	apply(t, s, put("k", "1"), put("k", "2"), put("k", "3"), Command{Op: OpCompact, Revision: 2})
+	var got []int64
+	s.History().KeyEvents("k", func(e Event) bool {
+		got = append(got, e.Revision)
+		return true
+	})
+	if !slices.Equal(got, []int64{3, 2}) {
+		t.Errorf("the key has the revisions %v", got)
+	}
+}

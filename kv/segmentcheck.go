@@ -1,0 +1,82 @@
+package kv
+
+import (
+	"fmt"
+	"slices"
+)
+
+// check verifies an archive from a snapshot of the given revision. Checksums only show that it has not changed since it
+// was written, and the code that reads events panics if they are invalid.
+func (a *archive) check(revision int64) error {
+	last := int64(0)
+	for i := range a.len() {
+		s := a.segment(i)
+		if s.first <= last || s.last > revision || !s.isValid() {
+			return fmt.Errorf("invalid history for revisions %d to %d: %w", s.first, s.last, ErrCorrupt)
+		}
+		last = s.last
+	}
+	return nil
+}
+
+// isValid reports whether all events can be read, are in order, and match the totals. It does not unpack their values.
+func (s *segment) isValid() bool {
+	latest := slices.Repeat([]int{-1}, len(s.bases)) // by key: position of its latest event so far
+	revision, events := s.first, 0
+	for i := range len(s.pages) + 1 {
+		p := s.page(i)
+		for offset := 0; offset < len(p.events); events++ {
+			if offset >= pageSize || !startsWithEvent(p.events[offset:]) {
+				return false
+			}
+			e, next := s.read(i*pageSize + offset)
+			if e.revision < revision || uint(e.key) >= uint(len(latest)) || e.prev != latest[e.key] || !s.canUnpack(&e) {
+				return false
+			}
+			revision, latest[e.key], offset = e.revision, e.at, next
+		}
+	}
+	return revision == s.last && events == s.events
+}
+
+// startsWithEvent reports whether b starts with a complete event, in the format of a page.
+func startsWithEvent(b []byte) bool {
+	in := coder{b: b, reading: true}
+	var length uint64 // the last of four numbers
+	for range 4 {
+		number(&in, &length)
+	}
+	return in.err == nil && length <= 1+uint64(len(in.b))
+}
+
+// canUnpack reports whether an event deletes a key that exists, or has a valid difference.
+func (s *segment) canUnpack(e *packedEvent) bool {
+	switch {
+	case !e.deleted:
+		return len(e.difference) == 0 || isDifference(s.bases[e.key], e.difference)
+	case e.prev < 0:
+		return s.recordAfter(e.key, e.prev) != ""
+	}
+	prev, _ := s.read(e.prev)
+	return !prev.deleted
+}
+
+// isDifference reports whether b has the format of appendDifference, and its patch fits the value of base.
+func isDifference(base record, b []byte) bool {
+	in := coder{b: b, reading: true}
+	for range 3 { // age, version and lease
+		number(&in, new(uint64))
+	}
+	for left := uint64(len(base.entry().Value)); len(in.b) > 0; {
+		var keep, skip uint64
+		var added []byte
+		number(&in, &keep)
+		number(&in, &skip)
+		in.bytes(&added)
+		if keep > left || skip > left-keep {
+			return false
+		}
+		left -= keep + skip
+	}
+	return in.err == nil
+}
