@@ -121,3 +121,25 @@ func TestWatchOutlivesHistory(t *testing.T) {
 		t.Errorf("got%s", got)
 	}
 }
+
+// A progress message is never older than an event of its watch, even if another watch is not as far. Otherwise, the
+// client would receive the event again when it resumes.
+func TestProgressIsNotBehindEvents(t *testing.T) {
+	n := serve(t)
+	w := n.watch(t)
+	w.create(&pb.WatchCreateRequest{Key: []byte("a")})
+	w.want("0@1 created")
+	n.lag()
+	n.put(t, "a", "2")
+	w.create(&pb.WatchCreateRequest{Key: []byte("a"), StartRevision: 2})
+	w.want("1@2 created", "1@2 put a=2:2")
+	w.progress()
+	switch got := w.next(); got {
+	case "0@1":
+		w.want("1@2")
+	case "1@2":
+		w.want("0@1")
+	default:
+		t.Errorf("got %s", got)
+	}
+}

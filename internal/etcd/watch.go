@@ -460,9 +460,11 @@ func (ws *watchStream) deliver(w *oneWatch, encode encoder, revision int64, even
 	}
 }
 
-// sendProgress sends the revision up to which the client has the events of all watches, unless one of them lags.
+// sendProgress sends the revision up to which the client has the events of all watches, unless one of them lags. If
+// the watches are at different revisions, each gets its own message: clients resume after the revision in the last
+// message, so with the lowest one they would receive events twice.
 func (ws *watchStream) sendProgress() {
-	least := int64(math.MaxInt64)
+	least, most := int64(math.MaxInt64), int64(0)
 	for _, w := range ws.mu.watches {
 		more := true
 		for range 3 { // a new watch first reads the history, and then its queue
@@ -471,10 +473,14 @@ func (ws *watchStream) sendProgress() {
 		if more || w.delivered < w.start {
 			return // the client will repeat the request
 		}
-		least = min(least, w.delivered)
+		least, most = min(least, w.delivered), max(most, w.delivered)
 	}
-	if least < math.MaxInt64 {
+	if least == most {
 		ws.send(&pb.WatchResponse{Header: ws.s.header(least), WatchId: noWatch})
+		return
+	}
+	for _, w := range ws.mu.watches { // order: any
+		ws.send(&pb.WatchResponse{Header: ws.s.header(w.delivered), WatchId: w.id})
 	}
 }
 

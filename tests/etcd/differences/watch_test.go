@@ -79,7 +79,9 @@ func (s *server) receive(ctx context.Context) response {
 	}
 	if err == nil {
 		stop := s.requestProgress()
-		err = s.receiveUntil(all, func(r *pb.WatchResponse) bool { return isProgress(r) && r.Header.Revision >= revision })
+		err = s.receiveUntil(all, func(r *pb.WatchResponse) bool {
+			return isProgress(r) && r.WatchId == -1 && r.Header.Revision >= revision // -1: of all watches
+		})
 		stop()
 	}
 	if errors.Is(err, errCompacted) {
