@@ -19,6 +19,7 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
+	"google.golang.org/grpc"
 
 	"pontoon/api"
 	"pontoon/internal/testing/listappend"
@@ -34,25 +35,12 @@ func TestProcessTransactions(t *testing.T) {
 	for i, port := range freePorts(t, 3) {
 		etcd = append(etcd, fmt.Sprintf("127.0.0.1:%d", port))
 		s.spawn(i+1, "--listen-etcd", etcd[i])
-		c, err := clientv3.New(clientv3.Config{Endpoints: etcd[i : i+1], Logger: zap.NewNop()})
-		if err != nil {
-			t.Fatal(err)
-		}
-		defer c.Close()
-		w.members = append(w.members, listMember{url: s.clientURL(i + 1), etcd: c})
 	}
-	for _, p := range s.nodes {
-		p.ready()
+	for i, address := range etcd {
+		s.nodes[i+1].ready()
+		w.addMember(s.nodes[i+1], address)
 	}
-	w.began = time.Now()
-	ctx, stop := context.WithCancel(t.Context())
-	defer stop()
-	var running sync.WaitGroup
-	for id := range 8 {
-		running.Go(func() { w.run(ctx, id) })
-	}
-	w.waitForMore(500)
-	for done := false; !done; done = time.Since(w.began) > *chaosDuration {
+	w.runDuring(func() {
 		leader := s.leader()
 		s.nodes[leader].crash()
 		w.waitForMore(300)
@@ -63,6 +51,38 @@ func TestProcessTransactions(t *testing.T) {
 		w.waitForMore(300) // after an election
 		frozen.signal(syscall.SIGCONT)
 		w.waitForMore(300)
+	})
+}
+
+// addMember makes the clients use a member, which serves etcd's API at the given address.
+func (w *listClients) addMember(p *process, address string, options ...grpc.DialOption) {
+	w.t.Helper()
+	c, err := clientv3.New(clientv3.Config{Endpoints: []string{address}, DialOptions: options, Logger: zap.NewNop()})
+	if err != nil {
+		w.t.Fatal(err)
+	}
+	w.t.Cleanup(func() { c.Close() })
+	waitFor(w.t, "etcd's API at "+address, func() bool {
+		ctx, cancel := context.WithTimeout(w.t.Context(), time.Second)
+		defer cancel()
+		_, err := c.Get(ctx, "lists")
+		return err == nil
+	})
+	w.members = append(w.members, listMember{url: p.url, via: p.via, etcd: c})
+}
+
+// runDuring runs the clients during faults, which it repeats for -chaos.duration. Then it checks the history.
+func (w *listClients) runDuring(faults func()) {
+	w.began = time.Now()
+	ctx, stop := context.WithCancel(w.t.Context())
+	defer stop()
+	var running sync.WaitGroup
+	for id := range 8 {
+		running.Go(func() { w.run(ctx, id) })
+	}
+	w.waitForMore(500)
+	for done := false; !done; done = time.Since(w.began) > *chaosDuration {
+		faults()
 	}
 	stop()
 	running.Wait()
@@ -92,6 +112,7 @@ type listClients struct {
 // listMember is a member with both of its APIs.
 type listMember struct {
 	url  string
+	via  *http.Client // nil: web
 	etcd *clientv3.Client
 }
 
@@ -196,7 +217,7 @@ func (m *listMember) byHTTP(ctx context.Context, x *listTxn) (succeeded bool, va
 	if err != nil {
 		return false, nil, err
 	}
-	p := process{url: m.url}
+	p := process{url: m.url, via: m.via}
 	a, err := p.send(ctx, http.MethodPost, "/v1/txn", string(body), "Accept", "application/json")
 	if err != nil {
 		return false, nil, err

@@ -371,6 +371,7 @@ var lintEdges = []struct {
 	{"tests", "go.etcd.io/etcd/client/v3", true, "a client written for etcd"},
 	{"tests", "go.etcd.io/etcd/api/v3", true, "the messages and errors of such clients"},
 	{"tests", "go.uber.org/zap", true, "disables its log"},
+	{"tests", "google.golang.org/grpc", true, "connects it from another network namespace"},
 	{"tests", "gopkg.in/yaml.v3", true, "reads the files for Compose and Kubernetes"},
 	{"tests", "github.com/chromedp", true, "controls the browser that shows the console"},
 	{"tests", "github.com/anishathalye/porcupine", true, "checks histories for linearizability"},
