@@ -283,3 +283,37 @@ func TestStopWhileVerifying(t *testing.T) {
 		t.Errorf("%v, %v; the files are %q", err, serr, list(t, dir))
 	}
 }
+
+// A backup is verified again after any change, even if it has the same size.
+func TestChangedBackupIsVerified(t *testing.T) {
+	for name, c := range map[string]struct {
+		suffix string        // of the file that is written, and then renamed to the backup
+		later  time.Duration // added to the modification time
+	}{"overwritten": {"", time.Minute}, "replaced": {".new", 0}} {
+		s := schedule(t.TempDir())
+		if err := s.once(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+		path, info := filepath.Join(s.Dir, s.verified.name), s.verified.info
+		err := errors.Join(
+			os.WriteFile(path+c.suffix, make([]byte, info.Size()), 0o600),
+			os.Rename(path+c.suffix, path),
+			os.Chtimes(path, time.Time{}, info.ModTime().Add(c.later)))
+		if err != nil {
+			t.Fatal(err)
+		}
+		if wait := s.untilDue(0); wait > 0 {
+			t.Errorf("%s: the next backup is not due for %v", name, wait)
+		}
+	}
+}
+
+// A backup that is interrupted because the member stops must not cause an alert.
+func TestStopIsNotAFailure(t *testing.T) {
+	s := schedule(t.TempDir())
+	ctx, stop := context.WithCancel(t.Context())
+	s.Write = func(context.Context, io.Writer) error { stop(); return ctx.Err() }
+	if s.Run(ctx); s.Failures() != 0 {
+		t.Errorf("%d failures", s.Failures())
+	}
+}

@@ -15,6 +15,7 @@ import (
 	"testing"
 	"time"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/client/v3/concurrency"
@@ -397,5 +398,59 @@ func TestIdleConnectionsMakeRoom(t *testing.T) {
 				t.Fatalf("%s: the server did not respond: %v", x.name, err)
 			}
 		}
+	}
+}
+
+// errorOf returns the error of a call.
+func errorOf[T any](_ T, err error) error { return err }
+
+// A member that cannot confirm that it is up to date answers only serializable reads.
+func TestReadsAreLinearizable(t *testing.T) {
+	n := newTestNode()
+	n.disk.dir = t.TempDir()
+	n.unconfirmed = rpctypes.ErrGRPCCorrupt // any error that the client does not retry
+	n.start(t)
+	c, ctx := n.dial(t, clientv3.Config{}), t.Context()
+	for name, err := range map[string]error{
+		"range":               errorOf(c.Get(ctx, "a")),
+		"range at a revision": errorOf(c.Get(ctx, "a", clientv3.WithRev(2))),
+		"transaction":         errorOf(c.Txn(ctx).Then(clientv3.OpGet("a")).Commit()),
+		"compaction":          errorOf(c.Compact(ctx, 2)),
+		"lease":               errorOf(c.TimeToLive(ctx, 1)),
+		"all leases":          errorOf(c.Leases(ctx)),
+		"snapshot":            errorOf(c.SnapshotWithVersion(ctx)),
+	} {
+		if !errors.Is(rpctypes.Error(err), rpctypes.ErrCorrupt) {
+			t.Errorf("%s: %v", name, err)
+		}
+	}
+	if _, err := c.Get(ctx, "a", clientv3.WithSerializable()); err != nil {
+		t.Errorf("serializable range: %v", err)
+	}
+}
+
+func TestLargeRangeReleasesMemory(t *testing.T) {
+	n := serve(t)
+	for i := range smallRange + 1 {
+		n.put(t, fmt.Sprint(i), "")
+	}
+	r, err := n.server.Range(directCall(t), &pb.RangeRequest{Key: []byte{0}, RangeEnd: []byte{0}})
+	if used := n.server.limits.Memory.Responses.Used(); err != nil || len(r.Kvs) != smallRange+1 || used != 0 {
+		t.Errorf("%d keys, %v; %d bytes are still reserved", len(r.GetKvs()), err, used)
+	}
+}
+
+// A range in a transaction is filtered before it is limited, and has the revision before later operations.
+func TestRangeInTxn(t *testing.T) {
+	n := serve(t)
+	n.put(t, "a", "2", "b", "3", "c", "4")
+	get := clientv3.OpGet("a", clientv3.WithFromKey(), clientv3.WithMinModRev(4), clientv3.WithLimit(1))
+	r, err := n.dial(t, clientv3.Config{}).Txn(t.Context()).Then(get, clientv3.OpDelete("a")).Commit()
+	if err != nil {
+		t.Fatal(err)
+	}
+	got := r.Responses[0].GetResponseRange()
+	if len(got.Kvs) != 1 || string(got.Kvs[0].Key) != "c" || got.Header.Revision != 4 {
+		t.Errorf("got %v, want key c at revision 4", got)
 	}
 }

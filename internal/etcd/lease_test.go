@@ -1,8 +1,8 @@
 package etcd
 
 import (
-	"context"
 	"errors"
+	"fmt"
 	"io"
 	"sync"
 	"testing"
@@ -11,6 +11,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	"pontoon/internal/httpd"
 	"pontoon/kv"
 )
 
@@ -34,8 +35,7 @@ func TestRenewalsAreProposedTogether(t *testing.T) {
 		ids[i] = int64(i % 2) // every second one names no lease
 	}
 	n.propose = func() { together.Done(); together.Wait() }
-	ctx := context.WithValue(t.Context(), callKey{}, &call{})
-	responses, err := n.server.renew(ctx, ids)
+	responses, err := n.server.renew(directCall(t), ids)
 	if err != nil || len(responses) != len(ids) {
 		t.Fatalf("%d responses, %v", len(responses), err)
 	}
@@ -72,5 +72,46 @@ func TestManyRenewals(t *testing.T) {
 	}
 	if _, err := stream.Recv(); !errors.Is(err, io.EOF) {
 		t.Errorf("the stream ended with %v", err)
+	}
+}
+
+// A renewal that fails gets no response, because a TTL of 0 would make the client give up its lease.
+func TestRenewalWithoutLeader(t *testing.T) {
+	n := serve(t)
+	n.grant(t, 1)
+	n.setLeader(0)
+	n.server.limits.DefaultTimeout = time.Millisecond
+	if responses, err := n.server.renew(directCall(t), []int64{1}); err == nil || len(responses) > 0 {
+		t.Errorf("got %v, %v", responses, err)
+	}
+}
+
+func TestTimeToLiveIgnoresOtherLeases(t *testing.T) {
+	n := serve(t)
+	n.grant(t, 2)
+	n.grant(t, 3)
+	n.do(t, kv.Command{Op: kv.OpPut, Key: "other", Lease: 3})
+	const many = httpd.MaxLeaseKeys + 1
+	for i := range many {
+		n.do(t, kv.Command{Op: kv.OpPut, Key: fmt.Sprint(i), Lease: 2})
+	}
+	r, err := n.server.LeaseTimeToLive(directCall(t), &pb.LeaseTimeToLiveRequest{ID: 1})
+	if err != nil || r.TTL != -1 {
+		t.Errorf("a lease that does not exist: %v, %v", r, err)
+	}
+	r, err = n.server.LeaseTimeToLive(directCall(t), &pb.LeaseTimeToLiveRequest{ID: 2, Keys: true})
+	if err != nil || len(r.Keys) != many {
+		t.Errorf("got %d keys, %v; want %d", len(r.GetKeys()), err, many)
+	}
+}
+
+func TestManyLeases(t *testing.T) {
+	n := serve(t)
+	for i := range int64(leasePage + 1) {
+		n.grant(t, i+1)
+	}
+	r, err := n.server.LeaseLeases(directCall(t), &pb.LeaseLeasesRequest{})
+	if err != nil || len(r.Leases) != leasePage+1 {
+		t.Errorf("got %d leases, %v; want %d", len(r.GetLeases()), err, leasePage+1)
 	}
 }

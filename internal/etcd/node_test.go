@@ -33,6 +33,8 @@ type testNode struct {
 	catchUp func() // called by Sync and History, if not nil
 	propose func() // called by Propose, if not nil
 
+	unconfirmed error // returned by all linearizable reads, if not nil
+
 	mu struct {
 		sync.Mutex // held while a command is applied
 		members    []api.Member
@@ -43,12 +45,19 @@ type testNode struct {
 }
 
 type testDisk struct {
-	dir string
-	err error // result of CheckReserve
+	dir   string
+	err   error  // result of CheckReserve
+	check func() // called by CheckReserve, if not nil
 }
 
 func (d *testDisk) CreateTemp() (*os.File, error) { return os.CreateTemp(d.dir, "") }
-func (d *testDisk) CheckReserve() error           { return d.err }
+
+func (d *testDisk) CheckReserve() error {
+	if d.check != nil {
+		d.check()
+	}
+	return d.err
+}
 
 func newTestNode() *testNode {
 	n := &testNode{}
@@ -111,11 +120,19 @@ func (n *testNode) pass(d time.Duration) {
 	}
 }
 
-func (n *testNode) Sync(context.Context, httpd.ReadOptions) error {
+func (n *testNode) Sync(_ context.Context, o httpd.ReadOptions) error {
 	if n.catchUp != nil {
 		n.catchUp()
 	}
-	return nil
+	return n.confirm(o)
+}
+
+// confirm stands for the request to the leader.
+func (n *testNode) confirm(o httpd.ReadOptions) error {
+	if o.Stale {
+		return nil
+	}
+	return n.unconfirmed
 }
 
 func (n *testNode) Get(ctx context.Context, key string, o httpd.ReadOptions) (kv.Entry, int64, error) {
@@ -123,6 +140,9 @@ func (n *testNode) Get(ctx context.Context, key string, o httpd.ReadOptions) (kv
 }
 
 func (n *testNode) Read(ctx context.Context, o httpd.ReadOptions, whole bool, f func(*kv.View) error) error {
+	if err := n.confirm(o); err != nil {
+		return err
+	}
 	return n.state.Read(ctx, o.Revision, whole, f)
 }
 
@@ -285,4 +305,9 @@ func (n *testNode) dial(t testing.TB, c clientv3.Config) *clientv3.Client {
 	}
 	t.Cleanup(func() { client.Close() })
 	return client
+}
+
+// directCall returns the context for calling a method of the server without gRPC.
+func directCall(t *testing.T) context.Context {
+	return context.WithValue(t.Context(), callKey{}, &call{})
 }

@@ -85,3 +85,15 @@ func TestSnapshotStuck(t *testing.T) {
 	n.until(t, "another snapshot can be created", n.server.snapshot.TryLock)
 	n.server.snapshot.Unlock()
 }
+
+func TestSnapshotEndsWithToken(t *testing.T) {
+	n := newTestNode()
+	n.disk.dir = t.TempDir()
+	n.disk.check = func() { n.do(t, kv.Command{Op: kv.OpDeleteToken, Key: "app"}) } // while the file is written
+	n.start(t)
+	n.token(t, "admin", kv.AllRights)
+	c := n.dial(t, clientv3.Config{Username: "app", Password: n.token(t, "app", kv.AllRights)})
+	if _, err := c.SnapshotWithVersion(t.Context()); err == nil {
+		t.Error("the client received data after its token was deleted")
+	}
+}

@@ -340,3 +340,47 @@ func TestLargeResponses(t *testing.T) {
 		t.Error(err)
 	}
 }
+
+// A compaction causes progress notifications, except for watches that have not reached their first revision.
+func TestCompactionBeforeFirstRevision(t *testing.T) {
+	n := serve(t)
+	w := n.watch(t)
+	w.create(&pb.WatchCreateRequest{Key: []byte("a"), StartRevision: 9, ProgressNotify: true})
+	w.want("0@1 created")
+	n.until(t, "the watch has subscribed", func() bool { return n.hub.Len() == 1 })
+	n.put(t, "a", "2", "a", "3")
+	n.do(t, kv.Command{Op: kv.OpCompact, Revision: 3})
+	w.progress() // sends everything that is pending before the next request is handled
+	w.create(&pb.WatchCreateRequest{Key: []byte("b")})
+	w.want("1@3 created")
+}
+
+func TestChosenWatchIDIsNotAssigned(t *testing.T) {
+	w := serve(t).watch(t)
+	for _, id := range []int64{1, 0, 0} {
+		w.create(&pb.WatchCreateRequest{Key: []byte("a"), WatchId: id})
+	}
+	w.want("1@1 created", "0@1 created", "2@1 created")
+}
+
+// A replay in several parts sends each event once, and releases its watchers and memory when it is canceled.
+func TestReplayInParts(t *testing.T) {
+	n := serve(t)
+	n.put(t, "a", strings.Repeat("x", replayBytes), "a", "3")
+	w := n.watch(t)
+	w.create(&pb.WatchCreateRequest{Key: []byte("a"), StartRevision: 2})
+	w.want("0@3 created")
+	if r, err := w.Recv(); err != nil || len(r.Events) != 1 {
+		t.Fatalf("the first part has %d events, %v", len(r.GetEvents()), err)
+	}
+	w.want("0@3 put a=3:3")
+	before := n.server.limits.Memory.Streams.Used()
+	cancel := &pb.WatchRequest_CancelRequest{CancelRequest: &pb.WatchCancelRequest{}}
+	if err := w.Send(&pb.WatchRequest{RequestUnion: cancel}); err != nil {
+		t.Fatal(err)
+	}
+	w.want(`0@3 canceled 0 ""`)
+	if left, used := n.hub.Len(), n.server.limits.Memory.Streams.Used(); left != 0 || used >= before {
+		t.Errorf("%d watchers and %d of %d bytes are still in use", left, used, before)
+	}
+}

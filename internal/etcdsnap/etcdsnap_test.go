@@ -309,3 +309,19 @@ func FuzzRecord(f *testing.F) {
 		}
 	})
 }
+
+// TTLs in etcd are whole seconds, and can be longer than in Pontoon.
+func TestTTLsAreConverted(t *testing.T) {
+	short := kv.NewStore()
+	short.Apply(1, &kv.Batch{Commands: []kv.Command{{Op: kv.OpGrant, Lease: 1, TTL: 1001 * time.Millisecond}}}, nil)
+	long := create(t, func(w *writer) { w.add(leaseBucket, []byte("12345678"), &leasepb.Lease{ID: 1, TTL: 9e9}) })
+	for path, want := range map[string]time.Duration{write(t, short): 2 * time.Second, long: kv.MaxTTL} {
+		s, err := Read(path, Limits{})
+		if err != nil {
+			t.Fatal(err)
+		}
+		if l, _ := s.Lease(1); l.TTL != want {
+			t.Errorf("the TTL is %v, want %v", l.TTL, want)
+		}
+	}
+}

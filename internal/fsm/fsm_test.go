@@ -1,7 +1,10 @@
 package fsm
 
 import (
+	"errors"
+	"syscall"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -10,6 +13,7 @@ import (
 
 	"pontoon/internal/config"
 	"pontoon/internal/consistency"
+	"pontoon/internal/errs"
 	"pontoon/internal/membership"
 	"pontoon/internal/metrics"
 	"pontoon/internal/proposal"
@@ -62,7 +66,7 @@ func TestBatchOfARemovedMember(t *testing.T) {
 	}
 }
 
-// After an entry that cannot be applied, the process is about to end, and no snapshot is written.
+// After an entry that cannot be applied, the process is about to end: it applies no more, and writes no snapshot.
 func TestNoSnapshotAfterAFailure(t *testing.T) {
 	f, snapshots := newTestFSM()
 	f.Data.State.SetApplied(1)
@@ -73,6 +77,9 @@ func TestNoSnapshotAfterAFailure(t *testing.T) {
 	bad := &Commit{Entries: []*raftpb.Entry{{Index: new(uint64(2)), Data: []byte("no batch")}}}
 	if err := f.Process(bad); err == nil {
 		t.Error("garbage was applied")
+	}
+	if f.commit(t, nil); f.View.Applied.At() != 0 {
+		t.Error("a later entry was applied")
 	}
 	if f.Snapshot(); *snapshots != 1 {
 		t.Errorf("%d snapshots after an entry that cannot be applied", *snapshots)
@@ -224,5 +231,133 @@ func TestSnapshotsOfWrongDataAreQuarantined(t *testing.T) {
 	}
 	if disk.good == 0 || disk.good >= wrong || disk.applied == 0 {
 		t.Errorf("snapshots up to entry %d count as good; the data is wrong since entry %d", disk.good, wrong)
+	}
+}
+
+// commit applies the next log entry.
+func (f *FSM) commit(t *testing.T, data []byte) {
+	t.Helper()
+	e := &raftpb.Entry{Index: new(f.View.Applied.At() + 1), Term: new(uint64(1)), Data: data}
+	if err := f.Process(&Commit{Entries: []*raftpb.Entry{e}}); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// install replaces the data with a snapshot from the leader.
+func (f *FSM) install(t *testing.T, state *kv.State) {
+	t.Helper()
+	f.Disk = &snapshotDisk{state: state}
+	if err := f.Process(&Commit{Snapshot: &storage.SnapshotHeader{Index: state.Applied()}}); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// propose returns the proposal of a client of this member, and its log entry.
+func (f *FSM) propose(c kv.Command) (*proposal.Proposal, []byte) {
+	p := proposal.New(&c)
+	f.Proposals.Add(p, 0)
+	return p, f.Proposals.Next().Data
+}
+
+// wantUnknown checks that a proposal has ended with an unknown outcome.
+func wantUnknown(t *testing.T, p *proposal.Proposal) {
+	t.Helper()
+	select {
+	case <-p.Done():
+		if r, err := p.Outcome(); !errors.Is(err, errs.CommitTimeout) {
+			t.Errorf("the write returned revision %d, %v; want an unknown outcome", r.Revision, err)
+		}
+	default:
+		t.Error("the write has no response")
+	}
+}
+
+func TestNoResultsFromWrongData(t *testing.T) {
+	f, _ := newTestFSM()
+	p, entry := f.propose(kv.Command{Op: kv.OpPut, Key: "k"})
+	f.View.Consistency.Store(consistency.Diverged)
+	f.commit(t, entry)
+	wantUnknown(t, p)
+}
+
+// If a write was proposed twice, and its first copy is part of a snapshot from the leader, its result is not known.
+func TestWriteInInstalledSnapshot(t *testing.T) {
+	f, _ := newTestFSM()
+	leader, _ := newTestFSM()
+	p, entry := f.propose(kv.Command{Op: kv.OpPut, Key: "k"})
+	leader.commit(t, entry)
+	f.install(t, leader.Data.State)
+	f.commit(t, entry)
+	wantUnknown(t, p)
+}
+
+// Data that is replaced before a majority has confirmed it reaches neither writers, nor watchers, nor snapshots.
+func TestSuspectDataIsReplaced(t *testing.T) {
+	f, snapshots := newTestFSM()
+	w, err := f.View.Watches.Add(watch.Filter{Keys: []string{"wrong"}}, 0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer w.Close()
+	p, entry := f.propose(kv.Command{Op: kv.OpPut, Key: "wrong"})
+	f.View.Consistency.Store(consistency.Suspect)
+	f.commit(t, entry)
+	if f.Snapshot(); *snapshots != 0 {
+		t.Error("a snapshot was started")
+	}
+	right := kv.NewState()
+	right.Apply(9, &kv.Batch{Commands: []kv.Command{{Op: kv.OpPut, Key: "right"}}}, nil)
+	f.install(t, right)
+	wantUnknown(t, p)
+	f.View.Watches.PublishHistory(right.History(), 1)
+	if n, _ := w.Take(make([]watch.Message, 1)); n != 0 {
+		t.Error("a watcher received the wrong change")
+	}
+}
+
+// writingDisk pretends to write snapshots, with this result.
+type writingDisk struct {
+	Disk
+	err error
+}
+
+func (d writingDisk) WriteSnapshot(storage.SnapshotHeader, *kv.State) (int64, error) { return 0, d.err }
+
+// When the data turns out to be wrong, its last snapshot is withdrawn, and one that is being written is not recorded.
+func TestDivergenceDuringSnapshot(t *testing.T) {
+	f, _ := newTestFSM()
+	withdrawn, recorded := false, false
+	f.Disk = writingDisk{}
+	f.WithdrawSnapshot = func() { withdrawn = true }
+	f.RecordSnapshot = func(Snapshot) (uint64, bool) { recorded = true; return 0, true }
+	f.markDiverged("test")
+	f.WriteSnapshot(storage.SnapshotHeader{Index: 1}, f.Data.State)
+	if !withdrawn || recorded {
+		t.Errorf("withdrawn: %v, recorded: %v", withdrawn, recorded)
+	}
+}
+
+func TestPostponedSnapshotIsRetried(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f, snapshots := newTestFSM()
+		f.Disk = writingDisk{err: syscall.ENOSPC}
+		f.WriteSnapshot(storage.SnapshotHeader{Index: 1}, f.Data.State)
+		f.SnapshotEnded(<-f.Written)
+		if f.commit(t, nil); *snapshots != 0 {
+			t.Error("it was retried immediately")
+		}
+		time.Sleep(snapshotRetry)
+		if f.commit(t, nil); *snapshots != 1 {
+			t.Error("it was not retried")
+		}
+	})
+}
+
+// The results for idempotency keys expire by the clock of leases, so it runs even if there are no leases.
+func TestClockRunsForIdempotencyKeys(t *testing.T) {
+	f, _ := newTestFSM()
+	_, entry := f.propose(kv.Command{Op: kv.OpPut, Key: "k", Once: &kv.Once{Key: "once"}})
+	if f.commit(t, entry); !f.View.Clock.Load().Active {
+		t.Error("the clock is stopped")
 	}
 }

@@ -533,3 +533,12 @@ func TestHostIsChecked(t *testing.T) {
 		}
 	}
 }
+
+// Another client may have attached its keys to a lease. A renewal returns only those that the token can read.
+func TestRenewalHidesOtherKeys(t *testing.T) {
+	h, b := newSecured(t, zap.NewNop())
+	addr := serveTest(t, h)
+	runStory(t, addr, []httpStep{{call: "POST /v1/leases", headers: asApp, body: `{"ttl":"1m"}`, status: 201}})
+	b.do(kv.Command{Op: kv.OpPut, Key: "a/2", Lease: 2}, kv.Command{Op: kv.OpPut, Key: "b/2", Lease: 2})
+	runStory(t, addr, []httpStep{{call: "PUT /v1/leases/2", headers: asApp, status: 200, text: `~"keys":["a/2"]`}})
+}

@@ -639,3 +639,23 @@ func FuzzETags(f *testing.F) {
 		}
 	})
 }
+
+// A member that cannot confirm that it is up to date answers no read, unless the client accepts stale data.
+func TestReadsAreLinearizable(t *testing.T) {
+	h, b := newReferenceAPI(t, testLimits())
+	b.do(put("a", "1"))
+	b.unconfirmed = errs.NoLeader
+	runStory(t, serveTest(t, h), []httpStep{
+		{call: "GET /v1/kv/a?consistency=stale", status: 200},
+		{call: "GET /a", status: 503},
+		{call: "GET /v1/kv/a", status: 503},
+		{call: "GET /v1/kv/a?history=1", status: 503},
+		{call: "GET /v1/kv/a", headers: "Prefer: wait=1\nIf-None-Match: \"7\"", status: 503},
+		{call: "GET /v1/kv", status: 503},
+		{call: "GET /v1/kv", headers: "Accept: application/x-ndjson", status: 503},
+		{call: "POST /v1/txn", body: `{"then":[{"get":{"key":"a"}}]}`, status: 503},
+		{call: "GET /v1/leases", status: 503},
+		{call: "GET /v1/leases/1", status: 503},
+		{call: "GET /v1/watch?from=9", status: 503},
+	})
+}

@@ -21,6 +21,9 @@ type referenceBackend struct {
 	fakeBackend
 	hub watch.Hub
 
+	unconfirmed error        // returned by all linearizable reads, if not nil
+	onSubscribe func() error // called first by Subscribe, if not nil
+
 	mu struct {
 		sync.Mutex
 		state   *kv.State
@@ -103,6 +106,9 @@ func (b *referenceBackend) Propose(ctx context.Context, c *kv.Command) (kv.Resul
 func (b *referenceBackend) Sync(ctx context.Context, o ReadOptions) error {
 	if b.err != nil {
 		return b.err
+	}
+	if b.unconfirmed != nil && !o.Stale {
+		return b.unconfirmed
 	}
 	for {
 		b.mu.Lock()
@@ -191,6 +197,11 @@ func (b *referenceBackend) Leases(ctx context.Context, from int64, limit int, o 
 func (b *referenceBackend) Subscribe(f watch.Filter, initial bool) (*watch.Watcher, kv.History, *kv.View, error) {
 	if b.err != nil {
 		return nil, kv.History{}, nil, b.err
+	}
+	if b.onSubscribe != nil {
+		if err := b.onSubscribe(); err != nil {
+			return nil, kv.History{}, nil, err
+		}
 	}
 	b.mu.Lock()
 	defer b.mu.Unlock()

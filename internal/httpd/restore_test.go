@@ -159,3 +159,18 @@ func TestVerifyBackup(t *testing.T) {
 		}
 	}
 }
+
+// Revisions are not reused if the highest one is far ahead of the clock, and appears only after the first chunk.
+func TestRestoreWithLateRevision(t *testing.T) {
+	const highest, items = int64(1 << 55), 2 * maxChunkLines
+	var file strings.Builder
+	for i := range items {
+		fmt.Fprintf(&file, `{"key":"%04d","value":""}`+"\n", i)
+	}
+	fmt.Fprintf(&file, `{"end":true,"items":%d,"revision":%d}`+"\n", items, highest)
+	h, ref := newReferenceAPI(t, testLimits())
+	a := ask(t, h, "POST", "/v1/kv?restore=true", file.String())
+	if a.status != 200 || ref.revision() < highest+kv.SpareRevisions {
+		t.Errorf("revision %d after %d %s", ref.revision(), a.status, a.body)
+	}
+}

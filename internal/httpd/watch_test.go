@@ -15,8 +15,12 @@ import (
 	"testing/synctest"
 	"time"
 
+	"go.uber.org/zap"
+
 	"pontoon/api"
+	"pontoon/internal/access"
 	"pontoon/internal/errs"
+	"pontoon/internal/watch"
 	"pontoon/kv"
 )
 
@@ -646,6 +650,51 @@ func FuzzWatchRequest(f *testing.F) {
 		}
 		if n := h.m.inFlight.Load(); n != 0 {
 			t.Errorf("%d slots are still in use", n)
+		}
+	})
+}
+
+func TestCompactionWhileSubscribing(t *testing.T) {
+	h, b := newReferenceAPI(t, testLimits())
+	b.do(put("a", "1"), put("a", "2"))
+	b.onSubscribe = func() error {
+		b.do(kv.Command{Op: kv.OpCompact, Revision: 2})
+		return nil
+	}
+	ctx, cancel := context.WithCancel(t.Context())
+	cancel() // ends the stream if there is one
+	w := httptest.NewRecorder()
+	h.ServeHTTP(w, httptest.NewRequestWithContext(ctx, "GET", "/v1/watch?from=1", nil))
+	if w.Code != http.StatusGone {
+		t.Errorf("got %d %s", w.Code, w.Body)
+	}
+}
+
+// If the hub is full after a long replay, the client learns where to resume, and its slot is released.
+func TestReplayWithoutWatcher(t *testing.T) {
+	var slots *access.Slots
+	h, b := newSecured(t, zap.NewNop(), func(a *access.Access) { slots = &a.Watches })
+	b.do(put("k", strings.Repeat("x", nearBytes)), put("later", "")) // revisions 4 and 5
+	b.onSubscribe = func() error { return watch.ErrTooMany }
+	w := readWatch(t, dialRaw(t, serveTest(t, h)), "?from=4", asRoot+asSSE)
+	w.next()
+	w.want("4:  [overflow]")
+	w.wantEnd()
+	if used := slots.Used.Load(); used != 0 {
+		t.Errorf("%d slots are still in use", used)
+	}
+}
+
+// An idle client learns the revision as soon as it could no longer resume from the last one that it knows.
+func TestWatchProgressAfterCompaction(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		h, b := newReferenceAPI(t, testLimits())
+		w, _ := watchPipe(t, h, "?key=a&progress=10s", asSSE)
+		start := time.Now()
+		b.do(put("b", "1"), put("b", "2"), kv.Command{Op: kv.OpCompact, Revision: 2})
+		w.want("2:  [progress]")
+		if took := time.Since(start); took > 0 {
+			t.Errorf("arrived after %v", took)
 		}
 	})
 }

@@ -190,3 +190,41 @@ func TestVoteOfRevertedMember(t *testing.T) {
 		t.Error("the vote counts")
 	}
 }
+
+// T includes a term in which this member has made a promise, even if no peer has reached that term.
+func TestTermOfRememberedPromise(t *testing.T) {
+	peers := []membership.Peer{{ID: 1, URL: "http://a:1"}, {ID: 2, URL: "http://b:1"}, {ID: 3, URL: "http://c:1"}}
+	r := New(storage.UnknownTerm, 1, 40, nil, peers)
+	for _, peer := range peers[1:] {
+		p := &messages.Progress{Member: peer.ID, Term: 6, Members: membership.New("x", peers, nil)}
+		p.Start.Remembered.Promised = messages.Promise{Term: 7, Vote: 1}
+		r.HandleProgress(p, log)
+	}
+	if r.Term() != 7 {
+		t.Errorf("it recovers up to term %d, want 7", r.Term())
+	}
+}
+
+// A delayed query does not replace a later promise of its sender.
+func TestDelayedQuery(t *testing.T) {
+	r := New(0, 1, 40, nil, nil)
+	latest := messages.Promise{Term: 5, Index: 9}
+	for _, promised := range []messages.Promise{latest, {Term: 5, Index: 8}, {Term: 4, Index: 12}} {
+		r.HandleQuery(messages.Start{Member: 2, Incarnation: 1, Promised: promised}, log)
+		if got := r.Start(2, latest).Remembered.Promised; got != latest {
+			t.Errorf("after %+v, it remembers %+v", promised, got)
+		}
+	}
+}
+
+// The votes of a peer stop counting as soon as it reports that it is recovering.
+func TestRecoveringPeerIsNotTrusted(t *testing.T) {
+	r := New(0, 1, 40, nil, nil)
+	vote := &raftpb.Message{Type: raftpb.MsgVoteResp.Enum(), From: new(uint64(2))}
+	for _, recovering := range []bool{false, true} {
+		r.HandleQuery(messages.Start{Member: 2, Promised: messages.Promise{Term: 5}, Recovering: recovering}, log)
+		if held := r.HoldVote(vote, log.Tick); held != recovering {
+			t.Errorf("recovering: %v, but vote held: %v", recovering, held)
+		}
+	}
+}

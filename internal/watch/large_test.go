@@ -199,3 +199,32 @@ func TestAnnounce(t *testing.T) {
 		}
 	}
 }
+
+// A reader that keeps up receives any number of large revisions.
+func TestManyLargeRevisions(t *testing.T) {
+	h := &Hub{}
+	h.SetQueue(100, 1)
+	s := newStore(t, h)
+	w := add(t, h, Filter{Prefixes: []string{"a"}}, 0)
+	for range maxLarge + 1 {
+		s.apply(atomically("a1", "a2"))
+		s.publish()
+		if got, st := takeAll(w, 1); !strings.HasSuffix(got, ":a1,a2") || st.Cut {
+			t.Fatalf("got %q, %+v", got, st)
+		}
+	}
+}
+
+// A watcher ignores a large revision from before its start, even if that is published later.
+func TestLargeRevisionBeforeStart(t *testing.T) {
+	h := &Hub{}
+	h.SetQueue(100, 1)
+	s := newStore(t, h)
+	add(t, h, Filter{Prefixes: []string{"a"}}, 0)
+	s.apply(atomically("a1", "a2"))
+	late := add(t, h, Filter{Prefixes: []string{"a"}}, 1)
+	s.publish()
+	if got, st := takeAll(late, 1); got != "" || st.Cut {
+		t.Errorf("got %q, %+v", got, st)
+	}
+}
