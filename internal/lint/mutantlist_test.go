@@ -1193,8 +1193,8 @@ var mutants = []mutant{
 	},
 	{
 		name: "the memory for a large range is never released", file: "internal/etcd/kv.go",
-		before: "defer from.Release(from.holder, reserved)",
-		after:  "",
+		before: "defer release()",
+		after:  "_ = release",
 		test:   "TestLargeRangeReleasesMemory",
 	},
 	{
@@ -1241,8 +1241,8 @@ var mutants = []mutant{
 	},
 	{
 		name: "a member that lags omits new leases from the list", file: "internal/etcd/lease.go",
-		before: "s.node.History(ctx, httpd.ReadOptions{})\n\t\tresp",
-		after:  "s.node.History(ctx, httpd.ReadOptions{Stale: true})\n\t\tresp",
+		before: "s.node.Read(ctx, httpd.ReadOptions{}, false,",
+		after:  "s.node.Read(ctx, httpd.ReadOptions{Stale: true}, false,",
 		test:   "TestReadsAreLinearizable",
 	},
 	{
