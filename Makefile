@@ -8,9 +8,10 @@ BENCH    ?= .
 DURATION ?= 10m
 SEED     ?= 0
 SUITE    ?=
+DIR      ?= build/soak-$(shell git describe --always --dirty)
 SIM      ?= -sim.duration=1h -sim.seed=1000000
 
-.PHONY: help test etcd race lint fuzz stress sweep chaos attack bench ci clean sim overload mutants release release-data
+.PHONY: help test etcd race lint fuzz stress sweep chaos soak attack bench ci clean sim overload mutants release release-data
 
 help: ## this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "%-12s %s\n", $$1, $$2 }' Makefile
@@ -43,6 +44,9 @@ stress: ## run the tests RUN (a pattern) COUNT (50) times under the race detecto
 
 chaos: ## break the network and the processes of a cluster for DURATION (10m), as root; SEED repeats a run
 	go test -v -timeout 0 -run '^TestProcess(Chaos|Transactions|DiskCompletelyFull)$$' -chaos.duration $(DURATION) -chaos.seed $(SEED) ./tests
+
+soak: ## combine all kinds of faults for DURATION (10m) in total, as root; resumes the run in DIR
+	go test -v -count=1 -timeout 0 -run '^TestSoak$$' ./tests -soak.dir '$(abspath $(DIR))' -soak.duration $(DURATION) -chaos.seed $(SEED)
 
 sweep: ## damage every bit of a member's files, and start from what a power loss leaves after each system call
 	go test -v -timeout 60m -run '^(TestDamageIsDetected|TestCrashImages)$$' ./internal/storage -sweep.all -crash.all

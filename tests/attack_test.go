@@ -37,6 +37,23 @@ type intruder struct {
 	large, nested string     // messages that need much more memory after they are decoded: for gRPC, and as JSON
 }
 
+// newIntruder returns an intruder without a target. It creates its tokens through admin.
+func newIntruder(admin *process) (a intruder) {
+	for name, grants := range map[string]string{"none": "", "reader": `{"prefix":"a/","access":"read"}`} {
+		token := admin.want(http.StatusCreated, http.MethodPost, "/v1/tokens", fmt.Sprintf(`{"name":%q,"grants":[%s]}`, name, grants)).body
+		_, token, _ = strings.Cut(token, `"token":"`)
+		token, _, _ = strings.Cut(token, `"`)
+		if name == "none" {
+			a.none = token
+		} else {
+			a.reader = token
+		}
+	}
+	a.large = grpcMessage(strings.Repeat("\x0a\x00", 1<<20-100))
+	a.nested = `{"compare":[{}` + strings.Repeat(",{}", 900_000) + `]}`
+	return a
+}
+
 // intrusions are the attacks of a single intruder, by name. Each keeps its connections open for up to five seconds.
 var intrusions = map[string]func(*intruder){
 	"connections that send nothing": func(a *intruder) {
@@ -280,7 +297,7 @@ func (a *intruder) flood(protocol, start string, message func(i uint32) string) 
 	}
 	addr, until := a.port(), time.Now().Add(5*time.Second)
 	a.together(2, func() {
-		for time.Now().Before(until) {
+		for time.Now().Before(until) && time.Now().Before(a.until) {
 			c := a.connect(addr, protocol)
 			if c == nil {
 				return
@@ -330,17 +347,8 @@ func TestLongAttack(t *testing.T) {
 	p.url, p.via = s.clientURL(1), s.via
 	p.ready()
 	good := p.as(root)
-	a := intruder{ports: []string{strings.TrimPrefix(p.url, "https://"), etcd}}
-	for name, grants := range map[string]string{"none": "", "reader": `{"prefix":"a/","access":"read"}`} {
-		token := good.want(http.StatusCreated, http.MethodPost, "/v1/tokens", fmt.Sprintf(`{"name":%q,"grants":[%s]}`, name, grants)).body
-		_, token, _ = strings.Cut(token, `"token":"`)
-		token, _, _ = strings.Cut(token, `"`)
-		if name == "none" {
-			a.none = token
-		} else {
-			a.reader = token
-		}
-	}
+	a := newIntruder(good)
+	a.ports = []string{strings.TrimPrefix(p.url, "https://"), etcd}
 	for i := range 30 {
 		good.want(http.StatusCreated, http.MethodPut, fmt.Sprint("/v1/kv/a/", i), strings.Repeat("x", 1<<20))
 	}
@@ -354,8 +362,6 @@ func TestLongAttack(t *testing.T) {
 		good.want(http.StatusOK, http.MethodPost, "/v1/txn", `{"then":[`+strings.Join(puts, ",")+`]}`)
 	}
 	a.until = time.Now().Add(*attackDuration)
-	a.large = grpcMessage(strings.Repeat("\x0a\x00", 1<<20-100))
-	a.nested = `{"compare":[{}` + strings.Repeat(",{}", 900_000) + `]}`
 
 	names := make([]string, 0, len(intrusions))
 	for name := range intrusions { // order: sorted below

@@ -103,7 +103,7 @@ func (s *cluster) clients() *clients {
 		urls = append(urls, s.clientURL(id))
 	}
 	via := &http.Client{Timeout: 1500 * time.Millisecond, Transport: &http.Transport{MaxIdleConnsPerHost: 64}}
-	return newClients(s.t, uint64(time.Now().UnixNano()), 0, via, urls)
+	return newClients(s.t, uint64(time.Now().UnixNano()), 0, historyPause, via, urls)
 }
 
 // A failed write or sync ends the process immediately, with exit code 3, and is not retried: after a failed sync, the

@@ -117,12 +117,12 @@ const (
 
 // newClients starts clients of the members at urls, with the keys of a round. The timeout of via should be slightly
 // longer than that of the requests, which is one second.
-func newClients(t *testing.T, seed uint64, round int64, via *http.Client, urls []string) *clients {
+func newClients(t *testing.T, seed uint64, round int64, pause time.Duration, via *http.Client, urls []string) *clients {
 	c := &clients{t: t, seed: seed, urls: urls, via: via, start: time.Now(), stopC: make(chan struct{})}
 	c.round.Store(round)
 	c.mu.byKey, c.mu.last = map[string][]porcupine.Operation{}, map[string]cellOut{}
 	for id := range historyClients {
-		c.wg.Go(func() { c.run(id) })
+		c.wg.Go(func() { c.run(id, pause) })
 	}
 	t.Cleanup(c.stop)
 	return c
@@ -147,6 +147,14 @@ func (c *clients) pickMember(r *rand.Rand) int {
 	}
 }
 
+// pickKey returns one of the current keys. They change after 32 writes of unknown outcome, because each of these can
+// double the time that it takes to check a history.
+func (c *clients) pickKey(r *rand.Rand) string {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return fmt.Sprintf("r%d/k%d", c.round.Load(), c.mu.unknown/32*historyKeys+r.IntN(historyKeys))
+}
+
 func (c *clients) stop() {
 	select {
 	case <-c.stopC:
@@ -165,9 +173,9 @@ func (c *clients) stopped() bool {
 	}
 }
 
-func (c *clients) run(id int) {
+func (c *clients) run(id int, pause time.Duration) {
 	r := rand.New(rand.NewPCG(c.seed, uint64(id)))
-	pace := time.NewTicker(historyPause)
+	pace := time.NewTicker(pause)
 	defer pace.Stop()
 	for i := 0; ; i++ {
 		select {
@@ -176,7 +184,7 @@ func (c *clients) run(id int) {
 			return
 		}
 		op := cellOp{
-			key:   fmt.Sprintf("r%d/k%d", c.round.Load(), r.IntN(historyKeys)),
+			key:   c.pickKey(r),
 			kind:  cellKind(r.IntN(int(cellDelete) + 1)),
 			value: fmt.Sprintf("%d-%d", id, i),
 		}

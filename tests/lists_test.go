@@ -101,8 +101,10 @@ type listClients struct {
 	t        *testing.T
 	members  []listMember
 	began    time.Time
-	appended atomic.Int64 // the last number that was used
-	answered atomic.Int64 // transactions that had a response
+	pause    time.Duration // of each client, between transactions
+	prefix   string        // of all keys
+	appended atomic.Int64  // the last number that was used
+	answered atomic.Int64  // transactions that had a response
 	mu       struct {
 		sync.Mutex
 		history []listappend.Txn
@@ -123,9 +125,9 @@ type listTxn struct {
 	put      map[string]string
 }
 
-func listNames(round int64) (names []string) {
+func (w *listClients) names(round int64) (names []string) {
 	for i := range listsPerRound {
-		names = append(names, fmt.Sprintf("lists/%d/%c", round, 'a'+i))
+		names = append(names, fmt.Sprintf("%slists/%d/%c", w.prefix, round, 'a'+i))
 	}
 	return names
 }
@@ -133,8 +135,8 @@ func listNames(round int64) (names []string) {
 // run sends transactions until ctx ends. It stays with a member until a request fails.
 func (w *listClients) run(ctx context.Context, id int) {
 	known := map[string]string{} // the last known value of each list
-	for at := id; ctx.Err() == nil; {
-		lists := listNames(w.appended.Load() / appendsPerRound)
+	for at := id; ctx.Err() == nil; <-time.After(w.pause) {
+		lists := w.names(w.appended.Load() / appendsPerRound)
 		rand.Shuffle(len(lists), func(i, j int) { lists[i], lists[j] = lists[j], lists[i] })
 		x := listTxn{lists: lists[:2+rand.IntN(2)], expected: map[string]string{}, put: map[string]string{}}
 		t := listappend.Txn{Client: id, Read: map[string][]int64{}, Append: map[string]int64{}}
@@ -285,7 +287,7 @@ func (w *listClients) verify() {
 	t := w.t
 	t.Helper()
 	for round := range w.appended.Load()/appendsPerRound + 1 {
-		x := listTxn{lists: listNames(round)}
+		x := listTxn{lists: w.names(round)}
 		waitFor(t, "a last read", func() bool {
 			last := listappend.Txn{Client: -1, Read: map[string][]int64{}}
 			return w.send(&last, &x, rand.IntN(len(w.members)), false, map[string]string{})

@@ -29,7 +29,7 @@ import (
 // The namespaces have no names. They exist as long as a process runs in them or a descriptor here is open, so nothing
 // is left when the tests end, even if they are killed.
 
-var chaosSeed = flag.Uint64("chaos.seed", 0, "TestProcessChaos: seed for the faults; 0: random")
+var chaosSeed = flag.Uint64("chaos.seed", 0, "TestProcessChaos, TestSoak: seed for the faults; 0: random")
 
 // Linux sends Pdeathsig when the thread that started the process ends. The threads of the tests exist until the tests
 // end (see onThread).
@@ -123,6 +123,12 @@ func newNetCluster(t *testing.T, n int, flags ...string) *netCluster {
 	} else if err != nil {
 		t.Fatal(err)
 	}
+	return newNetClusterAt(t, hub, n, flags...)
+}
+
+// newNetClusterAt is like newNetCluster, with an existing namespace as the hub.
+func newNetClusterAt(t *testing.T, hub netns, n int, flags ...string) *netCluster {
+	t.Helper()
 	s := &netCluster{
 		hub:     hub,
 		cluster: &cluster{t: t, dir: t.TempDir(), flags: flags, listed: n, nodes: map[int]*process{}},
@@ -132,13 +138,7 @@ func newNetCluster(t *testing.T, n int, flags ...string) *netCluster {
 			ns.f.Close()
 		}
 	})
-	must := func(err error) {
-		t.Helper()
-		if err != nil {
-			t.Fatal(err)
-		}
-	}
-	must(hub.ip(`link set lo up
+	must(t, hub.ip(`link set lo up
 		link add peers type bridge
 		link add clients type bridge
 		link set peers up
@@ -146,15 +146,15 @@ func newNetCluster(t *testing.T, n int, flags ...string) *netCluster {
 		addr add 10.2.0.254/24 dev clients`))
 	for id := 1; id <= n; id++ {
 		ns, err := newNetns()
-		must(err)
+		must(t, err)
 		s.members = append(s.members, ns)
 		for i, bridge := range []string{"peers", "clients"} {
 			// The command refers to the other namespace by its descriptor in this process.
-			must(hub.ip(fmt.Sprintf(`link add %[1]s%[2]d type veth peer name %[1]s address %[3]s netns /proc/%[4]d/fd/%[5]d
+			must(t, hub.ip(fmt.Sprintf(`link add %[1]s%[2]d type veth peer name %[1]s address %[3]s netns /proc/%[4]d/fd/%[5]d
 				link set %[1]s%[2]d master %[1]s
 				link set %[1]s%[2]d up`, bridge, id, macAddress(i+1, id), os.Getpid(), ns.f.Fd())))
 		}
-		must(ns.ip(fmt.Sprintf(`link set lo up
+		must(t, ns.ip(fmt.Sprintf(`link set lo up
 			addr add %s/24 dev peers
 			addr add 10.2.0.%d/24 dev clients
 			link set peers up
@@ -171,6 +171,13 @@ func newNetCluster(t *testing.T, n int, flags ...string) *netCluster {
 		Transport: &http.Transport{MaxIdleConnsPerHost: 64, DialContext: dial},
 	}
 	return s
+}
+
+func must(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
 }
 
 // macAddress returns the fixed MAC address of a member's interface, from which restore restores a route.
@@ -198,7 +205,7 @@ func (s *netCluster) start(ids ...int) {
 }
 
 func (s *netCluster) ids() (ids []int) {
-	for i := range s.members {
+	for i := range s.listed {
 		ids = append(ids, i+1)
 	}
 	return ids
@@ -242,8 +249,9 @@ func routes(from, to []int) (out [][2]int) {
 // chaos injects faults into a cluster that has clients.
 type chaos struct {
 	*netCluster
-	c *clients
-	r *rand.Rand
+	c      *clients
+	r      *rand.Rand
+	maxGap time.Duration // longest acceptable time without a write
 }
 
 // fault is a kind of failure. inject causes it, checks that the cluster makes progress, and repairs everything.
@@ -281,7 +289,7 @@ func (x *chaos) waitForWrites(at time.Time, writes int) {
 	x.c.waitForWrites(writes)
 	gap := x.c.longestGap(at)
 	x.t.Logf("  longest gap between writes %v", gap.Round(time.Millisecond))
-	if gap > maxWriteGap {
+	if gap > x.maxGap {
 		x.t.Errorf("no write for %v", gap)
 	}
 }
@@ -404,6 +412,7 @@ func (x *chaos) isolateLeader(leader int, cut [][2]int) {
 	})
 }
 
+// whileCut runs f while these routes are cut.
 func (x *chaos) whileCut(cut [][2]int, f func()) {
 	for _, w := range cut {
 		x.cut(w[0], w[1])
@@ -414,7 +423,6 @@ func (x *chaos) whileCut(cut [][2]int, f func()) {
 	}
 }
 
-// whileCut runs f while these routes are cut.
 func (x *chaos) unplugLeader() {
 	leader := x.leader()
 	at := time.Now()
@@ -494,7 +502,8 @@ func TestProcessChaos(t *testing.T) {
 	began := time.Now()
 	injected := int64(0) // number of faults; each uses new keys, because a history starts without them
 	for done := false; !done; done = *chaosDuration == 0 || time.Since(began) > *chaosDuration || t.Failed() {
-		x := &chaos{netCluster: s, c: newClients(t, r.Uint64(), injected, s.web, urls), r: r}
+		c := newClients(t, r.Uint64(), injected, historyPause, s.web, urls)
+		x := &chaos{netCluster: s, c: c, r: r, maxGap: maxWriteGap}
 		x.c.waitForWrites(30)
 		for _, f := range faults {
 			if *chaosDuration > 0 {

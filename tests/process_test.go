@@ -182,9 +182,12 @@ func launchCommand(t *testing.T, dir string, env []string, cmd *exec.Cmd, args [
 		close(p.exited)
 	}()
 	t.Cleanup(func() {
-		_ = syscall.Kill(-p.cmd.Process.Pid, syscall.SIGKILL) // it may have ended long ago
+		pid := p.cmd.Process.Pid
+		if reused := !p.running() && syscall.Kill(pid, 0) == nil; !reused {
+			_ = syscall.Kill(-pid, syscall.SIGKILL) // it may have ended long ago
+		}
 		<-p.exited
-		if t.Failed() {
+		if t.Failed() && p.stderr.String() != "" {
 			t.Logf("%s\n%s", p.name, tail(p.stderr.String(), 40))
 		}
 	})

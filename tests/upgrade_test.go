@@ -25,13 +25,13 @@ import (
 const lastRelease = "706d9f9"
 
 var upgradeFrom = flag.String("upgrade.from", lastRelease,
-	"TestLongUpgrade: the `commit` of the old version; empty: the current source")
+	"TestLongUpgrade, TestSoak: the `commit` of the old version; empty: the current source")
 
 // A cluster is upgraded to the next version member by member, downgraded, and upgraded again, and no write fails. The
 // next version is the current source with one more command. Its members write this command once all members support it.
 func TestLongUpgrade(t *testing.T) {
 	t.Parallel()
-	before, next := oldProgram(t), nextProgram(t)
+	before, next := oldProgram(t), editedProgram(t, nextEdits...)
 	s := newCluster(t, 3, 0)
 	secret := s.newSecret() // members of both versions must accept each other's certificates
 	s.via.Transport = bearer{strings.TrimSpace(s.output("token", "--secret-file", secret)), s.via.Transport}
@@ -156,15 +156,18 @@ func TestLongErrorsBetweenReleases(t *testing.T) {
 // nextWrites is logged by a member that writes the new command.
 const nextWrites = "writes the new command"
 
+// edit replaces the only match of a regular expression in a source file.
+type edit struct{ file, before, after string }
+
 // nextEdits turn the current source into the next version, which has another number for puts.
-var nextEdits = []struct{ file, before, after string }{
-	{"internal/membership/table.go", `(?m)^(const Level = \d+)$`, `$1 + 1`},
-	{"kv/command.go", `(?m)^(var newestOps = .*)\}$`, `$1, 99}`},
-	{"kv/codec.go", `(?m)^func \(m \*Command\) code\(c \*coder\) \{\n\tnumber\(c, &m.Op\)$`, `${0}
+var nextEdits = []edit{
+	{"../internal/membership/table.go", `(?m)^(const Level = \d+)$`, `$1 + 1`},
+	{"../kv/command.go", `(?m)^(var newestOps = .*)\}$`, `$1, 99}`},
+	{"../kv/codec.go", `(?m)^func \(m \*Command\) code\(c \*coder\) \{\n\tnumber\(c, &m.Op\)$`, `${0}
 	if m.Op == 99 {
 		m.Op = OpPut
 	}`},
-	{"kvstore.go", `(?m)^\tp := proposal.New\(c\)$`, `
+	{"../kvstore.go", `(?m)^\tp := proposal.New\(c\)$`, `
 	if c.Op == kv.OpPut && s.node.Table().Level() >= (&kv.Command{Op: 99}).Level() {
 		c.Op = 99
 		s.node.limited.Error("` + nextWrites + `")
@@ -172,13 +175,13 @@ var nextEdits = []struct{ file, before, after string }{
 ${0}`},
 }
 
-// nextProgram builds the next version, and returns its path. It does not change the source files: the compiler reads
-// the edited ones through an overlay.
-func nextProgram(t *testing.T) string {
+// editedProgram builds the program with edits, and returns its path. It does not change the source files: the compiler
+// reads the edited ones through an overlay.
+func editedProgram(t *testing.T, edits ...edit) string {
 	t.Helper()
 	dir, replace := t.TempDir(), map[string]string{}
-	for i, e := range nextEdits {
-		file, err := filepath.Abs(filepath.Join("..", e.file))
+	for i, e := range edits {
+		file, err := filepath.Abs(e.file)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -188,7 +191,7 @@ func nextProgram(t *testing.T) string {
 		}
 		before := regexp.MustCompile(e.before)
 		if n := len(before.FindAll(source, -1)); n != 1 {
-			t.Fatalf("%s has %d matches for %s, want 1: update nextEdits", e.file, n, e.before)
+			t.Fatalf("%s has %d matches for %s, want 1: update the edit", e.file, n, e.before)
 		}
 		replace[file] = filepath.Join(dir, fmt.Sprint(i, ".go"))
 		if err := os.WriteFile(replace[file], before.ReplaceAll(source, []byte(e.after)), 0o600); err != nil {
