@@ -241,3 +241,25 @@ func keepsGrowing(samples []int, tolerance int) bool {
 	}
 	return true
 }
+
+func TestKeepsGrowing(t *testing.T) {
+	for name, x := range map[string]struct {
+		usage func(round int) int
+		leak  bool
+	}{
+		"slow leak":            {func(n int) int { return n / 5 }, true},
+		"leak below peaks":     {func(n int) int { return max(n, n%2*1000) }, true},
+		"growing peaks":        {func(n int) int { return n % 2 * n }, false},
+		"buffer that fills up": {func(n int) int { return min(n, 10) * 100 }, false},
+		"single step":          {func(n int) int { return n / 50 * 1000 }, false},
+	} {
+		samples, found := []int{}, false
+		for round := range 200 {
+			samples = append(samples, x.usage(round))
+			found = found || keepsGrowing(samples, 5)
+		}
+		if found != x.leak {
+			t.Errorf("%s: reported as a leak: %v, want %v", name, found, x.leak)
+		}
+	}
+}

@@ -95,7 +95,7 @@ func (s *soak) upgrade() {
 	before, err := s.nodes[survivor].status()
 	must(s.t, err)
 	move := func(binary string, flags ...string) {
-		s.announce(fmt.Sprint("restart each member with ", binary, flags))
+		s.announce(fmt.Sprintf("restart each member with %s %v", binary, flags))
 		s.binary = binary
 		for _, id := range s.ids() {
 			s.c.waitForWrites(20)
