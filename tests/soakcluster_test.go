@@ -184,9 +184,10 @@ func (s *soak) command(args ...string) string {
 	return p.stdout.String()
 }
 
-func (s *soak) put(key, value string, ttl time.Duration) {
-	_, err := s.admin.Put(s.t.Context(), key, []byte(value), &client.WriteOptions{TTL: ttl})
+func (s *soak) put(key, value string, ttl time.Duration) (revision int64) {
+	revision, err := s.admin.Put(s.t.Context(), key, []byte(value), &client.WriteOptions{TTL: ttl})
 	must(s.t, err)
+	return revision
 }
 
 func (s *soak) deleteKeys(query string) {
@@ -251,7 +252,7 @@ func TestKeepsGrowing(t *testing.T) {
 		"leak below peaks":     {func(n int) int { return max(n, n%2*1000) }, true},
 		"growing peaks":        {func(n int) int { return n % 2 * n }, false},
 		"buffer that fills up": {func(n int) int { return min(n, 10) * 100 }, false},
-		"single step":          {func(n int) int { return n / 50 * 1000 }, false},
+		"single step":          {func(n int) int { return min(n/50, 1) * 1000 }, false},
 	} {
 		samples, found := []int{}, false
 		for round := range 200 {

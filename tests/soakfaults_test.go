@@ -12,10 +12,12 @@ import (
 	"os"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
 	"pontoon/api"
+	"pontoon/client"
 )
 
 // soakFaults are like the faults of TestProcessChaos, but never kill the survivor, and allow elections at any time.
@@ -37,6 +39,7 @@ var soakFaults = map[string]func(*soak){
 func (s *soak) injectFaults() {
 	s.put("ttl/long", "", time.Hour)
 	s.put("ttl/short", "", 3*time.Second)
+	finishWatch := s.watch()
 	var attack sync.WaitGroup
 	attack.Go(s.nextAttack())
 	s.injectFault()
@@ -54,6 +57,31 @@ func (s *soak) injectFaults() {
 	s.injectFault()
 	s.insist(survivor, http.MethodGet, "/v1/kv/ttl/short", "", http.StatusNotFound)
 	s.insist(survivor, http.MethodGet, "/v1/kv/ttl/long", "", http.StatusOK)
+	finishWatch()
+}
+
+// watch checks that a watch of all keys returns each revision once, in order. finish waits until it has caught up.
+func (s *soak) watch() (finish func()) {
+	var next atomic.Int64
+	next.Store(s.put("watch", "start", 0))
+	go func() {
+		for change, err := range s.admin.Watch(s.t.Context(), client.Range{}, &client.WatchOptions{From: next.Load()}) {
+			if s.t.Context().Err() != nil {
+				return
+			}
+			if want := next.Add(1) - 1; err != nil || change.Revision != want {
+				s.t.Errorf("the watch returned revision %d (%v), want %d", change.Revision, err, want)
+				return
+			}
+			if string(change.Events[0].Entry.Value) == "end" {
+				return
+			}
+		}
+	}()
+	return func() {
+		end := s.put("watch", "end", 0)
+		waitFor(s.t, "the watch to catch up", func() bool { return next.Load() > end || s.t.Failed() })
+	}
 }
 
 // injectFault makes a clock jump, and injects a random fault.
@@ -135,7 +163,7 @@ func (s *soak) addAndRemoveMember() {
 	s.insist(survivor, http.MethodPost, "/v1/members", fmt.Sprintf(`{"id":%d,"peer_url":%q}`, id, peer),
 		http.StatusCreated, api.CodeMemberExists)
 	peers := fmt.Sprintf("1=%s,2=%s,3=%s,%d=%s", s.peers[0], s.peers[1], s.peers[2], id, peer)
-	p := s.boot(spareMachine, "--join", "--id", fmt.Sprint(id), "--cluster", peers)
+	p := s.boot(spareMachine, "--join", "--id", fmt.Sprint(id), "--cluster", peers, "--backup-dir=")
 	s.kill(2 + s.r.IntN(2))
 	p.ready()
 	s.lead(id)
