@@ -68,6 +68,8 @@ type raftLog struct {
 	*wal.WAL
 	salt   uint64
 	writes uint64
+
+	term, vote uint64 // of the last hard state that was written since the wal was opened
 }
 
 // Save writes the entries and the hard state, and returns when they are on disk.
@@ -77,11 +79,14 @@ func (l *raftLog) Save(hs *raftpb.HardState, ents []*raftpb.Entry) error {
 		data := append(entryHeader(l.salt, l.writes), e.GetData()...)
 		stored[i] = &raftpb.Entry{Type: e.Type, Term: e.Term, Index: e.Index, Data: data}
 	}
+	walSyncs := len(ents) > 0
 	if hs.GetTerm() > 0 {
 		l.writes++
+		walSyncs = walSyncs || hs.GetTerm() != l.term || hs.GetVote() != l.vote
+		l.term, l.vote = hs.GetTerm(), hs.GetVote()
 	}
 	err := l.WAL.Save(hs, stored)
-	if err == nil && len(ents) == 0 {
+	if err == nil && !walSyncs {
 		err = l.Sync() // the wal does not sync if only the commit index has changed
 	}
 	return err
@@ -402,7 +407,6 @@ func (d *Store) replaceLog(m *raftpb.SnapshotMetadata, hs *raftpb.HardState, ent
 	if err := d.buildLog(d.meta, fill); err != nil {
 		return err
 	}
-	// The new log counts its writes from 0, so "synced" must not contain a higher number.
 	// The new log counts its writes from 0, so "synced" must not contain a higher number.
 	if err := errors.Join(d.setMark(syncMark{0, d.mark.term}, true), d.wal.Close()); err != nil {
 		return err
