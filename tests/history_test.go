@@ -117,7 +117,9 @@ const (
 
 // newClients starts clients of the members at urls, with the keys of a round. The timeout of via should be slightly
 // longer than that of the requests, which is one second.
-func newClients(t *testing.T, seed uint64, round int64, pause time.Duration, via *http.Client, urls []string) *clients {
+func newClients(
+	t *testing.T, seed uint64, round int64, pause time.Duration, via *http.Client, urls []string,
+) *clients {
 	c := &clients{t: t, seed: seed, urls: urls, via: via, start: time.Now(), stopC: make(chan struct{})}
 	c.round.Store(round)
 	c.mu.byKey, c.mu.last = map[string][]porcupine.Operation{}, map[string]cellOut{}

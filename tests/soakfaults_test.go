@@ -45,7 +45,7 @@ func (s *soak) injectFaults() {
 	s.injectFault()
 	attack.Wait()
 
-	id, delay := pick(s.r, s.ids()), 10+s.r.IntN(300)
+	id, delay := pick(s.r, s.ids()), 10+s.r.IntN(300) // ms; much slower disks need a longer election timeout
 	s.announce(fmt.Sprintf("syncs of member %d take %d ms", id, delay))
 	slow := s.nodes[id].inject("-e", "trace=fsync,fdatasync",
 		"-e", fmt.Sprint("inject=fsync,fdatasync:delay_enter=", delay*1000))

@@ -169,6 +169,12 @@ var mutants = []mutant{
 		in:     "./tests",
 	},
 	{
+		name: "a vote syncs the log twice", file: "internal/storage/log.go",
+		before: "err == nil && !walSyncs",
+		after:  "err == nil && (!walSyncs || len(ents) == 0)",
+		test:   "TestEachWriteSyncsOnce",
+	},
+	{
 		name: "a vote is not synced to disk", file: "internal/storage/log.go",
 		before: "!newVote && !commitsChange && len(ents) == 0",
 		after:  "!commitsChange && len(ents) == 0",
