@@ -326,6 +326,7 @@ var lintEdges = []struct {
 	{"internal/storage", "pontoon/internal/membership", false, "snapshots contain the member table"},
 	{"internal/storage", "pontoon/internal/raftconf", false, "membership changes in the log"},
 	{"internal/storage", "pontoon/kv", false, "the data in snapshots"},
+	{"internal/storage", "github.com/prometheus/client_golang", true, "counts the syncs of the wal"},
 	{"internal/storage", "pontoon/internal/storage/disktest", true, "damages files, for tests"},
 	{"internal/storage", "go.etcd.io/etcd/server/v3/etcdserver/api/snap", true, "simulates how rafthttp sends snapshots"},
 
