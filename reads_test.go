@@ -58,7 +58,7 @@ func TestRenewalInMemory(t *testing.T) {
 	if _, err := n.store.Propose(c.ctx(), renew); err != nil {
 		t.Fatal(err)
 	}
-	pending := data().Clock() + n.store.data.TickAhead.Milliseconds() // the latest tick that may be proposed already
+	pending := data().Clock() + n.store.data.TickAhead.Milliseconds() // the latest tick that may have been proposed
 	c.wait("the next tick", func() bool { return data().Clock() > pending })
 	if after := deadline(); after <= before {
 		t.Errorf("the deadline was %d before the renewal, and is now %d", before, after)

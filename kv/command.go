@@ -178,7 +178,7 @@ type Txn struct {
 	Else []TxnOp
 	// SeparateRevisions gives every put, delete and nested transaction in Then a revision of its own,
 	// if it changes something. A key can then occur any number of times. It is for imports and
-	// mirroring, and excludes gets and Else. Comparisons and nested transactions require level 2.
+	// mirroring, and cannot be combined with gets or Else. Comparisons and nested transactions require level 2.
 	SeparateRevisions bool
 	// CountsOnly omits TxnResult.Ops.
 	CountsOnly bool

@@ -196,7 +196,7 @@ func (s *State) added(key string, value []byte) Usage {
 }
 
 // addedByTxn returns the maximum that a transaction can add, ignoring its deletes. If it can put a key several
-// times, values that shrink are ignored too, because they would free the same bytes each time.
+// times, values that shrink are ignored too, because the same freed bytes would be counted each time.
 func (s *State) addedByTxn(t *Txn, repeatsKeys bool) Usage {
 	sum := func(ops []TxnOp) (u Usage) {
 		for _, o := range ops {

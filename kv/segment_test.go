@@ -113,7 +113,7 @@ func TestSegmentClonesHaveTheirOwnPages(t *testing.T) {
 	}
 }
 
-// A segment stays until all of its revisions are compacted, but those that are must not be returned.
+// A segment stays until all of its revisions are compacted, but its compacted revisions must not be returned.
 func TestCompactionWithinSegment(t *testing.T) {
 	s := NewState()
 	s.history.maxEvents = 1

@@ -5,8 +5,8 @@ import (
 	"slices"
 )
 
-// check verifies an archive from a snapshot of the given revision. Checksums only show that it has not changed since it
-// was written, and the code that reads events panics if they are invalid.
+// check verifies an archive from a snapshot of the given revision. Checksums only show that the archive has not changed
+// since it was written, and the code that reads events panics if they are invalid.
 func (a *archive) check(revision int64) error {
 	last := int64(0)
 	for i := range a.len() {

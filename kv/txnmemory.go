@@ -5,13 +5,13 @@ import (
 	"strings"
 )
 
-// A small transaction can need much memory while it is executed: for the entries that it returns, and for copies of the
+// A small transaction can need a lot of memory to execute: for the entries that it returns, and for copies of the
 // values that it keeps (TxnOp.KeepValue). Servers estimate this memory, and reserve it before they propose the command.
 
-// MaxKeptBytes limits the values that one transaction keeps. The proposer checks it.
+// MaxKeptBytes limits the total size of the values that one transaction keeps. The proposer checks it.
 const MaxKeptBytes = 4 << 20
 
-// Memory in bytes for an operation and for a returned entry, including their parts of the response.
+// Memory in bytes for an operation and for a returned entry, including their share of the response.
 const (
 	opMemory   = 512
 	itemMemory = 384
@@ -21,10 +21,10 @@ const (
 type TxnCost struct {
 	ops    int
 	ranges []*TxnOp // gets that can return several entries
-	Kept   []Span   // the single keys whose values are kept
+	Kept   []Span   // the individual keys whose values are kept
 }
 
-// Cost collects the operations that determine the memory for the transaction.
+// Cost collects the operations that determine how much memory the transaction needs.
 func (t *Txn) Cost() (c TxnCost) {
 	c.add(t)
 	return c
@@ -63,8 +63,8 @@ func (c *TxnCost) KeptBytes(v *View) (n int64) {
 	return n
 }
 
-// Memory estimates the memory in bytes for the execution and its result. Returned values do not count, because they are
-// not copied.
+// Memory estimates the bytes needed to execute the transaction and hold its result. Returned values do not count,
+// because they are not copied.
 func (c *TxnCost) Memory(v *View) int64 {
 	items := 0
 	for _, o := range c.ranges {

@@ -293,7 +293,7 @@ func checkBranch(ops []TxnOp) error {
 	return err
 }
 
-// checkPuts checks a branch, after operations that may have put some keys. It adds the keys that the
+// checkPuts checks a branch, given the set of keys that earlier operations may have put. It adds the keys that the
 // branch may put to this set, and returns them.
 func checkPuts(ops []TxnOp, put *btree.Set[string]) (added []string, err error) {
 	for i := range ops {

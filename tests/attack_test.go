@@ -218,7 +218,7 @@ func http2Frame(kind, flags byte, stream uint32, data string) string {
 	return string(binary.BigEndian.AppendUint32(head, stream)) + data
 }
 
-// calls returns the frames of 500 equal calls of etcd's API, with the token that can read.
+// calls returns the frames of 500 identical calls to etcd's API, with the token that can read.
 func (a *intruder) calls(method string, request proto.Message) string {
 	field := func(name, value string) string {
 		return fmt.Sprintf("\x00%c%s%c%s", len(name), name, len(value), value)

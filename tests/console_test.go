@@ -275,7 +275,7 @@ func TestLongConsoleLateValue(t *testing.T) {
 	b.waitForText("#content", "v214")
 }
 
-// The time until a key expires follows the renewals of its lease.
+// A key's remaining time is updated when its lease is renewed.
 func TestLongConsoleRenewal(t *testing.T) {
 	t.Parallel()
 	needChromium(t)

@@ -100,7 +100,7 @@ func (s *soak) injectFault() {
 	s.c.waitForWrites(30)
 }
 
-// writeClock sets the error of a machine's clock, and returns the file that contains it (see adjustableClock).
+// writeClock sets the offset of a machine's clock, and returns the file that contains it (see adjustableClock).
 func (s *soak) writeClock(machine, hours int) string {
 	f, err := os.OpenFile(fmt.Sprint("clock-", machine), os.O_WRONLY|os.O_CREATE, 0o600) // mapped: must not be truncated
 	must(s.t, err)

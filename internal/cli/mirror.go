@@ -22,7 +22,7 @@ func mirrorCommand() *cobra.Command {
 		Use:        "mirror --from URL --to URL",
 		SuggestFor: []string{"migrate", "make-mirror", "sync"},
 		Short:      "keep a new cluster in sync with etcd or Pontoon, to migrate to it",
-		Long: `Keep a new cluster in sync with a running one, with the same revisions and leases. Each of them
+		Long: `Keep a new cluster in sync with a running one, with the same revisions and leases. Either one
 can be etcd or Pontoon; use the ports of etcd's API (--listen-etcd).
 
   1. Start this command. It waits for the target.
@@ -31,7 +31,7 @@ can be etcd or Pontoon; use the ports of etcd's API (--listen-etcd).
   4. The command compares both clusters. If it succeeds, start the clients with the new addresses.
 
 Nothing else may write to the target before step 4. If the command is killed, run it again before
-the target's leases expire. The flags for the clusters can also be set as variables, which hides
+the target's leases expire. You can also set the connection flags as environment variables to hide
 them from other users: PONTOON_FROM_USER, PONTOON_TO_TOKEN, and so on.`,
 		Example:               "  pontoon mirror --from http://10.0.0.1:2379 --to 10.0.1.1:2379 --to-secret-file cluster.secret",
 		Args:                  cobra.NoArgs,
@@ -63,7 +63,7 @@ them from other users: PONTOON_FROM_USER, PONTOON_TO_TOKEN, and so on.`,
 // etcdFlags are the flags for a connection to etcd's API.
 type etcdFlags struct {
 	set                                    *pflag.FlagSet
-	name                                   string // of the flag for the URLs; the prefix of the others
+	name                                   string // name of the URL flag, and prefix of the other flags
 	urls                                   []string
 	ca, cert, key, user, token, secretFile string
 }
@@ -74,15 +74,15 @@ func newEtcdFlags(c *cobra.Command, name, cluster string) *etcdFlags {
 	f.set.StringSliceVar(&f.urls, name, nil, "`URLs` of the "+cluster+"'s members")
 	f.set.StringVar(&f.ca, name+"-ca", "", "CA certificate `file`")
 	f.set.StringVar(&f.cert, name+"-cert", "", "client certificate `file`")
-	f.set.StringVar(&f.key, name+"-key", "", "`file` with its key, unless the key is in the same file")
+	f.set.StringVar(&f.key, name+"-key", "", "`file` with the private key, if not in the certificate file")
 	f.set.StringVar(&f.user, name+"-user", "", "`name:password` of an etcd user")
 	f.set.StringVar(&f.token, name+"-token", "", "access `token` for Pontoon")
-	f.set.StringVar(&f.secretFile, name+"-secret-file", "", "`file` with Pontoon's cluster secret, instead of CA and token")
+	f.set.StringVar(&f.secretFile, name+"-secret-file", "", "`file` with Pontoon's cluster secret; replaces CA and token")
 	c.Flags().AddFlagSet(f.set)
 	return f
 }
 
-// endpoint checks the flags and their variables, and reads the files that they name.
+// endpoint checks the flags and their environment variables, and reads the files that they name.
 func (f *etcdFlags) endpoint() (e mirror.Endpoint, err error) {
 	f.set.VisitAll(func(flag *pflag.Flag) {
 		err = cmp.Or(err, flags.SetFromVariable(f.set, flag.Name, os.Getenv(flags.Variable(flag.Name))))

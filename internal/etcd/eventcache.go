@@ -65,7 +65,7 @@ func encodeEvent(e *kv.Event, prev bool) []byte {
 	return data
 }
 
-// encodedSize returns the size of the result of encodeEvent, or a little more.
+// encodedSize returns a close upper bound on the size of encodeEvent's result.
 func encodedSize(e *kv.Event, prev bool) int {
 	size := eventFields + len(e.Entry.Key) + len(e.Entry.Value)
 	if prev {

@@ -18,8 +18,8 @@ import (
 )
 
 // A small message can need fifty times its size when it is decoded: an empty comparison takes two bytes in a message,
-// and more than a hundred in memory. So only messages of identified clients are decoded, only if they have few
-// enough parts, and only when there is memory for these.
+// and more than a hundred in memory. So a message is decoded only if its client is identified, it does not have too
+// many parts, and there is enough memory for them.
 
 // maxParts limits the nested messages and list elements of a message. The largest valid transaction has fewer.
 const maxParts = 4 * maxTxnTotal
@@ -57,7 +57,7 @@ func (s *Server) limited(d *grpc.ServiceDesc) *grpc.ServiceDesc {
 	return &out
 }
 
-// request is the message of a call that is not a stream. Decoders get it instead of the message itself, so that they can
+// request wraps the message of a unary call. Decoders receive it instead of the message itself, so that they can
 // reserve memory between counting the parts and decoding them.
 type request struct {
 	s        *Server
@@ -75,7 +75,7 @@ func (r *request) decode(message any, decoder func(any) error) error {
 	return r.s.fail(r.ctx, r.err)
 }
 
-// messageOf returns the message for the argument of a decoder. The request is nil for streams, whose messages are decoded
+// messageOf returns the message for a decoder's argument. The request is nil for streams, whose messages are decoded
 // one at a time, and have no lists of messages.
 func messageOf(v any) (proto.Message, *request) {
 	if r, ok := v.(*request); ok {
@@ -84,7 +84,7 @@ func messageOf(v any) (proto.Message, *request) {
 	return v.(proto.Message), nil
 }
 
-// reserve waits for memory for the parts of the message, and reports whether it may be decoded.
+// reserve waits until there is memory for the message's parts, and reports whether the message may be decoded.
 func (r *request) reserve(parts int) bool {
 	if r == nil || parts < freeParts {
 		return true
@@ -206,7 +206,7 @@ func countParts(data []byte, d protoreflect.MessageDescriptor, left *int) bool {
 	return true
 }
 
-// jsonParts estimates the parts of a message in JSON, from the number of its objects and fields.
+// jsonParts estimates the number of parts in a JSON message by counting its objects and fields.
 func jsonParts(text []byte) int {
 	return (bytes.Count(text, []byte("{")) + bytes.Count(text, []byte(",")) + 3) / 4
 }

@@ -12,8 +12,8 @@ import (
 	"pontoon/kv"
 )
 
-// mirrorService is Pontoon's only addition to etcd's API. Without it, pontoon mirror has to wait for the disks once per
-// revision.
+// mirrorService is Pontoon's only addition to etcd's API. Without it, pontoon mirror would have to wait for one disk
+// sync per revision.
 var mirrorService = grpc.ServiceDesc{
 	ServiceName: "pontoon.Mirror",
 	HandlerType: (*any)(nil),
@@ -30,7 +30,7 @@ var mirrorService = grpc.ServiceDesc{
 }
 
 // applyRevisions is like Txn, but each operation in r.Success gets its own revision. The response omits their
-// results. The request may exceed maxRequest, so that it has space for the largest put.
+// results. The request may exceed maxRequest, so that the largest put still fits.
 func (s *Server) applyRevisions(ctx context.Context, r *pb.TxnRequest) (*pb.TxnResponse, error) {
 	c, err := s.caller(ctx)
 	if err != nil {
@@ -42,7 +42,7 @@ func (s *Server) applyRevisions(ctx context.Context, r *pb.TxnRequest) (*pb.TxnR
 	if len(r.Failure) > 0 || slices.ContainsFunc(r.Success, isComplex) {
 		return nil, fmt.Errorf("%w: this call accepts only plain puts and deletes", errs.BadRequest)
 	}
-	var w txnWriter // it needs its fields only for reads
+	var w txnWriter // its fields are needed only for reads
 	command := kv.Command{Op: kv.OpTxn, Txn: &kv.Txn{
 		If: comparisons(r.Compare), Then: w.ops(r.Success), SeparateRevisions: true, CountsOnly: true,
 	}}
@@ -61,8 +61,8 @@ func (s *Server) applyRevisions(ctx context.Context, r *pb.TxnRequest) (*pb.TxnR
 	return &pb.TxnResponse{Header: s.header(res.Revision), Succeeded: res.Txn.Succeeded}, nil
 }
 
-// isComplex reports whether an operation reads, has a condition, or keeps a value. Repeated for the same large value, the
-// last would let a small request allocate gigabytes.
+// isComplex reports whether an operation reads, has a condition, or keeps a value. Keeping the same large value many
+// times would let a small request allocate gigabytes.
 func isComplex(op *pb.RequestOp) bool {
 	if t := op.GetRequestTxn(); t != nil {
 		return len(t.Compare)+len(t.Failure) > 0 || slices.ContainsFunc(t.Success, isComplex)

@@ -22,7 +22,7 @@ import (
 	"pontoon/kv"
 )
 
-// These tests are for package mirror as well, because it needs two servers. tests/etcd/programs runs it with etcd.
+// These tests also cover package mirror, which needs two servers. tests/etcd/programs runs it with etcd.
 
 // mirrorTarget is a node of another cluster.
 type mirrorTarget struct {
@@ -216,7 +216,7 @@ func TestMirrorLeases(t *testing.T) {
 	}
 }
 
-// A request that has timed out takes effect never, immediately, or just before the next one.
+// A request that has timed out may take effect immediately, just before the next request, or never.
 func TestMirrorRetries(t *testing.T) {
 	for _, effect := range []string{"never", "immediately", "late"} {
 		atBothLevels(t, func(m *mirrorTest) {

@@ -144,7 +144,7 @@ func (c codec) Marshal(v any) (mem.BufferSlice, error) {
 	return mem.BufferSlice{mem.NewBuffer(&data, r)}, nil
 }
 
-// sizeOf returns the size of a response when it is encoded, or a little more.
+// sizeOf returns a close upper bound on the encoded size of a response.
 func sizeOf(m proto.Message) int {
 	size := proto.Size(m)
 	if events, ok := m.(*eventMessage); ok {

@@ -104,7 +104,7 @@ func largeResponses(m *access.Memory) *access.Budget  { return &m.Responses }
 func publicResponses(m *access.Memory) *access.Budget { return &m.Public }
 func smallResponses(m *access.Memory) *access.Budget  { return &m.Calls }
 
-// A small transaction that needs much memory reserves it before it is proposed.
+// A small transaction that needs a lot of memory reserves it before it is proposed.
 func TestTxnMemory(t *testing.T) {
 	n := serve(t)
 	var keep []clientv3.Op

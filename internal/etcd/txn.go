@@ -150,7 +150,7 @@ func (s *Server) runTxn(ctx context.Context, r proto.Message, t *pb.TxnRequest) 
 	return resp, nil
 }
 
-// reserveTxn reserves the memory for the execution of a transaction.
+// reserveTxn reserves the memory needed to execute a transaction.
 func (s *Server) reserveTxn(ctx context.Context, txn *kv.Txn) (release func(), err error) {
 	cost := txn.Cost()
 	if cost.Low() {

@@ -122,8 +122,8 @@ func TestWatchOutlivesHistory(t *testing.T) {
 	}
 }
 
-// A progress message is never older than an event of its watch, even if another watch is not as far. Otherwise, the
-// client would receive the event again when it resumes.
+// A progress message is never older than an event of its watch, even if another watch is behind. Otherwise, the client
+// would receive the event again when it resumes.
 func TestProgressIsNotBehindEvents(t *testing.T) {
 	n := serve(t)
 	w := n.watch(t)

@@ -412,7 +412,7 @@ type eventMessage struct {
 	*pb.WatchResponse
 	events      iter.Seq[*kv.Event]
 	first, next int
-	size        int // of these events when they are encoded, or a little more
+	size        int // close upper bound on the encoded size of these events
 	prev        bool
 	encode      encoder
 }
@@ -434,7 +434,7 @@ func (m *eventMessage) append(data []byte) []byte {
 	return data
 }
 
-// deliver sends events. After them, the client has all events up to revision.
+// deliver sends events. Afterward, the client has all events up to revision.
 func (ws *watchStream) deliver(w *oneWatch, encode encoder, revision int64, events iter.Seq[*kv.Event]) {
 	w.delivered, w.from = max(w.delivered, revision), max(w.from, revision+1)
 	header := ws.s.header(revision)
@@ -462,7 +462,7 @@ func (ws *watchStream) deliver(w *oneWatch, encode encoder, revision int64, even
 
 // sendProgress sends the revision up to which the client has the events of all watches, unless one of them lags. If
 // the watches are at different revisions, each gets its own message: clients resume after the revision in the last
-// message, so with the lowest one they would receive events twice.
+// message, so sending only the lowest revision would make them receive events twice.
 func (ws *watchStream) sendProgress() {
 	least, most := int64(math.MaxInt64), int64(0)
 	for _, w := range ws.mu.watches {

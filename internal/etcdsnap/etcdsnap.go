@@ -55,6 +55,6 @@ func KeyValue(e *kv.Entry) *mvccpb.KeyValue {
 	}
 }
 
-// KeyBytes converts a key without copying it, because responses are built before their memory is reserved. The result must
-// not be changed.
+// KeyBytes converts a key to bytes without copying it, because responses are built before their memory is reserved. The
+// result must not be changed.
 func KeyBytes(key string) []byte { return unsafe.Slice(unsafe.StringData(key), len(key)) }

@@ -56,7 +56,7 @@ func verify(path string) error {
 	}
 	if info.Size()%512 != sha256.Size { // the size of a database is a multiple of 512
 		return fmt.Errorf("%s has no checksum; if it is incomplete, copy it again; otherwise, create it with "+
-			"etcdctl snapshot save, because a copy of etcd's database lacks what is only in its log", path)
+			"etcdctl snapshot save, because a copy of etcd's database lacks changes that are only in its log", path)
 	}
 	sum, want := sha256.New(), make([]byte, sha256.Size)
 	if _, err := io.CopyN(sum, f, info.Size()-sha256.Size); err != nil {

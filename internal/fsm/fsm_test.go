@@ -353,7 +353,7 @@ func TestPostponedSnapshotIsRetried(t *testing.T) {
 	})
 }
 
-// The results for idempotency keys expire by the clock of leases, so it runs even if there are no leases.
+// The results for idempotency keys expire by the lease clock, so that clock runs even if there are no leases.
 func TestClockRunsForIdempotencyKeys(t *testing.T) {
 	f, _ := newTestFSM()
 	_, entry := f.propose(kv.Command{Op: kv.OpPut, Key: "k", Once: &kv.Once{Key: "once"}})

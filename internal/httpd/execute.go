@@ -38,7 +38,7 @@ func Execute(ctx context.Context, s Store, command *kv.Command) (kv.Result, erro
 	return res, rejection(&res)
 }
 
-// TxnMemory estimates the memory in bytes that a transaction will need, from the current data of this member. It returns
+// TxnMemory estimates the memory in bytes that a transaction will need, based on this member's current data. It returns
 // errs.TooLarge if the transaction would copy too many values.
 func TxnMemory(ctx context.Context, s Store, c *access.Caller, cost kv.TxnCost) (n int64, err error) {
 	if err := c.CheckRead(cost.Kept...); err != nil { // otherwise, the error would reveal the sizes of their values

@@ -17,8 +17,8 @@ const applyMethod = "/pontoon.Mirror/Apply"
 
 const (
 	maxChanges = 1_000   // in one request, unless they belong to one revision
-	maxBytes   = 1 << 20 // the same for their keys and values
-	maxOps     = 32      // on each level of a transaction; etcd allows 128 on all levels together
+	maxBytes   = 1 << 20 // likewise, for the size of their keys and values
+	maxOps     = 32      // on each level of a transaction; etcd allows 128 across all levels
 )
 
 // apply writes consecutive revisions to the target.
@@ -75,8 +75,8 @@ func (m *mirror) applySome(ctx context.Context, revisions []revision) (n int, er
 	return len(ops), m.write(ctx, first, ops...)
 }
 
-// applyLarge writes a revision that may be too large for a request with one operation per key. The source has created
-// it from a smaller request, which has ended a lease or deleted ranges, so the mirror does the same.
+// applyLarge writes a revision that may be too large for a request with one operation per key. The source created it
+// from a smaller request that ended a lease or deleted ranges, so the mirror does the same.
 func (m *mirror) applyLarge(ctx context.Context, r revision) error {
 	lease, err := m.leaseEndedBy(ctx, r)
 	if err != nil {
@@ -106,8 +106,8 @@ func (m *mirror) applyLarge(ctx context.Context, r revision) error {
 	return m.write(ctx, r[0], combine(append(deletes, puts...)))
 }
 
-// deleteRanges returns as few operations as possible for the deleted keys of a revision. Their ranges contain neither
-// the other keys that it has changed, nor other keys of the target.
+// deleteRanges returns as few operations as possible that cover a revision's deleted keys. The ranges include no other
+// key that the revision changed or that exists in the target.
 func (m *mirror) deleteRanges(
 	ctx context.Context, changed [][]byte, deleted map[string]bool,
 ) (ops []*pb.RequestOp, err error) {
@@ -162,8 +162,8 @@ func (m *mirror) advance(n int, target *pb.ResponseHeader) error {
 	return nil
 }
 
-// notApplied returns a condition that holds before a change, but not after it. A request that had timed out can still
-// take effect; then either this request or its retry fails the condition.
+// notApplied returns a condition that holds before a change, but not after it. A request that timed out can still take
+// effect; in that case, either the request or its retry fails the condition.
 func notApplied(e *mvccpb.Event) *pb.Compare {
 	c := &pb.Compare{Key: e.Kv.Key, Target: pb.Compare_VERSION}
 	switch {
@@ -177,7 +177,7 @@ func notApplied(e *mvccpb.Event) *pb.Compare {
 	return c
 }
 
-// operation returns the operation that repeats a change.
+// operation returns the operation that replays a change.
 func operation(e *mvccpb.Event) *pb.RequestOp {
 	if e.Type == mvccpb.DELETE {
 		return deleteKey(e.Kv.Key)

@@ -23,12 +23,12 @@ import (
 
 const callTimeout = 15 * time.Second
 
-// Endpoint specifies how to reach etcd's API of a cluster. The credentials must give access to all keys.
+// Endpoint specifies how to reach a cluster's etcd API. The credentials must give access to all keys.
 type Endpoint struct {
 	Addresses      []string    // of at least one member, as HOST:PORT
 	TLS            *tls.Config // nil: plain text
-	User, Password string      // of a user of etcd; optional
-	Token          string      // of Pontoon; optional
+	User, Password string      // for etcd; optional
+	Token          string      // for Pontoon; optional
 }
 
 // cluster sends all calls to one member, and switches to the next one after a failure. Unlike etcd's client, it never
@@ -39,8 +39,8 @@ type cluster struct {
 	name     string // "source" or "target"
 	endpoint Endpoint
 	members  []*grpc.ClientConn
-	current  atomic.Uint64          // index in members, modulo their number
-	login    atomic.Pointer[string] // the token that the user has received; nil: not logged in
+	current  atomic.Uint64          // index into members, modulo len(members)
+	login    atomic.Pointer[string] // the token from the last login; nil: not logged in
 }
 
 // connect returns a cluster without waiting for its members.
@@ -51,7 +51,7 @@ func connect(name string, e Endpoint) (*cluster, error) {
 	if e.TLS != nil {
 		security = credentials.NewTLS(e.TLS)
 	}
-	// The delay between attempts does not grow, because the leases of a new target are already running.
+	// The delay between attempts does not grow, because a new target's leases are already counting down.
 	reconnect := backoff.Config{BaseDelay: DefaultTick, Multiplier: 1, MaxDelay: DefaultTick}
 	for _, address := range e.Addresses {
 		member, err := grpc.NewClient("passthrough:///"+address,
@@ -90,8 +90,8 @@ func (c *cluster) probe(ctx context.Context) (err error) {
 	return err
 }
 
-// checkMembers checks that all members that respond belong to one cluster. Members of etcd that were restored with
-// different values of --initial-cluster do not, and only one of them would receive the changes.
+// checkMembers checks that all members that respond belong to one cluster. If etcd members are restored with different
+// values of --initial-cluster, they form separate clusters, and only one would receive the changes.
 func (c *cluster) checkMembers(ctx context.Context) error {
 	ids := map[uint64]bool{}
 	for _, member := range c.members {
@@ -104,7 +104,7 @@ func (c *cluster) checkMembers(ctx context.Context) error {
 		cancel()
 	}
 	if len(ids) > 1 {
-		return fmt.Errorf("the URLs of the %s belong to different clusters; check them, and check that all its members "+
+		return fmt.Errorf("the %s's URLs belong to different clusters; check them, and check that all its members "+
 			"were started with the same list of members", c.name)
 	}
 	return nil

@@ -29,7 +29,7 @@ var firstKey, noEnd = []byte{0}, []byte{0}
 // after returns the lowest key that is greater than key.
 func after(key []byte) []byte { return append(slices.Clip(key), 0) }
 
-// compare checks that both clusters have the same entries at a revision, and returns their number.
+// compare checks that both clusters have the same entries at a revision, and returns the number of keys.
 func (m *mirror) compare(ctx context.Context, revision int64) (keys int, err error) {
 	if err := cmp.Or(m.source.checkMembers(ctx), m.target.checkMembers(ctx)); err != nil {
 		return 0, err

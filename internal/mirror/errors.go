@@ -11,18 +11,18 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// Hints for errors after which the target is of no use.
+// Hints for errors that leave the target unusable.
 const (
 	startOver = "delete the target's data, start pontoon mirror, and then start the target from a new snapshot"
 	whyDiffer = "another client has written to the target, one of its leases has expired, or its snapshot was not " +
 		"from this source; " + startOver
 )
 
-// errTargetMoved means that the target has an unexpected revision. This is harmless if the cause is a request of the
-// mirror that had timed out; the comparison of all keys decides.
+// errTargetMoved means that the target has an unexpected revision. This is harmless if the cause is one of the mirror's
+// own requests that timed out; comparing all keys shows whether it is.
 var errTargetMoved = errors.New("the target has changed unexpectedly")
 
-// callError is the error of a call to a cluster.
+// callError is an error from a call to a cluster.
 type callError struct {
 	cluster string
 	err     error
@@ -45,7 +45,7 @@ func isAny(err error, targets ...error) bool {
 // isTLSError reports whether a handshake was rejected. gRPC keeps only the text of such errors.
 func isTLSError(err error) bool { return strings.Contains(err.Error(), "tls: ") }
 
-// isTemporary reports whether another attempt can succeed without the help of the user.
+// isTemporary reports whether another attempt can succeed without user intervention.
 func isTemporary(err error) bool {
 	if _, ok := errors.AsType[*callError](err); !ok {
 		return errors.Is(err, errTargetMoved)
@@ -61,12 +61,12 @@ func isTemporary(err error) bool {
 		rpctypes.ErrGRPCRequestTooManyRequests, rpctypes.ErrGRPCNotLeader, rpctypes.ErrGRPCNotSupportedForLearner)
 }
 
-// withHint adds what to do next to the error of a call.
+// withHint appends a hint on what to do next if err is a callError.
 func withHint(err error) error {
 	if _, ok := errors.AsType[*callError](err); !ok {
 		return err
 	}
-	hint := "check that the members are running, and that the URLs have the scheme and the port of etcd's API"
+	hint := "check that the members are running, and that the URLs use the scheme and port of etcd's API"
 	switch code := status.Code(err); {
 	case isTLSError(err):
 		hint = "check the scheme of the URLs, the CA and the client certificate (pontoon mirror --help)"

@@ -18,11 +18,11 @@ import (
 const (
 	minTTL        = 2               // seconds; both stores raise shorter TTLs
 	endedTTL      = 3_600           // seconds, for the copy of a lease that has already ended in the source
-	maxLeaseCalls = 64              // that are in progress at the same time
+	maxLeaseCalls = 64              // concurrent lease requests
 	renewTimeout  = 2 * time.Second // after which renewals are sent to another member
 )
 
-// renewal is the schedule of a lease. It is zero until the first renewal.
+// renewal is a lease's renewal schedule. It is zero until the first renewal.
 type renewal struct {
 	ttl int64 // in seconds
 	due time.Time
@@ -64,7 +64,7 @@ func (c *cluster) renewDue(ctx context.Context, leases map[int64]renewal) error 
 	return listErr
 }
 
-// renew renews leases, and makes them due after a quarter of their TTL.
+// renew renews leases, and schedules the next renewal after a quarter of their TTL.
 func (c *cluster) renew(ctx context.Context, ids []int64, leases map[int64]renewal) error {
 	ctx, cancel := context.WithTimeout(ctx, renewTimeout)
 	defer cancel()
@@ -139,7 +139,7 @@ func (m *mirror) copyLeases(ctx context.Context, ids []int64) error {
 	})
 }
 
-// revokeEndedLeases revokes the target's leases that have ended in the source, and returns those of the source. Leases
+// revokeEndedLeases revokes the target's leases that have ended in the source, and returns the source's leases. Leases
 // that still have keys remain, because the deletion of these keys is a revision that has yet to be copied.
 func (m *mirror) revokeEndedLeases(ctx context.Context) (source map[int64]bool, err error) {
 	if source, err = m.source.leaseIDs(ctx); err != nil {
@@ -164,8 +164,8 @@ func (m *mirror) revokeEndedLeases(ctx context.Context) (source map[int64]bool, 
 	})
 }
 
-// syncLeases gives a target that has caught up the same leases as the source, and returns their number. It only warns
-// about different TTLs, because etcd's API cannot change a TTL.
+// syncLeases gives a target that has caught up the same leases as the source, and returns the number of leases. It only
+// warns about different TTLs, because etcd's API cannot change a TTL.
 func (m *mirror) syncLeases(ctx context.Context) (int, error) {
 	source, err := m.revokeEndedLeases(ctx)
 	if err != nil {

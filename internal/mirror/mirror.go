@@ -1,12 +1,12 @@
-// Package mirror copies the changes of one cluster (the source) to another one (the target), so that both have the same
-// keys, revisions and leases. Each of them can be etcd or Pontoon. docs/move-from-etcd.md is the guide for users.
+// Package mirror copies changes from one cluster (the source) to another (the target), so that both have the same keys,
+// revisions and leases. Either cluster can be etcd or Pontoon. The user guide is docs/move-from-etcd.md.
 //
 // The target starts from a snapshot of the source. The mirror then watches the source, and writes each revision to the
-// target as one transaction. As long as nothing else changes the target, it assigns the same revision. For this reason,
-// the target's leases must not expire: their keys are deleted when those in the source are.
+// target as one transaction. As long as nothing else changes the target, the transaction gets the same revision there.
+// For this reason, the target's leases must not expire: their keys are deleted only when the source deletes them.
 //
-// The mirror has no state of its own: it continues after the target's revision. But equal revisions do not prove equal
-// data, so it compares all keys at the start, at the end, and whenever the target has an unexpected revision.
+// The mirror has no state of its own: it resumes after the target's current revision. But equal revisions do not prove
+// equal data, so it compares all keys at the start, at the end, and whenever the target has an unexpected revision.
 //
 //	mirror.go   the steps: resume, follow, finish
 //	watch.go    reads revisions from the source
@@ -30,7 +30,7 @@ import (
 // Intervals, in ticks.
 const (
 	quietTicks    = 8   // without a write in the source, before the mirror may finish
-	progressTicks = 8   // between messages about the progress
+	progressTicks = 8   // between progress messages
 	cleanupTicks  = 120 // between searches for leases that have ended in the source
 )
 
@@ -60,12 +60,12 @@ type mirror struct {
 	leases   map[int64]bool // some of the leases that the target has
 	oneByOne bool           // the target accepts only one revision per request
 	result   *Result        // of the final comparison; nil until then, and after a later write
-	reported string         // the last line of progress
+	reported string         // the last progress message
 }
 
 // Run waits for the target, and copies changes until stop is closed and the source has stopped changing. It returns
-// without an error only if both clusters are equal then. It retries after failures of members and of the network, and
-// returns an error with a hint for anything else. Canceling ctx aborts it; a later Run can continue.
+// a nil error only if the clusters are equal at that point. It retries after member and network failures, and returns
+// an error with a hint for anything else. Canceling ctx aborts it; a later Run can resume.
 func Run(ctx context.Context, stop <-chan struct{}, o Options) (r Result, err error) {
 	m := &mirror{Options: o, stop: stop}
 	if m.source, err = connect("source", o.Source); err != nil {
@@ -161,7 +161,8 @@ func (m *mirror) follow(ctx context.Context) (Result, error) {
 			if err := m.apply(ctx, revisions); err != nil {
 				return Result{}, err
 			}
-			// Leases continue to expire when all clients are stopped, so this must not delay the end.
+			// Leases continue to expire when all clients are stopped, so expiries must not keep the mirror from
+			// finishing.
 			if slices.ContainsFunc(revisions, func(r revision) bool { return !r.isExpiry() }) {
 				lastWrite, m.result = ticks, nil
 			}
@@ -237,7 +238,7 @@ func (m *mirror) stopping() bool {
 	}
 }
 
-// report prints a line of progress, unless it repeats the previous one.
+// report prints a progress message, unless it repeats the previous one.
 func (m *mirror) report(format string, args ...any) {
 	if line := fmt.Sprintf(format, args...); line != m.reported {
 		m.reported = line

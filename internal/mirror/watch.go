@@ -11,15 +11,15 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 )
 
-// maxWaiting limits the revisions that wait to be written. Then the watch stops reading.
+// maxWaiting limits the number of revisions waiting to be written. At the limit, the watch stops reading.
 const maxWaiting = 256
 
-// revision has all changes of one revision; there is at least one.
+// revision holds all the changes in one revision; there is at least one.
 type revision []*mvccpb.Event
 
 func (r revision) number() int64 { return r[0].Kv.ModRevision }
 
-// isExpiry reports whether the revision only deletes keys of one lease, as the end of this lease does.
+// isExpiry reports whether the revision only deletes keys of one lease, as happens when a lease ends.
 func (r revision) isExpiry() bool {
 	id := r[0].PrevKv.GetLease()
 	isOther := func(e *mvccpb.Event) bool { return e.Type != mvccpb.DELETE || e.PrevKv.GetLease() != id }
@@ -31,13 +31,13 @@ func (r revision) deletes(key []byte) bool {
 }
 
 // watch delivers the revisions of a cluster in order, without gaps. It does not use etcd's client, which keeps
-// reading even if nobody takes the events.
+// reading even if the caller is not consuming the events.
 type watch struct {
 	revisions chan revision
 	err       error // why revisions is closed
 }
 
-// startWatch watches all keys from a revision on, until ctx ends.
+// startWatch watches all keys starting at a revision, until ctx ends.
 func startWatch(ctx context.Context, c *cluster, from int64) *watch {
 	w := &watch{revisions: make(chan revision, maxWaiting)}
 	// goroutine: mirror-watch
@@ -69,7 +69,7 @@ func (w *watch) receive(ctx context.Context, c *cluster, next int64) error {
 		}
 		for _, r := range splitRevisions(resp.Events) {
 			if r.number() != next {
-				return fmt.Errorf("the %s has sent revision %d instead of %d; %s", c.name, r.number(), next, startOver)
+				return fmt.Errorf("the %s sent revision %d instead of %d; %s", c.name, r.number(), next, startOver)
 			}
 			select {
 			case w.revisions <- r:

@@ -21,7 +21,7 @@ const writable = () => rights.grants.filter(grant => grant.access === 'write').m
 export const mayWrite = key => writable().some(prefix => key.startsWith(prefix));
 export const isReadOnly = () => !writable().length;
 
-// suggestedPrefix is for new keys and examples: a prefix that the token can write, or at least read.
+// suggestedPrefix returns a prefix for new keys and examples: one that the token can write, or at least read.
 export const suggestedPrefix = () => writable()[0] ?? scopes[0] ?? '';
 export const exampleKey = () => `${suggestedPrefix()}my-key`;
 

@@ -14,7 +14,8 @@ import (
 // The store moves its older events to an archive, and drops them when they are compacted. So the simulation records
 // the events when they first occur, and compares what the members have retained with this record.
 
-// historyBytes is so low that most reads of older revisions need the archive, and that it has many segments.
+// historyBytes is low enough that most reads of older revisions need the archive, and that the archive has many
+// segments.
 const historyBytes = 5000
 
 // shorten keeps proposing commands that move events to the archive or drop them.

@@ -18,8 +18,8 @@ const (
 	etcdutl    = "go.etcd.io/etcd/etcdutl/v3"
 )
 
-// tool builds a tool of go.mod if necessary, and returns a command that runs it. Unlike with go tool, the command is
-// the tool's own process, so that it can be killed.
+// tool builds a tool of go.mod if necessary, and returns a command that runs it. The command runs the tool directly,
+// not through go tool, so that the tool can be killed.
 func (w *workspace) tool(name string, args ...string) *exec.Cmd {
 	w.Helper()
 	return exec.Command(strings.TrimSpace(w.output(exec.Command("go", "tool", "-n", name))), args...)
@@ -48,7 +48,7 @@ type etcdCluster struct {
 	members []*exec.Cmd
 }
 
-// newEtcd prepares a cluster of etcd.
+// newEtcd prepares an etcd cluster.
 func (w *workspace) newEtcd(members int) *etcdCluster {
 	w.Helper()
 	e := &etcdCluster{workspace: w, root: w.TempDir(), members: make([]*exec.Cmd, members)}

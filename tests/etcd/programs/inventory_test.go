@@ -10,8 +10,8 @@ import (
 	"testing"
 )
 
-// inventory describes the objects of a Kubernetes cluster, without what depends on time or chance. Each key has the
-// form "object: field = value". It is counted, because the pods of a deployment differ only in such details.
+// inventory describes the objects of a Kubernetes cluster, omitting anything that depends on time or chance. Each key
+// has the form "object: field = value". It is counted, because the pods of a deployment differ only in such details.
 type inventory map[string]int
 
 var (

@@ -15,7 +15,7 @@ import (
 	"testing"
 )
 
-// kubernetesPackage has all programs of Kubernetes, including kubectl.
+// kubernetesPackage has all Kubernetes programs, including kubectl.
 const kubernetesPackage = "kubernetes-server=1.34"
 
 const (
@@ -62,7 +62,7 @@ current-context: c
 }
 
 // serve starts the API server, and waits until it is ready. After it has ended, it can be started again at the same
-// address, also with another store.
+// address, even with a different store.
 func (k *kubernetes) serve(s store, flags ...string) *exec.Cmd {
 	k.Helper()
 	server := k.spawn(exec.Command(program(k.T, "kube-apiserver", kubernetesPackage), append(flags,

@@ -26,7 +26,7 @@ import (
 	"pontoon/tests/etcd/node"
 )
 
-// These tests follow docs/move-from-etcd.md: from etcd to Pontoon, and from there to a new cluster of etcd.
+// These tests follow docs/move-from-etcd.md: from etcd to Pontoon, and from there to a new etcd cluster.
 
 // side is the source or the target of a migration.
 type side struct {
@@ -52,7 +52,7 @@ func (c *cluster) side() side {
 	}
 }
 
-// mirror is a process of pontoon mirror.
+// mirror is a pontoon mirror process.
 type mirror struct {
 	*workspace
 	cmd *exec.Cmd
