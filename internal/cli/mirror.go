@@ -33,7 +33,7 @@ can be etcd or Pontoon; use the ports of etcd's API (--listen-etcd).
 Nothing else may write to the target before step 4. If the command is killed, run it again before
 the target's leases expire. You can also set the connection flags as environment variables to hide
 them from other users: PONTOON_FROM_USER, PONTOON_TO_TOKEN, and so on.`,
-		Example:               "  pontoon mirror --from http://10.0.0.1:2379 --to 10.0.1.1:2379 --to-secret-file cluster.secret",
+		Example:               "  pontoon mirror --from http://10.0.1.1:2379 --to 10.0.0.1:2379 --to-secret-file cluster.secret",
 		Args:                  cobra.NoArgs,
 		DisableFlagsInUseLine: true,
 	}
