@@ -35,6 +35,8 @@ func TestNodes(t *testing.T) {
 	t.Run("etcd", func(t *testing.T) {
 		e := newWorkspace(t).newEtcd(3)
 		e.start()
+		// On two cores, etcd delays heartbeats while the pods are created. Pods of late nodes would never be ready again.
+		s.lateHeartbeats = true
 		onEtcd = s.run(e.workspace, e, e.store()).inventory()
 	})
 	if onPontoon != nil && onEtcd != nil { // otherwise a run has failed, or was excluded with -run
@@ -58,6 +60,7 @@ type scenario struct {
 	replicas           int           // pods per deployment
 	outage             time.Duration // minimum time for which each member is down
 	kwok               bool          // without it, nodes send no heartbeats, and pods are scheduled but never run
+	lateHeartbeats     bool          // nodes stay ready even if their heartbeats are late
 }
 
 // memberSet is a cluster of Pontoon or of etcd with three members.
@@ -126,7 +129,8 @@ func (s scenario) startKubernetes(w *workspace, data store) *kubernetes {
 		simulator := buildKwok(k.T)
 		simulator.Args = append(simulator.Args, "--kubeconfig="+k.config)
 		k.spawn(simulator)
-	} else {
+	}
+	if !s.kwok || s.lateHeartbeats {
 		flags = append(flags, "--node-monitor-grace-period=1h")
 	}
 	k.control(flags...)
