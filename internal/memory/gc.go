@@ -14,7 +14,7 @@ import (
 // is more. Go's default is a share of 1: a store of 200 MB would use 400 MB, and a store of 2 MB would be collected
 // every 2 MB. See docs/decisions/runtime.md for the rationale.
 const (
-	minGrowth    = 64 << 20 // bytes
+	minGrowth    = 40 << 20 // bytes
 	shareLoading = 1.0      // nearly everything that is allocated during a start stays alive
 	shareServing = 0.25
 	every        = 200 * time.Millisecond
