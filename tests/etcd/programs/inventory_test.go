@@ -16,9 +16,10 @@ type inventory map[string]int
 
 var (
 	// Only the existence of these fields is compared: times, random IDs, the API server's certificate and port, and the
-	// node and address of a pod, which depend on the order of events.
+	// node and address of a pod, which depend on the order of events. So does a node's annotation ttl, which reflects the
+	// number of nodes that the controller had seen when it processed this one.
 	varyingField = regexp.MustCompile(`(Time|Timestamp|\.(startedAt|resourceVersion|uid|holderIdentity|` +
-		`ca\.crt|client-ca-file|targetPort|nodeName|podIP|podIPs\[\]\.ip))$`)
+		`ca\.crt|client-ca-file|targetPort|nodeName|io/ttl|podIP|podIPs\[\]\.ip))$`)
 	// The names of pods and of their volumes end in five random characters.
 	randomName = regexp.MustCompile(`^(app-\d+-\w+-|kube-api-access-)\w{5}$`)
 )
