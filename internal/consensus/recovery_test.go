@@ -203,3 +203,15 @@ func TestHasAcknowledged(t *testing.T) {
 		}
 	}
 }
+
+// After the loss of a majority, operators compare the last entries of the members. A leader can send entries of an
+// earlier term, so the term of the last entry is not always the current term.
+func TestLastTerm(t *testing.T) {
+	n := newTestNode(t)
+	m := message(raftpb.MsgApp, 2, 5)
+	m.Index, m.LogTerm, m.Entries = new(uint64(1)), new(uint64(1)), []*raftpb.Entry{entry(2, 3)}
+	n.take(t, m)
+	if index, term := n.last(), n.View.LastTerm.Load(); index != 2 || term != 3 {
+		t.Errorf("the last entry has index %d and term %d, want 2 and 3", index, term)
+	}
+}

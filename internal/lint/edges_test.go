@@ -252,6 +252,7 @@ var lintEdges = []struct {
 	{"internal/mirror", "google.golang.org/grpc", false, "its protocol"},
 	{"internal/mirror", "google.golang.org/protobuf/proto", false, "compares entries"},
 	{"internal/mirror", "golang.org/x/sync/errgroup", false, "copies leases concurrently"},
+	{"internal/mirror", "golang.org/x/sync/semaphore", false, "limits the memory for waiting revisions"},
 
 	{"internal/metrics", lintStd, false, "definitions of the metrics"},
 	{"internal/metrics", "github.com/prometheus/client_golang", false, "counters and gauges"},
