@@ -32,6 +32,7 @@ type mirrorTarget struct {
 	onRead   func(httpd.ReadOptions) // called before each read, if not nil
 	txns     atomic.Int64
 	renewals atomic.Int64
+	failures int64 // number of renewals that time out
 }
 
 func (n *mirrorTarget) Raft() (cluster, term uint64) { return 8, 1 }
@@ -41,7 +42,9 @@ func (n *mirrorTarget) Propose(ctx context.Context, c *kv.Command) (kv.Result, e
 	case c.Level() > n.level:
 		return kv.Result{}, errs.Unsupported
 	case c.Op == kv.OpKeepAlive:
-		n.renewals.Add(1)
+		if n.renewals.Add(1) <= n.failures {
+			return kv.Result{}, errs.CommitTimeout
+		}
 	case c.Op == kv.OpTxn:
 		if n.txns.Add(1); n.before != nil {
 			if err := n.before(c); err != nil {
@@ -213,6 +216,19 @@ func TestMirrorLeases(t *testing.T) {
 	m.do(m.source, kv.Command{Op: kv.OpKeepAlive, Lease: 3, TTL: time.Minute})
 	if err := m.run(); err != nil || strings.Count(m.progress.String(), "have a different TTL") != 1 {
 		t.Errorf("after a TTL has changed: %v\n%s", err, &m.progress)
+	}
+}
+
+// If renewals fail, keys may expire in the target. The mirror warns once, and keeps trying.
+func TestMirrorReportsFailedRenewals(t *testing.T) {
+	m := newMirrorTest(t, 2)
+	m.both(grantCommand(1, time.Hour))
+	m.target.failures = 3
+	finish := m.start()
+	m.source.until(t, "a successful renewal", func() bool { return m.target.renewals.Load() > m.target.failures })
+	m.wantEqual(finish())
+	if n := strings.Count(m.progress.String(), "could not renew"); n != 1 {
+		t.Errorf("%d warnings, want 1:\n%s", n, &m.progress)
 	}
 }
 

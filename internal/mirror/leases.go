@@ -28,15 +28,21 @@ type renewal struct {
 	due time.Time
 }
 
-// keepLeases renews all leases of a cluster until ctx ends, or a request fails permanently.
-func keepLeases(ctx context.Context, c *cluster, tick time.Duration) error {
-	leases := map[int64]renewal{}
+// keepLeases renews all leases of the target until ctx ends, or a request fails permanently. It reports the first of a
+// series of temporary failures.
+func (m *mirror) keepLeases(ctx context.Context) error {
+	leases, failing := map[int64]renewal{}, false
 	for {
-		if err := c.renewDue(ctx, leases); err != nil && !isTemporary(err) {
+		err := m.target.renewDue(ctx, leases)
+		if err != nil && !isTemporary(err) {
 			return err
 		}
+		if err != nil && !failing && len(leases) > 0 && ctx.Err() == nil {
+			m.report("warning: could not renew the target's leases: %v; trying again", err)
+		}
+		failing = err != nil
 		select {
-		case <-time.After(tick):
+		case <-time.After(m.Tick):
 		case <-ctx.Done():
 			return ctx.Err()
 		}

@@ -60,7 +60,11 @@ type mirror struct {
 	leases   map[int64]bool // some of the leases that the target has
 	oneByOne bool           // the target accepts only one revision per request
 	result   *Result        // of the final comparison; nil until then, and after a later write
-	reported string         // the last progress message
+
+	mu struct {
+		sync.Mutex        // guards Progress, to which keepLeases also writes
+		reported   string // the last progress message
+	}
 }
 
 // Run waits for the target, and copies changes until stop is closed and the source has stopped changing. It returns
@@ -85,7 +89,7 @@ func Run(ctx context.Context, stop <-chan struct{}, o Options) (r Result, err er
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	// goroutine: mirror-renewer
-	renewer.Go(func() { cancel(keepLeases(ctx, m.target, m.Tick)) })
+	renewer.Go(func() { cancel(m.keepLeases(ctx)) })
 	if r, err = m.run(ctx); err != nil && ctx.Err() != nil {
 		err = context.Cause(ctx)
 	}
@@ -154,10 +158,11 @@ func (m *mirror) follow(ctx context.Context) (Result, error) {
 			if !open {
 				return Result{}, w.err
 			}
-			revisions := []revision{first}
-			for !m.oneByOne && len(w.revisions) > 0 && len(revisions) < maxWaiting {
-				revisions = append(revisions, <-w.revisions)
+			limit := maxWaiting
+			if m.oneByOne {
+				limit = 1
 			}
+			revisions := w.take(first, limit)
 			if err := m.apply(ctx, revisions); err != nil {
 				return Result{}, err
 			}
@@ -240,8 +245,10 @@ func (m *mirror) stopping() bool {
 
 // report prints a progress message, unless it repeats the previous one.
 func (m *mirror) report(format string, args ...any) {
-	if line := fmt.Sprintf(format, args...); line != m.reported {
-		m.reported = line
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if line := fmt.Sprintf(format, args...); line != m.mu.reported {
+		m.mu.reported = line
 		fmt.Fprintln(m.Progress, line)
 	}
 }

@@ -9,15 +9,28 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"golang.org/x/sync/semaphore"
+	"google.golang.org/protobuf/proto"
 )
 
-// maxWaiting limits the number of revisions waiting to be written. At the limit, the watch stops reading.
-const maxWaiting = 256
+// Limits on the revisions waiting to be written. At either limit, the watch stops reading.
+const (
+	maxWaiting      = 256
+	maxWaitingBytes = 16 << 20 // a larger revision waits alone
+)
 
 // revision holds all the changes in one revision; there is at least one.
 type revision []*mvccpb.Event
 
 func (r revision) number() int64 { return r[0].Kv.ModRevision }
+
+// weight returns the revision's share of maxWaitingBytes.
+func (r revision) weight() (n int64) {
+	for _, e := range r {
+		n += int64(proto.Size(e))
+	}
+	return min(n, maxWaitingBytes)
+}
 
 // isExpiry reports whether the revision only deletes keys of one lease, as happens when a lease ends.
 func (r revision) isExpiry() bool {
@@ -34,12 +47,13 @@ func (r revision) deletes(key []byte) bool {
 // reading even if the caller is not consuming the events.
 type watch struct {
 	revisions chan revision
-	err       error // why revisions is closed
+	memory    *semaphore.Weighted // the weight of the waiting revisions
+	err       error               // why revisions is closed
 }
 
 // startWatch watches all keys starting at a revision, until ctx ends.
 func startWatch(ctx context.Context, c *cluster, from int64) *watch {
-	w := &watch{revisions: make(chan revision, maxWaiting)}
+	w := &watch{revisions: make(chan revision, maxWaiting), memory: semaphore.NewWeighted(maxWaitingBytes)}
 	// goroutine: mirror-watch
 	go func() {
 		defer close(w.revisions)
@@ -71,14 +85,38 @@ func (w *watch) receive(ctx context.Context, c *cluster, next int64) error {
 			if r.number() != next {
 				return fmt.Errorf("the %s sent revision %d instead of %d; %s", c.name, r.number(), next, startOver)
 			}
-			select {
-			case w.revisions <- r:
-				next++
-			case <-ctx.Done():
-				return ctx.Err()
+			if err := w.add(ctx, r); err != nil {
+				return err
 			}
+			next++
 		}
 	}
+}
+
+// add queues a revision. It waits until there is room, or ctx ends.
+func (w *watch) add(ctx context.Context, r revision) error {
+	if err := w.memory.Acquire(ctx, r.weight()); err != nil {
+		return err
+	}
+	select {
+	case w.revisions <- r:
+		return nil
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}
+
+// take returns first, which the caller has received from w.revisions, and the revisions that are waiting behind it, up
+// to a total of limit. It makes room for new ones.
+func (w *watch) take(first revision, limit int) []revision {
+	all := []revision{first}
+	for len(w.revisions) > 0 && len(all) < limit {
+		all = append(all, <-w.revisions)
+	}
+	for _, r := range all {
+		w.memory.Release(r.weight())
+	}
+	return all
 }
 
 // splitRevisions groups the events of a response, which always contains complete revisions.

@@ -1,0 +1,32 @@
+package mirror
+
+import (
+	"testing"
+	"testing/synctest"
+
+	"go.etcd.io/etcd/api/v3/mvccpb"
+	"golang.org/x/sync/semaphore"
+)
+
+// If the target is slow, the watch stops reading at a limit on revisions or on bytes, and continues when there is room.
+func TestWaitingRevisionsAreLimited(t *testing.T) {
+	for size, want := range map[int]int{1: maxWaiting, maxWaitingBytes / 4: 3, maxWaitingBytes + 1: 1} {
+		synctest.Test(t, func(t *testing.T) {
+			w := &watch{revisions: make(chan revision, maxWaiting), memory: semaphore.NewWeighted(maxWaitingBytes)}
+			r := revision{{Kv: &mvccpb.KeyValue{Value: make([]byte, size)}}}
+			go func() {
+				for w.add(t.Context(), r) == nil {
+				}
+			}()
+			for range 2 {
+				synctest.Wait()
+				if got := len(w.revisions); got != want {
+					t.Fatalf("%d revisions of %d bytes are waiting, want %d", got, size, want)
+				}
+				if got := len(w.take(<-w.revisions, maxWaiting)); got != want {
+					t.Fatalf("took %d revisions of %d bytes, want %d", got, size, want)
+				}
+			}
+		})
+	}
+}
