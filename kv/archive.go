@@ -107,13 +107,13 @@ func (a *archive) find(from int64) int {
 	return sort.Search(a.len(), func(i int) bool { return a.segment(i).last >= from })
 }
 
-// events returns the events from a revision on.
-func (a *archive) events(from int64) iter.Seq[*event] {
-	return func(yield func(*event) bool) {
-		for i := a.find(from); i < a.len(); i++ {
+// from returns the events from a revision on, each with its segment.
+func (a *archive) from(revision int64) iter.Seq2[*segment, packedEvent] {
+	return func(yield func(*segment, packedEvent) bool) {
+		for i := a.find(revision); i < a.len(); i++ {
 			s := a.segment(i)
-			for e := range s.from(from) {
-				if !yield(s.unpack(e)) {
+			for e := range s.from(revision) {
+				if !yield(s, e) {
 					return
 				}
 			}

@@ -2,6 +2,7 @@ package kv
 
 import (
 	"fmt"
+	"reflect"
 	"slices"
 	"testing"
 	"time"
@@ -47,11 +48,23 @@ func TestArchive(t *testing.T) {
 					from = all[0].revision + rapid.Int64Range(0, 9).Draw(t, "from")
 				}
 				want := slices.DeleteFunc(slices.Clone(all), func(e event) bool { return e.revision < from })
-				for e := range a.events(from) {
+				var events []Event
+				for s, packed := range a.from(from) {
+					e := s.unpack(packed)
 					if len(want) == 0 || *e != want[0] {
 						t.Fatalf("from %d: got %+v, want %+v", from, *e, want[:min(len(want), 1)])
 					}
-					want = want[1:]
+					want, events = want[1:], append(events, e.event())
+				}
+				History{archive: a}.Scan(from, func(e Event) bool {
+					if len(events) == 0 || !sameEvent(e, events[0]) {
+						t.Fatalf("from %d: Scan returned %+v, want %+v", from, e, events[:min(len(events), 1)])
+					}
+					events = events[1:]
+					return true
+				})
+				if len(events) > 0 {
+					t.Fatalf("from %d: Scan omitted %+v", from, events[0])
 				}
 				if len(want) > 0 {
 					t.Fatalf("from %d: %+v is missing", from, want[0])
@@ -59,6 +72,16 @@ func TestArchive(t *testing.T) {
 			},
 		})
 	})
+}
+
+// sameEvent compares events, and treats empty values as equal to nil.
+func sameEvent(a, b Event) bool {
+	for _, e := range []*Entry{&a.Entry, &a.Prev, &b.Entry, &b.Prev} {
+		if len(e.Value) == 0 {
+			e.Value = nil
+		}
+	}
+	return reflect.DeepEqual(a, b)
 }
 
 func TestSegmentIsComplete(t *testing.T) {
@@ -166,7 +189,8 @@ func BenchmarkArchive(b *testing.B) {
 			a.add(&events[i])
 		}
 		for b.Loop() {
-			for range a.events(0) {
+			for s, e := range a.from(0) {
+				s.unpack(e)
 			}
 		}
 		b.ReportMetric(float64(b.Elapsed().Nanoseconds())/float64(b.N*len(events)), "ns/event")

@@ -217,19 +217,35 @@ func (h *History) recent(from int64) []event {
 }
 
 // archived returns the events in the archive from a revision on.
-func (h *History) archived(from int64) iter.Seq[*event] {
-	return h.archive.events(max(from, h.compacted+1))
+func (h *History) archived(from int64) iter.Seq2[*segment, packedEvent] {
+	return h.archive.from(max(from, h.compacted+1))
 }
 
 // Events calls f for each event from a revision on, in ascending order of revision and key, until f
 // returns false. It skips events up to Compacted without an error, so the caller must check this
 // first.
 func (h History) Events(from int64, f func(Event) bool) {
-	for e := range h.archived(from) {
-		if !f(e.event()) {
+	for s, e := range h.archived(from) {
+		if !f(s.unpack(e).event()) {
 			return
 		}
 	}
+	h.recentEvents(from, f)
+}
+
+// Scan is like Events, but the values in an event are valid only until f returns. It is several
+// times as fast for old events, because it allocates no memory for them.
+func (h History) Scan(from int64, f func(Event) bool) {
+	var prev, next []byte
+	for s, e := range h.archived(from) {
+		if !f(newEvent(e.revision, s.entryAfter(e.key, e.prev, &prev), s.entryAfter(e.key, e.at, &next))) {
+			return
+		}
+	}
+	h.recentEvents(from, f)
+}
+
+func (h *History) recentEvents(from int64, f func(Event) bool) {
 	events := h.recent(from)
 	for i := range events {
 		if !f(events[i].event()) {
@@ -247,14 +263,14 @@ type Changes struct{ events []event }
 func (h History) Revisions(from int64) iter.Seq[Changes] {
 	return func(yield func(Changes) bool) {
 		var last Changes
-		for e := range h.archived(from) {
+		for s, e := range h.archived(from) {
 			if last.Len() > 0 && last.Revision() < e.revision {
 				if !yield(last) {
 					return
 				}
 				last = Changes{}
 			}
-			last.events = append(last.events, *e)
+			last.events = append(last.events, *s.unpack(e))
 		}
 		if last.Len() > 0 && !yield(last) {
 			return
@@ -358,10 +374,12 @@ func (h History) Before(key string, revision int64) (Entry, bool) {
 }
 
 // event converts e for clients.
-func (e *event) event() Event {
-	out := Event{Revision: e.revision, Deleted: e.next == "", Entry: e.next.entry(), Prev: e.prev.entry()}
-	if out.Deleted {
-		out.Entry = Entry{Key: out.Prev.Key, ModRevision: e.revision}
+func (e *event) event() Event { return newEvent(e.revision, e.prev.entry(), e.next.entry()) }
+
+// newEvent returns the change from prev to next. The zero Entry means that the key does not exist.
+func newEvent(revision int64, prev, next Entry) Event {
+	if next.Key == "" {
+		return Event{Revision: revision, Deleted: true, Entry: Entry{Key: prev.Key, ModRevision: revision}, Prev: prev}
 	}
-	return out
+	return Event{Revision: revision, Entry: next, Prev: prev}
 }

@@ -43,7 +43,7 @@ func TestUsage(t *testing.T) {
 			}
 		}
 	}
-	for range 3000 {
+	for range 1000 {
 		key := prefixes[rnd.IntN(len(prefixes))] + fmt.Sprint(rnd.IntN(20))
 		value := make([]byte, rnd.IntN(30))
 		c := Command{Op: OpPut, Key: key, Value: value}

@@ -215,14 +215,14 @@ func (s *segment) read(at int) (e packedEvent, next int) {
 }
 
 // from returns the events from a revision on.
-func (s *segment) from(revision int64) iter.Seq[*packedEvent] {
-	return func(yield func(*packedEvent) bool) {
+func (s *segment) from(revision int64) iter.Seq[packedEvent] {
+	return func(yield func(packedEvent) bool) {
 		// Events of the revision can be at the end of the page before the first one that starts with it.
 		page := sort.Search(len(s.pages), func(i int) bool { return s.pages[i].revision >= revision }) - 1
 		for page = max(page, 0); page <= len(s.pages); page++ {
 			for offset := 0; offset < len(s.page(page).events); {
 				e, next := s.read(page*pageSize + offset)
-				if e.revision >= revision && !yield(&e) {
+				if e.revision >= revision && !yield(e) {
 					return
 				}
 				offset = next
@@ -258,24 +258,38 @@ func (s *segment) ofKey(key string, from int64) (events []*event) {
 }
 
 // unpack returns an event with its records.
-func (s *segment) unpack(e *packedEvent) *event {
+func (s *segment) unpack(e packedEvent) *event {
 	return &event{revision: e.revision, prev: s.recordAfter(e.key, e.prev), next: s.recordAfter(e.key, e.at)}
+}
+
+// version returns the event of a key at a position. For the position -1, it returns one that describes the key before
+// the segment.
+func (s *segment) version(key, at int) packedEvent {
+	if at < 0 {
+		return packedEvent{key: key, deleted: s.bases[key].entry().ModRevision >= s.first}
+	}
+	e, _ := s.read(at)
+	return e
 }
 
 // recordAfter returns the record of a key after its event at a position, or before the segment if the position is -1.
 func (s *segment) recordAfter(key, at int) record {
-	base := s.bases[key]
-	if at < 0 {
-		if base.entry().ModRevision >= s.first { // the key did not exist
-			return ""
-		}
-		return base
-	}
-	e, _ := s.read(at)
+	e := s.version(key, at)
 	if e.deleted {
 		return ""
 	}
-	return applyDifference(base, e.revision, e.difference)
+	return applyDifference(s.bases[key], e.revision, e.difference)
+}
+
+// entryAfter is like recordAfter, but returns an entry whose value is valid only until buffer is used again.
+func (s *segment) entryAfter(key, at int, buffer *[]byte) Entry {
+	e := s.version(key, at)
+	if e.deleted {
+		return Entry{}
+	}
+	entry := patchedEntry((*buffer)[:0], s.bases[key], e.revision, e.difference)
+	*buffer = entry.Value
+	return entry
 }
 
 // appendDifference appends the difference between two records of a key to dst: nothing if they are equal, otherwise
@@ -307,12 +321,22 @@ func applyDifference(base record, revision int64, difference []byte) record {
 	if len(difference) == 0 {
 		return base
 	}
+	e := patchedEntry(make([]byte, 0, len(base)+len(difference)), base, revision, difference)
+	return newRecord(&e)
+}
+
+// patchedEntry is like applyDifference, but returns an entry. It appends the value to buffer, which must be empty.
+func patchedEntry(buffer []byte, base record, revision int64, difference []byte) Entry {
+	e := base.entry()
+	if len(difference) == 0 {
+		e.Value = append(buffer, e.Value...)
+		return e
+	}
 	var n [3]uint64
 	for i := range n {
 		v, size := binary.Uvarint(difference)
 		n[i], difference = v, difference[size:]
 	}
-	e := base.entry()
 	if e.ModRevision = revision; n[0] == 0 {
 		e.Version += int64(n[1])
 	} else {
@@ -321,6 +345,6 @@ func applyDifference(base record, revision int64, difference []byte) record {
 	if n[2] != 0 {
 		e.Lease = int64(n[2] - 1)
 	}
-	e.Value = appendPatched(make([]byte, 0, len(e.Value)+len(difference)), e.Value, difference)
-	return newRecord(&e)
+	e.Value = appendPatched(buffer, e.Value, difference)
+	return e
 }

@@ -31,6 +31,7 @@ func http2Call(stream uint32, path, token string) string {
 // The memory for calls is reserved before their messages are complete. A token that uses its share gets errors, and
 // others are served.
 func TestUnfinishedCallsAreBounded(t *testing.T) {
+	t.Parallel()
 	n := serve(t)
 	n.token(t, "admin", kv.AllRights)
 	rights := kv.Rights{Grants: []kv.Grant{{Prefix: "a/", Write: true}}}

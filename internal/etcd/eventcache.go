@@ -33,7 +33,12 @@ type eventID struct {
 	prev     bool
 }
 
-// encode does the same as encodeEvent. The caller must not modify the result.
+// append is like appendEvent, but uses the cache.
+func (c *eventCache) append(data []byte, e *kv.Event, prev bool) []byte {
+	return append(data, c.encode(e, prev)...)
+}
+
+// encode returns an encoded event. The caller must not modify it.
 func (c *eventCache) encode(e *kv.Event, prev bool) []byte {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -42,7 +47,7 @@ func (c *eventCache) encode(e *kv.Event, prev bool) []byte {
 	if ok {
 		return data
 	}
-	data = encodeEvent(e, prev)
+	data = appendEvent(nil, e, prev)
 	if c.mu.size += len(data); c.mu.events == nil || c.mu.size > maxEncoded {
 		c.mu.events, c.mu.size = map[eventID][]byte{}, len(data)
 	}
@@ -51,8 +56,8 @@ func (c *eventCache) encode(e *kv.Event, prev bool) []byte {
 	return data
 }
 
-// encodeEvent returns an event as a part of an encoded pb.WatchResponse, with the previous entry if prev is set.
-func encodeEvent(e *kv.Event, prev bool) []byte {
+// appendEvent appends an event to an encoded pb.WatchResponse, with the previous entry if prev is set.
+func appendEvent(data []byte, e *kv.Event, prev bool) []byte {
 	out := &mvccpb.Event{Kv: etcdsnap.KeyValue(&e.Entry)}
 	if e.Deleted {
 		out.Type = mvccpb.Event_DELETE
@@ -61,11 +66,11 @@ func encodeEvent(e *kv.Event, prev bool) []byte {
 		out.PrevKv = etcdsnap.KeyValue(&e.Prev)
 	}
 	// only invalid strings cause errors, and there are none
-	data, _ := proto.Marshal(&pb.WatchResponse{Events: []*mvccpb.Event{out}})
+	data, _ = proto.MarshalOptions{}.MarshalAppend(data, &pb.WatchResponse{Events: []*mvccpb.Event{out}})
 	return data
 }
 
-// encodedSize returns a close upper bound on the size of encodeEvent's result.
+// encodedSize returns a close upper bound on the number of bytes that appendEvent appends.
 func encodedSize(e *kv.Event, prev bool) int {
 	size := eventFields + len(e.Entry.Key) + len(e.Entry.Value)
 	if prev {

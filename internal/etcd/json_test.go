@@ -159,6 +159,7 @@ func TestVersionAndHealth(t *testing.T) {
 
 // A client is identified before its body is read, and the memory for bodies is limited.
 func TestJSONBodiesAreBounded(t *testing.T) {
+	t.Parallel()
 	n := serve(t)
 	bodies := &n.server.limits.Memory.Requests
 	bodies.Force("", bodies.Limit)

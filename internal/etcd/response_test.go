@@ -22,6 +22,7 @@ import (
 
 // Clients that do not read cannot exhaust the memory for responses, and others are served nevertheless.
 func TestUnreadResponses(t *testing.T) {
+	t.Parallel()
 	watch := &pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{
 		CreateRequest: &pb.WatchCreateRequest{Key: []byte("a"), RangeEnd: []byte("c"), StartRevision: 1},
 	}}

@@ -243,6 +243,7 @@ func TestStatusOfOldState(t *testing.T) {
 // Unauthenticated clients that start calls without sending a message can occupy only a limited number of slots, and
 // none of those for clients with a token.
 func TestUnauthenticatedCallsAreBounded(t *testing.T) {
+	t.Parallel()
 	n := serve(t)
 	n.put(t, "a", "1")
 	password := n.token(t, "admin", kv.AllRights)

@@ -11,7 +11,7 @@ import (
 )
 
 // do runs a command.
-func (n *testNode) do(t *testing.T, c kv.Command) {
+func (n *testNode) do(t testing.TB, c kv.Command) {
 	t.Helper()
 	if _, err := n.Propose(t.Context(), &c); err != nil {
 		t.Fatal(err)

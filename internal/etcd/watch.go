@@ -340,7 +340,7 @@ func (ws *watchStream) sendQueued(w *oneWatch) (more bool) {
 		return true
 	}
 	messages, from := slices.Clone(batch[:n]), w.from
-	ws.deliver(w, ws.s.encoded.encode, st.Delivered, func(yield func(*kv.Event) bool) {
+	ws.deliver(w, ws.s.encoded.append, st.Delivered, func(yield func(*kv.Event) bool) {
 		for i := range messages {
 			for e := range messages[i].Events() {
 				if e.Revision >= from && !yield(e) { // the client may have requested later revisions
@@ -385,7 +385,7 @@ func (ws *watchStream) replay(w *oneWatch) (more bool) {
 	}
 	from, last := w.from, h.Revision()
 	looked, size := 0, 0
-	h.Events(from, func(e kv.Event) bool {
+	h.Scan(from, func(e kv.Event) bool {
 		if looked++; w.filter.Wants(&e) {
 			size += encodedSize(&e, w.prev)
 		}
@@ -400,8 +400,8 @@ func (ws *watchStream) replay(w *oneWatch) (more bool) {
 	} else {
 		ws.setWatcher(w, sub)
 	}
-	ws.deliver(w, encodeEvent, last, func(yield func(*kv.Event) bool) {
-		h.Events(from, func(e kv.Event) bool { return e.Revision <= last && (!w.filter.Wants(&e) || yield(&e)) })
+	ws.deliver(w, appendEvent, last, func(yield func(*kv.Event) bool) {
+		h.Scan(from, func(e kv.Event) bool { return e.Revision <= last && (!w.filter.Wants(&e) || yield(&e)) })
 	})
 	return true // there may be newer changes
 }
@@ -417,15 +417,15 @@ type eventMessage struct {
 	encode      encoder
 }
 
-// encoder is the type of encodeEvent.
-type encoder func(e *kv.Event, prev bool) []byte
+// encoder is the type of appendEvent.
+type encoder func(data []byte, e *kv.Event, prev bool) []byte
 
 // append appends the encoded events. They are the last field of a pb.WatchResponse.
 func (m *eventMessage) append(data []byte) []byte {
 	i := 0
 	for e := range m.events {
 		if i >= m.first {
-			data = append(data, m.encode(e, m.prev)...)
+			data = m.encode(data, e, m.prev)
 		}
 		if i++; i == m.next {
 			break

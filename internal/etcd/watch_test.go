@@ -13,7 +13,9 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/protobuf/proto"
 
+	"pontoon/internal/watch"
 	"pontoon/kv"
 )
 
@@ -93,7 +95,7 @@ func (w rawWatch) want(lines ...string) {
 	}
 }
 
-func (n *testNode) put(t *testing.T, pairs ...string) {
+func (n *testNode) put(t testing.TB, pairs ...string) {
 	t.Helper()
 	for i := 0; i < len(pairs); i += 2 {
 		if _, err := n.Propose(t.Context(), &kv.Command{Op: kv.OpPut, Key: pairs[i], Value: []byte(pairs[i+1])}); err != nil {
@@ -273,6 +275,7 @@ func TestWatchMany(t *testing.T) {
 }
 
 func TestWatchNeedsLeader(t *testing.T) {
+	t.Parallel()
 	n := serve(t)
 	c := n.dial(t, clientv3.Config{})
 	patient := c.Watch(t.Context(), "a")
@@ -320,6 +323,7 @@ func TestClientsThatDoNotRead(t *testing.T) {
 
 // Large responses that clients do not read must not exhaust the memory.
 func TestLargeResponses(t *testing.T) {
+	t.Parallel()
 	n := serve(t)
 	c := n.dial(t, clientv3.Config{})
 	for i := range 40 {
@@ -383,4 +387,31 @@ func TestReplayInParts(t *testing.T) {
 	if left, used := n.hub.Len(), n.server.limits.Memory.Streams.Used(); left != 0 || used >= before {
 		t.Errorf("%d watchers and %d of %d bytes are still in use", left, used, before)
 	}
+}
+
+// BenchmarkReplay measures how fast a watch catches up with the heartbeats of 10,000 Kubernetes nodes, without gRPC.
+func BenchmarkReplay(b *testing.B) {
+	const nodes, changes = 10_000, 200_000
+	n := serve(b)
+	n.do(b, kv.Command{Op: kv.OpLongHistory, Bytes: 256 << 20})
+	for i := range changes {
+		n.put(b, fmt.Sprint("/registry/leases/node-", i%nodes), fmt.Sprintf("%0870d", i))
+	}
+	ws := &watchStream{s: n.server, out: encodingStream{}}
+	for b.Loop() {
+		w := &oneWatch{from: 2, prev: true, filter: watch.Filter{Spans: []kv.Span{{}}}}
+		for w.sub == nil {
+			ws.replay(w)
+		}
+		w.sub.Close()
+	}
+	b.ReportMetric(float64(b.Elapsed().Nanoseconds())/float64(b.N*changes), "ns/event")
+}
+
+// encodingStream encodes messages, and discards them.
+type encodingStream struct{ pb.Watch_WatchServer }
+
+func (encodingStream) SendMsg(m any) error {
+	_, err := appendMessage(make([]byte, 0, sizeOf(m.(proto.Message))), m.(proto.Message))
+	return err
 }
