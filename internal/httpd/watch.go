@@ -339,7 +339,7 @@ func (s *watchStream) checkFrom(h kv.History) error {
 // near reports whether little is left to replay.
 func (s *watchStream) near(h kv.History) bool {
 	events, bytes := 0, 0
-	h.Events(s.from, func(e kv.Event) bool {
+	h.Scan(s.from, func(e kv.Event) bool {
 		events++
 		bytes += len(e.Entry.Key) + len(e.Entry.Value) + len(e.Prev.Value)
 		return events < nearEvents && bytes < nearBytes
@@ -358,7 +358,7 @@ func (s *watchStream) replay(h kv.History, limit int64) {
 		}
 	}
 	full := false
-	h.Events(s.from, func(e kv.Event) bool {
+	h.Scan(s.from, func(e kv.Event) bool {
 		if e.Revision != s.from {
 			end()
 			s.from = e.Revision
