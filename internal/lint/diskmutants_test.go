@@ -33,6 +33,12 @@ var diskMutants = []mutant{
 		test:   "TestCertificateBelongsToOneMember",
 	},
 	{
+		name: "entries after a hole in the log are ignored", file: "internal/storage/file_linux.go",
+		before: "errors.Is(err, unix.ENXIO) {",
+		after:  "errors.Is(err, unix.ENXIO) || end > 0 {",
+		test:   "TestHoleInLogIsDamage",
+	},
+	{
 		name: "a disk without free inodes is treated as having space", file: "internal/storage/filesystem_unix.go",
 		before: "if st.Files == 0 || st.Ffree >= minFreeInodes {",
 		after:  "if true {",

@@ -79,9 +79,39 @@ func TestInvalidTermsAreDamage(t *testing.T) {
 	}
 }
 
+// A file system that has lost blocks leaves a hole in the file. Later entries show that the log does not end there.
+func TestHoleInLogIsDamage(t *testing.T) {
+	const holeEnd = 3 << 20
+	disktest.SmallSegments(t, 2*holeEnd)
+	d, _ := newTestDir(t, t.TempDir())
+	large := entry(2, 1)
+	large.Data = bytes.Repeat([]byte("x"), holeEnd)
+	d.mustSave(t, hardState(1, 1, 1), large)
+	d.mustSave(t, hardState(1, 1, 1), entry(3, 1))
+	d.mustClose(t)
+	name := disktest.Segments(t, d.Dir)[0]
+	whole, err := os.ReadFile(name)
+	if err != nil {
+		t.Fatal(err)
+	}
+	f, err := os.Create(name)
+	if err != nil {
+		t.Fatal(err)
+	}
+	head, tail := whole[:4096], whole[holeEnd:holeEnd+4096]
+	err = errors.Join(second(f.Write(head)), second(f.WriteAt(tail, holeEnd)), f.Truncate(2*holeEnd), f.Close())
+	if err != nil {
+		t.Fatal(err)
+	}
+	if _, err := readLog(d.LogDir()); err == nil || !strings.Contains(err.Error(), "followed by a later one") {
+		t.Errorf("got %v, want an error about a later write", err)
+	}
+}
+
 // If the size of a record's padding is wrong, the record itself is valid, but the next one cannot be read.
 // It must not look like an incomplete write at the end of the log.
 func TestPaddingIsDamaged(t *testing.T) {
+	disktest.SmallSegments(t, 1<<16)
 	d, _ := newTestDir(t, t.TempDir())
 	for i := uint64(2); i <= 4; i++ {
 		d.mustSave(t, hardState(1<<14, 1, 1), entry(i, 1<<14)) // this term makes all hard states need padding

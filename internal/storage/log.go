@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"hash/crc32"
 	"io"
+	"math"
 	"math/rand/v2"
 	"os"
 	"path/filepath"
@@ -260,6 +261,9 @@ func unmarshalAll(data []byte, m proto.Message) error {
 	return err
 }
 
+// unknownEnd is the result of dataEnd if any part of a file may contain data.
+const unknownEnd = math.MaxInt64
+
 // findLaterEntry searches the unreadable rest of the newest segment, after c.end, for the header of
 // an entry that counts more writes than c. Such an entry proves that the unreadable part had been
 // on disk, so it is damaged and not an incomplete write. The result is the offset of the entry in
@@ -272,7 +276,8 @@ func (c *logContent) findLaterEntry() (int64, error) {
 	defer f.Close()
 	salt := binary.LittleEndian.AppendUint64(nil, c.meta.Salt)
 	window := make([]byte, 1<<20)
-	for from := c.end; err == nil; from += int64(len(window) - entryHeaderSize + 1) {
+	end := dataEnd(f) // most of a new segment is preallocated, and reading that would take longer than the rest of a start
+	for from := c.end; err == nil && from < end; from += int64(len(window) - entryHeaderSize + 1) {
 		var n int
 		n, err = f.ReadAt(window, from)
 		for at := 0; ; at++ {

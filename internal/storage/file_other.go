@@ -6,3 +6,6 @@ import "os"
 
 // EvictPageCache does nothing, because there is no portable call for it.
 func EvictPageCache(*os.File) error { return nil }
+
+// dataEnd returns unknownEnd, because there is no portable call that finds the holes in a file.
+func dataEnd(*os.File) int64 { return unknownEnd }
