@@ -73,7 +73,7 @@ func runExample(t *testing.T, language, dir string, env []string, args ...string
 }
 
 // The example programs work, even though a member is down.
-func TestExamples(t *testing.T) {
+func TestLongExamples(t *testing.T) {
 	t.Parallel()
 	s, endpoints := clusterWithMemberDown(t)
 	env := []string{"PONTOON_ENDPOINTS=" + strings.Join(endpoints, ",")}
@@ -141,7 +141,7 @@ func TestExamplesRegister(t *testing.T) {
 }
 
 // A watch resumes where it was interrupted. If the changes since then are no longer available, it starts over.
-func TestExamplesResume(t *testing.T) {
+func TestLongExamplesResume(t *testing.T) {
 	t.Parallel()
 	responses := []struct {
 		lastEventID string
@@ -185,7 +185,7 @@ func TestExamplesResume(t *testing.T) {
 }
 
 // If a lock is lost, its command is killed.
-func TestExamplesLostLock(t *testing.T) {
+func TestLongExamplesLostLock(t *testing.T) {
 	t.Parallel()
 	for _, p := range examples.Programs() {
 		t.Run(p.Language, func(t *testing.T) {
