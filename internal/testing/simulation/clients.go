@@ -475,6 +475,7 @@ type lease struct {
 	key       string
 	ttl       time.Duration
 	from      time.Duration // no member applied it earlier, so it must exist until from+ttl
+	granted   time.Duration // when its grant was acknowledged
 	rev       int64         // of the write
 	known     bool          // the write was acknowledged
 	kept      time.Duration // when the last keep-alive was acknowledged
@@ -504,7 +505,7 @@ func (h *history) grant(p *process, client int, next func()) {
 			next()
 			return
 		}
-		l.from = op.call // it was applied after the request was sent
+		l.from, l.granted = op.call, h.w.q.Now() // it was applied between these times
 		value := h.value()
 		l.key = "t/" + string(value)
 		put := h.write(client, "put with lease", l.key,
@@ -595,7 +596,7 @@ func (h *history) entryCreated(term uint64) {
 // tooEarly reports whether a lease must still exist, even according to the fastest clock. The time without a leader
 // does not count toward its TTL, nor does the first second of a leader that was elected after the lease was created.
 func (h *history) tooEarly(l *lease) bool {
-	counted, created := time.Duration(0), l.from
+	counted, created := time.Duration(0), l.granted
 	if l.rev > 0 {
 		created = h.shown[l.rev]
 	}
