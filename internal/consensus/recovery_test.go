@@ -1,6 +1,7 @@
 package consensus
 
 import (
+	"slices"
 	"testing"
 
 	"go.etcd.io/raft/v3"
@@ -213,5 +214,69 @@ func TestLastTerm(t *testing.T) {
 	n.take(t, m)
 	if index, term := n.last(), n.View.LastTerm.Load(); index != 2 || term != 3 {
 		t.Errorf("the last entry has index %d and term %d, want 2 and 3", index, term)
+	}
+}
+
+// A member reports its last promise, from which its peers can later tell that it was rolled back. A leader also
+// reports what the others have acknowledged.
+func TestPromiseIsReported(t *testing.T) {
+	n := newTestNode(t)
+	check := func(when string, want messages.Promise) *messages.Progress {
+		t.Helper()
+		p := n.Progress(messages.Start{Member: 2})
+		if p.Start.Promised != want {
+			t.Errorf("%s: it reports %+v, want %+v", when, p.Start.Promised, want)
+		}
+		return p
+	}
+	m := message(raftpb.MsgApp, 2, 5)
+	m.Index, m.LogTerm, m.Entries = new(uint64(1)), new(uint64(1)), []*raftpb.Entry{entry(2, 4)}
+	n.take(t, m)
+	if p := check("after an append", messages.Promise{Term: 5, Index: 2, EntryTerm: 4}); p.Match != nil {
+		t.Errorf("a follower reports the entries of others: %v", p.Match)
+	}
+	n.take(t, message(raftpb.MsgHeartbeat, 3, 6))
+	check("in a new term", messages.Promise{Term: 6})
+	n.lead(t)
+	m = message(raftpb.MsgAppResp, 2, 7)
+	m.Index = new(uint64(2))
+	n.take(t, m)
+	p := check("as the leader", messages.Promise{Term: 7, Vote: 1, Index: n.last(), EntryTerm: 7})
+	if p.Match[2] != 2 || p.MatchTerm != 4 {
+		t.Errorf("the leader counts the entries %v, in term %d; want entry 2 of term 4", p.Match, p.MatchTerm)
+	}
+}
+
+// A leader that learns that it has lost entries steps down immediately, before it replaces them with others.
+func TestRolledBackLeaderStepsDown(t *testing.T) {
+	n := newTestNode(t)
+	n.lead(t)
+	lost := messages.Promise{Term: n.leadership.Term, Index: n.last() + 1}
+	n.Progress(messages.Start{Member: 2, Promised: lost, Remembered: messages.Memory{Promised: lost}})
+	n.settle(t)
+	if l := n.leadership; !n.recovery.Active() || l.State != raft.StateFollower || l.Term != lost.Term+1 {
+		t.Errorf("recovering is %v, as %v in term %d", n.recovery.Active(), l.State, l.Term)
+	}
+}
+
+// A member that restarts before it knows T asks its peers. Then it leaves all terms up to T, and asks the leader of
+// such a term to transfer leadership.
+func TestRecoveryLeavesOldTerms(t *testing.T) {
+	n := restoreTestNode(t, func(disk *storage.Loaded) { disk.Recovering = storage.UnknownTerm }, 1, 2, 3)
+	n.HandleProgress(&messages.Progress{Member: 3, Members: n.table(), Term: 4})
+	n.progress = func() *messages.Progress {
+		return &messages.Progress{Member: 2, Members: n.table(), Term: 5, Match: map[uint64]uint64{2: 9, 3: 9}}
+	}
+	for range 20 {
+		n.Tick()
+		n.settle(t)
+	}
+	if n.recovery.Term() != 5 || n.leadership.Term != 6 {
+		t.Errorf("it recovers up to term %d, and is in term %d; want 5 and 6", n.recovery.Term(), n.leadership.Term)
+	}
+	if !slices.ContainsFunc(n.sent, func(m *raftpb.Message) bool {
+		return m.GetType() == raftpb.MsgTransferLeader && m.GetTo() == 2 && m.GetFrom() == 3 && m.GetTerm() == 5
+	}) {
+		t.Errorf("it did not ask member 2 to transfer leadership to member 3: %v", n.sent)
 	}
 }

@@ -59,6 +59,25 @@ var raftMutants = []mutant{
 		test:   "TestSim$", in: ".",
 	},
 	{
+		name:   "peers cannot tell that a follower has lost acknowledged entries",
+		file:   "internal/consensus/recovery.go",
+		before: "p.Index = acked.index",
+		after:  "p.Index = 0",
+		test:   "TestPromiseIsReported",
+	},
+	{
+		name: "a leader that has lost entries continues to lead", file: "internal/consensus/recovery.go",
+		before: "r.skipTerms(st.GetTerm())",
+		after:  "r.skipTerms(0)",
+		test:   "TestRolledBackLeaderStepsDown",
+	},
+	{
+		name: "a recovering member follows the leader of an old term", file: "internal/consensus/recovery.go",
+		before: "r.skipTerms(todo.SkipTerm)",
+		after:  "r.skipTerms(0)",
+		test:   "TestRecoveryLeavesOldTerms",
+	},
+	{
 		name: "installing a snapshot does not update the members", file: "internal/consensus/snapshots.go",
 		before: `	r.View.Members.Store(members)
 `,
@@ -314,6 +333,24 @@ var raftMutants = []mutant{
 		before: "p.heldVote, p.trustedUntil = nil, 0",
 		after:  "p.heldVote, p.trustedUntil = nil, p.trustedUntil",
 		test:   "TestRecoveringPeerIsNotTrusted",
+	},
+	{
+		name: "an outdated table with two voters ends a recovery", file: "internal/recovery/recovery.go",
+		before: "pair = two && (pair || !enough)",
+		after:  "pair = two",
+		test:   "TestResponsesDetermineTerm",
+	},
+	{
+		name: "a leader that confirms the loss of entries ends the recovery", file: "internal/recovery/recovery.go",
+		before: " && p.Match[r.member] <= own.Last",
+		after:  "",
+		test:   "TestResponsesDetermineTerm",
+	},
+	{
+		name: "a recovering member grants a vote that was waiting", file: "internal/recovery/recovery.go",
+		before: "if !r.Active() && !s.Recovering {",
+		after:  "if !s.Recovering {",
+		test:   "TestHeldVoteIsDroppedByRecovery",
 	},
 	{
 		name: "waiting requests do not wake up the raft loop", file: "raft.go",

@@ -341,10 +341,11 @@ func (r *Recovery) majorityTerm() (term uint64, pair, enough bool) {
 			continue
 		}
 		voters := slices.DeleteFunc(a.Members.Voters(), func(id uint64) bool { return id == r.member })
-		pair = len(voters) == 1 && len(a.Members.Voters()) == 2 && r.HasAnswered(voters[0])
-		if !pair && !a.Members.MajorityWithout(r.member, r.HasAnswered) {
+		two := len(voters) == 1 && len(a.Members.Voters()) == 2 && r.HasAnswered(voters[0])
+		if !two && !a.Members.MajorityWithout(r.member, r.HasAnswered) {
 			return 0, false, false
 		}
+		pair = two && (pair || !enough) // a table with two voters may be older than another one
 		term, enough = max(term, a.Term, a.Start.Remembered.Promised.Term), true
 	}
 	return term, pair, enough

@@ -3,6 +3,7 @@ package recovery
 import (
 	"errors"
 	"fmt"
+	"slices"
 	"testing"
 
 	"go.etcd.io/raft/v3/raftpb"
@@ -12,14 +13,16 @@ import (
 	"pontoon/internal/storage"
 )
 
-func TestMajorityTerm(t *testing.T) {
-	table := func(voters int) *membership.Table {
-		var peers []membership.Peer
-		for i := range voters {
-			peers = append(peers, membership.Peer{ID: uint64(i + 1), URL: fmt.Sprint("http://member", i+1)})
-		}
-		return membership.New("x", peers, nil)
+// table returns a member table with these voters.
+func table(voters ...uint64) *membership.Table {
+	var peers []membership.Peer
+	for _, id := range voters {
+		peers = append(peers, membership.Peer{ID: id, URL: fmt.Sprint("http://member", id)})
 	}
+	return membership.New("x", peers, nil)
+}
+
+func TestMajorityTerm(t *testing.T) {
 	for _, x := range []struct {
 		voters int
 		terms  []uint64 // of members 2, 3, …; 0: no response
@@ -32,10 +35,10 @@ func TestMajorityTerm(t *testing.T) {
 		{5, []uint64{4, 9, 0, 0}, 0, false},
 		{5, []uint64{4, 9, 0, 5}, 9, false},
 	} {
-		r := New(0, 1, 1, nil, nil)
+		r, members := New(0, 1, 1, nil, nil), table([]uint64{1, 2, 3, 4, 5}[:x.voters]...)
 		for i, term := range x.terms {
 			if term > 0 {
-				r.peer(uint64(i + 2)).answer = &messages.Progress{Members: table(x.voters), Term: term}
+				r.peer(uint64(i + 2)).answer = &messages.Progress{Members: members, Term: term}
 			}
 		}
 		if term, pair, enough := r.majorityTerm(); term != x.want || enough != (x.want > 0) || pair != x.pair {
@@ -48,6 +51,9 @@ func TestMajorityTerm(t *testing.T) {
 func TestLeaderOfOldTerm(t *testing.T) {
 	r := New(5, 1, 1, nil, nil)
 	heartbeat := &raftpb.Message{Type: raftpb.MsgHeartbeat.Enum(), From: new(uint64(2)), Term: new(uint64(5))}
+	if r.ShouldDrop(&raftpb.Message{Type: raftpb.MsgHeartbeat.Enum(), Term: new(uint64(6))}, 0) {
+		t.Error("it ignored the leader of a later term")
+	}
 	for tick := range uint64(leaderGrace) {
 		if !r.ShouldDrop(heartbeat, tick) {
 			t.Errorf("it responded at tick %d", tick)
@@ -127,8 +133,8 @@ func TestLaterTermHidesNothing(t *testing.T) {
 func TestRolledBackToRecovery(t *testing.T) {
 	for _, x := range []struct {
 		promised, want uint64
-	}{{3, 3}, {6, storage.UnknownTerm}} {
-		r := New(3, 1, 40, nil, nil)
+	}{{3, 5}, {5, 5}, {6, storage.UnknownTerm}} {
+		r := New(5, 1, 40, nil, nil)
 		r.HandleQuery(messages.Start{Member: 2, Promised: messages.Promise{Term: 6},
 			Remembered: messages.Memory{Promised: messages.Promise{Term: x.promised, Index: 99}}}, log)
 		if r.Term() != x.want {
@@ -205,10 +211,13 @@ func TestTermOfRememberedPromise(t *testing.T) {
 	}
 }
 
-// A delayed query does not replace a later promise of its sender.
+// Each new promise of a peer is remembered, but a delayed query does not replace a later one.
 func TestDelayedQuery(t *testing.T) {
 	r := New(0, 1, 40, nil, nil)
-	latest := messages.Promise{Term: 5, Index: 9}
+	latest := messages.Promise{Term: 5, Vote: 3, Index: 9}
+	for _, earlier := range []messages.Promise{{Term: 5, Index: 7}, {Term: 5, Index: 9}} {
+		r.HandleQuery(messages.Start{Member: 2, Incarnation: 1, Promised: earlier}, log)
+	}
 	for _, promised := range []messages.Promise{latest, {Term: 5, Index: 8}, {Term: 4, Index: 12}} {
 		r.HandleQuery(messages.Start{Member: 2, Incarnation: 1, Promised: promised}, log)
 		if got := r.Start(2, latest).Remembered.Promised; got != latest {
@@ -225,6 +234,171 @@ func TestRecoveringPeerIsNotTrusted(t *testing.T) {
 		r.HandleQuery(messages.Start{Member: 2, Promised: messages.Promise{Term: 5}, Recovering: recovering}, log)
 		if held := r.HoldVote(vote, log.Tick); held != recovering {
 			t.Errorf("recovering: %v, but vote held: %v", recovering, held)
+		}
+	}
+}
+
+// A query of release 0.2.0 does not report what its sender remembers, so votes keep waiting for a response.
+func TestOldQueryIsNotAComparison(t *testing.T) {
+	r := New(0, 1, 40, nil, nil)
+	r.HandleQuery(messages.Start{Member: 2, Incarnation: 1}, log)
+	if !r.HoldVote(&raftpb.Message{Type: raftpb.MsgVote.Enum(), From: new(uint64(2))}, log.Tick) {
+		t.Error("the vote counts without a comparison")
+	}
+}
+
+// A vote that was waiting when the recovery began is dropped.
+func TestHeldVoteIsDroppedByRecovery(t *testing.T) {
+	r := New(0, 1, 40, nil, nil)
+	r.HoldVote(&raftpb.Message{Type: raftpb.MsgVote.Enum(), From: new(uint64(2))}, log.Tick)
+	r.Begin(0)
+	if todo := r.HandleQuery(messages.Start{Member: 2, Promised: messages.Promise{Term: 5}}, log); todo.Vote != nil {
+		t.Error("the recovering member votes")
+	}
+}
+
+// Responses from the peers end a recovery only if they prove that nothing was lost, or that there are two voters.
+func TestResponsesDetermineTerm(t *testing.T) {
+	type responses []messages.Progress
+	from := func(id, term uint64, voters ...uint64) messages.Progress {
+		return messages.Progress{Member: id, Term: term, Members: table(voters...)}
+	}
+	leader := func(match uint64) messages.Progress {
+		return messages.Progress{Member: 2, Term: 6, Members: table(1, 2, 3), Match: map[uint64]uint64{1: match}}
+	}
+	const unknown = storage.UnknownTerm
+	for _, x := range []struct {
+		name       string
+		responses  responses // after a leader of term 6 has claimed that entries are missing
+		term, skip uint64    // T afterward, and Todo.SkipTerm
+	}{
+		{"the leader denies it", responses{leader(log.Last)}, 0, 0},
+		{"the leader confirms it", responses{leader(log.Last + 1)}, unknown, 0},
+		{"a follower cannot deny it", responses{from(3, 6, 1, 2, 3)}, unknown, 0},
+		{"a majority is in that term", responses{leader(log.Last + 1), from(3, 6, 1, 2, 3)}, 6, 6},
+		{"two voters", responses{from(2, 6, 1, 2)}, 0, 6},
+		{"two voters, and only a learner responds", responses{from(3, 6, 1, 2)}, unknown, 0},
+		{"a learner, and one voter", responses{from(2, 6, 2)}, 6, 6},
+		{"a learner, and one of two voters", responses{from(2, 6, 2, 3)}, unknown, 0},
+		{"a third voter is unaware of its promotion", responses{from(2, 6, 1, 2, 3), from(3, 6, 1, 2)}, 6, 6},
+	} {
+		for range 50 { // the responses are kept in a map, whose order must not matter
+			r := New(0, 1, 40, nil, nil)
+			r.Begin(6)
+			var todo Todo
+			for _, p := range x.responses {
+				todo = r.HandleProgress(&p, log)
+			}
+			if r.Term() != x.term || todo.SkipTerm != x.skip || (r.Err() == nil) != (x.term == 0) {
+				t.Errorf("%s: T is %d, want %d; %+v, %v", x.name, r.Term(), x.term, todo, r.Err())
+				break
+			}
+		}
+	}
+}
+
+// The entries that a leader counts are compared with the log, but they do not hide what else the leader remembers.
+func TestResponseIsCompared(t *testing.T) {
+	for _, x := range []struct {
+		name        string
+		term, match uint64 // of the response; match 0: it is from a follower
+		promised    messages.Promise
+		recovers    bool
+	}{
+		{"a follower in a later term", 6, 0, messages.Promise{Term: 5, Index: 9}, false},
+		{"a leader that counts more than it remembers", 5, 10, messages.Promise{Term: 5, Index: 9}, true},
+		{"a leader that remembers another vote", 5, 9, messages.Promise{Term: 5, Vote: 3}, true},
+		{"an old leader that remembers a later entry", 4, 6, messages.Promise{Term: 5, Index: 10}, true},
+	} {
+		p := &messages.Progress{Member: 2, Term: x.term, Members: table(1, 2, 3)}
+		p.Start.Remembered.Promised = x.promised
+		if x.match > 0 {
+			p.Match = map[uint64]uint64{1: x.match}
+		}
+		if todo := New(0, 1, 40, nil, nil).HandleProgress(p, log); todo.Missing != x.recovers {
+			t.Errorf("%s: %+v", x.name, todo)
+		}
+	}
+}
+
+// A start that the disk has forgotten causes one recovery, however often it is reported. The responses are those of
+// release 0.2.0, which have no Start.
+func TestForgottenStartCountsOnce(t *testing.T) {
+	r := New(0, 1, 40, nil, nil)
+	for i, x := range []struct {
+		from, start uint64
+		want        Todo
+	}{
+		{2, 50, Todo{Missing: true}},
+		{2, 50, Todo{Repeat: true}}, // the next query confirms the start
+		{3, 40, Todo{SkipTerm: 5}},
+		{2, 50, Todo{}},
+		{3, 30, Todo{Missing: true}}, // an earlier start is not known because a later one is
+	} {
+		p := &messages.Progress{Member: x.from, Term: 5, Members: table(1, 2, 3), Incarnation: x.start}
+		if todo := r.HandleProgress(p, log); todo != x.want {
+			t.Errorf("response %d: %+v, want %+v", i, todo, x.want)
+		}
+	}
+}
+
+// Members query the others in their table every ten ticks. If the table may be outdated or is empty, they also query
+// the configured peers, and during recovery those that a response lists.
+func TestPeersToQuery(t *testing.T) {
+	for _, x := range []struct {
+		term        uint64
+		table, want []uint64
+	}{
+		{0, []uint64{1, 3}, []uint64{3}},
+		{0, []uint64{3, 4}, []uint64{3, 4}},
+		{0, nil, []uint64{2, 3}},
+		{5, []uint64{1, 4}, []uint64{2, 3, 4, 5}},
+	} {
+		r := New(x.term, 1, 40, nil, []membership.Peer{{ID: 1}, {ID: 2}})
+		r.HandleProgress(&messages.Progress{Member: 3, Members: table(3, 5)}, log)
+		for tick := range uint64(2 * queryTicks) {
+			var want []uint64
+			if tick%queryTicks == 0 {
+				want = x.want
+			}
+			if got := r.PeersToQuery(tick+1, table(x.table...)); !slices.Equal(got, want) {
+				t.Errorf("T = %d, table %v, tick %d: %v, want %v", x.term, x.table, tick+1, got, want)
+			}
+		}
+	}
+}
+
+// savedTerms is a disk that records each T that is written to it.
+type savedTerms []uint64
+
+func (s *savedTerms) Recover(term uint64) error { *s = append(*s, term); return nil }
+
+// Each change of T is written once, also if T returns to the value with which the member started.
+func TestSave(t *testing.T) {
+	r := New(0, 1, 40, nil, nil)
+	var disk savedTerms
+	for _, term := range []uint64{0, storage.UnknownTerm, 5, 5, 0, 0} {
+		r.term.Store(term)
+		if err := r.Save(&disk); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if want := (savedTerms{storage.UnknownTerm, 5, 0}); !slices.Equal(disk, want) {
+		t.Errorf("it wrote %v, want %v", disk, want)
+	}
+}
+
+// Only the leader of a term up to T is asked to transfer leadership, to the other voter with the longest log.
+func TestTransferTarget(t *testing.T) {
+	match := map[uint64]uint64{1: 9, 2: 9, 3: 6, 4: 8, 5: 7}
+	for _, x := range []struct {
+		term  uint64
+		match map[uint64]uint64
+		want  uint64
+	}{{5, match, 4}, {5, map[uint64]uint64{2: 9}, 3}, {6, map[uint64]uint64{2: 9}, 0}, {5, nil, 0}} {
+		p := &messages.Progress{Member: 2, Term: x.term, Members: table(1, 2, 3, 4, 5), Match: x.match}
+		if todo := New(5, 1, 40, nil, nil).HandleProgress(p, log); todo.TransferTo != x.want {
+			t.Errorf("term %d, entries %v: to member %d, want %d", x.term, x.match, todo.TransferTo, x.want)
 		}
 	}
 }
