@@ -34,6 +34,11 @@ func TestAdopt(t *testing.T) {
 		"created again": {
 			backup(10, entry("a", "1", 1, 1), entry("c", "old", 3, 8), entry("d", "1", 4, 4), entry("e", "old", 9, 9)), true,
 		},
+		"ends with a write": {backup(4, entry("a", "1", 1, 1), entry("c", "old", 3, 3), entry("d", "1", 4, 4)), true},
+
+		"another key":      {backup(10, entry("b", "1", 1, 1), entry("c", "old", 3, 8), entry("d", "1", 4, 4)), false},
+		"another creation": {backup(10, entry("a", "1", 1, 1), entry("c", "old", 2, 8), entry("d", "1", 4, 4)), false},
+		"another change":   {backup(10, entry("a", "1", 1, 2), entry("c", "old", 3, 8), entry("d", "1", 4, 4)), false},
 
 		"another value":       {backup(10, entry("a", "2", 1, 1), entry("c", "old", 3, 8), entry("d", "1", 4, 4)), false},
 		"another revision":    {backup(10, entry("a", "1", 2, 2), entry("c", "old", 3, 8), entry("d", "1", 4, 4)), false},
@@ -44,6 +49,7 @@ func TestAdopt(t *testing.T) {
 			backup(2, entry("a", "1", 1, 1), entry("x", "1", 2, 2), entry("y", "1", 2, 2)), false,
 		},
 		"nothing in common": {backup(1), false},
+		"empty":             {backup(0), false},
 		"truncated":         {strings.TrimSuffix(now, "}\n"), false},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -69,5 +75,27 @@ func TestAdopt(t *testing.T) {
 				}
 			})
 		})
+	}
+}
+
+// Adopted backups count toward Keep immediately. Links and files with other names are left alone.
+func TestAdoptedBackupsAreDeleted(t *testing.T) {
+	s := schedule(t.TempDir())
+	s.Adopt, s.Keep = true, 1
+	others := []string{
+		"19991231T200000Z.ndjson", "pontoon-3-19991231T210000Z.ndjson", "pontoon-4-19991231T220000Z.ndjson",
+		named(0, "000000"),
+	}
+	write(t, s.Dir, others[0], others[2], "pontoon-3-19991231T230000Z.ndjson")
+	for _, link := range []string{others[1], others[3]} {
+		if err := os.Symlink(others[0], filepath.Join(s.Dir, link)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if err := s.once(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	if got, want := list(t, s.Dir), append(others, s.verified.name); !slices.Equal(got, want) {
+		t.Errorf("the files are %q, want %q", got, want)
 	}
 }

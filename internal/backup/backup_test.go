@@ -284,19 +284,20 @@ func TestStopWhileVerifying(t *testing.T) {
 	}
 }
 
-// A backup is verified again after any change, even if it has the same size.
+// A backup is verified again after any change, even if it has the same size or modification time.
 func TestChangedBackupIsVerified(t *testing.T) {
 	for name, c := range map[string]struct {
 		suffix string        // of the file that is written, and then renamed to the backup
 		later  time.Duration // added to the modification time
-	}{"overwritten": {"", time.Minute}, "replaced": {".new", 0}} {
+		cut    int64         // subtracted from the size
+	}{"overwritten": {"", time.Minute, 0}, "replaced": {".new", 0, 0}, "truncated": {"", 0, 1}} {
 		s := schedule(t.TempDir())
 		if err := s.once(t.Context()); err != nil {
 			t.Fatal(err)
 		}
 		path, info := filepath.Join(s.Dir, s.verified.name), s.verified.info
 		err := errors.Join(
-			os.WriteFile(path+c.suffix, make([]byte, info.Size()), 0o600),
+			os.WriteFile(path+c.suffix, make([]byte, info.Size()-c.cut), 0o600),
 			os.Rename(path+c.suffix, path),
 			os.Chtimes(path, time.Time{}, info.ModTime().Add(c.later)))
 		if err != nil {
@@ -306,6 +307,21 @@ func TestChangedBackupIsVerified(t *testing.T) {
 			t.Errorf("%s: the next backup is not due for %v", name, wait)
 		}
 	}
+}
+
+// A damaged backup is replaced immediately, even if the one before it is recent.
+func TestDamagedBackupIsReplacedImmediately(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := schedule(t.TempDir())
+		write(t, s.Dir, named(1, "19991231T235000"))
+		if err := os.WriteFile(filepath.Join(s.Dir, named(2, "19991231T235500")), nil, 0o600); err != nil {
+			t.Fatal(err)
+		}
+		want := []string{named(1, "19991231T235000"), named(3, "000000")}
+		if got := run(t, s, time.Second); !slices.Equal(got, want) {
+			t.Errorf("the files are %q, want %q", got, want)
+		}
+	})
 }
 
 // A backup that is interrupted because the member stops must not cause an alert.

@@ -145,6 +145,18 @@ var diskMutants = []mutant{
 		test:   "TestSecondDamageKeepsTerm",
 	},
 	{
+		name: "a member recovers without knowing in which terms it has voted", file: "internal/storage/recovery.go",
+		before: " || d.mark.term == 0",
+		after:  "",
+		test:   "TestCheckRecovery",
+	},
+	{
+		name: "a restart during recovery discards an intact log", file: "internal/storage/recovery.go",
+		before: "a == nil || a.Moved || err != nil",
+		after:  "a == nil || err != nil",
+		test:   "TestRecoveryEndsAtStart",
+	},
+	{
 		name: "two starts of a member have the same incarnation", file: "internal/storage/smallfiles.go",
 		before: `	case d.Exists():`,
 		after:  `	case false:`,

@@ -2,6 +2,7 @@ package storage
 
 import (
 	"errors"
+	"fmt"
 	"os"
 	"path/filepath"
 	"slices"
@@ -52,6 +53,9 @@ func TestRecoveryInterrupted(t *testing.T) {
 				r.Hard.GetTerm() != 2 || r.Meta.ClusterID != three.ClusterID {
 				t.Errorf("after %d steps: %d, hard state %v, %d entries", steps, r.Recovering, r.Hard, len(r.Entries))
 			}
+			if a, err := d.readRecovery(); err != nil || !a.Moved {
+				t.Errorf("after %d steps: each start would repeat the steps: %+v, %v", steps, a, err)
+			}
 			d.mustClose(t)
 			for _, kept := range []string{"wal", "snap"} {
 				if _, err := os.Stat(filepath.Join(dir, "damaged-1", kept)); err != nil {
@@ -80,6 +84,8 @@ func TestRecoveryEndsAtStart(t *testing.T) {
 			r, err := d.Load()
 			if err != nil || (r.Recovering != 0) != x.want {
 				t.Errorf("no vote up to term %d: %d, %v", x.term, r.Recovering, err)
+			} else if r.Last() != 10 {
+				t.Errorf("no vote up to term %d: the intact log now ends with entry %d", x.term, r.Last())
 			}
 			if a, err := d.readRecovery(); err != nil || (a != nil) != x.want {
 				t.Errorf("no vote up to term %d: the file exists: %v, %v", x.term, a != nil, err)
@@ -100,7 +106,8 @@ func TestSecondDamageKeepsTerm(t *testing.T) {
 	three.ClusterID = singleMember().ClusterID
 	d := openTestDir(t, w.dir)
 	earlier := recoveryFile{Term: 9, Cluster: three.ClusterID, Member: 1, Number: 1, Moved: true}
-	if err := d.writeRecovery(&earlier); err != nil {
+	earlierLog := filepath.Join(w.dir, "damaged-1", "wal")
+	if err := errors.Join(d.writeRecovery(&earlier), os.MkdirAll(earlierLog, 0o700)); err != nil {
 		t.Fatal(err)
 	}
 	d.mustClose(t)
@@ -116,6 +123,9 @@ func TestSecondDamageKeepsTerm(t *testing.T) {
 	if r.Recovering != earlier.Term || r.Hard.GetTerm() != earlier.Term+1 || len(r.Entries) > 0 {
 		t.Errorf("no vote up to term %d, now in term %d with %d entries; want terms %d and %d, and no entries",
 			r.Recovering, r.Hard.GetTerm(), len(r.Entries), earlier.Term, earlier.Term+1)
+	}
+	if got := d.damagedDirs(); !slices.Equal(got, []int{2}) {
+		t.Errorf("the directories with damaged files have the numbers %v, want only 2", got)
 	}
 }
 
@@ -154,5 +164,40 @@ func TestDamagedRecoveryFileIsRefused(t *testing.T) {
 	}
 	if tried < 500 {
 		t.Errorf("only %d damaged files were tried", tried)
+	}
+}
+
+// A member does not give up its damaged log unless it is certain who it is, in which terms it may have voted, and that
+// the others have the data.
+func TestCheckRecovery(t *testing.T) {
+	three := threeMembers()
+	self := owner{three.ClusterID, 1}
+	removed := &membership.Table{ClusterID: three.ClusterID, Members: three.Members[1:], Removed: []uint64{1}}
+	two := &membership.Table{ClusterID: three.ClusterID, Members: three.Members[:2]}
+	for _, x := range []struct {
+		owner         owner
+		term, earlier uint64 // in the file "synced", and of an earlier recovery
+		table         *membership.Table
+		want          string // part of the error
+	}{
+		{self, 2, 0, three, "<nil>"},
+		{self, 2, UnknownTerm, three, "had not yet determined"},
+		{self, 0, 0, three, "does not identify the member"},
+		{owner{}, 2, 0, three, "does not identify the member"},
+		{owner{three.ClusterID, 2}, 2, 0, three, "belongs to member 2"},
+		{owner{7, 1}, 2, 0, three, "belongs to cluster 0000000000000007"},
+		{self, 2, 0, nil, "start the others first"},
+		{self, 2, 0, removed, "was removed"},
+		{self, 2, 0, two, "needs 3 voters"},
+	} {
+		d := &Store{Dir: t.TempDir(), id: 1, owner: x.owner, mark: syncMark{term: x.term}}
+		if x.earlier != 0 {
+			if err := d.Recover(x.earlier); err != nil {
+				t.Fatal(err)
+			}
+		}
+		if err := d.checkRecovery(x.table); !strings.Contains(fmt.Sprint(err), x.want) {
+			t.Errorf("%v, want %q", err, x.want)
+		}
 	}
 }
