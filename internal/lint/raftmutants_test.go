@@ -336,8 +336,14 @@ var raftMutants = []mutant{
 	},
 	{
 		name: "an outdated table with two voters ends a recovery", file: "internal/recovery/recovery.go",
-		before: "pair = two && (pair || !enough)",
-		after:  "pair = two",
+		before: "enough = true\n",
+		after:  "enough, pair = true, true\n",
+		test:   "TestResponsesDetermineTerm",
+	},
+	{
+		name: "one of two voters ends its recovery without asking the learners", file: "internal/recovery/recovery.go",
+		before: "m.ID != r.member && !r.HasAnswered(m.ID)",
+		after:  "m.ID != r.member && !m.Learner && !r.HasAnswered(m.ID)",
 		test:   "TestResponsesDetermineTerm",
 	},
 	{

@@ -333,22 +333,44 @@ func (r *Recovery) determineTerm(p *messages.Progress, own Own, todo *Todo) {
 
 // majorityTerm returns the highest term of the peers; enough reports whether a majority without this member has
 // responded. One of two voters (pair) may vote in a later term immediately: no one is elected without the other voter,
-// which has all committed entries.
+// which has all committed entries. Any of the peers' tables may be outdated, so both results must hold for all of them.
 func (r *Recovery) majorityTerm() (term uint64, pair, enough bool) {
-	for _, p := range r.peers { // order: does not matter, all tables have to agree
+	pair = true
+	for id, p := range r.peers { // order: does not matter
 		a := p.answer
 		if a == nil {
 			continue
 		}
-		voters := slices.DeleteFunc(a.Members.Voters(), func(id uint64) bool { return id == r.member })
-		two := len(voters) == 1 && len(a.Members.Voters()) == 2 && r.HasAnswered(voters[0])
-		if !two && !a.Members.MajorityWithout(r.member, r.HasAnswered) {
+		term = max(term, a.Term, a.Start.Remembered.Promised.Term)
+		switch {
+		case r.wasRemoved(id): // its table is outdated
+		case r.isPair(a.Members):
+			enough = true
+		case a.Members.MajorityWithout(r.member, r.HasAnswered):
+			enough, pair = true, false
+		default:
 			return 0, false, false
 		}
-		pair = two && (pair || !enough) // a table with two voters may be older than another one
-		term, enough = max(term, a.Term, a.Start.Remembered.Promised.Term), true
 	}
-	return term, pair, enough
+	return term, pair && enough, enough
+}
+
+// isPair reports whether this member is one of two voters in t, and all other members have responded. Learners must
+// respond, too, because one of them may have become a third voter.
+func (r *Recovery) isPair(t *membership.Table) bool {
+	voters := t.Voters()
+	isSilent := func(m membership.Member) bool { return m.ID != r.member && !r.HasAnswered(m.ID) }
+	return len(voters) == 2 && slices.Contains(voters, r.member) && !slices.ContainsFunc(t.Members, isSilent)
+}
+
+// wasRemoved reports whether any response lists a member as removed.
+func (r *Recovery) wasRemoved(id uint64) bool {
+	for _, p := range r.peers { // order: does not matter
+		if p.answer != nil && slices.Contains(p.answer.Members.Removed, id) {
+			return true
+		}
+	}
+	return false
 }
 
 // transferTarget returns the voter with the longest log, other than the leader and self; 0: there is none.

@@ -266,6 +266,8 @@ func TestResponsesDetermineTerm(t *testing.T) {
 	leader := func(match uint64) messages.Progress {
 		return messages.Progress{Member: 2, Term: 6, Members: table(1, 2, 3), Match: map[uint64]uint64{1: match}}
 	}
+	withLearner, withRemoved := from(2, 6, 1, 2, 3), from(2, 6, 1, 2)
+	withLearner.Members.Members[2].Learner, withRemoved.Members.Removed = true, []uint64{3}
 	const unknown = storage.UnknownTerm
 	for _, x := range []struct {
 		name       string
@@ -281,6 +283,10 @@ func TestResponsesDetermineTerm(t *testing.T) {
 		{"a learner, and one voter", responses{from(2, 6, 2)}, 6, 6},
 		{"a learner, and one of two voters", responses{from(2, 6, 2, 3)}, unknown, 0},
 		{"a third voter is unaware of its promotion", responses{from(2, 6, 1, 2, 3), from(3, 6, 1, 2)}, 6, 6},
+		{"two voters, and a learner that is silent", responses{withLearner}, unknown, 0},
+		{"two voters, and a learner that responds", responses{withLearner, from(3, 6, 1, 2)}, 0, 6},
+		{"the other voter is unaware of a promotion", responses{withLearner, from(3, 6, 1, 2, 3)}, 6, 6},
+		{"a third voter is unaware of its removal", responses{from(3, 6, 1, 2, 3), withRemoved}, 0, 6},
 	} {
 		for range 50 { // the responses are kept in a map, whose order must not matter
 			r := New(0, 1, 40, nil, nil)
