@@ -176,6 +176,18 @@ var dataMutants = []mutant{
 		test:   "TestKeepAliveInMemory",
 	},
 	{
+		name: "a token can find out which leases of other clients exist", file: "internal/replica/token.go",
+		before: "c = r.State.HideLeases(c, rand.Int64()|1<<62)",
+		after:  "_ = rand.Int64()",
+		test:   "TestAuthorize",
+	},
+	{
+		name: "a token can exceed its quota", file: "internal/replica/token.go",
+		before: "case r.State.ExceedsLimits(c):",
+		after:  "case false:",
+		test:   "TestCheckLimits",
+	},
+	{
 		name: "a watch resumes after a revision that was too large for it", file: "internal/watch/large.go",
 		before: "w.end(false, revision-1)",
 		after:  "w.end(false, revision)",
@@ -252,6 +264,12 @@ var dataMutants = []mutant{
 		before: "for _, e := range slices.Backward(h.archive.segment(i).ofKey(key, h.compacted+1)) {",
 		after:  "for _, e := range slices.Backward(h.archive.segment(i).ofKey(key, 0)) {",
 		test:   "TestCompactionWithinSegment",
+	},
+	{
+		name: "a replayed event has the same old and new value", file: "kv/history.go",
+		before: "s.entryAfter(e.key, e.at, &next)",
+		after:  "s.entryAfter(e.key, e.at, cmp.Or(&prev, &next))",
+		test:   "TestArchive$",
 	},
 	{
 		name: "an idempotency key can be reused for a different request", file: "kv/once.go",

@@ -152,10 +152,22 @@ var operationMutants = []mutant{
 		test:   "TestMirrorLeases", in: "./internal/etcd",
 	},
 	{
+		name: "the mirror does not report failed lease renewals", file: "internal/mirror/leases.go",
+		before: "err != nil && !failing &&",
+		after:  "err == nil && !failing && false &&",
+		test:   "TestMirrorReportsFailedRenewals", in: "./internal/etcd",
+	},
+	{
 		name: "the mirror finishes although the source has changed again", file: "internal/mirror/mirror.go",
 		before: "lastWrite, m.result = ticks, nil",
 		after:  "lastWrite = ticks",
 		test:   "TestMirrorLateChange", in: "./internal/etcd",
+	},
+	{
+		name: "the mirror's queue is not limited by bytes", file: "internal/mirror/watch.go",
+		before: "return min(n, maxWaitingBytes)",
+		after:  "return min(n, 1)",
+		test:   "TestWaitingRevisionsAreLimited",
 	},
 	{
 		name: "deletes are rejected while memory is low", file: "internal/quota/quota.go",

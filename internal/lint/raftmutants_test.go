@@ -312,8 +312,8 @@ var raftMutants = []mutant{
 	{
 		name:   "recovery ignores a term that only a peer's memory of this member shows",
 		file:   "internal/recovery/recovery.go",
-		before: "term, enough = max(term, a.Term, a.Start.Remembered.Promised.Term), true",
-		after:  "term, enough = max(term, a.Term), true",
+		before: "term = max(term, a.Term, a.Start.Remembered.Promised.Term)",
+		after:  "term = max(term, a.Term)",
 		test:   "TestTermOfRememberedPromise",
 	},
 	{
