@@ -50,6 +50,9 @@ func TestRange(t *testing.T) {
 	}
 	all := clientv3.WithPrefix()
 	by := clientv3.WithSort
+	lowest := func(filter clientv3.OpOption) []clientv3.OpOption {
+		return []clientv3.OpOption{all, by(clientv3.SortByValue, clientv3.SortNone), clientv3.WithLimit(1), filter}
+	}
 	for _, tt := range []struct {
 		key  string
 		opts []clientv3.OpOption
@@ -75,6 +78,11 @@ func TestRange(t *testing.T) {
 		{"", clientv3.WithLastRev(), "d=1 of 4, more"},
 		{"", []clientv3.OpOption{all, clientv3.WithMinModRev(4), clientv3.WithMaxModRev(5)}, "b=4 c=5 of 4"},
 		{"", []clientv3.OpOption{all, clientv3.WithMinCreateRev(3), clientv3.WithMaxCreateRev(4)}, "b=4 c=5 of 4"},
+		// With any filter, all keys are sorted before the limit applies.
+		{"", lowest(clientv3.WithMinModRev(1)), "d=1 of 4, more"},
+		{"", lowest(clientv3.WithMaxModRev(9)), "d=1 of 4, more"},
+		{"", lowest(clientv3.WithMinCreateRev(1)), "d=1 of 4, more"},
+		{"", lowest(clientv3.WithMaxCreateRev(9)), "d=1 of 4, more"},
 	} {
 		r, err := c.Get(ctx, tt.key, tt.opts...)
 		if err != nil {
@@ -82,6 +90,12 @@ func TestRange(t *testing.T) {
 		} else if got, h := keys(r), r.Header; got != tt.want ||
 			h.Revision != 6 || h.ClusterId != 7 || h.MemberId != 1 || h.RaftTerm != 3 {
 			t.Errorf("%s with %d options: %s, want %s; header %v", tt.key, len(tt.opts), got, tt.want, r.Header)
+		}
+		txn, err := c.Txn(ctx).Then(clientv3.OpGet(tt.key, tt.opts...)).Commit()
+		if err != nil {
+			t.Errorf("%s in a transaction: %v", tt.want, err)
+		} else if got := keys((*clientv3.GetResponse)(txn.Responses[0].GetResponseRange())); got != tt.want {
+			t.Errorf("%s with %d options in a transaction: %s, want %s", tt.key, len(tt.opts), got, tt.want)
 		}
 	}
 }
@@ -173,7 +187,9 @@ func TestErrors(t *testing.T) {
 	if r, err := c.Get(ctx, "b"); err != nil || r.Count != 0 {
 		t.Errorf("a transaction that failed has written %v, %v", r, err)
 	}
-	for revision, want := range map[int64]error{4: rpctypes.ErrCompacted, 100_000: rpctypes.ErrFutureRev} {
+	for revision, want := range map[int64]error{
+		-1: rpctypes.ErrCompacted, 4: rpctypes.ErrCompacted, 5: nil, 100_000: rpctypes.ErrFutureRev,
+	} {
 		if _, err := c.Compact(ctx, revision); !errors.Is(err, want) {
 			t.Errorf("compact %d: %v, want %v", revision, err, want)
 		}
@@ -209,6 +225,9 @@ func TestTxn(t *testing.T) {
 		{is(clientv3.Version("a"), "=", 1).WithPrefix(), true},
 		{is(clientv3.Value("x"), "!=", "1").WithPrefix(), false},
 		{is(clientv3.Version("x"), "=", 0).WithPrefix(), true},
+		{is(clientv3.Version("A"), "=", 0).WithRange("b"), false}, // the range contains a
+		{is(clientv3.Version("A"), "=", 0).WithRange("a"), true},
+		{is(clientv3.Value("A"), "=", "1").WithRange("b"), true},
 	} {
 		r, err := c.Txn(ctx).If(tt.cmp).Then(clientv3.OpGet("a")).Commit()
 		if err != nil || r.Succeeded != tt.want {
@@ -265,7 +284,7 @@ func TestLeases(t *testing.T) {
 	n := serve(t)
 	c := n.dial(t, clientv3.Config{})
 	ctx := t.Context()
-	for _, tt := range []struct{ asked, got int64 }{{0, 2}, {-5, 2}, {60, 60}, {1 << 32, 366 * 24 * 3600}} {
+	for _, tt := range []struct{ asked, got int64 }{{0, 2}, {-5, 2}, {60, 60}, {maxTTL, 366 * 24 * 3600}} {
 		if l, err := c.Grant(ctx, tt.asked); err != nil || l.TTL != tt.got {
 			t.Errorf("TTL %d: %v, %v", tt.asked, l, err)
 		}
@@ -301,8 +320,10 @@ func TestLeases(t *testing.T) {
 	if _, err := c.KeepAliveOnce(ctx, l.ID); !errors.Is(err, rpctypes.ErrLeaseNotFound) { // the client converts a TTL of 0 to this error
 		t.Errorf("a lease that is over: %v", err)
 	}
-	if _, err := c.Revoke(ctx, l.ID); !errors.Is(err, rpctypes.ErrLeaseNotFound) {
-		t.Errorf("a lease that is over: %v", err)
+	for _, id := range []clientv3.LeaseID{l.ID, 0, -1} {
+		if _, err := c.Revoke(ctx, id); !errors.Is(err, rpctypes.ErrLeaseNotFound) {
+			t.Errorf("revoking lease %d, which does not exist: %v", id, err)
+		}
 	}
 	if r, err := c.Get(ctx, "k", clientv3.WithPrefix(), clientv3.WithCountOnly()); err != nil || r.Count != 0 {
 		t.Errorf("keys of a lease that is over: %v, %v", r, err)

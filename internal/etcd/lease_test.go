@@ -44,6 +44,9 @@ func TestRenewalsAreProposedTogether(t *testing.T) {
 			t.Errorf("response %d: %v", i, r)
 		}
 	}
+	if used := n.server.access.InFlight.Used.Load(); used != 0 {
+		t.Errorf("%d slots are still in use", used)
+	}
 }
 
 // A stream returns one response for each renewal, in their order, also for leases that do not exist.

@@ -2,9 +2,11 @@ package etcd
 
 import (
 	"context"
+	"errors"
 	"strings"
 	"testing"
 
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	epb "go.etcd.io/etcd/server/v3/etcdserver/api/v3election/v3electionpb"
 	lpb "go.etcd.io/etcd/server/v3/etcdserver/api/v3lock/v3lockpb"
@@ -38,6 +40,42 @@ func TestLockService(t *testing.T) {
 		t.Error(body)
 	}
 	n.until(t, "no calls of its own", func() bool { return n.server.selfCalls.Used.Load() == 0 })
+	n.until(t, "its own connections are closed", func() bool {
+		n.server.conns.Lock()
+		defer n.server.conns.Unlock()
+		return len(n.server.conns.open) == 1 // that of the client
+	})
+}
+
+// A lock belongs to the lease that the client names, so it is released when that lease ends.
+func TestLockWithLease(t *testing.T) {
+	n := serve(t)
+	c := n.dial(t, clientv3.Config{})
+	locks, request := lpb.NewLockClient(c.ActiveConnection()), &lpb.LockRequest{Name: []byte("l"), Lease: 5}
+	if _, err := locks.Lock(t.Context(), request); !errors.Is(err, rpctypes.ErrGRPCLeaseNotFound) {
+		t.Errorf("before the lease exists: %v", err)
+	}
+	n.grant(t, 5)
+	lock, err := locks.Lock(t.Context(), request)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if e, _, err := n.state.Get(t.Context(), string(lock.Key), 0); err != nil || e.Lease != 5 {
+		t.Errorf("the lock has lease %d, %v", e.Lease, err)
+	}
+}
+
+// A client that gives up just as it gets the lock does not keep the lock.
+func TestLockCanceledTooLate(t *testing.T) {
+	c := serve(t).dial(t, clientv3.Config{})
+	ctx, giveUp := context.WithCancel(t.Context())
+	defer giveUp()
+	if _, err := queue(ctx, c, 0, func(int64) (any, error) { giveUp(); return "locked", nil }); err == nil {
+		t.Error("the call succeeded")
+	}
+	if r, err := c.Leases(t.Context()); err != nil || len(r.Leases) != 0 {
+		t.Errorf("the lease was not revoked: %v, %v", r, err)
+	}
 }
 
 // A client that gives up waiting does not get the lock later.

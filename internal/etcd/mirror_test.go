@@ -2,6 +2,7 @@ package etcd
 
 import (
 	"context"
+	"crypto/tls"
 	"fmt"
 	"math/rand/v2"
 	"reflect"
@@ -14,7 +15,6 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
-	"google.golang.org/protobuf/encoding/prototext"
 
 	"pontoon/internal/errs"
 	"pontoon/internal/httpd"
@@ -219,6 +219,28 @@ func TestMirrorLeases(t *testing.T) {
 	}
 }
 
+// The mirror runs until it is stopped, even if the source is idle. In the meantime, it revokes leases that have ended.
+func TestMirrorKeepsRunning(t *testing.T) {
+	m := newMirrorTest(t, 2)
+	m.options.Tick = 100 * time.Microsecond
+	m.do(m.target.testNode, grantCommand(1, time.Hour))
+	finish := m.start()
+	m.source.until(t, "the lease ends", func() bool { _, s := m.target.state.Present(true); return s.Leases() == 0 })
+	m.source.put(t, "a", "")
+	m.source.until(t, "a later change is copied", func() bool { return m.target.txns.Load() > 0 })
+	m.wantEqual(finish())
+}
+
+// If a page of keys is too large for a response, the comparison uses smaller pages.
+func TestMirrorShrinksPages(t *testing.T) {
+	m := newMirrorTest(t, 2)
+	m.source.server.limits.Memory.Responses.Limit = 2 // a response may have 4 keys of one byte
+	for i := range 10 {
+		m.both(putCommand(fmt.Sprint(i), "", 0))
+	}
+	m.wantEqual(m.run())
+}
+
 // If renewals fail, keys may expire in the target. The mirror warns once, and keeps trying.
 func TestMirrorReportsFailedRenewals(t *testing.T) {
 	m := newMirrorTest(t, 2)
@@ -293,17 +315,19 @@ func TestApplyRevisionsRejects(t *testing.T) {
 		`request_put {key: "a/2"}`:                                       codes.OK,
 		`request_put {key: "b"}`:                                         codes.PermissionDenied,
 		`request_put {key: "a/1" ignore_value: true}`:                    codes.InvalidArgument,
+		`request_put {key: "a/1" ignore_lease: true}`:                    codes.InvalidArgument,
 		`request_put {key: "a/1" prev_kv: true}`:                         codes.InvalidArgument,
 		`request_range {key: "a/1" revision: 2}`:                         codes.InvalidArgument,
 		`request_txn {failure {request_range {key: "a/1" revision: 2}}}`: codes.InvalidArgument,
 	} {
-		var r pb.TxnRequest
-		if err := prototext.Unmarshal([]byte("success {request_txn {success {"+op+"}}}"), &r); err != nil {
-			t.Fatal(err)
-		}
-		if err := conn.Invoke(t.Context(), "/pontoon.Mirror/Apply", &r, &pb.TxnResponse{}); status.Code(err) != want {
+		r := parse[pb.TxnRequest](t, nested("success {"+op+"}"))
+		if err := conn.Invoke(t.Context(), "/pontoon.Mirror/Apply", r, &pb.TxnResponse{}); status.Code(err) != want {
 			t.Errorf("%s: %v, want %v", op, err, want)
 		}
+	}
+	r := parse[pb.TxnRequest](t, `failure {request_put {key: "a/2"}}`)
+	if err := conn.Invoke(t.Context(), "/pontoon.Mirror/Apply", r, &pb.TxnResponse{}); err == nil {
+		t.Error("a request with an else branch succeeded")
 	}
 }
 
@@ -354,6 +378,13 @@ func TestMirrorErrors(t *testing.T) {
 			m.source.put(m.T, "x", "1", "x", "2")
 			m.do(m.source, kv.Command{Op: kv.OpCompact, Revision: 103})
 		},
+		"sent revision 1001 instead of 103": func(m *mirrorTest) {
+			m.source.put(m.T, "x", "")
+			m.target.before = func(*kv.Command) error {
+				m.do(m.source, kv.Command{Op: kv.OpRaise, Revision: 1000}, putCommand("y", "", 0))
+				return nil
+			}
+		},
 		"deletes and creates key": func(m *mirrorTest) {
 			m.do(m.source, txnCommand(kv.TxnOp{Op: kv.OpDeleteRange}, kv.TxnOp{Op: kv.OpPut, Key: "1"}))
 		},
@@ -364,6 +395,7 @@ func TestMirrorErrors(t *testing.T) {
 		"belong to different clusters": func(m *mirrorTest) {
 			m.options.Target.Addresses = append(m.options.Target.Addresses, m.options.Source.Addresses...)
 		},
+		"check the scheme":                   func(m *mirrorTest) { m.options.Source.TLS = &tls.Config{} },
 		"the same cluster ID":                func(m *mirrorTest) { m.options.Target = m.options.Source },
 		"use credentials":                    func(m *mirrorTest) { m.target.token(m.T, "admin", kv.AllRights) },
 		"check that the members are running": func(m *mirrorTest) { m.options.Source.Addresses[0] = "127.0.0.1:0" },

@@ -204,6 +204,18 @@ var apiMutants = []mutant{
 		test:   "TestSnapshotEndsWithToken",
 	},
 	{
+		name: "a comparison of a range checks only its first key", file: "internal/etcd/txn.go",
+		before: "if len(c.RangeEnd) > 0 {",
+		after:  "if false {",
+		test:   "TestTxn$",
+	},
+	{
+		name: "nested transactions may have any number of operations", file: "internal/etcd/txn.go",
+		before: " || *total > maxTxnTotal {",
+		after:  " {",
+		test:   "TestTxnChecks",
+	},
+	{
 		name: "a transaction reserves no memory for its execution", file: "internal/etcd/txn.go",
 		before: "if cost.Low() {",
 		after:  "if true {",
@@ -239,6 +251,24 @@ var apiMutants = []mutant{
 		before: "if w.from > w.delivered+1 && w.from <= st.Delivered {",
 		after:  "if false {",
 		test:   "TestWatchFromOldCluster",
+	},
+	{
+		name: "a replay sends the events of other keys", file: "internal/etcd/watch.go",
+		before: "(!w.filter.Wants(&e) || yield(&e))",
+		after:  "yield(&e)",
+		test:   "TestWatchFilters",
+	},
+	{
+		name: "a watch keeps events until the next change", file: "internal/etcd/watch.go",
+		before: "return st.More || st.Cut",
+		after:  "return st.Cut",
+		test:   "TestWatchEmptiesQueue",
+	},
+	{
+		name: "a watch that requires a leader ends although there is one", file: "internal/etcd/watch.go",
+		before: "if s.node.Leader() != 0 || !callOf",
+		after:  "if !callOf",
+		test:   "TestWatchSurvivesElection",
 	},
 	{
 		name: "a progress message has the revision of the store", file: "internal/etcd/watch.go",

@@ -158,6 +158,12 @@ var operationMutants = []mutant{
 		test:   "TestMirrorReportsFailedRenewals", in: "./internal/etcd",
 	},
 	{
+		name: "the mirror finishes without being stopped", file: "internal/mirror/mirror.go",
+		before: "caughtUp && m.stopping() && ",
+		after:  "caughtUp && ",
+		test:   "TestMirrorKeepsRunning", in: "./internal/etcd",
+	},
+	{
 		name: "the mirror finishes although the source has changed again", file: "internal/mirror/mirror.go",
 		before: "lastWrite, m.result = ticks, nil",
 		after:  "lastWrite = ticks",

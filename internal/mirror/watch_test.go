@@ -30,3 +30,15 @@ func TestWaitingRevisionsAreLimited(t *testing.T) {
 		})
 	}
 }
+
+// The mirror may replay an expiry by revoking one lease, so a revision that deletes keys of others is not an expiry.
+func TestExpiryHasOneLease(t *testing.T) {
+	deleted := func(lease int64) *mvccpb.Event {
+		return &mvccpb.Event{Type: mvccpb.DELETE, PrevKv: &mvccpb.KeyValue{Lease: lease}}
+	}
+	for lease, want := range []bool{0: false, 1: true, 2: false} {
+		if got := (revision{deleted(1), deleted(int64(lease))}).isExpiry(); got != want {
+			t.Errorf("keys of leases 1 and %d: %v, want %v", lease, got, want)
+		}
+	}
+}
