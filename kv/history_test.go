@@ -470,3 +470,63 @@ func TestLongHistoryIsLonger(t *testing.T) {
 		t.Errorf("after a huge command, the history starts at %d of %d", h.Compacted(), h.Revision())
 	}
 }
+
+// archivedAndListed returns a state whose older events are in several segments, and one with the same events in a list.
+func archivedAndListed(t *testing.T) (archived, listed *State) {
+	archived, listed = NewState(), NewState()
+	apply(t, archived, Command{Op: OpLongHistory, Bytes: MinLongHistory})
+	archived.history.maxEvents, archived.history.archive.minEvents = 3, 1
+	for i := range 30 {
+		key, value := fmt.Sprint("k", i%2), strings.Repeat(fmt.Sprint(i), 30)
+		commands := []Command{put(key, value), then(opPut("a", value), opPut("b", "")), del(key)}
+		apply(t, archived, commands[:1+i%3]...)
+		apply(t, listed, commands[:1+i%3]...)
+	}
+	if n := archived.history.archive.len(); n < 3 {
+		t.Fatalf("only %d segments", n)
+	}
+	return archived, listed
+}
+
+// All ways to read the history return the same results from the archive as from the list, and stop when told to.
+func TestArchiveReadsLikeList(t *testing.T) {
+	read := func(h History, from int64, limit int) string {
+		var text strings.Builder
+		collect := func() func(Event) bool {
+			left := limit
+			return func(e Event) bool { fmt.Fprintln(&text, e); left--; return left > 0 }
+		}
+		h.Events(from, collect())
+		h.Scan(from, collect())
+		for _, key := range []string{"a", "k0", "k1", "missing"} {
+			h.KeyEvents(key, collect())
+			e, ok := h.Before(key, from)
+			fmt.Fprintln(&text, "before:", e, ok)
+		}
+		for c := range h.Revisions(from) {
+			if fmt.Fprintln(&text, slices.Collect(c.Events())); c.Revision() >= from+int64(limit) {
+				break
+			}
+		}
+		return text.String()
+	}
+	archived, listed := archivedAndListed(t)
+	for from := range listed.Revision() + 1 {
+		if got, want := read(archived.History(), from, 6), read(listed.History(), from, 6); got != want {
+			t.Fatalf("from revision %d:\n%s\nwant\n%s", from, got, want)
+		}
+	}
+}
+
+// A segment is dropped only if all of its revisions are old enough.
+func TestCompactHistoryDropsWholeSegments(t *testing.T) {
+	s, _ := archivedAndListed(t)
+	s.history.archive.segment(1).events += maxEvents // the rest of the history is long enough
+	last := s.history.archive.segment(0).last
+	if c := s.CompactHistory(last - 1); c != nil {
+		t.Errorf("%+v drops revision %d, which is not old enough", c, last)
+	}
+	if c := s.CompactHistory(last); c == nil || c.Revision != last+1 {
+		t.Errorf("%+v, want a compaction before revision %d", c, last+1)
+	}
+}

@@ -137,6 +137,9 @@ func TestKeepAliveInMemory(t *testing.T) {
 			t.Errorf("%s: %+v, want %+v", name, got, want)
 		}
 	}
+	if _, ok := s.KeepAliveInMemory(&Command{Op: OpRevoke, Lease: 1}, ahead); ok {
+		t.Error("a revocation was treated as a renewal")
+	}
 	next := s.Clone()
 	apply(t, next, tick(4999+ahead.Milliseconds(), 0, 0)) // was in flight
 	apply(t, next, Command{Op: OpRenew, Tick: Tick{Clock: 7000, NewLeader: true}})

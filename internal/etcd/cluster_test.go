@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"strings"
 	"testing"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -100,6 +101,20 @@ func TestStatusAndAlarms(t *testing.T) {
 	n.put(t, "a", "1")
 	if hash(0) == was || hash(2) != was {
 		t.Error("the hash is not that of a revision")
+	}
+}
+
+// Large values are split into several messages, because clients limit the size of each.
+func TestRangeStreamSplitsLargeValues(t *testing.T) {
+	n := serve(t)
+	n.put(t, "a", strings.Repeat("v", chunkBytes), "b", "")
+	client := pb.NewKVClient(n.dial(t, clientv3.Config{}).ActiveConnection())
+	stream, err := client.RangeStream(t.Context(), &pb.RangeRequest{Key: []byte("a"), RangeEnd: []byte("c")})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if m, err := stream.Recv(); len(m.GetRangeResponse().GetKvs()) != 1 {
+		t.Errorf("the first message has %d keys, want 1: %v", len(m.GetRangeResponse().GetKvs()), err)
 	}
 }
 

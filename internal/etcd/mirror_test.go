@@ -345,6 +345,22 @@ func TestMirrorConnections(t *testing.T) {
 	m.wantEqual(finish())
 }
 
+// etcd ends a login after a few minutes. The mirror then logs in again.
+func TestMirrorLoginExpires(t *testing.T) {
+	m := newMirrorTest(t, 2)
+	m.options.Target.User, m.options.Target.Password = "admin", m.target.token(t, "admin", kv.AllRights)
+	m.target.before = func(*kv.Command) error {
+		if m.target.txns.Load() == 1 {
+			return errs.Unauthenticated
+		}
+		return nil
+	}
+	m.source.put(t, "a", "1")
+	finish := m.start()
+	m.source.until(t, "the second attempt", func() bool { return m.target.txns.Load() > 1 })
+	m.wantEqual(finish())
+}
+
 func TestMirrorErrors(t *testing.T) {
 	for want, prepare := range map[string]func(*mirrorTest){
 		`"x" exists only in the source`: func(m *mirrorTest) { m.source.put(m.T, "x", ""); m.target.put(m.T, "y", "") },

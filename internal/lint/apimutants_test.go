@@ -120,6 +120,12 @@ var apiMutants = []mutant{
 		test:   "TestErrors",
 	},
 	{
+		name: "a message of RangeStream can have any size", file: "internal/etcd/kv.go",
+		before: " && size < chunkBytes {",
+		after:  " {",
+		test:   "TestRangeStreamSplitsLargeValues",
+	},
+	{
 		name: "a copied lease has a shorter TTL", file: "internal/etcd/lease.go",
 		before: "(l.TTL + time.Second - 1)",
 		after:  "l.TTL",

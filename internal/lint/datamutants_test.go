@@ -272,6 +272,18 @@ var dataMutants = []mutant{
 		test:   "TestArchive$",
 	},
 	{
+		name: "a key at an old revision has its previous value", file: "kv/history.go",
+		before: "ofKey(key, revision+1)",
+		after:  "ofKey(key, revision)",
+		test:   "TestArchiveReadsLikeList",
+	},
+	{
+		name: "recent changes are dropped from the archive", file: "kv/history.go",
+		before: " || h.archive.segment(0).last > to {",
+		after:  " {",
+		test:   "TestCompactHistoryDropsWholeSegments",
+	},
+	{
 		name: "an idempotency key can be reused for a different request", file: "kv/once.go",
 		before: `	if k.once.Fingerprint != c.Once.Fingerprint {`,
 		after:  `	if false {`,

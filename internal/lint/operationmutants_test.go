@@ -128,6 +128,12 @@ var operationMutants = []mutant{
 		test:   "TestMirrorLargeRevisions", in: "./internal/etcd",
 	},
 	{
+		name: "the mirror stops when its login expires", file: "internal/mirror/cluster.go",
+		before: "c.endpoint.User != \"\" && isAny(",
+		after:  "false && isAny(",
+		test:   "TestMirrorLoginExpires", in: "./internal/etcd",
+	},
+	{
 		name: "the mirror compares only the first page of keys", file: "internal/mirror/compare.go",
 		before: "if !page.More {",
 		after:  "if true {",
