@@ -116,11 +116,7 @@ func (im *importer) streamed() error {
 		return im.c.limitReached(most, "concurrent imports", "retry when another import has finished, or on another member")
 	}
 	defer a.imports.Release(holder)
-	err := im.inSlot(im.stream)
-	if err != nil && im.line > 0 && im.c.bodyPending { // the client must see where to resume
-		im.c.drain()
-	}
-	return err
+	return im.inSlot(im.stream)
 }
 
 func (im *importer) stream() error {
