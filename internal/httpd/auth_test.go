@@ -180,7 +180,9 @@ func TestAnonymousIsAskedForAToken(t *testing.T) {
 	addr := serveTest(t, h)
 	for call, want := range map[string]int{"GET /a/1": 200, "GET /v1/whoami": 200, "GET /b/secret": 401, "PUT /a/1": 401,
 		"GET /v1/kv": 401, "DELETE /v1/kv?prefix=a/": 401,
-		"GET /v1/watch": 401, "GET /v1/leases/1": 401, "GET /v1/tokens": 401, "DELETE /3": 401} {
+		"GET /v1/watch": 401, "GET /v1/leases/1": 401, "GET /v1/tokens": 401, "DELETE /3": 401,
+		"GET /v1/leases/9": 401, // a 404 would reveal which leases exist
+	} {
 		method, target, _ := strings.Cut(call, " ")
 		a := exchange(t, addr, method, target, "", "")
 		if a.status != want || (a.header.Get("Www-Authenticate") == "Bearer") != (want == 401) {
@@ -541,4 +543,17 @@ func TestRenewalHidesOtherKeys(t *testing.T) {
 	runStory(t, addr, []httpStep{{call: "POST /v1/leases", headers: asApp, body: `{"ttl":"1m"}`, status: 201}})
 	b.do(kv.Command{Op: kv.OpPut, Key: "a/2", Lease: 2}, kv.Command{Op: kv.OpPut, Key: "b/2", Lease: 2})
 	runStory(t, addr, []httpStep{{call: "PUT /v1/leases/2", headers: asApp, status: 200, text: `~"keys":["a/2"]`}})
+}
+
+// An import treats the lease of another client like one that does not exist, and names its line.
+func TestImportWithForeignLease(t *testing.T) {
+	h, b := newSecured(t, zap.NewNop())
+	h.(*httpAPI).b = &hooked{Backend: b, onPropose: func(ctx context.Context, c *kv.Command) (kv.Result, error) {
+		return b.Propose(ctx, b.mu.state.HideLeases(c, 99)) // as a node does
+	}}
+	body := `{"key":"a/2","value":""}` + "\n" + `{"key":"a/3","value":"","lease":"1"}`
+	a := askJSON(t, h, "POST", "/v1/kv", body, 404, nil, strings.TrimSpace(asApp))
+	if p := problemOf(t, a); p.Code != api.CodeLeaseNotFound || p.Line != 2 || p.Applied.Put != 1 {
+		t.Error(a.body)
+	}
 }

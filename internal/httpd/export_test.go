@@ -351,6 +351,13 @@ func TestWriteExport(t *testing.T) {
 	if w.largest > 64<<10 {
 		t.Errorf("%d bytes in one write", w.largest)
 	}
+	ctx, cancel := context.WithCancel(t.Context())
+	cancel()
+	w.Reset()
+	err = b.Read(t.Context(), ReadOptions{}, true, func(v *kv.View) error { return WriteExport(ctx, &w, v) })
+	if !errors.Is(err, context.Canceled) || strings.Contains(w.String(), `"end":true`) {
+		t.Errorf("a canceled backup wrote %d bytes: %v", w.Len(), err)
+	}
 }
 
 type countingWriter struct {

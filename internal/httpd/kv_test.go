@@ -659,3 +659,17 @@ func TestReadsAreLinearizable(t *testing.T) {
 		{call: "GET /v1/watch?from=9", status: 503},
 	})
 }
+
+// A large entry is sent in pieces, with the same status as a small one. A 304 needs no memory for the value.
+func TestLargeEntryResponses(t *testing.T) {
+	l := testLimits()
+	h, _ := newReferenceAPI(t, l)
+	a := ask(t, h, "PUT", "/v1/kv/k", strings.Repeat("v", smallResponse+1), "Prefer: return=representation")
+	if a.status != 201 || !strings.HasSuffix(a.body, `"version":1}`+"\n") {
+		t.Errorf("%d with %d bytes", a.status, len(a.body))
+	}
+	l.Memory.Responses.Force("", l.Memory.Responses.Limit)
+	if a := ask(t, h, "GET", "/v1/kv/k", "", `If-None-Match: "1"`); a.status != 304 {
+		t.Errorf("without free memory: %d %s", a.status, a.body)
+	}
+}

@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"regexp"
 	"strconv"
+	"strings"
 	"testing"
 	"time"
 
@@ -152,6 +153,7 @@ func TestListLeases(t *testing.T) {
 		},
 		{call: "GET /v1/leases?limit=1", status: 200, text: `{"leases":[` + lease("2", `"a"`, "1") + `],"next":"2"}`},
 		{call: "GET /v1/leases?limit=1&after=2", status: 200, text: `{"leases":[` + lease("3", `"b"`, "1") + `]}`},
+		{call: "GET /v1/leases/1", status: 404, code: api.CodeLeaseNotFound}, // not the next lease that exists
 		{call: "GET /v1/leases?after=3", status: 200, text: `{"leases":[]}`},
 		{call: "GET /v1/kv?count=true", status: 200, text: `~{"revision":4,`},
 	})
@@ -191,4 +193,20 @@ func TestLeaseWithManyKeys(t *testing.T) {
 			t.Errorf("%s: %d keys from %q, count %d", method, len(l.Keys), l.Keys[0], l.KeyCount)
 		}
 	}
+}
+
+// The keys of leases count against the memory for responses. Without free memory, a renewal succeeds without them.
+func TestLeaseKeysAreBudgeted(t *testing.T) {
+	l := testLimits()
+	h, ref := newReferenceAPI(t, l)
+	ref.do(kv.Command{Op: kv.OpGrant, TTL: time.Minute})
+	for i := range 20 {
+		ref.do(kv.Command{Op: kv.OpPut, Key: strconv.Itoa(i) + strings.Repeat("k", 4000), Lease: 1})
+	}
+	l.Memory.Responses.Force("", l.Memory.Responses.Limit)
+	runStory(t, serveTest(t, h), []httpStep{
+		{call: "GET /v1/leases/1", status: 429, code: api.CodeOverloaded},
+		{call: "GET /v1/leases", status: 429, code: api.CodeOverloaded},
+		{call: "PUT /v1/leases/1", status: 200, text: `~"keys":[],"key_count":20`},
+	})
 }

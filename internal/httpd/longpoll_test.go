@@ -129,4 +129,10 @@ func TestLongPollReadFails(t *testing.T) {
 	if a.status != 503 {
 		t.Errorf("status %d", a.status)
 	}
+	// A failed read does not mean that the key is missing, so it does not start a wait for its creation.
+	h, b := newReferenceAPI(t, testLimits())
+	b.unconfirmed = errs.NoLeader
+	if a := ask(t, h, "GET", "/k", "", `If-None-Match: "0"`, "Prefer: wait=1"); a.status != 503 {
+		t.Errorf("waiting for creation: status %d", a.status)
+	}
 }

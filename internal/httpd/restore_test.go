@@ -1,8 +1,10 @@
 package httpd
 
 import (
+	"context"
 	"errors"
 	"fmt"
+	"io"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -156,7 +158,12 @@ func TestVerifyBackup(t *testing.T) {
 		h, _ := newReferenceAPI(t, testLimits())
 		if a := ask(t, h, "POST", "/v1/kv?restore=true", backup); (a.status == 200) != (want == "") {
 			t.Errorf("%.60q: a restore returns %d %s", backup, a.status, a.body)
+		} else if want != "" && !strings.Contains(a.body, "restore another one") {
+			t.Errorf("%.60q: the hint does not advise another backup: %s", backup, a.body)
 		}
+	}
+	if _, err := VerifyBackup(io.MultiReader(strings.NewReader(a), errReader{})); !errors.Is(err, io.ErrUnexpectedEOF) {
+		t.Errorf("a file that cannot be read: %v", err)
 	}
 }
 
@@ -172,5 +179,54 @@ func TestRestoreWithLateRevision(t *testing.T) {
 	a := ask(t, h, "POST", "/v1/kv?restore=true", file.String())
 	if a.status != 200 || ref.revision() < highest+kv.SpareRevisions {
 		t.Errorf("revision %d after %d %s", ref.revision(), a.status, a.body)
+	}
+	first, _, err := ref.Get(t.Context(), "0000", ReadOptions{})
+	if err != nil || first.ModRevision <= kv.SpareRevisions {
+		t.Errorf("the first chunk was written before any revisions were skipped: %+v, %v", first, err)
+	}
+}
+
+// The revisions of a store without keys are not reused either.
+func TestRestoreWithoutKeys(t *testing.T) {
+	h, ref := newReferenceAPI(t, testLimits())
+	var done api.Imported
+	askJSON(t, h, "POST", "/v1/kv?restore=true", `{"end":true,"items":0,"revision":90}`, 200, &done)
+	if done.Revision != ref.revision() || done.Revision < 90+kv.SpareRevisions {
+		t.Errorf("%+v, and the store is at revision %d", done, ref.revision())
+	}
+}
+
+// A restore writes no entries unless the commands before them have succeeded: those that skip the old revisions, and
+// those that create the leases whose IDs clients have chosen.
+func TestRestorePreparation(t *testing.T) {
+	expires := time.Now().Add(time.Hour).Format(time.RFC3339)
+	lease := `"lease":"4611686018427387904","ttl":"1h","expires":"` + expires + `"`
+	file := `{"key":"a","value":"",` + lease + "}\n" + `{"key":"b","value":""}` + "\n" +
+		`{"end":true,"items":2,"revision":90}`
+	for _, row := range []struct {
+		op     kv.Op // the command that fails
+		err    error
+		status int
+		hint   string
+	}{
+		{kv.OpRaise, errs.NoLeader, 503, "send the whole backup again: "},
+		{kv.OpGrant, errs.CommitTimeout, 504, "send the whole backup again\n"},
+		{kv.OpRevoke, errs.LeaseNotFound, 200, ""}, // the temporary lease has expired
+	} {
+		b := newReference(t)
+		h := newTestAPIOver(&hooked{Backend: b, onPropose: func(ctx context.Context, c *kv.Command) (kv.Result, error) {
+			if c.Op == row.op {
+				return kv.Result{}, row.err
+			}
+			return b.Propose(ctx, c)
+		}}, &b.fakeBackend, testLimits())
+		want := ""
+		if row.status == 200 {
+			want = `"a"=""/4611686018427387904 "b"=""`
+		}
+		a := ask(t, h, "POST", "/v1/kv?restore=true", file)
+		if a.status != row.status || !strings.Contains(a.body, row.hint) || contents(b) != want {
+			t.Errorf("%v: %d %s, store %s", row.err, a.status, a.body, contents(b))
+		}
 	}
 }

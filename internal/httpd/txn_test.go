@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"pontoon/api"
@@ -311,6 +312,92 @@ func TestTxnReadsTooMuch(t *testing.T) {
 		{call: "POST /v1/txn", body: `{"then":[{"get":{"prefix":"n"}}]}`, status: 413, code: api.CodeTooLarge},
 		{call: "POST /v1/txn", body: `{"then":[{"get":{"prefix":"n","limit":10000}}]}`, status: 200, text: `~"count":10001`},
 	})
+}
+
+// A transaction reserves the memory for the entries that it may return before it is proposed, because it cannot be
+// rejected afterwards. It waits for this memory until its deadline, without a slot.
+func TestTxnReservesResult(t *testing.T) {
+	const (
+		keys, entryBytes = 300, 384 // see kv.TxnCost
+		write            = `{"put":{"key":"a","value":""}}`
+		readAll          = `{"then":[` + write + `,{"get":{"prefix":"k"}}]}`
+		plenty, little   = 1 << 20, 100 << 10
+		timeout          = 2 * time.Second
+	)
+	for _, row := range []struct {
+		name, body string
+		free       int64         // of the budget for responses
+		freedAfter time.Duration // when the rest becomes free; 0: never
+		readErr    error         // of the read for the estimate
+		status     int
+		took       time.Duration
+		reserves   bool
+	}{
+		{name: "enough memory", body: readAll, free: plenty, status: 200, reserves: true},
+		{name: "too little memory", body: readAll, free: little, status: 429, took: timeout},
+		{
+			name: "memory becomes free", body: readAll, free: little, freedAfter: time.Second,
+			status: 200, took: time.Second, reserves: true,
+		},
+		{
+			name: "get in else", body: `{"then":[` + write + `],"else":[{"get":{"prefix":"k"}}]}`, free: little,
+			status: 429, took: timeout,
+		},
+		{name: "low limit", body: `{"then":[` + write + `,{"get":{"prefix":"k","limit":9}}]}`, status: 200},
+		{name: "no estimate", body: readAll, free: plenty, readErr: errs.Stopping, status: 503},
+		{
+			name: "one key needs no estimate", body: `{"then":[` + write + `,{"get":{"key":"k1"}}]}`,
+			readErr: errs.Stopping, status: 200,
+		},
+		{name: "budget exceeded", body: readAll, free: -1, status: 429},
+		{name: "budget exceeded, no get", body: `{"then":[` + write + `]}`, free: -1, status: 200},
+	} {
+		t.Run(row.name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				l, b := testLimits(), newReference(t)
+				for i := range keys {
+					b.do(put(fmt.Sprint("k", i), ""))
+				}
+				budget := &l.Memory.Responses
+				others, reserved := budget.Limit-row.free, int64(0)
+				budget.Force("", others)
+				store := &hooked{Backend: b}
+				store.onPropose = func(ctx context.Context, c *kv.Command) (kv.Result, error) {
+					reserved = budget.Used() - others
+					return b.Propose(ctx, c)
+				}
+				b.unconfirmed = errs.NoLeader // the estimate uses local data
+				if row.readErr != nil {
+					store.Backend = &fakeBackend{err: row.readErr}
+				}
+				h := newTestAPIOver(store, &b.fakeBackend, l)
+				start, done := time.Now(), make(chan answer, 1)
+				go func() { done <- ask(t, h, "POST", "/v1/txn?timeout="+timeout.String(), row.body) }()
+				synctest.Wait()
+				if n := h.m.inFlight.Load(); n != 0 {
+					t.Errorf("%d slots are held during the wait", n)
+				}
+				if row.freedAfter > 0 {
+					<-time.After(row.freedAfter)
+					others = 0
+					budget.Release("", budget.Used())
+				}
+				a := <-done
+				if took := time.Since(start); a.status != row.status || took != row.took {
+					t.Errorf("%d after %v, want %d after %v: %.200s", a.status, took, row.status, row.took, a.body)
+				}
+				if applied := b.revision() > keys; applied != (row.status == 200) {
+					t.Errorf("applied: %v", applied)
+				}
+				if row.reserves && reserved < keys*entryBytes || !row.reserves && reserved != 0 {
+					t.Errorf("%d bytes were reserved when the transaction was proposed", reserved)
+				}
+				if n := budget.Used() - others; n != 0 {
+					t.Errorf("%d bytes are still reserved", n)
+				}
+			})
+		})
+	}
 }
 
 // A transaction that only reads is a linearizable read, without an entry in the log.

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"pontoon/api"
+	"pontoon/kv"
 )
 
 // This file tests requests that wait: their slots, their deadlines, and clients that leave.
@@ -226,6 +227,37 @@ func TestHealthKeepsItsTimeout(t *testing.T) {
 					t.Errorf("%s%s: %d, remaining time %v, want %v", path, query, w.Code, b.left, want)
 				}
 			}
+		}
+	})
+}
+
+// Requests share a context only if it ends at their own deadline, or slightly later.
+func TestSharedDeadlines(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var shared sharedDeadlines
+		for _, timeout := range []time.Duration{time.Second, time.Minute, time.Second} {
+			until, _ := shared.at(time.Now().Add(timeout)).Deadline()
+			if left := time.Until(until); left < timeout || left > timeout+deadlineSlack {
+				t.Errorf("%v left, want %v", left, timeout)
+			}
+		}
+	})
+}
+
+// The time that a client takes to send an import does not count against the read after its last line.
+func TestImportReadHasOwnDeadline(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := newReference(t)
+		h := newTestAPIOver(&hooked{Backend: b, onRead: func(ctx context.Context, f func(*kv.View) error,
+			inner func(func(*kv.View) error) error) error {
+			return errors.Join(ctx.Err(), inner(f))
+		}}, &b.fakeBackend, testLimits())
+		c := pipeServer(t, h)
+		c.send("POST /v1/kv HTTP/1.1\r\nHost: h\r\nContent-Length: 1\r\n\r\n")
+		<-time.After(testLimits().DefaultTimeout + time.Second)
+		c.send("\n")
+		if a := c.answer("POST"); a.status != 200 {
+			t.Errorf("%d %s", a.status, a.body)
 		}
 	})
 }

@@ -247,6 +247,7 @@ func TestWatchRequestErrors(t *testing.T) {
 			t.Errorf("%s %s %q: %s", row.method, row.query, row.headers, a.body)
 		}
 	}
+	readWatch(t, dialRaw(t, addr), "?initial"+strings.Repeat("&key=a", maxWatchTerms), "").want("2: put a=2 [initial]")
 	if a := exchange(t, addr, "GET", "/v1/watch?from=9", asSSE, ""); a.status != 400 ||
 		a.header.Get("Content-Type") != "text/plain; charset=utf-8" {
 		t.Errorf("an error for a browser: %d %v", a.status, a.header)
@@ -480,7 +481,7 @@ func TestWatchInitialInParts(t *testing.T) {
 	}
 	for i := range 3 {
 		key := fmt.Sprint("large", i)
-		want[key] = strings.Repeat("x", initialBytes-10)
+		want[key] = strings.Repeat("x", initialBytes-10+5*i) // an entry may be larger than a part
 		b.do(put(key, want[key]))
 	}
 	revision := b.revision()
@@ -563,6 +564,7 @@ func watchPipe(t *testing.T, h http.Handler, query, headers string) (w *watchRea
 		defer close(finished)
 		h.ServeHTTP(w, r)
 	}))
+	c.SetDeadline(time.Now().Add(time.Hour)) // turns a hang into a failure
 	return readWatch(t, c, query, headers), finished
 }
 
@@ -690,11 +692,15 @@ func TestWatchProgressAfterCompaction(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h, b := newReferenceAPI(t, testLimits())
 		w, _ := watchPipe(t, h, "?key=a&progress=10s", asSSE)
+		plain, _ := watchPipe(t, h, "?key=a", asSSE)
 		start := time.Now()
 		b.do(put("b", "1"), put("b", "2"), kv.Command{Op: kv.OpCompact, Revision: 2})
 		w.want("2:  [progress]")
 		if took := time.Since(start); took > 0 {
 			t.Errorf("arrived after %v", took)
 		}
+		synctest.Wait()
+		b.do(put("a", "1"))
+		plain.want("3: put a=1") // this client has not asked for progress
 	})
 }

@@ -493,3 +493,53 @@ func TestWatchFromAnotherOrigin(t *testing.T) {
 		t.Errorf("status %d", a.status)
 	}
 }
+
+// A replay of many small revisions subscribes only when it has caught up, and does not repeat its last revision then.
+func TestWatchReplayCatchesUp(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		h, b := newReferenceAPI(t, testLimits())
+		for range nearEvents {
+			b.do(put("other", ""))
+		}
+		b.do(put("a", "old"))
+		last := b.revision()
+		b.onSubscribe = func() error {
+			b.do(put("a", "meanwhile"))
+			return nil
+		}
+		w, _ := watchPipe(t, h, "?key=a&from=1", "")
+		if got := w.resp.Header.Get("Kv-Revision"); got != fmt.Sprint(last) {
+			t.Errorf("the watch subscribed before its replay: Kv-Revision %s, want %d", got, last)
+		}
+		w.want(fmt.Sprint(last, ": put a=old"), fmt.Sprint(last+1, ": put a=meanwhile"))
+		b.hub.Close()
+		w.wantEnd()
+	})
+}
+
+// After it has subscribed, a watch replays the whole rest of the history, even if that is more than one piece.
+func TestWatchNearReplayIsComplete(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		h, b := newReferenceAPI(t, testLimits())
+		b.do(put("a", strings.Repeat("x", 2*replayPiece)), put("b", "old"))
+		w, _ := watchPipe(t, h, "?from=1", "")
+		b.do(put("b", "live"))
+		w.next()
+		w.want("2: put b=old", "3: put b=live")
+	})
+}
+
+// A client that has fallen behind receives its whole queue, without waiting for another change.
+func TestWatchDrainsQueue(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		h, b := newReferenceAPI(t, testLimits())
+		w, _ := watchPipe(t, h, "", "")
+		for range 4 * watchBatch {
+			b.do(put("a", "v"))
+			synctest.Wait() // the first message is stuck in the pipe, so the others are queued
+		}
+		for i := range 4 * watchBatch {
+			w.want(fmt.Sprint(i+1, ": put a=v"))
+		}
+	})
+}

@@ -468,6 +468,12 @@ var apiMutants = []mutant{
 		test:   "TestReadsAreLinearizable",
 	},
 	{
+		name: "GET of a lease that has ended returns another one", file: "internal/httpd/lease.go",
+		before: "len(page) == 0 || page[0].ID != id",
+		after:  "len(page) == 0",
+		test:   "TestListLeases",
+	},
+	{
 		name: "a renewal reveals keys that the token must not read", file: "internal/httpd/lease.go",
 		before: "info.Keys = c.caller.Readable(now.Keys)",
 		after:  "info.Keys = now.Keys",
@@ -492,6 +498,12 @@ var apiMutants = []mutant{
 		test:   "TestRestoreAnything", in: "./internal/etcd",
 	},
 	{
+		name: "a restore reuses revisions if it could not skip them", file: "internal/httpd/restore.go",
+		before: "if err != nil && !errors.Is(err, errs.LeaseNotFound) {",
+		after:  "if err != nil && false {",
+		test:   "TestRestorePreparation",
+	},
+	{
 		name: "a restore skips only the revisions of its first chunk", file: "internal/httpd/restore.go",
 		before: "if im.highest+kv.SpareRevisions > im.floor {",
 		after:  "if im.floor == 0 {",
@@ -508,6 +520,36 @@ var apiMutants = []mutant{
 		name: "the memory for an HTTP/2 request is released before the client has read the response",
 		file: "internal/httpd/stream.go", before: "	if s.wrote {", after: "	if false {",
 		test: "TestUnreadStreamsAreBounded",
+	},
+	{
+		name: "the results of transactions can use any amount of memory", file: "internal/httpd/txn.go",
+		before: "return c.reserveResponse(n, true)",
+		after:  "return c.reserveResponse(min(n, 0), true)",
+		test:   "TestTxnReservesResult",
+	},
+	{
+		name: "a watch skips the end of its replay", file: "internal/httpd/watch.go",
+		before: "limit = math.MaxInt64",
+		after:  "limit = min(limit, math.MaxInt64)",
+		test:   "TestWatchNearReplayIsComplete",
+	},
+	{
+		name: "a watch repeats the last revision of a long replay", file: "internal/httpd/watch.go",
+		before: "s.from = h.Revision() + 1",
+		after:  "s.from = h.Revision()",
+		test:   "TestWatchReplayCatchesUp",
+	},
+	{
+		name: "a watch that has fallen behind stalls until the next change", file: "internal/httpd/watch.go",
+		before: "case st.More:",
+		after:  "case false:",
+		test:   "TestWatchDrainsQueue",
+	},
+	{
+		name: "initial=true never gets past a large entry", file: "internal/httpd/watch.go",
+		before: "if len(dst) > 0 && (len(dst)",
+		after:  "if (len(dst)",
+		test:   "TestWatchInitialInParts",
 	},
 	{
 		name: "a watch on a member that lags starts in the past", file: "internal/httpd/watch.go",

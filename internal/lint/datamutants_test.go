@@ -194,6 +194,12 @@ var dataMutants = []mutant{
 		test:   "TestTooLargeRevision",
 	},
 	{
+		name: "a watch continues after a revision that was too large", file: "internal/watch/large.go",
+		before: "revision-1)\n\t\t\tcut = append(cut, w)",
+		after:  "revision-1)",
+		test:   "TestTooLargeRevision",
+	},
+	{
 		name: "a new watch receives a large revision from before its start", file: "internal/watch/large.go",
 		before: "case revision <= w.after, w.noPuts && w.noDeletes:",
 		after:  "case false, w.noPuts && w.noDeletes:",
@@ -228,6 +234,12 @@ var dataMutants = []mutant{
 		before: "if changes.Compacted() >= next {",
 		after:  "if changes.Compacted() > next {",
 		test:   "TestOneRevisionIsCompacted",
+	},
+	{
+		name: "a watch skips revisions when its member stops", file: "internal/watch/watch.go",
+		before: "case h.mu.closed: // published must not advance",
+		after:  "case false: // published must not advance",
+		test:   "TestPublishAfterClose",
 	},
 	{
 		name: "an idle watch cannot resume after a large command", file: "internal/watch/watch.go",

@@ -1,6 +1,7 @@
 package watch
 
 import (
+	"slices"
 	"strings"
 	"testing"
 
@@ -108,10 +109,13 @@ func TestTooLargeRevision(t *testing.T) {
 	h.SetLargest(500)
 	s := newStore(t, h)
 	a, b := add(t, h, Filter{Prefixes: []string{"a"}}, 0), add(t, h, Filter{Prefixes: []string{"b"}}, 0)
+	ended := false
+	a.OnEnd(func() { ended = true })
 	s.apply(atomically("a1"), atomically("a1", "a2", "a3", "a4", "a5", "a6", "a7", "a8", "a9"), atomically("b"))
+	s.apply(atomically("a1")) // must not be delivered after the gap
 	s.publish()
-	if got, st := takeAll(a, 1); got != "1:a1" || !st.Cut || st.Delivered != 1 {
-		t.Errorf("got %q, %+v", got, st)
+	if got, st := takeAll(a, 1); got != "1:a1" || !st.Cut || st.Delivered != 1 || !ended {
+		t.Errorf("got %q, %+v, ended: %v", got, st, ended)
 	}
 	if got, st := takeAll(b, 1); got != "3:b" || st.Cut {
 		t.Errorf("other keys: got %q, %+v", got, st)
@@ -225,6 +229,50 @@ func TestLargeRevisionBeforeStart(t *testing.T) {
 	late := add(t, h, Filter{Prefixes: []string{"a"}}, 1)
 	s.publish()
 	if got, st := takeAll(late, 1); got != "" || st.Cut {
+		t.Errorf("got %q, %+v", got, st)
+	}
+}
+
+// The limit of large revisions in a queue does not apply to small ones.
+func TestSmallRevisionAfterLargeOnes(t *testing.T) {
+	h := &Hub{}
+	h.SetQueue(100, 3*eventBytes)
+	s := newStore(t, h)
+	w := add(t, h, Filter{Keys: []string{"a"}}, 0)
+	s.apply(slices.Repeat([]kv.Command{atomically("a", "b", "c", "d")}, maxLarge)...)
+	s.apply(atomically("a"))
+	s.publish()
+	if got, st := takeAll(w, 1); got != "1:a 2:a 3:a" || st.Cut {
+		t.Errorf("got %q, %+v", got, st)
+	}
+}
+
+// Keep declines revisions that are already published or kept, because they would displace those that are needed.
+func TestKeepOnlyOnce(t *testing.T) {
+	h := &Hub{}
+	s := newStore(t, h)
+	s.apply(atomically("a"), atomically("a"))
+	add(t, h, Filter{Keys: []string{"a"}}, 1)
+	changes := s.state.History()
+	published, first, again := h.Keep(changes, 1), h.Keep(changes, 2), h.Keep(changes, 2)
+	if published || !first || again {
+		t.Errorf("Keep returns %v for a published revision, %v for a new one, and then %v", published, first, again)
+	}
+}
+
+// A closed hub delivers nothing, so its watchers must resume before all later revisions.
+func TestPublishAfterClose(t *testing.T) {
+	h := &Hub{}
+	s := newStore(t, h)
+	w := add(t, h, Filter{Keys: []string{"a"}}, 0)
+	h.Close()
+	h.Lost() // does not open the hub again
+	s.apply(atomically("a"))
+	s.publish()
+	for c := range s.state.History().Revisions(1) { // as if Close had come in the middle of PublishHistory
+		h.publishLarge(c)
+	}
+	if got, st := takeAll(w, 1); got != "" || !st.Closed || st.Delivered != 0 {
 		t.Errorf("got %q, %+v", got, st)
 	}
 }

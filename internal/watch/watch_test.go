@@ -153,6 +153,9 @@ func checkEmpty(t tester, h *Hub) {
 	if n != 0 || h.Len() != 0 {
 		t.Errorf("the index has %d terms and watchers, and %d watchers are open; want none", n, h.Len())
 	}
+	if slices.ContainsFunc(x.prefixes, func(n int) bool { return n != 0 }) {
+		t.Errorf("prefixes are still counted: %v", x.prefixes)
+	}
 }
 
 func TestAfter(t *testing.T) {
@@ -203,6 +206,7 @@ func TestPublished(t *testing.T) {
 	want(200)
 	publish(h, 150, "a")
 	publish(h, 201, "b")
+	publish(h, 201, "b") // each revision is delivered once
 	if got, st := takeAll(third, 1); got != "201:b" || st.Delivered != 201 || st.Cut {
 		t.Errorf("got %q, %+v", got, st)
 	}
@@ -264,6 +268,25 @@ func TestWake(t *testing.T) {
 		if end(h); !awake() {
 			t.Errorf("%s: not woken", name)
 		}
+	}
+	h = &Hub{}
+	h.Skip(5)
+	if w = add(t, h, Filter{}, 3); !awake() {
+		t.Error("a watcher that has missed revisions is not woken")
+	}
+}
+
+// The function is called once immediately, for earlier messages, and then for each new message and for the end.
+func TestOnWake(t *testing.T) {
+	h := &Hub{}
+	h.SetQueue(1, 1<<20)
+	w, calls := add(t, h, Filter{Keys: []string{"a"}}, 0), 0
+	w.OnWake(func() { calls++ })
+	for i, want := range []int{1, 2, 3, 3} { // revision 1 is queued, 2 cuts the watcher, and 3 does not reach it
+		if calls != want {
+			t.Errorf("%d calls after revision %d, want %d", calls, i, want)
+		}
+		publish(h, int64(i+1), "a")
 	}
 }
 
