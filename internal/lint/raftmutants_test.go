@@ -336,8 +336,8 @@ var raftMutants = []mutant{
 	},
 	{
 		name: "an outdated table with two voters ends a recovery", file: "internal/recovery/recovery.go",
-		before: "enough = true\n",
-		after:  "enough, pair = true, true\n",
+		before: "newest == nil || a.Members.NewerThan(newest)",
+		after:  "true",
 		test:   "TestResponsesDetermineTerm",
 	},
 	{

@@ -131,6 +131,14 @@ func (m *Table) IDByURL(url string) uint64 {
 	return 0
 }
 
+// NewerThan reports whether members were added, promoted or removed between other and this table. Both must belong to
+// the same cluster.
+func (m *Table) NewerThan(other *Table) bool {
+	// Each member goes through up to three steps, in this order: learner, voter, removed.
+	steps := func(t *Table) int { return len(t.Members) + len(t.Voters()) + 3*len(t.Removed) }
+	return steps(m) > steps(other)
+}
+
 // IsRemoved reports whether this ID was removed, which is permanent.
 func (m *Table) IsRemoved(id uint64) bool { return slices.Contains(m.Removed, id) }
 

@@ -332,45 +332,35 @@ func (r *Recovery) determineTerm(p *messages.Progress, own Own, todo *Todo) {
 }
 
 // majorityTerm returns the highest term of the peers; enough reports whether a majority without this member has
-// responded. One of two voters (pair) may vote in a later term immediately: no one is elected without the other voter,
-// which has all committed entries. Any of the peers' tables may be outdated, so both results must hold for all of them.
+// responded, according to each of their tables. One of two voters (pair) may vote in a later term immediately: no one
+// is elected without the other voter, which has all committed entries. Only the newest table can show that there are
+// two, and only when its learners have responded, because one of them may have become a third voter.
 func (r *Recovery) majorityTerm() (term uint64, pair, enough bool) {
-	pair = true
-	for id, p := range r.peers { // order: does not matter
-		a := p.answer
+	var newest *membership.Table
+	for _, id := range slices.Sorted(maps.Keys(r.peers)) {
+		a := r.peers[id].answer
 		if a == nil {
 			continue
 		}
-		term = max(term, a.Term, a.Start.Remembered.Promised.Term)
-		switch {
-		case r.wasRemoved(id): // its table is outdated
-		case r.isPair(a.Members):
-			enough = true
-		case a.Members.MajorityWithout(r.member, r.HasAnswered):
-			enough, pair = true, false
-		default:
+		if !r.isPair(a.Members) && !a.Members.MajorityWithout(r.member, r.HasAnswered) {
 			return 0, false, false
 		}
-	}
-	return term, pair && enough, enough
-}
-
-// isPair reports whether this member is one of two voters in t, and all other members have responded. Learners must
-// respond, too, because one of them may have become a third voter.
-func (r *Recovery) isPair(t *membership.Table) bool {
-	voters := t.Voters()
-	isSilent := func(m membership.Member) bool { return m.ID != r.member && !r.HasAnswered(m.ID) }
-	return len(voters) == 2 && slices.Contains(voters, r.member) && !slices.ContainsFunc(t.Members, isSilent)
-}
-
-// wasRemoved reports whether any response lists a member as removed.
-func (r *Recovery) wasRemoved(id uint64) bool {
-	for _, p := range r.peers { // order: does not matter
-		if p.answer != nil && slices.Contains(p.answer.Members.Removed, id) {
-			return true
+		if newest == nil || a.Members.NewerThan(newest) {
+			newest = a.Members
 		}
+		term = max(term, a.Term, a.Start.Remembered.Promised.Term)
 	}
-	return false
+	isSilent := func(m membership.Member) bool { return m.ID != r.member && !r.HasAnswered(m.ID) }
+	if newest == nil || r.isPair(newest) && slices.ContainsFunc(newest.Members, isSilent) {
+		return 0, false, false
+	}
+	return term, r.isPair(newest), true
+}
+
+// isPair reports whether this member is one of two voters in t, and the other one has responded.
+func (r *Recovery) isPair(t *membership.Table) bool {
+	others := slices.DeleteFunc(t.Voters(), func(id uint64) bool { return id == r.member })
+	return len(t.Voters()) == 2 && len(others) == 1 && r.HasAnswered(others[0])
 }
 
 // transferTarget returns the voter with the longest log, other than the leader and self; 0: there is none.

@@ -286,19 +286,17 @@ func TestResponsesDetermineTerm(t *testing.T) {
 		{"two voters, and a learner that is silent", responses{withLearner}, unknown, 0},
 		{"two voters, and a learner that responds", responses{withLearner, from(3, 6, 1, 2)}, 0, 6},
 		{"the other voter is unaware of a promotion", responses{withLearner, from(3, 6, 1, 2, 3)}, 6, 6},
+		{"a learner is unaware of the second voter", responses{from(3, 6, 2), withLearner}, 0, 6},
 		{"a third voter is unaware of its removal", responses{from(3, 6, 1, 2, 3), withRemoved}, 0, 6},
 	} {
-		for range 50 { // the responses are kept in a map, whose order must not matter
-			r := New(0, 1, 40, nil, nil)
-			r.Begin(6)
-			var todo Todo
-			for _, p := range x.responses {
-				todo = r.HandleProgress(&p, log)
-			}
-			if r.Term() != x.term || todo.SkipTerm != x.skip || (r.Err() == nil) != (x.term == 0) {
-				t.Errorf("%s: T is %d, want %d; %+v, %v", x.name, r.Term(), x.term, todo, r.Err())
-				break
-			}
+		r := New(0, 1, 40, nil, nil)
+		r.Begin(6)
+		var todo Todo
+		for _, p := range x.responses {
+			todo = r.HandleProgress(&p, log)
+		}
+		if r.Term() != x.term || todo.SkipTerm != x.skip || (r.Err() == nil) != (x.term == 0) {
+			t.Errorf("%s: T is %d, want %d; %+v, %v", x.name, r.Term(), x.term, todo, r.Err())
 		}
 	}
 }
