@@ -26,7 +26,7 @@ lint: ## gofmt, vet, staticcheck, tidy modules, and the rules of internal/lint
 	./.ci/run format modules vet staticcheck
 	go test -run TestLint ./internal/lint
 
-mutants: ## add each bug that is listed in internal/lint, and show which test catches it: about an hour
+mutants: ## add each bug listed in internal/lint, and show which test catches it: about an hour
 	go test -v -timeout 0 -run '^TestMutants$$' ./internal/lint -mutants 1000 -mutant '$(MUTANT)'
 
 fuzz: ## run every fuzz target for FUZZTIME (30s), in PKG (./...)

@@ -471,7 +471,7 @@ func TestLongHistoryIsLonger(t *testing.T) {
 	}
 }
 
-// archivedAndListed returns a state whose older events are in several segments, and one with the same events in a list.
+// archivedAndListed returns a state with its older events in several segments, and one with the same events in a list.
 func archivedAndListed(t *testing.T) (archived, listed *State) {
 	archived, listed = NewState(), NewState()
 	apply(t, archived, Command{Op: OpLongHistory, Bytes: MinLongHistory})
@@ -488,7 +488,7 @@ func archivedAndListed(t *testing.T) (archived, listed *State) {
 	return archived, listed
 }
 
-// All ways to read the history return the same results from the archive as from the list, and stop when told to.
+// All methods that read the history return the same results from the archive as from the list, and can stop early.
 func TestArchiveReadsLikeList(t *testing.T) {
 	read := func(h History, from int64, limit int) string {
 		var text strings.Builder

@@ -262,8 +262,8 @@ func (s *segment) unpack(e packedEvent) *event {
 	return &event{revision: e.revision, prev: s.recordAfter(e.key, e.prev), next: s.recordAfter(e.key, e.at)}
 }
 
-// version returns the event of a key at a position. For the position -1, it returns one that describes the key before
-// the segment.
+// version returns the event of a key at a position. For position -1, it returns an event that describes the key's
+// state before the segment.
 func (s *segment) version(key, at int) packedEvent {
 	if at < 0 {
 		return packedEvent{key: key, deleted: s.bases[key].entry().ModRevision >= s.first}

@@ -284,7 +284,7 @@ func TestStopWhileVerifying(t *testing.T) {
 	}
 }
 
-// A backup is verified again after any change, even if it has the same size or modification time.
+// A backup is verified again after any change, even if its size or modification time stays the same.
 func TestChangedBackupIsVerified(t *testing.T) {
 	for name, c := range map[string]struct {
 		suffix string        // of the file that is written, and then renamed to the backup

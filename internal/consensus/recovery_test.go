@@ -217,8 +217,8 @@ func TestLastTerm(t *testing.T) {
 	}
 }
 
-// A member reports its last promise, from which its peers can later tell that it was rolled back. A leader also
-// reports what the others have acknowledged.
+// A member reports its last promise, so that its peers can later detect that it was rolled back. A leader also
+// reports what the other members have acknowledged.
 func TestPromiseIsReported(t *testing.T) {
 	n := newTestNode(t)
 	check := func(when string, want messages.Promise) *messages.Progress {
@@ -259,7 +259,7 @@ func TestRolledBackLeaderStepsDown(t *testing.T) {
 	}
 }
 
-// A member that restarts before it knows T asks its peers. Then it leaves all terms up to T, and asks the leader of
+// A member that restarts before it knows T queries its peers. Then it leaves all terms up to T, and asks the leader of
 // such a term to transfer leadership.
 func TestRecoveryLeavesOldTerms(t *testing.T) {
 	n := restoreTestNode(t, func(disk *storage.Loaded) { disk.Recovering = storage.UnknownTerm }, 1, 2, 3)
@@ -272,7 +272,7 @@ func TestRecoveryLeavesOldTerms(t *testing.T) {
 		n.settle(t)
 	}
 	if n.recovery.Term() != 5 || n.leadership.Term != 6 {
-		t.Errorf("it recovers up to term %d, and is in term %d; want 5 and 6", n.recovery.Term(), n.leadership.Term)
+		t.Errorf("recovering up to term %d, now in term %d; want 5 and 6", n.recovery.Term(), n.leadership.Term)
 	}
 	if !slices.ContainsFunc(n.sent, func(m *raftpb.Message) bool {
 		return m.GetType() == raftpb.MsgTransferLeader && m.GetTo() == 2 && m.GetFrom() == 3 && m.GetTerm() == 5

@@ -104,7 +104,7 @@ func TestStatusAndAlarms(t *testing.T) {
 	}
 }
 
-// Large values are split into several messages, because clients limit the size of each.
+// A range with large values is split into several messages, because clients limit the message size.
 func TestRangeStreamSplitsLargeValues(t *testing.T) {
 	n := serve(t)
 	n.put(t, "a", strings.Repeat("v", chunkBytes), "b", "")

@@ -38,7 +38,7 @@ func (c *eventCache) append(data []byte, e *kv.Event, prev bool) []byte {
 	return append(data, c.encode(e, prev)...)
 }
 
-// encode returns an encoded event. The caller must not modify it.
+// encode returns an encoded event. The caller must not modify the result.
 func (c *eventCache) encode(e *kv.Event, prev bool) []byte {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -11,7 +11,7 @@ import (
 	"pontoon/kv"
 )
 
-// Calls that collect many entries reserve memory for them, and release it. Other calls work even if there is none.
+// Calls that collect many entries reserve memory for them, and release it. Other calls work even if no memory is free.
 func TestMemoryForResults(t *testing.T) {
 	n := serve(t)
 	for id := range int64(smallResponse/entryBytes + 1) {
@@ -56,7 +56,7 @@ func TestMemoryForResults(t *testing.T) {
 func TestRangeSizeIsLimited(t *testing.T) {
 	n := serve(t)
 	n.put(t, "a", "123", "b", "1")
-	n.server.limits.Memory.Responses.Limit = 2 // a response may have twice as many bytes
+	n.server.limits.Memory.Responses.Limit = 2 // a response may be up to twice this size
 	for end, want := range map[string]error{"b": nil, "c": errs.ReadsTooMuch} {
 		r := &pb.RangeRequest{Key: []byte("a"), RangeEnd: []byte(end)}
 		if _, err := n.server.Range(directCall(t), r); !errors.Is(err, want) {

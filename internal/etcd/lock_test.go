@@ -43,7 +43,7 @@ func TestLockService(t *testing.T) {
 	n.until(t, "its own connections are closed", func() bool {
 		n.server.conns.Lock()
 		defer n.server.conns.Unlock()
-		return len(n.server.conns.open) == 1 // that of the client
+		return len(n.server.conns.open) == 1 // the client's connection
 	})
 }
 

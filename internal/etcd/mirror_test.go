@@ -345,7 +345,7 @@ func TestMirrorConnections(t *testing.T) {
 	m.wantEqual(finish())
 }
 
-// etcd ends a login after a few minutes. The mirror then logs in again.
+// In etcd, a login expires after a few minutes. The mirror then logs in again.
 func TestMirrorLoginExpires(t *testing.T) {
 	m := newMirrorTest(t, 2)
 	m.options.Target.User, m.options.Target.Password = "admin", m.target.token(t, "admin", kv.AllRights)

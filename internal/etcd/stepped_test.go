@@ -75,7 +75,7 @@ func TestWatchFilters(t *testing.T) {
 		`key: "a" filters: [NOPUT, NODELETE]`: "",
 		`key: "a" filters: [NODELETE, NOPUT]`: "",
 		`key: "b" range_end: "c"`:             "0@5 put b=4:4",
-		``:                                    "0@5 put \x00=2:2", // no key stands for the lowest one
+		``:                                    "0@5 put \x00=2:2", // an empty key means the lowest key
 	} {
 		n := serve(t)
 		live, late := n.steppedWatch(directCall(t), t), n.steppedWatch(directCall(t), t)
@@ -111,7 +111,7 @@ func TestNewWatchMissesNothing(t *testing.T) {
 	w.open(`key: "a"`)
 	n.put(t, "a", "3", "a", "4")
 	n.do(t, kv.Command{Op: kv.OpCompact, Revision: 4})
-	w.want("0@2 created", "0@4 put a=3:3 put a=4:4") // and no progress notification, which it has not requested
+	w.want("0@2 created", "0@4 put a=3:3 put a=4:4") // no progress notification, because none was requested
 }
 
 // A replay is split into fragments only where a message would be too large. No fragment is empty.
@@ -127,7 +127,7 @@ func TestReplayFragments(t *testing.T) {
 	}
 }
 
-// Only watches that want progress notifications get them, and only after a period without events.
+// Only watches that request progress notifications get them, and only after a period without events.
 func TestProgressOnlyWhenIdle(t *testing.T) {
 	n := serve(t)
 	w := n.steppedWatch(directCall(t), t)
@@ -141,7 +141,7 @@ func TestProgressOnlyWhenIdle(t *testing.T) {
 	w.want("0@2")
 }
 
-// Watches that are canceled or rejected keep no slots and no memory. Their IDs are not reused.
+// Watches that are canceled or rejected release their slots and memory. Their IDs are not reused.
 func TestEndedWatchesAreReleased(t *testing.T) {
 	n := serve(t)
 	ctx, leave := context.WithCancel(directCall(t))
@@ -166,7 +166,7 @@ func TestEndedWatchesAreReleased(t *testing.T) {
 	w.open(`key: "a"`)
 	w.want("3@3 created")
 	leave()
-	w.sendEvents() // returns at once
+	w.sendEvents() // returns immediately
 	w.open(`key: "a"`)
 	w.want()
 	if slots := n.server.access.Watches.Used.Load(); slots != 0 || n.hub.Len() != 0 || memory.Used() != 0 {
@@ -198,7 +198,7 @@ type silentStream struct {
 func (s silentStream) Context() context.Context      { return s.ctx }
 func (silentStream) Recv() (*pb.WatchRequest, error) { return nil, io.EOF }
 
-// A stream that requires a leader stays open while there is one, and during a short election.
+// A stream that requires a leader stays open while there is a leader, and during a short election.
 func TestWatchSurvivesElection(t *testing.T) {
 	n := serve(t)
 	synctest.Test(t, func(t *testing.T) {

@@ -25,7 +25,7 @@ func parse[T any](t *testing.T, text string) *T {
 	return r
 }
 
-// nested returns an operation that is a transaction with the given fields.
+// nested returns an operation that is a nested transaction with the given fields.
 func nested(fields string) string { return "success {request_txn {" + fields + "}}" }
 
 // A transaction that is invalid or exceeds a limit fails with etcd's error. One that is just within a limit succeeds.
@@ -89,7 +89,7 @@ func (n *testNode) fill(t *testing.T, count int, lease int64) {
 	n.do(t, txnCommand(ops...))
 }
 
-// The limit on the entries that a transaction reads counts only those that a range needs.
+// Only the entries that a range needs count toward a transaction's read limit.
 func TestLargeRangeInTxn(t *testing.T) {
 	n := serve(t)
 	n.fill(t, kv.MaxTxnItems+1, 0)

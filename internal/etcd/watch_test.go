@@ -389,7 +389,7 @@ func TestReplayInParts(t *testing.T) {
 	}
 }
 
-// BenchmarkReplay measures how fast a watch catches up with the heartbeats of 10,000 Kubernetes nodes, without gRPC.
+// BenchmarkReplay measures how fast a watch catches up on the heartbeats of 10,000 Kubernetes nodes, without gRPC.
 func BenchmarkReplay(b *testing.B) {
 	const nodes, changes = 10_000, 200_000
 	n := serve(b)

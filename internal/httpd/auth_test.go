@@ -545,7 +545,7 @@ func TestRenewalHidesOtherKeys(t *testing.T) {
 	runStory(t, addr, []httpStep{{call: "PUT /v1/leases/2", headers: asApp, status: 200, text: `~"keys":["a/2"]`}})
 }
 
-// An import treats the lease of another client like one that does not exist, and names its line.
+// An import treats another client's lease like one that does not exist, and reports the line that uses it.
 func TestImportWithForeignLease(t *testing.T) {
 	h, b := newSecured(t, zap.NewNop())
 	h.(*httpAPI).b = &hooked{Backend: b, onPropose: func(ctx context.Context, c *kv.Command) (kv.Result, error) {

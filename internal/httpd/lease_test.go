@@ -195,7 +195,7 @@ func TestLeaseWithManyKeys(t *testing.T) {
 	}
 }
 
-// The keys of leases count against the memory for responses. Without free memory, a renewal succeeds without them.
+// A lease's keys count against the memory for responses. If no memory is free, a renewal succeeds but omits the keys.
 func TestLeaseKeysAreBudgeted(t *testing.T) {
 	l := testLimits()
 	h, ref := newReferenceAPI(t, l)

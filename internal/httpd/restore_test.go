@@ -159,7 +159,7 @@ func TestVerifyBackup(t *testing.T) {
 		if a := ask(t, h, "POST", "/v1/kv?restore=true", backup); (a.status == 200) != (want == "") {
 			t.Errorf("%.60q: a restore returns %d %s", backup, a.status, a.body)
 		} else if want != "" && !strings.Contains(a.body, "restore another one") {
-			t.Errorf("%.60q: the hint does not advise another backup: %s", backup, a.body)
+			t.Errorf("%.60q: the hint does not suggest another backup: %s", backup, a.body)
 		}
 	}
 	if _, err := VerifyBackup(io.MultiReader(strings.NewReader(a), errReader{})); !errors.Is(err, io.ErrUnexpectedEOF) {
@@ -196,7 +196,7 @@ func TestRestoreWithoutKeys(t *testing.T) {
 	}
 }
 
-// A restore writes no entries unless the commands before them have succeeded: those that skip the old revisions, and
+// A restore writes no entries unless its preparatory commands have succeeded: those that skip the old revisions, and
 // those that create the leases whose IDs clients have chosen.
 func TestRestorePreparation(t *testing.T) {
 	expires := time.Now().Add(time.Hour).Format(time.RFC3339)

@@ -314,8 +314,8 @@ func TestTxnReadsTooMuch(t *testing.T) {
 	})
 }
 
-// A transaction reserves the memory for the entries that it may return before it is proposed, because it cannot be
-// rejected afterwards. It waits for this memory until its deadline, without a slot.
+// Before a transaction is proposed, it reserves memory for the entries that it may return, because it cannot be
+// rejected afterward. It waits for this memory until its deadline, without holding a slot.
 func TestTxnReservesResult(t *testing.T) {
 	const (
 		keys, entryBytes = 300, 384 // see kv.TxnCost

@@ -701,6 +701,6 @@ func TestWatchProgressAfterCompaction(t *testing.T) {
 		}
 		synctest.Wait()
 		b.do(put("a", "1"))
-		plain.want("3: put a=1") // this client has not asked for progress
+		plain.want("3: put a=1") // this client has not requested progress
 	})
 }

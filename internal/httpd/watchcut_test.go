@@ -494,7 +494,7 @@ func TestWatchFromAnotherOrigin(t *testing.T) {
 	}
 }
 
-// A replay of many small revisions subscribes only when it has caught up, and does not repeat its last revision then.
+// A replay of many small revisions subscribes only after it has caught up, and does not repeat its last revision.
 func TestWatchReplayCatchesUp(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h, b := newReferenceAPI(t, testLimits())
@@ -517,7 +517,7 @@ func TestWatchReplayCatchesUp(t *testing.T) {
 	})
 }
 
-// After it has subscribed, a watch replays the whole rest of the history, even if that is more than one piece.
+// After it has subscribed, a watch replays all of the remaining history, even if that takes more than one piece.
 func TestWatchNearReplayIsComplete(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h, b := newReferenceAPI(t, testLimits())

@@ -120,7 +120,7 @@ var apiMutants = []mutant{
 		test:   "TestErrors",
 	},
 	{
-		name: "a message of RangeStream can have any size", file: "internal/etcd/kv.go",
+		name: "a RangeStream message can be of any size", file: "internal/etcd/kv.go",
 		before: " && size < chunkBytes {",
 		after:  " {",
 		test:   "TestRangeStreamSplitsLargeValues",
@@ -265,13 +265,13 @@ var apiMutants = []mutant{
 		test:   "TestWatchFilters",
 	},
 	{
-		name: "a watch keeps events until the next change", file: "internal/etcd/watch.go",
+		name: "a watch holds back events until the next change", file: "internal/etcd/watch.go",
 		before: "return st.More || st.Cut",
 		after:  "return st.Cut",
 		test:   "TestWatchEmptiesQueue",
 	},
 	{
-		name: "a watch that requires a leader ends although there is one", file: "internal/etcd/watch.go",
+		name: "a watch that requires a leader ends even though there is one", file: "internal/etcd/watch.go",
 		before: "if s.node.Leader() != 0 || !callOf",
 		after:  "if !callOf",
 		test:   "TestWatchSurvivesElection",

@@ -176,7 +176,7 @@ var dataMutants = []mutant{
 		test:   "TestKeepAliveInMemory",
 	},
 	{
-		name: "a token can find out which leases of other clients exist", file: "internal/replica/token.go",
+		name: "a token can find out which leases other clients have", file: "internal/replica/token.go",
 		before: "c = r.State.HideLeases(c, rand.Int64()|1<<62)",
 		after:  "_ = rand.Int64()",
 		test:   "TestAuthorize",
@@ -284,7 +284,7 @@ var dataMutants = []mutant{
 		test:   "TestArchive$",
 	},
 	{
-		name: "a key at an old revision has its previous value", file: "kv/history.go",
+		name: "a read at an old revision misses the change in that revision", file: "kv/history.go",
 		before: "ofKey(key, revision+1)",
 		after:  "ofKey(key, revision)",
 		test:   "TestArchiveReadsLikeList",

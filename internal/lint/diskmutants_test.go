@@ -1,6 +1,6 @@
 package lint
 
-// diskMutants are bugs in storage and the network between members.
+// diskMutants are bugs in storage and in the network code between members.
 var diskMutants = []mutant{
 	{
 		name: "a client certificate is accepted after its CA was removed", file: "internal/identity/identity.go",

@@ -34,7 +34,7 @@ type mutant struct {
 	in            string // package of the test; by default that of file
 }
 
-// mutants are all known bugs, in the groups of packages that ARCHITECTURE.md uses.
+// mutants lists all known bugs, grouped like the packages in ARCHITECTURE.md.
 var mutants = slices.Concat(raftMutants, dataMutants, diskMutants, apiMutants, operationMutants)
 
 // TestMutants checks that the code of each mutant still exists. With -mutants, it also builds some of them, one after

@@ -341,13 +341,13 @@ var raftMutants = []mutant{
 		test:   "TestResponsesDetermineTerm",
 	},
 	{
-		name: "one of two voters ends its recovery without asking the learners", file: "internal/recovery/recovery.go",
+		name: "one of two voters ends recovery before the learners respond", file: "internal/recovery/recovery.go",
 		before: "m.ID != r.member && !r.HasAnswered(m.ID)",
 		after:  "m.ID != r.member && !m.Learner && !r.HasAnswered(m.ID)",
 		test:   "TestResponsesDetermineTerm",
 	},
 	{
-		name: "a leader that confirms the loss of entries ends the recovery", file: "internal/recovery/recovery.go",
+		name: "recovery ends even though the leader confirms lost entries", file: "internal/recovery/recovery.go",
 		before: " && p.Match[r.member] <= own.Last",
 		after:  "",
 		test:   "TestResponsesDetermineTerm",

@@ -131,8 +131,8 @@ func (m *Table) IDByURL(url string) uint64 {
 	return 0
 }
 
-// NewerThan reports whether members were added, promoted or removed between other and this table. Both must belong to
-// the same cluster.
+// NewerThan reports whether this table includes additions, promotions or removals of members that other lacks. Both
+// tables must belong to the same cluster.
 func (m *Table) NewerThan(other *Table) bool {
 	// Each member goes through up to three steps, in this order: learner, voter, removed.
 	steps := func(t *Table) int { return len(t.Members) + len(t.Voters()) + 3*len(t.Removed) }

@@ -28,8 +28,8 @@ type renewal struct {
 	due time.Time
 }
 
-// keepLeases renews all leases of the target until ctx ends, or a request fails permanently. It reports the first of a
-// series of temporary failures.
+// keepLeases renews all leases of the target until ctx ends, or a request fails permanently. It reports only the first
+// of a series of temporary failures.
 func (m *mirror) keepLeases(ctx context.Context) error {
 	leases, failing := map[int64]renewal{}, false
 	for {

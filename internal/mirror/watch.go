@@ -16,7 +16,7 @@ import (
 // Limits on the revisions waiting to be written. At either limit, the watch stops reading.
 const (
 	maxWaiting      = 256
-	maxWaitingBytes = 16 << 20 // a larger revision waits alone
+	maxWaitingBytes = 16 << 20 // a larger revision has the queue to itself
 )
 
 // revision holds all the changes in one revision; there is at least one.
@@ -93,7 +93,7 @@ func (w *watch) receive(ctx context.Context, c *cluster, next int64) error {
 	}
 }
 
-// add queues a revision. It waits until there is room, or ctx ends.
+// add queues a revision. It waits until the queue has space, or ctx ends.
 func (w *watch) add(ctx context.Context, r revision) error {
 	if err := w.memory.Acquire(ctx, r.weight()); err != nil {
 		return err
@@ -106,8 +106,8 @@ func (w *watch) add(ctx context.Context, r revision) error {
 	}
 }
 
-// take returns first, which the caller has received from w.revisions, and the revisions that are waiting behind it, up
-// to a total of limit. It makes room for new ones.
+// take returns up to limit revisions: first, which the caller has received from w.revisions, and those waiting behind
+// it. It frees their space in the queue.
 func (w *watch) take(first revision, limit int) []revision {
 	all := []revision{first}
 	for len(w.revisions) > 0 && len(all) < limit {

@@ -8,7 +8,7 @@ import (
 	"golang.org/x/sync/semaphore"
 )
 
-// If the target is slow, the watch stops reading at a limit on revisions or on bytes, and continues when there is room.
+// If the target is slow, the watch stops reading at the revision or byte limit, and resumes when the queue has space.
 func TestWaitingRevisionsAreLimited(t *testing.T) {
 	for size, want := range map[int]int{1: maxWaiting, maxWaitingBytes / 4: 3, maxWaitingBytes + 1: 1} {
 		synctest.Test(t, func(t *testing.T) {
@@ -31,7 +31,7 @@ func TestWaitingRevisionsAreLimited(t *testing.T) {
 	}
 }
 
-// The mirror may replay an expiry by revoking one lease, so a revision that deletes keys of others is not an expiry.
+// The mirror may replay an expiry by revoking one lease, so a revision that also deletes other keys is not an expiry.
 func TestExpiryHasOneLease(t *testing.T) {
 	deleted := func(lease int64) *mvccpb.Event {
 		return &mvccpb.Event{Type: mvccpb.DELETE, PrevKv: &mvccpb.KeyValue{Lease: lease}}

@@ -334,7 +334,7 @@ func (r *Recovery) determineTerm(p *messages.Progress, own Own, todo *Todo) {
 // majorityTerm returns the highest term of the peers; enough reports whether a majority without this member has
 // responded, according to each of their tables. One of two voters (pair) may vote in a later term immediately: no one
 // is elected without the other voter, which has all committed entries. Only the newest table can show that there are
-// two, and only when its learners have responded, because one of them may have become a third voter.
+// two voters, and only after its learners have responded, because a learner may have become a third voter.
 func (r *Recovery) majorityTerm() (term uint64, pair, enough bool) {
 	var newest *membership.Table
 	for _, id := range slices.Sorted(maps.Keys(r.peers)) {

@@ -211,7 +211,7 @@ func TestTermOfRememberedPromise(t *testing.T) {
 	}
 }
 
-// Each new promise of a peer is remembered, but a delayed query does not replace a later one.
+// Each new promise of a peer is remembered, but a delayed query does not replace a later promise.
 func TestDelayedQuery(t *testing.T) {
 	r := New(0, 1, 40, nil, nil)
 	latest := messages.Promise{Term: 5, Vote: 3, Index: 9}
@@ -238,7 +238,7 @@ func TestRecoveringPeerIsNotTrusted(t *testing.T) {
 	}
 }
 
-// A query of release 0.2.0 does not report what its sender remembers, so votes keep waiting for a response.
+// A query from release 0.2.0 does not report what its sender remembers, so votes keep waiting for a response.
 func TestOldQueryIsNotAComparison(t *testing.T) {
 	r := New(0, 1, 40, nil, nil)
 	r.HandleQuery(messages.Start{Member: 2, Incarnation: 1}, log)
@@ -325,8 +325,8 @@ func TestResponseIsCompared(t *testing.T) {
 	}
 }
 
-// A start that the disk has forgotten causes one recovery, however often it is reported. The responses are those of
-// release 0.2.0, which have no Start.
+// A start that the disk has forgotten causes one recovery, however often it is reported. The responses come from
+// release 0.2.0, so they have no Start.
 func TestForgottenStartCountsOnce(t *testing.T) {
 	r := New(0, 1, 40, nil, nil)
 	for i, x := range []struct {
@@ -337,7 +337,7 @@ func TestForgottenStartCountsOnce(t *testing.T) {
 		{2, 50, Todo{Repeat: true}}, // the next query confirms the start
 		{3, 40, Todo{SkipTerm: 5}},
 		{2, 50, Todo{}},
-		{3, 30, Todo{Missing: true}}, // an earlier start is not known because a later one is
+		{3, 30, Todo{Missing: true}}, // knowing a later start does not imply knowing an earlier one
 	} {
 		p := &messages.Progress{Member: x.from, Term: 5, Members: table(1, 2, 3), Incarnation: x.start}
 		if todo := r.HandleProgress(p, log); todo != x.want {
@@ -347,7 +347,7 @@ func TestForgottenStartCountsOnce(t *testing.T) {
 }
 
 // Members query the others in their table every ten ticks. If the table may be outdated or is empty, they also query
-// the configured peers, and during recovery those that a response lists.
+// the configured peers, and during recovery any peers listed in a response.
 func TestPeersToQuery(t *testing.T) {
 	for _, x := range []struct {
 		term        uint64
@@ -377,7 +377,7 @@ type savedTerms []uint64
 
 func (s *savedTerms) Recover(term uint64) error { *s = append(*s, term); return nil }
 
-// Each change of T is written once, also if T returns to the value with which the member started.
+// Each change of T is written once, even if T returns to the value with which the member started.
 func TestSave(t *testing.T) {
 	r := New(0, 1, 40, nil, nil)
 	var disk savedTerms
@@ -392,7 +392,8 @@ func TestSave(t *testing.T) {
 	}
 }
 
-// Only the leader of a term up to T is asked to transfer leadership, to the other voter with the longest log.
+// Only the leader of a term up to T is asked to transfer leadership. The target is the other voter with the
+// longest log.
 func TestTransferTarget(t *testing.T) {
 	match := map[uint64]uint64{1: 9, 2: 9, 3: 6, 4: 8, 5: 7}
 	for _, x := range []struct {

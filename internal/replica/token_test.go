@@ -29,7 +29,7 @@ func newTokenReplica(t *testing.T) (r *Replica, holder string) {
 	return r, app.Holder
 }
 
-// A token can write only its own keys, and cannot find out which leases of other clients exist.
+// A token can write only its own keys, and cannot find out which leases other clients have.
 func TestAuthorize(t *testing.T) {
 	r, app := newTokenReplica(t)
 	if _, ok := r.Authorize(&kv.Command{Op: kv.OpPut, Key: "b/2", By: app}); ok {
@@ -45,7 +45,7 @@ func TestAuthorize(t *testing.T) {
 	}
 }
 
-// A token that has reached its quota cannot add keys, but can still change and delete them.
+// A token that has reached its quota cannot add keys, but can still change and delete existing ones.
 func TestCheckLimits(t *testing.T) {
 	r, app := newTokenReplica(t)
 	for _, row := range []struct {

@@ -10,8 +10,8 @@ import (
 // EvictPageCache removes the file's clean pages from memory, so that the next read is from disk.
 func EvictPageCache(f *os.File) error { return unix.Fadvise(int(f.Fd()), 0, 0, unix.FADV_DONTNEED) }
 
-// dataEnd returns the offset in bytes from which the file contains only a hole: space that was never written, and reads
-// as zeros. If the file system cannot determine this, the result is unknownEnd. dataEnd changes the file's position.
+// dataEnd returns the byte offset from which the rest of the file is a hole: space that was never written and reads as
+// zeros. If the file system cannot determine this, the result is unknownEnd. dataEnd changes the file's position.
 func dataEnd(f *os.File) (end int64) {
 	for {
 		start, err := f.Seek(end, unix.SEEK_DATA)

@@ -276,7 +276,7 @@ func (c *logContent) findLaterEntry() (int64, error) {
 	defer f.Close()
 	salt := binary.LittleEndian.AppendUint64(nil, c.meta.Salt)
 	window := make([]byte, 1<<20)
-	end := dataEnd(f) // most of a new segment is preallocated, and reading that would take longer than the rest of a start
+	end := dataEnd(f) // most of a new segment is only preallocated; reading that part would dominate the startup time
 	for from := c.end; err == nil && from < end; from += int64(len(window) - entryHeaderSize + 1) {
 		var n int
 		n, err = f.ReadAt(window, from)

@@ -167,8 +167,8 @@ func TestDamagedRecoveryFileIsRefused(t *testing.T) {
 	}
 }
 
-// A member does not give up its damaged log unless it is certain who it is, in which terms it may have voted, and that
-// the others have the data.
+// A member gives up its damaged log only if it is certain of its identity, of the terms in which it may have voted, and
+// that the other members have the data.
 func TestCheckRecovery(t *testing.T) {
 	three := threeMembers()
 	self := owner{three.ClusterID, 1}

@@ -233,7 +233,7 @@ func TestLargeRevisionBeforeStart(t *testing.T) {
 	}
 }
 
-// The limit of large revisions in a queue does not apply to small ones.
+// The limit on large revisions in a queue does not apply to small ones.
 func TestSmallRevisionAfterLargeOnes(t *testing.T) {
 	h := &Hub{}
 	h.SetQueue(100, 3*eventBytes)
@@ -260,7 +260,7 @@ func TestKeepOnlyOnce(t *testing.T) {
 	}
 }
 
-// A closed hub delivers nothing, so its watchers must resume before all later revisions.
+// A closed hub delivers nothing, so it must not count later revisions as delivered: its watchers would skip them.
 func TestPublishAfterClose(t *testing.T) {
 	h := &Hub{}
 	s := newStore(t, h)
@@ -269,7 +269,7 @@ func TestPublishAfterClose(t *testing.T) {
 	h.Lost() // does not open the hub again
 	s.apply(atomically("a"))
 	s.publish()
-	for c := range s.state.History().Revisions(1) { // as if Close had come in the middle of PublishHistory
+	for c := range s.state.History().Revisions(1) { // as if Close had been called in the middle of PublishHistory
 		h.publishLarge(c)
 	}
 	if got, st := takeAll(w, 1); got != "" || !st.Closed || st.Delivered != 0 {

@@ -276,13 +276,13 @@ func TestWake(t *testing.T) {
 	}
 }
 
-// The function is called once immediately, for earlier messages, and then for each new message and for the end.
+// The callback runs once immediately, for earlier messages, then for each new message, and when the watcher ends.
 func TestOnWake(t *testing.T) {
 	h := &Hub{}
 	h.SetQueue(1, 1<<20)
 	w, calls := add(t, h, Filter{Keys: []string{"a"}}, 0), 0
 	w.OnWake(func() { calls++ })
-	for i, want := range []int{1, 2, 3, 3} { // revision 1 is queued, 2 cuts the watcher, and 3 does not reach it
+	for i, want := range []int{1, 2, 3, 3} { // revision 1 is queued, 2 ends the watcher, and 3 does not reach it
 		if calls != want {
 			t.Errorf("%d calls after revision %d, want %d", calls, i, want)
 		}

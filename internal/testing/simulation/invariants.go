@@ -156,7 +156,7 @@ func (v *invariants) sent(m *member, msg *raftpb.Message) {
 				m.id, to, term, s.vote, s.term)
 		}
 	case raftpb.MsgAppResp:
-		// A later leader may replace the entry before it is saved. That is the same as replacing it right afterward.
+		// A later leader may replace the entry before it is saved, which is equivalent to replacing it just afterward.
 		if !msg.GetReject() && (s.term < term || s.term == term && s.last() < index) {
 			v.w.failf("member %d acknowledged entry %d in term %d; its disk has entry %d and term %d",
 				m.id, index, term, s.last(), s.term)
