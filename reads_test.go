@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"errors"
+	"fmt"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -91,4 +92,35 @@ func TestWatchesWaitForAgreement(t *testing.T) {
 			}
 		}
 	})
+}
+
+// A page of leases starts at an ID, and is limited by the number of leases and of their keys.
+func TestLeasePages(t *testing.T) {
+	t.Parallel()
+	n := newCluster(t, 1, nil).leader()
+	const full = httpd.MaxListedKeys/httpd.MaxLeaseKeys + 1 // leases on a page if each has the maximum number of keys
+	for id := int64(1); id <= full+1; id++ {
+		txn := &kv.Txn{}
+		for i := range httpd.MaxLeaseKeys {
+			txn.Then = append(txn.Then, kv.TxnOp{Op: kv.OpPut, Key: fmt.Sprint(id, "/", i), Lease: id})
+		}
+		for _, c := range []*kv.Command{{Op: kv.OpGrant, Lease: id, TTL: time.Hour}, {Op: kv.OpTxn, Txn: txn}} {
+			if _, err := n.store.Propose(t.Context(), c); err != nil {
+				t.Fatal(err)
+			}
+		}
+	}
+	for _, row := range []struct {
+		from         int64
+		limit, count int
+		more         bool
+	}{{1, 2, 2, true}, {full, 2, 2, false}, {1, full + 1, full, true}} {
+		page, more, err := n.store.Leases(t.Context(), row.from, row.limit, httpd.ReadOptions{})
+		if err != nil || len(page) != row.count || more != row.more {
+			t.Fatalf("%+v: %d leases, more: %v, %v", row, len(page), more, err)
+		}
+		if l := page[0]; l.ID != row.from || len(l.Keys) != httpd.MaxLeaseKeys || l.Remaining.Round(time.Hour) != time.Hour {
+			t.Errorf("%+v: the first lease is %d, with %d keys and %v left", row, l.ID, len(l.Keys), l.Remaining)
+		}
+	}
 }

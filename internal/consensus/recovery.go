@@ -2,6 +2,8 @@ package consensus
 
 import (
 	"fmt"
+	"math"
+	"slices"
 
 	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/raftpb"
@@ -9,6 +11,7 @@ import (
 	"go.uber.org/zap"
 
 	"pontoon/internal/messages"
+	"pontoon/internal/raftconf"
 	"pontoon/internal/recovery"
 	"pontoon/internal/storage"
 )
@@ -82,10 +85,11 @@ func (r *Raft) finishRecovery() error {
 func (r *Raft) Progress(q messages.Start) *messages.Progress {
 	r.compared(q.Member, r.recovery.HandleQuery(q, r.ownLog()))
 	p := &messages.Progress{
-		Member:  r.Config.ID,
-		Members: r.View.Members.Load(),
-		Term:    r.leadership.Term,
-		Start:   r.recovery.Start(q.Member, r.promised()),
+		Member:   r.Config.ID,
+		Members:  r.View.Members.Load(),
+		Term:     r.leadership.Term,
+		Changing: r.hasUnappliedChange(),
+		Start:    r.recovery.Start(q.Member, r.promised()),
 	}
 	p.Incarnation = p.Start.Remembered.Incarnation
 	if r.leadership.State == raft.StateLeader {
@@ -123,6 +127,16 @@ func (r *Raft) HandleProgress(p *messages.Progress) {
 	if todo.TransferTo != raft.None {
 		r.requestLeaderTransfer(p.Member, todo.TransferTo, p.Term)
 	}
+}
+
+// hasUnappliedChange reports whether the log may contain a membership change that is not in the member table yet.
+func (r *Raft) hasUnappliedChange() bool {
+	first, last := r.Node.BasicStatus().Applied+1, r.View.Last.Load()
+	if first > last {
+		return false
+	}
+	ents, err := r.Log.Entries(first, last+1, math.MaxUint64)
+	return err != nil || slices.ContainsFunc(ents, raftconf.Changes)
 }
 
 // skipTerms makes raft leave all terms up to t, so that it follows none of their leaders.

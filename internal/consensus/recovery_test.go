@@ -7,7 +7,9 @@ import (
 	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/raftpb"
 
+	"pontoon/internal/membership"
 	"pontoon/internal/messages"
+	"pontoon/internal/raftconf"
 	"pontoon/internal/storage"
 )
 
@@ -214,6 +216,30 @@ func TestLastTerm(t *testing.T) {
 	n.take(t, m)
 	if index, term := n.last(), n.View.LastTerm.Load(); index != 2 || term != 3 {
 		t.Errorf("the last entry has index %d and term %d, want 2 and 3", index, term)
+	}
+}
+
+// A member reports a membership change from the moment it is in its log until it is in its member table.
+func TestUnappliedChangeIsReported(t *testing.T) {
+	n := newTestNode(t)
+	cc, err := raftconf.Encode(change(membership.OpRemove, membership.Member{ID: 3}))
+	if err != nil {
+		t.Fatal(err)
+	}
+	removal := entry(3, 2)
+	removal.Type, removal.Data = raftpb.EntryConfChangeV2.Enum(), marshal(t, cc)
+	for _, step := range []struct {
+		entry  *raftpb.Entry
+		commit uint64
+		want   bool
+	}{{entry(2, 2), 1, false}, {removal, 2, true}, {entry(4, 2), 3, false}} {
+		m := message(raftpb.MsgApp, 2, 2)
+		m.Index, m.LogTerm = new(n.last()), new(n.View.LastTerm.Load())
+		m.Entries, m.Commit = []*raftpb.Entry{step.entry}, new(step.commit)
+		n.take(t, m)
+		if got := n.Progress(messages.Start{Member: 2}).Changing; got != step.want {
+			t.Errorf("with commit index %d: Changing is %v, want %v", step.commit, got, step.want)
+		}
 	}
 }
 

@@ -483,4 +483,10 @@ var dataMutants = []mutant{
 		after:  "return kv.Result{}, err",
 		test:   "TestRenewalInMemory",
 	},
+	{
+		name: "a page of leases can contain any number of keys", file: "kvstore.go",
+		before: " || names > httpd.MaxListedKeys;",
+		after:  ";",
+		test:   "TestLeasePages",
+	},
 }

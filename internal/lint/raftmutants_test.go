@@ -78,6 +78,12 @@ var raftMutants = []mutant{
 		test:   "TestRecoveryLeavesOldTerms",
 	},
 	{
+		name: "a member does not report a membership change in its log", file: "internal/consensus/recovery.go",
+		before: "|| slices.ContainsFunc(ents, raftconf.Changes)",
+		after:  "|| slices.ContainsFunc(ents[:0], raftconf.Changes)",
+		test:   "TestUnappliedChangeIsReported",
+	},
+	{
 		name: "installing a snapshot does not update the members", file: "internal/consensus/snapshots.go",
 		before: `	r.View.Members.Store(members)
 `,
@@ -312,8 +318,8 @@ var raftMutants = []mutant{
 	{
 		name:   "recovery ignores a term that only a peer's memory of this member shows",
 		file:   "internal/recovery/recovery.go",
-		before: "term = max(term, a.Term, a.Start.Remembered.Promised.Term)",
-		after:  "term = max(term, a.Term)",
+		before: "max(term, a.Term, a.Start.Remembered.Promised.Term)",
+		after:  "max(term, a.Term)",
 		test:   "TestTermOfRememberedPromise",
 	},
 	{

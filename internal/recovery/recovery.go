@@ -334,9 +334,10 @@ func (r *Recovery) determineTerm(p *messages.Progress, own Own, todo *Todo) {
 // majorityTerm returns the highest term of the peers; enough reports whether a majority without this member has
 // responded, according to each of their tables. One of two voters (pair) may vote in a later term immediately: no one
 // is elected without the other voter, which has all committed entries. Only the newest table can show that there are
-// two voters, and only after its learners have responded, because a learner may have become a third voter.
+// two. If a change is in progress, a learner may have become a third voter, so all learners must respond first.
 func (r *Recovery) majorityTerm() (term uint64, pair, enough bool) {
 	var newest *membership.Table
+	changing := false
 	for _, id := range slices.Sorted(maps.Keys(r.peers)) {
 		a := r.peers[id].answer
 		if a == nil {
@@ -348,10 +349,10 @@ func (r *Recovery) majorityTerm() (term uint64, pair, enough bool) {
 		if newest == nil || a.Members.NewerThan(newest) {
 			newest = a.Members
 		}
-		term = max(term, a.Term, a.Start.Remembered.Promised.Term)
+		term, changing = max(term, a.Term, a.Start.Remembered.Promised.Term), changing || a.Changing
 	}
 	isSilent := func(m membership.Member) bool { return m.ID != r.member && !r.HasAnswered(m.ID) }
-	if newest == nil || r.isPair(newest) && slices.ContainsFunc(newest.Members, isSilent) {
+	if newest == nil || changing && r.isPair(newest) && slices.ContainsFunc(newest.Members, isSilent) {
 		return 0, false, false
 	}
 	return term, r.isPair(newest), true

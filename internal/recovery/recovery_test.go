@@ -268,6 +268,8 @@ func TestResponsesDetermineTerm(t *testing.T) {
 	}
 	withLearner, withRemoved := from(2, 6, 1, 2, 3), from(2, 6, 1, 2)
 	withLearner.Members.Members[2].Learner, withRemoved.Members.Removed = true, []uint64{3}
+	promoting := withLearner
+	promoting.Changing = true
 	const unknown = storage.UnknownTerm
 	for _, x := range []struct {
 		name       string
@@ -283,9 +285,10 @@ func TestResponsesDetermineTerm(t *testing.T) {
 		{"a learner, and one voter", responses{from(2, 6, 2)}, 6, 6},
 		{"a learner, and one of two voters", responses{from(2, 6, 2, 3)}, unknown, 0},
 		{"a third voter is unaware of its promotion", responses{from(2, 6, 1, 2, 3), from(3, 6, 1, 2)}, 6, 6},
-		{"two voters, and a learner that is silent", responses{withLearner}, unknown, 0},
-		{"two voters, and a learner that responds", responses{withLearner, from(3, 6, 1, 2)}, 0, 6},
-		{"the other voter is unaware of a promotion", responses{withLearner, from(3, 6, 1, 2, 3)}, 6, 6},
+		{"two voters, and a learner that does not respond", responses{withLearner}, 0, 6},
+		{"a learner that may have been promoted does not respond", responses{promoting}, unknown, 0},
+		{"two voters, and a learner that responds", responses{promoting, from(3, 6, 1, 2)}, 0, 6},
+		{"the other voter is unaware of a promotion", responses{promoting, from(3, 6, 1, 2, 3)}, 6, 6},
 		{"a learner is unaware of the second voter", responses{from(3, 6, 2), withLearner}, 0, 6},
 		{"a third voter is unaware of its removal", responses{from(3, 6, 1, 2, 3), withRemoved}, 0, 6},
 	} {
