@@ -6,6 +6,7 @@ import (
 	"net"
 	"strings"
 	"testing"
+	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
@@ -54,13 +55,32 @@ func TestUnfinishedCallsAreBounded(t *testing.T) {
 	n.until(t, "the memory is reserved", func() bool { return calls.Used() == callBytes+int64(len(half)) })
 	send(http2Frame(httpd.FrameReset, 0, 1, "\x00\x00\x00\x08"))
 	n.until(t, "the memory of a canceled call is released", func() bool { return calls.Used() == 0 })
-	for stream := uint32(3); stream < 99; stream += 2 {
+	for stream := uint32(3); stream < 19; stream += 2 {
 		send(http2Call(stream, "/etcdserverpb.KV/Put", busy))
 	}
 	n.until(t, "half of the memory is reserved", func() bool { return calls.Used() == calls.Limit/2 })
+	send(http2Call(19, "/etcdserverpb.KV/Put", busy))
+	if err := waitForEndOfCall(conn, 19); err != nil {
+		t.Errorf("a call beyond the token's share was not rejected: %v", err)
+	}
 	if _, err := n.dial(t, clientv3.Config{Username: "other", Password: other}).Get(t.Context(), "a/1"); err != nil {
 		t.Errorf("another token: %v", err)
 	}
 	conn.Close()
 	n.until(t, "the memory is released", func() bool { return calls.Used() == 0 })
+}
+
+// waitForEndOfCall reads HTTP/2 frames until the server has sent the status of a call.
+func waitForEndOfCall(conn net.Conn, stream uint32) error {
+	var frames httpd.Frames
+	buffer, ended := make([]byte, 4<<10), false
+	err := conn.SetReadDeadline(time.Now().Add(time.Minute))
+	for err == nil && !ended {
+		var n int
+		n, err = conn.Read(buffer)
+		frames.Scan(buffer[:n], func(f httpd.Frame) {
+			ended = ended || f.Stream == stream && f.Kind == httpd.FrameHeaders && f.Flags&httpd.EndStream != 0
+		})
+	}
+	return err
 }

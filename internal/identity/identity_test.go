@@ -582,6 +582,7 @@ func TestSilentConnections(t *testing.T) {
 		}
 		defer c.Close()
 	}
+	start := time.Now() // the stalled handshakes must not block each other either
 	for range 2 * runtime.GOMAXPROCS(0) {
 		c, err := net.Dial("tcp", addr)
 		if err != nil {
@@ -593,12 +594,11 @@ func TestSilentConnections(t *testing.T) {
 		go func() { _ = tls.Client(stalled, &tls.Config{InsecureSkipVerify: true}).Handshake() }() // fails when the test ends
 		<-stalled.answered
 	}
-	start := time.Now()
 	if err := connect(addr, id.PeerDialTLS()); err != nil {
 		t.Error(err)
 	}
 	if took := time.Since(start); took > handshakeTimeout/2 {
-		t.Errorf("a member waited %v", took)
+		t.Errorf("the handshakes took %v", took)
 	}
 }
 
