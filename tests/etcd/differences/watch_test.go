@@ -70,14 +70,10 @@ func (s *server) receive(ctx context.Context) response {
 	marker := &pb.WatchCreateRequest{Key: []byte("never written"), WatchId: firstMarker + w.markers}
 	_ = w.stream.SendMsg(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: marker}})
 	err := s.receiveUntil(all, func(r *pb.WatchResponse) bool { return r.WatchId == marker.WatchId })
-	var revision int64
-	for err == nil && (revision == 0 || revision < w.start) {
-		var put *pb.PutResponse
-		if put, err = pb.NewKVClient(s.grpc).Put(ctx, &pb.PutRequest{Key: []byte("a"), Value: []byte("progress")}); err == nil {
-			revision = put.Header.Revision
-		}
-	}
-	if err == nil {
+	// Write even after an error: a compacted watch may end before or after the marker is created, and both servers must
+	// still have the same revision.
+	revision, writeErr := s.writeUntil(ctx, w.start)
+	if err = cmp.Or(err, writeErr); err == nil {
 		stop := s.requestProgress()
 		err = s.receiveUntil(all, func(r *pb.WatchResponse) bool {
 			return isProgress(r) && r.WatchId == -1 && r.Header.Revision >= revision // -1: of all watches
@@ -93,6 +89,16 @@ func (s *server) receive(ctx context.Context) response {
 		return response{err: errorText(err), fields: all.fields(s)}
 	}
 	return response{fields: all.fields(s)}
+}
+
+// writeUntil writes a key at least once, until the store has reached a revision. It returns that of the last write.
+func (s *server) writeUntil(ctx context.Context, revision int64) (int64, error) {
+	for {
+		put, err := pb.NewKVClient(s.grpc).Put(ctx, &pb.PutRequest{Key: []byte("a"), Value: []byte("progress")})
+		if reached := put.GetHeader().GetRevision(); err != nil || reached >= revision {
+			return reached, err
+		}
+	}
 }
 
 // errCompacted means that a watch was canceled because it needs revisions that were compacted. Then etcd no longer
