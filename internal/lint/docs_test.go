@@ -17,6 +17,7 @@ var (
 
 // TestDocumentedTests checks that the tests in the documents exist, so that readers can run them.
 func TestDocumentedTests(t *testing.T) {
+	t.Chdir(root)
 	tests := map[string][]string{} // by directory
 	exists := map[string]bool{}
 	for _, pattern := range []string{"*_test.go", "*/*_test.go", "*/*/*_test.go"} {

@@ -104,6 +104,7 @@ func docBytes[T int | int64](n T) string {
 
 // TestDocsLimits checks that the table of limits in docs/api.md matches the constants in the code.
 func TestDocsLimits(t *testing.T) {
+	t.Chdir(root)
 	c := config.Default()
 	page, err := os.ReadFile("docs/api.md")
 	if err != nil {
@@ -217,6 +218,7 @@ func TestRestoreAcceptsEveryValue(t *testing.T) {
 // TestDocsNames checks that the tests and the paths that contributors find in the documents exist, because go test
 // ignores unknown names.
 func TestDocsNames(t *testing.T) {
+	t.Chdir(root)
 	tests := map[string]bool{}
 	function := regexp.MustCompile(`(?m)^func (Test\w+)`)
 	err := filepath.WalkDir(".", func(file string, _ fs.DirEntry, err error) error {

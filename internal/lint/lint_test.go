@@ -65,16 +65,12 @@ func lintRules(architecture string) []lintRule {
 	}
 }
 
-// TestMain changes to the root directory of the module, because all paths are relative to it.
-func TestMain(m *testing.M) {
-	if err := os.Chdir("../.."); err != nil {
-		fmt.Fprintln(os.Stderr, err)
-		os.Exit(1)
-	}
-	os.Exit(m.Run())
-}
+// root is the module's root directory, to which all paths are relative. Each test changes to it. If TestMain did that,
+// the go command would not see which files the tests read, and would reuse cached results after these files change.
+const root = "../.."
 
 func TestLint(t *testing.T) {
+	t.Chdir(root)
 	fset := token.NewFileSet()
 	packages, err := lintLoad(fset)
 	if err != nil {

@@ -40,6 +40,7 @@ var mutants = slices.Concat(raftMutants, dataMutants, diskMutants, apiMutants, o
 // TestMutants checks that the code of each mutant still exists. With -mutants, it also builds some of them, one after
 // the other, and checks that their tests fail.
 func TestMutants(t *testing.T) {
+	t.Chdir(root)
 	if len(mutants) < 25 {
 		t.Errorf("only %d mutants", len(mutants))
 	}
