@@ -365,6 +365,12 @@ var raftMutants = []mutant{
 		test:   "TestHeldVoteIsDroppedByRecovery",
 	},
 	{
+		name: "a member starts a recovery because a leader has replaced its entries", file: "internal/recovery/recovery.go",
+		before: "m.Promised == p.sent || ",
+		after:  "",
+		test:   "TestReplacedEntriesAreNotLost",
+	},
+	{
 		name: "waiting requests do not wake up the raft loop", file: "raft.go",
 		before: "		if n.raft.Busy() {",
 		after:  "		if false {",

@@ -57,6 +57,10 @@ type peer struct {
 	confirmed    uint64             // the start of this member that it last reported; this disk knows of it
 	trustedUntil uint64             // tick until which its votes count without another comparison
 	heldVote     *raftpb.Message    // waits for the next comparison, see HoldVote; nil: none
+
+	// The log has kept these promises at some time since this process started: the last one that was sent to the peer,
+	// and the last one that the peer reported. If it no longer keeps them, a later leader has replaced the entries.
+	sent, checked messages.Promise
 }
 
 // New returns the recovery state of a member that starts. term is T as stored on disk, starts are the earlier starts
@@ -172,6 +176,7 @@ func (r *Recovery) PeersToQuery(tick uint64, t *membership.Table) (ids []uint64)
 // Start returns what this member reports to a peer about itself. promised is its last promise.
 func (r *Recovery) Start(to uint64, promised messages.Promise) messages.Start {
 	p := r.peer(to)
+	p.sent = promised
 	return messages.Start{
 		Member: r.member, Incarnation: r.incarnation, Last: p.confirmed,
 		Promised: promised, Recovering: r.Active(), Remembered: p.memory,
@@ -244,7 +249,7 @@ func (r *Recovery) compare(s messages.Start, own Own) (todo Todo) {
 	p.memory = remember(p.memory, s)
 	vote := p.heldVote
 	p.heldVote, p.trustedUntil = nil, 0
-	if r.hasForgotten(about, own) {
+	if r.hasForgotten(p, about, own) {
 		r.starts = r.starts.Add(about.Incarnation)
 		r.Begin(0) // the peer must not forget that start before this is on disk
 		return Todo{Missing: true, LastAcked: about.Promised.Index}
@@ -260,13 +265,16 @@ func (r *Recovery) compare(s messages.Start, own Own) (todo Todo) {
 // hasForgotten reports whether a peer remembers a start that is not recorded on this disk, or a promise from a term
 // after T that this log does not keep. This can also happen during recovery, if the disk is a copy from an earlier
 // recovery.
-func (r *Recovery) hasForgotten(m messages.Memory, own Own) bool {
+func (r *Recovery) hasForgotten(p *peer, m messages.Memory, own Own) bool {
 	term := r.term.Load()
 	if term == storage.UnknownTerm {
 		return false // recovery has yet to determine T, and will take this promise into account
 	}
 	known := m.Incarnation == 0 || m.Incarnation == r.incarnation || r.starts.Know(m.Incarnation)
-	return !known || m.Promised.Term > term && !own.keeps(m.Promised)
+	if m.Promised == p.sent || own.keeps(m.Promised) {
+		p.checked = m.Promised
+	}
+	return !known || m.Promised.Term > term && m.Promised != p.checked
 }
 
 // remember returns what to remember about a member that has sent s; m was remembered before. If the member has not

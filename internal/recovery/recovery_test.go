@@ -184,6 +184,7 @@ func TestVoteOfRevertedMember(t *testing.T) {
 	voter, candidate := New(0, 1, 40, nil, nil), New(0, 2, 1, nil, nil)
 	own := log
 	candidate.HandleQuery(voter.Start(2, messages.Promise{Term: 5, Index: 12, EntryTerm: 5}), own)
+	voter = New(0, 1, 40, nil, nil) // as before the promise
 	own.Tick += 2*queryTicks + 1
 	vote := &raftpb.Message{Type: raftpb.MsgVoteResp.Enum(), From: new(uint64(1))}
 	if !candidate.HoldVote(vote, own.Tick) {
@@ -244,6 +245,25 @@ func TestOldQueryIsNotAComparison(t *testing.T) {
 	r.HandleQuery(messages.Start{Member: 2, Incarnation: 1}, log)
 	if !r.HoldVote(&raftpb.Message{Type: raftpb.MsgVote.Enum(), From: new(uint64(2))}, log.Tick) {
 		t.Error("the vote counts without a comparison")
+	}
+}
+
+// A later leader may replace entries with others of an earlier term, and send those of its own term afterward. In the
+// meantime, the log no longer keeps a promise, but nothing is lost if it has kept it before.
+func TestReplacedEntriesAreNotLost(t *testing.T) {
+	promised := messages.Promise{Term: 5, Index: 9, EntryTerm: 5}
+	query := messages.Start{Member: 2, Promised: messages.Promise{Term: 6}, Remembered: messages.Memory{Promised: promised}}
+	replaced := Own{Term: 6, Last: 9, TermAt: func(uint64) (uint64, error) { return 4, nil }}
+	for name, before := range map[string]func(*Recovery){
+		"checked": func(r *Recovery) { r.HandleQuery(query, log) },
+		"sent":    func(r *Recovery) { r.Start(2, promised) },
+		"unknown": func(*Recovery) {},
+	} {
+		r := New(0, 1, 40, nil, nil)
+		before(r)
+		if r.HandleQuery(query, replaced); r.Active() != (name == "unknown") {
+			t.Errorf("%s promise: recovering is %v", name, r.Active())
+		}
 	}
 }
 
