@@ -206,6 +206,7 @@ func TestDocsLimits(t *testing.T) {
 
 // A restore accepts the largest value that any flag permits.
 func TestRestoreAcceptsEveryValue(t *testing.T) {
+	t.Chdir(root)
 	most := docConstant(t, "internal/httpd", "MaxStoredValue")
 	for size, ok := range map[int64]bool{most: true, most + 1: false} {
 		_, err := config.Parse([]string{"--max-value-bytes", strconv.FormatInt(size, 10)}, nil)
