@@ -56,7 +56,7 @@ sim: ## simulate clusters for long: SIM='-sim.duration=1h -sim.seed=1000000'; ad
 	go test -run 'TestSim$$' -timeout 0 . $(SIM) -sim.ledger=docs/simulation.md
 
 overload: ## attack a process with thousands of connections, for minutes, and print what it cost
-	go test -v -timeout 20m -run '^(TestOverload|TestLongDescriptors)$$' ./tests -overload.full
+	go test -v -timeout 20m -run '^(TestLongOverload|TestLongDescriptors)$$' ./tests -overload.full
 
 attack: ## attack a member with little memory for DURATION (10m), as root; SEED repeats a run
 	go test -v -timeout 0 -run '^TestLongAttack$$' ./tests -attack.duration $(DURATION) -attack.seed $(SEED)

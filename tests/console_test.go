@@ -31,7 +31,7 @@ func (b *tab) clickRow(name string) {
 	b.click("#list .row", name)
 }
 
-func TestConsoleKeys(t *testing.T) {
+func TestLongConsoleKeys(t *testing.T) {
 	t.Parallel()
 	s := consoleCluster(t)
 	b := newTab(t, 1280, 800)

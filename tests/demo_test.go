@@ -202,7 +202,7 @@ func TestDemoKeep(t *testing.T) {
 	}
 }
 
-func TestDemoConsole(t *testing.T) {
+func TestLongDemoConsole(t *testing.T) {
 	t.Parallel()
 	needChromium(t)
 	d := startDemo(t)

@@ -466,7 +466,7 @@ func attacks() []attack {
 var forbiddenResults = []string{"500", "502", "429 without Retry-After"}
 
 // An honest client gets its responses during each attack, and the attack does not cost too much memory.
-func TestOverload(t *testing.T) {
+func TestLongOverload(t *testing.T) {
 	t.Parallel()
 	conns := scale(t, 16000)
 	inFlight := max(conns/31, 16)

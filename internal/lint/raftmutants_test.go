@@ -371,6 +371,12 @@ var raftMutants = []mutant{
 		test:   "TestReplacedEntriesAreNotLost",
 	},
 	{
+		name: "peers forget a lost start before the recovery is on disk", file: "internal/recovery/recovery.go",
+		before: "if r.term.Load() == r.saved { // otherwise",
+		after:  "if true { // otherwise",
+		test:   "TestLostStartIsConfirmedAfterSave",
+	},
+	{
 		name: "waiting requests do not wake up the raft loop", file: "raft.go",
 		before: "		if n.raft.Busy() {",
 		after:  "		if false {",

@@ -254,8 +254,10 @@ func (r *Recovery) compare(s messages.Start, own Own) (todo Todo) {
 		r.Begin(0) // the peer must not forget that start before this is on disk
 		return Todo{Missing: true, LastAcked: about.Promised.Index}
 	}
-	todo.Repeat = about.Incarnation != r.incarnation && about.Incarnation != p.confirmed
-	p.confirmed = about.Incarnation
+	if r.term.Load() == r.saved { // otherwise, a crash could leave no record of a rollback, on this disk or on the peer
+		todo.Repeat = about.Incarnation != r.incarnation && about.Incarnation != p.confirmed
+		p.confirmed = about.Incarnation
+	}
 	if !r.Active() && !s.Recovering {
 		todo.Vote, p.trustedUntil = vote, own.Tick+2*queryTicks
 	}

@@ -267,6 +267,23 @@ func TestReplacedEntriesAreNotLost(t *testing.T) {
 	}
 }
 
+// A peer forgets a start once this member has confirmed it. So until the disk records the recovery, this member
+// confirms the lost start to none of its peers.
+func TestLostStartIsConfirmedAfterSave(t *testing.T) {
+	r := New(0, 1, 40, nil, nil)
+	query := func(from uint64) (confirmed uint64) {
+		lost := messages.Memory{Incarnation: 50}
+		r.HandleQuery(messages.Start{Member: from, Promised: messages.Promise{Term: 5}, Remembered: lost}, log)
+		return r.Start(from, messages.Promise{}).Last
+	}
+	if first, second := query(2), query(3); first != 0 || second != 0 {
+		t.Errorf("before the save, it confirms the starts %d and %d", first, second)
+	}
+	if err := r.Save(new(savedTerms)); err != nil || query(3) != 50 {
+		t.Errorf("after the save, it confirms start %d, want 50: %v", query(3), err)
+	}
+}
+
 // A vote that was waiting when the recovery began is dropped.
 func TestHeldVoteIsDroppedByRecovery(t *testing.T) {
 	r := New(0, 1, 40, nil, nil)
@@ -365,6 +382,9 @@ func TestForgottenStartCountsOnce(t *testing.T) {
 		p := &messages.Progress{Member: x.from, Term: 5, Members: table(1, 2, 3), Incarnation: x.start}
 		if todo := r.HandleProgress(p, log); todo != x.want {
 			t.Errorf("response %d: %+v, want %+v", i, todo, x.want)
+		}
+		if err := r.Save(new(savedTerms)); err != nil {
+			t.Fatal(err)
 		}
 	}
 }

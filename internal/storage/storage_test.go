@@ -11,6 +11,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"go.etcd.io/etcd/server/v3/storage/wal"
@@ -90,10 +91,12 @@ func (w written) reload(t *testing.T, dir string) (last uint64, err error) {
 }
 
 func TestLockNamesItsHolder(t *testing.T) {
-	t.Parallel() // Open waits for the other process to shut down
 	dir := t.TempDir()
 	openTestDir(t, dir)
-	_, err := Open(dir, 2, 2, quietLog)
+	var err error
+	synctest.Test(t, func(*testing.T) { // Open waits for the other process to shut down
+		_, err = Open(dir, 2, 2, quietLog)
+	})
 	holder := fmt.Sprintf("%s is in use by process %d (member 1)", dir, os.Getpid())
 	if !errors.Is(err, ErrRefused) || !strings.Contains(err.Error(), holder) {
 		t.Fatalf("a second process: %v", err)
