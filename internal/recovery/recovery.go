@@ -353,19 +353,25 @@ func (r *Recovery) majorityTerm() (term uint64, pair, enough bool) {
 		if a == nil {
 			continue
 		}
-		if !r.isPair(a.Members) && !a.Members.MajorityWithout(r.member, r.HasAnswered) {
+		term, changing = max(term, a.Term, a.Start.Remembered.Promised.Term), changing || a.Changing
+		if !r.isOnlyVoter(a.Members) && !r.isPair(a.Members) && !a.Members.MajorityWithout(r.member, r.HasAnswered) {
 			return 0, false, false
 		}
 		if newest == nil || a.Members.NewerThan(newest) {
 			newest = a.Members
 		}
-		term, changing = max(term, a.Term, a.Start.Remembered.Promised.Term), changing || a.Changing
 	}
 	isSilent := func(m membership.Member) bool { return m.ID != r.member && !r.HasAnswered(m.ID) }
-	if newest == nil || changing && r.isPair(newest) && slices.ContainsFunc(newest.Members, isSilent) {
+	if newest == nil || r.isOnlyVoter(newest) || changing && r.isPair(newest) && slices.ContainsFunc(newest.Members, isSilent) {
 		return 0, false, false
 	}
 	return term, r.isPair(newest), true
+}
+
+// isOnlyVoter reports whether this member is the only voter in t. No other member can be elected with such a table, so
+// it matters only if it is the newest one.
+func (r *Recovery) isOnlyVoter(t *membership.Table) bool {
+	return slices.Equal(t.Voters(), []uint64{r.member})
 }
 
 // isPair reports whether this member is one of two voters in t, and the other one has responded.

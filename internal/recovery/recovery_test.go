@@ -327,6 +327,8 @@ func TestResponsesDetermineTerm(t *testing.T) {
 		{"two voters, and a learner that responds", responses{promoting, from(3, 6, 1, 2)}, 0, 6},
 		{"the other voter is unaware of a promotion", responses{promoting, from(3, 6, 1, 2, 3)}, 6, 6},
 		{"a learner is unaware of the second voter", responses{from(3, 6, 2), withLearner}, 0, 6},
+		{"a learner knows only this voter", responses{from(3, 6, 1), withLearner}, 0, 6},
+		{"there is no other voter", responses{from(3, 6, 1)}, unknown, 0},
 		{"a third voter is unaware of its removal", responses{from(3, 6, 1, 2, 3), withRemoved}, 0, 6},
 	} {
 		r := New(0, 1, 40, nil, nil)
