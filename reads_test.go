@@ -94,7 +94,7 @@ func TestWatchesWaitForAgreement(t *testing.T) {
 	})
 }
 
-// A page of leases starts at an ID, and is limited by the number of leases and of their keys.
+// A page of leases starts at a given ID, and is limited by both the number of leases and their total number of keys.
 func TestLeasePages(t *testing.T) {
 	t.Parallel()
 	n := newCluster(t, 1, nil).leader()

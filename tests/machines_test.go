@@ -66,7 +66,7 @@ func TestThreeMachines(t *testing.T) {
 			s.runBlock(operator, b.line, b.text)
 		case strings.Contains(b.text, "members add"):
 			s.runBlock(operator, b.line, strings.ReplaceAll(copyFiles, "10.0.0.3", "10.0.0.4"))
-			s.runBlock(operator, b.line, b.text) // first, because ID 4 was removed, so the member would add itself
+			s.runBlock(operator, b.line, b.text) // add it first, or it would add itself because ID 4 was removed
 			s.runOn(4, strings.NewReplacer("id=1 ", "id=4 ", "10.0.0.3:12379", "10.0.0.3:12379,https://10.0.0.4:12379").Replace(install))
 			s.ready(4)
 		default:

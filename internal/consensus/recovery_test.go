@@ -219,7 +219,7 @@ func TestLastTerm(t *testing.T) {
 	}
 }
 
-// A member reports a membership change from the moment it is in its log until it is in its member table.
+// A member reports a membership change from the time the change enters the log until it is in the member table.
 func TestUnappliedChangeIsReported(t *testing.T) {
 	n := newTestNode(t)
 	cc, err := raftconf.Encode(change(membership.OpRemove, membership.Member{ID: 3}))

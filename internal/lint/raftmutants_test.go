@@ -78,7 +78,7 @@ var raftMutants = []mutant{
 		test:   "TestRecoveryLeavesOldTerms",
 	},
 	{
-		name: "a member does not report a membership change in its log", file: "internal/consensus/recovery.go",
+		name: "a member does not report an unapplied membership change", file: "internal/consensus/recovery.go",
 		before: "|| slices.ContainsFunc(ents, raftconf.Changes)",
 		after:  "|| slices.ContainsFunc(ents[:0], raftconf.Changes)",
 		test:   "TestUnappliedChangeIsReported",
@@ -371,7 +371,7 @@ var raftMutants = []mutant{
 		test:   "TestReplacedEntriesAreNotLost",
 	},
 	{
-		name: "peers forget a lost start before the recovery is on disk", file: "internal/recovery/recovery.go",
+		name: "peers forget a lost start before the rollback is saved", file: "internal/recovery/recovery.go",
 		before: "if r.term.Load() == r.saved { // otherwise",
 		after:  "if true { // otherwise",
 		test:   "TestLostStartIsConfirmedAfterSave",

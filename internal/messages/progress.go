@@ -39,7 +39,8 @@ type Progress struct {
 	Member  uint64            `json:"member"`
 	Members *membership.Table `json:"membership"`
 	Term    uint64            `json:"term"`
-	// Changing is set if the member's log contains a membership change that Members does not include yet.
+	// Changing is set if the member's log may contain a membership change that Members does not include yet. Release
+	// 0.2.0 never sets it.
 	Changing bool `json:"changing,omitempty"`
 	// Match is the last entry that each member has acknowledged. Only a leader fills it in.
 	Match map[uint64]uint64 `json:"match,omitempty"`

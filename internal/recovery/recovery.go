@@ -58,8 +58,9 @@ type peer struct {
 	trustedUntil uint64             // tick until which its votes count without another comparison
 	heldVote     *raftpb.Message    // waits for the next comparison, see HoldVote; nil: none
 
-	// The log has kept these promises at some time since this process started: the last one that was sent to the peer,
-	// and the last one that the peer reported. If it no longer keeps them, a later leader has replaced the entries.
+	// sent is the last promise sent to the peer; checked is the last one that the peer reported and this member
+	// verified. The log matched each of them at some point since this process started. If it no longer does, a later
+	// leader has replaced the entries.
 	sent, checked messages.Promise
 }
 
@@ -344,7 +345,8 @@ func (r *Recovery) determineTerm(p *messages.Progress, own Own, todo *Todo) {
 // majorityTerm returns the highest term of the peers; enough reports whether a majority without this member has
 // responded, according to each of their tables. One of two voters (pair) may vote in a later term immediately: no one
 // is elected without the other voter, which has all committed entries. Only the newest table can show that there are
-// two. If a change is in progress, a learner may have become a third voter, so all learners must respond first.
+// two voters. If a membership change is in progress, a learner may have become a third voter, so all learners must
+// respond first.
 func (r *Recovery) majorityTerm() (term uint64, pair, enough bool) {
 	var newest *membership.Table
 	changing := false
@@ -369,7 +371,7 @@ func (r *Recovery) majorityTerm() (term uint64, pair, enough bool) {
 }
 
 // isOnlyVoter reports whether this member is the only voter in t. No other member can be elected with such a table, so
-// it matters only if it is the newest one.
+// t matters only if it is the newest table.
 func (r *Recovery) isOnlyVoter(t *membership.Table) bool {
 	return slices.Equal(t.Voters(), []uint64{r.member})
 }

@@ -184,7 +184,7 @@ func TestVoteOfRevertedMember(t *testing.T) {
 	voter, candidate := New(0, 1, 40, nil, nil), New(0, 2, 1, nil, nil)
 	own := log
 	candidate.HandleQuery(voter.Start(2, messages.Promise{Term: 5, Index: 12, EntryTerm: 5}), own)
-	voter = New(0, 1, 40, nil, nil) // as before the promise
+	voter = New(0, 1, 40, nil, nil) // reverted to its state before the promise
 	own.Tick += 2*queryTicks + 1
 	vote := &raftpb.Message{Type: raftpb.MsgVoteResp.Enum(), From: new(uint64(1))}
 	if !candidate.HoldVote(vote, own.Tick) {
@@ -248,8 +248,8 @@ func TestOldQueryIsNotAComparison(t *testing.T) {
 	}
 }
 
-// A later leader may replace entries with others of an earlier term, and send those of its own term afterward. In the
-// meantime, the log no longer keeps a promise, but nothing is lost if it has kept it before.
+// A later leader may replace entries with ones from an earlier term, and only then send entries from its own term. In
+// between, the log does not match a promise, but nothing has been lost if the log matched that promise earlier.
 func TestReplacedEntriesAreNotLost(t *testing.T) {
 	promised := messages.Promise{Term: 5, Index: 9, EntryTerm: 5}
 	query := messages.Start{Member: 2, Promised: messages.Promise{Term: 6}, Remembered: messages.Memory{Promised: promised}}
@@ -267,8 +267,8 @@ func TestReplacedEntriesAreNotLost(t *testing.T) {
 	}
 }
 
-// A peer forgets a start once this member has confirmed it. So until the disk records the recovery, this member
-// confirms the lost start to none of its peers.
+// A peer forgets a start once this member has confirmed it. This member therefore does not confirm a lost start to any
+// peer until the rollback is recorded on disk.
 func TestLostStartIsConfirmedAfterSave(t *testing.T) {
 	r := New(0, 1, 40, nil, nil)
 	query := func(from uint64) (confirmed uint64) {
@@ -277,10 +277,10 @@ func TestLostStartIsConfirmedAfterSave(t *testing.T) {
 		return r.Start(from, messages.Promise{}).Last
 	}
 	if first, second := query(2), query(3); first != 0 || second != 0 {
-		t.Errorf("before the save, it confirms the starts %d and %d", first, second)
+		t.Errorf("before Save: confirmed starts %d and %d, want none", first, second)
 	}
 	if err := r.Save(new(savedTerms)); err != nil || query(3) != 50 {
-		t.Errorf("after the save, it confirms start %d, want 50: %v", query(3), err)
+		t.Errorf("after Save: confirmed start %d, want 50; error: %v", query(3), err)
 	}
 }
 
@@ -327,7 +327,7 @@ func TestResponsesDetermineTerm(t *testing.T) {
 		{"two voters, and a learner that responds", responses{promoting, from(3, 6, 1, 2)}, 0, 6},
 		{"the other voter is unaware of a promotion", responses{promoting, from(3, 6, 1, 2, 3)}, 6, 6},
 		{"a learner is unaware of the second voter", responses{from(3, 6, 2), withLearner}, 0, 6},
-		{"a learner knows only this voter", responses{from(3, 6, 1), withLearner}, 0, 6},
+		{"a learner's table has only this voter", responses{from(3, 6, 1), withLearner}, 0, 6},
 		{"there is no other voter", responses{from(3, 6, 1)}, unknown, 0},
 		{"a third voter is unaware of its removal", responses{from(3, 6, 1, 2, 3), withRemoved}, 0, 6},
 	} {

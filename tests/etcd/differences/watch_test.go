@@ -91,7 +91,8 @@ func (s *server) receive(ctx context.Context) response {
 	return response{fields: all.fields(s)}
 }
 
-// writeUntil writes a key at least once, until the store has reached a revision. It returns that of the last write.
+// writeUntil writes a key at least once, until the store reaches the given revision. It returns the revision of the
+// last write.
 func (s *server) writeUntil(ctx context.Context, revision int64) (int64, error) {
 	for {
 		put, err := pb.NewKVClient(s.grpc).Put(ctx, &pb.PutRequest{Key: []byte("a"), Value: []byte("progress")})
