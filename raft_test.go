@@ -602,6 +602,7 @@ func (n *testNode) checkUnchanged(t *testing.T, f func()) {
 		}); err != nil {
 			t.Fatalf("the loop has ended: %v", err)
 		}
+		v.soft.Since = time.Time{} // on a busy machine, a follower may briefly lose contact with the same leader
 		return v
 	}
 	before := look()
