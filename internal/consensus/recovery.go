@@ -9,7 +9,9 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 	progress "go.etcd.io/raft/v3/tracker"
 	"go.uber.org/zap"
+	"google.golang.org/protobuf/proto"
 
+	"pontoon/internal/membership"
 	"pontoon/internal/messages"
 	"pontoon/internal/raftconf"
 	"pontoon/internal/recovery"
@@ -85,11 +87,11 @@ func (r *Raft) finishRecovery() error {
 func (r *Raft) Progress(q messages.Start) *messages.Progress {
 	r.compared(q.Member, r.recovery.HandleQuery(q, r.ownLog()))
 	p := &messages.Progress{
-		Member:   r.Config.ID,
-		Members:  r.View.Members.Load(),
-		Term:     r.leadership.Term,
-		Changing: r.hasUnappliedChange(),
-		Start:    r.recovery.Start(q.Member, r.promised()),
+		Member:    r.Config.ID,
+		Members:   r.View.Members.Load(),
+		Term:      r.leadership.Term,
+		Promoting: r.hasUnappliedPromotion(),
+		Start:     r.recovery.Start(q.Member, r.promised()),
 	}
 	p.Incarnation = p.Start.Remembered.Incarnation
 	if r.leadership.State == raft.StateLeader {
@@ -129,14 +131,23 @@ func (r *Raft) HandleProgress(p *messages.Progress) {
 	}
 }
 
-// hasUnappliedChange reports whether the log may contain a membership change that is not in the member table yet.
-func (r *Raft) hasUnappliedChange() bool {
+// hasUnappliedPromotion reports whether the log may contain a promotion that is not in the member table yet.
+func (r *Raft) hasUnappliedPromotion() bool {
 	first, last := r.Node.BasicStatus().Applied+1, r.View.Last.Load()
 	if first > last {
 		return false
 	}
 	ents, err := r.Log.Entries(first, last+1, math.MaxUint64)
-	return err != nil || slices.ContainsFunc(ents, raftconf.Changes)
+	return err != nil || slices.ContainsFunc(ents, isPromotion)
+}
+
+func isPromotion(e *raftpb.Entry) bool {
+	var cc raftpb.ConfChangeV2
+	if !raftconf.Changes(e) || proto.Unmarshal(e.GetData(), &cc) != nil {
+		return false
+	}
+	c, err := raftconf.Decode(&cc)
+	return err == nil && c.Op == membership.OpPromote
 }
 
 // skipTerms makes raft leave all terms up to t, so that it follows none of their leaders.

@@ -219,26 +219,26 @@ func TestLastTerm(t *testing.T) {
 	}
 }
 
-// A member reports a membership change from the time the change enters the log until it is in the member table.
-func TestUnappliedChangeIsReported(t *testing.T) {
+// A member reports a promotion from the time the change enters the log until it is in the member table.
+func TestUnappliedPromotionIsReported(t *testing.T) {
 	n := newTestNode(t)
-	cc, err := raftconf.Encode(change(membership.OpRemove, membership.Member{ID: 3}))
+	cc, err := raftconf.Encode(change(membership.OpPromote, membership.Member{ID: 4}))
 	if err != nil {
 		t.Fatal(err)
 	}
-	removal := entry(3, 2)
-	removal.Type, removal.Data = raftpb.EntryConfChangeV2.Enum(), marshal(t, cc)
+	promotion := entry(3, 2)
+	promotion.Type, promotion.Data = raftpb.EntryConfChangeV2.Enum(), marshal(t, cc)
 	for _, step := range []struct {
 		entry  *raftpb.Entry
 		commit uint64
 		want   bool
-	}{{entry(2, 2), 1, false}, {removal, 2, true}, {entry(4, 2), 3, false}} {
+	}{{entry(2, 2), 1, false}, {promotion, 2, true}, {entry(4, 2), 3, false}} {
 		m := message(raftpb.MsgApp, 2, 2)
 		m.Index, m.LogTerm = new(n.last()), new(n.View.LastTerm.Load())
 		m.Entries, m.Commit = []*raftpb.Entry{step.entry}, new(step.commit)
 		n.take(t, m)
-		if got := n.Progress(messages.Start{Member: 2}).Changing; got != step.want {
-			t.Errorf("with commit index %d: Changing is %v, want %v", step.commit, got, step.want)
+		if got := n.Progress(messages.Start{Member: 2}).Promoting; got != step.want {
+			t.Errorf("with commit index %d: Promoting is %v, want %v", step.commit, got, step.want)
 		}
 	}
 }

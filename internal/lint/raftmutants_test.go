@@ -78,10 +78,10 @@ var raftMutants = []mutant{
 		test:   "TestRecoveryLeavesOldTerms",
 	},
 	{
-		name: "a member does not report an unapplied membership change", file: "internal/consensus/recovery.go",
-		before: "|| slices.ContainsFunc(ents, raftconf.Changes)",
-		after:  "|| slices.ContainsFunc(ents[:0], raftconf.Changes)",
-		test:   "TestUnappliedChangeIsReported",
+		name: "a member does not report an unapplied promotion", file: "internal/consensus/recovery.go",
+		before: "|| slices.ContainsFunc(ents, isPromotion)",
+		after:  "|| slices.ContainsFunc(ents[:0], isPromotion)",
+		test:   "TestUnappliedPromotionIsReported",
 	},
 	{
 		name: "installing a snapshot does not update the members", file: "internal/consensus/snapshots.go",

@@ -349,13 +349,13 @@ func (r *Recovery) determineTerm(p *messages.Progress, own Own, todo *Todo) {
 // respond first.
 func (r *Recovery) majorityTerm() (term uint64, pair, enough bool) {
 	var newest *membership.Table
-	changing := false
+	promoting := false
 	for _, id := range slices.Sorted(maps.Keys(r.peers)) {
 		a := r.peers[id].answer
 		if a == nil {
 			continue
 		}
-		term, changing = max(term, a.Term, a.Start.Remembered.Promised.Term), changing || a.Changing
+		term, promoting = max(term, a.Term, a.Start.Remembered.Promised.Term), promoting || a.Promoting
 		if !r.isOnlyVoter(a.Members) && !r.isPair(a.Members) && !a.Members.MajorityWithout(r.member, r.HasAnswered) {
 			return 0, false, false
 		}
@@ -364,7 +364,7 @@ func (r *Recovery) majorityTerm() (term uint64, pair, enough bool) {
 		}
 	}
 	isSilent := func(m membership.Member) bool { return m.ID != r.member && !r.HasAnswered(m.ID) }
-	if newest == nil || r.isOnlyVoter(newest) || changing && r.isPair(newest) && slices.ContainsFunc(newest.Members, isSilent) {
+	if newest == nil || r.isOnlyVoter(newest) || promoting && r.isPair(newest) && slices.ContainsFunc(newest.Members, isSilent) {
 		return 0, false, false
 	}
 	return term, r.isPair(newest), true

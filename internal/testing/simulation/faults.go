@@ -263,7 +263,7 @@ func (w *world) rollBack(m *member) {
 		_, err := m.disk.NextIncarnation(0)
 		must(err)
 	}
-	if m.disk.recovering == storage.UnknownTerm {
+	if m.disk.recovering == storage.UnknownTerm || !slices.Contains(table.Voters(), m.id) { // it does not vote
 		m.missing = entryID{}
 	}
 	if w.faults.Chance(0.5) { // its peers may ask it for votes before they can compare anything
