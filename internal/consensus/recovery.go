@@ -3,7 +3,6 @@ package consensus
 import (
 	"fmt"
 	"math"
-	"slices"
 
 	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/raftpb"
@@ -90,7 +89,7 @@ func (r *Raft) Progress(q messages.Start) *messages.Progress {
 		Member:    r.Config.ID,
 		Members:   r.View.Members.Load(),
 		Term:      r.leadership.Term,
-		Promoting: r.hasUnappliedPromotion(),
+		Promoting: r.unappliedPromotions(),
 		Start:     r.recovery.Start(q.Member, r.promised()),
 	}
 	p.Incarnation = p.Start.Remembered.Incarnation
@@ -131,23 +130,24 @@ func (r *Raft) HandleProgress(p *messages.Progress) {
 	}
 }
 
-// hasUnappliedPromotion reports whether the log may contain a promotion that is not in the member table yet.
-func (r *Raft) hasUnappliedPromotion() bool {
+// unappliedPromotions returns the learners whose promotion is in the log, but not in the member table yet.
+func (r *Raft) unappliedPromotions() (ids []uint64) {
 	first, last := r.Node.BasicStatus().Applied+1, r.View.Last.Load()
 	if first > last {
-		return false
+		return nil
 	}
 	ents, err := r.Log.Entries(first, last+1, math.MaxUint64)
-	return err != nil || slices.ContainsFunc(ents, isPromotion)
-}
-
-func isPromotion(e *raftpb.Entry) bool {
-	var cc raftpb.ConfChangeV2
-	if !raftconf.Changes(e) || proto.Unmarshal(e.GetData(), &cc) != nil {
-		return false
+	r.warn("read the unapplied entries", err)
+	for _, e := range ents {
+		var cc raftpb.ConfChangeV2
+		if !raftconf.Changes(e) || proto.Unmarshal(e.GetData(), &cc) != nil {
+			continue
+		}
+		if c, err := raftconf.Decode(&cc); err == nil && c.Op == membership.OpPromote {
+			ids = append(ids, c.Member.ID)
+		}
 	}
-	c, err := raftconf.Decode(&cc)
-	return err == nil && c.Op == membership.OpPromote
+	return ids
 }
 
 // skipTerms makes raft leave all terms up to t, so that it follows none of their leaders.

@@ -79,8 +79,8 @@ var raftMutants = []mutant{
 	},
 	{
 		name: "a member does not report an unapplied promotion", file: "internal/consensus/recovery.go",
-		before: "|| slices.ContainsFunc(ents, isPromotion)",
-		after:  "|| slices.ContainsFunc(ents[:0], isPromotion)",
+		before: "ids = append(ids, c.Member.ID)",
+		after:  "ids = nil",
 		test:   "TestUnappliedPromotionIsReported",
 	},
 	{
@@ -348,8 +348,8 @@ var raftMutants = []mutant{
 	},
 	{
 		name: "one of two voters ends recovery before the learners respond", file: "internal/recovery/recovery.go",
-		before: "m.ID != r.member && !r.HasAnswered(m.ID)",
-		after:  "m.ID != r.member && !m.Learner && !r.HasAnswered(m.ID)",
+		before: "id != r.member && !r.HasAnswered(id)",
+		after:  "false",
 		test:   "TestResponsesDetermineTerm",
 	},
 	{

@@ -345,17 +345,16 @@ func (r *Recovery) determineTerm(p *messages.Progress, own Own, todo *Todo) {
 // majorityTerm returns the highest term of the peers; enough reports whether a majority without this member has
 // responded, according to each of their tables. One of two voters (pair) may vote in a later term immediately: no one
 // is elected without the other voter, which has all committed entries. Only the newest table can show that there are
-// two voters. If a membership change is in progress, a learner may have become a third voter, so all learners must
-// respond first.
+// two. A learner whose promotion is in progress may have become a third voter, so it must respond first.
 func (r *Recovery) majorityTerm() (term uint64, pair, enough bool) {
 	var newest *membership.Table
-	promoting := false
+	var promoting []uint64
 	for _, id := range slices.Sorted(maps.Keys(r.peers)) {
 		a := r.peers[id].answer
 		if a == nil {
 			continue
 		}
-		term, promoting = max(term, a.Term, a.Start.Remembered.Promised.Term), promoting || a.Promoting
+		term, promoting = max(term, a.Term, a.Start.Remembered.Promised.Term), append(promoting, a.Promoting...)
 		if !r.isOnlyVoter(a.Members) && !r.isPair(a.Members) && !a.Members.MajorityWithout(r.member, r.HasAnswered) {
 			return 0, false, false
 		}
@@ -363,8 +362,8 @@ func (r *Recovery) majorityTerm() (term uint64, pair, enough bool) {
 			newest = a.Members
 		}
 	}
-	isSilent := func(m membership.Member) bool { return m.ID != r.member && !r.HasAnswered(m.ID) }
-	if newest == nil || r.isOnlyVoter(newest) || promoting && r.isPair(newest) && slices.ContainsFunc(newest.Members, isSilent) {
+	isSilent := func(id uint64) bool { return id != r.member && !r.HasAnswered(id) }
+	if newest == nil || r.isOnlyVoter(newest) || r.isPair(newest) && slices.ContainsFunc(promoting, isSilent) {
 		return 0, false, false
 	}
 	return term, r.isPair(newest), true

@@ -306,7 +306,7 @@ func TestResponsesDetermineTerm(t *testing.T) {
 	withLearner, withRemoved := from(2, 6, 1, 2, 3), from(2, 6, 1, 2)
 	withLearner.Members.Members[2].Learner, withRemoved.Members.Removed = true, []uint64{3}
 	promoting := withLearner
-	promoting.Promoting = true
+	promoting.Promoting = []uint64{3}
 	const unknown = storage.UnknownTerm
 	for _, x := range []struct {
 		name       string
