@@ -275,6 +275,33 @@ func TestLongConsoleLateValue(t *testing.T) {
 	b.waitForText("#content", "v214")
 }
 
+// Errors of a proxy and interrupted responses are not errors in the page, and the page continues after them.
+func TestLongConsoleBehindProxy(t *testing.T) {
+	t.Parallel()
+	interrupted := "new Response(new ReadableStream({start: body => body.error(new TypeError('network error'))}))"
+	for name, c := range map[string]struct{ path, response, notice string }{
+		"member is down":      {"/v1/status", "new Response('<h1>Bad Gateway</h1>', {status: 502})", "is not responding"},
+		"request is rejected": {"/v1/status", "new Response('<h1>Too Many Requests</h1>', {status: 429})", ""},
+		"interrupted metrics": {"/metrics", interrupted, ""},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			b := fakeConsole(t, "small", 1280, 800)
+			b.waitForText("#source", "Live from")
+			b.click("#to-cluster", "Cluster")
+			b.eval(fmt.Sprintf(`window.direct = fetch, window.failed = 0, window.fetch =
+				async (url, options) => url.endsWith(%q) ? (failed++, %s) : direct(url, options), true`,
+				c.path, c.response))
+			b.waitFor("failed > 1") // the page has handled the first failure
+			if c.notice != "" {
+				b.waitForText("#notice", c.notice)
+			}
+			b.eval("window.fetch = direct, true")
+			b.waitForText("#source", "Live from")
+		})
+	}
+}
+
 // A key's remaining time is updated when its lease is renewed.
 func TestLongConsoleRenewal(t *testing.T) {
 	t.Parallel()

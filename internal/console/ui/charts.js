@@ -32,10 +32,9 @@ export const changesPerSecond = () => samples.at(-1)?.writes || 0;
 
 async function durations() {
   // histogram of PUTs on this member: upper bound in seconds → count
-  const text = await call('/metrics', {headers: {Accept: 'text/plain'}}).then(
-      answer => answer.text(),
-      () => '',
-    ),
+  const text = await call('/metrics', {headers: {Accept: 'text/plain'}})
+      .then(answer => answer.text())
+      .catch(() => ''),
     buckets = new Map();
   // The bucket +Inf has no upper bound, and no request takes longer than the one before it: 60 s.
   for (const [, bound, count] of text.matchAll(

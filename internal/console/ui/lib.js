@@ -104,11 +104,13 @@ export async function call(path, {url = home.url, ...options} = {}) {
   if (token) headers.Authorization = `Bearer ${token}`;
   const request = {signal: AbortSignal.timeout(7000), cache: 'no-store', ...options, headers};
   const answer = await fetch(url + path, request).catch(silent);
+  const problem = answer.ok ? null : await answer.json().catch(() => ({}));
+  if (answer.status >= 500 && !problem.code) silent(); // the response is from a proxy that cannot reach the member
   home.heard = Date.now();
   if (answer.ok) return answer;
-  const problem = await answer.json().catch(() => ({title: answer.statusText}));
-  if (answer.status === 401) home.onToken(token && (problem.detail || problem.title));
-  throw Object.assign(new Error(problem.detail || problem.title), problem);
+  const message = problem.detail || problem.title || answer.statusText || `status ${answer.status}`;
+  if (answer.status === 401) home.onToken(token && message);
+  throw Object.assign(new Error(message), problem, {status: answer.status});
 }
 
 export const get = async (path, options) => (await call(path, options)).json().catch(silent);
