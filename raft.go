@@ -65,7 +65,7 @@ const (
 
 const (
 	removalTicks = 3 // ticks that the last messages to a removed member have to arrive
-	maxRenewals  = 3 // of the incarnation of one process
+	maxConflicts = 3 // see renewIncarnation
 )
 
 // errRemoved ends a node whose member was removed from the cluster.
@@ -142,7 +142,7 @@ type raftNode struct {
 	addresses      transport.Addresses
 	pendingCommits *wait.Backlog[*fsm.Commit]
 	replayed       uint64 // last entry of the log at the start: changes up to it are not logged again
-	renewals       int    // of the incarnation
+	conflicts      int    // see renewIncarnation
 	fatalErr       error  // ends the loop
 }
 
@@ -320,13 +320,15 @@ func (n *raftNode) queueCommit(c *fsm.Commit) {
 }
 
 // renewIncarnation continues with a new incarnation if the data has a later one: before its disk was rolled back, this
-// member may have started while its clock was ahead. If that happens again and again, another process has the same ID,
-// and localChecks reports it.
+// member may have started any number of times with later ones. These starts all precede its new batches in the log. If
+// a later incarnation repeatedly follows its own batches, another process has the same ID, and localChecks reports it.
 func (n *raftNode) renewIncarnation(latest uint64) {
-	if n.renewals == maxRenewals || !n.proposals.Superseded(latest) {
+	if n.conflicts == maxConflicts || !n.proposals.Superseded(latest) {
 		return
 	}
-	n.renewals++
+	if n.proposals.IncarnationUsed() {
+		n.conflicts++
+	}
 	incarnation, err := n.disk.NextIncarnation(latest)
 	n.fail(err)
 	n.proposals.Renew(incarnation)

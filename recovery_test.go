@@ -478,8 +478,8 @@ func TestRollbackIsDetectedAtStart(t *testing.T) {
 }
 
 // If a batch has a higher incarnation than the member that it belongs to, all later batches of this member would
-// count as old. The member continues with a higher incarnation. If that happens repeatedly, another process has its ID,
-// and the member reports it. An incarnation that no clock can have reached is rejected.
+// count as old. The member continues with a higher incarnation. If that happens repeatedly between its writes, another
+// process has its ID, and the member reports it. An incarnation that no clock can have reached is rejected.
 func TestDuplicateMember(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 2, nil)
@@ -493,18 +493,22 @@ func TestDuplicateMember(t *testing.T) {
 	if err := l.node.Process(c.ctx(), batch(1<<64-1)); err == nil {
 		t.Error("accepted a batch with the highest incarnation")
 	}
-	for i := range maxRenewals + 1 {
-		key := fmt.Sprint("mine", i)
-		f.mustPut(key, "v")
-		later := uint64(time.Now().Add(time.Duration(i+1) * time.Hour).UnixMilli())
-		if err := l.node.Process(c.ctx(), batch(later)); err != nil {
+	later := time.Now()
+	supersede := func() {
+		later = later.Add(time.Hour)
+		incarnation := uint64(later.UnixMilli())
+		if err := l.node.Process(c.ctx(), batch(incarnation)); err != nil {
 			t.Fatal(err)
 		}
 		c.wait("the other batch to be applied", func() bool {
 			f.store.data.RLock()
 			defer f.store.data.RUnlock()
-			return f.store.data.State.Incarnation(f.id) >= later
+			return f.store.data.State.Incarnation(f.id) >= incarnation
 		})
+	}
+	for i := range maxConflicts + 1 {
+		f.mustPut(fmt.Sprint("mine", i), "v")
+		supersede()
 	}
 	names := func() (err error) {
 		for _, check := range f.store.Live(c.ctx()) {
@@ -521,6 +525,11 @@ func TestDuplicateMember(t *testing.T) {
 			t.Error(err)
 		}
 	}
+	for range 2 * maxConflicts { // after a rollback, a member can find any number of its earlier starts in the log
+		supersede()
+		c.wait("the member to continue", func() bool { return names() == nil })
+	}
+	f.mustPut("mine", "v")
 	c.check()
 }
 

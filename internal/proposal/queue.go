@@ -28,6 +28,7 @@ type Queue struct {
 
 	node        uint64
 	incarnation atomic.Uint64 // identifies this member's batches, together with node
+	used        atomic.Uint64 // the last incarnation of which a batch was applied
 	wake        func()
 	maxOffered  int64        // bytes
 	offered     atomic.Int64 // bytes offered but not added yet, even if their handlers have given up
@@ -186,6 +187,7 @@ func (q *Queue) Applied(b *kv.Batch) *Batch {
 	if b.Node != q.node || b.Incarnation != q.incarnation.Load() {
 		return nil
 	}
+	q.used.Store(b.Incarnation)
 	own := q.removeOpen(b.Seq)
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -272,6 +274,9 @@ func (q *Queue) Problem(limit time.Duration) error {
 // Superseded reports whether latest, the latest incarnation of this member in the data, makes all members ignore its
 // batches.
 func (q *Queue) Superseded(latest uint64) bool { return latest > q.incarnation.Load() }
+
+// IncarnationUsed reports whether a batch of the current incarnation has been applied.
+func (q *Queue) IncarnationUsed() bool { return q.used.Load() == q.incarnation.Load() }
 
 // Renew proposes all open batches again with a new incarnation. It is called when the current incarnation was
 // superseded, because all members ignore its batches.
