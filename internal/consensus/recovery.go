@@ -3,6 +3,7 @@ package consensus
 import (
 	"fmt"
 	"math"
+	"slices"
 
 	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/raftpb"
@@ -89,7 +90,7 @@ func (r *Raft) Progress(q messages.Start) *messages.Progress {
 		Member:    r.Config.ID,
 		Members:   r.View.Members.Load(),
 		Term:      r.leadership.Term,
-		Promoting: r.unappliedPromotions(),
+		Promoting: r.isPromoting(),
 		Start:     r.recovery.Start(q.Member, r.promised()),
 	}
 	p.Incarnation = p.Start.Remembered.Incarnation
@@ -130,24 +131,26 @@ func (r *Raft) HandleProgress(p *messages.Progress) {
 	}
 }
 
-// unappliedPromotions returns the learners whose promotion is in the log, but not in the member table yet.
-func (r *Raft) unappliedPromotions() (ids []uint64) {
+// isPromoting reports whether the log may contain a promotion that is not in the member table yet.
+func (r *Raft) isPromoting() bool {
 	first, last := r.Node.BasicStatus().Applied+1, r.View.Last.Load()
 	if first > last {
-		return nil
+		return false
 	}
 	ents, err := r.Log.Entries(first, last+1, math.MaxUint64)
-	r.warn("read the unapplied entries", err)
-	for _, e := range ents {
-		var cc raftpb.ConfChangeV2
-		if !raftconf.Changes(e) || proto.Unmarshal(e.GetData(), &cc) != nil {
-			continue
-		}
-		if c, err := raftconf.Decode(&cc); err == nil && c.Op == membership.OpPromote {
-			ids = append(ids, c.Member.ID)
-		}
+	if err != nil {
+		return true // a snapshot that is not applied yet has replaced the entries
 	}
-	return ids
+	return slices.ContainsFunc(ents, isPromotion)
+}
+
+func isPromotion(e *raftpb.Entry) bool {
+	var cc raftpb.ConfChangeV2
+	if !raftconf.Changes(e) || proto.Unmarshal(e.GetData(), &cc) != nil {
+		return false
+	}
+	c, err := raftconf.Decode(&cc)
+	return err == nil && c.Op == membership.OpPromote
 }
 
 // skipTerms makes raft leave all terms up to t, so that it follows none of their leaders.

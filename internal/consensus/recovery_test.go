@@ -237,7 +237,7 @@ func TestUnappliedPromotionIsReported(t *testing.T) {
 		m.Index, m.LogTerm = new(n.last()), new(n.View.LastTerm.Load())
 		m.Entries, m.Commit = []*raftpb.Entry{step.entry}, new(step.commit)
 		n.take(t, m)
-		if got := slices.Contains(n.Progress(messages.Start{Member: 2}).Promoting, 4); got != step.want {
+		if got := n.Progress(messages.Start{Member: 2}).Promoting; got != step.want {
 			t.Errorf("with commit index %d: Promoting is %v, want %v", step.commit, got, step.want)
 		}
 	}

@@ -79,8 +79,8 @@ var raftMutants = []mutant{
 	},
 	{
 		name: "a member does not report an unapplied promotion", file: "internal/consensus/recovery.go",
-		before: "ids = append(ids, c.Member.ID)",
-		after:  "ids = nil",
+		before: "c.Op == membership.OpPromote",
+		after:  "c.Op == membership.OpRemove",
 		test:   "TestUnappliedPromotionIsReported",
 	},
 	{
@@ -347,9 +347,9 @@ var raftMutants = []mutant{
 		test:   "TestResponsesDetermineTerm",
 	},
 	{
-		name: "one of two voters ends recovery before the learners respond", file: "internal/recovery/recovery.go",
-		before: "id != r.member && !r.HasAnswered(id)",
-		after:  "false",
+		name: "one of two voters ends recovery during a promotion", file: "internal/recovery/recovery.go",
+		before: " || r.isPair(newest) && r.isPromoting(newest)",
+		after:  "",
 		test:   "TestResponsesDetermineTerm",
 	},
 	{
@@ -375,6 +375,12 @@ var raftMutants = []mutant{
 		before: "if r.term.Load() == r.saved { // otherwise",
 		after:  "if true { // otherwise",
 		test:   "TestLostStartIsConfirmedAfterSave",
+	},
+	{
+		name: "a member mistakes its earlier starts for another process", file: "raft.go",
+		before: "if n.proposals.IncarnationUsed() {",
+		after:  "if true {",
+		test:   "TestDuplicateMember",
 	},
 	{
 		name: "waiting requests do not wake up the raft loop", file: "raft.go",

@@ -345,16 +345,15 @@ func (r *Recovery) determineTerm(p *messages.Progress, own Own, todo *Todo) {
 // majorityTerm returns the highest term of the peers; enough reports whether a majority without this member has
 // responded, according to each of their tables. One of two voters (pair) may vote in a later term immediately: no one
 // is elected without the other voter, which has all committed entries. Only the newest table can show that there are
-// two. A learner whose promotion is in progress may have become a third voter, so it must respond first.
+// two.
 func (r *Recovery) majorityTerm() (term uint64, pair, enough bool) {
 	var newest *membership.Table
-	var promoting []uint64
 	for _, id := range slices.Sorted(maps.Keys(r.peers)) {
 		a := r.peers[id].answer
 		if a == nil {
 			continue
 		}
-		term, promoting = max(term, a.Term, a.Start.Remembered.Promised.Term), append(promoting, a.Promoting...)
+		term = max(term, a.Term, a.Start.Remembered.Promised.Term)
 		if !r.isOnlyVoter(a.Members) && !r.isPair(a.Members) && !a.Members.MajorityWithout(r.member, r.HasAnswered) {
 			return 0, false, false
 		}
@@ -362,11 +361,16 @@ func (r *Recovery) majorityTerm() (term uint64, pair, enough bool) {
 			newest = a.Members
 		}
 	}
-	isSilent := func(id uint64) bool { return id != r.member && !r.HasAnswered(id) }
-	if newest == nil || r.isOnlyVoter(newest) || r.isPair(newest) && slices.ContainsFunc(promoting, isSilent) {
+	if newest == nil || r.isOnlyVoter(newest) || r.isPair(newest) && r.isPromoting(newest) {
 		return 0, false, false
 	}
 	return term, r.isPair(newest), true
+}
+
+// isPromoting reports whether another voter in t has a promotion in its log that it has not applied. This member may
+// have applied it before the rollback, and then committed entries that only the new voter has.
+func (r *Recovery) isPromoting(t *membership.Table) bool {
+	return slices.ContainsFunc(t.Voters(), func(id uint64) bool { return r.HasAnswered(id) && r.peers[id].answer.Promoting })
 }
 
 // isOnlyVoter reports whether this member is the only voter in t. No other member can be elected with such a table, so

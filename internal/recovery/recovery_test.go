@@ -306,7 +306,8 @@ func TestResponsesDetermineTerm(t *testing.T) {
 	withLearner, withRemoved := from(2, 6, 1, 2, 3), from(2, 6, 1, 2)
 	withLearner.Members.Members[2].Learner, withRemoved.Members.Removed = true, []uint64{3}
 	promoting := withLearner
-	promoting.Promoting = []uint64{3}
+	outdated := from(3, 6, 1, 2)
+	promoting.Promoting, outdated.Promoting = true, true
 	const unknown = storage.UnknownTerm
 	for _, x := range []struct {
 		name       string
@@ -324,7 +325,8 @@ func TestResponsesDetermineTerm(t *testing.T) {
 		{"a third voter is unaware of its promotion", responses{from(2, 6, 1, 2, 3), from(3, 6, 1, 2)}, 6, 6},
 		{"two voters, and a learner that does not respond", responses{withLearner}, 0, 6},
 		{"a learner that may have been promoted does not respond", responses{promoting}, unknown, 0},
-		{"two voters, and a learner that responds", responses{promoting, from(3, 6, 1, 2)}, 0, 6},
+		{"a learner that may have been promoted responds", responses{promoting, outdated}, unknown, 0},
+		{"only the learner has its promotion", responses{outdated, withLearner}, 0, 6},
 		{"the other voter is unaware of a promotion", responses{promoting, from(3, 6, 1, 2, 3)}, 6, 6},
 		{"a learner is unaware of the second voter", responses{from(3, 6, 2), withLearner}, 0, 6},
 		{"a learner's table has only this voter", responses{from(3, 6, 1), withLearner}, 0, 6},

@@ -271,6 +271,17 @@ func (w *world) rollBack(m *member) {
 	}
 }
 
+// needsOperator reports whether one of two voters was rolled back during a promotion. The cluster then has no leader
+// until an operator runs pontoon recover (docs/decisions/recovering.md).
+func (w *world) needsOperator() bool {
+	return slices.ContainsFunc(w.up(), func(m *member) bool {
+		voters := m.process.table().Voters()
+		isWaiting := func(id uint64) bool { return id != m.id && w.member(id).disk.recovering == storage.UnknownTerm }
+		return len(voters) == 2 && slices.Contains(voters, m.id) && slices.ContainsFunc(voters, isWaiting) &&
+			m.process.node.Progress(messages.Start{Member: m.id}).Promoting
+	})
+}
+
 // remembersNewer reports whether o remembers a start or a promise of m that the copy of m's disk does not contain.
 func (w *world) remembersNewer(o, m *member) bool {
 	if o.process == nil || o.process.paused > w.q.Now() || tableText(o.process.table()) != m.imageTable {

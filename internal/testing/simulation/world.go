@@ -206,6 +206,9 @@ func (w *world) simulate() {
 	w.runUntil(w.prof.faulty)
 	w.heal()
 	w.runUntil(w.q.Now() + healthyFor)
+	if w.needsOperator() {
+		return
+	}
 	w.history.checkExpired()
 	w.loseEntries()
 	w.deposeLeader()
