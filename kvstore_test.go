@@ -16,8 +16,10 @@ import (
 	"time"
 	"unsafe"
 
+	"go.etcd.io/etcd/client/pkg/v3/types"
 	"go.etcd.io/raft/v3/raftpb"
 
+	"pontoon/api"
 	"pontoon/internal/config"
 	"pontoon/internal/errs"
 	"pontoon/internal/fsm"
@@ -279,6 +281,33 @@ func TestFullDisksPauseLeases(t *testing.T) {
 		})
 		cancel()
 		wg.Wait()
+	}
+}
+
+// The smallest limit among the voters applies. A voter without a limit does not count, and one that stops responding
+// counts with its last value.
+func TestSmallestDataLimitApplies(t *testing.T) {
+	t.Parallel()
+	const own, smallest = 1 << 40, 1 << 30
+	c := newCluster(t, 3, func(cfg *config.Config) { cfg.MaxDataBytes = own })
+	c.leader()
+	s := c.nodes[1].store
+	ctx, cancel := context.WithCancel(t.Context())
+	rounds := 0
+	s.getPeer = func(_ context.Context, id types.ID, _ string, status any) error {
+		if id == 3 {
+			return nil
+		}
+		if rounds++; rounds > 1 {
+			cancel() // after this round
+			return errors.New("no response")
+		}
+		status.(*api.Status).Sizes.MaxDataBytes = smallest
+		return nil
+	}
+	s.pollMaxData(ctx)
+	if got := s.quota.MaxData(); got != smallest {
+		t.Errorf("the limit is %d, want %d", got, smallest)
 	}
 }
 

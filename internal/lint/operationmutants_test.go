@@ -140,6 +140,12 @@ var operationMutants = []mutant{
 		test:   "TestMirrorErrors", in: "./internal/etcd",
 	},
 	{
+		name: "the mirror keeps renewing a lease that has ended", file: "internal/mirror/leases.go",
+		before: "if resp.TTL <= 0 {",
+		after:  "if resp.TTL < 0 {",
+		test:   "TestRenewDue",
+	},
+	{
 		name: "the mirror revokes a lease of which only some keys were deleted", file: "internal/mirror/leases.go",
 		before: "len(l.GetKeys()) != len(r)",
 		after:  "len(l.GetKeys()) < len(r)",
@@ -174,6 +180,18 @@ var operationMutants = []mutant{
 		before: "lastWrite, m.result = ticks, nil",
 		after:  "lastWrite = ticks",
 		test:   "TestMirrorLateChange", in: "./internal/etcd",
+	},
+	{
+		name: "the mirror ignores that its watch was canceled", file: "internal/mirror/watch.go",
+		before: "case resp.Canceled:",
+		after:  "case false:",
+		test:   "TestWatchEndsWithoutGap",
+	},
+	{
+		name: "the mirror keeps asking for a compacted revision", file: "internal/mirror/watch.go",
+		before: "case resp.CompactRevision != 0:",
+		after:  "case resp.CompactRevision < 0:",
+		test:   "TestWatchEndsWithoutGap",
 	},
 	{
 		name: "the mirror's queue is not limited by bytes", file: "internal/mirror/watch.go",
