@@ -33,11 +33,10 @@ func (t *timeline) get(key string, revision int64) kv.Entry {
 // check compares every response with the history of the store.
 func (h *history) check() {
 	t := &timeline{keys: map[string][]kv.Event{}, at: map[int64][]kv.Event{}}
-	st := h.w.leader().process.machine.Data.State
-	if err := st.Check(); err != nil {
-		h.w.failf("the data at the end: %v", err)
-	}
 	for _, m := range h.w.up() {
+		if err := m.process.machine.Data.State.Check(); err != nil {
+			h.w.failf("the data of member %d at the end: %v", m.id, err)
+		}
 		h.checkRetained(m.process)
 	}
 	for _, e := range h.events {

@@ -237,7 +237,7 @@ func (w *world) rollBack(m *member) {
 	}
 	last := m.process.view.Last.Load()
 	term, ok := w.invariants.synced(m).termOf(last)
-	if !ok || term != m.process.view.Soft.Load().Term || w.changes > 0 || !w.disksIntact() {
+	if !ok || term != m.process.view.Soft.Load().Term || w.isChanging(m) || !w.disksIntact() {
 		return
 	}
 	holders := 0
@@ -271,14 +271,21 @@ func (w *world) rollBack(m *member) {
 	}
 }
 
-// needsOperator reports whether one of two voters was rolled back during a promotion. The cluster then has no leader
-// until an operator runs pontoon recover (docs/decisions/recovering.md).
+// isChanging reports whether a membership change is in progress, or may be committed without m knowing it. The change
+// may be in a log even if its proposer has crashed.
+func (w *world) isChanging(m *member) bool {
+	return w.changes > 0 ||
+		slices.ContainsFunc(w.members, func(o *member) bool { return o.disk.change > m.process.view.Committed.Load() })
+}
+
+// needsOperator reports whether one of two voters was rolled back, and the other one has an uncommitted membership
+// change. The cluster then has no leader until an operator runs pontoon recover (docs/decisions/recovering.md).
 func (w *world) needsOperator() bool {
-	return slices.ContainsFunc(w.up(), func(m *member) bool {
+	return w.leader() == nil && slices.ContainsFunc(w.up(), func(m *member) bool {
 		voters := m.process.table().Voters()
 		isWaiting := func(id uint64) bool { return id != m.id && w.member(id).disk.recovering == storage.UnknownTerm }
 		return len(voters) == 2 && slices.Contains(voters, m.id) && slices.ContainsFunc(voters, isWaiting) &&
-			m.process.node.Progress(messages.Start{Member: m.id}).Promoting
+			m.disk.change > m.process.view.Committed.Load()
 	})
 }
 
@@ -295,7 +302,7 @@ func (w *world) remembersNewer(o, m *member) bool {
 func (w *world) pause(m *member, duration time.Duration) {
 	w.mark("pause", m)
 	p := m.process
-	p.paused = w.q.Now() + duration
+	p.paused = max(p.paused, w.q.Now()+duration)
 	w.q.At(p.paused, func() { w.wake(p); w.applySoon(p) })
 }
 

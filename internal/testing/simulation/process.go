@@ -474,6 +474,7 @@ func (w *world) stop(p *process) {
 	for _, c := range p.unapplied {
 		p.applyCommit(c)
 	}
+	w.history.recordEvents(p)
 	w.line(p.member.id, "stop", p.machine.View.Applied.At(), p.view.Last.Load(), p.view.Soft.Load().Term, "")
 	p.paused = 0
 	p.poll() // deliver the results that exist

@@ -206,13 +206,12 @@ func (w *world) simulate() {
 	w.runUntil(w.prof.faulty)
 	w.heal()
 	w.runUntil(w.q.Now() + healthyFor)
-	if w.needsOperator() {
-		return
+	if !w.needsOperator() {
+		w.history.checkExpired()
+		w.loseEntries()
+		w.deposeLeader()
+		w.settle()
 	}
-	w.history.checkExpired()
-	w.loseEntries()
-	w.deposeLeader()
-	w.settle()
 	w.history.check()
 }
 
