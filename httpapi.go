@@ -406,7 +406,7 @@ func (s *kvstore) localChecks() []httpd.Check {
 		state = errs.Diverged
 	}
 	s.data.RLock()
-	if s.node.proposals.Superseded(s.data.State.Incarnation(s.cfg.ID)) {
+	if s.node.proposals.Superseded(s.data.State.LatestBatch(s.cfg.ID)) {
 		id = errDuplicateMember
 	}
 	s.data.RUnlock()

@@ -78,7 +78,7 @@ func newKVStore(n *raftNode, loaded *storage.Loaded, disk dataDir) (*kvstore, *f
 		WithdrawSnapshot: func() { n.tasks.Add(func() { n.raft.Log.Newest = nil }) },
 		TickDue:          func() { n.tasks.Add(n.raft.ProposeTick) },
 		CheckpointDue:    func() { n.tasks.Add(n.raft.ProposeCheckpoint) },
-		Superseded:       func(latest uint64) { n.tasks.Add(func() { n.renewIncarnation(latest) }) },
+		Superseded:       func(latest kv.BatchID) { n.tasks.Add(func() { n.renewIncarnation(latest) }) },
 	}, n.Table(), loaded)
 	// goroutine: snapshot-writer
 	machine.StartWriter = func(h storage.SnapshotHeader, state *kv.State) { go machine.WriteSnapshot(h, state) }

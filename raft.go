@@ -319,19 +319,19 @@ func (n *raftNode) queueCommit(c *fsm.Commit) {
 	n.pendingCommits.Send(c, memlog.EntryBytes(c.Entries...), n.stopC)
 }
 
-// renewIncarnation continues with a new incarnation if the data has a later one: before its disk was rolled back, this
-// member may have started any number of times with later ones. These starts all precede its new batches in the log. If
-// a later incarnation repeatedly follows its own batches, another process has the same ID, and localChecks reports it.
-func (n *raftNode) renewIncarnation(latest uint64) {
+// renewIncarnation continues with a new incarnation if the data has a later batch of this member. After a rollback, the
+// log may contain any number of these, but they all precede the batches of this process. If they repeatedly follow its
+// batches, another process has the same ID, and localChecks reports it.
+func (n *raftNode) renewIncarnation(latest kv.BatchID) {
 	if n.conflicts == maxConflicts || !n.proposals.Superseded(latest) {
 		return
 	}
 	if n.proposals.IncarnationUsed() {
 		n.conflicts++
 	}
-	incarnation, err := n.disk.NextIncarnation(latest)
+	incarnation, err := n.disk.NextIncarnation(latest.Incarnation)
 	n.fail(err)
-	n.proposals.Renew(incarnation)
+	n.proposals.Renew(incarnation, latest)
 }
 
 // Membership.

@@ -503,7 +503,7 @@ func TestDuplicateMember(t *testing.T) {
 		c.wait("the other batch to be applied", func() bool {
 			f.store.data.RLock()
 			defer f.store.data.RUnlock()
-			return f.store.data.State.Incarnation(f.id) >= incarnation
+			return f.store.data.State.LatestBatch(f.id).Incarnation >= incarnation
 		})
 	}
 	for i := range maxConflicts + 1 {

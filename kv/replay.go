@@ -38,13 +38,16 @@ func (s *State) admit(node, incarnation, seq uint64) bool {
 	return w.admit(seq)
 }
 
-// Incarnation returns the latest incarnation of a member, or 0 if there is none. Batches of earlier
-// ones are refused.
-func (s *State) Incarnation(node uint64) uint64 {
+// BatchID identifies a batch among those of one member, see Batch.
+type BatchID struct{ Incarnation, Seq uint64 }
+
+// LatestBatch returns the latest incarnation of a member, with the highest Seq that was applied in
+// it, or zeros if there is none. Batches of earlier incarnations are refused.
+func (s *State) LatestBatch(node uint64) BatchID {
 	if i, found := s.findWindow(node); found {
-		return s.windows[i].incarnation
+		return BatchID{s.windows[i].incarnation, s.windows[i].high}
 	}
-	return 0
+	return BatchID{}
 }
 
 func (w *window) admit(seq uint64) bool {

@@ -125,7 +125,9 @@ func TestFollowerForwards(t *testing.T) {
 		t.Errorf("%d batches forwarded after an append, want 2", got)
 	}
 	propose(2)
-	applied := func(seq uint64) { n.Proposals.Applied(&kv.Batch{Node: 1, Incarnation: 1, Seq: seq}) }
+	applied := func(seq uint64) {
+		n.Proposals.Applied(&kv.Batch{Node: 1, Incarnation: 1, Seq: seq}, n.Proposals.Open()[0].Data)
+	}
 	applied(1) // the second batch is in flight, and no append has arrived since it was sent
 	propose(2)
 	applied(2)

@@ -427,10 +427,10 @@ func (r *Raft) Advance(rd Ready) {
 }
 
 // campaignIfSoleVoter makes the only voter the leader immediately: there is no one to wait for. Raft silently refuses
-// while a committed membership change is not applied yet.
+// while a committed membership change is not applied yet. During a recovery, the table may be outdated.
 func (r *Raft) campaignIfSoleVoter() {
 	m := r.View.Members.Load().Voters()
-	if len(m) == 1 && m[0] == r.Config.ID && r.Node.BasicStatus().RaftState == raft.StateFollower {
+	if !r.recovery.Active() && len(m) == 1 && m[0] == r.Config.ID && r.Node.BasicStatus().RaftState == raft.StateFollower {
 		r.warn("campaign", r.Node.Campaign())
 	}
 }

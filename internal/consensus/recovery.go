@@ -87,11 +87,11 @@ func (r *Raft) finishRecovery() error {
 func (r *Raft) Progress(q messages.Start) *messages.Progress {
 	r.compared(q.Member, r.recovery.HandleQuery(q, r.ownLog()))
 	p := &messages.Progress{
-		Member:    r.Config.ID,
-		Members:   r.View.Members.Load(),
-		Term:      r.leadership.Term,
-		Promoting: r.isPromoting(),
-		Start:     r.recovery.Start(q.Member, r.promised()),
+		Member:   r.Config.ID,
+		Members:  r.View.Members.Load(),
+		Term:     r.leadership.Term,
+		Changing: r.hasUnappliedChange(),
+		Start:    r.recovery.Start(q.Member, r.promised()),
 	}
 	p.Incarnation = p.Start.Remembered.Incarnation
 	if r.leadership.State == raft.StateLeader {
@@ -131,8 +131,9 @@ func (r *Raft) HandleProgress(p *messages.Progress) {
 	}
 }
 
-// isPromoting reports whether the log may contain a promotion that is not in the member table yet.
-func (r *Raft) isPromoting() bool {
+// hasUnappliedChange reports whether the log may contain a change that is not in the member table yet, and after which
+// entries can be committed without this member.
+func (r *Raft) hasUnappliedChange() bool {
 	first, last := r.Node.BasicStatus().Applied+1, r.View.Last.Load()
 	if first > last {
 		return false
@@ -141,16 +142,17 @@ func (r *Raft) isPromoting() bool {
 	if err != nil {
 		return true // a snapshot that is not applied yet has replaced the entries
 	}
-	return slices.ContainsFunc(ents, isPromotion)
+	return slices.ContainsFunc(ents, r.makesDispensable)
 }
 
-func isPromotion(e *raftpb.Entry) bool {
+// makesDispensable reports whether e promotes a learner, or removes this member.
+func (r *Raft) makesDispensable(e *raftpb.Entry) bool {
 	var cc raftpb.ConfChangeV2
 	if !raftconf.Changes(e) || proto.Unmarshal(e.GetData(), &cc) != nil {
 		return false
 	}
 	c, err := raftconf.Decode(&cc)
-	return err == nil && c.Op == membership.OpPromote
+	return err == nil && (c.Op == membership.OpPromote || c.Op == membership.OpRemove && c.Member.ID == r.Config.ID)
 }
 
 // skipTerms makes raft leave all terms up to t, so that it follows none of their leaders.

@@ -219,27 +219,50 @@ func TestLastTerm(t *testing.T) {
 	}
 }
 
-// A member reports a promotion from the time the change enters the log until it is in the member table.
-func TestUnappliedPromotionIsReported(t *testing.T) {
-	n := newTestNode(t)
-	cc, err := raftconf.Encode(change(membership.OpPromote, membership.Member{ID: 4}))
-	if err != nil {
-		t.Fatal(err)
-	}
-	promotion := entry(3, 2)
-	promotion.Type, promotion.Data = raftpb.EntryConfChangeV2.Enum(), marshal(t, cc)
-	for _, step := range []struct {
-		entry  *raftpb.Entry
-		commit uint64
-		want   bool
-	}{{entry(2, 2), 1, false}, {promotion, 2, true}, {entry(4, 2), 3, false}} {
-		m := message(raftpb.MsgApp, 2, 2)
-		m.Index, m.LogTerm = new(n.last()), new(n.View.LastTerm.Load())
-		m.Entries, m.Commit = []*raftpb.Entry{step.entry}, new(step.commit)
-		n.take(t, m)
-		if got := n.Progress(messages.Start{Member: 2}).Promoting; got != step.want {
-			t.Errorf("with commit index %d: Promoting is %v, want %v", step.commit, got, step.want)
+// A member reports a promotion or its own removal while the change is in the log, but not in the member table.
+func TestUnappliedChangeIsReported(t *testing.T) {
+	for _, x := range []struct {
+		op       membership.Op
+		id       uint64
+		reported bool
+	}{{membership.OpPromote, 4, true}, {membership.OpRemove, 1, true}, {membership.OpRemove, 3, false}} {
+		n := newTestNode(t)
+		cc, err := raftconf.Encode(change(x.op, membership.Member{ID: x.id}))
+		if err != nil {
+			t.Fatal(err)
 		}
+		e := entry(3, 2)
+		e.Type, e.Data = raftpb.EntryConfChangeV2.Enum(), marshal(t, cc)
+		for _, step := range []struct {
+			entry  *raftpb.Entry
+			commit uint64
+			want   bool
+		}{{entry(2, 2), 1, false}, {e, 2, x.reported}, {entry(4, 2), 3, false}} {
+			m := message(raftpb.MsgApp, 2, 2)
+			m.Index, m.LogTerm = new(n.last()), new(n.View.LastTerm.Load())
+			m.Entries, m.Commit = []*raftpb.Entry{step.entry}, new(step.commit)
+			n.take(t, m)
+			if got := n.Progress(messages.Start{Member: 2}).Changing; got != step.want {
+				t.Errorf("%s %d with commit index %d: Changing is %v, want %v", x.op, x.id, step.commit, got, step.want)
+			}
+		}
+	}
+}
+
+// A member's image may date from when it was the only voter. It stops leading as soon as it detects the rollback.
+func TestSoleVoterDoesNotLeadDuringRecovery(t *testing.T) {
+	n := restoreTestNode(t, func(disk *storage.Loaded) { disk.Snap.Members.Members = disk.Snap.Members.Members[:1] }, 2, 3)
+	n.settle(t)
+	if !n.isLeader() {
+		t.Fatal("the only voter is not the leader")
+	}
+	n.Progress(messages.Start{Member: 2, Promised: messages.Promise{Term: 7}, Remembered: messages.Memory{Incarnation: 99}})
+	for range 3 * n.Config.ElectionTicks {
+		n.settle(t)
+		if !n.recovery.Active() || n.isLeader() {
+			t.Fatalf("recovering: %v, leading: %v", n.recovery.Active(), n.isLeader())
+		}
+		n.Tick()
 	}
 }
 

@@ -50,7 +50,7 @@ type Options struct {
 	WithdrawSnapshot func()                                  // do not send the newest snapshot to followers
 	TickDue          func()                                  // a lease has expired and waits for a tick
 	CheckpointDue    func()                                  // clients wait for a comparison of the data
-	Superseded       func(incarnation uint64)                // the data has a later incarnation of this member
+	Superseded       func(latest kv.BatchID)                 // the data has a later batch of this member than this process has made
 }
 
 // FSM applies commits.
@@ -140,11 +140,11 @@ func (f *FSM) apply(c *Commit) error {
 	}
 	f.Data.RLock()
 	index, revision := f.Data.State.Applied(), f.Data.State.Revision()
-	incarnation := f.Data.State.Incarnation(f.Config.ID)
+	latest := f.Data.State.LatestBatch(f.Config.ID)
 	f.Quota.SetData(f.Data.State.Memory())
 	f.Data.RUnlock()
-	if f.Proposals.Superseded(incarnation) {
-		f.Superseded(incarnation)
+	if f.Proposals.Superseded(latest) {
+		f.Superseded(latest)
 	}
 	f.publishClock()
 	f.publishReport()
@@ -185,7 +185,7 @@ func (f *FSM) applyEntry(e *raftpb.Entry, changes []membership.Applied) error {
 	f.results = f.Data.State.Apply(index, &f.batch, f.results[:0])
 	f.Data.Unlock()
 	f.checker.Changed()
-	if b := f.Proposals.Applied(&f.batch); b != nil {
+	if b := f.Proposals.Applied(&f.batch, e.GetData()); b != nil {
 		f.reply(b)
 	}
 	clear(f.results) // releases the values

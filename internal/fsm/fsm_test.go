@@ -36,6 +36,7 @@ func newTestFSM() (f *FSM, snapshots *int) {
 	}, members, &storage.Loaded{State: state})
 	snapshots = new(int)
 	f.StartWriter = func(storage.SnapshotHeader, *kv.State) { *snapshots++ }
+	f.Superseded = func(latest kv.BatchID) { f.Proposals.Renew(latest.Incarnation+1, latest) }
 	return f, snapshots
 }
 
@@ -288,6 +289,40 @@ func TestWriteInInstalledSnapshot(t *testing.T) {
 	leader.commit(t, entry)
 	f.install(t, leader.Data.State)
 	f.commit(t, entry)
+	wantUnknown(t, p)
+}
+
+// foreignBatch returns a batch that another process has proposed with the ID of this member.
+func (f *FSM) foreignBatch(incarnation, seq uint64) []byte {
+	return kv.AppendBatch(nil, f.Config.ID, incarnation, seq, kv.AppendCommand(nil, &kv.Command{Op: kv.OpPut, Key: "x"}))
+}
+
+// If a machine is reverted together with its memory, the process numbers its batches as it has done before. It must not
+// return the results of the earlier batches, and continues with a new incarnation.
+func TestBatchesFromBeforeRevert(t *testing.T) {
+	f, _ := newTestFSM()
+	first, entry := f.propose(kv.Command{Op: kv.OpPut, Key: "first"})
+	second, _ := f.propose(kv.Command{Op: kv.OpPut, Key: "second"})
+	incarnation := kv.BatchIncarnation(entry, f.Config.ID)
+	f.commit(t, f.foreignBatch(incarnation, 1))
+	wantUnknown(t, first)
+	f.commit(t, f.foreignBatch(incarnation, 3))
+	wantUnknown(t, second) // its number is still unused, so it can take effect
+
+	_, entry = f.propose(kv.Command{Op: kv.OpPut, Key: "third"})
+	if kv.BatchIncarnation(entry, f.Config.ID) == incarnation {
+		t.Error("the incarnation was not renewed")
+	}
+}
+
+// A write that may be part of a snapshot is not proposed again with a new incarnation.
+func TestSupersededWriteInSnapshot(t *testing.T) {
+	f, _ := newTestFSM()
+	leader, _ := newTestFSM()
+	p, entry := f.propose(kv.Command{Op: kv.OpPut, Key: "k"})
+	leader.commit(t, entry)
+	f.install(t, leader.Data.State)
+	f.commit(t, f.foreignBatch(1000, 1))
 	wantUnknown(t, p)
 }
 

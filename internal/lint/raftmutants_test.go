@@ -23,6 +23,12 @@ var raftMutants = []mutant{
 		test: "TestDroppedReproposalIsRepeated", in: ".",
 	},
 	{
+		name: "the only voter leads while it is recovering", file: "internal/consensus/raft.go",
+		before: "!r.recovery.Active() && len(m) == 1",
+		after:  "len(m) == 1",
+		test:   "TestSoleVoterDoesNotLeadDuringRecovery",
+	},
+	{
 		name: "a follower acknowledges entries before they are synced", file: "internal/consensus/raft.go",
 		before: "	out.Messages = append(r.Acks(), early...)",
 		after:  "	out.Messages = slices.Concat(r.Acks(), early, late)",
@@ -59,6 +65,12 @@ var raftMutants = []mutant{
 		test:   "TestSim$", in: ".",
 	},
 	{
+		name: "a member does not report its unapplied removal", file: "internal/consensus/recovery.go",
+		before: " || c.Op == membership.OpRemove && c.Member.ID == r.Config.ID",
+		after:  "",
+		test:   "TestUnappliedChangeIsReported",
+	},
+	{
 		name:   "peers cannot tell that a follower has lost acknowledged entries",
 		file:   "internal/consensus/recovery.go",
 		before: "p.Index = acked.index",
@@ -79,9 +91,9 @@ var raftMutants = []mutant{
 	},
 	{
 		name: "a member does not report an unapplied promotion", file: "internal/consensus/recovery.go",
-		before: "c.Op == membership.OpPromote",
-		after:  "c.Op == membership.OpRemove",
-		test:   "TestUnappliedPromotionIsReported",
+		before: "c.Op == membership.OpPromote || ",
+		after:  "",
+		test:   "TestUnappliedChangeIsReported",
 	},
 	{
 		name: "installing a snapshot does not update the members", file: "internal/consensus/snapshots.go",
@@ -233,6 +245,30 @@ var raftMutants = []mutant{
 		test:   "TestAbandon",
 	},
 	{
+		name: "an applied batch is queued again", file: "internal/proposal/queue.go",
+		before: "if q.removeOpen(b.seq) == nil {",
+		after:  "if q.removeOpen(b.seq); false {",
+		test:   "TestAppliedBatchIsNotRequeued",
+	},
+	{
+		name: "a write in a snapshot is repeated with a new incarnation", file: "internal/proposal/queue.go",
+		before: " && b.seq > q.skipped.Load()",
+		after:  "",
+		test:   "TestSupersededWriteInSnapshot",
+	},
+	{
+		name: "a reverted process reuses the numbers of its batches", file: "internal/proposal/queue.go",
+		before: " || latest.Incarnation == own && latest.Seq > q.seq.Load()",
+		after:  "",
+		test:   "TestBatchesFromBeforeRevert",
+	},
+	{
+		name: "a write gets the result of a batch from before a rollback", file: "internal/proposal/queue.go",
+		before: "!bytes.Equal(own.Data, data)",
+		after:  "bytes.Equal(nil, data)",
+		test:   "TestBatchesFromBeforeRevert",
+	},
+	{
 		name: "a member whose writes are never answered is ready", file: "internal/proposal/queue.go",
 		before: "!q.mu.unanswered.IsZero() && d > limit",
 		after:  "false && d > limit",
@@ -243,6 +279,12 @@ var raftMutants = []mutant{
 		before: `rand.Read(ctx)`,
 		after:  `rand.Read(ctx[:0])`,
 		test:   "TestLostRequestIsRetried",
+	},
+	{
+		name: "recovery ignores that the other voter's table is outdated", file: "internal/recovery/recovery.go",
+		before: " || !slices.Equal(a.Members.Voters(), t.Voters())",
+		after:  "",
+		test:   "TestResponsesDetermineTerm",
 	},
 	{
 		name: "a member votes during recovery", file: "internal/recovery/recovery.go",
@@ -348,7 +390,7 @@ var raftMutants = []mutant{
 	},
 	{
 		name: "one of two voters ends recovery during a promotion", file: "internal/recovery/recovery.go",
-		before: " || r.isPair(newest) && r.isPromoting(newest)",
+		before: " || r.isPair(newest) && !r.isSettled(newest)",
 		after:  "",
 		test:   "TestResponsesDetermineTerm",
 	},

@@ -39,9 +39,9 @@ type Progress struct {
 	Member  uint64            `json:"member"`
 	Members *membership.Table `json:"membership"`
 	Term    uint64            `json:"term"`
-	// Promoting reports whether the member's log may contain a promotion that is not in Members yet. Release 0.2.0 never
-	// sets it.
-	Promoting bool `json:"promoting,omitempty"`
+	// Changing reports whether the member's log may contain a promotion, or its own removal, that Members does not show
+	// yet. Release 0.2.0 never sets it.
+	Changing bool `json:"changing,omitempty"`
 	// Match is the last entry that each member has acknowledged. Only a leader fills it in.
 	Match map[uint64]uint64 `json:"match,omitempty"`
 	// MatchTerm is the term of the entry at Match of the member that asks; 0: no longer known.

@@ -1,6 +1,7 @@
 package proposal
 
 import (
+	"bytes"
 	"cmp"
 	"fmt"
 	"slices"
@@ -8,6 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"pontoon/internal/errs"
 	"pontoon/internal/wait"
 	"pontoon/kv"
 )
@@ -20,8 +22,8 @@ const (
 )
 
 // Queue holds the commands that this member has yet to propose, and its open batches: those that are proposed but not
-// applied. Only the raft loop may call its methods, except Offer, Withdraw and Applied, which are safe for concurrent
-// use.
+// applied. Only the raft loop may call its methods, except Offer, Withdraw, Applied, Skipped and Superseded, which are
+// safe for concurrent use.
 type Queue struct {
 	BatchDelay BatchDelay
 	Clock      func() time.Time // used only to measure durations
@@ -29,12 +31,13 @@ type Queue struct {
 	node        uint64
 	incarnation atomic.Uint64 // identifies this member's batches, together with node
 	used        atomic.Uint64 // the last incarnation of which a batch was applied
+	seq         atomic.Uint64 // of the last batch
+	skipped     atomic.Uint64 // batches up to this one may have been applied without a call of Applied
 	wake        func()
 	maxOffered  int64        // bytes
 	offered     atomic.Int64 // bytes offered but not added yet, even if their handlers have given up
 
 	waiting  []*Proposal
-	seq      uint64    // of the last batch
 	probe    *Proposal // the last one, see addProbe; nil: none
 	appended bool      // a leader has appended to this log since the last batch was forwarded
 
@@ -63,6 +66,13 @@ type Batch struct {
 	Tried     Attempt // the caller sets it when raft has accepted the batch
 	seq       uint64
 	openedAt  time.Time
+}
+
+// fail reports an unknown outcome to the handlers of a batch that has been removed from the open ones.
+func (b *Batch) fail() {
+	for _, p := range b.Proposals {
+		p.Finish(kv.Result{}, errs.CommitTimeout)
+	}
 }
 
 // Attempt records when a batch was proposed, and to which leader.
@@ -112,8 +122,7 @@ func (q *Queue) Next() *Batch {
 	if len(commands) == 0 {
 		return nil
 	}
-	q.seq++
-	b.seq, b.openedAt = q.seq, q.Clock()
+	b.seq, b.openedAt = q.seq.Add(1), q.Clock()
 	b.Data = kv.AppendBatch(make([]byte, 0, size+64), q.node, q.incarnation.Load(), b.seq, commands...)
 	q.appended = false
 	q.mu.Lock()
@@ -127,7 +136,9 @@ func (q *Queue) Next() *Batch {
 
 // Requeue puts the commands of b back to the front of the queue, after raft has dropped it.
 func (q *Queue) Requeue(b *Batch) {
-	q.removeOpen(b.seq)
+	if q.removeOpen(b.seq) == nil {
+		return // Applied has taken it, and its proposals may already be in use for other commands
+	}
 	var back []*Proposal
 	for _, p := range b.Proposals {
 		if p.state.CompareAndSwap(proposed, queued) {
@@ -172,7 +183,7 @@ func (q *Queue) CanOpen(leads bool) bool {
 		}
 	}
 	ok := len(q.mu.open) < limit
-	if next := q.seq + 1; ok && next > kv.ReplayWindow/2 {
+	if next := q.seq.Load() + 1; ok && next > kv.ReplayWindow/2 {
 		for seq := range q.mu.open { // order: irrelevant, any old batch is enough
 			ok = ok && seq > next-kv.ReplayWindow/2
 		}
@@ -181,14 +192,18 @@ func (q *Queue) CanOpen(leads bool) bool {
 	return ok
 }
 
-// Applied removes b from the open batches, after the state machine has applied it, and returns it. It returns nil for
-// batches of other members or incarnations, and for duplicates.
-func (q *Queue) Applied(b *kv.Batch) *Batch {
+// Applied removes b from the open batches, after the state machine has applied it, and returns it. data is its encoding.
+// It returns nil for batches of other members, incarnations or processes, and for duplicates.
+func (q *Queue) Applied(b *kv.Batch, data []byte) *Batch {
 	if b.Node != q.node || b.Incarnation != q.incarnation.Load() {
 		return nil
 	}
 	q.used.Store(b.Incarnation)
 	own := q.removeOpen(b.Seq)
+	if own != nil && !bytes.Equal(own.Data, data) { // a copy of this process has used the same number, see Superseded
+		own.fail()
+		return nil
+	}
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	now := q.Clock()
@@ -271,18 +286,28 @@ func (q *Queue) Problem(limit time.Duration) error {
 	return nil
 }
 
-// Superseded reports whether latest, the latest incarnation of this member in the data, makes all members ignore its
-// batches.
-func (q *Queue) Superseded(latest uint64) bool { return latest > q.incarnation.Load() }
+// Superseded reports whether the members ignore this process's batches, because the data contains a later one, latest.
+// It is from another start of this member, or from before the machine was reverted together with its memory.
+func (q *Queue) Superseded(latest kv.BatchID) bool {
+	own := q.incarnation.Load()
+	return latest.Incarnation > own || latest.Incarnation == own && latest.Seq > q.seq.Load()
+}
+
+// Skipped records that the state machine has loaded a snapshot, which may contain any of the open batches.
+func (q *Queue) Skipped() { q.skipped.Store(q.seq.Load()) }
 
 // IncarnationUsed reports whether a batch of the current incarnation has been applied.
 func (q *Queue) IncarnationUsed() bool { return q.used.Load() == q.incarnation.Load() }
 
-// Renew proposes all open batches again with a new incarnation. It is called when the current incarnation was
-// superseded, because all members ignore its batches.
-func (q *Queue) Renew(incarnation uint64) {
+// Renew continues with a new incarnation after latest has superseded the current one. It proposes the open batches
+// again, unless they may take effect with the old incarnation: then their outcome is unknown.
+func (q *Queue) Renew(incarnation uint64, latest kv.BatchID) {
 	for _, b := range slices.Backward(q.Open()) {
-		q.Requeue(b)
+		if latest.Incarnation > q.incarnation.Load() && b.seq > q.skipped.Load() {
+			q.Requeue(b)
+		} else if q.removeOpen(b.seq) != nil {
+			b.fail()
+		}
 	}
 	q.incarnation.Store(incarnation)
 }

@@ -17,7 +17,11 @@ func put(value int) *Proposal {
 
 // applied calls Applied for the batch with number seq of this member.
 func (q *Queue) applied(seq uint64) *Batch {
-	return q.Applied(&kv.Batch{Node: q.node, Incarnation: q.incarnation.Load(), Seq: seq})
+	var data []byte
+	if b := q.mu.open[seq]; b != nil {
+		data = b.Data
+	}
+	return q.Applied(&kv.Batch{Node: q.node, Incarnation: q.incarnation.Load(), Seq: seq}, data)
 }
 
 // A handler that gives up gets the right error in each state of its proposal, and its command is not proposed
@@ -86,7 +90,7 @@ func TestOpenBatchesAreBounded(t *testing.T) {
 	open := func() {
 		t.Helper()
 		if q.Add(put(1), 0); !q.CanOpen(true) {
-			t.Fatalf("CanOpen does not allow batch %d", q.seq+1)
+			t.Fatalf("CanOpen does not allow batch %d", q.seq.Load()+1)
 		}
 		q.Next()
 	}
@@ -102,15 +106,15 @@ func TestOpenBatchesAreBounded(t *testing.T) {
 	if woken != 1 {
 		t.Fatalf("wake was called %d times, want once", woken)
 	}
-	for q.seq < kv.ReplayWindow/2 {
+	for q.seq.Load() < kv.ReplayWindow/2 {
 		open()
-		q.applied(q.seq)
+		q.applied(q.seq.Load())
 	}
 	if q.CanOpen(true) {
 		t.Fatal("CanOpen allows a batch that removes the oldest open one from the replay window")
 	}
-	if q.Applied(&kv.Batch{Node: 1, Incarnation: 2, Seq: 1}) != nil ||
-		q.Applied(&kv.Batch{Node: 2, Incarnation: 1, Seq: 1}) != nil {
+	if q.Applied(&kv.Batch{Node: 1, Incarnation: 2, Seq: 1}, nil) != nil ||
+		q.Applied(&kv.Batch{Node: 2, Incarnation: 1, Seq: 1}, nil) != nil {
 		t.Fatal("Applied returned a batch for another incarnation or member")
 	}
 	if q.applied(1) == nil || q.applied(1) != nil {
@@ -176,19 +180,20 @@ func TestDistantLeader(t *testing.T) {
 			q.Add(put(1), 0)
 			q.Next()
 			now = now.Add(x.took)
-			q.applied(q.seq)
+			q.applied(q.seq.Load())
 		}
 		q.Add(put(1), 0)
 		if q.Next(); q.CanOpen(false) == x.waits {
 			t.Errorf("with a latency of %v, the next batch waits: %v, want %v", x.took, !x.waits, x.waits)
 		}
-		q.applied(q.seq)
+		q.applied(q.seq.Load())
 	}
 }
 
 // If the data has a later incarnation of this member, all members ignore its batches. Renew proposes them again.
 func TestRenew(t *testing.T) {
 	q := NewQueue(1, 10, 1<<20, func() {})
+	later := kv.BatchID{Incarnation: 11, Seq: 1}
 	var all []*Proposal
 	for range 3 {
 		p := put(1)
@@ -197,15 +202,26 @@ func TestRenew(t *testing.T) {
 		q.Add(p, 1)
 		q.Next()
 	}
-	if q.Superseded(10) || !q.Superseded(11) {
+	if q.Superseded(kv.BatchID{Incarnation: 10, Seq: 3}) || !q.Superseded(later) {
 		t.Error("wrong state before the renewal")
 	}
-	q.Renew(12)
+	q.Renew(12, later)
 	b := q.Next()
-	if len(q.Open()) != 1 || !slices.Equal(b.Proposals, all) || q.Superseded(11) {
+	if len(q.Open()) != 1 || !slices.Equal(b.Proposals, all) || q.Superseded(later) {
 		t.Errorf("proposed again: %v; want %v", b.Proposals, all)
 	}
-	if q.Applied(&kv.Batch{Node: 1, Incarnation: 12, Seq: b.seq}) != b {
+	if q.Applied(&kv.Batch{Node: 1, Incarnation: 12, Seq: b.seq}, b.Data) != b {
 		t.Error("the batch was not found")
+	}
+}
+
+// The raft loop and the state machine may take the same batch at the same time. Only one of them may use its proposals.
+func TestAppliedBatchIsNotRequeued(t *testing.T) {
+	q := NewQueue(1, 10, 1<<20, func() {})
+	q.Add(put(1), 1)
+	b := q.Next()
+	q.applied(b.seq)
+	if q.Requeue(b); q.Waiting() != 0 {
+		t.Error("a command that was applied is waiting to be proposed")
 	}
 }

@@ -361,16 +361,19 @@ func (r *Recovery) majorityTerm() (term uint64, pair, enough bool) {
 			newest = a.Members
 		}
 	}
-	if newest == nil || r.isOnlyVoter(newest) || r.isPair(newest) && r.isPromoting(newest) {
+	if newest == nil || r.isOnlyVoter(newest) || r.isPair(newest) && !r.isSettled(newest) {
 		return 0, false, false
 	}
 	return term, r.isPair(newest), true
 }
 
-// isPromoting reports whether another voter in t has a promotion in its log that it has not applied. This member may
-// have applied it before the rollback, and then committed entries that only the new voter has.
-func (r *Recovery) isPromoting(t *membership.Table) bool {
-	return slices.ContainsFunc(t.Voters(), func(id uint64) bool { return r.HasAnswered(id) && r.peers[id].answer.Promoting })
+// isSettled reports whether the other voters in t, which must have responded, have the same voters in their tables and
+// no change to them in their logs. Otherwise, this member may have committed entries without them before the rollback.
+func (r *Recovery) isSettled(t *membership.Table) bool {
+	return !slices.ContainsFunc(t.Voters(), func(id uint64) bool {
+		a := r.peer(id).answer
+		return id != r.member && (a.Changing || !slices.Equal(a.Members.Voters(), t.Voters()))
+	})
 }
 
 // isOnlyVoter reports whether this member is the only voter in t. No other member can be elected with such a table, so

@@ -305,9 +305,10 @@ func TestResponsesDetermineTerm(t *testing.T) {
 	}
 	withLearner, withRemoved := from(2, 6, 1, 2, 3), from(2, 6, 1, 2)
 	withLearner.Members.Members[2].Learner, withRemoved.Members.Removed = true, []uint64{3}
-	promoting := withLearner
+	promoting, learnerAfterRemoval := withLearner, withRemoved
+	learnerAfterRemoval.Member = 4
 	outdated := from(3, 6, 1, 2)
-	promoting.Promoting, outdated.Promoting = true, true
+	promoting.Changing, outdated.Changing = true, true
 	const unknown = storage.UnknownTerm
 	for _, x := range []struct {
 		name       string
@@ -331,6 +332,7 @@ func TestResponsesDetermineTerm(t *testing.T) {
 		{"a learner is unaware of the second voter", responses{from(3, 6, 2), withLearner}, 0, 6},
 		{"a learner's table has only this voter", responses{from(3, 6, 1), withLearner}, 0, 6},
 		{"there is no other voter", responses{from(3, 6, 1)}, unknown, 0},
+		{"the other voter is unaware of a removal", responses{from(2, 6, 1, 2, 3), learnerAfterRemoval, from(3, 6, 1, 2, 3)}, unknown, 0},
 		{"a third voter is unaware of its removal", responses{from(3, 6, 1, 2, 3), withRemoved}, 0, 6},
 	} {
 		r := New(0, 1, 40, nil, nil)

@@ -54,7 +54,7 @@ func (r *Loaded) TableAt(last uint64) *membership.Table {
 
 // SeenIncarnation returns the latest incarnation of this member that its data and log contain.
 func (r *Loaded) SeenIncarnation() uint64 {
-	seen := r.State.Incarnation(r.Meta.MemberID)
+	seen := r.State.LatestBatch(r.Meta.MemberID).Incarnation
 	for _, e := range r.Entries {
 		if e.GetType() == raftpb.EntryNormal {
 			seen = max(seen, kv.BatchIncarnation(e.GetData(), r.Meta.MemberID))
