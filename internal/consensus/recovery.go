@@ -56,15 +56,19 @@ func (r *Raft) ownLog() recovery.Own {
 // that counts on it.
 func (r *Raft) startRecovery(claimed, index uint64) {
 	r.recovery.Begin(claimed)
-	r.logRecovery(index)
+	r.recoveryBegan(index)
 }
 
-func (r *Raft) logRecovery(index uint64) {
+// recoveryBegan logs that entry index is missing, and gives up leadership: others may have entries that this log lacks.
+func (r *Raft) recoveryBegan(index uint64) {
 	r.Limited.Error(
 		"this member's log lacks entries that it had acknowledged: its machine or data directory was rolled back, or "+
 			"another process is using a copy of it and must be stopped. This member is recovering, and will vote again "+
 			"when it has caught up",
 		zap.Uint64("last", r.View.Last.Load()), zap.Uint64("acknowledged", index))
+	if st := r.Node.BasicStatus(); st.RaftState == raft.StateLeader {
+		r.skipTerms(st.GetTerm())
+	}
 }
 
 // finishRecovery ends the recovery once the log on disk is new enough.
@@ -105,10 +109,7 @@ func (r *Raft) Progress(q messages.Start) *messages.Progress {
 // compared does what follows from a comparison with a peer. HandleProgress does the rest of todo.
 func (r *Raft) compared(id uint64, todo recovery.Todo) {
 	if todo.Missing {
-		r.logRecovery(todo.LastAcked)
-		if st := r.Node.BasicStatus(); st.RaftState == raft.StateLeader {
-			r.skipTerms(st.GetTerm()) // the followers may have entries that this leader has lost
-		}
+		r.recoveryBegan(todo.LastAcked)
 	}
 	if todo.Repeat {
 		r.queryPeer(id)

@@ -251,18 +251,24 @@ func TestUnappliedChangeIsReported(t *testing.T) {
 
 // A member's image may date from when it was the only voter. It stops leading as soon as it detects the rollback.
 func TestSoleVoterDoesNotLeadDuringRecovery(t *testing.T) {
-	n := restoreTestNode(t, func(disk *storage.Loaded) { disk.Snap.Members.Members = disk.Snap.Members.Members[:1] }, 2, 3)
-	n.settle(t)
-	if !n.isLeader() {
-		t.Fatal("the only voter is not the leader")
-	}
-	n.Progress(messages.Start{Member: 2, Promised: messages.Promise{Term: 7}, Remembered: messages.Memory{Incarnation: 99}})
-	for range 3 * n.Config.ElectionTicks {
-		n.settle(t)
-		if !n.recovery.Active() || n.isLeader() {
-			t.Fatalf("recovering: %v, leading: %v", n.recovery.Active(), n.isLeader())
+	heartbeat := message(raftpb.MsgHeartbeat, 2, 7)
+	heartbeat.Commit = new(uint64(100))
+	query := messages.Start{Member: 2, Promised: messages.Promise{Term: 7}, Remembered: messages.Memory{Incarnation: 99}}
+	for name, reveal := range map[string]func(*testNode){
+		"heartbeat": func(n *testNode) { n.take(t, heartbeat) },
+		"query":     func(n *testNode) { n.Progress(query) },
+	} {
+		n := restoreTestNode(t, func(disk *storage.Loaded) { disk.Snap.Members.Members = disk.Snap.Members.Members[:1] }, 2, 3)
+		if n.settle(t); !n.isLeader() {
+			t.Fatal("the only voter is not the leader")
 		}
-		n.Tick()
+		reveal(n)
+		for range 3 * n.Config.ElectionTicks {
+			if n.settle(t); !n.recovery.Active() || n.isLeader() {
+				t.Fatalf("after a %s: recovering is %v, and leading is %v", name, n.recovery.Active(), n.isLeader())
+			}
+			n.Tick()
+		}
 	}
 }
 
