@@ -64,18 +64,28 @@ func ForceNewCluster(
 	if err := CheckLevel(membership.Level, table); err != nil {
 		return nil, err
 	}
-	if voters := table.Voters(); len(table.Members) == 1 && slices.Contains(voters, id) {
-		return nil, fmt.Errorf("%w: member %d is already the only member of its cluster; start it", storage.ErrRefused, id)
-	}
-	call := transport.PeerClient{Identity: self, Plain: true}
-	if alive := liveVoters(ctx, call, table, id); len(alive) > len(table.Voters())/2 {
-		return nil, fmt.Errorf("%w: members %v form a majority and can continue without data loss; "+
-			"to force a new cluster anyway, stop them first", storage.ErrRefused, alive)
+	// An only voter that was rolled back does not elect itself, so its cluster is not available.
+	if r.Recovering == 0 || !slices.Equal(table.Voters(), []uint64{id}) {
+		if err := checkUnavailable(ctx, transport.PeerClient{Identity: self, Plain: true}, table, id); err != nil {
+			return nil, err
+		}
 	}
 	if !dryRun {
 		a.Table, err = d.ForceNewCluster(r)
 	}
 	return a, err
+}
+
+// checkUnavailable returns an error if the cluster can continue as soon as member id is started.
+func checkUnavailable(ctx context.Context, call transport.PeerClient, table *membership.Table, id uint64) error {
+	if len(table.Members) == 1 && slices.Contains(table.Voters(), id) {
+		return fmt.Errorf("%w: member %d is already the only member of its cluster; start it", storage.ErrRefused, id)
+	}
+	if alive := liveVoters(ctx, call, table, id); len(alive) > len(table.Voters())/2 {
+		return fmt.Errorf("%w: members %v form a majority and can continue without data loss; "+
+			"to force a new cluster anyway, stop them first", storage.ErrRefused, alive)
+	}
+	return nil
 }
 
 // liveVoters returns the IDs of the voters that respond, and also id if that is a voter.

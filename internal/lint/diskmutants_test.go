@@ -45,6 +45,12 @@ var diskMutants = []mutant{
 		test:   "TestLongDiskFull", in: "./tests",
 	},
 	{
+		name: "a removed member can form a new cluster", file: "internal/storage/forcenew.go",
+		before: "index > r.Hard.GetCommit() && raftconf",
+		after:  "raftconf",
+		test:   "TestForceNewClusterDuringRemoval",
+	},
+	{
 		name: "forcing a new cluster discards uncommitted entries", file: "internal/storage/forcenew.go",
 		before: "Commit: new(next.Last())}",
 		after:  "Commit: r.Hard.Commit}",

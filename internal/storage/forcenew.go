@@ -53,7 +53,8 @@ func (d *Store) ForceNewCluster(r *Loaded) (*membership.Table, error) {
 
 // forcedCluster returns the new content of the log and the snapshot. It does not change r.
 func (r *Loaded) forcedCluster() (*Loaded, error) {
-	table := r.TableAt(math.MaxUint64)
+	next := r.withoutOwnRemoval()
+	table := next.TableAt(math.MaxUint64)
 	self, ok := table.Get(r.Meta.MemberID)
 	if !ok {
 		return nil, fmt.Errorf("member %d was removed from the cluster", r.Meta.MemberID)
@@ -71,10 +72,8 @@ func (r *Loaded) forcedCluster() (*Loaded, error) {
 			change(membership.OpRemove, x.ID)
 		}
 	}
-	next := *r
 	next.Snap.Members = r.Snap.Members.Continued(rand.Uint64() | 1)
 	next.Meta.ClusterID = next.Snap.Members.ClusterID
-	next.Entries = slices.Clone(r.Entries)
 	for _, c := range changes {
 		cc, err := raftconf.Encode(c)
 		if err != nil {
@@ -93,7 +92,21 @@ func (r *Loaded) forcedCluster() (*Loaded, error) {
 	}
 	next.add(raftpb.EntryNormal, kv.AppendBatch(nil, 0, 0, 0, skip...))
 	next.Hard = &raftpb.HardState{Term: r.Hard.Term, Vote: r.Hard.Vote, Commit: new(next.Last())}
-	return &next, nil
+	return next, nil
+}
+
+// withoutOwnRemoval returns a copy of r with an empty entry in place of this member's removal, unless
+// that is known to be committed. The member may have the only remaining copy of some writes.
+func (r *Loaded) withoutOwnRemoval() *Loaded {
+	next := *r
+	next.Entries = slices.Clone(r.Entries)
+	for i, e := range next.Entries {
+		if index := e.GetIndex(); index > r.Hard.GetCommit() && raftconf.Changes(e) &&
+			next.TableAt(index).IsRemoved(r.Meta.MemberID) {
+			next.Entries[i] = &raftpb.Entry{Type: raftpb.EntryNormal.Enum(), Index: e.Index, Term: e.Term}
+		}
+	}
+	return &next
 }
 
 func (r *Loaded) add(t raftpb.EntryType, data []byte) {

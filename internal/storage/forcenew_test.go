@@ -9,8 +9,10 @@ import (
 	"time"
 
 	"go.etcd.io/raft/v3/raftpb"
+	"google.golang.org/protobuf/proto"
 
 	"pontoon/internal/membership"
+	"pontoon/internal/raftconf"
 	"pontoon/internal/storage/disktest"
 	"pontoon/kv"
 )
@@ -92,7 +94,7 @@ func checkForced(t *testing.T, r *Loaded, old *membership.Table, last uint64) {
 		t.Errorf("table %+v, log of cluster %x, hard state %v", table, r.Meta.ClusterID, r.Hard)
 	}
 	for _, e := range r.Entries {
-		if e.GetType() == raftpb.EntryNormal {
+		if e.GetType() == raftpb.EntryNormal && len(e.GetData()) > 0 {
 			disktest.Apply(t, r.State, e)
 		}
 	}
@@ -122,5 +124,35 @@ func TestForceNewClusterTwice(t *testing.T) {
 		}
 		clusters = append(clusters, table.ClusterID)
 		d.mustClose(t)
+	}
+}
+
+// A member whose log contains its own removal can form a new cluster, unless the removal is known to
+// be committed.
+func TestForceNewClusterDuringRemoval(t *testing.T) {
+	disktest.SmallSegments(t, 1<<16)
+	cc, err := raftconf.Encode(membership.Change{
+		Version: membership.ChangeVersion, Op: membership.OpRemove, Member: membership.Member{ID: 1}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	data, err := proto.Marshal(cc)
+	if err != nil {
+		t.Fatal(err)
+	}
+	dir, old := writeLagging(t, 20, false)
+	d := openTestDir(t, dir)
+	defer d.mustClose(t)
+	r := d.mustLoad(t)
+	r.add(raftpb.EntryConfChangeV2, data)
+	next, err := r.forcedCluster()
+	if err != nil {
+		t.Fatal(err)
+	}
+	checkForced(t, next, old, 20)
+
+	r.Hard.Commit = new(r.Last())
+	if _, err := r.forcedCluster(); err == nil {
+		t.Error("a removed member formed a new cluster")
 	}
 }
