@@ -284,8 +284,8 @@ func TestFullDisksPauseLeases(t *testing.T) {
 	}
 }
 
-// The smallest limit among the voters applies. A voter without a limit does not count, and one that stops responding
-// counts with its last value.
+// The smallest limit among the voters applies. Voters without a limit are ignored. If a voter stops responding, the
+// limit that it last reported still counts.
 func TestSmallestDataLimitApplies(t *testing.T) {
 	t.Parallel()
 	const own, smallest = 1 << 40, 1 << 30

@@ -65,7 +65,7 @@ const (
 
 const (
 	removalTicks = 3 // ticks that the last messages to a removed member have to arrive
-	maxConflicts = 3 // see renewIncarnation
+	maxConflicts = 3 // conflicts after which the incarnation is no longer renewed; see renewIncarnation
 )
 
 // errRemoved ends a node whose member was removed from the cluster.
@@ -142,7 +142,7 @@ type raftNode struct {
 	addresses      transport.Addresses
 	pendingCommits *wait.Backlog[*fsm.Commit]
 	replayed       uint64 // last entry of the log at the start: changes up to it are not logged again
-	conflicts      int    // see renewIncarnation
+	conflicts      int    // times that an incarnation was superseded after it had been used; see renewIncarnation
 	fatalErr       error  // ends the loop
 }
 
@@ -319,9 +319,10 @@ func (n *raftNode) queueCommit(c *fsm.Commit) {
 	n.pendingCommits.Send(c, memlog.EntryBytes(c.Entries...), n.stopC)
 }
 
-// renewIncarnation continues with a new incarnation if the data has a later batch of this member. After a rollback, the
-// log may contain any number of these, but they all precede the batches of this process. If they repeatedly follow its
-// batches, another process has the same ID, and localChecks reports it.
+// renewIncarnation switches to a new incarnation if the data contains a batch from this member that supersedes this
+// process's batches. After a rollback, the log may contain any number of such batches, but they all precede those of
+// this process. If they repeatedly follow this process's batches, another process is using the same member ID, and
+// localChecks reports it.
 func (n *raftNode) renewIncarnation(latest kv.BatchID) {
 	if n.conflicts == maxConflicts || !n.proposals.Superseded(latest) {
 		return

@@ -479,7 +479,7 @@ func TestRollbackIsDetectedAtStart(t *testing.T) {
 
 // If a batch has a higher incarnation than the member that it belongs to, all later batches of this member would
 // count as old. The member continues with a higher incarnation. If that happens repeatedly between its writes, another
-// process has its ID, and the member reports it. An incarnation that no clock can have reached is rejected.
+// process is using its ID, and the member reports it. An incarnation that no clock can have reached is rejected.
 func TestDuplicateMember(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 2, nil)

@@ -38,11 +38,11 @@ func (s *State) admit(node, incarnation, seq uint64) bool {
 	return w.admit(seq)
 }
 
-// BatchID identifies a batch among those of one member, see Batch.
+// BatchID identifies a batch among those of one member; see Batch.
 type BatchID struct{ Incarnation, Seq uint64 }
 
-// LatestBatch returns the latest incarnation of a member, with the highest Seq that was applied in
-// it, or zeros if there is none. Batches of earlier incarnations are refused.
+// LatestBatch returns a member's latest incarnation and the highest Seq applied in it, or the zero
+// BatchID if there is none. Batches of earlier incarnations are refused.
 func (s *State) LatestBatch(node uint64) BatchID {
 	if i, found := s.findWindow(node); found {
 		return BatchID{s.windows[i].incarnation, s.windows[i].high}

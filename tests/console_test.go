@@ -275,7 +275,7 @@ func TestLongConsoleLateValue(t *testing.T) {
 	b.waitForText("#content", "v214")
 }
 
-// Errors of a proxy and interrupted responses are not errors in the page, and the page continues after them.
+// Proxy errors and interrupted responses cause no script errors, and the page keeps working afterward.
 func TestLongConsoleBehindProxy(t *testing.T) {
 	t.Parallel()
 	interrupted := "new Response(new ReadableStream({start: body => body.error(new TypeError('network error'))}))"

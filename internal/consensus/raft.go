@@ -427,7 +427,8 @@ func (r *Raft) Advance(rd Ready) {
 }
 
 // campaignIfSoleVoter makes the only voter the leader immediately: there is no one to wait for. Raft silently refuses
-// while a committed membership change is not applied yet. During a recovery, the table may be outdated.
+// while a committed membership change is not applied yet. A recovering member does not campaign, because its member
+// table may be outdated.
 func (r *Raft) campaignIfSoleVoter() {
 	m := r.View.Members.Load().Voters()
 	if !r.recovery.Active() && len(m) == 1 && m[0] == r.Config.ID && r.Node.BasicStatus().RaftState == raft.StateFollower {

@@ -59,7 +59,8 @@ func (r *Raft) startRecovery(claimed, index uint64) {
 	r.recoveryBegan(index)
 }
 
-// recoveryBegan logs that entry index is missing, and gives up leadership: others may have entries that this log lacks.
+// recoveryBegan logs that the entry at index is missing. If this member is the leader, it steps down, because other
+// members may have entries that its log lacks.
 func (r *Raft) recoveryBegan(index uint64) {
 	r.Limited.Error(
 		"this member's log lacks entries that it had acknowledged: its machine or data directory was rolled back, or "+
@@ -132,8 +133,8 @@ func (r *Raft) HandleProgress(p *messages.Progress) {
 	}
 }
 
-// hasUnappliedChange reports whether the log may contain a change that is not in the member table yet, and after which
-// entries can be committed without this member.
+// hasUnappliedChange reports whether the log may contain a membership change that is not in the member table yet and
+// that allows entries to be committed without this member.
 func (r *Raft) hasUnappliedChange() bool {
 	first, last := r.Node.BasicStatus().Applied+1, r.View.Last.Load()
 	if first > last {
@@ -141,12 +142,12 @@ func (r *Raft) hasUnappliedChange() bool {
 	}
 	ents, err := r.Log.Entries(first, last+1, math.MaxUint64)
 	if err != nil {
-		return true // a snapshot that is not applied yet has replaced the entries
+		return true // the entries were replaced by a snapshot that has not been applied yet
 	}
 	return slices.ContainsFunc(ents, r.makesDispensable)
 }
 
-// makesDispensable reports whether e promotes a learner, or removes this member.
+// makesDispensable reports whether e promotes a learner or removes this member.
 func (r *Raft) makesDispensable(e *raftpb.Entry) bool {
 	var cc raftpb.ConfChangeV2
 	if !raftconf.Changes(e) || proto.Unmarshal(e.GetData(), &cc) != nil {

@@ -219,7 +219,7 @@ func TestLastTerm(t *testing.T) {
 	}
 }
 
-// A member reports a promotion or its own removal while the change is in the log, but not in the member table.
+// A member reports a promotion or its own removal while the change is in the log but not yet in the member table.
 func TestUnappliedChangeIsReported(t *testing.T) {
 	for _, x := range []struct {
 		op       membership.Op
@@ -249,7 +249,8 @@ func TestUnappliedChangeIsReported(t *testing.T) {
 	}
 }
 
-// A member's image may date from when it was the only voter. It stops leading as soon as it detects the rollback.
+// A member that is restored from an image made while it was the only voter steps down as soon as it detects the
+// rollback.
 func TestSoleVoterDoesNotLeadDuringRecovery(t *testing.T) {
 	heartbeat := message(raftpb.MsgHeartbeat, 2, 7)
 	heartbeat.Commit = new(uint64(100))
@@ -265,7 +266,8 @@ func TestSoleVoterDoesNotLeadDuringRecovery(t *testing.T) {
 		reveal(n)
 		for range 3 * n.Config.ElectionTicks {
 			if n.settle(t); !n.recovery.Active() || n.isLeader() {
-				t.Fatalf("after a %s: recovering is %v, and leading is %v", name, n.recovery.Active(), n.isLeader())
+				t.Fatalf("after a %s: recovering is %v and leading is %v, want true and false",
+					name, n.recovery.Active(), n.isLeader())
 			}
 			n.Tick()
 		}

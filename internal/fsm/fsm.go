@@ -50,7 +50,7 @@ type Options struct {
 	WithdrawSnapshot func()                                  // do not send the newest snapshot to followers
 	TickDue          func()                                  // a lease has expired and waits for a tick
 	CheckpointDue    func()                                  // clients wait for a comparison of the data
-	Superseded       func(latest kv.BatchID)                 // the data has a later batch of this member than this process has made
+	Superseded       func(latest kv.BatchID)                 // latest supersedes this process's batches
 }
 
 // FSM applies commits.

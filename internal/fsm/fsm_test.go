@@ -292,13 +292,13 @@ func TestWriteInInstalledSnapshot(t *testing.T) {
 	wantUnknown(t, p)
 }
 
-// foreignBatch returns a batch that another process has proposed with the ID of this member.
+// foreignBatch returns a batch that another process has proposed under this member's ID.
 func (f *FSM) foreignBatch(incarnation, seq uint64) []byte {
 	return kv.AppendBatch(nil, f.Config.ID, incarnation, seq, kv.AppendCommand(nil, &kv.Command{Op: kv.OpPut, Key: "x"}))
 }
 
-// If a machine is reverted together with its memory, the process numbers its batches as it has done before. It must not
-// return the results of the earlier batches, and continues with a new incarnation.
+// If a machine is reverted together with its memory, the process reuses sequence numbers. It must not return the
+// results of the earlier batches with these numbers, and must switch to a new incarnation.
 func TestBatchesFromBeforeRevert(t *testing.T) {
 	f, _ := newTestFSM()
 	first, entry := f.propose(kv.Command{Op: kv.OpPut, Key: "first"})
@@ -307,7 +307,7 @@ func TestBatchesFromBeforeRevert(t *testing.T) {
 	f.commit(t, f.foreignBatch(incarnation, 1))
 	wantUnknown(t, first)
 	f.commit(t, f.foreignBatch(incarnation, 3))
-	wantUnknown(t, second) // its number is still unused, so it can take effect
+	wantUnknown(t, second) // its sequence number is unused, so it may still take effect
 
 	_, entry = f.propose(kv.Command{Op: kv.OpPut, Key: "third"})
 	if kv.BatchIncarnation(entry, f.Config.ID) == incarnation {
@@ -315,7 +315,7 @@ func TestBatchesFromBeforeRevert(t *testing.T) {
 	}
 }
 
-// A write that may be part of a snapshot is not proposed again with a new incarnation.
+// A write that may already be included in a snapshot is not proposed again with a new incarnation.
 func TestSupersededWriteInSnapshot(t *testing.T) {
 	f, _ := newTestFSM()
 	leader, _ := newTestFSM()

@@ -64,7 +64,7 @@ func ForceNewCluster(
 	if err := CheckLevel(membership.Level, table); err != nil {
 		return nil, err
 	}
-	// An only voter that was rolled back does not elect itself, so its cluster is not available.
+	// A sole voter that was rolled back does not elect itself, so its cluster is unavailable.
 	if r.Recovering == 0 || !slices.Equal(table.Voters(), []uint64{id}) {
 		if err := checkUnavailable(ctx, transport.PeerClient{Identity: self, Plain: true}, table, id); err != nil {
 			return nil, err
@@ -76,7 +76,7 @@ func ForceNewCluster(
 	return a, err
 }
 
-// checkUnavailable returns an error if the cluster can continue as soon as member id is started.
+// checkUnavailable returns an error if starting member id is enough to make the cluster available.
 func checkUnavailable(ctx context.Context, call transport.PeerClient, table *membership.Table, id uint64) error {
 	if len(table.Members) == 1 && slices.Contains(table.Voters(), id) {
 		return fmt.Errorf("%w: member %d is already the only member of its cluster; start it", storage.ErrRefused, id)

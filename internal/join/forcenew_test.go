@@ -11,7 +11,7 @@ import (
 	"pontoon/kv"
 )
 
-// An only voter needs a new cluster only if it was rolled back. The new cluster ends its recovery.
+// A sole voter can force a new cluster only if it was rolled back. Doing so ends its recovery.
 func TestForceNewClusterFromOnlyVoter(t *testing.T) {
 	dir, log := t.TempDir(), zap.NewNop()
 	d, err := storage.Open(dir, 1, 2, log)
@@ -26,6 +26,6 @@ func TestForceNewClusterFromOnlyVoter(t *testing.T) {
 		t.Fatalf("during a recovery: %v", err)
 	}
 	if _, err := ForceNewCluster(t.Context(), dir, 1, false, log); !errors.Is(err, storage.ErrRefused) {
-		t.Errorf("after the recovery: %v, want a refusal", err)
+		t.Errorf("after the recovery: %v, want ErrRefused", err)
 	}
 }

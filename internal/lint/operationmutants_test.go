@@ -182,13 +182,13 @@ var operationMutants = []mutant{
 		test:   "TestMirrorLateChange", in: "./internal/etcd",
 	},
 	{
-		name: "the mirror ignores that its watch was canceled", file: "internal/mirror/watch.go",
+		name: "the mirror ignores the cancellation of its watch", file: "internal/mirror/watch.go",
 		before: "case resp.Canceled:",
 		after:  "case false:",
 		test:   "TestWatchEndsWithoutGap",
 	},
 	{
-		name: "the mirror keeps asking for a compacted revision", file: "internal/mirror/watch.go",
+		name: "the mirror keeps requesting a compacted revision", file: "internal/mirror/watch.go",
 		before: "case resp.CompactRevision != 0:",
 		after:  "case resp.CompactRevision < 0:",
 		test:   "TestWatchEndsWithoutGap",

@@ -251,13 +251,13 @@ var raftMutants = []mutant{
 		test:   "TestAppliedBatchIsNotRequeued",
 	},
 	{
-		name: "a write in a snapshot is repeated with a new incarnation", file: "internal/proposal/queue.go",
+		name: "a write in a snapshot is proposed again with a new incarnation", file: "internal/proposal/queue.go",
 		before: " && b.seq > q.skipped.Load()",
 		after:  "",
 		test:   "TestSupersededWriteInSnapshot",
 	},
 	{
-		name: "a reverted process reuses the numbers of its batches", file: "internal/proposal/queue.go",
+		name: "a reverted process reuses batch sequence numbers", file: "internal/proposal/queue.go",
 		before: " || latest.Incarnation == own && latest.Seq > q.seq.Load()",
 		after:  "",
 		test:   "TestBatchesFromBeforeRevert",
@@ -281,7 +281,7 @@ var raftMutants = []mutant{
 		test:   "TestLostRequestIsRetried",
 	},
 	{
-		name: "recovery ignores that the other voter's table is outdated", file: "internal/recovery/recovery.go",
+		name: "recovery overlooks the other voter's outdated table", file: "internal/recovery/recovery.go",
 		before: " || !slices.Equal(a.Members.Voters(), t.Voters())",
 		after:  "",
 		test:   "TestResponsesDetermineTerm",

@@ -39,8 +39,8 @@ type Progress struct {
 	Member  uint64            `json:"member"`
 	Members *membership.Table `json:"membership"`
 	Term    uint64            `json:"term"`
-	// Changing reports whether the member's log may contain a promotion, or its own removal, that Members does not show
-	// yet. Release 0.2.0 never sets it.
+	// Changing reports whether the member's log may contain a change that Members does not include yet: the promotion
+	// of a learner, or the removal of the member itself. Release 0.2.0 never sets it.
 	Changing bool `json:"changing,omitempty"`
 	// Match is the last entry that each member has acknowledged. Only a leader fills it in.
 	Match map[uint64]uint64 `json:"match,omitempty"`

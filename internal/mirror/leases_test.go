@@ -29,7 +29,8 @@ func (s leaseServer) LeaseKeepAlive(stream pb.Lease_LeaseKeepAliveServer) error 
 	}
 }
 
-// Leases that are due are renewed even if listing fails, the shortest ones first. A lease that has ended is forgotten.
+// Leases that are due are renewed, shortest TTL first, even if listing the leases fails. A lease that has ended is no
+// longer renewed.
 func TestRenewDue(t *testing.T) {
 	const long, short, ended, notDue = 1, 2, 3, 4
 	s := leaseServer{ttls: map[int64]int64{long: 4000, short: 400, notDue: 40}, renewed: make(chan int64, 4)}
@@ -48,7 +49,7 @@ func TestRenewDue(t *testing.T) {
 		t.Errorf("renewed leases %v, want %v", got, want)
 	}
 	if _, known := leases[ended]; known {
-		t.Error("the lease that has ended will be renewed again")
+		t.Error("the lease that has ended is still scheduled for renewal")
 	}
 	if next := time.Until(leases[long].due); next < 900*time.Second || next > 1000*time.Second {
 		t.Errorf("a lease with a TTL of 4,000 s will be renewed in %v, want a quarter of the TTL", next)

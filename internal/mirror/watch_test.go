@@ -50,7 +50,7 @@ func (s watchServer) Watch(stream pb.Watch_WatchServer) error {
 	return nil
 }
 
-// A watch ends before it skips or repeats a revision. The mirror tries again only if the revision may still exist.
+// A watch ends rather than skip or repeat a revision. The mirror retries only if the revision may still exist.
 func TestWatchEndsWithoutGap(t *testing.T) {
 	events := func(revisions ...int64) *pb.WatchResponse {
 		resp := &pb.WatchResponse{}

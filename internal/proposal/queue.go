@@ -30,9 +30,9 @@ type Queue struct {
 
 	node        uint64
 	incarnation atomic.Uint64 // identifies this member's batches, together with node
-	used        atomic.Uint64 // the last incarnation of which a batch was applied
-	seq         atomic.Uint64 // of the last batch
-	skipped     atomic.Uint64 // batches up to this one may have been applied without a call of Applied
+	used        atomic.Uint64 // the last incarnation in which a batch was applied
+	seq         atomic.Uint64 // sequence number of the last batch
+	skipped     atomic.Uint64 // batches up to this sequence number may have been applied without a call to Applied
 	wake        func()
 	maxOffered  int64        // bytes
 	offered     atomic.Int64 // bytes offered but not added yet, even if their handlers have given up
@@ -68,7 +68,7 @@ type Batch struct {
 	openedAt  time.Time
 }
 
-// fail reports an unknown outcome to the handlers of a batch that has been removed from the open ones.
+// fail reports an unknown outcome to the handlers of b, which must already be removed from the open batches.
 func (b *Batch) fail() {
 	for _, p := range b.Proposals {
 		p.Finish(kv.Result{}, errs.CommitTimeout)
@@ -137,7 +137,7 @@ func (q *Queue) Next() *Batch {
 // Requeue puts the commands of b back to the front of the queue, after raft has dropped it.
 func (q *Queue) Requeue(b *Batch) {
 	if q.removeOpen(b.seq) == nil {
-		return // Applied has taken it, and its proposals may already be in use for other commands
+		return // Applied has removed b, and its proposals may already have been reused for other commands
 	}
 	var back []*Proposal
 	for _, p := range b.Proposals {
@@ -192,15 +192,15 @@ func (q *Queue) CanOpen(leads bool) bool {
 	return ok
 }
 
-// Applied removes b from the open batches, after the state machine has applied it, and returns it. data is its encoding.
-// It returns nil for batches of other members, incarnations or processes, and for duplicates.
+// Applied removes b from the open batches, after the state machine has applied it, and returns it. data is the encoding
+// of b. Applied returns nil for batches of other members, incarnations or processes, and for duplicates.
 func (q *Queue) Applied(b *kv.Batch, data []byte) *Batch {
 	if b.Node != q.node || b.Incarnation != q.incarnation.Load() {
 		return nil
 	}
 	q.used.Store(b.Incarnation)
 	own := q.removeOpen(b.Seq)
-	if own != nil && !bytes.Equal(own.Data, data) { // a copy of this process has used the same number, see Superseded
+	if own != nil && !bytes.Equal(own.Data, data) { // a copy of this process used the same Seq; see Superseded
 		own.fail()
 		return nil
 	}
@@ -286,8 +286,9 @@ func (q *Queue) Problem(limit time.Duration) error {
 	return nil
 }
 
-// Superseded reports whether the members ignore this process's batches, because the data contains a later one, latest.
-// It is from another start of this member, or from before the machine was reverted together with its memory.
+// Superseded reports whether all members ignore this process's batches because latest, this member's latest batch in
+// the data, is newer. Such a batch comes from another start of this member, or from before the machine was reverted
+// together with its memory.
 func (q *Queue) Superseded(latest kv.BatchID) bool {
 	own := q.incarnation.Load()
 	return latest.Incarnation > own || latest.Incarnation == own && latest.Seq > q.seq.Load()
@@ -299,8 +300,8 @@ func (q *Queue) Skipped() { q.skipped.Store(q.seq.Load()) }
 // IncarnationUsed reports whether a batch of the current incarnation has been applied.
 func (q *Queue) IncarnationUsed() bool { return q.used.Load() == q.incarnation.Load() }
 
-// Renew continues with a new incarnation after latest has superseded the current one. It proposes the open batches
-// again, unless they may take effect with the old incarnation: then their outcome is unknown.
+// Renew switches to a new incarnation after the batch latest has superseded the current incarnation. Open batches that
+// may take effect under the old incarnation fail with an unknown outcome; the others are proposed again.
 func (q *Queue) Renew(incarnation uint64, latest kv.BatchID) {
 	for _, b := range slices.Backward(q.Open()) {
 		if latest.Incarnation > q.incarnation.Load() && b.seq > q.skipped.Load() {

@@ -215,7 +215,7 @@ func TestRenew(t *testing.T) {
 	}
 }
 
-// The raft loop and the state machine may take the same batch at the same time. Only one of them may use its proposals.
+// The raft loop and the state machine can race to remove the same batch. Only one of them may use its proposals.
 func TestAppliedBatchIsNotRequeued(t *testing.T) {
 	q := NewQueue(1, 10, 1<<20, func() {})
 	q.Add(put(1), 1)

@@ -345,7 +345,7 @@ func (r *Recovery) determineTerm(p *messages.Progress, own Own, todo *Todo) {
 // majorityTerm returns the highest term of the peers; enough reports whether a majority without this member has
 // responded, according to each of their tables. One of two voters (pair) may vote in a later term immediately: no one
 // is elected without the other voter, which has all committed entries. Only the newest table can show that there are
-// two.
+// two voters.
 func (r *Recovery) majorityTerm() (term uint64, pair, enough bool) {
 	var newest *membership.Table
 	for _, id := range slices.Sorted(maps.Keys(r.peers)) {
@@ -367,8 +367,9 @@ func (r *Recovery) majorityTerm() (term uint64, pair, enough bool) {
 	return term, r.isPair(newest), true
 }
 
-// isSettled reports whether the other voters in t, which must have responded, have the same voters in their tables and
-// no change to them in their logs. Otherwise, this member may have committed entries without them before the rollback.
+// isSettled reports whether every other voter in t lists the same voters as t and reports no unapplied change
+// (Progress.Changing). If not, this member may have committed entries without them before the rollback. All other
+// voters in t must have responded.
 func (r *Recovery) isSettled(t *membership.Table) bool {
 	return !slices.ContainsFunc(t.Voters(), func(id uint64) bool {
 		a := r.peer(id).answer

@@ -327,7 +327,7 @@ func TestResponsesDetermineTerm(t *testing.T) {
 		{"two voters, and a learner that does not respond", responses{withLearner}, 0, 6},
 		{"a learner that may have been promoted does not respond", responses{promoting}, unknown, 0},
 		{"a learner that may have been promoted responds", responses{promoting, outdated}, unknown, 0},
-		{"only the learner has its promotion", responses{outdated, withLearner}, 0, 6},
+		{"only the learner's log contains its promotion", responses{outdated, withLearner}, 0, 6},
 		{"the other voter is unaware of a promotion", responses{promoting, from(3, 6, 1, 2, 3)}, 6, 6},
 		{"a learner is unaware of the second voter", responses{from(3, 6, 2), withLearner}, 0, 6},
 		{"a learner's table has only this voter", responses{from(3, 6, 1), withLearner}, 0, 6},

@@ -95,8 +95,9 @@ func (r *Loaded) forcedCluster() (*Loaded, error) {
 	return next, nil
 }
 
-// withoutOwnRemoval returns a copy of r with an empty entry in place of this member's removal, unless
-// that is known to be committed. The member may have the only remaining copy of some writes.
+// withoutOwnRemoval returns a copy of r in which this member's removal is replaced by an empty
+// entry, unless the removal is known to be committed. This lets the member form a new cluster: it
+// may have the only remaining copy of some writes.
 func (r *Loaded) withoutOwnRemoval() *Loaded {
 	next := *r
 	next.Entries = slices.Clone(r.Entries)

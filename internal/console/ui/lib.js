@@ -105,7 +105,7 @@ export async function call(path, {url = home.url, ...options} = {}) {
   const request = {signal: AbortSignal.timeout(7000), cache: 'no-store', ...options, headers};
   const answer = await fetch(url + path, request).catch(silent);
   const problem = answer.ok ? null : await answer.json().catch(() => ({}));
-  if (answer.status >= 500 && !problem.code) silent(); // the response is from a proxy that cannot reach the member
+  if (answer.status >= 500 && !problem.code) silent(); // sent by a proxy that cannot reach the member
   home.heard = Date.now();
   if (answer.ok) return answer;
   const message = problem.detail || problem.title || answer.statusText || `status ${answer.status}`;

@@ -612,7 +612,7 @@ func (h *history) tooEarly(l *lease) bool {
 
 // checkExpired checks that no lease exists for more than a second after its TTL has passed on the slowest clock.
 // After the faults, the cluster has half of healthyFor to elect a leader. A new leader may need a second to commit its
-// first entry, and the next second does not count.
+// first entry, and the second after that does not count toward the TTL.
 func (h *history) checkExpired() {
 	counting := max(h.w.healAt+healthyFor/2, h.terms[len(h.terms)-1].from+2*time.Second)
 	for _, l := range h.leases {

@@ -263,7 +263,7 @@ func (w *world) rollBack(m *member) {
 		_, err := m.disk.NextIncarnation(0)
 		must(err)
 	}
-	if m.disk.recovering == storage.UnknownTerm || !slices.Contains(table.Voters(), m.id) { // it does not vote
+	if m.disk.recovering == storage.UnknownTerm || !slices.Contains(table.Voters(), m.id) { // m does not vote
 		m.missing = entryID{}
 	}
 	if w.faults.Chance(0.5) { // its peers may ask it for votes before they can compare anything
@@ -271,14 +271,14 @@ func (w *world) rollBack(m *member) {
 	}
 }
 
-// isChanging reports whether a membership change is in progress, or may be committed without m knowing it. The change
-// may be in a log even if its proposer has crashed.
+// isChanging reports whether a membership change is in progress, or may have been committed beyond m's commit index. A
+// change can remain in a log after its proposer has crashed.
 func (w *world) isChanging(m *member) bool {
 	return w.changes > 0 ||
 		slices.ContainsFunc(w.members, func(o *member) bool { return o.disk.change > m.process.view.Committed.Load() })
 }
 
-// needsOperator reports whether one of two voters was rolled back, and the other one has an uncommitted membership
+// needsOperator reports whether one of two voters was rolled back and the other one has an uncommitted membership
 // change. The cluster then has no leader until an operator runs pontoon recover (docs/decisions/recovering.md).
 func (w *world) needsOperator() bool {
 	return w.leader() == nil && slices.ContainsFunc(w.up(), func(m *member) bool {
