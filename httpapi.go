@@ -416,7 +416,7 @@ func (s *kvstore) localChecks() []httpd.Check {
 			Hint: "restart it, so that it rebuilds its data; if this happens again, test the machine's memory"},
 		{Name: "unique member ID", Err: id},
 		{Name: "log complete", Err: s.node.raft.Recovery().Err(),
-			Hint: "wait, and check that a majority of the other members is running; if they elect no leader, use pontoon recover"},
+			Hint: "check that the other members are running, and wait; if no leader is elected, see pontoon recover --help"},
 		{Name: "space for writes", Err: s.quota.Problem(), NonFatal: true},
 		{Name: "writes succeed", Err: s.node.proposals.Problem(s.cfg.DefaultTimeout)},
 		{Name: "log entries reach other members", Err: stall.Problem(), NonFatal: !stall.BlocksWrites()},

@@ -280,7 +280,7 @@ func TestLongConsoleBehindProxy(t *testing.T) {
 	t.Parallel()
 	interrupted := "new Response(new ReadableStream({start: body => body.error(new TypeError('network error'))}))"
 	for name, c := range map[string]struct{ path, response, notice string }{
-		"member is down":      {"/v1/status", "new Response('<h1>Bad Gateway</h1>', {status: 502})", "is not responding"},
+		"member is down":      {"/v1/status", "new Response('Bad Gateway', {status: 502})", "is not responding"},
 		"request is rejected": {"/v1/status", "new Response('<h1>Too Many Requests</h1>', {status: 429})", ""},
 		"interrupted metrics": {"/metrics", interrupted, ""},
 	} {

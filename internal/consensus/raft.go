@@ -430,8 +430,8 @@ func (r *Raft) Advance(rd Ready) {
 // while a committed membership change is not applied yet. A recovering member does not campaign, because its member
 // table may be outdated.
 func (r *Raft) campaignIfSoleVoter() {
-	m := r.View.Members.Load().Voters()
-	if !r.recovery.Active() && len(m) == 1 && m[0] == r.Config.ID && r.Node.BasicStatus().RaftState == raft.StateFollower {
+	isSoleVoter := slices.Equal(r.View.Members.Load().Voters(), []uint64{r.Config.ID})
+	if isSoleVoter && !r.recovery.Active() && r.Node.BasicStatus().RaftState == raft.StateFollower {
 		r.warn("campaign", r.Node.Campaign())
 	}
 }

@@ -56,12 +56,12 @@ func (r *Raft) ownLog() recovery.Own {
 // that counts on it.
 func (r *Raft) startRecovery(claimed, index uint64) {
 	r.recovery.Begin(claimed)
-	r.recoveryBegan(index)
+	r.logRollbackAndStepDown(index)
 }
 
-// recoveryBegan logs that the entry at index is missing. If this member is the leader, it steps down, because other
-// members may have entries that its log lacks.
-func (r *Raft) recoveryBegan(index uint64) {
+// logRollbackAndStepDown logs that the entry at index is missing. If this member is the leader, it steps down, because
+// other members may have entries that its log lacks.
+func (r *Raft) logRollbackAndStepDown(index uint64) {
 	r.Limited.Error(
 		"this member's log lacks entries that it had acknowledged: its machine or data directory was rolled back, or "+
 			"another process is using a copy of it and must be stopped. This member is recovering, and will vote again "+
@@ -95,7 +95,7 @@ func (r *Raft) Progress(q messages.Start) *messages.Progress {
 		Member:   r.Config.ID,
 		Members:  r.View.Members.Load(),
 		Term:     r.leadership.Term,
-		Changing: r.hasUnappliedChange(),
+		Changing: r.hasUnappliedVoterChange(),
 		Start:    r.recovery.Start(q.Member, r.promised()),
 	}
 	p.Incarnation = p.Start.Remembered.Incarnation
@@ -110,7 +110,7 @@ func (r *Raft) Progress(q messages.Start) *messages.Progress {
 // compared does what follows from a comparison with a peer. HandleProgress does the rest of todo.
 func (r *Raft) compared(id uint64, todo recovery.Todo) {
 	if todo.Missing {
-		r.recoveryBegan(todo.LastAcked)
+		r.logRollbackAndStepDown(todo.LastAcked)
 	}
 	if todo.Repeat {
 		r.queryPeer(id)
@@ -133,9 +133,9 @@ func (r *Raft) HandleProgress(p *messages.Progress) {
 	}
 }
 
-// hasUnappliedChange reports whether the log may contain a membership change that is not in the member table yet and
-// that allows entries to be committed without this member.
-func (r *Raft) hasUnappliedChange() bool {
+// hasUnappliedVoterChange reports whether the log may contain a membership change that is not in the member table yet
+// and that allows entries to be committed without this member.
+func (r *Raft) hasUnappliedVoterChange() bool {
 	first, last := r.Node.BasicStatus().Applied+1, r.View.Last.Load()
 	if first > last {
 		return false
@@ -144,11 +144,11 @@ func (r *Raft) hasUnappliedChange() bool {
 	if err != nil {
 		return true // the entries were replaced by a snapshot that has not been applied yet
 	}
-	return slices.ContainsFunc(ents, r.makesDispensable)
+	return slices.ContainsFunc(ents, r.isPromotionOrOwnRemoval)
 }
 
-// makesDispensable reports whether e promotes a learner or removes this member.
-func (r *Raft) makesDispensable(e *raftpb.Entry) bool {
+// isPromotionOrOwnRemoval reports whether e promotes a learner or removes this member.
+func (r *Raft) isPromotionOrOwnRemoval(e *raftpb.Entry) bool {
 	var cc raftpb.ConfChangeV2
 	if !raftconf.Changes(e) || proto.Unmarshal(e.GetData(), &cc) != nil {
 		return false

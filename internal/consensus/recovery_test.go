@@ -252,6 +252,7 @@ func TestUnappliedChangeIsReported(t *testing.T) {
 // A member that is restored from an image made while it was the only voter steps down as soon as it detects the
 // rollback.
 func TestSoleVoterDoesNotLeadDuringRecovery(t *testing.T) {
+	soleVoter := func(disk *storage.Loaded) { disk.Snap.Members.Members = disk.Snap.Members.Members[:1] }
 	heartbeat := message(raftpb.MsgHeartbeat, 2, 7)
 	heartbeat.Commit = new(uint64(100))
 	query := messages.Start{Member: 2, Promised: messages.Promise{Term: 7}, Remembered: messages.Memory{Incarnation: 99}}
@@ -259,7 +260,7 @@ func TestSoleVoterDoesNotLeadDuringRecovery(t *testing.T) {
 		"heartbeat": func(n *testNode) { n.take(t, heartbeat) },
 		"query":     func(n *testNode) { n.Progress(query) },
 	} {
-		n := restoreTestNode(t, func(disk *storage.Loaded) { disk.Snap.Members.Members = disk.Snap.Members.Members[:1] }, 2, 3)
+		n := restoreTestNode(t, soleVoter, 2, 3)
 		if n.settle(t); !n.isLeader() {
 			t.Fatal("the only voter is not the leader")
 		}

@@ -132,7 +132,7 @@ func (f *FSM) restore(h *storage.SnapshotHeader) error {
 	f.members, f.term, f.loaded = got.Members, got.Term, h.Index
 	f.since.entries, f.since.bytes, f.since.data = 0, 0, state.Memory()
 	f.snapshotted = state.Bytes()
-	f.Proposals.Skipped()
+	f.Proposals.SnapshotLoaded()
 	f.resetConsistency(h.Index)
 	f.purge(h.Index) // the log starts here, so older snapshots are useless
 	return nil

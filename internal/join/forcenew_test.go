@@ -12,7 +12,7 @@ import (
 )
 
 // A sole voter can force a new cluster only if it was rolled back. Doing so ends its recovery.
-func TestForceNewClusterFromOnlyVoter(t *testing.T) {
+func TestForceNewClusterFromSoleVoter(t *testing.T) {
 	dir, log := t.TempDir(), zap.NewNop()
 	d, err := storage.Open(dir, 1, 2, log)
 	if err != nil {

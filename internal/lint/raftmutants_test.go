@@ -24,8 +24,8 @@ var raftMutants = []mutant{
 	},
 	{
 		name: "the only voter leads while it is recovering", file: "internal/consensus/raft.go",
-		before: "!r.recovery.Active() && len(m) == 1",
-		after:  "len(m) == 1",
+		before: "isSoleVoter && !r.recovery.Active()",
+		after:  "isSoleVoter",
 		test:   "TestSoleVoterDoesNotLeadDuringRecovery",
 	},
 	{
@@ -252,7 +252,7 @@ var raftMutants = []mutant{
 	},
 	{
 		name: "a write in a snapshot is proposed again with a new incarnation", file: "internal/proposal/queue.go",
-		before: " && b.seq > q.skipped.Load()",
+		before: " && b.seq > q.seqAtSnapshot.Load()",
 		after:  "",
 		test:   "TestSupersededWriteInSnapshot",
 	},
@@ -390,7 +390,7 @@ var raftMutants = []mutant{
 	},
 	{
 		name: "one of two voters ends recovery during a promotion", file: "internal/recovery/recovery.go",
-		before: " || r.isPair(newest) && !r.isSettled(newest)",
+		before: " || r.isPair(newest) && !r.otherVotersAgree(newest)",
 		after:  "",
 		test:   "TestResponsesDetermineTerm",
 	},

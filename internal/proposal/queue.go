@@ -22,20 +22,20 @@ const (
 )
 
 // Queue holds the commands that this member has yet to propose, and its open batches: those that are proposed but not
-// applied. Only the raft loop may call its methods, except Offer, Withdraw, Applied, Skipped and Superseded, which are
-// safe for concurrent use.
+// applied. Only the raft loop may call its methods, except Offer, Withdraw, Applied, SnapshotLoaded and Superseded,
+// which are safe for concurrent use.
 type Queue struct {
 	BatchDelay BatchDelay
 	Clock      func() time.Time // used only to measure durations
 
-	node        uint64
-	incarnation atomic.Uint64 // identifies this member's batches, together with node
-	used        atomic.Uint64 // the last incarnation in which a batch was applied
-	seq         atomic.Uint64 // sequence number of the last batch
-	skipped     atomic.Uint64 // batches up to this sequence number may have been applied without a call to Applied
-	wake        func()
-	maxOffered  int64        // bytes
-	offered     atomic.Int64 // bytes offered but not added yet, even if their handlers have given up
+	node          uint64
+	incarnation   atomic.Uint64 // identifies this member's batches, together with node
+	appliedIn     atomic.Uint64 // the last incarnation in which a batch was applied
+	seq           atomic.Uint64 // sequence number of the last batch
+	seqAtSnapshot atomic.Uint64 // batches up to this sequence number may have been applied without a call to Applied
+	wake          func()
+	maxOffered    int64        // bytes
+	offered       atomic.Int64 // bytes offered but not added yet, even if their handlers have given up
 
 	waiting  []*Proposal
 	probe    *Proposal // the last one, see addProbe; nil: none
@@ -198,7 +198,7 @@ func (q *Queue) Applied(b *kv.Batch, data []byte) *Batch {
 	if b.Node != q.node || b.Incarnation != q.incarnation.Load() {
 		return nil
 	}
-	q.used.Store(b.Incarnation)
+	q.appliedIn.Store(b.Incarnation)
 	own := q.removeOpen(b.Seq)
 	if own != nil && !bytes.Equal(own.Data, data) { // a copy of this process used the same Seq; see Superseded
 		own.fail()
@@ -286,25 +286,25 @@ func (q *Queue) Problem(limit time.Duration) error {
 	return nil
 }
 
-// Superseded reports whether all members ignore this process's batches because latest, this member's latest batch in
-// the data, is newer. Such a batch comes from another start of this member, or from before the machine was reverted
-// together with its memory.
+// Superseded reports whether this process needs a new incarnation because latest, this member's latest batch in the
+// data, is newer than its own. Such a batch comes from another start of this member, or from before the machine was
+// reverted together with its memory.
 func (q *Queue) Superseded(latest kv.BatchID) bool {
 	own := q.incarnation.Load()
 	return latest.Incarnation > own || latest.Incarnation == own && latest.Seq > q.seq.Load()
 }
 
-// Skipped records that the state machine has loaded a snapshot, which may contain any of the open batches.
-func (q *Queue) Skipped() { q.skipped.Store(q.seq.Load()) }
+// SnapshotLoaded records that the state machine has loaded a snapshot, which may contain any of the open batches.
+func (q *Queue) SnapshotLoaded() { q.seqAtSnapshot.Store(q.seq.Load()) }
 
 // IncarnationUsed reports whether a batch of the current incarnation has been applied.
-func (q *Queue) IncarnationUsed() bool { return q.used.Load() == q.incarnation.Load() }
+func (q *Queue) IncarnationUsed() bool { return q.appliedIn.Load() == q.incarnation.Load() }
 
 // Renew switches to a new incarnation after the batch latest has superseded the current incarnation. Open batches that
 // may take effect under the old incarnation fail with an unknown outcome; the others are proposed again.
 func (q *Queue) Renew(incarnation uint64, latest kv.BatchID) {
 	for _, b := range slices.Backward(q.Open()) {
-		if latest.Incarnation > q.incarnation.Load() && b.seq > q.skipped.Load() {
+		if latest.Incarnation > q.incarnation.Load() && b.seq > q.seqAtSnapshot.Load() {
 			q.Requeue(b)
 		} else if q.removeOpen(b.seq) != nil {
 			b.fail()

@@ -361,16 +361,16 @@ func (r *Recovery) majorityTerm() (term uint64, pair, enough bool) {
 			newest = a.Members
 		}
 	}
-	if newest == nil || r.isOnlyVoter(newest) || r.isPair(newest) && !r.isSettled(newest) {
+	if newest == nil || r.isOnlyVoter(newest) || r.isPair(newest) && !r.otherVotersAgree(newest) {
 		return 0, false, false
 	}
 	return term, r.isPair(newest), true
 }
 
-// isSettled reports whether every other voter in t lists the same voters as t and reports no unapplied change
+// otherVotersAgree reports whether every other voter in t lists the same voters as t and reports no unapplied change
 // (Progress.Changing). If not, this member may have committed entries without them before the rollback. All other
 // voters in t must have responded.
-func (r *Recovery) isSettled(t *membership.Table) bool {
+func (r *Recovery) otherVotersAgree(t *membership.Table) bool {
 	return !slices.ContainsFunc(t.Voters(), func(id uint64) bool {
 		a := r.peer(id).answer
 		return id != r.member && (a.Changing || !slices.Equal(a.Members.Voters(), t.Voters()))

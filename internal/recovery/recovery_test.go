@@ -332,7 +332,8 @@ func TestResponsesDetermineTerm(t *testing.T) {
 		{"a learner is unaware of the second voter", responses{from(3, 6, 2), withLearner}, 0, 6},
 		{"a learner's table has only this voter", responses{from(3, 6, 1), withLearner}, 0, 6},
 		{"there is no other voter", responses{from(3, 6, 1)}, unknown, 0},
-		{"the other voter is unaware of a removal", responses{from(2, 6, 1, 2, 3), learnerAfterRemoval, from(3, 6, 1, 2, 3)}, unknown, 0},
+		{"the other voter is unaware of a removal",
+			responses{from(2, 6, 1, 2, 3), learnerAfterRemoval, from(3, 6, 1, 2, 3)}, unknown, 0},
 		{"a third voter is unaware of its removal", responses{from(3, 6, 1, 2, 3), withRemoved}, 0, 6},
 	} {
 		r := New(0, 1, 40, nil, nil)

@@ -614,10 +614,10 @@ func (h *history) tooEarly(l *lease) bool {
 // After the faults, the cluster has half of healthyFor to elect a leader. A new leader may need a second to commit its
 // first entry, and the second after that does not count toward the TTL.
 func (h *history) checkExpired() {
-	counting := max(h.w.healAt+healthyFor/2, h.terms[len(h.terms)-1].from+2*time.Second)
+	countsFrom := max(h.w.healAt+healthyFor/2, h.terms[len(h.terms)-1].from+2*time.Second)
 	for _, l := range h.leases {
 		slowest := time.Duration(float64(l.ttl) / (1 - h.w.prof.rates))
-		due := max(l.from, l.kept, counting) + slowest + time.Second
+		due := max(l.from, l.kept, countsFrom) + slowest + time.Second
 		if !l.gone && !l.uncertain && h.w.q.Now() > due {
 			h.w.failf("%s with TTL %v, applied at %v, still exists", l.key, l.ttl, l.from)
 		}

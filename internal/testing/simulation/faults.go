@@ -278,8 +278,9 @@ func (w *world) isChanging(m *member) bool {
 		slices.ContainsFunc(w.members, func(o *member) bool { return o.disk.change > m.process.view.Committed.Load() })
 }
 
-// needsOperator reports whether one of two voters was rolled back and the other one has an uncommitted membership
-// change. The cluster then has no leader until an operator runs pontoon recover (docs/decisions/recovering.md).
+// needsOperator reports whether one of two voters was rolled back and the other one has a membership change that it
+// does not know to be committed. The cluster then has no leader until an operator runs pontoon recover
+// (docs/decisions/recovering.md).
 func (w *world) needsOperator() bool {
 	return w.leader() == nil && slices.ContainsFunc(w.up(), func(m *member) bool {
 		voters := m.process.table().Voters()
