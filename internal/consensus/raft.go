@@ -151,6 +151,7 @@ func New(o Options, disk *storage.Loaded) (*Raft, error) {
 	r.snapshots.sending = map[uint64]uint64{}
 	r.own.ticks.Interval = cfg.TickInterval
 	r.recovery = recovery.New(disk.Recovering, cfg.ID, o.Incarnation, disk.Starts, cfg.Cluster)
+	r.recovery.Started(disk.Hard.GetTerm(), disk.Last(), disk.LastTerm())
 	r.leadership.Term, r.leadership.Vote = disk.Hard.GetTerm(), disk.Hard.GetVote()
 	r.leadership.committedTerm = disk.Snap.Term
 	if disk.State != nil {

@@ -281,6 +281,12 @@ var raftMutants = []mutant{
 		test:   "TestLostRequestIsRetried",
 	},
 	{
+		name: "catching up hides a rollback", file: "internal/recovery/recovery.go",
+		before: " || r.lackedAtStart(s.Remembered)",
+		after:  "",
+		test:   "TestCatchingUpHidesNothing",
+	},
+	{
 		name: "recovery overlooks the other voter's outdated table", file: "internal/recovery/recovery.go",
 		before: " || !slices.Equal(a.Members.Voters(), t.Voters())",
 		after:  "",

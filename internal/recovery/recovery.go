@@ -46,9 +46,13 @@ type Recovery struct {
 
 	member, incarnation uint64         // ID of this member, and its current start
 	starts              storage.Starts // earlier starts that are on disk, or that recovery takes into account
+	atStart             *extent        // of the disk when this process started; nil once a recovery has begun
 	queried             uint64         // tick of the last queries; 0: none
 	peers               map[uint64]*peer
 }
+
+// extent is the term of a member, and the index and term of its last entry.
+type extent struct{ term, last, lastTerm uint64 }
 
 // peer is what this member knows about another one.
 type peer struct {
@@ -76,6 +80,14 @@ func New(term, member, incarnation uint64, starts storage.Starts, peers []member
 		r.peer(p.ID)
 	}
 	return r
+}
+
+// Started records what is on the disk before the member handles any message: its term, and the index and term of its
+// last entry.
+func (r *Recovery) Started(term, last, lastTerm uint64) {
+	if !r.Active() {
+		r.atStart = &extent{term, last, lastTerm}
+	}
 }
 
 // peer returns what is known about a member.
@@ -141,7 +153,7 @@ func (r *Recovery) ShouldDrop(m *raftpb.Message, tick uint64) bool {
 // on it; 0: unknown.
 func (r *Recovery) Begin(claimed uint64) {
 	r.term.Store(storage.UnknownTerm)
-	r.claimed, r.queried, r.heard = claimed, 0, 0
+	r.claimed, r.queried, r.heard, r.atStart = claimed, 0, 0, nil
 	for _, p := range r.peers { // order: does not matter, all are queried again
 		p.answer = nil
 	}
@@ -241,16 +253,17 @@ func (r *Recovery) HandleQuery(q messages.Start, own Own) Todo {
 		p.memory = remember(p.memory, q)
 		return Todo{}
 	}
-	return r.compare(q, own)
+	return r.compare(q, q.Remembered, own)
 }
 
 // compare records what a peer reports about itself, and compares what it remembers about this member with the disk.
-func (r *Recovery) compare(s messages.Start, own Own) (todo Todo) {
-	p, about := r.peer(s.Member), s.Remembered
+// about is s.Remembered, together with what a leader knows.
+func (r *Recovery) compare(s messages.Start, about messages.Memory, own Own) (todo Todo) {
+	p := r.peer(s.Member)
 	p.memory = remember(p.memory, s)
 	vote := p.heldVote
 	p.heldVote, p.trustedUntil = nil, 0
-	if r.hasForgotten(p, about, own) {
+	if r.hasForgotten(p, about, own) || r.lackedAtStart(s.Remembered) {
 		r.starts = r.starts.Add(about.Incarnation)
 		r.Begin(0) // the peer must not forget that start before this is on disk
 		return Todo{Missing: true, LastAcked: about.Promised.Index}
@@ -280,6 +293,14 @@ func (r *Recovery) hasForgotten(p *peer, m messages.Memory, own Own) bool {
 	return !known || m.Promised.Term > term && m.Promised != p.checked
 }
 
+// lackedAtStart reports whether a peer remembers a promise of an earlier start that was not on the disk when this
+// process started. The member may since have caught up beyond that promise, but not with those that it made afterward.
+func (r *Recovery) lackedAtStart(m messages.Memory) bool {
+	disk, p := r.atStart, m.Promised
+	return disk != nil && m.Incarnation != r.incarnation &&
+		(p.Term > disk.term || p.Index > disk.last && disk.lastTerm <= p.Term)
+}
+
 // remember returns what to remember about a member that has sent s; m was remembered before. If the member has not
 // confirmed that its disk knows of the start in m, nothing changes, and m is reported again: a message can be lost.
 func remember(m messages.Memory, s messages.Start) messages.Memory {
@@ -299,7 +320,7 @@ func (r *Recovery) HandleProgress(p *messages.Progress, own Own) (todo Todo) {
 	r.peer(p.Member).answer = p
 	start := p.Start
 	start.Member = p.Member
-	about := &start.Remembered
+	about := start.Remembered
 	if about.Incarnation == 0 { // release 0.2.0
 		about.Incarnation = p.Incarnation
 	}
@@ -310,7 +331,7 @@ func (r *Recovery) HandleProgress(p *messages.Progress, own Own) (todo Todo) {
 		}
 		about.Promised.Index, about.Promised.EntryTerm = acked, p.MatchTerm
 	}
-	todo = r.compare(start, own)
+	todo = r.compare(start, about, own)
 	if !wasActive {
 		return todo
 	}

@@ -294,6 +294,35 @@ func TestHeldVoteIsDroppedByRecovery(t *testing.T) {
 	}
 }
 
+// A member that has partly caught up since its start still detects that it was rolled back.
+func TestCatchingUpHidesNothing(t *testing.T) {
+	const earlier, current = 30, 40
+	caughtUp := Own{Term: 6, Last: 150, TermAt: func(uint64) (uint64, error) { return 6, nil }}
+	for _, x := range []struct {
+		name        string
+		incarnation uint64
+		promised    messages.Promise
+		want        bool
+	}{
+		{"a later term", earlier, messages.Promise{Term: 5}, true},
+		{"a later entry", earlier, messages.Promise{Term: 4, Index: 61}, true},
+		{"the last entry", earlier, messages.Promise{Term: 4, Index: 60}, false},
+		{"an entry that a later leader has replaced", earlier, messages.Promise{Term: 3, Index: 61}, false},
+		{"a promise of this start", current, messages.Promise{Term: 6, Index: 150}, false},
+	} {
+		r := New(0, 1, current, storage.Starts{earlier}, nil)
+		r.Started(4, 60, 4)
+		response := &messages.Progress{Member: 2, Term: 6, Members: table(1, 2, 3), Match: map[uint64]uint64{1: 150}}
+		response.Start.Remembered = messages.Memory{Incarnation: x.incarnation, Promised: x.promised}
+		if got := r.HandleProgress(response, caughtUp).Missing; got != x.want {
+			t.Errorf("%s: Missing is %v, want %v", x.name, got, x.want)
+		}
+		if r.HandleProgress(response, caughtUp).Missing {
+			t.Errorf("%s: the recovery began a second time", x.name)
+		}
+	}
+}
+
 // Responses from the peers end a recovery only if they prove that nothing was lost, or that there are two voters.
 func TestResponsesDetermineTerm(t *testing.T) {
 	type responses []messages.Progress
