@@ -431,10 +431,13 @@ func (r *Raft) Advance(rd Ready) {
 // while a committed membership change is not applied yet. A recovering member does not campaign, because its member
 // table may be outdated.
 func (r *Raft) campaignIfSoleVoter() {
-	isSoleVoter := slices.Equal(r.View.Members.Load().Voters(), []uint64{r.Config.ID})
-	if isSoleVoter && !r.recovery.Active() && r.Node.BasicStatus().RaftState == raft.StateFollower {
+	if r.isSoleVoter() && !r.recovery.Active() && r.Node.BasicStatus().RaftState == raft.StateFollower {
 		r.warn("campaign", r.Node.Campaign())
 	}
+}
+
+func (c *core) isSoleVoter() bool {
+	return slices.Equal(c.View.Members.Load().Voters(), []uint64{c.Config.ID})
 }
 
 // isLeader reports whether this member is the leader at this moment. leadership is as of the last Ready: a message

@@ -49,6 +49,7 @@ func (r *Raft) ownLog() recovery.Own {
 	st := r.Node.BasicStatus()
 	return recovery.Own{
 		Tick: r.ticks, Term: st.GetTerm(), Vote: st.GetVote(), Last: r.View.Last.Load(), TermAt: r.Log.Term,
+		SoleVoter: r.isSoleVoter(),
 	}
 }
 

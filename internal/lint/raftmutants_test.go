@@ -24,8 +24,8 @@ var raftMutants = []mutant{
 	},
 	{
 		name: "the only voter leads while it is recovering", file: "internal/consensus/raft.go",
-		before: "isSoleVoter && !r.recovery.Active()",
-		after:  "isSoleVoter",
+		before: "r.isSoleVoter() && !r.recovery.Active()",
+		after:  "r.isSoleVoter()",
 		test:   "TestSoleVoterDoesNotLeadDuringRecovery",
 	},
 	{
@@ -279,6 +279,12 @@ var raftMutants = []mutant{
 		before: `rand.Read(ctx)`,
 		after:  `rand.Read(ctx[:0])`,
 		test:   "TestLostRequestIsRetried",
+	},
+	{
+		name: "a former sole voter ends its recovery", file: "internal/recovery/recovery.go",
+		before: " && !own.SoleVoter",
+		after:  "",
+		test:   "TestFormerSoleVoterKeepsRecovering",
 	},
 	{
 		name: "catching up hides a rollback", file: "internal/recovery/recovery.go",

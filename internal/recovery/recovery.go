@@ -216,6 +216,7 @@ func (r *Recovery) HoldVote(m *raftpb.Message, tick uint64) bool {
 type Own struct {
 	Tick       uint64
 	Term, Vote uint64
+	SoleVoter  bool                               // according to its own member table
 	Last       uint64                             // index of the last entry on disk
 	TermAt     func(index uint64) (uint64, error) // term of an entry; an error if the log starts later
 }
@@ -343,12 +344,17 @@ func (r *Recovery) HandleProgress(p *messages.Progress, own Own) (todo Todo) {
 	} else if p.Match != nil && p.Term <= r.term.Load() {
 		todo.TransferTo = transferTarget(p, r.member)
 	}
+	// Check for two voters after every response, because the voters can change after T is determined. A member whose own
+	// table lists it as the only voter must keep recovering; otherwise it would elect itself.
+	if _, pair, _ := r.majorityTerm(); pair && !own.SoleVoter && r.term.Load() != storage.UnknownTerm {
+		r.term.Store(0)
+	}
 	return todo
 }
 
 // determineTerm determines T from the responses so far, or that the message that started the recovery was wrong.
 func (r *Recovery) determineTerm(p *messages.Progress, own Own, todo *Todo) {
-	term, pair, enough := r.majorityTerm()
+	term, _, enough := r.majorityTerm()
 	denied := p.Match != nil && p.Term == r.claimed && p.Match[r.member] <= own.Last
 	switch {
 	case denied || enough && term < r.claimed:
@@ -357,9 +363,6 @@ func (r *Recovery) determineTerm(p *messages.Progress, own Own, todo *Todo) {
 	case enough:
 		todo.SkipTerm = max(term, own.Term)
 		r.term.Store(todo.SkipTerm)
-		if pair {
-			r.term.Store(0)
-		}
 	}
 }
 

@@ -350,6 +350,7 @@ func TestResponsesDetermineTerm(t *testing.T) {
 		{"a majority is in that term", responses{leader(log.Last + 1), from(3, 6, 1, 2, 3)}, 6, 6},
 		{"two voters", responses{from(2, 6, 1, 2)}, 0, 6},
 		{"two voters, and only a learner responds", responses{from(3, 6, 1, 2)}, unknown, 0},
+		{"a learner becomes the second voter", responses{from(2, 6, 2), from(2, 7, 1, 2)}, 0, 0},
 		{"a learner, and one voter", responses{from(2, 6, 2)}, 6, 6},
 		{"a learner, and one of two voters", responses{from(2, 6, 2, 3)}, unknown, 0},
 		{"a third voter is unaware of its promotion", responses{from(2, 6, 1, 2, 3), from(3, 6, 1, 2)}, 6, 6},
@@ -374,6 +375,16 @@ func TestResponsesDetermineTerm(t *testing.T) {
 		if r.Term() != x.term || todo.SkipTerm != x.skip || (r.Err() == nil) != (x.term == 0) {
 			t.Errorf("%s: T is %d, want %d; %+v, %v", x.name, r.Term(), x.term, todo, r.Err())
 		}
+	}
+}
+
+// One of two voters does not end its recovery if its own table would let it elect itself.
+func TestFormerSoleVoterKeepsRecovering(t *testing.T) {
+	r, own := New(0, 1, 40, nil, nil), log
+	own.SoleVoter = true
+	r.Begin(0)
+	if r.HandleProgress(&messages.Progress{Member: 2, Term: 6, Members: table(1, 2)}, own); !r.Active() {
+		t.Error("the recovery has ended")
 	}
 }
 

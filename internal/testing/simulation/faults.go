@@ -284,7 +284,7 @@ func (w *world) isChanging(m *member) bool {
 func (w *world) needsOperator() bool {
 	return w.leader() == nil && slices.ContainsFunc(w.up(), func(m *member) bool {
 		voters := m.process.table().Voters()
-		isWaiting := func(id uint64) bool { return id != m.id && w.member(id).disk.recovering == storage.UnknownTerm }
+		isWaiting := func(id uint64) bool { return id != m.id && w.member(id).disk.recovering != 0 }
 		return len(voters) == 2 && slices.Contains(voters, m.id) && slices.ContainsFunc(voters, isWaiting) &&
 			m.disk.change > m.process.view.Committed.Load()
 	})
