@@ -254,19 +254,19 @@ var raftMutants = []mutant{
 		name: "a write in a snapshot is proposed again with a new incarnation", file: "internal/proposal/queue.go",
 		before: " && b.seq > q.seqAtSnapshot.Load()",
 		after:  "",
-		test:   "TestSupersededWriteInSnapshot",
+		test:   "TestSupersededWriteInSnapshot", in: "./internal/fsm",
 	},
 	{
 		name: "a reverted process reuses batch sequence numbers", file: "internal/proposal/queue.go",
 		before: " || latest.Incarnation == own && latest.Seq > q.seq.Load()",
 		after:  "",
-		test:   "TestBatchesFromBeforeRevert",
+		test:   "TestBatchesFromBeforeRevert", in: "./internal/fsm",
 	},
 	{
 		name: "a write gets the result of a batch from before a rollback", file: "internal/proposal/queue.go",
 		before: "!bytes.Equal(own.Data, data)",
 		after:  "bytes.Equal(nil, data)",
-		test:   "TestBatchesFromBeforeRevert",
+		test:   "TestBatchesFromBeforeRevert", in: "./internal/fsm",
 	},
 	{
 		name: "a member whose writes are never answered is ready", file: "internal/proposal/queue.go",
