@@ -224,8 +224,11 @@ func TestMirrorKeepsRunning(t *testing.T) {
 	m := newMirrorTest(t, 2)
 	m.options.Tick = 100 * time.Microsecond
 	m.do(m.target.testNode, grantCommand(1, time.Hour))
+	var reads atomic.Int64 // the mirror reads the target's revision at each tick
+	m.target.onRead = func(httpd.ReadOptions) { reads.Add(1) }
 	finish := m.start()
 	m.source.until(t, "the lease ends", func() bool { _, s := m.target.state.Present(true); return s.Leases() == 0 })
+	m.source.until(t, "the mirror has been idle for 100 ticks", func() bool { return reads.Load() > 100 })
 	m.source.put(t, "a", "")
 	m.source.until(t, "a later change is copied", func() bool { return m.target.txns.Load() > 0 })
 	m.wantEqual(finish())

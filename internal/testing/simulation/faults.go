@@ -167,7 +167,7 @@ func (w *world) injectFaults() {
 	})
 	one(p.spoil, func(m *member) {
 		// The table of this member may be outdated: others may have left, or be about to leave.
-		leaving := w.removal > 0 && w.q.Now()-w.removal < 3*time.Second
+		leaving := w.removal > 0 && (w.q.Now()-w.removal < 3*time.Second || w.isChanging(m))
 		remaining := slices.DeleteFunc(slices.Clone(w.members), func(x *member) bool { return x.gone })
 		three := !leaving && len(m.process.table().Voters()) > 2 && len(remaining) > 2
 		if w.disksIntact() && m.disk.spoil(r, r.Chance(0.4) && three) {
