@@ -26,8 +26,8 @@ lint: ## gofmt, vet, staticcheck, tidy modules, and the rules of internal/lint
 	./.ci/run format modules vet staticcheck
 	go test -run TestLint ./internal/lint
 
-mutants: ## add each bug listed in internal/lint, and show which test catches it: about an hour
-	go test -v -timeout 0 -run '^TestMutants$$' ./internal/lint -mutants 1000 -mutant '$(MUTANT)'
+mutants: ## add each bug listed in internal/lint, and show which test catches it: about ten minutes; MUTANT selects some
+	go test -v -count=1 -timeout 0 -tags mutants -run '^TestMutants$$/$(MUTANT)' ./internal/lint
 
 fuzz: ## run every fuzz target for FUZZTIME (30s), in PKG (./...)
 	@set -e; for pkg in $$(go list $(PKG)); do \

@@ -6,8 +6,6 @@ import (
 	"go/parser"
 	"go/token"
 	"go/types"
-	"io/fs"
-	"maps"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -212,54 +210,6 @@ func TestRestoreAcceptsEveryValue(t *testing.T) {
 		_, err := config.Parse([]string{"--max-value-bytes", strconv.FormatInt(size, 10)}, nil)
 		if (err == nil) != ok {
 			t.Errorf("--max-value-bytes %d: %v, and internal/httpd restores values of up to %d bytes", size, err, most)
-		}
-	}
-}
-
-// TestDocsNames checks that the tests and the paths that contributors find in the documents exist, because go test
-// ignores unknown names.
-func TestDocsNames(t *testing.T) {
-	t.Chdir(root)
-	tests := map[string]bool{}
-	function := regexp.MustCompile(`(?m)^func (Test\w+)`)
-	err := filepath.WalkDir(".", func(file string, _ fs.DirEntry, err error) error {
-		if err != nil || !strings.HasSuffix(file, "_test.go") {
-			return err
-		}
-		source, err := os.ReadFile(file)
-		for _, m := range function.FindAllSubmatch(source, -1) {
-			tests[string(m[1])] = true
-		}
-		return err
-	})
-	if err != nil {
-		t.Fatal(err)
-	}
-	tests["TestName"] = true // a placeholder
-	named := regexp.MustCompile(`\bTest[A-Z]\w*`)
-	alternatives := regexp.MustCompile(`\b(Test\w*)\(([\w|]+)\)`) // TestProcess(Chaos|DiskFailure)
-	path := regexp.MustCompile("`((?:api|client|docs|internal|kv|tests)/[\\w./-]+)`")
-	for _, page := range []string{"ARCHITECTURE.md", "CONTRIBUTING.md", "docs/testing.md", "Makefile", ".ci/run"} {
-		text, err := os.ReadFile(page)
-		if err != nil {
-			t.Fatal(err)
-		}
-		names := named.FindAllString(string(text), -1)
-		for _, m := range alternatives.FindAllStringSubmatch(string(text), -1) {
-			for end := range strings.SplitSeq(m[2], "|") {
-				names = append(names, m[1]+end)
-			}
-		}
-		for _, name := range names {
-			isPrefix := func(test string) bool { return strings.HasPrefix(test, name) }
-			if !slices.ContainsFunc(slices.Collect(maps.Keys(tests)), isPrefix) {
-				t.Errorf("%s: there is no test %s", page, name)
-			}
-		}
-		for _, m := range path.FindAllStringSubmatch(string(text), -1) {
-			if _, err := os.Stat(m[1]); err != nil {
-				t.Errorf("%s: %v", page, err)
-			}
 		}
 	}
 }

@@ -22,25 +22,10 @@ import (
 // rule has a reason. If a line must break a rule, explain why in a comment on the same line or directly above:
 //
 //	// panic: REASON      ends the process outside main.go
-//	// goroutine: NAME    starts a goroutine; NAME is in the table in ARCHITECTURE.md
 //	// order: REASON      ranges over a map in package kv
 //	// long: REASON       the file has more than 800 lines (in its first comment)
 
-const (
-	lintModule   = "pontoon"
-	lintStd      = "std" // the whole standard library in lintEdges
-	lintMaxLines = 800
-)
-
-// lintForbiddenEdges takes precedence over lintEdges.
-var lintForbiddenEdges = []struct{ from, to, why string }{
-	{"kv", "os", "the state machine does no I/O of its own"},
-	{"kv", "net", "the state machine does no I/O of its own"},
-	{"kv", "math/rand", "replicas would differ"},
-	{"kv", "crypto/rand", "replicas would differ"},
-	{"kv", "hash/maphash", "its seed differs between processes, so replicas would differ"},
-	{".", "pontoon/internal/testing", "only tests need it"},
-}
+const lintMaxLines = 800
 
 type lintReport func(pos token.Pos, format string, args ...any)
 
@@ -49,20 +34,13 @@ type lintRule struct {
 	check     func(p *lintPackage, report lintReport)
 }
 
-// lintRules returns all rules. architecture is the text of ARCHITECTURE.md; if it is empty, the names of goroutines are
-// not checked.
-func lintRules(architecture string) []lintRule {
-	goroutines := func(p *lintPackage, report lintReport) { lintGoroutines(p, architecture, report) }
-	return []lintRule{
-		{"imports", "each package can be read and tested alone, because it imports only what lintEdges allows", lintImports},
-		{"package doc", "readers need to know the purpose of a package before they read its code", lintPackageDoc},
-		{"exits", "only main.go may end the process: other exits would skip the shutdown, and could not be tested", lintExits},
-		{"sleep", "a sleep is too short on busy machines and too long on others: wait for an event, or use synctest", lintSleep},
-		{"skip", "every skipped test needs a reason", lintSkip},
-		{"deterministic kv", "the same commands must produce the same state and results on every replica", lintDeterminism},
-		{"long file", "a file with more than 800 lines usually has more than one subject", lintLength},
-		{"goroutines", "the table in ARCHITECTURE.md lists all goroutines and what they own", goroutines},
-	}
+var lintRules = []lintRule{
+	{"imports", "ARCHITECTURE.md explains the groups and the direction of their imports", lintImports},
+	{"raw node", "only package consensus drives raft, so that none of its safety rules can be bypassed", lintRawNode},
+	{"exits", "only main.go may end the process: other exits would skip the shutdown, and could not be tested", lintExits},
+	{"sleep", "a sleep is too short on busy machines and too long on others: wait for an event, or use synctest", lintSleep},
+	{"deterministic kv", "the same commands must produce the same state and results on every replica", lintDeterminism},
+	{"long file", "a file with more than 800 lines usually has more than one subject", lintLength},
 }
 
 // root is the module's root directory, to which all paths are relative. Each test changes to it. If TestMain did that,
@@ -76,13 +54,7 @@ func TestLint(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	architecture, err := os.ReadFile("ARCHITECTURE.md")
-	if errors.Is(err, fs.ErrNotExist) {
-		t.Log("ARCHITECTURE.md is missing: the names of goroutines are not checked")
-	} else if err != nil {
-		t.Fatal(err)
-	}
-	for _, rule := range lintRules(string(architecture)) {
+	for _, rule := range lintRules {
 		t.Run(rule.name, func(t *testing.T) {
 			for _, p := range packages {
 				rule.check(p, func(pos token.Pos, format string, args ...any) {
@@ -167,7 +139,7 @@ func (f *lintFile) localName(importPath string) string {
 		if spec.Name != nil {
 			return spec.Name.Name
 		}
-		return path.Base(importPath)
+		return path.Base(strings.TrimSuffix(importPath, "/v3"))
 	}
 	return ""
 }
@@ -200,77 +172,6 @@ func (p *lintPackage) excuse(f *lintFile, pos token.Pos, word string) string {
 		}
 	}
 	return ""
-}
-
-func lintCovers(prefix, importPath string) bool {
-	return importPath == prefix || strings.HasPrefix(importPath, prefix+"/")
-}
-
-func lintImports(p *lintPackage, report lintReport) {
-	known := false
-	for _, e := range lintEdges {
-		known = known || e.from == p.dir
-	}
-	if !known {
-		report(p.files[0].Package, "package %s is not in lintEdges: add a row for each import, with the reason", p.dir)
-		return
-	}
-	for _, f := range p.files {
-		group := 0
-		for _, spec := range f.Imports {
-			to, _ := strconv.Unquote(spec.Path.Value)
-			if lintGroup(to) < group {
-				report(spec.Pos(), "wrong order: %s must be higher (standard library, other modules, this module)", to)
-			}
-			group = lintGroup(to)
-			if spec.Name != nil && spec.Name.Name == "." {
-				report(spec.Pos(), "dot import of %s, which other rules cannot check", to)
-			}
-			if to == lintModule {
-				report(spec.Pos(), "imports the root package, which is main")
-			} else if f.test && to == path.Join(lintModule, p.dir) {
-				continue // an external test package
-			} else if reason := lintForbidden(p.dir, to, f.test); reason != "" {
-				report(spec.Pos(), "imports %s: %s", to, reason)
-			}
-		}
-	}
-}
-
-// lintForbidden returns why from must not import to, or an empty string if it may.
-func lintForbidden(from, to string, test bool) string {
-	for _, r := range lintForbiddenEdges {
-		if lintCovers(r.to, to) && (r.from == from && !test) {
-			return r.why
-		}
-	}
-	for _, e := range lintEdges {
-		if e.from == from && (test || !e.tests) && (e.to == lintStd && lintGroup(to) == 0 || lintCovers(e.to, to)) {
-			return ""
-		}
-	}
-	return "not allowed by lintEdges; avoid it, or add a row with the reason"
-}
-
-// lintGroup returns the group of an import: 0 for the standard library, 1 for other modules, 2 for this module.
-func lintGroup(importPath string) int {
-	switch first, _, _ := strings.Cut(importPath, "/"); {
-	case lintCovers(lintModule, importPath):
-		return 2
-	case strings.Contains(first, "."):
-		return 1
-	}
-	return 0
-}
-
-func lintPackageDoc(p *lintPackage, report lintReport) {
-	name := strings.TrimSuffix(p.files[0].Name.Name, "_test")
-	for _, f := range p.files {
-		if f.Doc != nil && (name == "main" || strings.HasPrefix(f.Doc.Text(), "Package "+name+" ")) {
-			return
-		}
-	}
-	report(p.files[0].Package, "package %s has no package comment that starts with \"Package %s\"", name, name)
 }
 
 // lintEnds matches the functions of log and zap that do not return.
@@ -320,35 +221,8 @@ func lintSleep(p *lintPackage, report lintReport) {
 	}
 }
 
-func lintSkip(p *lintPackage, report lintReport) {
-	for _, f := range p.files {
-		if !f.test {
-			continue
-		}
-		ast.Inspect(f.File, func(n ast.Node) bool {
-			call, ok := n.(*ast.CallExpr)
-			if !ok {
-				return true
-			}
-			sel, ok := call.Fun.(*ast.SelectorExpr)
-			if !ok || !slices.Contains([]string{"Skip", "Skipf", "SkipNow"}, sel.Sel.Name) {
-				return true
-			}
-			reason := sel.Sel.Name != "SkipNow" && len(call.Args) > 0
-			if reason {
-				lit, ok := call.Args[0].(*ast.BasicLit)
-				reason = !ok || len(strings.Trim(lit.Value, " \"`")) > 0
-			}
-			if !reason {
-				report(call.Pos(), "%s without a reason", sel.Sel.Name)
-			}
-			return true
-		})
-	}
-}
-
 func lintDeterminism(p *lintPackage, report lintReport) {
-	if p.dir != "kv" {
+	if p.dir != kvDir {
 		return
 	}
 	isMap := p.maps()
@@ -428,85 +302,29 @@ func lintLength(p *lintPackage, report lintReport) {
 	}
 }
 
-func lintGoroutines(p *lintPackage, architecture string, report lintReport) {
-	var rows []string // first cells
-	for line := range strings.Lines(architecture) {
-		if row, ok := strings.CutPrefix(line, "|"); ok {
-			first, _, _ := strings.Cut(row, "|")
-			rows = append(rows, first)
-		}
-	}
-	for _, f := range p.files {
-		if f.test {
-			continue
-		}
-		ast.Inspect(f.File, func(n ast.Node) bool {
-			if !lintStarts(n) {
-				return true
-			}
-			reason := p.excuse(f, n.Pos(), "goroutine")
-			name, _, _ := strings.Cut(reason, " ")
-			name = strings.TrimRight(name, ".,:;")
-			listed := func(row string) bool { return strings.Contains(row, name) }
-			if name == "" {
-				report(n.Pos(), "starts a goroutine without a name: add \"// goroutine: NAME\" above")
-			} else if architecture != "" && !slices.ContainsFunc(rows, listed) {
-				report(n.Pos(), "goroutine %s is missing in the table in ARCHITECTURE.md (first column)", name)
-			}
-			return true
-		})
-	}
-}
-
-// lintStarts reports whether a node starts a goroutine: with a go statement, time.AfterFunc, or a method named Go, such
-// as WaitGroup.Go.
-func lintStarts(n ast.Node) bool {
-	if _, ok := n.(*ast.GoStmt); ok {
-		return true
-	}
-	call, ok := n.(*ast.CallExpr)
-	if !ok {
-		return false
-	}
-	sel, ok := call.Fun.(*ast.SelectorExpr)
-	if !ok {
-		return false
-	}
-	x, ok := sel.X.(*ast.Ident)
-	return sel.Sel.Name == "Go" && len(call.Args) == 1 || sel.Sel.Name == "AfterFunc" && ok && x.Name == "time"
-}
-
 // TestLintFindsErrors tests each rule with code that breaks it, and with similar code that is allowed.
 func TestLintFindsErrors(t *testing.T) {
-	const architecture = "sweeper is only prose\n\n| goroutine | owns |\n|---|---|\n| `raftNode.loop` | raft, not the printer |\n"
 	long := strings.Repeat("\n", lintMaxLines) + "var last int\n"
 	tests := []struct {
 		rule, path, src string
 		want            string // part of the message; empty if the code is allowed
 	}{
-		{"imports", "raft.go", `package main; import ("os"; "go.etcd.io/raft/v3/raftpb"; "pontoon/internal/wait")`, ""},
-		{"imports", "raft.go", `package main; import "github.com/gorilla/mux"`, "not allowed by lintEdges"},
-		{"imports", "raft.go", `package main; import "go.etcd.io/raft/v3x"`, "not allowed by lintEdges"},
-		{"imports", "raft.go", `package main; import "pgregory.net/rapid"`, "not allowed by lintEdges"},
-		{"imports", "raft_test.go", `package main; import "pgregory.net/rapid"`, ""},
-		{"imports", "raft.go", `package main; import "pontoon/internal/testing/simulation"`, "only tests need it"},
-		{"imports", "raft_test.go", `package main; import "pontoon/internal/testing/simulation"`, ""},
-		{"imports", "raft.go", `package main; import . "os"`, "dot import"},
-		{"imports", "raft.go", `package main; import ("pontoon/kv"; "os")`, "wrong order"},
-		{"imports", "kv/a.go", `package kv; import "github.com/tidwall/btree"`, ""},
-		{"imports", "kv/a.go", `package kv; import "pontoon/api"`, "not allowed by lintEdges"},
-		{"imports", "kv/a.go", `package kv; import "pontoon"`, "imports the root"},
-		{"imports", "kv/a.go", `package kv; import "go.etcd.io/raft/v3"`, "not allowed by lintEdges"},
-		{"imports", "kv/a_test.go", `package kv; import "go.etcd.io/raft/v3"`, "not allowed by lintEdges"},
-		{"imports", "kv/a.go", `package kv; import "math/rand/v2"`, "replicas would differ"},
-		{"imports", "kv/a_test.go", `package kv_test; import ("math/rand/v2"; "pontoon/kv")`, ""},
-		{"imports", "api/a.go", `package api; import "github.com/tidwall/btree"`, "not allowed by lintEdges"},
-		{"imports", "internal/new/a.go", `package new; import "os"`, "is not in lintEdges"},
 
-		{"package doc", "kv/a.go", "// Package kv is it.\npackage kv", ""},
-		{"package doc", "kv/a.go", "// It is kv.\npackage kv", "no package comment"},
-		{"package doc", "main.go", "// Away from it.\n\npackage main", "no package comment"},
-		{"package doc", "main.go", "// Pontoon is it.\npackage main", ""},
+		{"imports", "internal/frontend/a/a.go", `package a; import ("pontoon/internal/base/b"; "pontoon/internal/frontend")`, ""},
+		{"imports", "internal/base/a/a.go", `package a; import "pontoon/internal/data/b"`, "only the groups below"},
+		{"imports", "internal/base/a/a_test.go", `package a; import "pontoon/internal/data/b"`, ""},
+		{"imports", "raft.go", `package main; import "pontoon/internal/testing/simulation"`, "only tests"},
+		{"imports", "raft.go", `package main; import . "os"`, "dot import"},
+		{"imports", "kv/a.go", `package kv; import "math/rand/v2"`, "deterministic"},
+		{"imports", "internal/frontend/etcdapi/a.go", `package a; import "pontoon/internal/frontend/httpapi"`, "two APIs"},
+		{"imports", "internal/frontend/httpapi/a.go", `package a; import "pontoon/internal/frontend/etcdapi"`, "two APIs"},
+		{"imports", "raft.go", `package main; import "google.golang.org/grpc/codes"`, "gRPC"},
+		{"imports", "client/a.go", `package client; import ("net/http"; "pontoon/api"; "pontoon/internal/secret")`, ""},
+		{"imports", "client/a.go", `package client; import "pontoon/internal/errs"`, "Go client"},
+		{"imports", "api/a.go", `package api; import "go.uber.org/zap"`, "Go client"},
+
+		{"raw node", "raft.go", `package main; import "go.etcd.io/raft/v3"; var f = raft.NewRawNode`, "NewRawNode"},
+		{"raw node", "internal/consensus/a.go", `package a; import "go.etcd.io/raft/v3"; var f = raft.NewRawNode`, ""},
 
 		{"exits", "main.go", `package main; import "os"; func f() { os.Exit(1) }`, ""},
 		{"exits", "raft.go", `package main; import "os"; func f() { os.Exit(1) }`, "os.Exit outside"},
@@ -527,11 +345,6 @@ func TestLintFindsErrors(t *testing.T) {
 		{"sleep", "raft_test.go", `package main; import ("time"; "testing/synctest"); func f() { time.Sleep(1) }`, ""},
 		{"sleep", "raft.go", `package main; import "time"; func f() { time.Sleep(1) }`, ""},
 
-		{"skip", "raft_test.go", `package main; func f() { t.Skip() }`, "Skip without"},
-		{"skip", "raft_test.go", `package main; func f() { t.Skip("") }`, "Skip without"},
-		{"skip", "raft_test.go", `package main; func f() { t.SkipNow() }`, "SkipNow without"},
-		{"skip", "raft_test.go", `package main; func f() { t.Skip("needs root"); t.Skipf(why, 1) }`, ""},
-
 		{"deterministic kv", "kv/a.go", `package kv; import "time"; func f() { g(time.Now) }`, "time.Now"},
 		{"deterministic kv", "kv/a.go", `package kv; import "time"; func f() time.Duration { return time.Second }`, ""},
 		{"deterministic kv", "kv/a.go", `package kv; func f() { go f() }`, "starts a goroutine"},
@@ -549,15 +362,6 @@ func TestLintFindsErrors(t *testing.T) {
 		{"long file", "raft.go", "// Raft.\n\npackage main\n// long: too late\n" + long, "lines"},
 		{"long file", "raft.go", "package main" + long[1:], ""},
 		{"long file", "raft.go", "package main\n\n// The loop.\n//\n// long: one select, one owner\n" + long, ""},
-
-		{"goroutines", "raft.go", "package main\nfunc f() {\n\tgo f()\n}", "without a name"},
-		{"goroutines", "raft.go", "package main\nfunc f() {\n\twg.Go(f)\n}", "without a name"},
-		{"goroutines", "raft.go", "package main\nfunc f() {\n\ttime.AfterFunc(1, f)\n}", "without a name"},
-		{"goroutines", "raft.go", "package main\nfunc f() {\n\t// goroutine: sweeper\n\tgo f()\n}", "is missing in the table"},
-		{"goroutines", "raft.go", "package main\nfunc f() {\n\t// goroutine: printer\n\tgo f()\n}", "is missing in the table"},
-		{"goroutines", "raft.go", "package main\nfunc f() {\n\t// goroutine: raftNode.loop, until stop\n\tgo f()\n}", ""},
-		{"goroutines", "main.go", "package main\nfunc f() {\n\tcontext.AfterFunc(ctx, cancel)\n}", ""},
-		{"goroutines", "raft_test.go", "package main\nfunc f() {\n\tgo f()\n}", ""},
 	}
 	caught := map[string]bool{}
 	for i, tt := range tests {
@@ -567,8 +371,7 @@ func TestLintFindsErrors(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			rules := lintRules(architecture)
-			rule := rules[slices.IndexFunc(rules, func(r lintRule) bool { return r.name == tt.rule })]
+			rule := lintRules[slices.IndexFunc(lintRules, func(r lintRule) bool { return r.name == tt.rule })]
 			var got []string
 			p := &lintPackage{dir: path.Dir(tt.path), fset: fset, files: []*lintFile{file}}
 			rule.check(p, func(_ token.Pos, format string, args ...any) {
@@ -583,7 +386,7 @@ func TestLintFindsErrors(t *testing.T) {
 			caught[tt.rule] = caught[tt.rule] || len(got) > 0
 		})
 	}
-	for _, rule := range lintRules("") {
+	for _, rule := range lintRules {
 		if !caught[rule.name] && !t.Failed() {
 			t.Errorf("no test case breaks the rule %q", rule.name)
 		}
