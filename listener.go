@@ -1,6 +1,7 @@
 package main
 
 import (
+	"context"
 	"crypto/tls"
 	"net"
 	"net/http"
@@ -20,9 +21,16 @@ import (
 
 // port is an address and the server that responds there.
 type port struct {
-	httpd.Server
+	portServer
 	listener net.Listener
 	clients  bool // requests are completed before this member stops
+}
+
+// portServer has the methods that http.Server and the servers of both APIs have in common.
+type portServer interface {
+	Serve(net.Listener) error
+	Shutdown(context.Context) error
+	Close() error
 }
 
 // listen opens the ports for clients and peers.

@@ -11,8 +11,7 @@
 //	execute.go   runs a command on the store
 //	stream.go    limits on HTTP/2 requests
 //	response.go  responses; error.go: errors; sse.go: streams of changes
-//	listener.go  the server, and limits on slow clients
-//	fastpath/    serves simple requests without net/http
+//	server.go    the server; listener.go: limits on slow clients
 package httpd
 
 import (
@@ -183,7 +182,6 @@ type httpAPI struct {
 	unidentified     access.Unidentified
 	bodyStreams      access.Slots // HTTP/2 requests whose body is being read
 	busy             atomic.Int64 // connections with active requests, except health checks
-	deadlines        sharedDeadlines
 }
 
 // New returns the handler of the HTTP API. who decides which clients it accepts, and gather returns the metrics for

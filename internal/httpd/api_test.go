@@ -672,7 +672,7 @@ func TestInvalidTargets(t *testing.T) {
 			t.Errorf("%s %s: status %d, want %d", row.method, row.target, a.status, row.status)
 		}
 	}
-	// net/http rejects a stray percent sign without an explanation. The fast path can give one.
+	// net/http rejects a stray percent sign in a path, but the handler does not rely on that.
 	r := httptest.NewRequest("GET", "/x", nil)
 	r.RequestURI = "/100%"
 	w := httptest.NewRecorder()

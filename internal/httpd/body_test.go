@@ -1,7 +1,6 @@
 package httpd
 
 import (
-	"bufio"
 	"context"
 	"errors"
 	"fmt"
@@ -12,7 +11,6 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -310,35 +308,6 @@ func TestNothingBufferedBeyondLimit(t *testing.T) {
 		t.Errorf("announced only: %v, buffer %d", err, cap(buf))
 	}
 }
-
-// pipeServer serves h on one in-memory connection, inside a synctest bubble.
-func pipeServer(t *testing.T, h http.Handler) *rawConn {
-	t.Helper()
-	client, server := net.Pipe()
-	l := NewBoundedListener(&oneConnListener{conns: make(chan net.Conn, 1), done: make(chan struct{})}, 4)
-	l.Listener.(*oneConnListener).conns <- server
-	srv := NewServer(h, zap.NewNop())
-	go srv.Serve(l)
-	t.Cleanup(func() { client.Close(); srv.Close() })
-	return &rawConn{t, client, bufio.NewReader(client)}
-}
-
-type oneConnListener struct {
-	conns chan net.Conn
-	done  chan struct{}
-	once  sync.Once
-}
-
-func (l *oneConnListener) Accept() (net.Conn, error) {
-	select {
-	case c := <-l.conns:
-		return c, nil
-	case <-l.done:
-		return nil, net.ErrClosed
-	}
-}
-func (l *oneConnListener) Close() error   { l.once.Do(func() { close(l.done) }); return nil }
-func (l *oneConnListener) Addr() net.Addr { return &net.UnixAddr{Name: "pipe"} }
 
 // A body may be slow as long as it keeps arriving. It ends after a long pause, or at the request's deadline.
 func TestSlowBodies(t *testing.T) {

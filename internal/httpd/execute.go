@@ -5,7 +5,6 @@ import (
 	"errors"
 	"slices"
 	"strconv"
-	"sync/atomic"
 	"time"
 
 	"pontoon/internal/access"
@@ -91,42 +90,13 @@ func rejection(res *kv.Result) error {
 	return errors.New("the state machine rejected the command with an unknown result: " + strconv.Itoa(int(res.Refused)))
 }
 
-// bounded returns the context for a wait on the store. Requests that cannot be canceled, as on the fast path, share
-// their context with others that started at about the same time, because a timer for each costs as much as reading a
-// key.
-//
-// Other requests are canceled when their client leaves only if they may wait for long. net/http also reports a client
-// as gone that has closed only its sending half of the connection, as `nc -N` does, and still waits for the response.
+// bounded returns the context for a wait on the store. A request is canceled when its client leaves only if it may wait
+// for a long time, because net/http also reports a client as gone that has closed only its sending half of the
+// connection, as `nc -N` does, and still waits for the response.
 func (c *apiCall) bounded() (context.Context, context.CancelFunc) {
 	ctx := c.r.Context()
-	if ctx.Done() == nil && !c.opt.has(optTimeout) {
-		return c.api.deadlines.at(c.deadline), func() {}
-	}
 	if time.Until(c.deadline) <= c.api.l.DefaultTimeout {
 		ctx = context.WithoutCancel(ctx)
 	}
 	return context.WithDeadline(ctx, c.deadline)
-}
-
-// sharedDeadlines returns contexts that end at a deadline or slightly later.
-type sharedDeadlines struct {
-	last atomic.Pointer[sharedDeadline]
-}
-
-type sharedDeadline struct {
-	context.Context
-	cancel context.CancelFunc // never called, because the deadline ends the context
-	until  time.Time
-}
-
-const deadlineSlack = 50 * time.Millisecond
-
-func (s *sharedDeadlines) at(deadline time.Time) context.Context {
-	d := s.last.Load()
-	if d == nil || d.until.Before(deadline) || d.until.Sub(deadline) > deadlineSlack {
-		d = &sharedDeadline{until: deadline.Add(deadlineSlack)}
-		d.Context, d.cancel = context.WithDeadline(context.Background(), d.until)
-		s.last.Store(d)
-	}
-	return d.Context
 }

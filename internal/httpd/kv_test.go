@@ -448,7 +448,8 @@ func TestKeyLongPoll(t *testing.T) {
 // The other features must not make the most frequent calls more expensive.
 func TestPlainCallsAllocateLittle(t *testing.T) {
 	h := benchHandlers()["api"]
-	for method, limit := range map[string]float64{"GET": 6, "PUT": 7} { // with the race detector, a pool loses some of its items
+	// Four allocations are for the deadline. With the race detector, a pool loses some of its items.
+	for method, limit := range map[string]float64{"GET": 10, "PUT": 11} {
 		body := strings.NewReader(strings.Repeat("v", 256))
 		r := httptest.NewRequest(method, "/bench-key", io.NopCloser(body))
 		r.ContentLength = 256

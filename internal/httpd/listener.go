@@ -1,7 +1,6 @@
 package httpd
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"crypto/tls"
@@ -23,7 +22,6 @@ import (
 
 	"pontoon/internal/access"
 	"pontoon/internal/errs"
-	"pontoon/internal/httpd/fastpath"
 )
 
 // These limits apply to slow and silent clients. None of them limits a whole request or response: large bodies on slow
@@ -262,7 +260,7 @@ func newClientConn(c net.Conn, release func()) *clientConn {
 // connKey is the context key for the connection of a request.
 type connKey struct{}
 
-// connID is the client's connection below the layers that net/http and the fast path use, such as TLS.
+// connID is the client's connection below the layers that net/http uses, such as TLS.
 type connID struct {
 	conn *clientConn
 	tls  *tls.ConnectionState
@@ -417,45 +415,13 @@ func (c *clientConn) SetDeadline(t time.Time) error {
 
 // CloseWrite lets net/http end the response before the connection. If it closed the connection immediately, a client
 // that is still sending would get a reset.
-func (c *clientConn) CloseWrite() error {
-	if half, ok := c.Conn.(interface{ CloseWrite() error }); ok {
+func (c *clientConn) CloseWrite() error { return closeWrite(c.Conn) }
+
+func closeWrite(c net.Conn) error {
+	if half, ok := c.(interface{ CloseWrite() error }); ok {
 		return half.CloseWrite()
 	}
 	return nil
-}
-
-// Server has the common methods of http.Server and fastpath.Server.
-type Server interface {
-	Serve(l net.Listener) error
-	Shutdown(ctx context.Context) error
-	Close() error
-}
-
-// NewServer returns the server of the HTTP API. newHTTPServer would be the same without the fast path.
-func NewServer(h http.Handler, log *zap.Logger) Server {
-	s := fastpath.New(newHTTPServer(h, log), isPlain, log)
-	s.Inspect = limitHTTP2Headers
-	return s
-}
-
-// isPlain selects the requests for the fast path: those for a single key, which are answered immediately and in one
-// piece. It rejects unknown options, because a future one may wait or stream.
-func isPlain(path, query []byte) bool {
-	switch {
-	case bytes.HasPrefix(path, []byte("/v1/kv/")):
-	case bytes.HasPrefix(path, []byte("/v1/")),
-		string(path) == "/livez", string(path) == "/readyz", string(path) == "/metrics":
-		return false
-	}
-	for piece := range bytes.SplitSeq(query, []byte("&")) {
-		name, _, _ := bytes.Cut(piece, []byte("="))
-		switch string(name) {
-		case "", "consistency", "min_revision", "revision", "ttl", "lease":
-		default:
-			return false
-		}
-	}
-	return true
 }
 
 // ListenHealth opens the port for NewHealthServer.

@@ -521,33 +521,6 @@ func TestCloseWriteReachesTheSocket(t *testing.T) {
 	}
 }
 
-// Shutdown lets requests in progress finish.
-func TestShutdownWaits(t *testing.T) {
-	entered, leave := make(chan bool), make(chan bool)
-	srv := newHTTPServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
-		entered <- true
-		<-leave
-		io.WriteString(w, "done")
-	}), zap.NewNop())
-	l, err := Listen("127.0.0.1:0", "--listen-client", 4)
-	if err != nil {
-		t.Fatal(err)
-	}
-	go srv.Serve(l)
-	c := dialRaw(t, l.Addr().String())
-	c.send("GET / HTTP/1.1\r\nHost: h\r\n\r\n")
-	<-entered
-	stopped := make(chan error)
-	go func() { stopped <- srv.Shutdown(context.Background()) }()
-	close(leave)
-	if a := c.answer("GET"); a.body != "done" {
-		t.Errorf("response %q", a.body)
-	}
-	if err := <-stopped; err != nil {
-		t.Errorf("Shutdown: %v", err)
-	}
-}
-
 // If a host name is not in the DNS yet, the server waits for it and logs this once.
 func TestWaitForDNS(t *testing.T) {
 	defer func(f func(context.Context, string) ([]string, error)) { lookupHost = f }(lookupHost)

@@ -1,80 +1,18 @@
 package httpd
 
 import (
-	"net"
 	"net/http"
-	"runtime"
 	"sync/atomic"
 	"time"
-
-	"pontoon/internal/errs"
 )
 
 // HTTP/2 requests need no connection of their own, so their number and size are limited separately. net/http keeps each
 // with all its headers until the client has read the response, which may be never.
 
 const (
-	maxUnidentified  = 256       // HTTP/2 requests of unidentified clients
-	readsPerTurn     = 16        // of an HTTP/2 connection; each frame needs up to two
-	streamBytes      = 24 << 10  // memory for an HTTP/2 request, in addition to its headers
-	http2HeaderBytes = 128 << 10 // maximum memory for a header of maxHeaderBytes, most of which can be compressed to nothing
+	maxUnidentified = 256      // HTTP/2 requests of unidentified clients
+	streamBytes     = 24 << 10 // memory for an HTTP/2 request, in addition to its headers
 )
-
-// http2Headers reserves memory for HTTP/2 headers that consist of several frames, until the last one has arrived. A
-// header that fits into one frame is decoded only when it is complete.
-type http2Headers struct {
-	conn    *clientConn
-	preface string // what is missing of HTTP2Preface
-	other   bool   // the connection uses HTTP/1.1
-	frames  Frames
-	reads   int
-	last    bool // the last frame of a header is arriving
-}
-
-// limitHTTP2Headers returns a function that is called with what net/http reads from a connection.
-func limitHTTP2Headers(c net.Conn) func([]byte) error {
-	h := http2Headers{conn: identifyConn(c).conn, preface: HTTP2Preface}
-	h.other = h.conn == nil // only in tests
-	return h.read
-}
-
-func (h *http2Headers) read(data []byte) (err error) {
-	n := min(len(h.preface), len(data))
-	if h.other = h.other || string(data[:n]) != h.preface[:n]; h.other {
-		return nil
-	}
-	if h.preface = h.preface[n:]; n > 0 && h.preface == "" {
-		h.conn.framed = true
-		h.conn.header.Store(0)
-		h.conn.releaseHeader()
-	}
-	if h.reads++; h.reads%readsPerTurn == 0 { // there may be any number of frames, so let other clients continue
-		runtime.Gosched()
-	}
-	h.frames.Scan(data[n:], func(f Frame) {
-		h.finish()
-		switch isHeader := f.Kind == FrameHeaders || f.Kind == FrameContinuation; {
-		case isHeader && f.Flags&EndHeaders == 0:
-			if !h.conn.reserveHeader(http2HeaderBytes) {
-				err = errs.Overloaded
-			}
-		case f.Kind == FrameContinuation:
-			h.last = true
-		}
-	})
-	if h.frames.Skip == 0 {
-		h.finish()
-	}
-	return err
-}
-
-// finish is called when a frame is complete.
-func (h *http2Headers) finish() {
-	if h.last {
-		h.conn.releaseHeader()
-	}
-	h.last = false
-}
 
 // holdStream reserves the memory for an HTTP/2 request, until the caller calls release. Above the limit, it resets the
 // stream, because a response would need memory as well.

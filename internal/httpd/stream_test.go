@@ -148,7 +148,7 @@ func TestUnfinishedHTTP2HeadersAreBounded(t *testing.T) {
 		client, server := net.Pipe()
 		t.Cleanup(func() { client.Close() })
 		c := open.wrap(server, func() {}).(*clientConn)
-		return c, limitHTTP2Headers(c)
+		return c, limitHTTP2Headers(c).inspect
 	}
 	const headers, continuation, endHeaders = 1, 9, 4
 	start := http2NoWindow + http2Frame(headers, endHeaders, 1, "complete") + http2Frame(headers, 0, 3, "first part")

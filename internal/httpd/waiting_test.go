@@ -51,7 +51,7 @@ func TestDeadlineReachesTheStore(t *testing.T) {
 			return nil
 		}}
 		exchange(t, serveTest(t, newTestAPI(f, testLimits())), "GET", "/k"+query, "", "")
-		if left > want+deadlineSlack || left < want-time.Second {
+		if left > want || left < want-time.Second {
 			t.Errorf("%q: %v left, want %v", query, left, want)
 		}
 	}
@@ -226,19 +226,6 @@ func TestHealthKeepsItsTimeout(t *testing.T) {
 				if w.Code != 200 || len(b.left) != 1 || b.left[0] != want {
 					t.Errorf("%s%s: %d, remaining time %v, want %v", path, query, w.Code, b.left, want)
 				}
-			}
-		}
-	})
-}
-
-// Requests share a context only if it ends at their own deadline, or slightly later.
-func TestSharedDeadlines(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		var shared sharedDeadlines
-		for _, timeout := range []time.Duration{time.Second, time.Minute, time.Second} {
-			until, _ := shared.at(time.Now().Add(timeout)).Deadline()
-			if left := time.Until(until); left < timeout || left > timeout+deadlineSlack {
-				t.Errorf("%v left, want %v", left, timeout)
 			}
 		}
 	})

@@ -1,0 +1,87 @@
+package httpd
+
+import (
+	"context"
+	"net"
+	"net/http"
+	"time"
+
+	"go.uber.org/zap"
+)
+
+// shutdownGrace is how long Shutdown keeps serving open connections, each of which it closes after its next response.
+// Closing an idle connection immediately could interrupt a request that the client has just sent, and the client would
+// not know the outcome.
+const shutdownGrace = 50 * time.Millisecond
+
+// Server serves HTTP/1.1 and HTTP/2 on a listener of Listen, with or without TLS. It adds two things to http.Server: a
+// limit on the memory for HTTP/2 headers, and a grace period at shutdown.
+type Server struct {
+	http              *http.Server
+	draining, drained context.Context // end when the grace period begins, and when it is over
+	drain, endGrace   context.CancelFunc
+}
+
+// NewServer returns a server for h.
+func NewServer(h http.Handler, log *zap.Logger) *Server {
+	s := &Server{}
+	s.draining, s.drain = context.WithCancel(context.Background())
+	s.drained, s.endGrace = context.WithCancel(context.Background())
+	s.http = newHTTPServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if s.draining.Err() != nil {
+			w.Header().Set("Connection", "close")
+		}
+		h.ServeHTTP(w, r)
+	}), log)
+	s.http.ConnState = func(c net.Conn, state http.ConnState) {
+		if state != http.StateNew {
+			c.(*serverConn).keep()
+		}
+	}
+	return s
+}
+
+// Serve accepts connections until Shutdown or Close is called, and then returns http.ErrServerClosed.
+func (s *Server) Serve(l net.Listener) error {
+	defer context.AfterFunc(s.draining, func() { _ = l.Close() })()
+	err := s.http.Serve(serverListener{l, s.drained})
+	if s.draining.Err() != nil {
+		return http.ErrServerClosed
+	}
+	return err
+}
+
+// Shutdown stops accepting connections, serves the open ones for a short time, and then waits until the requests in
+// progress have been answered. It returns the error of ctx if ctx ends first.
+func (s *Server) Shutdown(ctx context.Context) error {
+	s.drain()
+	select {
+	case <-time.After(shutdownGrace):
+	case <-ctx.Done():
+	}
+	s.endGrace()
+	return s.http.Shutdown(ctx)
+}
+
+// Close closes the listener and all connections immediately.
+func (s *Server) Close() error { return s.http.Close() }
+
+type serverListener struct {
+	net.Listener
+	drained context.Context
+}
+
+// serverConn is closed at the end of the grace period unless keep was called. Otherwise, http.Server.Shutdown would wait
+// five seconds for a connection's first request, only to drop it.
+type serverConn struct {
+	*http2Headers
+	keep func() bool
+}
+
+func (l serverListener) Accept() (net.Conn, error) {
+	c, err := l.Listener.Accept()
+	if err != nil {
+		return nil, err
+	}
+	return &serverConn{limitHTTP2Headers(c), context.AfterFunc(l.drained, func() { _ = c.Close() })}, nil
+}
