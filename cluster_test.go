@@ -28,11 +28,12 @@ import (
 	"go.uber.org/zap/zaptest"
 	"google.golang.org/protobuf/proto"
 
+	"pontoon/api"
 	"pontoon/internal/config"
 	"pontoon/internal/consistency"
 	"pontoon/internal/errs"
+	"pontoon/internal/frontend"
 	"pontoon/internal/fsm"
-	"pontoon/internal/httpd"
 	"pontoon/internal/membership"
 	"pontoon/internal/metrics"
 	"pontoon/internal/raftconf"
@@ -413,7 +414,7 @@ func (c *testCluster) check() {
 // join adds a member and starts it.
 func (c *testCluster) join(id uint64) *testNode {
 	c.t.Helper()
-	_, added, err := c.leader().store.AddMember(c.ctx(), httpd.MemberSpec{ID: id, PeerURL: testURL(id)})
+	_, added, err := c.leader().store.AddMember(c.ctx(), api.MemberAdd{ID: id, PeerURL: testURL(id)})
 	if err != nil || !added {
 		c.t.Fatalf("add member %d: %v %v", id, added, err)
 	}
@@ -592,9 +593,9 @@ func (n *testNode) mustPut(key, value string) {
 func (n *testNode) mustGet(key, want string) {
 	n.c.t.Helper()
 	ctx := n.c.ctx()
-	e, _, err := n.store.Get(ctx, key, httpd.ReadOptions{})
+	e, _, err := n.store.Get(ctx, key, frontend.ReadOptions{})
 	for errors.Is(err, errs.NoLeader) && ctx.Err() == nil {
-		e, _, err = n.store.Get(ctx, key, httpd.ReadOptions{})
+		e, _, err = n.store.Get(ctx, key, frontend.ReadOptions{})
 	}
 	if err != nil || string(e.Value) != want {
 		n.c.t.Fatalf("get %q on member %d: %q, %v; want %q", key, n.id, e.Value, err, want)

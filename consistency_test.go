@@ -24,6 +24,7 @@ import (
 	"pontoon/internal/config"
 	"pontoon/internal/consistency"
 	"pontoon/internal/errs"
+	"pontoon/internal/frontend"
 	"pontoon/internal/httpd"
 	"pontoon/internal/metrics"
 	"pontoon/internal/proposal"
@@ -129,21 +130,21 @@ func (n *testNode) checkRejects(want error) {
 			}
 		}
 	}
-	for _, o := range []httpd.ReadOptions{{}, {Stale: true}, {MinRevision: 1}, {Stale: true, Revision: 1}} {
+	for _, o := range []frontend.ReadOptions{{}, {Stale: true}, {MinRevision: 1}, {Stale: true, Revision: 1}} {
 		refused(fmt.Sprintf("get with %+v", o), func(ctx context.Context) error {
 			_, _, err := n.store.Get(ctx, "good", o)
 			return err
 		})
 	}
 	refused("list", func(ctx context.Context) error {
-		return n.store.Read(ctx, httpd.ReadOptions{Stale: true}, true, func(*kv.View) error { return nil })
+		return n.store.Read(ctx, frontend.ReadOptions{Stale: true}, true, func(*kv.View) error { return nil })
 	})
 	refused("history", func(ctx context.Context) error {
-		_, err := n.store.History(ctx, httpd.ReadOptions{Stale: true})
+		_, err := n.store.History(ctx, frontend.ReadOptions{Stale: true})
 		return err
 	})
 	refused("lease", func(ctx context.Context) error {
-		_, _, err := n.store.Leases(ctx, 1, 1, httpd.ReadOptions{Stale: true})
+		_, _, err := n.store.Leases(ctx, 1, 1, frontend.ReadOptions{Stale: true})
 		return err
 	})
 	refused("put", func(ctx context.Context) error { _, err := n.store.put(ctx, "refused", nil); return err })
@@ -433,7 +434,7 @@ func TestDivergedMemberOverHTTP(t *testing.T) {
 	reg := prometheus.NewRegistry()
 	who := &access.Access{Tokens: n.store, Log: c.logger}
 	metrics.Register(reg, n.store.gauges)
-	limits := httpd.Limits{
+	limits := frontend.Limits{
 		MaxKeyBytes: 64, MaxValueBytes: 64, MaxInFlight: 16, DefaultTimeout: 5 * time.Second, MaxTimeout: 5 * time.Second,
 		MaxConns: 16, Memory: access.NewMemory(1 << 20),
 	}

@@ -23,8 +23,11 @@ import (
 	"pontoon/internal/consistency"
 	"pontoon/internal/errs"
 	"pontoon/internal/etcd"
+	"pontoon/internal/frontend"
+	"pontoon/internal/frontend/conns"
 	"pontoon/internal/httpd"
 	"pontoon/internal/join"
+	"pontoon/internal/logging"
 	"pontoon/internal/membership"
 	"pontoon/internal/memory"
 	"pontoon/internal/metrics"
@@ -42,7 +45,7 @@ const (
 // package httpd (see its routes.go) call the methods of kvstore.
 func (s *server) serveHTTPAPI(reg *prometheus.Registry) (err error) {
 	cfg, log := &s.cfg, s.log
-	limits := httpd.Limits{
+	limits := frontend.Limits{
 		MaxKeyBytes: cfg.MaxKeyBytes, MaxValueBytes: cfg.MaxValueBytes, MaxTxnBytes: maxTxnBytes,
 		DefaultTimeout: cfg.DefaultTimeout, MaxTimeout: cfg.MaxTimeout,
 		MaxConns: s.clientConns, MaxInFlight: cfg.MaxInFlight, MaxExports: maxExports,
@@ -62,11 +65,11 @@ func (s *server) serveHTTPAPI(reg *prometheus.Registry) (err error) {
 		ReadHeaderTimeout: 5 * time.Second,
 		IdleTimeout:       time.Minute,
 		MaxHeaderBytes:    64 << 10,
-		ErrorLog:          httpd.ErrorLog(log),
+		ErrorLog:          logging.ErrorLog(log),
 	}
 	s.ports = append(s.ports,
 		port{peers, s.peerListener, false},
-		port{httpd.NewServer(handler, log), s.clientListener, true})
+		port{conns.NewServer(handler, log), s.clientListener, true})
 	if cfg.ListenHealth != "" {
 		health, err := httpd.ListenHealth(cfg.ListenHealth)
 		if err != nil {
@@ -218,7 +221,7 @@ func (n *raftNode) Change(ctx context.Context, c membership.Change) error {
 
 // AddMember adds a member as a learner, which the leader promotes to voter when it has caught up: a voter without data
 // would only weaken the quorum.
-func (s *kvstore) AddMember(ctx context.Context, spec httpd.MemberSpec) (api.Member, bool, error) {
+func (s *kvstore) AddMember(ctx context.Context, spec api.MemberAdd) (api.Member, bool, error) {
 	url, err := membership.ParseURL(spec.PeerURL)
 	if err != nil {
 		return api.Member{}, false, fmt.Errorf("%w: peer URL: %v", errs.BadRequest, err)
@@ -400,7 +403,7 @@ var errDuplicateMember = errors.New("another process is using this member's ID: 
 const checkMajority = "check that a majority of the members is running and connected"
 
 // localChecks returns the health checks that do not wait. Those of Live come first.
-func (s *kvstore) localChecks() []httpd.Check {
+func (s *kvstore) localChecks() []frontend.Check {
 	var state, id error
 	if s.state.Consistency.Load() == consistency.Diverged {
 		state = errs.Diverged
@@ -411,7 +414,7 @@ func (s *kvstore) localChecks() []httpd.Check {
 	}
 	s.data.RUnlock()
 	stall := s.node.view.Stall.Load()
-	return []httpd.Check{
+	return []frontend.Check{
 		{Name: "data matches other members", Err: state,
 			Hint: "restart it, so that it rebuilds its data; if this happens again, test the machine's memory"},
 		{Name: "unique member ID", Err: id},
@@ -429,7 +432,7 @@ func (s *kvstore) problems() (out []string) {
 	if s.Leader() == raft.None {
 		leader = errs.NoLeader
 	}
-	for _, c := range append(s.localChecks(), httpd.Check{Err: leader, Hint: checkMajority}) {
+	for _, c := range append(s.localChecks(), frontend.Check{Err: leader, Hint: checkMajority}) {
 		if c.Err != nil {
 			out = append(out, c.Problem())
 		}
@@ -438,19 +441,19 @@ func (s *kvstore) problems() (out []string) {
 }
 
 // Live returns the checks that a restart of this process could fix.
-func (s *kvstore) Live(ctx context.Context) []httpd.Check {
+func (s *kvstore) Live(ctx context.Context) []frontend.Check {
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()
-	loop := httpd.Check{
+	loop := frontend.Check{
 		Name: "raft loop",
 		Err:  s.node.runOnLoop(ctx, func() {}),
 		Hint: "its disk may hang: check the log of the machine",
 	}
-	return append([]httpd.Check{loop}, s.localChecks()[:2]...)
+	return append([]frontend.Check{loop}, s.localChecks()[:2]...)
 }
 
 // Checks returns the checks that decide whether this member should receive traffic.
-func (s *kvstore) Checks(ctx context.Context) []httpd.Check {
+func (s *kvstore) Checks(ctx context.Context) []frontend.Check {
 	out := append(s.Live(ctx), s.localChecks()[2:]...)
 	var stopping, behind error
 	if s.stopping.Load() {
@@ -467,9 +470,9 @@ func (s *kvstore) Checks(ctx context.Context) []httpd.Check {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	return append(out,
-		httpd.Check{Name: "not shutting down", Err: stopping},
-		httpd.Check{Name: "caught up", Err: behind},
-		httpd.Check{Name: "linearizable read", Err: s.Sync(ctx, httpd.ReadOptions{}), Hint: checkMajority},
+		frontend.Check{Name: "not shutting down", Err: stopping},
+		frontend.Check{Name: "caught up", Err: behind},
+		frontend.Check{Name: "linearizable read", Err: s.Sync(ctx, frontend.ReadOptions{}), Hint: checkMajority},
 	)
 }
 

@@ -16,6 +16,7 @@ import (
 	"pontoon/internal/config"
 	"pontoon/internal/consistency"
 	"pontoon/internal/errs"
+	"pontoon/internal/frontend"
 	"pontoon/internal/fsm"
 	"pontoon/internal/httpd"
 	"pontoon/internal/proposal"
@@ -220,7 +221,7 @@ func (n *raftNode) linearize(ctx context.Context, leases ...int64) error {
 
 // Sync returns when the data is as new as o requires. It returns an error for a revision that does not exist yet;
 // kv.View returns one for a revision that is no longer known.
-func (s *kvstore) Sync(ctx context.Context, o httpd.ReadOptions) error {
+func (s *kvstore) Sync(ctx context.Context, o frontend.ReadOptions) error {
 	if !o.Stale {
 		if err := s.node.linearize(ctx); err != nil {
 			return err
@@ -256,7 +257,7 @@ func (s *kvstore) waitForIndex(ctx context.Context, x *wait.Index, target uint64
 }
 
 // Get reads one key.
-func (s *kvstore) Get(ctx context.Context, key string, o httpd.ReadOptions) (kv.Entry, int64, error) {
+func (s *kvstore) Get(ctx context.Context, key string, o frontend.ReadOptions) (kv.Entry, int64, error) {
 	if err := s.Sync(ctx, o); err != nil {
 		return kv.Entry{}, 0, err
 	}
@@ -264,7 +265,7 @@ func (s *kvstore) Get(ctx context.Context, key string, o httpd.ReadOptions) (kv.
 }
 
 // Read calls f with the data. If whole is set, f gets a copy-on-write clone, so it may take a long time.
-func (s *kvstore) Read(ctx context.Context, o httpd.ReadOptions, whole bool, f func(*kv.View) error) error {
+func (s *kvstore) Read(ctx context.Context, o frontend.ReadOptions, whole bool, f func(*kv.View) error) error {
 	if err := s.Sync(ctx, o); err != nil {
 		return err
 	}
@@ -275,14 +276,14 @@ func (s *kvstore) Read(ctx context.Context, o httpd.ReadOptions, whole bool, f f
 func (s *kvstore) export(ctx context.Context, w io.Writer) error {
 	short, cancel := context.WithTimeout(ctx, s.cfg.MaxTimeout) // the log then shows why there is no backup
 	defer cancel()
-	if err := s.Sync(short, httpd.ReadOptions{}); err != nil {
+	if err := s.Sync(short, frontend.ReadOptions{}); err != nil {
 		return err
 	}
 	return s.data.Read(ctx, 0, true, func(v *kv.View) error { return httpd.WriteExport(ctx, w, v) })
 }
 
 // History returns the changes that are still known.
-func (s *kvstore) History(ctx context.Context, o httpd.ReadOptions) (kv.History, error) {
+func (s *kvstore) History(ctx context.Context, o frontend.ReadOptions) (kv.History, error) {
 	if err := s.Sync(ctx, o); err != nil {
 		return kv.History{}, err
 	}
@@ -292,8 +293,8 @@ func (s *kvstore) History(ctx context.Context, o httpd.ReadOptions) (kv.History,
 
 // Leases returns up to limit leases in the order of their IDs. Their remaining time is extrapolated from the last tick.
 func (s *kvstore) Leases(
-	ctx context.Context, from int64, limit int, o httpd.ReadOptions,
-) (page []httpd.LeaseInfo, more bool, err error) {
+	ctx context.Context, from int64, limit int, o frontend.ReadOptions,
+) (page []frontend.LeaseInfo, more bool, err error) {
 	if err := s.Sync(ctx, o); err != nil {
 		return nil, false, err
 	}
@@ -301,11 +302,11 @@ func (s *kvstore) Leases(
 	s.data.RLock()
 	defer s.data.RUnlock()
 	now := s.state.Clock.Load().Now(s.node.time())
-	s.data.State.AscendLeases(from, httpd.MaxLeaseKeys, func(l kv.Lease, keys []string) bool {
-		if more = len(page) == limit || names > httpd.MaxListedKeys; more {
+	s.data.State.AscendLeases(from, frontend.MaxLeaseKeys, func(l kv.Lease, keys []string) bool {
+		if more = len(page) == limit || names > frontend.MaxListedKeys; more {
 			return false
 		}
-		page = append(page, httpd.LeaseInfo{Lease: l, Remaining: l.Remaining(now), Keys: keys})
+		page = append(page, frontend.LeaseInfo{Lease: l, Remaining: l.Remaining(now), Keys: keys})
 		names += len(keys)
 		return true
 	})

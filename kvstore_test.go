@@ -22,8 +22,8 @@ import (
 	"pontoon/api"
 	"pontoon/internal/config"
 	"pontoon/internal/errs"
+	"pontoon/internal/frontend"
 	"pontoon/internal/fsm"
-	"pontoon/internal/httpd"
 	"pontoon/internal/membership"
 	"pontoon/internal/proposal"
 	"pontoon/internal/replica"
@@ -54,15 +54,15 @@ func TestReadsReturnTheirRevision(t *testing.T) {
 	n := c.leader()
 	n.mustPut("k", "v1")
 	n.mustPut("k", "v2")
-	e, rev, err := n.store.Get(c.ctx(), "k", httpd.ReadOptions{Revision: 2})
+	e, rev, err := n.store.Get(c.ctx(), "k", frontend.ReadOptions{Revision: 2})
 	if err != nil || string(e.Value) != "v1" || rev != 2 {
 		t.Errorf("%q, revision %d, %v; want v1 and revision 2", e.Value, rev, err)
 	}
-	_, rev, err = n.store.Get(c.ctx(), "other", httpd.ReadOptions{Revision: 2})
+	_, rev, err = n.store.Get(c.ctx(), "other", frontend.ReadOptions{Revision: 2})
 	if !errors.Is(err, errs.KeyNotFound) || rev != 2 {
 		t.Errorf("an absent key: revision %d, %v; want revision 2", rev, err)
 	}
-	err = n.store.Read(c.ctx(), httpd.ReadOptions{Revision: 2}, false, func(v *kv.View) error {
+	err = n.store.Read(c.ctx(), frontend.ReadOptions{Revision: 2}, false, func(v *kv.View) error {
 		rev = v.Revision()
 		return nil
 	})
@@ -186,7 +186,7 @@ func TestAbandonedCommandHasNoEffect(t *testing.T) {
 	}
 	c.isolate(n.id, false)
 	c.check()
-	if _, _, err := n.store.Get(c.ctx(), "k", httpd.ReadOptions{}); !errors.Is(err, errs.KeyNotFound) {
+	if _, _, err := n.store.Get(c.ctx(), "k", frontend.ReadOptions{}); !errors.Is(err, errs.KeyNotFound) {
 		t.Fatalf("the command took effect: %v", err)
 	}
 }
@@ -617,7 +617,7 @@ func (w *ttlWitness) watchKey(pick func() *testNode) error {
 	for time.Now().Before(deadline) {
 		start := time.Now()
 		ctx, cancel := context.WithTimeout(context.Background(), time.Second)
-		_, _, err := pick().store.Get(ctx, w.key, httpd.ReadOptions{})
+		_, _, err := pick().store.Get(ctx, w.key, frontend.ReadOptions{})
 		cancel()
 		switch {
 		case errors.Is(err, errs.KeyNotFound):

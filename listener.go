@@ -12,7 +12,7 @@ import (
 
 	"pontoon/internal/access"
 	"pontoon/internal/config"
-	"pontoon/internal/httpd"
+	"pontoon/internal/frontend/conns"
 	"pontoon/internal/identity"
 	"pontoon/internal/logging"
 	"pontoon/internal/membership"
@@ -52,7 +52,7 @@ func (s *server) listen() (err error) {
 // listenClients opens a port for clients, with TLS if this member has a certificate. adapt changes the TLS settings; it
 // may be nil.
 func (s *server) listenClients(addr, flag string, adapt func(*tls.Config) *tls.Config) (net.Listener, error) {
-	l, err := httpd.Listen(addr, flag, s.clientConns)
+	l, err := conns.Listen(addr, flag, s.clientConns)
 	if err != nil || s.clientID == nil {
 		return l, err
 	}
@@ -68,11 +68,11 @@ func (s *server) listenClients(addr, flag string, adapt func(*tls.Config) *tls.C
 func listenPeer(addr, flag string, maxConns int) (net.Listener, error) {
 	l, err := transport.Listen(addr)
 	if err != nil {
-		return nil, httpd.ListenError(err, addr, flag)
+		return nil, conns.ListenError(err, addr, flag)
 	}
-	b := httpd.NewBoundedListener(l, maxConns)
+	b := conns.NewBoundedListener(l, maxConns)
 	b.Wrap = func(c net.Conn, release func()) net.Conn {
-		return transport.Conn(&httpd.SlotConn{Conn: c, Release: release})
+		return transport.Conn(&conns.SlotConn{Conn: c, Release: release})
 	}
 	return b, nil
 }
@@ -85,7 +85,7 @@ func (s *server) listenDebug() error {
 	}
 	l, err := net.Listen("tcp", s.cfg.ListenDebug)
 	if err != nil {
-		return httpd.ListenError(err, s.cfg.ListenDebug, "--listen-debug")
+		return conns.ListenError(err, s.cfg.ListenDebug, "--listen-debug")
 	}
 	mux := http.NewServeMux()
 	mux.HandleFunc("/debug/pprof/", pprof.Index)

@@ -23,8 +23,8 @@ import (
 	"pontoon/internal/cli"
 	"pontoon/internal/config"
 	"pontoon/internal/errs"
+	"pontoon/internal/frontend/conns"
 	"pontoon/internal/fsm"
-	"pontoon/internal/httpd"
 	"pontoon/internal/identity"
 	"pontoon/internal/join"
 	"pontoon/internal/logging"
@@ -178,7 +178,7 @@ func newServer(ctx context.Context, cfg config.Config, log *zap.Logger) (_ *serv
 	if err := s.shareConnections(); err != nil {
 		return nil, err
 	}
-	err = errors.Join(httpd.WaitForDNS(ctx, cfg.ListenClient, log), httpd.WaitForDNS(ctx, cfg.ListenPeer, log))
+	err = errors.Join(conns.WaitForDNS(ctx, cfg.ListenClient, log), conns.WaitForDNS(ctx, cfg.ListenPeer, log))
 	if err != nil {
 		return nil, err
 	}

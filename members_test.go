@@ -20,9 +20,10 @@ import (
 	"go.uber.org/zap/zapcore"
 	"go.uber.org/zap/zaptest/observer"
 
+	"pontoon/api"
 	"pontoon/internal/config"
 	"pontoon/internal/errs"
-	"pontoon/internal/httpd"
+	"pontoon/internal/frontend"
 	"pontoon/internal/join"
 	"pontoon/internal/membership"
 	"pontoon/internal/raftconf"
@@ -37,7 +38,7 @@ func TestAddMemberLearnerFirst(t *testing.T) {
 	c := newCluster(t, 3, nil)
 	l := c.leader()
 	l.mustPut("before", "x")
-	m, added, err := l.store.AddMember(c.ctx(), httpd.MemberSpec{PeerURL: testURL(4)}) // the leader chooses an ID
+	m, added, err := l.store.AddMember(c.ctx(), api.MemberAdd{PeerURL: testURL(4)}) // the leader chooses an ID
 	if err != nil || !added || m.ID != 4 {
 		t.Fatalf("add: %+v %v %v", m, added, err)
 	}
@@ -45,7 +46,7 @@ func TestAddMemberLearnerFirst(t *testing.T) {
 	if !ok || !x.Learner || !x.Promote {
 		t.Fatalf("a new member without data is %+v, not a learner", x)
 	}
-	_, added, err = c.follower().store.AddMember(c.ctx(), httpd.MemberSpec{ID: 4, PeerURL: testURL(4)})
+	_, added, err = c.follower().store.AddMember(c.ctx(), api.MemberAdd{ID: 4, PeerURL: testURL(4)})
 	if err != nil || added {
 		t.Fatalf("add again: %v %v", added, err)
 	}
@@ -90,7 +91,7 @@ func TestAddThroughSnapshot(t *testing.T) {
 	c.net.Drop(func(m *raftpb.Message) bool { return m.GetTo() == f.id && m.GetType() == raftpb.MsgApp })
 	done := make(chan error, 1)
 	go func() {
-		_, created, err := f.store.AddMember(c.ctx(), httpd.MemberSpec{ID: 9, PeerURL: "http://127.0.0.1:9009"})
+		_, created, err := f.store.AddMember(c.ctx(), api.MemberAdd{ID: 9, PeerURL: "http://127.0.0.1:9009"})
 		if !created && err == nil {
 			err = errors.New("the response says that another request has added the member")
 		}
@@ -123,7 +124,7 @@ func TestConcurrentAddsWithoutID(t *testing.T) {
 	answers := make(chan answer, adds)
 	for i := range uint64(adds) {
 		go func() {
-			m, _, err := c.nodes[i%3+1].store.AddMember(c.ctx(), httpd.MemberSpec{PeerURL: testURL(50 + i), Learner: true})
+			m, _, err := c.nodes[i%3+1].store.AddMember(c.ctx(), api.MemberAdd{PeerURL: testURL(50 + i), Learner: true})
 			answers <- answer{m.ID, err}
 		}()
 	}
@@ -135,7 +136,7 @@ func TestConcurrentAddsWithoutID(t *testing.T) {
 		}
 		ids[a.id] = true
 	}
-	m, added, err := c.leader().store.AddMember(c.ctx(), httpd.MemberSpec{PeerURL: testURL(50)})
+	m, added, err := c.leader().store.AddMember(c.ctx(), api.MemberAdd{PeerURL: testURL(50)})
 	if added || err != nil || !ids[m.ID] {
 		t.Errorf("the same URL again: %+v %v %v", m, added, err)
 	}
@@ -156,7 +157,7 @@ func TestConcurrentAdds(t *testing.T) {
 		n := c.nodes[i%3+1]
 		go func() {
 			id := 10 + i/2 // two members get a request for each ID
-			_, _, err := n.store.AddMember(c.ctx(), httpd.MemberSpec{ID: id, PeerURL: testURL(id), Learner: true})
+			_, _, err := n.store.AddMember(c.ctx(), api.MemberAdd{ID: id, PeerURL: testURL(id), Learner: true})
 			answers <- answer{id, err}
 		}()
 	}
@@ -187,7 +188,7 @@ func TestConcurrentAddsOfOneURL(t *testing.T) {
 	won := 0
 	for i := range uint64(3) {
 		wg.Go(func() {
-			spec := httpd.MemberSpec{ID: 20 + i, PeerURL: testURL(20), Learner: true}
+			spec := api.MemberAdd{ID: 20 + i, PeerURL: testURL(20), Learner: true}
 			_, _, err := c.nodes[i+1].store.AddMember(c.ctx(), spec)
 			if err != nil && !errors.Is(err, errs.MemberExists) {
 				t.Errorf("add %d: %v", 20+i, err)
@@ -228,7 +229,7 @@ func TestInstanceIDIsRegisteredOnce(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 3, nil)
 	l, f := c.leader(), c.follower()
-	if _, _, err := l.store.AddMember(c.ctx(), httpd.MemberSpec{ID: 4, PeerURL: testURL(4)}); err != nil {
+	if _, _, err := l.store.AddMember(c.ctx(), api.MemberAdd{ID: 4, PeerURL: testURL(4)}); err != nil {
 		t.Fatal(err)
 	}
 	c.level()
@@ -258,7 +259,7 @@ func TestLaggingLearnerIsNotPromoted(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 3, nil)
 	l := c.leader()
-	spec := httpd.MemberSpec{ID: 4, PeerURL: testURL(4), Learner: true} // not promoted automatically
+	spec := api.MemberAdd{ID: 4, PeerURL: testURL(4), Learner: true} // not promoted automatically
 	if _, _, err := l.store.AddMember(c.ctx(), spec); err != nil {
 		t.Fatal(err)
 	}
@@ -268,7 +269,7 @@ func TestLaggingLearnerIsNotPromoted(t *testing.T) {
 	n := c.start(4)
 	<-n.store.state.Applied.Wait(l.store.state.Applied.At())
 	ready := func() bool {
-		return !slices.ContainsFunc(n.store.Checks(c.ctx()), func(x httpd.Check) bool { return x.Err != nil })
+		return !slices.ContainsFunc(n.store.Checks(c.ctx()), func(x frontend.Check) bool { return x.Err != nil })
 	}
 	c.wait("the learner to be ready", ready)
 	c.isolate(4, true)
@@ -315,7 +316,7 @@ func TestRemoveFollower(t *testing.T) {
 	l.mustPut("k", "v")
 	c.agree()
 	c.check()
-	_, _, err := l.store.AddMember(c.ctx(), httpd.MemberSpec{ID: f.id, PeerURL: testURL(50)})
+	_, _, err := l.store.AddMember(c.ctx(), api.MemberAdd{ID: f.id, PeerURL: testURL(50)})
 	if !errors.Is(err, errs.MemberExists) {
 		t.Fatalf("a removed ID was reused: %v", err)
 	}
@@ -548,7 +549,7 @@ func TestMembershipRequestsWaitForLeader(t *testing.T) {
 			t.Parallel()
 			c := newCluster(t, 5, nil)
 			old := c.leader()
-			learner := httpd.MemberSpec{ID: 6, PeerURL: testURL(6), Learner: true}
+			learner := api.MemberAdd{ID: 6, PeerURL: testURL(6), Learner: true}
 			if _, _, err := old.store.AddMember(c.ctx(), learner); err != nil {
 				t.Fatal(err)
 			}
@@ -570,7 +571,7 @@ func TestMembershipRequestsWaitForLeader(t *testing.T) {
 			var all sync.WaitGroup
 			for call, do := range map[string]func(context.Context) error{
 				"add": func(ctx context.Context) error {
-					_, _, err := asked.AddMember(ctx, httpd.MemberSpec{PeerURL: testURL(7)})
+					_, _, err := asked.AddMember(ctx, api.MemberAdd{PeerURL: testURL(7)})
 					return err
 				},
 				"remove":   func(ctx context.Context) error { return asked.RemoveMember(ctx, gone, false) },
@@ -652,7 +653,7 @@ func TestMembershipChangeWhileLeaderFails(t *testing.T) {
 			done := make(chan error, 1)
 			go func() {
 				if op == membership.OpAdd {
-					_, _, err := asked.store.AddMember(c.ctx(), httpd.MemberSpec{ID: 10, PeerURL: testURL(10), Learner: true})
+					_, _, err := asked.store.AddMember(c.ctx(), api.MemberAdd{ID: 10, PeerURL: testURL(10), Learner: true})
 					done <- err
 				} else {
 					done <- asked.store.RemoveMember(c.ctx(), victim, false)
@@ -699,7 +700,7 @@ func TestProposedMembershipChangeIsUnknown(t *testing.T) {
 			defer giveUp()
 			errC := make(chan error, 1)
 			go func() {
-				_, _, err := l.store.AddMember(ctx, httpd.MemberSpec{ID: 9, PeerURL: "http://127.0.0.1:10009", Learner: true})
+				_, _, err := l.store.AddMember(ctx, api.MemberAdd{ID: 9, PeerURL: "http://127.0.0.1:10009", Learner: true})
 				errC <- err
 			}()
 			c.wait("the proposal", func() bool { return l.hasChangeAfter(before) })
@@ -737,7 +738,7 @@ func TestTableSurvivesSnapshotAndRestart(t *testing.T) {
 	if err := l.store.UpdateMember(c.ctx(), 2, testURL(60)); err != nil {
 		t.Fatal(err)
 	}
-	if _, _, err := l.store.AddMember(c.ctx(), httpd.MemberSpec{ID: 5, PeerURL: testURL(5), Learner: true}); err != nil {
+	if _, _, err := l.store.AddMember(c.ctx(), api.MemberAdd{ID: 5, PeerURL: testURL(5), Learner: true}); err != nil {
 		t.Fatal(err)
 	}
 	want := fmt.Sprintf("%+v", l.node.Table())
@@ -760,7 +761,7 @@ func TestTableSurvivesSnapshotAndRestart(t *testing.T) {
 			t.Errorf("member %d starts with %s, want %s", id, got, want)
 		}
 	}
-	_, _, err := c.leader().store.AddMember(c.ctx(), httpd.MemberSpec{ID: 4, PeerURL: testURL(4)})
+	_, _, err := c.leader().store.AddMember(c.ctx(), api.MemberAdd{ID: 4, PeerURL: testURL(4)})
 	if !errors.Is(err, errs.MemberExists) {
 		t.Fatalf("a removed ID was reused: %v", err)
 	}

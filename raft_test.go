@@ -17,7 +17,7 @@ import (
 	"pontoon/internal/config"
 	"pontoon/internal/consensus"
 	"pontoon/internal/errs"
-	"pontoon/internal/httpd"
+	"pontoon/internal/frontend"
 	"pontoon/internal/membership"
 	"pontoon/internal/memlog"
 	"pontoon/internal/testing/cluster"
@@ -199,14 +199,14 @@ func TestRequestsFailWithoutLeader(t *testing.T) {
 	if !errors.Is(err, errs.NoLeader) {
 		t.Fatalf("put without a leader: %v", err)
 	}
-	_, _, err = n.store.Get(c.ctx(), "k", httpd.ReadOptions{})
+	_, _, err = n.store.Get(c.ctx(), "k", frontend.ReadOptions{})
 	if !errors.Is(err, errs.NoLeader) {
 		t.Fatalf("get without a leader: %v", err)
 	}
 	if err = n.store.RemoveMember(c.ctx(), 1, true); !errors.Is(err, errs.NoLeader) {
 		t.Fatalf("removal of a member without a leader: %v", err)
 	}
-	if _, _, err = n.store.Get(c.ctx(), "k", httpd.ReadOptions{Stale: true}); !errors.Is(err, errs.KeyNotFound) {
+	if _, _, err = n.store.Get(c.ctx(), "k", frontend.ReadOptions{Stale: true}); !errors.Is(err, errs.KeyNotFound) {
 		t.Fatalf("stale get without a leader: %v", err)
 	}
 	if took := time.Since(start); took > 5*time.Second {
@@ -214,7 +214,7 @@ func TestRequestsFailWithoutLeader(t *testing.T) {
 	}
 	c.isolate(n.id, false)
 	c.check()
-	if _, _, err := n.store.Get(c.ctx(), "k", httpd.ReadOptions{}); !errors.Is(err, errs.KeyNotFound) {
+	if _, _, err := n.store.Get(c.ctx(), "k", frontend.ReadOptions{}); !errors.Is(err, errs.KeyNotFound) {
 		t.Fatalf("a rejected write took effect: %v", err)
 	}
 }
@@ -231,7 +231,7 @@ func TestTimeoutAfterProposalIsUnknown(t *testing.T) {
 	if !errors.Is(err, errs.CommitTimeout) {
 		t.Fatalf("a leader without followers: %v, want an unknown outcome", err)
 	}
-	_, _, err = l.store.Get(ctx, "k", httpd.ReadOptions{})
+	_, _, err = l.store.Get(ctx, "k", frontend.ReadOptions{})
 	if !errors.Is(err, errs.ReadTimeout) && !errors.Is(err, errs.NoLeader) {
 		t.Errorf("a read from a leader without followers: %v", err)
 	}
@@ -297,7 +297,7 @@ func TestEveryRequestIsAnswered(t *testing.T) {
 				}
 				if _, err := n.store.put(ctx, key, []byte(value)); err != nil {
 					t.Errorf("write %d of group %d at member %d (leader %d): %v", i, group, n.id, l.id, err)
-				} else if e, _, err := n.store.Get(ctx, key, httpd.ReadOptions{}); err != nil || string(e.Value) != value {
+				} else if e, _, err := n.store.Get(ctx, key, frontend.ReadOptions{}); err != nil || string(e.Value) != value {
 					t.Errorf("read %d of group %d at member %d (leader %d): %.20q, %v", i, group, n.id, l.id, e.Value, err)
 				}
 			})
@@ -324,7 +324,7 @@ func TestIsolatedLeaderServesNoStaleRead(t *testing.T) {
 	}
 	other.mustPut("k", "new") // commits under a new leader
 	go func() {
-		e, _, err := old.store.Get(c.ctx(), "k", httpd.ReadOptions{})
+		e, _, err := old.store.Get(c.ctx(), "k", frontend.ReadOptions{})
 		if err != nil {
 			read <- err.Error()
 			return
@@ -334,7 +334,7 @@ func TestIsolatedLeaderServesNoStaleRead(t *testing.T) {
 	if got := <-read; got == "old" {
 		t.Fatal("a deposed leader served an overwritten value")
 	}
-	if e, _, err := old.store.Get(c.ctx(), "k", httpd.ReadOptions{Stale: true}); err != nil || string(e.Value) != "old" {
+	if e, _, err := old.store.Get(c.ctx(), "k", frontend.ReadOptions{Stale: true}); err != nil || string(e.Value) != "old" {
 		t.Fatalf("stale read: %q %v", e.Value, err)
 	}
 	c.isolate(old.id, false)
@@ -379,7 +379,7 @@ func TestReadFromOutdatedLeader(t *testing.T) {
 		}
 		return false
 	})
-	if _, _, err := f.store.Get(c.ctx(), "k", httpd.ReadOptions{}); !errors.Is(err, errs.Diverged) {
+	if _, _, err := f.store.Get(c.ctx(), "k", frontend.ReadOptions{}); !errors.Is(err, errs.Diverged) {
 		t.Errorf("a read with an index below this member's commit index: %v", err)
 	}
 	c.net.Drop(nil)
@@ -394,13 +394,13 @@ func TestMinRevision(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	e, _, err := f.store.Get(c.ctx(), "k", httpd.ReadOptions{Stale: true, MinRevision: r.Revision})
+	e, _, err := f.store.Get(c.ctx(), "k", frontend.ReadOptions{Stale: true, MinRevision: r.Revision})
 	if err != nil || string(e.Value) != "v" {
 		t.Fatalf("read your write: %q %v", e.Value, err)
 	}
 	ctx, cancel := context.WithTimeout(c.ctx(), 2*testTick)
 	defer cancel()
-	_, _, err = f.store.Get(ctx, "k", httpd.ReadOptions{Stale: true, MinRevision: r.Revision + 1000})
+	_, _, err = f.store.Get(ctx, "k", frontend.ReadOptions{Stale: true, MinRevision: r.Revision + 1000})
 	if !errors.Is(err, errs.ReadTimeout) {
 		t.Fatalf("a revision that does not exist: %v", err)
 	}

@@ -10,7 +10,7 @@ import (
 
 	"pontoon/internal/consistency"
 	"pontoon/internal/errs"
-	"pontoon/internal/httpd"
+	"pontoon/internal/frontend"
 	"pontoon/internal/membership"
 	"pontoon/internal/watch"
 	"pontoon/kv"
@@ -25,7 +25,7 @@ func TestReadsWaitForRaft(t *testing.T) {
 	defer n.hang()()
 	ended, cancel := context.WithCancel(t.Context())
 	cancel()
-	for o, want := range map[httpd.ReadOptions]error{{}: errs.ReadTimeout, {Stale: true}: nil} {
+	for o, want := range map[frontend.ReadOptions]error{{}: errs.ReadTimeout, {Stale: true}: nil} {
 		got := map[string]error{}
 		_, _, got["Get"] = n.store.Get(ended, "k", o)
 		got["Read"] = n.store.Read(ended, o, false, func(*kv.View) error { return nil })
@@ -98,10 +98,10 @@ func TestWatchesWaitForAgreement(t *testing.T) {
 func TestLeasePages(t *testing.T) {
 	t.Parallel()
 	n := newCluster(t, 1, nil).leader()
-	const full = httpd.MaxListedKeys/httpd.MaxLeaseKeys + 1 // leases on a page if each has the maximum number of keys
+	const full = frontend.MaxListedKeys/frontend.MaxLeaseKeys + 1 // leases on a page if each has the maximum number of keys
 	for id := int64(1); id <= full+1; id++ {
 		txn := &kv.Txn{}
-		for i := range httpd.MaxLeaseKeys {
+		for i := range frontend.MaxLeaseKeys {
 			txn.Then = append(txn.Then, kv.TxnOp{Op: kv.OpPut, Key: fmt.Sprint(id, "/", i), Lease: id})
 		}
 		for _, c := range []*kv.Command{{Op: kv.OpGrant, Lease: id, TTL: time.Hour}, {Op: kv.OpTxn, Txn: txn}} {
@@ -115,11 +115,11 @@ func TestLeasePages(t *testing.T) {
 		limit, count int
 		more         bool
 	}{{1, 2, 2, true}, {full, 2, 2, false}, {1, full + 1, full, true}} {
-		page, more, err := n.store.Leases(t.Context(), row.from, row.limit, httpd.ReadOptions{})
+		page, more, err := n.store.Leases(t.Context(), row.from, row.limit, frontend.ReadOptions{})
 		if err != nil || len(page) != row.count || more != row.more {
 			t.Fatalf("%+v: %d leases, more: %v, %v", row, len(page), more, err)
 		}
-		if l := page[0]; l.ID != row.from || len(l.Keys) != httpd.MaxLeaseKeys || l.Remaining.Round(time.Hour) != time.Hour {
+		if l := page[0]; l.ID != row.from || len(l.Keys) != frontend.MaxLeaseKeys || l.Remaining.Round(time.Hour) != time.Hour {
 			t.Errorf("%+v: the first lease is %d, with %d keys and %v left", row, l.ID, len(l.Keys), l.Remaining)
 		}
 	}

@@ -16,7 +16,7 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 
 	"pontoon/internal/errs"
-	"pontoon/internal/httpd"
+	"pontoon/internal/frontend"
 	"pontoon/internal/messages"
 	"pontoon/internal/storage"
 	"pontoon/internal/storage/disktest"
@@ -85,7 +85,7 @@ func TestRecovery(t *testing.T) {
 			keys := <-acked
 			c.check()
 			for _, key := range append(keys, "before00049") {
-				if _, _, err := f.store.Get(c.ctx(), key, httpd.ReadOptions{Stale: true}); err != nil {
+				if _, _, err := f.store.Get(c.ctx(), key, frontend.ReadOptions{Stale: true}); err != nil {
 					t.Errorf("get %q: %v", key, err)
 				}
 			}
@@ -289,16 +289,16 @@ func TestNoReadsWithoutData(t *testing.T) {
 	damages["the whole log"](t, f.disk)
 	c.isolate(f.id, true)
 	f = c.start(f.id)
-	if _, _, err := f.store.Get(c.ctx(), "k00001", httpd.ReadOptions{Stale: true}); !errors.Is(err, errs.NoState) {
+	if _, _, err := f.store.Get(c.ctx(), "k00001", frontend.ReadOptions{Stale: true}); !errors.Is(err, errs.NoState) {
 		t.Errorf("a stale read: %v", err)
 	}
-	err := f.store.Read(c.ctx(), httpd.ReadOptions{Stale: true}, true, func(*kv.View) error { return nil })
+	err := f.store.Read(c.ctx(), frontend.ReadOptions{Stale: true}, true, func(*kv.View) error { return nil })
 	if !errors.Is(err, errs.NoState) {
 		t.Errorf("a stale list: %v", err)
 	}
 	later := make(chan error, 1)
 	go func() { // min_revision waits for the state
-		_, _, err := f.store.Get(c.ctx(), "k00001", httpd.ReadOptions{Stale: true, MinRevision: 50})
+		_, _, err := f.store.Get(c.ctx(), "k00001", frontend.ReadOptions{Stale: true, MinRevision: 50})
 		later <- err
 	}()
 	c.wait("the read to wait", func() bool { return f.store.state.Revision.Waiting() > 0 })
@@ -307,7 +307,7 @@ func TestNoReadsWithoutData(t *testing.T) {
 		t.Errorf("a stale read with min_revision: %v", err)
 	}
 	c.check()
-	if _, _, err := f.store.Get(c.ctx(), "k00001", httpd.ReadOptions{Stale: true}); err != nil {
+	if _, _, err := f.store.Get(c.ctx(), "k00001", frontend.ReadOptions{Stale: true}); err != nil {
 		t.Error(err)
 	}
 }
@@ -326,7 +326,7 @@ func TestRestartedMemberAppliesItsLogFirst(t *testing.T) {
 	}
 	n, answer := c.start(1), make(chan int64, 1)
 	go func() {
-		h, err := n.store.History(c.ctx(), httpd.ReadOptions{Stale: true})
+		h, err := n.store.History(c.ctx(), frontend.ReadOptions{Stale: true})
 		if err != nil {
 			t.Error(err)
 		}
@@ -391,7 +391,7 @@ func TestRollbackRecovers(t *testing.T) {
 			c.wait("the member to recover its data", func() bool {
 				return f.store.state.Applied.At() >= l.store.state.Applied.At() && !f.recovering()
 			})
-			if _, _, err := f.store.Get(c.ctx(), "lost00049", httpd.ReadOptions{}); err != nil {
+			if _, _, err := f.store.Get(c.ctx(), "lost00049", frontend.ReadOptions{}); err != nil {
 				t.Error(err)
 			}
 			c.check()
@@ -580,7 +580,7 @@ func TestMajorityRollback(t *testing.T) {
 	if acked.Load() > 0 {
 		t.Errorf("the member acknowledged entry %d", acked.Load())
 	}
-	if _, _, err := a.store.Get(c.ctx(), "only here", httpd.ReadOptions{Stale: true}); err != nil {
+	if _, _, err := a.store.Get(c.ctx(), "only here", frontend.ReadOptions{Stale: true}); err != nil {
 		t.Errorf("an entry that only this member has: %v", err)
 	}
 	l.mustPut("still", "v")
@@ -643,7 +643,7 @@ func TestFailingDisk(t *testing.T) {
 				c.leader()
 				n.mustGet("healthy", "x")
 				for a := range answers {
-					_, _, err := n.store.Get(c.ctx(), a.key, httpd.ReadOptions{})
+					_, _, err := n.store.Get(c.ctx(), a.key, frontend.ReadOptions{})
 					switch {
 					case a.err == nil && err != nil:
 						t.Errorf("%s was acknowledged, but is lost: %v", a.key, err)
@@ -692,7 +692,7 @@ func TestFailingDiskOfOneMember(t *testing.T) {
 		c.leader().mustPut("after", fmt.Sprint(leads))
 		c.start(n.id)
 		c.check()
-		if _, _, gerr := c.leader().store.Get(c.ctx(), key, httpd.ReadOptions{}); err == nil && gerr != nil {
+		if _, _, gerr := c.leader().store.Get(c.ctx(), key, frontend.ReadOptions{}); err == nil && gerr != nil {
 			t.Fatalf("acknowledged, but lost: %v", gerr)
 		} else if err != nil && !errors.Is(err, errs.CommitTimeout) && gerr == nil {
 			t.Fatalf("rejected with %v, but exists", err)

@@ -19,8 +19,8 @@ import (
 
 	"pontoon/internal/consensus"
 	"pontoon/internal/errs"
+	"pontoon/internal/frontend"
 	"pontoon/internal/fsm"
-	"pontoon/internal/httpd"
 	"pontoon/internal/messages"
 	"pontoon/internal/metrics"
 	"pontoon/internal/proposal"
@@ -228,7 +228,7 @@ func (n *simNode) Abandon(p *proposal.Proposal) (kv.Result, error) { return n.st
 
 func (n *simNode) Linearize(renew ...int64) *readindex.Batch { return n.reads.Join(renew...) }
 
-func (n *simNode) Read(o httpd.ReadOptions, whole bool, f func(*kv.View) error) error {
+func (n *simNode) Read(o frontend.ReadOptions, whole bool, f func(*kv.View) error) error {
 	o.Stale = true // the simulation has called Linearize
 	return n.store.Read(context.Background(), o, whole, f)
 }

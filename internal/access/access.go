@@ -19,7 +19,6 @@ import (
 	"net/url"
 	"os"
 	"slices"
-	"strconv"
 	"strings"
 	"sync/atomic"
 
@@ -94,13 +93,9 @@ func (a *Access) CheckHost(host string) error {
 		return nil
 	}
 	name := url.PathEscape(host)
-	short := name
-	if len(short) > 64 {
-		short = short[:64] + "…"
-	}
 	return &Error{
 		Err:    errs.HostNotAllowed,
-		Detail: "host name not allowed: " + strconv.QuoteToASCII(short),
+		Detail: "host name not allowed: " + errs.Quote(name),
 		Hint:   "start the member with --allowed-hosts " + name + ", or use its IP address",
 	}
 }

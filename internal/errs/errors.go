@@ -9,6 +9,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strconv"
 
 	"pontoon/api"
 )
@@ -229,4 +230,12 @@ func find(err error) (found *declared) {
 		}
 	}
 	return found
+}
+
+// Quote quotes the beginning of a text from a client, in ASCII, for the details of an error.
+func Quote(s string) string {
+	if len(s) > 64 {
+		s = s[:64] + "…"
+	}
+	return strconv.QuoteToASCII(s)
 }

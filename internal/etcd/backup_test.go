@@ -21,6 +21,7 @@ import (
 	"go.uber.org/zap"
 
 	"pontoon/internal/access"
+	"pontoon/internal/frontend"
 	"pontoon/internal/httpd"
 	"pontoon/kv"
 )
@@ -38,7 +39,7 @@ type twoAPIs struct {
 func serveBoth(t *testing.T, r *rand.Rand) *twoAPIs {
 	n := serve(t)
 	who, reg := &access.Access{Tokens: n, Log: zap.NewNop()}, prometheus.NewRegistry()
-	limits := httpd.Limits{
+	limits := frontend.Limits{
 		MaxKeyBytes: 4096, MaxValueBytes: 1 << 20, MaxTxnBytes: 4 << 20, MaxInFlight: 1000, MaxExports: 1, MaxConns: 100,
 		DefaultTimeout: 5 * time.Second, MaxTimeout: time.Minute, Memory: access.NewMemory(5 << 20),
 	}

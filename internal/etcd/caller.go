@@ -13,7 +13,8 @@ import (
 
 	"pontoon/internal/access"
 	"pontoon/internal/errs"
-	"pontoon/internal/httpd"
+	"pontoon/internal/frontend"
+	"pontoon/internal/frontend/conns"
 	"pontoon/kv"
 )
 
@@ -34,7 +35,7 @@ func withJSONCall(r *http.Request) context.Context {
 	return context.WithValue(r.Context(), callKey{}, &call{
 		Credentials: access.Credentials{
 			Authorization: authorization(r.Header.Get(rpctypes.TokenFieldNameGRPC), r.Header["Authorization"]),
-			TLS:           httpd.TLSState(r.Context()),
+			TLS:           conns.TLSState(r.Context()),
 			Addr:          r.RemoteAddr,
 		},
 		path:           r.URL.Path,
@@ -123,7 +124,7 @@ func (s *Server) executeInSlot(ctx context.Context, c *access.Caller, command kv
 	ctx, cancel := s.deadline(ctx)
 	defer cancel()
 	command.By = c.Token.Holder
-	res, err := httpd.Execute(ctx, s.node, &command)
+	res, err := frontend.Execute(ctx, s.node, &command)
 	if errors.Is(err, errs.Forbidden) {
 		err = c.MissingRight(access.ForKeys)
 	}

@@ -16,7 +16,7 @@ import (
 	"pontoon/api"
 	"pontoon/internal/access"
 	"pontoon/internal/errs"
-	"pontoon/internal/httpd"
+	"pontoon/internal/frontend"
 	"pontoon/kv"
 )
 
@@ -82,7 +82,7 @@ func (s *Server) MemberList(ctx context.Context, r *pb.MemberListRequest) (*pb.M
 		return resp, nil
 	}
 	if err == nil && r.Linearizable {
-		err = s.wait(ctx, c, func(ctx context.Context) error { return s.node.Sync(ctx, httpd.ReadOptions{}) })
+		err = s.wait(ctx, c, func(ctx context.Context) error { return s.node.Sync(ctx, frontend.ReadOptions{}) })
 	}
 	if err != nil {
 		return nil, err
@@ -113,12 +113,12 @@ func (s *Server) known(id uint64) error {
 
 // MemberAdd adds a member.
 func (s *Server) MemberAdd(ctx context.Context, r *pb.MemberAddRequest) (*pb.MemberAddResponse, error) {
-	if len(r.PeerURLs) != 1 || httpd.CheckPeerURL(r.PeerURLs[0]) != nil {
+	if len(r.PeerURLs) != 1 || frontend.CheckPeerURL(r.PeerURLs[0]) != nil {
 		return nil, rpctypes.ErrGRPCMemberBadURLs
 	}
 	var added api.Member
 	err := s.change(ctx, func(ctx context.Context) (err error) {
-		added, _, err = s.node.AddMember(ctx, httpd.MemberSpec{PeerURL: r.PeerURLs[0], Learner: r.IsLearner})
+		added, _, err = s.node.AddMember(ctx, api.MemberAdd{PeerURL: r.PeerURLs[0], Learner: r.IsLearner})
 		return err
 	})
 	if err != nil {
@@ -144,7 +144,7 @@ func (s *Server) MemberRemove(ctx context.Context, r *pb.MemberRemoveRequest) (*
 
 // MemberUpdate changes a member's peer URL.
 func (s *Server) MemberUpdate(ctx context.Context, r *pb.MemberUpdateRequest) (*pb.MemberUpdateResponse, error) {
-	if len(r.PeerURLs) != 1 || httpd.CheckPeerURL(r.PeerURLs[0]) != nil {
+	if len(r.PeerURLs) != 1 || frontend.CheckPeerURL(r.PeerURLs[0]) != nil {
 		return nil, rpctypes.ErrGRPCMemberBadURLs
 	}
 	update := func(ctx context.Context) error { return s.node.UpdateMember(ctx, r.ID, r.PeerURLs[0]) }
@@ -179,7 +179,7 @@ func (s *Server) Status(ctx context.Context, _ *pb.StatusRequest) (*pb.StatusRes
 		return nil, err
 	}
 	// After a start, wait until the member knows its revision from before. If this fails, it still has a status.
-	_ = s.wait(ctx, c, func(ctx context.Context) error { return s.node.Sync(ctx, httpd.ReadOptions{Stale: true}) })
+	_ = s.wait(ctx, c, func(ctx context.Context) error { return s.node.Sync(ctx, frontend.ReadOptions{Stale: true}) })
 	if err := c.StillAllowed(); err != nil {
 		return nil, err
 	}
@@ -233,12 +233,12 @@ func (s *Server) HashKV(ctx context.Context, r *pb.HashKVRequest) (*pb.HashKVRes
 	}
 	resp := &pb.HashKVResponse{}
 	err = s.wait(ctx, c, func(ctx context.Context) error {
-		h, err := s.node.History(ctx, httpd.ReadOptions{Stale: true})
+		h, err := s.node.History(ctx, frontend.ReadOptions{Stale: true})
 		if err != nil {
 			return err
 		}
 		resp.Header, resp.CompactRevision = s.header(h.Revision()), oldest(h)
-		return s.node.Read(ctx, httpd.ReadOptions{Stale: true, Revision: r.Revision}, true, func(v *kv.View) error {
+		return s.node.Read(ctx, frontend.ReadOptions{Stale: true, Revision: r.Revision}, true, func(v *kv.View) error {
 			sum := crc32.NewIEEE()
 			v.Ascend(kv.Span{}, func(e kv.Entry) bool {
 				fmt.Fprintf(sum, "%d %d %d %d %q ", e.ModRevision, e.CreateRevision, e.Version, e.Lease, e.Key)

@@ -15,7 +15,7 @@ import (
 	"google.golang.org/grpc/tap"
 
 	"pontoon/internal/access"
-	"pontoon/internal/httpd"
+	"pontoon/internal/frontend/conns"
 )
 
 // gRPC accepts any number of calls and messages before it calls a handler. To know how much memory they take, a
@@ -28,9 +28,9 @@ type rpcConn struct {
 	s       *Server
 	r       io.Reader
 	tls     *tls.ConnectionState // nil: plain text
-	client  context.Context      // of the request that started this connection; nil: this member's own
+	client  *conns.Conn          // of the request that started this connection; nil: this member's own
 	caller  context.Context      // of the call on whose behalf this connection is used; nil: none
-	in, out httpd.Frames
+	in, out conns.Frames
 	mu      struct {
 		sync.Mutex
 		calls    map[uint32]int64 // by stream: received data that no handler has read
@@ -56,7 +56,7 @@ func (s share) exhausted(n int64) bool { return s.Used()+n > s.Limit }
 
 // newConn returns a connection that closeStuck considers until it is closed.
 func (s *Server) newConn(c net.Conn, r io.Reader) *rpcConn {
-	conn := &rpcConn{plainConn: plainConn{c}, s: s, r: r, in: httpd.Frames{Skip: len(httpd.HTTP2Preface)}}
+	conn := &rpcConn{plainConn: plainConn{c}, s: s, r: r, in: conns.Frames{Skip: len(conns.HTTP2Preface)}}
 	conn.mu.calls = map[uint32]int64{}
 	conn.mu.payer = share{&s.limits.Memory.Public, ""}
 	s.conns.Lock()
@@ -115,25 +115,25 @@ func (c *rpcConn) Close() error {
 }
 
 // received counts what a frame from the client adds.
-func (c *rpcConn) received(f httpd.Frame) {
+func (c *rpcConn) received(f conns.Frame) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	data, open := c.mu.calls[f.Stream]
 	switch {
-	case f.Kind == httpd.FrameHeaders && !open:
+	case f.Kind == conns.FrameHeaders && !open:
 		c.mu.calls[f.Stream] = 0
 		c.mu.size += callBytes
-	case f.Kind == httpd.FrameData && open:
+	case f.Kind == conns.FrameData && open:
 		c.mu.calls[f.Stream] = data + f.N
 		c.mu.size += f.N
-	case f.Kind == httpd.FrameReset && open:
+	case f.Kind == conns.FrameReset && open:
 		c.endCall(f.Stream, data)
 	}
 }
 
 // sent subtracts what a frame to the client shows to be free.
-func (c *rpcConn) sent(f httpd.Frame) {
-	if f.Kind != httpd.FrameHeaders && f.Kind != httpd.FrameReset && f.Kind != httpd.FrameWindow {
+func (c *rpcConn) sent(f conns.Frame) {
+	if f.Kind != conns.FrameHeaders && f.Kind != conns.FrameReset && f.Kind != conns.FrameWindow {
 		return
 	}
 	c.mu.Lock()
@@ -141,9 +141,9 @@ func (c *rpcConn) sent(f httpd.Frame) {
 	data, open := c.mu.calls[f.Stream]
 	switch {
 	case !open:
-	case f.Kind == httpd.FrameReset, f.Kind == httpd.FrameHeaders && f.Flags&httpd.EndStream != 0:
+	case f.Kind == conns.FrameReset, f.Kind == conns.FrameHeaders && f.Flags&conns.EndStream != 0:
 		c.endCall(f.Stream, data)
-	case f.Kind == httpd.FrameWindow && f.N < window*3/4: // the handler has read as much; more would be for a message to come
+	case f.Kind == conns.FrameWindow && f.N < window*3/4: // the handler has read as much; more would be for a message to come
 		read := min(f.N, data)
 		c.mu.calls[f.Stream] = data - read
 		c.mu.size -= read

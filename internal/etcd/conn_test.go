@@ -10,7 +10,7 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
-	"pontoon/internal/httpd"
+	"pontoon/internal/frontend/conns"
 	"pontoon/kv"
 )
 
@@ -26,7 +26,7 @@ func http2Call(stream uint32, path, token string) string {
 		{"content-type", "application/grpc"}, {"token", token}} {
 		header += "\x00" + string(rune(len(f[0]))) + f[0] + string(rune(len(f[1]))) + f[1] // not compressed
 	}
-	return http2Frame(httpd.FrameHeaders, 4, stream, header)
+	return http2Frame(conns.FrameHeaders, 4, stream, header)
 }
 
 // The memory for calls is reserved before their messages are complete. A token that uses its share gets errors, and
@@ -50,10 +50,10 @@ func TestUnfinishedCallsAreBounded(t *testing.T) {
 		}
 	}
 	half := "\x00\x00\x00\xff\xff" + strings.Repeat("x", 15<<10)
-	send(httpd.HTTP2Preface + http2Frame(4, 0, 0, "") + http2Call(1, "/etcdserverpb.KV/Put", busy))
-	send(http2Frame(httpd.FrameData, 0, 1, half))
+	send(conns.HTTP2Preface + http2Frame(4, 0, 0, "") + http2Call(1, "/etcdserverpb.KV/Put", busy))
+	send(http2Frame(conns.FrameData, 0, 1, half))
 	n.until(t, "the memory is reserved", func() bool { return calls.Used() == callBytes+int64(len(half)) })
-	send(http2Frame(httpd.FrameReset, 0, 1, "\x00\x00\x00\x08"))
+	send(http2Frame(conns.FrameReset, 0, 1, "\x00\x00\x00\x08"))
 	n.until(t, "the memory of a canceled call is released", func() bool { return calls.Used() == 0 })
 	for stream := uint32(3); stream < 19; stream += 2 {
 		send(http2Call(stream, "/etcdserverpb.KV/Put", busy))
@@ -72,14 +72,14 @@ func TestUnfinishedCallsAreBounded(t *testing.T) {
 
 // waitForEndOfCall reads HTTP/2 frames until the server has sent the status of a call.
 func waitForEndOfCall(conn net.Conn, stream uint32) error {
-	var frames httpd.Frames
+	var frames conns.Frames
 	buffer, ended := make([]byte, 4<<10), false
 	err := conn.SetReadDeadline(time.Now().Add(time.Minute))
 	for err == nil && !ended {
 		var n int
 		n, err = conn.Read(buffer)
-		frames.Scan(buffer[:n], func(f httpd.Frame) {
-			ended = ended || f.Stream == stream && f.Kind == httpd.FrameHeaders && f.Flags&httpd.EndStream != 0
+		frames.Scan(buffer[:n], func(f conns.Frame) {
+			ended = ended || f.Stream == stream && f.Kind == conns.FrameHeaders && f.Flags&conns.EndStream != 0
 		})
 	}
 	return err

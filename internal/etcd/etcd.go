@@ -50,14 +50,15 @@ import (
 
 	"pontoon/internal/access"
 	"pontoon/internal/errs"
-	"pontoon/internal/httpd"
+	"pontoon/internal/frontend"
+	"pontoon/internal/frontend/conns"
 )
 
 // Node is the member that serves the calls.
 type Node interface {
-	httpd.Store
-	httpd.Cluster
-	httpd.Health
+	frontend.Store
+	frontend.Cluster
+	frontend.Health
 	Raft() (cluster, term uint64) // the cluster's ID, and the current term, which never decreases
 	Full() bool                   // writes are rejected, because disk space or memory is low
 }
@@ -93,8 +94,8 @@ type Server struct {
 	snapshot      sync.Mutex // held while a snapshot is created and sent
 	access        *access.Access
 	origins       http.CrossOriginProtection
-	limits        httpd.Limits // only MaxInFlight, MaxConns, DefaultTimeout and Memory apply here
-	id            uint64       // of this member
+	limits        frontend.Limits // only MaxInFlight, MaxConns, DefaultTimeout and Memory apply here
+	id            uint64          // of this member
 	log           *zap.Logger
 	port          *Port
 	json          map[string]jsonCall
@@ -115,11 +116,11 @@ type Server struct {
 }
 
 // New returns the server for a port. id is the ID of this member.
-func New(id uint64, node Node, disk Disk, who *access.Access, l httpd.Limits, log *zap.Logger) *Port {
+func New(id uint64, node Node, disk Disk, who *access.Access, l frontend.Limits, log *zap.Logger) *Port {
 	return newServer(id, node, disk, who, l, log).port
 }
 
-func newServer(id uint64, node Node, disk Disk, who *access.Access, l httpd.Limits, log *zap.Logger) *Server {
+func newServer(id uint64, node Node, disk Disk, who *access.Access, l frontend.Limits, log *zap.Logger) *Server {
 	s := &Server{node: node, disk: disk, access: who, limits: l, id: id, log: log, json: map[string]jsonCall{},
 		progressEvery: 5 * time.Second, sendTimeout: time.Minute}
 	s.conns.open = map[*rpcConn]struct{}{}
@@ -158,7 +159,7 @@ func newServer(id uint64, node Node, disk Disk, who *access.Access, l httpd.Limi
 	}
 	rpc.RegisterService(s.limited(&mirrorService), s)
 	healthpb.RegisterHealthServer(rpc, health.NewServer()) // reports that the process responds, as in etcd
-	s.port = &Port{httpd.NewHTTP1Server(s, log), rpc, &rpcListener{ready: make(chan net.Conn), closed: make(chan struct{})}}
+	s.port = &Port{conns.NewHTTP1Server(s, log), rpc, &rpcListener{ready: make(chan net.Conn), closed: make(chan struct{})}}
 	return s
 }
 

@@ -23,7 +23,8 @@ import (
 	"google.golang.org/grpc/status"
 
 	"pontoon/internal/errs"
-	"pontoon/internal/httpd"
+	"pontoon/internal/frontend"
+	"pontoon/internal/frontend/conns"
 	"pontoon/kv"
 )
 
@@ -296,14 +297,14 @@ func TestLeases(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for i := range httpd.MaxLeaseKeys + 1 {
+	for i := range frontend.MaxLeaseKeys + 1 {
 		if _, err := c.Put(ctx, fmt.Sprint("k", i), "", clientv3.WithLease(l.ID)); err != nil {
 			t.Fatal(err)
 		}
 	}
 	n.pass(4 * time.Second)
 	r, err := c.TimeToLive(ctx, l.ID, clientv3.WithAttachedKeys())
-	if err != nil || r.TTL != 5 || r.GrantedTTL != 10 || len(r.Keys) != httpd.MaxLeaseKeys+1 {
+	if err != nil || r.TTL != 5 || r.GrantedTTL != 10 || len(r.Keys) != frontend.MaxLeaseKeys+1 {
 		t.Errorf("%d keys, %v", len(r.Keys), err)
 	}
 	if r, err := c.KeepAliveOnce(ctx, l.ID); err != nil || r.TTL != 10 {
@@ -399,7 +400,7 @@ func TestIdleConnectionsMakeRoom(t *testing.T) {
 	addr := strings.TrimPrefix(n.url, "http://")
 	settings := "\x00\x00\x00\x04\x00\x00\x00\x00\x00"
 	for _, x := range []struct{ name, sent, response string }{
-		{"HTTP/2", httpd.HTTP2Preface + settings, settings},
+		{"HTTP/2", conns.HTTP2Preface + settings, settings},
 		{
 			"unfinished body", "POST /v3/cluster/member/list HTTP/1.1\r\nHost: x\r\nExpect: 100-continue\r\nContent-Length: 2\r\n\r\n",
 			"HTTP/1.1 100 Continue\r\n\r\n",

@@ -23,7 +23,8 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"pontoon/internal/errs"
-	"pontoon/internal/httpd"
+	"pontoon/internal/frontend"
+	"pontoon/internal/frontend/conns"
 )
 
 // The calls as JSON, such as POST /v3/kv/range. gRPC's generated service descriptions have the decoder and the handler
@@ -142,10 +143,10 @@ func (j *jsonStream) run(call jsonCall, body io.ReadCloser) error {
 	j.readUntil(time.Now().Add(j.s.limits.DefaultTimeout))
 	in.Reader = http.MaxBytesReader(j.w, body, limit)
 	if call.needNoToken { // anyone can send a slow body, so the connection may be closed meanwhile
-		httpd.CallEnds(j.ctx)
+		conns.Of(j.ctx).End()
 	}
 	text, err := io.ReadAll(in)
-	if call.needNoToken && !httpd.CallBegins(j.ctx) {
+	if call.needNoToken && !conns.Of(j.ctx).Begin() {
 		return errs.Stopping
 	}
 	switch {
@@ -200,7 +201,7 @@ func (s *Server) serveProbe(w http.ResponseWriter, r *http.Request) {
 	if r.URL.Path == "/livez" {
 		checks = s.node.Live
 	}
-	code, report := httpd.ReportChecks(checks(r.Context()), r.URL.Query().Has("verbose"))
+	code, report := frontend.ReportChecks(checks(r.Context()), r.URL.Query().Has("verbose"))
 	w.Header().Set("Content-Type", "text/plain; charset=utf-8")
 	w.WriteHeader(code)
 	_, _ = io.WriteString(w, report) // an error means that the client has left

@@ -17,7 +17,7 @@ import (
 
 	"pontoon/internal/errs"
 	"pontoon/internal/etcdsnap"
-	"pontoon/internal/httpd"
+	"pontoon/internal/frontend"
 	"pontoon/kv"
 )
 
@@ -146,10 +146,10 @@ var errLarge = errors.New("too many keys to read while writers wait")
 
 // read answers a range. The header always has the current revision of the store, even if an older one is read.
 func (s *Server) read(ctx context.Context, r *pb.RangeRequest, span kv.Span) (*pb.RangeResponse, error) {
-	o := httpd.ReadOptions{Stale: r.Serializable, Revision: max(r.Revision, 0)}
+	o := frontend.ReadOptions{Stale: r.Serializable, Revision: max(r.Revision, 0)}
 	now := int64(0)
 	if o.Revision > 0 {
-		h, err := s.node.History(ctx, httpd.ReadOptions{Stale: o.Stale})
+		h, err := s.node.History(ctx, frontend.ReadOptions{Stale: o.Stale})
 		if err != nil {
 			return nil, err
 		}
@@ -292,7 +292,7 @@ func (s *Server) Compact(ctx context.Context, r *pb.CompactionRequest) (*pb.Comp
 	if _, err := s.caller(ctx); err != nil { // the response reveals revisions
 		return nil, err
 	}
-	h, err := s.node.History(ctx, httpd.ReadOptions{})
+	h, err := s.node.History(ctx, frontend.ReadOptions{})
 	switch {
 	case err != nil:
 		return nil, err

@@ -14,7 +14,7 @@ import (
 
 	"pontoon/internal/errs"
 	"pontoon/internal/etcdsnap"
-	"pontoon/internal/httpd"
+	"pontoon/internal/frontend"
 	"pontoon/kv"
 )
 
@@ -111,7 +111,7 @@ func (s *Server) renew(ctx context.Context, ids []int64) ([]*pb.LeaseKeepAliveRe
 	defer c.Release()
 	// Take the header before the renewals: a lease may expire right after its renewal, at a revision that the client has
 	// not seen yet.
-	h, err := s.node.History(ctx, httpd.ReadOptions{Stale: true})
+	h, err := s.node.History(ctx, frontend.ReadOptions{Stale: true})
 	if err != nil {
 		return nil, err
 	}
@@ -151,12 +151,12 @@ func (s *Server) LeaseTimeToLive(ctx context.Context, r *pb.LeaseTimeToLiveReque
 	}
 	resp := &pb.LeaseTimeToLiveResponse{ID: r.ID, TTL: -1}
 	err = s.wait(ctx, c, func(ctx context.Context) error {
-		h, err := s.node.History(ctx, httpd.ReadOptions{})
+		h, err := s.node.History(ctx, frontend.ReadOptions{})
 		if err != nil {
 			return err
 		}
 		resp.Header = s.header(h.Revision())
-		page, _, err := s.node.Leases(ctx, r.ID, 1, httpd.ReadOptions{Stale: true})
+		page, _, err := s.node.Leases(ctx, r.ID, 1, frontend.ReadOptions{Stale: true})
 		if err != nil || len(page) == 0 || page[0].ID != r.ID {
 			return err
 		}
@@ -188,9 +188,9 @@ func (s *Server) LeaseTimeToLive(ctx context.Context, r *pb.LeaseTimeToLiveReque
 	return resp, err
 }
 
-// allKeys returns the keys of a lease that has more than httpd.MaxLeaseKeys.
+// allKeys returns the keys of a lease that has more than frontend.MaxLeaseKeys.
 func (s *Server) allKeys(ctx context.Context, lease int64) (keys []string, err error) {
-	err = s.node.Read(ctx, httpd.ReadOptions{Stale: true}, true, func(v *kv.View) error {
+	err = s.node.Read(ctx, frontend.ReadOptions{Stale: true}, true, func(v *kv.View) error {
 		v.Ascend(kv.Span{}, func(e kv.Entry) bool {
 			if e.Lease == lease {
 				keys = append(keys, e.Key)
@@ -214,7 +214,7 @@ func (s *Server) LeaseLeases(ctx context.Context, _ *pb.LeaseLeasesRequest) (*pb
 	resp := &pb.LeaseLeasesResponse{}
 	err = s.wait(ctx, c, func(ctx context.Context) error {
 		var count int64
-		err := s.node.Read(ctx, httpd.ReadOptions{}, false, func(v *kv.View) error {
+		err := s.node.Read(ctx, frontend.ReadOptions{}, false, func(v *kv.View) error {
 			resp.Header, count = s.header(v.Revision()), int64(v.State().Leases())
 			return nil
 		})
@@ -227,8 +227,8 @@ func (s *Server) LeaseLeases(ctx context.Context, _ *pb.LeaseLeasesRequest) (*pb
 		}
 		defer release()
 		for from, more := int64(1), true; more && err == nil; {
-			var page []httpd.LeaseInfo
-			page, more, err = s.node.Leases(ctx, from, leasePage, httpd.ReadOptions{Stale: true})
+			var page []frontend.LeaseInfo
+			page, more, err = s.node.Leases(ctx, from, leasePage, frontend.ReadOptions{Stale: true})
 			for _, l := range page {
 				resp.Leases = append(resp.Leases, &pb.LeaseStatus{ID: l.ID})
 				from = l.ID + 1

@@ -11,7 +11,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
-	"pontoon/internal/httpd"
+	"pontoon/internal/frontend"
 	"pontoon/kv"
 )
 
@@ -94,7 +94,7 @@ func TestTimeToLiveIgnoresOtherLeases(t *testing.T) {
 	n.grant(t, 2)
 	n.grant(t, 3)
 	n.do(t, kv.Command{Op: kv.OpPut, Key: "other", Lease: 3})
-	const many = httpd.MaxLeaseKeys + 1
+	const many = frontend.MaxLeaseKeys + 1
 	for i := range many {
 		n.do(t, kv.Command{Op: kv.OpPut, Key: fmt.Sprint(i), Lease: 2})
 	}

@@ -14,7 +14,6 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"pontoon/internal/errs"
-	"pontoon/internal/httpd"
 )
 
 // A small message can need fifty times its size when it is decoded: an empty comparison takes two bytes in a message,
@@ -119,17 +118,17 @@ func (s *Server) begin(ctx context.Context, needsNoToken bool) (end func(), err 
 	if c == nil || c.client == nil {
 		return func() {}, nil
 	}
-	if !httpd.CallBegins(c.client) {
+	if !c.client.Begin() {
 		return nil, errs.Stopping
 	}
 	if holder == "" {
-		return func() { httpd.CallEnds(c.client) }, nil
+		return c.client.End, nil
 	}
 	if !c.activate(holder) {
-		httpd.CallEnds(c.client)
+		c.client.End()
 		return nil, errs.Overloaded
 	}
-	return func() { c.deactivate(); httpd.CallEnds(c.client) }, nil
+	return func() { c.deactivate(); c.client.End() }, nil
 }
 
 // activate counts a call of a token. If there is no other on the connection, it reserves one of the slots for active

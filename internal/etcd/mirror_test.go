@@ -17,7 +17,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"pontoon/internal/errs"
-	"pontoon/internal/httpd"
+	"pontoon/internal/frontend"
 	"pontoon/internal/mirror"
 	"pontoon/kv"
 )
@@ -27,9 +27,9 @@ import (
 // mirrorTarget is a node of another cluster.
 type mirrorTarget struct {
 	*testNode
-	level    int                     // at level 1 it accepts one revision per request, like etcd
-	before   func(*kv.Command) error // called before each transaction, if not nil; an error rejects it
-	onRead   func(httpd.ReadOptions) // called before each read, if not nil
+	level    int                        // at level 1 it accepts one revision per request, like etcd
+	before   func(*kv.Command) error    // called before each transaction, if not nil; an error rejects it
+	onRead   func(frontend.ReadOptions) // called before each read, if not nil
 	txns     atomic.Int64
 	renewals atomic.Int64
 	failures int64 // number of renewals that time out
@@ -55,7 +55,7 @@ func (n *mirrorTarget) Propose(ctx context.Context, c *kv.Command) (kv.Result, e
 	return n.testNode.Propose(ctx, c)
 }
 
-func (n *mirrorTarget) Read(ctx context.Context, o httpd.ReadOptions, whole bool, f func(*kv.View) error) error {
+func (n *mirrorTarget) Read(ctx context.Context, o frontend.ReadOptions, whole bool, f func(*kv.View) error) error {
 	if n.onRead != nil {
 		n.onRead(o)
 	}
@@ -225,7 +225,7 @@ func TestMirrorKeepsRunning(t *testing.T) {
 	m.options.Tick = 100 * time.Microsecond
 	m.do(m.target.testNode, grantCommand(1, time.Hour))
 	var reads atomic.Int64 // the mirror reads the target's revision at each tick
-	m.target.onRead = func(httpd.ReadOptions) { reads.Add(1) }
+	m.target.onRead = func(frontend.ReadOptions) { reads.Add(1) }
 	finish := m.start()
 	m.source.until(t, "the lease ends", func() bool { _, s := m.target.state.Present(true); return s.Leases() == 0 })
 	m.source.until(t, "the mirror has been idle for 100 ticks", func() bool { return reads.Load() > 100 })
@@ -283,7 +283,7 @@ func TestMirrorRetries(t *testing.T) {
 func TestMirrorLateChange(t *testing.T) {
 	m := newMirrorTest(t, 2)
 	m.do(m.source, grantCommand(1, time.Hour), putCommand("a", "", 1), putCommand("b", "", 0))
-	m.target.onRead = func(o httpd.ReadOptions) {
+	m.target.onRead = func(o frontend.ReadOptions) {
 		if o.Revision == 3 {
 			m.do(m.source, putCommand("b", "late", 0), kv.Command{Op: kv.OpRevoke, Lease: 1})
 		}
@@ -298,7 +298,7 @@ func TestMirrorWhileKeysExpire(t *testing.T) {
 		m.both(grantCommand(id, time.Hour), putCommand(fmt.Sprint(id), "", id))
 	}
 	var expired atomic.Int64
-	m.target.onRead = func(o httpd.ReadOptions) {
+	m.target.onRead = func(o frontend.ReadOptions) {
 		if o.Revision != 0 {
 			m.do(m.source, kv.Command{Op: kv.OpRevoke, Lease: expired.Add(1)})
 		}
@@ -387,7 +387,7 @@ func TestMirrorErrors(t *testing.T) {
 		},
 		"ahead of the source": func(m *mirrorTest) {
 			var written atomic.Bool
-			m.target.onRead = func(o httpd.ReadOptions) {
+			m.target.onRead = func(o frontend.ReadOptions) {
 				if o.Revision != 0 && !written.Swap(true) {
 					m.target.put(m.T, "x", "")
 				}

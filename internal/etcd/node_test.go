@@ -16,7 +16,8 @@ import (
 	"pontoon/api"
 	"pontoon/internal/access"
 	"pontoon/internal/errs"
-	"pontoon/internal/httpd"
+	"pontoon/internal/frontend"
+	"pontoon/internal/frontend/conns"
 	"pontoon/internal/replica"
 	"pontoon/internal/watch"
 	"pontoon/kv"
@@ -120,7 +121,7 @@ func (n *testNode) pass(d time.Duration) {
 	}
 }
 
-func (n *testNode) Sync(_ context.Context, o httpd.ReadOptions) error {
+func (n *testNode) Sync(_ context.Context, o frontend.ReadOptions) error {
 	if n.catchUp != nil {
 		n.catchUp()
 	}
@@ -128,37 +129,37 @@ func (n *testNode) Sync(_ context.Context, o httpd.ReadOptions) error {
 }
 
 // confirm stands for the request to the leader.
-func (n *testNode) confirm(o httpd.ReadOptions) error {
+func (n *testNode) confirm(o frontend.ReadOptions) error {
 	if o.Stale {
 		return nil
 	}
 	return n.unconfirmed
 }
 
-func (n *testNode) Get(ctx context.Context, key string, o httpd.ReadOptions) (kv.Entry, int64, error) {
+func (n *testNode) Get(ctx context.Context, key string, o frontend.ReadOptions) (kv.Entry, int64, error) {
 	return n.state.Get(ctx, key, o.Revision)
 }
 
-func (n *testNode) Read(ctx context.Context, o httpd.ReadOptions, whole bool, f func(*kv.View) error) error {
+func (n *testNode) Read(ctx context.Context, o frontend.ReadOptions, whole bool, f func(*kv.View) error) error {
 	if err := n.confirm(o); err != nil {
 		return err
 	}
 	return n.state.Read(ctx, o.Revision, whole, f)
 }
 
-func (n *testNode) History(ctx context.Context, o httpd.ReadOptions) (kv.History, error) {
+func (n *testNode) History(ctx context.Context, o frontend.ReadOptions) (kv.History, error) {
 	h, _ := n.state.Present(false)
 	return h, n.Sync(ctx, o)
 }
 
 func (n *testNode) Leases(
-	_ context.Context, from int64, limit int, _ httpd.ReadOptions,
-) (page []httpd.LeaseInfo, more bool, err error) {
+	_ context.Context, from int64, limit int, _ frontend.ReadOptions,
+) (page []frontend.LeaseInfo, more bool, err error) {
 	n.state.RLock()
 	defer n.state.RUnlock()
-	n.state.State.AscendLeases(from, httpd.MaxLeaseKeys, func(l kv.Lease, keys []string) bool {
+	n.state.State.AscendLeases(from, frontend.MaxLeaseKeys, func(l kv.Lease, keys []string) bool {
 		if more = len(page) == limit; !more {
-			page = append(page, httpd.LeaseInfo{Lease: l, Remaining: l.Remaining(n.state.State.Clock()), Keys: keys})
+			page = append(page, frontend.LeaseInfo{Lease: l, Remaining: l.Remaining(n.state.State.Clock()), Keys: keys})
 		}
 		return !more
 	})
@@ -179,7 +180,7 @@ func (n *testNode) Members() []api.Member {
 	return n.mu.members
 }
 
-func (n *testNode) AddMember(_ context.Context, m httpd.MemberSpec) (api.Member, bool, error) {
+func (n *testNode) AddMember(_ context.Context, m api.MemberAdd) (api.Member, bool, error) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	added := api.Member{ID: uint64(len(n.mu.members) + 1), PeerURLs: []string{m.PeerURL}, Role: api.RoleLearner}
@@ -233,18 +234,18 @@ func (n *testNode) MemberStatus(ctx context.Context, id uint64) (api.Status, err
 	return n.Status(ctx), nil
 }
 
-func (n *testNode) Checks(context.Context) []httpd.Check {
+func (n *testNode) Checks(context.Context) []frontend.Check {
 	if n.Leader() == 0 {
-		return []httpd.Check{{Name: "leader", Err: errors.New("none")}}
+		return []frontend.Check{{Name: "leader", Err: errors.New("none")}}
 	}
 	return nil
 }
 
-func (n *testNode) Live(context.Context) []httpd.Check { return nil }
-func (n *testNode) Token(name string) (kv.Token, bool) { return n.state.Token(name) }
-func (n *testNode) Tokens() []kv.Token                 { return n.state.Tokens() }
-func (n *testNode) NeedsToken() bool                   { return n.state.NeedsToken() }
-func (n *testNode) FreshTokens(context.Context) error  { return nil }
+func (n *testNode) Live(context.Context) []frontend.Check { return nil }
+func (n *testNode) Token(name string) (kv.Token, bool)    { return n.state.Token(name) }
+func (n *testNode) Tokens() []kv.Token                    { return n.state.Tokens() }
+func (n *testNode) NeedsToken() bool                      { return n.state.NeedsToken() }
+func (n *testNode) FreshTokens(context.Context) error     { return nil }
 
 // serve starts a node that serves etcd's API.
 func serve(t testing.TB) *testNode {
@@ -262,9 +263,9 @@ func (n *testNode) start(t testing.TB) {
 // startAs serves a node that overrides some methods of n.
 func (n *testNode) startAs(t testing.TB, node Node) {
 	t.Helper()
-	limits := httpd.Limits{MaxInFlight: 1000, MaxConns: 100, DefaultTimeout: 5 * time.Second, Memory: access.NewMemory(64 << 20)}
+	limits := frontend.Limits{MaxInFlight: 1000, MaxConns: 100, DefaultTimeout: 5 * time.Second, Memory: access.NewMemory(64 << 20)}
 	who := &access.Access{Tokens: n, Log: zap.NewNop()}
-	l, err := httpd.Listen("127.0.0.1:0", "--listen-etcd", 100)
+	l, err := conns.Listen("127.0.0.1:0", "--listen-etcd", 100)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -16,7 +16,7 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/protobuf/proto"
 
-	"pontoon/internal/httpd"
+	"pontoon/internal/frontend/conns"
 )
 
 // One port serves both gRPC and JSON. net/http reads the first line of each connection, keeps those with HTTP/1.1, and
@@ -86,7 +86,7 @@ func (l plainListener) Accept() (net.Conn, error) {
 
 type plainConn struct{ net.Conn }
 
-// NetConn is used by package httpd to find the connection below.
+// NetConn is used by package conns to find the connection below.
 func (c plainConn) NetConn() net.Conn { return c.Conn }
 
 // preface starts each HTTP/2 connection (RFC 9113, section 3.4). net/http parses it as a request.
@@ -100,7 +100,8 @@ func (s *Server) hijackToGRPC(w http.ResponseWriter, r *http.Request) {
 	}
 	read, _ := buffered.Reader.Peek(buffered.Reader.Buffered()) // cannot fail, because the data is buffered
 	rpc := s.newConn(c, io.MultiReader(strings.NewReader(preface), bytes.NewReader(read), c))
-	rpc.tls, rpc.client = httpd.TLSState(r.Context()), r.Context()
+	rpc.tls, rpc.client = conns.TLSState(r.Context()), conns.Of(r.Context())
+	rpc.client.UseHTTP2()
 	select {
 	case s.port.conns.ready <- rpc:
 	case <-s.port.conns.closed:

@@ -12,7 +12,7 @@ import (
 	"pontoon/internal/access"
 	"pontoon/internal/errs"
 	"pontoon/internal/etcdsnap"
-	"pontoon/internal/httpd"
+	"pontoon/internal/frontend"
 	"pontoon/kv"
 )
 
@@ -54,7 +54,7 @@ func (s *Server) Snapshot(_ *pb.SnapshotRequest, out pb.Maintenance_SnapshotServ
 func (s *Server) writeSnapshot(ctx context.Context, c *access.Caller, f *os.File, stop func() error) error {
 	var state *kv.State
 	err := s.wait(ctx, c, func(ctx context.Context) error {
-		return s.node.Read(ctx, httpd.ReadOptions{}, true, func(v *kv.View) error {
+		return s.node.Read(ctx, frontend.ReadOptions{}, true, func(v *kv.View) error {
 			state = v.State()
 			return nil
 		})

@@ -10,7 +10,7 @@ import (
 
 	"pontoon/internal/errs"
 	"pontoon/internal/etcdsnap"
-	"pontoon/internal/httpd"
+	"pontoon/internal/frontend"
 	"pontoon/kv"
 )
 
@@ -162,7 +162,7 @@ func (s *Server) reserveTxn(ctx context.Context, txn *kv.Txn) (release func(), e
 	}
 	ctx, cancel := s.deadline(ctx)
 	defer cancel()
-	n, err := httpd.TxnMemory(ctx, s.node, c, cost)
+	n, err := frontend.TxnMemory(ctx, s.node, c, cost)
 	if err != nil {
 		return nil, err
 	}

@@ -16,7 +16,7 @@ import (
 
 	"pontoon/internal/access"
 	"pontoon/internal/errs"
-	"pontoon/internal/httpd"
+	"pontoon/internal/frontend"
 	"pontoon/internal/watch"
 	"pontoon/kv"
 )
@@ -157,7 +157,7 @@ var (
 
 // create starts a watch. Responses have the order of the requests, and come before the first event of the watch.
 func (ws *watchStream) create(r *pb.WatchCreateRequest) {
-	h, err := ws.s.node.History(ws.ctx, httpd.ReadOptions{Stale: true})
+	h, err := ws.s.node.History(ws.ctx, frontend.ReadOptions{Stale: true})
 	if err != nil {
 		ws.fail(err)
 		return

@@ -11,13 +11,10 @@
 //	execute.go   runs a command on the store
 //	stream.go    limits on HTTP/2 requests
 //	response.go  responses; error.go: errors; sse.go: streams of changes
-//	server.go    the server; listener.go: limits on slow clients
 package httpd
 
 import (
 	"cmp"
-	"context"
-	"crypto/tls"
 	"net/http"
 	"slices"
 	"strconv"
@@ -33,107 +30,18 @@ import (
 	"pontoon/internal/access"
 	"pontoon/internal/console"
 	"pontoon/internal/errs"
-	"pontoon/internal/watch"
+	"pontoon/internal/frontend"
+	"pontoon/internal/frontend/conns"
 	"pontoon/kv"
 )
 
 // Backend is the member that serves the requests. All methods may be called concurrently. Those with a context return
 // when it ends.
 type Backend interface {
-	Store
+	frontend.Store
 	access.Tokens
-	Cluster
-	Health
-}
-
-// Store holds the keys.
-type Store interface {
-	// Propose runs one command. It returns when the command is on disk on a majority of the members, committed, and
-	// applied on this one. It does not keep c.
-	Propose(ctx context.Context, c *kv.Command) (kv.Result, error)
-	// Sync waits until the local state is as recent as o requires. It returns an error if the revision cannot be read.
-	Sync(ctx context.Context, o ReadOptions) error
-	// Get returns the entry and the revision of the state that was read, or errs.KeyNotFound.
-	Get(ctx context.Context, key string, o ReadOptions) (kv.Entry, int64, error)
-	// Read calls f with the state that o selects. Without whole, f blocks writers, so it must be short, such as one
-	// page. With whole, it may take long, because it reads a copy-on-write clone.
-	Read(ctx context.Context, o ReadOptions, whole bool, f func(*kv.View) error) error
-	History(ctx context.Context, o ReadOptions) (kv.History, error)
-	// Leases returns up to limit leases, ordered by ID and starting at from, and whether there are more.
-	Leases(ctx context.Context, from int64, limit int, o ReadOptions) (page []LeaseInfo, more bool, err error)
-	// Subscribe starts a watch at the current local state: the watcher receives all revisions after that of the
-	// history. The view is nil unless initial is set. It stays valid for as long as the caller needs it.
-	Subscribe(f watch.Filter, initial bool) (*watch.Watcher, kv.History, *kv.View, error)
-}
-
-// Cluster changes the members and the leader.
-type Cluster interface {
-	Members() []api.Member
-	// AddMember returns created=false if a member with this ID and URL already exists.
-	AddMember(ctx context.Context, m MemberSpec) (member api.Member, created bool, err error)
-	RemoveMember(ctx context.Context, id uint64, force bool) error // a missing ID is not an error
-	UpdateMember(ctx context.Context, id uint64, peerURL string) error
-	PromoteMember(ctx context.Context, id uint64) error
-	TransferLeader(ctx context.Context, to uint64) error
-}
-
-// Health reports the state of this member.
-type Health interface {
-	Leader() uint64                        // 0: unknown
-	Status(ctx context.Context) api.Status // without the parts that are not available in time
-	MemberStatus(ctx context.Context, id uint64) (api.Status, error)
-	Checks(ctx context.Context) []Check // for /readyz; a check that does not finish in time fails
-	Live(ctx context.Context) []Check   // for /livez, likewise
-}
-
-type ReadOptions struct {
-	Stale       bool  // read the local state without asking the leader
-	MinRevision int64 // wait until the local state has this revision
-	Revision    int64 // 0: the current one
-}
-
-// LeaseInfo is the state of a lease at one point in time.
-type LeaseInfo struct {
-	kv.Lease
-	Remaining time.Duration
-	Keys      []string // the first MaxLeaseKeys keys that are attached to it
-}
-
-const (
-	MaxLeaseKeys  = 1_000
-	MaxListedKeys = 10_000 // of all leases on one page; a page ends when it has more
-)
-
-type MemberSpec = api.MemberAdd
-
-// Check is the result of one health check; a nil Err means healthy.
-type Check struct {
-	Name     string
-	Err      error
-	Hint     string // what the operator can do; empty: Err says it
-	NonFatal bool   // the member can serve clients anyway
-}
-
-// Problem returns the error and the hint.
-func (c Check) Problem() string {
-	if c.Hint == "" {
-		return c.Err.Error()
-	}
-	return c.Err.Error() + ": " + c.Hint
-}
-
-// Limits are the limits for a single client and for all clients of a member. See docs/decisions/limits.md for the
-// rationale.
-type Limits struct {
-	MaxKeyBytes    int           // after percent-decoding
-	MaxValueBytes  int64         // of a single value
-	MaxInFlight    int           // requests that wait on the store; more get 429
-	DefaultTimeout time.Duration // without timeout=
-	MaxTimeout     time.Duration // maximum of timeout=
-	MaxConns       int           // connections with active requests; also HTTP/2 requests, on any number of connections
-	MaxExports     int           // concurrent exports; more get 429
-	MaxTxnBytes    int64         // of a transaction, and of an import that is atomic or has an idempotency key
-	Memory         *access.Memory
+	frontend.Cluster
+	frontend.Health
 }
 
 const (
@@ -167,7 +75,7 @@ var (
 type httpAPI struct {
 	b       Backend
 	routes  []route
-	l       Limits
+	l       frontend.Limits
 	access  *access.Access
 	m       *httpMetrics
 	log     *zap.Logger
@@ -178,7 +86,7 @@ type httpAPI struct {
 
 	exports, imports access.Slots // in progress
 	active           access.Slots // connections on which tokens have active requests; HTTP/2: requests
-	streams          atomic.Int64 // HTTP/2 requests in progress (see Limits.MaxConns)
+	streams          atomic.Int64 // HTTP/2 requests in progress (see frontend.Limits.MaxConns)
 	unidentified     access.Unidentified
 	bodyStreams      access.Slots // HTTP/2 requests whose body is being read
 	busy             atomic.Int64 // connections with active requests, except health checks
@@ -187,7 +95,7 @@ type httpAPI struct {
 // New returns the handler of the HTTP API. who decides which clients it accepts, and gather returns the metrics for
 // /metrics.
 func New(
-	b Backend, l Limits, who *access.Access, m *httpMetrics, gather prometheus.Gatherer, log *zap.Logger,
+	b Backend, l frontend.Limits, who *access.Access, m *httpMetrics, gather prometheus.Gatherer, log *zap.Logger,
 ) http.Handler {
 	a := &httpAPI{b: b, routes: newRoutes(), l: l, access: who, m: m, console: console.Handler(), log: log}
 	a.unidentified.Most = maxUnidentified
@@ -204,10 +112,9 @@ type apiCall struct {
 	api           *httpAPI
 	w             http.ResponseWriter
 	r             *http.Request
-	conn          *clientConn // nil in some tests
-	busy          bool        // counted in conn.busy
-	active        bool        // counted in api.active
-	tls           *tls.ConnectionState
+	conn          *conns.Conn   // nil in some tests
+	busy          bool          // counted in conn.busy
+	active        bool          // counted in api.active
 	caller        access.Caller // zero: the call needs no token
 	ended         func()        // releases the resources of endWithToken; nil: none
 	tokenRevoked  atomic.Bool   // the token was deleted during the call
@@ -225,7 +132,7 @@ type apiCall struct {
 	responseBytes int64         // reserved in Memory.Responses
 	headerTime    time.Duration // latency of a watch, until the header; 0: measure the whole call
 
-	read ReadOptions
+	read frontend.ReadOptions
 	opt  callOptions
 
 	command kv.Command // the latest command that was proposed
@@ -242,15 +149,11 @@ func (a *httpAPI) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		w.Header()["Connection"] = headerClose
 	}
 	c := &apiCall{api: a, route: &otherRoute, w: w, r: r, start: time.Now(), bodyPending: r.ContentLength != 0}
-	if id, _ := r.Context().Value(connKey{}).(connID); id.conn != nil {
-		c.conn, c.tls = id.conn, id.tls
-		if !c.conn.begin() {
-			panic(http.ErrAbortHandler) // panic: net/http closes the connection without a response; nothing was done
-		}
+	if c.conn = conns.Of(r.Context()); c.conn != nil {
 		defer c.endOnConn()
 	}
 	c.caller = access.Caller{
-		Credentials: access.Credentials{Authorization: r.Header["Authorization"], TLS: c.tls, Addr: r.RemoteAddr},
+		Credentials: access.Credentials{Authorization: r.Header["Authorization"], TLS: conns.TLSState(r.Context()), Addr: r.RemoteAddr},
 		Access:      a.access,
 	}
 	if stream != nil {
@@ -327,7 +230,7 @@ func (c *apiCall) serve() error {
 	}
 	if c.conn != nil && !rt.health {
 		c.busy = true
-		if c.conn.busy.Add(1) == 1 && c.api.busy.Add(1) > int64(c.api.l.MaxConns) {
+		if c.conn.AddBusy(1) == 1 && c.api.busy.Add(1) > int64(c.api.l.MaxConns) {
 			return c.tooManyActive()
 		}
 	}
@@ -374,11 +277,10 @@ func (c *apiCall) endOnConn() {
 		c.api.active.Release(c.caller.Holder())
 	}
 	c.endBusy()
-	c.conn.end()
 }
 
 func (c *apiCall) endBusy() {
-	if c.busy && c.conn.busy.Add(-1) == 0 {
+	if c.busy && c.conn.AddBusy(-1) == 0 {
 		c.api.busy.Add(-1)
 	}
 	c.busy = false

@@ -16,6 +16,8 @@ import (
 
 	"pontoon/api"
 	"pontoon/internal/errs"
+	"pontoon/internal/frontend"
+	"pontoon/internal/testing/rawhttp"
 )
 
 // The client contract, row by row, then what a table cannot say.
@@ -338,22 +340,22 @@ func contractRows() []contractRow {
 		{method: "GET", target: "/readyz?verbose", status: 200, text: "[+]leader ok\n[+]disk ok\n"},
 		{
 			method: "GET", target: "/readyz",
-			backend: &fakeBackend{sick: []Check{{Name: "wal", Err: errors.New("slow"), Hint: "wait"}}}, status: 503,
+			backend: &fakeBackend{sick: []frontend.Check{{Name: "wal", Err: errors.New("slow"), Hint: "wait"}}}, status: 503,
 			text: "[-]wal failed: slow: wait\n",
 		},
 		{
 			method: "GET", target: "/readyz",
-			backend: &fakeBackend{sick: []Check{{Name: "room", Err: errors.New("none"), NonFatal: true}}}, status: 200,
+			backend: &fakeBackend{sick: []frontend.Check{{Name: "room", Err: errors.New("none"), NonFatal: true}}}, status: 200,
 			text: "ok\n",
 		},
 		{
 			method: "GET", target: "/readyz?verbose",
-			backend: &fakeBackend{sick: []Check{{Name: "room", Err: errors.New("none"), NonFatal: true}}}, status: 200,
+			backend: &fakeBackend{sick: []frontend.Check{{Name: "room", Err: errors.New("none"), NonFatal: true}}}, status: 200,
 			text: "[+]leader ok\n[+]disk ok\n[!]room: none\n",
 		},
 		{
 			method: "GET", target: "/readyz?verbose=true",
-			backend: &fakeBackend{sick: []Check{{Name: "wal", Err: errors.New("slow")}}}, status: 503,
+			backend: &fakeBackend{sick: []frontend.Check{{Name: "wal", Err: errors.New("slow")}}}, status: 503,
 			text: "[+]leader ok\n[+]disk ok\n[-]wal failed: slow\n",
 		},
 		{method: "GET", target: "/metrics", status: 200, text: "~pontoon_http_requests_in_flight 0"},
@@ -534,7 +536,7 @@ func TestContract(t *testing.T) {
 			}
 			h := newTestAPI(f, testLimits())
 			addr := serveTest(t, h)
-			a := exchange(t, addr, row.method, row.target, row.headers, row.body)
+			a := rawhttp.Exchange(t, addr, row.method, row.target, row.headers, row.body)
 			row.check(t, a, h.takeCalls())
 			if row.code == "" || row.method == "HEAD" {
 				return
@@ -543,45 +545,45 @@ func TestContract(t *testing.T) {
 			if !strings.Contains(headers, "Accept") {
 				headers += "Accept: application/json\r\n"
 			}
-			a = exchange(t, addr, row.method, row.target, headers, row.body)
+			a = rawhttp.Exchange(t, addr, row.method, row.target, headers, row.body)
 			h.takeCalls()
 			p := problemOf(t, a)
 			want := row.outcome
 			if want == "" {
 				want = api.OutcomeNotApplied
 			}
-			if p.Code != row.code || p.Outcome != want || a.status != row.status {
-				t.Errorf("status %d, code %s, outcome %s; want %d, %s, %s", a.status, p.Code, p.Outcome, row.status, row.code, want)
+			if p.Code != row.code || p.Outcome != want || a.Status != row.status {
+				t.Errorf("status %d, code %s, outcome %s; want %d, %s, %s", a.Status, p.Code, p.Outcome, row.status, row.code, want)
 			}
 		})
 	}
 }
 
-func (row *contractRow) check(t *testing.T, a answer, calls []string) {
+func (row *contractRow) check(t *testing.T, a rawhttp.Response, calls []string) {
 	t.Helper()
-	if a.status != row.status {
-		t.Errorf("status %d, want %d; body %s", a.status, row.status, a.body)
+	if a.Status != row.status {
+		t.Errorf("status %d, want %d; body %s", a.Status, row.status, a.Body)
 	}
 	for _, line := range row.want {
 		name, value, _ := strings.Cut(line, ":")
-		if got := a.header.Get(name); got != strings.TrimSpace(value) {
+		if got := a.Header.Get(name); got != strings.TrimSpace(value) {
 			t.Errorf("header %s: %q, want %q", name, got, value)
 		}
 	}
 	part, isPart := strings.CutPrefix(row.text, "~")
-	if isPart && !strings.Contains(a.body, part) || !isPart && (row.text != "" || a.status == 204) && a.body != row.text {
-		t.Errorf("body %q, want %q", a.body, row.text)
+	if isPart && !strings.Contains(a.Body, part) || !isPart && (row.text != "" || a.Status == 204) && a.Body != row.text {
+		t.Errorf("body %q, want %q", a.Body, row.text)
 	}
-	if a.status >= 400 && a.body != "" && !strings.Contains(row.headers, "json") {
-		if got := a.header.Get("Content-Type"); got != "text/plain; charset=utf-8" {
+	if a.Status >= 400 && a.Body != "" && !strings.Contains(row.headers, "json") {
+		if got := a.Header.Get("Content-Type"); got != "text/plain; charset=utf-8" {
 			t.Errorf("error Content-Type %q", got)
 		}
 	}
-	if row.code != "" && a.header.Get("Cache-Control") != "no-store" {
+	if row.code != "" && a.Header.Get("Cache-Control") != "no-store" {
 		t.Error("a cache may store the error")
 	}
-	if row.code != "" && !slices.Equal(a.header.Values("Vary"), []string{"Accept"}) {
-		t.Errorf("Vary %q: the form of an error depends on Accept", a.header.Values("Vary"))
+	if row.code != "" && !slices.Equal(a.Header.Values("Vary"), []string{"Accept"}) {
+		t.Errorf("Vary %q: the form of an error depends on Accept", a.Header.Values("Vary"))
 	}
 	if got := strings.Join(calls, "; "); got != row.call {
 		t.Errorf("backend calls %q, want %q", short([]byte(got)), short([]byte(row.call)))
@@ -600,9 +602,9 @@ func TestAcceptHeader(t *testing.T) {
 		if accept != "" {
 			headers = "Accept: " + accept + "\r\n"
 		}
-		a := exchange(t, serveTest(t, h), "GET", "/v1/kv/k", headers, "")
-		if got := a.header.Get("Content-Type") == api.ProblemType; got != want || a.status != 404 {
-			t.Errorf("Accept %q: status %d, JSON %v, want %v", accept, a.status, got, want)
+		a := rawhttp.Exchange(t, serveTest(t, h), "GET", "/v1/kv/k", headers, "")
+		if got := a.Header.Get("Content-Type") == api.ProblemType; got != want || a.Status != 404 {
+			t.Errorf("Accept %q: status %d, JSON %v, want %v", accept, a.Status, got, want)
 		}
 	}
 }
@@ -627,8 +629,8 @@ func TestKeysAreNotNormalized(t *testing.T) {
 		targets["/v1/kv"+target] = key
 	}
 	for target, key := range targets {
-		exchange(t, addr, "PUT", target, "", "v")
-		exchange(t, addr, "GET", target, "", "")
+		rawhttp.Exchange(t, addr, "PUT", target, "", "v")
+		rawhttp.Exchange(t, addr, "GET", target, "", "")
 		want := []string{fmt.Sprintf(`put %q="v"`, key), fmt.Sprintf("get %q", key)}
 		if got := h.takeCalls(); !slices.Equal(got, want) {
 			t.Errorf("%s: calls %q, want %q", target, got, want)
@@ -640,7 +642,7 @@ func TestKeysAreNotNormalized(t *testing.T) {
 func TestKeysAreNotNormalizedHTTP2(t *testing.T) {
 	h := newTestAPI(&fakeBackend{}, testLimits())
 	addr := serveTest(t, h)
-	client := http2Client(t)
+	client := rawhttp.HTTP2Client(t)
 	for target, key := range keysAsTheyStand {
 		for _, target := range []string{target, "/v1/kv" + target} {
 			resp, err := client.Do(requestTo(t, "PUT", addr, target, strings.NewReader("v")))
@@ -668,8 +670,8 @@ func TestInvalidTargets(t *testing.T) {
 		{"GET", "http://host?timeout=1s", 200},
 		{"GET", "/%zz", 400}, {"GET", "/%", 400}, {"GET", "/%4", 400}, {"GET", "/a b", 400}, {"GET", "", 400},
 	} {
-		if a := exchange(t, addr, row.method, row.target, "", ""); a.status != row.status {
-			t.Errorf("%s %s: status %d, want %d", row.method, row.target, a.status, row.status)
+		if a := rawhttp.Exchange(t, addr, row.method, row.target, "", ""); a.Status != row.status {
+			t.Errorf("%s %s: status %d, want %d", row.method, row.target, a.Status, row.status)
 		}
 	}
 	// net/http rejects a stray percent sign in a path, but the handler does not rely on that.
@@ -697,7 +699,7 @@ func TestMetricsNeverNameKeys(t *testing.T) {
 	for _, call := range []string{"GET /secret", "PUT /secret", "GET /v1/kv/secret", "POST /secret", "GET /v1/secret",
 		"SECRET /secret", "GET /v1/members/secret"} {
 		method, target, _ := strings.Cut(call, " ")
-		exchange(t, addr, method, target, "", "")
+		rawhttp.Exchange(t, addr, method, target, "", "")
 	}
 	text := metricsText(t, h)
 	for _, line := range []string{
@@ -734,15 +736,15 @@ func TestValuesDoNotMix(t *testing.T) {
 	var wg sync.WaitGroup
 	for worker := range 8 {
 		wg.Go(func() {
-			c := dialRaw(t, addr)
+			c := rawhttp.Dial(t, addr)
 			for i := range 50 {
 				n := (worker*7919 + i*104729) % 9000
 				value := string(bytes.Repeat([]byte{byte(n)}, n))
-				c.send(fmt.Sprintf("PUT /v1/kv/%d HTTP/1.1\r\nHost: h\r\nContent-Length: %d\r\n\r\n%s", n, n, value[:n/2]))
+				c.Send(fmt.Sprintf("PUT /v1/kv/%d HTTP/1.1\r\nHost: h\r\nContent-Length: %d\r\n\r\n%s", n, n, value[:n/2]))
 				runtime.Gosched()
-				c.send(value[n/2:])
-				if a := c.answer("PUT"); a.status != 201 {
-					t.Errorf("status %d", a.status)
+				c.Send(value[n/2:])
+				if a := c.Response("PUT"); a.Status != 201 {
+					t.Errorf("status %d", a.Status)
 				}
 			}
 		})
@@ -754,11 +756,11 @@ func TestValuesAreReturnedUnchanged(t *testing.T) {
 	for _, n := range []int{0, 1, 2047, 2048, 2049, 1 << 20} {
 		value := bytes.Repeat([]byte("<html>"), n/6+1)[:n]
 		addr := serveTest(t, newTestAPI(&fakeBackend{value: value}, testLimits()))
-		a := exchange(t, addr, "GET", "/k", "", "")
-		if a.body != string(value) || a.header.Get("Content-Length") != strconv.Itoa(n) {
-			t.Errorf("%d bytes: got %d, Content-Length %q", n, len(a.body), a.header.Get("Content-Length"))
+		a := rawhttp.Exchange(t, addr, "GET", "/k", "", "")
+		if a.Body != string(value) || a.Header.Get("Content-Length") != strconv.Itoa(n) {
+			t.Errorf("%d bytes: got %d, Content-Length %q", n, len(a.Body), a.Header.Get("Content-Length"))
 		}
-		resp, err := http2Client(t).Get("http://" + addr + "/k")
+		resp, err := rawhttp.HTTP2Client(t).Get("http://" + addr + "/k")
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -773,7 +775,7 @@ func TestValuesAreReturnedUnchanged(t *testing.T) {
 func TestHTTP2Errors(t *testing.T) {
 	h := newTestAPI(&fakeBackend{err: errs.NoLeader}, testLimits())
 	addr := serveTest(t, h)
-	client := http2Client(t)
+	client := rawhttp.HTTP2Client(t)
 	for _, row := range []struct {
 		method, target string
 		body           io.Reader

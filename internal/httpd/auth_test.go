@@ -25,6 +25,7 @@ import (
 
 	"pontoon/api"
 	"pontoon/internal/access"
+	"pontoon/internal/testing/rawhttp"
 	"pontoon/kv"
 )
 
@@ -92,7 +93,7 @@ func newSecured(t *testing.T, log *zap.Logger, change ...func(*access.Access)) (
 func TestEveryCallChecksRights(t *testing.T) {
 	h, b := newSecured(t, zap.NewNop())
 	addr := serveTest(t, h)
-	two := http2Client(t)
+	two := rawhttp.HTTP2Client(t)
 	before := b.hash()
 	fill := strings.NewReplacer("{key}", "b/secret", "{id}", "1", "{name}", "app", "{file}", "app.js")
 	for _, rt := range newRoutes() {
@@ -117,11 +118,11 @@ func TestEveryCallChecksRights(t *testing.T) {
 				case who == "app":
 					want = http.StatusForbidden
 				}
-				a := exchange(t, addr, method, fill.Replace(rt.path), headers, body)
+				a := rawhttp.Exchange(t, addr, method, fill.Replace(rt.path), headers, body)
 				// The rights for a change are checked when its content is known.
-				refused := who == "app" && a.status == http.StatusBadRequest
-				if a.status != want && !refused || strings.Contains(a.body, "classified") {
-					t.Errorf("%s as %s: %d %.200s, want %d", call, who, a.status, a.body, want)
+				refused := who == "app" && a.Status == http.StatusBadRequest
+				if a.Status != want && !refused || strings.Contains(a.Body, "classified") {
+					t.Errorf("%s as %s: %d %.200s, want %d", call, who, a.Status, a.Body, want)
 				}
 				if who != "nobody" {
 					continue
@@ -160,9 +161,9 @@ func TestDeletedTokenChangesNoMembers(t *testing.T) {
 				b.do(kv.Command{Op: kv.OpDeleteToken, Key: "ops"})
 				return nil
 			}
-			a := exchange(t, serveTest(t, h), method, fill.Replace(rt.path), "Authorization: Bearer ptn_ops_s\r\n", "")
-			if a.status != http.StatusUnauthorized {
-				t.Errorf("%s %s with a deleted token: %d %s", method, rt.path, a.status, a.body)
+			a := rawhttp.Exchange(t, serveTest(t, h), method, fill.Replace(rt.path), "Authorization: Bearer ptn_ops_s\r\n", "")
+			if a.Status != http.StatusUnauthorized {
+				t.Errorf("%s %s with a deleted token: %d %s", method, rt.path, a.Status, a.Body)
 			}
 			checked++
 		}
@@ -184,9 +185,9 @@ func TestAnonymousIsAskedForAToken(t *testing.T) {
 		"GET /v1/leases/9": 401, // a 404 would reveal which leases exist
 	} {
 		method, target, _ := strings.Cut(call, " ")
-		a := exchange(t, addr, method, target, "", "")
-		if a.status != want || (a.header.Get("Www-Authenticate") == "Bearer") != (want == 401) {
-			t.Errorf("%s: %d %v %s, want %d", call, a.status, a.header, a.body, want)
+		a := rawhttp.Exchange(t, addr, method, target, "", "")
+		if a.Status != want || (a.Header.Get("Www-Authenticate") == "Bearer") != (want == 401) {
+			t.Errorf("%s: %d %v %s, want %d", call, a.Status, a.Header, a.Body, want)
 		}
 	}
 }
@@ -241,8 +242,8 @@ func TestRequestSmuggling(t *testing.T) {
 			asApp+"Connection: Upgrade, HTTP2-Settings\r\nUpgrade: h2c\r\nHTTP2-Settings: AAMAAABkAARAAAAAAAIAAAAA\r\n",
 		),
 	} {
-		c := dialRaw(t, addr)
-		c.send(sent)
+		c := rawhttp.Dial(t, addr)
+		c.Send(sent)
 		if err := c.Conn.(*net.TCPConn).CloseWrite(); err != nil {
 			t.Fatal(err)
 		}
@@ -280,7 +281,7 @@ func TestStalledStreamEndsWithItsToken(t *testing.T) {
 					if protocol == "HTTP/2" {
 						stalledStream(t, h, "GET", target, headers, "")
 					} else {
-						pipeServer(t, h).send("GET " + target + " HTTP/1.1\r\nHost: h\r\n" + headers + "\r\n")
+						pipeServer(t, h).Send("GET " + target + " HTTP/1.1\r\nHost: h\r\n" + headers + "\r\n")
 					}
 					<-over
 					if took := finished.Sub(deleted); deleted.IsZero() || took < 0 || took > time.Second {
@@ -300,12 +301,12 @@ func TestHalfClosedClientGetsItsLists(t *testing.T) {
 		api.ServeHTTP(w, r)
 	}))
 	for _, accept := range []string{"application/json", "application/x-ndjson"} {
-		c := dialRaw(t, addr)
-		c.send("GET /v1/kv?prefix=b/ HTTP/1.1\r\nHost: h\r\nAccept: " + accept + "\r\n" + asRoot + "\r\n")
+		c := rawhttp.Dial(t, addr)
+		c.Send("GET /v1/kv?prefix=b/ HTTP/1.1\r\nHost: h\r\nAccept: " + accept + "\r\n" + asRoot + "\r\n")
 		if err := c.Conn.(*net.TCPConn).CloseWrite(); err != nil {
 			t.Fatal(err)
 		}
-		if a := c.answer("GET"); a.status != http.StatusOK || !strings.Contains(a.body, "classified") {
+		if a := c.Response("GET"); a.Status != http.StatusOK || !strings.Contains(a.Body, "classified") {
 			t.Errorf("%s: %+v", accept, a)
 		}
 	}
@@ -342,8 +343,8 @@ func TestBusyTokenLeavesSlots(t *testing.T) {
 			body = `{"key":"a/2","value":""}`
 		}
 		for who, want := range map[string]int{asApp: 429, "Authorization: Bearer ptn_other_s\r\n": 200, asRoot: 200} {
-			if got := exchange(t, addr, x.method, x.target, who+x.head, body); got.status != want {
-				t.Errorf("%s %s%s as %s: %d %s, want %d", x.method, x.target, x.head, who, got.status, got.body, want)
+			if got := rawhttp.Exchange(t, addr, x.method, x.target, who+x.head, body); got.Status != want {
+				t.Errorf("%s %s%s as %s: %d %s, want %d", x.method, x.target, x.head, who, got.Status, got.Body, want)
 			}
 			waitFor(t, "the slot of this request", func() bool { return x.slots.Used.Load() == int64(held) })
 		}
@@ -424,7 +425,7 @@ func TestAnonymousNeedsAllRights(t *testing.T) {
 		status    int
 	}{{team, "web", 201}, {team, "anonymous", 403}, {asRoot, "anonymous", 201}} {
 		body := fmt.Sprintf(`{"name":%q,"grants":[{"prefix":"a/","access":"read"}]}`, x.name)
-		if a := exchange(t, addr, "POST", "/v1/tokens", x.who, body); a.status != x.status {
+		if a := rawhttp.Exchange(t, addr, "POST", "/v1/tokens", x.who, body); a.Status != x.status {
 			t.Errorf("%s: %+v", x.name, a)
 		}
 	}
@@ -455,38 +456,38 @@ func TestUpdateToken(t *testing.T) {
 		if x.path == "/web" && x.status == 200 {
 			b.do(kv.Command{Op: kv.OpDeleteToken, Key: "web"}, kv.Command{Op: kv.OpCreateToken, Token: &kv.Token{Name: "web"}})
 		}
-		a := exchange(t, addr, "POST", "/v1/tokens"+x.path, x.who, x.body)
-		if a.status != x.status {
+		a := rawhttp.Exchange(t, addr, "POST", "/v1/tokens"+x.path, x.who, x.body)
+		if a.Status != x.status {
 			t.Errorf("%s %s: %+v", x.path, x.body, a)
 		}
 		name := cmp.Or(strings.TrimPrefix(x.path, "/"), "new")
-		if now, _ := b.Token(name); a.status < 300 && name != "team" && now.Limits != x.want {
+		if now, _ := b.Token(name); a.Status < 300 && name != "team" && now.Limits != x.want {
 			t.Errorf("%s %s: %+v", x.path, x.body, now.Limits)
 		}
 	}
 	if now, _ := b.Token("team"); now.Limits != (kv.Limits{Bytes: 100}) {
 		t.Errorf("the token has changed its own quota to %+v", now.Limits)
 	}
-	a := exchange(t, addr, "POST", "/v1/tokens/app", asRoot, `{"new_secret":true,"overlap":"1h"}`)
+	a := rawhttp.Exchange(t, addr, "POST", "/v1/tokens/app", asRoot, `{"new_secret":true,"overlap":"1h"}`)
 	var updated api.Token
-	if err := json.Unmarshal([]byte(a.body), &updated); err != nil || updated.Token == "" {
+	if err := json.Unmarshal([]byte(a.Body), &updated); err != nil || updated.Token == "" {
 		t.Fatalf("%+v, %v", a, err)
 	}
 	for who, status := range map[string]int{asApp: 204, "Authorization: Bearer " + updated.Token + "\r\n": 204} {
-		if a := exchange(t, addr, "PUT", "/a/1", who, "x"); a.status != status {
+		if a := rawhttp.Exchange(t, addr, "PUT", "/a/1", who, "x"); a.Status != status {
 			t.Errorf("%q: %+v", who, a)
 		}
 	}
 	for path, body := range map[string]string{"/app": `{"max_keys":3}`,
 		"": `{"name":"late","grants":[{"prefix":"a/","access":"write"}],"max_keys":3}`} {
-		a := exchange(t, addr, "POST", "/v1/tokens"+path, asRoot, body)
+		a := rawhttp.Exchange(t, addr, "POST", "/v1/tokens"+path, asRoot, body)
 		var limited api.Token
-		if err := json.Unmarshal([]byte(a.body), &limited); err != nil || limited.Keys != 1 {
+		if err := json.Unmarshal([]byte(a.Body), &limited); err != nil || limited.Keys != 1 {
 			t.Errorf("a new quota does not count the key that exists: %+v, %v", a, err)
 		}
 	}
-	exchange(t, addr, "POST", "/v1/tokens/app", asRoot, `{"new_secret":true}`)
-	if a := exchange(t, addr, "PUT", "/a/1", asApp, "x"); a.status != 401 {
+	rawhttp.Exchange(t, addr, "POST", "/v1/tokens/app", asRoot, `{"new_secret":true}`)
+	if a := rawhttp.Exchange(t, addr, "PUT", "/a/1", asApp, "x"); a.Status != 401 {
 		t.Errorf("the first secret still works: %+v", a)
 	}
 }
@@ -499,7 +500,7 @@ func TestAuditFails(t *testing.T) {
 	addr := serveTest(t, h)
 	for i, full := range []bool{false, true, true, false, true} {
 		file.full.Store(full)
-		if a := exchange(t, addr, "PUT", "/a/1", asApp, "x"); a.status != http.StatusNoContent {
+		if a := rawhttp.Exchange(t, addr, "PUT", "/a/1", asApp, "x"); a.Status != http.StatusNoContent {
 			t.Errorf("change %d: %+v", i, a)
 		}
 	}
@@ -554,6 +555,6 @@ func TestImportWithForeignLease(t *testing.T) {
 	body := `{"key":"a/2","value":""}` + "\n" + `{"key":"a/3","value":"","lease":"1"}`
 	a := askJSON(t, h, "POST", "/v1/kv", body, 404, nil, strings.TrimSpace(asApp))
 	if p := problemOf(t, a); p.Code != api.CodeLeaseNotFound || p.Line != 2 || p.Applied.Put != 1 {
-		t.Error(a.body)
+		t.Error(a.Body)
 	}
 }

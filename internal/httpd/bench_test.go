@@ -14,6 +14,8 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"go.uber.org/zap"
 
+	"pontoon/internal/frontend"
+	"pontoon/internal/testing/rawhttp"
 	"pontoon/kv"
 )
 
@@ -27,7 +29,7 @@ func (b *benchBackend) Propose(context.Context, *kv.Command) (kv.Result, error) 
 	return kv.Result{Revision: 123456, Entry: kv.Entry{ModRevision: 123456}}, nil
 }
 
-func (b *benchBackend) Get(context.Context, string, ReadOptions) (kv.Entry, int64, error) {
+func (b *benchBackend) Get(context.Context, string, frontend.ReadOptions) (kv.Entry, int64, error) {
 	return b.entry, 123456, nil
 }
 
@@ -56,7 +58,7 @@ func benchHandlers() map[string]http.Handler {
 func benchmarkSocket(b *testing.B, request, end string) {
 	for name, h := range benchHandlers() {
 		b.Run(name, func(b *testing.B) {
-			c := dialRaw(b, serveTest(b, h))
+			c := rawhttp.Dial(b, serveTest(b, h))
 			c.SetDeadline(time.Time{})
 			raw := []byte(request)
 			b.ReportAllocs()
@@ -64,7 +66,7 @@ func benchmarkSocket(b *testing.B, request, end string) {
 				if _, err := c.Write(raw); err != nil {
 					b.Fatal(err)
 				}
-				readAnswer(b, c.r, end)
+				readAnswer(b, c.Reader, end)
 			}
 		})
 	}

@@ -20,6 +20,8 @@ import (
 
 	"pontoon/api"
 	"pontoon/internal/errs"
+	"pontoon/internal/frontend/conns"
+	"pontoon/internal/testing/rawhttp"
 )
 
 // The memory for large responses that clients do not read is limited. Above the limit, a value waits for free memory
@@ -27,7 +29,7 @@ import (
 // its response, and so does every small request.
 func TestResponseBudget(t *testing.T) {
 	const size = 400 << 10
-	newAPI := func(t *testing.T) (*testAPI, func(request string) *rawConn) {
+	newAPI := func(t *testing.T) (*testAPI, func(request string) *rawhttp.Conn) {
 		l := testLimits()
 		l.Memory.Responses.Limit = 1 << 20
 		h, b := newReferenceAPI(t, l)
@@ -35,7 +37,7 @@ func TestResponseBudget(t *testing.T) {
 			b.do(put(key, strings.Repeat("x", size)))
 		}
 		b.do(put("small", "s"), put("whole", strings.Repeat("x", 3<<20)))
-		return h, func(request string) *rawConn {
+		return h, func(request string) *rawhttp.Conn {
 			c := pipeServer(t, h)
 			c.SetDeadline(time.Now().Add(time.Hour))
 			method, rest, _ := strings.Cut(request, " ")
@@ -44,7 +46,7 @@ func TestResponseBudget(t *testing.T) {
 			if body != "" {
 				head += "Content-Length: " + strconv.Itoa(len(body)) + "\r\n"
 			}
-			c.send(head + "\r\n" + body)
+			c.Send(head + "\r\n" + body)
 			synctest.Wait()
 			return c
 		}
@@ -56,7 +58,7 @@ func TestResponseBudget(t *testing.T) {
 	}{
 		{"GET /v1/kv/c", 429, 5 * time.Second},
 		{"GET /v1/kv/c?timeout=1s", 429, time.Second},
-		{"GET /v1/kv/c?timeout=60s", 200, writeTimeout}, // by then, the stalled clients have been disconnected
+		{"GET /v1/kv/c?timeout=60s", 200, conns.WriteTimeout}, // by then, the stalled clients have been disconnected
 		{"GET /c", 429, 5 * time.Second},
 		{"GET /v1/kv/whole", 429, 5 * time.Second},
 		{"GET /v1/kv", 429, 0},
@@ -70,28 +72,28 @@ func TestResponseBudget(t *testing.T) {
 		t.Run(row.request, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				h, send := newAPI(t)
-				stalled := []*rawConn{send("GET /a"), send("GET /v1/kv/b")}
+				stalled := []*rawhttp.Conn{send("GET /a"), send("GET /v1/kv/b")}
 				if got := h.m.inFlight.Load(); got != 0 {
 					t.Errorf("%d slots are held", got)
 				}
 				start := time.Now()
 				c := send(row.request)
-				a := c.answer(strings.Fields(row.request)[0])
-				if took := time.Since(start); a.status != row.status || took != row.took {
-					t.Errorf("%d after %v, want %d after %v: %.200s", a.status, took, row.status, row.took, a.body)
+				a := c.Response(strings.Fields(row.request)[0])
+				if took := time.Since(start); a.Status != row.status || took != row.took {
+					t.Errorf("%d after %v, want %d after %v: %.200s", a.Status, took, row.status, row.took, a.Body)
 				}
-				if a.status == 429 {
+				if a.Status == 429 {
 					if p := problemOf(t, a); p.Code != api.CodeOverloaded || p.Outcome != api.OutcomeNotApplied ||
-						a.header.Get("Retry-After") == "" {
-						t.Errorf("%+v %v", p, a.header)
+						a.Header.Get("Retry-After") == "" {
+						t.Errorf("%+v %v", p, a.Header)
 					}
 				}
 				for _, s := range stalled {
 					s.Close()
 				}
 				synctest.Wait()
-				if a := send("GET /v1/kv/whole").answer("GET"); a.status != 200 || len(a.body) < 3<<20 {
-					t.Errorf("a value that is larger than the budget, alone: %d", a.status)
+				if a := send("GET /v1/kv/whole").Response("GET"); a.Status != 200 || len(a.Body) < 3<<20 {
+					t.Errorf("a value that is larger than the budget, alone: %d", a.Status)
 				}
 			})
 		})
@@ -101,14 +103,14 @@ func TestResponseBudget(t *testing.T) {
 		send("GET /a")
 		send("GET /b")
 		send(`POST /v1/txn {"then":[{"get":{"key":"c"}}]}`)
-		if a := send(`POST /v1/txn {"then":[{"get":{"key":"c"}},{"put":{"key":"d","value":""}}]}`).answer("POST"); a.status != 429 {
-			t.Errorf("a transaction that reads, with an exhausted budget: %d", a.status)
+		if a := send(`POST /v1/txn {"then":[{"get":{"key":"c"}},{"put":{"key":"d","value":""}}]}`).Response("POST"); a.Status != 429 {
+			t.Errorf("a transaction that reads, with an exhausted budget: %d", a.Status)
 		}
-		if a := send(`GET /v1/kv/d`).answer("GET"); a.status != 404 {
-			t.Errorf("a rejected transaction was applied: %d", a.status)
+		if a := send(`GET /v1/kv/d`).Response("GET"); a.Status != 404 {
+			t.Errorf("a rejected transaction was applied: %d", a.Status)
 		}
-		if a := send(`POST /v1/txn {"then":[{"put":{"key":"d","value":""}}]}`).answer("POST"); a.status != 200 {
-			t.Errorf("a transaction that reads nothing: %d", a.status)
+		if a := send(`POST /v1/txn {"then":[{"put":{"key":"d","value":""}}]}`).Response("POST"); a.Status != 200 {
+			t.Errorf("a transaction that reads nothing: %d", a.Status)
 		}
 	})
 }
@@ -122,9 +124,9 @@ func TestBodyBudget(t *testing.T) {
 	addr := serveTest(t, h)
 	bodies := &l.Memory.Requests
 	const half = 400 << 10
-	slow := func(target string) *rawConn {
-		c := dialRaw(t, addr)
-		c.send("PUT " + target + " HTTP/1.1\r\nHost: h\r\nContent-Length: 800000\r\n\r\n" + strings.Repeat("x", half))
+	slow := func(target string) *rawhttp.Conn {
+		c := rawhttp.Dial(t, addr)
+		c.Send("PUT " + target + " HTTP/1.1\r\nHost: h\r\nContent-Length: 800000\r\n\r\n" + strings.Repeat("x", half))
 		return c
 	}
 	first := slow("/v1/kv/a")
@@ -132,27 +134,27 @@ func TestBodyBudget(t *testing.T) {
 	if n := h.m.inFlight.Load(); n != 0 {
 		t.Errorf("a body that is being sent holds %d slots", n)
 	}
-	others := []*rawConn{slow("/v1/kv/b"), slow("/c")}
+	others := []*rawhttp.Conn{slow("/v1/kv/b"), slow("/c")}
 	for _, c := range others {
-		if a := c.answer("PUT"); a.status != 429 || a.header.Get("Retry-After") == "" {
-			t.Errorf("a body that exceeds the budget: %d", a.status)
+		if a := c.Response("PUT"); a.Status != 429 || a.Header.Get("Retry-After") == "" {
+			t.Errorf("a body that exceeds the budget: %d", a.Status)
 		}
 	}
 	for _, target := range []string{"/small", "/v1/kv/small"} {
-		if a := exchange(t, addr, "PUT", target, "", strings.Repeat("x", minBodyBuffer/2)); a.status/100 != 2 {
-			t.Errorf("a small value, with an exhausted budget: %d %s", a.status, a.body)
+		if a := rawhttp.Exchange(t, addr, "PUT", target, "", strings.Repeat("x", minBodyBuffer/2)); a.Status/100 != 2 {
+			t.Errorf("a small value, with an exhausted budget: %d %s", a.Status, a.Body)
 		}
 	}
-	if a := exchange(t, addr, "POST", "/v1/txn", "", `{"then":[{"put":{"key":"k","value":"v"}}]}`); a.status != 200 {
-		t.Errorf("a small transaction, with an exhausted budget: %d %s", a.status, a.body)
+	if a := rawhttp.Exchange(t, addr, "POST", "/v1/txn", "", `{"then":[{"put":{"key":"k","value":"v"}}]}`); a.Status != 200 {
+		t.Errorf("a small transaction, with an exhausted budget: %d %s", a.Status, a.Body)
 	}
-	first.send(strings.Repeat("x", 800000-half))
-	if a := first.answer("PUT"); a.status != 201 {
-		t.Errorf("the first body: %d", a.status)
+	first.Send(strings.Repeat("x", 800000-half))
+	if a := first.Response("PUT"); a.Status != 201 {
+		t.Errorf("the first body: %d", a.Status)
 	}
 	waitFor(t, "the room to be given back", func() bool { return bodies.Used() == 0 })
-	if a := exchange(t, addr, "PUT", "/large", "", strings.Repeat("x", 800000)); a.status != 204 {
-		t.Errorf("afterwards: %d", a.status)
+	if a := rawhttp.Exchange(t, addr, "PUT", "/large", "", strings.Repeat("x", 800000)); a.Status != 204 {
+		t.Errorf("afterwards: %d", a.Status)
 	}
 	waitFor(t, "the room to be given back", func() bool { return bodies.Used() == 0 && h.m.inFlight.Load() == 0 })
 }
@@ -191,8 +193,8 @@ func TestStreamsWithBodiesAreCounted(t *testing.T) {
 	if s := <-status; s != 429 {
 		t.Errorf("a stream above the limit: %d", s)
 	}
-	if a := exchange(t, addr, "PUT", "/small", "", "x"); a.status != 204 {
-		t.Errorf("an HTTP/1.1 request at the same time: %d", a.status)
+	if a := rawhttp.Exchange(t, addr, "PUT", "/small", "", "x"); a.Status != 204 {
+		t.Errorf("an HTTP/1.1 request at the same time: %d", a.Status)
 	}
 	for _, w := range ends {
 		w.Close()
@@ -213,20 +215,20 @@ func TestExpectContinue(t *testing.T) {
 	h := newTestAPI(&fakeBackend{}, l)
 	addr := serveTest(t, h)
 
-	c := dialRaw(t, addr)
-	c.send("PUT /k HTTP/1.1\r\nHost: h\r\nContent-Length: 101\r\nExpect: 100-continue\r\n\r\n")
-	if a := c.answer("PUT"); a.status != 413 || !a.closes {
+	c := rawhttp.Dial(t, addr)
+	c.Send("PUT /k HTTP/1.1\r\nHost: h\r\nContent-Length: 101\r\nExpect: 100-continue\r\n\r\n")
+	if a := c.Response("PUT"); a.Status != 413 || !a.Closes {
 		t.Errorf("above the limit: status %d, closes %v; want 413 and a closed connection, without a 100 first",
-			a.status, a.closes)
+			a.Status, a.Closes)
 	}
-	c = dialRaw(t, addr)
-	c.send("PUT /k HTTP/1.1\r\nHost: h\r\nContent-Length: 100\r\nExpect: 100-continue\r\n\r\n")
-	if a := c.answer("PUT"); a.status != 100 {
-		t.Fatalf("within the limit: status %d, want 100", a.status)
+	c = rawhttp.Dial(t, addr)
+	c.Send("PUT /k HTTP/1.1\r\nHost: h\r\nContent-Length: 100\r\nExpect: 100-continue\r\n\r\n")
+	if a := c.Response("PUT"); a.Status != 100 {
+		t.Fatalf("within the limit: status %d, want 100", a.Status)
 	}
-	c.send(strings.Repeat("v", 100))
-	if a := c.answer("PUT"); a.status != 204 {
-		t.Errorf("after 100: status %d, want 204", a.status)
+	c.Send(strings.Repeat("v", 100))
+	if a := c.Response("PUT"); a.Status != 204 {
+		t.Errorf("after 100: status %d, want 204", a.Status)
 	}
 	if got := h.takeCalls(); !slices.Equal(got, []string{`put "k"="100 bytes"`}) {
 		t.Errorf("calls %q", got)
@@ -260,13 +262,13 @@ func TestBodies(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			h := newTestAPI(&fakeBackend{}, l)
-			c := dialRaw(t, serveTest(t, h))
-			c.send("PUT /k HTTP/1.1\r\nHost: h\r\n" + row.send)
+			c := rawhttp.Dial(t, serveTest(t, h))
+			c.Send("PUT /k HTTP/1.1\r\nHost: h\r\n" + row.send)
 			if row.halfClose {
 				c.Conn.(*net.TCPConn).CloseWrite()
 			}
-			if a := c.answer("PUT"); a.status != row.status {
-				t.Errorf("status %d, want %d; body %s", a.status, row.status, a.body)
+			if a := c.Response("PUT"); a.Status != row.status {
+				t.Errorf("status %d, want %d; body %s", a.Status, row.status, a.Body)
 			}
 			if got := strings.Join(h.takeCalls(), "; "); got != row.call {
 				t.Errorf("calls %q, want %q", got, row.call)
@@ -327,14 +329,14 @@ func TestSlowBodies(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			c := pipeServer(t, newTestAPI(&fakeBackend{}, testLimits()))
 			start := time.Now()
-			c.send(fmt.Sprintf("PUT /k%s HTTP/1.1\r\nHost: h\r\nContent-Length: %d\r\n\r\n", row.query, row.bytes))
+			c.Send(fmt.Sprintf("PUT /k%s HTTP/1.1\r\nHost: h\r\nContent-Length: %d\r\n\r\n", row.query, row.bytes))
 			for _, pause := range row.pauses {
 				<-time.After(pause)
-				c.send("v")
+				c.Send("v")
 			}
-			a := c.answer("PUT")
-			if took := time.Since(start); a.status != row.status || took != row.took {
-				t.Errorf("%+v: status %d after %v; %s", row, a.status, took, a.body)
+			a := c.Response("PUT")
+			if took := time.Since(start); a.Status != row.status || took != row.took {
+				t.Errorf("%+v: status %d after %v; %s", row, a.Status, took, a.Body)
 			}
 		})
 	}
@@ -354,8 +356,8 @@ func TestBodyDeadlineEndsWithTheBody(t *testing.T) {
 			protocols.SetHTTP1(!http2)
 			protocols.SetUnencryptedHTTP2(http2)
 			l := bufconn.Listen(1 << 16) // HTTP/2 needs buffers, because both sides start to write
-			srv := NewServer(newTestAPI(f, testLimits()), zap.NewNop())
-			go srv.Serve(NewBoundedListener(l, 4))
+			srv := conns.NewServer(newTestAPI(f, testLimits()), zap.NewNop())
+			go srv.Serve(conns.NewBoundedListener(l, 4))
 			defer srv.Close()
 			tr := &http.Transport{Protocols: &protocols, DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
 				return l.DialContext(ctx)
@@ -380,12 +382,12 @@ func TestRejectedBodyIsDrained(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			c := pipeServer(t, newTestAPI(&fakeBackend{}, testLimits()))
 			start := time.Now()
-			c.send("PUT /k HTTP/1.1\r\nHost: h\r\n" + head + strings.Repeat("v", 7_000_000))
+			c.Send("PUT /k HTTP/1.1\r\nHost: h\r\n" + head + strings.Repeat("v", 7_000_000))
 			if strings.HasPrefix(head, "Transfer") {
-				c.send("\r\n0\r\n\r\n")
+				c.Send("\r\n0\r\n\r\n")
 			}
-			if a := c.answer("PUT"); a.status != 413 || time.Since(start) != 0 {
-				t.Errorf("status %d after %v", a.status, time.Since(start))
+			if a := c.Response("PUT"); a.Status != 413 || time.Since(start) != 0 {
+				t.Errorf("status %d after %v", a.Status, time.Since(start))
 			}
 		})
 	}
@@ -394,7 +396,7 @@ func TestRejectedBodyIsDrained(t *testing.T) {
 // The same over HTTP/2. curl treats the end of a stream to which it is still writing as an error.
 func TestRejectedStreamIsDrained(t *testing.T) {
 	addr := serveTest(t, newTestAPI(&fakeBackend{}, testLimits()))
-	client := http2Client(t)
+	client := rawhttp.HTTP2Client(t)
 	for target, status := range map[string]int{"/k": 413, "/k?nonsense": 400} {
 		body := strings.NewReader(strings.Repeat("v", 7_000_000))
 		resp, err := client.Do(requestTo(t, "PUT", addr, target, io.NopCloser(body)))
@@ -426,10 +428,10 @@ func TestUnwantedSlowBody(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			c := pipeServer(t, newTestAPI(&fakeBackend{}, testLimits()))
 			start := time.Now()
-			c.send(request + "\r\nHost: h\r\n\r\n")
-			a := c.answer("GET")
-			if took := time.Since(start); took > drainTime || !a.closes {
-				t.Errorf("%q: %d after %v, closes %v", request, a.status, took, a.closes)
+			c.Send(request + "\r\nHost: h\r\n\r\n")
+			a := c.Response("GET")
+			if took := time.Since(start); took > drainTime || !a.Closes {
+				t.Errorf("%q: %d after %v, closes %v", request, a.Status, took, a.Closes)
 			}
 		})
 	}

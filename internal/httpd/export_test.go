@@ -15,6 +15,8 @@ import (
 	"time"
 
 	"pontoon/api"
+	"pontoon/internal/frontend"
+	"pontoon/internal/testing/rawhttp"
 	"pontoon/kv"
 )
 
@@ -44,18 +46,18 @@ func TestExport(t *testing.T) {
 		{"revision=1", strings.NewReplacer("2", "1", "4", "1").Replace(a) + `{"end":true,"items":1,"revision":1}` + "\n"},
 	} {
 		got := ask(t, h, "GET", "/v1/kv?"+row.query, "", acceptNDJSON)
-		if got.status != 200 || got.body != row.want {
-			t.Errorf("%s: %d\n%s, want\n%s", row.query, got.status, got.body, row.want)
+		if got.Status != 200 || got.Body != row.want {
+			t.Errorf("%s: %d\n%s, want\n%s", row.query, got.Status, got.Body, row.want)
 		}
-		if got.header.Get("Content-Type") != "application/x-ndjson" || got.header.Get("Vary") != "Accept" ||
-			got.header.Get("X-Content-Type-Options") != "nosniff" {
-			t.Errorf("%s: %v", row.query, got.header)
+		if got.Header.Get("Content-Type") != "application/x-ndjson" || got.Header.Get("Vary") != "Accept" ||
+			got.Header.Get("X-Content-Type-Options") != "nosniff" {
+			t.Errorf("%s: %v", row.query, got.Header)
 		}
 		head := ask(t, h, "HEAD", "/v1/kv?"+row.query, "", acceptNDJSON)
-		if head.status != 200 || head.body != "" || head.header.Get("Kv-Revision") == "" ||
-			head.header.Get("Kv-Revision") != got.header.Get("Kv-Revision") ||
-			head.header.Get("Content-Type") != "application/x-ndjson" {
-			t.Errorf("%s: HEAD %d %v", row.query, head.status, head.header)
+		if head.Status != 200 || head.Body != "" || head.Header.Get("Kv-Revision") == "" ||
+			head.Header.Get("Kv-Revision") != got.Header.Get("Kv-Revision") ||
+			head.Header.Get("Content-Type") != "application/x-ndjson" {
+			t.Errorf("%s: HEAD %d %v", row.query, head.Status, head.Header)
 		}
 	}
 }
@@ -73,11 +75,11 @@ func TestExportWithoutEndedLeases(t *testing.T) {
 		`{"key":"b","value":"2","create_revision":2,"mod_revision":2,"version":1,"lease":"2","expires":"2026-01-02T04:04:06Z","ttl":"1h0m0s"}` +
 		"\n" +
 		`{"end":true,"items":2,"revision":2}` + "\n"
-	if got.status != 200 || got.body != want {
-		t.Errorf("%d\n%s, want\n%s", got.status, got.body, want)
+	if got.Status != 200 || got.Body != want {
+		t.Errorf("%d\n%s, want\n%s", got.Status, got.Body, want)
 	}
-	if a := ask(t, h, "POST", "/v1/kv", got.body); a.status != 200 {
-		t.Errorf("the import: %d %s", a.status, a.body)
+	if a := ask(t, h, "POST", "/v1/kv", got.Body); a.Status != 200 {
+		t.Errorf("the import: %d %s", a.Status, a.Body)
 	}
 }
 
@@ -92,15 +94,15 @@ func TestExportErrors(t *testing.T) {
 	} {
 		for _, method := range []string{"GET", "HEAD"} {
 			a := ask(t, h, method, "/v1/kv?"+query, "", acceptNDJSON)
-			if a.status != 400 || method == "GET" && !strings.Contains(a.body, detail) {
-				t.Errorf("%s %s: %d %s", method, query, a.status, a.body)
+			if a.Status != 400 || method == "GET" && !strings.Contains(a.Body, detail) {
+				t.Errorf("%s %s: %d %s", method, query, a.Status, a.Body)
 			}
 		}
 	}
 	compact(b)
 	if a := ask(t, h, "GET", "/v1/kv?revision=1", "", acceptNDJSON,
-		"Accept: application/problem+json"); a.status != 410 || problemOf(t, a).CompactRevision == 0 {
-		t.Errorf("compacted: %d %s", a.status, a.body)
+		"Accept: application/problem+json"); a.Status != 410 || problemOf(t, a).CompactRevision == 0 {
+		t.Errorf("compacted: %d %s", a.Status, a.Body)
 	}
 	if n := h.m.inFlight.Load(); n != 0 {
 		t.Errorf("%d slots are in use", n)
@@ -127,8 +129,8 @@ func TestExportAcceptHeader(t *testing.T) {
 		"text/plain":                                         false,
 	} {
 		a := ask(t, h, "GET", "/v1/kv", "", "Accept: "+accept)
-		if got := a.header.Get("Content-Type") == "application/x-ndjson"; a.status != 200 || got != export {
-			t.Errorf("Accept: %s: %d %v", accept, a.status, a.header)
+		if got := a.Header.Get("Content-Type") == "application/x-ndjson"; a.Status != 200 || got != export {
+			t.Errorf("Accept: %s: %d %v", accept, a.Status, a.Header)
 		}
 	}
 }
@@ -160,7 +162,7 @@ func TestExportWhileWriting(t *testing.T) {
 		b.do(kv.Command{Op: kv.OpPut, Key: fmt.Sprintf("k%04d", i), Value: make([]byte, 20_000)})
 	}
 	addr := serveTest(t, h)
-	for _, client := range []*http.Client{{Transport: &http.Transport{}}, http2Client(t)} {
+	for _, client := range []*http.Client{{Transport: &http.Transport{}}, rawhttp.HTTP2Client(t)} {
 		revision := b.revision()
 		r, err := http.NewRequest("GET", "http://"+addr+"/v1/kv?timeout=100ms", nil)
 		if err != nil {
@@ -215,7 +217,7 @@ func TestAbortedExport(t *testing.T) {
 	}
 	h := newTestAPIOver(lostClone(b), &b.fakeBackend, testLimits())
 	addr := serveTest(t, h)
-	for _, client := range []*http.Client{{Transport: &http.Transport{}}, http2Client(t)} {
+	for _, client := range []*http.Client{{Transport: &http.Transport{}}, rawhttp.HTTP2Client(t)} {
 		r, _ := http.NewRequest("GET", "http://"+addr+"/v1/kv", nil)
 		r.Header.Set("Accept", "application/x-ndjson")
 		resp, err := client.Do(r)
@@ -258,7 +260,7 @@ func TestExportBound(t *testing.T) {
 			return err
 		})
 	}}, &b.fakeBackend, testLimits())
-	done := make(chan answer)
+	done := make(chan rawhttp.Response)
 	most := testLimits().MaxExports
 	for range most {
 		go func() { done <- ask(t, h, "GET", "/v1/kv", "", acceptNDJSON) }()
@@ -268,19 +270,19 @@ func TestExportBound(t *testing.T) {
 		t.Errorf("%d slots held by exports that stream", n)
 	}
 	a := ask(t, h, "GET", "/v1/kv", "", acceptNDJSON, "Accept: application/json;q=0.5")
-	if p := problemOf(t, a); a.status != 429 || p.Code != api.CodeOverloaded || a.header.Get("Retry-After") == "" ||
+	if p := problemOf(t, a); a.Status != 429 || p.Code != api.CodeOverloaded || a.Header.Get("Retry-After") == "" ||
 		!strings.Contains(p.Detail, "4 concurrent exports") {
-		t.Errorf("above the limit: %d %s", a.status, a.body)
+		t.Errorf("above the limit: %d %s", a.Status, a.Body)
 	}
 	close(gate)
 	for range most {
-		if a := <-done; a.status != 200 {
-			t.Errorf("%d %s", a.status, a.body)
+		if a := <-done; a.Status != 200 {
+			t.Errorf("%d %s", a.Status, a.Body)
 		}
 	}
 	go func() { <-begun }()
-	if a := ask(t, h, "GET", "/v1/kv", "", acceptNDJSON); a.status != 200 {
-		t.Errorf("after them: %d", a.status)
+	if a := ask(t, h, "GET", "/v1/kv", "", acceptNDJSON); a.Status != 200 {
+		t.Errorf("after them: %d", a.Status)
 	}
 }
 
@@ -297,9 +299,9 @@ func TestExportClientLeaves(t *testing.T) {
 		ended <- err
 		return err
 	}}, &b.fakeBackend, testLimits())
-	c := dialRaw(t, serveTest(t, h))
-	c.send("GET /v1/kv HTTP/1.1\r\nHost: pontoon\r\n" + acceptNDJSON + "\r\n\r\n")
-	if _, err := c.r.ReadString('\n'); err != nil {
+	c := rawhttp.Dial(t, serveTest(t, h))
+	c.Send("GET /v1/kv HTTP/1.1\r\nHost: pontoon\r\n" + acceptNDJSON + "\r\n\r\n")
+	if _, err := c.Reader.ReadString('\n'); err != nil {
 		t.Fatal(err)
 	}
 	c.Close()
@@ -342,9 +344,9 @@ func TestWriteExport(t *testing.T) {
 	fillMany(b, 100)
 	b.do(kv.Command{Op: kv.OpPut, Key: "long", Value: []byte(strings.Repeat("\x01", 200_000))},
 		kv.Command{Op: kv.OpPut, Key: "long\xff", Value: make([]byte, 100)})
-	want := ask(t, h, "GET", "/v1/kv", "", acceptNDJSON).body
+	want := ask(t, h, "GET", "/v1/kv", "", acceptNDJSON).Body
 	var w backupWriter
-	err := b.Read(t.Context(), ReadOptions{}, true, func(v *kv.View) error { return WriteExport(t.Context(), &w, v) })
+	err := b.Read(t.Context(), frontend.ReadOptions{}, true, func(v *kv.View) error { return WriteExport(t.Context(), &w, v) })
 	if err != nil || w.String() != want || len(want) < 1_200_000 {
 		t.Errorf("%d bytes, %v; want the %d of an export", w.Len(), err, len(want))
 	}
@@ -354,7 +356,7 @@ func TestWriteExport(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	w.Reset()
-	err = b.Read(t.Context(), ReadOptions{}, true, func(v *kv.View) error { return WriteExport(ctx, &w, v) })
+	err = b.Read(t.Context(), frontend.ReadOptions{}, true, func(v *kv.View) error { return WriteExport(ctx, &w, v) })
 	if !errors.Is(err, context.Canceled) || strings.Contains(w.String(), `"end":true`) {
 		t.Errorf("a canceled backup wrote %d bytes: %v", w.Len(), err)
 	}

@@ -1,15 +1,12 @@
 package httpd
 
 import (
-	"bufio"
 	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
-	"net"
 	"net/http"
-	"strconv"
 	"strings"
 	"sync"
 	"testing"
@@ -21,6 +18,9 @@ import (
 	"pontoon/api"
 	"pontoon/internal/access"
 	"pontoon/internal/errs"
+	"pontoon/internal/frontend"
+	"pontoon/internal/frontend/conns"
+	"pontoon/internal/testing/rawhttp"
 	"pontoon/internal/watch"
 	"pontoon/kv"
 )
@@ -35,7 +35,7 @@ type fakeBackend struct {
 	result  *kv.Result                                          // returned by Propose instead
 	onPut   func(ctx context.Context, key string, value []byte) // called before a put returns
 	onGet   func(ctx context.Context) error                     // called before Get returns
-	sick    []Check
+	sick    []frontend.Check
 	numbers bool // it has numeric keys, too
 
 	leaderless bool
@@ -110,7 +110,7 @@ func commandText(c *kv.Command) string {
 	return text
 }
 
-func (o ReadOptions) String() string {
+func readText(o frontend.ReadOptions) string {
 	var text string
 	if o.Stale {
 		text += " stale"
@@ -124,16 +124,16 @@ func (o ReadOptions) String() string {
 	return text
 }
 
-func (f *fakeBackend) Sync(_ context.Context, o ReadOptions) error {
-	f.note("sync%v", o)
+func (f *fakeBackend) Sync(_ context.Context, o frontend.ReadOptions) error {
+	f.note("sync%v", readText(o))
 	return f.err
 }
 
-func (f *fakeBackend) Get(ctx context.Context, key string, o ReadOptions) (kv.Entry, int64, error) {
+func (f *fakeBackend) Get(ctx context.Context, key string, o frontend.ReadOptions) (kv.Entry, int64, error) {
 	if _, isNumber := parseMemberID(key); isNumber && !f.numbers {
 		return kv.Entry{}, 0, errs.KeyNotFound
 	}
-	f.note("get %q%v", key, o)
+	f.note("get %q%v", key, readText(o))
 	if f.onGet != nil {
 		if err := f.onGet(ctx); err != nil {
 			return kv.Entry{}, 0, err
@@ -150,8 +150,8 @@ func (f *fakeBackend) Get(ctx context.Context, key string, o ReadOptions) (kv.En
 }
 
 // Read reads an empty store.
-func (f *fakeBackend) Read(_ context.Context, o ReadOptions, whole bool, do func(*kv.View) error) error {
-	f.note("read%v whole=%v", o, whole)
+func (f *fakeBackend) Read(_ context.Context, o frontend.ReadOptions, whole bool, do func(*kv.View) error) error {
+	f.note("read%v whole=%v", readText(o), whole)
 	if f.err != nil {
 		return f.err
 	}
@@ -162,17 +162,17 @@ func (f *fakeBackend) Read(_ context.Context, o ReadOptions, whole bool, do func
 	return do(v)
 }
 
-func (f *fakeBackend) History(_ context.Context, o ReadOptions) (kv.History, error) {
-	f.note("history%v", o)
+func (f *fakeBackend) History(_ context.Context, o frontend.ReadOptions) (kv.History, error) {
+	f.note("history%v", readText(o))
 	return kv.History{}, f.err
 }
 
-func (f *fakeBackend) Leases(_ context.Context, from int64, limit int, o ReadOptions) ([]LeaseInfo, bool, error) {
-	f.note("leases %d %d%v", from, limit, o)
+func (f *fakeBackend) Leases(_ context.Context, from int64, limit int, o frontend.ReadOptions) ([]frontend.LeaseInfo, bool, error) {
+	f.note("leases %d %d%v", from, limit, readText(o))
 	if f.err != nil {
 		return nil, false, f.err
 	}
-	return []LeaseInfo{{Lease: kv.Lease{ID: from, TTL: 30 * time.Second, Keys: 1}, Remaining: 29 * time.Second,
+	return []frontend.LeaseInfo{{Lease: kv.Lease{ID: from, TTL: 30 * time.Second, Keys: 1}, Remaining: 29 * time.Second,
 		Keys: []string{"k"}}}, false, nil
 }
 
@@ -191,7 +191,7 @@ func (f *fakeBackend) Members() []api.Member {
 		Leader: !f.leaderless}}
 }
 
-func (f *fakeBackend) AddMember(_ context.Context, m MemberSpec) (api.Member, bool, error) {
+func (f *fakeBackend) AddMember(_ context.Context, m api.MemberAdd) (api.Member, bool, error) {
 	f.note("add %+v", m)
 	if m.ID == 0 {
 		m.ID = 77
@@ -230,11 +230,11 @@ func (f *fakeBackend) MemberStatus(_ context.Context, id uint64) (api.Status, er
 	return api.Status{ID: id}, f.err
 }
 
-func (f *fakeBackend) Checks(context.Context) []Check {
-	return append([]Check{{Name: "leader"}, {Name: "disk"}}, f.sick...)
+func (f *fakeBackend) Checks(context.Context) []frontend.Check {
+	return append([]frontend.Check{{Name: "leader"}, {Name: "disk"}}, f.sick...)
 }
 
-func (f *fakeBackend) Live(context.Context) []Check { return []Check{{Name: "raft"}} }
+func (f *fakeBackend) Live(context.Context) []frontend.Check { return []frontend.Check{{Name: "raft"}} }
 
 func short(b []byte) string {
 	if len(b) > 40 {
@@ -243,8 +243,8 @@ func short(b []byte) string {
 	return string(b)
 }
 
-func testLimits() Limits {
-	return Limits{MaxKeyBytes: 4096, MaxValueBytes: 1 << 20, MaxInFlight: 16,
+func testLimits() frontend.Limits {
+	return frontend.Limits{MaxKeyBytes: 4096, MaxValueBytes: 1 << 20, MaxInFlight: 16,
 		DefaultTimeout: 5 * time.Second, MaxTimeout: time.Minute, MaxConns: 64,
 		MaxExports: 4, MaxTxnBytes: 4 << 20, Memory: access.NewMemory(64 << 20)}
 }
@@ -273,10 +273,10 @@ type testAPI struct {
 // anybody accepts all clients until a token is created.
 func anybody(b Backend) *access.Access { return &access.Access{Tokens: b, Log: zap.NewNop()} }
 
-func newTestAPI(f *fakeBackend, l Limits) *testAPI { return newTestAPIOver(f, f, l) }
+func newTestAPI(f *fakeBackend, l frontend.Limits) *testAPI { return newTestAPIOver(f, f, l) }
 
 // newTestAPIOver serves b, which is f or contains it.
-func newTestAPIOver(b Backend, f *fakeBackend, l Limits) *testAPI {
+func newTestAPIOver(b Backend, f *fakeBackend, l frontend.Limits) *testAPI {
 	reg := prometheus.NewRegistry()
 	who := anybody(b)
 	m := NewMetrics(reg, who)
@@ -286,11 +286,11 @@ func newTestAPIOver(b Backend, f *fakeBackend, l Limits) *testAPI {
 // serveTest serves h on a socket until the test ends, and returns its address.
 func serveTest(t testing.TB, h http.Handler) string {
 	t.Helper()
-	l, err := Listen("127.0.0.1:0", "--listen-client", 64)
+	l, err := conns.Listen("127.0.0.1:0", "--listen-client", 64)
 	if err != nil {
 		t.Fatal(err)
 	}
-	srv := NewServer(h, zap.NewNop())
+	srv := conns.NewServer(h, zap.NewNop())
 	done := make(chan error)
 	go func() { done <- srv.Serve(l) }()
 	t.Cleanup(func() {
@@ -302,85 +302,19 @@ func serveTest(t testing.TB, h http.Handler) string {
 	return l.Addr().String()
 }
 
-// rawConn is a client that sends exactly the given bytes.
-type rawConn struct {
-	t testing.TB
-	net.Conn
-	r *bufio.Reader
-}
-
-func dialRaw(t testing.TB, addr string) *rawConn {
-	t.Helper()
-	c, err := net.Dial("tcp", addr)
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { c.Close() })
-	c.SetDeadline(time.Now().Add(20 * time.Second)) // turns a hang into a failure
-	return &rawConn{t, c, bufio.NewReader(c)}
-}
-
-func (c *rawConn) send(text string) {
-	c.t.Helper()
-	if _, err := io.WriteString(c, text); err != nil {
-		c.t.Fatalf("send: %v", err)
-	}
-}
-
-type answer struct {
-	status int
-	header http.Header
-	body   string
-	closes bool
-}
-
-func (c *rawConn) answer(method string) answer {
-	c.t.Helper()
-	resp, err := http.ReadResponse(c.r, &http.Request{Method: method})
-	if err != nil {
-		c.t.Fatalf("no response: %v", err)
-	}
-	defer resp.Body.Close()
-	body, err := io.ReadAll(resp.Body)
-	if err != nil {
-		c.t.Fatalf("incomplete response: %v", err)
-	}
-	return answer{resp.StatusCode, resp.Header, string(body), resp.Close}
-}
-
-// exchange sends one request on a new connection.
-func exchange(t testing.TB, addr, method, target, headers, body string) answer {
-	t.Helper()
-	c := dialRaw(t, addr)
-	defer c.Close()
-	if body != "" || method == "PUT" || method == "POST" {
-		headers += "Content-Length: " + strconv.Itoa(len(body)) + "\r\n"
-	}
-	c.send(method + " " + target + " HTTP/1.1\r\nHost: pontoon\r\n" + headers + "\r\n" + body)
-	return c.answer(method)
-}
-
-func problemOf(t testing.TB, a answer) api.Error {
+func problemOf(t testing.TB, a rawhttp.Response) api.Error {
 	t.Helper()
 	var p api.Error
-	if got := a.header.Get("Content-Type"); got != api.ProblemType {
-		t.Fatalf("Content-Type %q, want %q; body %s", got, api.ProblemType, a.body)
+	if got := a.Header.Get("Content-Type"); got != api.ProblemType {
+		t.Fatalf("Content-Type %q, want %q; body %s", got, api.ProblemType, a.Body)
 	}
-	if err := json.Unmarshal([]byte(a.body), &p); err != nil {
-		t.Fatalf("%v in %s", err, a.body)
+	if err := json.Unmarshal([]byte(a.Body), &p); err != nil {
+		t.Fatalf("%v in %s", err, a.Body)
 	}
-	if p.Status != a.status || p.Title == "" || p.Detail == "" || p.Hint == "" || !strings.HasSuffix(p.Type, string(p.Code)) {
-		t.Errorf("incomplete problem for status %d: %s", a.status, a.body)
+	if p.Status != a.Status || p.Title == "" || p.Detail == "" || p.Hint == "" || !strings.HasSuffix(p.Type, string(p.Code)) {
+		t.Errorf("incomplete problem for status %d: %s", a.Status, a.Body)
 	}
 	return p
-}
-
-func http2Client(t testing.TB) *http.Client {
-	var protocols http.Protocols
-	protocols.SetUnencryptedHTTP2(true)
-	tr := &http.Transport{Protocols: &protocols}
-	t.Cleanup(tr.CloseIdleConnections)
-	return &http.Client{Transport: tr, Timeout: 20 * time.Second}
 }
 
 // requestTo does not change the target, as http.NewRequest would.
@@ -403,3 +337,11 @@ func (f *fakeBackend) Token(string) (kv.Token, bool)     { return kv.Token{}, fa
 func (f *fakeBackend) Tokens() []kv.Token                { return nil }
 func (f *fakeBackend) NeedsToken() bool                  { return false }
 func (f *fakeBackend) FreshTokens(context.Context) error { return nil }
+
+// pipeServer serves h on one in-memory connection, inside a synctest bubble.
+func pipeServer(t *testing.T, h http.Handler) *rawhttp.Conn {
+	l, srv := rawhttp.NewPipeListener(), conns.NewServer(h, zap.NewNop())
+	go srv.Serve(conns.NewBoundedListener(l, 4))
+	t.Cleanup(func() { srv.Close() })
+	return l.Dial(t)
+}

@@ -3,10 +3,17 @@ package httpd
 import (
 	"context"
 	"io"
+	"net"
 	"net/http"
-	"strings"
+	"slices"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"go.uber.org/zap"
 
 	"pontoon/api"
+	"pontoon/internal/access"
+	"pontoon/internal/frontend"
+	"pontoon/internal/frontend/conns"
 )
 
 // These calls must work when nothing else does, so they need no slot. Some wait for the raft loop, or for the read that
@@ -51,38 +58,16 @@ func (c *apiCall) getLive() error  { return c.writeChecks(c.api.b.Live) }
 func (c *apiCall) getReady() error { return c.writeChecks(c.api.b.Checks) }
 
 // writeChecks responds with a report of the checks.
-func (c *apiCall) writeChecks(checks func(context.Context) []Check) error {
+func (c *apiCall) writeChecks(checks func(context.Context) []frontend.Check) error {
 	ctx, cancel := c.bounded()
 	defer cancel()
-	status, text := ReportChecks(checks(ctx), c.opt.verbose)
+	status, text := frontend.ReportChecks(checks(ctx), c.opt.verbose)
 	h := c.w.Header()
 	h["Content-Type"] = headerPlainText
 	c.safetyHeaders()
 	c.writeHeader(status)
 	_, _ = io.WriteString(c.w, text) // an error means that the client has left
 	return nil
-}
-
-// ReportChecks returns the response to a health check: 200 and "ok", or 503 and the failed checks. A verbose report
-// lists all checks, including problems that do not prevent the member from serving.
-func ReportChecks(checks []Check, verbose bool) (status int, report string) {
-	var text strings.Builder
-	status = http.StatusOK
-	for _, ck := range checks {
-		switch {
-		case ck.Err != nil && !ck.NonFatal:
-			status = http.StatusServiceUnavailable
-			text.WriteString("[-]" + ck.Name + " failed: " + ck.Problem() + "\n")
-		case ck.Err != nil && verbose:
-			text.WriteString("[!]" + ck.Name + ": " + ck.Problem() + "\n")
-		case verbose:
-			text.WriteString("[+]" + ck.Name + " ok\n")
-		}
-	}
-	if text.Len() == 0 {
-		text.WriteString("ok\n")
-	}
-	return status, text.String()
 }
 
 // statusRecorder records the status that another handler sends, for the metrics.
@@ -104,3 +89,27 @@ func (s *statusRecorder) Write(p []byte) (int, error) {
 }
 
 func (s *statusRecorder) Unwrap() http.ResponseWriter { return s.ResponseWriter }
+
+// ListenHealth opens the port for NewHealthServer.
+func ListenHealth(addr string) (net.Listener, error) {
+	return conns.Listen(addr, "--listen-health", conns.HealthSlots)
+}
+
+// NewHealthServer returns a server for only /livez, /readyz and /metrics, which requires no token. It serves only
+// HTTP/1.1, so that the number of connections limits the number of requests.
+func NewHealthServer(
+	b Backend, l frontend.Limits, m *httpMetrics, gather prometheus.Gatherer, log *zap.Logger,
+) *http.Server {
+	everybody := &access.Access{Tokens: b, Log: log, Root: func() []string { return nil }, Open: true}
+	all := New(b, l, everybody, m, gather, log)
+	return conns.NewHTTP1Server(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		path, _ := rawPath(r)
+		isHealth := slices.Contains([]string{"/livez", "/readyz", "/metrics"}, path)
+		if !isHealth || r.Method != http.MethodGet && r.Method != http.MethodHead {
+			http.Error(w, "this port serves only GET /livez, /readyz and /metrics", http.StatusNotFound)
+			return
+		}
+		r.Header.Del("Authorization") // so that an expired token is not rejected
+		all.ServeHTTP(w, r)
+	}), log)
+}

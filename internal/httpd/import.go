@@ -11,6 +11,7 @@ import (
 	"pontoon/api"
 	"pontoon/internal/access"
 	"pontoon/internal/errs"
+	"pontoon/internal/frontend"
 	"pontoon/kv"
 )
 
@@ -93,7 +94,7 @@ func (im *importer) inSlot(run func() error) error {
 	im.renewDeadline()
 	ctx, cancel := im.c.bounded()
 	defer cancel()
-	return im.c.api.b.Read(ctx, ReadOptions{}, false, func(v *kv.View) error {
+	return im.c.api.b.Read(ctx, frontend.ReadOptions{}, false, func(v *kv.View) error {
 		im.done.Revision = v.Revision()
 		return nil
 	})
@@ -328,7 +329,7 @@ func (im *importer) missingLease() (int, error) {
 		if id == 0 || known[id] {
 			continue
 		}
-		info, err := im.c.lease(ctx, id, ReadOptions{Stale: true})
+		info, err := im.c.lease(ctx, id, frontend.ReadOptions{Stale: true})
 		if errors.Is(err, errs.LeaseNotFound) || err == nil && !im.c.caller.OwnsLease(&info.Lease) {
 			return i, nil
 		}

@@ -19,6 +19,7 @@ import (
 
 	"pontoon/api"
 	"pontoon/internal/errs"
+	"pontoon/internal/testing/rawhttp"
 	"pontoon/kv"
 )
 
@@ -139,19 +140,19 @@ func TestImport(t *testing.T) {
 			// The media type is ignored, because curl -d sends that of forms.
 			a := ask(t, h, "POST", "/v1/kv"+row.query, row.body, "Content-Type: application/x-www-form-urlencoded")
 			if row.want == "" {
-				if a.status != 400 || !strings.Contains(a.body, "must be within 8760h") {
-					t.Fatalf("%d %s", a.status, a.body)
+				if a.Status != 400 || !strings.Contains(a.Body, "must be within 8760h") {
+					t.Fatalf("%d %s", a.Status, a.Body)
 				}
 				return
 			}
-			if a.status != 200 || a.body != row.want+"\n" {
-				t.Errorf("%d %s, want %s", a.status, a.body, row.want)
+			if a.Status != 200 || a.Body != row.want+"\n" {
+				t.Errorf("%d %s, want %s", a.Status, a.Body, row.want)
 			}
 			if got := contents(b); got != row.state {
 				t.Errorf("store %s, want %s", got, row.state)
 			}
-			if want := strconv.FormatInt(b.revision(), 10); a.header.Get("Kv-Revision") != want {
-				t.Errorf("Kv-Revision %q, want %s", a.header.Get("Kv-Revision"), want)
+			if want := strconv.FormatInt(b.revision(), 10); a.Header.Get("Kv-Revision") != want {
+				t.Errorf("Kv-Revision %q, want %s", a.Header.Get("Kv-Revision"), want)
 			}
 			if n := h.m.inFlight.Load(); n != 0 {
 				t.Errorf("%d slots are in use", n)
@@ -245,22 +246,22 @@ func TestImportBadLines(t *testing.T) {
 			a := askJSON(t, h, "POST", "/v1/kv"+query, before+row.line+after, status, nil)
 			p := problemOf(t, a)
 			if !strings.HasPrefix(p.Detail, row.detail) || p.Code != code || p.Line != line {
-				t.Errorf("%s%s:\n%s, want %q", row.line, query, a.body, row.detail)
+				t.Errorf("%s%s:\n%s, want %q", row.line, query, a.Body, row.detail)
 			}
 			state, outcome, applied := `"a"="1" "b"="2"`, api.OutcomeApplied, &api.Imported{Put: 2, Revision: 2}
 			if query != "" {
 				state, outcome, applied = "", api.OutcomeNotApplied, nil
 			}
 			if got := contents(b); got != state || p.Outcome != outcome || fmt.Sprint(p.Applied) != fmt.Sprint(applied) {
-				t.Errorf("%s%s: store %s, %s", row.line, query, got, a.body)
+				t.Errorf("%s%s: store %s, %s", row.line, query, got, a.Body)
 			}
 		}
 		// With an idempotency key, the import is one command, and the key remains unused.
 		h, b := newReferenceAPI(t, l)
 		for _, body := range []string{before + row.line + after, before} {
 			a := ask(t, h, "POST", "/v1/kv", body, "Idempotency-Key: one")
-			if bad := body != before; bad != (a.status == status) || bad != (contents(b) == "") {
-				t.Errorf("%s with a key: %d %s, store %s", row.line, a.status, a.body, contents(b))
+			if bad := body != before; bad != (a.Status == status) || bad != (contents(b) == "") {
+				t.Errorf("%s with a key: %d %s, store %s", row.line, a.Status, a.Body, contents(b))
 			}
 		}
 	}
@@ -273,15 +274,15 @@ func TestImportErrors(t *testing.T) {
 		"prefix=a": `unknown query option "prefix"`,
 		"limit=1":  `unknown query option "limit"`, "ttl=5s": `unknown query option "ttl"`, "timeout=0": "must be a duration",
 	} {
-		if a := ask(t, h, "POST", "/v1/kv?"+query, "{}"); a.status != 400 || !strings.Contains(a.body, detail) {
-			t.Errorf("%s: %d %s", query, a.status, a.body)
+		if a := ask(t, h, "POST", "/v1/kv?"+query, "{}"); a.Status != 400 || !strings.Contains(a.Body, detail) {
+			t.Errorf("%s: %d %s", query, a.Status, a.Body)
 		}
 	}
-	if a := ask(t, h, "POST", "/v1/kv", "{}", "If-Match: *"); a.status != 400 || !strings.Contains(a.body, "If-Match") {
-		t.Errorf("If-Match: %d %s", a.status, a.body)
+	if a := ask(t, h, "POST", "/v1/kv", "{}", "If-Match: *"); a.Status != 400 || !strings.Contains(a.Body, "If-Match") {
+		t.Errorf("If-Match: %d %s", a.Status, a.Body)
 	}
-	if a := ask(t, h, "POST", "/v1/kv", "{}", "Origin: http://evil.example"); a.status != 403 {
-		t.Errorf("a request from a page of another origin: %d %s", a.status, a.body)
+	if a := ask(t, h, "POST", "/v1/kv", "{}", "Origin: http://evil.example"); a.Status != 403 {
+		t.Errorf("a request from a page of another origin: %d %s", a.Status, a.Body)
 	}
 	l := testLimits()
 	l.MaxTxnBytes = 30
@@ -291,12 +292,12 @@ func TestImportErrors(t *testing.T) {
 		a := askJSON(t, h, "POST", "/v1/kv?atomic", body, 413, nil, header)
 		if p := problemOf(t, a); p.Code != api.CodeTooLarge || !strings.Contains(p.Hint, "its length is not limited") ||
 			contents(b) != "" {
-			t.Errorf("%s", a.body)
+			t.Errorf("%s", a.Body)
 		}
 	}
 	askJSON(t, h, "POST", "/v1/kv?atomic", body[:len(body)-5]+`"}`, 200, nil)
-	if a := ask(t, h, "POST", "/v1/kv", strings.Repeat(body+"\n", 10)); a.status != 200 {
-		t.Errorf("streamed: %d %s", a.status, a.body)
+	if a := ask(t, h, "POST", "/v1/kv", strings.Repeat(body+"\n", 10)); a.Status != 200 {
+		t.Errorf("streamed: %d %s", a.Status, a.Body)
 	}
 }
 
@@ -312,15 +313,15 @@ func TestAtomicImportOfOneKeyTwice(t *testing.T) {
 	} {
 		a := ask(t, h, "POST", "/v1/kv?atomic", strings.Join(row.lines, "\n"), "Accept: application/json")
 		if row.bad == 0 {
-			if a.status != 200 {
-				t.Errorf("%q: %d %s", row.lines, a.status, a.body)
+			if a.Status != 200 {
+				t.Errorf("%q: %d %s", row.lines, a.Status, a.Body)
 			}
 			continue
 		}
 		p := problemOf(t, a)
-		if a.status != 400 || p.Line != row.bad || !strings.Contains(p.Detail, "the key is already in line") ||
+		if a.Status != 400 || p.Line != row.bad || !strings.Contains(p.Detail, "the key is already in line") ||
 			p.Outcome != api.OutcomeNotApplied || contents(b) != "" {
-			t.Errorf("%q: %d %s", row.lines, a.status, a.body)
+			t.Errorf("%q: %d %s", row.lines, a.Status, a.Body)
 		}
 	}
 }
@@ -356,8 +357,8 @@ func TestImportChunks(t *testing.T) {
 		{`{"key":"k","value":"` + strings.Repeat(`\u0001`, 1<<20) + `"}`, []int{1}}, // the longest possible line
 	} {
 		chunks = nil
-		if a := ask(t, h, "POST", "/v1/kv?timeout=1m", row.body); a.status != 200 || !slices.Equal(chunks, row.want) {
-			t.Errorf("%d %s: chunks %v, want %v", a.status, a.body, chunks, row.want)
+		if a := ask(t, h, "POST", "/v1/kv?timeout=1m", row.body); a.Status != 200 || !slices.Equal(chunks, row.want) {
+			t.Errorf("%d %s: chunks %v, want %v", a.Status, a.Body, chunks, row.want)
 		}
 	}
 }
@@ -395,7 +396,7 @@ func TestImportFailsInTheMiddle(t *testing.T) {
 		if p.Line != 1000*row.chunk+1 || !strings.HasPrefix(p.Detail, detail) || p.Outcome != row.outcome || p.Applied == nil ||
 			*p.Applied != (api.Imported{Put: int64(1000 * row.chunk), Revision: int64(1000 * row.chunk)}) ||
 			!strings.HasPrefix(p.Hint, fmt.Sprintf("continue from line %d: ", p.Line)) {
-			t.Errorf("%v: %s", row, a.body)
+			t.Errorf("%v: %s", row, a.Body)
 		}
 		if n := h.m.inFlight.Load(); n != 0 {
 			t.Errorf("%d slots are in use", n)
@@ -404,7 +405,7 @@ func TestImportFailsInTheMiddle(t *testing.T) {
 		n = 1000
 		a = askJSON(t, h, "POST", "/v1/kv?atomic", importLines(5), row.status, nil)
 		if p := problemOf(t, a); p.Line != 0 || p.Applied != nil || p.Outcome == api.OutcomeApplied {
-			t.Errorf("atomic, %v: %s", row, a.body)
+			t.Errorf("atomic, %v: %s", row, a.Body)
 		}
 	}
 }
@@ -417,7 +418,7 @@ func TestImportFailureBeforeBadLine(t *testing.T) {
 	}}, &b.fakeBackend, testLimits())
 	a := askJSON(t, h, "POST", "/v1/kv", importLines(5)+"x\n", 504, nil)
 	if p := problemOf(t, a); p.Line != 1 || p.Outcome != api.OutcomeUnknown {
-		t.Error(a.body)
+		t.Error(a.Body)
 	}
 }
 
@@ -451,26 +452,26 @@ func TestImportLeases(t *testing.T) {
 			outcome = api.OutcomeApplied
 		}
 		if p.Code != api.CodeLeaseNotFound || p.Line != row.line || p.Outcome != outcome || p.Applied == nil {
-			t.Fatalf("%q: %s", row.lines, a.body)
+			t.Fatalf("%q: %s", row.lines, a.Body)
 		}
 		row.applied.Revision = p.Applied.Revision
 		if *p.Applied != row.applied || contents(b) != row.state ||
 			!strings.HasPrefix(p.Detail, fmt.Sprintf("line %d: the lease ", row.line)) {
-			t.Errorf("%q: %s, store %s", row.lines, a.body, contents(b))
+			t.Errorf("%q: %s, store %s", row.lines, a.Body, contents(b))
 		}
 		h, b = setUp()
 		a = askJSON(t, h, "POST", "/v1/kv?atomic", strings.Join(row.lines, "\n"), 404, nil)
 		if p := problemOf(t, a); p.Line != row.line || p.Outcome != api.OutcomeNotApplied || contents(b) != "" {
-			t.Errorf("atomic %q: %s, store %s", row.lines, a.body, contents(b))
+			t.Errorf("atomic %q: %s, store %s", row.lines, a.Body, contents(b))
 		}
 		// A stored error is the same for every retry.
 		h, b = setUp()
 		first := ask(t, h, "POST", "/v1/kv", strings.Join(row.lines, "\n"), "Idempotency-Key: one")
 		b.do(kv.Command{Op: kv.OpRevoke, Lease: 1})
 		again := ask(t, h, "POST", "/v1/kv", strings.Join(row.lines, "\n"), "Idempotency-Key: one")
-		if first.status != 404 || again.status != 404 || first.body != again.body ||
-			again.header.Get("Kv-Idempotent-Replay") != "true" || contents(b) != "" {
-			t.Errorf("%d %s, then %d %s", first.status, first.body, again.status, again.body)
+		if first.Status != 404 || again.Status != 404 || first.Body != again.Body ||
+			again.Header.Get("Kv-Idempotent-Replay") != "true" || contents(b) != "" {
+			t.Errorf("%d %s, then %d %s", first.Status, first.Body, again.Status, again.Body)
 		}
 	}
 }
@@ -483,7 +484,7 @@ func TestImportLeaseInSecondChunk(t *testing.T) {
 	a := askJSON(t, h, "POST", "/v1/kv", strings.Join(lines, "\n"), 404, nil)
 	p := problemOf(t, a)
 	if p.Line != 1301 || *p.Applied != (api.Imported{Put: 1300, Revision: 1300}) || b.revision() != 1300 {
-		t.Errorf("%s, revision %d", a.body, b.revision())
+		t.Errorf("%s, revision %d", a.Body, b.revision())
 	}
 }
 
@@ -497,8 +498,8 @@ func TestImportExpires(t *testing.T) {
 			h, b := newReferenceAPI(t, testLimits())
 			at := time.Now().Add(left).UTC()
 			a := ask(t, h, "POST", "/v1/kv", fmt.Sprintf(`{"key":"k","value":"v","lease":"55","expires":%q}`, at.Format(time.RFC3339Nano)))
-			if a.status != 200 {
-				t.Fatalf("%d %s", a.status, a.body)
+			if a.Status != 200 {
+				t.Fatalf("%d %s", a.Status, a.Body)
 			}
 			b.mu.Lock()
 			defer b.mu.Unlock()
@@ -519,27 +520,27 @@ func TestImportOnce(t *testing.T) {
 			`"}` + "\n" +
 			`{"key":"p","value":"x","expires":"1999-01-02T03:04:05Z"}` // the bubble's clock starts in 2000
 		first := ask(t, h, "POST", "/v1/kv", body, "Idempotency-Key: one")
-		if first.status != 200 || first.body != `{"put":5,"deleted":0,"skipped":1,"revision":5}`+"\n" ||
-			first.header.Get("Kv-Idempotency-Window") == "" {
-			t.Fatalf("%d %s %v", first.status, first.body, first.header)
+		if first.Status != 200 || first.Body != `{"put":5,"deleted":0,"skipped":1,"revision":5}`+"\n" ||
+			first.Header.Get("Kv-Idempotency-Window") == "" {
+			t.Fatalf("%d %s %v", first.Status, first.Body, first.Header)
 		}
 		b.do(kv.Command{Op: kv.OpDeleteRange})
 		time.Sleep(time.Minute)
 		again := ask(t, h, "POST", "/v1/kv?timeout=9s", body, "Idempotency-Key: one")
-		if again.status != 200 || again.body != first.body || again.header.Get("Kv-Revision") != "5" ||
-			again.header.Get("Kv-Idempotent-Replay") != "true" || contents(b) != "" {
-			t.Errorf("%d %s %v, store %s", again.status, again.body, again.header, contents(b))
+		if again.Status != 200 || again.Body != first.Body || again.Header.Get("Kv-Revision") != "5" ||
+			again.Header.Get("Kv-Idempotent-Replay") != "true" || contents(b) != "" {
+			t.Errorf("%d %s %v, store %s", again.Status, again.Body, again.Header, contents(b))
 		}
 		for query, other := range map[string]string{"": body + "\n", "?mode=create": body, "?atomic": importLines(3)} {
-			if a := ask(t, h, "POST", "/v1/kv"+query, other, "Idempotency-Key: one"); a.status != 422 {
-				t.Errorf("another import%s: %d %s", query, a.status, a.body)
+			if a := ask(t, h, "POST", "/v1/kv"+query, other, "Idempotency-Key: one"); a.Status != 422 {
+				t.Errorf("another import%s: %d %s", query, a.Status, a.Body)
 			}
 		}
 		// An empty import has a result, too.
 		for range 2 {
-			if a := ask(t, h, "POST", "/v1/kv", "", "Idempotency-Key: two"); a.status != 200 ||
-				a.body != `{"put":0,"deleted":0,"skipped":0,"revision":6}`+"\n" {
-				t.Errorf("%d %s", a.status, a.body)
+			if a := ask(t, h, "POST", "/v1/kv", "", "Idempotency-Key: two"); a.Status != 200 ||
+				a.Body != `{"put":0,"deleted":0,"skipped":0,"revision":6}`+"\n" {
+				t.Errorf("%d %s", a.Status, a.Body)
 			}
 			fill(b, "x")
 		}
@@ -562,11 +563,11 @@ func TestImportOfExport(t *testing.T) {
 		}
 		export := ask(t, from, "GET", "/v1/kv", "", acceptNDJSON)
 		query := rapid.SampledFrom([]string{"", "?mode=create", "?atomic"}).Draw(t, "query")
-		if query == "?atomic" && len(export.body) > 4<<20 {
+		if query == "?atomic" && len(export.Body) > 4<<20 {
 			query = ""
 		}
-		if imported := ask(t, to, "POST", "/v1/kv"+query, export.body); imported.status != 200 {
-			t.Fatalf("%d %s", imported.status, imported.body)
+		if imported := ask(t, to, "POST", "/v1/kv"+query, export.Body); imported.Status != 200 {
+			t.Fatalf("%d %s", imported.Status, imported.Body)
 		}
 		if got, want := stateOf(b), stateOf(a); !maps.Equal(got, want) {
 			t.Fatalf("imported %q, exported %q", got, want)
@@ -614,7 +615,7 @@ func TestSlowImport(t *testing.T) {
 				c := pipeServer(t, h)
 				c.SetDeadline(time.Now().Add(time.Hour))
 				body := importLines(1500)
-				c.send("POST /v1/kv" + query + " HTTP/1.1\r\nHost: pontoon\r\nAccept: application/json\r\nContent-Length: " +
+				c.Send("POST /v1/kv" + query + " HTTP/1.1\r\nHost: pontoon\r\nAccept: application/json\r\nContent-Length: " +
 					strconv.Itoa(len(body)) + "\r\n\r\n")
 				const piece = 20_000
 				for i := 0; i < len(body); i += piece {
@@ -622,20 +623,20 @@ func TestSlowImport(t *testing.T) {
 						time.Sleep(11 * time.Second)
 						break
 					}
-					c.send(body[i:min(i+piece, len(body))])
+					c.Send(body[i:min(i+piece, len(body))])
 					time.Sleep(8 * time.Second)
 				}
-				a := c.answer("POST")
+				a := c.Response("POST")
 				if proto == "stands still" {
 					whole := strings.Count(body[:40_000], "\n")
 					p := problemOf(t, a)
 					detail := fmt.Sprintf("line %d: the body ended early: received nothing for 10s; nothing was applied from line 1001 on", whole+1)
-					if a.status != 400 || p.Line != 1001 || p.Applied == nil || p.Applied.Put != 1000 ||
+					if a.Status != 400 || p.Line != 1001 || p.Applied == nil || p.Applied.Put != 1000 ||
 						p.Outcome != api.OutcomeApplied || p.Detail != detail {
-						t.Errorf("%d %s", a.status, a.body)
+						t.Errorf("%d %s", a.Status, a.Body)
 					}
-				} else if a.status != 200 || a.body != `{"put":1500,"deleted":0,"skipped":0,"revision":1500}`+"\n" || len(waits) != 2 {
-					t.Errorf("%d %s, %d chunks", a.status, a.body, len(waits))
+				} else if a.Status != 200 || a.Body != `{"put":1500,"deleted":0,"skipped":0,"revision":1500}`+"\n" || len(waits) != 2 {
+					t.Errorf("%d %s, %d chunks", a.Status, a.Body, len(waits))
 				}
 				for _, w := range waits {
 					if w != 5*time.Second {
@@ -688,7 +689,7 @@ func TestImportReadDeadline(t *testing.T) {
 
 func TestImportHTTP2(t *testing.T) {
 	h, _ := newReferenceAPI(t, testLimits())
-	client := http2Client(t)
+	client := rawhttp.HTTP2Client(t)
 	addr := serveTest(t, h)
 	post := func(body io.Reader) (int, string) {
 		r := requestTo(t, "POST", addr, "/v1/kv", body)
@@ -721,9 +722,9 @@ func TestImportRespondsWhileClientSends(t *testing.T) {
 	h, _ := newReferenceAPI(t, testLimits())
 	addr := serveTest(t, h)
 	body := importLines(1500) + "x\n" + importLines(50_000)
-	a := exchange(t, addr, "POST", "/v1/kv", "Accept: application/json\r\n", body)
-	if p := problemOf(t, a); a.status != 400 || p.Line != 1501 || p.Applied.Put != 1500 {
-		t.Errorf("%d %s", a.status, a.body)
+	a := rawhttp.Exchange(t, addr, "POST", "/v1/kv", "Accept: application/json\r\n", body)
+	if p := problemOf(t, a); a.Status != 400 || p.Line != 1501 || p.Applied.Put != 1500 {
+		t.Errorf("%d %s", a.Status, a.Body)
 	}
 }
 
@@ -735,7 +736,7 @@ func TestImportTruncatedBody(t *testing.T) {
 	r.Header.Set("Accept", "application/json")
 	w := httptest.NewRecorder()
 	h.ServeHTTP(w, r)
-	p := problemOf(t, answer{status: w.Code, header: w.Header(), body: w.Body.String()})
+	p := problemOf(t, rawhttp.Response{Status: w.Code, Header: w.Header(), Body: w.Body.String()})
 	if w.Code != 400 || p.Line != 1 || p.Applied == nil || p.Applied.Put != 0 ||
 		!strings.HasPrefix(p.Detail, "line 3: the body ended early") || contents(b) != "" {
 		t.Errorf("%d %s, store %s", w.Code, w.Body, contents(b))
@@ -756,7 +757,7 @@ func TestImportBound(t *testing.T) {
 		<-gate
 		return b.Propose(ctx, c)
 	}}, &b.fakeBackend, l)
-	done := make(chan answer)
+	done := make(chan rawhttp.Response)
 	for range 2 {
 		go func() { done <- ask(t, h, "POST", "/v1/kv", importLines(1)) }()
 		<-begun
@@ -765,18 +766,18 @@ func TestImportBound(t *testing.T) {
 		t.Errorf("2 imports use %d slots", n)
 	}
 	a := ask(t, h, "POST", "/v1/kv", importLines(1), "Accept: application/json")
-	if p := problemOf(t, a); a.status != 429 || p.Code != api.CodeOverloaded ||
+	if p := problemOf(t, a); a.Status != 429 || p.Code != api.CodeOverloaded ||
 		!strings.Contains(p.Detail, "2 concurrent imports") || p.Outcome != api.OutcomeNotApplied {
-		t.Errorf("above the limit: %d %s", a.status, a.body)
+		t.Errorf("above the limit: %d %s", a.Status, a.Body)
 	}
 	close(gate)
 	for range 2 {
-		if a := <-done; a.status != 200 {
-			t.Errorf("%d %s", a.status, a.body)
+		if a := <-done; a.Status != 200 {
+			t.Errorf("%d %s", a.Status, a.Body)
 		}
 	}
 	go func() { <-begun }()
-	if a := ask(t, h, "POST", "/v1/kv", importLines(1)); a.status != 200 {
-		t.Errorf("after them: %d", a.status)
+	if a := ask(t, h, "POST", "/v1/kv", importLines(1)); a.Status != 200 {
+		t.Errorf("after them: %d", a.Status)
 	}
 }

@@ -221,7 +221,7 @@ func (r *jsonReader) time() (time.Time, error) {
 	t, err := time.Parse(time.RFC3339Nano, string(s))
 	if err != nil || t.IsZero() {
 		return time.Time{}, r.bad(`expected an RFC 3339 time such as "2030-01-02T15:04:05Z", not ` +
-			quoteShort(string(s)))
+			errs.Quote(string(s)))
 	}
 	return t, nil
 }

@@ -20,6 +20,7 @@ import (
 
 	"pontoon/api"
 	"pontoon/internal/errs"
+	"pontoon/internal/testing/rawhttp"
 	"pontoon/kv"
 )
 
@@ -138,20 +139,20 @@ func FuzzImport(f *testing.F) {
 		query := "?atomic=" + strconv.FormatBool(how&1 != 0) + "&mode=" + map[bool]string{false: "upsert", true: "create"}[how&2 != 0]
 		a := ask(t, h, "POST", "/v1/kv"+query, string(body), headers...)
 		var did api.Imported
-		if a.status == 200 {
-			if err := json.Unmarshal([]byte(a.body), &did); err != nil {
+		if a.Status == 200 {
+			if err := json.Unmarshal([]byte(a.Body), &did); err != nil {
 				t.Fatal(err)
 			}
 		} else {
 			p := problemOf(t, a)
-			if a.status >= 500 || p.Outcome == api.OutcomeUnknown || how&5 == 0 && (p.Line == 0 || p.Applied == nil) {
-				t.Fatalf("%q%s: %d %s", body, query, a.status, a.body)
+			if a.Status >= 500 || p.Outcome == api.OutcomeUnknown || how&5 == 0 && (p.Line == 0 || p.Applied == nil) {
+				t.Fatalf("%q%s: %d %s", body, query, a.Status, a.Body)
 			}
 			if p.Applied != nil {
 				did = *p.Applied
 			}
 			if changed := did.Put+did.Deleted > 0; changed != (p.Outcome == api.OutcomeApplied) {
-				t.Fatalf("%q%s: %s", body, query, a.body)
+				t.Fatalf("%q%s: %s", body, query, a.Body)
 			}
 		}
 		want := did.Put + did.Deleted
@@ -159,7 +160,7 @@ func FuzzImport(f *testing.F) {
 			want = min(want, 1)
 		}
 		if b.revision() != want {
-			t.Fatalf("%q%s: revision %d after %d %s", body, query, b.revision(), a.status, a.body)
+			t.Fatalf("%q%s: revision %d after %d %s", body, query, b.revision(), a.Status, a.Body)
 		}
 	})
 }
@@ -188,12 +189,12 @@ func TestImportPace(t *testing.T) {
 			c := pipeServer(t, h)
 			start := time.Now()
 			c.SetDeadline(start.Add(time.Hour))
-			ended := make(chan answer, 1)
-			go func() { ended <- c.answer("POST") }()
+			ended := make(chan rawhttp.Response, 1)
+			go func() { ended <- c.Response("POST") }()
 			_, _ = fmt.Fprintf(c, "POST /v1/kv%s HTTP/1.1\r\nHost: pontoon\r\nAccept: application/json\r\nContent-Length: %d\r\n\r\n",
 				row.query, 40*len(row.piece))
-			var a answer
-			for i := 0; a.status == 0; i++ {
+			var a rawhttp.Response
+			for i := 0; a.Status == 0; i++ {
 				if i < 40 {
 					go io.WriteString(c, row.piece) // not read after the import has ended
 				}
@@ -203,10 +204,10 @@ func TestImportPace(t *testing.T) {
 				}
 			}
 			// The server reads late data for a moment before it responds.
-			if took := time.Since(start); a.status != row.status || took < row.took-row.every || took > row.took+drainTime ||
-				!strings.Contains(a.body, row.detail) {
-				t.Errorf("%q of %d bytes: %d after %v, want %d after %v: %s", row.query, len(row.piece), a.status, took,
-					row.status, row.took, a.body)
+			if took := time.Since(start); a.Status != row.status || took < row.took-row.every || took > row.took+drainTime ||
+				!strings.Contains(a.Body, row.detail) {
+				t.Errorf("%q of %d bytes: %d after %v, want %d after %v: %s", row.query, len(row.piece), a.Status, took,
+					row.status, row.took, a.Body)
 			}
 			if n := h.imports(); n != 0 {
 				t.Errorf("%d imports are in progress", n)
@@ -228,29 +229,29 @@ func TestImportLineBudget(t *testing.T) {
 		l.Memory.Requests.Limit = 3 << 20
 		h, _ := newReferenceAPI(t, l)
 		taken := func() int64 { return l.Memory.Requests.Used() }
-		begin := func() *rawConn {
+		begin := func() *rawhttp.Conn {
 			c := pipeServer(t, h)
 			c.SetDeadline(time.Now().Add(time.Hour))
-			c.send("POST /v1/kv HTTP/1.1\r\nHost: pontoon\r\nAccept: application/json\r\nContent-Length: 9000000\r\n\r\n" +
+			c.Send("POST /v1/kv HTTP/1.1\r\nHost: pontoon\r\nAccept: application/json\r\nContent-Length: 9000000\r\n\r\n" +
 				`{"key":"a","value":""}` + "\n")
 			return c
 		}
 		long := `{"key":"k","value":"` + strings.Repeat("v", 1_000_000)
 		first := begin()
-		first.send(long)
+		first.Send(long)
 		synctest.Wait()
 		if n := taken(); n < 1_000_000 || n > 2<<20 {
 			t.Errorf("%d bytes are reserved for a line of %d", n, len(long))
 		}
 		second := begin()
 		go io.WriteString(second, strings.Repeat(long, 3)) // the connection is closed before all is sent
-		a := second.answer("POST")
-		if p := problemOf(t, a); a.status != 429 || p.Code != api.CodeOverloaded || p.Line != 2 ||
-			p.Outcome != api.OutcomeApplied || p.Applied.Put != 1 || a.header.Get("Retry-After") == "" {
-			t.Errorf("with an exhausted budget: %d %s", a.status, a.body)
+		a := second.Response("POST")
+		if p := problemOf(t, a); a.Status != 429 || p.Code != api.CodeOverloaded || p.Line != 2 ||
+			p.Outcome != api.OutcomeApplied || p.Applied.Put != 1 || a.Header.Get("Retry-After") == "" {
+			t.Errorf("with an exhausted budget: %d %s", a.Status, a.Body)
 		}
-		first.send("\"}\n")
-		first.send("\n")
+		first.Send("\"}\n")
+		first.Send("\n")
 		synctest.Wait()
 		if n := taken(); n != 0 {
 			t.Errorf("%d bytes are still reserved after the long line", n)
@@ -314,8 +315,8 @@ func BenchmarkImport(b *testing.B) {
 	b.SetBytes(int64(len(body)))
 	b.ReportAllocs()
 	for b.Loop() {
-		if a := ask(b, h, "POST", "/v1/kv", body); a.status != http.StatusOK {
-			b.Fatal(a.body)
+		if a := ask(b, h, "POST", "/v1/kv", body); a.Status != http.StatusOK {
+			b.Fatal(a.Body)
 		}
 	}
 }
@@ -335,8 +336,8 @@ func TestImportInOnePieceIsCounted(t *testing.T) {
 		return b.String()
 	}
 	for n, want := range map[int]int{1000: 200, 4000: 429} {
-		if a := exchange(t, addr, "POST", "/v1/kv?atomic=true", "", lines(n)); a.status != want {
-			t.Errorf("%d lines: %d, want %d; %s", n, a.status, want, a.body)
+		if a := rawhttp.Exchange(t, addr, "POST", "/v1/kv?atomic=true", "", lines(n)); a.Status != want {
+			t.Errorf("%d lines: %d, want %d; %s", n, a.Status, want, a.Body)
 		}
 	}
 	waitFor(t, "the memory to be released", func() bool { return l.Memory.Requests.Used() == 0 })
@@ -344,10 +345,10 @@ func TestImportInOnePieceIsCounted(t *testing.T) {
 	secured, b := newSecured(t, zap.NewNop())
 	b.do(kv.Command{Op: kv.OpCreateToken, Token: &kv.Token{Name: "reader", Hash: sha256.Sum256([]byte("s")),
 		Rights: kv.Rights{Grants: []kv.Grant{{Prefix: ""}}}}})
-	c := dialRaw(t, serveTest(t, secured))
-	c.send("POST /v1/kv?atomic=true HTTP/1.1\r\nHost: h\r\nAuthorization: Bearer ptn_reader_s\r\n" +
+	c := rawhttp.Dial(t, serveTest(t, secured))
+	c.Send("POST /v1/kv?atomic=true HTTP/1.1\r\nHost: h\r\nAuthorization: Bearer ptn_reader_s\r\n" +
 		"Expect: 100-continue\r\nContent-Length: 1000000\r\n\r\n")
-	if a := c.answer("POST"); a.status != 403 {
-		t.Errorf("without the right to write: %d %s", a.status, a.body)
+	if a := c.Response("POST"); a.Status != 403 {
+		t.Errorf("without the right to write: %d %s", a.Status, a.Body)
 	}
 }

@@ -79,7 +79,7 @@ func (r *jsonReader) wrong(want string) error {
 	for end < len(r.data) && end < r.pos+24 && !strings.ContainsRune(" \t\r\n,]}", rune(r.data[end])) {
 		end++
 	}
-	return r.bad("expected " + want + ", not " + quoteShort(string(r.data[r.pos:max(end, r.pos+1)])))
+	return r.bad("expected " + want + ", not " + errs.Quote(string(r.data[r.pos:max(end, r.pos+1)])))
 }
 
 func (r *jsonReader) cut() error { return r.bad("unexpected end of JSON") }
@@ -109,7 +109,7 @@ func (r *jsonReader) take(c byte) bool {
 func (r *jsonReader) end() error {
 	if r.peek(); len(r.path) == 0 && r.pos < len(r.data) {
 		rest := r.data[r.pos:min(len(r.data), r.pos+24)]
-		return r.bad("unexpected data after the JSON value: " + quoteShort(string(rest)))
+		return r.bad("unexpected data after the JSON value: " + errs.Quote(string(rest)))
 	}
 	return nil
 }
@@ -189,7 +189,7 @@ func (r *jsonReader) unknown(name []byte, fields jsonFields) error {
 	known := "; known fields: " + strings.Join(fields, ", ")
 	shown := string(name)
 	if len(shown) > 64 || strconv.Quote(shown) != `"`+shown+`"` || shown == "" {
-		return r.bad("unknown field " + quoteShort(shown) + known)
+		return r.bad("unknown field " + errs.Quote(shown) + known)
 	}
 	r.path = append(r.path, jsonStep{name: shown})
 	return badRequest(r.place() + ": unknown field" + known)
@@ -265,7 +265,7 @@ func (r *jsonReader) base64() ([]byte, error) {
 	b := make([]byte, base64.StdEncoding.DecodedLen(len(s)))
 	n, err := base64.StdEncoding.Strict().Decode(b, s)
 	if err != nil || slices.Contains(s, '\n') || slices.Contains(s, '\r') {
-		return nil, r.bad("expected base64 with + and /, padding and no line breaks, not " + quoteShort(string(s)))
+		return nil, r.bad("expected base64 with + and /, padding and no line breaks, not " + errs.Quote(string(s)))
 	}
 	return b[:n], nil
 }
@@ -330,7 +330,7 @@ func (r *jsonReader) lease() (int64, error) {
 	}
 	id, ok := parseLeaseID(string(s))
 	if !ok {
-		return 0, r.bad("expected " + want + ", not " + quoteShort(string(s)))
+		return 0, r.bad("expected " + want + ", not " + errs.Quote(string(s)))
 	}
 	return id, nil
 }
@@ -346,7 +346,7 @@ func (r *jsonReader) duration(least, most time.Duration) (time.Duration, error) 
 	}
 	d, err := time.ParseDuration(string(s))
 	if err != nil || d < least || d > most || d%time.Millisecond != 0 {
-		return 0, r.bad("expected " + wantTTL + ", not " + quoteShort(string(s)))
+		return 0, r.bad("expected " + wantTTL + ", not " + errs.Quote(string(s)))
 	}
 	return d, nil
 }

@@ -15,6 +15,7 @@ import (
 	"pontoon/api"
 	"pontoon/internal/access"
 	"pontoon/internal/errs"
+	"pontoon/internal/frontend"
 	"pontoon/kv"
 )
 
@@ -206,7 +207,7 @@ func (c *apiCall) execute(command kv.Command) (kv.Result, error) {
 	defer cancel()
 	command.By = c.command.By
 	c.command = command // avoids an allocation, because c is on the heap
-	res, err := Execute(ctx, c.api.b, &c.command)
+	res, err := frontend.Execute(ctx, c.api.b, &c.command)
 	c.setOnce(&res)
 	switch {
 	case err == nil:

@@ -16,6 +16,7 @@ import (
 
 	"pontoon/api"
 	"pontoon/internal/errs"
+	"pontoon/internal/testing/rawhttp"
 	"pontoon/kv"
 )
 
@@ -215,9 +216,9 @@ func TestInvalidKeyOptions(t *testing.T) {
 		for line := range strings.Lines(row.headers) {
 			headers += strings.TrimSuffix(line, "\n") + "\r\n"
 		}
-		a := exchange(t, addr, method, target, headers, "")
-		if p := problemOf(t, a); a.status != 400 || !strings.Contains(p.Detail, row.named) {
-			t.Errorf("%s %.80s: %d %s; want a 400 that names %s", row.call, row.headers, a.status, a.body, row.named)
+		a := rawhttp.Exchange(t, addr, method, target, headers, "")
+		if p := problemOf(t, a); a.Status != 400 || !strings.Contains(p.Detail, row.named) {
+			t.Errorf("%s %.80s: %d %s; want a 400 that names %s", row.call, row.headers, a.Status, a.Body, row.named)
 		}
 	}
 	if n := ref.revision(); n != 0 {
@@ -259,11 +260,11 @@ func TestSpellingOfHeaders(t *testing.T) {
 	addr := serveTest(t, h)
 	for _, path := range []string{"", "X-Other: so that net/http answers\r\n"} {
 		for headers, want := range map[string]string{asApp: "\nETag: \"", "": "\nWWW-Authenticate: Bearer\r\n"} {
-			c := dialRaw(t, addr)
-			c.send("GET /a/1 HTTP/1.1\r\nHost: h\r\n" + headers + path + "\r\n")
+			c := rawhttp.Dial(t, addr)
+			c.Send("GET /a/1 HTTP/1.1\r\nHost: h\r\n" + headers + path + "\r\n")
 			head := ""
 			for !strings.HasSuffix(head, "\r\n\r\n") {
-				line, err := c.r.ReadString('\n')
+				line, err := c.Reader.ReadString('\n')
 				if err != nil {
 					t.Fatal(err)
 				}
@@ -294,11 +295,11 @@ func TestKeyTTL(t *testing.T) {
 	h, ref := newReferenceAPI(t, testLimits())
 	addr := serveTest(t, h)
 	before := time.Now().Truncate(time.Millisecond)
-	a := exchange(t, addr, "PUT", "/k?ttl=30s", "", "v")
-	expires, err := time.Parse(time.RFC3339, a.header.Get("Kv-Expires"))
-	if err != nil || a.status != 204 || expires.Before(before.Add(30*time.Second)) ||
-		expires.After(time.Now().Add(30*time.Second)) || !strings.HasSuffix(a.header.Get("Kv-Expires"), "Z") {
-		t.Errorf("PUT: %d, Kv-Expires %q, %v", a.status, a.header.Get("Kv-Expires"), err)
+	a := rawhttp.Exchange(t, addr, "PUT", "/k?ttl=30s", "", "v")
+	expires, err := time.Parse(time.RFC3339, a.Header.Get("Kv-Expires"))
+	if err != nil || a.Status != 204 || expires.Before(before.Add(30*time.Second)) ||
+		expires.After(time.Now().Add(30*time.Second)) || !strings.HasSuffix(a.Header.Get("Kv-Expires"), "Z") {
+		t.Errorf("PUT: %d, Kv-Expires %q, %v", a.Status, a.Header.Get("Kv-Expires"), err)
 	}
 	if calls := ref.takeCalls(); len(calls) != 1 || calls[0] != `put "k"="v" ttl 30s` {
 		t.Errorf("calls %q", calls)
@@ -432,16 +433,16 @@ func TestKeyLongPoll(t *testing.T) {
 			want: []string{`Etag: "1"`, "Kv-Revision: 1"},
 		},
 	})
-	c := dialRaw(t, addr)
-	c.send("GET /v1/kv/k HTTP/1.1\r\nHost: h\r\nAccept: application/json\r\nIf-None-Match: \"1\"\r\nPrefer: wait=60\r\n\r\n")
-	answered := make(chan answer)
-	go func() { answered <- c.answer("GET") }()
+	c := rawhttp.Dial(t, addr)
+	c.Send("GET /v1/kv/k HTTP/1.1\r\nHost: h\r\nAccept: application/json\r\nIf-None-Match: \"1\"\r\nPrefer: wait=60\r\n\r\n")
+	answered := make(chan rawhttp.Response)
+	go func() { answered <- c.Response("GET") }()
 	for h.m.watchers.Load() == 0 {
 		runtime.Gosched()
 	}
 	ref.do(kv.Command{Op: kv.OpPut, Key: "other", Value: []byte("x")}, kv.Command{Op: kv.OpPut, Key: "k", Value: []byte("v3")})
-	if a := <-answered; a.status != 200 || a.header.Get("Etag") != `"3"` || !strings.Contains(a.body, `"value":"v3"`) {
-		t.Errorf("%d %v %s", a.status, a.header, a.body)
+	if a := <-answered; a.Status != 200 || a.Header.Get("Etag") != `"3"` || !strings.Contains(a.Body, `"value":"v3"`) {
+		t.Errorf("%d %v %s", a.Status, a.Header, a.Body)
 	}
 }
 
@@ -479,21 +480,21 @@ func TestRejectedCommands(t *testing.T) {
 	} {
 		f := &fakeBackend{result: &kv.Result{Refused: refused, Revision: 9, Entry: kv.Entry{ModRevision: 7},
 			Window: 90500 * time.Millisecond}}
-		a := exchange(t, serveTest(t, newTestAPI(f, testLimits())), "PUT", "/v1/kv/k",
+		a := rawhttp.Exchange(t, serveTest(t, newTestAPI(f, testLimits())), "PUT", "/v1/kv/k",
 			"Accept: application/json\r\nIdempotency-Key: a\r\n", "v")
 		p := problemOf(t, a)
-		if got := strconv.Itoa(a.status) + " " + string(p.Code); got != want || a.header.Get("Kv-Idempotency-Window") != "1m30s" {
-			t.Errorf("refusal %d: %s, window %q; want %s", refused, got, a.header.Get("Kv-Idempotency-Window"), want)
+		if got := strconv.Itoa(a.Status) + " " + string(p.Code); got != want || a.Header.Get("Kv-Idempotency-Window") != "1m30s" {
+			t.Errorf("refusal %d: %s, window %q; want %s", refused, got, a.Header.Get("Kv-Idempotency-Window"), want)
 		}
-		if isCondition := refused == kv.RefusedCondition; (a.header.Get("Etag") == `"7"`) != isCondition ||
+		if isCondition := refused == kv.RefusedCondition; (a.Header.Get("Etag") == `"7"`) != isCondition ||
 			(p.CurrentRevision == 7) != isCondition {
-			t.Errorf("refusal %d: ETag %q, current_revision %d", refused, a.header.Get("Etag"), p.CurrentRevision)
+			t.Errorf("refusal %d: ETag %q, current_revision %d", refused, a.Header.Get("Etag"), p.CurrentRevision)
 		}
 	}
 	// A window of less than a second is not announced, because it is useless to clients.
 	f := &fakeBackend{result: &kv.Result{Revision: 9, Window: 999 * time.Millisecond}}
-	a := exchange(t, serveTest(t, newTestAPI(f, testLimits())), "PUT", "/v1/kv/k", "Idempotency-Key: a\r\n", "v")
-	if got, ok := a.header["Kv-Idempotency-Window"]; ok {
+	a := rawhttp.Exchange(t, serveTest(t, newTestAPI(f, testLimits())), "PUT", "/v1/kv/k", "Idempotency-Key: a\r\n", "v")
+	if got, ok := a.Header["Kv-Idempotency-Window"]; ok {
 		t.Errorf("window %q", got)
 	}
 }
@@ -510,9 +511,9 @@ func TestUnreadableRevisions(t *testing.T) {
 		{errs.KeyNotFound, "404 key_not_found", 0},
 	} {
 		h := newTestAPI(&fakeBackend{err: row.err}, testLimits())
-		a := exchange(t, serveTest(t, h), "GET", "/v1/kv/k?revision=7", "Accept: application/json\r\n", "")
+		a := rawhttp.Exchange(t, serveTest(t, h), "GET", "/v1/kv/k?revision=7", "Accept: application/json\r\n", "")
 		p := problemOf(t, a)
-		if got := strconv.Itoa(a.status) + " " + string(p.Code); got != row.want || p.CompactRevision != row.gone {
+		if got := strconv.Itoa(a.Status) + " " + string(p.Code); got != row.want || p.CompactRevision != row.gone {
 			t.Errorf("%v: %s, compact_revision %d; want %s, %d", row.err, got, p.CompactRevision, row.want, row.gone)
 		}
 		if calls := h.takeCalls(); len(calls) != 1 || calls[0] != `get "k" at 7` {
@@ -582,10 +583,10 @@ func TestOpenWrites(t *testing.T) {
 				body = `{}`
 			}
 			method, target, _ := strings.Cut(call, " ")
-			a := exchange(t, serveTest(t, newTestAPI(&fakeBackend{err: row.err}, testLimits())), method, target,
+			a := rawhttp.Exchange(t, serveTest(t, newTestAPI(&fakeBackend{err: row.err}, testLimits())), method, target,
 				"Accept: application/json\r\n", body)
-			if p := problemOf(t, a); a.status != row.status || p.Outcome != row.outcome {
-				t.Errorf("%s, %v: %d %s", call, row.err, a.status, a.body)
+			if p := problemOf(t, a); a.Status != row.status || p.Outcome != row.outcome {
+				t.Errorf("%s, %v: %d %s", call, row.err, a.Status, a.Body)
 			}
 		}
 	}
@@ -596,15 +597,15 @@ func TestEntryJSONRoundTrip(t *testing.T) {
 	h, ref := newReferenceAPI(t, testLimits())
 	addr := serveTest(t, h)
 	ref.do(kv.Command{Op: kv.OpPut, Key: "k\xff", Value: []byte("\x00<&>\u2028"), TTL: time.Minute, Wall: 1})
-	a := exchange(t, addr, "GET", "/v1/kv/k%FF", "Accept: application/json\r\n", "")
+	a := rawhttp.Exchange(t, addr, "GET", "/v1/kv/k%FF", "Accept: application/json\r\n", "")
 	var e api.Entry
-	if err := json.Unmarshal([]byte(a.body), &e); err != nil {
-		t.Fatalf("%v in %s", err, a.body)
+	if err := json.Unmarshal([]byte(a.Body), &e); err != nil {
+		t.Fatalf("%v in %s", err, a.Body)
 	}
 	want := time.UnixMilli(1 + 60_000)
 	if e.Key != "k\xff" || string(e.Value) != "\x00<&>\u2028" || e.CreateRevision != 1 || e.ModRevision != 1 ||
 		e.Version != 1 || e.Lease != 1 || !e.Expires.Equal(want) {
-		t.Errorf("%+v of %s", e, a.body)
+		t.Errorf("%+v of %s", e, a.Body)
 	}
 }
 
@@ -666,11 +667,11 @@ func TestLargeEntryResponses(t *testing.T) {
 	l := testLimits()
 	h, _ := newReferenceAPI(t, l)
 	a := ask(t, h, "PUT", "/v1/kv/k", strings.Repeat("v", smallResponse+1), "Prefer: return=representation")
-	if a.status != 201 || !strings.HasSuffix(a.body, `"version":1}`+"\n") {
-		t.Errorf("%d with %d bytes", a.status, len(a.body))
+	if a.Status != 201 || !strings.HasSuffix(a.Body, `"version":1}`+"\n") {
+		t.Errorf("%d with %d bytes", a.Status, len(a.Body))
 	}
 	l.Memory.Responses.Force("", l.Memory.Responses.Limit)
-	if a := ask(t, h, "GET", "/v1/kv/k", "", `If-None-Match: "1"`); a.status != 304 {
-		t.Errorf("without free memory: %d %s", a.status, a.body)
+	if a := ask(t, h, "GET", "/v1/kv/k", "", `If-None-Match: "1"`); a.Status != 304 {
+		t.Errorf("without free memory: %d %s", a.Status, a.Body)
 	}
 }

@@ -11,6 +11,7 @@ import (
 
 	"pontoon/api"
 	"pontoon/internal/errs"
+	"pontoon/internal/frontend"
 	"pontoon/kv"
 )
 
@@ -18,7 +19,7 @@ import (
 func (c *apiCall) leaseID() (int64, error) {
 	id, ok := parseLeaseID(c.arg)
 	if !ok {
-		return 0, &httpError{err: errs.BadRequest, detail: "invalid lease ID " + quoteShort(c.arg),
+		return 0, &httpError{err: errs.BadRequest, detail: "invalid lease ID " + errs.Quote(c.arg),
 			hint: "a lease ID is a decimal number without leading zeros, as returned by POST /v1/leases"}
 	}
 	return id, nil
@@ -40,7 +41,7 @@ func (c *apiCall) grantLease() error {
 		return err
 	}
 	c.w.Header()["Location"] = []string{"/v1/leases/" + strconv.FormatInt(res.Lease.ID, 10)}
-	return c.writeJSON(http.StatusCreated, apiLease(&LeaseInfo{Lease: *res.Lease, Remaining: res.Lease.TTL}))
+	return c.writeJSON(http.StatusCreated, apiLease(&frontend.LeaseInfo{Lease: *res.Lease, Remaining: res.Lease.TTL}))
 }
 
 func (c *apiCall) getLease() error {
@@ -48,7 +49,7 @@ func (c *apiCall) getLease() error {
 	if err != nil {
 		return err
 	}
-	var info LeaseInfo
+	var info frontend.LeaseInfo
 	err = c.waiting(func(ctx context.Context) (err error) {
 		info, err = c.lease(ctx, id, c.read)
 		return err
@@ -67,13 +68,13 @@ func (c *apiCall) getLease() error {
 	return c.writeJSON(http.StatusOK, apiLease(&info))
 }
 
-func (c *apiCall) lease(ctx context.Context, id int64, o ReadOptions) (LeaseInfo, error) {
+func (c *apiCall) lease(ctx context.Context, id int64, o frontend.ReadOptions) (frontend.LeaseInfo, error) {
 	page, _, err := c.api.b.Leases(ctx, id, 1, o)
 	if err == nil && (len(page) == 0 || page[0].ID != id) {
 		err = errs.LeaseNotFound
 	}
 	if err != nil {
-		return LeaseInfo{}, err
+		return frontend.LeaseInfo{}, err
 	}
 	return page[0], nil
 }
@@ -84,11 +85,11 @@ func (c *apiCall) listLeases() error {
 	if c.opt.has(optAfter) {
 		var ok bool
 		if after, ok = parseLeaseID(c.opt.after); !ok {
-			return badRequest("query option after: invalid lease ID " + quoteShort(c.opt.after) +
+			return badRequest("query option after: invalid lease ID " + errs.Quote(c.opt.after) +
 				"; pass `next` from the previous response unchanged")
 		}
 	}
-	var page []LeaseInfo
+	var page []frontend.LeaseInfo
 	var more bool
 	err := c.waiting(func(ctx context.Context) (err error) {
 		page, more, err = c.api.b.Leases(ctx, after+1, cmp.Or(c.opt.limit, defaultLimit), c.read)
@@ -135,12 +136,12 @@ func (c *apiCall) keepLeaseAlive() error {
 	if err != nil {
 		return err
 	}
-	info := LeaseInfo{Lease: *res.Lease, Remaining: res.Lease.TTL}
+	info := frontend.LeaseInfo{Lease: *res.Lease, Remaining: res.Lease.TTL}
 	// The command has been applied on this member, so a local read is up to date. An error means that the lease has
 	// ended since, together with its keys.
 	ctx, cancel := c.bounded()
 	defer cancel()
-	now, err := c.lease(ctx, id, ReadOptions{Stale: true})
+	now, err := c.lease(ctx, id, frontend.ReadOptions{Stale: true})
 	if err == nil && c.reserveResponse(keysBytes(now.Keys), false) == nil {
 		info.Keys = c.caller.Readable(now.Keys)
 	}
@@ -163,7 +164,7 @@ func (c *apiCall) revokeLease() error {
 	return nil
 }
 
-func apiLease(l *LeaseInfo) api.Lease {
+func apiLease(l *frontend.LeaseInfo) api.Lease {
 	a := api.Lease{ID: strconv.FormatInt(l.ID, 10), TTL: l.TTL.String(), Remaining: l.Remaining.String(),
 		Keys: []string{}, KeyCount: l.Lease.Keys}
 	for _, key := range l.Keys {

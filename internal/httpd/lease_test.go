@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"pontoon/api"
+	"pontoon/internal/frontend"
+	"pontoon/internal/testing/rawhttp"
 	"pontoon/kv"
 )
 
@@ -179,17 +181,17 @@ func TestLongestTTL(t *testing.T) {
 func TestLeaseWithManyKeys(t *testing.T) {
 	h, ref := newReferenceAPI(t, testLimits())
 	ref.do(kv.Command{Op: kv.OpGrant, TTL: time.Minute})
-	for i := range MaxLeaseKeys + 5 {
+	for i := range frontend.MaxLeaseKeys + 5 {
 		ref.do(kv.Command{Op: kv.OpPut, Key: strconv.Itoa(10_000 + i), Lease: 1})
 	}
 	addr := serveTest(t, h)
 	for _, method := range []string{"GET", "PUT"} {
-		a := exchange(t, addr, method, "/v1/leases/1", "", "")
+		a := rawhttp.Exchange(t, addr, method, "/v1/leases/1", "", "")
 		var l api.Lease
-		if err := json.Unmarshal([]byte(a.body), &l); err != nil {
+		if err := json.Unmarshal([]byte(a.Body), &l); err != nil {
 			t.Fatal(err)
 		}
-		if len(l.Keys) != MaxLeaseKeys || l.Keys[0] != "10000" || l.KeyCount != MaxLeaseKeys+5 {
+		if len(l.Keys) != frontend.MaxLeaseKeys || l.Keys[0] != "10000" || l.KeyCount != frontend.MaxLeaseKeys+5 {
 			t.Errorf("%s: %d keys from %q, count %d", method, len(l.Keys), l.Keys[0], l.KeyCount)
 		}
 	}

@@ -13,6 +13,7 @@ import (
 	"pontoon/api"
 	"pontoon/internal/access"
 	"pontoon/internal/errs"
+	"pontoon/internal/frontend"
 	"pontoon/kv"
 )
 
@@ -219,7 +220,7 @@ func (c *apiCall) keyHistory(key string) error {
 			return nil
 		}
 		// The key has not changed since the oldest event, so its current version, if any, is the only one.
-		now := ReadOptions{Stale: true, Revision: h.Revision()}
+		now := frontend.ReadOptions{Stale: true, Revision: h.Revision()}
 		e, _, err := c.api.b.Get(ctx, key, now)
 		if err == nil {
 			items = append(items, apiEntry(&e))

@@ -20,6 +20,8 @@ import (
 
 	"pontoon/api"
 	"pontoon/internal/errs"
+	"pontoon/internal/frontend"
+	"pontoon/internal/testing/rawhttp"
 	"pontoon/kv"
 )
 
@@ -30,7 +32,7 @@ type failer interface {
 }
 
 // ask sends one request without a network. The headers have the form "Name: value".
-func ask(t failer, h http.Handler, method, target, body string, headers ...string) answer {
+func ask(t failer, h http.Handler, method, target, body string, headers ...string) rawhttp.Response {
 	t.Helper()
 	r := httptest.NewRequest(method, target, strings.NewReader(body))
 	for _, line := range headers {
@@ -39,20 +41,20 @@ func ask(t failer, h http.Handler, method, target, body string, headers ...strin
 	}
 	w := httptest.NewRecorder()
 	h.ServeHTTP(w, r)
-	return answer{status: w.Code, header: w.Header(), body: w.Body.String()}
+	return rawhttp.Response{Status: w.Code, Header: w.Header(), Body: w.Body.String()}
 }
 
 // askJSON is ask with an Accept that allows JSON errors. It checks the status.
-func askJSON(t failer, h http.Handler, method, target, body string, status int, into any, headers ...string) answer {
+func askJSON(t failer, h http.Handler, method, target, body string, status int, into any, headers ...string) rawhttp.Response {
 	t.Helper()
 	a := ask(t, h, method, target, body, append(headers, "Accept: application/json")...)
-	if a.status != status {
-		t.Fatalf("%s %s: %d %s; want %d", method, target, a.status, a.body, status)
+	if a.Status != status {
+		t.Fatalf("%s %s: %d %s; want %d", method, target, a.Status, a.Body, status)
 	}
 	if into != nil {
-		dec := json.NewDecoder(strings.NewReader(a.body))
+		dec := json.NewDecoder(strings.NewReader(a.Body))
 		if err := dec.Decode(into); err != nil {
-			t.Fatalf("%s %s: %v in %s", method, target, err, a.body)
+			t.Fatalf("%s %s: %v in %s", method, target, err, a.Body)
 		}
 	}
 	return a
@@ -127,32 +129,32 @@ func TestList(t *testing.T) {
 			t.Errorf("%s:\ngot  %s\nwant %s", row.query, got, row.want)
 		}
 		if l.Items == nil || l.Prefixes == nil {
-			t.Errorf("%s: a list is null in %s", row.query, a.body)
+			t.Errorf("%s: a list is null in %s", row.query, a.Body)
 		}
-		if got := a.header.Get("Kv-Revision"); got != strconv.FormatInt(l.Revision, 10) {
+		if got := a.Header.Get("Kv-Revision"); got != strconv.FormatInt(l.Revision, 10) {
 			t.Errorf("%s: Kv-Revision %q", row.query, got)
 		}
-		if got, want := a.header.Get("Content-Length"), strconv.Itoa(len(a.body)); got != want {
+		if got, want := a.Header.Get("Content-Length"), strconv.Itoa(len(a.Body)); got != want {
 			t.Errorf("%s: Content-Length %q, want %s", row.query, got, want)
 		}
-		if (a.header.Get("Link") != "") != (l.Next != "") {
-			t.Errorf("%s: next %q, Link %q", row.query, l.Next, a.header.Get("Link"))
+		if (a.Header.Get("Link") != "") != (l.Next != "") {
+			t.Errorf("%s: next %q, Link %q", row.query, l.Next, a.Header.Get("Link"))
 		}
-		if a.header.Get("Content-Type") != "application/json" || a.header.Get("X-Content-Type-Options") != "nosniff" ||
-			a.header.Get("Vary") != "Accept" {
-			t.Errorf("%s: headers %v", row.query, a.header)
+		if a.Header.Get("Content-Type") != "application/json" || a.Header.Get("X-Content-Type-Options") != "nosniff" ||
+			a.Header.Get("Vary") != "Accept" {
+			t.Errorf("%s: headers %v", row.query, a.Header)
 		}
 		head := ask(t, h, "HEAD", "/v1/kv?"+row.query, "", "Accept: application/json")
-		if head.status != 200 || head.body != "" || !maps.EqualFunc(head.header, a.header, slices.Equal) {
-			t.Errorf("%s: HEAD %d %v %q; GET %v", row.query, head.status, head.header, head.body, a.header)
+		if head.Status != 200 || head.Body != "" || !maps.EqualFunc(head.Header, a.Header, slices.Equal) {
+			t.Errorf("%s: HEAD %d %v %q; GET %v", row.query, head.Status, head.Header, head.Body, a.Header)
 		}
 	}
 }
 
 func TestListOfEmptyStore(t *testing.T) {
 	h, _ := newReferenceAPI(t, testLimits())
-	if a := ask(t, h, "GET", "/v1/kv", ""); a.body != `{"revision":0,"count":0,"items":[],"prefixes":[]}`+"\n" {
-		t.Error(a.body)
+	if a := ask(t, h, "GET", "/v1/kv", ""); a.Body != `{"revision":0,"count":0,"items":[],"prefixes":[]}`+"\n" {
+		t.Error(a.Body)
 	}
 }
 
@@ -199,14 +201,14 @@ func TestListErrors(t *testing.T) {
 		a := askJSON(t, h, "GET", "/v1/kv?"+row.query, "", row.status, nil)
 		p := problemOf(t, a)
 		if p.Code != row.code || !strings.Contains(p.Detail, row.detail) || p.Outcome != api.OutcomeNotApplied {
-			t.Errorf("%s: %s", row.query, a.body)
+			t.Errorf("%s: %s", row.query, a.Body)
 		}
-		if a.header.Get("Link") != "" {
+		if a.Header.Get("Link") != "" {
 			t.Errorf("%s: an error with a Link", row.query)
 		}
 	}
-	if a := ask(t, h, "GET", "/v1/kv", "", "If-None-Match: *"); a.status != 400 || !strings.Contains(a.body, "If-None-Match") {
-		t.Errorf("If-None-Match on a list: %d %s", a.status, a.body)
+	if a := ask(t, h, "GET", "/v1/kv", "", "If-None-Match: *"); a.Status != 400 || !strings.Contains(a.Body, "If-None-Match") {
+		t.Errorf("If-None-Match on a list: %d %s", a.Status, a.Body)
 	}
 	// These options may change from page to page.
 	var rest api.List
@@ -222,12 +224,12 @@ func TestCursorOfMemberAhead(t *testing.T) {
 		h, b := newReferenceAPI(t, testLimits())
 		fill(b, "a", "b")
 		ahead := (&cursor{revision: 3, query: walkHash(&kv.Query{}), last: "a"}).encode()
-		done := make(chan answer, 1)
+		done := make(chan rawhttp.Response, 1)
 		go func() { done <- ask(t, h, "GET", "/v1/kv?consistency=stale&after="+ahead, "") }()
 		synctest.Wait()
 		fill(b, "c")
-		if a := <-done; a.status != 200 || !strings.Contains(a.body, `"key":"c"`) {
-			t.Errorf("%d %s", a.status, a.body)
+		if a := <-done; a.Status != 200 || !strings.Contains(a.Body, `"key":"c"`) {
+			t.Errorf("%d %s", a.Status, a.Body)
 		}
 	})
 }
@@ -241,7 +243,7 @@ func TestListCompacted(t *testing.T) {
 	for _, query := range []string{"after=" + page.Next, "revision=1", "revision=1&count", "revision=1&delimiter=/"} {
 		a := askJSON(t, h, "GET", "/v1/kv?"+query, "", 410, nil)
 		if p := problemOf(t, a); p.Code != api.CodeRevisionCompacted || p.CompactRevision < 2 {
-			t.Errorf("%s: %s", query, a.body)
+			t.Errorf("%s: %s", query, a.Body)
 		}
 	}
 }
@@ -285,9 +287,9 @@ func TestPageBytes(t *testing.T) {
 }
 
 // linkOf returns the URL in the header Link, or "".
-func linkOf(t failer, a answer) string {
+func linkOf(t failer, a rawhttp.Response) string {
 	t.Helper()
-	link := a.header.Get("Link")
+	link := a.Header.Get("Link")
 	if link == "" {
 		return ""
 	}
@@ -315,7 +317,7 @@ func TestLinkQuery(t *testing.T) {
 			t.Fatalf("%s: %d %s", target, w.Code, w.Body)
 		}
 		seen = append(seen, page.Items[0].Key[len(page.Items[0].Key)-1:])
-		target = linkOf(t, answer{header: w.Header()})
+		target = linkOf(t, rawhttp.Response{Header: w.Header()})
 		if target != "" && (!strings.Contains(target, "&reverse&") || !strings.Contains(target, "min_revision=1") ||
 			strings.Count(target, "after=") != 1) {
 			t.Errorf("Link %s", target)
@@ -416,10 +418,10 @@ func TestWalk(t *testing.T) {
 		for target := "/v1/kv?" + o.Encode(); target != ""; {
 			var page api.List
 			a := ask(t, h, "GET", target, "")
-			if a.status != 200 {
-				t.Fatalf("GET %s: %d %s", target, a.status, a.body)
+			if a.Status != 200 {
+				t.Fatalf("GET %s: %d %s", target, a.Status, a.Body)
 			}
-			if err := json.Unmarshal([]byte(a.body), &page); err != nil {
+			if err := json.Unmarshal([]byte(a.Body), &page); err != nil {
 				t.Fatalf("GET %s: %v", target, err)
 			}
 			if page.Revision != revision || page.Count != count {
@@ -502,22 +504,22 @@ func TestDeleteRange(t *testing.T) {
 		h, b := newReferenceAPI(t, testLimits())
 		fill(b, "a1", "a2", "b", "c")
 		a := ask(t, h, "DELETE", "/v1/kv?"+row.query, "", "Accept: application/json")
-		if a.status != row.status {
-			t.Fatalf("%s: %d %s", row.query, a.status, a.body)
+		if a.Status != row.status {
+			t.Fatalf("%s: %d %s", row.query, a.Status, a.Body)
 		}
 		if row.status == 200 {
 			revision := int64(4)
 			if row.deleted > 0 {
 				revision = 5 // one revision for all of them
 			}
-			if want := fmt.Sprintf(`{"deleted":%d,"revision":%d}`+"\n", row.deleted, revision); a.body != want {
-				t.Errorf("%s: %s, want %s", row.query, a.body, want)
+			if want := fmt.Sprintf(`{"deleted":%d,"revision":%d}`+"\n", row.deleted, revision); a.Body != want {
+				t.Errorf("%s: %s, want %s", row.query, a.Body, want)
 			}
-			if a.header.Get("Kv-Revision") != strconv.FormatInt(revision, 10) {
-				t.Errorf("%s: headers %v", row.query, a.header)
+			if a.Header.Get("Kv-Revision") != strconv.FormatInt(revision, 10) {
+				t.Errorf("%s: headers %v", row.query, a.Header)
 			}
 		} else if p := problemOf(t, a); !strings.Contains(p.Detail, row.detail) || p.Outcome != api.OutcomeNotApplied {
-			t.Errorf("%s: %s", row.query, a.body)
+			t.Errorf("%s: %s", row.query, a.Body)
 		}
 		var l api.List
 		askJSON(t, h, "GET", "/v1/kv?keys", "", 200, &l)
@@ -533,17 +535,17 @@ func TestDeleteRangeOnce(t *testing.T) {
 	first := ask(t, h, "DELETE", "/v1/kv?prefix=a", "", "Idempotency-Key: one")
 	fill(b, "a3")
 	again := ask(t, h, "DELETE", "/v1/kv?prefix=a&timeout=2s", "", "Idempotency-Key: one")
-	if first.status != 200 || again.status != 200 || first.body != again.body || first.body != `{"deleted":2,"revision":4}`+"\n" {
-		t.Errorf("%d %s, then %d %s", first.status, first.body, again.status, again.body)
+	if first.Status != 200 || again.Status != 200 || first.Body != again.Body || first.Body != `{"deleted":2,"revision":4}`+"\n" {
+		t.Errorf("%d %s, then %d %s", first.Status, first.Body, again.Status, again.Body)
 	}
-	if first.header.Get("Kv-Idempotent-Replay") != "" || again.header.Get("Kv-Idempotent-Replay") != "true" ||
-		first.header.Get("Kv-Idempotency-Window") == "" || again.header.Get("Kv-Revision") != "4" {
-		t.Errorf("%v, then %v", first.header, again.header)
+	if first.Header.Get("Kv-Idempotent-Replay") != "" || again.Header.Get("Kv-Idempotent-Replay") != "true" ||
+		first.Header.Get("Kv-Idempotency-Window") == "" || again.Header.Get("Kv-Revision") != "4" {
+		t.Errorf("%v, then %v", first.Header, again.Header)
 	}
-	if other := ask(t, h, "DELETE", "/v1/kv?prefix=b", "", "Idempotency-Key: one"); other.status != 422 {
-		t.Errorf("another request under the key: %d %s", other.status, other.body)
+	if other := ask(t, h, "DELETE", "/v1/kv?prefix=b", "", "Idempotency-Key: one"); other.Status != 422 {
+		t.Errorf("another request under the key: %d %s", other.Status, other.Body)
 	}
-	if a := ask(t, h, "GET", "/v1/kv/a3", ""); a.status != 200 {
+	if a := ask(t, h, "GET", "/v1/kv/a3", ""); a.Status != 200 {
 		t.Error("the retry deleted again")
 	}
 }
@@ -575,29 +577,29 @@ func TestHistory(t *testing.T) {
 		{"/v1/kv/one?history=1", `{"key":"one","value":"","create_revision":8,"mod_revision":8,"version":1}`},
 	} {
 		a := ask(t, h, "GET", row.target, "")
-		if want := `{"revision":8,"compact_revision":0,"items":[` + row.want + "]}\n"; a.status != 200 || a.body != want {
-			t.Errorf("%s: %d\n%swant\n%s", row.target, a.status, a.body, want)
+		if want := `{"revision":8,"compact_revision":0,"items":[` + row.want + "]}\n"; a.Status != 200 || a.Body != want {
+			t.Errorf("%s: %d\n%swant\n%s", row.target, a.Status, a.Body, want)
 		}
-		if a.header.Get("Kv-Revision") != "8" || a.header.Get("Content-Type") != "application/json" ||
-			a.header.Get("Content-Length") != strconv.Itoa(len(a.body)) {
-			t.Errorf("%s: %v", row.target, a.header)
+		if a.Header.Get("Kv-Revision") != "8" || a.Header.Get("Content-Type") != "application/json" ||
+			a.Header.Get("Content-Length") != strconv.Itoa(len(a.Body)) {
+			t.Errorf("%s: %v", row.target, a.Header)
 		}
 		head := ask(t, h, "HEAD", row.target, "")
-		if head.status != 200 || head.body != "" || !maps.EqualFunc(head.header, a.header, slices.Equal) {
-			t.Errorf("HEAD %s: %d %v, GET %v", row.target, head.status, head.header, a.header)
+		if head.Status != 200 || head.Body != "" || !maps.EqualFunc(head.Header, a.Header, slices.Equal) {
+			t.Errorf("HEAD %s: %d %v, GET %v", row.target, head.Status, head.Header, a.Header)
 		}
 	}
 	for target, status := range map[string]int{
 		"/v1/kv/absent?history=5": 404, "/v1/kv/k?history=0": 400, "/v1/kv/k?history=1001": 400, "/v1/kv/k?history=": 400,
 		"/v1/kv/k?history=2&revision=3": 400, "/k?history=2": 400,
 	} {
-		if a := ask(t, h, "GET", target, ""); a.status != status {
-			t.Errorf("%s: %d %s", target, a.status, a.body)
+		if a := ask(t, h, "GET", target, ""); a.Status != status {
+			t.Errorf("%s: %d %s", target, a.Status, a.Body)
 		}
 	}
 	empty, _ := newReferenceAPI(t, testLimits())
-	if a := ask(t, empty, "GET", "/v1/kv/k?history=1", ""); a.status != 404 {
-		t.Errorf("in an empty store: %d %s", a.status, a.body)
+	if a := ask(t, empty, "GET", "/v1/kv/k?history=1", ""); a.Status != 404 {
+		t.Errorf("in an empty store: %d %s", a.Status, a.Body)
 	}
 }
 
@@ -614,14 +616,14 @@ func TestHistoryAfterCompaction(t *testing.T) {
 	} {
 		a := ask(t, h, "GET", "/v1/kv/"+key+"?history=10", "")
 		if want == nil {
-			if a.status != 404 {
-				t.Errorf("%s: %d %s", key, a.status, a.body)
+			if a.Status != 404 {
+				t.Errorf("%s: %d %s", key, a.Status, a.Body)
 			}
 			continue
 		}
 		var l api.History
-		if err := json.Unmarshal([]byte(a.body), &l); err != nil || a.status != 200 || l.CompactRevision < 4 {
-			t.Fatalf("%s: %d %s: %v", key, a.status, a.body, err)
+		if err := json.Unmarshal([]byte(a.Body), &l); err != nil || a.Status != 200 || l.CompactRevision < 4 {
+			t.Fatalf("%s: %d %s: %v", key, a.Status, a.Body, err)
 		}
 		var got []string
 		for i := range l.Items {
@@ -645,7 +647,7 @@ func TestListWaits(t *testing.T) {
 	fill(b, "a")
 	for _, target := range []string{"/v1/kv", "/v1/kv?count", "/v1/kv/a?history=1", "/v1/kv/x?history=1"} {
 		for range l.MaxInFlight + 1 {
-			if a := ask(t, h, "GET", target, ""); a.status == 429 {
+			if a := ask(t, h, "GET", target, ""); a.Status == 429 {
 				t.Fatalf("%s: the slot was not released", target)
 			}
 		}
@@ -653,27 +655,27 @@ func TestListWaits(t *testing.T) {
 	for _, target := range []string{"/v1/kv", "/v1/kv?count", "/v1/kv/a?history=1"} {
 		a := ask(t, h, "GET", target+map[bool]string{true: "&",
 			false: "?"}[strings.Contains(target, "?")]+"min_revision=9&timeout=20ms", "")
-		if a.status != 504 {
-			t.Errorf("%s, a revision that is never reached: %d %s", target, a.status, a.body)
+		if a.Status != 504 {
+			t.Errorf("%s, a revision that is never reached: %d %s", target, a.Status, a.Body)
 		}
 	}
 	b.err = errs.NoLeader
 	for _, target := range []string{"/v1/kv", "/v1/kv?count", "/v1/kv/a?history=1"} {
 		a := askJSON(t, h, "GET", target, "", 503, nil)
-		if p := problemOf(t, a); p.Code != api.CodeNoLeader || a.header.Get("Kv-Revision") != "" {
-			t.Errorf("%s: %s", target, a.body)
+		if p := problemOf(t, a); p.Code != api.CodeNoLeader || a.Header.Get("Kv-Revision") != "" {
+			t.Errorf("%s: %s", target, a.Body)
 		}
 	}
 	b.err = nil
 	h.m.inFlight.Store(int64(l.MaxInFlight))
 	for _, row := range [][2]string{{"GET", "/v1/kv"}, {"GET", "/v1/kv?count"}, {"GET", "/v1/kv/a?history=1"},
 		{"DELETE", "/v1/kv?prefix=a"}, {"POST", "/v1/kv"}, {"POST", "/v1/kv?atomic"}} {
-		if a := ask(t, h, row[0], row[1], ""); a.status != 429 {
-			t.Errorf("%s, without a free slot: %d", row, a.status)
+		if a := ask(t, h, row[0], row[1], ""); a.Status != 429 {
+			t.Errorf("%s, without a free slot: %d", row, a.Status)
 		}
 	}
-	if a := ask(t, h, "GET", "/v1/kv", "", "Accept: application/x-ndjson"); a.status != 429 {
-		t.Errorf("an export, without a free slot: %d", a.status)
+	if a := ask(t, h, "GET", "/v1/kv", "", "Accept: application/x-ndjson"); a.Status != 429 {
+		t.Errorf("an export, without a free slot: %d", a.Status)
 	}
 	if n := h.m.inFlight.Load(); n != int64(l.MaxInFlight) {
 		t.Errorf("%d slots are in use, want %d", n, l.MaxInFlight)
@@ -696,8 +698,8 @@ func TestPageHoldsNoSlot(t *testing.T) {
 func TestRangeMethods(t *testing.T) {
 	h, _ := newReferenceAPI(t, testLimits())
 	for method, status := range map[string]int{"PUT": 405, "PATCH": 405, "OPTIONS": 200} {
-		if a := ask(t, h, method, "/v1/kv", "x"); a.status != status || a.header.Get("Allow") != "GET, HEAD, POST, DELETE" {
-			t.Errorf("%s: %d %v", method, a.status, a.header)
+		if a := ask(t, h, method, "/v1/kv", "x"); a.Status != status || a.Header.Get("Allow") != "GET, HEAD, POST, DELETE" {
+			t.Errorf("%s: %d %v", method, a.Status, a.Header)
 		}
 	}
 }
@@ -716,7 +718,7 @@ func (b *hooked) Propose(ctx context.Context, c *kv.Command) (kv.Result, error) 
 	return b.Backend.Propose(ctx, c)
 }
 
-func (b *hooked) Read(ctx context.Context, o ReadOptions, whole bool, f func(*kv.View) error) error {
+func (b *hooked) Read(ctx context.Context, o frontend.ReadOptions, whole bool, f func(*kv.View) error) error {
 	inner := func(f func(*kv.View) error) error { return b.Backend.Read(ctx, o, whole, f) }
 	if b.onRead != nil {
 		return b.onRead(ctx, f, inner)

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"pontoon/internal/errs"
+	"pontoon/internal/testing/rawhttp"
 )
 
 func TestLongPoll(t *testing.T) {
@@ -47,7 +48,7 @@ func TestLongPoll(t *testing.T) {
 				c := pipeServer(t, h)
 				start := time.Now()
 				c.SetDeadline(start.Add(time.Hour))
-				c.send(fmt.Sprintf("GET /v1/kv/k%s HTTP/1.1\r\nHost: h\r\nIf-None-Match: %s\r\nPrefer: wait=%d\r\n\r\n",
+				c.Send(fmt.Sprintf("GET /v1/kv/k%s HTTP/1.1\r\nHost: h\r\nIf-None-Match: %s\r\nPrefer: wait=%d\r\n\r\n",
 					row.query, row.match, row.wait))
 				synctest.Wait()
 				if n := h.m.inFlight.Load(); n != 0 {
@@ -60,10 +61,10 @@ func TestLongPoll(t *testing.T) {
 					<-time.After(time.Second)
 					row.do(b)
 				}
-				a := c.answer("GET")
-				if took := time.Since(start); a.status != row.status || took != row.took || row.revised != "" &&
-					a.header.Get("Kv-Revision") != row.revised {
-					t.Errorf("%d after %v at revision %s, want %d after %v at %s", a.status, took, a.header.Get("Kv-Revision"),
+				a := c.Response("GET")
+				if took := time.Since(start); a.Status != row.status || took != row.took || row.revised != "" &&
+					a.Header.Get("Kv-Revision") != row.revised {
+					t.Errorf("%d after %v at revision %s, want %d after %v at %s", a.Status, took, a.Header.Get("Kv-Revision"),
 						row.status, row.took, row.revised)
 				}
 				if n := int64(b.hub.Len()) + h.m.watchers.Load(); n != 0 {
@@ -79,22 +80,22 @@ func TestLongPollForCreation(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h, b := newReferenceAPI(t, testLimits())
 		c := pipeServer(t, h)
-		c.send("GET /v1/kv/k HTTP/1.1\r\nHost: h\r\nIf-None-Match: \"0\"\r\nPrefer: wait=5\r\n\r\n")
+		c.Send("GET /v1/kv/k HTTP/1.1\r\nHost: h\r\nIf-None-Match: \"0\"\r\nPrefer: wait=5\r\n\r\n")
 		<-time.After(time.Second)
 		b.do(put("k", "here"))
-		if a := c.answer("GET"); a.status != 200 || a.body != "here" {
-			t.Errorf("%d %s", a.status, a.body)
+		if a := c.Response("GET"); a.Status != 200 || a.Body != "here" {
+			t.Errorf("%d %s", a.Status, a.Body)
 		}
 		b.do(del("k"))
 		start := time.Now()
-		c.send("GET /v1/kv/k HTTP/1.1\r\nHost: h\r\nIf-None-Match: \"0\"\r\nPrefer: wait=5\r\n\r\n")
-		if a := c.answer("GET"); a.status != 404 || time.Since(start) != 5*time.Second {
-			t.Errorf("%d after %v", a.status, time.Since(start))
+		c.Send("GET /v1/kv/k HTTP/1.1\r\nHost: h\r\nIf-None-Match: \"0\"\r\nPrefer: wait=5\r\n\r\n")
+		if a := c.Response("GET"); a.Status != 404 || time.Since(start) != 5*time.Second {
+			t.Errorf("%d after %v", a.Status, time.Since(start))
 		}
-		c.send("GET /v1/kv/k HTTP/1.1\r\nHost: h\r\nIf-None-Match: \"7\"\r\nPrefer: wait=5\r\n\r\n")
+		c.Send("GET /v1/kv/k HTTP/1.1\r\nHost: h\r\nIf-None-Match: \"7\"\r\nPrefer: wait=5\r\n\r\n")
 		start = time.Now()
-		if a := c.answer("GET"); a.status != 404 || time.Since(start) != 0 {
-			t.Errorf("an absent key must match only 0: %d after %v", a.status, time.Since(start))
+		if a := c.Response("GET"); a.Status != 404 || time.Since(start) != 0 {
+			t.Errorf("an absent key must match only 0: %d after %v", a.Status, time.Since(start))
 		}
 	})
 }
@@ -108,8 +109,8 @@ func TestLongPollClientLeaves(t *testing.T) {
 		h.ServeHTTP(w, r)
 		close(finished)
 	}))
-	c := dialRaw(t, addr)
-	c.send("GET /k HTTP/1.1\r\nHost: h\r\nIf-None-Match: \"1\"\r\nPrefer: wait=60\r\n\r\n")
+	c := rawhttp.Dial(t, addr)
+	c.Send("GET /k HTTP/1.1\r\nHost: h\r\nIf-None-Match: \"1\"\r\nPrefer: wait=60\r\n\r\n")
 	<-entered
 	c.Close()
 	<-finished
@@ -125,14 +126,14 @@ func TestLongPollClientLeaves(t *testing.T) {
 func TestLongPollReadFails(t *testing.T) {
 	h, _ := newReferenceAPI(t, testLimits())
 	h.fakeBackend.err = errs.NoLeader
-	a := exchange(t, serveTest(t, h), "GET", "/k", "If-None-Match: \"1\"\r\nPrefer: wait=60\r\n", "")
-	if a.status != 503 {
-		t.Errorf("status %d", a.status)
+	a := rawhttp.Exchange(t, serveTest(t, h), "GET", "/k", "If-None-Match: \"1\"\r\nPrefer: wait=60\r\n", "")
+	if a.Status != 503 {
+		t.Errorf("status %d", a.Status)
 	}
 	// A failed read does not mean that the key is missing, so it does not start a wait for its creation.
 	h, b := newReferenceAPI(t, testLimits())
 	b.unconfirmed = errs.NoLeader
-	if a := ask(t, h, "GET", "/k", "", `If-None-Match: "0"`, "Prefer: wait=1"); a.status != 503 {
-		t.Errorf("waiting for creation: status %d", a.status)
+	if a := ask(t, h, "GET", "/k", "", `If-None-Match: "0"`, "Prefer: wait=1"); a.Status != 503 {
+		t.Errorf("waiting for creation: status %d", a.Status)
 	}
 }

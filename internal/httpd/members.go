@@ -6,11 +6,11 @@ import (
 	"context"
 	"errors"
 	"net/http"
-	"net/url"
 	"strconv"
 
 	"pontoon/api"
 	"pontoon/internal/errs"
+	"pontoon/internal/frontend"
 	"pontoon/kv"
 )
 
@@ -28,7 +28,7 @@ func (c *apiCall) memberID() (uint64, error) {
 	}
 	id, ok := parseMemberID(c.arg)
 	if !ok {
-		return 0, &httpError{err: errs.BadRequest, detail: "invalid member ID " + quoteShort(c.arg),
+		return 0, &httpError{err: errs.BadRequest, detail: "invalid member ID " + errs.Quote(c.arg),
 			hint: "a member ID is a decimal number without leading zeros; GET /v1/members lists the IDs"}
 	}
 	return id, nil
@@ -77,14 +77,14 @@ func (c *apiCall) addClassicMember() error {
 		return err
 	}
 	peerURL := string(bytes.TrimSpace(body)) // editors and echo append a line break
-	if err := CheckPeerURL(peerURL); err != nil {
+	if err := frontend.CheckPeerURL(peerURL); err != nil {
 		return &httpError{err: err, hint: c.classicHint(strconv.FormatUint(id, 10), "")}
 	}
 	return c.change(func(ctx context.Context) error {
 		if err := c.checkNoKey(ctx, id); err != nil {
 			return err
 		}
-		_, _, err := c.api.b.AddMember(ctx, MemberSpec{ID: id, PeerURL: peerURL})
+		_, _, err := c.api.b.AddMember(ctx, api.MemberAdd{ID: id, PeerURL: peerURL})
 		return err
 	})
 }
@@ -96,7 +96,7 @@ func (c *apiCall) checkNoKey(ctx context.Context, id uint64) error {
 	if err != nil || c.caller.CheckRead(kv.SingleKey(key)) != nil {
 		return err
 	}
-	_, _, err = c.api.b.Get(ctx, key, ReadOptions{})
+	_, _, err = c.api.b.Get(ctx, key, frontend.ReadOptions{})
 	switch {
 	case errors.Is(err, errs.KeyNotFound):
 		return nil
@@ -137,12 +137,12 @@ func (c *apiCall) getLeader() error {
 }
 
 func (c *apiCall) addMember() error {
-	var m MemberSpec
+	var m api.MemberAdd
 	_, err := c.readObject(map[string]any{"id": &m.ID, "peer_url": &m.PeerURL, "learner": &m.Learner}, "peer_url")
 	if err != nil {
 		return err
 	}
-	if err := CheckPeerURL(m.PeerURL); err != nil {
+	if err := frontend.CheckPeerURL(m.PeerURL); err != nil {
 		return err
 	}
 	var added api.Member
@@ -172,7 +172,7 @@ func (c *apiCall) updateMember() error {
 	if _, err := c.readObject(map[string]any{"peer_url": &peerURL}, "peer_url"); err != nil {
 		return err
 	}
-	if err := CheckPeerURL(peerURL); err != nil {
+	if err := frontend.CheckPeerURL(peerURL); err != nil {
 		return err
 	}
 	return c.change(func(ctx context.Context) error { return c.api.b.UpdateMember(ctx, id, peerURL) })
@@ -218,16 +218,4 @@ func (c *apiCall) waiting(do func(context.Context) error) error {
 	ctx, cancel := c.bounded()
 	defer cancel()
 	return cmp.Or(do(ctx), c.stillAllowedToRead())
-}
-
-// CheckPeerURL rejects URLs that no member could connect to. The member table has its own rules; this check explains
-// the mistake before anything is proposed.
-func CheckPeerURL(s string) error {
-	u, err := url.Parse(s)
-	if err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Hostname() == "" || u.Port() == "" ||
-		u.User != nil || u.RawQuery != "" || u.Fragment != "" || u.Path != "" && u.Path != "/" {
-		return &httpError{err: errs.BadRequest, detail: "the peer URL must have the form http://HOST:PORT, not " + quoteShort(s),
-			hint: "use the address where the other members can reach the new one, such as http://10.0.0.4:12379"}
-	}
-	return nil
 }

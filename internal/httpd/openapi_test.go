@@ -216,7 +216,7 @@ func TestOpenAPIParameters(t *testing.T) {
 			}
 			if got := probe.detail(t, h, op, probe.wrong); !strings.Contains(strings.ToLower(got),
 				strings.ToLower(probe.name)) || notTaken.MatchString(got) {
-				t.Errorf("the error for %s=%s does not name the option: %q", what, quoteShort(probe.wrong), got)
+				t.Errorf("the error for %s=%s does not name the option: %q", what, errs.Quote(probe.wrong), got)
 			}
 			probeBounds(t, h, op, &probe, p)
 		}
@@ -240,7 +240,7 @@ func probeBounds(t *testing.T, h http.Handler, op *openapitest.Operation, probe 
 		got := probe.detail(t, h, op, value)
 		if taken := !strings.Contains(got, "option "+p.Name+"=") && !strings.Contains(got, "header "+p.Name+":"); taken != want {
 			t.Errorf("%s %s: %s=%s: accepted %v, but by the schema %v (%s)",
-				op.Method, op.Path, p.Name, quoteShort(value), taken, want, got)
+				op.Method, op.Path, p.Name, errs.Quote(value), taken, want, got)
 		}
 	}
 	if s.Minimum != nil {

@@ -145,7 +145,7 @@ func (c *apiCall) parseOptions(takes optionSet) error {
 			if len(values) == 1 && strings.EqualFold(values[0], "identity") {
 				continue
 			}
-			return badRequest("header Content-Encoding: " + quoteShort(strings.Join(values, ", ")) +
+			return badRequest("header Content-Encoding: " + errs.Quote(strings.Join(values, ", ")) +
 				": content codings are not supported; send the body uncompressed")
 		}
 		if takes&ho.opts == 0 {
@@ -170,15 +170,15 @@ func (c *apiCall) parseOptions(takes optionSet) error {
 		name, err1 := url.QueryUnescape(rawName)
 		value, err2 := url.QueryUnescape(rawValue)
 		if err1 != nil || err2 != nil {
-			return badRequest("query option " + quoteShort(piece) + " is not valid percent-encoding")
+			return badRequest("query option " + errs.Quote(piece) + " is not valid percent-encoding")
 		}
 		o := queryOptions[name]
 		opt := o.opt & takes
 		switch {
 		case opt == 0:
-			return badRequest("unknown query option " + quoteShort(name) + "; this call accepts " + takes.String())
+			return badRequest("unknown query option " + errs.Quote(name) + "; this call accepts " + takes.String())
 		case !o.read(c, value):
-			return badRequest("query option " + name + "=" + quoteShort(value) + ": must be " +
+			return badRequest("query option " + name + "=" + errs.Quote(value) + ": must be " +
 				strings.NewReplacer("KEY", strconv.Itoa(c.api.l.MaxKeyBytes), "TIMEOUT", c.api.l.MaxTimeout.String()).Replace(o.want))
 		case c.opt.has(opt) && opt&(optWatchKey|optWatchPrefix) == 0:
 			return badRequest("duplicate query option " + name)
@@ -395,7 +395,7 @@ func (c *apiCall) parseHeader(takes optionSet, name string, values []string) err
 	case "Last-Event-ID":
 		n, ok := parseNumber(values[0], 0, math.MaxInt64-1)
 		if !ok {
-			return bad(quoteShort(values[0]) + " is not a revision; send the ID of the last event that you received")
+			return bad(errs.Quote(values[0]) + " is not a revision; send the ID of the last event that you received")
 		}
 		o.given |= optLastEventID
 		o.from = n + 1
@@ -416,7 +416,7 @@ func (c *apiCall) parseHeader(takes optionSet, name string, values []string) err
 func (c *apiCall) parsePreference(takes optionSet, item string) error {
 	name, value, _ := strings.Cut(item, "=")
 	name, value = strings.ToLower(strings.TrimSpace(name)), strings.Trim(strings.TrimSpace(value), `"`)
-	bad := func(what string) error { return badRequest("header Prefer: " + quoteShort(item) + ": " + what) }
+	bad := func(what string) error { return badRequest("header Prefer: " + errs.Quote(item) + ": " + what) }
 	var opt optionSet
 	switch name {
 	case "wait":
@@ -474,7 +474,7 @@ func parseETags(header string, values []string, write bool) (kv.Precondition, er
 			}
 			weak := strings.HasPrefix(tag, "W/")
 			if weak && write {
-				return bad(quoteShort(tag) + " is a weak tag, which never matches in a write")
+				return bad(errs.Quote(tag) + " is a weak tag, which never matches in a write")
 			}
 			if weak {
 				tag = tag[2:]
@@ -484,11 +484,11 @@ func parseETags(header string, values []string, write bool) (kv.Precondition, er
 				least = 0
 			}
 			if len(tag) < 3 || tag[0] != '"' || tag[len(tag)-1] != '"' {
-				return bad(quoteShort(tag) + " is not a quoted revision")
+				return bad(errs.Quote(tag) + " is not a quoted revision")
 			}
 			n, ok := parseNumber(tag[1:len(tag)-1], least, math.MaxInt64)
 			if !ok {
-				return bad(quoteShort(tag) + " is not a quoted revision")
+				return bad(errs.Quote(tag) + " is not a quoted revision")
 			}
 			if p.Revisions = append(p.Revisions, n); len(p.Revisions) > kv.MaxRevisions {
 				return bad("more than " + strconv.Itoa(kv.MaxRevisions) + " tags")
@@ -505,16 +505,8 @@ func checkIdempotencyKey(key string) string {
 	}
 	for i := range len(key) {
 		if key[i] <= ' ' || key[i] > '~' {
-			return quoteShort(key) + " has a character that is not visible ASCII"
+			return errs.Quote(key) + " has a character that is not visible ASCII"
 		}
 	}
 	return ""
-}
-
-// quoteShort quotes the beginning of a text from the client, in ASCII.
-func quoteShort(s string) string {
-	if len(s) > 64 {
-		s = s[:64] + "…"
-	}
-	return strconv.QuoteToASCII(s)
 }

@@ -11,6 +11,8 @@ import (
 
 	"pontoon/api"
 	"pontoon/internal/errs"
+	"pontoon/internal/frontend"
+	"pontoon/internal/testing/rawhttp"
 	"pontoon/internal/watch"
 	"pontoon/kv"
 )
@@ -45,7 +47,7 @@ func newReference(t testing.TB) *referenceBackend {
 }
 
 // newReferenceAPI returns a handler with a new referenceBackend.
-func newReferenceAPI(t testing.TB, l Limits) (*testAPI, *referenceBackend) {
+func newReferenceAPI(t testing.TB, l frontend.Limits) (*testAPI, *referenceBackend) {
 	t.Helper()
 	b := newReference(t)
 	return newTestAPIOver(b, &b.fakeBackend, l), b
@@ -103,7 +105,7 @@ func (b *referenceBackend) Propose(ctx context.Context, c *kv.Command) (kv.Resul
 	return b.do(batch.Commands...)[0], nil
 }
 
-func (b *referenceBackend) Sync(ctx context.Context, o ReadOptions) error {
+func (b *referenceBackend) Sync(ctx context.Context, o frontend.ReadOptions) error {
 	if b.err != nil {
 		return b.err
 	}
@@ -130,7 +132,7 @@ func (b *referenceBackend) Sync(ctx context.Context, o ReadOptions) error {
 	}
 }
 
-func (b *referenceBackend) Get(ctx context.Context, key string, o ReadOptions) (e kv.Entry, revision int64, err error) {
+func (b *referenceBackend) Get(ctx context.Context, key string, o frontend.ReadOptions) (e kv.Entry, revision int64, err error) {
 	b.note("get %q%v", key, o)
 	err = b.Read(ctx, o, false, func(v *kv.View) error {
 		var ok bool
@@ -144,7 +146,7 @@ func (b *referenceBackend) Get(ctx context.Context, key string, o ReadOptions) (
 	return e, revision, err
 }
 
-func (b *referenceBackend) Read(ctx context.Context, o ReadOptions, whole bool, f func(*kv.View) error) error {
+func (b *referenceBackend) Read(ctx context.Context, o frontend.ReadOptions, whole bool, f func(*kv.View) error) error {
 	if err := b.Sync(ctx, o); err != nil {
 		return err
 	}
@@ -168,7 +170,7 @@ func (b *referenceBackend) Read(ctx context.Context, o ReadOptions, whole bool, 
 	return f(v)
 }
 
-func (b *referenceBackend) History(ctx context.Context, o ReadOptions) (kv.History, error) {
+func (b *referenceBackend) History(ctx context.Context, o frontend.ReadOptions) (kv.History, error) {
 	if err := b.Sync(ctx, o); err != nil {
 		return kv.History{}, err
 	}
@@ -177,7 +179,7 @@ func (b *referenceBackend) History(ctx context.Context, o ReadOptions) (kv.Histo
 	return b.mu.state.History(), nil
 }
 
-func (b *referenceBackend) Leases(ctx context.Context, from int64, limit int, o ReadOptions) (page []LeaseInfo,
+func (b *referenceBackend) Leases(ctx context.Context, from int64, limit int, o frontend.ReadOptions) (page []frontend.LeaseInfo,
 	more bool, err error) {
 	b.note("leases %d %d%v", from, limit, o)
 	if err := b.Sync(ctx, o); err != nil {
@@ -185,9 +187,9 @@ func (b *referenceBackend) Leases(ctx context.Context, from int64, limit int, o 
 	}
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.mu.state.AscendLeases(from, MaxLeaseKeys, func(l kv.Lease, keys []string) bool {
+	b.mu.state.AscendLeases(from, frontend.MaxLeaseKeys, func(l kv.Lease, keys []string) bool {
 		if more = len(page) == limit; !more {
-			page = append(page, LeaseInfo{l, l.Remaining(b.mu.state.Clock()), keys})
+			page = append(page, frontend.LeaseInfo{Lease: l, Remaining: l.Remaining(b.mu.state.Clock()), Keys: keys})
 		}
 		return !more
 	})
@@ -240,20 +242,20 @@ func runStory(t *testing.T, addr string, steps []httpStep) {
 		if s.code != "" && !strings.Contains(headers, "Accept:") {
 			headers += "Accept: application/json\r\n"
 		}
-		a := exchange(t, addr, method, target, headers, s.body)
+		a := rawhttp.Exchange(t, addr, method, target, headers, s.body)
 		at := fmt.Sprintf("step %d, %s %s", i, short([]byte(s.call)), strings.TrimSpace(s.headers))
-		if a.status != s.status {
-			t.Errorf("%s: status %d, want %d; body %.300s", at, a.status, s.status, a.body)
+		if a.Status != s.status {
+			t.Errorf("%s: status %d, want %d; body %.300s", at, a.Status, s.status, a.Body)
 		}
 		for _, line := range s.want {
 			name, value, _ := strings.Cut(line, ":")
-			if got := a.header.Get(name); got != strings.TrimSpace(value) {
+			if got := a.Header.Get(name); got != strings.TrimSpace(value) {
 				t.Errorf("%s: header %s: %q, want %q", at, name, got, value)
 			}
 		}
 		part, isPart := strings.CutPrefix(s.text, "~")
-		if isPart && !strings.Contains(a.body, part) || !isPart && s.text != "" && strings.TrimSuffix(a.body, "\n") != s.text {
-			t.Errorf("%s: body %.500q, want %q", at, a.body, s.text)
+		if isPart && !strings.Contains(a.Body, part) || !isPart && s.text != "" && strings.TrimSuffix(a.Body, "\n") != s.text {
+			t.Errorf("%s: body %.500q, want %q", at, a.Body, s.text)
 		}
 		if s.code == "" || method == "HEAD" {
 			continue

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"pontoon/api"
+	"pontoon/internal/testing/rawhttp"
 )
 
 // A body that is too large gets a 413, however its length is announced, and the client can read the response.
@@ -17,20 +18,20 @@ func TestTooLargeGetsResponse(t *testing.T) {
 	chunked := fmt.Sprintf("%x\r\n%s\r\n0\r\n\r\n", len(value), value)
 	for _, headers := range []string{"Transfer-Encoding: chunked\r\n",
 		"Transfer-Encoding: chunked\r\nExpect: 100-continue\r\n", fmt.Sprintf("Content-Length: %d\r\n", len(value))} {
-		c := dialRaw(t, addr)
-		c.send("PUT /v1/kv/big HTTP/1.1\r\nHost: h\r\nAccept: application/json\r\n" + headers + "\r\n")
+		c := rawhttp.Dial(t, addr)
+		c.Send("PUT /v1/kv/big HTTP/1.1\r\nHost: h\r\nAccept: application/json\r\n" + headers + "\r\n")
 		if strings.Contains(headers, "Expect") {
-			if line, err := c.r.ReadString('\n'); err != nil || !strings.Contains(line, " 100 ") {
+			if line, err := c.Reader.ReadString('\n'); err != nil || !strings.Contains(line, " 100 ") {
 				t.Fatalf("%q, %v", line, err)
 			}
-			c.r.ReadString('\n')
+			c.Reader.ReadString('\n')
 		}
 		if strings.Contains(headers, "chunked") {
-			c.send(chunked) // completely, before anything is read
+			c.Send(chunked) // completely, before anything is read
 		} else {
-			c.send(value)
+			c.Send(value)
 		}
-		a := c.answer("PUT")
+		a := c.Response("PUT")
 		if p := problemOf(t, a); p.Code != api.CodeTooLarge || !strings.Contains(p.Detail, "--max-value-bytes") {
 			t.Errorf("%s: %+v", headers, p)
 		}
@@ -40,13 +41,13 @@ func TestTooLargeGetsResponse(t *testing.T) {
 // A client that sends a Content-Length together with chunks gets one response, and no second request is read.
 func TestChunkedRequestIsTheLast(t *testing.T) {
 	h := newTestAPI(&fakeBackend{}, testLimits())
-	c := dialRaw(t, serveTest(t, h))
-	c.send("PUT /k HTTP/1.1\r\nHost: h\r\nContent-Length: 4\r\nTransfer-Encoding: chunked\r\n\r\n1\r\nv\r\n0\r\n\r\n" +
+	c := rawhttp.Dial(t, serveTest(t, h))
+	c.Send("PUT /k HTTP/1.1\r\nHost: h\r\nContent-Length: 4\r\nTransfer-Encoding: chunked\r\n\r\n1\r\nv\r\n0\r\n\r\n" +
 		"DELETE /3 HTTP/1.1\r\nHost: h\r\n\r\n")
-	if a := c.answer("PUT"); a.status != 204 || !a.closes {
+	if a := c.Response("PUT"); a.Status != 204 || !a.Closes {
 		t.Errorf("%+v", a)
 	}
-	if rest, err := c.r.ReadByte(); err == nil {
+	if rest, err := c.Reader.ReadByte(); err == nil {
 		t.Errorf("the response continues with %q", rest)
 	}
 	if calls := h.takeCalls(); len(calls) != 1 {

@@ -12,6 +12,8 @@ import (
 
 	"pontoon/api"
 	"pontoon/internal/errs"
+	"pontoon/internal/frontend"
+	"pontoon/internal/testing/rawhttp"
 	"pontoon/kv"
 )
 
@@ -31,12 +33,12 @@ func backup(t *testing.T) string {
 		kv.Command{Op: kv.OpRaise, Revision: 90})
 	ref.mu.wall -= 10_000 // the leases started 10 s ago
 	ref.tick(0)
-	a := exchange(t, serveTest(t, h), "GET", "/v1/kv", "Accept: application/x-ndjson\r\n", "")
-	if a.status != 200 || !strings.HasSuffix(a.body, `{"end":true,"items":4,"revision":90}`+"\n") ||
-		!strings.Contains(a.body, `"lease":"7","expires":"`) {
-		t.Fatalf("export %d: %s", a.status, a.body)
+	a := rawhttp.Exchange(t, serveTest(t, h), "GET", "/v1/kv", "Accept: application/x-ndjson\r\n", "")
+	if a.Status != 200 || !strings.HasSuffix(a.Body, `{"end":true,"items":4,"revision":90}`+"\n") ||
+		!strings.Contains(a.Body, `"lease":"7","expires":"`) {
+		t.Fatalf("export %d: %s", a.Status, a.Body)
 	}
-	return a.body
+	return a.Body
 }
 
 func TestRestore(t *testing.T) {
@@ -81,8 +83,8 @@ func TestRestoreAgain(t *testing.T) {
 	file := backup(t)
 	restore := func(t *testing.T) (revision, lease int64) {
 		h, ref := newReferenceAPI(t, testLimits())
-		if a := ask(t, h, "POST", "/v1/kv?restore=true", file); a.status != 200 {
-			t.Fatal(a.body)
+		if a := ask(t, h, "POST", "/v1/kv?restore=true", file); a.Status != 200 {
+			t.Fatal(a.Body)
 		}
 		return ref.revision(), ref.do(kv.Command{Op: kv.OpGrant, TTL: time.Minute, Wall: 1})[0].Lease.ID
 	}
@@ -111,11 +113,11 @@ func TestPartialRestore(t *testing.T) {
 		}
 		h, ref := newReferenceAPI(t, testLimits())
 		addr := serveTest(t, h)
-		p := problemOf(t, exchange(t, addr, "POST", "/v1/kv?restore=true&atomic=true", "Accept: application/json\r\n", part))
+		p := problemOf(t, rawhttp.Exchange(t, addr, "POST", "/v1/kv?restore=true&atomic=true", "Accept: application/json\r\n", part))
 		if p.Code != api.CodeIncomplete || p.Outcome != api.OutcomeNotApplied || ref.revision() != 0 {
 			t.Errorf("atomic, %d bytes: %+v", len(part), p)
 		}
-		p = problemOf(t, exchange(t, addr, "POST", "/v1/kv?restore=true", "Accept: application/json\r\n", part))
+		p = problemOf(t, rawhttp.Exchange(t, addr, "POST", "/v1/kv?restore=true", "Accept: application/json\r\n", part))
 		if p.Code != api.CodeIncomplete || p.Applied == nil || p.Applied.Put != int64(whole) ||
 			(p.Outcome == api.OutcomeApplied) != (whole > 0) {
 			t.Errorf("%d bytes, %d entries: %+v", len(part), whole, p)
@@ -124,11 +126,11 @@ func TestPartialRestore(t *testing.T) {
 			t.Errorf("%d bytes without an entry changed the store", len(part))
 		}
 		// Restoring the whole backup afterwards gives the same result as without the failure.
-		if a := ask(t, h, "POST", "/v1/kv?restore=true", file); a.status != 200 {
-			t.Errorf("after %d bytes: %s", len(part), a.body)
+		if a := ask(t, h, "POST", "/v1/kv?restore=true", file); a.Status != 200 {
+			t.Errorf("after %d bytes: %s", len(part), a.Body)
 		}
-		if got := ask(t, h, "GET", "/v1/leases?limit=2", ""); !strings.Contains(got.body, `["a","b"]`) {
-			t.Errorf("after %d bytes: %s", len(part), got.body)
+		if got := ask(t, h, "GET", "/v1/leases?limit=2", ""); !strings.Contains(got.Body, `["a","b"]`) {
+			t.Errorf("after %d bytes: %s", len(part), got.Body)
 		}
 	}
 }
@@ -156,10 +158,10 @@ func TestVerifyBackup(t *testing.T) {
 			t.Errorf("%.60q: %+v, %v, want %q", backup, got, err, want)
 		}
 		h, _ := newReferenceAPI(t, testLimits())
-		if a := ask(t, h, "POST", "/v1/kv?restore=true", backup); (a.status == 200) != (want == "") {
-			t.Errorf("%.60q: a restore returns %d %s", backup, a.status, a.body)
-		} else if want != "" && !strings.Contains(a.body, "restore another one") {
-			t.Errorf("%.60q: the hint does not suggest another backup: %s", backup, a.body)
+		if a := ask(t, h, "POST", "/v1/kv?restore=true", backup); (a.Status == 200) != (want == "") {
+			t.Errorf("%.60q: a restore returns %d %s", backup, a.Status, a.Body)
+		} else if want != "" && !strings.Contains(a.Body, "restore another one") {
+			t.Errorf("%.60q: the hint does not suggest another backup: %s", backup, a.Body)
 		}
 	}
 	if _, err := VerifyBackup(io.MultiReader(strings.NewReader(a), errReader{})); !errors.Is(err, io.ErrUnexpectedEOF) {
@@ -177,10 +179,10 @@ func TestRestoreWithLateRevision(t *testing.T) {
 	fmt.Fprintf(&file, `{"end":true,"items":%d,"revision":%d}`+"\n", items, highest)
 	h, ref := newReferenceAPI(t, testLimits())
 	a := ask(t, h, "POST", "/v1/kv?restore=true", file.String())
-	if a.status != 200 || ref.revision() < highest+kv.SpareRevisions {
-		t.Errorf("revision %d after %d %s", ref.revision(), a.status, a.body)
+	if a.Status != 200 || ref.revision() < highest+kv.SpareRevisions {
+		t.Errorf("revision %d after %d %s", ref.revision(), a.Status, a.Body)
 	}
-	first, _, err := ref.Get(t.Context(), "0000", ReadOptions{})
+	first, _, err := ref.Get(t.Context(), "0000", frontend.ReadOptions{})
 	if err != nil || first.ModRevision <= kv.SpareRevisions {
 		t.Errorf("the first chunk was written before any revisions were skipped: %+v, %v", first, err)
 	}
@@ -225,8 +227,8 @@ func TestRestorePreparation(t *testing.T) {
 			want = `"a"=""/4611686018427387904 "b"=""`
 		}
 		a := ask(t, h, "POST", "/v1/kv?restore=true", file)
-		if a.status != row.status || !strings.Contains(a.body, row.hint) || contents(b) != want {
-			t.Errorf("%v: %d %s, store %s", row.err, a.status, a.body, contents(b))
+		if a.Status != row.status || !strings.Contains(a.Body, row.hint) || contents(b) != want {
+			t.Errorf("%v: %d %s, store %s", row.err, a.Status, a.Body, contents(b))
 		}
 	}
 }

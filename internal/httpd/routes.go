@@ -220,7 +220,7 @@ func (a *httpAPI) suggestPath(path string) string {
 // badMethod returns the error that lists the methods for the path.
 func (c *apiCall) badMethod() error {
 	ref := &httpError{err: errs.MethodNotAllowed, allow: c.route.allow, detail: c.route.path + " accepts " + c.route.allow +
-		", not " + quoteShort(c.r.Method)}
+		", not " + errs.Quote(c.r.Method)}
 	if c.r.Method == http.MethodPost && c.route.path == "/v1/kv/{key}" {
 		ref.hint = "write a key with PUT: curl -X PUT -d VALUE …"
 	}

@@ -4,6 +4,8 @@ import (
 	"net/http"
 	"sync/atomic"
 	"time"
+
+	"pontoon/internal/frontend/conns"
 )
 
 // HTTP/2 requests need no connection of their own, so their number and size are limited separately. net/http keeps each
@@ -21,9 +23,6 @@ const (
 // closed: it belongs to a client that does not read.
 func (c *apiCall) holdStream() (release func()) {
 	a := c.api
-	if c.conn != nil {
-		c.conn.http2.Store(true)
-	}
 	if holder, ok := c.caller.Known(); ok {
 		n := streamBytes + 2*int64(len(c.r.RequestURI)) // the options are decoded
 		for name, values := range c.r.Header {          // order: a sum
@@ -71,7 +70,7 @@ func (s *streamWriter) Write(p []byte) (written int, err error) {
 	s.wrote = true
 	for {
 		s.arm()
-		n, err := s.ResponseWriter.Write(p[:min(len(p), writePiece)])
+		n, err := s.ResponseWriter.Write(p[:min(len(p), conns.WritePiece)])
 		written += n
 		if p = p[n:]; err != nil || len(p) == 0 {
 			return written, err
@@ -90,8 +89,8 @@ func (s *streamWriter) FlushError() error {
 
 // arm renews the deadline only if less than half of it is left, as clientConn.Write does.
 func (s *streamWriter) arm() {
-	if now := time.Now(); s.until.Sub(now) < writeTimeout/2 {
-		s.setUntil(now.Add(writeTimeout))
+	if now := time.Now(); s.until.Sub(now) < conns.WriteTimeout/2 {
+		s.setUntil(now.Add(conns.WriteTimeout))
 	}
 }
 

@@ -7,6 +7,7 @@ import (
 
 	"pontoon/api"
 	"pontoon/internal/errs"
+	"pontoon/internal/frontend"
 	"pontoon/kv"
 )
 
@@ -72,7 +73,7 @@ func (c *apiCall) reserveResult(txn *kv.Txn) error {
 	}
 	ctx, cancel := c.bounded()
 	defer cancel()
-	n, err := TxnMemory(ctx, c.api.b, &c.caller, cost)
+	n, err := frontend.TxnMemory(ctx, c.api.b, &c.caller, cost)
 	if err != nil {
 		return err
 	}
@@ -87,12 +88,12 @@ func reads(txn *kv.Txn) bool {
 // txnReader parses a transaction. The values are parts of the body, and become invalid with its buffer.
 type txnReader struct {
 	jsonReader
-	l   *Limits
+	l   *frontend.Limits
 	ops int // in both branches
 }
 
 // decodeTxn parses the body of a transaction.
-func decodeTxn(body []byte, l *Limits) (*kv.Txn, error) {
+func decodeTxn(body []byte, l *frontend.Limits) (*kv.Txn, error) {
 	r := txnReader{jsonReader: jsonReader{data: body}, l: l}
 	txn := &kv.Txn{}
 	_, err := r.object(txnFields, func(name string) (err error) {
@@ -197,7 +198,7 @@ func (r *txnReader) operator() (kv.CompareOp, error) {
 	case ">":
 		return kv.Greater, nil
 	}
-	return 0, r.bad(`expected "=", "!=", "<" or ">", not ` + quoteShort(string(s)))
+	return 0, r.bad(`expected "=", "!=", "<" or ">", not ` + errs.Quote(string(s)))
 }
 
 // branch parses the operations in `then` or `else`. It rejects an operation that would undo an earlier one, because a
@@ -215,9 +216,9 @@ func (r *txnReader) branch() (ops []kv.TxnOp, err error) {
 			switch earlier := &ops[j]; {
 			case earlier.Op != kv.OpPut:
 			case op.Op == kv.OpPut && op.Key == earlier.Key:
-				return r.bad("duplicate put of key " + quoteShort(op.Key) + ", already in " + r.sibling(j))
+				return r.bad("duplicate put of key " + errs.Quote(op.Key) + ", already in " + r.sibling(j))
 			case op.Op == kv.OpDeleteRange && op.Span.Contains(earlier.Key):
-				return r.bad("delete of key " + quoteShort(earlier.Key) + " after its put in " + r.sibling(j) +
+				return r.bad("delete of key " + errs.Quote(earlier.Key) + " after its put in " + r.sibling(j) +
 					"; to replace a key, delete it first")
 			}
 		}

@@ -13,6 +13,8 @@ import (
 
 	"pontoon/api"
 	"pontoon/internal/errs"
+	"pontoon/internal/frontend"
+	"pontoon/internal/testing/rawhttp"
 	"pontoon/kv"
 )
 
@@ -137,10 +139,10 @@ func TestTxnTTL(t *testing.T) {
 	addr := serveTest(t, h)
 	before := time.Now().Truncate(time.Millisecond)
 	for _, branch := range []string{`"then"`, `"if":[{"key":"k","exists":false}],"else"`} {
-		a := exchange(t, addr, "POST", "/v1/txn", "", `{`+branch+`:[{"put":{"key":"k","value":"v","ttl":"30s"}}]}`)
+		a := rawhttp.Exchange(t, addr, "POST", "/v1/txn", "", `{`+branch+`:[{"put":{"key":"k","value":"v","ttl":"30s"}}]}`)
 		var res api.TxnResult
-		if err := json.Unmarshal([]byte(a.body), &res); err != nil || len(res.Results) != 1 {
-			t.Fatalf("%v: %d %s", err, a.status, a.body)
+		if err := json.Unmarshal([]byte(a.Body), &res); err != nil || len(res.Results) != 1 {
+			t.Fatalf("%v: %d %s", err, a.Status, a.Body)
 		}
 		expires := res.Results[0].Put.Expires
 		if expires.Before(before.Add(30*time.Second)) || expires.After(time.Now().Add(30*time.Second)) {
@@ -232,9 +234,9 @@ func TestInvalidTxns(t *testing.T) {
 		`{"then":[{"put":{"key":"k","value":""}},` +
 			`{"delete":{"all":true}}]}`: `then[1]: delete of key "k" after its put in then[0]`,
 	} {
-		a := exchange(t, addr, "POST", "/v1/txn", "Accept: application/json\r\n", body)
-		if p := problemOf(t, a); a.status != 400 || p.Code != api.CodeBadRequest || !strings.Contains(p.Detail, named) {
-			t.Errorf("%.200s: %d %s; want a 400 with %q", body, a.status, p.Detail, named)
+		a := rawhttp.Exchange(t, addr, "POST", "/v1/txn", "Accept: application/json\r\n", body)
+		if p := problemOf(t, a); a.Status != 400 || p.Code != api.CodeBadRequest || !strings.Contains(p.Detail, named) {
+			t.Errorf("%.200s: %d %s; want a 400 with %q", body, a.Status, p.Detail, named)
 		}
 	}
 	runStory(t, addr, []httpStep{
@@ -371,7 +373,7 @@ func TestTxnReservesResult(t *testing.T) {
 					store.Backend = &fakeBackend{err: row.readErr}
 				}
 				h := newTestAPIOver(store, &b.fakeBackend, l)
-				start, done := time.Now(), make(chan answer, 1)
+				start, done := time.Now(), make(chan rawhttp.Response, 1)
 				go func() { done <- ask(t, h, "POST", "/v1/txn?timeout="+timeout.String(), row.body) }()
 				synctest.Wait()
 				if n := h.m.inFlight.Load(); n != 0 {
@@ -383,8 +385,8 @@ func TestTxnReservesResult(t *testing.T) {
 					budget.Release("", budget.Used())
 				}
 				a := <-done
-				if took := time.Since(start); a.status != row.status || took != row.took {
-					t.Errorf("%d after %v, want %d after %v: %.200s", a.status, took, row.status, row.took, a.body)
+				if took := time.Since(start); a.Status != row.status || took != row.took {
+					t.Errorf("%d after %v, want %d after %v: %.200s", a.Status, took, row.status, row.took, a.Body)
 				}
 				if applied := b.revision() > keys; applied != (row.status == 200) {
 					t.Errorf("applied: %v", applied)
@@ -514,7 +516,7 @@ type changingBackend struct {
 	reads int
 }
 
-func (b *changingBackend) Read(ctx context.Context, o ReadOptions, whole bool, f func(*kv.View) error) error {
+func (b *changingBackend) Read(ctx context.Context, o frontend.ReadOptions, whole bool, f func(*kv.View) error) error {
 	b.reads++
 	value := []byte(fmt.Sprint(b.reads))
 	b.do(kv.Command{Op: kv.OpTxn, Txn: &kv.Txn{Then: []kv.TxnOp{
@@ -527,8 +529,8 @@ func (b *changingBackend) Read(ctx context.Context, o ReadOptions, whole bool, f
 func TestTxnReadsOneRevision(t *testing.T) {
 	b := &changingBackend{referenceBackend: newReference(t)}
 	addr := serveTest(t, newTestAPIOver(b, &b.fakeBackend, testLimits()))
-	a := exchange(t, addr, "POST", "/v1/txn", "", `{"then":[{"get":{"key":"a"}},{"get":{"key":"b"}}]}`)
-	if a.status != 200 || strings.Count(a.body, `"value":"1"`) != 2 {
-		t.Errorf("%d %s", a.status, a.body)
+	a := rawhttp.Exchange(t, addr, "POST", "/v1/txn", "", `{"then":[{"get":{"key":"a"}},{"get":{"key":"b"}}]}`)
+	if a.Status != 200 || strings.Count(a.Body, `"value":"1"`) != 2 {
+		t.Errorf("%d %s", a.Status, a.Body)
 	}
 }

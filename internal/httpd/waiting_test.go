@@ -8,12 +8,18 @@ import (
 	"net"
 	"net/http"
 	"net/http/httptest"
+	"strconv"
 	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"go.uber.org/zap"
+
 	"pontoon/api"
+	"pontoon/internal/frontend"
+	"pontoon/internal/frontend/conns"
+	"pontoon/internal/testing/rawhttp"
 	"pontoon/kv"
 )
 
@@ -23,7 +29,7 @@ import (
 func TestConnectionSurvivesErrors(t *testing.T) {
 	l := testLimits()
 	l.MaxValueBytes = 10
-	c := dialRaw(t, serveTest(t, newTestAPI(&fakeBackend{}, l)))
+	c := rawhttp.Dial(t, serveTest(t, newTestAPI(&fakeBackend{}, l)))
 	for _, row := range []struct {
 		request string
 		status  int
@@ -34,9 +40,9 @@ func TestConnectionSurvivesErrors(t *testing.T) {
 		{"PATCH /k HTTP/1.1\r\nHost: h\r\nContent-Length: 3\r\n\r\nabc", 405},
 		{"PUT /k HTTP/1.1\r\nHost: h\r\nContent-Length: 3\r\n\r\nabc", 204},
 	} {
-		c.send(row.request)
-		if a := c.answer("PUT"); a.status != row.status || a.closes {
-			t.Errorf("%.20q: status %d, closes %v; want %d", row.request, a.status, a.closes, row.status)
+		c.Send(row.request)
+		if a := c.Response("PUT"); a.Status != row.status || a.Closes {
+			t.Errorf("%.20q: status %d, closes %v; want %d", row.request, a.Status, a.Closes, row.status)
 		}
 	}
 }
@@ -50,7 +56,7 @@ func TestDeadlineReachesTheStore(t *testing.T) {
 			left = time.Until(until)
 			return nil
 		}}
-		exchange(t, serveTest(t, newTestAPI(f, testLimits())), "GET", "/k"+query, "", "")
+		rawhttp.Exchange(t, serveTest(t, newTestAPI(f, testLimits())), "GET", "/k"+query, "", "")
 		if left > want || left < want-time.Second {
 			t.Errorf("%q: %v left, want %v", query, left, want)
 		}
@@ -59,9 +65,9 @@ func TestDeadlineReachesTheStore(t *testing.T) {
 
 func TestStoreRunsOutOfTime(t *testing.T) {
 	f := &fakeBackend{onGet: func(ctx context.Context) error { <-ctx.Done(); return fmt.Errorf("get: %w", ctx.Err()) }}
-	a := exchange(t, serveTest(t, newTestAPI(f, testLimits())), "GET", "/k?timeout=10ms", "Accept: application/json\r\n", "")
-	if p := problemOf(t, a); a.status != 504 || p.Code != api.CodeCommitTimeout || p.Outcome != api.OutcomeUnknown || p.Leader != 2 {
-		t.Errorf("%d %s", a.status, a.body)
+	a := rawhttp.Exchange(t, serveTest(t, newTestAPI(f, testLimits())), "GET", "/k?timeout=10ms", "Accept: application/json\r\n", "")
+	if p := problemOf(t, a); a.Status != 504 || p.Code != api.CodeCommitTimeout || p.Outcome != api.OutcomeUnknown || p.Leader != 2 {
+		t.Errorf("%d %s", a.Status, a.Body)
 	}
 }
 
@@ -72,32 +78,32 @@ func TestInFlightBound(t *testing.T) {
 	f := &fakeBackend{onPut: func(context.Context, string, []byte) { entered <- true; <-leave }}
 	h := newTestAPI(f, l)
 	addr := serveTest(t, h)
-	waiting := []*rawConn{dialRaw(t, addr), dialRaw(t, addr)}
+	waiting := []*rawhttp.Conn{rawhttp.Dial(t, addr), rawhttp.Dial(t, addr)}
 	for _, c := range waiting {
-		c.send("PUT /k HTTP/1.1\r\nHost: h\r\nContent-Length: 1\r\n\r\nv")
+		c.Send("PUT /k HTTP/1.1\r\nHost: h\r\nContent-Length: 1\r\n\r\nv")
 		<-entered
 	}
 	for _, call := range []string{"PUT /k", "GET /k", "DELETE /v1/kv/k", "DELETE /3", "POST /v1/members/3/promote"} {
 		method, target, _ := strings.Cut(call, " ")
-		a := exchange(t, addr, method, target, "Accept: application/json\r\n", "")
-		if p := problemOf(t, a); a.status != 429 || p.Outcome != api.OutcomeNotApplied || a.header.Get("Retry-After") != "1" {
-			t.Errorf("%s while full: %d %s", call, a.status, a.body)
+		a := rawhttp.Exchange(t, addr, method, target, "Accept: application/json\r\n", "")
+		if p := problemOf(t, a); a.Status != 429 || p.Outcome != api.OutcomeNotApplied || a.Header.Get("Retry-After") != "1" {
+			t.Errorf("%s while full: %d %s", call, a.Status, a.Body)
 		}
 	}
 	for _, target := range []string{"/livez", "/readyz", "/metrics", "/v1/status", "/v1/members"} {
-		a := exchange(t, addr, "GET", target, "", "")
-		if a.status != 200 || target == "/metrics" && !strings.Contains(a.body, "pontoon_http_requests_in_flight 2\n") {
-			t.Errorf("%s while full: %d %s", target, a.status, a.body)
+		a := rawhttp.Exchange(t, addr, "GET", target, "", "")
+		if a.Status != 200 || target == "/metrics" && !strings.Contains(a.Body, "pontoon_http_requests_in_flight 2\n") {
+			t.Errorf("%s while full: %d %s", target, a.Status, a.Body)
 		}
 	}
 	close(leave)
 	for _, c := range waiting {
-		if a := c.answer("PUT"); a.status != 204 {
-			t.Errorf("a write that was waiting: %d", a.status)
+		if a := c.Response("PUT"); a.Status != 204 {
+			t.Errorf("a write that was waiting: %d", a.Status)
 		}
 	}
-	if a := exchange(t, addr, "PUT", "/k", "", "v"); a.status != 204 || h.m.inFlight.Load() != 0 {
-		t.Errorf("after: status %d, %d in flight", a.status, h.m.inFlight.Load())
+	if a := rawhttp.Exchange(t, addr, "PUT", "/k", "", "v"); a.Status != 204 || h.m.inFlight.Load() != 0 {
+		t.Errorf("after: status %d, %d in flight", a.Status, h.m.inFlight.Load())
 	}
 }
 
@@ -125,9 +131,9 @@ func TestSlotIsFreeWhileValueIsWritten(t *testing.T) {
 func TestPanicReleasesResources(t *testing.T) {
 	f := &fakeBackend{onPut: func(context.Context, string, []byte) { panic("boom") }}
 	h := newTestAPI(f, testLimits())
-	c := dialRaw(t, serveTest(t, h))
-	c.send("PUT /k HTTP/1.1\r\nHost: h\r\nContent-Length: 1\r\n\r\nv")
-	if rest, err := io.ReadAll(c.r); err != nil || len(rest) != 0 {
+	c := rawhttp.Dial(t, serveTest(t, h))
+	c.Send("PUT /k HTTP/1.1\r\nHost: h\r\nContent-Length: 1\r\n\r\nv")
+	if rest, err := io.ReadAll(c.Reader); err != nil || len(rest) != 0 {
 		t.Errorf("response %q, %v; want a closed connection", rest, err)
 	}
 	if n := h.m.inFlight.Load(); n != 0 {
@@ -151,8 +157,8 @@ func TestClientDisconnects(t *testing.T) {
 	h := newTestAPI(f, testLimits())
 	finished := make(chan bool)
 	addr := serveTest(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { defer close(finished); h.ServeHTTP(w, r) }))
-	c := dialRaw(t, addr)
-	c.send("PUT /k?timeout=10s HTTP/1.1\r\nHost: h\r\nContent-Length: 1\r\n\r\nv") // calls of 5 s do not watch their client
+	c := rawhttp.Dial(t, addr)
+	c.Send("PUT /k?timeout=10s HTTP/1.1\r\nHost: h\r\nContent-Length: 1\r\n\r\nv") // calls of 5 s do not watch their client
 	<-entered
 	c.Close()
 	if err := <-left; !errors.Is(err, context.Canceled) {
@@ -180,12 +186,12 @@ func TestHalfClosedClientGetsResponse(t *testing.T) {
 		h.ServeHTTP(w, r)
 	}))
 	for _, query := range []string{"?timeout=5s", ""} {
-		c := dialRaw(t, addr)
-		c.send("PUT /k" + query + " HTTP/1.1\r\nHost: h\r\nX-Other: path\r\nContent-Length: 1\r\n\r\nv")
+		c := rawhttp.Dial(t, addr)
+		c.Send("PUT /k" + query + " HTTP/1.1\r\nHost: h\r\nX-Other: path\r\nContent-Length: 1\r\n\r\nv")
 		<-entered
 		c.Conn.(*net.TCPConn).CloseWrite()
-		if a := c.answer("PUT"); a.status != 204 {
-			t.Errorf("%s: %d %s", query, a.status, a.body)
+		if a := c.Response("PUT"); a.Status != 204 {
+			t.Errorf("%s: %d %s", query, a.Status, a.Body)
 		}
 	}
 }
@@ -205,11 +211,11 @@ func (b *healthBackend) Status(ctx context.Context) api.Status {
 	b.may(ctx)
 	return b.fakeBackend.Status(ctx)
 }
-func (b *healthBackend) Checks(ctx context.Context) []Check {
+func (b *healthBackend) Checks(ctx context.Context) []frontend.Check {
 	b.may(ctx)
 	return nil
 }
-func (b *healthBackend) Live(ctx context.Context) []Check {
+func (b *healthBackend) Live(ctx context.Context) []frontend.Check {
 	b.may(ctx)
 	return nil
 }
@@ -240,11 +246,97 @@ func TestImportReadHasOwnDeadline(t *testing.T) {
 			return errors.Join(ctx.Err(), inner(f))
 		}}, &b.fakeBackend, testLimits())
 		c := pipeServer(t, h)
-		c.send("POST /v1/kv HTTP/1.1\r\nHost: h\r\nContent-Length: 1\r\n\r\n")
+		c.Send("POST /v1/kv HTTP/1.1\r\nHost: h\r\nContent-Length: 1\r\n\r\n")
 		<-time.After(testLimits().DefaultTimeout + time.Second)
-		c.send("\n")
-		if a := c.answer("POST"); a.status != 200 {
-			t.Errorf("%d %s", a.status, a.body)
+		c.Send("\n")
+		if a := c.Response("POST"); a.Status != 200 {
+			t.Errorf("%d %s", a.Status, a.Body)
 		}
 	})
+}
+
+const (
+	plainGet = "GET /k HTTP/1.1\r\nHost: h\r\n\r\n"
+	plainPut = "PUT /k HTTP/1.1\r\nHost: h\r\nContent-Length: 5\r\n\r\nhello"
+)
+
+// Waiting requests are counted, and rejected above the limit.
+func TestInFlightOnConnections(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l := testLimits()
+		l.MaxInFlight = 1
+		leave := make(chan bool)
+		a := newTestAPI(&fakeBackend{onGet: func(context.Context) error { <-leave; return nil }}, l)
+		first, second := pipeServer(t, a), pipeServer(t, a)
+		first.Send(plainGet)
+		synctest.Wait()
+		if n := a.m.inFlight.Load(); n != 1 {
+			t.Errorf("%d in flight, want 1", n)
+		}
+		for _, request := range []string{plainGet, plainPut} {
+			second.Send(request)
+			if got := second.Response("GET"); got.Status != 429 || got.Closes || got.Header.Get("Retry-After") != "1" {
+				t.Errorf("%.10q beyond the limit: %+v", request, got)
+			}
+		}
+		close(leave)
+		if got := first.Response("GET"); got.Status != 200 {
+			t.Errorf("the first: %+v", got)
+		}
+		second.Send(plainPut)
+		if got := second.Response("PUT"); got.Status != 204 || a.m.inFlight.Load() != 0 {
+			t.Errorf("afterwards: %+v, %d in flight", got, a.m.inFlight.Load())
+		}
+	})
+}
+
+// However many connections clients occupy, health checks are answered, and a new client gets a connection or a 429.
+func TestHealthHasSlots(t *testing.T) {
+	const most = 3
+	limits := testLimits()
+	limits.MaxConns = most
+	h, _ := newReferenceAPI(t, limits)
+	l, err := conns.Listen("127.0.0.1:0", "--listen-client", most)
+	if err != nil {
+		t.Fatal(err)
+	}
+	srv := conns.NewServer(h, zap.NewNop())
+	go srv.Serve(l)
+	defer srv.Close()
+	addr := l.Addr().String()
+	health := func(after string) {
+		t.Helper()
+		for _, target := range []string{"/livez", "/readyz"} {
+			if a := rawhttp.Exchange(t, addr, "GET", target, "", ""); a.Status != 200 {
+				t.Errorf("after %s: %s %d", after, target, a.Status)
+			}
+		}
+	}
+	for _, start := range []string{"", "GET /k HT", "POST /v1/txn HTTP/1.1\r\nHost: h\r\nX: ",
+		"GET /livez HTTP/1.1\r\nHost: h\r\n\r\n", "GET /k HTTP/1.1\r\nHost: h\r\n\r\n"} {
+		for range 2 * conns.HealthSlots {
+			rawhttp.Dial(t, addr).Send(start)
+		}
+		health(strconv.Quote(start))
+	}
+	for open := 0; open < most; {
+		c := rawhttp.Dial(t, addr)
+		c.Send("GET /v1/watch HTTP/1.1\r\nHost: h\r\n\r\n")
+		resp, err := http.ReadResponse(c.Reader, nil)
+		switch {
+		case err != nil:
+			t.Fatalf("a watch: %v", err)
+		case resp.StatusCode == 200:
+			open++
+		case resp.StatusCode != 429: // the requests above may still get their responses
+			t.Fatalf("a watch: %s", resp.Status)
+		}
+	}
+	for range 2 * conns.HealthSlots {
+		rawhttp.Dial(t, addr)
+	}
+	health("as many watches as there are places")
+	if a := rawhttp.Exchange(t, addr, "GET", "/k", "", ""); a.Status != 429 || a.Header.Get("Retry-After") == "" {
+		t.Errorf("beyond the limit: %+v", a)
+	}
 }

@@ -12,6 +12,7 @@ import (
 
 	"pontoon/internal/access"
 	"pontoon/internal/errs"
+	"pontoon/internal/frontend"
 	"pontoon/internal/watch"
 	"pontoon/kv"
 )
@@ -322,7 +323,7 @@ func (s *watchStream) history() (kv.History, error) {
 		ctx, cancel = context.WithDeadline(ctx, s.c.deadline)
 		defer cancel()
 	}
-	return s.c.api.b.History(ctx, ReadOptions{Stale: true})
+	return s.c.api.b.History(ctx, frontend.ReadOptions{Stale: true})
 }
 
 func (s *watchStream) checkFrom(h kv.History) error {
@@ -536,7 +537,7 @@ func (c *apiCall) longPoll(ctx context.Context, key string) (kv.Entry, int64, er
 			return e, revision, ctx.Err()
 		}
 		// A read of the local state does not wait, unless the member's data is suspect.
-		e, revision, err = c.api.b.Get(look, key, ReadOptions{Stale: true})
+		e, revision, err = c.api.b.Get(look, key, frontend.ReadOptions{Stale: true})
 	}
 	return e, revision, err
 }

@@ -20,6 +20,7 @@ import (
 	"pontoon/api"
 	"pontoon/internal/access"
 	"pontoon/internal/errs"
+	"pontoon/internal/testing/rawhttp"
 	"pontoon/internal/watch"
 	"pontoon/kv"
 )
@@ -67,10 +68,10 @@ type watchReader struct {
 }
 
 // readWatch starts a watch on a connection of its own, over HTTP/1.1.
-func readWatch(t testing.TB, c *rawConn, query, headers string) *watchReader {
+func readWatch(t testing.TB, c *rawhttp.Conn, query, headers string) *watchReader {
 	t.Helper()
-	c.send("GET /v1/watch" + query + " HTTP/1.1\r\nHost: pontoon\r\n" + headers + "\r\n")
-	resp, err := http.ReadResponse(c.r, &http.Request{Method: "GET"})
+	c.Send("GET /v1/watch" + query + " HTTP/1.1\r\nHost: pontoon\r\n" + headers + "\r\n")
+	resp, err := http.ReadResponse(c.Reader, &http.Request{Method: "GET"})
 	if err != nil {
 		t.Fatalf("no response: %v", err)
 	}
@@ -234,48 +235,48 @@ func TestWatchRequestErrors(t *testing.T) {
 		{"GET", "", "Prefer: wait=3\r\n", 400, api.CodeBadRequest, "Prefer"},
 		{"GET", "?min_revision=9&timeout=10ms", "", 504, api.CodeCommitTimeout, ""},
 	} {
-		a := exchange(t, addr, row.method, "/v1/watch"+row.query, row.headers+"Accept: application/json\r\n", "")
-		if a.status != row.status {
-			t.Errorf("%s %s %q: status %d, want %d; %s", row.method, row.query, row.headers, a.status, row.status, a.body)
+		a := rawhttp.Exchange(t, addr, row.method, "/v1/watch"+row.query, row.headers+"Accept: application/json\r\n", "")
+		if a.Status != row.status {
+			t.Errorf("%s %s %q: status %d, want %d; %s", row.method, row.query, row.headers, a.Status, row.status, a.Body)
 			continue
 		}
 		if row.code == "" {
 			continue
 		}
-		if p := problemOf(t, a); p.Code != row.code || !strings.Contains(a.body, row.text) || row.method == "GET" &&
+		if p := problemOf(t, a); p.Code != row.code || !strings.Contains(a.Body, row.text) || row.method == "GET" &&
 			row.status < 500 && p.Outcome != api.OutcomeNotApplied {
-			t.Errorf("%s %s %q: %s", row.method, row.query, row.headers, a.body)
+			t.Errorf("%s %s %q: %s", row.method, row.query, row.headers, a.Body)
 		}
 	}
-	readWatch(t, dialRaw(t, addr), "?initial"+strings.Repeat("&key=a", maxWatchTerms), "").want("2: put a=2 [initial]")
-	if a := exchange(t, addr, "GET", "/v1/watch?from=9", asSSE, ""); a.status != 400 ||
-		a.header.Get("Content-Type") != "text/plain; charset=utf-8" {
-		t.Errorf("an error for a browser: %d %v", a.status, a.header)
+	readWatch(t, rawhttp.Dial(t, addr), "?initial"+strings.Repeat("&key=a", maxWatchTerms), "").want("2: put a=2 [initial]")
+	if a := rawhttp.Exchange(t, addr, "GET", "/v1/watch?from=9", asSSE, ""); a.Status != 400 ||
+		a.Header.Get("Content-Type") != "text/plain; charset=utf-8" {
+		t.Errorf("an error for a browser: %d %v", a.Status, a.Header)
 	}
 }
 
 func TestWatchStartFails(t *testing.T) {
 	h, b, addr := serveReference(t)
 	b.hub.SetLimit(1)
-	first := readWatch(t, dialRaw(t, addr), "", "")
-	a := exchange(t, addr, "GET", "/v1/watch", "Accept: application/json\r\n", "")
-	if p := problemOf(t, a); a.status != 429 || p.Code != api.CodeOverloaded || a.header.Get("Retry-After") == "" {
-		t.Errorf("above the limit: %d %s", a.status, a.body)
+	first := readWatch(t, rawhttp.Dial(t, addr), "", "")
+	a := rawhttp.Exchange(t, addr, "GET", "/v1/watch", "Accept: application/json\r\n", "")
+	if p := problemOf(t, a); a.Status != 429 || p.Code != api.CodeOverloaded || a.Header.Get("Retry-After") == "" {
+		t.Errorf("above the limit: %d %s", a.Status, a.Body)
 	}
-	if a := exchange(t, addr, "GET", "/v1/kv/k", "Prefer: wait=1\r\nIf-None-Match: \"0\"\r\n", ""); a.status != 429 {
-		t.Errorf("a long poll counts as a watch: %d", a.status)
+	if a := rawhttp.Exchange(t, addr, "GET", "/v1/kv/k", "Prefer: wait=1\r\nIf-None-Match: \"0\"\r\n", ""); a.Status != 429 {
+		t.Errorf("a long poll counts as a watch: %d", a.Status)
 	}
 	b.do(put("k", "v"))
 	first.want("1: put k=v")
 	b.hub.Close()
 	first.wantEnd()
-	if a := exchange(t, addr, "GET", "/v1/watch", "Accept: application/json\r\n", ""); a.status != 503 ||
+	if a := rawhttp.Exchange(t, addr, "GET", "/v1/watch", "Accept: application/json\r\n", ""); a.Status != 503 ||
 		problemOf(t, a).Code != api.CodeStopping {
-		t.Errorf("while stopping: %d %s", a.status, a.body)
+		t.Errorf("while stopping: %d %s", a.Status, a.Body)
 	}
 	h.fakeBackend.err = errs.NoLeader
-	if a := exchange(t, addr, "GET", "/v1/watch", "", ""); a.status != 503 {
-		t.Errorf("without a leader: %d", a.status)
+	if a := rawhttp.Exchange(t, addr, "GET", "/v1/watch", "", ""); a.Status != 503 {
+		t.Errorf("without a leader: %d", a.Status)
 	}
 }
 
@@ -313,7 +314,7 @@ func TestWatchIsLive(t *testing.T) {
 		t.Run(row.name, func(t *testing.T) {
 			_, b, addr := serveReference(t)
 			b.do(put("d", "0"), put("z", "0"))
-			w := readWatch(t, dialRaw(t, addr), row.query, row.headers)
+			w := readWatch(t, rawhttp.Dial(t, addr), row.query, row.headers)
 			wantHeader := map[string]string{"Kv-Revision": "2", "Cache-Control": "no-store", "X-Accel-Buffering": "no", "Vary": "Accept",
 				"X-Content-Type-Options": "nosniff", "Content-Security-Policy": "sandbox", "Content-Type": "application/x-ndjson"}
 			if row.headers == asSSE {
@@ -342,7 +343,7 @@ func TestWatchIsLive(t *testing.T) {
 			if row.headers == asSSE {
 				r.Header.Set("Accept", "text/event-stream")
 			}
-			resp, err := http2Client(t).Do(r)
+			resp, err := rawhttp.HTTP2Client(t).Do(r)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -368,7 +369,7 @@ func TestWatchBytes(t *testing.T) {
 	events := "id: 1\nevent: change\ndata: " + first + "\n\nid: 2\nevent: change\ndata: " + second + "\n"
 	for headers, want := range map[string]string{"": lines, "Accept: */*\r\n": lines, asSSE: events,
 		"Accept: application/json, Text/Event-Stream ;q=0.5\r\n": events, "Accept: text/event-stream;q=0\r\n": lines} {
-		w := readWatch(t, dialRaw(t, addr), "?from=1&prev=true", headers)
+		w := readWatch(t, rawhttp.Dial(t, addr), "?from=1&prev=true", headers)
 		got := make([]byte, len(want))
 		if _, err := io.ReadFull(w.r, got); err != nil || string(got) != want {
 			t.Errorf("%q: %v\n got %s\nwant %s", headers, err, got, want)
@@ -398,7 +399,7 @@ func TestWatchFrom(t *testing.T) {
 		for i := range 3 {
 			b.do(put("a", strconv.Itoa(i+1)))
 		}
-		w := readWatch(t, dialRaw(t, addr), row.query, row.headers)
+		w := readWatch(t, rawhttp.Dial(t, addr), row.query, row.headers)
 		if got := w.resp.Header.Get("Kv-Revision"); got != strconv.FormatInt(b.revision(), 10) {
 			t.Errorf("Kv-Revision %s", got)
 		}
@@ -424,15 +425,15 @@ func TestWatchFromCompacted(t *testing.T) {
 	if compacted == 0 {
 		t.Fatal("nothing was compacted")
 	}
-	a := exchange(t, addr, "GET", "/v1/watch?from="+strconv.FormatInt(compacted, 10), "Accept: application/json\r\n", "")
-	if p := problemOf(t, a); a.status != 410 || p.Code != api.CodeRevisionCompacted || p.CompactRevision != compacted {
-		t.Errorf("%d %s", a.status, a.body)
+	a := rawhttp.Exchange(t, addr, "GET", "/v1/watch?from="+strconv.FormatInt(compacted, 10), "Accept: application/json\r\n", "")
+	if p := problemOf(t, a); a.Status != 410 || p.Code != api.CodeRevisionCompacted || p.CompactRevision != compacted {
+		t.Errorf("%d %s", a.Status, a.Body)
 	}
-	if a := exchange(t, addr, "GET", "/v1/watch?from=1", "", ""); a.status != 410 ||
-		!strings.HasSuffix(a.body, fmt.Sprintf("\ncompact_revision: %d\n", compacted)) {
-		t.Errorf("%d %s", a.status, a.body)
+	if a := rawhttp.Exchange(t, addr, "GET", "/v1/watch?from=1", "", ""); a.Status != 410 ||
+		!strings.HasSuffix(a.Body, fmt.Sprintf("\ncompact_revision: %d\n", compacted)) {
+		t.Errorf("%d %s", a.Status, a.Body)
 	}
-	w := readWatch(t, dialRaw(t, addr), "?key=large&from="+strconv.FormatInt(compacted+1, 10), "")
+	w := readWatch(t, rawhttp.Dial(t, addr), "?key=large&from="+strconv.FormatInt(compacted+1, 10), "")
 	if f, ok := w.next(); !ok || f.Revision != compacted+1 {
 		t.Errorf("the first revision that is kept: %d, %v", f.Revision, ok)
 	}
@@ -440,7 +441,7 @@ func TestWatchFromCompacted(t *testing.T) {
 
 func TestWatchInitial(t *testing.T) {
 	_, b, addr := serveReference(t)
-	w := readWatch(t, dialRaw(t, addr), "?initial=true", "")
+	w := readWatch(t, rawhttp.Dial(t, addr), "?initial=true", "")
 	w.want("0:  [initial]") // an empty store sends an empty list
 	b.do(put("a/1", "x"), put("b", "y"), put("a/2", "z"), put("c", "w"), del("c"))
 	w.want("1: put a/1=x")
@@ -455,7 +456,7 @@ func TestWatchInitial(t *testing.T) {
 		{"?initial&events=delete", "5:  [initial]"},
 	} {
 		for _, headers := range []string{"", asSSE} {
-			w := readWatch(t, dialRaw(t, addr), row.query, headers)
+			w := readWatch(t, rawhttp.Dial(t, addr), row.query, headers)
 			w.want(row.want)
 			if got := w.resp.Header.Get("Kv-Revision"); got != "5" {
 				t.Errorf("Kv-Revision %s", got)
@@ -463,7 +464,7 @@ func TestWatchInitial(t *testing.T) {
 			w.conn.Close()
 		}
 	}
-	w = readWatch(t, dialRaw(t, addr), "?initial=true&key=b", "")
+	w = readWatch(t, rawhttp.Dial(t, addr), "?initial=true&key=b", "")
 	w.want("5: put b=y [initial]")
 	b.do(put("b", "live"))
 	w.want("6: put b=live")
@@ -486,7 +487,7 @@ func TestWatchInitialInParts(t *testing.T) {
 	}
 	revision := b.revision()
 	for try := range 2 { // the first client leaves in the middle
-		w := readWatch(t, dialRaw(t, addr), "?initial=true", asSSE)
+		w := readWatch(t, rawhttp.Dial(t, addr), "?initial=true", asSSE)
 		b.do(put("k00000", "later"), put("zz", "new"))
 		got := map[string]string{}
 		last := ""
@@ -539,13 +540,13 @@ func TestWatchInitialIsBounded(t *testing.T) {
 	addr := serveTest(t, h)
 	exports := &h.Handler.(*httpAPI).exports
 	exports.Used.Store(int64(testLimits().MaxExports))
-	if a := exchange(t, addr, "GET", "/v1/watch?initial=true", "", ""); a.status != 429 || a.header.Get("Retry-After") == "" {
-		t.Errorf("a long list: %d %s", a.status, a.body)
+	if a := rawhttp.Exchange(t, addr, "GET", "/v1/watch?initial=true", "", ""); a.Status != 429 || a.Header.Get("Retry-After") == "" {
+		t.Errorf("a long list: %d %s", a.Status, a.Body)
 	}
-	w := readWatch(t, dialRaw(t, addr), "?initial=true&prefix=z", "")
+	w := readWatch(t, rawhttp.Dial(t, addr), "?initial=true&prefix=z", "")
 	w.want("5: put z=1 [initial]")
 	exports.Used.Store(0)
-	w = readWatch(t, dialRaw(t, addr), "?initial=true", "")
+	w = readWatch(t, rawhttp.Dial(t, addr), "?initial=true", "")
 	for f, ok := w.next(); ok && f.More; {
 		f, ok = w.next()
 	}
@@ -678,7 +679,7 @@ func TestReplayWithoutWatcher(t *testing.T) {
 	h, b := newSecured(t, zap.NewNop(), func(a *access.Access) { slots = &a.Watches })
 	b.do(put("k", strings.Repeat("x", nearBytes)), put("later", "")) // revisions 4 and 5
 	b.onSubscribe = func() error { return watch.ErrTooMany }
-	w := readWatch(t, dialRaw(t, serveTest(t, h)), "?from=4", asRoot+asSSE)
+	w := readWatch(t, rawhttp.Dial(t, serveTest(t, h)), "?from=4", asRoot+asSSE)
 	w.next()
 	w.want("4:  [overflow]")
 	w.wantEnd()

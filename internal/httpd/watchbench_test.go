@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"go.uber.org/zap"
+
+	"pontoon/internal/frontend/conns"
 )
 
 // BenchmarkIdleWatches measures the cost of idle watches: the bytes of heap and stacks per watch, the part of it that
@@ -81,11 +83,11 @@ func memoryInUse() int64 {
 // dialWatches opens n streams and reads their headers. On the client's side each is only a socket, so that the server
 // dominates.
 func dialWatches(b *testing.B, h http.Handler, n int, query string) []net.Conn {
-	l, err := Listen("127.0.0.1:0", "--listen-client", n)
+	l, err := conns.Listen("127.0.0.1:0", "--listen-client", n)
 	if err != nil {
 		b.Fatal(err)
 	}
-	srv := newHTTPServer(h, zap.NewNop())
+	srv := conns.NewServer(h, zap.NewNop())
 	go srv.Serve(l)
 	b.Cleanup(func() { srv.Close() })
 	conns := make([]net.Conn, n)

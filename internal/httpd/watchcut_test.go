@@ -15,6 +15,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"pontoon/internal/frontend/conns"
+	"pontoon/internal/testing/rawhttp"
 	"pontoon/kv"
 )
 
@@ -189,13 +191,13 @@ func stalledStream(t *testing.T, h http.Handler, method, target, headers, body s
 	request := http2Request(1, method, target, headers, body)
 	start := time.Now()
 	c.SetDeadline(start.Add(10 * time.Minute))
-	go c.Write([]byte(http2NoWindow + request))
+	go c.Write([]byte(rawhttp.HTTP2NoWindow + request))
 	for {
 		var head [9]byte
-		if _, err := io.ReadFull(c.r, head[:]); err != nil {
+		if _, err := io.ReadFull(c.Reader, head[:]); err != nil {
 			return time.Since(start), false
 		}
-		if _, err := io.CopyN(io.Discard, c.r, int64(binary.BigEndian.Uint32(head[:])>>8)); err != nil {
+		if _, err := io.CopyN(io.Discard, c.Reader, int64(binary.BigEndian.Uint32(head[:])>>8)); err != nil {
 			return time.Since(start), false
 		}
 		switch head[3] {
@@ -229,8 +231,8 @@ func TestStalledStreamEnds(t *testing.T) {
 				h, b := newReferenceAPI(t, testLimits())
 				b.do(put("small", "x"), put("a", strings.Repeat("x", 1<<20)), put("b", strings.Repeat("\xff", 1<<20)))
 				after, reset := stalledStream(t, h, row.method, row.target, row.headers, row.body)
-				if !reset || after > writeTimeout {
-					t.Errorf("after %v: reset %v; want a reset within %v", after, reset, writeTimeout)
+				if !reset || after > conns.WriteTimeout {
+					t.Errorf("after %v: reset %v; want a reset within %v", after, reset, conns.WriteTimeout)
 				}
 				synctest.Wait()
 				if n := h.m.watchers.Load() + h.m.inFlight.Load() + int64(b.hub.Len()); n != 0 {
@@ -253,7 +255,7 @@ func TestIdleStreamLives(t *testing.T) {
 			if line, err := lines.ReadString('\n'); err != nil {
 				t.Fatalf("message %d: %q, %v", i, line, err)
 			}
-			<-time.After(10 * writeTimeout)
+			<-time.After(10 * conns.WriteTimeout)
 			b.do(put("a", "y"))
 		}
 	})
@@ -270,7 +272,7 @@ func TestIdleStreamLives(t *testing.T) {
 			}
 			<-time.After(5 * time.Second)
 		}
-		if all != 64<<20 || time.Since(start) < 10*writeTimeout {
+		if all != 64<<20 || time.Since(start) < 10*conns.WriteTimeout {
 			t.Errorf("%d bytes within %v", all, time.Since(start))
 		}
 	})
@@ -283,7 +285,7 @@ func TestStreamsAreBounded(t *testing.T) {
 	l.MaxConns = 2
 	h, _ := newReferenceAPI(t, l)
 	addr := serveTest(t, h)
-	client := http2Client(t)
+	client := rawhttp.HTTP2Client(t)
 	status := func(c *http.Client, target string) int {
 		t.Helper()
 		resp, err := c.Do(requestTo(t, "GET", addr, target, nil))
@@ -324,9 +326,9 @@ func TestStreamDeadlineEndsWithStream(t *testing.T) {
 		w.want("0:  [overflow]")
 		w.wantEnd()
 		<-time.After(2 * cutTimeout)
-		c.send("GET /livez HTTP/1.1\r\nHost: h\r\n\r\n")
-		if a := c.answer("GET"); a.status != 200 {
-			t.Errorf("status %d", a.status)
+		c.Send("GET /livez HTTP/1.1\r\nHost: h\r\n\r\n")
+		if a := c.Response("GET"); a.Status != 200 {
+			t.Errorf("status %d", a.Status)
 		}
 	})
 }
@@ -342,14 +344,14 @@ func TestWatchClientLeaves(t *testing.T) {
 		for _, query := range []string{"", "?initial=true", "?from=1&progress=1h"} {
 			if http2 {
 				ctx, cancel := context.WithCancel(t.Context())
-				resp, err := http2Client(t).Do(requestTo(t, "GET", addr, "/v1/watch"+query, nil).WithContext(ctx))
+				resp, err := rawhttp.HTTP2Client(t).Do(requestTo(t, "GET", addr, "/v1/watch"+query, nil).WithContext(ctx))
 				if err != nil {
 					t.Fatal(err)
 				}
 				cancel()
 				resp.Body.Close()
 			} else {
-				c := dialRaw(t, addr)
+				c := rawhttp.Dial(t, addr)
 				readWatch(t, c, query, "")
 				c.Close()
 			}
@@ -369,17 +371,17 @@ func TestWatchesHoldNoSlots(t *testing.T) {
 	addr := serveTest(t, h)
 	var watches []*watchReader
 	for range 10 {
-		watches = append(watches, readWatch(t, dialRaw(t, addr), "?key=k", ""))
+		watches = append(watches, readWatch(t, rawhttp.Dial(t, addr), "?key=k", ""))
 	}
-	if a := exchange(t, addr, "PUT", "/k", "", "v"); a.status != 204 {
-		t.Errorf("status %d", a.status)
+	if a := rawhttp.Exchange(t, addr, "PUT", "/k", "", "v"); a.Status != 204 {
+		t.Errorf("status %d", a.Status)
 	}
 	for _, w := range watches {
 		w.want("1: put k=v")
 	}
 	h.m.inFlight.Add(1)
-	if a := exchange(t, addr, "GET", "/v1/watch", "", ""); a.status != 429 {
-		t.Errorf("the start needs a slot: status %d", a.status)
+	if a := rawhttp.Exchange(t, addr, "GET", "/v1/watch", "", ""); a.Status != 429 {
+		t.Errorf("the start needs a slot: status %d", a.Status)
 	}
 	h.m.inFlight.Add(-1)
 	b.hub.Close()
@@ -395,7 +397,7 @@ func TestWatchLargeMessage(t *testing.T) {
 	for i := range 100 {
 		then = append(then, kv.TxnOp{Op: kv.OpPut, Key: fmt.Sprintf("k%03d", i), Value: []byte(strings.Repeat("\x01", 10_000))})
 	}
-	w := readWatch(t, dialRaw(t, addr), "", asSSE)
+	w := readWatch(t, rawhttp.Dial(t, addr), "", asSSE)
 	b.do(kv.Command{Op: kv.OpTxn, Txn: &kv.Txn{Then: then}}, put("z", "end"))
 	f, ok := w.next()
 	if !ok || len(f.Events) != 100 || len(f.Events[99].Entry.Value) != 10_000 {
@@ -487,10 +489,10 @@ func TestWatchReplayIsOvertaken(t *testing.T) {
 // Web pages of other origins can read, but not write.
 func TestWatchFromAnotherOrigin(t *testing.T) {
 	_, _, addr := serveReference(t)
-	readWatch(t, dialRaw(t, addr), "", asSSE+"Origin: http://elsewhere.example\r\nSec-Fetch-Site: cross-site\r\n")
-	if a := exchange(t, addr, "POST", "/v1/watch", "Origin: http://elsewhere.example\r\nSec-Fetch-Site: cross-site\r\n",
-		""); a.status != 403 {
-		t.Errorf("status %d", a.status)
+	readWatch(t, rawhttp.Dial(t, addr), "", asSSE+"Origin: http://elsewhere.example\r\nSec-Fetch-Site: cross-site\r\n")
+	if a := rawhttp.Exchange(t, addr, "POST", "/v1/watch", "Origin: http://elsewhere.example\r\nSec-Fetch-Site: cross-site\r\n",
+		""); a.Status != 403 {
+		t.Errorf("status %d", a.Status)
 	}
 }
 

@@ -11,6 +11,8 @@ import (
 	"go.uber.org/zap"
 	"pgregory.net/rapid"
 
+	"pontoon/internal/frontend/conns"
+	"pontoon/internal/testing/rawhttp"
 	"pontoon/kv"
 )
 
@@ -116,7 +118,7 @@ func (w *modelWatch) connect(t *testing.T, m *modelStore, addr string) {
 		}
 		w.list = fmt.Sprintf("%d: %s [initial]", w.id, strings.Join(parts, ", "))
 	}
-	w.r = readWatch(t, dialRaw(t, addr), w.query, headers)
+	w.r = readWatch(t, rawhttp.Dial(t, addr), w.query, headers)
 }
 
 // read reads and compares one message, if one is expected.
@@ -233,11 +235,11 @@ func TestWatchAgainstModel(t *testing.T) {
 
 // serveFor is serveTest for a part of a test.
 func serveFor(t *testing.T, h http.Handler) (addr string, stop func()) {
-	l, err := Listen("127.0.0.1:0", "--listen-client", 64)
+	l, err := conns.Listen("127.0.0.1:0", "--listen-client", 64)
 	if err != nil {
 		t.Fatal(err)
 	}
-	srv := newHTTPServer(h, zap.NewNop())
+	srv := conns.NewServer(h, zap.NewNop())
 	go srv.Serve(l)
 	return l.Addr().String(), func() { srv.Close() }
 }

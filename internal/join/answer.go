@@ -11,7 +11,7 @@ import (
 	"go.uber.org/zap"
 
 	"pontoon/internal/errs"
-	"pontoon/internal/httpd"
+	"pontoon/internal/logging"
 	"pontoon/internal/transport"
 )
 
@@ -22,7 +22,7 @@ func serveWaiting(
 ) (stop func()) {
 	serve := func(l net.Listener, h http.HandlerFunc) *http.Server {
 		s := &http.Server{
-			Handler: h, ReadHeaderTimeout: 5 * time.Second, ErrorLog: httpd.ErrorLog(log),
+			Handler: h, ReadHeaderTimeout: 5 * time.Second, ErrorLog: logging.ErrorLog(log),
 			MaxHeaderBytes: 64 << 10,                                   // clients may not read the responses, so
 			HTTP2:          &http.HTTP2Config{MaxConcurrentStreams: 8}, // limit what is kept for each connection
 		}

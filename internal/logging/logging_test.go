@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"go.uber.org/zap"
+	"go.uber.org/zap/zapcore"
+	"go.uber.org/zap/zaptest/observer"
 )
 
 func newPipe(t *testing.T) (r, w *os.File) {
@@ -126,5 +128,20 @@ func TestFullDisk(t *testing.T) {
 	defer disk.Unlock()
 	if got, want := disk.String(), "first\nse\n2 missing\nfourth\nfifth\n"; got != want {
 		t.Errorf("got %q, want %q", got, want)
+	}
+}
+
+func TestServerLogLevels(t *testing.T) {
+	core, logs := observer.New(zapcore.DebugLevel)
+	log := ErrorLog(zap.New(core))
+	log.Print("http: panic serving 127.0.0.1:1: boom")
+	log.Print("http: Accept error: too many open files; retrying in 5ms")
+	log.Print("http: TLS handshake error")
+	var levels []string
+	for _, e := range logs.All() {
+		levels = append(levels, e.Level.String())
+	}
+	if got := strings.Join(levels, " "); got != "error warn debug" {
+		t.Errorf("levels %s", got)
 	}
 }

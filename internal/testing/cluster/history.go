@@ -12,14 +12,14 @@ import (
 	"github.com/anishathalye/porcupine"
 
 	"pontoon/internal/errs"
-	"pontoon/internal/httpd"
+	"pontoon/internal/frontend"
 	"pontoon/kv"
 )
 
 // Store is a member as clients use it.
 type Store interface {
 	Propose(context.Context, *kv.Command) (kv.Result, error)
-	Get(context.Context, string, httpd.ReadOptions) (kv.Entry, int64, error)
+	Get(context.Context, string, frontend.ReadOptions) (kv.Entry, int64, error)
 }
 
 // History records what concurrent clients do and see: reads, conditional writes, transactions, and retries with an
@@ -269,7 +269,7 @@ func (c *client) draw(i int) request {
 func (c *client) read(in request, start time.Time) {
 	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Second)
 	defer cancel()
-	e, rev, err := c.pick().Get(ctx, keyName(in.key), httpd.ReadOptions{})
+	e, rev, err := c.pick().Get(ctx, keyName(in.key), frontend.ReadOptions{})
 	if err != nil && !errors.Is(err, errs.KeyNotFound) {
 		return
 	}

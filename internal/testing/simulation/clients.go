@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"pontoon/internal/errs"
-	"pontoon/internal/httpd"
+	"pontoon/internal/frontend"
 	"pontoon/internal/testing/simulation/engine"
 	"pontoon/internal/watch"
 	"pontoon/kv"
@@ -115,7 +115,7 @@ func (h *history) final(m *member) {
 		})
 		return
 	}
-	h.read(m.process, -1, "final read", kv.SingleKey("f/x"), httpd.ReadOptions{}, 2*time.Second, func(err error) {
+	h.read(m.process, -1, "final read", kv.SingleKey("f/x"), frontend.ReadOptions{}, 2*time.Second, func(err error) {
 		if err == nil {
 			delete(h.finals, m.id)
 			return
@@ -201,7 +201,7 @@ func (h *history) client(c int) {
 	case 0, 1, 2:
 		put("put", key("p/"), nil)
 	case 3, 4, 5:
-		h.read(m.process, c, "get", kv.SingleKey(key("p/")), httpd.ReadOptions{}, timeout, done)
+		h.read(m.process, c, "get", kv.SingleKey(key("p/")), frontend.ReadOptions{}, timeout, done)
 	case 6:
 		k := key("p/")
 		h.propose(m.process, h.write(c, "delete", k, &kv.Command{Op: kv.OpDelete, Key: k}), timeout, done)
@@ -224,12 +224,12 @@ func (h *history) client(c int) {
 		h.bulk(m.process, c, timeout, done)
 	case 17:
 		prefix := engine.Pick(h.rand, []string{"", "k/", "r/"})
-		h.read(m.process, c, "list", kv.Prefix(prefix), httpd.ReadOptions{}, timeout, done)
+		h.read(m.process, c, "list", kv.Prefix(prefix), frontend.ReadOptions{}, timeout, done)
 	case 18:
-		h.read(m.process, c, "stale", kv.SingleKey(key("k/")), httpd.ReadOptions{Stale: true}, timeout, done)
+		h.read(m.process, c, "stale", kv.SingleKey(key("k/")), frontend.ReadOptions{Stale: true}, timeout, done)
 	case 19:
 		revision := max(1, h.lastRev-int64(h.rand.IntN(20)))
-		h.read(m.process, c, "past", kv.Prefix("k/"), httpd.ReadOptions{Revision: revision}, timeout, done)
+		h.read(m.process, c, "past", kv.Prefix("k/"), frontend.ReadOptions{Revision: revision}, timeout, done)
 	}
 }
 
@@ -240,7 +240,7 @@ func (h *history) readEarly(p *process) {
 		return
 	}
 	key := "p/" + string(rune('a'+h.rand.IntN(3)))
-	h.read(p, h.w.prof.clients, "get", kv.SingleKey(key), httpd.ReadOptions{}, time.Second, func(error) {})
+	h.read(p, h.w.prof.clients, "get", kv.SingleKey(key), frontend.ReadOptions{}, time.Second, func(error) {})
 }
 
 // readDuring reads from a member, every few milliseconds, until a point in time.
@@ -433,7 +433,7 @@ func (h *history) linearize(p *process, timeout time.Duration, done func(error),
 }
 
 // read reads a span of keys.
-func (h *history) read(p *process, client int, kind string, span kv.Span, o httpd.ReadOptions,
+func (h *history) read(p *process, client int, kind string, span kv.Span, o frontend.ReadOptions,
 	timeout time.Duration, done func(error)) {
 	op := &request{client: client, kind: kind, call: h.w.q.Now(), span: span, stale: o.Stale || o.Revision > 0}
 	look := func(err error) {

@@ -39,8 +39,8 @@ import (
 	"pontoon/internal/config"
 	"pontoon/internal/consensus"
 	"pontoon/internal/errs"
+	"pontoon/internal/frontend"
 	"pontoon/internal/fsm"
-	"pontoon/internal/httpd"
 	"pontoon/internal/messages"
 	"pontoon/internal/proposal"
 	"pontoon/internal/readindex"
@@ -95,7 +95,7 @@ type Node interface {
 	// and the leader has recorded that the given leases are renewed.
 	Linearize(renew ...int64) *readindex.Batch
 	// Read calls f with the present data, or with that of o.Revision. whole reports whether f takes long.
-	Read(o httpd.ReadOptions, whole bool, f func(*kv.View) error) error
+	Read(o frontend.ReadOptions, whole bool, f func(*kv.View) error) error
 	// Subscribe starts a watch, and returns the changes before it.
 	Subscribe(watch.Filter) (*watch.Watcher, kv.History, error)
 	// FanOut delivers the changes from revision next to the watchers, and returns the revision to continue from.

@@ -1,4 +1,4 @@
-package httpd
+package conns
 
 import (
 	"cmp"
@@ -20,7 +20,7 @@ const (
 // preface, as on a connection without TLS.
 type http2Headers struct {
 	net.Conn
-	conn    *clientConn
+	conn    *Conn
 	preface string // the part of HTTP2Preface that has not arrived yet
 	other   bool   // the connection uses HTTP/1.1
 	frames  Frames
@@ -48,7 +48,7 @@ func (h *http2Headers) inspect(data []byte) (err error) {
 		return nil
 	}
 	if h.preface = h.preface[n:]; n > 0 && h.preface == "" {
-		h.conn.framed = true
+		h.conn.UseHTTP2()
 		h.conn.header.Store(0)
 		h.conn.releaseHeader()
 	}

@@ -1,4 +1,4 @@
-package httpd
+package conns
 
 import (
 	"context"
@@ -7,12 +7,48 @@ import (
 	"time"
 
 	"go.uber.org/zap"
+
+	"pontoon/internal/logging"
 )
 
 // shutdownGrace is how long Shutdown keeps serving open connections, each of which it closes after its next response.
 // Closing an idle connection immediately could interrupt a request that the client has just sent, and the client would
 // not know the outcome.
 const shutdownGrace = 50 * time.Millisecond
+
+// NewHTTP1Server returns a server for HTTP/1.1 on a listener of Listen. h also gets the requests that start an HTTP/2
+// connection (PRI), and can hijack them.
+//
+// It sets no timeout for whole requests or responses, because that would end streams. Handlers limit the time for
+// bodies, and connections limit the time for writes.
+func NewHTTP1Server(h http.Handler, log *zap.Logger) *http.Server {
+	var protocols http.Protocols
+	protocols.SetHTTP1(true)
+	return &http.Server{
+		Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			fields := 0
+			for _, values := range r.Header { // order: a sum
+				fields += len(values)
+			}
+			conn := Of(r.Context())
+			if fields > maxHeaderFields || !conn.Begin() {
+				panic(http.ErrAbortHandler) // panic: net/http closes the connection without a response; nothing was done
+			}
+			defer conn.End()
+			h.ServeHTTP(w, r)
+		}),
+		ReadHeaderTimeout: readHeaderTimeout,
+		IdleTimeout:       idleTimeout,
+		MaxHeaderBytes:    maxHeaderBytes,
+		Protocols:         &protocols,
+		ConnContext:       connContext,
+		HTTP2: &http.HTTP2Config{
+			MaxConcurrentStreams: maxStreams,
+			MaxReadFrameSize:     16 << 10, // each connection keeps a buffer of this size
+		},
+		ErrorLog: logging.ErrorLog(log),
+	}
+}
 
 // Server serves HTTP/1.1 and HTTP/2 on a listener of Listen, with or without TLS. It adds two things to http.Server: a
 // limit on the memory for HTTP/2 headers, and a grace period at shutdown.
@@ -27,12 +63,13 @@ func NewServer(h http.Handler, log *zap.Logger) *Server {
 	s := &Server{}
 	s.draining, s.drain = context.WithCancel(context.Background())
 	s.drained, s.endGrace = context.WithCancel(context.Background())
-	s.http = newHTTPServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	s.http = NewHTTP1Server(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if s.draining.Err() != nil {
 			w.Header().Set("Connection", "close")
 		}
 		h.ServeHTTP(w, r)
 	}), log)
+	s.http.Protocols.SetUnencryptedHTTP2(true)
 	s.http.ConnState = func(c net.Conn, state http.ConnState) {
 		if state != http.StateNew {
 			c.(*serverConn).keep()

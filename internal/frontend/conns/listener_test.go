@@ -1,4 +1,4 @@
-package httpd
+package conns
 
 import (
 	"context"
@@ -7,7 +7,6 @@ import (
 	"net"
 	"net/http"
 	"os"
-	"strconv"
 	"strings"
 	"sync"
 	"syscall"
@@ -21,6 +20,7 @@ import (
 
 	"pontoon/internal/access"
 	"pontoon/internal/errs"
+	"pontoon/internal/testing/rawhttp"
 )
 
 var helloHandler = http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { io.WriteString(w, "hello") })
@@ -86,13 +86,13 @@ func TestListenerSurvivesTooManyOpenFiles(t *testing.T) {
 		t.Fatal(err)
 	}
 	core, logs := observer.New(zapcore.DebugLevel)
-	srv := newHTTPServer(helloHandler, zap.New(core))
+	srv := NewHTTP1Server(helloHandler, zap.New(core))
 	// There are more failures than slots, because a failed Accept must return its slot.
 	l := NewBoundedListener(&flakyListener{Listener: inner, failures: 3}, 1)
 	done := make(chan error)
 	go func() { done <- srv.Serve(l) }()
-	if a := exchange(t, inner.Addr().String(), "GET", "/", "", ""); a.body != "hello" {
-		t.Errorf("response %q", a.body)
+	if a := rawhttp.Exchange(t, inner.Addr().String(), "GET", "/", "", ""); a.Body != "hello" {
+		t.Errorf("response %q", a.Body)
 	}
 	srv.Close()
 	if err := <-done; !errors.Is(err, http.ErrServerClosed) {
@@ -122,7 +122,7 @@ func TestConnectionsAreBounded(t *testing.T) {
 		}
 	}()
 	for range 3 {
-		dialRaw(t, l.Addr().String()) // the third waits in the kernel's queue
+		rawhttp.Dial(t, l.Addr().String()) // the third waits in the kernel's queue
 	}
 	first, second := <-accepted, <-accepted
 	slots := l.Slots
@@ -148,57 +148,6 @@ func TestConnectionsAreBounded(t *testing.T) {
 	third.Close()
 }
 
-// However many connections clients occupy, health checks are answered, and a new client gets a connection or a 429.
-func TestHealthHasSlots(t *testing.T) {
-	const most = 3
-	limits := testLimits()
-	limits.MaxConns = most
-	h, _ := newReferenceAPI(t, limits)
-	l, err := Listen("127.0.0.1:0", "--listen-client", most)
-	if err != nil {
-		t.Fatal(err)
-	}
-	srv := NewServer(h, zap.NewNop())
-	go srv.Serve(l)
-	defer srv.Close()
-	addr := l.Addr().String()
-	health := func(after string) {
-		t.Helper()
-		for _, target := range []string{"/livez", "/readyz"} {
-			if a := exchange(t, addr, "GET", target, "", ""); a.status != 200 {
-				t.Errorf("after %s: %s %d", after, target, a.status)
-			}
-		}
-	}
-	for _, start := range []string{"", "GET /k HT", "POST /v1/txn HTTP/1.1\r\nHost: h\r\nX: ",
-		"GET /livez HTTP/1.1\r\nHost: h\r\n\r\n", "GET /k HTTP/1.1\r\nHost: h\r\n\r\n"} {
-		for range 2 * healthSlots {
-			dialRaw(t, addr).send(start)
-		}
-		health(strconv.Quote(start))
-	}
-	for open := 0; open < most; {
-		c := dialRaw(t, addr)
-		c.send("GET /v1/watch HTTP/1.1\r\nHost: h\r\n\r\n")
-		resp, err := http.ReadResponse(c.r, nil)
-		switch {
-		case err != nil:
-			t.Fatalf("a watch: %v", err)
-		case resp.StatusCode == 200:
-			open++
-		case resp.StatusCode != 429: // the requests above may still get their responses
-			t.Fatalf("a watch: %s", resp.Status)
-		}
-	}
-	for range 2 * healthSlots {
-		dialRaw(t, addr)
-	}
-	health("as many watches as there are places")
-	if a := exchange(t, addr, "GET", "/k", "", ""); a.status != 429 || a.header.Get("Retry-After") == "" {
-		t.Errorf("beyond the limit: %+v", a)
-	}
-}
-
 // If all connections are busy, a new client gets the slot of the first one that becomes idle.
 func TestBusyConnectionMakesRoomLater(t *testing.T) {
 	inner, err := net.Listen("tcp", "127.0.0.1:0")
@@ -215,20 +164,20 @@ func TestBusyConnectionMakesRoomLater(t *testing.T) {
 		default:
 		}
 	}
-	dialRaw(t, l.Addr().String())
+	rawhttp.Dial(t, l.Addr().String())
 	first, err := l.Accept()
 	if err != nil {
 		t.Fatal(err)
 	}
-	first.(*clientConn).begin()
-	dialRaw(t, l.Addr().String())
+	first.(*Conn).Begin()
+	rawhttp.Dial(t, l.Addr().String())
 	accepted := make(chan error, 1)
 	go func() {
 		_, err := l.Accept()
 		accepted <- err
 	}()
 	<-looked
-	first.(*clientConn).end()
+	first.(*Conn).End()
 	select {
 	case err := <-accepted:
 		if err != nil {
@@ -242,21 +191,21 @@ func TestBusyConnectionMakesRoomLater(t *testing.T) {
 // A client that waits for a response never loses its connection.
 func TestOnlyIdleConnectionsClose(t *testing.T) {
 	open := &openConns{}
-	var conns []*clientConn
+	var conns []*Conn
 	for range 3 {
 		client, server := net.Pipe()
 		defer client.Close()
-		conns = append(conns, open.wrap(server, func() {}).(*clientConn))
+		conns = append(conns, open.wrap(server, func() {}).(*Conn))
 	}
-	conns[0].begin()
-	conns[1].begin()
-	conns[1].end()
+	conns[0].Begin()
+	conns[1].Begin()
+	conns[1].End()
 	for _, want := range []int{2, 1, 1} { // first the connection that was never used, then the one that was
 		open.closeIdle()
 		if len(open.mu.all) != want {
 			t.Errorf("%d are open, want %d", len(open.mu.all), want)
 		}
-		if conns[2].begin() {
+		if conns[2].Begin() {
 			t.Error("a request started on a closed connection")
 		}
 	}
@@ -273,7 +222,7 @@ func TestHeaderTimeout(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			srv := newHTTPServer(helloHandler, zap.NewNop())
+			srv := NewHTTP1Server(helloHandler, zap.NewNop())
 			if srv.ReadHeaderTimeout <= 0 || srv.IdleTimeout <= 0 || srv.MaxHeaderBytes <= 0 || srv.ReadTimeout != 0 ||
 				srv.WriteTimeout != 0 {
 				t.Errorf("limits of the server: %v %v %v %v %v", srv.ReadHeaderTimeout, srv.IdleTimeout, srv.MaxHeaderBytes,
@@ -282,9 +231,9 @@ func TestHeaderTimeout(t *testing.T) {
 			srv.ReadHeaderTimeout = 20 * time.Millisecond
 			go srv.Serve(l)
 			defer srv.Close()
-			c := dialRaw(t, l.Addr().String())
-			c.send(start)
-			if rest, err := io.ReadAll(c.r); err != nil || strings.Contains(string(rest), "hello") {
+			c := rawhttp.Dial(t, l.Addr().String())
+			c.Send(start)
+			if rest, err := io.ReadAll(c.Reader); err != nil || strings.Contains(string(rest), "hello") {
 				t.Errorf("got %q, %v; want an end", rest, err)
 			}
 		})
@@ -294,10 +243,10 @@ func TestHeaderTimeout(t *testing.T) {
 func TestIdleConnectionEnds(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := pipeServer(t, helloHandler)
-		c.send("GET / HTTP/1.1\r\nHost: h\r\n\r\n")
-		c.answer("GET")
+		c.Send("GET / HTTP/1.1\r\nHost: h\r\n\r\n")
+		c.Response("GET")
 		start := time.Now()
-		_, err := c.r.ReadByte()
+		_, err := c.Reader.ReadByte()
 		if took := time.Since(start); err != io.EOF || took < idleTimeout || took > idleTimeout+idleTimeout/2 {
 			t.Errorf("%v after %v, want an end after %v to %v", err, took, idleTimeout, idleTimeout+idleTimeout/2)
 		}
@@ -306,12 +255,12 @@ func TestIdleConnectionEnds(t *testing.T) {
 
 func TestHeaderTooLarge(t *testing.T) {
 	addr := serveTest(t, helloHandler)
-	if a := exchange(t, addr, "GET", "/", "X-Large: "+strings.Repeat("x", 2*maxHeaderBytes)+"\r\n", ""); a.status != 431 {
-		t.Errorf("status %d, want 431", a.status)
+	if a := rawhttp.Exchange(t, addr, "GET", "/", "X-Large: "+strings.Repeat("x", 2*maxHeaderBytes)+"\r\n", ""); a.Status != 431 {
+		t.Errorf("status %d, want 431", a.Status)
 	}
 	for fields, want := range map[int]string{maxHeaderFields: "hello", maxHeaderFields + 1: ""} {
-		c := dialRaw(t, addr)
-		c.send("GET / HTTP/1.1\r\nConnection: close\r\nHost: x\r\n" + strings.Repeat("a:\r\n", fields-1) + "\r\n")
+		c := rawhttp.Dial(t, addr)
+		c.Send("GET / HTTP/1.1\r\nConnection: close\r\nHost: x\r\n" + strings.Repeat("a:\r\n", fields-1) + "\r\n")
 		if response, _ := io.ReadAll(c); !strings.HasSuffix(string(response), want) || want == "" && len(response) > 0 {
 			t.Errorf("%d fields: %q", fields, response)
 		}
@@ -321,7 +270,7 @@ func TestHeaderTooLarge(t *testing.T) {
 func TestBothProtocols(t *testing.T) {
 	addr := serveTest(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { io.WriteString(w, r.Proto) }))
 	for proto, client := range map[string]*http.Client{"HTTP/1.1": {Transport: &http.Transport{DisableKeepAlives: true}},
-		"HTTP/2.0": http2Client(t)} {
+		"HTTP/2.0": rawhttp.HTTP2Client(t)} {
 		resp, err := client.Get("http://" + addr)
 		if err != nil {
 			t.Fatal(err)
@@ -334,16 +283,16 @@ func TestBothProtocols(t *testing.T) {
 	}
 }
 
-// A client that stops reading is disconnected after writeTimeout. One that reads slowly is not.
+// A client that stops reading is disconnected after WriteTimeout. One that reads slowly is not.
 func TestStuckWriteEnds(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		client, server := net.Pipe()
 		defer client.Close()
 		released := false
-		c := &clientConn{SlotConn: SlotConn{Conn: server, Release: func() { released = true }}}
+		c := &Conn{SlotConn: SlotConn{Conn: server, Release: func() { released = true }}}
 		start := time.Now()
 		n, err := c.Write(make([]byte, 10))
-		if took := time.Since(start); n != 0 || !errors.Is(err, os.ErrDeadlineExceeded) || took != writeTimeout {
+		if took := time.Since(start); n != 0 || !errors.Is(err, os.ErrDeadlineExceeded) || took != WriteTimeout {
 			t.Errorf("%d bytes, %v after %v", n, err, took)
 		}
 		c.Close()
@@ -353,17 +302,17 @@ func TestStuckWriteEnds(t *testing.T) {
 	})
 	synctest.Test(t, func(t *testing.T) {
 		client, server := net.Pipe()
-		c := &clientConn{SlotConn: SlotConn{Conn: server, Release: func() {}}}
+		c := &Conn{SlotConn: SlotConn{Conn: server, Release: func() {}}}
 		defer c.Close()
 		var wg sync.WaitGroup
 		wg.Go(func() {
 			for range 5 {
-				<-time.After(writeTimeout / 3)
-				io.CopyN(io.Discard, client, writePiece)
+				<-time.After(WriteTimeout / 3)
+				io.CopyN(io.Discard, client, WritePiece)
 			}
 			client.Close()
 		})
-		if n, err := c.Write(make([]byte, 5*writePiece)); n != 5*writePiece || err != nil {
+		if n, err := c.Write(make([]byte, 5*WritePiece)); n != 5*WritePiece || err != nil {
 			t.Errorf("a slow reader got %d bytes: %v", n, err)
 		}
 		wg.Wait()
@@ -377,13 +326,13 @@ func TestStuckSecondResponseEnds(t *testing.T) {
 		c := pipeServer(t, helloHandler)
 		c.SetDeadline(time.Time{})
 		for range 2 {
-			c.send("GET / HTTP/1.1\r\nHost: h\r\n\r\n")
-			c.answer("GET")
+			c.Send("GET / HTTP/1.1\r\nHost: h\r\n\r\n")
+			c.Response("GET")
 		}
-		c.send("GET / HTTP/1.1\r\nHost: h\r\n\r\n")
-		<-time.After(writeTimeout + time.Second) // without reading
-		if rest, _ := io.ReadAll(c.r); len(rest) != 0 {
-			t.Errorf("the server waited longer than writeTimeout, and then sent %q", rest)
+		c.Send("GET / HTTP/1.1\r\nHost: h\r\n\r\n")
+		<-time.After(WriteTimeout + time.Second) // without reading
+		if rest, _ := io.ReadAll(c.Reader); len(rest) != 0 {
+			t.Errorf("the server waited longer than WriteTimeout, and then sent %q", rest)
 		}
 	})
 }
@@ -397,20 +346,20 @@ func TestHandlerWriteDeadline(t *testing.T) {
 		lift          bool          // remove the handler's deadline before the write
 		took          time.Duration
 	}{
-		{"none", 0, 0, false, writeTimeout},
+		{"none", 0, 0, false, WriteTimeout},
 		{"before", 5 * time.Second, 0, false, 5 * time.Second},
-		{"later than ours", time.Hour, 0, false, writeTimeout},
+		{"later than ours", time.Hour, 0, false, WriteTimeout},
 		{"while stuck", 0, 5 * time.Second, false, 6 * time.Second},
 		{"while stuck, past", 0, never, false, time.Second},
-		{"while stuck, later than ours", 0, time.Hour, false, writeTimeout},
-		{"lifted", 5 * time.Second, 0, true, writeTimeout},
-		{"past and lifted", never, 0, true, writeTimeout},
+		{"while stuck, later than ours", 0, time.Hour, false, WriteTimeout},
+		{"lifted", 5 * time.Second, 0, true, WriteTimeout},
+		{"past and lifted", never, 0, true, WriteTimeout},
 	} {
 		t.Run(row.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				client, server := net.Pipe()
 				defer client.Close()
-				c := &clientConn{SlotConn: SlotConn{Conn: server, Release: func() {}}}
+				c := &Conn{SlotConn: SlotConn{Conn: server, Release: func() {}}}
 				defer c.Close()
 				set := func(d time.Duration) {
 					if err := c.SetWriteDeadline(time.Now().Add(d)); err != nil {
@@ -440,21 +389,21 @@ func TestHandlerWriteDeadlineStays(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		client, server := net.Pipe()
 		defer client.Close()
-		c := &clientConn{SlotConn: SlotConn{Conn: server, Release: func() {}}}
+		c := &Conn{SlotConn: SlotConn{Conn: server, Release: func() {}}}
 		defer c.Close()
 		start := time.Now()
-		c.SetWriteDeadline(start.Add(2 * writeTimeout))
+		c.SetWriteDeadline(start.Add(2 * WriteTimeout))
 		var wg sync.WaitGroup
 		wg.Go(func() {
 			for {
-				<-time.After(writeTimeout / 4)
-				if _, err := io.CopyN(io.Discard, client, writePiece); err != nil {
+				<-time.After(WriteTimeout / 4)
+				if _, err := io.CopyN(io.Discard, client, WritePiece); err != nil {
 					return
 				}
 			}
 		})
-		if _, err := c.Write(make([]byte, 50*writePiece)); !errors.Is(err, os.ErrDeadlineExceeded) ||
-			time.Since(start) != 2*writeTimeout {
+		if _, err := c.Write(make([]byte, 50*WritePiece)); !errors.Is(err, os.ErrDeadlineExceeded) ||
+			time.Since(start) != 2*WriteTimeout {
 			t.Errorf("%v after %v", err, time.Since(start))
 		}
 		client.Close()
@@ -466,7 +415,7 @@ func TestHandlerWriteDeadlineStays(t *testing.T) {
 func TestWriteAfterSilence(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		client, server := net.Pipe()
-		c := &clientConn{SlotConn: SlotConn{Conn: server, Release: func() {}}}
+		c := &Conn{SlotConn: SlotConn{Conn: server, Release: func() {}}}
 		defer c.Close()
 		go io.Copy(io.Discard, client)
 		for _, silence := range []time.Duration{0, time.Second, 20 * time.Second, time.Hour} {
@@ -474,26 +423,11 @@ func TestWriteAfterSilence(t *testing.T) {
 			if _, err := c.Write([]byte("x")); err != nil {
 				t.Errorf("after %v: %v", silence, err)
 			}
-			if left := time.Until(c.writeUntil); left < writeTimeout/2 {
+			if left := time.Until(c.writeUntil); left < WriteTimeout/2 {
 				t.Errorf("after %v: %v left", silence, left)
 			}
 		}
 	})
-}
-
-func TestServerLogLevels(t *testing.T) {
-	core, logs := observer.New(zapcore.DebugLevel)
-	log := ErrorLog(zap.New(core))
-	log.Print("http: panic serving 127.0.0.1:1: boom")
-	log.Print("http: Accept error: too many open files; retrying in 5ms")
-	log.Print("http: TLS handshake error")
-	var levels []string
-	for _, e := range logs.All() {
-		levels = append(levels, e.Level.String())
-	}
-	if got := strings.Join(levels, " "); got != "error warn debug" {
-		t.Errorf("levels %s", got)
-	}
 }
 
 // When net/http closes the sending half, this must reach the socket.
@@ -503,7 +437,7 @@ func TestCloseWriteReachesTheSocket(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer l.Close()
-	client := dialRaw(t, l.Addr().String())
+	client := rawhttp.Dial(t, l.Addr().String())
 	server, err := l.Accept()
 	if err != nil {
 		t.Fatal(err)
@@ -512,10 +446,10 @@ func TestCloseWriteReachesTheSocket(t *testing.T) {
 	if err := server.(interface{ CloseWrite() error }).CloseWrite(); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := client.r.ReadByte(); err != io.EOF {
+	if _, err := client.Reader.ReadByte(); err != io.EOF {
 		t.Errorf("the client got %v, want io.EOF", err)
 	}
-	client.send("x")
+	client.Send("x")
 	if _, err := server.Read(make([]byte, 1)); err != nil {
 		t.Errorf("the other direction: %v", err)
 	}
@@ -552,7 +486,7 @@ func TestUnfinishedHeadersAreBounded(t *testing.T) {
 	client, server := net.Pipe()
 	defer client.Close()
 	open := &openConns{headers: access.Budget{Limit: headerFactor * freeHeader}}
-	c := open.wrap(server, func() {}).(*clientConn)
+	c := open.wrap(server, func() {}).(*Conn)
 	go func() { _, _ = client.Write(make([]byte, maxHeaderBytes)) }() // fails when the test ends
 	size, err := 0, error(nil)
 	for piece := make([]byte, 512); err == nil; size += len(piece) {
@@ -561,7 +495,19 @@ func TestUnfinishedHeadersAreBounded(t *testing.T) {
 	if !errors.Is(err, errs.Overloaded) || size != 2*freeHeader+512 {
 		t.Errorf("%v after %d bytes", err, size)
 	}
-	if c.begin(); open.headers.Used() != 0 {
+	if c.Begin(); open.headers.Used() != 0 {
 		t.Errorf("%d bytes remain reserved when the request begins", open.headers.Used())
 	}
+}
+
+// serveTest serves h on a socket until the test ends, and returns its address.
+func serveTest(t *testing.T, h http.Handler) string {
+	l, err := Listen("127.0.0.1:0", "--listen-client", 4)
+	if err != nil {
+		t.Fatal(err)
+	}
+	srv := NewServer(h, zap.NewNop())
+	go srv.Serve(l)
+	t.Cleanup(func() { srv.Close() })
+	return l.Addr().String()
 }

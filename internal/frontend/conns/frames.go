@@ -1,4 +1,4 @@
-package httpd
+package conns
 
 import (
 	"encoding/binary"

@@ -1,0 +1,235 @@
+// Package conns opens the ports for clients, and limits what a connection can cost: the number of connections, the
+// memory for headers, and the time that a slow client can take. Both APIs use it.
+package conns
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"math"
+	"net"
+	"slices"
+	"sync"
+	"syscall"
+	"time"
+
+	"go.uber.org/zap"
+
+	"pontoon/internal/access"
+)
+
+// These limits apply to slow and silent clients. None of them limits a whole request or response: large bodies on slow
+// connections and streams may take any time, as long as they make progress.
+const (
+	readHeaderTimeout = 10 * time.Second
+	idleTimeout       = 2 * time.Minute
+	maxHeaderBytes    = 64 << 10         // a key of 4096 bytes has 12 KiB when it is percent-encoded
+	WriteTimeout      = 30 * time.Second // longest pause while a response is sent
+	WritePiece        = 256 << 10        // must be sent within WriteTimeout
+	maxStreams        = 250              // per HTTP/2 connection
+	maxHeaderFields   = 256              // each takes more memory than its text
+)
+
+// A header takes up to twenty times its size in memory, if it has many short lines. So a connection reserves memory for
+// the header of a request that is not complete, except for its first bytes. These are also those of a TLS handshake.
+const (
+	freeHeader     = 3 << 10
+	headerFactor   = 20
+	headersPerPort = 16 << 20
+)
+
+// WaitForDNS waits until the host in an address can be resolved. Some names are added to the DNS only after the process
+// has started.
+func WaitForDNS(ctx context.Context, addr string, log *zap.Logger) error {
+	host, _, err := net.SplitHostPort(addr)
+	if err != nil || host == "" {
+		return nil // Listen returns a better error
+	}
+	for told := false; ; told = true {
+		_, err := lookupHost(ctx, host)
+		if err == nil || ctx.Err() != nil {
+			return ctx.Err()
+		}
+		if !told {
+			log.Warn("waiting for the host name to resolve; is it spelled correctly?",
+				zap.String("name", host), zap.Error(err))
+		}
+		select {
+		case <-time.After(500 * time.Millisecond):
+		case <-ctx.Done():
+		}
+	}
+}
+
+// lookupHost is a variable only for tests.
+var lookupHost = net.DefaultResolver.LookupHost
+
+// HealthSlots is the number of connections in addition to Limits.MaxConns. At most MaxConns connections can be busy
+// with requests other than health checks (httpAPI.busy). So there are always some idle ones that can be closed for a
+// new connection, and /livez and /readyz are always answered.
+const HealthSlots = 32
+
+// fullInterval is how often Full is called while there is no free slot.
+const fullInterval = 20 * time.Millisecond
+
+// Listen opens a port for clients. At most maxConns+HealthSlots connections are open at once. For a new one, the
+// connection that has been idle for longest is closed. Errors mention the flag that the address came from.
+func Listen(addr, flag string, maxConns int) (net.Listener, error) {
+	lc := net.ListenConfig{KeepAliveConfig: net.KeepAliveConfig{
+		Enable: true, Idle: 30 * time.Second, Interval: 10 * time.Second, Count: 3,
+	}}
+	l, err := lc.Listen(context.Background(), "tcp", addr)
+	if err != nil {
+		return nil, ListenError(err, addr, flag)
+	}
+	b, open := NewBoundedListener(l, min(maxConns, math.MaxInt32)+HealthSlots), &openConns{headers: access.Budget{Limit: headersPerPort}}
+	b.Wrap, b.Full = open.wrap, open.closeIdle
+	return b, nil
+}
+
+// ListenError returns why a port could not be opened, and what to do about it. flag is the one that determined addr. This
+// is --port or --cluster if there is no --listen-client or --listen-peer.
+func ListenError(err error, addr, flag string) error {
+	hint := "fix " + flag
+	switch {
+	case errors.Is(err, syscall.EADDRINUSE) && flag == "--cluster":
+		hint = "stop the other process, check --id, or choose another address with --listen-peer"
+	case errors.Is(err, syscall.EADDRINUSE):
+		hint = "stop the other process, or choose another port with " + flag
+	case errors.Is(err, syscall.EACCES):
+		hint = "choose a port above 1023 with " + flag
+	case errors.Is(err, syscall.EADDRNOTAVAIL) && flag == "--cluster":
+		hint = "check --id and this machine's URL in --cluster, or choose one of its addresses with --listen-peer"
+	case errors.Is(err, syscall.EADDRNOTAVAIL) && flag == "--port":
+		hint = "choose an address of this machine with --listen-client, such as [::1]:9121"
+	case errors.Is(err, syscall.EADDRNOTAVAIL):
+		hint = "choose an address of this machine with " + flag
+	}
+	return fmt.Errorf("could not listen on %s (%s): %w; %s", addr, flag, unwrapOp(err), hint)
+}
+
+// BoundedListener limits the number of open connections. If there is no free slot, Accept waits until a connection or
+// the listener is closed, and calls Full, if set, to free a slot.
+type BoundedListener struct {
+	net.Listener
+	Wrap      func(c net.Conn, release func()) net.Conn // release frees the slot
+	Full      func()
+	Slots     chan struct{}
+	closed    chan struct{}
+	closeOnce sync.Once
+}
+
+func NewBoundedListener(l net.Listener, maxConns int) *BoundedListener {
+	return &BoundedListener{Listener: l, Slots: make(chan struct{}, max(maxConns, 1)), closed: make(chan struct{}),
+		Wrap: func(c net.Conn, release func()) net.Conn {
+			return newConn(c, release)
+		}}
+}
+
+// openConns is the set of client connections.
+type openConns struct {
+	headers access.Budget // shared by client addresses
+	mu      struct {
+		sync.Mutex
+		all map[*Conn]struct{}
+	}
+}
+
+func (o *openConns) wrap(conn net.Conn, release func()) net.Conn {
+	c := newConn(conn, nil)
+	c.headers = &o.headers
+	c.used.Store(time.Now().UnixNano())
+	c.Release = func() {
+		c.releaseHeader()
+		o.mu.Lock()
+		delete(o.mu.all, c)
+		o.mu.Unlock()
+		release()
+	}
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if o.mu.all == nil {
+		o.mu.all = map[*Conn]struct{}{}
+	}
+	o.mu.all[c] = struct{}{}
+	return c
+}
+
+// closeIdle closes the connection that has been idle for longest. Among many connections it closes several at once,
+// because it has to examine all of them.
+func (o *openConns) closeIdle() {
+	var idle []*Conn
+	o.mu.Lock()
+	for c := range o.mu.all { // order: sorted below
+		if c.calls.Load() == 0 {
+			idle = append(idle, c)
+		}
+	}
+	o.mu.Unlock()
+	slices.SortFunc(idle, func(a, b *Conn) int { return cmp.Compare(a.used.Load(), b.used.Load()) })
+	for _, c := range idle[:min(len(idle), 1+len(idle)/256)] {
+		if c.calls.CompareAndSwap(0, math.MinInt32) { // prevents new requests
+			_ = c.Close() // no client is waiting for a response
+		}
+	}
+}
+
+// Accept returns errors unchanged, because http.Server retries after temporary ones, such as too many open files.
+func (l *BoundedListener) Accept() (net.Conn, error) {
+	if !l.takeSlot() {
+		return nil, net.ErrClosed
+	}
+	c, err := l.Listener.Accept()
+	if err != nil {
+		<-l.Slots
+		return nil, err
+	}
+	return l.Wrap(c, func() { <-l.Slots }), nil
+}
+
+// takeSlot waits for a free slot, and reports false if the listener was closed. It calls Full repeatedly, because
+// connections that are busy now may become idle later.
+func (l *BoundedListener) takeSlot() bool {
+	for {
+		var again <-chan time.Time
+		if len(l.Slots) == cap(l.Slots) && l.Full != nil {
+			l.Full()
+			again = time.After(fullInterval)
+		}
+		select {
+		case l.Slots <- struct{}{}:
+			return true
+		case <-l.closed:
+			return false
+		case <-again:
+		}
+	}
+}
+
+func (l *BoundedListener) Close() error {
+	l.closeOnce.Do(func() { close(l.closed) })
+	return l.Listener.Close()
+}
+
+// SlotConn frees its slot when it is closed.
+type SlotConn struct {
+	net.Conn
+	closeOnce sync.Once
+	Release   func()
+}
+
+func (c *SlotConn) Close() error {
+	err := c.Conn.Close()
+	c.closeOnce.Do(c.Release)
+	return err
+}
+
+// unwrapOp returns the cause of a network error, without the address.
+func unwrapOp(err error) error {
+	var op *net.OpError
+	if errors.As(err, &op) {
+		return op.Err
+	}
+	return err
+}

@@ -1,0 +1,104 @@
+package frontend
+
+import (
+	"context"
+	"errors"
+	"net/url"
+	"slices"
+	"strconv"
+	"time"
+
+	"pontoon/internal/access"
+	"pontoon/internal/errs"
+	"pontoon/kv"
+)
+
+// Execute runs one command on the store. If the state machine rejects the command, it returns an error of package errs
+// together with the result.
+func Execute(ctx context.Context, s Store, command *kv.Command) (kv.Result, error) {
+	grants := command.TTL != 0 || command.Lease != 0 || command.Op == kv.OpTxn && grantsLeases(command.Txn)
+	if command.Wall == 0 && grants {
+		command.Wall = time.Now().UnixMilli()
+	}
+	if !command.ReadOnly() {
+		res, err := s.Propose(ctx, command)
+		if err != nil {
+			return kv.Result{}, err
+		}
+		return res, rejection(&res)
+	}
+	var res kv.Result // a linearizable read is sufficient, and cheaper than an entry in the log
+	err := s.Read(ctx, ReadOptions{}, false, func(v *kv.View) error {
+		res = v.Txn(command)
+		return nil
+	})
+	if err != nil {
+		return kv.Result{}, err
+	}
+	return res, rejection(&res)
+}
+
+// TxnMemory estimates the memory in bytes that a transaction will need, based on this member's current data. It returns
+// errs.TooLarge if the transaction would copy too many values.
+func TxnMemory(ctx context.Context, s Store, c *access.Caller, cost kv.TxnCost) (n int64, err error) {
+	if err := c.CheckRead(cost.Kept...); err != nil { // otherwise, the error would reveal the sizes of their values
+		return 0, err
+	}
+	err = s.Read(ctx, ReadOptions{Stale: true}, false, func(v *kv.View) error {
+		if cost.KeptBytes(v) > kv.MaxKeptBytes {
+			return errs.TooLarge
+		}
+		n = cost.Memory(v)
+		return nil
+	})
+	return n, err
+}
+
+// grantsLeases reports whether a put of the transaction has a TTL.
+func grantsLeases(txn *kv.Txn) bool {
+	hasTTL := func(op kv.TxnOp) bool { return op.TTL != 0 }
+	return slices.ContainsFunc(txn.Then, hasTTL) || slices.ContainsFunc(txn.Else, hasTTL)
+}
+
+// rejection returns the error for a command that the state machine rejected.
+func rejection(res *kv.Result) error {
+	switch res.Refused {
+	case kv.NotRefused:
+		return nil
+	case kv.RefusedCondition:
+		return errs.Precondition
+	case kv.RefusedNoLease:
+		return errs.LeaseNotFound
+	case kv.RefusedTooLarge:
+		return errs.ReadsTooMuch
+	case kv.RefusedMismatch:
+		return errs.IdempotencyMismatch
+	case kv.RefusedExpired:
+		return errs.IdempotencyExpired
+	case kv.RefusedTooManyResults:
+		return errs.TooManyIdempotencyKeys
+	case kv.RefusedForbidden:
+		return errs.Forbidden
+	case kv.RefusedLastToken:
+		return &access.Error{Err: errs.BadRequest,
+			Detail: "at least one token must have all rights and no TTL; otherwise nobody could create tokens",
+			Hint:   `create that token first, with "grants":[{"prefix":"","access":"write"}],"cluster":true,"tokens":true`}
+	case kv.RefusedExists:
+		return errs.TokenExists
+	case kv.RefusedTooManyTokens:
+		return errs.TooManyTokens
+	}
+	return errors.New("the state machine rejected the command with an unknown result: " + strconv.Itoa(int(res.Refused)))
+}
+
+// CheckPeerURL rejects URLs that no member could connect to. The member table has its own rules; this check explains
+// the mistake before anything is proposed.
+func CheckPeerURL(s string) error {
+	u, err := url.Parse(s)
+	if err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Hostname() == "" || u.Port() == "" ||
+		u.User != nil || u.RawQuery != "" || u.Fragment != "" || u.Path != "" && u.Path != "/" {
+		return &access.Error{Err: errs.BadRequest, Detail: "the peer URL must have the form http://HOST:PORT, not " + errs.Quote(s),
+			Hint: "use the address where the other members can reach the new one, such as http://10.0.0.4:12379"}
+	}
+	return nil
+}

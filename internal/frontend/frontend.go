@@ -1,0 +1,85 @@
+// Package frontend has what the HTTP API and etcd's API share: the interface to the member that serves the requests,
+// the limits for clients, and the way in which a request is executed. Neither API imports the other.
+package frontend
+
+import (
+	"context"
+	"time"
+
+	"pontoon/api"
+	"pontoon/internal/access"
+	"pontoon/internal/watch"
+	"pontoon/kv"
+)
+
+// Store holds the keys.
+type Store interface {
+	// Propose runs one command. It returns when the command is on disk on a majority of the members, committed, and
+	// applied on this one. It does not keep c.
+	Propose(ctx context.Context, c *kv.Command) (kv.Result, error)
+	// Sync waits until the local state is as recent as o requires. It returns an error if the revision cannot be read.
+	Sync(ctx context.Context, o ReadOptions) error
+	// Get returns the entry and the revision of the state that was read, or errs.KeyNotFound.
+	Get(ctx context.Context, key string, o ReadOptions) (kv.Entry, int64, error)
+	// Read calls f with the state that o selects. Without whole, f blocks writers, so it must be short, such as one
+	// page. With whole, it may take long, because it reads a copy-on-write clone.
+	Read(ctx context.Context, o ReadOptions, whole bool, f func(*kv.View) error) error
+	History(ctx context.Context, o ReadOptions) (kv.History, error)
+	// Leases returns up to limit leases, ordered by ID and starting at from, and whether there are more.
+	Leases(ctx context.Context, from int64, limit int, o ReadOptions) (page []LeaseInfo, more bool, err error)
+	// Subscribe starts a watch at the current local state: the watcher receives all revisions after that of the
+	// history. The view is nil unless initial is set. It stays valid for as long as the caller needs it.
+	Subscribe(f watch.Filter, initial bool) (*watch.Watcher, kv.History, *kv.View, error)
+}
+
+// Cluster changes the members and the leader.
+type Cluster interface {
+	Members() []api.Member
+	// AddMember returns created=false if a member with this ID and URL already exists.
+	AddMember(ctx context.Context, m api.MemberAdd) (member api.Member, created bool, err error)
+	RemoveMember(ctx context.Context, id uint64, force bool) error // a missing ID is not an error
+	UpdateMember(ctx context.Context, id uint64, peerURL string) error
+	PromoteMember(ctx context.Context, id uint64) error
+	TransferLeader(ctx context.Context, to uint64) error
+}
+
+// Health reports the state of this member.
+type Health interface {
+	Leader() uint64                        // 0: unknown
+	Status(ctx context.Context) api.Status // without the parts that are not available in time
+	MemberStatus(ctx context.Context, id uint64) (api.Status, error)
+	Checks(ctx context.Context) []Check // for /readyz; a check that does not finish in time fails
+	Live(ctx context.Context) []Check   // for /livez, likewise
+}
+
+type ReadOptions struct {
+	Stale       bool  // read the local state without asking the leader
+	MinRevision int64 // wait until the local state has this revision
+	Revision    int64 // 0: the current one
+}
+
+// LeaseInfo is the state of a lease at one point in time.
+type LeaseInfo struct {
+	kv.Lease
+	Remaining time.Duration
+	Keys      []string // the first MaxLeaseKeys keys that are attached to it
+}
+
+const (
+	MaxLeaseKeys  = 1_000
+	MaxListedKeys = 10_000 // of all leases on one page; a page ends when it has more
+)
+
+// Limits are the limits for a single client and for all clients of a member. See docs/decisions/limits.md for the
+// rationale.
+type Limits struct {
+	MaxKeyBytes    int           // after percent-decoding
+	MaxValueBytes  int64         // of a single value
+	MaxInFlight    int           // requests that wait on the store; more get 429
+	DefaultTimeout time.Duration // without timeout=
+	MaxTimeout     time.Duration // maximum of timeout=
+	MaxConns       int           // connections with active requests; also HTTP/2 requests, on any number of connections
+	MaxExports     int           // concurrent exports; more get 429
+	MaxTxnBytes    int64         // of a transaction, and of an import that is atomic or has an idempotency key
+	Memory         *access.Memory
+}
