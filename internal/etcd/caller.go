@@ -1,9 +1,7 @@
 package etcd
 
 import (
-	"cmp"
 	"context"
-	"errors"
 	"net/http"
 	"strings"
 
@@ -12,10 +10,8 @@ import (
 	"google.golang.org/grpc/peer"
 
 	"pontoon/internal/access"
-	"pontoon/internal/errs"
 	"pontoon/internal/frontend"
 	"pontoon/internal/frontend/conns"
-	"pontoon/kv"
 )
 
 // call is what is known about a call before its message is read, both for gRPC and for JSON.
@@ -78,64 +74,22 @@ func authorization(token string, header []string) []string {
 	return header
 }
 
-// client returns the sender of a call before it is identified.
-func (s *Server) client(ctx context.Context) *access.Caller {
-	return &access.Caller{Credentials: callOf(ctx).Credentials, Access: s.access}
+// request returns the request of a call whose sender has not been identified yet.
+func (s *Server) request(ctx context.Context) *frontend.Request {
+	c := callOf(ctx)
+	return &frontend.Request{
+		Caller: access.Caller{Credentials: c.Credentials, Access: s.access},
+		Limits: &s.limits, Context: ctx, Method: http.MethodPost, Path: c.path,
+	}
 }
 
 // authorize identifies the sender of a call, and checks that it has a right.
-func (s *Server) authorize(ctx context.Context, right access.Right) (*access.Caller, error) {
-	c := s.client(ctx)
-	return c, c.Authorize(right, func() (context.Context, context.CancelFunc) { return s.deadline(ctx) })
+func (s *Server) authorize(ctx context.Context, right access.Right) (*frontend.Request, error) {
+	r := s.request(ctx)
+	return r, r.Authorize(right)
 }
 
 // caller identifies the sender of a call that needs no right except those for its keys.
-func (s *Server) caller(ctx context.Context) (*access.Caller, error) {
+func (s *Server) caller(ctx context.Context) (*frontend.Request, error) {
 	return s.authorize(ctx, access.NoRight)
-}
-
-// deadline returns the context for a wait on the store. It does not end when the client leaves.
-func (s *Server) deadline(ctx context.Context) (context.Context, context.CancelFunc) {
-	return context.WithTimeout(context.WithoutCancel(ctx), s.limits.DefaultTimeout)
-}
-
-// wait calls f, which waits on the store, within the limits. It fails if the client may no longer see what f has read.
-func (s *Server) wait(ctx context.Context, c *access.Caller, f func(context.Context) error) error {
-	if err := c.Acquire(s.limits.MaxInFlight); err != nil {
-		return err
-	}
-	defer c.Release()
-	ctx, cancel := s.deadline(ctx)
-	defer cancel()
-	return cmp.Or(f(ctx), c.StillAllowed())
-}
-
-// execute runs one command on the store, within the limits.
-func (s *Server) execute(ctx context.Context, c *access.Caller, command kv.Command) (kv.Result, error) {
-	if err := c.Acquire(s.limits.MaxInFlight); err != nil {
-		return kv.Result{}, err
-	}
-	defer c.Release()
-	return s.executeInSlot(ctx, c, command)
-}
-
-// executeInSlot is execute for a caller that has acquired a slot.
-func (s *Server) executeInSlot(ctx context.Context, c *access.Caller, command kv.Command) (kv.Result, error) {
-	ctx, cancel := s.deadline(ctx)
-	defer cancel()
-	command.By = c.Token.Holder
-	res, err := frontend.Execute(ctx, s.node, &command)
-	if errors.Is(err, errs.Forbidden) {
-		err = c.MissingRight(access.ForKeys)
-	}
-	if err != nil {
-		res = kv.Result{}
-	}
-	s.audit(ctx, c, &command, &res, err)
-	return res, err
-}
-
-// audit records a command, or a change of the cluster without one.
-func (s *Server) audit(ctx context.Context, c *access.Caller, command *kv.Command, res *kv.Result, err error) {
-	c.Audit(http.MethodPost+" "+callOf(ctx).path, "", command, res, err)
 }

@@ -82,7 +82,7 @@ func (s *Server) MemberList(ctx context.Context, r *pb.MemberListRequest) (*pb.M
 		return resp, nil
 	}
 	if err == nil && r.Linearizable {
-		err = s.wait(ctx, c, func(ctx context.Context) error { return s.node.Sync(ctx, frontend.ReadOptions{}) })
+		err = c.Read(func(ctx context.Context) error { return s.node.Sync(ctx, frontend.ReadOptions{}) })
 	}
 	if err != nil {
 		return nil, err
@@ -96,8 +96,8 @@ func (s *Server) change(ctx context.Context, f func(context.Context) error) erro
 	if err != nil {
 		return err
 	}
-	err = s.wait(ctx, c, f)
-	s.audit(ctx, c, nil, nil, err)
+	err = c.Wait(f)
+	c.Audit(nil, nil, err)
 	return err
 }
 
@@ -179,7 +179,7 @@ func (s *Server) Status(ctx context.Context, _ *pb.StatusRequest) (*pb.StatusRes
 		return nil, err
 	}
 	// After a start, wait until the member knows its revision from before. If this fails, it still has a status.
-	_ = s.wait(ctx, c, func(ctx context.Context) error { return s.node.Sync(ctx, frontend.ReadOptions{Stale: true}) })
+	_ = c.Read(func(ctx context.Context) error { return s.node.Sync(ctx, frontend.ReadOptions{Stale: true}) })
 	if err := c.StillAllowed(); err != nil {
 		return nil, err
 	}
@@ -232,7 +232,7 @@ func (s *Server) HashKV(ctx context.Context, r *pb.HashKVRequest) (*pb.HashKVRes
 		return nil, err
 	}
 	resp := &pb.HashKVResponse{}
-	err = s.wait(ctx, c, func(ctx context.Context) error {
+	err = c.Read(func(ctx context.Context) error {
 		h, err := s.node.History(ctx, frontend.ReadOptions{Stale: true})
 		if err != nil {
 			return err

@@ -222,7 +222,7 @@ func (s *Server) tap(ctx context.Context, i *tap.Info) (context.Context, error) 
 	if c.caller != nil {
 		return ctx, nil
 	}
-	if holder, ok := s.client(ctx).Known(); ok {
+	if holder, ok := s.request(ctx).Known(); ok {
 		callOf(ctx).holder = holder
 		c.identify(holder)
 	} else {

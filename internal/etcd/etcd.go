@@ -17,8 +17,7 @@
 //	mirror.go   an additional call, which speeds up pontoon mirror
 //	json.go     the same calls as JSON, /version, and health checks
 //
-// This is a package of its own because nothing else needs gRPC. It accesses the member through a Node, as package httpd
-// does, and package access decides who may do what.
+// It accesses the member through a Node. Package frontend has what it shares with the HTTP API.
 //
 // Clients compare the texts and codes of errors, so all of them are etcd's own (package rpctypes).
 package etcd
@@ -121,8 +120,8 @@ func New(id uint64, node Node, disk Disk, who *access.Access, l frontend.Limits,
 }
 
 func newServer(id uint64, node Node, disk Disk, who *access.Access, l frontend.Limits, log *zap.Logger) *Server {
-	s := &Server{node: node, disk: disk, access: who, limits: l, id: id, log: log, json: map[string]jsonCall{},
-		progressEvery: 5 * time.Second, sendTimeout: time.Minute}
+	s := &Server{node: node, disk: disk, access: who, limits: l, id: id, log: log,
+		json: map[string]jsonCall{}, progressEvery: 5 * time.Second, sendTimeout: time.Minute}
 	s.conns.open = map[*rpcConn]struct{}{}
 	s.unidentified.Most = maxUnidentified
 	rpc := grpc.NewServer(

@@ -134,7 +134,7 @@ func (s *Server) Range(ctx context.Context, r *pb.RangeRequest) (*pb.RangeRespon
 		return nil, err
 	}
 	var resp *pb.RangeResponse
-	err = s.wait(ctx, c, func(ctx context.Context) (err error) {
+	err = c.Read(func(ctx context.Context) (err error) {
 		resp, err = s.read(ctx, r, span)
 		return err
 	})
@@ -230,7 +230,7 @@ func (s *Server) propose(ctx context.Context, r proto.Message, command kv.Comman
 	if err := command.Validate(); err != nil {
 		return kv.Result{}, status.Error(codes.InvalidArgument, "etcdserver: "+err.Error())
 	}
-	return s.execute(ctx, c, command)
+	return c.Execute(frontend.ProposeOrRead(s.node), &command)
 }
 
 // Put writes a key.

@@ -105,10 +105,15 @@ func (s *Server) renew(ctx context.Context, ids []int64) ([]*pb.LeaseKeepAliveRe
 	if err != nil {
 		return nil, err
 	}
-	if err := c.Acquire(s.limits.MaxInFlight); err != nil {
-		return nil, err
-	}
-	defer c.Release()
+	var responses []*pb.LeaseKeepAliveResponse
+	err = c.InSlot(func() (err error) {
+		responses, err = s.renewInSlot(ctx, c, ids)
+		return err
+	})
+	return responses, err
+}
+
+func (s *Server) renewInSlot(ctx context.Context, c *frontend.Request, ids []int64) ([]*pb.LeaseKeepAliveResponse, error) {
 	// Take the header before the renewals: a lease may expire right after its renewal, at a revision that the client has
 	// not seen yet.
 	h, err := s.node.History(ctx, frontend.ReadOptions{Stale: true})
@@ -124,7 +129,7 @@ func (s *Server) renew(ctx context.Context, ids []int64) ([]*pb.LeaseKeepAliveRe
 		}
 		// goroutine: etcd-lease-renewal
 		all.Go(func() {
-			res, err := s.executeInSlot(ctx, c, kv.Command{Op: kv.OpKeepAlive, Lease: id})
+			res, err := c.Execute(frontend.ProposeOrRead(s.node), &kv.Command{Op: kv.OpKeepAlive, Lease: id})
 			switch {
 			case err == nil:
 				r.TTL = int64(res.Lease.TTL / time.Second)
@@ -150,7 +155,7 @@ func (s *Server) LeaseTimeToLive(ctx context.Context, r *pb.LeaseTimeToLiveReque
 		return nil, err
 	}
 	resp := &pb.LeaseTimeToLiveResponse{ID: r.ID, TTL: -1}
-	err = s.wait(ctx, c, func(ctx context.Context) error {
+	err = c.Read(func(ctx context.Context) error {
 		h, err := s.node.History(ctx, frontend.ReadOptions{})
 		if err != nil {
 			return err
@@ -212,7 +217,7 @@ func (s *Server) LeaseLeases(ctx context.Context, _ *pb.LeaseLeasesRequest) (*pb
 		return nil, err
 	}
 	resp := &pb.LeaseLeasesResponse{}
-	err = s.wait(ctx, c, func(ctx context.Context) error {
+	err = c.Read(func(ctx context.Context) error {
 		var count int64
 		err := s.node.Read(ctx, frontend.ReadOptions{}, false, func(v *kv.View) error {
 			resp.Header, count = s.header(v.Revision()), int64(v.State().Leases())

@@ -9,6 +9,7 @@ import (
 	"google.golang.org/grpc"
 
 	"pontoon/internal/errs"
+	"pontoon/internal/frontend"
 	"pontoon/kv"
 )
 
@@ -54,7 +55,7 @@ func (s *Server) applyRevisions(ctx context.Context, r *pb.TxnRequest) (*pb.TxnR
 		return nil, err
 	}
 	defer release()
-	res, err := s.execute(ctx, c, command)
+	res, err := c.Execute(frontend.ProposeOrRead(s.node), &command)
 	if err != nil {
 		return nil, err
 	}

@@ -9,7 +9,6 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
-	"pontoon/internal/access"
 	"pontoon/internal/errs"
 	"pontoon/internal/etcdsnap"
 	"pontoon/internal/frontend"
@@ -51,9 +50,9 @@ func (s *Server) Snapshot(_ *pb.SnapshotRequest, out pb.Maintenance_SnapshotServ
 }
 
 // writeSnapshot writes the snapshot to a file. It calls stop regularly, and fails if stop returns an error.
-func (s *Server) writeSnapshot(ctx context.Context, c *access.Caller, f *os.File, stop func() error) error {
+func (s *Server) writeSnapshot(ctx context.Context, c *frontend.Request, f *os.File, stop func() error) error {
 	var state *kv.State
-	err := s.wait(ctx, c, func(ctx context.Context) error {
+	err := c.Read(func(ctx context.Context) error {
 		return s.node.Read(ctx, frontend.ReadOptions{}, true, func(v *kv.View) error {
 			state = v.State()
 			return nil

@@ -10,7 +10,6 @@ import (
 
 	"pontoon/internal/errs"
 	"pontoon/internal/etcdsnap"
-	"pontoon/internal/frontend"
 	"pontoon/kv"
 )
 
@@ -160,12 +159,12 @@ func (s *Server) reserveTxn(ctx context.Context, txn *kv.Txn) (release func(), e
 	if err != nil {
 		return nil, err
 	}
-	ctx, cancel := s.deadline(ctx)
-	defer cancel()
-	n, err := frontend.TxnMemory(ctx, s.node, c, cost)
+	n, err := c.TxnMemory(s.node, cost)
 	if err != nil {
 		return nil, err
 	}
+	ctx, cancel := c.WithDeadline()
+	defer cancel()
 	return s.reserveResult(ctx, n)
 }
 

@@ -39,7 +39,7 @@ const (
 
 type watchStream struct {
 	s      *Server
-	c      *access.Caller
+	c      *frontend.Request
 	ctx    context.Context // ends with the client or its token
 	out    pb.Watch_WatchServer
 	failed chan error // capacity 1: the reason to end the stream

@@ -4,46 +4,37 @@ import (
 	"context"
 	"errors"
 	"net/url"
-	"slices"
 	"strconv"
-	"time"
 
 	"pontoon/internal/access"
 	"pontoon/internal/errs"
 	"pontoon/kv"
 )
 
-// Execute runs one command on the store. If the state machine rejects the command, it returns an error of package errs
-// together with the result.
-func Execute(ctx context.Context, s Store, command *kv.Command) (kv.Result, error) {
-	grants := command.TTL != 0 || command.Lease != 0 || command.Op == kv.OpTxn && grantsLeases(command.Txn)
-	if command.Wall == 0 && grants {
-		command.Wall = time.Now().UnixMilli()
-	}
-	if !command.ReadOnly() {
-		res, err := s.Propose(ctx, command)
-		if err != nil {
-			return kv.Result{}, err
+// ProposeOrRead returns a Proposer that proposes commands to s, except for transactions that change nothing. For those, a
+// linearizable read is sufficient, and cheaper than an entry in the log.
+func ProposeOrRead(s Store) Proposer {
+	return func(ctx context.Context, command *kv.Command) (kv.Result, error) {
+		if !command.ReadOnly() {
+			return s.Propose(ctx, command)
 		}
-		return res, rejection(&res)
+		var res kv.Result
+		err := s.Read(ctx, ReadOptions{}, false, func(v *kv.View) error {
+			res = v.Txn(command)
+			return nil
+		})
+		return res, err
 	}
-	var res kv.Result // a linearizable read is sufficient, and cheaper than an entry in the log
-	err := s.Read(ctx, ReadOptions{}, false, func(v *kv.View) error {
-		res = v.Txn(command)
-		return nil
-	})
-	if err != nil {
-		return kv.Result{}, err
-	}
-	return res, rejection(&res)
 }
 
 // TxnMemory estimates the memory in bytes that a transaction will need, based on this member's current data. It returns
 // errs.TooLarge if the transaction would copy too many values.
-func TxnMemory(ctx context.Context, s Store, c *access.Caller, cost kv.TxnCost) (n int64, err error) {
-	if err := c.CheckRead(cost.Kept...); err != nil { // otherwise, the error would reveal the sizes of their values
+func (r *Request) TxnMemory(s Store, cost kv.TxnCost) (n int64, err error) {
+	if err := r.CheckRead(cost.Kept...); err != nil { // otherwise, the error would reveal the sizes of their values
 		return 0, err
 	}
+	ctx, cancel := r.WithDeadline()
+	defer cancel()
 	err = s.Read(ctx, ReadOptions{Stale: true}, false, func(v *kv.View) error {
 		if cost.KeptBytes(v) > kv.MaxKeptBytes {
 			return errs.TooLarge
@@ -52,12 +43,6 @@ func TxnMemory(ctx context.Context, s Store, c *access.Caller, cost kv.TxnCost) 
 		return nil
 	})
 	return n, err
-}
-
-// grantsLeases reports whether a put of the transaction has a TTL.
-func grantsLeases(txn *kv.Txn) bool {
-	hasTTL := func(op kv.TxnOp) bool { return op.TTL != 0 }
-	return slices.ContainsFunc(txn.Then, hasTTL) || slices.ContainsFunc(txn.Else, hasTTL)
 }
 
 // rejection returns the error for a command that the state machine rejected.

@@ -8,7 +8,6 @@
 //	             the calls
 //	options.go   query options and headers; mediatype.go: Accept
 //	body.go      request bodies; json.go: their parser
-//	execute.go   runs a command on the store
 //	stream.go    limits on HTTP/2 requests
 //	response.go  responses; error.go: errors; sse.go: streams of changes
 package httpd
@@ -107,21 +106,19 @@ func New(
 	return a
 }
 
-// apiCall is a request in progress.
-type apiCall struct {
+// Call is a request in progress.
+type Call struct {
 	api           *httpAPI
 	w             http.ResponseWriter
 	r             *http.Request
-	conn          *conns.Conn   // nil in some tests
-	busy          bool          // counted in conn.busy
-	active        bool          // counted in api.active
-	caller        access.Caller // zero: the call needs no token
-	ended         func()        // releases the resources of endWithToken; nil: none
-	tokenRevoked  atomic.Bool   // the token was deleted during the call
+	conn          *conns.Conn      // nil in some tests
+	busy          bool             // counted in conn.busy
+	active        bool             // counted in api.active
+	req           frontend.Request // its Target is the {key} or {id} in the path, percent-encoded, or the member in the body
+	ended         func()           // releases the resources of endWithToken; nil: none
+	tokenRevoked  atomic.Bool      // the token was deleted during the call
 	route         *route
-	arg           string // the {key} or {id} in the path, percent-encoded, or the member in the body
 	start         time.Time
-	deadline      time.Time     // of the whole call, including its body
 	readUntil     time.Time     // the current read deadline; zero: none
 	bodyPending   bool          // part of the body may still arrive
 	bodyBegun     bool          // the handler has read from the body
@@ -148,25 +145,27 @@ func (a *httpAPI) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		// about where it starts (RFC 9112, section 6.1).
 		w.Header()["Connection"] = headerClose
 	}
-	c := &apiCall{api: a, route: &otherRoute, w: w, r: r, start: time.Now(), bodyPending: r.ContentLength != 0}
+	c := &Call{api: a, route: &otherRoute, w: w, r: r, start: time.Now(), bodyPending: r.ContentLength != 0}
 	if c.conn = conns.Of(r.Context()); c.conn != nil {
 		defer c.endOnConn()
 	}
-	c.caller = access.Caller{
-		Credentials: access.Credentials{Authorization: r.Header["Authorization"], TLS: conns.TLSState(r.Context()), Addr: r.RemoteAddr},
-		Access:      a.access,
+	credentials := access.Credentials{
+		Authorization: r.Header["Authorization"], TLS: conns.TLSState(r.Context()), Addr: r.RemoteAddr,
+	}
+	c.req = frontend.Request{
+		Caller: access.Caller{Credentials: credentials, Access: a.access},
+		Limits: &a.l, Context: r.Context(), Deadline: c.start.Add(a.l.DefaultTimeout), Method: r.Method,
 	}
 	if stream != nil {
 		defer c.holdStream()()
 	}
-	c.deadline = c.start.Add(a.l.DefaultTimeout)
 	defer c.observe()
 	err := c.serve()
 	if err != nil {
 		c.fail(err)
 	}
-	if !c.audited {
-		c.audit(nil, nil, err)
+	if !c.audited && c.mutates() {
+		c.req.Audit(nil, nil, err)
 	}
 	if stream != nil {
 		c.headerTime = cmp.Or(c.headerTime, time.Since(c.start))
@@ -175,7 +174,7 @@ func (a *httpAPI) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 }
 
 // observe records a call in the metrics when it ends. A panic in the handler counts as status 500.
-func (c *apiCall) observe() {
+func (c *Call) observe() {
 	status := c.status
 	if c.counted != 0 {
 		status = c.counted
@@ -188,15 +187,15 @@ func (c *apiCall) observe() {
 	}
 	c.api.m.observe(c.route, c.r.Method, status, took)
 	if c.bodyBytes > 0 {
-		c.api.l.Memory.Requests.Release(c.caller.Holder(), c.bodyBytes)
+		c.api.l.Memory.Requests.Release(c.req.Holder(), c.bodyBytes)
 	}
 	if c.responseBytes > 0 {
-		c.api.l.Memory.Responses.Release(c.caller.Holder(), c.responseBytes)
+		c.api.l.Memory.Responses.Release(c.req.Holder(), c.responseBytes)
 	}
 }
 
 // serve writes the response, or returns an error without having written anything.
-func (c *apiCall) serve() error {
+func (c *Call) serve() error {
 	path, ok := rawPath(c.r)
 	if !ok {
 		if slices.Contains(knownMethods, c.r.Method) {
@@ -206,7 +205,7 @@ func (c *apiCall) serve() error {
 	}
 	rt, arg, ok := c.api.find(c.r.Method, path)
 	if rt != nil {
-		c.route, c.arg = rt, arg
+		c.route, c.req.Path, c.req.Target = rt, rt.path, arg
 	}
 	if err := c.api.access.CheckHost(c.r.Host); err != nil {
 		return err
@@ -243,18 +242,21 @@ func (c *apiCall) serve() error {
 	if c.ended != nil {
 		defer c.ended()
 	}
-	if holder := c.caller.Holder(); holder != "" && c.busy {
+	if holder := c.req.Holder(); holder != "" && c.busy {
 		if !c.api.active.Acquire(holder, c.api.l.MaxConns) {
 			return c.tooManyActive()
 		}
 		c.active = true
+	}
+	if c.r.ProtoMajor > 1 && !rt.health && c.api.streams.Load() > int64(c.api.l.MaxConns) {
+		return c.limitReached(c.api.l.MaxConns, "concurrent HTTP/2 requests", "")
 	}
 	return rt.serve(c)
 }
 
 // tooManyActive returns the error for a request on a connection that must not become active. It does not count the
 // connection any more, and does not wait for the body. Otherwise, rejected requests would keep out others.
-func (c *apiCall) tooManyActive() error {
+func (c *Call) tooManyActive() error {
 	c.endBusy()
 	if c.bodyPending {
 		c.setReadDeadline(time.Now().Add(drainTime))
@@ -264,38 +266,28 @@ func (c *apiCall) tooManyActive() error {
 }
 
 // limitReached returns the error for a request that needs one of a limited number of slots.
-func (c *apiCall) limitReached(limit int, what, hint string) error {
+func (c *Call) limitReached(limit int, what, hint string) error {
 	detail := "this member has reached its limit of " + strconv.Itoa(limit) + " " + what
-	if c.caller.Token != nil && c.caller.Holder() != "" {
+	if c.req.Token != nil && c.req.Holder() != "" {
 		detail += ", of which a token can use at most half"
 	}
 	return &httpError{err: errs.Overloaded, detail: detail, hint: hint}
 }
 
-func (c *apiCall) endOnConn() {
+func (c *Call) endOnConn() {
 	if c.active {
-		c.api.active.Release(c.caller.Holder())
+		c.api.active.Release(c.req.Holder())
 	}
 	c.endBusy()
 }
 
-func (c *apiCall) endBusy() {
+func (c *Call) endBusy() {
 	if c.busy && c.conn.AddBusy(-1) == 0 {
 		c.api.busy.Add(-1)
 	}
 	c.busy = false
 }
 
-// acquire reserves one of the slots for requests that wait on the store.
-func (c *apiCall) acquire() error {
-	if c.r.ProtoMajor > 1 && c.api.streams.Load() > int64(c.api.l.MaxConns) {
-		return c.limitReached(c.api.l.MaxConns, "concurrent HTTP/2 requests", "")
-	}
-	return c.caller.Acquire(c.api.l.MaxInFlight)
-}
-
-func (c *apiCall) release() { c.caller.Release() }
-
-func (c *apiCall) mutates() bool {
+func (c *Call) mutates() bool {
 	return c.r.Method != http.MethodGet && c.r.Method != http.MethodHead
 }

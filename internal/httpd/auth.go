@@ -25,7 +25,7 @@ const (
 
 // authorize identifies the client, and rejects what its token does not allow. Rights to write keys are checked where
 // commands are applied (kv.State.Allowed).
-func (c *apiCall) authorize() error {
+func (c *Call) authorize() error {
 	right := access.NoRight
 	switch c.route.needs {
 	case needNothing:
@@ -35,15 +35,14 @@ func (c *apiCall) authorize() error {
 	case needTokens:
 		right = access.ManageTokens
 	}
-	if err := c.caller.Authorize(right, c.bounded); err != nil {
+	if err := c.req.Authorize(right); err != nil {
 		return err
 	}
-	c.command.By = c.caller.Token.Holder
 	if c.route.needs != needKeys || c.mutates() {
 		return nil
 	}
-	if !c.caller.HasAllRights() {
-		if err := c.caller.CheckRead(c.reads()...); err != nil {
+	if !c.req.HasAllRights() {
+		if err := c.req.CheckRead(c.reads()...); err != nil {
 			return err
 		}
 	}
@@ -51,16 +50,8 @@ func (c *apiCall) authorize() error {
 	return nil
 }
 
-// stillAllowedToRead is StillAllowed for reads. The result of a change is returned in any case.
-func (c *apiCall) stillAllowedToRead() error {
-	if c.mutates() {
-		return nil
-	}
-	return c.caller.StillAllowed()
-}
-
 // reads returns the keys about which the response contains information.
-func (c *apiCall) reads() []kv.Span {
+func (c *Call) reads() []kv.Span {
 	switch {
 	case strings.HasSuffix(c.route.path, "{key}"):
 		key, err := c.key()
@@ -79,14 +70,14 @@ func (c *apiCall) reads() []kv.Span {
 
 // endWithToken ends a response that may take long within a second after its token was deleted. If the client reads too
 // slowly, the handler is stuck in a write, which is ended a moment later.
-func (c *apiCall) endWithToken() {
+func (c *Call) endWithToken() {
 	if c.route.takes&optWatchKey == 0 && !c.opt.has(optPreferWait) && !c.wantsNDJSON() {
 		return
 	}
 	ctx, cancel := context.WithCancel(c.r.Context())
-	c.r = c.r.WithContext(ctx)
+	c.r, c.req.Context = c.r.WithContext(ctx), ctx
 	cutter := &streamCutter{conn: http.NewResponseController(c.w)}
-	stop := c.caller.OnRevoked(func() {
+	stop := c.req.OnRevoked(func() {
 		if c.tokenRevoked.Swap(true) {
 			cutter.cut()
 		}
@@ -97,13 +88,4 @@ func (c *apiCall) endWithToken() {
 		cutter.stop()
 		cancel()
 	}
-}
-
-// audit writes one line: for a command with its result, or for a request that proposed none.
-func (c *apiCall) audit(command *kv.Command, res *kv.Result, err error) {
-	if c.api.access.Audit == nil || c.caller.Token == nil || !c.mutates() {
-		return
-	}
-	c.audited = true
-	c.caller.Audit(c.r.Method+" "+c.route.path, c.arg, command, res, err)
 }

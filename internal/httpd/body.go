@@ -22,7 +22,7 @@ func (a *httpAPI) putBuffer(buf *[]byte) {
 }
 
 // bodyTooLarge returns the error for a body that exceeds the limit, with the flag that raises it.
-func (c *apiCall) bodyTooLarge(limit int64) error {
+func (c *Call) bodyTooLarge(limit int64) error {
 	detail := "the body exceeds the limit of " + strconv.FormatInt(limit, 10) + " bytes"
 	ref := &httpError{err: errs.TooLarge, detail: detail}
 	if limit == c.api.l.MaxValueBytes {
@@ -39,11 +39,11 @@ func (c *apiCall) bodyTooLarge(limit int64) error {
 //
 // The first minBodyBuffer bytes of each body are not counted, so that clients with small values are always served. Their
 // number is limited by the number of connections, and by bodyStreams for HTTP/2.
-func (c *apiCall) reserveBody(n int) error {
+func (c *Call) reserveBody(n int) error {
 	if n <= 0 {
 		return nil
 	}
-	if budget := &c.api.l.Memory.Requests; !budget.TryReserve(c.caller.Holder(), int64(n)) {
+	if budget := &c.api.l.Memory.Requests; !budget.TryReserve(c.req.Holder(), int64(n)) {
 		return &httpError{err: errs.Overloaded, detail: "request bodies on this member have reached the limit of " +
 			strconv.FormatInt(budget.Limit, 10) + " bytes"}
 	}
@@ -52,9 +52,9 @@ func (c *apiCall) reserveBody(n int) error {
 }
 
 // resizeBody is reserveBody for a buffer that can also shrink.
-func (c *apiCall) resizeBody(n int) error {
+func (c *Call) resizeBody(n int) error {
 	if n < 0 {
-		c.api.l.Memory.Requests.Release(c.caller.Holder(), -int64(n))
+		c.api.l.Memory.Requests.Release(c.req.Holder(), -int64(n))
 		c.bodyBytes += int64(n)
 	}
 	return c.reserveBody(n)
@@ -63,7 +63,7 @@ func (c *apiCall) resizeBody(n int) error {
 // readBody appends the body to buf, which is empty. The buffer never holds more than limit+1 bytes, and grows with the
 // data that has arrived, not with the announced length. Reading ends at the request's deadline, or when nothing arrives
 // for bodyIdleTimeout.
-func (c *apiCall) readBody(buf []byte, limit int64) ([]byte, error) {
+func (c *Call) readBody(buf []byte, limit int64) ([]byte, error) {
 	announced := c.r.ContentLength // -1: unknown
 	if announced > limit {
 		return buf, c.bodyTooLarge(limit)
@@ -72,7 +72,7 @@ func (c *apiCall) readBody(buf []byte, limit int64) ([]byte, error) {
 		return buf, nil
 	}
 	if c.r.ProtoMajor > 1 {
-		holder := c.caller.Holder()
+		holder := c.req.Holder()
 		if !c.api.bodyStreams.Acquire(holder, c.api.l.MaxInFlight) {
 			return buf, errs.Overloaded
 		}
@@ -121,28 +121,28 @@ func growBody(buf []byte, announced, limit int64) []byte {
 
 // armRead extends the read deadline as the body arrives, up to the request's deadline. A request with a short timeout
 // sets it only once.
-func (c *apiCall) armRead() {
-	if c.readUntil.Equal(c.deadline) {
+func (c *Call) armRead() {
+	if c.readUntil.Equal(c.req.Deadline) {
 		return
 	}
 	until := time.Now().Add(bodyIdleTimeout)
-	if until.After(c.deadline) {
-		until = c.deadline
+	if until.After(c.req.Deadline) {
+		until = c.req.Deadline
 	}
 	c.setReadDeadline(until)
 }
 
-func (c *apiCall) setReadDeadline(t time.Time) {
+func (c *Call) setReadDeadline(t time.Time) {
 	c.readUntil, c.bodyBegun = t, true
 	// This fails only in tests, whose bodies are in memory
 	_ = http.NewResponseController(c.w).SetReadDeadline(t)
 }
 
 // smallBody reads the body of a call that needs no slot, because its limit is small.
-func (c *apiCall) smallBody(limit int64) ([]byte, error) { return c.readBody(nil, limit) }
+func (c *Call) smallBody(limit int64) ([]byte, error) { return c.readBody(nil, limit) }
 
 // readObject reads a JSON object into fields, and returns its text. Without a required field, the body may be empty.
-func (c *apiCall) readObject(fields map[string]any, required string) ([]byte, error) {
+func (c *Call) readObject(fields map[string]any, required string) ([]byte, error) {
 	body, err := c.smallBody(maxJSONBytes)
 	if err != nil || len(body) == 0 && required == "" {
 		return body, err
@@ -172,7 +172,7 @@ func (c *apiCall) readObject(fields map[string]any, required string) ([]byte, er
 // drain reads the rest of the body, as long as it keeps arriving. A client that is still sending may otherwise never
 // see the response: HTTP/1 closes the connection, and curl treats the end of an HTTP/2 stream as an error. A client
 // that sent Expect waits until the body is read.
-func (c *apiCall) drain() {
+func (c *Call) drain() {
 	until := time.Now().Add(bodyIdleTimeout)
 	for time.Now().Before(until) {
 		c.setReadDeadline(time.Now().Add(drainTime))

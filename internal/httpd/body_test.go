@@ -20,6 +20,7 @@ import (
 
 	"pontoon/api"
 	"pontoon/internal/errs"
+	"pontoon/internal/frontend"
 	"pontoon/internal/frontend/conns"
 	"pontoon/internal/testing/rawhttp"
 )
@@ -294,7 +295,7 @@ func TestNothingBufferedBeyondLimit(t *testing.T) {
 			r := httptest.NewRequest("PUT", "/k", body)
 			r.ContentLength = announced
 			h := newTestAPI(&fakeBackend{}, testLimits()).Handler.(*httpAPI)
-			c := apiCall{api: h, w: httptest.NewRecorder(), r: r, deadline: time.Now().Add(time.Hour)}
+			c := Call{api: h, w: httptest.NewRecorder(), r: r, req: frontend.Request{Deadline: time.Now().Add(time.Hour)}}
 			buf, err := c.readBody(make([]byte, 0, 8), limit)
 			if !errors.Is(err, errs.TooLarge) || int64(body.taken) != limit+1 || int64(cap(buf)) > max(limit+1, minBodyBuffer) {
 				t.Errorf("limit %d: %v after %d bytes, buffer %d", limit, err, body.taken, cap(buf))
@@ -305,7 +306,7 @@ func TestNothingBufferedBeyondLimit(t *testing.T) {
 	r := httptest.NewRequest("PUT", "/k", strings.NewReader("abc"))
 	r.ContentLength = 1 << 20
 	h := newTestAPI(&fakeBackend{}, testLimits()).Handler.(*httpAPI)
-	c := apiCall{api: h, w: httptest.NewRecorder(), r: r, deadline: time.Now().Add(time.Hour)}
+	c := Call{api: h, w: httptest.NewRecorder(), r: r, req: frontend.Request{Deadline: time.Now().Add(time.Hour)}}
 	if buf, err := c.readBody(nil, 1<<20); err != nil || cap(buf) > minBodyBuffer {
 		t.Errorf("announced only: %v, buffer %d", err, cap(buf))
 	}

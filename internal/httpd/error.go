@@ -44,7 +44,7 @@ func badRequest(detail string) error {
 }
 
 // fail sends the response for an error. No part of a response may have been written before.
-func (c *apiCall) fail(err error) {
+func (c *Call) fail(err error) {
 	p := errs.Find(err)
 	var ref *httpError
 	if !errors.As(err, &ref) {
@@ -81,7 +81,7 @@ func (c *apiCall) fail(err error) {
 	c.writeProblem(&p, ref)
 }
 
-func (c *apiCall) writeProblem(p *api.Error, ref *httpError) {
+func (c *Call) writeProblem(p *api.Error, ref *httpError) {
 	h := c.w.Header()
 	switch p.Status {
 	case http.StatusTooManyRequests, http.StatusServiceUnavailable:

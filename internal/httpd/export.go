@@ -23,7 +23,7 @@ import (
 
 var headerNDJSON = []string{"application/x-ndjson"}
 
-func (c *apiCall) serveExport() error {
+func (c *Call) serveExport() error {
 	const all = "Accept: application/x-ndjson"
 	if err := c.rejectOptions(all, optLimit|optAfter|optCount|optReverse|optDelimiter); err != nil {
 		return err
@@ -31,7 +31,7 @@ func (c *apiCall) serveExport() error {
 	if c.r.Method == http.MethodHead {
 		return c.headExport()
 	}
-	holder := c.caller.Holder()
+	holder := c.req.Holder()
 	if !c.api.exports.Acquire(holder, c.api.l.MaxExports) {
 		return c.limitReached(c.api.l.MaxExports, "concurrent exports", "retry when another export has finished, or on another member")
 	}
@@ -40,7 +40,7 @@ func (c *apiCall) serveExport() error {
 }
 
 // headExport sends the headers that an export would have.
-func (c *apiCall) headExport() error {
+func (c *Call) headExport() error {
 	err := c.readView(func(v *kv.View) { c.exportHeaders(v) })
 	if err == nil {
 		c.writeHeader(http.StatusOK)
@@ -48,35 +48,35 @@ func (c *apiCall) headExport() error {
 	return err
 }
 
-func (c *apiCall) exportHeaders(v *kv.View) {
+func (c *Call) exportHeaders(v *kv.View) {
 	h := c.w.Header()
 	h["Kv-Revision"] = []string{strconv.FormatInt(v.Revision(), 10)}
 	h["Content-Type"] = headerNDJSON
 	c.safetyHeaders()
 }
 
-func (c *apiCall) export() error {
-	if err := c.acquire(); err != nil {
+func (c *Call) export() error {
+	if err := c.req.Acquire(c.api.l.MaxInFlight); err != nil {
 		return err
 	}
 	waits := true // on the store, which needs a slot
 	defer func() {
 		if waits {
-			c.release()
+			c.req.Release()
 		}
 	}()
 	// The deadline applies to the wait for the clone. After that, the client must keep reading.
-	ctx, cancel := c.bounded()
+	ctx, cancel := c.req.WithDeadline()
 	defer cancel()
 	p := c.startPieces(headerNDJSON)
 	flush := http.NewResponseController(c.w)
 	var end api.Trailer
 	err := c.api.b.Read(ctx, c.read, true, func(v *kv.View) (err error) {
-		if err := c.caller.StillAllowed(); err != nil {
+		if err := c.req.StillAllowed(); err != nil {
 			return err
 		}
 		waits = false
-		c.release()
+		c.req.Release()
 		c.exportHeaders(v)
 		end, err = exportEntries(v, c.opt.span, c.opt.keys, func(e *api.Entry) error {
 			p.entry(e)

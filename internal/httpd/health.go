@@ -19,8 +19,8 @@ import (
 // These calls must work when nothing else does, so they need no slot. Some wait for the raft loop, or for the read that
 // /readyz tries, but only for a moment, and never longer than the request's deadline.
 
-func (c *apiCall) getStatus() error {
-	ctx, cancel := c.bounded()
+func (c *Call) getStatus() error {
+	ctx, cancel := c.req.WithDeadline()
 	defer cancel()
 	var st api.Status
 	var err error
@@ -38,28 +38,28 @@ func (c *apiCall) getStatus() error {
 	return c.writeJSON(http.StatusOK, st)
 }
 
-func (c *apiCall) getOpenAPI() error {
+func (c *Call) getOpenAPI() error {
 	c.writeJSONBytes(http.StatusOK, api.OpenAPI)
 	return nil
 }
 
-func (c *apiCall) getMetrics() error { return c.delegate(c.api.metrics) }
-func (c *apiCall) getConsole() error { return c.delegate(c.api.console) }
+func (c *Call) getMetrics() error { return c.delegate(c.api.metrics) }
+func (c *Call) getConsole() error { return c.delegate(c.api.console) }
 
 // delegate lets another handler write the whole response.
-func (c *apiCall) delegate(h http.Handler) error {
+func (c *Call) delegate(h http.Handler) error {
 	rec := statusRecorder{ResponseWriter: c.w}
 	h.ServeHTTP(&rec, c.r)
 	c.status = rec.status
 	return nil
 }
 
-func (c *apiCall) getLive() error  { return c.writeChecks(c.api.b.Live) }
-func (c *apiCall) getReady() error { return c.writeChecks(c.api.b.Checks) }
+func (c *Call) getLive() error  { return c.writeChecks(c.api.b.Live) }
+func (c *Call) getReady() error { return c.writeChecks(c.api.b.Checks) }
 
 // writeChecks responds with a report of the checks.
-func (c *apiCall) writeChecks(checks func(context.Context) []frontend.Check) error {
-	ctx, cancel := c.bounded()
+func (c *Call) writeChecks(checks func(context.Context) []frontend.Check) error {
+	ctx, cancel := c.req.WithDeadline()
 	defer cancel()
 	status, text := frontend.ReportChecks(checks(ctx), c.opt.verbose)
 	h := c.w.Header()

@@ -29,7 +29,7 @@ import (
 // take long. An explicit timeout= applies to the whole import.
 type importer struct {
 	entryReader
-	c       *apiCall
+	c       *Call
 	timeout time.Duration
 	chunk   importChunk
 	done    api.Imported
@@ -58,15 +58,15 @@ const (
 	lineBytes     = 300       // memory for a line of an import in one piece, in addition to its text
 )
 
-func (c *apiCall) importKeys() error {
-	if !c.caller.CanWrite() { // before the body needs memory
-		return c.caller.MissingRight(access.ForKeys)
+func (c *Call) importKeys() error {
+	if !c.req.CanWrite() { // before the body needs memory
+		return c.req.MissingRight(access.ForKeys)
 	}
 	limits := entryLimits{c.api.l.MaxKeyBytes, c.api.l.MaxValueBytes, minTTL, maxTTL}
 	if c.opt.restore {
 		limits = storedLimits
 	}
-	im := importer{entryReader: newEntryReader(limits, c.opt.restore), c: c, timeout: c.deadline.Sub(c.start)}
+	im := importer{entryReader: newEntryReader(limits, c.opt.restore), c: c, timeout: c.req.Deadline.Sub(c.start)}
 	var err error
 	if c.opt.atomic || c.opt.has(optIdempotency) {
 		err = im.onePiece()
@@ -83,16 +83,17 @@ func (c *apiCall) importKeys() error {
 // inSlot holds a slot during the whole import, so that a busy member rejects it before it starts, and not in the
 // middle.
 func (im *importer) inSlot(run func() error) error {
-	if err := im.c.acquire(); err != nil {
-		return err
-	}
-	defer im.c.release()
+	return im.c.req.InSlot(func() error { return im.withRevision(run) })
+}
+
+// withRevision calls run, and makes sure that the result has a revision.
+func (im *importer) withRevision(run func() error) error {
 	if err := run(); err != nil || im.done.Revision != 0 {
 		return err
 	}
 	// No command was proposed, or it changed nothing in an empty store.
 	im.renewDeadline()
-	ctx, cancel := im.c.bounded()
+	ctx, cancel := im.c.req.WithDeadline()
 	defer cancel()
 	return im.c.api.b.Read(ctx, frontend.ReadOptions{}, false, func(v *kv.View) error {
 		im.done.Revision = v.Revision()
@@ -103,7 +104,7 @@ func (im *importer) inSlot(run func() error) error {
 // renewDeadline sets the deadline for the next wait of a streamed import.
 func (im *importer) renewDeadline() {
 	if im.lines.src != nil && !im.c.opt.has(optTimeout) {
-		im.c.deadline = time.Now().Add(im.timeout)
+		im.c.req.Deadline = time.Now().Add(im.timeout)
 	}
 }
 
@@ -112,7 +113,7 @@ func (im *importer) renewDeadline() {
 func (im *importer) streamed() error {
 	a := im.c.api
 	most := max(min(maxImports, a.l.MaxInFlight/2), 1)
-	holder := im.c.caller.Holder()
+	holder := im.c.req.Holder()
 	if !a.imports.Acquire(holder, most) {
 		return im.c.limitReached(most, "concurrent imports", "retry when another import has finished, or on another member")
 	}
@@ -252,7 +253,7 @@ func (im *importer) propose(command kv.Command) (kv.Result, error) {
 			c.setReadDeadline(time.Time{})
 		}
 	}
-	return c.propose(command)
+	return c.execute(command)
 }
 
 // failed returns the error if a chunk was not applied, or may not have been. An import in one piece fails as a whole,
@@ -321,7 +322,7 @@ func (im *importer) withoutLease(refused error) error {
 // missingLease returns the index of the first operation whose lease does not exist, and -1 if there is none.
 func (im *importer) missingLease() (int, error) {
 	im.renewDeadline()
-	ctx, cancel := im.c.bounded()
+	ctx, cancel := im.c.req.WithDeadline()
 	defer cancel()
 	known := map[int64]bool{}
 	for i := range im.chunk.ops {
@@ -330,7 +331,7 @@ func (im *importer) missingLease() (int, error) {
 			continue
 		}
 		info, err := im.c.lease(ctx, id, frontend.ReadOptions{Stale: true})
-		if errors.Is(err, errs.LeaseNotFound) || err == nil && !im.c.caller.OwnsLease(&info.Lease) {
+		if errors.Is(err, errs.LeaseNotFound) || err == nil && !im.c.req.OwnsLease(&info.Lease) {
 			return i, nil
 		}
 		if err != nil {

@@ -328,7 +328,7 @@ func (l *lineReader) read() {
 // The client must also send at a minimum rate, not counting the time that raft takes. Otherwise a client that sends a
 // byte now and then could occupy one of the few slots for imports forever. An explicit timeout= also ends the body.
 type bodyReader struct {
-	c      *apiCall
+	c      *Call
 	waited time.Duration // time spent waiting for the client
 	came   int           // bytes that arrived in this time
 }
@@ -348,8 +348,8 @@ func (b *bodyReader) Read(p []byte) (int, error) {
 	}
 	start := time.Now()
 	until := start.Add(min(bodyIdleTimeout, importProgress-b.waited))
-	if c.opt.has(optTimeout) && c.deadline.Before(until) {
-		until = c.deadline
+	if c.opt.has(optTimeout) && c.req.Deadline.Before(until) {
+		until = c.req.Deadline
 	}
 	c.setReadDeadline(until)
 	n, err := c.r.Body.Read(p)
@@ -362,7 +362,7 @@ func (b *bodyReader) Read(p []byte) (int, error) {
 	case err == io.EOF:
 		c.bodyPending = false
 		return n, io.EOF
-	case late && until.Equal(c.deadline):
+	case late && until.Equal(c.req.Deadline):
 		err = errors.New("the timeout has expired")
 	case b.waited >= importProgress:
 		err = fmt.Errorf("received only %d bytes in %v; the minimum is %d", b.came, importProgress, importPiece)

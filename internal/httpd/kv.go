@@ -1,7 +1,7 @@
 package httpd
 
 import (
-	"cmp"
+	"context"
 	"crypto/sha256"
 	"encoding/binary"
 	"errors"
@@ -13,13 +13,12 @@ import (
 	"time"
 
 	"pontoon/api"
-	"pontoon/internal/access"
 	"pontoon/internal/errs"
 	"pontoon/internal/frontend"
 	"pontoon/kv"
 )
 
-func (c *apiCall) getKey() error {
+func (c *Call) getKey() error {
 	key, err := c.key()
 	if err != nil {
 		return err
@@ -59,7 +58,7 @@ func (c *apiCall) getKey() error {
 }
 
 // checkRead rejects options of a read that cannot be combined.
-func (c *apiCall) checkRead() error {
+func (c *Call) checkRead() error {
 	o := &c.opt
 	switch {
 	case o.has(optHistory) && o.has(optIfNoneMatch):
@@ -77,18 +76,19 @@ func (c *apiCall) checkRead() error {
 
 // lookUp returns its slot before the value is written, because a slow client does not use the store. A long poll holds
 // no slot while it waits.
-func (c *apiCall) lookUp(key string) (kv.Entry, int64, error) {
+func (c *Call) lookUp(key string) (e kv.Entry, revision int64, err error) {
 	if c.opt.has(optPreferWait) {
 		return c.longPoll(c.r.Context(), key)
 	}
-	if err := c.acquire(); err != nil {
-		return kv.Entry{}, 0, err
-	}
-	defer c.release()
-	ctx, cancel := c.bounded()
-	defer cancel()
-	e, revision, err := c.api.b.Get(ctx, key, c.read)
-	return e, revision, cmp.Or(c.caller.StillAllowed(), err)
+	return c.lookUpNow(key)
+}
+
+func (c *Call) lookUpNow(key string) (e kv.Entry, revision int64, err error) {
+	err = c.req.Read(func(ctx context.Context) (err error) {
+		e, revision, err = c.api.b.Get(ctx, key, c.read)
+		return err
+	})
+	return e, revision, err
 }
 
 // matchesTag evaluates If-None-Match of a read for a key with the given mod revision. The revision is 0 for a missing
@@ -100,7 +100,7 @@ func matchesTag(p *kv.Precondition, mod int64) bool {
 	return slices.Contains(p.Revisions, mod)
 }
 
-func (c *apiCall) putKey() error {
+func (c *Call) putKey() error {
 	key, err := c.key()
 	if err != nil {
 		return err
@@ -124,21 +124,17 @@ func (c *apiCall) putKey() error {
 }
 
 // proposePut takes its slot when the body is in buf (see reserveBody), and returns it before the response.
-func (c *apiCall) proposePut(key string, buf *[]byte) (kv.Result, error) {
+func (c *Call) proposePut(key string, buf *[]byte) (kv.Result, error) {
 	var err error
 	if *buf, err = c.readBody((*buf)[:0], c.api.l.MaxValueBytes); err != nil {
 		return kv.Result{}, err
 	}
-	if err := c.acquire(); err != nil {
-		return kv.Result{}, err
-	}
-	defer c.release()
-	return c.propose(kv.Command{Op: kv.OpPut, Key: key, Value: *buf, If: c.opt.check,
+	return c.execute(kv.Command{Op: kv.OpPut, Key: key, Value: *buf, If: c.opt.check,
 		TTL: c.opt.ttl, Lease: c.opt.lease, Once: c.once(*buf)})
 }
 
 // answerPut sends the response to a put. raftexample's PUT never returns 201.
-func (c *apiCall) answerPut(key string, value []byte, res *kv.Result) {
+func (c *Call) answerPut(key string, value []byte, res *kv.Result) {
 	h := c.w.Header()
 	setRevisions(h, res.Entry.ModRevision, res.Revision)
 	setExpires(h, res.Entry.Expires)
@@ -165,12 +161,12 @@ func (c *apiCall) answerPut(key string, value []byte, res *kv.Result) {
 	c.writeJSONEntry(status, &e)
 }
 
-func (c *apiCall) deleteKey() error {
+func (c *Call) deleteKey() error {
 	key, err := c.key()
 	if err != nil {
 		return err
 	}
-	res, err := c.proposeInSlot(kv.Command{Op: kv.OpDelete, Key: key, If: c.opt.check, Once: c.once(nil)})
+	res, err := c.execute(kv.Command{Op: kv.OpDelete, Key: key, If: c.opt.check, Once: c.once(nil)})
 	if err != nil {
 		return err
 	}
@@ -184,45 +180,26 @@ func (c *apiCall) deleteKey() error {
 	return nil
 }
 
-// proposeInSlot is propose for a request that does not hold a slot yet.
-func (c *apiCall) proposeInSlot(command kv.Command) (kv.Result, error) {
-	if err := c.acquire(); err != nil {
-		return kv.Result{}, err
-	}
-	defer c.release()
-	return c.propose(command)
+// execute is Execute on the backend.
+func (c *Call) execute(command kv.Command) (kv.Result, error) {
+	return c.Execute(frontend.ProposeOrRead(c.api.b), command)
 }
 
-// propose runs one command and records it in the audit log.
-func (c *apiCall) propose(command kv.Command) (kv.Result, error) {
-	res, err := c.execute(command)
-	c.audit(&c.command, &res, err)
-	return res, err
-}
-
-// execute runs one command within the request's deadline. The caller holds a slot. It sets the headers that every
-// response to the command has.
-func (c *apiCall) execute(command kv.Command) (kv.Result, error) {
-	ctx, cancel := c.bounded()
-	defer cancel()
-	command.By = c.command.By
-	c.command = command // avoids an allocation, because c is on the heap
-	res, err := frontend.Execute(ctx, c.api.b, &c.command)
+// Execute has propose execute a command, within the limits and with the client's rights (see frontend.Request). It sets
+// the headers that every response to the command has.
+func (c *Call) Execute(propose frontend.Proposer, command kv.Command) (kv.Result, error) {
+	c.command, c.audited = command, true // avoids an allocation, because c is on the heap
+	res, err := c.req.Execute(propose, &c.command)
 	c.setOnce(&res)
-	switch {
-	case err == nil:
-		return res, nil
-	case errors.Is(err, errs.Forbidden):
-		err = c.caller.MissingRight(access.ForKeys)
-	case res.Refused == kv.RefusedCondition:
+	if res.Refused == kv.RefusedCondition {
 		err = c.preconditionFailed(&res)
 	}
-	return kv.Result{}, err
+	return res, err
 }
 
 // setOnce sets the headers that say how long the result of an idempotent command is kept, and whether this is a stored
 // result.
-func (c *apiCall) setOnce(res *kv.Result) {
+func (c *Call) setOnce(res *kv.Result) {
 	if window := res.Window.Truncate(time.Second); window > 0 {
 		c.w.Header()["Kv-Idempotency-Window"] = []string{window.String()}
 	}
@@ -232,7 +209,7 @@ func (c *apiCall) setOnce(res *kv.Result) {
 }
 
 // preconditionFailed returns the error for a command whose precondition does not hold, and sets the current ETag.
-func (c *apiCall) preconditionFailed(res *kv.Result) error {
+func (c *Call) preconditionFailed(res *kv.Result) error {
 	mod := res.Entry.ModRevision
 	if mod == 0 {
 		return &httpError{err: errs.Precondition, detail: "the precondition does not hold: the key does not exist"}
@@ -244,7 +221,7 @@ func (c *apiCall) preconditionFailed(res *kv.Result) error {
 
 // once returns the idempotency key of the request with a fingerprint, or nil without the header. The fingerprint
 // includes everything that affects the change and the response. So a retry may only have a different timeout.
-func (c *apiCall) once(body []byte) *kv.Once {
+func (c *Call) once(body []byte) *kv.Once {
 	if !c.opt.has(optIdempotency) {
 		return nil
 	}
@@ -256,7 +233,7 @@ func (c *apiCall) once(body []byte) *kv.Once {
 	}
 	part(c.r.Method)
 	part(c.route.path)
-	part(c.arg)
+	part(c.req.Target)
 	var pieces []string
 	for piece := range strings.SplitSeq(c.r.URL.RawQuery, "&") {
 		rawName, _, _ := strings.Cut(piece, "=")
@@ -307,14 +284,14 @@ func setExpires(h http.Header, ms int64) {
 }
 
 // writeEntryJSON is writeEntry with the whole entry as JSON.
-func (c *apiCall) writeEntryJSON(e *kv.Entry, revision int64) {
+func (c *Call) writeEntryJSON(e *kv.Entry, revision int64) {
 	setNumbers(c.w.Header(), entryNumbers, e.ModRevision, revision, e.CreateRevision, e.Version)
 	setExpires(c.w.Header(), e.Expires)
 	c.writeJSONEntry(http.StatusOK, e)
 }
 
 // writeJSONEntry sends a large value in pieces, because its JSON can be six times as long.
-func (c *apiCall) writeJSONEntry(status int, e *kv.Entry) {
+func (c *Call) writeJSONEntry(status int, e *kv.Entry) {
 	shown := apiEntry(e)
 	if len(e.Value) > wholeValue {
 		p := c.startPieces(headerJSON)
@@ -331,7 +308,7 @@ func (c *apiCall) writeJSONEntry(status int, e *kv.Entry) {
 }
 
 // writeJSONBytes sends encoded JSON.
-func (c *apiCall) writeJSONBytes(status int, body []byte) {
+func (c *Call) writeJSONBytes(status int, body []byte) {
 	h := c.w.Header()
 	h["Content-Type"] = headerJSON
 	h["Content-Length"] = []string{strconv.Itoa(len(body))}

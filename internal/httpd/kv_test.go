@@ -248,7 +248,7 @@ func TestPrefersJSON(t *testing.T) {
 				r.Header.Add("Accept", line)
 			}
 		}
-		if got := (&apiCall{r: r}).prefersJSON(); got != want {
+		if got := (&Call{r: r}).prefersJSON(); got != want {
 			t.Errorf("Accept %q: JSON %v, want %v", accept, got, want)
 		}
 	}

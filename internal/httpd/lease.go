@@ -16,10 +16,10 @@ import (
 )
 
 // leaseID returns the ID in the path.
-func (c *apiCall) leaseID() (int64, error) {
-	id, ok := parseLeaseID(c.arg)
+func (c *Call) leaseID() (int64, error) {
+	id, ok := parseLeaseID(c.req.Target)
 	if !ok {
-		return 0, &httpError{err: errs.BadRequest, detail: "invalid lease ID " + errs.Quote(c.arg),
+		return 0, &httpError{err: errs.BadRequest, detail: "invalid lease ID " + errs.Quote(c.req.Target),
 			hint: "a lease ID is a decimal number without leading zeros, as returned by POST /v1/leases"}
 	}
 	return id, nil
@@ -30,13 +30,13 @@ func parseLeaseID(s string) (int64, bool) {
 	return parseNumber(s, 1, 1<<63-1)
 }
 
-func (c *apiCall) grantLease() error {
+func (c *Call) grantLease() error {
 	var ttl time.Duration
 	body, err := c.readObject(map[string]any{"ttl": &ttl}, "ttl")
 	if err != nil {
 		return err
 	}
-	res, err := c.proposeInSlot(kv.Command{Op: kv.OpGrant, TTL: ttl, Once: c.once(body)})
+	res, err := c.execute(kv.Command{Op: kv.OpGrant, TTL: ttl, Once: c.once(body)})
 	if err != nil {
 		return err
 	}
@@ -44,20 +44,20 @@ func (c *apiCall) grantLease() error {
 	return c.writeJSON(http.StatusCreated, apiLease(&frontend.LeaseInfo{Lease: *res.Lease, Remaining: res.Lease.TTL}))
 }
 
-func (c *apiCall) getLease() error {
+func (c *Call) getLease() error {
 	id, err := c.leaseID()
 	if err != nil {
 		return err
 	}
 	var info frontend.LeaseInfo
-	err = c.waiting(func(ctx context.Context) (err error) {
+	err = c.req.Read(func(ctx context.Context) (err error) {
 		info, err = c.lease(ctx, id, c.read)
 		return err
 	})
 	if err == nil {
-		info.Keys, err = c.caller.ReadLease(&info.Lease, info.Keys)
+		info.Keys, err = c.req.ReadLease(&info.Lease, info.Keys)
 	} else if errors.Is(err, errs.LeaseNotFound) {
-		err = c.caller.LeaseNotFound()
+		err = c.req.LeaseNotFound()
 	}
 	if err == nil {
 		err = c.reserveResponse(keysBytes(info.Keys), false)
@@ -68,7 +68,7 @@ func (c *apiCall) getLease() error {
 	return c.writeJSON(http.StatusOK, apiLease(&info))
 }
 
-func (c *apiCall) lease(ctx context.Context, id int64, o frontend.ReadOptions) (frontend.LeaseInfo, error) {
+func (c *Call) lease(ctx context.Context, id int64, o frontend.ReadOptions) (frontend.LeaseInfo, error) {
 	page, _, err := c.api.b.Leases(ctx, id, 1, o)
 	if err == nil && (len(page) == 0 || page[0].ID != id) {
 		err = errs.LeaseNotFound
@@ -80,7 +80,7 @@ func (c *apiCall) lease(ctx context.Context, id int64, o frontend.ReadOptions) (
 }
 
 // listLeases returns one page. The query option after is the ID of the last lease on the previous page.
-func (c *apiCall) listLeases() error {
+func (c *Call) listLeases() error {
 	after := int64(0)
 	if c.opt.has(optAfter) {
 		var ok bool
@@ -91,7 +91,7 @@ func (c *apiCall) listLeases() error {
 	}
 	var page []frontend.LeaseInfo
 	var more bool
-	err := c.waiting(func(ctx context.Context) (err error) {
+	err := c.req.Read(func(ctx context.Context) (err error) {
 		page, more, err = c.api.b.Leases(ctx, after+1, cmp.Or(c.opt.limit, defaultLimit), c.read)
 		return err
 	})
@@ -122,7 +122,7 @@ func keysBytes(keys []string) (n int64) {
 
 // keepLeaseAlive returns the lease after its renewal. Its keys are not part of the command's result. They are read
 // afterwards, and omitted if large responses have reached their limit, because renewing a lease must always work.
-func (c *apiCall) keepLeaseAlive() error {
+func (c *Call) keepLeaseAlive() error {
 	id, err := c.leaseID()
 	if err != nil {
 		return err
@@ -132,28 +132,28 @@ func (c *apiCall) keepLeaseAlive() error {
 	if err != nil {
 		return err
 	}
-	res, err := c.proposeInSlot(kv.Command{Op: kv.OpKeepAlive, Lease: id, TTL: ttl, Once: c.once(body)})
+	res, err := c.execute(kv.Command{Op: kv.OpKeepAlive, Lease: id, TTL: ttl, Once: c.once(body)})
 	if err != nil {
 		return err
 	}
 	info := frontend.LeaseInfo{Lease: *res.Lease, Remaining: res.Lease.TTL}
 	// The command has been applied on this member, so a local read is up to date. An error means that the lease has
 	// ended since, together with its keys.
-	ctx, cancel := c.bounded()
+	ctx, cancel := c.req.WithDeadline()
 	defer cancel()
 	now, err := c.lease(ctx, id, frontend.ReadOptions{Stale: true})
 	if err == nil && c.reserveResponse(keysBytes(now.Keys), false) == nil {
-		info.Keys = c.caller.Readable(now.Keys)
+		info.Keys = c.req.Readable(now.Keys)
 	}
 	return c.writeJSON(http.StatusOK, apiLease(&info))
 }
 
-func (c *apiCall) revokeLease() error {
+func (c *Call) revokeLease() error {
 	id, err := c.leaseID()
 	if err != nil {
 		return err
 	}
-	res, err := c.proposeInSlot(kv.Command{Op: kv.OpRevoke, Lease: id, Once: c.once(nil)})
+	res, err := c.execute(kv.Command{Op: kv.OpRevoke, Lease: id, Once: c.once(nil)})
 	if err != nil {
 		return err
 	}

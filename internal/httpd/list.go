@@ -23,7 +23,7 @@ import (
 // maxPageBytes limits the keys and values on one page. A single item is always returned.
 const maxPageBytes = 4 << 20
 
-func (c *apiCall) listKeys() error {
+func (c *Call) listKeys() error {
 	c.w.Header()["Vary"] = headerAccept
 	switch {
 	case c.wantsNDJSON():
@@ -54,8 +54,8 @@ func (c *apiCall) listKeys() error {
 }
 
 // readView calls f with the selected state. It returns its slot before anything is sent to the client.
-func (c *apiCall) readView(f func(*kv.View)) error {
-	return c.waiting(func(ctx context.Context) error {
+func (c *Call) readView(f func(*kv.View)) error {
+	return c.req.Read(func(ctx context.Context) error {
 		return c.api.b.Read(ctx, c.read, false, func(v *kv.View) error {
 			f(v)
 			return nil
@@ -63,7 +63,7 @@ func (c *apiCall) readView(f func(*kv.View)) error {
 	})
 }
 
-func (c *apiCall) listQuery() kv.Query {
+func (c *Call) listQuery() kv.Query {
 	o := &c.opt
 	q := kv.Query{Span: o.span, Reverse: o.reverse, Delimiter: o.delimiter, Prefix: o.prefix,
 		Limit: o.limit, MaxBytes: maxPageBytes, KeysOnly: o.keys}
@@ -74,7 +74,7 @@ func (c *apiCall) listQuery() kv.Query {
 }
 
 // continueWalk applies the position and the revision of the cursor in after=.
-func (c *apiCall) continueWalk(q *kv.Query, walk [8]byte) error {
+func (c *Call) continueWalk(q *kv.Query, walk [8]byte) error {
 	if !c.opt.has(optAfter) {
 		return nil
 	}
@@ -100,7 +100,7 @@ func (c *apiCall) continueWalk(q *kv.Query, walk [8]byte) error {
 }
 
 // serveCount returns only the number of keys.
-func (c *apiCall) serveCount() error {
+func (c *Call) serveCount() error {
 	if err := c.rejectOptions("count", optLimit|optAfter|optKeys|optReverse|optDelimiter); err != nil {
 		return err
 	}
@@ -116,7 +116,7 @@ func (c *apiCall) serveCount() error {
 }
 
 // rejectOptions returns an error for the first of the other options that is set.
-func (c *apiCall) rejectOptions(what string, others optionSet) error {
+func (c *Call) rejectOptions(what string, others optionSet) error {
 	for _, o := range [...]struct {
 		opt  optionSet
 		name string
@@ -134,7 +134,7 @@ func (c *apiCall) rejectOptions(what string, others optionSet) error {
 
 // nextLink returns the Link header (RFC 8288) for the next page: the same request with a new cursor. The query is
 // encoded again, because net/http accepts bytes in it that would end the URL in the header.
-func (c *apiCall) nextLink(next string) string {
+func (c *Call) nextLink(next string) string {
 	var b strings.Builder
 	b.WriteString("</v1/kv?")
 	for piece := range strings.SplitSeq(c.r.URL.RawQuery, "&") {
@@ -156,7 +156,7 @@ func (c *apiCall) nextLink(next string) string {
 }
 
 // writePage writes an api.List in pieces, because the JSON can be six times as long as the 4 MiB of a page.
-func (c *apiCall) writePage(page *kv.Page, next string) {
+func (c *Call) writePage(page *kv.Page, next string) {
 	c.w.Header()["Kv-Revision"] = []string{strconv.FormatInt(page.Revision, 10)}
 	p := c.startPieces(headerJSON)
 	defer p.done()
@@ -192,7 +192,7 @@ func listEntry(e *kv.Entry, keysOnly bool) api.Entry {
 
 // deleteRange deletes the keys of a span at one revision. Deleting all keys requires all=true, because a script with an
 // empty variable sends prefix= too.
-func (c *apiCall) deleteRange() error {
+func (c *Call) deleteRange() error {
 	switch everything := c.opt.span == (kv.Span{}); {
 	case everything && !c.opt.all:
 		return &httpError{err: errs.BadRequest, detail: "refusing to delete all keys: prefix, start or end is missing",
@@ -200,7 +200,7 @@ func (c *apiCall) deleteRange() error {
 	case !everything && c.opt.all:
 		return badRequest("query option all cannot be combined with prefix, start or end")
 	}
-	res, err := c.proposeInSlot(kv.Command{Op: kv.OpDeleteRange, Span: c.opt.span, Once: c.once(nil)})
+	res, err := c.execute(kv.Command{Op: kv.OpDeleteRange, Span: c.opt.span, Once: c.once(nil)})
 	if err != nil {
 		return err
 	}
@@ -209,10 +209,10 @@ func (c *apiCall) deleteRange() error {
 }
 
 // keyHistory serves GET /v1/kv/{key}?history=N.
-func (c *apiCall) keyHistory(key string) error {
+func (c *Call) keyHistory(key string) error {
 	var h kv.History
 	var items []api.Entry
-	err := c.waiting(func(ctx context.Context) (err error) {
+	err := c.req.Read(func(ctx context.Context) (err error) {
 		if h, err = c.api.b.History(ctx, c.read); err != nil {
 			return err
 		}
@@ -274,7 +274,7 @@ func versions(h kv.History, key string, limit int) []api.Entry {
 //
 // The caller appends to the buffer, and calls next to send it.
 type pieces struct {
-	c      *apiCall
+	c      *Call
 	buf    []byte
 	pooled *[]byte
 	status int
@@ -287,7 +287,7 @@ const (
 	wholeValue = 8 << 10  // larger values are encoded in parts
 )
 
-func (c *apiCall) startPieces(contentType []string) *pieces {
+func (c *Call) startPieces(contentType []string) *pieces {
 	c.w.Header()["Content-Type"] = contentType
 	c.safetyHeaders()
 	p := &pieces{c: c, pooled: c.api.buffers.Get().(*[]byte), status: http.StatusOK}

@@ -10,7 +10,7 @@ import (
 
 // weight returns the quality value of a media range in Accept, from 0 to 1, or a negative number if the range is not
 // listed. A malformed value counts as 0, so that it selects nothing.
-func (c *apiCall) weight(mediaRange string) float64 {
+func (c *Call) weight(mediaRange string) float64 {
 	weight := -1.0
 	for _, line := range c.r.Header["Accept"] {
 		for item := range strings.SplitSeq(line, ",") {
@@ -41,13 +41,13 @@ func quality(params string) float64 {
 
 // acceptsJSON reports whether errors may be JSON. curl sends `*/*` by default and gets text, because its users are
 // people.
-func (c *apiCall) acceptsJSON() bool {
+func (c *Call) acceptsJSON() bool {
 	return c.weight("application/json") > 0 || c.weight("application/problem+json") > 0 || c.weight("application/*") > 0
 }
 
 // prefersJSON reports whether the client lists JSON explicitly and prefers it to bytes. The most specific range counts,
 // because libraries list JSON next to `*/*` by default.
-func (c *apiCall) prefersJSON() bool {
+func (c *Call) prefersJSON() bool {
 	json := c.weight("application/json")
 	if json <= 0 {
 		return false
@@ -62,9 +62,9 @@ func (c *apiCall) prefersJSON() bool {
 
 // wantsNDJSON reports whether the client lists NDJSON explicitly, with at least the weight of JSON. If both have the
 // same weight, NDJSON wins, because the client then lists JSON for the errors.
-func (c *apiCall) wantsNDJSON() bool {
+func (c *Call) wantsNDJSON() bool {
 	lines := c.weight("application/x-ndjson")
 	return lines > 0 && lines >= c.weight("application/json")
 }
 
-func (c *apiCall) acceptsSSE() bool { return c.weight(mediaSSE) > 0 }
+func (c *Call) acceptsSSE() bool { return c.weight(mediaSSE) > 0 }

@@ -2,7 +2,6 @@ package httpd
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"errors"
 	"net/http"
@@ -22,21 +21,21 @@ const (
 )
 
 // memberID returns the ID in the path.
-func (c *apiCall) memberID() (uint64, error) {
+func (c *Call) memberID() (uint64, error) {
 	if c.route.isClassic() {
 		return c.classicMemberID()
 	}
-	id, ok := parseMemberID(c.arg)
+	id, ok := parseMemberID(c.req.Target)
 	if !ok {
-		return 0, &httpError{err: errs.BadRequest, detail: "invalid member ID " + errs.Quote(c.arg),
+		return 0, &httpError{err: errs.BadRequest, detail: "invalid member ID " + errs.Quote(c.req.Target),
 			hint: "a member ID is a decimal number without leading zeros; GET /v1/members lists the IDs"}
 	}
 	return id, nil
 }
 
 // classicMemberID returns the ID in the path of one of raftexample's calls.
-func (c *apiCall) classicMemberID() (uint64, error) {
-	key, err := decodeKey(c.arg)
+func (c *Call) classicMemberID() (uint64, error) {
+	key, err := decodeKey(c.req.Target)
 	if err != nil {
 		return 0, err
 	}
@@ -49,7 +48,7 @@ func (c *apiCall) classicMemberID() (uint64, error) {
 }
 
 // classicHint names the requests that are meant by one of raftexample's calls: one for a key, the other for a member.
-func (c *apiCall) classicHint(key, member string) string {
+func (c *Call) classicHint(key, member string) string {
 	if c.r.Method == http.MethodDelete {
 		return "delete a key with DELETE " + kvPath(key) + "; remove a member with DELETE /v1/members/" + member
 	}
@@ -67,7 +66,7 @@ func parseMemberID(s string) (uint64, bool) {
 }
 
 // addClassicMember serves POST /{id}. The body is the peer URL.
-func (c *apiCall) addClassicMember() error {
+func (c *Call) addClassicMember() error {
 	id, err := c.memberID()
 	if err != nil {
 		return err
@@ -91,9 +90,9 @@ func (c *apiCall) addClassicMember() error {
 
 // checkNoKey is for raftexample's calls that change the members. It returns an error if a key has the same name as the
 // member, because the client may have meant the key, unless it is not allowed to read it.
-func (c *apiCall) checkNoKey(ctx context.Context, id uint64) error {
+func (c *Call) checkNoKey(ctx context.Context, id uint64) error {
 	key, err := c.key()
-	if err != nil || c.caller.CheckRead(kv.SingleKey(key)) != nil {
+	if err != nil || c.req.CheckRead(kv.SingleKey(key)) != nil {
 		return err
 	}
 	_, _, err = c.api.b.Get(ctx, key, frontend.ReadOptions{})
@@ -108,7 +107,7 @@ func (c *apiCall) checkNoKey(ctx context.Context, id uint64) error {
 		detail: "there is a key with this name, but " + c.r.Method + " /" + member + " changes the members"}
 }
 
-func (c *apiCall) removeMember() error {
+func (c *Call) removeMember() error {
 	id, err := c.memberID()
 	if err != nil {
 		return err
@@ -123,11 +122,11 @@ func (c *apiCall) removeMember() error {
 	})
 }
 
-func (c *apiCall) listMembers() error {
+func (c *Call) listMembers() error {
 	return c.writeJSON(http.StatusOK, api.MemberList{Members: c.api.b.Members()})
 }
 
-func (c *apiCall) getLeader() error {
+func (c *Call) getLeader() error {
 	for _, m := range c.api.b.Members() {
 		if m.Leader {
 			return c.writeJSON(http.StatusOK, api.Leader{ID: m.ID, PeerURLs: m.PeerURLs, ClientURL: m.ClientURL})
@@ -136,7 +135,7 @@ func (c *apiCall) getLeader() error {
 	return errs.NoLeader
 }
 
-func (c *apiCall) addMember() error {
+func (c *Call) addMember() error {
 	var m api.MemberAdd
 	_, err := c.readObject(map[string]any{"id": &m.ID, "peer_url": &m.PeerURL, "learner": &m.Learner}, "peer_url")
 	if err != nil {
@@ -147,14 +146,14 @@ func (c *apiCall) addMember() error {
 	}
 	var added api.Member
 	created := false
-	err = c.waiting(func(ctx context.Context) (err error) {
+	err = c.req.Wait(func(ctx context.Context) (err error) {
 		added, created, err = c.api.b.AddMember(ctx, m)
 		return err
 	})
 	if err != nil {
 		return err
 	}
-	c.arg = strconv.FormatUint(added.ID, 10)
+	c.req.Target = strconv.FormatUint(added.ID, 10)
 	if !created {
 		return &httpError{err: errs.MemberExists, detail: "member " + strconv.FormatUint(added.ID, 10) +
 			" already exists at " + m.PeerURL + "; nothing was changed"}
@@ -163,7 +162,7 @@ func (c *apiCall) addMember() error {
 	return c.writeJSON(http.StatusCreated, added)
 }
 
-func (c *apiCall) updateMember() error {
+func (c *Call) updateMember() error {
 	id, err := c.memberID()
 	if err != nil {
 		return err
@@ -178,7 +177,7 @@ func (c *apiCall) updateMember() error {
 	return c.change(func(ctx context.Context) error { return c.api.b.UpdateMember(ctx, id, peerURL) })
 }
 
-func (c *apiCall) promoteMember() error {
+func (c *Call) promoteMember() error {
 	id, err := c.memberID()
 	if err != nil {
 		return err
@@ -191,31 +190,20 @@ func (c *apiCall) promoteMember() error {
 	return c.change(func(ctx context.Context) error { return c.api.b.PromoteMember(ctx, id) })
 }
 
-func (c *apiCall) transferLeader() error {
+func (c *Call) transferLeader() error {
 	var to uint64
 	if _, err := c.readObject(map[string]any{"to": &to}, "to"); err != nil {
 		return err
 	}
-	c.arg = strconv.FormatUint(to, 10)
+	c.req.Target = strconv.FormatUint(to, 10)
 	return c.change(func(ctx context.Context) error { return c.api.b.TransferLeader(ctx, to) })
 }
 
 // change runs a change of the cluster within the limits and responds with 204.
-func (c *apiCall) change(do func(context.Context) error) error {
-	if err := c.waiting(do); err != nil {
+func (c *Call) change(do func(context.Context) error) error {
+	if err := c.req.Wait(do); err != nil {
 		return err
 	}
 	c.writeHeader(http.StatusNoContent)
 	return nil
-}
-
-// waiting calls a function that waits on the store, with a slot and within the deadline.
-func (c *apiCall) waiting(do func(context.Context) error) error {
-	if err := c.acquire(); err != nil {
-		return err
-	}
-	defer c.release()
-	ctx, cancel := c.bounded()
-	defer cancel()
-	return cmp.Or(do(ctx), c.stillAllowedToRead())
 }

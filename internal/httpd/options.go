@@ -134,7 +134,7 @@ var headerOptions = [...]struct {
 }
 
 // parseOptions parses the query and the headers. It rejects options that the call does not support.
-func (c *apiCall) parseOptions(takes optionSet) error {
+func (c *Call) parseOptions(takes optionSet) error {
 	for i := range headerOptions {
 		ho := &headerOptions[i]
 		values := c.r.Header[ho.inMap]
@@ -201,7 +201,7 @@ func (s optionSet) String() string {
 }
 
 // checkConflicts rejects options that cannot be combined.
-func (c *apiCall) checkConflicts() error {
+func (c *Call) checkConflicts() error {
 	o := &c.opt
 	both := func(a, b string) error {
 		return badRequest("query options " + a + " and " + b + " cannot be combined")
@@ -225,7 +225,7 @@ func (c *apiCall) checkConflicts() error {
 type queryOption struct {
 	opt  optionSet
 	want string // what the value has to be; KEY and TIMEOUT stand for the limits
-	read func(c *apiCall, value string) bool
+	read func(c *Call, value string) bool
 }
 
 const (
@@ -241,93 +241,93 @@ var (
 )
 
 var queryOptions = map[string]queryOption{
-	"timeout": {optTimeout, "a duration such as 5s, above 0 and at most TIMEOUT", func(c *apiCall, v string) bool {
+	"timeout": {optTimeout, "a duration such as 5s, above 0 and at most TIMEOUT", func(c *Call, v string) bool {
 		d, err := time.ParseDuration(v)
-		c.deadline = c.start.Add(d)
+		c.req.Deadline = c.start.Add(d)
 		return err == nil && d > 0 && d <= c.api.l.MaxTimeout
 	}},
-	"consistency": {optConsistency, "linearizable or stale", func(c *apiCall, v string) bool {
+	"consistency": {optConsistency, "linearizable or stale", func(c *Call, v string) bool {
 		c.read.Stale = v == "stale"
 		return c.read.Stale || v == "linearizable"
 	}},
-	"min_revision": {optMinRevision, "a revision, a whole number from 0", func(c *apiCall, v string) bool {
+	"min_revision": {optMinRevision, "a revision, a whole number from 0", func(c *Call, v string) bool {
 		return readNumber(&c.read.MinRevision, v, 0, math.MaxInt64)
 	}},
-	"revision": {optRevision, wantRevision, func(c *apiCall, v string) bool {
+	"revision": {optRevision, wantRevision, func(c *Call, v string) bool {
 		return readNumber(&c.read.Revision, v, 1, math.MaxInt64)
 	}},
-	"history": {optHistory, "between 1 and " + strconv.Itoa(maxHistory) + " versions", func(c *apiCall, v string) bool {
+	"history": {optHistory, "between 1 and " + strconv.Itoa(maxHistory) + " versions", func(c *Call, v string) bool {
 		return readNumber(&c.opt.history, v, 1, maxHistory)
 	}},
-	"force": {optForce, "true or false", func(c *apiCall, v string) bool {
+	"force": {optForce, "true or false", func(c *Call, v string) bool {
 		return v != "" && readFlag(&c.opt.force, v)
 	}},
-	"verbose": {optVerbose, wantFlag, func(c *apiCall, v string) bool { return readFlag(&c.opt.verbose, v) }},
-	"member": {optMember, "a member ID, a whole number from 1", func(c *apiCall, v string) (ok bool) {
+	"verbose": {optVerbose, wantFlag, func(c *Call, v string) bool { return readFlag(&c.opt.verbose, v) }},
+	"member": {optMember, "a member ID, a whole number from 1", func(c *Call, v string) (ok bool) {
 		c.opt.member, ok = parseMemberID(v)
 		return ok
 	}},
-	"ttl": {optTTL, wantTTL, func(c *apiCall, v string) bool {
+	"ttl": {optTTL, wantTTL, func(c *Call, v string) bool {
 		return readDuration(&c.opt.ttl, v, minTTL, maxTTL) && c.opt.ttl%time.Millisecond == 0
 	}},
-	"lease": {optLease, "a lease ID, a whole number from 1", func(c *apiCall, v string) bool {
+	"lease": {optLease, "a lease ID, a whole number from 1", func(c *Call, v string) bool {
 		return readNumber(&c.opt.lease, v, 1, math.MaxInt64)
 	}},
 
-	"prefix": {optPrefix | optWatchPrefix, wantKey, func(c *apiCall, v string) bool {
+	"prefix": {optPrefix | optWatchPrefix, wantKey, func(c *Call, v string) bool {
 		c.opt.prefix, c.opt.watchPrefixes = v, append(c.opt.watchPrefixes, v)
 		c.opt.span = kv.Prefix(v)
 		return len(v) <= c.api.l.MaxKeyBytes
 	}},
-	"key": {optWatchKey, "1 to KEY bytes", func(c *apiCall, v string) bool {
+	"key": {optWatchKey, "1 to KEY bytes", func(c *Call, v string) bool {
 		c.opt.watchKeys = append(c.opt.watchKeys, v)
 		return v != "" && len(v) <= c.api.l.MaxKeyBytes
 	}},
-	"start": {optStart, wantKey, func(c *apiCall, v string) bool {
+	"start": {optStart, wantKey, func(c *Call, v string) bool {
 		c.opt.span.Start = v
 		return len(v) <= c.api.l.MaxKeyBytes
 	}},
-	"end": {optEnd, "the first key after the range, " + wantKey, func(c *apiCall, v string) bool {
+	"end": {optEnd, "the first key after the range, " + wantKey, func(c *Call, v string) bool {
 		c.opt.span.End = v
 		return v != "" && len(v) <= c.api.l.MaxKeyBytes
 	}},
-	"limit": {optLimit, "between 1 and " + strconv.Itoa(maxListLimit), func(c *apiCall, v string) bool {
+	"limit": {optLimit, "between 1 and " + strconv.Itoa(maxListLimit), func(c *Call, v string) bool {
 		return readNumber(&c.opt.limit, v, 1, maxListLimit)
 	}},
-	"after": {optAfter, "the value of `next` in the previous response", func(c *apiCall, v string) bool {
+	"after": {optAfter, "the value of `next` in the previous response", func(c *Call, v string) bool {
 		c.opt.after = v
 		return v != "" && len(v) <= 4*c.api.l.MaxKeyBytes
 	}},
-	"reverse": {optReverse, wantFlag, func(c *apiCall, v string) bool { return readFlag(&c.opt.reverse, v) }},
-	"keys":    {optKeys, wantFlag, func(c *apiCall, v string) bool { return readFlag(&c.opt.keys, v) }},
-	"count":   {optCount, wantFlag, func(c *apiCall, v string) bool { return readFlag(&c.opt.count, v) }},
-	"delimiter": {optDelimiter, "1 to " + strconv.Itoa(maxDelimiter) + " bytes", func(c *apiCall, v string) bool {
+	"reverse": {optReverse, wantFlag, func(c *Call, v string) bool { return readFlag(&c.opt.reverse, v) }},
+	"keys":    {optKeys, wantFlag, func(c *Call, v string) bool { return readFlag(&c.opt.keys, v) }},
+	"count":   {optCount, wantFlag, func(c *Call, v string) bool { return readFlag(&c.opt.count, v) }},
+	"delimiter": {optDelimiter, "1 to " + strconv.Itoa(maxDelimiter) + " bytes", func(c *Call, v string) bool {
 		c.opt.delimiter = v
 		return v != "" && len(v) <= maxDelimiter
 	}},
-	"all":    {optAll, wantFlag, func(c *apiCall, v string) bool { return readFlag(&c.opt.all, v) }},
-	"atomic": {optAtomic, wantFlag, func(c *apiCall, v string) bool { return readFlag(&c.opt.atomic, v) }},
-	"mode": {optMode, "upsert or create", func(c *apiCall, v string) bool {
+	"all":    {optAll, wantFlag, func(c *Call, v string) bool { return readFlag(&c.opt.all, v) }},
+	"atomic": {optAtomic, wantFlag, func(c *Call, v string) bool { return readFlag(&c.opt.atomic, v) }},
+	"mode": {optMode, "upsert or create", func(c *Call, v string) bool {
 		c.opt.create = v == "create"
 		return c.opt.create || v == "upsert"
 	}},
-	"restore": {optRestore, wantFlag, func(c *apiCall, v string) bool { return readFlag(&c.opt.restore, v) }},
+	"restore": {optRestore, wantFlag, func(c *Call, v string) bool { return readFlag(&c.opt.restore, v) }},
 
-	"from": {optFrom, wantRevision, func(c *apiCall, v string) bool {
+	"from": {optFrom, wantRevision, func(c *Call, v string) bool {
 		from := &c.opt.from
 		if c.opt.has(optLastEventID) { // a browser that reconnects repeats the query and adds the header
 			from = new(int64)
 		}
 		return readNumber(from, v, 1, math.MaxInt64)
 	}},
-	"initial": {optInitial, wantFlag, func(c *apiCall, v string) bool { return readFlag(&c.opt.initial, v) }},
-	"prev":    {optPrev, wantFlag, func(c *apiCall, v string) bool { return readFlag(&c.opt.prev, v) }},
-	"events": {optEvents, "put, delete or put,delete", func(c *apiCall, v string) bool {
+	"initial": {optInitial, wantFlag, func(c *Call, v string) bool { return readFlag(&c.opt.initial, v) }},
+	"prev":    {optPrev, wantFlag, func(c *Call, v string) bool { return readFlag(&c.opt.prev, v) }},
+	"events": {optEvents, "put, delete or put,delete", func(c *Call, v string) bool {
 		names := strings.Split(v, ",")
 		c.opt.noPuts, c.opt.noDeletes = !slices.Contains(names, "put"), !slices.Contains(names, "delete")
 		return !slices.ContainsFunc(names, func(e string) bool { return e != "put" && e != "delete" })
 	}},
-	"progress": {optProgress, wantProgress, func(c *apiCall, v string) bool {
+	"progress": {optProgress, wantProgress, func(c *Call, v string) bool {
 		return readDuration(&c.opt.progress, v, minProgress, maxProgress)
 	}},
 }
@@ -363,7 +363,7 @@ func parseNumber(s string, least, most int64) (int64, bool) {
 }
 
 // parseHeader parses one header into c.
-func (c *apiCall) parseHeader(takes optionSet, name string, values []string) error {
+func (c *Call) parseHeader(takes optionSet, name string, values []string) error {
 	o := &c.opt
 	bad := func(what string) error { return badRequest("header " + name + ": " + what) }
 	if name != "Prefer" && name != "If-Match" && name != "If-None-Match" && len(values) > 1 {
@@ -413,7 +413,7 @@ func (c *apiCall) parseHeader(takes optionSet, name string, values []string) err
 
 // parsePreference parses one preference (RFC 7240, section 2). The standard allows ignoring unknown ones, but here they
 // are errors.
-func (c *apiCall) parsePreference(takes optionSet, item string) error {
+func (c *Call) parsePreference(takes optionSet, item string) error {
 	name, value, _ := strings.Cut(item, "=")
 	name, value = strings.ToLower(strings.TrimSpace(name)), strings.Trim(strings.TrimSpace(value), `"`)
 	bad := func(what string) error { return badRequest("header Prefer: " + errs.Quote(item) + ": " + what) }

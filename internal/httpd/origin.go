@@ -12,7 +12,7 @@ import (
 // checkOrigin rejects changes that the web pages of other sites request through a user's browser, and does not let these
 // pages read responses. The consoles of the other members may do both, because they continue on this member when their
 // own stops. For them, it adds the headers of the CORS protocol.
-func (c *apiCall) checkOrigin() error {
+func (c *Call) checkOrigin() error {
 	origin := c.r.Header["Origin"]
 	if len(origin) != 1 || !slices.ContainsFunc(c.api.b.Members(), func(m api.Member) bool { return serves(m, origin[0]) }) {
 		if err := c.api.origins.Check(c.r); err != nil {

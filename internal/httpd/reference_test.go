@@ -133,7 +133,7 @@ func (b *referenceBackend) Sync(ctx context.Context, o frontend.ReadOptions) err
 }
 
 func (b *referenceBackend) Get(ctx context.Context, key string, o frontend.ReadOptions) (e kv.Entry, revision int64, err error) {
-	b.note("get %q%v", key, o)
+	b.note("get %q%v", key, readText(o))
 	err = b.Read(ctx, o, false, func(v *kv.View) error {
 		var ok bool
 		e, ok = v.Get(key)
@@ -181,7 +181,7 @@ func (b *referenceBackend) History(ctx context.Context, o frontend.ReadOptions) 
 
 func (b *referenceBackend) Leases(ctx context.Context, from int64, limit int, o frontend.ReadOptions) (page []frontend.LeaseInfo,
 	more bool, err error) {
-	b.note("leases %d %d%v", from, limit, o)
+	b.note("leases %d %d%v", from, limit, readText(o))
 	if err := b.Sync(ctx, o); err != nil {
 		return nil, false, err
 	}

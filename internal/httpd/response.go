@@ -17,13 +17,13 @@ const smallResponse = 64 << 10
 // free, and for the entries of pages. It does not count the encoded data, of which each response holds only one piece.
 // With waits, it waits for free memory until the request's deadline. Meanwhile the request holds little itself: one
 // value, and no slot.
-func (c *apiCall) reserveResponse(n int64, waits bool) error {
+func (c *Call) reserveResponse(n int64, waits bool) error {
 	if n <= smallResponse {
 		return nil
 	}
-	budget, holder := &c.api.l.Memory.Responses, c.caller.Holder()
+	budget, holder := &c.api.l.Memory.Responses, c.req.Holder()
 	if !budget.TryReserve(holder, n) {
-		ctx, cancel := c.bounded()
+		ctx, cancel := c.req.WithDeadline()
 		defer cancel()
 		if !waits || budget.Reserve(ctx, holder, n) != nil {
 			return c.responseLimitError()
@@ -33,22 +33,22 @@ func (c *apiCall) reserveResponse(n int64, waits bool) error {
 	return nil
 }
 
-func (c *apiCall) responseLimitError() error {
+func (c *Call) responseLimitError() error {
 	return &httpError{err: errs.Overloaded, detail: "responses on this member have reached the limit of " +
 		strconv.FormatInt(c.api.l.Memory.Responses.Limit, 10) + " bytes"}
 }
 
 // countResponse is reserveResponse for the result of a command, which can no longer be rejected. Call
 // canReserveResponse before the command is proposed.
-func (c *apiCall) countResponse(n int64) {
+func (c *Call) countResponse(n int64) {
 	if n > smallResponse {
-		c.api.l.Memory.Responses.Force(c.caller.Holder(), n)
+		c.api.l.Memory.Responses.Force(c.req.Holder(), n)
 		c.responseBytes += n
 	}
 }
 
-func (c *apiCall) canReserveResponse() bool {
-	return c.api.l.Memory.Responses.TryReserve(c.caller.Holder(), 0)
+func (c *Call) canReserveResponse() bool {
+	return c.api.l.Memory.Responses.TryReserve(c.req.Holder(), 0)
 }
 
 // listedBytes is the size of an entry on a page, in addition to its key and value.
@@ -70,7 +70,7 @@ func entriesBytes(items []kv.Entry) (n int64) {
 }
 
 // writeHeader sends the status. If the body was not read, it limits how long net/http waits for the rest of it.
-func (c *apiCall) writeHeader(status int) {
+func (c *Call) writeHeader(status int) {
 	if c.bodyPending {
 		if status >= 400 && c.mutates() && (c.bodyBegun || c.r.Header["Expect"] == nil) {
 			c.drain()
@@ -84,14 +84,14 @@ func (c *apiCall) writeHeader(status int) {
 
 // safetyHeaders prevents browsers from running stored content, and caches from responding instead of the cluster. A
 // browser's cache would also confuse the value with the JSON entry, because both have the same ETag.
-func (c *apiCall) safetyHeaders() {
+func (c *Call) safetyHeaders() {
 	h := c.w.Header()
 	h["Cache-Control"] = headerNoStore
 	h["X-Content-Type-Options"] = headerNosniff
 	h["Content-Security-Policy"] = headerSandbox
 }
 
-func (c *apiCall) writeJSON(status int, v any) error {
+func (c *Call) writeJSON(status int, v any) error {
 	body, err := json.Marshal(v)
 	if err != nil {
 		return err
@@ -126,7 +126,7 @@ var entryNumbers = []string{"ETag", "Kv-Revision", "Kv-Create-Revision", "Kv-Ver
 func setRevisions(h http.Header, mod, store int64) { setNumbers(h, entryNumbers, mod, store) }
 
 // writeEntry sends the value. For HEAD, net/http omits it.
-func (c *apiCall) writeEntry(e *kv.Entry, revision int64) {
+func (c *Call) writeEntry(e *kv.Entry, revision int64) {
 	h := c.w.Header()
 	setNumbers(h, entryNumbers, e.ModRevision, revision, e.CreateRevision, e.Version, int64(len(e.Value)))
 	setExpires(h, e.Expires)

@@ -15,7 +15,7 @@ type route struct {
 	methods string    // as in the header Allow
 	path    string    // as in api/openapi.json, metrics and logs, so that a key never becomes a label
 	takes   optionSet // in addition to timeout=
-	serve   func(*apiCall) error
+	serve   func(*Call) error
 	needs   need // of a token
 	health  bool // served even if the connections for other requests are used up
 
@@ -35,49 +35,49 @@ func newRoutes() []route {
 	write := optCAS | optTTL | optLease | optPreferEcho
 
 	routes := []route{
-		{methods: "GET, HEAD", path: "/v1/kv/{key}", takes: read | optHistory, serve: (*apiCall).getKey},
-		{methods: "PUT", path: "/v1/kv/{key}", takes: write, serve: (*apiCall).putKey},
-		{methods: "DELETE", path: "/v1/kv/{key}", takes: optCAS, serve: (*apiCall).deleteKey},
-		{methods: "GET, HEAD", path: "/v1/kv", takes: list, serve: (*apiCall).listKeys},
-		{methods: "POST", path: "/v1/kv", takes: optAtomic | optMode | optRestore | optIdempotency, serve: (*apiCall).importKeys},
-		{methods: "DELETE", path: "/v1/kv", takes: optSpan | optAll | optIdempotency, serve: (*apiCall).deleteRange},
-		{methods: "POST", path: "/v1/txn", takes: optIdempotency, serve: (*apiCall).serveTxn},
-		{methods: "GET", path: "/v1/watch", takes: watch, serve: (*apiCall).serveWatch},
+		{methods: "GET, HEAD", path: "/v1/kv/{key}", takes: read | optHistory, serve: (*Call).getKey},
+		{methods: "PUT", path: "/v1/kv/{key}", takes: write, serve: (*Call).putKey},
+		{methods: "DELETE", path: "/v1/kv/{key}", takes: optCAS, serve: (*Call).deleteKey},
+		{methods: "GET, HEAD", path: "/v1/kv", takes: list, serve: (*Call).listKeys},
+		{methods: "POST", path: "/v1/kv", takes: optAtomic | optMode | optRestore | optIdempotency, serve: (*Call).importKeys},
+		{methods: "DELETE", path: "/v1/kv", takes: optSpan | optAll | optIdempotency, serve: (*Call).deleteRange},
+		{methods: "POST", path: "/v1/txn", takes: optIdempotency, serve: (*Call).serveTxn},
+		{methods: "GET", path: "/v1/watch", takes: watch, serve: (*Call).serveWatch},
 
-		{methods: "GET, HEAD", path: "/v1/leases", takes: optRead | optLimit | optAfter, serve: (*apiCall).listLeases},
-		{methods: "POST", path: "/v1/leases", takes: optIdempotency, serve: (*apiCall).grantLease},
-		{methods: "GET, HEAD", path: "/v1/leases/{id}", takes: optRead, serve: (*apiCall).getLease},
-		{methods: "PUT", path: "/v1/leases/{id}", takes: optIdempotency, serve: (*apiCall).keepLeaseAlive},
-		{methods: "DELETE", path: "/v1/leases/{id}", takes: optIdempotency, serve: (*apiCall).revokeLease},
+		{methods: "GET, HEAD", path: "/v1/leases", takes: optRead | optLimit | optAfter, serve: (*Call).listLeases},
+		{methods: "POST", path: "/v1/leases", takes: optIdempotency, serve: (*Call).grantLease},
+		{methods: "GET, HEAD", path: "/v1/leases/{id}", takes: optRead, serve: (*Call).getLease},
+		{methods: "PUT", path: "/v1/leases/{id}", takes: optIdempotency, serve: (*Call).keepLeaseAlive},
+		{methods: "DELETE", path: "/v1/leases/{id}", takes: optIdempotency, serve: (*Call).revokeLease},
 
-		{methods: "GET, HEAD", path: "/v1/members", needs: needToken, serve: (*apiCall).listMembers},
-		{methods: "POST", path: "/v1/members", needs: needCluster, serve: (*apiCall).addMember},
-		{methods: "POST", path: "/v1/members/{id}/promote", needs: needCluster, serve: (*apiCall).promoteMember},
-		{methods: "PUT", path: "/v1/members/{id}", needs: needCluster, serve: (*apiCall).updateMember},
-		{methods: "DELETE", path: "/v1/members/{id}", needs: needCluster, takes: optForce, serve: (*apiCall).removeMember},
-		{methods: "GET, HEAD", path: "/v1/leader", needs: needToken, serve: (*apiCall).getLeader},
-		{methods: "POST", path: "/v1/leader", needs: needCluster, serve: (*apiCall).transferLeader},
+		{methods: "GET, HEAD", path: "/v1/members", needs: needToken, serve: (*Call).listMembers},
+		{methods: "POST", path: "/v1/members", needs: needCluster, serve: (*Call).addMember},
+		{methods: "POST", path: "/v1/members/{id}/promote", needs: needCluster, serve: (*Call).promoteMember},
+		{methods: "PUT", path: "/v1/members/{id}", needs: needCluster, serve: (*Call).updateMember},
+		{methods: "DELETE", path: "/v1/members/{id}", needs: needCluster, takes: optForce, serve: (*Call).removeMember},
+		{methods: "GET, HEAD", path: "/v1/leader", needs: needToken, serve: (*Call).getLeader},
+		{methods: "POST", path: "/v1/leader", needs: needCluster, serve: (*Call).transferLeader},
 
-		{methods: "GET, HEAD", path: "/v1/tokens", needs: needTokens, serve: (*apiCall).listTokens},
-		{methods: "POST", path: "/v1/tokens", needs: needTokens, serve: (*apiCall).createToken},
-		{methods: "GET, HEAD", path: "/v1/tokens/{name}", needs: needTokens, serve: (*apiCall).getToken},
-		{methods: "POST", path: "/v1/tokens/{name}", needs: needTokens, serve: (*apiCall).updateToken},
-		{methods: "DELETE", path: "/v1/tokens/{name}", needs: needTokens, serve: (*apiCall).deleteToken},
-		{methods: "GET, HEAD", path: "/v1/whoami", needs: needToken, serve: (*apiCall).whoAmI},
+		{methods: "GET, HEAD", path: "/v1/tokens", needs: needTokens, serve: (*Call).listTokens},
+		{methods: "POST", path: "/v1/tokens", needs: needTokens, serve: (*Call).createToken},
+		{methods: "GET, HEAD", path: "/v1/tokens/{name}", needs: needTokens, serve: (*Call).getToken},
+		{methods: "POST", path: "/v1/tokens/{name}", needs: needTokens, serve: (*Call).updateToken},
+		{methods: "DELETE", path: "/v1/tokens/{name}", needs: needTokens, serve: (*Call).deleteToken},
+		{methods: "GET, HEAD", path: "/v1/whoami", needs: needToken, serve: (*Call).whoAmI},
 
-		{methods: "GET, HEAD", path: "/v1/status", needs: needToken, takes: optMember, serve: (*apiCall).getStatus, health: true},
-		{methods: "GET, HEAD", path: "/v1/openapi.json", needs: needNothing, serve: (*apiCall).getOpenAPI},
-		{methods: "GET, HEAD", path: "/livez", needs: needNothing, takes: optVerbose, serve: (*apiCall).getLive, health: true},
-		{methods: "GET, HEAD", path: "/readyz", needs: needNothing, takes: optVerbose, serve: (*apiCall).getReady, health: true},
-		{methods: "GET, HEAD", path: "/metrics", needs: needToken, serve: (*apiCall).getMetrics, health: true},
-		{methods: "GET, HEAD", path: "/", needs: needNothing, serve: (*apiCall).getConsole},
-		{methods: "GET, HEAD", path: "/ui/{file}", needs: needNothing, serve: (*apiCall).getConsole},
+		{methods: "GET, HEAD", path: "/v1/status", needs: needToken, takes: optMember, serve: (*Call).getStatus, health: true},
+		{methods: "GET, HEAD", path: "/v1/openapi.json", needs: needNothing, serve: (*Call).getOpenAPI},
+		{methods: "GET, HEAD", path: "/livez", needs: needNothing, takes: optVerbose, serve: (*Call).getLive, health: true},
+		{methods: "GET, HEAD", path: "/readyz", needs: needNothing, takes: optVerbose, serve: (*Call).getReady, health: true},
+		{methods: "GET, HEAD", path: "/metrics", needs: needToken, serve: (*Call).getMetrics, health: true},
+		{methods: "GET, HEAD", path: "/", needs: needNothing, serve: (*Call).getConsole},
+		{methods: "GET, HEAD", path: "/ui/{file}", needs: needNothing, serve: (*Call).getConsole},
 
 		// These are raftexample's calls. They come last, because any path can be a key.
-		{methods: "GET, HEAD", path: "/{key}", takes: read, serve: (*apiCall).getKey},
-		{methods: "PUT", path: "/{key}", takes: write, serve: (*apiCall).putKey},
-		{methods: "POST", path: "/{id}", needs: needCluster, serve: (*apiCall).addClassicMember},
-		{methods: "DELETE", path: "/{id}", needs: needCluster, takes: optForce, serve: (*apiCall).removeMember},
+		{methods: "GET, HEAD", path: "/{key}", takes: read, serve: (*Call).getKey},
+		{methods: "PUT", path: "/{key}", takes: write, serve: (*Call).putKey},
+		{methods: "POST", path: "/{id}", needs: needCluster, serve: (*Call).addClassicMember},
+		{methods: "DELETE", path: "/{id}", needs: needCluster, takes: optForce, serve: (*Call).removeMember},
 	}
 	methods := map[string]string{}
 	for i := range routes {
@@ -178,7 +178,7 @@ func isReserved(arg string) bool {
 }
 
 // noSuchPath returns the error for an unknown path or a reserved name.
-func (c *apiCall) noSuchPath(path string) error {
+func (c *Call) noSuchPath(path string) error {
 	c.route = &otherRoute
 	key, err := decodeKey(path[1:])
 	if err != nil {
@@ -218,7 +218,7 @@ func (a *httpAPI) suggestPath(path string) string {
 }
 
 // badMethod returns the error that lists the methods for the path.
-func (c *apiCall) badMethod() error {
+func (c *Call) badMethod() error {
 	ref := &httpError{err: errs.MethodNotAllowed, allow: c.route.allow, detail: c.route.path + " accepts " + c.route.allow +
 		", not " + errs.Quote(c.r.Method)}
 	if c.r.Method == http.MethodPost && c.route.path == "/v1/kv/{key}" {
@@ -252,8 +252,8 @@ func decodeKey(raw string) (string, error) {
 }
 
 // key returns the key in the path.
-func (c *apiCall) key() (string, error) {
-	key, err := decodeKey(c.arg)
+func (c *Call) key() (string, error) {
+	key, err := decodeKey(c.req.Target)
 	switch {
 	case err != nil:
 		return "", err

@@ -35,7 +35,7 @@ var (
 //
 // It belongs to one handler. It holds a buffer only while there is data to send.
 type changeStream struct {
-	c         *apiCall
+	c         *Call
 	flusher   *http.ResponseController
 	sse, prev bool
 

@@ -21,9 +21,9 @@ const (
 //
 // Unidentified clients have their own limit. If they exceed it, the connection with the oldest of their requests is
 // closed: it belongs to a client that does not read.
-func (c *apiCall) holdStream() (release func()) {
+func (c *Call) holdStream() (release func()) {
 	a := c.api
-	if holder, ok := c.caller.Known(); ok {
+	if holder, ok := c.req.Known(); ok {
 		n := streamBytes + 2*int64(len(c.r.RequestURI)) // the options are decoded
 		for name, values := range c.r.Header {          // order: a sum
 			n += int64(len(name))

@@ -13,23 +13,23 @@ import (
 
 // This file has the calls about tokens.
 
-func (c *apiCall) createToken() error {
+func (c *Call) createToken() error {
 	t, err := c.readToken()
 	if err != nil {
 		return err
 	}
-	if t.Name == access.Anonymous && !c.caller.Token.Rights.Includes(&kv.AllRights) {
-		return c.caller.MissingRight("to give access to everyone: this needs all rights")
+	if t.Name == access.Anonymous && !c.req.Token.Rights.Includes(&kv.AllRights) {
+		return c.req.MissingRight("to give access to everyone: this needs all rights")
 	}
 	var token string
 	token, t.Hash = access.NewToken(t.Name)
-	if _, err := c.proposeInSlot(kv.Command{Op: kv.OpCreateToken, Token: t}); err != nil {
+	if _, err := c.execute(kv.Command{Op: kv.OpCreateToken, Token: t}); err != nil {
 		return err
 	}
-	if t.Limits = t.Limits.Within(c.caller.Token.Limits); t.Limits != (kv.Limits{}) { // nobody has the secret yet
+	if t.Limits = t.Limits.Within(c.req.Token.Limits); t.Limits != (kv.Limits{}) { // nobody has the secret yet
 		update := kv.Command{Op: kv.OpUpdateToken, Key: t.Name, Update: &kv.Update{Limits: &t.Limits}}
-		if _, err := c.proposeInSlot(update); err != nil {
-			_, _ = c.proposeInSlot(kv.Command{Op: kv.OpDeleteToken, Key: t.Name}) // nobody can use it anyway
+		if _, err := c.execute(update); err != nil {
+			_, _ = c.execute(kv.Command{Op: kv.OpDeleteToken, Key: t.Name}) // nobody can use it anyway
 			return err
 		}
 	}
@@ -39,7 +39,7 @@ func (c *apiCall) createToken() error {
 }
 
 // readToken parses the body of POST /v1/tokens.
-func (c *apiCall) readToken() (*kv.Token, error) {
+func (c *Call) readToken() (*kv.Token, error) {
 	body, err := c.smallBody(maxJSONBytes)
 	if err != nil {
 		return nil, err
@@ -118,7 +118,7 @@ func apiToken(t *kv.Token) api.Token {
 }
 
 // changedToken returns the response to a change of t. The usage is known only after a quota has been set.
-func (c *apiCall) changedToken(t *kv.Token, secret string) api.Token {
+func (c *Call) changedToken(t *kv.Token, secret string) api.Token {
 	if now, ok := c.api.b.Token(t.Name); ok {
 		t = &now
 	}
@@ -127,7 +127,7 @@ func (c *apiCall) changedToken(t *kv.Token, secret string) api.Token {
 	return shown
 }
 
-func (c *apiCall) listTokens() error {
+func (c *Call) listTokens() error {
 	list := api.TokenList{Tokens: []api.Token{}}
 	for _, t := range c.api.b.Tokens() {
 		list.Tokens = append(list.Tokens, apiToken(&t))
@@ -135,8 +135,8 @@ func (c *apiCall) listTokens() error {
 	return c.writeJSON(http.StatusOK, list)
 }
 
-func (c *apiCall) getToken() error {
-	t, ok := c.api.b.Token(c.arg)
+func (c *Call) getToken() error {
+	t, ok := c.api.b.Token(c.req.Target)
 	if !ok {
 		return errs.TokenNotFound
 	}
@@ -144,8 +144,8 @@ func (c *apiCall) getToken() error {
 }
 
 // updateToken changes the secret or the quota of a token.
-func (c *apiCall) updateToken() error {
-	t, ok := c.api.b.Token(c.arg)
+func (c *Call) updateToken() error {
+	t, ok := c.api.b.Token(c.req.Target)
 	if !ok {
 		return errs.TokenNotFound
 	}
@@ -174,12 +174,12 @@ func (c *apiCall) updateToken() error {
 	if u.Overlap != 0 && !newSecret {
 		return badRequest("the body: overlap needs new_secret")
 	}
-	t.Limits = t.Limits.Within(c.caller.Token.Limits)
+	t.Limits = t.Limits.Within(c.req.Token.Limits)
 	token := ""
 	if newSecret {
 		token, u.Hash = access.NewToken(t.Name)
 	}
-	res, err := c.proposeInSlot(kv.Command{Op: kv.OpUpdateToken, Key: t.Name, Update: &u})
+	res, err := c.execute(kv.Command{Op: kv.OpUpdateToken, Key: t.Name, Update: &u})
 	if err == nil && !res.Existed {
 		err = errs.TokenNotFound
 	}
@@ -189,11 +189,11 @@ func (c *apiCall) updateToken() error {
 	return c.writeJSON(http.StatusOK, c.changedToken(&t, token))
 }
 
-func (c *apiCall) deleteToken() error {
-	if wrong := (&kv.Token{Name: c.arg}).Validate(); wrong != nil {
+func (c *Call) deleteToken() error {
+	if wrong := (&kv.Token{Name: c.req.Target}).Validate(); wrong != nil {
 		return badRequest(wrong.Error())
 	}
-	if _, err := c.proposeInSlot(kv.Command{Op: kv.OpDeleteToken, Key: c.arg}); err != nil {
+	if _, err := c.execute(kv.Command{Op: kv.OpDeleteToken, Key: c.req.Target}); err != nil {
 		return err
 	}
 	c.writeHeader(http.StatusNoContent)
@@ -201,6 +201,6 @@ func (c *apiCall) deleteToken() error {
 }
 
 // whoAmI returns the rights of the client, which may have all rights without a token.
-func (c *apiCall) whoAmI() error {
-	return c.writeJSON(http.StatusOK, apiToken(c.caller.Token))
+func (c *Call) whoAmI() error {
+	return c.writeJSON(http.StatusOK, apiToken(c.req.Token))
 }

@@ -18,7 +18,7 @@ const (
 )
 
 // serveTxn serves POST /v1/txn. A transaction is a single command.
-func (c *apiCall) serveTxn() error {
+func (c *Call) serveTxn() error {
 	txn, res, err := c.runTxn()
 	if err != nil {
 		return err
@@ -35,9 +35,8 @@ func (c *apiCall) serveTxn() error {
 	return nil
 }
 
-// runTxn holds its slot from when the body has been read until the result is available. The result refers to memory of
-// the state.
-func (c *apiCall) runTxn() (*kv.Txn, kv.Result, error) {
+// runTxn reads and executes a transaction. The result refers to memory of the state.
+func (c *Call) runTxn() (*kv.Txn, kv.Result, error) {
 	buf := c.api.buffers.Get().(*[]byte)
 	defer c.api.putBuffer(buf)
 	var err error
@@ -51,16 +50,12 @@ func (c *apiCall) runTxn() (*kv.Txn, kv.Result, error) {
 	if err := c.reserveResult(txn); err != nil {
 		return nil, kv.Result{}, err
 	}
-	if err := c.acquire(); err != nil {
-		return nil, kv.Result{}, err
-	}
-	defer c.release()
-	res, err := c.propose(kv.Command{Op: kv.OpTxn, Txn: txn, Once: c.once(*buf)})
+	res, err := c.execute(kv.Command{Op: kv.OpTxn, Txn: txn, Once: c.once(*buf)})
 	return txn, res, err
 }
 
 // reserveResult reserves the memory for the entries that a transaction will return, without their values.
-func (c *apiCall) reserveResult(txn *kv.Txn) error {
+func (c *Call) reserveResult(txn *kv.Txn) error {
 	if !reads(txn) {
 		return nil
 	}
@@ -71,9 +66,7 @@ func (c *apiCall) reserveResult(txn *kv.Txn) error {
 	if cost.Low() {
 		return nil
 	}
-	ctx, cancel := c.bounded()
-	defer cancel()
-	n, err := frontend.TxnMemory(ctx, c.api.b, &c.caller, cost)
+	n, err := c.req.TxnMemory(c.api.b, cost)
 	if err != nil {
 		return err
 	}

@@ -59,12 +59,12 @@ type watchStream struct {
 	cutter streamCutter
 }
 
-func (c *apiCall) serveWatch() error {
+func (c *Call) serveWatch() error {
 	c.w.Header()["Vary"] = headerAccept
 	if err := c.checkWatch(); err != nil {
 		return err
 	}
-	err := c.waiting(func(ctx context.Context) error { return c.api.b.Sync(ctx, c.read) })
+	err := c.req.Read(func(ctx context.Context) error { return c.api.b.Sync(ctx, c.read) })
 	if err != nil {
 		return err
 	}
@@ -95,7 +95,7 @@ func (c *apiCall) serveWatch() error {
 
 // checkWatch rejects options that cannot be combined. When a browser reconnects, it repeats the query and adds
 // Last-Event-ID, which takes precedence.
-func (c *apiCall) checkWatch() error {
+func (c *Call) checkWatch() error {
 	o := &c.opt
 	switch {
 	case o.has(optWatchKey|optWatchPrefix) && o.has(optStart|optEnd):
@@ -110,7 +110,7 @@ func (c *apiCall) checkWatch() error {
 	return nil
 }
 
-func (c *apiCall) watchFilter() watch.Filter {
+func (c *Call) watchFilter() watch.Filter {
 	o := &c.opt
 	f := watch.Filter{Keys: o.watchKeys, Prefixes: o.watchPrefixes, NoPuts: o.noPuts, NoDeletes: o.noDeletes}
 	switch {
@@ -123,24 +123,24 @@ func (c *apiCall) watchFilter() watch.Filter {
 }
 
 // subscribe starts a watcher, which the caller returns to unsubscribe.
-func (c *apiCall) subscribe(f watch.Filter, initial bool) (*watch.Watcher, kv.History, *kv.View, error) {
+func (c *Call) subscribe(f watch.Filter, initial bool) (*watch.Watcher, kv.History, *kv.View, error) {
 	slots := &c.api.access.Watches
-	if !slots.Acquire(c.caller.Holder(), access.MaxWatches) {
+	if !slots.Acquire(c.req.Holder(), access.MaxWatches) {
 		return nil, kv.History{}, nil, errs.TooManyWatches
 	}
 	w, h, view, err := c.api.b.Subscribe(f, initial)
 	if err != nil {
-		slots.Release(c.caller.Holder())
+		slots.Release(c.req.Holder())
 		return nil, h, nil, subscribeError(err)
 	}
 	c.api.m.watchers.Add(1)
 	return w, h, view, nil
 }
 
-func (c *apiCall) unsubscribe(w *watch.Watcher) {
+func (c *Call) unsubscribe(w *watch.Watcher) {
 	w.Close()
 	c.api.m.watchers.Add(-1)
-	c.api.access.Watches.Release(c.caller.Holder())
+	c.api.access.Watches.Release(c.req.Holder())
 }
 
 // subscribeError converts the errors of a hub to declared errors.
@@ -207,7 +207,7 @@ func (s *watchStream) startInitial() error {
 	}
 	entries, more := list.next(nil)
 	if more { // the view, a clone of the state, is held for longer
-		holder := s.c.caller.Holder()
+		holder := s.c.req.Holder()
 		if !s.c.api.exports.Acquire(holder, s.c.api.l.MaxExports) {
 			return s.c.limitReached(s.c.api.l.MaxExports, "concurrent exports and long lists of initial=true",
 				"retry later, or on another member")
@@ -320,7 +320,7 @@ func (s *watchStream) history() (kv.History, error) {
 	ctx := s.c.r.Context()
 	if !s.begun {
 		var cancel context.CancelFunc
-		ctx, cancel = context.WithDeadline(ctx, s.c.deadline)
+		ctx, cancel = context.WithDeadline(ctx, s.c.req.Deadline)
 		defer cancel()
 	}
 	return s.c.api.b.History(ctx, frontend.ReadOptions{Stale: true})
@@ -504,21 +504,21 @@ func (k *streamCutter) stop() {
 // A missing key is errs.KeyNotFound, and matches as revision 0.
 //
 // The first read is as recent as the options require. It comes after subscribing, so that no change is missed.
-func (c *apiCall) longPoll(ctx context.Context, key string) (kv.Entry, int64, error) {
+func (c *Call) longPoll(ctx context.Context, key string) (kv.Entry, int64, error) {
 	if !c.opt.has(optTimeout) {
-		c.deadline = c.start.Add(c.opt.wait + c.api.l.DefaultTimeout)
+		c.req.Deadline = c.start.Add(c.opt.wait + c.api.l.DefaultTimeout)
 	}
 	over := c.start.Add(c.opt.wait)
-	if c.deadline.Before(over) {
-		over = c.deadline
+	if c.req.Deadline.Before(over) {
+		over = c.req.Deadline
 	}
 	w, _, _, err := c.subscribe(watch.Filter{Keys: []string{key}}, false)
 	if err != nil {
 		return kv.Entry{}, 0, err
 	}
 	defer c.unsubscribe(w)
-	e, revision, err := c.firstLook(ctx, key)
-	look, cancel := context.WithDeadline(ctx, c.deadline)
+	e, revision, err := c.lookUpNow(key)
+	look, cancel := context.WithDeadline(ctx, c.req.Deadline)
 	defer cancel()
 	timer := time.NewTimer(time.Until(over))
 	defer timer.Stop()
@@ -540,15 +540,4 @@ func (c *apiCall) longPoll(ctx context.Context, key string) (kv.Entry, int64, er
 		e, revision, err = c.api.b.Get(look, key, frontend.ReadOptions{Stale: true})
 	}
 	return e, revision, err
-}
-
-// firstLook holds a slot, like all reads that wait on the store.
-func (c *apiCall) firstLook(ctx context.Context, key string) (e kv.Entry, revision int64, err error) {
-	if err := c.acquire(); err != nil {
-		return e, 0, err
-	}
-	defer c.release()
-	ctx, cancel := context.WithDeadline(ctx, c.deadline)
-	defer cancel()
-	return c.api.b.Get(ctx, key, c.read)
 }

@@ -146,7 +146,7 @@ func TestDocsLimits(t *testing.T) {
 			period("minTTL").String() + " to " + strconv.Itoa(int(period("maxTTL").Hours())) + "h (" +
 				strconv.Itoa(int(period("maxTTL").Hours()/24)) + " days)",
 		},
-		{"keys listed in a lease", docCount(http("MaxLeaseKeys")) + "; `key_count` counts all"},
+		{"keys listed in a lease", docCount(docConstant(t, "internal/frontend", "MaxLeaseKeys")) + "; `key_count` counts all"},
 		{"Idempotency-Key", docCount(state("MaxOnceKey")) + " characters"},
 		{"stored results of requests with an Idempotency-Key", docCount(state("maxResults")) + ", " + docBytes(state("maxResultBytes"))},
 		{"minimum time for which a result is stored; the more there are, the shorter", docWindows(t)},
@@ -187,7 +187,7 @@ func TestDocsLimits(t *testing.T) {
 				docBytes(docConstant(t, "internal/config", "memoryPerConn")) + " of memory",
 		},
 		{"concurrent HTTP/2 requests, except health checks", "same as connections"},
-		{"concurrent HTTP/2 requests on one connection", docCount(http("maxStreams"))},
+		{"concurrent HTTP/2 requests on one connection", docCount(docConstant(t, "internal/frontend/conns", "maxStreams"))},
 		{"memory for HTTP/2 requests, with their headers", docBytes(root("maxClientBytes"))},
 		{"`timeout=`", c.DefaultTimeout.String() + " by default, " + c.MaxTimeout.String() + " at most"},
 		{"`Prefer: wait=`", docCount(http("maxWaitSeconds")) + " seconds"},

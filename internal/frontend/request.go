@@ -1,0 +1,124 @@
+package frontend
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"slices"
+	"time"
+
+	"pontoon/internal/access"
+	"pontoon/internal/errs"
+	"pontoon/kv"
+)
+
+// Request is a client's request to either API. It takes every wait on the store through the same steps: admit it, set a
+// deadline, execute it and, if it is a change, write it to the audit log.
+//
+// A request is admitted if one of Limits.MaxInFlight slots is free; otherwise it fails with errs.Overloaded. It holds the
+// slot only while it waits, so slow clients do not keep others out.
+type Request struct {
+	access.Caller
+	Limits *Limits
+	// Context ends when the client disconnects.
+	Context context.Context
+	// Deadline ends all waits of the request. Zero means that each wait may take Limits.DefaultTimeout.
+	Deadline time.Time
+	// Method and Path name the call in the audit log, and Target names the key, lease, member or token in its path.
+	Method, Path, Target string
+
+	admitted bool // InSlot holds a slot
+}
+
+// Proposer executes a command, as Store.Propose does.
+type Proposer func(context.Context, *kv.Command) (kv.Result, error)
+
+// Authorize identifies the client, and checks that it has the right. It must succeed before Execute is called.
+func (r *Request) Authorize(right access.Right) error {
+	return r.Caller.Authorize(right, r.WithDeadline)
+}
+
+// WithDeadline returns the context for a wait on the store.
+//
+// The context ends with the connection only if the request may wait longer than Limits.DefaultTimeout. net/http also
+// reports a client as gone that has closed only its sending half of the connection, as `nc -N` does, and is still
+// waiting for the response.
+func (r *Request) WithDeadline() (context.Context, context.CancelFunc) {
+	usual := time.Now().Add(r.Limits.DefaultTimeout)
+	if r.Deadline.After(usual) {
+		return context.WithDeadline(r.Context, r.Deadline)
+	}
+	return context.WithDeadline(context.WithoutCancel(r.Context), cmp.Or(r.Deadline, usual))
+}
+
+// InSlot admits the request for as long as f runs. Calls of Wait, Read and Execute in f share its slot, and may be
+// concurrent.
+func (r *Request) InSlot(f func() error) error {
+	if r.admitted {
+		return f()
+	}
+	if err := r.Acquire(r.Limits.MaxInFlight); err != nil {
+		return err
+	}
+	r.admitted = true
+	defer func() {
+		r.admitted = false
+		r.Release()
+	}()
+	return f()
+}
+
+// Wait admits the request, and calls f with a context that ends at the deadline.
+func (r *Request) Wait(f func(context.Context) error) error {
+	return r.InSlot(func() error {
+		ctx, cancel := r.WithDeadline()
+		defer cancel()
+		return f(ctx)
+	})
+}
+
+// Read is Wait for a function that reads data. If the client's token was deleted meanwhile, it returns
+// errs.Unauthenticated instead of the error of f, which could reveal whether a key exists.
+func (r *Request) Read(f func(context.Context) error) error {
+	return r.Wait(func(ctx context.Context) error {
+		err := f(ctx)
+		return cmp.Or(r.StillAllowed(), err)
+	})
+}
+
+// Execute is Wait for one command, which it executes with the client's rights and writes to the audit log. If the state
+// machine rejects the command, Execute returns an error of package errs together with the result.
+func (r *Request) Execute(propose Proposer, command *kv.Command) (res kv.Result, err error) {
+	command.By = r.Token.Holder
+	if command.Wall == 0 && usesLeases(command) {
+		command.Wall = time.Now().UnixMilli()
+	}
+	err = r.Wait(func(ctx context.Context) (err error) {
+		res, err = propose(ctx, command)
+		return cmp.Or(err, rejection(&res))
+	})
+	if errors.Is(err, errs.Forbidden) {
+		err = r.MissingRight(access.ForKeys)
+	}
+	r.Audit(command, &res, err)
+	return res, err
+}
+
+// Audit writes a line to the audit log: for a command and its result or, if command is nil, for a request that has
+// executed none.
+func (r *Request) Audit(command *kv.Command, res *kv.Result, err error) {
+	if r.Access.Audit == nil {
+		return
+	}
+	if err != nil {
+		res = &kv.Result{}
+	}
+	r.Caller.Audit(r.Method+" "+r.Path, r.Target, command, res, err)
+}
+
+// usesLeases reports whether a command grants a lease or refers to one.
+func usesLeases(c *kv.Command) bool {
+	hasTTL := func(op kv.TxnOp) bool { return op.TTL != 0 }
+	return c.TTL != 0 || c.Lease != 0 ||
+		c.Op == kv.OpTxn && (slices.ContainsFunc(c.Txn.Then, hasTTL) || slices.ContainsFunc(c.Txn.Else, hasTTL))
+}
