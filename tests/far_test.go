@@ -67,15 +67,17 @@ func TestProcessDistantMembers(t *testing.T) {
 	}
 }
 
-// measure runs pontoon bench on the cluster, and logs throughput and latency.
+// measure runs pontoon bench on the cluster, and logs throughput and latency. only is a member's ID, or "all".
 func (s *netCluster) measure(op string, clients int, only string) {
 	s.t.Helper()
 	var p *process
 	endpoints := strings.Join([]string{clientURL(1), clientURL(2), clientURL(3)}, ",")
+	if id, err := strconv.Atoi(only); err == nil {
+		endpoints = clientURL(id)
+	}
 	err := s.hub.do(func() error {
 		p = launch(s.t, s.dir, nil, "bench", "--json", "--endpoints", endpoints, "--op", op,
-			"--clients", fmt.Sprint(clients), "--only", only, "--keys", "100",
-			"--warmup", "500ms", "--duration", farMeasure.String())
+			"--clients", fmt.Sprint(clients), "--keys", "100", "--duration", farMeasure.String())
 		return nil
 	})
 	if err != nil {

@@ -171,7 +171,7 @@ func (r *readmeRun) line(line string) {
 		}
 	case strings.HasPrefix(line, "go run . bench "):
 		args := strings.Fields(r.replacePorts(line))[3:]
-		args = append(args, "--rate", "50", "--duration", "3s", "--warmup", "0s") // override earlier flags
+		args = append(args, "--rate", "50", "--duration", "3s") // override earlier flags
 		p := launch(r.t, r.dir, nil, args...)
 		if code := p.wait(); code != 0 || !strings.Contains(p.stdout.String(), "puts/s") {
 			r.t.Errorf("%s\nexit code %d: %s%s", r.where, code, p.stdout.String(), p.stderr.String())

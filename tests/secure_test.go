@@ -287,7 +287,7 @@ func TestProcessTokens(t *testing.T) {
 		t.Fatal(err)
 	}
 	out := s.output("bench", "--endpoints", two.url, "--ca", authority, "--token", token.Token, "--prefix", "a/bench/",
-		"--op", "mixed", "--clients", "2", "--keys", "10", "--rate", "50", "--warmup", "0s", "--duration", "3s")
+		"--op", "mixed", "--clients", "2", "--keys", "10", "--rate", "50", "--duration", "3s")
 	if !strings.Contains(out, " 0 errors") {
 		t.Errorf("pontoon bench: %s", out)
 	}

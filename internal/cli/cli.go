@@ -10,7 +10,6 @@
 package cli
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -24,7 +23,6 @@ import (
 
 	"pontoon/client"
 	"pontoon/examples"
-	"pontoon/internal/bench"
 	"pontoon/internal/config"
 	"pontoon/internal/flags"
 )
@@ -288,26 +286,4 @@ func endpointURLs(o *client.Options) []string {
 		}
 	}
 	return urls
-}
-
-func benchCommand() *cobra.Command {
-	o := bench.Default()
-	c := &cobra.Command{
-		Use:     "bench",
-		Short:   "measure the performance of a running cluster",
-		Long:    bench.Usage,
-		Example: bench.Examples,
-		Args:    cobra.NoArgs,
-	}
-	c.Flags().SortFlags = false
-	c.Flags().AddFlagSet(o.Flags())
-	c.RunE = func(c *cobra.Command, args []string) error {
-		if err := cmp.Or(fromEnvironment(c), o.Complete(c.Flags().Changed)); err != nil {
-			return err
-		}
-		return runE(func(c *cobra.Command) error {
-			return bench.Run(c.Context(), &o, c.OutOrStdout(), c.ErrOrStderr(), progressOf(c).out)
-		})(c, args)
-	}
-	return c
 }

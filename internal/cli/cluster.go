@@ -23,10 +23,11 @@ import (
 // call is one execution of a command.
 type call struct {
 	*cobra.Command
-	*client.Client          // nil if the command needs no cluster
-	args           []string // before --
-	argv           []string // after --: the program to run, with its arguments
-	json           bool     // print JSON
+	*client.Client                 // nil if the command needs no cluster
+	options        *client.Options // of Client
+	args           []string        // before --
+	argv           []string        // after --: the program to run, with its arguments
+	json           bool            // print JSON
 }
 
 // newCall adds the flag --json to c.
@@ -41,6 +42,7 @@ func newCall(c *cobra.Command) *call {
 func clusterCommand(c *cobra.Command, minArgs, maxArgs int, run func(*call) error) *cobra.Command {
 	o := connectionOptions(c)
 	x := newCall(c)
+	x.options = o
 	c.DisableFlagsInUseLine = true
 	takesCommand := strings.Contains(c.Use, "-- CMD")
 	c.RunE = func(c *cobra.Command, args []string) error {

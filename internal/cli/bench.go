@@ -1,0 +1,45 @@
+package cli
+
+import (
+	"cmp"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"pontoon/internal/bench"
+)
+
+func benchCommand() *cobra.Command {
+	var o bench.Options
+	c := clusterCommand(&cobra.Command{
+		Use:   "bench",
+		Short: "measure the performance of a running cluster",
+		Long: `Measure the throughput and latency of a running cluster.
+
+Each client has its own connection, and the clients are distributed over the endpoints. Without
+--rate, each client sends its next request when the previous one has finished. With --rate, requests
+start on a schedule, and latency is measured from the scheduled time.
+
+Keys that start with --prefix are overwritten, and remain after the run. Ctrl-C ends a run early and
+prints the result so far. The exit code is 0 if any measured request succeeded.`,
+		Example: `  pontoon bench --endpoints 127.0.0.1:12380,127.0.0.1:22380,127.0.0.1:32380 --op put --clients 128
+  pontoon bench --op mixed --rate 2000 --json`,
+		PreRunE: func(*cobra.Command, []string) error { return o.Check() },
+	}, 0, 0, func(c *call) error {
+		res, err := bench.Run(c.Context(), o, *c.options)
+		if res == nil {
+			return err
+		}
+		return cmp.Or(c.print(res, res.String), err)
+	})
+	f := c.Flags()
+	f.Lookup("json").Usage = "print the result as JSON"
+	f.StringVar(&o.Op, "op", "put", "put, get, or mixed (90% get and 10% put)")
+	f.IntVar(&o.Clients, "clients", 128, "number of concurrent clients")
+	f.IntVar(&o.Rate, "rate", 0, "requests per second of all clients together (default: as many as possible)")
+	f.DurationVar(&o.Duration, "duration", 10*time.Second, "how long to measure")
+	f.IntVar(&o.Keys, "keys", 10_000, "number of keys")
+	f.StringVar(&o.Prefix, "prefix", "bench/", "prefix of all keys")
+	f.IntVar(&o.ValueSize, "value-size", 128, "`bytes` per value")
+	return c
+}
