@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"maps"
 	"net/http"
 	"net/http/httptest"
@@ -14,6 +13,7 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -26,6 +26,7 @@ import (
 	"pontoon/internal/errs"
 	"pontoon/internal/frontend"
 	"pontoon/internal/httpd"
+	"pontoon/internal/membership"
 	"pontoon/internal/metrics"
 	"pontoon/internal/proposal"
 	"pontoon/internal/storage"
@@ -431,31 +432,13 @@ func TestDivergedMemberOverHTTP(t *testing.T) {
 	c, _ := newFaultyCluster(t, 3, wrongValue, nil)
 	n := c.follower()
 	n.mustPut("good", "1")
-	reg := prometheus.NewRegistry()
-	who := &access.Access{Tokens: n.store, Log: c.logger}
-	metrics.Register(reg, n.store.gauges)
-	limits := frontend.Limits{
-		MaxKeyBytes: 64, MaxValueBytes: 64, MaxInFlight: 16, DefaultTimeout: 5 * time.Second, MaxTimeout: 5 * time.Second,
-		MaxConns: 16, Memory: access.NewMemory(1 << 20),
-	}
-	api := httpd.New(n.store, limits, who, httpd.NewMetrics(reg, who), reg, c.logger)
-	ask := func(method, path string) (int, string) {
-		w := httptest.NewRecorder()
-		r := httptest.NewRequest(method, path, strings.NewReader("x"))
-		r.Header.Set("Accept", "application/json")
-		api.ServeHTTP(w, r)
-		body, err := io.ReadAll(w.Result().Body)
-		if err != nil {
-			t.Fatal(err)
-		}
-		return w.Code, string(body)
-	}
+	ask := n.httpAPI()
 	for _, path := range []string{"/livez", "/readyz"} {
-		if status, body := ask(http.MethodGet, path); status != http.StatusOK {
+		if status, body := ask(http.MethodGet, path, "x"); status != http.StatusOK {
 			t.Errorf("%s of a healthy member: %d %s", path, status, body)
 		}
 	}
-	if _, body := ask(http.MethodGet, "/metrics"); !strings.Contains(body, "\npontoon_diverged 0\n") {
+	if _, body := ask(http.MethodGet, "/metrics", "x"); !strings.Contains(body, "\npontoon_diverged 0\n") {
 		t.Error("pontoon_diverged is not 0")
 	}
 	n.flip("good")
@@ -465,26 +448,183 @@ func TestDivergedMemberOverHTTP(t *testing.T) {
 		{"GET", "/v1/kv/good?consistency=stale"}, {"PUT", "/v1/kv/good"}, {"DELETE", "/v1/kv/good"},
 		{"GET", "/v1/kv?prefix=g"}, {"GET", "/v1/watch?prefix=g"}, {"GET", "/v1/kv/good?history=3"},
 	} {
-		status, body := ask(call[0], call[1])
+		status, body := ask(call[0], call[1], "x")
 		stopping := strings.Contains(body, `"code":"stopping"`) && strings.Contains(body, `"outcome":"not_applied"`)
 		if status != http.StatusServiceUnavailable || !stopping {
 			t.Errorf("%s %s: %d %s", call[0], call[1], status, body)
 		}
 	}
 	for _, path := range []string{"/livez?verbose", "/readyz?verbose"} {
-		status, body := ask(http.MethodGet, path)
+		status, body := ask(http.MethodGet, path, "x")
 		if status != http.StatusServiceUnavailable || !strings.Contains(body, errs.Diverged.Error()) {
 			t.Errorf("%s: %d %s", path, status, body)
 		}
 	}
-	if _, body := ask(http.MethodGet, "/metrics"); !strings.Contains(body, "\npontoon_diverged 1\n") {
+	if _, body := ask(http.MethodGet, "/metrics", "x"); !strings.Contains(body, "\npontoon_diverged 1\n") {
 		t.Error("pontoon_diverged is not 1")
 	}
-	if status, _ := ask(http.MethodGet, "/v1/members"); status != http.StatusOK {
+	if status, _ := ask(http.MethodGet, "/v1/members", "x"); status != http.StatusOK {
 		t.Errorf("members: %d", status)
 	}
-	status, body := ask(http.MethodGet, "/v1/status")
+	status, body := ask(http.MethodGet, "/v1/status", "x")
 	if status != http.StatusOK || !strings.Contains(body, `"diverged":true`) {
 		t.Errorf("status: %d %s", status, body)
+	}
+}
+
+// All kinds of reads wait for raft, unless they may be stale.
+func TestReadsWaitForRaft(t *testing.T) {
+	t.Parallel()
+	n := newCluster(t, 1, nil).leader()
+	n.mustPut("k", "v")
+	n.mustGet("k", "v")
+	defer n.hang()()
+	ended, cancel := context.WithCancel(t.Context())
+	cancel()
+	for o, want := range map[frontend.ReadOptions]error{{}: errs.ReadTimeout, {Stale: true}: nil} {
+		got := map[string]error{}
+		_, _, got["Get"] = n.store.Get(ended, "k", o)
+		got["Read"] = n.store.Read(ended, o, false, func(*kv.View) error { return nil })
+		_, got["History"] = n.store.History(ended, o)
+		_, _, got["Leases"] = n.store.Leases(ended, 1, 1, o)
+		for method, err := range got {
+			if !errors.Is(err, want) {
+				t.Errorf("%s with %+v: %v, want %v", method, o, err, want)
+			}
+		}
+	}
+}
+
+// A renewal is sent to the leader like a read, and takes effect with the next tick. Unlike a read, its outcome is
+// unknown if there is no response.
+func TestRenewalInMemory(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, 1, nil)
+	n := c.leader()
+	announce := change(membership.OpUpdate, membership.Member{ID: n.id, Level: membership.Level})
+	if _, err := n.node.changeMembers(c.ctx(), announce); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := n.store.Propose(c.ctx(), &kv.Command{Op: kv.OpGrant, Lease: 1, TTL: 10 * time.Minute}); err != nil {
+		t.Fatal(err)
+	}
+	data := func() *kv.State { _, s := n.store.data.Present(true); return s }
+	deadline := func() int64 { l, _ := data().Lease(1); return l.Deadline }
+	c.wait("the lease to start", func() bool { return deadline() != 0 })
+	before, renew := deadline(), &kv.Command{Op: kv.OpKeepAlive, Lease: 1}
+	if _, err := n.store.Propose(c.ctx(), renew); err != nil {
+		t.Fatal(err)
+	}
+	pending := data().Clock() + n.store.data.TickAhead.Milliseconds() // the latest tick that may have been proposed
+	c.wait("the next tick", func() bool { return data().Clock() > pending })
+	if after := deadline(); after <= before {
+		t.Errorf("the deadline was %d before the renewal, and is now %d", before, after)
+	}
+
+	defer n.hang()()
+	ended, cancel := context.WithCancel(t.Context())
+	cancel()
+	if _, err := n.store.Propose(ended, renew); !errors.Is(err, errs.CommitTimeout) {
+		t.Errorf("a renewal without a response: %v", err)
+	}
+}
+
+// While members disagree about the data, watches receive no changes. They continue when it is confirmed.
+func TestWatchesWaitForAgreement(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := idleStore()
+		go s.dispatch(t.Context())
+		w, _, _, err := s.Subscribe(watch.Filter{Keys: []string{"k"}}, false)
+		if err != nil {
+			t.Fatal(err)
+		}
+		s.data.State.Apply(1, &kv.Batch{Commands: []kv.Command{put("k", "v")}}, nil)
+		for _, status := range []consistency.Status{consistency.Suspect, consistency.Consistent} {
+			s.state.Consistency.Store(status)
+			s.state.SignalChanges()
+			synctest.Wait()
+			if n, _ := w.Take(make([]watch.Message, 1)); (n > 0) != (status == consistency.Consistent) {
+				t.Errorf("%v: %d messages", status, n)
+			}
+		}
+	})
+}
+
+// A page of leases starts at a given ID, and is limited by both the number of leases and their total number of keys.
+func TestLeasePages(t *testing.T) {
+	t.Parallel()
+	n := newCluster(t, 1, nil).leader()
+	const full = frontend.MaxListedKeys/frontend.MaxLeaseKeys + 1 // leases on a page if each has the maximum number of keys
+	for id := int64(1); id <= full+1; id++ {
+		txn := &kv.Txn{}
+		for i := range frontend.MaxLeaseKeys {
+			txn.Then = append(txn.Then, kv.TxnOp{Op: kv.OpPut, Key: fmt.Sprint(id, "/", i), Lease: id})
+		}
+		for _, c := range []*kv.Command{{Op: kv.OpGrant, Lease: id, TTL: time.Hour}, {Op: kv.OpTxn, Txn: txn}} {
+			if _, err := n.store.Propose(t.Context(), c); err != nil {
+				t.Fatal(err)
+			}
+		}
+	}
+	for _, row := range []struct {
+		from         int64
+		limit, count int
+		more         bool
+	}{{1, 2, 2, true}, {full, 2, 2, false}, {1, full + 1, full, true}} {
+		page, more, err := n.store.Leases(t.Context(), row.from, row.limit, frontend.ReadOptions{})
+		if err != nil || len(page) != row.count || more != row.more {
+			t.Fatalf("%+v: %d leases, more: %v, %v", row, len(page), more, err)
+		}
+		if l := page[0]; l.ID != row.from || len(l.Keys) != frontend.MaxLeaseKeys || l.Remaining.Round(time.Hour) != time.Hour {
+			t.Errorf("%+v: the first lease is %d, with %d keys and %v left", row, l.ID, len(l.Keys), l.Remaining)
+		}
+	}
+}
+
+// httpAPI returns a function that sends a request to the member's HTTP API.
+func (n *testNode) httpAPI() func(method, path, body string) (status int, response string) {
+	reg := prometheus.NewRegistry()
+	metrics.Register(reg, n.store.Gauges)
+	who := &access.Access{Tokens: n.store, Log: n.c.logger}
+	limits := frontend.Limits{
+		MaxKeyBytes: 64, MaxValueBytes: 64, MaxInFlight: 16, DefaultTimeout: time.Minute, MaxTimeout: time.Minute,
+		MaxConns: 16, Memory: access.NewMemory(1 << 20),
+	}
+	api := httpd.New(n.store, n.store.handlers(), limits, who, httpd.NewMetrics(reg, who), reg, n.c.logger)
+	return func(method, path, body string) (int, string) {
+		w, r := httptest.NewRecorder(), httptest.NewRequest(method, path, strings.NewReader(body))
+		r.Header.Set("Accept", "application/json")
+		api.ServeHTTP(w, r)
+		return w.Code, w.Body.String()
+	}
+}
+
+// Whatever one member has acknowledged, the next request sees on another one. Members are changed by any member, too.
+func TestFourRequests(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, 3, nil)
+	c.level()
+	for i, step := range []struct {
+		method, path, body string
+		status             int
+		contains           string
+	}{
+		{"GET", "/key", "", 404, "key_not_found"},
+		{"PUT", "/key", "hello", 204, ""},
+		{"GET", "/key", "", 200, "hello"},
+		{"PUT", "/key", strings.Repeat("x", 65), 413, "too_large"},
+		{"GET", "/" + strings.Repeat("k", 65), "", 414, "key_too_long"},
+		{"POST", "/4", "localhost", 400, "peer URL"},
+		{"POST", "/4", "http://127.0.0.1:1", 204, ""},
+		{"GET", "/key", "", 200, "hello"},
+		{"DELETE", "/key", "", 400, "not a member ID"},
+		{"POST", "/5", "http://127.0.0.1:1", 409, "member_exists"},
+		{"DELETE", "/4", "", 204, ""},
+		{"POST", "/4", "http://127.0.0.1:2", 409, "member_exists"}, // the ID of a removed member is never reused
+	} {
+		status, response := c.nodes[uint64(1+i%3)].httpAPI()(step.method, step.path, step.body)
+		if status != step.status || !strings.Contains(response, step.contains) {
+			t.Errorf("%s %s: %d %s, want %d and %q", step.method, step.path, status, response, step.status, step.contains)
+		}
 	}
 }

@@ -5,10 +5,12 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"sync/atomic"
+	"maps"
 	"time"
 
-	"go.etcd.io/etcd/client/pkg/v3/types"
+	"pontoon/api"
+	"pontoon/internal/frontend/status"
+
 	"go.etcd.io/raft/v3"
 	"go.uber.org/zap"
 
@@ -36,38 +38,38 @@ const maxUndoing = 4 // concurrent reads of older revisions; more wait until the
 // Only the state machine writes the data, and handlers read it under its lock. Values are never modified, so what a
 // handler has read stays valid after the lock is released.
 type kvstore struct {
+	*status.Reporter // status and health checks
+
 	node    *raftNode
 	state   *fsm.View
 	data    *replica.Replica
 	quota   *quota.Monitor
-	disk    dataDir
 	cfg     config.Config
 	log     *zap.Logger
-	atStart uint64 // the last entry known to be committed when this member started: reads wait until it is applied
-	started time.Time
+	atStart uint64     // the last entry known to be committed when this member started: reads wait until it is applied
 	failC   chan error // capacity 1: why no further entry can be applied
-
-	stopping atomic.Bool      // set when this member shuts down
-	etcdURL  string           // where clients of etcd's API reach this member; empty: not served
-	history  retention.Policy // only for pollMaxData
-	getPeer  func(ctx context.Context, id types.ID, path string, response any) error
 }
 
 // dataDir is what the store and its state machine need from the data directory.
 type dataDir interface {
 	fsm.Disk
-	Sizes() (walBytes, snapBytes int64)
-	FreeBytes() (int64, error)
+	status.Disk
 }
 
 // newKVStore returns the store for handlers and, separately, the state machine that applies commits.
 func newKVStore(n *raftNode, loaded *storage.Loaded, disk dataDir) (*kvstore, *fsm.FSM) {
 	s := &kvstore{
-		node: n, state: n.state, disk: disk, cfg: n.cfg, log: n.log,
+		node: n, state: n.state, cfg: n.cfg, log: n.log,
 		data:    &replica.Replica{State: loaded.State, Undoing: make(chan struct{}, maxUndoing), Stopped: n.doneC},
 		quota:   &quota.Monitor{DiskReserve: n.cfg.DiskReserve, MaxHeap: n.cfg.MaxHeap()},
-		atStart: loaded.Hard.GetCommit(), started: n.time(), failC: make(chan error, 1),
+		atStart: loaded.Hard.GetCommit(), failC: make(chan error, 1),
 	}
+	s.Reporter = status.New(status.Options{
+		Config: &s.cfg, Version: version, Raft: n.raft, State: s.state, Data: s.data, Quota: s.quota, Disk: disk,
+		RunOnLoop: n.runOnLoop,
+		Read:      func(ctx context.Context) error { return s.Sync(ctx, frontend.ReadOptions{}) },
+		Queued:    func() int { return len(n.proposeC) },
+	})
 	s.quota.SetMaxData(s.cfg.MaxDataBytes)
 	s.state.Watches.SetLimit(access.MaxWatches)
 	s.state.Watches.SetLargest(s.cfg.CapBuffer(watch.MaxLargeBytes))
@@ -76,7 +78,7 @@ func newKVStore(n *raftNode, loaded *storage.Loaded, disk dataDir) (*kvstore, *f
 		Log: n.log, Metrics: n.met,
 		Now:              func() time.Time { return n.time() },
 		RecordSnapshot:   s.recordSnapshot,
-		WithdrawSnapshot: func() { n.tasks.Add(func() { n.raft.Log.Newest = nil }) },
+		WithdrawSnapshot: func() { n.tasks.Add(n.raft.WithdrawSnapshot) },
 		TickDue:          func() { n.tasks.Add(n.raft.ProposeTick) },
 		CheckpointDue:    func() { n.tasks.Add(n.raft.ProposeCheckpoint) },
 		Superseded:       func(latest kv.BatchID) { n.tasks.Add(func() { n.renewIncarnation(latest) }) },
@@ -168,9 +170,6 @@ func (s *kvstore) notProposed() error {
 	}
 	return errs.NotProposed
 }
-
-// Leader returns the ID of the leader; 0: none is known.
-func (s *kvstore) Leader() uint64 { return s.node.view.Soft.Load().Lead }
 
 // readCommits runs the state machine until commitC is closed.
 func (s *kvstore) readCommits(commitC <-chan *fsm.Commit, machine *fsm.FSM) {
@@ -373,30 +372,28 @@ func (s *kvstore) fanOut(next uint64) uint64 {
 	return uint64(h.Revision()) + 1
 }
 
-// pollMaxData asks the voters for their --max-data-bytes once a second. The smallest value applies to all members: each
-// one stores what any of them accepts, which could exceed the memory of a smaller one. A voter that does not respond
-// counts with its last value, and learners do not count. The responses also show whether the leader commits anything, and
-// whether any voter accepts writes. If none does, leases cannot be renewed.
-func (s *kvstore) pollMaxData(ctx context.Context) {
-	limits, committed := map[uint64]int64{}, map[uint64]uint64{}
+// Tokens, for package access.
+
+func (s *kvstore) Token(name string) (kv.Token, bool) { return s.data.Token(name) }
+func (s *kvstore) Tokens() []kv.Token                 { return s.data.Tokens() }
+func (s *kvstore) NeedsToken() bool                   { return s.data.NeedsToken() }
+
+// FreshTokens returns when this member knows all tokens that were created before the call.
+func (s *kvstore) FreshTokens(ctx context.Context) error { return s.node.linearize(ctx) }
+
+// Periodic tasks.
+
+// monitorVoters asks the voters for their status once a second, and acts on the responses, until ctx ends.
+func (s *kvstore) monitorVoters(ctx context.Context) {
+	var history retention.Policy
+	known := map[uint64]api.Status{} // the latest response of each member
 	for {
-		lowest, full := s.cfg.MaxDataBytes, true
-		for _, id := range s.node.Table().Voters() {
-			if st, err := s.MemberStatus(ctx, id); err == nil {
-				limits[id] = st.Sizes.MaxDataBytes
-				full = full && s.quota.IsFull(st.DiskFreeBytes)
-				if st.CommittedIndex == committed[id] && st.CommittedIndex < st.LastIndex && id == s.Leader() {
-					s.node.proposals.Doubt() // the leader may be unable to commit
-				}
-				committed[id] = st.CommittedIndex
-			}
-			if l := limits[id]; l > 0 { // otherwise it has no limit, or has never responded
-				lowest = min(lowest, l)
-			}
-		}
-		s.quota.SetMaxData(lowest)
-		s.node.tasks.Add(func() { s.node.raft.PauseLeases = full })
-		s.limitHistory(ctx, lowest)
+		responses := s.Voters(ctx)
+		s.detectStuckLeader(responses, known)
+		maps.Copy(known, responses)
+		s.shareDataLimit(known)
+		s.pauseLeasesIfFull(responses)
+		s.limitHistory(ctx, &history)
 		select {
 		case <-time.After(time.Second):
 		case <-ctx.Done():
@@ -405,10 +402,41 @@ func (s *kvstore) pollMaxData(ctx context.Context) {
 	}
 }
 
+// detectStuckLeader tests whether writes work if the leader has uncommitted entries, and has committed none since its
+// previous response. The health checks report the result.
+func (s *kvstore) detectStuckLeader(now, before map[uint64]api.Status) {
+	id := s.Leader()
+	if leader := now[id]; leader.CommittedIndex < leader.LastIndex && leader.CommittedIndex == before[id].CommittedIndex {
+		s.node.proposals.Doubt()
+	}
+}
+
+// shareDataLimit applies the lowest --max-data-bytes of all voters to this member. Each member stores what any of them
+// accepts, which could exceed the memory of a smaller one. A voter that does not respond counts with its last value.
+func (s *kvstore) shareDataLimit(known map[uint64]api.Status) {
+	lowest := s.cfg.MaxDataBytes
+	for _, id := range s.node.Table().Voters() {
+		if limit := known[id].Sizes.MaxDataBytes; limit > 0 { // otherwise it has no limit, or has never responded
+			lowest = min(lowest, limit)
+		}
+	}
+	s.quota.SetMaxData(lowest)
+}
+
+// pauseLeasesIfFull stops the lease clock while the disks of all voters that respond are full, because clients cannot
+// renew their leases then.
+func (s *kvstore) pauseLeasesIfFull(responses map[uint64]api.Status) {
+	full := true
+	for _, voter := range responses {
+		full = full && s.quota.IsFull(voter.DiskFreeBytes)
+	}
+	s.node.tasks.Add(func() { s.node.raft.PauseLeases(full) })
+}
+
 // limitHistory proposes a command if the history must be shorter or can be longer.
-func (s *kvstore) limitHistory(ctx context.Context, maxData int64) {
+func (s *kvstore) limitHistory(ctx context.Context, policy *retention.Policy) {
 	s.data.RLock()
-	c := s.history.Next(s.node.time(), s.data.State, maxData, s.node.Table().Level())
+	c := policy.Next(s.node.time(), s.data.State, s.quota.MaxData(), s.node.Table().Level())
 	s.data.RUnlock()
 	if c == nil || s.Leader() != s.cfg.ID {
 		return

@@ -271,12 +271,12 @@ func TestFullDisksPauseLeases(t *testing.T) {
 				cfg.DiskReserve = math.MaxInt64
 			}
 		}).leader()
-		n.onLoop(func() { n.node.raft.PauseLeases = !full })
+		n.onLoop(func() { n.node.raft.PauseLeases(!full) })
 		ctx, cancel := context.WithCancel(context.Background())
 		var wg sync.WaitGroup
-		wg.Go(func() { n.store.pollMaxData(ctx) })
+		wg.Go(func() { n.store.monitorVoters(ctx) })
 		n.c.wait("leases to be paused or not", func() (done bool) {
-			n.onLoop(func() { done = n.node.raft.PauseLeases == full })
+			n.onLoop(func() { done = n.node.raft.LeasesPaused() == full })
 			return done
 		})
 		cancel()
@@ -294,7 +294,7 @@ func TestSmallestDataLimitApplies(t *testing.T) {
 	s := c.nodes[1].store
 	ctx, cancel := context.WithCancel(t.Context())
 	rounds := 0
-	s.getPeer = func(_ context.Context, id types.ID, _ string, status any) error {
+	s.Connect(func(_ context.Context, id types.ID, _ string, status any) error {
 		if id == 3 {
 			return nil
 		}
@@ -304,8 +304,8 @@ func TestSmallestDataLimitApplies(t *testing.T) {
 		}
 		status.(*api.Status).Sizes.MaxDataBytes = smallest
 		return nil
-	}
-	s.pollMaxData(ctx)
+	})
+	s.monitorVoters(ctx)
 	if got := s.quota.MaxData(); got != smallest {
 		t.Errorf("the limit is %d, want %d", got, smallest)
 	}

@@ -3,10 +3,21 @@ package main
 import (
 	"context"
 	"crypto/tls"
+	"encoding/json"
+	"fmt"
 	"net"
 	"net/http"
-	"net/http/pprof"
+	"os"
 	"strings"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"pontoon/internal/etcd"
+	"pontoon/internal/frontend"
+	"pontoon/internal/frontend/status"
+	"pontoon/internal/httpd"
+	"pontoon/internal/join"
 
 	"go.uber.org/zap"
 
@@ -17,6 +28,13 @@ import (
 	"pontoon/internal/logging"
 	"pontoon/internal/membership"
 	"pontoon/internal/transport"
+)
+
+// Limits of the APIs.
+const (
+	maxExports     = 8         // concurrent exports, each of which holds a clone of the data; more get 429
+	maxTxnBytes    = 4 << 20   // body of a transaction
+	maxClientBytes = 256 << 20 // each: requests in progress, and responses that clients have not read; more get 429
 )
 
 // port is an address and the server that responds there.
@@ -87,14 +105,88 @@ func (s *server) listenDebug() error {
 	if err != nil {
 		return conns.ListenError(err, s.cfg.ListenDebug, "--listen-debug")
 	}
-	mux := http.NewServeMux()
-	mux.HandleFunc("/debug/pprof/", pprof.Index)
-	mux.HandleFunc("/debug/pprof/profile", pprof.Profile)
-	mux.HandleFunc("/debug/pprof/symbol", pprof.Symbol)
-	mux.HandleFunc("/debug/pprof/trace", pprof.Trace)
-	local := access.Access{Hosts: s.cfg.KnownHosts()}
-	s.ports = append(s.ports, port{&http.Server{Handler: local.OnlyHosts(mux)}, l, false})
+	s.ports = append(s.ports, port{httpd.NewDebugServer(s.cfg.KnownHosts()), l, false})
 	return nil
+}
+
+// addServers sets up what is served on each port: the HTTP API, etcd's API, health checks, and requests from peers.
+func (s *server) addServers(reg *prometheus.Registry) (err error) {
+	cfg, log := &s.cfg, s.log
+	limits := frontend.Limits{
+		MaxKeyBytes: cfg.MaxKeyBytes, MaxValueBytes: cfg.MaxValueBytes, MaxTxnBytes: maxTxnBytes,
+		DefaultTimeout: cfg.DefaultTimeout, MaxTimeout: cfg.MaxTimeout,
+		MaxConns: s.clientConns, MaxInFlight: cfg.MaxInFlight, MaxExports: maxExports,
+		Memory: access.NewMemory(cfg.CapBuffer(maxClientBytes)),
+	}
+	access := s.access()
+	if cfg.AuditLog != "" {
+		if s.audit, err = os.OpenFile(cfg.AuditLog, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600); err != nil {
+			return fmt.Errorf("audit log: %w; fix --audit-log", err)
+		}
+		access.Audit = s.audit
+	}
+	counts, gathered := httpd.NewMetrics(reg, access), prometheus.Gatherers{s.tr, reg}
+	handler := httpd.New(s.store, s.store.handlers(), limits, access, counts, gathered, log)
+	peers := &http.Server{
+		Handler:           s.peerHandler(),
+		ReadHeaderTimeout: 5 * time.Second,
+		IdleTimeout:       time.Minute,
+		MaxHeaderBytes:    64 << 10,
+		ErrorLog:          logging.ErrorLog(log),
+	}
+	s.ports = append(s.ports,
+		port{peers, s.peerListener, false},
+		port{conns.NewServer(handler, log), s.clientListener, true})
+	if cfg.ListenHealth != "" {
+		health, err := httpd.ListenHealth(cfg.ListenHealth)
+		if err != nil {
+			return err
+		}
+		s.ports = append(s.ports, port{httpd.NewHealthServer(s.store, limits, counts, gathered, log), health, false})
+	}
+	if cfg.ListenEtcd != "" {
+		l, err := s.listenClients(cfg.ListenEtcd, "--listen-etcd", etcd.TLS)
+		if err != nil {
+			return err
+		}
+		s.store.SetEtcdURL(cfg.EtcdURL(l.Addr()))
+		s.ports = append(s.ports, port{etcd.New(cfg.ID, s.store, s.disk, access, limits, log), l, true})
+	}
+	return nil
+}
+
+// access returns the rules for admitting clients. With certificates of another authority, there is no root token: a
+// client's certificate can contain the name of its token instead.
+func (s *server) access() *access.Access {
+	a := &access.Access{Tokens: s.store, Log: s.log}
+	if s.clientID == nil {
+		a.Hosts, a.Local = s.cfg.KnownHosts(), !s.cfg.Insecure
+		return a
+	}
+	a.Root, a.Cluster, a.Trusts, a.Open = s.clientID.Tokens, s.cfg.ClusterToken, s.clientID.Trusts, s.cfg.Insecure
+	if a.Open {
+		a.Hosts = s.cfg.KnownHosts()
+	}
+	return a
+}
+
+// peerHandler serves the peer port: raft's messages, and the requests that the transport does not handle itself.
+func (s *server) peerHandler() http.Handler {
+	return s.tr.Handler(map[string]http.HandlerFunc{"GET " + status.Path: s.store.ServePeer, "POST " + join.Path: s.serveJoin})
+}
+
+// serveJoin adds a new member to the member table if necessary, and responds with the table.
+func (s *server) serveJoin(w http.ResponseWriter, r *http.Request) {
+	var req join.Request
+	err := json.NewDecoder(http.MaxBytesReader(w, r.Body, 1<<10)).Decode(&req)
+	if err == nil {
+		_, err = s.node.changeMembers(r.Context(), req.Change())
+	}
+	if err != nil {
+		http.Error(w, err.Error(), http.StatusServiceUnavailable)
+		return
+	}
+	s.tr.WriteInfo(w, r)
 }
 
 // table returns the member table, which is empty until this member knows its cluster.

@@ -232,7 +232,7 @@ func (s *server) restore(ctx context.Context) error {
 	s.store.quota.CheckDisk(s.disk.FreeBytes, s.log)
 	s.startTransport(loaded.Meta.ClusterID, peers)
 	s.registerMetrics(reg)
-	return s.serveHTTPAPI(reg)
+	return s.addServers(reg)
 }
 
 // loadIdentity loads the certificates of this member and the authorities that it trusts, and renews both.
@@ -253,7 +253,7 @@ func (s *server) loadIdentity(ctx context.Context) (err error) {
 }
 
 func (s *server) registerMetrics(reg *prometheus.Registry) {
-	metrics.Register(reg, s.store.gauges)
+	metrics.Register(reg, s.store.Gauges)
 	if s.clientID != nil {
 		metrics.Certificates(reg, func() time.Time { return identity.Ends(s.clientID, s.peerID) })
 	}
@@ -288,7 +288,7 @@ func (s *server) startTransport(clusterID uint64, peers *membership.Table) {
 		Log:       logging.RateLimited(s.log),
 	})
 	s.node.connect(s.tr)
-	s.store.getPeer = s.tr.Get
+	s.store.Connect(s.tr.Get)
 	for _, c := range s.cfg.Cluster {
 		if m, ok := peers.Get(c.ID); s.cfg.Moved && ok && !slices.Contains(m.PeerURLs, c.URL) {
 			s.node.addresses.Move(c.ID, m.PeerURLs[0], c.URL)
@@ -320,7 +320,7 @@ func (s *server) run(ctx context.Context) error {
 	// goroutine: watchdog
 	go s.manager.Watch(watch, func() error { return s.node.runOnLoop(watch, func() {}) })
 	// goroutine: quota-poller
-	go s.store.pollMaxData(watch)
+	go s.store.monitorVoters(watch)
 	for _, p := range s.ports {
 		// goroutine: port-server
 		go func() { serving <- p.Serve(p.listener) }()
@@ -386,7 +386,7 @@ func (s *server) markRemoved(err error) error {
 // drain stops serving with as little effect on clients as possible. It transfers leadership first, because writes wait
 // until there is a new leader. Then it completes the requests in progress, and closes the ports.
 func (s *server) drain() {
-	s.store.stopping.Store(true)
+	s.store.SetStopping()
 	s.store.state.Watches.Close()
 	s.transferLeadership()
 	s.drainClients()

@@ -218,7 +218,7 @@ func peerPort(t *testing.T, n *testNode) (url string) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	srv := &http.Server{Handler: tr.Handler((&server{node: n.node, store: n.store, tr: tr}).peerHandlers())}
+	srv := &http.Server{Handler: (&server{node: n.node, store: n.store, tr: tr}).peerHandler()}
 	go func() { _ = srv.Serve(l) }()             // until it is closed
 	t.Cleanup(func() { tr.Stop(); srv.Close() }) // in this order: streams end with the transport
 	return "http://" + l.Addr().String()

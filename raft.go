@@ -2,6 +2,7 @@
 //
 // A write takes this path to the disk and back:
 //
+//	httpapi.go                     putKey turns the request into a command
 //	kvstore.go                     Propose sends the command to proposeC and waits for the result
 //	raft.go                        serveChannels gives all waiting commands to raft as one log entry, and sends it to the
 //	                               followers; a follower forwards it to the leader
@@ -14,9 +15,8 @@
 // batch of commands has an ID, so it takes effect only once. The clients of the failed member do not know whether their
 // writes took effect; with an Idempotency-Key, they can safely retry on another member.
 //
-// The other files here: httpapi.go has what clients and operators can do besides reading and writing, listener.go opens
-// the ports, and main.go starts and stops the parts. The HTTP handlers are in internal/httpd: routes.go lists them, and
-// options.go has their query options. ARCHITECTURE.md lists all packages and goroutines.
+// Of the other files here, listener.go opens the ports, and main.go starts and stops the parts. ARCHITECTURE.md explains
+// the packages.
 package main
 
 import (
@@ -322,7 +322,7 @@ func (n *raftNode) queueCommit(c *fsm.Commit) {
 // renewIncarnation switches to a new incarnation if the data contains a batch from this member that supersedes this
 // process's batches. After a rollback, the log may contain any number of such batches, but they all precede those of
 // this process. If they repeatedly follow this process's batches, another process is using the same member ID, and
-// localChecks reports it.
+// a health check reports it.
 func (n *raftNode) renewIncarnation(latest kv.BatchID) {
 	if n.conflicts == maxConflicts || !n.proposals.Superseded(latest) {
 		return
@@ -455,7 +455,7 @@ func (n *raftNode) sendSnapshot(m *raftpb.Message) {
 				n.dropSnapshot(index, damage)
 			}
 			if !ok {
-				n.raft.Node.ReportSnapshot(to, raft.SnapshotFailure)
+				n.raft.ReportSnapshot(to, raft.SnapshotFailure)
 			}
 		})
 	})
@@ -463,15 +463,10 @@ func (n *raftNode) sendSnapshot(m *raftpb.Message) {
 
 // dropSnapshot stops using a damaged snapshot file, and requests a new snapshot.
 func (n *raftNode) dropSnapshot(index uint64, why error) {
-	newest := n.disk.ForgetSnapshot(index)
-	if n.raft.Log.Newest.GetMetadata().GetIndex() != index {
-		return // it is no longer sent, and may have been deleted
+	if n.raft.SnapshotLost(index, n.disk.ForgetSnapshot(index)) {
+		n.log.Error("a snapshot on this disk is damaged and will be rewritten; check the disk",
+			zap.Uint64("index", index), zap.Error(why))
 	}
-	n.log.Error("a snapshot on this disk is damaged and will be rewritten; check the disk",
-		zap.Uint64("index", index), zap.Error(why))
-	n.raft.Log.Newest = nil
-	n.view.Snapshot.Store(newest)
-	n.raft.WantSnapshot()
 }
 
 // install replaces the log with a snapshot from a leader. Its file was verified when it was received, and the state
@@ -546,12 +541,12 @@ func (n *raftNode) IsIDRemoved(id uint64) bool { return n.Table().IsRemoved(id) 
 
 // ReportUnreachable tells raft that messages to a peer were lost.
 func (n *raftNode) ReportUnreachable(id uint64) {
-	n.tasks.Add(func() { n.raft.Node.ReportUnreachable(id) })
+	n.tasks.Add(func() { n.raft.ReportUnreachable(id) })
 }
 
 // ReportSnapshot tells raft whether a follower has received a snapshot.
 func (n *raftNode) ReportSnapshot(id uint64, status raft.SnapshotStatus) {
-	n.tasks.Add(func() { n.raft.Node.ReportSnapshot(id, status) })
+	n.tasks.Add(func() { n.raft.ReportSnapshot(id, status) })
 }
 
 // Refused counts a message that Process has rejected.

@@ -17,6 +17,7 @@ import (
 
 	"pontoon/internal/errs"
 	"pontoon/internal/frontend"
+	"pontoon/internal/frontend/status"
 	"pontoon/internal/messages"
 	"pontoon/internal/storage"
 	"pontoon/internal/storage/disktest"
@@ -516,7 +517,7 @@ func TestDuplicateMember(t *testing.T) {
 		}
 		return err
 	}
-	c.wait("the member to detect it", func() bool { return errors.Is(names(), errDuplicateMember) })
+	c.wait("the member to detect it", func() bool { return errors.Is(names(), status.ErrDuplicateMember) })
 	for range 2 {
 		c.stop(f.id)
 		f = c.start(f.id)

@@ -19,7 +19,7 @@ type ownProposals struct {
 // waits for the result.
 func (r *Raft) ProposeTick() {
 	clock := r.Clock.Load()
-	if clock == nil || r.PauseLeases || r.Consistency.Load() != consistency.Consistent ||
+	if clock == nil || r.leasesPaused || r.Consistency.Load() != consistency.Consistent ||
 		!r.proposer.canPropose() || !r.isLeader() {
 		return
 	}

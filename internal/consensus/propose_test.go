@@ -238,11 +238,11 @@ func TestTickWaitsForTheTerm(t *testing.T) {
 		t.Error("a tick was proposed before an entry of the leader's own term was applied")
 	}
 	n.Clock.Store(&overdue)
-	n.PauseLeases = true
+	n.leasesPaused = true
 	if n.ProposeTick(); n.Node.HasReady() {
 		t.Error("a tick was proposed while leases are paused")
 	}
-	n.PauseLeases = false
+	n.leasesPaused = false
 	if n.ProposeTick(); !n.Node.HasReady() {
 		t.Error("no tick was proposed, although a deadline has passed")
 	}

@@ -133,12 +133,10 @@ type Raft struct {
 	recovery *recovery.Recovery
 	stalls   stallDetector
 
-	// PauseLeases stops the clock of leases, because no member accepts renewals.
-	PauseLeases bool
-
-	unsaved   unsaved
-	snapshots snapshots
-	own       ownProposals
+	leasesPaused bool
+	unsaved      unsaved
+	snapshots    snapshots
+	own          ownProposals
 }
 
 // New restores raft from the data on disk. Nothing is sent before Begin.
@@ -237,6 +235,15 @@ func (r *Raft) Tick() {
 	r.changer.promoteLearners()
 	r.logNoLeader()
 }
+
+// PauseLeases stops or restarts the lease clock. It has an effect only while this member is the leader.
+func (r *Raft) PauseLeases(paused bool) { r.leasesPaused = paused }
+
+// LeasesPaused reports whether PauseLeases has stopped the lease clock.
+func (r *Raft) LeasesPaused() bool { return r.leasesPaused }
+
+// ReportUnreachable tells raft that messages to a peer were lost.
+func (r *Raft) ReportUnreachable(id uint64) { r.Node.ReportUnreachable(id) }
 
 // Ticks is the number of ticks since the start.
 func (r *Raft) Ticks() uint64 { return r.ticks }

@@ -54,6 +54,26 @@ func (r *Raft) SnapshotSent(to uint64, ok bool) {
 	}
 }
 
+// ReportSnapshot tells raft whether a follower has received a snapshot.
+func (r *Raft) ReportSnapshot(id uint64, status raft.SnapshotStatus) {
+	r.Node.ReportSnapshot(id, status)
+}
+
+// WithdrawSnapshot stops sending the newest snapshot to followers.
+func (r *Raft) WithdrawSnapshot() { r.Log.Newest = nil }
+
+// SnapshotLost is called when the file of the snapshot at index cannot be read. newest is the index of the newest
+// snapshot that remains. It reports whether followers were being sent the lost one; if so, it requests a new snapshot.
+func (r *Raft) SnapshotLost(index, newest uint64) bool {
+	if r.Log.Newest.GetMetadata().GetIndex() != index {
+		return false // it may just have been deleted
+	}
+	r.WithdrawSnapshot()
+	r.View.Snapshot.Store(newest)
+	r.WantSnapshot()
+	return true
+}
+
 // WantSnapshot is called when a follower needs a snapshot that does not exist.
 func (r *Raft) WantSnapshot() {
 	r.snapshots.wanted = r.ticks

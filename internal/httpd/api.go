@@ -94,9 +94,9 @@ type httpAPI struct {
 // New returns the handler of the HTTP API. who decides which clients it accepts, and gather returns the metrics for
 // /metrics.
 func New(
-	b Backend, l frontend.Limits, who *access.Access, m *httpMetrics, gather prometheus.Gatherer, log *zap.Logger,
+	b Backend, classic Handlers, l frontend.Limits, who *access.Access, m *httpMetrics, gather prometheus.Gatherer, log *zap.Logger,
 ) http.Handler {
-	a := &httpAPI{b: b, routes: newRoutes(), l: l, access: who, m: m, console: console.Handler(), log: log}
+	a := &httpAPI{b: b, routes: newRoutes(classic), l: l, access: who, m: m, console: console.Handler(), log: log}
 	a.unidentified.Most = maxUnidentified
 	a.metrics = promhttp.HandlerFor(gather, promhttp.HandlerOpts{MaxRequestsInFlight: 4})
 	a.buffers.New = func() any {
@@ -106,7 +106,7 @@ func New(
 	return a
 }
 
-// Call is a request in progress.
+// Call is a request in progress. Its exported methods are the steps of the handlers for raftexample's calls.
 type Call struct {
 	api           *httpAPI
 	w             http.ResponseWriter
@@ -132,6 +132,7 @@ type Call struct {
 	read frontend.ReadOptions
 	opt  callOptions
 
+	value   *[]byte    // the body of a PUT, in a buffer from api.buffers
 	command kv.Command // the latest command that was proposed
 }
 
@@ -159,7 +160,7 @@ func (a *httpAPI) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if stream != nil {
 		defer c.holdStream()()
 	}
-	defer c.observe()
+	defer c.finish()
 	err := c.serve()
 	if err != nil {
 		c.fail(err)
@@ -173,8 +174,8 @@ func (a *httpAPI) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// observe records a call in the metrics when it ends. A panic in the handler counts as status 500.
-func (c *Call) observe() {
+// finish records a call in the metrics, and releases its memory. A panic in the handler counts as status 500.
+func (c *Call) finish() {
 	status := c.status
 	if c.counted != 0 {
 		status = c.counted
@@ -186,6 +187,9 @@ func (c *Call) observe() {
 		took = time.Since(c.start)
 	}
 	c.api.m.observe(c.route, c.r.Method, status, took)
+	if c.value != nil {
+		c.api.putBuffer(c.value)
+	}
 	if c.bodyBytes > 0 {
 		c.api.l.Memory.Requests.Release(c.req.Holder(), c.bodyBytes)
 	}

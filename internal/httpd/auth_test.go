@@ -85,7 +85,7 @@ func newSecured(t *testing.T, log *zap.Logger, change ...func(*access.Access)) (
 		f(who)
 	}
 	reg := prometheus.NewRegistry()
-	return New(b, testLimits(), who, NewMetrics(reg, who), reg, log), b
+	return New(b, testHandlers, testLimits(), who, NewMetrics(reg, who), reg, log), b
 }
 
 // A client without a token gets nothing from any call, and a client with a token for a/ gets nothing of b/. Neither can
@@ -96,7 +96,7 @@ func TestEveryCallChecksRights(t *testing.T) {
 	two := rawhttp.HTTP2Client(t)
 	before := b.hash()
 	fill := strings.NewReplacer("{key}", "b/secret", "{id}", "1", "{name}", "app", "{file}", "app.js")
-	for _, rt := range newRoutes() {
+	for _, rt := range newRoutes(testHandlers) {
 		for method := range strings.SplitSeq(rt.methods, ", ") {
 			call := method + " " + rt.path
 			body := ""
@@ -148,7 +148,7 @@ func TestEveryCallChecksRights(t *testing.T) {
 func TestDeletedTokenChangesNoMembers(t *testing.T) {
 	fill := strings.NewReplacer("{key}", "3", "{id}", "3", "{name}", "app")
 	checked := 0
-	for _, rt := range newRoutes() {
+	for _, rt := range newRoutes(testHandlers) {
 		if rt.needs != needCluster && rt.needs != needTokens {
 			continue
 		}
@@ -527,7 +527,7 @@ func TestHostIsChecked(t *testing.T) {
 		reg := prometheus.NewRegistry()
 		who := anybody(&fakeBackend{})
 		who.Hosts = []string{"kv.example.com"}
-		h := New(&fakeBackend{}, testLimits(), who, NewMetrics(reg, who), reg, zap.NewNop())
+		h := New(&fakeBackend{}, testHandlers, testLimits(), who, NewMetrics(reg, who), reg, zap.NewNop())
 		r := httptest.NewRequest(http.MethodGet, "/my-key", nil)
 		r.Host = host
 		w := httptest.NewRecorder()

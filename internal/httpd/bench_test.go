@@ -50,7 +50,7 @@ func benchHandlers() map[string]http.Handler {
 	b := &benchBackend{entry: kv.Entry{Value: value, CreateRevision: 1234, ModRevision: 123456, Version: 12}}
 	who := anybody(b)
 	return map[string]http.Handler{
-		"api":     New(b, testLimits(), who, NewMetrics(reg, who), reg, zap.NewNop()),
+		"api":     New(b, testHandlers, testLimits(), who, NewMetrics(reg, who), reg, zap.NewNop()),
 		"nothing": doNothing(value),
 	}
 }

@@ -280,7 +280,7 @@ func newTestAPIOver(b Backend, f *fakeBackend, l frontend.Limits) *testAPI {
 	reg := prometheus.NewRegistry()
 	who := anybody(b)
 	m := NewMetrics(reg, who)
-	return &testAPI{New(b, l, who, m, reg, zap.NewNop()), f, m, reg}
+	return &testAPI{New(b, testHandlers, l, who, m, reg, zap.NewNop()), f, m, reg}
 }
 
 // serveTest serves h on a socket until the test ends, and returns its address.
@@ -344,4 +344,19 @@ func pipeServer(t *testing.T, h http.Handler) *rawhttp.Conn {
 	go srv.Serve(conns.NewBoundedListener(l, 4))
 	t.Cleanup(func() { srv.Close() })
 	return l.Dial(t)
+}
+
+// testHandlers stand in for those of the root package, which cannot be imported.
+var testHandlers = Handlers{
+	PutKey: (*Call).putKey, GetKey: (*Call).getKey, RemoveMember: (*Call).removeMember,
+	AddMember: func(c *Call) error {
+		m, err := c.ParseNewMember()
+		if err != nil {
+			return err
+		}
+		return c.ChangeCluster(func(ctx context.Context) error {
+			_, _, err := c.api.b.AddMember(ctx, m)
+			return err
+		})
+	},
 }

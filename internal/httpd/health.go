@@ -5,6 +5,7 @@ import (
 	"io"
 	"net"
 	"net/http"
+	"net/http/pprof"
 	"slices"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -101,7 +102,7 @@ func NewHealthServer(
 	b Backend, l frontend.Limits, m *httpMetrics, gather prometheus.Gatherer, log *zap.Logger,
 ) *http.Server {
 	everybody := &access.Access{Tokens: b, Log: log, Root: func() []string { return nil }, Open: true}
-	all := New(b, l, everybody, m, gather, log)
+	all := New(b, Handlers{}, l, everybody, m, gather, log)
 	return conns.NewHTTP1Server(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		path, _ := rawPath(r)
 		isHealth := slices.Contains([]string{"/livez", "/readyz", "/metrics"}, path)
@@ -112,4 +113,15 @@ func NewHealthServer(
 		r.Header.Del("Authorization") // so that an expired token is not rejected
 		all.ServeHTTP(w, r)
 	}), log)
+}
+
+// NewDebugServer returns a server for Go's profiles. It requires no token, but rejects public host names other than hosts.
+func NewDebugServer(hosts []string) *http.Server {
+	mux := http.NewServeMux()
+	mux.HandleFunc("/debug/pprof/", pprof.Index)
+	mux.HandleFunc("/debug/pprof/profile", pprof.Profile)
+	mux.HandleFunc("/debug/pprof/symbol", pprof.Symbol)
+	mux.HandleFunc("/debug/pprof/trace", pprof.Trace)
+	local := access.Access{Hosts: hosts}
+	return &http.Server{Handler: local.OnlyHosts(mux)}
 }

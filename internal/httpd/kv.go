@@ -19,40 +19,73 @@ import (
 )
 
 func (c *Call) getKey() error {
-	key, err := c.key()
+	key, err := c.ParseGet()
 	if err != nil {
-		return err
-	}
-	if !c.route.isClassic() {
-		c.w.Header()["Vary"] = headerAccept
-	}
-	if err := c.checkRead(); err != nil {
 		return err
 	}
 	if c.opt.has(optHistory) {
 		return c.keyHistory(key)
 	}
-	e, revision, err := c.lookUp(key)
+	e, revision, err := c.Lookup(c.api.b.Get, key)
 	if err != nil {
-		if c.route.isClassic() && errors.Is(err, errs.KeyNotFound) {
-			return &httpError{err: err, firstLine: "Failed to GET", hint: "the key does not exist; GET /v1/kv lists all keys"}
-		}
 		return err
 	}
-	matches := c.opt.has(optIfNoneMatch) && matchesTag(&c.opt.noneMatch, e.ModRevision)
-	if len(e.Value) > smallResponse && !matches {
+	return c.WriteEntry(&e, revision)
+}
+
+// ParseGet returns the key that a GET request asks for.
+func (c *Call) ParseGet() (string, error) {
+	key, err := c.key()
+	if err != nil {
+		return "", err
+	}
+	if !c.route.isClassic() {
+		c.w.Header()["Vary"] = headerAccept
+	}
+	return key, c.checkRead()
+}
+
+// Getter reads one key, as frontend.Store.Get does.
+type Getter func(ctx context.Context, key string, o frontend.ReadOptions) (e kv.Entry, revision int64, err error)
+
+// Lookup calls get within the limits, with the options of the request. A long poll calls it until the key has changed.
+func (c *Call) Lookup(get Getter, key string) (e kv.Entry, revision int64, err error) {
+	if c.opt.has(optPreferWait) {
+		e, revision, err = c.longPoll(get, key)
+	} else {
+		e, revision, err = c.lookupOnce(get, key)
+	}
+	if c.route.isClassic() && errors.Is(err, errs.KeyNotFound) {
+		err = &httpError{err: err, firstLine: "Failed to GET", hint: "the key does not exist; GET /v1/kv lists all keys"}
+	}
+	return e, revision, err
+}
+
+func (c *Call) lookupOnce(get Getter, key string) (e kv.Entry, revision int64, err error) {
+	err = c.req.Read(func(ctx context.Context) (err error) {
+		e, revision, err = get(ctx, key, c.read)
+		return err
+	})
+	return e, revision, err
+}
+
+// WriteEntry responds with an entry that was read at the given revision of the store, or with 304 if the client has it
+// already. It returns errs.Overloaded if there is no memory for a large response.
+func (c *Call) WriteEntry(e *kv.Entry, revision int64) error {
+	if c.opt.has(optIfNoneMatch) && matchesTag(&c.opt.noneMatch, e.ModRevision) {
+		setRevisions(c.w.Header(), e.ModRevision, revision)
+		c.writeHeader(http.StatusNotModified)
+		return nil
+	}
+	if len(e.Value) > smallResponse {
 		if err := c.reserveResponse(int64(len(e.Value)), true); err != nil {
 			return err
 		}
 	}
-	switch {
-	case matches:
-		setRevisions(c.w.Header(), e.ModRevision, revision)
-		c.writeHeader(http.StatusNotModified)
-	case !c.route.isClassic() && c.prefersJSON():
-		c.writeEntryJSON(&e, revision)
-	default:
-		c.writeEntry(&e, revision)
+	if !c.route.isClassic() && c.prefersJSON() {
+		c.writeEntryJSON(e, revision)
+	} else {
+		c.writeValue(e, revision)
 	}
 	return nil
 }
@@ -74,23 +107,6 @@ func (c *Call) checkRead() error {
 	return nil
 }
 
-// lookUp returns its slot before the value is written, because a slow client does not use the store. A long poll holds
-// no slot while it waits.
-func (c *Call) lookUp(key string) (e kv.Entry, revision int64, err error) {
-	if c.opt.has(optPreferWait) {
-		return c.longPoll(c.r.Context(), key)
-	}
-	return c.lookUpNow(key)
-}
-
-func (c *Call) lookUpNow(key string) (e kv.Entry, revision int64, err error) {
-	err = c.req.Read(func(ctx context.Context) (err error) {
-		e, revision, err = c.api.b.Get(ctx, key, c.read)
-		return err
-	})
-	return e, revision, err
-}
-
 // matchesTag evaluates If-None-Match of a read for a key with the given mod revision. The revision is 0 for a missing
 // key, which `*` does not match (RFC 9110, section 13.1.2).
 func matchesTag(p *kv.Precondition, mod int64) bool {
@@ -101,41 +117,45 @@ func matchesTag(p *kv.Precondition, mod int64) bool {
 }
 
 func (c *Call) putKey() error {
-	key, err := c.key()
+	put, err := c.ParsePut()
 	if err != nil {
 		return err
 	}
-	if c.r.Header["Content-Range"] != nil { // RFC 9110, section 14.4
-		return badRequest("header Content-Range: partial writes are not supported")
-	}
-	buf := c.api.buffers.Get().(*[]byte)
-	defer c.api.putBuffer(buf)
-	res, err := c.proposePut(key, buf)
+	res, err := c.execute(put)
 	if err != nil {
 		return err
 	}
-	if c.route.isClassic() {
-		if _, ok := parseMemberID(key); ok {
-			c.w.Header()["Kv-Notice"] = []string{"numeric key; delete it with DELETE " + kvPath(key)}
-		}
-	}
-	c.answerPut(key, *buf, &res)
+	c.WritePutResult(&put, &res)
 	return nil
 }
 
-// proposePut takes its slot when the body is in buf (see reserveBody), and returns it before the response.
-func (c *Call) proposePut(key string, buf *[]byte) (kv.Result, error) {
-	var err error
-	if *buf, err = c.readBody((*buf)[:0], c.api.l.MaxValueBytes); err != nil {
-		return kv.Result{}, err
+// ParsePut reads the body of a PUT request, and returns its command. The command's value is valid until the handler
+// returns.
+func (c *Call) ParsePut() (kv.Command, error) {
+	key, err := c.key()
+	if err != nil {
+		return kv.Command{}, err
 	}
-	return c.execute(kv.Command{Op: kv.OpPut, Key: key, Value: *buf, If: c.opt.check,
-		TTL: c.opt.ttl, Lease: c.opt.lease, Once: c.once(*buf)})
+	if c.r.Header["Content-Range"] != nil { // RFC 9110, section 14.4
+		return kv.Command{}, badRequest("header Content-Range: partial writes are not supported")
+	}
+	c.value = c.api.buffers.Get().(*[]byte)
+	if *c.value, err = c.readBody((*c.value)[:0], c.api.l.MaxValueBytes); err != nil {
+		return kv.Command{}, err
+	}
+	return kv.Command{
+		Op: kv.OpPut, Key: key, Value: *c.value, If: c.opt.check, TTL: c.opt.ttl, Lease: c.opt.lease, Once: c.once(*c.value),
+	}, nil
 }
 
-// answerPut sends the response to a put. raftexample's PUT never returns 201.
-func (c *Call) answerPut(key string, value []byte, res *kv.Result) {
+// WritePutResult responds to a PUT request whose command has succeeded. raftexample's PUT never returns 201.
+func (c *Call) WritePutResult(put *kv.Command, res *kv.Result) {
 	h := c.w.Header()
+	if c.route.isClassic() {
+		if _, ok := parseMemberID(put.Key); ok {
+			h["Kv-Notice"] = []string{"numeric key; delete it with DELETE " + kvPath(put.Key)}
+		}
+	}
 	setRevisions(h, res.Entry.ModRevision, res.Revision)
 	setExpires(h, res.Entry.Expires)
 	if res.Entry.Lease != 0 {
@@ -157,7 +177,7 @@ func (c *Call) answerPut(key string, value []byte, res *kv.Result) {
 	}
 	h["Preference-Applied"] = headerEcho
 	e := res.Entry
-	e.Key, e.Value = key, value // a stored result has no value, but a retry sends the same one
+	e.Key, e.Value = put.Key, put.Value // a stored result has no value, but a retry sends the same one
 	c.writeJSONEntry(status, &e)
 }
 
@@ -283,7 +303,7 @@ func setExpires(h http.Header, ms int64) {
 	}
 }
 
-// writeEntryJSON is writeEntry with the whole entry as JSON.
+// writeEntryJSON is writeValue with the whole entry as JSON.
 func (c *Call) writeEntryJSON(e *kv.Entry, revision int64) {
 	setNumbers(c.w.Header(), entryNumbers, e.ModRevision, revision, e.CreateRevision, e.Version)
 	setExpires(c.w.Header(), e.Expires)

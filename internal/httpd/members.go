@@ -65,32 +65,58 @@ func parseMemberID(s string) (uint64, bool) {
 	return id, err == nil || errors.Is(err, strconv.ErrRange)
 }
 
-// addClassicMember serves POST /{id}. The body is the peer URL.
-func (c *Call) addClassicMember() error {
+// ParseNewMember returns the member that POST /{id} adds. The body is its peer URL.
+func (c *Call) ParseNewMember() (api.MemberAdd, error) {
 	id, err := c.memberID()
 	if err != nil {
-		return err
+		return api.MemberAdd{}, err
 	}
 	body, err := c.smallBody(maxPeerURLBytes)
 	if err != nil {
-		return err
+		return api.MemberAdd{}, err
 	}
 	peerURL := string(bytes.TrimSpace(body)) // editors and echo append a line break
 	if err := frontend.CheckPeerURL(peerURL); err != nil {
-		return &httpError{err: err, hint: c.classicHint(strconv.FormatUint(id, 10), "")}
+		return api.MemberAdd{}, &httpError{err: err, hint: c.classicHint(strconv.FormatUint(id, 10), "")}
 	}
-	return c.change(func(ctx context.Context) error {
-		if err := c.checkNoKey(ctx, id); err != nil {
+	return api.MemberAdd{ID: id, PeerURL: peerURL}, nil
+}
+
+// ParseRemoval returns the ID of the member to remove, and whether to remove it even if that puts the quorum at risk.
+func (c *Call) ParseRemoval() (id uint64, force bool, err error) {
+	id, err = c.memberID()
+	return id, c.opt.force, err
+}
+
+func (c *Call) removeMember() error {
+	id, force, err := c.ParseRemoval()
+	if err != nil {
+		return err
+	}
+	return c.ChangeCluster(func(ctx context.Context) error { return c.api.b.RemoveMember(ctx, id, force) })
+}
+
+// ChangeCluster calls change within the limits, and responds with 204 if it succeeds. For raftexample's calls, it returns
+// errs.AmbiguousPath instead if the member's ID is also the name of a key.
+func (c *Call) ChangeCluster(change func(context.Context) error) error {
+	err := c.req.Wait(func(ctx context.Context) error {
+		if err := c.checkNoKey(ctx); err != nil {
 			return err
 		}
-		_, _, err := c.api.b.AddMember(ctx, api.MemberAdd{ID: id, PeerURL: peerURL})
-		return err
+		return change(ctx)
 	})
+	if err == nil {
+		c.writeHeader(http.StatusNoContent)
+	}
+	return err
 }
 
 // checkNoKey is for raftexample's calls that change the members. It returns an error if a key has the same name as the
 // member, because the client may have meant the key, unless it is not allowed to read it.
-func (c *Call) checkNoKey(ctx context.Context, id uint64) error {
+func (c *Call) checkNoKey(ctx context.Context) error {
+	if !c.route.isClassic() {
+		return nil
+	}
 	key, err := c.key()
 	if err != nil || c.req.CheckRead(kv.SingleKey(key)) != nil {
 		return err
@@ -102,24 +128,8 @@ func (c *Call) checkNoKey(ctx context.Context, id uint64) error {
 	case err != nil:
 		return &httpError{err: err, outcome: api.OutcomeNotApplied}
 	}
-	member := strconv.FormatUint(id, 10)
-	return &httpError{err: errs.AmbiguousPath, hint: c.classicHint(key, member),
-		detail: "there is a key with this name, but " + c.r.Method + " /" + member + " changes the members"}
-}
-
-func (c *Call) removeMember() error {
-	id, err := c.memberID()
-	if err != nil {
-		return err
-	}
-	return c.change(func(ctx context.Context) error {
-		if c.route.isClassic() {
-			if err := c.checkNoKey(ctx, id); err != nil {
-				return err
-			}
-		}
-		return c.api.b.RemoveMember(ctx, id, c.opt.force)
-	})
+	return &httpError{err: errs.AmbiguousPath, hint: c.classicHint(key, key),
+		detail: "there is a key with this name, but " + c.r.Method + " /" + key + " changes the members"}
 }
 
 func (c *Call) listMembers() error {
@@ -174,7 +184,7 @@ func (c *Call) updateMember() error {
 	if err := frontend.CheckPeerURL(peerURL); err != nil {
 		return err
 	}
-	return c.change(func(ctx context.Context) error { return c.api.b.UpdateMember(ctx, id, peerURL) })
+	return c.ChangeCluster(func(ctx context.Context) error { return c.api.b.UpdateMember(ctx, id, peerURL) })
 }
 
 func (c *Call) promoteMember() error {
@@ -187,7 +197,7 @@ func (c *Call) promoteMember() error {
 	} else if len(bytes.TrimSpace(body)) != 0 {
 		return badRequest("the body must be empty")
 	}
-	return c.change(func(ctx context.Context) error { return c.api.b.PromoteMember(ctx, id) })
+	return c.ChangeCluster(func(ctx context.Context) error { return c.api.b.PromoteMember(ctx, id) })
 }
 
 func (c *Call) transferLeader() error {
@@ -196,14 +206,5 @@ func (c *Call) transferLeader() error {
 		return err
 	}
 	c.req.Target = strconv.FormatUint(to, 10)
-	return c.change(func(ctx context.Context) error { return c.api.b.TransferLeader(ctx, to) })
-}
-
-// change runs a change of the cluster within the limits and responds with 204.
-func (c *Call) change(do func(context.Context) error) error {
-	if err := c.req.Wait(do); err != nil {
-		return err
-	}
-	c.writeHeader(http.StatusNoContent)
-	return nil
+	return c.ChangeCluster(func(ctx context.Context) error { return c.api.b.TransferLeader(ctx, to) })
 }

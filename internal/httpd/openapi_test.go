@@ -36,7 +36,7 @@ func TestOpenAPIRoutes(t *testing.T) {
 		t.Errorf("openapi is %q", d.OpenAPI)
 	}
 	want := map[string]bool{}
-	for _, rt := range newRoutes() {
+	for _, rt := range newRoutes(testHandlers) {
 		path := rt.path
 		if path == "/{id}" { // the document can have only one such path
 			path = "/{key}"

@@ -125,8 +125,8 @@ var entryNumbers = []string{"ETag", "Kv-Revision", "Kv-Create-Revision", "Kv-Ver
 
 func setRevisions(h http.Header, mod, store int64) { setNumbers(h, entryNumbers, mod, store) }
 
-// writeEntry sends the value. For HEAD, net/http omits it.
-func (c *Call) writeEntry(e *kv.Entry, revision int64) {
+// writeValue sends the value. For HEAD, net/http omits it.
+func (c *Call) writeValue(e *kv.Entry, revision int64) {
 	h := c.w.Header()
 	setNumbers(h, entryNumbers, e.ModRevision, revision, e.CreateRevision, e.Version, int64(len(e.Value)))
 	setExpires(h, e.Expires)

@@ -504,7 +504,8 @@ func (k *streamCutter) stop() {
 // A missing key is errs.KeyNotFound, and matches as revision 0.
 //
 // The first read is as recent as the options require. It comes after subscribing, so that no change is missed.
-func (c *Call) longPoll(ctx context.Context, key string) (kv.Entry, int64, error) {
+func (c *Call) longPoll(get Getter, key string) (kv.Entry, int64, error) {
+	ctx := c.r.Context()
 	if !c.opt.has(optTimeout) {
 		c.req.Deadline = c.start.Add(c.opt.wait + c.api.l.DefaultTimeout)
 	}
@@ -517,7 +518,7 @@ func (c *Call) longPoll(ctx context.Context, key string) (kv.Entry, int64, error
 		return kv.Entry{}, 0, err
 	}
 	defer c.unsubscribe(w)
-	e, revision, err := c.lookUpNow(key)
+	e, revision, err := c.lookupOnce(get, key)
 	look, cancel := context.WithDeadline(ctx, c.req.Deadline)
 	defer cancel()
 	timer := time.NewTimer(time.Until(over))
@@ -537,7 +538,7 @@ func (c *Call) longPoll(ctx context.Context, key string) (kv.Entry, int64, error
 			return e, revision, ctx.Err()
 		}
 		// A read of the local state does not wait, unless the member's data is suspect.
-		e, revision, err = c.api.b.Get(look, key, frontend.ReadOptions{Stale: true})
+		e, revision, err = get(look, key, frontend.ReadOptions{Stale: true})
 	}
 	return e, revision, err
 }

@@ -1,0 +1,29 @@
+package status
+
+import (
+	"go.etcd.io/raft/v3"
+
+	"pontoon/internal/metrics"
+)
+
+// Gauges returns the current values for /metrics.
+func (r *Reporter) Gauges() metrics.State {
+	view, table, quota := r.o.Raft.View, r.table(), r.o.Quota
+	soft, committed, applied := view.Soft.Load(), view.Committed.Load(), r.o.State.Applied.At()
+	watches := r.o.State.Watches.Len() // without the lock, as the hub may be busy
+	r.o.Data.RLock()
+	defer r.o.Data.RUnlock()
+	data := r.o.Data.State
+	return metrics.State{
+		HasLeader: soft.Lead != raft.None, IsLeader: soft.Lead == r.o.Config.ID, Term: soft.Term, Level: table.Level(),
+		Voters: len(table.Voters()), ConnectedVoters: view.AliveVoters.Load(), StalledMembers: view.Stall.Load().Len(),
+		CommittedIndex: committed, AppliedIndex: applied, ApplyLag: max(0, int64(committed-applied)),
+		ProposalsQueued: r.o.Queued(), Recovering: r.o.Raft.Recovery().Active(), Diverged: r.diverged(),
+
+		DiskLow: quota.DiskLow(), DiskFreeBytes: quota.DiskFree(), DiskReserveBytes: quota.DiskReserve,
+		MemoryLow: quota.MemoryLow(), DataBytes: quota.Data(), MaxDataBytes: quota.MaxData(),
+
+		Keys: data.Len(), Revision: data.Revision(), CompactRevision: data.History().Compacted(), StateBytes: data.Bytes(),
+		Leases: data.Leases(), IdempotencyResults: data.Kept(), Watches: watches,
+	}
+}

@@ -1,0 +1,98 @@
+package status
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"go.etcd.io/raft/v3"
+
+	"pontoon/internal/errs"
+	"pontoon/internal/frontend"
+)
+
+// ErrDuplicateMember means that all members ignore the writes of this process.
+var ErrDuplicateMember = errors.New("another process is using this member's ID: stop it, then restart this member")
+
+const checkMajority = "check that a majority of the members is running and connected"
+
+// processChecks returns the checks that do not wait, and that a restart of this process could fix.
+func (r *Reporter) processChecks() []frontend.Check {
+	var state, id error
+	if r.diverged() {
+		state = errs.Diverged
+	}
+	r.o.Data.RLock()
+	if r.o.Raft.Proposals.Superseded(r.o.Data.State.LatestBatch(r.o.Config.ID)) {
+		id = ErrDuplicateMember
+	}
+	r.o.Data.RUnlock()
+	return []frontend.Check{
+		{Name: "data matches other members", Err: state,
+			Hint: "restart it, so that it rebuilds its data; if this happens again, test the machine's memory"},
+		{Name: "unique member ID", Err: id},
+	}
+}
+
+// clusterChecks returns the other checks that do not wait.
+func (r *Reporter) clusterChecks() []frontend.Check {
+	stall := r.o.Raft.View.Stall.Load()
+	return []frontend.Check{
+		{Name: "log complete", Err: r.o.Raft.Recovery().Err(),
+			Hint: "check that the other members are running, and wait; if no leader is elected, see pontoon recover --help"},
+		{Name: "space for writes", Err: r.o.Quota.Problem(), NonFatal: true},
+		{Name: "writes succeed", Err: r.o.Raft.Proposals.Problem(r.o.Config.DefaultTimeout)},
+		{Name: "log entries reach other members", Err: stall.Problem(), NonFatal: !stall.BlocksWrites()},
+	}
+}
+
+// problems returns what an operator should fix, and how.
+func (r *Reporter) problems() (out []string) {
+	var leader error
+	if r.Leader() == raft.None {
+		leader = errs.NoLeader
+	}
+	checks := append(r.processChecks(), r.clusterChecks()...)
+	for _, c := range append(checks, frontend.Check{Err: leader, Hint: checkMajority}) {
+		if c.Err != nil {
+			out = append(out, c.Problem())
+		}
+	}
+	return out
+}
+
+// Live returns the checks that a restart of this process could fix.
+func (r *Reporter) Live(ctx context.Context) []frontend.Check {
+	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
+	defer cancel()
+	loop := frontend.Check{
+		Name: "raft loop",
+		Err:  r.o.RunOnLoop(ctx, func() {}),
+		Hint: "its disk may hang: check the log of the machine",
+	}
+	return append([]frontend.Check{loop}, r.processChecks()...)
+}
+
+// Checks returns the checks that decide whether this member should receive traffic.
+func (r *Reporter) Checks(ctx context.Context) []frontend.Check {
+	out := append(r.Live(ctx), r.clusterChecks()...)
+	var stopping, behind error
+	if r.stopping.Load() {
+		stopping = errs.Stopping
+	}
+	// A read takes as long as a round of replication, and the leader promotes a learner by the same rule.
+	timeout := r.o.Config.ElectionTimeout()
+	switch m, ok := r.table().Get(r.o.Config.ID); {
+	case !ok || m.Learner && m.Promote:
+		behind = errors.New("this member has not caught up yet, and does not vote")
+	case !m.Learner:
+		timeout += time.Second // there may be an election
+	}
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	return append(out,
+		frontend.Check{Name: "not shutting down", Err: stopping},
+		frontend.Check{Name: "caught up", Err: behind},
+		frontend.Check{Name: "linearizable read", Err: r.o.Read(ctx), Hint: checkMajority},
+	)
+}

@@ -1,0 +1,229 @@
+// Package status reports the state of a member: its status, its health checks and its gauges.
+//
+// All of it works without a leader and without the raft loop, so that operators can see what is wrong. What only the loop
+// knows is omitted if the loop does not respond within a second.
+package status
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"fmt"
+	"net/http"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	build "github.com/prometheus/common/version"
+	"go.etcd.io/etcd/client/pkg/v3/types"
+	"go.etcd.io/raft/v3"
+
+	"pontoon/api"
+	"pontoon/internal/config"
+	"pontoon/internal/consensus"
+	"pontoon/internal/consistency"
+	"pontoon/internal/errs"
+	"pontoon/internal/fsm"
+	"pontoon/internal/membership"
+	"pontoon/internal/memory"
+	"pontoon/internal/quota"
+	"pontoon/internal/replica"
+)
+
+// Path is where members get each other's status. It is on the peer port, because a member may be unable to reach the
+// client port of another.
+const Path = "/pontoon/status"
+
+// Options are the parts of the member that a Reporter reads.
+type Options struct {
+	Config  *config.Config
+	Version string
+	Raft    *consensus.Raft
+	State   *fsm.View
+	Data    *replica.Replica
+	Quota   *quota.Monitor
+	Disk    Disk
+
+	RunOnLoop func(context.Context, func()) error // runs a function on the raft loop, and waits for it
+	Read      func(context.Context) error         // performs a linearizable read
+	Queued    func() int                          // returns the number of commands in proposeC
+}
+
+// Disk reports the sizes of the data directory, in bytes.
+type Disk interface {
+	Sizes() (walBytes, snapBytes int64)
+	FreeBytes() (int64, error)
+}
+
+// PeerGetter decodes the JSON response to a GET request on a peer's port into response.
+type PeerGetter func(ctx context.Context, id types.ID, path string, response any) error
+
+// Reporter implements frontend.Health. Its methods may be called concurrently, except for Connect and SetEtcdURL, which
+// are called before the member serves requests.
+type Reporter struct {
+	o        Options
+	started  time.Time
+	stopping atomic.Bool
+	getPeer  PeerGetter
+	etcdURL  string
+}
+
+// New returns the Reporter of a member that starts now.
+func New(o Options) *Reporter { return &Reporter{o: o, started: time.Now()} }
+
+// Connect sets how to reach the other members.
+func (r *Reporter) Connect(get PeerGetter) { r.getPeer = get }
+
+// SetEtcdURL sets the URL at which clients of etcd's API reach this member.
+func (r *Reporter) SetEtcdURL(url string) { r.etcdURL = url }
+
+// SetStopping makes the readiness check fail, because this member is shutting down.
+func (r *Reporter) SetStopping() { r.stopping.Store(true) }
+
+// ServePeer responds to another member's request for Path.
+func (r *Reporter) ServePeer(w http.ResponseWriter, req *http.Request) {
+	w.Header().Set("Content-Type", "application/json")
+	_ = json.NewEncoder(w).Encode(r.Status(req.Context())) // fails only if the peer has disconnected
+}
+
+func (r *Reporter) table() *membership.Table { return r.o.Raft.View.Members.Load() }
+
+func (r *Reporter) diverged() bool { return r.o.State.Consistency.Load() == consistency.Diverged }
+
+// Leader returns the ID of the leader, or zero if none is known.
+func (r *Reporter) Leader() uint64 { return r.o.Raft.View.Soft.Load().Lead }
+
+// Describe returns a member as clients see it.
+func (r *Reporter) Describe(m membership.Member) api.Member {
+	role := api.RoleVoter
+	if m.Learner {
+		role = api.RoleLearner
+	}
+	return api.Member{
+		ID:        m.ID,
+		PeerURLs:  r.o.Config.Schemes(m.PeerURLs),
+		ClientURL: m.ClientURL,
+		Role:      role,
+		Leader:    m.ID == r.Leader(),
+	}
+}
+
+// Members returns the member table as this member knows it.
+func (r *Reporter) Members() []api.Member {
+	out := []api.Member{} // never null in JSON
+	for _, m := range r.table().Members {
+		out = append(out, r.Describe(m))
+	}
+	return out
+}
+
+var roles = map[raft.StateType]string{raft.StateLeader: api.RoleLeader, raft.StateFollower: api.RoleFollower}
+
+// Status returns what this member knows about itself and its peers.
+func (r *Reporter) Status(ctx context.Context) api.Status {
+	members, view := r.table(), r.o.Raft.View
+	soft := view.Soft.Load()
+	role := cmp.Or(roles[soft.State], api.RoleCandidate)
+	if m, ok := members.Get(r.o.Config.ID); !ok || m.Learner {
+		role = api.RoleLearner
+	}
+	r.o.Data.RLock()
+	data := r.o.Data.State
+	revision, compacted, keys, stateBytes := data.Revision(), data.History().Compacted(), data.Len(), data.Bytes()
+	r.o.Data.RUnlock()
+	walBytes, snapshotBytes := r.o.Disk.Sizes()
+	diskFree, _ := r.o.Disk.FreeBytes() // zero if the system does not report it
+	return api.Status{
+		ID:              r.o.Config.ID,
+		ClusterID:       fmt.Sprintf("%016x", members.ClusterID),
+		Role:            role,
+		Leader:          soft.Lead,
+		LeaderSince:     soft.Since.UTC().Truncate(time.Millisecond),
+		Term:            soft.Term,
+		Vote:            soft.Vote,
+		CommittedIndex:  view.Committed.Load(),
+		AppliedIndex:    r.o.State.Applied.At(),
+		LastIndex:       view.Last.Load(),
+		LastTerm:        view.LastTerm.Load(),
+		SnapshotIndex:   view.Snapshot.Load(),
+		Revision:        revision,
+		CompactRevision: compacted,
+		Keys:            int64(keys),
+		Sizes: api.Sizes{
+			StateBytes: stateBytes, DataBytes: r.o.Quota.Data(), MaxDataBytes: r.o.Config.MaxDataBytes,
+			WALBytes: walBytes, SnapshotBytes: snapshotBytes,
+		},
+		MemoryBytes:   memory.Used(),
+		DiskFreeBytes: diskFree,
+		Version:       r.o.Version,
+		Commit:        build.GetRevision(),
+		Level:         members.Level(),
+		EtcdURL:       r.etcdURL,
+		Diverged:      r.diverged(),
+		Problems:      r.problems(),
+		UptimeSeconds: time.Since(r.started).Seconds(),
+		Peers:         r.peers(ctx, members),
+	}
+}
+
+// peers returns the status of the other members.
+func (r *Reporter) peers(ctx context.Context, members *membership.Table) []api.Peer {
+	ctx, cancel := context.WithTimeout(ctx, time.Second)
+	defer cancel()
+	out := []api.Peer{}
+	for _, m := range members.Members {
+		if m.ID != r.o.Config.ID {
+			out = append(out, api.Peer{ID: m.ID, Role: r.Describe(m).Role})
+		}
+	}
+	complete := slices.Clone(out) // belongs to the loop, which may be late
+	if err := r.o.RunOnLoop(ctx, func() {
+		for i := range complete {
+			p := &complete[i]
+			known := r.o.Raft.Peer(p.ID)
+			p.MatchIndex, p.Active = known.Match, known.Alive
+			if known.LastContact >= 0 {
+				p.LastContact = time.Now().Add(-known.LastContact).UTC().Truncate(time.Millisecond)
+			}
+		}
+	}); err != nil {
+		return out
+	}
+	return complete
+}
+
+// MemberStatus returns the status of any member. It returns errs.MemberNotFound for an unknown ID, and
+// errs.MemberUnreachable if the member does not respond within a second.
+func (r *Reporter) MemberStatus(ctx context.Context, id uint64) (st api.Status, err error) {
+	if id == r.o.Config.ID {
+		return r.Status(ctx), nil
+	}
+	if r.table().Index(id) < 0 {
+		return st, errs.MemberNotFound
+	}
+	ctx, cancel := context.WithTimeout(ctx, time.Second)
+	defer cancel()
+	if err := r.getPeer(ctx, types.ID(id), Path, &st); err != nil {
+		return st, fmt.Errorf("%w: %w", errs.MemberUnreachable, err)
+	}
+	return st, nil
+}
+
+// Voters returns the status of each voter that responds, by ID.
+func (r *Reporter) Voters(ctx context.Context) map[uint64]api.Status {
+	responses := map[uint64]api.Status{}
+	for _, id := range r.table().Voters() {
+		if st, err := r.MemberStatus(ctx, id); err == nil {
+			responses[id] = st
+		}
+	}
+	return responses
+}
+
+// Raft returns the cluster ID and the current term.
+func (r *Reporter) Raft() (cluster, term uint64) {
+	return r.table().ClusterID, r.o.Raft.View.Soft.Load().Term
+}
+
+// Full reports whether writes are rejected for lack of disk space or memory.
+func (r *Reporter) Full() bool { return r.o.Quota.DiskLow() || r.o.Quota.MemoryLow() }
