@@ -11,7 +11,7 @@ SUITE    ?=
 DIR      ?= build/soak-$(shell git describe --always --dirty)
 SIM      ?= -sim.duration=1h -sim.seed=1000000
 
-.PHONY: help test etcd race lint fuzz stress sweep chaos soak attack bench ci clean sim overload mutants release release-data
+.PHONY: help test etcd race lint fuzz stress sweep chaos soak attack bench ci clean sim overload mutants release
 
 help: ## this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "%-12s %s\n", $$1, $$2 }' Makefile
@@ -66,9 +66,6 @@ bench: ## run the benchmarks BENCH (all) in PKG
 
 release: ## build the last commit into dist/: archives, packages, checksums, an SBOM and provenance; COSIGN_KEY signs them
 	go run -C tools ./release
-
-release-data: ## keep a data directory of this version, which all later ones have to read
-	go test -count=1 -run '^TestReleasedData$$' ./tests -release.keep
 
 etcd: ## run the tests that were written for etcd: SUITE=differences, for example; tests/etcd/README.md lists the suites
 	go run -C tests/etcd . $(SUITE)

@@ -26,7 +26,6 @@ import (
 	"pontoon/internal/errs"
 	"pontoon/internal/frontend"
 	"pontoon/internal/httpd"
-	"pontoon/internal/membership"
 	"pontoon/internal/metrics"
 	"pontoon/internal/proposal"
 	"pontoon/internal/storage"
@@ -501,10 +500,6 @@ func TestRenewalInMemory(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 1, nil)
 	n := c.leader()
-	announce := change(membership.OpUpdate, membership.Member{ID: n.id, Level: membership.Level})
-	if _, err := n.node.changeMembers(c.ctx(), announce); err != nil {
-		t.Fatal(err)
-	}
 	if _, err := n.store.Propose(c.ctx(), &kv.Command{Op: kv.OpGrant, Lease: 1, TTL: 10 * time.Minute}); err != nil {
 		t.Fatal(err)
 	}

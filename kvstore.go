@@ -97,11 +97,11 @@ func (s *kvstore) Propose(ctx context.Context, c *kv.Command) (kv.Result, error)
 		return kv.Result{}, err
 	}
 	// The leader renews leases in memory if it can. This needs a round trip, but no log entry.
-	if _, ok := s.data.KeepAliveInMemory(c, s.node.Table().Level()); ok {
+	if _, ok := s.data.KeepAliveInMemory(c); ok {
 		if err := s.node.linearize(ctx, c.Lease); err != nil {
 			return kv.Result{}, fmt.Errorf("%w: %w", errs.CommitTimeout, err)
 		}
-		if r, ok := s.data.KeepAliveInMemory(c, s.node.Table().Level()); ok {
+		if r, ok := s.data.KeepAliveInMemory(c); ok {
 			return r, nil
 		}
 	}
@@ -436,7 +436,7 @@ func (s *kvstore) pauseLeasesIfFull(responses map[uint64]api.Status) {
 // limitHistory proposes a command if the history must be shorter or can be longer.
 func (s *kvstore) limitHistory(ctx context.Context, policy *retention.Policy) {
 	s.data.RLock()
-	c := policy.Next(s.node.time(), s.data.State, s.quota.MaxData(), s.node.Table().Level())
+	c := policy.Next(s.node.time(), s.data.State, s.quota.MaxData())
 	s.data.RUnlock()
 	if c == nil || s.Leader() != s.cfg.ID {
 		return

@@ -237,7 +237,7 @@ func TestUnsupportedCommandIsRejected(t *testing.T) {
 		t.Fatalf("the command requires level %d; newest in kv/command.go must have an op for each of the %d levels",
 			newer.Level(), membership.Level)
 	}
-	for level, want := range map[int]error{0: errs.NewCluster, 1: errs.Unsupported, membership.Level: errs.Unsupported} {
+	for level, want := range map[int]error{0: errs.NewCluster, membership.Level: errs.Unsupported} {
 		table := *n.node.Table()
 		table.ClusterLevel = level
 		n.node.view.Members.Store(&table)

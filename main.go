@@ -258,14 +258,12 @@ func (s *server) registerMetrics(reg *prometheus.Registry) {
 		metrics.Certificates(reg, func() time.Time { return identity.Ends(s.clientID, s.peerID) })
 	}
 	if c := &s.cfg; c.BackupDir != "" {
-		table := s.node.Table()
 		s.backups = &backup.Schedule{
 			Dir:     c.BackupDir,
 			Every:   c.BackupEvery,
 			Keep:    c.BackupKeep,
-			Cluster: table.ClusterID,
+			Cluster: s.node.Table().ClusterID,
 			Member:  c.ID,
-			Adopt:   len(table.Continues) == 0, // otherwise another cluster may still have the same data
 			Write:   s.store.export,
 			Log:     s.log,
 		}

@@ -31,16 +31,13 @@ const (
 )
 
 // newestOps has, for each feature level from 1, the highest Op that members at this level support.
-var newestOps = [...]Op{OpCompact, OpRenew}
+var newestOps = [...]Op{OpRenew}
 
 // Level returns the feature level that the cluster must have reached before the command is
 // proposed. At a lower level, it may have members that cannot decode the command and would stop. To
 // introduce a new Op, add it to newestOps; until then, its level is higher than any that a cluster
 // reaches.
 func (c *Command) Level() int {
-	if c.Op == OpTxn && c.Txn.SeparateRevisions && (len(c.Txn.If) > 0 || c.Txn.depth() > 0) {
-		return 2
-	}
 	before, _ := slices.BinarySearch(newestOps[:], c.Op)
 	return before + 1
 }
@@ -178,7 +175,7 @@ type Txn struct {
 	Else []TxnOp
 	// SeparateRevisions gives every put, delete and nested transaction in Then a revision of its own,
 	// if it changes something. A key can then occur any number of times. It is for imports and
-	// mirroring, and cannot be combined with gets or Else. Comparisons and nested transactions require level 2.
+	// mirroring, and cannot be combined with gets or Else.
 	SeparateRevisions bool
 	// CountsOnly omits TxnResult.Ops.
 	CountsOnly bool
@@ -328,8 +325,7 @@ type Result struct {
 	Txn     *TxnResult // OpTxn
 
 	// AlreadyCompacted reports that an OpCompact had no effect, because the history before its
-	// Revision had been dropped before. It is neither stored nor part of checksums, because version
-	// 0.2.0 does not have it.
+	// Revision had been dropped before. It is neither stored nor part of checksums.
 	AlreadyCompacted bool
 }
 

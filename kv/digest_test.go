@@ -133,7 +133,7 @@ func TestTraceCoversResults(t *testing.T) {
 		}
 		parts++
 		// The values of entries that were put or deleted are covered by the hash of the state.
-		// Members of 0.2.0 do not have AlreadyCompacted, and results do not have Lease.By.
+		// AlreadyCompacted is not stored, and results do not have Lease.By.
 		known := slices.Contains([]string{
 			".AlreadyCompacted", ".Lease.By", ".Entry.Value", ".Txn.Ops[0].Entry.Value", ".Txn.Ops[1].Entry.Value",
 		}, path)

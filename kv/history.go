@@ -166,9 +166,9 @@ func (h *history) limit(bytes int64, archive bool) {
 }
 
 // LimitHistory returns the command that limits the history to a size in bytes, or nil if that is the current limit.
-func (s *State) LimitHistory(bytes int64, level int) *Command {
+func (s *State) LimitHistory(bytes int64) *Command {
 	c := &Command{Op: OpLongHistory, Bytes: bytes}
-	if bytes < MinLongHistory || c.Level() > level {
+	if bytes < MinLongHistory {
 		c = &Command{Op: OpHistory, Bytes: min(bytes, MaxHistory)}
 	}
 	if c.Bytes == s.history.maxSize+s.history.archive.maxSize {

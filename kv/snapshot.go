@@ -32,7 +32,7 @@ import (
 // then one part for each replay window, lease, entry and so on, in the order of the state, and
 // finally the hash of the state.
 //
-// Only states with an archive (OpLongHistory) have parts for it, because version 0.2.0 cannot read them.
+// Only states with an archive (OpLongHistory) have parts for it.
 const (
 	snapshotMagic   = "PONTSNAP"
 	snapshotVersion = 1

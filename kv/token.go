@@ -212,7 +212,7 @@ func (t *token) code(c *coder) {
 	t.Token.code(c)
 	number(c, &t.deadline)
 	number(c, &t.index)
-	// Members of level 1 cannot read the rest. It exists only after an OpUpdateToken.
+	// The rest exists only after an OpUpdateToken.
 	if c.reading && len(c.b) > 0 || !c.reading && t.isUpdated() {
 		for i := range t.Previous {
 			number(c, &t.Previous[i])

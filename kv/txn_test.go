@@ -529,24 +529,6 @@ func TestPreconditions(t *testing.T) {
 	}
 }
 
-// Members at level 1 reject separate revisions with comparisons or nested transactions, and would stop.
-func TestTxnLevel(t *testing.T) {
-	is, nested := []Compare{{Key: "a", Target: TargetVersion, Op: Equal}}, []TxnOp{inside(opPut("a", ""))}
-	for _, tt := range []struct {
-		txn  Txn
-		want int
-	}{
-		{Txn{If: is, Then: nested}, 1},
-		{Txn{SeparateRevisions: true, Then: []TxnOp{opPut("a", "")}}, 1},
-		{Txn{SeparateRevisions: true, If: is}, 2},
-		{Txn{SeparateRevisions: true, Then: nested}, 2},
-	} {
-		if c := txn(tt.txn); c.Level() != tt.want {
-			t.Errorf("%+v: level %d, want %d", tt.txn, c.Level(), tt.want)
-		}
-	}
-}
-
 // Every member validates a command, so a client must not be able to make this take quadratic time (here: minutes).
 func TestValidateManyNestedTxns(t *testing.T) {
 	var ops []TxnOp

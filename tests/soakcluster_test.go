@@ -75,7 +75,7 @@ func newSoak(t *testing.T) *soak {
 
 func soakAddr(machine, port int) string { return fmt.Sprintf("10.2.0.%d:%d", machine, port) }
 
-// run starts with the last release, upgrades it, restores the backup of the previous cluster, and injects faults. Each
+// run starts with the old version, upgrades it, restores the backup of the previous cluster, and injects faults. Each
 // cluster has as many rounds as all earlier ones together, so that longer runs find slower leaks.
 func (s *soak) run() {
 	s.t.Logf("new cluster after %v", s.progress)

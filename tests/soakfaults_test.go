@@ -118,7 +118,7 @@ func (s *soak) nextAttack() func() {
 	return func() { intrusions[name](&a) }
 }
 
-// upgrade moves all members to the current version, back to the last release, and forward again.
+// upgrade moves all members to the current version, back to the old version, and forward again.
 func (s *soak) upgrade() {
 	before, err := s.nodes[survivor].status()
 	must(s.t, err)

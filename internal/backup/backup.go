@@ -41,10 +41,6 @@ type Schedule struct {
 	Write           func(ctx context.Context, w io.Writer) error // writes an export of one revision
 	Log             *zap.Logger
 
-	// Adopt looks for this member's backups from release 0.2.0, and treats them like its own. It must not be set if
-	// another cluster may have the same data.
-	Adopt bool
-
 	last     atomic.Pointer[time.Time] // see Last; nil if there is no backup
 	failures atomic.Int64
 
@@ -193,9 +189,6 @@ func (s *Schedule) once(ctx context.Context) error {
 		zap.Int64("keys", end.Items),
 		zap.Int64("revision", end.Revision),
 		zap.Duration("took", time.Since(began)))
-	if s.Adopt && len(older) == 0 {
-		older = s.adopt(path, end)
-	}
 	for len(older) >= s.Keep {
 		i := slices.IndexFunc(older, func(f file) bool { return s.damaged[f.name] })
 		i = max(i, 0) // the oldest one, if none is damaged

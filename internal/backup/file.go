@@ -82,7 +82,7 @@ func verifyFile(path string) (end api.Trailer, err error) {
 //	pontoon-backup-NUMBER-TIME-CLUSTER-MEMBER.ndjson
 //
 // where NUMBER is higher than that of every backup that was already in the directory. So names sort in the order in
-// which the backups were written, and after the names of release 0.2.0, where a digit follows "pontoon-".
+// which the backups were written. Files with other names are never deleted.
 type file struct {
 	name  string
 	began time.Time // has a monotonic time if this process has written it

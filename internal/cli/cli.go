@@ -1,7 +1,7 @@
 // Package cli implements the commands of pontoon, except the server, which runs if there is no command. Most commands
 // access a cluster, through package client.
 //
-//	code := cli.Main(ctx, "0.2.0", []string{"get", "my-key"}, os.Stdout, os.Stderr)
+//	code := cli.Main(ctx, "0.3.0", []string{"get", "my-key"}, os.Stdout, os.Stderr)
 //
 // Each command has a function that returns its cobra.Command, with an example. Errors that cobra finds before it calls
 // RunE, and errors of RunE that are not an *exitError, are usage errors.

@@ -324,8 +324,6 @@ func (c *Config) checkCluster() error {
 			c.ID, membership.DescribePeers(c.Cluster), c.ID)
 	case c.InitialData != "" && c.Join:
 		return usageError("--initial-data and --join cannot be combined, because the cluster already has data")
-	case c.InitialData != "" && c.Level < membership.Level:
-		return usageError("--initial-data and --max-level cannot be combined, because the data may have a long history")
 	case c.BumpRevision > 0 && c.InitialData == "":
 		return usageError("--bump-revision requires --initial-data")
 	case c.TickInterval < 10*time.Millisecond || c.TickInterval > 10*time.Second:

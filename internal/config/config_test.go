@@ -143,7 +143,7 @@ func TestInvalidCommandLines(t *testing.T) {
 		"--cluster https://127.0.0.1:1":          "--secret-file",
 		"--id 4 --cluster http://a:1,http://b:1,http://c:1": "4=URL",
 		"--initial-data f --join":                           "already has data",
-		"--initial-data f --max-level 1":                    "--max-level",
+		"--max-level 0":                                     "--max-level",
 		"--bump-revision 5":                                 "requires --initial-data",
 	} {
 		_, err := parseTestConfig(strings.Fields(args)...)

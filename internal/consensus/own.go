@@ -28,8 +28,7 @@ func (r *Raft) ProposeTick() {
 		return
 	}
 	command := kv.Command{Op: kv.OpRenew, Tick: tick}
-	supported := command.Level() <= r.View.Members.Load().Level() // always true if a member has sent renewals
-	if len(tick.Renewed) == 0 && (!tick.NewLeader || !supported) {
+	if len(tick.Renewed) == 0 && !tick.NewLeader {
 		command.Op = kv.OpTick
 	}
 	// Without a batch ID: it is never proposed again, and takes effect immediately.

@@ -99,7 +99,6 @@ func (r *Raft) Progress(q messages.Start) *messages.Progress {
 		Changing: r.hasUnappliedVoterChange(),
 		Start:    r.recovery.Start(q.Member, r.promised()),
 	}
-	p.Incarnation = p.Start.Remembered.Incarnation
 	if r.leadership.State == raft.StateLeader {
 		p.Match = map[uint64]uint64{}
 		r.Node.WithProgress(func(id uint64, _ raft.ProgressType, pr progress.Progress) { p.Match[id] = pr.Match })

@@ -140,8 +140,8 @@ func TestRollbackIsReported(t *testing.T) {
 		{start: 30, last: 20, reported: 30}, // it has received the report
 	} {
 		p := n.Progress(messages.Start{Member: 2, Incarnation: x.start, Last: x.last})
-		if p.Incarnation != x.reported {
-			t.Errorf("start %d after %d: start %d was reported, want %d", x.start, x.last, p.Incarnation, x.reported)
+		if got := p.Start.Remembered.Incarnation; got != x.reported {
+			t.Errorf("start %d after %d: start %d was reported, want %d", x.start, x.last, got, x.reported)
 		}
 	}
 }

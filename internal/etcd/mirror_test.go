@@ -27,7 +27,7 @@ import (
 // mirrorTarget is a node of another cluster.
 type mirrorTarget struct {
 	*testNode
-	level    int                        // at level 1 it accepts one revision per request, like etcd
+	oneByOne bool                       // it accepts one revision per request, like etcd
 	before   func(*kv.Command) error    // called before each transaction, if not nil; an error rejects it
 	onRead   func(frontend.ReadOptions) // called before each read, if not nil
 	txns     atomic.Int64
@@ -39,7 +39,7 @@ func (n *mirrorTarget) Raft() (cluster, term uint64) { return 8, 1 }
 
 func (n *mirrorTarget) Propose(ctx context.Context, c *kv.Command) (kv.Result, error) {
 	switch {
-	case c.Level() > n.level:
+	case n.oneByOne && c.Op == kv.OpTxn && c.Txn.SeparateRevisions:
 		return kv.Result{}, errs.Unsupported
 	case c.Op == kv.OpKeepAlive:
 		if n.renewals.Add(1) <= n.failures {
@@ -71,8 +71,8 @@ type mirrorTest struct {
 	progress strings.Builder
 }
 
-func newMirrorTest(t *testing.T, level int) *mirrorTest {
-	m := &mirrorTest{T: t, source: serve(t), target: &mirrorTarget{testNode: newTestNode(), level: level}}
+func newMirrorTest(t *testing.T, oneByOne bool) *mirrorTest {
+	m := &mirrorTest{T: t, source: serve(t), target: &mirrorTarget{testNode: newTestNode(), oneByOne: oneByOne}}
 	m.target.startAs(t, m.target)
 	m.options = mirror.Options{Progress: &m.progress, Tick: time.Millisecond}
 	m.options.Source.Addresses = []string{strings.TrimPrefix(m.source.url, "http://")}
@@ -80,9 +80,9 @@ func newMirrorTest(t *testing.T, level int) *mirrorTest {
 	return m
 }
 
-func atBothLevels(t *testing.T, test func(*mirrorTest)) {
-	for level := 1; level <= 2; level++ {
-		t.Run(fmt.Sprint("level ", level), func(t *testing.T) { test(newMirrorTest(t, level)) })
+func withBothTargets(t *testing.T, test func(*mirrorTest)) {
+	for name, oneByOne := range map[string]bool{"etcd": true, "Pontoon": false} {
+		t.Run(name, func(t *testing.T) { test(newMirrorTest(t, oneByOne)) })
 	}
 }
 
@@ -153,7 +153,7 @@ func grantCommand(id int64, ttl time.Duration) kv.Command {
 func txnCommand(ops ...kv.TxnOp) kv.Command { return kv.Command{Op: kv.OpTxn, Txn: &kv.Txn{Then: ops}} }
 
 func TestMirror(t *testing.T) {
-	atBothLevels(t, func(m *mirrorTest) {
+	withBothTargets(t, func(m *mirrorTest) {
 		seed := rand.Uint64()
 		m.Log("seed", seed)
 		r, lease := rand.New(rand.NewPCG(seed, 0)), int64(1)
@@ -175,7 +175,7 @@ func TestMirror(t *testing.T) {
 		m.wantEqual(m.run())
 		change()
 		m.wantEqual(m.run()) // it continues
-		if h, _ := m.source.state.Present(false); m.target.level == 2 && m.target.txns.Load() > h.Revision()/2 {
+		if h, _ := m.source.state.Present(false); !m.target.oneByOne && m.target.txns.Load() > h.Revision()/2 {
 			m.Errorf("%d requests for %d revisions", m.target.txns.Load(), h.Revision())
 		}
 	})
@@ -183,7 +183,7 @@ func TestMirror(t *testing.T) {
 
 // A small request can delete more keys than a transaction can list.
 func TestMirrorLargeRevisions(t *testing.T) {
-	atBothLevels(t, func(m *mirrorTest) {
+	withBothTargets(t, func(m *mirrorTest) {
 		var keys []kv.TxnOp
 		for i := range 3 * (maxTxnTotal + 1) {
 			keys = append(keys, kv.TxnOp{Op: kv.OpPut, Key: fmt.Sprintf("%05d", i), Lease: int64(1 + i%3/2)})
@@ -204,7 +204,7 @@ func TestMirrorLargeRevisions(t *testing.T) {
 }
 
 func TestMirrorLeases(t *testing.T) {
-	m := newMirrorTest(t, 2)
+	m := newMirrorTest(t, false)
 	m.both(grantCommand(1, time.Second), grantCommand(2, time.Hour))
 	m.do(m.source,
 		kv.Command{Op: kv.OpRevoke, Lease: 2},  // this creates no revision
@@ -221,7 +221,7 @@ func TestMirrorLeases(t *testing.T) {
 
 // The mirror runs until it is stopped, even if the source is idle. In the meantime, it revokes leases that have ended.
 func TestMirrorKeepsRunning(t *testing.T) {
-	m := newMirrorTest(t, 2)
+	m := newMirrorTest(t, false)
 	m.options.Tick = 100 * time.Microsecond
 	m.do(m.target.testNode, grantCommand(1, time.Hour))
 	var reads atomic.Int64 // the mirror reads the target's revision at each tick
@@ -236,7 +236,7 @@ func TestMirrorKeepsRunning(t *testing.T) {
 
 // If a page of keys is too large for a response, the comparison uses smaller pages.
 func TestMirrorShrinksPages(t *testing.T) {
-	m := newMirrorTest(t, 2)
+	m := newMirrorTest(t, false)
 	m.source.server.limits.Memory.Responses.Limit = 2 // a response may have 4 keys of one byte
 	for i := range 10 {
 		m.both(putCommand(fmt.Sprint(i), "", 0))
@@ -246,7 +246,7 @@ func TestMirrorShrinksPages(t *testing.T) {
 
 // If renewals fail, keys may expire in the target. The mirror warns once, and keeps trying.
 func TestMirrorReportsFailedRenewals(t *testing.T) {
-	m := newMirrorTest(t, 2)
+	m := newMirrorTest(t, false)
 	m.both(grantCommand(1, time.Hour))
 	m.target.failures = 3
 	finish := m.start()
@@ -260,7 +260,7 @@ func TestMirrorReportsFailedRenewals(t *testing.T) {
 // A request that has timed out may take effect immediately, just before the next request, or never.
 func TestMirrorRetries(t *testing.T) {
 	for _, effect := range []string{"never", "immediately", "late"} {
-		atBothLevels(t, func(m *mirrorTest) {
+		withBothTargets(t, func(m *mirrorTest) {
 			var first atomic.Pointer[kv.Command]
 			m.target.before = func(c *kv.Command) error {
 				first.CompareAndSwap(nil, c)
@@ -281,7 +281,7 @@ func TestMirrorRetries(t *testing.T) {
 
 // A lease ends in the source during the final comparison.
 func TestMirrorLateChange(t *testing.T) {
-	m := newMirrorTest(t, 2)
+	m := newMirrorTest(t, false)
 	m.do(m.source, grantCommand(1, time.Hour), putCommand("a", "", 1), putCommand("b", "", 0))
 	m.target.onRead = func(o frontend.ReadOptions) {
 		if o.Revision == 3 {
@@ -293,7 +293,7 @@ func TestMirrorLateChange(t *testing.T) {
 
 // A key expires during every comparison. The mirror must finish before all of them have expired.
 func TestMirrorWhileKeysExpire(t *testing.T) {
-	m := newMirrorTest(t, 2)
+	m := newMirrorTest(t, false)
 	for id := int64(1); id <= 10; id++ {
 		m.both(grantCommand(id, time.Hour), putCommand(fmt.Sprint(id), "", id))
 	}
@@ -335,7 +335,7 @@ func TestApplyRevisionsRejects(t *testing.T) {
 }
 
 func TestMirrorConnections(t *testing.T) {
-	m := newMirrorTest(t, 2)
+	m := newMirrorTest(t, false)
 	m.source.put(t, "a", "1")
 	o := &m.options
 	o.Source.User, o.Source.Password = "admin", m.source.token(t, "admin", kv.AllRights)
@@ -350,7 +350,7 @@ func TestMirrorConnections(t *testing.T) {
 
 // In etcd, a login expires after a few minutes. The mirror then logs in again.
 func TestMirrorLoginExpires(t *testing.T) {
-	m := newMirrorTest(t, 2)
+	m := newMirrorTest(t, false)
 	m.options.Target.User, m.options.Target.Password = "admin", m.target.token(t, "admin", kv.AllRights)
 	m.target.before = func(*kv.Command) error {
 		if m.target.txns.Load() == 1 {
@@ -421,7 +421,7 @@ func TestMirrorErrors(t *testing.T) {
 		"stopped before anything was copied": func(m *mirrorTest) { m.options.Target.Addresses[0] = "127.0.0.1:0" },
 	} {
 		t.Run(want, func(t *testing.T) {
-			m := newMirrorTest(t, 2)
+			m := newMirrorTest(t, false)
 			for i := range 100 { // so that differences are not on the first page
 				m.both(putCommand(fmt.Sprint(i), "", 0))
 			}

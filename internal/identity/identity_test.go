@@ -360,37 +360,6 @@ func TestCertificateBelongsToOneMember(t *testing.T) {
 	}
 }
 
-// Release 0.2.0 does not issue a new certificate when it replaces a member. Until that member is upgraded, it can use the
-// one of its predecessor.
-func TestReplacedByOldRelease(t *testing.T) {
-	cert := &x509.Certificate{URIs: []*url.URL{secret.MemberURI("test", 3)}}
-	for _, c := range []struct {
-		level   int // of members 1 and 4
-		removed []uint64
-		ids     []uint64 // as which the certificate of member 3 is accepted
-	}{
-		{1, []uint64{3}, []uint64{3, 4}},
-		{1, nil, []uint64{3}},
-		{2, []uint64{3}, []uint64{3}},
-		{0, []uint64{3}, []uint64{3}}, // they have never started
-	} {
-		table := &membership.Table{Removed: c.removed}
-		for _, id := range []uint64{1, 4} {
-			table.Members = append(table.Members, membership.Member{ID: id, Level: c.level, PeerURLs: []string{"http://x:1"}})
-		}
-		m := NewMembers(&config.Config{}, func() *membership.Table { return table })
-		var ids []uint64
-		for id := range uint64(6) {
-			if m.CheckID(cert, id) == nil {
-				ids = append(ids, id)
-			}
-		}
-		if !slices.Equal(ids, c.ids) {
-			t.Errorf("level %d, removed %v: accepted as %v, want %v", c.level, c.removed, ids, c.ids)
-		}
-	}
-}
-
 // If a client certificate expires, or its authority is no longer trusted, it loses its rights, even
 // on an existing connection.
 func TestTrustEndsWithItsAuthority(t *testing.T) {
@@ -485,8 +454,7 @@ func TestConnectionEndsWithItsCertificate(t *testing.T) {
 	}
 }
 
-// A secret's client certificates are accepted at the client port only. Members of earlier releases do not accept them
-// either, because another authority issues them.
+// A secret's client certificates are accepted at the client port only, because another authority issues them.
 func TestClientCertificatesOfTheSecret(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "secret")
 	s := secret.New()

@@ -114,8 +114,6 @@ func (m *Members) CheckID(cert *x509.Certificate, id uint64) error {
 	switch {
 	case err != nil || slices.Contains(ids, id):
 		return err
-	case len(ids) > 0 && m.keepsOldCertificate(ids[0], id):
-		return nil
 	case len(ids) > 0 || id == 0:
 		return fmt.Errorf("%w with ID %d: it names members %d", errNotMember, id, ids)
 	}
@@ -125,14 +123,6 @@ func (m *Members) CheckID(cert *x509.Certificate, id uint64) error {
 		peers = slices.DeleteFunc(peers, isOther)
 	}
 	return checkHosts(cert, peers)
-}
-
-// keepsOldCertificate reports whether member id may still use the certificate of a former member that it has replaced.
-// Release 0.2.0, which has level 1, keeps that certificate until it restarts.
-func (m *Members) keepsOldCertificate(former, id uint64) bool {
-	table := m.table()
-	x, _ := table.Get(id)
-	return x.Level == 1 && former < id && table.IsRemoved(former)
 }
 
 // peers returns the members in --cluster and in the member table. A member may have different URLs in both, because of

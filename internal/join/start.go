@@ -92,11 +92,8 @@ func (m *Member) initialize(ctx context.Context) (*membership.Table, error) {
 		return nil, err
 	}
 	first := table.InitialTable(token, m.Cfg.Cluster)
-	switch {
-	case first == nil: // the member joins a cluster, and receives its data
+	if first == nil { // the member joins a cluster, and receives its data
 		data = nil
-	case m.Cfg.InitialData != "": // all members support the level, because they know this flag
-		first.ClusterLevel = (&kv.Command{Op: kv.OpLongHistory}).Level()
 	}
 	return table, m.Disk.Bootstrap(m.Cfg.ID, cmp.Or(first, table), data)
 }

@@ -363,9 +363,9 @@ func TestInitialData(t *testing.T) {
 	s.data[1] = s.data[0]
 	s.do("1:12 2:12 =12")
 	for id, r := range s.runs {
-		data, level := r.loaded.State, r.loaded.Table().Level()
-		if _, exists := data.Get("a"); !exists || data.Revision() != 2 || level < 2 {
-			t.Errorf("member %d starts with %d keys at revision %d and level %d", id, data.Len(), data.Revision(), level)
+		data := r.loaded.State
+		if _, exists := data.Get("a"); !exists || data.Revision() != 2 {
+			t.Errorf("member %d starts with %d keys at revision %d", id, data.Len(), data.Revision())
 		}
 	}
 	s.do("-1 -2")

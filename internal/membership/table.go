@@ -80,7 +80,7 @@ type Change struct {
 // Level is the highest feature level that this program supports. Increase it when something is
 // added to the log or to messages that programs of the previous level would ignore: a command
 // (kv.Command.Level), a field or version of a Change, or a request between members.
-const Level = 2
+const Level = 1
 
 // ChangeVersion is the only version of changes that this program creates and accepts.
 const ChangeVersion = 1

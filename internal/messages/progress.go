@@ -11,8 +11,6 @@ type Start struct {
 	// If the receiver remembers a later start, it does not replace that one.
 	Last uint64 `json:"last"`
 
-	// Release 0.2.0 does not send the following fields.
-
 	Promised   Promise `json:"promised,omitzero"`
 	Recovering bool    `json:"recovering,omitempty"` // votes of the sender do not count
 	Remembered Memory  `json:"remembered,omitzero"`  // about the receiver
@@ -40,13 +38,11 @@ type Progress struct {
 	Members *membership.Table `json:"membership"`
 	Term    uint64            `json:"term"`
 	// Changing reports whether the member's log may contain a change that Members does not include yet: the promotion
-	// of a learner, or the removal of the member itself. Release 0.2.0 never sets it.
+	// of a learner, or the removal of the member itself.
 	Changing bool `json:"changing,omitempty"`
 	// Match is the last entry that each member has acknowledged. Only a leader fills it in.
 	Match map[uint64]uint64 `json:"match,omitempty"`
 	// MatchTerm is the term of the entry at Match of the member that asks; 0: no longer known.
 	MatchTerm uint64 `json:"match_term,omitempty"`
-	// Incarnation is the latest one of the member that asks, before this request.
-	Incarnation uint64 `json:"incarnation"`
-	Start       Start  `json:"start"` // of the member that responds
+	Start     Start  `json:"start"` // of the member that responds
 }

@@ -249,11 +249,6 @@ type Todo struct {
 
 // HandleQuery handles a peer's query. Start then returns the response.
 func (r *Recovery) HandleQuery(q messages.Start, own Own) Todo {
-	if q.Promised.Term == 0 { // release 0.2.0 reports what it remembers only in responses
-		p := r.peer(q.Member)
-		p.memory = remember(p.memory, q)
-		return Todo{}
-	}
 	return r.compare(q, q.Remembered, own)
 }
 
@@ -322,9 +317,6 @@ func (r *Recovery) HandleProgress(p *messages.Progress, own Own) (todo Todo) {
 	start := p.Start
 	start.Member = p.Member
 	about := start.Remembered
-	if about.Incarnation == 0 { // release 0.2.0
-		about.Incarnation = p.Incarnation
-	}
 	// Only a leader sends Match. It knows exactly what this member has acknowledged.
 	if acked := p.Match[r.member]; acked > 0 && p.Term >= about.Promised.Term {
 		if p.Term > about.Promised.Term {

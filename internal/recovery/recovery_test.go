@@ -239,15 +239,6 @@ func TestRecoveringPeerIsNotTrusted(t *testing.T) {
 	}
 }
 
-// A query from release 0.2.0 does not report what its sender remembers, so votes keep waiting for a response.
-func TestOldQueryIsNotAComparison(t *testing.T) {
-	r := New(0, 1, 40, nil, nil)
-	r.HandleQuery(messages.Start{Member: 2, Incarnation: 1}, log)
-	if !r.HoldVote(&raftpb.Message{Type: raftpb.MsgVote.Enum(), From: new(uint64(2))}, log.Tick) {
-		t.Error("the vote counts without a comparison")
-	}
-}
-
 // A later leader may replace entries with ones from an earlier term, and only then send entries from its own term. In
 // between, the log does not match a promise, but nothing has been lost if the log matched that promise earlier.
 func TestReplacedEntriesAreNotLost(t *testing.T) {
@@ -412,8 +403,7 @@ func TestResponseIsCompared(t *testing.T) {
 	}
 }
 
-// A start that the disk has forgotten causes one recovery, however often it is reported. The responses come from
-// release 0.2.0, so they have no Start.
+// A start that the disk has forgotten causes one recovery, however often it is reported.
 func TestForgottenStartCountsOnce(t *testing.T) {
 	r := New(0, 1, 40, nil, nil)
 	for i, x := range []struct {
@@ -426,7 +416,8 @@ func TestForgottenStartCountsOnce(t *testing.T) {
 		{2, 50, Todo{}},
 		{3, 30, Todo{Missing: true}}, // knowing a later start does not imply knowing an earlier one
 	} {
-		p := &messages.Progress{Member: x.from, Term: 5, Members: table(1, 2, 3), Incarnation: x.start}
+		p := &messages.Progress{Member: x.from, Term: 5, Members: table(1, 2, 3)}
+		p.Start.Remembered.Incarnation = x.start
 		if todo := r.HandleProgress(p, log); todo != x.want {
 			t.Errorf("response %d: %+v, want %+v", i, todo, x.want)
 		}

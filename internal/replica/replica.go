@@ -33,9 +33,9 @@ type Replica struct {
 }
 
 // KeepAliveInMemory returns the result of an OpKeepAlive if it needs no log entry of its own. Call it before the leader
-// records the renewal, and again after that. level is the cluster's feature level.
-func (r *Replica) KeepAliveInMemory(c *kv.Command, level int) (kv.Result, bool) {
-	if renew := (kv.Command{Op: kv.OpRenew}); c.Op != kv.OpKeepAlive || level < renew.Level() {
+// records the renewal, and again after that.
+func (r *Replica) KeepAliveInMemory(c *kv.Command) (kv.Result, bool) {
+	if c.Op != kv.OpKeepAlive {
 		return kv.Result{}, false
 	}
 	r.RLock()

@@ -158,19 +158,18 @@ func TestPagesShareTheirView(t *testing.T) {
 	})
 }
 
-// A renewal needs a log entry if older members would not learn of it, or if pending ticks may end the lease first.
+// A renewal needs a log entry if pending ticks may end the lease first.
 func TestKeepAliveInMemory(t *testing.T) {
 	r := &Replica{State: kv.NewState()}
 	for i, c := range []kv.Command{{Op: kv.OpGrant, TTL: time.Minute}, {Op: kv.OpTick, Tick: kv.Tick{Clock: 1, Seen: 1}}} {
 		r.State.Apply(uint64(i+1), &kv.Batch{Commands: []kv.Command{c}}, nil)
 	}
 	for _, row := range []struct {
-		level int
 		ahead time.Duration
 		want  bool
-	}{{2, time.Second, true}, {1, time.Second, false}, {2, time.Minute, false}} {
+	}{{time.Second, true}, {time.Minute, false}} {
 		r.TickAhead = row.ahead
-		if _, got := r.KeepAliveInMemory(&kv.Command{Op: kv.OpKeepAlive, Lease: 1}, row.level); got != row.want {
+		if _, got := r.KeepAliveInMemory(&kv.Command{Op: kv.OpKeepAlive, Lease: 1}); got != row.want {
 			t.Errorf("%+v: got %v", row, got)
 		}
 	}

@@ -26,15 +26,14 @@ type sample struct {
 }
 
 // Next returns the command that the leader should propose now, or nil. Call it about once a second on every member,
-// because each can become the leader. maxData is the memory limit of the data in bytes, or 0 if there is none, and level
-// the feature level of the cluster.
-func (p *Policy) Next(now time.Time, s *kv.State, maxData int64, level int) *kv.Command {
+// because each can become the leader. maxData is the memory limit of the data in bytes, or 0 if there is none.
+func (p *Policy) Next(now time.Time, s *kv.State, maxData int64) *kv.Command {
 	old := p.record(now, s.Revision())
 	limit := int64(defaultBytes)
 	if maxData > 0 {
 		limit = max(maxData/4, minBytes)
 	}
-	if c := s.LimitHistory(limit, level); c != nil {
+	if c := s.LimitHistory(limit); c != nil {
 		return c
 	}
 	return s.CompactHistory(old)

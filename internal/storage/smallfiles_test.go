@@ -13,7 +13,7 @@ import (
 func TestSmallFilesGolden(t *testing.T) {
 	dir := t.TempDir()
 	d := openTestDir(t, dir)
-	// The format of version 0.1.0, and of operators who follow the hint in the error.
+	// The format of operators who follow the hint in the error.
 	if err := os.WriteFile(filepath.Join(dir, "incarnation"), []byte("9000000000000000041\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
@@ -26,6 +26,7 @@ func TestSmallFilesGolden(t *testing.T) {
 		t.Fatal(err)
 	}
 	for name, want := range map[string]string{
+		"format":      addChecksum(fmt.Sprint(format)),
 		"incarnation": addChecksum(fmt.Sprint(incarnation)),
 		"starts":      addChecksum(fmt.Sprint(9000000000000000041, " ", incarnation)),
 		"recovering":  `{"term":7,"cluster_id":"18364758544493064721","member_id":"3","n":2,"moved":true} 2a26e7ea` + "\n",

@@ -130,6 +130,7 @@ func TestBootstrapInterrupted(t *testing.T) {
 	for name, leave := range map[string]func(dir string) error{
 		"nothing":            func(string) error { return nil },
 		"the lock":           write("LOCK", "process 1"),
+		"half a format file": write("format.tmp", "1"),
 		"half a snapshot":    write("snap/0000000000000001.snap.db.tmp", "x"),
 		"a snapshot, no log": func(dir string) error { return copyTo(dir, "snap", "snap") },
 		"a damaged snapshot": write("snap/0000000000000001.snap.db", "x"),

@@ -84,8 +84,8 @@ func (d *Store) NextIncarnation(seen uint64) (uint64, error) {
 func (d *Store) startsPath() string { return filepath.Join(d.Dir, "starts") }
 
 // readStarts returns the earlier starts of this member. If the file "starts" does not contain the
-// latest one, release 0.2.0 has used the directory since, and all starts up to that one count as
-// known.
+// latest one, because it is damaged or an operator has rewritten "incarnation", all starts up to that
+// one count as known.
 func (d *Store) readStarts() (Starts, error) {
 	last, err := d.lastIncarnation()
 	if err != nil || last == 0 {

@@ -35,7 +35,7 @@ func TestIncarnationOfWrongClock(t *testing.T) {
 	}
 }
 
-// The data directory records the latest starts. Release 0.2.0 records only the last one: after a downgrade, all starts
+// The data directory records the latest starts. If an operator replaces the latest one, all starts
 // up to that one count as known.
 func TestStartsAreRecorded(t *testing.T) {
 	d := openTestDir(t, t.TempDir())
@@ -55,7 +55,7 @@ func TestStartsAreRecorded(t *testing.T) {
 		t.Fatal(err)
 	}
 	if starts, err := d.readStarts(); err != nil || !starts.Know(all[2]+1) || starts.Last() != 9000000000000000000 {
-		t.Errorf("after a downgrade: %v, %v", starts, err)
+		t.Errorf("after the replacement: %v, %v", starts, err)
 	}
 	if n := len(make(Starts, maxStarts).Add(1)); n != maxStarts {
 		t.Errorf("%d starts are recorded", n)

@@ -107,9 +107,13 @@ type Store struct {
 
 // Open locks the data directory and removes incomplete files that a crash has left. If another
 // process holds the lock, Open waits up to 3 seconds for it to shut down. keep is the number of
-// snapshots to keep. Errors that wrap ErrRefused say what the operator can do.
+// snapshots to keep. Errors that wrap ErrRefused say what the operator can do. A directory in another
+// format is refused before anything in it is changed.
 func Open(dir string, id uint64, keep int, log *zap.Logger) (*Store, error) {
 	dir = filepath.Clean(dir)
+	if _, err := checkFormat(dir); err != nil {
+		return nil, err
+	}
 	if err := makeDir(filepath.Join(dir, "snap")); err != nil {
 		return nil, dataDirError(err)
 	}
@@ -135,6 +139,9 @@ func Open(dir string, id uint64, keep int, log *zap.Logger) (*Store, error) {
 	holder := fmt.Sprintf("process %d (member %d)\n", os.Getpid(), id)
 	if err := errors.Join(d.lock.Truncate(0), second(d.lock.WriteAt([]byte(holder), 0))); err != nil {
 		return nil, errors.Join(fmt.Errorf("data directory: %w", err), d.Close())
+	}
+	if err := d.recordFormat(); err != nil {
+		return nil, errors.Join(err, d.Close())
 	}
 	// A file "removed" that exists but cannot be read also prevents the start.
 	if reason, err := os.ReadFile(filepath.Join(dir, "removed")); err == nil {

@@ -174,7 +174,7 @@ func TestLeftoversAreCleared(t *testing.T) {
 	openTestDir(t, dir)
 	var left []string
 	if err := filepath.WalkDir(dir, func(path string, e fs.DirEntry, err error) error {
-		if rel, _ := filepath.Rel(dir, path); err == nil && !e.IsDir() && rel != "LOCK" {
+		if rel, _ := filepath.Rel(dir, path); err == nil && !e.IsDir() && rel != "LOCK" && rel != formatFile {
 			left = append(left, rel)
 		}
 		return err
@@ -384,6 +384,7 @@ func TestLogWithMissingEntriesIsRefused(t *testing.T) {
 // A log of another program is refused.
 func TestLogWithoutMetadataIsRefused(t *testing.T) {
 	dir := t.TempDir()
+	openTestDir(t, dir).mustClose(t)
 	disktest.SmallSegments(t, 1<<16)
 	w, err := wal.Create(quietLog, filepath.Join(dir, "wal"), []byte("of another program"))
 	if err != nil {
@@ -595,6 +596,7 @@ func TestInstallInterrupted(t *testing.T) {
 		"with wal.old half deleted": {wal: true, old: true, want: 10},
 	} {
 		dir := filepath.Join(t.TempDir(), "x")
+		openTestDir(t, dir).mustClose(t)
 		steps := []error{os.CopyFS(filepath.Join(dir, "snap"), os.DirFS(filepath.Join(after, "snap")))}
 		newLog, oldLog := os.DirFS(filepath.Join(after, "wal")), os.DirFS(filepath.Join(before, "wal"))
 		if x.wal && x.want == 10 {

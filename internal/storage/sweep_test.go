@@ -130,7 +130,9 @@ func (f *fixture) apply(t *testing.T, r *Loaded, index uint64) {
 func (f *fixture) read(t *testing.T) map[string][]byte {
 	t.Helper()
 	files := map[string][]byte{}
-	for _, pattern := range []string{"incarnation", "synced", "recovering", "removed", "wal/*.wal", "snap/*.snap.db"} {
+	for _, pattern := range []string{
+		formatFile, "incarnation", "synced", "recovering", "removed", "wal/*.wal", "snap/*.snap.db",
+	} {
 		names, err := filepath.Glob(filepath.Join(f.dir, pattern))
 		if err != nil {
 			t.Fatal(err)

@@ -1,40 +1,32 @@
 package transport
 
 import (
-	"encoding/json"
 	"errors"
 	"fmt"
-	"os"
+	"strings"
 	"testing"
 
 	"pontoon/internal/errs"
 )
 
-// The file has the responses of release 0.2.0, by today's codes: members of both versions understand each other's
-// errors. The next release may send codes only.
-func TestErrorsOfOtherReleases(t *testing.T) {
-	b, err := os.ReadFile("testdata/change-0.2.0.json")
-	if err != nil {
-		t.Fatal(err)
-	}
-	var old map[string]verdict
-	if err := json.Unmarshal(b, &old); err != nil {
-		t.Fatal(err)
-	}
-	if len(old) != len(refusals)+1 || old[""].err() != nil {
-		t.Errorf("%d responses to %d errors and a success, %+v", len(old), len(refusals), old[""])
-	}
+// Each error arrives as itself. The codes are part of the protocol.
+func TestRefusalCodes(t *testing.T) {
+	var codes []string
 	for _, r := range refusals {
 		want := fmt.Errorf("%w: member 7", r.err)
 		sent := newVerdict(want)
-		if sent.Code != r.code || sent.Refusal != old[r.code].Refusal {
-			t.Errorf("sent %+v, and release 0.2.0 knows %+v", sent, old[r.code])
+		if got := sent.err(); !errors.Is(got, r.err) || got.Error() != want.Error() {
+			t.Errorf("%+v was read as %v", sent, got)
 		}
-		for _, v := range []verdict{sent, old[r.code], {Code: sent.Code, Detail: sent.Detail}} {
-			if got := v.err(); !errors.Is(got, r.err) || got.Error() != want.Error() {
-				t.Errorf("%+v was read as %v", v, got)
-			}
-		}
+		codes = append(codes, sent.Code)
+	}
+	const want = "commit_timeout transfer_timeout no_change conflict bad_request last_voter learner_behind member_exists " +
+		"member_not_found membership_in_progress no_leader quorum_at_risk transfer_refused unsupported"
+	if got := strings.Join(codes, " "); got != want {
+		t.Errorf("the codes are %s, want %s", got, want)
+	}
+	if err := newVerdict(nil).err(); err != nil {
+		t.Errorf("a success was read as %v", err)
 	}
 }
 

@@ -60,7 +60,7 @@ func (n *testNode) ReportUnreachable(uint64)                   {}
 func (n *testNode) ReportSnapshot(uint64, raft.SnapshotStatus) {}
 func (n *testNode) Table() *membership.Table                   { return n.table.Load() }
 func (n *testNode) Progress(_ context.Context, q messages.Start) (*messages.Progress, error) {
-	return &messages.Progress{Members: n.Table(), Incarnation: q.Incarnation}, nil
+	return &messages.Progress{Members: n.Table(), Start: q}, nil
 }
 func (n *testNode) Refused(error) { n.refused.Add(1) }
 func (n *testNode) Change(context.Context, membership.Change) error {

@@ -554,7 +554,7 @@ func (h *history) onAny(op *request, timeout time.Duration, done func(error)) {
 		return
 	}
 	p := engine.Pick(h.rand, up).process
-	keepAlive := func() (kv.Result, bool) { return p.machine.Data.KeepAliveInMemory(op.cmd, p.table().Level()) }
+	keepAlive := func() (kv.Result, bool) { return p.machine.Data.KeepAliveInMemory(op.cmd) }
 	if _, ok := keepAlive(); !ok {
 		h.propose(p, op, timeout, done)
 		return

@@ -36,7 +36,7 @@ func (h *history) shorten() {
 	if to := h.deliveredToAll() - int64(h.rand.IntN(50)); to > h.compacted && h.rand.Chance(0.2) {
 		command, h.compacted = &kv.Command{Op: kv.OpCompact, Revision: to}, to
 	}
-	h.w.proposeIfSupported(p, command)
+	h.w.proposeAndForget(p, command)
 }
 
 // deliveredToAll returns the revision up to which no watcher needs the history anymore.

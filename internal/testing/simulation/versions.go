@@ -68,14 +68,11 @@ func (w *world) publishLevel(p *process) {
 		update := membership.Member{ID: p.member.id, Level: p.cfg.Level}
 		w.proposeChange(p, membership.Change{Op: membership.OpUpdate, Member: update})
 	}
-	w.proposeIfSupported(p, &kv.Command{Op: kv.OpDelete, Key: fmt.Sprint(levelPrefix, table.Level())})
+	w.proposeAndForget(p, &kv.Command{Op: kv.OpDelete, Key: fmt.Sprint(levelPrefix, table.Level())})
 }
 
-// proposeIfSupported proposes a command if the level of the cluster allows it. It does not wait for the result.
-func (w *world) proposeIfSupported(p *process, c *kv.Command) {
-	if c.Level() > p.table().Level() {
-		return
-	}
+// proposeAndForget proposes a command without waiting for the result.
+func (w *world) proposeAndForget(p *process, c *kv.Command) {
 	if _, err := p.node.Propose(c); err == nil {
 		w.wake(p)
 	}

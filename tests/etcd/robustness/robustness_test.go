@@ -165,7 +165,6 @@ func startTraffic(
 type cluster struct {
 	t         *testing.T
 	args      [3][]string
-	flags     []string // for all members, in addition to args
 	members   [3]*node.Member
 	etcd, web []string  // addresses of the ports for etcd's API and for Pontoon's
 	peers     []string  // two addresses of each member: the one that its peers use, and the one that it listens on
@@ -174,9 +173,9 @@ type cluster struct {
 }
 
 // start starts a cluster, which runs until the test ends.
-func start(t *testing.T, flags ...string) *cluster {
+func start(t *testing.T) *cluster {
 	t.Helper()
-	c := &cluster{t: t, flags: flags}
+	c := &cluster{t: t}
 	ports := make([]string, 12)
 	for i := range ports {
 		ports[i] = node.FreeAddress(t)
@@ -207,7 +206,7 @@ func (c *cluster) run(ids ...int) {
 	var all errgroup.Group
 	for _, i := range ids {
 		all.Go(func() (err error) {
-			c.members[i], err = node.Run(slices.Concat(c.args[i], c.flags)...)
+			c.members[i], err = node.Run(c.args[i]...)
 			return err
 		})
 	}

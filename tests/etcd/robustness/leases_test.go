@@ -2,10 +2,8 @@ package robustness
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
-	"net/http"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -19,29 +17,19 @@ import (
 	"go.uber.org/zap"
 )
 
-// etcd's traffic never renews a lease, and compacts several times per second. So it does not use the features of
-// level 2: renewals in the leader's memory, and the archive of a long history. This test uses both during the same
-// faults, on a cluster that starts at level 1.
-func TestUpgradeWithLeasesAndHistory(t *testing.T) {
-	random, c := newRandom(t), start(t, "--max-level", "1")
-	writeDuringFaults := func(version int64, duration time.Duration) {
-		var writer sync.WaitGroup
-		defer writer.Wait()
-		writer.Go(func() { c.writeVersions(version) })
-		for end := time.After(duration); c.fault(random, end); {
-			c.client.ActiveConnection().ResetConnectBackoff()
-		}
-	}
+// etcd's traffic never renews a lease, and compacts several times per second. So it uses neither renewals in the
+// leader's memory nor the archive of a long history. This test uses both during the same faults.
+func TestLeasesAndLongHistory(t *testing.T) {
+	random, c := newRandom(t), start(t)
 	finishLeases := c.startLeases()
 	defer finishLeases()
-	writeDuringFaults(versions/5, *duration/3)
-	c.flags = nil
-	for i := range c.members {
-		c.end(syscall.SIGTERM, i)
-		c.run(i)
+	var writer sync.WaitGroup
+	defer writer.Wait()
+	writer.Go(func() { c.writeVersions(versions) })
+	for end := time.After(*duration); c.fault(random, end); {
+		c.client.ActiveConnection().ResetConnectBackoff()
 	}
-	c.waitForUpgrade()
-	writeDuringFaults(versions, *duration)
+	writer.Wait()
 	c.end(syscall.SIGKILL, 0, 1, 2) // loses the renewals that are only in memory
 	c.run(0, 1, 2)
 	for _, addr := range c.etcd {
@@ -49,21 +37,7 @@ func TestUpgradeWithLeasesAndHistory(t *testing.T) {
 	}
 }
 
-// waitForUpgrade waits until the cluster has left level 1.
-func (c *cluster) waitForUpgrade() {
-	var status struct{ Level int }
-	for pace, start := time.Tick(50*time.Millisecond), time.Now(); status.Level <= 1; <-pace {
-		resp, err := http.Get("http://" + c.web[0] + "/v1/status")
-		if err == nil {
-			err = errors.Join(json.NewDecoder(resp.Body).Decode(&status), resp.Body.Close())
-		}
-		if err != nil || time.Since(start) > time.Minute {
-			c.t.Fatalf("the cluster is at level %d after the upgrade: %v", status.Level, err)
-		}
-	}
-}
-
-// The versions of the key take 40 MiB, and level 1 keeps only 32 MiB of history.
+// The versions of the key take 40 MiB, and a history without an archive has only 32 MiB.
 const (
 	versionedKey = "versioned"
 	versions     = 320

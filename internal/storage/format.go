@@ -1,0 +1,74 @@
+package storage
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"strconv"
+)
+
+// format is the number of the only format of data directories that this version reads and writes. It covers all files,
+// including the commands in the log and the content of snapshots. Increase it with every change after which an existing
+// directory would be misread. See docs/decisions/levels.md.
+const format = 1
+
+const formatFile = "format"
+
+// checkFormat returns an error that wraps ErrRefused if dir has another format. It changes nothing. isNew reports
+// whether the directory has neither a format nor data yet.
+func checkFormat(dir string) (isNew bool, err error) {
+	found, err := readFormat(dir)
+	switch {
+	case errors.Is(err, fs.ErrNotExist):
+		return true, nil
+	case errors.Is(err, errBadFormat):
+		return false, fmt.Errorf("%w: %s is damaged; copy it from another member that runs the same version",
+			ErrRefused, filepath.Join(dir, formatFile))
+	case err != nil:
+		return false, dataDirError(err)
+	case found < format:
+		return false, fmt.Errorf("%w: %s was written by an older version of Pontoon (format %d, not %d) and was not changed; "+
+			"to keep the data, start the cluster with the old binary and run 'pontoon backup FILE', then start a new cluster "+
+			"with this binary and empty data directories, and run 'pontoon restore FILE'", ErrRefused, dir, found, format)
+	case found > format:
+		return false, fmt.Errorf("%w: %s was written by a newer version of Pontoon (format %d, not %d) and was not changed; "+
+			"start this member with that version", ErrRefused, dir, found, format)
+	}
+	return false, nil
+}
+
+// readFormat returns the format of dir, or fs.ErrNotExist if the directory is new. Data without a format file has
+// format 0. A crash cannot leave such a directory, because the file is durable before any data is written.
+func readFormat(dir string) (int, error) {
+	b, err := os.ReadFile(filepath.Join(dir, formatFile))
+	if errors.Is(err, fs.ErrNotExist) {
+		// A member creates "incarnation" before its log, and keeps it even while the log is being replaced.
+		for _, name := range []string{"incarnation", "wal", "synced"} {
+			if _, err := os.Lstat(filepath.Join(dir, name)); !errors.Is(err, fs.ErrNotExist) {
+				return 0, err
+			}
+		}
+	}
+	if err != nil {
+		return 0, err
+	}
+	text, err := verifyChecksum(b)
+	if err != nil {
+		return 0, err
+	}
+	return strconv.Atoi(text)
+}
+
+// recordFormat writes the format file of a new directory. The caller holds the lock. The format is checked again,
+// because the previous holder of the lock may have been another version.
+func (d *Store) recordFormat() error {
+	if isNew, err := checkFormat(d.Dir); !isNew {
+		return err
+	}
+	if err := writeFileSync(filepath.Join(d.Dir, formatFile), addChecksum(strconv.Itoa(format))); err != nil {
+		return dataDirError(err)
+	}
+	return nil
+}

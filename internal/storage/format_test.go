@@ -1,0 +1,54 @@
+package storage
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"maps"
+	"os"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"testing"
+)
+
+// A directory in another format is refused before anything in it is created, changed or cleaned up.
+func TestOtherFormatIsRefused(t *testing.T) {
+	for name, x := range map[string]struct{ file, content, want string }{
+		"only a log":          {"wal/0.wal", "x", "pontoon restore"},
+		"a lost log":          {"synced", "x", "pontoon restore"},
+		"a log being swapped": {"incarnation", "x", "pontoon restore"},
+		"older":               {formatFile, addChecksum(strconv.Itoa(format - 1)), "pontoon restore"},
+		"newer":               {formatFile, addChecksum(strconv.Itoa(format + 1)), "newer version"},
+		"damaged":             {formatFile, strconv.Itoa(format) + " 0\n", "is damaged"},
+	} {
+		dir := t.TempDir()
+		path := filepath.Join(dir, x.file)
+		if err := errors.Join(os.MkdirAll(filepath.Dir(path), 0o700), os.WriteFile(path, []byte(x.content), 0o600),
+			os.WriteFile(filepath.Join(dir, "starts.tmp"), nil, 0o600)); err != nil {
+			t.Fatal(err)
+		}
+		before := describeFiles(t, dir)
+		if _, err := Open(dir, 1, 2, quietLog); !errors.Is(err, ErrRefused) || !strings.Contains(err.Error(), x.want) {
+			t.Errorf("%s: %v, want a refusal with %q", name, err, x.want)
+		}
+		if after := describeFiles(t, dir); !maps.Equal(after, before) {
+			t.Errorf("%s: the directory changed from %q to %q", name, before, after)
+		}
+	}
+}
+
+// describeFiles returns the size and modification time of dir and of everything in it.
+func describeFiles(t *testing.T, dir string) map[string]string {
+	t.Helper()
+	files := map[string]string{}
+	if err := filepath.Walk(dir, func(path string, info fs.FileInfo, err error) error {
+		if err == nil {
+			files[path] = fmt.Sprint(info.Size(), info.ModTime())
+		}
+		return err
+	}); err != nil {
+		t.Fatal(err)
+	}
+	return files
+}
