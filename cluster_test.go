@@ -36,7 +36,6 @@ import (
 	"pontoon/internal/fsm"
 	"pontoon/internal/membership"
 	"pontoon/internal/metrics"
-	"pontoon/internal/raftconf"
 	"pontoon/internal/storage"
 	"pontoon/internal/storage/disktest"
 	"pontoon/internal/testing/cluster"
@@ -457,10 +456,10 @@ func (c *testCluster) agree() {
 		var cs *raftpb.ConfState
 		var table *membership.Table
 		n.onLoop(func() {
-			cs, table = raftConf(n.node.raft.Node), n.node.Table()
+			cs, table = raftConf(n.node.raft.RawNode()), n.node.Table()
 		})
-		if !raftconf.Same(cs, raftconf.State(table)) {
-			c.t.Fatalf("member %d: raft has %v, the table %v", id, cs, raftconf.State(table))
+		if !membership.SameConfState(cs, membership.ConfState(table)) {
+			c.t.Fatalf("member %d: raft has %v, the table %v", id, cs, membership.ConfState(table))
 		}
 	}
 }
@@ -568,7 +567,7 @@ func onWrite(f func(w cluster.Write, write func() error) error) wrapDisk {
 func (n *testNode) waitForCompaction(index uint64) {
 	n.c.t.Helper()
 	n.c.wait("compaction", func() bool {
-		first, err := n.node.raft.Log.FirstIndex()
+		first, err := n.node.raft.MemLog().FirstIndex()
 		return err == nil && first > index+1
 	})
 }
@@ -666,18 +665,18 @@ func (c *testCluster) transferTo(id uint64) {
 // campaign starts an election. Raft may refuse.
 func (n *testNode) campaign() {
 	n.c.t.Helper()
-	n.onLoop(func() { _ = n.node.raft.Node.Campaign() })
+	n.onLoop(func() { _ = n.node.raft.RawNode().Campaign() })
 }
 
 // hasChangeAfter reports whether the log has a membership change after an entry.
 func (n *testNode) hasChangeAfter(index uint64) (found bool) {
 	n.onLoop(func() {
-		last, _ := n.node.raft.Log.LastIndex()
+		last, _ := n.node.raft.MemLog().LastIndex()
 		if last <= index {
 			return
 		}
-		ents, err := n.node.raft.Log.Entries(index+1, last+1, math.MaxUint64)
-		found = err == nil && slices.ContainsFunc(ents, raftconf.Changes)
+		ents, err := n.node.raft.MemLog().Entries(index+1, last+1, math.MaxUint64)
+		found = err == nil && slices.ContainsFunc(ents, membership.IsChange)
 	})
 	return found
 }

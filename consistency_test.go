@@ -260,7 +260,7 @@ func TestDivergenceIsReportedInTime(t *testing.T) {
 		t.Errorf("quarantined: %v", left)
 	}
 	bad.onLoop(func() {
-		if s, err := bad.node.raft.Log.Snapshot(); err == nil {
+		if s, err := bad.node.raft.MemLog().Snapshot(); err == nil {
 			t.Errorf("the member would send the snapshot of entry %d", s.GetMetadata().GetIndex())
 		}
 	})

@@ -189,7 +189,6 @@ func (n *raftNode) askLeader(ctx context.Context, c membership.Change) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	response := make(chan error, 1)
-	// goroutine: peer-query
 	go func() { response <- n.tr.Change(ctx, types.ID(leader), c) }()
 	select {
 	case err := <-response:

@@ -24,7 +24,6 @@ import (
 	"pontoon/internal/proposal"
 	"pontoon/internal/quota"
 	"pontoon/internal/replica"
-	"pontoon/internal/retention"
 	"pontoon/internal/storage"
 	"pontoon/internal/wait"
 	"pontoon/internal/watch"
@@ -83,7 +82,6 @@ func newKVStore(n *raftNode, loaded *storage.Loaded, disk dataDir) (*kvstore, *f
 		CheckpointDue:    func() { n.tasks.Add(n.raft.ProposeCheckpoint) },
 		Superseded:       func(latest kv.BatchID) { n.tasks.Add(func() { n.renewIncarnation(latest) }) },
 	}, n.Table(), loaded)
-	// goroutine: snapshot-writer
 	machine.StartWriter = func(h storage.SnapshotHeader, state *kv.State) { go machine.WriteSnapshot(h, state) }
 	return s, machine
 }
@@ -385,7 +383,7 @@ func (s *kvstore) FreshTokens(ctx context.Context) error { return s.node.lineari
 
 // monitorVoters asks the voters for their status once a second, and acts on the responses, until ctx ends.
 func (s *kvstore) monitorVoters(ctx context.Context) {
-	var history retention.Policy
+	var history quota.Retention
 	known := map[uint64]api.Status{} // the latest response of each member
 	for {
 		responses := s.Voters(ctx)
@@ -434,7 +432,7 @@ func (s *kvstore) pauseLeasesIfFull(responses map[uint64]api.Status) {
 }
 
 // limitHistory proposes a command if the history must be shorter or can be longer.
-func (s *kvstore) limitHistory(ctx context.Context, policy *retention.Policy) {
+func (s *kvstore) limitHistory(ctx context.Context, policy *quota.Retention) {
 	s.data.RLock()
 	c := policy.Next(s.node.time(), s.data.State, s.quota.MaxData())
 	s.data.RUnlock()

@@ -25,15 +25,13 @@ import (
 	"pontoon/internal/errs"
 	"pontoon/internal/frontend/conns"
 	"pontoon/internal/fsm"
+	"pontoon/internal/host"
 	"pontoon/internal/identity"
 	"pontoon/internal/join"
 	"pontoon/internal/logging"
 	"pontoon/internal/membership"
-	"pontoon/internal/memory"
 	"pontoon/internal/metrics"
-	"pontoon/internal/sdnotify"
 	"pontoon/internal/storage"
-	"pontoon/internal/sysmon"
 	"pontoon/internal/transport"
 )
 
@@ -59,7 +57,7 @@ func start(args []string) int {
 	join.Identify(&cfg)
 	log := logging.New(os.Stderr, cfg.LogFormat, cfg.LogLevel, cfg.ID)
 	// Before signals are handled: one that arrived now would be lost.
-	if err := sysmon.ReduceWakeups(); err != nil {
+	if err := host.ReduceWakeups(); err != nil {
 		log.Info("could not reduce the Go runtime's wake-ups; CPU usage will be slightly higher", zap.Error(err))
 	}
 	for _, w := range cfg.Warnings {
@@ -94,7 +92,6 @@ func signalContext(more ...os.Signal) context.Context {
 	ctx, cancel := context.WithCancelCause(context.Background())
 	signals := make(chan os.Signal, 2)
 	signal.Notify(signals, append(more, os.Interrupt, syscall.SIGTERM)...)
-	// goroutine: signal-handler
 	go func() {
 		first := cli.Stopped{By: <-signals, At: time.Now()}
 		cancel(first)
@@ -109,9 +106,9 @@ func signalContext(more ...os.Signal) context.Context {
 
 // serve runs a member until ctx ends.
 func serve(ctx context.Context, cfg config.Config, log *zap.Logger) error {
-	total := memory.Total(os.DirFS("/"))
+	total := host.TotalMemory(os.DirFS("/"))
 	cfg.ApplyMemoryLimit(total)
-	tuner := memory.Start(ctx, os.Getenv, total)
+	tuner := host.StartTuner(ctx, os.Getenv, total)
 	s, err := newServer(ctx, cfg, log)
 	if err == nil {
 		tuner.Serving()
@@ -162,14 +159,14 @@ type server struct {
 	clientListener, peerListener net.Listener
 	ports                        []port
 	backups                      *backup.Schedule // nil: none
-	manager                      *sdnotify.Manager
+	manager                      *host.ServiceManager
 	audit                        *os.File // nil: none
 }
 
 // newServer opens the data directory and the ports, and restores the member. Nothing is served before run. It may have
 // to wait for DNS or for other members, until ctx ends.
 func newServer(ctx context.Context, cfg config.Config, log *zap.Logger) (_ *server, err error) {
-	s := &server{cfg: cfg, log: log, manager: sdnotify.New(log)}
+	s := &server{cfg: cfg, log: log, manager: host.NewServiceManager(log)}
 	defer func() {
 		if err != nil {
 			err = errors.Join(err, s.abortStart())
@@ -242,11 +239,9 @@ func (s *server) loadIdentity(ctx context.Context) (err error) {
 	}
 	if s.peerID != nil {
 		s.peerID.OnTrust(func() { s.peerTLS.Load().CloseConns() }) // peers with a former secret are no longer members
-		// goroutine: certificate-renewer
 		go s.peerID.Follow(ctx)
 	}
 	if s.clientID != s.peerID {
-		// goroutine: certificate-renewer
 		go s.clientID.Follow(ctx)
 	}
 	return nil
@@ -305,34 +300,24 @@ func (s *server) run(ctx context.Context) error {
 	serving := make(chan error, len(s.ports))
 	watch, stopWatch := context.WithCancel(context.Background())
 	defer stopWatch()
-	// goroutine: raft-loop
 	go func() { loop <- s.node.serveChannels() }()
-	// goroutine: read-commits
 	go func() { s.store.readCommits(s.node.commitC, s.fsm); close(applied) }()
-	// goroutine: watch-dispatcher
 	go s.store.dispatch(watch)
-	// goroutine: scrubber
 	go s.fsm.Scrub(watch)
-	// goroutine: quota-monitor
 	go s.store.quota.Watch(watch, s.disk.FreeBytes, s.log)
-	// goroutine: watchdog
 	go s.manager.Watch(watch, func() error { return s.node.runOnLoop(watch, func() {}) })
-	// goroutine: quota-poller
 	go s.store.monitorVoters(watch)
 	for _, p := range s.ports {
-		// goroutine: port-server
 		go func() { serving <- p.Serve(p.listener) }()
 	}
-	// goroutine: address-publisher
 	go s.publishAddresses(watch)
 	if s.backups != nil {
-		// goroutine: backup-writer
 		go s.backups.Run(watch)
 	}
 	s.logStarted()
 
 	err := s.wait(ctx, loop, serving)
-	s.manager.Tell(sdnotify.Stopping)
+	s.manager.Tell(host.Stopping)
 	if ctx.Err() != nil && err == nil {
 		s.drain()
 	}
@@ -476,7 +461,7 @@ func (s *server) publishAddresses(ctx context.Context) {
 		_, err := s.node.changeMembers(try, change)
 		cancel()
 		if err == nil {
-			s.manager.Tell(sdnotify.Ready) // this member knows a leader, and has the data of all earlier writes
+			s.manager.Tell(host.Ready) // this member knows a leader, and has the data of all earlier writes
 			return
 		}
 		if errors.Is(err, errs.MemberExists) { // until that member has published its own URL

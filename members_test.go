@@ -26,7 +26,6 @@ import (
 	"pontoon/internal/frontend"
 	"pontoon/internal/join"
 	"pontoon/internal/membership"
-	"pontoon/internal/raftconf"
 	"pontoon/internal/storage"
 	"pontoon/internal/storage/disktest"
 	"pontoon/internal/testing/cluster"
@@ -566,7 +565,7 @@ func TestMembershipRequestsWaitForLeader(t *testing.T) {
 				c.isolate(old.id, true)
 			case "transfers leadership":
 				gone = ids[3]
-				old.onLoop(func() { old.node.raft.Node.TransferLeader(ids[1]) })
+				old.onLoop(func() { old.node.raft.RawNode().TransferLeader(ids[1]) })
 			}
 			var all sync.WaitGroup
 			for call, do := range map[string]func(context.Context) error{
@@ -622,7 +621,7 @@ func TestRequestIsSentToNextLeader(t *testing.T) {
 	go func() { done <- f.store.UpdateMember(c.ctx(), f.id, testURL(71)) }()
 	<-asked
 	c.net.Drop(nil)
-	l.onLoop(func() { l.node.raft.Node.TransferLeader(6 - l.id - f.id) })
+	l.onLoop(func() { l.node.raft.RawNode().TransferLeader(6 - l.id - f.id) })
 	if err := <-done; err != nil {
 		t.Error(err)
 	}
@@ -648,7 +647,7 @@ func TestMembershipChangeWhileLeaderFails(t *testing.T) {
 			// The change reaches only the leader's log.
 			c.net.Drop(func(m *raftpb.Message) bool {
 				return m.GetType() == raftpb.MsgApp && m.GetFrom() == old.id &&
-					slices.ContainsFunc(m.GetEntries(), raftconf.Changes)
+					slices.ContainsFunc(m.GetEntries(), membership.IsChange)
 			})
 			done := make(chan error, 1)
 			go func() {
@@ -776,9 +775,9 @@ func TestUnsupportedLevelStopsMember(t *testing.T) {
 	c := newCluster(t, 1, nil)
 	n := c.leader()
 	n.mustPut("k", "v")
-	rise, bad := raftconf.Encode(change(membership.OpUpdate, membership.Member{ID: n.id, Level: n.cfg.Level + 1}))
+	rise, bad := membership.EncodeChange(change(membership.OpUpdate, membership.Member{ID: n.id, Level: n.cfg.Level + 1}))
 	err := n.node.runOnLoop(c.ctx(), func() { // both are committed at once
-		bad = errors.Join(bad, n.node.raft.Node.ProposeConfChange(rise), n.node.raft.Node.Propose(testBatch("newer", "v")))
+		bad = errors.Join(bad, n.node.raft.RawNode().ProposeConfChange(rise), n.node.raft.RawNode().Propose(testBatch("newer", "v")))
 	})
 	if err = errors.Join(err, bad); err != nil {
 		t.Fatal(err)

@@ -41,12 +41,9 @@ import (
 	"pontoon/internal/join"
 	"pontoon/internal/logging"
 	"pontoon/internal/membership"
-	"pontoon/internal/memlog"
 	"pontoon/internal/messages"
 	"pontoon/internal/metrics"
 	"pontoon/internal/proposal"
-	"pontoon/internal/raftconf"
-	"pontoon/internal/readindex"
 	"pontoon/internal/storage"
 	"pontoon/internal/transport"
 	"pontoon/internal/wait"
@@ -133,7 +130,7 @@ type raftNode struct {
 	stopC       chan struct{}    // closed by stop
 	doneC       chan struct{}    // closed when serveChannels has returned
 	proposals   *proposal.Queue  // commands from proposeC until they are applied
-	reads       *readindex.Queue
+	reads       *consensus.ReadQueue
 	view        *consensus.View // published by this loop
 	state       *fsm.View       // published by the state machine
 
@@ -160,11 +157,11 @@ func newRaftNode(
 		tasks:       wait.NewTaskQueue(),
 		stopC:       make(chan struct{}),
 		doneC:       make(chan struct{}),
-		reads:       readindex.NewQueue(),
+		reads:       consensus.NewReadQueue(),
 	}
 	now := func() time.Time { return n.time() }
 	n.proposals = proposal.NewQueue(cfg.ID, incarnation, cfg.CapBuffer(maxOffered), n.tasks.Wake)
-	n.proposals.Clock, n.reads.Clock = now, now
+	n.proposals.Clock = now
 	n.state = fsm.NewView(n.doneC)
 	n.pendingCommits = wait.NewBacklog(n.commitC, cfg.CapBuffer(maxPendingCommits))
 	n.addresses.Self = cfg.ID
@@ -301,7 +298,7 @@ func (n *raftNode) publishEntries(ents []*raftpb.Entry) {
 	}
 	c := &fsm.Commit{Entries: ents}
 	for _, e := range ents {
-		if raftconf.Changes(e) {
+		if membership.IsChange(e) {
 			c.Changes = append(c.Changes, n.applyConfChange(e))
 		}
 	}
@@ -316,7 +313,7 @@ func (n *raftNode) publishEntries(ents []*raftpb.Entry) {
 // millions of keys. Raft keeps running: otherwise the other members would consider this one dead, and might lose the
 // quorum.
 func (n *raftNode) queueCommit(c *fsm.Commit) {
-	n.pendingCommits.Send(c, memlog.EntryBytes(c.Entries...), n.stopC)
+	n.pendingCommits.Send(c, messages.EntryBytes(c.Entries...), n.stopC)
 }
 
 // renewIncarnation switches to a new incarnation if the data contains a batch from this member that supersedes this

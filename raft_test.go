@@ -19,7 +19,7 @@ import (
 	"pontoon/internal/errs"
 	"pontoon/internal/frontend"
 	"pontoon/internal/membership"
-	"pontoon/internal/memlog"
+	"pontoon/internal/messages"
 	"pontoon/internal/testing/cluster"
 	"pontoon/kv"
 )
@@ -256,9 +256,9 @@ func TestDroppedReproposalIsRepeated(t *testing.T) {
 	c.wait("an open batch", func() bool { return len(f.node.proposals.Open()) == 1 })
 	// f becomes the leader, and immediately starts to transfer leadership to a member that cannot respond.
 	f.node.tasks.AddRepeated(func() bool {
-		leads := f.node.raft.Node.BasicStatus().RaftState == raft.StateLeader
+		leads := f.node.raft.RawNode().BasicStatus().RaftState == raft.StateLeader
 		if leads {
-			f.node.raft.Node.TransferLeader(l.id)
+			f.node.raft.RawNode().TransferLeader(l.id)
 		}
 		return leads
 	})
@@ -443,7 +443,7 @@ func TestLargeMessagesOfLeaderAreLost(t *testing.T) {
 	c := newCluster(t, 3, nil)
 	l, f := c.leader(), c.follower()
 	c.net.Drop(func(m *raftpb.Message) bool {
-		return m.GetFrom() == l.id && memlog.EntryBytes(m.GetEntries()...) > 1000
+		return m.GetFrom() == l.id && messages.EntryBytes(m.GetEntries()...) > 1000
 	})
 	ctx, cancel := context.WithCancel(c.ctx())
 	large := make(chan error)
@@ -598,7 +598,7 @@ func (n *testNode) checkUnchanged(t *testing.T, f func()) {
 	}
 	look := func() (v view) {
 		if err := n.node.runOnLoop(n.c.ctx(), func() {
-			v = view{n.node.view.Soft.Load(), n.node.Table(), n.node.raft.Node.BasicStatus().GetCommit()}
+			v = view{n.node.view.Soft.Load(), n.node.Table(), n.node.raft.RawNode().BasicStatus().GetCommit()}
 		}); err != nil {
 			t.Fatalf("the loop has ended: %v", err)
 		}

@@ -209,7 +209,7 @@ func TestOldLeaderIsNotFollowed(t *testing.T) {
 	c.isolate(other.id, false)
 	c.wait("the member to vote again", func() bool { return !b.node.raft.Recovery().Active() })
 	if err := b.node.runOnLoop(c.ctx(), func() {
-		last, err := b.node.raft.Log.Term(b.node.view.Last.Load())
+		last, err := b.node.raft.MemLog().Term(b.node.view.Last.Load())
 		if err != nil || last <= term {
 			t.Errorf("the member votes again, but its log ends in term %d, %v", last, err)
 		}

@@ -24,7 +24,6 @@ import (
 	"pontoon/internal/messages"
 	"pontoon/internal/metrics"
 	"pontoon/internal/proposal"
-	"pontoon/internal/readindex"
 	"pontoon/internal/storage"
 	"pontoon/internal/testing/simulation"
 	"pontoon/internal/testing/simulation/engine"
@@ -226,7 +225,7 @@ func (n *simNode) Propose(c *kv.Command) (*proposal.Proposal, error) {
 
 func (n *simNode) Abandon(p *proposal.Proposal) (kv.Result, error) { return n.store.abandonProposal(p) }
 
-func (n *simNode) Linearize(renew ...int64) *readindex.Batch { return n.reads.Join(renew...) }
+func (n *simNode) Linearize(renew ...int64) *consensus.ReadBatch { return n.reads.Join(renew...) }
 
 func (n *simNode) Read(o frontend.ReadOptions, whole bool, f func(*kv.View) error) error {
 	o.Stale = true // the simulation has called Linearize
@@ -257,7 +256,7 @@ func (n *simNode) TransferLeader(to uint64) {
 		}
 		isLeader := n.view.Soft.Load().State == raft.StateLeader
 		if to != raft.None && (!isLeader || to == n.cfg.ID || n.raft.Peer(to).Alive) {
-			n.raft.Node.TransferLeader(to) // a follower passes this on to the leader
+			n.raft.RawNode().TransferLeader(to) // a follower passes this on to the leader
 		}
 	})
 }

@@ -19,9 +19,9 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 
 	"pontoon/internal/config"
+	"pontoon/internal/consensus"
 	"pontoon/internal/membership"
-	"pontoon/internal/memlog"
-	"pontoon/internal/raftconf"
+	"pontoon/internal/messages"
 	"pontoon/internal/storage"
 	"pontoon/internal/storage/disktest"
 	"pontoon/internal/testing/cluster"
@@ -329,7 +329,7 @@ func TestDamagedSnapshotIsReplaced(t *testing.T) {
 			c.wait("a snapshot of the last entry", func() bool { return l.node.view.Snapshot.Load() >= at })
 			index := l.node.view.Snapshot.Load()
 			l.onLoop(func() {
-				if err := l.node.raft.Log.Compact(index); err != nil && !errors.Is(err, raft.ErrCompacted) {
+				if err := l.node.raft.MemLog().Compact(index); err != nil && !errors.Is(err, raft.ErrCompacted) {
 					t.Error(err)
 				}
 			})
@@ -367,7 +367,7 @@ func TestRejectedSnapshots(t *testing.T) {
 		}
 		return &b
 	}
-	meta := &raftpb.SnapshotMetadata{Index: new(uint64(at)), Term: new(term), ConfState: raftconf.State(table)}
+	meta := &raftpb.SnapshotMetadata{Index: new(uint64(at)), Term: new(term), ConfState: membership.ConfState(table)}
 	good := &raftpb.Snapshot{Metadata: meta}
 	foreign := *table
 	foreign.ClusterID++
@@ -404,12 +404,12 @@ func TestOldLeaderInstallsSnapshot(t *testing.T) {
 		old = c.leader()
 		old.mustPut("k", "v")
 		old.onLoop(func() {
-			if leads = old.node.raft.Node.BasicStatus().RaftState == raft.StateLeader; !leads {
+			if leads = old.node.raft.RawNode().BasicStatus().RaftState == raft.StateLeader; !leads {
 				return
 			}
 			c.isolate(old.id, true)
 			for i := range 150 {
-				if err := old.node.raft.Node.Propose(testBatch("lost", fmt.Sprint(i))); err != nil {
+				if err := old.node.raft.RawNode().Propose(testBatch("lost", fmt.Sprint(i))); err != nil {
 					t.Errorf("entry %d: %v", i, err)
 				}
 			}
@@ -542,11 +542,11 @@ func (n *testNode) memoryLog() (first uint64, held int64) {
 	ctx, cancel := context.WithTimeout(n.c.ctx(), 10*time.Second)
 	defer cancel()
 	err := n.node.runOnLoop(ctx, func() {
-		first, _ = n.node.raft.Log.FirstIndex()
-		last, _ := n.node.raft.Log.LastIndex()
-		ents, _ := n.node.raft.Log.Entries(first, last+1, math.MaxUint64)
+		first, _ = n.node.raft.MemLog().FirstIndex()
+		last, _ := n.node.raft.MemLog().LastIndex()
+		ents, _ := n.node.raft.MemLog().Entries(first, last+1, math.MaxUint64)
 		for _, e := range ents {
-			held += memlog.EntryBytes(e)
+			held += messages.EntryBytes(e)
 		}
 	})
 	if err != nil {
@@ -573,8 +573,8 @@ func TestMemoryLogIsBounded(t *testing.T) {
 		first, _ := l.memoryLog()
 		return first > at+1
 	})
-	const limit = memlog.TrimEvery + 5*64<<10 + 1<<20 // between two checks, for a follower that lags, and one entry
-	for _, n := range c.nodes {                       // each member trims its log when it has time
+	const limit = consensus.TrimEvery + 5*64<<10 + 1<<20 // between two checks, for a follower that lags, and one entry
+	for _, n := range c.nodes {                          // each member trims its log when it has time
 		c.wait("a short log", func() bool { _, held := n.memoryLog(); return held <= limit })
 	}
 	if got := l.node.view.Snapshot.Load(); got != 1 {
@@ -608,7 +608,7 @@ func TestMemoryLogWaitsForConnectedFollower(t *testing.T) {
 	}
 	c.wait("the log to be checked", func() bool {
 		var due bool
-		l.onLoop(func() { due = l.node.raft.Log.TrimDue(l.node.raft.Ticks()) })
+		l.onLoop(func() { due = l.node.raft.MemLog().TrimDue(l.node.raft.Ticks()) })
 		return !due
 	})
 	if first, _ := l.memoryLog(); first > f.node.view.Last.Load()+1 {

@@ -70,7 +70,6 @@ func (c *Client) createLease(ctx context.Context, r *request, ttl time.Duration)
 	}
 	l := &Lease{ID: cmp.Or(made.ID, made.Lease), c: c, ttl: ttl, stopped: make(chan struct{})}
 	l.ctx, l.cancel = context.WithCancelCause(ctx)
-	// goroutine: lease-keeper
 	go l.keepAlive(sent)
 	return l, made.Revision, nil
 }

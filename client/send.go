@@ -181,7 +181,6 @@ func (c *Client) attempt(ctx context.Context, r *request, deadline time.Time) er
 	}
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	// goroutine: request-timeout
 	timer := time.AfterFunc(timeout, func() { cancel(errNoResponse) })
 	defer timer.Stop()
 	var connected atomic.Bool

@@ -222,7 +222,6 @@ func (c *Caller) OnRevoked(f func()) (stop func()) {
 		}
 		timer.Reset(tokenCheckInterval)
 	}
-	// goroutine: token-watcher
 	timer = time.AfterFunc(time.Hour, check)
 	timer.Reset(tokenCheckInterval)
 	return func() { stopped.Store(true) } // the timer fires once more, and is not set again

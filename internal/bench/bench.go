@@ -116,7 +116,6 @@ func measure(ctx context.Context, o Options, clients []store) (*Result, error) {
 	r.start = time.Now()
 	var running sync.WaitGroup
 	for _, c := range clients {
-		// goroutine: bench-client
 		running.Go(func() { r.drive(ctx, c) })
 	}
 	running.Wait()
@@ -137,7 +136,6 @@ func (r *run) prepare(ctx context.Context, clients []store) error {
 	}
 	writers, ctx := errgroup.WithContext(ctx)
 	for first, c := range clients {
-		// goroutine: bench-client
 		writers.Go(func() error {
 			for i := first; i < writes; i += len(clients) {
 				if _, err := c.Put(ctx, r.key(i%r.Keys), r.value(), nil); err != nil {

@@ -24,7 +24,6 @@ import (
 	"pontoon/client"
 	"pontoon/examples"
 	"pontoon/internal/config"
-	"pontoon/internal/flags"
 )
 
 // Command returns args (without the program's name) with the command first, or nil if they are for the server. Only
@@ -45,7 +44,7 @@ func Command(args []string) []string {
 		before.String(name, "", "")
 	}
 	before.Bool("json", false, "")
-	if before.Parse(flags.DoubleDash(before, args)) != nil || before.NArg() == 0 {
+	if before.Parse(config.DoubleDash(before, args)) != nil || before.NArg() == 0 {
 		return nil // the server reports what is wrong
 	}
 	return commandFirst(args, len(args)-before.NArg())
@@ -101,12 +100,12 @@ func doubleDashes(root *cobra.Command, args []string) []string {
 			all.AddFlagSet(c.Flags())
 		}
 	}
-	return flags.DoubleDash(all, args)
+	return config.DoubleDash(all, args)
 }
 
 // flagError explains an error that cobra found in the flags of c.
 func flagError(c *cobra.Command, err error) error {
-	text := flags.Explain(c.Flags(), err)
+	text := config.ExplainFlagError(c.Flags(), err)
 	if _, unknown := errors.AsType[*pflag.NotExistError](err); !unknown {
 		return text
 	}

@@ -17,7 +17,7 @@ import (
 
 	"pontoon/api"
 	"pontoon/client"
-	"pontoon/internal/flags"
+	"pontoon/internal/config"
 )
 
 // call is one execution of a command.
@@ -94,7 +94,7 @@ var connectionFlags = []string{"endpoints", "secret-file", "token", "ca", "timeo
 // are not used as default values, because the help would print them.
 func fromEnvironment(c *cobra.Command) error {
 	for _, name := range connectionFlags {
-		if err := flags.SetFromVariable(c.Flags(), name, os.Getenv(flags.Variable(name))); err != nil {
+		if err := config.SetFromVariable(c.Flags(), name, os.Getenv(config.Variable(name))); err != nil {
 			return err
 		}
 	}

@@ -12,7 +12,7 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
-	"pontoon/internal/flags"
+	"pontoon/internal/config"
 	"pontoon/internal/mirror"
 	"pontoon/internal/secret"
 )
@@ -85,7 +85,7 @@ func newEtcdFlags(c *cobra.Command, name, cluster string) *etcdFlags {
 // endpoint checks the flags and their environment variables, and reads the files that they name.
 func (f *etcdFlags) endpoint() (e mirror.Endpoint, err error) {
 	f.set.VisitAll(func(flag *pflag.Flag) {
-		err = cmp.Or(err, flags.SetFromVariable(f.set, flag.Name, os.Getenv(flags.Variable(flag.Name))))
+		err = cmp.Or(err, config.SetFromVariable(f.set, flag.Name, os.Getenv(config.Variable(flag.Name))))
 	})
 	if err != nil {
 		return e, err

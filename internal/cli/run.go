@@ -31,12 +31,10 @@ func (s Stopped) Error() string { return "stopped by a signal: " + s.By.String()
 func stdin(c *cobra.Command) io.ReadCloser {
 	r, w := io.Pipe()
 	in := c.InOrStdin()
-	// goroutine: stdin
 	go func() {
 		_, err := io.Copy(w, in)
 		w.CloseWithError(err)
 	}()
-	// goroutine: stdin
 	context.AfterFunc(c.Context(), func() { w.CloseWithError(context.Cause(c.Context())) })
 	return r
 }
@@ -72,7 +70,6 @@ func (c *call) run(held context.Context, in io.Reader, env ...string) error {
 	if err := cmd.Start(); err != nil {
 		return err
 	}
-	// goroutine: signal-forwarder
 	stop := context.AfterFunc(c.Context(), func() {
 		s := syscall.SIGTERM
 		if by, is := errors.AsType[Stopped](context.Cause(c.Context())); is {
@@ -133,7 +130,6 @@ The exit code is that of the command, 1 if the lock was lost, or 4 if it is take
 		// A signal cancels the wait for the lock, but not the lock itself: while the command is ending, it still needs it.
 		ctx, end := context.WithCancel(context.WithoutCancel(c.Context()))
 		defer end()
-		// goroutine: lock-wait
 		waited := context.AfterFunc(c.Context(), end)
 		lock, err := c.Lock(ctx, c.args[0], &o)
 		if o.Try && errors.Is(err, api.CodePreconditionFailed) {
@@ -175,7 +171,6 @@ With CMD, the exit code is that of CMD, or 1 if the registration was lost.`,
 		defer end()
 		kept, lose := context.WithCancelCause(context.WithoutCancel(c.Context()))
 		over := make(chan error, 1)
-		// goroutine: register
 		go func() {
 			err := c.Register(ctx, c.args[0], []byte(c.args[1]), registrationTTL)
 			if ctx.Err() == nil {

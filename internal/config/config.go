@@ -20,7 +20,6 @@ import (
 	"github.com/spf13/pflag"
 	"go.uber.org/zap/zapcore"
 
-	"pontoon/internal/flags"
 	"pontoon/internal/membership"
 )
 
@@ -246,7 +245,7 @@ func (c *Config) limitFlags(fs *pflag.FlagSet) {
 func Parse(args, environ []string) (Config, error) {
 	c := Default()
 	fs := c.flagSet()
-	if err := flags.Parse(fs, args); errors.Is(err, ErrHelp) {
+	if err := ParseFlags(fs, args); errors.Is(err, ErrHelp) {
 		return c, err
 	} else if err != nil {
 		return c, fmt.Errorf("%w: %v (try pontoon help)", ErrUsage, err)
@@ -274,7 +273,7 @@ func usageError(format string, a ...any) error {
 var kubernetesVariable = regexp.MustCompile(
 	`_SERVICE_(HOST|PORT(_.*)?)=|_PORT(_[0-9]+_[A-Z]+)?=[a-z]+://|_PORT_[0-9]+_[A-Z]+_(PROTO|PORT|ADDR)=`)
 
-// otherVariable matches variables that internal/sysmon or the client commands read, or that client commands set for
+// otherVariable matches variables that package host or the client commands read, or that client commands set for
 // the programs that they run.
 var otherVariable = regexp.MustCompile(`^(TIMER_SLACK|ENDPOINTS|TOKEN|TIMEOUT|EVENT|REVISION|FENCE)$`)
 
@@ -282,7 +281,7 @@ var otherVariable = regexp.MustCompile(`^(TIMER_SLACK|ENDPOINTS|TOKEN|TIMEOUT|EV
 func (c *Config) readEnvironment(fs *pflag.FlagSet, environ []string) error {
 	const prefix = "PONTOON_"
 	flagNames := map[string]string{} // by variable, without the prefix
-	fs.VisitAll(func(f *pflag.Flag) { flagNames[strings.TrimPrefix(flags.Variable(f.Name), prefix)] = f.Name })
+	fs.VisitAll(func(f *pflag.Flag) { flagNames[strings.TrimPrefix(Variable(f.Name), prefix)] = f.Name })
 	for _, e := range environ {
 		variable, ours := strings.CutPrefix(e, prefix)
 		variable, value, _ := strings.Cut(variable, "=")
@@ -292,11 +291,11 @@ func (c *Config) readEnvironment(fs *pflag.FlagSet, environ []string) error {
 		name, known := flagNames[variable]
 		if !known {
 			warning := "unknown environment variable " + prefix + variable
-			if closest := flags.Closest(variable, slices.Sorted(maps.Keys(flagNames))); closest != "" {
+			if closest := Closest(variable, slices.Sorted(maps.Keys(flagNames))); closest != "" {
 				warning += "; did you mean " + prefix + closest + "?"
 			}
 			c.Warnings = append(c.Warnings, warning)
-		} else if err := flags.SetFromVariable(fs, name, value); err != nil {
+		} else if err := SetFromVariable(fs, name, value); err != nil {
 			return usageError("%v", err)
 		}
 	}

@@ -9,8 +9,8 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 
 	"pontoon/internal/leaseclock"
+	"pontoon/internal/membership"
 	"pontoon/internal/messages"
-	"pontoon/internal/raftconf"
 	"pontoon/internal/storage"
 	"pontoon/kv"
 )
@@ -85,7 +85,7 @@ func (c *core) CheckSnapshot(m *raftpb.Message, h storage.SnapshotHeader) error 
 	case h.Members.ClusterID != c.View.Members.Load().ClusterID:
 		return errors.New("snapshot file of another cluster")
 	case h.Index != meta.GetIndex() || h.Term != meta.GetTerm(),
-		!raftconf.Same(raftconf.State(h.Members), meta.GetConfState()):
+		!membership.SameConfState(membership.ConfState(h.Members), meta.GetConfState()):
 		return errors.New("snapshot file and message disagree")
 	}
 	return nil

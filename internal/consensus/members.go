@@ -13,7 +13,6 @@ import (
 
 	"pontoon/internal/errs"
 	"pontoon/internal/membership"
-	"pontoon/internal/raftconf"
 )
 
 // changeRetryTicks is the time after which a membership change is proposed again: raft may silently drop a proposal.
@@ -123,12 +122,12 @@ func (r *changer) attempt(c *Change) {
 		to = r.tracker.TransferTarget() // the next leader removes this member, which avoids an election
 	}
 	if to != raft.None {
-		r.Node.TransferLeader(to)
+		r.node.TransferLeader(to)
 		return
 	}
-	cc, err := raftconf.Encode(c.change)
+	cc, err := membership.EncodeChange(c.change)
 	if err == nil {
-		err = r.Node.ProposeConfChange(cc)
+		err = r.node.ProposeConfChange(cc)
 	}
 	if err != nil {
 		r.Logger.Debug("membership change not proposed", zap.Error(err))
@@ -175,14 +174,14 @@ func (r *Raft) ApplyChange(e *raftpb.Entry) membership.Applied {
 		res.Err = fmt.Errorf("%w: entry type %v", errs.Unsupported, e.GetType())
 	} else if err := proto.Unmarshal(e.GetData(), &cc); err != nil {
 		res.Err = fmt.Errorf("%w: membership change: %v", errs.BadRequest, err)
-	} else if res.Change, res.Err = raftconf.Decode(&cc); res.Err == nil {
+	} else if res.Change, res.Err = membership.DecodeChange(&cc); res.Err == nil {
 		res.Table, res.Err = before.Apply(res.Change)
 	}
 	if res.Err != nil {
 		res.Table = before
 		return res
 	}
-	r.Node.ApplyConfChange(&cc)
+	r.node.ApplyConfChange(&cc)
 	r.View.Members.Store(res.Table)
 	if id := res.Change.Member.ID; res.Change.Op == membership.OpRemove && id != r.Config.ID {
 		r.forget(id)

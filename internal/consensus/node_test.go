@@ -22,8 +22,6 @@ import (
 	"pontoon/internal/messages"
 	"pontoon/internal/metrics"
 	"pontoon/internal/proposal"
-	"pontoon/internal/raftconf"
-	"pontoon/internal/readindex"
 	"pontoon/internal/storage"
 	"pontoon/internal/wait"
 	"pontoon/kv"
@@ -74,11 +72,11 @@ func restoreTestNode(t testing.TB, change func(*storage.Loaded), silent ...uint6
 		return n.now
 	}
 	o := Options{Config: config.Default(), Incarnation: 1, Peers: n, Proposals: proposal.NewQueue(1, 1, 1<<30, tasks.Wake),
-		Reads: readindex.NewQueue(), Tasks: tasks, RequestSnapshot: func() {}, Logger: log,
+		Reads: NewReadQueue(), Tasks: tasks, RequestSnapshot: func() {}, Logger: log,
 		Limited: logging.RateLimited(log), Metrics: metrics.New(prometheus.NewRegistry()), Now: now,
 		Applied: &wait.Index{}, Clock: &atomic.Pointer[leaseclock.Reading]{},
 		Report: &atomic.Pointer[consistency.Report]{}, Consistency: &wait.Value[consistency.Status]{}}
-	o.Proposals.Clock, o.Reads.Clock = now, now
+	o.Proposals.Clock = now
 	disk := &storage.Loaded{Meta: storage.Metadata{Version: 1, ClusterID: m.ClusterID, MemberID: 1},
 		Hard: &raftpb.HardState{Term: new(uint64(1)), Vote: new(uint64(0)), Commit: new(uint64(1))},
 		Snap: storage.SnapshotHeader{Index: 1, Term: 1, Members: m}, State: kv.NewState()}
@@ -140,7 +138,7 @@ func (n *testNode) round(t testing.TB) {
 
 func (n *testNode) publish(ents []*raftpb.Entry) {
 	for _, e := range ents {
-		if raftconf.Changes(e) {
+		if membership.IsChange(e) {
 			n.ApplyChange(e)
 		}
 	}
@@ -179,7 +177,7 @@ func (n *testNode) lead(t testing.TB) {
 	for range 4 * n.Config.ElectionTicks {
 		n.Tick()
 		n.settle(t)
-		st := n.Node.BasicStatus()
+		st := n.node.BasicStatus()
 		typ, term := raftpb.MsgPreVoteResp, st.GetTerm()+1
 		switch st.RaftState {
 		case raft.StateLeader:
@@ -192,7 +190,7 @@ func (n *testNode) lead(t testing.TB) {
 		}
 		n.take(t, message(typ, 2, term))
 	}
-	t.Fatalf("not elected: %v", n.Node.BasicStatus())
+	t.Fatalf("not elected: %v", n.node.BasicStatus())
 }
 
 func message(typ raftpb.MessageType, from, term uint64) *raftpb.Message {

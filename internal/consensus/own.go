@@ -32,7 +32,7 @@ func (r *Raft) ProposeTick() {
 		command.Op = kv.OpTick
 	}
 	// Without a batch ID: it is never proposed again, and takes effect immediately.
-	if err := r.Node.Propose(kv.AppendBatch(nil, 0, 0, 0, kv.AppendCommand(nil, &command))); err != nil {
+	if err := r.node.Propose(kv.AppendBatch(nil, 0, 0, 0, kv.AppendCommand(nil, &command))); err != nil {
 		r.Logger.Debug("tick not proposed", zap.Error(err))
 		r.own.ticks.Renew(tick.Renewed...)
 	}
@@ -47,7 +47,7 @@ func (r *Raft) ProposeCheckpoint() {
 	}
 	if report.Status == consistency.Diverged {
 		if to := r.TransferTarget(); r.isLeader() && to != raft.None {
-			r.Node.TransferLeader(to)
+			r.node.TransferLeader(to)
 		}
 		return
 	}
@@ -68,7 +68,7 @@ func (r *Raft) ProposeCheckpoint() {
 
 // proposeChecksum proposes a checksum once. It has no batch ID, because it does not change the data.
 func (r *Raft) proposeChecksum(c kv.Checksum) {
-	if err := r.Node.Propose(kv.AppendChecksum(nil, c)); err != nil {
+	if err := r.node.Propose(kv.AppendChecksum(nil, c)); err != nil {
 		r.Logger.Debug("checkpoint not proposed", zap.Error(err))
 	}
 }

@@ -66,7 +66,7 @@ func (t *tracker) alive(id uint64) bool {
 // round of replication takes no longer than that (Ongaro's raft thesis, 4.2.1). The number of missing entries would
 // not show it: under load, and over long distances, there are always some.
 func (t *tracker) caughtUp(id uint64) (ok bool) {
-	t.Node.WithProgress(func(p uint64, _ raft.ProgressType, pr progress.Progress) {
+	t.node.WithProgress(func(p uint64, _ raft.ProgressType, pr progress.Progress) {
 		if p == id {
 			ok = pr.State == progress.StateReplicate && len(t.past) > 0 && pr.Match >= t.past[0] && t.alive(id)
 		}
@@ -120,7 +120,7 @@ func (t *tracker) TransferTarget() uint64 {
 		return raft.None
 	}
 	best, match := raft.None, uint64(0)
-	t.Node.WithProgress(func(id uint64, typ raft.ProgressType, pr progress.Progress) {
+	t.node.WithProgress(func(id uint64, typ raft.ProgressType, pr progress.Progress) {
 		if id != t.Config.ID && typ == raft.ProgressTypePeer && t.alive(id) && (best == raft.None || pr.Match > match) {
 			best, match = id, pr.Match
 		}
@@ -138,7 +138,7 @@ type Peer struct {
 // Peer returns what this member knows about another one.
 func (t *tracker) Peer(id uint64) Peer {
 	p := Peer{Alive: t.alive(id), LastContact: -1}
-	t.Node.WithProgress(func(of uint64, _ raft.ProgressType, pr progress.Progress) {
+	t.node.WithProgress(func(of uint64, _ raft.ProgressType, pr progress.Progress) {
 		if of == id {
 			p.Match = pr.Match
 		}

@@ -55,7 +55,7 @@ func TestCaughtUp(t *testing.T) {
 		}
 		for range 30 {
 			for range 50 {
-				if err := n.Node.Propose(testBatch("k", "v")); err != nil {
+				if err := n.node.Propose(testBatch("k", "v")); err != nil {
 					t.Fatal(err)
 				}
 			}

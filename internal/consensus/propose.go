@@ -7,7 +7,7 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 	"go.uber.org/zap"
 
-	"pontoon/internal/memlog"
+	"pontoon/internal/messages"
 	"pontoon/internal/proposal"
 )
 
@@ -29,7 +29,7 @@ func (p *proposer) readyToPropose() bool { return p.canPropose() && !p.delayForB
 // delayForBatch reports whether proposals wait for the append in flight, see proposal.BatchDelay.
 func (p *proposer) delayForBatch() bool {
 	return p.leadership.State == raft.StateLeader && p.Proposals.BatchDelay.Active(p.ticks) &&
-		p.View.Last.Load() > p.Node.BasicStatus().GetCommit()
+		p.View.Last.Load() > p.node.BasicStatus().GetCommit()
 }
 
 // canPropose reports whether raft would accept a proposal. Without a leader, raft drops proposals. They wait here
@@ -51,7 +51,7 @@ func (p *proposer) propose() {
 		p.Proposals.BatchDelay.Proposed(p.ticks)
 		m := p.parked[0]
 		p.parked = p.parked[1:]
-		p.parkedBytes -= memlog.EntryBytes(m.GetEntries()...)
+		p.parkedBytes -= messages.EntryBytes(m.GetEntries()...)
 		p.step(m)
 	}
 	for p.Proposals.Waiting() > 0 && p.canPropose() && p.canOpenBatch() {
@@ -68,7 +68,7 @@ func (p *proposer) propose() {
 
 // proposeBatch reports whether raft has taken the batch.
 func (p *proposer) proposeBatch(b *proposal.Batch) bool {
-	if err := p.Node.Propose(b.Data); err != nil {
+	if err := p.node.Propose(b.Data); err != nil {
 		p.dropped = true
 		return false
 	}
@@ -96,7 +96,7 @@ func (p *proposer) repropose() {
 
 // step gives raft a message that has passed all checks, and parks it if raft drops it.
 func (p *proposer) step(m *raftpb.Message) {
-	err := p.Node.Step(m)
+	err := p.node.Step(m)
 	switch {
 	case err == nil:
 	case errors.Is(err, raft.ErrProposalDropped):
@@ -111,7 +111,7 @@ func (p *proposer) step(m *raftpb.Message) {
 // park keeps a forwarded proposal, because its proposer would not learn that it was dropped. Above the limit it is
 // dropped, and the proposer proposes it again after ten ticks.
 func (p *proposer) park(m *raftpb.Message) {
-	size := memlog.EntryBytes(m.GetEntries()...)
+	size := messages.EntryBytes(m.GetEntries()...)
 	if len(p.parked) >= maxParked || p.parkedBytes+size > p.Config.CapBuffer(maxUncommitted) {
 		p.Metrics.DroppedMessages.Inc()
 		return

@@ -7,7 +7,7 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 
 	"pontoon/internal/leaseclock"
-	"pontoon/internal/memlog"
+	"pontoon/internal/messages"
 	"pontoon/internal/proposal"
 	"pontoon/internal/wait"
 	"pontoon/kv"
@@ -49,7 +49,7 @@ func TestLeaderDelaysBatch(t *testing.T) {
 			if n.Proposals.Waiting() != 2 || len(n.proposer.parked) != 1 {
 				t.Error("the proposals waited for less than two ticks")
 			}
-			if err := n.Node.Propose(testBatch("tick", "of the leader")); err != nil {
+			if err := n.node.Propose(testBatch("tick", "of the leader")); err != nil {
 				t.Fatal(err)
 			}
 			n.settle(t)
@@ -176,7 +176,7 @@ func TestParkedBytesAreBounded(t *testing.T) {
 	n := newTestNode(t)
 	prop := message(raftpb.MsgProp, 2, 0)
 	prop.Entries = []*raftpb.Entry{{Data: make([]byte, 16<<10)}}
-	n.proposer.parkedBytes = maxUncommitted - 4*memlog.EntryBytes(prop.Entries...)
+	n.proposer.parkedBytes = maxUncommitted - 4*messages.EntryBytes(prop.Entries...)
 	for range 8 {
 		n.proposer.park(prop)
 	}
@@ -197,7 +197,7 @@ func TestUncommittedBytesAreBounded(t *testing.T) {
 		m.Entries = []*raftpb.Entry{{Data: kv.AppendBatch(nil, 2, 1, seq, put)}}
 		n.proposer.step(m)
 	}
-	for n.Node.HasReady() {
+	for n.node.HasReady() {
 		n.round(t)
 	}
 	if accepted := (n.last() - before) << 20; accepted > maxUncommitted+1<<20 {
@@ -234,16 +234,16 @@ func TestTickWaitsForTheTerm(t *testing.T) {
 	former := overdue
 	former.Term--
 	n.Clock.Store(&former)
-	if n.ProposeTick(); n.Node.HasReady() {
+	if n.ProposeTick(); n.node.HasReady() {
 		t.Error("a tick was proposed before an entry of the leader's own term was applied")
 	}
 	n.Clock.Store(&overdue)
 	n.leasesPaused = true
-	if n.ProposeTick(); n.Node.HasReady() {
+	if n.ProposeTick(); n.node.HasReady() {
 		t.Error("a tick was proposed while leases are paused")
 	}
 	n.leasesPaused = false
-	if n.ProposeTick(); !n.Node.HasReady() {
+	if n.ProposeTick(); !n.node.HasReady() {
 		t.Error("no tick was proposed, although a deadline has passed")
 	}
 }

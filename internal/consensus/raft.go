@@ -32,12 +32,9 @@ import (
 	"pontoon/internal/leaseclock"
 	"pontoon/internal/logging"
 	"pontoon/internal/membership"
-	"pontoon/internal/memlog"
 	"pontoon/internal/messages"
 	"pontoon/internal/metrics"
 	"pontoon/internal/proposal"
-	"pontoon/internal/raftconf"
-	"pontoon/internal/readindex"
 	"pontoon/internal/recovery"
 	"pontoon/internal/storage"
 	"pontoon/internal/wait"
@@ -66,7 +63,7 @@ type Options struct {
 	Incarnation     uint64 // number of this start of the member
 	Peers           Peers
 	Proposals       *proposal.Queue // commands of this member's clients
-	Reads           *readindex.Queue
+	Reads           *ReadQueue
 	Tasks           *wait.TaskQueue // runs functions in the next round of the loop
 	RequestSnapshot func()          // has the state machine write a snapshot, because a follower needs one
 	Logger          *zap.Logger
@@ -115,9 +112,9 @@ type leadership struct {
 // core is the state that the parts of Raft share.
 type core struct {
 	Options
-	View *View
-	Node *raft.RawNode // call it directly only to report what happened to messages
-	Log  *memlog.Log   // the log in memory, from which followers are sent entries
+	View   *View
+	node   *raft.RawNode
+	memLog *MemLog // the log in memory, from which followers are sent entries
 
 	ticks      uint64
 	leadership leadership
@@ -142,6 +139,7 @@ type Raft struct {
 // New restores raft from the data on disk. Nothing is sent before Begin.
 func New(o Options, disk *storage.Loaded) (*Raft, error) {
 	cfg := &o.Config
+	o.Reads.clock = o.Now
 	c := &core{Options: o, View: &View{}}
 	r := &Raft{core: c, tracker: newTracker(c)}
 	r.proposer, r.reader, r.changer = proposer{core: c}, reader{core: c, leases: &r.own.ticks}, changer{core: c, tracker: r.tracker}
@@ -171,7 +169,7 @@ func New(o Options, disk *storage.Loaded) (*Raft, error) {
 		ID:                        cfg.ID,
 		ElectionTick:              cfg.ElectionTicks,
 		HeartbeatTick:             1,
-		Storage:                   r.Log,
+		Storage:                   r.memLog,
 		Applied:                   disk.Snap.Index,
 		MaxSizePerMsg:             uint64(cfg.MaxAppendBytes),
 		MaxCommittedSizePerReady:  uint64(cfg.CapBuffer(16 * cfg.MaxAppendBytes)),
@@ -186,23 +184,29 @@ func New(o Options, disk *storage.Loaded) (*Raft, error) {
 	if err != nil {
 		return nil, fmt.Errorf("start raft: %w", err)
 	}
-	r.Node = node
+	r.node = node
 	return r, nil
 }
 
 func (r *Raft) restoreLog(disk *storage.Loaded) error {
-	r.Log = memlog.New(r.View.Members.Load, r.WantSnapshot)
-	r.Log.MaxHeld = min(r.Log.MaxHeld, r.Config.MaxReplay())
+	r.memLog = newMemLog(r.View.Members.Load, r.WantSnapshot)
+	r.memLog.maxHeld = min(r.memLog.maxHeld, r.Config.MaxReplay())
 	if disk.Snap.Index > 0 {
-		if err := r.Log.ApplySnapshot(disk.Snap.Raft()); err != nil {
+		if err := r.memLog.ApplySnapshot(disk.Snap.Raft()); err != nil {
 			return fmt.Errorf("restore snapshot: %w", err)
 		}
 	}
-	if err := errors.Join(r.Log.SetHardState(disk.Hard), r.Log.Append(disk.Entries)); err != nil {
+	if err := errors.Join(r.memLog.SetHardState(disk.Hard), r.memLog.Append(disk.Entries)); err != nil {
 		return fmt.Errorf("restore log: %w", err)
 	}
 	return nil
 }
+
+// RawNode returns raft itself. It is only for tests, which use it to bypass the rules of this package.
+func (r *Raft) RawNode() *raft.RawNode { return r.node }
+
+// MemLog returns the log in memory. It is only for tests.
+func (r *Raft) MemLog() *MemLog { return r.memLog }
 
 // Begin is called once, before anything else happens.
 func (r *Raft) Begin() {
@@ -217,9 +221,9 @@ func (r *Raft) Tick() {
 	r.proposer.dropped = false
 	r.queryPeers()
 	if !r.recovery.Active() {
-		r.Node.Tick()
+		r.node.Tick()
 	}
-	if r.Log.TrimDue(r.ticks) {
+	if r.memLog.TrimDue(r.ticks) {
 		r.trimLog()
 	}
 	r.failWithoutLeader()
@@ -243,7 +247,7 @@ func (r *Raft) PauseLeases(paused bool) { r.leasesPaused = paused }
 func (r *Raft) LeasesPaused() bool { return r.leasesPaused }
 
 // ReportUnreachable tells raft that messages to a peer were lost.
-func (r *Raft) ReportUnreachable(id uint64) { r.Node.ReportUnreachable(id) }
+func (r *Raft) ReportUnreachable(id uint64) { r.node.ReportUnreachable(id) }
 
 // Ticks is the number of ticks since the start.
 func (r *Raft) Ticks() uint64 { return r.ticks }
@@ -263,7 +267,7 @@ func (r *Raft) ReadyToRead() bool { return r.canRead() && r.Reads.CanRequest(r.t
 
 // Busy reports whether there is work that no channel will signal.
 func (r *Raft) Busy() bool {
-	return r.Node.HasReady() || len(r.unsaved.acks) > 0 ||
+	return r.node.HasReady() || len(r.unsaved.acks) > 0 ||
 		r.proposer.readyToPropose() &&
 			(len(r.proposer.parked) > 0 || r.Proposals.Waiting() > 0 && r.proposer.canOpenBatch()) ||
 		r.canRead() && r.Reads.Pending(r.ticks)
@@ -303,11 +307,11 @@ type Ready struct {
 }
 
 // HasReady reports whether Ready has something to do.
-func (r *Raft) HasReady() bool { return r.Node.HasReady() }
+func (r *Raft) HasReady() bool { return r.node.HasReady() }
 
 // Ready returns what to do next. Advance has to follow.
 func (r *Raft) Ready() Ready {
-	rd := r.Node.Ready()
+	rd := r.node.Ready()
 	if rd.SoftState != nil || !raft.IsEmptyHardState(rd.HardState) {
 		r.updateLeadership(rd)
 	}
@@ -317,7 +321,7 @@ func (r *Raft) Ready() Ready {
 	// Appends and heartbeats may be sent while the disk is working (Ongaro's raft thesis, 10.2.1). Votes and
 	// acknowledgments promise that the data is on disk.
 	early, late := r.splitByDurability(rd.Messages)
-	changes := slices.ContainsFunc(rd.CommittedEntries, raftconf.Changes)
+	changes := slices.ContainsFunc(rd.CommittedEntries, membership.IsChange)
 	if changes {
 		// A removed member stops as soon as it learns about its removal. So the commit must be on this disk before.
 		early, late = nil, append(early, late...)
@@ -391,13 +395,13 @@ func (r *Raft) splitCommitted(rd raft.Ready) (onDisk, fresh []*raftpb.Entry) {
 // Saved is called when rd is durable.
 func (r *Raft) Saved(rd Ready) error {
 	if !raft.IsEmptyHardState(rd.HardState) {
-		if err := r.Log.SetHardState(rd.HardState); err != nil {
+		if err := r.memLog.SetHardState(rd.HardState); err != nil {
 			return err
 		}
 	}
 	if len(rd.Entries) > 0 {
 		r.Proposals.Appended()
-		if err := r.Log.Append(rd.Entries); err != nil {
+		if err := r.memLog.Append(rd.Entries); err != nil {
 			return err
 		}
 		last := rd.Entries[len(rd.Entries)-1]
@@ -422,7 +426,7 @@ func (r *Raft) Published(ents []*raftpb.Entry) {
 
 // Advance ends what Ready began.
 func (r *Raft) Advance(rd Ready) {
-	r.Node.Advance(rd.raft)
+	r.node.Advance(rd.raft)
 	r.reader.finish(rd.raft.ReadStates)
 	deferred := r.unsaved.deferred
 	r.unsaved.log, r.unsaved.deferred = false, nil
@@ -438,8 +442,8 @@ func (r *Raft) Advance(rd Ready) {
 // while a committed membership change is not applied yet. A recovering member does not campaign, because its member
 // table may be outdated.
 func (r *Raft) campaignIfSoleVoter() {
-	if r.isSoleVoter() && !r.recovery.Active() && r.Node.BasicStatus().RaftState == raft.StateFollower {
-		r.warn("campaign", r.Node.Campaign())
+	if r.isSoleVoter() && !r.recovery.Active() && r.node.BasicStatus().RaftState == raft.StateFollower {
+		r.warn("campaign", r.node.Campaign())
 	}
 }
 
@@ -451,7 +455,7 @@ func (c *core) isSoleVoter() bool {
 // since then may have ended it, and raft would forward the leader's own proposals to the next leader, which rejects
 // them.
 func (c *core) isLeader() bool {
-	return c.leadership.State == raft.StateLeader && c.Node.BasicStatus().RaftState == raft.StateLeader
+	return c.leadership.State == raft.StateLeader && c.node.BasicStatus().RaftState == raft.StateLeader
 }
 
 // leaderIsSettled reports whether this member has led for an election timeout. A leader receives messages from all

@@ -14,7 +14,7 @@ import (
 // reader asks raft for linearizable reads, which have to see every write that was acknowledged before they began. The
 // leader sends a round of heartbeats to confirm that it is still the leader, and returns its commit index (ReadIndex,
 // Ongaro's raft thesis, 6.4). When this member has applied that entry, its data is as new as the leader's. All reads
-// that are waiting at the same time share one such request (package readindex).
+// that are waiting at the same time share one such request (readindex.go).
 //
 // A request can also renew leases. The leader then records the renewals in memory, before it confirms that it is still
 // the leader. So it writes them before any later tick that could expire the leases.
@@ -40,10 +40,10 @@ func (r *reader) request() {
 	for _, id := range r.Reads.Leases(ctx) {
 		m.Entries = append(m.Entries, &raftpb.Entry{Index: new(uint64(id))})
 	}
-	if r.Node.BasicStatus().RaftState == raft.StateLeader {
+	if r.node.BasicStatus().RaftState == raft.StateLeader {
 		r.takeRenewals(m)
 	}
-	r.warn("read index", r.Node.Step(m))
+	r.warn("read index", r.node.Step(m))
 }
 
 // takeRenewals records the lease renewals in a request to this leader, and removes them from the message.

@@ -22,7 +22,7 @@ func restartedVoter(t *testing.T) *testNode {
 		disk.Snap.Members.Members[1].Learner = true
 		disk.Entries = []*raftpb.Entry{entry(2, 1)}
 	})
-	for n.Node.BasicStatus().RaftState != raft.StateLeader {
+	for n.node.BasicStatus().RaftState != raft.StateLeader {
 		n.round(t)
 	}
 	return n
@@ -33,7 +33,7 @@ func restartedVoter(t *testing.T) *testNode {
 func TestOwnReadWaitsForTheTerm(t *testing.T) {
 	n := restartedVoter(t)
 	n.leadership.Lead, n.leadership.State = 1, raft.StateLeader // as in the next Ready
-	n.leadership.Term = n.Node.BasicStatus().GetTerm()
+	n.leadership.Term = n.node.BasicStatus().GetTerm()
 	n.Reads.Join()
 	if n.reader.request(); !n.Reads.Pending(n.ticks) {
 		t.Fatal("the read was sent before an entry of this term was committed")
@@ -61,7 +61,7 @@ func TestReadsWithoutHeartbeats(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			n := newTestNode(t)
 			n.lead(t)
-			acked := message(raftpb.MsgAppResp, 2, n.Node.BasicStatus().GetTerm())
+			acked := message(raftpb.MsgAppResp, 2, n.node.BasicStatus().GetTerm())
 			acked.Index = new(n.last())
 			n.take(t, acked)
 			table := *n.table()
@@ -83,7 +83,7 @@ func TestReadsWithoutHeartbeats(t *testing.T) {
 			if (answer != nil) != row.immediately {
 				t.Fatalf("sent %v", n.sent)
 			}
-			st := n.Node.BasicStatus()
+			st := n.node.BasicStatus()
 			if answer != nil && (answer.GetTo() != row.from || answer.GetTerm() != st.GetTerm() ||
 				answer.GetIndex() != st.GetCommit() || string(answer.Entries[0].Data) != "context") {
 				t.Errorf("answered %v", answer)
@@ -97,7 +97,7 @@ func TestForwardedReadWaitsForTheTerm(t *testing.T) {
 	n := restartedVoter(t)
 	n.Step(&raftpb.Message{Type: raftpb.MsgReadIndex.Enum(), From: new(uint64(2)), To: new(uint64(1)),
 		Entries: []*raftpb.Entry{{Data: []byte("0123456789abcdef")}}})
-	for _, m := range n.Node.Ready().Messages {
+	for _, m := range n.node.Ready().Messages {
 		if m.GetType() == raftpb.MsgReadIndexResp {
 			t.Fatalf("member 2 was told to read at entry %d before an entry of this term was committed", m.GetIndex())
 		}
@@ -108,7 +108,7 @@ func TestForwardedReadWaitsForTheTerm(t *testing.T) {
 func TestRenewalsAreWrittenWithTheTick(t *testing.T) {
 	n := newTestNode(t)
 	n.lead(t)
-	acked := message(raftpb.MsgAppResp, 2, n.Node.BasicStatus().GetTerm())
+	acked := message(raftpb.MsgAppResp, 2, n.node.BasicStatus().GetTerm())
 	acked.Index = new(n.last())
 	n.take(t, acked)
 	read := message(raftpb.MsgReadIndex, 2, 0)
@@ -121,12 +121,12 @@ func TestRenewalsAreWrittenWithTheTick(t *testing.T) {
 	n.Reads.Join(60) // its own
 	n.settle(t)
 	n.Clock.Store(&leaseclock.Reading{Term: n.leadership.Term, Active: true, Clock: 2, Next: 1})
-	n.Node.TransferLeader(2)
+	n.node.TransferLeader(2)
 	n.ProposeTick()          // raft drops it
-	n.Node.TransferLeader(1) // ends the transfer
+	n.node.TransferLeader(1) // ends the transfer
 	n.ProposeTick()
 	var b kv.Batch
-	if err := kv.DecodeBatch(n.Node.Ready().Entries[0].Data, &b); err != nil || !slices.Equal(b.Commands[0].Tick.Renewed, []int64{60, 70}) {
+	if err := kv.DecodeBatch(n.node.Ready().Entries[0].Data, &b); err != nil || !slices.Equal(b.Commands[0].Tick.Renewed, []int64{60, 70}) {
 		t.Errorf("proposed %+v, %v", b, err)
 	}
 }

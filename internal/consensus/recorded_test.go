@@ -12,7 +12,6 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"pontoon/internal/membership"
-	"pontoon/internal/raftconf"
 	"pontoon/internal/storage"
 )
 
@@ -97,7 +96,7 @@ func (n *testNode) play(t *testing.T, r *bytes.Reader, all []*raftpb.Message) bo
 	if err != nil {
 		return false
 	}
-	before := n.Node.BasicStatus()
+	before := n.node.BasicStatus()
 	term := before.GetTerm()
 	switch op % 8 {
 	case 0:
@@ -105,13 +104,13 @@ func (n *testNode) play(t *testing.T, r *bytes.Reader, all []*raftpb.Message) bo
 			n.Tick()
 			n.settle(t)
 		}
-		term = n.Node.BasicStatus().GetTerm() // any increase is due to this member's own campaigns
+		term = n.node.BasicStatus().GetTerm() // any increase is due to this member's own campaigns
 		if term > before.GetTerm()+32 {
 			t.Fatalf("the term increased from %d to %d without any message", before.GetTerm(), term)
 		}
 	case 1:
 		n.lead(t)
-		term = n.Node.BasicStatus().GetTerm()
+		term = n.node.BasicStatus().GetTerm()
 	case 2:
 		n.settle(t)
 		term++ // a message that was waiting may have made it campaign
@@ -135,7 +134,7 @@ func (n *testNode) play(t *testing.T, r *bytes.Reader, all []*raftpb.Message) bo
 			n.settle(t)
 		}
 	}
-	after := n.Node.BasicStatus()
+	after := n.node.BasicStatus()
 	switch {
 	case after.GetTerm() > term || after.GetTerm() < before.GetTerm():
 		t.Fatalf("the term changed from %d to %d; the maximum is %d", before.GetTerm(), after.GetTerm(), term)
@@ -147,7 +146,7 @@ func (n *testNode) play(t *testing.T, r *bytes.Reader, all []*raftpb.Message) bo
 
 // mutate changes one field of a message. New numbers are close to the important ones, such as the commit index.
 func (n *testNode) mutate(m *raftpb.Message, field, how int) {
-	st := n.Node.BasicStatus()
+	st := n.node.BasicStatus()
 	bases := []uint64{0, st.GetTerm(), st.GetCommit(), n.last(), m.GetIndex(), 1 << 63}
 	x := bases[how%len(bases)] + uint64(how/len(bases)%8) - 3
 	ents := m.GetEntries()
@@ -199,17 +198,17 @@ func (n *testNode) mutate(m *raftpb.Message, field, how int) {
 // committed changes.
 func (n *testNode) checkCommitted(t *testing.T, initial *membership.Table) {
 	t.Helper()
-	commit := n.Node.BasicStatus().GetCommit()
-	if last, err := n.Log.LastIndex(); err != nil || last < commit || n.last() < commit {
+	commit := n.node.BasicStatus().GetCommit()
+	if last, err := n.memLog.LastIndex(); err != nil || last < commit || n.last() < commit {
 		t.Fatalf("commit index %d, but the log ends at %d, and on disk at %d: %v", commit, last, n.last(), err)
 	}
-	first, err := n.Log.FirstIndex()
+	first, err := n.memLog.FirstIndex()
 	if err != nil {
 		t.Fatal(err)
 	}
 	var ents []*raftpb.Entry
 	if first <= commit {
-		if ents, err = n.Log.Entries(first, commit+1, math.MaxUint64); err != nil {
+		if ents, err = n.memLog.Entries(first, commit+1, math.MaxUint64); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -233,7 +232,7 @@ func FuzzMemberChange(f *testing.F) {
 		for _, id := range []uint64{0, 1, 3, 4, 1<<64 - 1} {
 			for _, url := range []string{testURL(4), "http://h", "", testURL(1)} {
 				m := membership.Member{ID: id, PeerURLs: []string{url}, ClientURL: url, Learner: true}
-				cc, err := raftconf.Encode(change(op, m))
+				cc, err := membership.EncodeChange(change(op, m))
 				if err != nil {
 					f.Fatal(err)
 				}

@@ -13,7 +13,6 @@ import (
 
 	"pontoon/internal/membership"
 	"pontoon/internal/messages"
-	"pontoon/internal/raftconf"
 	"pontoon/internal/recovery"
 	"pontoon/internal/storage"
 )
@@ -41,14 +40,14 @@ func (r *Raft) promised() messages.Promise {
 	} else if acked := r.unsaved.last; acked.term == p.Term {
 		p.Index = acked.index
 	}
-	p.EntryTerm, _ = r.Log.Term(p.Index) // 0 if the log starts later
+	p.EntryTerm, _ = r.memLog.Term(p.Index) // 0 if the log starts later
 	return p
 }
 
 func (r *Raft) ownLog() recovery.Own {
-	st := r.Node.BasicStatus()
+	st := r.node.BasicStatus()
 	return recovery.Own{
-		Tick: r.ticks, Term: st.GetTerm(), Vote: st.GetVote(), Last: r.View.Last.Load(), TermAt: r.Log.Term,
+		Tick: r.ticks, Term: st.GetTerm(), Vote: st.GetVote(), Last: r.View.Last.Load(), TermAt: r.memLog.Term,
 		SoleVoter: r.isSoleVoter(),
 	}
 }
@@ -68,7 +67,7 @@ func (r *Raft) logRollbackAndStepDown(index uint64) {
 			"another process is using a copy of it and must be stopped. This member is recovering, and will vote again "+
 			"when it has caught up",
 		zap.Uint64("last", r.View.Last.Load()), zap.Uint64("acknowledged", index))
-	if st := r.Node.BasicStatus(); st.RaftState == raft.StateLeader {
+	if st := r.node.BasicStatus(); st.RaftState == raft.StateLeader {
 		r.skipTerms(st.GetTerm())
 	}
 }
@@ -79,7 +78,7 @@ func (r *Raft) finishRecovery() error {
 		return nil
 	}
 	last := r.View.Last.Load()
-	term, err := r.Log.Term(last)
+	term, err := r.memLog.Term(last)
 	if err != nil {
 		return fmt.Errorf("term of the last entry: %w", err)
 	}
@@ -101,8 +100,8 @@ func (r *Raft) Progress(q messages.Start) *messages.Progress {
 	}
 	if r.leadership.State == raft.StateLeader {
 		p.Match = map[uint64]uint64{}
-		r.Node.WithProgress(func(id uint64, _ raft.ProgressType, pr progress.Progress) { p.Match[id] = pr.Match })
-		p.MatchTerm, _ = r.Log.Term(p.Match[q.Member]) // 0 if the log starts later
+		r.node.WithProgress(func(id uint64, _ raft.ProgressType, pr progress.Progress) { p.Match[id] = pr.Match })
+		p.MatchTerm, _ = r.memLog.Term(p.Match[q.Member]) // 0 if the log starts later
 	}
 	return p
 }
@@ -136,11 +135,11 @@ func (r *Raft) HandleProgress(p *messages.Progress) {
 // hasUnappliedVoterChange reports whether the log may contain a membership change that is not in the member table yet
 // and that allows entries to be committed without this member.
 func (r *Raft) hasUnappliedVoterChange() bool {
-	first, last := r.Node.BasicStatus().Applied+1, r.View.Last.Load()
+	first, last := r.node.BasicStatus().Applied+1, r.View.Last.Load()
 	if first > last {
 		return false
 	}
-	ents, err := r.Log.Entries(first, last+1, math.MaxUint64)
+	ents, err := r.memLog.Entries(first, last+1, math.MaxUint64)
 	if err != nil {
 		return true // the entries were replaced by a snapshot that has not been applied yet
 	}
@@ -150,20 +149,20 @@ func (r *Raft) hasUnappliedVoterChange() bool {
 // isPromotionOrOwnRemoval reports whether e promotes a learner or removes this member.
 func (r *Raft) isPromotionOrOwnRemoval(e *raftpb.Entry) bool {
 	var cc raftpb.ConfChangeV2
-	if !raftconf.Changes(e) || proto.Unmarshal(e.GetData(), &cc) != nil {
+	if !membership.IsChange(e) || proto.Unmarshal(e.GetData(), &cc) != nil {
 		return false
 	}
-	c, err := raftconf.Decode(&cc)
+	c, err := membership.DecodeChange(&cc)
 	return err == nil && (c.Op == membership.OpPromote || c.Op == membership.OpRemove && c.Member.ID == r.Config.ID)
 }
 
 // skipTerms makes raft leave all terms up to t, so that it follows none of their leaders.
 func (r *Raft) skipTerms(t uint64) {
-	if t == 0 || t == storage.UnknownTerm || t < r.Node.BasicStatus().GetTerm() {
+	if t == 0 || t == storage.UnknownTerm || t < r.node.BasicStatus().GetTerm() {
 		return
 	}
 	// A follower adopts the term of a message that only a leader can handle.
-	r.warn("leave the old terms", r.Node.Step(&raftpb.Message{Type: raftpb.MsgTransferLeader.Enum(),
+	r.warn("leave the old terms", r.node.Step(&raftpb.Message{Type: raftpb.MsgTransferLeader.Enum(),
 		To: new(r.Config.ID), From: new(r.Config.ID), Term: new(t + 1)}))
 }
 

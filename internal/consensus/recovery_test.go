@@ -9,7 +9,6 @@ import (
 
 	"pontoon/internal/membership"
 	"pontoon/internal/messages"
-	"pontoon/internal/raftconf"
 	"pontoon/internal/storage"
 )
 
@@ -17,7 +16,7 @@ import (
 func TestRecoveryRules(t *testing.T) {
 	n := restoreTestNode(t, func(disk *storage.Loaded) { disk.Recovering = 5 }, 2)
 	n.settle(t)
-	if err := n.Node.Step(message(raftpb.MsgHeartbeat, 2, 6)); err != nil { // the new log starts in term 6
+	if err := n.node.Step(message(raftpb.MsgHeartbeat, 2, 6)); err != nil { // the new log starts in term 6
 		t.Fatal(err)
 	}
 	n.settle(t)
@@ -105,7 +104,7 @@ func TestVoteWaitsForComparison(t *testing.T) {
 	n := newTestNode(t, 2)
 	ask := func() (responded bool) {
 		n.sent = nil
-		m := message(raftpb.MsgVote, 2, n.Node.BasicStatus().GetTerm()+1)
+		m := message(raftpb.MsgVote, 2, n.node.BasicStatus().GetTerm()+1)
 		m.Index, m.LogTerm = new(n.last()), new(uint64(1))
 		m.Context = []byte("CampaignTransfer")
 		n.take(t, m)
@@ -172,7 +171,7 @@ func TestFalseAlarm(t *testing.T) {
 			n.Tick()
 			n.settle(t)
 		}
-		if term := n.Node.BasicStatus().GetTerm(); n.recovery.Active() || term != 1 {
+		if term := n.node.BasicStatus().GetTerm(); n.recovery.Active() || term != 1 {
 			t.Errorf("heartbeat of term %d: recovering is %v, in term %d", claimed, n.recovery.Active(), term)
 		}
 	}
@@ -227,7 +226,7 @@ func TestUnappliedChangeIsReported(t *testing.T) {
 		reported bool
 	}{{membership.OpPromote, 4, true}, {membership.OpRemove, 1, true}, {membership.OpRemove, 3, false}} {
 		n := newTestNode(t)
-		cc, err := raftconf.Encode(change(x.op, membership.Member{ID: x.id}))
+		cc, err := membership.EncodeChange(change(x.op, membership.Member{ID: x.id}))
 		if err != nil {
 			t.Fatal(err)
 		}

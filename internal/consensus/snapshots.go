@@ -9,7 +9,6 @@ import (
 	progress "go.etcd.io/raft/v3/tracker"
 
 	"pontoon/internal/membership"
-	"pontoon/internal/memlog"
 )
 
 // followerTicks is the number of ticks for which the log is kept after a follower has sent a message or needed a
@@ -25,14 +24,14 @@ type snapshots struct {
 
 // SnapshotSaved is called when a snapshot of the state machine is on disk and recorded in the log.
 func (r *Raft) SnapshotSaved(s *raftpb.Snapshot, bytes int64) {
-	r.Log.Newest, r.snapshots.stateBytes = s, bytes
+	r.memLog.newest, r.snapshots.stateBytes = s, bytes
 	r.View.Snapshot.Store(s.GetMetadata().GetIndex())
 	r.trimLog()
 }
 
 // SnapshotInstalled is called when a snapshot from a leader has replaced the log on disk.
 func (r *Raft) SnapshotInstalled(s *raftpb.Snapshot, members *membership.Table) error {
-	if err := r.Log.ApplySnapshot(s); err != nil && !errors.Is(err, raft.ErrSnapOutOfDate) {
+	if err := r.memLog.ApplySnapshot(s); err != nil && !errors.Is(err, raft.ErrSnapOutOfDate) {
 		return fmt.Errorf("install snapshot: %w", err)
 	}
 	index := s.GetMetadata().GetIndex()
@@ -56,16 +55,16 @@ func (r *Raft) SnapshotSent(to uint64, ok bool) {
 
 // ReportSnapshot tells raft whether a follower has received a snapshot.
 func (r *Raft) ReportSnapshot(id uint64, status raft.SnapshotStatus) {
-	r.Node.ReportSnapshot(id, status)
+	r.node.ReportSnapshot(id, status)
 }
 
 // WithdrawSnapshot stops sending the newest snapshot to followers.
-func (r *Raft) WithdrawSnapshot() { r.Log.Newest = nil }
+func (r *Raft) WithdrawSnapshot() { r.memLog.newest = nil }
 
 // SnapshotLost is called when the file of the snapshot at index cannot be read. newest is the index of the newest
 // snapshot that remains. It reports whether followers were being sent the lost one; if so, it requests a new snapshot.
 func (r *Raft) SnapshotLost(index, newest uint64) bool {
-	if r.Log.Newest.GetMetadata().GetIndex() != index {
+	if r.memLog.newest.GetMetadata().GetIndex() != index {
 		return false // it may just have been deleted
 	}
 	r.WithdrawSnapshot()
@@ -83,20 +82,20 @@ func (r *Raft) WantSnapshot() {
 // trimLog removes entries from memory that no one will need. A follower that is too far behind gets a snapshot, which
 // costs as much as all data, so entries worth an eighth of that are kept.
 func (r *Raft) trimLog() {
-	needs := memlog.Retention{
+	needs := logNeeds{
 		Keep:     max(r.Config.CatchUpBytes, r.snapshots.stateBytes/8),
-		Applied:  r.Node.BasicStatus().Applied,
-		Snapshot: memlog.NoFollower,
-		Lag:      memlog.NoFollower,
+		Applied:  r.node.BasicStatus().Applied,
+		Snapshot: noFollower,
+		Lag:      noFollower,
 	}
 	for _, index := range r.snapshots.sending {
 		needs.Snapshot = min(needs.Snapshot, index)
 	}
 	if r.snapshots.wanted > 0 && r.ticks-r.snapshots.wanted <= followerTicks {
-		needs.Snapshot = min(needs.Snapshot, r.Log.Newest.GetMetadata().GetIndex())
+		needs.Snapshot = min(needs.Snapshot, r.memLog.newest.GetMetadata().GetIndex())
 	}
 	if r.leadership.State == raft.StateLeader {
-		r.Node.WithProgress(func(id uint64, _ raft.ProgressType, p progress.Progress) {
+		r.node.WithProgress(func(id uint64, _ raft.ProgressType, p progress.Progress) {
 			// Not p.RecentActive: raft resets it at each of its own checks.
 			switch seen, ok := r.lastSeen[id]; {
 			case !ok || r.ticks-seen > followerTicks: // this member itself is never seen
@@ -107,5 +106,5 @@ func (r *Raft) trimLog() {
 			}
 		})
 	}
-	r.warn("remove old entries from memory", r.Log.Trim(r.ticks, needs))
+	r.warn("remove old entries from memory", r.memLog.trim(r.ticks, needs))
 }

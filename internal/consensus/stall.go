@@ -11,7 +11,7 @@ import (
 	progress "go.etcd.io/raft/v3/tracker"
 	"go.uber.org/zap"
 
-	"pontoon/internal/memlog"
+	"pontoon/internal/messages"
 )
 
 // A network can deliver heartbeats and still lose log entries: heartbeats have only a few bytes, entries fill whole
@@ -164,7 +164,7 @@ func (d *stallDetector) ticksIn(t time.Duration) uint64 { return uint64(t / d.Co
 // look returns the followers that have stalled; nil: none.
 func (d *stallDetector) look() *Stall {
 	s := &Stall{}
-	d.Node.WithProgress(func(id uint64, _ raft.ProgressType, pr progress.Progress) {
+	d.node.WithProgress(func(id uint64, _ raft.ProgressType, pr progress.Progress) {
 		if id != d.Config.ID && d.hasStalled(id, pr) {
 			s.Members = append(s.Members, id)
 		}
@@ -188,7 +188,7 @@ func (d *stallDetector) hasStalled(id uint64, pr progress.Progress) bool {
 		f = &follower{}
 		d.followers[id] = f
 	}
-	first, _ := d.Log.FirstIndex() // never returns an error
+	first, _ := d.memLog.FirstIndex() // never returns an error
 	needsSnapshot := pr.State == progress.StateSnapshot || pr.Next < first
 	switch {
 	case pr.Match > f.match || pr.Match >= d.View.Last.Load():
@@ -210,11 +210,11 @@ func (d *stallDetector) hasStalled(id uint64, pr progress.Progress) bool {
 // ackTimeout returns the number of ticks that a follower has to acknowledge an entry after match. It depends on the
 // size of the next message.
 func (d *stallDetector) ackTimeout(match uint64) uint64 {
-	next, err := d.Log.Entries(match+1, d.View.Last.Load()+1, uint64(d.Config.MaxAppendBytes))
+	next, err := d.memLog.Entries(match+1, d.View.Last.Load()+1, uint64(d.Config.MaxAppendBytes))
 	if err != nil { // it needs a snapshot
 		next = nil
 	}
-	transfer := time.Duration(memlog.EntryBytes(next...)) * time.Second / minAppendRate
+	transfer := time.Duration(messages.EntryBytes(next...)) * time.Second / minAppendRate
 	return d.ticksIn(stallTimeouts*d.Config.ElectionTimeout() + transfer)
 }
 
@@ -225,7 +225,7 @@ func (d *stallDetector) ackTimeout(match uint64) uint64 {
 // leadership around forever.
 func (d *stallDetector) giveUpLeadership() {
 	to, match, votes := raft.None, uint64(0), 0
-	d.Node.WithProgress(func(id uint64, typ raft.ProgressType, pr progress.Progress) {
+	d.node.WithProgress(func(id uint64, typ raft.ProgressType, pr progress.Progress) {
 		if id == d.Config.ID || typ != raft.ProgressTypePeer || !d.tracker.alive(id) {
 			return
 		}

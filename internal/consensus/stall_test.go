@@ -43,7 +43,7 @@ func newLeader(t *testing.T) *testNode {
 
 func (n *testNode) append(t *testing.T, value int) {
 	t.Helper()
-	if err := n.Node.Propose(testBatch("k", string(make([]byte, value)))); err != nil {
+	if err := n.node.Propose(testBatch("k", string(make([]byte, value)))); err != nil {
 		t.Fatal(err)
 	}
 	n.settle(t)
@@ -174,11 +174,11 @@ func TestSlowFollowersHaveNotStalled(t *testing.T) {
 func (n *testNode) needSnapshots(t *testing.T) {
 	t.Helper()
 	n.append(t, 10)
-	if err := n.Log.Compact(n.last()); err != nil {
+	if err := n.memLog.Compact(n.last()); err != nil {
 		t.Fatal(err)
 	}
 	for id := uint64(2); id <= 3; id++ {
-		n.Node.ReportUnreachable(id)
+		n.node.ReportUnreachable(id)
 	}
 }
 

@@ -73,7 +73,7 @@ func (r *Raft) accept(m *raftpb.Message) bool {
 		return r.acceptReadIndex(m)
 	case raftpb.MsgTransferLeader:
 		// A follower would forward it, and panic because it has a term. The last Ready may be outdated.
-		return r.Node.BasicStatus().RaftState == raft.StateLeader
+		return r.node.BasicStatus().RaftState == raft.StateLeader
 	case raftpb.MsgVote, raftpb.MsgVoteResp:
 		return r.acceptVote(m)
 	case raftpb.MsgTimeoutNow:
@@ -103,7 +103,7 @@ func (r *Raft) acceptProposal(m *raftpb.Message) bool {
 // acceptReadIndex answers a follower's read immediately if it can, see isMajorityWith. Otherwise raft answers it after a
 // round of heartbeats. The leader first records the lease renewals in the message.
 func (r *Raft) acceptReadIndex(m *raftpb.Message) bool {
-	st := r.Node.BasicStatus()
+	st := r.node.BasicStatus()
 	switch {
 	case st.RaftState != raft.StateLeader: // raft forwards it
 		return true
@@ -146,7 +146,7 @@ func (r *Raft) acceptVote(m *raftpb.Message) bool {
 // acceptTimeoutNow defers a request to campaign until all committed entries are applied. Before that, raft would ignore
 // it if there are membership changes among them.
 func (r *Raft) acceptTimeoutNow(m *raftpb.Message) bool {
-	if st := r.Node.BasicStatus(); st.Applied < st.GetCommit() && r.Node.HasReady() {
+	if st := r.node.BasicStatus(); st.Applied < st.GetCommit() && r.node.HasReady() {
 		r.unsaved.deferred = append(r.unsaved.deferred, m)
 		return false
 	}
@@ -162,7 +162,7 @@ func (r *Raft) acceptAppend(m *raftpb.Message) bool {
 		index, term = last, m.GetEntries()[last-index-1].GetTerm()
 	}
 	if index <= committed && m.GetTerm() >= r.leadership.Term {
-		if t, err := r.Log.Term(index); err == nil && t != term {
+		if t, err := r.memLog.Term(index); err == nil && t != term {
 			r.reject(m, fmt.Sprintf("its log has term %d where entry %d, of term %d, is committed here: %s",
 				term, index, t, r.majorityLostData()))
 			return false
@@ -175,7 +175,7 @@ func (r *Raft) acceptAppend(m *raftpb.Message) bool {
 // acceptHeartbeat rejects a commit index beyond this log, over which raft would panic. A heartbeat never commits more
 // than this member has acknowledged, and that was on disk.
 func (r *Raft) acceptHeartbeat(m *raftpb.Message) bool {
-	if r.unsaved.log && r.Node.HasReady() {
+	if r.unsaved.log && r.node.HasReady() {
 		// An append or a snapshot before it may have shortened the log. Check again when the last entry is known.
 		r.unsaved.deferred = append(r.unsaved.deferred, m)
 		return false
@@ -188,7 +188,7 @@ func (r *Raft) acceptHeartbeat(m *raftpb.Message) bool {
 		}
 		return false
 	}
-	if known := r.Node.BasicStatus().GetCommit(); m.GetCommit() > known && !r.recovery.HasAnswered(m.GetFrom()) {
+	if known := r.node.BasicStatus().GetCommit(); m.GetCommit() > known && !r.recovery.HasAnswered(m.GetFrom()) {
 		// The leader may count on entries that this member had acknowledged before its disk was rolled back, and other
 		// entries may be there now. An append shows what it commits.
 		m.Commit = new(known)
@@ -230,7 +230,7 @@ func (r *Raft) acceptHeartbeatResp(m *raftpb.Message) bool {
 // isReplyToLeader reports whether m responds to this leader. Raft ignores other responses: a leader that was restarted
 // receives some to messages that it no longer knows.
 func (r *Raft) isReplyToLeader(m *raftpb.Message) bool {
-	st := r.Node.BasicStatus()
+	st := r.node.BasicStatus()
 	return st.RaftState == raft.StateLeader && st.GetTerm() == m.GetTerm()
 }
 

@@ -14,7 +14,6 @@ import (
 
 	"pontoon/internal/membership"
 	"pontoon/internal/messages"
-	"pontoon/internal/raftconf"
 	"pontoon/kv"
 )
 
@@ -25,7 +24,7 @@ func TestRejectedMessages(t *testing.T) {
 	removed.Removed = []uint64{8}
 	n.View.Members.Store(&removed)
 	learner := membership.Member{ID: 4, PeerURLs: []string{testURL(4)}, Learner: true}
-	cc, err := raftconf.Encode(change(membership.OpAdd, learner))
+	cc, err := membership.EncodeChange(change(membership.OpAdd, learner))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -52,7 +51,7 @@ func TestRejectedMessages(t *testing.T) {
 	meta := func(index, term uint64, cs *raftpb.ConfState) *raftpb.Message {
 		return snapshot(snapshotOf(index, term, cs))
 	}
-	own := raftconf.State(n.table())
+	own := membership.ConfState(n.table())
 	conf := func(f func(*raftpb.ConfState)) *raftpb.ConfState {
 		cs := proto.Clone(own).(*raftpb.ConfState)
 		f(cs)
@@ -221,7 +220,7 @@ func TestResponsesToFormerLeader(t *testing.T) {
 	n.Limited = n.Logger
 	respond := func() (errors int) {
 		t.Helper()
-		term := n.Node.BasicStatus().GetTerm()
+		term := n.node.BasicStatus().GetTerm()
 		ack, beat := message(raftpb.MsgAppResp, 2, term), message(raftpb.MsgHeartbeatResp, 2, term)
 		ack.Index, beat.Context = new(uint64(99)), []byte{99, 0, 0, 0, 0, 0, 0, 0}
 		for _, m := range []*raftpb.Message{ack, beat} {
@@ -268,13 +267,13 @@ func TestMessagesThatNeedState(t *testing.T) {
 	checkCommit := func(t *testing.T, n *testNode, want uint64) {
 		t.Helper()
 		n.settle(t)
-		if got := n.Node.BasicStatus().GetCommit(); got != want {
+		if got := n.node.BasicStatus().GetCommit(); got != want {
 			t.Errorf("the commit index is %d, want %d", got, want)
 		}
 	}
 	snapshot := func(n *testNode, from, messageTerm, index, term uint64) *raftpb.Message {
 		m := message(raftpb.MsgSnap, from, messageTerm)
-		m.Snapshot = snapshotOf(index, term, raftconf.State(n.table()))
+		m.Snapshot = snapshotOf(index, term, membership.ConfState(n.table()))
 		return m
 	}
 	for name, f := range map[string]func(*testing.T, *testNode){
@@ -300,12 +299,12 @@ func TestMessagesThatNeedState(t *testing.T) {
 			checkCommit(t, n, 4)
 			n.receive(appendTo(3, 5, 3, 4, entry(4, 5)))
 			checkCommit(t, n, 4)
-			if term := n.Node.BasicStatus().GetTerm(); term != 2 {
+			if term := n.node.BasicStatus().GetTerm(); term != 2 {
 				t.Errorf("raft received the append, and is in term %d", term)
 			}
 			n.receive(appendTo(3, 5, 3, 2, entry(4, 2), entry(5, 5))) // the committed entries are equal
-			if n.settle(t); n.last() != 5 || n.Node.BasicStatus().GetTerm() != 5 {
-				t.Errorf("the log ends at entry %d, in term %d", n.last(), n.Node.BasicStatus().GetTerm())
+			if n.settle(t); n.last() != 5 || n.node.BasicStatus().GetTerm() != 5 {
+				t.Errorf("the log ends at entry %d, in term %d", n.last(), n.node.BasicStatus().GetTerm())
 			}
 		},
 		"an append differs after an equal entry": func(t *testing.T, n *testNode) {
@@ -326,7 +325,7 @@ func TestMessagesThatNeedState(t *testing.T) {
 			n.receive(appendTo(3, 3, 2, 2, entry(3, 3))) // raft's log now ends at 3, and the log on disk at 5
 			n.receive(beat(3, 3, 5))
 			n.settle(t)
-			if got := n.Node.BasicStatus().GetCommit(); got > 3 {
+			if got := n.node.BasicStatus().GetCommit(); got > 3 {
 				t.Errorf("the commit index is %d", got)
 			}
 		},
@@ -368,7 +367,7 @@ func TestMessagesThatNeedState(t *testing.T) {
 		},
 		"a transfer to a member that has yet to apply a membership change": func(t *testing.T, n *testNode) {
 			follow(t, n)
-			cc, err := raftconf.Encode(change(membership.OpJoin, membership.Member{ID: 3, InstanceID: 7}))
+			cc, err := membership.EncodeChange(change(membership.OpJoin, membership.Member{ID: 3, InstanceID: 7}))
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -380,8 +379,8 @@ func TestMessagesThatNeedState(t *testing.T) {
 			m.Commit = new(uint64(6))
 			n.receive(m)
 			n.receive(message(raftpb.MsgTimeoutNow, 2, 2)) // before the append is processed
-			if n.settle(t); n.Node.BasicStatus().RaftState != raft.StateCandidate {
-				t.Errorf("it did not campaign: its state is %v", n.Node.BasicStatus().RaftState)
+			if n.settle(t); n.node.BasicStatus().RaftState != raft.StateCandidate {
+				t.Errorf("it did not campaign: its state is %v", n.node.BasicStatus().RaftState)
 			}
 		},
 		"a transfer request to a follower": func(t *testing.T, n *testNode) {
@@ -402,7 +401,7 @@ func TestMessagesThatNeedState(t *testing.T) {
 			checkCommit(t, n, 1) // member 2 cannot have this entry, so its acknowledgment is ignored
 			n.receive(ack(3, 2))
 			checkCommit(t, n, 2)
-			if err := n.Node.Propose(testBatch("k", "v")); err != nil {
+			if err := n.node.Propose(testBatch("k", "v")); err != nil {
 				t.Fatal(err)
 			}
 			checkCommit(t, n, 2) // only one of three voters has entry 3
@@ -479,7 +478,7 @@ func TestElectionsAfterTermJump(t *testing.T) {
 			}
 			n.settle(t)
 			for range 3 {
-				st := n.Node.BasicStatus()
+				st := n.node.BasicStatus()
 				if err := n.receive(message(raftpb.MsgVote, 3, st.GetTerm()+1)); err != nil {
 					t.Errorf("after %v of term %d, no leader can be elected: %v", typ, term, err)
 					break
@@ -539,14 +538,14 @@ func FuzzPeerMessage(f *testing.F) {
 				n.lead(t)
 				n.settle(t)
 			}
-			st := n.Node.BasicStatus()
+			st := n.node.BasicStatus()
 			if st.GetCommit() < commit {
 				t.Fatalf("the commit index decreased from %d to %d", commit, st.GetCommit())
 			}
 			commit = st.GetCommit()
 		}
 		n.settle(t)
-		if last, err := n.Log.LastIndex(); err != nil || last < commit {
+		if last, err := n.memLog.LastIndex(); err != nil || last < commit {
 			t.Fatalf("the log ends at %d, but the commit index is %d: %v", last, commit, err)
 		}
 	})
@@ -559,7 +558,7 @@ func fuzzMessage(n *testNode, r *bytes.Reader) *raftpb.Message {
 		x, _ := r.ReadByte()
 		return uint64(x)
 	}
-	st := n.Node.BasicStatus()
+	st := n.node.BasicStatus()
 	near := func(base uint64) uint64 {
 		switch x := next(); {
 		case x < 16:
@@ -597,7 +596,7 @@ func fuzzMessage(n *testNode, r *bytes.Reader) *raftpb.Message {
 			op := []membership.Op{membership.OpAdd, membership.OpRemove, membership.OpPromote, membership.OpUpdate}[next()%4]
 			id := next() % 6
 			member := membership.Member{ID: id, PeerURLs: []string{testURL(id + next()%2)}, Learner: flags&16 != 0}
-			if cc, err := raftconf.Encode(change(op, member)); err == nil {
+			if cc, err := membership.EncodeChange(change(op, member)); err == nil {
 				if data, err := proto.Marshal(cc); err == nil {
 					e = &raftpb.Entry{Type: raftpb.EntryConfChangeV2.Enum(), Data: data}
 				}

@@ -69,7 +69,6 @@ func openBrowser(address string) {
 	cmd := exec.Command(program, address)
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true} // so that the browser stays when the demo ends
 	if cmd.Start() == nil {
-		// goroutine: demo-browser
 		go func() { _ = cmd.Wait() }()
 	}
 }

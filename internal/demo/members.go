@@ -119,7 +119,6 @@ func (s *supervisor) start(m *member) error {
 	}
 	ended := make(chan struct{})
 	m.process, m.ended, m.running, m.stopped, m.restart = cmd.Process, ended, true, false, time.Time{}
-	// goroutine: demo-member
 	go func() {
 		_ = cmd.Wait() // ProcessState has the result
 		close(ended)

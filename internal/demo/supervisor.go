@@ -58,7 +58,6 @@ func Supervise(ctx context.Context, o Options, dir string, out io.Writer) error 
 	s := &supervisor{Options: o, dir: dir, out: out, hurry: make(chan struct{}, 1), tasks: make(chan func())}
 	s.ctx, s.fail = context.WithCancelCause(ctx)
 	defer s.fail(nil)
-	// goroutine: demo-parent
 	go func() {
 		_, _ = io.Copy(io.Discard, os.Stdin)
 		s.fail(nil)
@@ -78,9 +77,7 @@ func Supervise(ctx context.Context, o Options, dir string, out io.Writer) error 
 		return err
 	}
 	s.console = newServer(s)
-	// goroutine: demo-server
 	go func() { s.fail(s.console.serve(listener)) }()
-	// goroutine: demo-counter
 	go s.runCounter()
 	if err := s.run(); ctx.Err() == nil { // otherwise the user has stopped it
 		return err

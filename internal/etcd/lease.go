@@ -61,7 +61,6 @@ func (s *Server) LeaseKeepAlive(stream pb.Lease_LeaseKeepAliveServer) error {
 	}
 	waiting := make(chan int64, maxRenewals) // IDs of leases
 	var end error                            // the reason why waiting is closed
-	// goroutine: etcd-lease-requests
 	go func() {
 		defer close(waiting)
 		for {
@@ -127,7 +126,6 @@ func (s *Server) renewInSlot(ctx context.Context, c *frontend.Request, ids []int
 		if responses[i] = r; id < 1 {
 			continue
 		}
-		// goroutine: etcd-lease-renewal
 		all.Go(func() {
 			res, err := c.Execute(frontend.ProposeOrRead(s.node), &kv.Command{Op: kv.OpKeepAlive, Lease: id})
 			switch {

@@ -33,7 +33,6 @@ type Port struct {
 // Serve accepts connections until Shutdown or Close is called.
 func (p *Port) Serve(l net.Listener) error {
 	p.conns.addr = l.Addr()
-	// goroutine: port-server
 	go func() { _ = p.rpc.Serve(p.conns) }() // it ends together with the HTTP server, which returns the reason
 	return p.Server.Serve(plainListener{l})
 }
@@ -42,7 +41,6 @@ func (p *Port) Serve(l net.Listener) error {
 func (p *Port) Shutdown(ctx context.Context) error {
 	err := p.Server.Shutdown(ctx)
 	done := make(chan struct{})
-	// goroutine: port-server
 	go func() {
 		p.rpc.GracefulStop()
 		close(done)

@@ -71,7 +71,6 @@ func (s *Server) sendSnapshot(out pb.Maintenance_SnapshotServer, f *os.File, sto
 	if err == nil {
 		_, err = f.Seek(0, io.SeekStart)
 	}
-	// goroutine: watch-timeout
 	stuck := time.AfterFunc(s.sendTimeout, func() {
 		if c := connOf(out.Context()); c != nil { // otherwise it uses JSON, and package httpd has a timeout
 			_ = c.Close()

@@ -84,9 +84,7 @@ func (s *Server) Watch(stream pb.Watch_WatchServer) error {
 	ws := &watchStream{s: s, c: c, ctx: ctx, out: stream, failed: make(chan error, 1), wake: make(chan struct{}, 1)}
 	ws.mu.watches = map[int64]*oneWatch{}
 	defer cancel() // ends the goroutines; if one is sending, the stream's end stops it
-	// goroutine: etcd-watch
 	go ws.sendEvents()
-	// goroutine: etcd-watch-requests
 	go func() {
 		for {
 			r, err := stream.Recv()

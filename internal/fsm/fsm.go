@@ -17,7 +17,7 @@ import (
 	"pontoon/internal/errs"
 	"pontoon/internal/leaseclock"
 	"pontoon/internal/membership"
-	"pontoon/internal/memlog"
+	"pontoon/internal/messages"
 	"pontoon/internal/metrics"
 	"pontoon/internal/proposal"
 	"pontoon/internal/quota"
@@ -135,7 +135,7 @@ func (f *FSM) apply(c *Commit) error {
 			return err
 		}
 		f.since.entries++
-		f.since.bytes += memlog.EntryBytes(e)
+		f.since.bytes += messages.EntryBytes(e)
 		f.term = e.GetTerm()
 	}
 	f.Data.RLock()

@@ -477,7 +477,6 @@ func (k *streamCutter) start() {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	if !k.mu.done && k.mu.timer == nil {
-		// goroutine: watch-timeout, once a stream at most
 		k.mu.timer = time.AfterFunc(cutTimeout, k.cut)
 	}
 }

@@ -55,7 +55,6 @@ func Listen(l net.Listener, config *tls.Config, plain bool, maxHandshakes int, l
 		computing: make(chan struct{}, runtime.GOMAXPROCS(0)),
 		ready:     make(chan acceptResult), closed: make(chan struct{}),
 	}
-	// goroutine: tls-listener
 	go t.run()
 	return t
 }
@@ -73,7 +72,6 @@ func (l *Listener) run() {
 		}
 		o := &trackedConn{Conn: c, l: l}
 		l.startHandshake(o)
-		// goroutine: tls-handshake
 		go l.handshake(o)
 	}
 }
@@ -133,7 +131,6 @@ func (c *trackedConn) closeAtExpiry(s tls.ConnectionState) {
 		}
 	}
 	if !last.IsZero() {
-		// goroutine: certificate-expiry
 		c.expires = time.AfterFunc(time.Until(last), func() { _ = c.Conn.Close() }) // its user will close it, too
 	}
 }

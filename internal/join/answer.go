@@ -26,7 +26,6 @@ func serveWaiting(
 			MaxHeaderBytes: 64 << 10,                                   // clients may not read the responses, so
 			HTTP2:          &http.HTTP2Config{MaxConcurrentStreams: 8}, // limit what is kept for each connection
 		}
-		// goroutine: waiting-server
 		go func() { _ = s.Serve(l) }() // an error means that it was stopped, or that peers cannot connect
 		return s
 	}

@@ -188,7 +188,7 @@ var mutants = []mutant{
 		test:   "TestSim$", in: ".",
 	},
 	{
-		name: "two ReadIndex requests have the same ID", file: "internal/readindex/readindex.go",
+		name: "two ReadIndex requests have the same ID", file: "internal/consensus/readindex.go",
 		before: `rand.Read(ctx)`,
 		after:  `rand.Read(ctx[:0])`,
 		test:   "TestLostRequestIsRetried",

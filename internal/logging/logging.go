@@ -53,7 +53,6 @@ func New(out *os.File, format string, level zapcore.Level, member uint64) *Log {
 		e.AddUint64("member", member)
 	}
 	l := &lines{out: out, wakeC: make(chan struct{}, 1)}
-	// goroutine: log-writer
 	go l.write(func(dropped int64) []byte {
 		entry := zapcore.Entry{
 			Level:   zap.WarnLevel,

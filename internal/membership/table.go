@@ -63,7 +63,7 @@ const (
 )
 
 // Change is a request to change the table. It is encoded as JSON in the context of a raft
-// ConfChangeV2 (see raftconf.Encode).
+// ConfChangeV2 (see EncodeChange).
 type Change struct {
 	Version int    `json:"v"`
 	Op      Op     `json:"op"`

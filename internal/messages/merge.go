@@ -4,8 +4,6 @@ import (
 	"slices"
 
 	"go.etcd.io/raft/v3/raftpb"
-
-	"pontoon/internal/memlog"
 )
 
 // Merge adds m to ms, which are sent together. Where one message can replace two, it does: each message costs one or
@@ -27,7 +25,7 @@ func Merge(ms []*raftpb.Message, m *raftpb.Message, maxBytes int64) []*raftpb.Me
 		ents := before.GetEntries()
 		contiguous := before.GetIndex()+uint64(len(ents)) == m.GetIndex()
 		if !contiguous || len(ents) > 0 && len(m.GetEntries()) > 0 &&
-			memlog.EntryBytes(ents...)+memlog.EntryBytes(m.GetEntries()...) > maxBytes {
+			EntryBytes(ents...)+EntryBytes(m.GetEntries()...) > maxBytes {
 			break
 		}
 		if len(ents) > 0 {

@@ -119,7 +119,6 @@ func forEach(ctx context.Context, ids []int64, f func(ctx context.Context, id in
 	calls, ctx := errgroup.WithContext(ctx)
 	calls.SetLimit(maxLeaseCalls)
 	for _, id := range ids {
-		// goroutine: mirror-lease
 		calls.Go(func() error { return f(ctx, id) })
 	}
 	return calls.Wait()

@@ -88,7 +88,6 @@ func Run(ctx context.Context, stop <-chan struct{}, o Options) (r Result, err er
 	defer renewer.Wait()
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	// goroutine: mirror-renewer
 	renewer.Go(func() { cancel(m.keepLeases(ctx)) })
 	if r, err = m.run(ctx); err != nil && ctx.Err() != nil {
 		err = context.Cause(ctx)

@@ -54,7 +54,6 @@ type watch struct {
 // startWatch watches all keys starting at a revision, until ctx ends.
 func startWatch(ctx context.Context, c *cluster, from int64) *watch {
 	w := &watch{revisions: make(chan revision, maxWaiting), memory: semaphore.NewWeighted(maxWaitingBytes)}
-	// goroutine: mirror-watch
 	go func() {
 		defer close(w.revisions)
 		w.err = w.receive(ctx, c, from)

@@ -14,7 +14,7 @@ import (
 	"go.uber.org/zap"
 
 	"pontoon/internal/errs"
-	"pontoon/internal/memory"
+	"pontoon/internal/host"
 	"pontoon/kv"
 )
 
@@ -124,10 +124,10 @@ func (r *Monitor) Watch(ctx context.Context, free func() (int64, error), log *za
 	memoryWasLow := false
 	for {
 		r.CheckDisk(free, log)
-		r.heap.Store(memory.LiveHeap())
+		r.heap.Store(host.LiveHeap())
 		if exceeds(r.heap.Load(), r.MaxHeap) && time.Since(collected) > collectEvery {
 			runtime.GC()
-			r.heap.Store(memory.LiveHeap())
+			r.heap.Store(host.LiveHeap())
 			collected = time.Now()
 		}
 		if is := r.MemoryLow(); is != memoryWasLow {

@@ -47,7 +47,6 @@ func (p *pastViews) add(origin *kv.State, v *kv.View) {
 	}
 	p.mu.origin, p.mu.views = origin, append(p.mu.views, v)
 	if p.mu.expiry == nil {
-		// goroutine: past-views
 		p.mu.expiry = time.AfterFunc(keepFor, p.clear)
 	} else {
 		p.mu.expiry.Reset(keepFor)

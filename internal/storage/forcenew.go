@@ -16,7 +16,6 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"pontoon/internal/membership"
-	"pontoon/internal/raftconf"
 	"pontoon/kv"
 )
 
@@ -75,7 +74,7 @@ func (r *Loaded) forcedCluster() (*Loaded, error) {
 	next.Snap.Members = r.Snap.Members.Continued(rand.Uint64() | 1)
 	next.Meta.ClusterID = next.Snap.Members.ClusterID
 	for _, c := range changes {
-		cc, err := raftconf.Encode(c)
+		cc, err := membership.EncodeChange(c)
 		if err != nil {
 			return nil, err
 		}
@@ -102,7 +101,7 @@ func (r *Loaded) withoutOwnRemoval() *Loaded {
 	next := *r
 	next.Entries = slices.Clone(r.Entries)
 	for i, e := range next.Entries {
-		if index := e.GetIndex(); index > r.Hard.GetCommit() && raftconf.Changes(e) &&
+		if index := e.GetIndex(); index > r.Hard.GetCommit() && membership.IsChange(e) &&
 			next.TableAt(index).IsRemoved(r.Meta.MemberID) {
 			next.Entries[i] = &raftpb.Entry{Type: raftpb.EntryNormal.Enum(), Index: e.Index, Term: e.Term}
 		}

@@ -12,7 +12,6 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"pontoon/internal/membership"
-	"pontoon/internal/raftconf"
 	"pontoon/internal/storage/disktest"
 	"pontoon/kv"
 )
@@ -131,7 +130,7 @@ func TestForceNewClusterTwice(t *testing.T) {
 // be committed.
 func TestForceNewClusterDuringRemoval(t *testing.T) {
 	disktest.SmallSegments(t, 1<<16)
-	cc, err := raftconf.Encode(membership.Change{
+	cc, err := membership.EncodeChange(membership.Change{
 		Version: membership.ChangeVersion, Op: membership.OpRemove, Member: membership.Member{ID: 1}})
 	if err != nil {
 		t.Fatal(err)

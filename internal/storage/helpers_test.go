@@ -10,7 +10,6 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"pontoon/internal/membership"
-	"pontoon/internal/raftconf"
 	"pontoon/kv"
 )
 
@@ -105,7 +104,7 @@ func (d *Store) mustClose(t *testing.T) {
 // changeEntry returns the log entry of a membership change.
 func changeEntry(t *testing.T, index, term uint64, op membership.Op, m membership.Member) *raftpb.Entry {
 	t.Helper()
-	cc, err := raftconf.Encode(membership.Change{Version: membership.ChangeVersion, Op: op, Member: m})
+	cc, err := membership.EncodeChange(membership.Change{Version: membership.ChangeVersion, Op: op, Member: m})
 	if err != nil {
 		t.Fatal(err)
 	}

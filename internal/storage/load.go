@@ -13,7 +13,6 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"pontoon/internal/membership"
-	"pontoon/internal/raftconf"
 	"pontoon/kv"
 )
 
@@ -43,7 +42,7 @@ func (r *Loaded) TableAt(last uint64) *membership.Table {
 		if proto.Unmarshal(e.GetData(), &cc) != nil {
 			continue // apply ignores it, too
 		}
-		if c, err := raftconf.Decode(&cc); err == nil {
+		if c, err := membership.DecodeChange(&cc); err == nil {
 			if next, err := table.Apply(c); err == nil {
 				table = next
 			}

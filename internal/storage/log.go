@@ -21,7 +21,7 @@ import (
 	"go.uber.org/zap"
 	"google.golang.org/protobuf/proto"
 
-	"pontoon/internal/raftconf"
+	"pontoon/internal/membership"
 )
 
 // The log is etcd's wal. Its checksums cover the data of a record, but neither its type nor its
@@ -243,7 +243,7 @@ func (c *logContent) addEntry(data []byte) error {
 	for n := len(c.changes); n > 0 && c.changes[n-1].GetIndex() >= e.GetIndex(); n-- { // e replaces them
 		c.changes = c.changes[:n-1]
 	}
-	if raftconf.Changes(e) {
+	if membership.IsChange(e) {
 		e.Data = e.Data[entryHeaderSize:]
 		c.changes = append(c.changes, e)
 	}
@@ -359,7 +359,7 @@ func (d *Store) Save(hs *raftpb.HardState, ents []*raftpb.Entry) error {
 	// the vote of a member that has been removed.
 	commitsChange := before.GetCommit() < d.lastChange && d.lastChange <= d.hard.GetCommit()
 	for _, e := range ents {
-		if raftconf.Changes(e) {
+		if membership.IsChange(e) {
 			d.lastChange = e.GetIndex()
 		}
 	}

@@ -21,7 +21,6 @@ import (
 
 	"pontoon/internal/errs"
 	"pontoon/internal/membership"
-	"pontoon/internal/raftconf"
 	"pontoon/kv"
 )
 
@@ -389,6 +388,6 @@ func (d *Store) QuarantineSnapshots(good, applied uint64) (files []string, err e
 // Raft returns the snapshot without data, in the form that raft needs.
 func (h *SnapshotHeader) Raft() *raftpb.Snapshot {
 	return &raftpb.Snapshot{Metadata: &raftpb.SnapshotMetadata{
-		Index: new(h.Index), Term: new(h.Term), ConfState: raftconf.State(h.Members),
+		Index: new(h.Index), Term: new(h.Term), ConfState: membership.ConfState(h.Members),
 	}}
 }

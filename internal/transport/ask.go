@@ -116,7 +116,6 @@ func (c PeerClient) QueryAll(ctx context.Context, urls []string) iter.Seq[QueryR
 		defer cancel()
 		answers := make(chan QueryResult, len(urls))
 		for _, url := range urls {
-			// goroutine: peer-query
 			go func() {
 				info, err := c.Query(ctx, url)
 				answers <- QueryResult{url, info, err}

@@ -6,7 +6,7 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 	"google.golang.org/protobuf/proto"
 
-	"pontoon/internal/memlog"
+	"pontoon/internal/messages"
 )
 
 // Inbox queues messages from peers for the node, and limits their number and total size. Any
@@ -55,5 +55,5 @@ const messageObject = 384
 // MessageBytes returns the size of a message in memory: its encoded size, which includes unknown
 // fields, and Go's objects.
 func MessageBytes(m *raftpb.Message) int64 {
-	return int64(messageObject + len(m.GetEntries())*memlog.EntryObject + proto.Size(m))
+	return int64(messageObject + len(m.GetEntries())*messages.EntryObject + proto.Size(m))
 }

@@ -17,7 +17,6 @@ const progressPath = "/pontoon/progress"
 
 // Ask sends a request to a peer without waiting. It calls answered with the response, if there is a valid one.
 func (t *Transport) Ask(id types.ID, q messages.Start, answered func(*messages.Progress)) {
-	// goroutine: peer-query
 	go func() {
 		ctx, cancel := context.WithTimeout(context.Background(), QueryTimeout)
 		defer cancel()

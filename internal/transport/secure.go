@@ -105,7 +105,6 @@ func (t *Transport) updateSchemes() {
 	for id, p := range t.mu.peers {
 		if p.urls != nil {
 			url := p.urls[0] // read it under the lock, because it may change
-			// goroutine: peer-query
 			checks.Go(func() { t.setPlain(id, t.Call.isPlainText(ctx, url)) })
 		}
 	}

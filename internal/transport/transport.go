@@ -120,7 +120,6 @@ func New(c Config) *Transport {
 		large: make(chan struct{}, maxLargeMessages), snapshots: make(chan struct{}, maxSnapshots),
 	}
 	t.mu.peers = map[types.ID]*peer{}
-	// goroutine: peer-watcher
 	t.running.Go(t.watch)
 	return t
 }
@@ -193,7 +192,6 @@ func (c hintCore) Check(e zapcore.Entry, to *zapcore.CheckedEntry) *zapcore.Chec
 // closeLink closes connections without waiting for pending writes.
 func (t *Transport) closeLink(l *link) {
 	l.closed.Store(true)
-	// goroutine: peer-closer
 	t.running.Go(l.Stop)
 }
 
@@ -258,7 +256,6 @@ var noReply = map[raftpb.MessageType]bool{
 // SendSnapshot sends m and its file. It calls sent later with the result, unless the transport is
 // stopped before.
 func (t *Transport) SendSnapshot(m *snap.Message, sent func(ok bool)) {
-	// goroutine: snapshot-sent
 	go func() {
 		select {
 		case ok := <-m.CloseNotify():
@@ -336,7 +333,6 @@ func (t *Transport) reconnectSilent(now time.Time, all bool) {
 			t.replaceLocked(p)
 			if !all && p.urls != nil {
 				url := p.urls[0] // read it under the lock, because it may change
-				// goroutine: peer-query
 				go t.logUnreachable(url)
 			}
 		}

@@ -24,8 +24,8 @@ import (
 	"pontoon/internal/consistency"
 	"pontoon/internal/errs"
 	"pontoon/internal/fsm"
+	"pontoon/internal/host"
 	"pontoon/internal/membership"
-	"pontoon/internal/memory"
 	"pontoon/internal/quota"
 	"pontoon/internal/replica"
 )
@@ -153,7 +153,7 @@ func (r *Reporter) Status(ctx context.Context) api.Status {
 			StateBytes: stateBytes, DataBytes: r.o.Quota.Data(), MaxDataBytes: r.o.Config.MaxDataBytes,
 			WALBytes: walBytes, SnapshotBytes: snapshotBytes,
 		},
-		MemoryBytes:   memory.Used(),
+		MemoryBytes:   host.UsedMemory(),
 		DiskFreeBytes: diskFree,
 		Version:       r.o.Version,
 		Commit:        build.GetRevision(),

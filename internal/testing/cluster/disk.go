@@ -6,7 +6,7 @@ import (
 
 	"go.etcd.io/raft/v3/raftpb"
 
-	"pontoon/internal/raftconf"
+	"pontoon/internal/membership"
 	"pontoon/internal/storage"
 )
 
@@ -112,7 +112,7 @@ func (r *Recorder) Save(hs *raftpb.HardState, ents []*raftpb.Entry) error {
 // checkFile checks that the snapshot file for m is complete.
 func (r *Recorder) checkFile(w Write, m *raftpb.SnapshotMetadata) {
 	h, err := r.VerifySnapshot(m.GetIndex())
-	if err != nil || h.Term != m.GetTerm() || !raftconf.Same(raftconf.State(h.Members), m.GetConfState()) {
+	if err != nil || h.Term != m.GetTerm() || !membership.SameConfState(membership.ConfState(h.Members), m.GetConfState()) {
 		r.t.Errorf("member %d: %s %v, but its file has %+v, %v", r.id, w, m, h, err)
 	}
 }

@@ -16,7 +16,6 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"pontoon/internal/membership"
-	"pontoon/internal/raftconf"
 	"pontoon/internal/storage"
 	"pontoon/internal/testing/simulation/engine"
 	"pontoon/kv"
@@ -246,7 +245,7 @@ func (d *Disk) Save(hs *raftpb.HardState, ents []*raftpb.Entry) error {
 	must := !raft.IsEmptyHardState(hs) && raft.MustSync(hs, d.hard, len(ents)) || len(ents) > 0 ||
 		d.hard.GetCommit() < d.change && d.change <= hs.GetCommit() // see Store.Save
 	for _, e := range ents {
-		if raftconf.Changes(e) {
+		if membership.IsChange(e) {
 			d.change = e.GetIndex()
 		}
 	}

@@ -43,7 +43,6 @@ import (
 	"pontoon/internal/fsm"
 	"pontoon/internal/messages"
 	"pontoon/internal/proposal"
-	"pontoon/internal/readindex"
 	"pontoon/internal/storage"
 	"pontoon/internal/testing/simulation/engine"
 	"pontoon/internal/watch"
@@ -93,7 +92,7 @@ type Node interface {
 	Abandon(*proposal.Proposal) (kv.Result, error)
 	// Linearize returns a batch that is done when the data includes every write that was acknowledged before the call,
 	// and the leader has recorded that the given leases are renewed.
-	Linearize(renew ...int64) *readindex.Batch
+	Linearize(renew ...int64) *consensus.ReadBatch
 	// Read calls f with the present data, or with that of o.Revision. whole reports whether f takes long.
 	Read(o frontend.ReadOptions, whole bool, f func(*kv.View) error) error
 	// Subscribe starts a watch, and returns the changes before it.

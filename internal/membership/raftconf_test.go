@@ -1,4 +1,4 @@
-package raftconf
+package membership
 
 import (
 	"cmp"
@@ -16,32 +16,31 @@ import (
 	"pgregory.net/rapid"
 
 	"pontoon/internal/errs"
-	"pontoon/internal/membership"
 )
 
-func testURL(id uint64) string { return fmt.Sprintf("http://10.0.0.1:%d", 1000+id) }
+func confURL(id uint64) string { return fmt.Sprintf("http://10.0.0.1:%d", 1000+id) }
 
-func change(op membership.Op, m membership.Member) membership.Change {
-	return membership.Change{Version: membership.ChangeVersion, Op: op, Member: m}
+func confChange(op Op, m Member) Change {
+	return Change{Version: ChangeVersion, Op: op, Member: m}
 }
 
 func TestEncodeDecode(t *testing.T) {
-	newURL := []string{testURL(8)}
-	types := map[raftpb.ConfChangeType]membership.Change{
-		raftpb.ConfChangeAddLearnerNode: change(membership.OpAdd, membership.Member{ID: 5, PeerURLs: newURL, Learner: true}),
-		raftpb.ConfChangeAddNode:        change(membership.OpPromote, membership.Member{ID: 4}),
-		raftpb.ConfChangeRemoveNode:     change(membership.OpRemove, membership.Member{ID: 2}),
-		raftpb.ConfChangeUpdateNode:     change(membership.OpUpdate, membership.Member{ID: 2, PeerURLs: newURL}),
+	newURL := []string{confURL(8)}
+	types := map[raftpb.ConfChangeType]Change{
+		raftpb.ConfChangeAddLearnerNode: confChange(OpAdd, Member{ID: 5, PeerURLs: newURL, Learner: true}),
+		raftpb.ConfChangeAddNode:        confChange(OpPromote, Member{ID: 4}),
+		raftpb.ConfChangeRemoveNode:     confChange(OpRemove, Member{ID: 2}),
+		raftpb.ConfChangeUpdateNode:     confChange(OpUpdate, Member{ID: 2, PeerURLs: newURL}),
 	}
 	for typ, c := range types {
-		cc, err := Encode(c)
+		cc, err := EncodeChange(c)
 		if err != nil || cc.Changes[0].GetType() != typ || cc.Changes[0].GetNodeId() != c.Member.ID {
 			t.Fatalf("%s: %v %v", c.Op, cc, err)
 		}
 		if _, joint := cc.EnterJoint(); joint || cc.LeaveJoint() {
 			t.Fatalf("%s would need joint consensus", c.Op)
 		}
-		got, err := Decode(cc)
+		got, err := DecodeChange(cc)
 		if err != nil || fmt.Sprintf("%+v", got) != fmt.Sprintf("%+v", c) {
 			t.Fatalf("%s: %+v %v, want %+v", c.Op, got, err, c)
 		}
@@ -59,7 +58,7 @@ func TestEncodeDecode(t *testing.T) {
 		} {
 			bad := proto.Clone(cc).(*raftpb.ConfChangeV2)
 			spoil(bad)
-			if _, err := Decode(bad); !errors.Is(err, errs.BadRequest) {
+			if _, err := DecodeChange(bad); !errors.Is(err, errs.BadRequest) {
 				t.Errorf("%s with %s: %v", c.Op, name, err)
 			}
 		}
@@ -69,26 +68,26 @@ func TestEncodeDecode(t *testing.T) {
 // Raft panics on invalid changes. So it must accept every change that the table accepts, whatever happened before, and
 // both must always have the same members.
 func TestTableAndRaftAgree(t *testing.T) {
-	ops := []membership.Op{
-		membership.OpAdd, membership.OpAdd, membership.OpRemove, membership.OpPromote, membership.OpUpdate, membership.OpJoin,
+	ops := []Op{
+		OpAdd, OpAdd, OpRemove, OpPromote, OpUpdate, OpJoin,
 	}
 	ids := rapid.OneOf(rapid.Uint64Range(0, 6), rapid.SampledFrom([]uint64{1<<64 - 3, 1<<64 - 2, 1<<64 - 1}))
 	rapid.Check(t, func(t *rapid.T) {
-		m := membership.New("x", []membership.Peer{{ID: 1, URL: testURL(1)}, {ID: 2, URL: testURL(2)}}, nil)
+		m := New("x", []Peer{{ID: 1, URL: confURL(1)}, {ID: 2, URL: confURL(2)}}, nil)
 		raw := newRaft(t, m)
 		removed := map[uint64]bool{}
 		for range rapid.IntRange(1, 40).Draw(t, "changes") {
-			c := change(rapid.SampledFrom(ops).Draw(t, "op"), membership.Member{ID: ids.Draw(t, "id")})
+			c := confChange(rapid.SampledFrom(ops).Draw(t, "op"), Member{ID: ids.Draw(t, "id")})
 			c.Member.InstanceID = rapid.Uint64Range(0, 2).Draw(t, "instance")
 			if rapid.Bool().Draw(t, "with URL") {
-				c.Member.PeerURLs = []string{testURL(rapid.Uint64Range(1, 9).Draw(t, "URL"))}
+				c.Member.PeerURLs = []string{confURL(rapid.Uint64Range(1, 9).Draw(t, "URL"))}
 			}
 			c.Member.Learner, c.Member.Promote = rapid.Bool().Draw(t, "learner"), rapid.Bool().Draw(t, "promote")
-			cc, err := Encode(c)
+			cc, err := EncodeChange(c)
 			if err != nil {
 				t.Fatal(err)
 			}
-			decoded, err := Decode(cc)
+			decoded, err := DecodeChange(cc)
 			if err != nil {
 				t.Fatalf("rejected its own change %+v: %v", c, err)
 			}
@@ -98,10 +97,10 @@ func TestTableAndRaftAgree(t *testing.T) {
 			}
 			m = next
 			cs := raw.ApplyConfChange(cc)
-			if !Same(cs, State(m)) || len(cs.VotersOutgoing)+len(cs.LearnersNext) > 0 || cs.GetAutoLeave() {
-				t.Fatalf("after %+v, raft has %v and the table %v", c, cs, State(m))
+			if !SameConfState(cs, ConfState(m)) || len(cs.VotersOutgoing)+len(cs.LearnersNext) > 0 || cs.GetAutoLeave() {
+				t.Fatalf("after %+v, raft has %v and the table %v", c, cs, ConfState(m))
 			}
-			if c.Op == membership.OpRemove {
+			if c.Op == OpRemove {
 				removed[c.Member.ID] = true
 			}
 			checkTable(t, m, removed)
@@ -109,9 +108,9 @@ func TestTableAndRaftAgree(t *testing.T) {
 	})
 }
 
-func newRaft(t *rapid.T, m *membership.Table) *raft.RawNode {
+func newRaft(t *rapid.T, m *Table) *raft.RawNode {
 	storage := raft.NewMemoryStorage()
-	meta := &raftpb.SnapshotMetadata{Index: new(uint64(1)), Term: new(uint64(1)), ConfState: State(m)}
+	meta := &raftpb.SnapshotMetadata{Index: new(uint64(1)), Term: new(uint64(1)), ConfState: ConfState(m)}
 	if err := storage.ApplySnapshot(&raftpb.Snapshot{Metadata: meta}); err != nil {
 		t.Fatal(err)
 	}
@@ -125,8 +124,8 @@ func newRaft(t *rapid.T, m *membership.Table) *raft.RawNode {
 	return raw
 }
 
-func checkTable(t *rapid.T, m *membership.Table, removed map[uint64]bool) {
-	byID := func(a, b membership.Member) int { return cmp.Compare(a.ID, b.ID) }
+func checkTable(t *rapid.T, m *Table, removed map[uint64]bool) {
+	byID := func(a, b Member) int { return cmp.Compare(a.ID, b.ID) }
 	if len(m.Voters()) == 0 || !slices.IsSortedFunc(m.Members, byID) {
 		t.Fatalf("members %+v", m.Members)
 	}

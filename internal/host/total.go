@@ -1,4 +1,4 @@
-package memory
+package host
 
 import (
 	"io/fs"
@@ -11,9 +11,9 @@ import (
 	"github.com/KimMachineGun/automemlimit/memlimit"
 )
 
-// Total returns how many bytes of memory this process may use: the lowest of GOMEMLIMIT, the limits of its control
+// TotalMemory returns how many bytes of memory this process may use: the lowest of GOMEMLIMIT, the limits of its control
 // groups and the memory of the machine; 0 if none of them is known. root is the file system at /.
-func Total(root fs.FS) int64 {
+func TotalMemory(root fs.FS) int64 {
 	total := min(uint64(debug.SetMemoryLimit(-1)), throttleLimit(root)) // -1 changes nothing
 	for _, limit := range []memlimit.Provider{memlimit.FromCgroup, memlimit.FromSystem} {
 		if n, err := limit(); err == nil { // errors mean "no limit" or "no control groups"

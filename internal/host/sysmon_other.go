@@ -1,6 +1,6 @@
 //go:build !linux
 
-package sysmon
+package host
 
 // ReduceWakeups does nothing on this system, which has no inherited timer slack.
 func ReduceWakeups() error { return nil }

@@ -1,4 +1,4 @@
-package flags
+package config
 
 import (
 	"errors"
@@ -19,7 +19,7 @@ func testFlags() *pflag.FlagSet {
 	return fs
 }
 
-func TestParse(t *testing.T) {
+func TestParseFlags(t *testing.T) {
 	for args, want := range map[string]string{
 		"":                         "",
 		"-id=2 -join --data-dir x": "",
@@ -39,7 +39,7 @@ func TestParse(t *testing.T) {
 			"and pass no value to a boolean flag",
 		"---id 1": "bad flag syntax: ---id",
 	} {
-		got := Parse(testFlags(), strings.Fields(args))
+		got := ParseFlags(testFlags(), strings.Fields(args))
 		if got == nil && want != "" || got != nil && got.Error() != want {
 			t.Errorf("%q: %v, want %q", args, got, want)
 		}
@@ -56,7 +56,7 @@ func TestSetFromVariable(t *testing.T) {
 		}
 	}
 	fs := testFlags()
-	if err := Parse(fs, []string{"--id", "2"}); err != nil {
+	if err := ParseFlags(fs, []string{"--id", "2"}); err != nil {
 		t.Fatal(err)
 	}
 	if err := errors.Join(SetFromVariable(fs, "id", "x"), SetFromVariable(fs, "data-dir", "d")); err != nil {

@@ -1,10 +1,4 @@
-// Package flags parses command lines with pflag, and explains errors in them:
-//
-//	fs := pflag.NewFlagSet("pontoon", pflag.ContinueOnError)
-//	err := flags.Parse(fs, os.Args[1:])
-//
-// The server and the commands share it, so that both accept the same spellings and return the same errors.
-package flags
+package config
 
 import (
 	"cmp"
@@ -17,12 +11,19 @@ import (
 	"github.com/spf13/pflag"
 )
 
-// Parse parses the arguments of a program that takes only flags. It prints nothing, not even for --help.
-func Parse(fs *pflag.FlagSet, args []string) error {
+// This file parses command lines with pflag, and explains errors in them:
+//
+//	fs := pflag.NewFlagSet("pontoon", pflag.ContinueOnError)
+//	err := config.ParseFlags(fs, os.Args[1:])
+//
+// The server and the commands share it, so that both accept the same spellings and return the same errors.
+
+// ParseFlags parses the arguments of a program that takes only flags. It prints nothing, not even for --help.
+func ParseFlags(fs *pflag.FlagSet, args []string) error {
 	fs.SetInterspersed(false)
 	fs.Usage = func() {}
 	if err := fs.Parse(DoubleDash(fs, args)); err != nil {
-		return Explain(fs, err)
+		return ExplainFlagError(fs, err)
 	}
 	switch fs.NArg() {
 	case 0:
@@ -55,8 +56,8 @@ func DoubleDash(fs *pflag.FlagSet, args []string) []string {
 	return args
 }
 
-// Explain returns a better text for errors of pflag: it includes what would be valid. Other errors are not changed.
-func Explain(fs *pflag.FlagSet, err error) error {
+// ExplainFlagError returns a better text for errors of pflag: it includes what would be valid. Other errors are not changed.
+func ExplainFlagError(fs *pflag.FlagSet, err error) error {
 	if unknown, is := errors.AsType[*pflag.NotExistError](err); is {
 		var names []string
 		fs.VisitAll(func(f *pflag.Flag) { names = append(names, f.Name) })
@@ -101,7 +102,7 @@ func SetFromVariable(fs *pflag.FlagSet, flag, value string) error {
 		}
 	}
 	if err := fs.Set(flag, value); err != nil {
-		return fmt.Errorf("%s: %w", Variable(flag), Explain(fs, err))
+		return fmt.Errorf("%s: %w", Variable(flag), ExplainFlagError(fs, err))
 	}
 	return nil
 }

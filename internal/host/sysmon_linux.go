@@ -1,4 +1,4 @@
-package sysmon
+package host
 
 import (
 	"errors"
@@ -94,7 +94,6 @@ func setAll(nanoseconds int) error {
 	var arrived atomic.Int64
 	var left sync.WaitGroup
 	for i := range n {
-		// goroutine: sysmon-slack, gone when ReduceWakeups returns
 		left.Go(func() {
 			errs[i] = set(nanoseconds)
 			for arrived.Add(1); arrived.Load() < int64(n); {

@@ -1,4 +1,4 @@
-package sdnotify
+package host
 
 import (
 	"errors"
@@ -27,9 +27,9 @@ func listen(t *testing.T) *net.UnixConn {
 }
 
 // The watchdog is served three times per timeout, and no longer once the check fails.
-func TestWatch(t *testing.T) {
+func TestWatchdog(t *testing.T) {
 	c := listen(t)
-	m := New(zap.NewNop())
+	m := NewServiceManager(zap.NewNop())
 	synctest.Test(t, func(t *testing.T) {
 		start := time.Now()
 		m.Watch(t.Context(), func() error {
@@ -63,7 +63,7 @@ func TestWatch(t *testing.T) {
 func TestBusyManager(t *testing.T) {
 	c := listen(t)
 	core, logs := observer.New(zap.WarnLevel)
-	m := New(zap.New(core))
+	m := NewServiceManager(zap.New(core))
 	for start := time.Now(); logs.Len() == 0; { // until its queue is full
 		if m.Tell(Ready); time.Since(start) > time.Minute {
 			t.Fatal("everything was sent, although nothing is read")
@@ -88,7 +88,7 @@ func TestNoManager(t *testing.T) {
 	t.Setenv("NOTIFY_SOCKET", "")
 	t.Setenv("WATCHDOG_USEC", "")
 	core, logs := observer.New(zap.WarnLevel)
-	m := New(zap.New(core))
+	m := NewServiceManager(zap.New(core))
 	m.Tell(Ready)
 	m.Watch(t.Context(), nil)
 	if logs.Len() != 0 {

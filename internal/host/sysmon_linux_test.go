@@ -1,4 +1,4 @@
-package sysmon
+package host
 
 import (
 	"encoding/json"

@@ -1,8 +1,4 @@
-// Package memlog keeps the newest part of the log in memory, from where raft sends it to followers. Package storage
-// has the log on disk.
-//
-// Snapshots stay in files. With raft's own MemoryStorage, creating one would copy the whole state on the raft loop.
-package memlog
+package consensus
 
 import (
 	"math"
@@ -13,15 +9,20 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"pontoon/internal/membership"
-	"pontoon/internal/raftconf"
+	"pontoon/internal/messages"
 )
 
-// Log implements raft.Storage. Only the raft loop may call its methods. Do not call CreateSnapshot: the snapshot in
+// This file keeps the newest part of the log in memory, from where raft sends it to followers. Package storage
+// has the log on disk.
+//
+// Snapshots stay in files. With raft's own MemoryStorage, creating one would copy the whole state on the raft loop.
+
+// MemLog implements raft.Storage. Only the raft loop may call its methods. Do not call CreateSnapshot: the snapshot in
 // MemoryStorage is the one that the log starts after.
-type Log struct {
+type MemLog struct {
 	*raft.MemoryStorage
-	Newest  *raftpb.Snapshot // metadata of the newest snapshot file; nil: none
-	MaxHeld int64            // maximum size in bytes while a follower receives a snapshot
+	newest  *raftpb.Snapshot // metadata of the newest snapshot file; nil: none
+	maxHeld int64            // maximum size in bytes while a follower receives a snapshot
 
 	members         func() *membership.Table
 	requestSnapshot func()
@@ -29,33 +30,20 @@ type Log struct {
 	recheckAt       uint64 // tick at which to call Trim again; 0: none
 }
 
-// New returns an empty log. requestSnapshot is called when a follower needs a snapshot and the newest file is not
+// newMemLog returns an empty log. requestSnapshot is called when a follower needs a snapshot and the newest file is not
 // suitable.
-func New(members func() *membership.Table, requestSnapshot func()) *Log {
-	return &Log{
+func newMemLog(members func() *membership.Table, requestSnapshot func()) *MemLog {
+	return &MemLog{
 		MemoryStorage:   raft.NewMemoryStorage(),
-		MaxHeld:         1 << 30,
+		maxHeld:         1 << 30,
 		members:         members,
 		requestSnapshot: requestSnapshot,
 	}
 }
 
-// EntryObject is the number of bytes that Go needs for an entry besides its data: the struct, the numbers it points
-// to, and the pointer in a slice.
-const EntryObject = 160
-
-// EntryBytes returns the number of bytes that entries take in memory.
-func EntryBytes(ents ...*raftpb.Entry) int64 {
-	size := int64(len(ents)) * EntryObject
-	for _, e := range ents {
-		size += int64(len(e.GetData()))
-	}
-	return size
-}
-
 // Append adds entries, like MemoryStorage.Append, and counts their size.
-func (l *Log) Append(ents []*raftpb.Entry) error {
-	l.grownBytes += EntryBytes(ents...)
+func (l *MemLog) Append(ents []*raftpb.Entry) error {
+	l.grownBytes += messages.EntryBytes(ents...)
 	return l.MemoryStorage.Append(ents)
 }
 
@@ -64,21 +52,21 @@ func (l *Log) Append(ents []*raftpb.Entry) error {
 //
 // A snapshot is not suitable if there is a gap between it and the log. Nor is one from before the last membership
 // change, because a member that it does not list would reject it (etcd#12473).
-func (l *Log) Snapshot() (*raftpb.Snapshot, error) {
+func (l *MemLog) Snapshot() (*raftpb.Snapshot, error) {
 	first, err := l.FirstIndex()
-	m := l.Newest.GetMetadata()
+	m := l.newest.GetMetadata()
 	if err == nil && m.GetIndex() > 0 && m.GetIndex()+1 >= first &&
-		raftconf.Same(m.GetConfState(), raftconf.State(l.members())) {
-		return proto.Clone(l.Newest).(*raftpb.Snapshot), nil
+		membership.SameConfState(m.GetConfState(), membership.ConfState(l.members())) {
+		return proto.Clone(l.newest).(*raftpb.Snapshot), nil
 	}
 	l.requestSnapshot()
 	return nil, raft.ErrSnapshotTemporarilyUnavailable
 }
 
 // ApplySnapshot replaces the log with an empty one that starts after s.
-func (l *Log) ApplySnapshot(s *raftpb.Snapshot) error {
-	if s.GetMetadata().GetIndex() > l.Newest.GetMetadata().GetIndex() {
-		l.Newest = s
+func (l *MemLog) ApplySnapshot(s *raftpb.Snapshot) error {
+	if s.GetMetadata().GetIndex() > l.newest.GetMetadata().GetIndex() {
+		l.newest = s
 	}
 	return l.MemoryStorage.ApplySnapshot(s)
 }
@@ -90,24 +78,24 @@ const (
 	recheckTicks = 10 // pause before the next Trim, if followers needed entries that could otherwise go
 )
 
-// Retention determines which entries stay in memory. The last three fields are log indexes.
-type Retention struct {
+// logNeeds determines which entries stay in memory. The last three fields are log indexes.
+type logNeeds struct {
 	Keep     int64  // bytes of the newest entries to keep in any case, for followers that lag a little or restart
 	Applied  uint64 // last applied entry; raft may still return later ones in a Ready
 	Snapshot uint64 // oldest snapshot that a follower is receiving or waiting for
 	Lag      uint64 // last entry that all recently active followers have
 }
 
-// NoFollower as the value of Snapshot or Lag means that no follower needs entries.
-const NoFollower = math.MaxUint64
+// noFollower as the value of Snapshot or Lag means that no follower needs entries.
+const noFollower = math.MaxUint64
 
 // TrimDue reports whether Trim should be called. The raft loop asks at every tick.
-func (l *Log) TrimDue(tick uint64) bool {
+func (l *MemLog) TrimDue(tick uint64) bool {
 	return l.grownBytes >= TrimEvery || l.recheckAt > 0 && tick >= l.recheckAt
 }
 
-// Trim removes the entries that are not needed, whether or not a snapshot contains them.
-func (l *Log) Trim(tick uint64, n Retention) error {
+// trim removes the entries that are not needed, whether or not a snapshot contains them.
+func (l *MemLog) trim(tick uint64, n logNeeds) error {
 	l.grownBytes, l.recheckAt = 0, 0
 	first, _ := l.FirstIndex() // neither call returns errors
 	last, _ := l.LastIndex()
@@ -115,7 +103,7 @@ func (l *Log) Trim(tick uint64, n Retention) error {
 	if err != nil {
 		return nil // the log is empty
 	}
-	to, more := n.lastUnneeded(ents, l.MaxHeld)
+	to, more := n.lastUnneeded(ents, l.maxHeld)
 	if more {
 		l.recheckAt = tick + recheckTicks
 	}
@@ -130,10 +118,10 @@ func (l *Log) Trim(tick uint64, n Retention) error {
 //
 // Entries that a recently active follower lacks are kept up to four times Keep. Entries after a snapshot that is
 // being sent are kept up to maxHeld bytes. A follower that needs older entries gets a snapshot.
-func (n Retention) lastUnneeded(ents []*raftpb.Entry, maxHeld int64) (to uint64, more bool) {
+func (n logNeeds) lastUnneeded(ents []*raftpb.Entry, maxHeld int64) (to uint64, more bool) {
 	var held int64
 	for _, e := range slices.Backward(ents) {
-		held += EntryBytes(e)
+		held += messages.EntryBytes(e)
 		i := e.GetIndex()
 		if held <= n.Keep || i > n.Applied {
 			continue

@@ -1,7 +1,4 @@
-// Package raftconf converts changes of the member table to changes of raft's configuration, and the
-// table to the list of voters and learners. It is separate because package membership does not
-// depend on raft.
-package raftconf
+package membership
 
 import (
 	"encoding/json"
@@ -11,19 +8,21 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 
 	"pontoon/internal/errs"
-	"pontoon/internal/membership"
 )
 
-// Encode returns the raft configuration change for c. Only one member changes at a time, so joint
+// This file converts changes of the member table to changes of raft's configuration, and the
+// table to the list of voters and learners.
+
+// EncodeChange returns the raft configuration change for c. Only one member changes at a time, so joint
 // consensus is not needed (Ongaro's thesis on raft, section 4.1).
-func Encode(c membership.Change) (*raftpb.ConfChangeV2, error) {
+func EncodeChange(c Change) (*raftpb.ConfChangeV2, error) {
 	t := raftpb.ConfChangeUpdateNode
 	switch {
-	case c.Op == membership.OpAdd && c.Member.Learner:
+	case c.Op == OpAdd && c.Member.Learner:
 		t = raftpb.ConfChangeAddLearnerNode
-	case c.Op == membership.OpAdd, c.Op == membership.OpPromote:
+	case c.Op == OpAdd, c.Op == OpPromote:
 		t = raftpb.ConfChangeAddNode
-	case c.Op == membership.OpRemove:
+	case c.Op == OpRemove:
 		t = raftpb.ConfChangeRemoveNode
 	}
 	ctx, err := json.Marshal(c)
@@ -37,14 +36,14 @@ func Encode(c membership.Change) (*raftpb.ConfChangeV2, error) {
 	}, nil
 }
 
-// Decode returns the change that Encode has encoded. It rejects everything else, so that raft's
+// DecodeChange returns the change that Encode has encoded. It rejects everything else, so that raft's
 // configuration and the table cannot differ.
-func Decode(cc *raftpb.ConfChangeV2) (membership.Change, error) {
-	var c membership.Change
+func DecodeChange(cc *raftpb.ConfChangeV2) (Change, error) {
+	var c Change
 	if err := json.Unmarshal(cc.GetContext(), &c); err != nil {
 		return c, fmt.Errorf("%w: membership change: %v", errs.BadRequest, err)
 	}
-	want, err := Encode(c)
+	want, err := EncodeChange(c)
 	if err != nil {
 		return c, err
 	}
@@ -55,8 +54,8 @@ func Decode(cc *raftpb.ConfChangeV2) (membership.Change, error) {
 	return c, nil
 }
 
-// State returns raft's configuration for the table.
-func State(m *membership.Table) *raftpb.ConfState {
+// ConfState returns raft's configuration for the table.
+func ConfState(m *Table) *raftpb.ConfState {
 	cs := &raftpb.ConfState{AutoLeave: new(false)}
 	for _, x := range m.Members {
 		if x.Learner {
@@ -68,9 +67,9 @@ func State(m *membership.Table) *raftpb.ConfState {
 	return cs
 }
 
-// Same reports whether two configurations have the same voters and learners, and neither uses joint
+// SameConfState reports whether two configurations have the same voters and learners, and neither uses joint
 // consensus.
-func Same(a, b *raftpb.ConfState) bool {
+func SameConfState(a, b *raftpb.ConfState) bool {
 	set := func(ids []uint64) []uint64 {
 		out := slices.Clone(ids)
 		slices.Sort(out)
@@ -85,5 +84,5 @@ func simpleConf(c *raftpb.ConfState) bool {
 	return len(c.GetVotersOutgoing()) == 0 && len(c.GetLearnersNext()) == 0 && !c.GetAutoLeave()
 }
 
-// Changes reports whether e is a membership change.
-func Changes(e *raftpb.Entry) bool { return e.GetType() != raftpb.EntryNormal }
+// IsChange reports whether e is a membership change.
+func IsChange(e *raftpb.Entry) bool { return e.GetType() != raftpb.EntryNormal }

@@ -1,12 +1,13 @@
-// Package retention decides how much history the store keeps. The history is part of the data, so only commands can
-// shorten it, which the leader proposes.
-package retention
+package quota
 
 import (
 	"time"
 
 	"pontoon/kv"
 )
+
+// This file decides how much history the store keeps. The history is part of the data, so only commands can
+// shorten it, which the leader proposes.
 
 const (
 	keepFor     = 10 * time.Minute // enough for clients of etcd's API that read old revisions, such as Kubernetes
@@ -16,9 +17,9 @@ const (
 	defaultBytes = 256 << 20 // if the memory for the data is not limited
 )
 
-// Policy records when the store reached its latest revisions, because the data does not contain these times. So a
+// Retention records when the store reached its latest revisions, because the data does not contain these times. So a
 // leader that has just started keeps older changes for another ten minutes.
-type Policy struct{ samples []sample }
+type Retention struct{ samples []sample }
 
 type sample struct {
 	at       time.Time
@@ -27,7 +28,7 @@ type sample struct {
 
 // Next returns the command that the leader should propose now, or nil. Call it about once a second on every member,
 // because each can become the leader. maxData is the memory limit of the data in bytes, or 0 if there is none.
-func (p *Policy) Next(now time.Time, s *kv.State, maxData int64) *kv.Command {
+func (p *Retention) Next(now time.Time, s *kv.State, maxData int64) *kv.Command {
 	old := p.record(now, s.Revision())
 	limit := int64(defaultBytes)
 	if maxData > 0 {
@@ -41,7 +42,7 @@ func (p *Policy) Next(now time.Time, s *kv.State, maxData int64) *kv.Command {
 
 // record stores the current revision, and returns the latest one that the store had reached ten minutes ago, or 0 if that
 // is unknown.
-func (p *Policy) record(now time.Time, revision int64) (old int64) {
+func (p *Retention) record(now time.Time, revision int64) (old int64) {
 	if n := len(p.samples); n == 0 || now.Sub(p.samples[n-1].at) >= sampleEvery {
 		p.samples = append(p.samples, sample{now, revision})
 	}

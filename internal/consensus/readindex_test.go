@@ -1,4 +1,4 @@
-package readindex
+package consensus
 
 import (
 	"errors"
@@ -12,7 +12,7 @@ var errTest = errors.New("test")
 
 // Reads that wait at the same time share a request. Later reads wait for the next one.
 func TestReadsShareRequest(t *testing.T) {
-	q := NewQueue()
+	q := NewReadQueue()
 	first := q.Join()
 	if q.Join() != first || len(q.Wake) != 1 || !q.Pending(1) {
 		t.Fatal("two waiting reads do not share a batch, or the raft loop is not woken")
@@ -32,9 +32,9 @@ func TestReadsShareRequest(t *testing.T) {
 
 // If the leader is far away, requests overlap, up to a limit.
 func TestRequestsOverlapWithDistantLeader(t *testing.T) {
-	q := NewQueue()
+	q := NewReadQueue()
 	now := time.Now()
-	q.Clock = func() time.Time { return now }
+	q.clock = func() time.Time { return now }
 	for range 20 {
 		q.Join()
 		ctx := q.Next(1, 7)
@@ -52,7 +52,7 @@ func TestRequestsOverlapWithDistantLeader(t *testing.T) {
 
 // A lost request is repeated with a new context, and a late response to the first one is ignored.
 func TestLostRequestIsRetried(t *testing.T) {
-	q := NewQueue()
+	q := NewReadQueue()
 	b := q.Join()
 	ctx := q.Next(1, 7)
 	if q.Retry(minTimeoutTicks, false) != 0 || q.Retry(minTimeoutTicks+1, false) != 1 {
@@ -69,7 +69,7 @@ func TestLostRequestIsRetried(t *testing.T) {
 
 // The timeout grows until it is longer than the time that a distant leader needs to respond.
 func TestTimeoutGrows(t *testing.T) {
-	q := NewQueue()
+	q := NewReadQueue()
 	b := q.Join()
 	asked := map[uint64][]byte{} // by tick
 	for tick := uint64(1); tick < 30; tick++ {
@@ -85,7 +85,7 @@ func TestTimeoutGrows(t *testing.T) {
 }
 
 func TestRefuseAndClose(t *testing.T) {
-	q := NewQueue()
+	q := NewReadQueue()
 	old := q.Join()
 	q.CloseBatch(1)
 	young := q.Join()
@@ -95,7 +95,7 @@ func TestRefuseAndClose(t *testing.T) {
 		t.Errorf("the old batch has error %v, the new one %v; want %v and none", old.Err(), young.Err(), errTest)
 	}
 	q.Next(3, 7)
-	all := []*Batch{young, q.Join()}
+	all := []*ReadBatch{young, q.Join()}
 	q.CloseBatch(4)
 	all = append(all, q.Join())
 	q.Close(errTest)

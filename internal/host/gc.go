@@ -1,6 +1,11 @@
-// Package memory determines how much memory this process may use and how much it uses, and tunes the garbage collector:
-// a small heap may grow by a fixed number of bytes between collections instead of doubling.
-package memory
+// Package host adapts this process to the machine that it runs on.
+//
+//	total.go     how much memory the process may use
+//	gc.go        how much it uses, and the garbage collector's settings: a small heap may grow by a fixed number of
+//	             bytes between collections instead of doubling
+//	sysmon.go    fewer wake-ups of the Go runtime's monitor thread
+//	sdnotify.go  notifications to systemd
+package host
 
 import (
 	"context"
@@ -33,8 +38,8 @@ type Tuner struct {
 	}
 }
 
-// Start starts a tuner for this process, in the loading phase. total is the result of Total.
-func Start(ctx context.Context, getenv func(string) string, total int64) *Tuner {
+// StartTuner starts a tuner for this process, in the loading phase. total is the result of Total.
+func StartTuner(ctx context.Context, getenv func(string) string, total int64) *Tuner {
 	g := &Tuner{alive: LiveHeap, set: func(percent int) { debug.SetGCPercent(percent) }}
 	g.mu.share = shareLoading
 	if getenv("GOMEMLIMIT") == "" && total > 0 {
@@ -42,7 +47,6 @@ func Start(ctx context.Context, getenv func(string) string, total int64) *Tuner 
 	}
 	if getenv("GOGC") == "" {
 		g.tune()
-		// goroutine: gc-tuner
 		go g.run(ctx)
 	}
 	return g
@@ -88,8 +92,8 @@ func percentFor(alive int64, share float64) int {
 	return int(max(minGrowth, float64(alive)*share) * 100 / float64(alive))
 }
 
-// Used returns how many bytes of memory the Go runtime has obtained from the system and not returned.
-func Used() int64 {
+// UsedMemory returns how many bytes of memory the Go runtime has obtained from the system and not returned.
+func UsedMemory() int64 {
 	samples := []metrics.Sample{{Name: "/memory/classes/total:bytes"}, {Name: "/memory/classes/heap/released:bytes"}}
 	metrics.Read(samples)
 	return int64(samples[0].Value.Uint64() - samples[1].Value.Uint64())

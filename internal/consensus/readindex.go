@@ -1,13 +1,4 @@
-// Package readindex lets many linearizable reads share one ReadIndex request (section 6.4 of Ongaro's raft thesis),
-// and tracks the requests in flight.
-//
-//	handler:    Queue.Join, then wait for Batch.Done
-//	raft loop:  Queue.Next returns a context → raft → Queue.Answer returns the Batch → Batch.Finish
-//
-// raft drops requests without an error, so each has a timeout (Queue.Retry). Each request has a new random context:
-// if a retry reused the old one, a late response to the first request could pass for it, with an index that is too
-// old.
-package readindex
+package consensus
 
 import (
 	"cmp"
@@ -19,6 +10,16 @@ import (
 	"pontoon/internal/wait"
 )
 
+// This file lets many linearizable reads share one ReadIndex request (section 6.4 of Ongaro's raft thesis),
+// and tracks the requests in flight.
+//
+//	handler:    ReadQueue.Join, then wait for ReadBatch.Done
+//	raft loop:  ReadQueue.Next returns a context → raft → ReadQueue.Answer returns the ReadBatch → ReadBatch.Finish
+//
+// raft drops requests without an error, so each has a timeout (ReadQueue.Retry). Each request has a new random context:
+// if a retry reused the old one, a late response to the first request could pass for it, with an index that is too
+// old.
+
 // While one ReadIndex request is in flight, new reads gather in the next batch. In measurements, this gave a higher
 // throughput than more and earlier requests, with any number of clients. Requests overlap only if the leader is far
 // away or has not responded for a tick.
@@ -28,8 +29,8 @@ const (
 	maxTimeoutTicks = 4 * minTimeoutTicks
 )
 
-// Batch is a group of reads that share a ReadIndex request.
-type Batch struct {
+// ReadBatch is a group of reads that share a ReadIndex request.
+type ReadBatch struct {
 	Opened    time.Time // used only for a metric
 	Committed uint64    // commit index that was passed to Next; a response with a lower index is invalid
 
@@ -43,57 +44,57 @@ type Batch struct {
 }
 
 // Done returns a channel that is closed when the reads may continue or have failed.
-func (b *Batch) Done() <-chan struct{} { return b.done }
+func (b *ReadBatch) Done() <-chan struct{} { return b.done }
 
 // Err returns why the reads failed, or nil. It is valid once Done is closed.
-func (b *Batch) Err() error { return b.err }
+func (b *ReadBatch) Err() error { return b.err }
 
 // Finish lets the reads continue, or fail with err. Call it once.
-func (b *Batch) Finish(err error) {
+func (b *ReadBatch) Finish(err error) {
 	b.err = err
 	close(b.done)
 }
 
-// Queue passes batches of reads from handlers to the raft loop. Join is safe for concurrent use; only the raft loop
+// ReadQueue passes batches of reads from handlers to the raft loop. Join is safe for concurrent use; only the raft loop
 // may call the other methods.
-type Queue struct {
+type ReadQueue struct {
 	Wake  chan struct{}    // receives a value when a batch is opened; capacity 1
-	Clock func() time.Time // used only to measure durations
+	clock func() time.Time // used only to measure durations
 
 	mu struct {
 		sync.Mutex
-		open   *Batch // the batch that handlers join; nil: no read is waiting
+		open   *ReadBatch // the batch that handlers join; nil: no read is waiting
 		closed error
 	}
 
-	waiting       []*Batch          // closed, but not requested yet
-	inFlight      map[string]*Batch // by context
-	lastRequest   uint64            // tick
+	waiting       []*ReadBatch          // closed, but not requested yet
+	inFlight      map[string]*ReadBatch // by context
+	lastRequest   uint64                // tick
 	leaderLatency wait.LatencyTracker
 	tick          uint64 // of the last Retry
 	timeoutTicks  uint64 // doubles after each timeout, because the leader may be far away
 	seq           uint64 // number of the last request
 }
 
-// NewQueue returns an empty queue.
-func NewQueue() *Queue {
-	return &Queue{
+// NewReadQueue returns an empty queue.
+func NewReadQueue() *ReadQueue {
+	return &ReadQueue{
 		Wake:         make(chan struct{}, 1),
-		Clock:        time.Now,
+		clock:        time.Now,
 		timeoutTicks: minTimeoutTicks,
-		inFlight:     map[string]*Batch{},
+		inFlight:     map[string]*ReadBatch{},
 	}
 }
 
 // Join adds the caller to the batch that the raft loop takes next. Its request also renews the given leases.
-func (q *Queue) Join(renew ...int64) *Batch {
+func (q *ReadQueue) Join(renew ...int64) *ReadBatch {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if q.mu.open != nil {
 		q.mu.open.leases = append(q.mu.open.leases, renew...)
 		return q.mu.open
 	}
-	b := &Batch{Opened: time.Now(), leases: renew, done: make(chan struct{})}
+	b := &ReadBatch{Opened: time.Now(), leases: renew, done: make(chan struct{})}
 	if q.mu.closed != nil {
 		b.Finish(q.mu.closed)
 		return b
@@ -107,12 +108,12 @@ func (q *Queue) Join(renew ...int64) *Batch {
 }
 
 // CanRequest reports whether another request may be sent at tick now.
-func (q *Queue) CanRequest(now uint64) bool {
+func (q *ReadQueue) CanRequest(now uint64) bool {
 	return len(q.inFlight) == 0 || len(q.inFlight) < maxInFlight && (q.leaderLatency.IsHigh() || now > q.lastRequest)
 }
 
 // Pending reports whether Next would return a context at tick now.
-func (q *Queue) Pending(now uint64) bool {
+func (q *ReadQueue) Pending(now uint64) bool {
 	if !q.CanRequest(now) {
 		return false
 	}
@@ -122,14 +123,14 @@ func (q *Queue) Pending(now uint64) bool {
 }
 
 // CloseBatch closes the open batch, so that later reads join a new one.
-func (q *Queue) CloseBatch(now uint64) {
+func (q *ReadQueue) CloseBatch(now uint64) {
 	if b := q.takeOpen(); b != nil {
 		b.closedAt = now
 		q.waiting = append(q.waiting, b)
 	}
 }
 
-func (q *Queue) takeOpen() *Batch {
+func (q *ReadQueue) takeOpen() *ReadBatch {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	b := q.mu.open
@@ -139,7 +140,7 @@ func (q *Queue) takeOpen() *Batch {
 
 // Next returns the context for a new ReadIndex request at tick now, or nil if no read is waiting or too many requests
 // are in flight. committed is this member's commit index.
-func (q *Queue) Next(now, committed uint64) []byte {
+func (q *ReadQueue) Next(now, committed uint64) []byte {
 	if !q.CanRequest(now) {
 		return nil
 	}
@@ -152,18 +153,18 @@ func (q *Queue) Next(now, committed uint64) []byte {
 	rand.Read(ctx) // never returns an error
 	q.seq++
 	q.lastRequest = now
-	b.Committed, b.requestedAt, b.requestTime, b.seq = committed, now, q.Clock(), q.seq
+	b.Committed, b.requestedAt, b.requestTime, b.seq = committed, now, q.clock(), q.seq
 	q.inFlight[string(ctx)] = b
 	return ctx
 }
 
 // Answer returns the batch that a response from raft is for. It returns nil if the request has timed out or is
 // unknown.
-func (q *Queue) Answer(ctx []byte) *Batch {
+func (q *ReadQueue) Answer(ctx []byte) *ReadBatch {
 	b := q.inFlight[string(ctx)]
 	if b != nil {
 		delete(q.inFlight, string(ctx))
-		q.leaderLatency.Observe(q.Clock().Sub(b.requestTime))
+		q.leaderLatency.Observe(q.clock().Sub(b.requestTime))
 		if q.tick < b.requestedAt+minTimeoutTicks {
 			q.timeoutTicks = minTimeoutTicks
 		}
@@ -172,13 +173,13 @@ func (q *Queue) Answer(ctx []byte) *Batch {
 }
 
 // Leases returns the leases to renew with a request.
-func (q *Queue) Leases(ctx []byte) []int64 { return q.inFlight[string(ctx)].leases }
+func (q *ReadQueue) Leases(ctx []byte) []int64 { return q.inFlight[string(ctx)].leases }
 
 // Retry cancels the requests that have timed out at tick now, or all requests, so that Next requests their batches
 // again. It returns their number.
-func (q *Queue) Retry(now uint64, all bool) int {
+func (q *ReadQueue) Retry(now uint64, all bool) int {
 	q.tick = now
-	var lost []*Batch
+	var lost []*ReadBatch
 	for ctx, b := range q.inFlight { // order: sorted below
 		if all || now-b.requestedAt >= q.timeoutTicks {
 			delete(q.inFlight, ctx)
@@ -188,14 +189,14 @@ func (q *Queue) Retry(now uint64, all bool) int {
 	if len(lost) > 0 && !all {
 		q.timeoutTicks = min(2*q.timeoutTicks, maxTimeoutTicks)
 	}
-	slices.SortFunc(lost, func(a, b *Batch) int { return cmp.Compare(a.seq, b.seq) })
+	slices.SortFunc(lost, func(a, b *ReadBatch) int { return cmp.Compare(a.seq, b.seq) })
 	q.waiting = append(q.waiting, lost...)
 	return len(lost)
 }
 
 // Refuse fails the waiting batches that were closed at an old tick.
-func (q *Queue) Refuse(old func(since uint64) bool, err error) {
-	q.waiting = slices.DeleteFunc(q.waiting, func(b *Batch) bool {
+func (q *ReadQueue) Refuse(old func(since uint64) bool, err error) {
+	q.waiting = slices.DeleteFunc(q.waiting, func(b *ReadBatch) bool {
 		if !old(b.closedAt) {
 			return false
 		}
@@ -205,7 +206,7 @@ func (q *Queue) Refuse(old func(since uint64) bool, err error) {
 }
 
 // Close fails all reads with err, including later ones.
-func (q *Queue) Close(err error) {
+func (q *ReadQueue) Close(err error) {
 	q.mu.Lock()
 	q.mu.closed = err
 	q.mu.Unlock()

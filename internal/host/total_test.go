@@ -1,4 +1,4 @@
-package memory
+package host
 
 import (
 	"math"
@@ -9,16 +9,16 @@ import (
 )
 
 func TestTotal(t *testing.T) {
-	machine := Total(fstest.MapFS{})
+	machine := TotalMemory(fstest.MapFS{})
 	if machine <= 0 {
 		t.Errorf("%d bytes without GOMEMLIMIT", machine)
 	}
 	high := fstest.MapFS{"proc/self/cgroup": {Data: []byte("0::/\n")}, "sys/fs/cgroup/memory.high": {Data: []byte("80000\n")}}
-	if got := Total(high); got != 80000 {
+	if got := TotalMemory(high); got != 80000 {
 		t.Errorf("%d bytes with a memory.high of 80000", got)
 	}
 	defer debug.SetMemoryLimit(debug.SetMemoryLimit(machine / 2))
-	if got := Total(fstest.MapFS{}); got != machine/2 {
+	if got := TotalMemory(fstest.MapFS{}); got != machine/2 {
 		t.Errorf("%d bytes with a GOMEMLIMIT of %d", got, machine/2)
 	}
 }

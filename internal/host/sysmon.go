@@ -1,4 +1,6 @@
-// Package sysmon makes the monitor thread of the Go runtime wake up less often.
+package host
+
+// ReduceWakeups (sysmon_linux.go) makes the monitor thread of the Go runtime wake up less often.
 //
 // This thread (sysmon in runtime/proc.go) takes processors away from threads that are blocked in a system call. While
 // it finds work, it checks again every 20 µs, and continues for some milliseconds after that. In a server that is
@@ -11,7 +13,7 @@
 // program again, in the same process; there it restores the slack of all threads except the monitor.
 //
 //	func main() {
-//		if err := sysmon.ReduceWakeups(); err != nil {
+//		if err := host.ReduceWakeups(); err != nil {
 //			log.Print(err) // harmless
 //		}
 //	}
@@ -22,4 +24,3 @@
 // variable PONTOON_TIMER_SLACK is set, ReduceWakeups does not execute the program again, which helps debuggers.
 //
 // See docs/decisions/runtime.md for the rationale.
-package sysmon

@@ -1,4 +1,4 @@
-package retention
+package quota
 
 import (
 	"bytes"
@@ -8,8 +8,8 @@ import (
 	"pontoon/kv"
 )
 
-func TestPolicy(t *testing.T) {
-	var p Policy
+func TestRetention(t *testing.T) {
+	var p Retention
 	s, start := kv.NewStore(), time.Now()
 	apply := func(c *kv.Command) { s.Apply(s.Applied()+1, &kv.Batch{Commands: []kv.Command{*c}}, nil) }
 	next := func(after time.Duration, maxData int64) kv.Command {
