@@ -22,12 +22,12 @@ test: ## run all tests, as the README does
 race: ## run all tests under the race detector
 	go test -race ./...
 
-lint: ## gofmt, vet, staticcheck, tidy modules, and the rules of internal/lint
+lint: ## gofmt, vet, staticcheck, tidy modules, and the rules of internal/testing/lint
 	./.ci/run format modules vet staticcheck
-	go test -run TestLint ./internal/lint
+	go test -run TestLint ./internal/testing/lint
 
-mutants: ## add each bug listed in internal/lint, and show which test catches it: about ten minutes; MUTANT selects some
-	go test -v -count=1 -timeout 0 -tags mutants -run '^TestMutants$$/$(MUTANT)' ./internal/lint
+mutants: ## add each bug listed in internal/testing/lint, and show which test catches it: about ten minutes; MUTANT selects some
+	go test -v -count=1 -timeout 0 -tags mutants -run '^TestMutants$$/$(MUTANT)' ./internal/testing/lint
 
 fuzz: ## run every fuzz target for FUZZTIME (30s), in PKG (./...)
 	@set -e; for pkg in $$(go list $(PKG)); do \
@@ -49,8 +49,8 @@ soak: ## combine all kinds of faults for DURATION (10m) in total, as root; resum
 	go test -v -count=1 -timeout 0 -run '^TestSoak$$' ./tests -soak.dir '$(abspath $(DIR))' -soak.duration $(DURATION) -chaos.seed $(SEED)
 
 sweep: ## damage every bit of a member's files, and start from what a power loss leaves after each system call
-	go test -v -timeout 60m -run '^(TestDamageIsDetected|TestCrashImages)$$' ./internal/storage -sweep.all -crash.all
-	go test -run '^TestSnapshotDamage$$' ./kv -flip.all
+	go test -v -timeout 60m -run '^(TestDamageIsDetected|TestCrashImages)$$' ./internal/replication/storage -sweep.all -crash.all
+	go test -run '^TestSnapshotDamage$$' ./internal/data/kv -flip.all
 
 sim: ## simulate clusters for long: SIM='-sim.duration=1h -sim.seed=1000000'; adds a line to docs/simulation.md
 	go test -run 'TestSim$$' -timeout 0 . $(SIM) -sim.ledger=docs/simulation.md

@@ -29,17 +29,17 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"pontoon/api"
-	"pontoon/internal/config"
-	"pontoon/internal/consistency"
-	"pontoon/internal/errs"
+	"pontoon/internal/base/config"
+	"pontoon/internal/base/errs"
+	"pontoon/internal/base/membership"
+	"pontoon/internal/base/metrics"
+	"pontoon/internal/data/kv"
 	"pontoon/internal/frontend"
-	"pontoon/internal/fsm"
-	"pontoon/internal/membership"
-	"pontoon/internal/metrics"
-	"pontoon/internal/storage"
-	"pontoon/internal/storage/disktest"
+	"pontoon/internal/replication/consistency"
+	"pontoon/internal/replication/fsm"
+	"pontoon/internal/replication/storage"
 	"pontoon/internal/testing/cluster"
-	"pontoon/kv"
+	"pontoon/internal/testing/disktest"
 )
 
 // This file has the harness for tests of whole clusters: real members with real disks in one process, on a network in
@@ -698,7 +698,7 @@ func testBatch(key, value string) []byte {
 
 var recordMessages = flag.Bool("record", false, "record "+recordedPath+" again, from a running cluster")
 
-const recordedPath = "internal/consensus/testdata/peer-messages.bin"
+const recordedPath = "internal/replication/consensus/testdata/peer-messages.bin"
 
 // TestRecordMessages records the messages that package consensus replays. It runs only on request.
 func TestRecordMessages(t *testing.T) {

@@ -20,17 +20,17 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 	"google.golang.org/protobuf/proto"
 
-	"pontoon/internal/access"
-	"pontoon/internal/config"
-	"pontoon/internal/consistency"
-	"pontoon/internal/errs"
+	"pontoon/internal/base/config"
+	"pontoon/internal/base/errs"
+	"pontoon/internal/base/metrics"
+	"pontoon/internal/data/kv"
+	"pontoon/internal/data/watch"
 	"pontoon/internal/frontend"
-	"pontoon/internal/httpd"
-	"pontoon/internal/metrics"
-	"pontoon/internal/proposal"
-	"pontoon/internal/storage"
-	"pontoon/internal/watch"
-	"pontoon/kv"
+	"pontoon/internal/frontend/access"
+	"pontoon/internal/frontend/httpapi"
+	"pontoon/internal/replication/consistency"
+	"pontoon/internal/replication/proposal"
+	"pontoon/internal/replication/storage"
 )
 
 // newFaultyCluster starts n members. From the time that the ID of one is stored in faulty, that member applies
@@ -585,7 +585,7 @@ func (n *testNode) httpAPI() func(method, path, body string) (status int, respon
 		MaxKeyBytes: 64, MaxValueBytes: 64, MaxInFlight: 16, DefaultTimeout: time.Minute, MaxTimeout: time.Minute,
 		MaxConns: 16, Memory: access.NewMemory(1 << 20),
 	}
-	api := httpd.New(n.store, n.store.handlers(), limits, who, httpd.NewMetrics(reg, who), reg, n.c.logger)
+	api := httpapi.New(n.store, n.store.handlers(), limits, who, httpapi.NewMetrics(reg, who), reg, n.c.logger)
 	return func(method, path, body string) (int, string) {
 		w, r := httptest.NewRecorder(), httptest.NewRequest(method, path, strings.NewReader(body))
 		r.Header.Set("Accept", "application/json")

@@ -12,25 +12,25 @@ import (
 	"go.uber.org/zap"
 
 	"pontoon/api"
-	"pontoon/internal/consensus"
-	"pontoon/internal/errs"
-	"pontoon/internal/httpd"
-	"pontoon/internal/membership"
+	"pontoon/internal/base/errs"
+	"pontoon/internal/base/membership"
+	"pontoon/internal/frontend/httpapi"
+	"pontoon/internal/replication/consensus"
 )
 
 // This file has the four requests of raftexample, and the way of a membership change to confChangeC.
 //
-// Package httpd routes a request, checks its token and parses its options before it calls a handler. If the handler
-// returns an error, package httpd sends it as the response. It also has the handlers for all other requests, such as
+// Package httpapi routes a request, checks its token and parses its options before it calls a handler. If the handler
+// returns an error, package httpapi sends it as the response. It also has the handlers for all other requests, such as
 // those below /v1, which are made of the same steps.
 
 // handlers returns the handlers for raftexample's requests.
-func (s *kvstore) handlers() httpd.Handlers {
-	return httpd.Handlers{PutKey: s.putKey, GetKey: s.getKey, AddMember: s.addMember, RemoveMember: s.removeMember}
+func (s *kvstore) handlers() httpapi.Handlers {
+	return httpapi.Handlers{PutKey: s.putKey, GetKey: s.getKey, AddMember: s.addMember, RemoveMember: s.removeMember}
 }
 
 // putKey serves PUT /{key}. Propose sends the command to proposeC, and returns when it is committed and applied.
-func (s *kvstore) putKey(c *httpd.Call) error {
+func (s *kvstore) putKey(c *httpapi.Call) error {
 	put, err := c.ParsePut()
 	if err != nil {
 		return err
@@ -44,7 +44,7 @@ func (s *kvstore) putKey(c *httpd.Call) error {
 }
 
 // getKey serves GET /{key}. Get waits until this member has applied every write that was acknowledged before.
-func (s *kvstore) getKey(c *httpd.Call) error {
+func (s *kvstore) getKey(c *httpapi.Call) error {
 	key, err := c.ParseGet()
 	if err != nil {
 		return err
@@ -57,7 +57,7 @@ func (s *kvstore) getKey(c *httpd.Call) error {
 }
 
 // addMember serves POST /{id}, whose body is the peer URL. AddMember has the leader send the change to its confChangeC.
-func (s *kvstore) addMember(c *httpd.Call) error {
+func (s *kvstore) addMember(c *httpapi.Call) error {
 	member, err := c.ParseNewMember()
 	if err != nil {
 		return err
@@ -69,7 +69,7 @@ func (s *kvstore) addMember(c *httpd.Call) error {
 }
 
 // removeMember serves DELETE /{id}. RemoveMember has the leader send the change to its confChangeC.
-func (s *kvstore) removeMember(c *httpd.Call) error {
+func (s *kvstore) removeMember(c *httpapi.Call) error {
 	id, force, err := c.ParseRemoval()
 	if err != nil {
 		return err

@@ -14,20 +14,20 @@ import (
 	"go.etcd.io/raft/v3"
 	"go.uber.org/zap"
 
-	"pontoon/internal/access"
-	"pontoon/internal/config"
-	"pontoon/internal/consistency"
-	"pontoon/internal/errs"
+	"pontoon/internal/base/config"
+	"pontoon/internal/base/errs"
+	"pontoon/internal/base/wait"
+	"pontoon/internal/data/kv"
+	"pontoon/internal/data/quota"
+	"pontoon/internal/data/replica"
+	"pontoon/internal/data/watch"
 	"pontoon/internal/frontend"
-	"pontoon/internal/fsm"
-	"pontoon/internal/httpd"
-	"pontoon/internal/proposal"
-	"pontoon/internal/quota"
-	"pontoon/internal/replica"
-	"pontoon/internal/storage"
-	"pontoon/internal/wait"
-	"pontoon/internal/watch"
-	"pontoon/kv"
+	"pontoon/internal/frontend/access"
+	"pontoon/internal/frontend/httpapi"
+	"pontoon/internal/replication/consistency"
+	"pontoon/internal/replication/fsm"
+	"pontoon/internal/replication/proposal"
+	"pontoon/internal/replication/storage"
 )
 
 const maxUndoing = 4 // concurrent reads of older revisions; more wait until their deadline
@@ -276,7 +276,7 @@ func (s *kvstore) export(ctx context.Context, w io.Writer) error {
 	if err := s.Sync(short, frontend.ReadOptions{}); err != nil {
 		return err
 	}
-	return s.data.Read(ctx, 0, true, func(v *kv.View) error { return httpd.WriteExport(ctx, w, v) })
+	return s.data.Read(ctx, 0, true, func(v *kv.View) error { return httpapi.WriteExport(ctx, w, v) })
 }
 
 // History returns the changes that are still known.

@@ -20,16 +20,16 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 
 	"pontoon/api"
-	"pontoon/internal/config"
-	"pontoon/internal/errs"
+	"pontoon/internal/base/config"
+	"pontoon/internal/base/errs"
+	"pontoon/internal/base/membership"
+	"pontoon/internal/data/kv"
+	"pontoon/internal/data/replica"
+	"pontoon/internal/data/watch"
 	"pontoon/internal/frontend"
-	"pontoon/internal/fsm"
-	"pontoon/internal/membership"
-	"pontoon/internal/proposal"
-	"pontoon/internal/replica"
+	"pontoon/internal/replication/fsm"
+	"pontoon/internal/replication/proposal"
 	"pontoon/internal/testing/cluster"
-	"pontoon/internal/watch"
-	"pontoon/kv"
 )
 
 func TestDeleteReportsWhetherKeyExisted(t *testing.T) {

@@ -13,21 +13,21 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"pontoon/internal/etcd"
 	"pontoon/internal/frontend"
+	"pontoon/internal/frontend/etcdapi"
+	"pontoon/internal/frontend/httpapi"
 	"pontoon/internal/frontend/status"
-	"pontoon/internal/httpd"
-	"pontoon/internal/join"
+	"pontoon/internal/replication/join"
 
 	"go.uber.org/zap"
 
-	"pontoon/internal/access"
-	"pontoon/internal/config"
+	"pontoon/internal/base/config"
+	"pontoon/internal/base/identity"
+	"pontoon/internal/base/logging"
+	"pontoon/internal/base/membership"
+	"pontoon/internal/frontend/access"
 	"pontoon/internal/frontend/conns"
-	"pontoon/internal/identity"
-	"pontoon/internal/logging"
-	"pontoon/internal/membership"
-	"pontoon/internal/transport"
+	"pontoon/internal/replication/transport"
 )
 
 // Limits of the APIs.
@@ -105,7 +105,7 @@ func (s *server) listenDebug() error {
 	if err != nil {
 		return conns.ListenError(err, s.cfg.ListenDebug, "--listen-debug")
 	}
-	s.ports = append(s.ports, port{httpd.NewDebugServer(s.cfg.KnownHosts()), l, false})
+	s.ports = append(s.ports, port{httpapi.NewDebugServer(s.cfg.KnownHosts()), l, false})
 	return nil
 }
 
@@ -125,8 +125,8 @@ func (s *server) addServers(reg *prometheus.Registry) (err error) {
 		}
 		access.Audit = s.audit
 	}
-	counts, gathered := httpd.NewMetrics(reg, access), prometheus.Gatherers{s.tr, reg}
-	handler := httpd.New(s.store, s.store.handlers(), limits, access, counts, gathered, log)
+	counts, gathered := httpapi.NewMetrics(reg, access), prometheus.Gatherers{s.tr, reg}
+	handler := httpapi.New(s.store, s.store.handlers(), limits, access, counts, gathered, log)
 	peers := &http.Server{
 		Handler:           s.peerHandler(),
 		ReadHeaderTimeout: 5 * time.Second,
@@ -138,19 +138,19 @@ func (s *server) addServers(reg *prometheus.Registry) (err error) {
 		port{peers, s.peerListener, false},
 		port{conns.NewServer(handler, log), s.clientListener, true})
 	if cfg.ListenHealth != "" {
-		health, err := httpd.ListenHealth(cfg.ListenHealth)
+		health, err := httpapi.ListenHealth(cfg.ListenHealth)
 		if err != nil {
 			return err
 		}
-		s.ports = append(s.ports, port{httpd.NewHealthServer(s.store, limits, counts, gathered, log), health, false})
+		s.ports = append(s.ports, port{httpapi.NewHealthServer(s.store, limits, counts, gathered, log), health, false})
 	}
 	if cfg.ListenEtcd != "" {
-		l, err := s.listenClients(cfg.ListenEtcd, "--listen-etcd", etcd.TLS)
+		l, err := s.listenClients(cfg.ListenEtcd, "--listen-etcd", etcdapi.TLS)
 		if err != nil {
 			return err
 		}
 		s.store.SetEtcdURL(cfg.EtcdURL(l.Addr()))
-		s.ports = append(s.ports, port{etcd.New(cfg.ID, s.store, s.disk, access, limits, log), l, true})
+		s.ports = append(s.ports, port{etcdapi.New(cfg.ID, s.store, s.disk, access, limits, log), l, true})
 	}
 	return nil
 }

@@ -21,15 +21,15 @@ import (
 	"go.uber.org/zap/zaptest/observer"
 
 	"pontoon/api"
-	"pontoon/internal/config"
-	"pontoon/internal/errs"
+	"pontoon/internal/base/config"
+	"pontoon/internal/base/errs"
+	"pontoon/internal/base/membership"
 	"pontoon/internal/frontend"
-	"pontoon/internal/join"
-	"pontoon/internal/membership"
-	"pontoon/internal/storage"
-	"pontoon/internal/storage/disktest"
+	"pontoon/internal/replication/join"
+	"pontoon/internal/replication/storage"
+	"pontoon/internal/replication/transport"
 	"pontoon/internal/testing/cluster"
-	"pontoon/internal/transport"
+	"pontoon/internal/testing/disktest"
 )
 
 func TestAddMemberLearnerFirst(t *testing.T) {

@@ -2,14 +2,14 @@
 //
 // A write takes this path to the disk and back:
 //
-//	httpapi.go                     putKey turns the request into a command
-//	kvstore.go                     Propose sends the command to proposeC and waits for the result
-//	raft.go                        serveChannels gives all waiting commands to raft as one log entry, and sends it to the
-//	                               followers; a follower forwards it to the leader
-//	internal/consensus/raft.go     the rules around etcd's raft library
-//	internal/storage/log.go        Save writes the entry to the log and syncs it: now it is durable on this member
-//	raft.go                        acknowledges it; when a majority has, it is committed, and sent to commitC
-//	internal/fsm/fsm.go            applies it to the data (package kv), and returns the result to Propose
+//	httpapi.go         putKey turns the request into a command
+//	kvstore.go         Propose sends the command to proposeC and waits for the result
+//	raft.go            serveChannels gives all waiting commands to raft as one log entry, and sends it to the followers;
+//	                   a follower forwards it to the leader
+//	package consensus  applies Pontoon's rules around etcd's raft library
+//	package storage    Save writes the entry to the log and syncs it: now it is durable on this member
+//	raft.go            acknowledges it; when a majority has, it is committed, and sent to commitC
+//	package fsm        applies it to the data (package kv), and returns the result to Propose
 //
 // If the leader fails in between, each member proposes the commands of its own clients again to the next leader. Every
 // batch of commands has an ID, so it takes effect only once. The clients of the failed member do not know whether their
@@ -34,20 +34,20 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 	"go.uber.org/zap"
 
-	"pontoon/internal/config"
-	"pontoon/internal/consensus"
-	"pontoon/internal/errs"
-	"pontoon/internal/fsm"
-	"pontoon/internal/join"
-	"pontoon/internal/logging"
-	"pontoon/internal/membership"
-	"pontoon/internal/messages"
-	"pontoon/internal/metrics"
-	"pontoon/internal/proposal"
-	"pontoon/internal/storage"
-	"pontoon/internal/transport"
-	"pontoon/internal/wait"
-	"pontoon/kv"
+	"pontoon/internal/base/config"
+	"pontoon/internal/base/errs"
+	"pontoon/internal/base/logging"
+	"pontoon/internal/base/membership"
+	"pontoon/internal/base/metrics"
+	"pontoon/internal/base/wait"
+	"pontoon/internal/data/kv"
+	"pontoon/internal/replication/consensus"
+	"pontoon/internal/replication/fsm"
+	"pontoon/internal/replication/join"
+	"pontoon/internal/replication/messages"
+	"pontoon/internal/replication/proposal"
+	"pontoon/internal/replication/storage"
+	"pontoon/internal/replication/transport"
 )
 
 // Limits of the queues around the raft loop.

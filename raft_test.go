@@ -14,14 +14,14 @@ import (
 	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/raftpb"
 
-	"pontoon/internal/config"
-	"pontoon/internal/consensus"
-	"pontoon/internal/errs"
+	"pontoon/internal/base/config"
+	"pontoon/internal/base/errs"
+	"pontoon/internal/base/membership"
+	"pontoon/internal/data/kv"
 	"pontoon/internal/frontend"
-	"pontoon/internal/membership"
-	"pontoon/internal/messages"
+	"pontoon/internal/replication/consensus"
+	"pontoon/internal/replication/messages"
 	"pontoon/internal/testing/cluster"
-	"pontoon/kv"
 )
 
 // A linearizable read returns the latest write, on any member.

@@ -15,14 +15,14 @@ import (
 	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/raftpb"
 
-	"pontoon/internal/errs"
+	"pontoon/internal/base/errs"
+	"pontoon/internal/data/kv"
 	"pontoon/internal/frontend"
 	"pontoon/internal/frontend/status"
-	"pontoon/internal/messages"
-	"pontoon/internal/storage"
-	"pontoon/internal/storage/disktest"
+	"pontoon/internal/replication/messages"
+	"pontoon/internal/replication/storage"
 	"pontoon/internal/testing/cluster"
-	"pontoon/kv"
+	"pontoon/internal/testing/disktest"
 )
 
 // damages are ways in which a stopped member can lose synced data.

@@ -17,18 +17,18 @@ import (
 	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/raftpb"
 
-	"pontoon/internal/consensus"
-	"pontoon/internal/errs"
+	"pontoon/internal/base/errs"
+	"pontoon/internal/base/metrics"
+	"pontoon/internal/data/kv"
+	"pontoon/internal/data/watch"
 	"pontoon/internal/frontend"
-	"pontoon/internal/fsm"
-	"pontoon/internal/messages"
-	"pontoon/internal/metrics"
-	"pontoon/internal/proposal"
-	"pontoon/internal/storage"
+	"pontoon/internal/replication/consensus"
+	"pontoon/internal/replication/fsm"
+	"pontoon/internal/replication/messages"
+	"pontoon/internal/replication/proposal"
+	"pontoon/internal/replication/storage"
 	"pontoon/internal/testing/simulation"
 	"pontoon/internal/testing/simulation/engine"
-	"pontoon/internal/watch"
-	"pontoon/kv"
 )
 
 var (

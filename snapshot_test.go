@@ -18,14 +18,14 @@ import (
 	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/raftpb"
 
-	"pontoon/internal/config"
-	"pontoon/internal/consensus"
-	"pontoon/internal/membership"
-	"pontoon/internal/messages"
-	"pontoon/internal/storage"
-	"pontoon/internal/storage/disktest"
+	"pontoon/internal/base/config"
+	"pontoon/internal/base/membership"
+	"pontoon/internal/data/kv"
+	"pontoon/internal/replication/consensus"
+	"pontoon/internal/replication/messages"
+	"pontoon/internal/replication/storage"
 	"pontoon/internal/testing/cluster"
-	"pontoon/kv"
+	"pontoon/internal/testing/disktest"
 )
 
 func TestSnapshotAndRestart(t *testing.T) {

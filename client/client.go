@@ -18,7 +18,7 @@ import (
 	"time"
 
 	"pontoon/api"
-	"pontoon/internal/secret"
+	"pontoon/internal/base/secret"
 )
 
 // Options specify how to reach and authenticate to the cluster. The zero Options are for a cluster

@@ -19,7 +19,7 @@ import (
 	"time"
 
 	"pontoon/api"
-	"pontoon/internal/secret"
+	"pontoon/internal/base/secret"
 )
 
 // The secret file must be all that a client needs to trust the members and to authenticate.

@@ -10,7 +10,7 @@ import (
 	"syscall"
 	"testing"
 
-	"pontoon/internal/bench"
+	"pontoon/internal/cli/bench"
 )
 
 // pontoon bench reads and writes a real member, prints its result after Ctrl-C, and explains why it cannot start.

@@ -23,7 +23,7 @@ import (
 	"testing"
 	"time"
 
-	"pontoon/internal/openapitest"
+	"pontoon/internal/testing/openapitest"
 )
 
 // These tests run all shell blocks of docs/api.md in one shell, with a cluster of three, and compare output, status and

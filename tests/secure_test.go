@@ -16,7 +16,7 @@ import (
 	"time"
 
 	"pontoon/client"
-	"pontoon/internal/secret"
+	"pontoon/internal/base/secret"
 )
 
 // output runs a command until it exits, and returns its output.

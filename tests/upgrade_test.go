@@ -103,9 +103,9 @@ type edit struct{ file, before, after string }
 
 // nextEdits turn the current source into the next version, which has another number for puts.
 var nextEdits = []edit{
-	{"../internal/membership/table.go", `(?m)^(const Level = \d+)$`, `$1 + 1`},
-	{"../kv/command.go", `(?m)^(var newestOps = .*)\}$`, `$1, 99}`},
-	{"../kv/codec.go", `(?m)^func \(m \*Command\) code\(c \*coder\) \{\n\tnumber\(c, &m.Op\)$`, `${0}
+	{"../internal/base/membership/table.go", `(?m)^(const Level = \d+)$`, `$1 + 1`},
+	{"../internal/data/kv/command.go", `(?m)^(var newestOps = .*)\}$`, `$1, 99}`},
+	{"../internal/data/kv/codec.go", `(?m)^func \(m \*Command\) code\(c \*coder\) \{\n\tnumber\(c, &m.Op\)$`, `${0}
 	if m.Op == 99 {
 		m.Op = OpPut
 	}`},

@@ -13,9 +13,9 @@ import (
 
 	"pontoon/api"
 	"pontoon/client"
-	"pontoon/internal/backup"
-	"pontoon/internal/httpd"
-	"pontoon/internal/logging"
+	"pontoon/internal/base/logging"
+	"pontoon/internal/frontend/backup"
+	"pontoon/internal/frontend/httpapi"
 )
 
 // progress is a writer that shows how many bytes have passed through it.
@@ -134,7 +134,7 @@ and restored as it arrives. If a restore is interrupted, run the same command ag
 		}
 		defer in.Close()
 		if f, is := in.(*os.File); is && !isStream(c.args[0]) {
-			if _, err := httpd.VerifyBackup(f); err != nil {
+			if _, err := httpapi.VerifyBackup(f); err != nil {
 				return fmt.Errorf("%s: %w", c.args[0], err)
 			}
 			if _, err := f.Seek(0, io.SeekStart); err != nil {
@@ -187,7 +187,7 @@ func verifyCommand() *cobra.Command {
 			return err
 		}
 		defer in.Close()
-		end, err := httpd.VerifyBackup(in)
+		end, err := httpapi.VerifyBackup(in)
 		if err != nil {
 			return fmt.Errorf("%s: %w", name, err)
 		}

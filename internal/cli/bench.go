@@ -6,7 +6,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"pontoon/internal/bench"
+	"pontoon/internal/cli/bench"
 )
 
 func benchCommand() *cobra.Command {

@@ -23,7 +23,7 @@ import (
 
 	"pontoon/client"
 	"pontoon/examples"
-	"pontoon/internal/config"
+	"pontoon/internal/base/config"
 )
 
 // Command returns args (without the program's name) with the command first, or nil if they are for the server. Only

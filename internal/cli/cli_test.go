@@ -12,7 +12,7 @@ import (
 	"testing"
 	"time"
 
-	"pontoon/internal/secret"
+	"pontoon/internal/base/secret"
 )
 
 func runCommand(t *testing.T, args ...string) (code int, stdout, stderr string) {

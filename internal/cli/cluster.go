@@ -17,7 +17,7 @@ import (
 
 	"pontoon/api"
 	"pontoon/client"
-	"pontoon/internal/config"
+	"pontoon/internal/base/config"
 )
 
 // call is one execution of a command.

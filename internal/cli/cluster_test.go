@@ -10,7 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"pontoon/api"
-	"pontoon/internal/errs"
+	"pontoon/internal/base/errs"
 )
 
 // For an error response of a member, a command prints one line with a hint, and sets the exit code.

@@ -7,7 +7,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"pontoon/internal/demo"
+	"pontoon/internal/cli/demo"
 )
 
 func demoCommand() *cobra.Command {

@@ -17,7 +17,7 @@ import (
 
 	"pontoon/api"
 	"pontoon/client"
-	"pontoon/internal/logging"
+	"pontoon/internal/base/logging"
 )
 
 func getCommand() *cobra.Command {

@@ -15,7 +15,7 @@ import (
 
 	"pontoon/api"
 	"pontoon/client"
-	"pontoon/internal/config"
+	"pontoon/internal/base/config"
 )
 
 // table returns the lines that write produces, with their tab-separated columns aligned.

@@ -12,9 +12,9 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
-	"pontoon/internal/config"
-	"pontoon/internal/mirror"
-	"pontoon/internal/secret"
+	"pontoon/internal/base/config"
+	"pontoon/internal/base/secret"
+	"pontoon/internal/cli/mirror"
 )
 
 func mirrorCommand() *cobra.Command {

@@ -8,7 +8,7 @@ import (
 	"go.uber.org/zap"
 	"go.uber.org/zap/zapcore"
 
-	"pontoon/internal/join"
+	"pontoon/internal/replication/join"
 )
 
 func recoverCommand() *cobra.Command {

@@ -15,7 +15,7 @@ import (
 
 	"pontoon/api"
 	"pontoon/client"
-	"pontoon/internal/logging"
+	"pontoon/internal/base/logging"
 )
 
 // Stopped is the cause with which a signal cancels the context of a command or of the server.

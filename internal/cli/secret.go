@@ -10,8 +10,8 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"pontoon/internal/config"
-	"pontoon/internal/secret"
+	"pontoon/internal/base/config"
+	"pontoon/internal/base/secret"
 )
 
 func secretCommand() *cobra.Command {

@@ -6,9 +6,9 @@ import (
 	"net/url"
 	"strconv"
 
-	"pontoon/internal/access"
-	"pontoon/internal/errs"
-	"pontoon/kv"
+	"pontoon/internal/base/errs"
+	"pontoon/internal/data/kv"
+	"pontoon/internal/frontend/access"
 )
 
 // ProposeOrRead returns a Proposer that proposes commands to s, except for transactions that change nothing. For those, a

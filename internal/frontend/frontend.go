@@ -7,9 +7,9 @@ import (
 	"time"
 
 	"pontoon/api"
-	"pontoon/internal/access"
-	"pontoon/internal/watch"
-	"pontoon/kv"
+	"pontoon/internal/data/kv"
+	"pontoon/internal/data/watch"
+	"pontoon/internal/frontend/access"
 )
 
 // Store holds the keys.

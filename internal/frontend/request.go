@@ -7,9 +7,9 @@ import (
 	"slices"
 	"time"
 
-	"pontoon/internal/access"
-	"pontoon/internal/errs"
-	"pontoon/kv"
+	"pontoon/internal/base/errs"
+	"pontoon/internal/data/kv"
+	"pontoon/internal/frontend/access"
 )
 
 // Request is a client's request to either API. It takes every wait on the store through the same steps: admit it, set a

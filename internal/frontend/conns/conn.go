@@ -8,8 +8,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"pontoon/internal/access"
-	"pontoon/internal/errs"
+	"pontoon/internal/base/errs"
+	"pontoon/internal/frontend/access"
 )
 
 // Conn frees its slot when it is closed, and aborts writes that are stuck because the client does not read.

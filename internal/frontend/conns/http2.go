@@ -5,7 +5,7 @@ import (
 	"net"
 	"runtime"
 
-	"pontoon/internal/errs"
+	"pontoon/internal/base/errs"
 )
 
 const (

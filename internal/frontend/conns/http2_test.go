@@ -9,8 +9,8 @@ import (
 	"testing"
 	"testing/synctest"
 
-	"pontoon/internal/access"
-	"pontoon/internal/errs"
+	"pontoon/internal/base/errs"
+	"pontoon/internal/frontend/access"
 	"pontoon/internal/testing/rawhttp"
 )
 

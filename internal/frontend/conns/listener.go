@@ -16,7 +16,7 @@ import (
 
 	"go.uber.org/zap"
 
-	"pontoon/internal/access"
+	"pontoon/internal/frontend/access"
 )
 
 // These limits apply to slow and silent clients. None of them limits a whole request or response: large bodies on slow

@@ -18,8 +18,8 @@ import (
 	"go.uber.org/zap/zapcore"
 	"go.uber.org/zap/zaptest/observer"
 
-	"pontoon/internal/access"
-	"pontoon/internal/errs"
+	"pontoon/internal/base/errs"
+	"pontoon/internal/frontend/access"
 	"pontoon/internal/testing/rawhttp"
 )
 

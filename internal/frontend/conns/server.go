@@ -8,7 +8,7 @@ import (
 
 	"go.uber.org/zap"
 
-	"pontoon/internal/logging"
+	"pontoon/internal/base/logging"
 )
 
 // shutdownGrace is how long Shutdown keeps serving open connections, each of which it closes after its next response.

@@ -3,7 +3,7 @@ package status
 import (
 	"go.etcd.io/raft/v3"
 
-	"pontoon/internal/metrics"
+	"pontoon/internal/base/metrics"
 )
 
 // Gauges returns the current values for /metrics.

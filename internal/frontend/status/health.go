@@ -7,7 +7,7 @@ import (
 
 	"go.etcd.io/raft/v3"
 
-	"pontoon/internal/errs"
+	"pontoon/internal/base/errs"
 	"pontoon/internal/frontend"
 )
 

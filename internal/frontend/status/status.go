@@ -19,15 +19,15 @@ import (
 	"go.etcd.io/raft/v3"
 
 	"pontoon/api"
-	"pontoon/internal/config"
-	"pontoon/internal/consensus"
-	"pontoon/internal/consistency"
-	"pontoon/internal/errs"
-	"pontoon/internal/fsm"
-	"pontoon/internal/host"
-	"pontoon/internal/membership"
-	"pontoon/internal/quota"
-	"pontoon/internal/replica"
+	"pontoon/internal/base/config"
+	"pontoon/internal/base/errs"
+	"pontoon/internal/base/host"
+	"pontoon/internal/base/membership"
+	"pontoon/internal/data/quota"
+	"pontoon/internal/data/replica"
+	"pontoon/internal/replication/consensus"
+	"pontoon/internal/replication/consistency"
+	"pontoon/internal/replication/fsm"
 )
 
 // Path is where members get each other's status. It is on the peer port, because a member may be unable to reach the

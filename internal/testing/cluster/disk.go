@@ -6,8 +6,8 @@ import (
 
 	"go.etcd.io/raft/v3/raftpb"
 
-	"pontoon/internal/membership"
-	"pontoon/internal/storage"
+	"pontoon/internal/base/membership"
+	"pontoon/internal/replication/storage"
 )
 
 // Write is a kind of write to the log.

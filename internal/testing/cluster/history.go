@@ -11,9 +11,9 @@ import (
 
 	"github.com/anishathalye/porcupine"
 
-	"pontoon/internal/errs"
+	"pontoon/internal/base/errs"
+	"pontoon/internal/data/kv"
 	"pontoon/internal/frontend"
-	"pontoon/kv"
 )
 
 // Store is a member as clients use it.

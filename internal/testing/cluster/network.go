@@ -15,10 +15,10 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 	"google.golang.org/protobuf/proto"
 
-	"pontoon/internal/errs"
-	"pontoon/internal/membership"
-	"pontoon/internal/messages"
-	"pontoon/internal/transport"
+	"pontoon/internal/base/errs"
+	"pontoon/internal/base/membership"
+	"pontoon/internal/replication/messages"
+	"pontoon/internal/replication/transport"
 )
 
 // Timeout is how long a test waits for an event. An idle machine needs milliseconds, a busy one much longer.

@@ -6,10 +6,10 @@ import (
 	"fmt"
 	"time"
 
-	"pontoon/internal/consensus"
-	"pontoon/internal/errs"
-	"pontoon/internal/join"
-	"pontoon/internal/membership"
+	"pontoon/internal/base/errs"
+	"pontoon/internal/base/membership"
+	"pontoon/internal/replication/consensus"
+	"pontoon/internal/replication/join"
 	"pontoon/internal/testing/simulation/engine"
 )
 

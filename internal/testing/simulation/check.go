@@ -10,7 +10,7 @@ import (
 
 	"github.com/anishathalye/porcupine"
 
-	"pontoon/kv"
+	"pontoon/internal/data/kv"
 )
 
 // timeline is the history of the store at the end of a run: all events, and the same by key and by revision.

@@ -6,11 +6,11 @@ import (
 	"slices"
 	"time"
 
-	"pontoon/internal/errs"
+	"pontoon/internal/base/errs"
+	"pontoon/internal/data/kv"
+	"pontoon/internal/data/watch"
 	"pontoon/internal/frontend"
 	"pontoon/internal/testing/simulation/engine"
-	"pontoon/internal/watch"
-	"pontoon/kv"
 )
 
 // history runs the clients, and records their requests and the responses.

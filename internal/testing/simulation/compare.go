@@ -6,9 +6,9 @@ import (
 	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/raftpb"
 
-	"pontoon/internal/fsm"
-	"pontoon/internal/membership"
-	"pontoon/internal/storage"
+	"pontoon/internal/base/membership"
+	"pontoon/internal/replication/fsm"
+	"pontoon/internal/replication/storage"
 )
 
 // These functions compare the members with each other, whenever one of them has done a step.

@@ -15,10 +15,10 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 	"google.golang.org/protobuf/proto"
 
-	"pontoon/internal/membership"
-	"pontoon/internal/storage"
+	"pontoon/internal/base/membership"
+	"pontoon/internal/data/kv"
+	"pontoon/internal/replication/storage"
 	"pontoon/internal/testing/simulation/engine"
-	"pontoon/kv"
 )
 
 // Disk is the disk of a simulated member. It replaces storage.Store. Everything on it is encoded, so later changes in

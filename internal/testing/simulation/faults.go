@@ -7,8 +7,8 @@ import (
 	"go.etcd.io/raft/v3"
 	"go.uber.org/zap"
 
-	"pontoon/internal/messages"
-	"pontoon/internal/storage"
+	"pontoon/internal/replication/messages"
+	"pontoon/internal/replication/storage"
 	"pontoon/internal/testing/simulation/engine"
 )
 

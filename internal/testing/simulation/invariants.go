@@ -5,7 +5,7 @@ import (
 
 	"go.etcd.io/raft/v3/raftpb"
 
-	"pontoon/internal/storage"
+	"pontoon/internal/replication/storage"
 )
 
 // invariants checks the invariants of raft while a simulation runs. They are those of tla/etcdraft.tla in the

@@ -6,13 +6,13 @@ import (
 
 	"go.etcd.io/raft/v3/raftpb"
 
-	"pontoon/internal/config"
-	"pontoon/internal/consensus"
-	"pontoon/internal/fsm"
-	"pontoon/internal/join"
-	"pontoon/internal/membership"
-	"pontoon/internal/storage"
-	"pontoon/kv"
+	"pontoon/internal/base/config"
+	"pontoon/internal/base/membership"
+	"pontoon/internal/data/kv"
+	"pontoon/internal/replication/consensus"
+	"pontoon/internal/replication/fsm"
+	"pontoon/internal/replication/join"
+	"pontoon/internal/replication/storage"
 )
 
 const ms = time.Millisecond

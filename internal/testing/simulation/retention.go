@@ -6,9 +6,9 @@ import (
 	"slices"
 	"time"
 
-	"pontoon/internal/errs"
+	"pontoon/internal/base/errs"
+	"pontoon/internal/data/kv"
 	"pontoon/internal/testing/simulation/engine"
-	"pontoon/kv"
 )
 
 // The store moves its older events to an archive, and drops them when they are compacted. So the simulation records

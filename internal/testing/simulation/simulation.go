@@ -36,17 +36,17 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 	"go.uber.org/zap"
 
-	"pontoon/internal/config"
-	"pontoon/internal/consensus"
-	"pontoon/internal/errs"
+	"pontoon/internal/base/config"
+	"pontoon/internal/base/errs"
+	"pontoon/internal/data/kv"
+	"pontoon/internal/data/watch"
 	"pontoon/internal/frontend"
-	"pontoon/internal/fsm"
-	"pontoon/internal/messages"
-	"pontoon/internal/proposal"
-	"pontoon/internal/storage"
+	"pontoon/internal/replication/consensus"
+	"pontoon/internal/replication/fsm"
+	"pontoon/internal/replication/messages"
+	"pontoon/internal/replication/proposal"
+	"pontoon/internal/replication/storage"
 	"pontoon/internal/testing/simulation/engine"
-	"pontoon/internal/watch"
-	"pontoon/kv"
 )
 
 // ErrRemoved is returned by Node.Tick and Node.Round when the member was removed from the cluster.

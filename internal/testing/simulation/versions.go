@@ -7,10 +7,10 @@ import (
 
 	"go.etcd.io/raft/v3/raftpb"
 
-	"pontoon/internal/join"
-	"pontoon/internal/membership"
-	"pontoon/internal/storage"
-	"pontoon/kv"
+	"pontoon/internal/base/membership"
+	"pontoon/internal/data/kv"
+	"pontoon/internal/replication/join"
+	"pontoon/internal/replication/storage"
 )
 
 // Members may start with a different version of the program than before, which supports a different feature level. Each

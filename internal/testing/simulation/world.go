@@ -11,8 +11,8 @@ import (
 	"go.uber.org/zap"
 	"go.uber.org/zap/zapcore"
 
-	"pontoon/internal/config"
-	"pontoon/internal/membership"
+	"pontoon/internal/base/config"
+	"pontoon/internal/base/membership"
 	"pontoon/internal/testing/simulation/engine"
 )
 

@@ -1,0 +1,553 @@
+// Package config defines the flags and environment variables of a node. Default returns their defaults, and Parse
+// applies what the user has set.
+package config
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"maps"
+	"math"
+	"net"
+	"net/netip"
+	"net/url"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/spf13/pflag"
+	"go.uber.org/zap/zapcore"
+
+	"pontoon/internal/base/membership"
+)
+
+// Config is the configuration of one node. The zero value is not usable: start from Default.
+type Config struct {
+	ID           uint64            // of this member; never 0, and never reused after a removal
+	Cluster      []membership.Peer // all members, this one included
+	ClusterToken string            // distinguishes clusters whose members have the same URLs
+	wantsTLS     bool              // Cluster was given with https URLs, which the member table does not keep
+	Join         bool              // join a running cluster, and never create one
+	Moved        bool              // Cluster has newer addresses than the member table
+	Replace      bool              // without data, replace the member at this node's URL
+	InitialData  string            // snapshot of etcd with the data of a new cluster; empty: none
+	BumpRevision int               // how much higher the first revision is than that of InitialData
+
+	Port            int    // client port
+	ListenClient    string // host:port; set by Parse if the flag is missing
+	ClientFlag      string // the flag that determined ListenClient, for error messages
+	ListenPeer      string // host:port; set by Parse if the flag is missing
+	PeerFlag        string // the flag that determined ListenPeer
+	ListenDebug     string // host:port for net/http/pprof; empty: off
+	ListenHealth    string // host:port for health and metrics only, without TLS and tokens; empty: off
+	ListenEtcd      string // host:port for etcd's API; empty: off
+	AdvertiseClient string // URL shown in /v1/members; empty: see ClientURL
+	DataDir         string // set by Parse if the flag is missing
+	Credentials
+
+	Level       int    // highest feature level that this member supports
+	BackupDir   string // for scheduled backups; empty: none
+	BackupEvery time.Duration
+	BackupKeep  int // number of this member's backups to keep
+
+	TickInterval   time.Duration // one raft tick; the leader sends a heartbeat in each
+	ElectionTicks  int           // a follower campaigns after n to 2n-1 ticks without a leader
+	JoinTimeout    time.Duration // how long --join waits to be accepted
+	DefaultTimeout time.Duration // of a request without timeout=
+	MaxTimeout     time.Duration // upper limit for timeout=
+
+	SnapshotEntries uint64 // maximum number of log entries between snapshots
+	SnapshotBytes   int64  // log size between snapshots, or the size of the data if that is larger
+	CatchUpBytes    int64  // log kept in memory for slow followers, or 1/8 of the data size if that is larger
+	KeepSnapshots   int    // number of snapshot files to keep, with the log since the oldest one
+	MaxAppendBytes  int64  // size of the entries in one message; it has no flag, because only simulations change it
+
+	MaxKeyBytes   int
+	MaxValueBytes int64
+	MaxInFlight   int   // client requests that may wait for raft; more get 429
+	MaxConns      int   // active client connections; more get 429
+	DiskReserve   int64 // free bytes below which writes get 507
+	MaxDataBytes  int64 // memory used by the data above which requests that add data get 507; 0: no limit
+	memory        int64 // bytes that this process may use; 0: unknown
+
+	LogLevel  zapcore.Level
+	LogFormat string // auto, console or json
+
+	Warnings []string // about the environment; the caller logs them
+}
+
+// minDiskReserve is the size of one segment of the log, plus what else can be written between two checks of the
+// free space.
+const minDiskReserve = 128 << 20
+
+// Default returns the configuration of a single-member cluster on localhost.
+func Default() Config {
+	return Config{
+		ID:              1,
+		Cluster:         []membership.Peer{{ID: 1, URL: "http://127.0.0.1:9021"}},
+		ClusterToken:    "pontoon",
+		Port:            9121,
+		Level:           membership.Level,
+		BackupEvery:     24 * time.Hour,
+		BackupKeep:      7,
+		TickInterval:    100 * time.Millisecond,
+		ElectionTicks:   5,
+		JoinTimeout:     time.Minute,
+		DefaultTimeout:  5 * time.Second,
+		MaxTimeout:      60 * time.Second,
+		SnapshotEntries: 100_000,
+		SnapshotBytes:   64 << 20,
+		CatchUpBytes:    16 << 20,
+		KeepSnapshots:   2,
+		MaxAppendBytes:  4 << 20,
+		MaxKeyBytes:     4096,
+		MaxValueBytes:   1 << 20,
+		MaxInFlight:     8192,
+		MaxConns:        16384,
+		DiskReserve:     256 << 20,
+		LogLevel:        zapcore.InfoLevel,
+		LogFormat:       "auto",
+	}
+}
+
+const usageText = `Pontoon: a replicated key-value store that you can use with curl.
+
+Usage:
+  pontoon [flags]      run a node
+%s
+Start a node, then use it:
+  pontoon
+  curl -X PUT -d hello http://127.0.0.1:9121/my-key
+  curl http://127.0.0.1:9121/my-key
+
+Three nodes that share a secret (same --cluster, different --id):
+  (umask 077; pontoon secret > cluster.secret)
+  pontoon --secret-file cluster.secret --id 1 --cluster https://10.0.0.1:12379,https://10.0.0.2:12379,https://10.0.0.3:12379
+
+To add a fourth, add it to the cluster, then start it with --join; pontoon members add prints the command.
+  pontoon members add https://10.0.0.4:12379 --secret-file cluster.secret --endpoints https://10.0.0.1:9121
+
+Flags can be written with one dash or two, or set as environment variables: PONTOON_DATA_DIR is
+--data-dir. A flag takes precedence over its variable.
+
+Exit codes of a node: 0 stopped, or removed from the cluster; 1 could not start or run; 2 invalid flags;
+3 disk failure: nothing was acknowledged after it.
+Exit codes of a command: 0 success; 1 failure; 2 invalid usage; 4 not found, or a condition does not hold.
+
+Flags:
+`
+
+// ErrUsage is wrapped by errors about invalid flags and variables, for which the exit code is 2.
+var ErrUsage = errors.New("usage")
+
+// ErrHelp is returned by Parse if the command line asks for help.
+var ErrHelp = pflag.ErrHelp
+
+// Help returns the help for the whole program. commands has one line for each command.
+func Help(commands string) string {
+	c := Default()
+	return fmt.Sprintf(usageText, commands) + c.flagSet().FlagUsagesWrapped(100)
+}
+
+// flagSet returns all flags of a node.
+func (c *Config) flagSet() *pflag.FlagSet {
+	fs := pflag.NewFlagSet("pontoon", pflag.ContinueOnError)
+	fs.SortFlags = false
+	c.clusterFlags(fs)
+	c.addressFlags(fs)
+	c.Credentials.flags(fs)
+	c.storageFlags(fs)
+	c.limitFlags(fs)
+	fs.Var(logLevel{&c.LogLevel}, "log-level", "lowest `level` to log: debug, info, warn or error")
+	fs.StringVar(&c.LogFormat, "log-format", c.LogFormat,
+		"log `format`: console, json, or auto (console on a terminal, otherwise json)")
+	return fs
+}
+
+func (c *Config) clusterFlags(fs *pflag.FlagSet) {
+	fs.Var(decimal[uint64]{&c.ID}, "id", "this node's `id`: its position in --cluster, starting at 1")
+	fs.Func("cluster", "comma-separated peer `URLs`; the first is node 1, unless written as ID=URL "+
+		"(default "+c.Cluster[0].URL+")", func(s string) (err error) {
+		c.Cluster, err = membership.ParsePeers(s)
+		c.wantsTLS = strings.Contains(strings.ToLower(s), "https:")
+		return err
+	})
+	fs.StringVar(&c.ClusterToken, "cluster-token", c.ClusterToken,
+		"`name` shared by all members of a cluster; keeps clusters with the same URLs apart")
+	fs.BoolVar(&c.Join, "join", c.Join, "join a running cluster (after pontoon members add, or POST /<id> to a member)")
+	fs.BoolVar(&c.Moved, "moved", c.Moved,
+		"members have moved to the URLs in --cluster: use those, and update this node's URL in the cluster")
+	fs.BoolVar(&c.Replace, "replace", c.Replace,
+		"if this node has lost its data, replace it with a new member at the same URL; the data directory records the new id")
+	fs.StringVar(&c.InitialData, "initial-data", c.InitialData,
+		"start a new cluster with the data in a snapshot of etcd; all members need the same `file`")
+	fs.Var(decimal[int]{&c.BumpRevision}, "bump-revision",
+		"`n` revisions to skip after --initial-data, so that clients that have seen later ones continue to work")
+	fs.DurationVar(&c.JoinTimeout, "join-timeout", c.JoinTimeout, "how long --join waits to be accepted")
+	fs.DurationVar(&c.TickInterval, "heartbeat", c.TickInterval, "time between a leader's heartbeats")
+	fs.Var(decimal[int]{&c.ElectionTicks}, "election-ticks",
+		"`n` missed heartbeats before an election; the actual timeout is random, between n and 2n")
+	fs.Var(decimal[int]{&c.Level}, "max-level",
+		"highest feature `level` to support; a lower one keeps a downgrade possible")
+}
+
+func (c *Config) addressFlags(fs *pflag.FlagSet) {
+	fs.Var(decimal[int]{&c.Port}, "port", "client `port`")
+	fs.StringVar(&c.ListenClient, "listen-client", "",
+		"`host:port` for clients (default --port, on all interfaces with TLS or --insecure, otherwise on localhost only)")
+	fs.StringVar(&c.ListenPeer, "listen-peer", "",
+		"`host:port` for peers (default the one in this node's URL in --cluster, or all interfaces if that has a host name)")
+	fs.StringVar(&c.ListenDebug, "listen-debug", "",
+		"`host:port` to serve Go profiles (pprof) on; they expose all data (default off)")
+	fs.StringVar(&c.ListenHealth, "listen-health", "",
+		"`host:port` to serve only /livez, /readyz and /metrics on, without TLS and tokens (default off)")
+	fs.StringVar(&c.ListenEtcd, "listen-etcd", "",
+		"`host:port` to serve etcd's API on, for etcd clients; they expect port 2379 (default off)")
+	fs.StringVar(&c.AdvertiseClient, "advertise-client", "",
+		"client `URL` to show in /v1/members "+
+			"(default --listen-client, or this node's host in --cluster with the client port)")
+}
+
+func (c *Config) storageFlags(fs *pflag.FlagSet) {
+	fs.StringVar(&c.DataDir, "data-dir", "", "`directory` for the log and snapshots (default pontoon-<id>)")
+	fs.Var(decimal[uint64]{&c.SnapshotEntries}, "snapshot-entries", "take a snapshot after at most `n` log entries")
+	fs.Var((*byteSize)(&c.SnapshotBytes), "snapshot-bytes",
+		"log `size` between snapshots, or the size of the data if that is larger")
+	fs.Var(decimal[int]{&c.KeepSnapshots}, "keep-snapshots",
+		"`n` snapshot files to keep, with the log since the oldest one; at least 2")
+	fs.Var((*byteSize)(&c.CatchUpBytes), "catch-up-bytes",
+		"log `size` to keep in memory for slow followers, or 1/8 of the size of the data if that is larger")
+	fs.StringVar(&c.BackupDir, "backup-dir", "",
+		"`directory` for a backup of this member's data every --backup-every, preferably on another disk (default off)")
+	fs.DurationVar(&c.BackupEvery, "backup-every", c.BackupEvery, "time between backups")
+	fs.Var(decimal[int]{&c.BackupKeep}, "backup-keep", "`n` backups of this member to keep in --backup-dir")
+}
+
+func (c *Config) limitFlags(fs *pflag.FlagSet) {
+	fs.DurationVar(&c.DefaultTimeout, "request-timeout", c.DefaultTimeout, "default request timeout")
+	fs.DurationVar(&c.MaxTimeout, "max-request-timeout", c.MaxTimeout, "longest timeout that a request may set")
+	fs.Var((*byteSize)(&c.MaxValueBytes), "max-value-bytes", "maximum `size` of a value; larger ones get 413")
+	fs.Var(decimal[int]{&c.MaxInFlight}, "max-in-flight",
+		"`n` client requests that may wait at the same time; more get 429")
+	fs.Var(decimal[int]{&c.MaxConns}, "max-connections",
+		"`n` active client connections; more get 429. Idle connections are closed to make room")
+	fs.Var((*byteSize)(&c.DiskReserve), "disk-reserve",
+		"free disk `size` below which writes get 507; at least 128MiB, or 0 to disable the check")
+	fs.Var((*byteSize)(&c.MaxDataBytes), "max-data-bytes",
+		"memory `size` of the data above which requests that add data get 507; the smallest value of all voters applies "+
+			"(default half of the container's or machine's memory)")
+}
+
+// Parse applies args (without the program's name), then the variables in environ (in the format of os.Environ) for
+// flags that args does not set. It returns ErrHelp if args asks for help, and otherwise errors that wrap ErrUsage.
+func Parse(args, environ []string) (Config, error) {
+	c := Default()
+	fs := c.flagSet()
+	if err := ParseFlags(fs, args); errors.Is(err, ErrHelp) {
+		return c, err
+	} else if err != nil {
+		return c, fmt.Errorf("%w: %v (try pontoon help)", ErrUsage, err)
+	}
+	if err := c.readEnvironment(fs, environ); err != nil {
+		return c, err
+	}
+	for _, name := range []string{"data-dir", "listen-client", "listen-peer", "cluster-token"} {
+		if fs.Changed(name) && fs.Lookup(name).Value.String() == "" {
+			return c, usageError("--%s is empty; omit it to use the default", name)
+		}
+	}
+	if c.wantsTLS && !c.Secure() && !c.Insecure {
+		return c, usageError("--cluster has https URLs, which require --secret-file, or --cert, --key and --ca")
+	}
+	return c, c.complete()
+}
+
+func usageError(format string, a ...any) error {
+	return fmt.Errorf("%w: %s", ErrUsage, fmt.Sprintf(format, a...))
+}
+
+// kubernetesVariable matches variables that Kubernetes sets in each pod if a Service has a name that starts with
+// "pontoon".
+var kubernetesVariable = regexp.MustCompile(
+	`_SERVICE_(HOST|PORT(_.*)?)=|_PORT(_[0-9]+_[A-Z]+)?=[a-z]+://|_PORT_[0-9]+_[A-Z]+_(PROTO|PORT|ADDR)=`)
+
+// otherVariable matches variables that package host or the client commands read, or that client commands set for
+// the programs that they run.
+var otherVariable = regexp.MustCompile(`^(TIMER_SLACK|ENDPOINTS|TOKEN|TIMEOUT|EVENT|REVISION|FENCE)$`)
+
+// readEnvironment sets the flags that are missing on the command line from their variables.
+func (c *Config) readEnvironment(fs *pflag.FlagSet, environ []string) error {
+	const prefix = "PONTOON_"
+	flagNames := map[string]string{} // by variable, without the prefix
+	fs.VisitAll(func(f *pflag.Flag) { flagNames[strings.TrimPrefix(Variable(f.Name), prefix)] = f.Name })
+	for _, e := range environ {
+		variable, ours := strings.CutPrefix(e, prefix)
+		variable, value, _ := strings.Cut(variable, "=")
+		if !ours || kubernetesVariable.MatchString(e) || otherVariable.MatchString(variable) {
+			continue
+		}
+		name, known := flagNames[variable]
+		if !known {
+			warning := "unknown environment variable " + prefix + variable
+			if closest := Closest(variable, slices.Sorted(maps.Keys(flagNames))); closest != "" {
+				warning += "; did you mean " + prefix + closest + "?"
+			}
+			c.Warnings = append(c.Warnings, warning)
+		} else if err := SetFromVariable(fs, name, value); err != nil {
+			return usageError("%v", err)
+		}
+	}
+	return nil
+}
+
+// complete checks the configuration, and sets the fields whose defaults depend on others.
+func (c *Config) complete() error {
+	if err := cmp.Or(c.checkCluster(), c.checkLimits(), c.Credentials.check(), c.completeAddresses()); err != nil {
+		return err
+	}
+	if c.DataDir == "" {
+		c.DataDir = "pontoon-" + strconv.FormatUint(c.ID, 10)
+	}
+	return nil
+}
+
+func (c *Config) checkCluster() error {
+	switch {
+	case c.ID == 0:
+		return usageError("--id must be at least 1")
+	case c.PeerURL() == "":
+		return usageError("--id %d is not in --cluster, which lists %s; "+
+			"fix --id, or write it before the URL of this node: %d=URL",
+			c.ID, membership.DescribePeers(c.Cluster), c.ID)
+	case c.InitialData != "" && c.Join:
+		return usageError("--initial-data and --join cannot be combined, because the cluster already has data")
+	case c.BumpRevision > 0 && c.InitialData == "":
+		return usageError("--bump-revision requires --initial-data")
+	case c.TickInterval < 10*time.Millisecond || c.TickInterval > 10*time.Second:
+		return usageError("--heartbeat must be between 10ms and 10s, not %v", c.TickInterval)
+	case c.ElectionTicks < 3 || c.ElectionTicks > 100:
+		return usageError("--election-ticks must be between 3 and 100, not %d", c.ElectionTicks)
+	case c.Level < 1 || c.Level > membership.Level:
+		return usageError("--max-level must be between 1 and %d, not %d", membership.Level, c.Level)
+	}
+	return nil
+}
+
+func (c *Config) checkLimits() error {
+	minReserve := byteSize(minDiskReserve)
+	switch {
+	case c.BackupEvery < time.Second || c.BackupKeep < 1:
+		return usageError("--backup-every must be at least 1s, and --backup-keep at least 1")
+	case c.SnapshotEntries < 1, c.SnapshotBytes < 1:
+		return usageError("--snapshot-entries and --snapshot-bytes must be at least 1")
+	case c.KeepSnapshots < 2:
+		return usageError("--keep-snapshots must be at least 2: if the newest is damaged, the previous one is needed")
+	case c.MaxValueBytes < 1 || c.MaxValueBytes > 16<<20:
+		return usageError("--max-value-bytes must be between 1 and 16MiB")
+	case c.CatchUpBytes < 0, c.DiskReserve < 0:
+		return usageError("--catch-up-bytes and --disk-reserve must not be negative")
+	case c.DiskReserve > 0 && c.DiskReserve < minDiskReserve:
+		return usageError("--disk-reserve %v is too small, because the log grows by 64 MB at a time; "+
+			"use %v or more, or 0 to disable it",
+			(*byteSize)(&c.DiskReserve), &minReserve)
+	case c.MaxInFlight < 1, c.MaxConns < 1:
+		return usageError("--max-in-flight and --max-connections must be at least 1")
+	case c.DefaultTimeout <= 0 || c.MaxTimeout < c.DefaultTimeout:
+		return usageError("--request-timeout (%v) must be positive and at most --max-request-timeout (%v)",
+			c.DefaultTimeout, c.MaxTimeout)
+	case !slices.Contains([]string{"auto", "console", "json"}, c.LogFormat):
+		return usageError("--log-format must be auto, console or json, not %q", c.LogFormat)
+	}
+	return nil
+}
+
+// completeAddresses determines where to listen, and rejects addresses that other machines can reach without
+// credentials.
+func (c *Config) completeAddresses() error {
+	if c.Port < 0 || c.Port > 65535 {
+		return usageError("--port must be between 0 and 65535, not %d", c.Port)
+	}
+	c.ClientFlag = "--listen-client"
+	if c.ListenClient == "" {
+		host := "127.0.0.1"
+		if c.Secure() || c.Insecure {
+			host = ""
+		}
+		c.ClientFlag = "--port"
+		c.ListenClient = net.JoinHostPort(host, strconv.Itoa(c.Port))
+	}
+	c.PeerFlag = "--listen-peer"
+	if c.ListenPeer == "" {
+		c.PeerFlag = "--cluster"
+		u, err := url.Parse(c.PeerURL())
+		if err != nil {
+			return usageError("--cluster: %v", err)
+		}
+		host := u.Hostname()
+		if _, err := netip.ParseAddr(host); err != nil && host != "localhost" {
+			host = "" // the name may resolve to another address here: on Debian a machine's own name is 127.0.1.1
+		}
+		c.ListenPeer = net.JoinHostPort(host, u.Port())
+	}
+	for _, x := range []struct {
+		flag, addr string
+		protected  bool // requires credentials or --insecure if other machines can reach it
+	}{
+		{c.PeerFlag, c.ListenPeer, true},
+		{c.ClientFlag, c.ListenClient, true},
+		{"--listen-etcd", c.ListenEtcd, true},
+		{"--listen-debug", c.ListenDebug, false},
+		{"--listen-health", c.ListenHealth, false},
+	} {
+		if x.addr == "" { // off by default
+			continue
+		}
+		if _, _, err := net.SplitHostPort(x.addr); err != nil {
+			return usageError("%s %q is not host:port, such as 127.0.0.1:9121 or :9121", x.flag, x.addr)
+		}
+		if x.protected {
+			if err := c.checkExposed(x.addr, x.flag); err != nil {
+				return err
+			}
+		}
+	}
+	if c.ListenDebug != "" && !IsLoopback(c.ListenDebug) && !c.Insecure {
+		return usageError("--listen-debug %s: this address is reachable from other machines and exposes all data "+
+			"without a token; use a loopback address such as 127.0.0.1:6060", c.ListenDebug)
+	}
+	if c.AdvertiseClient != "" {
+		if _, err := membership.ParseClientURL(c.AdvertiseClient); err != nil {
+			return usageError("--advertise-client: %v", err)
+		}
+	}
+	return nil
+}
+
+// ClientURL returns the URL at which clients reach this node, which listens at addr. If it listens on all
+// interfaces, the host is that of its peer URL.
+func (c *Config) ClientURL(addr net.Addr) string {
+	if c.AdvertiseClient != "" {
+		return c.AdvertiseClient
+	}
+	return c.reachableURL(c.ListenClient, addr)
+}
+
+// EtcdURL is like ClientURL, for etcd's API.
+func (c *Config) EtcdURL(addr net.Addr) string { return c.reachableURL(c.ListenEtcd, addr) }
+
+// reachableURL returns the URL of a port. listen is the configured address, and addr has the actual port number.
+func (c *Config) reachableURL(listen string, addr net.Addr) string {
+	host, _, _ := net.SplitHostPort(listen) // completeAddresses has checked it
+	if ip, err := netip.ParseAddr(host); host == "" || err == nil && ip.IsUnspecified() {
+		u, err := url.Parse(c.PeerURL())
+		if err != nil {
+			return ""
+		}
+		host = u.Hostname()
+	}
+	_, port, _ := net.SplitHostPort(addr.String())
+	own := url.URL{Scheme: "http", Host: net.JoinHostPort(host, port)}
+	return c.Schemes([]string{own.String()})[0]
+}
+
+// ApplyMemoryLimit adapts limits to the memory that the process may use, in bytes; 0 if that is unknown.
+func (c *Config) ApplyMemoryLimit(total int64) {
+	c.memory = total
+	if c.MaxDataBytes == 0 {
+		c.MaxDataBytes = total / 2
+	}
+	c.SnapshotBytes, c.CatchUpBytes = c.CapBuffer(c.SnapshotBytes), c.CapBuffer(c.CatchUpBytes)
+	if total > 0 {
+		ports := int64(1)
+		if c.ListenEtcd != "" {
+			ports++
+		}
+		c.MaxConns = int(min(int64(c.MaxConns), max(total/memoryPerConn/ports, minConns)))
+	}
+}
+
+// An idle connection takes up to 32 KiB. All of them may use an eighth of the memory, because clients can open them
+// without a token.
+const (
+	memoryPerConn = 256 << 10 // of the member, for each client connection
+	minConns      = 64        // for each port, even if there is little memory
+)
+
+// CapBuffer returns the maximum size of a queue or buffer in bytes: most, but at most 1/16 of the memory. It is never
+// too small for one transaction.
+func (c *Config) CapBuffer(most int64) int64 {
+	if c.memory == 0 {
+		return most
+	}
+	return min(most, max(c.memory/16, 5<<20))
+}
+
+// maxPeerConns is the maximum number of connections from peers, which need ten each. More wait to be accepted.
+const maxPeerConns = 256
+
+// fileReserve is the number of file descriptors that clients cannot use up: for the log, whose next segment must always
+// be created, for snapshots, and for peers, which accept up to maxPeerConns connections and open fewer.
+const fileReserve = 2 * maxPeerConns
+
+// SplitFileLimit returns how many connections clients and peers may open, if a process may have this number of open
+// files, and clients should get the wanted number.
+func SplitFileLimit(wanted int, files uint64) (clients, peers int) {
+	n := int(min(files, 1<<30))
+	reserve := min(fileReserve, n/2)
+	return max(min(wanted, n-reserve), 1), max(reserve/2, 1)
+}
+
+// MaxReplay returns how many bytes of log a start may have to read back. A start must not need more memory than the
+// process used before.
+func (c *Config) MaxReplay() int64 {
+	if c.memory == 0 {
+		return math.MaxInt64
+	}
+	return max(c.memory/8, 5<<20)
+}
+
+// MaxHeap returns the size of the live heap, in bytes, above which requests that add data are rejected; 0 if there
+// is no limit. The rest of the memory is for requests in progress and the garbage collector.
+func (c *Config) MaxHeap() int64 { return c.memory / 4 * 3 }
+
+// PeerURL returns this node's URL in --cluster, or "" if it is missing there.
+func (c *Config) PeerURL() string {
+	for _, m := range c.Cluster {
+		if m.ID == c.ID {
+			return m.URL
+		}
+	}
+	return ""
+}
+
+// Rename changes the ID of this node. Its URL stays the same. If another node in --cluster has this ID, it gets the
+// former one, which is no longer in use.
+func (c *Config) Rename(id uint64) {
+	c.Cluster = slices.Clone(c.Cluster)
+	for i, p := range c.Cluster {
+		switch p.ID {
+		case id:
+			c.Cluster[i].ID = c.ID
+		case c.ID:
+			c.Cluster[i].ID = id
+		}
+	}
+	c.ID = id
+}
+
+// OtherURLs returns the URLs of the other nodes in --cluster.
+func (c *Config) OtherURLs() (urls []string) {
+	for _, m := range c.Cluster {
+		if m.ID != c.ID {
+			urls = append(urls, m.URL)
+		}
+	}
+	return urls
+}
+
+// ElectionTimeout returns the longest time without a leader after which a healthy follower campaigns.
+func (c *Config) ElectionTimeout() time.Duration {
+	return time.Duration(2*c.ElectionTicks) * c.TickInterval
+}

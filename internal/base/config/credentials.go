@@ -1,0 +1,141 @@
+package config
+
+import (
+	"errors"
+	"net"
+	"net/netip"
+	"slices"
+	"strings"
+
+	"github.com/spf13/pflag"
+
+	"pontoon/internal/base/membership"
+)
+
+// Credentials protect the ports of a node. Without any, it listens on localhost only.
+type Credentials struct {
+	SecretFile   string
+	Clients      Certificate // for the client port, and for the peer port if Peers is empty
+	Peers        Certificate
+	Insecure     bool     // accept connections from other machines without TLS and tokens
+	AuditLog     string   // file with one line for each change; empty: none
+	AllowedHosts []string // more host names under which clients may access this node
+}
+
+// Certificate has the names of three PEM files, which were not issued from the cluster secret.
+type Certificate struct{ Cert, Key, CA string }
+
+func (c *Credentials) flags(fs *pflag.FlagSet) {
+	fs.StringVar(&c.SecretFile, "secret-file", "",
+		"`file` with the cluster secret, as printed by pontoon secret: enables TLS and tokens on all ports")
+	for _, x := range []struct {
+		prefix, of, alone string
+		to                *Certificate
+	}{
+		{"", "your own certificate, for clients and peers", "", &c.Clients},
+		{"peer-", "your own certificate for peers, if it differs", "; without --peer-cert, they are trusted in addition to the secret", &c.Peers},
+	} {
+		fs.StringVar(&x.to.Cert, x.prefix+"cert", "", "PEM `file` with "+x.of)
+		fs.StringVar(&x.to.Key, x.prefix+"key", "", "PEM `file` with its key")
+		fs.StringVar(&x.to.CA, x.prefix+"ca", "", "PEM `file` with the certificate authorities to trust"+x.alone)
+	}
+	fs.BoolVar(&c.Insecure, "insecure", false,
+		"accept connections without TLS and tokens, from other machines too; with --secret-file, accept both kinds")
+	fs.StringVar(&c.AuditLog, "audit-log", "", "`file` for the audit log: one JSON line per change")
+	const usage = "comma-separated host `names` under which browsers may access this node"
+	fs.Func("allowed-hosts", usage, func(s string) error {
+		for host := range strings.SplitSeq(strings.ToLower(s), ",") {
+			host = strings.TrimSpace(host)
+			if _, _, err := net.SplitHostPort(host); err == nil || strings.ContainsAny(host, "/*") {
+				return errors.New("must be complete names such as kv.example.com, without scheme and port")
+			}
+			c.AllowedHosts = append(c.AllowedHosts, host)
+		}
+		return nil
+	})
+}
+
+// Secure reports whether the client and peer ports use TLS.
+func (c *Credentials) Secure() bool { return c.SecretFile != "" || c.Clients.Cert != "" }
+
+// ClientFlags returns the flags that a pontoon command needs to connect to a member with these credentials.
+func (c *Credentials) ClientFlags() string {
+	switch {
+	case c.SecretFile != "":
+		return " --secret-file " + c.SecretFile
+	case c.Secure():
+		return " --ca " + c.Clients.CA + " --token TOKEN"
+	}
+	return ""
+}
+
+// Schemes returns peer URLs with the scheme that is in use. The member table has http URLs even with TLS.
+func (c *Credentials) Schemes(urls []string) (out []string) {
+	for _, u := range urls {
+		if rest, ok := strings.CutPrefix(u, "http:"); ok && c.Secure() {
+			u = "https:" + rest
+		}
+		out = append(out, u)
+	}
+	return out
+}
+
+// ForPeers returns the certificate for the peer port. If Cert is empty, the certificate is issued from the cluster
+// secret, and CA, if set, has additional authorities to trust.
+func (c *Credentials) ForPeers() Certificate {
+	if c.Peers.Cert == "" && c.SecretFile == "" {
+		return c.Clients
+	}
+	return c.Peers
+}
+
+func (c *Credentials) check() error {
+	for _, x := range []struct {
+		prefix string
+		Certificate
+	}{{"", c.Clients}, {"peer-", c.Peers}} {
+		files := []string{x.Cert, x.Key, x.CA}
+		onlyCA := x.prefix != "" && x.Cert+x.Key == "" && c.SecretFile != "" // while members change to other certificates
+		if slices.Contains(files, "") && strings.Join(files, "") != "" && !onlyCA {
+			return usageError("--%[1]scert, --%[1]skey and --%[1]sca must be used together "+
+				"(also if set as environment variables, such as PONTOON_CA)", x.prefix)
+		}
+	}
+	if c.Peers.Cert != "" && !c.Secure() {
+		return usageError("--peer-cert protects only the peer port; for clients, add --cert or --secret-file")
+	}
+	return nil
+}
+
+// checkExposed returns an error if other machines can reach addr without credentials. flag is where addr comes from.
+func (c *Config) checkExposed(addr, flag string) error {
+	if c.Secure() || c.Insecure || IsLoopback(addr) {
+		return nil
+	}
+	return usageError(`%s (%s) is reachable from other machines but not protected; use one of
+  --secret-file FILE        one secret for all members, created by pontoon secret: TLS and tokens
+  --cert, --key, --ca FILE  the same with your own certificates
+  --insecure                no protection: anyone who can reach the ports can read and change all data`, addr, flag)
+}
+
+// IsLoopback reports whether addr is an address that only this machine can reach.
+func IsLoopback(addr string) bool {
+	host, _, err := net.SplitHostPort(addr)
+	ip, ipErr := netip.ParseAddr(host)
+	return err == nil && (host == "localhost" || ipErr == nil && ip.Unmap().IsLoopback())
+}
+
+// KnownHosts returns the host names in the configuration. Requests may have them in their Host header.
+func (c *Config) KnownHosts() []string {
+	urls := []string{c.AdvertiseClient}
+	for _, p := range c.Cluster {
+		urls = append(urls, p.URL)
+	}
+	names := slices.Clone(c.AllowedHosts)
+	for _, u := range urls {
+		if host := strings.ToLower(membership.Host(u)); host != "" && !slices.Contains(names, host) {
+			names = append(names, host)
+		}
+	}
+	return names
+}

@@ -1,0 +1,241 @@
+// Package errs declares every error that clients can get, once: its code, title, text, outcome and hint. The HTTP
+// status follows from the code.
+//
+// The node returns these errors, wrapped with the operation ("put: %w") or followed by details ("%w: member 7"). The
+// HTTP API gets its responses from [Find], and package etcdapi has a table with etcd's errors.
+package errs
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strconv"
+
+	"pontoon/api"
+)
+
+var (
+	// Keys, values and transactions.
+	KeyNotFound = New(api.CodeKeyNotFound, "Key not found", "the key does not exist",
+		"create it with PUT")
+	EmptyKey = New(api.CodeBadRequest, "Empty key", "the key is empty",
+		"add a key after the slash: /my-key or /v1/kv/my-key; GET /v1/kv lists all keys")
+	KeyTooLong = New(api.CodeKeyTooLong, "Key too long", "the key is longer than the limit",
+		"use a shorter key; the limit applies to the bytes after percent-decoding")
+	TooLarge = New(api.CodeTooLarge, "Body too large", "the value is larger than the limit",
+		"split the value into several keys, or raise --max-value-bytes on every member")
+	Precondition = New(api.CodePreconditionFailed, "Precondition failed", "the precondition does not hold",
+		"read the key again, then retry with the current ETag")
+	LeaseNotFound = New(api.CodeLeaseNotFound, "Lease not found", "the lease does not exist",
+		"it has expired, was deleted, never existed, or belongs to another token; create a new one with POST /v1/leases")
+	ReadsTooMuch = New(api.CodeTooLarge, "Transaction reads too much",
+		"the gets of the transaction may return more than the limit",
+		"set lower limits for its gets, or read with GET /v1/kv")
+
+	// Revisions and watches.
+	Compacted = New(api.CodeRevisionCompacted, "Revision compacted", "the revision is no longer in the history",
+		"read the current data instead, and continue from its revision; a watch with initial=true does both")
+	FutureRevision = New(api.CodeFutureRevision, "Future revision", "the store has not reached the revision",
+		"use a revision from an earlier response of this cluster; min_revision=N waits for one")
+	TooManyWatches = New(api.CodeOverloaded, "Too many watches", "too many watches are open on this member",
+		"use another member, or watch several keys and prefixes in one request")
+
+	// Retries.
+	IdempotencyMismatch = New(api.CodeIdempotencyMismatch, "Idempotency key reused",
+		"the idempotency key was used for a different request",
+		"use a new Idempotency-Key for every new request, and the same one only to retry a request unchanged")
+	IdempotencyExpired = New(api.CodeIdempotencyExpired, "Idempotency key expired",
+		"a request with this idempotency key has completed, but its result is no longer stored",
+		"this retry had no effect; the original request with this key completed long ago: "+
+			"read what it changed before you send the request with a new key")
+	TooManyIdempotencyKeys = New(api.CodeOverloaded, "Too many idempotency keys",
+		"too many results are stored for idempotency keys",
+		"retry with exponential backoff; stored results expire")
+
+	// Members.
+	MemberExists = New(api.CodeMemberExists, "Member exists",
+		"the member ID or URL is already in use, or the ID was removed and cannot be reused",
+		"GET /v1/members lists the members; if the ID belonged to a removed member, choose another")
+	MemberNotFound = New(api.CodeMemberNotFound, "Member not found", "no member has this ID",
+		"GET /v1/members lists the IDs")
+	MemberUnreachable = unknown(api.CodeMemberSilent, "Member unreachable", "the member is not responding",
+		"it may be down, or disconnected from this member; GET /v1/status shows the last contact")
+	MembershipInProgress = New(api.CodeMembershipInProgress, "Membership change in progress",
+		"another membership change is in progress",
+		"retry when the other change is complete; GET /v1/members shows the current members")
+	QuorumAtRisk = New(api.CodeQuorumAtRisk, "Quorum at risk",
+		"the remaining live members would not form a quorum",
+		"restart the stopped members first (GET /v1/status shows which members are active); "+
+			"to remove a member anyway, use ?force=true")
+	LastVoter = New(api.CodeQuorumAtRisk, "Quorum at risk", "the only voter cannot be removed",
+		"add another member first and wait until it is a voter; to shut down the cluster, stop this process")
+	LearnerBehind = New(api.CodePreconditionFailed, "Learner behind", "the learner has not caught up yet",
+		"retry when the learner has caught up; GET /v1/status of the leader shows the progress of each member")
+	TransferRefused = New(api.CodeTransferRefused, "Transfer refused",
+		"leadership cannot be transferred to this member",
+		"choose a voter that is active and has caught up; GET /v1/status of the leader shows them")
+	TransferTimeout = unknown(api.CodeTransferTimeout, "Transfer timed out", "leadership was not transferred in time",
+		"GET /v1/status shows the current leader; retry if that is not the member you want")
+
+	// The data or the condition of the member and its cluster.
+	NoLeader = New(api.CodeNoLeader, "No leader", "the cluster has no known leader",
+		"retry shortly; if this persists, check that a majority of the members is running and connected "+
+			"(GET /v1/status); if they are lost for good, see pontoon recover --help")
+	NoCluster = New(api.CodeNoLeader, "No cluster yet", "this member has not joined a cluster yet",
+		"this member can process requests when it has joined a cluster")
+	NewCluster = New(api.CodeNoLeader, "New cluster", "the members of the new cluster have not announced their versions yet",
+		"retry shortly; if this persists, start the members that are down")
+	NoState = New(api.CodeNoLeader, "No data yet", "this member has no data yet",
+		"retry on another member; this one is waiting for the data from the leader")
+	StateSuspect = New(api.CodeNoLeader, "Data not confirmed",
+		"members disagree about the data, and no majority has confirmed a version yet",
+		"retry shortly; if this persists, start the members that are down, "+
+			"or restart the running ones, one at a time: each rebuilds its data")
+	Diverged = New(api.CodeStopping, "Data diverged", "the data of this member differs from that of the other members",
+		"retry on another member; this member's log explains what to do")
+	Stopping = New(api.CodeStopping, "Stopping", "this member is shutting down",
+		"retry on another member, or when this one is back")
+	Overloaded = New(api.CodeOverloaded, "Overloaded", "too many requests are in flight on this member",
+		"retry with exponential backoff, or distribute the load across the members")
+	DiskLow = New(api.CodeDiskLow, "Disk low", "the disk of this member is nearly full",
+		"free space on the disk of the data directory; reads still work, "+
+			"and so do deletes while half of --disk-reserve is free; writes resume automatically")
+	MemoryLow = New(api.CodeMemoryLow, "Memory low", "the data has reached its memory limit",
+		"delete keys (without an Idempotency-Key, because its result would be stored), "+
+			"or raise --max-data-bytes on all members; reads and deletes still work")
+	QuotaExceeded = New(api.CodeQuotaExceeded, "Quota exceeded", "the token has reached its quota",
+		"delete keys under its prefixes, or ask an administrator to raise the quota (POST /v1/tokens/NAME); "+
+			"reads and deletes still work")
+
+	// Access.
+	Unauthenticated = New(api.CodeUnauthenticated, "Unauthenticated", "the request is not authenticated",
+		"send a token in the header Authorization: Bearer; pontoon token prints the root token")
+	Forbidden = New(api.CodeForbidden, "Forbidden", "the token lacks the right",
+		"GET /v1/whoami shows the rights of this token; use another one, or ask an administrator for one (POST /v1/tokens)")
+	TokenExists = New(api.CodeTokenExists, "Token exists", "a token with this name already exists",
+		"choose another name, or delete the existing token first")
+	TokenNotFound = New(api.CodeTokenNotFound, "Token not found", "no token has this name",
+		"GET /v1/tokens lists all tokens")
+	TooManyTokens = New(api.CodeOverloaded, "Too many tokens", "the maximum number of tokens is reached",
+		"delete unused tokens (GET /v1/tokens)")
+	HostNotAllowed = New(api.CodeHostNotAllowed, "Host not allowed", "host name not allowed",
+		"use the member's IP address, or start the member with --allowed-hosts")
+	CrossOrigin = New(api.CodeCrossOrigin, "Cross-origin request refused",
+		"the request was sent by a web page from another origin",
+		"send changes from a program, or from a page that this member serves; a proxy in between must forward Host")
+
+	// Requests.
+	BadRequest = New(api.CodeBadRequest, "Bad request", "the request is malformed",
+		"fix the request, then retry; /v1/openapi.json describes every call")
+	Unsupported = New(api.CodeUnsupported, "Unsupported", "this member does not support the request",
+		"retry when all members have been upgraded")
+	PathNotFound = New(api.CodePathNotFound, "Path not found", "no such path",
+		"a key with this name is at /v1/kv/NAME")
+	AmbiguousPath = New(api.CodeAmbiguousPath, "Ambiguous path", "the path may mean a key or a member",
+		"a key is at /v1/kv/NAME, and a member at /v1/members/ID")
+	MethodNotAllowed = New(api.CodeMethodNotAllowed, "Method not allowed", "method not allowed for this path",
+		"use one of the allowed methods; /v1/openapi.json describes every call")
+	Incomplete = New(api.CodeIncomplete, "Incomplete backup", "the backup is incomplete",
+		"send a backup that ends with the line {\"end\":true,…}; the keys before that have been written; "+
+			"with atomic=true, none have")
+
+	// Time.
+	NotProposed = New(api.CodeOverloaded, "Timed out while queued",
+		"the deadline passed before the request could be proposed",
+		"allow more time with ?timeout=, or retry later")
+	ReadTimeout = unknown(api.CodeCommitTimeout, "Timed out", "the data could not be read in time",
+		"retry, or allow more time with ?timeout=; consistency=stale reads the data that this member has")
+	CommitTimeout = unknown(api.CodeCommitTimeout, "Timed out", "the request did not complete in time",
+		"the write may still take effect: read the key before you retry, or allow more time with ?timeout=")
+
+	// Internal stands for each error that is not declared here. The details are only in the member's log.
+	Internal = unknown(api.CodeInternal, "Request failed", "internal error; see this member's log",
+		"a write may have taken effect: read the key before you retry")
+
+	// Canceled stands for context.Canceled.
+	Canceled = unknown(api.CodeCommitTimeout, "Canceled", context.Canceled.Error(),
+		"the connection was closed before the response: read the key before you retry")
+)
+
+// CompactedError is Compacted with the newest revision whose changes are gone.
+type CompactedError struct{ Compact int64 }
+
+func (e *CompactedError) Error() string {
+	return fmt.Sprintf("%v: changes up to revision %d were compacted", Compacted, e.Compact)
+}
+
+func (e *CompactedError) Unwrap() error { return Compacted }
+
+// declared is an error with the response that clients get.
+type declared struct {
+	text     string
+	response api.Error
+}
+
+func (d *declared) Error() string   { return d.text }
+func (d *declared) isUnknown() bool { return d.response.Outcome == api.OutcomeUnknown }
+
+var all []error
+
+// All returns all declared errors, for tests.
+func All() []error { return all }
+
+// New declares an error. A function that returns it guarantees that the request did not and will never change anything.
+func New(code api.Code, title, text, hint string) error {
+	return declare(code, api.OutcomeNotApplied, title, text, hint)
+}
+
+// unknown declares an error after which the request may have taken effect, or may yet.
+func unknown(code api.Code, title, text, hint string) error {
+	return declare(code, api.OutcomeUnknown, title, text, hint)
+}
+
+func declare(code api.Code, outcome api.Outcome, title, text, hint string) error {
+	d := &declared{text, api.Error{Type: "urn:pontoon:error:" + string(code), Title: title, Status: code.Status(),
+		Code: code, Outcome: outcome, Hint: hint}}
+	all = append(all, d)
+	return d
+}
+
+// Find returns the response for err: that of the declared error which it wraps, otherwise of Internal.
+func Find(err error) api.Error {
+	d := find(err)
+	switch { // errors of a context come last, because they say little about the request
+	case d != nil:
+	case errors.Is(err, context.DeadlineExceeded):
+		d = find(CommitTimeout)
+	case errors.Is(err, context.Canceled):
+		d = find(Canceled)
+	default:
+		d = find(Internal)
+		err = d
+	}
+	response := d.response
+	response.Detail = err.Error()
+	return response
+}
+
+// find returns the first declared error that err wraps, or nil. Errors with an unknown outcome take precedence.
+func find(err error) (found *declared) {
+	switch x := err.(type) {
+	case *declared:
+		return x
+	case interface{ Unwrap() error }:
+		return find(x.Unwrap())
+	case interface{ Unwrap() []error }:
+		for _, e := range x.Unwrap() {
+			if d := find(e); found == nil || d != nil && d.isUnknown() && !found.isUnknown() {
+				found = d
+			}
+		}
+	}
+	return found
+}
+
+// Quote quotes the beginning of a text from a client, in ASCII, for the details of an error.
+func Quote(s string) string {
+	if len(s) > 64 {
+		s = s[:64] + "…"
+	}
+	return strconv.QuoteToASCII(s)
+}

@@ -1,0 +1,80 @@
+//go:build unix
+
+package identity
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"syscall"
+
+	"pontoon/internal/base/config"
+)
+
+// CheckDataDir returns an error if another user of this machine can replace files in the data directory, or has created
+// some of them.
+//
+// It accepts any directory on which a volume is mounted. In containers, these often belong to another user or are
+// writable by everyone, and the member cannot change that. It also accepts owners and permissions that the file system
+// gives to all files, as some network file systems and those of Windows do.
+func CheckDataDir(dir string) error {
+	info, err := os.Stat(dir)
+	above, aboveErr := os.Stat(filepath.Join(dir, "..")) // if dir is a symbolic link, this is the parent of its target
+	if err != nil || aboveErr != nil {
+		return nil // storage.Open creates it, or returns an error with a hint
+	}
+	if stat(info).Dev != stat(above).Dev {
+		return nil
+	}
+	created := func() *syscall.Stat_t { return newFile(dir) }
+	if err := checkOwner(dir, info, created); err != nil {
+		return err
+	}
+	entries, err := os.ReadDir(dir)
+	if err != nil {
+		return nil // storage.Open returns an error with a hint
+	}
+	for _, e := range entries {
+		info, err := e.Info()
+		if err == nil {
+			err = checkOwner(filepath.Join(dir, e.Name()), info, created)
+		}
+		if err != nil && !errors.Is(err, fs.ErrNotExist) {
+			return err
+		}
+	}
+	return nil
+}
+
+func stat(info fs.FileInfo) *syscall.Stat_t { return info.Sys().(*syscall.Stat_t) }
+
+// checkOwner checks a file in the data directory, or the directory itself. created returns the result of newFile.
+func checkOwner(name string, info fs.FileInfo, created func() *syscall.Stat_t) error {
+	owner, self := stat(info).Uid, os.Geteuid()
+	switch {
+	case info.IsDir() && info.Mode()&0o002 != 0 && created().Mode&0o002 == 0:
+		return fmt.Errorf("%w: every user of this machine can create files in %s: chmod 700 %[2]s", config.ErrUsage, name)
+	case owner != 0 && int(owner) != self && owner != created().Uid:
+		return fmt.Errorf("%w: %s belongs to user %d, who could change the data; start this member as that user, "+
+			"or run chown -R %d %[2]s", config.ErrUsage, name, owner, self)
+	}
+	return nil
+}
+
+// newFile returns the owner and the permissions of a private file that this process creates in dir, or zeros if it
+// cannot create one.
+func newFile(dir string) *syscall.Stat_t {
+	f, err := os.CreateTemp(dir, "tmp")
+	if err != nil {
+		return &syscall.Stat_t{}
+	}
+	defer os.Remove(f.Name())
+	defer f.Close()
+	info, err := f.Stat()
+	if err != nil {
+		return &syscall.Stat_t{}
+	}
+	return stat(info)
+}

@@ -1,0 +1,91 @@
+//go:build unix
+
+package identity
+
+import (
+	"errors"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"testing"
+
+	"pontoon/internal/base/config"
+)
+
+// A member does not start if every user could create files in its data directory.
+func TestDataDirIsWritableByAll(t *testing.T) {
+	for _, c := range []struct {
+		name   string
+		change func(dir string) error
+		want   string // part of the error; empty: none
+	}{
+		{"own", func(string) error { return nil }, ""},
+		{"new", os.Remove, ""},
+		{"readable by all", func(dir string) error { return os.Chmod(dir, 0o755) }, ""},
+		{"writable by a group, as in Kubernetes", func(dir string) error { return os.Chmod(dir, 0o770) }, ""},
+		{"writable by all", func(dir string) error { return os.Chmod(dir, 0o777) }, "data: chmod 700"},
+		{"like /tmp", func(dir string) error { return os.Chmod(dir, 0o777|os.ModeSticky) }, "data: chmod 700"},
+		{"with a directory that is writable by all", func(dir string) error {
+			dir = filepath.Join(dir, "tls")
+			return errors.Join(os.Mkdir(dir, 0o700), os.Chmod(dir, 0o777))
+		}, "tls: chmod 700"},
+	} {
+		dir := filepath.Join(t.TempDir(), "data")
+		if err := errors.Join(os.Mkdir(dir, 0o700), c.change(dir)); err != nil {
+			t.Fatal(err)
+		}
+		err := CheckDataDir(dir)
+		if (err == nil) != (c.want == "") || err != nil && !strings.Contains(err.Error(), c.want) {
+			t.Errorf("%s: %v, want %q", c.name, err, c.want)
+		}
+	}
+	// The volumes of containers are often like this one, and the member cannot change that.
+	if err := CheckDataDir("/dev/shm"); err != nil {
+		t.Errorf("a volume: %v", err)
+	}
+}
+
+// fileInfo describes a directory with any owner.
+type fileInfo struct {
+	fs.FileInfo
+	mode fs.FileMode
+	uid  uint32
+}
+
+func (o fileInfo) Mode() fs.FileMode { return fs.ModeDir | o.mode }
+func (o fileInfo) Sys() any          { return &syscall.Stat_t{Uid: o.uid} }
+
+// A member does not start with files of another user, except for root, who can change all files anyway. Some file
+// systems give the same owner and permissions to all files.
+func TestDataDirOfAnotherUser(t *testing.T) {
+	dir := t.TempDir()
+	info, err := os.Stat(dir)
+	if err != nil {
+		t.Fatal(err)
+	}
+	self := uint32(os.Geteuid())
+	for _, c := range []struct {
+		name    string
+		uid     uint32
+		mode    fs.FileMode
+		created *syscall.Stat_t
+		ok      bool
+	}{
+		{"root", 0, 0o755, newFile(dir), true},
+		{"this user", self, 0o755, newFile(dir), true},
+		{"another user", self + 1, 0o755, newFile(dir), false},
+		{"another user, who gets all files", self + 1, 0o755, &syscall.Stat_t{Uid: self + 1, Mode: 0o600}, true},
+		{"writable by all, like all files", self, 0o777, &syscall.Stat_t{Uid: self, Mode: 0o777}, true},
+		{"no file can be created", self + 1, 0o755, newFile(filepath.Join(dir, "none")), false},
+	} {
+		err := checkOwner(dir, fileInfo{info, c.mode, c.uid}, func() *syscall.Stat_t { return c.created })
+		if (err == nil) != c.ok || err != nil && !errors.Is(err, config.ErrUsage) {
+			t.Errorf("%s: %v", c.name, err)
+		}
+	}
+	if left, err := os.ReadDir(dir); err != nil || len(left) > 0 {
+		t.Errorf("the check has left files: %v, %v", left, err)
+	}
+}

@@ -1,0 +1,387 @@
+// Package identity provides this member's certificate and the certificate authorities that it
+// trusts. It reloads both when their files change, without a restart.
+//
+// The source is a secret file, from which the member issues its own certificate (see package
+// secret), or three files from another certificate authority. In both cases, the current
+// certificate and its key are stored in a single file in the data directory, which rafthttp reads
+// at each handshake. The file is replaced atomically, so a new certificate never appears with an
+// old key.
+package identity
+
+import (
+	"bytes"
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"errors"
+	"fmt"
+	"net/url"
+	"os"
+	"path/filepath"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"go.etcd.io/etcd/client/pkg/v3/transport"
+	"go.uber.org/zap"
+
+	"pontoon/internal/base/config"
+	"pontoon/internal/base/secret"
+)
+
+// Config specifies the source of an identity: Certificate if it is set, otherwise SecretFile.
+// Tokens are always derived from SecretFile. With only the CA of Certificate, the identity is
+// derived from SecretFile, and both authorities are trusted.
+type Config struct {
+	SecretFile string
+	config.Certificate
+	Dir      string   // directory for the current certificates; its permissions are 0700
+	URI      *url.URL // identifies this member in certificates that it issues
+	Hosts    []string // names and IP addresses of this member, for the same certificates
+	ForPeers bool     // the certificate identifies this member to the others
+	Log      *zap.Logger
+}
+
+// Identity is the current certificate and the trusted authorities. Its methods are safe for
+// concurrent use.
+type Identity struct {
+	Config
+	refreshing sync.Mutex // also guards URI and reconnect
+	current    atomic.Pointer[certificates]
+	// Changed receives a value when existing connections should be replaced: immediately after the
+	// trusted authorities have changed, and some time before a former certificate expires, because
+	// peers then close the connections that use it. Its capacity is 1.
+	Changed   chan struct{}
+	reconnect time.Time // when to send the next value because of a former certificate; zero: never
+	onTrust   []func()
+}
+
+// OnTrust registers f, which is called when the trusted authorities have changed. Call OnTrust
+// before Follow.
+func (id *Identity) OnTrust(f func()) { id.onTrust = append(id.onTrust, f) }
+
+// Ends returns when the first certificate of these identities expires.
+func Ends(ids ...*Identity) time.Time {
+	return slices.MinFunc(ids, func(a, b *Identity) int { return a.expiry().Compare(b.expiry()) }).expiry()
+}
+
+func (id *Identity) expiry() time.Time { return id.current.Load().leaf.NotAfter }
+
+// certificates is immutable.
+type certificates struct {
+	pair, authorities []byte // PEM
+	clientAuthorities []byte // PEM; they issue only the certificates of clients
+	leaf              *x509.Certificate
+	clients, peers    *tls.Config
+	tokens            []string
+}
+
+// Open loads an identity from its source, and creates c.Dir if necessary. Errors say what to do.
+func Open(c Config) (*Identity, error) {
+	if err := os.MkdirAll(c.Dir, 0o700); err != nil {
+		return nil, fmt.Errorf("directory of certificates: %w", err)
+	}
+	id := &Identity{Config: c, Changed: make(chan struct{}, 1)}
+	return id, id.refresh(time.Now())
+}
+
+// reloadInterval is how often the source is checked for changes.
+const reloadInterval = 2 * time.Second
+
+// Follow reloads the source periodically until ctx is done. If that fails, it logs the error once
+// and keeps the current certificates.
+func (id *Identity) Follow(ctx context.Context) {
+	tick := time.NewTicker(reloadInterval)
+	defer tick.Stop()
+	logged := ""
+	for {
+		select {
+		case now := <-tick.C:
+			err := id.refresh(now)
+			if err != nil && err.Error() != logged {
+				id.Log.Error("could not renew certificates; the current ones remain in use",
+					zap.Time("until", id.current.Load().leaf.NotAfter), zap.Error(err))
+			}
+			if logged = ""; err != nil {
+				logged = err.Error()
+			}
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+// SetMember changes the ID of this member. A certificate from a secret is replaced by one for the
+// new ID; other certificates must not name another member. Without TLS, id is nil.
+func (id *Identity) SetMember(member uint64) error {
+	if id == nil {
+		return nil
+	}
+	id.refreshing.Lock()
+	id.URI = secret.MemberURI(id.URI.Host, member)
+	id.refreshing.Unlock()
+	if err := id.refresh(time.Now()); err != nil {
+		return err
+	}
+	return id.checkName(id.current.Load().leaf)
+}
+
+func (id *Identity) refresh(now time.Time) error {
+	id.refreshing.Lock()
+	defer id.refreshing.Unlock()
+	if !id.reconnect.IsZero() && now.After(id.reconnect) {
+		id.signalChange()
+	}
+	next, err := id.read(now)
+	if err != nil {
+		return err
+	}
+	old := id.current.Load()
+	if old != nil && bytes.Equal(old.pair, next.pair) &&
+		bytes.Equal(old.authorities, next.authorities) && slices.Equal(old.tokens, next.tokens) {
+		return nil
+	}
+	if err := next.buildTLS(); err != nil {
+		return err
+	}
+	if id.ForPeers {
+		if err := id.checkName(next.leaf); err != nil {
+			return err
+		}
+	}
+	if old != nil && old.verify(now) == nil {
+		if err := next.verify(now); err != nil {
+			return fmt.Errorf("other members would reject the certificate: %w", err)
+		}
+	}
+	if err := errors.Join(replace(id.pairFile(), next.pair), replace(id.authoritiesFile(), next.authorities)); err != nil {
+		return fmt.Errorf("store certificates: %w", err)
+	}
+	id.current.Store(next)
+	if old != nil {
+		id.Log.Info("new certificates are in use", zap.Time("until", next.leaf.NotAfter))
+		if !bytes.Equal(old.authorities, next.authorities) {
+			for _, f := range id.onTrust {
+				f()
+			}
+			id.signalChange()
+		} else if id.reconnect.IsZero() {
+			// Not immediately: if its clock is behind, a peer may not accept the new certificate yet.
+			id.reconnect = now.Add(old.leaf.NotAfter.Sub(now) / 2)
+		}
+	}
+	return nil
+}
+
+func (id *Identity) signalChange() {
+	id.reconnect = time.Time{}
+	select {
+	case id.Changed <- struct{}{}:
+	default: // nobody has received the previous value yet
+	}
+}
+
+// read loads the source.
+func (id *Identity) read(now time.Time) (next *certificates, err error) {
+	var secrets []secret.Secret
+	if id.SecretFile != "" {
+		if secrets, err = secret.Read(id.SecretFile); err != nil {
+			return nil, err
+		}
+	}
+	if id.Cert == "" {
+		next, err = id.derive(secrets, now)
+	} else {
+		next, err = id.ownFiles(now)
+	}
+	if err != nil {
+		return nil, err
+	}
+	for _, s := range secrets {
+		ca, err := s.ClientCA()
+		if err != nil {
+			return nil, err
+		}
+		next.clientAuthorities = append(next.clientAuthorities, ca.PEM()...)
+		next.tokens = append(next.tokens, s.Token())
+	}
+	return next, nil
+}
+
+// ownFiles loads a certificate that another authority has issued. While an operator replaces the
+// files, they may not match for a moment; the next attempt will succeed.
+func (id *Identity) ownFiles(now time.Time) (*certificates, error) {
+	var files [3][]byte
+	for i, name := range []string{id.Cert, id.Key, id.CA} {
+		var err error
+		if files[i], err = os.ReadFile(name); err != nil {
+			return nil, err
+		}
+	}
+	pair, err := tls.X509KeyPair(files[0], files[1])
+	switch {
+	case err != nil:
+		return nil, fmt.Errorf("%s and %s: %w", id.Cert, id.Key, err)
+	case now.After(pair.Leaf.NotAfter):
+		return nil, fmt.Errorf("the certificate in %s expired on %s", id.Cert, pair.Leaf.NotAfter.Format(time.DateOnly))
+	}
+	both := files[0]
+	if id.Cert != id.Key {
+		both = slices.Concat(files[0], []byte("\n"), files[1])
+	}
+	return &certificates{pair: both, authorities: files[2]}, nil
+}
+
+// derive derives the authorities from the secrets. The first secret issues the member's
+// certificate. An existing certificate is reused until a third of its lifetime is left.
+func (id *Identity) derive(secrets []secret.Secret, now time.Time) (next *certificates, err error) {
+	next = &certificates{}
+	var issuer *secret.CA
+	for _, s := range secrets {
+		ca, err := s.CA()
+		if err != nil {
+			return nil, err
+		}
+		if issuer == nil {
+			issuer = ca
+		}
+		next.authorities = append(next.authorities, ca.PEM()...)
+	}
+	if id.CA != "" {
+		others, err := os.ReadFile(id.CA)
+		if err != nil {
+			return nil, err
+		}
+		next.authorities = append(next.authorities, others...)
+	}
+	if next.pair, err = os.ReadFile(id.pairFile()); err == nil && id.isUsable(next.pair, issuer, now) {
+		return next, nil
+	}
+	next.pair, err = issuer.Issue(id.URI, id.Hosts, now)
+	return next, err
+}
+
+// isUsable reports whether an existing certificate, with its key in PEM, can be reused.
+func (id *Identity) isUsable(both []byte, issuer *secret.CA, now time.Time) bool {
+	pair, err := tls.X509KeyPair(both, both)
+	if err != nil || pair.Leaf.CheckSignatureFrom(issuer.Cert) != nil || now.Before(pair.Leaf.NotBefore) ||
+		now.Add(secret.Lifetime/3).After(pair.Leaf.NotAfter) {
+		return false
+	}
+	names := pair.Leaf.DNSNames
+	for _, ip := range pair.Leaf.IPAddresses {
+		names = append(names, ip.String())
+	}
+	return len(pair.Leaf.URIs) == 1 && pair.Leaf.URIs[0].String() == id.URI.String() &&
+		!slices.ContainsFunc(id.Hosts, func(host string) bool { return !slices.Contains(names, host) })
+}
+
+// cipherSuites are those of TLS 1.2 with forward secrecy and authenticated encryption. Those of TLS
+// 1.3 all have both.
+var cipherSuites = []uint16{
+	tls.TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256, tls.TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256,
+	tls.TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384, tls.TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384,
+	tls.TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305_SHA256, tls.TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256,
+}
+
+// buildTLS sets leaf, clients and peers.
+func (p *certificates) buildTLS() error {
+	pair, err := tls.X509KeyPair(p.pair, p.pair)
+	if err != nil {
+		return err
+	}
+	pool := x509.NewCertPool()
+	if !pool.AppendCertsFromPEM(p.authorities) {
+		return errors.New("the CA file contains no certificate")
+	}
+	clients := pool.Clone()
+	clients.AppendCertsFromPEM(p.clientAuthorities) // none without a secret
+	p.leaf = pair.Leaf
+	p.clients = &tls.Config{
+		MinVersion: tls.VersionTLS12, CipherSuites: cipherSuites,
+		Certificates: []tls.Certificate{pair}, NextProtos: []string{"h2", "http/1.1"},
+		ClientCAs: clients, ClientAuth: tls.VerifyClientCertIfGiven,
+	}
+	p.peers = &tls.Config{
+		MinVersion: tls.VersionTLS13, Certificates: []tls.Certificate{pair}, RootCAs: pool,
+		ClientCAs: pool, ClientAuth: tls.RequireAndVerifyClientCert,
+	}
+	return nil
+}
+
+// verify returns an error if members that trust the same authorities would reject the certificate.
+func (p *certificates) verify(now time.Time) error {
+	intermediates := x509.NewCertPool()
+	for _, der := range p.peers.Certificates[0].Certificate[1:] {
+		c, err := x509.ParseCertificate(der)
+		if err != nil {
+			return err
+		}
+		intermediates.AddCert(c)
+	}
+	_, err := p.leaf.Verify(x509.VerifyOptions{
+		Roots: p.peers.RootCAs, Intermediates: intermediates, CurrentTime: now,
+		KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth},
+	})
+	return err
+}
+
+func (id *Identity) pairFile() string        { return filepath.Join(id.Dir, "member.pem") }
+func (id *Identity) authoritiesFile() string { return filepath.Join(id.Dir, "ca.pem") }
+
+// replace replaces a file atomically.
+func replace(name string, data []byte) error {
+	if old, err := os.ReadFile(name); err == nil && bytes.Equal(old, data) {
+		return nil
+	}
+	return secret.WriteFile(name, data)
+}
+
+// ClientPortTLS returns the TLS configuration of the client port, where client certificates are optional.
+func (id *Identity) ClientPortTLS() *tls.Config {
+	return &tls.Config{GetConfigForClient: func(*tls.ClientHelloInfo) (*tls.Config, error) {
+		return id.current.Load().clients, nil
+	}}
+}
+
+// Trusts reports whether the client certificate of an existing connection is still valid: it has
+// not expired, and its authority is still trusted.
+func (id *Identity) Trusts(s *tls.ConnectionState) bool {
+	now := time.Now()
+	roots := x509.VerifyOptions{
+		Roots: id.current.Load().clients.ClientCAs, KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageAny},
+	}
+	return slices.ContainsFunc(s.VerifiedChains, func(chain []*x509.Certificate) bool {
+		_, err := chain[len(chain)-1].Verify(roots)
+		return err == nil && !slices.ContainsFunc(chain, func(c *x509.Certificate) bool { return now.After(c.NotAfter) })
+	})
+}
+
+// PeerPortTLS returns the TLS configuration of the peer port, where client certificates are required.
+// isMember can reject certificates that a trusted authority has signed; nil accepts all of them.
+func (id *Identity) PeerPortTLS(isMember func(*x509.Certificate) error) *tls.Config {
+	return &tls.Config{GetConfigForClient: func(*tls.ClientHelloInfo) (*tls.Config, error) {
+		c := id.current.Load().peers
+		if isMember != nil {
+			c = c.Clone()
+			c.VerifyConnection = func(s tls.ConnectionState) error { return isMember(s.PeerCertificates[0]) }
+		}
+		return c, nil
+	}}
+}
+
+// PeerDialTLS returns the TLS configuration for requests to other members with net/http.
+func (id *Identity) PeerDialTLS() *tls.Config { return id.current.Load().peers.Clone() }
+
+// Files returns the TLS configuration for rafthttp. It reads the certificate at each handshake, and
+// the authorities when a transport starts.
+func (id *Identity) Files() transport.TLSInfo {
+	return transport.TLSInfo{
+		CertFile: id.pairFile(), KeyFile: id.pairFile(), TrustedCAFile: id.authoritiesFile(),
+		ClientCertAuth: true, Logger: id.Log,
+	}
+}
+
+// Tokens returns the root tokens that are derived from the secrets, or none without a secret file.
+func (id *Identity) Tokens() []string { return id.current.Load().tokens }

@@ -1,0 +1,189 @@
+package identity
+
+import (
+	"crypto/x509"
+	"errors"
+	"fmt"
+	"io/fs"
+	"net"
+	"net/url"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+
+	"go.uber.org/zap"
+
+	"pontoon/internal/base/config"
+	"pontoon/internal/base/membership"
+	"pontoon/internal/base/secret"
+)
+
+// OfMember returns the identities of a member for its client port and its peer port, which may be
+// the same. They are nil without credentials.
+func OfMember(c *config.Config, log *zap.Logger) (clients, peers *Identity, err error) {
+	if !c.Secure() {
+		return nil, nil, nil
+	}
+	open := func(files config.Certificate, dir string) (*Identity, error) {
+		if info, err := os.Stat(files.Key); err == nil && info.Mode().IsRegular() && info.Mode()&0o007 != 0 {
+			log.Warn("every user of this machine can read the private key of a certificate; chmod 600 " + files.Key)
+		}
+		id, err := Open(Config{
+			SecretFile: c.SecretFile, Certificate: files, Dir: filepath.Join(c.DataDir, "tls", dir),
+			URI: secret.MemberURI(c.ClusterToken, c.ID), Hosts: hosts(c), ForPeers: dir == "", Log: log,
+		})
+		if err != nil {
+			err = fmt.Errorf("%w: %w", config.ErrUsage, err)
+		}
+		return id, err
+	}
+	if peers, err = open(c.ForPeers(), ""); err != nil || c.Clients == c.ForPeers() {
+		return peers, peers, err
+	}
+	clients, err = open(c.Clients, "clients")
+	return clients, peers, err
+}
+
+// Stored returns the identity that a member had when it was last running, from its data directory,
+// or nil if it had none.
+func Stored(dataDir string, log *zap.Logger) (*Identity, error) {
+	id := Identity{Config: Config{Dir: filepath.Join(dataDir, "tls")}}
+	if _, err := os.Stat(id.pairFile()); errors.Is(err, fs.ErrNotExist) {
+		return nil, nil
+	}
+	files := config.Certificate{Cert: id.pairFile(), Key: id.pairFile(), CA: id.authoritiesFile()}
+	return Open(Config{Dir: id.Dir, Certificate: files, Log: log})
+}
+
+// hosts returns the names and IP addresses of this member: those in its configuration, and those of
+// this machine.
+func hosts(c *config.Config) []string {
+	all := append(c.AllowedHosts, membership.Host(c.PeerURL()), membership.Host(c.AdvertiseClient), "localhost")
+	if name, err := os.Hostname(); err == nil {
+		all = append(all, name)
+	}
+	addrs, _ := net.InterfaceAddrs() // on an error, use only the names
+	for _, a := range addrs {
+		if n, ok := a.(*net.IPNet); ok {
+			all = append(all, n.IP.String())
+		}
+	}
+	for i := range all {
+		all[i], _, _ = strings.Cut(all[i], "%") // the zone of an IPv6 address is valid only on this machine
+	}
+	slices.Sort(all)
+	return slices.DeleteFunc(slices.Compact(all), func(host string) bool { return host == "" })
+}
+
+var errNotMember = errors.New("the certificate does not belong to a member")
+
+// Members decides which certificates belong to members of this cluster. A certificate identifies a member by the URI
+// with its ID or, if it has no such URI, by the host of the member's peer URL.
+type Members struct {
+	token   string            // value of --cluster-token; empty: not compared
+	cluster []membership.Peer // value of --cluster
+	table   func() *membership.Table
+}
+
+// NewMembers returns the rules for the configuration of a member. The result of table is empty until this member knows
+// its cluster.
+func NewMembers(c *config.Config, table func() *membership.Table) *Members {
+	m := &Members{cluster: c.Cluster, table: table}
+	if c.ForPeers().CA != "" { // otherwise all members have the same secret, and the token matters only for a new cluster
+		m.token = c.ClusterToken
+	}
+	return m
+}
+
+// Check returns an error if the certificate does not belong to any member. It accepts IDs that are not in the member
+// table, because new members ask to be added, and removed members ask why others reject them.
+func (m *Members) Check(cert *x509.Certificate) error {
+	ids, err := memberIDs(cert, m.token)
+	if err != nil || len(ids) > 0 {
+		return err
+	}
+	return checkHosts(cert, m.peers())
+}
+
+// CheckID returns an error if the certificate does not belong to the member with this ID. Otherwise, a key that was
+// copied from one member could be used in the name of any other, even after that one was removed.
+func (m *Members) CheckID(cert *x509.Certificate, id uint64) error {
+	ids, err := memberIDs(cert, m.token)
+	switch {
+	case err != nil || slices.Contains(ids, id):
+		return err
+	case len(ids) > 0 || id == 0:
+		return fmt.Errorf("%w with ID %d: it names members %d", errNotMember, id, ids)
+	}
+	peers := m.peers()
+	isOther := func(p membership.Peer) bool { return p.ID != id }
+	if slices.ContainsFunc(peers, func(p membership.Peer) bool { return !isOther(p) }) { // otherwise it was added recently
+		peers = slices.DeleteFunc(peers, isOther)
+	}
+	return checkHosts(cert, peers)
+}
+
+// peers returns the members in --cluster and in the member table. A member may have different URLs in both, because of
+// --moved.
+func (m *Members) peers() []membership.Peer {
+	all := slices.Clone(m.cluster)
+	for _, x := range m.table().Members {
+		all = append(all, membership.Peer{ID: x.ID, URL: x.PeerURLs[0]})
+	}
+	return all
+}
+
+// memberIDs returns the IDs of the members that a certificate names. It returns an error if the certificate names
+// something else, such as the token of a client, or only members of clusters with another token.
+func memberIDs(cert *x509.Certificate, token string) (ids []uint64, err error) {
+	for _, uri := range cert.URIs {
+		if uri.Scheme != "pontoon" {
+			continue
+		}
+		number, isMember := strings.CutPrefix(uri.Path, "/member/")
+		id, invalid := strconv.ParseUint(number, 10, 64)
+		switch {
+		case !isMember || invalid != nil || id == 0:
+			return nil, fmt.Errorf("%w: it names %s", errNotMember, uri)
+		case token == "" || uri.Host == token:
+			ids = append(ids, id)
+		default:
+			err = fmt.Errorf("%w of this cluster: it names %s, but --cluster-token is %s", errNotMember, uri, token)
+		}
+	}
+	if len(ids) > 0 {
+		return ids, nil
+	}
+	return nil, err
+}
+
+// checkName returns an error if the certificate names a client or another member: the other members would reject it.
+func (id *Identity) checkName(cert *x509.Certificate) error {
+	ids, err := memberIDs(cert, id.URI.Host)
+	isOwn := func(uri *url.URL) bool { return uri.String() == id.URI.String() }
+	if err == nil && len(ids) > 0 && !slices.ContainsFunc(cert.URIs, isOwn) {
+		err = fmt.Errorf("%w: it names member %d", errNotMember, ids[0])
+	}
+	if err != nil {
+		err = fmt.Errorf("other members would reject the certificate: %w; "+
+			"use one that contains the URI %s, or no URI with pontoon://", err, id.URI)
+	}
+	return err
+}
+
+// checkHosts returns an error unless the certificate is valid for a server at the host of one of the peers. Certificates
+// that are only for clients are common on the machines of members, for example those of Kubernetes.
+func checkHosts(cert *x509.Certificate, peers []membership.Peer) error {
+	isServer := len(cert.ExtKeyUsage)+len(cert.UnknownExtKeyUsage) == 0 ||
+		slices.Contains(cert.ExtKeyUsage, x509.ExtKeyUsageAny) ||
+		slices.Contains(cert.ExtKeyUsage, x509.ExtKeyUsageServerAuth)
+	for _, p := range peers {
+		if isServer && cert.VerifyHostname(membership.Host(p.URL)) == nil {
+			return nil
+		}
+	}
+	return fmt.Errorf("%w: the certificate of %s must contain the URI pontoon://CLUSTER/member/ID, "+
+		"or be valid for a server at the host of its peer URL", errNotMember, cert.Subject)
+}

@@ -1,0 +1,88 @@
+package membership
+
+import (
+	"encoding/json"
+	"fmt"
+	"slices"
+
+	"go.etcd.io/raft/v3/raftpb"
+
+	"pontoon/internal/base/errs"
+)
+
+// This file converts changes of the member table to changes of raft's configuration, and the
+// table to the list of voters and learners.
+
+// EncodeChange returns the raft configuration change for c. Only one member changes at a time, so joint
+// consensus is not needed (Ongaro's thesis on raft, section 4.1).
+func EncodeChange(c Change) (*raftpb.ConfChangeV2, error) {
+	t := raftpb.ConfChangeUpdateNode
+	switch {
+	case c.Op == OpAdd && c.Member.Learner:
+		t = raftpb.ConfChangeAddLearnerNode
+	case c.Op == OpAdd, c.Op == OpPromote:
+		t = raftpb.ConfChangeAddNode
+	case c.Op == OpRemove:
+		t = raftpb.ConfChangeRemoveNode
+	}
+	ctx, err := json.Marshal(c)
+	if err != nil {
+		return nil, fmt.Errorf("encode membership change: %w", err)
+	}
+	return &raftpb.ConfChangeV2{
+		Transition: raftpb.ConfChangeTransitionAuto.Enum(),
+		Changes:    []*raftpb.ConfChangeSingle{{Type: t.Enum(), NodeId: new(c.Member.ID)}},
+		Context:    ctx,
+	}, nil
+}
+
+// DecodeChange returns the change that Encode has encoded. It rejects everything else, so that raft's
+// configuration and the table cannot differ.
+func DecodeChange(cc *raftpb.ConfChangeV2) (Change, error) {
+	var c Change
+	if err := json.Unmarshal(cc.GetContext(), &c); err != nil {
+		return c, fmt.Errorf("%w: membership change: %v", errs.BadRequest, err)
+	}
+	want, err := EncodeChange(c)
+	if err != nil {
+		return c, err
+	}
+	if len(cc.Changes) != 1 || cc.GetTransition() != raftpb.ConfChangeTransitionAuto ||
+		cc.Changes[0].GetType() != want.Changes[0].GetType() || cc.Changes[0].GetNodeId() != want.Changes[0].GetNodeId() {
+		return c, fmt.Errorf("%w: inconsistent membership change", errs.BadRequest)
+	}
+	return c, nil
+}
+
+// ConfState returns raft's configuration for the table.
+func ConfState(m *Table) *raftpb.ConfState {
+	cs := &raftpb.ConfState{AutoLeave: new(false)}
+	for _, x := range m.Members {
+		if x.Learner {
+			cs.Learners = append(cs.Learners, x.ID)
+		} else {
+			cs.Voters = append(cs.Voters, x.ID)
+		}
+	}
+	return cs
+}
+
+// SameConfState reports whether two configurations have the same voters and learners, and neither uses joint
+// consensus.
+func SameConfState(a, b *raftpb.ConfState) bool {
+	set := func(ids []uint64) []uint64 {
+		out := slices.Clone(ids)
+		slices.Sort(out)
+		return out
+	}
+	return slices.Equal(set(a.GetVoters()), set(b.GetVoters())) &&
+		slices.Equal(set(a.GetLearners()), set(b.GetLearners())) && simpleConf(a) && simpleConf(b)
+}
+
+// simpleConf reports whether c does not use joint consensus, as always in this program.
+func simpleConf(c *raftpb.ConfState) bool {
+	return len(c.GetVotersOutgoing()) == 0 && len(c.GetLearnersNext()) == 0 && !c.GetAutoLeave()
+}
+
+// IsChange reports whether e is a membership change.
+func IsChange(e *raftpb.Entry) bool { return e.GetType() != raftpb.EntryNormal }

@@ -1,0 +1,399 @@
+// Package membership contains the member table and its rules, as functions without side effects. A
+// Table is replicated: every member applies the same Changes in the same order. Check a Change with
+// Apply before you propose it.
+//
+//	table := membership.New(token, peers, instanceIDs)
+//	next, err := table.Apply(membership.Change{Version: membership.ChangeVersion, Op: membership.OpRemove,
+//		Member: membership.Member{ID: 3}})
+package membership
+
+import (
+	"cmp"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"slices"
+
+	"pontoon/internal/base/errs"
+)
+
+// Table lists the members of a cluster. Values are immutable: Apply returns a new one.
+//
+// Invariants: Members is sorted by ID and, once the cluster exists, contains a voter; IDs and peer
+// URLs are unique; no ID is in both Members and Removed. IDs in Removed are never reused: a member
+// that has lost its data must not vote again under the same ID (Ongaro's thesis on raft, section
+// 3.8).
+type Table struct {
+	ClusterID uint64   `json:"cluster_id,string"`
+	Members   []Member `json:"members"`
+	Removed   []uint64 `json:"removed,omitempty"`
+	// ClusterLevel is the feature level, once all members have announced theirs. Use Level to read it.
+	ClusterLevel int `json:"level,omitempty"`
+	// Continues lists former clusters whose data this one continues, because they had lost their
+	// majority. Their other members are in Removed, and their processes exit when they learn this.
+	Continues []uint64 `json:"continues,omitempty"`
+}
+
+// Member is an entry of the table.
+type Member struct {
+	ID        uint64   `json:"id"`
+	PeerURLs  []string `json:"peer_urls"`
+	ClientURL string   `json:"client_url,omitempty"`
+	Learner   bool     `json:"learner,omitempty"`
+	// Promote requests that the leader promotes this learner to voter when it has caught up.
+	Promote bool `json:"promote,omitempty"`
+	// InstanceID is the random instance ID of the member's data directory; 0: the member has not started
+	// yet. A member that has no data and another instance ID has lost its votes and its log.
+	InstanceID uint64 `json:"number,omitempty,string"`
+	// Level is the highest feature level that the member supports; 0: not announced yet. See
+	// Table.Level.
+	Level int `json:"level,omitempty"`
+}
+
+// Op is the kind of a Change.
+type Op string
+
+const (
+	OpAdd            Op = "add"
+	OpRemove         Op = "remove"
+	OpPromote        Op = "promote"
+	OpUpdate         Op = "update" // changes peer URLs, client URL or level
+	OpJoin           Op = "join"   // sets the instance ID
+	OpTransferLeader Op = "lead"   // transfers leadership to the member; sent to the leader like the others, but never in the log
+)
+
+// Change is a request to change the table. It is encoded as JSON in the context of a raft
+// ConfChangeV2 (see EncodeChange).
+type Change struct {
+	Version int    `json:"v"`
+	Op      Op     `json:"op"`
+	Member  Member `json:"member"`
+	// Force allows a removal even if the available members may not form a quorum.
+	Force bool `json:"force,omitempty"`
+	// Silent allows a removal only if the member does not respond.
+	Silent bool `json:"silent,omitempty"`
+	// Was is the member as it was when the update was requested, so that a delayed copy of the request
+	// cannot undo later changes.
+	Was *Member `json:"was,omitempty"`
+}
+
+// Level is the highest feature level that this program supports. Increase it when something is
+// added to the log or to messages that programs of the previous level would ignore: a command
+// (kv.Command.Level), a field or version of a Change, or a request between members.
+const Level = 1
+
+// ChangeVersion is the only version of changes that this program creates and accepts.
+const ChangeVersion = 1
+
+// Limits of the table.
+const (
+	MaxMembers  = 64
+	maxPeerURLs = 16 // per member
+	maxURLBytes = 2 << 10
+	// maxTableBytes limits the table as JSON: it is part of the headers of snapshots and of responses
+	// to peers, and these must not exceed 1 MiB.
+	maxTableBytes = 512 << 10
+)
+
+// ErrNoChange is returned if the table already contains the change, and ErrConflict if the member
+// has changed since the request. Clients do not receive either.
+var (
+	ErrNoChange = errors.New("the member table already contains this change")
+	ErrConflict = errors.New("the member has changed since the request")
+)
+
+// Get returns the member with this ID, and whether there is one.
+func (m *Table) Get(id uint64) (Member, bool) {
+	if i := m.Index(id); i >= 0 {
+		return m.Members[i], true
+	}
+	return Member{}, false
+}
+
+// Level returns the feature level of the cluster: data formats up to this level may be in use. It
+// rises automatically when all members support a higher one, and never falls, because data in newer
+// formats remains. It depends only on the table, so it is valid for everything after a change in
+// the log. See docs/decisions/levels.md for the rationale.
+func (m *Table) Level() int { return max(m.ClusterLevel, 1) }
+
+// Index returns the index of a member in Members, or -1.
+func (m *Table) Index(id uint64) int {
+	return slices.IndexFunc(m.Members, func(x Member) bool { return x.ID == id })
+}
+
+// IDByURL returns the ID of the member with this peer URL, or 0.
+func (m *Table) IDByURL(url string) uint64 {
+	for _, x := range m.Members {
+		if slices.Contains(x.PeerURLs, url) {
+			return x.ID
+		}
+	}
+	return 0
+}
+
+// NewerThan reports whether this table includes additions, promotions or removals of members that other lacks. Both
+// tables must belong to the same cluster.
+func (m *Table) NewerThan(other *Table) bool {
+	// Each member goes through up to three steps, in this order: learner, voter, removed.
+	steps := func(t *Table) int { return len(t.Members) + len(t.Voters()) + 3*len(t.Removed) }
+	return steps(m) > steps(other)
+}
+
+// IsRemoved reports whether this ID was removed, which is permanent.
+func (m *Table) IsRemoved(id uint64) bool { return slices.Contains(m.Removed, id) }
+
+// WasRemoved reports whether a member was removed from cluster, which is this cluster or one that
+// it continues.
+func (m *Table) WasRemoved(cluster, id uint64) bool {
+	return (m.ClusterID == cluster || slices.Contains(m.Continues, cluster)) && m.IsRemoved(id)
+}
+
+// Voters returns the IDs of the voters in ascending order.
+func (m *Table) Voters() []uint64 {
+	var ids []uint64
+	for _, x := range m.Members {
+		if !x.Learner {
+			ids = append(ids, x.ID)
+		}
+	}
+	return ids
+}
+
+// maxMemberID is the highest valid ID. Raft uses the two higher numbers for local storage threads.
+const maxMemberID = 1<<64 - 3
+
+// NextID returns an ID for a new member: one more than the highest ID that was ever used, or, if
+// there is none, the lowest unused ID.
+func (m *Table) NextID() uint64 {
+	var top uint64
+	for _, x := range m.Members {
+		top = max(top, x.ID)
+	}
+	for _, id := range m.Removed {
+		top = max(top, id)
+	}
+	if top < maxMemberID {
+		return top + 1
+	}
+	free := uint64(1)
+	for m.Index(free) >= 0 || m.IsRemoved(free) {
+		free++
+	}
+	return free
+}
+
+// Apply returns the table after c, or an error if c is invalid. Call it before proposing a change.
+// Every member calls it again when the change is committed, because the table may have changed in
+// between, and raft panics on an invalid change.
+func (m *Table) Apply(c Change) (*Table, error) {
+	if c.Version != ChangeVersion {
+		return nil, fmt.Errorf("%w: membership change of version %d; upgrade this member", errs.Unsupported, c.Version)
+	}
+	next := &Table{
+		ClusterID: m.ClusterID, ClusterLevel: m.ClusterLevel, Continues: m.Continues,
+		Members: slices.Clone(m.Members), Removed: slices.Clone(m.Removed),
+	}
+	i := m.Index(c.Member.ID)
+	switch c.Op {
+	case OpAdd:
+		if err := m.checkAdd(c.Member); err != nil {
+			return nil, err
+		}
+		next.Members = append(next.Members, c.Member)
+		slices.SortFunc(next.Members, func(a, b Member) int { return cmp.Compare(a.ID, b.ID) })
+	case OpRemove:
+		switch {
+		case i < 0:
+			return nil, ErrNoChange
+		case !m.Members[i].Learner && len(m.Voters()) == 1:
+			return nil, fmt.Errorf("%w: member %d", errs.LastVoter, c.Member.ID)
+		}
+		next.Members = slices.Delete(next.Members, i, i+1)
+		next.Removed = append(next.Removed, c.Member.ID)
+		slices.Sort(next.Removed)
+	case OpPromote:
+		switch {
+		case i < 0:
+			return nil, fmt.Errorf("%w: %d", errs.MemberNotFound, c.Member.ID)
+		case !m.Members[i].Learner:
+			return nil, ErrNoChange
+		}
+		next.Members[i].Learner, next.Members[i].Promote = false, false
+	case OpUpdate:
+		if err := m.checkUpdate(i, c.Member, c.Was); err != nil {
+			return nil, err
+		}
+		if len(c.Member.PeerURLs) > 0 {
+			next.Members[i].PeerURLs = c.Member.PeerURLs
+		}
+		if c.Member.ClientURL != "" {
+			next.Members[i].ClientURL = c.Member.ClientURL
+		}
+		next.Members[i].Level = cmp.Or(c.Member.Level, m.Members[i].Level)
+	case OpJoin:
+		switch {
+		case i < 0:
+			return nil, fmt.Errorf("%w: %d", errs.MemberNotFound, c.Member.ID)
+		case m.Members[i].InstanceID == c.Member.InstanceID:
+			return nil, ErrNoChange
+		case m.Members[i].InstanceID != 0:
+			return nil, fmt.Errorf("%w: member %d has already joined", errs.MemberExists, c.Member.ID)
+		}
+		next.Members[i].InstanceID = c.Member.InstanceID
+	default:
+		return nil, fmt.Errorf("%w: membership operation %q", errs.Unsupported, c.Op)
+	}
+	lowest := slices.MinFunc(next.Members, func(a, b Member) int { return cmp.Compare(a.Level, b.Level) })
+	next.ClusterLevel = max(m.ClusterLevel, lowest.Level)
+	if c.Op == OpAdd || c.Op == OpUpdate { // other changes add at most a few bytes per member
+		if err := next.checkSize(); err != nil {
+			return nil, err
+		}
+	}
+	return next, nil
+}
+
+// checkSize returns an error if the table exceeds its limits.
+func (m *Table) checkSize() error {
+	if len(m.Members) > MaxMembers {
+		return fmt.Errorf("%w: %d members; the limit is %d, so remove one first", errs.BadRequest, len(m.Members), MaxMembers)
+	}
+	b, err := json.Marshal(m)
+	if err != nil {
+		return fmt.Errorf("encode member table: %w", err)
+	}
+	if len(b) > maxTableBytes {
+		return fmt.Errorf("%w: the table of %d members and %d removed IDs would have %d bytes, but the limit is %d: "+
+			"use shorter URLs, or remove members; removed IDs are kept forever",
+			errs.BadRequest, len(m.Members), len(m.Removed), len(b), maxTableBytes)
+	}
+	return nil
+}
+
+func (m *Table) checkAdd(x Member) error {
+	if x.ID == 0 || x.ID > maxMemberID {
+		return fmt.Errorf("%w: invalid member ID %d", errs.BadRequest, x.ID)
+	}
+	if m.IsRemoved(x.ID) {
+		return fmt.Errorf("%w: ID %d was removed; choose another, for example %d", errs.MemberExists, x.ID, m.NextID())
+	}
+	if err := errors.Join(checkPeerURLs(x.PeerURLs), checkClientURL(x.ClientURL)); err != nil {
+		return err
+	}
+	if old, ok := m.Get(x.ID); ok {
+		if slices.Equal(old.PeerURLs, x.PeerURLs) {
+			return ErrNoChange
+		}
+		return fmt.Errorf("%w: member %d is at %s", errs.MemberExists, x.ID, old.PeerURLs[0])
+	}
+	return m.checkURLsFree(x)
+}
+
+func (m *Table) checkUpdate(i int, x Member, was *Member) error {
+	if i < 0 {
+		return fmt.Errorf("%w: %d", errs.MemberNotFound, x.ID)
+	}
+	if err := checkClientURL(x.ClientURL); err != nil {
+		return err
+	}
+	if len(x.PeerURLs) > 0 {
+		if err := checkPeerURLs(x.PeerURLs); err != nil {
+			return err
+		}
+		if err := m.checkURLsFree(x); err != nil {
+			return err
+		}
+	}
+	old := m.Members[i]
+	samePeers := len(x.PeerURLs) == 0 || slices.Equal(x.PeerURLs, old.PeerURLs)
+	sameClient := x.ClientURL == "" || x.ClientURL == old.ClientURL
+	if samePeers && sameClient && (x.Level == 0 || x.Level == old.Level) {
+		return ErrNoChange
+	}
+	if was != nil && (!slices.Equal(was.PeerURLs, old.PeerURLs) ||
+		was.ClientURL != old.ClientURL || was.Level != old.Level) {
+		return ErrConflict
+	}
+	return nil
+}
+
+// checkPeerURLs is also needed when a change is applied, because rafthttp panics on a URL that it
+// cannot parse.
+func checkPeerURLs(urls []string) error {
+	if len(urls) == 0 || len(urls) > maxPeerURLs {
+		return fmt.Errorf("%w: %d peer URLs; a member must have 1 to %d", errs.BadRequest, len(urls), maxPeerURLs)
+	}
+	for _, u := range urls {
+		if len(u) > maxURLBytes {
+			return fmt.Errorf("%w: a peer URL has %d bytes; the limit is %d", errs.BadRequest, len(u), maxURLBytes)
+		}
+		clean, err := ParseURL(u)
+		if err != nil {
+			return fmt.Errorf("%w: %v", errs.BadRequest, err)
+		}
+		if clean != u {
+			return fmt.Errorf("%w: write the peer URL as %s", errs.BadRequest, clean)
+		}
+	}
+	return nil
+}
+
+// checkClientURL limits the length of client URLs, because every snapshot contains the table.
+func checkClientURL(u string) error {
+	if u == "" {
+		return nil
+	}
+	if len(u) > maxURLBytes {
+		return fmt.Errorf("%w: the client URL has %d bytes; the limit is %d", errs.BadRequest, len(u), maxURLBytes)
+	}
+	if _, err := ParseClientURL(u); err != nil {
+		return fmt.Errorf("%w: client URL: %v", errs.BadRequest, err)
+	}
+	return nil
+}
+
+// checkURLsFree returns an error if another member has one of the peer URLs of x.
+func (m *Table) checkURLsFree(x Member) error {
+	for _, o := range m.Members {
+		for _, u := range x.PeerURLs {
+			if o.ID != x.ID && slices.Contains(o.PeerURLs, u) {
+				return fmt.Errorf("%w: %s belongs to member %d", errs.MemberExists, u, o.ID)
+			}
+		}
+	}
+	return nil
+}
+
+// Check verifies the invariants of a table from a file or a peer. Results of Apply always satisfy
+// them.
+func (m *Table) Check() error {
+	if m == nil || m.ClusterID == 0 {
+		return errors.New("member table: missing cluster ID")
+	}
+	last := uint64(0)
+	for _, x := range m.Members {
+		if x.ID <= last || x.ID >= 1<<64-2 || m.IsRemoved(x.ID) {
+			return fmt.Errorf("member table: ID %d is out of order, removed or invalid", x.ID)
+		}
+		last = x.ID
+		if err := errors.Join(checkPeerURLs(x.PeerURLs), checkClientURL(x.ClientURL), m.checkURLsFree(x)); err != nil {
+			return fmt.Errorf("member table: member %d: %w", x.ID, err)
+		}
+	}
+	if len(m.Voters()) == 0 {
+		return errors.New("member table: no voters")
+	}
+	return nil
+}
+
+// MajorityWithout reports whether the voters for which ok returns true are a majority, not counting
+// member id.
+func (m *Table) MajorityWithout(id uint64, ok func(uint64) bool) bool {
+	n := 0
+	for _, v := range m.Voters() {
+		if v != id && ok(v) {
+			n++
+		}
+	}
+	return n > len(m.Voters())/2
+}

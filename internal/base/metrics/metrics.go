@@ -1,0 +1,144 @@
+// Package metrics defines the metrics of a member. Their names start with pontoon_.
+//
+//	met := metrics.New(registry)
+//	met.Proposals.Inc()
+//	metrics.Register(registry, func() metrics.State { return metrics.State{Term: 3} })
+//
+// Metrics of the HTTP API are in internal/frontend/httpapi. etcd's libraries register theirs in the default registry;
+// internal/replication/transport exposes those of rafthttp.
+package metrics
+
+import (
+	"reflect"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/promauto"
+)
+
+// Events are the metrics that are updated as things happen.
+type Events struct {
+	Proposals, Reproposed            prometheus.Counter
+	ReadIndexes, ReadRetries         prometheus.Counter
+	DroppedMessages, RefusedMessages prometheus.Counter
+	LeaderChanges                    prometheus.Counter
+	BatchCommands                    prometheus.Histogram
+	ReadWait, LogSync, SnapshotWrite prometheus.Histogram
+}
+
+// New creates and registers the event metrics.
+func New(r prometheus.Registerer) *Events {
+	f := promauto.With(r)
+	counter := func(name, help string) prometheus.Counter {
+		return f.NewCounter(prometheus.CounterOpts{Name: "pontoon_" + name, Help: help})
+	}
+	histogram := func(name, help string, first, factor float64, buckets int) prometheus.Histogram {
+		return f.NewHistogram(prometheus.HistogramOpts{
+			Name:    "pontoon_" + name,
+			Help:    help,
+			Buckets: prometheus.ExponentialBuckets(first, factor, buckets),
+		})
+	}
+	return &Events{
+		Proposals:       counter("proposals_total", "Commands proposed to raft for clients of this member."),
+		Reproposed:      counter("reproposed_batches_total", "Batches proposed again because their outcome was unknown."),
+		ReadIndexes:     counter("read_indexes_total", "ReadIndex requests; many reads share one."),
+		ReadRetries:     counter("read_index_retries_total", "ReadIndex requests that timed out and were repeated."),
+		DroppedMessages: counter("dropped_messages_total", "Messages from peers dropped because a queue was full."),
+		RefusedMessages: counter("refused_messages_total", "Invalid messages from peers."),
+		LeaderChanges:   counter("leader_changes_total", "How often this member found a leader, new or not."),
+		BatchCommands:   histogram("batch_commands", "Commands in one log entry.", 1, 2, 13),
+		ReadWait:        histogram("read_index_wait_seconds", "Time until a batch of reads can be served.", .0001, 2, 16),
+		LogSync:         histogram("log_sync_seconds", "Time to write to the log and sync it.", .0001, 2, 16),
+		SnapshotWrite:   histogram("snapshot_write_seconds", "Time to write a snapshot file.", .001, 4, 10),
+	}
+}
+
+// State is the part of a member's state that is collected by each scrape. Each field is a gauge; a bool is 1 or 0.
+type State struct {
+	HasLeader          bool   `name:"has_leader" help:"1 if this member knows a leader."`
+	IsLeader           bool   `name:"is_leader" help:"1 if this member is the leader."`
+	Term               uint64 `name:"term" help:"Raft term."`
+	Voters             int    `name:"voters" help:"Voting members."`
+	ConnectedVoters    int64  `name:"connected_voters" help:"Voters connected to this member, including itself."`
+	StalledMembers     int    `name:"stalled_members" help:"Members that answer this leader's heartbeats but receive no log entries."`
+	Level              int    `name:"level" help:"Feature level of the cluster."`
+	CommittedIndex     uint64 `name:"committed_index" help:"Last committed log entry."`
+	AppliedIndex       uint64 `name:"applied_index" help:"Last applied log entry."`
+	ApplyLag           int64  `name:"apply_lag_entries" help:"Committed entries that are not applied yet."`
+	ProposalsQueued    int    `name:"proposals_queued" help:"Commands waiting to be proposed."`
+	DiskLow            bool   `name:"disk_low" help:"1 while writes are rejected because of low disk space."`
+	DiskFreeBytes      int64  `name:"disk_free_bytes" help:"Free space on the disk of the data directory."`
+	DiskReserveBytes   int64  `name:"disk_reserve_bytes" help:"Minimum free disk space for writes (--disk-reserve)."`
+	MemoryLow          bool   `name:"memory_low" help:"1 while writes that add data are rejected because of low memory."`
+	DataBytes          int64  `name:"data_bytes" help:"Memory used by the data."`
+	MaxDataBytes       int64  `name:"max_data_bytes" help:"Limit of data_bytes: the lowest --max-data-bytes of all voters."`
+	Recovering         bool   `name:"recovering" help:"1 while this member recovers from lost log entries. It does not vote."`
+	Diverged           bool   `name:"diverged" help:"1 while this member serves no clients because its data is wrong."`
+	Keys               int    `name:"keys" help:"Keys in the store."`
+	Revision           int64  `name:"revision" help:"Store revision."`
+	CompactRevision    int64  `name:"compact_revision" help:"Revision up to which the history was deleted."`
+	StateBytes         int64  `name:"state_bytes" help:"Total size of keys and values."`
+	Leases             int    `name:"leases" help:"Leases, including those of keys with a TTL."`
+	IdempotencyResults int    `name:"idempotency_results" help:"Results stored for idempotency keys."`
+	Watches            int    `name:"watches" help:"Open watches, including disconnected ones that are not closed yet."`
+}
+
+// Register registers the gauges of State. Each scrape calls look once.
+func Register(r prometheus.Registerer, look func() State) {
+	g := gauges{look: look}
+	for f := range reflect.TypeFor[State]().Fields() {
+		g.descs = append(g.descs, prometheus.NewDesc("pontoon_"+f.Tag.Get("name"), f.Tag.Get("help"), nil, nil))
+	}
+	r.MustRegister(g)
+}
+
+// Certificates registers a gauge of when the first certificate of this member expires.
+func Certificates(r prometheus.Registerer, expiry func() time.Time) {
+	promauto.With(r).NewGaugeFunc(prometheus.GaugeOpts{
+		Name: "pontoon_certificate_end_timestamp_seconds",
+		Help: "When the first certificate of this member expires, as a Unix time.",
+	}, func() float64 { return float64(expiry().Unix()) })
+}
+
+// Backups registers a gauge of when the newest backup of this member was started, and a counter of failures.
+func Backups(r prometheus.Registerer, last func() time.Time, failures func() int64) {
+	promauto.With(r).NewGaugeFunc(prometheus.GaugeOpts{
+		Name: "pontoon_backup_timestamp_seconds",
+		Help: "When the newest complete backup of this member was started, as a Unix time; 0 if there is none.",
+	}, func() float64 { return float64(last().Unix()) })
+	promauto.With(r).NewCounterFunc(prometheus.CounterOpts{
+		Name: "pontoon_backup_failures_total",
+		Help: "Failed attempts to write a backup; each is retried within a minute.",
+	}, func() float64 { return float64(failures()) })
+}
+
+type gauges struct {
+	look  func() State
+	descs []*prometheus.Desc // one for each field of State, in order
+}
+
+func (g gauges) Describe(c chan<- *prometheus.Desc) {
+	for _, d := range g.descs {
+		c <- d
+	}
+}
+
+func (g gauges) Collect(c chan<- prometheus.Metric) {
+	s := reflect.ValueOf(g.look())
+	for i, d := range g.descs {
+		c <- prometheus.MustNewConstMetric(d, prometheus.GaugeValue, number(s.Field(i)))
+	}
+}
+
+func number(v reflect.Value) float64 {
+	switch {
+	case v.Kind() == reflect.Bool && v.Bool():
+		return 1
+	case v.CanInt():
+		return float64(v.Int())
+	case v.CanUint():
+		return float64(v.Uint())
+	}
+	return 0
+}

@@ -1,0 +1,74 @@
+package demo
+
+import (
+	"fmt"
+	"os"
+	"os/exec"
+	"runtime"
+	"syscall"
+
+	"pontoon/internal/base/logging"
+)
+
+// greet shows what to try, as soon as the cluster accepts writes.
+func (s *supervisor) greet() {
+	write := fmt.Sprintf("curl -X PUT -d hello http://%s/my-key", local(s.ports.client(1)))
+	read := fmt.Sprintf("curl http://%s/my-key", local(s.ports.client(2)))
+	if _, err := exec.LookPath("curl"); err != nil {
+		write = fmt.Sprintf("%s put my-key hello --endpoints %s", os.Args[0], local(s.ports.client(1)))
+		read = fmt.Sprintf("%s get my-key --endpoints %s", os.Args[0], local(s.ports.client(2)))
+	}
+	end := "stop the members and delete their data"
+	if s.Keep != "" {
+		end = "stop the members; their data stays in " + s.dir
+	}
+	fmt.Fprintf(s.out, `Three members are running, and a counter increases twice a second.
+
+Console:  %s
+
+Write to one member, read from another, and kill the leader:
+
+  %s
+  %s
+  %s
+
+Press Ctrl-C to %s.
+`, s.address(s.console.token), write, read, s.killCommand(), end)
+	if !s.NoBrowser && hasDesktop() {
+		openBrowser(s.address(s.console.newCode()))
+	}
+}
+
+// address returns the address of the console. secret is the token or a code.
+func (s *supervisor) address(secret string) string {
+	return fmt.Sprintf("http://%s/#cluster/%s", local(int(s.ports)), secret)
+}
+
+// killCommand returns a command that kills the leader.
+func (s *supervisor) killCommand() string {
+	for _, m := range s.members {
+		if m.id == s.leader {
+			return fmt.Sprintf("kill -9 %d", m.process.Pid)
+		}
+	}
+	return ""
+}
+
+// hasDesktop reports whether the user can see a browser that this process opens.
+func hasDesktop() bool {
+	isLocal := logging.Terminal(os.Stdout) && os.Getenv("SSH_CONNECTION") == ""
+	return isLocal && (runtime.GOOS == "darwin" || os.Getenv("DISPLAY") != "" || os.Getenv("WAYLAND_DISPLAY") != "")
+}
+
+// openBrowser does nothing if it fails, because the address is also on the terminal.
+func openBrowser(address string) {
+	program := "xdg-open"
+	if runtime.GOOS == "darwin" {
+		program = "open"
+	}
+	cmd := exec.Command(program, address)
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true} // so that the browser stays when the demo ends
+	if cmd.Start() == nil {
+		go func() { _ = cmd.Wait() }()
+	}
+}

@@ -1,0 +1,60 @@
+// Package etcdsnap reads and writes snapshots in the format of etcd, which etcdctl snapshot save creates and etcdutl
+// snapshot restore reads.
+//
+// A file is a bbolt database, followed by its SHA-256. Pontoon uses these buckets, and ignores the others. Numbers are
+// big-endian and have 8 bytes.
+//
+//	bucket  key                                               value
+//	key     revision, "_", number of the change in it;        mvccpb.KeyValue
+//	        followed by "t" if the key was deleted
+//	lease   ID                                                leasepb.Lease
+//	meta    scheduledCompactRev, finishedCompactRev           revision, "_", 0
+//	auth    authEnabled                                       one byte: 1 if clients need a password
+//
+// Changes before the compacted revision are present only if the key still had this value then. A change of the empty key
+// has no effect, but its revision counts.
+package etcdsnap
+
+import (
+	"encoding/binary"
+	"unsafe"
+
+	"go.etcd.io/etcd/api/v3/mvccpb"
+
+	"pontoon/internal/data/kv"
+)
+
+// Names of buckets and keys in the database.
+var (
+	keyBucket   = []byte("key")
+	leaseBucket = []byte("lease")
+	metaBucket  = []byte("meta")
+	authBucket  = []byte("auth")
+
+	scheduledCompaction = []byte("scheduledCompactRev")
+	finishedCompaction  = []byte("finishedCompactRev")
+	authEnabled         = []byte("authEnabled")
+)
+
+const (
+	revisionSize = 17  // bytes of a revision with the number of a change
+	deletionMark = 't' // follows them if the key was deleted
+)
+
+// revisionKey is the key of the change with this number in a revision.
+func revisionKey(revision, change int64) []byte {
+	b := append(binary.BigEndian.AppendUint64(nil, uint64(revision)), '_')
+	return binary.BigEndian.AppendUint64(b, uint64(change))
+}
+
+// KeyValue converts an entry to etcd's format. The key and the value are not copied, and must not be changed.
+func KeyValue(e *kv.Entry) *mvccpb.KeyValue {
+	return &mvccpb.KeyValue{
+		Key: KeyBytes(e.Key), Value: e.Value, Lease: e.Lease,
+		CreateRevision: e.CreateRevision, ModRevision: e.ModRevision, Version: e.Version,
+	}
+}
+
+// KeyBytes converts a key to bytes without copying it, because responses are built before their memory is reserved. The
+// result must not be changed.
+func KeyBytes(key string) []byte { return unsafe.Slice(unsafe.StringData(key), len(key)) }

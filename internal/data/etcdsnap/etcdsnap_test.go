@@ -1,0 +1,327 @@
+package etcdsnap
+
+import (
+	"crypto/sha256"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"math"
+	"math/rand/v2"
+	"os"
+	"reflect"
+	"strings"
+	"testing"
+	"time"
+
+	"go.etcd.io/bbolt"
+	"go.etcd.io/etcd/server/v3/lease/leasepb"
+
+	"pontoon/internal/data/kv"
+)
+
+// randomState returns the state after some random commands.
+func randomState(r *rand.Rand) *kv.State {
+	s := kv.NewStore()
+	lease := int64(0)
+	key := func() string { return fmt.Sprint("key", r.IntN(10)) }
+	if r.IntN(2) == 0 { // so short that most changes are in the archive
+		s.Apply(1, &kv.Batch{Commands: []kv.Command{{Op: kv.OpLongHistory, Bytes: 5000}}}, nil)
+	}
+	for i := range r.IntN(600) {
+		var c kv.Command
+		switch r.IntN(20) {
+		case 0:
+			lease = r.Int64N(math.MaxInt64) + 1
+			c = kv.Command{Op: kv.OpGrant, Lease: lease, TTL: time.Duration(1+r.IntN(100)) * time.Second}
+		case 1:
+			c = kv.Command{Op: kv.OpRevoke, Lease: lease}
+		case 2:
+			c = kv.Command{Op: kv.OpDeleteRange, Span: kv.Span{Start: key()}}
+		case 3:
+			c = kv.Command{Op: kv.OpCompact, Revision: r.Int64N(s.Revision() + 1)}
+			if r.IntN(10) == 0 {
+				c = kv.Command{Op: kv.OpRaise, Revision: s.Revision() + 5}
+			}
+		case 4, 5, 6:
+			c = kv.Command{Op: kv.OpDelete, Key: key()}
+		case 7, 8:
+			c = kv.Command{Op: kv.OpTxn, Txn: &kv.Txn{Then: []kv.TxnOp{
+				{Op: kv.OpPut, Key: "txn2"}, {Op: kv.OpPut, Key: "txn1"}, {Op: kv.OpDeleteRange, Span: kv.Span{End: "t"}},
+			}}}
+		default:
+			c = kv.Command{Op: kv.OpPut, Key: key(), Value: []byte(fmt.Sprint(i))}
+			if _, exists := s.Lease(lease); exists {
+				c.Lease = lease
+			}
+		}
+		s.Apply(uint64(i+1), &kv.Batch{Commands: []kv.Command{c}}, nil)
+	}
+	return s
+}
+
+func write(t *testing.T, s *kv.State) (path string) {
+	t.Helper()
+	f, err := os.CreateTemp(t.TempDir(), "")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer f.Close()
+	if err := Write(f, s, func() error { return nil }); err != nil {
+		t.Fatal(err)
+	}
+	return f.Name()
+}
+
+func entries(t *testing.T, s *kv.State, revision int64) (all []kv.Entry) {
+	t.Helper()
+	v, err := s.View(revision)
+	if err != nil {
+		t.Fatal(err)
+	}
+	v.Ascend(kv.Span{}, func(e kv.Entry) bool {
+		e.Expires = 0
+		all = append(all, e)
+		return true
+	})
+	return all
+}
+
+func events(s *kv.State, from int64) (all []kv.Event) {
+	s.History().Events(from, func(e kv.Event) bool {
+		all = append(all, e)
+		return true
+	})
+	return all
+}
+
+func leases(s *kv.State) (all []kv.Lease) {
+	s.AscendLeases(1, 0, func(l kv.Lease, _ []string) bool {
+		all = append(all, kv.Lease{ID: l.ID, TTL: l.TTL, Keys: l.Keys})
+		return true
+	})
+	return all
+}
+
+// A file has all entries, leases and changes. Only the oldest revision of the history is lost.
+func TestRoundTrip(t *testing.T) {
+	for seed := range uint64(8) {
+		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
+			old := randomState(rand.New(rand.NewPCG(seed, 0)))
+			s, err := Read(write(t, old), Limits{})
+			if err != nil {
+				t.Fatal(err)
+			}
+			if err := s.Check(); err != nil {
+				t.Error(err)
+			}
+			oldest := min(max(old.History().Compacted(), 1)+1, old.Revision())
+			if got := s.History(); got.Revision() != old.Revision() || got.Compacted() != oldest {
+				t.Fatalf("the history has the revisions %d to %d, want %d to %d",
+					got.Compacted(), got.Revision(), oldest, old.Revision())
+			}
+			for revision := oldest; revision <= old.Revision(); revision++ {
+				if got, want := entries(t, s, revision), entries(t, old, revision); !reflect.DeepEqual(got, want) {
+					t.Fatalf("revision %d:\n got %+v\nwant %+v", revision, got, want)
+				}
+			}
+			if got, want := events(s, 0), events(old, oldest+1); !reflect.DeepEqual(got, want) {
+				t.Errorf("changes:\n got %+v\nwant %+v", got, want)
+			}
+			if got, want := leases(s), leases(old); !reflect.DeepEqual(got, want) {
+				t.Errorf("leases:\n got %+v\nwant %+v", got, want)
+			}
+		})
+	}
+}
+
+// A file can have a longer history than new clusters keep by default.
+func TestLongHistory(t *testing.T) {
+	old := kv.NewStore()
+	old.Apply(1, &kv.Batch{Commands: []kv.Command{{Op: kv.OpLongHistory, Bytes: 1 << 30}}}, nil)
+	for range 120_000 {
+		old.Apply(1, &kv.Batch{Commands: []kv.Command{{Op: kv.OpPut, Key: "key"}}}, nil)
+	}
+	s, err := Read(write(t, old), Limits{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if from := s.History().Compacted(); from != 2 || s.Revision() != old.Revision() {
+		t.Errorf("the history has the revisions %d to %d", from, s.Revision())
+	}
+}
+
+// etcdutl determines the revision from the last record, even if the last revisions have no changes.
+func TestLastRecord(t *testing.T) {
+	s := kv.NewStore()
+	for _, c := range []kv.Command{{Op: kv.OpHistory}, {Op: kv.OpPut, Key: "key"}, {Op: kv.OpRaise, Revision: 10}} {
+		s.Apply(1, &kv.Batch{Commands: []kv.Command{c}}, nil)
+		db, err := bbolt.Open(write(t, s), 0, &bbolt.Options{ReadOnly: true})
+		if err != nil {
+			t.Fatal(err)
+		}
+		err = db.View(func(tx *bbolt.Tx) error {
+			last, _ := tx.Bucket(keyBucket).Cursor().Last()
+			if got := int64(binary.BigEndian.Uint64(last)); got != s.Revision() {
+				t.Errorf("the last record has revision %d, want %d", got, s.Revision())
+			}
+			return nil
+		})
+		if err := errors.Join(err, db.Close()); err != nil {
+			t.Error(err)
+		}
+	}
+}
+
+// The caller can stop a long write.
+func TestStop(t *testing.T) {
+	f, err := os.CreateTemp(t.TempDir(), "")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer f.Close()
+	stop := errors.New("stop")
+	if err := Write(f, kv.NewStore(), func() error { return stop }); !errors.Is(err, stop) {
+		t.Error(err)
+	}
+}
+
+// create writes a file with the given records.
+func create(t *testing.T, fill func(*writer)) (path string) {
+	t.Helper()
+	f, err := os.CreateTemp(t.TempDir(), "")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer f.Close()
+	db, err := bbolt.Open(f.Name(), 0, nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	w := &writer{db: db, stop: func() error { return nil }}
+	fill(w)
+	w.flush()
+	if err := errors.Join(w.err, db.Close(), addChecksum(f)); err != nil {
+		t.Fatal(err)
+	}
+	return f.Name()
+}
+
+// put adds an entry that was created at the revision.
+func put(w *writer, revision int64, key string) {
+	w.addChange(&kv.Entry{Key: key, CreateRevision: revision, ModRevision: revision, Version: 1}, false)
+}
+
+func TestReadEtcd(t *testing.T) {
+	for _, tt := range []struct {
+		name                string
+		fill                func(*writer)
+		revision, compacted int64
+		keys                int
+	}{
+		{"an empty store", func(*writer) {}, 1, 0, 0},
+		{"during a compaction", func(w *writer) {
+			put(w, 5, "a")
+			put(w, 8, "b")
+			w.addBytes(metaBucket, finishedCompaction, revisionKey(3, 0))
+			w.addBytes(metaBucket, scheduledCompaction, revisionKey(7, 0))
+		}, 8, 7, 2},
+		{"the last change was compacted", func(w *writer) {
+			put(w, 5, "a")
+			w.addBytes(metaBucket, finishedCompaction, revisionKey(9, 0))
+		}, 9, 9, 1},
+		{"a deletion whose key was compacted", func(w *writer) {
+			w.addChange(&kv.Entry{Key: "a", ModRevision: 5}, true)
+		}, 5, 0, 0},
+		{"etcdutl snapshot restore --bump-revision", func(w *writer) {
+			put(w, 5, "a")
+			w.addBytes(keyBucket, revisionKey(100, 0), nil)
+			w.addBytes(metaBucket, scheduledCompaction, revisionKey(100, 0))
+		}, 100, 100, 1},
+	} {
+		s, err := Read(create(t, tt.fill), Limits{})
+		if err != nil {
+			t.Errorf("%s: %v", tt.name, err)
+			continue
+		}
+		if h := s.History(); h.Revision() != tt.revision || h.Compacted() != tt.compacted || s.Len() != tt.keys {
+			t.Errorf("%s: %d keys, revision %d, compacted %d", tt.name, s.Len(), h.Revision(), h.Compacted())
+		}
+		if err := s.Check(); err != nil {
+			t.Errorf("%s: %v", tt.name, err)
+		}
+	}
+}
+
+func TestRefused(t *testing.T) {
+	file := func(change func(content []byte) []byte) string {
+		path := create(t, func(w *writer) { put(w, 2, "a") })
+		content, err := os.ReadFile(path)
+		if err == nil {
+			err = os.WriteFile(path, change(content), 0)
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+		return path
+	}
+	for _, tt := range []struct{ name, path, want string }{
+		{"a copy of the database", file(func(b []byte) []byte { return b[:len(b)-sha256.Size] }), "etcdctl snapshot save"},
+		{"a changed byte", file(func(b []byte) []byte { b[100]++; return b }), "copy it again"},
+		{"another file", file(func([]byte) []byte {
+			sum := sha256.Sum256(make([]byte, 512))
+			return append(make([]byte, 512), sum[:]...)
+		}), "is not a snapshot of etcd"},
+		{"a long key", create(t, func(w *writer) { put(w, 2, strings.Repeat("k", kv.MaxKeySize+1)) }), "delete it"},
+		{"too much data", create(t, func(w *writer) { put(w, 2, "a") }), "more memory"},
+		{"passwords", create(t, func(w *writer) { w.addBytes(authBucket, authEnabled, []byte{1}) }), "--secret-file"},
+		{"a negative lease", create(t, func(w *writer) {
+			w.add(leaseBucket, []byte("12345678"), &leasepb.Lease{ID: -1, TTL: 60})
+		}), "revoke it"},
+	} {
+		if _, err := Read(tt.path, Limits{Memory: 1, NoUsers: true}); err == nil || !strings.Contains(err.Error(), tt.want) {
+			t.Errorf("%s: %v", tt.name, err)
+		}
+	}
+}
+
+// Whatever a record contains, Read either rejects the file or returns a state that a member can save and load.
+func FuzzRecord(f *testing.F) {
+	f.Add(int64(3), false, "a", int64(2), int64(3), int64(2), int64(0))
+	f.Add(int64(3), true, "a", int64(0), int64(0), int64(0), int64(0))
+	f.Add(int64(3), false, "b", int64(3), int64(3), int64(1), int64(7)) // the lease does not exist
+	f.Add(int64(3), false, "b", int64(3), int64(9), int64(1), int64(0)) // the revisions differ
+	f.Fuzz(func(t *testing.T, revision int64, deleted bool, key string, created, modified, version, lease int64) {
+		s, err := Read(create(t, func(w *writer) {
+			put(w, 2, "a")
+			at := revisionKey(revision, 1)
+			if deleted {
+				at = append(at, deletionMark)
+			}
+			w.add(keyBucket, at, KeyValue(&kv.Entry{
+				Key: key, CreateRevision: created, ModRevision: modified, Version: version, Lease: lease,
+			}))
+		}), Limits{})
+		if err != nil {
+			return
+		}
+		if err := s.Check(); err != nil {
+			t.Error(err)
+		}
+	})
+}
+
+// TTLs in etcd are whole seconds, and can be longer than in Pontoon.
+func TestTTLsAreConverted(t *testing.T) {
+	short := kv.NewStore()
+	short.Apply(1, &kv.Batch{Commands: []kv.Command{{Op: kv.OpGrant, Lease: 1, TTL: 1001 * time.Millisecond}}}, nil)
+	long := create(t, func(w *writer) { w.add(leaseBucket, []byte("12345678"), &leasepb.Lease{ID: 1, TTL: 9e9}) })
+	for path, want := range map[string]time.Duration{write(t, short): 2 * time.Second, long: kv.MaxTTL} {
+		s, err := Read(path, Limits{})
+		if err != nil {
+			t.Fatal(err)
+		}
+		if l, _ := s.Lease(1); l.TTL != want {
+			t.Errorf("the TTL is %v, want %v", l.TTL, want)
+		}
+	}
+}

@@ -1,0 +1,162 @@
+package etcdsnap
+
+import (
+	"bytes"
+	"crypto/sha256"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"time"
+
+	"go.etcd.io/bbolt"
+	"go.etcd.io/etcd/api/v3/mvccpb"
+	"go.etcd.io/etcd/server/v3/lease/leasepb"
+	"google.golang.org/protobuf/proto"
+
+	"pontoon/internal/data/kv"
+)
+
+// Limits are what a file may contain.
+type Limits struct {
+	Memory  int64 // that the data needs, in bytes; 0: any
+	NoUsers bool  // refuse data that requires passwords in etcd
+}
+
+// Read returns the data in a file, with as much of its history as the state can have.
+func Read(path string, l Limits) (s *kv.State, err error) {
+	if err := verify(path); err != nil {
+		return nil, err
+	}
+	db, err := bbolt.Open(path, 0, &bbolt.Options{ReadOnly: true, Timeout: time.Second}) // another program may lock it
+	if err != nil {
+		return nil, fmt.Errorf("%s is not a snapshot of etcd: %w; create one with etcdctl snapshot save", path, err)
+	}
+	defer func() { err = errors.Join(err, db.Close()) }()
+	err = db.View(func(tx *bbolt.Tx) error {
+		if s, err = readData(tx, l); err != nil {
+			return fmt.Errorf("%s: %w", path, err)
+		}
+		return nil
+	})
+	return s, err
+}
+
+// verify checks the checksum at the end of a file.
+func verify(path string) error {
+	f, err := os.Open(path)
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	info, err := f.Stat()
+	if err != nil {
+		return err
+	}
+	if info.Size()%512 != sha256.Size { // the size of a database is a multiple of 512
+		return fmt.Errorf("%s has no checksum; if it is incomplete, copy it again; otherwise, create it with "+
+			"etcdctl snapshot save, because a copy of etcd's database lacks changes that are only in its log", path)
+	}
+	sum, want := sha256.New(), make([]byte, sha256.Size)
+	if _, err := io.CopyN(sum, f, info.Size()-sha256.Size); err != nil {
+		return err
+	}
+	if _, err := io.ReadFull(f, want); err != nil {
+		return err
+	}
+	if !bytes.Equal(sum.Sum(nil), want) {
+		return fmt.Errorf("%s is damaged: its checksum is wrong; copy it again", path)
+	}
+	return nil
+}
+
+func readData(tx *bbolt.Tx, l Limits) (*kv.State, error) {
+	if b := tx.Bucket(authBucket); b != nil && l.NoUsers && bytes.Equal(b.Get(authEnabled), []byte{1}) {
+		return nil, errors.New("clients need a password for this data in etcd, but would not need a token here; " +
+			"start the members with --secret-file, or run etcdctl auth disable and create a new snapshot")
+	}
+	compacted := int64(0)
+	if b := tx.Bucket(metaBucket); b != nil {
+		// They differ during a compaction, when some changes are already missing.
+		for _, name := range [][]byte{scheduledCompaction, finishedCompaction} {
+			if v := b.Get(name); len(v) == revisionSize {
+				compacted = max(compacted, int64(binary.BigEndian.Uint64(v)))
+			}
+		}
+	}
+	loader, revision := kv.NewLoader(compacted), max(compacted, 1)
+	if b := tx.Bucket(leaseBucket); b != nil {
+		err := b.ForEach(func(_, value []byte) error { return readLease(loader, value) })
+		if err != nil {
+			return nil, err
+		}
+	}
+	if b := tx.Bucket(keyBucket); b != nil {
+		err := b.ForEach(func(key, value []byte) error {
+			if len(key) < revisionSize || binary.BigEndian.Uint64(key) > kv.MaxRestored {
+				return fmt.Errorf("invalid revision %x", key)
+			}
+			revision = max(revision, int64(binary.BigEndian.Uint64(key)))
+			if err := readChange(loader, revision, key, value); err != nil {
+				return err
+			}
+			if l.Memory > 0 && loader.Memory() > l.Memory {
+				return fmt.Errorf("the data needs more than %d MiB of memory (--max-data-bytes); "+
+					"give all members more memory", l.Memory>>20)
+			}
+			return nil
+		})
+		if err != nil {
+			return nil, err
+		}
+	}
+	s := loader.State(revision)
+	return s, checkLeases(s)
+}
+
+// checkLeases returns an error if a key has a lease that does not exist. etcd tolerates this.
+func checkLeases(s *kv.State) (err error) {
+	s.Ascend("", func(e kv.Entry) bool {
+		if _, exists := s.Lease(e.Lease); e.Lease != 0 && !exists {
+			err = fmt.Errorf("key %.100q has lease %x, which does not exist; delete the key or write it again, "+
+				"and create a new snapshot", e.Key, e.Lease)
+		}
+		return err == nil
+	})
+	return err
+}
+
+func readLease(loader *kv.Loader, value []byte) error {
+	var l leasepb.Lease
+	if err := proto.Unmarshal(value, &l); err != nil {
+		return err
+	}
+	ttl := min(l.TTL, int64(kv.MaxTTL/time.Second))
+	if err := loader.AddLease(l.ID, time.Duration(ttl)*time.Second); err != nil {
+		return fmt.Errorf("lease %x: %w; revoke it and create a new snapshot", uint64(l.ID), err)
+	}
+	return nil
+}
+
+func readChange(loader *kv.Loader, revision int64, key, value []byte) error {
+	var e mvccpb.KeyValue
+	if err := proto.Unmarshal(value, &e); err != nil {
+		return err
+	}
+	if len(e.Key) == 0 {
+		return nil // added by etcdutl snapshot restore --bump-revision
+	}
+	deleted := len(key) > revisionSize
+	if !deleted && e.ModRevision != int64(binary.BigEndian.Uint64(key)) {
+		return fmt.Errorf("key %.100q is damaged; create a snapshot on another member", e.Key)
+	}
+	err := loader.Add(&kv.Event{Revision: revision, Deleted: deleted, Entry: kv.Entry{
+		Key: string(e.Key), Value: e.Value, Lease: e.Lease,
+		CreateRevision: e.CreateRevision, ModRevision: e.ModRevision, Version: e.Version,
+	}})
+	if err != nil {
+		return fmt.Errorf("key %.100q: %w; delete it, compact etcd's history, and create a new snapshot", e.Key, err)
+	}
+	return nil
+}

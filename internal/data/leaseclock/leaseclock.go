@@ -1,0 +1,144 @@
+// Package leaseclock provides the clock for leases. All members agree on its time, it never runs too fast, and it stops
+// during outages.
+//
+// The clock is a number of milliseconds in the replicated state. It changes only through ticks: log entries that the
+// leader proposes while something can expire. Each tick adds the time since the leader's previous tick. This duration is
+// measured with the monotonic clock of one process, so wall clocks do not matter.
+//
+// Time should count only while owners can renew their leases. Therefore:
+//
+//   - The first tick of a leader does not add the time since the last tick of the previous one. The clock also stands
+//     still for another graceTime, so that clients can find the new leader before anything expires.
+//   - No tick is further than maxAhead from the last one that the leader has applied. So hardly any time counts while
+//     commits are stalled or the leader is suspended.
+//
+// The caller must ensure two more things:
+//
+//   - A leader proposes ticks only after it has applied an entry of its own term. By then it has applied all ticks of
+//     previous terms.
+//   - A tick is applied only if its log entry has the term in which it was proposed. A delayed tick of a previous
+//     leader could be ahead.
+//
+// A lease starts to run at the first tick that was proposed some time after the leader had applied its grant
+// (kv.Tick.Seen). So it never expires early, counted from when the client sent the request. Nor does it expire early
+// counted from the response, if a follower's response took no longer than that time.
+//
+// The leader also collects renewals of leases in memory, and writes them with the next tick. Members respond to their
+// clients before that (kv.State.KeepAliveInMemory), so a renewal may be lost with its leader. The first tick of a new
+// leader therefore renews all leases that could be affected.
+//
+// See docs/decisions/time.md for the rationale.
+package leaseclock
+
+import (
+	"maps"
+	"slices"
+	"time"
+
+	"pontoon/internal/data/kv"
+)
+
+// Times in units of Ticker.Interval.
+const (
+	tickEvery = 5 // while no deadline is near
+	maxAhead  = 7 // longer than tickEvery, because ticks may be late
+	graceTime = 10
+)
+
+// Reading is the part of the replicated state that a Ticker needs. The goroutine that applies the log publishes it.
+type Reading struct {
+	Term      uint64    // of the last applied entry
+	Applied   uint64    // index of the last applied entry
+	Clock     int64     // in milliseconds
+	At        time.Time // when Clock was applied
+	Active    bool      // something can expire
+	Unstarted bool      // a lease waits for its first tick
+	Inherited bool      // there were leases when Term began
+	Next      int64     // the earliest deadline, on the same clock; 0: none
+}
+
+// Now returns the approximate time of the clock, in milliseconds, to show how much of a TTL remains.
+func (r *Reading) Now(now time.Time) int64 { return r.Clock + now.Sub(r.At).Milliseconds() }
+
+// Overdue reports whether a deadline has passed, so that the next tick will expire something.
+func (r *Reading) Overdue() bool { return r.Next != 0 && r.Next <= r.Clock }
+
+// MaxAhead returns by how much ticks that are not applied yet can advance the clock.
+func MaxAhead(interval time.Duration) time.Duration { return maxAhead * interval }
+
+// Ticker decides when the leader proposes a tick, and computes its time. Only the raft loop may use it.
+type Ticker struct {
+	Interval time.Duration // between raft's ticks; call Note and Tick at each of them
+
+	// The last tick that this member has proposed. After an election, since is in the future: the clock stands still
+	// until then.
+	term  uint64
+	clock int64
+	since time.Time
+
+	inherited int64              // the clock when term began
+	renewed   map[int64]struct{} // leases to renew with the next tick
+
+	seen    [2]uint64 // Reading.Applied at the last two calls of Note that counted, oldest first
+	notedAt time.Time // last call of Note that counted
+}
+
+// Note records the index that is applied now. The next tick uses the one that was recorded about one Interval earlier
+// (kv.Tick.Seen): by then, followers have normally applied it too, and responded to their clients.
+func (t *Ticker) Note(r *Reading, now time.Time) {
+	// Raft's ticks may come early, so a little less than Interval is enough. After a delay, two ticks may come in
+	// quick succession; the second one does not count.
+	if now.Sub(t.notedAt) >= t.Interval*3/4 {
+		t.seen[0], t.seen[1], t.notedAt = t.seen[1], r.Applied, now
+	}
+}
+
+// Renew renews leases with the next tick. Only the leader may call it.
+func (t *Ticker) Renew(leases ...int64) {
+	if t.renewed == nil {
+		t.renewed = map[int64]struct{}{}
+	}
+	for _, id := range leases {
+		t.renewed[id] = struct{}{}
+	}
+}
+
+// Forget drops all renewals, because the term in which this member led has ended.
+func (t *Ticker) Forget() { t.renewed = nil }
+
+// Tick returns the tick that the leader of term must propose now, if one is due. If raft drops it, call Renew again with
+// its renewals.
+func (t *Ticker) Tick(r *Reading, term uint64, now time.Time) (tick kv.Tick, due bool) {
+	if r.Term != term {
+		return tick, false
+	}
+	if t.term != term {
+		t.term, t.clock, t.since, t.inherited = term, r.Clock, now, r.Clock
+		if r.Inherited { // the owners of these leases have to find the new leader
+			t.since = now.Add(graceTime * t.Interval)
+		}
+	}
+	if !r.Active {
+		return tick, false
+	}
+	passed := max(0, now.Sub(t.since))
+	clock := min(t.clock+passed.Milliseconds(), r.Clock+(maxAhead*t.Interval).Milliseconds())
+	switch {
+	case r.Overdue():
+	case r.Next != 0 && r.Next <= clock && passed >= t.Interval:
+	case r.Unstarted && passed >= 2*t.Interval:
+	case passed >= tickEvery*t.Interval:
+	default:
+		return tick, false
+	}
+	t.clock = clock
+	if passed > 0 {
+		t.since = now
+	}
+	tick = kv.Tick{
+		Clock: clock, Wall: now.UnixMilli(), Seen: t.seen[0], Term: term,
+		Renewed: slices.Sorted(maps.Keys(t.renewed)), NewLeader: r.Inherited && r.Clock == t.inherited,
+	}
+	t.renewed = nil
+	return tick, true
+}

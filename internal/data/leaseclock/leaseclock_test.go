@@ -1,0 +1,189 @@
+package leaseclock
+
+import (
+	"slices"
+	"testing"
+	"time"
+
+	"pontoon/internal/data/kv"
+)
+
+const ms = time.Millisecond
+
+// store is a replicated clock, with a lease that never ends.
+type store struct {
+	Ticker
+	Reading
+	now     time.Time
+	pending []kv.Tick // proposed, but not committed yet
+}
+
+func newStore() *store {
+	return &store{
+		Ticker: Ticker{Interval: 100 * ms}, Reading: Reading{Term: 7, Clock: 5000, Active: true, Next: 1 << 40},
+		now: time.Unix(1000, 0),
+	}
+}
+
+// run lets the leader run for d. It commits each tick after latency.
+func (s *store) run(d, latency time.Duration) {
+	for end := s.now.Add(d); s.now.Before(end); s.now = s.now.Add(s.Interval) {
+		s.commit(s.now.Add(-latency))
+		if tick, due := s.Tick(&s.Reading, s.Term, s.now); due {
+			s.pending = append(s.pending, tick)
+		}
+	}
+}
+
+// commit applies the ticks that were proposed until then.
+func (s *store) commit(until time.Time) {
+	for len(s.pending) > 0 && s.pending[0].Wall <= until.UnixMilli() {
+		s.Clock, s.pending = max(s.Clock, s.pending[0].Clock), s.pending[1:]
+	}
+}
+
+// elect makes another member the leader. It commits the ticks of the previous one first.
+func (s *store) elect() {
+	s.commit(s.now)
+	s.Term++
+	s.Inherited = true
+	s.Ticker = Ticker{Interval: s.Interval}
+}
+
+// A lease that is created right after an election ends on time, if there were none before.
+func TestFirstLeaseAfterElection(t *testing.T) {
+	for _, inherited := range []bool{false, true} {
+		s := newStore()
+		s.elect()
+		s.Inherited = inherited
+		before := s.Clock
+		s.run(2*time.Second, 0)
+		if passed := time.Duration(s.Clock-before) * ms; passed >= 1500*ms == inherited {
+			t.Errorf("inherited=%v: %v have passed for leases", inherited, passed)
+		}
+	}
+}
+
+// Hardly any time passes for leases during an outage, so that their owners can renew them afterwards.
+func TestOutages(t *testing.T) {
+	const outage = 16 * time.Second
+	for name, x := range map[string]struct {
+		happen func(*store)
+		rest   time.Duration // how long the clock stands still afterwards
+	}{
+		"no leader":                       {func(s *store) { s.now = s.now.Add(outage); s.elect() }, time.Second},
+		"no leader, then the same one":    {func(s *store) { s.now = s.now.Add(outage); s.Term++ }, time.Second},
+		"the leader was suspended":        {func(s *store) { s.now = s.now.Add(outage) }, 0},
+		"no commits":                      {func(s *store) { s.run(outage, outage) }, 0},
+		"no commits, then another leader": {func(s *store) { s.run(outage, outage); s.elect() }, time.Second},
+		"many leaders, each for a second": {func(s *store) {
+			for range 8 {
+				s.now = s.now.Add(time.Second)
+				s.elect()
+				s.run(time.Second, 0)
+			}
+			s.elect()
+		}, time.Second},
+	} {
+		s := newStore()
+		s.run(10*time.Second, 0)
+		before := s.Clock
+		if before < 5000+8000 {
+			t.Errorf("%s: the clock is at %d ms after 10 s", name, before-5000)
+		}
+		x.happen(s)
+		s.run(x.rest+200*ms, 0)
+		if passed := s.Clock - before; passed > 1200 {
+			t.Errorf("%s: %d ms have passed for leases", name, passed)
+		}
+		before = s.Clock
+		s.run(5*time.Second, 0)
+		if passed := s.Clock - before; passed < 4000 || passed > 5500 {
+			t.Errorf("%s: %d ms have passed for leases in the following 5 s", name, passed)
+		}
+	}
+}
+
+// Leases last longer if commits are very slow, but they still end.
+func TestSlowCommits(t *testing.T) {
+	for latency, least := range map[time.Duration]int64{0: 58, 400 * ms: 58, time.Second: 30, 3 * time.Second: 10} {
+		s := newStore()
+		s.run(time.Minute, latency)
+		if passed := (s.Clock - 5000) / 1000; passed < least || passed > 60 {
+			t.Errorf("with a latency of %v, %d s have passed for leases in a minute; want %d to 60", latency, passed, least)
+		}
+	}
+}
+
+func TestWhenTicksAreDue(t *testing.T) {
+	now := time.Now()
+	for name, x := range map[string]struct {
+		reading Reading
+		since   time.Duration // since the last tick
+		want    bool
+	}{
+		"nothing can expire":               {Reading{Term: 7, Clock: 50, Next: 1}, time.Hour, false},
+		"no entry of this term applied":    {Reading{Term: 6, Active: true, Clock: 50, Next: 1}, time.Hour, false},
+		"overdue":                          {Reading{Term: 7, Active: true, Clock: 50, Next: 1}, 0, true},
+		"overdue after an election":        {Reading{Term: 7, Active: true, Clock: 50, Next: 1}, -time.Second, true},
+		"deadline passed":                  {Reading{Term: 7, Active: true, Clock: 50, Next: 51}, 100 * ms, true},
+		"deadline passed, last tick new":   {Reading{Term: 7, Active: true, Clock: 50, Next: 51}, 90 * ms, false},
+		"lease not started":                {Reading{Term: 7, Active: true, Clock: 50, Unstarted: true}, 200 * ms, true},
+		"lease not started, last tick new": {Reading{Term: 7, Active: true, Clock: 50, Unstarted: true}, 190 * ms, false},
+		"no deadline near":                 {Reading{Term: 7, Active: true, Clock: 50, Next: 1 << 40}, 490 * ms, false},
+		"no deadline near, last tick old":  {Reading{Term: 7, Active: true, Clock: 50, Next: 1 << 40}, 500 * ms, true},
+	} {
+		ticker := Ticker{Interval: 100 * ms, term: 7, clock: 50, since: now.Add(-x.since)}
+		if _, due := ticker.Tick(&x.reading, 7, now); due != x.want {
+			t.Errorf("%s: due: %v, want %v", name, due, x.want)
+		}
+	}
+}
+
+// After a delay, the raft loop calls Note twice in quick succession. Followers must still get the full time.
+func TestSeenLagsBehind(t *testing.T) {
+	now := time.Unix(1000, 0)
+	ticker := Ticker{Interval: 100 * ms}
+	applied := uint64(10)
+	for _, x := range []struct {
+		after time.Duration
+		want  uint64
+	}{{100 * ms, 0}, {100 * ms, 11}, {0, 11}, {12 * ms, 11}, {88 * ms, 12}, {90 * ms, 15}} {
+		now = now.Add(x.after)
+		applied++
+		if ticker.Note(&Reading{Applied: applied}, now); ticker.seen[0] != x.want {
+			t.Errorf("%v later, with %d applied: seen is %d, want %d", x.after, applied, ticker.seen[0], x.want)
+		}
+	}
+}
+
+// Renewals are part of the next tick. The first tick of a leader that takes effect renews what previous leaders may have
+// renewed.
+func TestRenewals(t *testing.T) {
+	s := newStore()
+	s.Inherited = true
+	s.Renew(5, 3, 5)
+	next := func() kv.Tick {
+		t.Helper()
+		for range 20 {
+			s.now = s.now.Add(s.Interval)
+			if tick, due := s.Tick(&s.Reading, s.Term, s.now); due {
+				return tick
+			}
+		}
+		t.Fatal("no tick is due")
+		return kv.Tick{}
+	}
+	lost := next()
+	if !lost.NewLeader || !slices.Equal(lost.Renewed, []int64{3, 5}) {
+		t.Errorf("the first tick: %+v", lost)
+	}
+	applied := next()
+	if !applied.NewLeader || len(applied.Renewed) != 0 {
+		t.Errorf("the second tick, while the first one is not applied: %+v", applied)
+	}
+	s.Clock = applied.Clock
+	if tick := next(); tick.NewLeader {
+		t.Errorf("the third tick: %+v", tick)
+	}
+}

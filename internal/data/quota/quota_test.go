@@ -1,0 +1,135 @@
+package quota
+
+import (
+	"context"
+	"errors"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"go.uber.org/zap"
+	"go.uber.org/zap/zaptest/observer"
+
+	"pontoon/internal/base/errs"
+	"pontoon/internal/data/kv"
+)
+
+var (
+	put      = &kv.Command{Op: kv.OpPut, Key: "k"}
+	deletion = &kv.Command{Op: kv.OpDelete, Key: "k"}
+)
+
+// Commands that add data are rejected first. Those that free space are accepted for as long as that is safe.
+func TestCheck(t *testing.T) {
+	once := &kv.Once{Key: "once"}
+	for _, tt := range []struct {
+		name    string
+		command kv.Command
+		grows   bool // it adds data
+	}{
+		{"a put", *put, true},
+		{"a new lease", kv.Command{Op: kv.OpGrant, TTL: time.Second}, true},
+		{"a transaction with a put", txn(kv.Txn{Then: []kv.TxnOp{{Op: kv.OpDeleteRange}, {Op: kv.OpPut, Key: "k"}}}), true},
+		{"a transaction with a conditional put", txn(kv.Txn{Else: []kv.TxnOp{{Op: kv.OpPut, Key: "k"}}}), true},
+		{"a delete with an idempotency key", kv.Command{Op: kv.OpDelete, Key: "k", Once: once}, true},
+		{"a delete", *deletion, false},
+		{"a delete of a range", kv.Command{Op: kv.OpDeleteRange}, false},
+		{"a transaction with a delete", txn(kv.Txn{Then: []kv.TxnOp{{Op: kv.OpGet}, {Op: kv.OpDeleteRange}}}), false},
+		{"a revocation of a lease", kv.Command{Op: kv.OpRevoke, Lease: 1}, false},
+		{"a keep-alive of a lease", kv.Command{Op: kv.OpKeepAlive, Lease: 1}, false},
+	} {
+		for _, at := range []struct {
+			name             string
+			free, data, heap int64
+			adding, freeing  error // for commands that add data, and for those that do not
+		}{
+			{"enough space", 100, 100, 100, nil, nil},
+			{"low disk", 99, 100, 100, errs.DiskLow, nil},
+			{"half of the reserve", 50, 100, 100, errs.DiskLow, nil},
+			{"full disk", 49, 100, 100, errs.DiskLow, errs.DiskLow},
+			{"too much data", 100, 101, 0, errs.MemoryLow, nil},
+			{"too large a heap", 100, 0, 101, errs.MemoryLow, nil},
+		} {
+			r := Monitor{DiskReserve: 100, MaxHeap: 100}
+			r.SetMaxData(100)
+			r.SetDisk(at.free)
+			r.SetData(at.data)
+			r.heap.Store(at.heap)
+			want := at.freeing
+			if tt.grows {
+				want = at.adding
+			}
+			if err := r.Check(&tt.command); !errors.Is(err, want) || (err == nil) != (want == nil) {
+				t.Errorf("%s, %s: %v, want %v", at.name, tt.name, err, want)
+			}
+		}
+	}
+	if err := new(Monitor).Check(put); err != nil {
+		t.Errorf("without limits: %v", err)
+	}
+}
+
+// Disk space that is close to the limit does not cause writes to be rejected and accepted in turn. Memory needs no such
+// margin, because its usage is known exactly.
+func TestDiskStaysLow(t *testing.T) {
+	r := Monitor{DiskReserve: 1600}
+	for _, tt := range []struct {
+		free int64
+		low  bool
+	}{{1600, false}, {1599, true}, {1700, true}, {700, true}, {1700, true}, {1701, false}, {1600, false}} {
+		if r.SetDisk(tt.free); r.DiskLow() != tt.low {
+			t.Errorf("%d bytes free: low %v", tt.free, r.DiskLow())
+		}
+	}
+}
+
+// Disk and memory are checked continuously, and each change is logged once.
+func TestWatch(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		core, logged := observer.New(zap.InfoLevel)
+		ctx, cancel := context.WithCancel(t.Context())
+		r := Monitor{DiskReserve: 100}
+		r.SetMaxData(100)
+		free, failing := int64(10), errors.New("no disk")
+		done, change := make(chan struct{}), make(chan func(), 1) // called by the next check
+		go func() {
+			r.Watch(ctx, func() (int64, error) {
+				select {
+				case f := <-change:
+					f()
+				default:
+				}
+				return free, failing
+			}, zap.New(core))
+			close(done)
+		}()
+		expectLog := func(want string) {
+			t.Helper()
+			time.Sleep(2 * lookEvery)
+			synctest.Wait()
+			lines := logged.TakeAll()
+			if want == "" && len(lines) > 0 || want != "" && (len(lines) != 1 || !strings.Contains(lines[0].Message, want)) {
+				t.Errorf("logged %v, want %q", lines, want)
+			}
+		}
+		synctest.Wait()
+		change <- func() { failing = nil }
+		logged.TakeAll()
+		expectLog("the disk is nearly full")
+		expectLog("")
+		change <- func() { free = 1000 }
+		expectLog("disk space is no longer low")
+		r.SetData(101)
+		expectLog("memory is nearly full")
+		r.SetData(100)
+		expectLog("memory is no longer low")
+		expectLog("")
+		change <- func() { r.MaxHeap = 1 } // exceeded
+		expectLog("memory is nearly full")
+		cancel()
+		<-done
+	})
+}
+
+func txn(t kv.Txn) kv.Command { return kv.Command{Op: kv.OpTxn, Txn: &t} }

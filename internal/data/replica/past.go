@@ -1,0 +1,60 @@
+package replica
+
+import (
+	"sync"
+	"time"
+
+	"pontoon/internal/data/kv"
+)
+
+const (
+	maxPast = 4                // views
+	keepFor = 10 * time.Second // after the last use of any
+)
+
+// pastViews keeps views of older revisions for a short time, because all pages of a list read the same revision.
+type pastViews struct {
+	mu struct {
+		sync.Mutex
+		origin *kv.State // of all views; a snapshot that is installed replaces the state of the member
+		views  []*kv.View
+		expiry *time.Timer
+	}
+}
+
+// find returns the view of a revision, or nil if there is none.
+func (p *pastViews) find(origin *kv.State, revision int64) *kv.View {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.mu.origin != origin {
+		return nil
+	}
+	for _, v := range p.mu.views {
+		if v.Revision() == revision {
+			p.mu.expiry.Reset(keepFor)
+			return v
+		}
+	}
+	return nil
+}
+
+// add stores a detached view. If there are too many, it drops the others.
+func (p *pastViews) add(origin *kv.State, v *kv.View) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.mu.origin != origin || len(p.mu.views) == maxPast {
+		p.mu.views = nil
+	}
+	p.mu.origin, p.mu.views = origin, append(p.mu.views, v)
+	if p.mu.expiry == nil {
+		p.mu.expiry = time.AfterFunc(keepFor, p.clear)
+	} else {
+		p.mu.expiry.Reset(keepFor)
+	}
+}
+
+func (p *pastViews) clear() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.mu.origin, p.mu.views = nil, nil
+}

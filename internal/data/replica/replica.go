@@ -1,0 +1,198 @@
+// Package replica guards the state of one member with a lock, so that long reads do not block the one goroutine that
+// writes:
+//
+//	r.Lock(); r.State.Apply(…); r.Unlock()                      // the writer
+//	r.Read(ctx, revision, false, func(v *kv.View) error { … })  // readers
+//
+// Values in the state are never modified, so a reader may keep them after it has released the lock. For linearizable
+// reads, the caller must first wait until the state is recent enough.
+package replica
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"time"
+
+	"pontoon/internal/base/errs"
+	"pontoon/internal/data/kv"
+)
+
+// Replica is the state of a member with its lock.
+type Replica struct {
+	sync.RWMutex
+	State *kv.State
+
+	TickAhead time.Duration // by how much ticks that are not applied yet can advance the clock of leases
+
+	Undoing chan struct{}   // semaphore for reads of older revisions, which undo changes; its capacity is the limit
+	Stopped <-chan struct{} // closed when the member stops; ends all waits
+
+	past pastViews
+}
+
+// KeepAliveInMemory returns the result of an OpKeepAlive if it needs no log entry of its own. Call it before the leader
+// records the renewal, and again after that.
+func (r *Replica) KeepAliveInMemory(c *kv.Command) (kv.Result, bool) {
+	if c.Op != kv.OpKeepAlive {
+		return kv.Result{}, false
+	}
+	r.RLock()
+	defer r.RUnlock()
+	return r.State.KeepAliveInMemory(c, r.TickAhead)
+}
+
+// Get returns the entry of key at revision, or the current one if revision is 0, and the revision that was read.
+// Errors are errs.KeyNotFound, errs.FutureRevision, *errs.CompactedError, errs.ReadTimeout and errs.Stopping.
+func (r *Replica) Get(ctx context.Context, key string, revision int64) (kv.Entry, int64, error) {
+	if revision > 0 {
+		e, err := r.getAt(ctx, key, revision)
+		return e, revision, err
+	}
+	r.RLock()
+	defer r.RUnlock()
+	e, ok := r.State.Get(key)
+	if !ok {
+		return kv.Entry{}, r.State.Revision(), errs.KeyNotFound
+	}
+	return e, r.State.Revision(), nil
+}
+
+// getAt returns the entry of key at revision. If the key has changed since, it searches the history: without the
+// lock, and with a slot of Undoing.
+func (r *Replica) getAt(ctx context.Context, key string, revision int64) (kv.Entry, error) {
+	e, _, ok, err := r.getUnchanged(key, revision)
+	if ok || err != nil {
+		return e, err
+	}
+	done, err := r.acquireUndoSlot(ctx, revision)
+	if err != nil {
+		return kv.Entry{}, err
+	}
+	defer done()
+	// Get the history again: holding one while waiting would keep memory that the state has released.
+	e, h, ok, err := r.getUnchanged(key, revision)
+	if ok || err != nil {
+		return e, err
+	}
+	if e, ok = h.Before(key, revision); !ok {
+		return kv.Entry{}, errs.KeyNotFound
+	}
+	if e.Lease != 0 {
+		r.RLock()
+		l, _ := r.State.Lease(e.Lease) // if the lease has ended, Expires stays 0
+		r.RUnlock()
+		e.Expires = l.Expires
+	}
+	return e, nil
+}
+
+// getUnchanged returns the entry of key if it has not changed since revision, and otherwise the current history.
+func (r *Replica) getUnchanged(key string, revision int64) (kv.Entry, kv.History, bool, error) {
+	r.RLock()
+	defer r.RUnlock()
+	if _, err := viewAt(r.State, revision); err != nil {
+		return kv.Entry{}, kv.History{}, false, err
+	}
+	e, ok := r.State.Get(key)
+	if !ok || e.ModRevision > revision {
+		return kv.Entry{}, r.State.History(), false, nil
+	}
+	return e, kv.History{}, true, nil
+}
+
+// viewAt returns a view of st at revision, or an error that names the revisions that are available.
+func viewAt(st *kv.State, revision int64) (*kv.View, error) {
+	v, err := st.View(revision)
+	switch {
+	case errors.Is(err, kv.ErrCompacted):
+		return nil, &errs.CompactedError{Compact: st.History().Compacted()}
+	case errors.Is(err, kv.ErrFuture):
+		return nil, fmt.Errorf("%w: revision %d, the store is at %d", errs.FutureRevision, revision, st.Revision())
+	}
+	return v, err
+}
+
+// Read calls f with a view of the state at revision, or the current one if revision is 0. Set whole if f takes long,
+// for example because it reads all keys. Errors are those of f, and those of Get except errs.KeyNotFound.
+//
+// Short reads of the current state hold the read lock. All others work on a clone, so that they do not block the
+// writer. A clone is not free: the writer must then copy each tree node before it changes it.
+//
+// Reading an older revision means undoing all later changes on a copy. This takes memory, so Undoing limits the
+// number of such reads. The next read of the same revision soon after is fast.
+func (r *Replica) Read(ctx context.Context, revision int64, whole bool, f func(*kv.View) error) error {
+	if whole || revision > 0 {
+		done, err := r.acquireUndoSlot(ctx, revision)
+		if err != nil {
+			return err
+		}
+		defer done()
+		v, err := r.viewOfClone(ctx, revision)
+		if err != nil {
+			return err
+		}
+		if whole { // f may take long; the caller limits the number of such reads
+			done()
+		}
+		return f(v)
+	}
+	r.RLock()
+	defer r.RUnlock()
+	v, err := viewAt(r.State, 0)
+	if err != nil {
+		return err
+	}
+	return f(v)
+}
+
+// viewOfClone returns a prepared view of a clone.
+func (r *Replica) viewOfClone(ctx context.Context, revision int64) (*kv.View, error) {
+	r.Lock() // Clone modifies the state
+	origin, clone := r.State, r.State.Clone()
+	r.Unlock()
+	v, err := viewAt(clone, revision)
+	if err != nil || v.Revision() == clone.Revision() {
+		return v, err
+	}
+	if ctx.Err() != nil {
+		return nil, errs.ReadTimeout
+	}
+	if old := r.past.find(origin, revision); old != nil {
+		v.Reuse(old)
+		return v, nil
+	}
+	if err := v.Prepare(ctx.Err); err != nil {
+		return nil, errs.ReadTimeout
+	}
+	r.past.add(origin, v.Detach())
+	return v, nil
+}
+
+// acquireUndoSlot waits for a slot of Undoing if the state has changed since revision. done releases it.
+func (r *Replica) acquireUndoSlot(ctx context.Context, revision int64) (done func(), err error) {
+	if h, _ := r.Present(false); revision == 0 || revision >= h.Revision() {
+		return func() {}, nil
+	}
+	select {
+	case r.Undoing <- struct{}{}:
+		return sync.OnceFunc(func() { <-r.Undoing }), nil
+	case <-ctx.Done():
+		return nil, errs.ReadTimeout
+	case <-r.Stopped:
+		return nil, errs.Stopping
+	}
+}
+
+// Present returns the current history and, if clone is set, a clone of the state at the same revision.
+func (r *Replica) Present(clone bool) (kv.History, *kv.State) {
+	if clone {
+		r.Lock() // Clone modifies the state
+		defer r.Unlock()
+		return r.State.History(), r.State.Clone()
+	}
+	r.RLock()
+	defer r.RUnlock()
+	return r.State.History(), nil
+}

@@ -1,0 +1,60 @@
+package replica
+
+import (
+	"math/rand/v2"
+
+	"pontoon/internal/base/errs"
+	"pontoon/internal/data/kv"
+)
+
+// Token returns the token with this name, if it exists.
+func (r *Replica) Token(name string) (kv.Token, bool) {
+	r.RLock()
+	defer r.RUnlock()
+	return r.State.Token(name)
+}
+
+// Tokens returns all tokens.
+func (r *Replica) Tokens() []kv.Token {
+	r.RLock()
+	defer r.RUnlock()
+	return r.State.Tokens()
+}
+
+// NeedsToken reports whether requests need a token, which is the case once the first token was created.
+func (r *Replica) NeedsToken() bool {
+	r.RLock()
+	defer r.RUnlock()
+	return r.State.NeedsToken()
+}
+
+// Authorize checks whether the token that sent c may do so, according to this member's state, which may be outdated. It
+// returns the command to propose: leases of other tokens are replaced by one that does not exist.
+func (r *Replica) Authorize(c *kv.Command) (*kv.Command, bool) {
+	if c.By == "" {
+		return c, true
+	}
+	r.RLock()
+	defer r.RUnlock()
+	if r.State.Allowed(c) {
+		return c, true
+	}
+	c = r.State.HideLeases(c, rand.Int64()|1<<62) // random, so that no client can create it
+	return c, r.State.Allowed(c)
+}
+
+// CheckLimits returns an error if c would exceed the limits of the token that sent it.
+func (r *Replica) CheckLimits(c *kv.Command) error {
+	if c.By == "" || c.By == kv.Anonymous || !c.Grows() {
+		return nil
+	}
+	r.RLock()
+	defer r.RUnlock()
+	switch {
+	case r.State.ExceedsLimits(c):
+		return errs.QuotaExceeded
+	case r.State.ExceedsResults(c):
+		return errs.TooManyIdempotencyKeys
+	}
+	return nil
+}

@@ -1,0 +1,64 @@
+package replica
+
+import (
+	"errors"
+	"testing"
+	"time"
+
+	"pontoon/internal/base/errs"
+	"pontoon/internal/data/kv"
+)
+
+// newTokenReplica returns a replica with lease 7, which has the key b/1, and the holder of a token that may write one
+// key under a/.
+func newTokenReplica(t *testing.T) (r *Replica, holder string) {
+	r = &Replica{State: kv.NewStore()}
+	app := kv.Token{Name: "app", Rights: kv.Rights{Grants: []kv.Grant{{Prefix: "a/", Write: true}}}}
+	for _, result := range r.State.Apply(1, &kv.Batch{Commands: []kv.Command{
+		{Op: kv.OpCreateToken, Token: &app},
+		{Op: kv.OpUpdateToken, Key: "app", Update: &kv.Update{Limits: &kv.Limits{Keys: 1}}},
+		{Op: kv.OpGrant, Lease: 7, TTL: time.Hour},
+		{Op: kv.OpPut, Key: "b/1", Lease: 7},
+		{Op: kv.OpPut, Key: "a/1"},
+	}}, nil) {
+		if result.Refused != kv.NotRefused {
+			t.Fatalf("%+v", result)
+		}
+	}
+	app, _ = r.Token("app")
+	return r, app.Holder
+}
+
+// A token can write only its own keys, and cannot find out which leases other clients have.
+func TestAuthorize(t *testing.T) {
+	r, app := newTokenReplica(t)
+	if _, ok := r.Authorize(&kv.Command{Op: kv.OpPut, Key: "b/2", By: app}); ok {
+		t.Error("the token may write a key outside its prefix")
+	}
+	own := &kv.Command{Op: kv.OpPut, Key: "a/1", By: app}
+	if c, ok := r.Authorize(own); !ok || c != own {
+		t.Errorf("a put of its own key became %+v, %v", c, ok)
+	}
+	c, ok := r.Authorize(&kv.Command{Op: kv.OpRevoke, Lease: 7, By: app})
+	if _, exists := r.State.Lease(c.Lease); !ok || exists {
+		t.Errorf("revoking another client's lease became %+v, %v; want a lease that does not exist", c, ok)
+	}
+}
+
+// A token that has reached its quota cannot add keys, but can still change and delete existing ones.
+func TestCheckLimits(t *testing.T) {
+	r, app := newTokenReplica(t)
+	for _, row := range []struct {
+		command kv.Command
+		want    error
+	}{
+		{kv.Command{Op: kv.OpPut, Key: "a/2", By: app}, errs.QuotaExceeded},
+		{kv.Command{Op: kv.OpPut, Key: "a/1", By: app}, nil},
+		{kv.Command{Op: kv.OpDelete, Key: "a/1", By: app}, nil},
+		{kv.Command{Op: kv.OpPut, Key: "a/2"}, nil},
+	} {
+		if err := r.CheckLimits(&row.command); !errors.Is(err, row.want) {
+			t.Errorf("%+v: %v, want %v", row.command, err, row.want)
+		}
+	}
+}

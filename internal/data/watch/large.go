@@ -1,0 +1,118 @@
+package watch
+
+import (
+	"cmp"
+	"sync"
+
+	"pontoon/internal/data/kv"
+)
+
+// A single command can delete a million keys. Such a revision exceeds the limits of the history, which drops it
+// immediately, and of the watchers' queues. Watchers that keep up still receive it: Keep receives it before the history
+// drops it, and all messages share its compact form, which needs only the memory of the deleted entries and 48 bytes
+// for each of them.
+
+const (
+	maxKept  = 4 // histories that wait for the publisher; each has at most one command that exceeds its limits
+	maxLarge = 2 // large revisions in a queue
+
+	// MaxLargeBytes is the default for SetLargest.
+	MaxLargeBytes = 128 << 20
+)
+
+// SetLargest limits the size of a revision in bytes. Watchers that want any part of a larger one are disconnected. Call
+// it before the first Add.
+func (h *Hub) SetLargest(bytes int64) { h.limits.largest = bytes }
+
+// kept has histories that the state has dropped before they were published.
+type kept struct {
+	sync.Mutex
+	histories []kv.History // ascending
+}
+
+// Keep is called before the state drops all revisions up to to. It stores changes for PublishHistory if some of these
+// revisions have not been published, and reports whether it did. It never waits for the publisher. If the publisher is
+// too far behind, Keep discards the oldest changes, and the watchers are disconnected.
+func (h *Hub) Keep(changes kv.History, to int64) bool {
+	if h.Len() == 0 || to <= h.Published() {
+		return false
+	}
+	h.kept.Lock()
+	defer h.kept.Unlock()
+	k := h.kept.histories
+	if len(k) > 0 && to <= k[len(k)-1].Revision() {
+		return false
+	}
+	if len(k) == maxKept {
+		k = append(k[:0], k[1:]...)
+	}
+	h.kept.histories = append(k, changes)
+	return true
+}
+
+// Discard forgets all changes that were kept, because they are wrong.
+func (h *Hub) Discard() { h.kept.take() }
+
+func (k *kept) take() []kv.History {
+	k.Lock()
+	defer k.Unlock()
+	all := k.histories
+	k.histories = nil
+	return all
+}
+
+// isLarge reports whether the events of a revision exceed the limit of a queue.
+func (h *Hub) isLarge(c kv.Changes) bool {
+	_, limit := h.queueLimits()
+	return int64(c.Len())*eventBytes+c.Bytes() > limit
+}
+
+// publishLarge is Publish for a revision that exceeds the limit of a queue.
+func (h *Hub) publishLarge(c kv.Changes) {
+	revision, fits := c.Revision(), c.Bytes() <= cmp.Or(h.limits.largest, MaxLargeBytes)
+	if fits {
+		c = c.Clone()
+	}
+	puts, deletes := c.Split()
+	h.mu.Lock()
+	if h.mu.closed || revision <= h.published.Load() {
+		h.mu.Unlock()
+		return
+	}
+	var cut []*Watcher
+	for w := range h.mu.all {
+		wanted := c
+		switch {
+		case revision <= w.after, w.noPuts && w.noDeletes:
+			continue
+		case w.noPuts:
+			wanted = deletes
+		case w.noDeletes:
+			wanted = puts
+		}
+		m := Message{Revision: revision, large: w.matching(wanted)}
+		switch {
+		case m.large == nil:
+		case !fits:
+			w.end(false, revision-1)
+			cut = append(cut, w)
+		case !w.enqueue(m):
+			cut = append(cut, w)
+		}
+	}
+	h.finish(revision, cut)
+}
+
+// matching returns the changes that match the terms of w, without duplicates.
+func (w *Watcher) matching(c kv.Changes) (parts []kv.Changes) {
+	spans := make([]kv.Span, len(w.terms))
+	for i, t := range w.terms {
+		spans[i] = t.keys()
+	}
+	for _, span := range kv.MergeSpans(spans) {
+		if part := c.In(span); part.Len() > 0 {
+			parts = append(parts, part)
+		}
+	}
+	return parts
+}

@@ -1,0 +1,60 @@
+package watch
+
+import (
+	"runtime"
+	"testing"
+
+	"pontoon/internal/data/kv"
+)
+
+// A watcher whose queue is empty has everything up to the published revision, so a revision counts as published only
+// when its events are in all queues.
+func TestDeliveredIsNotAhead(t *testing.T) {
+	var h Hub
+	w := add(t, &h, Filter{Prefixes: []string{""}}, 1)
+	w.mu.Lock() // so that Publish cannot queue the event
+	done := make(chan struct{})
+	go func() { publish(&h, 2, "a"); close(done) }()
+	for h.mu.TryLock() { // until Publish has the lock
+		h.mu.Unlock()
+		runtime.Gosched()
+	}
+	for range 1000 {
+		if at := h.Published(); at != 1 {
+			t.Errorf("revision %d is published before its event is queued", at)
+			break
+		}
+		runtime.Gosched()
+	}
+	w.mu.Unlock()
+	<-done
+	if got, st := takeAll(w, 1); got != "2:a" || st.Delivered != 2 {
+		t.Errorf("got %q up to revision %d", got, st.Delivered)
+	}
+}
+
+// If a compaction removes only the next revision, watchers are cut before it, and do not continue without it.
+func TestOneRevisionIsCompacted(t *testing.T) {
+	s := kv.NewStore()
+	apply := func(c kv.Command) {
+		var b kv.Batch
+		if err := kv.DecodeBatch(kv.AppendBatch(nil, 0, 0, 0, kv.AppendCommand(nil, &c)), &b); err != nil {
+			t.Fatal(err)
+		}
+		s.Apply(s.Applied()+1, &b, nil)
+	}
+	for range 3 { // revisions 2 to 4
+		apply(kv.Command{Op: kv.OpPut, Key: "a"})
+	}
+	var h Hub
+	w := add(t, &h, Filter{Keys: []string{"a"}}, 2)
+	apply(kv.Command{Op: kv.OpCompact, Revision: 4})
+	changes := s.History()
+	if changes.Compacted() != 3 || changes.Revision() != 4 {
+		t.Fatalf("the history has revisions after %d to %d", changes.Compacted(), changes.Revision())
+	}
+	h.PublishHistory(changes, 3)
+	if got, st := takeAll(w, 1); got != "" || !st.Cut || st.Delivered != 2 {
+		t.Errorf("got %q, %+v", got, st)
+	}
+}

@@ -1,0 +1,306 @@
+// Package watch delivers the changes of the store to watchers.
+//
+// A watcher receives every event that matches its filter exactly once, in order, with all events of a revision
+// together. A slow watcher does not delay others: when its queue is full, it is cut, which means that it receives no
+// further events, and its reader learns from which revision it can resume.
+//
+// A [Hub] has all watchers. A [Filter] selects keys. A [Message] contains the matching events of one revision. A
+// [Watcher] is a bounded queue of messages, with a channel that wakes its reader:
+//
+//	var hub watch.Hub
+//	w, err := hub.Add(watch.Filter{Prefixes: []string{"jobs/"}}, revision)
+//	...
+//	defer w.Close()
+//	var batch [16]watch.Message
+//	for {
+//		n, st := w.Take(batch[:])
+//		for _, m := range batch[:n] {
+//			for e := range m.Events() {
+//				fmt.Println(m.Revision, e.Entry.Key)
+//			}
+//		}
+//		switch {
+//		case st.More:
+//		case st.Cut, st.Closed:
+//			return st.Delivered // resume after this revision
+//		default:
+//			<-w.Wake()
+//		}
+//	}
+//
+// The package starts no goroutines: Publish does all the work, on the goroutine of its caller. The publisher and all
+// watchers share the events, so nobody may modify them. The zero Filter matches nothing.
+package watch
+
+import (
+	"cmp"
+	"errors"
+	"iter"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"unsafe"
+
+	"pontoon/internal/data/kv"
+)
+
+// Errors of Hub.Add.
+var (
+	ErrTooMany = errors.New("watch: the limit of watchers is reached")
+	ErrClosed  = errors.New("watch: the hub is closed")
+)
+
+// Default limits of a watcher's queue, see SetQueue.
+const (
+	DefaultMaxMessages = 1 << 14
+	DefaultMaxBytes    = 4 << 20
+)
+
+// eventBytes is the size of an event without its keys and values. It matters for revisions with many small events.
+const eventBytes = int64(unsafe.Sizeof(kv.Event{}))
+
+// Filter selects the events whose key matches any of its keys, prefixes or spans. An event that matches several of
+// them is delivered once.
+type Filter struct {
+	Keys      []string
+	Prefixes  []string // an empty prefix matches all keys
+	Spans     []kv.Span
+	NoPuts    bool
+	NoDeletes bool
+}
+
+// Wants reports whether e matches. It is for reading old events from the history. A Hub does not use it, because its
+// index is faster with many watchers.
+func (f *Filter) Wants(e *kv.Event) bool {
+	if e.Deleted && f.NoDeletes || !e.Deleted && f.NoPuts {
+		return false
+	}
+	key := e.Entry.Key
+	return slices.Contains(f.Keys, key) ||
+		slices.ContainsFunc(f.Prefixes, func(p string) bool { return strings.HasPrefix(key, p) }) ||
+		slices.ContainsFunc(f.Spans, func(s kv.Span) bool { return s.Contains(key) })
+}
+
+// Message has the events of one revision that a watcher wants: at least one, sorted by key.
+type Message struct {
+	Revision int64
+	events   []kv.Event
+	large    []kv.Changes // instead of events, see publishLarge
+	size     int64        // of events in bytes, see eventSize
+}
+
+// Events returns the events. The caller must not modify them.
+func (m *Message) Events() iter.Seq[*kv.Event] {
+	return func(yield func(*kv.Event) bool) {
+		for i := range m.events {
+			if !yield(&m.events[i]) {
+				return
+			}
+		}
+		for _, part := range m.large {
+			for e := range part.Events() {
+				if !yield(&e) {
+					return
+				}
+			}
+		}
+	}
+}
+
+// Hub has all watchers. The zero Hub is ready to use and does not limit their number. All methods may be called from
+// any goroutine, but Publish, PublishHistory, Skip and Lost only from one at a time.
+type Hub struct {
+	// limits must be set before the first use. 0 means no limit for watchers, and the defaults for all others.
+	limits struct {
+		watchers, messages int
+		bytes, largest     int64
+	}
+	open atomic.Int64 // watchers that are not closed; written while holding mu
+	// published is the newest revision that was published, or that no watcher wanted. It is written while holding mu,
+	// and never decreases. A reader that loads it and then finds its queue empty has received all its events up to
+	// it.
+	published atomic.Int64
+	mu        struct {
+		sync.Mutex
+		closed    bool
+		announced int64 // see announce
+		index
+	}
+	kept kept
+}
+
+// SetLimit limits the number of watchers. Call it before the first Add.
+func (h *Hub) SetLimit(watchers int) { h.limits.watchers = watchers }
+
+// SetQueue limits the queue of each watcher: the number of messages, and their size in bytes. A single message may be
+// larger. Call it before the first Add.
+func (h *Hub) SetQueue(messages int, bytes int64) {
+	h.limits.messages, h.limits.bytes = messages, bytes
+}
+
+func (h *Hub) queueLimits() (messages int, bytes int64) {
+	return cmp.Or(h.limits.messages, DefaultMaxMessages), cmp.Or(h.limits.bytes, DefaultMaxBytes)
+}
+
+// Published returns the newest revision that was published, or that is older than all watchers. Revisions up to it
+// need no Publish.
+func (h *Hub) Published() int64 { return h.published.Load() }
+
+// Len returns the number of watchers that are not closed, including those that were cut.
+func (h *Hub) Len() int { return int(h.open.Load()) }
+
+// Add registers a watcher for revisions greater than after. Normally the publisher has not reached that revision yet;
+// the watcher then ignores earlier ones. If the publisher is ahead, the watcher has missed events, so it is cut
+// immediately.
+//
+// The error is ErrTooMany or ErrClosed.
+func (h *Hub) Add(f Filter, after int64) (*Watcher, error) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	switch {
+	case h.mu.closed:
+		return nil, ErrClosed
+	case h.limits.watchers > 0 && h.Len() >= h.limits.watchers:
+		return nil, ErrTooMany
+	}
+	w := &Watcher{hub: h, after: after, noPuts: f.NoPuts, noDeletes: f.NoDeletes, wake: make(chan struct{}, 1)}
+	w.mu.delivered = after
+	h.open.Add(1)
+	switch published := h.published.Load(); {
+	case after < published:
+		w.mu.cut = true
+		w.signal()
+		return w, nil
+	case len(h.mu.all) == 0:
+		h.published.Store(after) // so that the publisher can skip earlier revisions
+		h.mu.announced = after
+	}
+	h.mu.add(w, &f)
+	return w, nil
+}
+
+// Publish delivers the events of one revision. They must be sorted by key, with at most one event per key, and the
+// caller must not modify them afterwards. Revisions must ascend; those up to Published are ignored. Publish does not
+// wait for readers: watchers whose queues are full are cut.
+func (h *Hub) Publish(revision int64, events []kv.Event) {
+	h.mu.Lock()
+	if h.mu.closed || revision <= h.published.Load() { // after Close, published must not advance: nothing is delivered
+		h.mu.Unlock()
+		return
+	}
+	var cut []*Watcher
+	for _, w := range h.mu.match(events) {
+		if revision <= w.after {
+			continue
+		}
+		m := h.mu.messageFor(w, revision)
+		if len(m.events) > 0 && !w.enqueue(m) {
+			cut = append(cut, w)
+		}
+	}
+	h.mu.reset()
+	h.finish(revision, cut)
+}
+
+// finish ends the publication of a revision, and releases the lock. cut are the watchers whose queues were full.
+func (h *Hub) finish(revision int64, cut []*Watcher) {
+	for _, w := range cut {
+		h.mu.remove(w)
+	}
+	h.published.Store(revision)
+	h.mu.Unlock()
+	for _, w := range cut {
+		w.notifyOwner()
+	}
+}
+
+// PublishHistory publishes the changes from revision next on, first those that were kept for it (see Keep). If some of
+// them are missing, all watchers are cut.
+func (h *Hub) PublishHistory(changes kv.History, next int64) {
+	for _, kept := range h.kept.take() {
+		h.publishHistory(kept, next)
+	}
+	h.publishHistory(changes, next)
+	h.announce(changes.Compacted())
+}
+
+// announce asks all readers to tell their clients how far they are, if the history no longer reaches back to the last
+// time. Otherwise, idle clients that reconnect could not resume, although they have missed nothing.
+func (h *Hub) announce(compacted int64) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if compacted <= h.mu.announced {
+		return
+	}
+	h.mu.announced = h.published.Load()
+	for w := range h.mu.all {
+		w.mu.Lock()
+		w.mu.announce = true
+		w.signal()
+		w.mu.Unlock()
+	}
+}
+
+func (h *Hub) publishHistory(changes kv.History, next int64) {
+	if h.Skip(changes.Revision()) {
+		return
+	}
+	next = max(next, h.Published()+1) // no watcher wants earlier revisions
+	if changes.Compacted() >= next {
+		for !h.Skip(changes.Revision()) { // repeat it for watchers that were added in the meantime
+			h.Lost()
+		}
+		return
+	}
+	for c := range changes.Revisions(next) {
+		if h.isLarge(c) {
+			h.publishLarge(c)
+		} else {
+			h.Publish(c.Revision(), slices.AppendSeq(make([]kv.Event, 0, c.Len()), c.Events()))
+		}
+	}
+	if last := changes.Revision(); last > h.Published() { // a restore skips revisions
+		h.Publish(last, nil)
+	}
+}
+
+// Skip marks all revisions up to the given one as published if there are no watchers, and reports whether it did. If
+// a watcher is added later for an older revision, it is cut.
+func (h *Hub) Skip(revision int64) bool {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	switch {
+	case h.mu.closed: // published must not advance: see Publish
+		return true
+	case len(h.mu.all) > 0:
+		return false
+	}
+	h.published.Store(max(h.published.Load(), revision))
+	return true
+}
+
+// Lost cuts all watchers after the newest published revision, because later ones cannot be published.
+func (h *Hub) Lost() { h.endAll(false) }
+
+// Close ends all watchers. Add returns ErrClosed afterwards.
+func (h *Hub) Close() { h.endAll(true) }
+
+// endAll ends all watchers and empties the index, while holding the lock throughout. Otherwise a new watcher could
+// advance published as soon as the index is empty, and the old watchers would report revisions as delivered that they
+// missed.
+func (h *Hub) endAll(closing bool) {
+	h.mu.Lock()
+	h.mu.closed = h.mu.closed || closing
+	published := h.published.Load()
+	all := h.mu.all
+	for w := range all {
+		w.terms = nil
+		w.end(closing, max(published, w.after))
+	}
+	h.mu.index = index{}
+	h.mu.Unlock()
+	for w := range all {
+		w.notifyOwner()
+	}
+}

@@ -1,0 +1,124 @@
+// Package access decides who may use a member: it identifies the client behind each request, checks the client's
+// rights, and writes the audit log. The HTTP API and etcd's API share one Access, so that both apply the same rules
+// and limits.
+//
+//	access.go  the settings, and allowed hosts
+//	caller.go  tokens and certificates, and what their holders may do
+//	slots.go   limits on concurrent requests, shared between tokens
+//	memory.go  limits on memory
+//	audit.go   the audit log
+package access
+
+import (
+	"context"
+	"crypto/tls"
+	"io"
+	"net"
+	"net/http"
+	"net/netip"
+	"net/url"
+	"os"
+	"slices"
+	"strings"
+	"sync/atomic"
+
+	"go.uber.org/zap"
+
+	"pontoon/internal/base/errs"
+	"pontoon/internal/data/kv"
+)
+
+// Access accepts or rejects clients. With only Tokens and Log set, it accepts everybody until the first token is
+// created. The settings must not change once it is in use.
+type Access struct {
+	Tokens Tokens
+	Log    *zap.Logger
+
+	// Root returns the tokens that are derived from the cluster's secret: they have all rights.
+	// Nil: requests without a token are accepted until the first token is created.
+	Root func() []string
+	// Cluster is the value of --cluster-token, by which client certificates refer to this cluster.
+	Cluster string
+	// Trusts reports whether the certificate that a client presented when it connected is still valid.
+	Trusts func(*tls.ConnectionState) bool
+	// Open accepts requests without a token anyway, while clients are being migrated to tokens.
+	Open bool
+	// Hosts are the host names that clients may use for this member, in addition to those that nobody can register
+	// publicly; nil: any. This prevents DNS rebinding, where a web page reaches this member by a name of its own.
+	Hosts []string
+	// Local is set if only clients on this machine can connect. Names that belong to the local network are then rejected,
+	// too, because any machine there can claim them with mDNS or LLMNR.
+	Local bool
+	// Audit receives one line of JSON for each requested change, in a single Write; nil: no audit log.
+	Audit io.Writer
+
+	// These are shared by both APIs.
+	InFlight Slots // requests that are waiting on the store (see Caller.Acquire)
+	Watches  Slots // watches and long polls
+
+	lookups     Slots // of unknown tokens, for each client address
+	unknown     unknownTokens
+	auditFailed atomic.Bool // the last line could not be written
+	rejections  rejections
+}
+
+// Tokens are part of the replicated data.
+type Tokens interface {
+	Token(name string) (kv.Token, bool)
+	Tokens() []kv.Token
+	NeedsToken() bool                      // a token has been created at some time
+	FreshTokens(ctx context.Context) error // waits until the local state has all tokens, on the leader too
+}
+
+// Error is one of the errors in package errs, with the details of one occurrence.
+type Error struct {
+	Err    error
+	Detail string
+	Hint   string // what the client or the operator can do; empty: the usual hint for Err
+}
+
+func (e *Error) Error() string { return e.Detail }
+func (e *Error) Unwrap() error { return e.Err }
+
+// CheckHost rejects a Host header that somebody else could have registered, unless it is one of Hosts.
+func (a *Access) CheckHost(host string) error {
+	if a.Hosts == nil || host == "" {
+		return nil
+	}
+	if h, _, err := net.SplitHostPort(host); err == nil {
+		host = h
+	}
+	host = strings.ToLower(strings.TrimSuffix(strings.Trim(host, "[]"), "."))
+	if _, err := netip.ParseAddr(host); err == nil || slices.Contains(a.Hosts, host) || a.isPrivate(host) {
+		return nil
+	}
+	name := url.PathEscape(host)
+	return &Error{
+		Err:    errs.HostNotAllowed,
+		Detail: "host name not allowed: " + errs.Quote(name),
+		Hint:   "start the member with --allowed-hosts " + name + ", or use its IP address",
+	}
+}
+
+// isPrivate reports whether nobody can register the host name publicly and, if Local is set, no other machine can claim
+// it.
+func (a *Access) isPrivate(host string) bool {
+	if a.Local {
+		name, err := os.Hostname()
+		own := err == nil && strings.EqualFold(strings.TrimSuffix(host, ".local"), name)
+		return own || host == "localhost" || strings.HasSuffix(host, ".localhost")
+	}
+	return !strings.Contains(host, ".") || slices.ContainsFunc([]string{".localhost", ".local", ".internal", ".svc"},
+		func(private string) bool { return strings.HasSuffix(host, private) })
+}
+
+// OnlyHosts returns a handler that passes requests to h if CheckHost accepts them.
+func (a *Access) OnlyHosts(h http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if err := a.CheckHost(r.Host); err != nil {
+			http.Error(w, err.Error(), http.StatusMisdirectedRequest)
+			return
+		}
+		h.ServeHTTP(w, r)
+	})
+}

@@ -1,0 +1,188 @@
+package access
+
+import (
+	"encoding/json"
+	"maps"
+	"net/url"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"time"
+
+	"go.uber.org/zap"
+
+	"pontoon/api"
+	"pontoon/internal/base/errs"
+	"pontoon/internal/data/kv"
+)
+
+// Limits of the audit log. Otherwise, a token without any rights could fill the disk.
+const (
+	maxAuditNames    = 10  // keys and ranges in one line
+	maxAuditName     = 256 // bytes of one name
+	maxAuditRejected = 60  // lines per auditPeriod for rejected requests of one token
+	auditPeriod      = time.Minute
+)
+
+// auditLine is one line of the audit log. It contains no values and no secrets. Keys may be any bytes, so names are
+// percent-encoded as in URLs.
+type auditLine struct {
+	Time    time.Time   `json:"time"`
+	Token   string      `json:"token"` // its name; root: derived from the secret; anonymous: none
+	From    string      `json:"from"`
+	Call    string      `json:"call"`
+	Target  string      `json:"target,omitempty"`
+	Keys    []string    `json:"keys,omitempty"`
+	Ranges  [][2]string `json:"ranges,omitempty"`  // deleted: the first key, and the first one after the range; "": no bound
+	More    int         `json:"more,omitempty"`    // further keys and ranges
+	Outcome string      `json:"outcome"`           // ok, or the code of the error
+	Omitted int         `json:"omitted,omitempty"` // earlier rejected requests of this token that have no line
+}
+
+// rejections counts the rejected requests of each token in the current period.
+type rejections struct {
+	sync.Mutex
+	began  time.Time
+	tokens map[string]*rejected
+}
+
+type rejected struct{ lines, omitted int }
+
+// record reports whether to write a line for a request. omitted is the number of earlier requests of the same token
+// that have no line, and that no other line has counted. applied is false if the request was rejected without any
+// effect.
+func (r *rejections) record(token string, applied bool, now time.Time) (omitted int, ok bool) {
+	r.Lock()
+	defer r.Unlock()
+	if now.Sub(r.began) >= auditPeriod {
+		r.began = now
+		maps.DeleteFunc(r.tokens, func(_ string, t *rejected) bool { t.lines = 0; return t.omitted == 0 })
+	}
+	t := r.tokens[token]
+	if t == nil {
+		if applied {
+			return 0, true
+		}
+		if r.tokens == nil {
+			r.tokens = map[string]*rejected{}
+		}
+		t = &rejected{}
+		r.tokens[token] = t
+	}
+	if !applied {
+		if t.lines == maxAuditRejected {
+			t.omitted++
+			return 0, false
+		}
+		t.lines++
+	}
+	omitted, t.omitted = t.omitted, 0
+	return omitted, true
+}
+
+// Audit records a requested change: a command with its result, or a call that proposed none. target is the member,
+// token or lease, or the key in the path. Clients that were not identified are not recorded, because they could fill
+// the disk. (With its parameters in a struct, each write would allocate its result.)
+func (c *Caller) Audit(call, target string, command *kv.Command, res *kv.Result, err error) {
+	a := c.Access
+	if a.Audit == nil || c.Token == nil {
+		return
+	}
+	line := auditLine{
+		Time: time.Now().UTC(), Token: c.Token.Name, From: c.Addr,
+		Call: call, Target: shorten(target), Outcome: "ok",
+	}
+	applied := err == nil
+	if err != nil {
+		problem := errs.Find(err)
+		line.Outcome, applied = string(problem.Code), problem.Outcome != api.OutcomeNotApplied
+	}
+	var ok bool
+	if line.Omitted, ok = a.rejections.record(line.Token, applied, line.Time); !ok {
+		return
+	}
+	if command != nil {
+		line.describe(command, res)
+	}
+	text, err := json.Marshal(&line)
+	if a.auditFailed.Load() { // part of the last line may be in the file
+		text = append([]byte{'\n'}, text...)
+	}
+	if err == nil {
+		_, err = a.Audit.Write(append(text, '\n'))
+	}
+	if failed := err != nil; a.auditFailed.Swap(failed) != failed && failed {
+		a.Log.Error("could not write to the audit log; changes are no longer recorded", zap.Error(err))
+	}
+}
+
+func (l *auditLine) describe(c *kv.Command, res *kv.Result) {
+	switch c.Op {
+	case kv.OpPut, kv.OpDelete:
+		l.addKey(c.Key)
+	case kv.OpDeleteRange:
+		l.addRange(c.Span)
+	case kv.OpCreateToken:
+		l.Target = c.Token.Name
+	case kv.OpUpdateToken:
+		l.Target = c.Key
+	case kv.OpGrant:
+		if res.Lease != nil {
+			l.Target = strconv.FormatInt(res.Lease.ID, 10)
+		}
+	case kv.OpTxn:
+		ops := slices.Concat(c.Txn.Then, c.Txn.Else) // one of the branches, if the outcome is unknown
+		if res.Txn != nil && res.Txn.Succeeded {
+			ops = c.Txn.Then
+		} else if res.Txn != nil {
+			ops = c.Txn.Else
+		}
+		l.addOps(ops)
+	}
+}
+
+func (l *auditLine) addOps(ops []kv.TxnOp) {
+	for _, o := range ops {
+		switch o.Op {
+		case kv.OpPut:
+			l.addKey(o.Key)
+		case kv.OpDeleteRange:
+			l.addRange(o.Span)
+		case kv.OpTxn: // either branch
+			l.addOps(slices.Concat(o.Txn.Then, o.Txn.Else))
+		}
+	}
+}
+
+func (l *auditLine) addKey(key string) {
+	if l.hasSpace() {
+		l.Keys = append(l.Keys, auditName(key))
+	}
+}
+
+func (l *auditLine) addRange(s kv.Span) {
+	if l.hasSpace() {
+		l.Ranges = append(l.Ranges, [2]string{auditName(s.Start), auditName(s.End)})
+	}
+}
+
+// hasSpace reports whether the line can contain another name. If not, it counts the name in More.
+func (l *auditLine) hasSpace() bool {
+	ok := len(l.Keys)+len(l.Ranges) < maxAuditNames
+	if !ok {
+		l.More++
+	}
+	return ok
+}
+
+func auditName(key string) string {
+	return shorten(strings.ReplaceAll(url.PathEscape(key), "%2F", "/"))
+}
+
+func shorten(name string) string {
+	if len(name) <= maxAuditName {
+		return name
+	}
+	return name[:maxAuditName] + "…"
+}

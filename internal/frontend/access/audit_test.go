@@ -1,0 +1,84 @@
+package access
+
+import (
+	"bytes"
+	"encoding/json"
+	"errors"
+	"strings"
+	"testing"
+	"time"
+
+	"pontoon/internal/base/errs"
+	"pontoon/internal/data/kv"
+)
+
+// A token without any rights can add only a limited number of short lines to the audit log. Each line states how many
+// requests or names are missing, and changes always get a line.
+func TestAuditIsLimited(t *testing.T) {
+	var log bytes.Buffer
+	c := &Caller{Access: &Access{Audit: &log}, Token: &kv.Token{Name: "app"}}
+	txn := &kv.Txn{}
+	for range 128 {
+		txn.Then = append(txn.Then, kv.TxnOp{Op: kv.OpPut, Key: strings.Repeat("\xff", 4096)})
+	}
+	command := &kv.Command{Op: kv.OpTxn, Txn: txn}
+	for range 1000 {
+		c.Audit("POST /v1/txn", "", command, &kv.Result{}, errs.Forbidden)
+	}
+	if lines := bytes.Count(log.Bytes(), []byte("\n")); lines != maxAuditRejected || log.Len() > lines*4000 {
+		t.Errorf("1,000 rejected requests add %d lines with %d bytes", lines, log.Len())
+	}
+	log.Reset()
+	for range 100 {
+		c.Audit("POST /v1/txn", "", command, &kv.Result{}, nil)
+	}
+	c.Audit("POST /v1/txn", "", command, &kv.Result{}, errs.CommitTimeout) // it may have been applied
+	if lines := bytes.Count(log.Bytes(), []byte("\n")); lines != 101 {
+		t.Errorf("101 changes add %d lines", lines)
+	}
+	var first auditLine
+	if err := json.NewDecoder(&log).Decode(&first); err != nil {
+		t.Fatal(err)
+	}
+	if first.Omitted != 1000-maxAuditRejected || first.More != 128-maxAuditNames {
+		t.Errorf("the first line has omitted=%d, more=%d", first.Omitted, first.More)
+	}
+}
+
+// A new period begins with new lines for each token.
+func TestRejectionsPerPeriod(t *testing.T) {
+	var r rejections
+	now := time.Now()
+	for period := range 3 {
+		for i := range maxAuditRejected + 5 {
+			omitted, ok := r.record("app", false, now)
+			want := 0
+			if i == 0 && period > 0 {
+				want = 5
+			}
+			if ok != (i < maxAuditRejected) || omitted != want {
+				t.Fatalf("period %d, request %d: %d, %v", period, i, omitted, ok)
+			}
+		}
+		now = now.Add(auditPeriod)
+	}
+	r.record("other", true, now)
+	if len(r.tokens) != 1 {
+		t.Errorf("%d tokens are remembered", len(r.tokens))
+	}
+}
+
+// If only clients on this machine can connect, the names of other machines in the local network are rejected: each of
+// them could claim such a name.
+func TestLocalHosts(t *testing.T) {
+	for host, local := range map[string]bool{
+		"127.0.0.1:9121": true, "localhost:9121": true, "a.localhost": true, "kv.example.com": true,
+		"evil": false, "evil.local": false, "evil.internal": false, "evil.svc": false,
+	} {
+		for _, a := range []*Access{{Hosts: []string{"kv.example.com"}}, {Hosts: []string{"kv.example.com"}, Local: true}} {
+			if err := a.CheckHost(host); errors.Is(err, errs.HostNotAllowed) != (a.Local && !local) {
+				t.Errorf("%s, local=%v: %v", host, a.Local, err)
+			}
+		}
+	}
+}

@@ -1,0 +1,318 @@
+package access
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"crypto/sha256"
+	"crypto/subtle"
+	"crypto/tls"
+	"encoding/hex"
+	"fmt"
+	"net"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"go.uber.org/zap"
+
+	"pontoon/internal/base/errs"
+	"pontoon/internal/base/secret"
+	"pontoon/internal/data/kv"
+)
+
+const (
+	// Anonymous is the name of the token that applies to requests without one.
+	Anonymous = "anonymous"
+	// MaxLookups is how many unknown tokens are looked up at once, and half of it for one client address; further ones get
+	// errs.Overloaded.
+	MaxLookups = 64
+
+	tokenPrefix             = "ptn_"
+	unknownTokenLogInterval = 10 * time.Second
+	tokenCheckInterval      = 400 * time.Millisecond // how often a stream checks that its token still exists
+)
+
+// Tokens with all rights: the one that is derived from the secret, and the one that applies until a token is created.
+var (
+	root     = &kv.Token{Name: secret.TokenName, Rights: kv.AllRights}
+	everyone = &kv.Token{Name: Anonymous, Rights: kv.AllRights, Holder: kv.Anonymous}
+)
+
+// ErrUnknownToken also ends a stream whose token was deleted.
+var ErrUnknownToken error = &Error{
+	Err:    errs.Unauthenticated,
+	Detail: "the token is unknown, deleted or expired",
+}
+
+// NewToken returns a random token for the name, and the hash by which members recognize it.
+func NewToken(name string) (token string, hash [sha256.Size]byte) {
+	random := make([]byte, 32)
+	rand.Read(random) // never fails (crypto/rand)
+	text := hex.EncodeToString(random)
+	return tokenPrefix + name + "_" + text, sha256.Sum256([]byte(text))
+}
+
+// Credentials are what a request contains about its sender.
+type Credentials struct {
+	Authorization []string             // all values of the header Authorization
+	TLS           *tls.ConnectionState // nil: plain text
+	Addr          string               // the client's address, for the logs
+}
+
+// Caller is the client that sent a request or opened a stream.
+type Caller struct {
+	Credentials
+	Access *Access
+	Token  *kv.Token // nil until Authorize has identified the client
+}
+
+// Rights for keys that a client lacks (see MissingRight).
+const (
+	ForKeys  = "to read or write all of these keys"
+	readKeys = "to read these keys"
+)
+
+// Right is what a request needs in addition to the rights for its keys.
+type Right uint8
+
+const (
+	NoRight       Right = iota // any token is sufficient
+	ChangeCluster              // add and remove members, transfer leadership
+	ManageTokens
+)
+
+// Deadline returns the context for a wait on the store.
+type Deadline func() (context.Context, context.CancelFunc)
+
+// Authorize identifies the client and checks that it has the right. Rights for keys are checked by CheckRead, and for
+// writes when the command is applied (kv.State.Allowed). Most calls do not wait, and so do not call deadline.
+func (c *Caller) Authorize(right Right, deadline Deadline) error {
+	token, err := c.authenticate(deadline)
+	if err == nil && token.Holder != "" && right != NoRight {
+		// Only this member checks this right, so its state must be up to date.
+		if err = c.refresh(deadline); err == nil {
+			token, err = c.lookupToken()
+		}
+	}
+	if err != nil {
+		return err
+	}
+	c.Token = token
+	switch {
+	case right == ChangeCluster && !token.Rights.Cluster:
+		return c.MissingRight("cluster")
+	case right == ManageTokens && !token.Rights.Tokens:
+		return c.MissingRight("tokens")
+	}
+	return nil
+}
+
+// Known reports whether this member can identify the client without asking the other members. It also returns what
+// Holder will return after Authorize.
+func (c *Caller) Known() (holder string, ok bool) {
+	token, err := c.lookupToken()
+	return (&Caller{Token: token}).Holder(), err == nil
+}
+
+// HasAllRights reports whether no right has to be checked.
+func (c *Caller) HasAllRights() bool { return c.Token == root || c.Token == everyone }
+
+// CheckRead rejects a client that may not read all keys of the spans.
+func (c *Caller) CheckRead(spans ...kv.Span) error {
+	if slices.ContainsFunc(spans, func(s kv.Span) bool { return !c.Token.Rights.Allows(s, false) }) {
+		return c.MissingRight(readKeys)
+	}
+	return nil
+}
+
+// OwnsLease reports whether the client may use a lease, as decided by kv.State.Allowed.
+func (c *Caller) OwnsLease(l *kv.Lease) bool {
+	return c.HasAllRights() || l.By == c.Token.Holder || c.Token.Rights.Allows(kv.Span{}, true)
+}
+
+// ReadLease returns those of a lease's keys that the client may read. For the lease of another client, it returns
+// LeaseNotFound if the client cannot read all keys, or if there are none: it must not learn that the lease exists.
+func (c *Caller) ReadLease(l *kv.Lease, keys []string) ([]string, error) {
+	keys = c.Readable(keys)
+	if (len(keys) == 0 || len(keys) < l.Keys) && !c.OwnsLease(l) && c.CheckRead(kv.Span{}) != nil {
+		return nil, c.LeaseNotFound()
+	}
+	return keys, nil
+}
+
+// LeaseNotFound returns the error for a lease that does not exist for the client. A client without a token is asked for
+// one.
+func (c *Caller) LeaseNotFound() error {
+	if c.Token.Name == Anonymous && !c.HasAllRights() {
+		return c.MissingRight("to read leases")
+	}
+	return errs.LeaseNotFound
+}
+
+// Readable removes the keys that the client may not read.
+func (c *Caller) Readable(keys []string) []string {
+	denied := func(key string) bool { return !c.Token.Rights.Allows(kv.SingleKey(key), false) }
+	return slices.DeleteFunc(keys, denied)
+}
+
+// CanWrite reports whether the client may write any keys at all.
+func (c *Caller) CanWrite() bool {
+	return c.HasAllRights() || slices.ContainsFunc(c.Token.Rights.Grants, func(g kv.Grant) bool { return g.Write })
+}
+
+// MissingRight returns the error for a client without a right. A client without a token is asked for one.
+func (c *Caller) MissingRight(right string) error {
+	if c.Token.Name == Anonymous {
+		return &Error{Err: errs.Unauthenticated, Detail: "a request without a token lacks the right " + right}
+	}
+	e := &Error{Err: errs.Forbidden, Detail: "the token " + c.Token.Name + " lacks the right " + right}
+	if right == ForKeys || right == readKeys {
+		e.Hint = "this token can " + describe(c.Token.Rights.Grants) +
+			"; use another one, or ask an administrator for one (POST /v1/tokens)"
+	}
+	return e
+}
+
+// describe returns the first grants of a token, for hints.
+func describe(grants []kv.Grant) string {
+	var all []string
+	for i, g := range grants {
+		if i == 3 {
+			all = append(all, "…")
+			break
+		}
+		access, keys := "read ", "all keys"
+		if g.Write {
+			access = "write "
+		}
+		if g.Prefix != "" {
+			keys = strings.Trim(fmt.Sprintf("%.60q", g.Prefix), `"`)
+		}
+		all = append(all, access+keys)
+	}
+	return cmp.Or(strings.Join(all, ", "), "access no keys")
+}
+
+// StillAllowed returns an error if the token is gone. Call it after reading the state and before sending it: the token
+// may have been deleted while the request was waiting, or this member may not have known that tokens are required.
+func (c *Caller) StillAllowed() error {
+	if c.Token == nil {
+		return nil
+	}
+	now, err := c.lookupToken()
+	if err == nil && now.Holder != c.Token.Holder {
+		err = ErrUnknownToken
+	}
+	return err
+}
+
+// OnRevoked calls f within a second after the token was deleted, and then regularly until stop is called.
+func (c *Caller) OnRevoked(f func()) (stop func()) {
+	var stopped atomic.Bool
+	var timer *time.Timer
+	revoked := false
+	check := func() {
+		if stopped.Load() {
+			return
+		}
+		if revoked = revoked || c.StillAllowed() != nil; revoked {
+			f()
+		}
+		timer.Reset(tokenCheckInterval)
+	}
+	timer = time.AfterFunc(time.Hour, check)
+	timer.Reset(tokenCheckInterval)
+	return func() { stopped.Store(true) } // the timer fires once more, and is not set again
+}
+
+// authenticate is lookupToken for a request that begins. A token that this member does not know may have been created
+// a moment ago on another member, so it is looked up again in an up-to-date state.
+func (c *Caller) authenticate(deadline Deadline) (*kv.Token, error) {
+	t, err := c.lookupToken()
+	if err != ErrUnknownToken {
+		return t, err
+	}
+	a := c.Access
+	host, _, _ := net.SplitHostPort(c.Addr) // empty in some tests
+	if !a.lookups.Acquire(host, MaxLookups) {
+		return nil, &Error{Err: errs.Overloaded, Detail: "too many requests with unknown tokens"}
+	}
+	defer a.lookups.Release(host)
+	if err := c.refresh(deadline); err != nil {
+		return nil, err
+	}
+	if t, err = c.lookupToken(); err == ErrUnknownToken {
+		a.unknown.log(a.Log, c.Addr)
+	}
+	return t, err
+}
+
+// refresh waits until this member knows all tokens that other members know.
+func (c *Caller) refresh(deadline Deadline) error {
+	ctx, cancel := deadline()
+	defer cancel()
+	return c.Access.Tokens.FreshTokens(ctx)
+}
+
+// lookupToken returns the client's token from the local state.
+func (c *Caller) lookupToken() (*kv.Token, error) {
+	a, header := c.Access, c.Authorization
+	switch {
+	case a.Root == nil && !a.Tokens.NeedsToken():
+		return everyone, nil
+	case len(header) == 0:
+		return c.certificateToken()
+	case len(header) > 1 || len(header[0]) < len("Bearer ") || !strings.EqualFold(header[0][:len("Bearer ")], "Bearer "):
+		return nil, &Error{Err: errs.Unauthenticated, Detail: "header Authorization: expected Bearer and a token"}
+	}
+	text := strings.TrimSpace(header[0][len("Bearer "):])
+	isText := func(root string) bool { return subtle.ConstantTimeCompare([]byte(root), []byte(text)) == 1 }
+	if a.Root != nil && slices.ContainsFunc(a.Root(), isText) {
+		return root, nil
+	}
+	name, random, _ := strings.Cut(strings.TrimPrefix(text, tokenPrefix), "_")
+	sum := sha256.Sum256([]byte(random))
+	if t, ok := a.Tokens.Token(name); ok && t.HasSecret(sum) {
+		return &t, nil
+	}
+	return nil, ErrUnknownToken
+}
+
+// certificateToken returns the token that the client's certificate names, or that of anonymous clients.
+func (c *Caller) certificateToken() (*kv.Token, error) {
+	a, name := c.Access, Anonymous
+	if c.TLS != nil && len(c.TLS.VerifiedChains) > 0 && a.Trusts(c.TLS) {
+		for _, uri := range c.TLS.PeerCertificates[0].URIs {
+			if token, ok := strings.CutPrefix(uri.Path, "/token/"); ok && uri.Scheme == "pontoon" && uri.Host == a.Cluster {
+				name = token
+			}
+		}
+	}
+	if name == secret.TokenName || name == Anonymous && a.Open {
+		return root, nil
+	}
+	if t, ok := a.Tokens.Token(name); ok {
+		return &t, nil
+	}
+	if name != Anonymous {
+		return nil, ErrUnknownToken
+	}
+	return nil, &Error{Err: errs.Unauthenticated, Detail: "missing token"}
+}
+
+// unknownTokens counts requests with tokens that do not exist, and logs them at most once per interval.
+type unknownTokens struct {
+	calls atomic.Int64 // since the last line
+	until atomic.Int64 // in UnixNano; no line is written before
+}
+
+func (u *unknownTokens) log(log *zap.Logger, addr string) {
+	u.calls.Add(1)
+	now, until := time.Now(), u.until.Load()
+	if now.UnixNano() >= until && u.until.CompareAndSwap(until, now.Add(unknownTokenLogInterval).UnixNano()) {
+		log.Warn("rejected requests with unknown tokens: a deleted or expired token is still in use, or someone is guessing",
+			zap.Int64("calls", u.calls.Swap(0)), zap.String("last_from", addr))
+	}
+}

@@ -1,0 +1,112 @@
+package access
+
+import (
+	"context"
+	"sync"
+	"sync/atomic"
+
+	"pontoon/internal/base/errs"
+)
+
+// Memory limits the memory that clients can make this member use. Both APIs share it. Each purpose has its own budget,
+// so that clients who do not read their responses do not block writes.
+type Memory struct {
+	Requests  Budget // bodies, until the command has been applied
+	Responses Budget // until the client has read them
+	Streams   Budget // HTTP/2 requests, without their bodies and responses: many share a connection
+	Calls     Budget // the same for gRPC, with small responses
+	Public    Budget // gRPC calls that need no token
+}
+
+// NewMemory returns budgets with this limit each. Clients without a token get an eighth of it.
+func NewMemory(limit int64) *Memory {
+	return &Memory{
+		Requests: Budget{Limit: limit}, Responses: Budget{Limit: limit},
+		Streams: Budget{Limit: limit}, Calls: Budget{Limit: limit}, Public: Budget{Limit: limit / 8},
+	}
+}
+
+// Budget is a number of bytes, which tokens share as described for Slots. Reserve memory before you allocate it, and
+// release it when it is free. holder is Caller.Holder, and must be the same for both.
+type Budget struct {
+	Limit int64 // must not change once the budget is in use
+
+	bytes   Slots
+	waiting atomic.Int32
+	mu      struct {
+		sync.Mutex
+		freed chan struct{} // closed when memory is released; nil: nobody is waiting
+	}
+}
+
+// TryReserve reserves n bytes, and reports whether this was possible. If nothing else is reserved, it accepts any
+// number, so that a large response does not fail forever.
+func (b *Budget) TryReserve(holder string, n int64) bool { return b.bytes.acquire(holder, n, b.Limit) }
+
+// Reserve is TryReserve, but waits until ctx ends. If the caller has reserved something else, ctx must have a deadline,
+// so that callers cannot wait for each other forever.
+func (b *Budget) Reserve(ctx context.Context, holder string, n int64) error {
+	b.waiting.Add(1)
+	defer b.waiting.Add(-1)
+	for {
+		b.mu.Lock()
+		if b.mu.freed == nil {
+			b.mu.freed = make(chan struct{})
+		}
+		freed := b.mu.freed
+		b.mu.Unlock()
+		if b.TryReserve(holder, n) {
+			return nil
+		}
+		select {
+		case <-freed:
+		case <-ctx.Done():
+			return errs.Overloaded
+		}
+	}
+}
+
+// Force reserves n bytes in any case, for memory that is already in use.
+func (b *Budget) Force(holder string, n int64) { b.bytes.add(holder, n) }
+
+// Release returns n reserved bytes.
+func (b *Budget) Release(holder string, n int64) {
+	b.bytes.add(holder, -n)
+	if b.waiting.Load() == 0 {
+		return
+	}
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if b.mu.freed != nil {
+		close(b.mu.freed)
+		b.mu.freed = nil
+	}
+}
+
+// Used returns how many bytes are reserved.
+func (b *Budget) Used() int64 { return b.bytes.Used.Load() }
+
+// Unidentified limits the requests of clients that this member cannot identify. Each may use memory before it is
+// rejected, so a new request ends the oldest one. Legitimate requests take only milliseconds.
+type Unidentified struct {
+	Most int // requests at once
+
+	mu struct {
+		sync.Mutex
+		ends []func() // at most Most
+		next int      // index of the oldest, if there are Most
+	}
+}
+
+// Add adds a request. end aborts it, and must have no effect if the request has already ended.
+func (u *Unidentified) Add(end func()) {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	if len(u.mu.ends) < u.Most {
+		u.mu.ends = append(u.mu.ends, end)
+		return
+	}
+	u.mu.ends[u.mu.next]()
+	u.mu.ends[u.mu.next] = end
+	u.mu.next = (u.mu.next + 1) % u.Most
+}

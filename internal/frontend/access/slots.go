@@ -1,0 +1,90 @@
+package access
+
+import (
+	"hash/maphash"
+	"sync/atomic"
+
+	"pontoon/internal/base/errs"
+)
+
+// Slots limits how many requests, streams or connections of one kind a member serves at once, and shares them between
+// tokens. A token gets another slot only if at least as many remain free as it then holds. So it never has more than
+// half of them, and several busy tokens leave some for others. The last eighth is reserved for tokens that have no slot
+// yet, and half of it for root. Where all clients have the same rights, as in a cluster without tokens, they can use
+// all slots.
+//
+// Budget shares memory by the same rule: a slot is then a byte.
+//
+// Nothing here locks or allocates, because each request of a token needs slots.
+type Slots struct {
+	Used atomic.Int64
+
+	// held counts the slots of each token. The hash of a token selects one counter in each row, and the lower value
+	// applies: tokens that share a counter in one row rarely share the other one, too.
+	held [2][1 << slotBits]atomic.Int64
+}
+
+const slotBits = 10
+
+// MaxWatches is the limit of Access.Watches.
+const MaxWatches = 1 << 14
+
+var slotSeed = maphash.MakeSeed()
+
+// Acquire reserves one of limit slots, and reports whether this was possible. holder is Caller.Holder. The caller
+// returns the slot with Release.
+func (s *Slots) Acquire(holder string, limit int) bool { return s.acquire(holder, 1, int64(limit)) }
+
+// Release returns a slot.
+func (s *Slots) Release(holder string) { s.add(holder, -1) }
+
+// acquire reserves n of limit slots at once. It always succeeds if nobody else has one.
+func (s *Slots) acquire(holder string, n, limit int64) bool {
+	used, held := s.add(holder, n)
+	free, ok := limit-used, used <= limit
+	if holder != "" {
+		reserved, first := limit/8, held == n && n <= max(limit/16, 1)
+		if first {
+			reserved /= 2
+		}
+		ok = free >= max(reserved, min(limit-1, 1)) && (first || held <= free)
+	}
+	if ok = ok || used == n && limit > 0; !ok {
+		s.add(holder, -n)
+	}
+	return ok
+}
+
+// add changes the number of slots that a holder has. It returns the number of all that are in use, and of those that the
+// holder has.
+func (s *Slots) add(holder string, n int64) (used, held int64) {
+	if holder != "" {
+		a, b := s.counters(holder)
+		held = min(a.Add(n), b.Add(n))
+	}
+	return s.Used.Add(n), held
+}
+
+func (s *Slots) counters(holder string) (a, b *atomic.Int64) {
+	hash := maphash.String(slotSeed, holder)
+	return &s.held[0][hash>>(64-slotBits)], &s.held[1][hash%(1<<slotBits)]
+}
+
+// Holder identifies the client for Slots. It is empty for clients that may use all slots.
+func (c *Caller) Holder() string {
+	if c.Token == nil || c.HasAllRights() {
+		return ""
+	}
+	return c.Token.Holder
+}
+
+// Acquire reserves one of the slots for requests that wait on the store. The caller returns it with Release.
+func (c *Caller) Acquire(limit int) error {
+	if !c.Access.InFlight.Acquire(c.Holder(), limit) {
+		return errs.Overloaded
+	}
+	return nil
+}
+
+// Release returns a slot.
+func (c *Caller) Release() { c.Access.InFlight.Release(c.Holder()) }

@@ -1,0 +1,201 @@
+// Package backup writes backups of a member's data to a directory at regular intervals, and deletes the oldest ones.
+// Each file is an export as returned by GET /v1/kv, so pontoon restore and pontoon verify can read it.
+//
+//	s := backup.Schedule{Dir: dir, Every: 24 * time.Hour, Keep: 7, Cluster: id, Member: 3, Write: write, Log: log}
+//	s.Run(ctx)
+//
+// An older backup is deleted only when the new one is on disk and has been verified. Members and clusters can share a
+// directory, because each deletes only its own files.
+//
+// Clocks can be wrong, so they determine only when the first backup after a start is due. The age of a backup relative
+// to others is determined by the number in its file name.
+package backup
+
+import (
+	"context"
+	"errors"
+	"io"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"go.uber.org/zap"
+
+	"pontoon/internal/replication/storage"
+)
+
+// interval is the time between checks of the newest backup, and the time until a failed backup is retried. It is also
+// how long to wait after a start for the clock to be set, because some machines have no clock that runs while they are
+// off.
+const interval = time.Minute
+
+// Schedule defines what to back up, where and how often.
+type Schedule struct {
+	Dir             string
+	Every           time.Duration
+	Keep            int                                          // number of files to keep; at least 1
+	Cluster, Member uint64                                       // part of the file names
+	Write           func(ctx context.Context, w io.Writer) error // writes an export of one revision
+	Log             *zap.Logger
+
+	last     atomic.Pointer[time.Time] // see Last; nil if there is no backup
+	failures atomic.Int64
+
+	// The result of the last check, which Run owns. verified is the newest complete backup; it is read again only when
+	// it has changed. damaged has the names of newer ones that are incomplete, although they can be read.
+	verified struct {
+		file
+		info fs.FileInfo
+	}
+	damaged map[string]bool
+}
+
+// Last returns when the newest complete backup was started, or Unix time 0 if there is none. If this process wrote the
+// backup, later changes of the clock are taken into account.
+func (s *Schedule) Last() time.Time {
+	began, now := s.last.Load(), time.Now()
+	if began == nil {
+		return time.Unix(0, 0)
+	}
+	return now.Add(-now.Sub(*began)) // Sub uses the monotonic clock, if began has it
+}
+
+// Failures returns how many attempts to write a backup have failed.
+func (s *Schedule) Failures() int64 { return s.failures.Load() }
+
+// Run creates backups until ctx is done. Restarts of the member do not change the schedule.
+func (s *Schedule) Run(ctx context.Context) {
+	started, pause := time.Now(), time.Time{}
+	for ctx.Err() == nil {
+		if wait := max(s.untilDue(time.Since(started)), time.Until(pause)); wait > 0 {
+			select {
+			case <-time.After(min(wait, interval)):
+			case <-ctx.Done():
+			}
+			continue
+		}
+		err := s.once(ctx)
+		wait := min(interval, s.Every)
+		pause = time.Now().Add(wait)
+		if err != nil && ctx.Err() == nil {
+			s.failures.Add(1)
+			s.Log.Error("backup failed; will retry", zap.String("dir", s.Dir), zap.Duration("in", wait), zap.Error(err))
+		}
+	}
+}
+
+// untilDue looks for the newest complete backup, and returns how long to wait before writing the next one.
+func (s *Schedule) untilDue(running time.Duration) time.Duration {
+	own, _, err := s.files()
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		s.Log.Warn("could not list the backups", zap.String("dir", s.Dir), zap.Error(err))
+	}
+	var newest *time.Time
+	unusable, wrongClock := false, false
+	s.damaged = map[string]bool{}
+	for i := len(own) - 1; i >= 0 && newest == nil; i-- {
+		f := own[i]
+		if f.name == s.verified.name {
+			f = s.verified.file
+		}
+		switch {
+		case time.Since(f.began) < 0:
+			// The clock was ahead when this backup was written, or it is behind now. In both cases, the age of the
+			// backup is unknown, so it must not postpone the next one.
+			wrongClock = true
+		case !s.verify(f):
+			unusable = true
+		default:
+			newest = &f.began
+		}
+	}
+	s.last.Store(newest)
+	switch {
+	case unusable:
+		return 0
+	case wrongClock:
+		return min(interval, s.Every) - running
+	case newest == nil:
+		return 0
+	}
+	return s.Every - time.Since(*newest)
+}
+
+// verify reports whether a backup exists and is complete.
+func (s *Schedule) verify(f file) bool {
+	path := filepath.Join(s.Dir, f.name)
+	info, err := os.Lstat(path)
+	if err != nil {
+		return false
+	}
+	v := &s.verified
+	if f.name == v.name && os.SameFile(info, v.info) &&
+		info.Size() == v.info.Size() && info.ModTime().Equal(v.info.ModTime()) {
+		return true
+	}
+	if _, err := verifyFile(path); err != nil {
+		s.Log.Warn("a backup cannot be used", zap.String("file", path), zap.Error(err))
+		_, unreadable := errors.AsType[*fs.PathError](err)
+		s.damaged[f.name] = !unreadable
+		return false
+	}
+	v.file, v.info = f, info
+	return true
+}
+
+// once writes a backup, then deletes damaged ones and the oldest ones beyond Keep.
+func (s *Schedule) once(ctx context.Context) error {
+	began := time.Now()
+	if err := os.Mkdir(s.Dir, 0o700); err != nil && !errors.Is(err, fs.ErrExist) {
+		return err
+	}
+	if err := storage.SyncName(filepath.Clean(s.Dir)); err != nil { // an earlier process may have created it
+		return err
+	}
+	older, next, err := s.files()
+	if err != nil {
+		return err
+	}
+	// Only this process uses the name of the temporary file. If the file exists, it is left over from an interrupted
+	// backup, or another user has created it in order to read the new backup.
+	part := filepath.Join(s.Dir, "pontoon-backup"+s.owner()+".part")
+	if err := os.Remove(part); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	temp, err := os.OpenFile(part, os.O_CREATE|os.O_EXCL|os.O_RDWR, 0o600) // it contains all values
+	if err != nil {
+		return err
+	}
+	f := file{name: s.name(next, began), began: began}
+	path := filepath.Join(s.Dir, f.name)
+	end, err := Save(ctx, temp, path, s.Write)
+	if err != nil {
+		if rerr := os.Remove(path); !errors.Is(rerr, fs.ErrNotExist) { // its name could not be synced
+			err = errors.Join(err, rerr)
+		}
+		return err
+	}
+	info, err := os.Lstat(path)
+	if err != nil {
+		return err
+	}
+	s.verified.file, s.verified.info = f, info
+	s.last.Store(&began)
+	s.Log.Info("backup written",
+		zap.String("file", path),
+		zap.Int64("keys", end.Items),
+		zap.Int64("revision", end.Revision),
+		zap.Duration("took", time.Since(began)))
+	for len(older) >= s.Keep {
+		i := slices.IndexFunc(older, func(f file) bool { return s.damaged[f.name] })
+		i = max(i, 0) // the oldest one, if none is damaged
+		if err := os.Remove(filepath.Join(s.Dir, older[i].name)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+			s.Log.Warn("could not delete an old backup", zap.Error(err))
+		}
+		older = slices.Delete(older, i, i+1)
+	}
+	return nil
+}

@@ -1,0 +1,258 @@
+package etcdapi
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"math"
+	"math/rand/v2"
+	"net/http"
+	"net/http/httptest"
+	"net/url"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.uber.org/zap"
+
+	"pontoon/internal/data/kv"
+	"pontoon/internal/frontend"
+	"pontoon/internal/frontend/access"
+	"pontoon/internal/frontend/httpapi"
+)
+
+// twoAPIs is a node that serves both APIs, with random clients.
+type twoAPIs struct {
+	*testNode
+	t      *testing.T
+	rand   *rand.Rand
+	etcd   *clientv3.Client
+	http   http.Handler
+	leases []int64 // IDs of all leases that clients have seen
+}
+
+func serveBoth(t *testing.T, r *rand.Rand) *twoAPIs {
+	n := serve(t)
+	who, reg := &access.Access{Tokens: n, Log: zap.NewNop()}, prometheus.NewRegistry()
+	limits := frontend.Limits{
+		MaxKeyBytes: 4096, MaxValueBytes: 1 << 20, MaxTxnBytes: 4 << 20, MaxInFlight: 1000, MaxExports: 1, MaxConns: 100,
+		DefaultTimeout: 5 * time.Second, MaxTimeout: time.Minute, Memory: access.NewMemory(5 << 20),
+	}
+	h := httpapi.New(n, httpapi.Handlers{}, limits, who, httpapi.NewMetrics(reg, who), reg, zap.NewNop())
+	return &twoAPIs{testNode: n, t: t, rand: r, etcd: n.dial(t, clientv3.Config{}), http: h}
+}
+
+// call sends a request to the HTTP API.
+func (n *twoAPIs) call(method, target, body string) *httptest.ResponseRecorder {
+	n.t.Helper()
+	w, r := httptest.NewRecorder(), httptest.NewRequest(method, target, strings.NewReader(body))
+	r.Header.Set("Accept", "application/x-ndjson, application/json")
+	if n.http.ServeHTTP(w, r); w.Code/100 != 2 {
+		n.t.Fatalf("%s %.100s: %d %.500s", method, target, w.Code, w.Body)
+	}
+	return w
+}
+
+// grant creates a lease through etcd's API. The server chooses its ID if id is 0.
+func (n *twoAPIs) grant(id, ttl int64) int64 {
+	n.t.Helper()
+	r, err := pb.NewLeaseClient(n.etcd.ActiveConnection()).LeaseGrant(n.t.Context(), &pb.LeaseGrantRequest{ID: id, TTL: ttl})
+	if err != nil {
+		n.t.Fatalf("grant %d: %v", id, err)
+	}
+	return r.ID
+}
+
+func pick[T any](r *rand.Rand, from ...T) T { return from[r.IntN(len(from))] }
+
+// text returns n bytes: text, zeros, which take most space in JSON, or random ones.
+func (n *twoAPIs) text(size int) string {
+	b := make([]byte, size)
+	switch n.rand.IntN(3) {
+	case 0:
+		copy(b, strings.Repeat("é\"\n", size/4))
+	case 1:
+		for i := range b {
+			b[i] = byte(n.rand.Uint32())
+		}
+	}
+	return string(b)
+}
+
+// key returns one of a few short keys, or a long one.
+func (n *twoAPIs) key(longest int) string {
+	if n.rand.IntN(8) == 0 {
+		return n.text(longest - n.rand.IntN(2))
+	}
+	return fmt.Sprintf("k%d", n.rand.IntN(20))
+}
+
+func (n *twoAPIs) value(longest int) string {
+	if n.rand.IntN(20) == 0 {
+		return n.text(longest)
+	}
+	return n.text(n.rand.IntN(50))
+}
+
+// lease returns a lease that exists, or 0.
+func (n *twoAPIs) lease() int64 {
+	n.state.RLock()
+	defer n.state.RUnlock()
+	id := pick(n.rand, append(n.leases, 0)...)
+	if _, ok := n.state.State.Lease(id); !ok {
+		return 0
+	}
+	return id
+}
+
+// write sends a random write to one of the APIs.
+func (n *twoAPIs) write() {
+	n.t.Helper()
+	r, lease := n.rand, n.lease()
+	var err error
+	switch r.IntN(7) {
+	case 0:
+		id := pick(r, 0, 0, 1_000+r.Int64N(1e6), kv.MaxRestored-r.Int64N(1e6), kv.MaxRestored, math.MaxInt64, r.Int64())
+		if _, exists := n.state.State.Lease(id); !exists {
+			n.grant(id, pick[int64](r, 1, 60, 366*24*60*60, maxTTL))
+		}
+	case 1, 2:
+		_, err = n.etcd.Put(n.t.Context(), n.key(kv.MaxKeySize), n.value(maxRequest-kv.MaxKeySize-100),
+			clientv3.WithLease(clientv3.LeaseID(lease)))
+	case 3:
+		_, err = n.etcd.Delete(n.t.Context(), n.key(10))
+	case 4, 5:
+		option := pick(r, "", "?ttl=1s", "?ttl=8760h", "?ttl=1m0.001s")
+		if lease != 0 && option == "" {
+			option = fmt.Sprint("?lease=", lease)
+		}
+		n.call("PUT", "/v1/kv/"+url.PathEscape(n.key(4096))+option, n.value(1<<20))
+	case 6:
+		if lease != 0 {
+			n.call("PUT", fmt.Sprint("/v1/leases/", lease), pick(r, "", `{"ttl":"1s"}`, `{"ttl":"8760h"}`))
+		}
+	}
+	if err != nil {
+		n.t.Fatal(err)
+	}
+	n.state.State.AscendLeases(1, 0, func(l kv.Lease, _ []string) bool {
+		n.leases = append(n.leases, l.ID)
+		return true
+	})
+}
+
+// tick starts the leases that wait. The wall clock is an hour ahead, so that none expires during the test.
+func (n *twoAPIs) tick() {
+	tick := kv.Tick{Clock: 1, Wall: time.Now().Add(time.Hour).UnixMilli(), Seen: n.state.State.Applied()}
+	if _, err := n.Propose(n.t.Context(), &kv.Command{Op: kv.OpTick, Tick: tick}); err != nil {
+		n.t.Fatal(err)
+	}
+}
+
+// content returns the entries, without their revisions, and the leases that have keys.
+func (n *twoAPIs) content() (entries map[string]kv.Entry, leases map[int64]kv.Lease) {
+	entries, leases = map[string]kv.Entry{}, map[int64]kv.Lease{}
+	n.state.State.Ascend("", func(e kv.Entry) bool {
+		if l, ok := n.state.State.Lease(e.Lease); ok {
+			leases[l.ID] = kv.Lease{TTL: l.TTL, Deadline: l.Deadline, Keys: l.Keys}
+		}
+		entries[e.Key] = kv.Entry{Value: e.Value, Lease: e.Lease}
+		return true
+	})
+	return entries, leases
+}
+
+// Everything that clients can write through any API can be restored from a verified backup. Numbers that they have seen
+// are not used again, although they continued to write after the backup.
+func TestRestoreAnything(t *testing.T) {
+	for seed := range uint64(8) {
+		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
+			old := serveBoth(t, rand.New(rand.NewPCG(seed, 0)))
+			for range 60 {
+				old.write()
+			}
+			old.tick()
+			entries, leases := old.content()
+			backup := old.call("GET", "/v1/kv", "").Body.String()
+			for range 20 {
+				old.write()
+			}
+
+			end, err := httpapi.VerifyBackup(strings.NewReader(backup))
+			if err != nil || end.Items != int64(len(entries)) {
+				t.Fatalf("verified %d of %d entries: %v", end.Items, len(entries), err)
+			}
+			restored := serveBoth(t, old.rand)
+			for range 2 { // a restore can be repeated
+				restored.call("POST", "/v1/kv?restore=true", backup)
+			}
+			restored.tick()
+			gotEntries, gotLeases := restored.content()
+			same := func(a, b kv.Entry) bool { return string(a.Value) == string(b.Value) && a.Lease == b.Lease }
+			if !maps.EqualFunc(gotEntries, entries, same) {
+				t.Errorf("restored %d entries, which differ from the %d in the backup", len(gotEntries), len(entries))
+			}
+			if !maps.Equal(gotLeases, leases) {
+				t.Errorf("restored the leases %v, want %v", gotLeases, leases)
+			}
+			if n := restored.state.State.Leases(); n != len(leases) {
+				t.Errorf("%d leases exist, want %d", n, len(leases))
+			}
+			if got, seen := restored.state.State.Revision(), old.state.State.Revision(); got < seen+1e9 {
+				t.Errorf("the restored store is at revision %d, and clients have seen %d", got, seen)
+			}
+			restored.call("PUT", "/v1/kv/new?ttl=1m", "")
+			entries, _ = restored.content()
+			for _, id := range []int64{restored.grant(0, 60), entries["new"].Lease} {
+				for _, seen := range old.leases {
+					if id == seen {
+						t.Errorf("a new lease has the ID %d, which clients have seen", id)
+					}
+				}
+			}
+		})
+	}
+}
+
+// A client of the old cluster can reconnect to the new one before the backup is restored, and wait for a revision that it
+// expects. It gets an error when the restore skips this revision, because it would miss changes.
+func TestWatchFromOldCluster(t *testing.T) {
+	n := serveBoth(t, nil)
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	watches := map[int64]clientv3.WatchChan{}
+	for _, from := range []int64{0, 3, 50, 1e9} {
+		w := n.etcd.Watch(ctx, "", clientv3.WithPrefix(), clientv3.WithRev(from), clientv3.WithCreatedNotify())
+		if r := <-w; !r.Created {
+			t.Fatalf("from %d: %+v", from, r)
+		}
+		watches[from] = w
+	}
+	n.call("PUT", "/v1/kv/a", "")
+	n.call("PUT", "/v1/kv/b", "")
+	if r := <-watches[3]; len(r.Events) != 1 || string(r.Events[0].Kv.Key) != "b" {
+		t.Errorf("a watch that waited for revision 3 got %+v", r)
+	}
+	n.call("POST", "/v1/kv?restore=true", `{"key":"c","value":""}`+"\n"+`{"end":true,"items":1,"revision":45}`)
+	for from, w := range watches {
+		var keys string
+		var r clientv3.WatchResponse
+		for r = range w {
+			for _, e := range r.Events {
+				keys += string(e.Kv.Key[:1])
+			}
+			if strings.HasSuffix(keys, "c") {
+				break
+			}
+		}
+		want := map[int64]string{0: "abppc", 3: "ppc"}[from] // p is a temporary key of the restore
+		if keys != want || want == "" && !errors.Is(r.Err(), rpctypes.ErrCompacted) {
+			t.Errorf("from %d: got the keys %q and %v, want %q", from, keys, r.Err(), want)
+		}
+	}
+}

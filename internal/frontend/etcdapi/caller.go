@@ -1,0 +1,95 @@
+package etcdapi
+
+import (
+	"context"
+	"net/http"
+	"strings"
+
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/peer"
+
+	"pontoon/internal/frontend"
+	"pontoon/internal/frontend/access"
+	"pontoon/internal/frontend/conns"
+)
+
+// call is what is known about a call before its message is read, both for gRPC and for JSON.
+type call struct {
+	access.Credentials
+	path           string
+	holder         string // see access.Caller.Holder; empty if its sender was not identified before the message was read
+	requiresLeader bool   // the client prefers an error to waiting for a leader
+}
+
+type callKey struct{}
+
+func callOf(ctx context.Context) *call { return ctx.Value(callKey{}).(*call) }
+
+// withJSONCall returns the context for a call by JSON.
+func withJSONCall(r *http.Request) context.Context {
+	return context.WithValue(r.Context(), callKey{}, &call{
+		Credentials: access.Credentials{
+			Authorization: authorization(r.Header.Get(rpctypes.TokenFieldNameGRPC), r.Header["Authorization"]),
+			TLS:           conns.TLSState(r.Context()),
+			Addr:          r.RemoteAddr,
+		},
+		path:           r.URL.Path,
+		requiresLeader: r.Header.Get(rpctypes.MetadataRequireLeaderKey) == rpctypes.MetadataHasLeader,
+	})
+}
+
+// withCall returns the context for a gRPC call. If tap has already created one, it is ctx itself.
+func withCall(ctx context.Context, path string) context.Context {
+	if ctx.Value(callKey{}) != nil {
+		return ctx
+	}
+	c := &call{path: path}
+	if p, ok := peer.FromContext(ctx); ok {
+		conn := p.AuthInfo.(connInfo).Conn.(*rpcConn)
+		if conn.caller != nil {
+			return onBehalfOf{ctx, conn.caller}
+		}
+		c.TLS, c.Addr = conn.tls, p.Addr.String()
+	}
+	first := func(name string) []string {
+		values := metadata.ValueFromIncomingContext(ctx, name)
+		return values[:min(len(values), 1)]
+	}
+	token := strings.Join(first(rpctypes.TokenFieldNameGRPC), "")
+	c.Authorization = authorization(token, first(rpctypes.TokenFieldNameSwagger))
+	c.requiresLeader = strings.Join(first(rpctypes.MetadataRequireLeaderKey), "") == rpctypes.MetadataHasLeader
+	return context.WithValue(ctx, callKey{}, c)
+}
+
+// authorization returns the header Authorization in the form that package access expects. etcd's clients send the token
+// in another header, or without the word Bearer.
+func authorization(token string, header []string) []string {
+	if token == "" && len(header) > 0 {
+		token = header[0]
+	}
+	if token != "" && !strings.Contains(token, " ") {
+		return []string{"Bearer " + token}
+	}
+	return header
+}
+
+// request returns the request of a call whose sender has not been identified yet.
+func (s *Server) request(ctx context.Context) *frontend.Request {
+	c := callOf(ctx)
+	return &frontend.Request{
+		Caller: access.Caller{Credentials: c.Credentials, Access: s.access},
+		Limits: &s.limits, Context: ctx, Method: http.MethodPost, Path: c.path,
+	}
+}
+
+// authorize identifies the sender of a call, and checks that it has a right.
+func (s *Server) authorize(ctx context.Context, right access.Right) (*frontend.Request, error) {
+	r := s.request(ctx)
+	return r, r.Authorize(right)
+}
+
+// caller identifies the sender of a call that needs no right except those for its keys.
+func (s *Server) caller(ctx context.Context) (*frontend.Request, error) {
+	return s.authorize(ctx, access.NoRight)
+}

@@ -1,0 +1,293 @@
+package etcdapi
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"hash/crc32"
+	"strconv"
+	"sync"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"go.etcd.io/etcd/api/v3/version"
+
+	"pontoon/api"
+	"pontoon/internal/base/errs"
+	"pontoon/internal/data/kv"
+	"pontoon/internal/frontend"
+	"pontoon/internal/frontend/access"
+)
+
+// clientURLs caches the URLs at which the members serve etcd's API. Each member knows only its own, so the others are
+// queried from time to time.
+type clientURLs struct {
+	sync.Mutex
+	of map[uint64]clientURL
+}
+
+type clientURL struct {
+	url   string // as last reported; empty: none
+	asked time.Time
+}
+
+// urlLife is how long a response is cached, including a failure.
+const urlLife = 10 * time.Second
+
+func (s *Server) clientURL(ctx context.Context, id uint64) (urls []string) {
+	s.peers.Lock()
+	defer s.peers.Unlock()
+	u := s.peers.of[id]
+	if time.Since(u.asked) > urlLife { // other calls need the response too, so it must not depend on this client
+		if st, err := s.node.MemberStatus(context.WithoutCancel(ctx), id); err == nil {
+			u.url = st.EtcdURL
+		}
+		u.asked = time.Now()
+		if s.peers.of == nil {
+			s.peers.of = map[uint64]clientURL{}
+		}
+		s.peers.of[id] = u
+	}
+	if u.url != "" {
+		urls = []string{u.url}
+	}
+	return urls
+}
+
+func (s *Server) member(ctx context.Context, m api.Member) *pb.Member {
+	// Clients assume that a member without a name has not started.
+	return &pb.Member{
+		ID: m.ID, Name: "pontoon-" + strconv.FormatUint(m.ID, 10), IsLearner: m.Role == api.RoleLearner,
+		PeerURLs: m.PeerURLs, ClientURLs: s.clientURL(ctx, m.ID),
+	}
+}
+
+func (s *Server) members(ctx context.Context) (all []*pb.Member) {
+	for _, m := range s.node.Members() {
+		all = append(all, s.member(ctx, m))
+	}
+	return all
+}
+
+// MemberList lists the members. etcd does not require a token for this call, and Patroni makes it before it has one. A
+// client without a token gets only the names and client URLs.
+func (s *Server) MemberList(ctx context.Context, r *pb.MemberListRequest) (*pb.MemberListResponse, error) {
+	c, err := s.caller(ctx)
+	if errors.Is(err, errs.Unauthenticated) {
+		resp := &pb.MemberListResponse{}
+		for _, m := range s.members(ctx) {
+			resp.Members = append(resp.Members, &pb.Member{Name: m.Name, ClientURLs: m.ClientURLs})
+		}
+		return resp, nil
+	}
+	if err == nil && r.Linearizable {
+		err = c.Read(func(ctx context.Context) error { return s.node.Sync(ctx, frontend.ReadOptions{}) })
+	}
+	if err != nil {
+		return nil, err
+	}
+	return &pb.MemberListResponse{Header: s.header(0), Members: s.members(ctx)}, nil
+}
+
+// change runs a change of the cluster, if the client has the right to make it.
+func (s *Server) change(ctx context.Context, f func(context.Context) error) error {
+	c, err := s.authorize(ctx, access.ChangeCluster)
+	if err != nil {
+		return err
+	}
+	err = c.Wait(f)
+	c.Audit(nil, nil, err)
+	return err
+}
+
+// known returns an error if there is no such member.
+func (s *Server) known(id uint64) error {
+	for _, m := range s.node.Members() {
+		if m.ID == id {
+			return nil
+		}
+	}
+	return errs.MemberNotFound
+}
+
+// MemberAdd adds a member.
+func (s *Server) MemberAdd(ctx context.Context, r *pb.MemberAddRequest) (*pb.MemberAddResponse, error) {
+	if len(r.PeerURLs) != 1 || frontend.CheckPeerURL(r.PeerURLs[0]) != nil {
+		return nil, rpctypes.ErrGRPCMemberBadURLs
+	}
+	var added api.Member
+	err := s.change(ctx, func(ctx context.Context) (err error) {
+		added, _, err = s.node.AddMember(ctx, api.MemberAdd{PeerURL: r.PeerURLs[0], Learner: r.IsLearner})
+		return err
+	})
+	if err != nil {
+		return nil, err
+	}
+	return &pb.MemberAddResponse{Header: s.header(0), Members: s.members(ctx),
+		Member: &pb.Member{ID: added.ID, PeerURLs: added.PeerURLs, IsLearner: r.IsLearner}}, nil
+}
+
+// MemberRemove removes a member permanently.
+func (s *Server) MemberRemove(ctx context.Context, r *pb.MemberRemoveRequest) (*pb.MemberRemoveResponse, error) {
+	err := s.change(ctx, func(ctx context.Context) error {
+		if err := s.known(r.ID); err != nil {
+			return err
+		}
+		return s.node.RemoveMember(ctx, r.ID, false)
+	})
+	if err != nil {
+		return nil, err
+	}
+	return &pb.MemberRemoveResponse{Header: s.header(0), Members: s.members(ctx)}, nil
+}
+
+// MemberUpdate changes a member's peer URL.
+func (s *Server) MemberUpdate(ctx context.Context, r *pb.MemberUpdateRequest) (*pb.MemberUpdateResponse, error) {
+	if len(r.PeerURLs) != 1 || frontend.CheckPeerURL(r.PeerURLs[0]) != nil {
+		return nil, rpctypes.ErrGRPCMemberBadURLs
+	}
+	update := func(ctx context.Context) error { return s.node.UpdateMember(ctx, r.ID, r.PeerURLs[0]) }
+	if err := s.change(ctx, update); err != nil {
+		return nil, err
+	}
+	return &pb.MemberUpdateResponse{Header: s.header(0), Members: s.members(ctx)}, nil
+}
+
+// MemberPromote promotes a learner to voter.
+func (s *Server) MemberPromote(ctx context.Context, r *pb.MemberPromoteRequest) (*pb.MemberPromoteResponse, error) {
+	if err := s.change(ctx, func(ctx context.Context) error { return s.node.PromoteMember(ctx, r.ID) }); err != nil {
+		return nil, err
+	}
+	return &pb.MemberPromoteResponse{Header: s.header(0), Members: s.members(ctx)}, nil
+}
+
+// MoveLeader transfers leadership.
+func (s *Server) MoveLeader(ctx context.Context, r *pb.MoveLeaderRequest) (*pb.MoveLeaderResponse, error) {
+	transfer := func(ctx context.Context) error { return s.node.TransferLeader(ctx, r.TargetID) }
+	if err := s.change(ctx, transfer); err != nil {
+		return nil, err
+	}
+	return &pb.MoveLeaderResponse{Header: s.header(0)}, nil
+}
+
+// Status returns the status of this member. The version is that of etcd's API, because clients decide by it which
+// features they can use.
+func (s *Server) Status(ctx context.Context, _ *pb.StatusRequest) (*pb.StatusResponse, error) {
+	c, err := s.caller(ctx)
+	if err != nil {
+		return nil, err
+	}
+	// After a start, wait until the member knows its revision from before. If this fails, it still has a status.
+	_ = c.Read(func(ctx context.Context) error { return s.node.Sync(ctx, frontend.ReadOptions{Stale: true}) })
+	if err := c.StillAllowed(); err != nil {
+		return nil, err
+	}
+	st := s.node.Status(ctx)
+	resp := &pb.StatusResponse{
+		Header: s.header(st.Revision), Version: version.Version, StorageVersion: version.APIVersion + ".0",
+		Leader: st.Leader, IsLearner: st.Role == api.RoleLearner, DowngradeInfo: &pb.DowngradeInfo{},
+		RaftIndex: st.CommittedIndex, RaftAppliedIndex: st.AppliedIndex, RaftTerm: st.Term,
+		DbSize: st.Sizes.DataBytes, DbSizeInUse: st.Sizes.StateBytes, DbSizeQuota: st.Sizes.MaxDataBytes,
+	}
+	if st.Leader == 0 {
+		resp.Errors = append(resp.Errors, rpctypes.ErrNoLeader.Error())
+	}
+	for _, a := range s.alarms(&st) {
+		resp.Errors = append(resp.Errors, a.String())
+	}
+	return resp, nil
+}
+
+// alarms returns the current problems of this member.
+func (s *Server) alarms(st *api.Status) (all []*pb.AlarmMember) {
+	if s.node.Full() {
+		all = append(all, &pb.AlarmMember{MemberID: s.id, Alarm: pb.AlarmType_NOSPACE})
+	}
+	if st.Diverged {
+		all = append(all, &pb.AlarmMember{MemberID: s.id, Alarm: pb.AlarmType_CORRUPT})
+	}
+	return all
+}
+
+// Alarm lists the alarms. They end automatically, so a request to disarm one has no effect.
+func (s *Server) Alarm(ctx context.Context, r *pb.AlarmRequest) (*pb.AlarmResponse, error) {
+	if r.Action == pb.AlarmRequest_ACTIVATE {
+		return s.UnimplementedMaintenanceServer.Alarm(ctx, r)
+	}
+	if _, err := s.caller(ctx); err != nil {
+		return nil, err
+	}
+	st := s.node.Status(ctx)
+	return &pb.AlarmResponse{Header: s.header(st.Revision), Alarms: s.alarms(&st)}, nil
+}
+
+// HashKV returns a hash of all keys and values at a revision, to compare members.
+func (s *Server) HashKV(ctx context.Context, r *pb.HashKVRequest) (*pb.HashKVResponse, error) {
+	c, err := s.caller(ctx)
+	if err == nil {
+		err = c.CheckRead(kv.Span{})
+	}
+	if err != nil {
+		return nil, err
+	}
+	resp := &pb.HashKVResponse{}
+	err = c.Read(func(ctx context.Context) error {
+		h, err := s.node.History(ctx, frontend.ReadOptions{Stale: true})
+		if err != nil {
+			return err
+		}
+		resp.Header, resp.CompactRevision = s.header(h.Revision()), oldest(h)
+		return s.node.Read(ctx, frontend.ReadOptions{Stale: true, Revision: r.Revision}, true, func(v *kv.View) error {
+			sum := crc32.NewIEEE()
+			v.Ascend(kv.Span{}, func(e kv.Entry) bool {
+				fmt.Fprintf(sum, "%d %d %d %d %q ", e.ModRevision, e.CreateRevision, e.Version, e.Lease, e.Key)
+				_, _ = sum.Write(e.Value) // never fails
+				return ctx.Err() == nil
+			})
+			resp.Hash, resp.HashRevision = sum.Sum32(), v.Revision()
+			return ctx.Err()
+		})
+	})
+	return resp, err
+}
+
+// oldest returns the oldest revision that has not been compacted, in etcd's sense; 0: none was compacted.
+func oldest(h kv.History) int64 {
+	if h.Compacted() == 0 {
+		return 0
+	}
+	return h.Compacted() + 1
+}
+
+// Defragment does nothing, because it is never necessary.
+func (s *Server) Defragment(ctx context.Context, _ *pb.DefragmentRequest) (*pb.DefragmentResponse, error) {
+	_, err := s.caller(ctx)
+	return &pb.DefragmentResponse{Header: s.header(0)}, err
+}
+
+// AuthStatus reports whether calls require a token.
+func (s *Server) AuthStatus(ctx context.Context, _ *pb.AuthStatusRequest) (*pb.AuthStatusResponse, error) {
+	c, err := s.caller(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return &pb.AuthStatusResponse{Header: s.header(0), Enabled: c.Token.Holder != kv.Anonymous}, nil
+}
+
+// Authenticate accepts the name of a token as the user, and the token as the password. It returns the same token, so
+// clients that send the token with each call do not need Authenticate.
+func (s *Server) Authenticate(ctx context.Context, r *pb.AuthenticateRequest) (*pb.AuthenticateResponse, error) {
+	login := *callOf(ctx)
+	login.Authorization = []string{"Bearer " + r.Password}
+	c, err := s.caller(context.WithValue(ctx, callKey{}, &login))
+	switch {
+	case err == nil && c.Token.Holder == kv.Anonymous:
+		return nil, rpctypes.ErrGRPCAuthNotEnabled
+	case err == nil && c.Token.Name != r.Name, errors.Is(err, errs.Unauthenticated):
+		return nil, rpctypes.ErrGRPCAuthFailed
+	case err != nil:
+		return nil, fmt.Errorf("authenticate: %w", err)
+	}
+	return &pb.AuthenticateResponse{Header: s.header(0), Token: r.Password}, nil
+}

@@ -1,0 +1,217 @@
+package etcdapi
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"strings"
+	"testing"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
+
+	"pontoon/internal/data/kv"
+)
+
+// A client that leaves before its response does not affect the member list that others get.
+func TestMembersAfterCanceledCall(t *testing.T) {
+	n := serve(t)
+	ctx, leave := context.WithCancel(t.Context())
+	leave()
+	n.server.members(ctx)
+	if m := n.server.members(t.Context())[0]; len(m.ClientURLs) != 1 {
+		t.Errorf("members: %v, want one client URL", m)
+	}
+}
+
+func TestCluster(t *testing.T) {
+	n := serve(t)
+	c := n.dial(t, clientv3.Config{})
+	ctx := t.Context()
+	added, err := c.MemberAdd(ctx, []string{"http://127.0.0.1:9022"})
+	if err != nil || added.Member.ID != 2 || len(added.Members) != 2 {
+		t.Fatalf("%v, %v", added, err)
+	}
+	r, err := c.MemberList(ctx)
+	if err != nil || len(r.Members) != 2 {
+		t.Fatal(r, err)
+	}
+	for i, want := range []string{
+		fmt.Sprintf("1 pontoon-1 [http://127.0.0.1:9021] [%s] false", n.url),
+		"2 pontoon-2 [http://127.0.0.1:9022] [] true",
+	} {
+		if m := r.Members[i]; fmt.Sprint(m.ID, " ", m.Name, " ", m.PeerURLs, " ", m.ClientURLs, " ", m.IsLearner) != want {
+			t.Errorf("%v, want %s", m, want)
+		}
+	}
+	for name, tt := range map[string]struct {
+		call func() error
+		want error
+	}{
+		"promote": {func() error { _, err := c.MemberPromote(ctx, 2); return err }, rpctypes.ErrMemberLearnerNotReady},
+		"update":  {func() error { _, err := c.MemberUpdate(ctx, 2, []string{"http://127.0.0.1:9021"}); return err }, rpctypes.ErrPeerURLExist},
+		"add two at once": {func() error {
+			_, err := c.MemberAdd(ctx, []string{"http://127.0.0.1:1", "http://127.0.0.1:2"})
+			return err
+		}, rpctypes.ErrMemberBadURLs},
+		"remove nobody":     {func() error { _, err := c.MemberRemove(ctx, 9); return err }, rpctypes.ErrMemberNotFound},
+		"remove the last":   {func() error { _, err := c.MemberRemove(ctx, 1); return err }, rpctypes.ErrMemberNotEnoughStarted},
+		"lead":              {func() error { _, err := c.MoveLeader(ctx, 2); return err }, rpctypes.ErrBadLeaderTransferee},
+		"remove the second": {func() error { _, err := c.MemberRemove(ctx, 2); return err }, nil},
+	} {
+		if err := tt.call(); !errors.Is(err, tt.want) {
+			t.Errorf("%s: %v, want %v", name, err, tt.want)
+		}
+	}
+}
+
+func TestStatusAndAlarms(t *testing.T) {
+	n := serve(t)
+	c := n.dial(t, clientv3.Config{})
+	st, err := c.Status(t.Context(), n.url)
+	if err != nil || st.Leader != 1 || st.Header.Revision != 1 || len(st.Errors) > 0 {
+		t.Errorf("%v, %v", st, err)
+	}
+	if r, err := c.AlarmList(t.Context()); err != nil || len(r.Alarms) > 0 {
+		t.Errorf("%v, %v", r, err)
+	}
+	n.mu.Lock()
+	n.mu.full = true
+	n.mu.Unlock()
+	if r, err := c.AlarmList(t.Context()); err != nil || len(r.Alarms) != 1 || r.Alarms[0].Alarm != pb.AlarmType_NOSPACE {
+		t.Errorf("%v, %v", r, err)
+	}
+	if _, err := c.UserList(t.Context()); status.Code(err) != codes.Unimplemented {
+		t.Errorf("what is not there: %v", err)
+	}
+	n.put(t, "a", "1")
+	hash := func(revision int64) uint32 {
+		r, err := c.HashKV(t.Context(), n.url, revision)
+		if err != nil || revision != 0 && r.HashRevision != revision {
+			t.Errorf("%v, %v", r, err)
+		}
+		return r.Hash
+	}
+	was := hash(0)
+	n.put(t, "a", "1")
+	if hash(0) == was || hash(2) != was {
+		t.Error("the hash is not that of a revision")
+	}
+}
+
+// A range with large values is split into several messages, because clients limit the message size.
+func TestRangeStreamSplitsLargeValues(t *testing.T) {
+	n := serve(t)
+	n.put(t, "a", strings.Repeat("v", chunkBytes), "b", "")
+	client := pb.NewKVClient(n.dial(t, clientv3.Config{}).ActiveConnection())
+	stream, err := client.RangeStream(t.Context(), &pb.RangeRequest{Key: []byte("a"), RangeEnd: []byte("c")})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if m, err := stream.Recv(); len(m.GetRangeResponse().GetKvs()) != 1 {
+		t.Errorf("the first message has %d keys, want 1: %v", len(m.GetRangeResponse().GetKvs()), err)
+	}
+}
+
+// The messages of a stream add up to the response of Range.
+func TestRangeStream(t *testing.T) {
+	n := serve(t)
+	for i := range 2*chunkKeys + 1 {
+		n.put(t, fmt.Sprintf("k%05d", i), "v")
+	}
+	client := pb.NewKVClient(n.dial(t, clientv3.Config{}).ActiveConnection())
+	for _, r := range []*pb.RangeRequest{
+		{Key: []byte("k"), RangeEnd: []byte("l")},
+		{Key: []byte("k"), RangeEnd: []byte("l"), Limit: chunkKeys},
+		{Key: []byte("x")},
+	} {
+		want, err := client.Range(t.Context(), r)
+		if err != nil {
+			t.Fatal(err)
+		}
+		stream, err := client.RangeStream(t.Context(), r)
+		if err != nil {
+			t.Fatal(err)
+		}
+		got, messages := &pb.RangeResponse{}, 0
+		for {
+			m, err := stream.Recv()
+			if err != nil {
+				break
+			}
+			proto.Merge(got, m.RangeResponse)
+			messages++
+		}
+		if !proto.Equal(got, want) || messages != max(1, (len(want.Kvs)+chunkKeys-1)/chunkKeys) {
+			t.Errorf("%v: %d messages, %d keys, want %d", r, messages, len(got.Kvs), len(want.Kvs))
+		}
+	}
+}
+
+// Whatever a client sends, members can decode the resulting command (otherwise testNode panics), and each request gets
+// exactly one response.
+func FuzzTxn(f *testing.F) {
+	put := func(key string) *pb.RequestOp {
+		return &pb.RequestOp{Request: &pb.RequestOp_RequestPut{RequestPut: &pb.PutRequest{Key: []byte(key), PrevKv: true}}}
+	}
+	del := &pb.RequestOp{Request: &pb.RequestOp_RequestDeleteRange{
+		RequestDeleteRange: &pb.DeleteRangeRequest{Key: []byte("b"), RangeEnd: []byte("c"), PrevKv: true},
+	}}
+	get := &pb.RequestOp{Request: &pb.RequestOp_RequestRange{RequestRange: &pb.RangeRequest{Key: []byte("a"), Limit: 1}}}
+	inside := &pb.RequestOp{Request: &pb.RequestOp_RequestTxn{
+		RequestTxn: &pb.TxnRequest{Success: []*pb.RequestOp{put("d")}, Failure: []*pb.RequestOp{put("d"), get}},
+	}}
+	compare := &pb.Compare{Key: []byte("a"), RangeEnd: []byte{0}, Target: pb.Compare_VALUE, Result: pb.Compare_LESS}
+	for _, r := range []*pb.TxnRequest{
+		{Success: []*pb.RequestOp{put("a"), del, get, inside}},
+		{
+			Compare: []*pb.Compare{compare},
+			Success: []*pb.RequestOp{put("a"), put("a")}, Failure: []*pb.RequestOp{inside, put("d")},
+		},
+		{Success: []*pb.RequestOp{{}}},
+	} {
+		b, err := proto.Marshal(r)
+		if err != nil {
+			f.Fatal(err)
+		}
+		f.Add(b)
+	}
+	n := newTestNode()
+	n.start(f)
+	f.Fuzz(func(t *testing.T, b []byte) {
+		r := &pb.TxnRequest{}
+		if proto.Unmarshal(b, r) != nil {
+			return
+		}
+		req, err := http.NewRequestWithContext(t.Context(), http.MethodPost, "/v3/kv/txn", nil)
+		if err != nil {
+			t.Fatal(err)
+		}
+		ctx := withJSONCall(req)
+		resp, err := n.server.Txn(ctx, r)
+		if err != nil {
+			if status.Code(n.server.fail(ctx, err)) == codes.Unknown {
+				t.Errorf("no name for %v", err)
+			}
+			return
+		}
+		want := r.Failure
+		if resp.Succeeded {
+			want = r.Success
+		}
+		if len(resp.Responses) != len(want) {
+			t.Errorf("%d responses to %d requests", len(resp.Responses), len(want))
+		}
+		n.put(t, "a", "1")
+		if n.state.State.Len() > 1000 {
+			if _, err := n.Propose(t.Context(), &kv.Command{Op: kv.OpDeleteRange}); err != nil {
+				t.Error(err)
+			}
+		}
+	})
+}

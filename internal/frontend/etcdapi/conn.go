@@ -1,0 +1,242 @@
+package etcdapi
+
+import (
+	"context"
+	"crypto/tls"
+	"io"
+	"math"
+	"net"
+	"runtime"
+	"sync"
+	"time"
+
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc/peer"
+	"google.golang.org/grpc/tap"
+
+	"pontoon/internal/frontend/access"
+	"pontoon/internal/frontend/conns"
+)
+
+// gRPC accepts any number of calls and messages before it calls a handler. To know how much memory they take, a
+// connection follows the frames of HTTP/2 in both directions. It counts each call with the data that has arrived for it,
+// until the member has sent the last byte of the response, and reserves as much.
+
+// rpcConn is a gRPC connection.
+type rpcConn struct {
+	plainConn
+	s       *Server
+	r       io.Reader
+	tls     *tls.ConnectionState // nil: plain text
+	client  *conns.Conn          // of the request that started this connection; nil: this member's own
+	caller  context.Context      // of the call on whose behalf this connection is used; nil: none
+	in, out conns.Frames
+	mu      struct {
+		sync.Mutex
+		calls    map[uint32]int64 // by stream: received data that no handler has read
+		size     int64            // memory for calls
+		reserved int64            // of size, in the budget of payer
+		payer    share
+		held     map[share]int64 // by responses that have not been sent
+		progress time.Time       // when the client last read something, or nothing was reserved
+		closed   bool
+		active   int    // calls of tokens that a handler serves
+		holder   string // that has the slot for this connection while active is not 0
+	}
+}
+
+// share is what a token may use of a budget.
+type share struct {
+	*access.Budget
+	holder string
+}
+
+// exhausted reports whether the budget has less than n bytes left. Otherwise, only the share of this token is used up.
+func (s share) exhausted(n int64) bool { return s.Used()+n > s.Limit }
+
+// newConn returns a connection that closeStuck considers until it is closed.
+func (s *Server) newConn(c net.Conn, r io.Reader) *rpcConn {
+	conn := &rpcConn{plainConn: plainConn{c}, s: s, r: r, in: conns.Frames{Skip: len(conns.HTTP2Preface)}}
+	conn.mu.calls = map[uint32]int64{}
+	conn.mu.payer = share{&s.limits.Memory.Public, ""}
+	s.conns.Lock()
+	defer s.conns.Unlock()
+	s.conns.open[conn] = struct{}{}
+	return conn
+}
+
+// connOf returns the connection of a call by gRPC, and nil if it uses JSON.
+func connOf(ctx context.Context) *rpcConn {
+	if p, ok := peer.FromContext(ctx); ok {
+		return p.AuthInfo.(connInfo).Conn.(*rpcConn)
+	}
+	return nil
+}
+
+// Read waits until there is memory for what has arrived before.
+func (c *rpcConn) Read(p []byte) (int, error) {
+	if c.owes() > 0 {
+		ctx, cancel := context.WithTimeout(context.Background(), c.s.limits.DefaultTimeout)
+		err := c.pay(ctx, math.MaxInt64)
+		cancel()
+		if err != nil {
+			return 0, err
+		}
+	}
+	n, err := c.r.Read(p)
+	if n >= 4<<10 { // there may be more data, so let other clients continue
+		runtime.Gosched()
+	}
+	if c.caller == nil {
+		c.in.Scan(p[:n], c.received)
+	}
+	return n, err
+}
+
+func (c *rpcConn) Write(p []byte) (int, error) {
+	n, err := c.Conn.Write(p)
+	if c.caller == nil {
+		c.out.Scan(p[:n], c.sent)
+	}
+	if n >= 4<<10 { // part of a response, not only a few control frames
+		c.mu.Lock()
+		c.mu.progress = time.Now()
+		c.mu.Unlock()
+	}
+	return n, err
+}
+
+func (c *rpcConn) Close() error {
+	c.s.conns.Lock()
+	delete(c.s.conns.open, c)
+	c.s.conns.Unlock()
+	c.releaseAll()
+	return c.Conn.Close()
+}
+
+// received counts what a frame from the client adds.
+func (c *rpcConn) received(f conns.Frame) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	data, open := c.mu.calls[f.Stream]
+	switch {
+	case f.Kind == conns.FrameHeaders && !open:
+		c.mu.calls[f.Stream] = 0
+		c.mu.size += callBytes
+	case f.Kind == conns.FrameData && open:
+		c.mu.calls[f.Stream] = data + f.N
+		c.mu.size += f.N
+	case f.Kind == conns.FrameReset && open:
+		c.endCall(f.Stream, data)
+	}
+}
+
+// sent subtracts what a frame to the client shows to be free.
+func (c *rpcConn) sent(f conns.Frame) {
+	if f.Kind != conns.FrameHeaders && f.Kind != conns.FrameReset && f.Kind != conns.FrameWindow {
+		return
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	data, open := c.mu.calls[f.Stream]
+	switch {
+	case !open:
+	case f.Kind == conns.FrameReset, f.Kind == conns.FrameHeaders && f.Flags&conns.EndStream != 0:
+		c.endCall(f.Stream, data)
+	case f.Kind == conns.FrameWindow && f.N < window*3/4: // the handler has read as much; more would be for a message to come
+		read := min(f.N, data)
+		c.mu.calls[f.Stream] = data - read
+		c.mu.size -= read
+		c.releaseSurplus()
+	}
+}
+
+func (c *rpcConn) endCall(stream uint32, data int64) {
+	delete(c.mu.calls, stream)
+	c.mu.size -= callBytes + data
+	c.mu.progress = time.Now()
+	c.releaseSurplus()
+}
+
+func (c *rpcConn) releaseSurplus() {
+	if surplus := c.mu.reserved - c.mu.size; surplus > 0 {
+		c.mu.reserved -= surplus
+		c.mu.payer.Release(c.mu.payer.holder, surplus)
+	}
+}
+
+// owes returns how much less is reserved than the calls use.
+func (c *rpcConn) owes() int64 {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.mu.size - c.mu.reserved
+}
+
+// pay reserves the memory that the calls use, or some of it. It waits until ctx ends. Only the goroutine that reads calls
+// it.
+func (c *rpcConn) pay(ctx context.Context, most int64) error {
+	c.mu.Lock()
+	payer, n := c.mu.payer, min(c.mu.size-c.mu.reserved, most)
+	c.mu.Unlock()
+	if n <= 0 {
+		return nil
+	}
+	if err := c.s.reserve(ctx, payer, n); err != nil {
+		return err
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.mu.closed {
+		payer.Release(payer.holder, n)
+		return net.ErrClosed
+	}
+	c.mu.reserved += n
+	c.releaseSurplus() // calls may have ended meanwhile
+	return nil
+}
+
+// identify charges all calls of this connection to a token, unless another token is already charged.
+func (c *rpcConn) identify(holder string) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if calls := &c.s.limits.Memory.Calls; c.mu.payer.Budget != calls {
+		c.mu.payer.Release(c.mu.payer.holder, c.mu.reserved)
+		c.mu.payer, c.mu.reserved = share{calls, holder}, 0
+	}
+}
+
+// maxOwed is the number of bytes for which a connection can start calls before it waits for memory.
+const maxOwed = 2 * callBytes
+
+// expired is a context for callers that cannot wait.
+var expired = func() context.Context {
+	ctx, cancel := context.WithCancel(context.Background())
+	cancel()
+	return ctx
+}()
+
+// tap is called for each gRPC call before its message is read.
+func (s *Server) tap(ctx context.Context, i *tap.Info) (context.Context, error) {
+	ctx = withCall(ctx, i.FullMethodName)
+	c := connOf(ctx)
+	if c.caller != nil {
+		return ctx, nil
+	}
+	if holder, ok := s.request(ctx).Known(); ok {
+		callOf(ctx).holder = holder
+		c.identify(holder)
+	} else {
+		ctx = s.addUnidentified(ctx)
+	}
+	if c.pay(expired, callBytes) != nil && (c.owes() > maxOwed || !c.mu.payer.exhausted(callBytes)) {
+		return nil, rpctypes.ErrGRPCRequestTooManyRequests // otherwise, the next Read waits for memory
+	}
+	return ctx, nil
+}
+
+// addUnidentified returns the context for a call from a client that this member cannot identify.
+func (s *Server) addUnidentified(ctx context.Context) context.Context {
+	ctx, end := context.WithCancel(ctx)
+	s.unidentified.Add(end)
+	return ctx
+}

@@ -1,0 +1,86 @@
+package etcdapi
+
+import (
+	"encoding/binary"
+	"io"
+	"net"
+	"strings"
+	"testing"
+	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"pontoon/internal/data/kv"
+	"pontoon/internal/frontend/conns"
+)
+
+func http2Frame(kind, flags byte, stream uint32, payload string) string {
+	n := len(payload)
+	return string(binary.BigEndian.AppendUint32([]byte{byte(n >> 16), byte(n >> 8), byte(n), kind, flags}, stream)) + payload
+}
+
+// http2Call returns the frame that starts a gRPC call.
+func http2Call(stream uint32, path, token string) string {
+	header := ""
+	for _, f := range [][2]string{{":method", "POST"}, {":scheme", "http"}, {":path", path}, {":authority", "x"},
+		{"content-type", "application/grpc"}, {"token", token}} {
+		header += "\x00" + string(rune(len(f[0]))) + f[0] + string(rune(len(f[1]))) + f[1] // not compressed
+	}
+	return http2Frame(conns.FrameHeaders, 4, stream, header)
+}
+
+// The memory for calls is reserved before their messages are complete. A token that uses its share gets errors, and
+// others are served.
+func TestUnfinishedCallsAreBounded(t *testing.T) {
+	t.Parallel()
+	n := serve(t)
+	n.token(t, "admin", kv.AllRights)
+	rights := kv.Rights{Grants: []kv.Grant{{Prefix: "a/", Write: true}}}
+	busy, other := n.token(t, "busy", rights), n.token(t, "other", rights)
+	calls := &n.server.limits.Memory.Calls
+	calls.Limit = 16 * callBytes
+	conn, err := net.Dial("tcp", strings.TrimPrefix(n.url, "http://"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer conn.Close()
+	send := func(text string) {
+		if _, err := io.WriteString(conn, text); err != nil {
+			t.Error(err)
+		}
+	}
+	half := "\x00\x00\x00\xff\xff" + strings.Repeat("x", 15<<10)
+	send(conns.HTTP2Preface + http2Frame(4, 0, 0, "") + http2Call(1, "/etcdserverpb.KV/Put", busy))
+	send(http2Frame(conns.FrameData, 0, 1, half))
+	n.until(t, "the memory is reserved", func() bool { return calls.Used() == callBytes+int64(len(half)) })
+	send(http2Frame(conns.FrameReset, 0, 1, "\x00\x00\x00\x08"))
+	n.until(t, "the memory of a canceled call is released", func() bool { return calls.Used() == 0 })
+	for stream := uint32(3); stream < 19; stream += 2 {
+		send(http2Call(stream, "/etcdserverpb.KV/Put", busy))
+	}
+	n.until(t, "half of the memory is reserved", func() bool { return calls.Used() == calls.Limit/2 })
+	send(http2Call(19, "/etcdserverpb.KV/Put", busy))
+	if err := waitForEndOfCall(conn, 19); err != nil {
+		t.Errorf("a call beyond the token's share was not rejected: %v", err)
+	}
+	if _, err := n.dial(t, clientv3.Config{Username: "other", Password: other}).Get(t.Context(), "a/1"); err != nil {
+		t.Errorf("another token: %v", err)
+	}
+	conn.Close()
+	n.until(t, "the memory is released", func() bool { return calls.Used() == 0 })
+}
+
+// waitForEndOfCall reads HTTP/2 frames until the server has sent the status of a call.
+func waitForEndOfCall(conn net.Conn, stream uint32) error {
+	var frames conns.Frames
+	buffer, ended := make([]byte, 4<<10), false
+	err := conn.SetReadDeadline(time.Now().Add(time.Minute))
+	for err == nil && !ended {
+		var n int
+		n, err = conn.Read(buffer)
+		frames.Scan(buffer[:n], func(f conns.Frame) {
+			ended = ended || f.Stream == stream && f.Kind == conns.FrameHeaders && f.Flags&conns.EndStream != 0
+		})
+	}
+	return err
+}

@@ -1,0 +1,272 @@
+// Package etcdapi serves etcd's v3 API, over gRPC and as JSON, so that programs written for etcd work with Pontoon without
+// changes. See docs/etcd.md for what is supported.
+//
+//	serve.go    the port, which has both protocols
+//	conn.go     gRPC connections, and the memory for their calls
+//	caller.go   who sent a call, and its access to the store
+//	etcd.go     the gRPC server, and etcd's errors
+//	response.go the memory for responses
+//	message.go  limits on messages, which apply before they are decoded
+//	kv.go       Range, Put, DeleteRange, Compact
+//	txn.go      Txn
+//	watch.go    Watch
+//	lease.go    leases
+//	lock.go     locks and elections, built on the calls above
+//	cluster.go  members, status, alarms, authentication
+//	snapshot.go snapshots in etcd's format
+//	mirror.go   an additional call, which speeds up pontoon mirror
+//	json.go     the same calls as JSON, /version, and health checks
+//
+// It accesses the member through a Node. Package frontend has what it shares with the HTTP API.
+//
+// Clients compare the texts and codes of errors, so all of them are etcd's own (package rpctypes).
+package etcdapi
+
+import (
+	"context"
+	"errors"
+	"math"
+	"net"
+	"net/http"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	epb "go.etcd.io/etcd/server/v3/etcdserver/api/v3election/v3electionpb"
+	lpb "go.etcd.io/etcd/server/v3/etcdserver/api/v3lock/v3lockpb"
+	"go.uber.org/zap"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/experimental"
+	"google.golang.org/grpc/health"
+	healthpb "google.golang.org/grpc/health/grpc_health_v1"
+	"google.golang.org/grpc/keepalive"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
+
+	"pontoon/internal/base/errs"
+	"pontoon/internal/frontend"
+	"pontoon/internal/frontend/access"
+	"pontoon/internal/frontend/conns"
+)
+
+// Node is the member that serves the calls.
+type Node interface {
+	frontend.Store
+	frontend.Cluster
+	frontend.Health
+	Raft() (cluster, term uint64) // the cluster's ID, and the current term, which never decreases
+	Full() bool                   // writes are rejected, because disk space or memory is low
+}
+
+// Limits on what one client can request.
+const (
+	maxRequest      = 3 << 19   // bytes; etcd's default
+	maxMessage      = 2 << 20   // bytes; a larger message is rejected before it is read
+	maxStreams      = 10_000    // concurrent calls per connection
+	window          = 64 << 10  // bytes of a call's messages that a client may send before a handler reads them
+	workers         = 128       // goroutines that are reused for calls, because their stacks have already grown
+	maxUnidentified = 64        // calls of clients that this member cannot identify
+	maxTxnOps       = 128       // comparisons, and operations in each branch
+	maxTxnTotal     = 4_096     // the same for a transaction with all nested ones
+	maxTxnPast      = 16        // reads at older revisions in a transaction
+	smallRange      = 1_000     // keys that are read while writers wait; larger ranges are read from a copy
+	maxResponse     = 256 << 20 // bytes of keys and values; less if the member has little memory
+)
+
+// Server serves etcd's calls.
+type Server struct {
+	pb.UnimplementedAuthServer
+	pb.UnimplementedClusterServer
+	pb.UnimplementedKVServer
+	pb.UnimplementedLeaseServer
+	pb.UnimplementedMaintenanceServer
+	pb.UnimplementedWatchServer
+	lpb.UnimplementedLockServer
+	epb.UnimplementedElectionServer
+
+	node          Node
+	disk          Disk
+	snapshot      sync.Mutex // held while a snapshot is created and sent
+	access        *access.Access
+	origins       http.CrossOriginProtection
+	limits        frontend.Limits // only MaxInFlight, MaxConns, DefaultTimeout and Memory apply here
+	id            uint64          // of this member
+	log           *zap.Logger
+	port          *Port
+	json          map[string]jsonCall
+	peers         clientURLs
+	encoded       eventCache
+	unidentified  access.Unidentified // calls of clients that this member cannot identify
+	progressEvery time.Duration       // between progress notifications of an idle watch
+	sendTimeout   time.Duration       // for each part of a snapshot
+
+	waiting   access.Slots // for memory
+	noneStuck atomic.Int64 // until when closeStuck finds nothing; in UnixNano
+	active    access.Slots // connections with calls of tokens
+	selfCalls access.Slots // calls that this member serves through a client of its own (see lock.go)
+	conns     struct {
+		sync.Mutex
+		open map[*rpcConn]struct{}
+	}
+}
+
+// New returns the server for a port. id is the ID of this member.
+func New(id uint64, node Node, disk Disk, who *access.Access, l frontend.Limits, log *zap.Logger) *Port {
+	return newServer(id, node, disk, who, l, log).port
+}
+
+func newServer(id uint64, node Node, disk Disk, who *access.Access, l frontend.Limits, log *zap.Logger) *Server {
+	s := &Server{node: node, disk: disk, access: who, limits: l, id: id, log: log,
+		json: map[string]jsonCall{}, progressEvery: 5 * time.Second, sendTimeout: time.Minute}
+	s.conns.open = map[*rpcConn]struct{}{}
+	s.unidentified.Most = maxUnidentified
+	rpc := grpc.NewServer(
+		grpc.Creds(connCredentials),
+		grpc.InTapHandle(s.tap),
+		grpc.ForceServerCodecV2(limitedCodec),
+		experimental.BufferPool(bufferPool),
+		grpc.MaxRecvMsgSize(maxMessage),
+		grpc.MaxSendMsgSize(math.MaxInt32),
+		grpc.MaxConcurrentStreams(maxStreams),
+		grpc.MaxHeaderListSize(16<<10),
+		grpc.InitialWindowSize(window),
+		grpc.InitialConnWindowSize(16*window),
+		grpc.NumStreamWorkers(workers),
+		grpc.ReadBufferSize(4<<10), // per connection; larger messages do not need it
+		// Kubernetes sends a keepalive every 30 s, which is more often than gRPC allows by default.
+		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: 5 * time.Second, PermitWithoutStream: true}),
+		grpc.UnaryInterceptor(func(ctx context.Context, req any, i *grpc.UnaryServerInfo, h grpc.UnaryHandler) (any, error) {
+			return s.unary(withCall(ctx, i.FullMethod), req, i, h)
+		}),
+		grpc.StreamInterceptor(func(srv any, ss grpc.ServerStream, i *grpc.StreamServerInfo, h grpc.StreamHandler) error {
+			ctx := withCall(ss.Context(), i.FullMethod)
+			return s.stream(ctx, func() error { return h(srv, rpcStream{ss, s, ctx}) })
+		}),
+	)
+	services := []*grpc.ServiceDesc{
+		&pb.KV_ServiceDesc, &pb.Watch_ServiceDesc, &pb.Lease_ServiceDesc, &pb.Cluster_ServiceDesc,
+		&pb.Maintenance_ServiceDesc, &pb.Auth_ServiceDesc, &lpb.Lock_ServiceDesc, &epb.Election_ServiceDesc,
+	}
+	for _, d := range services {
+		d = s.limited(d)
+		rpc.RegisterService(d, s)
+		s.addJSON(d)
+	}
+	rpc.RegisterService(s.limited(&mirrorService), s)
+	healthpb.RegisterHealthServer(rpc, health.NewServer()) // reports that the process responds, as in etcd
+	s.port = &Port{conns.NewHTTP1Server(s, log), rpc, &rpcListener{ready: make(chan net.Conn), closed: make(chan struct{})}}
+	return s
+}
+
+// ServeHTTP serves calls by JSON, and passes HTTP/2 connections to the gRPC server.
+func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	if r.Method == "PRI" {
+		s.hijackToGRPC(w, r)
+		return
+	}
+	s.serveJSON(w, r.WithContext(withJSONCall(r)))
+}
+
+// unary wraps each call that is not a stream.
+func (s *Server) unary(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
+	if callOf(ctx).requiresLeader && s.node.Leader() == 0 {
+		return nil, rpctypes.ErrGRPCNoLeader
+	}
+	resp, err := handler(ctx, req)
+	if err == nil && connOf(ctx) != nil { // JSON is written before the call ends
+		if n := proto.Size(resp.(proto.Message)); n > tinyResponse {
+			ctx, cancel := context.WithTimeout(ctx, s.limits.DefaultTimeout)
+			defer cancel()
+			resp, err = s.newReply(ctx, resp.(proto.Message), n)
+		}
+	}
+	if err != nil {
+		return nil, s.fail(ctx, err)
+	}
+	return resp, nil
+}
+
+// stream wraps each stream.
+func (s *Server) stream(ctx context.Context, handle func() error) error {
+	end, err := s.begin(ctx, false)
+	if err != nil {
+		return s.fail(ctx, err)
+	}
+	defer end()
+	return s.fail(ctx, handle())
+}
+
+func (s *Server) header(revision int64) *pb.ResponseHeader {
+	cluster, term := s.node.Raft()
+	return &pb.ResponseHeader{ClusterId: cluster, MemberId: s.id, RaftTerm: term, Revision: revision}
+}
+
+// errorTable maps errors to those of etcd; the first match wins. If the code is Unavailable, clients retry reads, but
+// never writes.
+var errorTable = []struct{ err, answer error }{
+	{errs.CommitTimeout, rpctypes.ErrGRPCTimeout},
+	{errs.TransferTimeout, rpctypes.ErrGRPCTimeout},
+	{errs.ReadTimeout, rpctypes.ErrGRPCTimeout},
+	{errs.NotProposed, rpctypes.ErrGRPCTimeout},
+	{errs.EmptyKey, rpctypes.ErrGRPCEmptyKey},
+	{errs.KeyTooLong, rpctypes.ErrGRPCRequestTooLarge},
+	{errs.TooLarge, rpctypes.ErrGRPCRequestTooLarge},
+	{errs.MemberExists, rpctypes.ErrGRPCPeerURLExist},
+	{errs.MemberNotFound, rpctypes.ErrGRPCMemberNotFound},
+	{errs.MembershipInProgress, rpctypes.ErrGRPCUnhealthy},
+	{errs.QuorumAtRisk, rpctypes.ErrGRPCMemberNotEnoughStarted},
+	{errs.LastVoter, rpctypes.ErrGRPCMemberNotEnoughStarted},
+	{errs.LearnerBehind, rpctypes.ErrGRPCLearnerNotReady},
+	{errs.TransferRefused, rpctypes.ErrGRPCBadLeaderTransferee},
+	{errs.Overloaded, rpctypes.ErrGRPCRequestTooManyRequests},
+	{errs.TooManyWatches, rpctypes.ErrGRPCRequestTooManyRequests},
+	{errs.ReadsTooMuch, rpctypes.ErrGRPCRequestTooManyRequests},
+	{errs.NoLeader, rpctypes.ErrGRPCNoLeader},
+	{errs.NewCluster, rpctypes.ErrGRPCNoLeader},
+	{errs.NoState, rpctypes.ErrGRPCNoLeader},
+	{errs.StateSuspect, rpctypes.ErrGRPCNoLeader},
+	{errs.Stopping, rpctypes.ErrGRPCStopped},
+	{errs.Diverged, rpctypes.ErrGRPCCorrupt},
+	{errs.DiskLow, rpctypes.ErrGRPCNoSpace},
+	{errs.MemoryLow, rpctypes.ErrGRPCNoSpace},
+	{errs.QuotaExceeded, rpctypes.ErrGRPCNoSpace},
+	{errs.Precondition, rpctypes.ErrGRPCKeyNotFound}, // a put that keeps the value or lease of a missing key
+	{errs.Forbidden, rpctypes.ErrGRPCPermissionDenied},
+	{errs.LeaseNotFound, rpctypes.ErrGRPCLeaseNotFound},
+	{errs.TokenExists, rpctypes.ErrGRPCLeaseExist}, // package kv has one result for both (kv.RefusedExists)
+	{errs.Compacted, rpctypes.ErrGRPCCompacted},
+	{errs.FutureRevision, rpctypes.ErrGRPCFutureRev},
+}
+
+// fail returns etcd's error for err.
+func (s *Server) fail(ctx context.Context, err error) error {
+	if err == nil {
+		return nil
+	}
+	if _, ok := status.FromError(err); ok {
+		return err
+	}
+	for _, row := range errorTable {
+		if errors.Is(err, row.err) {
+			return row.answer
+		}
+	}
+	switch {
+	case errors.Is(err, errs.Unauthenticated) && strings.Join(callOf(ctx).Authorization, "") == "":
+		return rpctypes.ErrGRPCUserEmpty
+	case errors.Is(err, errs.Unauthenticated):
+		return rpctypes.ErrGRPCInvalidAuthToken
+	case errors.Is(err, errs.BadRequest):
+		return status.Error(codes.InvalidArgument, err.Error())
+	case errors.Is(err, errs.Unsupported):
+		return status.Error(codes.Unimplemented, err.Error())
+	case errors.Is(err, context.Canceled), errors.Is(err, context.DeadlineExceeded):
+		return status.FromContextError(err).Err()
+	}
+	s.log.Error("a request failed with an unexpected error", zap.String("call", callOf(ctx).path), zap.Error(err))
+	return status.Error(codes.Unknown, errs.Internal.Error())
+}

@@ -1,0 +1,35 @@
+package etcdapi
+
+import (
+	"bytes"
+	"testing"
+
+	"pontoon/internal/data/kv"
+)
+
+// All watches share an encoded event, unless only some of them get the previous entry.
+func TestEventCache(t *testing.T) {
+	var c eventCache
+	event := func(revision int64, value string) *kv.Event {
+		return &kv.Event{
+			Revision: revision, Entry: kv.Entry{Key: "a", Value: []byte(value), ModRevision: revision},
+			Prev: kv.Entry{Key: "a", Value: []byte("old"), ModRevision: 1},
+		}
+	}
+	first := c.encode(event(2, "new"), false)
+	if again := c.encode(event(2, "new"), false); &again[0] != &first[0] {
+		t.Error("the event was encoded twice")
+	}
+	if prev := c.encode(event(2, "new"), true); !bytes.Contains(prev, []byte("old")) || bytes.Contains(first, []byte("old")) {
+		t.Errorf("with the previous entry %q, without %q", prev, first)
+	}
+	if next := c.encode(event(3, "newer"), false); !bytes.Contains(next, []byte("newer")) {
+		t.Errorf("the next event is %q", next)
+	}
+	for i := range int64(40) {
+		c.encode(event(4+i, string(make([]byte, maxEncoded/10))), false)
+		if c.mu.size > maxEncoded || len(c.mu.events) > 12 {
+			t.Fatalf("%d events with %d bytes", len(c.mu.events), c.mu.size)
+		}
+	}
+}

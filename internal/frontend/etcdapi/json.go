@@ -1,0 +1,346 @@
+package etcdapi
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"io"
+	"net/http"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"go.etcd.io/etcd/api/v3/version"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/encoding/protojson"
+	"google.golang.org/protobuf/proto"
+
+	"pontoon/internal/base/errs"
+	"pontoon/internal/frontend"
+	"pontoon/internal/frontend/conns"
+)
+
+// The calls as JSON, such as POST /v3/kv/range. gRPC's generated service descriptions have the decoder and the handler
+// for each method.
+
+const (
+	freeBody   = 4 << 10 // bytes of each body that need no reservation; calls that need no token have no more
+	textFactor = 4       // memory for a message, per byte of its text
+)
+
+// jsonCall serves one call.
+type jsonCall struct {
+	serve       func(*jsonStream) error
+	needNoToken bool
+}
+
+// jsonNames has the paths of the methods that are not at /v3/SERVICE/METHOD in lower case.
+var jsonNames = map[string][]string{
+	"KV/Compact":             {"kv/compaction"},
+	"Watch/Watch":            {"watch"},
+	"Lease/LeaseGrant":       {"lease/grant"},
+	"Lease/LeaseRevoke":      {"lease/revoke", "kv/lease/revoke"},
+	"Lease/LeaseKeepAlive":   {"lease/keepalive"},
+	"Lease/LeaseTimeToLive":  {"lease/timetolive", "kv/lease/timetolive"},
+	"Lease/LeaseLeases":      {"lease/leases", "kv/lease/leases"},
+	"Cluster/MemberAdd":      {"cluster/member/add"},
+	"Cluster/MemberRemove":   {"cluster/member/remove"},
+	"Cluster/MemberUpdate":   {"cluster/member/update"},
+	"Cluster/MemberList":     {"cluster/member/list"},
+	"Cluster/MemberPromote":  {"cluster/member/promote"},
+	"Maintenance/MoveLeader": {"maintenance/transfer-leadership"},
+	"Auth/AuthStatus":        {"auth/status"},
+	"KV/RangeStream":         {}, // only by gRPC
+}
+
+// addJSON adds the calls of a service.
+func (s *Server) addJSON(d *grpc.ServiceDesc) {
+	_, service, _ := strings.Cut(d.ServiceName, ".")
+	add := func(method string, serve func(*jsonStream) error) {
+		paths, ok := jsonNames[service+"/"+method]
+		if !ok {
+			paths = []string{strings.ToLower(service + "/" + method)}
+		}
+		for _, path := range paths {
+			s.json["/v3/"+path] = jsonCall{serve, slices.Contains(needNoToken, method)}
+		}
+	}
+	for _, m := range d.Methods {
+		add(m.MethodName, func(out *jsonStream) error {
+			resp, err := m.Handler(s, out.ctx, func(m any) error {
+				if err := out.RecvMsg(m); !errors.Is(err, io.EOF) {
+					return err
+				}
+				return nil // an empty body is a request without fields
+			}, s.unary)
+			if err != nil {
+				return err
+			}
+			return out.write(resp.(proto.Message), "")
+		})
+	}
+	for _, m := range d.Streams {
+		add(m.StreamName, func(out *jsonStream) error {
+			return s.stream(out.ctx, func() error { return m.Handler(s, out) })
+		})
+	}
+}
+
+func (s *Server) serveJSON(w http.ResponseWriter, r *http.Request) {
+	w.Header().Set("Content-Type", "application/json")
+	w.Header().Set("X-Content-Type-Options", "nosniff")
+	if err := cmp.Or(s.access.CheckHost(r.Host), s.origins.Check(r)); err != nil {
+		writeError(w, http.StatusForbidden, status.New(codes.PermissionDenied, err.Error()))
+		return
+	}
+	switch r.URL.Path {
+	case "/version":
+		v := version.Versions{Server: version.Version, Cluster: version.APIVersion + ".0", Storage: version.APIVersion + ".0"}
+		_ = json.NewEncoder(w).Encode(v) // an error means that the client has left
+		return
+	case "/health":
+		s.serveHealth(w, r)
+		return
+	case "/livez", "/readyz":
+		s.serveProbe(w, r)
+		return
+	}
+	call := s.json[r.URL.Path]
+	if call.serve == nil || r.Method != http.MethodPost {
+		writeError(w, http.StatusNotFound, status.New(codes.NotFound, "Not Found"))
+		return
+	}
+	out := &jsonStream{s: s, ctx: r.Context(), w: w, control: http.NewResponseController(w)}
+	out.end(out.run(call, r.Body))
+}
+
+// run serves a call. It identifies the client before it reads the body.
+func (j *jsonStream) run(call jsonCall, body io.ReadCloser) error {
+	limit := int64(freeBody)
+	in := &jsonBody{from: share{Budget: &j.s.limits.Memory.Requests}}
+	if !call.needNoToken {
+		sender, err := j.s.caller(j.ctx)
+		if err != nil {
+			return j.s.fail(j.ctx, err)
+		}
+		holder := sender.Holder()
+		callOf(j.ctx).holder, in.from.holder, limit = holder, holder, maxMessage*4/3 // base64 adds a third
+		if holder != "" {
+			if !j.s.active.Acquire(holder, j.s.limits.MaxConns) {
+				return rpctypes.ErrGRPCRequestTooManyRequests
+			}
+			defer j.s.active.Release(holder)
+		}
+	}
+	defer func() { in.from.Release(in.from.holder, in.reserved) }()
+	j.readUntil(time.Now().Add(j.s.limits.DefaultTimeout))
+	in.Reader = http.MaxBytesReader(j.w, body, limit)
+	if call.needNoToken { // anyone can send a slow body, so the connection may be closed meanwhile
+		conns.Of(j.ctx).End()
+	}
+	text, err := io.ReadAll(in)
+	if call.needNoToken && !conns.Of(j.ctx).Begin() {
+		return errs.Stopping
+	}
+	switch {
+	case errors.Is(err, errs.Overloaded):
+		return rpctypes.ErrGRPCRequestTooManyRequests
+	case err != nil:
+		return rpctypes.ErrGRPCRequestTooLarge
+	}
+	j.readUntil(time.Time{})
+	j.in = json.NewDecoder(bytes.NewReader(text))
+	return call.serve(j)
+}
+
+func (j *jsonStream) readUntil(t time.Time) { _ = j.control.SetReadDeadline(t) } // fails only if the client has left
+
+// jsonBody reserves memory for a body as it arrives, and for the message in it.
+type jsonBody struct {
+	io.Reader
+	from     share
+	size     int64
+	reserved int64
+}
+
+func (b *jsonBody) Read(p []byte) (int, error) {
+	n, err := b.Reader.Read(p)
+	b.size += int64(n)
+	if more := textFactor*(b.size-freeBody) - b.reserved; more > 0 {
+		if !b.from.TryReserve(b.from.holder, more) {
+			return 0, errs.Overloaded
+		}
+		b.reserved += more
+	}
+	return n, err
+}
+
+// serveHealth reports whether this member can write, in etcd's format.
+func (s *Server) serveHealth(w http.ResponseWriter, r *http.Request) {
+	answer := map[string]string{"health": "true", "reason": ""}
+	for _, c := range s.node.Checks(r.Context()) {
+		if c.Err != nil && !c.NonFatal {
+			answer["health"], answer["reason"] = "false", c.Name+": "+c.Err.Error()
+			w.WriteHeader(http.StatusServiceUnavailable)
+			break
+		}
+	}
+	_ = json.NewEncoder(w).Encode(answer) // an error means that the client has left
+}
+
+// serveProbe serves /livez and /readyz. etcd has them at this port too.
+func (s *Server) serveProbe(w http.ResponseWriter, r *http.Request) {
+	checks := s.node.Checks
+	if r.URL.Path == "/livez" {
+		checks = s.node.Live
+	}
+	code, report := frontend.ReportChecks(checks(r.Context()), r.URL.Query().Has("verbose"))
+	w.Header().Set("Content-Type", "text/plain; charset=utf-8")
+	w.WriteHeader(code)
+	_, _ = io.WriteString(w, report) // an error means that the client has left
+}
+
+// httpStatus returns the HTTP status for a gRPC code.
+func httpStatus(code codes.Code) int {
+	switch code {
+	case codes.InvalidArgument, codes.FailedPrecondition, codes.OutOfRange:
+		return http.StatusBadRequest
+	case codes.NotFound:
+		return http.StatusNotFound
+	case codes.Unauthenticated:
+		return http.StatusUnauthorized
+	case codes.PermissionDenied:
+		return http.StatusForbidden
+	case codes.ResourceExhausted:
+		return http.StatusTooManyRequests
+	case codes.Unimplemented:
+		return http.StatusNotImplemented
+	case codes.Unavailable:
+		return http.StatusServiceUnavailable
+	case codes.DeadlineExceeded:
+		return http.StatusGatewayTimeout
+	case codes.Canceled:
+		return 499 // the client has left
+	}
+	return http.StatusInternalServerError
+}
+
+// writeError writes an error in both formats that etcd's gateways have used.
+func writeError(w http.ResponseWriter, code int, st *status.Status) {
+	w.WriteHeader(code)
+	_ = json.NewEncoder(w).Encode(map[string]any{ // an error means that the client has left
+		"error": st.Message(), "code": st.Code(), "message": st.Message(),
+	})
+}
+
+// jsonStream is a call by JSON in the form of a gRPC stream: it receives messages from the body, and sends each as one
+// line of the response.
+type jsonStream struct {
+	s       *Server
+	ctx     context.Context
+	w       http.ResponseWriter
+	control *http.ResponseController
+	in      *json.Decoder
+	mu      struct {
+		sync.Mutex      // held during writes
+		begun      bool // something has been sent
+		ended      bool // the response must no longer be used
+	}
+}
+
+func (j *jsonStream) SetHeader(metadata.MD) error  { return nil }
+func (j *jsonStream) SendHeader(metadata.MD) error { return nil }
+func (j *jsonStream) SetTrailer(metadata.MD)       {}
+func (j *jsonStream) Context() context.Context     { return j.ctx }
+
+// RecvMsg reads the next message. It ignores unknown fields, as etcd does.
+func (j *jsonStream) RecvMsg(v any) error {
+	m, r := messageOf(v)
+	var text json.RawMessage
+	err := j.in.Decode(&text)
+	if errors.Is(err, io.EOF) {
+		return err
+	}
+	parts := jsonParts(text)
+	if parts > maxParts {
+		return rpctypes.ErrGRPCRequestTooLarge
+	}
+	if err == nil && r.reserve(parts) {
+		err = protojson.UnmarshalOptions{DiscardUnknown: true}.Unmarshal(text, m)
+	}
+	if err != nil {
+		return status.Error(codes.InvalidArgument, err.Error())
+	}
+	return nil
+}
+
+// SendMsg sends a message of a stream.
+func (j *jsonStream) SendMsg(m any) error { return j.write(m.(proto.Message), "result") }
+
+// write sends a message, in a field with the given name if it is not empty.
+func (j *jsonStream) write(m proto.Message, name string) error {
+	if n := 4 * int64(sizeOf(m)); n > smallResponse { // the text, and copies of it
+		ctx, cancel := context.WithTimeout(j.ctx, j.s.limits.DefaultTimeout)
+		defer cancel()
+		from := share{&j.s.limits.Memory.Responses, callOf(ctx).holder}
+		if err := j.s.reserve(ctx, from, n); err != nil {
+			return j.s.fail(ctx, err)
+		}
+		defer from.Release(from.holder, n)
+	}
+	if events, ok := m.(*eventMessage); ok {
+		data, err := appendMessage(nil, m)
+		m = events.WatchResponse
+		if err = cmp.Or(err, proto.Unmarshal(data, m)); err != nil {
+			return err
+		}
+	}
+	text, err := protojson.MarshalOptions{UseProtoNames: true}.Marshal(m)
+	if err != nil {
+		return err
+	}
+	if name != "" {
+		text = []byte(`{"` + name + `":` + string(text) + "}\n")
+	}
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	if j.mu.ended {
+		return errs.Stopping
+	}
+	j.mu.begun = true
+	if _, err := j.w.Write(text); err != nil {
+		return err
+	}
+	if name == "" {
+		return nil
+	}
+	return j.control.Flush()
+}
+
+// end ends the call. An error becomes the last message if others were sent before, and otherwise the whole response.
+func (j *jsonStream) end(err error) {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	j.mu.ended = true
+	st := status.Convert(err)
+	code := httpStatus(st.Code())
+	switch {
+	case err == nil:
+		return
+	case !j.mu.begun:
+		j.readUntil(time.Now().Add(time.Second)) // net/http waits for the rest of the body
+		writeError(j.w, code, st)
+		return
+	}
+	_ = json.NewEncoder(j.w).Encode(map[string]any{"error": map[string]any{ // an error means that the client has left
+		"grpc_code": st.Code(), "http_code": code,
+		"message": st.Message(), "http_status": http.StatusText(code), "code": st.Code(),
+	}})
+}

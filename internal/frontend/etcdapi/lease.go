@@ -1,0 +1,245 @@
+package etcdapi
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"io"
+	"math/rand/v2"
+	"sync"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+
+	"pontoon/internal/base/errs"
+	"pontoon/internal/data/etcdsnap"
+	"pontoon/internal/data/kv"
+	"pontoon/internal/frontend"
+)
+
+// Like etcd, LeaseGrant raises a TTL below minTTL to minTTL, and rejects one above maxTTL. Clients use the TTL in the
+// response.
+const (
+	minTTL = 2
+	maxTTL = 9_000_000_000
+)
+
+const maxRenewals = 128 // of one stream that are made together
+
+// LeaseGrant creates a lease, with the client's ID if it specifies one. Otherwise, the ID is random, as in etcd, so that
+// it differs from those that clients choose, which are often small. It is also lower than the IDs that the HTTP API
+// assigns after a restore (see kv.SkipTo).
+func (s *Server) LeaseGrant(ctx context.Context, r *pb.LeaseGrantRequest) (*pb.LeaseGrantResponse, error) {
+	if r.TTL > maxTTL {
+		return nil, rpctypes.ErrGRPCLeaseTTLTooLarge
+	}
+	ttl := min(max(r.TTL, minTTL), int64(kv.MaxTTL/time.Second))
+	id := cmp.Or(r.ID, 1<<32+rand.Int64N(1<<50-1<<32))
+	res, err := s.propose(ctx, r, kv.Command{Op: kv.OpGrant, Lease: id, TTL: time.Duration(ttl) * time.Second})
+	if err != nil {
+		return nil, err
+	}
+	return &pb.LeaseGrantResponse{Header: s.header(res.Revision), ID: res.Lease.ID, TTL: ttl}, nil
+}
+
+// LeaseRevoke revokes a lease and deletes its keys.
+func (s *Server) LeaseRevoke(ctx context.Context, r *pb.LeaseRevokeRequest) (*pb.LeaseRevokeResponse, error) {
+	if r.ID < 1 {
+		return nil, rpctypes.ErrGRPCLeaseNotFound
+	}
+	res, err := s.propose(ctx, r, kv.Command{Op: kv.OpRevoke, Lease: r.ID})
+	return &pb.LeaseRevokeResponse{Header: s.header(res.Revision)}, err
+}
+
+// LeaseKeepAlive renews leases. Renewals that are waiting on the stream at the same time share a log entry. For a lease
+// that does not exist, it returns a TTL of 0.
+func (s *Server) LeaseKeepAlive(stream pb.Lease_LeaseKeepAliveServer) error {
+	ctx := stream.Context()
+	if _, err := s.caller(ctx); err != nil { // required even if the client names no lease
+		return err
+	}
+	waiting := make(chan int64, maxRenewals) // IDs of leases
+	var end error                            // the reason why waiting is closed
+	go func() {
+		defer close(waiting)
+		for {
+			r, err := stream.Recv()
+			if err != nil {
+				end = err
+				return
+			}
+			select {
+			case waiting <- r.ID:
+			case <-ctx.Done(): // the call has ended
+				return
+			}
+		}
+	}()
+	for id := range waiting {
+		ids := []int64{id}
+		for range len(waiting) {
+			ids = append(ids, <-waiting)
+		}
+		responses, err := s.renew(ctx, ids)
+		for _, r := range responses {
+			if err := stream.Send(r); err != nil {
+				return err
+			}
+		}
+		if err != nil {
+			return err
+		}
+	}
+	if errors.Is(end, io.EOF) {
+		return nil
+	}
+	return end
+}
+
+// renew renews leases at the same time, which takes only one slot. The responses have the order of ids, and end before the
+// first renewal that has failed.
+func (s *Server) renew(ctx context.Context, ids []int64) ([]*pb.LeaseKeepAliveResponse, error) {
+	c, err := s.caller(ctx)
+	if err != nil {
+		return nil, err
+	}
+	var responses []*pb.LeaseKeepAliveResponse
+	err = c.InSlot(func() (err error) {
+		responses, err = s.renewInSlot(ctx, c, ids)
+		return err
+	})
+	return responses, err
+}
+
+func (s *Server) renewInSlot(ctx context.Context, c *frontend.Request, ids []int64) ([]*pb.LeaseKeepAliveResponse, error) {
+	// Take the header before the renewals: a lease may expire right after its renewal, at a revision that the client has
+	// not seen yet.
+	h, err := s.node.History(ctx, frontend.ReadOptions{Stale: true})
+	if err != nil {
+		return nil, err
+	}
+	responses, failed := make([]*pb.LeaseKeepAliveResponse, len(ids)), make([]error, len(ids))
+	var all sync.WaitGroup
+	for i, id := range ids {
+		r := &pb.LeaseKeepAliveResponse{Header: s.header(h.Revision()), ID: id}
+		if responses[i] = r; id < 1 {
+			continue
+		}
+		all.Go(func() {
+			res, err := c.Execute(frontend.ProposeOrRead(s.node), &kv.Command{Op: kv.OpKeepAlive, Lease: id})
+			switch {
+			case err == nil:
+				r.TTL = int64(res.Lease.TTL / time.Second)
+			case !errors.Is(err, errs.LeaseNotFound):
+				failed[i] = err
+			}
+		})
+	}
+	all.Wait()
+	for i, err := range failed {
+		if err != nil {
+			return responses[:i], err
+		}
+	}
+	return responses, nil
+}
+
+// LeaseTimeToLive returns the remaining TTL of a lease, and its keys on request. For a lease that does not exist, the
+// TTL is -1.
+func (s *Server) LeaseTimeToLive(ctx context.Context, r *pb.LeaseTimeToLiveRequest) (*pb.LeaseTimeToLiveResponse, error) {
+	c, err := s.caller(ctx)
+	if err != nil {
+		return nil, err
+	}
+	resp := &pb.LeaseTimeToLiveResponse{ID: r.ID, TTL: -1}
+	err = c.Read(func(ctx context.Context) error {
+		h, err := s.node.History(ctx, frontend.ReadOptions{})
+		if err != nil {
+			return err
+		}
+		resp.Header = s.header(h.Revision())
+		page, _, err := s.node.Leases(ctx, r.ID, 1, frontend.ReadOptions{Stale: true})
+		if err != nil || len(page) == 0 || page[0].ID != r.ID {
+			return err
+		}
+		l := page[0]
+		release, err := s.reserveResult(ctx, int64(l.Lease.Keys)*entryBytes)
+		if err != nil {
+			return err
+		}
+		defer release()
+		keys := l.Keys
+		if len(keys) < l.Lease.Keys {
+			if keys, err = s.allKeys(ctx, r.ID); err != nil {
+				return err
+			}
+		}
+		if keys, err = c.ReadLease(&l.Lease, keys); err != nil {
+			return nil // as for a lease that does not exist
+		}
+		// Round down to whole seconds below the remaining time, so that waiting one second more is enough.
+		resp.TTL = int64((l.Remaining - time.Millisecond) / time.Second)
+		resp.GrantedTTL = int64((l.TTL + time.Second - 1) / time.Second) // rounded up, so that a copy does not end early
+		if r.Keys {
+			for _, key := range keys {
+				resp.Keys = append(resp.Keys, etcdsnap.KeyBytes(key))
+			}
+		}
+		return nil
+	})
+	return resp, err
+}
+
+// allKeys returns the keys of a lease that has more than frontend.MaxLeaseKeys.
+func (s *Server) allKeys(ctx context.Context, lease int64) (keys []string, err error) {
+	err = s.node.Read(ctx, frontend.ReadOptions{Stale: true}, true, func(v *kv.View) error {
+		v.Ascend(kv.Span{}, func(e kv.Entry) bool {
+			if e.Lease == lease {
+				keys = append(keys, e.Key)
+			}
+			return true
+		})
+		return nil
+	})
+	return keys, err
+}
+
+// LeaseLeases lists all leases.
+func (s *Server) LeaseLeases(ctx context.Context, _ *pb.LeaseLeasesRequest) (*pb.LeaseLeasesResponse, error) {
+	c, err := s.caller(ctx)
+	if err == nil {
+		err = c.CheckRead(kv.Span{})
+	}
+	if err != nil {
+		return nil, err
+	}
+	resp := &pb.LeaseLeasesResponse{}
+	err = c.Read(func(ctx context.Context) error {
+		var count int64
+		err := s.node.Read(ctx, frontend.ReadOptions{}, false, func(v *kv.View) error {
+			resp.Header, count = s.header(v.Revision()), int64(v.State().Leases())
+			return nil
+		})
+		if err != nil {
+			return err
+		}
+		release, err := s.reserveResult(ctx, count*entryBytes)
+		if err != nil {
+			return err
+		}
+		defer release()
+		for from, more := int64(1), true; more && err == nil; {
+			var page []frontend.LeaseInfo
+			page, more, err = s.node.Leases(ctx, from, leasePage, frontend.ReadOptions{Stale: true})
+			for _, l := range page {
+				resp.Leases = append(resp.Leases, &pb.LeaseStatus{ID: l.ID})
+				from = l.ID + 1
+			}
+		}
+		return err
+	})
+	return resp, err
+}
+
+const leasePage = 1_000 // leases per read

@@ -1,0 +1,120 @@
+package etcdapi
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"sync"
+	"testing"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"pontoon/internal/data/kv"
+	"pontoon/internal/frontend"
+)
+
+func (n *testNode) grant(t *testing.T, id int64) {
+	t.Helper()
+	if _, err := n.Propose(t.Context(), &kv.Command{Op: kv.OpGrant, Lease: id, TTL: 10 * time.Second}); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// Renewals that are waiting at the same time are proposed at the same time. One after the other, each would wait for a
+// disk sync, and leases with a short TTL would expire.
+func TestRenewalsAreProposedTogether(t *testing.T) {
+	n := serve(t)
+	n.grant(t, 1)
+	n.server.limits.MaxInFlight = 1 // together they need only one slot
+	ids := make([]int64, maxRenewals)
+	var together sync.WaitGroup // returns when all are proposed
+	together.Add(len(ids) / 2)
+	for i := range ids {
+		ids[i] = int64(i % 2) // every second one names no lease
+	}
+	n.propose = func() { together.Done(); together.Wait() }
+	responses, err := n.server.renew(directCall(t), ids)
+	if err != nil || len(responses) != len(ids) {
+		t.Fatalf("%d responses, %v", len(responses), err)
+	}
+	for i, r := range responses {
+		if r.ID != ids[i] || r.TTL != 10*r.ID {
+			t.Errorf("response %d: %v", i, r)
+		}
+	}
+	if used := n.server.access.InFlight.Used.Load(); used != 0 {
+		t.Errorf("%d slots are still in use", used)
+	}
+}
+
+// A stream returns one response for each renewal, in their order, also for leases that do not exist.
+func TestManyRenewals(t *testing.T) {
+	n := serve(t)
+	n.grant(t, 2)
+	stream, err := pb.NewLeaseClient(n.dial(t, clientv3.Config{}).ActiveConnection()).LeaseKeepAlive(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
+	const renewals = 5 * maxRenewals
+	go func() {
+		for i := range renewals {
+			_ = stream.Send(&pb.LeaseKeepAliveRequest{ID: int64(i)}) // if this fails, Recv fails too
+		}
+		_ = stream.CloseSend()
+	}()
+	for i := range renewals {
+		r, err := stream.Recv()
+		if err != nil {
+			t.Fatal(err)
+		}
+		if exists := i == 2; r.ID != int64(i) || (r.TTL != 0) != exists {
+			t.Fatalf("response %d: %v", i, r)
+		}
+	}
+	if _, err := stream.Recv(); !errors.Is(err, io.EOF) {
+		t.Errorf("the stream ended with %v", err)
+	}
+}
+
+// A renewal that fails gets no response, because a TTL of 0 would make the client give up its lease.
+func TestRenewalWithoutLeader(t *testing.T) {
+	n := serve(t)
+	n.grant(t, 1)
+	n.setLeader(0)
+	n.server.limits.DefaultTimeout = time.Millisecond
+	if responses, err := n.server.renew(directCall(t), []int64{1}); err == nil || len(responses) > 0 {
+		t.Errorf("got %v, %v", responses, err)
+	}
+}
+
+func TestTimeToLiveIgnoresOtherLeases(t *testing.T) {
+	n := serve(t)
+	n.grant(t, 2)
+	n.grant(t, 3)
+	n.do(t, kv.Command{Op: kv.OpPut, Key: "other", Lease: 3})
+	const many = frontend.MaxLeaseKeys + 1
+	for i := range many {
+		n.do(t, kv.Command{Op: kv.OpPut, Key: fmt.Sprint(i), Lease: 2})
+	}
+	r, err := n.server.LeaseTimeToLive(directCall(t), &pb.LeaseTimeToLiveRequest{ID: 1})
+	if err != nil || r.TTL != -1 {
+		t.Errorf("a lease that does not exist: %v, %v", r, err)
+	}
+	r, err = n.server.LeaseTimeToLive(directCall(t), &pb.LeaseTimeToLiveRequest{ID: 2, Keys: true})
+	if err != nil || len(r.Keys) != many {
+		t.Errorf("got %d keys, %v; want %d", len(r.GetKeys()), err, many)
+	}
+}
+
+func TestManyLeases(t *testing.T) {
+	n := serve(t)
+	for i := range int64(leasePage + 1) {
+		n.grant(t, i+1)
+	}
+	r, err := n.server.LeaseLeases(directCall(t), &pb.LeaseLeasesRequest{})
+	if err != nil || len(r.Leases) != leasePage+1 {
+		t.Errorf("got %d leases, %v; want %d", len(r.GetLeases()), err, leasePage+1)
+	}
+}

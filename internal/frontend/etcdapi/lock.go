@@ -1,0 +1,160 @@
+package etcdapi
+
+import (
+	"context"
+	"errors"
+	"net"
+	"time"
+
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.etcd.io/etcd/server/v3/etcdserver/api/v3election"
+	epb "go.etcd.io/etcd/server/v3/etcdserver/api/v3election/v3electionpb"
+	"go.etcd.io/etcd/server/v3/etcdserver/api/v3lock"
+	lpb "go.etcd.io/etcd/server/v3/etcdserver/api/v3lock/v3lockpb"
+	"go.uber.org/zap"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/status"
+
+	"pontoon/internal/base/errs"
+)
+
+// etcd's client builds locks and elections from leases, transactions and watches. These services run the same code on
+// the server: each call has its own etcd client, which connects to this member within the process and acts on behalf of
+// the call's sender.
+
+// maxSelfCalls limits the number of such calls. One that waits for a lock uses about 300 KB.
+const maxSelfCalls = 500
+
+// viaClient serves a call with an etcd client that has exactly the rights of the caller.
+func viaClient[T any](ctx context.Context, s *Server, serve func(*clientv3.Client) (T, error)) (none T, err error) {
+	sender, err := s.caller(ctx)
+	if err != nil {
+		return none, err
+	}
+	if !s.selfCalls.Acquire(sender.Holder(), maxSelfCalls) {
+		return none, rpctypes.ErrGRPCRequestTooManyRequests
+	}
+	defer s.selfCalls.Release(sender.Holder())
+	dial := func(context.Context, string) (net.Conn, error) {
+		near, far := net.Pipe()
+		c := s.newConn(far, far)
+		c.caller = ctx
+		select {
+		case s.port.conns.ready <- c:
+			return near, nil
+		case <-s.port.conns.closed:
+			_ = c.Close()
+			return nil, errs.Stopping
+		}
+	}
+	lasting := context.WithoutCancel(ctx) // a client that gives up must still leave the queue for the lock
+	c, err := clientv3.New(clientv3.Config{
+		Endpoints: []string{"passthrough:///self"}, Context: lasting, Logger: zap.NewNop(),
+		DialOptions: []grpc.DialOption{grpc.WithContextDialer(dial)},
+	})
+	if err != nil {
+		return none, err
+	}
+	defer c.Close()
+	resp, err := serve(c)
+	if e := (rpctypes.EtcdError{}); errors.As(err, &e) {
+		err = status.Error(e.Code(), e.Error())
+	} else if ctx.Err() == nil {
+		err = status.Convert(err).Err() // clients compare the text, such as "election: no leader"
+	}
+	return resp, err
+}
+
+// onBehalfOf is the context of a call that is made on behalf of another call's sender.
+type onBehalfOf struct {
+	context.Context
+	caller context.Context
+}
+
+// Value returns values of the call itself, and otherwise those of the original call, such as its credentials.
+func (c onBehalfOf) Value(key any) any {
+	if v := c.Context.Value(key); v != nil {
+		return v
+	}
+	return c.caller.Value(key)
+}
+
+// queue runs wait with a lease for the caller's place in a queue. If the caller has no lease, queue grants one, and
+// revokes it if wait fails. Otherwise, a caller that gives up while its key is being created would stay in the queue
+// until the lease expires.
+func queue[T any](ctx context.Context, c *clientv3.Client, lease int64, wait func(lease int64) (T, error)) (none T, err error) {
+	if lease != 0 {
+		return wait(lease)
+	}
+	granted, err := c.Grant(ctx, queueTTL)
+	if err != nil {
+		return none, err
+	}
+	resp, err := wait(int64(granted.ID))
+	if err == nil {
+		err = ctx.Err() // the caller cannot receive the response
+	}
+	if err != nil {
+		revoke, cancel := context.WithTimeout(c.Ctx(), queueTTL*time.Second)
+		defer cancel()
+		_, _ = c.Revoke(revoke, granted.ID) // if this fails, the lease expires
+	}
+	return resp, err
+}
+
+const queueTTL = 60 // seconds, as in etcd
+
+// Lock returns when the caller holds the lock. It holds the lock as long as its lease exists.
+func (s *Server) Lock(ctx context.Context, r *lpb.LockRequest) (*lpb.LockResponse, error) {
+	return viaClient(ctx, s, func(c *clientv3.Client) (*lpb.LockResponse, error) {
+		return queue(ctx, c, r.Lease, func(lease int64) (*lpb.LockResponse, error) {
+			return v3lock.NewLockServer(c).Lock(ctx, &lpb.LockRequest{Name: r.Name, Lease: lease})
+		})
+	})
+}
+
+// Unlock releases a lock.
+func (s *Server) Unlock(ctx context.Context, r *lpb.UnlockRequest) (*lpb.UnlockResponse, error) {
+	return viaClient(ctx, s, func(c *clientv3.Client) (*lpb.UnlockResponse, error) {
+		return v3lock.NewLockServer(c).Unlock(ctx, r)
+	})
+}
+
+// Campaign returns when the caller is elected.
+func (s *Server) Campaign(ctx context.Context, r *epb.CampaignRequest) (*epb.CampaignResponse, error) {
+	return viaClient(ctx, s, func(c *clientv3.Client) (*epb.CampaignResponse, error) {
+		return queue(ctx, c, r.Lease, func(lease int64) (*epb.CampaignResponse, error) {
+			return v3election.NewElectionServer(c).Campaign(ctx, &epb.CampaignRequest{Name: r.Name, Lease: lease, Value: r.Value})
+		})
+	})
+}
+
+// Proclaim changes the value of the elected leader.
+func (s *Server) Proclaim(ctx context.Context, r *epb.ProclaimRequest) (*epb.ProclaimResponse, error) {
+	return viaClient(ctx, s, func(c *clientv3.Client) (*epb.ProclaimResponse, error) {
+		return v3election.NewElectionServer(c).Proclaim(ctx, r)
+	})
+}
+
+// Leader returns the current leader of an election.
+func (s *Server) Leader(ctx context.Context, r *epb.LeaderRequest) (*epb.LeaderResponse, error) {
+	return viaClient(ctx, s, func(c *clientv3.Client) (*epb.LeaderResponse, error) {
+		return v3election.NewElectionServer(c).Leader(ctx, r)
+	})
+}
+
+// Observe streams all leaders of an election from now on.
+func (s *Server) Observe(r *epb.LeaderRequest, out epb.Election_ObserveServer) error {
+	_, err := viaClient(out.Context(), s, func(c *clientv3.Client) (any, error) {
+		return nil, v3election.NewElectionServer(c).Observe(r, out)
+	})
+	return err
+}
+
+// Resign ends the caller's leadership, so that another candidate can be elected.
+func (s *Server) Resign(ctx context.Context, r *epb.ResignRequest) (*epb.ResignResponse, error) {
+	return viaClient(ctx, s, func(c *clientv3.Client) (*epb.ResignResponse, error) {
+		return v3election.NewElectionServer(c).Resign(ctx, r)
+	})
+}

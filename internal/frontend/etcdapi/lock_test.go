@@ -1,0 +1,152 @@
+package etcdapi
+
+import (
+	"context"
+	"errors"
+	"strings"
+	"testing"
+
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	epb "go.etcd.io/etcd/server/v3/etcdserver/api/v3election/v3electionpb"
+	lpb "go.etcd.io/etcd/server/v3/etcdserver/api/v3lock/v3lockpb"
+
+	"pontoon/internal/data/kv"
+)
+
+// A lock has one holder. When it is released, the next one in the queue gets it.
+func TestLockService(t *testing.T) {
+	n := serve(t)
+	locks := lpb.NewLockClient(n.dial(t, clientv3.Config{}).ActiveConnection())
+	first, err := locks.Lock(t.Context(), &lpb.LockRequest{Name: []byte("l")})
+	if err != nil {
+		t.Fatal(err)
+	}
+	second := make(chan string, 1)
+	go func() {
+		_, body := n.post(t, "/v3/lock/lock", "{\"name\":`l`}")
+		second <- body
+	}()
+	n.until(t, "two who want it", func() bool { h, _ := n.state.Present(false); return h.Revision() == 3 })
+	select {
+	case body := <-second:
+		t.Fatal("two hold the lock: ", body)
+	default:
+	}
+	if _, err := locks.Unlock(t.Context(), &lpb.UnlockRequest{Key: first.Key}); err != nil {
+		t.Fatal(err)
+	}
+	if body := <-second; !strings.Contains(body, `"key":"`) {
+		t.Error(body)
+	}
+	n.until(t, "no calls of its own", func() bool { return n.server.selfCalls.Used.Load() == 0 })
+	n.until(t, "its own connections are closed", func() bool {
+		n.server.conns.Lock()
+		defer n.server.conns.Unlock()
+		return len(n.server.conns.open) == 1 // the client's connection
+	})
+}
+
+// A lock belongs to the lease that the client names, so it is released when that lease ends.
+func TestLockWithLease(t *testing.T) {
+	n := serve(t)
+	c := n.dial(t, clientv3.Config{})
+	locks, request := lpb.NewLockClient(c.ActiveConnection()), &lpb.LockRequest{Name: []byte("l"), Lease: 5}
+	if _, err := locks.Lock(t.Context(), request); !errors.Is(err, rpctypes.ErrGRPCLeaseNotFound) {
+		t.Errorf("before the lease exists: %v", err)
+	}
+	n.grant(t, 5)
+	lock, err := locks.Lock(t.Context(), request)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if e, _, err := n.state.Get(t.Context(), string(lock.Key), 0); err != nil || e.Lease != 5 {
+		t.Errorf("the lock has lease %d, %v", e.Lease, err)
+	}
+}
+
+// A client that gives up just as it gets the lock does not keep the lock.
+func TestLockCanceledTooLate(t *testing.T) {
+	c := serve(t).dial(t, clientv3.Config{})
+	ctx, giveUp := context.WithCancel(t.Context())
+	defer giveUp()
+	if _, err := queue(ctx, c, 0, func(int64) (any, error) { giveUp(); return "locked", nil }); err == nil {
+		t.Error("the call succeeded")
+	}
+	if r, err := c.Leases(t.Context()); err != nil || len(r.Leases) != 0 {
+		t.Errorf("the lease was not revoked: %v, %v", r, err)
+	}
+}
+
+// A client that gives up waiting does not get the lock later.
+func TestCanceledLock(t *testing.T) {
+	n := serve(t)
+	locks := lpb.NewLockClient(n.dial(t, clientv3.Config{}).ActiveConnection())
+	if _, err := locks.Lock(t.Context(), &lpb.LockRequest{Name: []byte("l")}); err != nil {
+		t.Fatal(err)
+	}
+	ctx, giveUp := context.WithCancel(t.Context())
+	done := make(chan error, 1)
+	go func() {
+		_, err := locks.Lock(ctx, &lpb.LockRequest{Name: []byte("l")})
+		done <- err
+	}()
+	n.until(t, "two who want it", func() bool { h, _ := n.state.Present(false); return h.Revision() == 3 })
+	giveUp()
+	if err := <-done; err == nil {
+		t.Error("two hold the lock")
+	}
+	n.until(t, "one who wants it", func() bool { _, state := n.state.Present(true); return state.Len() == 1 })
+}
+
+func TestElectionService(t *testing.T) {
+	n := serve(t)
+	e := epb.NewElectionClient(n.dial(t, clientv3.Config{}).ActiveConnection())
+	name := &epb.LeaderRequest{Name: []byte("e")}
+	if _, err := e.Leader(t.Context(), name); err == nil || !strings.Contains(err.Error(), "election: no leader") {
+		t.Error("without a leader: ", err)
+	}
+	won, err := e.Campaign(t.Context(), &epb.CampaignRequest{Name: name.Name, Value: []byte("a")})
+	if err != nil {
+		t.Fatal(err)
+	}
+	leaders, err := e.Observe(t.Context(), name)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, value := range []string{"a", "b"} {
+		if r, err := leaders.Recv(); err != nil || string(r.Kv.Value) != value {
+			t.Fatalf("%v, %v, want %s", r, err, value)
+		}
+		if _, err := e.Proclaim(t.Context(), &epb.ProclaimRequest{Leader: won.Leader, Value: []byte("b")}); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if _, err := e.Resign(t.Context(), &epb.ResignRequest{Leader: won.Leader}); err != nil {
+		t.Error(err)
+	}
+}
+
+// The calls that a member makes on behalf of a client are limited to the rights of the client's token.
+func TestLockNeedsRights(t *testing.T) {
+	n := serve(t)
+	n.token(t, "admin", kv.AllRights)
+	password := n.token(t, "app", kv.Rights{Grants: []kv.Grant{{Prefix: "app/", Write: true}}})
+	c := n.dial(t, clientv3.Config{Username: "app", Password: password})
+	lock := func(name string) error {
+		_, err := lpb.NewLockClient(c.ActiveConnection()).Lock(t.Context(), &lpb.LockRequest{Name: []byte(name)})
+		return err
+	}
+	if err := lock("app/l"); err != nil {
+		t.Error(err)
+	}
+	if err := lock("other"); err == nil || !strings.Contains(err.Error(), "permission denied") {
+		t.Error("a lock without the right to write it: ", err)
+	}
+	if code, body := n.post(t, "/v3/lock/lock", "{\"name\":`app/m`}", "Authorization", "Bearer "+password); code != 200 {
+		t.Error(code, body)
+	}
+	if code, body := n.post(t, "/v3/lock/lock", "{\"name\":`app/m`}"); code == 200 {
+		t.Error("without a token: ", body)
+	}
+}

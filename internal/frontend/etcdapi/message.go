@@ -1,0 +1,211 @@
+package etcdapi
+
+import (
+	"bytes"
+	"context"
+	"slices"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/encoding"
+	grpcproto "google.golang.org/grpc/encoding/proto"
+	"google.golang.org/grpc/mem"
+	"google.golang.org/protobuf/encoding/protowire"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
+
+	"pontoon/internal/base/errs"
+)
+
+// A small message can need fifty times its size when it is decoded: an empty comparison takes two bytes in a message,
+// and more than a hundred in memory. So a message is decoded only if its client is identified, it does not have too
+// many parts, and there is enough memory for them.
+
+// maxParts limits the nested messages and list elements of a message. The largest valid transaction has fewer.
+const maxParts = 4 * maxTxnTotal
+
+const (
+	partBytes = 256                   // memory for a decoded part, and for its share of the command
+	freeParts = callBytes / partBytes // messages with fewer parts need no reservation
+)
+
+// needNoToken are the methods that clients may call before they have a token. Their messages have no lists.
+var needNoToken = []string{"MemberList", "Authenticate"}
+
+// limited returns a service that decodes a message only if its sender is identified.
+func (s *Server) limited(d *grpc.ServiceDesc) *grpc.ServiceDesc {
+	out := *d
+	out.Methods = slices.Clone(d.Methods)
+	for i, m := range d.Methods {
+		out.Methods[i].Handler = func(
+			srv any, ctx context.Context, decode func(any) error, interceptor grpc.UnaryServerInterceptor,
+		) (any, error) {
+			ctx = withCall(ctx, "/"+d.ServiceName+"/"+m.MethodName)
+			end, err := s.begin(ctx, slices.Contains(needNoToken, m.MethodName))
+			if err != nil {
+				return nil, s.fail(ctx, err)
+			}
+			defer end()
+			if slices.Contains(needNoToken, m.MethodName) { // it must not use the memory of other clients
+				return m.Handler(srv, ctx, decode, interceptor)
+			}
+			r := &request{s: s, ctx: ctx}
+			defer r.release()
+			return m.Handler(srv, ctx, func(message any) error { return r.decode(message, decode) }, interceptor)
+		}
+	}
+	return &out
+}
+
+// request wraps the message of a unary call. Decoders receive it instead of the message itself, so that they can
+// reserve memory between counting the parts and decoding them.
+type request struct {
+	s        *Server
+	ctx      context.Context
+	message  proto.Message
+	reserved int64
+	err      error // why it was not decoded; gRPC would report a decoder's error as an internal one
+}
+
+func (r *request) decode(message any, decoder func(any) error) error {
+	r.message = message.(proto.Message)
+	if err := decoder(r); err != nil {
+		return err
+	}
+	return r.s.fail(r.ctx, r.err)
+}
+
+// messageOf returns the message for a decoder's argument. The request is nil for streams, whose messages are decoded
+// one at a time, and have no lists of messages.
+func messageOf(v any) (proto.Message, *request) {
+	if r, ok := v.(*request); ok {
+		return r.message, r
+	}
+	return v.(proto.Message), nil
+}
+
+// reserve waits until there is memory for the message's parts, and reports whether the message may be decoded.
+func (r *request) reserve(parts int) bool {
+	if r == nil || parts < freeParts {
+		return true
+	}
+	ctx, cancel := context.WithTimeout(r.ctx, r.s.limits.DefaultTimeout)
+	defer cancel()
+	n := int64(parts) * partBytes
+	if r.err = r.s.reserve(ctx, share{&r.s.limits.Memory.Requests, callOf(ctx).holder}, n); r.err == nil {
+		r.reserved = n
+	}
+	return r.err == nil
+}
+
+func (r *request) release() {
+	if r.reserved > 0 {
+		r.s.limits.Memory.Requests.Release(callOf(r.ctx).holder, r.reserved)
+	}
+}
+
+// begin starts a call, unless it needs a token and its sender is not identified. Until end is called, its connection is
+// not closed to make room for another one.
+func (s *Server) begin(ctx context.Context, needsNoToken bool) (end func(), err error) {
+	holder := ""
+	if !needsNoToken {
+		sender, err := s.caller(ctx)
+		if err != nil {
+			return nil, err
+		}
+		holder = sender.Holder()
+	}
+	c := connOf(ctx)
+	if c == nil || c.client == nil {
+		return func() {}, nil
+	}
+	if !c.client.Begin() {
+		return nil, errs.Stopping
+	}
+	if holder == "" {
+		return c.client.End, nil
+	}
+	if !c.activate(holder) {
+		c.client.End()
+		return nil, errs.Overloaded
+	}
+	return func() { c.deactivate(); c.client.End() }, nil
+}
+
+// activate counts a call of a token. If there is no other on the connection, it reserves one of the slots for active
+// connections, and reports whether this was possible.
+func (c *rpcConn) activate(holder string) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.mu.active == 0 {
+		if !c.s.active.Acquire(holder, c.s.limits.MaxConns) {
+			return false
+		}
+		c.mu.holder = holder
+	}
+	c.mu.active++
+	return true
+}
+
+func (c *rpcConn) deactivate() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.mu.active--; c.mu.active == 0 {
+		c.s.active.Release(c.mu.holder)
+	}
+}
+
+// codec is gRPC's usual codec, with a limit on the parts of a message.
+type codec struct{ encoding.CodecV2 }
+
+var limitedCodec = codec{encoding.GetCodecV2(grpcproto.Name)}
+
+func (c codec) Unmarshal(data mem.BufferSlice, v any) error {
+	m, r := messageOf(v)
+	if data.Len() >= 2*freeParts { // each part has at least two bytes
+		whole := data.MaterializeToBuffer(bufferPool)
+		defer whole.Free()
+		left := maxParts
+		if !countParts(whole.ReadOnlyData(), m.ProtoReflect().Descriptor(), &left) {
+			return errs.TooLarge
+		}
+		if !r.reserve(maxParts - left) {
+			return nil
+		}
+		data = mem.BufferSlice{whole}
+	}
+	return c.CodecV2.Unmarshal(data, m)
+}
+
+// countParts subtracts the parts of an encoded message from left, and reports whether there are not too many. It ignores
+// errors, which the decoder will find.
+func countParts(data []byte, d protoreflect.MessageDescriptor, left *int) bool {
+	for len(data) > 0 {
+		number, kind, n := protowire.ConsumeTag(data)
+		if n < 0 {
+			return true
+		}
+		data = data[n:]
+		if n = protowire.ConsumeFieldValue(number, kind, data); n < 0 {
+			return true
+		}
+		f := d.Fields().ByNumber(number)
+		if f != nil && (f.IsList() || f.Message() != nil) {
+			if *left--; *left < 0 {
+				return false
+			}
+		}
+		if f != nil && f.Message() != nil && kind == protowire.BytesType {
+			part, _ := protowire.ConsumeBytes(data)
+			if !countParts(part, f.Message(), left) {
+				return false
+			}
+		}
+		data = data[n:]
+	}
+	return true
+}
+
+// jsonParts estimates the number of parts in a JSON message by counting its objects and fields.
+func jsonParts(text []byte) int {
+	return (bytes.Count(text, []byte("{")) + bytes.Count(text, []byte(",")) + 3) / 4
+}

@@ -1,0 +1,90 @@
+package etcdapi
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	epb "go.etcd.io/etcd/server/v3/etcdserver/api/v3election/v3electionpb"
+	lpb "go.etcd.io/etcd/server/v3/etcdserver/api/v3lock/v3lockpb"
+	"google.golang.org/grpc"
+	"google.golang.org/protobuf/proto"
+
+	"pontoon/internal/base/errs"
+	"pontoon/internal/data/kv"
+)
+
+// Decoding a message can take fifty times its size, so it must not happen for clients that are not identified.
+func TestMessagesOfUnidentifiedClientsAreNotDecoded(t *testing.T) {
+	n := serve(t)
+	n.token(t, "admin", kv.AllRights)
+	ctx := context.WithValue(t.Context(), callKey{}, &call{})
+	decoded := errors.New("decoded")
+	for _, d := range []*grpc.ServiceDesc{&pb.KV_ServiceDesc, &pb.Lease_ServiceDesc, &pb.Cluster_ServiceDesc,
+		&pb.Maintenance_ServiceDesc, &pb.Auth_ServiceDesc, &lpb.Lock_ServiceDesc, &epb.Election_ServiceDesc} {
+		for _, m := range n.server.limited(d).Methods {
+			_, err := m.Handler(n.server, ctx, func(any) error { return decoded }, nil)
+			if mayDecode := slices.Contains(needNoToken, m.MethodName); errors.Is(err, decoded) != mayDecode {
+				t.Errorf("%s: %v", m.MethodName, err)
+			}
+		}
+	}
+}
+
+func TestMessagesWithManyPartsAreNotDecoded(t *testing.T) {
+	txn := func(compares int) *pb.TxnRequest {
+		r := &pb.TxnRequest{}
+		for range compares {
+			r.Compare = append(r.Compare, &pb.Compare{})
+		}
+		return r
+	}
+	urls := func(n int) *pb.MemberAddRequest { return &pb.MemberAddRequest{PeerURLs: make([]string, n)} }
+	nested := txn(maxParts / 2)
+	nested.Success = []*pb.RequestOp{{Request: &pb.RequestOp_RequestTxn{RequestTxn: txn(maxParts / 2)}}}
+	for _, c := range []struct {
+		name    string
+		message proto.Message
+		want    error
+	}{
+		{"most comparisons", txn(maxParts), nil},
+		{"comparisons", txn(maxParts + 1), errs.TooLarge},
+		{"nested comparisons", nested, errs.TooLarge},
+		{"most strings", urls(maxParts), nil},
+		{"strings", urls(maxParts + 1), errs.TooLarge},
+	} {
+		data, err := limitedCodec.Marshal(c.message)
+		if err != nil {
+			t.Fatal(err)
+		}
+		got := c.message.ProtoReflect().New().Interface()
+		if err := limitedCodec.Unmarshal(data, got); !errors.Is(err, c.want) || err == nil && !proto.Equal(got, c.message) {
+			t.Errorf("%s: %v", c.name, err)
+		}
+	}
+	n := serve(t)
+	many := `{"compare":[` + strings.Repeat("{},", 2*maxParts) + "{}]}"
+	if _, got := n.post(t, "/v3/kv/txn", many); !strings.Contains(got, "requestistoolarge") {
+		t.Errorf("by JSON: %.200s", got)
+	}
+}
+
+func TestMessagesAreNotDecodedWithoutMemory(t *testing.T) {
+	n := serve(t)
+	n.server.limits.DefaultTimeout = time.Millisecond
+	budget, c := &n.server.limits.Memory.Requests, n.dial(t, clientv3.Config{})
+	txn := clientv3.OpTxn(nil, slices.Repeat([]clientv3.Op{clientv3.OpDelete("a")}, 100), nil)
+	if _, err := c.Do(t.Context(), txn); err != nil || budget.Used() != 0 {
+		t.Errorf("%v; %d bytes are still reserved", err, budget.Used())
+	}
+	budget.Force("other", 2*budget.Limit)
+	if _, err := c.Do(t.Context(), txn); !errors.Is(err, rpctypes.ErrTooManyRequests) {
+		t.Errorf("without memory: %v", err)
+	}
+}

@@ -1,0 +1,72 @@
+package etcdapi
+
+import (
+	"context"
+	"fmt"
+	"slices"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/grpc"
+
+	"pontoon/internal/base/errs"
+	"pontoon/internal/data/kv"
+	"pontoon/internal/frontend"
+)
+
+// mirrorService is Pontoon's only addition to etcd's API. Without it, pontoon mirror would have to wait for one disk
+// sync per revision.
+var mirrorService = grpc.ServiceDesc{
+	ServiceName: "pontoon.Mirror",
+	HandlerType: (*any)(nil),
+	Methods: []grpc.MethodDesc{{
+		MethodName: "Apply",
+		Handler: func(srv any, ctx context.Context, decode func(any) error, _ grpc.UnaryServerInterceptor) (any, error) {
+			s, r := srv.(*Server), &pb.TxnRequest{}
+			if err := decode(r); err != nil {
+				return nil, err
+			}
+			return s.unary(ctx, r, nil, func(ctx context.Context, _ any) (any, error) { return s.applyRevisions(ctx, r) })
+		},
+	}},
+}
+
+// applyRevisions is like Txn, but each operation in r.Success gets its own revision. The response omits their
+// results. The request may exceed maxRequest, so that the largest put still fits.
+func (s *Server) applyRevisions(ctx context.Context, r *pb.TxnRequest) (*pb.TxnResponse, error) {
+	c, err := s.caller(ctx)
+	if err != nil {
+		return nil, err
+	}
+	if err := checkTxn(r, maxTxnTotal, 0, new(int)); err != nil {
+		return nil, err
+	}
+	if len(r.Failure) > 0 || slices.ContainsFunc(r.Success, isComplex) {
+		return nil, fmt.Errorf("%w: this call accepts only plain puts and deletes", errs.BadRequest)
+	}
+	var w txnWriter // its fields are needed only for reads
+	command := kv.Command{Op: kv.OpTxn, Txn: &kv.Txn{
+		If: comparisons(r.Compare), Then: w.ops(r.Success), SeparateRevisions: true, CountsOnly: true,
+	}}
+	if err := command.Validate(); err != nil {
+		return nil, fmt.Errorf("%w: %w", errs.BadRequest, err)
+	}
+	release, err := s.reserveTxn(ctx, command.Txn)
+	if err != nil {
+		return nil, err
+	}
+	defer release()
+	res, err := c.Execute(frontend.ProposeOrRead(s.node), &command)
+	if err != nil {
+		return nil, err
+	}
+	return &pb.TxnResponse{Header: s.header(res.Revision), Succeeded: res.Txn.Succeeded}, nil
+}
+
+// isComplex reports whether an operation reads, has a condition, or keeps a value. Keeping the same large value many
+// times would let a small request allocate gigabytes.
+func isComplex(op *pb.RequestOp) bool {
+	if t := op.GetRequestTxn(); t != nil {
+		return len(t.Compare)+len(t.Failure) > 0 || slices.ContainsFunc(t.Success, isComplex)
+	}
+	return op.GetRequestRange() != nil || op.GetRequestPut().GetIgnoreValue() || op.GetRequestPut().GetIgnoreLease()
+}

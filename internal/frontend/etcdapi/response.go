@@ -1,0 +1,227 @@
+package etcdapi
+
+import (
+	"context"
+	"path"
+	"slices"
+	"time"
+
+	"google.golang.org/grpc/mem"
+	"google.golang.org/protobuf/proto"
+
+	"pontoon/internal/base/errs"
+)
+
+// gRPC accepts responses of any number and size, and keeps them until the clients read them. So the memory of each
+// response is reserved before it is encoded, until it has been sent. If there is not enough, the connections that hold
+// the most are closed, provided that their clients do not read.
+
+const (
+	callBytes     = 16 << 10 // memory for a call, with its first or only response if that is tiny
+	tinyResponse  = 2 << 10  // bytes
+	smallResponse = 64 << 10 // bytes; small responses and large ones have separate budgets
+	messageBytes  = 2 << 10  // memory for a response, in addition to its size
+	entryBytes    = 160      // memory for an entry of a range, in addition to its value
+	stuckAfter    = time.Second
+	retryReserve  = 50 * time.Millisecond
+	maxWaiting    = 256 // calls and connections that wait for memory
+)
+
+// reply is a response by gRPC. limitedCodec encodes it, and gRPC calls Put when it has been sent.
+type reply struct {
+	message proto.Message
+	conn    *rpcConn
+	from    share
+	size    int64 // reserved
+}
+
+// newReply reserves the memory for a response of n bytes. It waits until ctx ends.
+func (s *Server) newReply(ctx context.Context, m proto.Message, n int) (*reply, error) {
+	call, memory := callOf(ctx), s.limits.Memory
+	r := &reply{message: m, conn: connOf(ctx), from: share{&memory.Calls, call.holder}, size: int64(n) + messageBytes}
+	switch {
+	case slices.Contains(needNoToken, path.Base(call.path)):
+		r.from = share{&memory.Public, ""}
+	case n > smallResponse:
+		r.from.Budget = &memory.Responses
+	}
+	if err := s.reserve(ctx, r.from, r.size); err != nil {
+		return nil, err
+	}
+	if !r.conn.hold(r.from, r.size) {
+		return nil, context.Canceled
+	}
+	return r, nil
+}
+
+// reserveResult reserves n bytes for building a response, unless it is small. It waits until ctx ends.
+func (s *Server) reserveResult(ctx context.Context, n int64) (release func(), err error) {
+	if n <= smallResponse {
+		return func() {}, nil
+	}
+	from := share{&s.limits.Memory.Responses, callOf(ctx).holder}
+	if err := s.reserve(ctx, from, n); err != nil {
+		return nil, err
+	}
+	return func() { from.Release(from.holder, n) }, nil
+}
+
+// reserve reserves n bytes. It waits until ctx ends, unless too many others are waiting.
+func (s *Server) reserve(ctx context.Context, from share, n int64) error {
+	if from.TryReserve(from.holder, n) {
+		return nil
+	}
+	if !s.waiting.Acquire(from.holder, maxWaiting) {
+		return errs.Overloaded
+	}
+	defer s.waiting.Release(from.holder)
+	for !from.TryReserve(from.holder, n) {
+		if s.closeStuck(from, n) {
+			continue
+		}
+		soon, cancel := context.WithTimeout(ctx, retryReserve)
+		err := from.Reserve(soon, from.holder, n)
+		cancel()
+		if err == nil {
+			return nil
+		}
+		if ctx.Err() != nil {
+			return errs.Overloaded
+		}
+	}
+	return nil
+}
+
+// closeStuck makes room for n bytes: it closes the connection that holds the most of a budget, of those whose clients do
+// not read. If the budget is not exhausted, but only the share of a token, it considers only the connections of this
+// token. It reports false if there is none.
+func (s *Server) closeStuck(from share, n int64) bool {
+	now, full := time.Now(), from.exhausted(n)
+	if now.UnixNano() < s.noneStuck.Load() {
+		return false
+	}
+	var worst *rpcConn
+	most := int64(0)
+	s.conns.Lock()
+	for c := range s.conns.open { // order: the result is the maximum
+		if n := c.stuck(from, full); n > most {
+			worst, most = c, n
+		}
+	}
+	s.conns.Unlock()
+	if worst == nil {
+		s.noneStuck.Store(now.Add(retryReserve).UnixNano()) // the search takes long if there are many connections
+		return false
+	}
+	_ = worst.Close() // the client does not read
+	return true
+}
+
+// Put is called by gRPC when the response has been sent, or its call has ended.
+func (r *reply) Put(*[]byte) { r.conn.unhold(r.from, r.size) }
+
+// Get completes gRPC's interface of buffer pools. Nothing calls it.
+func (r *reply) Get(n int) *[]byte { return bufferPool.Get(n) }
+
+// bufferPool allocates exactly what is needed. gRPC's own pool uses a buffer of 1 MiB for 33 KiB.
+var bufferPool mem.NopBufferPool
+
+// minCounted is the size in bytes up to which gRPC does not call Put.
+const minCounted = 1<<10 + 1
+
+// Marshal encodes a response.
+func (c codec) Marshal(v any) (mem.BufferSlice, error) {
+	r, ok := v.(*reply)
+	if !ok {
+		return c.CodecV2.Marshal(v)
+	}
+	data, err := appendMessage(make([]byte, 0, max(r.size-messageBytes, minCounted)), r.message)
+	if err != nil {
+		r.Put(nil)
+		return nil, err
+	}
+	r.message = nil // so that it can be freed
+	return mem.BufferSlice{mem.NewBuffer(&data, r)}, nil
+}
+
+// sizeOf returns a close upper bound on the encoded size of a response.
+func sizeOf(m proto.Message) int {
+	size := proto.Size(m)
+	if events, ok := m.(*eventMessage); ok {
+		size += events.size
+	}
+	return size
+}
+
+func appendMessage(data []byte, m proto.Message) ([]byte, error) {
+	data, err := proto.MarshalOptions{}.MarshalAppend(data, m)
+	if events, ok := m.(*eventMessage); ok {
+		data = events.append(data)
+	}
+	return data, err
+}
+
+// hold counts what a response on this connection has reserved. It reports false if the connection was closed. All is
+// released then, because gRPC forgets the responses without calling Put.
+func (c *rpcConn) hold(from share, n int64) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.mu.closed {
+		from.Release(from.holder, n)
+		return false
+	}
+	if len(c.mu.held) == 0 {
+		c.mu.progress = time.Now()
+	}
+	if c.mu.held == nil {
+		c.mu.held = map[share]int64{}
+	}
+	c.mu.held[from] += n
+	return true
+}
+
+// unhold releases what a response has reserved.
+func (c *rpcConn) unhold(from share, n int64) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.mu.closed {
+		return
+	}
+	from.Release(from.holder, n)
+	c.mu.progress = time.Now()
+	if c.mu.held[from] -= n; c.mu.held[from] == 0 {
+		delete(c.mu.held, from)
+	}
+}
+
+// stuck returns how much of a budget the connection holds, if its client does not read. Without all, only what the same
+// token holds counts.
+func (c *rpcConn) stuck(of share, all bool) (n int64) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if time.Since(c.mu.progress) < stuckAfter {
+		return 0
+	}
+	counts := func(s share) bool { return s.Budget == of.Budget && (all || s.holder == of.holder) }
+	if counts(c.mu.payer) {
+		n = c.mu.reserved
+	}
+	for s, held := range c.mu.held { // order: a sum
+		if counts(s) {
+			n += held
+		}
+	}
+	return n
+}
+
+// releaseAll is called when the connection is closed.
+func (c *rpcConn) releaseAll() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for from, n := range c.mu.held { // order: any
+		from.Release(from.holder, n)
+	}
+	c.mu.payer.Release(c.mu.payer.holder, c.mu.reserved)
+	c.mu.closed, c.mu.held, c.mu.reserved, c.mu.size = true, nil, 0, 0
+	clear(c.mu.calls)
+}

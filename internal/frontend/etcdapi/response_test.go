@@ -1,0 +1,136 @@
+package etcdapi
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"runtime"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"testing"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials/insecure"
+	"google.golang.org/protobuf/proto"
+
+	"pontoon/internal/frontend/access"
+)
+
+// Clients that do not read cannot exhaust the memory for responses, and others are served nevertheless.
+func TestUnreadResponses(t *testing.T) {
+	t.Parallel()
+	watch := &pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{
+		CreateRequest: &pb.WatchCreateRequest{Key: []byte("a"), RangeEnd: []byte("c"), StartRevision: 1},
+	}}
+	for _, c := range []struct {
+		path    string
+		message proto.Message
+		budget  func(*access.Memory) *access.Budget
+	}{
+		{"/etcdserverpb.KV/Range", &pb.RangeRequest{Key: []byte("large")}, largeResponses},
+		{"/etcdserverpb.KV/Range", &pb.RangeRequest{Key: []byte("a")}, smallResponses},
+		{"/etcdserverpb.KV/RangeStream", &pb.RangeRequest{Key: []byte("large")}, largeResponses},
+		{"/etcdserverpb.Watch/Watch", watch, smallResponses},
+		{"/etcdserverpb.Cluster/MemberList", &pb.MemberListRequest{}, publicResponses},
+	} {
+		t.Run(c.path+" "+c.message.(interface{ String() string }).String(), func(t *testing.T) {
+			n := serve(t)
+			n.put(t, "a", strings.Repeat("v", smallResponse/2))
+			n.put(t, "large", strings.Repeat("v", 1<<20))
+			budget := c.budget(n.server.limits.Memory)
+			budget.Limit = 4 << 20
+			conn, err := grpc.NewClient(strings.TrimPrefix(n.url, "http://"), grpc.WithStaticStreamWindowSize(64<<10),
+				grpc.WithStaticConnWindowSize(64<<10), grpc.WithTransportCredentials(insecure.NewCredentials()))
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer conn.Close()
+			ctx, leave := context.WithCancel(t.Context())
+			defer leave()
+			var calls []grpc.ClientStream
+			for range 200 {
+				s, err := conn.NewStream(ctx, &grpc.StreamDesc{ClientStreams: true, ServerStreams: true}, c.path)
+				if err != nil {
+					break // the connection was closed
+				}
+				calls = append(calls, s)
+				_ = s.SendMsg(c.message) // the error is that of the call
+			}
+			good := n.dial(t, clientv3.Config{})
+			for _, key := range []string{"a", "large"} {
+				if _, err := good.Get(t.Context(), key); err != nil {
+					t.Errorf("a client that reads: %v", err)
+				}
+			}
+			if used := budget.Used(); used > budget.Limit {
+				t.Errorf("%d bytes are reserved, more than the limit of %d", used, budget.Limit)
+			}
+			leave()
+			conn.Close()
+			n.until(t, "the memory is released", func() bool { return budget.Used() == 0 })
+			_ = calls
+		})
+	}
+}
+
+// Watches that wait for memory do not keep encoded events.
+func TestWaitingWatches(t *testing.T) {
+	const watches, size = 60, 1 << 20
+	n := serve(t)
+	n.put(t, "k", strings.Repeat("v", size))
+	responses := &n.server.limits.Memory.Responses
+	responses.Force("", responses.Limit)
+	before := heapSize()
+	for range watches {
+		n.watch(t).create(&pb.WatchCreateRequest{Key: []byte("k"), StartRevision: 1})
+	}
+	n.until(t, "all watches wait", func() bool { return n.server.waiting.Used.Load() == watches })
+	if grown := heapSize() - before; grown > watches*size/2 {
+		t.Errorf("%d watches that wait for memory use %d bytes", watches, grown)
+	}
+}
+
+func heapSize() int64 {
+	runtime.GC()
+	var m runtime.MemStats
+	runtime.ReadMemStats(&m)
+	return int64(m.HeapAlloc)
+}
+
+func largeResponses(m *access.Memory) *access.Budget  { return &m.Responses }
+func publicResponses(m *access.Memory) *access.Budget { return &m.Public }
+func smallResponses(m *access.Memory) *access.Budget  { return &m.Calls }
+
+// A small transaction that needs a lot of memory reserves it before it is proposed.
+func TestTxnMemory(t *testing.T) {
+	n := serve(t)
+	var keep []clientv3.Op
+	for i := range 5 {
+		n.put(t, fmt.Sprint("large", i), strings.Repeat("v", 1<<20))
+		keep = append(keep, clientv3.OpPut(fmt.Sprint("large", i), "", clientv3.WithIgnoreValue()))
+	}
+	for i := range 3_000 {
+		n.put(t, fmt.Sprint("small", i), "")
+	}
+	var reserved atomic.Int64
+	budget, c := &n.server.limits.Memory.Responses, n.dial(t, clientv3.Config{})
+	n.propose = func() { reserved.Store(budget.Used()) }
+	deletes := clientv3.OpTxn(nil, slices.Repeat([]clientv3.Op{clientv3.OpDelete("a")}, 50), nil)
+	for name, ops := range map[string][]clientv3.Op{
+		"a kept value":    keep[:1],
+		"many entries":    {clientv3.OpDelete("small", clientv3.WithPrefix(), clientv3.WithPrevKV())},
+		"many operations": slices.Repeat([]clientv3.Op{deletes}, 50),
+	} {
+		if _, err := c.Txn(t.Context()).Then(ops...).Commit(); err != nil || reserved.Load() < 1<<20 {
+			t.Errorf("%s: reserved %d bytes: %v", name, reserved.Load(), err)
+		}
+		n.until(t, "the memory is released", func() bool { return budget.Used() == 0 })
+	}
+	if _, err := c.Txn(t.Context()).Then(keep...).Commit(); !errors.Is(err, rpctypes.ErrRequestTooLarge) {
+		t.Errorf("5 MiB of kept values: %v", err)
+	}
+}

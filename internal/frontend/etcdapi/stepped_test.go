@@ -1,0 +1,218 @@
+package etcdapi
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/protobuf/proto"
+
+	"pontoon/internal/data/kv"
+)
+
+// steppedWatch is a stream of watches without goroutines. The test decides when events are sent, so it can also check
+// that a message is not sent.
+type steppedWatch struct {
+	pb.Watch_WatchServer
+	*watchStream
+	t    *testing.T
+	sent []string // since the last call of drain
+}
+
+func (n *testNode) steppedWatch(ctx context.Context, t *testing.T) *steppedWatch {
+	c, err := n.server.caller(ctx)
+	if err != nil {
+		t.Fatal(err)
+	}
+	w := &steppedWatch{t: t}
+	w.watchStream = &watchStream{s: n.server, c: c, ctx: ctx, out: w, failed: make(chan error, 1)}
+	w.mu.watches = map[int64]*oneWatch{}
+	return w
+}
+
+func (w *steppedWatch) SendMsg(m any) error {
+	var r pb.WatchResponse
+	data, err := appendMessage(nil, m.(proto.Message))
+	err = errors.Join(err, proto.Unmarshal(data, &r))
+	w.sent = append(w.sent, show(&r))
+	return err
+}
+
+func (w *steppedWatch) request(text string) { w.handle(parse[pb.WatchRequest](w.t, text)) }
+func (w *steppedWatch) open(options string) { w.request("create_request {" + options + "}") }
+
+// drain sends everything that is pending, and returns the new messages.
+func (w *steppedWatch) drain() (messages string) {
+	for ready := w.takeReady(); len(ready) > 0; ready = w.takeReady() {
+		for _, one := range ready {
+			w.step(one)
+		}
+	}
+	messages, w.sent = strings.Join(w.sent, "; "), nil
+	return messages
+}
+
+func (w *steppedWatch) want(messages ...string) {
+	w.t.Helper()
+	if got, want := w.drain(), strings.Join(messages, "; "); got != want {
+		w.t.Fatalf("got  %s\nwant %s", got, want)
+	}
+}
+
+// A watch gets only the events that it selects, both from its queue and from the history.
+func TestWatchFilters(t *testing.T) {
+	for options, events := range map[string]string{
+		`key: "a"`:                            "0@5 put a=3:3 delete a=:5",
+		`key: "a" filters: NOPUT`:             "0@5 delete a=:5",
+		`key: "a" filters: NODELETE`:          "0@5 put a=3:3",
+		`key: "a" filters: [NOPUT, NODELETE]`: "",
+		`key: "a" filters: [NODELETE, NOPUT]`: "",
+		`key: "b" range_end: "c"`:             "0@5 put b=4:4",
+		``:                                    "0@5 put \x00=2:2", // an empty key means the lowest key
+	} {
+		n := serve(t)
+		live, late := n.steppedWatch(directCall(t), t), n.steppedWatch(directCall(t), t)
+		live.open(options)
+		live.want("0@1 created")
+		n.put(t, "\x00", "2", "a", "3", "b", "4")
+		n.do(t, kv.Command{Op: kv.OpDelete, Key: "a"})
+		live.want(events)
+		late.open(options + " start_revision: 2")
+		late.want(strings.TrimSuffix("0@5 created; "+events, "; "))
+	}
+}
+
+// A watch gets all queued events without waiting for another change, even if they need several messages.
+func TestWatchEmptiesQueue(t *testing.T) {
+	n := serve(t)
+	w := n.steppedWatch(directCall(t), t)
+	w.open(`key: "a"`)
+	w.want("0@1 created")
+	for range 200 {
+		n.put(t, "a", "")
+	}
+	if got := strings.Count(w.drain(), "put"); got != 200 {
+		t.Errorf("got %d events, want 200", got)
+	}
+}
+
+// A new watch gets every change after the revision in its first message, even one that is compacted before it is sent.
+func TestNewWatchMissesNothing(t *testing.T) {
+	n := serve(t)
+	w := n.steppedWatch(directCall(t), t)
+	n.catchUp = func() { n.put(t, "a", "2") } // while the watch is being created
+	w.open(`key: "a"`)
+	n.put(t, "a", "3", "a", "4")
+	n.do(t, kv.Command{Op: kv.OpCompact, Revision: 4})
+	w.want("0@2 created", "0@4 put a=3:3 put a=4:4") // no progress notification, because none was requested
+}
+
+// A replay is split into fragments only where a message would be too large. No fragment is empty.
+func TestReplayFragments(t *testing.T) {
+	n := serve(t)
+	large := strings.Repeat("v", maxRequest)
+	n.do(t, txnCommand(kv.TxnOp{Op: kv.OpPut, Key: "a", Value: []byte(large)},
+		kv.TxnOp{Op: kv.OpPut, Key: "b"}, kv.TxnOp{Op: kv.OpPut, Key: "c"}))
+	w := n.steppedWatch(directCall(t), t)
+	w.open(`key: "a" range_end: "z" start_revision: 2 fragment: true`)
+	if got := strings.Replace(w.drain(), large, "v", 1); got != "0@2 created; 0@2 put a=v:2 …; 0@2 put b=:2 put c=:2" {
+		t.Errorf("got %.200s", got)
+	}
+}
+
+// Only watches that request progress notifications get them, and only after a period without events.
+func TestProgressOnlyWhenIdle(t *testing.T) {
+	n := serve(t)
+	w := n.steppedWatch(directCall(t), t)
+	w.open(`key: "a" progress_notify: true`)
+	w.open(`key: "b"`)
+	n.put(t, "a", "2")
+	w.want("0@1 created", "1@1 created", "0@2 put a=2:2")
+	w.sendIdleProgress()
+	w.want()
+	w.sendIdleProgress()
+	w.want("0@2")
+}
+
+// Watches that are canceled or rejected release their slots and memory. Their IDs are not reused.
+func TestEndedWatchesAreReleased(t *testing.T) {
+	n := serve(t)
+	ctx, leave := context.WithCancel(directCall(t))
+	defer leave()
+	w, memory := n.steppedWatch(ctx, t), &n.server.limits.Memory.Streams
+	tooMany := fmt.Sprintf("canceled 0 %q", rpctypes.ErrGRPCRequestTooManyRequests)
+	n.put(t, "a", "2", "a", "3")
+	n.do(t, kv.Command{Op: kv.OpCompact, Revision: 3})
+	n.hub.SetLimit(1)
+	w.open(`key: "a" start_revision: 2`)
+	w.want("0@3 created", fmt.Sprintf("0@3 canceled 3 %q", rpctypes.ErrCompacted))
+	w.open(`key: "a"`)
+	w.open(`key: "a"`) // the hub is full
+	w.want("1@3 created", "2@3 created", "2@3 "+tooMany)
+	w.request("cancel_request {watch_id: 1}")
+	w.request("cancel_request {watch_id: 1}")
+	w.want(`1@3 canceled 0 ""`)
+	memory.Force("", memory.Limit)
+	w.open(`key: "a"`)
+	w.want("-1@3 created " + tooMany)
+	memory.Release("", memory.Limit)
+	w.open(`key: "a"`)
+	w.want("3@3 created")
+	leave()
+	w.sendEvents() // returns immediately
+	w.open(`key: "a"`)
+	w.want()
+	if slots := n.server.access.Watches.Used.Load(); slots != 0 || n.hub.Len() != 0 || memory.Used() != 0 {
+		t.Errorf("%d slots, %d watchers and %d bytes are still in use", slots, n.hub.Len(), memory.Used())
+	}
+}
+
+// When a member stops, its streams end with an error that makes clients resume on another member.
+func TestWatchEndsWithMember(t *testing.T) {
+	for _, options := range []string{`key: "a"`, `key: "a" start_revision: 1`} {
+		n := serve(t)
+		w := n.steppedWatch(directCall(t), t)
+		w.open(options)
+		n.hub.Close()
+		w.want("0@1 created")
+		close(w.failed)
+		if err := n.server.fail(w.ctx, <-w.failed); !errors.Is(err, rpctypes.ErrGRPCStopped) {
+			t.Errorf("%s: %v", options, err)
+		}
+	}
+}
+
+// silentStream is a stream whose client sends no requests.
+type silentStream struct {
+	pb.Watch_WatchServer
+	ctx context.Context
+}
+
+func (s silentStream) Context() context.Context      { return s.ctx }
+func (silentStream) Recv() (*pb.WatchRequest, error) { return nil, io.EOF }
+
+// A stream that requires a leader stays open while there is a leader, and during a short election.
+func TestWatchSurvivesElection(t *testing.T) {
+	n := serve(t)
+	synctest.Test(t, func(t *testing.T) {
+		ctx, ended := directCall(t), make(chan error, 1)
+		callOf(ctx).requiresLeader = true
+		go func() { ended <- n.server.Watch(silentStream{ctx: ctx}) }()
+		time.Sleep(time.Minute + time.Millisecond)
+		n.setLeader(0)
+		time.Sleep(leaderTimeout)
+		if len(ended) > 0 {
+			t.Fatal("the stream ended too early: ", <-ended)
+		}
+		if err := <-ended; !errors.Is(err, rpctypes.ErrGRPCNoLeader) {
+			t.Error(err)
+		}
+	})
+}

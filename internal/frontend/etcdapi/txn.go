@@ -1,0 +1,349 @@
+package etcdapi
+
+import (
+	"context"
+	"slices"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/protobuf/proto"
+
+	"pontoon/internal/base/errs"
+	"pontoon/internal/data/etcdsnap"
+	"pontoon/internal/data/kv"
+)
+
+// A transaction, with all nested ones, becomes a single command. An operation that also returns the previous entries
+// becomes two operations. results therefore reads the results in the same order in which txnWriter wrote the
+// operations.
+
+// Txn evaluates the comparisons and runs one of the branches.
+func (s *Server) Txn(ctx context.Context, r *pb.TxnRequest) (*pb.TxnResponse, error) {
+	total := 0
+	if err := checkTxn(r, maxTxnOps, 0, &total); err != nil {
+		return nil, err
+	}
+	for _, branch := range [][]*pb.RequestOp{r.Success, r.Failure} {
+		if _, err := touchedBy(branch); err != nil {
+			return nil, err
+		}
+	}
+	return s.runTxn(ctx, r, r)
+}
+
+// checkTxn applies etcd's rule: a nested transaction may have as many operations as the surrounding one has left. total
+// counts the operations of all of them.
+func checkTxn(r *pb.TxnRequest, most, depth int, total *int) error {
+	n := max(len(r.Compare), len(r.Success), len(r.Failure))
+	*total += len(r.Compare) + len(r.Success) + len(r.Failure)
+	if n > most || depth > kv.MaxTxnDepth || *total > maxTxnTotal {
+		return rpctypes.ErrGRPCTooManyOps
+	}
+	if slices.ContainsFunc(r.Compare, func(c *pb.Compare) bool { return len(c.Key) == 0 }) {
+		return rpctypes.ErrGRPCEmptyKey
+	}
+	for _, op := range slices.Concat(r.Success, r.Failure) {
+		var err error
+		switch o := op.Request.(type) {
+		case *pb.RequestOp_RequestRange:
+			err = checkRange(o.RequestRange)
+		case *pb.RequestOp_RequestPut:
+			err = checkPut(o.RequestPut)
+		case *pb.RequestOp_RequestDeleteRange:
+			if len(o.RequestDeleteRange.Key) == 0 {
+				err = rpctypes.ErrGRPCEmptyKey
+			}
+		case *pb.RequestOp_RequestTxn:
+			err = checkTxn(o.RequestTxn, most-n, depth+1, total)
+		default:
+			err = rpctypes.ErrGRPCKeyNotFound // etcd's error for an empty operation
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// keySet has the keys that some operations write and delete. No key may be written twice, or both written and deleted.
+type keySet struct {
+	puts    map[string]bool
+	deletes []kv.Span
+}
+
+func touchedBy(ops []*pb.RequestOp) (all keySet, err error) {
+	all.puts = map[string]bool{}
+	for _, op := range ops {
+		var t keySet
+		switch o := op.Request.(type) {
+		case *pb.RequestOp_RequestPut:
+			t.puts = map[string]bool{string(o.RequestPut.Key): true}
+		case *pb.RequestOp_RequestDeleteRange:
+			t.deletes = []kv.Span{spanOf(o.RequestDeleteRange.Key, o.RequestDeleteRange.RangeEnd)}
+		case *pb.RequestOp_RequestTxn: // only one of its branches will run
+			if t, err = touchedBy(o.RequestTxn.Success); err != nil {
+				return t, err
+			}
+			other, err := touchedBy(o.RequestTxn.Failure)
+			if err != nil {
+				return t, err
+			}
+			t.add(other)
+		}
+		if all.overlaps(t) || t.overlaps(all) {
+			return all, rpctypes.ErrGRPCDuplicateKey
+		}
+		all.add(t)
+	}
+	return all, nil
+}
+
+func (t *keySet) add(other keySet) {
+	for key := range other.puts {
+		t.puts[key] = true
+	}
+	t.deletes = append(t.deletes, other.deletes...)
+}
+
+// overlaps reports whether t writes or deletes a key that other writes.
+func (t *keySet) overlaps(other keySet) bool {
+	for key := range other.puts {
+		if t.puts[key] || slices.ContainsFunc(t.deletes, func(s kv.Span) bool { return s.Contains(key) }) {
+			return true
+		}
+	}
+	return false
+}
+
+// runTxn runs a transaction that has been checked. r is the client's original request.
+func (s *Server) runTxn(ctx context.Context, r proto.Message, t *pb.TxnRequest) (*pb.TxnResponse, error) {
+	w := txnWriter{s: s, ctx: ctx, past: map[*pb.RangeRequest]*pb.RangeResponse{}}
+	txn := &kv.Txn{If: comparisons(t.Compare)}
+	var missing [2]error // of the branches
+	txn.Then, missing[0] = w.branch(t.Success)
+	txn.Else, missing[1] = w.branch(t.Failure)
+	if w.err != nil {
+		return nil, w.err
+	}
+	release, err := s.reserveTxn(ctx, txn)
+	if err != nil {
+		return nil, err
+	}
+	defer release()
+	res, err := s.propose(ctx, r, kv.Command{Op: kv.OpTxn, Txn: txn})
+	if err != nil {
+		return nil, err
+	}
+	if err := missing[0]; err != nil && res.Txn.Succeeded {
+		return nil, err
+	}
+	if err := missing[1]; err != nil && !res.Txn.Succeeded {
+		return nil, err
+	}
+	out := results{ops: res.Txn.Ops, revision: res.Revision, last: res.Revision, past: w.past}
+	if slices.ContainsFunc(out.ops, func(o kv.OpResult) bool { return o.Op == kv.OpPut || o.Deleted > 0 }) {
+		out.revision-- // until the first change
+	}
+	resp := out.txn(t, res.Txn.Succeeded)
+	resp.Header = s.header(res.Revision)
+	return resp, nil
+}
+
+// reserveTxn reserves the memory needed to execute a transaction.
+func (s *Server) reserveTxn(ctx context.Context, txn *kv.Txn) (release func(), err error) {
+	cost := txn.Cost()
+	if cost.Low() {
+		return func() {}, nil
+	}
+	c, err := s.caller(ctx)
+	if err != nil {
+		return nil, err
+	}
+	n, err := c.TxnMemory(s.node, cost)
+	if err != nil {
+		return nil, err
+	}
+	ctx, cancel := c.WithDeadline()
+	defer cancel()
+	return s.reserveResult(ctx, n)
+}
+
+// txnWriter converts requests to a command.
+type txnWriter struct {
+	s    *Server
+	ctx  context.Context
+	past map[*pb.RangeRequest]*pb.RangeResponse // results of reads at older revisions, which the transaction cannot change
+	err  error
+
+	pastBytes int // in past
+}
+
+// branch converts a branch of the outermost transaction. If it reads a revision that does not exist, it must fail, but
+// only if it is executed. So it becomes empty, and missing is the error to return after its execution.
+func (w *txnWriter) branch(requests []*pb.RequestOp) (ops []kv.TxnOp, missing error) {
+	ops = w.ops(requests)
+	switch err := w.s.fail(w.ctx, w.err); err {
+	case rpctypes.ErrGRPCCompacted, rpctypes.ErrGRPCFutureRev:
+		w.err = nil
+		return nil, err
+	}
+	return ops, nil
+}
+
+func comparisons(all []*pb.Compare) (out []kv.Compare) {
+	for _, c := range all {
+		out = append(out, compare(c)...)
+	}
+	return out
+}
+
+func compare(c *pb.Compare) []kv.Compare {
+	out := kv.Compare{Key: string(c.Key)}
+	if len(c.RangeEnd) > 0 {
+		out.Key, out.Span = "", spanOf(c.Key, c.RangeEnd)
+	}
+	out.Op = map[pb.Compare_CompareResult]kv.CompareOp{
+		pb.Compare_EQUAL: kv.Equal, pb.Compare_NOT_EQUAL: kv.NotEqual,
+		pb.Compare_LESS: kv.Less, pb.Compare_GREATER: kv.Greater,
+	}[c.Result]
+	switch c.Target {
+	case pb.Compare_VERSION:
+		out.Target, out.Number = kv.TargetVersion, c.GetVersion()
+	case pb.Compare_CREATE:
+		out.Target, out.Number = kv.TargetCreateRevision, c.GetCreateRevision()
+	case pb.Compare_MOD:
+		out.Target, out.Number = kv.TargetModRevision, c.GetModRevision()
+	case pb.Compare_LEASE:
+		out.Target, out.Number = kv.TargetLease, c.GetLease()
+	case pb.Compare_VALUE: // a comparison with the value of a missing key is always false
+		out.Target, out.Value = kv.TargetValue, c.GetValue()
+		return []kv.Compare{out, {Key: out.Key, Span: out.Span, Target: kv.TargetExists, Op: kv.Equal, Number: 1}}
+	}
+	return []kv.Compare{out}
+}
+
+func (w *txnWriter) ops(requests []*pb.RequestOp) (ops []kv.TxnOp) {
+	for _, op := range requests {
+		switch o := op.Request.(type) {
+		case *pb.RequestOp_RequestRange:
+			ops = append(ops, w.get(o.RequestRange))
+		case *pb.RequestOp_RequestPut:
+			r := o.RequestPut
+			if r.PrevKv {
+				ops = append(ops, kv.TxnOp{Op: kv.OpGet, Span: kv.SingleKey(string(r.Key))})
+			}
+			ops = append(ops, kv.TxnOp{
+				Op: kv.OpPut, Key: string(r.Key), Value: r.Value, Lease: r.Lease,
+				KeepValue: r.IgnoreValue, KeepLease: r.IgnoreLease,
+			})
+		case *pb.RequestOp_RequestDeleteRange:
+			span := spanOf(o.RequestDeleteRange.Key, o.RequestDeleteRange.RangeEnd)
+			if o.RequestDeleteRange.PrevKv {
+				ops = append(ops, kv.TxnOp{Op: kv.OpGet, Span: span, Limit: kv.AllTxnItems})
+			}
+			ops = append(ops, kv.TxnOp{Op: kv.OpDeleteRange, Span: span})
+		case *pb.RequestOp_RequestTxn:
+			ops = append(ops, kv.TxnOp{Op: kv.OpTxn, Txn: &kv.Txn{
+				If: comparisons(o.RequestTxn.Compare), Then: w.ops(o.RequestTxn.Success), Else: w.ops(o.RequestTxn.Failure),
+			}})
+		}
+	}
+	return ops
+}
+
+func (w *txnWriter) get(r *pb.RangeRequest) kv.TxnOp {
+	o := kv.TxnOp{
+		Op: kv.OpGet, Span: spanOf(r.Key, r.RangeEnd), Limit: kv.AllTxnItems,
+		KeysOnly: r.KeysOnly && r.SortTarget != pb.RangeRequest_VALUE,
+	}
+	switch {
+	case w.err != nil:
+	case r.Revision > 0:
+		w.readPast(r)
+	case r.Revision < 0: // as etcd, which otherwise reads the current revision
+		w.err = rpctypes.ErrGRPCCompacted
+	}
+	switch {
+	case r.CountOnly || r.Revision > 0:
+		o.Limit, o.KeysOnly = 1, true
+	case r.Limit > 0 && limitsFirst(r) && !filters(r):
+		o.Limit = int(min(r.Limit, kv.AllTxnItems-1)) + 1 // one more shows whether there are more
+	}
+	return o
+}
+
+// readPast reads at an older revision. Such reads have the same limit as those that are part of the command.
+func (w *txnWriter) readPast(r *pb.RangeRequest) {
+	if len(w.past) == maxTxnPast {
+		w.err = rpctypes.ErrGRPCTooManyOps
+		return
+	}
+	w.past[r], w.err = w.s.Range(w.ctx, r)
+	if w.pastBytes += proto.Size(w.past[r]); w.err == nil && w.pastBytes > kv.MaxTxnReadBytes {
+		w.err = errs.ReadsTooMuch
+	}
+}
+
+// results converts the results of a transaction to responses.
+type results struct {
+	ops      []kv.OpResult // not converted yet
+	revision int64         // that the next operation sees
+	last     int64         // after the transaction
+	past     map[*pb.RangeRequest]*pb.RangeResponse
+}
+
+// header returns the header of an operation. Like etcd's, it has only the revision.
+func (a *results) header() *pb.ResponseHeader { return &pb.ResponseHeader{Revision: a.revision} }
+
+func (a *results) next() (o kv.OpResult) {
+	o, a.ops = a.ops[0], a.ops[1:]
+	return o
+}
+
+func (a *results) txn(r *pb.TxnRequest, succeeded bool) *pb.TxnResponse {
+	branch := r.Failure
+	if succeeded {
+		branch = r.Success
+	}
+	resp := &pb.TxnResponse{Header: &pb.ResponseHeader{}, Succeeded: succeeded}
+	for _, op := range branch {
+		resp.Responses = append(resp.Responses, a.op(op))
+	}
+	return resp
+}
+
+func (a *results) op(op *pb.RequestOp) *pb.ResponseOp {
+	switch o := op.Request.(type) {
+	case *pb.RequestOp_RequestRange:
+		got, resp := a.next(), a.past[o.RequestRange]
+		if resp == nil {
+			resp, _ = selectEntries(o.RequestRange, got.Count, slices.Values(got.Items), maxResponse) // cannot fail, because kv has limited the size
+		}
+		resp.Header = a.header()
+		return &pb.ResponseOp{Response: &pb.ResponseOp_ResponseRange{ResponseRange: resp}}
+	case *pb.RequestOp_RequestPut:
+		a.revision = a.last
+		resp := &pb.PutResponse{Header: a.header()}
+		if o.RequestPut.PrevKv {
+			if before := a.next().Items; len(before) > 0 {
+				resp.PrevKv = etcdsnap.KeyValue(&before[0])
+			}
+		}
+		a.next()
+		return &pb.ResponseOp{Response: &pb.ResponseOp_ResponsePut{ResponsePut: resp}}
+	case *pb.RequestOp_RequestDeleteRange:
+		resp := &pb.DeleteRangeResponse{}
+		if o.RequestDeleteRange.PrevKv {
+			for _, e := range a.next().Items {
+				resp.PrevKvs = append(resp.PrevKvs, etcdsnap.KeyValue(&e))
+			}
+		}
+		if resp.Deleted = a.next().Deleted; resp.Deleted > 0 {
+			a.revision = a.last
+		}
+		resp.Header = a.header()
+		return &pb.ResponseOp{Response: &pb.ResponseOp_ResponseDeleteRange{ResponseDeleteRange: resp}}
+	default: // a transaction, because the request has been checked
+		return &pb.ResponseOp{Response: &pb.ResponseOp_ResponseTxn{ResponseTxn: a.txn(op.GetRequestTxn(), a.next().Existed)}}
+	}
+}

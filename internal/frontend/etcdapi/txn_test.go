@@ -1,0 +1,108 @@
+package etcdapi
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+	"testing"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/protobuf/encoding/prototext"
+	"google.golang.org/protobuf/proto"
+
+	"pontoon/internal/base/errs"
+	"pontoon/internal/data/kv"
+)
+
+// parse converts a request from protobuf's text format. It can express requests that etcd's client would not send.
+func parse[T any](t *testing.T, text string) *T {
+	t.Helper()
+	r := new(T)
+	if err := prototext.Unmarshal([]byte(text), any(r).(proto.Message)); err != nil {
+		t.Fatal(err)
+	}
+	return r
+}
+
+// nested returns an operation that is a nested transaction with the given fields.
+func nested(fields string) string { return "success {request_txn {" + fields + "}}" }
+
+// A transaction that is invalid or exceeds a limit fails with etcd's error. One that is just within a limit succeeds.
+func TestTxnChecks(t *testing.T) {
+	n := serve(t)
+	n.put(t, "a", "2", "a", "3", "large", strings.Repeat("v", kv.MaxTxnReadBytes/4))
+	n.do(t, kv.Command{Op: kv.OpCompact, Revision: 3})
+	const (
+		compare   = `compare {key: "a"}`
+		past      = `success {request_range {key: "a" revision: 3}}`
+		largePast = `success {request_range {key: "large" revision: 4}}`
+	)
+	times := strings.Repeat
+	full := times(nested(times(compare, 63)), maxTxnTotal/64)
+	deepest := compare
+	for range kv.MaxTxnDepth {
+		deepest = nested(deepest)
+	}
+	for _, tt := range []struct {
+		request string
+		want    error
+	}{
+		{`compare {}`, rpctypes.ErrGRPCEmptyKey},
+		{`success {}`, rpctypes.ErrGRPCKeyNotFound},
+		{`failure {request_range {}}`, rpctypes.ErrGRPCEmptyKey},
+		{`failure {request_put {}}`, rpctypes.ErrGRPCEmptyKey},
+		{`success {request_delete_range {range_end: "z"}}`, rpctypes.ErrGRPCEmptyKey},
+		{`success {request_range {key: "a" sort_order: 9}}`, rpctypes.ErrGRPCInvalidSortOption},
+		{`success {request_range {key: "a" sort_target: 9}}`, rpctypes.ErrGRPCInvalidSortOption},
+		{`success {request_put {key: "a" lease: 1 ignore_lease: true}}`, rpctypes.ErrGRPCLeaseProvided},
+		{`success {request_put {key: "a" lease: -1}}`, rpctypes.ErrGRPCLeaseNotFound},
+
+		// A revision that does not exist matters only in the branch that is executed.
+		{`success {request_range {key: "a" revision: -1}}`, rpctypes.ErrGRPCCompacted},
+		{compare + `success {request_range {key: "a" revision: 2}}`, nil},
+		{compare + `failure {request_range {key: "a" revision: 2}}`, rpctypes.ErrGRPCCompacted},
+		{compare + `failure {request_range {key: "a" revision: 9}}`, rpctypes.ErrGRPCFutureRev},
+
+		{full, nil},
+		{full + compare, rpctypes.ErrGRPCTooManyOps},
+		{deepest, nil},
+		{nested(deepest), rpctypes.ErrGRPCTooManyOps},
+		{times(past, maxTxnPast), nil},
+		{times(past, maxTxnPast+1), rpctypes.ErrGRPCTooManyOps},
+		{times(largePast, 3), nil},
+		{times(largePast, 4), errs.ReadsTooMuch},
+	} {
+		if _, err := n.server.Txn(directCall(t), parse[pb.TxnRequest](t, tt.request)); !errors.Is(err, tt.want) {
+			t.Errorf("%.100s (%d bytes): %v, want %v", tt.request, len(tt.request), err, tt.want)
+		}
+	}
+}
+
+// fill creates the keys 0 to count-1 in one revision.
+func (n *testNode) fill(t *testing.T, count int, lease int64) {
+	t.Helper()
+	ops := make([]kv.TxnOp, count)
+	for i := range ops {
+		ops[i] = kv.TxnOp{Op: kv.OpPut, Key: fmt.Sprint(i), Lease: lease}
+	}
+	n.do(t, txnCommand(ops...))
+}
+
+// Only the entries that a range needs count toward a transaction's read limit.
+func TestLargeRangeInTxn(t *testing.T) {
+	n := serve(t)
+	n.fill(t, kv.MaxTxnItems+1, 0)
+	for options, want := range map[string]error{
+		"":                                errs.ReadsTooMuch,
+		"limit: 1":                        nil,
+		"limit: 1 sort_order: ASCEND":     nil,
+		"count_only: true":                nil,
+		"min_mod_revision: 9 revision: 2": nil,
+	} {
+		r := parse[pb.TxnRequest](t, `success {request_range {key: "0" range_end: "a" `+options+`}}`)
+		if _, err := n.server.Txn(directCall(t), r); !errors.Is(err, want) {
+			t.Errorf("%q: %v, want %v", options, err, want)
+		}
+	}
+}

@@ -1,0 +1,496 @@
+package etcdapi
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"iter"
+	"math"
+	"slices"
+	"sync"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/protobuf/proto"
+
+	"pontoon/internal/base/errs"
+	"pontoon/internal/data/kv"
+	"pontoon/internal/data/watch"
+	"pontoon/internal/frontend"
+	"pontoon/internal/frontend/access"
+)
+
+// A stream has any number of watches, which share a goroutine. The goroutine takes changes from the queues that are not
+// empty, and sends them while it holds the lock of the stream. So messages are never mixed, and a client that does not
+// read costs no more than the queues of its watches. Watches of all streams share the encoded events (eventCache).
+//
+// etcd never disconnects slow watchers. If the hub cuts a watcher, the watch reads the history from there until it has
+// caught up. It is canceled only if that part of the history has been compacted, and then returns the oldest revision
+// from which the client can resume.
+
+const (
+	replayEvents  = 10_000          // of history, examined before other watches can send
+	replayBytes   = 1 << 20         // of keys and values per message of a replay
+	leaderTimeout = 3 * time.Second // without a leader, after which a client with requiresLeader gets an error
+	noWatch       = -1              // the ID that stands for all watches, or for none
+	watchBytes    = 8 << 10         // memory for a watch, in addition to its keys and its queue
+)
+
+type watchStream struct {
+	s      *Server
+	c      *frontend.Request
+	ctx    context.Context // ends with the client or its token
+	out    pb.Watch_WatchServer
+	failed chan error // capacity 1: the reason to end the stream
+
+	mu struct {
+		sync.Mutex
+		watches map[int64]*oneWatch
+		next    int64 // ID
+	}
+
+	wake  chan struct{} // capacity 1: some watches are ready
+	ready struct {
+		sync.Mutex // held only briefly, because the hub needs it
+		watches    []*oneWatch
+	}
+}
+
+// oneWatch is one watch of a stream. The stream's lock guards all fields that change.
+type oneWatch struct {
+	id        int64
+	filter    watch.Filter
+	prev      bool           // send the previous entries as well
+	fragment  bool           // large messages may be split
+	progress  bool           // send progress notifications
+	from      int64          // the next revision to send
+	delivered int64          // the client has all events up to this revision
+	memory    int64          // reserved in Memory.Streams
+	start     int64          // the revision that the client requested; 0: new changes only
+	quiet     bool           // nothing was sent since the last progress notification was due
+	sub       *watch.Watcher // nil: it reads the history
+	ready     bool           // it is in watchStream.ready, whose lock guards this field
+}
+
+// Watch serves a stream of watches.
+func (s *Server) Watch(stream pb.Watch_WatchServer) error {
+	c, err := s.caller(stream.Context())
+	if err != nil {
+		return err
+	}
+	ctx, cancel := context.WithCancel(stream.Context()) // ends with the client or its token
+	defer c.OnRevoked(cancel)()
+	ws := &watchStream{s: s, c: c, ctx: ctx, out: stream, failed: make(chan error, 1), wake: make(chan struct{}, 1)}
+	ws.mu.watches = map[int64]*oneWatch{}
+	defer cancel() // ends the goroutines; if one is sending, the stream's end stops it
+	go ws.sendEvents()
+	go func() {
+		for {
+			r, err := stream.Recv()
+			if err != nil {
+				return // the context ends with the client; a client that has closed only its sending side still receives events
+			}
+			ws.handle(r)
+		}
+	}()
+	look := time.NewTicker(time.Second)
+	defer look.Stop()
+	for led := time.Now(); ; {
+		select {
+		case err := <-ws.failed:
+			return err
+		case <-ctx.Done():
+			if err := c.StillAllowed(); err != nil {
+				return err
+			}
+			return rpctypes.ErrGRPCWatchCanceled
+		case now := <-look.C:
+			if s.node.Leader() != 0 || !callOf(ctx).requiresLeader {
+				led = now
+			} else if now.Sub(led) > leaderTimeout {
+				return rpctypes.ErrGRPCNoLeader
+			}
+		}
+	}
+}
+
+func (ws *watchStream) handle(r *pb.WatchRequest) {
+	ws.mu.Lock()
+	defer ws.mu.Unlock()
+	if ws.ctx.Err() != nil {
+		return // its watches may have been released
+	}
+	switch u := r.RequestUnion.(type) {
+	case *pb.WatchRequest_CreateRequest:
+		ws.create(u.CreateRequest)
+	case *pb.WatchRequest_CancelRequest:
+		if w := ws.mu.watches[u.CancelRequest.WatchId]; w != nil {
+			ws.end(w, &pb.WatchResponse{Header: ws.s.header(w.delivered)})
+		}
+	case *pb.WatchRequest_ProgressRequest:
+		ws.sendProgress()
+	}
+}
+
+// fail ends the stream.
+func (ws *watchStream) fail(err error) {
+	select {
+	case ws.failed <- err:
+	default: // it is ending already
+	}
+}
+
+func (ws *watchStream) send(r proto.Message) {
+	if err := ws.out.SendMsg(r); err != nil {
+		ws.fail(err)
+	}
+}
+
+// These are error texts of etcd's storage, which has no codes for them.
+var (
+	errEmptyRange  = errors.New("mvcc: watcher range is empty")
+	errDuplicateID = errors.New("mvcc: duplicate watch ID provided on the WatchStream")
+)
+
+// create starts a watch. Responses have the order of the requests, and come before the first event of the watch.
+func (ws *watchStream) create(r *pb.WatchCreateRequest) {
+	h, err := ws.s.node.History(ws.ctx, frontend.ReadOptions{Stale: true})
+	if err != nil {
+		ws.fail(err)
+		return
+	}
+	if len(r.Key) == 0 {
+		r.Key = []byte{0} // the first key
+	}
+	w := &oneWatch{
+		id: r.WatchId, start: r.StartRevision, from: cmp.Or(r.StartRevision, h.Revision()+1), quiet: true,
+		prev: r.PrevKv, fragment: r.Fragment, progress: r.ProgressNotify,
+	}
+	w.delivered = min(w.from-1, h.Revision())
+	span := spanOf(r.Key, r.RangeEnd)
+	w.filter.Spans = []kv.Span{span}
+	for _, f := range r.Filters {
+		w.filter.NoPuts = w.filter.NoPuts || f == pb.WatchCreateRequest_NOPUT
+		w.filter.NoDeletes = w.filter.NoDeletes || f == pb.WatchCreateRequest_NODELETE
+	}
+	switch {
+	case r.StartRevision < 0:
+		err = rpctypes.ErrCompacted
+	case ws.c.CheckRead(span) != nil:
+		err = rpctypes.ErrGRPCPermissionDenied
+	case span.Empty():
+		err = errEmptyRange
+	case r.WatchId != 0 && ws.mu.watches[r.WatchId] != nil:
+		err = errDuplicateID
+	}
+	if err != nil {
+		ws.send(&pb.WatchResponse{
+			Header: ws.s.header(h.Revision()), WatchId: noWatch,
+			Created: true, Canceled: true, CancelReason: err.Error(),
+		})
+		return
+	}
+	w.memory = watchBytes + int64(len(r.Key)+len(r.RangeEnd))
+	if !ws.acquire(w) {
+		ws.send(&pb.WatchResponse{
+			Header: ws.s.header(h.Revision()), WatchId: noWatch,
+			Created: true, Canceled: true, CancelReason: rpctypes.ErrGRPCRequestTooManyRequests.Error(),
+		})
+		return
+	}
+	if r.WatchId == 0 {
+		for ws.mu.watches[ws.mu.next] != nil {
+			ws.mu.next++
+		}
+		w.id = ws.mu.next
+		ws.mu.next++
+	}
+	ws.mu.watches[w.id] = w
+	if w.start == 0 { // subscribe now: replay would fail if the history drops new changes before it is called
+		if sub, now, _, err := ws.s.node.Subscribe(w.filter, false); err == nil {
+			w.from, w.delivered, h = now.Revision()+1, now.Revision(), now
+			ws.setWatcher(w, sub)
+		}
+	}
+	ws.send(&pb.WatchResponse{Header: ws.s.header(h.Revision()), WatchId: w.id, Created: true})
+	ws.setReady(w)
+}
+
+// acquire reserves one of the slots for watches, and memory. It reports whether both are available.
+func (ws *watchStream) acquire(w *oneWatch) bool {
+	watches, memory, holder := &ws.s.access.Watches, &ws.s.limits.Memory.Streams, ws.c.Holder()
+	if !watches.Acquire(holder, access.MaxWatches) {
+		return false
+	}
+	if !memory.TryReserve(holder, w.memory) {
+		watches.Release(holder)
+		return false
+	}
+	return true
+}
+
+// end cancels a watch and notifies the client.
+func (ws *watchStream) end(w *oneWatch, last *pb.WatchResponse) {
+	ws.release(w)
+	last.WatchId, last.Canceled = w.id, true
+	ws.send(last)
+}
+
+// release removes a watch from the stream.
+func (ws *watchStream) release(w *oneWatch) {
+	delete(ws.mu.watches, w.id)
+	ws.setWatcher(w, nil)
+	ws.s.limits.Memory.Streams.Release(ws.c.Holder(), w.memory)
+	ws.s.access.Watches.Release(ws.c.Holder())
+}
+
+// sendEvents sends the events and progress notifications of all watches until the stream ends.
+func (ws *watchStream) sendEvents() {
+	progress := time.NewTicker(ws.s.progressEvery)
+	defer progress.Stop()
+	for {
+		select {
+		case <-ws.wake:
+			for _, w := range ws.takeReady() {
+				ws.step(w)
+			}
+		case <-progress.C:
+			ws.sendIdleProgress()
+		case <-ws.ctx.Done():
+			ws.mu.Lock()
+			defer ws.mu.Unlock()
+			for _, w := range ws.mu.watches { // order: any
+				ws.release(w)
+			}
+			return
+		}
+	}
+}
+
+// step sends some of the events of a watch, so that others get their turn.
+func (ws *watchStream) step(w *oneWatch) {
+	ws.mu.Lock()
+	defer ws.mu.Unlock()
+	if ws.mu.watches[w.id] == w {
+		ws.pump(w)
+	}
+}
+
+// setReady queues a watch for sendEvents.
+func (ws *watchStream) setReady(w *oneWatch) {
+	ws.ready.Lock()
+	defer ws.ready.Unlock()
+	if w.ready {
+		return
+	}
+	w.ready = true
+	ws.ready.watches = append(ws.ready.watches, w)
+	select {
+	case ws.wake <- struct{}{}:
+	default:
+	}
+}
+
+func (ws *watchStream) takeReady() []*oneWatch {
+	ws.ready.Lock()
+	defer ws.ready.Unlock()
+	watches := ws.ready.watches
+	ws.ready.watches = nil
+	for _, w := range watches {
+		w.ready = false
+	}
+	return watches
+}
+
+// setWatcher replaces the watcher of a watch.
+func (ws *watchStream) setWatcher(w *oneWatch, sub *watch.Watcher) {
+	if w.sub != nil {
+		w.sub.Close()
+	}
+	if w.sub = sub; sub != nil {
+		sub.OnWake(func() { ws.setReady(w) })
+	}
+}
+
+// pump sends all or part of the available events of a watch, and reports whether there are more. sendEvents then sends
+// these.
+func (ws *watchStream) pump(w *oneWatch) (more bool) {
+	if w.sub == nil {
+		more = ws.replay(w)
+	} else {
+		more = ws.sendQueued(w)
+	}
+	if more {
+		ws.setReady(w)
+	}
+	return more
+}
+
+// sendQueued sends part of the queue of a watch.
+func (ws *watchStream) sendQueued(w *oneWatch) (more bool) {
+	var batch [64]watch.Message
+	n, st := w.sub.Take(batch[:])
+	if w.from > w.delivered+1 && w.from <= st.Delivered {
+		// The store has reached the revision for which the client waited. If a restore has skipped it, the client is
+		// from the old cluster and would miss changes. The history shows this.
+		ws.setWatcher(w, nil)
+		return true
+	}
+	messages, from := slices.Clone(batch[:n]), w.from
+	ws.deliver(w, ws.s.encoded.append, st.Delivered, func(yield func(*kv.Event) bool) {
+		for i := range messages {
+			for e := range messages[i].Events() {
+				if e.Revision >= from && !yield(e) { // the client may have requested later revisions
+					return
+				}
+			}
+		}
+	})
+	if st.Announce && w.progress && w.delivered >= w.start {
+		ws.send(&pb.WatchResponse{Header: ws.s.header(w.delivered), WatchId: w.id})
+	}
+	switch {
+	case st.Closed:
+		ws.fail(rpctypes.ErrGRPCStopped)
+	case st.Cut:
+		ws.setWatcher(w, nil)
+	}
+	return st.More || st.Cut
+}
+
+// replay sends part of the history. When it has sent everything, later changes are queued.
+func (ws *watchStream) replay(w *oneWatch) (more bool) {
+	sub, h, _, err := ws.s.node.Subscribe(w.filter, false)
+	switch {
+	case errors.Is(err, watch.ErrTooMany):
+		ws.end(w, &pb.WatchResponse{
+			Header: ws.s.header(w.delivered), CancelReason: rpctypes.ErrGRPCRequestTooManyRequests.Error(),
+		})
+		return false
+	case errors.Is(err, watch.ErrClosed):
+		ws.fail(errs.Stopping)
+		return false
+	case err != nil:
+		ws.fail(err)
+		return false
+	case w.from <= h.Compacted():
+		sub.Close()
+		ws.end(w, &pb.WatchResponse{
+			Header: ws.s.header(h.Revision()), CompactRevision: oldest(h), CancelReason: rpctypes.ErrCompacted.Error(),
+		})
+		return false
+	}
+	from, last := w.from, h.Revision()
+	looked, size := 0, 0
+	h.Scan(from, func(e kv.Event) bool {
+		if looked++; w.filter.Wants(&e) {
+			size += encodedSize(&e, w.prev)
+		}
+		if looked < replayEvents && size < replayBytes {
+			return true
+		}
+		last = e.Revision
+		return false
+	})
+	if last < h.Revision() {
+		sub.Close()
+	} else {
+		ws.setWatcher(w, sub)
+	}
+	ws.deliver(w, appendEvent, last, func(yield func(*kv.Event) bool) {
+		h.Scan(from, func(e kv.Event) bool { return e.Revision <= last && (!w.filter.Wants(&e) || yield(&e)) })
+	})
+	return true // there may be newer changes
+}
+
+// eventMessage is a message with the events first to next-1 of a sequence. They are encoded only when there is memory
+// for them, so that a client that does not read uses none.
+type eventMessage struct {
+	*pb.WatchResponse
+	events      iter.Seq[*kv.Event]
+	first, next int
+	size        int // close upper bound on the encoded size of these events
+	prev        bool
+	encode      encoder
+}
+
+// encoder is the type of appendEvent.
+type encoder func(data []byte, e *kv.Event, prev bool) []byte
+
+// append appends the encoded events. They are the last field of a pb.WatchResponse.
+func (m *eventMessage) append(data []byte) []byte {
+	i := 0
+	for e := range m.events {
+		if i >= m.first {
+			data = m.encode(data, e, m.prev)
+		}
+		if i++; i == m.next {
+			break
+		}
+	}
+	return data
+}
+
+// deliver sends events. Afterward, the client has all events up to revision.
+func (ws *watchStream) deliver(w *oneWatch, encode encoder, revision int64, events iter.Seq[*kv.Event]) {
+	w.delivered, w.from = max(w.delivered, revision), max(w.from, revision+1)
+	header := ws.s.header(revision)
+	message := func(first int) *eventMessage {
+		return &eventMessage{
+			WatchResponse: &pb.WatchResponse{Header: header, WatchId: w.id},
+			events:        events, first: first, next: first, prev: w.prev, encode: encode,
+		}
+	}
+	m := message(0)
+	for e := range events {
+		size := encodedSize(e, w.prev)
+		if w.fragment && m.next > m.first && m.size+size >= maxRequest {
+			m.Fragment = true
+			ws.send(m)
+			m = message(m.next)
+		}
+		m.next, m.size = m.next+1, m.size+size
+	}
+	if m.next > m.first {
+		w.quiet = false
+		ws.send(m)
+	}
+}
+
+// sendProgress sends the revision up to which the client has the events of all watches, unless one of them lags. If
+// the watches are at different revisions, each gets its own message: clients resume after the revision in the last
+// message, so sending only the lowest revision would make them receive events twice.
+func (ws *watchStream) sendProgress() {
+	least, most := int64(math.MaxInt64), int64(0)
+	for _, w := range ws.mu.watches {
+		more := true
+		for range 3 { // a new watch first reads the history, and then its queue
+			more = more && ws.pump(w)
+		}
+		if more || w.delivered < w.start {
+			return // the client will repeat the request
+		}
+		least, most = min(least, w.delivered), max(most, w.delivered)
+	}
+	if least == most {
+		ws.send(&pb.WatchResponse{Header: ws.s.header(least), WatchId: noWatch})
+		return
+	}
+	for _, w := range ws.mu.watches { // order: any
+		ws.send(&pb.WatchResponse{Header: ws.s.header(w.delivered), WatchId: w.id})
+	}
+}
+
+// sendIdleProgress sends progress notifications for the watches that want them, unless an event was sent since the last
+// one was due.
+func (ws *watchStream) sendIdleProgress() {
+	ws.mu.Lock()
+	defer ws.mu.Unlock()
+	for _, w := range ws.mu.watches { // order: any
+		if w.progress && w.quiet && w.sub != nil && !ws.pump(w) && w.delivered >= w.start {
+			ws.send(&pb.WatchResponse{Header: ws.s.header(w.delivered), WatchId: w.id})
+		}
+		w.quiet = true
+	}
+}

@@ -1,0 +1,297 @@
+// Package httpapi serves the HTTP API: it decodes requests, calls a Backend, and encodes the results. See docs/api.md for
+// the API itself.
+//
+//	routes.go    the table of all calls
+//	api.go       the Backend, and how a request reaches its call
+//	auth.go      what a request needs of its token; origin.go: requests of web pages
+//	kv.go, list.go, export.go, import.go, txn.go, watch.go, lease.go, members.go, token.go, health.go
+//	             the calls
+//	options.go   query options and headers; mediatype.go: Accept
+//	body.go      request bodies; json.go: their parser
+//	stream.go    limits on HTTP/2 requests
+//	response.go  responses; error.go: errors; sse.go: streams of changes
+package httpapi
+
+import (
+	"cmp"
+	"net/http"
+	"slices"
+	"strconv"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/promhttp"
+	"go.uber.org/zap"
+
+	"pontoon/api"
+	"pontoon/internal/base/errs"
+	"pontoon/internal/data/kv"
+	"pontoon/internal/frontend"
+	"pontoon/internal/frontend/access"
+	"pontoon/internal/frontend/conns"
+	"pontoon/internal/frontend/console"
+)
+
+// Backend is the member that serves the requests. All methods may be called concurrently. Those with a context return
+// when it ends.
+type Backend interface {
+	frontend.Store
+	access.Tokens
+	frontend.Cluster
+	frontend.Health
+}
+
+const (
+	minBodyBuffer   = 4 << 10
+	maxPooledBuffer = 64 << 10 // larger buffers are not reused
+
+	bodyIdleTimeout = 10 * time.Second // longest pause while a body arrives
+	drainTime       = time.Second      // for the rest of a body that was not read
+	drainPiece      = 64 << 10         // must arrive within drainTime
+)
+
+// These header values are shared by all responses, because net/http only reads them.
+var (
+	headerRetryAfter  = []string{"1"}
+	headerProblemJSON = []string{api.ProblemType}
+	headerJSON        = []string{"application/json"}
+	headerPlainText   = []string{"text/plain; charset=utf-8"}
+	headerOctets      = []string{"application/octet-stream"}
+	headerNosniff     = []string{"nosniff"}
+	headerSandbox     = []string{"sandbox"}
+	headerZero        = []string{"0"}
+	headerOne         = []string{"1"}
+	headerTrue        = []string{"true"}
+	headerClose       = []string{"close"}
+	headerBearer      = []string{"Bearer"}
+	headerAccept      = []string{"Accept"}
+	headerEcho        = []string{"return=representation"}
+)
+
+// httpAPI is the handler of the HTTP API. It starts no goroutines, and holds no lock while it waits.
+type httpAPI struct {
+	b       Backend
+	routes  []route
+	l       frontend.Limits
+	access  *access.Access
+	m       *httpMetrics
+	log     *zap.Logger
+	metrics http.Handler
+	console http.Handler
+	origins http.CrossOriginProtection
+	buffers sync.Pool // of *[]byte, for bodies
+
+	exports, imports access.Slots // in progress
+	active           access.Slots // connections on which tokens have active requests; HTTP/2: requests
+	streams          atomic.Int64 // HTTP/2 requests in progress (see frontend.Limits.MaxConns)
+	unidentified     access.Unidentified
+	bodyStreams      access.Slots // HTTP/2 requests whose body is being read
+	busy             atomic.Int64 // connections with active requests, except health checks
+}
+
+// New returns the handler of the HTTP API. who decides which clients it accepts, and gather returns the metrics for
+// /metrics.
+func New(
+	b Backend, classic Handlers, l frontend.Limits, who *access.Access, m *httpMetrics, gather prometheus.Gatherer, log *zap.Logger,
+) http.Handler {
+	a := &httpAPI{b: b, routes: newRoutes(classic), l: l, access: who, m: m, console: console.Handler(), log: log}
+	a.unidentified.Most = maxUnidentified
+	a.metrics = promhttp.HandlerFor(gather, promhttp.HandlerOpts{MaxRequestsInFlight: 4})
+	a.buffers.New = func() any {
+		buf := make([]byte, 0, minBodyBuffer)
+		return &buf
+	}
+	return a
+}
+
+// Call is a request in progress. Its exported methods are the steps of the handlers for raftexample's calls.
+type Call struct {
+	api           *httpAPI
+	w             http.ResponseWriter
+	r             *http.Request
+	conn          *conns.Conn      // nil in some tests
+	busy          bool             // counted in conn.busy
+	active        bool             // counted in api.active
+	req           frontend.Request // its Target is the {key} or {id} in the path, percent-encoded, or the member in the body
+	ended         func()           // releases the resources of endWithToken; nil: none
+	tokenRevoked  atomic.Bool      // the token was deleted during the call
+	route         *route
+	start         time.Time
+	readUntil     time.Time     // the current read deadline; zero: none
+	bodyPending   bool          // part of the body may still arrive
+	bodyBegun     bool          // the handler has read from the body
+	audited       bool          // a line is in the audit log
+	status        int           // of the response; 0: none yet
+	counted       int           // the status in the metrics, if different; 0: status
+	bodyBytes     int64         // reserved in Memory.Requests
+	responseBytes int64         // reserved in Memory.Responses
+	headerTime    time.Duration // latency of a watch, until the header; 0: measure the whole call
+
+	read frontend.ReadOptions
+	opt  callOptions
+
+	value   *[]byte    // the body of a PUT, in a buffer from api.buffers
+	command kv.Command // the latest command that was proposed
+}
+
+func (a *httpAPI) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	var stream *streamWriter // nil: HTTP/1.1
+	if r.ProtoMajor > 1 {
+		stream = &streamWriter{ResponseWriter: w, deadlines: http.NewResponseController(w)}
+		w = stream
+	} else if r.TransferEncoding != nil {
+		// With a Content-Length as well, net/http would continue with the next request, although a proxy may disagree
+		// about where it starts (RFC 9112, section 6.1).
+		w.Header()["Connection"] = headerClose
+	}
+	c := &Call{api: a, route: &otherRoute, w: w, r: r, start: time.Now(), bodyPending: r.ContentLength != 0}
+	if c.conn = conns.Of(r.Context()); c.conn != nil {
+		defer c.endOnConn()
+	}
+	credentials := access.Credentials{
+		Authorization: r.Header["Authorization"], TLS: conns.TLSState(r.Context()), Addr: r.RemoteAddr,
+	}
+	c.req = frontend.Request{
+		Caller: access.Caller{Credentials: credentials, Access: a.access},
+		Limits: &a.l, Context: r.Context(), Deadline: c.start.Add(a.l.DefaultTimeout), Method: r.Method,
+	}
+	if stream != nil {
+		defer c.holdStream()()
+	}
+	defer c.finish()
+	err := c.serve()
+	if err != nil {
+		c.fail(err)
+	}
+	if !c.audited && c.mutates() {
+		c.req.Audit(nil, nil, err)
+	}
+	if stream != nil {
+		c.headerTime = cmp.Or(c.headerTime, time.Since(c.start))
+		stream.finish()
+	}
+}
+
+// finish records a call in the metrics, and releases its memory. A panic in the handler counts as status 500.
+func (c *Call) finish() {
+	status := c.status
+	if c.counted != 0 {
+		status = c.counted
+	} else if status == 0 {
+		status = http.StatusInternalServerError
+	}
+	took := c.headerTime
+	if took == 0 {
+		took = time.Since(c.start)
+	}
+	c.api.m.observe(c.route, c.r.Method, status, took)
+	if c.value != nil {
+		c.api.putBuffer(c.value)
+	}
+	if c.bodyBytes > 0 {
+		c.api.l.Memory.Requests.Release(c.req.Holder(), c.bodyBytes)
+	}
+	if c.responseBytes > 0 {
+		c.api.l.Memory.Responses.Release(c.req.Holder(), c.responseBytes)
+	}
+}
+
+// serve writes the response, or returns an error without having written anything.
+func (c *Call) serve() error {
+	path, ok := rawPath(c.r)
+	if !ok {
+		if slices.Contains(knownMethods, c.r.Method) {
+			return badRequest("the request target must be a path that starts with a slash")
+		}
+		path = "/"
+	}
+	rt, arg, ok := c.api.find(c.r.Method, path)
+	if rt != nil {
+		c.route, c.req.Path, c.req.Target = rt, rt.path, arg
+	}
+	if err := c.api.access.CheckHost(c.r.Host); err != nil {
+		return err
+	}
+	if err := c.checkOrigin(); err != nil {
+		return err
+	}
+	unknown := rt == nil || rt.isClassic() && isReserved(arg)
+	switch {
+	case c.r.Method == http.MethodOptions: // load balancers send it with any path
+		c.w.Header()["Allow"] = []string{http.MethodOptions}
+		if !unknown {
+			c.w.Header()["Allow"] = []string{rt.allow}
+		}
+		c.writeHeader(http.StatusOK)
+		return nil
+	case unknown:
+		return c.noSuchPath(path)
+	case !ok:
+		return c.badMethod()
+	}
+	if c.conn != nil && !rt.health {
+		c.busy = true
+		if c.conn.AddBusy(1) == 1 && c.api.busy.Add(1) > int64(c.api.l.MaxConns) {
+			return c.tooManyActive()
+		}
+	}
+	if err := c.parseOptions(rt.takes); err != nil {
+		return err
+	}
+	if err := c.authorize(); err != nil {
+		return err
+	}
+	if c.ended != nil {
+		defer c.ended()
+	}
+	if holder := c.req.Holder(); holder != "" && c.busy {
+		if !c.api.active.Acquire(holder, c.api.l.MaxConns) {
+			return c.tooManyActive()
+		}
+		c.active = true
+	}
+	if c.r.ProtoMajor > 1 && !rt.health && c.api.streams.Load() > int64(c.api.l.MaxConns) {
+		return c.limitReached(c.api.l.MaxConns, "concurrent HTTP/2 requests", "")
+	}
+	return rt.serve(c)
+}
+
+// tooManyActive returns the error for a request on a connection that must not become active. It does not count the
+// connection any more, and does not wait for the body. Otherwise, rejected requests would keep out others.
+func (c *Call) tooManyActive() error {
+	c.endBusy()
+	if c.bodyPending {
+		c.setReadDeadline(time.Now().Add(drainTime))
+		c.bodyPending = false
+	}
+	return c.limitReached(c.api.l.MaxConns, "active connections (--max-connections)", "")
+}
+
+// limitReached returns the error for a request that needs one of a limited number of slots.
+func (c *Call) limitReached(limit int, what, hint string) error {
+	detail := "this member has reached its limit of " + strconv.Itoa(limit) + " " + what
+	if c.req.Token != nil && c.req.Holder() != "" {
+		detail += ", of which a token can use at most half"
+	}
+	return &httpError{err: errs.Overloaded, detail: detail, hint: hint}
+}
+
+func (c *Call) endOnConn() {
+	if c.active {
+		c.api.active.Release(c.req.Holder())
+	}
+	c.endBusy()
+}
+
+func (c *Call) endBusy() {
+	if c.busy && c.conn.AddBusy(-1) == 0 {
+		c.api.busy.Add(-1)
+	}
+	c.busy = false
+}
+
+func (c *Call) mutates() bool {
+	return c.r.Method != http.MethodGet && c.r.Method != http.MethodHead
+}

@@ -1,0 +1,560 @@
+package httpapi
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"crypto/sha256"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"go.uber.org/zap"
+	"go.uber.org/zap/zaptest/observer"
+
+	"pontoon/api"
+	"pontoon/internal/data/kv"
+	"pontoon/internal/frontend/access"
+	"pontoon/internal/testing/rawhttp"
+)
+
+// securedReference is a referenceBackend with the tokens of its state.
+type securedReference struct {
+	*referenceBackend
+	fresh func(context.Context) error // nil: returns immediately
+}
+
+func (b *securedReference) Token(name string) (kv.Token, bool) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.mu.state.Token(name)
+}
+
+func (b *securedReference) Tokens() []kv.Token {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.mu.state.Tokens()
+}
+
+func (b *securedReference) NeedsToken() bool { return true }
+
+func (b *securedReference) FreshTokens(ctx context.Context) error {
+	if b.fresh != nil {
+		return b.fresh(ctx)
+	}
+	return nil
+}
+
+func (b *securedReference) hash() uint64 {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.mu.state.Hash()
+}
+
+// These credentials are valid for a securedReference: one with all rights, and one for keys that start with a/.
+const (
+	asRoot = "Authorization: Bearer ptn_root_r\r\n"
+	asApp  = "Authorization: Bearer ptn_app_s\r\n"
+)
+
+// newSecured has a key under a/, and one under b/ whose value is "classified".
+func newSecured(t *testing.T, log *zap.Logger, change ...func(*access.Access)) (http.Handler, *securedReference) {
+	t.Helper()
+	b := &securedReference{referenceBackend: newReference(t)}
+	b.do(put("a/1", "mine"), put("b/secret", "classified"),
+		kv.Command{
+			Op: kv.OpCreateToken,
+			Token: &kv.Token{
+				Name: "app", Hash: sha256.Sum256([]byte("s")), Rights: kv.Rights{Grants: []kv.Grant{{Prefix: "a/", Write: true}}},
+			},
+		},
+		kv.Command{Op: kv.OpGrant, TTL: time.Hour}, kv.Command{Op: kv.OpPut, Key: "b/leased", Value: []byte("classified"), Lease: 1})
+	who := &access.Access{Tokens: b, Log: log, Root: func() []string { return []string{"ptn_root_r"} }}
+	for _, f := range change {
+		f(who)
+	}
+	reg := prometheus.NewRegistry()
+	return New(b, testHandlers, testLimits(), who, NewMetrics(reg, who), reg, log), b
+}
+
+// A client without a token gets nothing from any call, and a client with a token for a/ gets nothing of b/. Neither can
+// change anything. This applies to both paths and to HTTP/2.
+func TestEveryCallChecksRights(t *testing.T) {
+	h, b := newSecured(t, zap.NewNop())
+	addr := serveTest(t, h)
+	two := rawhttp.HTTP2Client(t)
+	before := b.hash()
+	fill := strings.NewReplacer("{key}", "b/secret", "{id}", "1", "{name}", "app", "{file}", "app.js")
+	for _, rt := range newRoutes(testHandlers) {
+		for method := range strings.SplitSeq(rt.methods, ", ") {
+			call := method + " " + rt.path
+			body := ""
+			if method != "GET" && method != "HEAD" {
+				body = "x"
+			}
+			for who, headers := range map[string]string{"nobody": "", "an old token": "Authorization: Bearer ptn_app_old\r\n",
+				"no such name":   "Authorization: Bearer ptn_nobody_s\r\n",
+				"another scheme": "Authorization: Basic ptn_root_r\r\n", "two tokens": asApp + asRoot,
+				"the word alone": "Authorization: Bearer \r\n", "app": asApp} {
+				want := http.StatusUnauthorized
+				switch {
+				case rt.needs == needNothing:
+					want = http.StatusOK
+				case who == "app" && rt.needs == needToken:
+					want = http.StatusOK
+				case who == "app" && method != "PUT" && method != "DELETE" && rt.path == "/v1/leases/{id}":
+					want = http.StatusNotFound // as if the lease did not exist
+				case who == "app":
+					want = http.StatusForbidden
+				}
+				a := rawhttp.Exchange(t, addr, method, fill.Replace(rt.path), headers, body)
+				// The rights for a change are checked when its content is known.
+				refused := who == "app" && a.Status == http.StatusBadRequest
+				if a.Status != want && !refused || strings.Contains(a.Body, "classified") {
+					t.Errorf("%s as %s: %d %.200s, want %d", call, who, a.Status, a.Body, want)
+				}
+				if who != "nobody" {
+					continue
+				}
+				resp, err := two.Do(requestTo(t, method, addr, fill.Replace(rt.path), strings.NewReader(body)))
+				if err != nil {
+					t.Fatal(err)
+				}
+				resp.Body.Close()
+				if resp.StatusCode != want {
+					t.Errorf("%s by HTTP/2: %d, want %d", call, resp.StatusCode, want)
+				}
+			}
+		}
+	}
+	if b.hash() != before {
+		t.Error("something has changed")
+	}
+}
+
+// A member that lags may not know that a token was deleted. Only the member that receives a request checks the rights
+// to change members and tokens, so it needs an up-to-date state first.
+func TestDeletedTokenChangesNoMembers(t *testing.T) {
+	fill := strings.NewReplacer("{key}", "3", "{id}", "3", "{name}", "app")
+	checked := 0
+	for _, rt := range newRoutes(testHandlers) {
+		if rt.needs != needCluster && rt.needs != needTokens {
+			continue
+		}
+		for method := range strings.SplitSeq(rt.methods, ", ") {
+			h, b := newSecured(t, zap.NewNop())
+			rights := kv.Rights{Cluster: true, Tokens: true}
+			b.do(kv.Command{Op: kv.OpCreateToken,
+				Token: &kv.Token{Name: "ops", Hash: sha256.Sum256([]byte("s")), Rights: rights}})
+			b.fresh = func(context.Context) error {
+				b.do(kv.Command{Op: kv.OpDeleteToken, Key: "ops"})
+				return nil
+			}
+			a := rawhttp.Exchange(t, serveTest(t, h), method, fill.Replace(rt.path), "Authorization: Bearer ptn_ops_s\r\n", "")
+			if a.Status != http.StatusUnauthorized {
+				t.Errorf("%s %s with a deleted token: %d %s", method, rt.path, a.Status, a.Body)
+			}
+			checked++
+		}
+	}
+	if checked < 5 {
+		t.Errorf("only %d calls were checked", checked)
+	}
+}
+
+// If requests without a token have some rights, a request without the required right is still asked for a token.
+func TestAnonymousIsAskedForAToken(t *testing.T) {
+	h, b := newSecured(t, zap.NewNop())
+	b.do(kv.Command{Op: kv.OpCreateToken,
+		Token: &kv.Token{Name: access.Anonymous, Rights: kv.Rights{Grants: []kv.Grant{{Prefix: "a/"}}}}})
+	addr := serveTest(t, h)
+	for call, want := range map[string]int{"GET /a/1": 200, "GET /v1/whoami": 200, "GET /b/secret": 401, "PUT /a/1": 401,
+		"GET /v1/kv": 401, "DELETE /v1/kv?prefix=a/": 401,
+		"GET /v1/watch": 401, "GET /v1/leases/1": 401, "GET /v1/tokens": 401, "DELETE /3": 401,
+		"GET /v1/leases/9": 401, // a 404 would reveal which leases exist
+	} {
+		method, target, _ := strings.Cut(call, " ")
+		a := rawhttp.Exchange(t, addr, method, target, "", "")
+		if a.Status != want || (a.Header.Get("Www-Authenticate") == "Bearer") != (want == 401) {
+			t.Errorf("%s: %d %v %s, want %d", call, a.Status, a.Header, a.Body, want)
+		}
+	}
+}
+
+// Attackers may share a connection with others, or use requests that a proxy parses differently.
+func TestRequestSmuggling(t *testing.T) {
+	h, b := newSecured(t, zap.NewNop())
+	before := b.hash()
+	addr := serveTest(t, h)
+	get := func(target, headers string) string {
+		return "GET " + target + " HTTP/1.1\r\nHost: h\r\n" + headers + "\r\n"
+	}
+	for name, sent := range map[string]string{
+		"the token of the request before": get("/b/secret?revision=1", asRoot) + get("/b/secret", ""),
+		"… and a call of net/http":        get("/v1/kv?limit=1", asApp) + get("/v1/kv?prefix=b/", ""),
+		"steps in the path":               get("/v1/kv/a/../b/secret", asApp),
+		"encoded steps": get("/v1/kv/a/%2e%2e/b/secret", asApp) + get(
+			"/a%2f..%2fb/secret", asApp,
+		),
+		"two slashes": get("//b/secret", asApp) + get("/v1/kv//b/secret", asApp),
+		"an absolute target": get("http://a/b/secret", asApp) + get(
+			"https://a/v1/kv/b/secret", asApp,
+		),
+		"a NUL after the prefix": get("/v1/kv?start=a/&end=a0%00", asApp) + get(
+			"/v1/kv?prefix=a", asApp,
+		),
+		"another method in a header": get("/b/secret", asApp+"X-HTTP-Method-Override: DELETE\r\n"),
+		"another path in a header": get(
+			"/a/1", asApp+"X-Original-URL: /b/secret\r\nX-Rewrite-URL: /b/secret\r\n",
+		),
+		"another caller in a header": get(
+			"/b/secret", "X-Forwarded-For: 127.0.0.1\r\nForwarded: for=127.0.0.1\r\nX-Forwarded-User: root\r\n",
+		),
+		"a token in the query":     get("/b/secret?access_token=ptn_root_r", ""),
+		"a token in a cookie":      get("/b/secret", "Cookie: token=ptn_root_r\r\n"),
+		"a folded header":          get("/b/secret", "Authorization: Bearer\r\n ptn_app_s\r\n"),
+		"a space before the colon": get("/b/secret", "Authorization : Bearer ptn_root_r\r\n"),
+		"a body that reads like a request, by length": "PUT /a/1 HTTP/1.1\r\nHost: h\r\nContent-Length: 5\r\nContent-Length: 0\r\n\r\n" + get(
+			"/b/secret", asRoot,
+		),
+		"… and by chunks": "PUT /x HTTP/1.1\r\nHost: h\r\nContent-Length: 0\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\n" + get(
+			"/b/secret", asRoot,
+		),
+		"… by chunks that a proxy does not know": "PUT /x HTTP/1.1\r\nHost: h\r\nTransfer-Encoding: xchunked\r\n\r\n" + get(
+			"/b/secret", asRoot,
+		),
+		"… behind a number that others read otherwise": "PUT /x HTTP/1.1\r\nHost: h\r\nContent-Length: +0\r\n\r\n" + get(
+			"/b/secret", asRoot,
+		),
+		"an upgrade to HTTP/2": get(
+			"/b/secret",
+			asApp+"Connection: Upgrade, HTTP2-Settings\r\nUpgrade: h2c\r\nHTTP2-Settings: AAMAAABkAARAAAAAAAIAAAAA\r\n",
+		),
+	} {
+		c := rawhttp.Dial(t, addr)
+		c.Send(sent)
+		if err := c.Conn.(*net.TCPConn).CloseWrite(); err != nil {
+			t.Fatal(err)
+		}
+		if got, err := io.ReadAll(c); strings.Contains(string(got), "classified") || len(got) == 0 {
+			t.Errorf("%s: %v\n%s", name, err, got)
+		}
+	}
+	if b.hash() != before {
+		t.Error("something has changed")
+	}
+}
+
+// A stream ends within a second after its token was deleted, even if the client does not read.
+func TestStalledStreamEndsWithItsToken(t *testing.T) {
+	for _, target := range []string{"/v1/kv?prefix=a/", "/v1/watch?prefix=a/&initial=true", "/v1/watch?prefix=a/&from=1"} {
+		for _, protocol := range []string{"HTTP/1.1", "HTTP/2"} {
+			t.Run(protocol+" "+target, func(t *testing.T) {
+				synctest.Test(t, func(t *testing.T) {
+					api, b := newSecured(t, zap.NewNop())
+					for range 4 {
+						b.do(put("a/large", strings.Repeat("x", 1<<20)))
+					}
+					var deleted, finished time.Time
+					over := make(chan struct{})
+					h := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+						defer func() { finished = time.Now(); close(over) }()
+						api.ServeHTTP(w, r)
+					})
+					go func() {
+						<-time.After(3 * time.Second)
+						deleted = time.Now()
+						b.do(kv.Command{Op: kv.OpDeleteToken, Key: "app"})
+					}()
+					headers := asApp + "Accept: application/x-ndjson\r\n"
+					if protocol == "HTTP/2" {
+						stalledStream(t, h, "GET", target, headers, "")
+					} else {
+						pipeServer(t, h).Send("GET " + target + " HTTP/1.1\r\nHost: h\r\n" + headers + "\r\n")
+					}
+					<-over
+					if took := finished.Sub(deleted); deleted.IsZero() || took < 0 || took > time.Second {
+						t.Errorf("the request ended %v after its token was deleted", took)
+					}
+				})
+			})
+		}
+	}
+}
+
+// If a client has closed its sending half, as nc -N does, net/http reports that it has left. It still gets its lists.
+func TestHalfClosedClientGetsItsLists(t *testing.T) {
+	api, _ := newSecured(t, zap.NewNop())
+	addr := serveTest(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		<-r.Context().Done()
+		api.ServeHTTP(w, r)
+	}))
+	for _, accept := range []string{"application/json", "application/x-ndjson"} {
+		c := rawhttp.Dial(t, addr)
+		c.Send("GET /v1/kv?prefix=b/ HTTP/1.1\r\nHost: h\r\nAccept: " + accept + "\r\n" + asRoot + "\r\n")
+		if err := c.Conn.(*net.TCPConn).CloseWrite(); err != nil {
+			t.Fatal(err)
+		}
+		if a := c.Response("GET"); a.Status != http.StatusOK || !strings.Contains(a.Body, "classified") {
+			t.Errorf("%s: %+v", accept, a)
+		}
+	}
+}
+
+// A token that uses all slots it can get does not keep other tokens or root from getting one.
+func TestBusyTokenLeavesSlots(t *testing.T) {
+	h, b := newSecured(t, zap.NewNop())
+	b.do(kv.Command{Op: kv.OpCreateToken, Token: &kv.Token{
+		Name: "other", Hash: sha256.Sum256([]byte("s")), Rights: kv.Rights{Grants: []kv.Grant{{Prefix: "a/", Write: true}}},
+	}})
+	addr, a, l := serveTest(t, h), h.(*httpAPI), testLimits()
+	app, _ := b.Token("app")
+	for _, x := range []struct {
+		slots                *access.Slots
+		limit                int
+		method, target, head string
+	}{
+		{&a.active, l.MaxConns, "GET", "/v1/kv/a/1", ""},
+		{&a.access.InFlight, l.MaxInFlight, "GET", "/v1/kv/a/1", ""},
+		{&a.access.Watches, access.MaxWatches, "GET", "/v1/kv/a/1", "Prefer: wait=1\r\nIf-None-Match: \"99\"\r\n"},
+		{&a.exports, l.MaxExports, "GET", "/v1/kv?prefix=a/", "Accept: application/x-ndjson\r\n"},
+		{&a.imports, max(min(maxImports, l.MaxInFlight/2), 1), "POST", "/v1/kv", ""},
+	} {
+		held := 0
+		for x.slots.Acquire(app.Holder, x.limit) {
+			held++
+		}
+		if held != x.limit/2 {
+			t.Errorf("%s %s: a token gets %d of %d slots", x.method, x.target, held, x.limit)
+		}
+		body := ""
+		if x.method == "POST" {
+			body = `{"key":"a/2","value":""}`
+		}
+		for who, want := range map[string]int{asApp: 429, "Authorization: Bearer ptn_other_s\r\n": 200, asRoot: 200} {
+			if got := rawhttp.Exchange(t, addr, x.method, x.target, who+x.head, body); got.Status != want {
+				t.Errorf("%s %s%s as %s: %d %s, want %d", x.method, x.target, x.head, who, got.Status, got.Body, want)
+			}
+			waitFor(t, "the slot of this request", func() bool { return x.slots.Used.Load() == int64(held) })
+		}
+		for range held {
+			x.slots.Release(app.Holder)
+		}
+	}
+}
+
+// Clients that guess tokens do not block those with a valid one, do not exhaust memory, and are logged.
+func TestUnknownTokensAreLimited(t *testing.T) {
+	core, logs := observer.New(zap.InfoLevel)
+	h, b := newSecured(t, zap.New(core))
+	var waiting atomic.Int64
+	answered := make(chan struct{})
+	b.fresh = func(context.Context) error { waiting.Add(1); <-answered; return nil }
+	call := func(host, token string) int {
+		r := httptest.NewRequest(http.MethodGet, "/v1/kv/a/1", nil)
+		r.RemoteAddr = host + ":1"
+		r.Header.Set("Authorization", "Bearer "+token)
+		w := httptest.NewRecorder()
+		h.ServeHTTP(w, r)
+		return w.Code
+	}
+	var guesses sync.WaitGroup
+	guess := func(host string) {
+		guesses.Go(func() {
+			if got := call(host, "ptn_app_guess"); got != http.StatusUnauthorized {
+				t.Errorf("an unknown token: %d, want 401", got)
+			}
+		})
+	}
+	for range access.MaxLookups / 2 {
+		guess("10.0.0.1")
+	}
+	waitFor(t, "guesses that are looked up", func() bool { return waiting.Load() == access.MaxLookups/2 })
+	guess("10.0.0.2") // one machine cannot use up the limit
+	waitFor(t, "the guess of another machine", func() bool { return waiting.Load() == access.MaxLookups/2+1 })
+	known, guessed := call("10.0.0.1", "ptn_app_s"), call("10.0.0.1", "ptn_app_guess")
+	if known != http.StatusOK || guessed != http.StatusTooManyRequests {
+		t.Errorf("while the limit of lookups is reached: a known token got %d, and an unknown one %d", known, guessed)
+	}
+	close(answered)
+	guesses.Wait()
+	if n := logs.Len(); n != 1 || strings.Contains(logs.All()[0].Message, "guess ") {
+		t.Errorf("%d lines: %v", n, logs.All())
+	}
+}
+
+// failing is a file on a disk that is sometimes full. It then writes only half of the data.
+type failing struct {
+	full atomic.Bool
+	mu   sync.Mutex
+	text []byte
+}
+
+func (f *failing) Write(p []byte) (int, error) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if f.full.Load() {
+		f.text = append(f.text, p[:len(p)/2]...)
+		return len(p) / 2, errors.New("no space left on device")
+	}
+	f.text = append(f.text, p...)
+	return len(p), nil
+}
+
+// A token named anonymous would give its rights to everybody. Only a token with all rights can create it, even if another
+// one may create tokens for its own prefixes.
+func TestAnonymousNeedsAllRights(t *testing.T) {
+	h, b := newSecured(t, zap.NewNop())
+	b.do(kv.Command{Op: kv.OpCreateToken, Token: &kv.Token{Name: "team", Hash: sha256.Sum256([]byte("t")),
+		Rights: kv.Rights{Grants: []kv.Grant{{Prefix: "a/", Write: true}}, Tokens: true}}})
+	addr := serveTest(t, h)
+	const team = "Authorization: Bearer ptn_team_t\r\n"
+	for _, x := range []struct {
+		who, name string
+		status    int
+	}{{team, "web", 201}, {team, "anonymous", 403}, {asRoot, "anonymous", 201}} {
+		body := fmt.Sprintf(`{"name":%q,"grants":[{"prefix":"a/","access":"read"}]}`, x.name)
+		if a := rawhttp.Exchange(t, addr, "POST", "/v1/tokens", x.who, body); a.Status != x.status {
+			t.Errorf("%s: %+v", x.name, a)
+		}
+	}
+}
+
+// A token can get a new secret and another quota. A client that manages tokens cannot exceed its own quota with them.
+func TestUpdateToken(t *testing.T) {
+	h, b := newSecured(t, zap.NewNop())
+	b.do(kv.Command{Op: kv.OpCreateToken, Token: &kv.Token{Name: "team", Hash: sha256.Sum256([]byte("t")),
+		Rights: kv.Rights{Grants: []kv.Grant{{Prefix: "a/", Write: true}}, Tokens: true}}},
+		kv.Command{Op: kv.OpUpdateToken, Key: "team", Update: &kv.Update{Limits: &kv.Limits{Bytes: 100}}})
+	addr := serveTest(t, h)
+	const team = "Authorization: Bearer ptn_team_t\r\n"
+	for _, x := range []struct {
+		who, path, body string
+		status          int
+		want            kv.Limits
+	}{
+		{asRoot, "/web", `{"max_keys":5}`, 200, kv.Limits{Keys: 5}},
+		{team, "/web", `{"max_bytes":0,"max_keys":7}`, 200, kv.Limits{Bytes: 100, Keys: 7}},
+		{team, "/team", `{"max_bytes":0}`, 200, kv.Limits{}},
+		{team, "/web", `{"max_bytes":-1}`, 400, kv.Limits{}},
+		{team, "/web", `{"overlap":"1h"}`, 400, kv.Limits{}},
+		{team, "/nobody", `{}`, 404, kv.Limits{}},
+		{asApp, "/web", `{}`, 403, kv.Limits{}},
+		{team, "", `{"name":"new","grants":[{"prefix":"a/","access":"write"}],"max_bytes":1000}`, 201, kv.Limits{Bytes: 100}},
+	} {
+		if x.path == "/web" && x.status == 200 {
+			b.do(kv.Command{Op: kv.OpDeleteToken, Key: "web"}, kv.Command{Op: kv.OpCreateToken, Token: &kv.Token{Name: "web"}})
+		}
+		a := rawhttp.Exchange(t, addr, "POST", "/v1/tokens"+x.path, x.who, x.body)
+		if a.Status != x.status {
+			t.Errorf("%s %s: %+v", x.path, x.body, a)
+		}
+		name := cmp.Or(strings.TrimPrefix(x.path, "/"), "new")
+		if now, _ := b.Token(name); a.Status < 300 && name != "team" && now.Limits != x.want {
+			t.Errorf("%s %s: %+v", x.path, x.body, now.Limits)
+		}
+	}
+	if now, _ := b.Token("team"); now.Limits != (kv.Limits{Bytes: 100}) {
+		t.Errorf("the token has changed its own quota to %+v", now.Limits)
+	}
+	a := rawhttp.Exchange(t, addr, "POST", "/v1/tokens/app", asRoot, `{"new_secret":true,"overlap":"1h"}`)
+	var updated api.Token
+	if err := json.Unmarshal([]byte(a.Body), &updated); err != nil || updated.Token == "" {
+		t.Fatalf("%+v, %v", a, err)
+	}
+	for who, status := range map[string]int{asApp: 204, "Authorization: Bearer " + updated.Token + "\r\n": 204} {
+		if a := rawhttp.Exchange(t, addr, "PUT", "/a/1", who, "x"); a.Status != status {
+			t.Errorf("%q: %+v", who, a)
+		}
+	}
+	for path, body := range map[string]string{"/app": `{"max_keys":3}`,
+		"": `{"name":"late","grants":[{"prefix":"a/","access":"write"}],"max_keys":3}`} {
+		a := rawhttp.Exchange(t, addr, "POST", "/v1/tokens"+path, asRoot, body)
+		var limited api.Token
+		if err := json.Unmarshal([]byte(a.Body), &limited); err != nil || limited.Keys != 1 {
+			t.Errorf("a new quota does not count the key that exists: %+v, %v", a, err)
+		}
+	}
+	rawhttp.Exchange(t, addr, "POST", "/v1/tokens/app", asRoot, `{"new_secret":true}`)
+	if a := rawhttp.Exchange(t, addr, "PUT", "/a/1", asApp, "x"); a.Status != 401 {
+		t.Errorf("the first secret still works: %+v", a)
+	}
+}
+
+// If the audit log cannot be written, this is logged once, and changes continue. When it works again, so do its lines.
+func TestAuditFails(t *testing.T) {
+	core, logs := observer.New(zap.InfoLevel)
+	file := &failing{}
+	h, _ := newSecured(t, zap.New(core), func(a *access.Access) { a.Audit = file })
+	addr := serveTest(t, h)
+	for i, full := range []bool{false, true, true, false, true} {
+		file.full.Store(full)
+		if a := rawhttp.Exchange(t, addr, "PUT", "/a/1", asApp, "x"); a.Status != http.StatusNoContent {
+			t.Errorf("change %d: %+v", i, a)
+		}
+	}
+	whole := 0
+	for line := range bytes.Lines(file.text) {
+		if json.Valid(line) {
+			whole++
+		}
+	}
+	if whole != 2 || logs.FilterMessageSnippet("could not write to the audit log").Len() != 2 {
+		t.Errorf("%d whole lines of\n%s\nand the log has %v", whole, file.text, logs.All())
+	}
+}
+
+// A web page may reach a member under a host name of its own (DNS rebinding). It gets nothing, unless nobody else can
+// own the name or it is in --allowed-hosts.
+func TestHostIsChecked(t *testing.T) {
+	for host, want := range map[string]int{
+		"": 200, "127.0.0.1:12380": 200, "[::1]:12380": 200, "10.0.0.1": 200, "localhost:12380": 200, "kv1": 200,
+		"kv1.local":           200,
+		"pontoon.default.svc": 200, "kv.example.com:80": 200, "KV.Example.com.": 200,
+		"evil.example.com": 421, "127.0.0.1.evil.com:12380": 421, "local.evil.com": 421, "example.com": 421,
+	} {
+		reg := prometheus.NewRegistry()
+		who := anybody(&fakeBackend{})
+		who.Hosts = []string{"kv.example.com"}
+		h := New(&fakeBackend{}, testHandlers, testLimits(), who, NewMetrics(reg, who), reg, zap.NewNop())
+		r := httptest.NewRequest(http.MethodGet, "/my-key", nil)
+		r.Host = host
+		w := httptest.NewRecorder()
+		if h.ServeHTTP(w, r); w.Code != want {
+			t.Errorf("Host %q: %d, want %d", host, w.Code, want)
+		}
+	}
+}
+
+// Another client may have attached its keys to a lease. A renewal returns only those that the token can read.
+func TestRenewalHidesOtherKeys(t *testing.T) {
+	h, b := newSecured(t, zap.NewNop())
+	addr := serveTest(t, h)
+	runStory(t, addr, []httpStep{{call: "POST /v1/leases", headers: asApp, body: `{"ttl":"1m"}`, status: 201}})
+	b.do(kv.Command{Op: kv.OpPut, Key: "a/2", Lease: 2}, kv.Command{Op: kv.OpPut, Key: "b/2", Lease: 2})
+	runStory(t, addr, []httpStep{{call: "PUT /v1/leases/2", headers: asApp, status: 200, text: `~"keys":["a/2"]`}})
+}
+
+// An import treats another client's lease like one that does not exist, and reports the line that uses it.
+func TestImportWithForeignLease(t *testing.T) {
+	h, b := newSecured(t, zap.NewNop())
+	h.(*httpAPI).b = &hooked{Backend: b, onPropose: func(ctx context.Context, c *kv.Command) (kv.Result, error) {
+		return b.Propose(ctx, b.mu.state.HideLeases(c, 99)) // as a node does
+	}}
+	body := `{"key":"a/2","value":""}` + "\n" + `{"key":"a/3","value":"","lease":"1"}`
+	a := askJSON(t, h, "POST", "/v1/kv", body, 404, nil, strings.TrimSpace(asApp))
+	if p := problemOf(t, a); p.Code != api.CodeLeaseNotFound || p.Line != 2 || p.Applied.Put != 1 {
+		t.Error(a.Body)
+	}
+}

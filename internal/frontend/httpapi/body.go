@@ -1,0 +1,184 @@
+package httpapi
+
+import (
+	"errors"
+	"io"
+	"maps"
+	"net/http"
+	"os"
+	"slices"
+	"strconv"
+	"time"
+
+	"pontoon/internal/base/errs"
+)
+
+// This file reads request bodies, and limits their size and duration.
+
+func (a *httpAPI) putBuffer(buf *[]byte) {
+	if cap(*buf) <= maxPooledBuffer {
+		a.buffers.Put(buf)
+	}
+}
+
+// bodyTooLarge returns the error for a body that exceeds the limit, with the flag that raises it.
+func (c *Call) bodyTooLarge(limit int64) error {
+	detail := "the body exceeds the limit of " + strconv.FormatInt(limit, 10) + " bytes"
+	ref := &httpError{err: errs.TooLarge, detail: detail}
+	if limit == c.api.l.MaxValueBytes {
+		ref.detail += " for a value (--max-value-bytes)"
+	} else {
+		ref.hint = "send a smaller body"
+	}
+	return ref
+}
+
+// reserveBody reserves memory for a buffer that grows by n bytes, until the request ends: from the arrival of the body
+// until the command has been applied. A request waits for its body without a slot (acquire), because otherwise a few
+// slow clients could occupy all slots.
+//
+// The first minBodyBuffer bytes of each body are not counted, so that clients with small values are always served. Their
+// number is limited by the number of connections, and by bodyStreams for HTTP/2.
+func (c *Call) reserveBody(n int) error {
+	if n <= 0 {
+		return nil
+	}
+	if budget := &c.api.l.Memory.Requests; !budget.TryReserve(c.req.Holder(), int64(n)) {
+		return &httpError{err: errs.Overloaded, detail: "request bodies on this member have reached the limit of " +
+			strconv.FormatInt(budget.Limit, 10) + " bytes"}
+	}
+	c.bodyBytes += int64(n)
+	return nil
+}
+
+// resizeBody is reserveBody for a buffer that can also shrink.
+func (c *Call) resizeBody(n int) error {
+	if n < 0 {
+		c.api.l.Memory.Requests.Release(c.req.Holder(), -int64(n))
+		c.bodyBytes += int64(n)
+	}
+	return c.reserveBody(n)
+}
+
+// readBody appends the body to buf, which is empty. The buffer never holds more than limit+1 bytes, and grows with the
+// data that has arrived, not with the announced length. Reading ends at the request's deadline, or when nothing arrives
+// for bodyIdleTimeout.
+func (c *Call) readBody(buf []byte, limit int64) ([]byte, error) {
+	announced := c.r.ContentLength // -1: unknown
+	if announced > limit {
+		return buf, c.bodyTooLarge(limit)
+	}
+	if announced == 0 {
+		return buf, nil
+	}
+	if c.r.ProtoMajor > 1 {
+		holder := c.req.Holder()
+		if !c.api.bodyStreams.Acquire(holder, c.api.l.MaxInFlight) {
+			return buf, errs.Overloaded
+		}
+		defer c.api.bodyStreams.Release(holder)
+	}
+	if c.reserveBody(cap(buf)-minBodyBuffer) != nil {
+		buf = nil // start with a smaller buffer
+	}
+	for {
+		if len(buf) == cap(buf) {
+			grown := growBody(buf, announced, limit)
+			if err := c.reserveBody(cap(grown) - max(cap(buf), minBodyBuffer)); err != nil {
+				return buf, err
+			}
+			buf = grown
+		}
+		c.armRead()
+		n, err := c.r.Body.Read(buf[len(buf):min(int64(cap(buf)), limit+1)])
+		buf = buf[:len(buf)+n]
+		switch {
+		case int64(len(buf)) > limit:
+			return buf, c.bodyTooLarge(limit)
+		case err == io.EOF:
+			c.bodyPending = false
+			// net/http removes the read deadline at the end of the body, so that it does not interrupt the wait for
+			// raft. A test checks this.
+			return buf, nil
+		case errors.Is(err, os.ErrDeadlineExceeded):
+			c.bodyPending = false // the rest of the body is not needed
+			return buf, badRequest("timed out reading the body after " + strconv.Itoa(len(buf)) + " bytes")
+		case err != nil:
+			return buf, badRequest("could not read the body: " + err.Error())
+		}
+	}
+}
+
+func growBody(buf []byte, announced, limit int64) []byte {
+	size := min(max(4*int64(cap(buf)), minBodyBuffer), limit+1)
+	if announced >= int64(len(buf)) {
+		size = min(size, announced+1)
+	}
+	grown := make([]byte, len(buf), size)
+	copy(grown, buf)
+	return grown
+}
+
+// armRead extends the read deadline as the body arrives, up to the request's deadline. A request with a short timeout
+// sets it only once.
+func (c *Call) armRead() {
+	if c.readUntil.Equal(c.req.Deadline) {
+		return
+	}
+	until := time.Now().Add(bodyIdleTimeout)
+	if until.After(c.req.Deadline) {
+		until = c.req.Deadline
+	}
+	c.setReadDeadline(until)
+}
+
+func (c *Call) setReadDeadline(t time.Time) {
+	c.readUntil, c.bodyBegun = t, true
+	// This fails only in tests, whose bodies are in memory
+	_ = http.NewResponseController(c.w).SetReadDeadline(t)
+}
+
+// smallBody reads the body of a call that needs no slot, because its limit is small.
+func (c *Call) smallBody(limit int64) ([]byte, error) { return c.readBody(nil, limit) }
+
+// readObject reads a JSON object into fields, and returns its text. Without a required field, the body may be empty.
+func (c *Call) readObject(fields map[string]any, required string) ([]byte, error) {
+	body, err := c.smallBody(maxJSONBytes)
+	if err != nil || len(body) == 0 && required == "" {
+		return body, err
+	}
+	r := jsonReader{data: body}
+	seen, err := r.object(slices.Sorted(maps.Keys(fields)), func(name string) (err error) {
+		switch into := fields[name].(type) {
+		case *uint64:
+			*into, err = r.memberID()
+		case *bool:
+			*into, err = r.boolean()
+		case *string:
+			var text []byte
+			text, err = r.text()
+			*into = string(text)
+		case *time.Duration:
+			*into, err = r.ttl()
+		}
+		return err
+	})
+	if err == nil && required != "" && seen.count(required) == 0 {
+		err = r.bad("missing field " + required)
+	}
+	return body, err
+}
+
+// drain reads the rest of the body, as long as it keeps arriving. A client that is still sending may otherwise never
+// see the response: HTTP/1 closes the connection, and curl treats the end of an HTTP/2 stream as an error. A client
+// that sent Expect waits until the body is read.
+func (c *Call) drain() {
+	until := time.Now().Add(bodyIdleTimeout)
+	for time.Now().Before(until) {
+		c.setReadDeadline(time.Now().Add(drainTime))
+		if _, err := io.CopyN(io.Discard, c.r.Body, drainPiece); err != nil {
+			break
+		}
+	}
+	c.bodyPending = false
+}

@@ -1,0 +1,102 @@
+package httpapi
+
+import (
+	"bytes"
+	"crypto/sha256"
+	"encoding/base64"
+	"encoding/binary"
+	"hash/crc32"
+	"math"
+	"strings"
+
+	"pontoon/internal/data/kv"
+)
+
+// cursor is the position in a list of keys from which the next page continues. It has all that the next page needs, so
+// members store nothing about it, and any member can return the next page:
+//
+//	version  1 byte   cursorVersion
+//	rolled   1 byte   0 or 1: last is a common prefix (delimiter=)
+//	revision 8 bytes  of all pages, big-endian, at least 1
+//	query    8 bytes  hash of the query (walkHash)
+//	last     1 byte or more
+//	checksum 4 bytes  CRC-32C of the above, big-endian
+//
+// It is encoded as base64url without padding. The checksum detects accidental changes. It need not prevent forgery,
+// because a forged cursor gives access only to what its creator can read anyway.
+type cursor struct {
+	revision int64
+	query    [8]byte
+	last     string
+	rolled   bool
+}
+
+const (
+	cursorVersion  = 1
+	cursorHeader   = 1 + 1 + 8 + 8
+	cursorChecksum = 4
+)
+
+var cursorEncoding = base64.RawURLEncoding.Strict()
+
+func (k *cursor) encode() string {
+	b := make([]byte, 0, cursorHeader+len(k.last)+cursorChecksum)
+	b = append(b, cursorVersion, 0)
+	if k.rolled {
+		b[1] = 1
+	}
+	b = binary.BigEndian.AppendUint64(b, uint64(k.revision))
+	b = append(b, k.query[:]...)
+	b = append(b, k.last...)
+	b = binary.BigEndian.AppendUint32(b, crc32.Checksum(b, crc32.MakeTable(crc32.Castagnoli)))
+	return cursorEncoding.EncodeToString(b)
+}
+
+// decodeCursor is the inverse of encode. Each cursor has exactly one encoding. The text describes the error, and is
+// empty if there is none.
+func decodeCursor(text string) (k cursor, wrong string) {
+	const broken = "invalid cursor; pass `next` from the previous response unchanged"
+	b, err := cursorEncoding.DecodeString(text)
+	if err != nil || strings.ContainsAny(text, "\r\n") { // the decoder ignores line breaks
+		return k, broken
+	}
+	if len(b) > 0 && b[0] != cursorVersion {
+		return k, "invalid cursor, or one from another version of the server; start again from the first page"
+	}
+	if len(b) <= cursorHeader+cursorChecksum {
+		return k, broken
+	}
+	sealed, sum := b[:len(b)-cursorChecksum], b[len(b)-cursorChecksum:]
+	if crc32.Checksum(sealed, crc32.MakeTable(crc32.Castagnoli)) != binary.BigEndian.Uint32(sum) {
+		return k, broken
+	}
+	revision := binary.BigEndian.Uint64(b[2:])
+	if b[1] > 1 || revision == 0 || revision > math.MaxInt64 {
+		return k, broken
+	}
+	k.rolled = b[1] == 1
+	k.revision = int64(revision)
+	copy(k.query[:], b[10:])
+	k.last = string(sealed[cursorHeader:])
+	return k, ""
+}
+
+// walkHash identifies a query. It leaves out the options that may change from page to page: limit, timeout and
+// consistency.
+func walkHash(q *kv.Query) (sum [8]byte) {
+	var b bytes.Buffer
+	for _, s := range []string{q.Span.Start, q.Span.End, q.Prefix, q.Delimiter} {
+		b.Write(binary.AppendUvarint(nil, uint64(len(s))))
+		b.WriteString(s)
+	}
+	for _, flag := range []bool{q.Reverse, q.KeysOnly} {
+		if flag {
+			b.WriteByte(1)
+		} else {
+			b.WriteByte(0)
+		}
+	}
+	full := sha256.Sum256(b.Bytes())
+	copy(sum[:], full[:])
+	return sum
+}

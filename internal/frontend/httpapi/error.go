@@ -1,0 +1,122 @@
+package httpapi
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"net/http"
+	"strconv"
+
+	"go.uber.org/zap"
+
+	"pontoon/api"
+	"pontoon/internal/base/errs"
+	"pontoon/internal/frontend/access"
+)
+
+// statusClientClosed is used only in metrics: the client left before the response.
+const statusClientClosed = 499
+
+// httpError is a declared error with the details of one occurrence.
+type httpError struct {
+	err       error
+	detail    string        // empty: the text of err
+	hint      string        // empty: the hint of err
+	allow     string        // the header Allow, with errs.MethodNotAllowed
+	current   int64         // mod revision of the key, with errs.Precondition
+	outcome   api.Outcome   // empty: that of err
+	line      int           // of an import
+	applied   *api.Imported // of an import
+	firstLine string        // replaces `title: detail` in the plain text of raftexample's calls
+}
+
+func (e *httpError) Error() string {
+	if e.detail != "" {
+		return e.detail
+	}
+	return e.err.Error()
+}
+
+func (e *httpError) Unwrap() error { return e.err }
+
+func badRequest(detail string) error {
+	return &httpError{err: errs.BadRequest, detail: detail}
+}
+
+// fail sends the response for an error. No part of a response may have been written before.
+func (c *Call) fail(err error) {
+	p := errs.Find(err)
+	var ref *httpError
+	if !errors.As(err, &ref) {
+		ref = &httpError{err: err}
+		if denied := (*access.Error)(nil); errors.As(err, &denied) {
+			ref.hint = denied.Hint
+		}
+	}
+	if ref.hint != "" {
+		p.Hint = ref.hint
+	} else if p.Code == api.CodeUnauthenticated && c.api.access.Root == nil {
+		p.Hint = "use a token that was created in this cluster; if you have none, restart all members with --secret-file"
+	}
+	if ref.outcome != "" {
+		p.Outcome = ref.outcome
+	}
+	p.CurrentRevision, p.Line, p.Applied = ref.current, ref.line, ref.applied
+	var gone *errs.CompactedError
+	if errors.As(err, &gone) {
+		p.CompactRevision = gone.Compact
+	}
+	switch {
+	case p.Code == api.CodeInternal:
+		c.api.log.Error("a request failed with an unexpected error",
+			zap.String("route", c.route.path), zap.String("method", c.r.Method), zap.Error(err))
+		if !c.mutates() {
+			p.Outcome = api.OutcomeNotApplied
+		}
+	case errors.Is(err, context.Canceled) && c.r.Context().Err() != nil:
+		c.counted = statusClientClosed
+		c.api.log.Debug("the client left before the response",
+			zap.String("route", c.route.path), zap.String("method", c.r.Method))
+	}
+	c.writeProblem(&p, ref)
+}
+
+func (c *Call) writeProblem(p *api.Error, ref *httpError) {
+	h := c.w.Header()
+	switch p.Status {
+	case http.StatusTooManyRequests, http.StatusServiceUnavailable:
+		h["Retry-After"] = headerRetryAfter
+	case http.StatusUnauthorized:
+		h["WWW-Authenticate"] = headerBearer
+	case http.StatusMethodNotAllowed:
+		h["Allow"] = []string{ref.allow}
+	}
+	switch p.Code {
+	case api.CodeNoLeader, api.CodeCommitTimeout, api.CodeTransferRefused, api.CodeTransferTimeout:
+		p.Leader = c.api.b.Leader()
+	}
+	c.safetyHeaders()
+	h["Vary"] = headerAccept
+	h["Content-Type"] = headerPlainText
+	body := []byte(plainProblem(p, ref.firstLine))
+	if c.acceptsJSON() {
+		h["Content-Type"] = headerProblemJSON
+		body, _ = json.Marshal(p) // cannot fail, because it contains only strings and numbers
+		body = append(body, '\n')
+	}
+	h["Content-Length"] = []string{strconv.Itoa(len(body))}
+	c.writeHeader(p.Status)
+	_, _ = c.w.Write(body) // an error means that the client has left
+}
+
+// plainProblem returns the text for people who use curl.
+func plainProblem(p *api.Error, firstLine string) string {
+	if firstLine == "" {
+		firstLine = p.Title + ": " + p.Detail
+	}
+	text := firstLine + "\nhint: " + p.Hint + "\n"
+	if p.CompactRevision != 0 {
+		text += "compact_revision: " + strconv.FormatInt(p.CompactRevision, 10) + "\n"
+	}
+	return text
+}

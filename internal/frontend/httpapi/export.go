@@ -1,0 +1,149 @@
+package httpapi
+
+import (
+	"cmp"
+	"context"
+	"io"
+	"net/http"
+	"strconv"
+
+	"go.uber.org/zap"
+
+	"pontoon/api"
+	"pontoon/internal/data/kv"
+)
+
+// An export has all entries of a span at one revision, one per line (application/x-ndjson), and an api.Trailer as the
+// last line. It reads a copy-on-write clone, so it does not block writers, and its own memory does not depend on the
+// size of the store. It does keep entries in memory that are overwritten meanwhile, so Limits.MaxExports limits the
+// number of concurrent exports.
+//
+// The trailer guarantees that the export is complete. It is therefore written only after the read has succeeded. After
+// an error, the connection is aborted, so that clients that ignore the trailer detect the error as well.
+
+var headerNDJSON = []string{"application/x-ndjson"}
+
+func (c *Call) serveExport() error {
+	const all = "Accept: application/x-ndjson"
+	if err := c.rejectOptions(all, optLimit|optAfter|optCount|optReverse|optDelimiter); err != nil {
+		return err
+	}
+	if c.r.Method == http.MethodHead {
+		return c.headExport()
+	}
+	holder := c.req.Holder()
+	if !c.api.exports.Acquire(holder, c.api.l.MaxExports) {
+		return c.limitReached(c.api.l.MaxExports, "concurrent exports", "retry when another export has finished, or on another member")
+	}
+	defer c.api.exports.Release(holder)
+	return c.export()
+}
+
+// headExport sends the headers that an export would have.
+func (c *Call) headExport() error {
+	err := c.readView(func(v *kv.View) { c.exportHeaders(v) })
+	if err == nil {
+		c.writeHeader(http.StatusOK)
+	}
+	return err
+}
+
+func (c *Call) exportHeaders(v *kv.View) {
+	h := c.w.Header()
+	h["Kv-Revision"] = []string{strconv.FormatInt(v.Revision(), 10)}
+	h["Content-Type"] = headerNDJSON
+	c.safetyHeaders()
+}
+
+func (c *Call) export() error {
+	if err := c.req.Acquire(c.api.l.MaxInFlight); err != nil {
+		return err
+	}
+	waits := true // on the store, which needs a slot
+	defer func() {
+		if waits {
+			c.req.Release()
+		}
+	}()
+	// The deadline applies to the wait for the clone. After that, the client must keep reading.
+	ctx, cancel := c.req.WithDeadline()
+	defer cancel()
+	p := c.startPieces(headerNDJSON)
+	flush := http.NewResponseController(c.w)
+	var end api.Trailer
+	err := c.api.b.Read(ctx, c.read, true, func(v *kv.View) (err error) {
+		if err := c.req.StillAllowed(); err != nil {
+			return err
+		}
+		waits = false
+		c.req.Release()
+		c.exportHeaders(v)
+		end, err = exportEntries(v, c.opt.span, c.opt.keys, func(e *api.Entry) error {
+			p.entry(e)
+			p.buf = append(p.buf, '\n')
+			if len(p.buf) == 1 && p.err == nil { // a piece was sent
+				p.err = flush.Flush()
+			}
+			return p.err
+		})
+		return err
+	})
+	switch {
+	case err == nil:
+		p.buf = appendTrailer(p.buf, end)
+		p.done()
+		return nil
+	case !p.begun:
+		p.release()
+		return err
+	case p.err != nil:
+		c.counted = statusClientClosed
+	default:
+		c.counted = http.StatusInternalServerError
+		c.api.log.Error("export aborted", zap.Int64("revision", end.Revision), zap.Error(err))
+	}
+	// panic: this makes net/http abort the response, so that clients do not mistake its end for the end of the data.
+	panic(http.ErrAbortHandler)
+}
+
+// exportEntries calls add with each entry of the span in the format of an export, until add fails.
+func exportEntries(v *kv.View, span kv.Span, keysOnly bool, add func(*api.Entry) error) (end api.Trailer, err error) {
+	end.Revision = v.Revision()
+	var shown api.Entry // reused, because it is on the heap
+	v.Ascend(span, func(e kv.Entry) bool {
+		l, ok := v.Lease(e.Lease)
+		if !ok {
+			e.Lease = 0 // the lease has ended; an import would not find it, or find another one with this ID
+		}
+		shown = listEntry(&e, keysOnly)
+		shown.TTL = l.TTL
+		end.Items++
+		err = add(&shown)
+		return err == nil
+	})
+	return end, err
+}
+
+func appendTrailer(dst []byte, end api.Trailer) []byte {
+	dst = strconv.AppendInt(append(dst, `{"end":true,"items":`...), end.Items, 10)
+	dst = strconv.AppendInt(append(dst, `,"revision":`...), end.Revision, 10)
+	return append(dst, '}', '\n')
+}
+
+// WriteExport writes an export of all keys to w.
+func WriteExport(ctx context.Context, w io.Writer, v *kv.View) (err error) {
+	var buf []byte
+	write := func(b []byte) []byte {
+		if err == nil {
+			_, err = w.Write(b)
+		}
+		return b[:0]
+	}
+	end, _ := exportEntries(v, kv.Span{}, false, func(e *api.Entry) error {
+		buf = write(append(e.StreamJSON(buf, write), '\n'))
+		err = cmp.Or(err, ctx.Err())
+		return err
+	})
+	write(appendTrailer(buf, end))
+	return err
+}

@@ -1,0 +1,400 @@
+package httpapi
+
+import (
+	"bufio"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"runtime"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	"pontoon/api"
+	"pontoon/internal/data/kv"
+	"pontoon/internal/frontend"
+	"pontoon/internal/testing/rawhttp"
+)
+
+const acceptNDJSON = "Accept: application/x-ndjson"
+
+func TestExport(t *testing.T) {
+	h, b := newReferenceAPI(t, testLimits())
+	b.do(kv.Command{Op: kv.OpPut, Key: "a", Value: []byte("1")}, kv.Command{Op: kv.OpPut, Key: "b\xff", Value: []byte{0xfe}})
+	b.do(kv.Command{Op: kv.OpPut, Key: "c", TTL: time.Minute, Wall: 1_900_000_000_000},
+		kv.Command{Op: kv.OpPut, Key: "a", Value: []byte("2")})
+	const (
+		a  = `{"key":"a","value":"2","create_revision":1,"mod_revision":4,"version":2}` + "\n"
+		b2 = `{"key_b64":"Yv8=","value_b64":"/g==","create_revision":2,"mod_revision":2,"version":1}` + "\n"
+		c  = `{"key":"c","value":"","create_revision":3,"mod_revision":3,"version":1,"lease":"1","expires":"2030-03-17T17:47:40Z","ttl":"1m0s"}` +
+			"\n"
+	)
+	for _, row := range []struct{ query, want string }{
+		{"", a + b2 + c + `{"end":true,"items":3,"revision":4}` + "\n"},
+		{"prefix=", a + b2 + c + `{"end":true,"items":3,"revision":4}` + "\n"},
+		{"prefix=a", a + `{"end":true,"items":1,"revision":4}` + "\n"},
+		{"prefix=x", `{"end":true,"items":0,"revision":4}` + "\n"},
+		{"start=b&end=c&count=false&reverse=false", b2 + `{"end":true,"items":1,"revision":4}` + "\n"},
+		{
+			"keys&end=b",
+			`{"key":"a","create_revision":1,"mod_revision":4,"version":2}` + "\n" + `{"end":true,"items":1,"revision":4}` + "\n",
+		},
+		{"revision=1", strings.NewReplacer("2", "1", "4", "1").Replace(a) + `{"end":true,"items":1,"revision":1}` + "\n"},
+	} {
+		got := ask(t, h, "GET", "/v1/kv?"+row.query, "", acceptNDJSON)
+		if got.Status != 200 || got.Body != row.want {
+			t.Errorf("%s: %d\n%s, want\n%s", row.query, got.Status, got.Body, row.want)
+		}
+		if got.Header.Get("Content-Type") != "application/x-ndjson" || got.Header.Get("Vary") != "Accept" ||
+			got.Header.Get("X-Content-Type-Options") != "nosniff" {
+			t.Errorf("%s: %v", row.query, got.Header)
+		}
+		head := ask(t, h, "HEAD", "/v1/kv?"+row.query, "", acceptNDJSON)
+		if head.Status != 200 || head.Body != "" || head.Header.Get("Kv-Revision") == "" ||
+			head.Header.Get("Kv-Revision") != got.Header.Get("Kv-Revision") ||
+			head.Header.Get("Content-Type") != "application/x-ndjson" {
+			t.Errorf("%s: HEAD %d %v", row.query, head.Status, head.Header)
+		}
+	}
+}
+
+// An export of an old revision omits leases that have ended since. So it can be imported anywhere, without a missing
+// lease or another one with the same ID.
+func TestExportWithoutEndedLeases(t *testing.T) {
+	h, b := newReferenceAPI(t, testLimits())
+	b.do(kv.Command{Op: kv.OpPut, Key: "a", Value: []byte("1"), TTL: 2 * time.Second, Wall: 1_900_000_000_000},
+		kv.Command{Op: kv.OpPut, Key: "b", Value: []byte("2"), TTL: time.Hour, Wall: 1_900_000_000_000})
+	b.tick(time.Second)
+	b.tick(10 * time.Second)
+	got := ask(t, h, "GET", "/v1/kv?revision=2", "", acceptNDJSON)
+	const want = `{"key":"a","value":"1","create_revision":1,"mod_revision":1,"version":1}` + "\n" +
+		`{"key":"b","value":"2","create_revision":2,"mod_revision":2,"version":1,"lease":"2","expires":"2026-01-02T04:04:06Z","ttl":"1h0m0s"}` +
+		"\n" +
+		`{"end":true,"items":2,"revision":2}` + "\n"
+	if got.Status != 200 || got.Body != want {
+		t.Errorf("%d\n%s, want\n%s", got.Status, got.Body, want)
+	}
+	if a := ask(t, h, "POST", "/v1/kv", got.Body); a.Status != 200 {
+		t.Errorf("the import: %d %s", a.Status, a.Body)
+	}
+}
+
+func TestExportErrors(t *testing.T) {
+	h, b := newReferenceAPI(t, testLimits())
+	fill(b, "a")
+	for query, detail := range map[string]string{
+		"limit=5": "limit cannot be combined with Accept: application/x-ndjson",
+		"after=x": "after cannot be combined with Accept", "count": "count cannot be combined with Accept",
+		"delimiter=/": "delimiter cannot be combined with Accept", "reverse": "reverse cannot be combined with Accept",
+		"revision=9": "", "x=1": `unknown query option "x"`,
+	} {
+		for _, method := range []string{"GET", "HEAD"} {
+			a := ask(t, h, method, "/v1/kv?"+query, "", acceptNDJSON)
+			if a.Status != 400 || method == "GET" && !strings.Contains(a.Body, detail) {
+				t.Errorf("%s %s: %d %s", method, query, a.Status, a.Body)
+			}
+		}
+	}
+	compact(b)
+	if a := ask(t, h, "GET", "/v1/kv?revision=1", "", acceptNDJSON,
+		"Accept: application/problem+json"); a.Status != 410 || problemOf(t, a).CompactRevision == 0 {
+		t.Errorf("compacted: %d %s", a.Status, a.Body)
+	}
+	if n := h.m.inFlight.Load(); n != 0 {
+		t.Errorf("%d slots are in use", n)
+	}
+}
+
+func TestExportAcceptHeader(t *testing.T) {
+	h, b := newReferenceAPI(t, testLimits())
+	fill(b, "a")
+	for accept, export := range map[string]bool{
+		"application/x-ndjson":                               true,
+		"Application/X-NDJSON; charset=utf-8":                true,
+		"application/x-ndjson, application/problem+json":     true,
+		"application/x-ndjson, */*":                          true,
+		"application/json, application/x-ndjson":             true,
+		"application/json;q=0.5, application/x-ndjson;q=0.6": true,
+		"application/json, application/x-ndjson;q=0.9":       false,
+		"application/x-ndjson;q=0":                           false,
+		"application/x-ndjson;q=x":                           false,
+		"*/*":                                                false,
+		"application/*":                                      false,
+		"application/json":                                   false,
+		"":                                                   false,
+		"text/plain":                                         false,
+	} {
+		a := ask(t, h, "GET", "/v1/kv", "", "Accept: "+accept)
+		if got := a.Header.Get("Content-Type") == "application/x-ndjson"; a.Status != 200 || got != export {
+			t.Errorf("Accept: %s: %d %v", accept, a.Status, a.Header)
+		}
+	}
+}
+
+// exportLines reads an export, and fails the test if it is incomplete.
+func exportLines(t failer, r io.Reader) ([]string, string) {
+	t.Helper()
+	var lines []string
+	s := bufio.NewScanner(r)
+	s.Buffer(nil, 16<<20)
+	for s.Scan() {
+		lines = append(lines, s.Text())
+	}
+	if err := s.Err(); err != nil {
+		t.Fatalf("after %d lines: %v", len(lines), err)
+	}
+	if len(lines) == 0 || !strings.HasPrefix(lines[len(lines)-1], `{"end":true,`) {
+		t.Fatalf("%d lines and no trailer", len(lines))
+	}
+	return lines[:len(lines)-1], lines[len(lines)-1]
+}
+
+// A slow client gets an export at one revision, regardless of concurrent writes, over both protocols and long after its
+// deadline.
+func TestExportWhileWriting(t *testing.T) {
+	h, b := newReferenceAPI(t, testLimits())
+	const keys = 500
+	for i := range keys {
+		b.do(kv.Command{Op: kv.OpPut, Key: fmt.Sprintf("k%04d", i), Value: make([]byte, 20_000)})
+	}
+	addr := serveTest(t, h)
+	for _, client := range []*http.Client{{Transport: &http.Transport{}}, rawhttp.HTTP2Client(t)} {
+		revision := b.revision()
+		r, err := http.NewRequest("GET", "http://"+addr+"/v1/kv?timeout=100ms", nil)
+		if err != nil {
+			t.Fatal(err)
+		}
+		r.Header.Set("Accept", "application/x-ndjson")
+		resp, err := client.Do(r)
+		if err != nil {
+			t.Fatal(err)
+		}
+		in := bufio.NewReader(resp.Body)
+		first, err := in.ReadString('\n')
+		if err != nil {
+			t.Fatal(err)
+		}
+		for i := range keys {
+			b.do(kv.Command{Op: kv.OpPut, Key: fmt.Sprintf("k%04d", i), Value: []byte("new")},
+				kv.Command{Op: kv.OpPut, Key: fmt.Sprintf("n%04d", i)})
+		}
+		<-time.After(150 * time.Millisecond) // longer than the timeout
+		lines, trailer := exportLines(t, in)
+		if want := fmt.Sprintf(`{"end":true,"items":%d,"revision":%d}`, len(lines)+1, revision); trailer != want {
+			t.Errorf("trailer %s, want %s", trailer, want)
+		}
+		if n := strconv.FormatInt(revision, 10); resp.Header.Get("Kv-Revision") != n {
+			t.Errorf("%v, want Kv-Revision %s", resp.Header, n)
+		}
+		for _, line := range append(lines, first) {
+			var e api.Entry
+			if err := e.UnmarshalJSON([]byte(line)); err != nil || e.ModRevision > revision {
+				t.Fatalf("%v, %+v in an export of revision %d", err, e, revision)
+			}
+		}
+		resp.Body.Close()
+		client.CloseIdleConnections()
+	}
+}
+
+// lostClone makes every long read fail after its last entry.
+func lostClone(b Backend) Backend {
+	return &hooked{Backend: b, onRead: func(_ context.Context, f func(*kv.View) error,
+		inner func(func(*kv.View) error) error) error {
+		return errors.Join(inner(f), errors.New("the clone is gone"))
+	}}
+}
+
+// An incomplete export must not look like a complete one: it has neither a trailer nor a regular end of the body.
+func TestAbortedExport(t *testing.T) {
+	_, b := newReferenceAPI(t, testLimits())
+	for i := range 200 {
+		b.do(kv.Command{Op: kv.OpPut, Key: fmt.Sprintf("k%04d", i), Value: make([]byte, 1000)})
+	}
+	h := newTestAPIOver(lostClone(b), &b.fakeBackend, testLimits())
+	addr := serveTest(t, h)
+	for _, client := range []*http.Client{{Transport: &http.Transport{}}, rawhttp.HTTP2Client(t)} {
+		r, _ := http.NewRequest("GET", "http://"+addr+"/v1/kv", nil)
+		r.Header.Set("Accept", "application/x-ndjson")
+		resp, err := client.Do(r)
+		if err != nil {
+			t.Fatal(err)
+		}
+		body, err := io.ReadAll(resp.Body)
+		if err == nil || strings.Contains(string(body), `"end"`) || len(body) < pieceBytes {
+			t.Errorf("%s: %d bytes, %v", resp.Proto, len(body), err)
+		}
+		resp.Body.Close()
+		client.CloseIdleConnections()
+		// As long as nothing has been sent, the error can still be returned.
+		r, _ = http.NewRequest("GET", "http://"+addr+"/v1/kv?prefix=k0001", nil)
+		r.Header.Set("Accept", "application/x-ndjson")
+		if resp, err = client.Do(r); err != nil {
+			t.Fatal(err)
+		}
+		if resp.StatusCode != 500 {
+			t.Errorf("%s: a short export: %s", resp.Proto, resp.Status)
+		}
+		resp.Body.Close()
+		client.CloseIdleConnections()
+	}
+	waitFor(t, "four responses that are counted as 500", func() bool { // they are counted after they were sent
+		return strings.Contains(metricsText(t, h), `pontoon_http_requests_total{code="500",route="/v1/kv"} 4`)
+	})
+}
+
+func TestExportBound(t *testing.T) {
+	_, b := newReferenceAPI(t, testLimits())
+	fill(b, "a")
+	gate, begun := make(chan struct{}), make(chan struct{})
+	h := newTestAPIOver(&hooked{Backend: b, onRead: func(_ context.Context, f func(*kv.View) error,
+		inner func(func(*kv.View) error) error) error {
+		return inner(func(v *kv.View) error {
+			err := f(v)
+			begun <- struct{}{}
+			<-gate
+			return err
+		})
+	}}, &b.fakeBackend, testLimits())
+	done := make(chan rawhttp.Response)
+	most := testLimits().MaxExports
+	for range most {
+		go func() { done <- ask(t, h, "GET", "/v1/kv", "", acceptNDJSON) }()
+		<-begun
+	}
+	if n := h.m.inFlight.Load(); n != 0 {
+		t.Errorf("%d slots held by exports that stream", n)
+	}
+	a := ask(t, h, "GET", "/v1/kv", "", acceptNDJSON, "Accept: application/json;q=0.5")
+	if p := problemOf(t, a); a.Status != 429 || p.Code != api.CodeOverloaded || a.Header.Get("Retry-After") == "" ||
+		!strings.Contains(p.Detail, "4 concurrent exports") {
+		t.Errorf("above the limit: %d %s", a.Status, a.Body)
+	}
+	close(gate)
+	for range most {
+		if a := <-done; a.Status != 200 {
+			t.Errorf("%d %s", a.Status, a.Body)
+		}
+	}
+	go func() { <-begun }()
+	if a := ask(t, h, "GET", "/v1/kv", "", acceptNDJSON); a.Status != 200 {
+		t.Errorf("after them: %d", a.Status)
+	}
+}
+
+// When a client leaves, its export stops and is no longer counted.
+func TestExportClientLeaves(t *testing.T) {
+	_, b := newReferenceAPI(t, testLimits())
+	for i := range 200 {
+		b.do(kv.Command{Op: kv.OpPut, Key: fmt.Sprintf("k%04d", i), Value: make([]byte, 100_000)})
+	}
+	ended := make(chan error, 1)
+	h := newTestAPIOver(&hooked{Backend: b, onRead: func(_ context.Context, f func(*kv.View) error,
+		inner func(func(*kv.View) error) error) error {
+		err := inner(f)
+		ended <- err
+		return err
+	}}, &b.fakeBackend, testLimits())
+	c := rawhttp.Dial(t, serveTest(t, h))
+	c.Send("GET /v1/kv HTTP/1.1\r\nHost: pontoon\r\n" + acceptNDJSON + "\r\n\r\n")
+	if _, err := c.Reader.ReadString('\n'); err != nil {
+		t.Fatal(err)
+	}
+	c.Close()
+	if err := <-ended; err == nil {
+		t.Error("the whole body was read after the client had left")
+	}
+}
+
+// The memory for an export does not depend on the size of the store.
+func TestExportMemory(t *testing.T) {
+	h, b := newReferenceAPI(t, testLimits())
+	fillMany(b, 20_000)
+	r := httptest.NewRequest("GET", "/v1/kv", nil)
+	r.Header.Set("Accept", "application/x-ndjson")
+	var before, after runtime.MemStats
+	runtime.GC()
+	runtime.ReadMemStats(&before)
+	w := &countingWriter{nullWriter: nullWriter{h: http.Header{}}}
+	h.ServeHTTP(w, r)
+	runtime.ReadMemStats(&after)
+	if got := after.TotalAlloc - before.TotalAlloc; got > 1<<20 || w.bytes < 20_000*100 {
+		t.Errorf("%d bytes allocated for an export of %d", got, w.bytes)
+	}
+}
+
+// backupWriter records the size of the largest write.
+type backupWriter struct {
+	strings.Builder
+	largest int
+}
+
+func (w *backupWriter) Write(b []byte) (int, error) {
+	w.largest = max(w.largest, len(b))
+	return w.Builder.Write(b)
+}
+
+// A member's own backup is an export, and does not hold a whole long value in memory either.
+func TestWriteExport(t *testing.T) {
+	h, b := newReferenceAPI(t, testLimits())
+	fillMany(b, 100)
+	b.do(kv.Command{Op: kv.OpPut, Key: "long", Value: []byte(strings.Repeat("\x01", 200_000))},
+		kv.Command{Op: kv.OpPut, Key: "long\xff", Value: make([]byte, 100)})
+	want := ask(t, h, "GET", "/v1/kv", "", acceptNDJSON).Body
+	var w backupWriter
+	err := b.Read(t.Context(), frontend.ReadOptions{}, true, func(v *kv.View) error { return WriteExport(t.Context(), &w, v) })
+	if err != nil || w.String() != want || len(want) < 1_200_000 {
+		t.Errorf("%d bytes, %v; want the %d of an export", w.Len(), err, len(want))
+	}
+	if w.largest > 64<<10 {
+		t.Errorf("%d bytes in one write", w.largest)
+	}
+	ctx, cancel := context.WithCancel(t.Context())
+	cancel()
+	w.Reset()
+	err = b.Read(t.Context(), frontend.ReadOptions{}, true, func(v *kv.View) error { return WriteExport(ctx, &w, v) })
+	if !errors.Is(err, context.Canceled) || strings.Contains(w.String(), `"end":true`) {
+		t.Errorf("a canceled backup wrote %d bytes: %v", w.Len(), err)
+	}
+}
+
+type countingWriter struct {
+	nullWriter
+	bytes int
+}
+
+func (w *countingWriter) Write(p []byte) (int, error) {
+	w.bytes += len(p)
+	return len(p), nil
+}
+
+func (w *countingWriter) Flush() {}
+
+func fillMany(b *referenceBackend, n int) {
+	var commands []kv.Command
+	for i := range n {
+		commands = append(commands, kv.Command{Op: kv.OpPut, Key: fmt.Sprintf("key-%07d", i), Value: []byte(strings.Repeat("v", 100))})
+		if len(commands) == 1000 || i == n-1 {
+			b.do(commands...)
+			commands = commands[:0]
+		}
+	}
+}
+
+// BenchmarkExport reports how much an export of 200,000 keys allocates.
+func BenchmarkExport(b *testing.B) {
+	h, ref := newReferenceAPI(b, testLimits())
+	fillMany(ref, 200_000)
+	r := httptest.NewRequest("GET", "/v1/kv", nil)
+	r.Header.Set("Accept", "application/x-ndjson")
+	b.ReportAllocs()
+	for b.Loop() {
+		w := &countingWriter{nullWriter: nullWriter{h: http.Header{}}}
+		h.ServeHTTP(w, r)
+		b.SetBytes(int64(w.bytes))
+	}
+}

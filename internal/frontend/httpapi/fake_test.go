@@ -1,0 +1,362 @@
+package httpapi
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"go.uber.org/zap"
+
+	"pontoon/api"
+	"pontoon/internal/base/errs"
+	"pontoon/internal/data/kv"
+	"pontoon/internal/data/watch"
+	"pontoon/internal/frontend"
+	"pontoon/internal/frontend/access"
+	"pontoon/internal/frontend/conns"
+	"pontoon/internal/testing/rawhttp"
+)
+
+// fakeBackend returns what it is told to, and records the calls. The zero value has every key, with the value "value",
+// mod revision 7 and store revision 9, except those that are numbers.
+type fakeBackend struct {
+	err     error                                               // returned by all calls
+	existed bool                                                // whether a put or delete finds the key
+	there   bool                                                // whether AddMember finds the member
+	value   []byte                                              // returned by Get instead of "value"
+	result  *kv.Result                                          // returned by Propose instead
+	onPut   func(ctx context.Context, key string, value []byte) // called before a put returns
+	onGet   func(ctx context.Context) error                     // called before Get returns
+	sick    []frontend.Check
+	numbers bool // it has numeric keys, too
+
+	leaderless bool
+
+	mu struct {
+		sync.Mutex
+		calls []string
+	}
+}
+
+func (f *fakeBackend) note(format string, args ...any) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.mu.calls = append(f.mu.calls, fmt.Sprintf(format, args...))
+}
+
+// takeCalls returns the calls since the last time, in order.
+func (f *fakeBackend) takeCalls() []string {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	calls := f.mu.calls
+	f.mu.calls = nil
+	return calls
+}
+
+func (f *fakeBackend) Propose(ctx context.Context, c *kv.Command) (kv.Result, error) {
+	f.note("%s", commandText(c))
+	if f.onPut != nil && c.Op == kv.OpPut {
+		f.onPut(ctx, c.Key, c.Value)
+	}
+	switch {
+	case f.err != nil:
+		return kv.Result{}, f.err
+	case f.result != nil:
+		return *f.result, nil
+	case c.Op == kv.OpPut:
+		return kv.Result{Revision: 9, Existed: f.existed, Entry: kv.Entry{ModRevision: 9}}, ctx.Err()
+	}
+	return kv.Result{Revision: 9, Existed: f.existed}, ctx.Err()
+}
+
+// commandText returns a command as text, without its zero fields.
+func commandText(c *kv.Command) string {
+	var text string
+	switch c.Op {
+	case kv.OpPut:
+		text = fmt.Sprintf("put %q=%q", c.Key, short(c.Value))
+	case kv.OpDelete:
+		text = fmt.Sprintf("delete %q", c.Key)
+	case kv.OpDeleteRange:
+		text = fmt.Sprintf("delete range %q", c.Span)
+	case kv.OpTxn:
+		text = fmt.Sprintf("txn %+v", *c.Txn)
+	default:
+		text = fmt.Sprintf("op %d", c.Op)
+	}
+	if c.If.Kind != kv.CheckNothing {
+		text += fmt.Sprintf(" if %d %v", c.If.Kind, c.If.Revisions)
+	}
+	if c.TTL != 0 {
+		text += fmt.Sprintf(" ttl %v", c.TTL)
+	}
+	if c.Lease != 0 {
+		text += fmt.Sprintf(" lease %d", c.Lease)
+	}
+	if (c.Wall != 0) != (c.TTL != 0 || c.Lease != 0) && c.Op != kv.OpTxn {
+		text += fmt.Sprintf(" wall %d", c.Wall)
+	}
+	if c.Once != nil {
+		text += fmt.Sprintf(" once %q", c.Once.Key)
+	}
+	return text
+}
+
+func readText(o frontend.ReadOptions) string {
+	var text string
+	if o.Stale {
+		text += " stale"
+	}
+	if o.MinRevision != 0 {
+		text += fmt.Sprintf(" min %d", o.MinRevision)
+	}
+	if o.Revision != 0 {
+		text += fmt.Sprintf(" at %d", o.Revision)
+	}
+	return text
+}
+
+func (f *fakeBackend) Sync(_ context.Context, o frontend.ReadOptions) error {
+	f.note("sync%v", readText(o))
+	return f.err
+}
+
+func (f *fakeBackend) Get(ctx context.Context, key string, o frontend.ReadOptions) (kv.Entry, int64, error) {
+	if _, isNumber := parseMemberID(key); isNumber && !f.numbers {
+		return kv.Entry{}, 0, errs.KeyNotFound
+	}
+	f.note("get %q%v", key, readText(o))
+	if f.onGet != nil {
+		if err := f.onGet(ctx); err != nil {
+			return kv.Entry{}, 0, err
+		}
+	}
+	if f.err != nil {
+		return kv.Entry{}, 0, f.err
+	}
+	value := f.value
+	if value == nil {
+		value = []byte("value")
+	}
+	return kv.Entry{Key: key, Value: value, CreateRevision: 3, ModRevision: 7, Version: 2}, 9, nil
+}
+
+// Read reads an empty store.
+func (f *fakeBackend) Read(_ context.Context, o frontend.ReadOptions, whole bool, do func(*kv.View) error) error {
+	f.note("read%v whole=%v", readText(o), whole)
+	if f.err != nil {
+		return f.err
+	}
+	v, err := kv.NewState().View(0)
+	if err != nil {
+		return err
+	}
+	return do(v)
+}
+
+func (f *fakeBackend) History(_ context.Context, o frontend.ReadOptions) (kv.History, error) {
+	f.note("history%v", readText(o))
+	return kv.History{}, f.err
+}
+
+func (f *fakeBackend) Leases(_ context.Context, from int64, limit int, o frontend.ReadOptions) ([]frontend.LeaseInfo, bool, error) {
+	f.note("leases %d %d%v", from, limit, readText(o))
+	if f.err != nil {
+		return nil, false, f.err
+	}
+	return []frontend.LeaseInfo{{Lease: kv.Lease{ID: from, TTL: 30 * time.Second, Keys: 1}, Remaining: 29 * time.Second,
+		Keys: []string{"k"}}}, false, nil
+}
+
+// Subscribe starts a watch that never receives an event.
+func (f *fakeBackend) Subscribe(filter watch.Filter, initial bool) (*watch.Watcher, kv.History, *kv.View, error) {
+	f.note("subscribe %+v initial=%v", filter, initial)
+	if f.err != nil {
+		return nil, kv.History{}, nil, f.err
+	}
+	w, err := new(watch.Hub).Add(filter, 9)
+	return w, kv.History{}, nil, err
+}
+
+func (f *fakeBackend) Members() []api.Member {
+	return []api.Member{{ID: 1, PeerURLs: []string{"http://h:1"}, ClientURL: "http://h:2", Role: api.RoleVoter,
+		Leader: !f.leaderless}}
+}
+
+func (f *fakeBackend) AddMember(_ context.Context, m api.MemberAdd) (api.Member, bool, error) {
+	f.note("add %+v", m)
+	if m.ID == 0 {
+		m.ID = 77
+	}
+	return api.Member{ID: m.ID, PeerURLs: []string{m.PeerURL}, Role: api.RoleLearner}, !f.there, f.err
+}
+
+func (f *fakeBackend) RemoveMember(_ context.Context, id uint64, force bool) error {
+	f.note("remove %d %v", id, force)
+	return f.err
+}
+
+func (f *fakeBackend) UpdateMember(_ context.Context, id uint64, peerURL string) error {
+	f.note("update %d %s", id, peerURL)
+	return f.err
+}
+
+func (f *fakeBackend) PromoteMember(_ context.Context, id uint64) error {
+	f.note("promote %d", id)
+	return f.err
+}
+
+func (f *fakeBackend) TransferLeader(_ context.Context, to uint64) error {
+	f.note("lead %d", to)
+	return f.err
+}
+
+func (f *fakeBackend) Leader() uint64 { return 2 }
+
+func (f *fakeBackend) Status(context.Context) api.Status {
+	return api.Status{ID: 1, ClusterID: "c0ffee", Role: api.RoleFollower, Leader: 2, Revision: 9}
+}
+
+func (f *fakeBackend) MemberStatus(_ context.Context, id uint64) (api.Status, error) {
+	f.note("status %d", id)
+	return api.Status{ID: id}, f.err
+}
+
+func (f *fakeBackend) Checks(context.Context) []frontend.Check {
+	return append([]frontend.Check{{Name: "leader"}, {Name: "disk"}}, f.sick...)
+}
+
+func (f *fakeBackend) Live(context.Context) []frontend.Check { return []frontend.Check{{Name: "raft"}} }
+
+func short(b []byte) string {
+	if len(b) > 40 {
+		return fmt.Sprintf("%d bytes", len(b))
+	}
+	return string(b)
+}
+
+func testLimits() frontend.Limits {
+	return frontend.Limits{MaxKeyBytes: 4096, MaxValueBytes: 1 << 20, MaxInFlight: 16,
+		DefaultTimeout: 5 * time.Second, MaxTimeout: time.Minute, MaxConns: 64,
+		MaxExports: 4, MaxTxnBytes: 4 << 20, Memory: access.NewMemory(64 << 20)}
+}
+
+// waitFor waits until ok returns true.
+func waitFor(t *testing.T, what string, ok func() bool) {
+	t.Helper()
+	deadline := time.After(20 * time.Second)
+	for !ok() {
+		select {
+		case <-deadline:
+			t.Fatalf("timed out waiting for %s", what)
+		case <-time.After(time.Millisecond):
+		}
+	}
+}
+
+// testAPI is a handler with its backend and metrics.
+type testAPI struct {
+	http.Handler
+	*fakeBackend
+	m   *httpMetrics
+	reg *prometheus.Registry
+}
+
+// anybody accepts all clients until a token is created.
+func anybody(b Backend) *access.Access { return &access.Access{Tokens: b, Log: zap.NewNop()} }
+
+func newTestAPI(f *fakeBackend, l frontend.Limits) *testAPI { return newTestAPIOver(f, f, l) }
+
+// newTestAPIOver serves b, which is f or contains it.
+func newTestAPIOver(b Backend, f *fakeBackend, l frontend.Limits) *testAPI {
+	reg := prometheus.NewRegistry()
+	who := anybody(b)
+	m := NewMetrics(reg, who)
+	return &testAPI{New(b, testHandlers, l, who, m, reg, zap.NewNop()), f, m, reg}
+}
+
+// serveTest serves h on a socket until the test ends, and returns its address.
+func serveTest(t testing.TB, h http.Handler) string {
+	t.Helper()
+	l, err := conns.Listen("127.0.0.1:0", "--listen-client", 64)
+	if err != nil {
+		t.Fatal(err)
+	}
+	srv := conns.NewServer(h, zap.NewNop())
+	done := make(chan error)
+	go func() { done <- srv.Serve(l) }()
+	t.Cleanup(func() {
+		srv.Close()
+		if err := <-done; !errors.Is(err, http.ErrServerClosed) {
+			t.Errorf("Serve: %v", err)
+		}
+	})
+	return l.Addr().String()
+}
+
+func problemOf(t testing.TB, a rawhttp.Response) api.Error {
+	t.Helper()
+	var p api.Error
+	if got := a.Header.Get("Content-Type"); got != api.ProblemType {
+		t.Fatalf("Content-Type %q, want %q; body %s", got, api.ProblemType, a.Body)
+	}
+	if err := json.Unmarshal([]byte(a.Body), &p); err != nil {
+		t.Fatalf("%v in %s", err, a.Body)
+	}
+	if p.Status != a.Status || p.Title == "" || p.Detail == "" || p.Hint == "" || !strings.HasSuffix(p.Type, string(p.Code)) {
+		t.Errorf("incomplete problem for status %d: %s", a.Status, a.Body)
+	}
+	return p
+}
+
+// requestTo does not change the target, as http.NewRequest would.
+func requestTo(t testing.TB, method, addr, target string, body io.Reader) *http.Request {
+	t.Helper()
+	r, err := http.NewRequest(method, "http://"+addr+"/", body)
+	if err != nil {
+		t.Fatal(err)
+	}
+	path, query, _ := strings.Cut(target, "?")
+	r.URL.Path, err = decodeKey(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	r.URL.RawPath, r.URL.RawQuery = path, query
+	return r
+}
+
+func (f *fakeBackend) Token(string) (kv.Token, bool)     { return kv.Token{}, false }
+func (f *fakeBackend) Tokens() []kv.Token                { return nil }
+func (f *fakeBackend) NeedsToken() bool                  { return false }
+func (f *fakeBackend) FreshTokens(context.Context) error { return nil }
+
+// pipeServer serves h on one in-memory connection, inside a synctest bubble.
+func pipeServer(t *testing.T, h http.Handler) *rawhttp.Conn {
+	l, srv := rawhttp.NewPipeListener(), conns.NewServer(h, zap.NewNop())
+	go srv.Serve(conns.NewBoundedListener(l, 4))
+	t.Cleanup(func() { srv.Close() })
+	return l.Dial(t)
+}
+
+// testHandlers stand in for those of the root package, which cannot be imported.
+var testHandlers = Handlers{
+	PutKey: (*Call).putKey, GetKey: (*Call).getKey, RemoveMember: (*Call).removeMember,
+	AddMember: func(c *Call) error {
+		m, err := c.ParseNewMember()
+		if err != nil {
+			return err
+		}
+		return c.ChangeCluster(func(ctx context.Context) error {
+			_, _, err := c.api.b.AddMember(ctx, m)
+			return err
+		})
+	},
+}

@@ -1,0 +1,127 @@
+package httpapi
+
+import (
+	"context"
+	"io"
+	"net"
+	"net/http"
+	"net/http/pprof"
+	"slices"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"go.uber.org/zap"
+
+	"pontoon/api"
+	"pontoon/internal/frontend"
+	"pontoon/internal/frontend/access"
+	"pontoon/internal/frontend/conns"
+)
+
+// These calls must work when nothing else does, so they need no slot. Some wait for the raft loop, or for the read that
+// /readyz tries, but only for a moment, and never longer than the request's deadline.
+
+func (c *Call) getStatus() error {
+	ctx, cancel := c.req.WithDeadline()
+	defer cancel()
+	var st api.Status
+	var err error
+	if c.opt.has(optMember) {
+		st, err = c.api.b.MemberStatus(ctx, c.opt.member)
+	} else {
+		st = c.api.b.Status(ctx)
+	}
+	if err != nil {
+		return err
+	}
+	if st.Peers == nil {
+		st.Peers = []api.Peer{}
+	}
+	return c.writeJSON(http.StatusOK, st)
+}
+
+func (c *Call) getOpenAPI() error {
+	c.writeJSONBytes(http.StatusOK, api.OpenAPI)
+	return nil
+}
+
+func (c *Call) getMetrics() error { return c.delegate(c.api.metrics) }
+func (c *Call) getConsole() error { return c.delegate(c.api.console) }
+
+// delegate lets another handler write the whole response.
+func (c *Call) delegate(h http.Handler) error {
+	rec := statusRecorder{ResponseWriter: c.w}
+	h.ServeHTTP(&rec, c.r)
+	c.status = rec.status
+	return nil
+}
+
+func (c *Call) getLive() error  { return c.writeChecks(c.api.b.Live) }
+func (c *Call) getReady() error { return c.writeChecks(c.api.b.Checks) }
+
+// writeChecks responds with a report of the checks.
+func (c *Call) writeChecks(checks func(context.Context) []frontend.Check) error {
+	ctx, cancel := c.req.WithDeadline()
+	defer cancel()
+	status, text := frontend.ReportChecks(checks(ctx), c.opt.verbose)
+	h := c.w.Header()
+	h["Content-Type"] = headerPlainText
+	c.safetyHeaders()
+	c.writeHeader(status)
+	_, _ = io.WriteString(c.w, text) // an error means that the client has left
+	return nil
+}
+
+// statusRecorder records the status that another handler sends, for the metrics.
+type statusRecorder struct {
+	http.ResponseWriter
+	status int
+}
+
+func (s *statusRecorder) WriteHeader(status int) {
+	s.status = status
+	s.ResponseWriter.WriteHeader(status)
+}
+
+func (s *statusRecorder) Write(p []byte) (int, error) {
+	if s.status == 0 {
+		s.status = http.StatusOK
+	}
+	return s.ResponseWriter.Write(p)
+}
+
+func (s *statusRecorder) Unwrap() http.ResponseWriter { return s.ResponseWriter }
+
+// ListenHealth opens the port for NewHealthServer.
+func ListenHealth(addr string) (net.Listener, error) {
+	return conns.Listen(addr, "--listen-health", conns.HealthSlots)
+}
+
+// NewHealthServer returns a server for only /livez, /readyz and /metrics, which requires no token. It serves only
+// HTTP/1.1, so that the number of connections limits the number of requests.
+func NewHealthServer(
+	b Backend, l frontend.Limits, m *httpMetrics, gather prometheus.Gatherer, log *zap.Logger,
+) *http.Server {
+	everybody := &access.Access{Tokens: b, Log: log, Root: func() []string { return nil }, Open: true}
+	all := New(b, Handlers{}, l, everybody, m, gather, log)
+	return conns.NewHTTP1Server(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		path, _ := rawPath(r)
+		isHealth := slices.Contains([]string{"/livez", "/readyz", "/metrics"}, path)
+		if !isHealth || r.Method != http.MethodGet && r.Method != http.MethodHead {
+			http.Error(w, "this port serves only GET /livez, /readyz and /metrics", http.StatusNotFound)
+			return
+		}
+		r.Header.Del("Authorization") // so that an expired token is not rejected
+		all.ServeHTTP(w, r)
+	}), log)
+}
+
+// NewDebugServer returns a server for Go's profiles. It requires no token, but rejects public host names other than hosts.
+func NewDebugServer(hosts []string) *http.Server {
+	mux := http.NewServeMux()
+	mux.HandleFunc("/debug/pprof/", pprof.Index)
+	mux.HandleFunc("/debug/pprof/profile", pprof.Profile)
+	mux.HandleFunc("/debug/pprof/symbol", pprof.Symbol)
+	mux.HandleFunc("/debug/pprof/trace", pprof.Trace)
+	local := access.Access{Hosts: hosts}
+	return &http.Server{Handler: local.OnlyHosts(mux)}
+}

@@ -1,0 +1,343 @@
+package httpapi
+
+import (
+	"cmp"
+	"errors"
+	"io"
+	"net/http"
+	"strconv"
+	"time"
+
+	"pontoon/api"
+	"pontoon/internal/base/errs"
+	"pontoon/internal/data/kv"
+	"pontoon/internal/frontend"
+	"pontoon/internal/frontend/access"
+)
+
+// An import is NDJSON with one entry or delete per line (see importline.go). There are two kinds:
+//
+//	streamed   The lines are grouped into chunks, and each chunk is one command. The length is unlimited. An error
+//	           names the first line that was not applied, or may not have been.
+//	one piece  With atomic=true or an Idempotency-Key, the whole body is read and checked before it becomes one
+//	           command. If any line is invalid, nothing is applied, and the idempotency key can still be used.
+//
+// With restore=true, the body is a backup: a complete export (see restore.go).
+//
+// A streamed import needs memory only for one chunk and one line. A long line is counted like a request body. Each
+// command has its own deadline, because the default timeout applies to each wait for raft; otherwise no import could
+// take long. An explicit timeout= applies to the whole import.
+type importer struct {
+	entryReader
+	c       *Call
+	timeout time.Duration
+	chunk   importChunk
+	done    api.Imported
+	floor   int64 // with restore=true: what raiseFloor has reserved; 0: nothing yet
+}
+
+// importChunk is the content of one command.
+type importChunk struct {
+	ops    []kv.TxnOp
+	refs   []importRef // one for each op
+	first  int64       // number of its first line
+	last   int64
+	puts   int64  // lines with puts, including expired ones, which have no op
+	bytes  int    // of keys and values
+	values []byte // memory for the values of ops
+	leases bool   // an op has a TTL or a lease
+}
+
+// importRef is the origin of an operation.
+type importRef struct{ line, putsBefore int64 }
+
+const (
+	maxChunkLines = 1_000
+	maxChunkBytes = 256 << 10 // of keys and values; a single line is always accepted
+	maxImports    = 64        // concurrent streamed imports
+	lineBytes     = 300       // memory for a line of an import in one piece, in addition to its text
+)
+
+func (c *Call) importKeys() error {
+	if !c.req.CanWrite() { // before the body needs memory
+		return c.req.MissingRight(access.ForKeys)
+	}
+	limits := entryLimits{c.api.l.MaxKeyBytes, c.api.l.MaxValueBytes, minTTL, maxTTL}
+	if c.opt.restore {
+		limits = storedLimits
+	}
+	im := importer{entryReader: newEntryReader(limits, c.opt.restore), c: c, timeout: c.req.Deadline.Sub(c.start)}
+	var err error
+	if c.opt.atomic || c.opt.has(optIdempotency) {
+		err = im.onePiece()
+	} else {
+		err = im.streamed()
+	}
+	if err != nil {
+		return err
+	}
+	c.w.Header()["Kv-Revision"] = []string{strconv.FormatInt(im.done.Revision, 10)}
+	return c.writeJSON(http.StatusOK, im.done)
+}
+
+// inSlot holds a slot during the whole import, so that a busy member rejects it before it starts, and not in the
+// middle.
+func (im *importer) inSlot(run func() error) error {
+	return im.c.req.InSlot(func() error { return im.withRevision(run) })
+}
+
+// withRevision calls run, and makes sure that the result has a revision.
+func (im *importer) withRevision(run func() error) error {
+	if err := run(); err != nil || im.done.Revision != 0 {
+		return err
+	}
+	// No command was proposed, or it changed nothing in an empty store.
+	im.renewDeadline()
+	ctx, cancel := im.c.req.WithDeadline()
+	defer cancel()
+	return im.c.api.b.Read(ctx, frontend.ReadOptions{}, false, func(v *kv.View) error {
+		im.done.Revision = v.Revision()
+		return nil
+	})
+}
+
+// renewDeadline sets the deadline for the next wait of a streamed import.
+func (im *importer) renewDeadline() {
+	if im.lines.src != nil && !im.c.opt.has(optTimeout) {
+		im.c.req.Deadline = time.Now().Add(im.timeout)
+	}
+}
+
+// streamed runs a streamed import. Imports never use all slots, because they wait for their clients most of the time
+// while other requests wait for a slot.
+func (im *importer) streamed() error {
+	a := im.c.api
+	most := max(min(maxImports, a.l.MaxInFlight/2), 1)
+	holder := im.c.req.Holder()
+	if !a.imports.Acquire(holder, most) {
+		return im.c.limitReached(most, "concurrent imports", "retry when another import has finished, or on another member")
+	}
+	defer a.imports.Release(holder)
+	return im.inSlot(im.stream)
+}
+
+func (im *importer) stream() error {
+	im.lines.src, im.lines.reserve = &bodyReader{c: im.c}, im.c.resizeBody
+	for {
+		e, err := im.next()
+		switch {
+		case err == io.EOF:
+			return im.flush(nil)
+		case errors.Is(err, errBodyStopped):
+			// HTTP/1 has canceled the request's context together with the body, so the current chunk cannot be
+			// proposed.
+			return im.cut(err)
+		case err != nil:
+			// The previous lines are valid, so they are applied.
+			if err := im.flush(nil); err != nil {
+				return err
+			}
+			return im.stopped(im.line, err)
+		}
+		if n := len(im.chunk.ops); n >= maxChunkLines || n > 0 && im.chunk.bytes+e.size() > maxChunkBytes {
+			if err := im.flush(nil); err != nil {
+				return err
+			}
+		}
+		im.add(&e)
+	}
+}
+
+// onePiece reads all lines before it proposes them.
+func (im *importer) onePiece() error {
+	limit := im.c.api.l.MaxTxnBytes
+	body, err := im.c.readBody(nil, limit)
+	if errors.Is(err, errs.TooLarge) {
+		return &httpError{err: err, hint: "split the import into several requests; " +
+			"without atomic=true and an Idempotency-Key, its length is not limited"}
+	}
+	if err != nil {
+		return err
+	}
+	return im.inSlot(func() error { return im.proposePiece(body) })
+}
+
+func (im *importer) proposePiece(body []byte) error {
+	im.lines.buf = body
+	put := map[string]int64{} // the line with the put of each key, if atomic=true
+	for {
+		e, err := im.next()
+		if err == io.EOF {
+			return im.flush(im.c.once(body))
+		}
+		if before := put[e.key]; err == nil && before != 0 {
+			err = badRequest(lineText(im.line) + ": the key is already in line " + strconv.FormatInt(before, 10) +
+				"; an atomic import can change a key only once")
+		}
+		if err != nil {
+			return &httpError{err: err, line: int(im.line)}
+		}
+		if err := im.c.reserveBody(lineBytes); err != nil {
+			return &httpError{err: err, hint: "retry later, or split the import into several requests"}
+		}
+		if im.c.opt.atomic && !e.delete {
+			put[e.key] = im.line
+		}
+		im.add(&e)
+	}
+}
+
+// add adds an entry to the chunk. The caller has checked the chunk's size.
+func (im *importer) add(e *importEntry) {
+	k := &im.chunk
+	if k.first == 0 {
+		k.first = im.line
+	}
+	k.last = im.line
+	ref := importRef{im.line, k.puts}
+	if !e.delete {
+		k.puts++
+		if e.expired {
+			return
+		}
+		k.leases = k.leases || e.ttl != 0 || e.lease != 0
+		k.values = append(k.values, e.value...)
+		e.value = k.values[len(k.values)-len(e.value) : len(k.values) : len(k.values)]
+	}
+	k.bytes += e.size()
+	k.ops = append(k.ops, e.op(im.c.opt.create))
+	k.refs = append(k.refs, ref)
+}
+
+// flush proposes the chunk and starts the next one.
+func (im *importer) flush(once *kv.Once) error {
+	k := &im.chunk
+	var did kv.TxnResult
+	if im.restore && (len(k.ops) > 0 || im.ended) { // otherwise the body may not be a backup at all
+		if err := im.prepareRestore(); err != nil {
+			return im.failed(err)
+		}
+	}
+	if len(k.ops) > 0 || once != nil {
+		txn := &kv.Txn{Then: k.ops, SeparateRevisions: !im.c.opt.atomic, CountsOnly: true}
+		command := kv.Command{Op: kv.OpTxn, Once: once, Txn: txn}
+		if k.leases {
+			command.Wall = time.Now().UnixMilli()
+		}
+		res, err := im.propose(command)
+		if errors.Is(err, errs.LeaseNotFound) && once == nil {
+			return im.withoutLease(err)
+		}
+		if err != nil {
+			return im.failed(err)
+		}
+		did = *res.Txn
+		im.done.Revision = res.Revision
+	}
+	im.done.Put += did.Put
+	im.done.Deleted += did.Deleted
+	// Calculated this way, a retry with the same idempotency key returns the same numbers, even if more lines have
+	// expired since.
+	im.done.Skipped += k.puts - did.Put
+	clear(k.ops) // so that the keys can be freed
+	*k = importChunk{ops: k.ops[:0], refs: k.refs[:0], values: k.values[:0]}
+	return nil
+}
+
+func (im *importer) propose(command kv.Command) (kv.Result, error) {
+	c := im.c
+	if im.lines.src != nil {
+		im.renewDeadline()
+		if c.bodyPending {
+			// If the read deadline passes, HTTP/2 aborts the body, even while nothing is being read.
+			c.setReadDeadline(time.Time{})
+		}
+	}
+	return c.execute(command)
+}
+
+// failed returns the error if a chunk was not applied, or may not have been. An import in one piece fails as a whole,
+// so no line is named.
+func (im *importer) failed(err error) error {
+	if im.lines.src == nil {
+		return err
+	}
+	first := cmp.Or(im.chunk.first, im.line) // no chunk has the trailer
+	what := lineText(first)
+	if im.chunk.last > first {
+		what = "lines " + strconv.FormatInt(first, 10) + " to " + strconv.FormatInt(im.chunk.last, 10)
+	}
+	return im.stopped(first, &httpError{err: err, detail: what + ": " + err.Error()})
+}
+
+// cut returns the error if the body stopped.
+func (im *importer) cut(err error) error {
+	first := im.line
+	if im.chunk.first != 0 {
+		first = im.chunk.first
+	}
+	return im.stopped(first, im.broken(lineText(im.line)+": "+err.Error()+"; nothing was applied from "+
+		lineText(first)+" on"))
+}
+
+// stopped returns the error if the lines before the given one were applied and that one was not.
+func (im *importer) stopped(line int64, err error) error {
+	p := errs.Find(err)
+	ref := &httpError{err: err, line: int(line), applied: &im.done}
+	if im.restore {
+		ref.hint = restoreHint(&p)
+	} else if !errors.Is(err, errs.Incomplete) {
+		ref.hint = "continue from " + lineText(line) + ": " + p.Hint
+	}
+	if im.done.Put+im.done.Deleted > 0 && p.Outcome != api.OutcomeUnknown {
+		ref.outcome = api.OutcomeApplied
+	}
+	return ref
+}
+
+// withoutLease finds the line whose lease does not exist, for which the whole chunk was rejected. In a streamed import,
+// the lines before it are applied.
+func (im *importer) withoutLease(refused error) error {
+	k := &im.chunk
+	i, err := im.missingLease()
+	switch {
+	case err != nil:
+		return im.failed(err)
+	case i < 0:
+		return im.failed(refused)
+	}
+	ref := k.refs[i]
+	bad := &httpError{err: refused, line: int(ref.line),
+		detail: lineText(ref.line) + ": the lease " + strconv.FormatInt(k.ops[i].Lease, 10) + " does not exist"}
+	if im.lines.src == nil {
+		return bad
+	}
+	k.ops, k.refs, k.puts, k.last = k.ops[:i], k.refs[:i], ref.putsBefore, ref.line-1
+	if err := im.flush(nil); err != nil { // if another lease has ended meanwhile, the error is about an earlier line
+		return err
+	}
+	return im.stopped(ref.line, bad)
+}
+
+// missingLease returns the index of the first operation whose lease does not exist, and -1 if there is none.
+func (im *importer) missingLease() (int, error) {
+	im.renewDeadline()
+	ctx, cancel := im.c.req.WithDeadline()
+	defer cancel()
+	known := map[int64]bool{}
+	for i := range im.chunk.ops {
+		id := im.chunk.ops[i].Lease
+		if id == 0 || known[id] {
+			continue
+		}
+		info, err := im.c.lease(ctx, id, frontend.ReadOptions{Stale: true})
+		if errors.Is(err, errs.LeaseNotFound) || err == nil && !im.c.req.OwnsLease(&info.Lease) {
+			return i, nil
+		}
+		if err != nil {
+			return 0, err
+		}
+		known[id] = true
+	}
+	return -1, nil
+}

@@ -1,0 +1,382 @@
+package httpapi
+
+import (
+	"bytes"
+	"cmp"
+	"errors"
+	"fmt"
+	"io"
+	"math"
+	"os"
+	"strconv"
+	"time"
+
+	"pontoon/internal/base/errs"
+	"pontoon/internal/data/kv"
+)
+
+// entryReader reads the entries of an import, one per line.
+type entryReader struct {
+	lines   lineReader
+	json    jsonReader // reused for each line
+	limits  entryLimits
+	restore bool  // the lines are a backup
+	line    int64 // number of the last line that was read, starting at 1
+	items   int64 // lines that are entries or deletes
+	ended   bool  // the trailer has been read
+	highest int64 // highest revision that was read
+}
+
+// entryLimits are the limits for an entry of an import.
+type entryLimits struct {
+	key            int   // bytes
+	value          int64 // bytes
+	minTTL, maxTTL time.Duration
+}
+
+func newEntryReader(l entryLimits, restore bool) entryReader {
+	// The longest line has the longest value, with each byte escaped as \u0001.
+	longest := 6*(int(l.value)+l.key) + minBodyBuffer
+	return entryReader{lines: lineReader{limit: longest}, limits: l, restore: restore}
+}
+
+// next returns the next entry or delete, and io.EOF after the last one.
+func (r *entryReader) next() (e importEntry, err error) {
+	for {
+		line, err := r.lines.next()
+		if err == io.EOF && r.restore && !r.ended {
+			return e, r.broken("the backup ends after " + strconv.FormatInt(r.line, 10) +
+				" lines, without its `end` line")
+		}
+		if err == io.EOF {
+			return e, err
+		}
+		r.line++
+		r.json = jsonReader{data: line, line: r.line, path: r.json.path[:0]}
+		switch {
+		case errors.Is(err, errLineTooLong):
+			return e, &httpError{err: errs.TooLarge, detail: lineText(r.line) + " exceeds the limit of " +
+				strconv.Itoa(r.lines.limit) + " bytes"}
+		case err != nil:
+			return e, err
+		case blank(line):
+			continue
+		case r.ended:
+			return e, r.json.bad("unexpected line after the end of the export")
+		}
+		e, err = parseImportLine(&r.json, &r.limits)
+		switch {
+		case err != nil && r.lines.open && r.restore:
+			return e, r.broken(lineText(r.line) + " is truncated")
+		case err == nil && r.restore && e.revision > maxBackupRevision:
+			err = r.json.bad("revisions of a backup must not exceed " + strconv.Itoa(maxBackupRevision))
+		}
+		if err != nil {
+			return e, err
+		}
+		r.highest = max(r.highest, e.revision)
+		if !e.end {
+			r.items++
+			if !e.timeToLive(time.Now(), r.restore) {
+				return e, r.json.bad("expires must be within " + maxTTL.String() + ", the maximum TTL of a lease")
+			}
+			return e, nil
+		}
+		if e.items != r.items {
+			return e, r.broken(lineText(r.line) + ": the last line says " + strconv.FormatInt(e.items, 10) +
+				" items, but there are " + strconv.FormatInt(r.items, 10) + "; the export is incomplete")
+		}
+		r.ended = true
+	}
+}
+
+// broken returns the error for an incomplete export.
+func (r *entryReader) broken(what string) error {
+	err := errs.BadRequest
+	if r.restore {
+		err = errs.Incomplete
+	}
+	return &httpError{err: err, detail: what}
+}
+
+// importEntry is one line of an import: a put, a delete, or the trailer of an export.
+type importEntry struct {
+	key     string
+	value   []byte // may be part of the line; nil: not a put
+	delete  bool
+	ttl     time.Duration
+	lease   int64
+	expires time.Time     // zero: not set
+	expired bool          // expires has passed
+	left    time.Duration // remaining TTL of a restored lease
+
+	revision int64 // of the last change; in a trailer, that of the export
+
+	end   bool // a trailer, with the number of items
+	items int64
+}
+
+var lineFields = jsonFields{"key", "value", "key_b64", "value_b64", "create_revision", "mod_revision", "version",
+	"ttl", "lease", "expires", "delete", "end", "items", "revision"}
+
+// parseImportLine parses the line in r. The value of the entry may be part of the line.
+func parseImportLine(r *jsonReader, l *entryLimits) (e importEntry, err error) {
+	seen, err := r.object(lineFields, func(name string) (err error) {
+		switch name {
+		case "key", "key_b64":
+			e.key, err = r.key(name == "key_b64", l.key)
+		case "value", "value_b64":
+			e.value, err = r.value(name == "value_b64", l.value)
+		case "ttl":
+			e.ttl, err = r.duration(l.minTTL, l.maxTTL)
+		case "lease":
+			e.lease, err = r.lease()
+		case "expires":
+			e.expires, err = r.time()
+		case "delete":
+			e.delete = true
+			err = r.onlyTrue()
+		case "end":
+			e.end = true
+			err = r.onlyTrue()
+		case "items":
+			e.items, err = r.integer(0, math.MaxInt64)
+		case "mod_revision", "revision":
+			e.revision, err = r.integer(0, math.MaxInt64)
+		default: // revisions from the export are ignored, because a put creates its own
+			_, err = r.integer(0, math.MaxInt64)
+		}
+		return err
+	})
+	if err == nil {
+		err = e.check(r, seen)
+	}
+	return e, err
+}
+
+// check rejects fields that cannot be combined.
+func (e *importEntry) check(r *jsonReader, seen jsonSeen) error {
+	if trailer := seen.count("end", "items", "revision"); trailer > 0 {
+		if trailer != 3 || seen.count(lineFields...) != 3 {
+			return r.bad("the last line of an export has exactly the fields end, items and revision; " +
+				"other lines have none of them")
+		}
+		return nil
+	}
+	if err := r.oneOf(seen, "key", "key_b64"); err != nil {
+		return err
+	}
+	if e.delete {
+		if seen.count("value", "value_b64", "ttl", "lease", "expires") > 0 {
+			return r.bad("a delete cannot have a value, ttl, lease or expires")
+		}
+		return nil
+	}
+	if seen.count("ttl") > 0 && seen.count("lease", "expires") == 1 { // an export has all three
+		return r.bad("ttl cannot be combined with lease or expires")
+	}
+	return r.oneOf(seen, "value", "value_b64")
+}
+
+// clockSkew is the maximum difference between the clocks of two clusters.
+const clockSkew = 24 * time.Hour
+
+// timeToLive converts expires to the remaining TTL. It ignores the lease of the entry, which belongs to the cluster of
+// the export. A restore keeps the lease, because the backup is from this cluster, or the new cluster replaces the old
+// one. timeToLive returns false if the remaining TTL of an ordinary import is longer than a lease can last.
+func (e *importEntry) timeToLive(now time.Time, restore bool) bool {
+	if e.expires.IsZero() {
+		return true
+	}
+	left, longest := e.expires.Sub(now), maxTTL
+	if restore { // the clock of the old cluster may have been ahead
+		longest = cmp.Or(e.ttl, kv.MaxTTL)
+	}
+	e.expired = left <= 0
+	e.left = min(max(left.Truncate(time.Millisecond), minTTL), longest)
+	if !restore || e.lease == 0 {
+		e.lease, e.ttl = 0, e.left
+	}
+	e.ttl = cmp.Or(e.ttl, e.left)
+	return restore || left <= maxTTL+clockSkew
+}
+
+func (e *importEntry) size() int { return len(e.key) + len(e.value) }
+
+func (e *importEntry) op(create bool) kv.TxnOp {
+	if e.delete {
+		return kv.TxnOp{Op: kv.OpDeleteRange, Span: kv.SingleKey(e.key)}
+	}
+	return kv.TxnOp{
+		Op: kv.OpPut, Key: e.key, Value: e.value, TTL: e.ttl, Lease: e.lease, Remaining: e.left, CreateOnly: create,
+	}
+}
+
+// time reads a time in the format of RFC 3339.
+func (r *jsonReader) time() (time.Time, error) {
+	s, err := r.text()
+	if err != nil {
+		return time.Time{}, err
+	}
+	t, err := time.Parse(time.RFC3339Nano, string(s))
+	if err != nil || t.IsZero() {
+		return time.Time{}, r.bad(`expected an RFC 3339 time such as "2030-01-02T15:04:05Z", not ` +
+			errs.Quote(string(s)))
+	}
+	return t, nil
+}
+
+// onlyTrue reads a field that is either true or omitted.
+func (r *jsonReader) onlyTrue() error {
+	if on, err := r.boolean(); err != nil || !on {
+		return r.bad("must be true; otherwise, omit the field")
+	}
+	return nil
+}
+
+// lineReader splits the data of src into lines. It holds one line at a time.
+type lineReader struct {
+	open    bool      // the last line did not end with a line break
+	src     io.Reader // nil: all data is in buf
+	buf     []byte
+	start   int               // of the next line
+	scanned int               // there is no line break before this position
+	limit   int               // maximum bytes per line
+	reserve func(n int) error // called when the buffer grows beyond lineBuffer or shrinks; may be nil
+	err     error
+}
+
+const lineBuffer = 32 << 10
+
+var errLineTooLong = errors.New("the line is too long")
+
+// next returns the next line without its line break, which is optional in the last line. The line is valid until the
+// next call. After an error, including io.EOF, all calls return the same error.
+func (l *lineReader) next() ([]byte, error) {
+	for {
+		if i := bytes.IndexByte(l.buf[l.scanned:], '\n'); i >= 0 {
+			line := l.buf[l.start : l.scanned+i]
+			l.start = l.scanned + i + 1
+			l.scanned = l.start
+			return l.checked(line)
+		}
+		l.scanned = len(l.buf)
+		rest := l.buf[l.start:]
+		switch {
+		case len(rest) > l.limit:
+			return l.checked(rest)
+		case l.err == io.EOF && len(rest) > 0:
+			l.start, l.open = len(l.buf), true
+			return rest, nil
+		case l.err != nil:
+			return nil, l.err
+		case l.src == nil:
+			l.err = io.EOF
+		default:
+			l.fill()
+		}
+	}
+}
+
+func (l *lineReader) checked(line []byte) ([]byte, error) {
+	if len(line) > l.limit {
+		l.err = errLineTooLong
+		l.start = len(l.buf)
+		l.scanned = l.start
+		return nil, l.err
+	}
+	return line, nil
+}
+
+// fill reads once. If there is not enough space, it first moves the line to the front, or doubles the buffer. So the
+// buffer grows with the data that has arrived. It shrinks again after a long line.
+func (l *lineReader) fill() {
+	rest, size := l.buf[l.start:], cap(l.buf)
+	switch full := len(l.buf) == size; {
+	case size == 0, size > 8*lineBuffer && len(rest) <= lineBuffer/2:
+		size = lineBuffer
+	case full && len(rest) > size/2:
+		size = min(2*size, l.limit+lineBuffer)
+	case !full:
+		l.read()
+		return
+	}
+	to := l.buf[:0]
+	if size != cap(l.buf) {
+		if l.reserve != nil {
+			if l.err = l.reserve(size - max(cap(l.buf), lineBuffer)); l.err != nil {
+				return
+			}
+		}
+		to = make([]byte, 0, size)
+	}
+	l.buf = append(to, rest...)
+	l.scanned -= l.start
+	l.start = 0
+	l.read()
+}
+
+func (l *lineReader) read() {
+	n, err := l.src.Read(l.buf[len(l.buf):cap(l.buf)])
+	l.buf = l.buf[:len(l.buf)+n]
+	l.err = err
+}
+
+// bodyReader reads a body of any length. The body may take long, but it must keep arriving: the read deadline moves
+// with it.
+//
+// The client must also send at a minimum rate, not counting the time that raft takes. Otherwise a client that sends a
+// byte now and then could occupy one of the few slots for imports forever. An explicit timeout= also ends the body.
+type bodyReader struct {
+	c      *Call
+	waited time.Duration // time spent waiting for the client
+	came   int           // bytes that arrived in this time
+}
+
+const (
+	importProgress = 30 * time.Second // in this much waiting time, at least importPiece bytes must arrive
+	importPiece    = 64 << 10
+)
+
+// errBodyStopped is wrapped by all errors of bodyReader.
+var errBodyStopped = errors.New("the body ended early")
+
+func (b *bodyReader) Read(p []byte) (int, error) {
+	c := b.c
+	if !c.bodyPending {
+		return 0, io.EOF
+	}
+	start := time.Now()
+	until := start.Add(min(bodyIdleTimeout, importProgress-b.waited))
+	if c.opt.has(optTimeout) && c.req.Deadline.Before(until) {
+		until = c.req.Deadline
+	}
+	c.setReadDeadline(until)
+	n, err := c.r.Body.Read(p)
+	b.waited += time.Since(start)
+	if b.came += n; b.came >= importPiece {
+		b.waited, b.came = 0, 0
+	}
+	late := errors.Is(err, os.ErrDeadlineExceeded)
+	switch {
+	case err == io.EOF:
+		c.bodyPending = false
+		return n, io.EOF
+	case late && until.Equal(c.req.Deadline):
+		err = errors.New("the timeout has expired")
+	case b.waited >= importProgress:
+		err = fmt.Errorf("received only %d bytes in %v; the minimum is %d", b.came, importProgress, importPiece)
+	case late:
+		err = fmt.Errorf("received nothing for %v", bodyIdleTimeout)
+	case err == nil:
+		return n, nil
+	}
+	if late {
+		c.bodyPending = false // the rest of the body is not needed, so keep the deadline
+	}
+	return n, fmt.Errorf("%w: %v", errBodyStopped, err)
+}
+
+func blank(line []byte) bool { return len(bytes.TrimLeft(line, " \t\r")) == 0 }
+
+func lineText(line int64) string { return "line " + strconv.FormatInt(line, 10) }

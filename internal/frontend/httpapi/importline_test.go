@@ -1,0 +1,354 @@
+package httpapi
+
+import (
+	"context"
+	"crypto/sha256"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"strconv"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"go.uber.org/zap"
+	"pgregory.net/rapid"
+
+	"pontoon/api"
+	"pontoon/internal/base/errs"
+	"pontoon/internal/data/kv"
+	"pontoon/internal/testing/rawhttp"
+)
+
+func TestLineReader(t *testing.T) {
+	rapid.Check(t, func(t *rapid.T) {
+		limit := rapid.IntRange(1, 30).Draw(t, "limit")
+		text := rapid.StringOfN(rapid.RuneFrom([]rune{'a', 'b', '\n'}), 0, 200, -1).Draw(t, "text")
+		l := lineReader{src: &dripReader{t: t, text: text}, limit: limit}
+		want := strings.SplitAfter(text, "\n")
+		for _, line := range want {
+			if line == "" {
+				continue // after the last line break
+			}
+			line = strings.TrimSuffix(line, "\n")
+			got, err := l.next()
+			if len(line) > limit {
+				if !errors.Is(err, errLineTooLong) {
+					t.Fatalf("%q: %v", line, err)
+				}
+				return
+			}
+			if err != nil || string(got) != line {
+				t.Fatalf("%q, %v; want %q", got, err, line)
+			}
+			if cap(l.buf) > limit+lineBuffer {
+				t.Fatalf("a buffer of %d bytes", cap(l.buf))
+			}
+		}
+		for range 2 {
+			if _, err := l.next(); err != io.EOF {
+				t.Fatalf("at the end: %v", err)
+			}
+		}
+	})
+}
+
+// dripReader returns a text in pieces, the last one sometimes together with io.EOF.
+type dripReader struct {
+	t    *rapid.T
+	text string
+}
+
+func (r *dripReader) Read(p []byte) (int, error) {
+	n := copy(p[:min(len(p), rapid.IntRange(0, 9).Draw(r.t, "piece"))], r.text)
+	r.text = r.text[n:]
+	if r.text == "" && rapid.Bool().Draw(r.t, "end") {
+		return n, io.EOF
+	}
+	return n, nil
+}
+
+// The buffer grows with the data that has arrived, up to its limit.
+func TestLineReaderBuffer(t *testing.T) {
+	l := lineReader{src: strings.NewReader(strings.Repeat("x", 10<<20)), limit: 1 << 20}
+	if _, err := l.next(); !errors.Is(err, errLineTooLong) {
+		t.Error(err)
+	}
+	if _, err := l.next(); !errors.Is(err, errLineTooLong) || cap(l.buf) > 1<<20+2*lineBuffer {
+		t.Errorf("%v, %d bytes", err, cap(l.buf))
+	}
+}
+
+func FuzzImportLine(f *testing.F) {
+	for _, s := range []string{
+		`{"key":"k","value":"v"}`, `{"key_b64":"/w==","value_b64":"AP8=","ttl":"30s"}`, `{"key":"k","delete":true}`,
+		`{"end":true,"items":2,"revision":3}`,
+		`{"key":"k","value":"\ud83d\ude00\n","create_revision":1,"mod_revision":2,"version":3,"lease":"4","expires":"2030-01-02T03:04:05Z"}`,
+		`{`, ``, ` {} x`,
+	} {
+		f.Add([]byte(s))
+	}
+	l := entryLimits{30, 60, minTTL, maxTTL}
+	f.Fuzz(func(t *testing.T, line []byte) {
+		e, err := parseImportLine(&jsonReader{data: line, line: 1}, &l)
+		if err != nil {
+			if !errors.Is(err, errs.BadRequest) && !errors.Is(err, errs.KeyTooLong) && !errors.Is(err, errs.TooLarge) ||
+				!strings.HasPrefix(err.Error(), "line 1") {
+				t.Fatalf("%q: %v", line, err)
+			}
+			return
+		}
+		// The decoder of the standard library accepts much more, but must read the same values.
+		var loose struct {
+			api.Trailer
+			Delete bool
+		}
+		var entry api.Entry
+		if json.Unmarshal(line, &loose) != nil || json.Unmarshal(line, &entry) != nil {
+			t.Fatalf("%q was accepted, but is not JSON", line)
+		}
+		if e.end != loose.End || e.items != loose.Items || e.delete != loose.Delete || e.key != entry.Key ||
+			string(e.value) != string(entry.Value) ||
+			e.lease != entry.Lease || !e.expires.Equal(entry.Expires) {
+			t.Fatalf("%q: %+v, and by encoding/json %+v, %+v", line, e, loose, entry)
+		}
+		if !e.end && (e.key == "" || len(e.key) > l.key || int64(len(e.value)) > l.value || !e.delete &&
+			e.value == nil) {
+			t.Fatalf("%q: %+v", line, e)
+		}
+	})
+}
+
+// FuzzImport compares the response with the content of the store.
+func FuzzImport(f *testing.F) {
+	f.Add([]byte(`{"key":"a","value":"1"}`+"\n"+`{"key":"a","delete":true}`+"\n"+`{"end":true,"items":2,"revision":3}`), byte(0))
+	f.Add([]byte(`{"key":"a","value":"1","lease":"1"}`+"\n"+`{"key":"b","value":"1","lease":"9"}`), byte(1))
+	f.Add([]byte(`{"key":"a","value":"1"}`+"\n"+`{"key":"a","value":"2"}`+"\nx"), byte(2))
+	f.Add([]byte(`{"key":"a","value":"1","expires":"2016-01-02T03:04:05Z"}`), byte(5))
+	f.Fuzz(func(t *testing.T, body []byte, how byte) {
+		h, b := newReferenceAPI(t, testLimits())
+		b.do(kv.Command{Op: kv.OpGrant, TTL: time.Minute, Wall: 1})
+		headers := []string{"Accept: application/json"}
+		if how&4 != 0 {
+			headers = append(headers, "Idempotency-Key: one")
+		}
+		query := "?atomic=" + strconv.FormatBool(how&1 != 0) + "&mode=" + map[bool]string{false: "upsert", true: "create"}[how&2 != 0]
+		a := ask(t, h, "POST", "/v1/kv"+query, string(body), headers...)
+		var did api.Imported
+		if a.Status == 200 {
+			if err := json.Unmarshal([]byte(a.Body), &did); err != nil {
+				t.Fatal(err)
+			}
+		} else {
+			p := problemOf(t, a)
+			if a.Status >= 500 || p.Outcome == api.OutcomeUnknown || how&5 == 0 && (p.Line == 0 || p.Applied == nil) {
+				t.Fatalf("%q%s: %d %s", body, query, a.Status, a.Body)
+			}
+			if p.Applied != nil {
+				did = *p.Applied
+			}
+			if changed := did.Put+did.Deleted > 0; changed != (p.Outcome == api.OutcomeApplied) {
+				t.Fatalf("%q%s: %s", body, query, a.Body)
+			}
+		}
+		want := did.Put + did.Deleted
+		if how&1 != 0 {
+			want = min(want, 1)
+		}
+		if b.revision() != want {
+			t.Fatalf("%q%s: revision %d after %d %s", body, query, b.revision(), a.Status, a.Body)
+		}
+	})
+}
+
+// An import ends if it arrives too slowly, even if it does so steadily, or if it exceeds the client's timeout. The time
+// that raft takes does not count.
+func TestImportPace(t *testing.T) {
+	line := `{"key":"k","value":"` + strings.Repeat("v", 1_000) + "\"}\n"
+	for _, row := range []struct {
+		query  string
+		piece  string
+		every  time.Duration
+		status int
+		took   time.Duration
+		detail string
+	}{
+		{"", "\n", 9 * time.Second, 400, importProgress, "received only 4 bytes in 30s; the minimum is 65536"},
+		{"", strings.Repeat(line, 30), 15 * time.Second, 400, bodyIdleTimeout, "received nothing for 10s"},
+		{"", strings.Repeat(line, 10), 9 * time.Second, 400, importProgress, "bytes in 30s; the minimum is 65536"},
+		{"", strings.Repeat(line, 30), 9 * time.Second, 200, 40 * 9 * time.Second, ""},
+		{"?timeout=1m", strings.Repeat(line, 30), 9 * time.Second, 400, time.Minute, "the timeout has expired"},
+		{"?timeout=3s", line, time.Second, 400, 3 * time.Second, "the timeout has expired"},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			h, _ := newReferenceAPI(t, testLimits())
+			c := pipeServer(t, h)
+			start := time.Now()
+			c.SetDeadline(start.Add(time.Hour))
+			ended := make(chan rawhttp.Response, 1)
+			go func() { ended <- c.Response("POST") }()
+			_, _ = fmt.Fprintf(c, "POST /v1/kv%s HTTP/1.1\r\nHost: pontoon\r\nAccept: application/json\r\nContent-Length: %d\r\n\r\n",
+				row.query, 40*len(row.piece))
+			var a rawhttp.Response
+			for i := 0; a.Status == 0; i++ {
+				if i < 40 {
+					go io.WriteString(c, row.piece) // not read after the import has ended
+				}
+				select {
+				case a = <-ended:
+				case <-time.After(row.every):
+				}
+			}
+			// The server reads late data for a moment before it responds.
+			if took := time.Since(start); a.Status != row.status || took < row.took-row.every || took > row.took+drainTime ||
+				!strings.Contains(a.Body, row.detail) {
+				t.Errorf("%q of %d bytes: %d after %v, want %d after %v: %s", row.query, len(row.piece), a.Status, took,
+					row.status, row.took, a.Body)
+			}
+			if n := h.imports(); n != 0 {
+				t.Errorf("%d imports are in progress", n)
+			}
+			c.Close()
+			<-time.After(time.Second) // net/http lingers
+		})
+	}
+}
+
+// imports returns the number of imports in progress.
+func (h *testAPI) imports() int64 { return h.Handler.(*httpAPI).imports.Used.Load() }
+
+// A long line counts toward the limit for request bodies while it arrives, until it has been processed. If the limit
+// is reached, the import says where to resume.
+func TestImportLineBudget(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l := testLimits()
+		l.Memory.Requests.Limit = 3 << 20
+		h, _ := newReferenceAPI(t, l)
+		taken := func() int64 { return l.Memory.Requests.Used() }
+		begin := func() *rawhttp.Conn {
+			c := pipeServer(t, h)
+			c.SetDeadline(time.Now().Add(time.Hour))
+			c.Send("POST /v1/kv HTTP/1.1\r\nHost: pontoon\r\nAccept: application/json\r\nContent-Length: 9000000\r\n\r\n" +
+				`{"key":"a","value":""}` + "\n")
+			return c
+		}
+		long := `{"key":"k","value":"` + strings.Repeat("v", 1_000_000)
+		first := begin()
+		first.Send(long)
+		synctest.Wait()
+		if n := taken(); n < 1_000_000 || n > 2<<20 {
+			t.Errorf("%d bytes are reserved for a line of %d", n, len(long))
+		}
+		second := begin()
+		go io.WriteString(second, strings.Repeat(long, 3)) // the connection is closed before all is sent
+		a := second.Response("POST")
+		if p := problemOf(t, a); a.Status != 429 || p.Code != api.CodeOverloaded || p.Line != 2 ||
+			p.Outcome != api.OutcomeApplied || p.Applied.Put != 1 || a.Header.Get("Retry-After") == "" {
+			t.Errorf("with an exhausted budget: %d %s", a.Status, a.Body)
+		}
+		first.Send("\"}\n")
+		first.Send("\n")
+		synctest.Wait()
+		if n := taken(); n != 0 {
+			t.Errorf("%d bytes are still reserved after the long line", n)
+		}
+		first.Close()
+		synctest.Wait()
+		if n := taken() + h.imports(); n != 0 {
+			t.Errorf("%d bytes or imports are left", n)
+		}
+		second.Close()
+		<-time.After(time.Second) // net/http lingers
+	})
+}
+
+// repeatReader returns a text n times, in reads of limited size.
+type repeatReader struct {
+	n, line int
+	rest    []byte
+	out     []byte
+}
+
+func (r *repeatReader) Read(p []byte) (int, error) {
+	for len(r.rest) == 0 {
+		if r.line == r.n {
+			return 0, io.EOF
+		}
+		r.out = fmt.Appendf(r.out[:0], `{"key":"k%07d","value":"some value %d"}`+"\n", r.line, r.line)
+		r.rest = r.out
+		r.line++
+	}
+	n := copy(p, r.rest)
+	r.rest = r.rest[n:]
+	return n, nil
+}
+
+// The store forgets what it receives, so this test shows that an import of many lines holds only one chunk.
+func TestImportMany(t *testing.T) {
+	const lines = 200_000
+	_, b := newReferenceAPI(t, testLimits())
+	revision, ops := int64(0), 0
+	h := newTestAPIOver(&hooked{Backend: b, onPropose: func(_ context.Context, c *kv.Command) (kv.Result, error) {
+		revision += int64(len(c.Txn.Then))
+		ops = max(ops, len(c.Txn.Then))
+		return kv.Result{Revision: revision, Txn: &kv.TxnResult{Succeeded: true, Put: int64(len(c.Txn.Then))}}, nil
+	}}, &b.fakeBackend, testLimits())
+	r := httptest.NewRequest("POST", "/v1/kv", &repeatReader{n: lines})
+	w := httptest.NewRecorder()
+	h.ServeHTTP(w, r)
+	if want := fmt.Sprintf(`{"put":%d,"deleted":0,"skipped":0,"revision":%d}`+"\n", lines, lines); w.Code != 200 ||
+		w.Body.String() != want || ops != maxChunkLines {
+		t.Errorf("%d %s, chunks of %d", w.Code, w.Body, ops)
+	}
+}
+
+func BenchmarkImport(b *testing.B) {
+	_, ref := newReferenceAPI(b, testLimits())
+	h := newTestAPIOver(&hooked{Backend: ref, onPropose: func(_ context.Context, c *kv.Command) (kv.Result, error) {
+		return kv.Result{Revision: 1, Txn: &kv.TxnResult{Put: int64(len(c.Txn.Then))}}, nil
+	}}, &ref.fakeBackend, testLimits())
+	body := importLines(100_000)
+	b.SetBytes(int64(len(body)))
+	b.ReportAllocs()
+	for b.Loop() {
+		if a := ask(b, h, "POST", "/v1/kv", body); a.Status != http.StatusOK {
+			b.Fatal(a.Body)
+		}
+	}
+}
+
+// An import in one piece needs more memory for its lines than for its text, so both are counted. A client that may not
+// write is rejected before it has sent the body.
+func TestImportInOnePieceIsCounted(t *testing.T) {
+	l := testLimits()
+	l.Memory.Requests.Limit = 1 << 20
+	h, _ := newReferenceAPI(t, l)
+	addr := serveTest(t, h)
+	lines := func(n int) string {
+		var b strings.Builder
+		for i := range n {
+			fmt.Fprintf(&b, "{\"key\":\"%d\",\"value\":\"\"}\n", i)
+		}
+		return b.String()
+	}
+	for n, want := range map[int]int{1000: 200, 4000: 429} {
+		if a := rawhttp.Exchange(t, addr, "POST", "/v1/kv?atomic=true", "", lines(n)); a.Status != want {
+			t.Errorf("%d lines: %d, want %d; %s", n, a.Status, want, a.Body)
+		}
+	}
+	waitFor(t, "the memory to be released", func() bool { return l.Memory.Requests.Used() == 0 })
+
+	secured, b := newSecured(t, zap.NewNop())
+	b.do(kv.Command{Op: kv.OpCreateToken, Token: &kv.Token{Name: "reader", Hash: sha256.Sum256([]byte("s")),
+		Rights: kv.Rights{Grants: []kv.Grant{{Prefix: ""}}}}})
+	c := rawhttp.Dial(t, serveTest(t, secured))
+	c.Send("POST /v1/kv?atomic=true HTTP/1.1\r\nHost: h\r\nAuthorization: Bearer ptn_reader_s\r\n" +
+		"Expect: 100-continue\r\nContent-Length: 1000000\r\n\r\n")
+	if a := c.Response("POST"); a.Status != 403 {
+		t.Errorf("without the right to write: %d %s", a.Status, a.Body)
+	}
+}

@@ -1,0 +1,338 @@
+package httpapi
+
+import (
+	"context"
+	"crypto/sha256"
+	"encoding/binary"
+	"errors"
+	"net/http"
+	"net/url"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"pontoon/api"
+	"pontoon/internal/base/errs"
+	"pontoon/internal/data/kv"
+	"pontoon/internal/frontend"
+)
+
+func (c *Call) getKey() error {
+	key, err := c.ParseGet()
+	if err != nil {
+		return err
+	}
+	if c.opt.has(optHistory) {
+		return c.keyHistory(key)
+	}
+	e, revision, err := c.Lookup(c.api.b.Get, key)
+	if err != nil {
+		return err
+	}
+	return c.WriteEntry(&e, revision)
+}
+
+// ParseGet returns the key that a GET request asks for.
+func (c *Call) ParseGet() (string, error) {
+	key, err := c.key()
+	if err != nil {
+		return "", err
+	}
+	if !c.route.isClassic() {
+		c.w.Header()["Vary"] = headerAccept
+	}
+	return key, c.checkRead()
+}
+
+// Getter reads one key, as frontend.Store.Get does.
+type Getter func(ctx context.Context, key string, o frontend.ReadOptions) (e kv.Entry, revision int64, err error)
+
+// Lookup calls get within the limits, with the options of the request. A long poll calls it until the key has changed.
+func (c *Call) Lookup(get Getter, key string) (e kv.Entry, revision int64, err error) {
+	if c.opt.has(optPreferWait) {
+		e, revision, err = c.longPoll(get, key)
+	} else {
+		e, revision, err = c.lookupOnce(get, key)
+	}
+	if c.route.isClassic() && errors.Is(err, errs.KeyNotFound) {
+		err = &httpError{err: err, firstLine: "Failed to GET", hint: "the key does not exist; GET /v1/kv lists all keys"}
+	}
+	return e, revision, err
+}
+
+func (c *Call) lookupOnce(get Getter, key string) (e kv.Entry, revision int64, err error) {
+	err = c.req.Read(func(ctx context.Context) (err error) {
+		e, revision, err = get(ctx, key, c.read)
+		return err
+	})
+	return e, revision, err
+}
+
+// WriteEntry responds with an entry that was read at the given revision of the store, or with 304 if the client has it
+// already. It returns errs.Overloaded if there is no memory for a large response.
+func (c *Call) WriteEntry(e *kv.Entry, revision int64) error {
+	if c.opt.has(optIfNoneMatch) && matchesTag(&c.opt.noneMatch, e.ModRevision) {
+		setRevisions(c.w.Header(), e.ModRevision, revision)
+		c.writeHeader(http.StatusNotModified)
+		return nil
+	}
+	if len(e.Value) > smallResponse {
+		if err := c.reserveResponse(int64(len(e.Value)), true); err != nil {
+			return err
+		}
+	}
+	if !c.route.isClassic() && c.prefersJSON() {
+		c.writeEntryJSON(e, revision)
+	} else {
+		c.writeValue(e, revision)
+	}
+	return nil
+}
+
+// checkRead rejects options of a read that cannot be combined.
+func (c *Call) checkRead() error {
+	o := &c.opt
+	switch {
+	case o.has(optHistory) && o.has(optIfNoneMatch):
+		return badRequest("header If-None-Match and query option history cannot be combined")
+	case o.has(optPreferWait) && !o.has(optIfNoneMatch):
+		return &httpError{err: errs.BadRequest,
+			detail: "header Prefer: wait= requires If-None-Match: it waits until the key no longer matches",
+			hint:   `send the ETag that you have, or If-None-Match: "0" to wait until the key exists`}
+	case o.has(optPreferWait) && o.has(optRevision):
+		return badRequest("header Prefer: wait= and query option revision cannot be combined: " +
+			"a past revision never changes")
+	}
+	return nil
+}
+
+// matchesTag evaluates If-None-Match of a read for a key with the given mod revision. The revision is 0 for a missing
+// key, which `*` does not match (RFC 9110, section 13.1.2).
+func matchesTag(p *kv.Precondition, mod int64) bool {
+	if p.Kind == kv.CheckAbsent {
+		return mod != 0
+	}
+	return slices.Contains(p.Revisions, mod)
+}
+
+func (c *Call) putKey() error {
+	put, err := c.ParsePut()
+	if err != nil {
+		return err
+	}
+	res, err := c.execute(put)
+	if err != nil {
+		return err
+	}
+	c.WritePutResult(&put, &res)
+	return nil
+}
+
+// ParsePut reads the body of a PUT request, and returns its command. The command's value is valid until the handler
+// returns.
+func (c *Call) ParsePut() (kv.Command, error) {
+	key, err := c.key()
+	if err != nil {
+		return kv.Command{}, err
+	}
+	if c.r.Header["Content-Range"] != nil { // RFC 9110, section 14.4
+		return kv.Command{}, badRequest("header Content-Range: partial writes are not supported")
+	}
+	c.value = c.api.buffers.Get().(*[]byte)
+	if *c.value, err = c.readBody((*c.value)[:0], c.api.l.MaxValueBytes); err != nil {
+		return kv.Command{}, err
+	}
+	return kv.Command{
+		Op: kv.OpPut, Key: key, Value: *c.value, If: c.opt.check, TTL: c.opt.ttl, Lease: c.opt.lease, Once: c.once(*c.value),
+	}, nil
+}
+
+// WritePutResult responds to a PUT request whose command has succeeded. raftexample's PUT never returns 201.
+func (c *Call) WritePutResult(put *kv.Command, res *kv.Result) {
+	h := c.w.Header()
+	if c.route.isClassic() {
+		if _, ok := parseMemberID(put.Key); ok {
+			h["Kv-Notice"] = []string{"numeric key; delete it with DELETE " + kvPath(put.Key)}
+		}
+	}
+	setRevisions(h, res.Entry.ModRevision, res.Revision)
+	setExpires(h, res.Entry.Expires)
+	if res.Entry.Lease != 0 {
+		h["Kv-Lease"] = []string{strconv.FormatInt(res.Entry.Lease, 10)}
+	}
+	status := http.StatusNoContent
+	if !c.route.isClassic() && !res.Existed {
+		status = http.StatusCreated
+	}
+	if !c.opt.echo {
+		if status == http.StatusCreated {
+			h["Content-Length"] = headerZero
+		}
+		c.writeHeader(status)
+		return
+	}
+	if status == http.StatusNoContent {
+		status = http.StatusOK
+	}
+	h["Preference-Applied"] = headerEcho
+	e := res.Entry
+	e.Key, e.Value = put.Key, put.Value // a stored result has no value, but a retry sends the same one
+	c.writeJSONEntry(status, &e)
+}
+
+func (c *Call) deleteKey() error {
+	key, err := c.key()
+	if err != nil {
+		return err
+	}
+	res, err := c.execute(kv.Command{Op: kv.OpDelete, Key: key, If: c.opt.check, Once: c.once(nil)})
+	if err != nil {
+		return err
+	}
+	h := c.w.Header()
+	h["Kv-Revision"] = []string{strconv.FormatInt(res.Revision, 10)}
+	h["Kv-Deleted"] = headerZero
+	if res.Existed {
+		h["Kv-Deleted"] = headerOne
+	}
+	c.writeHeader(http.StatusNoContent)
+	return nil
+}
+
+// execute is Execute on the backend.
+func (c *Call) execute(command kv.Command) (kv.Result, error) {
+	return c.Execute(frontend.ProposeOrRead(c.api.b), command)
+}
+
+// Execute has propose execute a command, within the limits and with the client's rights (see frontend.Request). It sets
+// the headers that every response to the command has.
+func (c *Call) Execute(propose frontend.Proposer, command kv.Command) (kv.Result, error) {
+	c.command, c.audited = command, true // avoids an allocation, because c is on the heap
+	res, err := c.req.Execute(propose, &c.command)
+	c.setOnce(&res)
+	if res.Refused == kv.RefusedCondition {
+		err = c.preconditionFailed(&res)
+	}
+	return res, err
+}
+
+// setOnce sets the headers that say how long the result of an idempotent command is kept, and whether this is a stored
+// result.
+func (c *Call) setOnce(res *kv.Result) {
+	if window := res.Window.Truncate(time.Second); window > 0 {
+		c.w.Header()["Kv-Idempotency-Window"] = []string{window.String()}
+	}
+	if res.Replayed {
+		c.w.Header()["Kv-Idempotent-Replay"] = headerTrue
+	}
+}
+
+// preconditionFailed returns the error for a command whose precondition does not hold, and sets the current ETag.
+func (c *Call) preconditionFailed(res *kv.Result) error {
+	mod := res.Entry.ModRevision
+	if mod == 0 {
+		return &httpError{err: errs.Precondition, detail: "the precondition does not hold: the key does not exist"}
+	}
+	setRevisions(c.w.Header(), mod, res.Revision)
+	return &httpError{err: errs.Precondition, current: mod,
+		detail: "the precondition does not hold: the key is at revision " + strconv.FormatInt(mod, 10)}
+}
+
+// once returns the idempotency key of the request with a fingerprint, or nil without the header. The fingerprint
+// includes everything that affects the change and the response. So a retry may only have a different timeout.
+func (c *Call) once(body []byte) *kv.Once {
+	if !c.opt.has(optIdempotency) {
+		return nil
+	}
+	h := sha256.New()
+	var scratch []byte
+	part := func(p string) { // with its length, so that different lists of parts never have the same encoding
+		scratch = append(binary.AppendUvarint(scratch[:0], uint64(len(p))), p...)
+		h.Write(scratch)
+	}
+	part(c.r.Method)
+	part(c.route.path)
+	part(c.req.Target)
+	var pieces []string
+	for piece := range strings.SplitSeq(c.r.URL.RawQuery, "&") {
+		rawName, _, _ := strings.Cut(piece, "=")
+		if name, err := url.QueryUnescape(rawName); piece != "" && err == nil && name != "timeout" {
+			pieces = append(pieces, piece)
+		}
+	}
+	slices.Sort(pieces)
+	part(strconv.Itoa(len(pieces)))
+	for _, piece := range pieces {
+		part(piece)
+	}
+	scratch = append(scratch[:0], byte(c.opt.check.Kind), byte(len(c.opt.check.Revisions)))
+	for _, revision := range c.opt.check.Revisions {
+		scratch = binary.AppendVarint(scratch, revision)
+	}
+	scratch = strconv.AppendBool(scratch, c.opt.echo)
+	h.Write(scratch)
+	h.Write(body) // last, so that its length is not needed
+	once := &kv.Once{Key: c.opt.idempotency}
+	copy(once.Fingerprint[:], h.Sum(nil))
+	return once
+}
+
+// apiEntry converts an entry with its value, which is not copied.
+func apiEntry(e *kv.Entry) api.Entry {
+	a := api.Entry{Key: e.Key, Value: e.Value, CreateRevision: e.CreateRevision, ModRevision: e.ModRevision,
+		Version: e.Version, Lease: e.Lease, Expires: unixMilli(e.Expires)}
+	if a.Value == nil {
+		a.Value = []byte{} // nil would be omitted
+	}
+	return a
+}
+
+// unixMilli converts a time of the state; 0 becomes the zero time.
+func unixMilli(ms int64) time.Time {
+	if ms == 0 {
+		return time.Time{}
+	}
+	return time.UnixMilli(ms).UTC()
+}
+
+// setExpires sets Kv-Expires, in the same format as `expires` in JSON.
+func setExpires(h http.Header, ms int64) {
+	if ms != 0 {
+		h["Kv-Expires"] = []string{unixMilli(ms).Format(time.RFC3339Nano)}
+	}
+}
+
+// writeEntryJSON is writeValue with the whole entry as JSON.
+func (c *Call) writeEntryJSON(e *kv.Entry, revision int64) {
+	setNumbers(c.w.Header(), entryNumbers, e.ModRevision, revision, e.CreateRevision, e.Version)
+	setExpires(c.w.Header(), e.Expires)
+	c.writeJSONEntry(http.StatusOK, e)
+}
+
+// writeJSONEntry sends a large value in pieces, because its JSON can be six times as long.
+func (c *Call) writeJSONEntry(status int, e *kv.Entry) {
+	shown := apiEntry(e)
+	if len(e.Value) > wholeValue {
+		p := c.startPieces(headerJSON)
+		p.status = status
+		p.entry(&shown)
+		p.buf = append(p.buf, '\n')
+		p.done()
+		return
+	}
+	buf := c.api.buffers.Get().(*[]byte)
+	defer c.api.putBuffer(buf)
+	*buf = append(shown.AppendJSON((*buf)[:0]), '\n')
+	c.writeJSONBytes(status, *buf)
+}
+
+// writeJSONBytes sends encoded JSON.
+func (c *Call) writeJSONBytes(status int, body []byte) {
+	h := c.w.Header()
+	h["Content-Type"] = headerJSON
+	h["Content-Length"] = []string{strconv.Itoa(len(body))}
+	c.safetyHeaders()
+	c.writeHeader(status)
+	_, _ = c.w.Write(body) // an error means that the client has left
+}

@@ -1,0 +1,178 @@
+package httpapi
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"net/http"
+	"strconv"
+	"time"
+	"unicode/utf8"
+
+	"pontoon/api"
+	"pontoon/internal/base/errs"
+	"pontoon/internal/data/kv"
+	"pontoon/internal/frontend"
+)
+
+// leaseID returns the ID in the path.
+func (c *Call) leaseID() (int64, error) {
+	id, ok := parseLeaseID(c.req.Target)
+	if !ok {
+		return 0, &httpError{err: errs.BadRequest, detail: "invalid lease ID " + errs.Quote(c.req.Target),
+			hint: "a lease ID is a decimal number without leading zeros, as returned by POST /v1/leases"}
+	}
+	return id, nil
+}
+
+// parseLeaseID accepts `[1-9][0-9]*` with up to 63 bits.
+func parseLeaseID(s string) (int64, bool) {
+	return parseNumber(s, 1, 1<<63-1)
+}
+
+func (c *Call) grantLease() error {
+	var ttl time.Duration
+	body, err := c.readObject(map[string]any{"ttl": &ttl}, "ttl")
+	if err != nil {
+		return err
+	}
+	res, err := c.execute(kv.Command{Op: kv.OpGrant, TTL: ttl, Once: c.once(body)})
+	if err != nil {
+		return err
+	}
+	c.w.Header()["Location"] = []string{"/v1/leases/" + strconv.FormatInt(res.Lease.ID, 10)}
+	return c.writeJSON(http.StatusCreated, apiLease(&frontend.LeaseInfo{Lease: *res.Lease, Remaining: res.Lease.TTL}))
+}
+
+func (c *Call) getLease() error {
+	id, err := c.leaseID()
+	if err != nil {
+		return err
+	}
+	var info frontend.LeaseInfo
+	err = c.req.Read(func(ctx context.Context) (err error) {
+		info, err = c.lease(ctx, id, c.read)
+		return err
+	})
+	if err == nil {
+		info.Keys, err = c.req.ReadLease(&info.Lease, info.Keys)
+	} else if errors.Is(err, errs.LeaseNotFound) {
+		err = c.req.LeaseNotFound()
+	}
+	if err == nil {
+		err = c.reserveResponse(keysBytes(info.Keys), false)
+	}
+	if err != nil {
+		return err
+	}
+	return c.writeJSON(http.StatusOK, apiLease(&info))
+}
+
+func (c *Call) lease(ctx context.Context, id int64, o frontend.ReadOptions) (frontend.LeaseInfo, error) {
+	page, _, err := c.api.b.Leases(ctx, id, 1, o)
+	if err == nil && (len(page) == 0 || page[0].ID != id) {
+		err = errs.LeaseNotFound
+	}
+	if err != nil {
+		return frontend.LeaseInfo{}, err
+	}
+	return page[0], nil
+}
+
+// listLeases returns one page. The query option after is the ID of the last lease on the previous page.
+func (c *Call) listLeases() error {
+	after := int64(0)
+	if c.opt.has(optAfter) {
+		var ok bool
+		if after, ok = parseLeaseID(c.opt.after); !ok {
+			return badRequest("query option after: invalid lease ID " + errs.Quote(c.opt.after) +
+				"; pass `next` from the previous response unchanged")
+		}
+	}
+	var page []frontend.LeaseInfo
+	var more bool
+	err := c.req.Read(func(ctx context.Context) (err error) {
+		page, more, err = c.api.b.Leases(ctx, after+1, cmp.Or(c.opt.limit, defaultLimit), c.read)
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	list, held := api.LeaseList{Leases: make([]api.Lease, len(page))}, int64(0)
+	for i := range page {
+		list.Leases[i] = apiLease(&page[i])
+		held += keysBytes(page[i].Keys)
+	}
+	if err := c.reserveResponse(held, false); err != nil {
+		return err
+	}
+	if more {
+		list.Next = list.Leases[len(page)-1].ID
+	}
+	return c.writeJSON(http.StatusOK, list)
+}
+
+// keysBytes estimates the size of the keys as JSON.
+func keysBytes(keys []string) (n int64) {
+	for _, key := range keys {
+		n += 2 * int64(len(key))
+	}
+	return n
+}
+
+// keepLeaseAlive returns the lease after its renewal. Its keys are not part of the command's result. They are read
+// afterwards, and omitted if large responses have reached their limit, because renewing a lease must always work.
+func (c *Call) keepLeaseAlive() error {
+	id, err := c.leaseID()
+	if err != nil {
+		return err
+	}
+	var ttl time.Duration // 0: unchanged
+	body, err := c.readObject(map[string]any{"ttl": &ttl}, "")
+	if err != nil {
+		return err
+	}
+	res, err := c.execute(kv.Command{Op: kv.OpKeepAlive, Lease: id, TTL: ttl, Once: c.once(body)})
+	if err != nil {
+		return err
+	}
+	info := frontend.LeaseInfo{Lease: *res.Lease, Remaining: res.Lease.TTL}
+	// The command has been applied on this member, so a local read is up to date. An error means that the lease has
+	// ended since, together with its keys.
+	ctx, cancel := c.req.WithDeadline()
+	defer cancel()
+	now, err := c.lease(ctx, id, frontend.ReadOptions{Stale: true})
+	if err == nil && c.reserveResponse(keysBytes(now.Keys), false) == nil {
+		info.Keys = c.req.Readable(now.Keys)
+	}
+	return c.writeJSON(http.StatusOK, apiLease(&info))
+}
+
+func (c *Call) revokeLease() error {
+	id, err := c.leaseID()
+	if err != nil {
+		return err
+	}
+	res, err := c.execute(kv.Command{Op: kv.OpRevoke, Lease: id, Once: c.once(nil)})
+	if err != nil {
+		return err
+	}
+	h := c.w.Header()
+	h["Kv-Deleted"] = []string{strconv.FormatInt(res.Deleted, 10)}
+	h["Kv-Revision"] = []string{strconv.FormatInt(res.Revision, 10)}
+	c.writeHeader(http.StatusNoContent)
+	return nil
+}
+
+func apiLease(l *frontend.LeaseInfo) api.Lease {
+	a := api.Lease{ID: strconv.FormatInt(l.ID, 10), TTL: l.TTL.String(), Remaining: l.Remaining.String(),
+		Keys: []string{}, KeyCount: l.Lease.Keys}
+	for _, key := range l.Keys {
+		if utf8.ValidString(key) {
+			a.Keys = append(a.Keys, key)
+		} else {
+			a.KeysB64 = append(a.KeysB64, []byte(key))
+		}
+	}
+	return a
+}

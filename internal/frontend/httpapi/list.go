@@ -1,0 +1,398 @@
+package httpapi
+
+import (
+	"context"
+	"encoding/base64"
+	"io"
+	"net/http"
+	"net/url"
+	"strconv"
+	"strings"
+	"unicode/utf8"
+
+	"pontoon/api"
+	"pontoon/internal/base/errs"
+	"pontoon/internal/data/kv"
+	"pontoon/internal/frontend"
+	"pontoon/internal/frontend/access"
+)
+
+// This file has the calls about several keys: lists, range deletes, and the history of a key. See export.go and
+// import.go for exports and imports.
+
+// maxPageBytes limits the keys and values on one page. A single item is always returned.
+const maxPageBytes = 4 << 20
+
+func (c *Call) listKeys() error {
+	c.w.Header()["Vary"] = headerAccept
+	switch {
+	case c.wantsNDJSON():
+		return c.serveExport()
+	case c.opt.count:
+		return c.serveCount()
+	}
+	q := c.listQuery()
+	walk := walkHash(&q)
+	if err := c.continueWalk(&q, walk); err != nil {
+		return err
+	}
+	var page kv.Page
+	if err := c.readView(func(v *kv.View) { page = v.List(q) }); err != nil {
+		return err
+	}
+	if err := c.reserveResponse(pageBytes(&page), false); err != nil {
+		return err
+	}
+	next := ""
+	if page.More {
+		k := cursor{revision: page.Revision, query: walk, last: page.Last, rolled: page.LastIsPrefix}
+		next = k.encode()
+		c.w.Header()["Link"] = []string{c.nextLink(next)}
+	}
+	c.writePage(&page, next)
+	return nil
+}
+
+// readView calls f with the selected state. It returns its slot before anything is sent to the client.
+func (c *Call) readView(f func(*kv.View)) error {
+	return c.req.Read(func(ctx context.Context) error {
+		return c.api.b.Read(ctx, c.read, false, func(v *kv.View) error {
+			f(v)
+			return nil
+		})
+	})
+}
+
+func (c *Call) listQuery() kv.Query {
+	o := &c.opt
+	q := kv.Query{Span: o.span, Reverse: o.reverse, Delimiter: o.delimiter, Prefix: o.prefix,
+		Limit: o.limit, MaxBytes: maxPageBytes, KeysOnly: o.keys}
+	if q.Limit == 0 {
+		q.Limit = defaultLimit
+	}
+	return q
+}
+
+// continueWalk applies the position and the revision of the cursor in after=.
+func (c *Call) continueWalk(q *kv.Query, walk [8]byte) error {
+	if !c.opt.has(optAfter) {
+		return nil
+	}
+	bad := func(what string) error { return badRequest("query option after: " + what) }
+	k, wrong := decodeCursor(c.opt.after)
+	switch {
+	case wrong != "":
+		return bad(wrong)
+	case k.query != walk:
+		return bad("the cursor is from another query; keep range, delimiter, reverse and keys the same for all pages")
+	case c.opt.has(optRevision) && c.read.Revision != k.revision:
+		return bad("a cursor of revision " + strconv.FormatInt(k.revision, 10) + " and another revision cannot be combined")
+	case c.read.MinRevision > k.revision:
+		return bad("a cursor of revision " + strconv.FormatInt(k.revision, 10) + " and a later min_revision cannot be combined")
+	}
+	c.read.Revision = k.revision
+	if c.read.Stale {
+		// The previous page may have come from a member that is ahead of this one.
+		c.read.MinRevision = k.revision
+	}
+	q.After, q.AfterIsPrefix = k.last, k.rolled
+	return nil
+}
+
+// serveCount returns only the number of keys.
+func (c *Call) serveCount() error {
+	if err := c.rejectOptions("count", optLimit|optAfter|optKeys|optReverse|optDelimiter); err != nil {
+		return err
+	}
+	var page kv.Page
+	err := c.readView(func(v *kv.View) {
+		page.Revision, page.Count = v.Revision(), v.Count(c.opt.span)
+	})
+	if err != nil {
+		return err
+	}
+	c.writePage(&page, "")
+	return nil
+}
+
+// rejectOptions returns an error for the first of the other options that is set.
+func (c *Call) rejectOptions(what string, others optionSet) error {
+	for _, o := range [...]struct {
+		opt  optionSet
+		name string
+		on   bool // a flag with the value false is allowed
+	}{
+		{optLimit, "limit", true}, {optAfter, "after", true}, {optCount, "count", c.opt.count},
+		{optKeys, "keys", c.opt.keys}, {optReverse, "reverse", c.opt.reverse}, {optDelimiter, "delimiter", true},
+	} {
+		if others&o.opt != 0 && c.opt.has(o.opt) && o.on {
+			return badRequest("query option " + o.name + " cannot be combined with " + what)
+		}
+	}
+	return nil
+}
+
+// nextLink returns the Link header (RFC 8288) for the next page: the same request with a new cursor. The query is
+// encoded again, because net/http accepts bytes in it that would end the URL in the header.
+func (c *Call) nextLink(next string) string {
+	var b strings.Builder
+	b.WriteString("</v1/kv?")
+	for piece := range strings.SplitSeq(c.r.URL.RawQuery, "&") {
+		rawName, rawValue, hasValue := strings.Cut(piece, "=")
+		// This cannot fail, because the query was already parsed.
+		name, _ := url.QueryUnescape(rawName)
+		value, _ := url.QueryUnescape(rawValue)
+		if name == "" || name == "after" {
+			continue
+		}
+		b.WriteString(name) // a known option, so it needs no encoding
+		if hasValue {
+			b.WriteString("=" + url.QueryEscape(value))
+		}
+		b.WriteByte('&')
+	}
+	b.WriteString("after=" + next + `>; rel="next"`)
+	return b.String()
+}
+
+// writePage writes an api.List in pieces, because the JSON can be six times as long as the 4 MiB of a page.
+func (c *Call) writePage(page *kv.Page, next string) {
+	c.w.Header()["Kv-Revision"] = []string{strconv.FormatInt(page.Revision, 10)}
+	p := c.startPieces(headerJSON)
+	defer p.done()
+	p.buf = append(p.buf, `{"revision":`...)
+	p.buf = strconv.AppendInt(p.buf, page.Revision, 10)
+	p.buf = append(p.buf, `,"count":`...)
+	p.buf = strconv.AppendInt(p.buf, int64(page.Count), 10)
+	p.buf = append(p.buf, `,"items":[`...)
+	p.entries(len(page.Items), func(i int) api.Entry { return listEntry(&page.Items[i], c.opt.keys) })
+	p.buf = append(p.buf, `],"prefixes":[`...)
+	binary := p.prefixes(page.Prefixes)
+	p.buf = append(p.buf, ']')
+	if next != "" {
+		p.buf = append(p.buf, `,"next":"`...)
+		p.buf = append(p.buf, next...)
+		p.buf = append(p.buf, '"')
+	}
+	if len(binary) > 0 {
+		p.buf = append(p.buf, `,"prefixes_b64":[`...)
+		p.binaryPrefixes(binary)
+		p.buf = append(p.buf, ']')
+	}
+	p.buf = append(p.buf, '}', '\n')
+}
+
+func listEntry(e *kv.Entry, keysOnly bool) api.Entry {
+	shown := apiEntry(e)
+	if keysOnly {
+		shown.Value = nil
+	}
+	return shown
+}
+
+// deleteRange deletes the keys of a span at one revision. Deleting all keys requires all=true, because a script with an
+// empty variable sends prefix= too.
+func (c *Call) deleteRange() error {
+	switch everything := c.opt.span == (kv.Span{}); {
+	case everything && !c.opt.all:
+		return &httpError{err: errs.BadRequest, detail: "refusing to delete all keys: prefix, start or end is missing",
+			hint: "set one of them, or use all=true to delete all keys"}
+	case !everything && c.opt.all:
+		return badRequest("query option all cannot be combined with prefix, start or end")
+	}
+	res, err := c.execute(kv.Command{Op: kv.OpDeleteRange, Span: c.opt.span, Once: c.once(nil)})
+	if err != nil {
+		return err
+	}
+	c.w.Header()["Kv-Revision"] = []string{strconv.FormatInt(res.Revision, 10)}
+	return c.writeJSON(http.StatusOK, api.Deleted{Deleted: res.Deleted, Revision: res.Revision})
+}
+
+// keyHistory serves GET /v1/kv/{key}?history=N.
+func (c *Call) keyHistory(key string) error {
+	var h kv.History
+	var items []api.Entry
+	err := c.req.Read(func(ctx context.Context) (err error) {
+		if h, err = c.api.b.History(ctx, c.read); err != nil {
+			return err
+		}
+		if items = versions(h, key, c.opt.history); len(items) > 0 {
+			return nil
+		}
+		// The key has not changed since the oldest event, so its current version, if any, is the only one.
+		now := frontend.ReadOptions{Stale: true, Revision: h.Revision()}
+		e, _, err := c.api.b.Get(ctx, key, now)
+		if err == nil {
+			items = append(items, apiEntry(&e))
+		}
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	held := int64(0)
+	for i := range items {
+		held += int64(len(items[i].Value)) + listedBytes
+	}
+	if err := c.reserveResponse(held, false); err != nil {
+		return err
+	}
+	c.w.Header()["Kv-Revision"] = []string{strconv.FormatInt(h.Revision(), 10)}
+	p := c.startPieces(headerJSON)
+	defer p.done()
+	p.buf = append(p.buf, `{"revision":`...)
+	p.buf = strconv.AppendInt(p.buf, h.Revision(), 10)
+	p.buf = append(p.buf, `,"compact_revision":`...)
+	p.buf = strconv.AppendInt(p.buf, h.Compacted(), 10)
+	p.buf = append(p.buf, `,"items":[`...)
+	p.entries(len(items), func(i int) api.Entry { return items[i] })
+	p.buf = append(p.buf, ']', '}', '\n')
+	return nil
+}
+
+// versions returns up to limit versions of a key, newest first. The oldest event also has the version before it.
+func versions(h kv.History, key string, limit int) []api.Entry {
+	var items []api.Entry
+	var oldest kv.Entry
+	h.KeyEvents(key, func(e kv.Event) bool {
+		if e.Deleted {
+			items = append(items, api.Entry{Key: key, ModRevision: e.Revision, Deleted: true})
+		} else {
+			items = append(items, apiEntry(&e.Entry))
+		}
+		oldest = e.Prev
+		return len(items) < limit
+	})
+	if len(items) < limit && oldest.ModRevision != 0 {
+		items = append(items, apiEntry(&oldest))
+	}
+	return items
+}
+
+// pieces writes a body of unknown length through one buffer. A body that fits into the buffer is sent in a single write
+// with a Content-Length, and a longer one is chunked.
+//
+// The caller appends to the buffer, and calls next to send it.
+type pieces struct {
+	c      *Call
+	buf    []byte
+	pooled *[]byte
+	status int
+	begun  bool // the header has been sent
+	err    error
+}
+
+const (
+	pieceBytes = 48 << 10 // sent when the buffer has this many bytes; well below maxPooledBuffer
+	wholeValue = 8 << 10  // larger values are encoded in parts
+)
+
+func (c *Call) startPieces(contentType []string) *pieces {
+	c.w.Header()["Content-Type"] = contentType
+	c.safetyHeaders()
+	p := &pieces{c: c, pooled: c.api.buffers.Get().(*[]byte), status: http.StatusOK}
+	p.buf = (*p.pooled)[:0]
+	return p
+}
+
+// next sends the buffer if it is large enough. It reports false if the client has left.
+func (p *pieces) next() bool {
+	if len(p.buf) >= pieceBytes {
+		p.send()
+	}
+	return p.err == nil
+}
+
+// entry appends an entry, and returns the result of next.
+func (p *pieces) entry(e *api.Entry) bool {
+	if len(e.Value) <= wholeValue {
+		p.buf = e.AppendJSON(p.buf)
+	} else {
+		p.buf = e.StreamJSON(p.buf, p.spill)
+	}
+	return p.next()
+}
+
+// entries appends the elements of a list, and stops if the client has left.
+func (p *pieces) entries(n int, entry func(i int) api.Entry) {
+	for i := range n {
+		if i > 0 {
+			p.buf = append(p.buf, ',')
+		}
+		if e := entry(i); !p.entry(&e) {
+			return
+		}
+	}
+}
+
+// spill sends the part of a large value that has been encoded.
+func (p *pieces) spill(buf []byte) []byte {
+	p.buf = buf
+	p.next()
+	return p.buf
+}
+
+// send empties the buffer, even if the client has left.
+func (p *pieces) send() {
+	if p.err == nil && !p.begun {
+		p.begun = true
+		p.c.writeHeader(p.status)
+	}
+	switch {
+	case p.err != nil:
+	case p.c.tokenRevoked.Load():
+		p.err = access.ErrUnknownToken
+	case p.c.r.Method == http.MethodHead:
+		p.err = io.EOF // only the header is sent
+	default:
+		_, p.err = p.c.w.Write(p.buf) // an error means that the client has left
+	}
+	p.buf = p.buf[:0]
+}
+
+// done sends the rest and returns the buffer to the pool.
+func (p *pieces) done() {
+	if !p.begun {
+		p.c.w.Header()["Content-Length"] = []string{strconv.Itoa(len(p.buf))}
+	}
+	p.send()
+	p.release()
+}
+
+func (p *pieces) release() {
+	*p.pooled = p.buf[:0]
+	p.c.api.putBuffer(p.pooled)
+}
+
+func (p *pieces) prefixes(all []string) (binary []string) {
+	first := true
+	for _, s := range all {
+		if !utf8.ValidString(s) {
+			binary = append(binary, s)
+			continue
+		}
+		if !first {
+			p.buf = append(p.buf, ',')
+		}
+		first = false
+		p.buf = api.AppendString(p.buf, s)
+		if !p.next() {
+			break
+		}
+	}
+	return binary
+}
+
+func (p *pieces) binaryPrefixes(all []string) {
+	for i, s := range all {
+		if i > 0 {
+			p.buf = append(p.buf, ',')
+		}
+		p.buf = append(p.buf, '"')
+		p.buf = base64.StdEncoding.AppendEncode(p.buf, []byte(s))
+		p.buf = append(p.buf, '"')
+		if !p.next() {
+			break
+		}
+	}
+}

@@ -1,0 +1,512 @@
+package httpapi
+
+import (
+	"fmt"
+	"math"
+	"net/url"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"pontoon/internal/base/errs"
+	"pontoon/internal/data/kv"
+)
+
+// This file parses the options of a call: the query string, and the headers that affect the call. An unknown, invalid
+// or conflicting option is an error that names the option. None is ignored.
+
+// optionSet is a set of query options and headers. Every call also accepts timeout.
+type optionSet uint64
+
+const (
+	optTimeout optionSet = 1 << iota // accepted by every call
+	optConsistency
+	optMinRevision
+	optRevision
+	optHistory
+	optForce
+	optVerbose
+	optMember
+	optTTL
+	optLease
+	optPrefix
+	optStart
+	optEnd
+	optLimit
+	optAfter
+	optReverse
+	optKeys
+	optCount
+	optDelimiter
+	optAll
+	optAtomic
+	optMode
+	optRestore
+	optWatchKey    // key=, can be repeated
+	optWatchPrefix // prefix=, can be repeated
+	optFrom
+	optInitial
+	optPrev
+	optEvents
+	optProgress
+
+	optIfMatch     // If-Match
+	optIfNoneMatch // If-None-Match
+	optIdempotency // Idempotency-Key
+	optPreferWait  // Prefer: wait=
+	optPreferEcho  // Prefer: return=
+	optLastEventID // Last-Event-ID
+
+	optRead = optConsistency | optMinRevision
+	optSpan = optPrefix | optStart | optEnd
+	optCAS  = optIfMatch | optIfNoneMatch | optIdempotency
+)
+
+// callOptions are the parsed options of a call. The set given has those that were sent. All others are zero.
+type callOptions struct {
+	given optionSet
+
+	force, verbose bool
+	member         uint64
+
+	history   int           // number of versions, newest first
+	ttl       time.Duration // between minTTL and maxTTL
+	lease     int64
+	span      kv.Span // from prefix=, or from start= and end=; all keys if none is given
+	prefix    string
+	limit     int
+	after     string // a cursor, still encoded
+	reverse   bool
+	keys      bool // without values
+	count     bool // only the number of keys
+	delimiter string
+	all       bool
+	atomic    bool
+	create    bool // mode=create
+	restore   bool
+
+	watchKeys     []string
+	watchPrefixes []string
+	from          int64 // the first revision to send; Last-Event-ID + 1 takes precedence over from=
+	initial, prev bool
+	noPuts        bool // not included in events=
+	noDeletes     bool
+	progress      time.Duration // 0: no progress messages
+
+	check       kv.Precondition // If-Match or If-None-Match of a write
+	noneMatch   kv.Precondition // of a read: CheckAbsent for *, otherwise CheckNoneOf, where 0 is a missing key
+	idempotency string          // "": none
+	wait        time.Duration   // Prefer: wait=
+	echo        bool            // Prefer: return=representation
+}
+
+func (o *callOptions) has(opt optionSet) bool { return o.given&opt != 0 }
+
+// Limits of options.
+const (
+	minTTL         = time.Second
+	maxTTL         = 365 * 24 * time.Hour
+	maxListLimit   = 10_000
+	defaultLimit   = 1_000
+	maxHistory     = 1_000
+	maxWatchTerms  = 100 // keys and prefixes per watch
+	minProgress    = 100 * time.Millisecond
+	maxProgress    = time.Hour
+	maxDelimiter   = 64
+	maxWaitSeconds = 60
+)
+
+// headerOptions lists the headers that affect a call.
+var headerOptions = [...]struct {
+	name  string // as in its standard, for errors
+	inMap string // as in http.Header
+	opts  optionSet
+}{
+	{"If-Match", "If-Match", optIfMatch}, {"If-None-Match", "If-None-Match", optIfNoneMatch},
+	{"Idempotency-Key", "Idempotency-Key", optIdempotency}, {"Prefer", "Prefer", optPreferWait | optPreferEcho},
+	{"Last-Event-ID", "Last-Event-Id", optLastEventID},
+	// This header is not supported, and ignoring a precondition would be worse than rejecting it. If-Modified-Since,
+	// which wget -N sends, can be ignored: keys have no dates, so the client gets all data.
+	{"If-Unmodified-Since", "If-Unmodified-Since", 0},
+	// Values are stored as they are sent, so nobody would decode them.
+	{"Content-Encoding", "Content-Encoding", 0},
+}
+
+// parseOptions parses the query and the headers. It rejects options that the call does not support.
+func (c *Call) parseOptions(takes optionSet) error {
+	for i := range headerOptions {
+		ho := &headerOptions[i]
+		values := c.r.Header[ho.inMap]
+		if values == nil {
+			continue
+		}
+		if ho.name == "Content-Encoding" {
+			if len(values) == 1 && strings.EqualFold(values[0], "identity") {
+				continue
+			}
+			return badRequest("header Content-Encoding: " + errs.Quote(strings.Join(values, ", ")) +
+				": content codings are not supported; send the body uncompressed")
+		}
+		if takes&ho.opts == 0 {
+			return badRequest("header " + ho.name + " is not supported by this call; remove it")
+		}
+		if err := c.parseHeader(takes, ho.name, values); err != nil {
+			return err
+		}
+	}
+	if c.opt.has(optIfMatch) && c.opt.has(optIfNoneMatch) {
+		return badRequest("headers If-Match and If-None-Match cannot be combined")
+	}
+	if c.r.URL.RawQuery == "" {
+		return nil
+	}
+	takes |= optTimeout
+	for piece := range strings.SplitSeq(c.r.URL.RawQuery, "&") {
+		if piece == "" {
+			continue
+		}
+		rawName, rawValue, _ := strings.Cut(piece, "=")
+		name, err1 := url.QueryUnescape(rawName)
+		value, err2 := url.QueryUnescape(rawValue)
+		if err1 != nil || err2 != nil {
+			return badRequest("query option " + errs.Quote(piece) + " is not valid percent-encoding")
+		}
+		o := queryOptions[name]
+		opt := o.opt & takes
+		switch {
+		case opt == 0:
+			return badRequest("unknown query option " + errs.Quote(name) + "; this call accepts " + takes.String())
+		case !o.read(c, value):
+			return badRequest("query option " + name + "=" + errs.Quote(value) + ": must be " +
+				strings.NewReplacer("KEY", strconv.Itoa(c.api.l.MaxKeyBytes), "TIMEOUT", c.api.l.MaxTimeout.String()).Replace(o.want))
+		case c.opt.has(opt) && opt&(optWatchKey|optWatchPrefix) == 0:
+			return badRequest("duplicate query option " + name)
+		}
+		c.opt.given |= opt
+	}
+	return c.checkConflicts()
+}
+
+// String returns the names of the query options.
+func (s optionSet) String() string {
+	var names []string
+	for name, o := range queryOptions { // order: sorted below
+		if o.opt&s != 0 {
+			names = append(names, name)
+		}
+	}
+	slices.Sort(names)
+	return strings.Join(names, ", ")
+}
+
+// checkConflicts rejects options that cannot be combined.
+func (c *Call) checkConflicts() error {
+	o := &c.opt
+	both := func(a, b string) error {
+		return badRequest("query options " + a + " and " + b + " cannot be combined")
+	}
+	switch {
+	case o.has(optPrefix) && (o.has(optStart) || o.has(optEnd)):
+		return both("prefix", "start or end")
+	case o.has(optTTL) && o.has(optLease):
+		return both("ttl", "lease")
+	case c.read.Revision > 0 && c.read.MinRevision > c.read.Revision:
+		return both("revision", "a later min_revision")
+	case o.has(optRevision) && o.has(optHistory):
+		return both("revision", "history")
+	case o.has(optStart) && o.has(optEnd) && o.span.Empty():
+		return badRequest("query options start and end: no key can lie between them")
+	}
+	return nil
+}
+
+// queryOption parses one query option.
+type queryOption struct {
+	opt  optionSet
+	want string // what the value has to be; KEY and TIMEOUT stand for the limits
+	read func(c *Call, value string) bool
+}
+
+const (
+	wantFlag     = "true, false or empty"
+	wantKey      = "at most KEY bytes"
+	wantRevision = "a revision, a whole number from 1"
+)
+
+var (
+	wantTTL = fmt.Sprintf("a duration in whole milliseconds between %v and %dh (%d days), such as 30s or 1m30s",
+		minTTL, maxTTL/time.Hour, maxTTL/(24*time.Hour))
+	wantProgress = fmt.Sprintf("a duration between %v and %v, such as 15s", minProgress, maxProgress)
+)
+
+var queryOptions = map[string]queryOption{
+	"timeout": {optTimeout, "a duration such as 5s, above 0 and at most TIMEOUT", func(c *Call, v string) bool {
+		d, err := time.ParseDuration(v)
+		c.req.Deadline = c.start.Add(d)
+		return err == nil && d > 0 && d <= c.api.l.MaxTimeout
+	}},
+	"consistency": {optConsistency, "linearizable or stale", func(c *Call, v string) bool {
+		c.read.Stale = v == "stale"
+		return c.read.Stale || v == "linearizable"
+	}},
+	"min_revision": {optMinRevision, "a revision, a whole number from 0", func(c *Call, v string) bool {
+		return readNumber(&c.read.MinRevision, v, 0, math.MaxInt64)
+	}},
+	"revision": {optRevision, wantRevision, func(c *Call, v string) bool {
+		return readNumber(&c.read.Revision, v, 1, math.MaxInt64)
+	}},
+	"history": {optHistory, "between 1 and " + strconv.Itoa(maxHistory) + " versions", func(c *Call, v string) bool {
+		return readNumber(&c.opt.history, v, 1, maxHistory)
+	}},
+	"force": {optForce, "true or false", func(c *Call, v string) bool {
+		return v != "" && readFlag(&c.opt.force, v)
+	}},
+	"verbose": {optVerbose, wantFlag, func(c *Call, v string) bool { return readFlag(&c.opt.verbose, v) }},
+	"member": {optMember, "a member ID, a whole number from 1", func(c *Call, v string) (ok bool) {
+		c.opt.member, ok = parseMemberID(v)
+		return ok
+	}},
+	"ttl": {optTTL, wantTTL, func(c *Call, v string) bool {
+		return readDuration(&c.opt.ttl, v, minTTL, maxTTL) && c.opt.ttl%time.Millisecond == 0
+	}},
+	"lease": {optLease, "a lease ID, a whole number from 1", func(c *Call, v string) bool {
+		return readNumber(&c.opt.lease, v, 1, math.MaxInt64)
+	}},
+
+	"prefix": {optPrefix | optWatchPrefix, wantKey, func(c *Call, v string) bool {
+		c.opt.prefix, c.opt.watchPrefixes = v, append(c.opt.watchPrefixes, v)
+		c.opt.span = kv.Prefix(v)
+		return len(v) <= c.api.l.MaxKeyBytes
+	}},
+	"key": {optWatchKey, "1 to KEY bytes", func(c *Call, v string) bool {
+		c.opt.watchKeys = append(c.opt.watchKeys, v)
+		return v != "" && len(v) <= c.api.l.MaxKeyBytes
+	}},
+	"start": {optStart, wantKey, func(c *Call, v string) bool {
+		c.opt.span.Start = v
+		return len(v) <= c.api.l.MaxKeyBytes
+	}},
+	"end": {optEnd, "the first key after the range, " + wantKey, func(c *Call, v string) bool {
+		c.opt.span.End = v
+		return v != "" && len(v) <= c.api.l.MaxKeyBytes
+	}},
+	"limit": {optLimit, "between 1 and " + strconv.Itoa(maxListLimit), func(c *Call, v string) bool {
+		return readNumber(&c.opt.limit, v, 1, maxListLimit)
+	}},
+	"after": {optAfter, "the value of `next` in the previous response", func(c *Call, v string) bool {
+		c.opt.after = v
+		return v != "" && len(v) <= 4*c.api.l.MaxKeyBytes
+	}},
+	"reverse": {optReverse, wantFlag, func(c *Call, v string) bool { return readFlag(&c.opt.reverse, v) }},
+	"keys":    {optKeys, wantFlag, func(c *Call, v string) bool { return readFlag(&c.opt.keys, v) }},
+	"count":   {optCount, wantFlag, func(c *Call, v string) bool { return readFlag(&c.opt.count, v) }},
+	"delimiter": {optDelimiter, "1 to " + strconv.Itoa(maxDelimiter) + " bytes", func(c *Call, v string) bool {
+		c.opt.delimiter = v
+		return v != "" && len(v) <= maxDelimiter
+	}},
+	"all":    {optAll, wantFlag, func(c *Call, v string) bool { return readFlag(&c.opt.all, v) }},
+	"atomic": {optAtomic, wantFlag, func(c *Call, v string) bool { return readFlag(&c.opt.atomic, v) }},
+	"mode": {optMode, "upsert or create", func(c *Call, v string) bool {
+		c.opt.create = v == "create"
+		return c.opt.create || v == "upsert"
+	}},
+	"restore": {optRestore, wantFlag, func(c *Call, v string) bool { return readFlag(&c.opt.restore, v) }},
+
+	"from": {optFrom, wantRevision, func(c *Call, v string) bool {
+		from := &c.opt.from
+		if c.opt.has(optLastEventID) { // a browser that reconnects repeats the query and adds the header
+			from = new(int64)
+		}
+		return readNumber(from, v, 1, math.MaxInt64)
+	}},
+	"initial": {optInitial, wantFlag, func(c *Call, v string) bool { return readFlag(&c.opt.initial, v) }},
+	"prev":    {optPrev, wantFlag, func(c *Call, v string) bool { return readFlag(&c.opt.prev, v) }},
+	"events": {optEvents, "put, delete or put,delete", func(c *Call, v string) bool {
+		names := strings.Split(v, ",")
+		c.opt.noPuts, c.opt.noDeletes = !slices.Contains(names, "put"), !slices.Contains(names, "delete")
+		return !slices.ContainsFunc(names, func(e string) bool { return e != "put" && e != "delete" })
+	}},
+	"progress": {optProgress, wantProgress, func(c *Call, v string) bool {
+		return readDuration(&c.opt.progress, v, minProgress, maxProgress)
+	}},
+}
+
+// The following functions parse a value and report whether it is valid.
+
+func readNumber[T int | int64](into *T, value string, least, most int64) bool {
+	n, ok := parseNumber(value, least, most)
+	*into = T(n)
+	return ok
+}
+
+func readDuration(into *time.Duration, value string, least, most time.Duration) bool {
+	d, err := time.ParseDuration(value)
+	*into = d
+	return err == nil && d >= least && d <= most
+}
+
+// readFlag parses a flag. An option without a value is true.
+func readFlag(into *bool, value string) bool {
+	*into = value != "false"
+	return value == "" || value == "true" || value == "false"
+}
+
+// parseNumber parses a decimal number without sign or leading zeros. So equal numbers always have the same text, which
+// entity tags require.
+func parseNumber(s string, least, most int64) (int64, bool) {
+	if s == "" || s[0] < '0' || s[0] > '9' || s[0] == '0' && len(s) > 1 {
+		return 0, false
+	}
+	n, err := strconv.ParseInt(s, 10, 64)
+	return n, err == nil && n >= least && n <= most
+}
+
+// parseHeader parses one header into c.
+func (c *Call) parseHeader(takes optionSet, name string, values []string) error {
+	o := &c.opt
+	bad := func(what string) error { return badRequest("header " + name + ": " + what) }
+	if name != "Prefer" && name != "If-Match" && name != "If-None-Match" && len(values) > 1 {
+		return bad("duplicate header")
+	}
+	switch name {
+	case "If-Match", "If-None-Match":
+		check, err := parseETags(name, values, c.mutates())
+		if err != nil {
+			return err
+		}
+		switch {
+		case name == "If-Match":
+			o.given |= optIfMatch
+			o.check = check
+		case c.mutates():
+			o.given |= optIfNoneMatch
+			o.check = check
+		default:
+			o.given |= optIfNoneMatch
+			o.noneMatch = check
+		}
+	case "Idempotency-Key":
+		if err := checkIdempotencyKey(values[0]); err != "" {
+			return bad(err)
+		}
+		o.given |= optIdempotency
+		o.idempotency = values[0]
+	case "Last-Event-ID":
+		n, ok := parseNumber(values[0], 0, math.MaxInt64-1)
+		if !ok {
+			return bad(errs.Quote(values[0]) + " is not a revision; send the ID of the last event that you received")
+		}
+		o.given |= optLastEventID
+		o.from = n + 1
+	case "Prefer":
+		for _, line := range values {
+			for item := range strings.SplitSeq(line, ",") {
+				if err := c.parsePreference(takes, strings.TrimSpace(item)); err != nil {
+					return err
+				}
+			}
+		}
+	}
+	return nil
+}
+
+// parsePreference parses one preference (RFC 7240, section 2). The standard allows ignoring unknown ones, but here they
+// are errors.
+func (c *Call) parsePreference(takes optionSet, item string) error {
+	name, value, _ := strings.Cut(item, "=")
+	name, value = strings.ToLower(strings.TrimSpace(name)), strings.Trim(strings.TrimSpace(value), `"`)
+	bad := func(what string) error { return badRequest("header Prefer: " + errs.Quote(item) + ": " + what) }
+	var opt optionSet
+	switch name {
+	case "wait":
+		opt = optPreferWait
+	case "return":
+		opt = optPreferEcho
+	}
+	switch {
+	case takes&opt == 0:
+		return bad("not supported by this call")
+	case c.opt.has(opt):
+		return bad("duplicate preference")
+	}
+	switch opt {
+	case optPreferWait:
+		n, ok := parseNumber(value, 0, maxWaitSeconds)
+		if !ok {
+			return bad("must be between 0 and " + strconv.Itoa(maxWaitSeconds) + " seconds")
+		}
+		c.opt.wait = time.Duration(n) * time.Second
+	case optPreferEcho:
+		c.opt.echo = value == "representation"
+		if !c.opt.echo && value != "minimal" {
+			return bad("must be return=representation or return=minimal")
+		}
+	}
+	c.opt.given |= opt
+	return nil
+}
+
+// parseETags parses `*` or a list of entity tags (RFC 9110, section 8.8.3). Valid tags are mod revisions. Any other tag
+// is an error, although it could be treated as one that never matches. Reads also accept weak tags, and "0" for a
+// missing key.
+func parseETags(header string, values []string, write bool) (kv.Precondition, error) {
+	bad := func(what string) (kv.Precondition, error) {
+		return kv.Precondition{}, &httpError{err: errs.BadRequest, detail: "header " + header + ": " + what,
+			hint: `send the ETag of an earlier response with its quotes, such as ` + header + `: "17"`}
+	}
+	exists := header == "If-Match"
+	if len(values) == 1 && strings.TrimSpace(values[0]) == "*" {
+		if exists {
+			return kv.Precondition{Kind: kv.CheckExists}, nil
+		}
+		return kv.Precondition{Kind: kv.CheckAbsent}, nil
+	}
+	p := kv.Precondition{Kind: kv.CheckNoneOf}
+	if exists {
+		p.Kind = kv.CheckAnyOf
+	}
+	for _, line := range values {
+		for item := range strings.SplitSeq(line, ",") {
+			tag := strings.TrimSpace(item)
+			if tag == `""` && !write {
+				continue // matches nothing; `curl --etag-compare` sends it until it has a tag
+			}
+			weak := strings.HasPrefix(tag, "W/")
+			if weak && write {
+				return bad(errs.Quote(tag) + " is a weak tag, which never matches in a write")
+			}
+			if weak {
+				tag = tag[2:]
+			}
+			least := int64(1)
+			if !write {
+				least = 0
+			}
+			if len(tag) < 3 || tag[0] != '"' || tag[len(tag)-1] != '"' {
+				return bad(errs.Quote(tag) + " is not a quoted revision")
+			}
+			n, ok := parseNumber(tag[1:len(tag)-1], least, math.MaxInt64)
+			if !ok {
+				return bad(errs.Quote(tag) + " is not a quoted revision")
+			}
+			if p.Revisions = append(p.Revisions, n); len(p.Revisions) > kv.MaxRevisions {
+				return bad("more than " + strconv.Itoa(kv.MaxRevisions) + " tags")
+			}
+		}
+	}
+	return p, nil
+}
+
+// checkIdempotencyKey returns what is wrong with an idempotency key, or "".
+func checkIdempotencyKey(key string) string {
+	if key == "" || len(key) > kv.MaxOnceKey {
+		return "must have 1 to " + strconv.Itoa(kv.MaxOnceKey) + " characters, such as a random UUID"
+	}
+	for i := range len(key) {
+		if key[i] <= ' ' || key[i] > '~' {
+			return errs.Quote(key) + " has a character that is not visible ASCII"
+		}
+	}
+	return ""
+}

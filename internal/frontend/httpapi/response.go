@@ -1,0 +1,137 @@
+package httpapi
+
+import (
+	"encoding/json"
+	"net/http"
+	"strconv"
+	"time"
+
+	"pontoon/internal/base/errs"
+	"pontoon/internal/data/kv"
+)
+
+// smallResponse is the size up to which responses are not limited, because a client's socket can hold as much.
+const smallResponse = 64 << 10
+
+// reserveResponse reserves n bytes for a large response, until the request ends: for values, which a later write would
+// free, and for the entries of pages. It does not count the encoded data, of which each response holds only one piece.
+// With waits, it waits for free memory until the request's deadline. Meanwhile the request holds little itself: one
+// value, and no slot.
+func (c *Call) reserveResponse(n int64, waits bool) error {
+	if n <= smallResponse {
+		return nil
+	}
+	budget, holder := &c.api.l.Memory.Responses, c.req.Holder()
+	if !budget.TryReserve(holder, n) {
+		ctx, cancel := c.req.WithDeadline()
+		defer cancel()
+		if !waits || budget.Reserve(ctx, holder, n) != nil {
+			return c.responseLimitError()
+		}
+	}
+	c.responseBytes += n
+	return nil
+}
+
+func (c *Call) responseLimitError() error {
+	return &httpError{err: errs.Overloaded, detail: "responses on this member have reached the limit of " +
+		strconv.FormatInt(c.api.l.Memory.Responses.Limit, 10) + " bytes"}
+}
+
+// countResponse is reserveResponse for the result of a command, which can no longer be rejected. Call
+// canReserveResponse before the command is proposed.
+func (c *Call) countResponse(n int64) {
+	if n > smallResponse {
+		c.api.l.Memory.Responses.Force(c.req.Holder(), n)
+		c.responseBytes += n
+	}
+}
+
+func (c *Call) canReserveResponse() bool {
+	return c.api.l.Memory.Responses.TryReserve(c.req.Holder(), 0)
+}
+
+// listedBytes is the size of an entry on a page, in addition to its key and value.
+const listedBytes = 128
+
+func pageBytes(p *kv.Page) int64 {
+	n := entriesBytes(p.Items)
+	for _, s := range p.Prefixes {
+		n += int64(len(s)) + listedBytes/8
+	}
+	return n
+}
+
+func entriesBytes(items []kv.Entry) (n int64) {
+	for i := range items {
+		n += int64(len(items[i].Key)+len(items[i].Value)) + listedBytes
+	}
+	return n
+}
+
+// writeHeader sends the status. If the body was not read, it limits how long net/http waits for the rest of it.
+func (c *Call) writeHeader(status int) {
+	if c.bodyPending {
+		if status >= 400 && c.mutates() && (c.bodyBegun || c.r.Header["Expect"] == nil) {
+			c.drain()
+		} else {
+			c.setReadDeadline(time.Now().Add(drainTime))
+		}
+	}
+	c.status = status
+	c.w.WriteHeader(status)
+}
+
+// safetyHeaders prevents browsers from running stored content, and caches from responding instead of the cluster. A
+// browser's cache would also confuse the value with the JSON entry, because both have the same ETag.
+func (c *Call) safetyHeaders() {
+	h := c.w.Header()
+	h["Cache-Control"] = headerNoStore
+	h["X-Content-Type-Options"] = headerNosniff
+	h["Content-Security-Policy"] = headerSandbox
+}
+
+func (c *Call) writeJSON(status int, v any) error {
+	body, err := json.Marshal(v)
+	if err != nil {
+		return err
+	}
+	c.writeJSONBytes(status, append(body, '\n'))
+	return nil
+}
+
+// setNumbers sets numeric headers, with one string and one slice for all of them.
+func setNumbers(h http.Header, names []string, numbers ...int64) {
+	var digits [128]byte
+	text, ends := digits[:0], make([]int, 0, 5)
+	for i, n := range numbers {
+		if names[i] == "ETag" {
+			text = append(strconv.AppendInt(append(text, '"'), n, 10), '"')
+		} else {
+			text = strconv.AppendInt(text, n, 10)
+		}
+		ends = append(ends, len(text))
+	}
+	all, start := string(text), 0
+	values := make([]string, len(numbers))
+	for i, end := range ends {
+		values[i], start = all[start:end], end
+		h[names[i]] = values[i : i+1 : i+1]
+	}
+}
+
+// entryNumbers are the headers of an entry. ETag is written as in its standard, because scripts search for it.
+var entryNumbers = []string{"ETag", "Kv-Revision", "Kv-Create-Revision", "Kv-Version", "Content-Length"}
+
+func setRevisions(h http.Header, mod, store int64) { setNumbers(h, entryNumbers, mod, store) }
+
+// writeValue sends the value. For HEAD, net/http omits it.
+func (c *Call) writeValue(e *kv.Entry, revision int64) {
+	h := c.w.Header()
+	setNumbers(h, entryNumbers, e.ModRevision, revision, e.CreateRevision, e.Version, int64(len(e.Value)))
+	setExpires(h, e.Expires)
+	h["Content-Type"] = headerOctets
+	c.safetyHeaders()
+	c.writeHeader(http.StatusOK)
+	_, _ = c.w.Write(e.Value) // an error means that the client has left
+}

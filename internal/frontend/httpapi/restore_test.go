@@ -1,0 +1,234 @@
+package httpapi
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"pontoon/api"
+	"pontoon/internal/base/errs"
+	"pontoon/internal/data/kv"
+	"pontoon/internal/frontend"
+	"pontoon/internal/testing/rawhttp"
+)
+
+// backup returns the export of a store at revision 90. The keys a and b share lease 7, which has 50 s left, c has its
+// own lease, and d has none.
+func backup(t *testing.T) string {
+	t.Helper()
+	h, ref := newReferenceAPI(t, testLimits())
+	wall := time.Now().UnixMilli()
+	ref.mu.wall = wall
+	for range 6 {
+		ref.do(kv.Command{Op: kv.OpGrant, TTL: time.Second})
+	}
+	ref.do(kv.Command{Op: kv.OpGrant, TTL: time.Minute, Wall: wall}, kv.Command{Op: kv.OpRaise, Revision: 80},
+		kv.Command{Op: kv.OpPut, Key: "b", Lease: 7}, kv.Command{Op: kv.OpPut, Key: "a", Lease: 7, Value: []byte("1")},
+		kv.Command{Op: kv.OpPut, Key: "c", TTL: time.Hour, Wall: wall}, kv.Command{Op: kv.OpPut, Key: "d"},
+		kv.Command{Op: kv.OpRaise, Revision: 90})
+	ref.mu.wall -= 10_000 // the leases started 10 s ago
+	ref.tick(0)
+	a := rawhttp.Exchange(t, serveTest(t, h), "GET", "/v1/kv", "Accept: application/x-ndjson\r\n", "")
+	if a.Status != 200 || !strings.HasSuffix(a.Body, `{"end":true,"items":4,"revision":90}`+"\n") ||
+		!strings.Contains(a.Body, `"lease":"7","expires":"`) {
+		t.Fatalf("export %d: %s", a.Status, a.Body)
+	}
+	return a.Body
+}
+
+func TestRestore(t *testing.T) {
+	file := backup(t)
+	for _, query := range []string{"restore=true", "restore&mode=create", "restore=true&atomic=true"} {
+		h, ref := newReferenceAPI(t, testLimits())
+		addr := serveTest(t, h)
+		ref.do(kv.Command{Op: kv.OpPut, Key: "x"})
+		runStory(t, addr, []httpStep{
+			{call: "POST /v1/kv?" + query, body: file, status: 200, text: `~{"put":4,"deleted":0,"skipped":0,"revision":`},
+			{call: "GET /v1/leases/7", status: 200, text: `~"keys":["a","b"]`},
+			{call: "GET /v1/watch?from=90", status: 410, code: api.CodeRevisionCompacted}, // the revision of the backup
+			{call: "GET /v1/watch?from=91", status: 410, code: api.CodeRevisionCompacted}, // a later one of the old cluster
+			{call: "GET /v1/watch?from=1000000090", status: 410, code: api.CodeRevisionCompacted},
+		})
+		ref.tick(0)
+		ref.mu.Lock()
+		for _, id := range []int64{7, 8} {
+			l, _ := ref.mu.state.Lease(id)
+			ttl := time.Minute
+			if id == 8 {
+				ttl = time.Hour
+			}
+			left := ttl - 10*time.Second
+			if got := l.Remaining(ref.mu.state.Clock()); l.TTL != ttl || got > left || got < left-20*time.Second {
+				t.Errorf("%s: lease %+v, %v left", query, l, got)
+			}
+		}
+		ref.mu.state.Ascend("", func(e kv.Entry) bool {
+			if e.Key != "x" && e.ModRevision <= 90+kv.SpareRevisions {
+				t.Errorf("%s: clients may have seen revision %d, which %s has now", query, e.ModRevision, e.Key)
+			}
+			return true
+		})
+		ref.mu.Unlock()
+	}
+}
+
+// Clients of a restored cluster see new numbers, too. If it is lost, and the same backup is restored again, none of
+// them is reused.
+func TestRestoreAgain(t *testing.T) {
+	file := backup(t)
+	restore := func(t *testing.T) (revision, lease int64) {
+		h, ref := newReferenceAPI(t, testLimits())
+		if a := ask(t, h, "POST", "/v1/kv?restore=true", file); a.Status != 200 {
+			t.Fatal(a.Body)
+		}
+		return ref.revision(), ref.do(kv.Command{Op: kv.OpGrant, TTL: time.Minute, Wall: 1})[0].Lease.ID
+	}
+	synctest.Test(t, func(t *testing.T) {
+		revision, lease := restore(t)
+		time.Sleep(time.Hour)
+		if r, l := restore(t); r < revision+kv.SpareRevisions || l < lease+kv.SpareRevisions {
+			t.Errorf("revision %d and lease %d after %d and %d", r, l, revision, lease)
+		}
+	})
+}
+
+// A truncated or incomplete backup is always detected.
+func TestPartialRestore(t *testing.T) {
+	file := backup(t)
+	lines := strings.SplitAfter(file, "\n")
+	parts := map[string]int{"": 0, strings.Join(lines[1:], ""): 3}
+	for n := range len(file) - 1 {
+		if n%7 == 0 || n > len(file)-4 {
+			parts[file[:n]] = strings.Count(file[:n], "\n")
+		}
+	}
+	for part, whole := range parts {
+		if _, err := VerifyBackup(strings.NewReader(part)); !errors.Is(err, errs.Incomplete) {
+			t.Errorf("verify %d bytes: %v", len(part), err)
+		}
+		h, ref := newReferenceAPI(t, testLimits())
+		addr := serveTest(t, h)
+		p := problemOf(t, rawhttp.Exchange(t, addr, "POST", "/v1/kv?restore=true&atomic=true", "Accept: application/json\r\n", part))
+		if p.Code != api.CodeIncomplete || p.Outcome != api.OutcomeNotApplied || ref.revision() != 0 {
+			t.Errorf("atomic, %d bytes: %+v", len(part), p)
+		}
+		p = problemOf(t, rawhttp.Exchange(t, addr, "POST", "/v1/kv?restore=true", "Accept: application/json\r\n", part))
+		if p.Code != api.CodeIncomplete || p.Applied == nil || p.Applied.Put != int64(whole) ||
+			(p.Outcome == api.OutcomeApplied) != (whole > 0) {
+			t.Errorf("%d bytes, %d entries: %+v", len(part), whole, p)
+		}
+		if whole == 0 && ref.revision() != 0 {
+			t.Errorf("%d bytes without an entry changed the store", len(part))
+		}
+		// Restoring the whole backup afterwards gives the same result as without the failure.
+		if a := ask(t, h, "POST", "/v1/kv?restore=true", file); a.Status != 200 {
+			t.Errorf("after %d bytes: %s", len(part), a.Body)
+		}
+		if got := ask(t, h, "GET", "/v1/leases?limit=2", ""); !strings.Contains(got.Body, `["a","b"]`) {
+			t.Errorf("after %d bytes: %s", len(part), got.Body)
+		}
+	}
+}
+
+func TestVerifyBackup(t *testing.T) {
+	const a, b = `{"key":"a","value":"1"}` + "\n", `{"key_b64":"/w==","value":"2"}` + "\n"
+	end := func(items, revision int) string {
+		return fmt.Sprintf(`{"end":true,"items":%d,"revision":%d}`+"\n", items, revision)
+	}
+	for backup, want := range map[string]string{
+		a + b + end(2, 9): "",
+		end(0, 1):         "",
+		a + end(2, 9):     "says 2 items, but there are 1",
+		a + end(1, 9) + b: "line 3: unexpected line",
+		a + "hello\n":     "line 2: expected an object",
+		a + `{"key":"b","valuf":"1"}` + "\n" + end(2, 9):                                "line 2: valuf: unknown field",
+		a + `{"key":"` + strings.Repeat("k", kv.MaxKeySize+1) + `","value":"1"}` + "\n": "the limit is 65535",
+		// No revision would be left for later changes.
+		end(0, maxBackupRevision):   "",
+		end(0, maxBackupRevision+1): "must not exceed",
+	} {
+		got, err := VerifyBackup(strings.NewReader(backup))
+		if want == "" && (err != nil || !strings.HasSuffix(backup, end(int(got.Items), int(got.Revision)))) ||
+			want != "" && (err == nil || !strings.Contains(err.Error(), want)) {
+			t.Errorf("%.60q: %+v, %v, want %q", backup, got, err, want)
+		}
+		h, _ := newReferenceAPI(t, testLimits())
+		if a := ask(t, h, "POST", "/v1/kv?restore=true", backup); (a.Status == 200) != (want == "") {
+			t.Errorf("%.60q: a restore returns %d %s", backup, a.Status, a.Body)
+		} else if want != "" && !strings.Contains(a.Body, "restore another one") {
+			t.Errorf("%.60q: the hint does not suggest another backup: %s", backup, a.Body)
+		}
+	}
+	if _, err := VerifyBackup(io.MultiReader(strings.NewReader(a), errReader{})); !errors.Is(err, io.ErrUnexpectedEOF) {
+		t.Errorf("a file that cannot be read: %v", err)
+	}
+}
+
+// Revisions are not reused if the highest one is far ahead of the clock, and appears only after the first chunk.
+func TestRestoreWithLateRevision(t *testing.T) {
+	const highest, items = int64(1 << 55), 2 * maxChunkLines
+	var file strings.Builder
+	for i := range items {
+		fmt.Fprintf(&file, `{"key":"%04d","value":""}`+"\n", i)
+	}
+	fmt.Fprintf(&file, `{"end":true,"items":%d,"revision":%d}`+"\n", items, highest)
+	h, ref := newReferenceAPI(t, testLimits())
+	a := ask(t, h, "POST", "/v1/kv?restore=true", file.String())
+	if a.Status != 200 || ref.revision() < highest+kv.SpareRevisions {
+		t.Errorf("revision %d after %d %s", ref.revision(), a.Status, a.Body)
+	}
+	first, _, err := ref.Get(t.Context(), "0000", frontend.ReadOptions{})
+	if err != nil || first.ModRevision <= kv.SpareRevisions {
+		t.Errorf("the first chunk was written before any revisions were skipped: %+v, %v", first, err)
+	}
+}
+
+// The revisions of a store without keys are not reused either.
+func TestRestoreWithoutKeys(t *testing.T) {
+	h, ref := newReferenceAPI(t, testLimits())
+	var done api.Imported
+	askJSON(t, h, "POST", "/v1/kv?restore=true", `{"end":true,"items":0,"revision":90}`, 200, &done)
+	if done.Revision != ref.revision() || done.Revision < 90+kv.SpareRevisions {
+		t.Errorf("%+v, and the store is at revision %d", done, ref.revision())
+	}
+}
+
+// A restore writes no entries unless its preparatory commands have succeeded: those that skip the old revisions, and
+// those that create the leases whose IDs clients have chosen.
+func TestRestorePreparation(t *testing.T) {
+	expires := time.Now().Add(time.Hour).Format(time.RFC3339)
+	lease := `"lease":"4611686018427387904","ttl":"1h","expires":"` + expires + `"`
+	file := `{"key":"a","value":"",` + lease + "}\n" + `{"key":"b","value":""}` + "\n" +
+		`{"end":true,"items":2,"revision":90}`
+	for _, row := range []struct {
+		op     kv.Op // the command that fails
+		err    error
+		status int
+		hint   string
+	}{
+		{kv.OpRaise, errs.NoLeader, 503, "send the whole backup again: "},
+		{kv.OpGrant, errs.CommitTimeout, 504, "send the whole backup again\n"},
+		{kv.OpRevoke, errs.LeaseNotFound, 200, ""}, // the temporary lease has expired
+	} {
+		b := newReference(t)
+		h := newTestAPIOver(&hooked{Backend: b, onPropose: func(ctx context.Context, c *kv.Command) (kv.Result, error) {
+			if c.Op == row.op {
+				return kv.Result{}, row.err
+			}
+			return b.Propose(ctx, c)
+		}}, &b.fakeBackend, testLimits())
+		want := ""
+		if row.status == 200 {
+			want = `"a"=""/4611686018427387904 "b"=""`
+		}
+		a := ask(t, h, "POST", "/v1/kv?restore=true", file)
+		if a.Status != row.status || !strings.Contains(a.Body, row.hint) || contents(b) != want {
+			t.Errorf("%v: %d %s, store %s", row.err, a.Status, a.Body, contents(b))
+		}
+	}
+}

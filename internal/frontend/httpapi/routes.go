@@ -1,0 +1,273 @@
+package httpapi
+
+import (
+	"net/http"
+	"net/url"
+	"slices"
+	"strconv"
+	"strings"
+
+	"pontoon/internal/base/errs"
+)
+
+// route is one call of the API.
+type route struct {
+	methods string    // as in the header Allow
+	path    string    // as in api/openapi.json, metrics and logs, so that a key never becomes a label
+	takes   optionSet // in addition to timeout=
+	serve   func(*Call) error
+	needs   need // of a token
+	health  bool // served even if the connections for other requests are used up
+
+	before, after string // the parts of path around {key} or {id}; without one, before is the whole path
+	allow         string // the methods of all calls with this path
+}
+
+// Handlers serve raftexample's four calls. They are in httpapi.go, in the root package. A handler either writes the
+// response, or returns an error without having written anything.
+type Handlers struct {
+	PutKey, GetKey, AddMember, RemoveMember func(*Call) error
+}
+
+// newRoutes returns the table of calls. It is the only source for dispatching, the header Allow, metrics, and the tests
+// for reserved names and the OpenAPI document.
+//
+// http.ServeMux cannot be used, because it cleans paths and redirects, and `//`, `.` and `..` are valid in keys.
+func newRoutes(classic Handlers) []route {
+	read := optRead | optRevision | optIfNoneMatch | optPreferWait
+	list := optRead | optRevision | optSpan | optLimit | optAfter | optReverse | optKeys | optCount | optDelimiter
+	watch := optRead | optWatchKey | optWatchPrefix | optStart | optEnd |
+		optFrom | optLastEventID | optInitial | optPrev | optEvents | optProgress
+	write := optCAS | optTTL | optLease | optPreferEcho
+
+	routes := []route{
+		{methods: "GET, HEAD", path: "/v1/kv/{key}", takes: read | optHistory, serve: (*Call).getKey},
+		{methods: "PUT", path: "/v1/kv/{key}", takes: write, serve: (*Call).putKey},
+		{methods: "DELETE", path: "/v1/kv/{key}", takes: optCAS, serve: (*Call).deleteKey},
+		{methods: "GET, HEAD", path: "/v1/kv", takes: list, serve: (*Call).listKeys},
+		{methods: "POST", path: "/v1/kv", takes: optAtomic | optMode | optRestore | optIdempotency, serve: (*Call).importKeys},
+		{methods: "DELETE", path: "/v1/kv", takes: optSpan | optAll | optIdempotency, serve: (*Call).deleteRange},
+		{methods: "POST", path: "/v1/txn", takes: optIdempotency, serve: (*Call).serveTxn},
+		{methods: "GET", path: "/v1/watch", takes: watch, serve: (*Call).serveWatch},
+
+		{methods: "GET, HEAD", path: "/v1/leases", takes: optRead | optLimit | optAfter, serve: (*Call).listLeases},
+		{methods: "POST", path: "/v1/leases", takes: optIdempotency, serve: (*Call).grantLease},
+		{methods: "GET, HEAD", path: "/v1/leases/{id}", takes: optRead, serve: (*Call).getLease},
+		{methods: "PUT", path: "/v1/leases/{id}", takes: optIdempotency, serve: (*Call).keepLeaseAlive},
+		{methods: "DELETE", path: "/v1/leases/{id}", takes: optIdempotency, serve: (*Call).revokeLease},
+
+		{methods: "GET, HEAD", path: "/v1/members", needs: needToken, serve: (*Call).listMembers},
+		{methods: "POST", path: "/v1/members", needs: needCluster, serve: (*Call).addMember},
+		{methods: "POST", path: "/v1/members/{id}/promote", needs: needCluster, serve: (*Call).promoteMember},
+		{methods: "PUT", path: "/v1/members/{id}", needs: needCluster, serve: (*Call).updateMember},
+		{methods: "DELETE", path: "/v1/members/{id}", needs: needCluster, takes: optForce, serve: (*Call).removeMember},
+		{methods: "GET, HEAD", path: "/v1/leader", needs: needToken, serve: (*Call).getLeader},
+		{methods: "POST", path: "/v1/leader", needs: needCluster, serve: (*Call).transferLeader},
+
+		{methods: "GET, HEAD", path: "/v1/tokens", needs: needTokens, serve: (*Call).listTokens},
+		{methods: "POST", path: "/v1/tokens", needs: needTokens, serve: (*Call).createToken},
+		{methods: "GET, HEAD", path: "/v1/tokens/{name}", needs: needTokens, serve: (*Call).getToken},
+		{methods: "POST", path: "/v1/tokens/{name}", needs: needTokens, serve: (*Call).updateToken},
+		{methods: "DELETE", path: "/v1/tokens/{name}", needs: needTokens, serve: (*Call).deleteToken},
+		{methods: "GET, HEAD", path: "/v1/whoami", needs: needToken, serve: (*Call).whoAmI},
+
+		{methods: "GET, HEAD", path: "/v1/status", needs: needToken, takes: optMember, serve: (*Call).getStatus, health: true},
+		{methods: "GET, HEAD", path: "/v1/openapi.json", needs: needNothing, serve: (*Call).getOpenAPI},
+		{methods: "GET, HEAD", path: "/livez", needs: needNothing, takes: optVerbose, serve: (*Call).getLive, health: true},
+		{methods: "GET, HEAD", path: "/readyz", needs: needNothing, takes: optVerbose, serve: (*Call).getReady, health: true},
+		{methods: "GET, HEAD", path: "/metrics", needs: needToken, serve: (*Call).getMetrics, health: true},
+		{methods: "GET, HEAD", path: "/", needs: needNothing, serve: (*Call).getConsole},
+		{methods: "GET, HEAD", path: "/ui/{file}", needs: needNothing, serve: (*Call).getConsole},
+
+		// These are raftexample's calls. They come last, because any path can be a key.
+		{methods: "GET, HEAD", path: "/{key}", takes: read, serve: classic.GetKey},
+		{methods: "PUT", path: "/{key}", takes: write, serve: classic.PutKey},
+		{methods: "POST", path: "/{id}", needs: needCluster, serve: classic.AddMember},
+		{methods: "DELETE", path: "/{id}", needs: needCluster, takes: optForce, serve: classic.RemoveMember},
+	}
+	methods := map[string]string{}
+	for i := range routes {
+		r := &routes[i]
+		r.before, r.after, _ = strings.Cut(r.path, "{")
+		_, r.after, _ = strings.Cut(r.after, "}")
+		methods[r.shape()] += ", " + r.methods
+	}
+	for i := range routes {
+		r := &routes[i]
+		r.allow = methods[r.shape()][2:]
+	}
+	return routes
+}
+
+// shape returns the path without the name of its parameter.
+func (r *route) shape() string {
+	if r.before == r.path {
+		return r.path
+	}
+	return r.before + "{}" + r.after
+}
+
+// match reports whether the route matches a percent-encoded path, and returns the value of {key} or {id}. Paths below
+// /v1/ never match raftexample's calls.
+func (r *route) match(path string) (arg string, ok bool) {
+	if r.before == r.path {
+		return "", path == r.path
+	}
+	arg, ok = strings.CutPrefix(path, r.before)
+	if r.isClassic() {
+		return arg, !strings.HasPrefix(arg, "v1/")
+	}
+	if ok {
+		arg, ok = strings.CutSuffix(arg, r.after)
+	}
+	return arg, ok
+}
+
+// isClassic reports whether this is one of raftexample's calls, where any path is a key or an ID.
+func (r *route) isClassic() bool { return r.before == "/" && r.path != "/" }
+
+// find returns the route of a request. If no route accepts the method, it returns one with the same path and ok is
+// false. If there is none either, it returns nil.
+//
+// The first matching path determines the route, with one exception: for PUT /metrics, the row for /metrics has only
+// GET, so the row for keys matches and rejects the reserved name.
+func (a *httpAPI) find(method, path string) (found *route, arg string, ok bool) {
+	for i := range a.routes {
+		r := &a.routes[i]
+		rest, matches := r.match(path)
+		if !matches || found != nil && r.path != found.path && !r.isClassic() {
+			continue
+		}
+		if slices.Contains(knownMethods, method) && strings.Contains(r.methods, method) {
+			return r, rest, true
+		}
+		if found == nil {
+			found, arg = r, rest
+		}
+	}
+	return found, arg, false
+}
+
+var knownMethods = []string{http.MethodGet, http.MethodHead, http.MethodPut, http.MethodPost, http.MethodDelete}
+
+// rawPath returns the path of the request target as it was sent, without the query. The parsed URL would differ for a
+// few targets. rawPath reports false for `*`, for an authority (CONNECT), and for an absolute URL that is not HTTP (RFC
+// 9112, section 3.2).
+func rawPath(r *http.Request) (string, bool) {
+	target := r.RequestURI
+	if target == "" { // the request did not come from a server
+		target = r.URL.EscapedPath()
+	}
+	target, _, _ = strings.Cut(target, "?")
+	if strings.HasPrefix(target, "/") {
+		return target, true
+	}
+	scheme, rest, found := strings.Cut(target, "://")
+	if !found || !strings.EqualFold(scheme, "http") && !strings.EqualFold(scheme, "https") {
+		return "", false
+	}
+	if i := strings.IndexByte(rest, '/'); i >= 0 {
+		return rest[i:], true
+	}
+	return "/", true
+}
+
+// reservedNames are names that cannot be the first segment of a key in raftexample's calls: those of the routes, and
+// those that other programs request or that future versions may use.
+var reservedNames = []string{"v1", "livez", "readyz", "metrics", "v3", "version", "health", "ui", "debug"}
+
+// isReserved reports whether a percent-encoded key has a reserved name.
+func isReserved(arg string) bool {
+	key, err := decodeKey(arg)
+	first, _, _ := strings.Cut(key, "/")
+	return err == nil && slices.Contains(reservedNames, first)
+}
+
+// noSuchPath returns the error for an unknown path or a reserved name.
+func (c *Call) noSuchPath(path string) error {
+	c.route = &otherRoute
+	key, err := decodeKey(path[1:])
+	if err != nil {
+		return err
+	}
+	hint := "a key with this name is at " + kvPath(key)
+	if strings.HasPrefix(path, "/v3/") {
+		hint = "etcd's API is on another port (--listen-etcd); " + hint
+	}
+	if meant := c.api.suggestPath(path); meant != "" {
+		hint = "did you mean " + meant + "? Otherwise, " + hint
+	}
+	return &httpError{err: errs.PathNotFound, detail: "this name is reserved for the server", hint: hint}
+}
+
+// otherNames has names that other stores use for similar calls, with or without /v1.
+var otherNames = map[string]string{
+	"health": "/readyz", "healthz": "/readyz", "ready": "/readyz", "live": "/livez", "ping": "/livez",
+	"version": "/v1/status", "debug": "/v1/status", "cluster": "/v1/members", "nodes": "/v1/members",
+	"keys": "/v1/kv", "snapshot": "/v1/kv", "session": "/v1/leases", "transaction": "/v1/txn", "ui": "/ui/",
+}
+
+// suggestPath returns the path that the user may have meant: one with the same name elsewhere, or one with the same
+// beginning. It returns "" if there is none.
+func (a *httpAPI) suggestPath(path string) string {
+	name, _, _ := strings.Cut(strings.TrimPrefix(strings.TrimPrefix(path, "/v1"), "/"), "/")
+	if other := otherNames[name]; other != "" || len(name) < 2 {
+		return other
+	}
+	for i := range a.routes {
+		own := strings.TrimPrefix(strings.TrimPrefix(a.routes[i].path, "/v1"), "/")
+		if own != "" && own[0] != '{' && (strings.HasPrefix(own, name) || strings.HasPrefix(name, own)) {
+			return a.routes[i].path
+		}
+	}
+	return ""
+}
+
+// badMethod returns the error that lists the methods for the path.
+func (c *Call) badMethod() error {
+	ref := &httpError{err: errs.MethodNotAllowed, allow: c.route.allow, detail: c.route.path + " accepts " + c.route.allow +
+		", not " + errs.Quote(c.r.Method)}
+	if c.r.Method == http.MethodPost && c.route.path == "/v1/kv/{key}" {
+		ref.hint = "write a key with PUT: curl -X PUT -d VALUE …"
+	}
+	return ref
+}
+
+// otherRoute stands for reserved names, unknown paths and invalid targets.
+var otherRoute = route{path: "other"}
+
+// kvPath returns the path of a key, for hints.
+func kvPath(key string) string {
+	if key == "" || len(key) > 128 {
+		return "/v1/kv/NAME"
+	}
+	return "/v1/kv/" + strings.ReplaceAll(url.PathEscape(key), "%2F", "/")
+}
+
+// decodeKey decodes only percent-encoding. A `+` remains a plus sign.
+func decodeKey(raw string) (string, error) {
+	if strings.IndexByte(raw, '%') < 0 {
+		return raw, nil
+	}
+	key, err := url.PathUnescape(raw)
+	if err != nil {
+		return "", &httpError{err: errs.BadRequest, detail: "the path is not valid percent-encoding: " + err.Error(),
+			hint: "write a percent sign as %25"}
+	}
+	return key, nil
+}
+
+// key returns the key in the path.
+func (c *Call) key() (string, error) {
+	key, err := decodeKey(c.req.Target)
+	switch {
+	case err != nil:
+		return "", err
+	case key == "":
+		return "", errs.EmptyKey
+	case len(key) > c.api.l.MaxKeyBytes:
+		return "", &httpError{err: errs.KeyTooLong, detail: "the key has " + strconv.Itoa(len(key)) +
+			" bytes; the limit is " + strconv.Itoa(c.api.l.MaxKeyBytes)}
+	}
+	return key, nil
+}

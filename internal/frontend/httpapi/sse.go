@@ -1,0 +1,162 @@
+package httpapi
+
+import (
+	"net/http"
+	"strconv"
+
+	"pontoon/api"
+	"pontoon/internal/data/kv"
+	"pontoon/internal/frontend/access"
+)
+
+// Changes are sent as events of an event stream (SSE, HTML standard, section 9.2) or as lines (NDJSON). Each has one
+// api.Change. Its JSON contains no line breaks, which would end the event or line.
+
+const (
+	streamPiece = 32 << 10 // bytes to collect before a write
+	watchBatch  = 16       // messages to take from a queue at once
+	noID        = -1
+
+	mediaSSE     = "text/event-stream"
+	sseChange    = "change"
+	sseProgress  = "progress"
+	sseCompacted = "compacted"
+	sseOverflow  = "overflow"
+)
+
+var (
+	headerSSE      = []string{mediaSSE}
+	headerNoStore  = []string{"no-store"}
+	headerNoBuffer = []string{"no"}
+)
+
+// changeStream encodes changes and writes them in pieces. A change can be larger than any buffer, such as the deletion
+// of a million keys. So it is encoded event by event, with large values in parts, and never held as a whole.
+//
+// It belongs to one handler. It holds a buffer only while there is data to send.
+type changeStream struct {
+	c         *Call
+	flusher   *http.ResponseController
+	sse, prev bool
+
+	buf     *[]byte // from httpAPI.buffers; nil: none
+	unsent  bool    // data was written but not flushed
+	written int64   // bytes
+	events  int64   // since the last flush
+	first   bool    // the current change has no event yet
+	err     error   // the first error; nothing is written after it
+}
+
+// begin starts a change, to be followed by event and end. The client returns id as Last-Event-ID. It is noID if the
+// client must not resume here.
+func (s *changeStream) begin(event string, id, revision int64) {
+	if s.buf == nil {
+		s.buf = s.c.api.buffers.Get().(*[]byte)
+		*s.buf = (*s.buf)[:0]
+	}
+	if s.err == nil && s.c.tokenRevoked.Load() {
+		s.write() // ends with a complete message
+		s.err = access.ErrUnknownToken
+	}
+	b := *s.buf
+	if s.sse {
+		if id != noID {
+			b = append(strconv.AppendInt(append(b, "id: "...), id, 10), '\n')
+		}
+		b = append(append(append(b, "event: "...), event...), "\ndata: "...)
+	}
+	*s.buf = strconv.AppendInt(append(b, `{"revision":`...), revision, 10)
+	s.first = true
+}
+
+// event adds an event to the current change.
+func (s *changeStream) event(e *kv.Event) {
+	shown := api.Event{Type: api.EventPut}
+	if e.Deleted {
+		shown.Type = api.EventDelete
+		shown.Entry = api.Entry{Key: e.Entry.Key, ModRevision: e.Revision}
+	} else {
+		shown.Entry = apiEntry(&e.Entry)
+	}
+	var prev api.Entry
+	if s.prev && e.Prev.ModRevision != 0 {
+		prev = apiEntry(&e.Prev)
+		shown.Prev = &prev
+	}
+	b := *s.buf
+	if s.first {
+		b = append(b, `,"events":[`...)
+	} else {
+		b = append(b, ',')
+	}
+	s.first = false
+	if len(shown.Entry.Value)+len(prev.Value) <= wholeValue {
+		*s.buf = shown.AppendJSON(b)
+	} else {
+		*s.buf = shown.StreamJSON(b, s.spill)
+	}
+	s.events++
+	if len(*s.buf) >= streamPiece {
+		s.write()
+	}
+}
+
+// spill writes the part of a large event that has been encoded.
+func (s *changeStream) spill(b []byte) []byte {
+	if *s.buf = b; len(b) >= streamPiece {
+		s.write()
+	}
+	return *s.buf
+}
+
+// end ends the change. flags are JSON members that start with a comma.
+func (s *changeStream) end(flags string) {
+	b := *s.buf
+	if !s.first {
+		b = append(b, ']')
+	}
+	b = append(append(b, flags...), "}\n"...)
+	if s.sse {
+		b = append(b, '\n') // an empty line ends an event
+	}
+	*s.buf = b
+	if len(b) >= streamPiece {
+		s.write()
+	}
+}
+
+// note sends a change without events.
+func (s *changeStream) note(event string, id, revision int64, flags string) {
+	s.begin(event, id, revision)
+	s.end(flags)
+}
+
+// write passes the buffer to net/http, which sends it when it fills a packet.
+func (s *changeStream) write() {
+	if s.err == nil {
+		var n int
+		n, s.err = s.c.w.Write(*s.buf)
+		s.written += int64(n)
+		s.unsent = true
+	}
+	*s.buf = (*s.buf)[:0]
+}
+
+// flush sends the rest and returns the buffer.
+func (s *changeStream) flush() {
+	if s.buf != nil {
+		if len(*s.buf) > 0 {
+			s.write()
+		}
+		s.c.api.putBuffer(s.buf)
+		s.buf = nil
+	}
+	if s.events > 0 {
+		s.c.api.m.watchEvents.Add(float64(s.events))
+		s.events = 0
+	}
+	if s.unsent && s.err == nil {
+		s.err = s.flusher.Flush()
+	}
+	s.unsent = false
+}

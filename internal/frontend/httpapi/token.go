@@ -1,0 +1,206 @@
+package httpapi
+
+import (
+	"math"
+	"net/http"
+
+	"pontoon/api"
+	"pontoon/internal/base/errs"
+	"pontoon/internal/base/secret"
+	"pontoon/internal/data/kv"
+	"pontoon/internal/frontend/access"
+)
+
+// This file has the calls about tokens.
+
+func (c *Call) createToken() error {
+	t, err := c.readToken()
+	if err != nil {
+		return err
+	}
+	if t.Name == access.Anonymous && !c.req.Token.Rights.Includes(&kv.AllRights) {
+		return c.req.MissingRight("to give access to everyone: this needs all rights")
+	}
+	var token string
+	token, t.Hash = access.NewToken(t.Name)
+	if _, err := c.execute(kv.Command{Op: kv.OpCreateToken, Token: t}); err != nil {
+		return err
+	}
+	if t.Limits = t.Limits.Within(c.req.Token.Limits); t.Limits != (kv.Limits{}) { // nobody has the secret yet
+		update := kv.Command{Op: kv.OpUpdateToken, Key: t.Name, Update: &kv.Update{Limits: &t.Limits}}
+		if _, err := c.execute(update); err != nil {
+			_, _ = c.execute(kv.Command{Op: kv.OpDeleteToken, Key: t.Name}) // nobody can use it anyway
+			return err
+		}
+	}
+	shown := c.changedToken(t, token)
+	c.w.Header()["Location"] = []string{"/v1/tokens/" + t.Name}
+	return c.writeJSON(http.StatusCreated, shown)
+}
+
+// readToken parses the body of POST /v1/tokens.
+func (c *Call) readToken() (*kv.Token, error) {
+	body, err := c.smallBody(maxJSONBytes)
+	if err != nil {
+		return nil, err
+	}
+	t := &kv.Token{}
+	r := jsonReader{data: body}
+	_, err = r.object(jsonFields{"name", "grants", "cluster", "tokens", "ttl", "max_bytes", "max_keys"}, func(field string) (err error) {
+		switch field {
+		case "name":
+			var name []byte
+			name, err = r.text()
+			t.Name = string(name)
+		case "grants":
+			err = r.array(func(int) error { return r.grant(t) })
+		case "cluster":
+			t.Rights.Cluster, err = r.boolean()
+		case "tokens":
+			t.Rights.Tokens, err = r.boolean()
+		case "max_bytes":
+			t.Limits.Bytes, err = r.integer(0, math.MaxInt64)
+		case "max_keys":
+			t.Limits.Keys, err = r.integer(0, math.MaxInt64)
+		default:
+			t.TTL, err = r.ttl()
+		}
+		return err
+	})
+	if err == nil {
+		if wrong := t.Validate(); wrong != nil {
+			err = badRequest("the body: " + wrong.Error())
+		} else if t.Name == secret.TokenName {
+			err = badRequest("the body: " + secret.TokenName +
+				" is the name of the token that is derived from the secret; choose another")
+		}
+	}
+	return t, err
+}
+
+func (r *jsonReader) grant(t *kv.Token) error {
+	var g kv.Grant
+	var access string
+	seen, err := r.object(jsonFields{"prefix", "access"}, func(field string) error {
+		text, err := r.text()
+		if field == "prefix" {
+			g.Prefix = string(text)
+		} else {
+			access = string(text)
+		}
+		return err
+	})
+	switch {
+	case err != nil:
+		return err
+	case seen.count("prefix", "access") != 2 || access != api.AccessRead && access != api.AccessWrite:
+		return r.bad(`expected {"prefix":"app/","access":"read"}, or "write"; the prefix "" selects all keys`)
+	}
+	g.Write = access == api.AccessWrite
+	t.Rights.Grants = append(t.Rights.Grants, g)
+	return nil
+}
+
+func apiToken(t *kv.Token) api.Token {
+	shown := api.Token{Name: t.Name, Cluster: t.Rights.Cluster, Tokens: t.Rights.Tokens, Grants: []api.Grant{},
+		MaxBytes: t.Limits.Bytes, MaxKeys: t.Limits.Keys, Bytes: t.Usage.Bytes, Keys: t.Usage.Keys}
+	for _, g := range t.Rights.Grants {
+		access := api.AccessRead
+		if g.Write {
+			access = api.AccessWrite
+		}
+		shown.Grants = append(shown.Grants, api.Grant{Prefix: g.Prefix, Access: access})
+	}
+	if t.TTL != 0 {
+		shown.TTL = t.TTL.String()
+	}
+	return shown
+}
+
+// changedToken returns the response to a change of t. The usage is known only after a quota has been set.
+func (c *Call) changedToken(t *kv.Token, secret string) api.Token {
+	if now, ok := c.api.b.Token(t.Name); ok {
+		t = &now
+	}
+	shown := apiToken(t)
+	shown.Token = secret
+	return shown
+}
+
+func (c *Call) listTokens() error {
+	list := api.TokenList{Tokens: []api.Token{}}
+	for _, t := range c.api.b.Tokens() {
+		list.Tokens = append(list.Tokens, apiToken(&t))
+	}
+	return c.writeJSON(http.StatusOK, list)
+}
+
+func (c *Call) getToken() error {
+	t, ok := c.api.b.Token(c.req.Target)
+	if !ok {
+		return errs.TokenNotFound
+	}
+	return c.writeJSON(http.StatusOK, apiToken(&t))
+}
+
+// updateToken changes the secret or the quota of a token.
+func (c *Call) updateToken() error {
+	t, ok := c.api.b.Token(c.req.Target)
+	if !ok {
+		return errs.TokenNotFound
+	}
+	body, err := c.smallBody(maxJSONBytes)
+	if err != nil {
+		return err
+	}
+	u := kv.Update{Limits: &t.Limits}
+	newSecret := false
+	r := jsonReader{data: body}
+	if _, err := r.object(jsonFields{"new_secret", "overlap", "max_bytes", "max_keys"}, func(field string) (err error) {
+		switch field {
+		case "new_secret":
+			newSecret, err = r.boolean()
+		case "overlap":
+			u.Overlap, err = r.ttl()
+		case "max_bytes":
+			t.Limits.Bytes, err = r.integer(0, math.MaxInt64)
+		default:
+			t.Limits.Keys, err = r.integer(0, math.MaxInt64)
+		}
+		return err
+	}); err != nil {
+		return err
+	}
+	if u.Overlap != 0 && !newSecret {
+		return badRequest("the body: overlap needs new_secret")
+	}
+	t.Limits = t.Limits.Within(c.req.Token.Limits)
+	token := ""
+	if newSecret {
+		token, u.Hash = access.NewToken(t.Name)
+	}
+	res, err := c.execute(kv.Command{Op: kv.OpUpdateToken, Key: t.Name, Update: &u})
+	if err == nil && !res.Existed {
+		err = errs.TokenNotFound
+	}
+	if err != nil {
+		return err
+	}
+	return c.writeJSON(http.StatusOK, c.changedToken(&t, token))
+}
+
+func (c *Call) deleteToken() error {
+	if wrong := (&kv.Token{Name: c.req.Target}).Validate(); wrong != nil {
+		return badRequest(wrong.Error())
+	}
+	if _, err := c.execute(kv.Command{Op: kv.OpDeleteToken, Key: c.req.Target}); err != nil {
+		return err
+	}
+	c.writeHeader(http.StatusNoContent)
+	return nil
+}
+
+// whoAmI returns the rights of the client, which may have all rights without a token.
+func (c *Call) whoAmI() error {
+	return c.writeJSON(http.StatusOK, apiToken(c.req.Token))
+}

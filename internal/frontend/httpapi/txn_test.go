@@ -1,0 +1,536 @@
+package httpapi
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"pontoon/api"
+	"pontoon/internal/base/errs"
+	"pontoon/internal/data/kv"
+	"pontoon/internal/frontend"
+	"pontoon/internal/testing/rawhttp"
+)
+
+func TestTxnScenarios(t *testing.T) {
+	txn := func(body string, status int, text string, want ...string) httpStep {
+		return httpStep{call: "POST /v1/txn", body: body, status: status, text: text, want: want}
+	}
+	for name, steps := range map[string][]httpStep{
+		"compare and swap": {
+			txn(`{"if":[{"key":"k","exists":false}],"then":[{"put":{"key":"k","value":"v1"}}],"else":[{"get":{"key":"k"}}]}`, 200,
+				`{"succeeded":true,"revision":1,"results":[{"put":{"key":"k","create_revision":1,"mod_revision":1,"version":1}}]}`,
+				"Kv-Revision: 1", "Content-Type: application/json"),
+			txn(`{"if":[{"key":"k","exists":false}],"then":[{"put":{"key":"k","value":"v1"}}],"else":[{"get":{"key":"k"}}]}`, 200,
+				`{"succeeded":false,"revision":1,"results":[{"get":{"count":1,"items":[`+
+					`{"key":"k","value":"v1","create_revision":1,"mod_revision":1,"version":1}]}}]}`,
+				"Kv-Revision: 1"),
+			txn(`{"if":[{"key":"k","mod_revision":1},{"key":"k","value":"v1"}],"then":[{"put":{"key":"k","value":"v2"}},`+
+				`{"put":{"key":"l","value_b64":"/w=="}}]}`, 200,
+				`{"succeeded":true,"revision":2,"results":[{"put":{"key":"k","create_revision":1,"mod_revision":2,"version":2}},`+
+					`{"put":{"key":"l","create_revision":2,"mod_revision":2,"version":1}}]}`),
+			{call: "GET /v1/kv/l", status: 200, text: "\xff", want: []string{`Etag: "2"`}},
+			txn(`{"then":[{"delete":{"prefix":"k"}},{"put":{"key":"k","value":"v3"}},{"get":{"start":"k","end":"m"}}]}`, 200,
+				`{"succeeded":true,"revision":3,"results":[{"delete":{"deleted":1}},`+
+					`{"put":{"key":"k","create_revision":3,"mod_revision":3,"version":1}},`+
+					`{"get":{"count":2,"items":[{"key":"k","value":"v3","create_revision":3,"mod_revision":3,"version":1},`+
+					`{"key":"l","value_b64":"/w==","create_revision":2,"mod_revision":2,"version":1}]}}]}`),
+			txn(`{"then":[{"get":{"all":true,"keys":true,"limit":1}}]}`, 200,
+				`{"succeeded":true,"revision":3,"results":[{"get":{"count":2,"items":[`+
+					`{"key":"k","create_revision":3,"mod_revision":3,"version":1}]}}]}`),
+			txn(
+				`{"then":[{"delete":{"all":true}},{"get":{"all":true}}]}`, 200,
+				`{"succeeded":true,"revision":4,"results":[{"delete":{"deleted":2}},{"get":{"count":0,"items":[]}}]}`,
+			),
+			txn(`{}`, 200, `{"succeeded":true,"revision":4,"results":[]}`),
+			txn(`{"if":[{"key":"k","exists":true}]}`, 200, `{"succeeded":false,"revision":4,"results":[]}`),
+		},
+		"every comparison": {
+			{call: "PUT /v1/kv/k", body: "b", status: 201}, {call: "PUT /v1/kv/k", body: "b", status: 204},
+			{call: "PUT /v1/kv/e", body: "", status: 201},
+			txn(`{"if":[{"key":"k","mod_revision":2},{"key":"k","op":"=","create_revision":1},{"key":"k","version":2},`+
+				`{"key":"k","value":"b"},{"key":"k","value_b64":"Yg=="},{"key_b64":"aw==","exists":true},
+				{"key":"k","op":"!=","mod_revision":1},{"key":"k","op":">","mod_revision":1},
+				{"key":"k","op":"<","mod_revision":3},{"key":"k","op":">","value":"a"},{"key":"k","op":"<","value":"c"},
+				{"key":"k","op":"!=","value":"c"},
+				{"key":"k","op":"!=","exists":false},{"key":"none","exists":false},{"key":"none","version":0},
+				{"key":"none","mod_revision":0},{"key":"none","op":"!=","value":"b"},{"key":"e","value":""},
+				{"key":"k","op":"<","version":9223372036854775807}]}`, 200, `~"succeeded":true`),
+			txn(`{"if":[{"key":"k","mod_revision":1}]}`, 200, `~"succeeded":false`),
+			txn(`{"if":[{"key":"k","op":"<","mod_revision":2}]}`, 200, `~"succeeded":false`),
+			txn(`{"if":[{"prefix":"k","op":"<","mod_revision":2}]}`, 200, `~"succeeded":false`),
+			txn(`{"if":[{"prefix":"k","op":"<","mod_revision":3},{"prefix_b64":"aw==","version":2}]}`, 200, `~"succeeded":true`),
+			txn(`{"if":[{"key":"k","op":">","version":2}]}`, 200, `~"succeeded":false`),
+			txn(`{"if":[{"key":"none","value":""}]}`, 200, `~"succeeded":false`),
+			txn(`{"if":[{"key":"k","op":"!=","exists":true}]}`, 200, `~"succeeded":false`),
+			txn(`{"if":[{"key":"k","create_revision":2}]}`, 200, `~"succeeded":false`),
+			txn(`{"if":[{"key":"k","exists":true},{"key":"k","value":"x"}]}`, 200, `~"succeeded":false`),
+		},
+		"binary keys": {
+			txn(
+				`{"then":[{"put":{"key_b64":"/wA=","value":""}}]}`, 200,
+				`{"succeeded":true,"revision":1,"results":[{"put":{"key_b64":"/wA=","create_revision":1,"mod_revision":1,"version":1}}]}`,
+			),
+			txn(`{"then":[{"get":{"prefix_b64":"/w=="}},{"get":{"start_b64":"/w==","end_b64":"/wE="}},`+
+				`{"get":{"key_b64":"/wA="}},{"get":{"start":"a"}},{"get":{"end_b64":"/wA="}},{"get":{"start":"","end":"z"}}]}`, 200,
+				`{"succeeded":true,"revision":1,"results":[`+
+					strings.Repeat(`{"get":{"count":1,"items":[`+
+						`{"key_b64":"/wA=","value":"","create_revision":1,"mod_revision":1,"version":1}]}},`, 4)+
+					`{"get":{"count":0,"items":[]}},{"get":{"count":0,"items":[]}}]}`),
+		},
+		"leases": {
+			txn(`{"then":[{"put":{"key":"k","value":"v","lease":"7"}},{"put":{"key":"l","value":"v"}}]}`, 404, ""),
+			{
+				call: "POST /v1/txn",
+				body: `{"then":[{"put":{"key":"l","value":"v"}},{"put":{"key":"k","value":"v","lease":"7"}}]}`, status: 404,
+				code: api.CodeLeaseNotFound,
+			},
+			{call: "GET /v1/kv/l", status: 404},
+			{call: "POST /v1/leases", body: `{"ttl":"30s"}`, status: 201},
+			txn(
+				`{"then":[{"put":{"key":"k","value":"v","lease":"1"}},{"put":{"key":"l","value":"v","ttl":"30s"}}]}`, 200,
+				`~"lease":"1"`,
+			),
+			{call: "GET /v1/leases/1", status: 200, text: `~"keys":["k"],"key_count":1`},
+			// An entry can be sent back as it was read.
+			txn(
+				`{"then":[{"put":{"key":"k","value":"w","create_revision":9,"mod_revision":9,`+
+					`"version":9,"lease":"1","expires":"2030-01-02T03:04:05Z"}}]}`,
+				200, `~"create_revision":1,"mod_revision":2,"version":2,"lease":"1"`,
+			),
+		},
+		"idempotency": {
+			{call: "PUT /v1/kv/k", body: "v", status: 201},
+			{
+				call: "POST /v1/txn", headers: "Idempotency-Key: a",
+				body: `{"then":[{"get":{"key":"k"}},{"put":{"key":"k","value":"w"}}]}`, status: 200,
+				want: []string{"Kv-Idempotency-Window: 10m0s", "Kv-Revision: 2"},
+			},
+			{call: "PUT /v1/kv/k", body: "x", status: 204},
+			{call: "POST /v1/txn", headers: "Idempotency-Key: a",
+				body: `{"then":[{"get":{"key":"k"}},{"put":{"key":"k","value":"w"}}]}`, status: 200,
+				want: []string{"Kv-Idempotent-Replay: true", "Kv-Revision: 2"},
+				text: `{"succeeded":true,"revision":2,"results":[{"get":{"count":1,"items":[` +
+					`{"key":"k","value":"v","create_revision":1,"mod_revision":1,"version":1}]}},` +
+					`{"put":{"key":"k","create_revision":1,"mod_revision":2,"version":2}}]}`},
+			{
+				call: "POST /v1/txn", headers: "Idempotency-Key: a",
+				body: `{"then":[{"get":{"key":"k"}},{"put":{"key":"k","value":"W"}}]}`, status: 422,
+				code: api.CodeIdempotencyMismatch,
+			},
+			{call: "GET /v1/kv/k", status: 200, text: "x"},
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			h, _ := newReferenceAPI(t, testLimits())
+			runStory(t, serveTest(t, h), steps)
+		})
+	}
+}
+
+func TestTxnTTL(t *testing.T) {
+	h, ref := newReferenceAPI(t, testLimits())
+	addr := serveTest(t, h)
+	before := time.Now().Truncate(time.Millisecond)
+	for _, branch := range []string{`"then"`, `"if":[{"key":"k","exists":false}],"else"`} {
+		a := rawhttp.Exchange(t, addr, "POST", "/v1/txn", "", `{`+branch+`:[{"put":{"key":"k","value":"v","ttl":"30s"}}]}`)
+		var res api.TxnResult
+		if err := json.Unmarshal([]byte(a.Body), &res); err != nil || len(res.Results) != 1 {
+			t.Fatalf("%v: %d %s", err, a.Status, a.Body)
+		}
+		expires := res.Results[0].Put.Expires
+		if expires.Before(before.Add(30*time.Second)) || expires.After(time.Now().Add(30*time.Second)) {
+			t.Errorf("%s: expires %v", branch, expires)
+		}
+	}
+	ref.tick(0)
+	ref.tick(30 * time.Second)
+	runStory(t, addr, []httpStep{{call: "GET /k", status: 404}})
+}
+
+func TestInvalidTxns(t *testing.T) {
+	l := testLimits()
+	l.MaxKeyBytes, l.MaxValueBytes, l.MaxTxnBytes = 8, 16, 100_000
+	h, ref := newReferenceAPI(t, l)
+	addr := serveTest(t, h)
+	ops := func(n int, op string) string { return strings.TrimSuffix(strings.Repeat(op+",", n), ",") }
+	get, exists := `{"get":{"key":"k"}}`, `{"key":"k","exists":true}`
+	for body, named := range map[string]string{
+		``: "unexpected end of JSON", `[]`: "expected an object", `null`: "expected an object",
+		`{"then":null}`: "then: expected an array", `{"then":{}}`: "then: expected an array",
+		`{} {}`: "unexpected data after", `{"then":[]}x`: "unexpected data after",
+		"{\"then\":[{\"put\":{\"key\":\"\xff\",\"value\":\"\"}}]}": "then[0].put.key: the string is not valid UTF-8",
+		`{"than":[]}`: "than: unknown field", `{"then":[],"then":[]}`: "then: duplicate field",
+		`{"Then":[]}`: "Then: unknown field",
+		`{"then":[` + get + `,` + get + `,{"put":{"key":"k","vaule":"v"}}]}`: "then[2].put.vaule: unknown field",
+		`{"then":[{"put":{"key":"k","value":"v","value":"w"}}]}`:             "then[0].put.value: duplicate field",
+		`{"else":[{"put":{"key":"k","value":null}}]}`:                        "else[0].put.value: expected a string",
+		`{"else":[{"put":{"key":"k","value":17}}]}`:                          "else[0].put.value: expected a string",
+
+		`{"then":[{"put":{"key":"k"}}]}`:                                "then[0].put: expected exactly one of the fields value, value_b64",
+		`{"then":[{"put":{"value":"v"}}]}`:                              "then[0].put: expected exactly one of the fields key, key_b64",
+		`{"then":[{"put":{"key":"k","key_b64":"aw==","value":"v"}}]}`:   "then[0].put: expected exactly one of the fields key, key_b64",
+		`{"then":[{"put":{"key":"k","value":"v","value_b64":"dg=="}}]}`: "then[0].put: expected exactly one of the fields value, value_b64",
+
+		`{"then":[{"put":{"key":"","value":"v"}}]}`:                                   "then[0].put.key: the key is empty",
+		`{"then":[{"put":{"key":"k","value_b64":"v"}}]}`:                              "then[0].put.value_b64: expected base64",
+		`{"then":[{"put":{"key":"k","value":"v","ttl":"0s"}}]}`:                       "then[0].put.ttl: expected a duration",
+		`{"then":[{"put":{"key":"k","value":"v","ttl":"87600h"}}]}`:                   "then[0].put.ttl: expected a duration",
+		`{"then":[{"put":{"key":"k","value":"v","lease":7}}]}`:                        "then[0].put.lease: expected a lease ID",
+		`{"then":[{"put":{"key":"k","value":"v","lease":"0"}}]}`:                      "then[0].put.lease: expected a lease ID",
+		`{"then":[{"put":{"key":"k","value":"v","ttl":"30s","lease":"7"}}]}`:          "then[0].put: ttl and lease cannot be combined",
+		`{"then":[{"put":{"key":"k","value":"v","mod_revision":"7"}}]}`:               "then[0].put.mod_revision: expected a whole number",
+		`{"then":[{"put":{"key":"k","value":"v","expires":"soon"}}]}`:                 "then[0].put.expires: expected an RFC 3339 time",
+		`{"then":[{"put":{"key":"k","value":"v","expires":"2030-01-02T03:04:05Z"}}]}`: "then[0].put: expires requires a lease",
+		`{"then":[{}]}`: "then[0]: expected exactly one of the fields put, delete, get",
+		`{"then":[{"get":{"key":"k"},"delete":{"key":"k"}}]}`: "then[0]: expected exactly one of the fields put, delete, get",
+		`{"then":[[]]}`:                                               "then[0]: expected an object",
+		`{"then":[{"get":{}}]}`:                                       "then[0].get: no keys selected",
+		`{"then":[{"get":{"limit":1}}]}`:                              "then[0].get: no keys selected",
+		`{"then":[{"delete":{}}]}`:                                    "then[0].delete: no keys selected",
+		`{"then":[{"delete":{"prefix":""}}]}`:                         "then[0].delete: no keys selected",
+		`{"then":[{"delete":{"start":""}}]}`:                          "then[0].delete: no keys selected",
+		`{"then":[{"delete":{"all":false}}]}`:                         "then[0].delete: no keys selected",
+		`{"then":[{"delete":{"end":""}}]}`:                            "then[0].delete.end: the key is empty",
+		`{"then":[{"delete":{"all":true,"prefix":"a"}}]}`:             "then[0].delete: all cannot be combined",
+		`{"then":[{"delete":{"all":true,"key":"a"}}]}`:                "then[0].delete: all cannot be combined",
+		`{"then":[{"delete":{"key":"a","prefix":"a"}}]}`:              "then[0].delete: expected exactly one of key, prefix, or start and end",
+		`{"then":[{"delete":{"key":"a","end":"b"}}]}`:                 "then[0].delete: expected exactly one of key, prefix, or start and end",
+		`{"then":[{"get":{"prefix":"a","prefix_b64":"YQ=="}}]}`:       "then[0].get: expected exactly one of key, prefix, or start and end",
+		`{"then":[{"get":{"start":"a","start_b64":"YQ=="}}]}`:         "then[0].get: expected exactly one of key, prefix, or start and end",
+		`{"then":[{"get":{"start":"a","end":"b","end_b64":"YQ=="}}]}`: "then[0].get: expected exactly one of key, prefix, or start and end",
+		`{"then":[{"get":{"start":"b","end":"a"}}]}`:                  "then[0].get: no key can lie between",
+		`{"then":[{"get":{"start":"a","end":"a"}}]}`:                  "then[0].get: no key can lie between",
+		`{"then":[{"get":{"key":"k","limit":0}}]}`:                    "then[0].get.limit: expected a whole number",
+		`{"then":[{"get":{"key":"k","limit":10001}}]}`:                "then[0].get.limit: expected a whole number",
+		`{"then":[{"get":{"key":"k","keys":"true"}}]}`:                "then[0].get.keys: expected true or false",
+		`{"then":[{"delete":{"key":"k","limit":1}}]}`:                 "then[0].delete.limit: unknown field",
+		`{"if":[{"key":"k"}]}`:                                        "if[0]: expected exactly one of the fields mod_revision",
+		`{"if":[{"key":"k","version":1,"exists":true}]}`:              "if[0]: expected exactly one of the fields mod_revision",
+		`{"if":[{"key":"k","value":"a","value_b64":"YQ=="}]}`:         "if[0]: expected exactly one of the fields mod_revision",
+		`{"if":[{"version":1}]}`:                                      "if[0]: expected exactly one of the fields key, key_b64",
+		`{"if":[` + exists + `,{"key":"k","op":"<","exists":true}]}`:  `if[1]: exists supports only`,
+		`{"if":[{"key":"k","op":"==","version":1}]}`:                  `if[0].op: expected "=", "!=", "<" or ">", not "=="`,
+		`{"if":[{"key":"k","op":">=","version":1}]}`:                  `if[0].op: expected`,
+		`{"if":[{"key":"k","version":-1}]}`:                           "if[0].version: expected a whole number",
+		`{"if":[{"key":"k","version":1.5}]}`:                          "if[0].version: expected a whole number",
+		`{"if":[{"key":"k","mod_revision":"7"}]}`:                     "if[0].mod_revision: expected a whole number",
+		`{"if":[{"key":"k","lease":"7"}]}`:                            "if[0].lease: unknown field",
+		`{"then":[` + ops(maxTxnOps+1, get) + `]}`:                    "then[128]: more than 128 operations",
+		`{"then":[` + ops(maxTxnOps, get) + `],"else":[` + get + `]}`: "else[0]: more than 128 operations",
+		`{"if":[` + ops(maxTxnCompares+1, exists) + `]}`:              "if[128]: more than 128 comparisons",
+		`{"then":[` + get + `,{"put":{"key":"k","value":"a"}},` +
+			`{"put":{"key":"k","value":"b"}}]}`: `then[2]: duplicate put of key "k", already in then[1]`,
+		`{"else":[{"put":{"key":"ab","value":""}},` +
+			`{"delete":{"prefix":"a"}}]}`: `else[1]: delete of key "ab" after its put in else[0]`,
+		`{"then":[{"put":{"key":"k","value":""}},` +
+			`{"delete":{"key_b64":"aw=="}}]}`: `then[1]: delete of key "k" after its put in then[0]`,
+		`{"then":[{"put":{"key":"k","value":""}},` +
+			`{"delete":{"all":true}}]}`: `then[1]: delete of key "k" after its put in then[0]`,
+	} {
+		a := rawhttp.Exchange(t, addr, "POST", "/v1/txn", "Accept: application/json\r\n", body)
+		if p := problemOf(t, a); a.Status != 400 || p.Code != api.CodeBadRequest || !strings.Contains(p.Detail, named) {
+			t.Errorf("%.200s: %d %s; want a 400 with %q", body, a.Status, p.Detail, named)
+		}
+	}
+	runStory(t, addr, []httpStep{
+		{call: "GET /v1/txn", status: 405, code: api.CodeMethodNotAllowed, want: []string{"Allow: POST"}},
+		{
+			call: "POST /v1/txn", body: `{"then":[{"get":{"key":"123456789"}}]}`, status: 414, code: api.CodeKeyTooLong,
+			text: "~then[0].get.key",
+		},
+		{
+			call: "POST /v1/txn", body: `{"then":[{"get":{"prefix":"123456789"}}]}`, status: 414, code: api.CodeKeyTooLong,
+			text: "~then[0].get.prefix",
+		},
+		{
+			call: "POST /v1/txn", body: `{"then":[{"put":{"key":"k","value":"12345678901234567"}}]}`, status: 413,
+			code: api.CodeTooLarge, text: "~then[0].put.value",
+		},
+		{
+			call: "POST /v1/txn", body: `{"if":[{"key":"k","value":"12345678901234567"}]}`, status: 413, code: api.CodeTooLarge,
+			text: "~if[0].value",
+		},
+		{call: "POST /v1/txn", body: `{` + strings.Repeat(" ", 100_000) + `}`, status: 413, code: api.CodeTooLarge},
+	})
+	if calls := ref.takeCalls(); len(calls) != 0 {
+		t.Errorf("a rejected transaction reached the store: %q", calls)
+	}
+	// Transactions at the limits and with unusual spelling are valid, and the branches may write the same key.
+	runStory(t, addr, []httpStep{
+		{
+			call:   "POST /v1/txn",
+			body:   `{"if":[` + ops(maxTxnCompares, exists) + `],"then":[` + ops(maxTxnOps-1, get) + `],"else":[` + get + `]}`,
+			status: 200,
+		},
+		{
+			call:   "POST /v1/txn",
+			body:   `{"then":[{"put":{"key":"12345678","value":"1234567890123456"}},{"get":{"key":"12345678","limit":10000}}]}`,
+			status: 200,
+		},
+		{
+			call: "POST /v1/txn", body: `{"then":[{"put":{"key":"k","value":""}}],"else":[{"put":{"key":"k","value":""}}]}`,
+			status: 200,
+		},
+		{
+			call:   "POST /v1/txn",
+			body:   `{"then":[{"delete":{"key":"k"}},{"put":{"key":"k","value":""}},{"delete":{"start":"l"}},{"get":{"key":"k"}}]}`,
+			status: 200,
+		},
+		{call: "POST /v1/txn", body: " {\"\\u0074hen\"\n:\t[ ] } \n", status: 200},
+	})
+}
+
+// Gets that could return more than a member can hold are rejected.
+func TestTxnReadsTooMuch(t *testing.T) {
+	h, ref := newReferenceAPI(t, testLimits())
+	addr := serveTest(t, h)
+	for i := range 5 {
+		ref.do(kv.Command{Op: kv.OpPut, Key: fmt.Sprint("k", i), Value: make([]byte, 1<<20)})
+	}
+	runStory(t, addr, []httpStep{
+		{
+			call: "POST /v1/txn", body: `{"then":[{"put":{"key":"a","value":""}},{"get":{"prefix":"k"}}]}`, status: 413,
+			code: api.CodeTooLarge,
+		},
+		{call: "GET /v1/kv/a", status: 404},
+		{call: "POST /v1/txn", body: `{"then":[{"get":{"prefix":"k","limit":3}}]}`, status: 200, text: `~"count":5`},
+		{call: "POST /v1/txn", body: `{"then":[{"get":{"prefix":"k","keys":true}}]}`, status: 200, text: `~"key":"k4"`},
+		{
+			call: "POST /v1/txn", headers: "Idempotency-Key: a", body: `{"then":[{"get":{"key":"k1"}}]}`, status: 413,
+			code: api.CodeTooLarge,
+		},
+	})
+	for i := range kv.MaxTxnItems + 1 {
+		ref.do(kv.Command{Op: kv.OpPut, Key: fmt.Sprint("n", i)})
+	}
+	runStory(t, addr, []httpStep{ // never a partial result that looks complete
+		{call: "POST /v1/txn", body: `{"then":[{"get":{"prefix":"n"}}]}`, status: 413, code: api.CodeTooLarge},
+		{call: "POST /v1/txn", body: `{"then":[{"get":{"prefix":"n","limit":10000}}]}`, status: 200, text: `~"count":10001`},
+	})
+}
+
+// Before a transaction is proposed, it reserves memory for the entries that it may return, because it cannot be
+// rejected afterward. It waits for this memory until its deadline, without holding a slot.
+func TestTxnReservesResult(t *testing.T) {
+	const (
+		keys, entryBytes = 300, 384 // see kv.TxnCost
+		write            = `{"put":{"key":"a","value":""}}`
+		readAll          = `{"then":[` + write + `,{"get":{"prefix":"k"}}]}`
+		plenty, little   = 1 << 20, 100 << 10
+		timeout          = 2 * time.Second
+	)
+	for _, row := range []struct {
+		name, body string
+		free       int64         // of the budget for responses
+		freedAfter time.Duration // when the rest becomes free; 0: never
+		readErr    error         // of the read for the estimate
+		status     int
+		took       time.Duration
+		reserves   bool
+	}{
+		{name: "enough memory", body: readAll, free: plenty, status: 200, reserves: true},
+		{name: "too little memory", body: readAll, free: little, status: 429, took: timeout},
+		{
+			name: "memory becomes free", body: readAll, free: little, freedAfter: time.Second,
+			status: 200, took: time.Second, reserves: true,
+		},
+		{
+			name: "get in else", body: `{"then":[` + write + `],"else":[{"get":{"prefix":"k"}}]}`, free: little,
+			status: 429, took: timeout,
+		},
+		{name: "low limit", body: `{"then":[` + write + `,{"get":{"prefix":"k","limit":9}}]}`, status: 200},
+		{name: "no estimate", body: readAll, free: plenty, readErr: errs.Stopping, status: 503},
+		{
+			name: "one key needs no estimate", body: `{"then":[` + write + `,{"get":{"key":"k1"}}]}`,
+			readErr: errs.Stopping, status: 200,
+		},
+		{name: "budget exceeded", body: readAll, free: -1, status: 429},
+		{name: "budget exceeded, no get", body: `{"then":[` + write + `]}`, free: -1, status: 200},
+	} {
+		t.Run(row.name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				l, b := testLimits(), newReference(t)
+				for i := range keys {
+					b.do(put(fmt.Sprint("k", i), ""))
+				}
+				budget := &l.Memory.Responses
+				others, reserved := budget.Limit-row.free, int64(0)
+				budget.Force("", others)
+				store := &hooked{Backend: b}
+				store.onPropose = func(ctx context.Context, c *kv.Command) (kv.Result, error) {
+					reserved = budget.Used() - others
+					return b.Propose(ctx, c)
+				}
+				b.unconfirmed = errs.NoLeader // the estimate uses local data
+				if row.readErr != nil {
+					store.Backend = &fakeBackend{err: row.readErr}
+				}
+				h := newTestAPIOver(store, &b.fakeBackend, l)
+				start, done := time.Now(), make(chan rawhttp.Response, 1)
+				go func() { done <- ask(t, h, "POST", "/v1/txn?timeout="+timeout.String(), row.body) }()
+				synctest.Wait()
+				if n := h.m.inFlight.Load(); n != 0 {
+					t.Errorf("%d slots are held during the wait", n)
+				}
+				if row.freedAfter > 0 {
+					<-time.After(row.freedAfter)
+					others = 0
+					budget.Release("", budget.Used())
+				}
+				a := <-done
+				if took := time.Since(start); a.Status != row.status || took != row.took {
+					t.Errorf("%d after %v, want %d after %v: %.200s", a.Status, took, row.status, row.took, a.Body)
+				}
+				if applied := b.revision() > keys; applied != (row.status == 200) {
+					t.Errorf("applied: %v", applied)
+				}
+				if row.reserves && reserved < keys*entryBytes || !row.reserves && reserved != 0 {
+					t.Errorf("%d bytes were reserved when the transaction was proposed", reserved)
+				}
+				if n := budget.Used() - others; n != 0 {
+					t.Errorf("%d bytes are still reserved", n)
+				}
+			})
+		})
+	}
+}
+
+// A transaction that only reads is a linearizable read, without an entry in the log.
+func TestTxnThatOnlyReads(t *testing.T) {
+	b := &fakeBackend{}
+	addr := serveTest(t, newTestAPI(b, testLimits()))
+	runStory(t, addr, []httpStep{{call: "POST /v1/txn",
+		body: `{"if":[{"key":"a","exists":true}],"then":[],"else":[{"get":{"prefix":"b"}}]}`, status: 200,
+		text: `~"count":0`}})
+	// The first read estimates the memory for the result.
+	if calls := b.takeCalls(); !slices.Equal(calls, []string{"read stale whole=false", "read whole=false"}) {
+		t.Errorf("calls %q", calls)
+	}
+}
+
+// The response matches the type in package api, whatever bytes it contains.
+func TestTxnResultRoundTrip(t *testing.T) {
+	put := kv.Entry{Key: "k\xff", CreateRevision: 1, ModRevision: 7, Version: 3, Lease: 9, Expires: 1_700_000_000_123,
+		Value: []byte("not shown")}
+	res := kv.Result{Revision: 7, Txn: &kv.TxnResult{Ops: []kv.OpResult{
+		{Op: kv.OpPut, Entry: put}, {Op: kv.OpDeleteRange, Deleted: 2},
+		{
+			Op: kv.OpGet, Count: 5,
+			Items: []kv.Entry{{Key: "a\"\x00", Value: []byte("\xfe"), ModRevision: 4}, {Key: "b", ModRevision: 5}},
+		},
+		{Op: kv.OpGet, Count: 1, Items: []kv.Entry{{Key: "b", ModRevision: 5}}},
+	}}}
+	txn := &kv.Txn{Else: []kv.TxnOp{{Op: kv.OpPut}, {Op: kv.OpDeleteRange}, {Op: kv.OpGet}, {Op: kv.OpGet, KeysOnly: true}}}
+	var got api.TxnResult
+	p := pieces{c: &Call{}}
+	p.txnResult(txn, &res)
+	text := p.buf
+	if err := json.Unmarshal(text, &got); err != nil {
+		t.Fatalf("%v in %s", err, text)
+	}
+	want := api.TxnResult{Revision: 7, Results: []api.OpResult{
+		{
+			Put: &api.Entry{
+				Key: "k\xff", CreateRevision: 1, ModRevision: 7, Version: 3, Lease: 9,
+				Expires: time.UnixMilli(1_700_000_000_123).UTC(),
+			},
+		},
+		{Delete: &api.DeleteOp{Deleted: 2}},
+		{
+			Get: &api.GetResult{
+				Count: 5,
+				Items: []api.Entry{
+					{Key: "a\"\x00", Value: []byte("\xfe"), ModRevision: 4}, {Key: "b", Value: []byte{}, ModRevision: 5},
+				},
+			},
+		},
+		{Get: &api.GetResult{Count: 1, Items: []api.Entry{{Key: "b", ModRevision: 5}}}},
+	}}
+	if a, b := jsonText(got), jsonText(want); a != b {
+		t.Errorf("%s\nwant\n%s", a, b)
+	}
+}
+
+// Members must be able to decode every transaction that decodeTxn accepts. Otherwise all of them would exit when they
+// find the command in their logs.
+func FuzzTxn(f *testing.F) {
+	for _, s := range []string{
+		`{}`,
+		`{"if":[{"key":"k","op":"<","mod_revision":7},{"key_b64":"aw==","exists":false},{"key":"k","value":"v"}],` +
+			`"then":[{"put":{"key":"k","value":"v","ttl":"30s"}}],"else":[{"get":{"prefix":"k","limit":3,"keys":true}}]}`,
+		`{"then":[{"delete":{"start":"a","end":"b"}},{"put":{"key_b64":"/w==","value_b64":"/w==","lease":"1"}},{"get":{"all":true}}]}`,
+		`{"then":[{"put":{"key":"k","value":"v"}},{"put":{"key":"k","value":"v"}}]}`,
+		`{"then":[{"put":{"key":"k","value":"v"}},{"delete":{"prefix":"k"}}]}`,
+		`{"then":[{"delete":{"prefix_b64":"/w=="}},{"delete":{"prefix_b64":"//8="}}]}`,
+		`{"then":[{"put":{"key":"k","vaule":"v"}}]}`,
+	} {
+		f.Add([]byte(s))
+	}
+	l := testLimits()
+	f.Fuzz(func(t *testing.T, body []byte) {
+		txn, err := decodeTxn(slices.Clone(body), &l)
+		if err != nil {
+			if !errors.Is(err, errs.BadRequest) && !errors.Is(err, errs.KeyTooLong) && !errors.Is(err, errs.TooLarge) {
+				t.Fatalf("%q: %v", body, err)
+			}
+			return
+		}
+		if !json.Valid(body) {
+			t.Fatalf("%q was accepted, but is not JSON", body)
+		}
+		var batch kv.Batch
+		command := kv.Command{Op: kv.OpTxn, Txn: txn}
+		if err := kv.DecodeBatch(kv.AppendBatch(nil, 0, 0, 0, kv.AppendCommand(nil, &command)), &batch); err != nil {
+			t.Fatalf("%q: cannot decode %+v: %v", body, txn, err)
+		}
+		s := kv.NewState()
+		s.Apply(1, &kv.Batch{Commands: []kv.Command{{Op: kv.OpGrant, TTL: time.Minute},
+			{Op: kv.OpPut, Key: "k", Value: []byte("v")}}}, nil)
+		res := s.Apply(2, &batch, nil)[0]
+		if err := s.Check(); err != nil {
+			t.Fatalf("%q: %v", body, err)
+		}
+		if res.Refused != kv.NotRefused {
+			return
+		}
+		var shape api.TxnResult
+		p := pieces{c: &Call{}}
+		p.txnResult(txn, &res)
+		text := p.buf
+		if err := json.Unmarshal(text, &shape); err != nil || shape.Results == nil {
+			t.Fatalf("%q: response %s: %v", body, text, err)
+		}
+	})
+}
+
+// changingBackend changes the keys a and b together before each read.
+type changingBackend struct {
+	*referenceBackend
+	reads int
+}
+
+func (b *changingBackend) Read(ctx context.Context, o frontend.ReadOptions, whole bool, f func(*kv.View) error) error {
+	b.reads++
+	value := []byte(fmt.Sprint(b.reads))
+	b.do(kv.Command{Op: kv.OpTxn, Txn: &kv.Txn{Then: []kv.TxnOp{
+		{Op: kv.OpPut, Key: "a", Value: value}, {Op: kv.OpPut, Key: "b", Value: value},
+	}}})
+	return b.referenceBackend.Read(ctx, o, whole, f)
+}
+
+// A transaction that only reads is not in the log, but sees all keys at the same revision.
+func TestTxnReadsOneRevision(t *testing.T) {
+	b := &changingBackend{referenceBackend: newReference(t)}
+	addr := serveTest(t, newTestAPIOver(b, &b.fakeBackend, testLimits()))
+	a := rawhttp.Exchange(t, addr, "POST", "/v1/txn", "", `{"then":[{"get":{"key":"a"}},{"get":{"key":"b"}}]}`)
+	if a.Status != 200 || strings.Count(a.Body, `"value":"1"`) != 2 {
+		t.Errorf("%d %s", a.Status, a.Body)
+	}
+}

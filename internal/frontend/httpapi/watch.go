@@ -1,0 +1,543 @@
+package httpapi
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math"
+	"net/http"
+	"strconv"
+	"sync"
+	"time"
+
+	"pontoon/internal/base/errs"
+	"pontoon/internal/data/kv"
+	"pontoon/internal/data/watch"
+	"pontoon/internal/frontend"
+	"pontoon/internal/frontend/access"
+)
+
+// This file serves watches (GET /v1/watch) and long polls (GET of a key with Prefer: wait=).
+//
+// A client gets the changes from a revision on, without gaps or duplicates, whether they come from the history in the
+// state or from a watcher's queue:
+//
+//	sync ─► no from=         subscribe                                ─► live
+//	     ─► initial=true     subscribe ─► the entries at that moment   ─► live
+//	     ─► from= (far back) history, piece by piece ─┐
+//	     ─► from= (near)     subscribe ◄──────────────┘ ─► the rest    ─► live
+//
+// A watcher receives what happens after it subscribed, and subscribe returns the revision of that moment. During a long
+// replay there is no watcher, because its queue would overflow. It subscribes when so little is left that the queue can
+// hold the changes that happen meanwhile.
+//
+// All of this runs in the handler's goroutine, which holds no slot (acquire) while it streams. Its cost is limited by
+// the number of watchers, by the watcher's queue, and by the write timeout (clientConn, streamWriter). A long replay
+// does not count as a watcher. It holds only the history of one piece, and the number of connections limits the number
+// of replays.
+
+const (
+	nearEvents = 1_000   // of history; a shorter replay subscribes first
+	nearBytes  = 1 << 20 // the same, in bytes of keys and values
+
+	replayPiece    = 256 << 10 // bytes to write before the history is read again
+	initialEntries = 1_000     // per message of initial=true
+	initialBytes   = 1 << 20   // the same, in bytes of keys and values
+
+	// cutTimeout is how long a client can still read its queue after its watcher was cut or the member has begun to
+	// stop. It is enough for a slow connection, but a stuck client must not hold memory for long.
+	cutTimeout = 5 * time.Second
+)
+
+// watchStream is a request for GET /v1/watch.
+type watchStream struct {
+	changeStream
+	filter watch.Filter
+	from   int64          // the next revision to replay
+	w      *watch.Watcher // nil during a long replay
+	begun  bool           // the header has been sent, so errors become messages
+	cutter streamCutter
+}
+
+func (c *Call) serveWatch() error {
+	c.w.Header()["Vary"] = headerAccept
+	if err := c.checkWatch(); err != nil {
+		return err
+	}
+	err := c.req.Read(func(ctx context.Context) error { return c.api.b.Sync(ctx, c.read) })
+	if err != nil {
+		return err
+	}
+	s := watchStream{filter: c.watchFilter(), from: c.opt.from}
+	s.c, s.sse, s.prev = c, c.acceptsSSE(), c.opt.prev
+	s.flusher = http.NewResponseController(c.w)
+	s.cutter.conn = s.flusher
+	defer s.close()
+	switch {
+	case c.opt.initial:
+		err = s.startInitial()
+	case s.from == 0:
+		var h kv.History
+		if h, err = s.subscribe(); err == nil {
+			s.sendHeader(h.Revision())
+		}
+	default:
+		err = s.startReplay()
+	}
+	if err != nil {
+		return err
+	}
+	if s.w != nil {
+		s.live()
+	}
+	return nil
+}
+
+// checkWatch rejects options that cannot be combined. When a browser reconnects, it repeats the query and adds
+// Last-Event-ID, which takes precedence.
+func (c *Call) checkWatch() error {
+	o := &c.opt
+	switch {
+	case o.has(optWatchKey|optWatchPrefix) && o.has(optStart|optEnd):
+		return badRequest("query options start and end cannot be combined with key and prefix; use two watches")
+	case len(o.watchKeys)+len(o.watchPrefixes) > maxWatchTerms:
+		return badRequest("query options key and prefix: must be at most " + strconv.Itoa(maxWatchTerms) + " in total")
+	case o.has(optLastEventID):
+		o.initial = false
+	case o.initial && o.has(optFrom):
+		return badRequest("query options from and initial cannot be combined")
+	}
+	return nil
+}
+
+func (c *Call) watchFilter() watch.Filter {
+	o := &c.opt
+	f := watch.Filter{Keys: o.watchKeys, Prefixes: o.watchPrefixes, NoPuts: o.noPuts, NoDeletes: o.noDeletes}
+	switch {
+	case o.has(optStart | optEnd):
+		f.Spans = []kv.Span{o.span}
+	case !o.has(optWatchKey | optWatchPrefix):
+		f.Prefixes = []string{""}
+	}
+	return f
+}
+
+// subscribe starts a watcher, which the caller returns to unsubscribe.
+func (c *Call) subscribe(f watch.Filter, initial bool) (*watch.Watcher, kv.History, *kv.View, error) {
+	slots := &c.api.access.Watches
+	if !slots.Acquire(c.req.Holder(), access.MaxWatches) {
+		return nil, kv.History{}, nil, errs.TooManyWatches
+	}
+	w, h, view, err := c.api.b.Subscribe(f, initial)
+	if err != nil {
+		slots.Release(c.req.Holder())
+		return nil, h, nil, subscribeError(err)
+	}
+	c.api.m.watchers.Add(1)
+	return w, h, view, nil
+}
+
+func (c *Call) unsubscribe(w *watch.Watcher) {
+	w.Close()
+	c.api.m.watchers.Add(-1)
+	c.api.access.Watches.Release(c.req.Holder())
+}
+
+// subscribeError converts the errors of a hub to declared errors.
+func subscribeError(err error) error {
+	switch {
+	case errors.Is(err, watch.ErrTooMany):
+		return errs.TooManyWatches
+	case errors.Is(err, watch.ErrClosed):
+		return errs.Stopping
+	}
+	return err
+}
+
+// subscribe starts the watch at the current revision, which is that of the history.
+func (s *watchStream) subscribe() (kv.History, error) {
+	w, h, _, err := s.c.subscribe(s.filter, false)
+	if err == nil {
+		s.watch(w)
+	}
+	return h, err
+}
+
+// watch takes ownership of w.
+func (s *watchStream) watch(w *watch.Watcher) {
+	s.w = w
+	w.OnEnd(s.cutter.start)
+}
+
+// close releases all resources. The response must not be used after it.
+func (s *watchStream) close() {
+	if s.w != nil {
+		s.c.unsubscribe(s.w)
+	}
+	s.flush()
+	s.cutter.stop()
+}
+
+// sendHeader starts the response immediately. Changes after revision will be live.
+func (s *watchStream) sendHeader(revision int64) {
+	h := s.c.w.Header()
+	h["Content-Type"] = headerNDJSON
+	if s.sse {
+		h["Content-Type"] = headerSSE
+	}
+	h["X-Accel-Buffering"] = headerNoBuffer // otherwise a proxy would buffer the stream
+	h["Kv-Revision"] = []string{strconv.FormatInt(revision, 10)}
+	s.c.safetyHeaders()
+	s.c.writeHeader(http.StatusOK)
+	s.c.headerTime = time.Since(s.c.start)
+	s.begun, s.unsent = true, true
+	s.flush()
+}
+
+// startInitial sends the current entries. live sends the changes after them.
+func (s *watchStream) startInitial() error {
+	w, _, view, err := s.c.subscribe(s.filter, true)
+	if err != nil {
+		return err
+	}
+	s.watch(w)
+	list := initialList{view: view}
+	if !s.filter.NoPuts {
+		list.spans = kv.MergeSpans(wantedSpans(&s.filter))
+	}
+	entries, more := list.next(nil)
+	if more { // the view, a clone of the state, is held for longer
+		holder := s.c.req.Holder()
+		if !s.c.api.exports.Acquire(holder, s.c.api.l.MaxExports) {
+			return s.c.limitReached(s.c.api.l.MaxExports, "concurrent exports and long lists of initial=true",
+				"retry later, or on another member")
+		}
+		defer s.c.api.exports.Release(holder)
+	}
+	revision := view.Revision()
+	s.sendHeader(revision)
+	for {
+		s.initial(entries, revision, more)
+		if !more || s.err != nil {
+			return nil
+		}
+		entries, more = list.next(entries[:0])
+	}
+}
+
+// initial sends one part of the entries. Only the last part has an ID, because a client that was disconnected before it
+// must start over.
+func (s *watchStream) initial(entries []kv.Entry, revision int64, more bool) {
+	id, flags := revision, `,"initial":true`
+	if more {
+		id, flags = noID, `,"initial":true,"more":true`
+	}
+	s.begin(sseChange, id, revision)
+	for i := range entries {
+		if s.err != nil {
+			break
+		}
+		s.event(&kv.Event{Revision: entries[i].ModRevision, Entry: entries[i]})
+	}
+	s.end(flags)
+}
+
+// initialList iterates over the entries of a view that a watch selects.
+type initialList struct {
+	view  *kv.View
+	spans []kv.Span // the remaining ones, ascending and disjoint
+}
+
+// next appends the entries for the next message to dst, and reports whether there are more.
+func (l *initialList) next(dst []kv.Entry) (entries []kv.Entry, more bool) {
+	bytes := 0
+	for len(l.spans) > 0 && !more {
+		l.view.Ascend(l.spans[0], func(e kv.Entry) bool {
+			bytes += len(e.Key) + len(e.Value)
+			if len(dst) > 0 && (len(dst) == initialEntries || bytes > initialBytes) {
+				l.spans[0].Start, more = e.Key, true
+				return false
+			}
+			dst = append(dst, e)
+			return true
+		})
+		if !more {
+			l.spans = l.spans[1:]
+		}
+	}
+	return dst, more
+}
+
+// wantedSpans returns the spans of a filter as the client specified them.
+func wantedSpans(f *watch.Filter) (spans []kv.Span) {
+	for _, key := range f.Keys {
+		spans = append(spans, kv.SingleKey(key))
+	}
+	for _, p := range f.Prefixes {
+		spans = append(spans, kv.Prefix(p))
+	}
+	for _, span := range f.Spans {
+		if !span.Empty() {
+			spans = append(spans, span)
+		}
+	}
+	return spans
+}
+
+// startReplay sends the history from s.from on until it has caught up. live continues after that. It returns only
+// errors from before the header.
+//
+// For each piece it reads the history again. Otherwise a slow client would keep old history in memory.
+func (s *watchStream) startReplay() error {
+	for s.err == nil && s.w == nil {
+		h, err := s.history()
+		if err == nil {
+			err = s.checkFrom(h)
+		}
+		if err == nil && s.near(h) {
+			if h, err = s.subscribe(); err == nil {
+				err = s.checkFrom(h)
+			}
+		}
+		if err != nil {
+			return s.endReplay(err)
+		}
+		if !s.begun {
+			s.sendHeader(h.Revision())
+		}
+		limit := s.written + replayPiece
+		if s.w != nil {
+			limit = math.MaxInt64
+		}
+		s.replay(h, limit)
+	}
+	return nil
+}
+
+// history returns the history of the state for which Sync has waited. Before the header, the request's deadline
+// applies.
+func (s *watchStream) history() (kv.History, error) {
+	ctx := s.c.r.Context()
+	if !s.begun {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithDeadline(ctx, s.c.req.Deadline)
+		defer cancel()
+	}
+	return s.c.api.b.History(ctx, frontend.ReadOptions{Stale: true})
+}
+
+func (s *watchStream) checkFrom(h kv.History) error {
+	switch {
+	case s.from > h.Revision()+1:
+		return fmt.Errorf("%w: the watch continues at revision %d, but the store is at %d",
+			errs.FutureRevision, s.from, h.Revision())
+	case s.from <= h.Compacted():
+		return &errs.CompactedError{Compact: h.Compacted()}
+	}
+	return nil
+}
+
+// near reports whether little is left to replay.
+func (s *watchStream) near(h kv.History) bool {
+	events, bytes := 0, 0
+	h.Scan(s.from, func(e kv.Event) bool {
+		events++
+		bytes += len(e.Entry.Key) + len(e.Entry.Value) + len(e.Prev.Value)
+		return events < nearEvents && bytes < nearBytes
+	})
+	return events < nearEvents && bytes < nearBytes
+}
+
+// replay sends complete revisions of h from s.from on, until limit bytes have been written in total, and advances
+// s.from.
+func (s *watchStream) replay(h kv.History, limit int64) {
+	open := false
+	end := func() {
+		if open {
+			s.end("")
+			open = false
+		}
+	}
+	full := false
+	h.Scan(s.from, func(e kv.Event) bool {
+		if e.Revision != s.from {
+			end()
+			s.from = e.Revision
+			if full = s.written >= limit || s.err != nil; full {
+				return false
+			}
+		}
+		if s.filter.Wants(&e) {
+			if !open {
+				s.begin(sseChange, e.Revision, e.Revision)
+				open = true
+			}
+			s.event(&e)
+		}
+		return true
+	})
+	end()
+	if !full {
+		s.from = h.Revision() + 1
+	}
+}
+
+// endReplay reports why the replay ended: as an error before the header, and as a message after it. If the stream just
+// ends, the client resumes it.
+func (s *watchStream) endReplay(err error) error {
+	if !s.begun {
+		return err
+	}
+	var gone *errs.CompactedError
+	switch {
+	case errors.As(err, &gone):
+		// There is no ID, because the client cannot resume from here.
+		s.note(sseCompacted, noID, s.from-1, `,"compacted":true,"compact_revision":`+strconv.FormatInt(gone.Compact, 10))
+	case errors.Is(err, errs.TooManyWatches):
+		s.note(sseOverflow, s.from-1, s.from-1, `,"overflow":true`)
+	}
+	s.flush()
+	s.err = err
+	return nil
+}
+
+// live sends new changes until the client leaves, the watcher is cut or the member stops. It writes all available
+// changes together.
+func (s *watchStream) live() {
+	var timer *time.Timer
+	var due <-chan time.Time // without progress=, it is nil and never ready
+	if s.c.opt.progress > 0 {
+		timer = time.NewTimer(s.c.opt.progress)
+		defer timer.Stop()
+		due = timer.C
+	}
+	idle := false // since the timer was set
+	for s.err == nil {
+		n, st := s.takeBatch()
+		switch {
+		case st.More:
+			continue
+		case st.Cut:
+			s.note(sseOverflow, st.Delivered, st.Delivered, `,"overflow":true`)
+			s.c.api.m.watchesCut.Inc()
+		case !st.Closed && (n == 0 && idle || st.Announce && s.c.opt.progress > 0):
+			s.note(sseProgress, st.Delivered, st.Delivered, `,"progress":true`)
+		}
+		s.flush()
+		if s.err != nil || st.Cut || st.Closed {
+			return
+		}
+		if timer != nil && (n > 0 || idle) {
+			timer.Reset(s.c.opt.progress)
+		}
+		idle = false
+		select {
+		case <-s.w.Wake():
+		case <-due:
+			idle = true
+		case <-s.c.r.Context().Done():
+			return
+		}
+	}
+}
+
+// takeBatch encodes some of the queued changes. It is not inlined, so that an idle watch does not keep the batch on its
+// stack.
+//
+//go:noinline
+func (s *watchStream) takeBatch() (int, watch.Status) {
+	var batch [watchBatch]watch.Message
+	n, st := s.w.Take(batch[:])
+	for i := range batch[:n] {
+		m := &batch[i]
+		s.begin(sseChange, m.Revision, m.Revision)
+		for e := range m.Events() {
+			if s.err != nil {
+				break
+			}
+			s.event(e)
+		}
+		s.end("")
+	}
+	return n, st
+}
+
+// streamCutter ends a stream whose client does not read the rest of its changes. It uses a timer, because the publisher
+// that starts it cannot wait, and the handler may be stuck in a write.
+type streamCutter struct {
+	conn *http.ResponseController
+	mu   struct {
+		sync.Mutex
+		timer *time.Timer
+		done  bool // the handler is returning, so conn must not be used any more
+	}
+}
+
+func (k *streamCutter) start() {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	if !k.mu.done && k.mu.timer == nil {
+		k.mu.timer = time.AfterFunc(cutTimeout, k.cut)
+	}
+}
+
+func (k *streamCutter) cut() {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	if !k.mu.done {
+		// A deadline in the past ends a write that is stuck. This fails only in tests.
+		_ = k.conn.SetWriteDeadline(time.Unix(1, 0))
+	}
+}
+
+func (k *streamCutter) stop() {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	k.mu.done = true
+	if k.mu.timer != nil {
+		k.mu.timer.Stop()
+	}
+}
+
+// longPoll waits until the key no longer matches c.opt.noneMatch or the wait (c.opt.wait) is over, and returns the key.
+// A missing key is errs.KeyNotFound, and matches as revision 0.
+//
+// The first read is as recent as the options require. It comes after subscribing, so that no change is missed.
+func (c *Call) longPoll(get Getter, key string) (kv.Entry, int64, error) {
+	ctx := c.r.Context()
+	if !c.opt.has(optTimeout) {
+		c.req.Deadline = c.start.Add(c.opt.wait + c.api.l.DefaultTimeout)
+	}
+	over := c.start.Add(c.opt.wait)
+	if c.req.Deadline.Before(over) {
+		over = c.req.Deadline
+	}
+	w, _, _, err := c.subscribe(watch.Filter{Keys: []string{key}}, false)
+	if err != nil {
+		return kv.Entry{}, 0, err
+	}
+	defer c.unsubscribe(w)
+	e, revision, err := c.lookupOnce(get, key)
+	look, cancel := context.WithDeadline(ctx, c.req.Deadline)
+	defer cancel()
+	timer := time.NewTimer(time.Until(over))
+	defer timer.Stop()
+	unchanged := func() bool {
+		return (err == nil || errors.Is(err, errs.KeyNotFound)) && matchesTag(&c.opt.noneMatch, e.ModRevision)
+	}
+	for waits := true; waits && unchanged(); {
+		select {
+		case <-w.Wake():
+			var batch [1]watch.Message
+			_, st := w.Take(batch[:])
+			waits = !st.Cut && !st.Closed // the client retries, here or on another member
+		case <-timer.C:
+			waits = false
+		case <-ctx.Done():
+			return e, revision, ctx.Err()
+		}
+		// A read of the local state does not wait, unless the member's data is suspect.
+		e, revision, err = get(look, key, frontend.ReadOptions{Stale: true})
+	}
+	return e, revision, err
+}

@@ -1,0 +1,191 @@
+package consensus
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"go.etcd.io/raft/v3"
+	"go.etcd.io/raft/v3/raftpb"
+	"go.uber.org/zap"
+	"google.golang.org/protobuf/proto"
+
+	"pontoon/internal/base/errs"
+	"pontoon/internal/base/membership"
+)
+
+// changeRetryTicks is the time after which a membership change is proposed again: raft may silently drop a proposal.
+const changeRetryTicks = 5
+
+// Change is a membership change or leadership transfer that this member was asked to make as the leader.
+type Change struct {
+	ctx    context.Context
+	change membership.Change
+	done   chan error // capacity 1
+
+	since          time.Time // when the loop started to work on it
+	readSentBefore uint64    // highest read context sent by then
+	queried        uint64    // tick at which it last asked which members are alive
+	lastAttempt    uint64    // tick of the last proposal; 0: none
+}
+
+// NewChange returns a change for Raft.Change. ctx ends it only before it is proposed.
+func NewChange(ctx context.Context, c membership.Change) *Change {
+	return &Change{ctx: ctx, change: c, done: make(chan error, 1)}
+}
+
+// Done returns a channel that receives the result once: nil if the change was made, errs.CommitTimeout if it may still
+// happen, and any other error if it never will.
+func (c *Change) Done() <-chan error { return c.done }
+
+// changer makes membership changes, one at a time. Package membership has the rules.
+type changer struct {
+	*core
+	tracker *tracker
+	current *Change // nil: none
+}
+
+// Change starts a membership change. The caller checks Changing first.
+func (r *Raft) Change(c *Change) { r.changer.current = c }
+
+// Changing reports whether a membership change is in progress. Others wait.
+func (r *Raft) Changing() bool { return r.changer.current != nil }
+
+// propose works on the current change until the member table shows it.
+func (r *changer) propose() {
+	c := r.current
+	switch {
+	case c == nil:
+		return
+	case !r.isLeader():
+		r.abort()
+		return
+	case c.lastAttempt == 0 && c.ctx.Err() != nil:
+		r.current = nil
+		return
+	case !r.canRead(): // the table may lack a change that the previous leader has committed
+		return
+	}
+	if c.since.IsZero() {
+		c.since, c.readSentBefore, c.change = r.Now(), r.tracker.readSent, r.View.Members.Load().AssignID(c.change)
+	}
+	// A member that takes longer to respond would not follow this leader either. The minimum is for tests: their short
+	// ticks do not make a busy machine faster.
+	timeout := max(r.Config.ElectionTimeout(), 500*time.Millisecond)
+	took := r.Now().Sub(c.since)
+	switch err := r.check(c); {
+	case c.lastAttempt != 0 && errors.Is(err, membership.ErrNoChange):
+		r.finish(nil)
+	case took < timeout && (errors.Is(err, errs.QuorumAtRisk) || errors.Is(err, errs.LearnerBehind)):
+		if c.queried != r.ticks {
+			c.queried = r.ticks
+			r.Reads.Join() // its heartbeats show who is alive
+		}
+	case err != nil:
+		r.finish(err)
+	case c.change.Op == membership.OpTransferLeader && took > 2*timeout:
+		r.finish(errs.TransferTimeout)
+	case c.lastAttempt == 0 || r.ticks-c.lastAttempt >= changeRetryTicks:
+		r.attempt(c)
+		c.lastAttempt = max(r.ticks, 1)
+	}
+}
+
+// check applies the rules of package membership; after the first proposal, only those of the table. Only voters that
+// have answered a heartbeat sent after the request count as alive.
+func (r *changer) check(c *Change) (err error) {
+	table := r.View.Members.Load()
+	switch {
+	case c.lastAttempt == 0:
+		err = table.CheckChange(c.change, membership.Leader{
+			ID:       r.Config.ID,
+			Alive:    r.tracker.alive,
+			CaughtUp: r.tracker.caughtUp,
+			Answered: func(id uint64) bool { return r.tracker.answered[id] > c.readSentBefore },
+		})
+	case c.change.Op != membership.OpTransferLeader:
+		_, err = table.Apply(c.change)
+	}
+	return err
+}
+
+// attempt proposes a change, or asks raft to transfer leadership. During a transfer, raft accepts no proposals, so a
+// target that does not respond delays writes by an election timeout. The target gets a second request, because it
+// cannot campaign before it has applied all membership changes.
+func (r *changer) attempt(c *Change) {
+	to := raft.None
+	switch {
+	case c.change.Op == membership.OpTransferLeader:
+		to = c.change.Member.ID
+	case c.change.Op == membership.OpRemove && c.change.Member.ID == r.Config.ID && c.lastAttempt == 0:
+		to = r.tracker.TransferTarget() // the next leader removes this member, which avoids an election
+	}
+	if to != raft.None {
+		r.node.TransferLeader(to)
+		return
+	}
+	cc, err := membership.EncodeChange(c.change)
+	if err == nil {
+		err = r.node.ProposeConfChange(cc)
+	}
+	if err != nil {
+		r.Logger.Debug("membership change not proposed", zap.Error(err))
+	}
+}
+
+func (r *changer) finish(err error) {
+	r.current.done <- err
+	r.current = nil
+}
+
+// abort returns an error for the current change, because this member is no longer the leader, or is stopping.
+func (r *changer) abort() {
+	switch c := r.current; {
+	case c == nil:
+	case c.lastAttempt == 0:
+		r.finish(errs.NoLeader)
+	default:
+		r.finish(errs.CommitTimeout)
+	}
+}
+
+// promoteLearners makes learners voters when they have caught up, one at a time.
+func (r *changer) promoteLearners() {
+	if r.current != nil || !r.isLeader() {
+		return
+	}
+	for _, m := range r.View.Members.Load().Members {
+		if m.Learner && m.Promote && r.tracker.caughtUp(m.ID) {
+			r.current = NewChange(context.Background(), membership.Change{
+				Version: membership.ChangeVersion, Op: membership.OpPromote, Member: membership.Member{ID: m.ID}})
+			return
+		}
+	}
+}
+
+// ApplyChange applies a committed membership change to the member table, or rejects it, in the same way on every
+// member. Raft learns only about changes that the table has accepted.
+func (r *Raft) ApplyChange(e *raftpb.Entry) membership.Applied {
+	before := r.View.Members.Load()
+	res := membership.Applied{Index: e.GetIndex(), Table: before}
+	var cc raftpb.ConfChangeV2
+	if e.GetType() != raftpb.EntryConfChangeV2 {
+		res.Err = fmt.Errorf("%w: entry type %v", errs.Unsupported, e.GetType())
+	} else if err := proto.Unmarshal(e.GetData(), &cc); err != nil {
+		res.Err = fmt.Errorf("%w: membership change: %v", errs.BadRequest, err)
+	} else if res.Change, res.Err = membership.DecodeChange(&cc); res.Err == nil {
+		res.Table, res.Err = before.Apply(res.Change)
+	}
+	if res.Err != nil {
+		res.Table = before
+		return res
+	}
+	r.node.ApplyConfChange(&cc)
+	r.View.Members.Store(res.Table)
+	if id := res.Change.Member.ID; res.Change.Op == membership.OpRemove && id != r.Config.ID {
+		r.forget(id)
+	}
+	r.Tasks.Wake() // the current change may be complete
+	return res
+}

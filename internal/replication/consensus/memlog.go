@@ -1,0 +1,135 @@
+package consensus
+
+import (
+	"math"
+	"slices"
+
+	"go.etcd.io/raft/v3"
+	"go.etcd.io/raft/v3/raftpb"
+	"google.golang.org/protobuf/proto"
+
+	"pontoon/internal/base/membership"
+	"pontoon/internal/replication/messages"
+)
+
+// This file keeps the newest part of the log in memory, from where raft sends it to followers. Package storage
+// has the log on disk.
+//
+// Snapshots stay in files. With raft's own MemoryStorage, creating one would copy the whole state on the raft loop.
+
+// MemLog implements raft.Storage. Only the raft loop may call its methods. Do not call CreateSnapshot: the snapshot in
+// MemoryStorage is the one that the log starts after.
+type MemLog struct {
+	*raft.MemoryStorage
+	newest  *raftpb.Snapshot // metadata of the newest snapshot file; nil: none
+	maxHeld int64            // maximum size in bytes while a follower receives a snapshot
+
+	members         func() *membership.Table
+	requestSnapshot func()
+	grownBytes      int64  // since the last Trim
+	recheckAt       uint64 // tick at which to call Trim again; 0: none
+}
+
+// newMemLog returns an empty log. requestSnapshot is called when a follower needs a snapshot and the newest file is not
+// suitable.
+func newMemLog(members func() *membership.Table, requestSnapshot func()) *MemLog {
+	return &MemLog{
+		MemoryStorage:   raft.NewMemoryStorage(),
+		maxHeld:         1 << 30,
+		members:         members,
+		requestSnapshot: requestSnapshot,
+	}
+}
+
+// Append adds entries, like MemoryStorage.Append, and counts their size.
+func (l *MemLog) Append(ents []*raftpb.Entry) error {
+	l.grownBytes += messages.EntryBytes(ents...)
+	return l.MemoryStorage.Append(ents)
+}
+
+// Snapshot returns the newest snapshot if it is suitable for a follower. Otherwise it requests a new one and returns
+// raft.ErrSnapshotTemporarilyUnavailable; raft retries at the next heartbeat.
+//
+// A snapshot is not suitable if there is a gap between it and the log. Nor is one from before the last membership
+// change, because a member that it does not list would reject it (etcd#12473).
+func (l *MemLog) Snapshot() (*raftpb.Snapshot, error) {
+	first, err := l.FirstIndex()
+	m := l.newest.GetMetadata()
+	if err == nil && m.GetIndex() > 0 && m.GetIndex()+1 >= first &&
+		membership.SameConfState(m.GetConfState(), membership.ConfState(l.members())) {
+		return proto.Clone(l.newest).(*raftpb.Snapshot), nil
+	}
+	l.requestSnapshot()
+	return nil, raft.ErrSnapshotTemporarilyUnavailable
+}
+
+// ApplySnapshot replaces the log with an empty one that starts after s.
+func (l *MemLog) ApplySnapshot(s *raftpb.Snapshot) error {
+	if s.GetMetadata().GetIndex() > l.newest.GetMetadata().GetIndex() {
+		l.newest = s
+	}
+	return l.MemoryStorage.ApplySnapshot(s)
+}
+
+const (
+	// TrimEvery is the number of bytes by which the log must grow before it is trimmed again.
+	TrimEvery = 4 << 20
+
+	recheckTicks = 10 // pause before the next Trim, if followers needed entries that could otherwise go
+)
+
+// logNeeds determines which entries stay in memory. The last three fields are log indexes.
+type logNeeds struct {
+	Keep     int64  // bytes of the newest entries to keep in any case, for followers that lag a little or restart
+	Applied  uint64 // last applied entry; raft may still return later ones in a Ready
+	Snapshot uint64 // oldest snapshot that a follower is receiving or waiting for
+	Lag      uint64 // last entry that all recently active followers have
+}
+
+// noFollower as the value of Snapshot or Lag means that no follower needs entries.
+const noFollower = math.MaxUint64
+
+// TrimDue reports whether Trim should be called. The raft loop asks at every tick.
+func (l *MemLog) TrimDue(tick uint64) bool {
+	return l.grownBytes >= TrimEvery || l.recheckAt > 0 && tick >= l.recheckAt
+}
+
+// trim removes the entries that are not needed, whether or not a snapshot contains them.
+func (l *MemLog) trim(tick uint64, n logNeeds) error {
+	l.grownBytes, l.recheckAt = 0, 0
+	first, _ := l.FirstIndex() // neither call returns errors
+	last, _ := l.LastIndex()
+	ents, err := l.Entries(first, last+1, math.MaxUint64)
+	if err != nil {
+		return nil // the log is empty
+	}
+	to, more := n.lastUnneeded(ents, l.maxHeld)
+	if more {
+		l.recheckAt = tick + recheckTicks
+	}
+	if to == 0 {
+		return nil
+	}
+	return l.Compact(to)
+}
+
+// lastUnneeded returns the index of the last entry that can be removed, or 0. more reports whether later entries
+// could be removed if followers did not need them now.
+//
+// Entries that a recently active follower lacks are kept up to four times Keep. Entries after a snapshot that is
+// being sent are kept up to maxHeld bytes. A follower that needs older entries gets a snapshot.
+func (n logNeeds) lastUnneeded(ents []*raftpb.Entry, maxHeld int64) (to uint64, more bool) {
+	var held int64
+	for _, e := range slices.Backward(ents) {
+		held += messages.EntryBytes(e)
+		i := e.GetIndex()
+		if held <= n.Keep || i > n.Applied {
+			continue
+		}
+		if held > maxHeld || i <= n.Snapshot && (held > 4*n.Keep || i <= n.Lag) {
+			return i, more
+		}
+		more = true
+	}
+	return 0, more
+}

@@ -1,0 +1,49 @@
+package consensus
+
+import (
+	"testing"
+
+	"go.etcd.io/raft/v3/raftpb"
+
+	"pontoon/internal/base/membership"
+	"pontoon/internal/replication/messages"
+)
+
+// Trim is called on a log of ten entries of 1000 bytes each, with indexes 1 to 10.
+func TestTrim(t *testing.T) {
+	const size = 1000
+	for name, x := range map[string]struct {
+		needs logNeeds
+		first uint64 // index of the first entry that is kept
+		again bool   // whether Trim is due again after recheckTicks
+	}{
+		"newest entries":                {logNeeds{2 * size, 10, noFollower, noFollower}, 9, false},
+		"entries that are not applied":  {logNeeds{2 * size, 5, noFollower, noFollower}, 6, false},
+		"entries that a follower lacks": {logNeeds{2 * size, 10, noFollower, 6}, 7, true},
+		"at most four times Keep":       {logNeeds{2 * size, 10, noFollower, 0}, 3, true},
+		"entries after a snapshot":      {logNeeds{1 * size, 10, 2, 0}, 3, true},
+		"all entries, if Keep is large": {logNeeds{10 * size, 10, noFollower, noFollower}, 1, false},
+		"all entries, if Snapshot is 0": {logNeeds{1 * size, 10, 0, noFollower}, 1, true},
+	} {
+		l := newMemLog(func() *membership.Table { return &membership.Table{} }, func() {})
+		var ents []*raftpb.Entry
+		for i := range uint64(10) {
+			data := make([]byte, size-messages.EntryObject)
+			ents = append(ents, &raftpb.Entry{Index: new(i + 1), Term: new(uint64(1)), Data: data})
+		}
+		if err := l.Append(ents); err != nil {
+			t.Fatal(err)
+		}
+		if err := l.trim(5, x.needs); err != nil {
+			t.Fatal(err)
+		}
+		if first, _ := l.FirstIndex(); first != x.first || l.TrimDue(5+recheckTicks) != x.again || l.TrimDue(5) {
+			t.Errorf("%s: the log starts at %d, want %d; due again: %v, want %v",
+				name, first, x.first, l.TrimDue(5+recheckTicks), x.again)
+		}
+	}
+	l := newMemLog(nil, nil)
+	if err := l.trim(1, logNeeds{}); err != nil {
+		t.Errorf("empty log: %v", err)
+	}
+}

@@ -1,0 +1,244 @@
+package consensus
+
+import (
+	"encoding/json"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"go.etcd.io/raft/v3"
+	"go.etcd.io/raft/v3/raftpb"
+	"go.uber.org/zap"
+	"google.golang.org/protobuf/proto"
+
+	"pontoon/internal/base/config"
+	"pontoon/internal/base/logging"
+	"pontoon/internal/base/membership"
+	"pontoon/internal/base/metrics"
+	"pontoon/internal/base/wait"
+	"pontoon/internal/data/kv"
+	"pontoon/internal/data/leaseclock"
+	"pontoon/internal/replication/consistency"
+	"pontoon/internal/replication/messages"
+	"pontoon/internal/replication/proposal"
+	"pontoon/internal/replication/storage"
+)
+
+// testNode is member 1 of three, without goroutines, disk or network: a test runs it step by step, and sees each effect
+// immediately.
+type testNode struct {
+	*Raft
+	now       time.Time                 // zero: the real time
+	sent      []*raftpb.Message         // messages to peers
+	progress  func() *messages.Progress // what peers respond to Query; nil: nothing
+	connected bool                      // whether there are connections to the peers
+	replaced  []uint64                  // peers whose connections were replaced
+}
+
+func (n *testNode) Connected(uint64) bool     { return n.connected }
+func (n *testNode) Reconnect(id uint64)       { n.replaced = append(n.replaced, id) }
+func (n *testNode) Send(ms []*raftpb.Message) { n.sent = append(n.sent, ms...) }
+func (n *testNode) Query(uint64, messages.Start) {
+	if n.progress != nil {
+		p := n.progress()
+		n.Tasks.Add(func() { n.HandleProgress(p) })
+	}
+}
+
+func testURL(id uint64) string { return "http://127.0.0.1:" + string(rune('0'+id)) }
+
+// newTestNode starts the member with one entry in its log. All peers have responded to its query, except silent ones.
+func newTestNode(t testing.TB, silent ...uint64) *testNode {
+	t.Helper()
+	n := restoreTestNode(t, func(*storage.Loaded) {}, silent...)
+	n.settle(t)
+	return n
+}
+
+// restoreTestNode starts the member with other data on its disk.
+func restoreTestNode(t testing.TB, change func(*storage.Loaded), silent ...uint64) *testNode {
+	t.Helper()
+	peers := []membership.Peer{{ID: 1, URL: testURL(1)}, {ID: 2, URL: testURL(2)}, {ID: 3, URL: testURL(3)}}
+	m := membership.New("x", peers, nil)
+	n := &testNode{}
+	log, tasks := zap.NewNop(), wait.NewTaskQueue()
+	now := func() time.Time {
+		if n.now.IsZero() {
+			return time.Now()
+		}
+		return n.now
+	}
+	o := Options{Config: config.Default(), Incarnation: 1, Peers: n, Proposals: proposal.NewQueue(1, 1, 1<<30, tasks.Wake),
+		Reads: NewReadQueue(), Tasks: tasks, RequestSnapshot: func() {}, Logger: log,
+		Limited: logging.RateLimited(log), Metrics: metrics.New(prometheus.NewRegistry()), Now: now,
+		Applied: &wait.Index{}, Clock: &atomic.Pointer[leaseclock.Reading]{},
+		Report: &atomic.Pointer[consistency.Report]{}, Consistency: &wait.Value[consistency.Status]{}}
+	o.Proposals.Clock = now
+	disk := &storage.Loaded{Meta: storage.Metadata{Version: 1, ClusterID: m.ClusterID, MemberID: 1},
+		Hard: &raftpb.HardState{Term: new(uint64(1)), Vote: new(uint64(0)), Commit: new(uint64(1))},
+		Snap: storage.SnapshotHeader{Index: 1, Term: 1, Members: m}, State: kv.NewState()}
+	change(disk)
+	r, err := New(o, disk)
+	if err != nil {
+		t.Fatal(err)
+	}
+	n.Raft = r
+	n.Begin()
+	for _, id := range m.Voters() {
+		if !slices.Contains(silent, id) {
+			n.HandleProgress(&messages.Progress{Member: id, Members: m})
+		}
+	}
+	return n
+}
+
+func (n *testNode) table() *membership.Table { return n.View.Members.Load() }
+func (n *testNode) last() uint64             { return n.View.Last.Load() }
+
+// settle runs rounds until there is nothing left to do.
+func (n *testNode) settle(t testing.TB) {
+	t.Helper()
+	for range 1000 {
+		for _, task := range n.Tasks.Drain() {
+			task()
+		}
+		n.Propose()
+		if !n.HasReady() {
+			n.Send(n.Acks())
+			return
+		}
+		n.round(t)
+	}
+	t.Fatal("there is always something to do")
+}
+
+// round does what the raft loop does with a Ready.
+func (n *testNode) round(t testing.TB) {
+	t.Helper()
+	rd := n.Ready()
+	n.Send(rd.Messages)
+	n.publish(rd.OnDisk)
+	if !raft.IsEmptySnap(rd.Snapshot) {
+		if err := n.SnapshotInstalled(rd.Snapshot, n.table()); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if err := n.Saved(rd); err != nil {
+		t.Fatal(err)
+	}
+	if rd.SendAcks {
+		n.Send(n.Acks())
+		n.publish(rd.Fresh)
+	}
+	n.Advance(rd)
+}
+
+func (n *testNode) publish(ents []*raftpb.Entry) {
+	for _, e := range ents {
+		if membership.IsChange(e) {
+			n.ApplyChange(e)
+		}
+	}
+	if len(ents) > 0 {
+		n.Published(ents)
+	}
+}
+
+// header returns the header of snapshot i, which has term i%3+1: so some snapshots match their messages, and some do
+// not.
+func (n *testNode) header(i uint64) (storage.SnapshotHeader, error) {
+	return storage.SnapshotHeader{Index: i, Term: i%3 + 1, Members: n.table()}, nil
+}
+
+// receive does what the raft loop does with a message.
+func (n *testNode) receive(m *raftpb.Message) error {
+	if err := n.Check(m, n.header); err != nil {
+		return err
+	}
+	n.Step(m)
+	return nil
+}
+
+// take receives a valid message, and does everything that follows from it.
+func (n *testNode) take(t testing.TB, m *raftpb.Message) {
+	t.Helper()
+	if err := n.receive(m); err != nil {
+		t.Fatal(err)
+	}
+	n.settle(t)
+}
+
+// lead makes the member the leader, with the votes of the others.
+func (n *testNode) lead(t testing.TB) {
+	t.Helper()
+	for range 4 * n.Config.ElectionTicks {
+		n.Tick()
+		n.settle(t)
+		st := n.node.BasicStatus()
+		typ, term := raftpb.MsgPreVoteResp, st.GetTerm()+1
+		switch st.RaftState {
+		case raft.StateLeader:
+			return
+		case raft.StateCandidate:
+			typ, term = raftpb.MsgVoteResp, st.GetTerm()
+			n.HandleProgress(&messages.Progress{Member: 2, Members: n.table()}) // otherwise the vote waits for it
+		case raft.StateFollower:
+			continue
+		}
+		n.take(t, message(typ, 2, term))
+	}
+	t.Fatalf("not elected: %v", n.node.BasicStatus())
+}
+
+func message(typ raftpb.MessageType, from, term uint64) *raftpb.Message {
+	return &raftpb.Message{Type: typ.Enum(), To: new(uint64(1)), From: new(from), Term: new(term)}
+}
+
+func entry(index, term uint64) *raftpb.Entry {
+	return &raftpb.Entry{Type: raftpb.EntryNormal.Enum(), Index: new(index), Term: new(term), Data: testBatch("k", "v")}
+}
+
+func snapshotOf(index, term uint64, cs *raftpb.ConfState) *raftpb.Snapshot {
+	return &raftpb.Snapshot{Metadata: &raftpb.SnapshotMetadata{Index: new(index), Term: new(term), ConfState: cs}}
+}
+
+func testBatch(key, value string) []byte {
+	return kv.AppendBatch(nil, 0, 0, 0, kv.AppendCommand(nil, &kv.Command{Op: kv.OpPut, Key: key, Value: []byte(value)}))
+}
+
+func change(op membership.Op, m membership.Member) membership.Change {
+	return membership.Change{Version: membership.ChangeVersion, Op: op, Member: m}
+}
+
+// peerTypes are the types of messages that members exchange.
+var peerTypes = func() map[raftpb.MessageType]bool {
+	types := map[raftpb.MessageType]bool{}
+	for typ := range raftpb.MessageType(30) {
+		err := messages.Check(&raftpb.Message{Type: typ.Enum()}, 1, 1)
+		if !strings.HasPrefix(err.Error(), "message of type") {
+			types[typ] = true
+		}
+	}
+	return types
+}()
+
+func marshal(t testing.TB, m proto.Message) []byte {
+	t.Helper()
+	b, err := proto.Marshal(m)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return b
+}
+
+func marshalJSON(t testing.TB, v any) []byte {
+	t.Helper()
+	b, err := json.Marshal(v)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return b
+}

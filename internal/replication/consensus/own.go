@@ -1,0 +1,74 @@
+package consensus
+
+import (
+	"go.etcd.io/raft/v3"
+	"go.uber.org/zap"
+
+	"pontoon/internal/data/kv"
+	"pontoon/internal/data/leaseclock"
+	"pontoon/internal/replication/consistency"
+)
+
+// ownProposals decides when a member proposes something that no client has requested.
+type ownProposals struct {
+	ticks  leaseclock.Ticker // the time that leases run by
+	checks consistency.Pace  // comparisons of the data
+}
+
+// ProposeTick advances the clock of the state machine, if this member is the leader and something can expire. No one
+// waits for the result.
+func (r *Raft) ProposeTick() {
+	clock := r.Clock.Load()
+	if clock == nil || r.leasesPaused || r.Consistency.Load() != consistency.Consistent ||
+		!r.proposer.canPropose() || !r.isLeader() {
+		return
+	}
+	tick, due := r.own.ticks.Tick(clock, r.leadership.Term, r.Now())
+	if !due {
+		return
+	}
+	command := kv.Command{Op: kv.OpRenew, Tick: tick}
+	if len(tick.Renewed) == 0 && !tick.NewLeader {
+		command.Op = kv.OpTick
+	}
+	// Without a batch ID: it is never proposed again, and takes effect immediately.
+	if err := r.node.Propose(kv.AppendBatch(nil, 0, 0, 0, kv.AppendCommand(nil, &command))); err != nil {
+		r.Logger.Debug("tick not proposed", zap.Error(err))
+		r.own.ticks.Renew(tick.Renewed...)
+	}
+}
+
+// ProposeCheckpoint proposes the comparisons of data that the state machine's report asks for, if they are due. A leader
+// whose data has diverged transfers leadership.
+func (r *Raft) ProposeCheckpoint() {
+	report := r.Report.Load()
+	if report == nil || !r.proposer.canPropose() {
+		return
+	}
+	if report.Status == consistency.Diverged {
+		if to := r.TransferTarget(); r.isLeader() && to != raft.None {
+			r.node.TransferLeader(to)
+		}
+		return
+	}
+	if r.own.checks.ClaimDue(*report, r.ticks) {
+		r.proposeChecksum(kv.Checksum{Member: r.Config.ID, Index: report.Compared.Index, Sum: report.Compared.Checksum})
+	}
+	alone := len(r.View.Members.Load().Members) < 2 && report.Status == consistency.Consistent
+	if alone || r.leadership.committedTerm != r.leadership.Term || !r.isLeader() ||
+		!r.own.checks.CheckpointDue(*report, r.ticks) {
+		return
+	}
+	c := kv.Checksum{Member: r.Config.ID, Checkpoint: true}
+	if report.Newest.Comparable {
+		c.Index, c.Sum = report.Newest.Index, report.Newest.Checksum
+	}
+	r.proposeChecksum(c)
+}
+
+// proposeChecksum proposes a checksum once. It has no batch ID, because it does not change the data.
+func (r *Raft) proposeChecksum(c kv.Checksum) {
+	if err := r.node.Propose(kv.AppendChecksum(nil, c)); err != nil {
+		r.Logger.Debug("checkpoint not proposed", zap.Error(err))
+	}
+}

@@ -1,0 +1,159 @@
+package consensus
+
+import (
+	"encoding/binary"
+	"maps"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"go.etcd.io/raft/v3"
+	"go.etcd.io/raft/v3/raftpb"
+	"go.uber.org/zap"
+	"go.uber.org/zap/zapcore"
+	"go.uber.org/zap/zaptest/observer"
+
+	"pontoon/internal/base/membership"
+	"pontoon/internal/base/metrics"
+)
+
+// A heartbeat response confirms reads only if it is from a member, and of the current term.
+func TestHeartbeatResponsesOfOtherTerms(t *testing.T) {
+	n := newTestNode(t)
+	n.lead(t)
+	term := n.leadership.Term
+	n.readSent = 9
+	for _, x := range []struct{ from, term, read uint64 }{{2, term, 5}, {2, term, 3}, {3, term - 1, 7}, {77, term, 7}} {
+		m := message(raftpb.MsgHeartbeatResp, x.from, x.term)
+		m.Context = binary.LittleEndian.AppendUint64(nil, x.read)
+		n.Step(m)
+	}
+	if want := map[uint64]uint64{2: 5}; !maps.Equal(n.answered, want) {
+		t.Fatalf("answered %v, want %v", n.answered, want)
+	}
+	n.Step(message(raftpb.MsgHeartbeat, 3, term+1))
+	n.settle(t)
+	if len(n.answered) != 0 {
+		t.Fatalf("responses %v of term %d still count in term %d", n.answered, term, n.leadership.Term)
+	}
+}
+
+// A distant learner always lacks the newest entries, and under load these are many. It has caught up when it has every
+// entry that is older than an election timeout.
+func TestCaughtUp(t *testing.T) {
+	for behind, want := range map[int]bool{1: true, 8: true, 12: false} { // in ticks; an election timeout is ten
+		n := newTestNode(t)
+		n.connected = true
+		n.lead(t)
+		var last []uint64
+		ack := func(from, index uint64) {
+			m := message(raftpb.MsgAppResp, from, n.leadership.Term)
+			m.Index = new(index)
+			n.Step(m)
+			n.settle(t)
+		}
+		for range 30 {
+			for range 50 {
+				if err := n.node.Propose(testBatch("k", "v")); err != nil {
+					t.Fatal(err)
+				}
+			}
+			n.settle(t)
+			last = append(last, n.last())
+			ack(2, last[len(last)-1])
+			if len(last) > behind {
+				ack(3, last[len(last)-1-behind])
+			}
+			n.Tick()
+		}
+		if got := n.caughtUp(3); got != want {
+			t.Errorf("%d ticks and %d entries behind: caught up is %v", behind, 50*behind, got)
+		}
+	}
+}
+
+// If voters are unreachable, the leader logs whether the cluster can survive another failure.
+func TestUnreachableVotersAreLogged(t *testing.T) {
+	n := newTestNode(t)
+	n.connected = true
+	core, logs := observer.New(zapcore.InfoLevel)
+	n.lead(t)
+	respond := func(ids ...uint64) {
+		for range 25 {
+			for _, id := range ids {
+				n.Step(message(raftpb.MsgHeartbeatResp, id, n.leadership.Term))
+				n.acknowledge(t, id, n.last())
+			}
+			n.Tick()
+			n.settle(t)
+		}
+	}
+	five := *n.table()
+	for id := uint64(4); id <= 5; id++ {
+		five.Members = append(slices.Clone(five.Members), membership.Member{ID: id, PeerURLs: []string{testURL(id)}})
+	}
+	n.Logger = zap.New(core)
+	for _, x := range []struct {
+		table  *membership.Table
+		alive  []uint64 // voters that respond, besides this member
+		logged string
+	}{
+		{n.table(), []uint64{2, 3}, ""},
+		{n.table(), []uint64{2}, "one more failure will stop all writes"},
+		{n.table(), []uint64{2}, ""}, // not repeated
+		{n.table(), []uint64{2, 3}, "all voters are connected"},
+		{&five, []uint64{2, 3, 4}, "voters unreachable"},
+		{&five, []uint64{2, 3}, "one more failure will stop all writes"},
+	} {
+		n.View.Members.Store(x.table)
+		respond(x.alive...)
+		logged := logs.TakeAll()
+		if x.logged == "" && len(logged) > 0 ||
+			x.logged != "" && (len(logged) != 1 || !strings.Contains(logged[0].Message, x.logged)) {
+			t.Errorf("%d voters, responses from %v: logged %v, want %q", len(x.table.Members), x.alive, logged, x.logged)
+		}
+		if got := n.View.AliveVoters.Load(); got != int64(len(x.alive)+1) {
+			t.Errorf("%d voters count as alive, with responses from %v", got, x.alive)
+		}
+	}
+}
+
+// An election counts as one change of leader, although there is no leader in between.
+func TestLeaderChangesAreCounted(t *testing.T) {
+	n, reg := newTestNode(t), prometheus.NewRegistry()
+	n.Metrics = metrics.New(reg)
+	for _, lead := range []uint64{2, raft.None, 3, 3, raft.None} {
+		n.updateLeadership(raft.Ready{SoftState: &raft.SoftState{Lead: lead, RaftState: raft.StateFollower}})
+	}
+	all, err := reg.Gather()
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, m := range all {
+		if m.GetName() == "pontoon_leader_changes_total" && m.Metric[0].Counter.GetValue() != 2 {
+			t.Errorf("%v changes of leader, want 2", m.Metric[0].Counter.GetValue())
+		}
+	}
+}
+
+// A committed entry that is replacing another one in the log is not on disk yet.
+func TestSplitCommitted(t *testing.T) {
+	n := newTestNode(t)
+	n.View.Last.Store(8)
+	committed := []*raftpb.Entry{entry(3, 1), entry(4, 1), entry(5, 2), entry(6, 2)}
+	for _, x := range []struct {
+		unsaved []*raftpb.Entry
+		onDisk  int
+	}{
+		{nil, 4},
+		{[]*raftpb.Entry{entry(9, 2)}, 4},
+		{[]*raftpb.Entry{entry(5, 2), entry(6, 2)}, 2},
+		{[]*raftpb.Entry{entry(3, 2)}, 0},
+	} {
+		onDisk, fresh := n.splitCommitted(raft.Ready{Entries: x.unsaved, CommittedEntries: committed})
+		if len(onDisk) != x.onDisk || len(fresh) != 4-x.onDisk {
+			t.Errorf("while %v are written: %d entries are on disk, %d are not", x.unsaved, len(onDisk), len(fresh))
+		}
+	}
+}

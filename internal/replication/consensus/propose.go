@@ -1,0 +1,121 @@
+package consensus
+
+import (
+	"errors"
+
+	"go.etcd.io/raft/v3"
+	"go.etcd.io/raft/v3/raftpb"
+	"go.uber.org/zap"
+
+	"pontoon/internal/replication/messages"
+	"pontoon/internal/replication/proposal"
+)
+
+// maxParked is the maximum number of forwarded proposals that wait while leadership changes.
+const maxParked = 1024
+
+// proposer gives proposals to raft: those of this member's clients, which package proposal has combined into batches,
+// and those that followers forward. It proposes a batch again if leadership changes before its outcome is known.
+type proposer struct {
+	*core
+	parked      []*raftpb.Message // from followers, until raft can take them
+	parkedBytes int64             // of their entries, at most maxUncommitted
+	dropped     bool              // raft dropped a proposal: wait for a tick, a commit or a new leader
+}
+
+// readyToPropose reports whether proposals may be given to raft now.
+func (p *proposer) readyToPropose() bool { return p.canPropose() && !p.delayForBatch() }
+
+// delayForBatch reports whether proposals wait for the append in flight, see proposal.BatchDelay.
+func (p *proposer) delayForBatch() bool {
+	return p.leadership.State == raft.StateLeader && p.Proposals.BatchDelay.Active(p.ticks) &&
+		p.View.Last.Load() > p.node.BasicStatus().GetCommit()
+}
+
+// canPropose reports whether raft would accept a proposal. Without a leader, raft drops proposals. They wait here
+// instead, because a new leader is usually elected within milliseconds.
+func (p *proposer) canPropose() bool { return p.leadership.Lead != raft.None && !p.dropped }
+
+// canOpenBatch reports whether another batch of this member may be in flight.
+func (p *proposer) canOpenBatch() bool {
+	return p.Proposals.CanOpen(p.leadership.State == raft.StateLeader)
+}
+
+// propose gives raft everything that is waiting, usually as one log entry. On a follower, raft forwards it to the
+// leader.
+func (p *proposer) propose() {
+	if !p.readyToPropose() {
+		return
+	}
+	for len(p.parked) > 0 && p.canPropose() {
+		p.Proposals.BatchDelay.Proposed(p.ticks)
+		m := p.parked[0]
+		p.parked = p.parked[1:]
+		p.parkedBytes -= messages.EntryBytes(m.GetEntries()...)
+		p.step(m)
+	}
+	for p.Proposals.Waiting() > 0 && p.canPropose() && p.canOpenBatch() {
+		b := p.Proposals.Next()
+		if b == nil {
+			return
+		}
+		p.Proposals.BatchDelay.Proposed(p.ticks)
+		if !p.proposeBatch(b) {
+			p.Proposals.Requeue(b)
+		}
+	}
+}
+
+// proposeBatch reports whether raft has taken the batch.
+func (p *proposer) proposeBatch(b *proposal.Batch) bool {
+	if err := p.node.Propose(b.Data); err != nil {
+		p.dropped = true
+		return false
+	}
+	b.Tried = p.attempt() // only after a success, or repropose would skip it
+	p.Metrics.BatchCommands.Observe(float64(len(b.Proposals)))
+	return true
+}
+
+func (p *proposer) attempt() proposal.Attempt {
+	return proposal.Attempt{Tick: p.ticks, Leader: p.leadership.Lead, Term: p.leadership.Term}
+}
+
+// repropose retries the batches that the previous leader may have lost.
+func (p *proposer) repropose() {
+	if !p.canPropose() {
+		return
+	}
+	for _, b := range p.Proposals.Overdue(p.attempt()) {
+		p.Metrics.Reproposed.Inc()
+		if !p.proposeBatch(b) {
+			return
+		}
+	}
+}
+
+// step gives raft a message that has passed all checks, and parks it if raft drops it.
+func (p *proposer) step(m *raftpb.Message) {
+	err := p.node.Step(m)
+	switch {
+	case err == nil:
+	case errors.Is(err, raft.ErrProposalDropped):
+		p.dropped = true
+		p.park(m)
+	default:
+		p.Logger.Debug("raft rejected a message",
+			zap.Stringer("type", m.GetType()), zap.Uint64("from", m.GetFrom()), zap.Error(err))
+	}
+}
+
+// park keeps a forwarded proposal, because its proposer would not learn that it was dropped. Above the limit it is
+// dropped, and the proposer proposes it again after ten ticks.
+func (p *proposer) park(m *raftpb.Message) {
+	size := messages.EntryBytes(m.GetEntries()...)
+	if len(p.parked) >= maxParked || p.parkedBytes+size > p.Config.CapBuffer(maxUncommitted) {
+		p.Metrics.DroppedMessages.Inc()
+		return
+	}
+	p.parked = append(p.parked, m)
+	p.parkedBytes += size
+}

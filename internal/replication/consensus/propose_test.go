@@ -1,0 +1,249 @@
+package consensus
+
+import (
+	"testing"
+	"time"
+
+	"go.etcd.io/raft/v3/raftpb"
+
+	"pontoon/internal/base/wait"
+	"pontoon/internal/data/kv"
+	"pontoon/internal/data/leaseclock"
+	"pontoon/internal/replication/messages"
+	"pontoon/internal/replication/proposal"
+)
+
+// While an append is in flight, a leader delays its own proposals and those of followers. It appends them together when
+// that append is committed, or after two ticks.
+func TestLeaderDelaysBatch(t *testing.T) {
+	for _, commits := range []bool{true, false} {
+		n := newTestNode(t)
+		n.lead(t)
+		ackAll := func() {
+			m := message(raftpb.MsgAppResp, 2, n.leadership.Term)
+			m.Index = new(n.last())
+			n.take(t, m)
+		}
+		ackAll() // the leader's own first entry
+		propose := func() {
+			n.Proposals.Add(proposal.New(&kv.Command{Op: kv.OpPut, Key: "c"}), n.ticks)
+			n.settle(t)
+		}
+		propose()
+		first := n.last()
+		propose()
+		propose()
+		forwarded := message(raftpb.MsgProp, 2, 0)
+		forwarded.Entries = []*raftpb.Entry{{Data: testBatch("k", "v")}}
+		n.Step(forwarded)
+		n.settle(t)
+		if n.last() != first || n.Proposals.Waiting() != 2 || len(n.proposer.parked) != 1 {
+			t.Fatalf("with one entry in flight: %d more entries; %d own and %d forwarded proposals are waiting",
+				n.last()-first, n.Proposals.Waiting(), len(n.proposer.parked))
+		}
+		if commits {
+			ackAll()
+		} else {
+			n.Tick()
+			n.settle(t)
+			if n.Proposals.Waiting() != 2 || len(n.proposer.parked) != 1 {
+				t.Error("the proposals waited for less than two ticks")
+			}
+			if err := n.node.Propose(testBatch("tick", "of the leader")); err != nil {
+				t.Fatal(err)
+			}
+			n.settle(t)
+			first = n.last()
+			n.Tick()
+			n.settle(t)
+		}
+		if n.last() < first+2 || commits && n.last() != first+2 || n.Proposals.Waiting() != 0 || len(n.proposer.parked) != 0 {
+			t.Errorf("committed %v: %d more entries, want 2; %d own and %d forwarded proposals are waiting",
+				commits, n.last()-first, n.Proposals.Waiting(), len(n.proposer.parked))
+		}
+	}
+}
+
+// If the followers are distant, proposals do not wait for commits.
+func TestSlowCommitsDelayNoProposals(t *testing.T) {
+	n := newTestNode(t)
+	n.lead(t)
+	n.now = time.Now()
+	commitsAfter := func(d time.Duration) {
+		n.now = n.now.Add(d)
+		m := message(raftpb.MsgAppResp, 2, n.leadership.Term)
+		m.Index = new(n.last())
+		n.take(t, m)
+	}
+	propose := func() (appended bool) {
+		last := n.last()
+		n.Proposals.Add(proposal.New(&kv.Command{Op: kv.OpPut, Key: "c"}), n.ticks)
+		n.settle(t)
+		return n.last() > last
+	}
+	for _, x := range []struct {
+		took  time.Duration
+		waits bool
+	}{{wait.MaxNearby, true}, {wait.MaxNearby + 1, false}, {0, true}} {
+		for range 20 { // a few slow commits do not show that the followers are distant
+			propose()
+			commitsAfter(x.took)
+		}
+		if propose(); propose() == x.waits {
+			t.Errorf("if commits take %v, a proposal waits for the previous one: %v", x.took, !x.waits)
+		}
+	}
+}
+
+// A follower forwards one batch, and a second one only after an append.
+func TestFollowerForwards(t *testing.T) {
+	n := newTestNode(t)
+	app := message(raftpb.MsgApp, 2, 2)
+	app.Index, app.LogTerm, app.Commit = new(uint64(1)), new(uint64(1)), new(uint64(1))
+	n.take(t, app)
+	forwards := func() (count int) {
+		for _, m := range n.sent {
+			if m.GetType() == raftpb.MsgProp {
+				count++
+			}
+		}
+		return count
+	}
+	propose := func(want int) {
+		t.Helper()
+		n.Proposals.Add(proposal.New(&kv.Command{Op: kv.OpPut, Key: "c"}), n.ticks)
+		n.settle(t)
+		if got := forwards(); got != want {
+			t.Errorf("%d batches forwarded, want %d", got, want)
+		}
+	}
+	propose(1)
+	propose(1)
+	app.Entries = []*raftpb.Entry{entry(2, 2)}
+	n.take(t, app)
+	if got := forwards(); got != 2 {
+		t.Errorf("%d batches forwarded after an append, want 2", got)
+	}
+	propose(2)
+	applied := func(seq uint64) {
+		n.Proposals.Applied(&kv.Batch{Node: 1, Incarnation: 1, Seq: seq}, n.Proposals.Open()[0].Data)
+	}
+	applied(1) // the second batch is in flight, and no append has arrived since it was sent
+	propose(2)
+	applied(2)
+	n.settle(t)
+	if got := forwards(); got != 3 {
+		t.Errorf("%d batches forwarded with none in flight, want 3", got)
+	}
+}
+
+// An acknowledgement is not repeated within a tick, but it is in the next one, because the first may have been lost.
+func TestNoDuplicateAcks(t *testing.T) {
+	n := newTestNode(t)
+	last := n.last()
+	for i, x := range []struct {
+		index   uint64
+		entries []*raftpb.Entry
+		tick    bool
+		want    int
+	}{
+		{index: last, entries: []*raftpb.Entry{entry(last+1, 5)}, want: 1},
+		{index: last + 1, want: 0},
+		{index: last + 9, want: 1}, // rejected
+		{index: last + 9, want: 1},
+		{index: last + 1, tick: true, want: 1},
+		{index: last + 1, entries: []*raftpb.Entry{entry(last+2, 5)}, want: 1},
+	} {
+		if x.tick {
+			n.Tick()
+			n.settle(t)
+		}
+		n.sent = nil
+		m := message(raftpb.MsgApp, 2, 5)
+		m.Index, m.LogTerm, m.Entries, m.Commit = new(x.index), new(uint64(5)), x.entries, new(last)
+		if x.index == last {
+			m.LogTerm = new(uint64(1))
+		}
+		n.take(t, m)
+		if len(n.sent) != x.want {
+			t.Errorf("the responses to append %d are %v, want %d", i, n.sent, x.want)
+		}
+	}
+}
+
+// The total size of parked proposals is limited.
+func TestParkedBytesAreBounded(t *testing.T) {
+	n := newTestNode(t)
+	prop := message(raftpb.MsgProp, 2, 0)
+	prop.Entries = []*raftpb.Entry{{Data: make([]byte, 16<<10)}}
+	n.proposer.parkedBytes = maxUncommitted - 4*messages.EntryBytes(prop.Entries...)
+	for range 8 {
+		n.proposer.park(prop)
+	}
+	if len(n.proposer.parked) != 4 {
+		t.Fatalf("%d proposals were parked, although there is space for 4", len(n.proposer.parked))
+	}
+}
+
+// The total size of the proposals that a leader accepts while nothing is committed is limited.
+func TestUncommittedBytesAreBounded(t *testing.T) {
+	n := newTestNode(t)
+	n.lead(t)
+	before := n.last()
+	value := make([]byte, 1<<20)
+	for seq := uint64(1); seq <= 2*maxUncommitted>>20; seq++ {
+		put := kv.AppendCommand(nil, &kv.Command{Op: kv.OpPut, Key: "k", Value: value})
+		m := message(raftpb.MsgProp, 2, 0)
+		m.Entries = []*raftpb.Entry{{Data: kv.AppendBatch(nil, 2, 1, seq, put)}}
+		n.proposer.step(m)
+	}
+	for n.node.HasReady() {
+		n.round(t)
+	}
+	if accepted := (n.last() - before) << 20; accepted > maxUncommitted+1<<20 {
+		t.Errorf("the log has %d MiB of uncommitted entries; the limit is %d MiB", accepted>>20, maxUncommitted>>20)
+	}
+}
+
+// Followers forward checksums and client commands, but only a leader proposes checkpoints and ticks.
+func TestForwardedProposals(t *testing.T) {
+	tick := kv.AppendCommand(nil, &kv.Command{Op: kv.OpTick, Tick: kv.Tick{Clock: 1 << 40, Seen: 1 << 40, Term: 7}})
+	for what, x := range map[string]struct {
+		data     []byte
+		accepted bool
+	}{
+		"a checksum":           {kv.AppendChecksum(nil, kv.Checksum{Member: 2, Index: 7, Sum: 8}), true},
+		"a checkpoint":         {kv.AppendChecksum(nil, kv.Checksum{Member: 2, Checkpoint: true, Index: 7, Sum: 8}), false},
+		"a tick":               {kv.AppendBatch(nil, 2, 1, 1, tick), false},
+		"a tick without an ID": {kv.AppendBatch(nil, 0, 0, 0, tick), false},
+	} {
+		err := checkProposal([]*raftpb.Entry{{Type: raftpb.EntryNormal.Enum(), Data: x.data}}, time.Now())
+		if (err == nil) != x.accepted {
+			t.Errorf("%s: %v", what, err)
+		}
+	}
+}
+
+// A leader advances the clock of leases only after an entry of its own term is applied.
+func TestTickWaitsForTheTerm(t *testing.T) {
+	n := newTestNode(t)
+	n.lead(t)
+	overdue := leaseclock.Reading{
+		Term: n.leadership.Term, Applied: n.last(), At: time.Now(), Active: true, Next: 1, Clock: 2,
+	}
+	former := overdue
+	former.Term--
+	n.Clock.Store(&former)
+	if n.ProposeTick(); n.node.HasReady() {
+		t.Error("a tick was proposed before an entry of the leader's own term was applied")
+	}
+	n.Clock.Store(&overdue)
+	n.leasesPaused = true
+	if n.ProposeTick(); n.node.HasReady() {
+		t.Error("a tick was proposed while leases are paused")
+	}
+	n.leasesPaused = false
+	if n.ProposeTick(); !n.node.HasReady() {
+		t.Error("no tick was proposed, although a deadline has passed")
+	}
+}

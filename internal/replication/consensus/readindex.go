@@ -1,0 +1,218 @@
+package consensus
+
+import (
+	"cmp"
+	"crypto/rand"
+	"slices"
+	"sync"
+	"time"
+
+	"pontoon/internal/base/wait"
+)
+
+// This file lets many linearizable reads share one ReadIndex request (section 6.4 of Ongaro's raft thesis),
+// and tracks the requests in flight.
+//
+//	handler:    ReadQueue.Join, then wait for ReadBatch.Done
+//	raft loop:  ReadQueue.Next returns a context → raft → ReadQueue.Answer returns the ReadBatch → ReadBatch.Finish
+//
+// raft drops requests without an error, so each has a timeout (ReadQueue.Retry). Each request has a new random context:
+// if a retry reused the old one, a late response to the first request could pass for it, with an index that is too
+// old.
+
+// While one ReadIndex request is in flight, new reads gather in the next batch. In measurements, this gave a higher
+// throughput than more and earlier requests, with any number of clients. Requests overlap only if the leader is far
+// away or has not responded for a tick.
+const (
+	maxInFlight     = 256
+	minTimeoutTicks = 3
+	maxTimeoutTicks = 4 * minTimeoutTicks
+)
+
+// ReadBatch is a group of reads that share a ReadIndex request.
+type ReadBatch struct {
+	Opened    time.Time // used only for a metric
+	Committed uint64    // commit index that was passed to Next; a response with a lower index is invalid
+
+	leases      []int64   // to renew in memory
+	closedAt    uint64    // tick at which the raft loop took the batch
+	requestedAt uint64    // tick of the last request
+	requestTime time.Time // time of the last request
+	seq         uint64    // number of the last request
+	err         error     // set before done is closed
+	done        chan struct{}
+}
+
+// Done returns a channel that is closed when the reads may continue or have failed.
+func (b *ReadBatch) Done() <-chan struct{} { return b.done }
+
+// Err returns why the reads failed, or nil. It is valid once Done is closed.
+func (b *ReadBatch) Err() error { return b.err }
+
+// Finish lets the reads continue, or fail with err. Call it once.
+func (b *ReadBatch) Finish(err error) {
+	b.err = err
+	close(b.done)
+}
+
+// ReadQueue passes batches of reads from handlers to the raft loop. Join is safe for concurrent use; only the raft loop
+// may call the other methods.
+type ReadQueue struct {
+	Wake  chan struct{}    // receives a value when a batch is opened; capacity 1
+	clock func() time.Time // used only to measure durations
+
+	mu struct {
+		sync.Mutex
+		open   *ReadBatch // the batch that handlers join; nil: no read is waiting
+		closed error
+	}
+
+	waiting       []*ReadBatch          // closed, but not requested yet
+	inFlight      map[string]*ReadBatch // by context
+	lastRequest   uint64                // tick
+	leaderLatency wait.LatencyTracker
+	tick          uint64 // of the last Retry
+	timeoutTicks  uint64 // doubles after each timeout, because the leader may be far away
+	seq           uint64 // number of the last request
+}
+
+// NewReadQueue returns an empty queue.
+func NewReadQueue() *ReadQueue {
+	return &ReadQueue{
+		Wake:         make(chan struct{}, 1),
+		clock:        time.Now,
+		timeoutTicks: minTimeoutTicks,
+		inFlight:     map[string]*ReadBatch{},
+	}
+}
+
+// Join adds the caller to the batch that the raft loop takes next. Its request also renews the given leases.
+func (q *ReadQueue) Join(renew ...int64) *ReadBatch {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if q.mu.open != nil {
+		q.mu.open.leases = append(q.mu.open.leases, renew...)
+		return q.mu.open
+	}
+	b := &ReadBatch{Opened: time.Now(), leases: renew, done: make(chan struct{})}
+	if q.mu.closed != nil {
+		b.Finish(q.mu.closed)
+		return b
+	}
+	q.mu.open = b
+	select {
+	case q.Wake <- struct{}{}:
+	default: // the raft loop has not handled the last value yet
+	}
+	return b
+}
+
+// CanRequest reports whether another request may be sent at tick now.
+func (q *ReadQueue) CanRequest(now uint64) bool {
+	return len(q.inFlight) == 0 || len(q.inFlight) < maxInFlight && (q.leaderLatency.IsHigh() || now > q.lastRequest)
+}
+
+// Pending reports whether Next would return a context at tick now.
+func (q *ReadQueue) Pending(now uint64) bool {
+	if !q.CanRequest(now) {
+		return false
+	}
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	return len(q.waiting) > 0 || q.mu.open != nil
+}
+
+// CloseBatch closes the open batch, so that later reads join a new one.
+func (q *ReadQueue) CloseBatch(now uint64) {
+	if b := q.takeOpen(); b != nil {
+		b.closedAt = now
+		q.waiting = append(q.waiting, b)
+	}
+}
+
+func (q *ReadQueue) takeOpen() *ReadBatch {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	b := q.mu.open
+	q.mu.open = nil
+	return b
+}
+
+// Next returns the context for a new ReadIndex request at tick now, or nil if no read is waiting or too many requests
+// are in flight. committed is this member's commit index.
+func (q *ReadQueue) Next(now, committed uint64) []byte {
+	if !q.CanRequest(now) {
+		return nil
+	}
+	if q.CloseBatch(now); len(q.waiting) == 0 {
+		return nil
+	}
+	b := q.waiting[0]
+	q.waiting = q.waiting[1:]
+	ctx := make([]byte, 16)
+	rand.Read(ctx) // never returns an error
+	q.seq++
+	q.lastRequest = now
+	b.Committed, b.requestedAt, b.requestTime, b.seq = committed, now, q.clock(), q.seq
+	q.inFlight[string(ctx)] = b
+	return ctx
+}
+
+// Answer returns the batch that a response from raft is for. It returns nil if the request has timed out or is
+// unknown.
+func (q *ReadQueue) Answer(ctx []byte) *ReadBatch {
+	b := q.inFlight[string(ctx)]
+	if b != nil {
+		delete(q.inFlight, string(ctx))
+		q.leaderLatency.Observe(q.clock().Sub(b.requestTime))
+		if q.tick < b.requestedAt+minTimeoutTicks {
+			q.timeoutTicks = minTimeoutTicks
+		}
+	}
+	return b
+}
+
+// Leases returns the leases to renew with a request.
+func (q *ReadQueue) Leases(ctx []byte) []int64 { return q.inFlight[string(ctx)].leases }
+
+// Retry cancels the requests that have timed out at tick now, or all requests, so that Next requests their batches
+// again. It returns their number.
+func (q *ReadQueue) Retry(now uint64, all bool) int {
+	q.tick = now
+	var lost []*ReadBatch
+	for ctx, b := range q.inFlight { // order: sorted below
+		if all || now-b.requestedAt >= q.timeoutTicks {
+			delete(q.inFlight, ctx)
+			lost = append(lost, b)
+		}
+	}
+	if len(lost) > 0 && !all {
+		q.timeoutTicks = min(2*q.timeoutTicks, maxTimeoutTicks)
+	}
+	slices.SortFunc(lost, func(a, b *ReadBatch) int { return cmp.Compare(a.seq, b.seq) })
+	q.waiting = append(q.waiting, lost...)
+	return len(lost)
+}
+
+// Refuse fails the waiting batches that were closed at an old tick.
+func (q *ReadQueue) Refuse(old func(since uint64) bool, err error) {
+	q.waiting = slices.DeleteFunc(q.waiting, func(b *ReadBatch) bool {
+		if !old(b.closedAt) {
+			return false
+		}
+		b.Finish(err)
+		return true
+	})
+}
+
+// Close fails all reads with err, including later ones.
+func (q *ReadQueue) Close(err error) {
+	q.mu.Lock()
+	q.mu.closed = err
+	q.mu.Unlock()
+	if b := q.takeOpen(); b != nil {
+		b.Finish(err)
+	}
+	q.Retry(0, true)
+	q.Refuse(func(uint64) bool { return true }, err)
+}

@@ -1,0 +1,110 @@
+package consensus
+
+import (
+	"errors"
+	"fmt"
+
+	"go.etcd.io/raft/v3"
+	"go.etcd.io/raft/v3/raftpb"
+	progress "go.etcd.io/raft/v3/tracker"
+
+	"pontoon/internal/base/membership"
+)
+
+// followerTicks is the number of ticks for which the log is kept after a follower has sent a message or needed a
+// snapshot. Each response to a heartbeat renews this.
+const followerTicks = 50
+
+// snapshots decides how much of the log stays in memory.
+type snapshots struct {
+	sending    map[uint64]uint64 // peer -> index of the snapshot that is being sent there
+	wanted     uint64            // tick at which a follower last waited for a snapshot
+	stateBytes int64             // size of the newest snapshot that this member has written
+}
+
+// SnapshotSaved is called when a snapshot of the state machine is on disk and recorded in the log.
+func (r *Raft) SnapshotSaved(s *raftpb.Snapshot, bytes int64) {
+	r.memLog.newest, r.snapshots.stateBytes = s, bytes
+	r.View.Snapshot.Store(s.GetMetadata().GetIndex())
+	r.trimLog()
+}
+
+// SnapshotInstalled is called when a snapshot from a leader has replaced the log on disk.
+func (r *Raft) SnapshotInstalled(s *raftpb.Snapshot, members *membership.Table) error {
+	if err := r.memLog.ApplySnapshot(s); err != nil && !errors.Is(err, raft.ErrSnapOutOfDate) {
+		return fmt.Errorf("install snapshot: %w", err)
+	}
+	index := s.GetMetadata().GetIndex()
+	r.leadership.committedTerm = s.GetMetadata().GetTerm()
+	r.View.setLast(index, s.GetMetadata().GetTerm())
+	r.View.Snapshot.Store(index)
+	r.View.Members.Store(members)
+	return nil
+}
+
+// SendingSnapshot keeps the log after a snapshot until SnapshotSent.
+func (r *Raft) SendingSnapshot(to, index uint64) { r.snapshots.sending[to] = index }
+
+// SnapshotSent is called when a snapshot was sent, or could not be.
+func (r *Raft) SnapshotSent(to uint64, ok bool) {
+	delete(r.snapshots.sending, to)
+	if !ok {
+		r.stalls.snapshotFailed(to)
+	}
+}
+
+// ReportSnapshot tells raft whether a follower has received a snapshot.
+func (r *Raft) ReportSnapshot(id uint64, status raft.SnapshotStatus) {
+	r.node.ReportSnapshot(id, status)
+}
+
+// WithdrawSnapshot stops sending the newest snapshot to followers.
+func (r *Raft) WithdrawSnapshot() { r.memLog.newest = nil }
+
+// SnapshotLost is called when the file of the snapshot at index cannot be read. newest is the index of the newest
+// snapshot that remains. It reports whether followers were being sent the lost one; if so, it requests a new snapshot.
+func (r *Raft) SnapshotLost(index, newest uint64) bool {
+	if r.memLog.newest.GetMetadata().GetIndex() != index {
+		return false // it may just have been deleted
+	}
+	r.WithdrawSnapshot()
+	r.View.Snapshot.Store(newest)
+	r.WantSnapshot()
+	return true
+}
+
+// WantSnapshot is called when a follower needs a snapshot that does not exist.
+func (r *Raft) WantSnapshot() {
+	r.snapshots.wanted = r.ticks
+	r.RequestSnapshot()
+}
+
+// trimLog removes entries from memory that no one will need. A follower that is too far behind gets a snapshot, which
+// costs as much as all data, so entries worth an eighth of that are kept.
+func (r *Raft) trimLog() {
+	needs := logNeeds{
+		Keep:     max(r.Config.CatchUpBytes, r.snapshots.stateBytes/8),
+		Applied:  r.node.BasicStatus().Applied,
+		Snapshot: noFollower,
+		Lag:      noFollower,
+	}
+	for _, index := range r.snapshots.sending {
+		needs.Snapshot = min(needs.Snapshot, index)
+	}
+	if r.snapshots.wanted > 0 && r.ticks-r.snapshots.wanted <= followerTicks {
+		needs.Snapshot = min(needs.Snapshot, r.memLog.newest.GetMetadata().GetIndex())
+	}
+	if r.leadership.State == raft.StateLeader {
+		r.node.WithProgress(func(id uint64, _ raft.ProgressType, p progress.Progress) {
+			// Not p.RecentActive: raft resets it at each of its own checks.
+			switch seen, ok := r.lastSeen[id]; {
+			case !ok || r.ticks-seen > followerTicks: // this member itself is never seen
+			case p.State == progress.StateSnapshot:
+				needs.Snapshot = min(needs.Snapshot, p.PendingSnapshot)
+			default:
+				needs.Lag = min(needs.Lag, p.Match)
+			}
+		})
+	}
+	r.warn("remove old entries from memory", r.memLog.trim(r.ticks, needs))
+}

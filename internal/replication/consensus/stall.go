@@ -1,0 +1,252 @@
+package consensus
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"go.etcd.io/raft/v3"
+	"go.etcd.io/raft/v3/raftpb"
+	progress "go.etcd.io/raft/v3/tracker"
+	"go.uber.org/zap"
+
+	"pontoon/internal/replication/messages"
+)
+
+// A network can deliver heartbeats and still lose log entries: heartbeats have only a few bytes, entries fill whole
+// packets, which may exceed the MTU, and rafthttp sends the two on separate connections. Raft judges followers by their
+// heartbeats, and would keep a leader that cannot commit anything. The stall detector judges them by the entries that
+// they acknowledge.
+
+const (
+	stallTimeouts = 3                // election timeouts without progress after which a follower has stalled
+	minAppendRate = 256 << 10        // bytes per second; a slower network may be mistaken for a stall
+	snapshotTries = 2                // failed snapshots after which a follower has stalled
+	minPause      = 5 * time.Second  // until this member may give up leadership again; doubles each time
+	maxPause      = 10 * time.Minute // upper limit of this pause
+	keepReport    = 10 * time.Minute // how long a former leader reports why it is no longer the leader
+)
+
+// Stall describes followers that answer this member's heartbeats, but do not receive its log entries.
+type Stall struct {
+	Members []uint64
+	Blocked bool // nothing can be committed without them
+	Former  bool // this member is no longer the leader
+}
+
+// Problem returns the error to report; nil: there is no stall.
+func (s *Stall) Problem() error {
+	if s == nil {
+		return nil
+	}
+	return s
+}
+
+// BlocksWrites reports whether nothing can be committed.
+func (s *Stall) BlocksWrites() bool { return s != nil && s.Blocked }
+
+// Len returns the number of stalled members.
+func (s *Stall) Len() int {
+	if s == nil {
+		return 0
+	}
+	return len(s.Members)
+}
+
+// Error describes the problem, and what to do.
+func (s *Stall) Error() string {
+	who := "member " + fmt.Sprint(s.Members[0])
+	if last := len(s.Members) - 1; last > 0 {
+		who = strings.Trim(strings.ReplaceAll(fmt.Sprint(s.Members[:last]), " ", ", "), "[]")
+		who = fmt.Sprintf("members %s and %d", who, s.Members[last])
+	}
+	text := "heartbeats reach " + who + ", but log entries do not"
+	switch {
+	case s.Former:
+		text = "while this member was the leader, heartbeats reached " + who + ", but log entries did not"
+	case s.Blocked:
+		text = "writes are blocked: " + text
+	}
+	return text + ": check their logs, the MTU, firewalls and proxies between them"
+}
+
+// stallDetector runs on every member, and is active on the leader.
+type stallDetector struct {
+	*core
+	tracker   *tracker
+	followers map[uint64]*follower
+
+	reported *Stall
+	until    uint64 // tick at which a former leader removes its report
+
+	next  uint64        // tick from which this member may give up leadership again
+	pause time.Duration // the last pause
+	other uint64        // the last other leader; a third member with the same log is a better choice
+}
+
+// follower is what a leader knows about the progress of a follower.
+type follower struct {
+	match    uint64 // last entry that it had acknowledged
+	since    uint64 // tick from which it could have acknowledged more
+	answered uint64 // tick of its last response to a heartbeat
+	failed   int    // snapshots that it did not receive
+	stalled  bool   // remains true until it acknowledges an entry
+
+	reconnect uint64 // tick at which its connections are replaced
+	pause     uint64 // ticks until they are replaced again; doubles each time
+}
+
+// answered records a response to a heartbeat.
+func (d *stallDetector) answered(id uint64) {
+	if f := d.followers[id]; f != nil {
+		f.answered = d.ticks
+	}
+}
+
+// snapshotFailed records that a follower did not receive a snapshot.
+func (d *stallDetector) snapshotFailed(id uint64) {
+	if f := d.followers[id]; f != nil {
+		f.failed++
+	}
+}
+
+func (d *stallDetector) tick() {
+	if d.isLeader() {
+		d.tickLeader()
+	} else {
+		d.tickFollower()
+	}
+	if d.reported != nil && d.reported.Former && d.ticks >= d.until {
+		d.publish(nil)
+	}
+}
+
+// tickLeader reports stalled followers. If nothing can be committed without them, the leader gives up leadership.
+func (d *stallDetector) tickLeader() {
+	before, now := d.reported, d.look()
+	if now == nil {
+		if before != nil && !before.Former {
+			d.Logger.Info("all members receive log entries again")
+			d.publish(nil)
+		}
+		return
+	}
+	if before == nil || before.Former || !slices.Equal(before.Members, now.Members) {
+		d.Logger.Warn("members answer heartbeats but do not receive log entries; check their logs, the MTU, firewalls "+
+			"and proxies between them", zap.Uint64s("members", now.Members), zap.Bool("writes_blocked", now.Blocked))
+	}
+	d.publish(now)
+	if now.Blocked && d.ticks >= d.next {
+		d.giveUpLeadership()
+	}
+}
+
+// tickFollower turns the report of a leader into that of a former leader, which expires after keepReport.
+func (d *stallDetector) tickFollower() {
+	clear(d.followers)
+	if lead := d.leadership.Lead; lead != raft.None && lead != d.Config.ID {
+		d.other = lead
+	}
+	if d.reported != nil && !d.reported.Former {
+		d.until = d.ticks + d.ticksIn(keepReport)
+		d.publish(&Stall{Members: d.reported.Members, Former: true})
+	}
+}
+
+func (d *stallDetector) publish(s *Stall) {
+	d.reported = s
+	d.View.Stall.Store(s)
+}
+
+func (d *stallDetector) ticksIn(t time.Duration) uint64 { return uint64(t / d.Config.TickInterval) }
+
+// look returns the followers that have stalled; nil: none.
+func (d *stallDetector) look() *Stall {
+	s := &Stall{}
+	d.node.WithProgress(func(id uint64, _ raft.ProgressType, pr progress.Progress) {
+		if id != d.Config.ID && d.hasStalled(id, pr) {
+			s.Members = append(s.Members, id)
+		}
+	})
+	if len(s.Members) == 0 {
+		return nil
+	}
+	voters := d.View.Members.Load().Voters()
+	useful := slices.DeleteFunc(slices.Clone(voters), func(id uint64) bool {
+		return slices.Contains(s.Members, id) || !d.tracker.alive(id)
+	})
+	s.Blocked = len(useful) <= len(voters)/2
+	return s
+}
+
+// hasStalled reports whether a follower answers heartbeats, but acknowledges nothing. This is not the case if it does
+// not respond at all, for example because its disk hangs, or if it is waiting for a snapshot.
+func (d *stallDetector) hasStalled(id uint64, pr progress.Progress) bool {
+	f := d.followers[id]
+	if f == nil {
+		f = &follower{}
+		d.followers[id] = f
+	}
+	first, _ := d.memLog.FirstIndex() // never returns an error
+	needsSnapshot := pr.State == progress.StateSnapshot || pr.Next < first
+	switch {
+	case pr.Match > f.match || pr.Match >= d.View.Last.Load():
+		*f = follower{match: pr.Match, since: d.ticks, answered: f.answered}
+	case f.stalled:
+	case d.ticks-f.answered > uint64(d.Config.ElectionTicks), needsSnapshot && f.failed < snapshotTries:
+		f.since = d.ticks
+	default:
+		f.stalled = d.ticks-f.since >= d.ackTimeout(pr.Match)
+		f.reconnect, f.pause = d.ticks+uint64(d.Config.ElectionTicks), d.ticks-f.since
+	}
+	if f.stalled && !needsSnapshot && d.ticks >= f.reconnect {
+		d.Peers.Reconnect(id) // perhaps only the connection for entries is broken
+		f.reconnect, f.pause = d.ticks+f.pause, 2*f.pause
+	}
+	return f.stalled
+}
+
+// ackTimeout returns the number of ticks that a follower has to acknowledge an entry after match. It depends on the
+// size of the next message.
+func (d *stallDetector) ackTimeout(match uint64) uint64 {
+	next, err := d.memLog.Entries(match+1, d.View.Last.Load()+1, uint64(d.Config.MaxAppendBytes))
+	if err != nil { // it needs a snapshot
+		next = nil
+	}
+	transfer := time.Duration(messages.EntryBytes(next...)) * time.Second / minAppendRate
+	return d.ticksIn(stallTimeouts*d.Config.ElectionTimeout() + transfer)
+}
+
+// giveUpLeadership asks the follower with the most entries to campaign, unless it would lose the election. Raft's own
+// leadership transfer would never complete, because it first sends the missing entries.
+//
+// The next leader may have the same problem. Each member therefore waits longer every time, so that they do not pass
+// leadership around forever.
+func (d *stallDetector) giveUpLeadership() {
+	to, match, votes := raft.None, uint64(0), 0
+	d.node.WithProgress(func(id uint64, typ raft.ProgressType, pr progress.Progress) {
+		if id == d.Config.ID || typ != raft.ProgressTypePeer || !d.tracker.alive(id) {
+			return
+		}
+		votes++
+		if to == raft.None || pr.Match > match || pr.Match == match && to == d.other {
+			to, match = id, pr.Match
+		}
+	})
+	if match >= d.View.Last.Load() {
+		votes++ // otherwise this member has more entries, and votes against it
+	}
+	if votes <= len(d.View.Members.Load().Voters())/2 {
+		return
+	}
+	if d.ticks > d.next+d.ticksIn(maxPause) {
+		d.pause = 0
+	}
+	d.pause = min(max(2*d.pause, minPause), maxPause)
+	d.next, d.other = d.ticks+d.ticksIn(d.pause), to
+	d.Logger.Warn("writes are blocked: asked another member to become the leader", zap.Uint64("to", to))
+	d.Peers.Send([]*raftpb.Message{{
+		Type: raftpb.MsgTimeoutNow.Enum(), To: new(to), From: new(d.Config.ID), Term: new(d.leadership.Term),
+	}})
+}

@@ -1,0 +1,179 @@
+// Package consistency detects replicas whose state differs from the others because of a bug or a memory error.
+//
+// Replicas that have applied the same log must have the same state. They compare it through the log: while the state
+// changes, the leader proposes a checkpoint every few ticks. This is a log entry at which every replica computes the
+// checksum of its state. Each checkpoint also contains the leader's checksum at the previous one:
+//
+//	… checkpoint 1 … checkpoint 2 (leader's checksum at 1: c1) … checkpoint 3 (leader's checksum at 2: c2) …
+//
+// A replica with a different checksum cannot know which of the two is wrong. It proposes its own checksum (a claim),
+// and then all others do the same. Each replica follows this rule:
+//
+//	Serve requests while no claim differs from its own checksum, or while a majority of the voters has the same one.
+//
+// A replica whose checksum is contradicted is suspect: reads and responses wait until a majority agrees with it,
+// which takes one round through the log. Without a majority (two voters, or two of three that are up) the replicas
+// that differ keep waiting, because a guess would return wrong data half of the time. A replica that differs from the
+// majority has diverged. It serves no requests until a restart or a snapshot from the leader gives it a new state. It
+// still votes and stores the log, which is not affected.
+//
+// All input comes from the log, so every replica reaches the same verdict. See docs/decisions/consistency.md for the
+// rationale.
+package consistency
+
+import (
+	"pontoon/internal/base/membership"
+	"pontoon/internal/data/kv"
+)
+
+// Status is the result of comparing a replica's state with the others.
+type Status int32
+
+const (
+	Consistent Status = iota // no claim differs, or a majority of the voters has the same checksum
+	Suspect                  // a claim differs, and there is no majority yet
+	Diverged                 // the majority has another checksum, or the replica has found damage in its own memory
+)
+
+func (s Status) String() string { return [...]string{"agrees", "doubts", "diverged"}[s] }
+
+// Checkpoint is a log entry with the checksum of this replica's state after it.
+type Checkpoint struct {
+	Index, Checksum uint64
+	Comparable      bool // false for the first checkpoint after a start
+}
+
+// Checker determines the Status of this replica. Only the goroutine that applies the log may use it.
+type Checker struct {
+	standing   Status
+	newest     Checkpoint
+	compared   Checkpoint        // the previous one, which is being compared; Index 0: none
+	claims     map[uint64]uint64 // checksums at compared, by member
+	good       uint64
+	changed    bool            // the state may have changed since the newest checkpoint
+	pending    bool            // at the newest checkpoint, the state had changes that were not compared yet
+	dissenting map[uint64]bool // members known to differ from the majority
+}
+
+// New returns a Checker for a state that was loaded from the snapshot at index.
+func New(index uint64) Checker { return Checker{good: index} }
+
+// Good returns the highest log index up to which this replica's snapshots are known to be correct.
+func (c *Checker) Good() uint64 { return c.good }
+
+// Changed records that an entry has changed the state.
+func (c *Checker) Changed() { c.changed = true }
+
+// Diverge records that this replica has found damage in its own state.
+func (c *Checker) Diverge() { c.standing = Diverged }
+
+// Verdict is the result of applying a claim.
+type Verdict struct {
+	Status     Status
+	About      Checkpoint        // the checkpoint that was compared, with this replica's checksum
+	Claims     map[uint64]uint64 // all checksums so far, by member
+	Majority   uint64            // checksum of the majority; 0: there is none
+	Dissenters []uint64          // members that differ from the majority, each reported only once
+}
+
+// Checkpoint applies a checkpoint entry. leader is the proposer's checksum at the previous checkpoint, and now is
+// this replica's state at the new one. t must be the member table at this entry.
+func (c *Checker) Checkpoint(leader kv.Checksum, now Checkpoint, t *membership.Table) Verdict {
+	if c.standing == Consistent && c.compared.Index > 0 {
+		c.good = c.compared.Index
+	}
+	before := c.newest
+	c.newest, c.compared, c.claims = now, Checkpoint{}, nil
+	c.pending, c.changed = c.changed || c.pending && !before.Comparable, false
+	if before.Comparable && leader.Index == before.Index {
+		c.compared, c.claims = before, map[uint64]uint64{}
+	}
+	return c.judge(leader, t)
+}
+
+// AddClaim applies a claim that was proposed separately, not in a checkpoint.
+func (c *Checker) AddClaim(claim kv.Checksum, t *membership.Table) Verdict {
+	c.pending = true // the leader continues to propose checkpoints until there is a result
+	return c.judge(claim, t)
+}
+
+// judge adds a claim and applies the rule. It does not run again when the set of voters changes; the next checkpoint
+// does that.
+func (c *Checker) judge(claim kv.Checksum, t *membership.Table) Verdict {
+	if c.compared.Index == 0 || claim.Index != c.compared.Index || t == nil || t.Index(claim.Member) < 0 {
+		return Verdict{Status: c.standing}
+	}
+	c.claims[claim.Member] = claim.Sum
+	if c.standing == Diverged {
+		return Verdict{Status: Diverged}
+	}
+	v := Verdict{About: c.compared, Claims: c.claims}
+	majority, found := majority(t.Voters(), c.claims)
+	switch {
+	case found && majority != c.compared.Checksum:
+		c.standing, v.Majority = Diverged, majority
+	case found:
+		c.standing, v.Majority, v.Dissenters = Consistent, majority, c.dissenters()
+	case c.contradicted():
+		c.standing = Suspect
+	}
+	v.Status = c.standing
+	return v
+}
+
+// majority returns the checksum that more than half of the voters have, if there is one.
+func majority(voters []uint64, claims map[uint64]uint64) (checksum uint64, found bool) {
+	count := map[uint64]int{}
+	for _, id := range voters {
+		if sum, ok := claims[id]; ok {
+			if count[sum]++; count[sum] > len(voters)/2 {
+				return sum, true
+			}
+		}
+	}
+	return 0, false
+}
+
+// contradicted reports whether a claim differs from this replica's checksum.
+func (c *Checker) contradicted() bool {
+	for _, sum := range c.claims {
+		if sum != c.compared.Checksum {
+			return true
+		}
+	}
+	return false
+}
+
+// dissenters returns the members that differ from this replica and were not returned before.
+func (c *Checker) dissenters() (ids []uint64) {
+	for id, sum := range c.claims {
+		if sum == c.compared.Checksum {
+			delete(c.dissenting, id)
+		} else if !c.dissenting[id] {
+			if c.dissenting == nil {
+				c.dissenting = map[uint64]bool{}
+			}
+			c.dissenting[id] = true
+			ids = append(ids, id)
+		}
+	}
+	return ids
+}
+
+// Report tells the raft loop which entries this member should propose; see Pace.
+type Report struct {
+	Status           Status
+	Newest, Compared Checkpoint
+	Wanted           bool // the leader should propose a checkpoint
+	Claimed          bool // this member's checksum at Compared is already in the log
+}
+
+// Report returns the current report. self is this member's ID.
+func (c *Checker) Report(self uint64) Report {
+	sum, said := c.claims[self]
+	return Report{
+		Status: c.standing, Newest: c.newest, Compared: c.compared,
+		Wanted:  c.changed || c.pending || c.standing == Suspect,
+		Claimed: said && sum == c.compared.Checksum,
+	}
+}

@@ -1,0 +1,165 @@
+package consistency
+
+import (
+	"slices"
+	"testing"
+
+	"pontoon/internal/base/membership"
+	"pontoon/internal/data/kv"
+)
+
+func table(voters ...uint64) *membership.Table {
+	t := &membership.Table{}
+	for _, id := range voters {
+		t.Members = append(t.Members, membership.Member{ID: id})
+	}
+	return t
+}
+
+// replicas simulates replicas that apply the same log.
+type replicas struct {
+	t        *testing.T
+	table    *membership.Table
+	checkers map[uint64]*Checker
+	index    uint64
+}
+
+func newReplicas(t *testing.T, ids ...uint64) *replicas {
+	r := &replicas{t: t, table: table(ids...), checkers: map[uint64]*Checker{}, index: 1}
+	for _, id := range ids {
+		c := New(1)
+		r.checkers[id] = &c
+	}
+	return r
+}
+
+// checkpoint applies a checkpoint that leader has proposed. checksums has the checksum of each member there.
+func (r *replicas) checkpoint(leader uint64, checksums map[uint64]uint64) {
+	r.index++
+	newest := r.checkers[leader].newest
+	claim := kv.Checksum{Member: leader, Index: newest.Index, Sum: newest.Checksum}
+	for id, c := range r.checkers {
+		c.Changed()
+		c.Checkpoint(claim, Checkpoint{r.index, checksums[id], true}, r.table)
+	}
+}
+
+// claim applies a claim of member about the checkpoint that is being compared.
+func (r *replicas) claim(member uint64) {
+	about := r.checkers[member].compared
+	for _, c := range r.checkers {
+		c.AddClaim(kv.Checksum{Member: member, Index: about.Index, Sum: about.Checksum}, r.table)
+	}
+}
+
+func (r *replicas) want(standings ...Status) {
+	r.t.Helper()
+	for i, m := range r.table.Members {
+		if got := r.checkers[m.ID].standing; got != standings[i] {
+			r.t.Errorf("replica %d: %v, want %v", m.ID, got, standings[i])
+		}
+	}
+}
+
+func TestMajorityWins(t *testing.T) {
+	r := newReplicas(t, 1, 2, 3)
+	r.checkpoint(1, map[uint64]uint64{1: 9, 2: 9, 3: 9})
+	good := r.index
+	r.checkpoint(1, map[uint64]uint64{1: 9, 2: 7, 3: 9})
+	r.want(Consistent, Consistent, Consistent)
+	r.checkpoint(1, map[uint64]uint64{1: 9, 2: 7, 3: 9})
+	r.want(Consistent, Suspect, Consistent)
+	r.claim(2)
+	r.want(Suspect, Suspect, Suspect)
+	r.claim(3)
+	r.want(Consistent, Diverged, Consistent)
+	if got := r.checkers[2].Good(); got != good {
+		t.Errorf("the snapshots of replica 2 are trusted up to index %d, want %d", got, good)
+	}
+}
+
+func TestTieNeedsThirdVoter(t *testing.T) {
+	r := newReplicas(t, 1, 2)
+	for range 2 {
+		r.checkpoint(1, map[uint64]uint64{1: 9, 2: 7})
+	}
+	r.claim(2)
+	r.claim(1)
+	r.want(Suspect, Suspect)
+	r.table = table(1, 2, 3)
+	r.checkers[3] = &Checker{}
+	r.checkpoint(1, map[uint64]uint64{1: 9, 2: 7, 3: 9})
+	r.checkpoint(1, map[uint64]uint64{1: 9, 2: 7, 3: 9})
+	r.claim(3)
+	r.want(Consistent, Diverged, Consistent)
+}
+
+func TestDissentersAreReportedOnce(t *testing.T) {
+	c := New(0)
+	members := table(1, 2, 3)
+	for index := uint64(1); index < 4; index++ {
+		c.Checkpoint(kv.Checksum{Member: 1, Index: index - 1, Sum: 9}, Checkpoint{index, 9, true}, members)
+		c.AddClaim(kv.Checksum{Member: 2, Index: index - 1, Sum: 9}, members)
+		v := c.AddClaim(kv.Checksum{Member: 3, Index: index - 1, Sum: 7}, members)
+		if want := index == 2; slices.Contains(v.Dissenters, 3) != want {
+			t.Errorf("at checkpoint %d: %v", index-1, v.Dissenters)
+		}
+	}
+}
+
+func TestMajority(t *testing.T) {
+	for _, tt := range []struct {
+		voters []uint64
+		claims map[uint64]uint64
+		want   uint64 // 0: none
+	}{
+		{[]uint64{1}, map[uint64]uint64{1: 9}, 9},
+		{[]uint64{1, 2}, map[uint64]uint64{1: 9}, 0},
+		{[]uint64{1, 2}, map[uint64]uint64{1: 9, 2: 8}, 0},
+		{[]uint64{1, 2}, map[uint64]uint64{1: 9, 2: 9}, 9},
+		{[]uint64{1, 2, 3}, map[uint64]uint64{1: 9, 2: 8, 3: 8}, 8},
+		{[]uint64{1, 2, 3}, map[uint64]uint64{1: 9, 2: 8, 3: 7}, 0},
+		{[]uint64{1, 2, 3}, map[uint64]uint64{1: 9, 4: 9, 5: 9}, 0}, // learners do not count
+		{[]uint64{1, 2, 3, 4}, map[uint64]uint64{1: 9, 2: 9, 3: 8, 4: 8}, 0},
+		{nil, map[uint64]uint64{1: 9}, 0},
+	} {
+		if got, found := majority(tt.voters, tt.claims); got != tt.want || found != (tt.want != 0) {
+			t.Errorf("%v of %v: %d, %v", tt.claims, tt.voters, got, found)
+		}
+	}
+}
+
+// There are no checkpoints while the store is idle, and one every few ticks otherwise. Lost proposals are repeated.
+func TestPace(t *testing.T) {
+	var p Pace
+	due := func(r Report, from, to uint64) (ticks []uint64) {
+		for tick := from; tick < to; tick++ {
+			if p.CheckpointDue(r, tick) {
+				ticks = append(ticks, tick)
+			}
+		}
+		return ticks
+	}
+	if got := due(Report{}, 100, 200); got != nil {
+		t.Errorf("idle: checkpoints at %v", got)
+	}
+	r := Report{Wanted: true, Newest: Checkpoint{Index: 7}}
+	if got := due(r, 200, 260); !slices.Equal(got, []uint64{200, 250}) {
+		t.Errorf("first one lost: checkpoints at %v", got)
+	}
+	r.Newest.Index = 8
+	if got := due(r, 260, 261); !slices.Equal(got, []uint64{260}) {
+		t.Errorf("next one: checkpoints at %v", got)
+	}
+
+	doubt := Report{Status: Suspect, Compared: Checkpoint{Index: 8}}
+	var claims []uint64
+	for tick := uint64(300); tick < 330; tick++ {
+		if p.ClaimDue(doubt, tick) {
+			claims = append(claims, tick)
+		}
+	}
+	if !slices.Equal(claims, []uint64{300, 320}) {
+		t.Errorf("claims at %v", claims)
+	}
+}

@@ -1,0 +1,164 @@
+package fsm
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"strings"
+	"time"
+
+	"go.uber.org/zap"
+
+	"pontoon/internal/base/errs"
+	"pontoon/internal/data/kv"
+	"pontoon/internal/replication/consistency"
+	"pontoon/internal/replication/storage"
+)
+
+// Package consistency decides which replica is correct, and this file carries it out. A member whose data has diverged
+// serves no clients, writes and sends no snapshots, and transfers leadership. It still votes and stores the log, so the
+// cluster does not lose its quorum.
+
+// The pause between two scrubs is at least scrubPause, and scrubRatio times as long as the last scrub took. A million
+// small keys are read once in one to two minutes.
+const (
+	scrubPause = time.Second
+	scrubRatio = 200
+)
+
+// applyChecksum applies a checkpoint, or the claim of a member about one.
+func (f *FSM) applyChecksum(index uint64, c kv.Checksum) {
+	if !c.Checkpoint {
+		f.skip(index)
+		f.applyVerdict(f.checker.AddClaim(c, f.members))
+		return
+	}
+	f.Data.Lock()
+	sum, comparable := f.Data.State.Checkpoint(index)
+	f.Data.Unlock()
+	own := consistency.Checkpoint{Index: index, Checksum: sum, Comparable: comparable}
+	f.applyVerdict(f.checker.Checkpoint(c, own, f.members))
+}
+
+func (f *FSM) applyVerdict(v consistency.Verdict) {
+	for _, id := range v.Dissenters {
+		f.Log.Error(fmt.Sprintf("the data of member %d differs from the majority's; it stops serving clients; restart it, "+
+			"and replace it if this happens again (pontoon members remove %d, then add a new one)", id, id),
+			zap.Uint64("differs", id), zap.Uint64("at_entry", v.About.Index))
+	}
+	if v.Status == f.View.Consistency.Load() {
+		return
+	}
+	switch v.Status {
+	case consistency.Diverged:
+		f.markDiverged(fmt.Sprintf("at entry %d, a majority of the voters has checksum %016x, this member %016x",
+			v.About.Index, v.Majority, v.About.Checksum))
+		f.quarantineSnapshots()
+	case consistency.Suspect:
+		f.View.Consistency.Store(consistency.Suspect)
+		f.Log.Warn("members disagree about the data: "+
+			"reads and writes on this member wait until a majority of the voters agrees",
+			zap.Uint64("at_entry", v.About.Index), zap.Any("checksums", v.Claims))
+	case consistency.Consistent:
+		f.setConsistency(consistency.Consistent, nil)
+		f.Log.Warn("a majority of the voters confirmed this member's data: serving clients again",
+			zap.Uint64("at_entry", v.About.Index))
+	}
+}
+
+// setConsistency ends a disagreement: waiting requests continue, and writes that were applied meanwhile return err.
+func (f *FSM) setConsistency(s consistency.Status, err error) {
+	f.View.Consistency.Store(s)
+	for _, reply := range f.heldReplies {
+		reply(err)
+	}
+	f.heldReplies = nil
+	f.View.SignalChanges()
+}
+
+// markDiverged stops serving clients until the data is replaced by a snapshot or a restart.
+func (f *FSM) markDiverged(why string) {
+	if f.View.Consistency.Load() == consistency.Diverged {
+		return
+	}
+	f.checker.Diverge()
+	f.setConsistency(consistency.Diverged, errs.CommitTimeout) // the results of the writes are not known here
+	f.View.Watches.Discard()
+	f.WithdrawSnapshot()
+	f.Log.Error(fmt.Sprintf("the data of this member is wrong: %s. It no longer serves clients, but still votes and stores "+
+		"the log. Restart it: it then rebuilds its data from the last good snapshot and the log. If this happens again, check "+
+		"the machine's memory and replace the member (pontoon members remove %d, then add a new one with an empty data "+
+		"directory)", why, f.Config.ID))
+}
+
+// MarkBroken handles a snapshot from Broken. It ignores the snapshot if one from a leader has replaced the damaged data
+// in the meantime.
+func (f *FSM) MarkBroken(s Snapshot) {
+	if s.Header.Index >= f.loaded {
+		f.markDiverged(s.Err.Error())
+		f.publishReport()
+	}
+}
+
+// quarantineSnapshots keeps the next start from loading snapshots that contradict the majority. Those of a member with
+// damaged memory are good: each was verified when it was written.
+func (f *FSM) quarantineSnapshots() {
+	files, err := f.Disk.QuarantineSnapshots(f.checker.Good(), f.View.Applied.At())
+	if err != nil {
+		f.Log.Error("could not quarantine snapshots with wrong data; delete them before the next start: "+
+			strings.Join(files, ", "), zap.Error(err))
+	} else if len(files) > 0 {
+		f.Log.Warn("quarantined snapshots with wrong data; they can be deleted",
+			zap.Strings("files", files), zap.Uint64("good_until", f.checker.Good()))
+	}
+}
+
+// resetConsistency starts to compare the data of an installed snapshot.
+func (f *FSM) resetConsistency(index uint64) {
+	was := f.View.Consistency.Load()
+	if was != consistency.Consistent {
+		f.View.Watches.Discard() // changes of the old data may be wrong
+	}
+	f.checker = consistency.New(index)
+	f.setConsistency(consistency.Consistent, errs.CommitTimeout)
+	if was != consistency.Consistent {
+		f.Log.Warn("installed another member's data: serving clients again", zap.Uint64("index", index))
+	}
+}
+
+// publishReport publishes which comparisons to propose. It runs after each commit.
+func (f *FSM) publishReport() {
+	before, now := f.View.Report.Load(), f.checker.Report(f.Config.ID)
+	if before != nil && *before == now {
+		return
+	}
+	f.View.Report.Store(&now)
+	if now.Status != consistency.Consistent &&
+		(before == nil || now.Status != before.Status || now.Compared != before.Compared) {
+		f.CheckpointDue()
+	}
+}
+
+// Scrub repeatedly reads all data in memory until ctx ends, to detect flipped bits. Writing a snapshot verifies the
+// data, so Scrub writes one and discards it.
+func (f *FSM) Scrub(ctx context.Context) {
+	pause := time.NewTimer(scrubPause)
+	defer pause.Stop()
+	for {
+		select {
+		case <-pause.C:
+		case <-ctx.Done():
+			return
+		}
+		start := time.Now()
+		_, state := f.Data.Present(true)
+		if err := kv.WriteSnapshot(io.Discard, nil, state); err != nil && f.View.Consistency.Load() != consistency.Diverged {
+			select {
+			case f.Broken <- Snapshot{Header: storage.SnapshotHeader{Index: state.Applied()}, Err: err}:
+			case <-ctx.Done():
+				return
+			}
+		}
+		pause.Reset(max(scrubPause, scrubRatio*time.Since(start)))
+	}
+}

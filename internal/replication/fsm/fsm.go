@@ -1,0 +1,259 @@
+// Package fsm is the replicated state machine of a member. It applies committed log entries to the data (package kv),
+// returns results to the proposers, compares the data with that of other members, and writes snapshots.
+//
+// All methods of FSM belong to one goroutine, except WriteSnapshot and Scrub. Others read View.
+package fsm
+
+import (
+	"errors"
+	"fmt"
+	"time"
+
+	"go.etcd.io/raft/v3/raftpb"
+	"go.uber.org/zap"
+
+	"pontoon/internal/base/config"
+	"pontoon/internal/base/errs"
+	"pontoon/internal/base/membership"
+	"pontoon/internal/base/metrics"
+	"pontoon/internal/data/kv"
+	"pontoon/internal/data/leaseclock"
+	"pontoon/internal/data/quota"
+	"pontoon/internal/data/replica"
+	"pontoon/internal/replication/consistency"
+	"pontoon/internal/replication/messages"
+	"pontoon/internal/replication/proposal"
+	"pontoon/internal/replication/storage"
+)
+
+// Commit is what raft has committed, in log order: first a snapshot to load, if any, then entries.
+type Commit struct {
+	Snapshot *storage.SnapshotHeader
+	Entries  []*raftpb.Entry
+	Changes  []membership.Applied // of the membership changes in Entries
+}
+
+// Options are the settings and dependencies of an FSM.
+type Options struct {
+	Config    config.Config
+	Disk      Disk
+	View      *View
+	Data      *replica.Replica
+	Quota     *quota.Monitor
+	Proposals *proposal.Queue // proposers wait there for results
+	Log       *zap.Logger
+	Metrics   *metrics.Events
+	Now       func() time.Time
+
+	// Implemented by the raft loop. None of these waits, except RecordSnapshot.
+	RecordSnapshot   func(Snapshot) (oldest uint64, ok bool) // in the log; returns the oldest snapshot to keep, 0: all
+	WithdrawSnapshot func()                                  // do not send the newest snapshot to followers
+	TickDue          func()                                  // a lease has expired and waits for a tick
+	CheckpointDue    func()                                  // clients wait for a comparison of the data
+	Superseded       func(latest kv.BatchID)                 // latest supersedes this process's batches
+}
+
+// FSM applies commits.
+type FSM struct {
+	Options
+	// StartWriter runs WriteSnapshot in a goroutine of its own.
+	StartWriter func(storage.SnapshotHeader, *kv.State)
+	// Written receives the result of each snapshot, for SnapshotEnded; capacity 1.
+	Written chan Snapshot
+	// Broken receives a snapshot that failed because the data in memory is damaged, for MarkBroken; capacity 1.
+	Broken chan Snapshot
+
+	failed  bool              // a commit could not be applied: all later ones are ignored
+	members *membership.Table // as of the last applied entry
+	term    uint64            // of the last applied entry
+	results []kv.Result       // reused
+	batch   kv.Batch          // reused
+
+	since struct { // applied since the last snapshot
+		entries uint64
+		bytes   int64
+		data    int64 // memory that the data used then
+	}
+	loaded      uint64 // last entry in the snapshot that the data was loaded from
+	writing     bool
+	snapshotted int64     // size of the last snapshot in bytes
+	notBefore   time.Time // earliest time of the next snapshot
+
+	checker     consistency.Checker
+	heldReplies []func(error) // replies to writes that wait for a comparison of the data
+}
+
+// New returns the state machine with the data that was loaded from disk.
+func New(o Options, members *membership.Table, disk *storage.Loaded) *FSM {
+	f := &FSM{
+		Options: o, Written: make(chan Snapshot, 1), Broken: make(chan Snapshot, 1),
+		members: members, term: disk.Snap.Term, loaded: disk.Snap.Index, snapshotted: disk.State.Bytes(),
+		checker: consistency.New(disk.Snap.Index),
+	}
+	f.Data.TickAhead = leaseclock.MaxAhead(o.Config.TickInterval)
+	f.since.data = disk.State.Memory()
+	f.Quota.SetData(f.since.data)
+	f.View.Applied.Advance(disk.State.Applied())
+	f.View.Revision.Advance(uint64(disk.State.Revision()))
+	f.publishClock()
+	disk.State.BeforeDrop(f.keepChanges)
+	return f
+}
+
+// keepChanges passes changes to the watches before the history of the data drops all revisions up to to.
+func (f *FSM) keepChanges(changes kv.History, to int64) {
+	if f.View.Consistency.Load() != consistency.Diverged && f.View.Watches.Keep(changes, to) {
+		f.View.SignalChanges()
+	}
+}
+
+// Process applies a commit, and starts a snapshot if one is due. After an error, it ignores all later commits, so that
+// the raft loop is not blocked.
+func (f *FSM) Process(c *Commit) error {
+	if f.failed {
+		return nil
+	}
+	if err := f.apply(c); err != nil {
+		f.failed = true
+		return err
+	}
+	if f.snapshotDue() {
+		f.Snapshot()
+	}
+	return nil
+}
+
+// apply applies one commit. Requests that wait for its results or its index continue after the data shows it.
+func (f *FSM) apply(c *Commit) error {
+	if c.Snapshot != nil {
+		if err := f.restore(c.Snapshot); err != nil {
+			return err
+		}
+	}
+	for _, e := range c.Entries {
+		if err := f.applyEntry(e, c.Changes); err != nil {
+			return err
+		}
+		f.since.entries++
+		f.since.bytes += messages.EntryBytes(e)
+		f.term = e.GetTerm()
+	}
+	f.Data.RLock()
+	index, revision := f.Data.State.Applied(), f.Data.State.Revision()
+	latest := f.Data.State.LatestBatch(f.Config.ID)
+	f.Quota.SetData(f.Data.State.Memory())
+	f.Data.RUnlock()
+	if f.Proposals.Superseded(latest) {
+		f.Superseded(latest)
+	}
+	f.publishClock()
+	f.publishReport()
+	f.View.Applied.Advance(index)
+	if f.View.Revision.Advance(uint64(revision)); f.View.Watches.Len() > 0 {
+		f.View.SignalChanges()
+	}
+	return nil
+}
+
+func (f *FSM) applyEntry(e *raftpb.Entry, changes []membership.Applied) error {
+	index := e.GetIndex()
+	if e.GetType() != raftpb.EntryNormal || len(e.GetData()) == 0 {
+		f.skip(index)
+		for _, c := range changes {
+			if c.Index == index && c.Err == nil {
+				f.applyChange(c)
+			}
+		}
+		return nil
+	}
+	if err := kv.DecodeBatch(e.GetData(), &f.batch); errors.Is(err, kv.ErrUnknownVersion) {
+		return fmt.Errorf("log entry %d: %w", index, err) // not a fault of the disk
+	} else if err != nil {
+		return fmt.Errorf("%w: log entry %d: %w", storage.ErrDisk, index, err)
+	}
+	if sum, ok := f.batch.Checksum(); ok {
+		f.applyChecksum(index, sum)
+		return nil
+	}
+	if f.members != nil && f.members.IsRemoved(f.batch.Node) || !leaseclock.Allows(&f.batch, e.GetTerm()) {
+		// The replay window of a removed member is gone (ForgetNode), so a batch that it proposed twice could be applied
+		// twice. No one is waiting for it anymore.
+		f.skip(index)
+		return nil
+	}
+	f.Data.Lock()
+	f.results = f.Data.State.Apply(index, &f.batch, f.results[:0])
+	f.Data.Unlock()
+	f.checker.Changed()
+	if b := f.Proposals.Applied(&f.batch, e.GetData()); b != nil {
+		f.reply(b)
+	}
+	clear(f.results) // releases the values
+	return nil
+}
+
+// skip records an entry as applied that does not change the data.
+func (f *FSM) skip(index uint64) {
+	f.Data.Lock()
+	f.Data.State.SetApplied(index)
+	f.Data.Unlock()
+}
+
+func (f *FSM) applyChange(c membership.Applied) {
+	f.members = c.Table
+	if c.Change.Op != membership.OpRemove {
+		return
+	}
+	f.Data.Lock()
+	f.Data.State.ForgetNode(c.Change.Member.ID)
+	f.Data.Unlock()
+	f.checker.Changed()
+}
+
+// reply returns the results of a batch to its proposers.
+func (f *FSM) reply(b *proposal.Batch) {
+	for i, p := range b.Proposals {
+		r := f.results[i]
+		if r.Duplicate {
+			// It was applied as part of a snapshot that this member has installed, so its result is not known here.
+			p.Finish(kv.Result{}, errs.CommitTimeout)
+			continue
+		}
+		switch f.View.Consistency.Load() {
+		case consistency.Consistent:
+			p.Finish(r, nil)
+		case consistency.Suspect:
+			f.heldReplies = append(f.heldReplies, func(err error) { p.Finish(r, err) })
+		case consistency.Diverged:
+			p.Finish(kv.Result{}, errs.CommitTimeout)
+		}
+	}
+}
+
+// publishClock publishes what the raft loop needs to propose lease ticks. It runs before anyone learns that the entries
+// are applied.
+func (f *FSM) publishClock() {
+	f.Data.RLock()
+	st := f.Data.State
+	r := leaseclock.Reading{Term: f.term, Applied: st.Applied(), Clock: st.Clock(),
+		Active: st.Leases()+st.Kept() > 0 || st.NeedsToken()}
+	if r.Active {
+		r.Unstarted, r.Next = st.Pending()
+	}
+	f.Data.RUnlock()
+	old := f.View.Clock.Load()
+	if r.Inherited = r.Unstarted || r.Next != 0; old != nil && old.Term == r.Term {
+		r.Inherited = old.Inherited
+	}
+	if old != nil && !old.Active && !r.Active && old.Term == r.Term && old.Clock == r.Clock {
+		return // a store without leases has no extra cost
+	}
+	r.At = f.Now()
+	if old != nil && old.Clock == r.Clock {
+		r.At = old.At
+	}
+	f.View.Clock.Store(&r)
+	if r.Overdue() { // one tick deletes a limited number of keys, and there are more
+		f.TickDue()
+	}
+}

@@ -1,0 +1,398 @@
+package fsm
+
+import (
+	"errors"
+	"syscall"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"go.etcd.io/raft/v3/raftpb"
+	"go.uber.org/zap"
+
+	"pontoon/internal/base/config"
+	"pontoon/internal/base/errs"
+	"pontoon/internal/base/membership"
+	"pontoon/internal/base/metrics"
+	"pontoon/internal/data/kv"
+	"pontoon/internal/data/quota"
+	"pontoon/internal/data/replica"
+	"pontoon/internal/data/watch"
+	"pontoon/internal/replication/consistency"
+	"pontoon/internal/replication/proposal"
+	"pontoon/internal/replication/storage"
+)
+
+// newTestFSM returns an empty state machine of member 1 of three. Its snapshots are counted, but not written.
+func newTestFSM() (f *FSM, snapshots *int) {
+	peers := []membership.Peer{{ID: 1, URL: "http://a:1"}, {ID: 2, URL: "http://b:1"}, {ID: 3, URL: "http://c:1"}}
+	members := membership.New("x", peers, nil)
+	state := kv.NewState()
+	f = New(Options{
+		Config: config.Default(), View: NewView(nil), Data: &replica.Replica{State: state}, Quota: &quota.Monitor{},
+		Proposals: proposal.NewQueue(1, 1, 1<<20, func() {}), Log: zap.NewNop(),
+		Metrics: metrics.New(prometheus.NewRegistry()), Now: time.Now,
+	}, members, &storage.Loaded{State: state})
+	snapshots = new(int)
+	f.StartWriter = func(storage.SnapshotHeader, *kv.State) { *snapshots++ }
+	f.Superseded = func(latest kv.BatchID) { f.Proposals.Renew(latest.Incarnation+1, latest) }
+	return f, snapshots
+}
+
+// A batch that was proposed twice is applied once, even if its member was removed between the two copies: then the IDs
+// that would show the duplicate are gone.
+func TestBatchOfARemovedMember(t *testing.T) {
+	f, _ := newTestFSM()
+	batch := func(index uint64) *Commit {
+		data := kv.AppendBatch(nil, 3, 1, 1, kv.AppendCommand(nil, &kv.Command{Op: kv.OpPut, Key: "k"}))
+		return &Commit{Entries: []*raftpb.Entry{{Index: new(index), Term: new(uint64(1)), Data: data}}}
+	}
+	remove := membership.Change{Version: membership.ChangeVersion, Op: membership.OpRemove, Member: membership.Member{ID: 3}}
+	after, err := f.members.Apply(remove)
+	if err != nil {
+		t.Fatal(err)
+	}
+	removal := &Commit{
+		Entries: []*raftpb.Entry{{Type: raftpb.EntryConfChangeV2.Enum(), Index: new(uint64(3)), Term: new(uint64(1))}},
+		Changes: []membership.Applied{{Index: 3, Change: remove, Table: after}},
+	}
+	for _, c := range []*Commit{batch(2), removal, batch(4)} {
+		if err := f.Process(c); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if at, rev := f.View.Applied.At(), f.Data.State.Revision(); at != 4 || rev != 1 {
+		t.Errorf("after a write that was proposed twice: revision %d at entry %d", rev, at)
+	}
+}
+
+// After an entry that cannot be applied, the process is about to end: it applies no more, and writes no snapshot.
+func TestNoSnapshotAfterAFailure(t *testing.T) {
+	f, snapshots := newTestFSM()
+	f.Data.State.SetApplied(1)
+	if f.Snapshot(); *snapshots != 1 {
+		t.Fatalf("%d snapshots of good data", *snapshots)
+	}
+	f.SnapshotEnded(Snapshot{})
+	bad := &Commit{Entries: []*raftpb.Entry{{Index: new(uint64(2)), Data: []byte("no batch")}}}
+	if err := f.Process(bad); err == nil {
+		t.Error("garbage was applied")
+	}
+	if f.commit(t, nil); f.View.Applied.At() != 0 {
+		t.Error("a later entry was applied")
+	}
+	if f.Snapshot(); *snapshots != 1 {
+		t.Errorf("%d snapshots after an entry that cannot be applied", *snapshots)
+	}
+}
+
+// A tick counts only in the term in which it was proposed.
+func TestTickOfAnotherTerm(t *testing.T) {
+	f, _ := newTestFSM()
+	index := uint64(0)
+	apply := func(c kv.Command) {
+		index++
+		data := kv.AppendBatch(nil, 0, 0, 0, kv.AppendCommand(nil, &c))
+		e := &raftpb.Entry{Index: new(index), Term: new(uint64(1)), Data: data}
+		if err := f.Process(&Commit{Entries: []*raftpb.Entry{e}}); err != nil {
+			t.Fatal(err)
+		}
+	}
+	apply(kv.Command{Op: kv.OpPut, Key: "k", TTL: time.Hour})
+	apply(kv.Command{Op: kv.OpTick, Tick: kv.Tick{Clock: 1000, Seen: 1, Term: 1}})
+	apply(kv.Command{Op: kv.OpTick, Tick: kv.Tick{Clock: 1 << 40, Seen: 1 << 40, Term: 7}})
+	if at := f.Data.State.Clock(); at != 1000 {
+		t.Errorf("the clock is at %d, want 1000", at)
+	}
+}
+
+// An error in data that a snapshot from the leader has replaced no longer matters.
+func TestErrorInReplacedData(t *testing.T) {
+	f, _ := newTestFSM()
+	f.loaded = 5
+	f.MarkBroken(Snapshot{Header: storage.SnapshotHeader{Index: 4}, Err: kv.ErrBroken})
+	if st := f.View.Consistency.Load(); st != consistency.Consistent {
+		t.Errorf("consistency: %v", st)
+	}
+}
+
+// snapshotDisk has a snapshot from the leader.
+type snapshotDisk struct {
+	Disk
+	state *kv.State
+}
+
+func (d *snapshotDisk) ReadSnapshot(index uint64) (storage.SnapshotHeader, *kv.State, error) {
+	return storage.SnapshotHeader{Index: index, Term: 1}, d.state, nil
+}
+
+func (d *snapshotDisk) Purge(uint64) error { return nil }
+
+// Watches receive changes that the history drops before they are published, before and after a snapshot from the leader.
+func TestWatchesOutliveHistory(t *testing.T) {
+	f, _ := newTestFSM()
+	installed := &snapshotDisk{state: kv.NewState()}
+	f.Disk = installed
+	index := uint64(0)
+	entry := func(c kv.Command) *raftpb.Entry {
+		index++
+		data := kv.AppendBatch(nil, 0, 0, 0, kv.AppendCommand(nil, &c))
+		return &raftpb.Entry{Index: new(index), Term: new(uint64(1)), Data: data}
+	}
+	process := func(c *Commit) {
+		t.Helper()
+		if err := f.Process(c); err != nil {
+			t.Fatal(err)
+		}
+	}
+	w, err := f.View.Watches.Add(watch.Filter{Prefixes: []string{""}}, 0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer w.Close()
+	process(&Commit{Entries: []*raftpb.Entry{
+		entry(kv.Command{Op: kv.OpPut, Key: "1"}), entry(kv.Command{Op: kv.OpHistory}), // drops revision 1
+		entry(kv.Command{Op: kv.OpHistory, Bytes: kv.MaxHistory}), entry(kv.Command{Op: kv.OpPut, Key: "2"}),
+	}})
+	installed.state.Apply(9, &kv.Batch{Commands: []kv.Command{
+		{Op: kv.OpPut, Key: "1"}, {Op: kv.OpPut, Key: "2"}, {Op: kv.OpPut, Key: "3"}, {Op: kv.OpCompact, Revision: 3},
+	}}, nil)
+	index = 9
+	process(&Commit{Snapshot: &storage.SnapshotHeader{Index: 9}, Entries: []*raftpb.Entry{
+		entry(kv.Command{Op: kv.OpHistory}), entry(kv.Command{Op: kv.OpPut, Key: "4"}),
+	}})
+	select {
+	case <-f.View.Changes:
+	default:
+		t.Error("the dispatcher was not notified")
+	}
+	f.View.Watches.PublishHistory(f.Data.State.History(), 1)
+	got := make([]watch.Message, 4)
+	n, st := w.Take(got)
+	keys := ""
+	for _, m := range got[:n] {
+		for e := range m.Events() {
+			keys += e.Entry.Key
+		}
+	}
+	if keys != "1234" || st.Cut {
+		t.Errorf("got %q, %+v", keys, st)
+	}
+}
+
+// quarantine is a disk that records which snapshots are quarantined.
+type quarantine struct {
+	Disk
+	good, applied uint64
+}
+
+func (q *quarantine) QuarantineSnapshots(good, applied uint64) ([]string, error) {
+	q.good, q.applied = good, applied
+	return nil, nil
+}
+
+// When the data has diverged, only snapshots from before the wrong entry count as good, although later checkpoints were
+// applied while the members disagreed.
+func TestSnapshotsOfWrongDataAreQuarantined(t *testing.T) {
+	f, _ := newTestFSM()
+	disk := &quarantine{}
+	f.Disk, f.CheckpointDue, f.WithdrawSnapshot = disk, func() {}, func() {}
+	index := uint64(0)
+	process := func(data []byte) {
+		t.Helper()
+		index++
+		if err := f.Process(&Commit{Entries: []*raftpb.Entry{{Index: new(index), Term: new(uint64(1)), Data: data}}}); err != nil {
+			t.Fatal(err)
+		}
+	}
+	// checkpoint is proposed by member 2, whose checksum at the last checkpoint differs from this member's by diff.
+	checkpoint := func(diff uint64) {
+		c := kv.Checksum{Member: 2, Checkpoint: true}
+		if r := f.View.Report.Load(); r != nil && r.Newest.Comparable {
+			c.Index, c.Sum = r.Newest.Index, r.Newest.Checksum^diff
+		}
+		process(kv.AppendChecksum(nil, c))
+	}
+	for range 4 {
+		checkpoint(0)
+	}
+	process(kv.AppendBatch(nil, 2, 1, 1, kv.AppendCommand(nil, &kv.Command{Op: kv.OpPut, Key: "wrong"})))
+	wrong := index
+	checkpoint(0)
+	checkpoint(1)
+	checkpoint(1)
+	if s := f.View.Consistency.Load(); s != consistency.Suspect {
+		t.Fatalf("with one member that disagrees: %v", s)
+	}
+	compared := f.View.Report.Load().Compared
+	process(kv.AppendChecksum(nil, kv.Checksum{Member: 3, Index: compared.Index, Sum: compared.Checksum ^ 1}))
+	if s := f.View.Consistency.Load(); s != consistency.Diverged {
+		t.Fatalf("with two members that disagree: %v", s)
+	}
+	if disk.good == 0 || disk.good >= wrong || disk.applied == 0 {
+		t.Errorf("snapshots up to entry %d count as good; the data is wrong since entry %d", disk.good, wrong)
+	}
+}
+
+// commit applies the next log entry.
+func (f *FSM) commit(t *testing.T, data []byte) {
+	t.Helper()
+	e := &raftpb.Entry{Index: new(f.View.Applied.At() + 1), Term: new(uint64(1)), Data: data}
+	if err := f.Process(&Commit{Entries: []*raftpb.Entry{e}}); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// install replaces the data with a snapshot from the leader.
+func (f *FSM) install(t *testing.T, state *kv.State) {
+	t.Helper()
+	f.Disk = &snapshotDisk{state: state}
+	if err := f.Process(&Commit{Snapshot: &storage.SnapshotHeader{Index: state.Applied()}}); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// propose returns the proposal of a client of this member, and its log entry.
+func (f *FSM) propose(c kv.Command) (*proposal.Proposal, []byte) {
+	p := proposal.New(&c)
+	f.Proposals.Add(p, 0)
+	return p, f.Proposals.Next().Data
+}
+
+// wantUnknown checks that a proposal has ended with an unknown outcome.
+func wantUnknown(t *testing.T, p *proposal.Proposal) {
+	t.Helper()
+	select {
+	case <-p.Done():
+		if r, err := p.Outcome(); !errors.Is(err, errs.CommitTimeout) {
+			t.Errorf("the write returned revision %d, %v; want an unknown outcome", r.Revision, err)
+		}
+	default:
+		t.Error("the write has no response")
+	}
+}
+
+func TestNoResultsFromWrongData(t *testing.T) {
+	f, _ := newTestFSM()
+	p, entry := f.propose(kv.Command{Op: kv.OpPut, Key: "k"})
+	f.View.Consistency.Store(consistency.Diverged)
+	f.commit(t, entry)
+	wantUnknown(t, p)
+}
+
+// If a write was proposed twice, and its first copy is part of a snapshot from the leader, its result is not known.
+func TestWriteInInstalledSnapshot(t *testing.T) {
+	f, _ := newTestFSM()
+	leader, _ := newTestFSM()
+	p, entry := f.propose(kv.Command{Op: kv.OpPut, Key: "k"})
+	leader.commit(t, entry)
+	f.install(t, leader.Data.State)
+	f.commit(t, entry)
+	wantUnknown(t, p)
+}
+
+// foreignBatch returns a batch that another process has proposed under this member's ID.
+func (f *FSM) foreignBatch(incarnation, seq uint64) []byte {
+	return kv.AppendBatch(nil, f.Config.ID, incarnation, seq, kv.AppendCommand(nil, &kv.Command{Op: kv.OpPut, Key: "x"}))
+}
+
+// If a machine is reverted together with its memory, the process reuses sequence numbers. It must not return the
+// results of the earlier batches with these numbers, and must switch to a new incarnation.
+func TestBatchesFromBeforeRevert(t *testing.T) {
+	f, _ := newTestFSM()
+	first, entry := f.propose(kv.Command{Op: kv.OpPut, Key: "first"})
+	second, _ := f.propose(kv.Command{Op: kv.OpPut, Key: "second"})
+	incarnation := kv.BatchIncarnation(entry, f.Config.ID)
+	f.commit(t, f.foreignBatch(incarnation, 1))
+	wantUnknown(t, first)
+	f.commit(t, f.foreignBatch(incarnation, 3))
+	wantUnknown(t, second) // its sequence number is unused, so it may still take effect
+
+	_, entry = f.propose(kv.Command{Op: kv.OpPut, Key: "third"})
+	if kv.BatchIncarnation(entry, f.Config.ID) == incarnation {
+		t.Error("the incarnation was not renewed")
+	}
+}
+
+// A write that may already be included in a snapshot is not proposed again with a new incarnation.
+func TestSupersededWriteInSnapshot(t *testing.T) {
+	f, _ := newTestFSM()
+	leader, _ := newTestFSM()
+	p, entry := f.propose(kv.Command{Op: kv.OpPut, Key: "k"})
+	leader.commit(t, entry)
+	f.install(t, leader.Data.State)
+	f.commit(t, f.foreignBatch(1000, 1))
+	wantUnknown(t, p)
+}
+
+// Data that is replaced before a majority has confirmed it reaches neither writers, nor watchers, nor snapshots.
+func TestSuspectDataIsReplaced(t *testing.T) {
+	f, snapshots := newTestFSM()
+	w, err := f.View.Watches.Add(watch.Filter{Keys: []string{"wrong"}}, 0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer w.Close()
+	p, entry := f.propose(kv.Command{Op: kv.OpPut, Key: "wrong"})
+	f.View.Consistency.Store(consistency.Suspect)
+	f.commit(t, entry)
+	if f.Snapshot(); *snapshots != 0 {
+		t.Error("a snapshot was started")
+	}
+	right := kv.NewState()
+	right.Apply(9, &kv.Batch{Commands: []kv.Command{{Op: kv.OpPut, Key: "right"}}}, nil)
+	f.install(t, right)
+	wantUnknown(t, p)
+	f.View.Watches.PublishHistory(right.History(), 1)
+	if n, _ := w.Take(make([]watch.Message, 1)); n != 0 {
+		t.Error("a watcher received the wrong change")
+	}
+}
+
+// writingDisk pretends to write snapshots, with this result.
+type writingDisk struct {
+	Disk
+	err error
+}
+
+func (d writingDisk) WriteSnapshot(storage.SnapshotHeader, *kv.State) (int64, error) { return 0, d.err }
+
+// When the data turns out to be wrong, its last snapshot is withdrawn, and one that is being written is not recorded.
+func TestDivergenceDuringSnapshot(t *testing.T) {
+	f, _ := newTestFSM()
+	withdrawn, recorded := false, false
+	f.Disk = writingDisk{}
+	f.WithdrawSnapshot = func() { withdrawn = true }
+	f.RecordSnapshot = func(Snapshot) (uint64, bool) { recorded = true; return 0, true }
+	f.markDiverged("test")
+	f.WriteSnapshot(storage.SnapshotHeader{Index: 1}, f.Data.State)
+	if !withdrawn || recorded {
+		t.Errorf("withdrawn: %v, recorded: %v", withdrawn, recorded)
+	}
+}
+
+func TestPostponedSnapshotIsRetried(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f, snapshots := newTestFSM()
+		f.Disk = writingDisk{err: syscall.ENOSPC}
+		f.WriteSnapshot(storage.SnapshotHeader{Index: 1}, f.Data.State)
+		f.SnapshotEnded(<-f.Written)
+		if f.commit(t, nil); *snapshots != 0 {
+			t.Error("it was retried immediately")
+		}
+		time.Sleep(snapshotRetry)
+		if f.commit(t, nil); *snapshots != 1 {
+			t.Error("it was not retried")
+		}
+	})
+}
+
+// The results for idempotency keys expire by the lease clock, so that clock runs even if there are no leases.
+func TestClockRunsForIdempotencyKeys(t *testing.T) {
+	f, _ := newTestFSM()
+	_, entry := f.propose(kv.Command{Op: kv.OpPut, Key: "k", Once: &kv.Once{Key: "once"}})
+	if f.commit(t, entry); !f.View.Clock.Load().Active {
+		t.Error("the clock is stopped")
+	}
+}

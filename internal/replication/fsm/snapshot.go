@@ -1,0 +1,139 @@
+package fsm
+
+import (
+	"errors"
+	"fmt"
+	"time"
+
+	"go.uber.org/zap"
+
+	"pontoon/internal/data/kv"
+	"pontoon/internal/replication/consistency"
+	"pontoon/internal/replication/storage"
+)
+
+// A snapshot is written in three steps: Snapshot clones the data, which is a copy-on-write tree; WriteSnapshot writes
+// the clone to a file while writes continue; RecordSnapshot makes the raft loop record it in the log. Then older files
+// are deleted.
+
+// snapshotRetry is the time after which a snapshot that did not fit on the disk is retried. Until then the log grows,
+// within the space that is already allocated.
+const snapshotRetry = 2 * time.Second
+
+// Disk is what the state machine needs from the data directory.
+type Disk interface {
+	// WriteSnapshot writes a file and returns its size in bytes.
+	WriteSnapshot(h storage.SnapshotHeader, state *kv.State) (int64, error)
+	ReadSnapshot(index uint64) (storage.SnapshotHeader, *kv.State, error)
+	// Purge deletes snapshots before oldest, and the log that only they need.
+	Purge(oldest uint64) error
+	// QuarantineSnapshots renames the snapshots after good, up to applied, and returns their names.
+	QuarantineSnapshots(good, applied uint64) ([]string, error)
+}
+
+// Snapshot is the result of writing a snapshot.
+type Snapshot struct {
+	Header    storage.SnapshotHeader
+	Bytes     int64 // size of the file
+	Err       error
+	Postponed bool // it did not fit on the disk
+}
+
+// snapshotDue reports whether to write a snapshot. Snapshots are frequent enough that a restart replays little. If
+// entries are large, they are rare enough that a snapshot does not cost more than the log that it replaces, unless a
+// restart would not have enough memory for that much log. If the disk is nearly full, a snapshot is also due when the
+// data has become much smaller, because it frees space.
+func (f *FSM) snapshotDue() bool {
+	return f.since.entries >= f.Config.SnapshotEntries ||
+		f.since.bytes >= min(max(f.Config.SnapshotBytes, f.snapshotted), f.Config.MaxReplay()) ||
+		f.Quota.DiskLow() && f.Quota.Data() < f.since.data/2
+}
+
+// Snapshot starts to write the current data to a file, unless another snapshot is being written.
+func (f *FSM) Snapshot() {
+	if f.failed || f.writing || f.View.Consistency.Load() != consistency.Consistent || time.Now().Before(f.notBefore) ||
+		f.members == nil || len(f.members.Members) == 0 {
+		return
+	}
+	_, state := f.Data.Present(true)
+	h := storage.SnapshotHeader{Index: state.Applied(), Term: f.term, Members: f.members}
+	if h.Index == 0 {
+		return
+	}
+	f.writing = true
+	f.since.entries, f.since.bytes, f.since.data = 0, 0, state.Memory()
+	f.StartWriter(h, state)
+}
+
+// WriteSnapshot writes a snapshot, records it in the log, and deletes what it replaces.
+func (f *FSM) WriteSnapshot(h storage.SnapshotHeader, state *kv.State) {
+	start := time.Now()
+	size, err := f.Disk.WriteSnapshot(h, state)
+	s := Snapshot{Header: h, Bytes: size, Err: err}
+	switch {
+	case storage.NoRoom(err): // no data is lost: it is in the log
+		f.Log.Error("snapshot postponed: not enough disk space; the log keeps growing until you free some",
+			zap.Uint64("index", h.Index), zap.Error(err))
+		f.Written <- Snapshot{Postponed: true}
+		return
+	case errors.Is(err, kv.ErrBroken):
+		f.Broken <- s
+		f.Written <- Snapshot{}
+		return
+	case err == nil && f.View.Consistency.Load() == consistency.Diverged:
+		f.Written <- Snapshot{} // a file that is not recorded in the log is never loaded
+		return
+	}
+	oldest, ok := f.RecordSnapshot(s)
+	if !ok {
+		return
+	}
+	f.purge(oldest)
+	took := time.Since(start)
+	f.Metrics.SnapshotWrite.Observe(took.Seconds())
+	f.Log.Info("snapshot written",
+		zap.Uint64("index", h.Index), zap.Int64("bytes", size), zap.Duration("took", took.Round(time.Millisecond)))
+	f.Written <- s
+}
+
+// purge deletes what only snapshots before oldest needed; 0: nothing. If it fails, that costs only space.
+func (f *FSM) purge(oldest uint64) {
+	if oldest == 0 {
+		return
+	}
+	if err := f.Disk.Purge(oldest); err != nil {
+		f.Log.Error("could not delete old snapshots and log; is the data directory writable?", zap.Error(err))
+	}
+}
+
+// SnapshotEnded allows the next snapshot.
+func (f *FSM) SnapshotEnded(s Snapshot) {
+	f.writing = false
+	if s.Postponed {
+		f.notBefore = time.Now().Add(snapshotRetry)
+		f.since.entries = max(f.since.entries, f.Config.SnapshotEntries) // still due
+		return
+	}
+	f.snapshotted = s.Bytes
+}
+
+// restore replaces the data with that of an installed snapshot.
+func (f *FSM) restore(h *storage.SnapshotHeader) error {
+	got, state, err := f.Disk.ReadSnapshot(h.Index)
+	if err != nil {
+		return fmt.Errorf("%w: load snapshot: %w", storage.ErrDisk, err)
+	}
+	state.BeforeDrop(f.keepChanges)
+	f.Data.Lock()
+	old := f.Data.State
+	f.Data.State = state
+	f.keepChanges(old.History(), old.Revision())
+	f.Data.Unlock()
+	f.members, f.term, f.loaded = got.Members, got.Term, h.Index
+	f.since.entries, f.since.bytes, f.since.data = 0, 0, state.Memory()
+	f.snapshotted = state.Bytes()
+	f.Proposals.SnapshotLoaded()
+	f.resetConsistency(h.Index)
+	f.purge(h.Index) // the log starts here, so older snapshots are useless
+	return nil
+}

@@ -1,0 +1,64 @@
+package join
+
+import (
+	"encoding/json"
+	"io"
+	"net"
+	"net/http"
+	"strings"
+	"time"
+
+	"go.uber.org/zap"
+
+	"pontoon/internal/base/errs"
+	"pontoon/internal/base/logging"
+	"pontoon/internal/replication/transport"
+)
+
+// serveWaiting serves both ports of a member that is not in a cluster yet, until stop is called.
+// Peers receive info, unless it is nil, and clients receive an error with the result of waits.
+func serveWaiting(
+	peers, clients net.Listener, info *transport.ClusterInfo, waits func() string, log *zap.Logger,
+) (stop func()) {
+	serve := func(l net.Listener, h http.HandlerFunc) *http.Server {
+		s := &http.Server{
+			Handler: h, ReadHeaderTimeout: 5 * time.Second, ErrorLog: logging.ErrorLog(log),
+			MaxHeaderBytes: 64 << 10,                                   // clients may not read the responses, so
+			HTTP2:          &http.HTTP2Config{MaxConcurrentStreams: 8}, // limit what is kept for each connection
+		}
+		go func() { _ = s.Serve(l) }() // an error means that it was stopped, or that peers cannot connect
+		return s
+	}
+	peer := serve(peers, func(w http.ResponseWriter, r *http.Request) {
+		if info == nil || r.URL.Path != transport.InfoPath || r.Method != http.MethodGet {
+			http.Error(w, transport.ErrNoData.Error(), http.StatusServiceUnavailable)
+			return
+		}
+		w.Header().Set("Content-Type", "application/json")
+		_ = json.NewEncoder(w).Encode(info) // an error means that the caller has left
+	})
+	client := serve(clients, func(w http.ResponseWriter, r *http.Request) { serveClient(w, r, waits()) })
+	return func() {
+		_, _ = peer.Close(), client.Close()
+		_, _ = peers.Close(), clients.Close() // a server that was closed before it started does not close its listener
+	}
+}
+
+// serveClient tells clients to retry. /livez reports success, so that orchestrators do not restart
+// the process.
+func serveClient(w http.ResponseWriter, r *http.Request, why string) {
+	if r.URL.Path == "/livez" {
+		_, _ = io.WriteString(w, "ok\n") // an error here means that the client left
+		return
+	}
+	p := errs.Find(errs.NoCluster)
+	p.Detail = why
+	w.Header().Set("Retry-After", "1")
+	if strings.Contains(r.Header.Get("Accept"), "json") {
+		w.Header().Set("Content-Type", "application/problem+json")
+		w.WriteHeader(p.Status)
+		_ = json.NewEncoder(w).Encode(p)
+		return
+	}
+	http.Error(w, p.Title+": "+p.Detail+"\nhint: "+p.Hint, p.Status)
+}

@@ -1,0 +1,318 @@
+package join
+
+import (
+	"bytes"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"path/filepath"
+	"reflect"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"go.uber.org/zap"
+
+	"pontoon/internal/base/config"
+	"pontoon/internal/base/membership"
+	"pontoon/internal/replication/storage"
+	"pontoon/internal/replication/transport"
+)
+
+func peerURL(id uint64) string { return fmt.Sprintf("http://127.0.0.1:%d", 1000+id) }
+
+// A member that cannot join learns why and what to do, even if other peers are down.
+func TestJoinErrors(t *testing.T) {
+	var response any
+	status := http.StatusOK
+	srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		w.WriteHeader(status)
+		if err := json.NewEncoder(w).Encode(response); err != nil {
+			t.Error(err)
+		}
+	}))
+	t.Cleanup(srv.Close)
+	down := "http://127.0.0.1:1"
+	cfg := config.Config{ID: 4}
+	cfg.Cluster = []membership.Peer{{ID: 1, URL: srv.URL}, {ID: 2, URL: down}, {ID: 4, URL: peerURL(4)}}
+	own := []membership.Peer{{ID: 4, URL: peerURL(4)}}
+	member := func(id, url, number uint64) membership.Member {
+		return membership.Member{ID: id, PeerURLs: []string{peerURL(url)}, InstanceID: number}
+	}
+	first := member(1, 1, 0)
+	table := func(ms ...membership.Member) transport.ClusterInfo {
+		members := append([]membership.Member{first}, ms...)
+		return transport.ClusterInfo{Member: 1, Members: &membership.Table{ClusterID: 7, Members: members}}
+	}
+	replaced := table(member(20, 4, 0))
+	replaced.Members.Removed = []uint64{4}
+	for _, tt := range []struct {
+		response any
+		status   int
+		cfg      config.Config
+		want     string
+		refusal  error // the error that it wraps, if waiting is useless
+	}{
+		{table(), 200, cfg, "pontoon members add --id 4 " + peerURL(4) + " --endpoints HOST:PORT;", nil},
+		{table(member(20, 4, 0)), 200, cfg, "start it with --id 20", nil},
+		{table(member(4, 5, 0), member(20, 4, 0)), 200, cfg, "start it with --id 20", storage.ErrRefused},
+		{replaced, 200, cfg, "start it with --id 20", storage.ErrRefused},
+		{table(member(4, 5, 0)), 200, cfg, "pontoon members move 4 " + peerURL(4), storage.ErrRefused},
+		{table(member(4, 4, 8)), 200, cfg, "remove it (pontoon members remove 4 ", storage.ErrRefused},
+		{transport.ClusterInfo{Member: 1, Number: 3}, 200, cfg, "without --join", nil},
+		{"not found", 404, cfg, "--cluster needs the peer URLs", nil},
+		{nil, 200, config.Config{ID: 4, Cluster: append(own, membership.Peer{ID: 2, URL: down})},
+			"no response from " + down, nil},
+		{nil, 200, config.Config{ID: 4, Cluster: own}, "--join requires", config.ErrUsage},
+	} {
+		response, status = tt.response, tt.status
+		_, _, err := (&Joiner{Cfg: tt.cfg, Number: 7, Log: zap.NewNop()}).queryMembers(t.Context())
+		if err == nil || !strings.Contains(err.Error(), tt.want) {
+			t.Errorf("got %v, want %q", err, tt.want)
+		}
+		for _, end := range []error{storage.ErrRefused, config.ErrUsage} {
+			if errors.Is(err, end) != (tt.refusal == end) {
+				t.Errorf("%v: wraps %v: %v", err, end, errors.Is(err, end))
+			}
+		}
+	}
+}
+
+// If a member is missing, the others wait and say for which one. Members with different lists also
+// wait.
+func TestJoinersWait(t *testing.T) {
+	var peers []membership.Peer
+	all := make([]*Joiner, 2)
+	for i := range all {
+		cfg := config.Config{ID: uint64(i + 1), ClusterToken: "x"}
+		all[i] = &Joiner{Number: uint64(i + 1), MayBootstrap: true, Log: zap.NewNop(), Cfg: cfg}
+		peers = append(peers, membership.Peer{ID: uint64(i + 1), URL: newPeer(t, func() any { return all[i].info() })})
+	}
+	all[0].Cfg.Cluster = append(slices.Clone(peers), membership.Peer{ID: 3, URL: "http://127.0.0.1:1"})
+	all[1].Cfg.Cluster = peers
+	query := func(b *Joiner) string {
+		table, numbers, err := b.queryMembers(t.Context())
+		if table != nil || len(numbers) != 1 || err == nil {
+			t.Fatalf("table %v, numbers %v, %v", table, numbers, err)
+		}
+		return err.Error()
+	}
+	if why := query(all[1]); !strings.Contains(why, peers[0].URL+" is member 1 of the cluster") ||
+		!strings.Contains(why, "3 (http://127.0.0.1:1)") {
+		t.Errorf("with different lists: %s", why)
+	}
+	all[1].Cfg.Cluster = all[0].Cfg.Cluster
+	all[1].Cfg.ClusterToken = "y"
+	if why := query(all[0]); !strings.Contains(why, "no response from http://127.0.0.1:1") ||
+		!strings.Contains(why, peers[1].URL) || !strings.Contains(why, "to start without one of them") {
+		t.Errorf("with one member down and one with another token: %s", why)
+	}
+}
+
+// A node that was started with the --id of another one is reported, before and after the cluster was created.
+func TestWrongID(t *testing.T) {
+	var info [2]transport.ClusterInfo
+	peers := []membership.Peer{
+		{ID: 1, URL: newPeer(t, func() any { return info[0] })}, {ID: 2, URL: newPeer(t, func() any { return info[1] })},
+	}
+	n := &Joiner{Number: 7, MayBootstrap: true, Log: zap.NewNop(), Cfg: config.Config{ID: 1, Cluster: peers}}
+	info[1] = transport.ClusterInfo{Member: 1, Number: 8, Cluster: describeCluster(&n.Cfg)}
+	want := peers[1].URL + " is the URL of member 2, but the node there was started with --id 1"
+	if _, _, err := n.queryMembers(t.Context()); err == nil || !strings.Contains(err.Error(), want) {
+		t.Errorf("without a cluster: %v, want %q", err, want)
+	}
+	table := membership.New("", peers, map[uint64]uint64{1: 5, 2: 6})
+	info = [2]transport.ClusterInfo{{Member: 1, Members: table}, {Member: 2, Members: table}}
+	want = "member 1 is already running at " + peers[0].URL
+	for _, n.Cfg.Replace = range []bool{false, true} {
+		_, _, err := n.queryMembers(t.Context())
+		if err == nil || !strings.Contains(err.Error(), want) || errors.Is(err, storage.ErrRefused) == n.Cfg.Replace {
+			t.Errorf("with a cluster, --replace=%v: %v, want %q", n.Cfg.Replace, err, want)
+		}
+	}
+}
+
+// newPeer returns the URL of a peer that responds with the result of info.
+func newPeer(t *testing.T, info func() any) (url string) {
+	srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		if err := json.NewEncoder(w).Encode(info()); err != nil {
+			t.Error(err)
+		}
+	}))
+	t.Cleanup(srv.Close)
+	return srv.URL
+}
+
+// hungPeer returns the URL of a peer that accepts connections, but never responds.
+func hungPeer(t *testing.T) string {
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = l.Close() })
+	return "http://" + l.Addr().String()
+}
+
+// A member that has lost its data cannot join, even if another peer hangs. A member that is in
+// --cluster but not in the cluster receives the command that adds it, only once.
+func TestJoinerIsRejected(t *testing.T) {
+	peers := []membership.Peer{{ID: 2, URL: peerURL(2)}, {ID: 3, URL: peerURL(3)}}
+	table := membership.New("x", peers, map[uint64]uint64{2: 5, 3: 7})
+	member := newPeer(t, func() any { return transport.ClusterInfo{Member: 2, Members: table} })
+	b := Joiner{Number: 7, MayBootstrap: true, Log: zap.NewNop(), Cfg: config.Config{ID: 3, ClusterToken: "x"}}
+	b.Cfg.Cluster = []membership.Peer{
+		{ID: 1, URL: hungPeer(t)}, {ID: 2, URL: member}, {ID: 3, URL: peerURL(3)}, {ID: 4, URL: peerURL(4)},
+	}
+	if got, err := b.Enter(t.Context()); err != nil || got.ClusterID != table.ClusterID {
+		t.Errorf("with its instance ID: %v, %v", got, err)
+	}
+	sameMember := strings.Replace(member, "127.0.0.1", "localhost", 1)
+	b.Cfg.Cluster = append(b.Cfg.Cluster[1:], membership.Peer{ID: 5, URL: sameMember})
+	b.Number = 8
+	_, err := b.Enter(t.Context())
+	if !errors.Is(err, storage.ErrRefused) || !strings.Contains(err.Error(), "if the data is lost") {
+		t.Errorf("with another instance ID: %v", err)
+	}
+	b.Cfg.ID = 4
+	table, err = b.poll(t.Context())
+	if table != nil || errors.Is(err, storage.ErrRefused) ||
+		strings.Count(err.Error(), "members add --id 4 "+peerURL(4)) != 1 {
+		t.Errorf("not in the cluster: %v, %v", table, err)
+	}
+}
+
+// A member that is waiting for its first snapshot has an empty table, so it learns from the peers
+// in --cluster that it was removed. A member of a former cluster learns it in the same way.
+func TestRemoved(t *testing.T) {
+	members := []membership.Member{{ID: 1, PeerURLs: []string{peerURL(1)}}}
+	table := &membership.Table{ClusterID: 7, Members: members, Removed: []uint64{4}}
+	member := newPeer(t, func() any { return transport.ClusterInfo{Member: 1, Members: table} })
+	cfg := config.Config{ID: 4}
+	cfg.Cluster = []membership.Peer{{ID: 2, URL: hungPeer(t)}, {ID: 1, URL: member}, {ID: 4, URL: peerURL(4)}}
+	removed := func(cluster uint64) error {
+		return CheckRemoved(t.Context(), transport.PeerClient{}, cfg, &membership.Table{ClusterID: cluster})
+	}
+	start := time.Now()
+	if err := removed(7); err == nil || time.Since(start) > transport.QueryTimeout {
+		t.Errorf("removed, while a peer hangs: %v after %v", err, time.Since(start))
+	}
+	cfg.Cluster = cfg.Cluster[1:]
+	if err := removed(8); err != nil {
+		t.Errorf("in another cluster: %v", err)
+	}
+	table = table.Continued(9)
+	if err := removed(7); err == nil || !strings.Contains(err.Error(), "without member 4") {
+		t.Errorf("in a former cluster: %v", err)
+	}
+	table = &membership.Table{ClusterID: 7, Members: table.Members}
+	if err := removed(7); err != nil {
+		t.Errorf("not removed: %v", err)
+	}
+}
+
+// Whichever peer responds first, a member that wants to recover uses the table in which it was
+// removed, or else the one with the fewest voters.
+func TestAskTable(t *testing.T) {
+	members := func(n uint64) (m []membership.Member) {
+		for id := range n {
+			m = append(m, membership.Member{ID: id + 1, PeerURLs: []string{peerURL(id + 1)}})
+		}
+		return m
+	}
+	old := &membership.Table{ClusterID: 7, Members: members(5)}
+	small := &membership.Table{ClusterID: 7, Members: members(2), Removed: []uint64{3, 4, 5}}
+	gone := &membership.Table{ClusterID: 7, Members: members(4)[1:], Removed: []uint64{1}}
+	for i, tt := range []struct {
+		tables []*membership.Table
+		want   *membership.Table
+	}{
+		{[]*membership.Table{old, small}, small},
+		{[]*membership.Table{small, old}, small},
+		{[]*membership.Table{small, gone, old}, gone},
+		{[]*membership.Table{gone, small}, gone},
+		{nil, nil},
+	} {
+		cfg := config.Config{ID: 1} // member 2 is down
+		cfg.Cluster = []membership.Peer{{ID: 1, URL: peerURL(1)}, {ID: 2, URL: "http://127.0.0.1:1"}}
+		for at, m := range tt.tables {
+			srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+				if err := json.NewEncoder(w).Encode(transport.ClusterInfo{Member: 2, Members: m}); err != nil {
+					t.Error(err)
+				}
+			}))
+			t.Cleanup(srv.Close)
+			cfg.Cluster = append(cfg.Cluster, membership.Peer{ID: uint64(at + 3), URL: srv.URL})
+		}
+		if got := AskTable(t.Context(), transport.PeerClient{}, cfg); !reflect.DeepEqual(got, tt.want) {
+			t.Errorf("%d: got %+v, want %+v", i, got, tt.want)
+		}
+	}
+}
+
+// The header of a snapshot, the incarnation file and the response to a joining member are either rejected, or safe to
+// use.
+func FuzzSmallFiles(f *testing.F) {
+	encode := func(v any) []byte {
+		b, err := json.Marshal(v)
+		if err != nil {
+			f.Fatal(err)
+		}
+		return b
+	}
+	table := membership.New("x", []membership.Peer{{ID: 1, URL: peerURL(1)}, {ID: 2, URL: peerURL(2)}}, nil)
+	withoutURLs := &membership.Table{ClusterID: 1, Members: []membership.Member{{ID: 1}, {ID: 2}}}
+	for _, m := range []*membership.Table{table, withoutURLs} {
+		f.Add(encode(storage.SnapshotHeader{Index: 5, Term: 2, Members: m}))
+		f.Add(encode(transport.ClusterInfo{Member: 1, Members: m}))
+	}
+	for _, s := range []string{
+		"", "7\n", "-1", "18446744073709551615", "99999999999999999999", "null", "{}", "[]",
+		`{"index":1,"term":1,"members":null}`,
+		`{"index":1,"term":1,"members":{"cluster_id":"1","members":[null]}}`,
+		`{"index":1,"term":1,"members":{"cluster_id":"1","members":[{"id":1}]}}`,
+	} {
+		f.Add([]byte(s))
+	}
+	dir := f.TempDir()
+	f.Fuzz(func(t *testing.T, data []byte) {
+		if h, err := storage.DecodeHeader(data); err == nil {
+			if err := h.Members.Check(); err != nil || h.Index == 0 {
+				t.Fatalf("accepted %s: %v", data, err)
+			}
+			useTable(h.Members)
+		}
+		if info, err := transport.DecodeInfo(bytes.NewReader(data)); err == nil {
+			useTable(info.Members)
+			_ = CheckJoin(info.Members, config.Default(), 7, "http://peer") // most tables do not contain it
+		}
+		d := &storage.Store{Dir: dir}
+		if err := os.WriteFile(filepath.Join(dir, "incarnation"), data, 0o600); err != nil {
+			t.Fatal(err)
+		}
+		first, err := d.NextIncarnation(0)
+		if err != nil {
+			if !errors.Is(err, storage.ErrRefused) || !strings.Contains(err.Error(), "write a number there") {
+				t.Fatalf("incarnation %q: %v", data, err)
+			}
+			return
+		}
+		if second, err := d.NextIncarnation(0); err != nil || second <= first || first == 0 {
+			t.Fatalf("incarnation %q: %d, then %d, %v", data, first, second, err)
+		}
+	})
+}
+
+// useTable uses a member table as a starting member does.
+func useTable(m *membership.Table) {
+	m.NextID()
+	for _, x := range m.Members {
+		_ = x.PeerURLs[0]
+		remove := membership.Change{Version: membership.ChangeVersion, Op: membership.OpRemove, Member: x}
+		_, _ = m.Apply(remove) // removing the last voter fails
+	}
+}

@@ -1,0 +1,326 @@
+package proposal
+
+import (
+	"bytes"
+	"cmp"
+	"fmt"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"pontoon/internal/base/errs"
+	"pontoon/internal/base/wait"
+	"pontoon/internal/data/kv"
+)
+
+const (
+	maxBatchBytes    = 1 << 20 // of the commands in one log entry; a larger command gets its own entry
+	maxBatchCommands = 4096    // in one log entry
+	maxOpen          = 256     // batches that are not applied yet; far below kv.ReplayWindow
+	maxForwarded     = 2       // the same on a follower, see CanOpen
+)
+
+// Queue holds the commands that this member has yet to propose, and its open batches: those that are proposed but not
+// applied. Only the raft loop may call its methods, except Offer, Withdraw, Applied, SnapshotLoaded and Superseded,
+// which are safe for concurrent use.
+type Queue struct {
+	BatchDelay BatchDelay
+	Clock      func() time.Time // used only to measure durations
+
+	node          uint64
+	incarnation   atomic.Uint64 // identifies this member's batches, together with node
+	appliedIn     atomic.Uint64 // the last incarnation in which a batch was applied
+	seq           atomic.Uint64 // sequence number of the last batch
+	seqAtSnapshot atomic.Uint64 // batches up to this sequence number may have been applied without a call to Applied
+	wake          func()
+	maxOffered    int64        // bytes
+	offered       atomic.Int64 // bytes offered but not added yet, even if their handlers have given up
+
+	waiting  []*Proposal
+	probe    *Proposal // the last one, see addProbe; nil: none
+	appended bool      // a leader has appended to this log since the last batch was forwarded
+
+	mu struct {
+		sync.Mutex
+		open          map[uint64]*Batch   // by seq; the raft loop adds batches, the apply goroutine removes them
+		leaderLatency wait.LatencyTracker // time from forwarding a batch to its application
+		unanswered    time.Time           // since then, no batch was applied, although there was one; zero: all were applied
+	}
+	full atomic.Bool // the last call of CanOpen returned false; written while holding mu
+}
+
+// NewQueue returns an empty queue for one start (incarnation) of a member. Offer accepts up to maxOffered bytes of
+// commands at a time. wake is called when CanOpen may return true again, by the goroutine that made this happen.
+func NewQueue(node, incarnation uint64, maxOffered int64, wake func()) *Queue {
+	q := &Queue{Clock: time.Now, node: node, maxOffered: maxOffered, wake: wake}
+	q.incarnation.Store(incarnation)
+	q.mu.open = map[uint64]*Batch{}
+	return q
+}
+
+// Batch is a log entry of this member that is not applied yet.
+type Batch struct {
+	Data      []byte // of the log entry
+	Proposals []*Proposal
+	Tried     Attempt // the caller sets it when raft has accepted the batch
+	seq       uint64
+	openedAt  time.Time
+}
+
+// fail reports an unknown outcome to the handlers of b, which must already be removed from the open batches.
+func (b *Batch) fail() {
+	for _, p := range b.Proposals {
+		p.Finish(kv.Result{}, errs.CommitTimeout)
+	}
+}
+
+// Attempt records when a batch was proposed, and to which leader.
+type Attempt struct{ Tick, Leader, Term uint64 }
+
+// Offer reserves space for p before it is sent to the raft loop. It returns false if the limit is reached.
+func (q *Queue) Offer(p *Proposal) bool {
+	size := int64(len(p.command))
+	if q.offered.Add(size) <= q.maxOffered {
+		return true
+	}
+	q.offered.Add(-size)
+	return false
+}
+
+// Withdraw releases the space of an offered proposal that was not sent to the raft loop.
+func (q *Queue) Withdraw(p *Proposal) { q.offered.Add(-int64(len(p.command))) }
+
+// Add queues an offered proposal.
+func (q *Queue) Add(p *Proposal, tick uint64) {
+	q.Withdraw(p)
+	p.addedAt = tick
+	q.waiting = append(q.waiting, p)
+}
+
+// Waiting returns the number of commands that are not proposed yet.
+func (q *Queue) Waiting() int { return len(q.waiting) }
+
+// Next packs waiting commands into a new open batch. It returns nil if no command is waiting. Commands whose handlers
+// have given up are dropped, because these have already reported that the command will not be applied.
+func (q *Queue) Next() *Batch {
+	b := &Batch{}
+	var commands [][]byte
+	size, i := 0, 0
+	for ; i < len(q.waiting) && len(commands) < maxBatchCommands; i++ {
+		p := q.waiting[i]
+		if len(commands) > 0 && size+len(p.command) > maxBatchBytes {
+			break
+		}
+		if p.state.CompareAndSwap(queued, proposed) {
+			commands = append(commands, p.command)
+			b.Proposals = append(b.Proposals, p)
+			size += len(p.command)
+		}
+	}
+	q.waiting = slices.Delete(q.waiting, 0, i)
+	if len(commands) == 0 {
+		return nil
+	}
+	b.seq, b.openedAt = q.seq.Add(1), q.Clock()
+	b.Data = kv.AppendBatch(make([]byte, 0, size+64), q.node, q.incarnation.Load(), b.seq, commands...)
+	q.appended = false
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	q.mu.open[b.seq] = b
+	if q.mu.unanswered.IsZero() {
+		q.mu.unanswered = b.openedAt
+	}
+	return b
+}
+
+// Requeue puts the commands of b back to the front of the queue, after raft has dropped it.
+func (q *Queue) Requeue(b *Batch) {
+	if q.removeOpen(b.seq) == nil {
+		return // Applied has removed b, and its proposals may already have been reused for other commands
+	}
+	var back []*Proposal
+	for _, p := range b.Proposals {
+		if p.state.CompareAndSwap(proposed, queued) {
+			back = append(back, p)
+		}
+	}
+	q.waiting = append(back, q.waiting...)
+}
+
+// FailOlder fails the waiting proposals that were added at an old tick. They were never proposed, so err should state
+// that they will not be applied. FailOlder also removes proposals whose handlers have given up.
+func (q *Queue) FailOlder(old func(since uint64) bool, err error) {
+	q.waiting = slices.DeleteFunc(q.waiting, func(p *Proposal) bool {
+		if !old(p.addedAt) {
+			return p.state.Load() == abandoned
+		}
+		if p.state.CompareAndSwap(queued, abandoned) {
+			p.Finish(kv.Result{}, err)
+		}
+		return true
+	})
+}
+
+// Appended records that a leader has appended entries to this member's log.
+func (q *Queue) Appended() { q.appended = true }
+
+// CanOpen reports whether another batch may be opened. leads states whether this member is the leader.
+//
+// The oldest open batch must stay within the replay window; otherwise it could not be proposed again.
+//
+// A follower has at most one open batch, or two if the leader has appended something since the last one: at that
+// moment the leader accepts the next batch. Batches forwarded in between would only wait there, and one large batch
+// costs less than many small ones. This limit does not apply if the leader is far away, because waiting for one
+// response would then take as long as the write itself.
+func (q *Queue) CanOpen(leads bool) bool {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	limit := maxOpen
+	if !leads && !q.mu.leaderLatency.IsHigh() {
+		if limit = 1; q.appended {
+			limit = maxForwarded
+		}
+	}
+	ok := len(q.mu.open) < limit
+	if next := q.seq.Load() + 1; ok && next > kv.ReplayWindow/2 {
+		for seq := range q.mu.open { // order: irrelevant, any old batch is enough
+			ok = ok && seq > next-kv.ReplayWindow/2
+		}
+	}
+	q.full.Store(!ok)
+	return ok
+}
+
+// Applied removes b from the open batches, after the state machine has applied it, and returns it. data is the encoding
+// of b. Applied returns nil for batches of other members, incarnations or processes, and for duplicates.
+func (q *Queue) Applied(b *kv.Batch, data []byte) *Batch {
+	if b.Node != q.node || b.Incarnation != q.incarnation.Load() {
+		return nil
+	}
+	q.appliedIn.Store(b.Incarnation)
+	own := q.removeOpen(b.Seq)
+	if own != nil && !bytes.Equal(own.Data, data) { // a copy of this process used the same Seq; see Superseded
+		own.fail()
+		return nil
+	}
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	now := q.Clock()
+	if own != nil {
+		q.mu.leaderLatency.Observe(now.Sub(own.openedAt))
+	}
+	if q.mu.unanswered = now; len(q.mu.open) == 0 {
+		q.mu.unanswered = time.Time{}
+	}
+	return own
+}
+
+func (q *Queue) removeOpen(seq uint64) *Batch {
+	q.mu.Lock()
+	b := q.mu.open[seq]
+	delete(q.mu.open, seq)
+	wake := q.full.Swap(false)
+	q.mu.Unlock()
+	if wake {
+		q.wake()
+	}
+	return b
+}
+
+// retryTicks is the time after which a forwarded batch is proposed again to the same leader.
+const retryTicks = 10
+
+// Overdue returns the batches to propose again, oldest first. These are batches that went to a previous leader, and
+// batches forwarded retryTicks ago. If all handlers of such a batch have given up, it is closed instead.
+func (q *Queue) Overdue(now Attempt) (again []*Batch) {
+	for _, b := range q.Open() {
+		sameLeader := b.Tried.Leader == now.Leader && b.Tried.Term == now.Term
+		switch {
+		case sameLeader && (now.Leader == q.node || now.Tick-b.Tried.Tick < retryTicks):
+		case !slices.ContainsFunc(b.Proposals, func(p *Proposal) bool { return p.state.Load() == proposed && p != q.probe }):
+			q.removeOpen(b.seq)
+		default:
+			again = append(again, b)
+		}
+	}
+	q.addProbe(now.Tick)
+	return again
+}
+
+// probeTicks is the pause between two probes.
+const probeTicks = 50
+
+// addProbe queues a command without effect if it is unknown whether writes work again and no other command will show
+// it. No handler waits for the result.
+func (q *Queue) addProbe(tick uint64) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	idle := len(q.waiting)+len(q.mu.open) == 0
+	if q.mu.unanswered.IsZero() || !idle || q.probe != nil && tick-q.probe.addedAt < probeTicks {
+		return
+	}
+	q.probe = New(&kv.Command{Op: kv.OpCompact})
+	q.probe.addedAt = tick
+	q.waiting = append(q.waiting, q.probe)
+}
+
+// Doubt records that writes may not work. The queue then proposes a command without effect to find out, unless a batch
+// is open already.
+func (q *Queue) Doubt() {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if q.mu.unanswered.IsZero() {
+		q.mu.unanswered = q.Clock()
+	}
+}
+
+// Problem returns an error if the writes of this member have not succeeded for longer than limit.
+func (q *Queue) Problem(limit time.Duration) error {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if d := q.Clock().Sub(q.mu.unanswered); !q.mu.unanswered.IsZero() && d > limit {
+		return fmt.Errorf("no write through this member has succeeded for %v; pontoon status shows the problems of the leader",
+			d.Truncate(time.Second))
+	}
+	return nil
+}
+
+// Superseded reports whether this process needs a new incarnation because latest, this member's latest batch in the
+// data, is newer than its own. Such a batch comes from another start of this member, or from before the machine was
+// reverted together with its memory.
+func (q *Queue) Superseded(latest kv.BatchID) bool {
+	own := q.incarnation.Load()
+	return latest.Incarnation > own || latest.Incarnation == own && latest.Seq > q.seq.Load()
+}
+
+// SnapshotLoaded records that the state machine has loaded a snapshot, which may contain any of the open batches.
+func (q *Queue) SnapshotLoaded() { q.seqAtSnapshot.Store(q.seq.Load()) }
+
+// IncarnationUsed reports whether a batch of the current incarnation has been applied.
+func (q *Queue) IncarnationUsed() bool { return q.appliedIn.Load() == q.incarnation.Load() }
+
+// Renew switches to a new incarnation after the batch latest has superseded the current incarnation. Open batches that
+// may take effect under the old incarnation fail with an unknown outcome; the others are proposed again.
+func (q *Queue) Renew(incarnation uint64, latest kv.BatchID) {
+	for _, b := range slices.Backward(q.Open()) {
+		if latest.Incarnation > q.incarnation.Load() && b.seq > q.seqAtSnapshot.Load() {
+			q.Requeue(b)
+		} else if q.removeOpen(b.seq) != nil {
+			b.fail()
+		}
+	}
+	q.incarnation.Store(incarnation)
+}
+
+// Open returns the batches that are not applied yet, oldest first.
+func (q *Queue) Open() []*Batch {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	out := make([]*Batch, 0, len(q.mu.open))
+	for _, b := range q.mu.open { // order: sorted below
+		out = append(out, b)
+	}
+	slices.SortFunc(out, func(a, b *Batch) int { return cmp.Compare(a.seq, b.seq) })
+	return out
+}

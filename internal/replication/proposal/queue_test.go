@@ -1,0 +1,227 @@
+package proposal
+
+import (
+	"errors"
+	"slices"
+	"testing"
+	"time"
+
+	"pontoon/internal/base/errs"
+	"pontoon/internal/base/wait"
+	"pontoon/internal/data/kv"
+)
+
+func put(value int) *Proposal {
+	return New(&kv.Command{Op: kv.OpPut, Key: "k", Value: make([]byte, value)})
+}
+
+// applied calls Applied for the batch with number seq of this member.
+func (q *Queue) applied(seq uint64) *Batch {
+	var data []byte
+	if b := q.mu.open[seq]; b != nil {
+		data = b.Data
+	}
+	return q.Applied(&kv.Batch{Node: q.node, Incarnation: q.incarnation.Load(), Seq: seq}, data)
+}
+
+// A handler that gives up gets the right error in each state of its proposal, and its command is not proposed
+// afterwards.
+func TestAbandon(t *testing.T) {
+	for name, x := range map[string]struct {
+		before func(*Queue, *Proposal)
+		want   error
+	}{
+		"waiting":            {func(*Queue, *Proposal) {}, errs.NotProposed},
+		"proposed":           {func(q *Queue, _ *Proposal) { q.Next() }, errs.CommitTimeout},
+		"dropped by raft":    {func(q *Queue, _ *Proposal) { q.Requeue(q.Next()) }, errs.NotProposed},
+		"applied":            {func(q *Queue, p *Proposal) { q.Next(); p.Finish(kv.Result{}, nil) }, nil},
+		"applied with error": {func(q *Queue, p *Proposal) { q.Next(); p.Finish(kv.Result{}, errs.Diverged) }, errs.Diverged},
+		"failed without leader": {func(q *Queue, _ *Proposal) {
+			q.FailOlder(func(uint64) bool { return true }, errs.NoLeader)
+		}, errs.NoLeader},
+	} {
+		q, p := NewQueue(1, 1, 1<<20, func() {}), put(1)
+		q.Add(p, 0)
+		x.before(q, p)
+		if _, err := p.Abandon(); !errors.Is(err, x.want) {
+			t.Errorf("%s: %v, want %v", name, err, x.want)
+		}
+		if b := q.Next(); b != nil {
+			t.Errorf("%s: the command is proposed afterwards", name)
+		}
+		if q.Waiting() != 0 {
+			t.Errorf("%s: the command is still in the queue", name)
+		}
+	}
+}
+
+// Batches have at most maxBatchCommands commands and maxBatchBytes bytes, except a single larger command. The order
+// is kept, even if raft drops a batch.
+func TestBatchesAreBounded(t *testing.T) {
+	q := NewQueue(1, 1, 1<<30, func() {})
+	var all []*Proposal
+	add := func(value int) {
+		all = append(all, put(value))
+		q.Add(all[len(all)-1], 0)
+	}
+	for _, value := range []int{1, 1, 2 * maxBatchBytes, 1} {
+		add(value)
+	}
+	first := q.Next()
+	add(1)
+	q.Requeue(first)
+	for range maxBatchCommands {
+		add(1)
+	}
+	var got []*Proposal
+	var sizes []int
+	for b := q.Next(); b != nil; b = q.Next() {
+		got, sizes = append(got, b.Proposals...), append(sizes, len(b.Proposals))
+	}
+	if want := []int{2, 1, maxBatchCommands, 2}; !slices.Equal(sizes, want) || !slices.Equal(got, all) {
+		t.Errorf("batches have %d commands, want %d; in order: %v", sizes, want, slices.Equal(got, all))
+	}
+}
+
+// CanOpen limits the number of open batches, and keeps the oldest one within the replay window.
+func TestOpenBatchesAreBounded(t *testing.T) {
+	woken := 0
+	q := NewQueue(1, 1, 1<<20, func() { woken++ })
+	open := func() {
+		t.Helper()
+		if q.Add(put(1), 0); !q.CanOpen(true) {
+			t.Fatalf("CanOpen does not allow batch %d", q.seq.Load()+1)
+		}
+		q.Next()
+	}
+	for range maxOpen {
+		open()
+	}
+	if q.CanOpen(true) {
+		t.Fatalf("CanOpen allows more than %d open batches", maxOpen)
+	}
+	for seq := uint64(2); seq <= maxOpen; seq++ {
+		q.applied(seq)
+	}
+	if woken != 1 {
+		t.Fatalf("wake was called %d times, want once", woken)
+	}
+	for q.seq.Load() < kv.ReplayWindow/2 {
+		open()
+		q.applied(q.seq.Load())
+	}
+	if q.CanOpen(true) {
+		t.Fatal("CanOpen allows a batch that removes the oldest open one from the replay window")
+	}
+	if q.Applied(&kv.Batch{Node: 1, Incarnation: 2, Seq: 1}, nil) != nil ||
+		q.Applied(&kv.Batch{Node: 2, Incarnation: 1, Seq: 1}, nil) != nil {
+		t.Fatal("Applied returned a batch for another incarnation or member")
+	}
+	if q.applied(1) == nil || q.applied(1) != nil {
+		t.Fatal("Applied must return a batch exactly once")
+	}
+}
+
+// Batches are proposed again if the leader has changed or does not respond, unless all handlers have given up.
+func TestOverdue(t *testing.T) {
+	tried := Attempt{Tick: 100, Leader: 2, Term: 5}
+	for name, x := range map[string]struct {
+		now  Attempt
+		want int
+	}{
+		"immediately":               {tried, 0},
+		"no response":               {Attempt{100 + retryTicks, 2, 5}, 2},
+		"new leader":                {Attempt{100, 3, 6}, 2},
+		"same leader in a new term": {Attempt{100, 2, 7}, 2},
+		"this member leads":         {Attempt{100, 1, 6}, 2},
+	} {
+		q := NewQueue(1, 1, 1<<20, func() {})
+		for range 3 {
+			p := put(1)
+			q.Add(p, 0)
+			b := q.Next()
+			b.Tried = tried
+			if b.seq == 2 {
+				p.Abandon()
+			}
+		}
+		got := q.Overdue(x.now)
+		if len(got) != x.want || x.want == 2 && (got[0].seq != 1 || got[1].seq != 3 || len(q.Open()) != 2) {
+			t.Errorf("%s: %d batches are proposed again, want %d; %d are open", name, len(got), x.want, len(q.Open()))
+		}
+	}
+	q := NewQueue(1, 1, 1<<20, func() {})
+	q.Add(put(1), 0)
+	q.Next().Tried = Attempt{0, 1, 5}
+	if got := q.Overdue(Attempt{1000, 1, 5}); len(got) != 0 {
+		t.Error("a leader proposes a batch again that is in its own log")
+	}
+}
+
+// Proposals wait for an append in progress, but never longer than two ticks.
+func TestBatchDelay(t *testing.T) {
+	var g BatchDelay
+	g.Proposed(10)
+	if !g.Active(11) || g.Active(12) {
+		t.Error("proposals must wait for up to two ticks")
+	}
+}
+
+// A follower waits until its forwarded batch is applied, unless the leader is far away.
+func TestDistantLeader(t *testing.T) {
+	q := NewQueue(1, 1, 1<<20, func() {})
+	now := time.Now()
+	q.Clock = func() time.Time { return now }
+	for _, x := range []struct {
+		took  time.Duration
+		waits bool
+	}{{wait.MaxNearby, true}, {wait.MaxNearby + 1, false}, {0, true}} {
+		for range 20 {
+			q.Add(put(1), 0)
+			q.Next()
+			now = now.Add(x.took)
+			q.applied(q.seq.Load())
+		}
+		q.Add(put(1), 0)
+		if q.Next(); q.CanOpen(false) == x.waits {
+			t.Errorf("with a latency of %v, the next batch waits: %v, want %v", x.took, !x.waits, x.waits)
+		}
+		q.applied(q.seq.Load())
+	}
+}
+
+// If the data has a later incarnation of this member, all members ignore its batches. Renew proposes them again.
+func TestRenew(t *testing.T) {
+	q := NewQueue(1, 10, 1<<20, func() {})
+	later := kv.BatchID{Incarnation: 11, Seq: 1}
+	var all []*Proposal
+	for range 3 {
+		p := put(1)
+		all = append(all, p)
+		q.Offer(p)
+		q.Add(p, 1)
+		q.Next()
+	}
+	if q.Superseded(kv.BatchID{Incarnation: 10, Seq: 3}) || !q.Superseded(later) {
+		t.Error("wrong state before the renewal")
+	}
+	q.Renew(12, later)
+	b := q.Next()
+	if len(q.Open()) != 1 || !slices.Equal(b.Proposals, all) || q.Superseded(later) {
+		t.Errorf("proposed again: %v; want %v", b.Proposals, all)
+	}
+	if q.Applied(&kv.Batch{Node: 1, Incarnation: 12, Seq: b.seq}, b.Data) != b {
+		t.Error("the batch was not found")
+	}
+}
+
+// The raft loop and the state machine can race to remove the same batch. Only one of them may use its proposals.
+func TestAppliedBatchIsNotRequeued(t *testing.T) {
+	q := NewQueue(1, 10, 1<<20, func() {})
+	q.Add(put(1), 1)
+	b := q.Next()
+	q.applied(b.seq)
+	if q.Requeue(b); q.Waiting() != 0 {
+		t.Error("a command that was applied is waiting to be proposed")
+	}
+}

@@ -1,0 +1,157 @@
+package storage
+
+import (
+	"errors"
+	"os"
+	"path/filepath"
+	"slices"
+	"testing"
+	"time"
+
+	"go.etcd.io/raft/v3/raftpb"
+	"google.golang.org/protobuf/proto"
+
+	"pontoon/internal/base/membership"
+	"pontoon/internal/data/kv"
+	"pontoon/internal/testing/disktest"
+)
+
+// writeLagging creates the data directory of member 1 of 3, optionally a learner. The log contains
+// the entries up to last, and its commit index is last/2.
+func writeLagging(t *testing.T, last uint64, learner bool) (dir string, table *membership.Table) {
+	t.Helper()
+	table = threeMembers()
+	table.Members[0].Learner = learner
+	d := openTestDir(t, t.TempDir())
+	if err := d.Bootstrap(1, table, kv.NewStore()); err != nil {
+		t.Fatal(err)
+	}
+	d.mustLoad(t)
+	var entries []*raftpb.Entry
+	for i := uint64(2); i <= last; i++ {
+		entries = append(entries, entry(i, 4))
+	}
+	d.mustSave(t, hardState(5, 2, last/2), entries...)
+	d.mustClose(t)
+	return d.Dir, table
+}
+
+// After a crash at any step, the next start has either the old files or the new ones, and all
+// entries.
+func TestForceNewCluster(t *testing.T) {
+	disktest.SmallSegments(t, 1<<16)
+	const last = 20
+	from, old := writeLagging(t, last, false)
+	d := openTestDir(t, from)
+	r := d.mustLoad(t)
+	next, err := r.forcedCluster()
+	if err == nil {
+		err = d.writeForced(next)
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	begun := disktest.Copy(t, from)
+	d.mustClose(t)
+	for steps := -1; steps <= len(d.forceNewSteps()); steps++ {
+		dir := disktest.Copy(t, begun)
+		d := &Store{Dir: dir, log: quietLog}
+		if steps < 0 { // the new files are incomplete
+			err = os.Rename(d.forcedDir(), d.forcedDir()+".tmp")
+		}
+		for _, step := range d.forceNewSteps()[:max(steps, 0)] {
+			err = errors.Join(err, step())
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+		d = openTestDir(t, dir)
+		r, err := d.Load()
+		if err != nil {
+			t.Fatalf("after %d steps: %v", steps, err)
+		}
+		if steps < 0 {
+			if r.Last() != last || r.Meta.ClusterID != old.ClusterID {
+				t.Errorf("without complete new files, the log of cluster %x ends at %d", r.Meta.ClusterID, r.Last())
+			}
+		} else {
+			checkForced(t, r, old, last)
+			if _, err := os.Stat(filepath.Join(dir, "replaced", "wal")); err != nil {
+				t.Error(err)
+			}
+		}
+		d.mustClose(t)
+	}
+}
+
+func checkForced(t *testing.T, r *Loaded, old *membership.Table, last uint64) {
+	t.Helper()
+	table := r.Table()
+	if !slices.Equal(table.Voters(), []uint64{1}) ||
+		!table.WasRemoved(old.ClusterID, 2) || !table.WasRemoved(old.ClusterID, 3) ||
+		table.ClusterID == old.ClusterID || r.Meta.ClusterID != table.ClusterID || r.Hard.GetCommit() != r.Last() {
+		t.Errorf("table %+v, log of cluster %x, hard state %v", table, r.Meta.ClusterID, r.Hard)
+	}
+	for _, e := range r.Entries {
+		if e.GetType() == raftpb.EntryNormal && len(e.GetData()) > 0 {
+			disktest.Apply(t, r.State, e)
+		}
+	}
+	// Clients of the lost members have seen revisions and lease IDs that are not in this log.
+	grant := &kv.Batch{Commands: []kv.Command{{Op: kv.OpGrant, TTL: time.Minute}}}
+	lease := r.State.Apply(r.Last()+1, grant, nil)[0].Lease.ID
+	e, ok := r.State.Get("k")
+	if !ok || e.Version != int64(last-1) || r.State.Revision() < kv.SpareRevisions || lease < kv.SpareRevisions {
+		t.Errorf("%+v at revision %d, and a new lease with the ID %d", e, r.State.Revision(), lease)
+	}
+}
+
+// A new cluster can be forced repeatedly, also from a learner.
+func TestForceNewClusterTwice(t *testing.T) {
+	disktest.SmallSegments(t, 1<<16)
+	dir, old := writeLagging(t, 20, true)
+	clusters := []uint64{old.ClusterID}
+	for range 3 {
+		d := openTestDir(t, dir)
+		r := d.mustLoad(t)
+		table, err := d.ForceNewCluster(r)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if !slices.Equal(table.Continues, clusters) || !slices.Equal(table.Voters(), []uint64{1}) {
+			t.Errorf("%+v, want one voter, continuing the clusters %x", table, clusters)
+		}
+		clusters = append(clusters, table.ClusterID)
+		d.mustClose(t)
+	}
+}
+
+// A member whose log contains its own removal can form a new cluster, unless the removal is known to
+// be committed.
+func TestForceNewClusterDuringRemoval(t *testing.T) {
+	disktest.SmallSegments(t, 1<<16)
+	cc, err := membership.EncodeChange(membership.Change{
+		Version: membership.ChangeVersion, Op: membership.OpRemove, Member: membership.Member{ID: 1}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	data, err := proto.Marshal(cc)
+	if err != nil {
+		t.Fatal(err)
+	}
+	dir, old := writeLagging(t, 20, false)
+	d := openTestDir(t, dir)
+	defer d.mustClose(t)
+	r := d.mustLoad(t)
+	r.add(raftpb.EntryConfChangeV2, data)
+	next, err := r.forcedCluster()
+	if err != nil {
+		t.Fatal(err)
+	}
+	checkForced(t, next, old, 20)
+
+	r.Hard.Commit = new(r.Last())
+	if _, err := r.forcedCluster(); err == nil {
+		t.Error("a removed member formed a new cluster")
+	}
+}

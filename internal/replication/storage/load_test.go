@@ -1,0 +1,420 @@
+package storage
+
+import (
+	"bytes"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"hash/crc32"
+	"io"
+	"io/fs"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"path/filepath"
+	"runtime"
+	"strings"
+	"syscall"
+	"testing"
+
+	"go.etcd.io/etcd/server/v3/etcdserver/api/snap"
+	"go.etcd.io/raft/v3/raftpb"
+
+	"pontoon/internal/base/membership"
+	"pontoon/internal/data/kv"
+	"pontoon/internal/testing/disktest"
+)
+
+// newThreeMembers creates and loads the data directory of member 1 of 3.
+func newThreeMembers(t *testing.T) (*Store, *Loaded) {
+	t.Helper()
+	d := openTestDir(t, filepath.Join(t.TempDir(), "data"))
+	if err := d.Bootstrap(1, threeMembers(), kv.NewStore()); err != nil {
+		t.Fatal(err)
+	}
+	return d, d.mustLoad(t)
+}
+
+// A later leader has replaced entries of an old one with a shorter log. They must not be back after
+// a restart, even if the newest snapshot ends among them: with them, this member would vote for a
+// candidate that lacks entries that this member has acknowledged since.
+func TestReplacedEntriesStayGone(t *testing.T) {
+	d, r := newThreeMembers(t)
+	table := r.Snap.Members
+	write := func(term, commit uint64, entries ...*raftpb.Entry) {
+		t.Helper()
+		d.mustSave(t, hardState(term, term, commit), entries...)
+	}
+	for i := uint64(2); i <= 10; i++ {
+		write(2, min(i, 5), crashEntry(i, 2))
+	}
+	write(3, 6, crashEntry(6, 3))
+	for i := uint64(2); i <= 6; i++ {
+		disktest.Apply(t, r.State, crashEntry(i, map[bool]uint64{true: 2, false: 3}[i < 6]))
+	}
+	h := SnapshotHeader{Index: 6, Term: 3, Members: table}
+	d.mustSnapshot(t, h, r.State)
+	dir := d.Dir
+	d.mustClose(t)
+	d = openTestDir(t, dir)
+	r = d.mustLoad(t)
+	if r.Snap.Index != 6 || len(r.Entries) != 0 {
+		t.Errorf("the snapshot at %d is followed by %v", r.Snap.Index, r.Entries)
+	}
+}
+
+// A log is damaged if the terms of its entries decrease, or are higher than the one in the hard
+// state.
+func TestInvalidTermsAreDamage(t *testing.T) {
+	for _, terms := range [][]uint64{{2, 3, 2}, {2, 9}} {
+		d, _ := newThreeMembers(t)
+		for i, term := range terms {
+			d.mustSave(t, hardState(3, 0, 1), crashEntry(uint64(i)+2, term))
+		}
+		dir := d.Dir
+		d.mustClose(t)
+		if _, err := openTestDir(t, dir).Load(); !errors.Is(err, ErrDamaged) {
+			t.Errorf("entries with the terms %v in term 3: %v", terms, err)
+		}
+	}
+}
+
+// A file system that has lost blocks leaves a hole in the file. Later entries show that the log does not end there.
+func TestHoleInLogIsDamage(t *testing.T) {
+	const holeEnd = 3 << 20
+	disktest.SmallSegments(t, 2*holeEnd)
+	d, _ := newTestDir(t, t.TempDir())
+	large := entry(2, 1)
+	large.Data = bytes.Repeat([]byte("x"), holeEnd)
+	d.mustSave(t, hardState(1, 1, 1), large)
+	d.mustSave(t, hardState(1, 1, 1), entry(3, 1))
+	d.mustClose(t)
+	name := disktest.Segments(t, d.Dir)[0]
+	whole, err := os.ReadFile(name)
+	if err != nil {
+		t.Fatal(err)
+	}
+	f, err := os.Create(name)
+	if err != nil {
+		t.Fatal(err)
+	}
+	head, tail := whole[:4096], whole[holeEnd:holeEnd+4096]
+	err = errors.Join(second(f.Write(head)), second(f.WriteAt(tail, holeEnd)), f.Truncate(2*holeEnd), f.Close())
+	if err != nil {
+		t.Fatal(err)
+	}
+	if _, err := readLog(d.LogDir()); err == nil || !strings.Contains(err.Error(), "followed by a later one") {
+		t.Errorf("got %v, want an error about a later write", err)
+	}
+}
+
+// If the size of a record's padding is wrong, the record itself is valid, but the next one cannot be read.
+// It must not look like an incomplete write at the end of the log.
+func TestPaddingIsDamaged(t *testing.T) {
+	disktest.SmallSegments(t, 1<<16)
+	d, _ := newTestDir(t, t.TempDir())
+	for i := uint64(2); i <= 4; i++ {
+		d.mustSave(t, hardState(1<<14, 1, 1), entry(i, 1<<14)) // this term makes all hard states need padding
+	}
+	d.mustClose(t)
+	name := disktest.Segments(t, d.Dir)[0]
+	whole, err := os.ReadFile(name)
+	if err != nil {
+		t.Fatal(err)
+	}
+	padded := 0
+	for _, r := range framesOf(whole) {
+		if whole[r.data-1] == 0 {
+			continue
+		}
+		padded++
+		bad := bytes.Clone(whole)
+		bad[r.data-1] = 0
+		if err := os.WriteFile(name, bad, 0o600); err != nil {
+			t.Fatal(err)
+		}
+		if c, err := readLog(d.LogDir()); err == nil {
+			t.Errorf("without the padding of the record at %d, the log ends with entry %d", r.data, c.last.GetIndex())
+		}
+	}
+	if padded < 4 {
+		t.Errorf("only %d records have padding", padded)
+	}
+}
+
+// A term that could not be written must not be in "synced": the next start would consider the log
+// damaged.
+func TestFailedWriteLeavesNoMark(t *testing.T) {
+	w := writeLog(t, 10, 5)
+	d := openTestDir(t, w.dir)
+	d.mustLoad(t)
+	if err := d.wal.Close(); err != nil { // all further writes fail
+		t.Fatal(err)
+	}
+	if err := d.Save(hardState(2, 1, 10), nil); !errors.Is(err, ErrDisk) {
+		t.Fatal(err)
+	}
+	d.mustClose(t)
+	if last, err := w.reload(t, w.dir); err != nil || last != 10 {
+		t.Errorf("the next start: %d, %v", last, err)
+	}
+}
+
+// After a crash, the log may contain the entries of a write without its hard state. They were not
+// acknowledged, and their term would be higher than that of the log.
+func TestWriteWithoutHardStateIsDropped(t *testing.T) {
+	w := writeLog(t, 10, 5)
+	mark, err := os.ReadFile(filepath.Join(w.dir, "synced"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	d := openTestDir(t, w.dir)
+	d.mustLoad(t)
+	d.mustSave(t, hardState(5, 0, 10), crashEntry(11, 5))
+	d.mustClose(t)
+	disktest.Rewrite(t, disktest.Segments(t, w.dir)[0], func(b []byte) []byte {
+		records := framesOf(b) // the last two are the hard states of the write and of Close
+		clear(b[records[len(records)-3].end:])
+		return b
+	})
+	disktest.Rewrite(t, filepath.Join(w.dir, "synced"), func([]byte) []byte { return mark })
+	for range 2 {
+		if last, err := w.reload(t, w.dir); err != nil || last != 10 {
+			t.Errorf("%d, %v", last, err)
+		}
+	}
+}
+
+// A client has stored the log of another member as a value. If that write is incomplete, the rest
+// of the value must not look like later writes.
+func TestForgedEntries(t *testing.T) {
+	other := writeLog(t, 40, 20)
+	w := writeLog(t, 10, 5)
+	mark, err := os.ReadFile(filepath.Join(w.dir, "synced"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	d := openTestDir(t, w.dir)
+	d.mustLoad(t)
+	end := len(disktest.Used(t, disktest.Segments(t, w.dir)[0]))
+	e := crashEntry(11, 1)
+	e.Data = testBatch("key", string(disktest.Used(t, disktest.Segments(t, other.dir)[0])))
+	d.mustSave(t, hardState(1, 1, 10), e)
+	d.mustClose(t)
+	disktest.Rewrite(t, disktest.Segments(t, w.dir)[0], func(b []byte) []byte {
+		clear(b[end&^511+512 : end&^511+1024])
+		return b
+	})
+	disktest.Rewrite(t, filepath.Join(w.dir, "synced"), func([]byte) []byte { return mark })
+	if last, err := w.reload(t, w.dir); err != nil || last != 10 {
+		t.Errorf("%d, %v", last, err)
+	}
+}
+
+// The name of the data directory is not used as a pattern.
+func TestDirectoryNamedLikeAPattern(t *testing.T) {
+	base := t.TempDir()
+	mine, other := filepath.Join(base, "node[1]"), filepath.Join(base, "node1")
+	w := writeLog(t, 10, 5)
+	if err := os.Rename(w.dir, mine); err != nil {
+		t.Fatal(err)
+	}
+	files := []string{"wal.old/x", "wal.new/x", "snap/spare.tmp", "incarnation.tmp"}
+	for _, f := range files {
+		f = filepath.Join(other, f)
+		if err := errors.Join(os.MkdirAll(filepath.Dir(f), 0o700), os.WriteFile(f, nil, 0o600)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if last, err := w.reload(t, mine); err != nil || last != 10 {
+		t.Errorf("%d, %v", last, err)
+	}
+	for _, f := range files {
+		if _, err := os.Stat(filepath.Join(other, f)); err != nil {
+			t.Errorf("opening %s changed %s: %v", mine, other, err)
+		}
+	}
+}
+
+// Files that this process may not read are not damaged.
+func TestUnreadableIsNotDamaged(t *testing.T) {
+	for _, cause := range []error{fs.ErrPermission, syscall.EMFILE, syscall.ENFILE, syscall.ENOMEM} {
+		err := damaged("the log is damaged: %w", &fs.PathError{Op: "open", Path: "x", Err: cause})
+		if !errors.Is(err, ErrRefused) || errors.Is(err, ErrDamaged) ||
+			strings.Contains(err.Error(), "remove this member") {
+			t.Errorf("%v: %v", cause, err)
+		}
+	}
+	err := damaged("the log is damaged: %w", syscall.EIO)
+	if !errors.Is(err, ErrDamaged) || !strings.HasSuffix(err.Error(), replaceHint) {
+		t.Error(err)
+	}
+}
+
+// An operator who starts a member as the wrong user is not advised to use another directory.
+func TestDirectoryOfAnotherUser(t *testing.T) {
+	hints := map[error]string{syscall.EACCES: "the user that owns it", syscall.EROFS: "; choose another"}
+	for cause, hint := range hints {
+		err := dataDirError(&fs.PathError{Op: "open", Path: "LOCK", Err: cause})
+		if !strings.Contains(err.Error(), hint) {
+			t.Error(err)
+		}
+	}
+}
+
+// A snapshot of a newer version is not damaged: a member that recovered because of it would lose
+// its log.
+func TestNewerSnapshotIsNotDamaged(t *testing.T) {
+	d, _ := newThreeMembers(t)
+	path := d.SnapshotPath(1)
+	b, err := os.ReadFile(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, validChecksum := range []bool{false, true} {
+		b[8] = 2 // the version
+		if validChecksum {
+			body := b[:len(b)-4]
+			b = binary.LittleEndian.AppendUint32(body, crc32.Checksum(body, crc32.MakeTable(crc32.Castagnoli)))
+		}
+		if err := errors.Join(d.Close(), os.WriteFile(path, b, 0o600)); err != nil {
+			t.Fatal(err)
+		}
+		d = openTestDir(t, d.Dir)
+		if _, err = d.Load(); !errors.Is(err, ErrRefused) || errors.Is(err, ErrDamaged) == validChecksum {
+			t.Errorf("valid checksum %v: %v", validChecksum, err)
+		}
+	}
+}
+
+// The commit index on disk may be behind, unless it commits a membership change: a start relies on
+// the members in the committed part of the log.
+func TestMembershipChangeCommitIsDurable(t *testing.T) {
+	d, _ := newThreeMembers(t)
+	d.mustSave(t, hardState(1, 1, 1), changeEntry(t, 2, 1, membership.OpRemove, membership.Member{ID: 3}))
+	d.mustSave(t, hardState(1, 1, 2))
+	r, err := openTestDir(t, disktest.Copy(t, d.Dir)).Load() // as if the process had been killed
+	if err != nil || len(r.Table().Members) != 2 {
+		t.Errorf("after a restart: %+v, %v", r, err)
+	}
+}
+
+// The only remaining voter does not recover, although its newest snapshot lists three: its log
+// contains the removals, committed or not.
+func TestLastVoterDoesNotRecover(t *testing.T) {
+	for _, commit := range []uint64{1, 19} {
+		d, _ := newThreeMembers(t)
+		for i := uint64(2); i < 20; i++ {
+			e := crashEntry(i, 2)
+			if i == 3 || i == 4 {
+				e = changeEntry(t, i, 2, membership.OpRemove, membership.Member{ID: i - 1})
+			}
+			d.mustSave(t, hardState(2, 1, min(i-1, commit)), e)
+		}
+		dir := d.Dir
+		d.mustClose(t)
+		segment := disktest.Segments(t, dir)[0]
+		end := len(disktest.Used(t, segment))
+		disktest.Rewrite(t, segment, func(b []byte) []byte { b[end-8] ^= 1; return b })
+		d = openTestDir(t, dir)
+		r, err := d.LoadOrRecover(d.SalvageTable)
+		if !errors.Is(err, ErrDamaged) || !strings.Contains(err.Error(), "of the 1 voters") {
+			t.Errorf("%v, %v", r, err)
+		}
+	}
+}
+
+// A member can start from either of the two snapshots that it keeps: the record of the older one
+// stays in the log, even if it is the last record of its segment.
+func TestEitherSnapshotIsEnough(t *testing.T) {
+	disktest.SmallSegments(t, 4096)
+	w := written{dir: t.TempDir(), hash: make([]uint64, 21)}
+	d, r := newTestDir(t, w.dir)
+	w.hash[1] = r.State.Hash()
+	for i := uint64(2); i <= 20; i++ {
+		e, size := entry(i, 1), 10
+		if i == 10 { // fills the segment, so that it ends with the record of the snapshot
+			size = 4096
+		}
+		e.Data = testBatch("k", fmt.Sprint(i, strings.Repeat("x", size)))
+		d.mustSave(t, hardState(1, 1, i), e)
+		disktest.Apply(t, r.State, e)
+		w.hash[i] = r.State.Hash()
+		if i%10 > 0 {
+			continue
+		}
+		h := SnapshotHeader{Index: i, Term: 1, Members: singleMember()}
+		d.mustSnapshot(t, h, r.State)
+		d.mustPurge(t)
+	}
+	disktest.Rewrite(t, d.SnapshotPath(20), func(b []byte) []byte { return b[:10] })
+	d.mustClose(t)
+	if last, err := w.reload(t, w.dir); err != nil || last != 20 {
+		t.Errorf("with the snapshot at 10: %d, %v", last, err)
+	}
+}
+
+// A snapshot that has arrived is reported as sent, although its file is closed twice.
+func TestSentSnapshotIsReportedSent(t *testing.T) {
+	d := openTestDir(t, writeLog(t, 10, 5).dir)
+	f, err := d.OpenSnapshot(5)
+	if err != nil {
+		t.Fatal(err)
+	}
+	m := snap.NewMessage(&raftpb.Message{Type: raftpb.MsgSnap.Enum()}, f, f.Size)
+	s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if _, err := io.Copy(io.Discard, r.Body); err != nil {
+			t.Error(err)
+		}
+	}))
+	defer s.Close()
+	resp, err := http.Post(s.URL, "", struct{ io.Reader }{struct{ io.ReadCloser }{m.ReadCloser}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	resp.Body.Close()
+	m.ReadCloser.Close() // as net/http does
+	m.CloseWithError(nil)
+	if sent := <-m.CloseNotify(); !sent || d.mu.sent != 0 {
+		t.Errorf("reported as sent: %v; files still open: %d", sent, d.mu.sent)
+	}
+}
+
+// While a member detects that its data is wrong, it may receive a snapshot that repairs it. That
+// snapshot must not be renamed with its own.
+func TestRepairingSnapshotIsKept(t *testing.T) {
+	d, r := newThreeMembers(t)
+	table := r.Snap.Members
+	for i := uint64(2); i <= 10; i++ {
+		disktest.Apply(t, r.State, crashEntry(i, 3))
+		if i == 6 || i == 10 {
+			if _, err := d.WriteSnapshot(SnapshotHeader{Index: i, Term: 3, Members: table}, r.State); err != nil {
+				t.Fatal(err)
+			}
+		}
+	}
+	files, err := d.QuarantineSnapshots(3, 8)
+	if err != nil || len(files) != 1 || files[0] != d.SnapshotPath(6) {
+		t.Errorf("renamed: %v, %v", files, err)
+	}
+	if _, _, err := d.ReadSnapshot(10); err != nil {
+		t.Error(err)
+	}
+}
+
+// The parent of a data directory may be on a file system that does not support syncing directories.
+// It may also be inaccessible, which cannot be tested as root.
+func TestParentThatCannotBeSynced(t *testing.T) {
+	if runtime.GOOS != "linux" {
+		t.Skip("needs /proc, which cannot be synced")
+	}
+	if err := syncDir("/proc"); err == nil {
+		t.Error("/proc could be synced")
+	}
+	if err := SyncName("/proc/self"); err != nil {
+		t.Error(err)
+	}
+	if err := SyncName(filepath.Join(t.TempDir(), "gone", "data")); !errors.Is(err, fs.ErrNotExist) {
+		t.Error(err)
+	}
+}

@@ -1,0 +1,465 @@
+package storage
+
+import (
+	"bytes"
+	"encoding/binary"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"hash/crc32"
+	"io"
+	"math"
+	"math/rand/v2"
+	"os"
+	"path/filepath"
+	"time"
+
+	"go.etcd.io/etcd/client/pkg/v3/fileutil"
+	"go.etcd.io/etcd/server/v3/storage/wal"
+	"go.etcd.io/etcd/server/v3/storage/wal/walpb"
+	"go.etcd.io/raft/v3/raftpb"
+	"go.uber.org/zap"
+	"google.golang.org/protobuf/proto"
+
+	"pontoon/internal/base/membership"
+)
+
+// The log is etcd's wal. Its checksums cover the data of a record, but neither its type nor its
+// length. A flipped bit in one of these looks like an incomplete last write, and the wal would
+// silently drop everything after it.
+//
+// Therefore, the writes are counted. Each write ends with the hard state. The data of each entry
+// is preceded by the number of writes that were on disk before it, and the file "synced" contains
+// the latest number. The log is damaged if it contains fewer writes than "synced", or than an
+// entry after its apparent end, says. See docs/decisions/log.md for the rationale.
+
+// entryHeader returns the header that precedes the data of an entry: the log's salt, the number of
+// earlier writes (each 8 bytes, little-endian), and a CRC-32C of both. The salt is random, so that
+// clients cannot store values that look like headers.
+func entryHeader(salt, writes uint64) []byte {
+	b := binary.LittleEndian.AppendUint64(make([]byte, 0, entryHeaderSize), salt)
+	b = binary.LittleEndian.AppendUint64(b, writes)
+	return binary.LittleEndian.AppendUint32(b, crc32.Checksum(b, castagnoli))
+}
+
+const entryHeaderSize = 20
+
+func decodeEntryHeader(b []byte, salt uint64) (writes uint64, ok bool) {
+	if len(b) < entryHeaderSize {
+		return 0, false
+	}
+	writes = binary.LittleEndian.Uint64(b[8:])
+	return writes, bytes.Equal(entryHeader(salt, writes), b[:entryHeaderSize])
+}
+
+// Metadata is stored at the start of each log segment, as JSON. It says whose log it is.
+type Metadata struct {
+	Version   int    `json:"v"`
+	ClusterID uint64 `json:"cluster_id,string"`
+	MemberID  uint64 `json:"member_id,string"`
+	// Joined is set if the member was added to an existing cluster. Its log may then start without a
+	// snapshot, because the leader sends the first one.
+	Joined bool   `json:"joined,omitempty"`
+	Number uint64 `json:"number,string,omitempty"` // random ID of the data directory, see membership.Member
+	Salt   uint64 `json:"salt,string"`             // of the entry headers in this log
+}
+
+// raftLog is a wal that counts its writes.
+type raftLog struct {
+	*wal.WAL
+	salt   uint64
+	writes uint64
+
+	term, vote uint64 // of the last hard state that was written since the wal was opened
+}
+
+// Save writes the entries and the hard state, and returns when they are on disk.
+func (l *raftLog) Save(hs *raftpb.HardState, ents []*raftpb.Entry) error {
+	stored := make([]*raftpb.Entry, len(ents))
+	for i, e := range ents {
+		data := append(entryHeader(l.salt, l.writes), e.GetData()...)
+		stored[i] = &raftpb.Entry{Type: e.Type, Term: e.Term, Index: e.Index, Data: data}
+	}
+	walSyncs := len(ents) > 0
+	if hs.GetTerm() > 0 {
+		l.writes++
+		walSyncs = walSyncs || hs.GetTerm() != l.term || hs.GetVote() != l.vote
+		l.term, l.vote = hs.GetTerm(), hs.GetVote()
+	}
+	err := l.WAL.Save(hs, stored)
+	if err == nil && !walSyncs {
+		err = l.Sync() // the wal does not sync if only the commit index has changed
+	}
+	return err
+}
+
+// SaveSnapshot records that the snapshot m is complete. A start uses it only if hs, or a later hard
+// state, commits its index.
+func (l *raftLog) SaveSnapshot(m *raftpb.SnapshotMetadata, hs *raftpb.HardState) error {
+	record := &walpb.Snapshot{Index: m.Index, Term: m.Term, ConfState: m.ConfState}
+	return errors.Join(l.WAL.SaveSnapshot(record), l.Save(hs, nil))
+}
+
+// buildLog creates a complete log in the directory wal.new. fill writes its first records.
+func (d *Store) buildLog(meta Metadata, fill func(*raftLog) error) error {
+	meta.Salt = rand.Uint64()
+	b, err := json.Marshal(meta)
+	if err != nil {
+		return err
+	}
+	w, err := wal.Create(d.log.WithOptions(zap.IncreaseLevel(zap.ErrorLevel)), d.freshWAL(), b)
+	if err != nil {
+		return err
+	}
+	l := &raftLog{WAL: w, salt: meta.Salt}
+	// The wal syncs its first file, but not the name of that file.
+	return errors.Join(fill(l), l.Close(), syncDir(d.freshWAL()), syncDir(d.Dir))
+}
+
+// createLog creates the log. fill writes its first records. After a crash there is either a
+// complete log or none.
+func (d *Store) createLog(meta Metadata, fill func(*raftLog) error) error {
+	if err := d.buildLog(meta, fill); err != nil {
+		return fmt.Errorf("%w: create log: %w", ErrDisk, err)
+	}
+	if err := errors.Join(os.Rename(d.freshWAL(), d.LogDir()), syncDir(d.Dir)); err != nil {
+		return fmt.Errorf("%w: create log: %w", ErrDisk, err)
+	}
+	return nil
+}
+
+// logContent is the result of reading the whole log.
+type logContent struct {
+	head       []byte // encoded metadata
+	meta       Metadata
+	hard       *raftpb.HardState
+	snapshots  []*walpb.Snapshot // oldest first
+	changes    []*raftpb.Entry   // membership changes
+	last       *raftpb.Entry     // last entry, without its data
+	writes     uint64
+	segments   int    // number of segments that reading has reached
+	afterHead  bool   // the latest record was the metadata at the start of a segment
+	newest     string // path of the newest segment
+	end        int64  // offset in newest after the last complete write
+	incomplete bool   // an incomplete write follows, left by a crash
+}
+
+// readLog reads all records without changing any file. On an error, it also returns what it has
+// read before.
+func readLog(dir string) (*logContent, error) {
+	c := &logContent{hard: &raftpb.HardState{}, last: &raftpb.Entry{}}
+	names, err := fileutil.ReadDir(dir, fileutil.WithExt(".wal"))
+	if err != nil {
+		return c, err
+	}
+	var readers []fileutil.FileReader
+	for _, n := range names {
+		c.newest = filepath.Join(dir, n)
+		f, err := os.Open(c.newest)
+		if err != nil {
+			return c, err
+		}
+		defer f.Close()
+		readers = append(readers, fileutil.NewFileReader(f))
+	}
+	dec := wal.NewDecoder(readers...)
+	var rec walpb.Record
+	for err = dec.Decode(&rec); err == nil; err = dec.Decode(&rec) {
+		if err := c.add(dec, &rec); err != nil {
+			return c, err
+		}
+		if dec.LastOffset()%8 != 0 { // the wal pads all records, but no checksum covers the size of the padding
+			return c, fmt.Errorf("segment %d has a damaged record before byte %d", c.segments, dec.LastOffset())
+		}
+		if rec.GetType() != wal.EntryType {
+			c.end = dec.LastOffset()
+		}
+	}
+	if !errors.Is(err, io.EOF) && !errors.Is(err, io.ErrUnexpectedEOF) {
+		return c, err
+	}
+	if c.segments < len(names) || len(names) == 0 {
+		return c, fmt.Errorf("only %d of its %d segments can be read", c.segments, len(names))
+	}
+	c.incomplete = errors.Is(err, io.ErrUnexpectedEOF) || dec.LastOffset() > c.end
+	later, err := c.findLaterEntry()
+	if err == nil && later > 0 {
+		err = fmt.Errorf("%s has an unreadable write at byte %d, followed by a later one at byte %d", c.newest, c.end, later)
+	}
+	return c, err
+}
+
+// errForeignLog is returned for a log of another program or of a newer version of this one.
+var errForeignLog = errors.New("it was not written by this program or by a newer one")
+
+func (c *logContent) add(dec wal.Decoder, rec *walpb.Record) error {
+	afterHead := c.afterHead
+	c.afterHead = false
+	switch rec.GetType() {
+	case wal.CrcType: // first record of each segment
+		c.segments++
+		if crc := dec.LastCRC(); crc != 0 && rec.Validate(crc) != nil {
+			return wal.ErrCRCMismatch
+		}
+		dec.UpdateCRC(rec.GetCrc())
+	case wal.MetadataType:
+		if c.head != nil && !bytes.Equal(c.head, rec.Data) {
+			return errors.New("its segments belong to different logs")
+		}
+		c.head, c.afterHead = rec.Data, true
+		if err := json.Unmarshal(c.head, &c.meta); err != nil || c.meta.Version != 1 {
+			return errForeignLog
+		}
+	case wal.EntryType:
+		return c.addEntry(rec.Data)
+	case wal.StateType:
+		if !afterHead { // otherwise the wal repeats the hard state of the previous segment
+			c.writes++
+		}
+		c.hard = &raftpb.HardState{}
+		return unmarshalAll(rec.Data, c.hard)
+	case wal.SnapshotType:
+		s := &walpb.Snapshot{}
+		c.snapshots = append(c.snapshots, s)
+		return unmarshalAll(rec.Data, s)
+	default:
+		return fmt.Errorf("unknown record type %d", rec.GetType())
+	}
+	return nil
+}
+
+func (c *logContent) addEntry(data []byte) error {
+	e := &raftpb.Entry{}
+	if err := unmarshalAll(data, e); err != nil {
+		return err
+	}
+	writes, ok := decodeEntryHeader(e.GetData(), c.meta.Salt)
+	if c.last.Index == nil { // earlier segments may have been deleted, so start counting here
+		c.writes = writes
+	}
+	if !ok || writes != c.writes {
+		return fmt.Errorf("entry %d does not follow the previous write", e.GetIndex())
+	}
+	for n := len(c.changes); n > 0 && c.changes[n-1].GetIndex() >= e.GetIndex(); n-- { // e replaces them
+		c.changes = c.changes[:n-1]
+	}
+	if membership.IsChange(e) {
+		e.Data = e.Data[entryHeaderSize:]
+		c.changes = append(c.changes, e)
+	}
+	c.last = &raftpb.Entry{Term: e.Term, Index: e.Index}
+	return nil
+}
+
+// unmarshalAll returns an error if data contains fields that m does not have: it is then the data
+// of another type of record.
+func unmarshalAll(data []byte, m proto.Message) error {
+	err := proto.Unmarshal(data, m)
+	if err == nil && len(m.ProtoReflect().GetUnknown()) > 0 {
+		err = fmt.Errorf("a record is not a %T", m)
+	}
+	return err
+}
+
+// unknownEnd is the result of dataEnd if any part of a file may contain data.
+const unknownEnd = math.MaxInt64
+
+// findLaterEntry searches the unreadable rest of the newest segment, after c.end, for the header of
+// an entry that counts more writes than c. Such an entry proves that the unreadable part had been
+// on disk, so it is damaged and not an incomplete write. The result is the offset of the entry in
+// the file, or 0 if there is none.
+func (c *logContent) findLaterEntry() (int64, error) {
+	f, err := os.Open(c.newest)
+	if err != nil {
+		return 0, err
+	}
+	defer f.Close()
+	salt := binary.LittleEndian.AppendUint64(nil, c.meta.Salt)
+	window := make([]byte, 1<<20)
+	end := dataEnd(f) // most of a new segment is only preallocated; reading that part would dominate the startup time
+	for from := c.end; err == nil && from < end; from += int64(len(window) - entryHeaderSize + 1) {
+		var n int
+		n, err = f.ReadAt(window, from)
+		for at := 0; ; at++ {
+			i := bytes.Index(window[at:n], salt)
+			if i < 0 {
+				break
+			}
+			at += i
+			if writes, ok := decodeEntryHeader(window[at:n], c.meta.Salt); ok && writes > c.writes {
+				return from + int64(at), nil
+			}
+		}
+	}
+	if errors.Is(err, io.EOF) {
+		err = nil
+	}
+	return 0, err
+}
+
+// flushLog makes sure that the next reads return what is on disk, however the previous process
+// ended. It syncs data that was written but not synced. It also evicts the file from the page
+// cache: if a sync has failed, the kernel marks the pages as clean, and every reader sees data that
+// is not on disk. Both can affect only the newest segment.
+func (d *Store) flushLog() error {
+	names, err := fileutil.ReadDir(d.LogDir(), fileutil.WithExt(".wal"))
+	if err != nil || len(names) == 0 {
+		return nil // readLog returns a better error
+	}
+	f, err := os.OpenFile(filepath.Join(d.LogDir(), names[len(names)-1]), os.O_RDWR, 0)
+	if err != nil {
+		return err
+	}
+	return errors.Join(fileutil.Fdatasync(f), EvictPageCache(f), f.Close(), syncDir(d.LogDir()))
+}
+
+// clearTornTail overwrites everything after c.end with zeros, and returns when that is on disk.
+func (c *logContent) clearTornTail() error {
+	f, err := os.OpenFile(c.newest, os.O_RDWR, 0)
+	if err != nil {
+		return err
+	}
+	size, err := f.Seek(0, io.SeekEnd)
+	return errors.Join(err, f.Truncate(c.end), f.Truncate(size), f.Sync(), f.Close())
+}
+
+// openLog opens the log for appending, and returns the entries after the snapshot start.
+func (d *Store) openLog(start *walpb.Snapshot, c *logContent) ([]*raftpb.Entry, error) {
+	w, err := wal.Open(d.log.WithOptions(zap.IncreaseLevel(zap.ErrorLevel)), d.LogDir(), start)
+	if err != nil {
+		return nil, err
+	}
+	_, _, ents, err := w.ReadAll()
+	if err != nil {
+		return nil, errors.Join(err, w.Close())
+	}
+	d.wal, d.hard = &raftLog{WAL: w, salt: c.meta.Salt, writes: c.writes}, c.hard
+	if c.last.GetIndex() <= start.GetIndex() {
+		return nil, nil // the wal also returns entries that were replaced later
+	}
+	for _, e := range ents {
+		e.Data = e.Data[entryHeaderSize:]
+		if len(e.Data) == 0 {
+			e.Data = nil
+		}
+	}
+	return ents, nil
+}
+
+// Save writes the hard state and the entries, and returns when they are on disk. It does not write
+// a new commit index alone, unless that commits a membership change: the next write contains it,
+// and raft can determine it again. An error wraps ErrDisk; the store must then not be used again.
+func (d *Store) Save(hs *raftpb.HardState, ents []*raftpb.Entry) error {
+	before := d.hard
+	if hs.GetTerm() > 0 {
+		d.hard = hs
+	}
+	newVote := d.hard.GetTerm() != before.GetTerm() || d.hard.GetVote() != before.GetVote()
+	// A start uses the members in the committed part of the log. Without this write, it could wait for
+	// the vote of a member that has been removed.
+	commitsChange := before.GetCommit() < d.lastChange && d.lastChange <= d.hard.GetCommit()
+	for _, e := range ents {
+		if membership.IsChange(e) {
+			d.lastChange = e.GetIndex()
+		}
+	}
+	if !newVote && !commitsChange && len(ents) == 0 {
+		return nil
+	}
+	start := time.Now()
+	err := d.wal.Save(d.hard, ents)
+	if d.OnSync != nil {
+		d.OnSync(time.Since(start))
+	}
+	return d.saved(err, newVote)
+}
+
+// SaveSnapshot records in the log that the snapshot m, which WriteSnapshot has written, is
+// complete. An error wraps ErrDisk.
+func (d *Store) SaveSnapshot(m *raftpb.SnapshotMetadata) error {
+	d.recorded = append(d.recorded, m.GetIndex())
+	return d.saved(d.wal.SaveSnapshot(m, d.hard), false)
+}
+
+// saved updates the file "synced" after a successful write. After an error it marks the store as
+// broken: a second sync could succeed although data of the first one is lost.
+func (d *Store) saved(err error, newVote bool) error {
+	if err == nil {
+		err = d.setMark(syncMark{d.wal.writes, d.hard.GetTerm()}, newVote)
+	}
+	if err != nil {
+		d.broken = true
+		return fmt.Errorf("%w: write log: %w", ErrDisk, err)
+	}
+	return nil
+}
+
+// Install replaces the log with a new one that starts with the snapshot m, followed by ents. The
+// new log is completely on disk before it is renamed. The old log cannot be continued: after a
+// restart, its entries beyond the snapshot would be back, although they were never committed. An
+// error wraps ErrDisk.
+func (d *Store) Install(m *raftpb.SnapshotMetadata, hs *raftpb.HardState, ents []*raftpb.Entry) error {
+	if err := d.replaceLog(m, hs, ents); err != nil {
+		d.broken = true
+		return fmt.Errorf("%w: create a new log after snapshot %d: %w", ErrDisk, m.GetIndex(), err)
+	}
+	d.recorded = []uint64{m.GetIndex()}
+	return nil
+}
+
+func (d *Store) replaceLog(m *raftpb.SnapshotMetadata, hs *raftpb.HardState, ents []*raftpb.Entry) error {
+	fill := func(l *raftLog) error { return errors.Join(l.SaveSnapshot(m, hs), l.Save(hs, ents)) }
+	if err := d.buildLog(d.meta, fill); err != nil {
+		return err
+	}
+	// The new log counts its writes from 0, so "synced" must not contain a higher number.
+	if err := errors.Join(d.setMark(syncMark{0, d.mark.term}, true), d.wal.Close()); err != nil {
+		return err
+	}
+	d.mu.Lock() // Purge deletes segments that are not locked
+	defer d.mu.Unlock()
+	err := errors.Join(os.Rename(d.LogDir(), d.oldWAL()), os.Rename(d.freshWAL(), d.LogDir()), syncDir(d.Dir))
+	if err != nil {
+		return err
+	}
+	c, err := readLog(d.LogDir())
+	if err != nil {
+		return err
+	}
+	if _, err := d.openLog(&walpb.Snapshot{Index: m.Index, Term: m.Term}, c); err != nil {
+		return err
+	}
+	return errors.Join(d.setMark(syncMark{c.writes, hs.GetTerm()}, true), os.RemoveAll(d.oldWAL()))
+}
+
+// Release unlocks the segments that are not needed after a start from the snapshot at index, so
+// that Purge can delete them.
+func (d *Store) Release(index uint64) error {
+	if err := d.wal.ReleaseLockTo(index); err != nil {
+		return fmt.Errorf("%w: release log: %w", ErrDisk, err)
+	}
+	return nil
+}
+
+// purgeLog deletes the released segments, oldest first: the wal holds locks on all others. It syncs
+// after each deletion, so that a power loss cannot leave a gap.
+func (d *Store) purgeLog() error {
+	names, err := fileutil.ReadDir(d.LogDir(), fileutil.WithExt(".wal"))
+	if err != nil {
+		return err
+	}
+	for _, n := range names {
+		path := filepath.Join(d.LogDir(), n)
+		l, err := fileutil.TryLockFile(path, os.O_WRONLY, 0)
+		if errors.Is(err, fileutil.ErrLocked) {
+			return nil
+		}
+		if err == nil {
+			err = errors.Join(os.Remove(path), l.Close(), syncDir(d.LogDir()))
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}

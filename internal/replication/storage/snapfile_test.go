@@ -1,0 +1,174 @@
+package storage
+
+import (
+	"bytes"
+	"encoding/json"
+	"errors"
+	"io"
+	"os"
+	"path/filepath"
+	"slices"
+	"testing"
+
+	"pontoon/internal/base/errs"
+	"pontoon/internal/base/membership"
+	"pontoon/internal/data/kv"
+)
+
+// A snapshot from another member is verified completely before the file gets its name. Nothing remains of a rejected
+// one.
+func TestReceivedSnapshotsAreVerified(t *testing.T) {
+	const at = 1 << 40
+	d, _ := newTestDir(t, t.TempDir())
+	table := singleMember()
+	file := func(h SnapshotHeader, applied uint64) []byte {
+		state := kv.NewState()
+		state.SetApplied(applied)
+		header, err := json.Marshal(h)
+		if err != nil {
+			t.Fatal(err)
+		}
+		var b bytes.Buffer
+		if err := kv.WriteSnapshot(&b, header, state); err != nil {
+			t.Fatal(err)
+		}
+		return b.Bytes()
+	}
+	fileWith := func(m membership.Member) []byte {
+		changed := *table
+		changed.Members = []membership.Member{m}
+		return file(SnapshotHeader{Index: at, Term: 1, Members: &changed}, at)
+	}
+	good := file(SnapshotHeader{Index: at, Term: 1, Members: table}, at)
+	flipped := slices.Clone(good)
+	flipped[len(flipped)/2] ^= 1
+	fits := func(h SnapshotHeader) error {
+		if h.Index != at {
+			return errors.New("unexpected index")
+		}
+		return nil
+	}
+	endless := &countingReader{}
+	for name, body := range map[string]io.Reader{
+		"another index":     bytes.NewReader(file(SnapshotHeader{Index: at + 1, Term: 1, Members: table}, at+1)),
+		"an invalid URL":    bytes.NewReader(fileWith(membership.Member{ID: 1, PeerURLs: []string{"x"}})),
+		"a missing URL":     bytes.NewReader(fileWith(membership.Member{ID: 1})),
+		"a flipped bit":     bytes.NewReader(flipped),
+		"a missing byte":    bytes.NewReader(good[:len(good)-1]),
+		"an additional one": bytes.NewReader(append(slices.Clone(good), 0)),
+		"no content":        bytes.NewReader(nil),
+		"endless content":   endless,
+	} {
+		if err := d.ReceiveSnapshot(at, body, fits); err == nil {
+			t.Errorf("accepted a snapshot with %s", name)
+		}
+		if left, err := os.ReadDir(d.SnapshotDir()); err != nil || len(left) != 1 {
+			t.Errorf("after a snapshot with %s, there are %v, %v", name, left, err)
+		}
+	}
+	if endless.n > 64<<20 {
+		t.Errorf("read %d bytes that are not a snapshot", endless.n)
+	}
+
+	d.Reserve = 1 << 62
+	if err := d.ReceiveSnapshot(at, bytes.NewReader(good), fits); !errors.Is(err, errs.DiskLow) {
+		t.Errorf("while the disk is low: %v", err)
+	}
+	d.Reserve, d.MaxState = 0, int64(len(good))-1
+	if err := d.ReceiveSnapshot(at, bytes.NewReader(good), fits); !errors.Is(err, errs.MemoryLow) {
+		t.Errorf("a snapshot that does not fit in memory: %v", err)
+	}
+	d.MaxState = 0
+
+	// The file that raft knows is replaced only if it is damaged.
+	other := file(SnapshotHeader{Index: at, Term: 2, Members: table}, at)
+	for _, b := range [][]byte{good, other} {
+		if err := d.ReceiveSnapshot(at, bytes.NewReader(b), fits); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if h, err := d.VerifySnapshot(at); err != nil || h.Term != 1 {
+		t.Errorf("an intact file was replaced: %+v %v", h, err)
+	}
+	if err := os.WriteFile(d.SnapshotPath(at), []byte("damaged"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	if err := d.ReceiveSnapshot(at, bytes.NewReader(good), fits); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := d.VerifySnapshot(at); err != nil {
+		t.Errorf("a damaged file was not replaced: %v", err)
+	}
+	if left, _ := filepath.Glob(filepath.Join(d.SnapshotDir(), "tmp*")); len(left) > 0 {
+		t.Errorf("left %v", left)
+	}
+}
+
+// countingReader reads zeros without end, and counts them.
+type countingReader struct{ n int }
+
+func (r *countingReader) Read(p []byte) (int, error) {
+	clear(p)
+	r.n += len(p)
+	return len(p), nil
+}
+
+// A crash at any step of the first start leaves a directory that can be used.
+func TestBootstrapInterrupted(t *testing.T) {
+	done := t.TempDir()
+	d, _ := newTestDir(t, done)
+	d.mustClose(t)
+	copyTo := func(dir, name, from string) error {
+		return os.CopyFS(filepath.Join(dir, name), os.DirFS(filepath.Join(done, from)))
+	}
+	write := func(name, content string) func(string) error {
+		return func(dir string) error {
+			path := filepath.Join(dir, name)
+			return errors.Join(os.MkdirAll(filepath.Dir(path), 0o700), os.WriteFile(path, []byte(content), 0o600))
+		}
+	}
+	for name, leave := range map[string]func(dir string) error{
+		"nothing":            func(string) error { return nil },
+		"the lock":           write("LOCK", "process 1"),
+		"half a format file": write("format.tmp", "1"),
+		"half a snapshot":    write("snap/0000000000000001.snap.db.tmp", "x"),
+		"a snapshot, no log": func(dir string) error { return copyTo(dir, "snap", "snap") },
+		"a damaged snapshot": write("snap/0000000000000001.snap.db", "x"),
+		"wal.new":            func(dir string) error { return copyTo(dir, "wal.new", "wal") },
+		"an empty wal.new":   func(dir string) error { return os.Mkdir(filepath.Join(dir, "wal.new"), 0o700) },
+		"wal.new.tmp":        func(dir string) error { return copyTo(dir, "wal.new.tmp", "wal") },
+		"a snapshot and wal.new": func(dir string) error {
+			return errors.Join(copyTo(dir, "snap", "snap"), copyTo(dir, "wal.new", "wal"))
+		},
+		"all except the incarnation": func(dir string) error { return copyTo(dir, ".", ".") },
+	} {
+		t.Run(name, func(t *testing.T) {
+			dir := t.TempDir()
+			if err := leave(dir); err != nil {
+				t.Fatal(err)
+			}
+			d := openTestDir(t, dir)
+			if !d.Exists() {
+				if err := d.Bootstrap(1, singleMember(), kv.NewStore()); err != nil {
+					t.Fatal(err)
+				}
+			}
+			r, err := d.LoadOrRecover(d.SalvageTable)
+			if err != nil {
+				t.Fatal(err)
+			}
+			if _, err := d.NextIncarnation(r.SeenIncarnation()); err != nil {
+				t.Fatal(err)
+			}
+			d.mustSave(t, hardState(2, 1, 1), entry(r.Snap.Index+1, 2))
+			if left, err := filepath.Glob(filepath.Join(dir, "*.new*")); err != nil || len(left) > 0 {
+				t.Errorf("left %v, %v", left, err)
+			}
+			d.mustClose(t)
+			d = openTestDir(t, dir)
+			if r := d.mustLoad(t); len(r.Entries) != 1 {
+				t.Errorf("%d entries after a restart, want 1", len(r.Entries))
+			}
+		})
+	}
+}

@@ -1,0 +1,343 @@
+// Package storage keeps one member's files: raft's log, which is etcd's wal, and snapshots
+// of the data.
+//
+//	d, err := storage.Open(dir, id, keep, log) // locks the directory
+//	if !d.Exists() { err = d.Bootstrap(id, table, kv.NewStore()) }
+//	r, err := d.Load()                         // snapshot, entries and hard state after a restart
+//	err = d.Save(hardState, entries)           // returns when they are on disk
+//
+// The package defines the order in which files become durable: first a snapshot's file, then
+// its record in the log, and only then are the files that it replaces released. Data that was
+// reported as durable is never lost silently. At start, the package distinguishes an incomplete
+// last write, which nobody relied on, from damage (ErrDamaged). After a write error, the store
+// must not be used again.
+//
+// The package does not drive raft and does not use the network.
+package storage
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"time"
+
+	"go.etcd.io/etcd/client/pkg/v3/fileutil"
+	"go.etcd.io/etcd/server/v3/storage/wal"
+	"go.etcd.io/raft/v3/raftpb"
+	"go.uber.org/zap"
+
+	"pontoon/internal/base/errs"
+	"pontoon/internal/base/membership"
+	"pontoon/internal/data/kv"
+)
+
+// ErrDisk marks errors of the log or of a snapshot write. The process ends with exit code 3.
+var ErrDisk = errors.New("the disk failed")
+
+// ErrRefused marks a data directory that this process must not use. Its text says why.
+var ErrRefused = errors.New("refusing to start")
+
+// ErrDamaged marks, together with ErrRefused, a log or snapshots with missing or corrupted data.
+// In a cluster with enough voters the member can recover: see LoadOrRecover.
+var ErrDamaged = errors.New("damaged")
+
+// damaged returns the error for damage that Load has found. If the cause is an error of the
+// environment, the files may be intact, so the result is ErrRefused without ErrDamaged.
+func damaged(format string, args ...any) error {
+	for _, arg := range args {
+		if err, ok := arg.(error); ok && isEnvironmentError(err) {
+			return fmt.Errorf("%w: %w; the data may be intact: fix this and restart", ErrRefused, err)
+		}
+	}
+	return &damageError{fmt.Errorf(format, args...)}
+}
+
+// isEnvironmentError reports whether err only means that this process could not read a file.
+func isEnvironmentError(err error) bool {
+	return errors.Is(err, fs.ErrPermission) || errors.Is(err, syscall.EMFILE) ||
+		errors.Is(err, syscall.ENFILE) || errors.Is(err, syscall.ENOMEM)
+}
+
+// damageError wraps the description of the damage. Its text adds what the operator can do.
+type damageError struct{ error }
+
+func (e *damageError) Error() string {
+	return ErrRefused.Error() + ": " + e.error.Error() + "; " + replaceHint
+}
+func (e *damageError) Unwrap() []error { return []error{ErrRefused, ErrDamaged, e.error} }
+
+// Store keeps one member's files. docs/operations.md lists them.
+type Store struct {
+	Dir  string
+	id   uint64
+	keep int // number of snapshots to keep
+	log  *zap.Logger
+	lock *fileutil.LockedFile
+
+	wal        *raftLog
+	broken     bool // a write has failed
+	meta       Metadata
+	hard       *raftpb.HardState   // its commit index may be ahead of the one on disk
+	lastChange uint64              // index of the last membership change in the log
+	OnSync     func(time.Duration) // called with the duration of each sync of the log; may be nil
+
+	Reserve  int64 // bytes of free disk space that ReceiveSnapshot preserves
+	MaxState int64 // maximum size of a received snapshot in bytes, because its data must fit into memory; 0: no limit
+
+	markFile *os.File // the file "synced"
+	mark     syncMark // its content
+	owner    owner    // its content, too; zero until the log is loaded for the first time
+	recorded []uint64 // indexes of the snapshots that are recorded in the log, oldest first
+
+	noInodesSince atomic.Int64 // when the file system ran out of inodes, as UnixNano; 0: it has some
+
+	closed atomic.Bool
+	mu     struct {
+		sync.Mutex
+		sent     int            // number of snapshot files that are open for sending
+		fileWork sync.WaitGroup // see beginFileWork
+	}
+}
+
+// Open locks the data directory and removes incomplete files that a crash has left. If another
+// process holds the lock, Open waits up to 3 seconds for it to shut down. keep is the number of
+// snapshots to keep. Errors that wrap ErrRefused say what the operator can do. A directory in another
+// format is refused before anything in it is changed.
+func Open(dir string, id uint64, keep int, log *zap.Logger) (*Store, error) {
+	dir = filepath.Clean(dir)
+	if _, err := checkFormat(dir); err != nil {
+		return nil, err
+	}
+	if err := makeDir(filepath.Join(dir, "snap")); err != nil {
+		return nil, dataDirError(err)
+	}
+	d := &Store{Dir: dir, id: id, keep: keep, log: log}
+	path := filepath.Join(dir, "LOCK")
+	deadline := time.Now().Add(3 * time.Second)
+	for {
+		l, err := fileutil.TryLockFile(path, os.O_RDWR|os.O_CREATE, 0o600)
+		if err == nil {
+			d.lock = l
+			break
+		}
+		if !errors.Is(err, fileutil.ErrLocked) {
+			return nil, dataDirError(err)
+		}
+		if time.Now().After(deadline) {
+			holder, _ := os.ReadFile(path) // only for the error text
+			return nil, fmt.Errorf("%w: %s is in use by %s; stop that process, or check --id and --data-dir",
+				ErrRefused, dir, strings.TrimSpace(string(holder)))
+		}
+		time.Sleep(20 * time.Millisecond)
+	}
+	holder := fmt.Sprintf("process %d (member %d)\n", os.Getpid(), id)
+	if err := errors.Join(d.lock.Truncate(0), second(d.lock.WriteAt([]byte(holder), 0))); err != nil {
+		return nil, errors.Join(fmt.Errorf("data directory: %w", err), d.Close())
+	}
+	if err := d.recordFormat(); err != nil {
+		return nil, errors.Join(err, d.Close())
+	}
+	// A file "removed" that exists but cannot be read also prevents the start.
+	if reason, err := os.ReadFile(filepath.Join(dir, "removed")); err == nil {
+		return nil, errors.Join(fmt.Errorf("%w: %s", ErrRefused, strings.TrimSpace(string(reason))), d.Close())
+	} else if !errors.Is(err, fs.ErrNotExist) {
+		err = fmt.Errorf("%w: this member may have been removed: %w; repair the disk or choose another --data-dir",
+			ErrRefused, err)
+		return nil, errors.Join(err, d.Close())
+	}
+	if err := errors.Join(d.finishForceNew(), d.clean(), d.resumeRecovery()); err != nil {
+		return nil, errors.Join(fmt.Errorf("data directory: %w", err), d.Close())
+	}
+	return d, nil
+}
+
+// dataDirError adds what to do about a data directory that cannot be used. If only the user is
+// wrong, it does not suggest another directory first: there, the member would have no data.
+func dataDirError(err error) error {
+	hint := "choose another with --data-dir"
+	if errors.Is(err, fs.ErrPermission) {
+		hint = "start this as the user that owns it, or, if it is new, " + hint
+	}
+	return fmt.Errorf("data directory: %w; %s", err, hint)
+}
+
+// Owner returns the ID of the member whose data is in dir, or 0 if there is none or it cannot be
+// read.
+func Owner(dir string) uint64 {
+	b, _ := os.ReadFile(filepath.Join(dir, "synced")) // Load reports the error
+	if _, o, err := decodeSyncMark(b); err == nil && o.member != 0 {
+		return o.member
+	}
+	c, _ := readLog(filepath.Join(dir, "wal")) // "synced" is written only when the log is loaded
+	return c.meta.MemberID
+}
+
+// Rename changes the ID of a member that has no data yet.
+func (d *Store) Rename(id uint64) { d.id = id }
+
+// makeDir creates dir and its parents like os.MkdirAll, and syncs their names to disk.
+func makeDir(dir string) error {
+	parent := filepath.Dir(dir)
+	if parent == dir {
+		return nil
+	}
+	if _, err := os.Stat(dir); err == nil {
+		return nil // Bootstrap syncs the name of a directory that an earlier start created
+	}
+	if err := makeDir(parent); err != nil {
+		return err
+	}
+	if err := os.Mkdir(dir, 0o700); err != nil && !errors.Is(err, fs.ErrExist) {
+		return err
+	}
+	return SyncName(dir)
+}
+
+// clean removes temporary files: snapshots that were being written or received (CreateTemp
+// names them tmp*), and logs that were being created.
+func (d *Store) clean() error {
+	// A crash between the two renames of Install: the new log is complete.
+	if _, err := os.Stat(d.oldWAL()); err == nil && !wal.Exist(d.LogDir()) {
+		if err := errors.Join(os.Rename(d.freshWAL(), d.LogDir()), syncDir(d.Dir)); err != nil {
+			return err
+		}
+	}
+	// Without this sync, a power loss could bring back an old file under the name of the new one,
+	// after the new one has been deleted here.
+	if err := syncDir(d.Dir); err != nil {
+		return err
+	}
+	for _, pattern := range []string{
+		"snap/*.tmp", "snap/tmp*", "alone.tmp", "wal.new", "wal.new.tmp", "wal.old",
+		"incarnation.tmp", "starts.tmp", "number.tmp", "removed.tmp", "synced.tmp", "recovering.tmp",
+		"wal/*.tmp", // the wal would reuse such a file without truncating it
+	} {
+		names, err := fs.Glob(os.DirFS(d.Dir), pattern)
+		if err != nil {
+			return err
+		}
+		for _, n := range names {
+			if err := os.RemoveAll(filepath.Join(d.Dir, n)); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// LogDir returns the directory of the log.
+func (d *Store) LogDir() string { return filepath.Join(d.Dir, "wal") }
+
+func (d *Store) freshWAL() string { return filepath.Join(d.Dir, "wal.new") }
+func (d *Store) oldWAL() string   { return filepath.Join(d.Dir, "wal.old") }
+
+// SnapshotDir returns the directory of the snapshots.
+func (d *Store) SnapshotDir() string { return filepath.Join(d.Dir, "snap") }
+
+// Exists reports whether the directory already contains a member's data: a log, a log that is being
+// replaced, or a file "synced" that proves that there was one. A member that has lost its log must
+// not start as a new one, because it may have voted.
+func (d *Store) Exists() bool {
+	if wal.Exist(d.LogDir()) || wal.Exist(d.oldWAL()) {
+		return true
+	}
+	b, err := os.ReadFile(filepath.Join(d.Dir, "synced"))
+	if errors.Is(err, fs.ErrNotExist) || len(b) == 0 {
+		return false
+	}
+	m, _, err := decodeSyncMark(b)
+	return err != nil || m != syncMark{}
+}
+
+// Bootstrap creates the files of member id. If the process crashes, either all of them exist
+// afterwards or none.
+//
+// The log of an initial member starts with a snapshot at index 1 that contains the member table.
+// Artificial log entries would do as well, but this way, first starts and restarts use the same
+// code, and all members receive the table in the same way. data is the data in this snapshot. If it
+// is nil, the member joins a cluster: the log starts empty, and the leader sends the first snapshot.
+func (d *Store) Bootstrap(id uint64, m *membership.Table, data *kv.State) error {
+	self, _ := m.Get(id)
+	joined := data == nil
+	meta := Metadata{Version: 1, ClusterID: m.ClusterID, MemberID: id, Joined: joined, Number: self.InstanceID}
+	// Once there is a log, a missing file "incarnation" prevents the start, so create it first.
+	err := SyncName(d.Dir)
+	if _, missing := os.Stat(filepath.Join(d.Dir, "incarnation")); missing != nil {
+		err = errors.Join(err, writeFileSync(filepath.Join(d.Dir, "incarnation"), addChecksum("0")))
+	}
+	if err != nil {
+		return fmt.Errorf("%w: create log: %w", ErrDisk, err)
+	}
+	return d.createLog(meta, func(l *raftLog) error {
+		if joined {
+			return nil
+		}
+		data.SetApplied(1)
+		h := SnapshotHeader{Index: 1, Term: 1, Members: m}
+		hs := &raftpb.HardState{Term: new(uint64(1)), Vote: new(uint64(0)), Commit: new(uint64(1))}
+		return errors.Join(second(d.WriteSnapshot(h, data)), l.SaveSnapshot(h.Raft().Metadata, hs))
+	})
+}
+
+// second drops the first of two results, so that the error can be passed on.
+func second[T any](_ T, err error) error { return err }
+
+// beginFileWork must be called before files in snap/ are changed outside the raft loop, and done
+// afterwards. Close waits for this work, because another process may own the directory after it.
+// The error is errs.Stopping if the store is closed.
+func (d *Store) beginFileWork() (done func(), err error) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if d.closed.Load() {
+		return nil, errs.Stopping
+	}
+	d.mu.fileWork.Add(1)
+	return d.mu.fileWork.Done, nil
+}
+
+// Sizes returns the total sizes in bytes of the log segments, including preallocated space, and
+// of the snapshots.
+func (d *Store) Sizes() (walBytes, snapBytes int64) {
+	sum := func(dir string) (n int64) {
+		names, err := os.ReadDir(dir)
+		if err != nil {
+			return 0
+		}
+		for _, e := range names {
+			if info, err := e.Info(); err == nil {
+				n += info.Size()
+			}
+		}
+		return n
+	}
+	return sum(d.LogDir()), sum(d.SnapshotDir())
+}
+
+// Close waits for work on snapshots to end, writes the latest commit index and releases the lock.
+// It may be called more than once.
+func (d *Store) Close() error {
+	d.mu.Lock()
+	closed := d.closed.Swap(true)
+	d.mu.Unlock()
+	if closed {
+		return nil
+	}
+	d.mu.fileWork.Wait()
+	var err error
+	if d.wal != nil && !d.broken {
+		err = errors.Join(d.wal.Save(d.hard, nil), d.wal.Close())
+	}
+	if d.markFile != nil {
+		err = errors.Join(err, d.markFile.Close())
+	}
+	if d.lock != nil {
+		err = errors.Join(err, d.lock.Close())
+	}
+	return err
+}

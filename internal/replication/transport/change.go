@@ -1,0 +1,110 @@
+package transport
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net/http"
+	"strings"
+
+	"go.etcd.io/etcd/client/pkg/v3/types"
+
+	"pontoon/internal/base/errs"
+	"pontoon/internal/base/membership"
+)
+
+// A member forwards membership changes to the leader.
+
+const (
+	changePath     = "/pontoon/change"
+	maxChangeBytes = 128 << 10 // a change with all the URLs that two members may have
+)
+
+// verdict is the response to a change. The zero value means that the change was made.
+type verdict struct {
+	Code   string `json:"code,omitempty"`   // from refusals; empty for any other error
+	Detail string `json:"detail,omitempty"` // follows the text of the code's error, such as ": member 7"
+}
+
+// refusals are the errors that members return to each other. Their codes are part of the protocol: never change one.
+// For an error that wraps two of them the first one counts, so those with an unknown outcome come first.
+//
+// Members or commands also compare these texts, which therefore must not change either:
+//   - "incompatible version" and "cluster ID mismatch": rafthttp reads them from responses with status 412.
+//   - identity.OnlyTLS: members and the command line recognize a port that requires TLS by it.
+//
+// When a member joins, it compares no texts, only status codes and fields of ClusterInfo.
+var refusals = []struct {
+	code string
+	err  error
+}{
+	{"commit_timeout", errs.CommitTimeout},
+	{"transfer_timeout", errs.TransferTimeout},
+	{"no_change", membership.ErrNoChange},
+	{"conflict", membership.ErrConflict},
+	{"bad_request", errs.BadRequest},
+	{"last_voter", errs.LastVoter},
+	{"learner_behind", errs.LearnerBehind},
+	{"member_exists", errs.MemberExists},
+	{"member_not_found", errs.MemberNotFound},
+	{"membership_in_progress", errs.MembershipInProgress},
+	{"no_leader", errs.NoLeader},
+	{"quorum_at_risk", errs.QuorumAtRisk},
+	{"transfer_refused", errs.TransferRefused},
+	{"unsupported", errs.Unsupported},
+}
+
+// newVerdict returns the verdict for the result of a change.
+func newVerdict(err error) verdict {
+	if err == nil {
+		return verdict{}
+	}
+	for _, r := range refusals {
+		if errors.Is(err, r.err) {
+			detail, ok := strings.CutPrefix(err.Error(), r.err.Error())
+			if !ok {
+				detail = ": " + err.Error()
+			}
+			return verdict{Code: r.code, Detail: detail}
+		}
+	}
+	return verdict{Detail: err.Error()}
+}
+
+func (v verdict) err() error {
+	if v == (verdict{}) {
+		return nil
+	}
+	for _, r := range refusals {
+		if v.Code == r.code {
+			return fmt.Errorf("%w%s", r.err, v.Detail)
+		}
+	}
+	return errors.New(v.Code + v.Detail)
+}
+
+// Change calls Node.Change on a peer. Without a response, the outcome is unknown, and the error is
+// errs.CommitTimeout.
+func (t *Transport) Change(ctx context.Context, id types.ID, c membership.Change) error {
+	body, err := json.Marshal(c)
+	if err != nil {
+		return err
+	}
+	var v verdict
+	if err := t.call(ctx, id, http.MethodPost, changePath, body, &v); err != nil {
+		return fmt.Errorf("%w: %w", errs.CommitTimeout, err)
+	}
+	return v.err()
+}
+
+func (t *Transport) change(w http.ResponseWriter, r *http.Request) {
+	var c membership.Change
+	if err := json.NewDecoder(http.MaxBytesReader(w, r.Body, maxChangeBytes)).Decode(&c); err != nil {
+		http.Error(w, "no change of members: "+err.Error(), http.StatusBadRequest)
+		return
+	}
+	v := newVerdict(t.Node.Change(r.Context(), c))
+	w.Header().Set("Content-Type", "application/json")
+	_ = json.NewEncoder(w).Encode(v) // an error means that the caller has left
+}

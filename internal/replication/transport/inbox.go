@@ -1,0 +1,59 @@
+package transport
+
+import (
+	"sync/atomic"
+
+	"go.etcd.io/raft/v3/raftpb"
+	"google.golang.org/protobuf/proto"
+
+	"pontoon/internal/replication/messages"
+)
+
+// Inbox queues messages from peers for the node, and limits their number and total size. Any
+// goroutine may call Put. Only one may receive from C.
+type Inbox struct {
+	C        chan Received // pass each value to Take
+	maxBytes int64
+	bytes    atomic.Int64
+}
+
+// Received is a queued message with its size in memory.
+type Received struct {
+	m     *raftpb.Message
+	bytes int64
+}
+
+// NewInbox returns an inbox for a limited number of messages with a total size of maxBytes, as
+// calculated by MessageBytes.
+func NewInbox(messages int, maxBytes int64) *Inbox {
+	return &Inbox{C: make(chan Received, messages), maxBytes: maxBytes}
+}
+
+// Put reports whether there was space for m. It never blocks.
+func (b *Inbox) Put(m *raftpb.Message) bool {
+	r := Received{m, MessageBytes(m)}
+	if b.bytes.Add(r.bytes) <= b.maxBytes {
+		select {
+		case b.C <- r:
+			return true
+		default:
+		}
+	}
+	b.bytes.Add(-r.bytes)
+	return false
+}
+
+// Take releases the space of r, which was received from C, and returns its message.
+func (b *Inbox) Take(r Received) *raftpb.Message {
+	b.bytes.Add(-r.bytes)
+	return r.m
+}
+
+// messageObject is the size in bytes of Go's objects for a Message and its fields.
+const messageObject = 384
+
+// MessageBytes returns the size of a message in memory: its encoded size, which includes unknown
+// fields, and Go's objects.
+func MessageBytes(m *raftpb.Message) int64 {
+	return int64(messageObject + len(m.GetEntries())*messages.EntryObject + proto.Size(m))
+}

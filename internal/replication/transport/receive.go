@@ -1,0 +1,319 @@
+package transport
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"time"
+
+	"github.com/coreos/go-semver/semver"
+	"github.com/xiang90/probing"
+	"go.etcd.io/etcd/client/pkg/v3/types"
+	"go.etcd.io/etcd/server/v3/etcdserver/api/rafthttp"
+	"go.etcd.io/raft/v3"
+	"go.etcd.io/raft/v3/raftpb"
+	"go.uber.org/zap"
+	"google.golang.org/protobuf/encoding/protowire"
+	"google.golang.org/protobuf/proto"
+
+	"pontoon/internal/base/errs"
+)
+
+// rafthttp handles the streams on the peer port. POST requests are handled here: they contain
+// single messages while there is no stream, or snapshots. rafthttp would accept any number and
+// size, keep a metric for each sender in a message, and write snapshots to disk before checking
+// them.
+
+const (
+	maxMessageBytes     = 64 << 20  // one message, encoded
+	maxFields           = 1 << 20   // fields of one message, which are mostly entries
+	largeMessageBytes   = 64 << 10  // larger messages count for maxLargeMessages
+	maxLargeMessages    = 8         // concurrent; more get 503, and raft sends them again
+	maxSnapMessageBytes = 1 << 20   // the message before a snapshot: metadata and members
+	maxSnapshots        = 4         // concurrent; a leader sends one at a time
+	minSnapshotBytes    = 256 << 10 // of a snapshot, in each SnapshotTimeout
+)
+
+// errBusy results in status 503. rafthttp reports it to raft, which tries again.
+var errBusy = errors.New("this member is receiving too many messages; retry")
+
+var errUnknownPeer = errors.New("unknown peer")
+
+// Handler returns the handler for the peer port. own contains additional handlers by pattern; only
+// members may call them.
+func (t *Transport) Handler(own map[string]http.HandlerFunc) http.Handler {
+	mux := http.NewServeMux()
+	mux.HandleFunc("GET "+rafthttp.RaftStreamPrefix+"/{kind}/{from}", t.forMembers(t.stream))
+	mux.HandleFunc("POST "+rafthttp.RaftPrefix, t.forMembers(t.post(t.message)))
+	mux.HandleFunc("POST "+rafthttp.RaftSnapshotPrefix, t.forMembers(t.post(t.snapshot)))
+	mux.Handle(rafthttp.ProbingPrefix, probing.NewHandler())
+	mux.HandleFunc(InfoPath, t.WriteInfo)
+	mux.HandleFunc("POST "+changePath, t.forMembers(t.change))
+	mux.HandleFunc("POST "+progressPath, t.forMembers(t.progress))
+	for pattern, h := range own {
+		mux.HandleFunc(pattern, t.forMembers(h))
+	}
+	mux.HandleFunc("/", func(w http.ResponseWriter, _ *http.Request) {
+		http.Error(w, "this port is for members; the log shows the port for clients", http.StatusNotFound)
+	})
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		readUntil(http.NewResponseController(w), time.Now().Add(RequestTimeout))
+		mux.ServeHTTP(w, r)
+	})
+}
+
+// forMembers rejects requests whose headers and certificate do not identify the sender as a member of this cluster.
+func (t *Transport) forMembers(h http.HandlerFunc) http.HandlerFunc {
+	return func(w http.ResponseWriter, r *http.Request) {
+		w.Header().Set("X-Etcd-Cluster-ID", t.ClusterID.String())
+		w.Header().Set("X-Server-Version", version) // otherwise rafthttp ignores the status of a stream
+		status, err := t.checkHeaders(r.Header)
+		if err == nil {
+			status, err = t.checkCertificate(r)
+		}
+		if err != nil {
+			t.Node.Refused(err)
+			http.Error(w, err.Error(), status)
+			return
+		}
+		r.Header.Del("X-PeerURLs") // otherwise a caller could make rafthttp connect to any address
+		h(w, r)
+	}
+}
+
+// checkHeaders returns the HTTP status and the error for a request that is not from a member of
+// this cluster.
+func (t *Transport) checkHeaders(h http.Header) (status int, err error) {
+	major := int64(0)
+	for _, name := range []string{"X-Min-Cluster-Version", "X-Server-Version"} { // rafthttp panics if they are invalid
+		if v := h.Get(name); v != "" {
+			parsed, err := semver.NewVersion(v)
+			if err != nil {
+				return http.StatusBadRequest, fmt.Errorf("%s is malformed: %.40q", name, v)
+			}
+			major = parsed.Major
+		}
+	}
+	switch {
+	case h.Get("X-Etcd-Cluster-ID") != t.ClusterID.String():
+		// Invalid IDs are 0, which is not in any table.
+		cluster, _ := types.IDFromString(h.Get("X-Etcd-Cluster-ID"))
+		id, _ := types.IDFromString(h.Get("X-Server-From"))
+		if t.Node.Table().WasRemoved(uint64(cluster), uint64(id)) {
+			// For rafthttp, 410 means "you were removed".
+			return http.StatusGone, errors.New("that member was removed from the cluster")
+		}
+		t.Log.Error("rejected a peer of another cluster; one of the two has a wrong --cluster or --data-dir: "+
+			"compare cluster_id in /v1/status and the members in /v1/members of both",
+			zap.Uint64("peer", uint64(id)), zap.String("url", h.Get("X-PeerURLs")),
+			zap.Stringer("its_cluster", cluster), zap.Stringer("this_cluster", t.ClusterID))
+		return http.StatusPreconditionFailed, rafthttp.ErrClusterIDMismatch
+	case major != 3:
+		return http.StatusPreconditionFailed, errors.New("incompatible version") // rafthttp compares this text
+	}
+	return 0, nil
+}
+
+// checkCertificate returns the HTTP status and the error if a request claims to be from another member than the owner of
+// its certificate, or from a removed one. It runs for each request, because connections can be older than a removal.
+func (t *Transport) checkCertificate(r *http.Request) (status int, err error) {
+	if r.TLS == nil {
+		return 0, nil
+	}
+	// Invalid IDs are 0, which is in no certificate.
+	id, _ := types.IDFromString(cmp.Or(r.PathValue("from"), r.Header.Get("X-Server-From")))
+	if t.Node.IsIDRemoved(uint64(id)) {
+		return removedStatus(r), fmt.Errorf("member %d was removed from the cluster", uint64(id))
+	}
+	if err = t.CheckID(r.TLS.PeerCertificates[0], uint64(id)); err != nil {
+		t.Log.Error("rejected a request from a peer: its certificate belongs to another member",
+			zap.Uint64("peer", uint64(id)), zap.String("from", r.RemoteAddr), zap.Error(err))
+	}
+	return http.StatusUnauthorized, err // not 403: for rafthttp, that means "you were removed"
+}
+
+// removedStatus returns the status by which rafthttp learns that its member was removed.
+func removedStatus(r *http.Request) int {
+	if r.Method == http.MethodGet {
+		return http.StatusGone
+	}
+	return http.StatusForbidden
+}
+
+// linkFrom returns the link to the peer that sends a request, or the HTTP status of the error. If
+// the peer is not in the member table, this member can still respond on the connection that the
+// peer has opened. That is necessary because the table of this member may be outdated: without
+// responses, a leader that was added later could not send it the changes.
+func (t *Transport) linkFrom(hexID string) (*link, int) {
+	id, err := types.IDFromString(hexID)
+	if err != nil || id == 0 || id == t.ID || raft.IsLocalMsgTarget(uint64(id)) {
+		return nil, http.StatusNotFound
+	}
+	if t.Node.IsIDRemoved(uint64(id)) {
+		return nil, http.StatusGone
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if p := t.mu.peers[id]; p != nil {
+		return p.link, 0
+	}
+	unknown := 0
+	for _, p := range t.mu.peers {
+		if p.urls == nil {
+			unknown++
+		}
+	}
+	if t.mu.peers == nil || unknown >= maxUnknownPeers {
+		return nil, http.StatusNotFound
+	}
+	p := &peer{id: id}
+	t.addLocked(p)
+	return p.link, 0
+}
+
+func (t *Transport) stream(w http.ResponseWriter, r *http.Request) {
+	l, status := t.linkFrom(r.PathValue("from"))
+	if l == nil {
+		http.Error(w, errUnknownPeer.Error(), status) // for rafthttp, 410 means "you were removed"
+		return
+	}
+	l.handler.ServeHTTP(w, r)
+}
+
+// post returns a handler that calls receive, and converts its error to an HTTP status.
+func (t *Transport) post(receive func(*http.Request, *link, *body) error) http.HandlerFunc {
+	return func(w http.ResponseWriter, r *http.Request) {
+		l, status := t.linkFrom(r.Header.Get("X-Server-From"))
+		if l == nil {
+			if status == http.StatusGone {
+				status = removedStatus(r)
+			}
+			http.Error(w, errUnknownPeer.Error(), status)
+			return
+		}
+		err := receive(r, l, &body{r.Body, http.NewResponseController(w), time.Now().Add(RequestTimeout)})
+		switch {
+		case err == nil:
+			w.WriteHeader(http.StatusNoContent)
+			return
+		case errors.Is(err, errBusy):
+			status = http.StatusServiceUnavailable
+		case errors.Is(err, errs.DiskLow), errors.Is(err, errs.MemoryLow):
+			status = http.StatusInsufficientStorage
+		default:
+			status = http.StatusBadRequest
+			t.Node.Refused(err)
+		}
+		http.Error(w, err.Error(), status)
+	}
+}
+
+// message receives one message.
+func (t *Transport) message(r *http.Request, l *link, b *body) error {
+	data, err := io.ReadAll(io.LimitReader(b, largeMessageBytes))
+	if err == nil && len(data) == largeMessageBytes {
+		select {
+		case t.large <- struct{}{}:
+			defer func() { <-t.large }()
+		default:
+			return errBusy
+		}
+		var rest []byte
+		rest, err = io.ReadAll(io.LimitReader(b, maxMessageBytes-largeMessageBytes+1))
+		data = append(data, rest...)
+	}
+	switch {
+	case err != nil:
+		return fmt.Errorf("the message is incomplete: %w", err)
+	case len(data) > maxMessageBytes:
+		return fmt.Errorf("the message has more than %d bytes", maxMessageBytes)
+	}
+	m, err := decode(data)
+	if err != nil {
+		return err
+	}
+	if m.GetType() == raftpb.MsgSnap {
+		return errors.New("the snapshot has no file")
+	}
+	return l.accept(r.Context(), m)
+}
+
+// decode rejects messages that would need far more memory than their encoded size.
+func decode(data []byte) (*raftpb.Message, error) {
+	fields := 0
+	for rest := data; len(rest) > 0; fields++ {
+		field, _, n := protowire.ConsumeField(rest)
+		// Field 14 contains nested messages, which are only for local storage threads.
+		if n < 0 || fields == maxFields || field == 14 {
+			return nil, errors.New("invalid message")
+		}
+		rest = rest[n:]
+	}
+	m := &raftpb.Message{}
+	return m, proto.Unmarshal(data, m)
+}
+
+// snapshot receives the length of a message (8 bytes, big-endian), the message, and the snapshot
+// file.
+func (t *Transport) snapshot(r *http.Request, l *link, b *body) error {
+	select {
+	case t.snapshots <- struct{}{}:
+		defer func() { <-t.snapshots }()
+	default:
+		return errBusy
+	}
+	var size [8]byte
+	if _, err := io.ReadFull(b, size[:]); err != nil {
+		return fmt.Errorf("the message is incomplete: %w", err)
+	}
+	n := binary.BigEndian.Uint64(size[:])
+	if n > maxSnapMessageBytes {
+		return fmt.Errorf("the message before the snapshot has more than %d bytes", maxSnapMessageBytes)
+	}
+	var data bytes.Buffer
+	if _, err := io.CopyN(&data, b, int64(n)); err != nil {
+		return fmt.Errorf("the message is incomplete: %w", err)
+	}
+	m, err := decode(data.Bytes())
+	if err != nil {
+		return err
+	}
+	if m.GetType() != raftpb.MsgSnap {
+		return fmt.Errorf("the message before the snapshot has type %v", m.GetType())
+	}
+	if err := l.checkSender(m); err != nil {
+		return err
+	}
+	readUntil(b.conn, time.Time{}) // snapshotFile checks the speed instead
+	// If the snapshot was rejected, do not read the rest for long.
+	defer func() { readUntil(b.conn, time.Now().Add(RequestTimeout/10)) }()
+	l.peer.waitingSince.Store(0)
+	file := &snapshotFile{Reader: r.Body, since: time.Now()}
+	return l.node.ReceiveSnapshot(context.WithoutCancel(r.Context()), m, file)
+}
+
+// snapshotFile is a snapshot that is being received. Reading fails if less than minSnapshotBytes
+// arrive in SnapshotTimeout. There is no other deadline, because a large snapshot takes long on a
+// slow connection.
+type snapshotFile struct {
+	io.Reader
+	since    time.Time
+	received int // bytes since then
+}
+
+func (f *snapshotFile) Read(p []byte) (int, error) {
+	n, err := f.Reader.Read(p)
+	f.received += n
+	if now := time.Now(); now.Sub(f.since) > SnapshotTimeout {
+		if f.received < minSnapshotBytes && err == nil {
+			err = fmt.Errorf("received only %d bytes of the snapshot in %v", f.received, SnapshotTimeout)
+		}
+		f.since, f.received = now, 0
+	}
+	return n, err
+}

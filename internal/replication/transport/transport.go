@@ -1,0 +1,410 @@
+// Package transport carries raft's messages and snapshots between members.
+//
+// It uses rafthttp, with a separate rafthttp.Transport for each peer. Therefore, the sender of each
+// message is known, a removed peer that hangs does not delay anything, and an unresponsive peer
+// gets new connections while the others keep theirs.
+//
+// Members trust each other. Still, the peer port rejects other clusters, limits the memory that
+// requests can use (receive.go), and rejects messages that would make raft panic.
+//
+// See docs/decisions/transport.md for the rationale.
+package transport
+
+import (
+	"context"
+	"crypto/x509"
+	"fmt"
+	"io"
+	"net/http"
+	"net/url"
+	"os"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"go.etcd.io/etcd/client/pkg/v3/types"
+	"go.etcd.io/etcd/server/v3/etcdserver/api/rafthttp"
+	"go.etcd.io/etcd/server/v3/etcdserver/api/snap"
+	stats "go.etcd.io/etcd/server/v3/etcdserver/api/v2stats"
+	"go.etcd.io/raft/v3"
+	"go.etcd.io/raft/v3/raftpb"
+	"go.uber.org/zap"
+	"go.uber.org/zap/zapcore"
+
+	"pontoon/internal/base/membership"
+	"pontoon/internal/replication/messages"
+)
+
+// Node is the member that sends and receives the messages. Its methods must be safe for concurrent
+// use, also while the node itself calls the transport.
+type Node interface {
+	rafthttp.Raft
+	Table() *membership.Table
+	// ReceiveSnapshot reads the snapshot file that belongs to m, and then handles m like Process.
+	ReceiveSnapshot(ctx context.Context, m *raftpb.Message, file io.Reader) error
+	// Change changes the cluster's members. Only the leader can do this.
+	Change(context.Context, membership.Change) error
+	// Progress returns what a peer asks for after its start. It fails if this member has no member
+	// table yet.
+	Progress(context.Context, messages.Start) (*messages.Progress, error)
+	// Refused is called with the reason for each request or message that was rejected.
+	Refused(error)
+}
+
+// Config contains the parameters of a Transport. Log should limit the rate of repeated messages,
+// because rafthttp logs every failed attempt to connect.
+type Config struct {
+	ID, ClusterID types.ID
+	URL           string // peer URL of this member
+	Call          PeerClient
+	// CheckID returns an error if a certificate does not belong to the member with this ID. It is
+	// needed if the peer port uses TLS.
+	CheckID func(cert *x509.Certificate, id uint64) error
+	Node    Node
+	Log     *zap.Logger
+}
+
+// A peer gets new connections if it does not respond to a message for PeerTimeout, or does not read
+// anything of a snapshot for SnapshotTimeout. Only tests change these values.
+var PeerTimeout, SnapshotTimeout = 5 * time.Second, 30 * time.Second
+
+// maxUnknownPeers limits the number of peers that are not in the member table.
+const maxUnknownPeers = 32
+
+// Transport sends messages to all peers and receives theirs. Its methods do not wait for any peer,
+// except Stop.
+type Transport struct {
+	Config
+	// Removed receives an error when a peer reports that this member was removed.
+	Removed chan error
+
+	large, snapshots chan struct{} // semaphores, see receive.go
+	stop             chan struct{}
+	running          sync.WaitGroup // watch, and links that are being closed
+
+	mu struct {
+		sync.RWMutex
+		peers map[types.ID]*peer // nil: stopped
+	}
+}
+
+// peer is another member.
+type peer struct {
+	id           types.ID
+	urls         []string     // nil: the peer is not in the member table, and can only be answered
+	plain        bool         // the peer does not use TLS, although this member does
+	link         *link        // current connections
+	waitingSince atomic.Int64 // time of the first message without a response, as UnixNano; 0: none
+	lastProgress atomic.Int64 // when the peer last read a part of a snapshot, as UnixNano; 0: none is being sent
+}
+
+// link is the set of connections to one peer.
+type link struct {
+	rafthttp.Transport
+	peer    *peer
+	node    Node
+	handler http.Handler
+	closed  atomic.Bool // replaced by another link, or the peer was removed
+}
+
+// New returns a transport without peers. From then on, this process does not use HTTP proxies:
+// rafthttp would use one from the environment, and has no other option to disable that.
+func New(c Config) *Transport {
+	if err := os.Setenv("NO_PROXY", "*"); err != nil {
+		// panic: cannot happen, because the name and the value are valid.
+		c.Log.Panic("could not disable HTTP proxies", zap.Error(err))
+	}
+	t := &Transport{
+		Config: c, Removed: make(chan error, 8), stop: make(chan struct{}),
+		large: make(chan struct{}, maxLargeMessages), snapshots: make(chan struct{}, maxSnapshots),
+	}
+	t.mu.peers = map[types.ID]*peer{}
+	t.running.Go(t.watch)
+	return t
+}
+
+// AddPeer adds a peer, or changes its URLs. rafthttp panics if it cannot parse one.
+func (t *Transport) AddPeer(id types.ID, urls []string) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	p := t.mu.peers[id]
+	switch {
+	case t.mu.peers == nil:
+	case p == nil:
+		t.addLocked(&peer{id: id, urls: urls})
+	default:
+		p.urls = urls
+		p.link.UpdatePeer(id, t.urlsOf(p))
+	}
+}
+
+func (t *Transport) addLocked(p *peer) {
+	t.mu.peers[p.id] = p
+	t.connectLocked(p)
+}
+
+// unreachableURL is the address of peers that are not in the member table.
+var unreachableURL = []string{"http://127.0.0.1:0"}
+
+// connectLocked creates new connections to p. t.mu must be locked.
+func (t *Transport) connectLocked(p *peer) {
+	l := &link{peer: p, node: t.Node}
+	l.Transport = rafthttp.Transport{
+		Logger:      t.Log.With(zap.Strings("peer_urls", p.urls)).WithOptions(zap.WrapCore(addHints)),
+		DialTimeout: 2 * time.Second,
+		ID:          t.ID,
+		URLs:        ownURL(t.URL),
+		ClusterID:   t.ClusterID,
+		Raft:        l,
+		ServerStats: stats.NewServerStats(t.ID.String(), t.ID.String()),
+		LeaderStats: stats.NewLeaderStats(t.Log, t.ID.String()),
+		ErrorC:      t.Removed,
+	}
+	if t.Call.Identity != nil {
+		l.TLSInfo = t.Call.Identity.Files()
+	}
+	if err := l.Start(); err != nil {
+		// panic: cannot happen. Start fails only because of invalid certificates, and these were checked before.
+		t.Log.Panic("start peer transport", zap.Error(err))
+	}
+	l.handler = l.Handler()
+	l.AddPeer(p.id, t.urlsOf(p))
+	p.link = l
+	p.waitingSince.Store(0)
+	p.lastProgress.Store(0)
+}
+
+// hintCore adds a hint to rafthttp's message about a peer of another cluster.
+type hintCore struct{ zapcore.Core }
+
+func addHints(c zapcore.Core) zapcore.Core { return hintCore{c} }
+
+func (c hintCore) With(fields []zapcore.Field) zapcore.Core { return hintCore{c.Core.With(fields)} }
+
+func (c hintCore) Check(e zapcore.Entry, to *zapcore.CheckedEntry) *zapcore.CheckedEntry {
+	if strings.HasSuffix(e.Message, "cluster ID mismatch") {
+		e.Message = "a peer has data of another cluster; fix --cluster or --data-dir on one of the two"
+	}
+	return c.Core.Check(e, to)
+}
+
+// closeLink closes connections without waiting for pending writes.
+func (t *Transport) closeLink(l *link) {
+	l.closed.Store(true)
+	t.running.Go(l.Stop)
+}
+
+// RemovePeer closes all connections to a peer.
+func (t *Transport) RemovePeer(id types.ID) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if p := t.mu.peers[id]; p != nil {
+		delete(t.mu.peers, id)
+		t.closeLink(p.link)
+	}
+}
+
+// Stop closes all connections, and returns when they are closed.
+func (t *Transport) Stop() {
+	t.mu.Lock()
+	if t.mu.peers != nil {
+		close(t.stop)
+		for _, p := range t.mu.peers {
+			t.closeLink(p.link)
+		}
+		t.mu.peers = nil
+	}
+	t.mu.Unlock()
+	t.running.Wait()
+}
+
+// ActiveSince returns when the current connection to a peer was established, or the zero time if
+// there is none.
+func (t *Transport) ActiveSince(id types.ID) (at time.Time) {
+	t.mu.RLock()
+	defer t.mu.RUnlock()
+	if p := t.mu.peers[id]; p != nil {
+		at = p.link.ActiveSince(id)
+	}
+	return at
+}
+
+// Send sends messages to their recipients. Any message may be lost, which raft expects.
+func (t *Transport) Send(ms []*raftpb.Message) {
+	t.mu.RLock()
+	defer t.mu.RUnlock()
+	for i, m := range ms {
+		p := t.mu.peers[types.ID(m.GetTo())]
+		if p == nil {
+			continue
+		}
+		commitOnly := m.GetType() == raftpb.MsgApp && len(m.GetEntries()) == 0 // does not always get a response
+		if !noReply[m.GetType()] && !commitOnly && p.waitingSince.Load() == 0 {
+			p.waitingSince.Store(time.Now().UnixNano())
+		}
+		p.link.Send(ms[i : i+1])
+	}
+}
+
+// noReply contains the types of messages that get no response.
+var noReply = map[raftpb.MessageType]bool{
+	raftpb.MsgAppResp: true, raftpb.MsgVoteResp: true, raftpb.MsgPreVoteResp: true,
+	raftpb.MsgHeartbeatResp: true, raftpb.MsgReadIndexResp: true, raftpb.MsgTimeoutNow: true,
+}
+
+// SendSnapshot sends m and its file. It calls sent later with the result, unless the transport is
+// stopped before.
+func (t *Transport) SendSnapshot(m *snap.Message, sent func(ok bool)) {
+	go func() {
+		select {
+		case ok := <-m.CloseNotify():
+			sent(ok)
+		case <-t.stop:
+		}
+	}()
+	t.mu.RLock()
+	defer t.mu.RUnlock()
+	p := t.mu.peers[types.ID(m.GetTo())]
+	if p == nil {
+		m.CloseWithError(errUnknownPeer)
+		return
+	}
+	p.lastProgress.Store(time.Now().UnixNano())
+	m.ReadCloser = &progressFile{ReadCloser: m.ReadCloser, peer: p}
+	p.link.SendSnapshot(m)
+}
+
+// progressFile records when the peer reads a part of the snapshot. The mutex is needed because
+// rafthttp closes the file while net/http may still read it.
+type progressFile struct {
+	sync.Mutex
+	io.ReadCloser
+	peer *peer
+}
+
+func (f *progressFile) Close() error {
+	f.Lock()
+	defer f.Unlock()
+	return f.ReadCloser.Close()
+}
+
+func (f *progressFile) Read(b []byte) (int, error) {
+	f.Lock()
+	defer f.Unlock()
+	f.peer.lastProgress.Store(time.Now().UnixNano())
+	return f.ReadCloser.Read(b)
+}
+
+// watch creates new connections to unresponsive peers: rafthttp has no timeouts for them, and TCP
+// takes minutes to detect a lost connection.
+func (t *Transport) watch() {
+	tick := time.NewTicker(min(PeerTimeout, SnapshotTimeout) / 5)
+	defer tick.Stop()
+	var trustChanged <-chan struct{}
+	if t.Call.Identity != nil {
+		trustChanged = t.Call.Identity.Changed
+	}
+	for {
+		select {
+		case now := <-tick.C:
+			if t.Call.Identity != nil && t.Call.Plain {
+				t.updateSchemes()
+			}
+			t.reconnectSilent(now, false)
+		case <-trustChanged:
+			t.reconnectSilent(time.Time{}, true)
+		case <-t.stop:
+			return
+		}
+	}
+}
+
+// reconnectSilent creates new connections to unresponsive peers, or to all.
+func (t *Transport) reconnectSilent(now time.Time, all bool) {
+	late := func(since *atomic.Int64, timeout time.Duration) bool {
+		at := since.Load()
+		return at != 0 && now.UnixNano()-at > int64(timeout)
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for _, p := range t.mu.peers {
+		if all || late(&p.waitingSince, PeerTimeout) || late(&p.lastProgress, SnapshotTimeout) {
+			t.replaceLocked(p)
+			if !all && p.urls != nil {
+				url := p.urls[0] // read it under the lock, because it may change
+				go t.logUnreachable(url)
+			}
+		}
+	}
+}
+
+// Reconnect creates new connections to a peer. It is for peers that respond, although one of several
+// connections is broken.
+func (t *Transport) Reconnect(id types.ID) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if p := t.mu.peers[id]; p != nil {
+		t.replaceLocked(p)
+	}
+}
+
+// replaceLocked replaces the connections to p. t.mu must be locked.
+func (t *Transport) replaceLocked(p *peer) {
+	old := p.link
+	t.connectLocked(p)
+	t.closeLink(old)
+}
+
+// Process is called by rafthttp for each message from a stream.
+func (l *link) Process(ctx context.Context, m *raftpb.Message) error {
+	err := l.accept(ctx, m)
+	if err != nil {
+		l.node.Refused(err)
+	}
+	return err
+}
+
+func (l *link) accept(ctx context.Context, m *raftpb.Message) error {
+	l.peer.waitingSince.Store(0)
+	if err := l.checkSender(m); err != nil {
+		return err
+	}
+	return l.node.Process(ctx, m)
+}
+
+// checkSender returns an error if the peer sends a message in the name of another member, or was removed while the
+// message was arriving.
+func (l *link) checkSender(m *raftpb.Message) error {
+	if l.node.IsIDRemoved(uint64(l.peer.id)) {
+		return errUnknownPeer
+	}
+	if types.ID(m.GetFrom()) != l.peer.id && !messages.Forwarded(m.GetType()) {
+		return fmt.Errorf("message %v from member %d was sent by member %d", m.GetType(), m.GetFrom(), uint64(l.peer.id))
+	}
+	return nil
+}
+
+func (l *link) IsIDRemoved(id uint64) bool { return l.node.IsIDRemoved(id) }
+
+func (l *link) ReportUnreachable(id uint64) {
+	if !l.closed.Load() {
+		l.node.ReportUnreachable(id)
+	}
+}
+
+func (l *link) ReportSnapshot(id uint64, status raft.SnapshotStatus) {
+	if !l.closed.Load() {
+		l.peer.lastProgress.Store(0)
+		l.node.ReportSnapshot(id, status)
+	}
+}
+
+// ownURL converts this member's URL for rafthttp, which sends it with each request.
+func ownURL(own string) types.URLs {
+	u, err := url.Parse(own)
+	if err != nil {
+		return nil
+	}
+	return types.URLs{*u}
+}

@@ -1,0 +1,597 @@
+package transport
+
+import (
+	"bytes"
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"net/url"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"syscall"
+	"testing"
+	"time"
+
+	"go.etcd.io/etcd/client/pkg/v3/types"
+	"go.etcd.io/etcd/server/v3/etcdserver/api/rafthttp"
+	"go.etcd.io/etcd/server/v3/etcdserver/api/snap"
+	"go.etcd.io/raft/v3"
+	"go.etcd.io/raft/v3/raftpb"
+	"go.uber.org/zap"
+	"go.uber.org/zap/zaptest/observer"
+	"google.golang.org/protobuf/proto"
+
+	"pontoon/internal/base/errs"
+	"pontoon/internal/base/identity"
+	"pontoon/internal/base/membership"
+	"pontoon/internal/base/secret"
+	"pontoon/internal/replication/messages"
+)
+
+// testNode records what it receives.
+type testNode struct {
+	table    atomic.Pointer[membership.Table]
+	received chan *raftpb.Message
+	files    chan int64 // sizes of snapshots
+
+	rejectFiles bool // reject snapshots without reading them
+
+	refused atomic.Int64
+	answer  error // result of Change
+}
+
+func (n *testNode) Process(_ context.Context, m *raftpb.Message) error {
+	select {
+	case n.received <- m:
+	default:
+	}
+	return nil
+}
+func (n *testNode) IsIDRemoved(id uint64) bool                 { return n.Table().IsRemoved(id) }
+func (n *testNode) ReportUnreachable(uint64)                   {}
+func (n *testNode) ReportSnapshot(uint64, raft.SnapshotStatus) {}
+func (n *testNode) Table() *membership.Table                   { return n.table.Load() }
+func (n *testNode) Progress(_ context.Context, q messages.Start) (*messages.Progress, error) {
+	return &messages.Progress{Members: n.Table(), Start: q}, nil
+}
+func (n *testNode) Refused(error) { n.refused.Add(1) }
+func (n *testNode) Change(context.Context, membership.Change) error {
+	return n.answer
+}
+func (n *testNode) ReceiveSnapshot(_ context.Context, _ *raftpb.Message, file io.Reader) error {
+	if n.rejectFiles {
+		return errors.New("rejected")
+	}
+	size, err := io.Copy(io.Discard, file)
+	n.files <- size
+	return err
+}
+
+// end is a transport with its peer port, but without a raft loop.
+type end struct {
+	*Transport
+	node *testNode
+	url  string
+}
+
+func newEnd(t *testing.T, id types.ID) *end { return newEndWith(t, id, Config{Log: zap.NewNop()}) }
+
+// newEndWith sets the remaining fields of c.
+func newEndWith(t *testing.T, id types.ID, c Config) *end {
+	t.Helper()
+	n := &testNode{received: make(chan *raftpb.Message, 64), files: make(chan int64, maxSnapshots)}
+	n.table.Store(&membership.Table{ClusterID: 7, Removed: []uint64{66}})
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	e := &end{node: n, url: "http://" + l.Addr().String()}
+	c.ID, c.ClusterID, c.URL, c.Node = id, 7, e.url, n
+	e.Transport = New(c)
+	own := func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusTeapot) }
+	handler := e.Handler(map[string]http.HandlerFunc{"POST /own": own})
+	srv := &http.Server{Handler: handler, ReadHeaderTimeout: RequestTimeout}
+	go func() { _ = srv.Serve(peerListener{l}) }() // returns when it is closed
+	t.Cleanup(func() { _ = srv.Close(); e.Stop() })
+	return e
+}
+
+// peerListener adds the timeouts that are used in production.
+type peerListener struct{ net.Listener }
+
+func (l peerListener) Accept() (net.Conn, error) {
+	c, err := l.Listener.Accept()
+	if err != nil {
+		return nil, err
+	}
+	return Conn(c), nil
+}
+
+func (e *end) beat(to uint64) {
+	e.Send([]*raftpb.Message{{
+		Type: raftpb.MsgHeartbeat.Enum(), From: new(uint64(e.ID)), To: new(to), Term: new(uint64(1)),
+	}})
+}
+
+func until(t *testing.T, what string, ok func() bool) {
+	t.Helper()
+	late := time.After(20 * time.Second)
+	poll := time.NewTicker(5 * time.Millisecond)
+	defer poll.Stop()
+	for !ok() {
+		select {
+		case <-poll.C:
+		case <-late:
+			t.Fatalf("timed out waiting for %s", what)
+		}
+	}
+}
+
+// request returns a request like those of the member with this ID. head contains additional headers.
+func (e *end) request(
+	t *testing.T, method, path string, id types.ID, head map[string]string, body io.Reader,
+) *http.Request {
+	t.Helper()
+	req, err := http.NewRequestWithContext(t.Context(), method, e.url+path, body)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for k, v := range map[string]string{
+		"X-Etcd-Cluster-ID": "7", "X-Server-Version": version, "X-Min-Cluster-Version": "3.0.0",
+		"X-Server-From": id.String(), "X-Raft-To": e.ID.String(),
+	} {
+		req.Header.Set(k, v)
+	}
+	for k, v := range head {
+		req.Header.Set(k, v)
+	}
+	return req
+}
+
+// stream opens a stream like the member with this ID. head contains additional headers.
+func (e *end) stream(t *testing.T, id types.ID, head map[string]string) *http.Response {
+	t.Helper()
+	resp, err := http.DefaultTransport.RoundTrip(e.request(t, "GET", "/raft/stream/message/"+id.String(), id, head, nil))
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { resp.Body.Close() })
+	return resp
+}
+
+// Only members of the cluster may use the additional handlers of the peer port.
+func TestOwnHandlersAreForMembers(t *testing.T) {
+	e := newEnd(t, 1)
+	for _, x := range []struct {
+		cluster, version string
+		want             int
+	}{
+		{"7", version, http.StatusTeapot},
+		{"8", version, http.StatusPreconditionFailed},
+		{"7", "", http.StatusPreconditionFailed},
+	} {
+		req, err := http.NewRequestWithContext(t.Context(), http.MethodPost, e.url+"/own", nil)
+		if err != nil {
+			t.Fatal(err)
+		}
+		req.Header.Set("X-Etcd-Cluster-ID", x.cluster)
+		req.Header.Set("X-Server-Version", x.version)
+		resp, err := http.DefaultClient.Do(req)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if resp.Body.Close(); resp.StatusCode != x.want {
+			t.Errorf("cluster %s, version %q: %d, want %d", x.cluster, x.version, resp.StatusCode, x.want)
+		}
+	}
+}
+
+// Messages and snapshots arrive, with the ID of their sender.
+func TestMessagesArrive(t *testing.T) {
+	a, b := newEnd(t, 1), newEnd(t, 2)
+	a.AddPeer(2, []string{b.url})
+	b.AddPeer(1, []string{a.url})
+	until(t, "a message", func() bool { a.beat(2); return len(b.node.received) > 0 })
+	if m := <-b.node.received; m.GetFrom() != 1 {
+		t.Errorf("the message is from member %d, want 1", m.GetFrom())
+	}
+	const size = 1 << 20
+	m := snapMessage(2, size)
+	sent := make(chan bool)
+	report := func(ok bool) { sent <- ok }
+	a.SendSnapshot(m, report)
+	if got := <-b.node.files; got != size || !<-sent {
+		t.Errorf("%d bytes of a snapshot arrived, want %d", got, size)
+	}
+	a.RemovePeer(2)
+	a.SendSnapshot(m, report)
+	if <-sent {
+		t.Error("a snapshot for an unknown member was reported as sent")
+	}
+}
+
+// snapMessage returns a message with a snapshot of zeros.
+func snapMessage(to uint64, size int64) *snap.Message {
+	m := &raftpb.Message{
+		Type: raftpb.MsgSnap.Enum(), From: new(uint64(1)), To: new(to),
+		Snapshot: &raftpb.Snapshot{Metadata: &raftpb.SnapshotMetadata{}},
+	}
+	return snap.NewMessage(m, io.NopCloser(io.LimitReader(zeros{}, size)), size)
+}
+
+type zeros struct{}
+
+func (zeros) Read(p []byte) (int, error) { clear(p); return len(p), nil }
+
+// A leader that is not in the member table yet receives responses on the connection that it has
+// opened, not at an address that it sends. The number of such peers is limited.
+func TestResponsesToUnknownPeer(t *testing.T) {
+	e := newEnd(t, 1)
+	trap := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {
+		t.Error("a caller can choose where messages are sent")
+	}))
+	defer trap.Close()
+	foreign := map[string]string{"X-Etcd-Cluster-ID": "8"}
+	if got := e.stream(t, 77, foreign).StatusCode; got != http.StatusPreconditionFailed || len(e.mu.peers) > 0 {
+		t.Errorf("a member of another cluster got status %d", got)
+	}
+	if got := e.stream(t, 66, nil).StatusCode; got != http.StatusGone {
+		t.Errorf("a removed member got status %d", got)
+	}
+	resp := e.stream(t, 77, map[string]string{"X-PeerURLs": trap.URL})
+	if resp.StatusCode != http.StatusOK {
+		t.Fatalf("status %s", resp.Status)
+	}
+	got := make(chan uint64, 1)
+	go func() {
+		for { // skip the empty heartbeats of rafthttp
+			var size [8]byte
+			if _, err := io.ReadFull(resp.Body, size[:]); err != nil {
+				return
+			}
+			body := make([]byte, binary.BigEndian.Uint64(size[:]))
+			var m raftpb.Message
+			if _, err := io.ReadFull(resp.Body, body); err != nil || proto.Unmarshal(body, &m) != nil {
+				return
+			}
+			if m.GetTo() != 0 {
+				got <- m.GetTo()
+				return
+			}
+		}
+	}()
+	until(t, "a response on its connection", func() bool { e.beat(77); return len(got) > 0 })
+	for id := range types.ID(2 * maxUnknownPeers) {
+		e.stream(t, 100+id, nil)
+	}
+	if n := len(e.mu.peers); n != maxUnknownPeers {
+		t.Errorf("%d unknown peers, the limit is %d", n, maxUnknownPeers)
+	}
+	e.AddPeer(77, []string{"http://127.0.0.1:1"}) // now it is in the table, and no longer counts
+	if got := e.stream(t, 300, nil).StatusCode; got != http.StatusOK {
+		t.Errorf("another unknown peer got status %d, although the limit is not reached", got)
+	}
+}
+
+func quick(t *testing.T, v *time.Duration, d time.Duration) {
+	before := *v
+	*v = d
+	t.Cleanup(func() { *v = before })
+}
+
+// hung returns the URL of a peer that accepts requests, but never completes a response. It sends
+// their paths to asked.
+func hung(t *testing.T, asked chan<- string) string {
+	quit := make(chan struct{})
+	srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		select {
+		case asked <- r.URL.Path:
+		default:
+		}
+		w.WriteHeader(http.StatusOK)
+		w.(http.Flusher).Flush()
+		<-quit
+	}))
+	t.Cleanup(func() { close(quit); srv.Close() })
+	return srv.URL
+}
+
+// If a peer stops responding without closing its connections, as after a power failure, the
+// transport reconnects without waiting for a TCP timeout.
+func TestReconnectToSilentPeer(t *testing.T) {
+	quick(t, &PeerTimeout, 100*time.Millisecond)
+	e, asked := newEnd(t, 1), make(chan string, 64)
+	e.AddPeer(2, []string{hung(t, asked)})
+	count := map[string]int{}
+	until(t, "new streams", func() bool {
+		e.beat(2)
+		for len(asked) > 0 {
+			count[<-asked]++
+		}
+		return count["/raft/stream/msgapp/1"] > 1 && count["/raft/stream/message/1"] > 1
+	})
+}
+
+// Reconnect replaces all connections to a peer that responds.
+func TestReconnectToResponsivePeer(t *testing.T) {
+	e, asked := newEnd(t, 1), make(chan string, 64)
+	e.AddPeer(2, []string{hung(t, asked)})
+	streams := func() {
+		t.Helper()
+		got := []string{<-asked, <-asked}
+		slices.Sort(got)
+		if want := []string{"/raft/stream/message/1", "/raft/stream/msgapp/1"}; !slices.Equal(got, want) {
+			t.Fatalf("connected to %q, want %q", got, want)
+		}
+	}
+	streams()
+	e.Reconnect(2)
+	streams()
+}
+
+// If a peer disappears while it receives a snapshot, or before it responds, the snapshot is
+// reported as failed. Until then, raft does not send anything else to the peer.
+func TestSnapshotToVanishedPeer(t *testing.T) {
+	quick(t, &SnapshotTimeout, 200*time.Millisecond)
+	for what, size := range map[string]int64{"during the transfer": 64 << 20, "before the response": 1} {
+		e := newEnd(t, 1)
+		e.AddPeer(2, []string{hung(t, nil)})
+		m := snapMessage(2, size)
+		sent := make(chan bool, 1)
+		e.SendSnapshot(m, func(ok bool) { sent <- ok })
+		select {
+		case ok := <-sent:
+			if ok {
+				t.Errorf("%s: reported as sent", what)
+			}
+		case <-time.After(20 * time.Second):
+			t.Errorf("%s: no result", what)
+		}
+	}
+}
+
+// Removing a peer that hangs does not delay messages to other peers, although rafthttp waits for
+// the pending write.
+func TestRemovalOfHungPeer(t *testing.T) {
+	e := newEnd(t, 1)
+	e.AddPeer(2, []string{"http://127.0.0.1:1"})
+	stream := e.stream(t, 2, nil)
+	large := &raftpb.Message{ // larger than any kernel buffer
+		Type: raftpb.MsgHeartbeat.Enum(), To: new(uint64(2)), Entries: []*raftpb.Entry{{Data: make([]byte, 64<<20)}},
+	}
+	begun := make(chan error, 1)
+	go func() {
+		_, err := io.ReadFull(stream.Body, make([]byte, 100)) // do not read the rest
+		begun <- err
+	}()
+	until(t, "the message on the stream", func() bool { // rafthttp uses the stream some time after its response
+		e.Send([]*raftpb.Message{large})
+		select {
+		case err := <-begun:
+			return err == nil
+		default:
+			return false
+		}
+	})
+	start := time.Now()
+	e.RemovePeer(2)
+	e.beat(2)
+	if took := time.Since(start); took > rafthttp.ConnWriteTimeout/2 {
+		t.Errorf("no messages could be sent for %v", took)
+	}
+}
+
+// A snapshot may take long if it makes progress.
+func TestSnapshotMustProgress(t *testing.T) {
+	slow := &snapshotFile{Reader: zeros{}, since: time.Now().Add(-2 * SnapshotTimeout)}
+	if _, err := slow.Read(make([]byte, 100)); err == nil {
+		t.Error("100 bytes in a minute were accepted as progress")
+	}
+	steady := &snapshotFile{Reader: zeros{}, since: time.Now().Add(-2 * SnapshotTimeout), received: minSnapshotBytes}
+	if _, err := steady.Read(make([]byte, 100)); err != nil {
+		t.Error(err)
+	}
+	if steady.received != 0 || time.Since(steady.since) > time.Minute/2 {
+		t.Error("the time for the next part has not started")
+	}
+}
+
+type deadlineWriter struct {
+	*httptest.ResponseRecorder
+	until time.Time
+}
+
+func (w *deadlineWriter) SetReadDeadline(t time.Time) error { w.until = t; return nil }
+
+// A large message may take long if it makes progress.
+func TestProgressExtendsDeadline(t *testing.T) {
+	until := time.Now().Add(RequestTimeout)
+	w := &deadlineWriter{ResponseRecorder: httptest.NewRecorder()}
+	b := &body{zeros{}, http.NewResponseController(w), until}
+	for _, n := range []int{1, MinBytesPerSecond - 1, MinBytesPerSecond, MinBytesPerSecond} {
+		until = until.Add(time.Duration(n) * time.Second / time.Duration(MinBytesPerSecond))
+		if _, err := io.ReadFull(b, make([]byte, n)); err != nil || until.Sub(w.until).Abs() > time.Millisecond {
+			t.Errorf("%v; after %d more bytes the deadline is %v, want %v", err, n, w.until, until)
+		}
+	}
+}
+
+// Query distinguishes invalid responses from peers that are not running.
+func TestQuery(t *testing.T) {
+	e := newEnd(t, 1)
+	e.node.table.Store(membership.New("x", []membership.Peer{{ID: 1, URL: e.url}}, nil))
+	if info, err := (PeerClient{}).Query(t.Context(), e.url); err != nil || info.Member != 1 {
+		t.Errorf("%+v, %v", info, err)
+	}
+	if _, err := (PeerClient{}).Query(t.Context(), "http://127.0.0.1:1"); !errors.Is(err, ErrNoAnswer) {
+		t.Error(err)
+	}
+	unreachable := &net.OpError{Op: "dial", Err: os.NewSyscallError("connect", syscall.EHOSTUNREACH)}
+	off := &url.Error{Op: "Get", URL: e.url, Err: unreachable}
+	late := &url.Error{Op: "Get", URL: e.url, Err: context.DeadlineExceeded}
+	if connectionError(off).Error() != connectionError(late).Error() {
+		t.Errorf("different errors for a machine that is off: %q, %q", connectionError(off), connectionError(late))
+	}
+	if _, err := DecodeInfo(bytes.NewReader([]byte(`{"member":"1"}`))); err == nil {
+		t.Error("a response without a table was accepted")
+	}
+}
+
+// A member of another cluster is logged with a hint. A member that was removed by forcing a new
+// cluster learns that, also from the response to a stream.
+func TestOtherClusters(t *testing.T) {
+	former, other, member := newEnd(t, 2), newEnd(t, 3), newEnd(t, 1)
+	former.ClusterID, other.ClusterID = 5, 9
+	table := &membership.Table{ClusterID: uint64(member.ClusterID), Removed: []uint64{2}, Continues: []uint64{5}}
+	member.node.table.Store(table)
+	core, logs := observer.New(zap.WarnLevel) // rafthttp logs a warning for streams
+	other.Log = zap.New(core)
+	other.AddPeer(member.ID, []string{member.url})
+	until(t, "a log message with a hint", func() bool {
+		all := logs.FilterMessageSnippet("fix --cluster").All()
+		return len(all) > 0 && strings.Contains(fmt.Sprint(all[0].ContextMap()), member.url)
+	})
+	err := other.Get(t.Context(), member.ID, "/raft/stream/msgapp/3", nil)
+	if err == nil || !strings.Contains(err.Error(), "is a member of cluster "+member.ClusterID.String()) {
+		t.Error(err)
+	}
+	former.AddPeer(member.ID, []string{member.url})
+	select {
+	case <-former.Removed:
+	case <-time.After(time.Minute):
+		t.Error("the former member did not learn that it was removed")
+	}
+}
+
+// If a leader rejects a change, the member that forwarded it receives the same error, and can return it to its client.
+func TestErrorsReachOtherMembers(t *testing.T) {
+	a, b := newEnd(t, 1), newEnd(t, 2)
+	a.AddPeer(2, []string{b.url})
+	if err := a.Change(t.Context(), 2, membership.Change{}); err != nil {
+		t.Errorf("an accepted change: %v", err)
+	}
+	for _, r := range refusals {
+		b.node.answer = fmt.Errorf("%w: member 7", r.err)
+		err := a.Change(t.Context(), 2, membership.Change{})
+		if !errors.Is(err, r.err) || err.Error() != b.node.answer.Error() {
+			t.Errorf("%v was received as %v", b.node.answer, err)
+		}
+	}
+	if err := a.Change(t.Context(), 9, membership.Change{}); !errors.Is(err, errs.CommitTimeout) {
+		t.Errorf("an unknown leader: %v", err)
+	}
+}
+
+// The metrics of a removed peer are not shown.
+func TestMetricsOfRemovedPeers(t *testing.T) {
+	a, b := newEnd(t, 0xa1), newEnd(t, 0xb2)
+	a.AddPeer(b.ID, []string{b.url})
+	b.AddPeer(a.ID, []string{a.url})
+	shown := func() bool {
+		all, err := a.Gather()
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, f := range all {
+			for _, m := range f.Metric {
+				for _, l := range m.Label {
+					if l.GetValue() == "b2" && l.GetName() != "Local" { // the metrics of b itself
+						return true
+					}
+				}
+			}
+		}
+		return false
+	}
+	until(t, "metrics of a peer", shown)
+	a.node.table.Store(&membership.Table{ClusterID: 7, Removed: []uint64{0xb2}})
+	if shown() {
+		t.Error("the metrics of a removed peer are still shown")
+	}
+}
+
+// secured returns the identity of a member with this secret.
+func secured(t *testing.T, s secret.Secret) *identity.Identity {
+	t.Helper()
+	file := filepath.Join(t.TempDir(), "secret")
+	if err := os.WriteFile(file, []byte(s), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	id, err := identity.Open(identity.Config{
+		SecretFile: file, Dir: t.TempDir(), Log: zap.NewNop(),
+		URI: secret.MemberURI("test", 1), Hosts: []string{"127.0.0.1"},
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return id
+}
+
+// listenAs opens a port with the TLS configuration of a peer port, or without TLS if id is nil.
+func listenAs(t *testing.T, id *identity.Identity) (url string) {
+	t.Helper()
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	srv := &http.Server{Handler: http.NotFoundHandler()}
+	t.Cleanup(func() { _ = srv.Close() })
+	url = "http://" + l.Addr().String()
+	if id != nil {
+		l = identity.Listen(l, id.PeerPortTLS(nil), false, 4, zap.NewNop())
+	}
+	go func() { _ = srv.Serve(l) }() // until it is closed
+	return url
+}
+
+// If members cannot connect because of TLS, the log says what to do.
+func TestTLSErrorsAreExplained(t *testing.T) {
+	ours, theirs := secured(t, secret.New()), secured(t, secret.New())
+	for _, c := range []struct {
+		name     string
+		we, they *identity.Identity
+		want     string
+	}{
+		{"a member without the secret", nil, ours, "start it with the --secret-file of the others"},
+		{"a peer without the secret", ours, nil, "the peer does not use TLS"},
+		{"another secret", ours, theirs, "compare --secret-file"},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			quick(t, &PeerTimeout, 100*time.Millisecond)
+			core, logs := observer.New(zap.InfoLevel)
+			e := newEndWith(t, 1, Config{Call: PeerClient{Identity: c.we}, Log: zap.New(core)})
+			e.AddPeer(2, []string{listenAs(t, c.they)})
+			until(t, c.want, func() bool {
+				e.beat(2)
+				return logs.Filter(func(l observer.LoggedEntry) bool {
+					return strings.Contains(fmt.Sprint(l.ContextMap()), c.want)
+				}).Len() > 0
+			})
+		})
+	}
+}
+
+// The URL of a peer may change while its scheme is being checked.
+func TestSchemeUpdateWhilePeersMove(t *testing.T) {
+	call := PeerClient{Identity: secured(t, secret.New()), Plain: true}
+	e := newEndWith(t, 1, Config{Call: call, Log: zap.NewNop()})
+	urls := []string{listenAs(t, nil), listenAs(t, nil)}
+	e.AddPeer(2, urls[:1])
+	for i := range 20 {
+		done := make(chan struct{})
+		go func() { defer close(done); e.updateSchemes() }()
+		e.AddPeer(2, urls[i%2:][:1])
+		<-done
+	}
+	if got := e.urlsOf(e.mu.peers[2]); got[0] != urls[1] {
+		t.Errorf("the URL of a peer without TLS is %s", got)
+	}
+}

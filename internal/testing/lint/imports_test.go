@@ -1,0 +1,86 @@
+package lint
+
+import (
+	"go/ast"
+	"slices"
+	"strconv"
+	"strings"
+)
+
+const (
+	module = "pontoon"
+	kvDir  = "internal/data/kv"
+)
+
+// groups lists the directories in internal/ from top to bottom. A group imports only itself and the groups below it.
+var groups = []string{"testing", "cli", "frontend", "replication", "data", "base"}
+
+// importRules apply to all files except tests. from is a directory. to is a directory too if it belongs to this module,
+// and otherwise an import path.
+var importRules = []struct {
+	rule   string
+	broken func(from, to string) bool
+}{
+	{"a group imports only the groups below it", func(from, to string) bool {
+		return group(to) >= 0 && group(to) < group(from)
+	}},
+	{"only tests import the test helpers", func(from, to string) bool {
+		helpers := []string{"internal/testing", "pontoontest", "tests"}
+		return within(to, helpers...) && !within(from, helpers...)
+	}},
+	{"kv is deterministic, so it does no I/O and uses no random numbers", func(from, to string) bool {
+		return from == kvDir && within(to, "os", "net", "math/rand", "crypto/rand", "hash/maphash", "internal")
+	}},
+	{"the two APIs do not import each other; package frontend has what they share", func(from, to string) bool {
+		apis := []string{"internal/frontend/httpapi", "internal/frontend/etcdapi"}
+		return within(from, apis...) && within(to, apis...)
+	}},
+	{"only etcd's API and the mirror use gRPC", func(from, to string) bool {
+		return within(to, "google.golang.org/grpc") && !within(from, "internal/frontend/etcdapi", "internal/cli/mirror", "tests")
+	}},
+	{"the Go client adds no dependencies to other programs", func(from, to string) bool {
+		client := []string{"client", "api", "internal/base/secret"}
+		first, _, _ := strings.Cut(to, "/")
+		return within(from, client...) && !within(to, client...) && (first == "internal" || strings.Contains(first, "."))
+	}},
+}
+
+// within reports whether path is one of dirs, or below one.
+func within(path string, dirs ...string) bool {
+	return slices.ContainsFunc(dirs, func(dir string) bool { return strings.HasPrefix(path+"/", dir+"/") })
+}
+
+// group returns the position of a directory's group in groups, or -1 if it is not in a group.
+func group(dir string) int {
+	return slices.IndexFunc(groups, func(g string) bool { return within(dir, "internal/"+g) })
+}
+
+func lintImports(p *lintPackage, report lintReport) {
+	if within(p.dir, "internal") && group(p.dir) < 0 {
+		report(p.files[0].Package, "%s is not in one of the groups %v", p.dir, groups)
+	}
+	for _, f := range p.files {
+		for _, spec := range f.Imports {
+			to, _ := strconv.Unquote(spec.Path.Value)
+			if spec.Name != nil && spec.Name.Name == "." {
+				report(spec.Pos(), "dot import of %s, which other rules cannot check", to)
+			}
+			for _, r := range importRules {
+				if !strings.HasSuffix(f.path, "_test.go") && r.broken(p.dir, strings.TrimPrefix(to, module+"/")) {
+					report(spec.Pos(), "imports %s, but %s", to, r.rule)
+				}
+			}
+		}
+	}
+}
+
+func lintRawNode(p *lintPackage, report lintReport) {
+	for _, f := range p.files {
+		if f.test || p.dir == "internal/replication/consensus" {
+			continue
+		}
+		f.mentions("go.etcd.io/raft/v3", []string{"NewRawNode", "StartNode", "RestartNode"}, func(sel *ast.SelectorExpr) {
+			report(sel.Pos(), "raft.%s outside package consensus", sel.Sel.Name)
+		})
+	}
+}

@@ -1,0 +1,279 @@
+//go:build mutants
+
+package lint
+
+// mutants is a sample of the bugs that would do the most harm. It is not meant to grow with each fix.
+var mutants = []mutant{
+	// Durability.
+	{
+		name: "a follower acknowledges entries before they are synced", file: "internal/replication/consensus/raft.go",
+		before: "	out.Messages = append(r.Acks(), early...)",
+		after:  "	out.Messages = slices.Concat(r.Acks(), early, late)",
+		test:   "TestSim$", in: ".",
+	},
+	{
+		name: "a member sends a vote before it is synced", file: "internal/replication/consensus/step.go",
+		before: "case raftpb.MsgAppResp, raftpb.MsgVoteResp, raftpb.MsgPreVoteResp:",
+		after:  "case raftpb.MsgAppResp, raftpb.MsgPreVoteResp:",
+		test:   "TestSim$", in: ".",
+	},
+	{
+		name: "appends are merged although entries between them are missing", file: "internal/replication/messages/merge.go",
+		before: "before.GetIndex()+uint64(len(ents)) == m.GetIndex()",
+		after:  "true",
+		test:   "TestMergedAppends",
+	},
+	{
+		name: "a timeout reports not_applied for a command that may still be applied", file: "internal/replication/proposal/proposal.go",
+		before: `		return kv.Result{}, errs.CommitTimeout`,
+		after:  `		return kv.Result{}, errs.NotProposed`,
+		test:   "TestAbandon",
+	},
+	{
+		name: "old log files are released before the snapshot is recorded", file: "raft.go",
+		before: `	if err := n.disk.SaveSnapshot(meta.Metadata); err != nil {
+		return 0, err
+	}
+`,
+		after: `	if err := n.disk.Release(s.Header.Index); err != nil {
+		return 0, err
+	}
+	if err := n.disk.SaveSnapshot(meta.Metadata); err != nil {
+		return 0, err
+	}
+`,
+		test: "TestPromisesAreSavedFirst|TestSim$",
+	},
+	{
+		name: "a snapshot contains a member table that is newer than its data", file: "internal/replication/fsm/fsm.go",
+		before: "	f.members = c.Table\n",
+		after:  "",
+		test:   "TestSim$", in: ".",
+	},
+	{
+		name: "snapshots lack the list of applied batches", file: "internal/data/kv/snapshot.go",
+		before: `	for i := range s.windows {
+		w.encode(partWindow`,
+		after: `	for i := range s.windows[:0] {
+		w.encode(partWindow`,
+		test: "Snapshot",
+	},
+	{
+		name: "a batch that was proposed twice is applied twice", file: "internal/data/kv/state.go",
+		before: `	duplicate := b.Node != 0 && !s.admit(b.Node, b.Incarnation, b.Seq)`,
+		after:  `	duplicate := b.Node != 0 && !s.admit(b.Node, b.Incarnation, b.Seq) && false`,
+		test:   "Replay|Model",
+	},
+	{
+		name: "a vote is not synced to disk", file: "internal/replication/storage/log.go",
+		before: "!newVote && !commitsChange && len(ents) == 0",
+		after:  "!commitsChange && len(ents) == 0",
+		test:   "TestCrashImages|TestSyncMark",
+	},
+	{
+		name: "damage within the log is mistaken for its end", file: "internal/replication/storage/log.go",
+		before: "ok && writes > c.writes",
+		after:  "ok && writes > c.writes+1<<62",
+		test:   "TestDamageAfterPowerLoss",
+	},
+	{
+		name: "replaced log entries reappear after a restart", file: "internal/replication/storage/log.go",
+		before: "if c.last.GetIndex() <= start.GetIndex() {",
+		after:  "if false {",
+		test:   "TestReplacedEntries",
+	},
+	{
+		name: "after a start, the names of log files are not synced", file: "internal/replication/storage/log.go",
+		before: `EvictPageCache(f), f.Close(), syncDir(d.LogDir()))`,
+		after:  `EvictPageCache(f), f.Close())`,
+		test:   "TestCrashImages",
+	},
+	{
+		name: "a committed removal can be lost in a crash", file: "internal/replication/storage/log.go",
+		before: "!newVote && !commitsChange && len(ents) == 0",
+		after:  "!newVote && (commitsChange || !commitsChange) && len(ents) == 0",
+		test:   "TestMembershipChangeCommitIsDurable",
+	},
+	{
+		name: "a received snapshot is not synced to disk", file: "internal/replication/storage/snapfile.go",
+		before: `	if err == nil {
+		err = f.Sync()
+	}
+`,
+		after: "",
+		test:  "TestCrashImages",
+	},
+	{
+		name: "a log that lacks synced entries is treated as an interrupted write", file: "internal/replication/storage/synced.go",
+		before: `	case c.writes < m.writes:`,
+		after:  `	case false:`,
+		test:   "TestDamageIsDetected|TestIncompleteWriteIsRepaired|TestTruncatedLog",
+	},
+	{
+		name: "a backup replaces an older one before its content is on disk", file: "internal/frontend/backup/file.go",
+		before: "err = temp.Sync()",
+		after:  "_ = temp",
+		test:   "TestCrashImages",
+	},
+
+	// Elections and membership.
+	{
+		name: "a removal counts connected members that do not respond", file: "internal/replication/consensus/members.go",
+		before: "return r.tracker.answered[id] > c.readSentBefore",
+		after:  "return r.tracker.alive(id)",
+		test:   "TestRemovalNeedsResponsiveQuorum", in: ".",
+	},
+	{
+		name: "an isolated leader does not step down", file: "internal/replication/consensus/raft.go",
+		before: "		CheckQuorum:               true,",
+		after:  "		CheckQuorum:               false,",
+		test:   "TestProcessChaos", in: "./tests",
+	},
+	{
+		name: "a leader whose log entries are lost stays the leader", file: "internal/replication/consensus/stall.go",
+		before: "if now.Blocked && d.ticks >= d.next {",
+		after:  "if false {",
+		test:   "TestStalledFollowers",
+	},
+	{
+		name: "a follower commits entries that it does not have", file: "internal/replication/consensus/step.go",
+		before: "	if m.GetCommit() > r.View.Last.Load() && m.GetTerm() >= r.leadership.Term {",
+		after:  "	if false {",
+		test:   "TestMessagesThatNeedState",
+	},
+	{
+		name: "a member with an empty data directory reuses its old ID", file: "internal/replication/join/join.go",
+		before: "self.InstanceID != 0 && self.InstanceID != number",
+		after:  "false",
+		test:   "TestJoinerIsRejected",
+	},
+	{
+		name: "the ID of a removed member can be reused", file: "internal/base/membership/table.go",
+		before: `	if m.IsRemoved(x.ID) {
+		return fmt.Errorf("%w: ID %d was removed; choose`,
+		after: `	if false {
+		return fmt.Errorf("%w: ID %d was removed; choose`,
+		test: "TestApply",
+	},
+
+	// Reads.
+	{
+		name: "a new leader serves reads before it has committed an entry in its term", file: "internal/replication/consensus/raft.go",
+		before: "		return c.leadership.committedTerm == c.leadership.Term",
+		after:  "		return true",
+		test:   "TestOwnReadWaitsForTheTerm",
+	},
+	{
+		name: "a read accepts the index of a leader that knows fewer commits than this member", file: "internal/replication/consensus/reads.go",
+		before: "if s.Index < b.Committed {",
+		after:  "if false {",
+		test:   "TestReadFromOutdatedLeader", in: ".",
+	},
+	{
+		name: "a read is served before its index is applied", file: "internal/replication/consensus/reads.go",
+		before: "		r.Applied.Call(s.Index, func() {",
+		after:  "		r.Applied.Call(0, func() {",
+		test:   "TestSim$", in: ".",
+	},
+	{
+		name: "with five voters, a read on a follower is not confirmed by a majority", file: "internal/replication/consensus/step.go",
+		before: "len(voters) <= 3 && ",
+		after:  "",
+		test:   "TestSim$", in: ".",
+	},
+	{
+		name: "a read on a learner is not confirmed by a majority", file: "internal/replication/consensus/step.go",
+		before: "slices.Contains(voters, id)",
+		after:  "(true || slices.Contains(voters, id))",
+		test:   "TestSim$", in: ".",
+	},
+	{
+		name: "two ReadIndex requests have the same ID", file: "internal/replication/consensus/readindex.go",
+		before: `rand.Read(ctx)`,
+		after:  `rand.Read(ctx[:0])`,
+		test:   "TestLostRequestIsRetried",
+	},
+	{
+		name: "leases run while there is no leader", file: "internal/data/leaseclock/leaseclock.go",
+		before: `t.since = now.Add(graceTime * t.Interval)`,
+		after:  `t.since = now.Add(-graceTime * t.Interval)`,
+		test:   "TestSim$", in: ".",
+	},
+	{
+		name: "reads through etcd's API are stale", file: "internal/frontend/etcdapi/kv.go",
+		before: "o := httpapi.ReadOptions{Stale: r.Serializable, Revision: max(r.Revision, 0)}",
+		after:  "o := httpapi.ReadOptions{Stale: true, Revision: max(r.Revision, 0)}",
+		test:   "TestReadsAreLinearizable",
+	},
+	{
+		name: "an export lacks acknowledged writes", file: "internal/frontend/httpapi/export.go",
+		before: "c.api.b.Read(ctx, c.read, true",
+		after:  "c.api.b.Read(ctx, ReadOptions{Stale: true, Revision: c.read.Revision}, true",
+		test:   "TestReadsAreLinearizable",
+	},
+
+	// Watches.
+	{
+		name: "the first event of a batch is lost", file: "internal/data/watch/watch.go",
+		before: "			h.Publish(c.Revision(), slices.AppendSeq(make([]kv.Event, 0, c.Len()), c.Events()))",
+		after:  "			h.Publish(c.Revision(), slices.Collect(c.Events())[min(1, c.Len()-1):])",
+		test:   "TestSim$", in: ".",
+	},
+	{
+		name: "a watch that was closed for being slow skips events when it resumes", file: "internal/data/watch/watch.go",
+		before: "w.end(closing, max(published, w.after))",
+		after:  "defer w.end(closing, max(published, w.after)+90)",
+		test:   "TestEndedWatchersSkipNothing",
+	},
+	{
+		name: "a new watch starts behind the dispatcher and is closed", file: "kvstore.go",
+		before: "attempt < attempts && (missed || w.IsCut())",
+		after:  "missed && false",
+		test:   "TestSubscribe",
+	},
+	{
+		name: "a long replay sends events twice", file: "internal/frontend/etcdapi/watch.go",
+		before: "return e.Revision <= last &&",
+		after:  "return true &&",
+		test:   "TestReplayInParts",
+	},
+	{
+		name: "a watch skips the end of its replay", file: "internal/frontend/httpapi/watch.go",
+		before: "limit = math.MaxInt64",
+		after:  "limit = min(limit, math.MaxInt64)",
+		test:   "TestWatchNearReplayIsComplete",
+	},
+	{
+		name: "a watch misses changes that are compacted while it subscribes", file: "internal/frontend/httpapi/watch.go",
+		before: "s.subscribe(); err == nil {\n\t\t\t\terr = s.checkFrom(h)",
+		after:  "s.subscribe(); err == nil {\n\t\t\t\t",
+		test:   "TestCompactionWhileSubscribing",
+	},
+
+	// Bugs that etcd has had; docs/verification.md lists them.
+	{
+		name: "a revision counts as published before its events are queued", file: "internal/data/watch/watch.go",
+		before: "	var cut []*Watcher\n",
+		after:  "	h.published.Store(revision)\n	var cut []*Watcher\n",
+		test:   "TestDeliveredIsNotAhead",
+	},
+	{
+		name: "watchers miss one revision after a compaction", file: "internal/data/watch/watch.go",
+		before: "if changes.Compacted() >= next {",
+		after:  "if changes.Compacted() > next {",
+		test:   "TestOneRevisionIsCompacted",
+	},
+	{
+		name: "a progress message has the revision of the store", file: "internal/frontend/etcdapi/watch.go",
+		before: `		ws.send(&pb.WatchResponse{Header: ws.s.header(least), WatchId: noWatch})`,
+		after: `		h, _ := ws.s.node.History(ws.ctx, httpapi.ReadOptions{Stale: true})
+		ws.send(&pb.WatchResponse{Header: ws.s.header(h.Revision()), WatchId: noWatch})`,
+		test: "TestProgressIsNotAheadOfEvents",
+	},
+	{
+		name: "a watch that has not begun gets progress notifications", file: "internal/frontend/etcdapi/watch.go",
+		before: "!ws.pump(w) && w.delivered >= w.start {",
+		after:  "!ws.pump(w) {",
+		test:   "TestIdleProgress",
+	},
+}
