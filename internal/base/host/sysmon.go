@@ -4,8 +4,7 @@ package host
 //
 // This thread (sysmon in runtime/proc.go) takes processors away from threads that are blocked in a system call. While
 // it finds work, it checks again every 20 µs, and continues for some milliseconds after that. In a server that is
-// always waiting for its disk and its peers, it never rests: on two cores it used a sixth of a member's CPU time with
-// 128 clients, and a quarter with one.
+// always waiting for its disk and its peers, it never rests, and uses a considerable share of the CPU time.
 //
 // The runtime has no setting for this. But the kernel may prolong each sleep of a thread by its timer slack
 // (prctl(2)). Threads inherit the slack from the thread that starts them, and programs from the thread that executes
