@@ -21,7 +21,6 @@ import (
 
 	"go.uber.org/zap"
 
-	"pontoon/internal/base/config"
 	"pontoon/internal/base/identity"
 	"pontoon/internal/base/logging"
 	"pontoon/internal/base/membership"
@@ -195,24 +194,6 @@ func (s *server) table() *membership.Table {
 		return n.Table()
 	}
 	return &membership.Table{}
-}
-
-// shareConnections sets how many connections clients and peers may open, depending on the open-file limit.
-func (s *server) shareConnections() error {
-	files, err := config.FileLimit()
-	if err != nil {
-		return err
-	}
-	ports := 1 // for clients; they share the descriptors
-	if s.cfg.ListenEtcd != "" {
-		ports++
-	}
-	s.clientConns, s.peerConns = config.SplitFileLimit(s.cfg.MaxConns*ports, files)
-	if s.clientConns /= ports; s.clientConns < min(s.cfg.MaxConns, 1000) { // more is enough for most
-		s.log.Warn("fewer client connections than --max-connections: the open-file limit is too low; raise it (ulimit -n)",
-			zap.Int("connections", s.clientConns), zap.Int("asked", s.cfg.MaxConns))
-	}
-	return nil
 }
 
 func trimAddr(l net.Listener) string { return strings.Replace(l.Addr().String(), "[::]", "*", 1) }

@@ -64,10 +64,7 @@ func start(args []string) int {
 		log.Warn(w)
 	}
 	zap.RedirectStdLog(log.Logger) // of libraries: only the log writes to standard error
-	prometheus.MustRegister(prometheus.NewCounterFunc(prometheus.CounterOpts{
-		Name: "pontoon_log_lines_dropped_total",
-		Help: "Log lines that were dropped because standard error was blocked.",
-	}, func() float64 { return float64(log.Dropped()) }))
+	metrics.DroppedLogLines(prometheus.DefaultRegisterer, func() float64 { return float64(log.Dropped()) })
 	defer func() { _ = log.Sync() }() // fails only if standard error is closed
 	return exitCode(serve(signalContext(hangupSignals()...), cfg, log.Logger), log)
 }
@@ -172,7 +169,7 @@ func newServer(ctx context.Context, cfg config.Config, log *zap.Logger) (_ *serv
 			err = errors.Join(err, s.abortStart())
 		}
 	}()
-	if err := s.shareConnections(); err != nil {
+	if s.clientConns, s.peerConns, err = conns.Limits(&cfg, log); err != nil {
 		return nil, err
 	}
 	err = errors.Join(conns.WaitForDNS(ctx, cfg.ListenClient, log), conns.WaitForDNS(ctx, cfg.ListenPeer, log))

@@ -113,6 +113,14 @@ func Backups(r prometheus.Registerer, last func() time.Time, failures func() int
 	}, func() float64 { return float64(failures()) })
 }
 
+// DroppedLogLines registers a counter of the log lines that could not be written.
+func DroppedLogLines(r prometheus.Registerer, dropped func() float64) {
+	promauto.With(r).NewCounterFunc(prometheus.CounterOpts{
+		Name: "pontoon_log_lines_dropped_total",
+		Help: "Log lines that were dropped because standard error was blocked.",
+	}, dropped)
+}
+
 type gauges struct {
 	look  func() State
 	descs []*prometheus.Desc // one for each field of State, in order

@@ -16,6 +16,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"pontoon/internal/base/config"
 	"pontoon/internal/frontend/access"
 )
 
@@ -72,6 +73,25 @@ const HealthSlots = 32
 
 // fullInterval is how often Full is called while there is no free slot.
 const fullInterval = 20 * time.Millisecond
+
+// Limits returns how many connections may be open on each port for clients, and on the peer port. Both depend on the
+// open-file limit.
+func Limits(cfg *config.Config, log *zap.Logger) (clients, peers int, err error) {
+	files, err := config.FileLimit()
+	if err != nil {
+		return 0, 0, err
+	}
+	ports := 1 // for clients; they share the descriptors
+	if cfg.ListenEtcd != "" {
+		ports++
+	}
+	clients, peers = config.SplitFileLimit(cfg.MaxConns*ports, files)
+	if clients /= ports; clients < min(cfg.MaxConns, 1000) { // enough for most users
+		log.Warn("fewer client connections than --max-connections: the open-file limit is too low; raise it (ulimit -n)",
+			zap.Int("connections", clients), zap.Int("asked", cfg.MaxConns))
+	}
+	return clients, peers, nil
+}
 
 // Listen opens a port for clients. At most maxConns+HealthSlots connections are open at once. For a new one, the
 // connection that has been idle for longest is closed. Errors mention the flag that the address came from.
