@@ -27,7 +27,7 @@ func (h *Hub) SetLargest(bytes int64) { h.limits.largest = bytes }
 // kept has histories that the state has dropped before they were published.
 type kept struct {
 	sync.Mutex
-	histories []kv.History // ascending
+	histories []kv.History // in ascending order of revision
 }
 
 // Keep is called before the state drops all revisions up to to. It stores changes for PublishHistory if some of these

@@ -230,7 +230,7 @@ func takeText(w *Watcher, dst []Message) ([]string, Status) {
 	var got []string
 	for _, m := range dst[:n] {
 		var keys []string
-		for e := range m.Events() {
+		for e := range Events(m) {
 			if key := e.Entry.Key; e.Deleted {
 				keys = append(keys, "-"+key)
 			} else {

@@ -14,10 +14,8 @@
 //	var batch [16]watch.Message
 //	for {
 //		n, st := w.Take(batch[:])
-//		for _, m := range batch[:n] {
-//			for e := range m.Events() {
-//				fmt.Println(m.Revision, e.Entry.Key)
-//			}
+//		for e := range watch.Events(batch[:n]...) {
+//			fmt.Println(e.Revision, e.Entry.Key)
 //		}
 //		switch {
 //		case st.More:
@@ -28,13 +26,15 @@
 //		}
 //	}
 //
+// A [Cursor] puts the history in front of a watcher, so that a watch can start or resume at an older revision. Both
+// APIs read their watches through it.
+//
 // The package starts no goroutines: Publish does all the work, on the goroutine of its caller. The publisher and all
 // watchers share the events, so nobody may modify them. The zero Filter matches nothing.
 package watch
 
 import (
 	"cmp"
-	"errors"
 	"iter"
 	"slices"
 	"strings"
@@ -42,13 +42,8 @@ import (
 	"sync/atomic"
 	"unsafe"
 
+	"pontoon/internal/base/errs"
 	"pontoon/internal/data/kv"
-)
-
-// Errors of Hub.Add.
-var (
-	ErrTooMany = errors.New("watch: the limit of watchers is reached")
-	ErrClosed  = errors.New("watch: the hub is closed")
 )
 
 // Default limits of a watcher's queue, see SetQueue.
@@ -86,22 +81,24 @@ func (f *Filter) Wants(e *kv.Event) bool {
 type Message struct {
 	Revision int64
 	events   []kv.Event
-	large    []kv.Changes // instead of events, see publishLarge
-	size     int64        // of events in bytes, see eventSize
+	large    []kv.Changes // replaces events in a large revision; see publishLarge
+	size     int64        // the size of events in bytes; see eventSize
 }
 
-// Events returns the events. The caller must not modify them.
-func (m *Message) Events() iter.Seq[*kv.Event] {
+// Events returns the events of the messages, in order. The caller must not modify them.
+func Events(messages ...Message) iter.Seq[*kv.Event] {
 	return func(yield func(*kv.Event) bool) {
-		for i := range m.events {
-			if !yield(&m.events[i]) {
-				return
-			}
-		}
-		for _, part := range m.large {
-			for e := range part.Events() {
-				if !yield(&e) {
+		for _, m := range messages {
+			for i := range m.events {
+				if !yield(&m.events[i]) {
 					return
+				}
+			}
+			for _, part := range m.large {
+				for e := range part.Events() {
+					if !yield(&e) {
+						return
+					}
 				}
 			}
 		}
@@ -111,7 +108,7 @@ func (m *Message) Events() iter.Seq[*kv.Event] {
 // Hub has all watchers. The zero Hub is ready to use and does not limit their number. All methods may be called from
 // any goroutine, but Publish, PublishHistory, Skip and Lost only from one at a time.
 type Hub struct {
-	// limits must be set before the first use. 0 means no limit for watchers, and the defaults for all others.
+	// limits must be set before the first use. Zero means no limit for watchers, and the default for all others.
 	limits struct {
 		watchers, messages int
 		bytes, largest     int64
@@ -124,7 +121,7 @@ type Hub struct {
 	mu        struct {
 		sync.Mutex
 		closed    bool
-		announced int64 // see announce
+		announced int64 // the revision that readers were last asked to report; see announce
 		index
 	}
 	kept kept
@@ -154,15 +151,15 @@ func (h *Hub) Len() int { return int(h.open.Load()) }
 // the watcher then ignores earlier ones. If the publisher is ahead, the watcher has missed events, so it is cut
 // immediately.
 //
-// The error is ErrTooMany or ErrClosed.
+// The error is errs.TooManyWatches or, if the hub is closed, errs.Stopping.
 func (h *Hub) Add(f Filter, after int64) (*Watcher, error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	switch {
 	case h.mu.closed:
-		return nil, ErrClosed
+		return nil, errs.Stopping
 	case h.limits.watchers > 0 && h.Len() >= h.limits.watchers:
-		return nil, ErrTooMany
+		return nil, errs.TooManyWatches
 	}
 	w := &Watcher{hub: h, after: after, noPuts: f.NoPuts, noDeletes: f.NoDeletes, wake: make(chan struct{}, 1)}
 	w.mu.delivered = after
@@ -283,7 +280,7 @@ func (h *Hub) Skip(revision int64) bool {
 // Lost cuts all watchers after the newest published revision, because later ones cannot be published.
 func (h *Hub) Lost() { h.endAll(false) }
 
-// Close ends all watchers. Add returns ErrClosed afterwards.
+// Close ends all watchers. Add returns errs.Stopping afterwards.
 func (h *Hub) Close() { h.endAll(true) }
 
 // endAll ends all watchers and empties the index, while holding the lock throughout. Otherwise a new watcher could

@@ -9,6 +9,7 @@ import (
 	"testing"
 	"unsafe"
 
+	"pontoon/internal/base/errs"
 	"pontoon/internal/data/kv"
 )
 
@@ -50,7 +51,7 @@ func takeAll(w *Watcher, batch int) (string, Status) {
 		n, st := w.Take(dst)
 		for _, m := range dst[:n] {
 			var keys []string
-			for e := range m.Events() {
+			for e := range Events(m) {
 				if e.Revision != m.Revision {
 					keys = append(keys, "an event of another revision")
 				}
@@ -362,7 +363,7 @@ func TestLostAndClose(t *testing.T) {
 	h.SetLimit(2)
 	ended := 0
 	behind, ahead := add(t, h, all, 0), add(t, h, all, 9)
-	if _, err := h.Add(all, 0); !errors.Is(err, ErrTooMany) {
+	if _, err := h.Add(all, 0); !errors.Is(err, errs.TooManyWatches) {
 		t.Errorf("third watcher: %v", err)
 	}
 	behind.OnEnd(func() { ended++ })
@@ -380,7 +381,7 @@ func TestLostAndClose(t *testing.T) {
 	w.OnEnd(func() { ended++ })
 	publish(h, 11, "a")
 	h.Close()
-	if _, err := h.Add(all, 11); !errors.Is(err, ErrClosed) {
+	if _, err := h.Add(all, 11); !errors.Is(err, errs.Stopping) {
 		t.Errorf("after Close: %v", err)
 	}
 	publish(h, 12, "a")

@@ -11,7 +11,7 @@ type Watcher struct {
 	hub               *Hub
 	after             int64 // the watcher ignores revisions up to this one
 	noPuts, noDeletes bool
-	wake              chan struct{} // capacity 1
+	wake              chan struct{} // has capacity 1, so that signals do not accumulate
 
 	// Guarded by the hub's lock: all terms of the filter, and those that match the revision that is being published.
 	terms, matched []*term
@@ -19,13 +19,13 @@ type Watcher struct {
 	mu struct {
 		sync.Mutex
 		queue     []Message
-		bytes     int64 // of the queue, without large revisions
+		bytes     int64 // the size of the queue, without large revisions
 		large     int   // number of large revisions in the queue
 		delivered int64 // see Status.Delivered
-		resume    int64 // if cut: events after this revision are missing
+		resume    int64 // if the watcher is cut, events after this revision are missing
 		cut       bool
 		closed    bool // the hub is closed
-		gone      bool // Close was called
+		removed   bool // Close was called
 		announce  bool // see Status.Announce
 		onEnd     func()
 		onWake    func()
@@ -103,11 +103,11 @@ func (w *Watcher) OnWake(f func()) {
 // Close removes the watcher from its hub. Further calls have no effect.
 func (w *Watcher) Close() {
 	w.mu.Lock()
-	gone := w.mu.gone
-	w.mu.gone, w.mu.onEnd = true, nil
+	removed := w.mu.removed
+	w.mu.removed, w.mu.onEnd = true, nil
 	w.mu.queue, w.mu.bytes = nil, 0
 	w.mu.Unlock()
-	if gone {
+	if removed {
 		return
 	}
 	h := w.hub
@@ -125,7 +125,7 @@ func (w *Watcher) enqueue(m Message) bool {
 	defer w.mu.Unlock()
 	q := &w.mu
 	switch {
-	case q.gone:
+	case q.removed:
 		return true
 	case len(q.queue) >= messages, q.bytes > 0 && q.bytes+m.size > bytes, m.large != nil && q.large == maxLarge:
 		q.cut, q.resume = true, m.Revision-1

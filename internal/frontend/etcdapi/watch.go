@@ -1,7 +1,6 @@
 package etcdapi
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"iter"
@@ -27,12 +26,12 @@ import (
 //
 // etcd never disconnects slow watchers. If the hub cuts a watcher, the watch reads the history from there until it has
 // caught up. It is canceled only if that part of the history has been compacted, and then returns the oldest revision
-// from which the client can resume.
+// from which the client can resume. watch.Cursor explains why no event is lost or repeated on the way.
 
 const (
-	replayEvents  = 10_000          // of history, examined before other watches can send
-	replayBytes   = 1 << 20         // of keys and values per message of a replay
-	leaderTimeout = 3 * time.Second // without a leader, after which a client with requiresLeader gets an error
+	replayEvents  = 10_000          // events of the history to examine before other watches can send
+	replayBytes   = 1 << 20         // encoded size of the events at which a message of a replay is full
+	leaderTimeout = 3 * time.Second // time without a leader after which a client with requiresLeader gets an error
 	noWatch       = -1              // the ID that stands for all watches, or for none
 	watchBytes    = 8 << 10         // memory for a watch, in addition to its keys and its queue
 )
@@ -42,15 +41,15 @@ type watchStream struct {
 	c      *frontend.Request
 	ctx    context.Context // ends with the client or its token
 	out    pb.Watch_WatchServer
-	failed chan error // capacity 1: the reason to end the stream
+	failed chan error // holds the first reason to end the stream
 
 	mu struct {
 		sync.Mutex
 		watches map[int64]*oneWatch
-		next    int64 // ID
+		next    int64 // the lowest ID that may be assigned
 	}
 
-	wake  chan struct{} // capacity 1: some watches are ready
+	wake  chan struct{} // holds a value if some watches are ready
 	ready struct {
 		sync.Mutex // held only briefly, because the hub needs it
 		watches    []*oneWatch
@@ -59,19 +58,21 @@ type watchStream struct {
 
 // oneWatch is one watch of a stream. The stream's lock guards all fields that change.
 type oneWatch struct {
-	id        int64
-	filter    watch.Filter
-	prev      bool           // send the previous entries as well
-	fragment  bool           // large messages may be split
-	progress  bool           // send progress notifications
-	from      int64          // the next revision to send
-	delivered int64          // the client has all events up to this revision
-	memory    int64          // reserved in Memory.Streams
-	start     int64          // the revision that the client requested; 0: new changes only
-	quiet     bool           // nothing was sent since the last progress notification was due
-	sub       *watch.Watcher // nil: it reads the history
-	ready     bool           // it is in watchStream.ready, whose lock guards this field
+	id       int64
+	filter   watch.Filter
+	cursor   *watch.Cursor
+	start    int64 // The revision that the client requested. Zero means that it wants only new changes.
+	prev     bool  // The client wants the previous entries as well.
+	fragment bool  // Large messages may be split.
+	progress bool  // The client wants progress notifications.
+	memory   int64 // The number of bytes that are reserved in Memory.Streams.
+	quiet    bool  // Nothing was sent since the last progress notification was due.
+	ready    bool  // The watch is in watchStream.ready, whose lock guards this field.
 }
+
+// started reports whether the watch has reached its start revision. Before that, it must get no progress notification,
+// because its client would resume too early.
+func (w *oneWatch) started() bool { return w.cursor.Delivered() >= w.start }
 
 // Watch serves a stream of watches.
 func (s *Server) Watch(stream pb.Watch_WatchServer) error {
@@ -94,9 +95,9 @@ func (s *Server) Watch(stream pb.Watch_WatchServer) error {
 			ws.handle(r)
 		}
 	}()
-	look := time.NewTicker(time.Second)
-	defer look.Stop()
-	for led := time.Now(); ; {
+	leaderCheck := time.NewTicker(time.Second)
+	defer leaderCheck.Stop()
+	for leaderSeen := time.Now(); ; {
 		select {
 		case err := <-ws.failed:
 			return err
@@ -105,10 +106,10 @@ func (s *Server) Watch(stream pb.Watch_WatchServer) error {
 				return err
 			}
 			return rpctypes.ErrGRPCWatchCanceled
-		case now := <-look.C:
+		case now := <-leaderCheck.C:
 			if s.node.Leader() != 0 || !callOf(ctx).requiresLeader {
-				led = now
-			} else if now.Sub(led) > leaderTimeout {
+				leaderSeen = now
+			} else if now.Sub(leaderSeen) > leaderTimeout {
 				return rpctypes.ErrGRPCNoLeader
 			}
 		}
@@ -126,7 +127,7 @@ func (ws *watchStream) handle(r *pb.WatchRequest) {
 		ws.create(u.CreateRequest)
 	case *pb.WatchRequest_CancelRequest:
 		if w := ws.mu.watches[u.CancelRequest.WatchId]; w != nil {
-			ws.end(w, &pb.WatchResponse{Header: ws.s.header(w.delivered)})
+			ws.end(w, &pb.WatchResponse{Header: ws.s.header(w.cursor.Delivered())})
 		}
 	case *pb.WatchRequest_ProgressRequest:
 		ws.sendProgress()
@@ -164,10 +165,9 @@ func (ws *watchStream) create(r *pb.WatchCreateRequest) {
 		r.Key = []byte{0} // the first key
 	}
 	w := &oneWatch{
-		id: r.WatchId, start: r.StartRevision, from: cmp.Or(r.StartRevision, h.Revision()+1), quiet: true,
+		id: r.WatchId, start: r.StartRevision, memory: watchBytes + int64(len(r.Key)+len(r.RangeEnd)), quiet: true,
 		prev: r.PrevKv, fragment: r.Fragment, progress: r.ProgressNotify,
 	}
-	w.delivered = min(w.from-1, h.Revision())
 	span := spanOf(r.Key, r.RangeEnd)
 	w.filter.Spans = []kv.Span{span}
 	for _, f := range r.Filters {
@@ -183,19 +183,13 @@ func (ws *watchStream) create(r *pb.WatchCreateRequest) {
 		err = errEmptyRange
 	case r.WatchId != 0 && ws.mu.watches[r.WatchId] != nil:
 		err = errDuplicateID
+	case !ws.acquire(w):
+		err = rpctypes.ErrGRPCRequestTooManyRequests
 	}
 	if err != nil {
 		ws.send(&pb.WatchResponse{
 			Header: ws.s.header(h.Revision()), WatchId: noWatch,
 			Created: true, Canceled: true, CancelReason: err.Error(),
-		})
-		return
-	}
-	w.memory = watchBytes + int64(len(r.Key)+len(r.RangeEnd))
-	if !ws.acquire(w) {
-		ws.send(&pb.WatchResponse{
-			Header: ws.s.header(h.Revision()), WatchId: noWatch,
-			Created: true, Canceled: true, CancelReason: rpctypes.ErrGRPCRequestTooManyRequests.Error(),
 		})
 		return
 	}
@@ -207,10 +201,11 @@ func (ws *watchStream) create(r *pb.WatchCreateRequest) {
 		ws.mu.next++
 	}
 	ws.mu.watches[w.id] = w
+	w.cursor = watch.NewCursor(w.filter, w.start, h.Revision())
 	if w.start == 0 { // subscribe now: replay would fail if the history drops new changes before it is called
-		if sub, now, _, err := ws.s.node.Subscribe(w.filter, false); err == nil {
-			w.from, w.delivered, h = now.Revision()+1, now.Revision(), now
-			ws.setWatcher(w, sub)
+		if watcher, now, err := ws.subscribe(w); err == nil {
+			w.cursor.Follow(watcher)
+			h = now
 		}
 	}
 	ws.send(&pb.WatchResponse{Header: ws.s.header(h.Revision()), WatchId: w.id, Created: true})
@@ -240,7 +235,7 @@ func (ws *watchStream) end(w *oneWatch, last *pb.WatchResponse) {
 // release removes a watch from the stream.
 func (ws *watchStream) release(w *oneWatch) {
 	delete(ws.mu.watches, w.id)
-	ws.setWatcher(w, nil)
+	w.cursor.Unsubscribe()
 	ws.s.limits.Memory.Streams.Release(ws.c.Holder(), w.memory)
 	ws.s.access.Watches.Release(ws.c.Holder())
 }
@@ -260,7 +255,7 @@ func (ws *watchStream) sendEvents() {
 		case <-ws.ctx.Done():
 			ws.mu.Lock()
 			defer ws.mu.Unlock()
-			for _, w := range ws.mu.watches { // order: any
+			for _, w := range ws.mu.watches {
 				ws.release(w)
 			}
 			return
@@ -273,7 +268,7 @@ func (ws *watchStream) step(w *oneWatch) {
 	ws.mu.Lock()
 	defer ws.mu.Unlock()
 	if ws.mu.watches[w.id] == w {
-		ws.pump(w)
+		ws.sendNext(w)
 	}
 }
 
@@ -303,23 +298,23 @@ func (ws *watchStream) takeReady() []*oneWatch {
 	return watches
 }
 
-// setWatcher replaces the watcher of a watch.
-func (ws *watchStream) setWatcher(w *oneWatch, sub *watch.Watcher) {
-	if w.sub != nil {
-		w.sub.Close()
+// subscribe creates a watcher that makes w ready whenever it has something to send. It receives the revisions after the
+// history.
+func (ws *watchStream) subscribe(w *oneWatch) (*watch.Watcher, kv.History, error) {
+	watcher, h, _, err := ws.s.node.Subscribe(w.filter, false)
+	if err == nil {
+		watcher.OnWake(func() { ws.setReady(w) })
 	}
-	if w.sub = sub; sub != nil {
-		sub.OnWake(func() { ws.setReady(w) })
-	}
+	return watcher, h, err
 }
 
-// pump sends all or part of the available events of a watch, and reports whether there are more. sendEvents then sends
-// these.
-func (ws *watchStream) pump(w *oneWatch) (more bool) {
-	if w.sub == nil {
-		more = ws.replay(w)
-	} else {
+// sendNext sends all or part of the available events of a watch, and reports whether there are more. sendEvents then
+// sends these.
+func (ws *watchStream) sendNext(w *oneWatch) (more bool) {
+	if w.cursor.Following() {
 		more = ws.sendQueued(w)
+	} else {
+		more = ws.replay(w)
 	}
 	if more {
 		ws.setReady(w)
@@ -330,77 +325,47 @@ func (ws *watchStream) pump(w *oneWatch) (more bool) {
 // sendQueued sends part of the queue of a watch.
 func (ws *watchStream) sendQueued(w *oneWatch) (more bool) {
 	var batch [64]watch.Message
-	n, st := w.sub.Take(batch[:])
-	if w.from > w.delivered+1 && w.from <= st.Delivered {
-		// The store has reached the revision for which the client waited. If a restore has skipped it, the client is
-		// from the old cluster and would miss changes. The history shows this.
-		ws.setWatcher(w, nil)
-		return true
-	}
-	messages, from := slices.Clone(batch[:n]), w.from
-	ws.deliver(w, ws.s.encoded.append, st.Delivered, func(yield func(*kv.Event) bool) {
-		for i := range messages {
-			for e := range messages[i].Events() {
-				if e.Revision >= from && !yield(e) { // the client may have requested later revisions
-					return
-				}
-			}
-		}
-	})
-	if st.Announce && w.progress && w.delivered >= w.start {
-		ws.send(&pb.WatchResponse{Header: ws.s.header(w.delivered), WatchId: w.id})
+	messages, st := w.cursor.Take(batch[:])
+	ws.deliver(w, ws.s.encoded.append, watch.Events(slices.Clone(messages)...)) // the copy keeps batch on the stack
+	if st.Announce && w.progress && w.started() {
+		ws.sendPosition(w)
 	}
 	switch {
 	case st.Closed:
 		ws.fail(rpctypes.ErrGRPCStopped)
 	case st.Cut:
-		ws.setWatcher(w, nil)
+		w.cursor.Unsubscribe()
 	}
 	return st.More || st.Cut
 }
 
 // replay sends part of the history. When it has sent everything, later changes are queued.
 func (ws *watchStream) replay(w *oneWatch) (more bool) {
-	sub, h, _, err := ws.s.node.Subscribe(w.filter, false)
+	watcher, h, err := ws.subscribe(w)
 	switch {
-	case errors.Is(err, watch.ErrTooMany):
+	case errors.Is(err, errs.TooManyWatches):
 		ws.end(w, &pb.WatchResponse{
-			Header: ws.s.header(w.delivered), CancelReason: rpctypes.ErrGRPCRequestTooManyRequests.Error(),
+			Header: ws.s.header(w.cursor.Delivered()), CancelReason: rpctypes.ErrGRPCRequestTooManyRequests.Error(),
 		})
-		return false
-	case errors.Is(err, watch.ErrClosed):
-		ws.fail(errs.Stopping)
 		return false
 	case err != nil:
 		ws.fail(err)
 		return false
-	case w.from <= h.Compacted():
-		sub.Close()
+	}
+	examined, size := 0, 0
+	events, err := w.cursor.Replay(h, watcher, func(e *kv.Event, matches bool) bool {
+		if examined++; matches {
+			size += encodedSize(e, w.prev)
+		}
+		return examined < replayEvents && size < replayBytes
+	})
+	if err != nil {
 		ws.end(w, &pb.WatchResponse{
 			Header: ws.s.header(h.Revision()), CompactRevision: oldest(h), CancelReason: rpctypes.ErrCompacted.Error(),
 		})
 		return false
 	}
-	from, last := w.from, h.Revision()
-	looked, size := 0, 0
-	h.Scan(from, func(e kv.Event) bool {
-		if looked++; w.filter.Wants(&e) {
-			size += encodedSize(&e, w.prev)
-		}
-		if looked < replayEvents && size < replayBytes {
-			return true
-		}
-		last = e.Revision
-		return false
-	})
-	if last < h.Revision() {
-		sub.Close()
-	} else {
-		ws.setWatcher(w, sub)
-	}
-	ws.deliver(w, appendEvent, last, func(yield func(*kv.Event) bool) {
-		h.Scan(from, func(e kv.Event) bool { return e.Revision <= last && (!w.filter.Wants(&e) || yield(&e)) })
-	})
+	ws.deliver(w, appendEvent, events)
 	return true // there may be newer changes
 }
 
@@ -432,10 +397,9 @@ func (m *eventMessage) append(data []byte) []byte {
 	return data
 }
 
-// deliver sends events. Afterward, the client has all events up to revision.
-func (ws *watchStream) deliver(w *oneWatch, encode encoder, revision int64, events iter.Seq[*kv.Event]) {
-	w.delivered, w.from = max(w.delivered, revision), max(w.from, revision+1)
-	header := ws.s.header(revision)
+// deliver sends the events that the cursor of w has just returned.
+func (ws *watchStream) deliver(w *oneWatch, encode encoder, events iter.Seq[*kv.Event]) {
+	header := ws.s.header(w.cursor.Delivered())
 	message := func(first int) *eventMessage {
 		return &eventMessage{
 			WatchResponse: &pb.WatchResponse{Header: header, WatchId: w.id},
@@ -458,6 +422,11 @@ func (ws *watchStream) deliver(w *oneWatch, encode encoder, revision int64, even
 	}
 }
 
+// sendPosition sends a progress notification for one watch.
+func (ws *watchStream) sendPosition(w *oneWatch) {
+	ws.send(&pb.WatchResponse{Header: ws.s.header(w.cursor.Delivered()), WatchId: w.id})
+}
+
 // sendProgress sends the revision up to which the client has the events of all watches, unless one of them lags. If
 // the watches are at different revisions, each gets its own message: clients resume after the revision in the last
 // message, so sending only the lowest revision would make them receive events twice.
@@ -466,19 +435,19 @@ func (ws *watchStream) sendProgress() {
 	for _, w := range ws.mu.watches {
 		more := true
 		for range 3 { // a new watch first reads the history, and then its queue
-			more = more && ws.pump(w)
+			more = more && ws.sendNext(w)
 		}
-		if more || w.delivered < w.start {
+		if more || !w.started() {
 			return // the client will repeat the request
 		}
-		least, most = min(least, w.delivered), max(most, w.delivered)
+		least, most = min(least, w.cursor.Delivered()), max(most, w.cursor.Delivered())
 	}
 	if least == most {
 		ws.send(&pb.WatchResponse{Header: ws.s.header(least), WatchId: noWatch})
 		return
 	}
-	for _, w := range ws.mu.watches { // order: any
-		ws.send(&pb.WatchResponse{Header: ws.s.header(w.delivered), WatchId: w.id})
+	for _, w := range ws.mu.watches {
+		ws.sendPosition(w)
 	}
 }
 
@@ -487,9 +456,9 @@ func (ws *watchStream) sendProgress() {
 func (ws *watchStream) sendIdleProgress() {
 	ws.mu.Lock()
 	defer ws.mu.Unlock()
-	for _, w := range ws.mu.watches { // order: any
-		if w.progress && w.quiet && w.sub != nil && !ws.pump(w) && w.delivered >= w.start {
-			ws.send(&pb.WatchResponse{Header: ws.s.header(w.delivered), WatchId: w.id})
+	for _, w := range ws.mu.watches {
+		if w.progress && w.quiet && w.cursor.Following() && !ws.sendNext(w) && w.started() {
+			ws.sendPosition(w)
 		}
 		w.quiet = true
 	}

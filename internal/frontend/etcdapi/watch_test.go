@@ -399,11 +399,12 @@ func BenchmarkReplay(b *testing.B) {
 	}
 	ws := &watchStream{s: n.server, out: encodingStream{}}
 	for b.Loop() {
-		w := &oneWatch{from: 2, prev: true, filter: watch.Filter{Spans: []kv.Span{{}}}}
-		for w.sub == nil {
+		w := &oneWatch{prev: true, filter: watch.Filter{Spans: []kv.Span{{}}}}
+		w.cursor = watch.NewCursor(w.filter, 2, changes+1)
+		for !w.cursor.Following() {
 			ws.replay(w)
 		}
-		w.sub.Close()
+		w.cursor.Unsubscribe()
 	}
 	b.ReportMetric(float64(b.Elapsed().Nanoseconds())/float64(b.N*changes), "ns/event")
 }

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math"
 	"net/http"
 	"strconv"
 	"sync"
@@ -19,8 +18,8 @@ import (
 
 // This file serves watches (GET /v1/watch) and long polls (GET of a key with Prefer: wait=).
 //
-// A client gets the changes from a revision on, without gaps or duplicates, whether they come from the history in the
-// state or from a watcher's queue:
+// A client gets the changes from a revision on, whether they come from the history in the state or from a watcher's
+// queue. watch.Cursor explains why there are no gaps or duplicates. The options decide when the stream subscribes:
 //
 //	sync ─► no from=         subscribe                                ─► live
 //	     ─► initial=true     subscribe ─► the entries at that moment   ─► live
@@ -37,11 +36,11 @@ import (
 // of replays.
 
 const (
-	nearEvents = 1_000   // of history; a shorter replay subscribes first
+	nearEvents = 1_000   // a replay with fewer events than this subscribes first
 	nearBytes  = 1 << 20 // the same, in bytes of keys and values
 
 	replayPiece    = 256 << 10 // bytes to write before the history is read again
-	initialEntries = 1_000     // per message of initial=true
+	initialEntries = 1_000     // the maximum number of entries in a message of initial=true
 	initialBytes   = 1 << 20   // the same, in bytes of keys and values
 
 	// cutTimeout is how long a client can still read its queue after its watcher was cut or the member has begun to
@@ -53,9 +52,10 @@ const (
 type watchStream struct {
 	changeStream
 	filter watch.Filter
-	from   int64          // the next revision to replay
-	w      *watch.Watcher // nil during a long replay
-	begun  bool           // the header has been sent, so errors become messages
+	cursor *watch.Cursor
+	w      *watch.Watcher // It is nil during a long replay.
+	begun  bool           // The header has been sent, so errors become messages.
+	open   int64          // The revision of the change that is being encoded. Zero means that there is none.
 	cutter streamCutter
 }
 
@@ -68,27 +68,25 @@ func (c *Call) serveWatch() error {
 	if err != nil {
 		return err
 	}
-	s := watchStream{filter: c.watchFilter(), from: c.opt.from}
+	s := watchStream{filter: c.watchFilter()}
+	s.cursor = watch.NewCursor(s.filter, c.opt.from, c.opt.from-1) // check rejects a revision in the future
 	s.c, s.sse, s.prev = c, c.acceptsSSE(), c.opt.prev
 	s.flusher = http.NewResponseController(c.w)
 	s.cutter.conn = s.flusher
 	defer s.close()
+	if c.opt.from == 0 {
+		err = s.startNow()
+	}
+	for err == nil && s.err == nil && !s.cursor.Following() {
+		err = s.replay()
+	}
 	switch {
-	case c.opt.initial:
-		err = s.startInitial()
-	case s.from == 0:
-		var h kv.History
-		if h, err = s.subscribe(); err == nil {
-			s.sendHeader(h.Revision())
-		}
-	default:
-		err = s.startReplay()
-	}
-	if err != nil {
-		return err
-	}
-	if s.w != nil {
+	case err == nil:
 		s.live()
+	case s.begun:
+		s.reportFailure(err)
+	default:
+		return err
 	}
 	return nil
 }
@@ -131,7 +129,7 @@ func (c *Call) subscribe(f watch.Filter, initial bool) (*watch.Watcher, kv.Histo
 	w, h, view, err := c.api.b.Subscribe(f, initial)
 	if err != nil {
 		slots.Release(c.req.Holder())
-		return nil, h, nil, subscribeError(err)
+		return nil, h, nil, err
 	}
 	c.api.m.watchers.Add(1)
 	return w, h, view, nil
@@ -143,30 +141,13 @@ func (c *Call) unsubscribe(w *watch.Watcher) {
 	c.api.access.Watches.Release(c.req.Holder())
 }
 
-// subscribeError converts the errors of a hub to declared errors.
-func subscribeError(err error) error {
-	switch {
-	case errors.Is(err, watch.ErrTooMany):
-		return errs.TooManyWatches
-	case errors.Is(err, watch.ErrClosed):
-		return errs.Stopping
+// subscribe creates the stream's watcher, which receives the revisions after the history. The view is nil without
+// initial=true.
+func (s *watchStream) subscribe() (h kv.History, view *kv.View, err error) {
+	if s.w, h, view, err = s.c.subscribe(s.filter, s.c.opt.initial); err == nil {
+		s.w.OnEnd(s.cutter.start)
 	}
-	return err
-}
-
-// subscribe starts the watch at the current revision, which is that of the history.
-func (s *watchStream) subscribe() (kv.History, error) {
-	w, h, _, err := s.c.subscribe(s.filter, false)
-	if err == nil {
-		s.watch(w)
-	}
-	return h, err
-}
-
-// watch takes ownership of w.
-func (s *watchStream) watch(w *watch.Watcher) {
-	s.w = w
-	w.OnEnd(s.cutter.start)
+	return h, view, err
 }
 
 // close releases all resources. The response must not be used after it.
@@ -194,13 +175,17 @@ func (s *watchStream) sendHeader(revision int64) {
 	s.flush()
 }
 
-// startInitial sends the current entries. live sends the changes after them.
-func (s *watchStream) startInitial() error {
-	w, _, view, err := s.c.subscribe(s.filter, true)
+// startNow starts the watch at the current revision. With initial=true, it sends the entries at that revision.
+func (s *watchStream) startNow() error {
+	h, view, err := s.subscribe()
 	if err != nil {
 		return err
 	}
-	s.watch(w)
+	s.cursor.Follow(s.w)
+	if !s.c.opt.initial {
+		s.sendHeader(h.Revision())
+		return nil
+	}
 	list := initialList{view: view}
 	if !s.filter.NoPuts {
 		list.spans = kv.MergeSpans(wantedSpans(&s.filter))
@@ -284,34 +269,34 @@ func wantedSpans(f *watch.Filter) (spans []kv.Span) {
 	return spans
 }
 
-// startReplay sends the history from s.from on until it has caught up. live continues after that. It returns only
-// errors from before the header.
+// replay sends one piece of the history. If little is left, it subscribes and sends all of it.
 //
-// For each piece it reads the history again. Otherwise a slow client would keep old history in memory.
-func (s *watchStream) startReplay() error {
-	for s.err == nil && s.w == nil {
-		h, err := s.history()
-		if err == nil {
-			err = s.checkFrom(h)
-		}
-		if err == nil && s.near(h) {
-			if h, err = s.subscribe(); err == nil {
-				err = s.checkFrom(h)
-			}
-		}
-		if err != nil {
-			return s.endReplay(err)
-		}
-		if !s.begun {
-			s.sendHeader(h.Revision())
-		}
-		limit := s.written + replayPiece
-		if s.w != nil {
-			limit = math.MaxInt64
-		}
-		s.replay(h, limit)
+// It reads the history again for each piece. Otherwise a slow client would keep old history in memory.
+func (s *watchStream) replay() error {
+	h, err := s.history()
+	if err == nil {
+		err = s.check(h)
 	}
-	return nil
+	if err == nil && s.nearEnd(h) {
+		if h, _, err = s.subscribe(); err == nil {
+			err = s.check(h)
+		}
+	}
+	if err != nil {
+		return err
+	}
+	if !s.begun {
+		s.sendHeader(h.Revision())
+	}
+	limit := s.written + replayPiece
+	_, err = s.cursor.Replay(h, s.w, func(e *kv.Event, matches bool) bool {
+		if matches {
+			s.send(e)
+		}
+		return s.err == nil && (s.w != nil || s.written < limit)
+	})
+	s.endChange()
+	return err
 }
 
 // history returns the history of the state for which Sync has waited. Before the header, the request's deadline
@@ -326,21 +311,18 @@ func (s *watchStream) history() (kv.History, error) {
 	return s.c.api.b.History(ctx, frontend.ReadOptions{Stale: true})
 }
 
-func (s *watchStream) checkFrom(h kv.History) error {
-	switch {
-	case s.from > h.Revision()+1:
-		return fmt.Errorf("%w: the watch continues at revision %d, but the store is at %d",
-			errs.FutureRevision, s.from, h.Revision())
-	case s.from <= h.Compacted():
-		return &errs.CompactedError{Compact: h.Compacted()}
+// check returns an error if the replay cannot continue in h.
+func (s *watchStream) check(h kv.History) error {
+	if next := s.cursor.Next(); next > h.Revision()+1 {
+		return fmt.Errorf("%w: the watch continues at revision %d, but the store is at %d", errs.FutureRevision, next, h.Revision())
 	}
-	return nil
+	return s.cursor.Check(h)
 }
 
-// near reports whether little is left to replay.
-func (s *watchStream) near(h kv.History) bool {
+// nearEnd reports whether little is left to replay.
+func (s *watchStream) nearEnd(h kv.History) bool {
 	events, bytes := 0, 0
-	h.Scan(s.from, func(e kv.Event) bool {
+	h.Scan(s.cursor.Next(), func(e kv.Event) bool {
 		events++
 		bytes += len(e.Entry.Key) + len(e.Entry.Value) + len(e.Prev.Value)
 		return events < nearEvents && bytes < nearBytes
@@ -348,57 +330,35 @@ func (s *watchStream) near(h kv.History) bool {
 	return events < nearEvents && bytes < nearBytes
 }
 
-// replay sends complete revisions of h from s.from on, until limit bytes have been written in total, and advances
-// s.from.
-func (s *watchStream) replay(h kv.History, limit int64) {
-	open := false
-	end := func() {
-		if open {
-			s.end("")
-			open = false
-		}
+// send encodes an event. The events of one revision form one change, which the next revision or endChange completes.
+func (s *watchStream) send(e *kv.Event) {
+	if e.Revision != s.open {
+		s.endChange()
+		s.begin(sseChange, e.Revision, e.Revision)
+		s.open = e.Revision
 	}
-	full := false
-	h.Scan(s.from, func(e kv.Event) bool {
-		if e.Revision != s.from {
-			end()
-			s.from = e.Revision
-			if full = s.written >= limit || s.err != nil; full {
-				return false
-			}
-		}
-		if s.filter.Wants(&e) {
-			if !open {
-				s.begin(sseChange, e.Revision, e.Revision)
-				open = true
-			}
-			s.event(&e)
-		}
-		return true
-	})
-	end()
-	if !full {
-		s.from = h.Revision() + 1
+	s.event(e)
+}
+
+func (s *watchStream) endChange() {
+	if s.open != 0 {
+		s.end("")
+		s.open = 0
 	}
 }
 
-// endReplay reports why the replay ended: as an error before the header, and as a message after it. If the stream just
-// ends, the client resumes it.
-func (s *watchStream) endReplay(err error) error {
-	if !s.begun {
-		return err
-	}
-	var gone *errs.CompactedError
-	switch {
-	case errors.As(err, &gone):
+// reportFailure tells the client why a replay failed after the header was sent. For other errors than these, the stream
+// just ends, and the client resumes it.
+func (s *watchStream) reportFailure(err error) {
+	var compacted *errs.CompactedError
+	switch at := s.cursor.Delivered(); {
+	case errors.As(err, &compacted):
 		// There is no ID, because the client cannot resume from here.
-		s.note(sseCompacted, noID, s.from-1, `,"compacted":true,"compact_revision":`+strconv.FormatInt(gone.Compact, 10))
+		s.note(sseCompacted, noID, at, `,"compacted":true,"compact_revision":`+strconv.FormatInt(compacted.Compact, 10))
 	case errors.Is(err, errs.TooManyWatches):
-		s.note(sseOverflow, s.from-1, s.from-1, `,"overflow":true`)
+		s.note(sseOverflow, at, at, `,"overflow":true`)
 	}
 	s.flush()
-	s.err = err
-	return nil
 }
 
 // live sends new changes until the client leaves, the watcher is cut or the member stops. It writes all available
@@ -411,7 +371,7 @@ func (s *watchStream) live() {
 		defer timer.Stop()
 		due = timer.C
 	}
-	idle := false // since the timer was set
+	idle := false // whether the timer has expired without a change
 	for s.err == nil {
 		n, st := s.takeBatch()
 		switch {
@@ -447,19 +407,15 @@ func (s *watchStream) live() {
 //go:noinline
 func (s *watchStream) takeBatch() (int, watch.Status) {
 	var batch [watchBatch]watch.Message
-	n, st := s.w.Take(batch[:])
-	for i := range batch[:n] {
-		m := &batch[i]
-		s.begin(sseChange, m.Revision, m.Revision)
-		for e := range m.Events() {
-			if s.err != nil {
-				break
-			}
-			s.event(e)
+	messages, st := s.cursor.Take(batch[:])
+	for e := range watch.Events(messages...) {
+		if s.err != nil {
+			break
 		}
-		s.end("")
+		s.send(e)
 	}
-	return n, st
+	s.endChange()
+	return len(messages), st
 }
 
 // streamCutter ends a stream whose client does not read the rest of its changes. It uses a timer, because the publisher
@@ -508,9 +464,9 @@ func (c *Call) longPoll(get Getter, key string) (kv.Entry, int64, error) {
 	if !c.opt.has(optTimeout) {
 		c.req.Deadline = c.start.Add(c.opt.wait + c.api.l.DefaultTimeout)
 	}
-	over := c.start.Add(c.opt.wait)
-	if c.req.Deadline.Before(over) {
-		over = c.req.Deadline
+	waitEnd := c.start.Add(c.opt.wait)
+	if c.req.Deadline.Before(waitEnd) {
+		waitEnd = c.req.Deadline
 	}
 	w, _, _, err := c.subscribe(watch.Filter{Keys: []string{key}}, false)
 	if err != nil {
@@ -518,9 +474,9 @@ func (c *Call) longPoll(get Getter, key string) (kv.Entry, int64, error) {
 	}
 	defer c.unsubscribe(w)
 	e, revision, err := c.lookupOnce(get, key)
-	look, cancel := context.WithDeadline(ctx, c.req.Deadline)
+	readCtx, cancel := context.WithDeadline(ctx, c.req.Deadline)
 	defer cancel()
-	timer := time.NewTimer(time.Until(over))
+	timer := time.NewTimer(time.Until(waitEnd))
 	defer timer.Stop()
 	unchanged := func() bool {
 		return (err == nil || errors.Is(err, errs.KeyNotFound)) && matchesTag(&c.opt.noneMatch, e.ModRevision)
@@ -537,7 +493,7 @@ func (c *Call) longPoll(get Getter, key string) (kv.Entry, int64, error) {
 			return e, revision, ctx.Err()
 		}
 		// A read of the local state does not wait, unless the member's data is suspect.
-		e, revision, err = get(look, key, frontend.ReadOptions{Stale: true})
+		e, revision, err = get(readCtx, key, frontend.ReadOptions{Stale: true})
 	}
 	return e, revision, err
 }

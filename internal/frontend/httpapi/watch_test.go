@@ -20,7 +20,6 @@ import (
 	"pontoon/api"
 	"pontoon/internal/base/errs"
 	"pontoon/internal/data/kv"
-	"pontoon/internal/data/watch"
 	"pontoon/internal/frontend/access"
 	"pontoon/internal/testing/rawhttp"
 )
@@ -678,7 +677,7 @@ func TestReplayWithoutWatcher(t *testing.T) {
 	var slots *access.Slots
 	h, b := newSecured(t, zap.NewNop(), func(a *access.Access) { slots = &a.Watches })
 	b.do(put("k", strings.Repeat("x", nearBytes)), put("later", "")) // revisions 4 and 5
-	b.onSubscribe = func() error { return watch.ErrTooMany }
+	b.onSubscribe = func() error { return errs.TooManyWatches }
 	w := readWatch(t, rawhttp.Dial(t, serveTest(t, h)), "?from=4", asRoot+asSSE)
 	w.next()
 	w.want("4:  [overflow]")

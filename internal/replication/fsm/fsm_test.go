@@ -172,7 +172,7 @@ func TestWatchesOutliveHistory(t *testing.T) {
 	n, st := w.Take(got)
 	keys := ""
 	for _, m := range got[:n] {
-		for e := range m.Events() {
+		for e := range watch.Events(m) {
 			keys += e.Entry.Key
 		}
 	}

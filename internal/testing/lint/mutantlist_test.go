@@ -201,8 +201,8 @@ var mutants = []mutant{
 	},
 	{
 		name: "reads through etcd's API are stale", file: "internal/frontend/etcdapi/kv.go",
-		before: "o := httpapi.ReadOptions{Stale: r.Serializable, Revision: max(r.Revision, 0)}",
-		after:  "o := httpapi.ReadOptions{Stale: true, Revision: max(r.Revision, 0)}",
+		before: "o := frontend.ReadOptions{Stale: r.Serializable, Revision: max(r.Revision, 0)}",
+		after:  "o := frontend.ReadOptions{Stale: true, Revision: max(r.Revision, 0)}",
 		test:   "TestReadsAreLinearizable",
 	},
 	{
@@ -232,22 +232,22 @@ var mutants = []mutant{
 		test:   "TestSubscribe",
 	},
 	{
-		name: "a long replay sends events twice", file: "internal/frontend/etcdapi/watch.go",
-		before: "return e.Revision <= last &&",
-		after:  "return true &&",
-		test:   "TestReplayInParts",
+		name: "a long replay sends events twice", file: "internal/data/watch/cursor.go",
+		before: "c.delivered = max(c.delivered, last)",
+		after:  "c.delivered = max(c.delivered, last-1)",
+		test:   "TestCursorMatchesReference",
 	},
 	{
-		name: "a watch skips the end of its replay", file: "internal/frontend/httpapi/watch.go",
-		before: "limit = math.MaxInt64",
-		after:  "limit = min(limit, math.MaxInt64)",
-		test:   "TestWatchNearReplayIsComplete",
+		name: "a watch skips the end of its replay", file: "internal/data/watch/cursor.go",
+		before: "if last < h.Revision() {",
+		after:  "if false {",
+		test:   "TestCursorMatchesReference",
 	},
 	{
-		name: "a watch misses changes that are compacted while it subscribes", file: "internal/frontend/httpapi/watch.go",
-		before: "s.subscribe(); err == nil {\n\t\t\t\terr = s.checkFrom(h)",
-		after:  "s.subscribe(); err == nil {\n\t\t\t\t",
-		test:   "TestCompactionWhileSubscribing",
+		name: "a watch misses changes that are compacted while it subscribes", file: "internal/data/watch/cursor.go",
+		before: "if err := c.Check(h); err != nil {",
+		after:  "if err := c.Check(h); err != nil && w == nil {",
+		test:   "TestCursorMatchesReference",
 	},
 
 	// Bugs that etcd has had; docs/verification.md lists them.
@@ -266,14 +266,14 @@ var mutants = []mutant{
 	{
 		name: "a progress message has the revision of the store", file: "internal/frontend/etcdapi/watch.go",
 		before: `		ws.send(&pb.WatchResponse{Header: ws.s.header(least), WatchId: noWatch})`,
-		after: `		h, _ := ws.s.node.History(ws.ctx, httpapi.ReadOptions{Stale: true})
+		after: `		h, _ := ws.s.node.History(ws.ctx, frontend.ReadOptions{Stale: true})
 		ws.send(&pb.WatchResponse{Header: ws.s.header(h.Revision()), WatchId: noWatch})`,
 		test: "TestProgressIsNotAheadOfEvents",
 	},
 	{
 		name: "a watch that has not begun gets progress notifications", file: "internal/frontend/etcdapi/watch.go",
-		before: "!ws.pump(w) && w.delivered >= w.start {",
-		after:  "!ws.pump(w) {",
+		before: "!ws.sendNext(w) && w.started() {",
+		after:  "!ws.sendNext(w) {",
 		test:   "TestIdleProgress",
 	},
 }

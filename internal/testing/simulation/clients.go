@@ -741,7 +741,7 @@ func (x *watcher) take() bool {
 			case m.Revision > int64(x.process.machine.View.Revision.At()):
 				x.h.w.failf("watch %d: revision %d, the store is at %d", x.id, m.Revision, x.process.machine.View.Revision.At())
 			}
-			for e := range m.Events() {
+			for e := range watch.Events(m) {
 				x.got = append(x.got, *e)
 			}
 			x.delivered = m.Revision

@@ -1,0 +1,130 @@
+package watch
+
+import (
+	"iter"
+	"slices"
+
+	"pontoon/internal/base/errs"
+	"pontoon/internal/data/kv"
+)
+
+// Cursor is the position of one watch in the sequence of revisions. It replays the history, and then follows new
+// changes through a [Watcher]:
+//
+//	                  Replay reaches the end of the history
+//	NewCursor ─► replaying ───────────────────────────────► following ◄─ Follow
+//	                  ▲                                         │
+//	                  └───── Take reports Cut; Unsubscribe ─────┘
+//
+// The invariant is that the caller has been given each matching event from the start revision up to Delivered exactly
+// once, in order, and no later event. Delivered never decreases, and a revision is never split. The invariant survives
+// the three moments at which the source of the events changes or has a gap:
+//
+//   - From replaying to following. The store creates a watcher together with a history, and the watcher receives
+//     exactly the revisions after that history. Replay keeps the watcher only if it has read that same history to its
+//     end, so the queue begins where the replay stopped. After a partial replay there would be a gap between the two,
+//     so Replay closes the watcher.
+//   - At a compaction. A history is an immutable snapshot, so nothing disappears while Replay reads it. Between two
+//     calls, the store may drop revisions that the cursor still needs. Replay therefore checks every history, and
+//     returns an error instead of skipping them. A queue holds its own events, so a compaction does not affect it.
+//   - When a slow watcher is cut. The hub stops queuing at the first revision that does not fit, and Take reports the
+//     cut only when the queue is empty. Delivered is then just before the first missing event, and a replay from there,
+//     by this cursor or by a client that reconnects, continues the sequence.
+//
+// The caller decides when to subscribe and how much to replay at a time, because the two APIs limit these differently.
+// A Cursor is not safe for concurrent use.
+type Cursor struct {
+	filter    Filter
+	start     int64 // The first revision that the client wants. Zero means that it wants only new changes.
+	delivered int64
+	watcher   *Watcher // It is nil while the cursor is replaying.
+}
+
+// NewCursor returns a replaying cursor for the events from revision start on. current is the revision of the store. If
+// start is zero, the cursor begins after current. If start is in the future, the cursor advances with the store, but
+// returns no events before start.
+func NewCursor(f Filter, start, current int64) *Cursor {
+	if start > 0 {
+		current = min(current, start-1)
+	}
+	return &Cursor{filter: f, start: start, delivered: current}
+}
+
+// Delivered returns the revision up to which the caller has been given all events.
+func (c *Cursor) Delivered() int64 { return c.delivered }
+
+// Next returns the first revision whose events the caller still needs.
+func (c *Cursor) Next() int64 { return max(c.start, c.delivered+1) }
+
+// Following reports whether the next events come from Take. Otherwise they come from Replay.
+func (c *Cursor) Following() bool { return c.watcher != nil }
+
+// Follow moves a new cursor, whose start is zero, to the revision at which w has subscribed, and makes it follow w.
+func (c *Cursor) Follow(w *Watcher) { c.watcher, c.delivered = w, w.after }
+
+// Unsubscribe closes the watcher, if there is one. The cursor keeps its position, and is replaying afterwards.
+func (c *Cursor) Unsubscribe() {
+	if c.watcher != nil {
+		c.watcher.Close()
+		c.watcher = nil
+	}
+}
+
+// Check returns an *errs.CompactedError if h no longer has all revisions that the cursor needs.
+func (c *Cursor) Check(h kv.History) error {
+	if c.Next() <= h.Compacted() {
+		return &errs.CompactedError{Compact: h.Compacted()}
+	}
+	return nil
+}
+
+// Replay advances a replaying cursor through h. It calls visit for each event, including those that the filter does not
+// match, so that the caller can limit its work. Once visit has returned false, Replay completes the current revision and
+// stops. The result has the matching events again, for a caller that must measure them before it sends them. An event
+// is valid only until the function that received it returns.
+//
+// w is the watcher that was created together with h, or nil. If Replay reaches the end of h, the cursor follows w from
+// then on; otherwise Replay closes w. The only error is that of Check.
+func (c *Cursor) Replay(h kv.History, w *Watcher, visit func(e *kv.Event, matches bool) bool) (iter.Seq[*kv.Event], error) {
+	c.watcher = w
+	if err := c.Check(h); err != nil {
+		c.Unsubscribe()
+		return nil, err
+	}
+	first, last := c.Next(), h.Revision()
+	scan := func(f func(e *kv.Event, matches bool) bool) {
+		var current kv.Event // a pointer to the parameter below would cost an allocation per event
+		h.Scan(first, func(e kv.Event) bool {
+			current = e
+			return e.Revision <= last && f(&current, c.filter.Wants(&current))
+		})
+	}
+	scan(func(e *kv.Event, matches bool) bool {
+		if !visit(e, matches) {
+			last = e.Revision
+		}
+		return true
+	})
+	if last < h.Revision() {
+		c.Unsubscribe()
+	}
+	c.delivered = max(c.delivered, last)
+	return func(yield func(*kv.Event) bool) {
+		scan(func(e *kv.Event, matches bool) bool { return !matches || yield(e) })
+	}, nil
+}
+
+// Take advances a following cursor by the messages in its queue, as many as fit into buffer, and returns them. After
+// Status.Cut, the caller either ends the watch, or calls Unsubscribe and continues with Replay.
+//
+// Take also reports a cut when the store reaches a start revision that was in the future. A restore skips revisions, so
+// the start may be a revision of the old cluster, whose changes the client would miss. Only the history shows this.
+func (c *Cursor) Take(buffer []Message) ([]Message, Status) {
+	n, st := c.watcher.Take(buffer)
+	next := c.Next()
+	if next > c.delivered+1 && next <= st.Delivered {
+		return nil, Status{Delivered: c.delivered, Cut: true}
+	}
+	c.delivered = max(c.delivered, st.Delivered)
+	return slices.DeleteFunc(buffer[:n], func(m Message) bool { return m.Revision < next }), st
+}
