@@ -101,10 +101,10 @@ func (n *twoAPIs) value(longest int) string {
 
 // lease returns a lease that exists, or 0.
 func (n *twoAPIs) lease() int64 {
-	n.state.RLock()
-	defer n.state.RUnlock()
+	n.RLock()
+	defer n.RUnlock()
 	id := pick(n.rand, append(n.leases, 0)...)
-	if _, ok := n.state.State.Lease(id); !ok {
+	if _, ok := n.State.Lease(id); !ok {
 		return 0
 	}
 	return id
@@ -118,7 +118,7 @@ func (n *twoAPIs) write() {
 	switch r.IntN(7) {
 	case 0:
 		id := pick(r, 0, 0, 1_000+r.Int64N(1e6), kv.MaxRestored-r.Int64N(1e6), kv.MaxRestored, math.MaxInt64, r.Int64())
-		if _, exists := n.state.State.Lease(id); !exists {
+		if _, exists := n.State.Lease(id); !exists {
 			n.grant(id, pick[int64](r, 1, 60, 366*24*60*60, maxTTL))
 		}
 	case 1, 2:
@@ -140,7 +140,7 @@ func (n *twoAPIs) write() {
 	if err != nil {
 		n.t.Fatal(err)
 	}
-	n.state.State.AscendLeases(1, 0, func(l kv.Lease, _ []string) bool {
+	n.State.AscendLeases(1, 0, func(l kv.Lease, _ []string) bool {
 		n.leases = append(n.leases, l.ID)
 		return true
 	})
@@ -148,17 +148,15 @@ func (n *twoAPIs) write() {
 
 // tick starts the leases that wait. The wall clock is an hour ahead, so that none expires during the test.
 func (n *twoAPIs) tick() {
-	tick := kv.Tick{Clock: 1, Wall: time.Now().Add(time.Hour).UnixMilli(), Seen: n.state.State.Applied()}
-	if _, err := n.Propose(n.t.Context(), &kv.Command{Op: kv.OpTick, Tick: tick}); err != nil {
-		n.t.Fatal(err)
-	}
+	n.Wall = time.Now().Add(time.Hour).UnixMilli()
+	n.Tick(0)
 }
 
 // content returns the entries, without their revisions, and the leases that have keys.
 func (n *twoAPIs) content() (entries map[string]kv.Entry, leases map[int64]kv.Lease) {
 	entries, leases = map[string]kv.Entry{}, map[int64]kv.Lease{}
-	n.state.State.Ascend("", func(e kv.Entry) bool {
-		if l, ok := n.state.State.Lease(e.Lease); ok {
+	n.State.Ascend("", func(e kv.Entry) bool {
+		if l, ok := n.State.Lease(e.Lease); ok {
 			leases[l.ID] = kv.Lease{TTL: l.TTL, Deadline: l.Deadline, Keys: l.Keys}
 		}
 		entries[e.Key] = kv.Entry{Value: e.Value, Lease: e.Lease}
@@ -200,10 +198,10 @@ func TestRestoreAnything(t *testing.T) {
 			if !maps.Equal(gotLeases, leases) {
 				t.Errorf("restored the leases %v, want %v", gotLeases, leases)
 			}
-			if n := restored.state.State.Leases(); n != len(leases) {
+			if n := restored.State.Leases(); n != len(leases) {
 				t.Errorf("%d leases exist, want %d", n, len(leases))
 			}
-			if got, seen := restored.state.State.Revision(), old.state.State.Revision(); got < seen+1e9 {
+			if got, seen := restored.State.Revision(), old.State.Revision(); got < seen+1e9 {
 				t.Errorf("the restored store is at revision %d, and clients have seen %d", got, seen)
 			}
 			restored.call("PUT", "/v1/kv/new?ttl=1m", "")

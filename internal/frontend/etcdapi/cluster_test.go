@@ -208,7 +208,7 @@ func FuzzTxn(f *testing.F) {
 			t.Errorf("%d responses to %d requests", len(resp.Responses), len(want))
 		}
 		n.put(t, "a", "1")
-		if n.state.State.Len() > 1000 {
+		if n.State.Len() > 1000 {
 			if _, err := n.Propose(t.Context(), &kv.Command{Op: kv.OpDeleteRange}); err != nil {
 				t.Error(err)
 			}

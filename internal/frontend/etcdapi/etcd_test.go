@@ -108,7 +108,7 @@ func TestConcurrentCompactions(t *testing.T) {
 	const clients = 8
 	var checked sync.WaitGroup // clients that have passed the first check
 	checked.Add(clients)
-	n.catchUp = func() { checked.Done(); checked.Wait() }
+	n.OnSync = func() { checked.Done(); checked.Wait() }
 	c, results := n.dial(t, clientv3.Config{}), make(chan error, clients)
 	for range clients {
 		go func() {
@@ -430,7 +430,7 @@ func errorOf[T any](_ T, err error) error { return err }
 func TestReadsAreLinearizable(t *testing.T) {
 	n := newTestNode()
 	n.disk.dir = t.TempDir()
-	n.unconfirmed = rpctypes.ErrGRPCCorrupt // any error that the client does not retry
+	n.Unconfirmed = rpctypes.ErrGRPCCorrupt // any error that the client does not retry
 	n.start(t)
 	c, ctx := n.dial(t, clientv3.Config{}), t.Context()
 	for name, err := range map[string]error{

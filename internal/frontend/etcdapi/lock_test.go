@@ -27,7 +27,7 @@ func TestLockService(t *testing.T) {
 		_, body := n.post(t, "/v3/lock/lock", "{\"name\":`l`}")
 		second <- body
 	}()
-	n.until(t, "two who want it", func() bool { h, _ := n.state.Present(false); return h.Revision() == 3 })
+	n.until(t, "two who want it", func() bool { return n.Changes().Revision() == 3 })
 	select {
 	case body := <-second:
 		t.Fatal("two hold the lock: ", body)
@@ -60,7 +60,7 @@ func TestLockWithLease(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if e, _, err := n.state.Get(t.Context(), string(lock.Key), 0); err != nil || e.Lease != 5 {
+	if e, _, err := n.Replica.Get(t.Context(), string(lock.Key), 0); err != nil || e.Lease != 5 {
 		t.Errorf("the lock has lease %d, %v", e.Lease, err)
 	}
 }
@@ -91,12 +91,12 @@ func TestCanceledLock(t *testing.T) {
 		_, err := locks.Lock(ctx, &lpb.LockRequest{Name: []byte("l")})
 		done <- err
 	}()
-	n.until(t, "two who want it", func() bool { h, _ := n.state.Present(false); return h.Revision() == 3 })
+	n.until(t, "two who want it", func() bool { return n.Changes().Revision() == 3 })
 	giveUp()
 	if err := <-done; err == nil {
 		t.Error("two hold the lock")
 	}
-	n.until(t, "one who wants it", func() bool { _, state := n.state.Present(true); return state.Len() == 1 })
+	n.until(t, "one who wants it", func() bool { _, state := n.Present(true); return state.Len() == 1 })
 }
 
 func TestElectionService(t *testing.T) {

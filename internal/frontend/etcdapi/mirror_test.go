@@ -125,7 +125,7 @@ func (m *mirrorTest) wantEqual(err error) {
 		m.Fatalf("%v\n%s", err, &m.progress)
 	}
 	content := func(n *testNode) (all []any) {
-		h, s := n.state.Present(true)
+		h, s := n.Present(true)
 		h.Events(h.Compacted()+1, func(e kv.Event) bool {
 			e.Entry.Expires, e.Prev.Expires = 0, 0
 			all = append(all, e)
@@ -175,8 +175,8 @@ func TestMirror(t *testing.T) {
 		m.wantEqual(m.run())
 		change()
 		m.wantEqual(m.run()) // it continues
-		if h, _ := m.source.state.Present(false); !m.target.oneByOne && m.target.txns.Load() > h.Revision()/2 {
-			m.Errorf("%d requests for %d revisions", m.target.txns.Load(), h.Revision())
+		if !m.target.oneByOne && m.target.txns.Load() > m.source.Changes().Revision()/2 {
+			m.Errorf("%d requests for %d revisions", m.target.txns.Load(), m.source.Changes().Revision())
 		}
 	})
 }
@@ -227,7 +227,7 @@ func TestMirrorKeepsRunning(t *testing.T) {
 	var reads atomic.Int64 // the mirror reads the target's revision at each tick
 	m.target.onRead = func(frontend.ReadOptions) { reads.Add(1) }
 	finish := m.start()
-	m.source.until(t, "the lease ends", func() bool { _, s := m.target.state.Present(true); return s.Leases() == 0 })
+	m.source.until(t, "the lease ends", func() bool { _, s := m.target.Present(true); return s.Leases() == 0 })
 	m.source.until(t, "the mirror has been idle for 100 ticks", func() bool { return reads.Load() > 100 })
 	m.source.put(t, "a", "")
 	m.source.until(t, "a later change is copied", func() bool { return m.target.txns.Load() > 0 })

@@ -16,32 +16,25 @@ import (
 	"pontoon/api"
 	"pontoon/internal/base/errs"
 	"pontoon/internal/data/kv"
-	"pontoon/internal/data/replica"
-	"pontoon/internal/data/watch"
 	"pontoon/internal/frontend"
 	"pontoon/internal/frontend/access"
 	"pontoon/internal/frontend/conns"
+	"pontoon/internal/testing/storetest"
 )
 
-// testNode is a single member without raft. It uses the real state machine and the real hub.
+// testNode is a single member without raft.
 type testNode struct {
-	state replica.Replica
-	hub   watch.Hub
-	disk  testDisk
-	url   string
-
+	*storetest.Store
+	disk    testDisk
+	url     string
 	server  *Server
-	catchUp func() // called by Sync and History, if not nil
 	propose func() // called by Propose, if not nil
 
-	unconfirmed error // returned by all linearizable reads, if not nil
-
 	mu struct {
-		sync.Mutex // held while a command is applied
-		members    []api.Member
-		leader     uint64
-		full       bool
-		lags       bool // changes are not published to watches before the next call of publish
+		sync.Mutex
+		members []api.Member
+		leader  uint64
+		full    bool
 	}
 }
 
@@ -61,117 +54,26 @@ func (d *testDisk) CheckReserve() error {
 }
 
 func newTestNode() *testNode {
-	n := &testNode{}
-	n.state.State, n.state.Undoing = kv.NewStore(), make(chan struct{}, 4)
-	n.state.State.BeforeDrop(func(h kv.History, to int64) { n.hub.Keep(h, to) })
+	n := &testNode{Store: storetest.New(kv.NewStore())}
 	n.mu.leader = 1
 	n.mu.members = []api.Member{{ID: 1, PeerURLs: []string{"http://127.0.0.1:9021"}, Role: api.RoleVoter}}
 	return n
 }
 
-func (n *testNode) Propose(_ context.Context, c *kv.Command) (kv.Result, error) {
+func (n *testNode) Propose(ctx context.Context, c *kv.Command) (kv.Result, error) {
 	if n.propose != nil {
 		n.propose()
 	}
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	if n.mu.leader == 0 {
+	if n.Leader() == 0 {
 		return kv.Result{}, errs.NoLeader
 	}
-	var b kv.Batch
-	if err := kv.DecodeBatch(kv.AppendBatch(nil, 0, 0, 0, kv.AppendCommand(nil, c)), &b); err != nil {
-		panic(err) // panic: no member could decode the command
-	}
-	n.state.Lock()
-	r := n.state.State.Apply(n.state.State.Applied()+1, &b, nil)[0]
-	n.state.Unlock()
-	if !n.mu.lags {
-		n.publishLocked()
-	}
-	return r, nil
-}
-
-func (n *testNode) publishLocked() {
-	h, _ := n.state.Present(false)
-	n.hub.PublishHistory(h, n.hub.Published()+1)
-}
-
-// lag delays the publication of later changes until the next call of publish, so that the state and the watches differ.
-func (n *testNode) lag() {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	n.mu.lags = true
-}
-
-func (n *testNode) publish() {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	n.publishLocked()
+	return n.Store.Propose(ctx, c)
 }
 
 // pass advances the clock for leases.
 func (n *testNode) pass(d time.Duration) {
-	n.state.RLock()
-	clock, seen := n.state.State.Clock()+1, n.state.State.Applied()
-	n.state.RUnlock()
-	for _, at := range []int64{clock, clock + d.Milliseconds()} { // the first tick starts leases that wait for one
-		if _, err := n.Propose(context.Background(), &kv.Command{Op: kv.OpTick, Tick: kv.Tick{Clock: at, Seen: seen}}); err != nil {
-			panic(err) // panic: there is a leader
-		}
-	}
-}
-
-func (n *testNode) Sync(_ context.Context, o frontend.ReadOptions) error {
-	if n.catchUp != nil {
-		n.catchUp()
-	}
-	return n.confirm(o)
-}
-
-// confirm stands for the request to the leader.
-func (n *testNode) confirm(o frontend.ReadOptions) error {
-	if o.Stale {
-		return nil
-	}
-	return n.unconfirmed
-}
-
-func (n *testNode) Get(ctx context.Context, key string, o frontend.ReadOptions) (kv.Entry, int64, error) {
-	return n.state.Get(ctx, key, o.Revision)
-}
-
-func (n *testNode) Read(ctx context.Context, o frontend.ReadOptions, whole bool, f func(*kv.View) error) error {
-	if err := n.confirm(o); err != nil {
-		return err
-	}
-	return n.state.Read(ctx, o.Revision, whole, f)
-}
-
-func (n *testNode) History(ctx context.Context, o frontend.ReadOptions) (kv.History, error) {
-	h, _ := n.state.Present(false)
-	return h, n.Sync(ctx, o)
-}
-
-func (n *testNode) Leases(
-	_ context.Context, from int64, limit int, _ frontend.ReadOptions,
-) (page []frontend.LeaseInfo, more bool, err error) {
-	n.state.RLock()
-	defer n.state.RUnlock()
-	n.state.State.AscendLeases(from, frontend.MaxLeaseKeys, func(l kv.Lease, keys []string) bool {
-		if more = len(page) == limit; !more {
-			page = append(page, frontend.LeaseInfo{Lease: l, Remaining: l.Remaining(n.state.State.Clock()), Keys: keys})
-		}
-		return !more
-	})
-	return page, more, nil
-}
-
-func (n *testNode) Subscribe(f watch.Filter, _ bool) (*watch.Watcher, kv.History, *kv.View, error) {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	h, _ := n.state.Present(false)
-	w, err := n.hub.Add(f, h.Revision())
-	return w, h, nil, err
+	n.Tick(time.Millisecond) // starts the leases that wait for a tick
+	n.Tick(d)
 }
 
 func (n *testNode) Members() []api.Member {
@@ -223,8 +125,7 @@ func (n *testNode) Full() bool {
 func (n *testNode) Raft() (cluster, term uint64) { return 7, 3 }
 
 func (n *testNode) Status(context.Context) api.Status {
-	h, _ := n.state.Present(false)
-	return api.Status{ID: 1, Leader: n.Leader(), Term: 3, Revision: h.Revision(), Role: api.RoleLeader, EtcdURL: n.url}
+	return api.Status{ID: 1, Leader: n.Leader(), Term: 3, Revision: n.Changes().Revision(), Role: api.RoleLeader, EtcdURL: n.url}
 }
 
 func (n *testNode) MemberStatus(ctx context.Context, id uint64) (api.Status, error) {
@@ -242,10 +143,6 @@ func (n *testNode) Checks(context.Context) []frontend.Check {
 }
 
 func (n *testNode) Live(context.Context) []frontend.Check { return nil }
-func (n *testNode) Token(name string) (kv.Token, bool)    { return n.state.Token(name) }
-func (n *testNode) Tokens() []kv.Token                    { return n.state.Tokens() }
-func (n *testNode) NeedsToken() bool                      { return n.state.NeedsToken() }
-func (n *testNode) FreshTokens(context.Context) error     { return nil }
 
 // serve starts a node that serves etcd's API.
 func serve(t testing.TB) *testNode {
@@ -275,7 +172,7 @@ func (n *testNode) startAs(t testing.TB, node Node) {
 	served := make(chan error)
 	go func() { served <- s.Serve(l) }()
 	t.Cleanup(func() {
-		n.hub.Close()
+		n.Hub.Close()
 		s.Close()
 		if err := <-served; !errors.Is(err, http.ErrServerClosed) && !errors.Is(err, net.ErrClosed) {
 			t.Error(err)

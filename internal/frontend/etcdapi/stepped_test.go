@@ -107,7 +107,7 @@ func TestWatchEmptiesQueue(t *testing.T) {
 func TestNewWatchMissesNothing(t *testing.T) {
 	n := serve(t)
 	w := n.steppedWatch(directCall(t), t)
-	n.catchUp = func() { n.put(t, "a", "2") } // while the watch is being created
+	n.OnSync = func() { n.put(t, "a", "2") } // while the watch is being created
 	w.open(`key: "a"`)
 	n.put(t, "a", "3", "a", "4")
 	n.do(t, kv.Command{Op: kv.OpCompact, Revision: 4})
@@ -150,7 +150,7 @@ func TestEndedWatchesAreReleased(t *testing.T) {
 	tooMany := fmt.Sprintf("canceled 0 %q", rpctypes.ErrGRPCRequestTooManyRequests)
 	n.put(t, "a", "2", "a", "3")
 	n.do(t, kv.Command{Op: kv.OpCompact, Revision: 3})
-	n.hub.SetLimit(1)
+	n.Hub.SetLimit(1)
 	w.open(`key: "a" start_revision: 2`)
 	w.want("0@3 created", fmt.Sprintf("0@3 canceled 3 %q", rpctypes.ErrCompacted))
 	w.open(`key: "a"`)
@@ -169,8 +169,8 @@ func TestEndedWatchesAreReleased(t *testing.T) {
 	w.sendEvents() // returns immediately
 	w.open(`key: "a"`)
 	w.want()
-	if slots := n.server.access.Watches.Used.Load(); slots != 0 || n.hub.Len() != 0 || memory.Used() != 0 {
-		t.Errorf("%d slots, %d watchers and %d bytes are still in use", slots, n.hub.Len(), memory.Used())
+	if slots := n.server.access.Watches.Used.Load(); slots != 0 || n.Hub.Len() != 0 || memory.Used() != 0 {
+		t.Errorf("%d slots, %d watchers and %d bytes are still in use", slots, n.Hub.Len(), memory.Used())
 	}
 }
 
@@ -180,7 +180,7 @@ func TestWatchEndsWithMember(t *testing.T) {
 		n := serve(t)
 		w := n.steppedWatch(directCall(t), t)
 		w.open(options)
-		n.hub.Close()
+		n.Hub.Close()
 		w.want("0@1 created")
 		close(w.failed)
 		if err := n.server.fail(w.ctx, <-w.failed); !errors.Is(err, rpctypes.ErrGRPCStopped) {

@@ -234,7 +234,7 @@ func TestNoCallWithoutToken(t *testing.T) {
 // A member that has just started may learn only during the call that tokens are required.
 func TestStatusOfOldState(t *testing.T) {
 	n := serve(t)
-	n.catchUp = func() { n.token(t, "admin", kv.AllRights) }
+	n.OnSync = func() { n.token(t, "admin", kv.AllRights) }
 	if status, got := n.post(t, "/v3/maintenance/status", "{}"); status == 200 {
 		t.Errorf("without a token: %s", got)
 	}

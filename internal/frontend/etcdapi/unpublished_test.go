@@ -27,11 +27,11 @@ func TestProgressIsNotAheadOfEvents(t *testing.T) {
 	w.want("0@1 created")
 	n.put(t, "a", "2")
 	w.want("0@2 put a=2:2")
-	n.lag()
+	n.Lagging.Store(true)
 	n.put(t, "a", "3")
 	w.progress()
 	w.want("-1@2")
-	n.publish()
+	n.Publish()
 	w.want("0@3 put a=3:3")
 }
 
@@ -45,7 +45,7 @@ func TestIdleProgress(t *testing.T) {
 	w.create(&pb.WatchCreateRequest{Key: []byte("a"), StartRevision: 5, ProgressNotify: true})
 	w.create(&pb.WatchCreateRequest{Key: []byte("a"), ProgressNotify: true})
 	w.want("0@1 created", "1@1 created", "1@1", "1@1", "1@1")
-	n.lag()
+	n.Lagging.Store(true)
 	n.put(t, "b", "2")
 	w.want("1@1", "1@1", "1@1")
 }
@@ -79,7 +79,7 @@ func TestReplayKeepsRevisionsWhole(t *testing.T) {
 	for _, key := range []string{"a", "b", "c"} {
 		txn.Then = append(txn.Then, kv.TxnOp{Op: kv.OpPut, Key: key, Value: large})
 	}
-	n.lag()
+	n.Lagging.Store(true)
 	n.do(t, kv.Command{Op: kv.OpTxn, Txn: txn})
 	w := n.watch(t)
 	w.create(&pb.WatchCreateRequest{Key: []byte("a"), RangeEnd: []byte{0}, StartRevision: 2})
@@ -101,13 +101,13 @@ func TestWatchOutlivesHistory(t *testing.T) {
 	w.create(&pb.WatchCreateRequest{Key: []byte("a"), RangeEnd: []byte("b"), PrevKv: true})
 	w.create(&pb.WatchCreateRequest{Key: []byte("other"), ProgressNotify: true})
 	w.want("0@1 created", "1@1 created")
-	n.lag()
+	n.Lagging.Store(true)
 	n.put(t, "a/1", "x", "a/2", "x", "b", "x") // revisions 2 to 4
 	n.do(t, kv.Command{Op: kv.OpCompact, Revision: 4})
 	n.do(t, kv.Command{Op: kv.OpHistory})
 	n.do(t, kv.Command{Op: kv.OpDeleteRange})
 	n.do(t, kv.Command{Op: kv.OpRaise, Revision: 100})
-	n.publish()
+	n.Publish()
 	const events = " put a/1=x:2 put a/2=x:3 delete a/1=:5 was x delete a/2=:5 was x"
 	got := ""
 	for progress := false; len(got) < len(events) || !progress; { // in any order, and the events in any number of parts
@@ -129,7 +129,7 @@ func TestProgressIsNotBehindEvents(t *testing.T) {
 	w := n.watch(t)
 	w.create(&pb.WatchCreateRequest{Key: []byte("a")})
 	w.want("0@1 created")
-	n.lag()
+	n.Lagging.Store(true)
 	n.put(t, "a", "2")
 	w.create(&pb.WatchCreateRequest{Key: []byte("a"), StartRevision: 2})
 	w.want("1@2 created", "1@2 put a=2:2")

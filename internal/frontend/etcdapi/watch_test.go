@@ -179,7 +179,7 @@ func TestWatchFuture(t *testing.T) {
 func TestNoProgressWhileStopping(t *testing.T) {
 	n := serve(t)
 	n.put(t, "a", "2", "a", "3")
-	n.hub.Close()
+	n.Hub.Close()
 	for range 100 { // the stream may end first
 		w := n.watch(t)
 		w.create(&pb.WatchCreateRequest{Key: []byte("a"), StartRevision: 2})
@@ -200,7 +200,7 @@ func TestNoProgressWhileStopping(t *testing.T) {
 // A slow watch is never disconnected: it reads from the history what its queue could not hold.
 func TestWatchFallsBehind(t *testing.T) {
 	n := newTestNode()
-	n.hub.SetQueue(3, 1<<20)
+	n.Hub.SetQueue(3, 1<<20)
 	n.start(t)
 	c := n.dial(t, clientv3.Config{})
 	const writes = 3000
@@ -316,7 +316,7 @@ func TestClientsThatDoNotRead(t *testing.T) {
 	if err := deaf.Close(); err != nil {
 		t.Fatal(err)
 	}
-	n.until(t, "the watch of who has left ends", func() bool { return n.hub.Len() == 1 })
+	n.until(t, "the watch of who has left ends", func() bool { return n.Hub.Len() == 1 })
 	memory := &n.server.limits.Memory.Streams
 	n.until(t, "only the memory of the other watch is reserved", func() bool { return memory.Used() == watchBytes+int64(len("k")) })
 }
@@ -351,7 +351,7 @@ func TestCompactionBeforeFirstRevision(t *testing.T) {
 	w := n.watch(t)
 	w.create(&pb.WatchCreateRequest{Key: []byte("a"), StartRevision: 9, ProgressNotify: true})
 	w.want("0@1 created")
-	n.until(t, "the watch has subscribed", func() bool { return n.hub.Len() == 1 })
+	n.until(t, "the watch has subscribed", func() bool { return n.Hub.Len() == 1 })
 	n.put(t, "a", "2", "a", "3")
 	n.do(t, kv.Command{Op: kv.OpCompact, Revision: 3})
 	w.progress() // sends everything that is pending before the next request is handled
@@ -384,7 +384,7 @@ func TestReplayInParts(t *testing.T) {
 		t.Fatal(err)
 	}
 	w.want(`0@3 canceled 0 ""`)
-	if left, used := n.hub.Len(), n.server.limits.Memory.Streams.Used(); left != 0 || used >= before {
+	if left, used := n.Hub.Len(), n.server.limits.Memory.Streams.Used(); left != 0 || used >= before {
 		t.Errorf("%d watchers and %d of %d bytes are still in use", left, used, before)
 	}
 }

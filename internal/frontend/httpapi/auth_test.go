@@ -29,22 +29,10 @@ import (
 	"pontoon/internal/testing/rawhttp"
 )
 
-// securedReference is a referenceBackend with the tokens of its state.
+// securedReference is a referenceBackend that always requires a token.
 type securedReference struct {
 	*referenceBackend
 	fresh func(context.Context) error // nil: returns immediately
-}
-
-func (b *securedReference) Token(name string) (kv.Token, bool) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	return b.mu.state.Token(name)
-}
-
-func (b *securedReference) Tokens() []kv.Token {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	return b.mu.state.Tokens()
 }
 
 func (b *securedReference) NeedsToken() bool { return true }
@@ -57,9 +45,9 @@ func (b *securedReference) FreshTokens(ctx context.Context) error {
 }
 
 func (b *securedReference) hash() uint64 {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	return b.mu.state.Hash()
+	b.RLock()
+	defer b.RUnlock()
+	return b.State.Hash()
 }
 
 // These credentials are valid for a securedReference: one with all rights, and one for keys that start with a/.
@@ -550,7 +538,7 @@ func TestRenewalHidesOtherKeys(t *testing.T) {
 func TestImportWithForeignLease(t *testing.T) {
 	h, b := newSecured(t, zap.NewNop())
 	h.(*httpAPI).b = &hooked{Backend: b, onPropose: func(ctx context.Context, c *kv.Command) (kv.Result, error) {
-		return b.Propose(ctx, b.mu.state.HideLeases(c, 99)) // as a node does
+		return b.Propose(ctx, b.State.HideLeases(c, 99)) // as a node does
 	}}
 	body := `{"key":"a/2","value":""}` + "\n" + `{"key":"a/3","value":"","lease":"1"}`
 	a := askJSON(t, h, "POST", "/v1/kv", body, 404, nil, strings.TrimSpace(asApp))

@@ -12,8 +12,8 @@ import (
 	"pontoon/internal/data/kv"
 )
 
-// cursor is the position in a list of keys from which the next page continues. It has all that the next page needs, so
-// members store nothing about it, and any member can return the next page:
+// listCursor is the position in a list of keys from which the next page continues. It has all that the next page needs,
+// so members store nothing about it, and any member can return the next page:
 //
 //	version  1 byte   cursorVersion
 //	rolled   1 byte   0 or 1: last is a common prefix (delimiter=)
@@ -24,7 +24,7 @@ import (
 //
 // It is encoded as base64url without padding. The checksum detects accidental changes. It need not prevent forgery,
 // because a forged cursor gives access only to what its creator can read anyway.
-type cursor struct {
+type listCursor struct {
 	revision int64
 	query    [8]byte
 	last     string
@@ -39,7 +39,7 @@ const (
 
 var cursorEncoding = base64.RawURLEncoding.Strict()
 
-func (k *cursor) encode() string {
+func (k *listCursor) encode() string {
 	b := make([]byte, 0, cursorHeader+len(k.last)+cursorChecksum)
 	b = append(b, cursorVersion, 0)
 	if k.rolled {
@@ -54,7 +54,7 @@ func (k *cursor) encode() string {
 
 // decodeCursor is the inverse of encode. Each cursor has exactly one encoding. The text describes the error, and is
 // empty if there is none.
-func decodeCursor(text string) (k cursor, wrong string) {
+func decodeCursor(text string) (k listCursor, wrong string) {
 	const broken = "invalid cursor; pass `next` from the previous response unchanged"
 	b, err := cursorEncoding.DecodeString(text)
 	if err != nil || strings.ContainsAny(text, "\r\n") { // the decoder ignores line breaks

@@ -7,8 +7,8 @@ import (
 	"pontoon/internal/data/kv"
 )
 
-func testCursors() []cursor {
-	return []cursor{
+func testCursors() []listCursor {
+	return []listCursor{
 		{revision: 1, last: "k"},
 		{revision: 1<<63 - 1, query: [8]byte{1, 2, 3, 4, 5, 6, 7, 8}, last: "\x00\xff"},
 		{revision: 42, query: walkHash(&kv.Query{Delimiter: "/"}), last: "dir/", rolled: true},
@@ -54,7 +54,7 @@ func TestCursorDamage(t *testing.T) {
 
 // These cursors have a valid checksum, but only a faulty server would create them.
 func TestCursorRules(t *testing.T) {
-	for _, k := range []cursor{{revision: 0, last: "k"}, {revision: -1, last: "k"}, {revision: 1}} {
+	for _, k := range []listCursor{{revision: 0, last: "k"}, {revision: -1, last: "k"}, {revision: 1}} {
 		if _, wrong := decodeCursor(k.encode()); wrong == "" {
 			t.Errorf("%+v: accepted", k)
 		}

@@ -68,8 +68,8 @@ func TestExportWithoutEndedLeases(t *testing.T) {
 	h, b := newReferenceAPI(t, testLimits())
 	b.do(kv.Command{Op: kv.OpPut, Key: "a", Value: []byte("1"), TTL: 2 * time.Second, Wall: 1_900_000_000_000},
 		kv.Command{Op: kv.OpPut, Key: "b", Value: []byte("2"), TTL: time.Hour, Wall: 1_900_000_000_000})
-	b.tick(time.Second)
-	b.tick(10 * time.Second)
+	b.Tick(time.Second)
+	b.Tick(10 * time.Second)
 	got := ask(t, h, "GET", "/v1/kv?revision=2", "", acceptNDJSON)
 	const want = `{"key":"a","value":"1","create_revision":1,"mod_revision":1,"version":1}` + "\n" +
 		`{"key":"b","value":"2","create_revision":2,"mod_revision":2,"version":1,"lease":"2","expires":"2026-01-02T04:04:06Z","ttl":"1h0m0s"}` +
@@ -163,7 +163,7 @@ func TestExportWhileWriting(t *testing.T) {
 	}
 	addr := serveTest(t, h)
 	for _, client := range []*http.Client{{Transport: &http.Transport{}}, rawhttp.HTTP2Client(t)} {
-		revision := b.revision()
+		revision := b.Changes().Revision()
 		r, err := http.NewRequest("GET", "http://"+addr+"/v1/kv?timeout=100ms", nil)
 		if err != nil {
 			t.Fatal(err)
@@ -215,7 +215,7 @@ func TestAbortedExport(t *testing.T) {
 	for i := range 200 {
 		b.do(kv.Command{Op: kv.OpPut, Key: fmt.Sprintf("k%04d", i), Value: make([]byte, 1000)})
 	}
-	h := newTestAPIOver(lostClone(b), &b.fakeBackend, testLimits())
+	h := newTestAPIOver(lostClone(b), b.fake, testLimits())
 	addr := serveTest(t, h)
 	for _, client := range []*http.Client{{Transport: &http.Transport{}}, rawhttp.HTTP2Client(t)} {
 		r, _ := http.NewRequest("GET", "http://"+addr+"/v1/kv", nil)
@@ -259,7 +259,7 @@ func TestExportBound(t *testing.T) {
 			<-gate
 			return err
 		})
-	}}, &b.fakeBackend, testLimits())
+	}}, b.fake, testLimits())
 	done := make(chan rawhttp.Response)
 	most := testLimits().MaxExports
 	for range most {
@@ -298,7 +298,7 @@ func TestExportClientLeaves(t *testing.T) {
 		err := inner(f)
 		ended <- err
 		return err
-	}}, &b.fakeBackend, testLimits())
+	}}, b.fake, testLimits())
 	c := rawhttp.Dial(t, serveTest(t, h))
 	c.Send("GET /v1/kv HTTP/1.1\r\nHost: pontoon\r\n" + acceptNDJSON + "\r\n\r\n")
 	if _, err := c.Reader.ReadString('\n'); err != nil {

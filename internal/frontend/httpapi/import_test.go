@@ -25,10 +25,10 @@ import (
 
 // contents returns a store as one line: "k"="v"@create.version/lease.
 func contents(b *referenceBackend) string {
-	b.mu.Lock()
-	defer b.mu.Unlock()
+	b.RLock()
+	defer b.RUnlock()
 	var rows []string
-	b.mu.state.Ascend("", func(e kv.Entry) bool {
+	b.State.Ascend("", func(e kv.Entry) bool {
 		row := fmt.Sprintf("%q=%q", e.Key, short(e.Value))
 		if e.Version != 1 {
 			row += fmt.Sprintf(".%d", e.Version)
@@ -151,7 +151,7 @@ func TestImport(t *testing.T) {
 			if got := contents(b); got != row.state {
 				t.Errorf("store %s, want %s", got, row.state)
 			}
-			if want := strconv.FormatInt(b.revision(), 10); a.Header.Get("Kv-Revision") != want {
+			if want := strconv.FormatInt(b.Changes().Revision(), 10); a.Header.Get("Kv-Revision") != want {
 				t.Errorf("Kv-Revision %q, want %s", a.Header.Get("Kv-Revision"), want)
 			}
 			if n := h.m.inFlight.Load(); n != 0 {
@@ -344,7 +344,7 @@ func TestImportChunks(t *testing.T) {
 		}
 		chunks = append(chunks, len(c.Txn.Then))
 		return b.Propose(ctx, c)
-	}}, &b.fakeBackend, testLimits())
+	}}, b.fake, testLimits())
 	for _, row := range []struct {
 		body string
 		want []int
@@ -389,7 +389,7 @@ func TestImportFailsInTheMiddle(t *testing.T) {
 				return kv.Result{}, row.err
 			}
 			return b.Propose(ctx, c)
-		}}, &b.fakeBackend, testLimits())
+		}}, b.fake, testLimits())
 		a := askJSON(t, h, "POST", "/v1/kv", importLines(2001), row.status, nil)
 		p := problemOf(t, a)
 		detail := strings.Replace(row.detail, "lines 2001 to 2001", "line 2001", 1)
@@ -415,7 +415,7 @@ func TestImportFailureBeforeBadLine(t *testing.T) {
 	_, b := newReferenceAPI(t, testLimits())
 	h := newTestAPIOver(&hooked{Backend: b, onPropose: func(context.Context, *kv.Command) (kv.Result, error) {
 		return kv.Result{}, errs.CommitTimeout
-	}}, &b.fakeBackend, testLimits())
+	}}, b.fake, testLimits())
 	a := askJSON(t, h, "POST", "/v1/kv", importLines(5)+"x\n", 504, nil)
 	if p := problemOf(t, a); p.Line != 1 || p.Outcome != api.OutcomeUnknown {
 		t.Error(a.Body)
@@ -483,8 +483,8 @@ func TestImportLeaseInSecondChunk(t *testing.T) {
 	lines[1300] = `{"key":"b","value":"x","lease":"7"}`
 	a := askJSON(t, h, "POST", "/v1/kv", strings.Join(lines, "\n"), 404, nil)
 	p := problemOf(t, a)
-	if p.Line != 1301 || *p.Applied != (api.Imported{Put: 1300, Revision: 1300}) || b.revision() != 1300 {
-		t.Errorf("%s, revision %d", a.Body, b.revision())
+	if p.Line != 1301 || *p.Applied != (api.Imported{Put: 1300, Revision: 1300}) || b.Changes().Revision() != 1300 {
+		t.Errorf("%s, revision %d", a.Body, b.Changes().Revision())
 	}
 }
 
@@ -501,10 +501,10 @@ func TestImportExpires(t *testing.T) {
 			if a.Status != 200 {
 				t.Fatalf("%d %s", a.Status, a.Body)
 			}
-			b.mu.Lock()
-			defer b.mu.Unlock()
-			e, _ := b.mu.state.Get("k")
-			lease, ok := b.mu.state.Lease(e.Lease)
+			b.RLock()
+			defer b.RUnlock()
+			e, _ := b.State.Get("k")
+			lease, ok := b.State.Lease(e.Lease)
 			if !ok || lease.TTL != want || lease.Expires != time.Now().Add(want).UnixMilli() {
 				t.Errorf("%v left: lease %+v, want %v", left, lease, want)
 			}
@@ -576,10 +576,10 @@ func TestImportOfExport(t *testing.T) {
 }
 
 func stateOf(b *referenceBackend) map[string]string {
-	b.mu.Lock()
-	defer b.mu.Unlock()
+	b.RLock()
+	defer b.RUnlock()
 	m := map[string]string{}
-	b.mu.state.Ascend("", func(e kv.Entry) bool {
+	b.State.Ascend("", func(e kv.Entry) bool {
 		m[e.Key] = string(e.Value)
 		return true
 	})
@@ -611,7 +611,7 @@ func TestSlowImport(t *testing.T) {
 						ctx = context.WithoutCancel(ctx)
 					}
 					return b.Propose(ctx, c)
-				}}, &b.fakeBackend, testLimits())
+				}}, b.fake, testLimits())
 				c := pipeServer(t, h)
 				c.SetDeadline(time.Now().Add(time.Hour))
 				body := importLines(1500)
@@ -675,7 +675,7 @@ func TestImportReadDeadline(t *testing.T) {
 		}
 		w.until = time.Unix(1, 0)
 		return b.Propose(ctx, c)
-	}}, &b.fakeBackend, testLimits())
+	}}, b.fake, testLimits())
 	h.ServeHTTP(w, httptest.NewRequest("POST", "/v1/kv", &repeatReader{n: 2500}))
 	if w.Code != 200 || chunks != 3 {
 		t.Errorf("%d %s in %d chunks", w.Code, w.Body, chunks)
@@ -756,7 +756,7 @@ func TestImportBound(t *testing.T) {
 		begun <- struct{}{}
 		<-gate
 		return b.Propose(ctx, c)
-	}}, &b.fakeBackend, l)
+	}}, b.fake, l)
 	done := make(chan rawhttp.Response)
 	for range 2 {
 		go func() { done <- ask(t, h, "POST", "/v1/kv", importLines(1)) }()

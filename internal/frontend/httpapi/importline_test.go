@@ -159,8 +159,8 @@ func FuzzImport(f *testing.F) {
 		if how&1 != 0 {
 			want = min(want, 1)
 		}
-		if b.revision() != want {
-			t.Fatalf("%q%s: revision %d after %d %s", body, query, b.revision(), a.Status, a.Body)
+		if b.Changes().Revision() != want {
+			t.Fatalf("%q%s: revision %d after %d %s", body, query, b.Changes().Revision(), a.Status, a.Body)
 		}
 	})
 }
@@ -296,7 +296,7 @@ func TestImportMany(t *testing.T) {
 		revision += int64(len(c.Txn.Then))
 		ops = max(ops, len(c.Txn.Then))
 		return kv.Result{Revision: revision, Txn: &kv.TxnResult{Succeeded: true, Put: int64(len(c.Txn.Then))}}, nil
-	}}, &b.fakeBackend, testLimits())
+	}}, b.fake, testLimits())
 	r := httptest.NewRequest("POST", "/v1/kv", &repeatReader{n: lines})
 	w := httptest.NewRecorder()
 	h.ServeHTTP(w, r)
@@ -310,7 +310,7 @@ func BenchmarkImport(b *testing.B) {
 	_, ref := newReferenceAPI(b, testLimits())
 	h := newTestAPIOver(&hooked{Backend: ref, onPropose: func(_ context.Context, c *kv.Command) (kv.Result, error) {
 		return kv.Result{Revision: 1, Txn: &kv.TxnResult{Put: int64(len(c.Txn.Then))}}, nil
-	}}, &ref.fakeBackend, testLimits())
+	}}, ref.fake, testLimits())
 	body := importLines(100_000)
 	b.SetBytes(int64(len(body)))
 	b.ReportAllocs()

@@ -221,7 +221,7 @@ func TestInvalidKeyOptions(t *testing.T) {
 			t.Errorf("%s %.80s: %d %s; want a 400 that names %s", row.call, row.headers, a.Status, a.Body, row.named)
 		}
 	}
-	if n := ref.revision(); n != 0 {
+	if n := ref.Changes().Revision(); n != 0 {
 		t.Errorf("something was written: revision %d", n)
 	}
 }
@@ -301,11 +301,11 @@ func TestKeyTTL(t *testing.T) {
 		expires.After(time.Now().Add(30*time.Second)) || !strings.HasSuffix(a.Header.Get("Kv-Expires"), "Z") {
 		t.Errorf("PUT: %d, Kv-Expires %q, %v", a.Status, a.Header.Get("Kv-Expires"), err)
 	}
-	if calls := ref.takeCalls(); len(calls) != 1 || calls[0] != `put "k"="v" ttl 30s` {
+	if calls := ref.fake.takeCalls(); len(calls) != 1 || calls[0] != `put "k"="v" ttl 30s` {
 		t.Errorf("calls %q", calls)
 	}
-	ref.tick(0)
-	started := time.UnixMilli(ref.mu.wall).Add(30 * time.Second).UTC().Format(time.RFC3339Nano)
+	ref.Tick(0)
+	started := time.UnixMilli(ref.Wall).Add(30 * time.Second).UTC().Format(time.RFC3339Nano)
 	runStory(t, addr, []httpStep{
 		{call: "GET /k", status: 200, text: "v", want: []string{"Kv-Expires: " + started}},
 		{call: "GET /v1/kv/k", headers: "Accept: application/json", status: 200, want: []string{"Kv-Expires: " + started},
@@ -313,9 +313,9 @@ func TestKeyTTL(t *testing.T) {
 		{call: "PUT /v1/kv/l?lease=99", body: "v", status: 404, code: api.CodeLeaseNotFound, want: []string{"Etag:"}},
 		{call: "PUT /v1/kv/l?lease=1", body: "v", status: 201, want: []string{"Kv-Expires: " + started}},
 	})
-	ref.tick(29 * time.Second)
+	ref.Tick(29 * time.Second)
 	runStory(t, addr, []httpStep{{call: "GET /k", status: 200, text: "v"}})
-	ref.tick(time.Second)
+	ref.Tick(time.Second)
 	runStory(t, addr, []httpStep{
 		{call: "GET /k", status: 404},
 		{call: "GET /k?revision=2", status: 200, text: "v"},
@@ -400,14 +400,14 @@ func TestIdempotentKeyCalls(t *testing.T) {
 		{call: "DELETE /v1/kv/other", headers: key("e"), status: 422, code: api.CodeIdempotencyMismatch},
 		{call: "GET /v1/kv/k", status: 200, text: "v4"},
 	})
-	if n := ref.revision(); n != 5 {
+	if n := ref.Changes().Revision(); n != 5 {
 		t.Errorf("revision %d, want 5", n)
 	}
-	ref.tick(0)
-	ref.tick(90500 * time.Millisecond)
+	ref.Tick(0)
+	ref.Tick(90500 * time.Millisecond)
 	runStory(t, addr, []httpStep{{call: "PUT /v1/kv/k", headers: key("a"), body: "v1", status: 201,
 		want: []string{"Kv-Idempotency-Window: 8m29s"}}})
-	ref.tick(10 * time.Minute)
+	ref.Tick(10 * time.Minute)
 	runStory(t, addr, []httpStep{
 		{
 			call: "PUT /v1/kv/k", headers: key("a"), body: "v1", status: 409, code: api.CodeIdempotencyExpired,
@@ -560,7 +560,7 @@ func TestSlotsBoundDataCalls(t *testing.T) {
 		runStory(t, addr, []httpStep{{call: call, body: body, status: http.StatusTooManyRequests, code: api.CodeOverloaded,
 			want: []string{"Retry-After: 1"}}})
 	}
-	if calls := ref.takeCalls(); len(calls) != 0 || h.m.inFlight.Load() != 0 {
+	if calls := ref.fake.takeCalls(); len(calls) != 0 || h.m.inFlight.Load() != 0 {
 		t.Errorf("calls %q, %d in flight", calls, h.m.inFlight.Load())
 	}
 }
@@ -646,7 +646,7 @@ func FuzzETags(f *testing.F) {
 func TestReadsAreLinearizable(t *testing.T) {
 	h, b := newReferenceAPI(t, testLimits())
 	b.do(put("a", "1"))
-	b.unconfirmed = errs.NoLeader
+	b.Unconfirmed = errs.NoLeader
 	runStory(t, serveTest(t, h), []httpStep{
 		{call: "GET /v1/kv/a?consistency=stale", status: 200},
 		{call: "GET /a", status: 503},

@@ -43,8 +43,8 @@ func TestLeaseScenarios(t *testing.T) {
 		{call: "GET /v1/leases/1?consistency=stale&min_revision=3", status: 200},
 		{call: "DELETE /v1/kv/%FF", status: 204},
 	})
-	ref.tick(0)
-	ref.tick(10500 * time.Millisecond)
+	ref.Tick(0)
+	ref.Tick(10500 * time.Millisecond)
 	runStory(t, addr, []httpStep{
 		{call: "GET /v1/leases/1", status: 200, text: lease("1", "30s", "19.5s", `"a","b"`, "2")},
 		{call: "PUT /v1/leases/1", status: 200, text: lease("1", "30s", "30s", `"a","b"`, "2")},
@@ -58,8 +58,8 @@ func TestLeaseScenarios(t *testing.T) {
 			text: lease("1", "1h0m0s", "1h0m0s", `"a","b"`, "2"), want: []string{"Kv-Idempotent-Replay: true"},
 		},
 	})
-	ref.tick(0)
-	ref.tick(59 * time.Minute)
+	ref.Tick(0)
+	ref.Tick(59 * time.Minute)
 	runStory(t, addr, []httpStep{
 		{call: "GET /v1/leases/1", status: 200, text: `~"remaining":"1m0s"`},
 		{call: "GET /v1/leases/2", status: 404, code: api.CodeLeaseNotFound},
@@ -128,7 +128,7 @@ func TestInvalidLeaseCalls(t *testing.T) {
 		}
 	}
 	runStory(t, addr, steps)
-	for _, call := range ref.takeCalls() {
+	for _, call := range ref.fake.takeCalls() {
 		if call != "leases 7 1" && call != "leases 9223372036854775807 1" {
 			t.Errorf("a rejected call reached the store: %s", call)
 		}

@@ -45,7 +45,7 @@ func (c *Call) listKeys() error {
 	}
 	next := ""
 	if page.More {
-		k := cursor{revision: page.Revision, query: walk, last: page.Last, rolled: page.LastIsPrefix}
+		k := listCursor{revision: page.Revision, query: walk, last: page.Last, rolled: page.LastIsPrefix}
 		next = k.encode()
 		c.w.Header()["Link"] = []string{c.nextLink(next)}
 	}

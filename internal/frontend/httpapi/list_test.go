@@ -164,7 +164,7 @@ func TestListErrors(t *testing.T) {
 	var page api.List
 	askJSON(t, h, "GET", "/v1/kv?limit=1&prefix=", "", 200, &page)
 	next := page.Next
-	future := (&cursor{revision: 99, query: walkHash(&kv.Query{}), last: "a"}).encode()
+	future := (&listCursor{revision: 99, query: walkHash(&kv.Query{}), last: "a"}).encode()
 	for _, row := range []struct {
 		query, detail string
 		status        int
@@ -223,7 +223,7 @@ func TestCursorOfMemberAhead(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h, b := newReferenceAPI(t, testLimits())
 		fill(b, "a", "b")
-		ahead := (&cursor{revision: 3, query: walkHash(&kv.Query{}), last: "a"}).encode()
+		ahead := (&listCursor{revision: 3, query: walkHash(&kv.Query{}), last: "a"}).encode()
 		done := make(chan rawhttp.Response, 1)
 		go func() { done <- ask(t, h, "GET", "/v1/kv?consistency=stale&after="+ahead, "") }()
 		synctest.Wait()
@@ -378,7 +378,7 @@ func TestWalk(t *testing.T) {
 				delete(into, k)
 				return
 			}
-			v := strconv.FormatInt(b.revision(), 10)
+			v := strconv.FormatInt(b.Changes().Revision(), 10)
 			b.do(kv.Command{Op: kv.OpPut, Key: k, Value: []byte(v)})
 			into[k] = v
 		}
@@ -411,7 +411,7 @@ func TestWalk(t *testing.T) {
 		limit := rapid.IntRange(1, 6).Draw(t, "limit")
 		o.Set("limit", strconv.Itoa(limit))
 		want, count := naiveList(m, o)
-		revision := b.revision()
+		revision := b.Changes().Revision()
 
 		var got, items, prefixes []string
 		later := maps.Clone(m)
@@ -659,14 +659,14 @@ func TestListWaits(t *testing.T) {
 			t.Errorf("%s, a revision that is never reached: %d %s", target, a.Status, a.Body)
 		}
 	}
-	b.err = errs.NoLeader
+	b.Unconfirmed = errs.NoLeader
 	for _, target := range []string{"/v1/kv", "/v1/kv?count", "/v1/kv/a?history=1"} {
 		a := askJSON(t, h, "GET", target, "", 503, nil)
 		if p := problemOf(t, a); p.Code != api.CodeNoLeader || a.Header.Get("Kv-Revision") != "" {
 			t.Errorf("%s: %s", target, a.Body)
 		}
 	}
-	b.err = nil
+	b.Unconfirmed = nil
 	h.m.inFlight.Store(int64(l.MaxInFlight))
 	for _, row := range [][2]string{{"GET", "/v1/kv"}, {"GET", "/v1/kv?count"}, {"GET", "/v1/kv/a?history=1"},
 		{"DELETE", "/v1/kv?prefix=a"}, {"POST", "/v1/kv"}, {"POST", "/v1/kv?atomic"}} {

@@ -36,8 +36,8 @@ func TestLongPoll(t *testing.T) {
 		{"any, and it changes", `*`, "", 3, func(b *referenceBackend) { b.do(put("k", "new")) }, 304, 3 * time.Second, "4"},
 		{"exists", `"0"`, "", 30, nil, 200, 0, "3"},
 		{"several", `"2", "3", "4"`, "", 3, func(b *referenceBackend) { b.do(put("k", "new")) }, 304, 3 * time.Second, "4"},
-		{"stops", `"3"`, "", 30, func(b *referenceBackend) { b.hub.Close() }, 304, time.Second, "3"},
-		{"lost", `"3"`, "", 30, func(b *referenceBackend) { b.hub.Lost() }, 304, time.Second, "3"},
+		{"stops", `"3"`, "", 30, func(b *referenceBackend) { b.Hub.Close() }, 304, time.Second, "3"},
+		{"lost", `"3"`, "", 30, func(b *referenceBackend) { b.Hub.Lost() }, 304, time.Second, "3"},
 	} {
 		t.Run(row.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -54,7 +54,7 @@ func TestLongPoll(t *testing.T) {
 				if n := h.m.inFlight.Load(); n != 0 {
 					t.Errorf("the long poll holds %d slots while it is waiting", n)
 				}
-				if row.took > 0 && (h.m.watchers.Load() != 1 || b.hub.Len() != 1) {
+				if row.took > 0 && (h.m.watchers.Load() != 1 || b.Hub.Len() != 1) {
 					t.Error("the long poll does not count as a watcher")
 				}
 				if row.do != nil {
@@ -67,7 +67,7 @@ func TestLongPoll(t *testing.T) {
 					t.Errorf("%d after %v at revision %s, want %d after %v at %s", a.Status, took, a.Header.Get("Kv-Revision"),
 						row.status, row.took, row.revised)
 				}
-				if n := int64(b.hub.Len()) + h.m.watchers.Load(); n != 0 {
+				if n := int64(b.Hub.Len()) + h.m.watchers.Load(); n != 0 {
 					t.Errorf("%d watchers are left", n)
 				}
 			})
@@ -114,7 +114,7 @@ func TestLongPollClientLeaves(t *testing.T) {
 	<-entered
 	c.Close()
 	<-finished
-	if n := b.hub.Len(); n != 0 {
+	if n := b.Hub.Len(); n != 0 {
 		t.Errorf("%d watchers are left", n)
 	}
 	if text := metricsText(t, h); !strings.Contains(text, `code="499"`) {
@@ -124,15 +124,13 @@ func TestLongPollClientLeaves(t *testing.T) {
 
 // The read before the wait is as recent as the client requested.
 func TestLongPollReadFails(t *testing.T) {
-	h, _ := newReferenceAPI(t, testLimits())
-	h.fakeBackend.err = errs.NoLeader
+	h, b := newReferenceAPI(t, testLimits())
+	b.Unconfirmed = errs.NoLeader
 	a := rawhttp.Exchange(t, serveTest(t, h), "GET", "/k", "If-None-Match: \"1\"\r\nPrefer: wait=60\r\n", "")
 	if a.Status != 503 {
 		t.Errorf("status %d", a.Status)
 	}
 	// A failed read does not mean that the key is missing, so it does not start a wait for its creation.
-	h, b := newReferenceAPI(t, testLimits())
-	b.unconfirmed = errs.NoLeader
 	if a := ask(t, h, "GET", "/k", "", `If-None-Match: "0"`, "Prefer: wait=1"); a.Status != 503 {
 		t.Errorf("waiting for creation: status %d", a.Status)
 	}

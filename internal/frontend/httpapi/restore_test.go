@@ -23,7 +23,7 @@ func backup(t *testing.T) string {
 	t.Helper()
 	h, ref := newReferenceAPI(t, testLimits())
 	wall := time.Now().UnixMilli()
-	ref.mu.wall = wall
+	ref.Wall = wall
 	for range 6 {
 		ref.do(kv.Command{Op: kv.OpGrant, TTL: time.Second})
 	}
@@ -31,8 +31,8 @@ func backup(t *testing.T) string {
 		kv.Command{Op: kv.OpPut, Key: "b", Lease: 7}, kv.Command{Op: kv.OpPut, Key: "a", Lease: 7, Value: []byte("1")},
 		kv.Command{Op: kv.OpPut, Key: "c", TTL: time.Hour, Wall: wall}, kv.Command{Op: kv.OpPut, Key: "d"},
 		kv.Command{Op: kv.OpRaise, Revision: 90})
-	ref.mu.wall -= 10_000 // the leases started 10 s ago
-	ref.tick(0)
+	ref.Wall -= 10_000 // the leases started 10 s ago
+	ref.Tick(0)
 	a := rawhttp.Exchange(t, serveTest(t, h), "GET", "/v1/kv", "Accept: application/x-ndjson\r\n", "")
 	if a.Status != 200 || !strings.HasSuffix(a.Body, `{"end":true,"items":4,"revision":90}`+"\n") ||
 		!strings.Contains(a.Body, `"lease":"7","expires":"`) {
@@ -54,26 +54,26 @@ func TestRestore(t *testing.T) {
 			{call: "GET /v1/watch?from=91", status: 410, code: api.CodeRevisionCompacted}, // a later one of the old cluster
 			{call: "GET /v1/watch?from=1000000090", status: 410, code: api.CodeRevisionCompacted},
 		})
-		ref.tick(0)
-		ref.mu.Lock()
+		ref.Tick(0)
+		ref.RLock()
 		for _, id := range []int64{7, 8} {
-			l, _ := ref.mu.state.Lease(id)
+			l, _ := ref.State.Lease(id)
 			ttl := time.Minute
 			if id == 8 {
 				ttl = time.Hour
 			}
 			left := ttl - 10*time.Second
-			if got := l.Remaining(ref.mu.state.Clock()); l.TTL != ttl || got > left || got < left-20*time.Second {
+			if got := l.Remaining(ref.State.Clock()); l.TTL != ttl || got > left || got < left-20*time.Second {
 				t.Errorf("%s: lease %+v, %v left", query, l, got)
 			}
 		}
-		ref.mu.state.Ascend("", func(e kv.Entry) bool {
+		ref.State.Ascend("", func(e kv.Entry) bool {
 			if e.Key != "x" && e.ModRevision <= 90+kv.SpareRevisions {
 				t.Errorf("%s: clients may have seen revision %d, which %s has now", query, e.ModRevision, e.Key)
 			}
 			return true
 		})
-		ref.mu.Unlock()
+		ref.RUnlock()
 	}
 }
 
@@ -86,7 +86,7 @@ func TestRestoreAgain(t *testing.T) {
 		if a := ask(t, h, "POST", "/v1/kv?restore=true", file); a.Status != 200 {
 			t.Fatal(a.Body)
 		}
-		return ref.revision(), ref.do(kv.Command{Op: kv.OpGrant, TTL: time.Minute, Wall: 1})[0].Lease.ID
+		return ref.Changes().Revision(), ref.do(kv.Command{Op: kv.OpGrant, TTL: time.Minute, Wall: 1})[0].Lease.ID
 	}
 	synctest.Test(t, func(t *testing.T) {
 		revision, lease := restore(t)
@@ -114,7 +114,7 @@ func TestPartialRestore(t *testing.T) {
 		h, ref := newReferenceAPI(t, testLimits())
 		addr := serveTest(t, h)
 		p := problemOf(t, rawhttp.Exchange(t, addr, "POST", "/v1/kv?restore=true&atomic=true", "Accept: application/json\r\n", part))
-		if p.Code != api.CodeIncomplete || p.Outcome != api.OutcomeNotApplied || ref.revision() != 0 {
+		if p.Code != api.CodeIncomplete || p.Outcome != api.OutcomeNotApplied || ref.Changes().Revision() != 0 {
 			t.Errorf("atomic, %d bytes: %+v", len(part), p)
 		}
 		p = problemOf(t, rawhttp.Exchange(t, addr, "POST", "/v1/kv?restore=true", "Accept: application/json\r\n", part))
@@ -122,7 +122,7 @@ func TestPartialRestore(t *testing.T) {
 			(p.Outcome == api.OutcomeApplied) != (whole > 0) {
 			t.Errorf("%d bytes, %d entries: %+v", len(part), whole, p)
 		}
-		if whole == 0 && ref.revision() != 0 {
+		if whole == 0 && ref.Changes().Revision() != 0 {
 			t.Errorf("%d bytes without an entry changed the store", len(part))
 		}
 		// Restoring the whole backup afterwards gives the same result as without the failure.
@@ -179,8 +179,8 @@ func TestRestoreWithLateRevision(t *testing.T) {
 	fmt.Fprintf(&file, `{"end":true,"items":%d,"revision":%d}`+"\n", items, highest)
 	h, ref := newReferenceAPI(t, testLimits())
 	a := ask(t, h, "POST", "/v1/kv?restore=true", file.String())
-	if a.Status != 200 || ref.revision() < highest+kv.SpareRevisions {
-		t.Errorf("revision %d after %d %s", ref.revision(), a.Status, a.Body)
+	if a.Status != 200 || ref.Changes().Revision() < highest+kv.SpareRevisions {
+		t.Errorf("revision %d after %d %s", ref.Changes().Revision(), a.Status, a.Body)
 	}
 	first, _, err := ref.Get(t.Context(), "0000", frontend.ReadOptions{})
 	if err != nil || first.ModRevision <= kv.SpareRevisions {
@@ -193,8 +193,8 @@ func TestRestoreWithoutKeys(t *testing.T) {
 	h, ref := newReferenceAPI(t, testLimits())
 	var done api.Imported
 	askJSON(t, h, "POST", "/v1/kv?restore=true", `{"end":true,"items":0,"revision":90}`, 200, &done)
-	if done.Revision != ref.revision() || done.Revision < 90+kv.SpareRevisions {
-		t.Errorf("%+v, and the store is at revision %d", done, ref.revision())
+	if done.Revision != ref.Changes().Revision() || done.Revision < 90+kv.SpareRevisions {
+		t.Errorf("%+v, and the store is at revision %d", done, ref.Changes().Revision())
 	}
 }
 
@@ -221,7 +221,7 @@ func TestRestorePreparation(t *testing.T) {
 				return kv.Result{}, row.err
 			}
 			return b.Propose(ctx, c)
-		}}, &b.fakeBackend, testLimits())
+		}}, b.fake, testLimits())
 		want := ""
 		if row.status == 200 {
 			want = `"a"=""/4611686018427387904 "b"=""`

@@ -149,8 +149,8 @@ func TestTxnTTL(t *testing.T) {
 			t.Errorf("%s: expires %v", branch, expires)
 		}
 	}
-	ref.tick(0)
-	ref.tick(30 * time.Second)
+	ref.Tick(0)
+	ref.Tick(30 * time.Second)
 	runStory(t, addr, []httpStep{{call: "GET /k", status: 404}})
 }
 
@@ -259,7 +259,7 @@ func TestInvalidTxns(t *testing.T) {
 		},
 		{call: "POST /v1/txn", body: `{` + strings.Repeat(" ", 100_000) + `}`, status: 413, code: api.CodeTooLarge},
 	})
-	if calls := ref.takeCalls(); len(calls) != 0 {
+	if calls := ref.fake.takeCalls(); len(calls) != 0 {
 		t.Errorf("a rejected transaction reached the store: %q", calls)
 	}
 	// Transactions at the limits and with unusual spelling are valid, and the branches may write the same key.
@@ -368,11 +368,11 @@ func TestTxnReservesResult(t *testing.T) {
 					reserved = budget.Used() - others
 					return b.Propose(ctx, c)
 				}
-				b.unconfirmed = errs.NoLeader // the estimate uses local data
+				b.Unconfirmed = errs.NoLeader // the estimate uses local data
 				if row.readErr != nil {
 					store.Backend = &fakeBackend{err: row.readErr}
 				}
-				h := newTestAPIOver(store, &b.fakeBackend, l)
+				h := newTestAPIOver(store, b.fake, l)
 				start, done := time.Now(), make(chan rawhttp.Response, 1)
 				go func() { done <- ask(t, h, "POST", "/v1/txn?timeout="+timeout.String(), row.body) }()
 				synctest.Wait()
@@ -388,7 +388,7 @@ func TestTxnReservesResult(t *testing.T) {
 				if took := time.Since(start); a.Status != row.status || took != row.took {
 					t.Errorf("%d after %v, want %d after %v: %.200s", a.Status, took, row.status, row.took, a.Body)
 				}
-				if applied := b.revision() > keys; applied != (row.status == 200) {
+				if applied := b.Changes().Revision() > keys; applied != (row.status == 200) {
 					t.Errorf("applied: %v", applied)
 				}
 				if row.reserves && reserved < keys*entryBytes || !row.reserves && reserved != 0 {
@@ -528,7 +528,7 @@ func (b *changingBackend) Read(ctx context.Context, o frontend.ReadOptions, whol
 // A transaction that only reads is not in the log, but sees all keys at the same revision.
 func TestTxnReadsOneRevision(t *testing.T) {
 	b := &changingBackend{referenceBackend: newReference(t)}
-	addr := serveTest(t, newTestAPIOver(b, &b.fakeBackend, testLimits()))
+	addr := serveTest(t, newTestAPIOver(b, b.fake, testLimits()))
 	a := rawhttp.Exchange(t, addr, "POST", "/v1/txn", "", `{"then":[{"get":{"key":"a"}},{"get":{"key":"b"}}]}`)
 	if a.Status != 200 || strings.Count(a.Body, `"value":"1"`) != 2 {
 		t.Errorf("%d %s", a.Status, a.Body)

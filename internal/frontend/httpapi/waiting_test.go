@@ -244,7 +244,7 @@ func TestImportReadHasOwnDeadline(t *testing.T) {
 		h := newTestAPIOver(&hooked{Backend: b, onRead: func(ctx context.Context, f func(*kv.View) error,
 			inner func(func(*kv.View) error) error) error {
 			return errors.Join(ctx.Err(), inner(f))
-		}}, &b.fakeBackend, testLimits())
+		}}, b.fake, testLimits())
 		c := pipeServer(t, h)
 		c.Send("POST /v1/kv HTTP/1.1\r\nHost: h\r\nContent-Length: 1\r\n\r\n")
 		<-time.After(testLimits().DefaultTimeout + time.Second)

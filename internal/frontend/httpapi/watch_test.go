@@ -255,8 +255,8 @@ func TestWatchRequestErrors(t *testing.T) {
 }
 
 func TestWatchStartFails(t *testing.T) {
-	h, b, addr := serveReference(t)
-	b.hub.SetLimit(1)
+	_, b, addr := serveReference(t)
+	b.Hub.SetLimit(1)
 	first := readWatch(t, rawhttp.Dial(t, addr), "", "")
 	a := rawhttp.Exchange(t, addr, "GET", "/v1/watch", "Accept: application/json\r\n", "")
 	if p := problemOf(t, a); a.Status != 429 || p.Code != api.CodeOverloaded || a.Header.Get("Retry-After") == "" {
@@ -267,15 +267,16 @@ func TestWatchStartFails(t *testing.T) {
 	}
 	b.do(put("k", "v"))
 	first.want("1: put k=v")
-	b.hub.Close()
+	b.Hub.Close()
 	first.wantEnd()
 	if a := rawhttp.Exchange(t, addr, "GET", "/v1/watch", "Accept: application/json\r\n", ""); a.Status != 503 ||
 		problemOf(t, a).Code != api.CodeStopping {
 		t.Errorf("while stopping: %d %s", a.Status, a.Body)
 	}
-	h.fakeBackend.err = errs.NoLeader
-	if a := rawhttp.Exchange(t, addr, "GET", "/v1/watch", "", ""); a.Status != 503 {
-		t.Errorf("without a leader: %d", a.Status)
+	b.Unconfirmed = errs.NoLeader
+	if a := rawhttp.Exchange(t, addr, "GET", "/v1/watch", "Accept: application/json\r\n", ""); a.Status != 503 ||
+		problemOf(t, a).Code != api.CodeNoLeader {
+		t.Errorf("without a leader: %d %s", a.Status, a.Body)
 	}
 }
 
@@ -331,12 +332,12 @@ func TestWatchIsLive(t *testing.T) {
 				{Op: kv.OpDeleteRange, Span: kv.SingleKey("d")}, {Op: kv.OpPut, Key: "a", Value: []byte("x")}}}})
 			b.do(put("a", ""))
 			w.want(row.want...)
-			b.hub.Close()
+			b.Hub.Close()
 			w.wantEnd()
 
 			// The history returns the same events, also over HTTP/2.
 			_, b2, addr2 := serveReference(t)
-			b2.mu.state = b.mu.state
+			b2.State = b.State
 			r := requestTo(t, "GET", addr2, "/v1/watch"+row.query, nil)
 			r.Header.Set("Last-Event-ID", "2")
 			if row.headers == asSSE {
@@ -349,7 +350,7 @@ func TestWatchIsLive(t *testing.T) {
 			defer resp.Body.Close()
 			w = newWatchReader(t, resp)
 			w.want(row.want...)
-			b2.hub.Close()
+			b2.Hub.Close()
 			w.wantEnd()
 		})
 	}
@@ -399,12 +400,12 @@ func TestWatchFrom(t *testing.T) {
 			b.do(put("a", strconv.Itoa(i+1)))
 		}
 		w := readWatch(t, rawhttp.Dial(t, addr), row.query, row.headers)
-		if got := w.resp.Header.Get("Kv-Revision"); got != strconv.FormatInt(b.revision(), 10) {
+		if got := w.resp.Header.Get("Kv-Revision"); got != strconv.FormatInt(b.Changes().Revision(), 10) {
 			t.Errorf("Kv-Revision %s", got)
 		}
 		w.want(row.want...)
 		b.do(put("b", "live"))
-		w.want(fmt.Sprintf("%d: put b=live", b.revision()))
+		w.want(fmt.Sprintf("%d: put b=live", b.Changes().Revision()))
 	}
 }
 
@@ -413,9 +414,7 @@ func compactReference(b *referenceBackend) int64 {
 	for range 40 {
 		b.do(put("large", strings.Repeat("x", 1<<20)))
 	}
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	return b.mu.state.History().Compacted()
+	return b.Changes().Compacted()
 }
 
 func TestWatchFromCompacted(t *testing.T) {
@@ -484,7 +483,7 @@ func TestWatchInitialInParts(t *testing.T) {
 		want[key] = strings.Repeat("x", initialBytes-10+5*i) // an entry may be larger than a part
 		b.do(put(key, want[key]))
 	}
-	revision := b.revision()
+	revision := b.Changes().Revision()
 	for try := range 2 { // the first client leaves in the middle
 		w := readWatch(t, rawhttp.Dial(t, addr), "?initial=true", asSSE)
 		b.do(put("k00000", "later"), put("zz", "new"))
@@ -504,9 +503,7 @@ func TestWatchInitialInParts(t *testing.T) {
 			}
 			if try == 0 && part == 1 {
 				w.conn.Close() // there was no ID yet, so the client starts over
-				b.mu.Lock()
-				revision = b.mu.state.Revision()
-				b.mu.Unlock()
+				revision = b.Changes().Revision()
 				want["k00000"], want["zz"] = "later", "new"
 				break
 			}
@@ -592,7 +589,7 @@ func TestWatchProgress(t *testing.T) {
 		at(29 * time.Second)
 		w.want("4:  [progress]", "4:  [progress]")
 		at(49 * time.Second)
-		b.hub.Close()
+		b.Hub.Close()
 		w.wantEnd()
 	})
 }
@@ -612,7 +609,7 @@ func TestWatchProgressBehindEvents(t *testing.T) {
 			}
 		}
 		w.want("20:  [progress]")
-		b.hub.Close()
+		b.Hub.Close()
 		w.wantEnd()
 	})
 }
@@ -630,7 +627,7 @@ func FuzzWatchRequest(f *testing.F) {
 	f.Fuzz(func(t *testing.T, query, lastID, accept, prefer string) {
 		h, b := newReferenceAPI(t, testLimits())
 		b.do(put("a", "1"), put("b", "2"))
-		b.hub.Close() // streams end when everything has been sent
+		b.Hub.Close() // streams end when everything has been sent
 		for _, target := range []string{"/v1/watch", "/v1/kv/a"} {
 			r := httptest.NewRequest(http.MethodGet, target, nil)
 			r.URL.RawQuery, r.RequestURI = query, target+"?"+query
@@ -659,7 +656,7 @@ func FuzzWatchRequest(f *testing.F) {
 func TestCompactionWhileSubscribing(t *testing.T) {
 	h, b := newReferenceAPI(t, testLimits())
 	b.do(put("a", "1"), put("a", "2"))
-	b.onSubscribe = func() error {
+	b.OnSubscribe = func() error {
 		b.do(kv.Command{Op: kv.OpCompact, Revision: 2})
 		return nil
 	}
@@ -677,7 +674,7 @@ func TestReplayWithoutWatcher(t *testing.T) {
 	var slots *access.Slots
 	h, b := newSecured(t, zap.NewNop(), func(a *access.Access) { slots = &a.Watches })
 	b.do(put("k", strings.Repeat("x", nearBytes)), put("later", "")) // revisions 4 and 5
-	b.onSubscribe = func() error { return errs.TooManyWatches }
+	b.OnSubscribe = func() error { return errs.TooManyWatches }
 	w := readWatch(t, rawhttp.Dial(t, serveTest(t, h)), "?from=4", asRoot+asSSE)
 	w.next()
 	w.want("4:  [overflow]")

@@ -25,7 +25,7 @@ func TestWatchOverflow(t *testing.T) {
 	for _, headers := range []string{"", asSSE} {
 		synctest.Test(t, func(t *testing.T) {
 			h, b := newReferenceAPI(t, testLimits())
-			b.hub.SetQueue(3, 1<<30)
+			b.Hub.SetQueue(3, 1<<30)
 			w, finished := watchPipe(t, h, "?prefix=a", headers)
 			large := strings.Repeat("x", 2*streamPiece)
 			for i := range 12 {
@@ -70,7 +70,7 @@ func TestWatchOverflow(t *testing.T) {
 				!strings.Contains(text, "pontoon_watchers 1\n") || !strings.Contains(text, "pontoon_watch_events_total ") {
 				t.Error("metrics of watches are missing")
 			}
-			b.hub.Close()
+			b.Hub.Close()
 			w.wantEnd()
 		})
 	}
@@ -136,7 +136,7 @@ func TestStalledWatchEnds(t *testing.T) {
 			t.Run(protocol+" "+end, func(t *testing.T) {
 				synctest.Test(t, func(t *testing.T) {
 					h, b := newReferenceAPI(t, testLimits())
-					b.hub.SetQueue(10, 1<<30)
+					b.Hub.SetQueue(10, 1<<30)
 					finished := make(chan struct{})
 					handler := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 						defer close(finished)
@@ -162,9 +162,9 @@ func TestStalledWatchEnds(t *testing.T) {
 					start := time.Now()
 					switch end {
 					case "close":
-						b.hub.Close()
+						b.Hub.Close()
 					case "lost":
-						b.hub.Lost()
+						b.Hub.Lost()
 					default:
 						for range 10 {
 							b.do(put("a", "x"))
@@ -174,7 +174,7 @@ func TestStalledWatchEnds(t *testing.T) {
 					if took := time.Since(start); took != cutTimeout {
 						t.Errorf("ended after %v, want %v", took, cutTimeout)
 					}
-					if n := h.m.watchers.Load() + int64(b.hub.Len()); n != 0 {
+					if n := h.m.watchers.Load() + int64(b.Hub.Len()); n != 0 {
 						t.Errorf("%d watchers are left", n)
 					}
 				})
@@ -235,7 +235,7 @@ func TestStalledStreamEnds(t *testing.T) {
 					t.Errorf("after %v: reset %v; want a reset within %v", after, reset, conns.WriteTimeout)
 				}
 				synctest.Wait()
-				if n := h.m.watchers.Load() + h.m.inFlight.Load() + int64(b.hub.Len()); n != 0 {
+				if n := h.m.watchers.Load() + h.m.inFlight.Load() + int64(b.Hub.Len()); n != 0 {
 					t.Errorf("%d watchers or slots are left", n)
 				}
 			})
@@ -322,7 +322,7 @@ func TestStreamDeadlineEndsWithStream(t *testing.T) {
 		h, b := newReferenceAPI(t, testLimits())
 		c := pipeServer(t, h)
 		w := readWatch(t, c, "", "")
-		b.hub.Lost()
+		b.Hub.Lost()
 		w.want("0:  [overflow]")
 		w.wantEnd()
 		<-time.After(2 * cutTimeout)
@@ -356,7 +356,7 @@ func TestWatchClientLeaves(t *testing.T) {
 				c.Close()
 			}
 			<-finished
-			if n := b.hub.Len(); n != 0 || h.m.watchers.Load() != 0 || h.m.inFlight.Load() != 0 {
+			if n := b.Hub.Len(); n != 0 || h.m.watchers.Load() != 0 || h.m.inFlight.Load() != 0 {
 				t.Errorf("%d watchers are left", n)
 			}
 		}
@@ -384,7 +384,7 @@ func TestWatchesHoldNoSlots(t *testing.T) {
 		t.Errorf("the start needs a slot: status %d", a.Status)
 	}
 	h.m.inFlight.Add(-1)
-	b.hub.Close()
+	b.Hub.Close()
 	if text := metricsText(t, h); !strings.Contains(text, "pontoon_watch_events_total 10\n") {
 		t.Error("10 events were sent")
 	}
@@ -410,14 +410,14 @@ func TestWatchLargeMessage(t *testing.T) {
 func TestWatchFarReplay(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h, b := newReferenceAPI(t, testLimits())
-		b.hub.SetQueue(5, 1<<30)
+		b.Hub.SetQueue(5, 1<<30)
 		value := strings.Repeat("x", 1000)
 		for range 2 * nearEvents {
 			b.do(put("a", value))
 		}
 		w, _ := watchPipe(t, h, "?from=1", asSSE)
 		synctest.Wait()
-		if n := b.hub.Len(); n != 0 {
+		if n := b.Hub.Len(); n != 0 {
 			t.Errorf("%d watchers during a long replay", n)
 		}
 		next := int64(1)
@@ -437,14 +437,14 @@ func TestWatchFarReplay(t *testing.T) {
 				b.do(put("a", value))
 			}
 		}
-		read(int(b.revision()-next) + 1)
+		read(int(b.Changes().Revision()-next) + 1)
 		synctest.Wait()
-		if n := b.hub.Len(); n != 1 {
+		if n := b.Hub.Len(); n != 1 {
 			t.Errorf("%d watchers after it has caught up", n)
 		}
 		b.do(put("a", "live"))
 		read(1)
-		b.hub.Close()
+		b.Hub.Close()
 		w.wantEnd()
 	})
 }
@@ -479,8 +479,8 @@ func TestWatchReplayIsOvertaken(t *testing.T) {
 			}
 			w.wantEnd()
 			<-finished
-			if last < 100 || last > nearEvents || b.hub.Len() != 0 {
-				t.Errorf("%d revisions arrived, %d watchers", last, b.hub.Len())
+			if last < 100 || last > nearEvents || b.Hub.Len() != 0 {
+				t.Errorf("%d revisions arrived, %d watchers", last, b.Hub.Len())
 			}
 		})
 	}
@@ -504,8 +504,8 @@ func TestWatchReplayCatchesUp(t *testing.T) {
 			b.do(put("other", ""))
 		}
 		b.do(put("a", "old"))
-		last := b.revision()
-		b.onSubscribe = func() error {
+		last := b.Changes().Revision()
+		b.OnSubscribe = func() error {
 			b.do(put("a", "meanwhile"))
 			return nil
 		}
@@ -514,7 +514,7 @@ func TestWatchReplayCatchesUp(t *testing.T) {
 			t.Errorf("the watch subscribed before its replay: Kv-Revision %s, want %d", got, last)
 		}
 		w.want(fmt.Sprint(last, ": put a=old"), fmt.Sprint(last+1, ": put a=meanwhile"))
-		b.hub.Close()
+		b.Hub.Close()
 		w.wantEnd()
 	})
 }

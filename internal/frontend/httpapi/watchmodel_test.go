@@ -184,7 +184,7 @@ func drawModelWatch(t *rapid.T) *modelWatch {
 func TestWatchAgainstModel(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
 		h, b := newReferenceAPI(t, testLimits())
-		b.hub.SetQueue(rapid.SampledFrom([]int{1, 3, 1024}).Draw(rt, "queue"), 1<<30)
+		b.Hub.SetQueue(rapid.SampledFrom([]int{1, 3, 1024}).Draw(rt, "queue"), 1<<30)
 		addr, stop := serveFor(t, h)
 		defer stop()
 		m := &modelStore{now: map[string]string{}}
@@ -216,8 +216,8 @@ func TestWatchAgainstModel(t *testing.T) {
 				w.read(rt, m)
 			}
 		}
-		if b.revision() != int64(len(m.revisions)) {
-			rt.Fatalf("the store is at %d, the model at %d", b.revision(), len(m.revisions))
+		if b.Changes().Revision() != int64(len(m.revisions)) {
+			rt.Fatalf("the store is at %d, the model at %d", b.Changes().Revision(), len(m.revisions))
 		}
 		for _, w := range watches {
 			for more := true; more; {

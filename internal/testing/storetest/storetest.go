@@ -1,0 +1,170 @@
+// Package storetest provides a store without raft, for the tests of both APIs.
+package storetest
+
+import (
+	"context"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"pontoon/internal/base/errs"
+	"pontoon/internal/base/wait"
+	"pontoon/internal/data/kv"
+	"pontoon/internal/data/replica"
+	"pontoon/internal/data/watch"
+	"pontoon/internal/frontend"
+)
+
+// Store implements frontend.Store and access.Tokens with the replica and the hub that a member uses. It applies each
+// command, and publishes its changes, before Propose returns. It starts no goroutines.
+//
+// Set the fields before the requests that they affect.
+type Store struct {
+	replica.Replica
+	Hub watch.Hub
+
+	Wall        int64        // The time of the latest Tick, in Unix milliseconds.
+	Unconfirmed error        // If it is not nil, all linearizable reads return it.
+	Lagging     atomic.Bool  // While it is set, changes reach the watchers only through Publish.
+	OnSync      func()       // Sync and History call it just before they return.
+	OnSubscribe func() error // Subscribe calls it first, and returns its error.
+
+	revision wait.Index
+	writing  sync.Mutex // It is held until a change is published, so that a new watcher is never behind the hub.
+}
+
+// New returns a store that owns the state.
+func New(state *kv.State) *Store {
+	s := &Store{OnSync: func() {}, OnSubscribe: func() error { return nil }}
+	s.State, s.Undoing = state, make(chan struct{}, 4)
+	state.BeforeDrop(func(h kv.History, to int64) { s.Hub.Keep(h, to) })
+	s.revision.Advance(uint64(state.Revision()))
+	return s
+}
+
+// Apply applies the commands as one batch, without validating them.
+func (s *Store) Apply(commands ...kv.Command) []kv.Result {
+	s.writing.Lock()
+	defer s.writing.Unlock()
+	s.Lock()
+	results := s.State.Apply(s.State.Applied()+1, &kv.Batch{Commands: commands}, nil)
+	s.Unlock()
+	if !s.Lagging.Load() {
+		s.Publish()
+	}
+	s.revision.Advance(uint64(s.Changes().Revision()))
+	return results
+}
+
+// Publish passes all new changes to the watchers. Tests call it only while Lagging is set.
+func (s *Store) Publish() { s.Hub.PublishHistory(s.Changes(), s.Hub.Published()+1) }
+
+// Changes returns the current history.
+func (s *Store) Changes() kv.History {
+	h, _ := s.Present(false)
+	return h
+}
+
+// Tick advances the clock for leases. The first tick after a grant starts the lease, so a test that needs an expired
+// lease ticks twice.
+func (s *Store) Tick(d time.Duration) {
+	s.Lock()
+	s.Wall += d.Milliseconds()
+	tick := kv.Tick{Clock: max(s.State.Clock()+d.Milliseconds(), 1), Wall: s.Wall, Seen: s.State.Applied()}
+	s.Unlock()
+	s.Apply(kv.Command{Op: kv.OpTick, Tick: tick})
+}
+
+// Propose encodes and decodes the command as a member does, and applies it. It panics if the command is invalid.
+func (s *Store) Propose(ctx context.Context, c *kv.Command) (kv.Result, error) {
+	if ctx.Err() != nil {
+		return kv.Result{}, errs.NotProposed
+	}
+	var batch kv.Batch
+	if err := kv.DecodeBatch(kv.AppendBatch(nil, 0, 0, 0, kv.AppendCommand(nil, c)), &batch); err != nil {
+		panic(err) // panic: no member could decode the command
+	}
+	return s.Apply(batch.Commands...)[0], nil
+}
+
+// await returns when the data is as new as o requires.
+func (s *Store) await(ctx context.Context, o frontend.ReadOptions) error {
+	if s.Unconfirmed != nil && !o.Stale {
+		return s.Unconfirmed
+	}
+	if s.revision.At() >= uint64(o.MinRevision) {
+		return nil
+	}
+	select {
+	case <-s.revision.Wait(uint64(o.MinRevision)):
+		return nil
+	case <-ctx.Done():
+		return errs.ReadTimeout
+	}
+}
+
+// Sync implements frontend.Store.
+func (s *Store) Sync(ctx context.Context, o frontend.ReadOptions) error {
+	defer s.OnSync()
+	return s.await(ctx, o)
+}
+
+// History implements frontend.Store.
+func (s *Store) History(ctx context.Context, o frontend.ReadOptions) (kv.History, error) {
+	defer s.OnSync()
+	err := s.await(ctx, o)
+	return s.Changes(), err
+}
+
+// Get implements frontend.Store.
+func (s *Store) Get(ctx context.Context, key string, o frontend.ReadOptions) (kv.Entry, int64, error) {
+	if err := s.await(ctx, o); err != nil {
+		return kv.Entry{}, 0, err
+	}
+	return s.Replica.Get(ctx, key, o.Revision)
+}
+
+// Read implements frontend.Store.
+func (s *Store) Read(ctx context.Context, o frontend.ReadOptions, whole bool, f func(*kv.View) error) error {
+	if err := s.await(ctx, o); err != nil {
+		return err
+	}
+	return s.Replica.Read(ctx, o.Revision, whole, f)
+}
+
+// Leases implements frontend.Store. The remaining times are those of the latest Tick.
+func (s *Store) Leases(
+	ctx context.Context, from int64, limit int, o frontend.ReadOptions,
+) (page []frontend.LeaseInfo, more bool, err error) {
+	if err := s.await(ctx, o); err != nil {
+		return nil, false, err
+	}
+	s.RLock()
+	defer s.RUnlock()
+	s.State.AscendLeases(from, frontend.MaxLeaseKeys, func(l kv.Lease, keys []string) bool {
+		if more = len(page) == limit; !more {
+			page = append(page, frontend.LeaseInfo{Lease: l, Remaining: l.Remaining(s.State.Clock()), Keys: keys})
+		}
+		return !more
+	})
+	return page, more, nil
+}
+
+// Subscribe implements frontend.Store.
+func (s *Store) Subscribe(f watch.Filter, initial bool) (*watch.Watcher, kv.History, *kv.View, error) {
+	if err := s.OnSubscribe(); err != nil {
+		return nil, kv.History{}, nil, err
+	}
+	s.writing.Lock()
+	defer s.writing.Unlock()
+	h, clone := s.Present(initial)
+	w, err := s.Hub.Add(f, h.Revision())
+	if err != nil || !initial {
+		return w, h, nil, err
+	}
+	v, err := clone.View(0)
+	return w, h, v, err
+}
+
+// FreshTokens implements access.Tokens. The store always has all tokens.
+func (s *Store) FreshTokens(context.Context) error { return nil }
