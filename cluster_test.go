@@ -78,7 +78,7 @@ const testTick = 10 * time.Millisecond
 type testCluster struct {
 	t       *testing.T
 	dir     string
-	table   []membership.Peer
+	table   []membership.ClusterEntry
 	nodes   map[uint64]*testNode
 	change  func(*config.Config)
 	net     *cluster.Network
@@ -127,7 +127,7 @@ func makeCluster(t *testing.T, change func(*config.Config)) *testCluster {
 func (c *testCluster) startAll(n int) {
 	c.t.Helper()
 	for i := range n {
-		c.table = append(c.table, membership.Peer{ID: uint64(i + 1), URL: fmt.Sprintf("http://127.0.0.1:%d", 10001+i)})
+		c.table = append(c.table, membership.ClusterEntry{ID: uint64(i + 1), URL: fmt.Sprintf("http://127.0.0.1:%d", 10001+i)})
 	}
 	for _, m := range c.table {
 		c.start(m.ID)
@@ -688,8 +688,8 @@ func small(cfg *config.Config) {
 
 func testURL(id uint64) string { return fmt.Sprintf("http://10.0.0.1:%d", 1000+id) }
 
-func change(op membership.Op, m membership.Member) membership.Change {
-	return membership.Change{Version: membership.ChangeVersion, Op: op, Member: m}
+func change(op membership.Op, m membership.Member) membership.TableChange {
+	return membership.TableChange{Version: membership.ChangeVersion, Op: op, Member: m}
 }
 
 func testBatch(key, value string) []byte {

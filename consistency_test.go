@@ -53,7 +53,7 @@ func newFaultyCluster(
 			commands = append(commands, kv.AppendCommand(nil, &b.Commands[i]))
 		}
 		out := proto.Clone(e).(*raftpb.Entry)
-		out.Data = kv.AppendBatch(nil, b.Node, b.Incarnation, b.Seq, commands...)
+		out.Data = kv.AppendBatch(nil, b.Member, b.Incarnation, b.Seq, commands...)
 		return out
 	}
 	c.startAll(n)
@@ -503,7 +503,7 @@ func TestRenewalInMemory(t *testing.T) {
 	if _, err := n.store.Propose(c.ctx(), &kv.Command{Op: kv.OpGrant, Lease: 1, TTL: 10 * time.Minute}); err != nil {
 		t.Fatal(err)
 	}
-	data := func() *kv.State { _, s := n.store.data.Present(true); return s }
+	data := func() *kv.State { return n.store.data.Clone() }
 	deadline := func() int64 { l, _ := data().Lease(1); return l.Deadline }
 	c.wait("the lease to start", func() bool { return deadline() != 0 })
 	before, renew := deadline(), &kv.Command{Op: kv.OpKeepAlive, Lease: 1}

@@ -87,7 +87,7 @@ func (s *kvstore) AddMember(ctx context.Context, spec api.MemberAdd) (api.Member
 	if err != nil {
 		return api.Member{}, false, fmt.Errorf("%w: peer URL: %v", errs.BadRequest, err)
 	}
-	made, err := s.node.changeMembers(ctx, membership.Change{Op: membership.OpAdd,
+	made, err := s.node.changeMembers(ctx, membership.TableChange{Op: membership.OpAdd,
 		Member: membership.Member{ID: spec.ID, PeerURLs: []string{url}, Learner: true, Promote: !spec.Learner}})
 	if err != nil {
 		return api.Member{}, false, err
@@ -101,7 +101,7 @@ func (s *kvstore) AddMember(ctx context.Context, spec api.MemberAdd) (api.Member
 
 // RemoveMember removes a member. It is not an error if there is none with this ID.
 func (s *kvstore) RemoveMember(ctx context.Context, id uint64, force bool) error {
-	change := membership.Change{Op: membership.OpRemove, Member: membership.Member{ID: id}, Force: force}
+	change := membership.TableChange{Op: membership.OpRemove, Member: membership.Member{ID: id}, Force: force}
 	_, err := s.node.changeMembers(ctx, change)
 	return err
 }
@@ -112,20 +112,20 @@ func (s *kvstore) UpdateMember(ctx context.Context, id uint64, peerURL string) e
 	if err != nil {
 		return fmt.Errorf("%w: peer URL: %v", errs.BadRequest, err)
 	}
-	change := membership.Change{Op: membership.OpUpdate, Member: membership.Member{ID: id, PeerURLs: []string{url}}}
+	change := membership.TableChange{Op: membership.OpUpdate, Member: membership.Member{ID: id, PeerURLs: []string{url}}}
 	_, err = s.node.changeMembers(ctx, change)
 	return err
 }
 
 // PromoteMember makes a learner a voter, if it has caught up.
 func (s *kvstore) PromoteMember(ctx context.Context, id uint64) error {
-	_, err := s.node.changeMembers(ctx, membership.Change{Op: membership.OpPromote, Member: membership.Member{ID: id}})
+	_, err := s.node.changeMembers(ctx, membership.TableChange{Op: membership.OpPromote, Member: membership.Member{ID: id}})
 	return err
 }
 
 // TransferLeader transfers leadership, and returns when this member knows the new leader.
 func (s *kvstore) TransferLeader(ctx context.Context, to uint64) error {
-	change := membership.Change{Op: membership.OpTransferLeader, Member: membership.Member{ID: to}}
+	change := membership.TableChange{Op: membership.OpTransferLeader, Member: membership.Member{ID: to}}
 	_, err := s.node.changeMembers(ctx, change)
 	if errors.Is(err, errs.CommitTimeout) {
 		return errs.TransferTimeout
@@ -136,7 +136,7 @@ func (s *kvstore) TransferLeader(ctx context.Context, to uint64) error {
 // changeMembers has the leader make a change, and returns when this member knows about it. made is false if there was
 // nothing to change. If the leader fails before it has responded, the next one gets the request: a change has no effect
 // the second time.
-func (n *raftNode) changeMembers(ctx context.Context, c membership.Change) (made bool, err error) {
+func (n *raftNode) changeMembers(ctx context.Context, c membership.TableChange) (made bool, err error) {
 	c.Version = membership.ChangeVersion
 	unknown := false // a leader may have made the change
 	for {
@@ -177,7 +177,7 @@ func (n *raftNode) changeMembers(ctx context.Context, c membership.Change) (made
 
 // askLeader has the current leader make a change. It returns errs.NoLeader if no leader has received it, and
 // errs.CommitTimeout if the outcome is unknown.
-func (n *raftNode) askLeader(ctx context.Context, c membership.Change) error {
+func (n *raftNode) askLeader(ctx context.Context, c membership.TableChange) error {
 	changed := n.view.Soft.Changed()
 	leader := n.view.Soft.Load().Lead
 	switch leader {
@@ -199,8 +199,8 @@ func (n *raftNode) askLeader(ctx context.Context, c membership.Change) error {
 }
 
 // Change makes a change if this member is the leader. Its errors are those of askLeader.
-func (n *raftNode) Change(ctx context.Context, c membership.Change) error {
-	change := consensus.NewChange(ctx, c)
+func (n *raftNode) Change(ctx context.Context, c membership.TableChange) error {
+	change := consensus.NewChangeRequest(ctx, c)
 	select {
 	case n.confChangeC <- change:
 	case <-ctx.Done():

@@ -8,12 +8,10 @@ import (
 	"maps"
 	"time"
 
-	"pontoon/api"
-	"pontoon/internal/frontend/status"
-
 	"go.etcd.io/raft/v3"
 	"go.uber.org/zap"
 
+	"pontoon/api"
 	"pontoon/internal/base/config"
 	"pontoon/internal/base/errs"
 	"pontoon/internal/base/wait"
@@ -24,23 +22,23 @@ import (
 	"pontoon/internal/frontend"
 	"pontoon/internal/frontend/access"
 	"pontoon/internal/frontend/httpapi"
+	"pontoon/internal/frontend/status"
 	"pontoon/internal/replication/consistency"
 	"pontoon/internal/replication/fsm"
 	"pontoon/internal/replication/proposal"
 	"pontoon/internal/replication/storage"
 )
 
-const maxUndoing = 4 // concurrent reads of older revisions; more wait until their deadline
+const maxPastReads = 4 // concurrent reads of older revisions; more wait until their deadline
 
 // kvstore is the store that handlers use: it proposes commands and waits for their results, reads, and watches.
-//
 // Only the state machine writes the data, and handlers read it under its lock. Values are never modified, so what a
 // handler has read stays valid after the lock is released.
 type kvstore struct {
 	*status.Reporter // status and health checks
 
 	node    *raftNode
-	state   *fsm.View
+	state   *fsm.ApplyStatus
 	data    *replica.Replica
 	quota   *quota.Monitor
 	cfg     config.Config
@@ -59,7 +57,7 @@ type dataDir interface {
 func newKVStore(n *raftNode, loaded *storage.Loaded, disk dataDir) (*kvstore, *fsm.FSM) {
 	s := &kvstore{
 		node: n, state: n.state, cfg: n.cfg, log: n.log,
-		data:    &replica.Replica{State: loaded.State, Undoing: make(chan struct{}, maxUndoing), Stopped: n.doneC},
+		data:    &replica.Replica{State: loaded.State, PastReads: make(chan struct{}, maxPastReads), Stopped: n.doneC},
 		quota:   &quota.Monitor{DiskReserve: n.cfg.DiskReserve, MaxHeap: n.cfg.MaxHeap()},
 		atStart: loaded.Hard.GetCommit(), failC: make(chan error, 1),
 	}
@@ -73,7 +71,7 @@ func newKVStore(n *raftNode, loaded *storage.Loaded, disk dataDir) (*kvstore, *f
 	s.state.Watches.SetLimit(access.MaxWatches)
 	s.state.Watches.SetLargest(s.cfg.CapBuffer(watch.MaxLargeBytes))
 	machine := fsm.New(fsm.Options{
-		Config: n.cfg, Disk: disk, View: n.state, Data: s.data, Quota: s.quota, Proposals: n.proposals,
+		Config: n.cfg, Disk: disk, Status: n.state, Data: s.data, Quota: s.quota, Proposals: n.proposals,
 		Log: n.log, Metrics: n.met,
 		Now:              func() time.Time { return n.time() },
 		RecordSnapshot:   s.recordSnapshot,
@@ -284,8 +282,7 @@ func (s *kvstore) History(ctx context.Context, o frontend.ReadOptions) (kv.Histo
 	if err := s.Sync(ctx, o); err != nil {
 		return kv.History{}, err
 	}
-	h, _ := s.data.Present(false)
-	return h, nil
+	return s.data.History(), nil
 }
 
 // Leases returns up to limit leases in the order of their IDs. Their remaining time is extrapolated from the last tick.
@@ -311,21 +308,24 @@ func (s *kvstore) Leases(
 }
 
 // Subscribe starts a watch at the current data of this member; with initial, it also returns that data. It does not
-// hold the lock that the state machine needs, because the hub may be busy with a large revision. If changes are
-// published or dropped meanwhile, the watcher misses them, and Subscribe tries again. After ten attempts it returns a
-// closed watcher, and the client starts over.
+// hold the data's lock, because the hub may be busy with a large revision. If the watcher misses changes as a result,
+// Subscribe tries again. After ten attempts it returns a closed watcher, and the client starts over.
 func (s *kvstore) Subscribe(f watch.Filter, initial bool) (*watch.Watcher, kv.History, *kv.View, error) {
 	const attempts = 10
 	if err := s.state.CheckConsistent(); err != nil {
 		return nil, kv.History{}, nil, err
 	}
 	for attempt := 1; ; attempt++ {
-		h, st := s.data.Present(initial)
+		h, st := s.data.History(), (*kv.State)(nil)
+		if initial {
+			st = s.data.Clone()
+			h = st.History()
+		}
 		w, err := s.state.Watches.Add(f, h.Revision())
 		if err != nil {
 			return nil, h, nil, err
 		}
-		now, _ := s.data.Present(false)
+		now := s.data.History()
 		if missed := now.Compacted() > h.Revision(); attempt < attempts && (missed || w.IsCut()) {
 			w.Close()
 			continue
@@ -365,7 +365,7 @@ func (s *kvstore) dispatch(ctx context.Context) {
 
 // fanOut publishes the changes from revision next, and returns the revision to continue from.
 func (s *kvstore) fanOut(next uint64) uint64 {
-	h, _ := s.data.Present(false)
+	h := s.data.History()
 	s.state.Watches.PublishHistory(h, int64(next))
 	return uint64(h.Revision()) + 1
 }
@@ -405,7 +405,7 @@ func (s *kvstore) monitorVoters(ctx context.Context) {
 func (s *kvstore) detectStuckLeader(now, before map[uint64]api.Status) {
 	id := s.Leader()
 	if leader := now[id]; leader.CommittedIndex < leader.LastIndex && leader.CommittedIndex == before[id].CommittedIndex {
-		s.node.proposals.Doubt()
+		s.node.proposals.RequestProbe()
 	}
 }
 

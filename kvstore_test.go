@@ -408,7 +408,7 @@ func TestHealthWithoutWrites(t *testing.T) {
 
 // idleStore returns a store without a raft loop.
 func idleStore() *kvstore {
-	return &kvstore{node: &raftNode{}, state: fsm.NewView(nil), data: &replica.Replica{State: kv.NewState()}}
+	return &kvstore{node: &raftNode{}, state: fsm.NewApplyStatus(nil), data: &replica.Replica{State: kv.NewState()}}
 }
 
 func put(key, value string) kv.Command {

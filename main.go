@@ -201,7 +201,7 @@ func (s *server) restore(ctx context.Context) error {
 	met := metrics.New(reg)
 	s.disk.Reserve, s.disk.MaxState = s.cfg.DiskReserve, s.cfg.MaxHeap()
 	s.disk.OnSync = func(took time.Duration) { met.LogSync.Observe(took.Seconds()) }
-	m := join.Member{
+	m := join.Starter{
 		Cfg:     &s.cfg,
 		Disk:    s.disk,
 		Log:     s.log,
@@ -448,7 +448,7 @@ func (s *server) logStarted() {
 
 // publishAddresses puts this member's URLs and feature level into the member table, as soon as there is a leader.
 func (s *server) publishAddresses(ctx context.Context) {
-	change := membership.Change{Op: membership.OpUpdate,
+	change := membership.TableChange{Op: membership.OpUpdate,
 		Member: membership.Member{ID: s.cfg.ID, ClientURL: s.cfg.ClientURL(s.clientListener.Addr()), Level: s.cfg.Level}}
 	if s.cfg.Moved {
 		change.Member.PeerURLs = []string{s.cfg.PeerURL()}

@@ -232,7 +232,7 @@ func TestInstanceIDIsRegisteredOnce(t *testing.T) {
 		t.Fatal(err)
 	}
 	c.level()
-	peers := []membership.Peer{{ID: 1, URL: peerPort(t, f)}, {ID: 4, URL: testURL(4)}}
+	peers := []membership.ClusterEntry{{ID: 1, URL: peerPort(t, f)}, {ID: 4, URL: testURL(4)}}
 	b := join.Joiner{Number: 7, Log: zap.NewNop(), Cfg: config.Config{ID: 4, Cluster: peers}}
 	for range 2 {
 		table, err := b.Enter(c.ctx())

@@ -77,7 +77,7 @@ type peers interface {
 	RemovePeer(types.ID)
 	ActiveSince(types.ID) time.Time // zero: not connected
 	Reconnect(types.ID)
-	Change(context.Context, types.ID, membership.Change) error
+	Change(context.Context, types.ID, membership.TableChange) error
 	Ask(id types.ID, q messages.Start, answered func(*messages.Progress)) // answered is called later, by any goroutine
 }
 
@@ -122,7 +122,7 @@ type raftNode struct {
 
 	// Any goroutine may use these.
 	proposeC    chan *proposal.Proposal
-	confChangeC chan *consensus.Change // unbuffered: membership changes are made one at a time
+	confChangeC chan *consensus.ChangeRequest // unbuffered: membership changes are made one at a time
 	commitC     chan *fsm.Commit
 	snapReqC    chan struct{}    // capacity 1: a snapshot is needed
 	received    *transport.Inbox // messages from peers
@@ -131,8 +131,8 @@ type raftNode struct {
 	doneC       chan struct{}    // closed when serveChannels has returned
 	proposals   *proposal.Queue  // commands from proposeC until they are applied
 	reads       *consensus.ReadQueue
-	view        *consensus.View // published by this loop
-	state       *fsm.View       // published by the state machine
+	view        *consensus.RaftStatus // published by this loop
+	state       *fsm.ApplyStatus      // published by the state machine
 
 	// Only the loop uses these. Other goroutines run functions on the loop, see runOnLoop.
 	raft           *consensus.Raft
@@ -150,7 +150,7 @@ func newRaftNode(
 	n := &raftNode{
 		cfg: cfg, log: log, limited: logging.RateLimited(log), met: met, disk: store, time: time.Now,
 		proposeC:    make(chan *proposal.Proposal, proposeQueue),
-		confChangeC: make(chan *consensus.Change),
+		confChangeC: make(chan *consensus.ChangeRequest),
 		commitC:     make(chan *fsm.Commit, commitQueue),
 		snapReqC:    make(chan struct{}, 1),
 		received:    transport.NewInbox(recvQueue, cfg.CapBuffer(maxReceived)),
@@ -162,7 +162,7 @@ func newRaftNode(
 	now := func() time.Time { return n.time() }
 	n.proposals = proposal.NewQueue(cfg.ID, incarnation, cfg.CapBuffer(maxOffered), n.tasks.Wake)
 	n.proposals.Clock = now
-	n.state = fsm.NewView(n.doneC)
+	n.state = fsm.NewApplyStatus(n.doneC)
 	n.pendingCommits = wait.NewBacklog(n.commitC, cfg.CapBuffer(maxPendingCommits))
 	n.addresses.Self = cfg.ID
 	r, err := consensus.New(consensus.Options{
@@ -173,7 +173,7 @@ func newRaftNode(
 	if err != nil {
 		return nil, err
 	}
-	n.raft, n.view, n.replayed = r, r.View, r.View.Last.Load()
+	n.raft, n.view, n.replayed = r, r.Status, r.Status.Last.Load()
 	return n, nil
 }
 

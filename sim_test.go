@@ -239,7 +239,7 @@ func (n *simNode) Subscribe(f watch.Filter) (*watch.Watcher, kv.History, error) 
 
 func (n *simNode) FanOut(next uint64) uint64 { return n.store.fanOut(next) }
 
-func (n *simNode) Change(c *consensus.Change) {
+func (n *simNode) Change(c *consensus.ChangeRequest) {
 	n.tasks.AddRepeated(func() bool {
 		if n.raft.Changing() {
 			return false
@@ -261,4 +261,4 @@ func (n *simNode) TransferLeader(to uint64) {
 	})
 }
 
-func (n *simNode) View() *consensus.View { return n.view }
+func (n *simNode) View() *consensus.RaftStatus { return n.view }

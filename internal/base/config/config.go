@@ -25,15 +25,15 @@ import (
 
 // Config is the configuration of one node. The zero value is not usable: start from Default.
 type Config struct {
-	ID           uint64            // of this member; never 0, and never reused after a removal
-	Cluster      []membership.Peer // all members, this one included
-	ClusterToken string            // distinguishes clusters whose members have the same URLs
-	wantsTLS     bool              // Cluster was given with https URLs, which the member table does not keep
-	Join         bool              // join a running cluster, and never create one
-	Moved        bool              // Cluster has newer addresses than the member table
-	Replace      bool              // without data, replace the member at this node's URL
-	InitialData  string            // snapshot of etcd with the data of a new cluster; empty: none
-	BumpRevision int               // how much higher the first revision is than that of InitialData
+	ID           uint64                    // of this member; never 0, and never reused after a removal
+	Cluster      []membership.ClusterEntry // all members, this one included
+	ClusterToken string                    // distinguishes clusters whose members have the same URLs
+	wantsTLS     bool                      // Cluster was given with https URLs, which the member table does not keep
+	Join         bool                      // join a running cluster, and never create one
+	Moved        bool                      // Cluster has newer addresses than the member table
+	Replace      bool                      // without data, replace the member at this node's URL
+	InitialData  string                    // snapshot of etcd with the data of a new cluster; empty: none
+	BumpRevision int                       // how much higher the first revision is than that of InitialData
 
 	Port            int    // client port
 	ListenClient    string // host:port; set by Parse if the flag is missing
@@ -86,7 +86,7 @@ const minDiskReserve = 128 << 20
 func Default() Config {
 	return Config{
 		ID:              1,
-		Cluster:         []membership.Peer{{ID: 1, URL: "http://127.0.0.1:9021"}},
+		Cluster:         []membership.ClusterEntry{{ID: 1, URL: "http://127.0.0.1:9021"}},
 		ClusterToken:    "pontoon",
 		Port:            9121,
 		Level:           membership.Level,

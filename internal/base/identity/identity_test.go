@@ -258,7 +258,7 @@ func TestOnlyMembers(t *testing.T) {
 		return u
 	}
 	cfg := &config.Config{ClusterToken: "test"}
-	cfg.Cluster = []membership.Peer{{ID: 1, URL: "http://10.0.0.1:12379"}, {ID: 2, URL: "http://kv2.example:12379"}}
+	cfg.Cluster = []membership.ClusterEntry{{ID: 1, URL: "http://10.0.0.1:12379"}, {ID: 2, URL: "http://kv2.example:12379"}}
 	pairFile := filepath.Join(dir, "pair")
 	cfg.Clients = config.Certificate{Cert: pairFile, Key: pairFile, CA: filepath.Join(dir, "ca")}
 	identity := func(u *url.URL, hosts ...string) *Identity {
@@ -305,9 +305,9 @@ func TestOnlyMembers(t *testing.T) {
 
 // A certificate gives access only in the name of the member to which it belongs.
 func TestCertificateBelongsToOneMember(t *testing.T) {
-	members := func(ids ...uint64) (all []membership.Peer) {
+	members := func(ids ...uint64) (all []membership.ClusterEntry) {
 		for _, id := range ids {
-			all = append(all, membership.Peer{ID: id, URL: fmt.Sprintf("http://10.0.0.%d:12379", id)})
+			all = append(all, membership.ClusterEntry{ID: id, URL: fmt.Sprintf("http://10.0.0.%d:12379", id)})
 		}
 		return all
 	}

@@ -82,8 +82,8 @@ var errNotMember = errors.New("the certificate does not belong to a member")
 // Members decides which certificates belong to members of this cluster. A certificate identifies a member by the URI
 // with its ID or, if it has no such URI, by the host of the member's peer URL.
 type Members struct {
-	token   string            // value of --cluster-token; empty: not compared
-	cluster []membership.Peer // value of --cluster
+	token   string                    // value of --cluster-token; empty: not compared
+	cluster []membership.ClusterEntry // value of --cluster
 	table   func() *membership.Table
 }
 
@@ -118,8 +118,8 @@ func (m *Members) CheckID(cert *x509.Certificate, id uint64) error {
 		return fmt.Errorf("%w with ID %d: it names members %d", errNotMember, id, ids)
 	}
 	peers := m.peers()
-	isOther := func(p membership.Peer) bool { return p.ID != id }
-	if slices.ContainsFunc(peers, func(p membership.Peer) bool { return !isOther(p) }) { // otherwise it was added recently
+	isOther := func(p membership.ClusterEntry) bool { return p.ID != id }
+	if slices.ContainsFunc(peers, func(p membership.ClusterEntry) bool { return !isOther(p) }) { // otherwise it was added recently
 		peers = slices.DeleteFunc(peers, isOther)
 	}
 	return checkHosts(cert, peers)
@@ -127,10 +127,10 @@ func (m *Members) CheckID(cert *x509.Certificate, id uint64) error {
 
 // peers returns the members in --cluster and in the member table. A member may have different URLs in both, because of
 // --moved.
-func (m *Members) peers() []membership.Peer {
+func (m *Members) peers() []membership.ClusterEntry {
 	all := slices.Clone(m.cluster)
 	for _, x := range m.table().Members {
-		all = append(all, membership.Peer{ID: x.ID, URL: x.PeerURLs[0]})
+		all = append(all, membership.ClusterEntry{ID: x.ID, URL: x.PeerURLs[0]})
 	}
 	return all
 }
@@ -175,7 +175,7 @@ func (id *Identity) checkName(cert *x509.Certificate) error {
 
 // checkHosts returns an error unless the certificate is valid for a server at the host of one of the peers. Certificates
 // that are only for clients are common on the machines of members, for example those of Kubernetes.
-func checkHosts(cert *x509.Certificate, peers []membership.Peer) error {
+func checkHosts(cert *x509.Certificate, peers []membership.ClusterEntry) error {
 	isServer := len(cert.ExtKeyUsage)+len(cert.UnknownExtKeyUsage) == 0 ||
 		slices.Contains(cert.ExtKeyUsage, x509.ExtKeyUsageAny) ||
 		slices.Contains(cert.ExtKeyUsage, x509.ExtKeyUsageServerAuth)

@@ -3,7 +3,7 @@ package membership
 // Applied is the result of a committed change. It is the same on every member.
 type Applied struct {
 	Index  uint64 // of its log entry
-	Change Change
+	Change TableChange
 	Table  *Table // after the change
 	Err    error  // the change was rejected, and Table is as before; nil: it was made
 }

@@ -21,7 +21,7 @@ import (
 // of the members had data, so no existing cluster of theirs is overlooked. One round is not enough:
 // the first peer to respond may then create a cluster with others, and one of those may lose its
 // disk before it responds.
-func Bootstrap(token string, peers []Peer, first, second map[uint64]uint64) *Table {
+func Bootstrap(token string, peers []ClusterEntry, first, second map[uint64]uint64) *Table {
 	if len(second) < len(peers) || !maps.Equal(first, second) {
 		return nil
 	}
@@ -30,7 +30,7 @@ func Bootstrap(token string, peers []Peer, first, second map[uint64]uint64) *Tab
 
 // New returns the first table of a cluster. All initial members calculate the same table, because
 // the cluster ID is a hash of the arguments. numbers contains the instance IDs by member ID.
-func New(token string, peers []Peer, numbers map[uint64]uint64) *Table {
+func New(token string, peers []ClusterEntry, numbers map[uint64]uint64) *Table {
 	m := &Table{}
 	for _, p := range peers {
 		m.Members = append(m.Members, Member{ID: p.ID, PeerURLs: []string{p.URL}, InstanceID: numbers[p.ID]})
@@ -55,7 +55,7 @@ func (m *Table) Continued(clusterID uint64) *Table {
 
 // InitialTable returns the first table of the cluster if it was created from token and peers,
 // otherwise nil.
-func (m *Table) InitialTable(token string, peers []Peer) *Table {
+func (m *Table) InitialTable(token string, peers []ClusterEntry) *Table {
 	numbers := map[uint64]uint64{}
 	for _, x := range m.Members {
 		numbers[x.ID] = x.InstanceID

@@ -21,13 +21,13 @@ type world struct {
 // newcomer is a member. last and this are the instance IDs from the previous and from the current
 // round, by member ID.
 type newcomer struct {
-	list       []Peer
+	list       []ClusterEntry
 	number     uint64
 	table      *Table // nil: no data
 	last, this map[uint64]uint64
 }
 
-func newWorld(t *testing.T, lists ...[]Peer) *world {
+func newWorld(t *testing.T, lists ...[]ClusterEntry) *world {
 	w := &world{t: t}
 	for i, list := range lists {
 		w.members = append(w.members, newcomer{list: list, number: uint64(i+1) * 100})
@@ -36,14 +36,14 @@ func newWorld(t *testing.T, lists ...[]Peer) *world {
 	return w
 }
 
-func peersTo(n uint64) (list []Peer) {
+func peersTo(n uint64) (list []ClusterEntry) {
 	for id := uint64(1); id <= n; id++ {
-		list = append(list, Peer{id, testURL(id)})
+		list = append(list, ClusterEntry{id, testURL(id)})
 	}
 	return list
 }
 
-func (w *world) restart(i int, list []Peer) {
+func (w *world) restart(i int, list []ClusterEntry) {
 	m := &w.members[i]
 	m.list, m.last, m.this = list, nil, map[uint64]uint64{uint64(i + 1): m.number}
 }
@@ -85,7 +85,7 @@ func (w *world) ask(i, j int) {
 func (w *world) step(what, i, j int) bool {
 	m := &w.members[i]
 	if what == 0 { // ask j
-		peer := Peer{uint64(j + 1), testURL(uint64(j + 1))}
+		peer := ClusterEntry{uint64(j + 1), testURL(uint64(j + 1))}
 		if _, asked := m.this[peer.ID]; i == j || asked || m.table != nil || !slices.Contains(m.list, peer) {
 			return false
 		}

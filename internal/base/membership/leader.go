@@ -17,7 +17,7 @@ type Leader struct {
 
 // CheckChange returns why the leader must not propose c, or nil. m must be the leader's table after
 // all committed entries. Once c is committed, only Apply decides.
-func (m *Table) CheckChange(c Change, l Leader) error {
+func (m *Table) CheckChange(c TableChange, l Leader) error {
 	x, ok := m.Get(c.Member.ID)
 	if c.Op == OpTransferLeader {
 		switch {
@@ -66,7 +66,7 @@ func (m *Table) checkQuorumWithout(id uint64, l Leader) error {
 }
 
 // AssignID returns c with an ID for the added member, if the request does not contain one.
-func (m *Table) AssignID(c Change) Change {
+func (m *Table) AssignID(c TableChange) TableChange {
 	if urls := c.Member.PeerURLs; c.Op == OpAdd && c.Member.ID == 0 && len(urls) > 0 {
 		c.Member.ID = cmp.Or(m.IDByURL(urls[0]), m.NextID())
 	}

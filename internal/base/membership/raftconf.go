@@ -15,7 +15,7 @@ import (
 
 // EncodeChange returns the raft configuration change for c. Only one member changes at a time, so joint
 // consensus is not needed (Ongaro's thesis on raft, section 4.1).
-func EncodeChange(c Change) (*raftpb.ConfChangeV2, error) {
+func EncodeChange(c TableChange) (*raftpb.ConfChangeV2, error) {
 	t := raftpb.ConfChangeUpdateNode
 	switch {
 	case c.Op == OpAdd && c.Member.Learner:
@@ -38,8 +38,8 @@ func EncodeChange(c Change) (*raftpb.ConfChangeV2, error) {
 
 // DecodeChange returns the change that Encode has encoded. It rejects everything else, so that raft's
 // configuration and the table cannot differ.
-func DecodeChange(cc *raftpb.ConfChangeV2) (Change, error) {
-	var c Change
+func DecodeChange(cc *raftpb.ConfChangeV2) (TableChange, error) {
+	var c TableChange
 	if err := json.Unmarshal(cc.GetContext(), &c); err != nil {
 		return c, fmt.Errorf("%w: membership change: %v", errs.BadRequest, err)
 	}

@@ -20,13 +20,13 @@ import (
 
 func confURL(id uint64) string { return fmt.Sprintf("http://10.0.0.1:%d", 1000+id) }
 
-func confChange(op Op, m Member) Change {
-	return Change{Version: ChangeVersion, Op: op, Member: m}
+func confChange(op Op, m Member) TableChange {
+	return TableChange{Version: ChangeVersion, Op: op, Member: m}
 }
 
 func TestEncodeDecode(t *testing.T) {
 	newURL := []string{confURL(8)}
-	types := map[raftpb.ConfChangeType]Change{
+	types := map[raftpb.ConfChangeType]TableChange{
 		raftpb.ConfChangeAddLearnerNode: confChange(OpAdd, Member{ID: 5, PeerURLs: newURL, Learner: true}),
 		raftpb.ConfChangeAddNode:        confChange(OpPromote, Member{ID: 4}),
 		raftpb.ConfChangeRemoveNode:     confChange(OpRemove, Member{ID: 2}),
@@ -73,7 +73,7 @@ func TestTableAndRaftAgree(t *testing.T) {
 	}
 	ids := rapid.OneOf(rapid.Uint64Range(0, 6), rapid.SampledFrom([]uint64{1<<64 - 3, 1<<64 - 2, 1<<64 - 1}))
 	rapid.Check(t, func(t *rapid.T) {
-		m := New("x", []Peer{{ID: 1, URL: confURL(1)}, {ID: 2, URL: confURL(2)}}, nil)
+		m := New("x", []ClusterEntry{{ID: 1, URL: confURL(1)}, {ID: 2, URL: confURL(2)}}, nil)
 		raw := newRaft(t, m)
 		removed := map[uint64]bool{}
 		for range rapid.IntRange(1, 40).Draw(t, "changes") {

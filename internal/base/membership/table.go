@@ -3,7 +3,7 @@
 // Apply before you propose it.
 //
 //	table := membership.New(token, peers, instanceIDs)
-//	next, err := table.Apply(membership.Change{Version: membership.ChangeVersion, Op: membership.OpRemove,
+//	next, err := table.Apply(membership.TableChange{Version: membership.ChangeVersion, Op: membership.OpRemove,
 //		Member: membership.Member{ID: 3}})
 package membership
 
@@ -62,9 +62,9 @@ const (
 	OpTransferLeader Op = "lead"   // transfers leadership to the member; sent to the leader like the others, but never in the log
 )
 
-// Change is a request to change the table. It is encoded as JSON in the context of a raft
+// TableChange is a request to change the table. It is encoded as JSON in the context of a raft
 // ConfChangeV2 (see EncodeChange).
-type Change struct {
+type TableChange struct {
 	Version int    `json:"v"`
 	Op      Op     `json:"op"`
 	Member  Member `json:"member"`
@@ -185,7 +185,7 @@ func (m *Table) NextID() uint64 {
 // Apply returns the table after c, or an error if c is invalid. Call it before proposing a change.
 // Every member calls it again when the change is committed, because the table may have changed in
 // between, and raft panics on an invalid change.
-func (m *Table) Apply(c Change) (*Table, error) {
+func (m *Table) Apply(c TableChange) (*Table, error) {
 	if c.Version != ChangeVersion {
 		return nil, fmt.Errorf("%w: membership change of version %d; upgrade this member", errs.Unsupported, c.Version)
 	}

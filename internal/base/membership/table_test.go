@@ -12,7 +12,9 @@ import (
 
 func testURL(id uint64) string { return fmt.Sprintf("http://10.0.0.1:%d", 1000+id) }
 
-func change(op Op, m Member) Change { return Change{Version: ChangeVersion, Op: op, Member: m} }
+func change(op Op, m Member) TableChange {
+	return TableChange{Version: ChangeVersion, Op: op, Member: m}
+}
 
 func jsonSize(t *testing.T, m *Table) int {
 	t.Helper()
@@ -42,7 +44,7 @@ func TestApply(t *testing.T) {
 	get := func(m *Table, id uint64) Member { x, _ := m.Get(id); return x }
 	for _, x := range []struct {
 		name  string
-		c     Change
+		c     TableChange
 		want  error // nil: accepted
 		check func(*Table) bool
 	}{
@@ -92,9 +94,9 @@ func TestApply(t *testing.T) {
 		{"move to the same URL", change(OpUpdate, at(2, 2)), ErrNoChange, nil},
 		{"update nothing", change(OpUpdate, Member{ID: 2}), ErrNoChange, nil},
 		{"move a member that has moved since the request",
-			Change{Version: ChangeVersion, Op: OpUpdate, Member: at(2, 8), Was: new(at(2, 7))}, ErrConflict, nil},
+			TableChange{Version: ChangeVersion, Op: OpUpdate, Member: at(2, 8), Was: new(at(2, 7))}, ErrConflict, nil},
 		{"repeat a move",
-			Change{Version: ChangeVersion, Op: OpUpdate, Member: at(2, 2), Was: new(at(2, 7))}, ErrNoChange, nil},
+			TableChange{Version: ChangeVersion, Op: OpUpdate, Member: at(2, 2), Was: new(at(2, 7))}, ErrNoChange, nil},
 		{"move to a taken URL", change(OpUpdate, at(2, 1)), errs.MemberExists, nil},
 		{"move an unknown member", change(OpUpdate, at(77, 8)), errs.MemberNotFound, nil},
 		{"move to an invalid URL", change(OpUpdate, urls(2, "nowhere")), errs.BadRequest, nil},
@@ -107,8 +109,8 @@ func TestApply(t *testing.T) {
 		{"join as an unknown member", change(OpJoin, Member{ID: 77, InstanceID: 7}), errs.MemberNotFound, nil},
 
 		{"an unknown operation", change("demote", Member{ID: 2}), errs.Unsupported, nil},
-		{"a later version", Change{Version: 2, Op: OpRemove, Member: Member{ID: 2}}, errs.Unsupported, nil},
-		{"no version", Change{Op: OpRemove, Member: Member{ID: 2}}, errs.Unsupported, nil},
+		{"a later version", TableChange{Version: 2, Op: OpRemove, Member: Member{ID: 2}}, errs.Unsupported, nil},
+		{"no version", TableChange{Op: OpRemove, Member: Member{ID: 2}}, errs.Unsupported, nil},
 	} {
 		t.Run(x.name, func(t *testing.T) {
 			before := testTable()
@@ -174,12 +176,12 @@ func TestNextID(t *testing.T) {
 
 // The level rises when the last member announces a higher one, and never falls.
 func TestLevel(t *testing.T) {
-	announce := func(id uint64, level int) Change { return change(OpUpdate, Member{ID: id, Level: level}) }
+	announce := func(id uint64, level int) TableChange { return change(OpUpdate, Member{ID: id, Level: level}) }
 	late := announce(1, 1)
 	late.Was = &Member{ID: 1, PeerURLs: []string{testURL(1)}}
 	m := testTable()
 	for i, x := range []struct {
-		c    Change
+		c    TableChange
 		want int
 		err  error
 	}{
@@ -214,14 +216,14 @@ func TestLevel(t *testing.T) {
 
 // Member 1 is the leader. up lists the members that respond.
 func TestCheckChange(t *testing.T) {
-	remove := func(id uint64) Change { return change(OpRemove, Member{ID: id}) }
+	remove := func(id uint64) TableChange { return change(OpRemove, Member{ID: id}) }
 	force := remove(2)
 	force.Force = true
 	silent := remove(3)
 	silent.Silent = true
 	for _, x := range []struct {
 		name string
-		c    Change
+		c    TableChange
 		up   []uint64
 		want error
 	}{
@@ -256,7 +258,7 @@ func TestCheckChange(t *testing.T) {
 }
 
 func TestClusterID(t *testing.T) {
-	base := []Peer{{1, testURL(1)}, {2, testURL(2)}, {3, testURL(3)}}
+	base := []ClusterEntry{{1, testURL(1)}, {2, testURL(2)}, {3, testURL(3)}}
 	id := New("token", base, nil).ClusterID
 	reversed := slices.Clone(base)
 	slices.Reverse(reversed)
@@ -267,9 +269,9 @@ func TestClusterID(t *testing.T) {
 	for name, m := range map[string]*Table{
 		"token":      New("token2", base, nil),
 		"no token":   New("", base, nil),
-		"ids":        New("token", []Peer{{1, testURL(1)}, {2, testURL(2)}, {4, testURL(3)}}, nil),
-		"URL":        New("token", []Peer{{1, testURL(1)}, {2, testURL(2)}, {3, testURL(4)}}, nil),
-		"swapped":    New("token", []Peer{{1, testURL(2)}, {2, testURL(1)}, {3, testURL(3)}}, nil),
+		"ids":        New("token", []ClusterEntry{{1, testURL(1)}, {2, testURL(2)}, {4, testURL(3)}}, nil),
+		"URL":        New("token", []ClusterEntry{{1, testURL(1)}, {2, testURL(2)}, {3, testURL(4)}}, nil),
+		"swapped":    New("token", []ClusterEntry{{1, testURL(2)}, {2, testURL(1)}, {3, testURL(3)}}, nil),
 		"fewer":      New("token", base[:2], nil),
 		"in token":   New("token\"\n1 [\""+testURL(1)+"\"]\n", base[1:], nil),
 		"one member": New("token", base[:1], nil),
@@ -313,7 +315,7 @@ func TestTableIsBounded(t *testing.T) {
 	if !errors.Is(err, errs.BadRequest) || size > maxTableBytes || size < maxTableBytes-maxPeerURLs*maxURLBytes {
 		t.Errorf("at %d bytes: %v", size, err)
 	}
-	for _, longer := range []Change{
+	for _, longer := range []TableChange{
 		{Op: OpAdd, Member: Member{ID: id, PeerURLs: []string{testURL(id)}, ClientURL: long(id, 0), Learner: true}},
 		{Op: OpUpdate, Member: Member{ID: 1, ClientURL: long(1, 0)}},
 	} {
@@ -327,7 +329,7 @@ func TestTableIsBounded(t *testing.T) {
 		if _, err := full.Apply(longer); !errors.Is(err, errs.BadRequest) {
 			t.Errorf("%s with %d removed IDs: %v", longer.Op, len(full.Removed), err)
 		}
-		for _, shorter := range []Change{
+		for _, shorter := range []TableChange{
 			change(OpRemove, Member{ID: 2}), change(OpPromote, Member{ID: 4}),
 			change(OpJoin, Member{ID: 4, InstanceID: 1<<64 - 1}),
 		} {

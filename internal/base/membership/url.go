@@ -11,9 +11,9 @@ import (
 	"strings"
 )
 
-// Peer is an entry of --cluster. The ID is its position in the list, starting at 1, unless the
+// ClusterEntry is an entry of --cluster. The ID is its position in the list, starting at 1, unless the
 // entry has the form ID=URL.
-type Peer struct {
+type ClusterEntry struct {
 	ID  uint64
 	URL string
 }
@@ -21,10 +21,10 @@ type Peer struct {
 var idPrefix = regexp.MustCompile(`^([1-9][0-9]*)=`)
 
 // ParsePeers parses "URL,URL" or "ID=URL,ID=URL". URLs and IDs must be unique.
-func ParsePeers(s string) ([]Peer, error) {
-	var out []Peer
+func ParsePeers(s string) ([]ClusterEntry, error) {
+	var out []ClusterEntry
 	for i, part := range strings.Split(s, ",") {
-		m := Peer{ID: uint64(i + 1), URL: strings.TrimSpace(part)}
+		m := ClusterEntry{ID: uint64(i + 1), URL: strings.TrimSpace(part)}
 		if g := idPrefix.FindStringSubmatch(m.URL); g != nil {
 			id, err := parseID(g[1])
 			if err != nil {
@@ -107,7 +107,7 @@ func parseID(s string) (uint64, error) {
 }
 
 // DescribePeers returns the IDs and URLs of peers for log messages and errors.
-func DescribePeers(c []Peer) string {
+func DescribePeers(c []ClusterEntry) string {
 	var b []string
 	for _, m := range c {
 		b = append(b, fmt.Sprintf("%d (%s)", m.ID, m.URL))

@@ -78,7 +78,7 @@ func BenchmarkApplyInsertDelete(b *testing.B) {
 // BenchmarkApplyReplay is BenchmarkApplyOverwrite with 1000 keys, in batches with an identity.
 func BenchmarkApplyReplay(b *testing.B) {
 	s, keys := benchState(1000), benchKeys(1000)
-	batch := Batch{Node: 1, Incarnation: 1, Commands: []Command{{Op: OpPut, Value: bytes.Repeat([]byte{'w'}, 128)}}}
+	batch := Batch{Member: 1, Incarnation: 1, Commands: []Command{{Op: OpPut, Value: bytes.Repeat([]byte{'w'}, 128)}}}
 	var results []Result
 	b.ReportAllocs()
 	for b.Loop() {
@@ -317,16 +317,16 @@ func BenchmarkApplyTxn(b *testing.B) {
 	}
 }
 
-func BenchmarkApplyOnce(b *testing.B) {
+func BenchmarkApplyIdempotent(b *testing.B) {
 	s, keys := benchState(1000), benchKeys(1000)
-	batch := Batch{Commands: []Command{{Op: OpPut, Value: bytes.Repeat([]byte{'w'}, 128), Once: &Once{}}}}
+	batch := Batch{Commands: []Command{{Op: OpPut, Value: bytes.Repeat([]byte{'w'}, 128), IdempotencyKey: &IdempotencyKey{}}}}
 	var results []Result
 	b.ReportAllocs()
 	for i := 0; b.Loop(); i++ {
 		if i%100_000 == 0 {
-			s.once = newOnce()
+			s.idempotency = newIdempotencyTable()
 		}
-		batch.Commands[0].Key, batch.Commands[0].Once.Key = keys[i%1000], strconv.Itoa(i)
+		batch.Commands[0].Key, batch.Commands[0].IdempotencyKey.Key = keys[i%1000], strconv.Itoa(i)
 		results = s.Apply(uint64(i+1), &batch, results[:0])
 	}
 }

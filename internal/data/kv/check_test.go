@@ -10,15 +10,15 @@ import (
 // full returns a state that uses all of its parts.
 func full(t testing.TB) *State {
 	s := NewState()
-	s.once.maxResults = 8
-	apply(t, s, asOnce("gone", put("a", "1")))
+	s.idempotency.maxResults = 8
+	apply(t, s, idempotent("gone", put("a", "1")))
 	apply(t, s, tick(0, 0, 1))
 	apply(t, s, tick(600_000, 0, 1))
 	apply(t, s, grant(time.Minute, 5), put("b", "2"), put("a", "3"), putLease("l", 1), del("b"),
 		putTTL("own", time.Hour, 6))
-	apply(t, s, asOnce("result", put("c", "4")))
+	apply(t, s, idempotent("result", put("c", "4")))
 	apply(t, s, tick(600_001, 7, 5))
-	apply(t, s, asOnce("waits", put("c", "5")), putTTL("own2", time.Hour, 6))
+	apply(t, s, idempotent("waits", put("c", "5")), putTTL("own2", time.Hour, 6))
 	apply(t, s, Command{Op: OpLongHistory, Bytes: MinLongHistory})
 	s.history.pack(3)
 	return s
@@ -50,16 +50,16 @@ func TestCheckDetectsDamage(t *testing.T) {
 		"event revision":              func(s *State) { last(s).revision++ },
 		"wrong next record":           func(s *State) { last(s).next = s.history.events[0].next },
 		"missing first event":         func(s *State) { s.history.events = s.history.events[1:] },
-		"result hash":                 func(s *State) { s.once.sum++ },
-		"result bytes":                func(s *State) { s.once.bytes++ },
-		"result without timer":        func(s *State) { s.once.due.running.PopMin() },
-		"timer without result":        func(s *State) { s.once.due.add("x", 0, 3) },
-		"tombstone hash":              func(s *State) { s.once.tombstoneSum++ },
-		"tombstone not in the set":    func(s *State) { s.once.tombstoneSet = new(btree.Set[uint64]) },
+		"result hash":                 func(s *State) { s.idempotency.sum++ },
+		"result bytes":                func(s *State) { s.idempotency.bytes++ },
+		"result without timer":        func(s *State) { s.idempotency.due.running.PopMin() },
+		"timer without result":        func(s *State) { s.idempotency.due.add("x", 0, 3) },
+		"tombstone hash":              func(s *State) { s.idempotency.tombstoneSum++ },
+		"tombstone not in the set":    func(s *State) { s.idempotency.tombstoneSet = new(btree.Set[uint64]) },
 		"segment hash":                func(s *State) { s.history.archive.sum++ },
 		"archive size":                func(s *State) { s.history.archive.size++ },
 		"segment size":                func(s *State) { s.history.archive.last.eventBytes++ },
-		"extra tombstone in the set":  func(s *State) { s.once.tombstoneSet.Insert(3) },
+		"extra tombstone in the set":  func(s *State) { s.idempotency.tombstoneSet.Insert(3) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := full(t)
@@ -86,16 +86,16 @@ func TestHashCoversAllParts(t *testing.T) {
 		"TTL":              func(s *State) { apply(t, s, Command{Op: OpKeepAlive, Lease: 1, TTL: time.Hour}) },
 		"lease":            func(s *State) { apply(t, s, grant(time.Second, 0)) },
 		"history":          func(s *State) { s.history.maxEvents = len(s.history.events) - 1; s.trimHistory() },
-		"result":           func(s *State) { apply(t, s, asOnce("more", del("none"))) },
+		"result":           func(s *State) { apply(t, s, idempotent("more", del("none"))) },
 		"fingerprint": func(s *State) {
-			c := asOnce("more", del("none"))
-			c.Once.Fingerprint[15]++
+			c := idempotent("more", del("none"))
+			c.IdempotencyKey.Fingerprint[15]++
 			apply(t, s, c)
 		},
-		"other result":          func(s *State) { apply(t, s, asOnce("more", Command{Op: OpRevoke, Lease: 9})) },
-		"other idempotency key": func(s *State) { apply(t, s, asOnce("other", del("none"))) },
-		"later result":          func(s *State) { s.SetApplied(9); apply(t, s, asOnce("more", del("none"))) },
-		"tombstone":             func(s *State) { s.once.addTombstone(3) },
+		"other result":          func(s *State) { apply(t, s, idempotent("more", Command{Op: OpRevoke, Lease: 9})) },
+		"other idempotency key": func(s *State) { apply(t, s, idempotent("other", del("none"))) },
+		"later result":          func(s *State) { s.SetApplied(9); apply(t, s, idempotent("more", del("none"))) },
+		"tombstone":             func(s *State) { s.idempotency.addTombstone(3) },
 		"revision":              func(s *State) { s.revision++ },
 		"compacted":             func(s *State) { s.history.compacted++ },
 		"size of the archive":   func(s *State) { s.history.archive.maxSize++ },
@@ -122,9 +122,9 @@ func TestHashAfterCleanup(t *testing.T) {
 	s.history.maxEvents = 0
 	apply(t, s, put("a", "1"))
 	plain := s.Hash()
-	apply(t, s, grant(time.Second, 0), asOnce("id", del("none")))
+	apply(t, s, grant(time.Second, 0), idempotent("id", del("none")))
 	apply(t, s, Command{Op: OpRevoke, Lease: 1})
-	s.once.maxTombstones = 0
+	s.idempotency.maxTombstones = 0
 	apply(t, s, tick(0, 0, 9))
 	apply(t, s, tick(600_000, 0, 9))
 	s.clock, s.leases.lastID = 0, 0

@@ -236,7 +236,7 @@ func BatchIncarnation(data []byte, node uint64) (incarnation uint64) {
 }
 
 func (b *Batch) code(c *coder) {
-	number(c, &b.Node)
+	number(c, &b.Member)
 	number(c, &b.Incarnation)
 	number(c, &b.Seq)
 	for i, n := 0, c.count(len(b.Commands)); next(c, &b.Commands, i, n); i++ {
@@ -297,8 +297,8 @@ func (m *Command) code(c *coder) {
 	if m.Op != OpTick && m.Op != OpRenew && m.Op != OpChecksum {
 		c.string(&m.By)
 		number(c, &m.Wall)
-		if present(c, &m.Once) {
-			m.Once.code(c)
+		if present(c, &m.IdempotencyKey) {
+			m.IdempotencyKey.code(c)
 		}
 	}
 }
@@ -343,7 +343,7 @@ func (w *Checksum) code(c *coder) {
 	number(c, &w.Sum)
 }
 
-func (o *Once) code(c *coder) {
+func (o *IdempotencyKey) code(c *coder) {
 	c.string(&o.Key)
 	for i := range o.Fingerprint {
 		number(c, &o.Fingerprint[i])

@@ -49,7 +49,7 @@ func golden(t testing.TB, name string, data []byte) []byte {
 
 // goldenBatch has simple puts and deletes, unusual keys and values, and numbers of several bytes.
 func goldenBatch() Batch {
-	return Batch{Node: 0x8e9e05148064967c, Incarnation: 3, Seq: 300, Commands: []Command{
+	return Batch{Member: 0x8e9e05148064967c, Incarnation: 3, Seq: 300, Commands: []Command{
 		{Op: OpPut, Key: "sky", Value: []byte("blue")},
 		{Op: OpPut, Key: "\x00/\xff\xfe", Value: []byte("\x00/\xff\xfe")},
 		{Op: OpDelete, Key: "sky"},
@@ -60,28 +60,28 @@ func goldenBatch() Batch {
 
 // goldenOps has every op and every field, each with and without a value.
 func goldenOps() Batch {
-	once := func(key string, b byte) *Once {
-		o := &Once{Key: key}
+	once := func(key string, b byte) *IdempotencyKey {
+		o := &IdempotencyKey{Key: key}
 		for i := range o.Fingerprint {
 			o.Fingerprint[i] = b + byte(i)
 		}
 		return o
 	}
 	const wall = 1_790_000_000_123
-	return Batch{Node: 1, Incarnation: 1, Seq: 1, Commands: []Command{
+	return Batch{Member: 1, Incarnation: 1, Seq: 1, Commands: []Command{
 		{Op: OpPut, Key: "a", Value: []byte("1"), TTL: 90 * time.Second, Wall: wall},
 		{Op: OpPut, Key: "a", Value: []byte("2"), If: Precondition{Kind: CheckExists}},
 		{
 			Op: OpPut, Key: "b", Value: []byte{}, Lease: 300, Wall: wall,
-			If: Precondition{Kind: CheckAbsent}, Once: once("request 1", 0xf8),
+			If: Precondition{Kind: CheckAbsent}, IdempotencyKey: once("request 1", 0xf8),
 		},
 		{Op: OpPut, Key: "b", Value: []byte("3"), If: Precondition{Kind: CheckAnyOf, Revisions: []int64{17, 0, 1<<63 - 1}}},
-		{Op: OpDelete, Key: "a", If: Precondition{Kind: CheckNoneOf, Revisions: []int64{18}}, Once: once("\x00\xff", 0)},
-		{Op: OpDelete, Key: "a", Once: once(strings.Repeat("o", MaxOnceKey), 1)},
+		{Op: OpDelete, Key: "a", If: Precondition{Kind: CheckNoneOf, Revisions: []int64{18}}, IdempotencyKey: once("\x00\xff", 0)},
+		{Op: OpDelete, Key: "a", IdempotencyKey: once(strings.Repeat("o", MaxIdempotencyKey), 1)},
 		{Op: OpDeleteRange},
-		{Op: OpDeleteRange, Span: Prefix("b/"), Once: once("range", 2)},
+		{Op: OpDeleteRange, Span: Prefix("b/"), IdempotencyKey: once("range", 2)},
 		{Op: OpTxn, Txn: &Txn{}},
-		{Op: OpTxn, Wall: wall, Once: once("txn", 3), Txn: &Txn{
+		{Op: OpTxn, Wall: wall, IdempotencyKey: once("txn", 3), Txn: &Txn{
 			If: []Compare{
 				{Key: "a", Target: TargetModRevision, Op: Equal, Number: 300},
 				{Key: "a", Target: TargetCreateRevision, Op: NotEqual},
@@ -111,10 +111,10 @@ func goldenOps() Batch {
 		}}},
 		{Op: OpTxn, Txn: &Txn{CountsOnly: true, Else: []TxnOp{{Op: OpDeleteRange}}}},
 		{Op: OpGrant, TTL: time.Millisecond},
-		{Op: OpGrant, TTL: MaxTTL, Lease: 1<<63 - 1, Wall: wall, Once: once("grant", 4)},
+		{Op: OpGrant, TTL: MaxTTL, Lease: 1<<63 - 1, Wall: wall, IdempotencyKey: once("grant", 4)},
 		{Op: OpKeepAlive, Lease: 1},
-		{Op: OpKeepAlive, Lease: 1<<63 - 1, TTL: time.Minute, Wall: wall, Once: once("keep", 5)},
-		{Op: OpRevoke, Lease: 300, Wall: wall, Once: once("revoke", 6)},
+		{Op: OpKeepAlive, Lease: 1<<63 - 1, TTL: time.Minute, Wall: wall, IdempotencyKey: once("keep", 5)},
+		{Op: OpRevoke, Lease: 300, Wall: wall, IdempotencyKey: once("revoke", 6)},
 		{Op: OpRevoke, Lease: 1},
 		{Op: OpTick},
 		{Op: OpTick, Tick: Tick{Clock: 300, Wall: wall, Seen: 1<<64 - 1, Term: 1<<64 - 1}},
@@ -135,7 +135,7 @@ func encode(b Batch) []byte {
 	for _, c := range b.Commands {
 		commands = append(commands, AppendCommand(nil, &c))
 	}
-	return AppendBatch(nil, b.Node, b.Incarnation, b.Seq, commands...)
+	return AppendBatch(nil, b.Member, b.Incarnation, b.Seq, commands...)
 }
 
 func TestGoldenBatch(t *testing.T) {
@@ -172,8 +172,8 @@ func TestGoldenBatch(t *testing.T) {
 func TestBatchRoundTrip(t *testing.T) {
 	for name, want := range map[string]Batch{
 		"nothing":     {},
-		"no commands": {Node: 1, Incarnation: 2, Seq: 3},
-		"extremes": {Node: 1<<64 - 1, Incarnation: 1<<64 - 1, Seq: 1<<64 - 1, Commands: []Command{
+		"no commands": {Member: 1, Incarnation: 2, Seq: 3},
+		"extremes": {Member: 1<<64 - 1, Incarnation: 1<<64 - 1, Seq: 1<<64 - 1, Commands: []Command{
 			{Op: OpPut, Key: strings.Repeat("\x00", MaxKeySize), Value: make([]byte, 1<<20)},
 			{Op: OpDelete, Key: strings.Repeat("\xff", MaxKeySize)},
 		}},
@@ -190,9 +190,9 @@ func TestBatchRoundTrip(t *testing.T) {
 			if err := DecodeBatch(encode(want), &got); err != nil {
 				t.Fatal(err)
 			}
-			identical := got.Node == want.Node && got.Incarnation == want.Incarnation && got.Seq == want.Seq
+			identical := got.Member == want.Member && got.Incarnation == want.Incarnation && got.Seq == want.Seq
 			if !identical || len(got.Commands) != len(want.Commands) {
-				t.Fatalf("got %d/%d/%d, %d commands", got.Node, got.Incarnation, got.Seq, len(got.Commands))
+				t.Fatalf("got %d/%d/%d, %d commands", got.Member, got.Incarnation, got.Seq, len(got.Commands))
 			}
 			for i, c := range want.Commands {
 				if !reflect.DeepEqual(got.Commands[i], c) {
@@ -220,7 +220,7 @@ func TestDecodeBatchReusesMemory(t *testing.T) {
 	if err := DecodeBatch(encode(Batch{Commands: []Command{put("a", "1")}}), &b); err != nil {
 		t.Fatal(err)
 	}
-	if len(b.Commands) != 1 || &b.Commands[0] != array || b.Node != 0 || b.Seq != 0 {
+	if len(b.Commands) != 1 || &b.Commands[0] != array || b.Member != 0 || b.Seq != 0 {
 		t.Errorf("got %+v", b)
 	}
 	for i, c := range b.Commands[1:cap(b.Commands)] {
@@ -343,7 +343,7 @@ func allocated(f func()) uint64 {
 
 func FuzzDecodeBatch(f *testing.F) {
 	f.Add(encode(goldenBatch()))
-	f.Add(encode(Batch{Node: 1, Incarnation: 1, Seq: 1}))
+	f.Add(encode(Batch{Member: 1, Incarnation: 1, Seq: 1}))
 	f.Add(sealed(0, 0, 0, 2, 7, 1, 0, 0, 5, 1, 0, 0))
 	f.Add(sealed(0, 0, 0, 0xff, 0xff, 0xff, 0xff, 0x7f))
 	f.Add(encode(goldenOps()))
@@ -393,8 +393,8 @@ func drawAnyCommand(t *rapid.T) Command {
 		return c
 	}
 	if rapid.IntRange(0, 3).Draw(t, "once") == 0 {
-		c.Once = &Once{Key: rapid.StringMatching("[a-m]").Draw(t, "once key")}
-		c.Once.Fingerprint[rapid.IntRange(0, 15).Draw(t, "at")] = rapid.SampledFrom([]byte{0, 0, 0, 1}).Draw(t, "fingerprint")
+		c.IdempotencyKey = &IdempotencyKey{Key: rapid.StringMatching("[a-m]").Draw(t, "once key")}
+		c.IdempotencyKey.Fingerprint[rapid.IntRange(0, 15).Draw(t, "at")] = rapid.SampledFrom([]byte{0, 0, 0, 1}).Draw(t, "fingerprint")
 	}
 	switch c.Op {
 	case OpPut:
@@ -502,7 +502,7 @@ func drawBranch(t *rapid.T, each bool) (branch []TxnOp) {
 func TestAnyBatchRoundTrip(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		want := Batch{
-			Node: rapid.Uint64().Draw(t, "node"), Incarnation: rapid.Uint64().Draw(t, "incarnation"),
+			Member: rapid.Uint64().Draw(t, "node"), Incarnation: rapid.Uint64().Draw(t, "incarnation"),
 			Seq: rapid.Uint64Range(1, 1<<64-1).Draw(t, "seq"),
 		}
 		for range rapid.IntRange(0, 8).Draw(t, "commands") {

@@ -44,12 +44,12 @@ func (c *Command) Level() int {
 
 // Limits of the formats. Those of the API are lower or equal.
 const (
-	MaxKeySize   = 64<<10 - 1           // bytes; VerifySnapshot relies on it to run in constant memory
-	MaxTTL       = 366 * 24 * time.Hour // of a lease
-	MaxOnceKey   = 255                  // bytes of an idempotency key
-	MaxRevisions = 16                   // in one Precondition
-	MaxRestored  = 1 << 53              // restored revisions and lease IDs; many JSON parsers lose digits above it
-	MaxTxnDepth  = 16                   // levels of nested transactions
+	MaxKeySize        = 64<<10 - 1           // bytes; VerifySnapshot relies on it to run in constant memory
+	MaxTTL            = 366 * 24 * time.Hour // of a lease
+	MaxIdempotencyKey = 255                  // bytes of an idempotency key
+	MaxRevisions      = 16                   // in one Precondition
+	MaxRestored       = 1 << 53              // restored revisions and lease IDs; many JSON parsers lose digits above it
+	MaxTxnDepth       = 16                   // levels of nested transactions
 )
 
 // Command is one request to change the state. Op determines which fields are used; the others are
@@ -68,10 +68,12 @@ type Command struct {
 	// Wall is the proposer's wall clock in Unix milliseconds, from 0 to 2^60. It is required with a
 	// TTL or a lease, but only to display when the lease ends, until the first tick.
 	Wall int64
-	Span Span  // OpDeleteRange
-	Txn  *Txn  // OpTxn
-	Tick Tick  // OpTick, OpRenew
-	Once *Once // any op except OpTick and OpRenew: makes the command idempotent; nil: none. Tokens do not share keys
+	Span Span // OpDeleteRange
+	Txn  *Txn // OpTxn
+	Tick Tick // OpTick, OpRenew
+	// IdempotencyKey, if set, makes the command idempotent. It is valid for every op except OpTick and OpRenew.
+	// Tokens do not share keys.
+	IdempotencyKey *IdempotencyKey
 
 	Checksum *Checksum // OpChecksum
 	Revision int64     // OpRaise, OpCompact: from 0 to 2^60
@@ -88,13 +90,13 @@ type Command struct {
 // creates a lease or a token, or has a result that is stored for its idempotency key.
 func (c *Command) Grows() bool {
 	puts := func(o Op) bool { return o == OpPut }
-	return c.Once != nil || c.Op == OpPut || c.Op == OpGrant || c.Op == OpCreateToken || c.Op == OpTxn && c.Txn.has(puts)
+	return c.IdempotencyKey != nil || c.Op == OpPut || c.Op == OpGrant || c.Op == OpCreateToken || c.Op == OpTxn && c.Txn.has(puts)
 }
 
 // ReadOnly reports whether the command is a transaction that cannot change anything, so that a View
 // can execute it.
 func (c *Command) ReadOnly() bool {
-	return c.Op == OpTxn && c.Once == nil && !c.Txn.has(func(o Op) bool { return o != OpGet && o != OpTxn })
+	return c.Op == OpTxn && c.IdempotencyKey == nil && !c.Txn.has(func(o Op) bool { return o != OpGet && o != OpTxn })
 }
 
 // has reports whether a branch of the transaction, or of a nested one, contains such an operation.
@@ -250,9 +252,9 @@ func SingleKey(key string) Span { return Span{key, key + "\x00"} }
 // has no effect, and returns RefusedTooLarge. MaxTxnItems also limits the number of keys in the
 // spans of all comparisons.
 const (
-	MaxTxnItems     = 10_000
-	MaxTxnReadBytes = 4 << 20   // keys and values
-	MaxOnceBytes    = 256 << 10 // replaces MaxTxnReadBytes if the result must be stored (Once)
+	MaxTxnItems          = 10_000
+	MaxTxnReadBytes      = 4 << 20   // keys and values
+	MaxStoredResultBytes = 256 << 10 // replaces MaxTxnReadBytes if the result must be stored (IdempotencyKey)
 
 	// AllTxnItems is a TxnOp.Limit for gets that must return all entries: if there are more than
 	// MaxTxnItems, the transaction is refused.
@@ -273,10 +275,10 @@ type Tick struct {
 	NewLeader bool    // renew also those that a previous leader may have renewed in memory
 }
 
-// Once makes a command idempotent. Only the first command with a Key is executed; later ones return
+// IdempotencyKey makes a command idempotent. Only the first command with a Key is executed; later ones return
 // its Result.
-type Once struct {
-	Key string // 1 to MaxOnceKey bytes
+type IdempotencyKey struct {
+	Key string // 1 to MaxIdempotencyKey bytes
 	// Fingerprint identifies the request. A different request with the same Key is refused
 	// (RefusedMismatch).
 	Fingerprint [16]byte

@@ -21,13 +21,13 @@
 // Keys can be attached to a Lease, and are deleted when it ends. Only ticks bring time into the
 // state: these commands advance its clock, start new leases, and end those that are due.
 //
-// The result of a command with an idempotency key (Once) is stored, and returned if the command is
+// The result of a command with an idempotency key (IdempotencyKey) is stored, and returned if the command is
 // repeated. When it expires, a tombstone remains for some time.
 //
 // # Files
 //
 // command.go defines the commands, and state.go executes them. record.go has the format of an entry
-// in memory, and history.go the events. txn.go, lease.go, token.go, once.go and replay.go each
+// in memory, and history.go the events. txn.go, lease.go, token.go, idempotency.go and replay.go each
 // implement one feature, timers.go what leases, tokens and stored results have in common, and
 // view.go the reads. codec.go defines the format of log entries, snapshot.go that of snapshots, and
 // digest.go how replicas compare their states. load.go creates a state from the data of another

@@ -43,7 +43,7 @@ type leases struct {
 	keys   *btree.BTreeG[attachment] // one for each entry that has a lease
 	sum    uint64                    // sum of hashOf over byID, modulo 2^64
 	bytes  int64                     // size of the keys in keys
-	held   holdings
+	held   usageByHolder
 
 	// maxTickKeys is the constant above, except in tests.
 	maxTickKeys int
@@ -64,7 +64,7 @@ func newLeases() leases {
 		keys: newTree(func(a, b attachment) bool {
 			return a.lease < b.lease || a.lease == b.lease && a.key < b.key
 		}),
-		held:        holdings{new(btree.Map[string, Usage])},
+		held:        usageByHolder{new(btree.Map[string, Usage])},
 		maxTickKeys: maxTickKeys,
 	}
 }
@@ -228,7 +228,7 @@ func (l *Lease) renewableInMemory(clock int64, ahead time.Duration) bool {
 // advance the clock by ahead.
 func (s *State) KeepAliveInMemory(c *Command, ahead time.Duration) (r Result, ok bool) {
 	l, ok := s.leases.get(c.Lease)
-	if !ok || c.Op != OpKeepAlive || c.Once != nil || c.TTL != 0 && c.TTL != l.TTL ||
+	if !ok || c.Op != OpKeepAlive || c.IdempotencyKey != nil || c.TTL != 0 && c.TTL != l.TTL ||
 		!l.renewableInMemory(s.clock, ahead) || !s.Allowed(c) {
 		return Result{}, false
 	}
@@ -265,7 +265,7 @@ func (s *State) tick(t *Tick) Result {
 	s.clock = max(s.clock, t.Clock)
 	s.leases.renew(renewed, t, s.clock)
 	s.leases.start(t, s.clock)
-	s.once.start(t, s.clock)
+	s.idempotency.start(t, s.clock)
 	s.tokens.start(t, s.clock)
 	deleted, load := 0, 0
 	for {
@@ -281,7 +281,7 @@ func (s *State) tick(t *Tick) Result {
 		load += n
 		deleted += s.endLease(id)
 	}
-	s.once.expire(s.clock)
+	s.idempotency.expire(s.clock)
 	s.tokens.expire(s.clock)
 	return Result{Revision: s.revision, Deleted: int64(deleted)}
 }
@@ -332,7 +332,7 @@ func (s *State) Clock() int64 { return s.clock }
 // tick. next is the earliest deadline by the state's clock, or 0 if there is none. If the clock has
 // already passed it, the last tick has left work for the next one.
 func (s *State) Pending() (unstarted bool, next int64) {
-	for _, t := range [...]interface{ pending() (bool, int64) }{&s.leases.due, &s.once.due, &s.tokens.due} {
+	for _, t := range [...]interface{ pending() (bool, int64) }{&s.leases.due, &s.idempotency.due, &s.tokens.due} {
 		waits, first := t.pending()
 		unstarted = unstarted || waits
 		if first != 0 && (next == 0 || first < next) {

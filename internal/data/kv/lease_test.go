@@ -125,7 +125,7 @@ func TestKeepAliveInMemory(t *testing.T) {
 		"another TTL":                       {Command{Lease: 1, TTL: 9 * time.Second}, false},
 		"a long TTL":                        {Command{Lease: 2}, false},
 		"no lease":                          {Command{Lease: 3}, false},
-		"with an idempotency key":           {Command{Lease: 1, Once: &Once{Key: "k"}}, false},
+		"with an idempotency key":           {Command{Lease: 1, IdempotencyKey: &IdempotencyKey{Key: "k"}}, false},
 		"from a deleted token":              {Command{Lease: 1, By: old.By}, false},
 	} {
 		x.c.Op = OpKeepAlive

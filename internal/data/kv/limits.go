@@ -136,11 +136,11 @@ func (s *State) usageOf(t *Token) (sum Usage) {
 	return sum
 }
 
-// holdings is what each token has of something other than keys, by Command.By. It is not encoded, because it follows from
+// usageByHolder is what each token has of something other than keys, by Command.By. It is not encoded, because it follows from
 // the rest of the state.
-type holdings struct{ of *btree.Map[string, Usage] }
+type usageByHolder struct{ of *btree.Map[string, Usage] }
 
-func (h holdings) add(holder string, change Usage) {
+func (h usageByHolder) add(holder string, change Usage) {
 	u, _ := h.of.Get(holder)
 	if u = u.plus(change); u.Keys == 0 {
 		h.of.Delete(holder)
@@ -152,10 +152,10 @@ func (h holdings) add(holder string, change Usage) {
 // ExceedsResults reports whether no result can be stored for the idempotency key of the command, because its sender has
 // at least as many as there is space for. So a token uses at most half of the space.
 func (s *State) ExceedsResults(c *Command) bool {
-	if c.Once == nil {
+	if c.IdempotencyKey == nil {
 		return false
 	}
-	o := &s.once
+	o := &s.idempotency
 	if _, exists := o.results.Get(o.key(c)); exists {
 		return false
 	}

@@ -149,9 +149,11 @@ func TestExceedsResults(t *testing.T) {
 		maxBytes   int64
 	}{{"number", 8, math.MaxInt64}, {"size", math.MaxInt, 8 * 100}} {
 		s := NewStore()
-		s.once.maxResults, s.once.maxBytes = x.maxResults, x.maxBytes
+		s.idempotency.maxResults, s.idempotency.maxBytes = x.maxResults, x.maxBytes
 		apply(t, s, createToken("first", 0, AllRights), createToken("second", 0, AllRights))
-		request := func(token string, i int) Command { return by(s, token, asOnce(fmt.Sprintf("%090d", i), put("a", ""))) }
+		request := func(token string, i int) Command {
+			return by(s, token, idempotent(fmt.Sprintf("%090d", i), put("a", "")))
+		}
 		stored := func(token string) (n int) {
 			for c := request(token, n); n < 9 && !s.ExceedsResults(&c); c = request(token, n) {
 				apply(t, s, c)

@@ -36,8 +36,8 @@ func (m *machine) next() uint64 { return m.model.applied + 1 }
 func (m *machine) setBounds(s *State) {
 	s.history.maxEvents, s.history.maxSize, s.leases.maxTickKeys = m.model.maxEvents, m.model.maxSize, m.model.maxTickKeys
 	s.history.archive.minEvents = 1000
-	s.once.maxResults, s.once.maxTombstones = m.model.maxResults, m.model.maxTombstones
-	s.once.maxBytes, s.once.maxTickResults = m.model.maxBytes, m.model.maxTickResults
+	s.idempotency.maxResults, s.idempotency.maxTombstones = m.model.maxResults, m.model.maxTombstones
+	s.idempotency.maxBytes, s.idempotency.maxTickResults = m.model.maxBytes, m.model.maxTickResults
 }
 
 func newMachine(t *rapid.T) *machine {
@@ -169,8 +169,8 @@ func (m *machine) drawCommand(t *rapid.T) Command {
 		c.Wall = rapid.Int64Range(0, 1000).Draw(t, "wall")
 	}
 	if rapid.IntRange(0, 2).Draw(t, "once") == 0 {
-		c.Once = &Once{Key: fmt.Sprint("id", rapid.IntRange(0, 15).Draw(t, "once key"))}
-		c.Once.Fingerprint[15] = byte(rapid.SampledFrom([]int{0, 0, 0, 0, 1}).Draw(t, "fingerprint"))
+		c.IdempotencyKey = &IdempotencyKey{Key: fmt.Sprint("id", rapid.IntRange(0, 15).Draw(t, "once key"))}
+		c.IdempotencyKey.Fingerprint[15] = byte(rapid.SampledFrom([]int{0, 0, 0, 0, 1}).Draw(t, "fingerprint"))
 	}
 	return c
 }
@@ -285,7 +285,7 @@ func (m *machine) applyBatch(t *rapid.T) {
 	}
 	index := m.next()
 	got := m.state.Apply(index, &m.batch, nil)
-	want := m.model.apply(index, &Batch{Node: node, Incarnation: incarnation, Seq: seq, Commands: commands})
+	want := m.model.apply(index, &Batch{Member: node, Incarnation: incarnation, Seq: seq, Commands: commands})
 	clear(data) // the state must not depend on this memory
 	if got, want := resultsText(got), resultsText(want); got != want {
 		t.Fatalf("results of node %d incarnation %d seq %d\n got %s\nwant %s", node, incarnation, seq, got, want)

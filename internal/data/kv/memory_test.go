@@ -36,7 +36,7 @@ func TestMemory(t *testing.T) {
 			return Command{Op: OpCreateToken, Token: &Token{Name: fmt.Sprint("t-", i), Rights: rights, TTL: time.Hour}}
 		}},
 		{"results", n, func(i int) Command {
-			return Command{Op: OpDelete, Key: "none", Once: &Once{Key: fmt.Sprint("0123456789abcdef", i)}}
+			return Command{Op: OpDelete, Key: "none", IdempotencyKey: &IdempotencyKey{Key: fmt.Sprint("0123456789abcdef", i)}}
 		}},
 	} {
 		t.Run(tt.name, func(t *testing.T) {

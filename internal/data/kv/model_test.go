@@ -61,8 +61,8 @@ func newModel(s *State) *model {
 		entries: map[string]Entry{}, members: map[uint64]modelMember{},
 		leases: map[int64]modelLease{}, kept: map[string]modelResult{},
 		maxEvents: s.history.maxEvents, maxSize: s.history.maxSize, maxTickKeys: s.leases.maxTickKeys,
-		maxResults: s.once.maxResults, maxTombstones: s.once.maxTombstones, maxTickResults: s.once.maxTickResults,
-		maxBytes: s.once.maxBytes,
+		maxResults: s.idempotency.maxResults, maxTombstones: s.idempotency.maxTombstones, maxTickResults: s.idempotency.maxTickResults,
+		maxBytes: s.idempotency.maxBytes,
 	}
 }
 
@@ -88,7 +88,7 @@ func (m *model) duplicate(node, incarnation, seq uint64) bool {
 
 func (m *model) apply(index uint64, b *Batch) (results []Result) {
 	m.applied = index
-	if b.Node != 0 && m.duplicate(b.Node, b.Incarnation, b.Seq) {
+	if b.Member != 0 && m.duplicate(b.Member, b.Incarnation, b.Seq) {
 		for range b.Commands {
 			results = append(results, Result{Revision: m.revision, Duplicate: true})
 		}
@@ -108,11 +108,11 @@ func (m *model) apply(index uint64, b *Batch) (results []Result) {
 
 // once implements idempotency keys, and executes new commands with run.
 func (m *model) once(c *Command) Result {
-	if c.Once == nil {
+	if c.IdempotencyKey == nil {
 		return m.run(c)
 	}
-	if k, ok := m.kept[c.Once.Key]; ok {
-		if k.fingerprint != c.Once.Fingerprint {
+	if k, ok := m.kept[c.IdempotencyKey.Key]; ok {
+		if k.fingerprint != c.IdempotencyKey.Fingerprint {
 			return Result{Revision: m.revision, Refused: RefusedMismatch}
 		}
 		r := k.result
@@ -122,7 +122,7 @@ func (m *model) once(c *Command) Result {
 		}
 		return r
 	}
-	if slices.Contains(m.tombstones, c.Once.Key) {
+	if slices.Contains(m.tombstones, c.IdempotencyKey.Key) {
 		return Result{Revision: m.revision, Refused: RefusedExpired}
 	}
 	size := int64(0)
@@ -140,8 +140,8 @@ func (m *model) once(c *Command) Result {
 		window = time.Minute
 	}
 	r := m.run(c)
-	k := modelResult{fingerprint: c.Once.Fingerprint, window: window, index: m.applied, result: r}
-	k.size = int64(len(c.Once.Key) + len(encodeResult(&r)))
+	k := modelResult{fingerprint: c.IdempotencyKey.Fingerprint, window: window, index: m.applied, result: r}
+	k.size = int64(len(c.IdempotencyKey.Key) + len(encodeResult(&r)))
 	k.result.Entry.Value, k.result.AlreadyCompacted = nil, false
 	if r.Txn != nil {
 		txn := *r.Txn
@@ -151,7 +151,7 @@ func (m *model) once(c *Command) Result {
 		}
 		k.result.Txn = &txn
 	}
-	m.kept[strings.Clone(c.Once.Key)] = k
+	m.kept[strings.Clone(c.IdempotencyKey.Key)] = k
 	r.Window = window
 	return r
 }
@@ -741,7 +741,7 @@ func stateText(s *State) string {
 	})
 	unstarted, next := s.Pending()
 	fmt.Fprintf(&b, "clock %d leases %d results %d tombstones %d pending %v %d\n",
-		s.Clock(), s.Leases(), s.Kept(), len(s.once.tombstones), unstarted, next)
+		s.Clock(), s.Leases(), s.StoredResults(), len(s.idempotency.tombstones), unstarted, next)
 	h := s.History()
 	fmt.Fprintf(&b, "compacted %d\n", h.Compacted())
 	h.Events(0, func(e Event) bool {

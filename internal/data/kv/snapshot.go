@@ -45,7 +45,7 @@ const (
 	partLease                     // lease
 	partEntry                     // record
 	partEvent                     // savedEvent
-	partKept                      // keptResult
+	partResult                    // storedResult
 	partTombstone                 // digest
 	partToken                     // token
 	partHash                      // digest; always the last part
@@ -214,7 +214,7 @@ func (w *snapshotWriter) writeState(s *State) uint64 {
 	}
 	seen := *s // with sums that are computed again
 	seen.sum, seen.leases.sum, seen.history.sum = 0, 0, 0
-	seen.once.sum, seen.once.tombstoneSum, seen.tokens.sum = 0, 0, 0
+	seen.idempotency.sum, seen.idempotency.tombstoneSum, seen.tokens.sum = 0, 0, 0
 	var l lease // declared outside the loop, to have one heap allocation for all
 	s.leases.byID.Scan(func(_ int64, next lease) bool {
 		l = next
@@ -233,17 +233,17 @@ func (w *snapshotWriter) writeState(s *State) uint64 {
 		w.encode(partEvent, &saved)
 		seen.history.sum += e.checksum()
 	}
-	var k keptResult
-	s.once.results.Scan(func(_ string, next keptResult) bool {
+	var k storedResult
+	s.idempotency.results.Scan(func(_ string, next storedResult) bool {
 		k = next
-		seen.once.sum += w.encode(partKept, &k)
+		seen.idempotency.sum += w.encode(partResult, &k)
 		return w.err == nil
 	})
 	var tomb digest
-	for _, hash := range s.once.tombstones {
+	for _, hash := range s.idempotency.tombstones {
 		tomb = digest(hash)
 		w.encode(partTombstone, &tomb)
-		seen.once.tombstoneSum += hash
+		seen.idempotency.tombstoneSum += hash
 	}
 	var t token
 	s.tokens.byName.Scan(func(_ string, next token) bool {
@@ -326,14 +326,14 @@ func ReadSnapshot(r io.Reader) (header []byte, s *State, err error) {
 			var e savedEvent
 			e.code(&in)
 			events = append(events, e)
-		case partKept:
-			var k keptResult
+		case partResult:
+			var k storedResult
 			k.code(&in)
-			s.once.add(k)
+			s.idempotency.add(k)
 		case partTombstone:
 			var d digest
 			d.code(&in)
-			s.once.addTombstone(uint64(d))
+			s.idempotency.addTombstone(uint64(d))
 		case partToken:
 			var t token
 			t.code(&in)

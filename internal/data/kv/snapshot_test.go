@@ -25,7 +25,7 @@ func goldenState() *State {
 	b := goldenBatch()
 	s.Apply(1<<40, &b, nil)
 	s.Apply(1<<40+1, &Batch{
-		Node: 2, Incarnation: 7, Seq: 1 << 20, Commands: []Command{put("sky", "grey"), put("sky", "black")},
+		Member: 2, Incarnation: 7, Seq: 1 << 20, Commands: []Command{put("sky", "grey"), put("sky", "black")},
 	}, nil)
 	s.SetApplied(1<<40 + 2)
 	return s
@@ -75,11 +75,11 @@ func dumpAll(s *State) string {
 		b.WriteString(eventText(e))
 		return true
 	})
-	s.once.results.Scan(func(key string, k keptResult) bool {
+	s.idempotency.results.Scan(func(key string, k storedResult) bool {
 		fmt.Fprintf(&b, "kept %q %+v\n", key, k)
 		return true
 	})
-	for _, hash := range s.once.tombstones {
+	for _, hash := range s.idempotency.tombstones {
 		fmt.Fprintf(&b, "tombstone %016x\n", hash)
 	}
 	unstarted, next := s.Pending()
@@ -92,7 +92,7 @@ func fullState(t testing.TB) *State {
 	s := goldenState()
 	s.history.maxEvents = 12
 	once := func(c Command, key string) Command {
-		c.Once = &Once{Key: key, Fingerprint: [16]byte{0: 0xff, 15: byte(len(key))}}
+		c.IdempotencyKey = &IdempotencyKey{Key: key, Fingerprint: [16]byte{0: 0xff, 15: byte(len(key))}}
 		return c
 	}
 	const wall = 1_790_000_000_000
@@ -184,7 +184,7 @@ func TestFullStateHasAllParts(t *testing.T) {
 		count[fmt.Sprint("deleted ", e.Deleted, ", replaced ", e.Prev.ModRevision != 0)]++
 		return true
 	})
-	results, tombstones := s.once.results.Len(), len(s.once.tombstones)
+	results, tombstones := s.idempotency.results.Len(), len(s.idempotency.tombstones)
 	if len(count) != 9 || s.history.compacted == 0 || results < 6 || tombstones < 2 {
 		t.Errorf("%v, compacted %d, %d results, %d tombstones", count, s.history.compacted, results, tombstones)
 	}
@@ -193,7 +193,7 @@ func TestFullStateHasAllParts(t *testing.T) {
 func TestSnapshotRoundTrip(t *testing.T) {
 	many := NewState()
 	for i := range 5000 {
-		many.Apply(uint64(i+1), &Batch{Node: uint64(i%5 + 1), Incarnation: 1, Seq: uint64(i + 1), Commands: []Command{
+		many.Apply(uint64(i+1), &Batch{Member: uint64(i%5 + 1), Incarnation: 1, Seq: uint64(i + 1), Commands: []Command{
 			put(fmt.Sprintf("%x", fold(uint64(i), 1)), strings.Repeat("v", i%300)), del(fmt.Sprintf("%x", fold(uint64(i/2), 1))),
 		}}, nil)
 	}
@@ -233,13 +233,13 @@ func TestRestoredStateContinues(t *testing.T) {
 	a := NewState()
 	for i := range 1000 {
 		a.Apply(uint64(i+1), &Batch{
-			Node: 1, Incarnation: 1, Seq: uint64(2*i + 1), Commands: []Command{put(fmt.Sprintf("k%d", i), "v")},
+			Member: 1, Incarnation: 1, Seq: uint64(2*i + 1), Commands: []Command{put(fmt.Sprintf("k%d", i), "v")},
 		}, nil)
 	}
 	_, b := restore(t, snapshot(t, nil, a))
 	for i := range 1000 {
 		batch := Batch{
-			Node: 1, Incarnation: 1, Seq: uint64(i + 1000),
+			Member: 1, Incarnation: 1, Seq: uint64(i + 1000),
 			Commands: []Command{put(fmt.Sprintf("k%d", i/2), "w"), del(fmt.Sprintf("k%d", 3*i))},
 		}
 		ra := a.Apply(uint64(2000+i), &batch, nil)
@@ -535,7 +535,7 @@ func TestAnySnapshotRoundTrip(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		a := NewState()
 		bound := func(s *State) {
-			s.history.maxEvents, s.once.maxTombstones, s.once.maxResults = 40, 5, 12
+			s.history.maxEvents, s.idempotency.maxTombstones, s.idempotency.maxResults = 40, 5, 12
 		}
 		bound(a)
 		step := func(states ...*State) {

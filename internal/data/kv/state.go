@@ -9,7 +9,7 @@ import (
 // Batch is the content of one raft log entry: commands that are applied in order, and an identity
 // by which duplicates of the batch are detected.
 type Batch struct {
-	Node        uint64 // the member that proposed it; 0: no identity, never a duplicate
+	Member      uint64 // the member that proposed it; 0: no identity, never a duplicate
 	Incarnation uint64 // increases with every start of that member
 	Seq         uint64 // counts the batches of that member in this Incarnation, from 1
 	// Commands may be empty; the batch still uses its Seq.
@@ -44,10 +44,10 @@ type State struct {
 	changes []event
 	history history
 
-	clock  int64 // in milliseconds; only ticks move it, and never back
-	leases leases
-	once   once
-	tokens tokens
+	clock       int64 // in milliseconds; only ticks move it, and never back
+	leases      leases
+	idempotency idempotencyTable
+	tokens      tokens
 
 	// windows has one replay window per member, sorted by node. It is a slice and not a map,
 	// because it has only a few elements and its order must be the same on all replicas.
@@ -72,7 +72,7 @@ func NewStore() *State {
 // NewState returns an empty state at revision 0.
 func NewState() *State {
 	return &State{
-		items: newRecords(), leases: newLeases(), once: newOnce(), tokens: newTokens(),
+		items: newRecords(), leases: newLeases(), idempotency: newIdempotencyTable(), tokens: newTokens(),
 		history: history{maxEvents: maxEvents, maxSize: maxEventSize, archive: archive{minEvents: minSegment}},
 	}
 }
@@ -85,7 +85,7 @@ func NewState() *State {
 func (s *State) Apply(index uint64, b *Batch, results []Result) []Result {
 	s.applied = index
 	results = slices.Grow(results, len(b.Commands))
-	duplicate := b.Node != 0 && !s.admit(b.Node, b.Incarnation, b.Seq)
+	duplicate := b.Member != 0 && !s.admit(b.Member, b.Incarnation, b.Seq)
 	for i := range b.Commands {
 		if duplicate {
 			results = append(results, Result{Revision: s.revision, Duplicate: true})
@@ -104,7 +104,7 @@ func (s *State) run(c *Command, index uint64) Result {
 	if !s.Allowed(c) {
 		return s.refuse(RefusedForbidden)
 	}
-	if c.Once != nil {
+	if c.IdempotencyKey != nil {
 		return s.runIdempotent(c, index)
 	}
 	return s.execute(c, index)
@@ -342,7 +342,7 @@ func (s *State) Bytes() int64 { return s.bytes }
 func (s *State) Memory() int64 {
 	return s.bytes + s.bytes/32 + int64(s.Len())*entryMemory +
 		int64(s.leases.byID.Len())*leaseMemory + int64(s.leases.keys.Len())*attachedMemory + s.leases.bytes +
-		s.once.bytes + int64(s.once.results.Len())*keptMemory + int64(len(s.once.tombstones))*tombMemory +
+		s.idempotency.bytes + int64(s.idempotency.results.Len())*resultMemory + int64(len(s.idempotency.tombstones))*tombMemory +
 		s.tokens.bytes
 }
 
@@ -352,7 +352,7 @@ const (
 	entryMemory    = 36
 	leaseMemory    = 170
 	attachedMemory = 45
-	keptMemory     = 200
+	resultMemory   = 200
 	tombMemory     = 20
 )
 
@@ -371,7 +371,7 @@ func (s *State) Clone() *State {
 	c := *s
 	c.items, c.changes, c.beforeDrop = s.items.clone(), nil, nil
 	c.windows = slices.Clone(s.windows)
-	c.leases, c.once, c.tokens, c.history = s.leases.clone(), s.once.clone(), s.tokens.clone(), s.history.clone()
+	c.leases, c.idempotency, c.tokens, c.history = s.leases.clone(), s.idempotency.clone(), s.tokens.clone(), s.history.clone()
 	c.usage = s.usage.clone()
 	return &c
 }
@@ -387,7 +387,7 @@ func (s *State) Hash() uint64 {
 	h := uint64(0)
 	for _, v := range [...]uint64{
 		s.sum, uint64(s.revision), uint64(s.history.compacted), s.history.sum + uint64(MaxHistory-s.history.maxSize),
-		uint64(s.clock), uint64(s.leases.lastID), s.leases.sum, s.once.sum, s.once.tombstoneSum, s.tokens.sum,
+		uint64(s.clock), uint64(s.leases.lastID), s.leases.sum, s.idempotency.sum, s.idempotency.tombstoneSum, s.tokens.sum,
 	} {
 		h = fold(h, v)
 	}

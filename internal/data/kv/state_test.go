@@ -275,7 +275,7 @@ func TestReplay(t *testing.T) {
 			for i, step := range tt.steps {
 				before, revision := s.Hash(), s.Revision()
 				r := s.Apply(uint64(i+1), &Batch{
-					Node: 3, Incarnation: step.incarnation, Seq: step.seq, Commands: []Command{put("k", "v"), del("x")},
+					Member: 3, Incarnation: step.incarnation, Seq: step.seq, Commands: []Command{put("k", "v"), del("x")},
 				}, nil)
 				check(t, s)
 				if s.Applied() != uint64(i+1) {
@@ -329,7 +329,7 @@ func TestReplayIsPerNode(t *testing.T) {
 	s := NewState()
 	for i, node := range []uint64{5, 2, 9, 1<<64 - 1, 3} {
 		for repeat := range 2 {
-			r := s.Apply(uint64(i), &Batch{Node: node, Incarnation: 1, Seq: 1, Commands: []Command{put("k", "v")}}, nil)
+			r := s.Apply(uint64(i), &Batch{Member: node, Incarnation: 1, Seq: 1, Commands: []Command{put("k", "v")}}, nil)
 			check(t, s)
 			if r[0].Duplicate != (repeat == 1) {
 				t.Errorf("node %d, repeat %d: %+v", node, repeat, r)
@@ -340,7 +340,7 @@ func TestReplayIsPerNode(t *testing.T) {
 	s.ForgetNode(77) // it has no window
 	check(t, s)
 	for i, node := range []uint64{5, 2, 9, 1<<64 - 1, 3} {
-		r := s.Apply(uint64(10+i), &Batch{Node: node, Incarnation: 1, Seq: 1, Commands: []Command{put("k", "v")}}, nil)
+		r := s.Apply(uint64(10+i), &Batch{Member: node, Incarnation: 1, Seq: 1, Commands: []Command{put("k", "v")}}, nil)
 		if r[0].Duplicate != (node != 9) {
 			t.Errorf("after forgetting node 9, node %d: %+v", node, r)
 		}
@@ -359,8 +359,8 @@ func TestNoIdentityIsAlwaysApplied(t *testing.T) {
 
 func TestEmptyBatchUsesSeq(t *testing.T) {
 	s := NewState()
-	s.Apply(1, &Batch{Node: 1, Incarnation: 1, Seq: 1}, nil)
-	if r := s.Apply(2, &Batch{Node: 1, Incarnation: 1, Seq: 1, Commands: []Command{put("a", "")}}, nil); !r[0].Duplicate {
+	s.Apply(1, &Batch{Member: 1, Incarnation: 1, Seq: 1}, nil)
+	if r := s.Apply(2, &Batch{Member: 1, Incarnation: 1, Seq: 1, Commands: []Command{put("a", "")}}, nil); !r[0].Duplicate {
 		t.Errorf("got %+v", r)
 	}
 }
@@ -369,7 +369,7 @@ func TestEmptyBatchUsesSeq(t *testing.T) {
 func TestHashCoversEntries(t *testing.T) {
 	build := func(node uint64, commands ...Command) *State {
 		s := NewState()
-		s.Apply(1, &Batch{Node: node, Incarnation: 1, Seq: 1, Commands: commands}, nil)
+		s.Apply(1, &Batch{Member: node, Incarnation: 1, Seq: 1, Commands: commands}, nil)
 		return s
 	}
 	states := []*State{
@@ -401,7 +401,7 @@ func TestCloneIsolation(t *testing.T) {
 	s := NewState()
 	for i := range 2000 {
 		s.Apply(uint64(i+1), &Batch{
-			Node: 1, Incarnation: 1, Seq: uint64(i + 1), Commands: []Command{put(fmt.Sprintf("k%04d", i), "old")},
+			Member: 1, Incarnation: 1, Seq: uint64(i + 1), Commands: []Command{put(fmt.Sprintf("k%04d", i), "old")},
 		}, nil)
 	}
 	clone := s.Clone()
@@ -416,7 +416,7 @@ func TestCloneIsolation(t *testing.T) {
 			c = del(key)
 		}
 		s.Apply(s.Applied()+1, &Batch{
-			Node: 1, Incarnation: 2, Seq: uint64(i + 1), Commands: []Command{c, put(key+"x", "more")},
+			Member: 1, Incarnation: 2, Seq: uint64(i + 1), Commands: []Command{c, put(key+"x", "more")},
 		}, nil)
 	}
 	s.ForgetNode(1)
@@ -429,7 +429,7 @@ func TestCloneIsolation(t *testing.T) {
 	// Writing to the clone must not change the original either.
 	before = dump(s)
 	clone.Apply(clone.Applied()+1, &Batch{
-		Node: 1, Incarnation: 3, Seq: 1, Commands: []Command{put("k0000", "clone"), del("k0001")},
+		Member: 1, Incarnation: 3, Seq: 1, Commands: []Command{put("k0000", "clone"), del("k0001")},
 	}, nil)
 	if dump(s) != before {
 		t.Error("writing to the clone changed the original")
@@ -442,7 +442,7 @@ func TestCloneReadDuringWrites(t *testing.T) {
 	s := NewState()
 	for i := range 3000 {
 		s.Apply(uint64(i+1), &Batch{
-			Node: 1, Incarnation: 1, Seq: uint64(i + 1), Commands: []Command{put(fmt.Sprintf("k%04d", i), "old")},
+			Member: 1, Incarnation: 1, Seq: uint64(i + 1), Commands: []Command{put(fmt.Sprintf("k%04d", i), "old")},
 		}, nil)
 	}
 	var readers sync.WaitGroup
@@ -470,7 +470,7 @@ func TestCloneReadDuringWrites(t *testing.T) {
 			if i%2 == round%2 {
 				c = del(key)
 			}
-			s.Apply(s.Applied()+1, &Batch{Node: 1, Incarnation: 1, Seq: s.windows[0].high + 1, Commands: []Command{c}}, nil)
+			s.Apply(s.Applied()+1, &Batch{Member: 1, Incarnation: 1, Seq: s.windows[0].high + 1, Commands: []Command{c}}, nil)
 		}
 	}
 	readers.Wait()

@@ -214,7 +214,7 @@ func TestTokenExpires(t *testing.T) {
 func TestResultsBelongToTheirToken(t *testing.T) {
 	s := NewState()
 	apply(t, s, createToken("one", 0, AllRights), createToken("two", 0, AllRights))
-	request := asOnce("id", put("k", "1"))
+	request := idempotent("id", put("k", "1"))
 	r := apply(t, s, by(s, "one", request), by(s, "two", request), by(s, "one", request), request)
 	if r[0].Replayed || r[1].Replayed || !r[2].Replayed || r[3].Replayed {
 		t.Errorf("replayed: %v, %v, %v, %v", r[0].Replayed, r[1].Replayed, r[2].Replayed, r[3].Replayed)

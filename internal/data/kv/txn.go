@@ -13,8 +13,8 @@ func (s *State) txn(c *Command, index uint64) Result {
 		return s.refuse(RefusedTooLarge)
 	}
 	run := txnRun{s: s, c: c, index: index, limit: MaxTxnReadBytes}
-	if c.Once != nil {
-		run.limit = MaxOnceBytes
+	if c.IdempotencyKey != nil {
+		run.limit = MaxStoredResultBytes
 	}
 	succeeded, ops := s.plan(t)
 	run.out = &TxnResult{Succeeded: succeeded}

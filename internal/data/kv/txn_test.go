@@ -319,7 +319,7 @@ func TestTxnTooLarge(t *testing.T) {
 		return s
 	}
 	once := func(c Command) Command {
-		c.Once = &Once{Key: "id"}
+		c.IdempotencyKey = &IdempotencyKey{Key: "id"}
 		return c
 	}
 	limit := func(n int, o TxnOp) TxnOp {
@@ -432,8 +432,8 @@ func TestValidate(t *testing.T) {
 		"negative wall clock of a tick": {Op: OpTick, Tick: Tick{Wall: -1}},
 		"negative wall clock":           {Op: OpGrant, TTL: ttl, Wall: -1},
 		"wall clock above the limit":    {Op: OpGrant, TTL: ttl, Wall: maxMillis + 1},
-		"empty idempotency key":         {Op: OpDelete, Key: "a", Once: &Once{}},
-		"long idempotency key":          {Op: OpDelete, Key: "a", Once: &Once{Key: long[:MaxOnceKey+1]}},
+		"empty idempotency key":         {Op: OpDelete, Key: "a", IdempotencyKey: &IdempotencyKey{}},
+		"long idempotency key":          {Op: OpDelete, Key: "a", IdempotencyKey: &IdempotencyKey{Key: long[:MaxIdempotencyKey+1]}},
 		"missing transaction":           {Op: OpTxn},
 		"comparison of a long span":     compare(Compare{Span: Span{Start: long + "k"}, Target: TargetVersion, Op: Equal}),
 		"negative chosen lease":         {Op: OpGrant, TTL: ttl, Lease: -1},

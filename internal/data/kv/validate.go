@@ -14,8 +14,8 @@ const maxMillis = 1 << 60
 // validate checks the rules that the types of a batch do not express. It ignores fields that the Op
 // does not use, because the log does not contain them.
 func (b *Batch) validate() error {
-	if b.Node != 0 && b.Seq == 0 {
-		return fmt.Errorf("the batch of node %d has no sequence number", b.Node)
+	if b.Member != 0 && b.Seq == 0 {
+		return fmt.Errorf("the batch of node %d has no sequence number", b.Member)
 	}
 	for i := range b.Commands {
 		c := &b.Commands[i]
@@ -35,8 +35,8 @@ func (c *Command) Validate() error {
 	if c.Wall < 0 || c.Wall > maxMillis {
 		return fmt.Errorf("invalid wall clock %d", c.Wall)
 	}
-	if c.Once != nil && (len(c.Once.Key) < 1 || len(c.Once.Key) > MaxOnceKey) {
-		return fmt.Errorf("an idempotency key must have 1 to %d bytes, not %d", MaxOnceKey, len(c.Once.Key))
+	if c.IdempotencyKey != nil && (len(c.IdempotencyKey.Key) < 1 || len(c.IdempotencyKey.Key) > MaxIdempotencyKey) {
+		return fmt.Errorf("an idempotency key must have 1 to %d bytes, not %d", MaxIdempotencyKey, len(c.IdempotencyKey.Key))
 	}
 	switch c.Op {
 	case OpPut:

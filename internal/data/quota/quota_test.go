@@ -22,7 +22,7 @@ var (
 
 // Commands that add data are rejected first. Those that free space are accepted for as long as that is safe.
 func TestCheck(t *testing.T) {
-	once := &kv.Once{Key: "once"}
+	once := &kv.IdempotencyKey{Key: "once"}
 	for _, tt := range []struct {
 		name    string
 		command kv.Command
@@ -32,7 +32,7 @@ func TestCheck(t *testing.T) {
 		{"a new lease", kv.Command{Op: kv.OpGrant, TTL: time.Second}, true},
 		{"a transaction with a put", txn(kv.Txn{Then: []kv.TxnOp{{Op: kv.OpDeleteRange}, {Op: kv.OpPut, Key: "k"}}}), true},
 		{"a transaction with a conditional put", txn(kv.Txn{Else: []kv.TxnOp{{Op: kv.OpPut, Key: "k"}}}), true},
-		{"a delete with an idempotency key", kv.Command{Op: kv.OpDelete, Key: "k", Once: once}, true},
+		{"a delete with an idempotency key", kv.Command{Op: kv.OpDelete, Key: "k", IdempotencyKey: once}, true},
 		{"a delete", *deletion, false},
 		{"a delete of a range", kv.Command{Op: kv.OpDeleteRange}, false},
 		{"a transaction with a delete", txn(kv.Txn{Then: []kv.TxnOp{{Op: kv.OpGet}, {Op: kv.OpDeleteRange}}}), false},

@@ -26,8 +26,8 @@ type Replica struct {
 
 	TickAhead time.Duration // by how much ticks that are not applied yet can advance the clock of leases
 
-	Undoing chan struct{}   // semaphore for reads of older revisions, which undo changes; its capacity is the limit
-	Stopped <-chan struct{} // closed when the member stops; ends all waits
+	PastReads chan struct{}   // semaphore for reads of older revisions, which undo changes; its capacity is the limit
+	Stopped   <-chan struct{} // closed when the member stops; ends all waits
 
 	past pastViews
 }
@@ -60,7 +60,7 @@ func (r *Replica) Get(ctx context.Context, key string, revision int64) (kv.Entry
 }
 
 // getAt returns the entry of key at revision. If the key has changed since, it searches the history: without the
-// lock, and with a slot of Undoing.
+// lock, and with a slot of PastReads.
 func (r *Replica) getAt(ctx context.Context, key string, revision int64) (kv.Entry, error) {
 	e, _, ok, err := r.getUnchanged(key, revision)
 	if ok || err != nil {
@@ -120,7 +120,7 @@ func viewAt(st *kv.State, revision int64) (*kv.View, error) {
 // Short reads of the current state hold the read lock. All others work on a clone, so that they do not block the
 // writer. A clone is not free: the writer must then copy each tree node before it changes it.
 //
-// Reading an older revision means undoing all later changes on a copy. This takes memory, so Undoing limits the
+// Reading an older revision means undoing all later changes on a copy. This takes memory, so PastReads limits the
 // number of such reads. The next read of the same revision soon after is fast.
 func (r *Replica) Read(ctx context.Context, revision int64, whole bool, f func(*kv.View) error) error {
 	if whole || revision > 0 {
@@ -170,14 +170,14 @@ func (r *Replica) viewOfClone(ctx context.Context, revision int64) (*kv.View, er
 	return v, nil
 }
 
-// acquireUndoSlot waits for a slot of Undoing if the state has changed since revision. done releases it.
+// acquireUndoSlot waits for a slot of PastReads if the state has changed since revision. done releases it.
 func (r *Replica) acquireUndoSlot(ctx context.Context, revision int64) (done func(), err error) {
-	if h, _ := r.Present(false); revision == 0 || revision >= h.Revision() {
+	if revision == 0 || revision >= r.History().Revision() {
 		return func() {}, nil
 	}
 	select {
-	case r.Undoing <- struct{}{}:
-		return sync.OnceFunc(func() { <-r.Undoing }), nil
+	case r.PastReads <- struct{}{}:
+		return sync.OnceFunc(func() { <-r.PastReads }), nil
 	case <-ctx.Done():
 		return nil, errs.ReadTimeout
 	case <-r.Stopped:
@@ -185,14 +185,16 @@ func (r *Replica) acquireUndoSlot(ctx context.Context, revision int64) (done fun
 	}
 }
 
-// Present returns the current history and, if clone is set, a clone of the state at the same revision.
-func (r *Replica) Present(clone bool) (kv.History, *kv.State) {
-	if clone {
-		r.Lock() // Clone modifies the state
-		defer r.Unlock()
-		return r.State.History(), r.State.Clone()
-	}
+// History returns the current history.
+func (r *Replica) History() kv.History {
 	r.RLock()
 	defer r.RUnlock()
-	return r.State.History(), nil
+	return r.State.History()
+}
+
+// Clone returns a copy-on-write clone of the current state, which the caller can read without the lock.
+func (r *Replica) Clone() *kv.State {
+	r.Lock() // Clone modifies the state
+	defer r.Unlock()
+	return r.State.Clone()
 }

@@ -15,7 +15,7 @@ import (
 // deadline. A long read releases its slot before it calls the function.
 func TestHistoricalReadsAreBounded(t *testing.T) {
 	const slots = 2
-	r := &Replica{State: kv.NewState(), Undoing: make(chan struct{}, slots)}
+	r := &Replica{State: kv.NewState(), PastReads: make(chan struct{}, slots)}
 	apply := func(c kv.Command) int64 {
 		r.Lock()
 		defer r.Unlock()
@@ -28,7 +28,7 @@ func TestHistoricalReadsAreBounded(t *testing.T) {
 	ctx := t.Context()
 	read := func(ctx context.Context, revision int64, whole bool) (value string, held int, err error) {
 		err = r.Read(ctx, revision, whole, func(v *kv.View) error {
-			held = len(r.Undoing)
+			held = len(r.PastReads)
 			e, _ := v.Get("k")
 			value = string(e.Value)
 			return nil
@@ -53,8 +53,8 @@ func TestHistoricalReadsAreBounded(t *testing.T) {
 		{0, true, "new", 0},
 	} {
 		value, held, err := read(ctx, row.revision, row.whole)
-		if value != row.value || held != row.held || err != nil || len(r.Undoing) != 0 {
-			t.Errorf("%+v: %q, %d slots held, %d afterwards, %v", row, value, held, len(r.Undoing), err)
+		if value != row.value || held != row.held || err != nil || len(r.PastReads) != 0 {
+			t.Errorf("%+v: %q, %d slots held, %d afterwards, %v", row, value, held, len(r.PastReads), err)
 		}
 	}
 	put("later", "")
@@ -66,7 +66,7 @@ func TestHistoricalReadsAreBounded(t *testing.T) {
 		}
 	}
 	for range slots {
-		r.Undoing <- struct{}{}
+		r.PastReads <- struct{}{}
 	}
 	short, cancel := context.WithTimeout(ctx, 20*time.Millisecond)
 	defer cancel()
@@ -86,12 +86,12 @@ func TestHistoricalReadsAreBounded(t *testing.T) {
 	}
 	waiting := make(chan error)
 	go func() { _, _, err := read(ctx, past, false); waiting <- err }()
-	<-r.Undoing
+	<-r.PastReads
 	if err := <-waiting; err != nil {
 		t.Errorf("after a slot was released: %v", err)
 	}
-	if value, err := get(ctx, "k", past); value != "old" || err != nil || len(r.Undoing) != slots-1 {
-		t.Errorf("one key, with a free slot: %q, %v, %d slots held", value, err, len(r.Undoing))
+	if value, err := get(ctx, "k", past); value != "old" || err != nil || len(r.PastReads) != slots-1 {
+		t.Errorf("one key, with a free slot: %q, %v, %d slots held", value, err, len(r.PastReads))
 	}
 	if _, err := get(ctx, "later", past); !errors.Is(err, errs.KeyNotFound) {
 		t.Errorf("key that was created later: %v", err)
@@ -111,7 +111,7 @@ func TestHistoricalReadsAreBounded(t *testing.T) {
 // The next pages of a list use the view of the first one, unless an installed snapshot has replaced the state.
 func TestPagesShareTheirView(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := &Replica{State: kv.NewState(), Undoing: make(chan struct{}, 1)}
+		r := &Replica{State: kv.NewState(), PastReads: make(chan struct{}, 1)}
 		put := func(value string) {
 			c := kv.Command{Op: kv.OpPut, Key: "k", Value: []byte(value)}
 			r.State.Apply(r.State.Applied()+1, &kv.Batch{Commands: []kv.Command{c}}, nil)

@@ -77,7 +77,7 @@ func (s *Schedule) Run(ctx context.Context) {
 			}
 			continue
 		}
-		err := s.once(ctx)
+		err := s.runOnce(ctx)
 		wait := min(interval, s.Every)
 		pause = time.Now().Add(wait)
 		if err != nil && ctx.Err() == nil {
@@ -146,8 +146,8 @@ func (s *Schedule) verify(f file) bool {
 	return true
 }
 
-// once writes a backup, then deletes damaged ones and the oldest ones beyond Keep.
-func (s *Schedule) once(ctx context.Context) error {
+// runOnce writes a backup, then deletes damaged ones and the oldest ones beyond Keep.
+func (s *Schedule) runOnce(ctx context.Context) error {
 	began := time.Now()
 	if err := os.Mkdir(s.Dir, 0o700); err != nil && !errors.Is(err, fs.ErrExist) {
 		return err

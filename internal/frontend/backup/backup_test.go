@@ -204,7 +204,7 @@ func TestPrecreatedFile(t *testing.T) {
 	if err := errors.Join(os.WriteFile(victim, []byte("precious"), 0o666), os.Symlink(victim, part)); err != nil {
 		t.Fatal(err)
 	}
-	if err := s.once(t.Context()); err != nil {
+	if err := s.runOnce(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	if b, err := os.ReadFile(victim); string(b) != "precious" {
@@ -221,7 +221,7 @@ func TestSameSecond(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := schedule(t.TempDir())
 		for range 3 {
-			if err := s.once(t.Context()); err != nil {
+			if err := s.runOnce(t.Context()); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -292,7 +292,7 @@ func TestChangedBackupIsVerified(t *testing.T) {
 		cut    int64         // subtracted from the size
 	}{"overwritten": {"", time.Minute, 0}, "replaced": {".new", 0, 0}, "truncated": {"", 0, 1}} {
 		s := schedule(t.TempDir())
-		if err := s.once(t.Context()); err != nil {
+		if err := s.runOnce(t.Context()); err != nil {
 			t.Fatal(err)
 		}
 		path, info := filepath.Join(s.Dir, s.verified.name), s.verified.info

@@ -40,7 +40,7 @@ func TestCrashLife(t *testing.T) {
 	s.Keep = 1
 	s.Write = content
 	for range 4 {
-		if err := s.once(t.Context()); err != nil {
+		if err := s.runOnce(t.Context()); err != nil {
 			t.Fatal(err)
 		}
 		temp, err := os.CreateTemp(parent, "all.ndjson.part-")

@@ -35,8 +35,8 @@ type rpcConn struct {
 		sync.Mutex
 		calls    map[uint32]int64 // by stream: received data that no handler has read
 		size     int64            // memory for calls
-		reserved int64            // of size, in the budget of payer
-		payer    share
+		reserved int64            // of size, in budget
+		budget   share
 		held     map[share]int64 // by responses that have not been sent
 		progress time.Time       // when the client last read something, or nothing was reserved
 		closed   bool
@@ -58,7 +58,7 @@ func (s share) exhausted(n int64) bool { return s.Used()+n > s.Limit }
 func (s *Server) newConn(c net.Conn, r io.Reader) *rpcConn {
 	conn := &rpcConn{plainConn: plainConn{c}, s: s, r: r, in: conns.Frames{Skip: len(conns.HTTP2Preface)}}
 	conn.mu.calls = map[uint32]int64{}
-	conn.mu.payer = share{&s.limits.Memory.Public, ""}
+	conn.mu.budget = share{&s.limits.Memory.Public, ""}
 	s.conns.Lock()
 	defer s.conns.Unlock()
 	s.conns.open[conn] = struct{}{}
@@ -75,9 +75,9 @@ func connOf(ctx context.Context) *rpcConn {
 
 // Read waits until there is memory for what has arrived before.
 func (c *rpcConn) Read(p []byte) (int, error) {
-	if c.owes() > 0 {
+	if c.unreserved() > 0 {
 		ctx, cancel := context.WithTimeout(context.Background(), c.s.limits.DefaultTimeout)
-		err := c.pay(ctx, math.MaxInt64)
+		err := c.reserve(ctx, math.MaxInt64)
 		cancel()
 		if err != nil {
 			return 0, err
@@ -161,33 +161,33 @@ func (c *rpcConn) endCall(stream uint32, data int64) {
 func (c *rpcConn) releaseSurplus() {
 	if surplus := c.mu.reserved - c.mu.size; surplus > 0 {
 		c.mu.reserved -= surplus
-		c.mu.payer.Release(c.mu.payer.holder, surplus)
+		c.mu.budget.Release(c.mu.budget.holder, surplus)
 	}
 }
 
-// owes returns how much less is reserved than the calls use.
-func (c *rpcConn) owes() int64 {
+// unreserved returns how much less is reserved than the calls use.
+func (c *rpcConn) unreserved() int64 {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.mu.size - c.mu.reserved
 }
 
-// pay reserves the memory that the calls use, or some of it. It waits until ctx ends. Only the goroutine that reads calls
+// reserve reserves the memory that the calls use, or some of it. It waits until ctx ends. Only the goroutine that reads calls
 // it.
-func (c *rpcConn) pay(ctx context.Context, most int64) error {
+func (c *rpcConn) reserve(ctx context.Context, most int64) error {
 	c.mu.Lock()
-	payer, n := c.mu.payer, min(c.mu.size-c.mu.reserved, most)
+	budget, n := c.mu.budget, min(c.mu.size-c.mu.reserved, most)
 	c.mu.Unlock()
 	if n <= 0 {
 		return nil
 	}
-	if err := c.s.reserve(ctx, payer, n); err != nil {
+	if err := c.s.reserve(ctx, budget, n); err != nil {
 		return err
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.mu.closed {
-		payer.Release(payer.holder, n)
+		budget.Release(budget.holder, n)
 		return net.ErrClosed
 	}
 	c.mu.reserved += n
@@ -199,14 +199,14 @@ func (c *rpcConn) pay(ctx context.Context, most int64) error {
 func (c *rpcConn) identify(holder string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if calls := &c.s.limits.Memory.Calls; c.mu.payer.Budget != calls {
-		c.mu.payer.Release(c.mu.payer.holder, c.mu.reserved)
-		c.mu.payer, c.mu.reserved = share{calls, holder}, 0
+	if calls := &c.s.limits.Memory.Calls; c.mu.budget.Budget != calls {
+		c.mu.budget.Release(c.mu.budget.holder, c.mu.reserved)
+		c.mu.budget, c.mu.reserved = share{calls, holder}, 0
 	}
 }
 
-// maxOwed is the number of bytes for which a connection can start calls before it waits for memory.
-const maxOwed = 2 * callBytes
+// maxUnreserved is the number of bytes for which a connection can start calls before it waits for memory.
+const maxUnreserved = 2 * callBytes
 
 // expired is a context for callers that cannot wait.
 var expired = func() context.Context {
@@ -228,7 +228,7 @@ func (s *Server) tap(ctx context.Context, i *tap.Info) (context.Context, error) 
 	} else {
 		ctx = s.addUnidentified(ctx)
 	}
-	if c.pay(expired, callBytes) != nil && (c.owes() > maxOwed || !c.mu.payer.exhausted(callBytes)) {
+	if c.reserve(expired, callBytes) != nil && (c.unreserved() > maxUnreserved || !c.mu.budget.exhausted(callBytes)) {
 		return nil, rpctypes.ErrGRPCRequestTooManyRequests // otherwise, the next Read waits for memory
 	}
 	return ctx, nil

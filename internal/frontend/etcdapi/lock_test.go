@@ -96,7 +96,7 @@ func TestCanceledLock(t *testing.T) {
 	if err := <-done; err == nil {
 		t.Error("two hold the lock")
 	}
-	n.until(t, "one who wants it", func() bool { _, state := n.Present(true); return state.Len() == 1 })
+	n.until(t, "one who wants it", func() bool { return n.Clone().Len() == 1 })
 }
 
 func TestElectionService(t *testing.T) {

@@ -125,7 +125,8 @@ func (m *mirrorTest) wantEqual(err error) {
 		m.Fatalf("%v\n%s", err, &m.progress)
 	}
 	content := func(n *testNode) (all []any) {
-		h, s := n.Present(true)
+		s := n.Clone()
+		h := s.History()
 		h.Events(h.Compacted()+1, func(e kv.Event) bool {
 			e.Entry.Expires, e.Prev.Expires = 0, 0
 			all = append(all, e)
@@ -227,7 +228,7 @@ func TestMirrorKeepsRunning(t *testing.T) {
 	var reads atomic.Int64 // the mirror reads the target's revision at each tick
 	m.target.onRead = func(frontend.ReadOptions) { reads.Add(1) }
 	finish := m.start()
-	m.source.until(t, "the lease ends", func() bool { _, s := m.target.Present(true); return s.Leases() == 0 })
+	m.source.until(t, "the lease ends", func() bool { return m.target.Clone().Leases() == 0 })
 	m.source.until(t, "the mirror has been idle for 100 ticks", func() bool { return reads.Load() > 100 })
 	m.source.put(t, "a", "")
 	m.source.until(t, "a later change is copied", func() bool { return m.target.txns.Load() > 0 })

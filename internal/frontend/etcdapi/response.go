@@ -203,7 +203,7 @@ func (c *rpcConn) stuck(of share, all bool) (n int64) {
 		return 0
 	}
 	counts := func(s share) bool { return s.Budget == of.Budget && (all || s.holder == of.holder) }
-	if counts(c.mu.payer) {
+	if counts(c.mu.budget) {
 		n = c.mu.reserved
 	}
 	for s, held := range c.mu.held { // order: a sum
@@ -221,7 +221,7 @@ func (c *rpcConn) releaseAll() {
 	for from, n := range c.mu.held { // order: any
 		from.Release(from.holder, n)
 	}
-	c.mu.payer.Release(c.mu.payer.holder, c.mu.reserved)
+	c.mu.budget.Release(c.mu.budget.holder, c.mu.reserved)
 	c.mu.closed, c.mu.held, c.mu.reserved, c.mu.size = true, nil, 0, 0
 	clear(c.mu.calls)
 }

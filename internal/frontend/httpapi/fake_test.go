@@ -104,8 +104,8 @@ func commandText(c *kv.Command) string {
 	if (c.Wall != 0) != (c.TTL != 0 || c.Lease != 0) && c.Op != kv.OpTxn {
 		text += fmt.Sprintf(" wall %d", c.Wall)
 	}
-	if c.Once != nil {
-		text += fmt.Sprintf(" once %q", c.Once.Key)
+	if c.IdempotencyKey != nil {
+		text += fmt.Sprintf(" once %q", c.IdempotencyKey.Key)
 	}
 	return text
 }

@@ -168,7 +168,7 @@ func (im *importer) proposePiece(body []byte) error {
 	for {
 		e, err := im.next()
 		if err == io.EOF {
-			return im.flush(im.c.once(body))
+			return im.flush(im.c.idempotencyKey(body))
 		}
 		if before := put[e.key]; err == nil && before != 0 {
 			err = badRequest(lineText(im.line) + ": the key is already in line " + strconv.FormatInt(before, 10) +
@@ -210,7 +210,7 @@ func (im *importer) add(e *importEntry) {
 }
 
 // flush proposes the chunk and starts the next one.
-func (im *importer) flush(once *kv.Once) error {
+func (im *importer) flush(id *kv.IdempotencyKey) error {
 	k := &im.chunk
 	var did kv.TxnResult
 	if im.restore && (len(k.ops) > 0 || im.ended) { // otherwise the body may not be a backup at all
@@ -218,14 +218,14 @@ func (im *importer) flush(once *kv.Once) error {
 			return im.failed(err)
 		}
 	}
-	if len(k.ops) > 0 || once != nil {
+	if len(k.ops) > 0 || id != nil {
 		txn := &kv.Txn{Then: k.ops, SeparateRevisions: !im.c.opt.atomic, CountsOnly: true}
-		command := kv.Command{Op: kv.OpTxn, Once: once, Txn: txn}
+		command := kv.Command{Op: kv.OpTxn, IdempotencyKey: id, Txn: txn}
 		if k.leases {
 			command.Wall = time.Now().UnixMilli()
 		}
 		res, err := im.propose(command)
-		if errors.Is(err, errs.LeaseNotFound) && once == nil {
+		if errors.Is(err, errs.LeaseNotFound) && id == nil {
 			return im.withoutLease(err)
 		}
 		if err != nil {

@@ -339,7 +339,7 @@ func TestImportChunks(t *testing.T) {
 	_, b := newReferenceAPI(t, testLimits())
 	var chunks []int
 	h := newTestAPIOver(&hooked{Backend: b, onPropose: func(ctx context.Context, c *kv.Command) (kv.Result, error) {
-		if !c.Txn.SeparateRevisions || !c.Txn.CountsOnly || c.Once != nil || c.Wall != 0 {
+		if !c.Txn.SeparateRevisions || !c.Txn.CountsOnly || c.IdempotencyKey != nil || c.Wall != 0 {
 			t.Errorf("a chunk with %+v", *c.Txn)
 		}
 		chunks = append(chunks, len(c.Txn.Then))
@@ -512,7 +512,7 @@ func TestImportExpires(t *testing.T) {
 	}
 }
 
-func TestImportOnce(t *testing.T) {
+func TestImportIdempotent(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h, b := newReferenceAPI(t, testLimits())
 		soon := time.Now().Add(time.Second).UTC().Format(time.RFC3339Nano)

@@ -144,7 +144,8 @@ func (c *Call) ParsePut() (kv.Command, error) {
 		return kv.Command{}, err
 	}
 	return kv.Command{
-		Op: kv.OpPut, Key: key, Value: *c.value, If: c.opt.check, TTL: c.opt.ttl, Lease: c.opt.lease, Once: c.once(*c.value),
+		Op: kv.OpPut, Key: key, Value: *c.value, If: c.opt.check, TTL: c.opt.ttl, Lease: c.opt.lease,
+		IdempotencyKey: c.idempotencyKey(*c.value),
 	}, nil
 }
 
@@ -186,7 +187,7 @@ func (c *Call) deleteKey() error {
 	if err != nil {
 		return err
 	}
-	res, err := c.execute(kv.Command{Op: kv.OpDelete, Key: key, If: c.opt.check, Once: c.once(nil)})
+	res, err := c.execute(kv.Command{Op: kv.OpDelete, Key: key, If: c.opt.check, IdempotencyKey: c.idempotencyKey(nil)})
 	if err != nil {
 		return err
 	}
@@ -210,16 +211,16 @@ func (c *Call) execute(command kv.Command) (kv.Result, error) {
 func (c *Call) Execute(propose frontend.Proposer, command kv.Command) (kv.Result, error) {
 	c.command, c.audited = command, true // avoids an allocation, because c is on the heap
 	res, err := c.req.Execute(propose, &c.command)
-	c.setOnce(&res)
+	c.setIdempotencyHeaders(&res)
 	if res.Refused == kv.RefusedCondition {
 		err = c.preconditionFailed(&res)
 	}
 	return res, err
 }
 
-// setOnce sets the headers that say how long the result of an idempotent command is kept, and whether this is a stored
+// setIdempotencyHeaders sets the headers that say how long the result of an idempotent command is kept, and whether this is a stored
 // result.
-func (c *Call) setOnce(res *kv.Result) {
+func (c *Call) setIdempotencyHeaders(res *kv.Result) {
 	if window := res.Window.Truncate(time.Second); window > 0 {
 		c.w.Header()["Kv-Idempotency-Window"] = []string{window.String()}
 	}
@@ -239,9 +240,9 @@ func (c *Call) preconditionFailed(res *kv.Result) error {
 		detail: "the precondition does not hold: the key is at revision " + strconv.FormatInt(mod, 10)}
 }
 
-// once returns the idempotency key of the request with a fingerprint, or nil without the header. The fingerprint
+// idempotencyKey returns the idempotency key of the request with a fingerprint, or nil without the header. The fingerprint
 // includes everything that affects the change and the response. So a retry may only have a different timeout.
-func (c *Call) once(body []byte) *kv.Once {
+func (c *Call) idempotencyKey(body []byte) *kv.IdempotencyKey {
 	if !c.opt.has(optIdempotency) {
 		return nil
 	}
@@ -273,9 +274,9 @@ func (c *Call) once(body []byte) *kv.Once {
 	scratch = strconv.AppendBool(scratch, c.opt.echo)
 	h.Write(scratch)
 	h.Write(body) // last, so that its length is not needed
-	once := &kv.Once{Key: c.opt.idempotency}
-	copy(once.Fingerprint[:], h.Sum(nil))
-	return once
+	id := &kv.IdempotencyKey{Key: c.opt.idempotency}
+	copy(id.Fingerprint[:], h.Sum(nil))
+	return id
 }
 
 // apiEntry converts an entry with its value, which is not copied.

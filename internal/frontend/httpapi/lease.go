@@ -36,7 +36,7 @@ func (c *Call) grantLease() error {
 	if err != nil {
 		return err
 	}
-	res, err := c.execute(kv.Command{Op: kv.OpGrant, TTL: ttl, Once: c.once(body)})
+	res, err := c.execute(kv.Command{Op: kv.OpGrant, TTL: ttl, IdempotencyKey: c.idempotencyKey(body)})
 	if err != nil {
 		return err
 	}
@@ -132,7 +132,7 @@ func (c *Call) keepLeaseAlive() error {
 	if err != nil {
 		return err
 	}
-	res, err := c.execute(kv.Command{Op: kv.OpKeepAlive, Lease: id, TTL: ttl, Once: c.once(body)})
+	res, err := c.execute(kv.Command{Op: kv.OpKeepAlive, Lease: id, TTL: ttl, IdempotencyKey: c.idempotencyKey(body)})
 	if err != nil {
 		return err
 	}
@@ -153,7 +153,7 @@ func (c *Call) revokeLease() error {
 	if err != nil {
 		return err
 	}
-	res, err := c.execute(kv.Command{Op: kv.OpRevoke, Lease: id, Once: c.once(nil)})
+	res, err := c.execute(kv.Command{Op: kv.OpRevoke, Lease: id, IdempotencyKey: c.idempotencyKey(nil)})
 	if err != nil {
 		return err
 	}

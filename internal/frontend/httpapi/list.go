@@ -200,7 +200,7 @@ func (c *Call) deleteRange() error {
 	case !everything && c.opt.all:
 		return badRequest("query option all cannot be combined with prefix, start or end")
 	}
-	res, err := c.execute(kv.Command{Op: kv.OpDeleteRange, Span: c.opt.span, Once: c.once(nil)})
+	res, err := c.execute(kv.Command{Op: kv.OpDeleteRange, Span: c.opt.span, IdempotencyKey: c.idempotencyKey(nil)})
 	if err != nil {
 		return err
 	}

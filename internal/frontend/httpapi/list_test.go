@@ -529,7 +529,7 @@ func TestDeleteRange(t *testing.T) {
 	}
 }
 
-func TestDeleteRangeOnce(t *testing.T) {
+func TestDeleteRangeIdempotent(t *testing.T) {
 	h, b := newReferenceAPI(t, testLimits())
 	fill(b, "a1", "a2", "b")
 	first := ask(t, h, "DELETE", "/v1/kv?prefix=a", "", "Idempotency-Key: one")

@@ -500,8 +500,8 @@ func parseETags(header string, values []string, write bool) (kv.Precondition, er
 
 // checkIdempotencyKey returns what is wrong with an idempotency key, or "".
 func checkIdempotencyKey(key string) string {
-	if key == "" || len(key) > kv.MaxOnceKey {
-		return "must have 1 to " + strconv.Itoa(kv.MaxOnceKey) + " characters, such as a random UUID"
+	if key == "" || len(key) > kv.MaxIdempotencyKey {
+		return "must have 1 to " + strconv.Itoa(kv.MaxIdempotencyKey) + " characters, such as a random UUID"
 	}
 	for i := range len(key) {
 		if key[i] <= ' ' || key[i] > '~' {

@@ -50,7 +50,7 @@ func (c *Call) runTxn() (*kv.Txn, kv.Result, error) {
 	if err := c.reserveResult(txn); err != nil {
 		return nil, kv.Result{}, err
 	}
-	res, err := c.execute(kv.Command{Op: kv.OpTxn, Txn: txn, Once: c.once(*buf)})
+	res, err := c.execute(kv.Command{Op: kv.OpTxn, Txn: txn, IdempotencyKey: c.idempotencyKey(*buf)})
 	return txn, res, err
 }
 

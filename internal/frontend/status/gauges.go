@@ -8,7 +8,7 @@ import (
 
 // Gauges returns the current values for /metrics.
 func (r *Reporter) Gauges() metrics.State {
-	view, table, quota := r.o.Raft.View, r.table(), r.o.Quota
+	view, table, quota := r.o.Raft.Status, r.table(), r.o.Quota
 	soft, committed, applied := view.Soft.Load(), view.Committed.Load(), r.o.State.Applied.At()
 	watches := r.o.State.Watches.Len() // without the lock, as the hub may be busy
 	r.o.Data.RLock()
@@ -24,6 +24,6 @@ func (r *Reporter) Gauges() metrics.State {
 		MemoryLow: quota.MemoryLow(), DataBytes: quota.Data(), MaxDataBytes: quota.MaxData(),
 
 		Keys: data.Len(), Revision: data.Revision(), CompactRevision: data.History().Compacted(), StateBytes: data.Bytes(),
-		Leases: data.Leases(), IdempotencyResults: data.Kept(), Watches: watches,
+		Leases: data.Leases(), IdempotencyResults: data.StoredResults(), Watches: watches,
 	}
 }

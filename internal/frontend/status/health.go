@@ -36,7 +36,7 @@ func (r *Reporter) processChecks() []frontend.Check {
 
 // clusterChecks returns the other checks that do not wait.
 func (r *Reporter) clusterChecks() []frontend.Check {
-	stall := r.o.Raft.View.Stall.Load()
+	stall := r.o.Raft.Status.Stall.Load()
 	return []frontend.Check{
 		{Name: "log complete", Err: r.o.Raft.Recovery().Err(),
 			Hint: "check that the other members are running, and wait; if no leader is elected, see pontoon recover --help"},

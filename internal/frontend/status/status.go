@@ -39,7 +39,7 @@ type Options struct {
 	Config  *config.Config
 	Version string
 	Raft    *consensus.Raft
-	State   *fsm.View
+	State   *fsm.ApplyStatus
 	Data    *replica.Replica
 	Quota   *quota.Monitor
 	Disk    Disk
@@ -86,12 +86,12 @@ func (r *Reporter) ServePeer(w http.ResponseWriter, req *http.Request) {
 	_ = json.NewEncoder(w).Encode(r.Status(req.Context())) // fails only if the peer has disconnected
 }
 
-func (r *Reporter) table() *membership.Table { return r.o.Raft.View.Members.Load() }
+func (r *Reporter) table() *membership.Table { return r.o.Raft.Status.Members.Load() }
 
 func (r *Reporter) diverged() bool { return r.o.State.Consistency.Load() == consistency.Diverged }
 
 // Leader returns the ID of the leader, or zero if none is known.
-func (r *Reporter) Leader() uint64 { return r.o.Raft.View.Soft.Load().Lead }
+func (r *Reporter) Leader() uint64 { return r.o.Raft.Status.Soft.Load().Lead }
 
 // Describe returns a member as clients see it.
 func (r *Reporter) Describe(m membership.Member) api.Member {
@@ -121,7 +121,7 @@ var roles = map[raft.StateType]string{raft.StateLeader: api.RoleLeader, raft.Sta
 
 // Status returns what this member knows about itself and its peers.
 func (r *Reporter) Status(ctx context.Context) api.Status {
-	members, view := r.table(), r.o.Raft.View
+	members, view := r.table(), r.o.Raft.Status
 	soft := view.Soft.Load()
 	role := cmp.Or(roles[soft.State], api.RoleCandidate)
 	if m, ok := members.Get(r.o.Config.ID); !ok || m.Learner {
@@ -222,7 +222,7 @@ func (r *Reporter) Voters(ctx context.Context) map[uint64]api.Status {
 
 // Raft returns the cluster ID and the current term.
 func (r *Reporter) Raft() (cluster, term uint64) {
-	return r.table().ClusterID, r.o.Raft.View.Soft.Load().Term
+	return r.table().ClusterID, r.o.Raft.Status.Soft.Load().Term
 }
 
 // Full reports whether writes are rejected for lack of disk space or memory.

@@ -24,11 +24,11 @@ var batches = sync.Pool{New: func() any { return new(kv.Batch) }}
 // Check returns an error for a message that no healthy member sends. It may be called by any goroutine. Step has the
 // checks that need raft's state. header reads the header of the snapshot file that a message refers to.
 func (c *core) Check(m *raftpb.Message, header func(index uint64) (storage.SnapshotHeader, error)) error {
-	if err := messages.Check(m, c.Config.ID, c.View.Soft.Load().Term); err != nil {
+	if err := messages.Check(m, c.Config.ID, c.Status.Soft.Load().Term); err != nil {
 		return err
 	}
 	switch {
-	case c.View.Members.Load().IsRemoved(m.GetFrom()):
+	case c.Status.Members.Load().IsRemoved(m.GetFrom()):
 		return fmt.Errorf("message from member %d, which was removed", m.GetFrom())
 	case m.GetType() == raftpb.MsgProp:
 		return checkProposal(m.GetEntries(), c.Now())
@@ -68,7 +68,7 @@ func checkBatch(data []byte, now time.Time) error {
 	if err := kv.DecodeBatch(data, b); err != nil {
 		return err
 	}
-	if b.Node == 0 || !leaseclock.Allows(b, 0) {
+	if b.Member == 0 || !leaseclock.Allows(b, 0) {
 		return errors.New("a proposal that only a leader makes")
 	}
 	if b.Incarnation > uint64(now.Add(maxClockError).UnixMilli()) {
@@ -82,7 +82,7 @@ func checkBatch(data []byte, now time.Time) error {
 func (c *core) CheckSnapshot(m *raftpb.Message, h storage.SnapshotHeader) error {
 	meta := m.GetSnapshot().GetMetadata()
 	switch {
-	case h.Members.ClusterID != c.View.Members.Load().ClusterID:
+	case h.Members.ClusterID != c.Status.Members.Load().ClusterID:
 		return errors.New("snapshot file of another cluster")
 	case h.Index != meta.GetIndex() || h.Term != meta.GetTerm(),
 		!membership.SameConfState(membership.ConfState(h.Members), meta.GetConfState()):

@@ -18,10 +18,10 @@ import (
 // changeRetryTicks is the time after which a membership change is proposed again: raft may silently drop a proposal.
 const changeRetryTicks = 5
 
-// Change is a membership change or leadership transfer that this member was asked to make as the leader.
-type Change struct {
+// ChangeRequest is a membership change or leadership transfer that this member was asked to make as the leader.
+type ChangeRequest struct {
 	ctx    context.Context
-	change membership.Change
+	change membership.TableChange
 	done   chan error // capacity 1
 
 	since          time.Time // when the loop started to work on it
@@ -30,24 +30,24 @@ type Change struct {
 	lastAttempt    uint64    // tick of the last proposal; 0: none
 }
 
-// NewChange returns a change for Raft.Change. ctx ends it only before it is proposed.
-func NewChange(ctx context.Context, c membership.Change) *Change {
-	return &Change{ctx: ctx, change: c, done: make(chan error, 1)}
+// NewChangeRequest returns a change for Raft.Change. ctx ends it only before it is proposed.
+func NewChangeRequest(ctx context.Context, c membership.TableChange) *ChangeRequest {
+	return &ChangeRequest{ctx: ctx, change: c, done: make(chan error, 1)}
 }
 
 // Done returns a channel that receives the result once: nil if the change was made, errs.CommitTimeout if it may still
 // happen, and any other error if it never will.
-func (c *Change) Done() <-chan error { return c.done }
+func (c *ChangeRequest) Done() <-chan error { return c.done }
 
 // changer makes membership changes, one at a time. Package membership has the rules.
 type changer struct {
 	*core
 	tracker *tracker
-	current *Change // nil: none
+	current *ChangeRequest // nil: none
 }
 
 // Change starts a membership change. The caller checks Changing first.
-func (r *Raft) Change(c *Change) { r.changer.current = c }
+func (r *Raft) Change(c *ChangeRequest) { r.changer.current = c }
 
 // Changing reports whether a membership change is in progress. Others wait.
 func (r *Raft) Changing() bool { return r.changer.current != nil }
@@ -68,7 +68,7 @@ func (r *changer) propose() {
 		return
 	}
 	if c.since.IsZero() {
-		c.since, c.readSentBefore, c.change = r.Now(), r.tracker.readSent, r.View.Members.Load().AssignID(c.change)
+		c.since, c.readSentBefore, c.change = r.Now(), r.tracker.readSent, r.Status.Members.Load().AssignID(c.change)
 	}
 	// A member that takes longer to respond would not follow this leader either. The minimum is for tests: their short
 	// ticks do not make a busy machine faster.
@@ -94,8 +94,8 @@ func (r *changer) propose() {
 
 // check applies the rules of package membership; after the first proposal, only those of the table. Only voters that
 // have answered a heartbeat sent after the request count as alive.
-func (r *changer) check(c *Change) (err error) {
-	table := r.View.Members.Load()
+func (r *changer) check(c *ChangeRequest) (err error) {
+	table := r.Status.Members.Load()
 	switch {
 	case c.lastAttempt == 0:
 		err = table.CheckChange(c.change, membership.Leader{
@@ -113,7 +113,7 @@ func (r *changer) check(c *Change) (err error) {
 // attempt proposes a change, or asks raft to transfer leadership. During a transfer, raft accepts no proposals, so a
 // target that does not respond delays writes by an election timeout. The target gets a second request, because it
 // cannot campaign before it has applied all membership changes.
-func (r *changer) attempt(c *Change) {
+func (r *changer) attempt(c *ChangeRequest) {
 	to := raft.None
 	switch {
 	case c.change.Op == membership.OpTransferLeader:
@@ -155,9 +155,9 @@ func (r *changer) promoteLearners() {
 	if r.current != nil || !r.isLeader() {
 		return
 	}
-	for _, m := range r.View.Members.Load().Members {
+	for _, m := range r.Status.Members.Load().Members {
 		if m.Learner && m.Promote && r.tracker.caughtUp(m.ID) {
-			r.current = NewChange(context.Background(), membership.Change{
+			r.current = NewChangeRequest(context.Background(), membership.TableChange{
 				Version: membership.ChangeVersion, Op: membership.OpPromote, Member: membership.Member{ID: m.ID}})
 			return
 		}
@@ -167,7 +167,7 @@ func (r *changer) promoteLearners() {
 // ApplyChange applies a committed membership change to the member table, or rejects it, in the same way on every
 // member. Raft learns only about changes that the table has accepted.
 func (r *Raft) ApplyChange(e *raftpb.Entry) membership.Applied {
-	before := r.View.Members.Load()
+	before := r.Status.Members.Load()
 	res := membership.Applied{Index: e.GetIndex(), Table: before}
 	var cc raftpb.ConfChangeV2
 	if e.GetType() != raftpb.EntryConfChangeV2 {
@@ -182,7 +182,7 @@ func (r *Raft) ApplyChange(e *raftpb.Entry) membership.Applied {
 		return res
 	}
 	r.node.ApplyConfChange(&cc)
-	r.View.Members.Store(res.Table)
+	r.Status.Members.Store(res.Table)
 	if id := res.Change.Member.ID; res.Change.Op == membership.OpRemove && id != r.Config.ID {
 		r.forget(id)
 	}

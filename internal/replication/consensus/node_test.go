@@ -61,7 +61,7 @@ func newTestNode(t testing.TB, silent ...uint64) *testNode {
 // restoreTestNode starts the member with other data on its disk.
 func restoreTestNode(t testing.TB, change func(*storage.Loaded), silent ...uint64) *testNode {
 	t.Helper()
-	peers := []membership.Peer{{ID: 1, URL: testURL(1)}, {ID: 2, URL: testURL(2)}, {ID: 3, URL: testURL(3)}}
+	peers := []membership.ClusterEntry{{ID: 1, URL: testURL(1)}, {ID: 2, URL: testURL(2)}, {ID: 3, URL: testURL(3)}}
 	m := membership.New("x", peers, nil)
 	n := &testNode{}
 	log, tasks := zap.NewNop(), wait.NewTaskQueue()
@@ -95,8 +95,8 @@ func restoreTestNode(t testing.TB, change func(*storage.Loaded), silent ...uint6
 	return n
 }
 
-func (n *testNode) table() *membership.Table { return n.View.Members.Load() }
-func (n *testNode) last() uint64             { return n.View.Last.Load() }
+func (n *testNode) table() *membership.Table { return n.Status.Members.Load() }
+func (n *testNode) last() uint64             { return n.Status.Last.Load() }
 
 // settle runs rounds until there is nothing left to do.
 func (n *testNode) settle(t testing.TB) {
@@ -209,8 +209,8 @@ func testBatch(key, value string) []byte {
 	return kv.AppendBatch(nil, 0, 0, 0, kv.AppendCommand(nil, &kv.Command{Op: kv.OpPut, Key: key, Value: []byte(value)}))
 }
 
-func change(op membership.Op, m membership.Member) membership.Change {
-	return membership.Change{Version: membership.ChangeVersion, Op: op, Member: m}
+func change(op membership.Op, m membership.Member) membership.TableChange {
+	return membership.TableChange{Version: membership.ChangeVersion, Op: op, Member: m}
 }
 
 // peerTypes are the types of messages that members exchange.

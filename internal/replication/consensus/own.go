@@ -54,7 +54,7 @@ func (r *Raft) ProposeCheckpoint() {
 	if r.own.checks.ClaimDue(*report, r.ticks) {
 		r.proposeChecksum(kv.Checksum{Member: r.Config.ID, Index: report.Compared.Index, Sum: report.Compared.Checksum})
 	}
-	alone := len(r.View.Members.Load().Members) < 2 && report.Status == consistency.Consistent
+	alone := len(r.Status.Members.Load().Members) < 2 && report.Status == consistency.Consistent
 	if alone || r.leadership.committedTerm != r.leadership.Term || !r.isLeader() ||
 		!r.own.checks.CheckpointDue(*report, r.ticks) {
 		return

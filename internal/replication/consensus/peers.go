@@ -34,7 +34,7 @@ func (t *tracker) newTerm() {
 
 // seen records a message from a member.
 func (t *tracker) seen(id uint64) {
-	if _, known := t.lastSeen[id]; known || t.View.Members.Load().Index(id) >= 0 {
+	if _, known := t.lastSeen[id]; known || t.Status.Members.Load().Index(id) >= 0 {
 		t.lastSeen[id] = t.ticks
 	}
 }
@@ -77,12 +77,12 @@ func (t *tracker) caughtUp(id uint64) (ok bool) {
 // watchVoters counts the voters that are alive. A leader also logs which are missing when that changes, and how many
 // more may fail.
 func (t *tracker) watchVoters() {
-	if t.past = append(t.past, t.View.Last.Load()); len(t.past) > 2*t.Config.ElectionTicks {
+	if t.past = append(t.past, t.Status.Last.Load()); len(t.past) > 2*t.Config.ElectionTicks {
 		t.past = t.past[1:]
 	}
-	voters := t.View.Members.Load().Voters()
+	voters := t.Status.Members.Load().Voters()
 	missing := slices.DeleteFunc(slices.Clone(voters), t.alive)
-	t.View.AliveVoters.Store(int64(len(voters) - len(missing)))
+	t.Status.AliveVoters.Store(int64(len(voters) - len(missing)))
 	if !t.leaderIsSettled() || slices.Equal(missing, t.missing) {
 		return
 	}
@@ -104,7 +104,7 @@ func (t *tracker) logNoLeader() {
 		return
 	}
 	var missing []string
-	for _, m := range t.View.Members.Load().Members {
+	for _, m := range t.Status.Members.Load().Members {
 		if m.ID != t.Config.ID && !t.Peers.Connected(m.ID) {
 			missing = append(missing, fmt.Sprintf("%d at %s", m.ID, m.PeerURLs[0]))
 		}
@@ -128,16 +128,16 @@ func (t *tracker) TransferTarget() uint64 {
 	return best
 }
 
-// Peer is what this member knows about another one.
-type Peer struct {
+// PeerStatus is what this member knows about another one.
+type PeerStatus struct {
 	Match       uint64 // last entry that it has acknowledged; 0 on followers
 	Alive       bool
 	LastContact time.Duration // time since its last message; negative: none since the start
 }
 
 // Peer returns what this member knows about another one.
-func (t *tracker) Peer(id uint64) Peer {
-	p := Peer{Alive: t.alive(id), LastContact: -1}
+func (t *tracker) Peer(id uint64) PeerStatus {
+	p := PeerStatus{Alive: t.alive(id), LastContact: -1}
 	t.node.WithProgress(func(of uint64, _ raft.ProgressType, pr progress.Progress) {
 		if of == id {
 			p.Match = pr.Match

@@ -106,14 +106,14 @@ func TestUnreachableVotersAreLogged(t *testing.T) {
 		{&five, []uint64{2, 3, 4}, "voters unreachable"},
 		{&five, []uint64{2, 3}, "one more failure will stop all writes"},
 	} {
-		n.View.Members.Store(x.table)
+		n.Status.Members.Store(x.table)
 		respond(x.alive...)
 		logged := logs.TakeAll()
 		if x.logged == "" && len(logged) > 0 ||
 			x.logged != "" && (len(logged) != 1 || !strings.Contains(logged[0].Message, x.logged)) {
 			t.Errorf("%d voters, responses from %v: logged %v, want %q", len(x.table.Members), x.alive, logged, x.logged)
 		}
-		if got := n.View.AliveVoters.Load(); got != int64(len(x.alive)+1) {
+		if got := n.Status.AliveVoters.Load(); got != int64(len(x.alive)+1) {
 			t.Errorf("%d voters count as alive, with responses from %v", got, x.alive)
 		}
 	}
@@ -140,7 +140,7 @@ func TestLeaderChangesAreCounted(t *testing.T) {
 // A committed entry that is replacing another one in the log is not on disk yet.
 func TestSplitCommitted(t *testing.T) {
 	n := newTestNode(t)
-	n.View.Last.Store(8)
+	n.Status.Last.Store(8)
 	committed := []*raftpb.Entry{entry(3, 1), entry(4, 1), entry(5, 2), entry(6, 2)}
 	for _, x := range []struct {
 		unsaved []*raftpb.Entry

@@ -29,7 +29,7 @@ func (p *proposer) readyToPropose() bool { return p.canPropose() && !p.delayForB
 // delayForBatch reports whether proposals wait for the append in flight, see proposal.BatchDelay.
 func (p *proposer) delayForBatch() bool {
 	return p.leadership.State == raft.StateLeader && p.Proposals.BatchDelay.Active(p.ticks) &&
-		p.View.Last.Load() > p.node.BasicStatus().GetCommit()
+		p.Status.Last.Load() > p.node.BasicStatus().GetCommit()
 }
 
 // canPropose reports whether raft would accept a proposal. Without a leader, raft drops proposals. They wait here
@@ -67,7 +67,7 @@ func (p *proposer) propose() {
 }
 
 // proposeBatch reports whether raft has taken the batch.
-func (p *proposer) proposeBatch(b *proposal.Batch) bool {
+func (p *proposer) proposeBatch(b *proposal.OpenBatch) bool {
 	if err := p.node.Propose(b.Data); err != nil {
 		p.dropped = true
 		return false

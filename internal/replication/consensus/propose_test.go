@@ -126,7 +126,7 @@ func TestFollowerForwards(t *testing.T) {
 	}
 	propose(2)
 	applied := func(seq uint64) {
-		n.Proposals.Applied(&kv.Batch{Node: 1, Incarnation: 1, Seq: seq}, n.Proposals.Open()[0].Data)
+		n.Proposals.Applied(&kv.Batch{Member: 1, Incarnation: 1, Seq: seq}, n.Proposals.Open()[0].Data)
 	}
 	applied(1) // the second batch is in flight, and no append has arrived since it was sent
 	propose(2)

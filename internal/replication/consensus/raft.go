@@ -9,7 +9,7 @@
 //	r.Saved(rd)                 // now r.Acks may be sent
 //	r.Advance(rd)
 //
-// All methods of Raft belong to one goroutine, the raft loop, except Check and CheckSnapshot. Others read View.
+// All methods of Raft belong to one goroutine, the raft loop, except Check and CheckSnapshot. Others read Status.
 //
 // The parts of Raft share core: proposer (propose.go), reader (reads.go), changer (members.go), tracker (peers.go) and
 // stallDetector (stall.go).
@@ -78,8 +78,8 @@ type Options struct {
 	Consistency *wait.Value[consistency.Status]
 }
 
-// View is what the raft loop publishes for other goroutines.
-type View struct {
+// RaftStatus is what the raft loop publishes for other goroutines.
+type RaftStatus struct {
 	Soft        wait.Value[SoftState]
 	Members     atomic.Pointer[membership.Table] // as of the last committed change
 	Committed   atomic.Uint64                    // last committed entry
@@ -90,7 +90,7 @@ type View struct {
 	Stall       atomic.Pointer[Stall] // followers that receive no log entries; nil: none
 }
 
-func (v *View) setLast(index, term uint64) {
+func (v *RaftStatus) setLast(index, term uint64) {
 	v.Last.Store(index)
 	v.LastTerm.Store(term)
 }
@@ -112,7 +112,7 @@ type leadership struct {
 // core is the state that the parts of Raft share.
 type core struct {
 	Options
-	View   *View
+	Status *RaftStatus
 	node   *raft.RawNode
 	memLog *MemLog // the log in memory, from which followers are sent entries
 
@@ -140,7 +140,7 @@ type Raft struct {
 func New(o Options, disk *storage.Loaded) (*Raft, error) {
 	cfg := &o.Config
 	o.Reads.clock = o.Now
-	c := &core{Options: o, View: &View{}}
+	c := &core{Options: o, Status: &RaftStatus{}}
 	r := &Raft{core: c, tracker: newTracker(c)}
 	r.proposer, r.reader, r.changer = proposer{core: c}, reader{core: c, leases: &r.own.ticks}, changer{core: c, tracker: r.tracker}
 	r.stalls = stallDetector{core: c, tracker: r.tracker, followers: map[uint64]*follower{}}
@@ -157,11 +157,11 @@ func New(o Options, disk *storage.Loaded) (*Raft, error) {
 	if members == nil { // a joining member that waits for its first snapshot
 		members = &membership.Table{ClusterID: disk.Meta.ClusterID}
 	}
-	r.View.Members.Store(members)
-	r.View.Soft.Store(r.leadership.SoftState)
-	r.View.Snapshot.Store(disk.Snap.Index)
-	r.View.setLast(disk.Last(), disk.LastTerm())
-	r.View.Committed.Store(disk.Hard.GetCommit())
+	r.Status.Members.Store(members)
+	r.Status.Soft.Store(r.leadership.SoftState)
+	r.Status.Snapshot.Store(disk.Snap.Index)
+	r.Status.setLast(disk.Last(), disk.LastTerm())
+	r.Status.Committed.Store(disk.Hard.GetCommit())
 	if err := r.restoreLog(disk); err != nil {
 		return nil, err
 	}
@@ -189,7 +189,7 @@ func New(o Options, disk *storage.Loaded) (*Raft, error) {
 }
 
 func (r *Raft) restoreLog(disk *storage.Loaded) error {
-	r.memLog = newMemLog(r.View.Members.Load, r.WantSnapshot)
+	r.memLog = newMemLog(r.Status.Members.Load, r.WantSnapshot)
 	r.memLog.maxHeld = min(r.memLog.maxHeld, r.Config.MaxReplay())
 	if disk.Snap.Index > 0 {
 		if err := r.memLog.ApplySnapshot(disk.Snap.Raft()); err != nil {
@@ -348,7 +348,7 @@ func (r *Raft) updateLeadership(rd raft.Ready) {
 			r.own.ticks.Forget()
 		}
 		l.Vote = rd.HardState.GetVote()
-		r.View.Committed.Store(rd.HardState.GetCommit())
+		r.Status.Committed.Store(rd.HardState.GetCommit())
 		r.Proposals.BatchDelay.Committed(rd.HardState.GetCommit(), r.Now())
 	}
 	if l.SoftState == before {
@@ -357,7 +357,7 @@ func (r *Raft) updateLeadership(rd raft.Ready) {
 	if l.Lead != before.Lead {
 		l.Since = r.Now()
 	}
-	r.View.Soft.Store(l.SoftState)
+	r.Status.Soft.Store(l.SoftState)
 	r.proposer.dropped = false
 	if l.Lead != before.Lead {
 		l.since = r.ticks
@@ -381,7 +381,7 @@ func (r *Raft) logLeader(before uint64) {
 // splitCommitted separates committed entries that are on this disk from those that are among rd.Entries, some of them
 // in place of others. Without asynchronous storage, raft returns both.
 func (r *Raft) splitCommitted(rd raft.Ready) (onDisk, fresh []*raftpb.Entry) {
-	ents, saved := rd.CommittedEntries, r.View.Last.Load()
+	ents, saved := rd.CommittedEntries, r.Status.Last.Load()
 	if len(rd.Entries) > 0 {
 		saved = min(saved, rd.Entries[0].GetIndex()-1)
 	}
@@ -405,7 +405,7 @@ func (r *Raft) Saved(rd Ready) error {
 			return err
 		}
 		last := rd.Entries[len(rd.Entries)-1]
-		r.View.setLast(last.GetIndex(), last.GetTerm())
+		r.Status.setLast(last.GetIndex(), last.GetTerm())
 	}
 	r.unsaved.acks, r.unsaved.next = r.unsaved.next, nil
 	return r.finishRecovery()
@@ -448,7 +448,7 @@ func (r *Raft) campaignIfSoleVoter() {
 }
 
 func (c *core) isSoleVoter() bool {
-	return slices.Equal(c.View.Members.Load().Voters(), []uint64{c.Config.ID})
+	return slices.Equal(c.Status.Members.Load().Voters(), []uint64{c.Config.ID})
 }
 
 // isLeader reports whether this member is the leader at this moment. leadership is as of the last Ready: a message

@@ -31,7 +31,7 @@ func (r *reader) request() {
 	if !r.canRead() {
 		return
 	}
-	ctx := r.Reads.Next(r.ticks, r.View.Committed.Load())
+	ctx := r.Reads.Next(r.ticks, r.Status.Committed.Load())
 	if ctx == nil {
 		return
 	}

@@ -69,7 +69,7 @@ func TestReadsWithoutHeartbeats(t *testing.T) {
 				m := membership.Member{ID: id + 1, Learner: id >= uint64(row.voters)}
 				table.Members = append(table.Members[:id:id], m)
 			}
-			n.View.Members.Store(&table)
+			n.Status.Members.Store(&table)
 			n.sent = nil
 			read := message(raftpb.MsgReadIndex, row.from, 0)
 			read.Term, read.Entries = nil, []*raftpb.Entry{{Data: []byte("context")}}

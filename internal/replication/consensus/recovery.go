@@ -23,7 +23,7 @@ import (
 func (r *Raft) Recovery() *recovery.Recovery { return r.recovery }
 
 func (r *Raft) queryPeers() {
-	for _, id := range r.recovery.PeersToQuery(r.ticks, r.View.Members.Load()) {
+	for _, id := range r.recovery.PeersToQuery(r.ticks, r.Status.Members.Load()) {
 		r.queryPeer(id)
 	}
 }
@@ -36,7 +36,7 @@ func (r *Raft) queryPeer(id uint64) { r.Peers.Query(id, r.recovery.Start(id, r.p
 func (r *Raft) promised() messages.Promise {
 	p := messages.Promise{Term: r.leadership.Term, Vote: r.leadership.Vote}
 	if r.leadership.State == raft.StateLeader {
-		p.Index = r.View.Last.Load()
+		p.Index = r.Status.Last.Load()
 	} else if acked := r.unsaved.last; acked.term == p.Term {
 		p.Index = acked.index
 	}
@@ -47,7 +47,7 @@ func (r *Raft) promised() messages.Promise {
 func (r *Raft) ownLog() recovery.Own {
 	st := r.node.BasicStatus()
 	return recovery.Own{
-		Tick: r.ticks, Term: st.GetTerm(), Vote: st.GetVote(), Last: r.View.Last.Load(), TermAt: r.memLog.Term,
+		Tick: r.ticks, Term: st.GetTerm(), Vote: st.GetVote(), Last: r.Status.Last.Load(), TermAt: r.memLog.Term,
 		SoleVoter: r.isSoleVoter(),
 	}
 }
@@ -66,7 +66,7 @@ func (r *Raft) logRollbackAndStepDown(index uint64) {
 		"this member's log lacks entries that it had acknowledged: its machine or data directory was rolled back, or "+
 			"another process is using a copy of it and must be stopped. This member is recovering, and will vote again "+
 			"when it has caught up",
-		zap.Uint64("last", r.View.Last.Load()), zap.Uint64("acknowledged", index))
+		zap.Uint64("last", r.Status.Last.Load()), zap.Uint64("acknowledged", index))
 	if st := r.node.BasicStatus(); st.RaftState == raft.StateLeader {
 		r.skipTerms(st.GetTerm())
 	}
@@ -77,7 +77,7 @@ func (r *Raft) finishRecovery() error {
 	if !r.recovery.Active() {
 		return nil
 	}
-	last := r.View.Last.Load()
+	last := r.Status.Last.Load()
 	term, err := r.memLog.Term(last)
 	if err != nil {
 		return fmt.Errorf("term of the last entry: %w", err)
@@ -93,7 +93,7 @@ func (r *Raft) Progress(q messages.Start) *messages.Progress {
 	r.compared(q.Member, r.recovery.HandleQuery(q, r.ownLog()))
 	p := &messages.Progress{
 		Member:   r.Config.ID,
-		Members:  r.View.Members.Load(),
+		Members:  r.Status.Members.Load(),
 		Term:     r.leadership.Term,
 		Changing: r.hasUnappliedVoterChange(),
 		Start:    r.recovery.Start(q.Member, r.promised()),
@@ -135,7 +135,7 @@ func (r *Raft) HandleProgress(p *messages.Progress) {
 // hasUnappliedVoterChange reports whether the log may contain a membership change that is not in the member table yet
 // and that allows entries to be committed without this member.
 func (r *Raft) hasUnappliedVoterChange() bool {
-	first, last := r.node.BasicStatus().Applied+1, r.View.Last.Load()
+	first, last := r.node.BasicStatus().Applied+1, r.Status.Last.Load()
 	if first > last {
 		return false
 	}

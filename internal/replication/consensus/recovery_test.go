@@ -213,7 +213,7 @@ func TestLastTerm(t *testing.T) {
 	m := message(raftpb.MsgApp, 2, 5)
 	m.Index, m.LogTerm, m.Entries = new(uint64(1)), new(uint64(1)), []*raftpb.Entry{entry(2, 3)}
 	n.take(t, m)
-	if index, term := n.last(), n.View.LastTerm.Load(); index != 2 || term != 3 {
+	if index, term := n.last(), n.Status.LastTerm.Load(); index != 2 || term != 3 {
 		t.Errorf("the last entry has index %d and term %d, want 2 and 3", index, term)
 	}
 }
@@ -238,7 +238,7 @@ func TestUnappliedChangeIsReported(t *testing.T) {
 			want   bool
 		}{{entry(2, 2), 1, false}, {e, 2, x.reported}, {entry(4, 2), 3, false}} {
 			m := message(raftpb.MsgApp, 2, 2)
-			m.Index, m.LogTerm = new(n.last()), new(n.View.LastTerm.Load())
+			m.Index, m.LogTerm = new(n.last()), new(n.Status.LastTerm.Load())
 			m.Entries, m.Commit = []*raftpb.Entry{step.entry}, new(step.commit)
 			n.take(t, m)
 			if got := n.Progress(messages.Start{Member: 2}).Changing; got != step.want {

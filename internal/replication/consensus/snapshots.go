@@ -25,7 +25,7 @@ type snapshots struct {
 // SnapshotSaved is called when a snapshot of the state machine is on disk and recorded in the log.
 func (r *Raft) SnapshotSaved(s *raftpb.Snapshot, bytes int64) {
 	r.memLog.newest, r.snapshots.stateBytes = s, bytes
-	r.View.Snapshot.Store(s.GetMetadata().GetIndex())
+	r.Status.Snapshot.Store(s.GetMetadata().GetIndex())
 	r.trimLog()
 }
 
@@ -36,9 +36,9 @@ func (r *Raft) SnapshotInstalled(s *raftpb.Snapshot, members *membership.Table) 
 	}
 	index := s.GetMetadata().GetIndex()
 	r.leadership.committedTerm = s.GetMetadata().GetTerm()
-	r.View.setLast(index, s.GetMetadata().GetTerm())
-	r.View.Snapshot.Store(index)
-	r.View.Members.Store(members)
+	r.Status.setLast(index, s.GetMetadata().GetTerm())
+	r.Status.Snapshot.Store(index)
+	r.Status.Members.Store(members)
 	return nil
 }
 
@@ -68,7 +68,7 @@ func (r *Raft) SnapshotLost(index, newest uint64) bool {
 		return false // it may just have been deleted
 	}
 	r.WithdrawSnapshot()
-	r.View.Snapshot.Store(newest)
+	r.Status.Snapshot.Store(newest)
 	r.WantSnapshot()
 	return true
 }

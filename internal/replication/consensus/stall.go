@@ -156,7 +156,7 @@ func (d *stallDetector) tickFollower() {
 
 func (d *stallDetector) publish(s *Stall) {
 	d.reported = s
-	d.View.Stall.Store(s)
+	d.Status.Stall.Store(s)
 }
 
 func (d *stallDetector) ticksIn(t time.Duration) uint64 { return uint64(t / d.Config.TickInterval) }
@@ -172,7 +172,7 @@ func (d *stallDetector) look() *Stall {
 	if len(s.Members) == 0 {
 		return nil
 	}
-	voters := d.View.Members.Load().Voters()
+	voters := d.Status.Members.Load().Voters()
 	useful := slices.DeleteFunc(slices.Clone(voters), func(id uint64) bool {
 		return slices.Contains(s.Members, id) || !d.tracker.alive(id)
 	})
@@ -191,7 +191,7 @@ func (d *stallDetector) hasStalled(id uint64, pr progress.Progress) bool {
 	first, _ := d.memLog.FirstIndex() // never returns an error
 	needsSnapshot := pr.State == progress.StateSnapshot || pr.Next < first
 	switch {
-	case pr.Match > f.match || pr.Match >= d.View.Last.Load():
+	case pr.Match > f.match || pr.Match >= d.Status.Last.Load():
 		*f = follower{match: pr.Match, since: d.ticks, answered: f.answered}
 	case f.stalled:
 	case d.ticks-f.answered > uint64(d.Config.ElectionTicks), needsSnapshot && f.failed < snapshotTries:
@@ -210,7 +210,7 @@ func (d *stallDetector) hasStalled(id uint64, pr progress.Progress) bool {
 // ackTimeout returns the number of ticks that a follower has to acknowledge an entry after match. It depends on the
 // size of the next message.
 func (d *stallDetector) ackTimeout(match uint64) uint64 {
-	next, err := d.memLog.Entries(match+1, d.View.Last.Load()+1, uint64(d.Config.MaxAppendBytes))
+	next, err := d.memLog.Entries(match+1, d.Status.Last.Load()+1, uint64(d.Config.MaxAppendBytes))
 	if err != nil { // it needs a snapshot
 		next = nil
 	}
@@ -234,10 +234,10 @@ func (d *stallDetector) giveUpLeadership() {
 			to, match = id, pr.Match
 		}
 	})
-	if match >= d.View.Last.Load() {
+	if match >= d.Status.Last.Load() {
 		votes++ // otherwise this member has more entries, and votes against it
 	}
-	if votes <= len(d.View.Members.Load().Voters())/2 {
+	if votes <= len(d.Status.Members.Load().Voters())/2 {
 		return
 	}
 	if d.ticks > d.next+d.ticksIn(maxPause) {

@@ -130,7 +130,7 @@ func (r *Raft) acceptReadIndex(m *raftpb.Message) bool {
 //
 // A member that was rolled back can forget a vote. It could then also confirm a round of heartbeats.
 func (r *Raft) isMajorityWith(id uint64) bool {
-	voters := r.View.Members.Load().Voters()
+	voters := r.Status.Members.Load().Voters()
 	return len(voters) <= 3 && id != r.Config.ID && slices.Contains(voters, id)
 }
 
@@ -157,7 +157,7 @@ func (r *Raft) acceptTimeoutNow(m *raftpb.Message) bool {
 // acknowledge it to the leader. It is enough to compare the last entry that both logs have, because two logs that share
 // an entry share all entries before it.
 func (r *Raft) acceptAppend(m *raftpb.Message) bool {
-	index, term, committed := m.GetIndex(), m.GetLogTerm(), r.View.Committed.Load()
+	index, term, committed := m.GetIndex(), m.GetLogTerm(), r.Status.Committed.Load()
 	if last := min(committed, index+uint64(len(m.GetEntries()))); last > index {
 		index, term = last, m.GetEntries()[last-index-1].GetTerm()
 	}
@@ -180,7 +180,7 @@ func (r *Raft) acceptHeartbeat(m *raftpb.Message) bool {
 		r.unsaved.deferred = append(r.unsaved.deferred, m)
 		return false
 	}
-	if m.GetCommit() > r.View.Last.Load() && m.GetTerm() >= r.leadership.Term {
+	if m.GetCommit() > r.Status.Last.Load() && m.GetTerm() >= r.leadership.Term {
 		if r.isReplyToLeader(m) {
 			r.reject(m, "it claims to be the leader in this leader's term")
 		} else {
@@ -199,7 +199,7 @@ func (r *Raft) acceptHeartbeat(m *raftpb.Message) bool {
 // acceptAppendResp rejects an acknowledgment of entries that this leader does not have: whatever a follower can
 // acknowledge was sent to it, and is on this disk by now.
 func (r *Raft) acceptAppendResp(m *raftpb.Message) bool {
-	if m.GetIndex() > r.View.Last.Load() && !m.GetReject() && r.isReplyToLeader(m) {
+	if m.GetIndex() > r.Status.Last.Load() && !m.GetReject() && r.isReplyToLeader(m) {
 		r.reject(m, "it acknowledges entries that this log does not have")
 		return false
 	}
@@ -239,7 +239,7 @@ func (r *Raft) reject(m *raftpb.Message, why string) {
 	r.Metrics.RefusedMessages.Inc()
 	r.Limited.Error("ignored a peer's message: "+why,
 		zap.String("type", m.GetType().String()), zap.Uint64("from", m.GetFrom()), zap.Uint64("term", m.GetTerm()),
-		zap.Uint64("index", m.GetIndex()), zap.Uint64("commit", m.GetCommit()), zap.Uint64("last", r.View.Last.Load()))
+		zap.Uint64("index", m.GetIndex()), zap.Uint64("commit", m.GetCommit()), zap.Uint64("last", r.Status.Last.Load()))
 }
 
 // majorityLostData explains what to do if a leader was elected that lacks entries which are committed here.

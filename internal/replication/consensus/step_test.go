@@ -22,7 +22,7 @@ func TestRejectedMessages(t *testing.T) {
 	n := newTestNode(t)
 	removed := *n.table()
 	removed.Removed = []uint64{8}
-	n.View.Members.Store(&removed)
+	n.Status.Members.Store(&removed)
 	learner := membership.Member{ID: 4, PeerURLs: []string{testURL(4)}, Learner: true}
 	cc, err := membership.EncodeChange(change(membership.OpAdd, learner))
 	if err != nil {

@@ -17,7 +17,7 @@
 // majority has diverged. It serves no requests until a restart or a snapshot from the leader gives it a new state. It
 // still votes and stores the log, which is not affected.
 //
-// All input comes from the log, so every replica reaches the same verdict. See docs/decisions/consistency.md for the
+// All input comes from the log, so every replica reaches the same conclusion. See docs/decisions/consistency.md for the
 // rationale.
 package consistency
 
@@ -45,14 +45,14 @@ type Checkpoint struct {
 
 // Checker determines the Status of this replica. Only the goroutine that applies the log may use it.
 type Checker struct {
-	standing   Status
-	newest     Checkpoint
-	compared   Checkpoint        // the previous one, which is being compared; Index 0: none
-	claims     map[uint64]uint64 // checksums at compared, by member
-	good       uint64
-	changed    bool            // the state may have changed since the newest checkpoint
-	pending    bool            // at the newest checkpoint, the state had changes that were not compared yet
-	dissenting map[uint64]bool // members known to differ from the majority
+	status   Status
+	newest   Checkpoint
+	compared Checkpoint        // the previous one, which is being compared; Index 0: none
+	claims   map[uint64]uint64 // checksums at compared, by member
+	good     uint64
+	changed  bool            // the state may have changed since the newest checkpoint
+	pending  bool            // at the newest checkpoint, the state had changes that were not compared yet
+	minority map[uint64]bool // members known to differ from the majority
 }
 
 // New returns a Checker for a state that was loaded from the snapshot at index.
@@ -65,21 +65,21 @@ func (c *Checker) Good() uint64 { return c.good }
 func (c *Checker) Changed() { c.changed = true }
 
 // Diverge records that this replica has found damage in its own state.
-func (c *Checker) Diverge() { c.standing = Diverged }
+func (c *Checker) Diverge() { c.status = Diverged }
 
-// Verdict is the result of applying a claim.
-type Verdict struct {
-	Status     Status
-	About      Checkpoint        // the checkpoint that was compared, with this replica's checksum
-	Claims     map[uint64]uint64 // all checksums so far, by member
-	Majority   uint64            // checksum of the majority; 0: there is none
-	Dissenters []uint64          // members that differ from the majority, each reported only once
+// Comparison is the result of applying a claim.
+type Comparison struct {
+	Status   Status
+	About    Checkpoint        // the checkpoint that was compared, with this replica's checksum
+	Claims   map[uint64]uint64 // all checksums so far, by member
+	Majority uint64            // checksum of the majority; 0: there is none
+	Minority []uint64          // members that differ from the majority, each reported only once
 }
 
 // Checkpoint applies a checkpoint entry. leader is the proposer's checksum at the previous checkpoint, and now is
 // this replica's state at the new one. t must be the member table at this entry.
-func (c *Checker) Checkpoint(leader kv.Checksum, now Checkpoint, t *membership.Table) Verdict {
-	if c.standing == Consistent && c.compared.Index > 0 {
+func (c *Checker) Checkpoint(leader kv.Checksum, now Checkpoint, t *membership.Table) Comparison {
+	if c.status == Consistent && c.compared.Index > 0 {
 		c.good = c.compared.Index
 	}
 	before := c.newest
@@ -88,36 +88,36 @@ func (c *Checker) Checkpoint(leader kv.Checksum, now Checkpoint, t *membership.T
 	if before.Comparable && leader.Index == before.Index {
 		c.compared, c.claims = before, map[uint64]uint64{}
 	}
-	return c.judge(leader, t)
+	return c.compare(leader, t)
 }
 
 // AddClaim applies a claim that was proposed separately, not in a checkpoint.
-func (c *Checker) AddClaim(claim kv.Checksum, t *membership.Table) Verdict {
+func (c *Checker) AddClaim(claim kv.Checksum, t *membership.Table) Comparison {
 	c.pending = true // the leader continues to propose checkpoints until there is a result
-	return c.judge(claim, t)
+	return c.compare(claim, t)
 }
 
-// judge adds a claim and applies the rule. It does not run again when the set of voters changes; the next checkpoint
+// compare adds a claim and applies the rule. It does not run again when the set of voters changes; the next checkpoint
 // does that.
-func (c *Checker) judge(claim kv.Checksum, t *membership.Table) Verdict {
+func (c *Checker) compare(claim kv.Checksum, t *membership.Table) Comparison {
 	if c.compared.Index == 0 || claim.Index != c.compared.Index || t == nil || t.Index(claim.Member) < 0 {
-		return Verdict{Status: c.standing}
+		return Comparison{Status: c.status}
 	}
 	c.claims[claim.Member] = claim.Sum
-	if c.standing == Diverged {
-		return Verdict{Status: Diverged}
+	if c.status == Diverged {
+		return Comparison{Status: Diverged}
 	}
-	v := Verdict{About: c.compared, Claims: c.claims}
+	v := Comparison{About: c.compared, Claims: c.claims}
 	majority, found := majority(t.Voters(), c.claims)
 	switch {
 	case found && majority != c.compared.Checksum:
-		c.standing, v.Majority = Diverged, majority
+		c.status, v.Majority = Diverged, majority
 	case found:
-		c.standing, v.Majority, v.Dissenters = Consistent, majority, c.dissenters()
+		c.status, v.Majority, v.Minority = Consistent, majority, c.updateMinority()
 	case c.contradicted():
-		c.standing = Suspect
+		c.status = Suspect
 	}
-	v.Status = c.standing
+	v.Status = c.status
 	return v
 }
 
@@ -144,16 +144,16 @@ func (c *Checker) contradicted() bool {
 	return false
 }
 
-// dissenters returns the members that differ from this replica and were not returned before.
-func (c *Checker) dissenters() (ids []uint64) {
+// updateMinority returns the members that differ from this replica and were not returned before.
+func (c *Checker) updateMinority() (ids []uint64) {
 	for id, sum := range c.claims {
 		if sum == c.compared.Checksum {
-			delete(c.dissenting, id)
-		} else if !c.dissenting[id] {
-			if c.dissenting == nil {
-				c.dissenting = map[uint64]bool{}
+			delete(c.minority, id)
+		} else if !c.minority[id] {
+			if c.minority == nil {
+				c.minority = map[uint64]bool{}
 			}
-			c.dissenting[id] = true
+			c.minority[id] = true
 			ids = append(ids, id)
 		}
 	}
@@ -172,8 +172,8 @@ type Report struct {
 func (c *Checker) Report(self uint64) Report {
 	sum, said := c.claims[self]
 	return Report{
-		Status: c.standing, Newest: c.newest, Compared: c.compared,
-		Wanted:  c.changed || c.pending || c.standing == Suspect,
+		Status: c.status, Newest: c.newest, Compared: c.compared,
+		Wanted:  c.changed || c.pending || c.status == Suspect,
 		Claimed: said && sum == c.compared.Checksum,
 	}
 }

@@ -55,7 +55,7 @@ func (r *replicas) claim(member uint64) {
 func (r *replicas) want(standings ...Status) {
 	r.t.Helper()
 	for i, m := range r.table.Members {
-		if got := r.checkers[m.ID].standing; got != standings[i] {
+		if got := r.checkers[m.ID].status; got != standings[i] {
 			r.t.Errorf("replica %d: %v, want %v", m.ID, got, standings[i])
 		}
 	}
@@ -101,8 +101,8 @@ func TestDissentersAreReportedOnce(t *testing.T) {
 		c.Checkpoint(kv.Checksum{Member: 1, Index: index - 1, Sum: 9}, Checkpoint{index, 9, true}, members)
 		c.AddClaim(kv.Checksum{Member: 2, Index: index - 1, Sum: 9}, members)
 		v := c.AddClaim(kv.Checksum{Member: 3, Index: index - 1, Sum: 7}, members)
-		if want := index == 2; slices.Contains(v.Dissenters, 3) != want {
-			t.Errorf("at checkpoint %d: %v", index-1, v.Dissenters)
+		if want := index == 2; slices.Contains(v.Minority, 3) != want {
+			t.Errorf("at checkpoint %d: %v", index-1, v.Minority)
 		}
 	}
 }

@@ -30,23 +30,23 @@ const (
 func (f *FSM) applyChecksum(index uint64, c kv.Checksum) {
 	if !c.Checkpoint {
 		f.skip(index)
-		f.applyVerdict(f.checker.AddClaim(c, f.members))
+		f.applyComparison(f.checker.AddClaim(c, f.members))
 		return
 	}
 	f.Data.Lock()
 	sum, comparable := f.Data.State.Checkpoint(index)
 	f.Data.Unlock()
 	own := consistency.Checkpoint{Index: index, Checksum: sum, Comparable: comparable}
-	f.applyVerdict(f.checker.Checkpoint(c, own, f.members))
+	f.applyComparison(f.checker.Checkpoint(c, own, f.members))
 }
 
-func (f *FSM) applyVerdict(v consistency.Verdict) {
-	for _, id := range v.Dissenters {
+func (f *FSM) applyComparison(v consistency.Comparison) {
+	for _, id := range v.Minority {
 		f.Log.Error(fmt.Sprintf("the data of member %d differs from the majority's; it stops serving clients; restart it, "+
 			"and replace it if this happens again (pontoon members remove %d, then add a new one)", id, id),
 			zap.Uint64("differs", id), zap.Uint64("at_entry", v.About.Index))
 	}
-	if v.Status == f.View.Consistency.Load() {
+	if v.Status == f.Status.Consistency.Load() {
 		return
 	}
 	switch v.Status {
@@ -55,7 +55,7 @@ func (f *FSM) applyVerdict(v consistency.Verdict) {
 			v.About.Index, v.Majority, v.About.Checksum))
 		f.quarantineSnapshots()
 	case consistency.Suspect:
-		f.View.Consistency.Store(consistency.Suspect)
+		f.Status.Consistency.Store(consistency.Suspect)
 		f.Log.Warn("members disagree about the data: "+
 			"reads and writes on this member wait until a majority of the voters agrees",
 			zap.Uint64("at_entry", v.About.Index), zap.Any("checksums", v.Claims))
@@ -68,22 +68,22 @@ func (f *FSM) applyVerdict(v consistency.Verdict) {
 
 // setConsistency ends a disagreement: waiting requests continue, and writes that were applied meanwhile return err.
 func (f *FSM) setConsistency(s consistency.Status, err error) {
-	f.View.Consistency.Store(s)
+	f.Status.Consistency.Store(s)
 	for _, reply := range f.heldReplies {
 		reply(err)
 	}
 	f.heldReplies = nil
-	f.View.SignalChanges()
+	f.Status.SignalChanges()
 }
 
 // markDiverged stops serving clients until the data is replaced by a snapshot or a restart.
 func (f *FSM) markDiverged(why string) {
-	if f.View.Consistency.Load() == consistency.Diverged {
+	if f.Status.Consistency.Load() == consistency.Diverged {
 		return
 	}
 	f.checker.Diverge()
 	f.setConsistency(consistency.Diverged, errs.CommitTimeout) // the results of the writes are not known here
-	f.View.Watches.Discard()
+	f.Status.Watches.Discard()
 	f.WithdrawSnapshot()
 	f.Log.Error(fmt.Sprintf("the data of this member is wrong: %s. It no longer serves clients, but still votes and stores "+
 		"the log. Restart it: it then rebuilds its data from the last good snapshot and the log. If this happens again, check "+
@@ -103,7 +103,7 @@ func (f *FSM) MarkBroken(s Snapshot) {
 // quarantineSnapshots keeps the next start from loading snapshots that contradict the majority. Those of a member with
 // damaged memory are good: each was verified when it was written.
 func (f *FSM) quarantineSnapshots() {
-	files, err := f.Disk.QuarantineSnapshots(f.checker.Good(), f.View.Applied.At())
+	files, err := f.Disk.QuarantineSnapshots(f.checker.Good(), f.Status.Applied.At())
 	if err != nil {
 		f.Log.Error("could not quarantine snapshots with wrong data; delete them before the next start: "+
 			strings.Join(files, ", "), zap.Error(err))
@@ -115,9 +115,9 @@ func (f *FSM) quarantineSnapshots() {
 
 // resetConsistency starts to compare the data of an installed snapshot.
 func (f *FSM) resetConsistency(index uint64) {
-	was := f.View.Consistency.Load()
+	was := f.Status.Consistency.Load()
 	if was != consistency.Consistent {
-		f.View.Watches.Discard() // changes of the old data may be wrong
+		f.Status.Watches.Discard() // changes of the old data may be wrong
 	}
 	f.checker = consistency.New(index)
 	f.setConsistency(consistency.Consistent, errs.CommitTimeout)
@@ -128,11 +128,11 @@ func (f *FSM) resetConsistency(index uint64) {
 
 // publishReport publishes which comparisons to propose. It runs after each commit.
 func (f *FSM) publishReport() {
-	before, now := f.View.Report.Load(), f.checker.Report(f.Config.ID)
+	before, now := f.Status.Report.Load(), f.checker.Report(f.Config.ID)
 	if before != nil && *before == now {
 		return
 	}
-	f.View.Report.Store(&now)
+	f.Status.Report.Store(&now)
 	if now.Status != consistency.Consistent &&
 		(before == nil || now.Status != before.Status || now.Compared != before.Compared) {
 		f.CheckpointDue()
@@ -151,8 +151,8 @@ func (f *FSM) Scrub(ctx context.Context) {
 			return
 		}
 		start := time.Now()
-		_, state := f.Data.Present(true)
-		if err := kv.WriteSnapshot(io.Discard, nil, state); err != nil && f.View.Consistency.Load() != consistency.Diverged {
+		state := f.Data.Clone()
+		if err := kv.WriteSnapshot(io.Discard, nil, state); err != nil && f.Status.Consistency.Load() != consistency.Diverged {
 			select {
 			case f.Broken <- Snapshot{Header: storage.SnapshotHeader{Index: state.Applied()}, Err: err}:
 			case <-ctx.Done():

@@ -1,7 +1,7 @@
 // Package fsm is the replicated state machine of a member. It applies committed log entries to the data (package kv),
 // returns results to the proposers, compares the data with that of other members, and writes snapshots.
 //
-// All methods of FSM belong to one goroutine, except WriteSnapshot and Scrub. Others read View.
+// All methods of FSM belong to one goroutine, except WriteSnapshot and Scrub. Others read Status.
 package fsm
 
 import (
@@ -37,7 +37,7 @@ type Commit struct {
 type Options struct {
 	Config    config.Config
 	Disk      Disk
-	View      *View
+	Status    *ApplyStatus
 	Data      *replica.Replica
 	Quota     *quota.Monitor
 	Proposals *proposal.Queue // proposers wait there for results
@@ -93,8 +93,8 @@ func New(o Options, members *membership.Table, disk *storage.Loaded) *FSM {
 	f.Data.TickAhead = leaseclock.MaxAhead(o.Config.TickInterval)
 	f.since.data = disk.State.Memory()
 	f.Quota.SetData(f.since.data)
-	f.View.Applied.Advance(disk.State.Applied())
-	f.View.Revision.Advance(uint64(disk.State.Revision()))
+	f.Status.Applied.Advance(disk.State.Applied())
+	f.Status.Revision.Advance(uint64(disk.State.Revision()))
 	f.publishClock()
 	disk.State.BeforeDrop(f.keepChanges)
 	return f
@@ -102,8 +102,8 @@ func New(o Options, members *membership.Table, disk *storage.Loaded) *FSM {
 
 // keepChanges passes changes to the watches before the history of the data drops all revisions up to to.
 func (f *FSM) keepChanges(changes kv.History, to int64) {
-	if f.View.Consistency.Load() != consistency.Diverged && f.View.Watches.Keep(changes, to) {
-		f.View.SignalChanges()
+	if f.Status.Consistency.Load() != consistency.Diverged && f.Status.Watches.Keep(changes, to) {
+		f.Status.SignalChanges()
 	}
 }
 
@@ -148,9 +148,9 @@ func (f *FSM) apply(c *Commit) error {
 	}
 	f.publishClock()
 	f.publishReport()
-	f.View.Applied.Advance(index)
-	if f.View.Revision.Advance(uint64(revision)); f.View.Watches.Len() > 0 {
-		f.View.SignalChanges()
+	f.Status.Applied.Advance(index)
+	if f.Status.Revision.Advance(uint64(revision)); f.Status.Watches.Len() > 0 {
+		f.Status.SignalChanges()
 	}
 	return nil
 }
@@ -175,7 +175,7 @@ func (f *FSM) applyEntry(e *raftpb.Entry, changes []membership.Applied) error {
 		f.applyChecksum(index, sum)
 		return nil
 	}
-	if f.members != nil && f.members.IsRemoved(f.batch.Node) || !leaseclock.Allows(&f.batch, e.GetTerm()) {
+	if f.members != nil && f.members.IsRemoved(f.batch.Member) || !leaseclock.Allows(&f.batch, e.GetTerm()) {
 		// The replay window of a removed member is gone (ForgetNode), so a batch that it proposed twice could be applied
 		// twice. No one is waiting for it anymore.
 		f.skip(index)
@@ -211,7 +211,7 @@ func (f *FSM) applyChange(c membership.Applied) {
 }
 
 // reply returns the results of a batch to its proposers.
-func (f *FSM) reply(b *proposal.Batch) {
+func (f *FSM) reply(b *proposal.OpenBatch) {
 	for i, p := range b.Proposals {
 		r := f.results[i]
 		if r.Duplicate {
@@ -219,7 +219,7 @@ func (f *FSM) reply(b *proposal.Batch) {
 			p.Finish(kv.Result{}, errs.CommitTimeout)
 			continue
 		}
-		switch f.View.Consistency.Load() {
+		switch f.Status.Consistency.Load() {
 		case consistency.Consistent:
 			p.Finish(r, nil)
 		case consistency.Suspect:
@@ -236,12 +236,12 @@ func (f *FSM) publishClock() {
 	f.Data.RLock()
 	st := f.Data.State
 	r := leaseclock.Reading{Term: f.term, Applied: st.Applied(), Clock: st.Clock(),
-		Active: st.Leases()+st.Kept() > 0 || st.NeedsToken()}
+		Active: st.Leases()+st.StoredResults() > 0 || st.NeedsToken()}
 	if r.Active {
 		r.Unstarted, r.Next = st.Pending()
 	}
 	f.Data.RUnlock()
-	old := f.View.Clock.Load()
+	old := f.Status.Clock.Load()
 	if r.Inherited = r.Unstarted || r.Next != 0; old != nil && old.Term == r.Term {
 		r.Inherited = old.Inherited
 	}
@@ -252,7 +252,7 @@ func (f *FSM) publishClock() {
 	if old != nil && old.Clock == r.Clock {
 		r.At = old.At
 	}
-	f.View.Clock.Store(&r)
+	f.Status.Clock.Store(&r)
 	if r.Overdue() { // one tick deletes a limited number of keys, and there are more
 		f.TickDue()
 	}

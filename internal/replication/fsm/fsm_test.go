@@ -26,11 +26,11 @@ import (
 
 // newTestFSM returns an empty state machine of member 1 of three. Its snapshots are counted, but not written.
 func newTestFSM() (f *FSM, snapshots *int) {
-	peers := []membership.Peer{{ID: 1, URL: "http://a:1"}, {ID: 2, URL: "http://b:1"}, {ID: 3, URL: "http://c:1"}}
+	peers := []membership.ClusterEntry{{ID: 1, URL: "http://a:1"}, {ID: 2, URL: "http://b:1"}, {ID: 3, URL: "http://c:1"}}
 	members := membership.New("x", peers, nil)
 	state := kv.NewState()
 	f = New(Options{
-		Config: config.Default(), View: NewView(nil), Data: &replica.Replica{State: state}, Quota: &quota.Monitor{},
+		Config: config.Default(), Status: NewApplyStatus(nil), Data: &replica.Replica{State: state}, Quota: &quota.Monitor{},
 		Proposals: proposal.NewQueue(1, 1, 1<<20, func() {}), Log: zap.NewNop(),
 		Metrics: metrics.New(prometheus.NewRegistry()), Now: time.Now,
 	}, members, &storage.Loaded{State: state})
@@ -48,7 +48,7 @@ func TestBatchOfARemovedMember(t *testing.T) {
 		data := kv.AppendBatch(nil, 3, 1, 1, kv.AppendCommand(nil, &kv.Command{Op: kv.OpPut, Key: "k"}))
 		return &Commit{Entries: []*raftpb.Entry{{Index: new(index), Term: new(uint64(1)), Data: data}}}
 	}
-	remove := membership.Change{Version: membership.ChangeVersion, Op: membership.OpRemove, Member: membership.Member{ID: 3}}
+	remove := membership.TableChange{Version: membership.ChangeVersion, Op: membership.OpRemove, Member: membership.Member{ID: 3}}
 	after, err := f.members.Apply(remove)
 	if err != nil {
 		t.Fatal(err)
@@ -62,7 +62,7 @@ func TestBatchOfARemovedMember(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if at, rev := f.View.Applied.At(), f.Data.State.Revision(); at != 4 || rev != 1 {
+	if at, rev := f.Status.Applied.At(), f.Data.State.Revision(); at != 4 || rev != 1 {
 		t.Errorf("after a write that was proposed twice: revision %d at entry %d", rev, at)
 	}
 }
@@ -79,7 +79,7 @@ func TestNoSnapshotAfterAFailure(t *testing.T) {
 	if err := f.Process(bad); err == nil {
 		t.Error("garbage was applied")
 	}
-	if f.commit(t, nil); f.View.Applied.At() != 0 {
+	if f.commit(t, nil); f.Status.Applied.At() != 0 {
 		t.Error("a later entry was applied")
 	}
 	if f.Snapshot(); *snapshots != 1 {
@@ -112,7 +112,7 @@ func TestErrorInReplacedData(t *testing.T) {
 	f, _ := newTestFSM()
 	f.loaded = 5
 	f.MarkBroken(Snapshot{Header: storage.SnapshotHeader{Index: 4}, Err: kv.ErrBroken})
-	if st := f.View.Consistency.Load(); st != consistency.Consistent {
+	if st := f.Status.Consistency.Load(); st != consistency.Consistent {
 		t.Errorf("consistency: %v", st)
 	}
 }
@@ -146,7 +146,7 @@ func TestWatchesOutliveHistory(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	w, err := f.View.Watches.Add(watch.Filter{Prefixes: []string{""}}, 0)
+	w, err := f.Status.Watches.Add(watch.Filter{Prefixes: []string{""}}, 0)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -163,11 +163,11 @@ func TestWatchesOutliveHistory(t *testing.T) {
 		entry(kv.Command{Op: kv.OpHistory}), entry(kv.Command{Op: kv.OpPut, Key: "4"}),
 	}})
 	select {
-	case <-f.View.Changes:
+	case <-f.Status.Changes:
 	default:
 		t.Error("the dispatcher was not notified")
 	}
-	f.View.Watches.PublishHistory(f.Data.State.History(), 1)
+	f.Status.Watches.PublishHistory(f.Data.State.History(), 1)
 	got := make([]watch.Message, 4)
 	n, st := w.Take(got)
 	keys := ""
@@ -209,7 +209,7 @@ func TestSnapshotsOfWrongDataAreQuarantined(t *testing.T) {
 	// checkpoint is proposed by member 2, whose checksum at the last checkpoint differs from this member's by diff.
 	checkpoint := func(diff uint64) {
 		c := kv.Checksum{Member: 2, Checkpoint: true}
-		if r := f.View.Report.Load(); r != nil && r.Newest.Comparable {
+		if r := f.Status.Report.Load(); r != nil && r.Newest.Comparable {
 			c.Index, c.Sum = r.Newest.Index, r.Newest.Checksum^diff
 		}
 		process(kv.AppendChecksum(nil, c))
@@ -222,12 +222,12 @@ func TestSnapshotsOfWrongDataAreQuarantined(t *testing.T) {
 	checkpoint(0)
 	checkpoint(1)
 	checkpoint(1)
-	if s := f.View.Consistency.Load(); s != consistency.Suspect {
+	if s := f.Status.Consistency.Load(); s != consistency.Suspect {
 		t.Fatalf("with one member that disagrees: %v", s)
 	}
-	compared := f.View.Report.Load().Compared
+	compared := f.Status.Report.Load().Compared
 	process(kv.AppendChecksum(nil, kv.Checksum{Member: 3, Index: compared.Index, Sum: compared.Checksum ^ 1}))
-	if s := f.View.Consistency.Load(); s != consistency.Diverged {
+	if s := f.Status.Consistency.Load(); s != consistency.Diverged {
 		t.Fatalf("with two members that disagree: %v", s)
 	}
 	if disk.good == 0 || disk.good >= wrong || disk.applied == 0 {
@@ -238,7 +238,7 @@ func TestSnapshotsOfWrongDataAreQuarantined(t *testing.T) {
 // commit applies the next log entry.
 func (f *FSM) commit(t *testing.T, data []byte) {
 	t.Helper()
-	e := &raftpb.Entry{Index: new(f.View.Applied.At() + 1), Term: new(uint64(1)), Data: data}
+	e := &raftpb.Entry{Index: new(f.Status.Applied.At() + 1), Term: new(uint64(1)), Data: data}
 	if err := f.Process(&Commit{Entries: []*raftpb.Entry{e}}); err != nil {
 		t.Fatal(err)
 	}
@@ -276,7 +276,7 @@ func wantUnknown(t *testing.T, p *proposal.Proposal) {
 func TestNoResultsFromWrongData(t *testing.T) {
 	f, _ := newTestFSM()
 	p, entry := f.propose(kv.Command{Op: kv.OpPut, Key: "k"})
-	f.View.Consistency.Store(consistency.Diverged)
+	f.Status.Consistency.Store(consistency.Diverged)
 	f.commit(t, entry)
 	wantUnknown(t, p)
 }
@@ -329,13 +329,13 @@ func TestSupersededWriteInSnapshot(t *testing.T) {
 // Data that is replaced before a majority has confirmed it reaches neither writers, nor watchers, nor snapshots.
 func TestSuspectDataIsReplaced(t *testing.T) {
 	f, snapshots := newTestFSM()
-	w, err := f.View.Watches.Add(watch.Filter{Keys: []string{"wrong"}}, 0)
+	w, err := f.Status.Watches.Add(watch.Filter{Keys: []string{"wrong"}}, 0)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer w.Close()
 	p, entry := f.propose(kv.Command{Op: kv.OpPut, Key: "wrong"})
-	f.View.Consistency.Store(consistency.Suspect)
+	f.Status.Consistency.Store(consistency.Suspect)
 	f.commit(t, entry)
 	if f.Snapshot(); *snapshots != 0 {
 		t.Error("a snapshot was started")
@@ -344,7 +344,7 @@ func TestSuspectDataIsReplaced(t *testing.T) {
 	right.Apply(9, &kv.Batch{Commands: []kv.Command{{Op: kv.OpPut, Key: "right"}}}, nil)
 	f.install(t, right)
 	wantUnknown(t, p)
-	f.View.Watches.PublishHistory(right.History(), 1)
+	f.Status.Watches.PublishHistory(right.History(), 1)
 	if n, _ := w.Take(make([]watch.Message, 1)); n != 0 {
 		t.Error("a watcher received the wrong change")
 	}
@@ -391,8 +391,8 @@ func TestPostponedSnapshotIsRetried(t *testing.T) {
 // The results for idempotency keys expire by the lease clock, so that clock runs even if there are no leases.
 func TestClockRunsForIdempotencyKeys(t *testing.T) {
 	f, _ := newTestFSM()
-	_, entry := f.propose(kv.Command{Op: kv.OpPut, Key: "k", Once: &kv.Once{Key: "once"}})
-	if f.commit(t, entry); !f.View.Clock.Load().Active {
+	_, entry := f.propose(kv.Command{Op: kv.OpPut, Key: "k", IdempotencyKey: &kv.IdempotencyKey{Key: "once"}})
+	if f.commit(t, entry); !f.Status.Clock.Load().Active {
 		t.Error("the clock is stopped")
 	}
 }

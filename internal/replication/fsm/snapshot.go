@@ -51,11 +51,11 @@ func (f *FSM) snapshotDue() bool {
 
 // Snapshot starts to write the current data to a file, unless another snapshot is being written.
 func (f *FSM) Snapshot() {
-	if f.failed || f.writing || f.View.Consistency.Load() != consistency.Consistent || time.Now().Before(f.notBefore) ||
+	if f.failed || f.writing || f.Status.Consistency.Load() != consistency.Consistent || time.Now().Before(f.notBefore) ||
 		f.members == nil || len(f.members.Members) == 0 {
 		return
 	}
-	_, state := f.Data.Present(true)
+	state := f.Data.Clone()
 	h := storage.SnapshotHeader{Index: state.Applied(), Term: f.term, Members: f.members}
 	if h.Index == 0 {
 		return
@@ -80,7 +80,7 @@ func (f *FSM) WriteSnapshot(h storage.SnapshotHeader, state *kv.State) {
 		f.Broken <- s
 		f.Written <- Snapshot{}
 		return
-	case err == nil && f.View.Consistency.Load() == consistency.Diverged:
+	case err == nil && f.Status.Consistency.Load() == consistency.Diverged:
 		f.Written <- Snapshot{} // a file that is not recorded in the log is never loaded
 		return
 	}

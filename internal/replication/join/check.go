@@ -70,7 +70,7 @@ func CheckRemoved(ctx context.Context, call transport.PeerClient, cfg config.Con
 // checkCluster first queries the peers in the list, because members may have moved while this one
 // was down, and then returns an error. last is the table after all changes in the log, committed or
 // not.
-func (m *Member) checkCluster(ctx context.Context, table, last *membership.Table) error {
+func (m *Starter) checkCluster(ctx context.Context, table, last *membership.Table) error {
 	cfg := m.Cfg
 	if cfg.Replace {
 		cfg.Cluster = withCurrentIDs(cfg, last)
@@ -133,7 +133,7 @@ func matchesTable(c *config.Config, table *membership.Table) (moved, ok bool) {
 // compareMembers logs the differences between --cluster and the table, with the commands that add
 // missing members. Members that are only in --cluster may have data of another cluster, so it then
 // calls checkOtherCluster.
-func (m *Member) compareMembers(ctx context.Context, table *membership.Table) error {
+func (m *Starter) compareMembers(ctx context.Context, table *membership.Table) error {
 	var differs, others []string
 	listed := map[uint64]bool{}
 	for _, p := range m.Cfg.Cluster {
@@ -168,7 +168,7 @@ func (m *Member) compareMembers(ctx context.Context, table *membership.Table) er
 // cluster. Otherwise, clients with this list would use two clusters. A cluster that is already
 // running takes precedence, so that nothing in use is stopped. If both are starting,
 // takesPrecedence decides.
-func (m *Member) checkOtherCluster(ctx context.Context, table *membership.Table, others []string) error {
+func (m *Starter) checkOtherCluster(ctx context.Context, table *membership.Table, others []string) error {
 	info := &transport.ClusterInfo{Member: m.Cfg.ID, Members: table, Cluster: describeCluster(m.Cfg)}
 	stop := serveWaiting(m.Peers, m.Clients, info, func() string { return "the member is starting" }, m.Log)
 	err := m.findOtherCluster(ctx, table, others)
@@ -177,7 +177,7 @@ func (m *Member) checkOtherCluster(ctx context.Context, table *membership.Table,
 }
 
 // findOtherCluster queries the peers for checkOtherCluster.
-func (m *Member) findOtherCluster(ctx context.Context, table *membership.Table, others []string) error {
+func (m *Starter) findOtherCluster(ctx context.Context, table *membership.Table, others []string) error {
 	for range 2 { // a member that is starting closes its port for a moment
 		var other *transport.QueryResult
 		for a := range m.Call.QueryAll(ctx, m.Cfg.OtherURLs()) {
@@ -217,9 +217,9 @@ func takesPrecedence(a, b *membership.Table) bool {
 
 // describeMembers returns the IDs and URLs of the members for log messages and errors.
 func describeMembers(cfg *config.Config, m *membership.Table) string {
-	var c []membership.Peer
+	var c []membership.ClusterEntry
 	for _, x := range m.Members {
-		c = append(c, membership.Peer{ID: x.ID, URL: cfg.Schemes(x.PeerURLs)[0]})
+		c = append(c, membership.ClusterEntry{ID: x.ID, URL: cfg.Schemes(x.PeerURLs)[0]})
 	}
 	return membership.DescribePeers(c)
 }

@@ -18,7 +18,7 @@ func TestForceNewClusterFromSoleVoter(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	table := membership.New("x", []membership.Peer{{ID: 1, URL: "http://127.0.0.1:1"}}, nil)
+	table := membership.New("x", []membership.ClusterEntry{{ID: 1, URL: "http://127.0.0.1:1"}}, nil)
 	if err := errors.Join(d.Bootstrap(1, table, kv.NewStore()), d.Recover(storage.UnknownTerm), d.Close()); err != nil {
 		t.Fatal(err)
 	}

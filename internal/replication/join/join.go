@@ -2,7 +2,7 @@
 // member with data continues in its cluster. A member without data joins a cluster whose table
 // contains it, or creates a new one.
 //
-//	m := &join.Member{Cfg: &cfg, Disk: disk, Log: log, Peers: peers, Clients: clients, Reopen: listen}
+//	m := &join.Starter{Cfg: &cfg, Disk: disk, Log: log, Peers: peers, Clients: clients, Reopen: listen}
 //	loaded, table, err := m.Start(ctx) // may wait for a long time
 //
 // Every error says what to do, and none suggests deleting data. See docs/decisions/beginning.md for
@@ -137,8 +137,8 @@ func (n *Joiner) queryMembers(ctx context.Context) (*membership.Table, map[uint6
 			missing[a.URL] = fmt.Errorf("%s is member %d of the cluster %s, but the cluster here is %s; "+
 				"use the same --cluster, --cluster-token and --initial-data for all members",
 				a.URL, a.Info.Member, a.Info.Cluster, describeCluster(&n.Cfg))
-		case !slices.Contains(n.Cfg.Cluster, membership.Peer{ID: a.Info.Member, URL: a.URL}):
-			i := slices.IndexFunc(n.Cfg.Cluster, func(p membership.Peer) bool { return p.URL == a.URL })
+		case !slices.Contains(n.Cfg.Cluster, membership.ClusterEntry{ID: a.Info.Member, URL: a.URL}):
+			i := slices.IndexFunc(n.Cfg.Cluster, func(p membership.ClusterEntry) bool { return p.URL == a.URL })
 			missing[a.URL] = fmt.Errorf("%s is the URL of member %d, but the node there was started with --id %d; "+
 				"correct its --id, or --cluster on all members", a.URL, n.Cfg.Cluster[i].ID, a.Info.Member)
 		default:
@@ -314,7 +314,7 @@ func command(cfg *config.Config, m *membership.Table, format string, args ...any
 // describeCluster describes a new cluster. All its members must have the same description, and
 // errors contain it.
 func describeCluster(cfg *config.Config) string {
-	byID := func(a, b membership.Peer) int { return cmp.Compare(a.ID, b.ID) }
+	byID := func(a, b membership.ClusterEntry) int { return cmp.Compare(a.ID, b.ID) }
 	peers := slices.SortedFunc(slices.Values(cfg.Cluster), byID)
 	return fmt.Sprintf("%q of %s", cfg.ClusterToken, membership.DescribePeers(peers))
 }
@@ -322,17 +322,17 @@ func describeCluster(cfg *config.Config) string {
 // Request is what a member without data sends to Path: its instance ID, or another change of the
 // table that it needs before.
 type Request struct {
-	Member uint64             `json:"member,string"`
-	Number uint64             `json:"number,string"`
-	First  *membership.Change `json:"first,omitempty"` // instead of the instance ID
+	Member uint64                  `json:"member,string"`
+	Number uint64                  `json:"number,string"`
+	First  *membership.TableChange `json:"first,omitempty"` // instead of the instance ID
 }
 
 // Change returns the requested change of the member table.
-func (r Request) Change() membership.Change {
+func (r Request) Change() membership.TableChange {
 	if r.First != nil {
 		return *r.First
 	}
-	return membership.Change{Op: membership.OpJoin, Member: membership.Member{ID: r.Member, InstanceID: r.Number}}
+	return membership.TableChange{Op: membership.OpJoin, Member: membership.Member{ID: r.Member, InstanceID: r.Number}}
 }
 
 // Path is the path on the peer port that accepts a Request.

@@ -39,8 +39,8 @@ func TestJoinErrors(t *testing.T) {
 	t.Cleanup(srv.Close)
 	down := "http://127.0.0.1:1"
 	cfg := config.Config{ID: 4}
-	cfg.Cluster = []membership.Peer{{ID: 1, URL: srv.URL}, {ID: 2, URL: down}, {ID: 4, URL: peerURL(4)}}
-	own := []membership.Peer{{ID: 4, URL: peerURL(4)}}
+	cfg.Cluster = []membership.ClusterEntry{{ID: 1, URL: srv.URL}, {ID: 2, URL: down}, {ID: 4, URL: peerURL(4)}}
+	own := []membership.ClusterEntry{{ID: 4, URL: peerURL(4)}}
 	member := func(id, url, number uint64) membership.Member {
 		return membership.Member{ID: id, PeerURLs: []string{peerURL(url)}, InstanceID: number}
 	}
@@ -66,7 +66,7 @@ func TestJoinErrors(t *testing.T) {
 		{table(member(4, 4, 8)), 200, cfg, "remove it (pontoon members remove 4 ", storage.ErrRefused},
 		{transport.ClusterInfo{Member: 1, Number: 3}, 200, cfg, "without --join", nil},
 		{"not found", 404, cfg, "--cluster needs the peer URLs", nil},
-		{nil, 200, config.Config{ID: 4, Cluster: append(own, membership.Peer{ID: 2, URL: down})},
+		{nil, 200, config.Config{ID: 4, Cluster: append(own, membership.ClusterEntry{ID: 2, URL: down})},
 			"no response from " + down, nil},
 		{nil, 200, config.Config{ID: 4, Cluster: own}, "--join requires", config.ErrUsage},
 	} {
@@ -86,14 +86,14 @@ func TestJoinErrors(t *testing.T) {
 // If a member is missing, the others wait and say for which one. Members with different lists also
 // wait.
 func TestJoinersWait(t *testing.T) {
-	var peers []membership.Peer
+	var peers []membership.ClusterEntry
 	all := make([]*Joiner, 2)
 	for i := range all {
 		cfg := config.Config{ID: uint64(i + 1), ClusterToken: "x"}
 		all[i] = &Joiner{Number: uint64(i + 1), MayBootstrap: true, Log: zap.NewNop(), Cfg: cfg}
-		peers = append(peers, membership.Peer{ID: uint64(i + 1), URL: newPeer(t, func() any { return all[i].info() })})
+		peers = append(peers, membership.ClusterEntry{ID: uint64(i + 1), URL: newPeer(t, func() any { return all[i].info() })})
 	}
-	all[0].Cfg.Cluster = append(slices.Clone(peers), membership.Peer{ID: 3, URL: "http://127.0.0.1:1"})
+	all[0].Cfg.Cluster = append(slices.Clone(peers), membership.ClusterEntry{ID: 3, URL: "http://127.0.0.1:1"})
 	all[1].Cfg.Cluster = peers
 	query := func(b *Joiner) string {
 		table, numbers, err := b.queryMembers(t.Context())
@@ -117,7 +117,7 @@ func TestJoinersWait(t *testing.T) {
 // A node that was started with the --id of another one is reported, before and after the cluster was created.
 func TestWrongID(t *testing.T) {
 	var info [2]transport.ClusterInfo
-	peers := []membership.Peer{
+	peers := []membership.ClusterEntry{
 		{ID: 1, URL: newPeer(t, func() any { return info[0] })}, {ID: 2, URL: newPeer(t, func() any { return info[1] })},
 	}
 	n := &Joiner{Number: 7, MayBootstrap: true, Log: zap.NewNop(), Cfg: config.Config{ID: 1, Cluster: peers}}
@@ -161,18 +161,18 @@ func hungPeer(t *testing.T) string {
 // A member that has lost its data cannot join, even if another peer hangs. A member that is in
 // --cluster but not in the cluster receives the command that adds it, only once.
 func TestJoinerIsRejected(t *testing.T) {
-	peers := []membership.Peer{{ID: 2, URL: peerURL(2)}, {ID: 3, URL: peerURL(3)}}
+	peers := []membership.ClusterEntry{{ID: 2, URL: peerURL(2)}, {ID: 3, URL: peerURL(3)}}
 	table := membership.New("x", peers, map[uint64]uint64{2: 5, 3: 7})
 	member := newPeer(t, func() any { return transport.ClusterInfo{Member: 2, Members: table} })
 	b := Joiner{Number: 7, MayBootstrap: true, Log: zap.NewNop(), Cfg: config.Config{ID: 3, ClusterToken: "x"}}
-	b.Cfg.Cluster = []membership.Peer{
+	b.Cfg.Cluster = []membership.ClusterEntry{
 		{ID: 1, URL: hungPeer(t)}, {ID: 2, URL: member}, {ID: 3, URL: peerURL(3)}, {ID: 4, URL: peerURL(4)},
 	}
 	if got, err := b.Enter(t.Context()); err != nil || got.ClusterID != table.ClusterID {
 		t.Errorf("with its instance ID: %v, %v", got, err)
 	}
 	sameMember := strings.Replace(member, "127.0.0.1", "localhost", 1)
-	b.Cfg.Cluster = append(b.Cfg.Cluster[1:], membership.Peer{ID: 5, URL: sameMember})
+	b.Cfg.Cluster = append(b.Cfg.Cluster[1:], membership.ClusterEntry{ID: 5, URL: sameMember})
 	b.Number = 8
 	_, err := b.Enter(t.Context())
 	if !errors.Is(err, storage.ErrRefused) || !strings.Contains(err.Error(), "if the data is lost") {
@@ -193,7 +193,7 @@ func TestRemoved(t *testing.T) {
 	table := &membership.Table{ClusterID: 7, Members: members, Removed: []uint64{4}}
 	member := newPeer(t, func() any { return transport.ClusterInfo{Member: 1, Members: table} })
 	cfg := config.Config{ID: 4}
-	cfg.Cluster = []membership.Peer{{ID: 2, URL: hungPeer(t)}, {ID: 1, URL: member}, {ID: 4, URL: peerURL(4)}}
+	cfg.Cluster = []membership.ClusterEntry{{ID: 2, URL: hungPeer(t)}, {ID: 1, URL: member}, {ID: 4, URL: peerURL(4)}}
 	removed := func(cluster uint64) error {
 		return CheckRemoved(t.Context(), transport.PeerClient{}, cfg, &membership.Table{ClusterID: cluster})
 	}
@@ -238,7 +238,7 @@ func TestAskTable(t *testing.T) {
 		{nil, nil},
 	} {
 		cfg := config.Config{ID: 1} // member 2 is down
-		cfg.Cluster = []membership.Peer{{ID: 1, URL: peerURL(1)}, {ID: 2, URL: "http://127.0.0.1:1"}}
+		cfg.Cluster = []membership.ClusterEntry{{ID: 1, URL: peerURL(1)}, {ID: 2, URL: "http://127.0.0.1:1"}}
 		for at, m := range tt.tables {
 			srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 				if err := json.NewEncoder(w).Encode(transport.ClusterInfo{Member: 2, Members: m}); err != nil {
@@ -246,7 +246,7 @@ func TestAskTable(t *testing.T) {
 				}
 			}))
 			t.Cleanup(srv.Close)
-			cfg.Cluster = append(cfg.Cluster, membership.Peer{ID: uint64(at + 3), URL: srv.URL})
+			cfg.Cluster = append(cfg.Cluster, membership.ClusterEntry{ID: uint64(at + 3), URL: srv.URL})
 		}
 		if got := AskTable(t.Context(), transport.PeerClient{}, cfg); !reflect.DeepEqual(got, tt.want) {
 			t.Errorf("%d: got %+v, want %+v", i, got, tt.want)
@@ -264,7 +264,7 @@ func FuzzSmallFiles(f *testing.F) {
 		}
 		return b
 	}
-	table := membership.New("x", []membership.Peer{{ID: 1, URL: peerURL(1)}, {ID: 2, URL: peerURL(2)}}, nil)
+	table := membership.New("x", []membership.ClusterEntry{{ID: 1, URL: peerURL(1)}, {ID: 2, URL: peerURL(2)}}, nil)
 	withoutURLs := &membership.Table{ClusterID: 1, Members: []membership.Member{{ID: 1}, {ID: 2}}}
 	for _, m := range []*membership.Table{table, withoutURLs} {
 		f.Add(encode(storage.SnapshotHeader{Index: 5, Term: 2, Members: m}))
@@ -312,7 +312,7 @@ func useTable(m *membership.Table) {
 	m.NextID()
 	for _, x := range m.Members {
 		_ = x.PeerURLs[0]
-		remove := membership.Change{Version: membership.ChangeVersion, Op: membership.OpRemove, Member: x}
+		remove := membership.TableChange{Version: membership.ChangeVersion, Op: membership.OpRemove, Member: x}
 		_, _ = m.Apply(remove) // removing the last voter fails
 	}
 }

@@ -30,7 +30,7 @@ func Identify(cfg *config.Config) {
 // withCurrentIDs returns the peers in --cluster with the IDs that they have in the table. With
 // --replace, the IDs of members change, but --cluster stays the same. If a peer is not in the table, and
 // its ID has become that of another peer, it gets one that no member has had.
-func withCurrentIDs(cfg *config.Config, table *membership.Table) []membership.Peer {
+func withCurrentIDs(cfg *config.Config, table *membership.Table) []membership.ClusterEntry {
 	peers, next := slices.Clone(cfg.Cluster), table.NextID()
 	for i, p := range peers {
 		owner := table.IDByURL(p.URL)
@@ -39,7 +39,7 @@ func withCurrentIDs(cfg *config.Config, table *membership.Table) []membership.Pe
 		case p.ID == cfg.ID || owner == cfg.ID:
 		case owner != 0:
 			peers[i].ID = owner
-		case slices.ContainsFunc(cfg.Cluster, func(p membership.Peer) bool { return slices.Contains(other.PeerURLs, p.URL) }):
+		case slices.ContainsFunc(cfg.Cluster, func(p membership.ClusterEntry) bool { return slices.Contains(other.PeerURLs, p.URL) }):
 			peers[i].ID = next
 			next++
 		}
@@ -52,7 +52,7 @@ func withCurrentIDs(cfg *config.Config, table *membership.Table) []membership.Pe
 func (n *Joiner) replace(ctx context.Context, url string, table *membership.Table) (_ *membership.Table, err error) {
 	own := n.Cfg.PeerURL()
 	for lost := table.IsRemoved(n.Cfg.ID); ; lost = true {
-		var c membership.Change
+		var c membership.TableChange
 		owner, taken := table.Get(table.IDByURL(own))
 		switch {
 		case taken && (owner.InstanceID == 0 || owner.InstanceID == n.Number):
@@ -67,9 +67,9 @@ func (n *Joiner) replace(ctx context.Context, url string, table *membership.Tabl
 			}
 			return table, nil
 		case taken:
-			c = membership.Change{Op: membership.OpRemove, Member: membership.Member{ID: owner.ID}, Silent: true}
+			c = membership.TableChange{Op: membership.OpRemove, Member: membership.Member{ID: owner.ID}, Silent: true}
 		case lost:
-			c = membership.Change{Op: membership.OpAdd,
+			c = membership.TableChange{Op: membership.OpAdd,
 				Member: membership.Member{PeerURLs: []string{own}, Learner: true, Promote: true}}
 		default:
 			return table, nil

@@ -20,9 +20,9 @@ import (
 // member that was never in the cluster is not added automatically.
 func TestReplace(t *testing.T) {
 	const instanceID = 9
-	peers := []membership.Peer{{ID: 1, URL: peerURL(1)}, {ID: 2, URL: peerURL(2)}, {ID: 3, URL: peerURL(3)}}
+	peers := []membership.ClusterEntry{{ID: 1, URL: peerURL(1)}, {ID: 2, URL: peerURL(2)}, {ID: 3, URL: peerURL(3)}}
 	lost := membership.New("x", peers, map[uint64]uint64{1: 5, 2: 6, 3: 7})
-	apply := func(m *membership.Table, c membership.Change) *membership.Table {
+	apply := func(m *membership.Table, c membership.TableChange) *membership.Table {
 		t.Helper()
 		c.Version = membership.ChangeVersion
 		next, err := m.Apply(m.AssignID(c))
@@ -32,10 +32,10 @@ func TestReplace(t *testing.T) {
 		return next
 	}
 	replacement := membership.Member{PeerURLs: []string{peerURL(2)}, Learner: true}
-	removed := apply(lost, membership.Change{Op: membership.OpRemove, Member: membership.Member{ID: 2}})
-	added := apply(removed, membership.Change{Op: membership.OpAdd, Member: replacement})
-	join := func(instance uint64) membership.Change {
-		return membership.Change{Op: membership.OpJoin, Member: membership.Member{ID: 4, InstanceID: instance}}
+	removed := apply(lost, membership.TableChange{Op: membership.OpRemove, Member: membership.Member{ID: 2}})
+	added := apply(removed, membership.TableChange{Op: membership.OpAdd, Member: replacement})
+	join := func(instance uint64) membership.TableChange {
+		return membership.TableChange{Op: membership.OpJoin, Member: membership.Member{ID: 4, InstanceID: instance}}
 	}
 	joined, again := apply(added, join(instanceID)), apply(added, join(8))
 	for _, x := range []struct {
@@ -71,7 +71,7 @@ func TestReplace(t *testing.T) {
 		}))
 		t.Cleanup(srv.Close)
 		cfg := config.Config{ID: x.id, Replace: true}
-		cfg.Cluster = []membership.Peer{{ID: 1, URL: srv.URL}, {ID: x.id, URL: peerURL(x.id)}}
+		cfg.Cluster = []membership.ClusterEntry{{ID: 1, URL: srv.URL}, {ID: x.id, URL: peerURL(x.id)}}
 		n := &Joiner{Number: instanceID, MayBootstrap: true, Log: zap.NewNop(), Cfg: cfg}
 		got, err := n.poll(t.Context())
 		if x.want == 0 {
@@ -98,12 +98,12 @@ func TestCurrentIDs(t *testing.T) {
 	}
 	cfg := &config.Config{ID: 4, Replace: true} // member 4 at URL 4 has data of member 6
 	for id := uint64(1); id <= 5; id++ {
-		cfg.Cluster = append(cfg.Cluster, membership.Peer{ID: id, URL: peerURL(id)})
+		cfg.Cluster = append(cfg.Cluster, membership.ClusterEntry{ID: id, URL: peerURL(id)})
 	}
 	cfg.Rename(6)
 	cfg.Cluster = withCurrentIDs(cfg, table)
 	got := membership.DescribePeers(cfg.Cluster)
-	want := membership.DescribePeers([]membership.Peer{
+	want := membership.DescribePeers([]membership.ClusterEntry{
 		{ID: 5, URL: peerURL(1)}, {ID: 4, URL: peerURL(2)}, {ID: 3, URL: peerURL(3)}, {ID: 6, URL: peerURL(4)},
 		{ID: 7, URL: peerURL(5)},
 	})
@@ -121,7 +121,7 @@ func TestCurrentIDsOfOtherURLs(t *testing.T) {
 	cfg := &config.Config{ID: 3, Replace: true}
 	for id := uint64(1); id <= 3; id++ {
 		table.Members = append(table.Members, membership.Member{ID: id, PeerURLs: []string{peerURL(id)}})
-		cfg.Cluster = append(cfg.Cluster, membership.Peer{ID: id, URL: peerURL(id + 10)})
+		cfg.Cluster = append(cfg.Cluster, membership.ClusterEntry{ID: id, URL: peerURL(id + 10)})
 	}
 	cfg.Cluster[2].URL = peerURL(3)
 	got := withCurrentIDs(cfg, table)

@@ -20,8 +20,8 @@ import (
 	"pontoon/internal/replication/transport"
 )
 
-// Member contains what is needed to start this member.
-type Member struct {
+// Starter contains what is needed to start this member.
+type Starter struct {
 	Cfg            *config.Config // Start may change ID (because of --replace) and Moved
 	Disk           *storage.Store
 	Log            *zap.Logger
@@ -32,7 +32,7 @@ type Member struct {
 
 // Start loads the data directory. If that is empty, the member first joins or creates a cluster.
 // The returned member table contains the peers to connect to until the log has been applied.
-func (m *Member) Start(ctx context.Context) (*storage.Loaded, *membership.Table, error) {
+func (m *Starter) Start(ctx context.Context) (*storage.Loaded, *membership.Table, error) {
 	table, err := m.initialize(ctx)
 	if err != nil {
 		return nil, nil, err
@@ -75,7 +75,7 @@ func (m *Member) Start(ctx context.Context) (*storage.Loaded, *membership.Table,
 
 // initialize creates the files of a member without data after it has joined or created a cluster,
 // and returns the member table. If there is data already, it returns nil.
-func (m *Member) initialize(ctx context.Context) (*membership.Table, error) {
+func (m *Starter) initialize(ctx context.Context) (*membership.Table, error) {
 	if m.Disk.Exists() {
 		return nil, nil
 	}
@@ -100,7 +100,7 @@ func (m *Member) initialize(ctx context.Context) (*membership.Table, error) {
 
 // initialData returns the data of a new cluster, and its cluster token. With --initial-data, the token contains the hash of
 // the data, so that members with different data never form a cluster.
-func (m *Member) initialData() (data *kv.State, token string, err error) {
+func (m *Starter) initialData() (data *kv.State, token string, err error) {
 	cfg := m.Cfg
 	if cfg.InitialData == "" {
 		return kv.NewStore(), cfg.ClusterToken, nil
@@ -127,7 +127,7 @@ func (m *Member) initialData() (data *kv.State, token string, err error) {
 
 // joinOrBootstrap waits until this member has joined a cluster or, if mayBootstrap is set, has
 // created one.
-func (m *Member) joinOrBootstrap(
+func (m *Starter) joinOrBootstrap(
 	ctx context.Context, number uint64, token string, mayBootstrap bool,
 ) (*membership.Table, error) {
 	n := &Joiner{Cfg: *m.Cfg, Number: number, MayBootstrap: mayBootstrap, Call: m.Call, Log: m.Log}

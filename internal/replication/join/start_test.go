@@ -32,7 +32,7 @@ import (
 // join.
 type site struct {
 	t     *testing.T
-	peers []membership.Peer
+	peers []membership.ClusterEntry
 	dirs  []string
 	data  []string // file for --initial-data; empty: none
 	runs  map[uint64]*started
@@ -56,7 +56,7 @@ func newSite(t *testing.T, n int) *site {
 	s := &site{t: t, runs: map[uint64]*started{}}
 	s.mu.tables = map[uint64]*membership.Table{}
 	for i := range n {
-		s.peers = append(s.peers, membership.Peer{ID: uint64(i + 1), URL: "http://" + freePort(t)})
+		s.peers = append(s.peers, membership.ClusterEntry{ID: uint64(i + 1), URL: "http://" + freePort(t)})
 		s.dirs = append(s.dirs, t.TempDir())
 	}
 	s.data = make([]string, n)
@@ -83,7 +83,7 @@ func freePort(t *testing.T) string {
 }
 
 // start starts a member with list as --cluster.
-func (s *site) start(id uint64, list []membership.Peer) {
+func (s *site) start(id uint64, list []membership.ClusterEntry) {
 	s.t.Helper()
 	core, logs := observer.New(zap.InfoLevel)
 	cfg := &config.Config{
@@ -93,7 +93,7 @@ func (s *site) start(id uint64, list []membership.Peer) {
 	if err != nil {
 		s.t.Fatal(err)
 	}
-	m := &Member{Cfg: cfg, Disk: disk, Log: zap.New(core)}
+	m := &Starter{Cfg: cfg, Disk: disk, Log: zap.New(core)}
 	m.Reopen = func() (err error) {
 		if m.Clients, err = net.Listen("tcp", "127.0.0.1:0"); err == nil {
 			m.Peers, err = net.Listen("tcp", strings.TrimPrefix(s.peers[id-1].URL, "http://"))
@@ -146,7 +146,7 @@ func (s *site) serve(id uint64, l net.Listener, table *membership.Table) {
 }
 
 func (s *site) changeLocked(cluster uint64, op membership.Op, m membership.Member) {
-	next, err := s.mu.tables[cluster].Apply(membership.Change{Version: membership.ChangeVersion, Op: op, Member: m})
+	next, err := s.mu.tables[cluster].Apply(membership.TableChange{Version: membership.ChangeVersion, Op: op, Member: m})
 	if err != nil {
 		s.t.Error(err)
 		return
@@ -188,7 +188,7 @@ func (s *site) do(steps string) {
 			id := uint64(step[len(step)-1] - '0')
 			switch first, list, isStart := strings.Cut(step, ":"); {
 			case isStart:
-				var peers []membership.Peer
+				var peers []membership.ClusterEntry
 				for _, c := range list {
 					peers = append(peers, s.peers[c-'1'])
 				}
@@ -376,7 +376,7 @@ func TestInitialData(t *testing.T) {
 // --bump-revision raises the revision, and makes older ones unavailable. All members need the same value.
 func TestBumpRevision(t *testing.T) {
 	cfg := &config.Config{InitialData: snapshot(t, "a")}
-	m := &Member{Cfg: cfg, Log: zap.NewNop()}
+	m := &Starter{Cfg: cfg, Log: zap.NewNop()}
 	_, without, err := m.initialData()
 	if err != nil {
 		t.Fatal(err)

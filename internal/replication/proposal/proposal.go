@@ -2,10 +2,10 @@
 // to the request handlers. It does not depend on raft. Three goroutines take part:
 //
 //	handler:    New → proposeC → Done → Outcome, or Abandon at the deadline
-//	raft loop:  Queue.Add → Queue.Next, which returns a Batch → raft; Queue.Requeue if raft drops it
+//	raft loop:  Queue.Add → Queue.Next, which returns an OpenBatch → raft; Queue.Requeue if raft drops it
 //	apply:      Queue.Applied → Proposal.Finish
 //
-// A Proposal is one command. A Batch is a log entry with one or more of them. When the leader changes, a member
+// A Proposal is one command. An OpenBatch is a log entry with one or more of them. When the leader changes, a member
 // cannot know which of its entries were lost. So it proposes every batch that is not applied yet again
 // (Queue.Overdue), and the state machine ignores duplicates (kv.Batch).
 //

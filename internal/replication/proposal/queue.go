@@ -28,7 +28,7 @@ type Queue struct {
 	BatchDelay BatchDelay
 	Clock      func() time.Time // used only to measure durations
 
-	node          uint64
+	member        uint64
 	incarnation   atomic.Uint64 // identifies this member's batches, together with node
 	appliedIn     atomic.Uint64 // the last incarnation in which a batch was applied
 	seq           atomic.Uint64 // sequence number of the last batch
@@ -43,9 +43,9 @@ type Queue struct {
 
 	mu struct {
 		sync.Mutex
-		open          map[uint64]*Batch   // by seq; the raft loop adds batches, the apply goroutine removes them
-		leaderLatency wait.LatencyTracker // time from forwarding a batch to its application
-		unanswered    time.Time           // since then, no batch was applied, although there was one; zero: all were applied
+		open          map[uint64]*OpenBatch // by seq; the raft loop adds batches, the apply goroutine removes them
+		leaderLatency wait.LatencyTracker   // time from forwarding a batch to its application
+		unanswered    time.Time             // since then, no batch was applied, although there was one; zero: all were applied
 	}
 	full atomic.Bool // the last call of CanOpen returned false; written while holding mu
 }
@@ -53,14 +53,14 @@ type Queue struct {
 // NewQueue returns an empty queue for one start (incarnation) of a member. Offer accepts up to maxOffered bytes of
 // commands at a time. wake is called when CanOpen may return true again, by the goroutine that made this happen.
 func NewQueue(node, incarnation uint64, maxOffered int64, wake func()) *Queue {
-	q := &Queue{Clock: time.Now, node: node, maxOffered: maxOffered, wake: wake}
+	q := &Queue{Clock: time.Now, member: node, maxOffered: maxOffered, wake: wake}
 	q.incarnation.Store(incarnation)
-	q.mu.open = map[uint64]*Batch{}
+	q.mu.open = map[uint64]*OpenBatch{}
 	return q
 }
 
-// Batch is a log entry of this member that is not applied yet.
-type Batch struct {
+// OpenBatch is a log entry of this member that is not applied yet.
+type OpenBatch struct {
 	Data      []byte // of the log entry
 	Proposals []*Proposal
 	Tried     Attempt // the caller sets it when raft has accepted the batch
@@ -69,7 +69,7 @@ type Batch struct {
 }
 
 // fail reports an unknown outcome to the handlers of b, which must already be removed from the open batches.
-func (b *Batch) fail() {
+func (b *OpenBatch) fail() {
 	for _, p := range b.Proposals {
 		p.Finish(kv.Result{}, errs.CommitTimeout)
 	}
@@ -103,8 +103,8 @@ func (q *Queue) Waiting() int { return len(q.waiting) }
 
 // Next packs waiting commands into a new open batch. It returns nil if no command is waiting. Commands whose handlers
 // have given up are dropped, because these have already reported that the command will not be applied.
-func (q *Queue) Next() *Batch {
-	b := &Batch{}
+func (q *Queue) Next() *OpenBatch {
+	b := &OpenBatch{}
 	var commands [][]byte
 	size, i := 0, 0
 	for ; i < len(q.waiting) && len(commands) < maxBatchCommands; i++ {
@@ -123,7 +123,7 @@ func (q *Queue) Next() *Batch {
 		return nil
 	}
 	b.seq, b.openedAt = q.seq.Add(1), q.Clock()
-	b.Data = kv.AppendBatch(make([]byte, 0, size+64), q.node, q.incarnation.Load(), b.seq, commands...)
+	b.Data = kv.AppendBatch(make([]byte, 0, size+64), q.member, q.incarnation.Load(), b.seq, commands...)
 	q.appended = false
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -135,7 +135,7 @@ func (q *Queue) Next() *Batch {
 }
 
 // Requeue puts the commands of b back to the front of the queue, after raft has dropped it.
-func (q *Queue) Requeue(b *Batch) {
+func (q *Queue) Requeue(b *OpenBatch) {
 	if q.removeOpen(b.seq) == nil {
 		return // Applied has removed b, and its proposals may already have been reused for other commands
 	}
@@ -194,8 +194,8 @@ func (q *Queue) CanOpen(leads bool) bool {
 
 // Applied removes b from the open batches, after the state machine has applied it, and returns it. data is the encoding
 // of b. Applied returns nil for batches of other members, incarnations or processes, and for duplicates.
-func (q *Queue) Applied(b *kv.Batch, data []byte) *Batch {
-	if b.Node != q.node || b.Incarnation != q.incarnation.Load() {
+func (q *Queue) Applied(b *kv.Batch, data []byte) *OpenBatch {
+	if b.Member != q.member || b.Incarnation != q.incarnation.Load() {
 		return nil
 	}
 	q.appliedIn.Store(b.Incarnation)
@@ -216,7 +216,7 @@ func (q *Queue) Applied(b *kv.Batch, data []byte) *Batch {
 	return own
 }
 
-func (q *Queue) removeOpen(seq uint64) *Batch {
+func (q *Queue) removeOpen(seq uint64) *OpenBatch {
 	q.mu.Lock()
 	b := q.mu.open[seq]
 	delete(q.mu.open, seq)
@@ -233,11 +233,11 @@ const retryTicks = 10
 
 // Overdue returns the batches to propose again, oldest first. These are batches that went to a previous leader, and
 // batches forwarded retryTicks ago. If all handlers of such a batch have given up, it is closed instead.
-func (q *Queue) Overdue(now Attempt) (again []*Batch) {
+func (q *Queue) Overdue(now Attempt) (again []*OpenBatch) {
 	for _, b := range q.Open() {
 		sameLeader := b.Tried.Leader == now.Leader && b.Tried.Term == now.Term
 		switch {
-		case sameLeader && (now.Leader == q.node || now.Tick-b.Tried.Tick < retryTicks):
+		case sameLeader && (now.Leader == q.member || now.Tick-b.Tried.Tick < retryTicks):
 		case !slices.ContainsFunc(b.Proposals, func(p *Proposal) bool { return p.state.Load() == proposed && p != q.probe }):
 			q.removeOpen(b.seq)
 		default:
@@ -265,9 +265,9 @@ func (q *Queue) addProbe(tick uint64) {
 	q.waiting = append(q.waiting, q.probe)
 }
 
-// Doubt records that writes may not work. The queue then proposes a command without effect to find out, unless a batch
+// RequestProbe records that writes may not work. The queue then proposes a command without effect to find out, unless a batch
 // is open already.
-func (q *Queue) Doubt() {
+func (q *Queue) RequestProbe() {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if q.mu.unanswered.IsZero() {
@@ -314,13 +314,13 @@ func (q *Queue) Renew(incarnation uint64, latest kv.BatchID) {
 }
 
 // Open returns the batches that are not applied yet, oldest first.
-func (q *Queue) Open() []*Batch {
+func (q *Queue) Open() []*OpenBatch {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	out := make([]*Batch, 0, len(q.mu.open))
+	out := make([]*OpenBatch, 0, len(q.mu.open))
 	for _, b := range q.mu.open { // order: sorted below
 		out = append(out, b)
 	}
-	slices.SortFunc(out, func(a, b *Batch) int { return cmp.Compare(a.seq, b.seq) })
+	slices.SortFunc(out, func(a, b *OpenBatch) int { return cmp.Compare(a.seq, b.seq) })
 	return out
 }

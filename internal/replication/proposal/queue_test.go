@@ -16,12 +16,12 @@ func put(value int) *Proposal {
 }
 
 // applied calls Applied for the batch with number seq of this member.
-func (q *Queue) applied(seq uint64) *Batch {
+func (q *Queue) applied(seq uint64) *OpenBatch {
 	var data []byte
 	if b := q.mu.open[seq]; b != nil {
 		data = b.Data
 	}
-	return q.Applied(&kv.Batch{Node: q.node, Incarnation: q.incarnation.Load(), Seq: seq}, data)
+	return q.Applied(&kv.Batch{Member: q.member, Incarnation: q.incarnation.Load(), Seq: seq}, data)
 }
 
 // A handler that gives up gets the right error in each state of its proposal, and its command is not proposed
@@ -113,8 +113,8 @@ func TestOpenBatchesAreBounded(t *testing.T) {
 	if q.CanOpen(true) {
 		t.Fatal("CanOpen allows a batch that removes the oldest open one from the replay window")
 	}
-	if q.Applied(&kv.Batch{Node: 1, Incarnation: 2, Seq: 1}, nil) != nil ||
-		q.Applied(&kv.Batch{Node: 2, Incarnation: 1, Seq: 1}, nil) != nil {
+	if q.Applied(&kv.Batch{Member: 1, Incarnation: 2, Seq: 1}, nil) != nil ||
+		q.Applied(&kv.Batch{Member: 2, Incarnation: 1, Seq: 1}, nil) != nil {
 		t.Fatal("Applied returned a batch for another incarnation or member")
 	}
 	if q.applied(1) == nil || q.applied(1) != nil {
@@ -210,7 +210,7 @@ func TestRenew(t *testing.T) {
 	if len(q.Open()) != 1 || !slices.Equal(b.Proposals, all) || q.Superseded(later) {
 		t.Errorf("proposed again: %v; want %v", b.Proposals, all)
 	}
-	if q.Applied(&kv.Batch{Node: 1, Incarnation: 12, Seq: b.seq}, b.Data) != b {
+	if q.Applied(&kv.Batch{Member: 1, Incarnation: 12, Seq: b.seq}, b.Data) != b {
 		t.Error("the batch was not found")
 	}
 }

@@ -70,7 +70,7 @@ type peer struct {
 
 // New returns the recovery state of a member that starts. term is T as stored on disk, starts are the earlier starts
 // that are recorded on disk, and peers are the members that are known without the member table.
-func New(term, member, incarnation uint64, starts storage.Starts, peers []membership.Peer) *Recovery {
+func New(term, member, incarnation uint64, starts storage.Starts, peers []membership.ClusterEntry) *Recovery {
 	if len(starts) == 0 {
 		starts = storage.Starts{0}
 	}

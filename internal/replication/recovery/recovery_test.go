@@ -15,9 +15,9 @@ import (
 
 // table returns a member table with these voters.
 func table(voters ...uint64) *membership.Table {
-	var peers []membership.Peer
+	var peers []membership.ClusterEntry
 	for _, id := range voters {
-		peers = append(peers, membership.Peer{ID: id, URL: fmt.Sprint("http://member", id)})
+		peers = append(peers, membership.ClusterEntry{ID: id, URL: fmt.Sprint("http://member", id)})
 	}
 	return membership.New("x", peers, nil)
 }
@@ -200,7 +200,7 @@ func TestVoteOfRevertedMember(t *testing.T) {
 
 // T includes a term in which this member has made a promise, even if no peer has reached that term.
 func TestTermOfRememberedPromise(t *testing.T) {
-	peers := []membership.Peer{{ID: 1, URL: "http://a:1"}, {ID: 2, URL: "http://b:1"}, {ID: 3, URL: "http://c:1"}}
+	peers := []membership.ClusterEntry{{ID: 1, URL: "http://a:1"}, {ID: 2, URL: "http://b:1"}, {ID: 3, URL: "http://c:1"}}
 	r := New(storage.UnknownTerm, 1, 40, nil, peers)
 	for _, peer := range peers[1:] {
 		p := &messages.Progress{Member: peer.ID, Term: 6, Members: membership.New("x", peers, nil)}
@@ -439,7 +439,7 @@ func TestPeersToQuery(t *testing.T) {
 		{0, nil, []uint64{2, 3}},
 		{5, []uint64{1, 4}, []uint64{2, 3, 4, 5}},
 	} {
-		r := New(x.term, 1, 40, nil, []membership.Peer{{ID: 1}, {ID: 2}})
+		r := New(x.term, 1, 40, nil, []membership.ClusterEntry{{ID: 1}, {ID: 2}})
 		r.HandleProgress(&messages.Progress{Member: 3, Members: table(3, 5)}, log)
 		for tick := range uint64(2 * queryTicks) {
 			var want []uint64

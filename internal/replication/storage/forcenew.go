@@ -58,9 +58,9 @@ func (r *Loaded) forcedCluster() (*Loaded, error) {
 	if !ok {
 		return nil, fmt.Errorf("member %d was removed from the cluster", r.Meta.MemberID)
 	}
-	var changes []membership.Change
+	var changes []membership.TableChange
 	change := func(op membership.Op, id uint64) {
-		changes = append(changes, membership.Change{
+		changes = append(changes, membership.TableChange{
 			Version: membership.ChangeVersion, Op: op, Member: membership.Member{ID: id}})
 	}
 	if self.Learner { // first, because there must always be a voter

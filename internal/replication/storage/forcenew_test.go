@@ -130,7 +130,7 @@ func TestForceNewClusterTwice(t *testing.T) {
 // be committed.
 func TestForceNewClusterDuringRemoval(t *testing.T) {
 	disktest.SmallSegments(t, 1<<16)
-	cc, err := membership.EncodeChange(membership.Change{
+	cc, err := membership.EncodeChange(membership.TableChange{
 		Version: membership.ChangeVersion, Op: membership.OpRemove, Member: membership.Member{ID: 1}})
 	if err != nil {
 		t.Fatal(err)

@@ -18,11 +18,11 @@ var quietLog = zap.NewNop()
 func testURL(id uint64) string { return fmt.Sprintf("http://10.0.0.1:%d", 1000+id) }
 
 func singleMember() *membership.Table {
-	return membership.New("x", []membership.Peer{{ID: 1, URL: testURL(1)}}, nil)
+	return membership.New("x", []membership.ClusterEntry{{ID: 1, URL: testURL(1)}}, nil)
 }
 
 func threeMembers() *membership.Table {
-	peers := []membership.Peer{{ID: 1, URL: testURL(1)}, {ID: 2, URL: testURL(2)}, {ID: 3, URL: testURL(3)}}
+	peers := []membership.ClusterEntry{{ID: 1, URL: testURL(1)}, {ID: 2, URL: testURL(2)}, {ID: 3, URL: testURL(3)}}
 	return membership.New("x", peers, nil)
 }
 
@@ -104,7 +104,7 @@ func (d *Store) mustClose(t *testing.T) {
 // changeEntry returns the log entry of a membership change.
 func changeEntry(t *testing.T, index, term uint64, op membership.Op, m membership.Member) *raftpb.Entry {
 	t.Helper()
-	cc, err := membership.EncodeChange(membership.Change{Version: membership.ChangeVersion, Op: op, Member: m})
+	cc, err := membership.EncodeChange(membership.TableChange{Version: membership.ChangeVersion, Op: op, Member: m})
 	if err != nil {
 		t.Fatal(err)
 	}

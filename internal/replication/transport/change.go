@@ -21,8 +21,8 @@ const (
 	maxChangeBytes = 128 << 10 // a change with all the URLs that two members may have
 )
 
-// verdict is the response to a change. The zero value means that the change was made.
-type verdict struct {
+// changeResponse is the response to a change. The zero value means that the change was made.
+type changeResponse struct {
 	Code   string `json:"code,omitempty"`   // from refusals; empty for any other error
 	Detail string `json:"detail,omitempty"` // follows the text of the code's error, such as ": member 7"
 }
@@ -55,10 +55,10 @@ var refusals = []struct {
 	{"unsupported", errs.Unsupported},
 }
 
-// newVerdict returns the verdict for the result of a change.
-func newVerdict(err error) verdict {
+// newChangeResponse returns the response for the result of a change.
+func newChangeResponse(err error) changeResponse {
 	if err == nil {
-		return verdict{}
+		return changeResponse{}
 	}
 	for _, r := range refusals {
 		if errors.Is(err, r.err) {
@@ -66,14 +66,14 @@ func newVerdict(err error) verdict {
 			if !ok {
 				detail = ": " + err.Error()
 			}
-			return verdict{Code: r.code, Detail: detail}
+			return changeResponse{Code: r.code, Detail: detail}
 		}
 	}
-	return verdict{Detail: err.Error()}
+	return changeResponse{Detail: err.Error()}
 }
 
-func (v verdict) err() error {
-	if v == (verdict{}) {
+func (v changeResponse) err() error {
+	if v == (changeResponse{}) {
 		return nil
 	}
 	for _, r := range refusals {
@@ -86,12 +86,12 @@ func (v verdict) err() error {
 
 // Change calls Node.Change on a peer. Without a response, the outcome is unknown, and the error is
 // errs.CommitTimeout.
-func (t *Transport) Change(ctx context.Context, id types.ID, c membership.Change) error {
+func (t *Transport) Change(ctx context.Context, id types.ID, c membership.TableChange) error {
 	body, err := json.Marshal(c)
 	if err != nil {
 		return err
 	}
-	var v verdict
+	var v changeResponse
 	if err := t.call(ctx, id, http.MethodPost, changePath, body, &v); err != nil {
 		return fmt.Errorf("%w: %w", errs.CommitTimeout, err)
 	}
@@ -99,12 +99,12 @@ func (t *Transport) Change(ctx context.Context, id types.ID, c membership.Change
 }
 
 func (t *Transport) change(w http.ResponseWriter, r *http.Request) {
-	var c membership.Change
+	var c membership.TableChange
 	if err := json.NewDecoder(http.MaxBytesReader(w, r.Body, maxChangeBytes)).Decode(&c); err != nil {
 		http.Error(w, "no change of members: "+err.Error(), http.StatusBadRequest)
 		return
 	}
-	v := newVerdict(t.Node.Change(r.Context(), c))
+	v := newChangeResponse(t.Node.Change(r.Context(), c))
 	w.Header().Set("Content-Type", "application/json")
 	_ = json.NewEncoder(w).Encode(v) // an error means that the caller has left
 }

@@ -14,7 +14,7 @@ func TestRefusalCodes(t *testing.T) {
 	var codes []string
 	for _, r := range refusals {
 		want := fmt.Errorf("%w: member 7", r.err)
-		sent := newVerdict(want)
+		sent := newChangeResponse(want)
 		if got := sent.err(); !errors.Is(got, r.err) || got.Error() != want.Error() {
 			t.Errorf("%+v was read as %v", sent, got)
 		}
@@ -25,12 +25,12 @@ func TestRefusalCodes(t *testing.T) {
 	if got := strings.Join(codes, " "); got != want {
 		t.Errorf("the codes are %s, want %s", got, want)
 	}
-	if err := newVerdict(nil).err(); err != nil {
+	if err := newChangeResponse(nil).err(); err != nil {
 		t.Errorf("a success was read as %v", err)
 	}
 }
 
-func TestVerdicts(t *testing.T) {
+func TestChangeResponses(t *testing.T) {
 	for _, x := range []struct {
 		err  error
 		code string
@@ -41,11 +41,11 @@ func TestVerdicts(t *testing.T) {
 			errs.CommitTimeout.Error() + ": " + errs.NoLeader.Error() + ": " + errs.CommitTimeout.Error()},
 		{errors.New("not in the list"), "", "not in the list"},
 	} {
-		if v := newVerdict(x.err); v.Code != x.code || v.err().Error() != x.text {
+		if v := newChangeResponse(x.err); v.Code != x.code || v.err().Error() != x.text {
 			t.Errorf("%v: sent %+v, which was read as %v", x.err, v, v.err())
 		}
 	}
-	later := verdict{Code: "of_a_later_release", Detail: ": member 7"}
+	later := changeResponse{Code: "of_a_later_release", Detail: ": member 7"}
 	if err := later.err(); err == nil || err.Error() != "of_a_later_release: member 7" {
 		t.Errorf("an unknown code was read as %v", err)
 	}

@@ -44,7 +44,7 @@ type Node interface {
 	// ReceiveSnapshot reads the snapshot file that belongs to m, and then handles m like Process.
 	ReceiveSnapshot(ctx context.Context, m *raftpb.Message, file io.Reader) error
 	// Change changes the cluster's members. Only the leader can do this.
-	Change(context.Context, membership.Change) error
+	Change(context.Context, membership.TableChange) error
 	// Progress returns what a peer asks for after its start. It fails if this member has no member
 	// table yet.
 	Progress(context.Context, messages.Start) (*messages.Progress, error)

@@ -63,7 +63,7 @@ func (n *testNode) Progress(_ context.Context, q messages.Start) (*messages.Prog
 	return &messages.Progress{Members: n.Table(), Start: q}, nil
 }
 func (n *testNode) Refused(error) { n.refused.Add(1) }
-func (n *testNode) Change(context.Context, membership.Change) error {
+func (n *testNode) Change(context.Context, membership.TableChange) error {
 	return n.answer
 }
 func (n *testNode) ReceiveSnapshot(_ context.Context, _ *raftpb.Message, file io.Reader) error {
@@ -427,7 +427,7 @@ func TestProgressExtendsDeadline(t *testing.T) {
 // Query distinguishes invalid responses from peers that are not running.
 func TestQuery(t *testing.T) {
 	e := newEnd(t, 1)
-	e.node.table.Store(membership.New("x", []membership.Peer{{ID: 1, URL: e.url}}, nil))
+	e.node.table.Store(membership.New("x", []membership.ClusterEntry{{ID: 1, URL: e.url}}, nil))
 	if info, err := (PeerClient{}).Query(t.Context(), e.url); err != nil || info.Member != 1 {
 		t.Errorf("%+v, %v", info, err)
 	}
@@ -475,17 +475,17 @@ func TestOtherClusters(t *testing.T) {
 func TestErrorsReachOtherMembers(t *testing.T) {
 	a, b := newEnd(t, 1), newEnd(t, 2)
 	a.AddPeer(2, []string{b.url})
-	if err := a.Change(t.Context(), 2, membership.Change{}); err != nil {
+	if err := a.Change(t.Context(), 2, membership.TableChange{}); err != nil {
 		t.Errorf("an accepted change: %v", err)
 	}
 	for _, r := range refusals {
 		b.node.answer = fmt.Errorf("%w: member 7", r.err)
-		err := a.Change(t.Context(), 2, membership.Change{})
+		err := a.Change(t.Context(), 2, membership.TableChange{})
 		if !errors.Is(err, r.err) || err.Error() != b.node.answer.Error() {
 			t.Errorf("%v was received as %v", b.node.answer, err)
 		}
 	}
-	if err := a.Change(t.Context(), 9, membership.Change{}); !errors.Is(err, errs.CommitTimeout) {
+	if err := a.Change(t.Context(), 9, membership.TableChange{}); !errors.Is(err, errs.CommitTimeout) {
 		t.Errorf("an unknown leader: %v", err)
 	}
 }

@@ -280,7 +280,7 @@ func (c *client) read(in request, start time.Time) {
 func (c *client) write(in request, start time.Time, i int) {
 	cmd := in.command()
 	if c.retry {
-		cmd.Once = &kv.Once{Key: fmt.Sprintf("%d-%d", c.id, i), Fingerprint: [16]byte{byte(i), byte(i >> 8)}}
+		cmd.IdempotencyKey = &kv.IdempotencyKey{Key: fmt.Sprintf("%d-%d", c.id, i), Fingerprint: [16]byte{byte(i), byte(i >> 8)}}
 	}
 	for attempt := 0; ; attempt++ {
 		timeout := 2 * time.Second

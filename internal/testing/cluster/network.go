@@ -215,7 +215,7 @@ func (p *Port) Ask(id types.ID, q messages.Start, answered func(*messages.Progre
 }
 
 // Change asks a peer to change the members.
-func (p *Port) Change(ctx context.Context, id types.ID, c membership.Change) error {
+func (p *Port) Change(ctx context.Context, id types.ID, c membership.TableChange) error {
 	peer := p.net.route(p.id, uint64(id), &raftpb.Message{Type: Query.Enum()})
 	if peer == nil {
 		<-ctx.Done()

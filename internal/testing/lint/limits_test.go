@@ -126,7 +126,7 @@ func TestDocsLimits(t *testing.T) {
 		{
 			"results of all gets in a transaction",
 			docCount(state("MaxTxnItems")) + " entries, " + docBytes(state("MaxTxnReadBytes")) + "; " +
-				docBytes(state("MaxOnceBytes")) + " with an Idempotency-Key",
+				docBytes(state("MaxStoredResultBytes")) + " with an Idempotency-Key",
 		},
 		{
 			"page of a list",
@@ -147,7 +147,7 @@ func TestDocsLimits(t *testing.T) {
 				strconv.Itoa(int(period("maxTTL").Hours()/24)) + " days)",
 		},
 		{"keys listed in a lease", docCount(docConstant(t, "internal/frontend", "MaxLeaseKeys")) + "; `key_count` counts all"},
-		{"Idempotency-Key", docCount(state("MaxOnceKey")) + " characters"},
+		{"Idempotency-Key", docCount(state("MaxIdempotencyKey")) + " characters"},
 		{"stored results of requests with an Idempotency-Key", docCount(state("maxResults")) + ", " + docBytes(state("maxResultBytes"))},
 		{"minimum time for which a result is stored; the more there are, the shorter", docWindows(t)},
 		{"keys and prefixes of a watch", docCount(http("maxWatchTerms"))},
@@ -163,7 +163,7 @@ func TestDocsLimits(t *testing.T) {
 		{"`progress=`", period("minProgress").String() + " to " + period("maxProgress").String()},
 		{"open watches and long polls", docCount(docConstant(t, "internal/frontend/access", "MaxWatches"))},
 		{"concurrent exports", docCount(root("maxExports"))},
-		{"concurrent reads of older revisions", docCount(root("maxUndoing"))},
+		{"concurrent reads of older revisions", docCount(root("maxPastReads"))},
 		{"requests waiting on the store", docCount(c.MaxInFlight) + " (`--max-in-flight`)"},
 		{
 			"request bodies, except the first " + docBytes(http("minBodyBuffer")) +

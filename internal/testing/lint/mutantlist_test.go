@@ -60,8 +60,8 @@ var mutants = []mutant{
 	},
 	{
 		name: "a batch that was proposed twice is applied twice", file: "internal/data/kv/state.go",
-		before: `	duplicate := b.Node != 0 && !s.admit(b.Node, b.Incarnation, b.Seq)`,
-		after:  `	duplicate := b.Node != 0 && !s.admit(b.Node, b.Incarnation, b.Seq) && false`,
+		before: `	duplicate := b.Member != 0 && !s.admit(b.Member, b.Incarnation, b.Seq)`,
+		after:  `	duplicate := b.Member != 0 && !s.admit(b.Member, b.Incarnation, b.Seq) && false`,
 		test:   "Replay|Model",
 	},
 	{
@@ -137,7 +137,7 @@ var mutants = []mutant{
 	},
 	{
 		name: "a follower commits entries that it does not have", file: "internal/replication/consensus/step.go",
-		before: "	if m.GetCommit() > r.View.Last.Load() && m.GetTerm() >= r.leadership.Term {",
+		before: "	if m.GetCommit() > r.Status.Last.Load() && m.GetTerm() >= r.leadership.Term {",
 		after:  "	if false {",
 		test:   "TestMessagesThatNeedState",
 	},

@@ -41,8 +41,8 @@ func (w *world) changeMembers(m *member) {
 }
 
 // addition returns the change that adds a member.
-func addition(id uint64) membership.Change {
-	return membership.Change{
+func addition(id uint64) membership.TableChange {
+	return membership.TableChange{
 		Op:     membership.OpAdd,
 		Member: membership.Member{ID: id, PeerURLs: []string{peerURL(id)}, Learner: true, Promote: true},
 	}
@@ -73,11 +73,11 @@ func (w *world) replace(m *member) {
 
 func (w *world) proposeRemoval(p *process, id uint64) {
 	w.removal = w.q.Now()
-	w.proposeChange(p, membership.Change{Op: membership.OpRemove, Member: membership.Member{ID: id}})
+	w.proposeChange(p, membership.TableChange{Op: membership.OpRemove, Member: membership.Member{ID: id}})
 }
 
 // proposeChange does what raftNode.changeMembers does, without waiting.
-func (w *world) proposeChange(p *process, c membership.Change) {
+func (w *world) proposeChange(p *process, c membership.TableChange) {
 	w.changes++
 	c.Version = membership.ChangeVersion
 	b := p.node.Linearize()
@@ -90,7 +90,7 @@ func (w *world) proposeChange(p *process, c membership.Change) {
 		}
 	}
 	ctx := &cancelableContext{}
-	var pending *consensus.Change
+	var pending *consensus.ChangeRequest
 	var asked consensus.SoftState
 	p.wait(func() bool {
 		select {
@@ -127,8 +127,8 @@ func (w *world) proposeChange(p *process, c membership.Change) {
 }
 
 // askLeader does what raftNode.askLeader does. If the leader cannot be reached, there is no response.
-func (w *world) askLeader(ctx context.Context, p *process, lead uint64, c membership.Change) *consensus.Change {
-	pending := consensus.NewChange(ctx, c)
+func (w *world) askLeader(ctx context.Context, p *process, lead uint64, c membership.TableChange) *consensus.ChangeRequest {
+	pending := consensus.NewChangeRequest(ctx, c)
 	if to := w.member(lead); to != nil && to.process != nil && !w.net.IsCut(p.member.id, lead) {
 		to.process.node.Change(pending)
 		w.wake(to.process)

@@ -43,7 +43,7 @@ type process struct {
 	cfg     config.Config
 	node    Node
 	machine *fsm.FSM
-	view    *consensus.View // published by node
+	view    *consensus.RaftStatus // published by node
 
 	appliedTable *membership.Table // as of the last applied entry
 	atStart      uint64            // last entry that was known to be committed at the start
@@ -120,9 +120,9 @@ func (w *world) boot(m *member) {
 	p.appliedTable = p.table()
 	p.machine.StartWriter = func(h storage.SnapshotHeader, state *kv.State) { w.writeSnapshot(p, h, state) }
 	if w.prof.watchQueue > 0 {
-		p.machine.View.Watches.SetQueue(w.prof.watchQueue, 1<<20)
+		p.machine.Status.Watches.SetQueue(w.prof.watchQueue, 1<<20)
 	}
-	p.next = p.machine.View.Revision.At() + 1
+	p.next = p.machine.Status.Revision.At() + 1
 	w.line(m.id, "start", r.Snap.Index, r.Hard.GetCommit(), incarnation, "")
 	w.checkHash(p)
 	if r.Snap.Index > 0 {
@@ -294,14 +294,14 @@ func (w *world) apply(p *process) {
 		w.checkTable(p, c.Snapshot)
 		w.line(p.member.id, "load snapshot", c.Snapshot.Index, c.Snapshot.Term, 0, "")
 	}
-	before := p.machine.View.Applied.At()
+	before := p.machine.Status.Applied.At()
 	for _, e := range c.Entries {
 		w.checkEntry(p, e, before)
 		w.checkLevel(p, e)
 		before = e.GetIndex()
 	}
 	p.applyCommit(c)
-	w.line(p.member.id, "apply", p.machine.View.Applied.At(), p.machine.View.Revision.At(), uint64(len(c.Entries)), "")
+	w.line(p.member.id, "apply", p.machine.Status.Applied.At(), p.machine.Status.Revision.At(), uint64(len(c.Entries)), "")
 	w.checkHash(p)
 	w.afterApply(p)
 	w.wake(p)
@@ -343,7 +343,7 @@ func (w *world) splitCommit(c *fsm.Commit) []*fsm.Commit {
 
 // deliverChanges schedules a delivery of new changes to the watchers, as kvstore.dispatch does.
 func (w *world) deliverChanges(p *process) {
-	if p.deliveryDue || len(p.machine.View.Changes) == 0 {
+	if p.deliveryDue || len(p.machine.Status.Changes) == 0 {
 		return
 	}
 	p.deliveryDue = true
@@ -353,7 +353,7 @@ func (w *world) deliverChanges(p *process) {
 			return
 		}
 		select {
-		case <-p.machine.View.Changes:
+		case <-p.machine.Status.Changes:
 			p.next = p.node.FanOut(p.next)
 		default:
 		}
@@ -475,7 +475,7 @@ func (w *world) stop(p *process) {
 		p.applyCommit(c)
 	}
 	w.history.recordEvents(p)
-	w.line(p.member.id, "stop", p.machine.View.Applied.At(), p.view.Last.Load(), p.view.Soft.Load().Term, "")
+	w.line(p.member.id, "stop", p.machine.Status.Applied.At(), p.view.Last.Load(), p.view.Soft.Load().Term, "")
 	p.paused = 0
 	p.poll() // deliver the results that exist
 	p.endWaits()

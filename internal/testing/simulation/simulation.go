@@ -56,7 +56,7 @@ var ErrRemoved = errors.New("removed from the cluster")
 // waiting one return what to wait for, or leave the work to the next Round.
 type Node interface {
 	// View returns what the raft loop publishes: its role, its term, and the member table.
-	View() *consensus.View
+	View() *consensus.RaftStatus
 
 	// The raft loop. After an error, the process ends.
 
@@ -103,7 +103,7 @@ type Node interface {
 	// Operators.
 
 	// Change starts a membership change on the leader, after the one that is in progress.
-	Change(*consensus.Change)
+	Change(*consensus.ChangeRequest)
 	// TransferLeader transfers leadership to another member; raft.None: to the one with the most log entries.
 	TransferLeader(to uint64)
 }

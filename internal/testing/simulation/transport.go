@@ -35,7 +35,7 @@ func (p *Transport) RemovePeer(id types.ID) { delete(p.peers, uint64(id)) }
 func (p *Transport) Reconnect(types.ID) {}
 
 // Change is not used, because it would wait. See world.askLeader.
-func (p *Transport) Change(context.Context, types.ID, membership.Change) error {
+func (p *Transport) Change(context.Context, types.ID, membership.TableChange) error {
 	return errConnectionLost
 }
 

@@ -66,7 +66,7 @@ func (w *world) publishLevel(p *process) {
 		return
 	} else if self.Level != p.cfg.Level && w.changes == 0 {
 		update := membership.Member{ID: p.member.id, Level: p.cfg.Level}
-		w.proposeChange(p, membership.Change{Op: membership.OpUpdate, Member: update})
+		w.proposeChange(p, membership.TableChange{Op: membership.OpUpdate, Member: update})
 	}
 	w.proposeAndForget(p, &kv.Command{Op: kv.OpDelete, Key: fmt.Sprint(levelPrefix, table.Level())})
 }

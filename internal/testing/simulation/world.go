@@ -27,11 +27,11 @@ type world struct {
 	versions *engine.Rand // random numbers for versions
 	trace    *engine.Trace
 	cover    engine.Cover
-	members  []*member         // including removed ones; members[i] has ID i+1
-	founded  []membership.Peer // the members with which the cluster was created
-	changes  int               // membership changes in progress
-	removal  time.Duration     // when a removal was last proposed; 0: never
-	healed   bool              // there are no more faults
+	members  []*member                 // including removed ones; members[i] has ID i+1
+	founded  []membership.ClusterEntry // the members with which the cluster was created
+	changes  int                       // membership changes in progress
+	removal  time.Duration             // when a removal was last proposed; 0: never
+	healed   bool                      // there are no more faults
 	healAt   time.Duration
 	loses    *member // all log entries that it sends are lost; nil: none
 	rate     float64 // of the fastest clock
@@ -72,7 +72,7 @@ func newWorld(seed uint64, start Start, all io.Writer) *world {
 	w.net.Drop, w.net.Duplicate, w.net.Reorder = w.prof.drop, w.prof.duplicate, w.prof.reorder
 	w.net.Max = w.prof.delay
 	for i := range w.prof.members {
-		w.founded = append(w.founded, membership.Peer{ID: uint64(i + 1), URL: peerURL(uint64(i + 1))})
+		w.founded = append(w.founded, membership.ClusterEntry{ID: uint64(i + 1), URL: peerURL(uint64(i + 1))})
 	}
 	table := membership.New("sim", w.founded, nil)
 	table.ClusterLevel = w.firstLevel()
@@ -103,7 +103,7 @@ func (w *world) member(id uint64) *member {
 func (w *world) config(id uint64) config.Config {
 	cfg := config.Default()
 	cfg.ID = id
-	cfg.Cluster = append(slices.Clone(w.founded), membership.Peer{ID: id, URL: peerURL(id)})
+	cfg.Cluster = append(slices.Clone(w.founded), membership.ClusterEntry{ID: id, URL: peerURL(id)})
 	cfg.Level = w.member(id).level
 	cfg.SnapshotEntries, cfg.CatchUpBytes = w.prof.snapEntries, w.prof.catchUp
 	if w.seed%3 == 0 { // leaders then split appends, and followers acknowledge parts of them
@@ -266,7 +266,7 @@ func (w *world) unsettled() string {
 		return "there is no leader"
 	}
 	table := l.process.table()
-	at, hash := l.process.machine.View.Applied.At(), l.process.machine.Data.State.Hash()
+	at, hash := l.process.machine.Status.Applied.At(), l.process.machine.Data.State.Hash()
 	for _, m := range table.Members {
 		x := w.member(m.ID)
 		switch {
@@ -276,8 +276,8 @@ func (w *world) unsettled() string {
 			return fmt.Sprintf("member %d is not running", m.ID)
 		case m.Learner && m.Promote:
 			return fmt.Sprintf("member %d is still a learner", m.ID)
-		case x.process.machine.View.Applied.At() != at:
-			return fmt.Sprintf("member %d has applied entry %d, the leader %d", m.ID, x.process.machine.View.Applied.At(), at)
+		case x.process.machine.Status.Applied.At() != at:
+			return fmt.Sprintf("member %d has applied entry %d, the leader %d", m.ID, x.process.machine.Status.Applied.At(), at)
 		case x.process.machine.Data.State.Hash() != hash:
 			return fmt.Sprintf("member %d differs from the leader at entry %d", m.ID, at)
 		}

@@ -36,7 +36,7 @@ type Store struct {
 // New returns a store that owns the state.
 func New(state *kv.State) *Store {
 	s := &Store{OnSync: func() {}, OnSubscribe: func() error { return nil }}
-	s.State, s.Undoing = state, make(chan struct{}, 4)
+	s.State, s.PastReads = state, make(chan struct{}, 4)
 	state.BeforeDrop(func(h kv.History, to int64) { s.Hub.Keep(h, to) })
 	s.revision.Advance(uint64(state.Revision()))
 	return s
@@ -61,8 +61,7 @@ func (s *Store) Publish() { s.Hub.PublishHistory(s.Changes(), s.Hub.Published()+
 
 // Changes returns the current history.
 func (s *Store) Changes() kv.History {
-	h, _ := s.Present(false)
-	return h
+	return s.Replica.History()
 }
 
 // Tick advances the clock for leases. The first tick after a grant starts the lease, so a test that needs an expired
@@ -157,7 +156,11 @@ func (s *Store) Subscribe(f watch.Filter, initial bool) (*watch.Watcher, kv.Hist
 	}
 	s.writing.Lock()
 	defer s.writing.Unlock()
-	h, clone := s.Present(initial)
+	h, clone := s.Changes(), (*kv.State)(nil)
+	if initial {
+		clone = s.Clone()
+		h = clone.History()
+	}
 	w, err := s.Hub.Add(f, h.Revision())
 	if err != nil || !initial {
 		return w, h, nil, err

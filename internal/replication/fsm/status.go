@@ -12,8 +12,8 @@ import (
 	"pontoon/internal/replication/consistency"
 )
 
-// View is what the state machine publishes for other goroutines.
-type View struct {
+// ApplyStatus is what the state machine publishes for other goroutines.
+type ApplyStatus struct {
 	Applied     wait.Index // last log entry that the data shows
 	Revision    wait.Index // of the data
 	Clock       atomic.Pointer[leaseclock.Reading]
@@ -25,13 +25,13 @@ type View struct {
 	Stopped <-chan struct{}
 }
 
-// NewView returns an empty view. stopped is closed when requests should no longer wait.
-func NewView(stopped <-chan struct{}) *View {
-	return &View{Changes: make(chan struct{}, 1), Stopped: stopped}
+// NewApplyStatus returns an empty status. stopped is closed when requests should no longer wait.
+func NewApplyStatus(stopped <-chan struct{}) *ApplyStatus {
+	return &ApplyStatus{Changes: make(chan struct{}, 1), Stopped: stopped}
 }
 
 // SignalChanges wakes the goroutine that delivers changes to the watches.
-func (v *View) SignalChanges() {
+func (v *ApplyStatus) SignalChanges() {
 	select {
 	case v.Changes <- struct{}{}:
 	default: // it has yet to handle an earlier signal
@@ -40,7 +40,7 @@ func (v *View) SignalChanges() {
 
 // CheckConsistent returns an error if the data must not be read: errs.Diverged if it is wrong, errs.StateSuspect if
 // members disagree and no majority has confirmed a version yet.
-func (v *View) CheckConsistent() error {
+func (v *ApplyStatus) CheckConsistent() error {
 	switch v.Consistency.Load() {
 	case consistency.Diverged:
 		return errs.Diverged
@@ -51,7 +51,7 @@ func (v *View) CheckConsistent() error {
 }
 
 // WaitUntilConsistent is like CheckConsistent, but waits while members disagree.
-func (v *View) WaitUntilConsistent(ctx context.Context) error {
+func (v *ApplyStatus) WaitUntilConsistent(ctx context.Context) error {
 	for {
 		if err := v.CheckConsistent(); !errors.Is(err, errs.StateSuspect) {
 			return err

@@ -23,46 +23,46 @@ const (
 // the next one.
 var minRetention = [...]time.Duration{10 * time.Minute, time.Minute, 10 * time.Second}
 
-// keptResult is the result of an idempotent command. See docs/decisions/retries.md for the
+// storedResult is the result of an idempotent command. See docs/decisions/retries.md for the
 // rationale.
-type keptResult struct {
-	once     Once
+type storedResult struct {
+	id       IdempotencyKey
 	class    uint8  // index in minRetention
 	deadline int64  // by the state's clock, at least 1; 0: it waits for a tick
 	index    uint64 // of the log entry with the command
 	result   string // encoded by Result.code, to have a single allocation of known size
 }
 
-func (k *keptResult) code(c *coder) {
-	k.once.code(c)
+func (k *storedResult) code(c *coder) {
+	k.id.code(c)
 	number(c, &k.class)
 	number(c, &k.deadline)
 	number(c, &k.index)
 	c.string(&k.result)
 }
 
-// size returns the number of bytes that the result adds to once.bytes.
-func (k *keptResult) size() int64 { return int64(len(k.once.Key)) + int64(len(k.result)) }
+// size returns the number of bytes that the result adds to idempotencyTable.bytes.
+func (k *storedResult) size() int64 { return int64(len(k.id.Key)) + int64(len(k.result)) }
 
-// holder returns the token whose command had this result (see once.key).
-func (k *keptResult) holder() string {
-	holder, _, ok := strings.Cut(k.once.Key, " ")
+// holder returns the token whose command had this result (see idempotencyTable.key).
+func (k *storedResult) holder() string {
+	holder, _, ok := strings.Cut(k.id.Key, " ")
 	if !ok {
 		return ""
 	}
 	return holder
 }
 
-// once stores the results of idempotent commands.
+// idempotencyTable stores the results of idempotent commands.
 //
 // A result is stored at least until its deadline, so that a client that retries in time always gets
 // the original result. After that, a hash of the key remains for some time as a tombstone: it
 // refuses a late retry, which would otherwise execute the command again.
-type once struct {
-	results *btree.Map[string, keptResult]
+type idempotencyTable struct {
+	results *btree.Map[string, storedResult]
 	due     timers[string]
-	bytes   int64 // sum of keptResult.size
-	held    holdings
+	bytes   int64 // sum of storedResult.size
+	held    usageByHolder
 	sum     uint64 // sum of hashOf over results, modulo 2^64
 
 	// tombstones are hashes of keys, in the order in which their results were dropped. The slice is
@@ -77,15 +77,15 @@ type once struct {
 	maxBytes                                  int64
 }
 
-func newOnce() once {
-	return once{
-		results: new(btree.Map[string, keptResult]), due: newTimers[string](), tombstoneSet: new(btree.Set[uint64]),
-		held:       holdings{new(btree.Map[string, Usage])},
+func newIdempotencyTable() idempotencyTable {
+	return idempotencyTable{
+		results: new(btree.Map[string, storedResult]), due: newTimers[string](), tombstoneSet: new(btree.Set[uint64]),
+		held:       usageByHolder{new(btree.Map[string, Usage])},
 		maxResults: maxResults, maxTombstones: maxTombstones, maxTickResults: maxTickResults, maxBytes: maxResultBytes,
 	}
 }
 
-func (o *once) clone() once {
+func (o *idempotencyTable) clone() idempotencyTable {
 	c := *o
 	c.results, c.due, c.held.of = o.results.Copy(), o.due.clone(), o.held.of.Copy()
 	c.tombstones, c.tombstoneSet = slices.Clip(o.tombstones), o.tombstoneSet.Copy()
@@ -100,16 +100,16 @@ func tombstoneHash(key string) uint64 {
 }
 
 // add stores a result.
-func (o *once) add(k keptResult) {
-	o.results.Set(k.once.Key, k)
-	o.due.add(k.once.Key, k.deadline, k.index)
+func (o *idempotencyTable) add(k storedResult) {
+	o.results.Set(k.id.Key, k)
+	o.due.add(k.id.Key, k.deadline, k.index)
 	o.bytes += k.size()
 	o.held.add(k.holder(), Usage{k.size(), 1})
 	o.sum += hashOf(&k)
 }
 
 // remove removes a result and returns it.
-func (o *once) remove(key string) keptResult {
+func (o *idempotencyTable) remove(key string) storedResult {
 	k, _ := o.results.Delete(key)
 	o.due.remove(key, k.deadline, k.index)
 	o.bytes -= k.size()
@@ -119,7 +119,7 @@ func (o *once) remove(key string) keptResult {
 }
 
 // addTombstone adds a tombstone unless it exists, and drops the oldest if there are too many.
-func (o *once) addTombstone(hash uint64) {
+func (o *idempotencyTable) addTombstone(hash uint64) {
 	if o.tombstoneSet.Contains(hash) {
 		return
 	}
@@ -134,17 +134,17 @@ func (o *once) addTombstone(hash uint64) {
 }
 
 // key returns the idempotency key of a command with the name of its token, so that no other token can read the result.
-func (o *once) key(c *Command) string {
+func (o *idempotencyTable) key(c *Command) string {
 	if c.By == "" || c.By == Anonymous {
-		return c.Once.Key
+		return c.IdempotencyKey.Key
 	}
-	return c.By + " " + c.Once.Key
+	return c.By + " " + c.IdempotencyKey.Key
 }
 
 // runIdempotent executes the command, unless its idempotency key was used before.
 func (s *State) runIdempotent(c *Command, index uint64) Result {
-	o := &s.once
-	id := *c.Once
+	o := &s.idempotency
+	id := *c.IdempotencyKey
 	id.Key = o.key(c)
 	if k, ok := o.results.Get(id.Key); ok {
 		return s.replay(c, &k)
@@ -159,14 +159,14 @@ func (s *State) runIdempotent(c *Command, index uint64) Result {
 	r := s.execute(c, index)
 	var out coder
 	r.code(&out)
-	o.add(keptResult{once: id, class: class, index: index, result: string(out.b)})
+	o.add(storedResult{id: id, class: class, index: index, result: string(out.b)})
 	r.Window = minRetention[class]
 	return r
 }
 
 // replay returns the stored result for a command whose key was used before.
-func (s *State) replay(c *Command, k *keptResult) Result {
-	if k.once.Fingerprint != c.Once.Fingerprint {
+func (s *State) replay(c *Command, k *storedResult) Result {
+	if k.id.Fingerprint != c.IdempotencyKey.Fingerprint {
 		return s.refuse(RefusedMismatch)
 	}
 	var r Result
@@ -184,7 +184,7 @@ func (s *State) replay(c *Command, k *keptResult) Result {
 }
 
 // chooseClass returns the class for a new result, or false if there is no space for one.
-func (o *once) chooseClass() (uint8, bool) {
+func (o *idempotencyTable) chooseClass() (uint8, bool) {
 	// full is the number of full quarters, by either limit. Four times the bytes cannot overflow.
 	full := max(4*int64(o.results.Len())/int64(o.maxResults), 4*o.bytes/o.maxBytes)
 	return uint8(max(full-1, 0)), full < 4
@@ -192,7 +192,7 @@ func (o *once) chooseClass() (uint8, bool) {
 
 // start sets the deadlines of results that the proposer of the tick had applied. If there are more
 // than maxTickResults, a later tick starts the others.
-func (o *once) start(tick *Tick, clock int64) {
+func (o *idempotencyTable) start(tick *Tick, clock int64) {
 	for range o.maxTickResults {
 		key, ok := o.due.nextWaiting(tick)
 		if !ok {
@@ -206,7 +206,7 @@ func (o *once) start(tick *Tick, clock int64) {
 
 // expire replaces results that have reached their deadline with tombstones. If there are more than
 // maxTickResults, the others remain overdue, which Pending reports.
-func (o *once) expire(clock int64) {
+func (o *idempotencyTable) expire(clock int64) {
 	for range o.maxTickResults {
 		key, ok := o.due.nextDue(clock)
 		if !ok {
@@ -217,5 +217,5 @@ func (o *once) expire(clock int64) {
 	}
 }
 
-// Kept returns the number of results that are stored for idempotency keys.
-func (s *State) Kept() int { return s.once.results.Len() }
+// StoredResults returns the number of results that are stored for idempotency keys.
+func (s *State) StoredResults() int { return s.idempotency.results.Len() }

@@ -7,12 +7,12 @@ import (
 	"time"
 )
 
-func asOnce(id string, c Command) Command {
-	c.Once = &Once{Key: id, Fingerprint: [16]byte{byte(c.Op)}}
+func idempotent(id string, c Command) Command {
+	c.IdempotencyKey = &IdempotencyKey{Key: id, Fingerprint: [16]byte{byte(c.Op)}}
 	return c
 }
 
-func TestOnceReplays(t *testing.T) {
+func TestIdempotencyReplays(t *testing.T) {
 	for name, c := range map[string]Command{
 		"put":        {Op: OpPut, Key: "a", Value: []byte("9"), TTL: time.Second, Wall: 3},
 		"delete":     {Op: OpDelete, Key: "a"},
@@ -29,13 +29,13 @@ func TestOnceReplays(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			s := NewState()
 			apply(t, s, put("a", "1"), grant(time.Second, 0), putLease("b", 1))
-			first := apply(t, s, asOnce("id", c))[0]
-			if first.Window != 10*time.Minute || first.Replayed || s.Kept() != 1 {
+			first := apply(t, s, idempotent("id", c))[0]
+			if first.Window != 10*time.Minute || first.Replayed || s.StoredResults() != 1 {
 				t.Errorf("first: %+v", first)
 			}
 			apply(t, s, put("later", ""))
 			hash := s.Hash()
-			again := apply(t, s, asOnce("id", c))[0]
+			again := apply(t, s, idempotent("id", c))[0]
 			if s.Hash() != hash {
 				t.Error("the retry changed the state")
 			}
@@ -50,8 +50,8 @@ func TestOnceReplays(t *testing.T) {
 			if !reflect.DeepEqual(again, want) {
 				t.Errorf("\n got %s\nwant %s", resultText(again), resultText(want))
 			}
-			other := asOnce("id", c)
-			other.Once.Fingerprint[3]++
+			other := idempotent("id", c)
+			other.IdempotencyKey.Fingerprint[3]++
 			r := apply(t, s, other)[0]
 			refused := Result{Revision: s.Revision(), Refused: RefusedMismatch}
 			if !reflect.DeepEqual(r, refused) || s.Hash() != hash {
@@ -62,9 +62,9 @@ func TestOnceReplays(t *testing.T) {
 }
 
 // The time to keep a result starts at the first tick whose proposer had applied it.
-func TestOnceWindow(t *testing.T) {
+func TestIdempotencyWindow(t *testing.T) {
 	s := NewState()
-	c := asOnce("id", put("a", "1"))
+	c := idempotent("id", put("a", "1"))
 	window := func(want time.Duration) {
 		t.Helper()
 		if r := apply(t, s, c)[0]; !r.Replayed || r.Window != want {
@@ -84,15 +84,15 @@ func TestOnceWindow(t *testing.T) {
 	apply(t, s, tick(607_000, 0, 9))
 	pending(t, s, false, 0)
 	r := apply(t, s, c)[0]
-	if !reflect.DeepEqual(r, Result{Revision: 1, Refused: RefusedExpired}) || s.Kept() != 0 {
-		t.Errorf("after the deadline: %+v, %d results", r, s.Kept())
+	if !reflect.DeepEqual(r, Result{Revision: 1, Refused: RefusedExpired}) || s.StoredResults() != 0 {
+		t.Errorf("after the deadline: %+v, %d results", r, s.StoredResults())
 	}
 }
 
-func TestOnceClasses(t *testing.T) {
+func TestIdempotencyClasses(t *testing.T) {
 	windows := func(s *State, n int, c Command) (got []string) {
 		for i := range n {
-			r := apply(t, s, asOnce(fmt.Sprint("id", i), c))[0]
+			r := apply(t, s, idempotent(fmt.Sprint("id", i), c))[0]
 			if r.Refused != NotRefused && r.Refused != RefusedTooManyResults {
 				t.Fatalf("%+v", r)
 			}
@@ -101,7 +101,7 @@ func TestOnceClasses(t *testing.T) {
 		return got
 	}
 	s := NewState()
-	s.once.maxResults = 8
+	s.idempotency.maxResults = 8
 	want := "[10m0s 0 10m0s 0 10m0s 0 10m0s 0 1m0s 0 1m0s 0 10s 0 10s 0 0s 6 0s 6]"
 	if got := fmt.Sprint(windows(s, 10, del("none"))); got != want {
 		t.Errorf("limit for results: %s", got)
@@ -109,24 +109,24 @@ func TestOnceClasses(t *testing.T) {
 	// The results with the shortest time are dropped first, and make space for new ones.
 	apply(t, s, tick(0, 0, s.Applied()))
 	apply(t, s, tick(10_000, 0, s.Applied()))
-	if r := apply(t, s, asOnce("new", del("none")))[0]; s.Kept() != 7 || r.Window != 10*time.Second {
-		t.Errorf("%d results, %+v", s.Kept(), r)
+	if r := apply(t, s, idempotent("new", del("none")))[0]; s.StoredResults() != 7 || r.Window != 10*time.Second {
+		t.Errorf("%d results, %+v", s.StoredResults(), r)
 	}
 
 	s = NewState()
-	s.once.maxBytes = 4 * int64(len("id0")+len(encodeResult(&Result{})))
+	s.idempotency.maxBytes = 4 * int64(len("id0")+len(encodeResult(&Result{})))
 	if got := fmt.Sprint(windows(s, 5, del("none"))); got != "[10m0s 0 10m0s 0 1m0s 0 10s 0 0s 6]" {
 		t.Errorf("limit for bytes: %s", got)
 	}
 
 	s = NewState()
-	s.once.maxResults = 1
-	apply(t, s, asOnce("id", put("a", "1")))
+	s.idempotency.maxResults = 1
+	apply(t, s, idempotent("id", put("a", "1")))
 	hash := s.Hash()
-	if r := apply(t, s, asOnce("id2", put("a", "2")))[0]; r.Refused != RefusedTooManyResults || s.Hash() != hash {
+	if r := apply(t, s, idempotent("id2", put("a", "2")))[0]; r.Refused != RefusedTooManyResults || s.Hash() != hash {
 		t.Errorf("full: %+v", r)
 	}
-	if r := apply(t, s, asOnce("id", put("a", "1")))[0]; !r.Replayed {
+	if r := apply(t, s, idempotent("id", put("a", "1")))[0]; !r.Replayed {
 		t.Errorf("full, a retry: %+v", r)
 	}
 }
@@ -134,9 +134,9 @@ func TestOnceClasses(t *testing.T) {
 // One tick must start and drop a limited number of results, the oldest first.
 func TestTickResultLimit(t *testing.T) {
 	s := NewState()
-	s.once.maxTickResults = 2
+	s.idempotency.maxTickResults = 2
 	for i := range 5 {
-		apply(t, s, asOnce(fmt.Sprint("id", i), put("a", "1")))
+		apply(t, s, idempotent(fmt.Sprint("id", i), put("a", "1")))
 	}
 	seen := s.Applied()
 	for _, want := range []bool{true, true, false} {
@@ -145,26 +145,26 @@ func TestTickResultLimit(t *testing.T) {
 	}
 	for i, next := range []int64{601_000, 601_000, 0} {
 		apply(t, s, tick(601_000, 0, seen))
-		if want := max(0, 3-2*i); s.Kept() != want {
-			t.Errorf("%d results, want %d", s.Kept(), want)
+		if want := max(0, 3-2*i); s.StoredResults() != want {
+			t.Errorf("%d results, want %d", s.StoredResults(), want)
 		}
 		pending(t, s, false, next)
 	}
-	if r := apply(t, s, asOnce("id4", put("a", "1")))[0]; r.Refused != RefusedExpired {
+	if r := apply(t, s, idempotent("id4", put("a", "1")))[0]; r.Refused != RefusedExpired {
 		t.Errorf("the last result: %+v", r)
 	}
 }
 
 func TestTombstonesAreBounded(t *testing.T) {
 	s := NewState()
-	s.once.maxTombstones = 2
+	s.idempotency.maxTombstones = 2
 	for i := range 3 {
-		apply(t, s, asOnce(fmt.Sprint("id", i), put("a", "1")))
+		apply(t, s, idempotent(fmt.Sprint("id", i), put("a", "1")))
 		apply(t, s, tick(int64(i)*1e6, 0, s.Applied()))
 	}
 	apply(t, s, tick(1e9, 0, s.Applied()))
 	for i, want := range []Refusal{NotRefused, RefusedExpired, RefusedExpired} {
-		if r := apply(t, s.Clone(), asOnce(fmt.Sprint("id", i), put("a", "1")))[0]; r.Refused != want {
+		if r := apply(t, s.Clone(), idempotent(fmt.Sprint("id", i), put("a", "1")))[0]; r.Refused != want {
 			t.Errorf("id%d: %+v", i, r)
 		}
 	}
