@@ -146,18 +146,18 @@ type server struct {
 	node  *raftNode
 	store *kvstore
 	fsm   *fsm.FSM
-	tr    *transport.Transport // nil: not started
+	tr    *transport.Transport // nil until it is started
 
-	clientID, peerID             *identity.Identity // nil: plain text
-	members                      *identity.Members  // nil: plain text
+	clientID, peerID             *identity.Identity // nil without TLS
+	members                      *identity.Members  // nil without TLS
 	peerTLS                      atomic.Pointer[identity.Listener]
 	running                      atomic.Pointer[raftNode] // node, as soon as there is one
 	clientConns, peerConns       int                      // maximum numbers of connections
 	clientListener, peerListener net.Listener
 	ports                        []port
-	backups                      *backup.Schedule // nil: none
+	backups                      *backup.Schedule // nil without --backup-dir
 	manager                      *host.ServiceManager
-	audit                        *os.File // nil: none
+	audit                        *os.File // nil without --audit-log
 }
 
 // newServer opens the data directory and the ports, and restores the member. Nothing is served before run. It may have

@@ -75,7 +75,7 @@ type peers interface {
 	SendSnapshot(m *snap.Message, sent func(ok bool)) // sent is called later, by any goroutine
 	AddPeer(types.ID, []string)
 	RemovePeer(types.ID)
-	ActiveSince(types.ID) time.Time // zero: not connected
+	ActiveSince(types.ID) time.Time // zero while not connected
 	Reconnect(types.ID)
 	Change(context.Context, types.ID, membership.TableChange) error
 	Ask(id types.ID, q messages.Start, answered func(*messages.Progress)) // answered is called later, by any goroutine
@@ -93,7 +93,7 @@ type logStore interface {
 	Install(meta *raftpb.SnapshotMetadata, hs *raftpb.HardState, ents []*raftpb.Entry) error
 	// Release deletes the part of the log that no snapshot needs anymore.
 	Release(snapshotIndex uint64) error
-	// Recover durably records the term up to which this member must not vote; 0: it votes.
+	// Recover durably records the term up to which this member must not vote. Zero lets it vote again.
 	Recover(term uint64) error
 	// NextIncarnation durably records a new incarnation of this member, later than seen.
 	NextIncarnation(seen uint64) (uint64, error)
@@ -353,7 +353,7 @@ func (n *raftNode) applyConfChange(e *raftpb.Entry) membership.Applied {
 }
 
 func (n *raftNode) logChange(before *membership.Table, res membership.Applied) {
-	if level := res.Table.Level(); level > before.ClusterLevel && before.ClusterLevel > 0 { // 0: a new cluster
+	if level := res.Table.Level(); level > before.ClusterLevel && before.ClusterLevel > 0 { // 0 in a new cluster
 		n.log.Info("the feature level has risen: versions with a lower level can no longer start with this data",
 			zap.Int("level", level))
 	}
@@ -407,7 +407,7 @@ func (n *raftNode) reconnect(res membership.Applied) {
 // Snapshots. Package fsm writes them.
 
 // recordSnapshot records a complete snapshot file in the log, and releases the log before it. It returns the oldest
-// snapshot to keep; 0: all.
+// snapshot to keep, or 0 to keep all.
 func (n *raftNode) recordSnapshot(s fsm.Snapshot) (oldest uint64, err error) {
 	if s.Err != nil || s.Header.Index <= n.view.Snapshot.Load() { // a snapshot from a leader is newer
 		return 0, s.Err

@@ -48,9 +48,9 @@ type Leader struct {
 
 // MemberAdd is the body of POST /v1/members.
 type MemberAdd struct {
-	ID      uint64 `json:"id,omitempty"`      // 0: the cluster chooses one
+	ID      uint64 `json:"id,omitempty"`      // if 0, the cluster chooses one
 	PeerURL string `json:"peer_url"`          // such as http://10.0.0.4:12379
-	Learner bool   `json:"learner,omitempty"` // true: only an operator promotes it
+	Learner bool   `json:"learner,omitempty"` // if true, only an operator promotes it
 }
 
 // MemberUpdate is the body of PUT /v1/members/{id}.
@@ -68,10 +68,10 @@ type Status struct {
 	ID              uint64    `json:"id"`
 	ClusterID       string    `json:"cluster_id"`            // hexadecimal
 	Role            string    `json:"role"`                  // RoleLeader, RoleFollower, RoleCandidate or RoleLearner
-	Leader          uint64    `json:"leader"`                // 0: unknown
+	Leader          uint64    `json:"leader"`                // 0 if unknown
 	LeaderSince     time.Time `json:"leader_since,omitzero"` // when Leader last changed on this member
 	Term            uint64    `json:"term"`
-	Vote            uint64    `json:"vote"` // the member that it voted for in this term; 0: none
+	Vote            uint64    `json:"vote"` // the member that it voted for in this term, or 0 if it has not voted
 	CommittedIndex  uint64    `json:"committed_index"`
 	AppliedIndex    uint64    `json:"applied_index"`
 	LastIndex       uint64    `json:"last_index"`     // of the last entry in its log
@@ -96,9 +96,10 @@ type Status struct {
 
 // Sizes are sizes in bytes.
 type Sizes struct {
-	StateBytes    int64 `json:"state_bytes"`    // keys and values
-	DataBytes     int64 `json:"data_bytes"`     // memory for keys, values, leases and stored results
-	MaxDataBytes  int64 `json:"max_data_bytes"` // limit for DataBytes; the smallest of all voters applies; 0: none
+	StateBytes int64 `json:"state_bytes"` // keys and values
+	DataBytes  int64 `json:"data_bytes"`  // memory for keys, values, leases and stored results
+	// MaxDataBytes is this member's limit for DataBytes, or 0 if it has none. The smallest limit of all voters applies.
+	MaxDataBytes  int64 `json:"max_data_bytes"`
 	WALBytes      int64 `json:"wal_bytes"`      // log files on disk
 	SnapshotBytes int64 `json:"snapshot_bytes"` // snapshot files on disk
 }
@@ -108,6 +109,6 @@ type Peer struct {
 	ID          uint64    `json:"id"`
 	Role        string    `json:"role"`
 	MatchIndex  uint64    `json:"match_index,omitempty"` // last log entry it is known to have; only the leader knows
-	LastContact time.Time `json:"last_contact,omitzero"` // RFC 3339 in UTC; absent: never
+	LastContact time.Time `json:"last_contact,omitzero"` // RFC 3339 in UTC; omitted if there was no contact
 	Active      bool      `json:"active"`
 }

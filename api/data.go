@@ -18,8 +18,8 @@ type Entry struct {
 	CreateRevision int64
 	ModRevision    int64
 	Version        int64         // number of puts since the key was created, from 1
-	Lease          int64         // 0: none; in JSON, decimal digits in a string
-	Expires        time.Time     // zero: never; in JSON, RFC 3339 in UTC
+	Lease          int64         // 0 if the key has no lease; in JSON, decimal digits in a string
+	Expires        time.Time     // zero if the key does not expire; in JSON, RFC 3339 in UTC
 	TTL            time.Duration // in exports: that of the lease; in JSON, a string such as "30s"
 	Deleted        bool          // in the history of a key: it was deleted at ModRevision
 }
@@ -228,8 +228,9 @@ type Imported struct {
 
 // History is the response to GET /v1/kv/{key}?history=N: the versions of the key, newest first.
 type History struct {
-	Revision        int64   `json:"revision"`
-	CompactRevision int64   `json:"compact_revision"` // changes up to it are no longer available; 0: all are
+	Revision int64 `json:"revision"`
+	// CompactRevision is the latest revision whose changes are no longer available, or 0 if all are available.
+	CompactRevision int64   `json:"compact_revision"`
 	Items           []Entry `json:"items"`
 }
 

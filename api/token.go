@@ -6,12 +6,13 @@ type Token struct {
 	Name    string  `json:"name"`            // 1 to 64 of a-z, 0-9 and -
 	Token   string  `json:"token,omitempty"` // the secret, for the header Authorization: Bearer
 	Grants  []Grant `json:"grants"`
-	Cluster bool    `json:"cluster"`       // may change members and leadership
-	Tokens  bool    `json:"tokens"`        // may create and delete tokens that have no more rights than itself
-	TTL     string  `json:"ttl,omitempty"` // from its creation, or its latest secret; absent: it does not expire
+	Cluster bool    `json:"cluster"` // may change members and leadership
+	Tokens  bool    `json:"tokens"`  // may create and delete tokens that have no more rights than itself
+	// TTL counts from the creation of the token, or of its latest secret. A token without a TTL does not expire.
+	TTL string `json:"ttl,omitempty"`
 
 	// MaxBytes and MaxKeys limit what is stored under the prefixes with write access, including keys
-	// that other clients have written. 0: no limit.
+	// that other clients have written. Zero means no limit.
 	MaxBytes int64 `json:"max_bytes,omitempty"` // total size of keys and values
 	MaxKeys  int64 `json:"max_keys,omitempty"`
 	// Bytes and Keys are the current usage of these limits. Without limits, they are 0.
@@ -25,13 +26,13 @@ type TokenUpdate struct {
 	// it becomes invalid immediately.
 	NewSecret bool   `json:"new_secret,omitempty"`
 	Overlap   string `json:"overlap,omitempty"`
-	MaxBytes  *int64 `json:"max_bytes,omitempty"` // nil: unchanged; 0: no limit
+	MaxBytes  *int64 `json:"max_bytes,omitempty"` // nil keeps the current limit, and 0 removes it
 	MaxKeys   *int64 `json:"max_keys,omitempty"`
 }
 
 // Grant gives access to the keys that start with Prefix.
 type Grant struct {
-	Prefix string `json:"prefix"` // empty: all keys
+	Prefix string `json:"prefix"` // the empty prefix covers all keys
 	Access string `json:"access"` // AccessRead or AccessWrite
 }
 

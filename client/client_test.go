@@ -69,7 +69,7 @@ func TestSecretFile(t *testing.T) {
 	for _, c := range []struct {
 		name string
 		o    Options
-		err  string // part of it; empty: none
+		err  string // part of the error, or empty if none is expected
 	}{
 		{"the secret", Options{SecretFile: file("one", ours)}, ""},
 		{"a rotation", Options{SecretFile: file("two", others, ours), Token: ours.Token()}, ""},

@@ -146,7 +146,8 @@ func (c *Client) Delete(ctx context.Context, key string, o *WriteOptions) (delet
 // ListOptions specify which part of a range is listed, and how.
 type ListOptions struct {
 	ReadOptions
-	Limit     int    // maximum number of items; List.Next is then the cursor for the next page; 0: all
+	// Limit is the maximum number of items; List.Next is then the cursor for the next page. Zero means no limit.
+	Limit     int
 	After     string // List.Next of the previous page
 	Reverse   bool
 	KeysOnly  bool

@@ -25,7 +25,7 @@ type Lock struct {
 
 // LockOptions are options for locks. A nil pointer means the defaults.
 type LockOptions struct {
-	TTL   time.Duration // how long the lock stays taken if this process dies; 0: 10 seconds
+	TTL   time.Duration // how long the lock stays taken if this process dies; the default is 10 seconds
 	Value []byte        // the value of the key, for other clients, such as the name of the holder
 	Try   bool          // if the lock is taken, return api.CodePreconditionFailed instead of waiting
 }

@@ -39,7 +39,7 @@ type request struct {
 	body                []byte
 	stream              io.Reader     // instead of body; can be read only once
 	repeatable          bool          // a retry does no harm
-	idleTimeout         time.Duration // maximum pause within the response; 0: maxAttemptTimeout
+	idleTimeout         time.Duration // maximum pause within the response; the default is maxAttemptTimeout
 
 	// readResponse reads a 2xx response. If it returns a connectionError, the request is sent to
 	// the next member.

@@ -38,7 +38,7 @@ type Op struct {
 	Lease string
 
 	Delete, Get *Range
-	Limit       int // for Get: maximum number of entries; 0: all
+	Limit       int // maximum number of entries for Get; zero means no limit
 }
 
 // Txn executes a transaction.

@@ -26,17 +26,18 @@ type WatchOptions struct {
 	// field Initial set. Such a change can also come later, if changes in between are no longer
 	// available; it then replaces everything that was returned before.
 	Initial bool
-	From    int64 // first revision to return; 0: the next one
+	From    int64 // first revision to return; the default is the next one
 
 	// AllowGaps makes the watch continue if changes are no longer available, instead of returning an
 	// error. It then returns one change with Initial set, which has the current entries of all keys
 	// that were written in the meantime. It does not report which keys were deleted.
 	AllowGaps bool
 
-	Also     []Range       // additional keys and prefixes
-	Prev     bool          // set Event.Prev to the previous entry
-	Only     string        // api.EventPut or api.EventDelete
-	Progress time.Duration // while idle, return a change this often with the current revision; 0: never
+	Also []Range // additional keys and prefixes
+	Prev bool    // set Event.Prev to the previous entry
+	Only string  // api.EventPut or api.EventDelete
+	// Progress, if set, is the interval at which an idle watch returns a change with only the current revision.
+	Progress time.Duration
 }
 
 // Watch returns the changes of a range, in order and each exactly once. An [api.Change] has all
@@ -103,8 +104,8 @@ func (c *Client) Follow(ctx context.Context, keys Range) iter.Seq2[api.List, err
 // watch is the state of one call of Client.Watch.
 type watch struct {
 	o         *WatchOptions
-	from      int64       // next revision to request; 0: start at the beginning
-	missing   int64       // first revision that is no longer available; 0: none
+	from      int64       // next revision to request, or 0 to start at the beginning
+	missing   int64       // first revision that is no longer available, or 0 if there is none
 	initial   []api.Event // received parts of an initial change
 	connected bool        // a member has responded
 	pause     time.Duration

@@ -190,7 +190,7 @@ func (c *client) stream(ctx context.Context, path string, header []string, recei
 func (c *client) watch(ctx context.Context, prefix string, use func(keys map[string]string)) error {
 	path := "/v1/watch?initial=true&progress=3s&prefix=" + url.QueryEscape(prefix)
 	var keys map[string]string
-	for last := int64(0); ; time.Sleep(retryDelay) { // last is the revision after which to resume; 0: start over
+	for last := int64(0); ; time.Sleep(retryDelay) { // last is the revision after which to resume, or 0 to start over
 		var header []string
 		if last > 0 {
 			header = []string{"Last-Event-ID", strconv.FormatInt(last, 10)}

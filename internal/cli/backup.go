@@ -20,7 +20,7 @@ import (
 
 // progress is a writer that shows how many bytes have passed through it.
 type progress struct {
-	out     io.Writer // nil: show nothing
+	out     io.Writer // if nil, nothing is shown
 	bytes   int64
 	printed time.Time // when it was last shown
 }

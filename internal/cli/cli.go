@@ -70,7 +70,7 @@ func Order(args []string) string {
 // exitError ends a command with an exit code.
 type exitError struct {
 	code int
-	text string // empty: nothing is left to report
+	text string // empty if nothing is left to report
 }
 
 func (e *exitError) Error() string { return e.text }

@@ -45,7 +45,7 @@ type Cluster interface {
 
 // Health reports the state of this member.
 type Health interface {
-	Leader() uint64                        // 0: unknown
+	Leader() uint64                        // 0 if unknown
 	Status(ctx context.Context) api.Status // without the parts that are not available in time
 	MemberStatus(ctx context.Context, id uint64) (api.Status, error)
 	Checks(ctx context.Context) []Check // for /readyz; a check that does not finish in time fails
@@ -55,7 +55,7 @@ type Health interface {
 type ReadOptions struct {
 	Stale       bool  // read the local state without asking the leader
 	MinRevision int64 // wait until the local state has this revision
-	Revision    int64 // 0: the current one
+	Revision    int64 // zero means the current revision
 }
 
 // LeaseInfo is the state of a lease at one point in time.

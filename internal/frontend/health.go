@@ -9,7 +9,7 @@ import (
 type Check struct {
 	Name     string
 	Err      error
-	Hint     string // what the operator can do; empty: Err says it
+	Hint     string // what the operator can do, unless Err already says it
 	NonFatal bool   // the member can serve clients anyway
 }
 

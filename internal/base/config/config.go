@@ -32,7 +32,7 @@ type Config struct {
 	Join         bool                      // join a running cluster, and never create one
 	Moved        bool                      // Cluster has newer addresses than the member table
 	Replace      bool                      // without data, replace the member at this node's URL
-	InitialData  string                    // snapshot of etcd with the data of a new cluster; empty: none
+	InitialData  string                    // snapshot of etcd with the data of a new cluster; optional
 	BumpRevision int                       // how much higher the first revision is than that of InitialData
 
 	Port            int    // client port
@@ -40,15 +40,15 @@ type Config struct {
 	ClientFlag      string // the flag that determined ListenClient, for error messages
 	ListenPeer      string // host:port; set by Parse if the flag is missing
 	PeerFlag        string // the flag that determined ListenPeer
-	ListenDebug     string // host:port for net/http/pprof; empty: off
-	ListenHealth    string // host:port for health and metrics only, without TLS and tokens; empty: off
-	ListenEtcd      string // host:port for etcd's API; empty: off
-	AdvertiseClient string // URL shown in /v1/members; empty: see ClientURL
+	ListenDebug     string // host:port for net/http/pprof; disabled if empty
+	ListenHealth    string // host:port for health and metrics only, without TLS and tokens; disabled if empty
+	ListenEtcd      string // host:port for etcd's API; disabled if empty
+	AdvertiseClient string // URL shown in /v1/members; ClientURL has the default
 	DataDir         string // set by Parse if the flag is missing
 	Credentials
 
 	Level       int    // highest feature level that this member supports
-	BackupDir   string // for scheduled backups; empty: none
+	BackupDir   string // directory for scheduled backups, which are disabled if it is empty
 	BackupEvery time.Duration
 	BackupKeep  int // number of this member's backups to keep
 
@@ -69,8 +69,9 @@ type Config struct {
 	MaxInFlight   int   // client requests that may wait for raft; more get 429
 	MaxConns      int   // active client connections; more get 429
 	DiskReserve   int64 // free bytes below which writes get 507
-	MaxDataBytes  int64 // memory used by the data above which requests that add data get 507; 0: no limit
-	memory        int64 // bytes that this process may use; 0: unknown
+	// MaxDataBytes limits the memory that the data uses. Above it, requests that add data get 507. Zero means no limit.
+	MaxDataBytes int64
+	memory       int64 // bytes that this process may use, or 0 if unknown
 
 	LogLevel  zapcore.Level
 	LogFormat string // auto, console or json

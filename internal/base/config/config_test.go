@@ -71,7 +71,7 @@ func TestEnvironment(t *testing.T) {
 	for _, x := range []struct {
 		port string // value of PONTOON_PORT
 		args []string
-		want int // 0: an error
+		want int // 0 if an error is expected
 	}{
 		{"", nil, 9121},
 		{"80", nil, 80},

@@ -18,7 +18,7 @@ type Credentials struct {
 	Clients      Certificate // for the client port, and for the peer port if Peers is empty
 	Peers        Certificate
 	Insecure     bool     // accept connections from other machines without TLS and tokens
-	AuditLog     string   // file with one line for each change; empty: none
+	AuditLog     string   // file with one line for each change; optional
 	AllowedHosts []string // more host names under which clients may access this node
 }
 

@@ -19,7 +19,7 @@ func TestDataDirIsWritableByAll(t *testing.T) {
 	for _, c := range []struct {
 		name   string
 		change func(dir string) error
-		want   string // part of the error; empty: none
+		want   string // part of the error, or empty if none is expected
 	}{
 		{"own", func(string) error { return nil }, ""},
 		{"new", os.Remove, ""},

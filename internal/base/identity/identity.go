@@ -53,7 +53,7 @@ type Identity struct {
 	// trusted authorities have changed, and some time before a former certificate expires, because
 	// peers then close the connections that use it. Its capacity is 1.
 	Changed   chan struct{}
-	reconnect time.Time // when to send the next value because of a former certificate; zero: never
+	reconnect time.Time // when to send the next value because of a former certificate, if ever
 	onTrust   []func()
 }
 

@@ -318,7 +318,7 @@ func TestCertificateBelongsToOneMember(t *testing.T) {
 	server, client := x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth
 	for _, c := range []struct {
 		name   string
-		issuer config.Certificate // empty: the secret
+		issuer config.Certificate // if empty, the secret issues the certificate
 		uris   []string
 		ip     byte // the last byte of the address
 		usages []x509.ExtKeyUsage

@@ -93,7 +93,7 @@ type trackedConn struct {
 	l       *Listener
 	shaking bool        // the handshake is in progress, and holds a slot in l.computing
 	first   []byte      // already read, to detect TLS
-	expires *time.Timer // nil: the client has no certificate
+	expires *time.Timer // nil if the client has no certificate
 }
 
 func (c *trackedConn) Read(p []byte) (int, error) {

@@ -82,7 +82,7 @@ var errNotMember = errors.New("the certificate does not belong to a member")
 // Members decides which certificates belong to members of this cluster. A certificate identifies a member by the URI
 // with its ID or, if it has no such URI, by the host of the member's peer URL.
 type Members struct {
-	token   string                    // value of --cluster-token; empty: not compared
+	token   string                    // value of --cluster-token; not compared if empty
 	cluster []membership.ClusterEntry // value of --cluster
 	table   func() *membership.Table
 }

@@ -5,5 +5,5 @@ type Applied struct {
 	Index  uint64 // of its log entry
 	Change TableChange
 	Table  *Table // after the change
-	Err    error  // the change was rejected, and Table is as before; nil: it was made
+	Err    error  // if not nil, the change was rejected, and Table is unchanged
 }

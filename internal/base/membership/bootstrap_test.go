@@ -23,7 +23,7 @@ type world struct {
 type newcomer struct {
 	list       []ClusterEntry
 	number     uint64
-	table      *Table // nil: no data
+	table      *Table // nil if the member has no data
 	last, this map[uint64]uint64
 }
 

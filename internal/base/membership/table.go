@@ -42,10 +42,10 @@ type Member struct {
 	Learner   bool     `json:"learner,omitempty"`
 	// Promote requests that the leader promotes this learner to voter when it has caught up.
 	Promote bool `json:"promote,omitempty"`
-	// InstanceID is the random instance ID of the member's data directory; 0: the member has not started
+	// InstanceID is the random instance ID of the member's data directory, or 0 if it has not started
 	// yet. A member that has no data and another instance ID has lost its votes and its log.
 	InstanceID uint64 `json:"number,omitempty,string"`
-	// Level is the highest feature level that the member supports; 0: not announced yet. See
+	// Level is the highest feature level that the member supports, or 0 until it has announced one. See
 	// Table.Level.
 	Level int `json:"level,omitempty"`
 }

@@ -45,7 +45,7 @@ func TestApply(t *testing.T) {
 	for _, x := range []struct {
 		name  string
 		c     TableChange
-		want  error // nil: accepted
+		want  error // nil if the change is accepted
 		check func(*Table) bool
 	}{
 		{"add a learner", change(OpAdd, learner(5)), nil, func(m *Table) bool { return get(m, 5).Learner }},

@@ -10,7 +10,7 @@ type Value[T any] struct {
 	value atomic.Pointer[T]
 	mu    struct {
 		sync.Mutex
-		changed chan struct{} // nil: no goroutine is waiting
+		changed chan struct{} // nil while no goroutine is waiting
 	}
 }
 

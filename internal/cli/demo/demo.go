@@ -24,7 +24,7 @@ const minSpace int64 = 600e6
 
 // Options are the flags of pontoon demo.
 type Options struct {
-	Keep      string // directory for the data, which is not deleted; empty: a temporary one
+	Keep      string // directory for the data, which is not deleted; the default is a temporary one
 	NoBrowser bool   // do not open the console
 
 	// KillWithParent makes the kernel kill a process with its parent, where it can.

@@ -79,7 +79,7 @@ type member struct {
 	ended   chan struct{} // closed when process has ended
 	running bool
 	stopped bool      // by the console
-	restart time.Time // when to start it again; zero: only on request
+	restart time.Time // when to start it again; if zero, it starts only on request
 }
 
 func (s *supervisor) startMembers() error {

@@ -90,10 +90,10 @@ type state struct {
 	Token   string   `json:"token,omitempty"`   // only after a login
 	Problem string   `json:"problem,omitempty"` // why the request failed
 	Count   int64    `json:"count"`             // last acknowledged value of the counter
-	Leader  uint64   `json:"leader"`            // 0: unknown
+	Leader  uint64   `json:"leader"`            // 0 if unknown
 	Stopped []uint64 `json:"stopped"`           // members that are not running
-	Outage  uint64   `json:"outage"`            // the member that stopped last; 0: none
-	PauseMS int64    `json:"pause_ms"`          // how long writes paused then; 0: they still do
+	Outage  uint64   `json:"outage"`            // the member that stopped last, or 0 if none has stopped
+	PauseMS int64    `json:"pause_ms"`          // how long writes paused then, or 0 while they are still paused
 	Failure string   `json:"failure,omitempty"` // why writes fail
 	Lost    bool     `json:"lost"`              // an acknowledged write was lost
 }

@@ -37,7 +37,7 @@ type supervisor struct {
 	members []*member
 	ready   bool   // the first write was acknowledged
 	count   int64  // last acknowledged value of the counter
-	leader  uint64 // 0: unknown
+	leader  uint64 // 0 if unknown
 	outage  outage
 	failure error // of the latest increment
 	lost    bool  // an acknowledged write was lost, which must not happen
@@ -45,9 +45,9 @@ type supervisor struct {
 
 // outage is what happened to writes when a member stopped.
 type outage struct {
-	member uint64 // 0: none has stopped yet
+	member uint64 // 0 until a member has stopped
 	since  time.Time
-	pause  time.Duration // until the first success of a write that was sent later; 0: none yet
+	pause  time.Duration // until the first success of a write that was sent later, or 0 before that
 }
 
 // Supervise runs the members, the counter and the console until ctx or standard input ends. dir is for the data.

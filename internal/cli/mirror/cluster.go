@@ -26,7 +26,7 @@ const callTimeout = 15 * time.Second
 // Endpoint specifies how to reach a cluster's etcd API. The credentials must give access to all keys.
 type Endpoint struct {
 	Addresses      []string    // of at least one member, as HOST:PORT
-	TLS            *tls.Config // nil: plain text
+	TLS            *tls.Config // nil without TLS
 	User, Password string      // for etcd; optional
 	Token          string      // for Pontoon; optional
 }
@@ -40,7 +40,7 @@ type cluster struct {
 	endpoint Endpoint
 	members  []*grpc.ClientConn
 	current  atomic.Uint64          // index into members, modulo len(members)
-	login    atomic.Pointer[string] // the token from the last login; nil: not logged in
+	login    atomic.Pointer[string] // the token from the last login, or nil before the first
 }
 
 // connect returns a cluster without waiting for its members.

@@ -56,7 +56,7 @@ type mirror struct {
 	source, target *cluster
 	stop           <-chan struct{}
 
-	revision int64          // at which both clusters are known to be equal; 0: not compared yet
+	revision int64          // at which both clusters are known to be equal, or 0 before the first comparison
 	leases   map[int64]bool // some of the leases that the target has
 	oneByOne bool           // the target accepts only one revision per request
 	result   *Result        // of the final comparison; nil until then, and after a later write

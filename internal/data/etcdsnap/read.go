@@ -20,7 +20,7 @@ import (
 
 // Limits are what a file may contain.
 type Limits struct {
-	Memory  int64 // that the data needs, in bytes; 0: any
+	Memory  int64 // bytes that the data may need; zero means no limit
 	NoUsers bool  // refuse data that requires passwords in etcd
 }
 

@@ -15,7 +15,7 @@ const (
 
 // archive contains the older events of a long history, in ascending order.
 type archive struct {
-	maxSize   int64     // in bytes; 0: there is no archive
+	maxSize   int64     // in bytes; zero disables the archive
 	minEvents int64     // minSegment, except in tests
 	size      int64     // sum of segment.size over segments
 	sum       uint64    // sum of segment.hash over segments, modulo 2^64

@@ -204,7 +204,7 @@ const (
 	TargetVersion        Target = 3
 	TargetValue          Target = 4
 	TargetExists         Target = 5 // only with Equal or NotEqual
-	TargetLease          Target = 6 // the ID; 0: none
+	TargetLease          Target = 6 // the ID, or 0 for a key without a lease
 )
 
 // CompareOp is a comparison operator. The property of the key is its left operand.
@@ -235,7 +235,7 @@ type TxnOp struct {
 	KeepValue, KeepLease bool
 
 	Span     Span // OpDeleteRange, OpGet
-	Limit    int  // OpGet: maximum number of entries, less than 2^31; 0: MaxTxnItems
+	Limit    int  // OpGet: maximum number of entries, less than 2^31; zero means MaxTxnItems
 	KeysOnly bool // OpGet: omit the values
 	holds    bool // OpTxn: whether its comparisons hold; set by State.plan
 	nested   bool // it belongs to a nested transaction; set by State.plan

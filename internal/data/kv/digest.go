@@ -23,7 +23,7 @@ var ErrBroken = errors.New("the state in memory is corrupt")
 type Checksum struct {
 	Member     uint64
 	Checkpoint bool   // this log entry is a checkpoint itself; only leaders propose these
-	Index      uint64 // log index of the checkpoint that Sum belongs to; 0: the member has no checksum
+	Index      uint64 // log index of the checkpoint that Sum belongs to, or 0 if the member has no checksum
 	Sum        uint64
 }
 

@@ -28,7 +28,7 @@ var minRetention = [...]time.Duration{10 * time.Minute, time.Minute, 10 * time.S
 type storedResult struct {
 	id       IdempotencyKey
 	class    uint8  // index in minRetention
-	deadline int64  // by the state's clock, at least 1; 0: it waits for a tick
+	deadline int64  // by the state's clock, or 0 while the result is waiting for a tick
 	index    uint64 // of the log entry with the command
 	result   string // encoded by Result.code, to have a single allocation of known size
 }

@@ -13,9 +13,11 @@ const maxTickKeys = 10_000
 
 // lease is a lease in the state.
 type lease struct {
-	id       int64
-	ttl      int64  // in milliseconds
-	deadline int64  // by the state's clock; 0: waits for a tick; negative: the same, but with only -deadline left
+	id  int64
+	ttl int64 // in milliseconds
+	// deadline is when the lease expires, by the state's clock. It is 0 while the lease is waiting for a tick to start
+	// its TTL. A negative value also waits for a tick, but then the lease has only -deadline left.
+	deadline int64
 	index    uint64 // of the log entry that granted or last renewed it
 	expires  int64  // the deadline as a wall-clock time in Unix milliseconds, only for display
 	// implicit leases are created by a put with a TTL, and end with their last key. Leases that

@@ -55,7 +55,7 @@ type segment struct {
 //
 //	uvarint  its revision minus that of the page
 //	uvarint  the number of its key
-//	uvarint  distance to the position of the key's previous event in the segment; 0: there is none
+//	uvarint  distance to the position of the key's previous event in the segment, or 0 if there is none
 //	uvarint  0 if the key was deleted, otherwise 1 plus the length of the rest
 //	         the difference between base record and new record, by appendDifference
 //

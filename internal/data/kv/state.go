@@ -9,7 +9,7 @@ import (
 // Batch is the content of one raft log entry: commands that are applied in order, and an identity
 // by which duplicates of the batch are detected.
 type Batch struct {
-	Member      uint64 // the member that proposed it; 0: no identity, never a duplicate
+	Member      uint64 // the member that proposed it; if 0, the batch has no identity and is never a duplicate
 	Incarnation uint64 // increases with every start of that member
 	Seq         uint64 // counts the batches of that member in this Incarnation, from 1
 	// Commands may be empty; the batch still uses its Seq.
@@ -24,9 +24,9 @@ type Entry struct {
 	CreateRevision int64 // store revision that created the key, at least 1
 	ModRevision    int64 // store revision of the last put
 	Version        int64 // number of puts since the key was created, from 1
-	Lease          int64 // ID of its lease; 0: none
+	Lease          int64 // ID of its lease, or 0 if it has none
 	// Expires is the wall-clock time when the lease ends, in Unix milliseconds. It is only for
-	// display, and changes when the lease is renewed. 0: the key has no lease, or the entry is part
+	// display, and changes when the lease is renewed. It is 0 if the key has no lease, or if the entry is part
 	// of an Event.
 	Expires int64
 }

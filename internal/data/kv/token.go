@@ -23,7 +23,7 @@ type Token struct {
 	Name   string
 	Hash   [32]byte // SHA-256 of the secret
 	Rights Rights
-	TTL    time.Duration // from its creation; 0: it does not expire
+	TTL    time.Duration // counts from its creation; zero means that it does not expire
 	// Holder identifies this token, but not a later one with the same name. It is the name with the
 	// index of the log entry that created the token, and the value for Command.By.
 	Holder string
@@ -204,7 +204,7 @@ func (s *State) mayEndLease(r *Rights, lease int64) bool {
 // token is a Token in the state.
 type token struct {
 	Token
-	deadline int64  // by the state's clock, at least 1; 0: it waits for a tick, or has no TTL
+	deadline int64  // by the state's clock, or 0 if the token has no TTL or is waiting for a tick
 	index    uint64 // of the log entry that created it
 }
 
@@ -319,11 +319,11 @@ func (s *State) createToken(c *Command, index uint64) Result {
 
 // Update changes a token. Its holder keeps its leases.
 type Update struct {
-	// Hash is the hash of a new secret; zero: the secret does not change. With a new secret, the TTL
+	// Hash is the hash of a new secret, or zero to keep the current one. With a new secret, the TTL
 	// of the token starts over, and the previous secret remains valid for Overlap.
 	Hash    [32]byte
 	Overlap time.Duration
-	Limits  *Limits // nil: the limits do not change
+	Limits  *Limits // nil keeps the current limits
 }
 
 func (u *Update) code(c *coder) {

@@ -141,9 +141,11 @@ type Query struct {
 	// AfterIsPrefix is the LastIsPrefix of the previous page. It means that After is a group, whose
 	// keys are skipped.
 	AfterIsPrefix bool
-	Limit         int   // maximum number of items and groups together, at least 1
-	MaxBytes      int64 // maximum size of keys, values and groups; a page has at least one item of any size; 0: no limit
-	KeysOnly      bool  // omit the values; they then do not count toward MaxBytes
+	Limit         int // maximum number of items and groups together, at least 1
+	// MaxBytes limits the size of the keys, values and groups. A page has at least one item, however large. Zero means
+	// no limit.
+	MaxBytes int64
+	KeysOnly bool // omit the values; they then do not count toward MaxBytes
 }
 
 // Page is the result of a Query.

@@ -54,7 +54,7 @@ type Reading struct {
 	Active    bool      // something can expire
 	Unstarted bool      // a lease waits for its first tick
 	Inherited bool      // there were leases when Term began
-	Next      int64     // the earliest deadline, on the same clock; 0: none
+	Next      int64     // the earliest deadline, on the same clock, or 0 if there is none
 }
 
 // Now returns the approximate time of the clock, in milliseconds, to show how much of a TTL remains.

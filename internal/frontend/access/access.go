@@ -35,7 +35,7 @@ type Access struct {
 	Log    *zap.Logger
 
 	// Root returns the tokens that are derived from the cluster's secret: they have all rights.
-	// Nil: requests without a token are accepted until the first token is created.
+	// If it is nil, requests without a token are accepted until the first token is created.
 	Root func() []string
 	// Cluster is the value of --cluster-token, by which client certificates refer to this cluster.
 	Cluster string
@@ -44,12 +44,13 @@ type Access struct {
 	// Open accepts requests without a token anyway, while clients are being migrated to tokens.
 	Open bool
 	// Hosts are the host names that clients may use for this member, in addition to those that nobody can register
-	// publicly; nil: any. This prevents DNS rebinding, where a web page reaches this member by a name of its own.
+	// publicly. This prevents DNS rebinding, where a web page reaches this member by a name of its own. If Hosts is
+	// nil, every name is accepted.
 	Hosts []string
 	// Local is set if only clients on this machine can connect. Names that belong to the local network are then rejected,
 	// too, because any machine there can claim them with mDNS or LLMNR.
 	Local bool
-	// Audit receives one line of JSON for each requested change, in a single Write; nil: no audit log.
+	// Audit receives one line of JSON for each requested change, in a single Write. Nil disables the audit log.
 	Audit io.Writer
 
 	// These are shared by both APIs.
@@ -74,7 +75,7 @@ type Tokens interface {
 type Error struct {
 	Err    error
 	Detail string
-	Hint   string // what the client or the operator can do; empty: the usual hint for Err
+	Hint   string // what the client or the operator can do; the default is the usual hint for Err
 }
 
 func (e *Error) Error() string { return e.Detail }

@@ -28,13 +28,14 @@ const (
 // auditLine is one line of the audit log. It contains no values and no secrets. Keys may be any bytes, so names are
 // percent-encoded as in URLs.
 type auditLine struct {
-	Time    time.Time   `json:"time"`
-	Token   string      `json:"token"` // its name; root: derived from the secret; anonymous: none
-	From    string      `json:"from"`
-	Call    string      `json:"call"`
-	Target  string      `json:"target,omitempty"`
-	Keys    []string    `json:"keys,omitempty"`
-	Ranges  [][2]string `json:"ranges,omitempty"`  // deleted: the first key, and the first one after the range; "": no bound
+	Time   time.Time `json:"time"`
+	Token  string    `json:"token"` // its name; root: derived from the secret; anonymous: none
+	From   string    `json:"from"`
+	Call   string    `json:"call"`
+	Target string    `json:"target,omitempty"`
+	Keys   []string  `json:"keys,omitempty"`
+	// Ranges are the deleted ranges, each as its first key and the first key after it. An empty string is no bound.
+	Ranges  [][2]string `json:"ranges,omitempty"`
 	More    int         `json:"more,omitempty"`    // further keys and ranges
 	Outcome string      `json:"outcome"`           // ok, or the code of the error
 	Omitted int         `json:"omitted,omitempty"` // earlier rejected requests of this token that have no line

@@ -57,7 +57,7 @@ func NewToken(name string) (token string, hash [sha256.Size]byte) {
 // Credentials are what a request contains about its sender.
 type Credentials struct {
 	Authorization []string             // all values of the header Authorization
-	TLS           *tls.ConnectionState // nil: plain text
+	TLS           *tls.ConnectionState // nil without TLS
 	Addr          string               // the client's address, for the logs
 }
 

@@ -35,7 +35,7 @@ type Budget struct {
 	waiting atomic.Int32
 	mu      struct {
 		sync.Mutex
-		freed chan struct{} // closed when memory is released; nil: nobody is waiting
+		freed chan struct{} // closed when memory is released; nil while no request is waiting
 	}
 }
 

@@ -19,7 +19,7 @@ import (
 // with the lock.
 type Conn struct {
 	SlotConn
-	calls      atomic.Int32 // requests in progress; negative: closed for a new connection
+	calls      atomic.Int32 // requests in progress; negative once it was closed to make room for a new connection
 	busy       atomic.Int32 // requests in progress, except health checks
 	used       atomic.Int64 // when the last request ended, or the connection was accepted
 	writeUntil time.Time
@@ -29,7 +29,7 @@ type Conn struct {
 	headers    *access.Budget
 	mu         struct {
 		sync.Mutex
-		until    time.Time // set by a handler; zero: none
+		until    time.Time // the deadline that a handler has set, if any
 		reserved int64     // in headers
 	}
 }

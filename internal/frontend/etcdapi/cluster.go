@@ -28,7 +28,7 @@ type clientURLs struct {
 }
 
 type clientURL struct {
-	url   string // as last reported; empty: none
+	url   string // as last reported, if any
 	asked time.Time
 }
 
@@ -252,7 +252,7 @@ func (s *Server) HashKV(ctx context.Context, r *pb.HashKVRequest) (*pb.HashKVRes
 	return resp, err
 }
 
-// oldest returns the oldest revision that has not been compacted, in etcd's sense; 0: none was compacted.
+// oldest returns the oldest revision that has not been compacted, in etcd's sense, or 0 if none was compacted.
 func oldest(h kv.History) int64 {
 	if h.Compacted() == 0 {
 		return 0

@@ -27,9 +27,9 @@ type rpcConn struct {
 	plainConn
 	s       *Server
 	r       io.Reader
-	tls     *tls.ConnectionState // nil: plain text
-	client  *conns.Conn          // of the request that started this connection; nil: this member's own
-	caller  context.Context      // of the call on whose behalf this connection is used; nil: none
+	tls     *tls.ConnectionState // nil without TLS
+	client  *conns.Conn          // of the request that started this connection, or nil if this member opened it
+	caller  context.Context      // of the call on whose behalf this connection is used, if any
 	in, out conns.Frames
 	mu      struct {
 		sync.Mutex

@@ -84,7 +84,7 @@ type httpAPI struct {
 	buffers sync.Pool // of *[]byte, for bodies
 
 	exports, imports access.Slots // in progress
-	active           access.Slots // connections on which tokens have active requests; HTTP/2: requests
+	active           access.Slots // connections on which tokens have active requests; with HTTP/2, each request counts
 	streams          atomic.Int64 // HTTP/2 requests in progress (see frontend.Limits.MaxConns)
 	unidentified     access.Unidentified
 	bodyStreams      access.Slots // HTTP/2 requests whose body is being read
@@ -115,19 +115,19 @@ type Call struct {
 	busy          bool             // counted in conn.busy
 	active        bool             // counted in api.active
 	req           frontend.Request // its Target is the {key} or {id} in the path, percent-encoded, or the member in the body
-	ended         func()           // releases the resources of endWithToken; nil: none
+	ended         func()           // releases the resources of endWithToken; may be nil
 	tokenRevoked  atomic.Bool      // the token was deleted during the call
 	route         *route
 	start         time.Time
-	readUntil     time.Time     // the current read deadline; zero: none
+	readUntil     time.Time     // the current read deadline, if any
 	bodyPending   bool          // part of the body may still arrive
 	bodyBegun     bool          // the handler has read from the body
 	audited       bool          // a line is in the audit log
-	status        int           // of the response; 0: none yet
-	counted       int           // the status in the metrics, if different; 0: status
+	status        int           // of the response, or 0 until it is written
+	counted       int           // the status in the metrics, if it differs from status
 	bodyBytes     int64         // reserved in Memory.Requests
 	responseBytes int64         // reserved in Memory.Responses
-	headerTime    time.Duration // latency of a watch, until the header; 0: measure the whole call
+	headerTime    time.Duration // latency of a watch, until the header; if 0, the whole call is measured
 
 	read frontend.ReadOptions
 	opt  callOptions
@@ -137,7 +137,7 @@ type Call struct {
 }
 
 func (a *httpAPI) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	var stream *streamWriter // nil: HTTP/1.1
+	var stream *streamWriter // nil for HTTP/1.1
 	if r.ProtoMajor > 1 {
 		stream = &streamWriter{ResponseWriter: w, deadlines: http.NewResponseController(w)}
 		w = stream

@@ -28,11 +28,11 @@ type contractRow struct {
 	method, target string
 	headers        string // "Name: value\r\n" each
 	body           string
-	backend        *fakeBackend // nil: the zero value
+	backend        *fakeBackend // the default is the zero value
 	status         int
 	want           []string // "Name: value" of the response; "Name:" means that it is absent
 	text           string   // the whole body; with a leading ~, a part of it
-	call           string   // the backend call; empty: none
+	call           string   // the backend call, if any
 	code           api.Code
 	outcome        api.Outcome // empty with a code: not_applied
 }

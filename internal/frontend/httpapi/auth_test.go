@@ -32,7 +32,7 @@ import (
 // securedReference is a referenceBackend that always requires a token.
 type securedReference struct {
 	*referenceBackend
-	fresh func(context.Context) error // nil: returns immediately
+	fresh func(context.Context) error // if nil, the call returns immediately
 }
 
 func (b *securedReference) NeedsToken() bool { return true }

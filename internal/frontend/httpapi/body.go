@@ -64,7 +64,7 @@ func (c *Call) resizeBody(n int) error {
 // data that has arrived, not with the announced length. Reading ends at the request's deadline, or when nothing arrives
 // for bodyIdleTimeout.
 func (c *Call) readBody(buf []byte, limit int64) ([]byte, error) {
-	announced := c.r.ContentLength // -1: unknown
+	announced := c.r.ContentLength // -1 if unknown
 	if announced > limit {
 		return buf, c.bodyTooLarge(limit)
 	}

@@ -16,7 +16,7 @@ import (
 // so members store nothing about it, and any member can return the next page:
 //
 //	version  1 byte   cursorVersion
-//	rolled   1 byte   0 or 1: last is a common prefix (delimiter=)
+//	rolled   1 byte   1 if last is a common prefix (delimiter=), otherwise 0
 //	revision 8 bytes  of all pages, big-endian, at least 1
 //	query    8 bytes  hash of the query (walkHash)
 //	last     1 byte or more

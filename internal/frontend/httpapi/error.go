@@ -20,11 +20,11 @@ const statusClientClosed = 499
 // httpError is a declared error with the details of one occurrence.
 type httpError struct {
 	err       error
-	detail    string        // empty: the text of err
-	hint      string        // empty: the hint of err
+	detail    string        // the default is the text of err
+	hint      string        // the default is the hint of err
 	allow     string        // the header Allow, with errs.MethodNotAllowed
 	current   int64         // mod revision of the key, with errs.Precondition
-	outcome   api.Outcome   // empty: that of err
+	outcome   api.Outcome   // the default is the outcome of err
 	line      int           // of an import
 	applied   *api.Imported // of an import
 	firstLine string        // replaces `title: detail` in the plain text of raftexample's calls

@@ -33,7 +33,7 @@ type importer struct {
 	timeout time.Duration
 	chunk   importChunk
 	done    api.Imported
-	floor   int64 // with restore=true: what raiseFloor has reserved; 0: nothing yet
+	floor   int64 // with restore=true: what raiseFloor has reserved so far
 }
 
 // importChunk is the content of one command.

@@ -102,11 +102,11 @@ func (r *entryReader) broken(what string) error {
 // importEntry is one line of an import: a put, a delete, or the trailer of an export.
 type importEntry struct {
 	key     string
-	value   []byte // may be part of the line; nil: not a put
+	value   []byte // may be part of the line; nil unless this is a put
 	delete  bool
 	ttl     time.Duration
 	lease   int64
-	expires time.Time     // zero: not set
+	expires time.Time     // zero if the line does not set it
 	expired bool          // expires has passed
 	left    time.Duration // remaining TTL of a restored lease
 
@@ -237,7 +237,7 @@ func (r *jsonReader) onlyTrue() error {
 // lineReader splits the data of src into lines. It holds one line at a time.
 type lineReader struct {
 	open    bool      // the last line did not end with a line break
-	src     io.Reader // nil: all data is in buf
+	src     io.Reader // nil if all data is in buf
 	buf     []byte
 	start   int               // of the next line
 	scanned int               // there is no line break before this position

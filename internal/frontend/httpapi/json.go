@@ -31,7 +31,7 @@ type jsonReader struct {
 	data []byte
 	pos  int
 	path []jsonStep // path to pos; no deeper than the nesting of the caller's code
-	line int64      // line number in NDJSON, starting at 1, for errors; 0: not NDJSON
+	line int64      // line number in NDJSON, starting at 1, for errors; 0 for plain JSON
 }
 
 // jsonStep is one step of a path: a field, or an array element if name is empty.

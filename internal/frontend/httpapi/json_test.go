@@ -256,7 +256,7 @@ type pieceWriter struct {
 	h       http.Header
 	largest int
 	body    bytes.Buffer
-	cancel  func() // ends a watch when the response is complete; nil: not a watch
+	cancel  func() // ends a watch when the response is complete; nil for other calls
 }
 
 func (w *pieceWriter) Header() http.Header { return w.h }

@@ -127,7 +127,7 @@ func (c *Call) keepLeaseAlive() error {
 	if err != nil {
 		return err
 	}
-	var ttl time.Duration // 0: unchanged
+	var ttl time.Duration // zero keeps the current TTL
 	body, err := c.readObject(map[string]any{"ttl": &ttl}, "")
 	if err != nil {
 		return err

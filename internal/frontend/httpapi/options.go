@@ -92,11 +92,11 @@ type callOptions struct {
 	initial, prev bool
 	noPuts        bool // not included in events=
 	noDeletes     bool
-	progress      time.Duration // 0: no progress messages
+	progress      time.Duration // zero disables progress messages
 
 	check       kv.Precondition // If-Match or If-None-Match of a write
 	noneMatch   kv.Precondition // of a read: CheckAbsent for *, otherwise CheckNoneOf, where 0 is a missing key
-	idempotency string          // "": none
+	idempotency string          // the Idempotency-Key, if any
 	wait        time.Duration   // Prefer: wait=
 	echo        bool            // Prefer: return=representation
 }

@@ -61,8 +61,10 @@ type httpStep struct {
 	body    string
 	status  int
 	want    []string // "Name: value" of the response; "Name:" means that it is absent
-	text    string   // the whole body, without its last line break; with a leading ~, a part of it; empty: any
-	code    api.Code // of the error; requested with an Accept that allows JSON
+	// text is the whole body without its last line break or, with a leading ~, a part of it. If it is empty, any body
+	// matches.
+	text string
+	code api.Code // of the error; requested with an Accept that allows JSON
 }
 
 // runStory sends the requests in order and checks all responses.

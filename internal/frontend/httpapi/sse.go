@@ -39,7 +39,7 @@ type changeStream struct {
 	flusher   *http.ResponseController
 	sse, prev bool
 
-	buf     *[]byte // from httpAPI.buffers; nil: none
+	buf     *[]byte // from httpAPI.buffers; may be nil
 	unsent  bool    // data was written but not flushed
 	written int64   // bytes
 	events  int64   // since the last flush

@@ -59,7 +59,7 @@ func (c *Call) holdStream() (release func()) {
 type streamWriter struct {
 	http.ResponseWriter
 	deadlines *http.ResponseController // of the stream
-	until     time.Time                // the current write deadline; zero: none
+	until     time.Time                // the current write deadline, if any
 	wrote     bool                     // part of a body
 }
 

@@ -329,7 +329,7 @@ func TestTxnReservesResult(t *testing.T) {
 	for _, row := range []struct {
 		name, body string
 		free       int64         // of the budget for responses
-		freedAfter time.Duration // when the rest becomes free; 0: never
+		freedAfter time.Duration // when the rest becomes free, or 0 if it never does
 		readErr    error         // of the read for the estimate
 		status     int
 		took       time.Duration

@@ -61,7 +61,7 @@ type modelWatch struct {
 	deletes bool
 	prev    bool
 
-	r      *watchReader // nil: disconnected
+	r      *watchReader // nil while disconnected
 	listed bool         // the list of initial=true has been received, or was not requested
 	list   string       // the expected list, from the last connect
 	id     int64        // of the last message

@@ -27,7 +27,7 @@ type ChangeRequest struct {
 	since          time.Time // when the loop started to work on it
 	readSentBefore uint64    // highest read context sent by then
 	queried        uint64    // tick at which it last asked which members are alive
-	lastAttempt    uint64    // tick of the last proposal; 0: none
+	lastAttempt    uint64    // tick of the last proposal, or 0 before the first
 }
 
 // NewChangeRequest returns a change for Raft.Change. ctx ends it only before it is proposed.
@@ -43,7 +43,7 @@ func (c *ChangeRequest) Done() <-chan error { return c.done }
 type changer struct {
 	*core
 	tracker *tracker
-	current *ChangeRequest // nil: none
+	current *ChangeRequest // the change in progress, or nil
 }
 
 // Change starts a membership change. The caller checks Changing first.

@@ -21,13 +21,13 @@ import (
 // MemoryStorage is the one that the log starts after.
 type MemLog struct {
 	*raft.MemoryStorage
-	newest  *raftpb.Snapshot // metadata of the newest snapshot file; nil: none
+	newest  *raftpb.Snapshot // metadata of the newest snapshot file, or nil if there is none
 	maxHeld int64            // maximum size in bytes while a follower receives a snapshot
 
 	members         func() *membership.Table
 	requestSnapshot func()
 	grownBytes      int64  // since the last Trim
-	recheckAt       uint64 // tick at which to call Trim again; 0: none
+	recheckAt       uint64 // tick at which to call Trim again, if any
 }
 
 // newMemLog returns an empty log. requestSnapshot is called when a follower needs a snapshot and the newest file is not

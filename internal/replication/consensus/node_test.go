@@ -33,7 +33,7 @@ type testNode struct {
 	*Raft
 	now       time.Time                 // zero: the real time
 	sent      []*raftpb.Message         // messages to peers
-	progress  func() *messages.Progress // what peers respond to Query; nil: nothing
+	progress  func() *messages.Progress // what peers respond to Query; if nil, they do not respond
 	connected bool                      // whether there are connections to the peers
 	replaced  []uint64                  // peers whose connections were replaced
 }

@@ -132,7 +132,7 @@ func (t *tracker) TransferTarget() uint64 {
 type PeerStatus struct {
 	Match       uint64 // last entry that it has acknowledged; 0 on followers
 	Alive       bool
-	LastContact time.Duration // time since its last message; negative: none since the start
+	LastContact time.Duration // time since its last message, or negative if it has sent none since the start
 }
 
 // Peer returns what this member knows about another one.

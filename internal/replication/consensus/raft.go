@@ -87,7 +87,7 @@ type RaftStatus struct {
 	LastTerm    atomic.Uint64                    // its term
 	Snapshot    atomic.Uint64                    // last entry in the newest snapshot
 	AliveVoters atomic.Int64
-	Stall       atomic.Pointer[Stall] // followers that receive no log entries; nil: none
+	Stall       atomic.Pointer[Stall] // followers that receive no log entries, or nil
 }
 
 func (v *RaftStatus) setLast(index, term uint64) {
@@ -97,7 +97,7 @@ func (v *RaftStatus) setLast(index, term uint64) {
 
 // SoftState is what raft calls soft state, with its term.
 type SoftState struct {
-	Lead, Term, Vote uint64 // Vote is the member that this one voted for in Term; 0: none
+	Lead, Term, Vote uint64 // Vote is the member that this one voted for in Term, if any
 	State            raft.StateType
 	Since            time.Time // when Lead last changed on this member
 }
@@ -296,9 +296,9 @@ type Ready struct {
 	OnDisk   []*raftpb.Entry   // committed, and already on this disk
 	Fresh    []*raftpb.Entry   // committed, and on this disk once Entries are saved
 
-	HardState *raftpb.HardState // empty: unchanged
+	HardState *raftpb.HardState // empty if unchanged
 	Entries   []*raftpb.Entry
-	Snapshot  *raftpb.Snapshot // empty: none
+	Snapshot  *raftpb.Snapshot // empty if there is none
 
 	// SendAcks requests that Acks are sent right after the save. Otherwise they are sent with the next messages.
 	SendAcks bool

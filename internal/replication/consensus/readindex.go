@@ -63,7 +63,7 @@ type ReadQueue struct {
 
 	mu struct {
 		sync.Mutex
-		open   *ReadBatch // the batch that handlers join; nil: no read is waiting
+		open   *ReadBatch // the batch that handlers join, or nil if no read is waiting
 		closed error
 	}
 

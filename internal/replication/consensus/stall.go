@@ -35,7 +35,7 @@ type Stall struct {
 	Former  bool // this member is no longer the leader
 }
 
-// Problem returns the error to report; nil: there is no stall.
+// Problem returns the error to report, or nil if there is no stall.
 func (s *Stall) Problem() error {
 	if s == nil {
 		return nil
@@ -161,7 +161,7 @@ func (d *stallDetector) publish(s *Stall) {
 
 func (d *stallDetector) ticksIn(t time.Duration) uint64 { return uint64(t / d.Config.TickInterval) }
 
-// look returns the followers that have stalled; nil: none.
+// look returns the followers that have stalled, or nil.
 func (d *stallDetector) look() *Stall {
 	s := &Stall{}
 	d.node.WithProgress(func(id uint64, _ raft.ProgressType, pr progress.Progress) {

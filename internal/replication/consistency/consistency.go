@@ -47,7 +47,7 @@ type Checkpoint struct {
 type Checker struct {
 	status   Status
 	newest   Checkpoint
-	compared Checkpoint        // the previous one, which is being compared; Index 0: none
+	compared Checkpoint        // the previous one, which is being compared; its Index is 0 if there is none
 	claims   map[uint64]uint64 // checksums at compared, by member
 	good     uint64
 	changed  bool            // the state may have changed since the newest checkpoint
@@ -72,7 +72,7 @@ type Comparison struct {
 	Status   Status
 	About    Checkpoint        // the checkpoint that was compared, with this replica's checksum
 	Claims   map[uint64]uint64 // all checksums so far, by member
-	Majority uint64            // checksum of the majority; 0: there is none
+	Majority uint64            // checksum of the majority, or 0 if there is none
 	Minority []uint64          // members that differ from the majority, each reported only once
 }
 

@@ -111,7 +111,7 @@ func TestMajority(t *testing.T) {
 	for _, tt := range []struct {
 		voters []uint64
 		claims map[uint64]uint64
-		want   uint64 // 0: none
+		want   uint64 // 0 if there is none
 	}{
 		{[]uint64{1}, map[uint64]uint64{1: 9}, 9},
 		{[]uint64{1, 2}, map[uint64]uint64{1: 9}, 0},

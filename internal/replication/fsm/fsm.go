@@ -46,11 +46,13 @@ type Options struct {
 	Now       func() time.Time
 
 	// Implemented by the raft loop. None of these waits, except RecordSnapshot.
-	RecordSnapshot   func(Snapshot) (oldest uint64, ok bool) // in the log; returns the oldest snapshot to keep, 0: all
-	WithdrawSnapshot func()                                  // do not send the newest snapshot to followers
-	TickDue          func()                                  // a lease has expired and waits for a tick
-	CheckpointDue    func()                                  // clients wait for a comparison of the data
-	Superseded       func(latest kv.BatchID)                 // latest supersedes this process's batches
+
+	// RecordSnapshot records a snapshot in the log, and returns the oldest snapshot to keep, or 0 to keep all.
+	RecordSnapshot   func(Snapshot) (oldest uint64, ok bool)
+	WithdrawSnapshot func()                  // do not send the newest snapshot to followers
+	TickDue          func()                  // a lease has expired and waits for a tick
+	CheckpointDue    func()                  // clients wait for a comparison of the data
+	Superseded       func(latest kv.BatchID) // latest supersedes this process's batches
 }
 
 // FSM applies commits.

@@ -96,7 +96,7 @@ func (f *FSM) WriteSnapshot(h storage.SnapshotHeader, state *kv.State) {
 	f.Written <- s
 }
 
-// purge deletes what only snapshots before oldest needed; 0: nothing. If it fails, that costs only space.
+// purge deletes what only snapshots before oldest needed, or nothing if oldest is 0. A failure costs only space.
 func (f *FSM) purge(oldest uint64) {
 	if oldest == 0 {
 		return

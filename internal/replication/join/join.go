@@ -39,7 +39,7 @@ type Joiner struct {
 	MayBootstrap bool   // whether it may create a new cluster if no other member has data
 	Call         transport.PeerClient
 	Log          *zap.Logger
-	previous     map[uint64]uint64 // instance IDs from the previous round, by member ID; nil: there is a cluster
+	previous     map[uint64]uint64 // instance IDs from the previous round, by member ID; nil if a cluster exists
 	waitReason   atomic.Value      // string: what it is waiting for
 }
 

@@ -42,7 +42,7 @@ func TestReplace(t *testing.T) {
 		name  string
 		table *membership.Table
 		id    uint64 // value of --id
-		want  uint64 // new ID; 0: an error says how to add the member
+		want  uint64 // the new ID, or 0 for an error that says how to add the member
 	}{
 		{"lost", lost, 2, 4}, {"the old one is removed", removed, 2, 4}, {"the new one is added", added, 2, 4},
 		{"the new one has joined", joined, 2, 4},

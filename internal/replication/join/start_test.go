@@ -34,7 +34,7 @@ type site struct {
 	t     *testing.T
 	peers []membership.ClusterEntry
 	dirs  []string
-	data  []string // file for --initial-data; empty: none
+	data  []string // file for --initial-data, if any
 	runs  map[uint64]*started
 	mu    struct {
 		sync.Mutex

@@ -48,7 +48,7 @@ func Forwarded(t raftpb.MessageType) bool {
 type rule struct {
 	local   bool                        // has no term; raft panics when it forwards one that has
 	context func([]byte) bool           // reports whether the context is valid: raft decodes a heartbeat's as a number
-	more    func(*raftpb.Message) error // further checks; nil: none
+	more    func(*raftpb.Message) error // further checks, if any
 }
 
 var rules = map[raftpb.MessageType]rule{

@@ -42,7 +42,7 @@ func Merge(ms []*raftpb.Message, m *raftpb.Message, maxBytes int64) []*raftpb.Me
 	return ms
 }
 
-// lastTo returns the index of the last message with the type, receiver and term of m; -1: none.
+// lastTo returns the index of the last message with the type, receiver and term of m, or -1 if there is none.
 func lastTo(ms []*raftpb.Message, m *raftpb.Message) int {
 	for i := len(ms) - 1; i >= 0; i-- {
 		if ms[i].GetTo() == m.GetTo() && ms[i].GetType() == m.GetType() && ms[i].GetTerm() == m.GetTerm() {

@@ -19,16 +19,17 @@ type Start struct {
 // Promise is what a member has last promised to other members to keep: a vote, a log entry, or both. It is on the
 // member's disk.
 type Promise struct {
-	Term  uint64 `json:"term"`
-	Vote  uint64 `json:"vote,omitempty"`  // the member it voted for in Term; 0: none
-	Index uint64 `json:"index,omitempty"` // last entry that it acknowledged in Term, or appended as the leader; 0: none
-	// EntryTerm is the term of that entry; 0: no longer known.
+	Term uint64 `json:"term"`
+	Vote uint64 `json:"vote,omitempty"` // the member it voted for in Term, if any
+	// Index is the last entry that it acknowledged in Term, or appended as the leader. It is 0 if there is none.
+	Index uint64 `json:"index,omitempty"`
+	// EntryTerm is the term of that entry, or 0 if it is no longer known.
 	EntryTerm uint64 `json:"entry_term,omitempty"`
 }
 
 // Memory is what a member remembers about another one.
 type Memory struct {
-	Incarnation uint64  `json:"incarnation"` // latest start; 0: none
+	Incarnation uint64  `json:"incarnation"` // its latest start, if any
 	Promised    Promise `json:"promised,omitzero"`
 }
 
@@ -42,7 +43,7 @@ type Progress struct {
 	Changing bool `json:"changing,omitempty"`
 	// Match is the last entry that each member has acknowledged. Only a leader fills it in.
 	Match map[uint64]uint64 `json:"match,omitempty"`
-	// MatchTerm is the term of the entry at Match of the member that asks; 0: no longer known.
+	// MatchTerm is the term of the entry at Match of the member that asks, or 0 if it is no longer known.
 	MatchTerm uint64 `json:"match_term,omitempty"`
 	Start     Start  `json:"start"` // of the member that responds
 }

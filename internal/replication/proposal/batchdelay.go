@@ -16,7 +16,7 @@ import (
 // See docs/decisions/group-commit.md for the rationale.
 type BatchDelay struct {
 	lastProposed uint64              // tick of the last proposal
-	timedEntry   uint64              // last entry of the append that is being timed; 0: none
+	timedEntry   uint64              // last entry of the append that is being timed, or 0 if there is none
 	timedSince   time.Time           // start of that append
 	Latency      wait.LatencyTracker // time from an append to its commit
 }

@@ -38,7 +38,7 @@ type Queue struct {
 	offered       atomic.Int64 // bytes offered but not added yet, even if their handlers have given up
 
 	waiting  []*Proposal
-	probe    *Proposal // the last one, see addProbe; nil: none
+	probe    *Proposal // the latest probe, if any; see addProbe
 	appended bool      // a leader has appended to this log since the last batch was forwarded
 
 	mu struct {

@@ -24,7 +24,7 @@ type Loaded struct {
 	Snap       SnapshotHeader  // Index is 0 if a joined member has not received its first snapshot yet
 	State      *kv.State       // the data in Snap
 	Starts     Starts          // earlier starts of this member
-	Recovering uint64          // the member must not vote until its log has an entry of a later term; 0: it votes
+	Recovering uint64          // if not 0, the member must not vote until its log has an entry of a later term
 }
 
 // Table returns the member table after all entries that are known to be committed. It is only for

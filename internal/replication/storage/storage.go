@@ -87,15 +87,17 @@ type Store struct {
 	lastChange uint64              // index of the last membership change in the log
 	OnSync     func(time.Duration) // called with the duration of each sync of the log; may be nil
 
-	Reserve  int64 // bytes of free disk space that ReceiveSnapshot preserves
-	MaxState int64 // maximum size of a received snapshot in bytes, because its data must fit into memory; 0: no limit
+	Reserve int64 // bytes of free disk space that ReceiveSnapshot preserves
+	// MaxState is the maximum size of a received snapshot in bytes, because its data must fit into memory. Zero means
+	// no limit.
+	MaxState int64
 
 	markFile *os.File // the file "synced"
 	mark     syncMark // its content
 	owner    owner    // its content, too; zero until the log is loaded for the first time
 	recorded []uint64 // indexes of the snapshots that are recorded in the log, oldest first
 
-	noInodesSince atomic.Int64 // when the file system ran out of inodes, as UnixNano; 0: it has some
+	noInodesSince atomic.Int64 // when the file system ran out of inodes, as UnixNano, or 0 while it has some
 
 	closed atomic.Bool
 	mu     struct {

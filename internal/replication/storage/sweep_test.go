@@ -230,7 +230,7 @@ type damage struct {
 	kind string
 	name string // of the file, in dir
 	at   int
-	do   func(b []byte) []byte // returns the damaged content; nil: the file is deleted
+	do   func(b []byte) []byte // returns the damaged content, or nil to delete the file
 }
 
 // damages returns all kinds of damage to all files.

@@ -98,7 +98,7 @@ func (c *conn) SetDeadline(t time.Time) error {
 // deadline is the read or the write deadline of a connection.
 type deadline struct {
 	sync.Mutex
-	until time.Time // explicit deadline; zero: none
+	until time.Time // explicit deadline, if any
 }
 
 func (d *deadline) set(t time.Time, on func(time.Time) error, timeout time.Duration) error {

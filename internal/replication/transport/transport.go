@@ -85,18 +85,18 @@ type Transport struct {
 
 	mu struct {
 		sync.RWMutex
-		peers map[types.ID]*peer // nil: stopped
+		peers map[types.ID]*peer // nil once the transport has stopped
 	}
 }
 
 // peer is another member.
 type peer struct {
 	id           types.ID
-	urls         []string     // nil: the peer is not in the member table, and can only be answered
+	urls         []string     // nil if the peer is not in the member table, and can only be answered
 	plain        bool         // the peer does not use TLS, although this member does
 	link         *link        // current connections
-	waitingSince atomic.Int64 // time of the first message without a response, as UnixNano; 0: none
-	lastProgress atomic.Int64 // when the peer last read a part of a snapshot, as UnixNano; 0: none is being sent
+	waitingSince atomic.Int64 // time of the first message without a response, as UnixNano, or 0 if there is none
+	lastProgress atomic.Int64 // when the peer last read a part of a snapshot, as UnixNano; 0 unless one is being sent
 }
 
 // link is the set of connections to one peer.

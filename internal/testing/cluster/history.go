@@ -63,7 +63,7 @@ type modelState struct {
 
 type cell struct {
 	value                string
-	create, mod, version int64 // mod 0: the key does not exist
+	create, mod, version int64 // mod is 0 if the key does not exist
 }
 
 // request is the input of an operation.

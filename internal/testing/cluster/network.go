@@ -94,15 +94,15 @@ func (n *Network) Partition(a, b uint64, cut bool) {
 	n.mu.cut[[2]uint64{a, b}], n.mu.cut[[2]uint64{b, a}] = cut, cut
 }
 
-// Drop drops every message for which f returns true; nil: none. f runs on the sender's raft loop, and may modify the
-// message.
+// Drop drops every message for which f returns true, unless f is nil. f runs on the sender's raft loop, and may
+// modify the message.
 func (n *Network) Drop(f func(*raftpb.Message) bool) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.mu.drop = f
 }
 
-// route returns the port that receives m; nil: m is lost.
+// route returns the port that receives m, or nil if m is lost.
 func (n *Network) route(from, to uint64, m *raftpb.Message) *Port {
 	n.mu.Lock()
 	defer n.mu.Unlock()

@@ -22,7 +22,7 @@ import (
 type Txn struct {
 	Client int           `json:"client"`
 	Start  time.Duration `json:"start_ns"` // of the request, since the start of the history
-	End    time.Duration `json:"end_ns"`   // of the response; 0: the outcome is unknown
+	End    time.Duration `json:"end_ns"`   // time of the response, or 0 if the outcome is unknown
 	Failed bool          `json:"failed,omitempty"`
 	// Read has the lists that the transaction has read. If the outcome is unknown, these are the values that the
 	// transaction required.

@@ -28,7 +28,7 @@ type history struct {
 	open     int // requests that are repeated until their outcome is known
 	watchers []*watcher
 	leases   []*lease
-	finals   map[uint64]int // member → what it must still do in the end; 2: write and read, 1: read
+	finals   map[uint64]int // by member, how many of its final requests remain: a write, then a read
 	lastRev  int64
 	terms    []termSpan
 	shown    map[int64]time.Duration // revision → when the first member applied it
@@ -51,7 +51,7 @@ const (
 type request struct {
 	client    int
 	kind      string
-	cmd       *kv.Command // nil: a read
+	cmd       *kv.Command // nil for a read
 	key       string
 	call, ret time.Duration // ret: time of the response
 	outcome   outcome
@@ -136,7 +136,7 @@ func (h *history) isMember(id uint64) bool {
 	return slices.ContainsFunc(h.w.up(), func(m *member) bool { return m.process.table().Index(id) >= 0 })
 }
 
-// unsettled returns what the clients are still waiting for; empty: nothing.
+// unsettled returns what the clients are still waiting for, or "" if there is nothing.
 func (h *history) unsettled() string {
 	for _, m := range h.w.members {
 		if n, ok := h.finals[m.id]; ok {

@@ -324,7 +324,7 @@ func (d *Disk) Install(m *raftpb.SnapshotMetadata, hs *raftpb.HardState, ents []
 // Release does nothing, because Purge deletes the old log.
 func (d *Disk) Release(uint64) error { d.use("release"); return nil }
 
-// OldestSnapshot returns the oldest snapshot to keep; 0: all.
+// OldestSnapshot returns the oldest snapshot to keep, or 0 to keep all.
 func (d *Disk) OldestSnapshot() uint64 {
 	if len(d.recorded) <= d.keep {
 		return 0

@@ -42,7 +42,7 @@ type profile struct {
 	wrongClock       float64 // per start
 
 	applyLag      time.Duration
-	sluggish      time.Duration // applyLag of every third member; 0: like the others
+	sluggish      time.Duration // applyLag of every third member, if not 0
 	applySingly   bool          // see world.splitCommit
 	snapshotTakes time.Duration
 	transferTakes time.Duration
@@ -205,7 +205,7 @@ func (w *world) remembers(o, m *member) messages.Memory {
 	return o.process.node.Progress(messages.Start{Member: m.id}).Start.Remembered
 }
 
-// rolledBack returns the member that was rolled back and has not detected it yet; nil: none.
+// rolledBack returns the member that was rolled back and has not detected it yet, or nil.
 func (w *world) rolledBack() *member {
 	for _, m := range w.members {
 		if !m.gone && !m.lost && m.missing.index > 0 && !w.holds(m, m.missing) {

@@ -22,18 +22,18 @@ type member struct {
 	w       *world
 	id      uint64
 	disk    *Disk
-	rate    float64  // speed of its clock; 1: correct
-	process *process // nil: it is down
+	rate    float64  // speed of its clock; a correct clock has 1
+	process *process // nil while the member is down
 	gone    bool     // removed from the cluster; it never runs again
 	lost    bool     // its disk is damaged; it has to be replaced
 
 	level int // highest feature level that the installed version supports
 
-	image      *Disk         // an older state of the disk; nil: none
+	image      *Disk         // an older state of the disk, if any
 	imageTable string        // the member table at that time
 	imageLast  uint64        // the last entry in it
 	missing    entryID       // last entry before the disk was rolled back; the disk is incomplete until it has this entry
-	lastAcked  entryID       // last entry that it had acknowledged before; 0: never rolled back
+	lastAcked  entryID       // last entry that it had acknowledged before, or zero if it was never rolled back
 	downUntil  time.Duration // it must not restart earlier
 }
 

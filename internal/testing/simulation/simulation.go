@@ -66,7 +66,7 @@ type Node interface {
 	Busy() bool   // reports whether another Round has something to do
 	Shutdown()    // runs after the last Round, and closes Commits
 
-	// RecordSnapshot records a snapshot file in the log. It returns the oldest snapshot to keep; 0: all.
+	// RecordSnapshot records a snapshot file in the log. It returns the oldest snapshot to keep, or 0 to keep all.
 	RecordSnapshot(fsm.Snapshot) (oldest uint64, err error)
 
 	// The output of the raft loop, for the state machine.
@@ -104,7 +104,7 @@ type Node interface {
 
 	// Change starts a membership change on the leader, after the one that is in progress.
 	Change(*consensus.ChangeRequest)
-	// TransferLeader transfers leadership to another member; raft.None: to the one with the most log entries.
+	// TransferLeader transfers leadership to another member. raft.None selects the one with the most log entries.
 	TransferLeader(to uint64)
 }
 
@@ -125,7 +125,7 @@ type Start func(Env) (Node, *fsm.FSM, error)
 // Result is what is known about a seed after its run.
 type Result struct {
 	Seed    uint64
-	Failure string // empty: none
+	Failure string // empty if the run passed
 	Trace   *engine.Trace
 	Cover   engine.Cover
 	Virtual time.Duration

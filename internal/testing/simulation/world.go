@@ -30,10 +30,10 @@ type world struct {
 	members  []*member                 // including removed ones; members[i] has ID i+1
 	founded  []membership.ClusterEntry // the members with which the cluster was created
 	changes  int                       // membership changes in progress
-	removal  time.Duration             // when a removal was last proposed; 0: never
+	removal  time.Duration             // when a removal was last proposed, or 0 before the first
 	healed   bool                      // there are no more faults
 	healAt   time.Duration
-	loses    *member // all log entries that it sends are lost; nil: none
+	loses    *member // if set, all log entries that this member sends are lost
 	rate     float64 // of the fastest clock
 
 	leaders    map[uint64]uint64    // term → leader
@@ -147,7 +147,7 @@ func (w *world) up() (up []*member) {
 	return up
 }
 
-// leader returns a member that considers itself the leader; nil: there is none.
+// leader returns a member that considers itself the leader, or nil if there is none.
 func (w *world) leader() *member {
 	for _, m := range w.members {
 		if m.process != nil && m.process.view.Soft.Load().State == raft.StateLeader {
@@ -256,7 +256,7 @@ func (w *world) settle() {
 	}
 }
 
-// unsettled returns what is still missing; empty: nothing.
+// unsettled returns what is still missing, or "" if nothing is.
 func (w *world) unsettled() string {
 	if why := w.history.unsettled(); why != "" {
 		return why
