@@ -27,7 +27,7 @@ lint: ## gofmt, vet, staticcheck, tidy modules, and the rules of internal/testin
 	go test -run TestLint ./internal/testing/lint
 
 mutants: ## add each bug listed in internal/testing/lint, and show which test catches it: about ten minutes; MUTANT selects some
-	go test -v -count=1 -timeout 0 -tags mutants -run '^TestMutants$$/$(MUTANT)' ./internal/testing/lint
+	go test -v -count=1 -timeout 0 -tags mutants -run '^TestMutants$$/($(MUTANT))' ./internal/testing/lint
 
 fuzz: ## run every fuzz target for FUZZTIME (30s), in PKG (./...)
 	@set -e; for pkg in $$(go list $(PKG)); do \
