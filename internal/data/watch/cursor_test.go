@@ -110,38 +110,42 @@ func (m *cursorModel) check(t *rapid.T) {
 
 // Whatever happens between its steps, a cursor returns each event once, and then catches up or reports a compaction.
 func TestCursorMatchesReference(t *testing.T) {
-	rapid.Check(t, func(t *rapid.T) {
-		m := &cursorModel{store: newStore(t, &Hub{})}
-		m.filter = Filter{Prefixes: []string{"a"}, NoDeletes: rapid.Bool().Draw(t, "no deletes")}
-		m.hub.SetQueue(rapid.IntRange(1, 4).Draw(t, "queue"), DefaultMaxBytes)
-		m.apply(atomically("b"))
-		for range rapid.IntRange(0, 8).Draw(t, "old revisions") {
-			m.write(t)
-		}
-		now := m.state.Revision()
-		m.start = rapid.Int64Range(0, now+4).Draw(t, "start")
-		m.cursor = NewCursor(m.filter, m.start, now)
-		if m.start == 0 {
-			m.write(t)
-			m.cursor.Follow(add(t, m.hub, m.filter, m.state.Revision()))
-			m.start = m.state.Revision() + 1
-		}
-		writeAndPublish := func(t *rapid.T) { m.write(t); m.publish() }
-		read := func(t *rapid.T) {
-			m.read(t, rapid.IntRange(1, 5).Draw(t, "limit"), rapid.Bool().Draw(t, "subscribe"), func() { writeAndPublish(t) })
-		}
-		steps := []func(*rapid.T){read, read, read, writeAndPublish, writeAndPublish, m.write, m.drop, func(*rapid.T) { m.hub.Lost() }}
-		for range rapid.IntRange(0, 40).Draw(t, "steps") {
-			steps[rapid.IntRange(0, len(steps)-1).Draw(t, "step")](t)
-			m.check(t)
-		}
-		m.publish()
-		for range 3 { // the rest of the queue, the history, and the new queue
-			m.read(t, 1000, true, func() {})
-			m.check(t)
-		}
-		if !m.failed && (m.skipped || !m.cursor.Following() || m.cursor.Delivered() != m.state.Revision()) {
-			t.Fatalf("the cursor is at %d of %d; its start was skipped: %v", m.cursor.Delivered(), m.state.Revision(), m.skipped)
-		}
-	})
+	for range 20 { // one check of 100 cases rarely has a restore that skips the start revision
+		rapid.Check(t, checkCursor)
+	}
+}
+
+func checkCursor(t *rapid.T) {
+	m := &cursorModel{store: newStore(t, &Hub{})}
+	m.filter = Filter{Prefixes: []string{"a"}, NoDeletes: rapid.Bool().Draw(t, "no deletes")}
+	m.hub.SetQueue(rapid.IntRange(1, 4).Draw(t, "queue"), DefaultMaxBytes)
+	m.apply(atomically("b"))
+	for range rapid.IntRange(0, 8).Draw(t, "old revisions") {
+		m.write(t)
+	}
+	now := m.state.Revision()
+	m.start = rapid.Int64Range(0, now+4).Draw(t, "start")
+	m.cursor = NewCursor(m.filter, m.start, now)
+	if m.start == 0 {
+		m.write(t)
+		m.cursor.Follow(add(t, m.hub, m.filter, m.state.Revision()))
+		m.start = m.state.Revision() + 1
+	}
+	writeAndPublish := func(t *rapid.T) { m.write(t); m.publish() }
+	read := func(t *rapid.T) {
+		m.read(t, rapid.IntRange(1, 5).Draw(t, "limit"), rapid.Bool().Draw(t, "subscribe"), func() { writeAndPublish(t) })
+	}
+	steps := []func(*rapid.T){read, read, read, writeAndPublish, writeAndPublish, m.write, m.drop, func(*rapid.T) { m.hub.Lost() }}
+	for range rapid.IntRange(0, 40).Draw(t, "steps") {
+		steps[rapid.IntRange(0, len(steps)-1).Draw(t, "step")](t)
+		m.check(t)
+	}
+	m.publish()
+	for range 3 { // the rest of the queue, the history, and the new queue
+		m.read(t, 1000, true, func() {})
+		m.check(t)
+	}
+	if !m.failed && (m.skipped || !m.cursor.Following() || m.cursor.Delivered() != m.state.Revision()) {
+		t.Fatalf("the cursor is at %d of %d; its start was skipped: %v", m.cursor.Delivered(), m.state.Revision(), m.skipped)
+	}
 }
