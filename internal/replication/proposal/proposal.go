@@ -32,7 +32,7 @@ type Proposal struct {
 	state   atomic.Int32
 	result  kv.Result
 	err     error
-	done    chan struct{} // receives one value per use; capacity 1
+	done    chan struct{} // receives one value; capacity 1
 }
 
 const (
@@ -41,11 +41,12 @@ const (
 	abandoned
 )
 
-var pool = sync.Pool{New: func() any { return &Proposal{done: make(chan struct{}, 1)} }}
+var pool = sync.Pool{New: func() any { return new(Proposal) }}
 
 // New returns a proposal of c.
 func New(c *kv.Command) *Proposal {
 	p := pool.Get().(*Proposal)
+	p.done = make(chan struct{}, 1) // not reused, because tests in virtual time (testing/synctest) cannot share a channel
 	p.state.Store(queued)
 	p.command = kv.AppendCommand(p.command[:0], c)
 	return p
