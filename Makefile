@@ -49,8 +49,8 @@ soak: ## combine all kinds of faults for DURATION (10m) in total, as root; resum
 	go test -v -count=1 -timeout 0 -run '^TestSoak$$' ./tests -soak.dir '$(abspath $(DIR))' -soak.duration $(DURATION) -chaos.seed $(SEED)
 
 sweep: ## damage every bit of a member's files, and start from what a power loss leaves after each system call
-	go test -v -timeout 60m -run '^(TestDamageIsDetected|TestCrashImages)$$' ./internal/replication/storage -sweep.all -crash.all
-	go test -run '^TestSnapshotDamage$$' ./internal/data/kv -flip.all
+	go test -v -timeout 60m -tags long -run '^(TestDamageIsDetected|TestCrashImages)$$' ./internal/replication/storage -sweep.all -crash.all
+	go test -tags long -run '^TestSnapshotDamage$$' ./internal/data/kv
 
 sim: ## simulate clusters for long: SIM='-sim.duration=1h -sim.seed=1000000'; adds a line to docs/simulation.md
 	go test -run 'TestSim$$' -timeout 0 . $(SIM) -sim.ledger=docs/simulation.md

@@ -12,12 +12,14 @@ import (
 	"math/rand/v2"
 	"os"
 	"path/filepath"
-	"runtime"
 	"slices"
-	"strconv"
+	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
+
+	"pontoon/internal/testing/effort"
 
 	"github.com/prometheus/client_golang/prometheus"
 	"go.etcd.io/etcd/client/pkg/v3/types"
@@ -39,40 +41,55 @@ import (
 	"pontoon/internal/replication/fsm"
 	"pontoon/internal/replication/storage"
 	"pontoon/internal/testing/cluster"
-	"pontoon/internal/testing/disktest"
 )
 
 // This file has the harness for tests of whole clusters: real members with real disks in one process, on a network in
 // memory. Only the network and the length of a tick differ from production.
+//
+// The tests run in virtual time (testing/synctest), so their timeouts do not depend on the load of the machine. Virtual
+// time passes only while all goroutines of a test wait, and not for a mutex. So a loop must wait for something in every
+// round: a write does, because the disk takes diskLatency, but a request that is rejected at once does not.
 
 func TestMain(m *testing.M) {
-	flag.Parse()
-	shareCores()
-	shortSegments()
+	// A member reads a whole segment of its log when it starts, and 64 MiB would take longer than most tests.
+	wal.SegmentSizeBytes = 1 << 20
+	_ = flag.Set("test.parallel", "8") // a valid default; the tests spend much of their time waiting for the disk
 	os.Exit(m.Run())
 }
 
-// shareCores lets twice as many tests run in parallel as there are cores, unless -parallel is set. Parallel tests
-// spend most of their time waiting. Tests that measure time or keep a core busy are not parallel.
-func shareCores() {
-	set := false
-	flag.Visit(func(f *flag.Flag) { set = set || f.Name == "test.parallel" })
-	if !set && !raceEnabled { // the race detector keeps the cores busy
-		_ = flag.Set("test.parallel", strconv.Itoa(2*runtime.GOMAXPROCS(0))) // a valid value
+const (
+	testTick    = 10 * time.Millisecond
+	diskLatency = time.Millisecond // of each write to the log
+)
+
+// virtual runs f in virtual time, in parallel with other tests.
+func virtual(t *testing.T, f func(*testing.T)) {
+	t.Parallel()
+	synctest.Test(t, f)
+}
+
+// withCluster is like virtual, and passes f the result of newCluster.
+func withCluster(t *testing.T, n int, change func(*config.Config), f func(*testing.T, *testCluster)) {
+	virtual(t, func(t *testing.T) { f(t, newCluster(t, n, change)) })
+}
+
+// must ends the test if there is an error.
+func must(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
 	}
 }
 
-// shortSegments sets the size of the log's segments for members in this process. A member reads a whole segment when
-// it starts, and 64 MiB would take longer than most tests.
-func shortSegments() { wal.SegmentSizeBytes = 1 << 20 }
+// slowDisk makes virtual time pass while a member writes.
+type slowDisk struct{ diskStore }
 
-// raceEnabled reports whether the race detector is enabled. It makes tests slower, and finds nothing in tests that run
-// in a single goroutine.
-const raceEnabled = disktest.Race
-
-// testTick is the length of a tick. It makes elections fast, but leaves enough time for the race detector on two
-// busy cores.
-const testTick = 10 * time.Millisecond
+func (d slowDisk) Save(hs *raftpb.HardState, ents []*raftpb.Entry) error {
+	if len(ents) > 0 {
+		time.Sleep(diskLatency)
+	}
+	return d.diskStore.Save(hs, ents)
+}
 
 // testCluster is a cluster whose members run in this process.
 type testCluster struct {
@@ -126,6 +143,9 @@ func makeCluster(t *testing.T, change func(*config.Config)) *testCluster {
 // startAll starts n members, which form a new cluster.
 func (c *testCluster) startAll(n int) {
 	c.t.Helper()
+	if n > 1 && testing.Short() {
+		c.t.Skip("with -short, only the simulation has several members")
+	}
 	for i := range n {
 		c.table = append(c.table, membership.ClusterEntry{ID: uint64(i + 1), URL: fmt.Sprintf("http://127.0.0.1:%d", 10001+i)})
 	}
@@ -189,7 +209,7 @@ func (c *testCluster) tryStart(id uint64, wrap wrapDisk) (*testNode, error) {
 	if wrap != nil {
 		store = wrap(disk, loaded)
 	}
-	n.node, err = newRaftNode(n.cfg, incarnation, loaded, store, c.logger, metrics.New(prometheus.NewRegistry()))
+	n.node, err = newRaftNode(n.cfg, incarnation, loaded, slowDisk{store}, c.logger, metrics.New(prometheus.NewRegistry()))
 	if err != nil {
 		return nil, errors.Join(err, disk.Close())
 	}
@@ -244,13 +264,9 @@ func (c *testCluster) currentTable() *membership.Table {
 func loadDisk(t *testing.T, id uint64, dir string) *storage.Loaded {
 	t.Helper()
 	d, err := storage.Open(dir, id, 2, zap.NewNop())
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	r, err := d.Load()
-	if err = errors.Join(err, d.Close()); err != nil {
-		t.Fatal(err)
-	}
+	must(t, errors.Join(err, d.Close()))
 	return r
 }
 
@@ -501,6 +517,7 @@ func (u *membersUp) set() {
 }
 
 func (u *membersUp) pick() *testNode {
+	time.Sleep(testTick / 100) // the member may reject requests at once
 	u.mu.RLock()
 	defer u.mu.RUnlock()
 	return u.mu.nodes[rand.IntN(len(u.mu.nodes))]
@@ -542,9 +559,7 @@ func (s *kvstore) delete(ctx context.Context, key string) (kv.Result, error) {
 // onLoop runs f on the raft loop.
 func (n *testNode) onLoop(f func()) {
 	n.c.t.Helper()
-	if err := n.node.runOnLoop(n.c.ctx(), f); err != nil {
-		n.c.t.Fatal(err)
-	}
+	must(n.c.t, n.node.runOnLoop(n.c.ctx(), f))
 }
 
 // hang blocks the member's raft loop until resume is called.
@@ -579,6 +594,7 @@ func (n *testNode) write(key string, value []byte) error {
 		if _, err := n.store.put(ctx, key, value); !errors.Is(err, errs.NoLeader) || ctx.Err() != nil {
 			return err
 		}
+		time.Sleep(testTick)
 	}
 }
 
@@ -594,6 +610,7 @@ func (n *testNode) mustGet(key, want string) {
 	ctx := n.c.ctx()
 	e, _, err := n.store.Get(ctx, key, frontend.ReadOptions{})
 	for errors.Is(err, errs.NoLeader) && ctx.Err() == nil {
+		time.Sleep(testTick)
 		e, _, err = n.store.Get(ctx, key, frontend.ReadOptions{})
 	}
 	if err != nil || string(e.Value) != want {
@@ -601,13 +618,22 @@ func (n *testNode) mustGet(key, want string) {
 	}
 }
 
+// many returns a number of keys for which fill needs more than 100 log entries, so a small member writes two snapshots.
+func many() int { return effort.Pick(440, 440, 4000) }
+
+// mustHaveMany checks that the member has the last key that fill("k", many()) has written.
+func (n *testNode) mustHaveMany() {
+	n.c.t.Helper()
+	n.mustGet(fmt.Sprintf("k%05d", many()-1), strings.Repeat("x", 100))
+}
+
 // fill writes count keys with a common prefix.
 func (n *testNode) fill(prefix string, count int) {
 	n.c.t.Helper()
 	var wg sync.WaitGroup
-	for w := range 8 {
+	for w := range 4 {
 		wg.Go(func() {
-			for i := w; i < count; i += 8 {
+			for i := w; i < count; i += 4 {
 				if err := n.write(fmt.Sprintf("%s%05d", prefix, i), bytes.Repeat([]byte("x"), 100)); err != nil {
 					n.c.t.Errorf("fill: %v", err)
 					return
@@ -700,12 +726,12 @@ var recordMessages = flag.Bool("record", false, "record "+recordedPath+" again, 
 
 const recordedPath = "internal/replication/consensus/testdata/peer-messages.bin"
 
-// TestRecordMessages records the messages that package consensus replays. It runs only on request.
+// TestRecordMessages records the messages that package consensus replays. It saves them only with -record.
 func TestRecordMessages(t *testing.T) {
-	if !*recordMessages {
-		t.Skip("records only with -record")
-	}
-	c := newCluster(t, 3, nil)
+	withCluster(t, 3, nil, recordPeerMessages)
+}
+
+func recordPeerMessages(t *testing.T, c *testCluster) {
 	var mu sync.Mutex
 	var out []byte
 	seen := map[string]int{}
@@ -726,9 +752,7 @@ func TestRecordMessages(t *testing.T) {
 		}
 	}
 	for _, id := range []uint64{2, 3, 1} {
-		if err := c.leader().store.TransferLeader(c.ctx(), id); err != nil {
-			t.Fatal(err)
-		}
+		must(t, c.leader().store.TransferLeader(c.ctx(), id))
 	}
 	c.leader().node.requestSnapshot()
 	c.join(4)
@@ -753,7 +777,7 @@ func TestRecordMessages(t *testing.T) {
 	c.net.Drop(nil)
 	mu.Lock()
 	defer mu.Unlock()
-	if err := os.WriteFile(recordedPath, out, 0o644); err != nil {
-		t.Fatal(err)
+	if *recordMessages {
+		must(t, os.WriteFile(recordedPath, out, 0o644))
 	}
 }

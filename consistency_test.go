@@ -112,22 +112,11 @@ func (n *testNode) checkRejects(want error) {
 	n.c.t.Helper()
 	refused := func(what string, call func(context.Context) error) {
 		n.c.t.Helper()
-		most := n.c.timeout
-		if want == errs.StateSuspect { // the request waits for a majority until its deadline
-			most = 50 * time.Millisecond
-		}
-		for ; ; most *= 2 { // a busy member may need longer
-			ctx, cancel := context.WithTimeout(n.c.ctx(), most)
-			err := call(ctx)
-			cancel()
-			if errors.Is(err, want) {
-				return
-			}
-			early := errors.Is(err, errs.ReadTimeout) || errors.Is(err, errs.NotProposed) || errors.Is(err, errs.NoLeader)
-			if most > n.c.timeout || !early {
-				n.c.t.Errorf("member %d, %s: %v", n.id, what, err)
-				return
-			}
+		// A suspect member waits for a majority until the deadline.
+		ctx, cancel := context.WithTimeout(n.c.ctx(), 5*testTick)
+		defer cancel()
+		if err := call(ctx); !errors.Is(err, want) {
+			n.c.t.Errorf("member %d, %s: %v", n.id, what, err)
 		}
 	}
 	for _, o := range []frontend.ReadOptions{{}, {Stale: true}, {MinRevision: 1}, {Stale: true, Revision: 1}} {
@@ -157,6 +146,7 @@ func (n *testNode) checkRejects(want error) {
 // If the data of one member differs, whether it is the leader or not, this is detected, and only that member stops
 // serving clients.
 func TestDivergedMemberStopsServing(t *testing.T) {
+	t.Parallel()
 	for name, fault := range map[string]struct {
 		change func(*kv.Command)
 		inject func(n *testNode, others []*testNode)
@@ -175,55 +165,54 @@ func TestDivergedMemberStopsServing(t *testing.T) {
 	} {
 		for _, leads := range []bool{false, true} {
 			t.Run(fmt.Sprintf("%s, leader %v", name, leads), func(t *testing.T) {
-				t.Parallel()
-				c, faulty := newFaultyCluster(t, 3, fault.change, nil)
-				bad := c.follower()
-				if leads {
-					bad = c.leader()
-				}
-				bad.mustPut("good", "1")
-				var others []*testNode
-				for _, id := range slices.Sorted(maps.Keys(c.nodes)) {
-					if n := c.nodes[id]; n != bad {
-						others = append(others, n)
+				virtual(t, func(t *testing.T) {
+					c, faulty := newFaultyCluster(t, 3, fault.change, nil)
+					bad := c.follower()
+					if leads {
+						bad = c.leader()
+					}
+					bad.mustPut("good", "1")
+					var others []*testNode
+					for _, id := range slices.Sorted(maps.Keys(c.nodes)) {
+						if n := c.nodes[id]; n != bad {
+							others = append(others, n)
+							n.mustGet("good", "1")
+						}
+					}
+					w, _, _, err := bad.store.Subscribe(watch.Filter{Prefixes: []string{""}}, false)
+					must(t, err)
+					defer w.Close()
+					c.waitForCheckpoint()
+					faulty.Store(bad.id)
+					fault.inject(bad, others)
+					bad.waitForStatus(consistency.Diverged)
+					bad.checkRejects(errs.Diverged)
+					c.wait("the watch to be closed", func() bool { _, st := w.Take(make([]watch.Message, 8)); return st.Cut })
+					c.wait("another leader", func() bool { l := others[0].store.Leader(); return l != 0 && l != bad.id })
+					for _, n := range others {
+						n.mustPut("after", "2")
 						n.mustGet("good", "1")
+						n.mustGet("after", "2")
+						if st := n.store.state.Consistency.Load(); st != consistency.Consistent {
+							t.Errorf("member %d %v", n.id, st)
+						}
 					}
-				}
-				w, _, _, err := bad.store.Subscribe(watch.Filter{Prefixes: []string{""}}, false)
-				if err != nil {
-					t.Fatal(err)
-				}
-				defer w.Close()
-				c.waitForCheckpoint()
-				faulty.Store(bad.id)
-				fault.inject(bad, others)
-				bad.waitForStatus(consistency.Diverged)
-				bad.checkRejects(errs.Diverged)
-				c.wait("the watch to be closed", func() bool { _, st := w.Take(make([]watch.Message, 8)); return st.Cut })
-				c.wait("another leader", func() bool { l := others[0].store.Leader(); return l != 0 && l != bad.id })
-				for _, n := range others {
-					n.mustPut("after", "2")
+
+					// It still votes and stores the log, so one of the others can stop.
+					gone := others[0]
+					c.stop(gone.id)
+					others[1].mustPut("after", "3")
+					others[1].mustGet("after", "3")
+					c.start(gone.id)
+
+					// After a restart, it rebuilds its data.
+					faulty.Store(0)
+					c.stop(bad.id)
+					n := c.start(bad.id)
 					n.mustGet("good", "1")
-					n.mustGet("after", "2")
-					if st := n.store.state.Consistency.Load(); st != consistency.Consistent {
-						t.Errorf("member %d %v", n.id, st)
-					}
-				}
-
-				// It still votes and stores the log, so one of the others can stop.
-				gone := others[0]
-				c.stop(gone.id)
-				others[1].mustPut("after", "3")
-				others[1].mustGet("after", "3")
-				c.start(gone.id)
-
-				// After a restart, it rebuilds its data.
-				faulty.Store(0)
-				c.stop(bad.id)
-				n := c.start(bad.id)
-				n.mustGet("good", "1")
-				n.mustGet("after", "3")
-				c.check()
+					n.mustGet("after", "3")
+					c.check()
+				})
 			})
 		}
 	}
@@ -232,296 +221,301 @@ func TestDivergedMemberStopsServing(t *testing.T) {
 // With the default tick, a difference is detected within two seconds. The next start does not use a snapshot that
 // was written in between.
 func TestDivergenceIsReportedInTime(t *testing.T) {
-	t.Parallel()
-	defaultTick := func(cfg *config.Config) { cfg.TickInterval = config.Default().TickInterval }
-	c, faulty := newFaultyCluster(t, 3, wrongValue, defaultTick)
-	l, bad := c.leader(), c.follower()
-	l.mustPut("good", "1")
-	bad.mustGet("good", "1")
-	c.waitForCheckpoint()
-	faulty.Store(bad.id)
-	begin := time.Now()
-	l.mustPut("wrong", "right")
-	<-bad.store.state.Applied.Wait(l.store.state.Applied.At())
-	bad.node.requestSnapshot()
-	c.wait("a snapshot with wrong data", func() bool { return bad.node.view.Snapshot.Load() > 1 })
-	snapshot := bad.node.view.Snapshot.Load()
-	bad.waitForStatus(consistency.Diverged)
-	took := time.Since(begin)
-	t.Logf("detected after %v", took)
-	if took > 2*time.Second {
-		t.Errorf("detected after %v", took)
-	}
-	c.wait("the snapshot to be quarantined", func() bool {
-		_, err := os.Stat(bad.disk.SnapshotPath(snapshot))
-		return errors.Is(err, os.ErrNotExist)
-	})
-	if left, _ := filepath.Glob(filepath.Join(bad.disk.SnapshotDir(), "*"+storage.DivergedSuffix)); len(left) != 1 {
-		t.Errorf("quarantined: %v", left)
-	}
-	bad.onLoop(func() {
-		if s, err := bad.node.raft.MemLog().Snapshot(); err == nil {
-			t.Errorf("the member would send the snapshot of entry %d", s.GetMetadata().GetIndex())
+	virtual(t, func(t *testing.T) {
+		defaultTick := func(cfg *config.Config) { cfg.TickInterval = config.Default().TickInterval }
+		c, faulty := newFaultyCluster(t, 3, wrongValue, defaultTick)
+		l, bad := c.leader(), c.follower()
+		l.mustPut("good", "1")
+		bad.mustGet("good", "1")
+		c.waitForCheckpoint()
+		faulty.Store(bad.id)
+		begin := time.Now()
+		l.mustPut("wrong", "right")
+		<-bad.store.state.Applied.Wait(l.store.state.Applied.At())
+		bad.node.requestSnapshot()
+		c.wait("a snapshot with wrong data", func() bool { return bad.node.view.Snapshot.Load() > 1 })
+		snapshot := bad.node.view.Snapshot.Load()
+		bad.waitForStatus(consistency.Diverged)
+		took := time.Since(begin)
+		t.Logf("detected after %v", took)
+		if took > 2*time.Second {
+			t.Errorf("detected after %v", took)
 		}
+		c.wait("the snapshot to be quarantined", func() bool {
+			_, err := os.Stat(bad.disk.SnapshotPath(snapshot))
+			return errors.Is(err, os.ErrNotExist)
+		})
+		if left, _ := filepath.Glob(filepath.Join(bad.disk.SnapshotDir(), "*"+storage.DivergedSuffix)); len(left) != 1 {
+			t.Errorf("quarantined: %v", left)
+		}
+		bad.onLoop(func() {
+			if s, err := bad.node.raft.MemLog().Snapshot(); err == nil {
+				t.Errorf("the member would send the snapshot of entry %d", s.GetMetadata().GetIndex())
+			}
+		})
+		l.mustPut("more", "1")
+		<-bad.store.state.Applied.Wait(l.store.state.Applied.At())
+		faulty.Store(0)
+		c.stop(bad.id)
+		if got := bad.node.view.Snapshot.Load(); got != snapshot {
+			t.Errorf("wrote another snapshot, of entry %d", got)
+		}
+		n := c.start(bad.id)
+		if got := n.node.view.Snapshot.Load(); got != 1 {
+			t.Errorf("started from the snapshot of entry %d", got)
+		}
+		n.mustGet("wrong", "right")
+		c.check()
 	})
-	l.mustPut("more", "1")
-	<-bad.store.state.Applied.Wait(l.store.state.Applied.At())
-	faulty.Store(0)
-	c.stop(bad.id)
-	if got := bad.node.view.Snapshot.Load(); got != snapshot {
-		t.Errorf("wrote another snapshot, of entry %d", got)
-	}
-	n := c.start(bad.id)
-	if got := n.node.view.Snapshot.Load(); got != 1 {
-		t.Errorf("started from the snapshot of entry %d", got)
-	}
-	n.mustGet("wrong", "right")
-	c.check()
 }
 
 // Two voters cannot determine which one is wrong. So neither responds to clients until the third voter is back.
 func TestMajorityResolvesDifference(t *testing.T) {
-	t.Parallel()
-	c, faulty := newFaultyCluster(t, 3, wrongValue, nil)
-	l := c.leader()
-	l.mustPut("good", "1")
-	var bad, third *testNode
-	for _, n := range c.nodes {
-		switch {
-		case n == l:
-		case bad == nil:
-			bad = n
-		default:
-			third = n
+	virtual(t, func(t *testing.T) {
+		c, faulty := newFaultyCluster(t, 3, wrongValue, nil)
+		l := c.leader()
+		l.mustPut("good", "1")
+		var bad, third *testNode
+		for _, n := range c.nodes {
+			switch {
+			case n == l:
+			case bad == nil:
+				bad = n
+			default:
+				third = n
+			}
 		}
-	}
-	c.stop(third.id)
-	c.waitForCheckpoint()
-	faulty.Store(bad.id)
-	l.mustPut("wrong", "right")
-	l.waitForStatus(consistency.Suspect)
-	bad.waitForStatus(consistency.Suspect)
-	l.checkRejects(errs.StateSuspect)
-	bad.checkRejects(errs.StateSuspect)
-	c.start(third.id)
-	bad.waitForStatus(consistency.Diverged)
-	l.waitForStatus(consistency.Consistent)
-	c.nodes[third.id].mustGet("wrong", "right")
-	l.mustPut("good", "2")
-	l.mustGet("good", "2")
-	c.stop(bad.id)
+		c.stop(third.id)
+		c.waitForCheckpoint()
+		faulty.Store(bad.id)
+		l.mustPut("wrong", "right")
+		l.waitForStatus(consistency.Suspect)
+		bad.waitForStatus(consistency.Suspect)
+		l.checkRejects(errs.StateSuspect)
+		bad.checkRejects(errs.StateSuspect)
+		c.start(third.id)
+		bad.waitForStatus(consistency.Diverged)
+		l.waitForStatus(consistency.Consistent)
+		c.nodes[third.id].mustGet("wrong", "right")
+		l.mustPut("good", "2")
+		l.mustGet("good", "2")
+		c.stop(bad.id)
+	})
 }
 
 // If the third voter does not come back, the operator can remove the wrong one. Until then, no lease expires, and
 // clients get no response to writes that were pending when the difference was detected.
 func TestRemovalResolvesDifference(t *testing.T) {
-	t.Parallel()
-	c, faulty := newFaultyCluster(t, 2, wrongValue, nil)
-	l, bad := c.leader(), c.follower()
-	if _, err := l.store.Propose(c.ctx(), &kv.Command{Op: kv.OpGrant, TTL: time.Hour}); err != nil {
-		t.Fatal(err)
-	}
-	faulty.Store(bad.id)
-	l.mustPut("wrong", "right")
-	l.waitForStatus(consistency.Suspect)
-	bad.waitForStatus(consistency.Suspect)
-	late := proposal.New(&kv.Command{Op: kv.OpPut, Key: "late"})
-	l.node.proposeC <- late // Propose would wait for the result of the comparison
-	clock := func() (clock, revision int64) {
-		l.store.data.RLock()
-		defer l.store.data.RUnlock()
-		return l.store.data.State.Clock(), l.store.data.State.Revision()
-	}
-	c.wait("the write", func() bool { _, r := clock(); return r == 2 })
-	c.wait("the clock to stop", func() bool { // after the ticks that were proposed before
-		before, _ := clock()
-		tick := l.tick()
-		c.wait("some ticks", func() bool { return l.tick() > tick+20 })
-		now, _ := clock()
-		return now == before
+	virtual(t, func(t *testing.T) {
+		c, faulty := newFaultyCluster(t, 2, wrongValue, nil)
+		l, bad := c.leader(), c.follower()
+		if _, err := l.store.Propose(c.ctx(), &kv.Command{Op: kv.OpGrant, TTL: time.Hour}); err != nil {
+			t.Fatal(err)
+		}
+		faulty.Store(bad.id)
+		l.mustPut("wrong", "right")
+		l.waitForStatus(consistency.Suspect)
+		bad.waitForStatus(consistency.Suspect)
+		late := proposal.New(&kv.Command{Op: kv.OpPut, Key: "late"})
+		l.node.proposeC <- late // Propose would wait for the result of the comparison
+		clock := func() (clock, revision int64) {
+			l.store.data.RLock()
+			defer l.store.data.RUnlock()
+			return l.store.data.State.Clock(), l.store.data.State.Revision()
+		}
+		c.wait("the write", func() bool { _, r := clock(); return r == 2 })
+		c.wait("the clock to stop", func() bool { // after the ticks that were proposed before
+			before, _ := clock()
+			tick := l.tick()
+			c.wait("some ticks", func() bool { return l.tick() > tick+20 })
+			now, _ := clock()
+			return now == before
+		})
+		if len(late.Done()) != 0 {
+			t.Error("a client got a response before the difference was resolved")
+		}
+		must(t, l.store.RemoveMember(c.ctx(), bad.id, false))
+		l.waitForStatus(consistency.Consistent)
+		l.mustGet("wrong", "right")
+		<-late.Done()
+		if r, err := late.Outcome(); err != nil || r.Revision != 3 {
+			t.Errorf("the write: %+v, %v", r, err)
+		}
 	})
-	if len(late.Done()) != 0 {
-		t.Error("a client got a response before the difference was resolved")
-	}
-	if err := l.store.RemoveMember(c.ctx(), bad.id, false); err != nil {
-		t.Fatal(err)
-	}
-	l.waitForStatus(consistency.Consistent)
-	l.mustGet("wrong", "right")
-	<-late.Done()
-	if r, err := late.Outcome(); err != nil || r.Revision != 3 {
-		t.Errorf("the write: %+v, %v", r, err)
-	}
 }
 
 // A snapshot from the leader repairs a diverged member.
 func TestSnapshotRepairsDivergedMember(t *testing.T) {
-	t.Parallel()
-	c, faulty := newFaultyCluster(t, 3, wrongValue, small)
-	l, bad := c.leader(), c.follower()
-	faulty.Store(bad.id)
-	l.mustPut("wrong", "right")
-	bad.waitForStatus(consistency.Diverged)
-	faulty.Store(0)
-	c.wait("a healthy leader", func() bool { l = c.leader(); return l != bad })
-	c.isolate(bad.id, true)
-	for i := range 200 {
-		l.mustPut(fmt.Sprint("k", i%10), strings.Repeat("x", 200))
-	}
-	c.isolate(bad.id, false)
-	bad.waitForStatus(consistency.Consistent)
-	bad.mustGet("wrong", "right")
-	bad.mustPut("wrong", "written by it")
-	c.check()
+	virtual(t, func(t *testing.T) {
+		c, faulty := newFaultyCluster(t, 3, wrongValue, small)
+		l, bad := c.leader(), c.follower()
+		faulty.Store(bad.id)
+		l.mustPut("wrong", "right")
+		bad.waitForStatus(consistency.Diverged)
+		faulty.Store(0)
+		c.wait("a healthy leader", func() bool { l = c.leader(); return l != bad })
+		c.isolate(bad.id, true)
+		for i := range 200 {
+			l.mustPut(fmt.Sprint("k", i%10), strings.Repeat("x", 200))
+		}
+		c.isolate(bad.id, false)
+		bad.waitForStatus(consistency.Consistent)
+		bad.mustGet("wrong", "right")
+		bad.mustPut("wrong", "written by it")
+		c.check()
+	})
 }
 
 // Before a snapshot is written, its data is checked. If it is damaged, the member stops serving, but the process
 // continues.
 func TestNoSnapshotOfDamagedData(t *testing.T) {
-	t.Parallel()
-	c, _ := newFaultyCluster(t, 1, wrongValue, nil)
-	n := c.leader()
-	n.mustPut("good", "1")
-	n.node.requestSnapshot()
-	c.wait("a snapshot", func() bool { return n.node.view.Snapshot.Load() > 1 })
-	good := n.node.view.Snapshot.Load()
-	n.flip("good")
-	n.store.data.Lock()
-	state := n.store.data.State.Clone()
-	n.store.data.Unlock()
-	header := storage.SnapshotHeader{Index: 99, Term: 1, Members: n.node.Table()}
-	if _, err := n.disk.WriteSnapshot(header, state); !errors.Is(err, kv.ErrBroken) {
-		t.Fatalf("got %v", err)
-	}
-	n.node.requestSnapshot()
-	n.waitForStatus(consistency.Diverged)
-	if got := n.node.view.Snapshot.Load(); got != good {
-		t.Errorf("the member wrote a snapshot of entry %d", got)
-	}
-	n.onLoop(func() {})
-	if names, _ := filepath.Glob(filepath.Join(n.disk.SnapshotDir(), "*")); len(names) != 2 {
-		t.Errorf("files: %v", names)
-	}
-	c.stop(1)
-	n = c.start(1)
-	n.mustGet("good", "1")
-	if got := n.node.view.Snapshot.Load(); got != good {
-		t.Errorf("the member started from the snapshot of entry %d, want %d", got, good)
-	}
+	virtual(t, func(t *testing.T) {
+		c, _ := newFaultyCluster(t, 1, wrongValue, nil)
+		n := c.leader()
+		n.mustPut("good", "1")
+		n.node.requestSnapshot()
+		c.wait("a snapshot", func() bool { return n.node.view.Snapshot.Load() > 1 })
+		good := n.node.view.Snapshot.Load()
+		n.flip("good")
+		n.store.data.Lock()
+		state := n.store.data.State.Clone()
+		n.store.data.Unlock()
+		header := storage.SnapshotHeader{Index: 99, Term: 1, Members: n.node.Table()}
+		if _, err := n.disk.WriteSnapshot(header, state); !errors.Is(err, kv.ErrBroken) {
+			t.Fatalf("got %v", err)
+		}
+		n.node.requestSnapshot()
+		n.waitForStatus(consistency.Diverged)
+		if got := n.node.view.Snapshot.Load(); got != good {
+			t.Errorf("the member wrote a snapshot of entry %d", got)
+		}
+		n.onLoop(func() {})
+		if names, _ := filepath.Glob(filepath.Join(n.disk.SnapshotDir(), "*")); len(names) != 2 {
+			t.Errorf("files: %v", names)
+		}
+		c.stop(1)
+		n = c.start(1)
+		n.mustGet("good", "1")
+		if got := n.node.view.Snapshot.Load(); got != good {
+			t.Errorf("the member started from the snapshot of entry %d, want %d", got, good)
+		}
+	})
 }
 
 // Without new writes, the members stop comparing their data.
 func TestIdleClusterWritesNoCheckpoints(t *testing.T) {
-	t.Parallel()
-	c := newCluster(t, 3, func(cfg *config.Config) { cfg.ElectionTicks = 20 }) // an election makes an entry
-	l := c.leader()
-	l.mustPut("a", "1")
-	c.waitForCheckpoint()
-	c.quiet()
-	at, tick := l.node.view.Last.Load(), l.tick()
-	c.wait("some more ticks", func() bool { return l.tick() > tick+4*consistency.CheckpointTicks })
-	if got := l.node.view.Last.Load(); got != at {
-		t.Errorf("the log grew from entry %d to %d", at, got)
-	}
+	withCluster(t, 3, nil, func(t *testing.T, c *testCluster) {
+		l := c.leader()
+		l.mustPut("a", "1")
+		c.waitForCheckpoint()
+		c.quiet()
+		at, tick := l.node.view.Last.Load(), l.tick()
+		c.wait("some more ticks", func() bool { return l.tick() > tick+4*consistency.CheckpointTicks })
+		if got := l.node.view.Last.Load(); got != at {
+			t.Errorf("the log grew from entry %d to %d", at, got)
+		}
+	})
 }
 
 // The HTTP API, the health checks and the metrics report that a member has diverged.
 func TestDivergedMemberOverHTTP(t *testing.T) {
-	t.Parallel()
-	c, _ := newFaultyCluster(t, 3, wrongValue, nil)
-	n := c.follower()
-	n.mustPut("good", "1")
-	ask := n.httpAPI()
-	for _, path := range []string{"/livez", "/readyz"} {
-		if status, body := ask(http.MethodGet, path, "x"); status != http.StatusOK {
-			t.Errorf("%s of a healthy member: %d %s", path, status, body)
+	virtual(t, func(t *testing.T) {
+		c, _ := newFaultyCluster(t, 3, wrongValue, nil)
+		n := c.follower()
+		n.mustPut("good", "1")
+		ask := n.httpAPI()
+		for _, path := range []string{"/livez", "/readyz"} {
+			if status, body := ask(http.MethodGet, path, "x"); status != http.StatusOK {
+				t.Errorf("%s of a healthy member: %d %s", path, status, body)
+			}
 		}
-	}
-	if _, body := ask(http.MethodGet, "/metrics", "x"); !strings.Contains(body, "\npontoon_diverged 0\n") {
-		t.Error("pontoon_diverged is not 0")
-	}
-	n.flip("good")
-	n.waitForStatus(consistency.Diverged)
-	for _, call := range [][2]string{
-		{"GET", "/good"}, {"PUT", "/good"},
-		{"GET", "/v1/kv/good?consistency=stale"}, {"PUT", "/v1/kv/good"}, {"DELETE", "/v1/kv/good"},
-		{"GET", "/v1/kv?prefix=g"}, {"GET", "/v1/watch?prefix=g"}, {"GET", "/v1/kv/good?history=3"},
-	} {
-		status, body := ask(call[0], call[1], "x")
-		stopping := strings.Contains(body, `"code":"stopping"`) && strings.Contains(body, `"outcome":"not_applied"`)
-		if status != http.StatusServiceUnavailable || !stopping {
-			t.Errorf("%s %s: %d %s", call[0], call[1], status, body)
+		if _, body := ask(http.MethodGet, "/metrics", "x"); !strings.Contains(body, "\npontoon_diverged 0\n") {
+			t.Error("pontoon_diverged is not 0")
 		}
-	}
-	for _, path := range []string{"/livez?verbose", "/readyz?verbose"} {
-		status, body := ask(http.MethodGet, path, "x")
-		if status != http.StatusServiceUnavailable || !strings.Contains(body, errs.Diverged.Error()) {
-			t.Errorf("%s: %d %s", path, status, body)
+		n.flip("good")
+		n.waitForStatus(consistency.Diverged)
+		for _, call := range [][2]string{
+			{"GET", "/good"}, {"PUT", "/good"},
+			{"GET", "/v1/kv/good?consistency=stale"}, {"PUT", "/v1/kv/good"}, {"DELETE", "/v1/kv/good"},
+			{"GET", "/v1/kv?prefix=g"}, {"GET", "/v1/watch?prefix=g"}, {"GET", "/v1/kv/good?history=3"},
+		} {
+			status, body := ask(call[0], call[1], "x")
+			stopping := strings.Contains(body, `"code":"stopping"`) && strings.Contains(body, `"outcome":"not_applied"`)
+			if status != http.StatusServiceUnavailable || !stopping {
+				t.Errorf("%s %s: %d %s", call[0], call[1], status, body)
+			}
 		}
-	}
-	if _, body := ask(http.MethodGet, "/metrics", "x"); !strings.Contains(body, "\npontoon_diverged 1\n") {
-		t.Error("pontoon_diverged is not 1")
-	}
-	if status, _ := ask(http.MethodGet, "/v1/members", "x"); status != http.StatusOK {
-		t.Errorf("members: %d", status)
-	}
-	status, body := ask(http.MethodGet, "/v1/status", "x")
-	if status != http.StatusOK || !strings.Contains(body, `"diverged":true`) {
-		t.Errorf("status: %d %s", status, body)
-	}
+		for _, path := range []string{"/livez?verbose", "/readyz?verbose"} {
+			status, body := ask(http.MethodGet, path, "x")
+			if status != http.StatusServiceUnavailable || !strings.Contains(body, errs.Diverged.Error()) {
+				t.Errorf("%s: %d %s", path, status, body)
+			}
+		}
+		if _, body := ask(http.MethodGet, "/metrics", "x"); !strings.Contains(body, "\npontoon_diverged 1\n") {
+			t.Error("pontoon_diverged is not 1")
+		}
+		if status, _ := ask(http.MethodGet, "/v1/members", "x"); status != http.StatusOK {
+			t.Errorf("members: %d", status)
+		}
+		status, body := ask(http.MethodGet, "/v1/status", "x")
+		if status != http.StatusOK || !strings.Contains(body, `"diverged":true`) {
+			t.Errorf("status: %d %s", status, body)
+		}
+	})
 }
 
 // All kinds of reads wait for raft, unless they may be stale.
 func TestReadsWaitForRaft(t *testing.T) {
-	t.Parallel()
-	n := newCluster(t, 1, nil).leader()
-	n.mustPut("k", "v")
-	n.mustGet("k", "v")
-	defer n.hang()()
-	ended, cancel := context.WithCancel(t.Context())
-	cancel()
-	for o, want := range map[frontend.ReadOptions]error{{}: errs.ReadTimeout, {Stale: true}: nil} {
-		got := map[string]error{}
-		_, _, got["Get"] = n.store.Get(ended, "k", o)
-		got["Read"] = n.store.Read(ended, o, false, func(*kv.View) error { return nil })
-		_, got["History"] = n.store.History(ended, o)
-		_, _, got["Leases"] = n.store.Leases(ended, 1, 1, o)
-		for method, err := range got {
-			if !errors.Is(err, want) {
-				t.Errorf("%s with %+v: %v, want %v", method, o, err, want)
+	virtual(t, func(t *testing.T) {
+		n := newCluster(t, 1, nil).leader()
+		n.mustPut("k", "v")
+		n.mustGet("k", "v")
+		defer n.hang()()
+		ended, cancel := context.WithCancel(t.Context())
+		cancel()
+		for o, want := range map[frontend.ReadOptions]error{{}: errs.ReadTimeout, {Stale: true}: nil} {
+			got := map[string]error{}
+			_, _, got["Get"] = n.store.Get(ended, "k", o)
+			got["Read"] = n.store.Read(ended, o, false, func(*kv.View) error { return nil })
+			_, got["History"] = n.store.History(ended, o)
+			_, _, got["Leases"] = n.store.Leases(ended, 1, 1, o)
+			for method, err := range got {
+				if !errors.Is(err, want) {
+					t.Errorf("%s with %+v: %v, want %v", method, o, err, want)
+				}
 			}
 		}
-	}
+	})
 }
 
 // A renewal is sent to the leader like a read, and takes effect with the next tick. Unlike a read, its outcome is
 // unknown if there is no response.
 func TestRenewalInMemory(t *testing.T) {
-	t.Parallel()
-	c := newCluster(t, 1, nil)
-	n := c.leader()
-	if _, err := n.store.Propose(c.ctx(), &kv.Command{Op: kv.OpGrant, Lease: 1, TTL: 10 * time.Minute}); err != nil {
-		t.Fatal(err)
-	}
-	data := func() *kv.State { return n.store.data.Clone() }
-	deadline := func() int64 { l, _ := data().Lease(1); return l.Deadline }
-	c.wait("the lease to start", func() bool { return deadline() != 0 })
-	before, renew := deadline(), &kv.Command{Op: kv.OpKeepAlive, Lease: 1}
-	if _, err := n.store.Propose(c.ctx(), renew); err != nil {
-		t.Fatal(err)
-	}
-	pending := data().Clock() + n.store.data.TickAhead.Milliseconds() // the latest tick that may have been proposed
-	c.wait("the next tick", func() bool { return data().Clock() > pending })
-	if after := deadline(); after <= before {
-		t.Errorf("the deadline was %d before the renewal, and is now %d", before, after)
-	}
+	withCluster(t, 1, nil, func(t *testing.T, c *testCluster) {
+		n := c.leader()
+		if _, err := n.store.Propose(c.ctx(), &kv.Command{Op: kv.OpGrant, Lease: 1, TTL: 10 * time.Minute}); err != nil {
+			t.Fatal(err)
+		}
+		data := func() *kv.State { return n.store.data.Clone() }
+		deadline := func() int64 { l, _ := data().Lease(1); return l.Deadline }
+		c.wait("the lease to start", func() bool { return deadline() != 0 })
+		before, renew := deadline(), &kv.Command{Op: kv.OpKeepAlive, Lease: 1}
+		if _, err := n.store.Propose(c.ctx(), renew); err != nil {
+			t.Fatal(err)
+		}
+		pending := data().Clock() + n.store.data.TickAhead.Milliseconds() // the latest tick that may have been proposed
+		c.wait("the next tick", func() bool { return data().Clock() > pending })
+		if after := deadline(); after <= before {
+			t.Errorf("the deadline was %d before the renewal, and is now %d", before, after)
+		}
 
-	defer n.hang()()
-	ended, cancel := context.WithCancel(t.Context())
-	cancel()
-	if _, err := n.store.Propose(ended, renew); !errors.Is(err, errs.CommitTimeout) {
-		t.Errorf("a renewal without a response: %v", err)
-	}
+		defer n.hang()()
+		ended, cancel := context.WithCancel(t.Context())
+		cancel()
+		if _, err := n.store.Propose(ended, renew); !errors.Is(err, errs.CommitTimeout) {
+			t.Errorf("a renewal without a response: %v", err)
+		}
+	})
 }
 
 // While members disagree about the data, watches receive no changes. They continue when it is confirmed.
@@ -530,9 +524,7 @@ func TestWatchesWaitForAgreement(t *testing.T) {
 		s := idleStore()
 		go s.dispatch(t.Context())
 		w, _, _, err := s.Subscribe(watch.Filter{Keys: []string{"k"}}, false)
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		s.data.State.Apply(1, &kv.Batch{Commands: []kv.Command{put("k", "v")}}, nil)
 		for _, status := range []consistency.Status{consistency.Suspect, consistency.Consistent} {
 			s.state.Consistency.Store(status)
@@ -547,33 +539,36 @@ func TestWatchesWaitForAgreement(t *testing.T) {
 
 // A page of leases starts at a given ID, and is limited by both the number of leases and their total number of keys.
 func TestLeasePages(t *testing.T) {
-	t.Parallel()
-	n := newCluster(t, 1, nil).leader()
-	const full = frontend.MaxListedKeys/frontend.MaxLeaseKeys + 1 // leases on a page if each has the maximum number of keys
-	for id := int64(1); id <= full+1; id++ {
-		txn := &kv.Txn{}
-		for i := range frontend.MaxLeaseKeys {
-			txn.Then = append(txn.Then, kv.TxnOp{Op: kv.OpPut, Key: fmt.Sprint(id, "/", i), Lease: id})
-		}
-		for _, c := range []*kv.Command{{Op: kv.OpGrant, Lease: id, TTL: time.Hour}, {Op: kv.OpTxn, Txn: txn}} {
-			if _, err := n.store.Propose(t.Context(), c); err != nil {
-				t.Fatal(err)
+	virtual(t, func(t *testing.T) {
+		n := newCluster(t, 1, nil).leader()
+		// A page has this number of leases if each has the maximum number of keys.
+		const full = frontend.MaxListedKeys/frontend.MaxLeaseKeys + 1
+		for id := int64(1); id <= full+1; id++ {
+			txn := &kv.Txn{}
+			for i := range frontend.MaxLeaseKeys {
+				txn.Then = append(txn.Then, kv.TxnOp{Op: kv.OpPut, Key: fmt.Sprint(id, "/", i), Lease: id})
+			}
+			for _, c := range []*kv.Command{{Op: kv.OpGrant, Lease: id, TTL: time.Hour}, {Op: kv.OpTxn, Txn: txn}} {
+				if _, err := n.store.Propose(t.Context(), c); err != nil {
+					t.Fatal(err)
+				}
 			}
 		}
-	}
-	for _, row := range []struct {
-		from         int64
-		limit, count int
-		more         bool
-	}{{1, 2, 2, true}, {full, 2, 2, false}, {1, full + 1, full, true}} {
-		page, more, err := n.store.Leases(t.Context(), row.from, row.limit, frontend.ReadOptions{})
-		if err != nil || len(page) != row.count || more != row.more {
-			t.Fatalf("%+v: %d leases, more: %v, %v", row, len(page), more, err)
+		for _, row := range []struct {
+			from         int64
+			limit, count int
+			more         bool
+		}{{1, 2, 2, true}, {full, 2, 2, false}, {1, full + 1, full, true}} {
+			page, more, err := n.store.Leases(t.Context(), row.from, row.limit, frontend.ReadOptions{})
+			if err != nil || len(page) != row.count || more != row.more {
+				t.Fatalf("%+v: %d leases, more: %v, %v", row, len(page), more, err)
+			}
+			l := page[0]
+			if l.ID != row.from || len(l.Keys) != frontend.MaxLeaseKeys || l.Remaining.Round(time.Hour) != time.Hour {
+				t.Errorf("%+v: the first lease is %d, with %d keys and %v left", row, l.ID, len(l.Keys), l.Remaining)
+			}
 		}
-		if l := page[0]; l.ID != row.from || len(l.Keys) != frontend.MaxLeaseKeys || l.Remaining.Round(time.Hour) != time.Hour {
-			t.Errorf("%+v: the first lease is %d, with %d keys and %v left", row, l.ID, len(l.Keys), l.Remaining)
-		}
-	}
+	})
 }
 
 // httpAPI returns a function that sends a request to the member's HTTP API.
@@ -596,30 +591,30 @@ func (n *testNode) httpAPI() func(method, path, body string) (status int, respon
 
 // Whatever one member has acknowledged, the next request sees on another one. Members are changed by any member, too.
 func TestFourRequests(t *testing.T) {
-	t.Parallel()
-	c := newCluster(t, 3, nil)
-	c.level()
-	for i, step := range []struct {
-		method, path, body string
-		status             int
-		contains           string
-	}{
-		{"GET", "/key", "", 404, "key_not_found"},
-		{"PUT", "/key", "hello", 204, ""},
-		{"GET", "/key", "", 200, "hello"},
-		{"PUT", "/key", strings.Repeat("x", 65), 413, "too_large"},
-		{"GET", "/" + strings.Repeat("k", 65), "", 414, "key_too_long"},
-		{"POST", "/4", "localhost", 400, "peer URL"},
-		{"POST", "/4", "http://127.0.0.1:1", 204, ""},
-		{"GET", "/key", "", 200, "hello"},
-		{"DELETE", "/key", "", 400, "not a member ID"},
-		{"POST", "/5", "http://127.0.0.1:1", 409, "member_exists"},
-		{"DELETE", "/4", "", 204, ""},
-		{"POST", "/4", "http://127.0.0.1:2", 409, "member_exists"}, // the ID of a removed member is never reused
-	} {
-		status, response := c.nodes[uint64(1+i%3)].httpAPI()(step.method, step.path, step.body)
-		if status != step.status || !strings.Contains(response, step.contains) {
-			t.Errorf("%s %s: %d %s, want %d and %q", step.method, step.path, status, response, step.status, step.contains)
+	withCluster(t, 3, nil, func(t *testing.T, c *testCluster) {
+		c.level()
+		for i, step := range []struct {
+			method, path, body string
+			status             int
+			contains           string
+		}{
+			{"GET", "/key", "", 404, "key_not_found"},
+			{"PUT", "/key", "hello", 204, ""},
+			{"GET", "/key", "", 200, "hello"},
+			{"PUT", "/key", strings.Repeat("x", 65), 413, "too_large"},
+			{"GET", "/" + strings.Repeat("k", 65), "", 414, "key_too_long"},
+			{"POST", "/4", "localhost", 400, "peer URL"},
+			{"POST", "/4", "http://127.0.0.1:1", 204, ""},
+			{"GET", "/key", "", 200, "hello"},
+			{"DELETE", "/key", "", 400, "not a member ID"},
+			{"POST", "/5", "http://127.0.0.1:1", 409, "member_exists"},
+			{"DELETE", "/4", "", 204, ""},
+			{"POST", "/4", "http://127.0.0.1:2", 409, "member_exists"}, // the ID of a removed member is never reused
+		} {
+			status, response := c.nodes[uint64(1+i%3)].httpAPI()(step.method, step.path, step.body)
+			if status != step.status || !strings.Contains(response, step.contains) {
+				t.Errorf("%s %s: %d %s, want %d and %q", step.method, step.path, status, response, step.status, step.contains)
+			}
 		}
-	}
+	})
 }

@@ -16,6 +16,8 @@ import (
 	"time"
 	"unsafe"
 
+	"pontoon/internal/testing/effort"
+
 	"go.etcd.io/etcd/client/pkg/v3/types"
 	"go.etcd.io/raft/v3/raftpb"
 
@@ -32,378 +34,366 @@ import (
 	"pontoon/internal/testing/cluster"
 )
 
-func TestDeleteReportsWhetherKeyExisted(t *testing.T) {
-	t.Parallel()
-	c := newCluster(t, 1, nil)
-	n := c.leader()
-	n.mustPut("k", "v")
-	r, err := n.store.delete(c.ctx(), "k")
-	if err != nil || !r.Existed || r.Revision != 3 {
-		t.Fatalf("delete: %+v %v", r, err)
-	}
-	r, err = n.store.delete(c.ctx(), "k")
-	if err != nil || r.Existed || r.Revision != 3 {
-		t.Fatalf("delete of an absent key: %+v %v", r, err)
-	}
-}
-
 // Reads return the revision that they show, for single keys and lists.
 func TestReadsReturnTheirRevision(t *testing.T) {
-	t.Parallel()
-	c := newCluster(t, 1, nil)
-	n := c.leader()
-	n.mustPut("k", "v1")
-	n.mustPut("k", "v2")
-	e, rev, err := n.store.Get(c.ctx(), "k", frontend.ReadOptions{Revision: 2})
-	if err != nil || string(e.Value) != "v1" || rev != 2 {
-		t.Errorf("%q, revision %d, %v; want v1 and revision 2", e.Value, rev, err)
-	}
-	_, rev, err = n.store.Get(c.ctx(), "other", frontend.ReadOptions{Revision: 2})
-	if !errors.Is(err, errs.KeyNotFound) || rev != 2 {
-		t.Errorf("an absent key: revision %d, %v; want revision 2", rev, err)
-	}
-	err = n.store.Read(c.ctx(), frontend.ReadOptions{Revision: 2}, false, func(v *kv.View) error {
-		rev = v.Revision()
-		return nil
+	withCluster(t, 1, nil, func(t *testing.T, c *testCluster) {
+		n := c.leader()
+		n.mustPut("k", "v1")
+		n.mustPut("k", "v2")
+		e, rev, err := n.store.Get(c.ctx(), "k", frontend.ReadOptions{Revision: 2})
+		if err != nil || string(e.Value) != "v1" || rev != 2 {
+			t.Errorf("%q, revision %d, %v; want v1 and revision 2", e.Value, rev, err)
+		}
+		_, rev, err = n.store.Get(c.ctx(), "other", frontend.ReadOptions{Revision: 2})
+		if !errors.Is(err, errs.KeyNotFound) || rev != 2 {
+			t.Errorf("an absent key: revision %d, %v; want revision 2", rev, err)
+		}
+		err = n.store.Read(c.ctx(), frontend.ReadOptions{Revision: 2}, false, func(v *kv.View) error {
+			rev = v.Revision()
+			return nil
+		})
+		if err != nil || rev != 2 {
+			t.Errorf("a list: revision %d, %v; want revision 2", rev, err)
+		}
 	})
-	if err != nil || rev != 2 {
-		t.Errorf("a list: revision %d, %v; want revision 2", rev, err)
-	}
 }
 
 // If several clients create the same key concurrently, on all members, exactly one succeeds, and the others get its
 // revision.
 func TestRacingCreators(t *testing.T) {
-	t.Parallel()
-	c := newCluster(t, 3, nil)
-	c.leader()
-	for round := range 20 {
-		key := fmt.Sprintf("lock-%d", round)
-		var wg sync.WaitGroup
-		results := make([]kv.Result, 12)
-		for i := range results {
-			n := c.nodes[uint64(i%3+1)]
-			wg.Go(func() {
-				var err error
-				results[i], err = n.store.Propose(c.ctx(), &kv.Command{Op: kv.OpPut, Key: key, Value: []byte{byte(i)},
-					If: kv.Precondition{Kind: kv.CheckAbsent}})
-				if err != nil {
-					t.Errorf("creator %d: %v", i, err)
+	withCluster(t, 3, nil, func(t *testing.T, c *testCluster) {
+		c.leader()
+		for round := range effort.Pick(6, 6, 20) {
+			key := fmt.Sprintf("lock-%d", round)
+			var wg sync.WaitGroup
+			results := make([]kv.Result, 12)
+			for i := range results {
+				n := c.nodes[uint64(i%3+1)]
+				wg.Go(func() {
+					var err error
+					results[i], err = n.store.Propose(c.ctx(), &kv.Command{Op: kv.OpPut, Key: key, Value: []byte{byte(i)},
+						If: kv.Precondition{Kind: kv.CheckAbsent}})
+					if err != nil {
+						t.Errorf("creator %d: %v", i, err)
+					}
+				})
+			}
+			wg.Wait()
+			won := slices.IndexFunc(results, func(r kv.Result) bool { return r.Refused == kv.NotRefused })
+			if won < 0 {
+				t.Fatalf("round %d: no client has created the key", round)
+			}
+			for i, r := range results {
+				if i != won && (r.Refused != kv.RefusedCondition || r.Entry.ModRevision != results[won].Entry.ModRevision) {
+					t.Errorf("round %d: creator %d of %d: %+v; the winner has %+v", round, i, won, r, results[won])
 				}
-			})
-		}
-		wg.Wait()
-		won := slices.IndexFunc(results, func(r kv.Result) bool { return r.Refused == kv.NotRefused })
-		if won < 0 {
-			t.Fatalf("round %d: no client has created the key", round)
-		}
-		for i, r := range results {
-			if i != won && (r.Refused != kv.RefusedCondition || r.Entry.ModRevision != results[won].Entry.ModRevision) {
-				t.Errorf("round %d: creator %d of %d: %+v; the winner has %+v", round, i, won, r, results[won])
 			}
 		}
-	}
-	c.check()
+		c.check()
+	})
 }
 
 // If several clients compact to the same revision concurrently, on all members, only one compaction takes effect, and
 // its client learns about it, even if the leader changes and members propose their commands again.
 func TestRacingCompactions(t *testing.T) {
-	t.Parallel()
-	c := newCluster(t, 3, nil)
-	for round := range 20 {
-		l := c.leader()
-		written, err := l.store.put(c.ctx(), "k", []byte("v"))
-		if err != nil {
-			t.Fatal(err)
+	withCluster(t, 3, nil, func(t *testing.T, c *testCluster) {
+		for round := range effort.Pick(6, 6, 20) {
+			l := c.leader()
+			written, err := l.store.put(c.ctx(), "k", []byte("v"))
+			must(t, err)
+			compact := &kv.Command{Op: kv.OpCompact, Revision: written.Revision}
+			var wg sync.WaitGroup
+			var compacted atomic.Int64
+			for i := range 12 {
+				n := c.nodes[uint64(i%3+1)]
+				wg.Go(func() {
+					r, err := n.store.Propose(c.ctx(), compact)
+					if err != nil {
+						t.Errorf("client %d: %v", i, err)
+					} else if !r.AlreadyCompacted {
+						compacted.Add(1)
+					}
+				})
+			}
+			if round%2 == 1 {
+				l.transferLeadership()
+			}
+			if wg.Wait(); compacted.Load() != 1 {
+				t.Errorf("round %d: %d clients have compacted revision %d", round, compacted.Load(), written.Revision)
+			}
 		}
-		compact := &kv.Command{Op: kv.OpCompact, Revision: written.Revision}
-		var wg sync.WaitGroup
-		var compacted atomic.Int64
-		for i := range 12 {
-			n := c.nodes[uint64(i%3+1)]
-			wg.Go(func() {
-				r, err := n.store.Propose(c.ctx(), compact)
-				for errors.Is(err, errs.NoLeader) {
-					r, err = n.store.Propose(c.ctx(), compact)
-				}
-				if err != nil {
-					t.Errorf("client %d: %v", i, err)
-				} else if !r.AlreadyCompacted {
-					compacted.Add(1)
-				}
-			})
-		}
-		if round%2 == 1 {
-			l.transferLeadership()
-		}
-		if wg.Wait(); compacted.Load() != 1 {
-			t.Errorf("round %d: %d clients have compacted revision %d", round, compacted.Load(), written.Revision)
-		}
-	}
-	c.check()
+		c.check()
+	})
 }
 
 // TestConditionalHistories checks that the responses to concurrent clients are linearizable, while the leader is cut
 // off, restarted and replaced. See cluster.History for what the clients do.
 func TestConditionalHistories(t *testing.T) {
-	t.Parallel()
-	c := newCluster(t, 3, small)
-	c.leader()
-	h, up, stop := cluster.NewHistory(), newMembersUp(c), make(chan struct{})
-	var clients sync.WaitGroup
-	for id := range 6 {
-		clients.Go(func() { h.RunClient(id, id%2 == 0, func() cluster.Store { return up.pick().store }, stop) })
-	}
-	for round := range 6 {
-		shakeLeader(t, c, up, round)
-		n := c.any()
-		<-n.store.state.Applied.Wait(n.store.state.Applied.At() + 150)
-	}
-	close(stop)
-	clients.Wait()
-	c.check()
-	h.Check(t)
+	withCluster(t, 3, small, func(t *testing.T, c *testCluster) {
+		c.leader()
+		h, up, stop := cluster.NewHistory(), newMembersUp(c), make(chan struct{})
+		var clients sync.WaitGroup
+		for id := range 6 {
+			clients.Go(func() { h.RunClient(id, id%2 == 0, func() cluster.Store { return up.pick().store }, stop) })
+		}
+		for round := range effort.Pick(3, 3, 6) {
+			shakeLeader(t, c, up, round)
+			n := c.any()
+			<-n.store.state.Applied.Wait(n.store.state.Applied.At() + 150)
+		}
+		close(stop)
+		clients.Wait()
+		c.check()
+		h.Check(t)
+	})
 }
 
 // If a client gives up before raft has its command, the response says that the command has no effect. That must be
 // true.
 func TestAbandonedCommandHasNoEffect(t *testing.T) {
-	t.Parallel()
-	c := newCluster(t, 3, nil)
-	n := c.follower()
-	c.isolate(n.id, true)
-	c.wait("the member to notice", func() bool { return n.store.Leader() == 0 })
-	ctx, cancel := context.WithCancel(c.ctx())
-	done := make(chan error, 1)
-	go func() {
-		_, err := n.store.put(ctx, "k", []byte("v"))
-		done <- err
-	}()
-	cancel()
-	if err := <-done; !errors.Is(err, errs.NoLeader) {
-		t.Fatalf("abandoned: %v", err)
-	}
-	c.isolate(n.id, false)
-	c.check()
-	if _, _, err := n.store.Get(c.ctx(), "k", frontend.ReadOptions{}); !errors.Is(err, errs.KeyNotFound) {
-		t.Fatalf("the command took effect: %v", err)
-	}
+	withCluster(t, 3, nil, func(t *testing.T, c *testCluster) {
+		n := c.follower()
+		c.isolate(n.id, true)
+		c.wait("the member to notice", func() bool { return n.store.Leader() == 0 })
+		ctx, cancel := context.WithCancel(c.ctx())
+		done := make(chan error, 1)
+		go func() {
+			_, err := n.store.put(ctx, "k", []byte("v"))
+			done <- err
+		}()
+		cancel()
+		if err := <-done; !errors.Is(err, errs.NoLeader) {
+			t.Fatalf("abandoned: %v", err)
+		}
+		c.isolate(n.id, false)
+		c.check()
+		if _, _, err := n.store.Get(c.ctx(), "k", frontend.ReadOptions{}); !errors.Is(err, errs.KeyNotFound) {
+			t.Fatalf("the command took effect: %v", err)
+		}
+	})
 }
 
 // While the disk hangs, commands wait in a queue, even if their clients have left. Its size in bytes is limited.
 func TestWaitingCommandsAreBounded(t *testing.T) {
-	t.Parallel()
-	c := newCluster(t, 1, func(cfg *config.Config) {
-		cfg.MaxDataBytes = 1 << 40
-		cfg.ApplyMemoryLimit(1) // so the limit is as low as possible
+	virtual(t, func(t *testing.T) {
+		c := newCluster(t, 1, func(cfg *config.Config) {
+			cfg.MaxDataBytes = 1 << 40
+			cfg.ApplyMemoryLimit(1) // so the limit is as low as possible
+		})
+		n := c.leader()
+		n.mustPut("k", "v")
+		limit := int(n.cfg.CapBuffer(maxOffered))
+		resume := n.hang()
+		defer resume()
+		gone, cancel := context.WithCancel(context.Background())
+		cancel()
+		value := make([]byte, limit/8)
+		offer := func() error { // it may reach the queue or not, because the context has ended
+			_, err := n.store.put(gone, "k", value)
+			return err
+		}
+		for len(n.node.proposeC) < 7 { // the eighth does not fit, with its key
+			if err := offer(); !errors.Is(err, errs.NotProposed) {
+				t.Fatalf("with %d waiting: %v", len(n.node.proposeC), err)
+			}
+		}
+		for range 20 {
+			if err := offer(); !errors.Is(err, errs.Overloaded) {
+				t.Fatalf("above the limit: %v", err)
+			}
+		}
+		resume()
+		c.wait("the queue to be empty", func() bool { return len(n.node.proposeC) == 0 })
+		n.onLoop(func() {})
+		if !n.node.proposals.Offer(proposal.New(&kv.Command{Op: kv.OpPut, Key: "k", Value: make([]byte, limit-100)})) {
+			t.Error("commands count that are no longer in the queue")
+		}
 	})
-	n := c.leader()
-	n.mustPut("k", "v")
-	limit := int(n.cfg.CapBuffer(maxOffered))
-	resume := n.hang()
-	defer resume()
-	gone, cancel := context.WithCancel(context.Background())
-	cancel()
-	value := make([]byte, limit/8)
-	offer := func() error { // it may reach the queue or not, because the context has ended
-		_, err := n.store.put(gone, "k", value)
-		return err
-	}
-	for len(n.node.proposeC) < 7 { // the eighth does not fit, with its key
-		if err := offer(); !errors.Is(err, errs.NotProposed) {
-			t.Fatalf("with %d waiting: %v", len(n.node.proposeC), err)
-		}
-	}
-	for range 20 {
-		if err := offer(); !errors.Is(err, errs.Overloaded) {
-			t.Fatalf("above the limit: %v", err)
-		}
-	}
-	resume()
-	c.wait("the queue to be empty", func() bool { return len(n.node.proposeC) == 0 })
-	n.onLoop(func() {})
-	if !n.node.proposals.Offer(proposal.New(&kv.Command{Op: kv.OpPut, Key: "k", Value: make([]byte, limit-100)})) {
-		t.Error("commands count that are no longer in the queue")
-	}
 }
 
 // A command that not all members support is rejected, because it would stop those members. In a new cluster, they first
 // have to announce what they support, and clients retry.
 func TestUnsupportedCommandIsRejected(t *testing.T) {
-	n := newCluster(t, 1, nil).leader()
-	newer := &kv.Command{Op: 255}
-	if newer.Level() != membership.Level+1 {
-		t.Fatalf("the command requires level %d; newest in kv/command.go must have an op for each of the %d levels",
-			newer.Level(), membership.Level)
-	}
-	for level, want := range map[int]error{0: errs.NewCluster, membership.Level: errs.Unsupported} {
-		table := *n.node.Table()
-		table.ClusterLevel = level
-		n.node.view.Members.Store(&table)
-		if _, err := n.store.Propose(n.c.ctx(), newer); !errors.Is(err, want) {
-			t.Errorf("a command of level %d at level %d: %v, want %v", newer.Level(), level, err, want)
+	virtual(t, func(t *testing.T) {
+		n := newCluster(t, 1, nil).leader()
+		newer := &kv.Command{Op: 255}
+		if newer.Level() != membership.Level+1 {
+			t.Fatalf("the command requires level %d; newest in kv/command.go must have an op for each of the %d levels",
+				newer.Level(), membership.Level)
 		}
-	}
-	n.mustPut("a", "1")
+		for level, want := range map[int]error{0: errs.NewCluster, membership.Level: errs.Unsupported} {
+			table := *n.node.Table()
+			table.ClusterLevel = level
+			n.node.view.Members.Store(&table)
+			if _, err := n.store.Propose(n.c.ctx(), newer); !errors.Is(err, want) {
+				t.Errorf("a command of level %d at level %d: %v, want %v", newer.Level(), level, err, want)
+			}
+		}
+		n.mustPut("a", "1")
+	})
 }
 
 func TestLowDiskRejectsOnlyWrites(t *testing.T) {
-	t.Parallel()
-	c := newCluster(t, 1, nil)
-	n := c.leader()
-	n.mustPut("k", "v")
-	n.store.quota.SetDisk(0)
-	if _, err := n.store.put(c.ctx(), "k", []byte("w")); !errors.Is(err, errs.DiskLow) {
-		t.Fatalf("put on a full disk: %v", err)
-	}
-	n.mustGet("k", "v")
-	n.store.quota.SetDisk(1 << 40)
-	n.mustPut("k", "w")
+	withCluster(t, 1, nil, func(t *testing.T, c *testCluster) {
+		n := c.leader()
+		n.mustPut("k", "v")
+		n.store.quota.SetDisk(0)
+		if _, err := n.store.put(c.ctx(), "k", []byte("w")); !errors.Is(err, errs.DiskLow) {
+			t.Fatalf("put on a full disk: %v", err)
+		}
+		n.mustGet("k", "v")
+		n.store.quota.SetDisk(1 << 40)
+		n.mustPut("k", "w")
+	})
 }
 
 // While no voter accepts writes, leases cannot be renewed, so they must not expire.
 func TestFullDisksPauseLeases(t *testing.T) {
-	t.Parallel()
-	for _, full := range []bool{true, false} {
-		n := newCluster(t, 1, func(cfg *config.Config) {
-			if full {
-				cfg.DiskReserve = math.MaxInt64
-			}
-		}).leader()
-		n.onLoop(func() { n.node.raft.PauseLeases(!full) })
-		ctx, cancel := context.WithCancel(context.Background())
-		var wg sync.WaitGroup
-		wg.Go(func() { n.store.monitorVoters(ctx) })
-		n.c.wait("leases to be paused or not", func() (done bool) {
-			n.onLoop(func() { done = n.node.raft.LeasesPaused() == full })
-			return done
-		})
-		cancel()
-		wg.Wait()
-	}
+	virtual(t, func(t *testing.T) {
+		for _, full := range []bool{true, false} {
+			n := newCluster(t, 1, func(cfg *config.Config) {
+				if full {
+					cfg.DiskReserve = math.MaxInt64
+				}
+			}).leader()
+			n.onLoop(func() { n.node.raft.PauseLeases(!full) })
+			ctx, cancel := context.WithCancel(context.Background())
+			var wg sync.WaitGroup
+			wg.Go(func() { n.store.monitorVoters(ctx) })
+			n.c.wait("leases to be paused or not", func() (done bool) {
+				n.onLoop(func() { done = n.node.raft.LeasesPaused() == full })
+				return done
+			})
+			cancel()
+			wg.Wait()
+		}
+	})
 }
 
 // The smallest limit among the voters applies. Voters without a limit are ignored. If a voter stops responding, the
 // limit that it last reported still counts.
 func TestSmallestDataLimitApplies(t *testing.T) {
-	t.Parallel()
-	const own, smallest = 1 << 40, 1 << 30
-	c := newCluster(t, 3, func(cfg *config.Config) { cfg.MaxDataBytes = own })
-	c.leader()
-	s := c.nodes[1].store
-	ctx, cancel := context.WithCancel(t.Context())
-	rounds := 0
-	s.Connect(func(_ context.Context, id types.ID, _ string, status any) error {
-		if id == 3 {
+	virtual(t, func(t *testing.T) {
+		const own, smallest = 1 << 40, 1 << 30
+		c := newCluster(t, 3, func(cfg *config.Config) { cfg.MaxDataBytes = own })
+		c.leader()
+		s := c.nodes[1].store
+		ctx, cancel := context.WithCancel(t.Context())
+		rounds := 0
+		s.Connect(func(_ context.Context, id types.ID, _ string, status any) error {
+			if id == 3 {
+				return nil
+			}
+			if rounds++; rounds > 1 {
+				cancel() // after this round
+				return errors.New("no response")
+			}
+			status.(*api.Status).Sizes.MaxDataBytes = smallest
 			return nil
+		})
+		s.monitorVoters(ctx)
+		if got := s.quota.MaxData(); got != smallest {
+			t.Errorf("the limit is %d, want %d", got, smallest)
 		}
-		if rounds++; rounds > 1 {
-			cancel() // after this round
-			return errors.New("no response")
-		}
-		status.(*api.Status).Sizes.MaxDataBytes = smallest
-		return nil
 	})
-	s.monitorVoters(ctx)
-	if got := s.quota.MaxData(); got != smallest {
-		t.Errorf("the limit is %d, want %d", got, smallest)
-	}
 }
 
 // If the data itself has filled the disk, deleting keys frees space: a new snapshot replaces the large ones,
 // although the log has few new entries.
 func TestDeletesFreeDiskSpace(t *testing.T) {
-	t.Parallel()
-	c := newCluster(t, 1, func(cfg *config.Config) { cfg.SnapshotEntries, cfg.DiskReserve = 1<<40, 1<<30 })
-	n := c.leader()
-	for i := range 8 {
-		n.mustPut(fmt.Sprint("k", i), strings.Repeat("v", 100_000))
-	}
-	index := func() uint64 { return n.node.view.Snapshot.Load() }
-	before := index()
-	n.node.requestSnapshot()
-	c.wait("a snapshot", func() bool { return index() > before })
-	n.store.quota.SetDisk(1<<30 - 1)
-	before = index()
-	for i := range 8 {
-		if _, err := n.store.delete(c.ctx(), fmt.Sprint("k", i)); err != nil {
-			t.Fatal(err)
+	virtual(t, func(t *testing.T) {
+		c := newCluster(t, 1, func(cfg *config.Config) { cfg.SnapshotEntries, cfg.DiskReserve = 1<<40, 1<<30 })
+		n := c.leader()
+		for i := range 8 {
+			n.mustPut(fmt.Sprint("k", i), strings.Repeat("v", 100_000))
 		}
-	}
-	c.wait("a snapshot of what is left", func() bool { return index() > before })
+		index := func() uint64 { return n.node.view.Snapshot.Load() }
+		before := index()
+		n.node.requestSnapshot()
+		c.wait("a snapshot", func() bool { return index() > before })
+		n.store.quota.SetDisk(1<<30 - 1)
+		before = index()
+		for i := range 8 {
+			if _, err := n.store.delete(c.ctx(), fmt.Sprint("k", i)); err != nil {
+				t.Fatal(err)
+			}
+		}
+		c.wait("a snapshot of what is left", func() bool { return index() > before })
+	})
 }
 
 // A scheduled backup contains all writes that were acknowledged before it started. A member that cannot ensure that
 // writes none.
 func TestBackupIsUpToDate(t *testing.T) {
-	t.Parallel()
-	c := newCluster(t, 3, func(cfg *config.Config) { cfg.MaxTimeout = 20 * testTick })
-	l, f := c.leader(), c.follower()
-	c.isolate(f.id, true)
-	l.mustPut("late", "v")
-	var b strings.Builder
-	if err := f.store.export(c.ctx(), &b); err == nil || b.Len() > 0 {
-		t.Errorf("a member that was cut off wrote %q, %v", b.String(), err)
-	}
-	c.isolate(f.id, false)
-	c.wait("a backup", func() bool { return f.store.export(c.ctx(), &b) == nil })
-	if !strings.Contains(b.String(), `"late"`) {
-		t.Errorf("the backup is %q", b.String())
-	}
+	virtual(t, func(t *testing.T) {
+		c := newCluster(t, 3, func(cfg *config.Config) { cfg.MaxTimeout = 20 * testTick })
+		l, f := c.leader(), c.follower()
+		c.isolate(f.id, true)
+		l.mustPut("late", "v")
+		var b strings.Builder
+		if err := f.store.export(c.ctx(), &b); err == nil || b.Len() > 0 {
+			t.Errorf("a member that was cut off wrote %q, %v", b.String(), err)
+		}
+		c.isolate(f.id, false)
+		c.wait("a backup", func() bool { return f.store.export(c.ctx(), &b) == nil })
+		if !strings.Contains(b.String(), `"late"`) {
+			t.Errorf("the backup is %q", b.String())
+		}
+	})
 }
 
 // If the raft loop hangs, the health checks fail, without waiting for it.
 func TestHealthWhileLoopHangs(t *testing.T) {
-	t.Parallel()
-	c := newCluster(t, 1, nil)
-	n := c.leader()
-	defer n.hang()()
-	ctx, cancel := context.WithCancel(t.Context())
-	cancel()
-	start := time.Now()
-	if live := n.store.Live(ctx); live[0].Err == nil {
-		t.Error("/livez succeeds while the loop hangs")
-	}
-	checks := n.store.Checks(ctx)
-	if last := checks[len(checks)-1]; last.Err == nil {
-		t.Errorf("check %q succeeds while the loop hangs", last.Name)
-	}
-	if st := n.store.Status(ctx); st.ID != 1 {
-		t.Errorf("%+v", st)
-	}
-	if took := time.Since(start); took > time.Second {
-		t.Errorf("the checks took %v", took)
-	}
+	withCluster(t, 1, nil, func(t *testing.T, c *testCluster) {
+		n := c.leader()
+		defer n.hang()()
+		ctx, cancel := context.WithCancel(t.Context())
+		cancel()
+		start := time.Now()
+		if live := n.store.Live(ctx); live[0].Err == nil {
+			t.Error("/livez succeeds while the loop hangs")
+		}
+		checks := n.store.Checks(ctx)
+		if last := checks[len(checks)-1]; last.Err == nil {
+			t.Errorf("check %q succeeds while the loop hangs", last.Name)
+		}
+		if st := n.store.Status(ctx); st.ID != 1 {
+			t.Errorf("%+v", st)
+		}
+		if took := time.Since(start); took > time.Second {
+			t.Errorf("the checks took %v", took)
+		}
+	})
 }
 
 // If the leader does not receive the writes of a member, the member is not ready, although its clients have given up.
 // Once writes work again, it notices this without a client.
 func TestHealthWithoutWrites(t *testing.T) {
-	t.Parallel()
-	c := newCluster(t, 3, func(cfg *config.Config) { cfg.DefaultTimeout = 20 * testTick })
-	f := c.follower()
-	failed := func() (names []string) {
-		for _, check := range f.store.Checks(c.ctx()) {
-			if check.Err != nil {
-				names = append(names, check.Name)
+	virtual(t, func(t *testing.T) {
+		c := newCluster(t, 3, func(cfg *config.Config) { cfg.DefaultTimeout = 20 * testTick })
+		f := c.follower()
+		failed := func() (names []string) {
+			for _, check := range f.store.Checks(c.ctx()) {
+				if check.Err != nil {
+					names = append(names, check.Name)
+				}
 			}
+			return names
 		}
-		return names
-	}
-	f.mustPut("k", "v")
-	if got := failed(); len(got) > 0 {
-		t.Fatalf("a healthy member fails the checks %q", got)
-	}
-	c.net.Drop(func(m *raftpb.Message) bool { return m.GetType() == raftpb.MsgProp && m.GetFrom() == f.id })
-	ctx, cancel := context.WithTimeout(t.Context(), 2*testTick)
-	defer cancel()
-	if _, err := f.store.put(ctx, "k", []byte("w")); err == nil {
-		t.Fatal("a write that the leader did not receive has succeeded")
-	}
-	c.wait("the checks to fail", func() bool { return slices.Equal(failed(), []string{"writes succeed"}) })
-	c.net.Drop(nil)
-	c.wait("the checks to succeed", func() bool { return len(failed()) == 0 })
+		f.mustPut("k", "v")
+		if got := failed(); len(got) > 0 {
+			t.Fatalf("a healthy member fails the checks %q", got)
+		}
+		c.net.Drop(func(m *raftpb.Message) bool { return m.GetType() == raftpb.MsgProp && m.GetFrom() == f.id })
+		ctx, cancel := context.WithTimeout(t.Context(), 2*testTick)
+		defer cancel()
+		if _, err := f.store.put(ctx, "k", []byte("w")); err == nil {
+			t.Fatal("a write that the leader did not receive has succeeded")
+		}
+		c.wait("the checks to fail", func() bool { return slices.Equal(failed(), []string{"writes succeed"}) })
+		c.net.Drop(nil)
+		c.wait("the checks to succeed", func() bool { return len(failed()) == 0 })
+	})
 }
 
 // idleStore returns a store without a raft loop.
@@ -427,9 +417,7 @@ func TestDispatcherFallsBehind(t *testing.T) {
 	}
 	subscribe := func() *watch.Watcher {
 		w, err := s.state.Watches.Add(watch.Filter{Keys: []string{"k"}}, s.data.State.Revision())
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		return w
 	}
 	got := make([]watch.Message, 8)
@@ -517,9 +505,7 @@ func TestSubscribeWhileHubIsBusy(t *testing.T) {
 			}
 			busy.Unlock()
 			<-done
-			if err != nil {
-				t.Fatal(err)
-			}
+			must(t, err)
 
 			var signaled bool
 			select {
@@ -556,9 +542,7 @@ func TestSubscribeBehindDispatcher(t *testing.T) {
 	cut := func(what string) {
 		t.Helper()
 		w, err := s.state.Watches.Add(watch.Filter{Keys: []string{"k"}}, 1)
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		defer w.Close()
 		if !w.IsCut() {
 			t.Errorf("%s: a watcher that knows revision 1 is not closed at revision %d", what, s.data.State.Revision())
@@ -570,9 +554,7 @@ func TestSubscribeBehindDispatcher(t *testing.T) {
 	cut("without watchers")
 
 	w, err := s.state.Watches.Add(watch.Filter{Keys: []string{"k"}}, 2)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	defer w.Close()
 	for s.data.State.History().Compacted() < int64(next) {
 		write(strings.Repeat("x", 1<<20))
@@ -584,8 +566,8 @@ func TestSubscribeBehindDispatcher(t *testing.T) {
 	}
 }
 
-// maxLate is how late a key may expire while the leader changes on a busy machine.
-const maxLate = 5 * time.Second
+// maxLate is how late a key may expire while the leader changes.
+const maxLate = time.Second
 
 // ttlWitness records what clients see of a key with a TTL.
 type ttlWitness struct {
@@ -602,7 +584,7 @@ func (w *ttlWitness) check(t *testing.T) {
 	if lived := w.gone.Sub(w.sent); lived < w.ttl {
 		t.Errorf("%s: expired %v after the request, its TTL is %v", w.key, lived, w.ttl)
 	}
-	// A lease waits only 3/4 of a tick for the response (leaseclock.Ticker.Note), which may take longer on a busy machine.
+	// A lease waits only 3/4 of a tick for the response (leaseclock.Ticker.Note), which may take longer in an election.
 	if lived := w.gone.Sub(w.answered); lived < w.ttl && w.answered.Sub(w.sent) <= testTick*3/4 {
 		t.Errorf("%s: expired %v after the response, its TTL is %v", w.key, lived, w.ttl)
 	}
@@ -645,107 +627,97 @@ func (w *ttlWitness) put(n *testNode) error {
 // Keys never expire early, and not much late, while the leader is cut off, restarted and replaced, and members write
 // snapshots all the time.
 func TestTTL(t *testing.T) {
-	t.Parallel()
-	c := newCluster(t, 3, small)
-	c.leader()
-	up := newMembersUp(c)
-	var wg sync.WaitGroup
-	stop := make(chan struct{})
-	wg.Go(func() { // writes by which shakeLeader detects progress
-		for i := 0; ; i++ {
-			select {
-			case <-stop:
-				return
-			default:
-				ctx, cancel := context.WithTimeout(context.Background(), time.Second)
-				_, _ = up.pick().store.put(ctx, fmt.Sprintf("load-%d", i%10), nil) // the outcome does not matter
-				cancel()
-				<-time.After(testTick / 10)
-			}
-		}
-	})
-	var mu sync.Mutex
-	var seen []*ttlWitness
-	for id := range 4 {
-		wg.Go(func() {
+	withCluster(t, 3, small, func(t *testing.T, c *testCluster) {
+		c.leader()
+		up := newMembersUp(c)
+		var wg sync.WaitGroup
+		stop := make(chan struct{})
+		wg.Go(func() { // writes by which shakeLeader detects progress
 			for i := 0; ; i++ {
 				select {
 				case <-stop:
 					return
 				default:
+					ctx, cancel := context.WithTimeout(context.Background(), time.Second)
+					_, _ = up.pick().store.put(ctx, fmt.Sprintf("load-%d", i%10), nil) // the outcome does not matter
+					cancel()
+					<-time.After(testTick / 10)
 				}
-				w := &ttlWitness{key: fmt.Sprintf("ttl-%d-%d", id, i), ttl: time.Duration(100+150*id) * time.Millisecond}
-				if err := w.put(up.pick()); err != nil {
-					continue
-				}
-				if err := w.watchKey(up.pick); err != nil {
-					t.Error(err)
-					return
-				}
-				mu.Lock()
-				seen = append(seen, w)
-				mu.Unlock()
 			}
 		})
-	}
-	for round := range 6 {
-		shakeLeader(t, c, up, round)
-	}
-	close(stop)
-	wg.Wait()
-	for _, w := range seen {
-		w.check(t)
-	}
-	t.Logf("%d keys expired in time", len(seen))
-	if len(seen) < 4 { // one for each witness
-		t.Errorf("only %d keys expired", len(seen))
-	}
-	c.check()
+		var mu sync.Mutex
+		var seen []*ttlWitness
+		for id := range 4 {
+			wg.Go(func() {
+				for i := 0; ; i++ {
+					select {
+					case <-stop:
+						return
+					default:
+					}
+					w := &ttlWitness{key: fmt.Sprintf("ttl-%d-%d", id, i), ttl: time.Duration(100+150*id) * time.Millisecond}
+					if err := w.put(up.pick()); err != nil {
+						continue
+					}
+					if err := w.watchKey(up.pick); err != nil {
+						t.Error(err)
+						return
+					}
+					mu.Lock()
+					seen = append(seen, w)
+					mu.Unlock()
+				}
+			})
+		}
+		for round := range effort.Pick(3, 3, 6) {
+			shakeLeader(t, c, up, round)
+		}
+		close(stop)
+		wg.Wait()
+		for _, w := range seen {
+			w.check(t)
+		}
+		t.Logf("%d keys expired in time", len(seen))
+		if len(seen) < 4 { // one for each witness
+			t.Errorf("only %d keys expired", len(seen))
+		}
+		c.check()
+	})
 }
 
 // Without other writes, the leader proposes ticks by itself, and stops when nothing can expire any more.
 func TestTTLQuietCluster(t *testing.T) {
-	t.Parallel()
-	c := newCluster(t, 3, nil)
-	c.leader()
-	f := c.follower()
-	w := &ttlWitness{key: "k", ttl: 200 * time.Millisecond}
-	if err := w.put(f); err != nil {
-		t.Fatal(err)
-	}
-	if err := w.watchKey(func() *testNode { return f }); err != nil {
-		t.Fatal(err)
-	}
-	w.check(t)
-	l := c.leader()
-	// Nothing can expire any more, so the log stops growing.
-	cluster.WaitFor(t, "the log to stop growing", func() bool {
-		at := l.node.view.Last.Load()
-		<-time.After(20 * testTick)
-		return l.node.view.Last.Load() == at
+	withCluster(t, 3, nil, func(t *testing.T, c *testCluster) {
+		c.leader()
+		f := c.follower()
+		w := &ttlWitness{key: "k", ttl: 200 * time.Millisecond}
+		must(t, w.put(f))
+		must(t, w.watchKey(func() *testNode { return f }))
+		w.check(t)
+		l := c.leader()
+		// Nothing can expire any more, so the log stops growing.
+		cluster.WaitFor(t, "the log to stop growing", func() bool {
+			at := l.node.view.Last.Load()
+			<-time.After(20 * testTick)
+			return l.node.view.Last.Load() == at
+		})
 	})
 }
 
 // A lease survives a restart of all members. Its TTL starts again at that time at the latest.
 func TestTTLRestart(t *testing.T) {
-	t.Parallel()
-	c := newCluster(t, 3, nil)
-	l := c.leader()
-	w := &ttlWitness{key: "k", ttl: 600 * time.Millisecond}
-	if err := w.put(l); err != nil {
-		t.Fatal(err)
-	}
-	for id := range c.table {
-		if err := c.stop(uint64(id + 1)); err != nil {
-			t.Fatal(err)
+	withCluster(t, 3, nil, func(t *testing.T, c *testCluster) {
+		l := c.leader()
+		w := &ttlWitness{key: "k", ttl: 600 * time.Millisecond}
+		must(t, w.put(l))
+		for id := range c.table {
+			must(t, c.stop(uint64(id+1)))
 		}
-	}
-	for id := range c.table {
-		c.start(uint64(id + 1))
-	}
-	if err := w.watchKey(func() *testNode { return c.nodes[2] }); err != nil {
-		t.Fatal(err)
-	}
-	w.check(t)
-	c.check()
+		for id := range c.table {
+			c.start(uint64(id + 1))
+		}
+		must(t, w.watchKey(func() *testNode { return c.nodes[2] }))
+		w.check(t)
+		c.check()
+	})
 }

@@ -33,177 +33,178 @@ import (
 )
 
 func TestAddMemberLearnerFirst(t *testing.T) {
-	t.Parallel()
-	c := newCluster(t, 3, nil)
-	l := c.leader()
-	l.mustPut("before", "x")
-	m, added, err := l.store.AddMember(c.ctx(), api.MemberAdd{PeerURL: testURL(4)}) // the leader chooses an ID
-	if err != nil || !added || m.ID != 4 {
-		t.Fatalf("add: %+v %v %v", m, added, err)
-	}
-	x, ok := l.node.Table().Get(4)
-	if !ok || !x.Learner || !x.Promote {
-		t.Fatalf("a new member without data is %+v, not a learner", x)
-	}
-	_, added, err = c.follower().store.AddMember(c.ctx(), api.MemberAdd{ID: 4, PeerURL: testURL(4)})
-	if err != nil || added {
-		t.Fatalf("add again: %v %v", added, err)
-	}
-	n := c.start(4)
-	c.wantVoters(1, 2, 3, 4)
-	n.mustGet("before", "x")
-	n.mustPut("after", "y")
-	c.agree()
-	c.check()
+	withCluster(t, 3, nil, func(t *testing.T, c *testCluster) {
+		l := c.leader()
+		l.mustPut("before", "x")
+		m, added, err := l.store.AddMember(c.ctx(), api.MemberAdd{PeerURL: testURL(4)}) // the leader chooses an ID
+		if err != nil || !added || m.ID != 4 {
+			t.Fatalf("add: %+v %v %v", m, added, err)
+		}
+		x, ok := l.node.Table().Get(4)
+		if !ok || !x.Learner || !x.Promote {
+			t.Fatalf("a new member without data is %+v, not a learner", x)
+		}
+		_, added, err = c.follower().store.AddMember(c.ctx(), api.MemberAdd{ID: 4, PeerURL: testURL(4)})
+		if err != nil || added {
+			t.Fatalf("add again: %v %v", added, err)
+		}
+		n := c.start(4)
+		c.wantVoters(1, 2, 3, 4)
+		n.mustGet("before", "x")
+		n.mustPut("after", "y")
+		c.agree()
+		c.check()
+	})
 }
 
 // A new member whose peers no longer have the whole log starts from a snapshot that contains it as a member
 // (etcd#12473, #13741).
 func TestAddMemberAfterCompaction(t *testing.T) {
-	t.Parallel()
-	c := newCluster(t, 3, small)
-	l := c.leader()
-	l.fill("k", 2000)
-	l.waitForCompaction(1)
-	n := c.join(4)
-	c.wantVoters(1, 2, 3, 4)
-	n.mustGet("k01999", strings.Repeat("x", 100))
-	c.agree()
-	c.check()
-	// After a restart, it has the table from the snapshot.
-	c.stop(4)
-	n = c.start(4)
-	if got := n.node.Table().Index(4); got < 0 {
-		t.Fatal("the new member is not in its own table")
-	}
-	n.mustGet("k00000", strings.Repeat("x", 100))
-	c.check()
+	withCluster(t, 3, small, func(t *testing.T, c *testCluster) {
+		l := c.leader()
+		l.fill("k", many())
+		l.waitForCompaction(1)
+		n := c.join(4)
+		c.wantVoters(1, 2, 3, 4)
+		n.mustHaveMany()
+		c.agree()
+		c.check()
+		// After a restart, it has the table from the snapshot.
+		c.stop(4)
+		n = c.start(4)
+		if got := n.node.Table().Index(4); got < 0 {
+			t.Fatal("the new member is not in its own table")
+		}
+		n.mustGet("k00000", strings.Repeat("x", 100))
+		c.check()
+	})
 }
 
 // If a member receives the change that it has requested only as part of a snapshot, the request still succeeds.
 func TestAddThroughSnapshot(t *testing.T) {
-	t.Parallel()
-	c := newCluster(t, 3, func(cfg *config.Config) { cfg.SnapshotEntries, cfg.CatchUpBytes = 10, 1 })
-	l, f := c.leader(), c.follower()
-	c.level()
-	c.quiet()
-	c.net.Drop(func(m *raftpb.Message) bool { return m.GetTo() == f.id && m.GetType() == raftpb.MsgApp })
-	done := make(chan error, 1)
-	go func() {
-		_, created, err := f.store.AddMember(c.ctx(), api.MemberAdd{ID: 9, PeerURL: "http://127.0.0.1:9009"})
-		if !created && err == nil {
-			err = errors.New("the response says that another request has added the member")
-		}
-		done <- err
-	}()
-	c.wait("a response", func() bool {
-		l.mustPut("k", "v")
-		select {
-		case err := <-done:
-			if err != nil {
-				t.Error(err)
+	virtual(t, func(t *testing.T) {
+		c := newCluster(t, 3, func(cfg *config.Config) { cfg.SnapshotEntries, cfg.CatchUpBytes = 10, 1 })
+		l, f := c.leader(), c.follower()
+		c.level()
+		c.quiet()
+		c.net.Drop(func(m *raftpb.Message) bool { return m.GetTo() == f.id && m.GetType() == raftpb.MsgApp })
+		done := make(chan error, 1)
+		go func() {
+			_, created, err := f.store.AddMember(c.ctx(), api.MemberAdd{ID: 9, PeerURL: "http://127.0.0.1:9009"})
+			if !created && err == nil {
+				err = errors.New("the response says that another request has added the member")
 			}
-			return true
-		default:
-			return false
-		}
+			done <- err
+		}()
+		c.wait("a response", func() bool {
+			l.mustPut("k", "v")
+			select {
+			case err := <-done:
+				if err != nil {
+					t.Error(err)
+				}
+				return true
+			default:
+				return false
+			}
+		})
 	})
 }
 
 // Concurrent requests without an ID get different IDs.
 func TestConcurrentAddsWithoutID(t *testing.T) {
-	t.Parallel()
-	c := newCluster(t, 3, nil)
-	c.leader()
-	const adds = 6
-	type answer struct {
-		id  uint64
-		err error
-	}
-	answers := make(chan answer, adds)
-	for i := range uint64(adds) {
-		go func() {
-			m, _, err := c.nodes[i%3+1].store.AddMember(c.ctx(), api.MemberAdd{PeerURL: testURL(50 + i), Learner: true})
-			answers <- answer{m.ID, err}
-		}()
-	}
-	ids := map[uint64]bool{}
-	for range adds {
-		a := <-answers
-		if a.err != nil || ids[a.id] {
-			t.Errorf("member %d: %v; others got %v", a.id, a.err, ids)
+	withCluster(t, 3, nil, func(t *testing.T, c *testCluster) {
+		c.leader()
+		const adds = 6
+		type answer struct {
+			id  uint64
+			err error
 		}
-		ids[a.id] = true
-	}
-	m, added, err := c.leader().store.AddMember(c.ctx(), api.MemberAdd{PeerURL: testURL(50)})
-	if added || err != nil || !ids[m.ID] {
-		t.Errorf("the same URL again: %+v %v %v", m, added, err)
-	}
-	c.agree()
+		answers := make(chan answer, adds)
+		for i := range uint64(adds) {
+			go func() {
+				m, _, err := c.nodes[i%3+1].store.AddMember(c.ctx(), api.MemberAdd{PeerURL: testURL(50 + i), Learner: true})
+				answers <- answer{m.ID, err}
+			}()
+		}
+		ids := map[uint64]bool{}
+		for range adds {
+			a := <-answers
+			if a.err != nil || ids[a.id] {
+				t.Errorf("member %d: %v; others got %v", a.id, a.err, ids)
+			}
+			ids[a.id] = true
+		}
+		m, added, err := c.leader().store.AddMember(c.ctx(), api.MemberAdd{PeerURL: testURL(50)})
+		if added || err != nil || !ids[m.ID] {
+			t.Errorf("the same URL again: %+v %v %v", m, added, err)
+		}
+		c.agree()
+	})
 }
 
 // Several members are added at the same time, through different members. Every response is true.
 func TestConcurrentAdds(t *testing.T) {
-	t.Parallel()
-	c := newCluster(t, 3, nil)
-	c.leader()
-	type answer struct {
-		id  uint64
-		err error
-	}
-	answers := make(chan answer, 6)
-	for i := range uint64(6) {
-		n := c.nodes[i%3+1]
-		go func() {
-			id := 10 + i/2 // two members get a request for each ID
-			_, _, err := n.store.AddMember(c.ctx(), api.MemberAdd{ID: id, PeerURL: testURL(id), Learner: true})
-			answers <- answer{id, err}
-		}()
-	}
-	ok := map[uint64]bool{}
-	for range 6 {
-		a := <-answers
-		if a.err != nil && !errors.Is(a.err, errs.CommitTimeout) && !errors.Is(a.err, errs.MembershipInProgress) {
-			t.Errorf("add %d: %v", a.id, a.err)
+	withCluster(t, 3, nil, func(t *testing.T, c *testCluster) {
+		c.leader()
+		type answer struct {
+			id  uint64
+			err error
 		}
-		ok[a.id] = ok[a.id] || a.err == nil
-	}
-	c.check() // all have applied as far as the leader
-	for id, sure := range ok {
-		if _, there := c.leader().node.Table().Get(id); sure && !there {
-			t.Errorf("according to the response, member %d was added, but it is not in the table", id)
+		answers := make(chan answer, 6)
+		for i := range uint64(6) {
+			n := c.nodes[i%3+1]
+			go func() {
+				id := 10 + i/2 // two members get a request for each ID
+				_, _, err := n.store.AddMember(c.ctx(), api.MemberAdd{ID: id, PeerURL: testURL(id), Learner: true})
+				answers <- answer{id, err}
+			}()
 		}
-	}
-	c.agree()
+		ok := map[uint64]bool{}
+		for range 6 {
+			a := <-answers
+			if a.err != nil && !errors.Is(a.err, errs.CommitTimeout) && !errors.Is(a.err, errs.MembershipInProgress) {
+				t.Errorf("add %d: %v", a.id, a.err)
+			}
+			ok[a.id] = ok[a.id] || a.err == nil
+		}
+		c.check() // all have applied as far as the leader
+		for id, sure := range ok {
+			if _, there := c.leader().node.Table().Get(id); sure && !there {
+				t.Errorf("according to the response, member %d was added, but it is not in the table", id)
+			}
+		}
+		c.agree()
+	})
 }
 
 // Of several requests that add the same URL with different IDs, only one succeeds.
 func TestConcurrentAddsOfOneURL(t *testing.T) {
-	t.Parallel()
-	c := newCluster(t, 3, nil)
-	c.leader()
-	var wg sync.WaitGroup
-	var mu sync.Mutex
-	won := 0
-	for i := range uint64(3) {
-		wg.Go(func() {
-			spec := api.MemberAdd{ID: 20 + i, PeerURL: testURL(20), Learner: true}
-			_, _, err := c.nodes[i+1].store.AddMember(c.ctx(), spec)
-			if err != nil && !errors.Is(err, errs.MemberExists) {
-				t.Errorf("add %d: %v", 20+i, err)
-			}
-			mu.Lock()
-			defer mu.Unlock()
-			if err == nil {
-				won++
-			}
-		})
-	}
-	wg.Wait()
-	if won != 1 || len(c.leader().node.Table().Members) != 4 {
-		t.Fatalf("%d requests succeeded: %+v", won, c.leader().node.Table())
-	}
-	c.agree()
+	withCluster(t, 3, nil, func(t *testing.T, c *testCluster) {
+		c.leader()
+		var wg sync.WaitGroup
+		var mu sync.Mutex
+		won := 0
+		for i := range uint64(3) {
+			wg.Go(func() {
+				spec := api.MemberAdd{ID: 20 + i, PeerURL: testURL(20), Learner: true}
+				_, _, err := c.nodes[i+1].store.AddMember(c.ctx(), spec)
+				if err != nil && !errors.Is(err, errs.MemberExists) {
+					t.Errorf("add %d: %v", 20+i, err)
+				}
+				mu.Lock()
+				defer mu.Unlock()
+				if err == nil {
+					won++
+				}
+			})
+		}
+		wg.Wait()
+		if won != 1 || len(c.leader().node.Table().Members) != 4 {
+			t.Fatalf("%d requests succeeded: %+v", won, c.leader().node.Table())
+		}
+		c.agree()
+	})
 }
 
 // peerPort serves the peer port of a running member, and returns its URL.
@@ -214,9 +215,7 @@ func peerPort(t *testing.T, n *testNode) (url string) {
 		Node: n.node, Log: zap.NewNop(),
 	})
 	l, err := listenPeer("127.0.0.1:0", "--listen-peer", 64)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	srv := &http.Server{Handler: (&server{node: n.node, store: n.store, tr: tr}).peerHandler()}
 	go func() { _ = srv.Serve(l) }()             // until it is closed
 	t.Cleanup(func() { tr.Stop(); srv.Close() }) // in this order: streams end with the transport
@@ -236,9 +235,7 @@ func TestInstanceIDIsRegisteredOnce(t *testing.T) {
 	b := join.Joiner{Number: 7, Log: zap.NewNop(), Cfg: config.Config{ID: 4, Cluster: peers}}
 	for range 2 {
 		table, err := b.Enter(c.ctx())
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		if self, _ := table.Get(4); self.InstanceID != 7 {
 			t.Errorf("the table has %+v", self)
 		}
@@ -255,214 +252,202 @@ func TestInstanceIDIsRegisteredOnce(t *testing.T) {
 }
 
 func TestLaggingLearnerIsNotPromoted(t *testing.T) {
-	t.Parallel()
-	c := newCluster(t, 3, nil)
-	l := c.leader()
-	spec := api.MemberAdd{ID: 4, PeerURL: testURL(4), Learner: true} // not promoted automatically
-	if _, _, err := l.store.AddMember(c.ctx(), spec); err != nil {
-		t.Fatal(err)
-	}
-	if err := l.store.PromoteMember(c.ctx(), 4); !errors.Is(err, errs.LearnerBehind) {
-		t.Fatalf("promote a learner that never started: %v", err)
-	}
-	n := c.start(4)
-	<-n.store.state.Applied.Wait(l.store.state.Applied.At())
-	ready := func() bool {
-		return !slices.ContainsFunc(n.store.Checks(c.ctx()), func(x frontend.Check) bool { return x.Err != nil })
-	}
-	c.wait("the learner to be ready", ready)
-	c.isolate(4, true)
-	l.mustPut("k", "v")
-	c.wait("the leader to notice", func() (behind bool) {
-		l.onLoop(func() { behind = !l.node.raft.Peer(4).Alive })
-		return behind
-	})
-	if err := l.store.PromoteMember(c.ctx(), 4); !errors.Is(err, errs.LearnerBehind) {
-		t.Fatalf("promote a learner that lags: %v", err)
-	}
-	if x, _ := l.node.Table().Get(4); !x.Learner || ready() {
-		t.Fatalf("%+v was promoted, or is ready", x)
-	}
-	c.isolate(4, false)
-	<-n.store.state.Applied.Wait(l.store.state.Applied.At())
-	c.wait("the promotion", func() bool {
-		err := c.leader().store.PromoteMember(c.ctx(), 4)
-		if err != nil && !errors.Is(err, errs.LearnerBehind) {
+	withCluster(t, 3, nil, func(t *testing.T, c *testCluster) {
+		l := c.leader()
+		spec := api.MemberAdd{ID: 4, PeerURL: testURL(4), Learner: true} // not promoted automatically
+		if _, _, err := l.store.AddMember(c.ctx(), spec); err != nil {
 			t.Fatal(err)
 		}
-		return err == nil
-	})
-	c.wantVoters(1, 2, 3, 4)
-	for id, want := range map[uint64]error{1: nil, 99: errs.MemberNotFound} { // member 1 is already a voter
-		if err := c.leader().store.PromoteMember(c.ctx(), id); !errors.Is(err, want) {
-			t.Errorf("promote %d: %v, want %v", id, err, want)
+		if err := l.store.PromoteMember(c.ctx(), 4); !errors.Is(err, errs.LearnerBehind) {
+			t.Fatalf("promote a learner that never started: %v", err)
 		}
-	}
-	c.agree()
+		n := c.start(4)
+		<-n.store.state.Applied.Wait(l.store.state.Applied.At())
+		ready := func() bool {
+			return !slices.ContainsFunc(n.store.Checks(c.ctx()), func(x frontend.Check) bool { return x.Err != nil })
+		}
+		c.wait("the learner to be ready", ready)
+		c.isolate(4, true)
+		l.mustPut("k", "v")
+		c.wait("the leader to notice", func() (behind bool) {
+			l.onLoop(func() { behind = !l.node.raft.Peer(4).Alive })
+			return behind
+		})
+		if err := l.store.PromoteMember(c.ctx(), 4); !errors.Is(err, errs.LearnerBehind) {
+			t.Fatalf("promote a learner that lags: %v", err)
+		}
+		if x, _ := l.node.Table().Get(4); !x.Learner || ready() {
+			t.Fatalf("%+v was promoted, or is ready", x)
+		}
+		c.isolate(4, false)
+		<-n.store.state.Applied.Wait(l.store.state.Applied.At())
+		c.wait("the promotion", func() bool {
+			err := c.leader().store.PromoteMember(c.ctx(), 4)
+			if err != nil && !errors.Is(err, errs.LearnerBehind) {
+				t.Fatal(err)
+			}
+			return err == nil
+		})
+		c.wantVoters(1, 2, 3, 4)
+		for id, want := range map[uint64]error{1: nil, 99: errs.MemberNotFound} { // member 1 is already a voter
+			if err := c.leader().store.PromoteMember(c.ctx(), id); !errors.Is(err, want) {
+				t.Errorf("promote %d: %v, want %v", id, err, want)
+			}
+		}
+		c.agree()
+	})
 }
 
 func TestRemoveFollower(t *testing.T) {
-	t.Parallel()
-	c := newCluster(t, 3, nil)
-	l, f := c.leader(), c.follower()
-	if err := l.store.RemoveMember(c.ctx(), f.id, false); err != nil {
-		t.Fatal(err)
-	}
-	if err := l.store.RemoveMember(c.ctx(), f.id, false); err != nil {
-		t.Fatalf("remove again: %v", err)
-	}
-	c.wantRemoved(f.id)
-	l.mustPut("k", "v")
-	c.agree()
-	c.check()
-	_, _, err := l.store.AddMember(c.ctx(), api.MemberAdd{ID: f.id, PeerURL: testURL(50)})
-	if !errors.Is(err, errs.MemberExists) {
-		t.Fatalf("a removed ID was reused: %v", err)
-	}
+	withCluster(t, 3, nil, func(t *testing.T, c *testCluster) {
+		l, f := c.leader(), c.follower()
+		must(t, l.store.RemoveMember(c.ctx(), f.id, false))
+		if err := l.store.RemoveMember(c.ctx(), f.id, false); err != nil {
+			t.Fatalf("remove again: %v", err)
+		}
+		c.wantRemoved(f.id)
+		l.mustPut("k", "v")
+		c.agree()
+		c.check()
+		_, _, err := l.store.AddMember(c.ctx(), api.MemberAdd{ID: f.id, PeerURL: testURL(50)})
+		if !errors.Is(err, errs.MemberExists) {
+			t.Fatalf("a removed ID was reused: %v", err)
+		}
+	})
 }
 
 func TestRemoveLeader(t *testing.T) {
-	t.Parallel()
-	c := newCluster(t, 3, nil)
-	old := c.leader()
-	old.mustPut("k", "v")
-	if err := old.store.RemoveMember(c.ctx(), old.id, false); err != nil {
-		t.Fatal(err)
-	}
-	c.wantRemoved(old.id)
-	l := c.leader()
-	l.mustGet("k", "v")
-	l.mustPut("k", "w")
-	c.agree()
-	c.check()
+	withCluster(t, 3, nil, func(t *testing.T, c *testCluster) {
+		old := c.leader()
+		old.mustPut("k", "v")
+		must(t, old.store.RemoveMember(c.ctx(), old.id, false))
+		c.wantRemoved(old.id)
+		l := c.leader()
+		l.mustGet("k", "v")
+		l.mustPut("k", "w")
+		c.agree()
+		c.check()
+	})
 }
 
 // The last voter keeps working, and cannot be removed, not even by force.
 func TestRemoveDownToOne(t *testing.T) {
-	t.Parallel()
-	c := newCluster(t, 3, nil)
-	for len(c.nodes) > 1 {
+	withCluster(t, 3, nil, func(t *testing.T, c *testCluster) {
+		for len(c.nodes) > 1 {
+			l := c.leader()
+			must(t, l.store.RemoveMember(c.ctx(), l.id, false))
+			c.wantRemoved(l.id)
+		}
 		l := c.leader()
-		if err := l.store.RemoveMember(c.ctx(), l.id, false); err != nil {
-			t.Fatal(err)
+		l.mustPut("alone", "x")
+		for _, force := range []bool{false, true} {
+			if err := l.store.RemoveMember(c.ctx(), l.id, force); !errors.Is(err, errs.LastVoter) {
+				t.Fatalf("remove the only voter (force %v): %v", force, err)
+			}
 		}
-		c.wantRemoved(l.id)
-	}
-	l := c.leader()
-	l.mustPut("alone", "x")
-	for _, force := range []bool{false, true} {
-		if err := l.store.RemoveMember(c.ctx(), l.id, force); !errors.Is(err, errs.LastVoter) {
-			t.Fatalf("remove the only voter (force %v): %v", force, err)
-		}
-	}
-	l.mustGet("alone", "x")
+		l.mustGet("alone", "x")
+	})
 }
 
 // The removal of a member is on disk before that member stops. Otherwise the last voter would wait for its vote
 // forever after a crash.
 func TestLastVoterLeadsAfterCrash(t *testing.T) {
-	t.Parallel()
-	c := newCluster(t, 2, nil)
-	l, f := c.leader(), c.follower()
-	c.level()
-	c.quiet()
-	if err := l.store.RemoveMember(c.ctx(), f.id, false); err != nil {
-		t.Fatal(err)
-	}
-	c.wantRemoved(f.id)
-	l.mustGet("k", "v")
-	crashed := disktest.Copy(t, l.cfg.DataDir)
-	if err := c.stop(l.id); err != nil {
-		t.Fatal(err)
-	}
-	if err := errors.Join(os.RemoveAll(l.cfg.DataDir), os.Rename(crashed, l.cfg.DataDir)); err != nil {
-		t.Fatal(err)
-	}
-	c.start(l.id)
-	c.leader().mustPut("k", "v")
+	withCluster(t, 2, nil, func(t *testing.T, c *testCluster) {
+		l, f := c.leader(), c.follower()
+		c.level()
+		c.quiet()
+		must(t, l.store.RemoveMember(c.ctx(), f.id, false))
+		c.wantRemoved(f.id)
+		l.mustGet("k", "v")
+		crashed := disktest.Copy(t, l.cfg.DataDir)
+		must(t, c.stop(l.id))
+		must(t, errors.Join(os.RemoveAll(l.cfg.DataDir), os.Rename(crashed, l.cfg.DataDir)))
+		c.start(l.id)
+		c.leader().mustPut("k", "v")
+	})
 }
 
 func TestRemoveAtQuorumRisk(t *testing.T) {
-	t.Parallel()
-	c := newCluster(t, 3, nil)
-	l, f := c.leader(), c.follower()
-	l.mustPut("k", "v")
-	c.stop(f.id)
-	var other *testNode
-	for _, n := range c.nodes {
-		if n != l {
-			other = n
+	withCluster(t, 3, nil, func(t *testing.T, c *testCluster) {
+		l, f := c.leader(), c.follower()
+		l.mustPut("k", "v")
+		c.stop(f.id)
+		var other *testNode
+		for _, n := range c.nodes {
+			if n != l {
+				other = n
+			}
 		}
-	}
 
-	c.wait("the leader to detect that a member is down", func() (silent bool) {
-		l.onLoop(func() { silent = !l.node.raft.Peer(f.id).Alive })
-		return silent
+		c.wait("the leader to detect that a member is down", func() (silent bool) {
+			l.onLoop(func() { silent = !l.node.raft.Peer(f.id).Alive })
+			return silent
+		})
+		if err := l.store.RemoveMember(c.ctx(), other.id, false); !errors.Is(err, errs.QuorumAtRisk) {
+			t.Fatalf("remove a running member while another one is stopped: %v", err)
+		}
+		if got := len(l.node.Table().Members); got != 3 {
+			t.Fatalf("%d members after a rejected removal", got)
+		}
+		if err := l.store.RemoveMember(c.ctx(), f.id, false); err != nil { // the stopped one can be removed
+			t.Fatalf("remove the stopped member: %v", err)
+		}
+		// Two voters are left. With force, one of them can be removed, too.
+		if err := l.store.RemoveMember(c.ctx(), other.id, true); err != nil {
+			t.Fatalf("force: %v", err)
+		}
+		l = c.nodes[l.id]
+		l.mustPut("k", "w")
 	})
-	if err := l.store.RemoveMember(c.ctx(), other.id, false); !errors.Is(err, errs.QuorumAtRisk) {
-		t.Fatalf("remove a running member while another one is stopped: %v", err)
-	}
-	if got := len(l.node.Table().Members); got != 3 {
-		t.Fatalf("%d members after a rejected removal", got)
-	}
-	if err := l.store.RemoveMember(c.ctx(), f.id, false); err != nil { // the stopped one can be removed
-		t.Fatalf("remove the stopped member: %v", err)
-	}
-	// Two voters are left. With force, one of them can be removed, too.
-	if err := l.store.RemoveMember(c.ctx(), other.id, true); err != nil {
-		t.Fatalf("force: %v", err)
-	}
-	l = c.nodes[l.id]
-	l.mustPut("k", "w")
 }
 
 // A process that hangs keeps its connections, and may have responded a moment ago. So a removal counts only
 // responses to requests that were sent after it. If it is rejected, the leader stays the same.
 func TestRemovalNeedsResponsiveQuorum(t *testing.T) {
-	t.Parallel()
-	c := newCluster(t, 3, func(cfg *config.Config) { cfg.ElectionTicks = 20 })
-	l, f := c.leader(), c.follower()
-	c.level()
-	hung := 6 - l.id - f.id
-	var confirmed atomic.Bool
-	c.net.Drop(func(m *raftpb.Message) bool {
-		if m.GetType() == raftpb.MsgHeartbeatResp && m.GetFrom() == hung && len(m.GetContext()) > 0 {
-			confirmed.Store(true)
-		}
-		return false
-	})
-	c.wait("an earlier response", func() bool {
-		l.mustGet("k", "v")
-		return confirmed.Load()
-	})
-	term := l.node.view.Soft.Load().Term
-	c.net.Drop(func(m *raftpb.Message) bool { return m.GetFrom() == hung })
-	ctx := c.ctx()
-	var all sync.WaitGroup
-	for _, x := range []struct {
-		asked *testNode
-		id    uint64
-	}{{l, f.id}, {l, l.id}, {f, l.id}, {f, f.id}} {
-		all.Go(func() {
-			if err := x.asked.store.RemoveMember(ctx, x.id, false); !errors.Is(err, errs.QuorumAtRisk) {
-				t.Errorf("member %d removes member %d while member %d hangs: %v", x.asked.id, x.id, hung, err)
+	withCluster(t, 3, nil, func(t *testing.T, c *testCluster) {
+		l, f := c.leader(), c.follower()
+		c.level()
+		hung := 6 - l.id - f.id
+		var confirmed atomic.Bool
+		c.net.Drop(func(m *raftpb.Message) bool {
+			if m.GetType() == raftpb.MsgHeartbeatResp && m.GetFrom() == hung && len(m.GetContext()) > 0 {
+				confirmed.Store(true)
 			}
+			return false
 		})
-	}
-	all.Wait()
-	if s := l.node.view.Soft.Load(); s.Lead != l.id || s.Term != term || len(l.node.Table().Members) != 3 {
-		t.Fatalf("rejected, but leader %d of term %d became leader %d of term %d; members %v",
-			l.id, term, s.Lead, s.Term, l.node.Table())
-	}
-	if _, err := f.store.put(c.ctx(), "k", nil); err != nil {
-		t.Fatal(err)
-	}
-	if err := f.store.RemoveMember(c.ctx(), hung, false); err != nil { // this one can be removed
-		t.Fatalf("remove the member that hangs: %v", err)
-	}
-	c.net.Drop(nil)
-	c.wantRemoved(hung)
-	c.check()
+		c.wait("an earlier response", func() bool {
+			l.mustGet("k", "v")
+			return confirmed.Load()
+		})
+		term := l.node.view.Soft.Load().Term
+		c.net.Drop(func(m *raftpb.Message) bool { return m.GetFrom() == hung })
+		ctx := c.ctx()
+		var all sync.WaitGroup
+		for _, x := range []struct {
+			asked *testNode
+			id    uint64
+		}{{l, f.id}, {l, l.id}, {f, l.id}, {f, f.id}} {
+			all.Go(func() {
+				if err := x.asked.store.RemoveMember(ctx, x.id, false); !errors.Is(err, errs.QuorumAtRisk) {
+					t.Errorf("member %d removes member %d while member %d hangs: %v", x.asked.id, x.id, hung, err)
+				}
+			})
+		}
+		all.Wait()
+		if s := l.node.view.Soft.Load(); s.Lead != l.id || s.Term != term || len(l.node.Table().Members) != 3 {
+			t.Fatalf("rejected, but leader %d of term %d became leader %d of term %d; members %v",
+				l.id, term, s.Lead, s.Term, l.node.Table())
+		}
+		if _, err := f.store.put(c.ctx(), "k", nil); err != nil {
+			t.Fatal(err)
+		}
+		if err := f.store.RemoveMember(c.ctx(), hung, false); err != nil { // this one can be removed
+			t.Fatalf("remove the member that hangs: %v", err)
+		}
+		c.net.Drop(nil)
+		c.wantRemoved(hung)
+		c.check()
+	})
 }
 
 // Of two concurrent removals, each may leave a quorum, but not both.
@@ -470,161 +455,150 @@ func TestConcurrentRemovals(t *testing.T) {
 	t.Parallel()
 	for _, asked := range []string{"the leader", "a follower", "both"} {
 		t.Run(asked, func(t *testing.T) {
-			c := newCluster(t, 4, func(cfg *config.Config) { cfg.ElectionTicks = 20 })
-			l := c.leader()
-			c.level()
-			var up []*testNode
-			for _, n := range c.nodes {
-				if n != l {
-					up = append(up, n)
+			withCluster(t, 4, nil, func(t *testing.T, c *testCluster) {
+				l := c.leader()
+				c.level()
+				var up []*testNode
+				for _, n := range c.nodes {
+					if n != l {
+						up = append(up, n)
+					}
 				}
-			}
-			if err := c.stop(up[2].id); err != nil {
-				t.Fatal(err)
-			}
-			by := map[string][2]*testNode{"the leader": {l, l}, "a follower": {up[0], up[0]}, "both": {l, up[1]}}[asked]
-			errs := make([]error, 2)
-			var both sync.WaitGroup
-			for i := range errs {
-				both.Go(func() { errs[i] = by[i].store.RemoveMember(c.ctx(), up[i].id, false) })
-			}
-			both.Wait()
-			if (errs[0] == nil) == (errs[1] == nil) { // one is rejected, or its member stops before it responds
-				t.Errorf("one of four members is stopped, so want one more removal: %v; %v", errs[0], errs[1])
-			}
-			if _, err := l.store.put(c.ctx(), "k", nil); err != nil {
-				t.Error(err)
-			}
+				must(t, c.stop(up[2].id))
+				by := map[string][2]*testNode{"the leader": {l, l}, "a follower": {up[0], up[0]}, "both": {l, up[1]}}[asked]
+				errs := make([]error, 2)
+				var both sync.WaitGroup
+				for i := range errs {
+					both.Go(func() { errs[i] = by[i].store.RemoveMember(c.ctx(), up[i].id, false) })
+				}
+				both.Wait()
+				if (errs[0] == nil) == (errs[1] == nil) { // one is rejected, or its member stops before it responds
+					t.Errorf("one of four members is stopped, so want one more removal: %v; %v", errs[0], errs[1])
+				}
+				if _, err := l.store.put(c.ctx(), "k", nil); err != nil {
+					t.Error(err)
+				}
+			})
 		})
 	}
 }
 
 // A member that was moved logs that once, and not again when it replays its log.
 func TestMoveIsLoggedOnce(t *testing.T) {
-	t.Parallel()
-	core, logs := observer.New(zapcore.WarnLevel)
-	c := makeCluster(t, nil)
-	c.logger = zap.New(core)
-	c.startAll(1)
-	if err := c.leader().store.UpdateMember(c.ctx(), 1, testURL(9)); err != nil {
-		t.Fatal(err)
-	}
-	for _, when := range []string{"the move", "a restart"} {
-		if n := logs.FilterMessageSnippet("was moved").Len(); n != 1 {
-			t.Errorf("%d log messages after %s, want 1", n, when)
+	virtual(t, func(t *testing.T) {
+		core, logs := observer.New(zapcore.WarnLevel)
+		c := makeCluster(t, nil)
+		c.logger = zap.New(core)
+		c.startAll(1)
+		must(t, c.leader().store.UpdateMember(c.ctx(), 1, testURL(9)))
+		for _, when := range []string{"the move", "a restart"} {
+			if n := logs.FilterMessageSnippet("was moved").Len(); n != 1 {
+				t.Errorf("%d log messages after %s, want 1", n, when)
+			}
+			c.stop(1)
+			c.start(1).mustPut("k", "v")
 		}
-		c.stop(1)
-		c.start(1).mustPut("k", "v")
-	}
+	})
 }
 
 // A member that gets no response to its change sends it again. If a copy is delayed, it must not undo later changes.
 func TestDelayedCopyOfMove(t *testing.T) {
-	t.Parallel()
-	c := newCluster(t, 3, nil)
-	l, f := c.leader(), c.follower()
-	c.level()
-	was, _ := l.node.Table().Get(f.id)
-	late := change(membership.OpUpdate, membership.Member{ID: f.id, PeerURLs: []string{testURL(71)}})
-	late.Was = &was
-	for _, url := range []string{testURL(71), testURL(72)} {
-		if err := f.store.UpdateMember(c.ctx(), f.id, url); err != nil {
-			t.Fatal(err)
+	withCluster(t, 3, nil, func(t *testing.T, c *testCluster) {
+		l, f := c.leader(), c.follower()
+		c.level()
+		was, _ := l.node.Table().Get(f.id)
+		late := change(membership.OpUpdate, membership.Member{ID: f.id, PeerURLs: []string{testURL(71)}})
+		late.Was = &was
+		for _, url := range []string{testURL(71), testURL(72)} {
+			must(t, f.store.UpdateMember(c.ctx(), f.id, url))
 		}
-	}
-	if err := c.leader().node.Change(c.ctx(), late); !errors.Is(err, membership.ErrConflict) {
-		t.Errorf("a delayed copy of the first change: %v", err)
-	}
-	if m, _ := c.leader().node.Table().Get(f.id); m.PeerURLs[0] != testURL(72) {
-		t.Errorf("member %d should be at %s, but is at %s", f.id, testURL(72), m.PeerURLs)
-	}
+		if err := c.leader().node.Change(c.ctx(), late); !errors.Is(err, membership.ErrConflict) {
+			t.Errorf("a delayed copy of the first change: %v", err)
+		}
+		if m, _ := c.leader().node.Table().Get(f.id); m.PeerURLs[0] != testURL(72) {
+			t.Errorf("member %d should be at %s, but is at %s", f.id, testURL(72), m.PeerURLs)
+		}
+	})
 }
 
 // All membership requests wait for the next leader, whichever member receives them, and whether the previous leader
 // has crashed, hangs or transfers leadership.
 func TestMembershipRequestsWaitForLeader(t *testing.T) {
+	t.Parallel()
 	for _, leaves := range []string{"crashes", "hangs", "transfers leadership"} {
 		t.Run(leaves, func(t *testing.T) {
-			t.Parallel()
-			c := newCluster(t, 5, nil)
-			old := c.leader()
-			learner := api.MemberAdd{ID: 6, PeerURL: testURL(6), Learner: true}
-			if _, _, err := old.store.AddMember(c.ctx(), learner); err != nil {
-				t.Fatal(err)
-			}
-			c.start(6)
-			c.level()
-			ids := slices.DeleteFunc([]uint64{1, 2, 3, 4, 5}, func(id uint64) bool { return id == old.id })
-			asked, gone := c.nodes[ids[0]].store, old.id
-			switch leaves {
-			case "crashes":
-				if err := c.stop(old.id); err != nil {
+			withCluster(t, 5, nil, func(t *testing.T, c *testCluster) {
+				old := c.leader()
+				learner := api.MemberAdd{ID: 6, PeerURL: testURL(6), Learner: true}
+				if _, _, err := old.store.AddMember(c.ctx(), learner); err != nil {
 					t.Fatal(err)
 				}
-			case "hangs":
-				c.isolate(old.id, true)
-			case "transfers leadership":
-				gone = ids[3]
-				old.onLoop(func() { old.node.raft.RawNode().TransferLeader(ids[1]) })
-			}
-			var all sync.WaitGroup
-			for call, do := range map[string]func(context.Context) error{
-				"add": func(ctx context.Context) error {
-					_, _, err := asked.AddMember(ctx, api.MemberAdd{PeerURL: testURL(7)})
-					return err
-				},
-				"remove":   func(ctx context.Context) error { return asked.RemoveMember(ctx, gone, false) },
-				"move":     func(ctx context.Context) error { return asked.UpdateMember(ctx, ids[1], testURL(71)) },
-				"promote":  func(ctx context.Context) error { return asked.PromoteMember(ctx, 6) },
-				"transfer": func(ctx context.Context) error { return asked.TransferLeader(ctx, ids[2]) },
-			} {
-				all.Go(func() {
-					ctx := c.ctx()
-					err := do(ctx)
-					// On a busy machine, an election may take longer than a request waits.
-					for errors.Is(err, errs.NoLeader) && ctx.Err() == nil {
-						err = do(ctx)
-					}
-					if err != nil {
-						t.Errorf("%s: %v", call, err)
-					}
-				})
-			}
-			all.Wait()
-			table := asked.node.Table()
-			added, moved := table.IDByURL(testURL(7)) == 7, table.IDByURL(testURL(71)) == ids[1]
-			if x, _ := table.Get(6); !added || !moved || !table.IsRemoved(gone) || x.Learner {
-				t.Errorf("all requests succeeded, but the table is %+v", table)
-			}
+				c.start(6)
+				c.level()
+				ids := slices.DeleteFunc([]uint64{1, 2, 3, 4, 5}, func(id uint64) bool { return id == old.id })
+				asked, gone := c.nodes[ids[0]].store, old.id
+				switch leaves {
+				case "crashes":
+					must(t, c.stop(old.id))
+				case "hangs":
+					c.isolate(old.id, true)
+				case "transfers leadership":
+					gone = ids[3]
+					old.onLoop(func() { old.node.raft.RawNode().TransferLeader(ids[1]) })
+				}
+				var all sync.WaitGroup
+				for call, do := range map[string]func(context.Context) error{
+					"add": func(ctx context.Context) error {
+						_, _, err := asked.AddMember(ctx, api.MemberAdd{PeerURL: testURL(7)})
+						return err
+					},
+					"remove":   func(ctx context.Context) error { return asked.RemoveMember(ctx, gone, false) },
+					"move":     func(ctx context.Context) error { return asked.UpdateMember(ctx, ids[1], testURL(71)) },
+					"promote":  func(ctx context.Context) error { return asked.PromoteMember(ctx, 6) },
+					"transfer": func(ctx context.Context) error { return asked.TransferLeader(ctx, ids[2]) },
+				} {
+					all.Go(func() {
+						if err := do(c.ctx()); err != nil {
+							t.Errorf("%s: %v", call, err)
+						}
+					})
+				}
+				all.Wait()
+				table := asked.node.Table()
+				added, moved := table.IDByURL(testURL(7)) == 7, table.IDByURL(testURL(71)) == ids[1]
+				if x, _ := table.Get(6); !added || !moved || !table.IsRemoved(gone) || x.Learner {
+					t.Errorf("all requests succeeded, but the table is %+v", table)
+				}
+			})
 		})
 	}
 }
 
 // If the leader does not respond to a request, and there is a new leader, the request is sent to that one.
 func TestRequestIsSentToNextLeader(t *testing.T) {
-	t.Parallel()
-	c := newCluster(t, 3, nil)
-	l, f := c.leader(), c.follower()
-	c.level()
-	asked := make(chan struct{}, 1)
-	c.net.Drop(func(m *raftpb.Message) bool {
-		lost := m.Type != nil && m.GetType() == cluster.Query
-		if lost {
-			select {
-			case asked <- struct{}{}:
-			default:
+	withCluster(t, 3, nil, func(t *testing.T, c *testCluster) {
+		l, f := c.leader(), c.follower()
+		c.level()
+		asked := make(chan struct{}, 1)
+		c.net.Drop(func(m *raftpb.Message) bool {
+			lost := m.Type != nil && m.GetType() == cluster.Query
+			if lost {
+				select {
+				case asked <- struct{}{}:
+				default:
+				}
 			}
+			return lost
+		})
+		done := make(chan error, 1)
+		go func() { done <- f.store.UpdateMember(c.ctx(), f.id, testURL(71)) }()
+		<-asked
+		c.net.Drop(nil)
+		l.onLoop(func() { l.node.raft.RawNode().TransferLeader(6 - l.id - f.id) })
+		if err := <-done; err != nil {
+			t.Error(err)
 		}
-		return lost
 	})
-	done := make(chan error, 1)
-	go func() { done <- f.store.UpdateMember(c.ctx(), f.id, testURL(71)) }()
-	<-asked
-	c.net.Drop(nil)
-	l.onLoop(func() { l.node.raft.RawNode().TransferLeader(6 - l.id - f.id) })
-	if err := <-done; err != nil {
-		t.Error(err)
-	}
 }
 
 // The leader fails during a membership change. The change happens or not, a response that reports success is true,
@@ -633,53 +607,54 @@ func TestMembershipChangeWhileLeaderFails(t *testing.T) {
 	t.Parallel()
 	for _, op := range []membership.Op{membership.OpAdd, membership.OpRemove} {
 		t.Run(string(op), func(t *testing.T) {
-			c := newCluster(t, 5, nil)
-			c.level()
-			old := c.leader()
-			before := old.node.view.Last.Load()
-			asked := c.follower()
-			victim := uint64(0)
-			for id := range c.nodes {
-				if id != old.id && id != asked.id {
-					victim = id
+			withCluster(t, 5, nil, func(t *testing.T, c *testCluster) {
+				c.level()
+				old := c.leader()
+				before := old.node.view.Last.Load()
+				asked := c.follower()
+				victim := uint64(0)
+				for id := range c.nodes {
+					if id != old.id && id != asked.id {
+						victim = id
+					}
 				}
-			}
-			// The change reaches only the leader's log.
-			c.net.Drop(func(m *raftpb.Message) bool {
-				return m.GetType() == raftpb.MsgApp && m.GetFrom() == old.id &&
-					slices.ContainsFunc(m.GetEntries(), membership.IsChange)
-			})
-			done := make(chan error, 1)
-			go func() {
-				if op == membership.OpAdd {
-					_, _, err := asked.store.AddMember(c.ctx(), api.MemberAdd{ID: 10, PeerURL: testURL(10), Learner: true})
-					done <- err
-				} else {
-					done <- asked.store.RemoveMember(c.ctx(), victim, false)
+				// The change reaches only the leader's log.
+				c.net.Drop(func(m *raftpb.Message) bool {
+					return m.GetType() == raftpb.MsgApp && m.GetFrom() == old.id &&
+						slices.ContainsFunc(m.GetEntries(), membership.IsChange)
+				})
+				done := make(chan error, 1)
+				go func() {
+					if op == membership.OpAdd {
+						_, _, err := asked.store.AddMember(c.ctx(), api.MemberAdd{ID: 10, PeerURL: testURL(10), Learner: true})
+						done <- err
+					} else {
+						done <- asked.store.RemoveMember(c.ctx(), victim, false)
+					}
+				}()
+				c.wait("the change in the leader's log", func() bool {
+					return old.hasChangeAfter(before)
+				})
+				c.stop(old.id)
+				c.net.Drop(nil)
+				if err := <-done; err != nil {
+					t.Fatalf("the request was not retried: %v", err)
 				}
-			}()
-			c.wait("the change in the leader's log", func() bool {
-				return old.hasChangeAfter(before)
-			})
-			c.stop(old.id)
-			c.net.Drop(nil)
-			if err := <-done; err != nil {
-				t.Fatalf("the request was not retried: %v", err)
-			}
-			c.start(old.id) // only its log has the change
-			if op == membership.OpRemove {
+				c.start(old.id) // only its log has the change
+				if op == membership.OpRemove {
 
-				// It may be disconnected before it receives its removal.
-				if err := c.stop(victim); err != nil && !errors.Is(err, errRemoved) {
-					t.Fatal(err)
+					// It may be disconnected before it receives its removal.
+					if err := c.stop(victim); err != nil && !errors.Is(err, errRemoved) {
+						t.Fatal(err)
+					}
 				}
-			}
-			c.check()
-			m := c.leader().node.Table()
-			if op == membership.OpAdd && m.Index(10) < 0 || op == membership.OpRemove && !m.IsRemoved(victim) {
-				t.Fatalf("%s succeeded, but the table is %+v", op, m)
-			}
-			c.agree()
+				c.check()
+				m := c.leader().node.Table()
+				if op == membership.OpAdd && m.Index(10) < 0 || op == membership.OpRemove && !m.IsRemoved(victim) {
+					t.Fatalf("%s succeeded, but the table is %+v", op, m)
+				}
+				c.agree()
+			})
 		})
 	}
 }
@@ -690,103 +665,99 @@ func TestProposedMembershipChangeIsUnknown(t *testing.T) {
 	t.Parallel()
 	for _, end := range []string{"deadline", "stop"} {
 		t.Run(end, func(t *testing.T) {
-			c := newCluster(t, 3, nil)
-			l := c.leader()
-			c.check()
-			before := l.node.view.Last.Load()
-			c.net.Drop(func(m *raftpb.Message) bool { return m.GetType() == raftpb.MsgAppResp && m.GetTo() == l.id })
-			ctx, giveUp := context.WithCancel(c.ctx())
-			defer giveUp()
-			errC := make(chan error, 1)
-			go func() {
-				_, _, err := l.store.AddMember(ctx, api.MemberAdd{ID: 9, PeerURL: "http://127.0.0.1:10009", Learner: true})
-				errC <- err
-			}()
-			c.wait("the proposal", func() bool { return l.hasChangeAfter(before) })
-			if end == "stop" {
-				if err := c.stop(l.id); err != nil {
-					t.Error(err)
+			withCluster(t, 3, nil, func(t *testing.T, c *testCluster) {
+				l := c.leader()
+				c.check()
+				before := l.node.view.Last.Load()
+				c.net.Drop(func(m *raftpb.Message) bool { return m.GetType() == raftpb.MsgAppResp && m.GetTo() == l.id })
+				ctx, giveUp := context.WithCancel(c.ctx())
+				defer giveUp()
+				errC := make(chan error, 1)
+				go func() {
+					_, _, err := l.store.AddMember(ctx, api.MemberAdd{ID: 9, PeerURL: testURL(9), Learner: true})
+					errC <- err
+				}()
+				c.wait("the proposal", func() bool { return l.hasChangeAfter(before) })
+				if end == "stop" {
+					if err := c.stop(l.id); err != nil {
+						t.Error(err)
+					}
+				} else {
+					c.isolate(l.id, true)
+					giveUp()
 				}
-			} else {
-				c.isolate(l.id, true)
-				giveUp()
-			}
-			if err := <-errC; !errors.Is(err, errs.CommitTimeout) {
-				t.Errorf("got %v, want an unknown outcome", err)
-			}
-			c.net.Drop(nil)
-			if end != "stop" {
-				c.isolate(l.id, false)
-			}
-			c.check()
+				if err := <-errC; !errors.Is(err, errs.CommitTimeout) {
+					t.Errorf("got %v, want an unknown outcome", err)
+				}
+				c.net.Drop(nil)
+				if end != "stop" {
+					c.isolate(l.id, false)
+				}
+				c.check()
+			})
 		})
 	}
 }
 
 // URLs and removed IDs are part of the snapshot.
 func TestTableSurvivesSnapshotAndRestart(t *testing.T) {
-	t.Parallel()
-	c := newCluster(t, 3, small)
-	l := c.leader()
-	c.join(4)
-	c.wantVoters(1, 2, 3, 4)
-	if err := l.store.RemoveMember(c.ctx(), 4, false); err != nil {
-		t.Fatal(err)
-	}
-	c.wantRemoved(4)
-	if err := l.store.UpdateMember(c.ctx(), 2, testURL(60)); err != nil {
-		t.Fatal(err)
-	}
-	if _, _, err := l.store.AddMember(c.ctx(), api.MemberAdd{ID: 5, PeerURL: testURL(5), Learner: true}); err != nil {
-		t.Fatal(err)
-	}
-	want := fmt.Sprintf("%+v", l.node.Table())
-	changed := l.store.state.Applied.At()
-	l.fill("k", 2000)
-	c.wait("snapshots that contain the changes", func() bool {
-		for _, n := range c.nodes {
-			if files, err := n.disk.Snapshots(); err != nil || files[0] < changed {
-				return false
+	withCluster(t, 3, small, func(t *testing.T, c *testCluster) {
+		l := c.leader()
+		c.join(4)
+		c.wantVoters(1, 2, 3, 4)
+		must(t, l.store.RemoveMember(c.ctx(), 4, false))
+		c.wantRemoved(4)
+		must(t, l.store.UpdateMember(c.ctx(), 2, testURL(60)))
+		if _, _, err := l.store.AddMember(c.ctx(), api.MemberAdd{ID: 5, PeerURL: testURL(5), Learner: true}); err != nil {
+			t.Fatal(err)
+		}
+		want := fmt.Sprintf("%+v", l.node.Table())
+		changed := l.store.state.Applied.At()
+		l.fill("k", many()+200)
+		c.wait("snapshots that contain the changes", func() bool {
+			for _, n := range c.nodes {
+				if files, err := n.disk.Snapshots(); err != nil || files[0] < changed {
+					return false
+				}
+			}
+			return true
+		})
+		for id := range maps.Clone(c.nodes) {
+			c.stop(id)
+		}
+		for id := uint64(1); id <= 3; id++ {
+			n := c.start(id)
+			if got := fmt.Sprintf("%+v", n.node.Table()); got != want {
+				t.Errorf("member %d starts with %s, want %s", id, got, want)
 			}
 		}
-		return true
-	})
-	for id := range maps.Clone(c.nodes) {
-		c.stop(id)
-	}
-	for id := uint64(1); id <= 3; id++ {
-		n := c.start(id)
-		if got := fmt.Sprintf("%+v", n.node.Table()); got != want {
-			t.Errorf("member %d starts with %s, want %s", id, got, want)
+		_, _, err := c.leader().store.AddMember(c.ctx(), api.MemberAdd{ID: 4, PeerURL: testURL(4)})
+		if !errors.Is(err, errs.MemberExists) {
+			t.Fatalf("a removed ID was reused: %v", err)
 		}
-	}
-	_, _, err := c.leader().store.AddMember(c.ctx(), api.MemberAdd{ID: 4, PeerURL: testURL(4)})
-	if !errors.Is(err, errs.MemberExists) {
-		t.Fatalf("a removed ID was reused: %v", err)
-	}
-	c.agree()
-	c.check()
+		c.agree()
+		c.check()
+	})
 }
 
 // A member stops before it applies entries that follow an upgrade to a level which it does not support, because it
 // may not understand them.
 func TestUnsupportedLevelStopsMember(t *testing.T) {
-	t.Parallel()
-	c := newCluster(t, 1, nil)
-	n := c.leader()
-	n.mustPut("k", "v")
-	rise, bad := membership.EncodeChange(change(membership.OpUpdate, membership.Member{ID: n.id, Level: n.cfg.Level + 1}))
-	err := n.node.runOnLoop(c.ctx(), func() { // both are committed at once
-		bad = errors.Join(bad, n.node.raft.RawNode().ProposeConfChange(rise), n.node.raft.RawNode().Propose(testBatch("newer", "v")))
+	withCluster(t, 1, nil, func(t *testing.T, c *testCluster) {
+		n := c.leader()
+		n.mustPut("k", "v")
+		rise, bad := membership.EncodeChange(change(membership.OpUpdate, membership.Member{ID: n.id, Level: n.cfg.Level + 1}))
+		err := n.node.runOnLoop(c.ctx(), func() { // both are committed at once
+			raw := n.node.raft.RawNode()
+			bad = errors.Join(bad, raw.ProposeConfChange(rise), raw.Propose(testBatch("newer", "v")))
+		})
+		must(t, errors.Join(err, bad))
+		<-n.node.doneC
+		if err := c.stop(n.id); !errors.Is(err, storage.ErrRefused) {
+			t.Errorf("the member ended with %v", err)
+		}
+		if n.keys() != 1 {
+			t.Error("the member has applied the entry after the upgrade")
+		}
 	})
-	if err = errors.Join(err, bad); err != nil {
-		t.Fatal(err)
-	}
-	<-n.node.doneC
-	if err := c.stop(n.id); !errors.Is(err, storage.ErrRefused) {
-		t.Errorf("the member ended with %v", err)
-	}
-	if n.keys() != 1 {
-		t.Error("the member has applied the entry after the upgrade")
-	}
 }

@@ -8,8 +8,11 @@ import (
 	"math"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
+
+	"pontoon/internal/testing/effort"
 
 	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/raftpb"
@@ -21,571 +24,535 @@ import (
 	"pontoon/internal/frontend"
 	"pontoon/internal/replication/consensus"
 	"pontoon/internal/replication/messages"
-	"pontoon/internal/testing/cluster"
 )
-
-// A linearizable read returns the latest write, on any member.
-func TestThreeNodesPutGet(t *testing.T) {
-	t.Parallel()
-	c := newCluster(t, 3, nil)
-	for i, w := range c.table {
-		key, value := fmt.Sprintf("k%d", i), fmt.Sprintf("v%d", i)
-		c.leader()
-		c.nodes[w.ID].mustPut(key, value)
-		for _, n := range c.nodes {
-			n.mustGet(key, value)
-		}
-	}
-	c.check()
-}
 
 // Clients on all members propose the next write as soon as the previous one is committed, without blocking each
 // other.
 func TestProposeOnCommit(t *testing.T) {
-	t.Parallel()
-	c := newCluster(t, 3, nil)
-	c.leader()
-	var wg sync.WaitGroup
-	for _, n := range c.nodes {
-		wg.Go(func() {
-			next := 0
-			for next < 100 {
-				r, err := n.store.put(c.ctx(), fmt.Sprintf("member-%d", n.id), fmt.Append(nil, next))
-				if err != nil {
-					t.Errorf("member %d, commit %d: %v", n.id, next, err)
-					return
+	withCluster(t, 3, nil, func(t *testing.T, c *testCluster) {
+		c.leader()
+		var wg sync.WaitGroup
+		for _, n := range c.nodes {
+			wg.Go(func() {
+				next := 0
+				for next < 100 {
+					r, err := n.store.put(c.ctx(), fmt.Sprintf("member-%d", n.id), fmt.Append(nil, next))
+					if err != nil {
+						t.Errorf("member %d, commit %d: %v", n.id, next, err)
+						return
+					}
+					if r.Entry.Version != int64(next+1) {
+						t.Errorf("member %d: version %d after %d commits", n.id, r.Entry.Version, next+1)
+						return
+					}
+					next++
 				}
-				if r.Entry.Version != int64(next+1) {
-					t.Errorf("member %d: version %d after %d commits", n.id, r.Entry.Version, next+1)
-					return
-				}
-				next++
-			}
-		})
-	}
-	wg.Wait()
-	c.check()
+			})
+		}
+		wg.Wait()
+		c.check()
+	})
 }
 
 // Each of many concurrent writes gets its own result and its own revision.
 func TestWritesGetTheirOwnResults(t *testing.T) {
-	t.Parallel()
-	c := newCluster(t, 3, nil)
-	c.leader()
-	var mu sync.Mutex
-	seen := map[int64]string{}
-	var wg sync.WaitGroup
-	for _, n := range c.nodes {
-		for w := range 20 {
-			wg.Go(func() {
-				for i := range 20 {
-					key := fmt.Sprintf("%d/%d/%d", n.id, w, i)
-					r, err := n.store.put(c.ctx(), key, []byte(key))
-					if err != nil || r.Entry.Key != key || string(r.Entry.Value) != key || r.Entry.ModRevision != r.Revision {
-						t.Errorf("put %s: %+v %v", key, r, err)
-						return
+	withCluster(t, 3, nil, func(t *testing.T, c *testCluster) {
+		c.leader()
+		var mu sync.Mutex
+		seen := map[int64]string{}
+		var wg sync.WaitGroup
+		for _, n := range c.nodes {
+			for w := range 20 {
+				wg.Go(func() {
+					for i := range 20 {
+						key := fmt.Sprintf("%d/%d/%d", n.id, w, i)
+						r, err := n.store.put(c.ctx(), key, []byte(key))
+						if err != nil || r.Entry.Key != key || string(r.Entry.Value) != key || r.Entry.ModRevision != r.Revision {
+							t.Errorf("put %s: %+v %v", key, r, err)
+							return
+						}
+						mu.Lock()
+						if other, taken := seen[r.Revision]; taken {
+							t.Errorf("%s and %s both got revision %d", key, other, r.Revision)
+						}
+						seen[r.Revision] = key
+						mu.Unlock()
 					}
-					mu.Lock()
-					if other, taken := seen[r.Revision]; taken {
-						t.Errorf("%s and %s both got revision %d", key, other, r.Revision)
-					}
-					seen[r.Revision] = key
-					mu.Unlock()
-				}
-			})
+				})
+			}
 		}
-	}
-	wg.Wait()
-	c.check()
+		wg.Wait()
+		c.check()
+	})
 }
 
 func TestCloseWhileProposing(t *testing.T) {
-	t.Parallel()
-	c := newCluster(t, 3, nil)
-	n := c.leader()
-	var wg sync.WaitGroup
-	for i := range 50 {
-		wg.Go(func() {
-			for j := 0; ; j++ {
-				_, err := n.store.put(c.ctx(), fmt.Sprint(i), fmt.Append(nil, j))
-				if err != nil {
-					if !errors.Is(err, errs.Stopping) && !errors.Is(err, errs.CommitTimeout) {
-						t.Errorf("put while closing: %v", err)
+	withCluster(t, 3, nil, func(t *testing.T, c *testCluster) {
+		n := c.leader()
+		var wg sync.WaitGroup
+		for i := range 50 {
+			wg.Go(func() {
+				for j := 0; ; j++ {
+					_, err := n.store.put(c.ctx(), fmt.Sprint(i), fmt.Append(nil, j))
+					if err != nil {
+						if !errors.Is(err, errs.Stopping) && !errors.Is(err, errs.CommitTimeout) {
+							t.Errorf("put while closing: %v", err)
+						}
+						return
 					}
-					return
 				}
-			}
-		})
-	}
-	<-n.store.state.Revision.Wait(200)
-	if err := c.stop(n.id); err != nil {
-		t.Fatalf("stop: %v", err)
-	}
-	wg.Wait()
+			})
+		}
+		<-n.store.state.Revision.Wait(200)
+		if err := c.stop(n.id); err != nil {
+			t.Fatalf("stop: %v", err)
+		}
+		wg.Wait()
+	})
 }
 
 func TestCloseBeforeReplayEnds(t *testing.T) {
-	t.Parallel()
-	c := newCluster(t, 1, func(cfg *config.Config) { cfg.SnapshotEntries = 1 << 40 })
-	for i := range 300 {
-		c.leader().mustPut(fmt.Sprint(i), "x")
-	}
-	for range 3 { // each start replays the whole log
-		if err := c.stop(1); err != nil {
-			t.Fatalf("stop: %v", err)
+	virtual(t, func(t *testing.T) {
+		c := newCluster(t, 1, func(cfg *config.Config) { cfg.SnapshotEntries = 1 << 40 })
+		for i := range 300 {
+			c.leader().mustPut(fmt.Sprint(i), "x")
 		}
-		c.start(1)
-	}
-	c.leader().mustGet("299", "x")
+		for range 3 { // each start replays the whole log
+			if err := c.stop(1); err != nil {
+				t.Fatalf("stop: %v", err)
+			}
+			c.start(1)
+		}
+		c.leader().mustGet("299", "x")
+	})
 }
 
 func TestLeaderRestartLosesNothing(t *testing.T) {
-	t.Parallel()
-	c := newCluster(t, 3, nil)
-	acked := map[string]string{}
-	for round := range 4 {
-		n := c.leader()
-		for i := range 20 {
-			k := fmt.Sprintf("%d-%d", round, i)
-			n.mustPut(k, k)
-			acked[k] = k
+	withCluster(t, 3, nil, func(t *testing.T, c *testCluster) {
+		acked := map[string]string{}
+		for round := range 4 {
+			n := c.leader()
+			for i := range 20 {
+				k := fmt.Sprintf("%d-%d", round, i)
+				n.mustPut(k, k)
+				acked[k] = k
+			}
+			c.stop(n.id)
+			for k, v := range acked {
+				c.leader().mustGet(k, v)
+			}
+			c.start(n.id)
 		}
-		c.stop(n.id)
-		for k, v := range acked {
-			c.leader().mustGet(k, v)
-		}
-		c.start(n.id)
-	}
-	c.check()
+		c.check()
+	})
 }
 
 // If the leader fails before it receives a write that a follower has forwarded, the follower proposes the write
 // again to the next leader. It takes effect once.
 func TestWritesSurviveLeaderLoss(t *testing.T) {
-	t.Parallel()
-	c := newCluster(t, 3, nil)
-	l, f := c.leader(), c.follower()
-	f.mustPut("counter", "0")
-	// The leader does not receive the proposal.
-	c.net.Drop(func(m *raftpb.Message) bool { return m.GetType() == raftpb.MsgProp })
-	type answer struct {
-		r   kv.Result
-		err error
-	}
-	done := make(chan answer, 1)
-	go func() {
-		r, err := f.store.put(c.ctx(), "counter", []byte("1"))
-		done <- answer{r, err}
-	}()
-	c.wait("the proposal", func() bool { return len(f.node.proposals.Open()) == 1 })
-	c.isolate(l.id, true)
-	c.net.Drop(nil)
-	a := <-done
-	if a.err != nil || a.r.Entry.Version != 2 {
-		t.Fatalf("put across a leader change: version %d, %v", a.r.Entry.Version, a.err)
-	}
-	c.isolate(l.id, false)
-	c.check()
+	withCluster(t, 3, nil, func(t *testing.T, c *testCluster) {
+		l, f := c.leader(), c.follower()
+		f.mustPut("counter", "0")
+		// The leader does not receive the proposal.
+		c.net.Drop(func(m *raftpb.Message) bool { return m.GetType() == raftpb.MsgProp })
+		type answer struct {
+			r   kv.Result
+			err error
+		}
+		done := make(chan answer, 1)
+		go func() {
+			r, err := f.store.put(c.ctx(), "counter", []byte("1"))
+			done <- answer{r, err}
+		}()
+		c.wait("the proposal", func() bool { return len(f.node.proposals.Open()) == 1 })
+		c.isolate(l.id, true)
+		c.net.Drop(nil)
+		a := <-done
+		if a.err != nil || a.r.Entry.Version != 2 {
+			t.Fatalf("put across a leader change: version %d, %v", a.r.Entry.Version, a.err)
+		}
+		c.isolate(l.id, false)
+		c.check()
+	})
 }
 
 func TestRequestsFailWithoutLeader(t *testing.T) {
-	t.Parallel()
-	c := newCluster(t, 3, nil)
-	n := c.follower()
-	c.isolate(n.id, true)
-	c.wait("the member to notice", func() bool { return n.store.Leader() == 0 })
-	start := time.Now()
-	_, err := n.store.put(c.ctx(), "k", []byte("v"))
-	if !errors.Is(err, errs.NoLeader) {
-		t.Fatalf("put without a leader: %v", err)
-	}
-	_, _, err = n.store.Get(c.ctx(), "k", frontend.ReadOptions{})
-	if !errors.Is(err, errs.NoLeader) {
-		t.Fatalf("get without a leader: %v", err)
-	}
-	if err = n.store.RemoveMember(c.ctx(), 1, true); !errors.Is(err, errs.NoLeader) {
-		t.Fatalf("removal of a member without a leader: %v", err)
-	}
-	if _, _, err = n.store.Get(c.ctx(), "k", frontend.ReadOptions{Stale: true}); !errors.Is(err, errs.KeyNotFound) {
-		t.Fatalf("stale get without a leader: %v", err)
-	}
-	if took := time.Since(start); took > 5*time.Second {
-		t.Fatalf("rejected after %v", took)
-	}
-	c.isolate(n.id, false)
-	c.check()
-	if _, _, err := n.store.Get(c.ctx(), "k", frontend.ReadOptions{}); !errors.Is(err, errs.KeyNotFound) {
-		t.Fatalf("a rejected write took effect: %v", err)
-	}
+	withCluster(t, 3, nil, func(t *testing.T, c *testCluster) {
+		n := c.follower()
+		c.isolate(n.id, true)
+		c.wait("the member to notice", func() bool { return n.store.Leader() == 0 })
+		start := time.Now()
+		_, err := n.store.put(c.ctx(), "k", []byte("v"))
+		if !errors.Is(err, errs.NoLeader) {
+			t.Fatalf("put without a leader: %v", err)
+		}
+		_, _, err = n.store.Get(c.ctx(), "k", frontend.ReadOptions{})
+		if !errors.Is(err, errs.NoLeader) {
+			t.Fatalf("get without a leader: %v", err)
+		}
+		if err = n.store.RemoveMember(c.ctx(), 1, true); !errors.Is(err, errs.NoLeader) {
+			t.Fatalf("removal of a member without a leader: %v", err)
+		}
+		if _, _, err = n.store.Get(c.ctx(), "k", frontend.ReadOptions{Stale: true}); !errors.Is(err, errs.KeyNotFound) {
+			t.Fatalf("stale get without a leader: %v", err)
+		}
+		if took := time.Since(start); took > 5*time.Second {
+			t.Fatalf("rejected after %v", took)
+		}
+		c.isolate(n.id, false)
+		c.check()
+		if _, _, err := n.store.Get(c.ctx(), "k", frontend.ReadOptions{}); !errors.Is(err, errs.KeyNotFound) {
+			t.Fatalf("a rejected write took effect: %v", err)
+		}
+	})
 }
 
 // If raft has a proposal, but does not commit it before the deadline, the outcome is unknown.
 func TestTimeoutAfterProposalIsUnknown(t *testing.T) {
-	t.Parallel()
-	c := newCluster(t, 3, nil)
-	l := c.leader()
-	c.isolate(l.id, true)
-	ctx, cancel := context.WithTimeout(c.ctx(), 3*testTick)
-	defer cancel()
-	_, err := l.store.put(ctx, "k", []byte("v"))
-	if !errors.Is(err, errs.CommitTimeout) {
-		t.Fatalf("a leader without followers: %v, want an unknown outcome", err)
-	}
-	_, _, err = l.store.Get(ctx, "k", frontend.ReadOptions{})
-	if !errors.Is(err, errs.ReadTimeout) && !errors.Is(err, errs.NoLeader) {
-		t.Errorf("a read from a leader without followers: %v", err)
-	}
-	c.isolate(l.id, false)
-	c.check()
+	withCluster(t, 3, nil, func(t *testing.T, c *testCluster) {
+		l := c.leader()
+		c.isolate(l.id, true)
+		ctx, cancel := context.WithTimeout(c.ctx(), 3*testTick)
+		defer cancel()
+		_, err := l.store.put(ctx, "k", []byte("v"))
+		if !errors.Is(err, errs.CommitTimeout) {
+			t.Fatalf("a leader without followers: %v, want an unknown outcome", err)
+		}
+		_, _, err = l.store.Get(ctx, "k", frontend.ReadOptions{})
+		if !errors.Is(err, errs.ReadTimeout) && !errors.Is(err, errs.NoLeader) {
+			t.Errorf("a read from a leader without followers: %v", err)
+		}
+		c.isolate(l.id, false)
+		c.check()
+	})
 }
 
 // If raft drops a batch that is proposed again, the member must repeat that. Otherwise the batch would stay open as
 // long as this member is the leader, and would block all others after half a replay window.
 func TestDroppedReproposalIsRepeated(t *testing.T) {
-	t.Parallel()
-	c := newCluster(t, 3, nil)
-	l := c.leader()
-	f := c.follower()
-	l.mustPut("a", "1")
-	c.quiet()
-	c.isolate(l.id, true) // so it does not receive what f forwards
-	ctx, cancel := context.WithTimeout(context.Background(), 8*time.Second)
-	defer cancel()
-	done := make(chan error, 1)
-	go func() { _, err := f.store.put(ctx, "b", []byte("2")); done <- err }()
-	c.wait("an open batch", func() bool { return len(f.node.proposals.Open()) == 1 })
-	// f becomes the leader, and immediately starts to transfer leadership to a member that cannot respond.
-	f.node.tasks.AddRepeated(func() bool {
-		leads := f.node.raft.RawNode().BasicStatus().RaftState == raft.StateLeader
-		if leads {
-			f.node.raft.RawNode().TransferLeader(l.id)
+	withCluster(t, 3, nil, func(t *testing.T, c *testCluster) {
+		l := c.leader()
+		f := c.follower()
+		l.mustPut("a", "1")
+		c.quiet()
+		c.isolate(l.id, true) // so it does not receive what f forwards
+		ctx, cancel := context.WithTimeout(context.Background(), 8*time.Second)
+		defer cancel()
+		done := make(chan error, 1)
+		go func() { _, err := f.store.put(ctx, "b", []byte("2")); done <- err }()
+		c.wait("an open batch", func() bool { return len(f.node.proposals.Open()) == 1 })
+		// f becomes the leader, and immediately starts to transfer leadership to a member that cannot respond.
+		f.node.tasks.AddRepeated(func() bool {
+			leads := f.node.raft.RawNode().BasicStatus().RaftState == raft.StateLeader
+			if leads {
+				f.node.raft.RawNode().TransferLeader(l.id)
+			}
+			return leads
+		})
+		c.net.Drop(func(m *raftpb.Message) bool { // only f can be elected
+			return m.GetFrom() != f.id && (m.GetType() == raftpb.MsgPreVote || m.GetType() == raftpb.MsgVote)
+		})
+		c.wait("a new leader", func() bool { return f.store.Leader() == f.id })
+		if err := <-done; err != nil {
+			t.Errorf("the open write: %v", err)
 		}
-		return leads
-	})
-	c.net.Drop(func(m *raftpb.Message) bool { // only f can be elected
-		return m.GetFrom() != f.id && (m.GetType() == raftpb.MsgPreVote || m.GetType() == raftpb.MsgVote)
-	})
-	c.wait("a new leader", func() bool { return f.store.Leader() == f.id })
-	if err := <-done; err != nil {
-		t.Errorf("the open write: %v", err)
-	}
-	for i := range 600 {
-		ctx, cancel := context.WithTimeout(context.Background(), 2*time.Second)
-		_, err := f.store.put(ctx, fmt.Sprint("k", i), nil)
-		cancel()
-		if err != nil {
-			t.Fatalf("write %d: %v", i, err)
+		for i := range 600 {
+			ctx, cancel := context.WithTimeout(context.Background(), 2*time.Second)
+			_, err := f.store.put(ctx, fmt.Sprint("k", i), nil)
+			cancel()
+			if err != nil {
+				t.Fatalf("write %d: %v", i, err)
+			}
 		}
-	}
+	})
 }
 
 // Every request must wake up the raft loop if necessary. A tick or the next request would hide a missing signal, so
 // there are no ticks, and each group of requests starts when the previous one has ended.
 func TestEveryRequestIsAnswered(t *testing.T) {
-	t.Parallel()
-	c := newCluster(t, 3, func(cfg *config.Config) { cfg.TickInterval = time.Hour })
-	l := c.leader()
-	for group := range 300 {
-		ctx := c.ctx()
-		var clients sync.WaitGroup
-		for i := range group%7 + 1 {
-			n := c.nodes[uint64((group+i*(group%2))%3+1)] // one member, or all of them
-			clients.Go(func() {
-				key, value := fmt.Sprint("key", i), fmt.Sprint(group)
-				if group%5 == 0 {
-					value = strings.Repeat(value, 4<<10)
-				}
-				if _, err := n.store.put(ctx, key, []byte(value)); err != nil {
-					t.Errorf("write %d of group %d at member %d (leader %d): %v", i, group, n.id, l.id, err)
-				} else if e, _, err := n.store.Get(ctx, key, frontend.ReadOptions{}); err != nil || string(e.Value) != value {
-					t.Errorf("read %d of group %d at member %d (leader %d): %.20q, %v", i, group, n.id, l.id, e.Value, err)
-				}
-			})
+	virtual(t, func(t *testing.T) {
+		c := newCluster(t, 3, func(cfg *config.Config) { cfg.TickInterval = time.Hour })
+		l := c.leader()
+		for group := range effort.Pick(70, 70, 300) {
+			ctx := c.ctx()
+			var clients sync.WaitGroup
+			for i := range group%7 + 1 {
+				n := c.nodes[uint64((group+i*(group%2))%3+1)] // one member, or all of them
+				clients.Go(func() {
+					key, value := fmt.Sprint("key", i), fmt.Sprint(group)
+					if group%5 == 0 {
+						value = strings.Repeat(value, 4<<10)
+					}
+					if _, err := n.store.put(ctx, key, []byte(value)); err != nil {
+						t.Errorf("write %d of group %d at member %d (leader %d): %v", i, group, n.id, l.id, err)
+					} else if e, _, err := n.store.Get(ctx, key, frontend.ReadOptions{}); err != nil || string(e.Value) != value {
+						t.Errorf("read %d of group %d at member %d (leader %d): %.20q, %v", i, group, n.id, l.id, e.Value, err)
+					}
+				})
+			}
+			if clients.Wait(); t.Failed() {
+				return
+			}
 		}
-		if clients.Wait(); t.Failed() {
-			return
-		}
-	}
+	})
 }
 
 // A leader that was cut off must not return a value that was overwritten under its successor.
 func TestIsolatedLeaderServesNoStaleRead(t *testing.T) {
-	t.Parallel()
-	c := newCluster(t, 3, nil)
-	old := c.leader()
-	old.mustPut("k", "old")
-	c.isolate(old.id, true)
-	read := make(chan string, 1)
-	var other *testNode
-	for _, n := range c.nodes {
-		if n != old {
-			other = n
+	withCluster(t, 3, nil, func(t *testing.T, c *testCluster) {
+		old := c.leader()
+		old.mustPut("k", "old")
+		c.isolate(old.id, true)
+		read := make(chan string, 1)
+		var other *testNode
+		for _, n := range c.nodes {
+			if n != old {
+				other = n
+			}
 		}
-	}
-	other.mustPut("k", "new") // commits under a new leader
-	go func() {
-		e, _, err := old.store.Get(c.ctx(), "k", frontend.ReadOptions{})
-		if err != nil {
-			read <- err.Error()
-			return
+		other.mustPut("k", "new") // commits under a new leader
+		go func() {
+			e, _, err := old.store.Get(c.ctx(), "k", frontend.ReadOptions{})
+			if err != nil {
+				read <- err.Error()
+				return
+			}
+			read <- string(e.Value)
+		}()
+		if got := <-read; got == "old" {
+			t.Fatal("a deposed leader served an overwritten value")
 		}
-		read <- string(e.Value)
-	}()
-	if got := <-read; got == "old" {
-		t.Fatal("a deposed leader served an overwritten value")
-	}
-	if e, _, err := old.store.Get(c.ctx(), "k", frontend.ReadOptions{Stale: true}); err != nil || string(e.Value) != "old" {
-		t.Fatalf("stale read: %q %v", e.Value, err)
-	}
-	c.isolate(old.id, false)
-	old.mustGet("k", "new")
+		e, _, err := old.store.Get(c.ctx(), "k", frontend.ReadOptions{Stale: true})
+		if err != nil || string(e.Value) != "old" {
+			t.Fatalf("stale read: %q %v", e.Value, err)
+		}
+		c.isolate(old.id, false)
+		old.mustGet("k", "new")
+	})
 }
 
 // ReadIndex requests may be lost without an error. They are retried.
 func TestLostReadIndexIsRetried(t *testing.T) {
-	t.Parallel()
-	c := newCluster(t, 3, nil)
-	f := c.follower()
-	f.mustPut("k", "v")
-	var mu sync.Mutex
-	lost := 0
-	c.net.Drop(func(m *raftpb.Message) bool {
+	withCluster(t, 3, nil, func(t *testing.T, c *testCluster) {
+		f := c.follower()
+		f.mustPut("k", "v")
+		var mu sync.Mutex
+		lost := 0
+		c.net.Drop(func(m *raftpb.Message) bool {
+			mu.Lock()
+			defer mu.Unlock()
+			if m.GetType() == raftpb.MsgReadIndex && lost < 3 {
+				lost++
+				return true
+			}
+			return false
+		})
+		f.mustGet("k", "v")
 		mu.Lock()
 		defer mu.Unlock()
-		if m.GetType() == raftpb.MsgReadIndex && lost < 3 {
-			lost++
-			return true
+		if lost != 3 {
+			t.Fatalf("%d requests were lost, want 3", lost)
 		}
-		return false
 	})
-	f.mustGet("k", "v")
-	mu.Lock()
-	defer mu.Unlock()
-	if lost != 3 {
-		t.Fatalf("%d requests were lost, want 3", lost)
-	}
 }
 
 // A member must not accept an index for a read that is lower than what it knows to be committed: the leader may
 // belong to a cluster that was restored from older data.
 func TestReadFromOutdatedLeader(t *testing.T) {
-	t.Parallel()
-	c := newCluster(t, 3, nil)
-	f := c.follower()
-	f.mustPut("k", "v")
-	c.net.Drop(func(m *raftpb.Message) bool {
-		if m.GetType() == raftpb.MsgReadIndexResp {
-			m.Index = new(uint64(1))
+	withCluster(t, 3, nil, func(t *testing.T, c *testCluster) {
+		f := c.follower()
+		f.mustPut("k", "v")
+		c.net.Drop(func(m *raftpb.Message) bool {
+			if m.GetType() == raftpb.MsgReadIndexResp {
+				m.Index = new(uint64(1))
+			}
+			return false
+		})
+		if _, _, err := f.store.Get(c.ctx(), "k", frontend.ReadOptions{}); !errors.Is(err, errs.Diverged) {
+			t.Errorf("a read with an index below this member's commit index: %v", err)
 		}
-		return false
+		c.net.Drop(nil)
+		f.mustGet("k", "v")
 	})
-	if _, _, err := f.store.Get(c.ctx(), "k", frontend.ReadOptions{}); !errors.Is(err, errs.Diverged) {
-		t.Errorf("a read with an index below this member's commit index: %v", err)
-	}
-	c.net.Drop(nil)
-	f.mustGet("k", "v")
 }
 
 func TestMinRevision(t *testing.T) {
-	t.Parallel()
-	c := newCluster(t, 3, nil)
-	l, f := c.leader(), c.follower()
-	r, err := l.store.put(c.ctx(), "k", []byte("v"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	e, _, err := f.store.Get(c.ctx(), "k", frontend.ReadOptions{Stale: true, MinRevision: r.Revision})
-	if err != nil || string(e.Value) != "v" {
-		t.Fatalf("read your write: %q %v", e.Value, err)
-	}
-	ctx, cancel := context.WithTimeout(c.ctx(), 2*testTick)
-	defer cancel()
-	_, _, err = f.store.Get(ctx, "k", frontend.ReadOptions{Stale: true, MinRevision: r.Revision + 1000})
-	if !errors.Is(err, errs.ReadTimeout) {
-		t.Fatalf("a revision that does not exist: %v", err)
-	}
-	if n := f.store.state.Revision.Waiting(); n != 0 {
-		t.Fatalf("%d waiters are left", n)
-	}
-}
-
-// After a restart, a single voter returns what it has acknowledged.
-func TestSingleVoterServesAfterRestart(t *testing.T) {
-	t.Parallel()
-	c := newCluster(t, 1, nil)
-	n := c.leader()
-	n.mustPut("k", "v")
-	for range 5 {
-		c.stop(1)
-		n = c.start(1)
-		n.mustGet("k", "v") // waits for the first commit of the new term
-	}
+	withCluster(t, 3, nil, func(t *testing.T, c *testCluster) {
+		l, f := c.leader(), c.follower()
+		r, err := l.store.put(c.ctx(), "k", []byte("v"))
+		must(t, err)
+		e, _, err := f.store.Get(c.ctx(), "k", frontend.ReadOptions{Stale: true, MinRevision: r.Revision})
+		if err != nil || string(e.Value) != "v" {
+			t.Fatalf("read your write: %q %v", e.Value, err)
+		}
+		ctx, cancel := context.WithTimeout(c.ctx(), 2*testTick)
+		defer cancel()
+		_, _, err = f.store.Get(ctx, "k", frontend.ReadOptions{Stale: true, MinRevision: r.Revision + 1000})
+		if !errors.Is(err, errs.ReadTimeout) {
+			t.Fatalf("a revision that does not exist: %v", err)
+		}
+		if n := f.store.state.Revision.Waiting(); n != 0 {
+			t.Fatalf("%d waiters are left", n)
+		}
+	})
 }
 
 // A single voter becomes the leader immediately, even if its log ends with a membership change. Raft does not start
 // an election before it has applied the change.
 func TestSingleVoterLeadsAtOnce(t *testing.T) {
-	t.Parallel()
-	c := newCluster(t, 1, func(cfg *config.Config) { cfg.ElectionTicks = 100_000 })
-	n := c.leader()
-	n.mustPut("k", "v")
-	if err := n.store.UpdateMember(c.ctx(), 1, testURL(9)); err != nil {
-		t.Fatal(err)
-	}
-	c.stop(1)
-	c.start(1).mustGet("k", "v")
+	virtual(t, func(t *testing.T) {
+		c := newCluster(t, 1, func(cfg *config.Config) { cfg.ElectionTicks = 100_000 })
+		n := c.leader()
+		n.mustPut("k", "v")
+		must(t, n.store.UpdateMember(c.ctx(), 1, testURL(9)))
+		c.stop(1)
+		c.start(1).mustGet("k", "v")
+	})
 }
 
 // If a network loses the large messages of a leader, another member soon leads, and other writes succeed again. The
 // former leader reports the reason.
 func TestLargeMessagesOfLeaderAreLost(t *testing.T) {
-	t.Parallel()
-	c := newCluster(t, 3, nil)
-	l, f := c.leader(), c.follower()
-	c.net.Drop(func(m *raftpb.Message) bool {
-		return m.GetFrom() == l.id && messages.EntryBytes(m.GetEntries()...) > 1000
+	withCluster(t, 3, nil, func(t *testing.T, c *testCluster) {
+		l, f := c.leader(), c.follower()
+		c.net.Drop(func(m *raftpb.Message) bool {
+			return m.GetFrom() == l.id && messages.EntryBytes(m.GetEntries()...) > 1000
+		})
+		ctx, cancel := context.WithCancel(c.ctx())
+		large := make(chan error)
+		go func() {
+			_, err := l.store.put(ctx, "large", make([]byte, 5000))
+			large <- err
+		}()
+		c.wait("another leader", func() bool { return f.store.Leader() != 0 && f.store.Leader() != l.id })
+		f.mustPut("small", "v")
+		cancel()
+		if err := <-large; !errors.Is(err, errs.CommitTimeout) {
+			t.Errorf("the large write: %v", err)
+		}
+		l.mustPut("small", "w")
+		c.wait("a report", func() bool { return l.node.view.Stall.Load().Problem() != nil })
+		c.net.Drop(nil)
+		c.check()
 	})
-	ctx, cancel := context.WithCancel(c.ctx())
-	large := make(chan error)
-	go func() {
-		_, err := l.store.put(ctx, "large", make([]byte, 5000))
-		large <- err
-	}()
-	c.wait("another leader", func() bool { return f.store.Leader() != 0 && f.store.Leader() != l.id })
-	f.mustPut("small", "v")
-	cancel()
-	if err := <-large; !errors.Is(err, errs.CommitTimeout) {
-		t.Errorf("the large write: %v", err)
-	}
-	l.mustPut("small", "w")
-	c.wait("a report", func() bool { return l.node.view.Stall.Load().Problem() != nil })
-	c.net.Drop(nil)
-	c.check()
 }
 
 // A single voter that writes constantly still takes snapshots and changes members, although raft always has a Ready.
 func TestBusySingleVoterIsNotBlocked(t *testing.T) {
-	t.Parallel()
-	c := newCluster(t, 1, small)
-	if err := c.stop(1); err != nil {
-		t.Fatal(err)
-	}
-	n := c.startWith(1, onWrite(func(w cluster.Write, write func() error) error {
-		err := write()
-		if w == cluster.SaveEntries { // a slow disk: more commands are waiting when it is done
-			<-time.After(3 * time.Millisecond)
-		}
-		return err
-	}))
-	c.leader()
-	stop := make(chan struct{})
-	var wg sync.WaitGroup
-	for w := range 64 {
-		wg.Go(func() {
-			for {
-				select {
-				case <-stop:
-					return
-				default:
-				}
-				if _, err := n.store.put(c.ctx(), fmt.Sprint(w), []byte("v")); err != nil {
-					t.Errorf("put: %v", err)
-					return
-				}
-			}
-		})
-	}
-	defer wg.Wait()
-	defer close(stop)
-	c.wait("snapshots under load", func() bool { return n.node.view.Snapshot.Load() > 100 })
-	for i := range 3 {
-		if err := n.store.UpdateMember(c.ctx(), 1, fmt.Sprintf("http://127.0.0.1:%d", 20000+i)); err != nil {
-			t.Errorf("membership change under load: %v", err)
-		}
-	}
-}
-
-func TestTransferLeader(t *testing.T) {
-	t.Parallel()
-	c := newCluster(t, 3, nil)
-	for range 5 {
-		l, f := c.leader(), c.follower()
-		if err := l.store.TransferLeader(c.ctx(), f.id); err != nil {
-			t.Fatalf("transfer from the leader: %v", err)
-		}
-		if err := l.store.TransferLeader(c.ctx(), l.id); err != nil { // l follows now
-			t.Fatalf("transfer from a follower: %v", err)
-		}
-	}
-	if err := c.leader().store.TransferLeader(c.ctx(), 99); !errors.Is(err, errs.TransferRefused) {
-		t.Fatalf("transfer to an unknown member: %v", err)
-	}
-}
-
-// No write fails while leadership is transferred. The election timeout is long, because an election on a busy
-// machine would make writes fail.
-func TestWritesDuringTransfers(t *testing.T) {
-	t.Parallel()
-	c := newCluster(t, 3, func(cfg *config.Config) { cfg.ElectionTicks = 100 })
-	c.leader()
-	stop := make(chan struct{})
-	var wg sync.WaitGroup
-	for _, n := range c.nodes {
-		for w := range 4 {
+	withCluster(t, 1, small, func(t *testing.T, c *testCluster) {
+		n := c.leader()
+		stop := make(chan struct{})
+		var wg sync.WaitGroup
+		for w := range 64 {
 			wg.Go(func() {
-				for i := 0; ; i++ {
+				for {
 					select {
 					case <-stop:
 						return
 					default:
 					}
-					if _, err := n.store.put(c.ctx(), fmt.Sprintf("%d/%d", n.id, w), fmt.Append(nil, i)); err != nil {
-						t.Errorf("member %d: put %d: %v", n.id, i, err)
+					if _, err := n.store.put(c.ctx(), fmt.Sprint(w), []byte("v")); err != nil {
+						t.Errorf("put: %v", err)
 						return
 					}
 				}
 			})
 		}
-	}
-	for range 10 {
-		l := c.leader()
-		l.transferLeadership()
-	}
-	close(stop)
-	wg.Wait()
-	c.check()
+		defer wg.Wait()
+		defer close(stop)
+		c.wait("snapshots under load", func() bool { return n.node.view.Snapshot.Load() > 100 })
+		for i := range 3 {
+			if err := n.store.UpdateMember(c.ctx(), 1, fmt.Sprintf("http://127.0.0.1:%d", 20000+i)); err != nil {
+				t.Errorf("membership change under load: %v", err)
+			}
+		}
+	})
+}
+
+func TestTransferLeader(t *testing.T) {
+	withCluster(t, 3, nil, func(t *testing.T, c *testCluster) {
+		for range 5 {
+			l, f := c.leader(), c.follower()
+			if err := l.store.TransferLeader(c.ctx(), f.id); err != nil {
+				t.Fatalf("transfer from the leader: %v", err)
+			}
+			if err := l.store.TransferLeader(c.ctx(), l.id); err != nil { // l follows now
+				t.Fatalf("transfer from a follower: %v", err)
+			}
+		}
+		if err := c.leader().store.TransferLeader(c.ctx(), 99); !errors.Is(err, errs.TransferRefused) {
+			t.Fatalf("transfer to an unknown member: %v", err)
+		}
+	})
+}
+
+// No write fails while leadership is transferred.
+func TestWritesDuringTransfers(t *testing.T) {
+	withCluster(t, 3, nil, func(t *testing.T, c *testCluster) {
+		c.leader()
+		stop := make(chan struct{})
+		var wg sync.WaitGroup
+		for _, n := range c.nodes {
+			for w := range 4 {
+				wg.Go(func() {
+					for i := 0; ; i++ {
+						select {
+						case <-stop:
+							return
+						default:
+						}
+						if _, err := n.store.put(c.ctx(), fmt.Sprintf("%d/%d", n.id, w), fmt.Append(nil, i)); err != nil {
+							t.Errorf("member %d: put %d: %v", n.id, i, err)
+							return
+						}
+					}
+				})
+			}
+		}
+		for range effort.Pick(4, 4, 10) {
+			l := c.leader()
+			l.transferLeadership()
+		}
+		close(stop)
+		wg.Wait()
+		c.check()
+	})
 }
 
 // A follower that is busy with applying entries still stores the log and votes. Without it, there would be no quorum
 // here.
 func TestSlowApplyKeepsQuorum(t *testing.T) {
-	t.Parallel()
-	// An election on a busy machine would fail the test.
-	c := newCluster(t, 3, func(cfg *config.Config) { cfg.ElectionTicks = 50 })
-	l, f := c.leader(), c.follower()
-	c.quiet()
-	term := l.node.view.Soft.Load().Term
-	f.store.data.RLock() // blocks the state machine
-	goOn := sync.OnceFunc(f.store.data.RUnlock)
-	defer goOn()
-	for i := range 3 * commitQueue {
-		l.mustPut(fmt.Sprint(i), "x")
-	}
-	for id := range c.nodes {
-		if id != l.id && id != f.id {
-			c.stop(id)
-			break
+	virtual(t, func(t *testing.T) {
+		c := makeCluster(t, nil)
+		var slow atomic.Uint64
+		resume := make(chan struct{})
+		c.tamper = func(id uint64, e *raftpb.Entry) *raftpb.Entry {
+			if id == slow.Load() {
+				<-resume
+			}
+			return e
 		}
-	}
-	for i := range 2 * commitQueue {
-		l.mustPut(fmt.Sprint(i), "y")
-	}
-	if s := l.node.view.Soft.Load(); s.Lead != l.id || s.Term != term {
-		t.Errorf("the leader of term %d was member %d; now it is term %d, member %d", term, l.id, s.Term, s.Lead)
-	}
-	goOn()
-	f.mustGet("1", "y")
-	c.check()
+		c.startAll(3)
+		l, f := c.leader(), c.follower()
+		c.quiet()
+		term := l.node.view.Soft.Load().Term
+		slow.Store(f.id)
+		goOn := sync.OnceFunc(func() { close(resume) })
+		defer goOn()
+		for i := range 3 * commitQueue {
+			l.mustPut(fmt.Sprint(i), "x")
+		}
+		c.stop(6 - l.id - f.id)
+		for i := range 2 * commitQueue {
+			l.mustPut(fmt.Sprint(i), "y")
+		}
+		if s := l.node.view.Soft.Load(); s.Lead != l.id || s.Term != term {
+			t.Errorf("the leader of term %d was member %d; now it is term %d, member %d", term, l.id, s.Term, s.Lead)
+		}
+		goOn()
+		f.mustGet("1", "y")
+		c.check()
+	})
 }
 
 // checkUnchanged runs f, and checks that it has changed neither the leader, the term, the commit index nor the members.
@@ -602,7 +569,7 @@ func (n *testNode) checkUnchanged(t *testing.T, f func()) {
 		}); err != nil {
 			t.Fatalf("the loop has ended: %v", err)
 		}
-		v.soft.Since = time.Time{} // on a busy machine, a follower may briefly lose contact with the same leader
+		v.soft.Since = time.Time{} // a follower may briefly lose contact with the same leader
 		return v
 	}
 	before := look()
@@ -615,71 +582,70 @@ func (n *testNode) checkUnchanged(t *testing.T, f func()) {
 // No message from a peer may do any harm: every type, with the smallest and largest value of each field, to a leader
 // and to a follower. No term is higher than that of the cluster, because that may start an election.
 func TestExtremeMessages(t *testing.T) {
-	t.Parallel()
-	c := newCluster(t, 3, func(cfg *config.Config) { cfg.ElectionTicks = 50 })
-	l, f := c.leader(), c.follower()
-	term := l.node.view.Soft.Load().Term
-	number := func(x uint64) []byte { return binary.BigEndian.AppendUint64(nil, x) }
-	set := map[string]func(*raftpb.Message, uint64){
-		"from":     func(m *raftpb.Message, x uint64) { m.From = new(x) },
-		"to":       func(m *raftpb.Message, x uint64) { m.To = new(x) },
-		"log term": func(m *raftpb.Message, x uint64) { m.LogTerm = new(x) },
-		"index":    func(m *raftpb.Message, x uint64) { m.Index = new(x) },
-		"commit":   func(m *raftpb.Message, x uint64) { m.Commit = new(x) },
-		"vote":     func(m *raftpb.Message, x uint64) { m.Vote = new(x) },
-		"hint":     func(m *raftpb.Message, x uint64) { m.RejectHint, m.Reject = new(x), new(true) },
-		"no term":  func(m *raftpb.Message, _ uint64) { m.Term = nil },
-		"old term": func(m *raftpb.Message, _ uint64) { m.Term = new(uint64(1)) },
-		"context":  func(m *raftpb.Message, x uint64) { m.Context = make([]byte, x%9) },
-		"entry":    func(m *raftpb.Message, x uint64) { m.Entries = []*raftpb.Entry{{Index: new(x), Data: []byte("x")}} },
-		"membership change": func(m *raftpb.Message, x uint64) {
-			m.Entries = []*raftpb.Entry{{Type: raftpb.EntryConfChangeV2.Enum(), Data: number(x)}}
-		},
-		"empty snapshot": func(m *raftpb.Message, _ uint64) { m.Snapshot = &raftpb.Snapshot{} },
-		"snapshot": func(m *raftpb.Message, x uint64) {
-			m.Snapshot = &raftpb.Snapshot{Metadata: &raftpb.SnapshotMetadata{Index: new(x), Term: new(x)}}
-		},
-		"responses": func(m *raftpb.Message, _ uint64) { m.Responses = []*raftpb.Message{{}} },
-	}
-	values := []uint64{0, 1, 4, 77, math.MaxInt64, math.MaxUint64 - 1, math.MaxUint64}
-	for _, n := range []*testNode{l, f} {
-		from := l.id
-		if n == l {
-			from = f.id
+	withCluster(t, 3, nil, func(t *testing.T, c *testCluster) {
+		l, f := c.leader(), c.follower()
+		term := l.node.view.Soft.Load().Term
+		number := func(x uint64) []byte { return binary.BigEndian.AppendUint64(nil, x) }
+		set := map[string]func(*raftpb.Message, uint64){
+			"from":     func(m *raftpb.Message, x uint64) { m.From = new(x) },
+			"to":       func(m *raftpb.Message, x uint64) { m.To = new(x) },
+			"log term": func(m *raftpb.Message, x uint64) { m.LogTerm = new(x) },
+			"index":    func(m *raftpb.Message, x uint64) { m.Index = new(x) },
+			"commit":   func(m *raftpb.Message, x uint64) { m.Commit = new(x) },
+			"vote":     func(m *raftpb.Message, x uint64) { m.Vote = new(x) },
+			"hint":     func(m *raftpb.Message, x uint64) { m.RejectHint, m.Reject = new(x), new(true) },
+			"no term":  func(m *raftpb.Message, _ uint64) { m.Term = nil },
+			"old term": func(m *raftpb.Message, _ uint64) { m.Term = new(uint64(1)) },
+			"context":  func(m *raftpb.Message, x uint64) { m.Context = make([]byte, x%9) },
+			"entry":    func(m *raftpb.Message, x uint64) { m.Entries = []*raftpb.Entry{{Index: new(x), Data: []byte("x")}} },
+			"membership change": func(m *raftpb.Message, x uint64) {
+				m.Entries = []*raftpb.Entry{{Type: raftpb.EntryConfChangeV2.Enum(), Data: number(x)}}
+			},
+			"empty snapshot": func(m *raftpb.Message, _ uint64) { m.Snapshot = &raftpb.Snapshot{} },
+			"snapshot": func(m *raftpb.Message, x uint64) {
+				m.Snapshot = &raftpb.Snapshot{Metadata: &raftpb.SnapshotMetadata{Index: new(x), Term: new(x)}}
+			},
+			"responses": func(m *raftpb.Message, _ uint64) { m.Responses = []*raftpb.Message{{}} },
 		}
-		c.level()
-		c.quiet()
-		n.checkUnchanged(t, func() {
-			for typ := raftpb.MessageType(-1); typ < 30; typ++ {
-				if typ == raftpb.MsgTimeoutNow || typ == raftpb.MsgTransferLeader {
-					continue // a valid one starts an election
-				}
-				for _, change := range set {
-					for _, x := range values {
-						m := &raftpb.Message{Type: typ.Enum(), From: new(from), To: new(n.id), Term: new(term)}
-						change(m, x)
-						_ = n.node.Process(c.ctx(), m) // most are rejected
+		values := []uint64{0, 1, 4, 77, math.MaxInt64, math.MaxUint64 - 1, math.MaxUint64}
+		for _, n := range []*testNode{l, f} {
+			from := l.id
+			if n == l {
+				from = f.id
+			}
+			c.level()
+			c.quiet()
+			n.checkUnchanged(t, func() {
+				for typ := raftpb.MessageType(-1); typ < 30; typ++ {
+					if typ == raftpb.MsgTimeoutNow || typ == raftpb.MsgTransferLeader {
+						continue // a valid one starts an election
+					}
+					for _, change := range set {
+						for _, x := range values {
+							m := &raftpb.Message{Type: typ.Enum(), From: new(from), To: new(n.id), Term: new(term)}
+							change(m, x)
+							_ = n.node.Process(c.ctx(), m) // most are rejected
+						}
 					}
 				}
-			}
-			n.onLoop(func() {})
-		})
-	}
-	c.check()
+				n.onLoop(func() {})
+			})
+		}
+		c.check()
+	})
 }
 
 // While the raft loop hangs, messages are dropped and counted. Their senders do not wait.
 func TestFullQueueDrops(t *testing.T) {
-	t.Parallel()
-	n := newCluster(t, 1, nil).leader()
-	defer n.hang()()
-	late := &raftpb.Message{Type: raftpb.MsgAppResp.Enum(), From: new(uint64(2)), To: new(n.id), Term: new(uint64(1))}
-	for range recvQueue + 10 {
-		if err := n.node.Process(t.Context(), late); err != nil {
-			t.Fatal(err)
+	virtual(t, func(t *testing.T) {
+		n := newCluster(t, 1, nil).leader()
+		defer n.hang()()
+		late := &raftpb.Message{Type: raftpb.MsgAppResp.Enum(), From: new(uint64(2)), To: new(n.id), Term: new(uint64(1))}
+		for range recvQueue + 10 {
+			must(t, n.node.Process(t.Context(), late))
 		}
-	}
-	if got := len(n.node.received.C); got != recvQueue {
-		t.Errorf("%d messages are waiting, want %d", got, recvQueue)
-	}
+		if got := len(n.node.received.C); got != recvQueue {
+			t.Errorf("%d messages are waiting, want %d", got, recvQueue)
+		}
+	})
 }

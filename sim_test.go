@@ -13,6 +13,8 @@ import (
 	"testing/cryptotest"
 	"time"
 
+	"pontoon/internal/testing/effort"
+
 	"github.com/prometheus/client_golang/prometheus"
 	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/raftpb"
@@ -35,16 +37,18 @@ var (
 	simSeed     = flag.Uint64("sim.seed", 0, "TestSim: run only this seed, or start with it if there is a -sim.duration")
 	simDuration = flag.Duration("sim.duration", 0, "TestSim: run seeds for this long, instead of the default ones")
 	simTrace    = flag.String("sim.trace", "", "TestSim: \"all\" prints the whole trace")
-	simAll      = flag.Bool("sim.all", false, "TestSim: run all default seeds, and check that every situation occurs")
 	simStop     = flag.Int("sim.stop", 20, "TestSim: stop after this number of failures")
 	simLedger   = flag.String("sim.ledger", "", "TestSim: append a row about this run to this file")
 )
 
-// In simSeeds seeds, every situation of simulation.Markers occurs. Without flags, the test runs only simSample.
-const (
-	simSeeds  = 300
-	simSample = 50
-)
+// simSeeds returns the number of seeds that TestSim runs without flags. In the largest number, every situation of
+// simulation.Markers occurs.
+func simSeeds() uint64 {
+	if effort.Race {
+		return 10
+	}
+	return effort.Pick[uint64](10, 30, 300)
+}
 
 // simulate runs one seed.
 func simulate(t *testing.T, seed uint64, all io.Writer) (res simulation.Result) {
@@ -83,12 +87,8 @@ func TestSim(t *testing.T) {
 			return time.Since(start) < *simDuration && len(run.Failures) < *simStop
 		case *simSeed > 0:
 			return seed == *simSeed
-		case *simAll:
-			return seed <= simSeeds
-		case raceEnabled:
-			return seed <= 10
 		}
-		return seed <= simSample
+		return seed <= simSeeds()
 	}
 	var all io.Writer
 	if *simTrace == "all" {
@@ -127,7 +127,7 @@ func TestSim(t *testing.T) {
 			t.Error(err)
 		}
 	}
-	if !*simAll {
+	if run.First > 1 || run.Last < 300 {
 		return
 	}
 	if missing := cover.Missing(simulation.Markers()); len(missing) > 0 {
@@ -146,7 +146,7 @@ func simCommit() string {
 
 // TestSimReplays checks that two runs of a seed have the same events.
 func TestSimReplays(t *testing.T) {
-	for seed := uint64(1); seed <= 8; seed++ {
+	for seed := uint64(1); seed <= effort.Pick[uint64](1, 3, 8); seed++ {
 		one, two := simulate(t, seed, nil), simulate(t, seed, nil)
 		if one.Trace.Hash() != two.Trace.Hash() || one.Trace.Len() != two.Trace.Len() {
 			t.Errorf("seed %d: two runs differ: %d lines with hash %016x, %d with %016x",

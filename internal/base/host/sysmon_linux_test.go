@@ -1,3 +1,5 @@
+//go:build long
+
 package host
 
 import (
@@ -43,7 +45,8 @@ func TestMain(m *testing.M) {
 	for _, t := range tasks {
 		b, err := os.ReadFile("/proc/" + filepath.Base(t) + "/timerslack_ns")
 		if err != nil {
-			continue // needs the permission to change it
+			r.Threads, r.Slow = 0, 0 // needs the permission to change it
+			break
 		}
 		r.Threads++
 		if strings.TrimSpace(string(b)) == fmt.Sprint(int(slack)) {
@@ -88,8 +91,11 @@ func TestReduceWakeups(t *testing.T) {
 	if r.Marked || r.Slack != usual || r.Processors < 2 {
 		t.Errorf("afterwards: %+v; want a slack of %d", r, usual)
 	}
+	if r.Threads == 0 {
+		t.Skip("reading the slack of other threads needs root with CAP_SYS_NICE")
+	}
 	// With cgo, the template thread also keeps the slack of the monitor.
-	if r.Threads > 0 && (r.Slow < 1 || r.Slow > 2 || r.Threads < spareThreads) {
+	if r.Slow < 1 || r.Slow > 2 || r.Threads < spareThreads {
 		t.Errorf("%d of %d threads have the slack of the monitor", r.Slow, r.Threads)
 	}
 }

@@ -6,6 +6,8 @@ import (
 	"math/rand/v2"
 	"slices"
 	"testing"
+
+	"pontoon/internal/testing/effort"
 )
 
 // world simulates members that create a cluster. Queries are performed one at a time. Meanwhile,
@@ -139,7 +141,7 @@ func TestBootstrapInAnyOrder(t *testing.T) {
 			for what := range 3 {
 				for i := range 3 {
 					for j := range 3 {
-						if what > 0 && j > 0 || what == 2 && s.w.lost == 2 {
+						if what > 0 && j > 0 || what == 2 && s.w.lost == effort.Pick(1, 2, 2) {
 							continue
 						}
 						next := s.w

@@ -136,6 +136,9 @@ func TestRoundTrip(t *testing.T) {
 
 // A file can have a longer history than new clusters keep by default.
 func TestLongHistory(t *testing.T) {
+	if testing.Short() {
+		t.Skip("needs 120,000 revisions")
+	}
 	old := kv.NewStore()
 	old.Apply(1, &kv.Batch{Commands: []kv.Command{{Op: kv.OpLongHistory, Bytes: 1 << 30}}}, nil)
 	for range 120_000 {

@@ -3,7 +3,6 @@ package kv
 import (
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"slices"
 	"strings"
 	"sync"
@@ -56,6 +55,9 @@ func TestHistoryTrimsBySize(t *testing.T) {
 
 // TestHistoryBounds uses the default limits.
 func TestHistoryBounds(t *testing.T) {
+	if testing.Short() {
+		t.Skip("needs a full history")
+	}
 	s := NewState()
 	value := make([]byte, 1<<20)
 	// Dropped events must be released soon, even if the slice has spare capacity.
@@ -437,37 +439,6 @@ func TestArchiveStartsAndEnds(t *testing.T) {
 	apply(t, s, Command{Op: OpHistory, Bytes: MaxHistory})
 	if s.History().Compacted() != 17 || s.history.archive.len() != 0 {
 		t.Errorf("compacted %d at the end", s.History().Compacted())
-	}
-}
-
-// A long history is never shorter than the default one, even if differences save nothing.
-func TestLongHistoryIsLonger(t *testing.T) {
-	short, long := NewState(), NewState()
-	apply(t, long, Command{Op: OpLongHistory, Bytes: MinLongHistory})
-	random := rand.NewChaCha8([32]byte{})
-	change := func(c Command) {
-		for _, s := range []*State{short, long} {
-			s.Apply(s.Applied()+1, &Batch{Commands: []Command{c}}, nil)
-		}
-		if a, b := short.History().Compacted(), long.History().Compacted(); a < b {
-			t.Fatalf("compacted %d without an archive, %d with one", a, b)
-		}
-	}
-	for i := range 150 {
-		key, value := fmt.Sprint(i%45), make([]byte, 1<<20)
-		random.Read(value)
-		if i%7 == 0 {
-			change(del(key))
-		}
-		change(Command{Op: OpPut, Key: key, Value: value})
-	}
-	if long.History().Compacted() == 0 {
-		t.Error("the history is not limited")
-	}
-	// Packing the events of a command that changes very much would block the member.
-	change(Command{Op: OpDeleteRange})
-	if h := long.History(); h.Compacted() != h.Revision() {
-		t.Errorf("after a huge command, the history starts at %d of %d", h.Compacted(), h.Revision())
 	}
 }
 

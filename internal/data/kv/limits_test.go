@@ -8,6 +8,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"pontoon/internal/testing/effort"
 )
 
 // The usage of each limited token is what a count of all keys shows: after random changes, and after a snapshot is
@@ -43,7 +45,7 @@ func TestUsage(t *testing.T) {
 			}
 		}
 	}
-	for range 1000 {
+	for range effort.Pick(100, 300, 1000) {
 		key := prefixes[rnd.IntN(len(prefixes))] + fmt.Sprint(rnd.IntN(20))
 		value := make([]byte, rnd.IntN(30))
 		c := Command{Op: OpPut, Key: key, Value: value}

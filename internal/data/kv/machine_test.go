@@ -11,6 +11,8 @@ import (
 	"testing"
 	"time"
 
+	"pontoon/internal/testing/effort"
+
 	"pgregory.net/rapid"
 )
 
@@ -493,12 +495,14 @@ func (m *machine) check(t *rapid.T) {
 	}
 }
 
-// TestMain reduces the number of checks of random tests, because each check of TestModel takes
-// long. .ci/run simulation sets a higher number.
+// TestMain sets the default number of checks of random tests, because each check of TestModel takes long. With -short,
+// rapid runs a fifth of them.
 func TestMain(m *testing.M) {
-	if os.Getenv("RAPID_CHECKS") == "" {
-		_ = flag.Set("rapid.checks", "30") // a valid number, so there is no error
+	checks := "15"
+	if effort.Long {
+		checks = "150"
 	}
+	_ = flag.Set("rapid.checks", checks) // a valid number, so there is no error
 	os.Exit(m.Run())
 }
 

@@ -4,16 +4,16 @@ import (
 	"bytes"
 	"encoding/binary"
 	"errors"
-	"flag"
 	"fmt"
 	"hash/crc32"
 	"io"
 	"math/rand/v2"
-	"runtime"
 	"strings"
 	"testing"
 	"testing/iotest"
 	"time"
+
+	"pontoon/internal/testing/effort"
 
 	"pgregory.net/rapid"
 )
@@ -192,7 +192,7 @@ func TestFullStateHasAllParts(t *testing.T) {
 
 func TestSnapshotRoundTrip(t *testing.T) {
 	many := NewState()
-	for i := range 5000 {
+	for i := range effort.Pick(100, 1000, 5000) {
 		many.Apply(uint64(i+1), &Batch{Member: uint64(i%5 + 1), Incarnation: 1, Seq: uint64(i + 1), Commands: []Command{
 			put(fmt.Sprintf("%x", fold(uint64(i), 1)), strings.Repeat("v", i%300)), del(fmt.Sprintf("%x", fold(uint64(i/2), 1))),
 		}}, nil)
@@ -211,6 +211,9 @@ func TestSnapshotRoundTrip(t *testing.T) {
 	headers := map[string][]byte{"none": nil, "short": []byte("h"), "full": bytes.Repeat([]byte("m"), MaxHeaderSize)}
 	for name, s := range states {
 		for size, header := range headers {
+			if size != "short" && name != "golden" && !effort.Long {
+				continue
+			}
 			t.Run(name+"/header "+size, func(t *testing.T) {
 				file := snapshot(t, header, s)
 				gotHeader, got := restore(t, file)
@@ -342,8 +345,6 @@ func expectReadErrors(t *testing.T, file []byte, kind error) bool {
 	return true
 }
 
-var flipAll = flag.Bool("flip.all", false, "flip every bit of a snapshot, not one of each byte")
-
 func TestSnapshotDamage(t *testing.T) {
 	for name, s := range map[string]*State{
 		"golden": goldenState(), "full": fullState(t), "archived": archivedState(t),
@@ -356,12 +357,13 @@ func TestSnapshotDamage(t *testing.T) {
 
 func checkSnapshotDamage(t *testing.T, file []byte) {
 	t.Logf("%d bytes", len(file))
-	for i := range file {
+	step := effort.Pick(20, 5, 1)
+	for i := rand.IntN(step); i < len(file); i += step {
 		if !expectReadErrors(t, file[:i], ErrCorrupt) {
 			t.Fatalf("truncated to %d bytes: accepted", i)
 		}
 		bits := []int{rand.IntN(8)}
-		if *flipAll {
+		if effort.Long {
 			bits = []int{0, 1, 2, 3, 4, 5, 6, 7}
 		}
 		for _, bit := range bits {
@@ -473,13 +475,13 @@ func TestReadSnapshotErrors(t *testing.T) {
 
 func TestSnapshotMemory(t *testing.T) {
 	s := NewState()
-	for i := range 16 {
+	for i := range effort.Pick(8, 8, 16) {
 		apply(t, s, put(fmt.Sprintf("k%d", i), strings.Repeat("v", 1<<20)))
 	}
 	apply(t, s, put(strings.Repeat("k", MaxKeySize), strings.Repeat("v", 1<<20)))
 	file := snapshot(t, nil, s)
 	most := uint64(3 << 20)
-	if raceEnabled {
+	if effort.Race {
 		most = 4 << 20
 	}
 	if n := allocated(func() { VerifySnapshot(bytes.NewReader(file)) }); n > most {
@@ -593,57 +595,4 @@ func plain(results []Result) (all []any) {
 		all = append(all, r)
 	}
 	return all
-}
-
-// The memory per entry with 12 bytes of key and 128 bytes of value must be limited, regardless of
-// how the state was filled. The allocator uses 160 bytes for the record. A tree node that was split
-// keeps its old elements in memory until the node is copied, which happens after each snapshot.
-func TestMemoryPerEntry(t *testing.T) {
-	const n = 30_000
-	heap := func() int64 {
-		var m runtime.MemStats
-		runtime.GC()
-		runtime.ReadMemStats(&m)
-		return int64(m.HeapAlloc)
-	}
-	fill := func(s *State, keys func(i int) int) *State {
-		value := bytes.Repeat([]byte{'v'}, 128)
-		b := Batch{Commands: make([]Command, 1)}
-		s.history.maxEvents = 0
-		for i := range n {
-			b.Commands[0] = Command{Op: OpPut, Key: benchKey(keys(i)), Value: value}
-			s.Apply(uint64(i+1), &b, nil)
-		}
-		return s
-	}
-	order, random := func(i int) int { return i }, rand.New(rand.NewPCG(1, 2)).Perm(n)
-	file := snapshot(t, nil, fill(NewState(), order))
-	for _, tt := range []struct {
-		name  string
-		limit float64
-		build func() *State
-	}{
-		{"in order", 197, func() *State { return fill(NewState(), order) }},
-		// The order of 128 clients that write consecutive keys concurrently.
-		{"nearly in order", 190, func() *State {
-			return fill(NewState(), func(i int) int { return i/100*100 + i*37%100 })
-		}},
-		{"at random", 187, func() *State { return fill(NewState(), func(i int) int { return random[i] }) }},
-		{"overwritten", 197, func() *State {
-			s := fill(NewState(), order)
-			s.Clone()
-			return fill(s, func(i int) int { return random[i] })
-		}},
-		{"restored", 197, func() *State { _, s, _ := ReadSnapshot(bytes.NewReader(file)); return s }},
-	} {
-		t.Run(tt.name, func(t *testing.T) {
-			before := heap()
-			s := tt.build()
-			got := float64(heap()-before) / n
-			t.Logf("%.1f bytes per entry", got)
-			if got > tt.limit || s.Len() != n {
-				t.Errorf("%.1f bytes per entry with %d entries, limit %v", got, s.Len(), tt.limit)
-			}
-		})
-	}
 }

@@ -309,6 +309,9 @@ func TestTxnMovesImplicitLease(t *testing.T) {
 }
 
 func TestTxnTooLarge(t *testing.T) {
+	if testing.Short() {
+		t.Skip("needs large states")
+	}
 	fill := func(n, size int) *State {
 		s := NewState()
 		b := Batch{}

@@ -96,6 +96,9 @@ func TestStalledFollowers(t *testing.T) {
 
 // Members pass leadership on less and less often if this does not help.
 func TestLeadershipIsNotPassedAroundForever(t *testing.T) {
+	if testing.Short() {
+		t.Skip("simulates the ticks of two hours")
+	}
 	n := newLeader(t)
 	n.append(t, 10)
 	perHour := func() (count int) {

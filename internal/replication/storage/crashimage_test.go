@@ -1,3 +1,5 @@
+//go:build long
+
 package storage
 
 import (
@@ -31,13 +33,6 @@ type promise struct {
 	Removed     string            `json:"removed"`            // "", "may" or "is"
 	Hash        map[uint64]uint64 `json:"hash,omitempty"`     // of the data in each snapshot: index → hash
 	Served      bool              `json:"served,omitempty"`   // the data directory is complete
-}
-
-func crashEntry(index, term uint64) *raftpb.Entry {
-	e := entry(index, term)
-	value := strings.Repeat(fmt.Sprint(index, "/", term, ","), int(index*index%11)*20+1)
-	e.Data = testBatch(fmt.Sprint("key", index%7), value)
-	return e
 }
 
 // crashLife is the member whose writes are recorded. It runs in a separate process.

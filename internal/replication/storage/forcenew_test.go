@@ -23,9 +23,7 @@ func writeLagging(t *testing.T, last uint64, learner bool) (dir string, table *m
 	table = threeMembers()
 	table.Members[0].Learner = learner
 	d := openTestDir(t, t.TempDir())
-	if err := d.Bootstrap(1, table, kv.NewStore()); err != nil {
-		t.Fatal(err)
-	}
+	must(t, d.Bootstrap(1, table, kv.NewStore()))
 	d.mustLoad(t)
 	var entries []*raftpb.Entry
 	for i := uint64(2); i <= last; i++ {
@@ -39,7 +37,6 @@ func writeLagging(t *testing.T, last uint64, learner bool) (dir string, table *m
 // After a crash at any step, the next start has either the old files or the new ones, and all
 // entries.
 func TestForceNewCluster(t *testing.T) {
-	disktest.SmallSegments(t, 1<<16)
 	const last = 20
 	from, old := writeLagging(t, last, false)
 	d := openTestDir(t, from)
@@ -48,9 +45,7 @@ func TestForceNewCluster(t *testing.T) {
 	if err == nil {
 		err = d.writeForced(next)
 	}
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	begun := disktest.Copy(t, from)
 	d.mustClose(t)
 	for steps := -1; steps <= len(d.forceNewSteps()); steps++ {
@@ -62,9 +57,7 @@ func TestForceNewCluster(t *testing.T) {
 		for _, step := range d.forceNewSteps()[:max(steps, 0)] {
 			err = errors.Join(err, step())
 		}
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		d = openTestDir(t, dir)
 		r, err := d.Load()
 		if err != nil {
@@ -108,16 +101,13 @@ func checkForced(t *testing.T, r *Loaded, old *membership.Table, last uint64) {
 
 // A new cluster can be forced repeatedly, also from a learner.
 func TestForceNewClusterTwice(t *testing.T) {
-	disktest.SmallSegments(t, 1<<16)
 	dir, old := writeLagging(t, 20, true)
 	clusters := []uint64{old.ClusterID}
 	for range 3 {
 		d := openTestDir(t, dir)
 		r := d.mustLoad(t)
 		table, err := d.ForceNewCluster(r)
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		if !slices.Equal(table.Continues, clusters) || !slices.Equal(table.Voters(), []uint64{1}) {
 			t.Errorf("%+v, want one voter, continuing the clusters %x", table, clusters)
 		}
@@ -129,25 +119,18 @@ func TestForceNewClusterTwice(t *testing.T) {
 // A member whose log contains its own removal can form a new cluster, unless the removal is known to
 // be committed.
 func TestForceNewClusterDuringRemoval(t *testing.T) {
-	disktest.SmallSegments(t, 1<<16)
 	cc, err := membership.EncodeChange(membership.TableChange{
 		Version: membership.ChangeVersion, Op: membership.OpRemove, Member: membership.Member{ID: 1}})
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	data, err := proto.Marshal(cc)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	dir, old := writeLagging(t, 20, false)
 	d := openTestDir(t, dir)
 	defer d.mustClose(t)
 	r := d.mustLoad(t)
 	r.add(raftpb.EntryConfChangeV2, data)
 	next, err := r.forcedCluster()
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	checkForced(t, next, old, 20)
 
 	r.Hard.Commit = new(r.Last())

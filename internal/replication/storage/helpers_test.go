@@ -3,8 +3,11 @@ package storage
 import (
 	"errors"
 	"fmt"
+	"os"
+	"strings"
 	"testing"
 
+	"go.etcd.io/etcd/server/v3/storage/wal"
 	"go.etcd.io/raft/v3/raftpb"
 	"go.uber.org/zap"
 	"google.golang.org/protobuf/proto"
@@ -12,6 +15,19 @@ import (
 	"pontoon/internal/base/membership"
 	"pontoon/internal/data/kv"
 )
+
+func TestMain(m *testing.M) {
+	wal.SegmentSizeBytes = 1 << 16 // reading a segment of the usual size would take longer than most tests
+	os.Exit(m.Run())
+}
+
+// must ends the test if there is an error.
+func must(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
 
 var quietLog = zap.NewNop()
 
@@ -34,6 +50,13 @@ func entry(index, term uint64) *raftpb.Entry {
 	return &raftpb.Entry{Type: raftpb.EntryNormal.Enum(), Index: new(index), Term: new(term), Data: testBatch("k", "v")}
 }
 
+func crashEntry(index, term uint64) *raftpb.Entry {
+	e := entry(index, term)
+	value := strings.Repeat(fmt.Sprint(index, "/", term, ","), int(index*index%11)*20+1)
+	e.Data = testBatch(fmt.Sprint("key", index%7), value)
+	return e
+}
+
 func testBatch(key, value string) []byte {
 	put := &kv.Command{Op: kv.OpPut, Key: key, Value: []byte(value)}
 	return kv.AppendBatch(nil, 0, 0, 0, kv.AppendCommand(nil, put))
@@ -42,9 +65,7 @@ func testBatch(key, value string) []byte {
 func openTestDir(t *testing.T, dir string) *Store {
 	t.Helper()
 	d, err := Open(dir, 1, 2, quietLog)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	t.Cleanup(func() { d.Close() })
 	return d
 }
@@ -53,34 +74,26 @@ func openTestDir(t *testing.T, dir string) *Store {
 func newTestDir(t *testing.T, dir string) (*Store, *Loaded) {
 	t.Helper()
 	d := openTestDir(t, dir)
-	if err := d.Bootstrap(1, singleMember(), kv.NewStore()); err != nil {
-		t.Fatal(err)
-	}
+	must(t, d.Bootstrap(1, singleMember(), kv.NewStore()))
 	return d, d.mustLoad(t)
 }
 
 func (d *Store) mustLoad(t *testing.T) *Loaded {
 	t.Helper()
 	r, err := d.Load()
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	return r
 }
 
 func (d *Store) mustSave(t *testing.T, hs *raftpb.HardState, ents ...*raftpb.Entry) {
 	t.Helper()
-	if err := d.Save(hs, ents); err != nil {
-		t.Fatal(err)
-	}
+	must(t, d.Save(hs, ents))
 }
 
 // mustSnapshot writes a snapshot and records it in the log.
 func (d *Store) mustSnapshot(t *testing.T, h SnapshotHeader, state *kv.State) {
 	t.Helper()
-	if err := errors.Join(second(d.WriteSnapshot(h, state)), d.SaveSnapshot(h.Raft().Metadata)); err != nil {
-		t.Fatal(err)
-	}
+	must(t, errors.Join(second(d.WriteSnapshot(h, state)), d.SaveSnapshot(h.Raft().Metadata)))
 }
 
 // mustPurge deletes old snapshots and the released part of the log, as a member does after each
@@ -88,29 +101,21 @@ func (d *Store) mustSnapshot(t *testing.T, h SnapshotHeader, state *kv.State) {
 func (d *Store) mustPurge(t *testing.T) {
 	t.Helper()
 	if oldest := d.OldestSnapshot(); oldest > 0 {
-		if err := errors.Join(d.Release(oldest), d.Purge(oldest)); err != nil {
-			t.Fatal(err)
-		}
+		must(t, errors.Join(d.Release(oldest), d.Purge(oldest)))
 	}
 }
 
 func (d *Store) mustClose(t *testing.T) {
 	t.Helper()
-	if err := d.Close(); err != nil {
-		t.Fatal(err)
-	}
+	must(t, d.Close())
 }
 
 // changeEntry returns the log entry of a membership change.
 func changeEntry(t *testing.T, index, term uint64, op membership.Op, m membership.Member) *raftpb.Entry {
 	t.Helper()
 	cc, err := membership.EncodeChange(membership.TableChange{Version: membership.ChangeVersion, Op: op, Member: m})
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	data, err := proto.Marshal(cc)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	return &raftpb.Entry{Type: raftpb.EntryConfChangeV2.Enum(), Term: new(term), Index: new(index), Data: data}
 }

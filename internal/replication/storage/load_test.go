@@ -29,9 +29,7 @@ import (
 func newThreeMembers(t *testing.T) (*Store, *Loaded) {
 	t.Helper()
 	d := openTestDir(t, filepath.Join(t.TempDir(), "data"))
-	if err := d.Bootstrap(1, threeMembers(), kv.NewStore()); err != nil {
-		t.Fatal(err)
-	}
+	must(t, d.Bootstrap(1, threeMembers(), kv.NewStore()))
 	return d, d.mustLoad(t)
 }
 
@@ -91,18 +89,12 @@ func TestHoleInLogIsDamage(t *testing.T) {
 	d.mustClose(t)
 	name := disktest.Segments(t, d.Dir)[0]
 	whole, err := os.ReadFile(name)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	f, err := os.Create(name)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	head, tail := whole[:4096], whole[holeEnd:holeEnd+4096]
 	err = errors.Join(second(f.Write(head)), second(f.WriteAt(tail, holeEnd)), f.Truncate(2*holeEnd), f.Close())
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	if _, err := readLog(d.LogDir()); err == nil || !strings.Contains(err.Error(), "followed by a later one") {
 		t.Errorf("got %v, want an error about a later write", err)
 	}
@@ -111,7 +103,6 @@ func TestHoleInLogIsDamage(t *testing.T) {
 // If the size of a record's padding is wrong, the record itself is valid, but the next one cannot be read.
 // It must not look like an incomplete write at the end of the log.
 func TestPaddingIsDamaged(t *testing.T) {
-	disktest.SmallSegments(t, 1<<16)
 	d, _ := newTestDir(t, t.TempDir())
 	for i := uint64(2); i <= 4; i++ {
 		d.mustSave(t, hardState(1<<14, 1, 1), entry(i, 1<<14)) // this term makes all hard states need padding
@@ -119,9 +110,7 @@ func TestPaddingIsDamaged(t *testing.T) {
 	d.mustClose(t)
 	name := disktest.Segments(t, d.Dir)[0]
 	whole, err := os.ReadFile(name)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	padded := 0
 	for _, r := range framesOf(whole) {
 		if whole[r.data-1] == 0 {
@@ -130,9 +119,7 @@ func TestPaddingIsDamaged(t *testing.T) {
 		padded++
 		bad := bytes.Clone(whole)
 		bad[r.data-1] = 0
-		if err := os.WriteFile(name, bad, 0o600); err != nil {
-			t.Fatal(err)
-		}
+		must(t, os.WriteFile(name, bad, 0o600))
 		if c, err := readLog(d.LogDir()); err == nil {
 			t.Errorf("without the padding of the record at %d, the log ends with entry %d", r.data, c.last.GetIndex())
 		}
@@ -165,9 +152,7 @@ func TestFailedWriteLeavesNoMark(t *testing.T) {
 func TestWriteWithoutHardStateIsDropped(t *testing.T) {
 	w := writeLog(t, 10, 5)
 	mark, err := os.ReadFile(filepath.Join(w.dir, "synced"))
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	d := openTestDir(t, w.dir)
 	d.mustLoad(t)
 	d.mustSave(t, hardState(5, 0, 10), crashEntry(11, 5))
@@ -191,9 +176,7 @@ func TestForgedEntries(t *testing.T) {
 	other := writeLog(t, 40, 20)
 	w := writeLog(t, 10, 5)
 	mark, err := os.ReadFile(filepath.Join(w.dir, "synced"))
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	d := openTestDir(t, w.dir)
 	d.mustLoad(t)
 	end := len(disktest.Used(t, disktest.Segments(t, w.dir)[0]))
@@ -216,15 +199,11 @@ func TestDirectoryNamedLikeAPattern(t *testing.T) {
 	base := t.TempDir()
 	mine, other := filepath.Join(base, "node[1]"), filepath.Join(base, "node1")
 	w := writeLog(t, 10, 5)
-	if err := os.Rename(w.dir, mine); err != nil {
-		t.Fatal(err)
-	}
+	must(t, os.Rename(w.dir, mine))
 	files := []string{"wal.old/x", "wal.new/x", "snap/spare.tmp", "incarnation.tmp"}
 	for _, f := range files {
 		f = filepath.Join(other, f)
-		if err := errors.Join(os.MkdirAll(filepath.Dir(f), 0o700), os.WriteFile(f, nil, 0o600)); err != nil {
-			t.Fatal(err)
-		}
+		must(t, errors.Join(os.MkdirAll(filepath.Dir(f), 0o700), os.WriteFile(f, nil, 0o600)))
 	}
 	if last, err := w.reload(t, mine); err != nil || last != 10 {
 		t.Errorf("%d, %v", last, err)
@@ -268,18 +247,14 @@ func TestNewerSnapshotIsNotDamaged(t *testing.T) {
 	d, _ := newThreeMembers(t)
 	path := d.SnapshotPath(1)
 	b, err := os.ReadFile(path)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	for _, validChecksum := range []bool{false, true} {
 		b[8] = 2 // the version
 		if validChecksum {
 			body := b[:len(b)-4]
 			b = binary.LittleEndian.AppendUint32(body, crc32.Checksum(body, crc32.MakeTable(crc32.Castagnoli)))
 		}
-		if err := errors.Join(d.Close(), os.WriteFile(path, b, 0o600)); err != nil {
-			t.Fatal(err)
-		}
+		must(t, errors.Join(d.Close(), os.WriteFile(path, b, 0o600)))
 		d = openTestDir(t, d.Dir)
 		if _, err = d.Load(); !errors.Is(err, ErrRefused) || errors.Is(err, ErrDamaged) == validChecksum {
 			t.Errorf("valid checksum %v: %v", validChecksum, err)
@@ -358,9 +333,7 @@ func TestEitherSnapshotIsEnough(t *testing.T) {
 func TestSentSnapshotIsReportedSent(t *testing.T) {
 	d := openTestDir(t, writeLog(t, 10, 5).dir)
 	f, err := d.OpenSnapshot(5)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	m := snap.NewMessage(&raftpb.Message{Type: raftpb.MsgSnap.Enum()}, f, f.Size)
 	s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if _, err := io.Copy(io.Discard, r.Body); err != nil {
@@ -369,9 +342,7 @@ func TestSentSnapshotIsReportedSent(t *testing.T) {
 	}))
 	defer s.Close()
 	resp, err := http.Post(s.URL, "", struct{ io.Reader }{struct{ io.ReadCloser }{m.ReadCloser}})
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	resp.Body.Close()
 	m.ReadCloser.Close() // as net/http does
 	m.CloseWithError(nil)

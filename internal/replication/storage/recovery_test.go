@@ -15,7 +15,6 @@ import (
 
 // If a crash interrupts any step of the start of a recovery, the member continues it.
 func TestRecoveryInterrupted(t *testing.T) {
-	disktest.SmallSegments(t, 1<<16)
 	w := writeLog(t, 30, 20)
 	three := threeMembers()
 	three.ClusterID = singleMember().ClusterID
@@ -25,21 +24,15 @@ func TestRecoveryInterrupted(t *testing.T) {
 	for steps := 0; ; steps++ {
 		dir := disktest.Copy(t, w.dir)
 		d := openTestDir(t, dir)
-		if err := d.openMark(); err != nil {
-			t.Fatal(err)
-		}
+		must(t, d.openMark())
 		a := &recoveryFile{Term: d.mark.term, Cluster: d.owner.cluster, Member: d.owner.member, Number: 1}
-		if err := d.writeRecovery(a); err != nil {
-			t.Fatal(err)
-		}
+		must(t, d.writeRecovery(a))
 		all := d.recoverySteps(a)
 		if steps > len(all) {
 			break
 		}
 		for _, step := range all[:steps] {
-			if err := step(); err != nil {
-				t.Fatal(err)
-			}
+			must(t, step())
 		}
 		dir = disktest.Copy(t, dir)
 		d.mustClose(t)
@@ -69,7 +62,6 @@ func TestRecoveryInterrupted(t *testing.T) {
 // If a crash follows the entry that completes a recovery, the next start ends it. If there are only
 // entries of terms in which the member must not vote, the recovery continues.
 func TestRecoveryEndsAtStart(t *testing.T) {
-	disktest.SmallSegments(t, 1<<16)
 	for _, x := range []struct {
 		term uint64 // the log ends in term 1
 		want bool
@@ -77,9 +69,7 @@ func TestRecoveryEndsAtStart(t *testing.T) {
 		w := writeLog(t, 10)
 		d := openTestDir(t, w.dir)
 		a := &recoveryFile{Term: x.term, Cluster: singleMember().ClusterID, Member: 1, Number: 1, Moved: true}
-		if err := d.writeRecovery(a); err != nil {
-			t.Fatal(err)
-		}
+		must(t, d.writeRecovery(a))
 		for range 2 {
 			r, err := d.Load()
 			if err != nil || (r.Recovering != 0) != x.want {
@@ -100,16 +90,13 @@ func TestRecoveryEndsAtStart(t *testing.T) {
 // If the log is damaged again before the member has caught up, the member remembers the term of the first recovery: it
 // may have voted in all terms until then, which the new log does not show.
 func TestSecondDamageKeepsTerm(t *testing.T) {
-	disktest.SmallSegments(t, 1<<16)
 	w := writeLog(t, 30, 20)
 	three := threeMembers()
 	three.ClusterID = singleMember().ClusterID
 	d := openTestDir(t, w.dir)
 	earlier := recoveryFile{Term: 9, Cluster: three.ClusterID, Member: 1, Number: 1, Moved: true}
 	earlierLog := filepath.Join(w.dir, "damaged-1", "wal")
-	if err := errors.Join(d.writeRecovery(&earlier), os.MkdirAll(earlierLog, 0o700)); err != nil {
-		t.Fatal(err)
-	}
+	must(t, errors.Join(d.writeRecovery(&earlier), os.MkdirAll(earlierLog, 0o700)))
 	d.mustClose(t)
 	segment := disktest.Segments(t, w.dir)[0]
 	end := len(disktest.Used(t, segment))
@@ -117,9 +104,7 @@ func TestSecondDamageKeepsTerm(t *testing.T) {
 	d = openTestDir(t, w.dir)
 	defer d.mustClose(t)
 	r, err := d.LoadOrRecover(func() *membership.Table { return three })
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	if r.Recovering != earlier.Term || r.Hard.GetTerm() != earlier.Term+1 || len(r.Entries) > 0 {
 		t.Errorf("no vote up to term %d, now in term %d with %d entries; want terms %d and %d, and no entries",
 			r.Recovering, r.Hard.GetTerm(), len(r.Entries), earlier.Term, earlier.Term+1)
@@ -131,18 +116,13 @@ func TestSecondDamageKeepsTerm(t *testing.T) {
 
 // A damaged file must not allow the member to vote.
 func TestDamagedRecoveryFileIsRefused(t *testing.T) {
-	disktest.SmallSegments(t, 1<<16)
 	w := writeLog(t, 10)
 	d := openTestDir(t, w.dir)
 	a := &recoveryFile{Term: 9, Cluster: singleMember().ClusterID, Member: 1, Number: 1, Moved: true}
-	if err := d.writeRecovery(a); err != nil {
-		t.Fatal(err)
-	}
+	must(t, d.writeRecovery(a))
 	d.mustClose(t)
 	good, err := os.ReadFile(filepath.Join(w.dir, "recovering"))
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	tried := 0
 	for bit := range len(good) * 8 {
 		bad := slices.Clone(good)
@@ -152,9 +132,7 @@ func TestDamagedRecoveryFileIsRefused(t *testing.T) {
 			all = append(all, good[:bit/8])
 		}
 		for _, b := range all {
-			if err := os.WriteFile(filepath.Join(w.dir, "recovering"), b, 0o600); err != nil {
-				t.Fatal(err)
-			}
+			must(t, os.WriteFile(filepath.Join(w.dir, "recovering"), b, 0o600))
 			tried++
 			_, err := Open(w.dir, 1, 2, quietLog)
 			if !errors.Is(err, ErrRefused) || !strings.Contains(err.Error(), "recovering") {
@@ -192,9 +170,7 @@ func TestCheckRecovery(t *testing.T) {
 	} {
 		d := &Store{Dir: t.TempDir(), id: 1, owner: x.owner, mark: syncMark{term: x.term}}
 		if x.earlier != 0 {
-			if err := d.Recover(x.earlier); err != nil {
-				t.Fatal(err)
-			}
+			must(t, d.Recover(x.earlier))
 		}
 		if err := d.checkRecovery(x.table); !strings.Contains(fmt.Sprint(err), x.want) {
 			t.Errorf("%v, want %q", err, x.want)

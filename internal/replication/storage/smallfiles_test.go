@@ -14,17 +14,13 @@ func TestSmallFilesGolden(t *testing.T) {
 	dir := t.TempDir()
 	d := openTestDir(t, dir)
 	// The format of operators who follow the hint in the error.
-	if err := os.WriteFile(filepath.Join(dir, "incarnation"), []byte("9000000000000000041\n"), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	must(t, os.WriteFile(filepath.Join(dir, "incarnation"), []byte("9000000000000000041\n"), 0o600))
 	incarnation, err := d.NextIncarnation(0)
 	if err != nil || incarnation < 9000000000000000042 {
 		t.Errorf("incarnation %d, %v", incarnation, err)
 	}
 	a := &recoveryFile{Term: 7, Cluster: 0xfedcba9876543211, Member: 3, Number: 2, Moved: true}
-	if err := d.writeRecovery(a); err != nil {
-		t.Fatal(err)
-	}
+	must(t, d.writeRecovery(a))
 	for name, want := range map[string]string{
 		"format":      addChecksum(fmt.Sprint(format)),
 		"incarnation": addChecksum(fmt.Sprint(incarnation)),
@@ -47,9 +43,7 @@ func TestSmallFilesDiskFails(t *testing.T) {
 	} {
 		d := openTestDir(t, t.TempDir())
 		// A directory can be opened, but not read or written.
-		if err := os.Mkdir(filepath.Join(d.Dir, name), 0o700); err != nil {
-			t.Fatal(err)
-		}
+		must(t, os.Mkdir(filepath.Join(d.Dir, name), 0o700))
 		if err := start(d); !errors.Is(err, ErrDisk) || !strings.Contains(err.Error(), name) {
 			t.Errorf("%s: %v", name, err)
 		}
@@ -81,9 +75,7 @@ func TestMemberNumber(t *testing.T) {
 	if again := number(); again != first {
 		t.Errorf("%d, then %d", first, again)
 	}
-	if err := os.WriteFile(d.NumberPath(), []byte("12 3"), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	must(t, os.WriteFile(d.NumberPath(), []byte("12 3"), 0o600))
 	if again := number(); again == first || again == 12 {
 		t.Errorf("%d, although the file was damaged", again)
 	}

@@ -25,13 +25,9 @@ func TestReceivedSnapshotsAreVerified(t *testing.T) {
 		state := kv.NewState()
 		state.SetApplied(applied)
 		header, err := json.Marshal(h)
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		var b bytes.Buffer
-		if err := kv.WriteSnapshot(&b, header, state); err != nil {
-			t.Fatal(err)
-		}
+		must(t, kv.WriteSnapshot(&b, header, state))
 		return b.Bytes()
 	}
 	fileWith := func(m membership.Member) []byte {
@@ -83,19 +79,13 @@ func TestReceivedSnapshotsAreVerified(t *testing.T) {
 	// The file that raft knows is replaced only if it is damaged.
 	other := file(SnapshotHeader{Index: at, Term: 2, Members: table}, at)
 	for _, b := range [][]byte{good, other} {
-		if err := d.ReceiveSnapshot(at, bytes.NewReader(b), fits); err != nil {
-			t.Fatal(err)
-		}
+		must(t, d.ReceiveSnapshot(at, bytes.NewReader(b), fits))
 	}
 	if h, err := d.VerifySnapshot(at); err != nil || h.Term != 1 {
 		t.Errorf("an intact file was replaced: %+v %v", h, err)
 	}
-	if err := os.WriteFile(d.SnapshotPath(at), []byte("damaged"), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	if err := d.ReceiveSnapshot(at, bytes.NewReader(good), fits); err != nil {
-		t.Fatal(err)
-	}
+	must(t, os.WriteFile(d.SnapshotPath(at), []byte("damaged"), 0o600))
+	must(t, d.ReceiveSnapshot(at, bytes.NewReader(good), fits))
 	if _, err := d.VerifySnapshot(at); err != nil {
 		t.Errorf("a damaged file was not replaced: %v", err)
 	}
@@ -144,19 +134,13 @@ func TestBootstrapInterrupted(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			dir := t.TempDir()
-			if err := leave(dir); err != nil {
-				t.Fatal(err)
-			}
+			must(t, leave(dir))
 			d := openTestDir(t, dir)
 			if !d.Exists() {
-				if err := d.Bootstrap(1, singleMember(), kv.NewStore()); err != nil {
-					t.Fatal(err)
-				}
+				must(t, d.Bootstrap(1, singleMember(), kv.NewStore()))
 			}
 			r, err := d.LoadOrRecover(d.SalvageTable)
-			if err != nil {
-				t.Fatal(err)
-			}
+			must(t, err)
 			if _, err := d.NextIncarnation(r.SeenIncarnation()); err != nil {
 				t.Fatal(err)
 			}

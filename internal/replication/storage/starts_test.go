@@ -42,18 +42,14 @@ func TestStartsAreRecorded(t *testing.T) {
 	var all Starts
 	for range 3 {
 		next, err := d.NextIncarnation(0)
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		all = append(all, next)
 	}
 	starts, err := d.readStarts()
 	if err != nil || !starts.Know(all[0]) || !starts.Know(all[2]) || starts.Know(all[2]-1) || starts.Know(all[2]+1) {
 		t.Errorf("%v, %v; want %v", starts, err, all)
 	}
-	if err := os.WriteFile(d.incarnationPath(), []byte(addChecksum("9000000000000000000")), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	must(t, os.WriteFile(d.incarnationPath(), []byte(addChecksum("9000000000000000000")), 0o600))
 	if starts, err := d.readStarts(); err != nil || !starts.Know(all[2]+1) || starts.Last() != 9000000000000000000 {
 		t.Errorf("after the replacement: %v, %v", starts, err)
 	}

@@ -111,9 +111,7 @@ func TestIncarnationsIncrease(t *testing.T) {
 	const copied = "3"    // from an older copy
 	for _, before := range []string{"", "", addChecksum(copied), addChecksum(fmt.Sprint(ahead)), ""} {
 		if before != "" {
-			if err := os.WriteFile(path, []byte(before), 0o600); err != nil {
-				t.Fatal(err)
-			}
+			must(t, os.WriteFile(path, []byte(before), 0o600))
 		}
 		d := openTestDir(t, dir)
 		got, err := d.NextIncarnation(0)
@@ -134,9 +132,7 @@ func TestIncarnationsIncrease(t *testing.T) {
 		"", "x\n", "-1\n", "1", "1 2\n", "99999999999999999999\n", "\x00\x00",
 		addChecksum("x"), strings.Replace(addChecksum("7"), "7", "6", 1), addChecksum("12")[1:],
 	} {
-		if err := os.WriteFile(filepath.Join(dir, "incarnation"), []byte(damage), 0o600); err != nil {
-			t.Fatal(err)
-		}
+		must(t, os.WriteFile(filepath.Join(dir, "incarnation"), []byte(damage), 0o600))
 		d := openTestDir(t, dir)
 		if _, err := d.NextIncarnation(0); !errors.Is(err, ErrRefused) || !strings.Contains(err.Error(), "incarnation") {
 			t.Errorf("%q: %v", damage, err)
@@ -146,9 +142,7 @@ func TestIncarnationsIncrease(t *testing.T) {
 	// If there is a log, the last incarnation is unknown without the file.
 	w := writeLog(t, 3)
 	d := openTestDir(t, w.dir)
-	if err := os.Remove(filepath.Join(w.dir, "incarnation")); err != nil {
-		t.Fatal(err)
-	}
+	must(t, os.Remove(filepath.Join(w.dir, "incarnation")))
 	if _, err := d.NextIncarnation(0); !errors.Is(err, ErrRefused) || !strings.Contains(err.Error(), "is missing") {
 		t.Errorf("without the file: %v", err)
 	}
@@ -156,20 +150,14 @@ func TestIncarnationsIncrease(t *testing.T) {
 
 func TestLeftoversAreCleared(t *testing.T) {
 	dir := t.TempDir()
-	if err := os.MkdirAll(filepath.Join(dir, "wal.new"), 0o700); err != nil {
-		t.Fatal(err)
-	}
-	if err := os.MkdirAll(filepath.Join(dir, "snap"), 0o700); err != nil {
-		t.Fatal(err)
-	}
+	must(t, os.MkdirAll(filepath.Join(dir, "wal.new"), 0o700))
+	must(t, os.MkdirAll(filepath.Join(dir, "snap"), 0o700))
 	keep := []string{"snap/0000000000000005.snap.db", "other"}
 	temporary := []string{
 		"snap/tmp123", "snap/0000000000000007.snap.db.tmp", "incarnation.tmp", "removed.tmp", "wal.new/x",
 	}
 	for _, name := range append(temporary, keep...) {
-		if err := os.WriteFile(filepath.Join(dir, name), []byte("x"), 0o600); err != nil {
-			t.Fatal(err)
-		}
+		must(t, os.WriteFile(filepath.Join(dir, name), []byte("x"), 0o600))
 	}
 	openTestDir(t, dir)
 	var left []string
@@ -189,12 +177,9 @@ func TestLeftoversAreCleared(t *testing.T) {
 }
 
 func TestRemovedMemberNeverStarts(t *testing.T) {
-	disktest.SmallSegments(t, 1<<16)
 	w := writeLog(t, 3)
 	d := openTestDir(t, w.dir)
-	if err := d.MarkRemoved("member 1 was removed"); err != nil {
-		t.Fatal(err)
-	}
+	must(t, d.MarkRemoved("member 1 was removed"))
 	d.mustClose(t)
 	for range 2 {
 		_, err := Open(w.dir, 1, 2, quietLog)
@@ -204,9 +189,7 @@ func TestRemovedMemberNeverStarts(t *testing.T) {
 	}
 	// A file that cannot be read must not allow the start.
 	path := filepath.Join(w.dir, "removed")
-	if err := errors.Join(os.Remove(path), os.Mkdir(path, 0o700)); err != nil {
-		t.Fatal(err)
-	}
+	must(t, errors.Join(os.Remove(path), os.Mkdir(path, 0o700)))
 	_, err := Open(w.dir, 1, 2, quietLog)
 	if !errors.Is(err, ErrRefused) || !strings.Contains(err.Error(), "may have been removed") {
 		t.Fatalf("a file that cannot be read: %v", err)
@@ -215,7 +198,6 @@ func TestRemovedMemberNeverStarts(t *testing.T) {
 
 // If the newest snapshot is damaged, the previous one and the log yield the same data.
 func TestDamagedSnapshotFallsBack(t *testing.T) {
-	disktest.SmallSegments(t, 1<<16)
 	w := writeLog(t, 60, 20, 40)
 	file := func(dir string, i int) string { return filepath.Join(dir, "snap", fmt.Sprintf("%016x.snap.db", i)) }
 	for name, damage := range map[string]func([]byte) []byte{
@@ -239,9 +221,7 @@ func TestDamagedSnapshotFallsBack(t *testing.T) {
 		}
 	}
 	dir := disktest.Copy(t, w.dir)
-	if err := os.Remove(file(dir, 40)); err != nil {
-		t.Fatal(err)
-	}
+	must(t, os.Remove(file(dir, 40)))
 	if err := os.Rename(file(dir, 20), file(dir, 40)); err != nil { // intact, but of another entry than the one in the log
 		t.Fatal(err)
 	}
@@ -266,9 +246,7 @@ func TestTruncatedLog(t *testing.T) {
 		}
 		dir = disktest.Copy(t, w.dir)
 		disktest.Rewrite(t, disktest.Segments(t, dir)[0], cut)
-		if err := os.Remove(filepath.Join(dir, "synced")); err != nil {
-			t.Fatal(err)
-		}
+		must(t, os.Remove(filepath.Join(dir, "synced")))
 		last, err := w.reload(t, dir)
 		switch {
 		case err != nil:
@@ -289,16 +267,13 @@ func TestTruncatedLog(t *testing.T) {
 
 // An incomplete last write is removed, and the log can be continued.
 func TestIncompleteWriteIsRepaired(t *testing.T) {
-	disktest.SmallSegments(t, 1<<16)
 	w := writeLog(t, 30)
 	d := openTestDir(t, w.dir)
 	d.mustLoad(t)
 	seg := disktest.Segments(t, w.dir)[0]
 	start := len(disktest.Used(t, seg))
 	mark, err := os.ReadFile(filepath.Join(w.dir, "synced")) // not updated yet when the write is interrupted
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	torn := entry(31, 1)
 	torn.Data = testBatch("key", strings.Repeat("torn", 1000))
 	d.mustSave(t, nil, torn)
@@ -338,7 +313,6 @@ func TestIncompleteWriteIsRepaired(t *testing.T) {
 }
 
 func TestLogWithMissingEntriesIsRefused(t *testing.T) {
-	disktest.SmallSegments(t, 1<<16)
 	refused := func(name string, dir string) {
 		t.Helper()
 		if last, err := (written{}).reload(t, dir); err == nil {
@@ -361,9 +335,7 @@ func TestLogWithMissingEntriesIsRefused(t *testing.T) {
 	for i := range disktest.Segments(t, w.dir) {
 		dir := disktest.Copy(t, w.dir)
 		names := disktest.Segments(t, dir)
-		if err := os.Remove(names[i]); err != nil {
-			t.Fatal(err)
-		}
+		must(t, os.Remove(names[i]))
 		needed := 0 // the segment with the entry after the newest snapshot
 		for j, n := range names {
 			var seq, first uint64
@@ -385,14 +357,9 @@ func TestLogWithMissingEntriesIsRefused(t *testing.T) {
 func TestLogWithoutMetadataIsRefused(t *testing.T) {
 	dir := t.TempDir()
 	openTestDir(t, dir).mustClose(t)
-	disktest.SmallSegments(t, 1<<16)
 	w, err := wal.Create(quietLog, filepath.Join(dir, "wal"), []byte("of another program"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := w.Close(); err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
+	must(t, w.Close())
 	d := openTestDir(t, dir)
 	if _, err := d.Load(); !errors.Is(err, ErrRefused) || !strings.Contains(err.Error(), "not written by this program") {
 		t.Fatalf("another program's log: %v", err)
@@ -432,7 +399,6 @@ func installed(t *testing.T, dir string, tailTerm uint64, look func(*Store)) {
 // because of their term, this member would vote for a candidate that lacks what the snapshot
 // contains.
 func TestInstallReplacesTheLog(t *testing.T) {
-	disktest.SmallSegments(t, 1<<16)
 	for _, tailTerm := range []uint64{2, 4} { // lower and higher than the snapshot's term
 		dir := t.TempDir()
 		installed(t, dir, tailTerm, nil)
@@ -448,7 +414,6 @@ func TestInstallReplacesTheLog(t *testing.T) {
 // If an installed snapshot is damaged, the old log must not be used instead: its entries were never
 // committed.
 func TestDamagedInstalledSnapshotIsRefused(t *testing.T) {
-	disktest.SmallSegments(t, 1<<16)
 	dir := t.TempDir()
 	installed(t, dir, 2, nil)
 	d := openTestDir(t, dir)
@@ -519,9 +484,7 @@ func TestPurgeAfterCloseChangesNothing(t *testing.T) {
 	d.mustLoad(t)
 	d.mustClose(t)
 	before := disktest.Segments(t, w.dir)
-	if err := d.Purge(80); err != nil {
-		t.Fatal(err)
-	}
+	must(t, d.Purge(80))
 	files, err := d.Snapshots()
 	if after := disktest.Segments(t, w.dir); err != nil || !slices.Equal(before, after) || !slices.Contains(files, 40) {
 		t.Errorf("%d of %d segments are left, and the snapshots %v, %v", len(after), len(before), files, err)
@@ -568,7 +531,6 @@ func (f readerFunc) Read(p []byte) (int, error) { return f(p) }
 
 // Install writes the hard state to the file, not only to a buffer.
 func TestInstallIsDurable(t *testing.T) {
-	disktest.SmallSegments(t, 1<<16)
 	dir := t.TempDir()
 	installed(t, dir, 2, func(d *Store) {
 		got, err := readLog(filepath.Join(disktest.Copy(t, dir), "wal"))
@@ -581,7 +543,6 @@ func TestInstallIsDurable(t *testing.T) {
 // Install replaces the log with two renames. After a crash at any point, there is the old log or
 // the new one.
 func TestInstallInterrupted(t *testing.T) {
-	disktest.SmallSegments(t, 1<<16)
 	before, after := t.TempDir(), t.TempDir()
 	installed(t, after, 2, nil)
 	d, _ := newTestDir(t, before)
@@ -613,9 +574,7 @@ func TestInstallInterrupted(t *testing.T) {
 		if strings.Contains(name, "half") {
 			steps = append(steps, os.RemoveAll(filepath.Join(dir, "wal.old")), os.Mkdir(filepath.Join(dir, "wal.old"), 0o700))
 		}
-		if err := errors.Join(steps...); err != nil {
-			t.Fatal(err)
-		}
+		must(t, errors.Join(steps...))
 		d := openTestDir(t, dir)
 		r, err := d.Load()
 		if err != nil {
@@ -635,9 +594,7 @@ func TestInstallInterrupted(t *testing.T) {
 // A purged snapshot file is reused for the next snapshot, which may be shorter.
 func TestPurgedSnapshotIsReused(t *testing.T) {
 	d := openTestDir(t, t.TempDir())
-	if err := os.Mkdir(d.LogDir(), 0o700); err != nil {
-		t.Fatal(err)
-	}
+	must(t, os.Mkdir(d.LogDir(), 0o700))
 	state := kv.NewState()
 	write := func(index uint64, state *kv.State) {
 		t.Helper()
@@ -654,25 +611,17 @@ func TestPurgedSnapshotIsReused(t *testing.T) {
 	disktest.Apply(t, long, e)
 	write(2, long)
 	before, err := os.Stat(d.SnapshotPath(2))
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	write(3, state)
-	if err := d.Purge(3); err != nil {
-		t.Fatal(err)
-	}
+	must(t, d.Purge(3))
 	write(4, state)
 	after, err := os.Stat(d.SnapshotPath(4))
 	if err != nil || !os.SameFile(before, after) || after.Size() >= before.Size() {
 		t.Fatalf("snapshot 4 is not the purged file, truncated: %v, %v", after, err)
 	}
 	f, err := d.OpenSnapshot(3)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := d.Purge(4); err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
+	must(t, d.Purge(4))
 	write(5, state)
 	head, err := kv.VerifySnapshot(f)
 	if h, herr := DecodeHeader(head); err != nil || herr != nil || h.Index != 3 {

@@ -15,6 +15,8 @@ import (
 	"strings"
 	"testing"
 
+	"pontoon/internal/testing/effort"
+
 	"go.etcd.io/raft/v3/raftpb"
 	"google.golang.org/protobuf/proto"
 
@@ -134,14 +136,10 @@ func (f *fixture) read(t *testing.T) map[string][]byte {
 		formatFile, "incarnation", "synced", "recovering", "removed", "wal/*.wal", "snap/*.snap.db",
 	} {
 		names, err := filepath.Glob(filepath.Join(f.dir, pattern))
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		for _, n := range names {
 			rel, err := filepath.Rel(f.dir, n)
-			if err != nil {
-				t.Fatal(err)
-			}
+			must(t, err)
 			if files[rel], err = os.ReadFile(n); err != nil {
 				t.Fatal(err)
 			}
@@ -164,15 +162,11 @@ func (f *fixture) restore(t *testing.T) {
 	t.Helper()
 	for name := range f.read(t) {
 		if f.files[name] == nil {
-			if err := os.Remove(filepath.Join(f.dir, name)); err != nil {
-				t.Fatal(err)
-			}
+			must(t, os.Remove(filepath.Join(f.dir, name)))
 		}
 	}
 	for name, b := range f.files {
-		if err := os.WriteFile(filepath.Join(f.dir, name), b, 0o600); err != nil {
-			t.Fatal(err)
-		}
+		must(t, os.WriteFile(filepath.Join(f.dir, name), b, 0o600))
 	}
 }
 
@@ -295,11 +289,7 @@ func TestDamageIsDetected(t *testing.T) {
 	if !*sweepAll {
 		t.Logf("-sweep.seed=%d", seed)
 		rng := rand.New(rand.NewPCG(seed, 0))
-		each := 8
-		if disktest.Race {
-			each = 1
-		}
-		all = sample(rng, all, each)
+		all = sample(rng, all, effort.Pick(1, 2, 24))
 	}
 	type count struct{ noticed, harmless, silent int }
 	counts := map[string]*count{}
@@ -313,9 +303,7 @@ func TestDamageIsDetected(t *testing.T) {
 		} else {
 			err = os.WriteFile(path, b, 0o600)
 		}
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		wrong, refusal := f.start(t)
 		kind := x.kind + " " + filepath.Dir(x.name) + "/" + filepath.Ext(x.name)
 		if !strings.Contains(x.name, "/") {
@@ -406,10 +394,7 @@ func TestDamageAfterPowerLoss(t *testing.T) {
 	}
 	tried, noticed, lost := 0, 0, 0
 	for kind, harm := range tries {
-		step := 32
-		if disktest.Race {
-			step = 256
-		}
+		step := effort.Pick(256, 128, 10)
 		for at := begin + rand.IntN(step); at < sure; at += step {
 			bad := bytes.Clone(whole)
 			if harm(bad, at); bytes.Equal(bad, whole) {
@@ -417,9 +402,7 @@ func TestDamageAfterPowerLoss(t *testing.T) {
 			}
 			tried++
 			f.restore(t)
-			if err := os.WriteFile(filepath.Join(f.dir, name), bad, 0o600); err != nil {
-				t.Fatal(err)
-			}
+			must(t, os.WriteFile(filepath.Join(f.dir, name), bad, 0o600))
 			wrong, refusal := f.start(t)
 			if wrong != "" {
 				if lost++; lost < 10 {

@@ -14,9 +14,7 @@ func TestSyncMarkGolden(t *testing.T) {
 		t.Errorf("encodes as\n%s, want\n%s", got, want)
 	}
 	b, err := hex.DecodeString(want)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	if got, whose, err := decodeSyncMark(b); err != nil || got != m || whose != o {
 		t.Errorf("decodes as %+v, %+v, %v", got, whose, err)
 	}

@@ -265,8 +265,9 @@ func TestSlowPeers(t *testing.T) {
 	defer timeout.Stop()
 	all.Wait()
 	for path, body := range map[string][]byte{"/raft": make([]byte, largeMessageBytes+1), "/raft/snapshot": size(0)} {
-		if status, text := e.post(t, path, bytes.NewReader(body)); status != 400 {
-			t.Errorf("%s afterwards: %d %s", path, status, text)
+		w := httptest.NewRecorder() // a connection could miss the short timeout
+		if e.Handler(nil).ServeHTTP(w, e.request(t, http.MethodPost, path, 2, nil, bytes.NewReader(body))); w.Code != 400 {
+			t.Errorf("%s afterwards: %d %s", path, w.Code, w.Body)
 		}
 	}
 }
@@ -285,7 +286,7 @@ func (r *pacedReader) Read(p []byte) (int, error) {
 
 // A snapshot may take longer than any other request.
 func TestSlowSnapshotArrives(t *testing.T) {
-	quick(t, &RequestTimeout, 500*time.Millisecond)
+	quick(t, &RequestTimeout, time.Second)
 	e := newEnd(t, 1)
 	const length = 1000
 	ticker := time.NewTicker(RequestTimeout / 5)

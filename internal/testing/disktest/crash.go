@@ -52,7 +52,7 @@ func CrashImages(
 			continue
 		}
 		steps++
-		if !all && rng.IntN(12) != 0 {
+		if !all && rng.IntN(4) != 0 {
 			continue
 		}
 		ways := map[string]func(*inode) []diskOp{

@@ -55,7 +55,11 @@ func docSource(t *testing.T, dir, name string) (values []int64) {
 		return true
 	}
 	for _, file := range files {
-		f, err := parser.ParseFile(token.NewFileSet(), file, nil, 0)
+		source := read(t, file)
+		if !strings.Contains(source, name) { // parsing takes much longer
+			continue
+		}
+		f, err := parser.ParseFile(token.NewFileSet(), file, source, 0)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -63,9 +63,6 @@ func (m *mutant) overlay(t *testing.T) string {
 func (m *mutant) run(overlay string) (failed string, err error) {
 	pkg := cmp.Or(m.in, "./"+filepath.Dir(m.file))
 	args := []string{"test", "-tags=long", "-count=1", "-failfast", "-vet=off", "-timeout=9m", "-run", m.test, pkg}
-	if strings.HasPrefix(m.test, "TestSim$") {
-		args = append(args, "-sim.all")
-	}
 	cmd := exec.Command("go", args...)
 	// In GOFLAGS, the overlay also applies to the binary that process tests build.
 	cmd.Env = append(os.Environ(), "RAPID_NOFAILFILE=true", "GOFLAGS=-overlay="+overlay)

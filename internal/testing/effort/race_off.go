@@ -1,6 +1,6 @@
 //go:build !race
 
-package disktest
+package effort
 
 // Race reports whether the race detector is enabled.
 const Race = false
