@@ -1,5 +1,10 @@
 // Package frontend has what the HTTP API and etcd's API share: the interface to the member that serves the requests,
 // the limits for clients, and the way in which a request is executed. Neither API imports the other.
+//
+//	frontend.go  the interfaces to the member, and the limits
+//	request.go   the steps of every request: admit, set a deadline, execute, audit
+//	execute.go   read-only transactions, and the memory that a transaction needs
+//	health.go    the results of health checks
 package frontend
 
 import (

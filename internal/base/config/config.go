@@ -1,5 +1,11 @@
-// Package config defines the flags and environment variables of a node. Default returns their defaults, and Parse
+// Package config defines the flags and environment variables of a member. Default returns their defaults, and Parse
 // applies what the user has set.
+//
+//	config.go       Config, its flags, and their validation
+//	credentials.go  the flags for secrets, certificates and the audit log
+//	values.go       types of flag values
+//	flags.go        parsing and error messages, which the client commands use as well
+//	files_*.go      the open-file limit
 package config
 
 import (

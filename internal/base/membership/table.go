@@ -1,10 +1,18 @@
 // Package membership contains the member table and its rules, as functions without side effects. A
-// Table is replicated: every member applies the same Changes in the same order. Check a Change with
-// Apply before you propose it.
+// Table is replicated: every member applies the same changes in the same order. Check a TableChange
+// with Apply before you propose it.
 //
 //	table := membership.New(token, peers, instanceIDs)
 //	next, err := table.Apply(membership.TableChange{Version: membership.ChangeVersion, Op: membership.OpRemove,
 //		Member: membership.Member{ID: 3}})
+//
+// The files:
+//
+//	table.go      the table, and the rules that every member applies to a change; applied.go has the result
+//	leader.go     the rules that only the leader can check
+//	bootstrap.go  when a new cluster may be created
+//	raftconf.go   conversion to and from raft's configuration
+//	url.go        --cluster, and the URLs of members
 package membership
 
 import (

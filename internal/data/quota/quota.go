@@ -1,7 +1,11 @@
-// Package quota decides which commands a member accepts while its disk or memory is nearly full. It rejects commands
-// that add data (kv.Command.Grows). If memory is low, commands that free space are always accepted. If disk space is
-// low, they are accepted until half of the reserve is used, because even a delete needs space in the log. Writes resume
-// automatically when there is enough space.
+// Package quota keeps a member within its disk space and memory.
+//
+// Monitor decides which commands a member accepts while either is nearly full. It rejects commands that add data
+// (kv.Command.Grows). If memory is low, commands that free space are always accepted. If disk space is low, they are
+// accepted until half of the reserve is used, because even a delete needs space in the log. Writes resume automatically
+// when there is enough space.
+//
+// Retention decides how much history the store keeps.
 package quota
 
 import (

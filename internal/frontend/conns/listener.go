@@ -1,5 +1,10 @@
 // Package conns opens the ports for clients, and limits what a connection can cost: the number of connections, the
 // memory for headers, and the time that a slow client can take. Both APIs use it.
+//
+//	listener.go  opens a port, and limits the number of its connections
+//	conn.go      a connection, and the timeouts for its writes
+//	server.go    the HTTP servers, and their graceful shutdown
+//	http2.go     the memory for HTTP/2 headers; frames.go finds the frames in a connection
 package conns
 
 import (

@@ -9,7 +9,7 @@
 //	message.go  limits on messages, which apply before they are decoded
 //	kv.go       Range, Put, DeleteRange, Compact
 //	txn.go      Txn
-//	watch.go    Watch
+//	watch.go    Watch; eventcache.go encodes each event once for all watches
 //	lease.go    leases
 //	lock.go     locks and elections, built on the calls above
 //	cluster.go  members, status, alarms, authentication

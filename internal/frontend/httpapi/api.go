@@ -1,15 +1,17 @@
-// Package httpapi serves the HTTP API: it decodes requests, calls a Backend, and encodes the results. See docs/api.md for
-// the API itself.
+// Package httpapi serves the HTTP API: it decodes requests, calls a Backend, and encodes the results. See docs/api.md
+// for the API itself. The handlers for raftexample's four requests are in the root package (see Handlers).
 //
 //	routes.go    the table of all calls
 //	api.go       the Backend, and how a request reaches its call
 //	auth.go      what a request needs of its token; origin.go: requests of web pages
 //	kv.go, list.go, export.go, import.go, txn.go, watch.go, lease.go, members.go, token.go, health.go
 //	             the calls
+//	cursor.go    the position in a list; importline.go: one line of an import; restore.go: imports of backups
 //	options.go   query options and headers; mediatype.go: Accept
 //	body.go      request bodies; json.go: their parser
 //	stream.go    limits on HTTP/2 requests
 //	response.go  responses; error.go: errors; sse.go: streams of changes
+//	metrics.go   the metrics of requests
 package httpapi
 
 import (

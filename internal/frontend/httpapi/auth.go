@@ -9,8 +9,8 @@ import (
 	"pontoon/internal/frontend/access"
 )
 
-// Package access decides who may do what. This file tells it what a request needs, and ends streams whose token is
-// deleted.
+// This file tells package access, which decides who may do what, which rights a request needs. It also ends streams
+// whose token is deleted.
 
 // need is what a request requires of its token, in addition to the rights for its keys.
 type need uint8

@@ -25,12 +25,16 @@ type ChangeRequest struct {
 	done   chan error // capacity 1
 
 	since          time.Time // when the loop started to work on it
-	readSentBefore uint64    // highest read context sent by then
+	readSentBefore uint64    // tracker.readSent at that time
 	queried        uint64    // tick at which it last asked which members are alive
-	lastAttempt    uint64    // tick of the last proposal, or 0 before the first
+
+	// lastAttempt is the tick of the last proposal, or 0 before the first. Until the first proposal, the change can be
+	// canceled or rejected without any effect. After it, the entry may be in some log, and even a later leader can
+	// commit it. From then on ctx is ignored, and a loss of leadership is reported as an unknown outcome.
+	lastAttempt uint64
 }
 
-// NewChangeRequest returns a change for Raft.Change. ctx ends it only before it is proposed.
+// NewChangeRequest returns a change for Raft.Change. ctx can cancel it only before it is proposed.
 func NewChangeRequest(ctx context.Context, c membership.TableChange) *ChangeRequest {
 	return &ChangeRequest{ctx: ctx, change: c, done: make(chan error, 1)}
 }
@@ -39,7 +43,16 @@ func NewChangeRequest(ctx context.Context, c membership.TableChange) *ChangeRequ
 // happen, and any other error if it never will.
 func (c *ChangeRequest) Done() <-chan error { return c.done }
 
-// changer makes membership changes, one at a time. Package membership has the rules.
+// changer makes membership changes on the leader. Package membership has the rules.
+//
+// It works on one change at a time, and a change adds or removes at most one voter. So every majority of the old voters
+// overlaps every majority of the new ones, and they cannot elect two leaders in one term (the thesis, 4.1). Unlike in
+// the thesis, a change takes effect when it is committed, not when it is appended; that is how etcd's raft library
+// works.
+//
+// Raft may drop a proposed change without an error, so the changer does not track entries. It repeats the proposal
+// until the member table shows the change. If several copies are committed, ApplyChange checks each against the table
+// again.
 type changer struct {
 	*core
 	tracker *tracker

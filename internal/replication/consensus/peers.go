@@ -17,10 +17,22 @@ const noLeaderLogTicks = 600
 type tracker struct {
 	*core
 	lastSeen map[uint64]uint64 // peer -> tick of its last message
-	readSent uint64            // highest read context sent in this term
-	answered map[uint64]uint64 // peer -> highest read context that it has confirmed to this leader in this term
-	past     []uint64          // last entry of the log at each of the last ticks, for one election timeout
-	missing  []uint64          // voters that were last reported as unreachable
+
+	// Raft numbers the ReadIndex requests of a term consecutively. While any of them is unconfirmed, heartbeats carry
+	// the highest number as their context, and followers return it. readSent is the highest number that this leader has
+	// sent in this term, and answered has the highest one that each peer has returned.
+	//
+	// No value in answered exceeds readSent, because acceptHeartbeatResp rejects such a response. So a value that
+	// exceeds an earlier reading of readSent proves that the peer was alive after that reading. lastSeen cannot prove
+	// this, because a message may have been delayed. Both fields start over in each term, as raft's numbers do.
+	readSent uint64
+	answered map[uint64]uint64
+
+	// past has the last index of the log at each recent tick, oldest first, for up to one election timeout. A follower
+	// that has reached past[0] has caught up.
+	past []uint64
+
+	missing []uint64 // voters that were last reported as unreachable
 }
 
 func newTracker(c *core) *tracker {
@@ -63,7 +75,7 @@ func (t *tracker) alive(id uint64) bool {
 }
 
 // caughtUp reports whether a follower has all entries that were in this leader's log one election timeout ago. Then a
-// round of replication takes no longer than that (Ongaro's raft thesis, 4.2.1). The number of missing entries would
+// round of replication takes no longer than that (the thesis, 4.2.1). The number of missing entries would
 // not show it: under load, and over long distances, there are always some.
 func (t *tracker) caughtUp(id uint64) (ok bool) {
 	t.node.WithProgress(func(p uint64, _ raft.ProgressType, pr progress.Progress) {

@@ -20,7 +20,11 @@ type proposer struct {
 	*core
 	parked      []*raftpb.Message // from followers, until raft can take them
 	parkedBytes int64             // of their entries, at most maxUncommitted
-	dropped     bool              // raft dropped a proposal: wait for a tick, a commit or a new leader
+
+	// dropped is set when raft has dropped a proposal, for example during a leadership transfer, or because too many
+	// entries are uncommitted. Proposing again immediately would fail in the same way, and the raft loop would spin. So
+	// nothing is proposed until the cause may be gone: at the next tick, commit, or change of the soft state.
+	dropped bool
 }
 
 // readyToPropose reports whether proposals may be given to raft now.

@@ -11,8 +11,18 @@
 //
 // All methods of Raft belong to one goroutine, the raft loop, except Check and CheckSnapshot. Others read Status.
 //
-// The parts of Raft share core: proposer (propose.go), reader (reads.go), changer (members.go), tracker (peers.go) and
-// stallDetector (stall.go).
+//	raft.go       Raft, the state that its parts share (core), and the cycle from Ready to Advance
+//	check.go      checks of a message that do not need the raft loop
+//	step.go       which messages raft may see, and which replies wait for the disk
+//	propose.go    proposals of clients; own.go has those that a member makes on its own
+//	reads.go      linearizable reads; readindex.go combines them into batches
+//	members.go    membership changes and leadership transfers
+//	peers.go      which members are alive, and how much of the log they have
+//	stall.go      followers that receive heartbeats, but no log entries
+//	memlog.go     the log in memory; snapshots.go decides how much of it followers need
+//	recovery.go   the connection to package recovery
+//
+// "The thesis" in comments is Diego Ongaro, Consensus: Bridging Theory and Practice (Stanford, 2014).
 package consensus
 
 import (
@@ -65,7 +75,7 @@ type Options struct {
 	Proposals       *proposal.Queue // commands of this member's clients
 	Reads           *ReadQueue
 	Tasks           *wait.TaskQueue // runs functions in the next round of the loop
-	RequestSnapshot func()          // has the state machine write a snapshot, because a follower needs one
+	RequestSnapshot func()          // asks the state machine to write a snapshot, because a follower needs one
 	Logger          *zap.Logger
 	Limited         *zap.Logger // rate-limited, for events that peers can cause at will
 	Metrics         *metrics.Events
@@ -78,7 +88,11 @@ type Options struct {
 	Consistency *wait.Value[consistency.Status]
 }
 
-// RaftStatus is what the raft loop publishes for other goroutines.
+// RaftStatus is what the raft loop publishes for other goroutines. Each field is atomic, but they are not updated
+// together, so two fields may be from different moments.
+//
+// Committed is updated by Ready, and Last only by Saved. So Committed can exceed Last while entries that a majority
+// already has are being written to this disk. Last can decrease, when a new leader replaces uncommitted entries.
 type RaftStatus struct {
 	Soft        wait.Value[SoftState]
 	Members     atomic.Pointer[membership.Table] // as of the last committed change
@@ -102,11 +116,20 @@ type SoftState struct {
 	Since            time.Time // when Lead last changed on this member
 }
 
-// leadership is the soft state as of the last Ready.
+// leadership is the soft state as of the last Ready. A message that raft has stepped since then may have changed the
+// real state, so rules that need the present role or term ask raft itself (see isLeader).
 type leadership struct {
 	SoftState
-	since         uint64 // tick of the last change of leader
-	committedTerm uint64 // term of the last published entry
+	since uint64 // tick of the last change of leader
+
+	// committedTerm is the term of the last entry that was published to the state machine, or installed with a
+	// snapshot.
+	//
+	// A new leader has every committed entry, but does not know which of its entries are committed until it has
+	// committed one of its own term (the thesis, 3.6.2 and 6.4). Once committedTerm equals Term, its commit index
+	// covers all that earlier leaders have committed. The member table is then current as well, because membership
+	// changes are applied before Published is called. Reads, membership changes and checkpoints wait for this.
+	committedTerm uint64
 }
 
 // core is the state that the parts of Raft share.
@@ -309,7 +332,7 @@ type Ready struct {
 // HasReady reports whether Ready has something to do.
 func (r *Raft) HasReady() bool { return r.node.HasReady() }
 
-// Ready returns what to do next. Advance has to follow.
+// Ready returns what to do next. The caller must call Saved and then Advance before it steps another message.
 func (r *Raft) Ready() Ready {
 	rd := r.node.Ready()
 	if rd.SoftState != nil || !raft.IsEmptyHardState(rd.HardState) {
@@ -318,8 +341,6 @@ func (r *Raft) Ready() Ready {
 	if len(rd.Entries) > 0 {
 		r.Proposals.BatchDelay.Appends(rd.Entries[len(rd.Entries)-1].GetIndex(), r.Now())
 	}
-	// Appends and heartbeats may be sent while the disk is working (Ongaro's raft thesis, 10.2.1). Votes and
-	// acknowledgments promise that the data is on disk.
 	early, late := r.splitByDurability(rd.Messages)
 	changes := slices.ContainsFunc(rd.CommittedEntries, membership.IsChange)
 	if changes {
@@ -378,8 +399,12 @@ func (r *Raft) logLeader(before uint64) {
 	}
 }
 
-// splitCommitted separates committed entries that are on this disk from those that are among rd.Entries, some of them
-// in place of others. Without asynchronous storage, raft returns both.
+// splitCommitted separates the committed entries that are on this disk from those that are among rd.Entries. Without
+// asynchronous storage, raft returns both.
+//
+// An entry is published only when it is on this disk, so the state machine is never ahead of the log. Comparing its
+// index with Status.Last is not enough: rd.Entries may replace a suffix of the log, and then the disk still has other
+// entries at these indexes.
 func (r *Raft) splitCommitted(rd raft.Ready) (onDisk, fresh []*raftpb.Entry) {
 	ents, saved := rd.CommittedEntries, r.Status.Last.Load()
 	if len(rd.Entries) > 0 {

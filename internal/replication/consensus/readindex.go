@@ -10,13 +10,13 @@ import (
 	"pontoon/internal/base/wait"
 )
 
-// This file lets many linearizable reads share one ReadIndex request (section 6.4 of Ongaro's raft thesis),
-// and tracks the requests in flight.
+// This file lets many linearizable reads share one ReadIndex request (the thesis, 6.4), and tracks the requests in
+// flight.
 //
 //	handler:    ReadQueue.Join, then wait for ReadBatch.Done
 //	raft loop:  ReadQueue.Next returns a context → raft → ReadQueue.Answer returns the ReadBatch → ReadBatch.Finish
 //
-// raft drops requests without an error, so each has a timeout (ReadQueue.Retry). Each request has a new random context:
+// Raft drops requests without an error, so each has a timeout (ReadQueue.Retry). Each request has a new random context:
 // if a retry reused the old one, a late response to the first request could pass for it, with an index that is too
 // old.
 
@@ -30,6 +30,12 @@ const (
 )
 
 // ReadBatch is a group of reads that share a ReadIndex request.
+//
+// Every read in a batch began before the batch's first request was sent: handlers can join only the open batch, and
+// Next closes it before it returns a context. This is what makes sharing linearizable. A read that joined a request in
+// flight could get an index from before a write that was acknowledged before the read began.
+//
+// A batch is in one place at a time: open, waiting, or in flight. Retry moves it back from in flight to waiting.
 type ReadBatch struct {
 	Opened    time.Time // used only for a metric
 	Committed uint64    // commit index that was passed to Next; a response with a lower index is invalid

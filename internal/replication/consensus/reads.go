@@ -13,7 +13,7 @@ import (
 
 // reader asks raft for linearizable reads, which have to see every write that was acknowledged before they began. The
 // leader sends a round of heartbeats to confirm that it is still the leader, and returns its commit index (ReadIndex,
-// Ongaro's raft thesis, 6.4). When this member has applied that entry, its data is as new as the leader's. All reads
+// the thesis, 6.4). When this member has applied that entry, its data is as new as the leader's. All reads
 // that are waiting at the same time share one such request (readindex.go).
 //
 // A request can also renew leases. The leader then records the renewals in memory, before it confirms that it is still

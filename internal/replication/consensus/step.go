@@ -12,13 +12,22 @@ import (
 	"pontoon/internal/replication/messages"
 )
 
-// unsaved is what has to wait until the current entries are on disk.
+// unsaved holds the messages that have to wait until the current entries are on disk.
+//
+// A vote or an acknowledgment is a promise that must survive a crash (the thesis, 3.8): a member that forgot its vote
+// could help elect two leaders in one term, and one that forgot an entry could lose a committed write. So such a reply
+// takes three steps. Ready puts it into next, Saved moves it to acks, and only Acks hands it to the caller. Saved can
+// overwrite acks, because Ready has just emptied it.
 type unsaved struct {
-	log      bool              // raft has taken an append or a snapshot that is not on disk yet
-	deferred []*raftpb.Message // arrived after it, and are stepped when it is on disk
-	next     []*raftpb.Message // acknowledgments of the current Ready, until it is saved
-	acks     []*raftpb.Message // may be sent
-	last     ack
+	// log is set from the moment that raft is given an append or a snapshot until the next Advance. Either may have
+	// replaced the end of the log, so Status.Last cannot be used to check a heartbeat in that time (see
+	// acceptHeartbeat).
+	log bool
+
+	deferred []*raftpb.Message // received messages that Advance will step
+	next     []*raftpb.Message // replies of the current Ready, until it is saved
+	acks     []*raftpb.Message // replies that may be sent
+	last     ack               // see isDuplicate
 }
 
 // ack is the content of an acknowledgment, and the tick at which it was sent.
@@ -36,8 +45,11 @@ func (u *unsaved) isDuplicate(m *raftpb.Message, tick uint64) bool {
 	return u.last == before
 }
 
-// splitByDurability separates the messages of a Ready: early ones may be sent while the disk is working; late ones
-// promise that the data is on disk.
+// splitByDurability separates the messages of a Ready. Late ones promise that something is on this disk, and wait for
+// Saved. Early ones may be sent while the disk is working.
+//
+// Appends are early, so a leader writes to its disk in parallel with its followers (the thesis, 10.2.1). This is safe
+// because raft counts the leader's own copy of an entry toward a majority only in Advance, after the save.
 func (r *Raft) splitByDurability(ms []*raftpb.Message) (early, late []*raftpb.Message) {
 	for _, m := range ms {
 		switch m.GetType() {

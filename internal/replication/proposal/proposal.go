@@ -7,7 +7,8 @@
 //
 // A Proposal is one command. An OpenBatch is a log entry with one or more of them. When the leader changes, a member
 // cannot know which of its entries were lost. So it proposes every batch that is not applied yet again
-// (Queue.Overdue), and the state machine ignores duplicates (kv.Batch).
+// (Queue.Overdue), and the state machine ignores duplicates (kv.Batch). This is the duplicate detection of Ongaro's
+// thesis (6.3), with one session for each start of a member instead of one for each client.
 //
 // Proposals are pooled: do not use one after Outcome.
 package proposal

@@ -24,18 +24,28 @@ const (
 // Queue holds the commands that this member has yet to propose, and its open batches: those that are proposed but not
 // applied. Only the raft loop may call its methods, except Offer, Withdraw, Applied, SnapshotLoaded and Superseded,
 // which are safe for concurrent use.
+//
+// A batch is identified by member, incarnation and seq, and the state machine applies each identity at most once. So a
+// command takes effect at most once as long as it is never in two batches that can both be applied. Overdue therefore
+// returns batches unchanged, and only Requeue lets a command move to a new batch, once the old one can no longer be
+// applied.
 type Queue struct {
 	BatchDelay BatchDelay
 	Clock      func() time.Time // used only to measure durations
 
-	member        uint64
-	incarnation   atomic.Uint64 // identifies this member's batches, together with node
-	appliedIn     atomic.Uint64 // the last incarnation in which a batch was applied
-	seq           atomic.Uint64 // sequence number of the last batch
-	seqAtSnapshot atomic.Uint64 // batches up to this sequence number may have been applied without a call to Applied
-	wake          func()
-	maxOffered    int64        // bytes
-	offered       atomic.Int64 // bytes offered but not added yet, even if their handlers have given up
+	member      uint64
+	incarnation atomic.Uint64 // of the batches that are opened now; see Renew
+	appliedIn   atomic.Uint64 // the last incarnation in which a batch was applied
+	seq         atomic.Uint64 // of the last batch; it never decreases, even in Renew
+
+	// seqAtSnapshot is the value of seq when the state machine last loaded a snapshot. Normally, a batch that is still
+	// open has not been applied here. That does not hold up to this number: the snapshot may contain the batch's
+	// effects, and Applied is not called for them.
+	seqAtSnapshot atomic.Uint64
+
+	wake       func()
+	maxOffered int64        // bytes
+	offered    atomic.Int64 // bytes offered but not added yet, even if their handlers have given up
 
 	waiting  []*Proposal
 	probe    *Proposal // the latest probe, if any; see addProbe
@@ -43,17 +53,29 @@ type Queue struct {
 
 	mu struct {
 		sync.Mutex
-		open          map[uint64]*OpenBatch // by seq; the raft loop adds batches, the apply goroutine removes them
-		leaderLatency wait.LatencyTracker   // time from forwarding a batch to its application
-		unanswered    time.Time             // since then, no batch was applied, although there was one; zero: all were applied
+
+		// open has the open batches by seq. The raft loop adds them, and both it and the apply goroutine remove them.
+		// Only the goroutine for which removeOpen returns a batch may finish or requeue its proposals. This prevents a
+		// second Finish, which could reach another command, because proposals are pooled.
+		open map[uint64]*OpenBatch
+
+		leaderLatency wait.LatencyTracker // time from forwarding a batch to its application
+
+		// unanswered is the time since which this member has been waiting for any of its batches to be applied, or zero
+		// if it is not waiting. Only Applied resets it. It stays set when a batch is closed because its handlers gave
+		// up, so that Problem keeps reporting the failure until a write or a probe succeeds.
+		unanswered time.Time
 	}
-	full atomic.Bool // the last call of CanOpen returned false; written while holding mu
+
+	// full records that the last call of CanOpen returned false. It is written while holding mu, so either CanOpen sees
+	// that a batch was removed, or removeOpen sees full and calls wake. The raft loop cannot miss both.
+	full atomic.Bool
 }
 
 // NewQueue returns an empty queue for one start (incarnation) of a member. Offer accepts up to maxOffered bytes of
 // commands at a time. wake is called when CanOpen may return true again, by the goroutine that made this happen.
-func NewQueue(node, incarnation uint64, maxOffered int64, wake func()) *Queue {
-	q := &Queue{Clock: time.Now, member: node, maxOffered: maxOffered, wake: wake}
+func NewQueue(member, incarnation uint64, maxOffered int64, wake func()) *Queue {
+	q := &Queue{Clock: time.Now, member: member, maxOffered: maxOffered, wake: wake}
 	q.incarnation.Store(incarnation)
 	q.mu.open = map[uint64]*OpenBatch{}
 	return q
@@ -134,7 +156,8 @@ func (q *Queue) Next() *OpenBatch {
 	return b
 }
 
-// Requeue puts the commands of b back to the front of the queue, after raft has dropped it.
+// Requeue puts the commands of b back at the front of the queue. They will get a new identity, so the caller must know
+// that b can never be applied: raft has dropped its first proposal, or a later incarnation has been applied.
 func (q *Queue) Requeue(b *OpenBatch) {
 	if q.removeOpen(b.seq) == nil {
 		return // Applied has removed b, and its proposals may already have been reused for other commands
@@ -167,7 +190,8 @@ func (q *Queue) Appended() { q.appended = true }
 
 // CanOpen reports whether another batch may be opened. leads states whether this member is the leader.
 //
-// The oldest open batch must stay within the replay window; otherwise it could not be proposed again.
+// The oldest open batch must stay within kv.ReplayWindow of the newest. The state machine treats older ones as
+// duplicates, so proposing it again would have no effect.
 //
 // A follower has at most one open batch, or two if the leader has appended something since the last one: at that
 // moment the leader accepts the next batch. Batches forwarded in between would only wait there, and one large batch
@@ -233,6 +257,9 @@ const retryTicks = 10
 
 // Overdue returns the batches to propose again, oldest first. These are batches that went to a previous leader, and
 // batches forwarded retryTicks ago. If all handlers of such a batch have given up, it is closed instead.
+//
+// A batch that this member has proposed as the leader of the current term is never overdue: it is in the leader's log,
+// from which it cannot disappear in that term. A forwarded batch can be lost on the way without any error.
 func (q *Queue) Overdue(now Attempt) (again []*OpenBatch) {
 	for _, b := range q.Open() {
 		sameLeader := b.Tried.Leader == now.Leader && b.Tried.Term == now.Term
@@ -265,8 +292,8 @@ func (q *Queue) addProbe(tick uint64) {
 	q.waiting = append(q.waiting, q.probe)
 }
 
-// RequestProbe records that writes may not work. The queue then proposes a command without effect to find out, unless a batch
-// is open already.
+// RequestProbe records that writes may not work. The queue then proposes a command without effect to find out, unless a
+// batch is open already.
 func (q *Queue) RequestProbe() {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -300,8 +327,11 @@ func (q *Queue) SnapshotLoaded() { q.seqAtSnapshot.Store(q.seq.Load()) }
 // IncarnationUsed reports whether a batch of the current incarnation has been applied.
 func (q *Queue) IncarnationUsed() bool { return q.appliedIn.Load() == q.incarnation.Load() }
 
-// Renew switches to a new incarnation after the batch latest has superseded the current incarnation. Open batches that
-// may take effect under the old incarnation fail with an unknown outcome; the others are proposed again.
+// Renew switches to a new incarnation after the batch latest has superseded the current one.
+//
+// If latest has a higher incarnation, the state machine refuses this process's batches from now on. A batch that is
+// still open, and cannot be part of a loaded snapshot, therefore never takes effect, and its commands are requeued. In
+// all other cases a batch may have been applied, or may still be, and its commands fail with an unknown outcome.
 func (q *Queue) Renew(incarnation uint64, latest kv.BatchID) {
 	for _, b := range slices.Backward(q.Open()) {
 		if latest.Incarnation > q.incarnation.Load() && b.seq > q.seqAtSnapshot.Load() {
