@@ -1,7 +1,7 @@
 #!/bin/sh
-# Build ./pontoon and run it. The Procfile starts every node with this script.
+# Build ./pontoon and run it. The Procfile starts every member with this script.
 #
-# All nodes start at the same time. With `go run .`, each of them would compile everything if the build cache is empty.
+# All members start at the same time. With `go run .`, each of them would compile everything if the build cache is empty.
 # So they take turns: the first one compiles, and the others use the result. exec replaces the shell, so that signals
 # reach the server, and its exit code is returned.
 #

@@ -83,7 +83,7 @@ type Status struct {
 	MemoryBytes     int64     `json:"memory_bytes"`       // used by the process
 	DiskFreeBytes   int64     `json:"disk_free_bytes"`    // on the disk with the data directory
 	Version         string    `json:"version"`            // of the program
-	Commit          string    `json:"commit"`             // that the program was built from, or "unknown"
+	Commit          string    `json:"commit"`             // that the binary was built from, or "unknown"
 	Level           int       `json:"level"`              // feature level of the cluster, which all members support
 	UptimeSeconds   float64   `json:"uptime_seconds"`     // since the process started
 	CompactRevision int64     `json:"compact_revision"`   // changes up to it are no longer available

@@ -282,14 +282,14 @@ type Change struct {
 	// Revision of the events. To resume after a disconnect, send it as Last-Event-ID.
 	Revision int64   `json:"revision"`
 	Events   []Event `json:"events,omitempty"`
-	// Initial: the events are the entries that existed when the watch started (initial=true), and
-	// Revision was the revision of the store at that moment. More: another such message follows; a
+	// Initial is set if the events are the entries that existed when the watch started (initial=true), and
+	// Revision was the revision of the store at that moment. More is set if another such message follows; a
 	// watch that is disconnected before the last one has to start over.
 	Initial bool `json:"initial,omitempty"`
 	More    bool `json:"more,omitempty"`
-	// Progress: all matching changes up to Revision have been sent.
+	// Progress is set if all matching changes up to Revision have been sent.
 	Progress bool `json:"progress,omitempty"`
-	// Overflow: the watch ends, because the client read too slowly. To resume, send Revision as
+	// Overflow is set if the watch ends because the client read too slowly. To resume, send Revision as
 	// Last-Event-ID.
 	Overflow bool `json:"overflow,omitempty"`
 	// Compacted: the watch ends, because changes that it has not sent are no longer available, namely

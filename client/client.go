@@ -26,7 +26,7 @@ import (
 type Options struct {
 	// Endpoints are the client ports of members, as HOST:PORT or as URLs. The client starts with
 	// the first one and switches to the next when one fails. The default is 127.0.0.1:9121 and
-	// 127.0.0.1:12380, the ports of a node on this machine.
+	// 127.0.0.1:12380, the ports of a member on this machine.
 	Endpoints []string
 
 	// SecretFile is the file with the cluster's secret. The client then trusts the members'

@@ -1,4 +1,4 @@
-# The image contains only the program, which is built outside of it:
+# The image contains only the binary, which is built outside of it:
 #   mkdir -p build/data && CGO_ENABLED=0 go build -trimpath -o build/pontoon .
 #   docker build -t pontoon -f deploy/Dockerfile build
 FROM scratch

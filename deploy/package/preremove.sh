@@ -1,5 +1,5 @@
 #!/bin/sh
-# Stops the service before the program is removed, but not during an upgrade. The first argument is "remove" or a number
+# Stops the service before the binary is removed, but not during an upgrade. The first argument is "remove" or a number
 # of remaining versions: dpkg passes the former, and rpm the latter.
 set -e
 case $1 in

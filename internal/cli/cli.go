@@ -221,14 +221,14 @@ func unknownCommand(parent *cobra.Command, name string) error {
 		}
 	}
 	if slices.Contains([]string{"run", "serve", "server", "start"}, name) {
-		closest = nil // a node is started without a command
+		closest = nil // a member is started without a command
 	}
 	if len(closest) > 0 {
 		return fmt.Errorf("unknown command %q; did you mean %s %s?",
 			name, parent.CommandPath(), strings.Join(closest, " or "))
 	}
 	if parent == parent.Root() {
-		return fmt.Errorf("unknown command %q; without a command, pontoon runs a node", name)
+		return fmt.Errorf("unknown command %q; without a command, pontoon runs a member", name)
 	}
 	return fmt.Errorf("unknown command %q", name)
 }

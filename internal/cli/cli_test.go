@@ -132,7 +132,7 @@ func TestCommands(t *testing.T) {
 		{"verify " + empty + "/x", 1, "", "no such file"},
 		{"rm a", 2, "", "did you mean pontoon del?"},
 		{"set a b", 2, "", "did you mean pontoon put?"},
-		{"start", 2, "", `unknown command "start"; without a command, pontoon runs a node`},
+		{"start", 2, "", `unknown command "start"; without a command, pontoon runs a member`},
 		{"recover --id 1", 2, "", `"data-dir" not set (try pontoon recover --help)`},
 		{"recover --id 1 --data-dir x y", 2, "", `"y"`},
 		{"recover --id 1 --dir x", 2, "", "did you mean --data-dir?"},

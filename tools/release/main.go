@@ -38,7 +38,7 @@ var systems = []string{"linux/amd64", "linux/arm64", "darwin/amd64", "darwin/arm
 const maxDownload = 10_000_000
 
 func main() {
-	program := flag.String("packages", "", "only write the packages for this system, with the program in this `file`")
+	program := flag.String("packages", "", "only write the packages for this system, with the binary in this `file`")
 	flag.Parse()
 	if err := run(*program, flag.Arg(0)); err != nil {
 		fmt.Fprintln(os.Stderr, "release:", err)
@@ -198,7 +198,7 @@ func same(a, b string) error {
 	}
 	two, err := os.ReadFile(b)
 	if err == nil && !bytes.Equal(one, two) {
-		err = fmt.Errorf("two builds of %s differ: the program contains something that depends on the machine",
+		err = fmt.Errorf("two builds of %s differ: the binary contains something that depends on the machine",
 			filepath.Base(a))
 	}
 	return err

@@ -37,7 +37,7 @@ type Config struct {
 	wantsTLS     bool                      // Cluster was given with https URLs, which the member table does not keep
 	Join         bool                      // join a running cluster, and never create one
 	Moved        bool                      // Cluster has newer addresses than the member table
-	Replace      bool                      // without data, replace the member at this node's URL
+	Replace      bool                      // without data, replace the member at this member's URL
 	InitialData  string                    // snapshot of etcd with the data of a new cluster; optional
 	BumpRevision int                       // how much higher the first revision is than that of InitialData
 
@@ -174,8 +174,8 @@ func (c *Config) flagSet() *pflag.FlagSet {
 }
 
 func (c *Config) clusterFlags(fs *pflag.FlagSet) {
-	fs.Var(decimal[uint64]{&c.ID}, "id", "this node's `id`: its position in --cluster, starting at 1")
-	fs.Func("cluster", "comma-separated peer `URLs`; the first is node 1, unless written as ID=URL "+
+	fs.Var(decimal[uint64]{&c.ID}, "id", "this member's `id`: its position in --cluster, starting at 1")
+	fs.Func("cluster", "comma-separated peer `URLs`; the first is member 1, unless written as ID=URL "+
 		"(default "+c.Cluster[0].URL+")", func(s string) (err error) {
 		c.Cluster, err = membership.ParsePeers(s)
 		c.wantsTLS = strings.Contains(strings.ToLower(s), "https:")
@@ -185,9 +185,10 @@ func (c *Config) clusterFlags(fs *pflag.FlagSet) {
 		"`name` shared by all members of a cluster; keeps clusters with the same URLs apart")
 	fs.BoolVar(&c.Join, "join", c.Join, "join a running cluster (after pontoon members add, or POST /<id> to a member)")
 	fs.BoolVar(&c.Moved, "moved", c.Moved,
-		"members have moved to the URLs in --cluster: use those, and update this node's URL in the cluster")
+		"members have moved to the URLs in --cluster: use those, and update this member's URL in the cluster")
 	fs.BoolVar(&c.Replace, "replace", c.Replace,
-		"if this node has lost its data, replace it with a new member at the same URL; the data directory records the new id")
+		"if this member has lost its data, replace it with a new member at the same URL; "+
+			"the data directory records the new id")
 	fs.StringVar(&c.InitialData, "initial-data", c.InitialData,
 		"start a new cluster with the data in a snapshot of etcd; all members need the same `file`")
 	fs.Var(decimal[int]{&c.BumpRevision}, "bump-revision",
@@ -205,7 +206,8 @@ func (c *Config) addressFlags(fs *pflag.FlagSet) {
 	fs.StringVar(&c.ListenClient, "listen-client", "",
 		"`host:port` for clients (default --port, on all interfaces with TLS or --insecure, otherwise on localhost only)")
 	fs.StringVar(&c.ListenPeer, "listen-peer", "",
-		"`host:port` for peers (default the one in this node's URL in --cluster, or all interfaces if that has a host name)")
+		"`host:port` for peers (default the one in this member's URL in --cluster, "+
+			"or all interfaces if that has a host name)")
 	fs.StringVar(&c.ListenDebug, "listen-debug", "",
 		"`host:port` to serve Go profiles (pprof) on; they expose all data (default off)")
 	fs.StringVar(&c.ListenHealth, "listen-health", "",
@@ -214,7 +216,7 @@ func (c *Config) addressFlags(fs *pflag.FlagSet) {
 		"`host:port` to serve etcd's API on, for etcd clients; they expect port 2379 (default off)")
 	fs.StringVar(&c.AdvertiseClient, "advertise-client", "",
 		"client `URL` to show in /v1/members "+
-			"(default --listen-client, or this node's host in --cluster with the client port)")
+			"(default --listen-client, or this member's host in --cluster with the client port)")
 }
 
 func (c *Config) storageFlags(fs *pflag.FlagSet) {
@@ -326,7 +328,7 @@ func (c *Config) checkCluster() error {
 		return usageError("--id must be at least 1")
 	case c.PeerURL() == "":
 		return usageError("--id %d is not in --cluster, which lists %s; "+
-			"fix --id, or write it before the URL of this node: %d=URL",
+			"fix --id, or write it before the URL of this member: %d=URL",
 			c.ID, membership.DescribePeers(c.Cluster), c.ID)
 	case c.InitialData != "" && c.Join:
 		return usageError("--initial-data and --join cannot be combined, because the cluster already has data")
@@ -432,7 +434,7 @@ func (c *Config) completeAddresses() error {
 	return nil
 }
 
-// ClientURL returns the URL at which clients reach this node, which listens at addr. If it listens on all
+// ClientURL returns the URL at which clients reach this member, which listens at addr. If it listens on all
 // interfaces, the host is that of its peer URL.
 func (c *Config) ClientURL(addr net.Addr) string {
 	if c.AdvertiseClient != "" {
@@ -519,7 +521,7 @@ func (c *Config) MaxReplay() int64 {
 // is no limit. The rest of the memory is for requests in progress and the garbage collector.
 func (c *Config) MaxHeap() int64 { return c.memory / 4 * 3 }
 
-// PeerURL returns this node's URL in --cluster, or "" if it is missing there.
+// PeerURL returns this member's URL in --cluster, or "" if it is missing there.
 func (c *Config) PeerURL() string {
 	for _, m := range c.Cluster {
 		if m.ID == c.ID {
@@ -529,7 +531,7 @@ func (c *Config) PeerURL() string {
 	return ""
 }
 
-// Rename changes the ID of this node. Its URL stays the same. If another node in --cluster has this ID, it gets the
+// Rename changes the ID of this member. Its URL stays the same. If another member in --cluster has this ID, it gets the
 // former one, which is no longer in use.
 func (c *Config) Rename(id uint64) {
 	c.Cluster = slices.Clone(c.Cluster)
@@ -544,7 +546,7 @@ func (c *Config) Rename(id uint64) {
 	c.ID = id
 }
 
-// OtherURLs returns the URLs of the other nodes in --cluster.
+// OtherURLs returns the URLs of the other members in --cluster.
 func (c *Config) OtherURLs() (urls []string) {
 	for _, m := range c.Cluster {
 		if m.ID != c.ID {

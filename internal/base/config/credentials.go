@@ -19,7 +19,7 @@ type Credentials struct {
 	Peers        Certificate
 	Insecure     bool     // accept connections from other machines without TLS and tokens
 	AuditLog     string   // file with one line for each change; optional
-	AllowedHosts []string // more host names under which clients may access this node
+	AllowedHosts []string // more host names under which clients may access this member
 }
 
 // Certificate has the names of three PEM files, which were not issued from the cluster secret.
@@ -42,7 +42,7 @@ func (c *Credentials) flags(fs *pflag.FlagSet) {
 	fs.BoolVar(&c.Insecure, "insecure", false,
 		"accept connections without TLS and tokens, from other machines too; with --secret-file, accept both kinds")
 	fs.StringVar(&c.AuditLog, "audit-log", "", "`file` for the audit log: one JSON line per change")
-	const usage = "comma-separated host `names` under which browsers may access this node"
+	const usage = "comma-separated host `names` under which browsers may access this member"
 	fs.Func("allowed-hosts", usage, func(s string) error {
 		for host := range strings.SplitSeq(strings.ToLower(s), ",") {
 			host = strings.TrimSpace(host)

@@ -9,7 +9,7 @@ import (
 	"go.uber.org/zap/zapcore"
 )
 
-// logLevel is a flag value: those of zap's levels that a node supports.
+// logLevel is a flag value: those of zap's levels that a member supports.
 type logLevel struct{ *zapcore.Level }
 
 func (l logLevel) Set(s string) error {

@@ -1,7 +1,7 @@
 // Package errs declares every error that clients can get, once: its code, title, text, outcome and hint. The HTTP
 // status follows from the code.
 //
-// The node returns these errors, wrapped with the operation ("put: %w") or followed by details ("%w: member 7"). The
+// The member returns these errors, wrapped with the operation ("put: %w") or followed by details ("%w: member 7"). The
 // HTTP API gets its responses from [Find], and package etcdapi has a table with etcd's errors.
 package errs
 

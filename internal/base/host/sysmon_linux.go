@@ -54,7 +54,7 @@ func ReduceWakeups() error {
 func execute(now int) error {
 	path, err := os.Executable()
 	if err != nil {
-		return fmt.Errorf("find the program: %w", err)
+		return fmt.Errorf("find the binary: %w", err)
 	}
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()

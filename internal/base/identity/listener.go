@@ -90,15 +90,15 @@ func (l *Listener) deliver(a acceptResult) bool {
 // trackedConn is a connection that is in Listener.mu.open until it is closed.
 type trackedConn struct {
 	net.Conn
-	l       *Listener
-	shaking bool        // the handshake is in progress, and holds a slot in l.computing
-	first   []byte      // already read, to detect TLS
-	expires *time.Timer // nil if the client has no certificate
+	l           *Listener
+	inHandshake bool        // the handshake is in progress, and holds a slot in l.computing
+	first       []byte      // already read, to detect TLS
+	expires     *time.Timer // nil if the client has no certificate
 }
 
 func (c *trackedConn) Read(p []byte) (int, error) {
 	if len(c.first) == 0 || len(p) == 0 {
-		if c.shaking {
+		if c.inHandshake {
 			<-c.l.computing
 			defer func() { c.l.computing <- struct{}{} }()
 		}
@@ -233,9 +233,9 @@ func (l *Listener) serverConn(raw *trackedConn) (net.Conn, error) {
 	case first[0] == tlsHandshake:
 		t := tls.Server(raw, l.config)
 		l.computing <- struct{}{} // otherwise, requests would wait for the handshakes of all new connections
-		raw.shaking = true
+		raw.inHandshake = true
 		err := t.HandshakeContext(context.Background())
-		raw.shaking = false
+		raw.inHandshake = false
 		<-l.computing
 		if err == nil {
 			raw.closeAtExpiry(t.ConnectionState())

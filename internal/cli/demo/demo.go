@@ -60,11 +60,11 @@ func (o *Options) runSupervisor(ctx context.Context, dir string) error {
 	cmd.Args[0] = os.Args[0] // for the commands that it prints
 	cmd.Stdout, cmd.Stderr = os.Stdout, os.Stderr
 	// The supervisor ends with its standard input, which the kernel closes if this process is killed.
-	lifeline, err := cmd.StdinPipe()
+	stdin, err := cmd.StdinPipe()
 	if err != nil {
 		return err
 	}
-	cmd.Cancel, cmd.WaitDelay = lifeline.Close, 2*killTimeout
+	cmd.Cancel, cmd.WaitDelay = stdin.Close, 2*killTimeout
 	// The supervisor and the members are in a process group of their own. So Ctrl-C does not reach them, and they can be
 	// killed together.
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}

@@ -163,7 +163,7 @@ func (s *supervisor) memberEnded(m *member, code int) {
 		s.outage = outage{member: m.id, since: time.Now()}
 	}
 	select {
-	case s.hurry <- struct{}{}:
+	case s.wakeCounter <- struct{}{}:
 	default:
 	}
 }

@@ -24,14 +24,14 @@ const (
 // supervisor runs the members. Its goroutine owns the fields below tasks; the others use do.
 type supervisor struct {
 	Options
-	dir     string
-	out     io.Writer
-	ports   ports
-	client  *client.Client
-	console *server
-	hurry   chan struct{} // makes the counter continue immediately
-	ctx     context.Context
-	fail    context.CancelCauseFunc
+	dir         string
+	out         io.Writer
+	ports       ports
+	client      *client.Client
+	console     *server
+	wakeCounter chan struct{} // makes the counter continue immediately
+	ctx         context.Context
+	fail        context.CancelCauseFunc
 
 	tasks   chan func()
 	members []*member
@@ -55,7 +55,7 @@ func Supervise(ctx context.Context, o Options, dir string, out io.Writer) error 
 	runtime.LockOSThread() // KillWithParent takes effect when this thread ends, not the process
 	defer runtime.UnlockOSThread()
 	signal.Ignore(syscall.SIGTTOU) // after stty tostop, it would suspend background processes that write to the terminal
-	s := &supervisor{Options: o, dir: dir, out: out, hurry: make(chan struct{}, 1), tasks: make(chan func())}
+	s := &supervisor{Options: o, dir: dir, out: out, wakeCounter: make(chan struct{}, 1), tasks: make(chan func())}
 	s.ctx, s.fail = context.WithCancelCause(ctx)
 	defer s.fail(nil)
 	go func() {
@@ -134,7 +134,7 @@ func (s *supervisor) runCounter() {
 		}
 		select {
 		case <-time.After(interval - time.Since(sent)):
-		case <-s.hurry:
+		case <-s.wakeCounter:
 		case <-s.ctx.Done():
 		}
 	}

@@ -167,14 +167,14 @@ func AppendCommand(dst []byte, c *Command) []byte {
 
 // AppendBatch appends a log entry to dst. Each element of commands is the result of AppendCommand
 // for one command.
-func AppendBatch(dst []byte, node, incarnation, seq uint64, commands ...[]byte) []byte {
+func AppendBatch(dst []byte, member, incarnation, seq uint64, commands ...[]byte) []byte {
 	size := batchHeadSize + 4*binary.MaxVarintLen64
 	for _, c := range commands {
 		size += len(c)
 	}
 	start := len(dst)
 	dst = append(slices.Grow(dst, size), batchVersion, 0, 0, 0, 0)
-	for _, v := range [...]uint64{node, incarnation, seq, uint64(len(commands))} {
+	for _, v := range [...]uint64{member, incarnation, seq, uint64(len(commands))} {
 		dst = binary.AppendUvarint(dst, v)
 	}
 	for _, c := range commands {
@@ -219,9 +219,9 @@ func (b *Batch) decode(data []byte) error {
 	return nil
 }
 
-// BatchIncarnation returns the incarnation in which node proposed an encoded batch, or 0 if it did
+// BatchIncarnation returns the incarnation in which a member proposed an encoded batch, or 0 if it did
 // not. It decodes only the first numbers, and does not verify the checksum.
-func BatchIncarnation(data []byte, node uint64) (incarnation uint64) {
+func BatchIncarnation(data []byte, member uint64) (incarnation uint64) {
 	if len(data) < batchHeadSize {
 		return 0
 	}
@@ -229,7 +229,7 @@ func BatchIncarnation(data []byte, node uint64) (incarnation uint64) {
 	var owner uint64
 	number(&in, &owner)
 	number(&in, &incarnation)
-	if owner != node || in.err != nil {
+	if owner != member || in.err != nil {
 		return 0
 	}
 	return incarnation

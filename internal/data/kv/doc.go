@@ -8,7 +8,7 @@
 // # Concepts
 //
 // A Command is one request to change the state. A Batch is the content of one log entry: commands,
-// and an identity (Node, Incarnation, Seq) by which a batch that was proposed twice takes effect
+// and an identity (Member, Incarnation, Seq) by which a batch that was proposed twice takes effect
 // only once. The State has the entries by key, the store revision, the index of the last applied
 // log entry, leases, tokens, the results stored for idempotency keys, and the replay windows. A
 // snapshot is the state in a file.

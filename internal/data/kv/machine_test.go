@@ -319,7 +319,7 @@ func (m *machine) setApplied(*rapid.T) {
 
 func (m *machine) forget(t *rapid.T) {
 	node := rapid.Uint64Range(1, 4).Draw(t, "node")
-	m.state.ForgetNode(node)
+	m.state.ForgetMember(node)
 	delete(m.model.members, node)
 }
 

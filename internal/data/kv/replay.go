@@ -14,7 +14,7 @@ const ReplayWindow = 1024
 // remember the highest Seq, because proposals can overtake each other on the way to the leader: a
 // batch that arrives late is not necessarily a duplicate.
 type window struct {
-	node        uint64 // never 0
+	member      uint64 // never 0
 	incarnation uint64 // the latest one; batches of earlier ones are refused
 	high        uint64 // the highest Seq that was applied in this incarnation, at least 1
 	// seen has one bit for each of the last ReplayWindow sequence numbers up to high, at Seq modulo
@@ -23,17 +23,17 @@ type window struct {
 }
 
 // admit reports whether the batch is new, and then records it.
-func (s *State) admit(node, incarnation, seq uint64) bool {
-	i, found := s.findWindow(node)
+func (s *State) admit(member, incarnation, seq uint64) bool {
+	i, found := s.findWindow(member)
 	if !found {
-		s.windows = slices.Insert(s.windows, i, window{node: node, incarnation: incarnation})
+		s.windows = slices.Insert(s.windows, i, window{member: member, incarnation: incarnation})
 	}
 	w := &s.windows[i]
 	if incarnation < w.incarnation {
 		return false
 	}
 	if incarnation > w.incarnation {
-		*w = window{node: node, incarnation: incarnation}
+		*w = window{member: member, incarnation: incarnation}
 	}
 	return w.admit(seq)
 }
@@ -43,8 +43,8 @@ type BatchID struct{ Incarnation, Seq uint64 }
 
 // LatestBatch returns a member's latest incarnation and the highest Seq applied in it, or the zero
 // BatchID if there is none. Batches of earlier incarnations are refused.
-func (s *State) LatestBatch(node uint64) BatchID {
-	if i, found := s.findWindow(node); found {
+func (s *State) LatestBatch(member uint64) BatchID {
+	if i, found := s.findWindow(member); found {
 		return BatchID{s.windows[i].incarnation, s.windows[i].high}
 	}
 	return BatchID{}
@@ -83,30 +83,30 @@ func (w *window) has(seq uint64) bool {
 
 func (w *window) set(seq uint64) { w.seen[seq%ReplayWindow/64] |= 1 << (seq % 64) }
 
-// ForgetNode removes the replay window of a member. Call it on every replica when it applies the
+// ForgetMember removes the replay window of a member. Call it on every replica when it applies the
 // removal of the member, because windows are part of the state.
 //
 // After that, duplicates of the member's batches would not be detected. So the caller must not
 // Apply batches of a removed member, but call SetApplied instead.
-func (s *State) ForgetNode(node uint64) {
-	if i, found := s.findWindow(node); found {
+func (s *State) ForgetMember(member uint64) {
+	if i, found := s.findWindow(member); found {
 		s.windows = slices.Delete(s.windows, i, i+1)
 	}
 }
 
-// findWindow returns the index of the window of node, or where to insert it. A linear search is
+// findWindow returns the index of the window of a member, or where to insert it. A linear search is
 // enough, because there are as many windows as members.
-func (s *State) findWindow(node uint64) (int, bool) {
+func (s *State) findWindow(member uint64) (int, bool) {
 	for i := range s.windows {
-		if s.windows[i].node >= node {
-			return i, s.windows[i].node == node
+		if s.windows[i].member >= member {
+			return i, s.windows[i].member == member
 		}
 	}
 	return len(s.windows), false
 }
 
 func (w *window) code(c *coder) {
-	number(c, &w.node)
+	number(c, &w.member)
 	number(c, &w.incarnation)
 	number(c, &w.high)
 	for i := range w.seen {

@@ -49,7 +49,7 @@ type State struct {
 	idempotency idempotencyTable
 	tokens      tokens
 
-	// windows has one replay window per member, sorted by node. It is a slice and not a map,
+	// windows has one replay window per member, sorted by ID. It is a slice and not a map,
 	// because it has only a few elements and its order must be the same on all replicas.
 	windows []window
 

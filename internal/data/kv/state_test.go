@@ -302,7 +302,7 @@ func TestReplay(t *testing.T) {
 // This test compares the window with a set of all numbers, near the limits of the window.
 func TestReplayWindowModel(t *testing.T) {
 	var w window
-	w.node = 1
+	w.member = 1
 	seen := map[uint64]bool{}
 	high := uint64(0)
 	x := uint64(1)
@@ -336,8 +336,8 @@ func TestReplayIsPerNode(t *testing.T) {
 			}
 		}
 	}
-	s.ForgetNode(9)
-	s.ForgetNode(77) // it has no window
+	s.ForgetMember(9)
+	s.ForgetMember(77) // it has no window
 	check(t, s)
 	for i, node := range []uint64{5, 2, 9, 1<<64 - 1, 3} {
 		r := s.Apply(uint64(10+i), &Batch{Member: node, Incarnation: 1, Seq: 1, Commands: []Command{put("k", "v")}}, nil)
@@ -419,7 +419,7 @@ func TestCloneIsolation(t *testing.T) {
 			Member: 1, Incarnation: 2, Seq: uint64(i + 1), Commands: []Command{c, put(key+"x", "more")},
 		}, nil)
 	}
-	s.ForgetNode(1)
+	s.ForgetMember(1)
 	if got := dump(clone); got != before {
 		t.Error("writing to the original changed the clone")
 	}

@@ -364,14 +364,14 @@ func (s *State) updateToken(c *Command, index uint64) Result {
 // the cluster's secret (an empty Command.By).
 func (s *State) deleteToken(c *Command) Result {
 	if old, ok := s.Token(c.Key); ok && c.By != "" && old.isPermanentAdmin() {
-		lasting := 0
+		permanent := 0
 		s.tokens.byName.Scan(func(_ string, t token) bool {
 			if t.isPermanentAdmin() {
-				lasting++
+				permanent++
 			}
-			return lasting < 2
+			return permanent < 2
 		})
-		if lasting < 2 {
+		if permanent < 2 {
 			return s.refuse(RefusedLastToken)
 		}
 	}

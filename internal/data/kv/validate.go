@@ -15,7 +15,7 @@ const maxMillis = 1 << 60
 // does not use, because the log does not contain them.
 func (b *Batch) validate() error {
 	if b.Member != 0 && b.Seq == 0 {
-		return fmt.Errorf("the batch of node %d has no sequence number", b.Member)
+		return fmt.Errorf("the batch of member %d has no sequence number", b.Member)
 	}
 	for i := range b.Commands {
 		c := &b.Commands[i]

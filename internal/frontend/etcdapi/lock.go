@@ -48,9 +48,9 @@ func viaClient[T any](ctx context.Context, s *Server, serve func(*clientv3.Clien
 			return nil, errs.Stopping
 		}
 	}
-	lasting := context.WithoutCancel(ctx) // a client that gives up must still leave the queue for the lock
+	detached := context.WithoutCancel(ctx) // a client that gives up must still leave the queue for the lock
 	c, err := clientv3.New(clientv3.Config{
-		Endpoints: []string{"passthrough:///self"}, Context: lasting, Logger: zap.NewNop(),
+		Endpoints: []string{"passthrough:///self"}, Context: detached, Logger: zap.NewNop(),
 		DialOptions: []grpc.DialOption{grpc.WithContextDialer(dial)},
 	})
 	if err != nil {

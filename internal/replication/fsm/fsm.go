@@ -178,8 +178,8 @@ func (f *FSM) applyEntry(e *raftpb.Entry, changes []membership.Applied) error {
 		return nil
 	}
 	if f.members != nil && f.members.IsRemoved(f.batch.Member) || !leaseclock.Allows(&f.batch, e.GetTerm()) {
-		// The replay window of a removed member is gone (ForgetNode), so a batch that it proposed twice could be applied
-		// twice. No one is waiting for it anymore.
+		// The replay window of a removed member is gone (ForgetMember), so a batch that it proposed twice could be
+		// applied twice. No one is waiting for it anymore.
 		f.skip(index)
 		return nil
 	}
@@ -207,7 +207,7 @@ func (f *FSM) applyChange(c membership.Applied) {
 		return
 	}
 	f.Data.Lock()
-	f.Data.State.ForgetNode(c.Change.Member.ID)
+	f.Data.State.ForgetMember(c.Change.Member.ID)
 	f.Data.Unlock()
 	f.checker.Changed()
 }

@@ -139,7 +139,7 @@ func (n *Joiner) queryMembers(ctx context.Context) (*membership.Table, map[uint6
 				a.URL, a.Info.Member, a.Info.Cluster, describeCluster(&n.Cfg))
 		case !slices.Contains(n.Cfg.Cluster, membership.ClusterEntry{ID: a.Info.Member, URL: a.URL}):
 			i := slices.IndexFunc(n.Cfg.Cluster, func(p membership.ClusterEntry) bool { return p.URL == a.URL })
-			missing[a.URL] = fmt.Errorf("%s is the URL of member %d, but the node there was started with --id %d; "+
+			missing[a.URL] = fmt.Errorf("%s is the URL of member %d, but the process there was started with --id %d; "+
 				"correct its --id, or --cluster on all members", a.URL, n.Cfg.Cluster[i].ID, a.Info.Member)
 		default:
 			numbers[a.Info.Member] = a.Info.Number
@@ -188,8 +188,8 @@ func (n *Joiner) join(ctx context.Context, url string, table *membership.Table) 
 	return table, CheckJoin(table, n.Cfg, n.Number, url)
 }
 
-// checkDuplicate returns an error if another node is running as this member. Otherwise, the operator would be advised to
-// replace that one.
+// checkDuplicate returns an error if another process is running as this member. Otherwise, the operator would be
+// advised to replace that one.
 func (n *Joiner) checkDuplicate(ctx context.Context, table *membership.Table) error {
 	self, _ := table.Get(n.Cfg.ID)
 	if self.InstanceID == 0 || self.InstanceID == n.Number {
@@ -203,7 +203,7 @@ func (n *Joiner) checkDuplicate(ctx context.Context, table *membership.Table) er
 	if err != nil || info.Member != n.Cfg.ID {
 		return nil
 	}
-	hint := "start this node with its own --id"
+	hint := "start this member with its own --id"
 	if elsewhere {
 		hint += " or, if it is new, with --replace"
 	}
@@ -258,7 +258,7 @@ func CheckJoin(m *membership.Table, cfg config.Config, number uint64, peer strin
 			storage.ErrRefused, cfg.ID, url, owner, startAsOwner)
 	case m.IsRemoved(cfg.ID):
 		return fmt.Errorf("%w: member %d was removed from the cluster, and IDs are never reused; "+
-			"to add this node as a new member, start it with --replace",
+			"to join as a new member, start it with --replace",
 			storage.ErrRefused, cfg.ID)
 	case cfg.Replace && ok && owner == 0:
 		return fmt.Errorf("the cluster of %s does not contain %s; to add it: %s; if you expected another cluster, fix --cluster",

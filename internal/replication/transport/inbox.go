@@ -9,7 +9,7 @@ import (
 	"pontoon/internal/replication/messages"
 )
 
-// Inbox queues messages from peers for the node, and limits their number and total size. Any
+// Inbox queues messages from peers for the member, and limits their number and total size. Any
 // goroutine may call Put. Only one may receive from C.
 type Inbox struct {
 	C        chan Received // pass each value to Take
