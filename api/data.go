@@ -292,7 +292,7 @@ type Change struct {
 	// Overflow is set if the watch ends because the client read too slowly. To resume, send Revision as
 	// Last-Event-ID.
 	Overflow bool `json:"overflow,omitempty"`
-	// Compacted: the watch ends, because changes that it has not sent are no longer available, namely
+	// Compacted is set if the watch ends because changes that it has not sent are no longer available, namely
 	// those up to CompactRevision. Start over with initial=true.
 	Compacted       bool  `json:"compacted,omitempty"`
 	CompactRevision int64 `json:"compact_revision,omitempty"`

@@ -54,7 +54,7 @@ type Health interface {
 	Status(ctx context.Context) api.Status // without the parts that are not available in time
 	MemberStatus(ctx context.Context, id uint64) (api.Status, error)
 	Checks(ctx context.Context) []Check // for /readyz; a check that does not finish in time fails
-	Live(ctx context.Context) []Check   // for /livez, likewise
+	Live(ctx context.Context) []Check   // the same for /livez
 }
 
 type ReadOptions struct {

@@ -65,7 +65,7 @@ func TestCounter(t *testing.T) {
 // When writes wait because two members are stopped, the terminal shows this.
 func TestMajorityStopped(t *testing.T) {
 	var out strings.Builder
-	s := supervisor{ready: true, out: &out, hurry: make(chan struct{}, 1)}
+	s := supervisor{ready: true, out: &out, wakeCounter: make(chan struct{}, 1)}
 	for _, id := range memberIDs {
 		s.members = append(s.members, &member{id: id, running: true})
 	}

@@ -17,7 +17,7 @@ const applyMethod = "/pontoon.Mirror/Apply"
 
 const (
 	maxChanges = 1_000   // in one request, unless they belong to one revision
-	maxBytes   = 1 << 20 // likewise, for the size of their keys and values
+	maxBytes   = 1 << 20 // the same limit for the size of their keys and values
 	maxOps     = 32      // on each level of a transaction; etcd allows 128 across all levels
 )
 

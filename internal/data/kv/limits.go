@@ -136,8 +136,8 @@ func (s *State) usageOf(t *Token) (sum Usage) {
 	return sum
 }
 
-// usageByHolder is what each token has of something other than keys, by Command.By. It is not encoded, because it follows from
-// the rest of the state.
+// usageByHolder is what each token has of something other than keys, by Command.By. It is not encoded, because it
+// follows from the rest of the state.
 type usageByHolder struct{ of *btree.Map[string, Usage] }
 
 func (h usageByHolder) add(holder string, change Usage) {

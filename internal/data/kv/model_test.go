@@ -61,8 +61,8 @@ func newModel(s *State) *model {
 		entries: map[string]Entry{}, members: map[uint64]modelMember{},
 		leases: map[int64]modelLease{}, kept: map[string]modelResult{},
 		maxEvents: s.history.maxEvents, maxSize: s.history.maxSize, maxTickKeys: s.leases.maxTickKeys,
-		maxResults: s.idempotency.maxResults, maxTombstones: s.idempotency.maxTombstones, maxTickResults: s.idempotency.maxTickResults,
-		maxBytes: s.idempotency.maxBytes,
+		maxResults: s.idempotency.maxResults, maxTombstones: s.idempotency.maxTombstones,
+		maxTickResults: s.idempotency.maxTickResults, maxBytes: s.idempotency.maxBytes,
 	}
 }
 

@@ -172,8 +172,8 @@ func (c *rpcConn) unreserved() int64 {
 	return c.mu.size - c.mu.reserved
 }
 
-// reserve reserves the memory that the calls use, or some of it. It waits until ctx ends. Only the goroutine that reads calls
-// it.
+// reserve reserves the memory that the calls use, or some of it. It waits until ctx ends. Only the goroutine that reads
+// calls it.
 func (c *rpcConn) reserve(ctx context.Context, most int64) error {
 	c.mu.Lock()
 	budget, n := c.mu.budget, min(c.mu.size-c.mu.reserved, most)

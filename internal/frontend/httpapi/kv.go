@@ -218,8 +218,8 @@ func (c *Call) Execute(propose frontend.Proposer, command kv.Command) (kv.Result
 	return res, err
 }
 
-// setIdempotencyHeaders sets the headers that say how long the result of an idempotent command is kept, and whether this is a stored
-// result.
+// setIdempotencyHeaders sets the headers that say how long the result of an idempotent command is kept, and whether
+// this is a stored result.
 func (c *Call) setIdempotencyHeaders(res *kv.Result) {
 	if window := res.Window.Truncate(time.Second); window > 0 {
 		c.w.Header()["Kv-Idempotency-Window"] = []string{window.String()}
@@ -240,8 +240,9 @@ func (c *Call) preconditionFailed(res *kv.Result) error {
 		detail: "the precondition does not hold: the key is at revision " + strconv.FormatInt(mod, 10)}
 }
 
-// idempotencyKey returns the idempotency key of the request with a fingerprint, or nil without the header. The fingerprint
-// includes everything that affects the change and the response. So a retry may only have a different timeout.
+// idempotencyKey returns the idempotency key of the request with a fingerprint, or nil without the header. The
+// fingerprint includes everything that affects the change and the response. So a retry may only have a different
+// timeout.
 func (c *Call) idempotencyKey(body []byte) *kv.IdempotencyKey {
 	if !c.opt.has(optIdempotency) {
 		return nil

@@ -223,7 +223,7 @@ func (w *world) run(p *process, f func() error) {
 		return
 	}
 	if p.diskEnded() {
-		w.failf("member %d goes on after its disk has failed", p.member.id)
+		w.failf("member %d continues after its disk has failed", p.member.id)
 	}
 	w.checkLeader(p)
 	w.invariants.published(p)
