@@ -12,6 +12,8 @@ import (
 	"testing"
 	"time"
 
+	"pontoon/internal/testing/effort"
+
 	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/raftpb"
 
@@ -586,6 +588,7 @@ var errInjected = fmt.Errorf("%w: injected", storage.ErrDisk)
 
 // After a failed write, the raft loop ends immediately. The response to each waiting client is true.
 func TestFailingDisk(t *testing.T) {
+	effort.SkipIfShort(t)
 	t.Parallel()
 	for _, op := range []cluster.Write{cluster.SaveEntries, cluster.SaveSnapshot, cluster.Release} {
 		for _, late := range []bool{false, true} {

@@ -206,6 +206,7 @@ func TestFailedSnapshotStopsMember(t *testing.T) {
 // A copy of the data directory is what a crash of the process leaves. Each copy that is taken during writes and
 // snapshots can be loaded, and has the writes that were acknowledged before.
 func TestCrashDuringWrites(t *testing.T) {
+	effort.SkipIfShort(t)
 	synctest.Test(t, func(t *testing.T) {
 		disktest.SmallSegments(t, 32<<10)
 		c := newCluster(t, 1, small)

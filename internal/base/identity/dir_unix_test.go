@@ -33,9 +33,7 @@ func TestDataDirIsWritableByAll(t *testing.T) {
 		}, "tls: chmod 700"},
 	} {
 		dir := filepath.Join(t.TempDir(), "data")
-		if err := errors.Join(os.Mkdir(dir, 0o700), c.change(dir)); err != nil {
-			t.Fatal(err)
-		}
+		must(t, errors.Join(os.Mkdir(dir, 0o700), c.change(dir)))
 		err := CheckDataDir(dir)
 		if (err == nil) != (c.want == "") || err != nil && !strings.Contains(err.Error(), c.want) {
 			t.Errorf("%s: %v, want %q", c.name, err, c.want)

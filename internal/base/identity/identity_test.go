@@ -29,27 +29,21 @@ import (
 
 func write(t *testing.T, name string, text ...string) {
 	t.Helper()
-	if err := os.WriteFile(name, []byte(strings.Join(text, "\n")), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	must(t, os.WriteFile(name, []byte(strings.Join(text, "\n")), 0o600))
 }
 
 func open(t *testing.T, c Config) *Identity {
 	t.Helper()
 	c.Dir, c.URI, c.Hosts, c.Log = t.TempDir(), secret.MemberURI("test", 1), []string{"127.0.0.1", "kv1"}, zap.NewNop()
 	id, err := Open(c)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	return id
 }
 
 func refresh(t *testing.T, now time.Time, ids ...*Identity) {
 	t.Helper()
 	for _, id := range ids {
-		if err := id.refresh(now); err != nil {
-			t.Fatal(err)
-		}
+		must(t, id.refresh(now))
 	}
 }
 
@@ -57,9 +51,7 @@ func refresh(t *testing.T, now time.Time, ids ...*Identity) {
 func peer(t *testing.T, id *Identity, isMember func(*x509.Certificate) error) string {
 	t.Helper()
 	raw, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	l := Listen(raw, id.PeerPortTLS(isMember), false, 64, id.Log)
 	member := func(w http.ResponseWriter, _ *http.Request) { io.WriteString(w, "member") }
 	s := &http.Server{Handler: http.HandlerFunc(member)}
@@ -115,9 +107,7 @@ func TestRotation(t *testing.T) {
 	if len(a.Changed) != 1 {
 		t.Error("Changed has no value after a change of the authorities")
 	}
-	if err := os.Remove(file("a")); err != nil {
-		t.Fatal(err)
-	}
+	must(t, os.Remove(file("a")))
 	if a.refresh(now) == nil {
 		t.Error("no error without the secret file")
 	}
@@ -132,9 +122,7 @@ func TestRenewal(t *testing.T) {
 	id := open(t, Config{SecretFile: file})
 	first := id.current.Load().leaf
 	again, err := Open(id.Config)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	if !again.current.Load().leaf.Equal(first) {
 		t.Error("a restart issued a new certificate")
 	}
@@ -166,9 +154,7 @@ func TestStored(t *testing.T) {
 	write(t, file, string(secret.New()))
 	id := open(t, Config{SecretFile: file})
 	data := t.TempDir()
-	if err := os.Rename(id.Dir, filepath.Join(data, "tls")); err != nil {
-		t.Fatal(err)
-	}
+	must(t, os.Rename(id.Dir, filepath.Join(data, "tls")))
 	for range 2 {
 		again, err := Stored(data, zap.NewNop())
 		if err != nil || again == nil || string(again.current.Load().pair) != string(id.current.Load().pair) {
@@ -182,15 +168,11 @@ func TestStored(t *testing.T) {
 func TestOwnCertificates(t *testing.T) {
 	dir := t.TempDir()
 	company, err := secret.New().CA()
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	authority := company // issues the certificates
 	issue := func(name string, id uint64) Config {
 		both, err := authority.Issue(secret.MemberURI("test", id), []string{"127.0.0.1"}, time.Now())
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		c := Config{Certificate: config.Certificate{
 			Cert: filepath.Join(dir, name+".crt"), Key: filepath.Join(dir, name+".key"), CA: filepath.Join(dir, "ca.crt"),
 		}}
@@ -246,15 +228,11 @@ func TestOwnCertificates(t *testing.T) {
 func TestOnlyMembers(t *testing.T) {
 	dir := t.TempDir()
 	company, err := secret.New().CA()
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	write(t, filepath.Join(dir, "ca"), string(company.PEM()))
 	uri := func(text string) *url.URL {
 		u, err := url.Parse(text)
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		return u
 	}
 	cfg := &config.Config{ClusterToken: "test"}
@@ -263,9 +241,7 @@ func TestOnlyMembers(t *testing.T) {
 	cfg.Clients = config.Certificate{Cert: pairFile, Key: pairFile, CA: filepath.Join(dir, "ca")}
 	identity := func(u *url.URL, hosts ...string) *Identity {
 		pair, err := company.Issue(u, hosts, time.Now())
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		write(t, cfg.Clients.Cert, string(pair))
 		return open(t, Config{Certificate: cfg.Clients})
 	}
@@ -342,9 +318,7 @@ func TestCertificateBelongsToOneMember(t *testing.T) {
 		cert := &x509.Certificate{IPAddresses: []net.IP{net.IPv4(10, 0, 0, c.ip)}, ExtKeyUsage: c.usages}
 		for _, text := range c.uris {
 			u, err := url.Parse(text)
-			if err != nil {
-				t.Fatal(err)
-			}
+			must(t, err)
 			cert.URIs = append(cert.URIs, u)
 		}
 		m := NewMembers(cfg, func() *membership.Table { return table })
@@ -368,18 +342,12 @@ func TestTrustEndsWithItsAuthority(t *testing.T) {
 	write(t, file, string(before), string(after))
 	id := open(t, Config{SecretFile: file})
 	ca, err := before.CA()
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	chain := func(issued time.Time) *tls.ConnectionState {
 		pair, err := ca.Issue(&url.URL{Scheme: "pontoon", Host: "test", Path: "/token/root"}, nil, issued)
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		both, err := tls.X509KeyPair(pair, pair)
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		return &tls.ConnectionState{VerifiedChains: [][]*x509.Certificate{{both.Leaf, ca.Cert}}}
 	}
 	now, old := chain(time.Now()), chain(time.Now().Add(-secret.Lifetime-time.Hour))
@@ -400,9 +368,7 @@ func TestConnectionEndsWithItsCertificate(t *testing.T) {
 	write(t, file, string(s))
 	id := open(t, Config{SecretFile: file})
 	raw, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	l := Listen(raw, id.ClientPortTLS(), false, 4, id.Log)
 	defer l.Close()
 	go func() {
@@ -415,25 +381,17 @@ func TestConnectionEndsWithItsCertificate(t *testing.T) {
 		}
 	}()
 	ca, err := s.ClientCA()
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	connect := func(lifetime time.Duration) net.Conn {
 		now := time.Now()
 		both, err := ca.IssueClient(secret.TokenURI("test", "app"), now, now.Add(lifetime))
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		pair, err := tls.X509KeyPair(both, both)
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		config := id.PeerDialTLS()
 		config.Certificates, config.ServerName = []tls.Certificate{pair}, "127.0.0.1"
 		c, err := tls.Dial("tcp", raw.Addr().String(), config)
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		t.Cleanup(func() { c.Close() })
 		io.WriteString(c, "hello\n")
 		if got := line(t, c); got != "hello" {
@@ -442,9 +400,7 @@ func TestConnectionEndsWithItsCertificate(t *testing.T) {
 		return c
 	}
 	short, long := connect(3*time.Second), connect(time.Hour) // certificates contain whole seconds
-	if err := short.SetReadDeadline(time.Now().Add(20 * time.Second)); err != nil {
-		t.Fatal(err)
-	}
+	must(t, short.SetReadDeadline(time.Now().Add(20*time.Second)))
 	if n, err := short.Read(make([]byte, 1)); err == nil || errors.Is(err, os.ErrDeadlineExceeded) {
 		t.Errorf("the connection is still open after the certificate has expired: %d, %v", n, err)
 	}
@@ -461,18 +417,12 @@ func TestClientCertificatesOfTheSecret(t *testing.T) {
 	write(t, file, string(s))
 	id := open(t, Config{SecretFile: file})
 	ca, err := s.ClientCA()
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	now := time.Now()
 	both, err := ca.IssueClient(secret.TokenURI("test", "app"), now, now.Add(time.Hour))
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	pair, err := tls.X509KeyPair(both, both)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	config := id.PeerDialTLS()
 	config.Certificates = nil
 	config.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return &pair, nil }
@@ -488,9 +438,7 @@ func TestClientCertificatesOfTheSecret(t *testing.T) {
 func line(t *testing.T, c net.Conn) string {
 	t.Helper()
 	text, err := bufio.NewReader(c).ReadString('\n')
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	return strings.TrimSpace(text)
 }
 
@@ -505,17 +453,13 @@ func TestPortWithAndWithoutTLS(t *testing.T) {
 	}{{"both", true, "HTTP/1.1 200 OK"}, {"only TLS", false, "HTTP/1.0 400 Bad Request"}} {
 		t.Run(c.name, func(t *testing.T) {
 			raw, err := net.Listen("tcp", "127.0.0.1:0")
-			if err != nil {
-				t.Fatal(err)
-			}
+			must(t, err)
 			s := &http.Server{Handler: http.NotFoundHandler()}
 			s.Handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { io.WriteString(w, r.Proto) })
 			go s.Serve(Listen(raw, id.ClientPortTLS(), c.plain, 64, id.Log))
 			defer s.Close()
 			conn, err := net.Dial("tcp", raw.Addr().String())
-			if err != nil {
-				t.Fatal(err)
-			}
+			must(t, err)
 			defer conn.Close()
 			io.WriteString(conn, "GET / HTTP/1.1\r\nHost: kv1\r\n\r\n")
 			if got := line(t, conn); got != c.want {
@@ -526,9 +470,7 @@ func TestPortWithAndWithoutTLS(t *testing.T) {
 			client := http.Client{Transport: &http.Transport{TLSClientConfig: config, ForceAttemptHTTP2: true}}
 			defer client.CloseIdleConnections()
 			resp, err := client.Get("https://" + raw.Addr().String())
-			if err != nil {
-				t.Fatal(err)
-			}
+			must(t, err)
 			defer resp.Body.Close()
 			if proto, err := io.ReadAll(resp.Body); err != nil || string(proto) != "HTTP/2.0" {
 				t.Errorf("with TLS: %s, %v", proto, err)
@@ -545,17 +487,13 @@ func TestSilentConnections(t *testing.T) {
 	addr := peer(t, id, nil)
 	for range 164 {
 		c, err := (&net.Dialer{}).DialContext(context.Background(), "tcp", addr)
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		defer c.Close()
 	}
 	start := time.Now() // the stalled handshakes must not block each other either
 	for range 2 * runtime.GOMAXPROCS(0) {
 		c, err := net.Dial("tcp", addr)
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		defer c.Close()
 		stalled := stalledConn{c, make(chan struct{})}
 		defer close(stalled.answered)
@@ -613,4 +551,12 @@ func (c stalledConn) Read(p []byte) (int, error) {
 	c.answered <- struct{}{}
 	<-c.answered
 	return 0, io.EOF
+}
+
+// must ends the test if there is an error.
+func must(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
 }

@@ -13,6 +13,8 @@ import (
 	"testing"
 	"time"
 
+	"pontoon/internal/testing/effort"
+
 	"go.etcd.io/bbolt"
 	"go.etcd.io/etcd/server/v3/lease/leasepb"
 
@@ -136,9 +138,7 @@ func TestRoundTrip(t *testing.T) {
 
 // A file can have a longer history than new clusters keep by default.
 func TestLongHistory(t *testing.T) {
-	if testing.Short() {
-		t.Skip("needs 120,000 revisions")
-	}
+	effort.SkipIfShort(t)
 	old := kv.NewStore()
 	old.Apply(1, &kv.Batch{Commands: []kv.Command{{Op: kv.OpLongHistory, Bytes: 1 << 30}}}, nil)
 	for range 120_000 {

@@ -16,6 +16,8 @@ import (
 	"testing"
 	"time"
 
+	"pontoon/internal/testing/effort"
+
 	"pgregory.net/rapid"
 )
 
@@ -605,6 +607,7 @@ func TestResultRoundTrip(t *testing.T) {
 // Every accepted encoding must be the only one of its result, and must not be the beginning of
 // another one.
 func TestResultDamage(t *testing.T) {
+	effort.SkipIfShort(t)
 	for i, r := range goldenResults() {
 		b := encodeResult(&r)
 		for j := range b {

@@ -8,6 +8,8 @@ import (
 	"sync"
 	"testing"
 	"unsafe"
+
+	"pontoon/internal/testing/effort"
 )
 
 func TestHistoryTrimsWholeRevisions(t *testing.T) {
@@ -55,9 +57,7 @@ func TestHistoryTrimsBySize(t *testing.T) {
 
 // TestHistoryBounds uses the default limits.
 func TestHistoryBounds(t *testing.T) {
-	if testing.Short() {
-		t.Skip("needs a full history")
-	}
+	effort.SkipIfShort(t)
 	s := NewState()
 	value := make([]byte, 1<<20)
 	// Dropped events must be released soon, even if the slice has spare capacity.
@@ -107,6 +107,7 @@ func TestHistorySharesMemory(t *testing.T) {
 
 // This test is for the race detector: it reads histories and clones while the state changes.
 func TestHistoryReadDuringWrites(t *testing.T) {
+	effort.SkipIfShort(t)
 	t.Run("list", func(t *testing.T) { readDuringWrites(t, NewState()) })
 	t.Run("archive", func(t *testing.T) {
 		s := NewState()

@@ -13,9 +13,7 @@ import (
 // Memory must be within a quarter of the actual growth of the heap, whatever the state contains,
 // and the same after a restart.
 func TestMemory(t *testing.T) {
-	if testing.Short() {
-		t.Skip("needs large states")
-	}
+	effort.SkipIfShort(t)
 	const n = 10_000
 	value := func(size int) []byte { return []byte(strings.Repeat("v", size)) }
 	for _, tt := range []struct {

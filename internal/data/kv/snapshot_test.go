@@ -292,6 +292,7 @@ func TestReadSnapshotHeaderErrors(t *testing.T) {
 
 // Errors of the reader or writer must be returned, and must not be reported as damage.
 func TestSnapshotReturnsIOErrors(t *testing.T) {
+	effort.SkipIfShort(t)
 	broken := errors.New("broken disk")
 	file := snapshot(t, []byte("header"), goldenState())
 	for n := 0; n <= len(file); n++ {
@@ -474,6 +475,7 @@ func TestReadSnapshotErrors(t *testing.T) {
 }
 
 func TestSnapshotMemory(t *testing.T) {
+	effort.SkipIfShort(t)
 	s := NewState()
 	for i := range effort.Pick(8, 8, 16) {
 		apply(t, s, put(fmt.Sprintf("k%d", i), strings.Repeat("v", 1<<20)))

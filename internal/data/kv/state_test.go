@@ -8,6 +8,8 @@ import (
 	"strings"
 	"sync"
 	"testing"
+
+	"pontoon/internal/testing/effort"
 )
 
 func put(key, value string) Command { return Command{Op: OpPut, Key: key, Value: []byte(value)} }
@@ -200,9 +202,11 @@ func TestEntryValueCapacity(t *testing.T) {
 
 func TestAscend(t *testing.T) {
 	s := NewState()
+	var puts []Command
 	for i := range 500 {
-		apply(t, s, put(fmt.Sprintf("k%03d", i), ""))
+		puts = append(puts, put(fmt.Sprintf("k%03d", i), ""))
 	}
+	apply(t, s, puts...)
 	collect := func(from string, limit int) (keys []string) {
 		s.Ascend(from, func(e Entry) bool {
 			keys = append(keys, e.Key)
@@ -439,6 +443,7 @@ func TestCloneIsolation(t *testing.T) {
 
 // This test is for the race detector: it reads a clone while the original changes.
 func TestCloneReadDuringWrites(t *testing.T) {
+	effort.SkipIfShort(t)
 	s := NewState()
 	for i := range 3000 {
 		s.Apply(uint64(i+1), &Batch{

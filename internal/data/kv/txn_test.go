@@ -7,6 +7,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"pontoon/internal/testing/effort"
 )
 
 func opPut(key, value string) TxnOp { return TxnOp{Op: OpPut, Key: key, Value: []byte(value)} }
@@ -309,9 +311,7 @@ func TestTxnMovesImplicitLease(t *testing.T) {
 }
 
 func TestTxnTooLarge(t *testing.T) {
-	if testing.Short() {
-		t.Skip("needs large states")
-	}
+	effort.SkipIfShort(t)
 	fill := func(n, size int) *State {
 		s := NewState()
 		b := Batch{}
@@ -534,6 +534,7 @@ func TestPreconditions(t *testing.T) {
 
 // Every member validates a command, so a client must not be able to make this take quadratic time (here: minutes).
 func TestValidateManyNestedTxns(t *testing.T) {
+	effort.SkipIfShort(t)
 	var ops []TxnOp
 	for i := range 40_000 {
 		ops = append(ops, opPut(fmt.Sprint(i), ""))

@@ -5,10 +5,13 @@ import (
 	"testing"
 	"time"
 
+	"pontoon/internal/testing/effort"
+
 	"pontoon/internal/data/kv"
 )
 
 func TestRetention(t *testing.T) {
+	effort.SkipIfShort(t)
 	var p Retention
 	s, start := kv.NewStore(), time.Now()
 	apply := func(c *kv.Command) { s.Apply(s.Applied()+1, &kv.Batch{Commands: []kv.Command{*c}}, nil) }

@@ -10,6 +10,8 @@ import (
 	"sync/atomic"
 	"testing"
 
+	"pontoon/internal/testing/effort"
+
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -22,6 +24,7 @@ import (
 
 // Clients that do not read cannot exhaust the memory for responses, and others are served nevertheless.
 func TestUnreadResponses(t *testing.T) {
+	effort.SkipIfShort(t)
 	t.Parallel()
 	watch := &pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{
 		CreateRequest: &pb.WatchCreateRequest{Key: []byte("a"), RangeEnd: []byte("c"), StartRevision: 1},

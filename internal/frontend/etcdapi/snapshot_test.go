@@ -11,6 +11,8 @@ import (
 	"testing"
 	"time"
 
+	"pontoon/internal/testing/effort"
+
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -68,6 +70,7 @@ func TestSnapshot(t *testing.T) {
 
 // A client that does not read a snapshot does not keep others from creating one.
 func TestSnapshotStuck(t *testing.T) {
+	effort.SkipIfShort(t)
 	n := serve(t)
 	n.disk.dir = t.TempDir()
 	for i := range 20 { // more than fits into the buffers of client and server

@@ -16,6 +16,8 @@ import (
 	"testing"
 	"time"
 
+	"pontoon/internal/testing/effort"
+
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -243,6 +245,7 @@ func TestStatusOfOldState(t *testing.T) {
 // Unauthenticated clients that start calls without sending a message can occupy only a limited number of slots, and
 // none of those for clients with a token.
 func TestUnauthenticatedCallsAreBounded(t *testing.T) {
+	effort.SkipIfShort(t)
 	t.Parallel()
 	n := serve(t)
 	n.put(t, "a", "1")

@@ -9,6 +9,8 @@ import (
 	"testing"
 	"time"
 
+	"pontoon/internal/testing/effort"
+
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -177,6 +179,7 @@ func TestWatchFuture(t *testing.T) {
 
 // A member that is stopping sends no more changes, so it must not send progress notifications either.
 func TestNoProgressWhileStopping(t *testing.T) {
+	effort.SkipIfShort(t)
 	n := serve(t)
 	n.put(t, "a", "2", "a", "3")
 	n.Hub.Close()
@@ -275,6 +278,7 @@ func TestWatchMany(t *testing.T) {
 }
 
 func TestWatchNeedsLeader(t *testing.T) {
+	effort.SkipIfShort(t)
 	t.Parallel()
 	n := serve(t)
 	c := n.dial(t, clientv3.Config{})
@@ -295,6 +299,7 @@ func TestWatchNeedsLeader(t *testing.T) {
 // A client that does not read affects only its own watches. Its queues are limited, and are freed when its connection
 // closes.
 func TestClientsThatDoNotRead(t *testing.T) {
+	effort.SkipIfShort(t)
 	n := serve(t)
 	deaf, c := n.dial(t, clientv3.Config{}), n.dial(t, clientv3.Config{})
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
@@ -323,14 +328,16 @@ func TestClientsThatDoNotRead(t *testing.T) {
 
 // Large responses that clients do not read must not exhaust the memory.
 func TestLargeResponses(t *testing.T) {
+	effort.SkipIfShort(t)
 	t.Parallel()
 	n := serve(t)
 	c := n.dial(t, clientv3.Config{})
-	for i := range 40 {
+	keys := effort.Pick(8, 8, 40)
+	for i := range keys {
 		n.put(t, fmt.Sprint("k", i), strings.Repeat("v", 1<<20))
 	}
 	for range 10 { // more than the limit allows at once
-		if r, err := c.Get(t.Context(), "k", clientv3.WithPrefix()); err != nil || len(r.Kvs) != 40 {
+		if r, err := c.Get(t.Context(), "k", clientv3.WithPrefix()); err != nil || len(r.Kvs) != keys {
 			t.Fatal(err)
 		}
 	}

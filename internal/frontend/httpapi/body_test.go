@@ -15,6 +15,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"pontoon/internal/testing/effort"
+
 	"go.uber.org/zap"
 	"google.golang.org/grpc/test/bufconn"
 
@@ -29,6 +31,7 @@ import (
 // until its deadline, while pages and reads in transactions are rejected. A command that has been applied always gets
 // its response, and so does every small request.
 func TestResponseBudget(t *testing.T) {
+	effort.SkipIfShort(t)
 	const size = 400 << 10
 	newAPI := func(t *testing.T) (*testAPI, func(request string) *rawhttp.Conn) {
 		l := testLimits()

@@ -14,6 +14,8 @@ import (
 	"testing"
 	"time"
 
+	"pontoon/internal/testing/effort"
+
 	"pontoon/api"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/frontend"
@@ -156,6 +158,7 @@ func exportLines(t failer, r io.Reader) ([]string, string) {
 // A slow client gets an export at one revision, regardless of concurrent writes, over both protocols and long after its
 // deadline.
 func TestExportWhileWriting(t *testing.T) {
+	effort.SkipIfShort(t)
 	h, b := newReferenceAPI(t, testLimits())
 	const keys = 500
 	for i := range keys {

@@ -15,6 +15,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"pontoon/internal/testing/effort"
+
 	"pgregory.net/rapid"
 
 	"pontoon/api"
@@ -336,6 +338,7 @@ func importLines(n int) string {
 }
 
 func TestImportChunks(t *testing.T) {
+	effort.SkipIfShort(t)
 	_, b := newReferenceAPI(t, testLimits())
 	var chunks []int
 	h := newTestAPIOver(&hooked{Backend: b, onPropose: func(ctx context.Context, c *kv.Command) (kv.Result, error) {
@@ -688,6 +691,7 @@ func TestImportReadDeadline(t *testing.T) {
 }
 
 func TestImportHTTP2(t *testing.T) {
+	effort.SkipIfShort(t)
 	h, _ := newReferenceAPI(t, testLimits())
 	client := rawhttp.HTTP2Client(t)
 	addr := serveTest(t, h)

@@ -15,6 +15,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"pontoon/internal/testing/effort"
+
 	"go.uber.org/zap"
 	"pgregory.net/rapid"
 
@@ -168,6 +170,7 @@ func FuzzImport(f *testing.F) {
 // An import ends if it arrives too slowly, even if it does so steadily, or if it exceeds the client's timeout. The time
 // that raft takes does not count.
 func TestImportPace(t *testing.T) {
+	effort.SkipIfShort(t)
 	line := `{"key":"k","value":"` + strings.Repeat("v", 1_000) + "\"}\n"
 	for _, row := range []struct {
 		query  string
@@ -289,6 +292,7 @@ func (r *repeatReader) Read(p []byte) (int, error) {
 
 // The store forgets what it receives, so this test shows that an import of many lines holds only one chunk.
 func TestImportMany(t *testing.T) {
+	effort.SkipIfShort(t)
 	const lines = 200_000
 	_, b := newReferenceAPI(t, testLimits())
 	revision, ops := int64(0), 0

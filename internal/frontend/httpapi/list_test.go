@@ -16,6 +16,8 @@ import (
 	"testing"
 	"testing/synctest"
 
+	"pontoon/internal/testing/effort"
+
 	"pgregory.net/rapid"
 
 	"pontoon/api"
@@ -259,6 +261,7 @@ func compact(b *referenceBackend) {
 }
 
 func TestPageBytes(t *testing.T) {
+	effort.SkipIfShort(t)
 	h, b := newReferenceAPI(t, testLimits())
 	value := bytes.Repeat([]byte{1}, 1<<20) // six times as long in JSON
 	for i := range 6 {

@@ -5,12 +5,15 @@ import (
 	"strings"
 	"testing"
 
+	"pontoon/internal/testing/effort"
+
 	"pontoon/api"
 	"pontoon/internal/testing/rawhttp"
 )
 
 // A body that is too large gets a 413, however its length is announced, and the client can read the response.
 func TestTooLargeGetsResponse(t *testing.T) {
+	effort.SkipIfShort(t)
 	l := testLimits()
 	l.MaxValueBytes = 1 << 20
 	addr := serveTest(t, newTestAPI(&fakeBackend{}, l))

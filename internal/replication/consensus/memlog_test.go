@@ -31,12 +31,8 @@ func TestTrim(t *testing.T) {
 			data := make([]byte, size-messages.EntryObject)
 			ents = append(ents, &raftpb.Entry{Index: new(i + 1), Term: new(uint64(1)), Data: data})
 		}
-		if err := l.Append(ents); err != nil {
-			t.Fatal(err)
-		}
-		if err := l.trim(5, x.needs); err != nil {
-			t.Fatal(err)
-		}
+		must(t, l.Append(ents))
+		must(t, l.trim(5, x.needs))
 		if first, _ := l.FirstIndex(); first != x.first || l.TrimDue(5+recheckTicks) != x.again || l.TrimDue(5) {
 			t.Errorf("%s: the log starts at %d, want %d; due again: %v, want %v",
 				name, first, x.first, l.TrimDue(5+recheckTicks), x.again)

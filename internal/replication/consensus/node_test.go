@@ -242,3 +242,11 @@ func marshalJSON(t testing.TB, v any) []byte {
 	}
 	return b
 }
+
+// must ends the test if there is an error.
+func must(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}

@@ -55,9 +55,7 @@ func TestCaughtUp(t *testing.T) {
 		}
 		for range 30 {
 			for range 50 {
-				if err := n.node.Propose(testBatch("k", "v")); err != nil {
-					t.Fatal(err)
-				}
+				must(t, n.node.Propose(testBatch("k", "v")))
 			}
 			n.settle(t)
 			last = append(last, n.last())
@@ -127,9 +125,7 @@ func TestLeaderChangesAreCounted(t *testing.T) {
 		n.updateLeadership(raft.Ready{SoftState: &raft.SoftState{Lead: lead, RaftState: raft.StateFollower}})
 	}
 	all, err := reg.Gather()
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	for _, m := range all {
 		if m.GetName() == "pontoon_leader_changes_total" && m.Metric[0].Counter.GetValue() != 2 {
 			t.Errorf("%v changes of leader, want 2", m.Metric[0].Counter.GetValue())

@@ -49,9 +49,7 @@ func TestLeaderDelaysBatch(t *testing.T) {
 			if n.Proposals.Waiting() != 2 || len(n.proposer.parked) != 1 {
 				t.Error("the proposals waited for less than two ticks")
 			}
-			if err := n.node.Propose(testBatch("tick", "of the leader")); err != nil {
-				t.Fatal(err)
-			}
+			must(t, n.node.Propose(testBatch("tick", "of the leader")))
 			n.settle(t)
 			first = n.last()
 			n.Tick()

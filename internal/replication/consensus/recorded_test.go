@@ -205,9 +205,7 @@ func (n *testNode) checkCommitted(t *testing.T, initial *membership.Table) {
 		t.Fatalf("commit index %d, but the log ends at %d, and on disk at %d: %v", commit, last, n.last(), err)
 	}
 	first, err := n.memLog.FirstIndex()
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	var ents []*raftpb.Entry
 	if first <= commit {
 		if ents, err = n.memLog.Entries(first, commit+1, math.MaxUint64); err != nil {

@@ -227,9 +227,7 @@ func TestUnappliedChangeIsReported(t *testing.T) {
 	}{{membership.OpPromote, 4, true}, {membership.OpRemove, 1, true}, {membership.OpRemove, 3, false}} {
 		n := newTestNode(t)
 		cc, err := membership.EncodeChange(change(x.op, membership.Member{ID: x.id}))
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		e := entry(3, 2)
 		e.Type, e.Data = raftpb.EntryConfChangeV2.Enum(), marshal(t, cc)
 		for _, step := range []struct {

@@ -6,6 +6,8 @@ import (
 	"testing"
 	"time"
 
+	"pontoon/internal/testing/effort"
+
 	"go.etcd.io/raft/v3/raftpb"
 )
 
@@ -43,9 +45,7 @@ func newLeader(t *testing.T) *testNode {
 
 func (n *testNode) append(t *testing.T, value int) {
 	t.Helper()
-	if err := n.node.Propose(testBatch("k", string(make([]byte, value)))); err != nil {
-		t.Fatal(err)
-	}
+	must(t, n.node.Propose(testBatch("k", string(make([]byte, value)))))
 	n.settle(t)
 }
 
@@ -96,9 +96,7 @@ func TestStalledFollowers(t *testing.T) {
 
 // Members pass leadership on less and less often if this does not help.
 func TestLeadershipIsNotPassedAroundForever(t *testing.T) {
-	if testing.Short() {
-		t.Skip("simulates the ticks of two hours")
-	}
+	effort.SkipIfShort(t)
 	n := newLeader(t)
 	n.append(t, 10)
 	perHour := func() (count int) {
@@ -177,9 +175,7 @@ func TestSlowFollowersHaveNotStalled(t *testing.T) {
 func (n *testNode) needSnapshots(t *testing.T) {
 	t.Helper()
 	n.append(t, 10)
-	if err := n.memLog.Compact(n.last()); err != nil {
-		t.Fatal(err)
-	}
+	must(t, n.memLog.Compact(n.last()))
 	for id := uint64(2); id <= 3; id++ {
 		n.node.ReportUnreachable(id)
 	}

@@ -25,9 +25,7 @@ func TestRejectedMessages(t *testing.T) {
 	n.Status.Members.Store(&removed)
 	learner := membership.Member{ID: 4, PeerURLs: []string{testURL(4)}, Learner: true}
 	cc, err := membership.EncodeChange(change(membership.OpAdd, learner))
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	with := func(m *raftpb.Message, f func(*raftpb.Message)) *raftpb.Message { f(m); return m }
 	prop := func(ents ...*raftpb.Entry) *raftpb.Message {
 		return with(message(raftpb.MsgProp, 2, 0), func(m *raftpb.Message) { m.Term, m.Entries = nil, ents })
@@ -224,9 +222,7 @@ func TestResponsesToFormerLeader(t *testing.T) {
 		ack, beat := message(raftpb.MsgAppResp, 2, term), message(raftpb.MsgHeartbeatResp, 2, term)
 		ack.Index, beat.Context = new(uint64(99)), []byte{99, 0, 0, 0, 0, 0, 0, 0}
 		for _, m := range []*raftpb.Message{ack, beat} {
-			if err := n.receive(m); err != nil {
-				t.Fatal(err)
-			}
+			must(t, n.receive(m))
 		}
 		n.settle(t)
 		return len(logs.TakeAll())
@@ -254,9 +250,7 @@ func TestMessagesThatNeedState(t *testing.T) {
 		return m
 	}
 	follow := func(t *testing.T, n *testNode) { // member 2 leads; entries 2 to 5 are of term 2, and not committed
-		if err := n.receive(appendTo(2, 2, 1, 1, entry(2, 2), entry(3, 2), entry(4, 2), entry(5, 2))); err != nil {
-			t.Fatal(err)
-		}
+		must(t, n.receive(appendTo(2, 2, 1, 1, entry(2, 2), entry(3, 2), entry(4, 2), entry(5, 2))))
 		n.settle(t)
 	}
 	ack := func(from, index uint64) *raftpb.Message {
@@ -334,14 +328,10 @@ func TestMessagesThatNeedState(t *testing.T) {
 			for i := uint64(2); i <= 20; i++ {
 				ents = append(ents, entry(i, 2))
 			}
-			if err := n.receive(appendTo(2, 2, 1, 1, ents...)); err != nil {
-				t.Fatal(err)
-			}
+			must(t, n.receive(appendTo(2, 2, 1, 1, ents...)))
 			n.settle(t)
 			// The snapshot replaces raft's log, which now ends at 8, and the log on disk at 20.
-			if err := n.receive(snapshot(n, 3, 3, 8, 3)); err != nil {
-				t.Fatal(err)
-			}
+			must(t, n.receive(snapshot(n, 3, 3, 8, 3)))
 			n.receive(beat(3, 3, 20))
 			checkCommit(t, n, 8)
 		},
@@ -368,13 +358,9 @@ func TestMessagesThatNeedState(t *testing.T) {
 		"a transfer to a member that has yet to apply a membership change": func(t *testing.T, n *testNode) {
 			follow(t, n)
 			cc, err := membership.EncodeChange(change(membership.OpJoin, membership.Member{ID: 3, InstanceID: 7}))
-			if err != nil {
-				t.Fatal(err)
-			}
+			must(t, err)
 			typ, data, err := raftpb.MarshalConfChange(cc)
-			if err != nil {
-				t.Fatal(err)
-			}
+			must(t, err)
 			m := appendTo(2, 2, 5, 2, &raftpb.Entry{Type: typ.Enum(), Index: new(uint64(6)), Term: new(uint64(2)), Data: data})
 			m.Commit = new(uint64(6))
 			n.receive(m)
@@ -401,9 +387,7 @@ func TestMessagesThatNeedState(t *testing.T) {
 			checkCommit(t, n, 1) // member 2 cannot have this entry, so its acknowledgment is ignored
 			n.receive(ack(3, 2))
 			checkCommit(t, n, 2)
-			if err := n.node.Propose(testBatch("k", "v")); err != nil {
-				t.Fatal(err)
-			}
+			must(t, n.node.Propose(testBatch("k", "v")))
 			checkCommit(t, n, 2) // only one of three voters has entry 3
 		},
 		"a rejection with a hint beyond the log": func(t *testing.T, n *testNode) {

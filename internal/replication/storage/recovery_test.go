@@ -9,6 +9,8 @@ import (
 	"strings"
 	"testing"
 
+	"pontoon/internal/testing/effort"
+
 	"pontoon/internal/base/membership"
 	"pontoon/internal/testing/disktest"
 )
@@ -116,6 +118,7 @@ func TestSecondDamageKeepsTerm(t *testing.T) {
 
 // A damaged file must not allow the member to vote.
 func TestDamagedRecoveryFileIsRefused(t *testing.T) {
+	effort.SkipIfShort(t)
 	w := writeLog(t, 10)
 	d := openTestDir(t, w.dir)
 	a := &recoveryFile{Term: 9, Cluster: singleMember().ClusterID, Member: 1, Number: 1, Moved: true}

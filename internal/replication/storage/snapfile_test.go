@@ -10,6 +10,8 @@ import (
 	"slices"
 	"testing"
 
+	"pontoon/internal/testing/effort"
+
 	"pontoon/internal/base/errs"
 	"pontoon/internal/base/membership"
 	"pontoon/internal/data/kv"
@@ -105,6 +107,7 @@ func (r *countingReader) Read(p []byte) (int, error) {
 
 // A crash at any step of the first start leaves a directory that can be used.
 func TestBootstrapInterrupted(t *testing.T) {
+	effort.SkipIfShort(t)
 	done := t.TempDir()
 	d, _ := newTestDir(t, done)
 	d.mustClose(t)

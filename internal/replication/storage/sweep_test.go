@@ -279,6 +279,7 @@ func (f *fixture) damages() (all []damage) {
 // Whatever happens to a single file, a member either refuses to start or has the same entries,
 // term, vote and data. By default, only a sample is tested.
 func TestDamageIsDetected(t *testing.T) {
+	effort.SkipIfShort(t)
 	f := newFixture(t)
 	if wrong, err := f.start(t); wrong != "" || err != nil {
 		t.Fatalf("undamaged: %s, %v", wrong, err)
@@ -289,7 +290,7 @@ func TestDamageIsDetected(t *testing.T) {
 	if !*sweepAll {
 		t.Logf("-sweep.seed=%d", seed)
 		rng := rand.New(rand.NewPCG(seed, 0))
-		all = sample(rng, all, effort.Pick(1, 2, 24))
+		all = sample(rng, all, effort.Pick(2, 2, 24))
 	}
 	type count struct{ noticed, harmless, silent int }
 	counts := map[string]*count{}
@@ -368,6 +369,7 @@ func framesOf(segment []byte) (frames []logFrame) {
 // After a power loss, "synced" may be behind the log. Damage to the log can still be distinguished
 // from an incomplete last write, because later entries follow it.
 func TestDamageAfterPowerLoss(t *testing.T) {
+	effort.SkipIfShort(t)
 	f := newFixture(t)
 	var name string
 	for n := range f.files {
@@ -394,7 +396,7 @@ func TestDamageAfterPowerLoss(t *testing.T) {
 	}
 	tried, noticed, lost := 0, 0, 0
 	for kind, harm := range tries {
-		step := effort.Pick(256, 128, 10)
+		step := effort.Pick(128, 128, 10)
 		for at := begin + rand.IntN(step); at < sure; at += step {
 			bad := bytes.Clone(whole)
 			if harm(bad, at); bytes.Equal(bad, whole) {

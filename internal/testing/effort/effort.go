@@ -20,3 +20,11 @@ func Pick[T any](short, normal, long T) T {
 	}
 	return normal
 }
+
+// SkipIfShort skips a test that takes more than about a tenth of a second of CPU time, or waits for seconds.
+func SkipIfShort(t *testing.T) {
+	t.Helper()
+	if testing.Short() {
+		t.Skip("too slow for -short")
+	}
+}
