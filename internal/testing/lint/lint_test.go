@@ -75,7 +75,7 @@ type lintPackage struct {
 type lintFile struct {
 	*ast.File
 	path string
-	test bool // a test file, or a helper that imports testing
+	test bool // a test file, or a helper for tests
 }
 
 // lintLoad parses every Go file of the module.
@@ -126,7 +126,8 @@ func lintParse(fset *token.FileSet, name string, src any) (*lintFile, error) {
 		return nil, err
 	}
 	f := &lintFile{File: parsed, path: name}
-	f.test = strings.HasSuffix(name, "_test.go") || f.localName("testing") != ""
+	f.test = strings.HasSuffix(name, "_test.go") || f.localName("testing") != "" ||
+		within(name, "pontoontest", "tests", "internal/testing/poll")
 	return f, nil
 }
 

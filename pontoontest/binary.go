@@ -1,0 +1,85 @@
+package pontoontest
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"strings"
+	"sync"
+	"syscall"
+)
+
+// BinaryVariable is the name of an environment variable. If it is set, [Binary] returns its value, which must be an
+// absolute path, and builds nothing.
+const BinaryVariable = "PONTOON_TEST_BINARY"
+
+// Binary returns the path of the pontoon binary, which is both the server and the command-line client.
+//
+// It builds the version that the test's go.mod selects, without the race detector. The binary is in Go's build cache:
+// test packages share it, it is rebuilt only if its source has changed, and the go command eventually deletes it.
+func Binary(t T) string {
+	t.Helper()
+	if path := os.Getenv(BinaryVariable); path != "" {
+		return path
+	}
+	path, err := buildOnce()
+	if err != nil {
+		t.Fatalf("pontoontest: could not build the server: %v", err)
+	}
+	return path
+}
+
+var buildOnce = sync.OnceValues(build)
+
+// build builds the server in its own module, because the test's go.sum does not list the server's dependencies.
+func build() (path string, err error) {
+	source, err := goCommand("", "list", "-m", "-f", "{{.Dir}}", "pontoon")
+	if err != nil {
+		return "", err
+	}
+	// Test packages run concurrently. With this lock, only the first one links the binary, and the others do not start
+	// it while it is being written.
+	lock, err := os.Open(source)
+	if err != nil {
+		return "", err
+	}
+	defer lock.Close()
+	if err := syscall.Flock(int(lock.Fd()), syscall.LOCK_EX); err != nil {
+		return "", fmt.Errorf("lock %s: %w", source, err)
+	}
+	// Unlike go build, go run caches the binary. The first time, it runs a temporary copy, which it then deletes.
+	for range 2 {
+		if path, err = goCommand(source, "run", `-exec=/bin/sh -c 'echo "$0"'`, "."); err != nil {
+			return "", err
+		}
+		if _, err = os.Stat(path); err == nil {
+			return path, readSources(source)
+		}
+	}
+	return "", err
+}
+
+// readSources reads the directories that the server is built from. The go command reuses the result of a test until a
+// package that the test imports, or a file that it has read, changes. Without this, it would not run the test again
+// after a change of the server.
+func readSources(module string) error {
+	dirs, err := goCommand(module, "list", "-deps", "-f", "{{with .Module}}{{if .Main}}{{$.Dir}}{{end}}{{end}}")
+	for dir := range strings.Lines(dirs) {
+		_, readErr := os.ReadDir(strings.TrimSpace(dir))
+		err = errors.Join(err, readErr)
+	}
+	return err
+}
+
+// goCommand runs the go command in dir, and returns its output.
+func goCommand(dir string, args ...string) (string, error) {
+	var stderr strings.Builder
+	cmd := exec.Command("go", args...)
+	cmd.Dir, cmd.Stderr = dir, &stderr
+	out, err := cmd.Output()
+	if err != nil {
+		return "", fmt.Errorf("%s: %w\n%s", cmd, err, &stderr)
+	}
+	return strings.TrimSpace(string(out)), nil
+}
