@@ -43,10 +43,10 @@ stress: ## run the tests RUN (a pattern) COUNT (50) times under the race detecto
 	go test -race -count=$(COUNT) -run '$(RUN)' $(PKG)
 
 chaos: ## break the network and the processes of a cluster for DURATION (10m), as root; SEED repeats a run
-	go test -v -timeout 0 -run '^TestProcess(Chaos|Transactions|DiskCompletelyFull)$$' -chaos.duration $(DURATION) -chaos.seed $(SEED) ./tests
+	go test -v -timeout 0 -tags long -run '^TestProcess(Chaos|Transactions|DiskCompletelyFull)$$' ./tests/stress -chaos.duration $(DURATION) -chaos.seed $(SEED)
 
 soak: ## combine all kinds of faults for DURATION (10m) in total, as root; resumes the run in DIR
-	go test -v -count=1 -timeout 0 -run '^TestSoak$$' ./tests -soak.dir '$(abspath $(DIR))' -soak.duration $(DURATION) -chaos.seed $(SEED)
+	go test -v -count=1 -timeout 0 -tags long -run '^TestSoak$$' ./tests/stress -soak.dir '$(abspath $(DIR))' -soak.duration $(DURATION) -chaos.seed $(SEED)
 
 sweep: ## damage every bit of a member's files, and start from what a power loss leaves after each system call
 	go test -v -timeout 60m -tags long -run '^(TestDamageIsDetected|TestCrashImages)$$' ./internal/replication/storage -sweep.all -crash.all
@@ -56,10 +56,10 @@ sim: ## simulate clusters for long: SIM='-sim.duration=1h -sim.seed=1000000'; ad
 	go test -run 'TestSim$$' -timeout 0 . $(SIM) -sim.ledger=docs/simulation.md
 
 overload: ## attack a process with thousands of connections, for minutes, and print what it cost
-	go test -v -timeout 20m -run '^(TestLongOverload|TestLongDescriptors)$$' ./tests -overload.full
+	go test -v -timeout 20m -tags long -run '^(TestOverload|TestDescriptors)$$' ./tests/stress -overload.full
 
 attack: ## attack a member with little memory for DURATION (10m), as root; SEED repeats a run
-	go test -v -timeout 0 -run '^TestLongAttack$$' ./tests -attack.duration $(DURATION) -attack.seed $(SEED)
+	go test -v -timeout 0 -tags long -run '^TestAttack$$' ./tests/stress -attack.duration $(DURATION) -attack.seed $(SEED)
 
 bench: ## run the benchmarks BENCH (all) in PKG
 	go test -run '^$$' -bench '$(BENCH)' -benchmem $(PKG)

@@ -19,8 +19,6 @@ import (
 	"testing/synctest"
 	"time"
 
-	"pontoon/internal/testing/effort"
-
 	"github.com/prometheus/client_golang/prometheus"
 	"go.etcd.io/etcd/client/pkg/v3/types"
 	"go.etcd.io/etcd/server/v3/storage/wal"
@@ -41,6 +39,8 @@ import (
 	"pontoon/internal/replication/fsm"
 	"pontoon/internal/replication/storage"
 	"pontoon/internal/testing/cluster"
+	"pontoon/internal/testing/effort"
+	"pontoon/internal/testing/poll"
 )
 
 // This file has the harness for tests of whole clusters: real members with real disks in one process, on a network in
@@ -136,7 +136,7 @@ func newCluster(t *testing.T, n int, change func(*config.Config)) *testCluster {
 func makeCluster(t *testing.T, change func(*config.Config)) *testCluster {
 	return &testCluster{
 		t: t, dir: t.TempDir(), nodes: map[uint64]*testNode{}, change: change, net: cluster.NewNetwork(),
-		logger: zaptest.NewLogger(t, zaptest.Level(zap.WarnLevel)), timeout: cluster.Timeout,
+		logger: zaptest.NewLogger(t, zaptest.Level(zap.WarnLevel)), timeout: poll.Timeout,
 	}
 }
 
@@ -334,10 +334,10 @@ func (c *testCluster) isolate(id uint64, cut bool) {
 	}
 }
 
-// wait calls cluster.WaitFor.
+// wait calls poll.Until.
 func (c *testCluster) wait(what string, ok func() bool) {
 	c.t.Helper()
-	cluster.WaitFor(c.t, what, ok)
+	poll.Until(c.t, what, ok)
 }
 
 // leader waits until all running members have the same leader, and returns it.

@@ -16,8 +16,6 @@ import (
 	"time"
 	"unsafe"
 
-	"pontoon/internal/testing/effort"
-
 	"go.etcd.io/etcd/client/pkg/v3/types"
 	"go.etcd.io/raft/v3/raftpb"
 
@@ -32,6 +30,9 @@ import (
 	"pontoon/internal/replication/fsm"
 	"pontoon/internal/replication/proposal"
 	"pontoon/internal/testing/cluster"
+	"pontoon/internal/testing/effort"
+	"pontoon/internal/testing/history"
+	"pontoon/internal/testing/poll"
 )
 
 // Reads return the revision that they show, for single keys and lists.
@@ -127,14 +128,14 @@ func TestRacingCompactions(t *testing.T) {
 }
 
 // TestConditionalHistories checks that the responses to concurrent clients are linearizable, while the leader is cut
-// off, restarted and replaced. See cluster.History for what the clients do.
+// off, restarted and replaced. See cluster.RunClient for what the clients do.
 func TestConditionalHistories(t *testing.T) {
 	withCluster(t, 3, small, func(t *testing.T, c *testCluster) {
 		c.leader()
-		h, up, stop := cluster.NewHistory(), newMembersUp(c), make(chan struct{})
+		h, up, stop := history.New(history.WholeStore), newMembersUp(c), make(chan struct{})
 		var clients sync.WaitGroup
 		for id := range 6 {
-			clients.Go(func() { h.RunClient(id, id%2 == 0, func() cluster.Store { return up.pick().store }, stop) })
+			clients.Go(func() { cluster.RunClient(h, id, id%2 == 0, func() cluster.Store { return up.pick().store }, stop) })
 		}
 		for round := range effort.Pick(3, 3, 6) {
 			shakeLeader(t, c, up, round)
@@ -595,7 +596,7 @@ func (w *ttlWitness) check(t *testing.T) {
 
 // watchKey reads the key on random members until it does not exist any more.
 func (w *ttlWitness) watchKey(pick func() *testNode) error {
-	deadline := time.Now().Add(w.ttl + cluster.Timeout)
+	deadline := time.Now().Add(w.ttl + poll.Timeout)
 	for time.Now().Before(deadline) {
 		start := time.Now()
 		ctx, cancel := context.WithTimeout(context.Background(), time.Second)
@@ -610,7 +611,7 @@ func (w *ttlWitness) watchKey(pick func() *testNode) error {
 		}
 		<-time.After(testTick / 5)
 	}
-	return fmt.Errorf("%s still exists %v after its TTL", w.key, cluster.Timeout)
+	return fmt.Errorf("%s still exists %v after its TTL", w.key, poll.Timeout)
 }
 
 func (w *ttlWitness) put(n *testNode) error {
@@ -696,7 +697,7 @@ func TestTTLQuietCluster(t *testing.T) {
 		w.check(t)
 		l := c.leader()
 		// Nothing can expire any more, so the log stops growing.
-		cluster.WaitFor(t, "the log to stop growing", func() bool {
+		poll.Until(t, "the log to stop growing", func() bool {
 			at := l.node.view.Last.Load()
 			<-time.After(20 * testTick)
 			return l.node.view.Last.Load() == at

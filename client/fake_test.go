@@ -17,7 +17,7 @@ import (
 	"pontoon/api"
 )
 
-// TestMain skips the examples unless there is a cluster for them. tests/client_test.go starts one
+// TestMain skips the examples unless there is a cluster for them. TestClientExamples starts one
 // and runs them.
 func TestMain(m *testing.M) {
 	flag.Parse()

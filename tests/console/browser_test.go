@@ -1,4 +1,6 @@
-package tests
+//go:build long
+
+package console
 
 import (
 	"context"
@@ -16,7 +18,17 @@ import (
 	"github.com/chromedp/cdproto/input"
 	"github.com/chromedp/cdproto/page"
 	"github.com/chromedp/chromedp"
+
+	"pontoon/internal/testing/poll"
+	"pontoon/tests/internal/harness"
 )
+
+func TestMain(m *testing.M) {
+	harness.Main(m)
+	if chromium.stop != nil {
+		chromium.stop()
+	}
+}
 
 // chromium is one headless browser for all tests. The first test that needs it starts it.
 var chromium struct {
@@ -64,12 +76,12 @@ func startChromium() (context.Context, error) {
 type tab struct {
 	t   *testing.T
 	ctx context.Context
-	log output
 }
 
 // needChromium skips the test if no browser is installed.
 func needChromium(t *testing.T) {
 	t.Helper()
+	harness.Need(t) // skips the test with -short
 	if _, err := startChromium(); err != nil && chromium.ctx == nil {
 		t.Skip(err)
 	} else if err != nil {
@@ -84,6 +96,7 @@ func newTab(t *testing.T, width, height int64, scripts ...string) *tab {
 	ctx, cancel := chromedp.NewContext(chromium.ctx, chromedp.WithNewBrowserContext())
 	b := &tab{t: t, ctx: ctx}
 	messages := chromedp.Console(ctx)
+	var log strings.Builder
 	ended := make(chan struct{})
 	go func() {
 		defer close(ended)
@@ -91,35 +104,32 @@ func newTab(t *testing.T, width, height int64, scripts ...string) *tab {
 			if err != nil {
 				return
 			}
-			fmt.Fprintln(&b.log, m)
+			fmt.Fprintln(&log, m)
 			if m.IsException() || strings.Contains(m.Text, "Content Security Policy") {
 				t.Errorf("error in the page: %v", m)
 			}
 		}
 	}()
 	t.Cleanup(func() {
-		if t.Failed() {
-			t.Logf("text of the page:\n%s\nits console:\n%s",
-				b.eval("document.body.innerText"), tail(b.log.String(), 20))
-		}
+		text := b.eval("document.body.innerText")
 		cancel()
 		<-ended
+		if t.Failed() {
+			t.Logf("text of the page:\n%s\nits console:\n%s", text, harness.Tail(log.String(), 20))
+		}
 	})
 	b.do(chromedp.EmulateViewport(width, height))
 	for _, s := range scripts {
 		params := page.AddScriptToEvaluateOnNewDocumentParams{Source: s}
-		if _, err := chromedp.Call(ctx, page.AddScriptToEvaluateOnNewDocument, params); err != nil {
-			t.Fatal(err)
-		}
+		_, err := chromedp.Call(ctx, page.AddScriptToEvaluateOnNewDocument, params)
+		harness.Must(t, err)
 	}
 	return b
 }
 
 func (b *tab) do(steps ...chromedp.Action[chromedp.Void]) {
 	b.t.Helper()
-	if err := chromedp.Do(b.ctx, steps...); err != nil {
-		b.t.Fatal(err)
-	}
+	harness.Must(b.t, chromedp.Do(b.ctx, steps...))
 }
 
 func (b *tab) open(url string) {
@@ -133,9 +143,8 @@ func (b *tab) scheme(name string) {
 	params := emulation.SetEmulatedMediaParams{
 		Features: []*emulation.MediaFeature{{Name: "prefers-color-scheme", Value: name}},
 	}
-	if _, err := chromedp.Call(b.ctx, emulation.SetEmulatedMedia, params); err != nil {
-		b.t.Fatal(err)
-	}
+	_, err := chromedp.Call(b.ctx, emulation.SetEmulatedMedia, params)
+	harness.Must(b.t, err)
 }
 
 // The screen of a small phone, in CSS pixels.
@@ -168,7 +177,7 @@ func (b *tab) eval(js string) string {
 // waitFor waits until an expression is true.
 func (b *tab) waitFor(js string) {
 	b.t.Helper()
-	waitFor(b.t, js, func() bool { return b.eval("!!("+js+")") == "true" })
+	poll.Until(b.t, js, func() bool { return b.eval("!!("+js+")") == "true" })
 }
 
 // waitForText waits until the text of a visible element that matches contains text.
@@ -185,9 +194,8 @@ func (b *tab) shortcut(key string) {
 		{Type: input.DispatchKeyEventTypeKeyDown, Key: key, Text: key},
 		{Type: input.DispatchKeyEventTypeKeyUp, Key: key},
 	} {
-		if _, err := chromedp.Call(b.ctx, input.DispatchKeyEvent, event); err != nil {
-			b.t.Fatal(err)
-		}
+		_, err := chromedp.Call(b.ctx, input.DispatchKeyEvent, event)
+		harness.Must(b.t, err)
 	}
 }
 

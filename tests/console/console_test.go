@@ -1,4 +1,6 @@
-package tests
+//go:build long
+
+package console
 
 import (
 	"flag"
@@ -11,18 +13,18 @@ import (
 	"github.com/chromedp/cdproto/security"
 	"github.com/chromedp/chromedp"
 	"github.com/chromedp/chromedp/kb"
+
+	"pontoon/internal/testing/poll"
+	"pontoon/tests/internal/harness"
 )
 
 var screenshotDir = flag.String("console.pictures", "",
-	"write screenshots of the console to this `directory`, such as ../docs")
+	"write screenshots of the console to this `directory`, such as ../../docs")
 
-// consoleCluster starts a cluster of three members.
-func consoleCluster(t *testing.T) *cluster {
-	t.Helper()
+// consoleCluster starts a cluster of n members, unless there is no browser.
+func consoleCluster(t *testing.T, n int) *harness.Cluster {
 	needChromium(t)
-	s := newCluster(t, 3, 0)
-	s.start(1, 2, 3)
-	return s
+	return harness.StartCluster(t, n)
 }
 
 // clickRow clicks on a key or a folder in the tree.
@@ -31,22 +33,22 @@ func (b *tab) clickRow(name string) {
 	b.click("#list .row", name)
 }
 
-func TestLongConsoleKeys(t *testing.T) {
+func TestConsoleKeys(t *testing.T) {
 	t.Parallel()
-	s := consoleCluster(t)
+	s := consoleCluster(t, 3)
 	b := newTab(t, 1280, 800)
-	b.open(s.nodes[1].url)
+	b.open(s.Procs[1].URL)
 
 	b.waitForText("#empty", "No keys yet")
-	b.waitForText("#empty pre", "curl -X PUT -d hello "+s.nodes[1].url+"/v1/kv/my-key")
-	s.nodes[2].put("my-key", "hello") // to another member
+	b.waitForText("#empty pre", "curl -X PUT -d hello "+s.Procs[1].URL+"/v1/kv/my-key")
+	s.Procs[2].Put("my-key", "hello") // to another member
 	b.waitForText("#list .row", "my-key")
 
 	html := `<img src=x onerror="window.injected = 1"><script>window.injected = 2</script>`
-	s.nodes[1].put("app/%3Cb%3Ebold", html)
-	s.nodes[1].put("app/%ff%00", "\xff\x00\x01")
-	s.nodes[1].put("app/flags", `{"limit":100,"id":12345678901234567890}`)
-	s.nodes[1].put("app/flags", `{"limit":250,"id":12345678901234567890}`)
+	s.Procs[1].Put("app/%3Cb%3Ebold", html)
+	s.Procs[1].Put("app/%ff%00", "\xff\x00\x01")
+	s.Procs[1].Put("app/flags", `{"limit":100,"id":12345678901234567890}`)
+	s.Procs[1].Put("app/flags", `{"limit":250,"id":12345678901234567890}`)
 	b.waitForText("#list .row", "3 keys")
 	b.clickRow("app/")
 	b.clickRow("<b>bold")
@@ -65,7 +67,7 @@ func TestLongConsoleKeys(t *testing.T) {
 	b.fill("#edit-value", `{"limit": 300}`)
 	b.click("#editor button", "Save")
 	b.waitForText("#content", `"limit": 300`)
-	s.nodes[3].get("app/flags", `{"limit":300}`) // still compact
+	s.Procs[3].Get("app/flags", `{"limit":300}`) // still compact
 
 	b.click("#value button", "Delete")
 	b.click("#ask button", "Delete")
@@ -82,17 +84,17 @@ func TestLongConsoleKeys(t *testing.T) {
 	b.waitForText("#empty", "No matching keys")
 }
 
-func TestLongConsoleConflict(t *testing.T) {
+func TestConsoleConflict(t *testing.T) {
 	t.Parallel()
-	s := consoleCluster(t)
-	member := s.nodes[1]
-	member.put("plan", "one\ntwo")
+	s := consoleCluster(t, 3)
+	member := s.Procs[1]
+	member.Put("plan", "one\ntwo")
 	b := newTab(t, 1280, 800)
-	b.open(member.url + "/#keys/plan")
+	b.open(member.URL + "/#keys/plan")
 	edit := func(mine, theirs string) {
 		b.click("#value button", "Edit")
 		b.fill("#edit-value", mine)
-		s.nodes[2].put("plan", theirs)
+		s.Procs[2].Put("plan", theirs)
 		b.waitForText("#conflict", "Another user has changed this key")
 		b.waitForText("#conflict ins", theirs)
 		b.waitForText("#conflict ins", mine)
@@ -100,40 +102,40 @@ func TestLongConsoleConflict(t *testing.T) {
 	// As long as the user has not typed anything, the editor shows the latest value.
 	b.click("#value button", "Edit")
 	b.waitFor("document.querySelector('#edit-value').value === 'one\\ntwo'")
-	s.nodes[2].put("plan", "three")
+	s.Procs[2].Put("plan", "three")
 	b.waitFor("document.querySelector('#edit-value').value === 'three'")
 	b.click("#editor button", "Cancel")
 
 	// A restored version counts as typed.
 	b.click(".history button", "Restore")
-	s.nodes[2].put("plan", "four")
+	s.Procs[2].Put("plan", "four")
 	b.waitForText("#conflict ins", "two")
 	b.click("#conflict button", "Keep theirs")
 
 	edit("mine", "theirs")
 	b.click("#conflict button", "Keep theirs")
 	b.waitForText("#content", "theirs")
-	member.get("plan", "theirs")
+	member.Get("plan", "theirs")
 	edit("mine again", "theirs again")
 	b.click("#conflict button", "Overwrite theirs")
 	b.waitForText("#content", "mine again")
-	member.get("plan", "mine again")
+	member.Get("plan", "mine again")
 
 	b.click("button", "New key")
 	b.fill("#edit-key", "plan")
 	b.fill("#edit-value", "new")
 	b.click("#editor button", "Save")
 	b.waitForText("#conflict", "plan already exists")
-	member.get("plan", "mine again")
+	member.Get("plan", "mine again")
 }
 
-func TestLongConsoleCluster(t *testing.T) {
+func TestConsoleCluster(t *testing.T) {
 	t.Parallel()
-	s := consoleCluster(t)
-	old := s.leader()
+	s := consoleCluster(t, 3)
+	old := s.Leader()
 	asked := old%3 + 1
 	b := newTab(t, 1280, 800)
-	b.open(s.nodes[asked].url + "/#cluster")
+	b.open(s.Procs[asked].URL + "/#cluster")
 	b.waitForText("#verdict", fmt.Sprintf("All three members are up; member %d is the leader", old))
 	b.waitFor(`[...document.querySelectorAll('#members tr')]
 		.filter(row => / MB/.test(row.innerText) && / GB/.test(row.innerText)).length === 3`)
@@ -148,9 +150,9 @@ func TestLongConsoleCluster(t *testing.T) {
 	b.eval(`window.leaders = [];
 		new MutationObserver(() => window.leaders.push(document.querySelectorAll('#members .leader').length))
 			.observe(document.querySelector('#members'), {subtree: true, childList: true, attributes: true})`)
-	s.nodes[old].crash()
+	s.Procs[old].Kill()
 	b.waitForText("#verdict", "2 of 3 members are up; member")
-	leader := s.leader()
+	leader := s.Leader()
 	b.waitForText("#election", fmt.Sprintf("Member %d is the leader in term", leader))
 	b.waitForText("#election .ballot", "has the majority")
 	b.waitForText("#members .silent", "no response")
@@ -158,13 +160,13 @@ func TestLongConsoleCluster(t *testing.T) {
 		t.Error("the page has shown two leaders")
 	}
 	later := newTab(t, 1280, 800)
-	later.open(s.nodes[leader].url + "/#cluster")
+	later.open(s.Procs[leader].URL + "/#cluster")
 	later.waitForText("#election", fmt.Sprintf("The last election: member %d became the leader", leader))
 	later.waitForText("#election .ballot", "has the majority")
 
 	// Without a majority, reads still work, but are marked as possibly outdated. Writes fail.
 	third := 6 - old - asked
-	s.nodes[third].crash()
+	s.Procs[third].Kill()
 	b.waitForText("#verdict", "No majority")
 	b.click("nav a", "Keys")
 	b.clickRow("a")
@@ -176,51 +178,49 @@ func TestLongConsoleCluster(t *testing.T) {
 	b.click("#editor button", "Save")
 	b.waitForText("#conflict", "Not saved")
 
-	s.start(old, third)
+	s.Start(old, third)
 	b.waitFor("document.querySelector('#source').innerText.startsWith('Live from')")
 	b.click("#editor button", "Save")
 	b.waitForText("#content", "2")
 }
 
 // If the member that serves the page fails, the page continues on another one. If all fail, it keeps what it shows.
-func TestLongConsoleMemberDies(t *testing.T) {
+func TestConsoleMemberDies(t *testing.T) {
 	t.Parallel()
-	s := consoleCluster(t)
-	s.nodes[1].put("a/b", "still here")
+	s := consoleCluster(t, 3)
+	s.Procs[1].Put("a/b", "still here")
 	b := newTab(t, 1280, 800)
-	b.open(s.nodes[1].url + "/#keys/a/b")
+	b.open(s.Procs[1].URL + "/#keys/a/b")
 	b.waitForText("#content", "still here")
 	b.waitFor("performance.getEntriesByType('resource').some(e => e.name.endsWith('/v1/members'))")
-	s.nodes[1].crash()
+	s.Procs[1].Kill()
 	b.waitForText("#notice", "Member 1 is not responding. This page now uses member")
-	s.nodes[2].put("a/b", "still live")
+	s.Procs[2].Put("a/b", "still live")
 	b.waitForText("#content", "still live")
 	b.click("#value button", "Edit")
 	b.fill("#edit-value", "changed")
 	b.click("#editor button", "Save")
 	b.waitForText("#content", "changed")
-	s.nodes[3].get("a/b", "changed")
+	s.Procs[3].Get("a/b", "changed")
 
-	s.nodes[2].crash()
-	s.nodes[3].crash()
+	s.Procs[2].Kill()
+	s.Procs[3].Kill()
 	b.waitForText("#notice a", "member 3")
 	b.waitForText("#content", "changed")
-	s.start(1, 2)
+	s.Start(1, 2)
 	b.waitForText("#source", "Live from member")
 }
 
 // A folder is deleted only as the user has seen it. Deleted keys can be found and restored.
-func TestLongConsoleFolder(t *testing.T) {
+func TestConsoleFolder(t *testing.T) {
 	t.Parallel()
-	needChromium(t)
-	s := newCluster(t, 1, 0)
-	s.start(1)
-	member := s.nodes[1]
-	member.put("logs/a", "first")
-	member.put("logs/b", "second")
-	member.put("logs", "not in the folder")
+	s := consoleCluster(t, 1)
+	member := s.Procs[1]
+	member.Put("logs/a", "first")
+	member.Put("logs/b", "second")
+	member.Put("logs", "not in the folder")
 	b := newTab(t, 1280, 800)
-	b.open(member.url)
+	b.open(member.URL)
 	menu := func() {
 		b.waitFor(`(row => row && (row.querySelector('.menu').click(), true))(
 			[...document.querySelectorAll('#list .folder')].find(row => row.innerText.startsWith('logs/')))`)
@@ -229,18 +229,18 @@ func TestLongConsoleFolder(t *testing.T) {
 	b.waitForText("#ask", "2 keys")
 	b.click("#ask button", "Delete")
 	b.waitForText("#ask", "Delete 2 keys")
-	member.put("logs/c", "written in the meantime")
+	member.Put("logs/c", "written in the meantime")
 	b.click("#ask button", "Delete 2 keys")
 	b.waitForText("#ask", "Nothing was deleted, because a key has changed")
 	b.click("#ask button", "Cancel")
-	member.get("logs/a", "first")
+	member.Get("logs/a", "first")
 
 	menu()
 	b.waitForText("#ask", "3 keys")
 	b.click("#ask button", "Delete")
 	b.click("#ask button", "Delete 3 keys")
 	b.waitForText("#count", "1 key")
-	member.get("logs", "not in the folder")
+	member.Get("logs", "not in the folder")
 
 	b.click("#deleted summary", "Recently deleted")
 	b.waitForText("#deleted a", "logs/a")
@@ -262,7 +262,7 @@ func TestLongConsoleFolder(t *testing.T) {
 }
 
 // If a member does not send a value in time, the page retries, and does not claim that the key is missing.
-func TestLongConsoleLateValue(t *testing.T) {
+func TestConsoleLateValue(t *testing.T) {
 	t.Parallel()
 	b := fakeConsole(t, "small", 1280, 800)
 	b.waitForText("#list .row", "release")
@@ -276,7 +276,7 @@ func TestLongConsoleLateValue(t *testing.T) {
 }
 
 // Proxy errors and interrupted responses cause no script errors, and the page keeps working afterward.
-func TestLongConsoleBehindProxy(t *testing.T) {
+func TestConsoleBehindProxy(t *testing.T) {
 	t.Parallel()
 	interrupted := "new Response(new ReadableStream({start: body => body.error(new TypeError('network error'))}))"
 	for name, c := range map[string]struct{ path, response, notice string }{
@@ -303,25 +303,23 @@ func TestLongConsoleBehindProxy(t *testing.T) {
 }
 
 // A key's remaining time is updated when its lease is renewed.
-func TestLongConsoleRenewal(t *testing.T) {
+func TestConsoleRenewal(t *testing.T) {
 	t.Parallel()
-	needChromium(t)
-	s := newCluster(t, 1, 0)
-	s.start(1)
-	s.nodes[1].want(http.StatusCreated, "PUT", "/v1/kv/service?ttl=100s", "up")
+	s := consoleCluster(t, 1)
+	s.Procs[1].Want(http.StatusCreated, "PUT", "/v1/kv/service?ttl=100s", "up")
 	b := newTab(t, 1280, 800)
-	b.open(s.nodes[1].url + "/#keys/service")
+	b.open(s.Procs[1].URL + "/#keys/service")
 	const seconds = `+document.querySelector('#expires').innerText.match(/(\d+) s/)[1]`
 	b.waitFor("(window.before = " + seconds + ") < 98")
-	renewal := fmt.Sprint("/v1/leases/", s.nodes[1].export("")["service"].Lease)
-	waitFor(t, "the remaining time to increase", func() bool {
-		s.nodes[1].want(http.StatusOK, "PUT", renewal, "")
+	renewal := fmt.Sprint("/v1/leases/", s.Procs[1].Export("")["service"].Lease)
+	poll.Until(t, "the remaining time to increase", func() bool {
+		s.Procs[1].Want(http.StatusOK, "PUT", renewal, "")
 		return b.eval(seconds+" > window.before") == "true"
 	})
 }
 
 // A folder that grows while it is first counted is counted again.
-func TestLongConsoleRecount(t *testing.T) {
+func TestConsoleRecount(t *testing.T) {
 	t.Parallel()
 	b := fakeConsole(t, "small", 1280, 800)
 	b.waitForText("#list .row", "release")
@@ -337,7 +335,7 @@ func TestLongConsoleRecount(t *testing.T) {
 	b.waitForText("#list .row", "21 keys")
 }
 
-func TestLongConsoleKeyboard(t *testing.T) {
+func TestConsoleKeyboard(t *testing.T) {
 	t.Parallel()
 	b := fakeConsole(t, "small", 1280, 800)
 	b.waitForText("#list .row", "config/")
@@ -385,19 +383,13 @@ func TestLongConsoleKeyboard(t *testing.T) {
 // fakeConsole opens the page of a real member, with the simulated cluster in testdata/fake.js as its backend.
 func fakeConsole(t *testing.T, scene string, width, height int64) *tab {
 	t.Helper()
-	needChromium(t)
-	script, err := os.ReadFile("testdata/fake.js")
-	if err != nil {
-		t.Fatal(err)
-	}
-	s := newCluster(t, 1, 0)
-	s.start(1)
-	b := newTab(t, width, height, "window.scene = "+quote(scene), string(script))
-	b.open(s.nodes[1].url)
+	s := consoleCluster(t, 1)
+	b := newTab(t, width, height, "window.scene = "+quote(scene), harness.ReadFile(t, "testdata/fake.js"))
+	b.open(s.Procs[1].URL)
 	return b
 }
 
-func TestLongConsoleToken(t *testing.T) {
+func TestConsoleToken(t *testing.T) {
 	t.Parallel()
 	b := fakeConsole(t, "token", 1280, 800)
 	b.waitForText("#locked", "This cluster requires a token")
@@ -428,20 +420,19 @@ func TestLongConsoleToken(t *testing.T) {
 }
 
 // A member with a secret requires TLS and a token. The page stores the token for this tab only.
-func TestLongConsoleWithTLS(t *testing.T) {
+func TestConsoleWithTLS(t *testing.T) {
 	t.Parallel()
 	needChromium(t)
-	s := newCluster(t, 1, 0)
-	root := strings.TrimSpace(s.output("token", "--secret-file", s.newSecret()))
-	s.start(1)
-	s.nodes[1].as(root).put("my-key", "hello")
+	s := harness.NewCluster(t, 1)
+	root := s.RootToken(s.NewSecret())
+	s.Start(1)
+	s.Procs[1].As(root).Put("my-key", "hello")
 	b := newTab(t, 1280, 800)
 	// Users would install the certificate that pontoon ca prints.
 	ignore := security.SetIgnoreCertificateErrorsParams{Ignore: true}
-	if _, err := chromedp.Call(b.ctx, security.SetIgnoreCertificateErrors, ignore); err != nil {
-		t.Fatal(err)
-	}
-	b.open(s.nodes[1].url)
+	_, err := chromedp.Call(b.ctx, security.SetIgnoreCertificateErrors, ignore)
+	harness.Must(t, err)
+	b.open(s.Procs[1].URL)
 	b.waitForText("#locked", "This cluster requires a token")
 	b.fill("#token", root+"0")
 	b.press(kb.Enter)
@@ -456,8 +447,8 @@ func TestLongConsoleWithTLS(t *testing.T) {
 	b.waitFor("!document.documentElement.outerHTML.includes('ptn_root')")
 
 	// With a token for some prefixes, the page shows only their keys.
-	s.nodes[1].as(root).put("web/color", "blue")
-	s.nodes[1].as(root).put("web", "secret")
+	s.Procs[1].As(root).Put("web/color", "blue")
+	s.Procs[1].As(root).Put("web", "secret")
 	b.click("nav a", "Cluster")
 	b.click("#changes button", "Create a token")
 	b.fill("#ask input", "web")
@@ -466,7 +457,7 @@ func TestLongConsoleWithTLS(t *testing.T) {
 	b.waitForText("#ask .key", "ptn_web_")
 	b.checkLegible()
 	b.waitFor("!sessionStorage.setItem('token', document.querySelector('#ask .key').innerText)")
-	b.open(s.nodes[1].url) // loads nothing, because only the hash differs
+	b.open(s.Procs[1].URL) // loads nothing, because only the hash differs
 	b.do(chromedp.Reload())
 	b.waitForText("#count", "This token can read web/: 1 key")
 	b.clickRow("color")
@@ -478,7 +469,7 @@ func TestLongConsoleWithTLS(t *testing.T) {
 
 	b.click("#help-open", "?")
 	b.click("#languages button", "Python")
-	b.waitForText("#usage", `"PONTOON_ENDPOINTS", "`+s.nodes[1].url+`"`)
+	b.waitForText("#usage", `"PONTOON_ENDPOINTS", "`+s.Procs[1].URL+`"`)
 	b.waitForText("#run", "PONTOON_CA=ca.pem python3 pontoon.py get web/my-key")
 	b.waitForText("#version", "logged in with the token web")
 	b.click("#log-out", "Log out")
@@ -487,7 +478,7 @@ func TestLongConsoleWithTLS(t *testing.T) {
 
 // With 100,000 keys and 1,000 changes per second, the page has DOM nodes only for visible rows,
 // and watches only open folders.
-func TestLongConsoleBusy(t *testing.T) {
+func TestConsoleBusy(t *testing.T) {
 	t.Parallel()
 	b := fakeConsole(t, "", 1280, 800)
 	b.waitForText("#list .row", "100,000 keys")
@@ -507,7 +498,7 @@ func TestLongConsoleBusy(t *testing.T) {
 }
 
 // A tab in the background sends no requests, and catches up when it becomes visible.
-func TestLongConsoleHidden(t *testing.T) {
+func TestConsoleHidden(t *testing.T) {
 	t.Parallel()
 	b := fakeConsole(t, "small", 1280, 800)
 	b.waitForText("#source", "Live from")
@@ -528,7 +519,7 @@ func TestLongConsoleHidden(t *testing.T) {
 }
 
 // On a phone, the page has a single pane. All views and dialogs are legible there, even with long keys.
-func TestLongConsolePhone(t *testing.T) {
+func TestConsolePhone(t *testing.T) {
 	t.Parallel()
 	b := fakeConsole(t, "small", phoneWidth, phoneHeight)
 	checkDialog := func(text string) {
@@ -568,7 +559,7 @@ func TestLongConsolePhone(t *testing.T) {
 }
 
 // The views that the documents show are legible. With -console.pictures, the test also writes their screenshots.
-func TestLongConsoleDesktop(t *testing.T) {
+func TestConsoleDesktop(t *testing.T) {
 	t.Parallel()
 	b := fakeConsole(t, "small", 1280, 800)
 	b.clickRow("config/")
@@ -597,13 +588,9 @@ func (b *tab) screenshot(name string) {
 		return
 	}
 	png, err := chromedp.Run(b.ctx, chromedp.CaptureScreenshot())
-	if err != nil {
-		b.t.Fatal(err)
-	}
+	harness.Must(b.t, err)
 	if len(png) > 150<<10 {
 		b.t.Errorf("%s.png has %d bytes, too many for the README", name, len(png))
 	}
-	if err := os.WriteFile(*screenshotDir+"/"+name+".png", png, 0o644); err != nil {
-		b.t.Fatal(err)
-	}
+	harness.Must(b.t, os.WriteFile(*screenshotDir+"/"+name+".png", png, 0o644))
 }

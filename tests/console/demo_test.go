@@ -1,12 +1,12 @@
-package tests
+//go:build long
+
+package console
 
 import (
-	"encoding/json"
 	"fmt"
 	"net"
 	"net/http"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -14,11 +14,14 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"pontoon/internal/testing/poll"
+	"pontoon/tests/internal/harness"
 )
 
 // demo is a running pontoon demo.
 type demo struct {
-	*process
+	*harness.Process
 	address  string   // of the console
 	secret   string   // in the address, after the #
 	commands []string // that it suggests
@@ -32,20 +35,20 @@ func startDemo(t *testing.T, args ...string) *demo {
 	began := time.Now()
 	// A variable for a server must not affect the members.
 	env := []string{"TMPDIR=" + d.temp, "PONTOON_PORT=1"}
-	d.process = launch(t, t.TempDir(), env, append([]string{"demo"}, args...)...)
-	waitFor(t, "the demo to start", func() bool {
-		if !d.running() {
-			t.Fatalf("exit code %d\n%s%s", d.cmd.ProcessState.ExitCode(), d.stdout.String(), d.stderr.String())
+	d.Process = harness.Launch(t, t.TempDir(), env, append([]string{"demo"}, args...)...)
+	poll.Until(t, "the demo to start", func() bool {
+		if !d.Running() {
+			t.Fatalf("exit code %d\n%s%s", d.Wait(), d.Stdout(), d.Stderr())
 		}
-		return strings.Contains(d.stdout.String(), "Press Ctrl-C")
+		return strings.Contains(d.Stdout(), "Press Ctrl-C")
 	})
 	t.Logf("accepted a write after %v", time.Since(began))
-	m := regexp.MustCompile(`(http://[\d.:]+)/#cluster/(\w+)`).FindStringSubmatch(d.stdout.String())
-	d.commands = regexp.MustCompile(`(?m)^  (?:curl|kill) .+$`).FindAllString(d.stdout.String(), -1)
+	m := regexp.MustCompile(`(http://[\d.:]+)/#cluster/(\w+)`).FindStringSubmatch(d.Stdout())
+	d.commands = regexp.MustCompile(`(?m)^  (?:curl|kill) .+$`).FindAllString(d.Stdout(), -1)
 	if m == nil || len(d.commands) != 3 {
-		t.Fatalf("unexpected output:\n%s", d.stdout.String())
+		t.Fatalf("unexpected output:\n%s", d.Stdout())
 	}
-	d.address, d.secret, d.url = m[0], m[2], m[1]
+	d.address, d.secret, d.URL = m[0], m[2], m[1]
 	return d
 }
 
@@ -59,29 +62,19 @@ type demoState struct {
 
 // control sends a request like the console. It returns the status and the new state.
 func (d *demo) control(method, action, secret string) (status int, st demoState) {
-	d.t.Helper()
-	r, err := http.NewRequest(method, d.url+"/demo/"+action, nil)
-	if err != nil {
-		d.t.Fatal(err)
+	d.T.Helper()
+	a, err := d.Try(method, "/demo/"+action, "", "Authorization", "Bearer "+secret)
+	harness.Must(d.T, err)
+	if a.Status == http.StatusOK {
+		st = harness.Decode[demoState](d.T, a.Body)
 	}
-	r.Header.Set("Authorization", "Bearer "+secret)
-	a, err := web.Do(r)
-	if err != nil {
-		d.t.Fatal(err)
-	}
-	defer a.Body.Close()
-	if a.StatusCode == http.StatusOK {
-		if err := json.NewDecoder(a.Body).Decode(&st); err != nil {
-			d.t.Fatal(err)
-		}
-	}
-	return a.StatusCode, st
+	return a.Status, st
 }
 
 // waitForState waits until the state is as expected.
 func (d *demo) waitForState(what string, ok func(demoState) bool) (st demoState) {
-	d.t.Helper()
-	waitFor(d.t, what, func() bool {
+	d.T.Helper()
+	poll.Until(d.T, what, func() bool {
 		_, st = d.control("GET", "state", d.secret)
 		return ok(st)
 	})
@@ -90,9 +83,9 @@ func (d *demo) waitForState(what string, ok func(demoState) bool) (st demoState)
 
 // checkGone waits until no member is running and no file is left.
 func (d *demo) checkGone() {
-	d.t.Helper()
-	ports := regexp.MustCompile(`127\.0\.0\.1:\d+`).FindAllString(d.stdout.String(), -1)
-	waitFor(d.t, "all members to end", func() bool {
+	d.T.Helper()
+	ports := regexp.MustCompile(`127\.0\.0\.1:\d+`).FindAllString(d.Stdout(), -1)
+	poll.Until(d.T, "all members to end", func() bool {
 		return !slices.ContainsFunc(ports, func(port string) bool {
 			c, err := net.Dial("tcp", port)
 			if err == nil {
@@ -101,7 +94,7 @@ func (d *demo) checkGone() {
 			return err == nil
 		})
 	})
-	waitFor(d.t, "the data to be deleted", func() bool {
+	poll.Until(d.T, "the data to be deleted", func() bool {
 		left, err := os.ReadDir(d.temp)
 		return err == nil && len(left) == 0
 	})
@@ -109,15 +102,9 @@ func (d *demo) checkGone() {
 
 func TestDemo(t *testing.T) {
 	t.Parallel()
-	runTool(t, "curl", "--version")
+	harness.Need(t, "curl")
 	d := startDemo(t)
-	run := func(command string) string {
-		out, err := exec.Command("sh", "-c", command).CombinedOutput()
-		if err != nil {
-			t.Errorf("%s: %v\n%s", command, err, out)
-		}
-		return string(out)
-	}
+	run := func(command string) string { return harness.RunTool(t, "sh", "-c", command) }
 	run(d.commands[0])
 	if got := run(d.commands[1]); !strings.HasSuffix(got, "hello") {
 		t.Errorf("%s printed %q", d.commands[1], got)
@@ -127,19 +114,8 @@ func TestDemo(t *testing.T) {
 		t.Errorf("a request without the token got the status %d", status)
 	}
 	for name, value := range map[string]string{"Origin": "http://example.com", "Host": "example.com"} {
-		r, err := http.NewRequest("PUT", d.url+"/v1/kv/my-key", strings.NewReader("x"))
-		if err != nil {
-			t.Fatal(err)
-		}
-		if r.Header.Set(name, value); name == "Host" {
-			r.Host = value
-		}
-		a, err := web.Do(r)
-		if err != nil {
-			t.Fatal(err)
-		}
-		if a.Body.Close(); a.StatusCode < 400 {
-			t.Errorf("a write with %s: %s got the status %d", name, value, a.StatusCode)
+		if a, err := d.Try("PUT", "/v1/kv/my-key", "x", name, value); err != nil || a.Status < 400 {
+			t.Errorf("a write with %s: %s got the status %d, %v", name, value, a.Status, err)
 		}
 	}
 	_, before := d.control("POST", "stop", d.secret)
@@ -153,20 +129,18 @@ func TestDemo(t *testing.T) {
 	d.waitForState("the member to start", func(st demoState) bool { return len(st.Stopped) == 0 })
 
 	// A removed member is not mistaken for one that can be started again.
-	waitFor(t, "member 3 to be removed", func() bool {
-		_, _ = d.try("DELETE", "/v1/members/3", "") // rejected until the restarted member is up
-		return strings.Contains(d.stdout.String(), "Member 3 was removed")
+	poll.Until(t, "member 3 to be removed", func() bool {
+		_, _ = d.Try("DELETE", "/v1/members/3", "") // rejected until the restarted member is up
+		return strings.Contains(d.Stdout(), "Member 3 was removed")
 	})
 	if _, st := d.control("GET", "state", d.secret); len(st.Stopped) != 0 {
 		t.Errorf("after the removal, the console offers to start %v", st.Stopped)
 	}
 
-	d.signal(syscall.SIGINT)
-	if code := d.wait(); code != 0 {
-		t.Errorf("exit code %d after Ctrl-C", code)
-	}
+	d.Signal(syscall.SIGINT)
+	d.WantExit(0)
 	d.checkGone()
-	if errors := d.stderr.String(); errors != "" {
+	if errors := d.Stderr(); errors != "" {
 		t.Errorf("it reported errors:\n%s", errors)
 	}
 }
@@ -179,10 +153,10 @@ func TestDemoKilled(t *testing.T) {
 			t.Parallel()
 			d := startDemo(t)
 			if which == "the first process" {
-				d.crash()
+				d.Kill()
 			} else {
-				runTool(t, "pkill", "-KILL", "-P", fmt.Sprint(d.cmd.Process.Pid))
-				d.wait()
+				harness.RunTool(t, "pkill", "-KILL", "-P", fmt.Sprint(d.PID()))
+				d.Wait()
 			}
 			d.checkGone()
 		})
@@ -195,14 +169,14 @@ func TestDemoKeep(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "data")
 	d := startDemo(t, "--keep", dir)
 	st := d.waitForState("some increments", func(st demoState) bool { return st.Count > 2 })
-	d.stop()
+	d.Stop()
 	d = startDemo(t, "--keep", dir)
 	if _, next := d.control("GET", "state", d.secret); next.Count <= st.Count {
 		t.Errorf("the counter was %d, and is %d after a restart", st.Count, next.Count)
 	}
 }
 
-func TestLongDemoConsole(t *testing.T) {
+func TestDemoConsole(t *testing.T) {
 	t.Parallel()
 	needChromium(t)
 	d := startDemo(t)
@@ -217,6 +191,6 @@ func TestLongDemoConsole(t *testing.T) {
 	b.checkLegible()
 	b.click("#demo button", "Start member")
 	b.waitForText("#verdict", "All three members are up")
-	d.stop()
+	d.Stop()
 	b.waitForText("#demo", "The demo has ended")
 }

@@ -1,4 +1,6 @@
-package tests
+//go:build long && linux
+
+package deploy
 
 import (
 	"flag"
@@ -14,6 +16,8 @@ import (
 	"testing"
 
 	"gopkg.in/yaml.v3"
+
+	"pontoon/tests/internal/harness"
 )
 
 var deployImage = flag.Bool("deploy.image", false, "build and run the image of deploy/Dockerfile, "+
@@ -33,7 +37,7 @@ func composeContainers(t *testing.T) (all []container) {
 			Environment map[string]string
 		}
 	}
-	decodeManifest(t, "compose.yaml", func(d *yaml.Decoder) error { return d.Decode(&file) })
+	harness.Must(t, yaml.Unmarshal([]byte(harness.ReadFile(t, "../../deploy/compose.yaml")), &file))
 	for _, name := range []string{"one", "two", "three"} {
 		c := container{args: file.Services[name].Command, env: []string{"PONTOON_DATA_DIR=/data"}}
 		for k, v := range file.Services[name].Environment {
@@ -62,45 +66,26 @@ func kubernetesContainers(t *testing.T) (all []container) {
 			}
 		}
 	}
-	decodeManifest(t, "kubernetes.yaml", func(d *yaml.Decoder) error {
-		for {
-			var m set
-			if err := d.Decode(&m); err != nil {
-				return err
-			}
-			if m.Kind != "StatefulSet" {
-				continue
-			}
-			for i := range m.Spec.Replicas {
-				c := m.Spec.Template.Spec.Containers[0]
-				all = append(all, container{c.Args, []string{
-					fmt.Sprintf("%s=%d", c.Env[0].Name, m.Spec.Ordinals.Start+i),
-					"PONTOON_PORT=tcp://10.0.0.1:9121",
-					"PONTOON_SERVICE_HOST=10.0.0.1",
-					"PONTOON_MEMBERS_PORT_12379_TCP_ADDR=10.0.0.2",
-				}})
-			}
-			return nil
-		}
-	})
+	var m set
+	for d := yaml.NewDecoder(strings.NewReader(harness.ReadFile(t, "../../deploy/kubernetes.yaml"))); m.Kind != "StatefulSet"; {
+		m = set{}
+		harness.Must(t, d.Decode(&m))
+	}
+	for i := range m.Spec.Replicas {
+		c := m.Spec.Template.Spec.Containers[0]
+		all = append(all, container{c.Args, []string{
+			fmt.Sprintf("%s=%d", c.Env[0].Name, m.Spec.Ordinals.Start+i),
+			"PONTOON_PORT=tcp://10.0.0.1:9121",
+			"PONTOON_SERVICE_HOST=10.0.0.1",
+			"PONTOON_MEMBERS_PORT_12379_TCP_ADDR=10.0.0.2",
+		}})
+	}
 	return all
-}
-
-func decodeManifest(t *testing.T, name string, read func(*yaml.Decoder) error) {
-	t.Helper()
-	f, err := os.Open("../deploy/" + name)
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer f.Close()
-	if err := read(yaml.NewDecoder(f)); err != nil {
-		t.Fatalf("%s: %v", name, err)
-	}
 }
 
 // The containers, started with their flags and variables, form a cluster. While a member waits for the others, it is
 // alive but not ready, so no liveness probe kills it.
-func TestLongContainers(t *testing.T) {
+func TestContainers(t *testing.T) {
 	t.Parallel()
 	for name, read := range map[string]func(*testing.T) []container{
 		"compose":    composeContainers,
@@ -108,21 +93,21 @@ func TestLongContainers(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			s := newCluster(t, 3, 0)
-			secret := s.newSecret()
+			s := harness.NewCluster(t, 3)
+			secret := s.NewSecret()
 			// Paths and addresses in the containers, each followed by the one that this test uses.
 			replacements := []string{"/run/secrets/cluster.secret", secret, "/secret/cluster.secret", secret}
-			for i, peer := range s.peers {
-				peer = strings.TrimPrefix(peer, "http://")
+			for i, name := range []string{"one", "two", "three"} {
+				peer := harness.Address(s.Peer(i + 1))
 				replacements = append(replacements,
-					[]string{"one", "two", "three"}[i]+":12379", peer,
+					name+":12379", peer,
 					fmt.Sprintf("pontoon-%d.pontoon-members:12379", i+1), peer,
 				)
 			}
 			start := func(id int, c container) {
 				replacer := strings.NewReplacer(append(replacements,
-					"=/data", "="+s.data(id),
-					":9122", fmt.Sprintf(":%d", freePorts(t, 1)[0]),
+					"=/data", "="+s.DataDir(id),
+					":9122", ":"+harness.FreePort(t),
 				)...)
 				c.args, c.env = slices.Clone(c.args), slices.Clone(c.env)
 				for _, words := range [][]string{c.args, c.env} {
@@ -130,26 +115,21 @@ func TestLongContainers(t *testing.T) {
 						words[i] = replacer.Replace(words[i])
 					}
 				}
-				p := launch(t, s.dir, c.env, append(c.args, "--port", fmt.Sprint(s.ports[id-1]))...)
-				p.url, p.via = s.clientURL(id), s.via
-				s.nodes[id] = p
+				s.Run(id, harness.Command(s.Dir, c.env, s.Binary, append(c.args, "--port", harness.Port(s.ClientURL(id)))...))
 			}
 			all := read(t)
 			start(1, all[0])
-			waitFor(t, "member 1 to be alive", func() bool {
-				a, err := s.nodes[1].try(http.MethodGet, "/livez", "")
-				return err == nil && a.status == http.StatusOK
-			})
-			s.nodes[1].want(http.StatusServiceUnavailable, http.MethodGet, "/readyz", "")
+			s.Procs[1].WaitForStatus(http.StatusOK, http.MethodGet, "/livez", "")
+			s.Procs[1].Want(http.StatusServiceUnavailable, http.MethodGet, "/readyz", "")
 			start(2, all[1])
 			start(3, all[2])
-			for _, p := range s.nodes {
-				p.ready()
-				for line := range strings.Lines(p.stderr.String()) {
+			for _, p := range s.Procs {
+				p.WaitReady()
+				for line := range strings.Lines(p.Stderr()) {
 					// A busy machine may delay heartbeats.
 					busy := strings.Contains(line, `"msg":"no leader`) || strings.Contains(line, `"msg":"voters unreachable`)
 					if strings.Contains(line, `"level":"warn"`) && !busy {
-						t.Errorf("%s logs a warning: %s", p.name, line)
+						t.Errorf("%s logs a warning: %s", p.Name, line)
 					}
 				}
 			}
@@ -164,17 +144,16 @@ func TestDeployAsPID1(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("needs root, to start a process as process 1")
 	}
-	s := newCluster(t, 1, 0)
-	cmd := exec.Command(program(t), s.args(1)...)
-	cmd.SysProcAttr = &syscall.SysProcAttr{Cloneflags: syscall.CLONE_NEWPID}
-	p := launchCommand(t, s.dir, nil, cmd, s.args(1))
-	p.url = s.clientURL(1)
-	p.ready()
-	b, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", p.cmd.Process.Pid))
+	s := harness.NewCluster(t, 1)
+	cmd := s.Command(1)
+	cmd.SysProcAttr = &syscall.SysProcAttr{Cloneflags: syscall.CLONE_NEWPID, Pdeathsig: syscall.SIGKILL}
+	p := s.Run(1, cmd)
+	p.WaitReady()
+	b, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", p.PID()))
 	if err != nil || !regexp.MustCompile(`(?m)^NSpid:\s+\d+\s+1$`).Match(b) {
 		t.Fatalf("the member is not process 1: %v %s", err, b)
 	}
-	p.stop()
+	p.Stop()
 }
 
 // The commands in docs/operations.md build the image, which runs without root, a shell or /proc.
@@ -185,12 +164,8 @@ func TestDeployImage(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("needs root, to build an image without a daemon")
 	}
-	runTool(t, "buildah", "--version")
-	page, err := os.ReadFile("../docs/operations.md")
-	if err != nil {
-		t.Fatal(err)
-	}
-	_, rest, _ := strings.Cut(string(page), "## Containers")
+	harness.Need(t, "buildah")
+	_, rest, _ := strings.Cut(harness.ReadFile(t, "../../docs/operations.md"), "## Containers")
 	_, rest, _ = strings.Cut(rest, "```\n")
 	commands, _, _ := strings.Cut(rest, "```")
 	dir := t.TempDir()
@@ -201,31 +176,32 @@ func TestDeployImage(t *testing.T) {
 		"docker build", buildah+" build --isolation chroot",
 	).Replace(commands) + fmt.Sprintf("%[1]s from --name c pontoon && %[1]s mount c", buildah)
 	cmd := exec.Command("sh", "-ec", script)
-	cmd.Dir = ".."
+	cmd.Dir = "../.."
 	out, err := cmd.CombinedOutput()
 	if err != nil {
 		t.Fatalf("%s\n%v: %s", script, err, out)
 	}
-	root := tail(string(out), 1)
+	root := harness.Tail(string(out), 1)
 	t.Cleanup(func() { _ = exec.Command("sh", "-c", buildah+" umount c").Run() }) // so that dir can be deleted
 
-	s := newCluster(t, 1, 0)
-	config := strings.Fields(runTool(t, "sh", "-c", buildah+` inspect --format '{{.OCIv1.Config.User}} `+
+	s := harness.NewCluster(t, 1)
+	config := strings.Fields(harness.RunTool(t, "sh", "-c", buildah+` inspect --format '{{.OCIv1.Config.User}} `+
 		`{{index .OCIv1.Config.Entrypoint 0}} {{range .OCIv1.Config.Env}}{{.}} {{end}}' c`))
 	if len(config) < 3 || config[0] != "65532:65532" || config[1] != "/pontoon" {
 		t.Fatalf("the image is configured as %q", config)
 	}
-	inside := exec.Command(config[1], s.args(1)...)
+	s.Binary, s.Dir, s.Env = config[1], "/", config[2:]
+	inside := s.Command(1)
 	inside.SysProcAttr = &syscall.SysProcAttr{
 		Chroot:     root,
+		Pdeathsig:  syscall.SIGKILL,
 		Cloneflags: syscall.CLONE_NEWPID,
 		Credential: &syscall.Credential{Uid: 65532, Gid: 65532},
 	}
-	p := launchCommand(t, "/", config[2:], inside, s.args(1))
-	p.url = s.clientURL(1)
-	p.ready()
-	p.put("my-key", "hello")
-	p.stop()
+	p := s.Run(1, inside)
+	p.WaitReady()
+	p.Put("my-key", "hello")
+	p.Stop()
 	if files, err := filepath.Glob(root + "/*"); err != nil || len(files) != 2 {
 		t.Errorf("the image contains %v, want 2 files: %v", files, err)
 	}
@@ -239,5 +215,5 @@ func TestDeployManifests(t *testing.T) {
 	if !*deployImage {
 		t.Skip("takes a minute: run with -deploy.image")
 	}
-	t.Log(runTool(t, "go", "-C", "../tools", "run", "./manifests", "../deploy/kubernetes.yaml"))
+	t.Log(harness.RunTool(t, "go", "-C", "../../tools", "run", "./manifests", "../../deploy/kubernetes.yaml"))
 }

@@ -1,4 +1,6 @@
-package tests
+//go:build long
+
+package deploy
 
 import (
 	"errors"
@@ -7,6 +9,9 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"pontoon/pontoontest"
+	"pontoon/tests/internal/harness"
 )
 
 // cannotMount is the exit code of packageRoot if this machine cannot mount the file systems, as in some containers.
@@ -61,16 +66,16 @@ apt-get purge -qq -y pontoon
 // The Debian package can be installed, upgraded, removed and purged with apt. An upgrade neither stops the service nor
 // changes its settings, and only a purge deletes data. With -deploy.image, this is tested on a new Debian system from
 // debootstrap instead of a copy of this one.
-func TestLongPackage(t *testing.T) {
+func TestPackage(t *testing.T) {
 	t.Parallel()
-	runTool(t, "dpkg-deb", "--version")
+	harness.Need(t, "dpkg-deb")
 	dir := t.TempDir()
-	runTool(t, "go", "run", "-C", "../tools", "./release", "-packages", program(t), dir)
+	harness.RunTool(t, "go", "run", "-C", "../../tools", "./release", "-packages", pontoontest.Binary(t), dir)
 	debs, err := filepath.Glob(filepath.Join(dir, "*.deb"))
 	if err != nil || len(debs) != 1 {
 		t.Fatalf("found the packages %q: %v", debs, err)
 	}
-	list := runTool(t, "dpkg-deb", "-c", debs[0])
+	list := harness.RunTool(t, "dpkg-deb", "-c", debs[0])
 	for _, file := range []string{
 		"-rwxr-xr-x root/root /usr/bin/pontoon",
 		"-rw-r--r-- root/root /usr/lib/systemd/system/pontoon.service",
@@ -97,11 +102,9 @@ func TestLongPackage(t *testing.T) {
 	root := "/"
 	if *deployImage {
 		root = filepath.Join(t.TempDir(), "root")
-		runTool(t, "debootstrap", "--variant=minbase", "stable", root)
+		harness.RunTool(t, "debootstrap", "--variant=minbase", "stable", root)
 	}
-	if err := os.WriteFile(filepath.Join(dir, "test.sh"), []byte(packageTest), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	harness.Must(t, os.WriteFile(filepath.Join(dir, "test.sh"), []byte(packageTest), 0o600))
 	if out, err := exec.Command("unshare", "--mount", "true").CombinedOutput(); err != nil {
 		t.Skipf("cannot create a mount namespace: %v\n%s", err, out)
 	}
@@ -112,4 +115,22 @@ func TestLongPackage(t *testing.T) {
 	if err != nil {
 		t.Fatalf("%v\n%s", err, out)
 	}
+}
+
+// The systemd unit is valid, and restricts the process as much as intended.
+func TestDeployUnit(t *testing.T) {
+	t.Parallel()
+	text := strings.ReplaceAll(harness.ReadFile(t, "../../deploy/pontoon.service"), "/usr/local/bin/pontoon", pontoontest.Binary(t))
+	unit := harness.WriteFile(t, t.TempDir(), "pontoon.service", text)
+	if out := harness.RunTool(t, "systemd-analyze", "verify", "--man=no", unit); strings.Contains(out, unit) {
+		t.Errorf("systemd-analyze verify: %s", out)
+	}
+	t.Log(harness.Tail(harness.RunTool(t, "systemd-analyze", "security", "--offline=true", "--threshold=15", unit), 1))
+}
+
+// The alert rules fire when they should, and only then.
+func TestDeployAlerts(t *testing.T) {
+	t.Parallel()
+	harness.RunTool(t, "promtool", "check", "rules", "../../deploy/alerts.yml")
+	harness.RunTool(t, "promtool", "test", "rules", "../../deploy/alerts_test.yml")
 }

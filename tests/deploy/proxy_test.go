@@ -1,4 +1,6 @@
-package tests
+//go:build long
+
+package deploy
 
 import (
 	"bufio"
@@ -6,12 +8,12 @@ import (
 	"fmt"
 	"net/http"
 	"net/http/httptest"
-	"os"
-	"os/exec"
-	"path/filepath"
 	"strings"
 	"sync"
 	"testing"
+
+	"pontoon/pontoontest"
+	"pontoon/tests/internal/harness"
 )
 
 // proxies has each proxy's configuration file in deploy/, and its arguments to run in dir with a copy of this file.
@@ -26,17 +28,11 @@ var proxies = map[string]struct {
 }
 
 // newProxy starts a proxy for three members. Their certificates are for host, and signed by ca.
-func newProxy(t *testing.T, name string, members []string, ca, host string) *process {
+func newProxy(t *testing.T, name string, members []string, ca, host string) *harness.Process {
 	t.Helper()
-	if _, err := exec.LookPath(name); err != nil {
-		t.Skipf("needs %s, which is not installed", name)
-	}
+	harness.Need(t, name)
 	x, dir := proxies[name], t.TempDir()
-	b, err := os.ReadFile("../deploy/" + x.file)
-	if err != nil {
-		t.Fatal(err)
-	}
-	addr := fmt.Sprintf("127.0.0.1:%d", freePorts(t, 1)[0])
+	addr := pontoontest.FreeAddress(t)
 	replacements := []string{
 		"127.0.0.1:8080", addr,
 		"/etc/pontoon/", dir + "/",
@@ -44,77 +40,64 @@ func newProxy(t *testing.T, name string, members []string, ca, host string) *pro
 		"verifyhost localhost", "verifyhost " + host,
 	}
 	for i, m := range members {
-		replacements = append(replacements, fmt.Sprintf("10.0.0.%d:9121", i+1), strings.TrimPrefix(m, "https://"))
+		replacements = append(replacements, fmt.Sprintf("10.0.0.%d:9121", i+1), harness.Address(m))
 	}
-	text := strings.NewReplacer(replacements...).Replace(string(b))
+	text := strings.NewReplacer(replacements...).Replace(harness.ReadFile(t, "../../deploy/"+x.file))
 	for _, kind := range []string{"client_body", "proxy", "fastcgi", "uwsgi", "scgi"} { // their default paths need root
 		text = strings.Replace(text, "http {\n", fmt.Sprintf("http {\n  %s_temp_path %s/%s;\n", kind, dir, kind), 1)
 	}
 	text = strings.Replace(text, "http {\n", "http {\n  access_log off;\n", 1)
-	file := filepath.Join(dir, x.file)
-	for path, content := range map[string]string{file: text, filepath.Join(dir, "ca.pem"): ca} {
-		if err := os.WriteFile(path, []byte(content), 0o600); err != nil {
-			t.Fatal(err)
-		}
-	}
-	p := launchCommand(t, dir, nil, exec.Command(name, x.args(dir, file)...), []string{"behind", name})
-	p.url = "http://" + addr
-	p.ready()
+	harness.WriteFile(t, dir, "ca.pem", ca)
+	p := harness.Run(t, harness.Command(dir, nil, name, x.args(dir, harness.WriteFile(t, dir, x.file, text))...))
+	p.URL = "http://" + addr
+	p.WaitReady()
 	return p
 }
 
 // A proxy does not change what clients see. Keys are unchanged, watches deliver changes immediately, and when a member
 // fails, requests that can be repeated still succeed.
-func TestLongProxies(t *testing.T) {
+func TestProxies(t *testing.T) {
 	t.Parallel()
 	for name := range proxies {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			s := newCluster(t, 3, 0)
-			file := s.newSecret()
-			root, ca := strings.TrimSpace(s.output("token", "--secret-file", file)), s.output("ca", "--secret-file", file)
-			s.start(1, 2, 3)
-			p := newProxy(t, name, []string{s.nodes[1].url, s.nodes[2].url, s.nodes[3].url}, ca, "localhost").as(root)
-			p.want(http.StatusCreated, http.MethodPut, "/v1/kv/a//b%2Fc/./d%20e", "hello")
-			a := s.nodes[1].as(root).want(http.StatusOK, http.MethodGet, "/v1/kv?keys=true", "")
-			if !strings.Contains(a.body, `"a//b/c/./d e"`) {
-				t.Errorf("the proxy changed the key to %s", a.body)
+			s := harness.NewCluster(t, 3)
+			file := s.NewSecret()
+			root, ca := s.RootToken(file), s.Output("ca", "--secret-file", file)
+			s.Start(1, 2, 3)
+			p := newProxy(t, name, s.ClientURLs(), ca, "localhost").As(root)
+			p.Want(http.StatusCreated, http.MethodPut, "/v1/kv/a//b%2Fc/./d%20e", "hello")
+			a := s.Procs[1].As(root).Want(http.StatusOK, http.MethodGet, "/v1/kv?keys=true", "")
+			if !strings.Contains(a.Body, `"a//b/c/./d e"`) {
+				t.Errorf("the proxy changed the key to %s", a.Body)
 			}
-			p.want(http.StatusOK, http.MethodPost, "/v1/kv", `{"key":"w/0","value":"1"}`)
+			p.Want(http.StatusOK, http.MethodPost, "/v1/kv", `{"key":"w/0","value":"1"}`)
 
-			resp, err := p.client().Get(p.url + "/v1/watch?prefix=w/&initial=true")
-			if err != nil {
-				t.Fatal(err)
-			}
+			resp, err := p.Client().Get(p.URL + "/v1/watch?prefix=w/&initial=true")
+			harness.Must(t, err)
 			defer resp.Body.Close()
 			changes := bufio.NewScanner(resp.Body)
 			for i := range 3 {
 				if !changes.Scan() || !strings.Contains(changes.Text(), fmt.Sprintf(`"w/%d"`, i)) {
 					t.Fatalf("the watch returned %q, %v; want the change of w/%d", changes.Text(), changes.Err(), i)
 				}
-				p.put(fmt.Sprintf("w/%d", i+1), "1")
+				p.Put(fmt.Sprintf("w/%d", i+1), "1")
 			}
 
-			s.nodes[2].crash()
+			s.Procs[2].Kill()
 			for i := range 30 {
-				p.get("w/1", "1")
-				req, err := http.NewRequest(http.MethodPut, fmt.Sprintf("%s/v1/kv/once-%d", p.url, i), strings.NewReader("1"))
-				if err != nil {
-					t.Fatal(err)
+				p.Get("w/1", "1")
+				a, err := p.Try(http.MethodPut, fmt.Sprint("/v1/kv/once-", i), "1", "Idempotency-Key", fmt.Sprint(i))
+				if err != nil || a.Status != http.StatusCreated {
+					t.Fatalf("a write that can be repeated: %v %v", a, err)
 				}
-				req.Header.Set("Idempotency-Key", fmt.Sprint(i))
-				resp, err := p.client().Do(req)
-				if err != nil || resp.StatusCode != http.StatusCreated {
-					t.Fatalf("a write that can be repeated: %v %v", resp, err)
-				}
-				resp.Body.Close()
 			}
 		})
 	}
 }
 
 // A proxy sends a request to a second member only if it can be repeated.
-func TestLongProxyRetries(t *testing.T) {
+func TestProxyRetries(t *testing.T) {
 	t.Parallel()
 	for name := range proxies {
 		t.Run(name, func(t *testing.T) {
@@ -148,10 +131,10 @@ func TestLongProxyRetries(t *testing.T) {
 				retry  bool
 			}{{"PUT /v1/kv/broken", false}, {"POST /v1/kv", false}, {"PUT /v1/kv/503", true}} {
 				method, path, _ := strings.Cut(x.target, " ")
-				a, err := p.try(method, path, "x")
+				a, err := p.Try(method, path, "x")
 				mu.Lock()
-				if n := seen[x.target]; n == 0 || (n > 1) != x.retry || err == nil && a.status < 500 {
-					t.Errorf("%s reached %d members and returned %d, %v", x.target, n, a.status, err)
+				if n := seen[x.target]; n == 0 || (n > 1) != x.retry || err == nil && a.Status < 500 {
+					t.Errorf("%s reached %d members and returned %d, %v", x.target, n, a.Status, err)
 				}
 				mu.Unlock()
 			}

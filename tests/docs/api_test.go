@@ -1,7 +1,8 @@
-package tests
+//go:build long
+
+package docs
 
 import (
-	"bufio"
 	"bytes"
 	"context"
 	"encoding/json"
@@ -11,89 +12,24 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"net/http/httputil"
-	"os"
-	"os/exec"
 	"path/filepath"
 	"regexp"
 	"slices"
 	"strconv"
 	"strings"
 	"sync"
-	"syscall"
 	"testing"
 	"time"
 
 	"pontoon/internal/testing/openapitest"
+	"pontoon/internal/testing/poll"
+	"pontoon/pontoontest"
+	"pontoon/tests/internal/harness"
 )
 
 // These tests run all shell blocks of docs/api.md in one shell, with a cluster of three, and compare output, status and
 // headers with the page. A proxy between curl and the members records the requests and responses, so that they can also
 // be checked against api/openapi.json.
-
-// docPage returns the text of a file.
-func docPage(t *testing.T, file string) string {
-	t.Helper()
-	b, err := os.ReadFile(file)
-	if err != nil {
-		t.Fatal(err)
-	}
-	return string(b)
-}
-
-// docStep is a command, and the result that the page shows for it.
-type docStep struct {
-	line    int    // of the page
-	command string // one or more lines
-	status  string // such as `201, ETag: "1"`; empty: not checked
-	output  []string
-}
-
-// docExpected matches a line that ends in, or consists of, an expected output or status.
-var docExpected = regexp.MustCompile(`^(.*?)\s*# (→ .*|[1-5]\d\d(?:, .*)?)$`)
-
-// docSteps splits the shell blocks of a page into steps. A step ends at an empty line, and before a command that
-// follows an expected result.
-func docSteps(t *testing.T, text string) (steps []docStep) {
-	t.Helper()
-	inBlock, inShellBlock := false, false
-	complete := false // the next command starts a new step
-	for i, line := range strings.Split(text, "\n") {
-		if strings.HasPrefix(line, "```") {
-			inShellBlock, inBlock = !inBlock && line == "```sh", !inBlock
-			complete = true
-			continue
-		}
-		if !inShellBlock || line == "" {
-			complete = true
-			continue
-		}
-		expected := ""
-		if m := docExpected.FindStringSubmatch(line); m != nil {
-			line, expected = m[1], m[2]
-		}
-		if line != "" {
-			if complete {
-				steps = append(steps, docStep{line: i + 1})
-			}
-			steps[len(steps)-1].command += line + "\n"
-			complete = false
-		}
-		if expected == "" {
-			continue
-		}
-		complete = true
-		step := &steps[len(steps)-1]
-		if output, ok := strings.CutPrefix(expected, "→ "); ok {
-			step.output = append(step.output, output)
-		} else {
-			step.status = expected
-		}
-	}
-	if inBlock || len(steps) < 20 {
-		t.Fatalf("found %d steps, want at least 20; the last block is not closed: %v", len(steps), inBlock)
-	}
-	return steps
-}
 
 // docExchange is a request and its response, as the proxy has recorded them.
 type docExchange struct {
@@ -120,7 +56,7 @@ func (p *docProxy) serve(t *testing.T, target string) string {
 	t.Helper()
 	forward := &httputil.ReverseProxy{
 		Rewrite: func(r *httputil.ProxyRequest) {
-			r.Out.URL.Scheme, r.Out.URL.Host = "http", strings.TrimPrefix(target, "http://")
+			r.Out.URL.Scheme, r.Out.URL.Host = "http", harness.Address(target)
 			r.Out.Host = r.In.Host
 		},
 		FlushInterval: -1,
@@ -186,7 +122,7 @@ func (r *docRecorder) Unwrap() http.ResponseWriter { return r.ResponseWriter }
 // takeExchanges waits until no request is in flight, and returns the exchanges since the last call.
 func (p *docProxy) takeExchanges(t *testing.T) []*docExchange {
 	t.Helper()
-	waitFor(t, "the proxy to be idle", func() bool {
+	poll.Until(t, "the proxy to be idle", func() bool {
 		p.mu.Lock()
 		defer p.mu.Unlock()
 		return p.mu.inFlight == 0
@@ -200,108 +136,55 @@ func (p *docProxy) takeExchanges(t *testing.T) []*docExchange {
 
 // docShell is a shell that runs all commands of a page.
 type docShell struct {
+	*harness.Process
 	in   io.Writer
-	out  *bufio.Reader
-	kill func() // kills the shell and all processes that it has started
+	read int // how much of its output run has returned
 }
 
-const endOfStep = "-- end of step --"
+const endOfStep = "-- end of step --\n"
 
 func newDocShell(t *testing.T, dir string) *docShell {
-	t.Helper()
-	cmd := exec.Command("/bin/sh")
-	cmd.Dir = dir
-	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
+	harness.Need(t, "curl")
+	cmd := harness.Command(dir, []string{"NO_PROXY=*"}, "/bin/sh")
 	in, err := cmd.StdinPipe()
-	if err != nil {
-		t.Fatal(err)
-	}
-	out, err := cmd.StdoutPipe()
-	if err != nil {
-		t.Fatal(err)
-	}
-	cmd.Stderr = cmd.Stdout
-	if err := cmd.Start(); err != nil {
-		t.Fatal(err)
-	}
-	kill := killGroupLater(t, cmd.Process.Pid)
-	t.Cleanup(func() {
-		in.Close()
-		if err := cmd.Wait(); err != nil {
-			t.Errorf("the shell failed: %v", err)
-		}
-	})
-	s := &docShell{in, bufio.NewReader(out), kill}
+	harness.Must(t, err)
+	s := &docShell{Process: harness.Run(t, cmd), in: in}
 	// Without a terminal, curl prints a progress meter, unless it is silent.
-	s.run(t, `curl() { command curl -s --max-time 20 "$@"; }`)
+	s.run(`exec 2>&1; curl() { command curl -s --max-time 20 "$@"; }`)
 	return s
 }
 
-// killGroupLater returns a function that kills a process group. The group is also killed when the test ends, or when
-// this process ends for any reason. Otherwise, background processes of a page would run forever.
-func killGroupLater(t *testing.T, group int) (kill func()) {
-	t.Helper()
-	guard := exec.Command("/bin/sh", "-c", "read end; kill -s KILL -- -$0", strconv.Itoa(group))
-	guard.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
-	in, err := guard.StdinPipe()
-	if err == nil {
-		err = guard.Start()
-	}
-	if err != nil {
-		t.Fatal(err)
-	}
-	kill = func() { in.Close() }
-	t.Cleanup(func() {
-		kill()
-		_ = guard.Wait() // an error: all processes had exited
-	})
-	return kill
-}
-
 // run runs a command and returns its output.
-func (s *docShell) run(t *testing.T, command string) string {
-	t.Helper()
-	timeout := time.AfterFunc(2*waitTimeout, s.kill)
-	defer timeout.Stop()
-	if _, err := io.WriteString(s.in, command+"\necho; echo '"+endOfStep+"'\n"); err != nil {
-		t.Fatal(err)
-	}
-	var all strings.Builder
-	for {
-		line, err := s.out.ReadString('\n')
-		if err != nil {
-			t.Fatalf("the shell exited: %v after %s", err, all.String())
+func (s *docShell) run(command string) (output string) {
+	s.T.Helper()
+	_, err := fmt.Fprintf(s.in, "%s\necho; printf %%s '%s'\n", command, endOfStep)
+	harness.Must(s.T, err)
+	poll.Within(s.T, 2*poll.Timeout, command, func() (done bool) {
+		if output, _, done = strings.Cut(s.Stdout()[s.read:], endOfStep); !s.Running() {
+			s.T.Fatalf("the shell exited during %s\n%s", command, s.Stdout()[s.read:])
 		}
-		if line == endOfStep+"\n" {
-			return strings.TrimSpace(all.String())
-		}
-		all.WriteString(line)
-	}
+		return done
+	})
+	s.read += len(output) + len(endOfStep)
+	return strings.TrimSpace(output)
 }
 
 // Every command in docs/api.md has the output, status and headers that the page shows, and conforms to
 // api/openapi.json. The page has an example of every operation.
 func TestDocsCommands(t *testing.T) {
 	t.Parallel()
-	if _, err := exec.LookPath("curl"); err != nil {
-		t.Skipf("needs curl, to run the commands in docs/api.md: %v", err)
-	}
-	steps := docSteps(t, docPage(t, "../docs/api.md"))
-	s := newCluster(t, 3, 0)
-	s.start(1, 2, 3)
+	steps := docSteps(t, harness.ReadFile(t, "../../docs/api.md"))
+	s := harness.StartCluster(t, 3, "--listen-etcd=")
 	proxy := &docProxy{}
 	var ports []string // those of the page, each followed by the one that this test uses
 	for id := 1; id <= 3; id++ {
-		ports = append(ports,
-			fmt.Sprintf("%d2380", id), strings.TrimPrefix(proxy.serve(t, s.nodes[id].url), "http://127.0.0.1:"),
-			fmt.Sprintf("%d2379", id), strings.TrimPrefix(s.peers[id-1], "http://127.0.0.1:"),
-		)
+		ports = append(ports, fmt.Sprintf("%d2380", id), harness.Port(proxy.serve(t, s.Procs[id].URL)))
 	}
-	for i, port := range freePorts(t, 3) { // addresses of members that never start
-		ports = append(ports, fmt.Sprintf("%d2379", i+4), strconv.Itoa(port))
+	for _, m := range s.Members { // the page also adds members that never start
+		ports = append(ports, fmt.Sprintf("%d2379", m.ID), harness.Port(m.PeerURL))
 	}
 	// The page transfers leadership to member 2, and shows responses of followers.
-	s.nodes[1].want(http.StatusNoContent, http.MethodPost, "/v1/leader", `{"to":1}`)
+	s.Procs[1].Want(http.StatusNoContent, http.MethodPost, "/v1/leader", `{"to":1}`)
 	replace := strings.NewReplacer(append(ports, " --max-time 1 ", " ")...) // see docRecorder
 	sh := newDocShell(t, t.TempDir())
 	d := openapitest.Load(t)
@@ -311,7 +194,7 @@ func TestDocsCommands(t *testing.T) {
 		proxy.mu.Lock()
 		proxy.mu.lines = len(step.output)
 		proxy.mu.Unlock()
-		output := sh.run(t, replace.Replace(step.command))
+		output := sh.run(replace.Replace(step.command))
 		exchanges := proxy.takeExchanges(t)
 		if want := replace.Replace(strings.Join(step.output, "\n")); !readmeMatches(output, want) {
 			t.Errorf("%s\nprints %q\nwant   %q", where, output, want)
@@ -373,7 +256,7 @@ var documentedHeaders = []string{
 	"Allow", "Etag", "Link", "Location", "Preference-Applied", "Retry-After", "Vary", "Www-Authenticate",
 }
 
-// validate checks an exchange against api/openapi.json, and returns its operation; nil: there is none.
+// validate checks an exchange against api/openapi.json, and returns its operation, or nil if there is none.
 func (x *docExchange) validate(t *testing.T, d *openapitest.Document, where string) *openapitest.Operation {
 	t.Helper()
 	what := fmt.Sprintf("%s\n%s %s: %d", where, x.method, x.path, x.status)
@@ -444,102 +327,22 @@ func checkDocBody(t *testing.T, d *openapitest.Document, what, media string, sch
 	}
 }
 
-// docs/api.md has an example of every feature of the API.
-func TestDocsCoverAPI(t *testing.T) {
-	var commands strings.Builder
-	for _, step := range docSteps(t, docPage(t, "../docs/api.md")) {
-		commands.WriteString(strings.ReplaceAll(strings.TrimSpace(step.command), "\n", " ") + "\n")
+// TestRecipes runs the shell commands in docs/recipes.md in one shell, with a cluster of three nodes.
+func TestRecipes(t *testing.T) {
+	t.Parallel()
+	page := harness.ReadFile(t, "../../docs/recipes.md")
+	steps := docSteps(t, page)
+	s := harness.StartCluster(t, 3)
+	var addresses []string
+	for id := 1; id <= 3; id++ {
+		addresses = append(addresses, fmt.Sprintf("127.0.0.1:%d2380", id), harness.Address(s.Procs[id].URL))
 	}
-	text := commands.String()
-	for _, feature := range []struct{ name, pattern string }{
-		{"PUT /{key}", `-X PUT -d \S+ \$P/[a-z-]+$`},
-		{"GET /{key}", `^curl \$P/my-key$`},
-		{"HEAD /{key}", `-I \$P/my-key`},
-		{"POST /{id}", `-X POST -d http\S+ \$P/4$`},
-		{"DELETE /{id}", `-X DELETE \$P/4$`},
-		{"DELETE on no id", `-X DELETE \$P/my-key`},
-		{"GET /v1/kv/{key}", `^curl \$Q/v1/kv/\S+$`},
-		{"HEAD /v1/kv/{key}", `-I \$P/v1/kv/`},
-		{"consistency", `consistency=stale`},
-		{"min_revision", `min_revision=`},
-		{"revision", `v1/kv/\S+\?revision=`},
-		{"304", `If-None-Match: "\d+"' \$P/v1/kv`},
-		{"long poll", `Prefer: wait=`},
-		{"the entry as JSON", `Accept: application/json' \$P/v1/kv/`},
-		{"PUT /v1/kv/{key}", `-X PUT -d \S+ \$P/v1/kv/`},
-		{"If-Match", `-X PUT -H 'If-Match: "`},
-		{"update only", `If-Match: \*`},
-		{"create only", `If-None-Match: \*`},
-		{"ttl", `-X PUT .*\?ttl=`},
-		{"lease", `-X PUT .*\?lease=`},
-		{"Idempotency-Key", `-X PUT -H 'Idempotency-Key: `},
-		{"representation", `Prefer: return=representation`},
-		{"DELETE /v1/kv/{key}", `-X DELETE \$P/v1/kv/`},
-		{"DELETE if", `-X DELETE -H 'If-Match`},
-		{"list by prefix", `^curl "\$P/v1/kv\?prefix=`},
-		{"list by range", `^curl "\$P/v1/kv\?start=\S+&end=`},
-		{"limit", `limit=2`}, {"after", `after=`}, {"reverse", `reverse=true`},
-		{"keys", `keys=true`}, {"count", `count=true`}, {"delimiter", `delimiter=/`},
-		{"list at a revision", `v1/kv\?prefix=\S+&revision=`},
-		{"export", `Accept: application/x-ndjson`},
-		{"range delete", `-X DELETE "\$P/v1/kv\?`},
-		{"history", `\?history=`},
-		{"import", `--data-binary @\S+ "?\$[PQ]/v1/kv`}, {"atomic", `atomic=true`}, {"mode", `mode=create`},
-		{"txn", `\$P/v1/txn`}, {"txn if", `"if":`}, {"txn else", `"else":`},
-		{"watch key", `/v1/watch\?key=`}, {"watch prefix", `/v1/watch\?prefix=`},
-		{"watch range", `/v1/watch\?start=\S+&end=`}, {"watch from", `watch\S+from=`},
-		{"Last-Event-ID", `Last-Event-ID: `}, {"initial", `initial=true`}, {"prev", `prev=true`},
-		{"events", `events=`}, {"progress", `progress=`}, {"SSE", `text/event-stream`},
-		{"POST /v1/leases", `\$P/v1/leases$`}, {"GET /v1/leases/{id}", `^curl \$[PQ]/v1/leases/\$`},
-		{"PUT /v1/leases/{id}", `-X PUT \$P/v1/leases/\$`}, {"DELETE /v1/leases/{id}", `-X DELETE \$P/v1/leases/\$`},
-		{"GET /v1/members", `^curl \$P/v1/members$`}, {"POST /v1/members", `-d .*\$P/v1/members$`},
-		{"PUT /v1/members/{id}", `-X PUT .*/v1/members/`}, {"DELETE /v1/members/{id}", `-X DELETE \$P/v1/members/`},
-		{"promote", `/promote`}, {"leader", `\$P/v1/leader`},
-		{"status", `/v1/status`}, {"livez", `/livez`}, {"readyz", `/readyz\?verbose`}, {"metrics", `/metrics`},
-		{"root", `^curl \$P/$`}, {"openapi", `/v1/openapi.json`},
-	} {
-		if !regexp.MustCompile(`(?m)` + feature.pattern).MatchString(text) {
-			t.Errorf("docs/api.md has no command for %s (%s)", feature.name, feature.pattern)
+	replace := strings.NewReplacer(addresses...)
+	sh := newDocShell(t, t.TempDir())
+	sh.run("PATH=" + filepath.Dir(pontoontest.Binary(t)) + ":$PATH")
+	for _, step := range steps {
+		if got, want := sh.run(replace.Replace(step.command)), strings.Join(step.output, "\n"); !readmeMatches(got, want) {
+			t.Errorf("docs/recipes.md:%d: %s\nprints %q\nwant   %q", step.line, step.command, got, want)
 		}
 	}
-}
-
-// Links in the documents lead to files and headings that exist.
-func TestDocsLinks(t *testing.T) {
-	var pages []string
-	for _, pattern := range []string{"../*.md", "../docs/*.md", "../docs/*/*.md"} {
-		found, err := filepath.Glob(pattern)
-		if err != nil || len(found) < 3 {
-			t.Fatal(pattern, found, err)
-		}
-		pages = append(pages, found...)
-	}
-	for _, page := range pages {
-		for _, m := range regexp.MustCompile(`\]\(([^)]+)\)`).FindAllStringSubmatch(docPage(t, page), -1) {
-			file, anchor, _ := strings.Cut(m[1], "#")
-			target := page
-			if file != "" {
-				target = filepath.Join(filepath.Dir(page), file)
-			}
-			if strings.HasPrefix(file, "https://") {
-				continue
-			}
-			if _, err := os.Stat(target); err != nil {
-				t.Errorf("%s links to %s: %v", page, m[1], err)
-			} else if anchor != "" && !hasHeading(docPage(t, target), anchor) {
-				t.Errorf("%s links to %s, but there is no such heading", page, m[1])
-			}
-		}
-	}
-}
-
-// hasHeading reports whether a page has a heading with this anchor on GitHub.
-func hasHeading(page, anchor string) bool {
-	for _, m := range regexp.MustCompile(`(?m)^#+ (.+)$`).FindAllStringSubmatch(page, -1) {
-		words := regexp.MustCompile(`[^\w -]`).ReplaceAllString(strings.ToLower(m[1]), "")
-		if strings.ReplaceAll(words, " ", "-") == anchor {
-			return true
-		}
-	}
-	return false
 }

@@ -1,8 +1,9 @@
-package tests
+//go:build long
+
+package docs
 
 import (
 	"fmt"
-	"maps"
 	"net/http"
 	"os"
 	"os/exec"
@@ -13,6 +14,10 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+
+	"pontoon/internal/testing/poll"
+	"pontoon/pontoontest"
+	"pontoon/tests/internal/harness"
 )
 
 // These tests run the commands in README.md, docs/tutorial.md and docs/operations.md, and compare their output with the
@@ -54,50 +59,30 @@ func readmeBlocks(t *testing.T, text string) (blocks []readmeBlock) {
 	return blocks
 }
 
-// procfile returns the arguments of the processes in the Procfile, by name.
-func procfile(t *testing.T) map[string][]string {
-	t.Helper()
-	procs := map[string][]string{}
-	for line := range strings.Lines(docPage(t, "../Procfile")) {
-		if line = strings.TrimSpace(line); line == "" || line[0] == '#' {
-			continue
-		}
-		name, command, ok := strings.Cut(line, ": exec ./start.sh ")
-		if !ok || procs[name] != nil {
-			t.Fatalf("Procfile: unexpected line %q", line)
-		}
-		procs[name] = strings.Fields(command)
-	}
-	return procs
-}
-
 // readmeRun runs the commands on a page.
 type readmeRun struct {
 	t     *testing.T
-	page  string              // file name, for messages
-	dir   string              // working directory
-	ports map[string]string   // ports on the page, and those that replace them
-	procs map[string]*process // by name in the Procfile, or by command line
-	env   []string            // variables that the page has set
-	where string              // the current command with its line number, for messages
+	page  string                      // file name, for messages
+	dir   string                      // working directory
+	ports map[string]string           // ports on the page, and those that replace them
+	procs map[string]*harness.Process // by name in the Procfile, or by command line
+	env   []string                    // variables that the page has set
+	where string                      // the current command with its line number, for messages
 }
 
 var readmeAddress = regexp.MustCompile(`(127\.0\.0\.1:|--port )(\d+)`)
 
 func newReadmeRun(t *testing.T, text string) *readmeRun {
+	harness.Need(t, "curl")
 	r := &readmeRun{
-		t: t, page: "the page", dir: t.TempDir(), procs: map[string]*process{},
-		ports: map[string]string{"9021": "", "9121": ""}, // the defaults
+		t: t, page: "the page", dir: t.TempDir(), procs: map[string]*harness.Process{},
+		ports: map[string]string{"9021": harness.FreePort(t), "9121": harness.FreePort(t)}, // the defaults
 	}
 	for _, args := range procfile(t) {
 		text += strings.Join(args, " ") + "\n"
 	}
 	for _, m := range readmeAddress.FindAllStringSubmatch(text, -1) {
-		r.ports[m[2]] = ""
-	}
-	free := freePorts(t, len(r.ports))
-	for i, old := range slices.Sorted(maps.Keys(r.ports)) {
-		r.ports[old] = fmt.Sprint(free[i])
+		r.ports[m[2]] = harness.FreePort(t)
 	}
 	return r
 }
@@ -109,11 +94,11 @@ func (r *readmeRun) replacePorts(s string) string {
 	})
 }
 
-// launch starts a node with a command of the page. If the command uses the default ports, environment variables replace
+// launch starts a member with a command of the page. If the command uses the default ports, environment variables replace
 // them.
 func (r *readmeRun) launch(name string, args []string) {
 	r.t.Helper()
-	if old := r.procs[name]; old != nil && old.running() {
+	if old := r.procs[name]; old != nil && old.Running() {
 		r.t.Fatalf("%s is already running", name)
 	}
 	args = strings.Fields(r.replacePorts(strings.Join(args, " ")))
@@ -122,8 +107,8 @@ func (r *readmeRun) launch(name string, args []string) {
 		port = args[i+1]
 	}
 	env := []string{"PONTOON_PORT=" + r.ports["9121"], "PONTOON_CLUSTER=http://127.0.0.1:" + r.ports["9021"]}
-	p := launch(r.t, r.dir, env, args...)
-	p.url = "http://127.0.0.1:" + port
+	p := harness.Launch(r.t, r.dir, env, args...)
+	p.URL = "http://127.0.0.1:" + port
 	r.procs[name] = p
 }
 
@@ -140,7 +125,7 @@ func (r *readmeRun) block(b readmeBlock) {
 
 var readmeAssignment = regexp.MustCompile(`^(?:export )?([A-Z_]+=\S+)$`)
 
-// line runs a command. If it starts a node, line waits until the node is ready.
+// line runs a command. If it starts a member, line waits until the member is ready.
 func (r *readmeRun) line(line string) {
 	r.t.Helper()
 	words := strings.Fields(line)
@@ -150,31 +135,29 @@ func (r *readmeRun) line(line string) {
 			r.launch(name, args)
 		}
 		for _, p := range r.procs {
-			p.ready()
+			p.WaitReady()
 		}
 	case strings.HasPrefix(line, "go tool goreman run stop ") && len(words) == 6:
 		p := r.procs[words[5]]
 		if p == nil {
 			r.t.Fatalf("%s\nno such process in the Procfile", r.where)
 		}
-		p.stop()
+		p.Stop()
 	case strings.HasPrefix(line, "go tool goreman run start ") && len(words) == 6:
 		args := procfile(r.t)[words[5]]
 		if args == nil {
 			r.t.Fatalf("%s\nno such process in the Procfile", r.where)
 		}
 		r.launch(words[5], args)
-		r.procs[words[5]].ready()
+		r.procs[words[5]].WaitReady()
 	case line == "go build -o pontoon .":
-		if err := os.Symlink(program(r.t), filepath.Join(r.dir, "pontoon")); err != nil {
-			r.t.Fatal(err)
-		}
+		harness.Must(r.t, os.Symlink(pontoontest.Binary(r.t), filepath.Join(r.dir, "pontoon")))
 	case strings.HasPrefix(line, "go run . bench "):
 		args := strings.Fields(r.replacePorts(line))[3:]
 		args = append(args, "--rate", "50", "--duration", "3s") // override earlier flags
-		p := launch(r.t, r.dir, nil, args...)
-		if code := p.wait(); code != 0 || !strings.Contains(p.stdout.String(), "puts/s") {
-			r.t.Errorf("%s\nexit code %d: %s%s", r.where, code, p.stdout.String(), p.stderr.String())
+		p := harness.Launch(r.t, r.dir, nil, args...)
+		if code := p.Wait(); code != 0 || !strings.Contains(p.Stdout(), "puts/s") {
+			r.t.Errorf("%s\nexit code %d: %s%s", r.where, code, p.Stdout(), p.Stderr())
 		}
 	case words[0] == "cp", words[0] == "printf", words[0] == "./pontoon" && !strings.HasPrefix(words[1], "-"):
 		command, want, shown := strings.Cut(line, "# → ")
@@ -186,7 +169,7 @@ func (r *readmeRun) line(line string) {
 			r.t.Fatalf("%s\nthe page has not built the program before: %v", r.where, err)
 		}
 		r.launch(line, words[1:])
-		r.procs[line].ready()
+		r.procs[line].WaitReady()
 	case readmeAssignment.MatchString(line):
 		r.env = append(r.env, r.replacePorts(readmeAssignment.FindStringSubmatch(line)[1]))
 	case words[0] == "curl":
@@ -227,12 +210,11 @@ var readmeKey = regexp.MustCompile(`\| key \| ([\d,]+) bytes`)
 
 func TestReadmeCommands(t *testing.T) {
 	t.Parallel()
-	runTool(t, "curl", "--version")
-	pages := []string{"../README.md", "../docs/tutorial.md"}
-	r := newReadmeRun(t, docPage(t, pages[0])+docPage(t, pages[1]))
+	pages := []string{"../../README.md", "../../docs/tutorial.md"}
+	r := newReadmeRun(t, harness.ReadFile(t, pages[0])+harness.ReadFile(t, pages[1]))
 	for _, page := range pages {
 		r.page = page
-		for _, b := range readmeBlocks(t, docPage(t, page)) {
+		for _, b := range readmeBlocks(t, harness.ReadFile(t, page)) {
 			if b.notRun != "" {
 				t.Logf("%s:%d is not run: %s", page, b.line, b.notRun)
 				continue
@@ -242,26 +224,19 @@ func TestReadmeCommands(t *testing.T) {
 			}
 		}
 	}
-	removed := r.procs["pontoon3"]
-	if code := removed.wait(); code != 0 || !strings.Contains(removed.stderr.String(), "removed from the cluster") {
-		t.Errorf("the removed member: exit code %d\n%s", code, removed.stderr.String())
-	}
+	r.procs["pontoon3"].WantExit(0)
+	r.procs["pontoon3"].WantLog("removed from the cluster")
 
-	limit := readmeKey.FindStringSubmatch(docPage(t, "../docs/api.md"))[1]
+	limit := readmeKey.FindStringSubmatch(harness.ReadFile(t, "../../docs/api.md"))[1]
 	longest, err := strconv.Atoi(strings.ReplaceAll(limit, ",", ""))
-	if err != nil {
-		t.Fatal(err)
-	}
-	r.procs["pontoon1"].put(strings.Repeat("k", longest), "hello")
-	r.procs["pontoon1"].want(http.StatusRequestURITooLong, http.MethodPut, "/"+strings.Repeat("k", longest+1), "hello")
+	harness.Must(t, err)
+	r.procs["pontoon1"].Put(strings.Repeat("k", longest), "hello")
+	r.procs["pontoon1"].Want(http.StatusRequestURITooLong, http.MethodPut, "/"+strings.Repeat("k", longest+1), "hello")
 
-	for name, p := range r.procs {
-		if !p.running() {
-			continue
-		}
-		p.signal(syscall.SIGINT)
-		if code := p.wait(); code != 0 {
-			t.Errorf("%s: exit code %d after Ctrl-C", name, code)
+	for _, p := range r.procs {
+		if p.Running() {
+			p.Signal(syscall.SIGINT)
+			p.WantExit(0)
 		}
 	}
 }
@@ -271,58 +246,35 @@ var clusterWithKey = readmeBlock{text: "go build -o pontoon .\n" +
 	"go tool goreman -exit-on-stop=false start\n" +
 	"curl -X PUT -d hello http://127.0.0.1:12380/my-key"}
 
-// programWithClient is in a module of its own, and uses package client.
-const programWithClient = `package main
-
-import (
-	"context"
-	"fmt"
-	"os"
-
-	"pontoon/client"
-)
-
-func main() {
-	c, err := client.New(client.Options{Endpoints: os.Args[1:]})
-	if err == nil {
-		_, err = c.Put(context.Background(), "my-key", []byte("hello"), nil)
-	}
-	fmt.Println(err)
-}
-`
-
-// TestReadmeGoClient runs the command in README.md that makes package client available to other modules.
+// TestReadmeGoClient runs the command in README.md that makes Pontoon's packages available to another module. That
+// module has the example of package pontoontest as its test, which also uses package client.
 func TestReadmeGoClient(t *testing.T) {
 	t.Parallel()
-	root, err := filepath.Abs("..")
-	if err != nil {
-		t.Fatal(err)
-	}
-	s := newCluster(t, 1, 0)
-	s.start(1)
-	r := &readmeRun{t: t, dir: t.TempDir(), env: []string{"MEMBER=" + s.nodes[1].url}}
-	if err := os.WriteFile(filepath.Join(r.dir, "main.go"), []byte(programWithClient), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	harness.Need(t, "go")
+	root, err := filepath.Abs("../..")
+	harness.Must(t, err)
+	r := &readmeRun{t: t, dir: t.TempDir()}
+	asTest := strings.NewReplacer("Example()", "TestExample(t *testing.T)", "var t *testing.T", "")
+	harness.WriteFile(t, r.dir, "example_test.go", asTest.Replace(harness.ReadFile(t, root+"/pontoontest/example_test.go")))
 	r.shell("go mod init example")
-	for _, b := range blocksFor(t, docPage(t, "../README.md")) {
+	for _, b := range blocksFor(t, harness.ReadFile(t, "../../README.md")) {
 		r.shell(strings.ReplaceAll(b.text, "$HOME/pontoon", root))
 	}
-	if got := r.shell("go run . $MEMBER"); got != "<nil>" {
-		t.Errorf("the program printed %q", got)
+	if got := r.shell("go test -v"); !strings.Contains(got, "--- PASS: TestExample") {
+		t.Errorf("go test printed %s", got)
 	}
 }
 
 // TestReadmeReplace runs the commands in docs/operations.md that replace a lost member, each block on a new cluster.
 func TestReadmeReplace(t *testing.T) {
 	t.Parallel()
-	text := docPage(t, "../docs/operations.md")
+	text := harness.ReadFile(t, "../../docs/operations.md")
 	for _, b := range blocksFor(t, text) {
 		t.Run(fmt.Sprint("line ", b.line), func(t *testing.T) {
 			t.Parallel()
 			r := newReadmeRun(t, text)
 			r.block(clusterWithKey)
-			r.procs["pontoon3"].crash()
+			r.procs["pontoon3"].Kill()
 			r.shell("rm -r pontoon-3")
 			r.block(b)
 		})
@@ -332,7 +284,7 @@ func TestReadmeReplace(t *testing.T) {
 // TestReadmeRecover runs the commands in docs/operations.md for recovering from the loss of a majority.
 func TestReadmeRecover(t *testing.T) {
 	t.Parallel()
-	text := docPage(t, "../docs/operations.md")
+	text := harness.ReadFile(t, "../../docs/operations.md")
 	r := newReadmeRun(t, text)
 	r.block(clusterWithKey)
 	r.crashAndRun(text)
@@ -341,12 +293,12 @@ func TestReadmeRecover(t *testing.T) {
 // TestReadmeRestore runs the commands in docs/operations.md for restoring a backup after the loss of all members.
 func TestReadmeRestore(t *testing.T) {
 	t.Parallel()
-	text := docPage(t, "../docs/operations.md")
+	text := harness.ReadFile(t, "../../docs/operations.md")
 	r := newReadmeRun(t, text)
 	r.block(readmeBlock{text: "go build -o pontoon .\n" +
 		"./pontoon --port 12380 --cluster http://127.0.0.1:12379 --backup-dir backups --backup-every 1s\n" +
 		"curl -X PUT -d hello http://127.0.0.1:12380/my-key"})
-	waitFor(t, "a backup of the key", func() bool {
+	poll.Until(t, "a backup of the key", func() bool {
 		return r.shell("grep -l my-key backups/*.ndjson 2>/dev/null || true") != ""
 	})
 	r.crashAndRun(text)
@@ -356,7 +308,7 @@ func TestReadmeRestore(t *testing.T) {
 func (r *readmeRun) crashAndRun(page string) {
 	r.t.Helper()
 	for _, p := range r.procs {
-		p.crash()
+		p.Kill()
 	}
 	for _, b := range blocksFor(r.t, page) {
 		r.block(b)
@@ -372,77 +324,4 @@ func blocksFor(t *testing.T, page string) []readmeBlock {
 		t.Fatal("the page has no block for this test")
 	}
 	return all
-}
-
-// otherPrograms matches commands of other programs, which have their own flags.
-var otherPrograms = regexp.MustCompile("(?m)" +
-	"^(?:curl|docker|etcdctl|consul|kubectl|redis-cli|systemctl|useradd) .*$|`(?:etcdctl|consul) [^`]*`")
-
-// TestReadmeNames checks that the flags and environment variables in the documents exist, and that their defaults are
-// correct.
-func TestReadmeNames(t *testing.T) {
-	t.Parallel()
-	text := docPage(t, "../README.md")
-	for _, page := range []string{"guarantees", "migration", "operations", "tutorial"} {
-		text += docPage(t, "../docs/"+page+".md")
-	}
-	flags := flagsOf(t)
-	known := slices.Concat(slices.Collect(maps.Keys(flags)), slices.Collect(maps.Keys(flagsOf(t, "bench"))))
-	name := regexp.MustCompile(`--([a-z][a-z-]*)`)
-	for _, command := range []string{"demo", "ls", "put", "recover", "watch"} {
-		help, err := exec.Command(program(t), "help", command).Output()
-		if err != nil {
-			t.Error(err)
-		}
-		for _, m := range name.FindAllStringSubmatch(string(help), -1) {
-			known = append(known, m[1])
-		}
-	}
-	for _, m := range name.FindAllStringSubmatch(otherPrograms.ReplaceAllString(text, ""), -1) {
-		if !slices.Contains(known, m[1]) {
-			t.Errorf("the documents mention the flag --%s, which does not exist", m[1])
-		}
-	}
-	for _, m := range regexp.MustCompile(`PONTOON_([A-Z_]+)`).FindAllStringSubmatch(text, -1) {
-		if name := strings.ToLower(strings.ReplaceAll(m[1], "_", "-")); !slices.Contains(known, name) {
-			t.Errorf("the documents mention the variable PONTOON_%s, but there is no flag --%s", m[1], name)
-		}
-	}
-	if reserve := fmt.Sprintf("`--disk-reserve` (%s)", flags["disk-reserve"]); !strings.Contains(text, reserve) {
-		t.Errorf("the documents do not contain %q", reserve)
-	}
-	for name, value := range map[string]string{
-		"max-request-timeout": "1m0s",
-		"max-value-bytes":     "1MiB",
-		"catch-up-bytes":      "16MiB",
-		"max-data-bytes":      "half of the container's or machine's memory",
-		"keep-snapshots":      "2",
-	} {
-		if flags[name] != value {
-			t.Errorf("the default of --%s is %s, but the documents describe it as %s", name, flags[name], value)
-		}
-	}
-}
-
-// The Procfile has three members of one cluster, with the ports in README.md.
-func TestProcfile(t *testing.T) {
-	procs := procfile(t)
-	if len(procs) != 3 {
-		t.Fatalf("the Procfile has %d processes, want 3", len(procs))
-	}
-	for i, port := range []int{12380, 22380, 32380} {
-		name := fmt.Sprintf("pontoon%d", i+1)
-		want := fmt.Sprintf("--id %d --cluster http://127.0.0.1:12379,http://127.0.0.1:22379,http://127.0.0.1:32379 "+
-			"--port %d --listen-etcd 127.0.0.1:%d", i+1, port, port+1)
-		if got := strings.Join(procs[name], " "); got != want {
-			t.Errorf("Procfile: %s has the arguments %s\nwant %s", name, got, want)
-		}
-		if !strings.Contains(docPage(t, "../README.md"), fmt.Sprint(port)) {
-			t.Errorf("README.md does not mention port %d", port)
-		}
-	}
-	info, err := os.Stat("../start.sh")
-	if err != nil || info.Mode()&0o111 == 0 {
-		t.Errorf("start.sh, which the Procfile uses, is not executable: %v, %v", info, err)
-	}
 }

@@ -29,13 +29,13 @@ import (
 	"strings"
 	"time"
 
-	"pontoon/tests/etcd/node"
+	"pontoon/pontoontest"
 )
 
 // suite is a set of tests.
 type suite struct {
 	name     string
-	module   string   // the module to copy; empty: this one
+	module   string   // the module to copy; by default, the tests are in this one
 	seam     []edit   // changes to the copy
 	packages []string // packages with the tests, in the module
 	args     []string // more arguments for go test
@@ -140,7 +140,7 @@ func runSuites(names []string, run string, verbose bool) error {
 		return fmt.Errorf("could not build the server: %w", err)
 	}
 	// E2E_TEST_MINIMAL limits the suite etcdctl to clusters of one member, and of three with TLS.
-	for name, value := range map[string]string{node.Program: program, "E2E_TEST_MINIMAL": "true"} {
+	for name, value := range map[string]string{pontoontest.BinaryVariable: program, "E2E_TEST_MINIMAL": "true"} {
 		if err := os.Setenv(name, value); err != nil {
 			return err
 		}

@@ -1,11 +1,13 @@
-package tests
+package process
 
 import (
 	"bytes"
 	"context"
 	"errors"
-	"os"
-	"os/exec"
+	"fmt"
+	"net/http"
+	"net/url"
+	"strconv"
 	"strings"
 	"syscall"
 	"testing"
@@ -13,30 +15,17 @@ import (
 
 	"pontoon/api"
 	"pontoon/client"
+	"pontoon/tests/internal/harness"
 )
 
 // clusterWithMemberDown starts a cluster of three, and stops the first member, to which every client connects first.
-func clusterWithMemberDown(t *testing.T) (s *cluster, endpoints []string) {
-	t.Helper()
-	s = newCluster(t, 3, 0)
-	s.start(1, 2, 3)
-	s.nodes[1].crash()
-	for _, id := range []int{1, 2, 3} {
-		endpoints = append(endpoints, strings.TrimPrefix(s.nodes[id].url, "http://"))
+func clusterWithMemberDown(t *testing.T) (s *harness.Cluster, endpoints []string) {
+	s = harness.StartCluster(t, 3)
+	s.Kill(1)
+	for _, url := range s.ClientURLs() {
+		endpoints = append(endpoints, harness.Address(url))
 	}
 	return s, endpoints
-}
-
-// The examples of package client work, even though a member is down.
-func TestClientExamples(t *testing.T) {
-	t.Parallel()
-	_, endpoints := clusterWithMemberDown(t)
-	cmd := exec.Command("go", "test", "-count=1", "-timeout=60s", "-v", "-run", "^Example", "pontoon/client")
-	cmd.Env = append(os.Environ(), "PONTOON_TEST_MEMBERS="+strings.Join(endpoints, " "))
-	out, err := cmd.CombinedOutput()
-	if n := strings.Count(string(out), "--- PASS: Example"); err != nil || n < 8 {
-		t.Errorf("%d examples, %v\n%s", n, err, out)
-	}
 }
 
 // A lock, and a client that waits for it, survive the failure of the member that they are connected to. A client that
@@ -45,65 +34,45 @@ func TestClientLock(t *testing.T) {
 	t.Parallel()
 	s, endpoints := clusterWithMemberDown(t)
 	first, err := client.New(client.Options{Endpoints: endpoints})
-	if err != nil {
-		t.Fatal(err)
-	}
+	harness.Must(t, err)
 	second, err := client.New(client.Options{Endpoints: []string{endpoints[2], endpoints[1]}})
-	if err != nil {
-		t.Fatal(err)
-	}
+	harness.Must(t, err)
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	held, err := first.Lock(ctx, "job", &client.LockOptions{Value: []byte("first")})
-	if err != nil {
-		t.Fatal(err)
-	}
-	type result struct {
-		lock *client.Lock
-		err  error
-	}
-	waiting := make(chan result, 1)
+	harness.Must(t, err)
+	var next *client.Lock
+	waiting := make(chan error, 1)
 	go func() {
-		lock, err := second.Lock(ctx, "job", nil)
-		waiting <- result{lock, err}
+		var err error
+		next, err = second.Lock(ctx, "job", nil)
+		waiting <- err
 	}()
 
 	// Two of three members are needed, so the first must be back before the second is frozen.
-	s.spawn(1)
-	s.nodes[1].ready()
-	s.nodes[2].signal(syscall.SIGSTOP)
+	s.Start(1)
+	s.Procs[2].Signal(syscall.SIGSTOP)
 	if err := held.Write(ctx, client.Op{Put: "result", Value: []byte("first")}); err != nil {
 		t.Fatalf("with a frozen member: %v; %v", err, context.Cause(held.Context()))
 	}
-	s.nodes[2].signal(syscall.SIGCONT)
+	s.Procs[2].Signal(syscall.SIGCONT)
 
 	// As if the holder had been frozen for longer than its TTL.
-	if err := second.Do(ctx, "DELETE", "/v1/leases/"+held.ID, nil, nil); err != nil {
-		t.Fatal(err)
-	}
-	next := <-waiting
-	if next.err != nil {
-		t.Fatal(next.err)
-	}
-	if next.lock.Fence <= held.Fence {
-		t.Errorf("the fencing token went from %d to %d, want it to increase", held.Fence, next.lock.Fence)
+	harness.Must(t, second.Do(ctx, "DELETE", "/v1/leases/"+held.ID, nil, nil))
+	harness.Must(t, <-waiting)
+	if next.Fence <= held.Fence {
+		t.Errorf("the fencing token went from %d to %d, want it to increase", held.Fence, next.Fence)
 	}
 	err = held.Write(ctx, client.Op{Put: "result", Value: []byte("late")})
 	if !errors.Is(err, api.CodePreconditionFailed) {
 		t.Errorf("a write by the client that lost the lock: %v, want %v", err, api.CodePreconditionFailed)
 	}
-	if err := next.lock.Write(ctx, client.Op{Put: "result", Value: []byte("second")}); err != nil {
-		t.Error(err)
-	}
-	if err := next.lock.Release(); err != nil {
-		t.Error(err)
-	}
+	harness.Must(t, next.Write(ctx, client.Op{Put: "result", Value: []byte("second")}))
+	harness.Must(t, next.Release())
 
 	var backup bytes.Buffer
 	end, err := first.Backup(ctx, &backup)
-	if err != nil {
-		t.Fatal(err)
-	}
+	harness.Must(t, err)
 	if existed, err := first.Delete(ctx, "result", nil); err != nil || !existed {
 		t.Errorf("delete: existed = %v, %v", existed, err)
 	}
@@ -113,5 +82,49 @@ func TestClientLock(t *testing.T) {
 	}
 	if e, err := first.Get(ctx, "result", nil); err != nil || string(e.Value) != "second" {
 		t.Errorf("restored value %q, %v; want second", e.Value, err)
+	}
+}
+
+// All pages of a list show the same revision, although they are read from different members while keys change.
+func TestProcessPagination(t *testing.T) {
+	t.Parallel()
+	s := harness.StartCluster(t, 3)
+	var lines strings.Builder
+	for i := range 300 {
+		fmt.Fprintf(&lines, `{"key":"p/%03d","value":"%d"}`+"\n", i, i)
+	}
+	s.Procs[1].Want(http.StatusOK, http.MethodPost, "/v1/kv?atomic=true", lines.String())
+	var next string
+	var revision int64
+	total := 0
+	for page := 0; ; page++ {
+		p := s.Procs[page%3+1]
+		target := "/v1/kv?prefix=p/&limit=70"
+		if page > 0 {
+			target += "&after=" + url.QueryEscape(next)
+		}
+		a := p.Want(http.StatusOK, http.MethodGet, target, "")
+		l := harness.Decode[api.List](t, a.Body)
+		if page == 0 {
+			revision = l.Revision
+		}
+		if l.Revision != revision || l.Count != 300 {
+			t.Fatalf("page %d: revision %d with %d keys, want %d with 300", page, l.Revision, l.Count, revision)
+		}
+		for _, e := range l.Items {
+			if e.Key != fmt.Sprintf("p/%03d", total) || string(e.Value) != strconv.Itoa(total) {
+				t.Fatalf("item %d is %q = %q, want key p/%[1]03d with value %[1]d", total, e.Key, e.Value)
+			}
+			total++
+		}
+		if next = l.Next; next == "" {
+			break
+		}
+		// These changes between two pages must not be visible.
+		s.Procs[2].Want(http.StatusNoContent, http.MethodPut, fmt.Sprintf("/v1/kv/p/%03d", 299-page), "changed")
+		s.Procs[3].Want(http.StatusNoContent, http.MethodDelete, fmt.Sprintf("/v1/kv/p/%03d", 200+page), "")
+	}
+	if total != 300 {
+		t.Errorf("the pages have %d items, want 300", total)
 	}
 }

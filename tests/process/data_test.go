@@ -1,284 +1,170 @@
-package tests
+//go:build long
+
+package process
 
 import (
-	"bufio"
 	"context"
 	"encoding/json"
 	"fmt"
-	"io"
 	"math/rand/v2"
 	"net/http"
-	"net/url"
+	"net/http/httptest"
 	"strconv"
-	"strings"
 	"sync"
-	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
 
 	"pontoon/api"
+	"pontoon/internal/testing/poll"
+	"pontoon/tests/internal/harness"
 )
 
-// send sends one request. headers are pairs of names and values.
-func (p *process) send(ctx context.Context, method, target, body string, headers ...string) (reply, error) {
-	req, err := http.NewRequestWithContext(ctx, method, p.url+target, strings.NewReader(body))
-	if err != nil {
-		return reply{}, err
+// killRepeatedly kills the leader twice, and then all members. It restarts them, and waits for n writes after each step.
+func killRepeatedly(s *harness.Cluster, writes *harness.Progress, n int) {
+	for range 2 {
+		writes.WaitForWrites(n)
+		leader := s.Leader()
+		s.Kill(leader)
+		writes.WaitForWrites(n)
+		s.Start(leader)
 	}
-	for i := 0; i < len(headers); i += 2 {
-		req.Header.Set(headers[i], headers[i+1])
-	}
-	resp, err := p.client().Do(req)
-	if err != nil {
-		return reply{}, err
-	}
-	defer resp.Body.Close()
-	b, err := io.ReadAll(resp.Body)
-	return reply{resp.StatusCode, resp.Header, string(b)}, err
+	s.KillAll()
+	s.Start(1, 2, 3)
+	writes.WaitForWrites(n)
 }
 
-// counter increments a number in the store: it reads the number, writes the next one if the key has not changed, and
-// retries failed requests with the same idempotency key.
-type counter struct {
-	s       *cluster
-	id      int
-	urls    []string
-	added   atomic.Int64
-	retries atomic.Int64
-}
-
-func (c *counter) run(ctx context.Context) {
-	at := 0
-	ask := func(method, body string, headers ...string) (reply, bool) {
-		for ctx.Err() == nil || method == http.MethodPut { // retry a write until its outcome is known
-			p := process{url: c.urls[at%len(c.urls)]}
+// increment increments a number in the store until ctx ends. It reads the number, and writes the next one if the key has
+// not changed. It retries a failed request on the next member, with the same idempotency key, until the outcome is known.
+func increment(ctx context.Context, urls []string, id int, added *harness.Progress) {
+	at := id
+	ask := func(method, body string, headers ...string) harness.Reply {
+		for ; added.T.Context().Err() == nil; at++ {
 			limit := 5 * time.Second
 			if rand.IntN(8) == 0 {
-				limit = time.Duration(rand.IntN(3000)) * time.Microsecond // an impatient client
+				limit = rand.N(3 * time.Millisecond) // often aborts the request
 			}
 			try, cancel := context.WithTimeout(context.Background(), limit)
-			a, err := p.send(try, method, "/v1/kv/counter", body, headers...)
+			a, err := (&harness.Process{URL: urls[at%len(urls)]}).Send(try, method, "/v1/kv/counter", body, headers...)
 			cancel()
-			if err == nil && a.status < 500 && a.status != http.StatusTooManyRequests {
-				return a, true
+			if err == nil && a.Status < 500 && a.Status != http.StatusTooManyRequests {
+				return a
 			}
-			c.retries.Add(1)
-			at++
 		}
-		return reply{}, false
+		return harness.Reply{}
 	}
-	for n := 0; ctx.Err() == nil; {
-		now, ok := ask(http.MethodGet, "")
-		if !ok {
+	for n := 0; ctx.Err() == nil; n++ {
+		now := ask(http.MethodGet, "")
+		value, err := strconv.Atoi(now.Body)
+		a := ask(http.MethodPut, strconv.Itoa(value+1), "If-Match", now.Header.Get("ETag"),
+			"Idempotency-Key", fmt.Sprintf("writer-%d-%d", id, n))
+		if err != nil || a.Status != http.StatusNoContent && a.Status != http.StatusPreconditionFailed {
+			added.T.Errorf("the read returned %d %q, and the write %d %q", now.Status, now.Body, a.Status, a.Body)
 			return
 		}
-		value, err := strconv.Atoi(now.body)
-		if err != nil {
-			c.s.t.Errorf("read the counter: %d %q", now.status, now.body)
-			return
-		}
-		n++
-		a, _ := ask(http.MethodPut, strconv.Itoa(value+1), "If-Match", now.header.Get("ETag"),
-			"Idempotency-Key", fmt.Sprintf("writer-%d-%d", c.id, n))
-		switch a.status {
-		case http.StatusNoContent:
-			c.added.Add(1)
-		case http.StatusPreconditionFailed: // another writer was faster
-		default:
-			c.s.t.Errorf("write the counter: %d %q", a.status, a.body)
-			return
+		if a.Status == http.StatusNoContent { // otherwise another writer was faster
+			added.Acknowledge()
 		}
 	}
 }
 
 // A counter that is updated with If-Match and Idempotency-Key stays exact, although leaders and whole clusters are
 // killed, and clients abort requests and retry them.
-func TestLongCounter(t *testing.T) {
+func TestCounter(t *testing.T) {
 	t.Parallel()
-	s := newCluster(t, 3, 0)
-	s.start(1, 2, 3)
-	s.nodes[1].want(http.StatusCreated, http.MethodPut, "/v1/kv/counter", "0")
-	ctx, cancel := context.WithCancel(context.Background())
-	defer cancel()
-	var wg sync.WaitGroup
-	var counters []*counter
+	s := harness.StartCluster(t, 3)
+	s.Procs[1].Want(http.StatusCreated, http.MethodPut, "/v1/kv/counter", "0")
+	ctx, stop := context.WithCancel(t.Context())
+	added := &harness.Progress{T: t}
+	var writers sync.WaitGroup
+	t.Cleanup(writers.Wait)
 	for id := range 6 {
-		c := &counter{s: s, id: id}
-		for i := range 3 {
-			c.urls = append(c.urls, s.nodes[(id+i)%3+1].url)
-		}
-		counters = append(counters, c)
-		wg.Go(func() { c.run(ctx) })
+		writers.Go(func() { increment(ctx, s.ClientURLs(), id, added) })
 	}
-	total := func() (added, retries int64) {
-		for _, c := range counters {
-			added += c.added.Load()
-			retries += c.retries.Load()
-		}
-		return added, retries
-	}
-	grow := func(n int64) {
-		from, _ := total()
-		waitFor(t, fmt.Sprintf("%d more additions", n), func() bool { a, _ := total(); return a >= from+n })
-	}
-	for range 2 {
-		grow(30)
-		leader := s.leader()
-		s.nodes[leader].crash()
-		grow(30)
-		s.start(leader)
-	}
-	s.killAll()
-	s.start(1, 2, 3)
-	grow(30)
-	cancel()
-	wg.Wait()
-	added, retries := total()
-	a := s.nodes[2].want(http.StatusOK, http.MethodGet, "/v1/kv/counter", "")
-	t.Logf("%d additions acknowledged, the counter is %s, %d requests were retried", added, a.body, retries)
-	if a.body != strconv.FormatInt(added, 10) {
-		t.Errorf("the counter is %s after %d acknowledged additions", a.body, added)
-	}
-	if version := a.header.Get("Kv-Version"); version != strconv.FormatInt(added+1, 10) {
-		t.Errorf("the counter has version %s after %d additions", version, added)
+	killRepeatedly(s, added, 30)
+	stop()
+	writers.Wait()
+	a, n := s.Procs[2].Want(http.StatusOK, http.MethodGet, "/v1/kv/counter", ""), added.Count()
+	if version := a.Header.Get("Kv-Version"); a.Body != strconv.Itoa(n) || version != strconv.Itoa(n+1) {
+		t.Errorf("the counter is %s, with version %s, after %d acknowledged additions", a.Body, version, n)
 	}
 }
 
-// watchFollower reads a watch. When the connection breaks, it resumes on the next member after the last message.
-type watchFollower struct {
-	t       *testing.T
-	urls    []string
-	query   string
-	last    int64 // revision of the last message
-	changes []api.Change
-	resumes int
-	seen    atomic.Int64 // last, for other goroutines
-}
-
-func (f *watchFollower) run(ctx context.Context) {
-	for at := 0; ctx.Err() == nil; at++ {
-		f.stream(ctx, f.urls[at%len(f.urls)])
-		f.resumes++
-		<-time.After(10 * time.Millisecond) // all may be down
-	}
-}
-
-func (f *watchFollower) stream(ctx context.Context, base string) {
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, base+"/v1/watch?"+f.query, nil)
-	if err != nil {
-		f.t.Error(err)
-		return
-	}
-	if f.last > 0 {
-		req.Header.Set("Last-Event-ID", strconv.FormatInt(f.last, 10))
-	}
-	resp, err := (&http.Client{}).Do(req)
-	if err != nil {
-		return
-	}
-	defer resp.Body.Close()
-	if resp.StatusCode != http.StatusOK {
-		return // no leader yet
-	}
-	lines := bufio.NewScanner(resp.Body)
-	lines.Buffer(nil, 16<<20)
-	for lines.Scan() {
-		var c api.Change
-		if err := json.Unmarshal(lines.Bytes(), &c); err != nil {
-			return // the connection broke in the middle of a line
+// watchUntilEnd returns the changes of keys under w/ from a revision until the key w/end is written. When the
+// connection breaks, it resumes on the next member, after the last message.
+func watchUntilEnd(t *testing.T, urls []string, at int, from int64) (changes []api.Change) {
+	for last := int64(0); t.Context().Err() == nil; <-time.After(10 * time.Millisecond) { // all members may be down
+		at++
+		url := fmt.Sprint(urls[at%len(urls)], "/v1/watch?prefix=w/&from=", from)
+		req := httptest.NewRequestWithContext(t.Context(), http.MethodGet, url, nil)
+		req.RequestURI = "" // only for servers
+		if last > 0 {
+			req.Header.Set("Last-Event-ID", fmt.Sprint(last))
 		}
-		f.last = c.Revision
-		f.seen.Store(c.Revision)
-		if len(c.Events) > 0 {
-			f.changes = append(f.changes, c)
+		resp, err := http.DefaultClient.Do(req)
+		if err != nil {
+			continue
+		}
+		defer resp.Body.Close()
+		for lines := json.NewDecoder(resp.Body); resp.StatusCode == http.StatusOK; { // otherwise there is no leader yet
+			var c api.Change
+			if lines.Decode(&c) != nil {
+				break
+			}
+			if last = c.Revision; len(c.Events) == 0 {
+				continue
+			}
+			if changes = append(changes, c); c.Events[0].Entry.Key == "w/end" {
+				return changes
+			}
 		}
 	}
+	return changes
 }
 
 // A watch that is resumed on other members when its member is killed misses no event, repeats none, and never splits a
 // transaction.
 func TestProcessWatch(t *testing.T) {
 	t.Parallel()
-	s := newCluster(t, 3, 0)
-	s.start(1, 2, 3)
-	first := s.nodes[1].want(http.StatusCreated, http.MethodPut, "/v1/kv/w/start", "0")
-	from := first.header.Get("Kv-Revision")
-	ctx, cancel := context.WithCancel(context.Background())
-	defer cancel()
-	var wg, readers sync.WaitGroup
-	var followers []*watchFollower
-	for i := range 3 {
-		f := &watchFollower{t: t, query: "prefix=w/&from=" + from}
-		for j := range 3 {
-			f.urls = append(f.urls, s.nodes[(i+j)%3+1].url)
-		}
-		followers = append(followers, f)
-		readers.Go(func() { f.run(ctx) })
+	s := harness.StartCluster(t, 3)
+	mark := func(key string) (revision int64) {
+		a := s.Procs[3].Want(http.StatusCreated, http.MethodPut, "/v1/kv/"+key, "0")
+		return harness.Decode[int64](t, a.Header.Get("Kv-Revision"))
 	}
-	writing, stop := context.WithCancel(context.Background())
-	defer stop()
-	var written atomic.Int64
-	urls := followers[0].urls
+	first, urls := mark("w/start"), s.ClientURLs()
+	watches := make(chan []api.Change, 3)
+	for at := range 3 {
+		go func() { watches <- watchUntilEnd(t, urls, at, first) }()
+	}
+	ctx, stop := context.WithCancel(t.Context())
+	written := &harness.Progress{T: t}
+	var writers sync.WaitGroup
 	for id := range 4 {
-		wg.Go(func() {
-			for n := 0; writing.Err() == nil; n++ {
-				<-time.After(loadPause / 2)
-				p := process{url: urls[(id+n)%3]}
+		writers.Go(func() {
+			for n := 0; ctx.Err() == nil; n++ {
+				<-time.After(8 * time.Millisecond)
 				txn := fmt.Sprintf(`{"then":[{"put":{"key":"w/a%[1]d","value":"%[2]d"}},`+
 					`{"put":{"key":"w/b%[1]d","value":"%[2]d"}}]}`, id, n)
-				a, err := p.try(http.MethodPost, "/v1/txn?timeout=2s", txn)
-				if err == nil && a.status == http.StatusOK {
-					written.Add(1)
+				if (&harness.Process{URL: urls[(id+n)%3]}).Returns(http.StatusOK, http.MethodPost, "/v1/txn?timeout=2s", txn) {
+					written.Acknowledge()
 				}
 			}
 		})
 	}
-	grow := func(n int64) {
-		from := written.Load()
-		waitFor(t, "more writes", func() bool { return written.Load() >= from+n })
-	}
-	for range 2 {
-		grow(50)
-		leader := s.leader()
-		s.nodes[leader].crash()
-		grow(50)
-		s.start(leader)
-	}
-	s.killAll()
-	s.start(1, 2, 3)
-	grow(50)
+	killRepeatedly(s, written, 50)
 	stop()
-	wg.Wait()
-	end := s.nodes[3].want(http.StatusCreated, http.MethodPut, "/v1/kv/w/end", "0")
-	last, err := strconv.ParseInt(end.header.Get("Kv-Revision"), 10, 64)
-	if err != nil {
-		t.Fatal(err)
-	}
-	for _, f := range followers {
-		waitFor(t, "the watches to catch up", func() bool { return f.seen.Load() >= last })
-	}
-	cancel()
-	readers.Wait()
-	want, err := strconv.ParseInt(from, 10, 64)
-	if err != nil {
-		t.Fatal(err)
-	}
-	for i, f := range followers {
-		next := want
-		for _, c := range f.changes {
-			if c.Revision != next {
-				t.Fatalf("watch %d: revision %d, want %d", i, c.Revision, next)
+	writers.Wait()
+	last := mark("w/end")
+	poll.Until(t, "the watches to catch up", func() bool { return len(watches) == 3 })
+	for range 3 {
+		for i, c := range <-watches { // the last change is that of w/end
+			if want := first + int64(i); c.Revision != want {
+				t.Fatalf("revision %d, want %d", c.Revision, want)
 			}
-			next++
-			if n := len(c.Events); n != 2 && c.Revision != want && c.Revision != last {
-				t.Fatalf("watch %d: revision %d has %d events, want the 2 of its transaction", i, c.Revision, n)
+			if n := len(c.Events); n != 2 && c.Revision != first && c.Revision != last {
+				t.Fatalf("revision %d has %d events, want the 2 of its transaction", c.Revision, n)
 			}
 		}
-		if next != last+1 {
-			t.Errorf("watch %d ended before revision %d, want it to end after %d", i, next, last)
-		}
-		t.Logf("watch %d: %d revisions in order, resumed %d times", i, len(f.changes), f.resumes-1)
 	}
 }
 
@@ -286,96 +172,33 @@ func TestProcessWatch(t *testing.T) {
 // The old leader does not change that when it continues.
 func TestProcessTTLFrozenLeader(t *testing.T) {
 	t.Parallel()
-	s := newCluster(t, 3, 0)
-	s.start(1, 2, 3)
+	s := harness.StartCluster(t, 3)
 	const ttl = 4 * time.Second
-	leader := s.leader()
-	other := s.nodes[s.others(leader)[0]]
+	leader := s.Leader()
+	other := s.Procs[s.Others(leader)[0]]
 	// When the request was sent, and when its response arrived. The TTL starts in between.
 	var before, after [2]time.Time
 	before[0] = time.Now()
-	other.want(http.StatusCreated, http.MethodPut, "/v1/kv/before?ttl=4s", "x")
+	other.Want(http.StatusCreated, http.MethodPut, "/v1/kv/before?ttl=4s", "x")
 	before[1] = time.Now()
-	s.nodes[leader].signal(syscall.SIGSTOP)
-	waitFor(t, "a lease on the new leader", func() bool {
+	s.Procs[leader].Signal(syscall.SIGSTOP)
+	poll.Until(t, "a lease on the new leader", func() bool {
 		after[0] = time.Now()
-		a, err := other.try(http.MethodPut, "/v1/kv/after?ttl=4s&timeout=1s", "x")
-		return err == nil && a.status/100 == 2
+		a, err := other.Try(http.MethodPut, "/v1/kv/after?ttl=4s&timeout=1s", "x")
+		return err == nil && a.Status/100 == 2
 	})
 	after[1] = time.Now()
-	poll := time.NewTicker(20 * time.Millisecond)
-	defer poll.Stop()
-	for time.Since(before[1]) < 2*time.Second {
-		<-poll.C
-	}
-	s.nodes[leader].signal(syscall.SIGCONT)
+	<-time.After(time.Until(before[1].Add(ttl / 2)))
+	s.Procs[leader].Signal(syscall.SIGCONT)
 	checkExpiry := func(key string, written [2]time.Time) {
-		for {
-			a, err := other.try(http.MethodGet, "/v1/kv/"+key, "")
-			early, age := time.Since(written[0]) < ttl, time.Since(written[1])
-			switch {
-			case err != nil || a.status >= 500:
-			case a.status == http.StatusNotFound && early:
-				t.Errorf("%s was deleted after %v; its TTL is %v", key, age, ttl)
-				return
-			case a.status == http.StatusNotFound:
-				t.Logf("%s was deleted after %v", key, age.Round(time.Millisecond))
-				return
-			case age > ttl+maxWriteGap:
-				t.Errorf("%s still exists after %v; its TTL is %v", key, age, ttl)
-				return
-			}
-			<-poll.C
+		limit := time.Until(written[1].Add(ttl + harness.MaxWriteGap))
+		poll.Within(t, limit, key+" to expire", func() bool {
+			return other.Returns(http.StatusNotFound, http.MethodGet, "/v1/kv/"+key, "")
+		})
+		if age := time.Since(written[0]); age < ttl {
+			t.Errorf("%s was deleted after %v; its TTL is %v", key, age, ttl)
 		}
 	}
 	checkExpiry("before", before)
 	checkExpiry("after", after)
-}
-
-// All pages of a list show the same revision, although they are read from different members while keys change.
-func TestProcessPagination(t *testing.T) {
-	t.Parallel()
-	s := newCluster(t, 3, 0)
-	s.start(1, 2, 3)
-	var lines strings.Builder
-	for i := range 300 {
-		fmt.Fprintf(&lines, `{"key":"p/%03d","value":"%d"}`+"\n", i, i)
-	}
-	s.nodes[1].want(http.StatusOK, http.MethodPost, "/v1/kv?atomic=true", lines.String())
-	var next string
-	var revision int64
-	total := 0
-	for page := 0; ; page++ {
-		p := s.nodes[page%3+1]
-		target := "/v1/kv?prefix=p/&limit=70"
-		if page > 0 {
-			target += "&after=" + url.QueryEscape(next)
-		}
-		a := p.want(http.StatusOK, http.MethodGet, target, "")
-		var l api.List
-		if err := json.Unmarshal([]byte(a.body), &l); err != nil {
-			t.Fatal(err)
-		}
-		if page == 0 {
-			revision = l.Revision
-		}
-		if l.Revision != revision || l.Count != 300 {
-			t.Fatalf("page %d: revision %d with %d keys, want %d with 300", page, l.Revision, l.Count, revision)
-		}
-		for _, e := range l.Items {
-			if e.Key != fmt.Sprintf("p/%03d", total) || string(e.Value) != strconv.Itoa(total) {
-				t.Fatalf("item %d is %q = %q, want key p/%[1]03d with value %[1]d", total, e.Key, e.Value)
-			}
-			total++
-		}
-		if next = l.Next; next == "" {
-			break
-		}
-		// These changes between two pages must not be visible.
-		s.nodes[2].want(http.StatusNoContent, http.MethodPut, fmt.Sprintf("/v1/kv/p/%03d", 299-page), "changed")
-		s.nodes[3].want(http.StatusNoContent, http.MethodDelete, fmt.Sprintf("/v1/kv/p/%03d", 200+page), "")
-	}
-	if total != 300 {
-		t.Errorf("the pages have %d items, want 300", total)
-	}
 }

@@ -1,4 +1,4 @@
-package tests
+package process
 
 import (
 	"context"
@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"net/http"
 	"slices"
-	"strings"
 	"testing"
 	"time"
 
@@ -17,64 +16,53 @@ import (
 
 	"pontoon/api"
 	"pontoon/client"
+	"pontoon/internal/testing/poll"
+	"pontoon/tests/internal/harness"
 )
 
 // etcd's client and the HTTP API share keys, revisions, leases and tokens, with TLS. The client discovers the other
 // members, and its watch continues when the member that it is connected to stops.
 func TestProcessEtcd(t *testing.T) {
 	t.Parallel()
-	s := newCluster(t, 3, 0)
-	root := strings.TrimSpace(s.output("token", "--secret-file", s.newSecret()))
+	s := harness.NewCluster(t, 3)
+	root := s.RootToken(s.NewSecret())
+	s.Start(1, 2, 3)
 	var urls []string
-	for i, port := range freePorts(t, 3) {
-		addr := fmt.Sprintf("127.0.0.1:%d", port)
-		urls = append(urls, "https://"+addr)
-		s.spawn(i+1, "--listen-etcd", addr)
-	}
-	web := map[int]*process{}
-	for id, p := range s.nodes {
-		p.ready()
-		web[id] = p.as(root)
+	web := map[int]*harness.Process{}
+	for _, m := range s.Members[:3] {
+		urls, web[m.ID] = append(urls, "https://"+harness.Address(m.EtcdURL)), s.Procs[m.ID].As(root)
 	}
 	c, err := clientv3.New(clientv3.Config{
 		Endpoints:   urls[:1],
 		Username:    "root",
 		Password:    root,
 		DialTimeout: 20 * time.Second,
-		TLS:         s.via.Transport.(*http.Transport).TLSClientConfig,
+		TLS:         s.HTTP.Transport.(*http.Transport).TLSClientConfig,
 		Logger:      zap.NewNop(),
 	})
-	if err != nil {
-		t.Fatal(err)
-	}
+	harness.Must(t, err)
 	defer c.Close()
 	ctx, cancel := context.WithTimeout(t.Context(), 60*time.Second)
 	defer cancel()
 
 	lease, err := c.Grant(ctx, 300)
-	if err != nil {
-		t.Fatal(err)
-	}
+	harness.Must(t, err)
 	put, err := c.Put(ctx, "app/a", "by etcd", clientv3.WithLease(lease.ID))
-	if err != nil {
-		t.Fatal(err)
+	harness.Must(t, err)
+	a := web[2].Want(http.StatusOK, http.MethodGet, "/app/a", "")
+	if a.Body != "by etcd" || a.Header.Get("Kv-Revision") != fmt.Sprint(put.Header.Revision) {
+		t.Errorf("%q at revision %s, want \"by etcd\" at %d", a.Body, a.Header.Get("Kv-Revision"), put.Header.Revision)
 	}
-	a := web[2].want(http.StatusOK, http.MethodGet, "/app/a", "")
-	if a.body != "by etcd" || a.header.Get("Kv-Revision") != fmt.Sprint(put.Header.Revision) {
-		t.Errorf("%q at revision %s, want \"by etcd\" at %d", a.body, a.header.Get("Kv-Revision"), put.Header.Revision)
-	}
-	web[3].want(http.StatusOK, http.MethodGet, fmt.Sprintf("/v1/leases/%d", lease.ID), "")
-	web[3].put("app/b", "by http")
+	web[3].Want(http.StatusOK, http.MethodGet, fmt.Sprintf("/v1/leases/%d", lease.ID), "")
+	web[3].Put("app/b", "by http")
 	r, err := c.Get(ctx, "app/", clientv3.WithPrefix())
 	if err != nil || len(r.Kvs) != 2 || string(r.Kvs[1].Value) != "by http" {
 		t.Errorf("get with etcd's client: %v, %v", r, err)
 	}
 
 	slices.Sort(urls)
-	waitFor(t, "the client to discover all members", func() bool { // each member publishes its URL after the start
-		if err := c.Sync(ctx); err != nil {
-			t.Fatal(err)
-		}
+	poll.Until(t, "the client to discover all members", func() bool { // each member publishes its URL after the start
+		harness.Must(t, c.Sync(ctx))
 		return slices.Equal(slices.Sorted(slices.Values(c.Endpoints())), urls)
 	})
 	changes := c.Watch(ctx, "app/", clientv3.WithPrefix(), clientv3.WithRev(put.Header.Revision))
@@ -92,8 +80,8 @@ func TestProcessEtcd(t *testing.T) {
 	}
 	until(2)
 	wantOneCompaction(t, ctx, c)
-	s.nodes[1].stop()
-	web[2].put("app/c", "later")
+	s.Procs[1].Stop()
+	web[2].Put("app/c", "later")
 	if until(3); !slices.Equal(got, []string{"by etcd", "by http", "later"}) {
 		t.Errorf("the watch received %q", got)
 	}
@@ -104,9 +92,7 @@ func TestProcessEtcd(t *testing.T) {
 func wantOneCompaction(t *testing.T, ctx context.Context, c *clientv3.Client) {
 	t.Helper()
 	r, err := c.Get(ctx, "app/a")
-	if err != nil {
-		t.Fatal(err)
-	}
+	harness.Must(t, err)
 	results := make(chan error)
 	const clients = 12
 	for range clients { // the client's requests take turns on its endpoints
@@ -131,32 +117,21 @@ func wantOneCompaction(t *testing.T, ctx context.Context, c *clientv3.Client) {
 // A lock that is taken through etcd's API, and one of package client whose key ends with a slash, exclude each other.
 func TestProcessEtcdLock(t *testing.T) {
 	t.Parallel()
-	s := newCluster(t, 1, 0)
-	addr := fmt.Sprintf("127.0.0.1:%d", freePorts(t, 1)[0])
-	s.spawn(1, "--listen-etcd", addr).ready()
+	s := harness.StartCluster(t, 1)
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
-	c, err := client.New(client.Options{Endpoints: []string{s.nodes[1].url}})
-	if err != nil {
-		t.Fatal(err)
-	}
-	e, err := clientv3.New(clientv3.Config{Endpoints: []string{addr}, Context: ctx, Logger: zap.NewNop()})
-	if err != nil {
-		t.Fatal(err)
-	}
+	c := s.Client
+	e, err := clientv3.New(clientv3.Config{Endpoints: []string{s.Members[0].EtcdURL}, Context: ctx, Logger: zap.NewNop()})
+	harness.Must(t, err)
 	defer e.Close()
 	mutex := func() *concurrency.Mutex {
 		session, err := concurrency.NewSession(e)
-		if err != nil {
-			t.Fatal(err)
-		}
+		harness.Must(t, err)
 		return concurrency.NewMutex(session, "report")
 	}
 
 	first, second := mutex(), mutex()
-	if err := first.Lock(ctx); err != nil {
-		t.Fatal(err)
-	}
+	harness.Must(t, first.Lock(ctx))
 	_, err = c.Lock(ctx, "report/", &client.LockOptions{Try: true})
 	if !errors.Is(err, api.CodePreconditionFailed) {
 		t.Error("a client of etcd's API holds the lock, but another gets", err)
@@ -169,16 +144,14 @@ func TestProcessEtcdLock(t *testing.T) {
 		}
 		locked <- lock
 	}()
-	waitFor(t, "the other client to wait for the lock", func() bool {
+	poll.Until(t, "the other client to wait for the lock", func() bool {
 		_, err := c.Get(ctx, "report/", nil)
 		return err == nil
 	})
 	if len(locked) > 0 {
 		t.Error("two clients hold the lock")
 	}
-	if err := first.Unlock(ctx); err != nil {
-		t.Fatal(err)
-	}
+	harness.Must(t, first.Unlock(ctx))
 	lock := <-locked
 	if lock == nil {
 		return
@@ -186,9 +159,7 @@ func TestProcessEtcdLock(t *testing.T) {
 	if err := second.TryLock(ctx); !errors.Is(err, concurrency.ErrLocked) {
 		t.Error("a client of package client holds the lock, but one of etcd's API gets", err)
 	}
-	if err := lock.Release(); err != nil {
-		t.Error(err)
-	}
+	harness.Must(t, lock.Release())
 	if err := second.Lock(ctx); err != nil || second.Header().Revision <= lock.Fence {
 		t.Errorf("after token %d, a client of etcd's API gets the lock at revision %d, %v", lock.Fence, second.Header().Revision, err)
 	}

@@ -1,4 +1,6 @@
-package tests
+//go:build long
+
+package process
 
 import (
 	"cmp"
@@ -10,95 +12,70 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
-	"sync"
 	"sync/atomic"
 	"testing"
 
 	"pontoon/examples"
+	"pontoon/internal/testing/poll"
+	"pontoon/tests/internal/harness"
 )
 
-// exampleCommand returns the command that runs the example program for a language. It skips the test if the language is
-// not installed. Programs in Java and Go are compiled once, for all tests.
+// exampleCommand returns the command that runs the example program for a language, and compiles the program if
+// necessary. It skips the test if the language is not installed.
 func exampleCommand(t *testing.T, language string) []string {
 	t.Helper()
-	program(t) // creates the directory for the compiled programs
-	source, err := filepath.Abs("../examples")
-	if err != nil {
-		t.Fatal(err)
-	}
-	compiled.Lock()
-	defer compiled.Unlock()
-	if command := compiled.commands[language]; command != nil {
-		return command
-	}
-	var command []string
+	source, err := filepath.Abs("../../examples")
+	harness.Must(t, err)
+	dir := t.TempDir()
+	command := map[string][]string{
+		"curl":       {"bash", source + "/pontoon.sh"},
+		"Python":     {"python3", source + "/pontoon.py"},
+		"JavaScript": {"node", source + "/pontoon.mjs"},
+		"Java":       {"java", "-XX:TieredStopAtLevel=1", "-cp", dir, "Pontoon"},
+		"Go":         {dir + "/example"},
+	}[language]
 	switch language {
 	case "curl":
-		runTool(t, "curl", "--version")
-		command = []string{"bash", source + "/pontoon.sh"}
-	case "Python":
-		command = []string{"python3", source + "/pontoon.py"}
-	case "JavaScript":
-		command = []string{"node", source + "/pontoon.mjs"}
+		harness.Need(t, "curl")
 	case "Java":
-		runTool(t, "javac", "--release", "11", "-d", built.dir, source+"/Pontoon.java")
-		command = []string{"java", "-XX:TieredStopAtLevel=1", "-cp", built.dir, "Pontoon"}
+		harness.RunTool(t, "javac", "--release", "11", "-d", dir, source+"/Pontoon.java")
 	case "Go":
-		binary := filepath.Join(built.dir, "example")
-		runTool(t, "go", "build", "-o", binary, source+"/go/pontoon.go")
-		command = []string{binary}
-	default:
-		t.Fatalf("no test runs the program for %s", language)
+		harness.RunTool(t, "go", "build", "-o", command[0], source+"/go/pontoon.go")
 	}
-	if _, err := exec.LookPath(command[0]); err != nil {
-		t.Skipf("needs %s: %v", command[0], err)
-	}
-	if compiled.commands == nil {
-		compiled.commands = map[string][]string{}
-	}
-	compiled.commands[language] = command
+	harness.Need(t, command[0])
 	return command
 }
 
-var compiled struct {
-	sync.Mutex
-	commands map[string][]string
-}
-
-// runExample starts the example program for a language in dir.
-func runExample(t *testing.T, language, dir string, env []string, args ...string) *process {
-	t.Helper()
-	command := append(exampleCommand(t, language), args...)
-	return launchCommand(t, dir, append(env, "http_proxy=http://127.0.0.1:1"), exec.Command(command[0], command[1:]...), command)
+// runExample starts the command of an example program in a new directory.
+func runExample(t *testing.T, command, env []string, args ...string) *harness.Process {
+	env = slices.Concat(env, []string{"http_proxy=http://127.0.0.1:1"})
+	return harness.Run(t, harness.Command(t.TempDir(), env, command[0], slices.Concat(command[1:], args)...))
 }
 
 // The example programs work, even though a member is down.
-func TestLongExamples(t *testing.T) {
+func TestExamples(t *testing.T) {
 	t.Parallel()
 	s, endpoints := clusterWithMemberDown(t)
 	env := []string{"PONTOON_ENDPOINTS=" + strings.Join(endpoints, ",")}
-	s.nodes[2].put("app/greeting", "hellö")
+	s.Procs[2].Put("app/greeting", "hellö")
 	shared := t.TempDir()
 	t.Run("languages", func(t *testing.T) {
 		for _, p := range examples.Programs() {
 			t.Run(p.Language, func(t *testing.T) {
 				t.Parallel()
-				start := func(args ...string) *process { return runExample(t, p.Language, t.TempDir(), env, args...) }
+				example := exampleCommand(t, p.Language)
+				start := func(args ...string) *harness.Process { return runExample(t, example, env, args...) }
 				get := start("get", "app/greeting")
-				if code := get.wait(); code != 0 || get.stdout.String() != "hellö" {
-					t.Errorf("get: exit code %d, %q, %s", code, get.stdout.String(), get.stderr.String())
+				if code := get.Wait(); code != 0 || get.Stdout() != "hellö" {
+					t.Errorf("get: exit code %d, %q, %s", code, get.Stdout(), get.Stderr())
 				}
-				if code := start("get", "nothing").wait(); code != 1 {
-					t.Errorf("get of a key that does not exist: exit code %d, want 1", code)
-				}
+				start("get", "nothing").WantExit(1)
 
 				// mkdir fails if another process has the lock, too.
 				inside := `cd "$0" && mkdir inside && echo "$PONTOON_FENCE" >>fences && rmdir inside && exit 3`
 				command := []string{"lock", "locks/a b", "sh", "-c", inside, shared}
-				for _, lock := range []*process{start(command...), start(command...)} {
-					if code := lock.wait(); code != 3 {
-						t.Errorf("lock: exit code %d, want 3, that of the command\n%s", code, lock.stderr.String())
-					}
+				for _, lock := range []*harness.Process{start(command...), start(command...)} {
+					lock.WantExit(3)
 				}
 
 				key := "watched/" + p.Language
@@ -108,13 +85,13 @@ func TestLongExamples(t *testing.T) {
 				}
 				watch := start(args...)
 				for _, value := range []string{"1st", "2nd"} {
-					s.nodes[2].put(key, value)
-					waitFor(t, "the watch to show "+value, func() bool { return strings.Contains(watch.stdout.String(), value) })
+					s.Procs[2].Put(key, value)
+					poll.Until(t, "the watch to show "+value, func() bool { return strings.Contains(watch.Stdout(), value) })
 				}
 			})
 		}
 	})
-	fences := strings.Fields(docPage(t, filepath.Join(shared, "fences")))
+	fences := strings.Fields(harness.ReadFile(t, filepath.Join(shared, "fences")))
 	increases := func(a, b string) int { return cmp.Or(cmp.Compare(len(a), len(b)), strings.Compare(a, b)) }
 	if len(fences)%2 != 0 || !slices.IsSortedFunc(fences, increases) {
 		t.Errorf("the fencing tokens of the locks are %v; want two for each language, each greater than the last", fences)
@@ -126,22 +103,22 @@ func TestExamplesRegister(t *testing.T) {
 	t.Parallel()
 	_, endpoints := clusterWithMemberDown(t)
 	env := []string{"PONTOON_ENDPOINTS=" + strings.Join(endpoints, ",")}
-	watch := runExample(t, "Python", t.TempDir(), env, "watch", "services/")
+	watch := runExample(t, exampleCommand(t, "Python"), env, "watch", "services/")
 	shows := func(text string) {
 		t.Helper()
-		waitFor(t, "the watch to show "+text, func() bool { return strings.HasSuffix(watch.stdout.String(), text+"\n") })
+		poll.Until(t, "the watch to show "+text, func() bool { return strings.HasSuffix(watch.Stdout(), text+"\n") })
 	}
 	shows("{}")
 	for _, language := range []string{"Python", "curl"} {
-		p := runExample(t, language, t.TempDir(), env, "register", "services/"+language, "@up")
+		p := runExample(t, exampleCommand(t, language), env, "register", "services/"+language, "@up")
 		shows(`{"services/` + language + `": "@up"}`)
-		p.stop()
+		p.Stop()
 		shows("{}")
 	}
 }
 
 // A watch resumes where it was interrupted. If the changes since then are no longer available, it starts over.
-func TestLongExamplesResume(t *testing.T) {
+func TestExamplesResume(t *testing.T) {
 	t.Parallel()
 	responses := []struct {
 		lastEventID string
@@ -174,18 +151,18 @@ func TestLongExamplesResume(t *testing.T) {
 				fmt.Fprintln(w, strings.ReplaceAll(responses[i].lines, "\t", ""))
 			}))
 			defer member.Close()
-			p := runExample(t, language, t.TempDir(), []string{"PONTOON_ENDPOINTS=" + member.URL}, "watch", "")
+			p := runExample(t, exampleCommand(t, language), []string{"PONTOON_ENDPOINTS=" + member.URL}, "watch", "")
 			want := `{"a":"1","b":"1"} {"b":"1"} {"c":"1"} {"d":"1"}`
-			waitFor(t, "the watch to show "+want, func() bool {
-				return strings.Join(strings.Fields(strings.NewReplacer(": ", ":", ", ", ",").Replace(p.stdout.String())), " ") == want
+			poll.Until(t, "the watch to show "+want, func() bool {
+				return strings.Join(strings.Fields(strings.NewReplacer(": ", ":", ", ", ",").Replace(p.Stdout())), " ") == want
 			})
-			p.crash() // before the server waits for its connection
+			p.Kill() // before the server waits for its connection
 		})
 	}
 }
 
 // If a lock is lost, its command is killed.
-func TestLongExamplesLostLock(t *testing.T) {
+func TestExamplesLostLock(t *testing.T) {
 	t.Parallel()
 	for _, p := range examples.Programs() {
 		t.Run(p.Language, func(t *testing.T) {
@@ -201,7 +178,7 @@ func TestLongExamplesLostLock(t *testing.T) {
 			}))
 			defer member.Close()
 			env := []string{"PONTOON_ENDPOINTS=" + member.URL}
-			if code := runExample(t, p.Language, t.TempDir(), env, "lock", "a", "sleep", "1000").wait(); code == 0 {
+			if code := runExample(t, exampleCommand(t, p.Language), env, "lock", "a", "sleep", "1000").Wait(); code == 0 {
 				t.Error("exit code 0")
 			}
 		})
@@ -209,56 +186,54 @@ func TestLongExamplesLostLock(t *testing.T) {
 }
 
 // The example programs also work with TLS and a token. After an outage, a service is registered again.
-func TestLongExamplesWithToken(t *testing.T) {
+func TestExamplesWithToken(t *testing.T) {
 	t.Parallel()
-	s := newCluster(t, 1, 0)
-	secret := s.newSecret()
-	s.start(1)
-	ca, token := filepath.Join(s.dir, "ca.pem"), strings.TrimSpace(s.output("token", "--secret-file", secret))
-	if err := os.WriteFile(ca, []byte(s.output("ca", "--secret-file", secret)), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	env := []string{"PONTOON_ENDPOINTS=" + strings.TrimPrefix(s.nodes[1].url, "https://"), "PONTOON_CA=" + ca}
+	s := harness.NewCluster(t, 1)
+	secret := s.NewSecret()
+	s.Start(1)
+	ca, token := harness.WriteFile(t, s.Dir, "ca.pem", s.Output("ca", "--secret-file", secret)), s.RootToken(secret)
+	env := []string{"PONTOON_ENDPOINTS=" + harness.Address(s.Procs[1].URL), "PONTOON_CA=" + ca}
 	for _, program := range examples.Programs() {
 		t.Run(program.Language, func(t *testing.T) {
+			example := exampleCommand(t, program.Language)
 			for token, want := range map[string]int{token: 3, "ptn_x": 1} {
-				p := runExample(t, program.Language, s.dir, append(env, "PONTOON_TOKEN="+token), "lock", "job", "sh", "-c", "exit 3")
-				if code := p.wait(); code != want || want == 1 && p.stderr.String() == "" {
-					t.Errorf("with token %s: exit code %d, want %d: %s", token, code, want, p.stderr.String())
+				p := runExample(t, example, append(env, "PONTOON_TOKEN="+token), "lock", "job", "sh", "-c", "exit 3")
+				if code := p.Wait(); code != want || want == 1 && p.Stderr() == "" {
+					t.Errorf("with token %s: exit code %d, want %d: %s", token, code, want, p.Stderr())
 				}
 			}
 		})
 	}
 
 	python := exampleCommand(t, "Python")[1]
-	quick := filepath.Join(s.dir, "quick.py") // with a short TTL, so that a short outage exceeds it
-	text := strings.Replace(docPage(t, python), "TTL = 10 ", "TTL = 1 ", 1)
-	if err := os.WriteFile(quick, []byte(text), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	// With a short TTL, a short outage exceeds it.
+	quick := harness.WriteFile(t, s.Dir, "quick.py", strings.Replace(harness.ReadFile(t, python), "TTL = 10 ", "TTL = 1 ", 1))
 	registered := func(before string) (etag string) {
-		waitFor(t, "the service", func() bool {
-			a, err := s.nodes[1].as(token).try("GET", "/v1/kv/services/a", "")
-			if err != nil || a.status != 200 {
-				return false
-			}
-			etag = a.header.Get("ETag")
-			return etag != before
+		poll.Until(t, "the service", func() bool {
+			a, err := s.Procs[1].As(token).Try("GET", "/v1/kv/services/a", "")
+			etag = a.Header.Get("ETag")
+			return err == nil && a.Status == 200 && etag != before
 		})
 		return etag
 	}
-	args := []string{quick, "register", "services/a", "up"}
-	p := launchCommand(t, s.dir, append(env, "PONTOON_TOKEN="+token), exec.Command("python3", args...), args)
+	p := runExample(t, []string{"python3", quick}, append(env, "PONTOON_TOKEN="+token), "register", "services/a", "up")
 	before := registered("")
-	s.nodes[1].crash()
-	waitFor(t, "the service to report that it lost its registration", func() bool {
-		return strings.Contains(p.stderr.String(), "not registered")
-	})
-	s.start(1)
+	s.Procs[1].Kill()
+	p.WaitForLog("not registered")
+	s.Start(1)
 	registered(before)
-	p.stop()
-	waitFor(t, "the service's key to be deleted", func() bool { // immediately, or when its lease expires
-		a, err := s.nodes[1].as(token).try("GET", "/v1/kv/services/a", "")
-		return err == nil && a.status == 404
-	})
+	p.Stop()
+	s.Procs[1].As(token).WaitForStatus(404, "GET", "/v1/kv/services/a", "")
+}
+
+// The examples of package client work, even though a member is down.
+func TestClientExamples(t *testing.T) {
+	t.Parallel()
+	_, endpoints := clusterWithMemberDown(t)
+	cmd := exec.Command("go", "test", "-count=1", "-timeout=60s", "-v", "-run", "^Example", "pontoon/client")
+	cmd.Env = append(os.Environ(), "PONTOON_TEST_MEMBERS="+strings.Join(endpoints, " "))
+	out, err := cmd.CombinedOutput()
+	if n := strings.Count(string(out), "--- PASS: Example"); err != nil || n < 8 {
+		t.Errorf("%d examples, %v\n%s", n, err, out)
+	}
 }

@@ -1,4 +1,6 @@
-package tests
+//go:build long && linux
+
+package stress
 
 import (
 	"bufio"
@@ -9,6 +11,7 @@ import (
 	"flag"
 	"fmt"
 	"io"
+	"maps"
 	"math/rand/v2"
 	"net"
 	"net/http"
@@ -20,12 +23,14 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/protobuf/proto"
+
+	"pontoon/tests/internal/harness"
 )
 
 var (
-	attackDuration = flag.Duration("attack.duration", 10*time.Second, "TestLongAttack: how long to attack")
-	attackSeed     = flag.Uint64("attack.seed", 1, "TestLongAttack: selects the attacks")
-	attackOnly     = flag.String("attack.only", "", "TestLongAttack: only the attacks whose names contain this `text`")
+	attackDuration = flag.Duration("attack.duration", 10*time.Second, "TestAttack: how long to attack")
+	attackSeed     = flag.Uint64("attack.seed", 1, "TestAttack: selects the attacks")
+	attackOnly     = flag.String("attack.only", "", "TestAttack: only the attacks whose names contain this `text`")
 )
 
 // intruder is a malicious client of a secured member. See overload_test.go for attacks on members without credentials.
@@ -38,17 +43,8 @@ type intruder struct {
 }
 
 // newIntruder returns an intruder without a target. It creates its tokens through admin.
-func newIntruder(admin *process) (a intruder) {
-	for name, grants := range map[string]string{"none": "", "reader": `{"prefix":"a/","access":"read"}`} {
-		token := admin.want(http.StatusCreated, http.MethodPost, "/v1/tokens", fmt.Sprintf(`{"name":%q,"grants":[%s]}`, name, grants)).body
-		_, token, _ = strings.Cut(token, `"token":"`)
-		token, _, _ = strings.Cut(token, `"`)
-		if name == "none" {
-			a.none = token
-		} else {
-			a.reader = token
-		}
-	}
+func newIntruder(admin *harness.Process) (a intruder) {
+	a.none, a.reader = admin.CreateToken("none", ""), admin.CreateToken("reader", `{"prefix":"a/","access":"read"}`)
 	a.large = grpcMessage(strings.Repeat("\x0a\x00", 1<<20-100))
 	a.nested = `{"compare":[{}` + strings.Repeat(",{}", 900_000) + `]}`
 	return a
@@ -58,18 +54,14 @@ func newIntruder(admin *process) (a intruder) {
 var intrusions = map[string]func(*intruder){
 	"connections that send nothing": func(a *intruder) {
 		for range 100 {
-			defer a.dial()()
+			if c, err := net.DialTimeout("tcp", a.port(), time.Second); err == nil {
+				defer c.Close()
+			}
 		}
 		a.hold()
 	},
 	"HTTP/2 connections that send nothing": func(a *intruder) {
-		for range 20 {
-			if c := a.connect(a.port(), "h2"); c != nil {
-				defer c.Close()
-				_, _ = io.WriteString(c, http2Start)
-			}
-		}
-		a.hold()
+		a.sendAndHold(20, a.port, "h2", http2Start)
 	},
 	"HTTP/2 responses that nobody reads": func(a *intruder) {
 		// GET https://x/v1/kv. The cookie stays in the table of the connection, where one byte refers to it.
@@ -79,13 +71,7 @@ var intrusions = map[string]func(*intruder){
 		for stream := uint32(3); stream < 480; stream += 2 {
 			text += http2Frame(1, 5, stream, get+strings.Repeat("\xbe", 14))
 		}
-		for range 40 {
-			if c := a.connect(a.port(), "h2"); c != nil {
-				defer c.Close()
-				_, _ = io.WriteString(c, text)
-			}
-		}
-		a.hold()
+		a.sendAndHold(40, a.port, "h2", text)
 	},
 	"messages that grow when they are decoded": func(a *intruder) {
 		token, json := pick(a.rand, []string{"", a.none}), a.rand.IntN(2) == 0
@@ -108,44 +94,20 @@ var intrusions = map[string]func(*intruder){
 		}
 	},
 	"large responses that nobody reads": func(a *intruder) {
-		for range 20 {
-			if c := a.connect(a.ports[0], "http/1.1"); c != nil {
-				defer c.Close()
-				get := "GET /v1/kv?prefix=a/ HTTP/1.1\r\nHost: x\r\nAuthorization: Bearer " + a.reader + "\r\n\r\n"
-				_ = c.SetWriteDeadline(time.Now().Add(time.Second))
-				_, _ = io.WriteString(c, strings.Repeat(get, 50))
-			}
-		}
-		a.hold()
+		get := "GET /v1/kv?prefix=a/ HTTP/1.1\r\nHost: x\r\nAuthorization: Bearer " + a.reader + "\r\n\r\n"
+		a.sendAndHold(20, a.clientPort, "http/1.1", strings.Repeat(get, 50))
 	},
 	"HTTP/2 headers that never end": func(a *intruder) {
 		fields := "\x40\x01a\x00" + strings.Repeat("\xbe", 1900) // the same one again and again
-		for range 40 {
-			if c := a.connect(a.port(), "h2"); c != nil {
-				defer c.Close()
-				_, _ = io.WriteString(c, http2Start+http2Frame(1, 0, 1, "\x82\x87\x84\x01\x01x"+fields))
-			}
-		}
-		a.hold()
+		a.sendAndHold(40, a.port, "h2", http2Start+http2Frame(1, 0, 1, "\x82\x87\x84\x01\x01x"+fields))
 	},
 	"headers with many fields": func(a *intruder) {
-		for range 40 {
-			if c := a.connect(a.port(), "http/1.1"); c != nil {
-				defer c.Close()
-				_, _ = io.WriteString(c, "POST /v1/txn HTTP/1.1\r\nHost: x\r\nContent-Length: 9\r\n"+strings.Repeat("a:\r\n", 12_000)+"\r\n")
-			}
-		}
-		a.hold()
+		head := "POST /v1/txn HTTP/1.1\r\nHost: x\r\nContent-Length: 9\r\n"
+		a.sendAndHold(40, a.port, "http/1.1", head+strings.Repeat("a:\r\n", 12_000)+"\r\n")
 	},
 	"bodies that never arrive": func(a *intruder) {
-		for range 100 {
-			if c := a.connect(a.port(), "http/1.1"); c != nil {
-				defer c.Close()
-				path := pick(a.rand, []string{"/v1/txn", "/v3/kv/txn", "/v3/cluster/member/list"})
-				_, _ = io.WriteString(c, "POST "+path+" HTTP/1.1\r\nHost: x\r\nContent-Length: 9\r\n\r\n")
-			}
-		}
-		a.hold()
+		const rest = " HTTP/1.1\r\nHost: x\r\nContent-Length: 9\r\n\r\n"
+		a.sendAndHold(100, a.port, "http/1.1", "POST /v1/txn"+rest, "POST /v3/kv/txn"+rest, "POST /v3/cluster/member/list"+rest)
 	},
 	"floods of HTTP/2 frames": func(a *intruder) {
 		request := "\x82\x87\x84\x01\x01x"
@@ -172,7 +134,7 @@ var intrusions = map[string]func(*intruder){
 			RequestRange: &pb.RangeRequest{Key: key, RangeEnd: end, Revision: 30},
 		}}
 		watch := &pb.WatchRequest_CreateRequest{CreateRequest: &pb.WatchCreateRequest{Key: key, RangeEnd: end, StartRevision: 2}}
-		a.sendCalls(pick(a.rand, []string{
+		a.sendAndHold(10, a.etcdPort, "h2", http2Start+pick(a.rand, []string{
 			a.calls("KV/Range", &pb.RangeRequest{Key: []byte("a/small")}),
 			a.calls("KV/Range", &pb.RangeRequest{Key: key, RangeEnd: end}),
 			a.calls("KV/RangeStream", &pb.RangeRequest{Key: key, RangeEnd: end}),
@@ -189,22 +151,16 @@ var intrusions = map[string]func(*intruder){
 			return &pb.TxnRequest{Success: slices.Repeat([]*pb.RequestOp{op}, n)}
 		}
 		nested := &pb.RequestOp{Request: &pb.RequestOp_RequestTxn{RequestTxn: repeat(get("a/", ""), 30)}}
-		a.sendCalls(pick(a.rand, []string{
+		a.sendAndHold(10, a.etcdPort, "h2", http2Start+pick(a.rand, []string{
 			a.calls("KV/Txn", repeat(nested, 45)),
 			a.calls("KV/Txn", repeat(get("a/many/", "a/many0"), 1)),
 			a.calls("Lease/LeaseTimeToLive", &pb.LeaseTimeToLiveRequest{ID: 1, Keys: true}),
 		}))
 	},
 	"watches that nobody reads": func(a *intruder) {
-		for range 20 {
-			if c := a.connect(a.ports[1], "http/1.1"); c != nil {
-				defer c.Close()
-				body := `{"create_request":{"key":"YS8=","range_end":"YTA=","start_revision":1}}`
-				_, _ = fmt.Fprintf(c, "POST /v3/watch HTTP/1.1\r\nHost: x\r\nAuthorization: %s\r\nContent-Length: %d\r\n\r\n%s",
-					a.reader, len(body), body)
-			}
-		}
-		a.hold()
+		body := `{"create_request":{"key":"YS8=","range_end":"YTA=","start_revision":1}}`
+		a.sendAndHold(20, a.etcdPort, "http/1.1", fmt.Sprintf(
+			"POST /v3/watch HTTP/1.1\r\nHost: x\r\nAuthorization: %s\r\nContent-Length: %d\r\n\r\n%s", a.reader, len(body), body))
 	},
 }
 
@@ -233,12 +189,13 @@ func (a *intruder) calls(method string, request proto.Message) string {
 	return frames.String()
 }
 
-// sendCalls sends the result of calls on several connections.
-func (a *intruder) sendCalls(text string) {
-	for range 10 {
-		if c := a.connect(a.ports[1], "h2"); c != nil {
+// sendAndHold opens n connections to ports, sends one of the texts on each, and keeps them open without reading.
+func (a *intruder) sendAndHold(n int, port func() string, protocol string, texts ...string) {
+	for range n {
+		if c := a.connect(port(), protocol); c != nil {
 			defer c.Close()
-			_, _ = io.WriteString(c, http2Start+text)
+			_ = c.SetWriteDeadline(time.Now().Add(5 * time.Second))
+			_, _ = io.WriteString(c, pick(a.rand, texts))
 		}
 	}
 	a.hold()
@@ -251,7 +208,9 @@ func grpcMessage(m string) string {
 
 func pick[T any](r *rand.Rand, from []T) T { return from[r.IntN(len(from))] }
 
-func (a *intruder) port() string { return pick(a.rand, a.ports) }
+func (a *intruder) port() string       { return pick(a.rand, a.ports) }
+func (a *intruder) clientPort() string { return a.ports[0] }
+func (a *intruder) etcdPort() string   { return a.ports[1] }
 
 // hold waits, so that the open connections use memory for a while.
 func (a *intruder) hold() {
@@ -265,15 +224,6 @@ func (a *intruder) together(times int, f func()) {
 		wg.Go(f)
 	}
 	wg.Wait()
-}
-
-// dial opens a connection without TLS, and returns a function that closes it.
-func (a *intruder) dial() (end func()) {
-	c, err := net.DialTimeout("tcp", a.port(), time.Second)
-	if err != nil {
-		return func() {}
-	}
-	return func() { _ = c.Close() }
 }
 
 // connect opens a TLS connection. It returns nil if the member does not accept it: there may be too many.
@@ -338,38 +288,30 @@ func (a *intruder) post(path, token, contentType, body string) {
 
 // Malicious clients attack a member that has 512 MiB of memory, in random combinations. The member survives, and at
 // least 99 % of the requests of a well-behaved client succeed within a second.
-func TestLongAttack(t *testing.T) {
-	etcd := fmt.Sprintf("127.0.0.1:%d", freePorts(t, 1)[0])
-	s := newCluster(t, 1, 0, "--disk-reserve", "0", "--listen-etcd", etcd)
-	root := strings.TrimSpace(s.output("token", "--secret-file", s.newSecret()))
-	enterGroup := []string{"sh", "-c", `echo $$ > ` + memoryCgroup(t, 512<<20) + `/cgroup.procs && exec "$0" "$@"`}
-	p := launchUnder(t, s.dir, enterGroup, s.args(1)...)
-	p.url, p.via = s.clientURL(1), s.via
-	p.ready()
-	good := p.as(root)
+func TestAttack(t *testing.T) {
+	s := harness.NewCluster(t, 1, "--disk-reserve", "0")
+	root := s.RootToken(s.NewSecret())
+	p := s.SpawnInShell(1, limitMemory(t, 512<<20))
+	p.WaitReady()
+	good := p.As(root)
 	a := newIntruder(good)
-	a.ports = []string{strings.TrimPrefix(p.url, "https://"), etcd}
+	a.ports = []string{harness.Address(p.URL), harness.Address(s.Members[0].EtcdURL)}
 	for i := range 30 {
-		good.want(http.StatusCreated, http.MethodPut, fmt.Sprint("/v1/kv/a/", i), strings.Repeat("x", 1<<20))
+		good.Want(http.StatusCreated, http.MethodPut, fmt.Sprint("/v1/kv/a/", i), strings.Repeat("x", 1<<20))
 	}
-	good.want(http.StatusCreated, http.MethodPut, "/v1/kv/a/small", strings.Repeat("x", 60_000))
-	good.want(http.StatusCreated, http.MethodPost, "/v1/leases", `{"ttl":"8000h"}`)
+	good.Want(http.StatusCreated, http.MethodPut, "/v1/kv/a/small", strings.Repeat("x", 60_000))
+	good.Want(http.StatusCreated, http.MethodPost, "/v1/leases", `{"ttl":"8000h"}`)
 	for i := range 200 {
 		var puts []string
 		for j := range 100 {
 			puts = append(puts, fmt.Sprintf(`{"put":{"key":"a/many/%d/%d","value":"","lease":"1"}}`, i, j))
 		}
-		good.want(http.StatusOK, http.MethodPost, "/v1/txn", `{"then":[`+strings.Join(puts, ",")+`]}`)
+		good.Want(http.StatusOK, http.MethodPost, "/v1/txn", `{"then":[`+strings.Join(puts, ",")+`]}`)
 	}
 	a.until = time.Now().Add(*attackDuration)
 
-	names := make([]string, 0, len(intrusions))
-	for name := range intrusions { // order: sorted below
-		if strings.Contains(name, *attackOnly) {
-			names = append(names, name)
-		}
-	}
-	slices.Sort(names)
+	isExcluded := func(name string) bool { return !strings.Contains(name, *attackOnly) }
+	names := slices.DeleteFunc(slices.Sorted(maps.Keys(intrusions)), isExcluded)
 	var wg sync.WaitGroup
 	for i := range 6 {
 		one := a
@@ -383,20 +325,20 @@ func TestLongAttack(t *testing.T) {
 	slow, all := 0, []time.Duration{}
 	for time.Now().Before(a.until) {
 		began := time.Now()
-		resp, err := good.try(http.MethodPut, "/v1/kv/good", fmt.Sprint(len(all)))
+		resp, err := good.Try(http.MethodPut, "/v1/kv/good", fmt.Sprint(len(all)))
 		took := time.Since(began)
-		if all = append(all, took); err != nil || resp.status >= 300 || took > time.Second {
+		if all = append(all, took); err != nil || resp.Status >= 300 || took > time.Second {
 			slow++
-			t.Logf("after %v: %v %d %s", took.Round(time.Millisecond), err, resp.status, resp.body)
+			t.Logf("after %v: %v %d %s", took.Round(time.Millisecond), err, resp.Status, resp.Body)
 		}
 		<-time.After(20 * time.Millisecond)
 	}
 	wg.Wait()
-	if !p.running() {
-		t.Fatalf("the member has ended with exit code %d", p.cmd.ProcessState.ExitCode())
+	if !p.Running() {
+		t.Fatalf("the member has ended with exit code %d", p.Wait())
 	}
-	good.want(http.StatusOK, http.MethodGet, "/readyz", "")
-	peak := (&victim{process: p}).procStatus("VmHWM:") >> 10
+	good.Want(http.StatusOK, http.MethodGet, "/readyz", "")
+	peak := (&victim{Process: p}).procStatus("VmHWM:") >> 10
 	slices.Sort(all)
 	t.Logf("%d of %d requests were slow or failed, and 99 %% took less than %v; the member used up to %d MB",
 		slow, len(all), all[len(all)*99/100].Round(time.Millisecond), peak)

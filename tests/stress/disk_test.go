@@ -1,12 +1,13 @@
-//go:build linux
+//go:build long && linux
 
-package tests
+package stress
 
 import (
 	"bytes"
 	"errors"
 	"fmt"
 	"io"
+	"math/rand/v2"
 	"net/http"
 	"os"
 	"os/exec"
@@ -16,11 +17,15 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"syscall"
 	"testing"
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"pontoon/internal/testing/poll"
+	"pontoon/tests/internal/harness"
 )
 
 // These tests run real processes on disks that fail, hang and fill up. strace makes system calls fail or wait; a full
@@ -28,101 +33,50 @@ import (
 
 // tracer is an strace process that is attached to a member. When it ends, the member continues undisturbed.
 type tracer struct {
-	t    *testing.T
-	cmd  *exec.Cmd
-	log  string // file with the traced system calls
-	done chan struct{}
+	*harness.Process
+	log string // file with the traced system calls
 }
 
 // inject attaches strace to p, and returns when it is attached. args select system calls and what happens to them.
-func (p *process) inject(args ...string) *tracer {
-	p.t.Helper()
-	path, err := exec.LookPath("strace")
-	if err != nil {
-		p.t.Skip("needs strace, to make system calls fail: it is not installed")
+func inject(p *harness.Process, args ...string) tracer {
+	p.T.Helper()
+	harness.Need(p.T, "strace")
+	log := filepath.Join(p.T.TempDir(), "injected")
+	args = append([]string{"-f", "-y", "-o", log, "-p", strconv.Itoa(p.PID())}, args...)
+	strace := harness.Run(p.T, exec.Command("strace", args...))
+	poll.Until(p.T, "strace to attach", func() bool { return strace.Logged("attached") || !strace.Running() })
+	if !strace.Logged("attached") && strace.Logged("ermitted") {
+		p.T.Skipf("needs permission to trace processes, to make system calls fail: %s", strace.Stderr())
 	}
-	f := &tracer{t: p.t, log: filepath.Join(p.t.TempDir(), "injected"), done: make(chan struct{})}
-	pid := strconv.Itoa(p.cmd.Process.Pid)
-	f.cmd = exec.Command(path, append([]string{"-f", "-y", "-o", f.log, "-p", pid}, args...)...)
-	attr := launchAttr
-	f.cmd.SysProcAttr = &attr
-	var stderr output
-	f.cmd.Stderr = &stderr
-	if err := f.cmd.Start(); err != nil {
-		p.t.Fatal(err)
-	}
-	go func() {
-		_ = f.cmd.Wait() // strace was killed, or the member exited
-		close(f.done)
-	}()
-	p.t.Cleanup(f.stop)
-	waitFor(p.t, "strace to attach", func() bool {
-		if strings.Contains(stderr.String(), "attached") {
-			return true // even if the member has exited since
-		}
-		select {
-		case <-f.done:
-			if strings.Contains(stderr.String(), "ermitted") {
-				p.t.Skipf("needs permission to trace processes, to make system calls fail: %s", stderr.String())
-			}
-			if !strings.Contains(stderr.String(), "attached") {
-				p.t.Fatalf("strace ended: %s", stderr.String())
-			}
-		default:
-		}
-		return false
-	})
-	return f
+	strace.WantLog("attached")
+	return tracer{strace, log}
 }
 
-// stop detaches strace: system calls work again.
-func (f *tracer) stop() {
-	_ = f.cmd.Process.Kill() // an error: it ended with the member
-	<-f.done
+// stop detaches strace, so that system calls work again.
+func (f tracer) stop() {
+	if f.Running() {
+		_ = syscall.Kill(f.PID(), syscall.SIGKILL) // fails if strace has just exited with the member
+	}
+	f.Wait()
 }
 
 // injected returns the system calls that strace delayed or made fail.
-func (f *tracer) injected() (lines []string) {
-	f.t.Helper()
-	b, err := os.ReadFile(f.log)
-	if err != nil {
-		f.t.Fatal(err)
-	}
-	for line := range strings.Lines(string(b)) {
-		if strings.Contains(line, "(INJECTED)") || strings.Contains(line, "(DELAYED)") {
-			lines = append(lines, strings.TrimSpace(line))
-		}
-	}
-	return lines
-}
-
-// clients starts clients that use all members in --cluster.
-func (s *cluster) clients() *clients {
-	var urls []string
-	for id := 1; id <= s.listed; id++ {
-		urls = append(urls, s.clientURL(id))
-	}
-	via := &http.Client{Timeout: 1500 * time.Millisecond, Transport: &http.Transport{MaxIdleConnsPerHost: 64}}
-	return newClients(s.t, uint64(time.Now().UnixNano()), 0, historyPause, via, urls)
+func (f tracer) injected() []string {
+	return harness.Submatches(`(.*\((?:INJECTED|DELAYED)\).*)`, harness.ReadFile(f.T, f.log))
 }
 
 // A failed write or sync ends the process immediately, with exit code 3, and is not retried: after a failed sync, the
 // kernel may mark pages as clean that never reached the disk, so the next sync would succeed.
-func TestLongSyncFails(t *testing.T) {
+func TestSyncFails(t *testing.T) {
 	t.Parallel()
 	for _, members := range []int{1, 3} {
 		t.Run(fmt.Sprintf("%d members", members), func(t *testing.T) {
 			t.Parallel()
-			s := newCluster(t, members, 0)
-			var ids []int
-			for id := 1; id <= members; id++ {
-				ids = append(ids, id)
-			}
-			s.start(ids...)
-			c := s.clients()
+			s := harness.StartCluster(t, members)
+			c := newClients(s, rand.Uint64(), 0, historyPause)
 			for i, fault := range []struct {
 				call string
-				file string // in the data directory; empty: the log
+				file string // in the data directory; if it is empty, the log
 			}{
 				{"fdatasync:error=EIO", ""},
 				{"write:error=EIO", ""},
@@ -130,21 +84,21 @@ func TestLongSyncFails(t *testing.T) {
 				{"pwrite64:error=EIO", "synced"},
 			} {
 				c.round.Store(int64(i))
-				c.waitForWrites(30)
-				victim := s.leader()
+				c.WaitForWrites(30)
+				victim := s.Leader()
 				if i%2 == 1 && members > 1 {
-					victim = s.others(victim)[0]
+					victim = s.Others(victim)[0]
 				}
-				p := s.nodes[victim]
-				file := lastSegment(t, s.data(victim))
+				p := s.Procs[victim]
+				file := harness.LastSegment(t, s.DataDir(victim))
 				if fault.file != "" {
-					file = filepath.Join(s.data(victim), fault.file)
+					file = filepath.Join(s.DataDir(victim), fault.file)
 				}
 				name, _, _ := strings.Cut(fault.call, ":")
-				f := p.inject("-P", file, "-e", "trace="+name, "-e", "inject="+fault.call)
-				waitFor(t, "the call to fail", func() bool { return len(f.injected()) > 0 })
+				f := inject(p, "-P", file, "-e", "trace="+name, "-e", "inject="+fault.call)
+				poll.Until(t, "the call to fail", func() bool { return len(f.injected()) > 0 })
 				at := time.Now()
-				badStart{3, "the disk failed"}.check(t, p)
+				p.WantFailure(3, "the disk failed")
 				took := time.Since(at)
 				if took > time.Second+timingSlack {
 					t.Errorf("%s: exited after %v, want at most 1s", fault.call, took)
@@ -154,94 +108,76 @@ func TestLongSyncFails(t *testing.T) {
 					t.Errorf("%s: retried after the failure:\n%s", fault.call, strings.Join(n, "\n"))
 				}
 				if members > 1 {
-					c.waitForWrites(30)
+					c.WaitForWrites(30)
 				}
 				t.Logf("%s on member %d: exit code 3 after %v", fault.call, victim, took.Round(time.Millisecond))
-				s.start(victim)
+				s.Start(victim)
 			}
-			c.waitForWrites(30)
+			c.WaitForWrites(30)
 			c.verify()
 		})
 	}
 }
 
 // If a file cannot be read at the start, the process exits with an error that says so.
-func TestLongReadFails(t *testing.T) {
+func TestReadFails(t *testing.T) {
 	t.Parallel()
-	s := newCluster(t, 1, 0)
-	s.start(1)
-	s.nodes[1].put("my-key", "hello")
-	segment := lastSegment(t, s.data(1))
-	s.nodes[1].inject("-P", segment, "-e", "trace=none").stop() // skips the test if strace does not work here
-	s.nodes[1].stop()
-	snaps, err := filepath.Glob(filepath.Join(s.data(1), "snap", "*.snap.db"))
+	s := harness.StartCluster(t, 1)
+	s.Procs[1].Put("my-key", "hello")
+	segment := harness.LastSegment(t, s.DataDir(1))
+	inject(s.Procs[1], "-P", segment, "-e", "trace=none").stop() // skips the test if strace does not work here
+	s.Procs[1].Stop()
+	snaps, err := filepath.Glob(filepath.Join(s.DataDir(1), "snap", "*.snap.db"))
 	if err != nil || len(snaps) == 0 {
 		t.Fatalf("no snapshot: %v", err)
 	}
 	for file, code := range map[string]int{
-		segment:                                 1,
-		snaps[0]:                                1,
-		filepath.Join(s.data(1), "synced"):      3,
-		filepath.Join(s.data(1), "incarnation"): 3,
+		segment:                               1,
+		snaps[0]:                              1,
+		filepath.Join(s.DataDir(1), "synced"): 3,
+		filepath.Join(s.DataDir(1), "incarnation"): 3,
 	} {
-		strace := []string{"strace", "-D", "-f", "-qq", "-o", os.DevNull,
-			"-P", file, "-e", "trace=read,pread64", "-e", "inject=read,pread64:error=EIO"}
-		p := launchUnder(t, s.dir, strace, s.args(1)...)
-		badStart{code, "input/output error"}.check(t, p)
-		t.Log(tail(p.stderr.String(), 1))
+		p := s.SpawnInShell(1, `exec strace -D -f -qq -o /dev/null -P "`+file+
+			`" -e trace=read,pread64 -e inject=read,pread64:error=EIO "$@"`)
+		p.WantFailure(code, "input/output error")
+		t.Log(harness.Tail(p.Stderr(), 1))
 	}
-	s.start(1)
-	s.nodes[1].get("my-key", "hello")
+	s.Start(1)
+	s.Procs[1].Get("my-key", "hello")
 }
 
 // When the leader's disk hangs, another member takes over. When a follower's disk hangs, the others do not slow down.
 // The test is not parallel, because it compares rates.
-func TestLongDiskStalls(t *testing.T) {
+func TestDiskStalls(t *testing.T) {
 	const stall = "inject=fdatasync:delay_enter=3600000000"
-	s := newCluster(t, 3, 0)
-	s.start(1, 2, 3)
-	c := s.clients()
-	c.waitForWrites(30)
+	s := harness.StartCluster(t, 3)
+	c := newClients(s, rand.Uint64(), 0, historyPause)
+	c.WaitForWrites(30)
 
-	leader := s.leader()
+	leader := s.Leader()
 	at := time.Now()
-	f := s.nodes[leader].inject("-e", "trace=fdatasync", "-e", stall)
+	f := inject(s.Procs[leader], "-e", "trace=fdatasync", "-e", stall)
 	c.avoid(leader)
-	var took time.Duration
-	waitFor(t, "another leader", func() bool {
-		took = time.Since(at)
-		for _, id := range s.others(leader) {
-			if st, err := s.nodes[id].status(); err != nil || st.Leader == 0 || int(st.Leader) == leader {
-				return false
-			}
-		}
-		return true
-	})
-	c.waitForWrites(60)
-	gap := c.longestGap(at)
-	t.Logf("the leader's disk hangs: new leader after %v, longest time without a write %v",
-		took.Round(time.Millisecond), gap.Round(time.Millisecond))
-	if limit := 3 * 900 * time.Millisecond; gap > limit+timingSlack {
-		t.Errorf("no write for %v while the leader's disk hung; want at most %v", gap, limit)
-	}
+	waitForNewLeader(s, leader, s.Others(leader))
+	c.WaitForWrites(60)
+	c.CheckGap(at, 3*900*time.Millisecond+timingSlack)
 	f.stop()
-	s.nodes[leader].ready()
+	s.Procs[leader].WaitReady()
 	c.avoid()
 
 	c.round.Store(1)
-	follower := s.others(s.leader())[0]
+	follower := s.Others(s.Leader())[0]
 	c.avoid(follower)
-	rest := s.others(follower)
+	rest := s.Others(follower)
 	rate := func() float64 {
-		l := s.load(rest...)
+		l := s.Load(rest...)
 		at := time.Now()
-		l.waitForWrites(500)
-		took := time.Since(at)
-		l.stop()
-		return 500 / took.Seconds()
+		l.WaitForWrites(500)
+		defer l.Stop()
+		return 500 / time.Since(at).Seconds()
 	}
 	before := rate()
-	f = s.nodes[follower].inject("-e", "trace=fdatasync", "-e", stall)
+	f = inject(s.Procs[follower], "-e", "trace=fdatasync", "-e", stall)
 	var during float64
 	for range 3 { // a busy machine may be slow once; members that wait for the follower are slow each time
 		if during = max(during, rate()); during >= before/3 {
@@ -253,7 +189,7 @@ func TestLongDiskStalls(t *testing.T) {
 		t.Errorf("%.0f writes per second while a follower's disk hangs, want at least a third of %.0f", during, before)
 	}
 	f.stop()
-	s.nodes[follower].ready()
+	s.Procs[follower].WaitReady()
 	c.verify()
 }
 
@@ -264,34 +200,29 @@ const timingSlack = 10 * time.Second
 // reported as not applied does not take effect later either.
 func TestProcessOnlyMemberDiskStalls(t *testing.T) {
 	t.Parallel()
-	s := newCluster(t, 1, 0)
-	s.start(1)
-	c := s.clients()
-	c.waitForWrites(30)
-	f := s.nodes[1].inject("-e", "trace=fdatasync", "-e", "inject=fdatasync:delay_enter=3600000000")
+	s := harness.StartCluster(t, 1)
+	c := newClients(s, rand.Uint64(), 0, historyPause)
+	c.WaitForWrites(30)
+	f := inject(s.Procs[1], "-e", "trace=fdatasync", "-e", "inject=fdatasync:delay_enter=3600000000")
 	var before int
 	for i := range 4 {
 		if i == 2 { // the disk may still work during the first requests
-			before = c.count()
+			before = c.Count()
 		}
 		at := time.Now()
-		a, err := s.nodes[1].try(http.MethodPut, "/my-key?timeout=300ms", "during")
+		a, err := s.Procs[1].Try(http.MethodPut, "/my-key?timeout=300ms", "during")
 		took := time.Since(at)
-		rejected := slices.Contains([]int{
-			http.StatusGatewayTimeout,
-			http.StatusServiceUnavailable,
-			http.StatusTooManyRequests,
-		}, a.status)
+		rejected := slices.Contains([]int{429, 503, 504}, a.Status)
 		if err != nil || !rejected || took > time.Second+timingSlack {
-			t.Errorf("a write while the disk hangs: %d %q %v after %v", a.status, a.body, err, took)
+			t.Errorf("a write while the disk hangs: %d %q %v after %v", a.Status, a.Body, err, took)
 		}
 	}
-	s.nodes[1].want(http.StatusOK, http.MethodGet, "/v1/status", "")
-	if n := c.count(); n > before {
+	s.Procs[1].Want(http.StatusOK, http.MethodGet, "/v1/status", "")
+	if n := c.Count(); n > before {
 		t.Errorf("%d writes were acknowledged while the disk hung", n-before)
 	}
 	f.stop()
-	c.waitForWrites(30)
+	c.WaitForWrites(30)
 	c.verify()
 }
 
@@ -299,23 +230,18 @@ func TestProcessOnlyMemberDiskStalls(t *testing.T) {
 // tests and the processes that it starts, so they are unmounted however the tests end.
 type smallDisks struct {
 	t       *testing.T
-	tasks   chan func() // for the thread; never closed, see newSmallDisks
+	tasks   chan func() // for the thread
 	root    string      // path under which all threads see the mounts
 	mounted []string
 }
 
 func newSmallDisks(t *testing.T) *smallDisks {
 	t.Helper()
-	for _, program := range []string{"mkfs.ext4", "filefrag", "findmnt", "mount"} {
-		if _, err := exec.LookPath(program); err != nil {
-			t.Skipf("needs %s, to create a small disk: it is not installed", program)
-		}
-	}
+	harness.Need(t, "mkfs.ext4", "filefrag", "findmnt", "mount")
 	d := &smallDisks{t: t, tasks: make(chan func())}
 	ready := make(chan error)
 	go func() {
-		// The thread is never unlocked, so that no other goroutine runs in its mount namespace. It must not end either:
-		// that would kill the processes that it has started, even for other tests (see launchAttr).
+		// The thread is never unlocked, so that no other goroutine runs in its mount namespace. It ends after the test.
 		runtime.LockOSThread()
 		err := unix.Unshare(unix.CLONE_NEWNS)
 		if err == nil {
@@ -328,13 +254,12 @@ func newSmallDisks(t *testing.T) *smallDisks {
 		}
 	}()
 	t.Cleanup(func() {
-		if d.mounted != nil {
-			d.do(func() {
-				for _, dir := range d.mounted {
-					_ = unix.Unmount(dir, unix.MNT_DETACH) // an error: the test has unmounted it
-				}
-			})
-		}
+		d.do(func() {
+			for _, dir := range d.mounted {
+				_ = unix.Unmount(dir, unix.MNT_DETACH) // fails if the test has unmounted it
+			}
+		})
+		close(d.tasks)
 	})
 	if err := <-ready; errors.Is(err, unix.EPERM) {
 		t.Skipf("needs root, to mount a small disk: %v", err)
@@ -368,9 +293,7 @@ func (d *smallDisks) run(name string, args ...string) string {
 // mount creates a file system of size bytes in the file image, and mounts it at dir.
 func (d *smallDisks) mount(dir, image string, size int64) {
 	d.t.Helper()
-	if err := errors.Join(os.MkdirAll(dir, 0o700), os.MkdirAll(filepath.Dir(image), 0o700)); err != nil {
-		d.t.Fatal(err)
-	}
+	harness.Must(d.t, errors.Join(os.MkdirAll(dir, 0o700), os.MkdirAll(filepath.Dir(image), 0o700)))
 	d.run("truncate", "-s", strconv.FormatInt(size, 10), image)
 	// With blocks of 4096 bytes, the bitmaps of all groups are at the beginning. If shrink cut one off, the kernel would
 	// retry writing it forever, and processes that use the disk could not exit.
@@ -380,16 +303,14 @@ func (d *smallDisks) mount(dir, image string, size int64) {
 	d.mounted = append(d.mounted, dir)
 }
 
-// shrink cuts the device of dir off at an offset in bytes: reads and writes beyond it fail. 0 restores the full size;
+// shrink cuts the device of dir off at an offset in bytes: reads and writes beyond it fail. Zero restores the full size;
 // the data there is unchanged.
 func (d *smallDisks) shrink(dir string, size uint64) {
 	d.t.Helper()
 	device, err := os.OpenFile(strings.TrimSpace(d.run("findmnt", "-n", "-o", "SOURCE", dir)), os.O_RDWR, 0)
-	if err != nil {
-		d.t.Fatal(err)
-	}
+	harness.Must(d.t, err)
 	defer device.Close()
-	waitFor(d.t, "the size of the device to change", func() bool {
+	poll.Until(d.t, "the size of the device to change", func() bool {
 		info, err := unix.IoctlLoopGetStatus64(int(device.Fd()))
 		if err == nil {
 			info.Sizelimit = size
@@ -417,7 +338,7 @@ func (d *smallDisks) offsetOf(file string) uint64 {
 
 // smallDiskCluster is a cluster whose members each have a small disk.
 type smallDiskCluster struct {
-	*cluster
+	*harness.Cluster
 	disks *smallDisks
 }
 
@@ -427,61 +348,33 @@ const smallDisk = 320 << 20
 
 func newSmallDiskCluster(t *testing.T, n int, flags ...string) *smallDiskCluster {
 	t.Helper()
-	s := &smallDiskCluster{newCluster(t, n, 0, flags...), newSmallDisks(t)}
+	s := &smallDiskCluster{harness.NewCluster(t, n, flags...), newSmallDisks(t)}
+	s.Enter = func(_ int, start func()) { s.disks.do(start) }
 	for id := 1; id <= n; id++ {
-		s.disks.mount(s.data(id), s.image(id), smallDisk)
+		s.disks.mount(s.DataDir(id), s.image(id), smallDisk)
 	}
 	return s
 }
 
 // image returns the path of the file that contains a member's disk.
 func (s *smallDiskCluster) image(id int) string {
-	return filepath.Join(s.dir, "images", filepath.Base(s.data(id))+".ext4")
-}
-
-func (s *smallDiskCluster) spawn(id int) *process {
-	s.t.Helper()
-	program(s.t)
-	s.disks.do(func() { s.cluster.spawn(id) })
-	return s.nodes[id]
-}
-
-func (s *smallDiskCluster) start(ids ...int) {
-	s.t.Helper()
-	for _, id := range ids {
-		s.spawn(id)
-	}
-	for _, id := range ids {
-		s.nodes[id].ready()
-	}
+	return filepath.Join(s.Dir, "images", filepath.Base(s.DataDir(id))+".ext4")
 }
 
 // path returns the path of a file in a member's data directory, as all threads see it.
 func (s *smallDiskCluster) path(id int, name string) string {
-	return filepath.Join(s.disks.root, s.data(id), name)
+	return filepath.Join(s.disks.root, s.DataDir(id), name)
 }
 
-// fill fills a member's disk until left bytes are free, accurate to one block.
+// fill enlarges the file "filler" on a member's disk until left bytes are free, accurate to one block.
 func (s *smallDiskCluster) fill(id int, left int64) {
-	s.t.Helper()
-	fillDisk(s.t, s.path(id, ""), left)
-}
-
-// fillDisk enlarges the file "filler" in dir until left bytes are free, accurate to one block.
-func fillDisk(t *testing.T, dir string, left int64) {
-	t.Helper()
+	t, dir := s.T, s.path(id, "")
 	var st syscall.Statfs_t
-	if err := syscall.Statfs(dir, &st); err != nil {
-		t.Fatal(err)
-	}
+	harness.Must(t, syscall.Statfs(dir, &st))
 	f, err := os.OpenFile(filepath.Join(dir, "filler"), os.O_CREATE|os.O_RDWR, 0o600)
-	if err != nil {
-		t.Fatal(err)
-	}
+	harness.Must(t, err)
 	size, err := f.Seek(0, io.SeekEnd)
-	if err != nil {
-		t.Fatal(err)
-	}
+	harness.Must(t, err)
 	more := int64(st.Bavail)*st.Bsize - left
 	for more >= st.Bsize { // the file system needs some blocks itself
 		if err := syscall.Fallocate(int(f.Fd()), 0, size, more); err == nil {
@@ -491,42 +384,35 @@ func fillDisk(t *testing.T, dir string, left int64) {
 		}
 		more -= st.Bsize
 	}
-	if err := f.Close(); err != nil {
-		t.Fatal(err)
-	}
+	harness.Must(t, f.Close())
 }
 
 // removeFiller frees the space that fill has taken.
 func (s *smallDiskCluster) removeFiller(id int) {
-	s.t.Helper()
-	if err := os.Remove(s.path(id, "filler")); err != nil {
-		s.t.Fatal(err)
-	}
+	s.T.Helper()
+	harness.Must(s.T, os.Remove(s.path(id, "filler")))
 }
 
 // waitForStatus waits until a write on a member returns this status, and returns how long that took.
 func (s *smallDiskCluster) waitForStatus(id, status int) time.Duration {
-	s.t.Helper()
+	s.T.Helper()
 	at := time.Now()
-	waitFor(s.t, fmt.Sprintf("a write on member %d to return %d", id, status), func() bool {
-		a, err := s.nodes[id].try(http.MethodPut, "/full", "value")
-		return err == nil && a.status == status
-	})
+	s.Procs[id].WaitForStatus(status, http.MethodPut, "/full", "value")
 	return time.Since(at)
 }
 
 // A member whose disk is nearly full rejects writes, postpones snapshots and still serves reads, while the others
 // accept writes. It accepts writes again when there is space.
-func TestLongDiskFull(t *testing.T) {
+func TestDiskFull(t *testing.T) {
 	t.Parallel()
 	s := newSmallDiskCluster(t, 3, "--disk-reserve", "128MiB", "--snapshot-entries", "40")
-	s.start(1, 2, 3)
+	s.Start(1, 2, 3)
 	large := strings.Repeat("x", 1<<20)
 	for i := range 8 {
-		s.nodes[1].put(fmt.Sprintf("large-%d", i), large)
+		s.Procs[1].Put(fmt.Sprintf("large-%d", i), large)
 	}
-	leader := s.leader()
-	for _, id := range []int{leader, s.others(leader)[0]} {
+	leader := s.Leader()
+	for _, id := range []int{leader, s.Others(leader)[0]} {
 		fill := func() {
 			spare := s.path(id, "snap/spare.tmp") // an old snapshot, whose space the next one would reuse
 			if err := os.Remove(spare); err != nil && !errors.Is(err, os.ErrNotExist) {
@@ -537,34 +423,31 @@ func TestLongDiskFull(t *testing.T) {
 		fill()
 		took := s.waitForStatus(id, http.StatusInsufficientStorage)
 		t.Logf("member %d rejected writes after %v", id, took.Round(time.Millisecond))
-		s.nodes[id].get("large-7", large)
-		l := s.load(s.others(id)...)
-		l.waitForWrites(50)
-		waitFor(t, "a snapshot to be postponed", func() bool { // the log of the full member grows, too
+		s.Procs[id].Get("large-7", large)
+		l := s.Load(s.Others(id)...)
+		l.WaitForWrites(50)
+		poll.Until(t, "a snapshot to be postponed", func() bool { // the log of the full member grows, too
 			fill()
-			return strings.Contains(s.nodes[id].stderr.String(), "snapshot postponed")
+			return s.Procs[id].Logged("snapshot postponed")
 		})
-		l.stop()
-		s.nodes[id].get("large-7", large)
+		l.Stop()
+		s.Procs[id].Get("large-7", large)
 		if tmp, err := filepath.Glob(s.path(id, "snap/*.tmp")); err != nil || len(tmp) > 1 {
 			t.Errorf("temporary files were not deleted: %v, %v", tmp, err)
 		}
-		before, err := s.nodes[id].status()
-		if err != nil {
-			t.Fatal(err)
-		}
+		before := s.Procs[id].Status()
 		s.removeFiller(id)
 		took = s.waitForStatus(id, http.StatusNoContent)
 		t.Logf("member %d accepted writes %v after the disk had space", id, took.Round(time.Millisecond))
 		if took > 5*time.Second {
 			t.Errorf("member %d accepted writes %v after the disk had space, want at most 5s", id, took)
 		}
-		waitFor(t, "the postponed snapshot", func() bool {
-			s.nodes[id].put("full", "again")
-			st, err := s.nodes[id].status()
+		poll.Until(t, "the postponed snapshot", func() bool {
+			s.Procs[id].Put("full", "again")
+			st, err := s.Procs[id].TryStatus()
 			return err == nil && st.SnapshotIndex > before.SnapshotIndex
 		})
-		l.verify()
+		l.Verify()
 	}
 	files := s.path(leader, "files") // which will use up all inodes
 	err := os.Mkdir(files, 0o700)
@@ -575,37 +458,35 @@ func TestLongDiskFull(t *testing.T) {
 		t.Fatal(err)
 	}
 	s.waitForStatus(leader, http.StatusInsufficientStorage)
-	s.nodes[leader].get("large-7", large)
-	if err := os.RemoveAll(files); err != nil {
-		t.Fatal(err)
-	}
+	s.Procs[leader].Get("large-7", large)
+	harness.Must(t, os.RemoveAll(files))
 	s.waitForStatus(leader, http.StatusNoContent)
-	for id := range s.nodes {
+	for id := range s.Procs {
 		s.fill(id, 0)
 	}
-	for id := range s.nodes {
+	for id := range s.Procs {
 		s.waitForStatus(id, http.StatusInsufficientStorage)
-		s.nodes[id].get("large-7", large)
+		s.Procs[id].Get("large-7", large)
 	}
-	s.killAll()
-	for id := range s.nodes { // deleting files that the crash left incomplete may free enough space
-		p := s.spawn(id)
-		waitFor(t, "the member to serve or to exit", func() bool {
-			return !p.running() || strings.Contains(p.stderr.String(), "serves clients")
+	s.KillAll()
+	for id := range s.Procs { // deleting files that the crash left incomplete may free enough space
+		p := s.Spawn(id)
+		poll.Until(t, "the member to serve or to exit", func() bool {
+			return !p.Running() || p.Logged("serves clients")
 		})
-		if !p.running() {
-			badStart{1, "no space left"}.check(t, p)
+		if !p.Running() {
+			p.WantFailure(1, "no space left")
 		}
 	}
-	for id, p := range s.nodes {
+	for id, p := range s.Procs {
 		s.removeFiller(id)
-		if !p.running() {
-			s.spawn(id)
+		if !p.Running() {
+			s.Spawn(id)
 		}
 	}
-	for id := range s.nodes {
+	for id := range s.Procs {
 		s.waitForStatus(id, http.StatusNoContent)
-		s.nodes[id].get("large-7", large)
+		s.Procs[id].Get("large-7", large)
 	}
 }
 
@@ -617,23 +498,23 @@ func TestProcessDiskCompletelyFull(t *testing.T) {
 	}
 	t.Parallel()
 	s := newSmallDiskCluster(t, 3, "--disk-reserve", "0")
-	s.start(1, 2, 3)
-	victim := s.others(s.leader())[0]
-	rest := s.others(victim)
-	s.nodes[victim].put("before", "hello")
+	s.Start(1, 2, 3)
+	victim := s.Others(s.Leader())[0]
+	rest := s.Others(victim)
+	s.Procs[victim].Put("before", "hello")
 	s.fill(victim, 0)
 	large := strings.Repeat("x", 1<<20)
 	written := 0
-	for ; s.nodes[victim].running() && written < 80; written++ { // a segment is 64 MiB
-		s.nodes[rest[written%2]].want(http.StatusNoContent, http.MethodPut, fmt.Sprintf("/large-%d", written%8), large)
+	for ; s.Procs[victim].Running() && written < 80; written++ { // a segment is 64 MiB
+		s.Procs[rest[written%2]].Want(http.StatusNoContent, http.MethodPut, fmt.Sprintf("/large-%d", written%8), large)
 	}
-	badStart{3, "no space left"}.check(t, s.nodes[victim])
-	s.nodes[rest[0]].put("after", "hello")
+	s.Procs[victim].WantFailure(3, "no space left")
+	s.Procs[rest[0]].Put("after", "hello")
 	s.removeFiller(victim)
-	s.start(victim)
-	s.nodes[victim].get("before", "hello")
-	s.nodes[victim].get("after", "hello")
-	s.nodes[victim].get("large-7", large)
+	s.Start(victim)
+	s.Procs[victim].Get("before", "hello")
+	s.Procs[victim].Get("after", "hello")
+	s.Procs[victim].Get("large-7", large)
 	s.waitForStatus(victim, http.StatusNoContent)
 	t.Logf("member %d exited after %d MiB of writes on a full disk", victim, written)
 }
@@ -644,57 +525,93 @@ func TestProcessDiskCompletelyFull(t *testing.T) {
 func TestProcessLostSync(t *testing.T) {
 	t.Parallel()
 	s := newSmallDiskCluster(t, 1, "--disk-reserve", "0")
-	s.start(1)
-	n := s.nodes[1]
-	n.put("before", "hello")
-	s.disks.run("sync", "-f", s.data(1)) // so that only writes to the log will fail
-	log := s.disks.offsetOf(strings.TrimPrefix(lastSegment(t, s.path(1, "")), s.disks.root))
-	s.disks.shrink(s.data(1), log)
+	s.Start(1)
+	n := s.Procs[1]
+	n.Put("before", "hello")
+	s.disks.run("sync", "-f", s.DataDir(1)) // so that only writes to the log will fail
+	log := s.disks.offsetOf(strings.TrimPrefix(harness.LastSegment(t, s.path(1, "")), s.disks.root))
+	s.disks.shrink(s.DataDir(1), log)
 	large := strings.Repeat("x", 1<<20)
 	acked := 0
-	for ; n.running() && acked < 8; acked++ {
-		a, err := n.try(http.MethodPut, fmt.Sprintf("/large-%d", acked), large)
-		if err != nil || a.status != http.StatusNoContent {
+	for ; n.Running() && acked < 8; acked++ {
+		if !n.Returns(http.StatusNoContent, http.MethodPut, fmt.Sprintf("/large-%d", acked), large) {
 			break
 		}
 	}
-	badStart{3, "the disk failed"}.check(t, n)
-	s.disks.shrink(s.data(1), 0)
+	n.WantFailure(3, "the disk failed")
+	s.disks.shrink(s.DataDir(1), 0)
 
 	read := func() (statuses []int) {
 		for i := range acked + 1 {
-			a, err := s.nodes[1].try(http.MethodGet, fmt.Sprintf("/large-%d", i), "")
-			if err != nil || i < acked && a.body != large {
-				t.Errorf("read acknowledged write %d of %d: %d, %v", i, acked, a.status, err)
+			a, err := s.Procs[1].Try(http.MethodGet, fmt.Sprintf("/large-%d", i), "")
+			if err != nil || i < acked && a.Body != large {
+				t.Errorf("read acknowledged write %d of %d: %d, %v", i, acked, a.Status, err)
 			}
-			statuses = append(statuses, a.status)
+			statuses = append(statuses, a.Status)
 		}
 		return statuses
 	}
 	remount := func() {
-		s.disks.run("umount", s.data(1))
-		s.disks.run("mount", "-o", "loop", s.image(1), s.data(1))
+		s.disks.run("umount", s.DataDir(1))
+		s.disks.run("mount", "-o", "loop", s.image(1), s.DataDir(1))
 	}
 	// Newer kernels return an error for these pages until the disk is mounted again. Then the member refuses to start.
-	n = s.spawn(1)
-	waitFor(t, "member 1 to start, or to refuse", func() bool {
-		a, err := n.try(http.MethodGet, "/readyz", "")
-		return !n.running() || err == nil && a.status == http.StatusOK
+	n = s.Spawn(1)
+	poll.Until(t, "member 1 to start, or to refuse", func() bool {
+		return !n.Running() || n.Returns(http.StatusOK, http.MethodGet, "/readyz", "")
 	})
-	if !n.running() {
-		badStart{1, "input/output error"}.check(t, n)
+	if !n.Running() {
+		n.WantFailure(1, "input/output error")
 		remount()
-		s.start(1)
+		s.Start(1)
 	}
 	first := read()
-	s.nodes[1].put("after", "hello")
-	s.nodes[1].crash()
+	s.Procs[1].Put("after", "hello")
+	s.Procs[1].Kill()
 	remount()
-	s.start(1)
+	s.Start(1)
 	if second := read(); !slices.Equal(first, second) {
 		t.Errorf("reads return %v before the power failure, and %v after it", first, second)
 	}
-	s.nodes[1].get("before", "hello")
-	s.nodes[1].get("after", "hello")
+	s.Procs[1].Get("before", "hello")
+	s.Procs[1].Get("after", "hello")
 	t.Logf("%d writes were acknowledged; reading the one whose sync failed returns %d", acked, first[acked])
+}
+
+// The data directory stays small, no matter how much is written.
+func TestDiskUsageIsBounded(t *testing.T) {
+	t.Parallel()
+	s := harness.StartCluster(t, 1, "--snapshot-bytes", "1MiB", "--catch-up-bytes", "256KiB")
+	var wg sync.WaitGroup
+	const writers, writes = 32, 4_000
+	for w := range writers {
+		wg.Go(func() {
+			for i := range writes / writers {
+				key := fmt.Sprintf("/key-%d", (w*31+i)%1000)
+				a, err := s.Procs[1].Try(http.MethodPut, key, strings.Repeat("x", 300))
+				if err != nil || a.Status != http.StatusNoContent {
+					t.Errorf("PUT %s: %d %v", key, a.Status, err)
+					return
+				}
+			}
+		})
+	}
+	wg.Wait()
+	large := strings.Repeat("y", 1<<20)
+	for i := range 150 { // more than two segments
+		s.Procs[1].Put(fmt.Sprintf("large-%d", i%3), large)
+	}
+	poll.Until(t, "old files to be deleted", func() bool {
+		count := func(pattern string) int {
+			files, err := filepath.Glob(filepath.Join(s.DataDir(1), pattern))
+			harness.Must(t, err)
+			return len(files)
+		}
+		// The next snapshot reuses spare.tmp.
+		return count("wal/*.wal") <= 2 && count("snap/*.snap.db") == 2 && count("snap/*") == 2+count("snap/spare.tmp")
+	})
+	s.Procs[1].Kill()
+	s.Start(1)
+	s.Procs[1].Get("large-2", large)
+	s.Procs[1].Get("key-999", strings.Repeat("x", 300))
 }

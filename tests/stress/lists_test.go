@@ -1,4 +1,6 @@
-package tests
+//go:build long && linux
+
+package stress
 
 import (
 	"context"
@@ -6,6 +8,7 @@ import (
 	"fmt"
 	"maps"
 	"math/rand/v2"
+	"net"
 	"net/http"
 	"os"
 	"slices"
@@ -23,64 +26,58 @@ import (
 
 	"pontoon/api"
 	"pontoon/internal/testing/listappend"
+	"pontoon/internal/testing/poll"
+	"pontoon/tests/internal/harness"
 )
 
 // Transactions on several keys are strictly serializable, even while members are killed and frozen. Half of the clients
 // use the HTTP API, and half use etcd's. With -chaos.duration, the faults are repeated for that time.
 func TestProcessTransactions(t *testing.T) {
 	t.Parallel()
-	s := newCluster(t, 3, 0)
-	w := &listClients{t: t}
-	var etcd []string
-	for i, port := range freePorts(t, 3) {
-		etcd = append(etcd, fmt.Sprintf("127.0.0.1:%d", port))
-		s.spawn(i+1, "--listen-etcd", etcd[i])
-	}
-	for i, address := range etcd {
-		s.nodes[i+1].ready()
-		w.addMember(s.nodes[i+1], address)
-	}
+	s := harness.StartCluster(t, 3)
+	w := newListClients(s)
 	w.runDuring(func() {
-		leader := s.leader()
-		s.nodes[leader].crash()
-		w.waitForMore(300)
-		s.spawn(leader, "--listen-etcd", etcd[leader-1]).ready()
-		w.waitForMore(300)
-		frozen := s.nodes[s.leader()]
-		frozen.signal(syscall.SIGSTOP)
-		w.waitForMore(300) // after an election
-		frozen.signal(syscall.SIGCONT)
-		w.waitForMore(300)
+		leader := s.Leader()
+		s.Procs[leader].Kill()
+		w.WaitForWrites(300)
+		s.Start(leader)
+		w.WaitForWrites(300)
+		frozen := s.Procs[s.Leader()]
+		frozen.Signal(syscall.SIGSTOP)
+		w.WaitForWrites(300) // after an election
+		frozen.Signal(syscall.SIGCONT)
+		w.WaitForWrites(300)
 	})
 }
 
-// addMember makes the clients use a member, which serves etcd's API at the given address.
-func (w *listClients) addMember(p *process, address string, options ...grpc.DialOption) {
-	w.t.Helper()
-	c, err := clientv3.New(clientv3.Config{Endpoints: []string{address}, DialOptions: options, Logger: zap.NewNop()})
-	if err != nil {
-		w.t.Fatal(err)
+// newListClients returns clients for both APIs of all members.
+func newListClients(s *harness.Cluster, options ...grpc.DialOption) *listClients {
+	w := &listClients{Progress: harness.Progress{T: s.T}}
+	for _, m := range s.Members[:s.Listed] {
+		c, err := clientv3.New(clientv3.Config{Endpoints: []string{m.EtcdURL}, DialOptions: options, Logger: zap.NewNop()})
+		harness.Must(s.T, err)
+		s.T.Cleanup(func() { c.Close() })
+		poll.Until(s.T, "etcd's API at "+m.EtcdURL, func() bool {
+			ctx, cancel := context.WithTimeout(s.T.Context(), time.Second)
+			defer cancel()
+			_, err := c.Get(ctx, "lists")
+			return err == nil
+		})
+		w.members = append(w.members, listMember{web: s.Procs[m.ID], etcd: c})
 	}
-	w.t.Cleanup(func() { c.Close() })
-	waitFor(w.t, "etcd's API at "+address, func() bool {
-		ctx, cancel := context.WithTimeout(w.t.Context(), time.Second)
-		defer cancel()
-		_, err := c.Get(ctx, "lists")
-		return err == nil
-	})
-	w.members = append(w.members, listMember{url: p.url, via: p.via, etcd: c})
+	return w
 }
 
 // runDuring runs the clients during faults, which it repeats for -chaos.duration. Then it checks the history.
 func (w *listClients) runDuring(faults func()) {
 	w.began = time.Now()
-	ctx, stop := context.WithCancel(w.t.Context())
+	ctx, stop := context.WithCancel(w.T.Context())
 	defer stop()
 	var running sync.WaitGroup
 	for id := range 8 {
 		running.Go(func() { w.run(ctx, id) })
 	}
-	w.waitForMore(500)
+	w.WaitForWrites(500)
 	for done := false; !done; done = time.Since(w.began) > *chaosDuration {
 		faults()
 	}
@@ -98,13 +95,13 @@ const (
 
 // listClients run transactions on lists of numbers. Each list is the value of one key.
 type listClients struct {
-	t        *testing.T
+	harness.Progress // counts the transactions that had a response
+
 	members  []listMember
 	began    time.Time
 	pause    time.Duration // of each client, between transactions
 	prefix   string        // of all keys
 	appended atomic.Int64  // the last number that was used
-	answered atomic.Int64  // transactions that had a response
 	mu       struct {
 		sync.Mutex
 		history []listappend.Txn
@@ -113,15 +110,14 @@ type listClients struct {
 
 // listMember is a member with both of its APIs.
 type listMember struct {
-	url  string
-	via  *http.Client // nil: web
+	web  *harness.Process
 	etcd *clientv3.Client
 }
 
 // listTxn is a request that reads lists. If those in expected have these values, it also replaces them.
 type listTxn struct {
 	lists    []string
-	expected map[string]string // "": the key does not exist
+	expected map[string]string // an empty value means that the key does not exist
 	put      map[string]string
 }
 
@@ -166,7 +162,7 @@ func (w *listClients) send(t *listappend.Txn, x *listTxn, at int, byEtcd bool, k
 	switch {
 	case err == nil:
 		t.End = end
-		w.answered.Add(1)
+		w.Acknowledge()
 		for i, list := range x.lists {
 			known[list], t.Read[list] = values[i], numbers(values[i])
 		}
@@ -219,20 +215,19 @@ func (m *listMember) byHTTP(ctx context.Context, x *listTxn) (succeeded bool, va
 	if err != nil {
 		return false, nil, err
 	}
-	p := process{url: m.url, via: m.via}
-	a, err := p.send(ctx, http.MethodPost, "/v1/txn", string(body), "Accept", "application/json")
+	a, err := m.web.Send(ctx, http.MethodPost, "/v1/txn", string(body), "Accept", "application/json")
 	if err != nil {
 		return false, nil, err
 	}
-	if a.status != http.StatusOK {
+	if a.Status != http.StatusOK {
 		e := &api.Error{}
-		if err := json.Unmarshal([]byte(a.body), e); err != nil {
+		if err := json.Unmarshal([]byte(a.Body), e); err != nil {
 			return false, nil, err
 		}
 		return false, nil, e
 	}
 	var result api.TxnResult
-	if err := json.Unmarshal([]byte(a.body), &result); err != nil {
+	if err := json.Unmarshal([]byte(a.Body), &result); err != nil {
 		return false, nil, err
 	}
 	for i := range x.lists {
@@ -274,21 +269,14 @@ func (m *listMember) byEtcd(ctx context.Context, x *listTxn) (succeeded bool, va
 	return result.Succeeded, values, nil
 }
 
-// waitForMore waits for the responses to n more transactions.
-func (w *listClients) waitForMore(n int64) {
-	w.t.Helper()
-	until := w.answered.Load() + n
-	waitFor(w.t, fmt.Sprintf("%d more transactions", n), func() bool { return w.answered.Load() >= until })
-}
-
 // verify reads all lists once more, to notice lost appends, and checks the history. It saves the history if it
 // is not strictly serializable.
 func (w *listClients) verify() {
-	t := w.t
+	t := w.T
 	t.Helper()
 	for round := range w.appended.Load()/appendsPerRound + 1 {
 		x := listTxn{lists: w.names(round)}
-		waitFor(t, "a last read", func() bool {
+		poll.Until(t, "a last read", func() bool {
 			last := listappend.Txn{Client: -1, Read: map[string][]int64{}}
 			return w.send(&last, &x, rand.IntN(len(w.members)), false, map[string]string{})
 		})
@@ -309,12 +297,30 @@ func (w *listClients) verify() {
 	}
 	t.Errorf("the transactions are not strictly serializable: %v", err)
 	f, err := os.CreateTemp("", "pontoon-history-*.json")
-	if err != nil {
-		t.Fatal(err)
-	}
+	harness.Must(t, err)
 	defer f.Close()
-	if err := json.NewEncoder(f).Encode(w.mu.history); err != nil {
-		t.Fatal(err)
-	}
+	harness.Must(t, json.NewEncoder(f).Encode(w.mu.history))
 	t.Logf("the history is in %s", f.Name())
+}
+
+// This is TestProcessTransactions with a leader that is separated from the other members, but not from its clients.
+func TestProcessTransactionsPartitioned(t *testing.T) {
+	t.Parallel()
+	s := harness.NewNetCluster(t, 3)
+	s.Start(s.IDs()...)
+	fromHub := grpc.WithContextDialer(func(ctx context.Context, addr string) (net.Conn, error) {
+		return s.Dial(ctx, "tcp", addr)
+	})
+	w := newListClients(s.Cluster, fromHub)
+	x := &chaos{NetCluster: s}
+	w.runDuring(func() {
+		leader := s.Leader()
+		alone, others := []int{leader}, s.Others(leader)
+		x.whileCut(append(routes(alone, others), routes(others, alone)...), func() {
+			waitForNewLeader(s.Cluster, leader, others)
+			w.WaitForWrites(300)
+		})
+		s.Procs[leader].WaitReady()
+		w.WaitForWrites(300)
+	})
 }

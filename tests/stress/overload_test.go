@@ -1,4 +1,6 @@
-package tests
+//go:build long && linux
+
+package stress
 
 import (
 	"bufio"
@@ -19,6 +21,9 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"pontoon/internal/testing/poll"
+	"pontoon/tests/internal/harness"
 )
 
 // These tests attack a real process with malicious or excessive requests. During each attack, an honest client must get
@@ -37,9 +42,7 @@ func scale(t *testing.T, n int) int {
 		n = max(n/80, 8)
 	}
 	var l syscall.Rlimit
-	if err := syscall.Getrlimit(syscall.RLIMIT_NOFILE, &l); err != nil {
-		t.Fatal(err)
-	}
+	harness.Must(t, syscall.Getrlimit(syscall.RLIMIT_NOFILE, &l))
 	if most := int(min(l.Cur, 1<<20)) - 512; n > most {
 		t.Logf("%d connections instead of %d, because the open-file limit is %d", most, n, l.Cur)
 		n = most
@@ -48,76 +51,33 @@ func scale(t *testing.T, n int) int {
 }
 
 // victim is the process under attack.
-type victim struct {
-	*process
-	addr string
-}
-
-// newVictim starts a single node.
-func newVictim(t *testing.T, flags ...string) *victim {
-	s := newCluster(t, 1, 0, append([]string{"--log-level", "warn", "--allowed-hosts", "x"}, flags...)...)
-	s.start(1)
-	s.leader()
-	return &victim{s.nodes[1], fmt.Sprintf("127.0.0.1:%d", s.ports[0])}
-}
+type victim struct{ *harness.Process }
 
 // rss returns the memory that the process uses, in bytes.
 func (v *victim) rss() int64 { return v.procStatus("VmRSS:") << 10 }
 
 // procStatus returns a number from /proc/PID/status.
 func (v *victim) procStatus(field string) int64 {
-	v.t.Helper()
-	b, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", v.cmd.Process.Pid))
-	if err != nil {
-		v.t.Fatal(err)
-	}
-	for line := range strings.Lines(string(b)) {
-		if f := strings.Fields(line); len(f) > 1 && f[0] == field {
-			n, err := strconv.ParseInt(f[1], 10, 64)
-			if err != nil {
-				v.t.Fatal(err)
-			}
-			return n
-		}
-	}
-	v.t.Fatalf("no %s in %s", field, b)
-	return 0
+	status := harness.ReadFile(v.T, fmt.Sprintf("/proc/%d/status", v.PID()))
+	return harness.Decode[int64](v.T, harness.Submatches(field+`\s*(\d+)`, status)[0])
 }
 
 // resetPeak sets VmHWM, the maximum memory use, to the current use.
 func (v *victim) resetPeak() {
-	v.t.Helper()
-	if err := os.WriteFile(fmt.Sprintf("/proc/%d/clear_refs", v.cmd.Process.Pid), []byte("5"), 0); err != nil {
-		v.t.Fatal(err)
-	}
-}
-
-// metric returns a number from /metrics. It returns an error instead of failing the test, because the port may have no
-// free connections.
-func (v *victim) metric(name string) (float64, error) {
-	a, err := v.try(http.MethodGet, "/metrics", "")
-	if err != nil {
-		return 0, err
-	}
-	for line := range strings.Lines(a.body) {
-		if rest, ok := strings.CutPrefix(line, name+" "); ok {
-			return strconv.ParseFloat(strings.TrimSpace(rest), 64)
-		}
-	}
-	return 0, fmt.Errorf("no %s in /metrics", name)
+	v.T.Helper()
+	harness.Must(v.T, os.WriteFile(fmt.Sprintf("/proc/%d/clear_refs", v.PID()), []byte("5"), 0))
 }
 
 // honestClient repeatedly writes and reads one key over one connection, with pauses, and records the latencies.
 type honestClient struct {
-	target    *victim
-	client    *http.Client
+	target    *harness.Process
 	latencies []time.Duration
 	errors    map[string]int // number of requests by error
 }
 
 func newHonestClient(v *victim) *honestClient {
 	client := &http.Client{Timeout: 10 * time.Second, Transport: &http.Transport{MaxIdleConnsPerHost: 1}}
-	return &honestClient{target: v, client: client, errors: map[string]int{}}
+	return &honestClient{target: &harness.Process{URL: v.URL, HTTP: client}, errors: map[string]int{}}
 }
 
 // run sends requests for the time d, and returns the 99th percentile of the latency.
@@ -144,23 +104,14 @@ func (h *honestClient) run(d time.Duration) time.Duration {
 }
 
 func (h *honestClient) call(method, value string) error {
-	req, err := http.NewRequest(method, h.target.url+"/honest", strings.NewReader(value))
-	if err != nil {
-		return err
-	}
-	resp, err := h.client.Do(req)
-	if err != nil {
-		return err
-	}
-	defer resp.Body.Close()
-	body, err := io.ReadAll(resp.Body)
+	a, err := h.target.Try(method, "/honest", value)
 	switch {
 	case err != nil:
 		return err
-	case resp.StatusCode/100 != 2:
-		return fmt.Errorf("%s: %d", method, resp.StatusCode)
-	case method == http.MethodGet && string(body) != value:
-		return fmt.Errorf("read %q after writing %q", body, value)
+	case a.Status/100 != 2:
+		return fmt.Errorf("%s: %d", method, a.Status)
+	case method == http.MethodGet && a.Body != value:
+		return fmt.Errorf("read %q after writing %q", a.Body, value)
 	}
 	return nil
 }
@@ -171,14 +122,13 @@ type attack struct {
 	conns        int    // with -overload.full
 	bytesPerConn int64  // memory that each connection may cost
 	bytesShared  int64  // memory that the attack may cost in addition
-	wantStatus   string // a status that at least one attacker must get; empty: any
+	wantStatus   string // a status that at least one attacker must get, unless it is empty
 	allow429     bool   // honest clients may get 429
 	run          func(a *attackers)
 }
 
 // attackers are the clients of one attack. They run until ctx is done.
 type attackers struct {
-	t     *testing.T
 	v     *victim
 	n     int
 	ctx   context.Context
@@ -211,7 +161,7 @@ func (a *attackers) each(f func(i int, c net.Conn) error) {
 		a.wg.Go(func() {
 			begun := false
 			for a.ctx.Err() == nil {
-				c, err := (&net.Dialer{}).DialContext(a.ctx, "tcp", a.v.addr)
+				c, err := (&net.Dialer{}).DialContext(a.ctx, "tcp", harness.Address(a.v.URL))
 				if err != nil {
 					a.countResult("dial: " + errorKind(err))
 				} else {
@@ -252,10 +202,8 @@ func errorKind(err error) string {
 
 // pause waits for d, or until the attack ends.
 func (a *attackers) pause(d time.Duration) {
-	t := time.NewTimer(d)
-	defer t.Stop()
 	select {
-	case <-t.C:
+	case <-time.After(d):
 	case <-a.ctx.Done():
 	}
 }
@@ -394,7 +342,7 @@ func attacks() []attack {
 			})
 			a.wg.Go(func() { // writes the events for the watchers
 				for i := 0; a.ctx.Err() == nil; i++ {
-					if _, err := a.v.try(http.MethodPut, "/big"+strconv.Itoa(i%8), large); err != nil {
+					if _, err := a.v.Try(http.MethodPut, "/big"+strconv.Itoa(i%8), large); err != nil {
 						a.countResult(errorKind(err))
 					}
 				}
@@ -418,7 +366,7 @@ func attacks() []attack {
 						a.ready.Add(1)
 						for a.ctx.Err() == nil {
 							r, w := io.Pipe()
-							req, err := http.NewRequestWithContext(a.ctx, http.MethodPut, a.v.url+"/v1/kv/h2?timeout=60s", r)
+							req, err := http.NewRequestWithContext(a.ctx, http.MethodPut, a.v.URL+"/v1/kv/h2?timeout=60s", r)
 							if err != nil {
 								panic(err)
 							}
@@ -466,35 +414,33 @@ func attacks() []attack {
 var forbiddenResults = []string{"500", "502", "429 without Retry-After"}
 
 // An honest client gets its responses during each attack, and the attack does not cost too much memory.
-func TestLongOverload(t *testing.T) {
+func TestOverload(t *testing.T) {
 	t.Parallel()
 	conns := scale(t, 16000)
 	inFlight := max(conns/31, 16)
-	v := newVictim(t, "--max-in-flight", strconv.Itoa(inFlight))
+	s := harness.StartCluster(t, 1, "--log-level", "warn", "--allowed-hosts", "x", "--max-in-flight", strconv.Itoa(inFlight))
+	v := &victim{s.Procs[1]}
 	h := newHonestClient(v)
 	lasts := 200 * time.Millisecond
 	if *overloadFull {
 		lasts = 8 * time.Second
 	}
-	v.want(204, http.MethodPut, "/large-value", strings.Repeat("v", 64<<10))
+	v.Want(204, http.MethodPut, "/large-value", strings.Repeat("v", 64<<10))
 	h.run(lasts / 2)
 	calm := h.run(lasts)
-	goroutines, err := v.metric("go_goroutines")
-	if err != nil {
-		t.Fatal(err)
-	}
+	goroutines := v.Metric("go_goroutines")
 	base := v.rss()
 	t.Logf("before: p99 %v, %d MiB, %.0f goroutines; --max-in-flight %d", calm, base>>20, goroutines, inFlight)
 	for _, x := range attacks() {
 		t.Run(x.name, func(t *testing.T) {
 			ctx, end := context.WithCancel(context.Background())
-			a := &attackers{t: t, v: v, n: scale(t, x.conns), ctx: ctx}
+			a := &attackers{v: v, n: scale(t, x.conns), ctx: ctx}
 			a.mu.seen = map[string]int{}
 			defer func() { end(); a.wg.Wait() }()
 			v.resetPeak()
 			before := v.rss()
 			x.run(a)
-			waitFor(t, "all attackers to start", func() bool { return a.ready.Load() >= int64(a.n) })
+			poll.Until(t, "all attackers to start", func() bool { return a.ready.Load() >= int64(a.n) })
 			h.run(lasts / 3)
 			p99 := h.run(lasts)
 			failed := 0
@@ -504,7 +450,7 @@ func TestLongOverload(t *testing.T) {
 				}
 			}
 			if x.wantStatus != "" {
-				waitFor(t, "an attacker to get "+x.wantStatus, func() bool {
+				poll.Until(t, "an attacker to get "+x.wantStatus, func() bool {
 					return a.resultCount(x.wantStatus)+a.resultCount(x.wantStatus+", Retry-After") > 0
 				})
 			}
@@ -532,31 +478,25 @@ func TestLongOverload(t *testing.T) {
 					t.Errorf("%d attackers got %s", n, what)
 				}
 			}
-			waitFor(t, "the goroutines of the attack to end", func() bool {
-				now, err := v.metric("go_goroutines")
-				return err == nil && now <= goroutines+8
-			})
+			poll.Until(t, "the goroutines of the attack to end", func() bool { return v.Metric("go_goroutines") <= goroutines+8 })
 		})
-		if !v.running() {
-			t.Fatalf("the process exited with code %d", v.wait())
+		if !v.Running() {
+			t.Fatalf("the process exited with code %d", v.Wait())
 		}
 	}
 }
 
 // Clients cannot use up the descriptors that the log, snapshots and peers need.
-func TestLongDescriptors(t *testing.T) {
+func TestDescriptors(t *testing.T) {
 	const limit = 256
-	s := newCluster(t, 1, 0)
-	args := append(s.args(1), "--snapshot-entries", "20", "--log-level", "warn")
-	p := launchLimited(t, s.dir, limit, args...)
-	p.url = fmt.Sprintf("http://127.0.0.1:%d", s.ports[0])
-	s.nodes[1] = p
-	p.ready()
-	v := &victim{p, fmt.Sprintf("127.0.0.1:%d", s.ports[0])}
+	s := harness.NewCluster(t, 1)
+	p := s.SpawnInShell(1, fmt.Sprintf(`ulimit -n %d && exec "$@"`, limit), "--snapshot-entries", "20", "--log-level", "warn")
+	p.WaitReady()
+	v := &victim{p}
 	h := newHonestClient(v)
 	h.run(100 * time.Millisecond) // opens its connection
 	ctx, end := context.WithCancel(context.Background())
-	a := &attackers{t: t, v: v, n: 2 * limit, ctx: ctx}
+	a := &attackers{v: v, n: 2 * limit, ctx: ctx}
 	a.mu.seen = map[string]int{}
 	a.each(func(i int, c net.Conn) error {
 		if _, err := io.WriteString(c, "GET /honest?consistency=stale HTTP/1.1\r\nHost: x\r\n\r\n"); err != nil {
@@ -566,22 +506,20 @@ func TestLongDescriptors(t *testing.T) {
 		return err
 	})
 	defer func() { end(); a.wg.Wait() }()
-	waitFor(t, "the attackers", func() bool { return a.ready.Load() == int64(a.n) })
+	poll.Until(t, "the attackers", func() bool { return a.ready.Load() == int64(a.n) })
 	open := func() int {
-		fds, err := os.ReadDir(fmt.Sprintf("/proc/%d/fd", p.cmd.Process.Pid))
-		if err != nil {
-			t.Fatal(err)
-		}
+		fds, err := os.ReadDir(fmt.Sprintf("/proc/%d/fd", p.PID()))
+		harness.Must(t, err)
 		return len(fds)
 	}
-	waitFor(t, "the client connections to be in use", func() bool { return open() > limit/3 })
+	poll.Until(t, "the client connections to be in use", func() bool { return open() > limit/3 })
 	// During the attack, write more than one segment of the log, and snapshots.
 	large := strings.Repeat("x", mib)
 	for i := range 70 {
-		waitFor(t, fmt.Sprintf("write %d", i), func() bool {
-			a, err := p.try(http.MethodPut, "/large"+strconv.Itoa(i%3), large)
-			if err == nil && a.status != http.StatusNoContent {
-				t.Fatalf("write %d: %d", i, a.status)
+		poll.Until(t, fmt.Sprintf("write %d", i), func() bool {
+			a, err := p.Try(http.MethodPut, "/large"+strconv.Itoa(i%3), large)
+			if err == nil && a.Status != http.StatusNoContent {
+				t.Fatalf("write %d: %d", i, a.Status)
 			}
 			return err == nil // otherwise this idle connection was closed for a new one: try again
 		})
@@ -590,16 +528,16 @@ func TestLongDescriptors(t *testing.T) {
 		t.Errorf("%d of %d descriptors are open", got, limit)
 	}
 	for dir, want := range map[string]int{"wal/*-*.wal": 2, "snap/*.snap.db": 2} {
-		if files, err := filepath.Glob(filepath.Join(s.data(1), dir)); err != nil || len(files) < want {
+		if files, err := filepath.Glob(filepath.Join(s.DataDir(1), dir)); err != nil || len(files) < want {
 			t.Errorf("%s: %v %v", dir, files, err)
 		}
 	}
 	end()
 	a.wg.Wait()
-	p.get("large0", large)
-	log := p.stderr.String()
+	p.Get("large0", large)
+	log := p.Stderr()
 	if strings.Contains(log, "too many open files") || !strings.Contains(log, "fewer client connections") {
 		t.Errorf("unexpected log:\n%s", log)
 	}
-	p.stop()
+	p.Stop()
 }

@@ -1,6 +1,6 @@
-//go:build linux
+//go:build long && linux
 
-package tests
+package stress
 
 import (
 	"cmp"
@@ -18,6 +18,9 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"pontoon/pontoontest"
+	"pontoon/tests/internal/harness"
 )
 
 // The soak test runs one cluster after another (soakcluster_test.go), with rounds of faults (soakfaults_test.go). This
@@ -44,9 +47,9 @@ func TestSoak(t *testing.T) {
 		return
 	}
 	dir, err := filepath.Abs(*soakDir)
-	must(t, errors.Join(err, os.MkdirAll(dir, 0o700)))
+	harness.Must(t, errors.Join(err, os.MkdirAll(dir, 0o700)))
 	log, err := os.OpenFile(filepath.Join(dir, "soak.log"), os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o600)
-	must(t, err)
+	harness.Must(t, err)
 	defer log.Close()
 	if err := syscall.Flock(int(log.Fd()), syscall.LOCK_EX|syscall.LOCK_NB); err != nil {
 		t.Fatalf("another run is using %s: %v", dir, err)
@@ -69,9 +72,9 @@ func TestSoak(t *testing.T) {
 
 // prepareSoak builds the programs for a new run. After that, the run does not need the source.
 func prepareSoak(t *testing.T, dir string) {
-	runTool(t, "cp", editedProgram(t, adjustableClock(t)), filepath.Join(dir, "pontoon"))
-	runTool(t, "cp", oldProgram(t), filepath.Join(dir, "pontoon-old"))
-	version := strings.TrimSpace(runTool(t, "git", "describe", "--always", "--dirty"))
+	harness.RunTool(t, "cp", harness.EditedBinary(t, adjustableClock(t)), filepath.Join(dir, "pontoon"))
+	harness.RunTool(t, "cp", harness.OldBinary(t), filepath.Join(dir, "pontoon-old"))
+	version := strings.TrimSpace(harness.RunTool(t, "git", "describe", "--always", "--dirty"))
 	soakProgress{Version: version, Seed: cmp.Or(*chaosSeed, rand.Uint64())}.save(t, dir)
 }
 
@@ -84,19 +87,19 @@ func runSoakCluster(dir string, log io.Writer) error {
 	}
 	cmd := exec.Command("/proc/self/exe", "-test.v", "-test.run=^TestSoak$",
 		"-soak.child", "-soak.dir", dir, "-soak.duration", soakDuration.String())
-	attr, out := launchAttr, io.MultiWriter(log, os.Stdout)
-	attr.Cloneflags = syscall.CLONE_NEWNET
-	cmd.SysProcAttr, cmd.Stdout, cmd.Stderr = &attr, out, out
-	cmd.Dir, cmd.Env = work, append(os.Environ(), "TMPDIR="+work)
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGKILL, Cloneflags: syscall.CLONE_NEWNET}
+	out := io.MultiWriter(log, os.Stdout)
+	cmd.Stdout, cmd.Stderr = out, out
+	cmd.Dir, cmd.Env = work, append(os.Environ(), "TMPDIR="+work, pontoontest.BinaryVariable+"="+filepath.Join(dir, "pontoon"))
 	return cmd.Run()
 }
 
 // archiveSoak packs the directory and this test program, and returns the path of the archive.
 func archiveSoak(t *testing.T, dir string) string {
-	runTool(t, "cp", fmt.Sprintf("/proc/%d/exe", os.Getpid()), filepath.Join(dir, "soak.tmp"))
-	must(t, os.Rename(filepath.Join(dir, "soak.tmp"), filepath.Join(dir, "soak.test"))) // which may be running
+	harness.RunTool(t, "cp", fmt.Sprintf("/proc/%d/exe", os.Getpid()), filepath.Join(dir, "soak.tmp"))
+	harness.Must(t, os.Rename(filepath.Join(dir, "soak.tmp"), filepath.Join(dir, "soak.test"))) // which may be running
 	archive := dir + time.Now().UTC().Format("-20060102-150405.tar.gz")
-	runTool(t, "tar", "--sparse", "-czf", archive, "-C", filepath.Dir(dir), filepath.Base(dir))
+	harness.RunTool(t, "tar", "--sparse", "-czf", archive, "-C", filepath.Dir(dir), filepath.Base(dir))
 	return archive
 }
 
@@ -115,22 +118,22 @@ func (p soakProgress) String() string {
 }
 
 func loadProgress(t *testing.T, dir string) (p soakProgress) {
-	must(t, json.Unmarshal([]byte(docPage(t, filepath.Join(dir, "progress.json"))), &p))
+	harness.Must(t, json.Unmarshal([]byte(harness.ReadFile(t, filepath.Join(dir, "progress.json"))), &p))
 	return p
 }
 
 func (p soakProgress) save(t *testing.T, dir string) {
 	f, err := os.Create(filepath.Join(dir, "progress.tmp"))
-	must(t, err)
-	must(t, errors.Join(json.NewEncoder(f).Encode(p), f.Sync(), f.Close()))
-	must(t, os.Rename(f.Name(), filepath.Join(dir, "progress.json")))
+	harness.Must(t, err)
+	harness.Must(t, errors.Join(json.NewEncoder(f).Encode(p), f.Sync(), f.Close()))
+	harness.Must(t, os.Rename(f.Name(), filepath.Join(dir, "progress.json")))
 }
 
 // adjustableClock returns an edit of Go's time.Now, which adds the hours in the first byte of the file $SOAK_CLOCK to
 // the wall clock. Linux has only one wall clock for all processes, and libfaketime does not affect Go programs.
-func adjustableClock(t *testing.T) edit {
-	file := filepath.Join(strings.TrimSpace(runTool(t, "go", "env", "GOROOT")), "src/time/time.go")
-	return edit{file, `(?s)\nimport \((.*)(\nfunc Now\(\) Time \{\n[^\n]*)`, `
+func adjustableClock(t *testing.T) harness.Edit {
+	file := filepath.Join(strings.TrimSpace(harness.RunTool(t, "go", "env", "GOROOT")), "src/time/time.go")
+	return harness.Edit{File: file, Before: `(?s)\nimport \((.*)(\nfunc Now\(\) Time \{\n[^\n]*)`, After: `
 import ("syscall"${1}
 var wrongHours = func() []byte {
 	name, _ := syscall.Getenv("SOAK_CLOCK")

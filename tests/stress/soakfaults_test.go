@@ -1,6 +1,6 @@
-//go:build linux
+//go:build long && linux
 
-package tests
+package stress
 
 import (
 	"encoding/json"
@@ -18,6 +18,9 @@ import (
 
 	"pontoon/api"
 	"pontoon/client"
+	"pontoon/internal/testing/poll"
+	"pontoon/pontoontest"
+	"pontoon/tests/internal/harness"
 )
 
 // soakFaults are like the faults of TestProcessChaos, but never kill the survivor, and allow elections at any time.
@@ -25,7 +28,7 @@ var soakFaults = map[string]func(*soak){
 	"kill the leader":             func(s *soak) { s.kill(s.lead(2 + s.r.IntN(2))) },
 	"kill a member":               func(s *soak) { s.kill(2 + s.r.IntN(2)) },
 	"kill a majority":             func(s *soak) { s.kill(2, 3) },
-	"freeze the leader":           func(s *soak) { s.freeze(s.leader()) },
+	"freeze the leader":           func(s *soak) { s.freeze(s.Leader()) },
 	"freeze a follower":           func(s *soak) { s.freeze(s.follower()) },
 	"the leader receives nothing": (*soak).deafLeader,
 	"the leader sends nothing":    (*soak).muteLeader,
@@ -45,11 +48,11 @@ func (s *soak) injectFaults() {
 	s.injectFault()
 	attack.Wait()
 
-	id, delay := pick(s.r, s.ids()), 10+s.r.IntN(300) // ms; much slower disks need a longer election timeout
+	id, delay := pick(s.r, s.IDs()), 10+s.r.IntN(300) // ms; much slower disks need a longer election timeout
 	s.announce(fmt.Sprintf("syncs of member %d take %d ms", id, delay))
-	slow := s.nodes[id].inject("-e", "trace=fsync,fdatasync",
+	slow := inject(s.Procs[id], "-e", "trace=fsync,fdatasync",
 		"-e", fmt.Sprint("inject=fsync,fdatasync:delay_enter=", delay*1000))
-	waitFor(s.t, "a slow sync", func() bool { return len(slow.injected()) > 0 })
+	poll.Until(s.T, "a slow sync", func() bool { return len(slow.injected()) > 0 })
 	s.injectFault()
 	slow.stop()
 
@@ -65,12 +68,12 @@ func (s *soak) watch() (finish func()) {
 	var next atomic.Int64
 	next.Store(s.put("watch", "start", 0))
 	go func() {
-		for change, err := range s.admin.Watch(s.t.Context(), client.Range{}, &client.WatchOptions{From: next.Load()}) {
-			if s.t.Context().Err() != nil {
+		for change, err := range s.admin.Watch(s.T.Context(), client.Range{}, &client.WatchOptions{From: next.Load()}) {
+			if s.T.Context().Err() != nil {
 				return
 			}
 			if want := next.Add(1) - 1; err != nil || change.Revision != want {
-				s.t.Errorf("the watch returned revision %d (%v), want %d", change.Revision, err, want)
+				s.T.Errorf("the watch returned revision %d (%v), want %d", change.Revision, err, want)
 				return
 			}
 			if string(change.Events[0].Entry.Value) == "end" {
@@ -80,32 +83,32 @@ func (s *soak) watch() (finish func()) {
 	}()
 	return func() {
 		end := s.put("watch", "end", 0)
-		waitFor(s.t, "the watch to catch up", func() bool { return next.Load() > end || s.t.Failed() })
+		poll.Until(s.T, "the watch to catch up", func() bool { return next.Load() > end || s.T.Failed() })
 	}
 }
 
 // injectFault makes a clock jump, and injects a random fault.
 func (s *soak) injectFault() {
 	// Certificates allow clocks to differ by less than two days.
-	id, hours := pick(s.r, s.ids()), s.r.IntN(47)-23
+	id, hours := pick(s.r, s.IDs()), s.r.IntN(47)-23
 	name := pick(s.r, slices.Sorted(maps.Keys(soakFaults)))
 	s.announce(fmt.Sprintf("set the clock of member %d to %+d h; %s", id, hours, name))
 	s.writeClock(id, hours)
-	date, err := http.ParseTime(s.insist(id, http.MethodGet, "/v1/status", "", http.StatusOK).header.Get("Date"))
+	date, err := http.ParseTime(s.insist(id, http.MethodGet, "/v1/status", "", http.StatusOK).Header.Get("Date"))
 	if err != nil || time.Until(date).Round(time.Hour) != time.Duration(hours)*time.Hour {
-		s.t.Fatalf("could not set the clock: member %d reports %v (%v)", id, date, err)
+		s.T.Fatalf("could not set the clock: member %d reports %v (%v)", id, date, err)
 	}
 	soakFaults[name](s)
 	s.waitUntilHealthy()
-	s.c.waitForWrites(30)
+	s.c.WaitForWrites(30)
 }
 
 // writeClock sets the offset of a machine's clock, and returns the file that contains it (see adjustableClock).
 func (s *soak) writeClock(machine, hours int) string {
 	f, err := os.OpenFile(fmt.Sprint("clock-", machine), os.O_WRONLY|os.O_CREATE, 0o600) // mapped: must not be truncated
-	must(s.t, err)
+	harness.Must(s.T, err)
 	_, err = f.Write([]byte{byte(hours)})
-	must(s.t, errors.Join(err, f.Close()))
+	harness.Must(s.T, errors.Join(err, f.Close()))
 	return f.Name()
 }
 
@@ -120,33 +123,32 @@ func (s *soak) nextAttack() func() {
 
 // upgrade moves all members to the current version, back to the old version, and forward again.
 func (s *soak) upgrade() {
-	before, err := s.nodes[survivor].status()
-	must(s.t, err)
+	before := s.Procs[survivor].Status()
 	move := func(binary string, flags ...string) {
 		s.announce(fmt.Sprintf("restart each member with %s %v", binary, flags))
-		s.binary = binary
-		for _, id := range s.ids() {
-			s.c.waitForWrites(20)
-			s.nodes[id].stop()
-			s.boot(id, flags...).ready()
+		s.Binary = binary
+		for _, id := range s.IDs() {
+			s.c.WaitForWrites(20)
+			s.Procs[id].Stop()
+			s.boot(id, flags...).WaitReady()
 		}
 	}
-	old := s.binary
-	move(program(s.t), "--max-level", fmt.Sprint(before.Level))
+	old := s.Binary
+	move(pontoontest.Binary(s.T), "--max-level", fmt.Sprint(before.Level))
 	move(old)
-	move(program(s.t))
+	move(pontoontest.Binary(s.T))
 }
 
 // kill kills members at the same time, and restarts them. If a majority is left, it must accept writes in between.
 func (s *soak) kill(ids ...int) {
 	for _, id := range ids {
-		s.nodes[id].signal(syscall.SIGKILL)
+		s.Procs[id].Signal(syscall.SIGKILL)
 	}
 	if len(ids) == 1 {
-		s.c.waitForWrites(30)
+		s.c.WaitForWrites(30)
 	}
 	for _, id := range ids {
-		s.nodes[id].wait()
+		s.Procs[id].Wait()
 		s.boot(id)
 	}
 }
@@ -159,37 +161,37 @@ func (s *soak) lead(id int) int {
 
 // addAndRemoveMember adds a member while another one is killed. The new member becomes the leader, and is removed.
 func (s *soak) addAndRemoveMember() {
-	id, peer := 10+s.r.IntN(1<<30), s.peers[spareMachine-1]
+	id, peer := 10+s.r.IntN(1<<30), s.Peer(spareMachine)
 	s.insist(survivor, http.MethodPost, "/v1/members", fmt.Sprintf(`{"id":%d,"peer_url":%q}`, id, peer),
 		http.StatusCreated, api.CodeMemberExists)
-	peers := fmt.Sprintf("1=%s,2=%s,3=%s,%d=%s", s.peers[0], s.peers[1], s.peers[2], id, peer)
+	peers := fmt.Sprintf("1=%s,2=%s,3=%s,%d=%s", s.Peer(1), s.Peer(2), s.Peer(3), id, peer)
 	p := s.boot(spareMachine, "--join", "--id", fmt.Sprint(id), "--cluster", peers, "--backup-dir=")
 	s.kill(2 + s.r.IntN(2))
-	p.ready()
+	p.WaitReady()
 	s.lead(id)
-	s.c.waitForWrites(30)
+	s.c.WaitForWrites(30)
 	s.insist(survivor, http.MethodDelete, fmt.Sprint("/v1/members/", id), "",
 		http.StatusNoContent, api.CodeMemberNotFound)
-	if code := p.wait(); code != 0 {
-		s.t.Fatalf("removed member %d: exit code %d", id, code)
+	if code := p.Wait(); code != 0 {
+		s.T.Fatalf("removed member %d: exit code %d", id, code)
 	}
-	delete(s.nodes, spareMachine)
-	s.deleteData(id)
+	delete(s.Procs, spareMachine)
+	s.DeleteData(id)
 }
 
 // insist repeats a request to a member until the response has the status, or the error code which shows that an
 // earlier attempt has taken effect.
-func (s *soak) insist(id int, method, target, body string, status int, done ...api.Code) (a reply) {
+func (s *soak) insist(id int, method, target, body string, status int, done ...api.Code) (a harness.Reply) {
 	logged := ""
-	waitFor(s.t, fmt.Sprintf("%s %s to return %v", method, target, status), func() bool {
+	poll.Until(s.T, fmt.Sprintf("%s %s to return %v", method, target, status), func() bool {
 		var err error
 		var e api.Error
-		a, err = s.nodes[id].send(s.t.Context(), method, target, body, "Accept", "application/json")
-		if a.status == status || json.Unmarshal([]byte(a.body), &e) == nil && slices.Contains(done, e.Code) {
+		a, err = s.Procs[id].Send(s.T.Context(), method, target, body, "Accept", "application/json")
+		if a.Status == status || json.Unmarshal([]byte(a.Body), &e) == nil && slices.Contains(done, e.Code) {
 			return true
 		}
-		if result := fmt.Sprintf("%d %s (%v)", a.status, e.Detail, err); result != logged {
-			s.t.Logf("  repeating %s %s: %s", method, target, result)
+		if result := fmt.Sprintf("%d %s (%v)", a.Status, e.Detail, err); result != logged {
+			s.T.Logf("  repeating %s %s: %s", method, target, result)
 			logged = result
 		}
 		return false

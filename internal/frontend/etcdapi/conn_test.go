@@ -12,6 +12,7 @@ import (
 
 	"pontoon/internal/data/kv"
 	"pontoon/internal/frontend/conns"
+	"pontoon/internal/testing/poll"
 )
 
 func http2Frame(kind, flags byte, stream uint32, payload string) string {
@@ -52,13 +53,13 @@ func TestUnfinishedCallsAreBounded(t *testing.T) {
 	half := "\x00\x00\x00\xff\xff" + strings.Repeat("x", 15<<10)
 	send(conns.HTTP2Preface + http2Frame(4, 0, 0, "") + http2Call(1, "/etcdserverpb.KV/Put", busy))
 	send(http2Frame(conns.FrameData, 0, 1, half))
-	n.until(t, "the memory is reserved", func() bool { return calls.Used() == callBytes+int64(len(half)) })
+	poll.Until(t, "the memory is reserved", func() bool { return calls.Used() == callBytes+int64(len(half)) })
 	send(http2Frame(conns.FrameReset, 0, 1, "\x00\x00\x00\x08"))
-	n.until(t, "the memory of a canceled call is released", func() bool { return calls.Used() == 0 })
+	poll.Until(t, "the memory of a canceled call is released", func() bool { return calls.Used() == 0 })
 	for stream := uint32(3); stream < 19; stream += 2 {
 		send(http2Call(stream, "/etcdserverpb.KV/Put", busy))
 	}
-	n.until(t, "half of the memory is reserved", func() bool { return calls.Used() == calls.Limit/2 })
+	poll.Until(t, "half of the memory is reserved", func() bool { return calls.Used() == calls.Limit/2 })
 	send(http2Call(19, "/etcdserverpb.KV/Put", busy))
 	if err := waitForEndOfCall(conn, 19); err != nil {
 		t.Errorf("a call beyond the token's share was not rejected: %v", err)
@@ -67,7 +68,7 @@ func TestUnfinishedCallsAreBounded(t *testing.T) {
 		t.Errorf("another token: %v", err)
 	}
 	conn.Close()
-	n.until(t, "the memory is released", func() bool { return calls.Used() == 0 })
+	poll.Until(t, "the memory is released", func() bool { return calls.Used() == 0 })
 }
 
 // waitForEndOfCall reads HTTP/2 frames until the server has sent the status of a call.

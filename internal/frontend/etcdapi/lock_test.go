@@ -12,6 +12,7 @@ import (
 	lpb "go.etcd.io/etcd/server/v3/etcdserver/api/v3lock/v3lockpb"
 
 	"pontoon/internal/data/kv"
+	"pontoon/internal/testing/poll"
 )
 
 // A lock has one holder. When it is released, the next one in the queue gets it.
@@ -27,7 +28,7 @@ func TestLockService(t *testing.T) {
 		_, body := n.post(t, "/v3/lock/lock", "{\"name\":`l`}")
 		second <- body
 	}()
-	n.until(t, "two who want it", func() bool { return n.Changes().Revision() == 3 })
+	poll.Until(t, "two who want it", func() bool { return n.Changes().Revision() == 3 })
 	select {
 	case body := <-second:
 		t.Fatal("two hold the lock: ", body)
@@ -39,8 +40,8 @@ func TestLockService(t *testing.T) {
 	if body := <-second; !strings.Contains(body, `"key":"`) {
 		t.Error(body)
 	}
-	n.until(t, "no calls of its own", func() bool { return n.server.selfCalls.Used.Load() == 0 })
-	n.until(t, "its own connections are closed", func() bool {
+	poll.Until(t, "no calls of its own", func() bool { return n.server.selfCalls.Used.Load() == 0 })
+	poll.Until(t, "its own connections are closed", func() bool {
 		n.server.conns.Lock()
 		defer n.server.conns.Unlock()
 		return len(n.server.conns.open) == 1 // the client's connection
@@ -91,12 +92,12 @@ func TestCanceledLock(t *testing.T) {
 		_, err := locks.Lock(ctx, &lpb.LockRequest{Name: []byte("l")})
 		done <- err
 	}()
-	n.until(t, "two who want it", func() bool { return n.Changes().Revision() == 3 })
+	poll.Until(t, "two who want it", func() bool { return n.Changes().Revision() == 3 })
 	giveUp()
 	if err := <-done; err == nil {
 		t.Error("two hold the lock")
 	}
-	n.until(t, "one who wants it", func() bool { return n.Clone().Len() == 1 })
+	poll.Until(t, "one who wants it", func() bool { return n.Clone().Len() == 1 })
 }
 
 func TestElectionService(t *testing.T) {

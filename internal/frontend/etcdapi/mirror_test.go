@@ -22,6 +22,7 @@ import (
 	"pontoon/internal/cli/mirror"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/frontend"
+	"pontoon/internal/testing/poll"
 )
 
 // These tests also cover package mirror, which needs two servers. tests/etcd/programs runs it with etcd.
@@ -192,7 +193,7 @@ func TestMirrorLeases(t *testing.T) {
 		kv.Command{Op: kv.OpRevoke, Lease: 2},  // this creates no revision
 		grantCommand(3, 2600*time.Millisecond)) // neither does this
 	finish := m.start()
-	m.source.until(t, "the second renewal of the short lease", func() bool { return m.target.renewals.Load() > 2 })
+	poll.Until(t, "the second renewal of the short lease", func() bool { return m.target.renewals.Load() > 2 })
 	m.wantEqual(finish())
 
 	m.do(m.source, kv.Command{Op: kv.OpKeepAlive, Lease: 3, TTL: time.Minute})
@@ -209,10 +210,10 @@ func TestMirrorKeepsRunning(t *testing.T) {
 	var reads atomic.Int64 // the mirror reads the target's revision at each tick
 	m.target.onRead = func(frontend.ReadOptions) { reads.Add(1) }
 	finish := m.start()
-	m.source.until(t, "the lease ends", func() bool { return m.target.Clone().Leases() == 0 })
-	m.source.until(t, "the mirror has been idle for 100 ticks", func() bool { return reads.Load() > 100 })
+	poll.Until(t, "the lease ends", func() bool { return m.target.Clone().Leases() == 0 })
+	poll.Until(t, "the mirror has been idle for 100 ticks", func() bool { return reads.Load() > 100 })
 	m.source.put(t, "a", "")
-	m.source.until(t, "a later change is copied", func() bool { return m.target.txns.Load() > 0 })
+	poll.Until(t, "a later change is copied", func() bool { return m.target.txns.Load() > 0 })
 	m.wantEqual(finish())
 }
 
@@ -232,7 +233,7 @@ func TestMirrorReportsFailedRenewals(t *testing.T) {
 	m.both(grantCommand(1, time.Hour))
 	m.target.failures = 3
 	finish := m.start()
-	m.source.until(t, "a successful renewal", func() bool { return m.target.renewals.Load() > m.target.failures })
+	poll.Until(t, "a successful renewal", func() bool { return m.target.renewals.Load() > m.target.failures })
 	m.wantEqual(finish())
 	if n := strings.Count(m.progress.String(), "could not renew"); n != 1 {
 		t.Errorf("%d warnings, want 1:\n%s", n, &m.progress)
@@ -326,7 +327,7 @@ func TestMirrorConnections(t *testing.T) {
 		e.Addresses = append([]string{"127.0.0.1:0"}, e.Addresses...) // a member that is down
 	}
 	finish := m.start()
-	m.source.until(t, "the first write", func() bool { return m.target.txns.Load() > 0 })
+	poll.Until(t, "the first write", func() bool { return m.target.txns.Load() > 0 })
 	m.wantEqual(finish())
 }
 
@@ -342,7 +343,7 @@ func TestMirrorLoginExpires(t *testing.T) {
 	}
 	m.source.put(t, "a", "1")
 	finish := m.start()
-	m.source.until(t, "the second attempt", func() bool { return m.target.txns.Load() > 1 })
+	poll.Until(t, "the second attempt", func() bool { return m.target.txns.Load() > 1 })
 	m.wantEqual(finish())
 }
 

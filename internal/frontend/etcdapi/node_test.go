@@ -180,19 +180,6 @@ func (n *testNode) startAs(t testing.TB, node Node) {
 	})
 }
 
-// until waits until ok returns true.
-func (n *testNode) until(t testing.TB, what string, ok func() bool) {
-	t.Helper()
-	limit := time.After(time.Minute)
-	for !ok() {
-		select {
-		case <-time.After(time.Millisecond):
-		case <-limit:
-			t.Fatalf("not in time: %s", what)
-		}
-	}
-}
-
 // dial returns a client of the node, with the given additional configuration.
 func (n *testNode) dial(t testing.TB, c clientv3.Config) *clientv3.Client {
 	t.Helper()

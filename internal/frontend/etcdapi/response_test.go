@@ -20,6 +20,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"pontoon/internal/frontend/access"
+	"pontoon/internal/testing/poll"
 )
 
 // Clients that do not read cannot exhaust the memory for responses, and others are served nevertheless.
@@ -74,7 +75,7 @@ func TestUnreadResponses(t *testing.T) {
 			}
 			leave()
 			conn.Close()
-			n.until(t, "the memory is released", func() bool { return budget.Used() == 0 })
+			poll.Until(t, "the memory is released", func() bool { return budget.Used() == 0 })
 			_ = calls
 		})
 	}
@@ -91,7 +92,7 @@ func TestWaitingWatches(t *testing.T) {
 	for range watches {
 		n.watch(t).create(&pb.WatchCreateRequest{Key: []byte("k"), StartRevision: 1})
 	}
-	n.until(t, "all watches wait", func() bool { return n.server.waiting.Used.Load() == watches })
+	poll.Until(t, "all watches wait", func() bool { return n.server.waiting.Used.Load() == watches })
 	if grown := heapSize() - before; grown > watches*size/2 {
 		t.Errorf("%d watches that wait for memory use %d bytes", watches, grown)
 	}
@@ -131,7 +132,7 @@ func TestTxnMemory(t *testing.T) {
 		if _, err := c.Txn(t.Context()).Then(ops...).Commit(); err != nil || reserved.Load() < 1<<20 {
 			t.Errorf("%s: reserved %d bytes: %v", name, reserved.Load(), err)
 		}
-		n.until(t, "the memory is released", func() bool { return budget.Used() == 0 })
+		poll.Until(t, "the memory is released", func() bool { return budget.Used() == 0 })
 	}
 	if _, err := c.Txn(t.Context()).Then(keep...).Commit(); !errors.Is(err, rpctypes.ErrRequestTooLarge) {
 		t.Errorf("5 MiB of kept values: %v", err)

@@ -22,6 +22,7 @@ import (
 	"pontoon/internal/base/errs"
 	"pontoon/internal/data/etcdsnap"
 	"pontoon/internal/data/kv"
+	"pontoon/internal/testing/poll"
 )
 
 // A token that can read all keys can create a snapshot, which contains no tokens.
@@ -52,7 +53,7 @@ func TestSnapshot(t *testing.T) {
 	if e, _ := s.Get("a"); s.Len() != 2 || s.Revision() != 4 || string(e.Value) != "2" {
 		t.Errorf("%d keys at revision %d, %+v", s.Len(), s.Revision(), e)
 	}
-	n.until(t, "the temporary file is deleted", func() bool {
+	poll.Until(t, "the temporary file is deleted", func() bool {
 		files, err := os.ReadDir(n.disk.dir)
 		return err == nil && len(files) == 0
 	})
@@ -85,7 +86,7 @@ func TestSnapshotStuck(t *testing.T) {
 	if _, err := stream.Recv(); err != nil && status.Code(err) != codes.Unavailable { // the connection may already be closed
 		t.Fatal(err)
 	}
-	n.until(t, "another snapshot can be created", n.server.snapshot.TryLock)
+	poll.Until(t, "another snapshot can be created", n.server.snapshot.TryLock)
 	n.server.snapshot.Unlock()
 }
 

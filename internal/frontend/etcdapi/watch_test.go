@@ -19,6 +19,7 @@ import (
 
 	"pontoon/internal/data/kv"
 	"pontoon/internal/data/watch"
+	"pontoon/internal/testing/poll"
 )
 
 // rawWatch is a stream without the logic of etcd's client.
@@ -321,9 +322,9 @@ func TestClientsThatDoNotRead(t *testing.T) {
 	if err := deaf.Close(); err != nil {
 		t.Fatal(err)
 	}
-	n.until(t, "the watch of who has left ends", func() bool { return n.Hub.Len() == 1 })
+	poll.Until(t, "the watch of who has left ends", func() bool { return n.Hub.Len() == 1 })
 	memory := &n.server.limits.Memory.Streams
-	n.until(t, "only the memory of the other watch is reserved", func() bool { return memory.Used() == watchBytes+int64(len("k")) })
+	poll.Until(t, "only the memory of the other watch is reserved", func() bool { return memory.Used() == watchBytes+int64(len("k")) })
 }
 
 // Large responses that clients do not read must not exhaust the memory.
@@ -342,7 +343,7 @@ func TestLargeResponses(t *testing.T) {
 		}
 	}
 	responses := &n.server.limits.Memory.Responses
-	n.until(t, "all is taken", func() bool { return responses.Used() == 0 })
+	poll.Until(t, "all is taken", func() bool { return responses.Used() == 0 })
 	responses.Force("", responses.Limit-1<<20)
 	if _, err := c.Get(t.Context(), "k", clientv3.WithPrefix()); !errors.Is(err, rpctypes.ErrTooManyRequests) {
 		t.Errorf("without room: %v", err)
@@ -358,7 +359,7 @@ func TestCompactionBeforeFirstRevision(t *testing.T) {
 	w := n.watch(t)
 	w.create(&pb.WatchCreateRequest{Key: []byte("a"), StartRevision: 9, ProgressNotify: true})
 	w.want("0@1 created")
-	n.until(t, "the watch has subscribed", func() bool { return n.Hub.Len() == 1 })
+	poll.Until(t, "the watch has subscribed", func() bool { return n.Hub.Len() == 1 })
 	n.put(t, "a", "2", "a", "3")
 	n.do(t, kv.Command{Op: kv.OpCompact, Revision: 3})
 	w.progress() // sends everything that is pending before the next request is handled

@@ -26,6 +26,7 @@ import (
 	"pontoon/api"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/frontend/access"
+	"pontoon/internal/testing/poll"
 	"pontoon/internal/testing/rawhttp"
 )
 
@@ -334,7 +335,7 @@ func TestBusyTokenLeavesSlots(t *testing.T) {
 			if got := rawhttp.Exchange(t, addr, x.method, x.target, who+x.head, body); got.Status != want {
 				t.Errorf("%s %s%s as %s: %d %s, want %d", x.method, x.target, x.head, who, got.Status, got.Body, want)
 			}
-			waitFor(t, "the slot of this request", func() bool { return x.slots.Used.Load() == int64(held) })
+			poll.Until(t, "the slot of this request", func() bool { return x.slots.Used.Load() == int64(held) })
 		}
 		for range held {
 			x.slots.Release(app.Holder)
@@ -368,9 +369,9 @@ func TestUnknownTokensAreLimited(t *testing.T) {
 	for range access.MaxLookups / 2 {
 		guess("10.0.0.1")
 	}
-	waitFor(t, "guesses that are looked up", func() bool { return waiting.Load() == access.MaxLookups/2 })
+	poll.Until(t, "guesses that are looked up", func() bool { return waiting.Load() == access.MaxLookups/2 })
 	guess("10.0.0.2") // one machine cannot use up the limit
-	waitFor(t, "the guess of another machine", func() bool { return waiting.Load() == access.MaxLookups/2+1 })
+	poll.Until(t, "the guess of another machine", func() bool { return waiting.Load() == access.MaxLookups/2+1 })
 	known, guessed := call("10.0.0.1", "ptn_app_s"), call("10.0.0.1", "ptn_app_guess")
 	if known != http.StatusOK || guessed != http.StatusTooManyRequests {
 		t.Errorf("while the limit of lookups is reached: a known token got %d, and an unknown one %d", known, guessed)

@@ -24,6 +24,7 @@ import (
 	"pontoon/internal/base/errs"
 	"pontoon/internal/frontend"
 	"pontoon/internal/frontend/conns"
+	"pontoon/internal/testing/poll"
 	"pontoon/internal/testing/rawhttp"
 )
 
@@ -134,7 +135,7 @@ func TestBodyBudget(t *testing.T) {
 		return c
 	}
 	first := slow("/v1/kv/a")
-	waitFor(t, "half of a body", func() bool { return bodies.Used() >= half-minBodyBuffer })
+	poll.Until(t, "half of a body", func() bool { return bodies.Used() >= half-minBodyBuffer })
 	if n := h.m.inFlight.Load(); n != 0 {
 		t.Errorf("a body that is being sent holds %d slots", n)
 	}
@@ -156,11 +157,11 @@ func TestBodyBudget(t *testing.T) {
 	if a := first.Response("PUT"); a.Status != 201 {
 		t.Errorf("the first body: %d", a.Status)
 	}
-	waitFor(t, "the room to be given back", func() bool { return bodies.Used() == 0 })
+	poll.Until(t, "the room to be given back", func() bool { return bodies.Used() == 0 })
 	if a := rawhttp.Exchange(t, addr, "PUT", "/large", "", strings.Repeat("x", 800000)); a.Status != 204 {
 		t.Errorf("afterwards: %d", a.Status)
 	}
-	waitFor(t, "the room to be given back", func() bool { return bodies.Used() == 0 && h.m.inFlight.Load() == 0 })
+	poll.Until(t, "the room to be given back", func() bool { return bodies.Used() == 0 && h.m.inFlight.Load() == 0 })
 }
 
 // HTTP/2 streams need no connection of their own, so the number of those whose bodies are being read is limited. HTTP/1

@@ -19,6 +19,7 @@ import (
 	"pontoon/api"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/frontend"
+	"pontoon/internal/testing/poll"
 	"pontoon/internal/testing/rawhttp"
 )
 
@@ -245,7 +246,7 @@ func TestAbortedExport(t *testing.T) {
 		resp.Body.Close()
 		client.CloseIdleConnections()
 	}
-	waitFor(t, "four responses that are counted as 500", func() bool { // they are counted after they were sent
+	poll.Until(t, "four responses that are counted as 500", func() bool { // they are counted after they were sent
 		return strings.Contains(metricsText(t, h), `pontoon_http_requests_total{code="500",route="/v1/kv"} 4`)
 	})
 }

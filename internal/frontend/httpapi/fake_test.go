@@ -249,19 +249,6 @@ func testLimits() frontend.Limits {
 		MaxExports: 4, MaxTxnBytes: 4 << 20, Memory: access.NewMemory(64 << 20)}
 }
 
-// waitFor waits until ok returns true.
-func waitFor(t *testing.T, what string, ok func() bool) {
-	t.Helper()
-	deadline := time.After(20 * time.Second)
-	for !ok() {
-		select {
-		case <-deadline:
-			t.Fatalf("timed out waiting for %s", what)
-		case <-time.After(time.Millisecond):
-		}
-	}
-}
-
 // testAPI is a handler with its backend and metrics.
 type testAPI struct {
 	http.Handler

@@ -23,6 +23,7 @@ import (
 	"pontoon/api"
 	"pontoon/internal/base/errs"
 	"pontoon/internal/data/kv"
+	"pontoon/internal/testing/poll"
 	"pontoon/internal/testing/rawhttp"
 )
 
@@ -344,7 +345,7 @@ func TestImportInOnePieceIsCounted(t *testing.T) {
 			t.Errorf("%d lines: %d, want %d; %s", n, a.Status, want, a.Body)
 		}
 	}
-	waitFor(t, "the memory to be released", func() bool { return l.Memory.Requests.Used() == 0 })
+	poll.Until(t, "the memory to be released", func() bool { return l.Memory.Requests.Used() == 0 })
 
 	secured, b := newSecured(t, zap.NewNop())
 	b.do(kv.Command{Op: kv.OpCreateToken, Token: &kv.Token{Name: "reader", Hash: sha256.Sum256([]byte("s")),

@@ -19,6 +19,7 @@ import (
 
 	"pontoon/internal/data/kv"
 	"pontoon/internal/frontend/conns"
+	"pontoon/internal/testing/poll"
 	"pontoon/internal/testing/rawhttp"
 )
 
@@ -317,7 +318,7 @@ func TestStreamsAreBounded(t *testing.T) {
 		t.Errorf("by HTTP/1.1: %d", got)
 	}
 	leave()
-	waitFor(t, "the streams to end", func() bool { return status(client, "/v1/kv/k") == 404 })
+	poll.Until(t, "the streams to end", func() bool { return status(client, "/v1/kv/k") == 404 })
 }
 
 // After a stream has ended in time, its deadline does not affect the next response on the connection.

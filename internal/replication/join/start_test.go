@@ -13,7 +13,6 @@ import (
 	"strings"
 	"sync"
 	"testing"
-	"time"
 
 	"go.uber.org/zap"
 	"go.uber.org/zap/zaptest/observer"
@@ -25,6 +24,7 @@ import (
 	"pontoon/internal/replication/storage"
 	"pontoon/internal/replication/transport"
 	"pontoon/internal/testing/disktest"
+	"pontoon/internal/testing/poll"
 )
 
 // site is a set of members that can be started and stopped. Each has its own data directory and
@@ -229,19 +229,14 @@ func (s *site) do(steps string) {
 
 func (s *site) until(what string, ok func() bool) {
 	s.t.Helper()
-	deadline, poll := time.After(time.Minute), time.NewTicker(time.Millisecond)
-	defer poll.Stop()
-	for !ok() {
-		select {
-		case <-poll.C:
-		case <-deadline:
-			for id, r := range s.runs {
-				cluster, reason := r.state()
+	defer func() { // also runs after a timeout
+		for id, r := range s.runs {
+			if cluster, reason := r.state(); s.t.Failed() {
 				s.t.Logf("member %d: cluster %x, %s", id, cluster, reason)
 			}
-			s.t.Fatal("timed out waiting for ", what)
 		}
-	}
+	}()
+	poll.Until(s.t, what, ok)
 }
 
 // Whatever the order of the starts and the lists, only one cluster uses a list, and it is the one

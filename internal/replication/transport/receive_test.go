@@ -26,6 +26,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"pontoon/internal/base/membership"
+	"pontoon/internal/testing/poll"
 )
 
 // These tests send requests to the peer port that no healthy member sends.
@@ -170,7 +171,7 @@ func TestConcurrentRequestsAreBounded(t *testing.T) {
 			bodies = append(bodies, w)
 		}
 		post := func() int { status, _ := e.post(t, x.path, bytes.NewReader(large)); return status }
-		until(t, "the limit of "+x.path, func() bool { return post() == http.StatusServiceUnavailable })
+		poll.Until(t, "the limit of "+x.path, func() bool { return post() == http.StatusServiceUnavailable })
 		small := &raftpb.Message{Type: raftpb.MsgHeartbeat.Enum(), From: new(uint64(2)), To: new(uint64(1))}
 		if status, text := e.post(t, "/raft", bytes.NewReader(marshal(t, small))); status != 204 {
 			t.Errorf("a small message meanwhile: %d %s", status, text)
@@ -364,7 +365,7 @@ func TestMessageOfMemberRemovedMeanwhile(t *testing.T) {
 	body, w := io.Pipe()
 	status := make(chan int)
 	go func() { code, _ := e.post(t, "/raft", body); status <- code }()
-	until(t, "the request to be accepted", func() bool {
+	poll.Until(t, "the request to be accepted", func() bool {
 		e.mu.RLock()
 		defer e.mu.RUnlock()
 		return e.mu.peers[2] != nil

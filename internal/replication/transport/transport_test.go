@@ -34,6 +34,7 @@ import (
 	"pontoon/internal/base/membership"
 	"pontoon/internal/base/secret"
 	"pontoon/internal/replication/messages"
+	"pontoon/internal/testing/poll"
 )
 
 // testNode records what it receives.
@@ -121,20 +122,6 @@ func (e *end) beat(to uint64) {
 	}})
 }
 
-func until(t *testing.T, what string, ok func() bool) {
-	t.Helper()
-	late := time.After(20 * time.Second)
-	poll := time.NewTicker(5 * time.Millisecond)
-	defer poll.Stop()
-	for !ok() {
-		select {
-		case <-poll.C:
-		case <-late:
-			t.Fatalf("timed out waiting for %s", what)
-		}
-	}
-}
-
 // request returns a request like those of the member with this ID. head contains additional headers.
 func (e *end) request(
 	t *testing.T, method, path string, id types.ID, head map[string]string, body io.Reader,
@@ -199,7 +186,7 @@ func TestMessagesArrive(t *testing.T) {
 	a, b := newEnd(t, 1), newEnd(t, 2)
 	a.AddPeer(2, []string{b.url})
 	b.AddPeer(1, []string{a.url})
-	until(t, "a message", func() bool { a.beat(2); return len(b.node.received) > 0 })
+	poll.Until(t, "a message", func() bool { a.beat(2); return len(b.node.received) > 0 })
 	if m := <-b.node.received; m.GetFrom() != 1 {
 		t.Errorf("the message is from member %d, want 1", m.GetFrom())
 	}
@@ -268,7 +255,7 @@ func TestResponsesToUnknownPeer(t *testing.T) {
 			}
 		}
 	}()
-	until(t, "a response on its connection", func() bool { e.beat(77); return len(got) > 0 })
+	poll.Until(t, "a response on its connection", func() bool { e.beat(77); return len(got) > 0 })
 	for id := range types.ID(2 * maxUnknownPeers) {
 		e.stream(t, 100+id, nil)
 	}
@@ -311,7 +298,7 @@ func TestReconnectToSilentPeer(t *testing.T) {
 	e, asked := newEnd(t, 1), make(chan string, 64)
 	e.AddPeer(2, []string{hung(t, asked)})
 	count := map[string]int{}
-	until(t, "new streams", func() bool {
+	poll.Until(t, "new streams", func() bool {
 		e.beat(2)
 		for len(asked) > 0 {
 			count[<-asked]++
@@ -372,7 +359,7 @@ func TestRemovalOfHungPeer(t *testing.T) {
 		_, err := io.ReadFull(stream.Body, make([]byte, 100)) // do not read the rest
 		begun <- err
 	}()
-	until(t, "the message on the stream", func() bool { // rafthttp uses the stream some time after its response
+	poll.Until(t, "the message on the stream", func() bool { // rafthttp uses the stream some time after its response
 		e.Send([]*raftpb.Message{large})
 		select {
 		case err := <-begun:
@@ -455,7 +442,7 @@ func TestOtherClusters(t *testing.T) {
 	core, logs := observer.New(zap.WarnLevel) // rafthttp logs a warning for streams
 	other.Log = zap.New(core)
 	other.AddPeer(member.ID, []string{member.url})
-	until(t, "a log message with a hint", func() bool {
+	poll.Until(t, "a log message with a hint", func() bool {
 		all := logs.FilterMessageSnippet("fix --cluster").All()
 		return len(all) > 0 && strings.Contains(fmt.Sprint(all[0].ContextMap()), member.url)
 	})
@@ -511,7 +498,7 @@ func TestMetricsOfRemovedPeers(t *testing.T) {
 		}
 		return false
 	}
-	until(t, "metrics of a peer", shown)
+	poll.Until(t, "metrics of a peer", shown)
 	a.node.table.Store(&membership.Table{ClusterID: 7, Removed: []uint64{0xb2}})
 	if shown() {
 		t.Error("the metrics of a removed peer are still shown")
@@ -569,7 +556,7 @@ func TestTLSErrorsAreExplained(t *testing.T) {
 			core, logs := observer.New(zap.InfoLevel)
 			e := newEndWith(t, 1, Config{Call: PeerClient{Identity: c.we}, Log: zap.New(core)})
 			e.AddPeer(2, []string{listenAs(t, c.they)})
-			until(t, c.want, func() bool {
+			poll.Until(t, c.want, func() bool {
 				e.beat(2)
 				return logs.Filter(func(l observer.LoggedEntry) bool {
 					return strings.Contains(fmt.Sprint(l.ContextMap()), c.want)

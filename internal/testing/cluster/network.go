@@ -6,7 +6,6 @@ import (
 	"context"
 	"errors"
 	"sync"
-	"testing"
 	"time"
 
 	"go.etcd.io/etcd/client/pkg/v3/types"
@@ -20,25 +19,6 @@ import (
 	"pontoon/internal/replication/messages"
 	"pontoon/internal/replication/transport"
 )
-
-// Timeout is how long a test waits for an event. An idle machine needs milliseconds, a busy one much longer.
-const Timeout = time.Minute
-
-// WaitFor returns when ok returns true. It is for conditions that no channel signals.
-func WaitFor(t testing.TB, what string, ok func() bool) {
-	t.Helper()
-	deadline := time.NewTimer(Timeout)
-	defer deadline.Stop()
-	poll := time.NewTicker(2 * time.Millisecond)
-	defer poll.Stop()
-	for !ok() {
-		select {
-		case <-poll.C:
-		case <-deadline.C:
-			t.Fatalf("timed out waiting for %s", what)
-		}
-	}
-}
 
 // Query is the type that Network gives to the requests of Ask and Change, so that a test can drop them. No member sends
 // a message of this type.

@@ -127,7 +127,7 @@ var mutants = []mutant{
 		name: "an isolated leader does not step down", file: "internal/replication/consensus/raft.go",
 		before: "		CheckQuorum:               true,",
 		after:  "		CheckQuorum:               false,",
-		test:   "TestProcessChaos", in: "./tests",
+		test:   "TestProcessChaos", in: "./tests/stress",
 	},
 	{
 		name: "a leader whose log entries are lost stays the leader", file: "internal/replication/consensus/stall.go",

@@ -28,7 +28,7 @@ import (
 //
 // Revisions in messages and responses are relative: firstRevision is the store's revision before the first request.
 type request struct {
-	method protoreflect.MethodDescriptor // nil: an HTTP request
+	method protoreflect.MethodDescriptor // nil for an HTTP request
 	msg    proto.Message
 	json   bool
 	http   []string // method, path, headers, body

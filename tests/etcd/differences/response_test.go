@@ -16,7 +16,7 @@ import (
 
 // response is a response in a form that can be compared.
 type response struct {
-	err    string   // empty: the request succeeded
+	err    string   // empty if the request succeeded
 	fields []string // such as kvs[0].version = "1"
 }
 

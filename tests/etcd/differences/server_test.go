@@ -25,6 +25,7 @@ import (
 	"google.golang.org/protobuf/types/dynamicpb"
 
 	"pontoon/tests/etcd/node"
+	"pontoon/tests/internal/harness"
 )
 
 // server is one of the two servers that are compared.
@@ -41,9 +42,7 @@ func connect(t *testing.T, network, addr string) *server {
 	conn, err := grpc.NewClient("passthrough:///localhost",
 		grpc.WithTransportCredentials(insecure.NewCredentials()),
 		grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) { return dial(ctx) }))
-	if err != nil {
-		t.Fatal(err)
-	}
+	harness.Must(t, err)
 	t.Cleanup(func() { conn.Close() })
 	web := &http.Transport{DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) { return dial(ctx) }}
 	t.Cleanup(web.CloseIdleConnections)
@@ -62,9 +61,7 @@ func startEtcd(t *testing.T) *server {
 	config.ListenPeerUrls, config.AdvertisePeerUrls = socket("peer"), socket("peer")
 	config.InitialCluster = config.InitialClusterFromName(config.Name)
 	etcd, err := embed.StartEtcd(config)
-	if err != nil {
-		t.Fatal(err)
-	}
+	harness.Must(t, err)
 	t.Cleanup(etcd.Close)
 	<-etcd.Server.ReadyNotify()
 	return connect(t, "unix", config.ListenClientUrls[0].Path)

@@ -17,7 +17,7 @@ import (
 
 // watches is the watch stream of a sequence.
 type watches struct {
-	stream  grpc.ClientStream // nil: not open
+	stream  grpc.ClientStream // nil unless it is open
 	cancel  context.CancelFunc
 	start   int64 // the highest start revision of all watches
 	markers int64 // number of watches that receive created

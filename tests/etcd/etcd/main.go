@@ -2,10 +2,12 @@
 package main
 
 import (
+	"context"
 	"fmt"
 	"log"
 	"net/url"
 	"os"
+	"os/exec"
 	"os/signal"
 	"path/filepath"
 	"strconv"
@@ -13,8 +15,6 @@ import (
 	"syscall"
 
 	"go.etcd.io/etcd/api/v3/version"
-
-	"pontoon/tests/etcd/node"
 )
 
 func main() {
@@ -22,24 +22,39 @@ func main() {
 		fmt.Println("etcd Version:", version.Version)
 		return
 	}
-	ended := make(chan os.Signal, 1)
-	signal.Notify(ended, syscall.SIGTERM, syscall.SIGINT)
 	self, err := os.Executable()
 	if err != nil {
 		log.Fatal(err)
 	}
-	os.Setenv(node.Program, filepath.Join(filepath.Dir(self), "pontoon")) // the tests do not pass it on
 	args, err := translate(parse(os.Args[1:]))
 	if err != nil {
 		log.Fatal(err)
 	}
-	member, err := node.Run(args...)
-	if err != nil {
-		log.Fatal(err)
+	ended, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM, syscall.SIGINT)
+	defer stop()
+	member := exec.CommandContext(ended, filepath.Join(filepath.Dir(self), "pontoon"), append(args, "--log-format", "json")...)
+	member.Env = []string{} // without PONTOON_ variables
+	member.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+	member.Stderr = &readiness{}
+	if err := member.Run(); ended.Err() == nil {
+		log.Fatalf("pontoon exited: %v\n%s", err, member.Stderr)
 	}
-	fmt.Println("ready to serve client requests") // the tests wait for this line
-	<-ended
-	member.Kill()
+}
+
+// readiness collects the member's log. When the member serves clients and has a leader, it prints the line that the tests
+// wait for.
+type readiness struct {
+	strings.Builder
+	printed bool
+}
+
+func (r *readiness) Write(b []byte) (int, error) {
+	r.Builder.Write(b)
+	if !r.printed && strings.Contains(r.String(), "serves clients") && strings.Contains(r.String(), "leader changed") {
+		fmt.Println("ready to serve client requests")
+		r.printed = true
+	}
+	return len(b), nil
 }
 
 // parse parses flags of the forms --name=value, --name value and --name.

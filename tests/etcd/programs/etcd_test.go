@@ -9,6 +9,9 @@ import (
 	"slices"
 	"strings"
 	"syscall"
+
+	"pontoon/pontoontest"
+	"pontoon/tests/internal/harness"
 )
 
 // The programs of etcd, which are tools in go.mod.
@@ -53,8 +56,8 @@ func (w *workspace) newEtcd(members int) *etcdCluster {
 	w.Helper()
 	e := &etcdCluster{workspace: w, root: w.TempDir(), members: make([]*exec.Cmd, members)}
 	for range members {
-		e.peers = append(e.peers, "https://"+free(w.T))
-		e.clients = append(e.clients, free(w.T))
+		e.peers = append(e.peers, "https://"+pontoontest.FreeAddress(w.T))
+		e.clients = append(e.clients, pontoontest.FreeAddress(w.T))
 	}
 	return e
 }
@@ -103,9 +106,7 @@ func (e *etcdCluster) replaceMember(i int) {
 		}
 	}
 	member("add", etcdName(i), "--peer-urls="+e.peers[i])
-	if err := os.RemoveAll(e.data(i)); err != nil {
-		e.Fatal(err)
-	}
+	harness.Must(e, os.RemoveAll(e.data(i)))
 	e.startMember(i, "--initial-cluster-state=existing")
 }
 

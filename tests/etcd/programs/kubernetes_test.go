@@ -13,6 +13,9 @@ import (
 	"sync/atomic"
 	"syscall"
 	"testing"
+
+	"pontoon/pontoontest"
+	"pontoon/tests/internal/harness"
 )
 
 // kubernetesPackage has all Kubernetes programs, including kubectl.
@@ -46,7 +49,7 @@ type kubernetes struct {
 // newKubernetes prepares an API server.
 func newKubernetes(w *workspace) *kubernetes {
 	w.Helper()
-	addr := free(w.T)
+	addr := pontoontest.FreeAddress(w.T)
 	transport := &http.Transport{TLSClientConfig: w.tls, MaxIdleConnsPerHost: writers}
 	k := &kubernetes{
 		workspace: w, addr: addr, url: "https://" + addr, kubectl: program(w.T, "kubectl", kubernetesPackage),
@@ -109,9 +112,7 @@ func TestKubernetes(t *testing.T) {
 	k.waitFor("the API server to compact", func() bool {
 		read := strings.NewReader(`{"key":"YQ==","revision":"2"}`)
 		resp, err := k.client.Post("https://"+c.etcd[0]+"/v3/kv/range", "application/json", read)
-		if err != nil {
-			t.Fatal(err)
-		}
+		harness.Must(t, err)
 		defer resp.Body.Close()
 		answer, err := io.ReadAll(resp.Body)
 		return err == nil && bytes.Contains(answer, []byte("required revision has been compacted"))
@@ -186,9 +187,7 @@ func (k *kubernetes) watch(from string, more func(name string) bool) string {
 	k.Helper()
 	const query = "?watch=true&fieldSelector=metadata.name!=kube-root-ca.crt&resourceVersion="
 	resp, err := k.client.Get(k.url + "/api/v1/namespaces/many/configmaps" + query + from)
-	if err != nil {
-		k.Fatal(err)
-	}
+	harness.Must(k, err)
 	defer resp.Body.Close()
 	for lines := json.NewDecoder(resp.Body); ; {
 		var event struct {

@@ -23,7 +23,8 @@ import (
 	"go.uber.org/zap"
 	"golang.org/x/sync/errgroup"
 
-	"pontoon/tests/etcd/node"
+	"pontoon/pontoontest"
+	"pontoon/tests/internal/harness"
 )
 
 // These tests follow docs/move-from-etcd.md: from etcd to Pontoon, and from there to a new etcd cluster.
@@ -66,7 +67,7 @@ func (w *workspace) startMirror(from, to side) mirror {
 			args = append(args, flag+rest)
 		}
 	}
-	return mirror{w, w.spawn(exec.Command(os.Getenv(node.Program), args...))}
+	return mirror{w, w.spawn(exec.Command(pontoontest.Binary(w), args...))}
 }
 
 // waitForOutput waits until the mirror has printed a text. The test fails if it prints an error instead.
@@ -110,9 +111,7 @@ func (w *workspace) saveSnapshot(s store) string {
 
 func (w *workspace) must(err error) {
 	w.Helper()
-	if err != nil {
-		w.Fatal(err)
-	}
+	harness.Must(w, err)
 }
 
 // A running Kubernetes cluster moves to Pontoon and back. Its controllers are not restarted: they work only if the

@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"pontoon/tests/etcd/node"
+	"pontoon/tests/internal/harness"
 )
 
 // kwok simulates the nodes of a Kubernetes cluster: https://kwok.sigs.k8s.io.
@@ -140,7 +140,7 @@ func (s scenario) startKubernetes(w *workspace, data store) *kubernetes {
 // buildKwok builds the program kwok, and returns a command that simulates all nodes and their pods.
 func buildKwok(t *testing.T) *exec.Cmd {
 	t.Helper()
-	dir := filepath.Dir(os.Getenv(node.Program))
+	dir := t.TempDir()
 	install := exec.Command("go", "install", kwok+"/cmd/kwok@"+kwokVersion)
 	install.Env = append(os.Environ(), "GOBIN="+dir)
 	if out, err := install.CombinedOutput(); err != nil {
@@ -151,9 +151,7 @@ func buildKwok(t *testing.T) *exec.Cmd {
 	if err == nil {
 		err = json.Unmarshal(out, &module)
 	}
-	if err != nil {
-		t.Fatal(err)
-	}
+	harness.Must(t, err)
 	cmd := exec.Command(filepath.Join(dir, "kwok"), "--manage-all-nodes=true", "--node-lease-duration-seconds=40")
 	for _, kind := range []string{"node", "pod"} {
 		files, err := filepath.Glob(filepath.Join(module.Dir, "kustomize/stage", kind, "fast", kind+"-*.yaml"))

@@ -14,6 +14,9 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"pontoon/pontoontest"
+	"pontoon/tests/internal/harness"
 )
 
 // patroni has three Patroni processes, each with its PostgreSQL server.
@@ -45,9 +48,7 @@ func TestPatroni(t *testing.T) {
 	next := (old + 1) % len(p.running)
 	switchover := fmt.Sprintf(`{"leader":"%s","candidate":"%s"}`, p.names[old], p.names[next])
 	resp, err := http.Post("http://"+p.web[old]+"/switchover", "application/json", strings.NewReader(switchover))
-	if err != nil {
-		t.Fatal(err)
-	}
+	harness.Must(t, err)
 	resp.Body.Close()
 	p.waitFor("the switchover", func() bool { return p.primary(3) == next })
 
@@ -124,17 +125,15 @@ func newPatroni(t *testing.T) *patroni {
 		}
 		for field, text := range map[*uint32]string{&p.user.Uid: u.Uid, &p.user.Gid: u.Gid} {
 			n, err := strconv.ParseUint(text, 10, 32)
-			if err != nil {
-				t.Fatal(err)
-			}
+			harness.Must(t, err)
 			*field = uint32(n)
 		}
 	}
 	p.workspace = newWorkspace(t)
 	for i := range p.running {
 		p.names = append(p.names, fmt.Sprint("p", i))
-		p.web = append(p.web, free(t))
-		p.sql = append(p.sql, free(t))
+		p.web = append(p.web, pontoontest.FreeAddress(t))
+		p.sql = append(p.sql, pontoontest.FreeAddress(t))
 	}
 	return p
 }
@@ -143,13 +142,9 @@ func newPatroni(t *testing.T) *patroni {
 func (p *patroni) launch(i int) {
 	p.Helper()
 	dir := filepath.Join(p.dir, fmt.Sprint("patroni", i))
-	if err := os.MkdirAll(dir, 0o700); err != nil {
-		p.Fatal(err)
-	}
+	harness.Must(p, os.MkdirAll(dir, 0o700))
 	ca, err := os.ReadFile(p.ca)
-	if err != nil {
-		p.Fatal(err)
-	}
+	harness.Must(p, err)
 	for name, text := range map[string]string{"ca.pem": string(ca), "config.yml": fmt.Sprintf(`
 scope: db
 name: %s
@@ -169,13 +164,9 @@ postgresql:
   parameters: {unix_socket_directories: %[4]s}
 `, p.names[i], p.web[i], strings.Join(p.hosts, ", "), dir, p.login, ttl.Seconds(), p.sql[i], p.postgres)} {
 		name = p.file(filepath.Join(filepath.Base(dir), name), text)
-		if err := os.Chown(name, int(p.user.Uid), int(p.user.Gid)); err != nil {
-			p.Fatal(err)
-		}
+		harness.Must(p, os.Chown(name, int(p.user.Uid), int(p.user.Gid)))
 	}
-	if err := os.Chown(dir, int(p.user.Uid), int(p.user.Gid)); err != nil {
-		p.Fatal(err)
-	}
+	harness.Must(p, os.Chown(dir, int(p.user.Uid), int(p.user.Gid)))
 	cmd := exec.Command(p.program, filepath.Join(dir, "config.yml"))
 	cmd.Dir, cmd.SysProcAttr = dir, &syscall.SysProcAttr{Credential: p.user}
 	p.running[i] = p.spawn(cmd)
@@ -209,9 +200,7 @@ func (p *patroni) primary(running int) int {
 		var cluster struct {
 			Members []struct{ Name, Role, State string }
 		}
-		if err := json.Unmarshal([]byte(text), &cluster); err != nil {
-			p.Fatal(err)
-		}
+		harness.Must(p, json.Unmarshal([]byte(text), &cluster))
 		for _, m := range cluster.Members {
 			if m.State == "running" || m.State == "streaming" {
 				running--

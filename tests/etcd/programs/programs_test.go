@@ -5,6 +5,7 @@ package programs
 
 import (
 	"bytes"
+	"cmp"
 	"crypto/ecdsa"
 	"crypto/elliptic"
 	"crypto/rand"
@@ -24,12 +25,13 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"sync"
 	"syscall"
 	"testing"
 	"time"
 
-	"pontoon/tests/etcd/node"
+	"pontoon/internal/testing/poll"
+	"pontoon/pontoontest"
+	"pontoon/tests/internal/harness"
 )
 
 // program returns the path of a program, and installs its package from conda-forge if necessary.
@@ -38,7 +40,8 @@ func program(t *testing.T, name, pkg string) string {
 	if path, err := exec.LookPath(name); err == nil {
 		return path
 	}
-	dir := filepath.Join(filepath.Dir(os.Getenv(node.Program)), pkg)
+	// The tests share the directory with the server, which the command in the parent directory creates and deletes.
+	dir := filepath.Join(filepath.Dir(cmp.Or(os.Getenv(pontoontest.BinaryVariable), t.TempDir())), pkg)
 	path := filepath.Join(dir, "bin", name)
 	if _, err := os.Stat(path); err == nil {
 		return path
@@ -66,9 +69,7 @@ func newWorkspace(t *testing.T) *workspace {
 	if err == nil {
 		err = os.Chmod(dir, 0o755)
 	}
-	if err != nil {
-		t.Fatal(err)
-	}
+	harness.Must(t, err)
 	t.Cleanup(func() {
 		if t.Failed() {
 			t.Log("logs and data are in ", dir)
@@ -86,10 +87,9 @@ type cluster struct {
 	*workspace
 	secret  string   // file with the cluster's secret
 	token   string   // the root token, derived from the secret
-	peers   []string // URLs
-	clients []string // addresses of the client ports
 	etcd    []string // addresses of the ports for etcd's API
-	members []*node.Member
+	members []*pontoontest.Member
+	start   func(flags ...string) // starts all members, and waits until they are ready
 }
 
 // start starts a cluster in a new workspace.
@@ -103,47 +103,22 @@ func start(t *testing.T) *cluster {
 // newPontoon prepares a cluster. A workspace can have only one.
 func (w *workspace) newPontoon() *cluster {
 	w.Helper()
-	c := &cluster{workspace: w, members: make([]*node.Member, 3)}
+	c := &cluster{workspace: w}
 	c.secret = c.file("secret", c.pontoon("secret"))
 	c.token = strings.TrimSpace(c.pontoon("token", "--secret-file", c.secret))
-	for range c.members {
-		c.peers = append(c.peers, "https://"+free(w.T))
-		c.clients = append(c.clients, free(w.T))
-		c.etcd = append(c.etcd, free(w.T))
+	p := pontoontest.New(w, pontoontest.WithMembers(3), pontoontest.WithSecretFile(c.secret),
+		pontoontest.WithFlags("--cert", c.pair, "--key", c.pair, "--ca", c.ca))
+	p.Dir, c.members, c.start = w.dir, p.Members, p.Start
+	for _, m := range c.members {
+		c.etcd = append(c.etcd, harness.Address(m.EtcdURL))
 	}
 	return c
 }
 
-// start starts all members with the flags. They run until the test ends.
-func (c *cluster) start(flags ...string) {
-	c.Helper()
-	var wg sync.WaitGroup
-	for i := range c.members {
-		wg.Go(func() { c.startMember(i, slices.Clip(flags)...) })
-	}
-	wg.Wait()
-	if c.Failed() {
-		c.FailNow()
-	}
-}
-
-// free returns an unused address.
-func free(t *testing.T) string { return node.FreeAddress(t) }
-
-// data returns the data directory of a member.
-func (c *cluster) data(i int) string { return filepath.Join(c.dir, fmt.Sprint("member", i)) }
-
-// startMember starts or restarts a member.
+// startMember restarts a member, and waits until it is ready.
 func (c *cluster) startMember(i int, flags ...string) {
-	m, err := node.Run(append(flags, "--id", strconv.Itoa(i+1), "--cluster", strings.Join(c.peers, ","),
-		"--data-dir", c.data(i), "--listen-client", c.clients[i], "--listen-etcd", c.etcd[i],
-		"--secret-file", c.secret, "--cert", c.pair, "--key", c.pair, "--ca", c.ca)...)
-	if err != nil {
-		c.Error(err)
-		return
-	}
-	c.members[i] = m
-	c.Cleanup(m.Kill)
+	c.members[i].Start(flags...)
+	c.members[i].WaitReady()
 }
 
 func (c *cluster) killMember(i int) { c.members[i].Kill() }
@@ -151,9 +126,7 @@ func (c *cluster) killMember(i int) { c.members[i].Kill() }
 // replaceMember replaces a member that is down with one that has no data.
 func (c *cluster) replaceMember(i int) {
 	c.Helper()
-	if err := os.RemoveAll(c.data(i)); err != nil {
-		c.Fatal(err)
-	}
+	harness.Must(c, os.RemoveAll(c.members[i].DataDir()))
 	c.startMember(i, "--replace")
 }
 
@@ -169,21 +142,19 @@ func (c *cluster) store(token string) store {
 func (c *cluster) leader() int {
 	c.Helper()
 	id, err := strconv.Atoi(strings.Fields(c.pontoon("leader"))[0])
-	if err != nil {
-		c.Fatal(err)
-	}
+	harness.Must(c, err)
 	return id - 1
 }
 
 // pontoon runs a command of the program pontoon, and returns its output.
 func (c *cluster) pontoon(args ...string) string {
 	c.Helper()
-	cmd := exec.Command(os.Getenv(node.Program), args...)
-	cmd.Env = []string{
-		"PONTOON_ENDPOINTS=https://" + strings.Join(c.clients, ",https://"),
-		"PONTOON_CA=" + c.ca,
-		"PONTOON_TOKEN=" + c.token,
+	cmd := exec.Command(pontoontest.Binary(c), args...)
+	var urls []string
+	for _, m := range c.members {
+		urls = append(urls, m.URL)
 	}
+	cmd.Env = []string{"PONTOON_ENDPOINTS=" + strings.Join(urls, ","), "PONTOON_CA=" + c.ca, "PONTOON_TOKEN=" + c.token}
 	return c.output(cmd)
 }
 
@@ -203,9 +174,7 @@ func (w *workspace) output(cmd *exec.Cmd) string {
 func (w *workspace) file(name, text string) string {
 	w.Helper()
 	name = filepath.Join(w.dir, name)
-	if err := os.WriteFile(name, []byte(text), 0o600); err != nil {
-		w.Fatal(err)
-	}
+	harness.Must(w, os.WriteFile(name, []byte(text), 0o600))
 	return name
 }
 
@@ -214,9 +183,7 @@ func (w *workspace) file(name, text string) string {
 func (w *workspace) certify() {
 	w.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
-	if err != nil {
-		w.Fatal(err)
-	}
+	harness.Must(w, err)
 	template := &x509.Certificate{
 		SerialNumber: big.NewInt(1),
 		Subject:      pkix.Name{CommonName: "root", Organization: []string{"system:masters"}},
@@ -227,20 +194,14 @@ func (w *workspace) certify() {
 		ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth},
 	}
 	der, err := x509.CreateCertificate(rand.Reader, template, template, key.Public(), key)
-	if err != nil {
-		w.Fatal(err)
-	}
+	harness.Must(w, err)
 	private, err := x509.MarshalECPrivateKey(key)
-	if err != nil {
-		w.Fatal(err)
-	}
+	harness.Must(w, err)
 	cert := pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der})
 	text := slices.Concat(cert, pem.EncodeToMemory(&pem.Block{Type: "EC PRIVATE KEY", Bytes: private}))
 	w.ca, w.pair = w.file("ca.pem", string(cert)), w.file("pair.pem", string(text))
 	pair, err := tls.X509KeyPair(text, text)
-	if err != nil {
-		w.Fatal(err)
-	}
+	harness.Must(w, err)
 	w.tls = &tls.Config{RootCAs: x509.NewCertPool(), Certificates: []tls.Certificate{pair}}
 	w.tls.RootCAs.AppendCertsFromPEM(text)
 }
@@ -250,18 +211,14 @@ func (w *workspace) certify() {
 func (w *workspace) spawn(cmd *exec.Cmd) *exec.Cmd {
 	w.Helper()
 	log, err := os.CreateTemp(w.dir, filepath.Base(cmd.Path)+"-*.log")
-	if err != nil {
-		w.Fatal(err)
-	}
+	harness.Must(w, err)
 	defer log.Close()
 	cmd.Stdout, cmd.Stderr = log, log
 	if cmd.SysProcAttr == nil {
 		cmd.SysProcAttr = &syscall.SysProcAttr{}
 	}
 	cmd.SysProcAttr.Pdeathsig = syscall.SIGKILL
-	if err := cmd.Start(); err != nil {
-		w.Fatal(err)
-	}
+	harness.Must(w, cmd.Start())
 	w.Cleanup(func() {
 		end(cmd, syscall.SIGTERM)
 		if text, _ := os.ReadFile(log.Name()); w.Failed() {
@@ -278,17 +235,10 @@ func end(cmd *exec.Cmd, s syscall.Signal) {
 	_ = cmd.Wait() // reports the signal
 }
 
-// waitFor waits until ok returns true. The longer this takes, the less often it calls ok.
+// waitFor waits until ok returns true. Some programs need minutes on a busy machine.
 func (w *workspace) waitFor(what string, ok func() bool) {
 	w.Helper()
-	start, limit := time.Now(), time.After(10*time.Minute)
-	for !ok() {
-		select {
-		case <-time.After(20*time.Millisecond + time.Since(start)/20):
-		case <-limit:
-			w.Fatal("timed out waiting for ", what)
-		}
-	}
+	poll.Within(w, 10*time.Minute, what, ok)
 }
 
 // retry repeats a command until it succeeds, and returns its standard output.

@@ -11,6 +11,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"pontoon/tests/internal/harness"
 )
 
 // Kubernetes programs list their objects once, and then keep them in a cache that a watch updates. If the watch cannot
@@ -99,9 +101,7 @@ func (k *kubernetes) reportRelist(e, previous *auditEvent) {
 // printWatchErrors prints the last errors of watches in the log of each program.
 func (k *kubernetes) printWatchErrors() {
 	logs, err := filepath.Glob(filepath.Join(k.dir, "*.log"))
-	if err != nil {
-		k.Fatal(err)
-	}
+	harness.Must(k, err)
 	for _, log := range logs {
 		lines := slices.DeleteFunc(k.completeLines(log), func(line string) bool { return !watchErrors.MatchString(line) })
 		k.Logf("%d errors of watches in %s\n%s", len(lines), log, strings.Join(lines[max(0, len(lines)-30):], "\n"))
@@ -111,9 +111,7 @@ func (k *kubernetes) printWatchErrors() {
 // completeLines returns the lines of a file, except for one that is still being written.
 func (k *kubernetes) completeLines(file string) []string {
 	text, err := os.ReadFile(file)
-	if err != nil {
-		k.Fatal(err)
-	}
+	harness.Must(k, err)
 	lines := strings.Split(string(text), "\n")
 	return lines[:len(lines)-1]
 }

@@ -9,6 +9,8 @@ import (
 	"os/exec"
 	"strings"
 	"testing"
+
+	"pontoon/pontoontest"
 )
 
 // Traefik reads its routes from keys, and watches them.
@@ -21,7 +23,7 @@ func TestTraefik(t *testing.T) {
 	defer backend.Close()
 	c.pontoon("put", "traefik/http/routers/r/service", "s")
 	c.pontoon("put", "traefik/http/services/s/loadBalancer/servers/0/url", backend.URL)
-	web := free(t)
+	web := pontoontest.FreeAddress(t)
 	c.spawn(exec.Command(traefik, "--entrypoints.web.address="+web, "--providers.providersthrottleduration=10ms",
 		"--providers.etcd.endpoints="+strings.Join(c.etcd, ","), "--providers.etcd.tls.ca="+c.ca,
 		"--providers.etcd.username=root", "--providers.etcd.password="+c.token))
@@ -37,7 +39,7 @@ func TestTraefik(t *testing.T) {
 func TestCoreDNS(t *testing.T) {
 	coredns := program(t, "coredns", "coredns")
 	c := start(t)
-	addr := free(t)
+	addr := pontoontest.FreeAddress(t)
 	_, port, _ := net.SplitHostPort(addr) // addr always has a port
 	c.spawn(exec.Command(coredns, "-conf", c.file("Corefile", fmt.Sprintf(`example.org:%s {
 	bind 127.0.0.1

@@ -18,7 +18,7 @@ import (
 
 // history has all changes of all keys. They come from Pontoon's HTTP API, so they do not depend on etcd's API.
 type history struct {
-	last atomic.Int64 // the final revision; 0: not known yet
+	last atomic.Int64 // the final revision, or zero until it is known
 	mu   struct {
 		sync.Mutex
 		changes map[int64][]event // by revision
@@ -206,7 +206,7 @@ func transaction(ops ...model.EtcdOperation) model.EtcdRequest {
 // responses has information about requests that the history cannot provide.
 type responses struct {
 	wrote       map[int64]bool      // revisions of transactions that have changed something
-	revokes     map[[2]int64]bool   // revoked leases, with the revision of the response; 0: no response
+	revokes     map[[2]int64]bool   // revoked leases, with the revision of the response, or zero without one
 	lostDeletes map[string]bool     // keys of deletes without a response
 	unknown     []model.EtcdRequest // requests that may have had an effect at any time
 }
@@ -223,7 +223,7 @@ func readResponses(reports []report.ClientReport) *responses {
 				a.unknown = append(a.unknown, request)
 			case request.Type == model.Txn && lost:
 				for _, o := range request.Txn.AllOperations() {
-					a.lostDeletes[o.Delete.Key] = true // empty: no delete
+					a.lostDeletes[o.Delete.Key] = true // the key is empty if there is no delete
 				}
 			case request.Type == model.Txn:
 				ops := request.Txn.OperationsOnSuccess

@@ -15,6 +15,8 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
+
+	"pontoon/tests/internal/harness"
 )
 
 // etcd's traffic never renews a lease, and compacts several times per second. So it uses neither renewals in the
@@ -70,9 +72,7 @@ func (c *cluster) writeVersions(last int64) {
 // checkVersions checks that a member returns all versions of the key, to a watch and to reads.
 func (c *cluster) checkVersions(addr string) {
 	member, err := clientv3.New(clientv3.Config{Endpoints: []string{addr}, Logger: zap.NewNop()})
-	if err != nil {
-		c.t.Fatal(err)
-	}
+	harness.Must(c.t, err)
 	defer member.Close()
 	ctx, cancel := context.WithTimeout(c.t.Context(), 5*time.Minute)
 	defer cancel()

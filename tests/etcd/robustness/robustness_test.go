@@ -3,7 +3,7 @@
 //
 // To run it, use make etcd SUITE=robustness. For a longer run, or to repeat the faults of a seed:
 //
-//	PONTOON_PROGRAM=… go test ./robustness -v -duration 5m -seed 17
+//	go test ./robustness -v -duration 5m -seed 17
 package robustness
 
 import (
@@ -11,10 +11,7 @@ import (
 	"flag"
 	"math/rand/v2"
 	"net"
-	"path/filepath"
 	"slices"
-	"strconv"
-	"strings"
 	"sync"
 	"syscall"
 	"testing"
@@ -31,12 +28,14 @@ import (
 	"golang.org/x/sync/errgroup"
 	"golang.org/x/time/rate"
 
+	"pontoon/pontoontest"
 	"pontoon/tests/etcd/node"
+	"pontoon/tests/internal/harness"
 )
 
 var (
 	duration = flag.Duration("duration", 15*time.Second, "how long each kind of traffic runs")
-	seed     = flag.Uint64("seed", 0, "seed for the faults; 0: random")
+	seed     = flag.Uint64("seed", 0, "seed for the faults; zero selects a random one")
 )
 
 func TestRobustness(t *testing.T) {
@@ -67,9 +66,7 @@ func check(t *testing.T, kind traffic.Traffic) bool {
 
 	ids, base := identity.NewIDProvider(), time.Now()
 	workers, watchers := client.NewSet(ids, base), client.NewSet(ids, base)
-	if err := traffic.CheckEmptyDatabaseAtStart(t.Context(), log, c.etcd, workers); err != nil {
-		t.Fatal(err)
-	}
+	harness.Must(t, traffic.CheckEmptyDatabaseAtStart(t.Context(), log, c.etcd, workers))
 	var listeners errgroup.Group
 	last := make(chan int64, 1)
 	listeners.Go(func() error {
@@ -90,9 +87,7 @@ func check(t *testing.T, kind traffic.Traffic) bool {
 	work.Wait()
 	end := time.Since(base)
 	final, err := workers.NewClient(c.etcd)
-	if err != nil {
-		t.Fatal(err)
-	}
+	harness.Must(t, err)
 	if _, err := final.Put(t.Context(), "end", "true"); err != nil { // the model requires a response to the last request
 		t.Fatal("write after the last fault: ", err)
 	}
@@ -100,9 +95,7 @@ func check(t *testing.T, kind traffic.Traffic) bool {
 	revision := report.OperationsMaxRevision(reports)
 	last <- revision
 	h.last.Store(revision)
-	if err := listeners.Wait(); err != nil {
-		t.Fatal(err)
-	}
+	harness.Must(t, listeners.Wait())
 	c.checkSameKeys(revision)
 
 	stats := traffic.CalculateStats(reports, 0, end)
@@ -154,9 +147,7 @@ func startTraffic(
 		traffic.SimulateCompactionTraffic(t.Context(), &work, &traffic.CompactionDefault, endpoints, clients, kind,
 			traffic.RunCompactLoopParam{Period: traffic.CompactionDefault.Period, Finish: finish}),
 	} {
-		if err != nil {
-			t.Fatal(err)
-		}
+		harness.Must(t, err)
 	}
 	return &work
 }
@@ -164,35 +155,25 @@ func startTraffic(
 // cluster is a cluster of three members.
 type cluster struct {
 	t         *testing.T
-	args      [3][]string
-	members   [3]*node.Member
+	members   []*pontoontest.Member
 	etcd, web []string  // addresses of the ports for etcd's API and for Pontoon's
-	peers     []string  // two addresses of each member: the one that its peers use, and the one that it listens on
-	links     [3]func() // stop forwarding from the first address to the second
+	peers     []string  // the address that each member listens on for its peers
+	links     [3]func() // stop forwarding from the member's peer URL to that address
 	client    *clientv3.Client
 }
 
 // start starts a cluster, which runs until the test ends.
 func start(t *testing.T) *cluster {
 	t.Helper()
-	c := &cluster{t: t}
-	ports := make([]string, 12)
-	for i := range ports {
-		ports[i] = node.FreeAddress(t)
-	}
-	c.etcd, c.web, c.peers = ports[:3], ports[3:6], ports[6:]
-	dir := t.TempDir()
-	for i := range c.members {
-		c.args[i] = []string{
-			"--id", strconv.Itoa(i + 1), "--cluster", "http://" + strings.Join(c.peers[:3], ",http://"),
-			"--data-dir", filepath.Join(dir, strconv.Itoa(i+1)), "--disk-reserve", "0",
-			"--listen-client", c.web[i], "--listen-etcd", c.etcd[i], "--listen-peer", c.peers[i+3],
-		}
+	p := pontoontest.New(t, pontoontest.WithMembers(3), pontoontest.WithFlags("--disk-reserve", "0"))
+	c := &cluster{t: t, members: p.Members}
+	for _, m := range c.members {
+		c.etcd, c.web = append(c.etcd, harness.Address(m.EtcdURL)), append(c.web, harness.Address(m.URL))
+		c.peers = append(c.peers, pontoontest.FreeAddress(t))
 	}
 	c.link(0, 1, 2)
 	t.Cleanup(func() { c.cut(0, 1, 2) })
 	c.run(0, 1, 2)
-	t.Cleanup(func() { c.end(syscall.SIGKILL, 0, 1, 2) })
 	var err error
 	if c.client, err = clientv3.New(clientv3.Config{Endpoints: c.etcd, Logger: zap.NewNop()}); err != nil {
 		t.Fatal(err)
@@ -201,28 +182,22 @@ func start(t *testing.T) *cluster {
 	return c
 }
 
-// run starts members, and returns when they have a leader.
+// run starts members, and returns when they are ready.
 func (c *cluster) run(ids ...int) {
-	var all errgroup.Group
 	for _, i := range ids {
-		all.Go(func() (err error) {
-			c.members[i], err = node.Run(c.args[i]...)
-			return err
-		})
+		c.members[i].Start("--listen-peer", c.peers[i])
 	}
-	if err := all.Wait(); err != nil {
-		c.t.Fatal(err)
+	for _, i := range ids {
+		c.members[i].WaitReady()
 	}
 }
 
 // link connects members with their peers.
 func (c *cluster) link(ids ...int) {
 	for _, i := range ids {
-		l, err := net.Listen("tcp", c.peers[i])
-		if err != nil {
-			c.t.Fatal(err)
-		}
-		c.links[i] = node.Forward(l, c.peers[i+3])
+		l, err := net.Listen("tcp", harness.Address(c.members[i].PeerURL))
+		harness.Must(c.t, err)
+		c.links[i] = node.Forward(l, c.peers[i])
 	}
 }
 
@@ -235,20 +210,15 @@ func (c *cluster) cut(ids ...int) {
 
 // end stops members with a signal.
 func (c *cluster) end(by syscall.Signal, ids ...int) {
-	var all sync.WaitGroup
+	c.signal(by, ids...)
 	for _, i := range ids {
-		if c.members[i] != nil {
-			all.Go(func() { c.members[i].End(by) })
-		}
+		c.members[i].Wait()
 	}
-	all.Wait()
 }
 
 func (c *cluster) signal(s syscall.Signal, ids ...int) {
 	for _, i := range ids {
-		if err := c.members[i].Signal(s); err != nil {
-			c.t.Fatal(err)
-		}
+		c.members[i].Signal(s)
 	}
 }
 
@@ -302,9 +272,7 @@ func (c *cluster) checkSameKeys(revision int64) {
 	var first *clientv3.HashKVResponse
 	for _, addr := range c.etcd {
 		r, err := c.client.HashKV(c.t.Context(), addr, revision)
-		if err != nil {
-			c.t.Fatal(err)
-		}
+		harness.Must(c.t, err)
 		if first == nil {
 			first = r
 		}

@@ -17,6 +17,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"pontoon/tests/etcd/node"
+	"pontoon/tests/internal/harness"
 )
 
 // etcd starts from a snapshot of Pontoon with the same keys, revisions, history and leases, and Pontoon from one of etcd.
@@ -38,9 +39,7 @@ func moveAndReturn(t *testing.T, pontoon *clientv3.Client, compacted int64) {
 func connect(t *testing.T, url string) *clientv3.Client {
 	t.Helper()
 	c, err := clientv3.New(clientv3.Config{Endpoints: []string{url}, DialTimeout: time.Minute, Logger: zap.NewNop()})
-	if err != nil {
-		t.Fatal(err)
-	}
+	harness.Must(t, err)
 	t.Cleanup(func() { c.Close() })
 	return c
 }
@@ -50,16 +49,12 @@ func change(t *testing.T, c *clientv3.Client) (compacted int64) {
 	t.Helper()
 	do := func(ops ...clientv3.Op) int64 {
 		r, err := c.Txn(t.Context()).Then(ops...).Commit()
-		if err != nil {
-			t.Fatal(err)
-		}
+		harness.Must(t, err)
 		return r.Header.Revision
 	}
 	for _, ttl := range []int64{1000, 2000} {
 		lease, err := c.Grant(t.Context(), ttl)
-		if err != nil {
-			t.Fatal(err)
-		}
+		harness.Must(t, err)
 		do(clientv3.OpPut(fmt.Sprint("lease", ttl), "", clientv3.WithLease(lease.ID)))
 	}
 	for i := range 100 {
@@ -83,13 +78,9 @@ func save(t *testing.T, from *clientv3.Client) string {
 	path := filepath.Join(t.TempDir(), "snapshot")
 	manager := snapshot.NewV3(zap.NewNop())
 	_, err := manager.Save(t.Context(), clientv3.Config{Endpoints: from.Endpoints(), Logger: zap.NewNop()}, path)
-	if err != nil {
-		t.Fatal(err)
-	}
+	harness.Must(t, err)
 	status, err := manager.Status(path)
-	if err != nil {
-		t.Fatal(err)
-	}
+	harness.Must(t, err)
 	if want := latest(t, from).Header.Revision; status.Revision != want {
 		t.Errorf("etcdutl snapshot status: revision %d, want %d", status.Revision, want)
 	}
@@ -110,13 +101,9 @@ func startEtcd(t *testing.T, file string) *clientv3.Client {
 		SnapshotPath: file, Name: c.Name, OutputDataDir: c.Dir, PeerURLs: []string{peer},
 		InitialCluster: c.InitialCluster, InitialClusterToken: c.InitialClusterToken,
 	})
-	if err != nil {
-		t.Fatal(err)
-	}
+	harness.Must(t, err)
 	etcd, err := embed.StartEtcd(c)
-	if err != nil {
-		t.Fatal(err)
-	}
+	harness.Must(t, err)
 	t.Cleanup(etcd.Close)
 	<-etcd.Server.ReadyNotify()
 	return connect(t, "http://"+etcd.Clients[0].Addr().String())
@@ -128,9 +115,7 @@ func latest(t *testing.T, c *clientv3.Client) *clientv3.GetResponse { return at(
 func at(t *testing.T, c *clientv3.Client, revision int64) *clientv3.GetResponse {
 	t.Helper()
 	r, err := c.Get(t.Context(), "", clientv3.WithFromKey(), clientv3.WithRev(revision))
-	if err != nil {
-		t.Fatal(err)
-	}
+	harness.Must(t, err)
 	return r
 }
 
@@ -164,9 +149,7 @@ func compare(t *testing.T, a, b *clientv3.Client, compacted int64) {
 func changes(t *testing.T, c *clientv3.Client, from, to int64) (all []*clientv3.Event) {
 	t.Helper()
 	for r := range c.Watch(t.Context(), "", clientv3.WithFromKey(), clientv3.WithRev(from), clientv3.WithPrevKV()) {
-		if err := r.Err(); err != nil {
-			t.Fatal(err)
-		}
+		harness.Must(t, r.Err())
 		if all = append(all, r.Events...); len(all) > 0 && all[len(all)-1].Kv.ModRevision == to {
 			break
 		}
@@ -178,14 +161,10 @@ func changes(t *testing.T, c *clientv3.Client, from, to int64) (all []*clientv3.
 func leases(t *testing.T, c *clientv3.Client) (all []string) {
 	t.Helper()
 	list, err := c.Leases(t.Context())
-	if err != nil {
-		t.Fatal(err)
-	}
+	harness.Must(t, err)
 	for _, l := range list.Leases {
 		r, err := c.TimeToLive(t.Context(), l.ID, clientv3.WithAttachedKeys())
-		if err != nil {
-			t.Fatal(err)
-		}
+		harness.Must(t, err)
 		all = append(all, fmt.Sprintf("%x: %d s, keys %q", l.ID, r.GrantedTTL, r.Keys))
 	}
 	slices.Sort(all)

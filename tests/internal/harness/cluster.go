@@ -1,178 +1,179 @@
-package tests
+package harness
 
 import (
-	"bytes"
-	"context"
-	"encoding/json"
 	"fmt"
-	"math/rand/v2"
-	"net"
+	"maps"
 	"net/http"
-	"net/url"
+	"os"
 	"os/exec"
 	"path/filepath"
 	"slices"
-	"strconv"
 	"strings"
-	"sync"
 	"syscall"
 	"testing"
-	"time"
 
 	"pontoon/api"
-	"pontoon/client"
+	"pontoon/internal/testing/poll"
+	"pontoon/pontoontest"
 )
 
-// cluster has the processes of one cluster. They run in dir, so their data is in dir/pontoon-1 and so on.
-type cluster struct {
-	t      *testing.T
-	dir    string
-	flags  []string         // passed to every process
-	binary string           // the program to start; empty: the current one
-	ports  []int            // client port of member i+1
-	peers  []string         // peer URL of member i+1
-	listed int              // the number of peers that --cluster has
-	nodes  map[int]*process // by member ID
-	via    *http.Client     // for requests with https; nil: plain text
+// Cluster is a cluster whose members a test starts one by one. Its Members have the addresses of the initial members,
+// and of three more that can join. Methods refer to members by their IDs.
+type Cluster struct {
+	*pontoontest.Cluster
+	T      *testing.T
+	Listed int              // how many of the Members are in --cluster
+	Procs  map[int]*Process // the latest process of each member that has been started
+	HTTP   *http.Client     // for members that are started from now on; nil means Web
+	TLS    bool             // whether HTTP uses TLS
+
+	// Enter, if set, calls start on a thread that is in the member's namespaces.
+	Enter func(id int, start func())
 }
 
-// newCluster chooses addresses for n members, and for more that join later. It does not start them.
-func newCluster(t *testing.T, n, joiners int, flags ...string) *cluster {
+// NewCluster reserves the addresses for a cluster of n members, which get these flags. It does not start them.
+func NewCluster(t *testing.T, n int, flags ...string) *Cluster {
 	t.Helper()
-	s := &cluster{t: t, dir: t.TempDir(), flags: flags, listed: n, nodes: map[int]*process{}}
-	free := freePorts(t, 2*(n+joiners))
-	for i := range n + joiners {
-		s.ports = append(s.ports, free[2*i])
-		s.peers = append(s.peers, fmt.Sprintf("http://127.0.0.1:%d", free[2*i+1]))
-	}
+	skipIfShort(t)
+	c := pontoontest.New(t, pontoontest.WithMembers(n+3), pontoontest.WithFlags(flags...))
+	return &Cluster{Cluster: c, T: t, Listed: n, Procs: map[int]*Process{}}
+}
+
+// StartCluster is like NewCluster, and also starts the n members.
+func StartCluster(t *testing.T, n int, flags ...string) *Cluster {
+	t.Helper()
+	s := NewCluster(t, n, flags...)
+	s.Start(s.IDs()...)
 	return s
 }
 
-// claimedPorts has a UDP socket for each port that freePorts has returned. Pontoon does not use UDP; the sockets show
-// other runs of the tests that these ports are in use.
-var claimedPorts sync.Map
-
-// freePorts returns unused ports that no other test gets, in this run or in a concurrent one. They are below the range
-// from which systems choose the local port of a connection; otherwise a member might find its port in use when it is
-// restarted.
-func freePorts(t *testing.T, n int) []int {
-	t.Helper()
-	const low, high = 10_000, 32_768
-	var ports []int
-	for range high {
-		if len(ports) == n {
-			return ports
-		}
-		port := low + rand.IntN(high-low)
-		claim, err := net.ListenPacket("udp", fmt.Sprintf("127.0.0.1:%d", port))
-		if err != nil {
-			continue
-		}
-		claimedPorts.Store(port, claim) // keeps the socket open until the process ends
-		if l, err := net.Listen("tcp", fmt.Sprintf(":%d", port)); err == nil {
-			l.Close()
-			ports = append(ports, port)
-		}
+// IDs returns the IDs of the members in --cluster.
+func (s *Cluster) IDs() (ids []int) {
+	for i := range s.Listed {
+		ids = append(ids, i+1)
 	}
-	t.Fatalf("could not find %d free ports", n)
-	return nil
+	return ids
 }
 
-// clusterFlag returns the value of --cluster.
-func (s *cluster) clusterFlag() string { return strings.Join(s.peers[:s.listed], ",") }
+// Peer returns a member's peer URL.
+func (s *Cluster) Peer(id int) string { return s.Members[id-1].PeerURL }
 
-// data returns a member's data directory.
-func (s *cluster) data(id int) string {
-	return filepath.Join(s.dir, fmt.Sprintf("pontoon-%d", id))
-}
+// ClusterFlag returns the value of --cluster.
+func (s *Cluster) ClusterFlag() string { return strings.Join(s.each(s.Peer), ",") }
 
-// args returns a member's command line.
-func (s *cluster) args(id int) []string {
-	port := strconv.Itoa(s.ports[id-1])
-	return append([]string{"--id", strconv.Itoa(id), "--cluster", s.clusterFlag(), "--port", port}, s.flags...)
-}
-
-// spawn starts a member without waiting until it is ready.
-func (s *cluster) spawn(id int, flags ...string) *process {
-	s.t.Helper()
-	if s.binary == "" {
-		s.binary = program(s.t)
+// ClientURL returns the URL of a member's HTTP API.
+func (s *Cluster) ClientURL(id int) string {
+	if s.TLS {
+		return "https://" + Address(s.Members[id-1].URL)
 	}
-	args := append(s.args(id), flags...)
-	p := launchCommand(s.t, s.dir, nil, exec.Command(s.binary, args...), args)
-	p.url, p.via = s.clientURL(id), s.via
-	s.nodes[id] = p
+	return s.Members[id-1].URL
+}
+
+// ClientURLs returns the ClientURL of each member in --cluster.
+func (s *Cluster) ClientURLs() []string { return s.each(s.ClientURL) }
+
+func (s *Cluster) each(f func(id int) string) (all []string) {
+	for _, id := range s.IDs() {
+		all = append(all, f(id))
+	}
+	return all
+}
+
+// DataDir returns a member's data directory.
+func (s *Cluster) DataDir(id int) string { return filepath.Join(s.Dir, fmt.Sprint("pontoon-", id)) }
+
+// DeleteData deletes the data of a member that is not running.
+func (s *Cluster) DeleteData(id int) { Must(s.T, os.RemoveAll(s.DataDir(id))) }
+
+// Command returns the command that starts a member, with additional flags.
+func (s *Cluster) Command(id int, flags ...string) *exec.Cmd {
+	cmd := s.Members[id-1].Command(flags...)
+	cmd.Args[slices.Index(cmd.Args, "--cluster")+1] = s.ClusterFlag()
+	return cmd
+}
+
+// Run starts a command as the process of a member.
+func (s *Cluster) Run(id int, cmd *exec.Cmd) (p *Process) {
+	s.T.Helper()
+	if s.Enter != nil {
+		s.Enter(id, func() { p = Run(s.T, cmd) })
+	} else {
+		p = Run(s.T, cmd)
+	}
+	p.Name, p.URL, p.HTTP = fmt.Sprint("member ", id), s.ClientURL(id), s.HTTP
+	s.Procs[id] = p
 	return p
 }
 
-func (s *cluster) clientURL(id int) string {
-	scheme := "http"
-	if s.via != nil {
-		scheme = "https"
-	}
-	return fmt.Sprintf("%s://127.0.0.1:%d", scheme, s.ports[id-1])
+// Spawn starts a member with additional flags, without waiting until it is ready.
+func (s *Cluster) Spawn(id int, flags ...string) *Process { return s.Run(id, s.Command(id, flags...)) }
+
+// SpawnInShell is like Spawn, but runs a shell script, which must end with exec "$@" and optional redirections.
+func (s *Cluster) SpawnInShell(id int, script string, flags ...string) *Process {
+	cmd := s.Command(id, flags...)
+	cmd.Path, cmd.Args = "/bin/sh", append([]string{"sh", "-c", script, "sh"}, cmd.Args...)
+	return s.Run(id, cmd)
 }
 
-// setClient sets the HTTP client for all further requests; nil: plain text.
-func (s *cluster) setClient(via *http.Client) {
-	s.via = via
-	for id, p := range s.nodes {
-		p.url, p.via = s.clientURL(id), via
-	}
-}
-
-// start starts members and waits until all of them are ready.
-func (s *cluster) start(ids ...int) {
-	s.t.Helper()
+// Start starts members and waits until all of them are ready.
+func (s *Cluster) Start(ids ...int) {
+	s.T.Helper()
 	for _, id := range ids {
-		s.spawn(id)
+		s.Spawn(id)
 	}
+	s.WaitReady(ids...)
+}
+
+// WaitReady waits until these members are ready.
+func (s *Cluster) WaitReady(ids ...int) {
+	s.T.Helper()
 	for _, id := range ids {
-		s.nodes[id].ready()
+		s.Procs[id].WaitReady()
 	}
 }
 
-// leader waits until all running members report the same leader, and returns it.
-func (s *cluster) leader() int {
-	s.t.Helper()
-	leader := 0
-	waitFor(s.t, "a leader", func() bool {
-		leader = 0
-		for _, p := range s.nodes {
-			if !p.running() {
-				continue
-			}
-			st, err := p.status()
-			if err != nil || st.Leader == 0 || leader != 0 && int(st.Leader) != leader {
-				return false
-			}
-			leader = int(st.Leader)
-		}
-		return s.nodes[leader] != nil && s.nodes[leader].running()
+// Join adds the next member with a request to the member at, and starts it.
+func (s *Cluster) Join(at int) {
+	s.T.Helper()
+	s.Listed++
+	s.Procs[at].Want(http.StatusNoContent, http.MethodPost, fmt.Sprint("/", s.Listed), s.Peer(s.Listed))
+	s.Spawn(s.Listed, "--join").WaitReady()
+}
+
+// Leader waits until all running members report the same leader, and returns it.
+func (s *Cluster) Leader() (leader int) {
+	s.T.Helper()
+	poll.Until(s.T, "a leader", func() bool {
+		running := slices.DeleteFunc(s.Others(0), func(id int) bool { return !s.Procs[id].Running() })
+		leader = s.CommonLeader(running)
+		return slices.Contains(running, leader)
 	})
 	return leader
 }
 
-// others returns the IDs of all started members except one, in ascending order.
-func (s *cluster) others(id int) (out []int) {
-	for other := range s.nodes {
-		if other != id {
-			out = append(out, other)
+// CommonLeader returns the leader that all of these members report, or zero if they do not agree on one.
+func (s *Cluster) CommonLeader(ids []int) (leader int) {
+	for i, id := range ids {
+		st, err := s.Procs[id].TryStatus()
+		if err != nil || i > 0 && int(st.Leader) != leader {
+			return 0
 		}
+		leader = int(st.Leader)
 	}
-	slices.Sort(out)
-	return out
+	return leader
 }
 
-// member returns the entry of member id in the member table, as member at reports it.
-func (s *cluster) member(at, id int) api.Member {
-	s.t.Helper()
-	var list api.MemberList
-	a := s.nodes[at].want(http.StatusOK, http.MethodGet, "/v1/members", "")
-	if err := json.Unmarshal([]byte(a.body), &list); err != nil {
-		s.t.Fatal(err)
-	}
-	for _, m := range list.Members {
+// Others returns the IDs in Procs except one, in ascending order.
+func (s *Cluster) Others(id int) []int {
+	return slices.DeleteFunc(slices.Sorted(maps.Keys(s.Procs)), func(other int) bool { return other == id })
+}
+
+// MemberEntry returns the entry of member id in the member table, as member at reports it. It is empty if there is no
+// such member.
+func (s *Cluster) MemberEntry(at, id int) api.Member {
+	s.T.Helper()
+	a := s.Procs[at].Want(http.StatusOK, http.MethodGet, "/v1/members", "")
+	for _, m := range Decode[api.MemberList](s.T, a.Body).Members {
 		if m.ID == uint64(id) {
 			return m
 		}
@@ -180,199 +181,26 @@ func (s *cluster) member(at, id int) api.Member {
 	return api.Member{}
 }
 
-// killAll kills all members with SIGKILL. Unlike a power loss, this does not lose data that is not yet synced.
-func (s *cluster) killAll() {
-	s.t.Helper()
-	for _, p := range s.nodes {
-		p.signal(syscall.SIGKILL)
+// Kill kills members at the same time with SIGKILL. Unlike a power loss, this does not lose data that is not yet synced.
+func (s *Cluster) Kill(ids ...int) {
+	s.T.Helper()
+	for _, id := range ids {
+		s.Procs[id].Signal(syscall.SIGKILL)
 	}
-	for _, p := range s.nodes {
-		p.wait()
-	}
-}
-
-// load writes unique values to unique keys until it is stopped. Each writer waits for the response, and pauses
-// briefly. After any response other than 2xx, it continues with the next member.
-type load struct {
-	s      *cluster
-	prefix string // of all its keys
-	ctx    context.Context
-	cancel context.CancelFunc
-	wg     sync.WaitGroup
-	mu     struct {
-		sync.Mutex
-		acked  map[string]string // acknowledged writes: the value of each key
-		times  []time.Time       // of the acknowledgements, ascending
-		failed []string          // responses other than 2xx, and errors of package client
+	for _, id := range ids {
+		s.Procs[id].Wait()
 	}
 }
 
-const (
-	loadWriters = 12
-	loadPause   = 16 * time.Millisecond
-)
+// KillAll kills all members in Procs.
+func (s *Cluster) KillAll() { s.Kill(s.Others(0)...) }
 
-// load starts writers that use these members.
-func (s *cluster) load(ids ...int) *load {
-	ctx, cancel := context.WithCancel(context.Background())
-	l := &load{s: s, ctx: ctx, cancel: cancel, prefix: fmt.Sprintf("load-%08x-", rand.Uint32())}
-	l.mu.acked = map[string]string{}
-	for w := range loadWriters {
-		members := make([]*process, len(ids))
-		for i := range ids {
-			p := s.nodes[ids[(i+w)%len(ids)]]
-			members[i] = &process{url: p.url, via: p.via}
-		}
-		at := 0
-		l.runWriter(w, func(key, value string) (bool, string) {
-			a, err := members[at].try(http.MethodPut, "/"+key+"?timeout=20s", value)
-			if err == nil && a.status/100 == 2 {
-				return true, ""
-			}
-			at = (at + 1) % len(members)
-			if err != nil || strings.HasPrefix(a.body, "No leader") {
-				return false, "" // the connection was closed, or a busy machine has an election: try the next member
-			}
-			return false, fmt.Sprintf("%d %s", a.status, a.body)
-		})
+// Output runs a command of the pontoon binary, which must succeed, and returns its output.
+func (s *Cluster) Output(args ...string) string {
+	s.T.Helper()
+	p := Launch(s.T, s.Dir, nil, args...)
+	if code := p.Wait(); code != 0 {
+		s.T.Fatalf("%s: exit code %d", p.Name, code)
 	}
-	s.t.Cleanup(l.stop)
-	return l
-}
-
-// addLibraryWriters starts four more writers. They use package client, which tries other members automatically.
-func (l *load) addLibraryWriters(o client.Options) {
-	l.s.t.Helper()
-	c, err := client.New(o)
-	if err != nil {
-		l.s.t.Fatal(err)
-	}
-	for w := range 4 {
-		l.runWriter(loadWriters+w, func(key, value string) (bool, string) {
-			_, err := c.Put(context.WithoutCancel(l.ctx), key, []byte(value), nil)
-			return err == nil, fmt.Sprint(err)
-		})
-	}
-}
-
-// runWriter writes one key after another. put reports whether a write was acknowledged, and otherwise why it failed
-// (empty: there was no response).
-func (l *load) runWriter(writer int, put func(key, value string) (ok bool, failure string)) {
-	l.wg.Go(func() {
-		pace := time.NewTicker(loadPause)
-		defer pace.Stop()
-		for n := 0; ; n++ {
-			select {
-			case <-pace.C:
-			case <-l.ctx.Done():
-				return
-			}
-			key := fmt.Sprintf("%s%d-%d", l.prefix, writer, n)
-			ok, failure := put(key, "value of "+key)
-			l.mu.Lock()
-			if ok {
-				l.mu.acked[key] = "value of " + key
-				l.mu.times = append(l.mu.times, time.Now())
-			} else if failure != "" {
-				l.mu.failed = append(l.mu.failed, failure)
-			}
-			l.mu.Unlock()
-		}
-	})
-}
-
-// checkNoFailures stops the load, and checks that no client received an error.
-func (l *load) checkNoFailures(when string) {
-	l.s.t.Helper()
-	l.stop()
-	if n := len(l.mu.failed); n > 0 {
-		l.s.t.Errorf("%s: %d of %d writes failed, such as %s", when, n, n+len(l.mu.acked), l.mu.failed[0])
-	}
-}
-
-// stop stops the writers, and waits until each has finished its last write.
-func (l *load) stop() {
-	l.cancel()
-	l.wg.Wait()
-}
-
-func (l *load) count() int {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return len(l.mu.times)
-}
-
-// waitForWrites waits until n more writes are acknowledged.
-func (l *load) waitForWrites(n int) {
-	l.s.t.Helper()
-	from := l.count()
-	waitFor(l.s.t, fmt.Sprintf("%d more writes", n), func() bool { return l.count() >= from+n })
-}
-
-// longestGap returns the longest time between two acknowledged writes, the second of which came after since.
-func (l *load) longestGap(since time.Time) (worst time.Duration) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	for i := 1; i < len(l.mu.times); i++ {
-		if l.mu.times[i].After(since) {
-			worst = max(worst, l.mu.times[i].Sub(l.mu.times[i-1]))
-		}
-	}
-	return worst
-}
-
-// verify checks that all members have every acknowledged write, with linearizable reads. Each key was written once, so
-// a version above 1 means that a write was applied twice.
-func (l *load) verify() {
-	l.s.t.Helper()
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	for _, p := range l.s.nodes {
-		if !p.running() {
-			continue
-		}
-		found, lost := p.export(l.prefix), 0
-		for key, value := range l.mu.acked {
-			if e, ok := found[key]; !ok || string(e.Value) != value || e.Version != 1 {
-				if lost++; lost <= 10 {
-					l.s.t.Errorf("%s: acknowledged write %s: read back %q, version %d", p.name, key, e.Value, e.Version)
-				}
-			}
-		}
-		if lost > 0 {
-			l.s.t.Fatalf("%s: %d of %d acknowledged writes are missing or wrong", p.name, lost, len(l.mu.acked))
-		}
-	}
-	l.s.t.Logf("found all %d acknowledged writes", len(l.mu.acked))
-}
-
-// export returns all entries with a prefix, by key.
-func (p *process) export(prefix string) map[string]api.Entry {
-	p.t.Helper()
-	req, err := http.NewRequest(http.MethodGet, p.url+"/v1/kv?prefix="+url.QueryEscape(prefix), nil)
-	if err != nil {
-		p.t.Fatal(err)
-	}
-	req.Header.Set("Accept", "application/x-ndjson")
-	resp, err := p.client().Do(req)
-	if err != nil {
-		p.t.Fatal(err)
-	}
-	defer resp.Body.Close()
-	all := map[string]api.Entry{}
-	for lines := json.NewDecoder(resp.Body); ; {
-		var line json.RawMessage
-		var e api.Entry
-		err := lines.Decode(&line)
-		if bytes.HasPrefix(line, []byte(`{"end":true`)) {
-			return all
-		}
-		if err == nil {
-			err = json.Unmarshal(line, &e)
-		}
-		if err != nil || resp.StatusCode != http.StatusOK {
-			p.t.Fatalf("%s: export: %s: %v after %d keys", p.name, resp.Status, err, len(all))
-		}
-		all[e.Key] = e
-	}
+	return p.Stdout()
 }

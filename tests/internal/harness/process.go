@@ -1,355 +1,243 @@
-// Package tests runs the program as operators do, with real processes, ports, signals and data directories. It uses
-// only the flags, the HTTP API and the documented files.
-package tests
+package harness
 
 import (
-	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
-	"errors"
-	"flag"
 	"fmt"
+	"io"
 	"net/http"
+	"net/url"
 	"os"
 	"os/exec"
 	"path/filepath"
-	"runtime"
 	"slices"
-	"strconv"
 	"strings"
-	"sync"
-	"syscall"
 	"testing"
-	"time"
 
 	"pontoon/api"
+	"pontoon/internal/testing/poll"
+	"pontoon/pontoontest"
 )
 
-// built is the program. It is built once, when the first test needs it.
-var built struct {
-	once      sync.Once
-	dir, path string
-	err       error
+// Process is a process, and a client for its HTTP port. Without the embedded process, it is only a client.
+type Process struct {
+	*pontoontest.Process
+	T    *testing.T
+	Name string       // for messages
+	URL  string       // where requests are sent
+	HTTP *http.Client // sends the requests; nil means Web
 }
 
-var chaosDuration = flag.Duration("chaos.duration", 0,
-	"TestProcessChaos, TestProcessTransactions: inject faults for this long; 0: each fault once")
-
-func TestMain(m *testing.M) {
-	flag.Parse()
-	setParallelism()
-	skipLongTests()
-	code := m.Run()
-	if chromium.stop != nil {
-		chromium.stop()
-	}
-	if built.dir != "" {
-		if err := os.RemoveAll(built.dir); err != nil {
-			fmt.Fprintln(os.Stderr, "remove the test binary:", err)
-		}
-	}
-	os.Exit(code)
-}
-
-// setParallelism lets four times as many tests run in parallel as there are cores, unless -parallel is set: these tests
-// mostly wait for processes and timers. Tests that measure speed, or keep a core busy, are not parallel.
-func setParallelism() {
-	set := false
-	flag.Visit(func(f *flag.Flag) { set = set || f.Name == "test.parallel" })
-	if !set {
-		_ = flag.Set("test.parallel", strconv.Itoa(4*runtime.GOMAXPROCS(0))) // cannot fail for a number
-	}
-}
-
-// skipLongTests skips the tests whose names start with TestLong, unless -run or -skip is set. To run them, use
-// go test -run TestLong ./tests.
-func skipLongTests() {
-	chosen := false
-	flag.Visit(func(f *flag.Flag) { chosen = chosen || f.Name == "test.run" || f.Name == "test.skip" })
-	if !chosen {
-		_ = flag.Set("test.skip", "^TestLong") // cannot fail for a valid pattern
-	}
-}
-
-// program builds pontoon and returns its path. It never uses the race detector, so this is the binary that users run.
-func program(t *testing.T) string {
+// Launch starts the pontoon binary in dir, with additional environment variables.
+func Launch(t *testing.T, dir string, env []string, args ...string) *Process {
 	t.Helper()
-	b := &built
-	b.once.Do(func() {
-		if b.dir, b.err = os.MkdirTemp("", "pontoon-test-"); b.err != nil {
-			return
-		}
-		b.path = filepath.Join(b.dir, "pontoon")
-		out, err := exec.Command("go", "build", "-ldflags=-w", "-o", b.path, "..").CombinedOutput()
-		if err != nil {
-			b.err = fmt.Errorf("go build: %w\n%s", err, out)
-			return
-		}
-		b.err = readSources()
-	})
-	if b.err != nil {
-		t.Fatal(b.err)
-	}
-	return b.path
+	skipIfShort(t)
+	return Run(t, Command(dir, env, pontoontest.Binary(t), args...))
 }
 
-// readSources reads the directories that the program is built from. The go command caches the result of a test until
-// a package that it imports, or a file that it has read, changes. Without this, it would not run the tests again after
-// a change of the program.
-func readSources() error {
-	const format = "{{with .Module}}{{if .Main}}{{$.Dir}}{{end}}{{end}}"
-	dirs, err := exec.Command("go", "list", "-deps", "-f", format, "..").Output()
-	for dir := range strings.Lines(string(dirs)) {
-		_, rerr := os.ReadDir(strings.TrimSpace(dir))
-		err = errors.Join(err, rerr)
-	}
-	return err
+// Command returns a command that runs in dir. It gets env, and the test's environment without PONTOON_ variables.
+func Command(dir string, env []string, program string, args ...string) *exec.Cmd {
+	cmd := exec.Command(program, args...)
+	isFlag := func(variable string) bool { return strings.HasPrefix(variable, "PONTOON_") }
+	cmd.Dir, cmd.Env = dir, append(slices.DeleteFunc(os.Environ(), isFlag), env...)
+	return cmd
 }
 
-// output collects what a running process writes.
-type output struct {
-	mu  sync.Mutex
-	buf bytes.Buffer
-}
-
-func (o *output) Write(p []byte) (int, error) {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	return o.buf.Write(p)
-}
-
-func (o *output) String() string {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	return o.buf.String()
-}
-
-// process is a pontoon process.
-type process struct {
-	t              *testing.T
-	name           string
-	url            string       // of its client port; empty if it has none
-	via            *http.Client // used for requests to it; nil: web
-	cmd            *exec.Cmd
-	stdout, stderr output
-	exited         chan struct{} // closed when it has ended and all its output has been collected
-}
-
-// launchAttr has the attributes of new processes. On Linux, these processes end with the tests, even if the tests are
-// killed (see network_test.go).
-var launchAttr = syscall.SysProcAttr{Setpgid: true}
-
-// launch starts the program in dir. Its environment is that of the tests without PONTOON_ variables, plus env. Its
-// process group is killed when the test ends.
-func launch(t *testing.T, dir string, env []string, args ...string) *process {
+// Run starts a command with [pontoontest.Run].
+func Run(t *testing.T, cmd *exec.Cmd) *Process {
 	t.Helper()
-	return launchCommand(t, dir, env, exec.Command(program(t), args...), args)
-}
-
-// launchLimited is like launch, with a limit on open files.
-func launchLimited(t *testing.T, dir string, files int, args ...string) *process {
-	t.Helper()
-	shell := []string{"-c", fmt.Sprintf(`ulimit -n %d && exec "$0" "$@"`, files), program(t)}
-	return launchCommand(t, dir, nil, exec.Command("sh", append(shell, args...)...), args)
-}
-
-// launchUnder is like launch, but starts the wrapper, a command with arguments, which must then exec pontoon.
-func launchUnder(t *testing.T, dir string, wrapper []string, args ...string) *process {
-	t.Helper()
-	cmd := exec.Command(wrapper[0], slices.Concat(wrapper[1:], []string{program(t)}, args)...)
-	return launchCommand(t, dir, nil, cmd, args)
-}
-
-func launchCommand(t *testing.T, dir string, env []string, cmd *exec.Cmd, args []string) *process {
-	t.Helper()
-	p := &process{t: t, name: "pontoon " + strings.Join(args, " "), cmd: cmd, exited: make(chan struct{})}
-	p.cmd.Dir = dir
-	isOurs := func(v string) bool { return strings.HasPrefix(v, "PONTOON_") }
-	p.cmd.Env = append(slices.DeleteFunc(os.Environ(), isOurs), env...)
 	// No member may use this proxy. Go ignores it for localhost, so only members with other addresses could.
-	p.cmd.Env = append(p.cmd.Env, "HTTP_PROXY=http://127.0.0.1:1")
-	p.cmd.Stdout, p.cmd.Stderr = &p.stdout, &p.stderr
-	attr := launchAttr
-	if x := cmd.SysProcAttr; x != nil {
-		attr.Cloneflags, attr.Chroot, attr.Credential = x.Cloneflags, x.Chroot, x.Credential
+	cmd.Env = append(cmd.Environ(), "HTTP_PROXY=http://127.0.0.1:1")
+	name := filepath.Base(cmd.Path) + " " + strings.Join(cmd.Args[1:], " ")
+	return &Process{Process: pontoontest.Run(t, cmd), T: t, Name: name}
+}
+
+// WantExit waits until the process has exited, and checks its exit code.
+func (p *Process) WantExit(code int) {
+	p.T.Helper()
+	if got := p.Wait(); got != code {
+		p.T.Errorf("%s: exit code %d, want %d", p.Name, got, code)
 	}
-	p.cmd.SysProcAttr = &attr
-	if err := p.cmd.Start(); err != nil {
-		t.Fatal(err)
-	}
-	go func() {
-		_ = p.cmd.Wait() // ProcessState has the exit code
-		close(p.exited)
-	}()
-	t.Cleanup(func() {
-		pid := p.cmd.Process.Pid
-		if reused := !p.running() && syscall.Kill(pid, 0) == nil; !reused {
-			_ = syscall.Kill(-pid, syscall.SIGKILL) // it may have ended long ago
+}
+
+// WantFailure checks that the process exits with this code, and without a stack trace. Apart from its log, it must
+// print one line for the operator, which contains message.
+func (p *Process) WantFailure(code int, message string) {
+	t := p.T
+	t.Helper()
+	p.WantExit(code)
+	messages := 0
+	for line := range strings.Lines(p.Stderr()) {
+		text, ok := strings.CutPrefix(line, "pontoon: ")
+		switch {
+		case ok:
+			messages++
+			if !strings.Contains(text, message) || strings.HasPrefix(text, "usage:") {
+				t.Errorf("%s: the error is %q, want %q in it", p.Name, text, message)
+			}
+		case code == 2 || !json.Valid([]byte(line)): // the log is JSON here
+			t.Errorf("%s: unexpected line %q", p.Name, line)
+		case strings.Contains(line, "stacktrace") || strings.Contains(line, "goroutine "):
+			t.Errorf("%s: logs a stack trace: %.300s", p.Name, line)
 		}
-		<-p.exited
-		if t.Failed() && p.stderr.String() != "" {
-			t.Logf("%s\n%s", p.name, tail(p.stderr.String(), 40))
+	}
+	if messages != 1 {
+		t.Errorf("%s: %d lines for the operator, want 1:\n%s", p.Name, messages, p.Stderr())
+	}
+	if out := p.Stdout(); out != "" {
+		t.Errorf("%s: writes %q to its standard output", p.Name, out)
+	}
+}
+
+// Logged reports whether the standard error contains a text.
+func (p *Process) Logged(text string) bool { return strings.Contains(p.Stderr(), text) }
+
+// WantLog checks that the standard error already contains a text.
+func (p *Process) WantLog(text string) {
+	p.T.Helper()
+	if !p.Logged(text) {
+		p.T.Errorf("%s has not logged %q", p.Name, text)
+	}
+}
+
+// WaitForLog waits until the standard error contains a text.
+func (p *Process) WaitForLog(text string) {
+	p.T.Helper()
+	poll.Until(p.T, fmt.Sprintf("%s to log %q", p.Name, text), func() bool { return p.Logged(text) })
+}
+
+// WaitReady waits until the member serves clients.
+func (p *Process) WaitReady() {
+	p.T.Helper()
+	poll.Until(p.T, p.Name+" to be ready", func() bool {
+		if !p.Running() {
+			p.T.Fatalf("%s: exited with code %d before it was ready", p.Name, p.Wait())
 		}
-	})
-	return p
-}
-
-func tail(s string, lines int) string {
-	all := strings.Split(strings.TrimSpace(s), "\n")
-	return strings.Join(all[max(0, len(all)-lines):], "\n")
-}
-
-func (p *process) signal(sig syscall.Signal) {
-	p.t.Helper()
-	if err := p.cmd.Process.Signal(sig); err != nil {
-		p.t.Fatalf("%s: %v: %v", p.name, sig, err)
-	}
-}
-
-// wait waits until the process has ended, and returns its exit code (-1: killed by a signal).
-func (p *process) wait() int {
-	p.t.Helper()
-	select {
-	case <-p.exited:
-	case <-time.After(waitTimeout):
-		p.t.Fatalf("%s: still running after %v", p.name, waitTimeout)
-	}
-	return p.cmd.ProcessState.ExitCode()
-}
-
-// stop ends the process with SIGTERM and checks that its exit code is 0.
-func (p *process) stop() {
-	p.t.Helper()
-	p.signal(syscall.SIGTERM)
-	if code := p.wait(); code != 0 {
-		p.t.Fatalf("%s: exit code %d after SIGTERM", p.name, code)
-	}
-}
-
-// crash kills the process with SIGKILL.
-func (p *process) crash() {
-	p.t.Helper()
-	p.signal(syscall.SIGKILL)
-	p.wait()
-}
-
-func (p *process) running() bool {
-	select {
-	case <-p.exited:
-		return false
-	default:
-		return true
-	}
-}
-
-// ready waits until the member serves clients.
-func (p *process) ready() {
-	p.t.Helper()
-	waitFor(p.t, p.name+" to be ready", func() bool {
-		if !p.running() {
-			p.t.Fatalf("%s: ended with exit code %d before it was ready", p.name, p.cmd.ProcessState.ExitCode())
-		}
-		a, err := p.try(http.MethodGet, "/readyz", "")
-		return err == nil && a.status == http.StatusOK
+		return p.Returns(http.StatusOK, http.MethodGet, "/readyz", "")
 	})
 }
 
-// web is the HTTP client for processes that need no other.
-var web = &http.Client{Timeout: waitTimeout, Transport: &http.Transport{MaxIdleConnsPerHost: 64}}
+// Web is the default HTTP client.
+var Web = &http.Client{Timeout: poll.Timeout, Transport: &http.Transport{MaxIdleConnsPerHost: 64}}
 
-type reply struct {
-	status int
-	header http.Header
-	body   string
+// Client returns the HTTP client that sends the requests.
+func (p *Process) Client() *http.Client { return cmp.Or(p.HTTP, Web) }
+
+// Reply is a complete HTTP response.
+type Reply struct {
+	Status int
+	Header http.Header
+	Body   string
 }
 
-// try sends one request. The target starts with a slash and is sent unchanged.
-func (p *process) try(method, target, body string) (reply, error) {
-	return p.send(context.Background(), method, target, body)
-}
-
-func (p *process) client() *http.Client {
-	if p.via != nil {
-		return p.via
-	}
-	return web
-}
-
-// retry is like try, but repeats the request while the member is temporarily unavailable: on a busy machine, an
-// election can happen at any time.
-func (p *process) retry(method, target, body string) (reply, error) {
-	for began := time.Now(); ; <-time.After(20 * time.Millisecond) {
-		a, err := p.try(method, target, body)
-		unavailable := a.status == http.StatusServiceUnavailable &&
-			(a.header.Get("Retry-After") != "" || strings.HasPrefix(target, "/readyz"))
-		if err != nil || !unavailable || time.Since(began) > waitTimeout {
-			return a, err
-		}
-	}
-}
-
-// want sends a request and checks the status of the response.
-func (p *process) want(status int, method, target, body string) reply {
-	p.t.Helper()
-	send := p.retry
-	if status == http.StatusServiceUnavailable {
-		send = p.try
-	}
-	a, err := send(method, target, body)
+// Send sends one request. The target starts with a slash and is sent unchanged. headers are pairs of names and values.
+func (p *Process) Send(ctx context.Context, method, target, body string, headers ...string) (Reply, error) {
+	req, err := http.NewRequestWithContext(ctx, method, p.URL+target, strings.NewReader(body))
 	if err != nil {
-		p.t.Fatalf("%s %s: %v", method, target, err)
+		return Reply{}, err
 	}
-	if a.status != status {
-		p.t.Fatalf("%s %s: %d %q, want %d", method, target, a.status, a.body, status)
+	for i := 0; i < len(headers); i += 2 {
+		req.Header.Set(headers[i], headers[i+1])
+	}
+	req.Host = cmp.Or(req.Header.Get("Host"), req.Host)
+	resp, err := p.Client().Do(req)
+	if err != nil {
+		return Reply{}, err
+	}
+	defer resp.Body.Close()
+	b, err := io.ReadAll(resp.Body)
+	return Reply{resp.StatusCode, resp.Header, string(b)}, err
+}
+
+// Try is like Send, without a context.
+func (p *Process) Try(method, target, body string, headers ...string) (Reply, error) {
+	return p.Send(context.Background(), method, target, body, headers...)
+}
+
+// Returns sends one request, and reports whether there is a response with this status.
+func (p *Process) Returns(status int, method, target, body string) bool {
+	a, err := p.Try(method, target, body)
+	return err == nil && a.Status == status
+}
+
+// WaitForStatus repeats a request until the response has this status.
+func (p *Process) WaitForStatus(status int, method, target, body string) {
+	p.T.Helper()
+	what := fmt.Sprintf("%s %s to return %d on %s", method, target, status, p.Name)
+	poll.Until(p.T, what, func() bool { return p.Returns(status, method, target, body) })
+}
+
+// Want sends a request and checks the status of the response. It repeats the request while the member is temporarily
+// unavailable, because an election can happen at any time on a busy machine.
+func (p *Process) Want(status int, method, target, body string, headers ...string) (a Reply) {
+	p.T.Helper()
+	poll.Until(p.T, p.Name+" to be available for "+method+" "+target, func() bool {
+		var err error
+		if a, err = p.Try(method, target, body, headers...); err != nil {
+			p.T.Fatalf("%s %s: %v", method, target, err)
+		}
+		temporary := a.Header.Get("Retry-After") != "" || strings.HasPrefix(target, "/readyz")
+		return a.Status == status || a.Status != http.StatusServiceUnavailable || !temporary
+	})
+	if a.Status != status {
+		p.T.Fatalf("%s %s: %d %q, want %d", method, target, a.Status, a.Body, status)
 	}
 	return a
 }
 
-// put writes a key with raftexample's API.
-func (p *process) put(key, value string) {
-	p.t.Helper()
-	p.want(http.StatusNoContent, http.MethodPut, "/"+key, value)
+// Put writes a key with raftexample's API.
+func (p *Process) Put(key, value string) {
+	p.T.Helper()
+	p.Want(http.StatusNoContent, http.MethodPut, "/"+key, value)
 }
 
-// get checks that a key has the value, with raftexample's API.
-func (p *process) get(key, value string) {
-	p.t.Helper()
-	if a := p.want(http.StatusOK, http.MethodGet, "/"+key, ""); a.body != value {
-		p.t.Fatalf("%s: GET /%s: %q, want %q", p.name, key, a.body, value)
+// Get checks that a key has the value, with raftexample's API.
+func (p *Process) Get(key, value string) {
+	p.T.Helper()
+	if a := p.Want(http.StatusOK, http.MethodGet, "/"+key, ""); a.Body != value {
+		p.T.Fatalf("%s: GET /%s: %q, want %q", p.Name, key, a.Body, value)
 	}
 }
 
-func (p *process) status() (st api.Status, err error) {
-	a, err := p.try(http.MethodGet, "/v1/status", "")
-	if err != nil {
-		return st, err
+// TryStatus returns the member's status, or an error if the member does not respond.
+func (p *Process) TryStatus() (st api.Status, err error) {
+	a, err := p.Try(http.MethodGet, "/v1/status", "")
+	if err == nil {
+		err = json.Unmarshal([]byte(a.Body), &st)
 	}
-	return st, json.Unmarshal([]byte(a.body), &st)
+	return st, err
 }
 
-// tryFiveTimes checks that one of five attempts succeeds. It is for time limits that a busy machine can exceed.
-func tryFiveTimes(t *testing.T, what string, try func() bool) {
-	t.Helper()
-	for range 5 {
-		if try() || t.Failed() {
-			return
+// Status returns the member's status.
+func (p *Process) Status() api.Status {
+	p.T.Helper()
+	return Decode[api.Status](p.T, p.Want(http.StatusOK, http.MethodGet, "/v1/status", "").Body)
+}
+
+// Metric returns the value of a metric that has no labels.
+func (p *Process) Metric(name string) float64 {
+	p.T.Helper()
+	values := Submatches(`(?m)^`+name+` (.+)$`, p.Want(http.StatusOK, http.MethodGet, "/metrics", "").Body)
+	if len(values) != 1 {
+		p.T.Fatalf("%s: /metrics has the values %q for %s, want one", p.Name, values, name)
+	}
+	return Decode[float64](p.T, values[0])
+}
+
+// Export returns all entries with a prefix, by key.
+func (p *Process) Export(prefix string) map[string]api.Entry {
+	p.T.Helper()
+	a := p.Want(http.StatusOK, http.MethodGet, "/v1/kv?prefix="+url.QueryEscape(prefix), "",
+		"Accept", "application/x-ndjson")
+	all := map[string]api.Entry{}
+	for line := range strings.Lines(a.Body) {
+		if strings.HasPrefix(line, `{"end":true`) {
+			return all
 		}
+		e := Decode[api.Entry](p.T, line)
+		all[e.Key] = e
 	}
-	t.Errorf("%s: failed in all of five attempts", what)
-}
-
-// waitTimeout is how long a test waits for something that must happen. It is generous, for busy machines.
-const waitTimeout = time.Minute
-
-// waitFor waits until ok returns true. It polls less and less often, because polling takes time from the processes that
-// it waits for.
-func waitFor(t *testing.T, what string, ok func() bool) {
-	t.Helper()
-	for began := time.Now(); !ok(); {
-		waited := time.Since(began)
-		if waited > waitTimeout {
-			t.Fatalf("timed out waiting for %s", what)
-		}
-		<-time.After(max(2*time.Millisecond, waited/16))
-	}
+	p.T.Fatalf("%s: the export is incomplete after %d keys", p.Name, len(all))
+	return nil
 }

@@ -1,0 +1,57 @@
+package harness
+
+import (
+	"encoding/json"
+	"flag"
+	"fmt"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"testing"
+
+	"pontoon/pontoontest"
+)
+
+var upgradeFrom = flag.String("upgrade.from", "",
+	"TestUpgrade, TestSoak: the `commit` of the old version; by default, the current source")
+
+// OldBinary builds the version that members are upgraded from, and returns its path.
+func OldBinary(t *testing.T) string {
+	t.Helper()
+	if *upgradeFrom == "" {
+		return pontoontest.Binary(t)
+	}
+	dir := t.TempDir()
+	RunTool(t, "sh", "-c", `git -C ../.. archive "$0" | tar -x -C "$1"`, *upgradeFrom, dir)
+	return build(t, dir)
+}
+
+// Edit replaces the only match of a regular expression in a source file.
+type Edit struct{ File, Before, After string }
+
+// EditedBinary builds the server with edits, and returns its path. It does not change the source files: the compiler
+// reads the edited ones through an overlay.
+func EditedBinary(t *testing.T, edits ...Edit) string {
+	t.Helper()
+	dir, replace := t.TempDir(), map[string]string{}
+	for i, e := range edits {
+		file, err := filepath.Abs(e.File)
+		Must(t, err)
+		source, before := ReadFile(t, file), regexp.MustCompile(e.Before)
+		if n := len(before.FindAllString(source, -1)); n != 1 {
+			t.Fatalf("%s has %d matches for %s, want 1: update the edit", e.File, n, e.Before)
+		}
+		replace[file] = WriteFile(t, dir, fmt.Sprint(i, ".go"), before.ReplaceAllString(source, e.After))
+	}
+	overlay, err := json.Marshal(map[string]any{"Replace": replace})
+	Must(t, err)
+	return build(t, "../..", "-overlay", WriteFile(t, dir, "overlay.json", string(overlay)))
+}
+
+// build builds the server from its source in dir, and returns its path.
+func build(t *testing.T, dir string, flags ...string) string {
+	t.Helper()
+	path := filepath.Join(t.TempDir(), "pontoon")
+	RunTool(t, "go", slices.Concat([]string{"build", "-C", dir, "-o", path}, flags)...)
+	return path
+}
