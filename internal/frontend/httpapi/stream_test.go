@@ -41,7 +41,6 @@ type unread struct {
 
 func newUnread(c *rawhttp.Conn) *unread {
 	u := &unread{Conn: c, next: 1}
-	u.Send(rawhttp.HTTP2NoWindow)
 	go func() {
 		for {
 			var head [9]byte
@@ -55,6 +54,7 @@ func newUnread(c *rawhttp.Conn) *unread {
 			}
 		}
 	}()
+	u.Send(rawhttp.HTTP2NoWindow) // a pipe has no buffer, and the server may write before it has read all of this
 	return u
 }
 
