@@ -17,7 +17,8 @@ import (
 // cannotMount is the exit code of packageRoot if this machine cannot mount the file systems, as in some containers.
 const cannotMount = 77
 
-// packageRoot mounts an overlay on the root file system $1 and runs /packages/test.sh in it, so that $1 does not change.
+// packageRoot mounts an overlay on the root file system $1 and runs /packages/test.sh in it, so that $1 does not
+// change.
 const packageRoot = `set -e
 mount -t tmpfs tmpfs /mnt || exit 77
 mkdir /mnt/upper /mnt/work /mnt/root

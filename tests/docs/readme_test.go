@@ -94,8 +94,8 @@ func (r *readmeRun) replacePorts(s string) string {
 	})
 }
 
-// launch starts a member with a command of the page. If the command uses the default ports, environment variables replace
-// them.
+// launch starts a member with a command of the page. If the command uses the default ports, environment variables
+// replace them.
 func (r *readmeRun) launch(name string, args []string) {
 	r.t.Helper()
 	if old := r.procs[name]; old != nil && old.Running() {

@@ -8,8 +8,8 @@
 // passes.
 //
 // Four suites are our own: differences sends the same requests to etcd and to Pontoon, and snapshots moves data between
-// them. The others cause faults during the tests: robustness uses etcd's test traffic and model, and programs runs programs
-// that were written for etcd.
+// them. The others cause faults during the tests: robustness uses etcd's test traffic and model, and programs runs
+// programs that were written for etcd.
 package main
 
 import (

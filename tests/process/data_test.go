@@ -20,7 +20,8 @@ import (
 	"pontoon/tests/internal/harness"
 )
 
-// killRepeatedly kills the leader twice, and then all members. It restarts them, and waits for n writes after each step.
+// killRepeatedly kills the leader twice, and then all members. It restarts them, and waits for n writes after each
+// step.
 func killRepeatedly(s *harness.Cluster, writes *harness.Progress, n int) {
 	for range 2 {
 		writes.WaitForWrites(n)
@@ -34,8 +35,9 @@ func killRepeatedly(s *harness.Cluster, writes *harness.Progress, n int) {
 	writes.WaitForWrites(n)
 }
 
-// increment increments a number in the store until ctx ends. It reads the number, and writes the next one if the key has
-// not changed. It retries a failed request on the next member, with the same idempotency key, until the outcome is known.
+// increment increments a number in the store until ctx ends. It reads the number, and writes the next one if the key
+// has not changed. It retries a failed request on the next member, with the same idempotency key, until the outcome is
+// known.
 func increment(ctx context.Context, urls []string, id int, added *harness.Progress) {
 	at := id
 	ask := func(method, body string, headers ...string) harness.Reply {

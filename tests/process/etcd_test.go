@@ -87,8 +87,8 @@ func TestProcessEtcd(t *testing.T) {
 	}
 }
 
-// wantOneCompaction has several clients on all members compact to the same revision. As with etcd, one succeeds, and the
-// others learn that the revision is already compacted.
+// wantOneCompaction has several clients on all members compact to the same revision. As with etcd, one succeeds, and
+// the others learn that the revision is already compacted.
 func wantOneCompaction(t *testing.T, ctx context.Context, c *clientv3.Client) {
 	t.Helper()
 	r, err := c.Get(ctx, "app/a")

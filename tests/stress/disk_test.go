@@ -303,8 +303,8 @@ func (d *smallDisks) mount(dir, image string, size int64) {
 	d.mounted = append(d.mounted, dir)
 }
 
-// shrink cuts the device of dir off at an offset in bytes: reads and writes beyond it fail. Zero restores the full size;
-// the data there is unchanged.
+// shrink cuts the device of dir off at an offset in bytes: reads and writes beyond it fail. Zero restores the full
+// size; the data there is unchanged.
 func (d *smallDisks) shrink(dir string, size uint64) {
 	d.t.Helper()
 	device, err := os.OpenFile(strings.TrimSpace(d.run("findmnt", "-n", "-o", "SOURCE", dir)), os.O_RDWR, 0)

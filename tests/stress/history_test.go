@@ -104,8 +104,8 @@ func (c *clients) run(ctx context.Context, id int, pause time.Duration) {
 	}
 }
 
-// draw returns a random request for one of the current keys, and its headers. The keys change after 32 writes of unknown
-// outcome, because each of these can double the time that it takes to check a history.
+// draw returns a random request for one of the current keys, and its headers. The keys change after 32 writes of
+// unknown outcome, because each of these can double the time that it takes to check a history.
 func (c *clients) draw(r *rand.Rand, value string) (in history.Request, headers []string) {
 	key := fmt.Sprintf("r%d/k%d", c.round.Load(), c.history.Unknown()/32*historyKeys+r.IntN(historyKeys))
 	in = history.Request{Group: key, Kind: history.Put, Value: value}

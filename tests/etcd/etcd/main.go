@@ -41,8 +41,8 @@ func main() {
 	}
 }
 
-// readiness collects the member's log. When the member serves clients and has a leader, it prints the line that the tests
-// wait for.
+// readiness collects the member's log. When the member serves clients and has a leader, it prints the line that the
+// tests wait for.
 type readiness struct {
 	strings.Builder
 	printed bool

@@ -11,8 +11,8 @@ import (
 	"pontoon/pontoontest"
 )
 
-// Start runs a new cluster of one member until the test ends, and returns the URL of its port for etcd's API. It starts the
-// member with additional flags.
+// Start runs a new cluster of one member until the test ends, and returns the URL of its port for etcd's API. It starts
+// the member with additional flags.
 func Start(t pontoontest.T, flags ...string) string {
 	t.Helper()
 	return pontoontest.Start(t, pontoontest.WithFlags(flags...)).Members[0].EtcdURL

@@ -20,14 +20,16 @@ import (
 	"pontoon/tests/internal/harness"
 )
 
-// etcd starts from a snapshot of Pontoon with the same keys, revisions, history and leases, and Pontoon from one of etcd.
+// etcd starts from a snapshot of Pontoon with the same keys, revisions, history and leases, and Pontoon from one of
+// etcd.
 func TestSnapshots(t *testing.T) {
 	pontoon := connect(t, node.Start(t))
 	moveAndReturn(t, pontoon, 1) // nothing was changed yet
 	moveAndReturn(t, pontoon, change(t, pontoon))
 }
 
-// moveAndReturn moves the data to etcd, and from there to a new cluster. compacted is the oldest revision that can be read.
+// moveAndReturn moves the data to etcd, and from there to a new cluster. compacted is the oldest revision that can be
+// read.
 func moveAndReturn(t *testing.T, pontoon *clientv3.Client, compacted int64) {
 	t.Helper()
 	etcd := startEtcd(t, save(t, pontoon))

@@ -181,7 +181,8 @@ func (s *Cluster) MemberEntry(at, id int) api.Member {
 	return api.Member{}
 }
 
-// Kill kills members at the same time with SIGKILL. Unlike a power loss, this does not lose data that is not yet synced.
+// Kill kills members at the same time with SIGKILL. Unlike a power loss, this does not lose data that is not yet
+// synced.
 func (s *Cluster) Kill(ids ...int) {
 	s.T.Helper()
 	for _, id := range ids {
