@@ -1,5 +1,4 @@
-# Shorthands for those who work on Pontoon. Nothing here is needed to use it:
-# `go test ./...` tests everything, `go build` builds it.
+# Shortcuts for contributors. To use Pontoon, `go build` and `go test ./...` are enough.
 
 PKG      ?= ./...
 FUZZTIME ?= 30s
@@ -16,10 +15,10 @@ SIM      ?= -sim.duration=1h -sim.seed=1000000
 help: ## this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "%-12s %s\n", $$1, $$2 }' Makefile
 
-test: ## run all tests, as the README does
+test: ## run the tests, as the README does
 	go test ./...
 
-race: ## run all tests under the race detector
+race: ## run the same tests with the race detector
 	go test -race ./...
 
 lint: ## gofmt, vet, staticcheck, tidy modules, and the rules of internal/testing/lint

@@ -26,7 +26,7 @@ var (
 )
 
 // TestProcessDistantMembers measures a cluster whose members are far from each other, with clients close to them. It
-// logs the numbers in docs/three-machines.md.
+// logs latencies, throughput, and the pause after the leader fails.
 func TestProcessDistantMembers(t *testing.T) {
 	if *farMeasure == 0 {
 		t.Skip("takes a minute, and needs an idle machine: run with -far.measure 3s")
