@@ -18,11 +18,11 @@ import (
 	"pontoon/internal/replication/consensus"
 )
 
-// This file has the four requests of raftexample, and the way of a membership change to confChangeC.
+// This file contains the handlers for raftexample's four requests, and the path of a membership change to confChangeC.
 //
 // Package httpapi routes a request, checks its token and parses its options before it calls a handler. If the handler
 // returns an error, package httpapi sends it as the response. It also has the handlers for all other requests, such as
-// those below /v1, which are made of the same steps.
+// those below /v1, which consist of the same steps.
 
 // handlers returns the handlers for raftexample's requests.
 func (s *kvstore) handlers() httpapi.Handlers {
@@ -43,7 +43,7 @@ func (s *kvstore) putKey(c *httpapi.Call) error {
 	return nil
 }
 
-// getKey serves GET /{key}. Get waits until this member has applied every write that was acknowledged before.
+// getKey serves GET /{key}. Get waits until this member has applied every write that was acknowledged earlier.
 func (s *kvstore) getKey(c *httpapi.Call) error {
 	key, err := c.ParseGet()
 	if err != nil {
@@ -99,7 +99,7 @@ func (s *kvstore) AddMember(ctx context.Context, spec api.MemberAdd) (api.Member
 	return s.Describe(m), made, nil
 }
 
-// RemoveMember removes a member. It is not an error if there is none with this ID.
+// RemoveMember removes a member. It is not an error if no member has this ID.
 func (s *kvstore) RemoveMember(ctx context.Context, id uint64, force bool) error {
 	change := membership.TableChange{Op: membership.OpRemove, Member: membership.Member{ID: id}, Force: force}
 	_, err := s.node.changeMembers(ctx, change)

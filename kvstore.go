@@ -410,7 +410,7 @@ func (s *kvstore) detectStuckLeader(now, before map[uint64]api.Status) {
 }
 
 // shareDataLimit applies the lowest --max-data-bytes of all voters to this member. Each member stores what any of them
-// accepts, which could exceed the memory of a smaller one. A voter that does not respond counts with its last value.
+// accepts, which could exceed the memory of a smaller one. If a voter does not respond, its last value is used.
 func (s *kvstore) shareDataLimit(known map[uint64]api.Status) {
 	lowest := s.cfg.MaxDataBytes
 	for _, id := range s.node.Table().Voters() {

@@ -33,7 +33,7 @@ import (
 const (
 	maxExports     = 8         // concurrent exports, each of which holds a clone of the data; more get 429
 	maxTxnBytes    = 4 << 20   // body of a transaction
-	maxClientBytes = 256 << 20 // each: requests in progress, and responses that clients have not read; more get 429
+	maxClientBytes = 256 << 20 // for requests in progress, and again for unread responses; more get 429
 )
 
 // port is an address and the server that responds there.
@@ -154,7 +154,7 @@ func (s *server) addServers(reg *prometheus.Registry) (err error) {
 	return nil
 }
 
-// access returns the rules for admitting clients. With certificates of another authority, there is no root token: a
+// access returns the rules for admitting clients. With certificates from another authority, there is no root token: a
 // client's certificate can contain the name of its token instead.
 func (s *server) access() *access.Access {
 	a := &access.Access{Tokens: s.store, Log: s.log}

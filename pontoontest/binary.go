@@ -62,7 +62,7 @@ func build() (path string, err error) {
 
 // readSources reads the directories that the server is built from. The go command reuses the result of a test until a
 // package that the test imports, or a file that it has read, changes. Without this, it would not run the test again
-// after a change of the server.
+// after a change to the server.
 func readSources(module string) error {
 	dirs, err := goCommand(module, "list", "-deps", "-f", "{{with .Module}}{{if .Main}}{{$.Dir}}{{end}}{{end}}")
 	for dir := range strings.Lines(dirs) {

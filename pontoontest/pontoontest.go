@@ -8,7 +8,7 @@
 //
 // Each member is a process of the real server, with its own ports on 127.0.0.1 and a temporary data directory, so tests
 // can run in parallel, and can kill and restart members. When the test ends, the members are killed and their data is
-// deleted. If it has failed, the end of each member's log is printed.
+// deleted. If the test has failed, the end of each member's log is printed.
 //
 // The package requires Linux or macOS, and the go command, with which it builds the server (see [Binary]). Like
 // t.Fatal, its functions must be called from the goroutine that runs the test.
@@ -63,7 +63,7 @@ func WithSecretFile(path string) Option { return func(c *Cluster) { c.secretFile
 
 // Cluster is a cluster that exists until the test ends.
 type Cluster struct {
-	// Members has the members in the order of their IDs, which start at 1.
+	// Members lists the members in order of their IDs, which start at 1.
 	Members []*Member
 
 	// Client uses the HTTP API of all members. If one of them fails, it switches to another.
@@ -72,7 +72,7 @@ type Cluster struct {
 	// The following fields are read whenever a member starts. Change them to restart members with other flags, or with
 	// another version.
 	Binary string   // path of the server
-	Flags  []string // in addition to those for the member's ID and addresses, which they override
+	Flags  []string // added to the flags for the member's ID and addresses, which they can override
 	Env    []string // additional environment variables
 	Dir    string   // working directory, which contains the data directories
 

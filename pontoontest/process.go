@@ -94,7 +94,7 @@ func (p *Process) Signal(s syscall.Signal) {
 	}
 }
 
-// Wait waits until the process has exited, and returns its exit code, or -1 if a signal has killed it. The test fails
+// Wait waits until the process has exited, and returns its exit code, or -1 if a signal killed it. The test fails
 // after a minute.
 func (p *Process) Wait() int {
 	p.t.Helper()

@@ -11,8 +11,8 @@ import (
 	"pontoon/internal/frontend/access"
 )
 
-// ProposeOrRead returns a Proposer that proposes commands to s, except for transactions that change nothing. For those, a
-// linearizable read is sufficient, and cheaper than an entry in the log.
+// ProposeOrRead returns a Proposer that proposes commands to s, except for transactions that change nothing. For those,
+// a linearizable read is sufficient, and cheaper than an entry in the log.
 func ProposeOrRead(s Store) Proposer {
 	return func(ctx context.Context, command *kv.Command) (kv.Result, error) {
 		if !command.ReadOnly() {

@@ -1,5 +1,5 @@
-// Package frontend has what the HTTP API and etcd's API share: the interface to the member that serves the requests,
-// the limits for clients, and the way in which a request is executed. Neither API imports the other.
+// Package frontend contains what the HTTP API and etcd's API share: the interface to the member that serves the
+// requests, the limits for clients, and the way in which a request is executed. Neither API imports the other.
 //
 //	frontend.go  the interfaces to the member, and the limits
 //	request.go   the steps of every request: admit, set a deadline, execute, audit
@@ -27,7 +27,7 @@ type Store interface {
 	// Get returns the entry and the revision of the state that was read, or errs.KeyNotFound.
 	Get(ctx context.Context, key string, o ReadOptions) (kv.Entry, int64, error)
 	// Read calls f with the state that o selects. Without whole, f blocks writers, so it must be short, such as one
-	// page. With whole, it may take long, because it reads a copy-on-write clone.
+	// page. With whole, f may take a long time, because it reads a copy-on-write clone.
 	Read(ctx context.Context, o ReadOptions, whole bool, f func(*kv.View) error) error
 	History(ctx context.Context, o ReadOptions) (kv.History, error)
 	// Leases returns up to limit leases, ordered by ID and starting at from, and whether there are more.
@@ -50,7 +50,7 @@ type Cluster interface {
 
 // Health reports the state of this member.
 type Health interface {
-	Leader() uint64                        // 0 if unknown
+	Leader() uint64                        // zero if unknown
 	Status(ctx context.Context) api.Status // without the parts that are not available in time
 	MemberStatus(ctx context.Context, id uint64) (api.Status, error)
 	Checks(ctx context.Context) []Check // for /readyz; a check that does not finish in time fails
@@ -81,8 +81,8 @@ type Limits struct {
 	MaxKeyBytes    int           // after percent-decoding
 	MaxValueBytes  int64         // of a single value
 	MaxInFlight    int           // requests that wait on the store; more get 429
-	DefaultTimeout time.Duration // without timeout=
-	MaxTimeout     time.Duration // maximum of timeout=
+	DefaultTimeout time.Duration // for requests without the timeout option
+	MaxTimeout     time.Duration // largest value of the timeout option
 	MaxConns       int           // connections with active requests; also HTTP/2 requests, on any number of connections
 	MaxExports     int           // concurrent exports; more get 429
 	MaxTxnBytes    int64         // of a transaction, and of an import that is atomic or has an idempotency key

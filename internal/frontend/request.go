@@ -15,8 +15,8 @@ import (
 // Request is a client's request to either API. It takes every wait on the store through the same steps: admit it, set a
 // deadline, execute it and, if it is a change, write it to the audit log.
 //
-// A request is admitted if one of Limits.MaxInFlight slots is free; otherwise it fails with errs.Overloaded. It holds the
-// slot only while it waits, so slow clients do not keep others out.
+// A request is admitted if one of Limits.MaxInFlight slots is free; otherwise it fails with errs.Overloaded. It holds
+// the slot only while it waits, so slow clients do not keep others out.
 type Request struct {
 	access.Caller
 	Limits *Limits
@@ -33,7 +33,7 @@ type Request struct {
 // Proposer executes a command, as Store.Propose does.
 type Proposer func(context.Context, *kv.Command) (kv.Result, error)
 
-// Authorize identifies the client, and checks that it has the right. It must succeed before Execute is called.
+// Authorize identifies the client, and checks that it has the given right. It must succeed before Execute is called.
 func (r *Request) Authorize(right access.Right) error {
 	return r.Caller.Authorize(right, r.WithDeadline)
 }
@@ -41,7 +41,7 @@ func (r *Request) Authorize(right access.Right) error {
 // WithDeadline returns the context for a wait on the store.
 //
 // The context ends with the connection only if the request may wait longer than Limits.DefaultTimeout. net/http also
-// reports a client as gone that has closed only its sending half of the connection, as `nc -N` does, and is still
+// reports a client as gone if it has closed only its sending half of the connection, as `nc -N` does, and is still
 // waiting for the response.
 func (r *Request) WithDeadline() (context.Context, context.CancelFunc) {
 	usual := time.Now().Add(r.Limits.DefaultTimeout)
@@ -77,7 +77,7 @@ func (r *Request) Wait(f func(context.Context) error) error {
 	})
 }
 
-// Read is Wait for a function that reads data. If the client's token was deleted meanwhile, it returns
+// Read is Wait for a function that reads data. If the client's token was deleted in the meantime, it returns
 // errs.Unauthenticated instead of the error of f, which could reveal whether a key exists.
 func (r *Request) Read(f func(context.Context) error) error {
 	return r.Wait(func(ctx context.Context) error {
@@ -87,7 +87,7 @@ func (r *Request) Read(f func(context.Context) error) error {
 }
 
 // Execute is Wait for one command, which it executes with the client's rights and writes to the audit log. If the state
-// machine rejects the command, Execute returns an error of package errs together with the result.
+// machine rejects the command, Execute returns an error from package errs together with the result.
 func (r *Request) Execute(propose Proposer, command *kv.Command) (res kv.Result, err error) {
 	command.By = r.Token.Holder
 	if command.Wall == 0 && usesLeases(command) {
@@ -104,8 +104,8 @@ func (r *Request) Execute(propose Proposer, command *kv.Command) (res kv.Result,
 	return res, err
 }
 
-// Audit writes a line to the audit log: for a command and its result or, if command is nil, for a request that has
-// executed none.
+// Audit writes a line to the audit log: for a command and its result or, if command is nil, for a request that executed
+// no command.
 func (r *Request) Audit(command *kv.Command, res *kv.Result, err error) {
 	if r.Access.Audit == nil {
 		return

@@ -42,7 +42,7 @@ const (
 type Options struct {
 	Op        string        `json:"op"`         // put, get or mixed
 	Clients   int           `json:"clients"`    // number of concurrent clients
-	Rate      int           `json:"rate"`       // requests per second of all clients; zero means as many as possible
+	Rate      int           `json:"rate"`       // total requests per second; zero means as many as possible
 	Keys      int           `json:"keys"`       // number of keys, which are all equally likely to be requested
 	Prefix    string        `json:"prefix"`     // of all keys that are read or written
 	ValueSize int           `json:"value_size"` // in bytes
@@ -148,7 +148,7 @@ func (r *run) prepare(ctx context.Context, clients []store) error {
 	return writers.Wait()
 }
 
-// drive sends the requests of one client until the time is over or ctx is done.
+// drive sends the requests of one client until time runs out or ctx is done.
 func (r *run) drive(ctx context.Context, c store) {
 	for {
 		due, ok := r.awaitNext(ctx)

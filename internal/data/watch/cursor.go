@@ -37,7 +37,7 @@ type Cursor struct {
 	filter    Filter
 	start     int64 // The first revision that the client wants. Zero means that it wants only new changes.
 	delivered int64
-	watcher   *Watcher // It is nil while the cursor is replaying.
+	watcher   *Watcher // Nil while the cursor is replaying.
 }
 
 // NewCursor returns a replaying cursor for the events from revision start on. current is the revision of the store. If
@@ -79,12 +79,12 @@ func (c *Cursor) Check(h kv.History) error {
 }
 
 // Replay advances a replaying cursor through h. It calls visit for each event, including those that the filter does not
-// match, so that the caller can limit its work. Once visit has returned false, Replay completes the current revision and
-// stops. The result has the matching events again, for a caller that must measure them before it sends them. An event
-// is valid only until the function that received it returns.
+// match, so that the caller can limit its work. Once visit has returned false, Replay completes the current revision
+// and stops. The result yields the matching events again, for a caller that must measure them before it sends them. An
+// event is valid only until the function that received it returns.
 //
 // w is the watcher that was created together with h, or nil. If Replay reaches the end of h, the cursor follows w from
-// then on; otherwise Replay closes w. The only error is that of Check.
+// then on; otherwise Replay closes w. The only possible error comes from Check.
 func (c *Cursor) Replay(h kv.History, w *Watcher, visit func(e *kv.Event, matches bool) bool) (iter.Seq[*kv.Event], error) {
 	c.watcher = w
 	if err := c.Check(h); err != nil {

@@ -14,9 +14,9 @@ import (
 
 // Conn frees its slot when it is closed, and aborts writes that are stuck because the client does not read.
 //
-// net/http serializes the writes of a connection, also for HTTP/2, so only one goroutine writes at a time. Only this
-// goroutine changes writeUntil, so it can read the field without the lock. Others that set a deadline read the field
-// with the lock.
+// net/http serializes the writes of a connection, even for HTTP/2, so only one goroutine writes at a time. Only that
+// goroutine changes writeUntil, so it can read the field without the lock. Other goroutines that set a deadline hold
+// the lock to read it.
 type Conn struct {
 	SlotConn
 	calls      atomic.Int32 // requests in progress; negative once it was closed to make room for a new connection
@@ -25,7 +25,7 @@ type Conn struct {
 	writeUntil time.Time
 	http2      atomic.Bool   // there may be many requests at once
 	writing    chan struct{} // capacity 1: full while an HTTP/2 connection sends data (see Read)
-	header     atomic.Int64  // bytes that have arrived of the next request's header
+	header     atomic.Int64  // bytes of the next request's header that have arrived
 	headers    *access.Budget
 	mu         struct {
 		sync.Mutex
@@ -101,14 +101,14 @@ func (c *Conn) Begin() bool {
 	return c.calls.Add(1) > 0
 }
 
-// End ends a request for which Begin has returned true.
+// End ends a request for which Begin returned true.
 func (c *Conn) End() {
 	c.used.Store(time.Now().UnixNano())
 	c.calls.Add(-1)
 }
 
-// Read waits while a write is stuck, if the connection uses HTTP/2. Otherwise a client that does not read could send any
-// number of requests, whose responses would wait in memory.
+// Read waits while a write is stuck, if the connection uses HTTP/2. Otherwise a client that does not read could send
+// any number of requests, whose responses would wait in memory.
 func (c *Conn) Read(p []byte) (int, error) {
 	if c.http2.Load() {
 		c.writing <- struct{}{}
@@ -155,7 +155,7 @@ func (c *Conn) client() string {
 	return host
 }
 
-// Write renews the deadline only when less than half of it is left. So a stuck write ends after between half and all of
+// Write renews the deadline only when less than half of it is left. So a stuck write lasts between WriteTimeout/2 and
 // WriteTimeout, and most writes do not set a deadline.
 func (c *Conn) Write(p []byte) (int, error) {
 	written := 0
@@ -194,7 +194,7 @@ func (c *Conn) armWrite(until time.Time) error {
 }
 
 // SetWriteDeadline lets a handler end a write earlier. The earlier of the two deadlines applies, even to a write that
-// is stuck already. The zero time, which net/http sets after each response, keeps the deadline of Write.
+// is already stuck. The zero time, which net/http sets after each response, keeps the deadline of Write.
 func (c *Conn) SetWriteDeadline(t time.Time) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()

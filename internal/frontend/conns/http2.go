@@ -10,13 +10,13 @@ import (
 
 const (
 	readsPerTurn     = 16        // of an HTTP/2 connection; each frame needs up to two
-	http2HeaderBytes = 128 << 10 // maximum memory for a header of maxHeaderBytes, most of which can be compressed to nothing
+	http2HeaderBytes = 128 << 10 // maximum memory for a header of maxHeaderBytes, which may compress to almost nothing
 )
 
 // http2Headers is a connection that reserves memory for HTTP/2 headers that consist of several frames, until the last
 // one has arrived. A header that fits into one frame is decoded only when it is complete.
 //
-// It has to see the frames, so it lies above TLS, and hides TLS from net/http. net/http then recognizes HTTP/2 by its
+// It has to see the frames, so it sits above TLS, and hides TLS from net/http. net/http then recognizes HTTP/2 by its
 // preface, as on a connection without TLS.
 type http2Headers struct {
 	net.Conn

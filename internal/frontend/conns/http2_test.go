@@ -39,7 +39,7 @@ func TestReadWaitsForStuckWrite(t *testing.T) {
 	})
 }
 
-// The memory for HTTP/2 headers that are not complete is limited, because nobody needs a token to send them.
+// The memory for incomplete HTTP/2 headers is limited, because clients can send them without a token.
 func TestUnfinishedHTTP2HeadersAreBounded(t *testing.T) {
 	open := &openConns{headers: access.Budget{Limit: http2HeaderBytes}}
 	connect := func() (*Conn, func([]byte) error) {

@@ -30,7 +30,7 @@ import (
 const (
 	readHeaderTimeout = 10 * time.Second
 	idleTimeout       = 2 * time.Minute
-	maxHeaderBytes    = 64 << 10         // a key of 4096 bytes has 12 KiB when it is percent-encoded
+	maxHeaderBytes    = 64 << 10         // a key of 4096 bytes takes 12 KiB when it is percent-encoded
 	WriteTimeout      = 30 * time.Second // longest pause while a response is sent
 	WritePiece        = 256 << 10        // must be sent within WriteTimeout
 	maxStreams        = 250              // per HTTP/2 connection
@@ -38,7 +38,7 @@ const (
 )
 
 // A header takes up to twenty times its size in memory, if it has many short lines. So a connection reserves memory for
-// the header of a request that is not complete, except for its first bytes. These are also those of a TLS handshake.
+// an incomplete request header, except for its first bytes. This allowance also covers a TLS handshake.
 const (
 	freeHeader     = 3 << 10
 	headerFactor   = 20
@@ -71,7 +71,7 @@ func WaitForDNS(ctx context.Context, addr string, log *zap.Logger) error {
 // lookupHost is a variable only for tests.
 var lookupHost = net.DefaultResolver.LookupHost
 
-// HealthSlots is the number of connections in addition to Limits.MaxConns. At most MaxConns connections can be busy
+// HealthSlots is the number of connections allowed beyond Limits.MaxConns. At most MaxConns connections can be busy
 // with requests other than health checks (httpAPI.busy). So there are always some idle ones that can be closed for a
 // new connection, and /livez and /readyz are always answered.
 const HealthSlots = 32
@@ -98,8 +98,8 @@ func Limits(cfg *config.Config, log *zap.Logger) (clients, peers int, err error)
 	return clients, peers, nil
 }
 
-// Listen opens a port for clients. At most maxConns+HealthSlots connections are open at once. For a new one, the
-// connection that has been idle for longest is closed. Errors mention the flag that the address came from.
+// Listen opens a port for clients. At most maxConns+HealthSlots connections are open at once. To make room for a new
+// one, the connection that has been idle the longest is closed. Errors mention the flag that the address came from.
 func Listen(addr, flag string, maxConns int) (net.Listener, error) {
 	lc := net.ListenConfig{KeepAliveConfig: net.KeepAliveConfig{
 		Enable: true, Idle: 30 * time.Second, Interval: 10 * time.Second, Count: 3,
@@ -113,8 +113,8 @@ func Listen(addr, flag string, maxConns int) (net.Listener, error) {
 	return b, nil
 }
 
-// ListenError returns why a port could not be opened, and what to do about it. flag is the one that determined addr. This
-// is --port or --cluster if there is no --listen-client or --listen-peer.
+// ListenError returns why a port could not be opened, and what to do about it. flag names the flag that determined
+// addr, which is --port or --cluster if there is no --listen-client or --listen-peer.
 func ListenError(err error, addr, flag string) error {
 	hint := "fix " + flag
 	switch {
@@ -181,8 +181,8 @@ func (o *openConns) wrap(conn net.Conn, release func()) net.Conn {
 	return c
 }
 
-// closeIdle closes the connection that has been idle for longest. Among many connections it closes several at once,
-// because it has to examine all of them.
+// closeIdle closes the connection that has been idle the longest. If there are many connections, it closes several at
+// once, because it has to examine all of them.
 func (o *openConns) closeIdle() {
 	var idle []*Conn
 	o.mu.Lock()

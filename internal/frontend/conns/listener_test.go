@@ -342,7 +342,7 @@ func TestHandlerWriteDeadline(t *testing.T) {
 	const never = -1
 	for _, row := range []struct {
 		name          string
-		before, while time.Duration // the handler's deadline, set before and one second into the write, if not 0
+		before, while time.Duration // the handler's deadline, set before the write and one second into it, unless zero
 		lift          bool          // remove the handler's deadline before the write
 		took          time.Duration
 	}{

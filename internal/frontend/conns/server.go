@@ -16,7 +16,7 @@ import (
 // not know the outcome.
 const shutdownGrace = 50 * time.Millisecond
 
-// NewHTTP1Server returns a server for HTTP/1.1 on a listener of Listen. h also gets the requests that start an HTTP/2
+// NewHTTP1Server returns a server for HTTP/1.1 on a listener from Listen. h also gets the requests that start an HTTP/2
 // connection (PRI), and can hijack them.
 //
 // It sets no timeout for whole requests or responses, because that would end streams. Handlers limit the time for
@@ -32,7 +32,7 @@ func NewHTTP1Server(h http.Handler, log *zap.Logger) *http.Server {
 			}
 			conn := Of(r.Context())
 			if fields > maxHeaderFields || !conn.Begin() {
-				panic(http.ErrAbortHandler) // panic: net/http closes the connection without a response; nothing was done
+				panic(http.ErrAbortHandler) // panic: net/http closes the connection with no response; nothing was done
 			}
 			defer conn.End()
 			h.ServeHTTP(w, r)
@@ -50,8 +50,8 @@ func NewHTTP1Server(h http.Handler, log *zap.Logger) *http.Server {
 	}
 }
 
-// Server serves HTTP/1.1 and HTTP/2 on a listener of Listen, with or without TLS. It adds two things to http.Server: a
-// limit on the memory for HTTP/2 headers, and a grace period at shutdown.
+// Server serves HTTP/1.1 and HTTP/2 on a listener from Listen, with or without TLS. It adds two things to http.Server:
+// a limit on the memory for HTTP/2 headers, and a grace period at shutdown.
 type Server struct {
 	http              *http.Server
 	draining, drained context.Context // end when the grace period begins, and when it is over
@@ -89,7 +89,7 @@ func (s *Server) Serve(l net.Listener) error {
 }
 
 // Shutdown stops accepting connections, serves the open ones for a short time, and then waits until the requests in
-// progress have been answered. It returns the error of ctx if ctx ends first.
+// progress have been answered. It returns ctx.Err() if ctx ends first.
 func (s *Server) Shutdown(ctx context.Context) error {
 	s.drain()
 	select {
@@ -108,8 +108,8 @@ type serverListener struct {
 	drained context.Context
 }
 
-// serverConn is closed at the end of the grace period unless keep was called. Otherwise, http.Server.Shutdown would wait
-// five seconds for a connection's first request, only to drop it.
+// serverConn is closed at the end of the grace period unless keep was called. Otherwise, http.Server.Shutdown would
+// wait five seconds for a connection's first request, only to drop it.
 type serverConn struct {
 	*http2Headers
 	keep func() bool

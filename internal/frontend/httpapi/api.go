@@ -116,7 +116,7 @@ type Call struct {
 	conn          *conns.Conn      // nil in some tests
 	busy          bool             // counted in conn.busy
 	active        bool             // counted in api.active
-	req           frontend.Request // its Target is the {key} or {id} in the path, percent-encoded, or the member in the body
+	req           frontend.Request // Target is the path's {key} or {id}, percent-encoded, or the member in the body
 	ended         func()           // releases the resources of endWithToken; may be nil
 	tokenRevoked  atomic.Bool      // the token was deleted during the call
 	route         *route
@@ -129,7 +129,7 @@ type Call struct {
 	counted       int           // the status in the metrics, if it differs from status
 	bodyBytes     int64         // reserved in Memory.Requests
 	responseBytes int64         // reserved in Memory.Responses
-	headerTime    time.Duration // latency of a watch, until the header; if 0, the whole call is measured
+	headerTime    time.Duration // latency of a watch, until the header; zero means that the whole call is measured
 
 	read frontend.ReadOptions
 	opt  callOptions
@@ -260,8 +260,8 @@ func (c *Call) serve() error {
 	return rt.serve(c)
 }
 
-// tooManyActive returns the error for a request on a connection that must not become active. It does not count the
-// connection any more, and does not wait for the body. Otherwise, rejected requests would keep out others.
+// tooManyActive returns the error for a request on a connection that must not become active. It stops counting the
+// connection, and does not wait for the body. Otherwise, rejected requests would keep others out.
 func (c *Call) tooManyActive() error {
 	c.endBusy()
 	if c.bodyPending {

@@ -96,7 +96,7 @@ func ListenHealth(addr string) (net.Listener, error) {
 	return conns.Listen(addr, "--listen-health", conns.HealthSlots)
 }
 
-// NewHealthServer returns a server for only /livez, /readyz and /metrics, which requires no token. It serves only
+// NewHealthServer returns a server for just /livez, /readyz and /metrics. It requires no token, and serves only
 // HTTP/1.1, so that the number of connections limits the number of requests.
 func NewHealthServer(
 	b Backend, l frontend.Limits, m *httpMetrics, gather prometheus.Gatherer, log *zap.Logger,
@@ -115,7 +115,8 @@ func NewHealthServer(
 	}), log)
 }
 
-// NewDebugServer returns a server for Go's profiles. It requires no token, but rejects public host names other than hosts.
+// NewDebugServer returns a server for Go's profiles. It requires no token, but rejects public host names that are not
+// in hosts.
 func NewDebugServer(hosts []string) *http.Server {
 	mux := http.NewServeMux()
 	mux.HandleFunc("/debug/pprof/", pprof.Index)

@@ -69,8 +69,8 @@ func (c *Call) lookupOnce(get Getter, key string) (e kv.Entry, revision int64, e
 	return e, revision, err
 }
 
-// WriteEntry responds with an entry that was read at the given revision of the store, or with 304 if the client has it
-// already. It returns errs.Overloaded if there is no memory for a large response.
+// WriteEntry responds with an entry that was read at the given revision of the store, or with 304 if the client already
+// has it. It returns errs.Overloaded if there is no memory for a large response.
 func (c *Call) WriteEntry(e *kv.Entry, revision int64) error {
 	if c.opt.has(optIfNoneMatch) && matchesTag(&c.opt.noneMatch, e.ModRevision) {
 		setRevisions(c.w.Header(), e.ModRevision, revision)
@@ -206,7 +206,7 @@ func (c *Call) execute(command kv.Command) (kv.Result, error) {
 	return c.Execute(frontend.ProposeOrRead(c.api.b), command)
 }
 
-// Execute has propose execute a command, within the limits and with the client's rights (see frontend.Request). It sets
+// Execute passes a command to propose, within the limits and with the client's rights (see frontend.Request). It sets
 // the headers that every response to the command has.
 func (c *Call) Execute(propose frontend.Proposer, command kv.Command) (kv.Result, error) {
 	c.command, c.audited = command, true // avoids an allocation, because c is on the heap
@@ -241,8 +241,7 @@ func (c *Call) preconditionFailed(res *kv.Result) error {
 }
 
 // idempotencyKey returns the idempotency key of the request with a fingerprint, or nil without the header. The
-// fingerprint includes everything that affects the change and the response. So a retry may only have a different
-// timeout.
+// fingerprint includes everything that affects the change and the response. So a retry may differ only in its timeout.
 func (c *Call) idempotencyKey(body []byte) *kv.IdempotencyKey {
 	if !c.opt.has(optIdempotency) {
 		return nil

@@ -96,8 +96,8 @@ func (c *Call) removeMember() error {
 	return c.ChangeCluster(func(ctx context.Context) error { return c.api.b.RemoveMember(ctx, id, force) })
 }
 
-// ChangeCluster calls change within the limits, and responds with 204 if it succeeds. For raftexample's calls, it returns
-// errs.AmbiguousPath instead if the member's ID is also the name of a key.
+// ChangeCluster calls change within the limits, and responds with 204 if it succeeds. For raftexample's calls, it
+// returns errs.AmbiguousPath instead if the member's ID is also the name of a key.
 func (c *Call) ChangeCluster(change func(context.Context) error) error {
 	err := c.req.Wait(func(ctx context.Context) error {
 		if err := c.checkNoKey(ctx); err != nil {

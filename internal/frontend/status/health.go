@@ -68,7 +68,7 @@ func (r *Reporter) Live(ctx context.Context) []frontend.Check {
 	loop := frontend.Check{
 		Name: "raft loop",
 		Err:  r.o.RunOnLoop(ctx, func() {}),
-		Hint: "its disk may hang: check the log of the machine",
+		Hint: "its disk may be hung: check the system log",
 	}
 	return append([]frontend.Check{loop}, r.processChecks()...)
 }

@@ -1,7 +1,7 @@
 // Package status reports the state of a member: its status, its health checks and its gauges.
 //
-// All of it works without a leader and without the raft loop, so that operators can see what is wrong. What only the loop
-// knows is omitted if the loop does not respond within a second.
+// All of it works without a leader and without the raft loop, so that operators can see what is wrong. Information that
+// only the loop has is omitted if the loop does not respond within a second.
 package status
 
 import (
@@ -30,8 +30,8 @@ import (
 	"pontoon/internal/replication/fsm"
 )
 
-// Path is where members get each other's status. It is on the peer port, because a member may be unable to reach the
-// client port of another.
+// Path is where members get each other's status. It is on the peer port, because a member may be unable to reach
+// another member's client port.
 const Path = "/pontoon/status"
 
 // Options are the parts of the member that a Reporter reads.

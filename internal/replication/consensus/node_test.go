@@ -31,7 +31,7 @@ import (
 // immediately.
 type testNode struct {
 	*Raft
-	now       time.Time                 // zero: the real time
+	now       time.Time                 // zero means the real time
 	sent      []*raftpb.Message         // messages to peers
 	progress  func() *messages.Progress // what peers respond to Query; if nil, they do not respond
 	connected bool                      // whether there are connections to the peers

@@ -9,14 +9,14 @@ import (
 	"strconv"
 )
 
-// format is the number of the only format of data directories that this version reads and writes. It covers all files,
+// format is the number of the only data directory format that this version reads and writes. It covers all files,
 // including the commands in the log and the content of snapshots. Increase it with every change after which an existing
 // directory would be misread. See docs/decisions/levels.md.
 const format = 1
 
 const formatFile = "format"
 
-// checkFormat returns an error that wraps ErrRefused if dir has another format. It changes nothing. isNew reports
+// checkFormat returns an error that wraps ErrRefused if dir has a different format. It changes nothing. isNew reports
 // whether the directory has neither a format nor data yet.
 func checkFormat(dir string) (isNew bool, err error) {
 	found, err := readFormat(dir)

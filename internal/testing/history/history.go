@@ -33,9 +33,9 @@ func New(mode Mode) *History {
 
 // Call sends a request and records its outcome, which it also returns.
 //
-// send makes one attempt, counted from zero. If the response is not Known, notApplied reports whether that attempt
-// certainly had no effect. Call then tries again if retry is not nil and returns true, which is correct only for
-// requests with an idempotency key.
+// send makes one attempt; attempts are numbered from zero. If the response is not Known, notApplied reports whether
+// that attempt certainly had no effect. Call then tries again if retry is not nil and returns true, which is correct
+// only for requests with an idempotency key.
 func (h *History) Call(
 	client int, in Request, send func(attempt int) (out Response, notApplied bool), retry func(attempt int) bool,
 ) Response {

@@ -133,7 +133,7 @@ func (s state) step(in Request) (state, Response) {
 		s.revision++
 		put(e, in.Value)
 		out.Entry = *e
-	case out.Existed: // a Delete, or a Txn whose comparison has failed
+	case out.Existed: // a Delete, or a Txn whose comparison failed
 		s.revision++
 		*e = Entry{}
 	}

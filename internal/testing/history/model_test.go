@@ -6,7 +6,7 @@ import (
 	"pontoon/internal/data/kv"
 )
 
-// After a put, the model accepts correct responses and rejects wrong ones, also if the outcome of the put is unknown.
+// After a put, the model accepts correct responses and rejects wrong ones, even if the outcome of the put is unknown.
 func TestModel(t *testing.T) {
 	entry := Entry{Value: "a", Mod: 2, Version: 1}
 	get, swap := Request{Kind: Get}, Request{Value: "b", If: kv.CheckAnyOf, IfRevision: 2, IfValue: "a"}

@@ -27,7 +27,7 @@ type mutant struct {
 }
 
 // TestMutants adds each bug to the code, and checks that its test fails. A mutant matches the text of the source, so
-// this file has a build tag: only make mutants runs it, and editing a line never breaks go test.
+// this file has a build tag: only "make mutants" runs it, and editing a line never breaks go test.
 func TestMutants(t *testing.T) {
 	t.Chdir(root)
 	for _, m := range mutants {
@@ -73,7 +73,7 @@ func (m *mutant) run(overlay string) (failed string, err error) {
 	case err == nil:
 		return "", fmt.Errorf("%s passed", m.test)
 	case match == nil:
-		return "", fmt.Errorf("go test failed, but none of its tests: %.2000s", out)
+		return "", fmt.Errorf("go test failed, but none of its tests did: %.2000s", out)
 	default:
 		return strings.TrimSpace(string(slices.Concat(match[1], match[2]))), nil
 	}

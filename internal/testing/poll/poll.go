@@ -13,14 +13,14 @@ type T interface {
 	Fatalf(format string, args ...any)
 }
 
-// Until returns when ok returns true. After Timeout, it fails the test with "timed out waiting for " and what.
+// Until returns when ok returns true. After Timeout, it fails the test with "timed out waiting for " followed by what.
 func Until(t T, what string, ok func() bool) {
 	t.Helper()
 	Within(t, Timeout, what, ok)
 }
 
-// Within is like Until, with another timeout. It calls ok less and less often, because polling takes CPU time from the
-// work that the test is waiting for.
+// Within is like Until, with a different timeout. It calls ok less and less often, because polling takes CPU time from
+// the work that the test is waiting for.
 func Within(t T, timeout time.Duration, what string, ok func() bool) {
 	t.Helper()
 	for began := time.Now(); !ok(); {

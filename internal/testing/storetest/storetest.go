@@ -30,7 +30,7 @@ type Store struct {
 	OnSubscribe func() error // Subscribe calls it first, and returns its error.
 
 	revision wait.Index
-	writing  sync.Mutex // It is held until a change is published, so that a new watcher is never behind the hub.
+	writing  sync.Mutex // Held until a change is published, so that a new watcher is never behind the hub.
 }
 
 // New returns a store that owns the state.
