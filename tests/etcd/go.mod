@@ -1,6 +1,6 @@
 module pontoon/tests/etcd
 
-go 1.26.0
+go 1.26.8
 
 // Not every mirror has it, and no package that is used here.
 exclude go.etcd.io/etcd/cache/v3 v3.7.3

@@ -214,29 +214,26 @@ func TestOnlyIdleConnectionsClose(t *testing.T) {
 	}
 }
 
+// A client has limited time to send a header, or the preface of HTTP/2. That limit must not end an HTTP/2 connection.
 func TestHeaderTimeout(t *testing.T) {
-	for name, start := range map[string]string{"nothing": "", "half a line": "GET /k HT",
-		"no end": "GET /k HTTP/1.1\r\nHost: h\r\n"} {
-		t.Run(name, func(t *testing.T) {
-			l, err := Listen("127.0.0.1:0", "--listen-client", 4)
-			if err != nil {
-				t.Fatal(err)
-			}
-			srv := NewHTTP1Server(helloHandler, zap.NewNop())
-			if srv.ReadHeaderTimeout <= 0 || srv.IdleTimeout <= 0 || srv.MaxHeaderBytes <= 0 || srv.ReadTimeout != 0 ||
-				srv.WriteTimeout != 0 {
-				t.Errorf("limits of the server: %v %v %v %v %v", srv.ReadHeaderTimeout, srv.IdleTimeout, srv.MaxHeaderBytes,
-					srv.ReadTimeout, srv.WriteTimeout)
-			}
-			srv.ReadHeaderTimeout = 20 * time.Millisecond
-			go srv.Serve(l)
-			defer srv.Close()
-			c := rawhttp.Dial(t, l.Addr().String())
-			c.Send(start)
-			if rest, err := io.ReadAll(c.Reader); err != nil || strings.Contains(string(rest), "hello") {
-				t.Errorf("got %q, %v; want an end", rest, err)
+	for start, want := range map[string]time.Duration{
+		"":                               readHeaderTimeout,
+		"GET /k HT":                      readHeaderTimeout,
+		"GET /k HTTP/1.1\r\nHost: h\r\n": readHeaderTimeout,
+		HTTP2Preface[:16]:                readHeaderTimeout,
+		rawhttp.HTTP2NoWindow:            idleTimeout,
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			c, began := pipeServer(t, helloHandler), time.Now()
+			go io.WriteString(c, start)
+			rest, _ := io.ReadAll(c.Reader)
+			if took := time.Since(began); took < want || took > want+2*time.Second || strings.Contains(string(rest), "hello") {
+				t.Errorf("%q: got %q, and an end after %v; want an end after %v", start, rest, took, want)
 			}
 		})
+	}
+	if s := NewServer(helloHandler, zap.NewNop()).http; s.ReadTimeout != 0 || s.WriteTimeout != 0 {
+		t.Errorf("timeouts of %v and %v would end streams", s.ReadTimeout, s.WriteTimeout)
 	}
 }
 
