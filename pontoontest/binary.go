@@ -1,7 +1,6 @@
 package pontoontest
 
 import (
-	"errors"
 	"fmt"
 	"os"
 	"os/exec"
@@ -38,6 +37,10 @@ func build() (path string, err error) {
 	if err != nil {
 		return "", err
 	}
+	if source == "" {
+		return "", fmt.Errorf("a vendor directory does not contain its source; build it yourself, and set %s to its path",
+			BinaryVariable)
+	}
 	// Test packages run concurrently. With this lock, only the first one links the binary, and the others do not start
 	// it while it is being written.
 	lock, err := os.Open(source)
@@ -60,14 +63,18 @@ func build() (path string, err error) {
 	return "", err
 }
 
-// readSources reads the directories that the server is built from. The go command reuses the result of a test until a
+// readSources opens the directories and embedded files that the server is built from. The go command reuses the result of a test until a
 // package that the test imports, or a file that it has read, changes. Without this, it would not run the test again
 // after a change to the server.
 func readSources(module string) error {
-	dirs, err := goCommand(module, "list", "-deps", "-f", "{{with .Module}}{{if .Main}}{{$.Dir}}{{end}}{{end}}")
-	for dir := range strings.Lines(dirs) {
-		_, readErr := os.ReadDir(strings.TrimSpace(dir))
-		err = errors.Join(err, readErr)
+	const list = `{{with .Module}}{{if .Main}}{{$.Dir}}{{range $.EmbedFiles}}{{"\n"}}{{$.Dir}}/{{.}}{{end}}{{end}}{{end}}`
+	paths, err := goCommand(module, "list", "-deps", "-f", list)
+	for path := range strings.Lines(paths) {
+		file, openErr := os.Open(strings.TrimSpace(path))
+		if openErr != nil {
+			return openErr
+		}
+		file.Close()
 	}
 	return err
 }
