@@ -29,7 +29,7 @@ import (
 	"pontoon/internal/base/membership"
 )
 
-// Config is the configuration of one node. The zero value is not usable: start from Default.
+// Config is the configuration of one member. The zero value is not usable: start from Default.
 type Config struct {
 	ID           uint64                    // of this member; never 0, and never reused after a removal
 	Cluster      []membership.ClusterEntry // all members, this one included
@@ -122,14 +122,14 @@ func Default() Config {
 const usageText = `Pontoon: a replicated key-value store that you can use with curl.
 
 Usage:
-  pontoon [flags]      run a node
+  pontoon [flags]      run a member
 %s
-Start a node, then use it:
+Start a member, then use it:
   pontoon
   curl -X PUT -d hello http://127.0.0.1:9121/my-key
   curl http://127.0.0.1:9121/my-key
 
-Three nodes that share a secret (same --cluster, different --id):
+Three members that share a secret (same --cluster, different --id):
   (umask 077; pontoon secret > cluster.secret)
   pontoon --secret-file cluster.secret --id 1 --cluster https://10.0.0.1:12379,https://10.0.0.2:12379,https://10.0.0.3:12379
 
@@ -139,7 +139,7 @@ To add a fourth, add it to the cluster, then start it with --join; pontoon membe
 Flags can be written with one dash or two, or set as environment variables: PONTOON_DATA_DIR is
 --data-dir. A flag takes precedence over its variable.
 
-Exit codes of a node: 0 stopped, or removed from the cluster; 1 could not start or run; 2 invalid flags;
+Exit codes of a member: 0 stopped, or removed from the cluster; 1 could not start or run; 2 invalid flags;
 3 disk failure: nothing was acknowledged after it.
 Exit codes of a command: 0 success; 1 failure; 2 invalid usage; 4 not found, or a condition does not hold.
 
@@ -158,7 +158,7 @@ func Help(commands string) string {
 	return fmt.Sprintf(usageText, commands) + c.flagSet().FlagUsagesWrapped(100)
 }
 
-// flagSet returns all flags of a node.
+// flagSet returns all flags of a member.
 func (c *Config) flagSet() *pflag.FlagSet {
 	fs := pflag.NewFlagSet("pontoon", pflag.ContinueOnError)
 	fs.SortFlags = false

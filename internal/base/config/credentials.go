@@ -12,7 +12,7 @@ import (
 	"pontoon/internal/base/membership"
 )
 
-// Credentials protect the ports of a node. Without any, it listens on localhost only.
+// Credentials protect the ports of a member. Without any, it listens on localhost only.
 type Credentials struct {
 	SecretFile   string
 	Clients      Certificate // for the client port, and for the peer port if Peers is empty

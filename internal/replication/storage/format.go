@@ -10,8 +10,7 @@ import (
 )
 
 // format is the number of the only data directory format that this version reads and writes. It covers all files,
-// including the commands in the log and the content of snapshots. Increase it with every change after which an existing
-// directory would be misread. See docs/decisions/levels.md.
+// including the commands in the log and the content of snapshots. docs/decisions/levels.md explains when to increase it.
 const format = 1
 
 const formatFile = "format"
@@ -30,8 +29,9 @@ func checkFormat(dir string) (isNew bool, err error) {
 		return false, dataDirError(err)
 	case found < format:
 		return false, fmt.Errorf("%w: %s was written by an older version of Pontoon (format %d, not %d) and was not changed; "+
-			"to keep the data, start the cluster with the old binary and run 'pontoon backup FILE', then start a new cluster "+
-			"with this binary and empty data directories, and run 'pontoon restore FILE'", ErrRefused, dir, found, format)
+			"to keep the data, stop all clients, start the cluster with the old binary and run 'pontoon backup FILE', then start "+
+			"a new cluster with this binary and empty data directories, and run 'pontoon restore FILE'; a backup contains no "+
+			"tokens, so create them again before you let clients connect", ErrRefused, dir, found, format)
 	case found > format:
 		return false, fmt.Errorf("%w: %s was written by a newer version of Pontoon (format %d, not %d) and was not changed; "+
 			"start this member with that version", ErrRefused, dir, found, format)
