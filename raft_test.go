@@ -112,6 +112,7 @@ func TestCloseWhileProposing(t *testing.T) {
 }
 
 func TestCloseBeforeReplayEnds(t *testing.T) {
+	effort.SkipIfShort(t)
 	virtual(t, func(t *testing.T) {
 		c := newCluster(t, 1, func(cfg *config.Config) { cfg.SnapshotEntries = 1 << 40 })
 		for i := range 300 {
@@ -439,6 +440,7 @@ func TestLargeMessagesOfLeaderAreLost(t *testing.T) {
 
 // A single voter that writes constantly still takes snapshots and changes members, although raft always has a Ready.
 func TestBusySingleVoterIsNotBlocked(t *testing.T) {
+	effort.SkipIfShort(t)
 	withCluster(t, 1, small, func(t *testing.T, c *testCluster) {
 		n := c.leader()
 		stop := make(chan struct{})

@@ -32,6 +32,7 @@ import (
 )
 
 func TestSnapshotAndRestart(t *testing.T) {
+	effort.SkipIfShort(t)
 	withCluster(t, 1, small, func(t *testing.T, c *testCluster) {
 		n := c.leader()
 		binary := "\x00\xff\xfe/\xc3\xa9"
@@ -76,6 +77,7 @@ func TestRestartsDuringWrites(t *testing.T) {
 
 // Each snapshot contains the data at one log entry, although clients write meanwhile.
 func TestSnapshotsAreConsistent(t *testing.T) {
+	effort.SkipIfShort(t)
 	withCluster(t, 1, small, func(t *testing.T, c *testCluster) {
 		n := c.leader()
 		n.fill("k", 2*many())

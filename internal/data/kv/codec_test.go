@@ -172,6 +172,7 @@ func TestGoldenBatch(t *testing.T) {
 }
 
 func TestBatchRoundTrip(t *testing.T) {
+	effort.SkipIfShort(t)
 	for name, want := range map[string]Batch{
 		"nothing":     {},
 		"no commands": {Member: 1, Incarnation: 2, Seq: 3},

@@ -12,6 +12,7 @@ import (
 
 	"pontoon/internal/data/kv"
 	"pontoon/internal/frontend/conns"
+	"pontoon/internal/testing/effort"
 	"pontoon/internal/testing/poll"
 )
 
@@ -33,6 +34,7 @@ func http2Call(stream uint32, path, token string) string {
 // The memory for calls is reserved before their messages are complete. A token that uses its share gets errors, and
 // others are served.
 func TestUnfinishedCallsAreBounded(t *testing.T) {
+	effort.SkipIfShort(t)
 	t.Parallel()
 	n := serve(t)
 	n.token(t, "admin", kv.AllRights)

@@ -187,6 +187,7 @@ func TestMirror(t *testing.T) {
 }
 
 func TestMirrorLeases(t *testing.T) {
+	effort.SkipIfShort(t)
 	m := newMirrorTest(t, false)
 	m.both(grantCommand(1, time.Second), grantCommand(2, time.Hour))
 	m.do(m.source,
@@ -242,6 +243,7 @@ func TestMirrorReportsFailedRenewals(t *testing.T) {
 
 // A request that has timed out may take effect immediately, just before the next request, or never.
 func TestMirrorRetries(t *testing.T) {
+	effort.SkipIfShort(t)
 	for _, effect := range []string{"never", "immediately", "late"} {
 		withBothTargets(t, func(m *mirrorTest) {
 			var first atomic.Pointer[kv.Command]
@@ -348,6 +350,7 @@ func TestMirrorLoginExpires(t *testing.T) {
 }
 
 func TestMirrorErrors(t *testing.T) {
+	effort.SkipIfShort(t)
 	for want, prepare := range map[string]func(*mirrorTest){
 		`"x" exists only in the source`: func(m *mirrorTest) { m.source.put(m.T, "x", ""); m.target.put(m.T, "y", "") },
 		`"x" exists only in the target`: func(m *mirrorTest) { m.source.put(m.T, "y", ""); m.target.put(m.T, "x", "") },

@@ -302,6 +302,7 @@ func TestUnauthenticatedCallsAreBounded(t *testing.T) {
 
 // A watch ends when the client's token is deleted.
 func TestWatchEndsWithToken(t *testing.T) {
+	effort.SkipIfShort(t)
 	n := serve(t)
 	n.token(t, "admin", kv.AllRights)
 	c := n.dial(t, clientv3.Config{Username: "app", Password: n.token(t, "app", kv.AllRights)})

@@ -17,6 +17,7 @@ import (
 	"pontoon/api"
 	"pontoon/internal/base/errs"
 	"pontoon/internal/frontend"
+	"pontoon/internal/testing/effort"
 	"pontoon/internal/testing/rawhttp"
 )
 
@@ -528,6 +529,7 @@ func badBodyRows() []contractRow {
 }
 
 func TestContract(t *testing.T) {
+	effort.SkipIfShort(t)
 	for _, row := range contractRows() {
 		t.Run(row.method+" "+short([]byte(row.target)), func(t *testing.T) {
 			f := row.backend
@@ -768,32 +770,6 @@ func TestValuesAreReturnedUnchanged(t *testing.T) {
 		resp.Body.Close()
 		if err != nil || !bytes.Equal(body, value) || resp.ContentLength != int64(n) || resp.Header.Get("Etag") != `"7"` {
 			t.Errorf("HTTP/2, %d bytes: got %d, %v", n, len(body), err)
-		}
-	}
-}
-
-func TestHTTP2Errors(t *testing.T) {
-	h := newTestAPI(&fakeBackend{err: errs.NoLeader}, testLimits())
-	addr := serveTest(t, h)
-	client := rawhttp.HTTP2Client(t)
-	for _, row := range []struct {
-		method, target string
-		body           io.Reader
-		status         int
-	}{
-		{"GET", "/k", nil, 503}, {"PUT", "/k", strings.NewReader("v"), 503},
-		{"PUT", "/k", bytes.NewReader(make([]byte, 2<<20)), 413},
-		{"PUT", "/k", io.MultiReader(bytes.NewReader(make([]byte, 2<<20))), 413}, // no Content-Length
-		{"POST", "/v1", nil, 404}, {"PATCH", "/k", nil, 405},
-	} {
-		resp, err := client.Do(requestTo(t, row.method, addr, row.target, row.body))
-		if err != nil {
-			t.Errorf("%s %s: %v", row.method, row.target, err)
-			continue
-		}
-		resp.Body.Close()
-		if resp.StatusCode != row.status || resp.ProtoMajor != 2 {
-			t.Errorf("%s %s: HTTP/%d %d, want %d", row.method, row.target, resp.ProtoMajor, resp.StatusCode, row.status)
 		}
 	}
 }

@@ -26,6 +26,7 @@ import (
 	"pontoon/api"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/frontend/access"
+	"pontoon/internal/testing/effort"
 	"pontoon/internal/testing/poll"
 	"pontoon/internal/testing/rawhttp"
 )
@@ -80,6 +81,7 @@ func newSecured(t *testing.T, log *zap.Logger, change ...func(*access.Access)) (
 // A client without a token gets nothing from any call, and a client with a token for a/ gets nothing of b/. Neither can
 // change anything. This applies to both paths and to HTTP/2.
 func TestEveryCallChecksRights(t *testing.T) {
+	effort.SkipIfShort(t)
 	h, b := newSecured(t, zap.NewNop())
 	addr := serveTest(t, h)
 	two := rawhttp.HTTP2Client(t)

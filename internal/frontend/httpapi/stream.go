@@ -51,7 +51,7 @@ func (c *Call) holdStream() (release func()) {
 	return func() { ended.Store(true) }
 }
 
-// streamWriter aborts an HTTP/2 stream whose client does not read, as clientConn does for a connection. Each stream
+// streamWriter aborts an HTTP/2 stream whose client does not read, as conns.Conn does for a connection. Each stream
 // needs its own deadline, because other streams on the connection may make progress.
 //
 // Only one goroutine writes. Others, such as streamCutter, set only deadlines in the past, and later ones have no
@@ -87,7 +87,7 @@ func (s *streamWriter) FlushError() error {
 	return err
 }
 
-// arm renews the deadline only if less than half of it is left, as clientConn.Write does.
+// arm renews the deadline only if less than half of it is left, as conns.Conn.Write does.
 func (s *streamWriter) arm() {
 	if now := time.Now(); s.until.Sub(now) < conns.WriteTimeout/2 {
 		s.setUntil(now.Add(conns.WriteTimeout))

@@ -1,6 +1,7 @@
 package httpapi
 
 import (
+	"bytes"
 	"encoding/binary"
 	"io"
 	"strings"
@@ -10,6 +11,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"pontoon/internal/base/errs"
 	"pontoon/internal/frontend/conns"
 	"pontoon/internal/testing/rawhttp"
 )
@@ -102,4 +104,30 @@ func TestUnreadStreamsAreBounded(t *testing.T) {
 			t.Errorf("%d bytes and streams are left", n)
 		}
 	})
+}
+
+func TestHTTP2Errors(t *testing.T) {
+	h := newTestAPI(&fakeBackend{err: errs.NoLeader}, testLimits())
+	addr := serveTest(t, h)
+	client := rawhttp.HTTP2Client(t)
+	for _, row := range []struct {
+		method, target string
+		body           io.Reader
+		status         int
+	}{
+		{"GET", "/k", nil, 503}, {"PUT", "/k", strings.NewReader("v"), 503},
+		{"PUT", "/k", bytes.NewReader(make([]byte, 2<<20)), 413},
+		{"PUT", "/k", io.MultiReader(bytes.NewReader(make([]byte, 2<<20))), 413}, // no Content-Length
+		{"POST", "/v1", nil, 404}, {"PATCH", "/k", nil, 405},
+	} {
+		resp, err := client.Do(requestTo(t, row.method, addr, row.target, row.body))
+		if err != nil {
+			t.Errorf("%s %s: %v", row.method, row.target, err)
+			continue
+		}
+		resp.Body.Close()
+		if resp.StatusCode != row.status || resp.ProtoMajor != 2 {
+			t.Errorf("%s %s: HTTP/%d %d, want %d", row.method, row.target, resp.ProtoMajor, resp.StatusCode, row.status)
+		}
+	}
 }

@@ -31,7 +31,7 @@ import (
 // hold the changes that happen meanwhile.
 //
 // All of this runs in the handler's goroutine, which holds no slot (acquire) while it streams. Its cost is limited by
-// the number of watchers, by the watcher's queue, and by the write timeout (clientConn, streamWriter). A long replay
+// the number of watchers, by the watcher's queue, and by the write timeout (conns.Conn, streamWriter). A long replay
 // does not count as a watcher. It holds only the history of one piece, and the number of connections limits the number
 // of replays.
 

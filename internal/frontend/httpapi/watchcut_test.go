@@ -132,7 +132,7 @@ func (b bufferedConn) Write(p []byte) (int, error) {
 }
 
 // A client that never reads is disconnected cutTimeout after its queue was full or the member began to stop, and not
-// only after writeTimeout.
+// only after conns.WriteTimeout.
 func TestStalledWatchEnds(t *testing.T) {
 	effort.SkipIfShort(t)
 	for _, protocol := range []string{"HTTP/1.1", "HTTP/2"} {

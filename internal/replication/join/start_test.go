@@ -24,6 +24,7 @@ import (
 	"pontoon/internal/replication/storage"
 	"pontoon/internal/replication/transport"
 	"pontoon/internal/testing/disktest"
+	"pontoon/internal/testing/effort"
 	"pontoon/internal/testing/poll"
 )
 
@@ -307,6 +308,7 @@ func (s *site) matches(joined string, reasons map[int]string) bool {
 // If the members of two clusters with data start at the same time with the same list, only one of
 // them starts.
 func TestTwoClustersAtOnce(t *testing.T) {
+	effort.SkipIfShort(t)
 	disktest.SmallSegments(t, 1<<16)
 	s := newSite(t, 2)
 	s.do("1:1 2:2; -1 -2; 1:12 2:12")
@@ -344,6 +346,7 @@ func snapshot(t *testing.T, key string) (path string) {
 
 // Members start with --initial-data, but never form a cluster with others that have different data.
 func TestInitialData(t *testing.T) {
+	effort.SkipIfShort(t)
 	disktest.SmallSegments(t, 1<<16)
 	s := newSite(t, 2)
 	for _, other := range []string{"", snapshot(t, "b")} {

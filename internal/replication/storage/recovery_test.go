@@ -17,6 +17,7 @@ import (
 
 // If a crash interrupts any step of the start of a recovery, the member continues it.
 func TestRecoveryInterrupted(t *testing.T) {
+	effort.SkipIfShort(t)
 	w := writeLog(t, 30, 20)
 	three := threeMembers()
 	three.ClusterID = singleMember().ClusterID

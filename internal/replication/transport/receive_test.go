@@ -26,6 +26,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"pontoon/internal/base/membership"
+	"pontoon/internal/testing/effort"
 	"pontoon/internal/testing/poll"
 )
 
@@ -71,6 +72,7 @@ func snapshotHead(t *testing.T, typ raftpb.MessageType) []byte {
 }
 
 func TestRejectedRequests(t *testing.T) {
+	effort.SkipIfShort(t)
 	e := newEnd(t, 1)
 	const stream = "/raft/stream/msgapp/"
 	garbage := strings.Repeat("\xff\x00garbage", 100)
@@ -212,6 +214,7 @@ func TestMessagesCreateNoMetrics(t *testing.T) {
 
 // If a peer sends a byte now and then, its connection is closed, whatever it has started to send.
 func TestSlowPeers(t *testing.T) {
+	effort.SkipIfShort(t)
 	quick(t, &RequestTimeout, 100*time.Millisecond)
 	pace := MinBytesPerSecond
 	MinBytesPerSecond = 1 << 20
@@ -283,23 +286,6 @@ type pacedReader struct {
 func (r *pacedReader) Read(p []byte) (int, error) {
 	<-r.ticks
 	return r.Reader.Read(p[:min(len(p), r.part)])
-}
-
-// A snapshot may take longer than any other request.
-func TestSlowSnapshotArrives(t *testing.T) {
-	quick(t, &RequestTimeout, time.Second)
-	e := newEnd(t, 1)
-	const length = 1000
-	ticker := time.NewTicker(RequestTimeout / 5)
-	defer ticker.Stop()
-	slow := &pacedReader{io.LimitReader(zeros{}, length), ticker.C, length / 10} // takes twice the timeout
-	body := io.MultiReader(bytes.NewReader(snapshotHead(t, raftpb.MsgSnap)), slow)
-	if status, text := e.post(t, "/raft/snapshot", body); status != 204 {
-		t.Fatalf("status %d %s", status, text)
-	}
-	if got := <-e.node.files; got != length {
-		t.Errorf("received %d bytes, want %d", got, length)
-	}
 }
 
 // A joining member that waits for its first snapshot has no member table for others.

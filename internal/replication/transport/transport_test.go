@@ -34,6 +34,7 @@ import (
 	"pontoon/internal/base/membership"
 	"pontoon/internal/base/secret"
 	"pontoon/internal/replication/messages"
+	"pontoon/internal/testing/effort"
 	"pontoon/internal/testing/poll"
 )
 
@@ -327,6 +328,7 @@ func TestReconnectToResponsivePeer(t *testing.T) {
 // If a peer disappears while it receives a snapshot, or before it responds, the snapshot is
 // reported as failed. Until then, raft does not send anything else to the peer.
 func TestSnapshotToVanishedPeer(t *testing.T) {
+	effort.SkipIfShort(t)
 	quick(t, &SnapshotTimeout, 200*time.Millisecond)
 	for what, size := range map[string]int64{"during the transfer": 64 << 20, "before the response": 1} {
 		e := newEnd(t, 1)
@@ -541,6 +543,7 @@ func listenAs(t *testing.T, id *identity.Identity) (url string) {
 
 // If members cannot connect because of TLS, the log says what to do.
 func TestTLSErrorsAreExplained(t *testing.T) {
+	effort.SkipIfShort(t)
 	ours, theirs := secured(t, secret.New()), secured(t, secret.New())
 	for _, c := range []struct {
 		name     string
