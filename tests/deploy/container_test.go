@@ -215,5 +215,5 @@ func TestDeployManifests(t *testing.T) {
 	if !*deployImage {
 		t.Skip("takes a minute: run with -deploy.image")
 	}
-	t.Log(harness.RunTool(t, "go", "-C", "../../tools", "run", "./manifests", "../../deploy/kubernetes.yaml"))
+	t.Log(harness.RunTool(t, "go", "-C", "../../tools", "run", "./manifests", "../deploy/kubernetes.yaml"))
 }
