@@ -12,6 +12,7 @@ import (
 
 	apps "k8s.io/api/apps/v1"
 	core "k8s.io/api/core/v1"
+	networking "k8s.io/api/networking/v1"
 	policy "k8s.io/api/policy/v1"
 	"k8s.io/apimachinery/pkg/runtime"
 	"k8s.io/apimachinery/pkg/runtime/serializer"
@@ -26,7 +27,8 @@ func main() {
 
 func check(file string) error {
 	scheme := runtime.NewScheme()
-	err := errors.Join(apps.AddToScheme(scheme), core.AddToScheme(scheme), policy.AddToScheme(scheme))
+	err := errors.Join(
+		apps.AddToScheme(scheme), core.AddToScheme(scheme), networking.AddToScheme(scheme), policy.AddToScheme(scheme))
 	b, rerr := os.ReadFile(file)
 	if err = errors.Join(err, rerr); err != nil {
 		return err
