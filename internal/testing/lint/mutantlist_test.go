@@ -207,8 +207,8 @@ var mutants = []mutant{
 	},
 	{
 		name: "an export lacks acknowledged writes", file: "internal/frontend/httpapi/export.go",
-		before: "c.api.b.Read(ctx, c.read, true",
-		after:  "c.api.b.Read(ctx, ReadOptions{Stale: true, Revision: c.read.Revision}, true",
+		before: "	err := c.api.b.Read(ctx, c.read, true",
+		after:  "	c.read.Stale = true\n	err := c.api.b.Read(ctx, c.read, true",
 		test:   "TestReadsAreLinearizable",
 	},
 
