@@ -39,10 +39,11 @@ func TestTraefik(t *testing.T) {
 func TestCoreDNS(t *testing.T) {
 	coredns := program(t, "coredns", "coredns")
 	c := start(t)
-	addr := pontoontest.FreeAddress(t)
-	_, port, _ := net.SplitHostPort(addr) // addr always has a port
+	// FreeAddress holds the UDP port on 127.0.0.1, so CoreDNS uses another loopback address.
+	_, port, _ := net.SplitHostPort(pontoontest.FreeAddress(t))
+	addr := "127.0.0.2:" + port
 	c.spawn(exec.Command(coredns, "-conf", c.file("Corefile", fmt.Sprintf(`example.org:%s {
-	bind 127.0.0.1
+	bind 127.0.0.2
 	etcd {
 		endpoint https://%s
 		credentials root %s
