@@ -610,6 +610,7 @@ func TestFourRequests(t *testing.T) {
 			{"POST", "/5", "http://127.0.0.1:1", 409, "member_exists"},
 			{"DELETE", "/4", "", 204, ""},
 			{"POST", "/4", "http://127.0.0.1:2", 409, "member_exists"}, // the ID of a removed member is never reused
+			{"POST", "/5", "http://127.0.0.1:1", 204, ""},              // but its URL is
 		} {
 			status, response := c.nodes[uint64(1+i%3)].httpAPI()(step.method, step.path, step.body)
 			if status != step.status || !strings.Contains(response, step.contains) {
