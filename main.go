@@ -54,8 +54,7 @@ func start(args []string) int {
 		fmt.Fprintln(os.Stderr, "pontoon:", strings.TrimPrefix(err.Error(), "usage: ")+cli.Order(args))
 		return 2
 	}
-	join.Identify(&cfg)
-	log := logging.New(os.Stderr, cfg.LogFormat, cfg.LogLevel, cfg.ID)
+	log := logging.New(os.Stderr, cfg.LogFormat, cfg.LogLevel, join.Identify(cfg).ID)
 	// Before signals are handled: one that arrived now would be lost.
 	if err := host.ReduceWakeups(); err != nil {
 		log.Info("could not reduce the Go runtime's wake-ups; CPU usage will be slightly higher", zap.Error(err))
@@ -66,7 +65,7 @@ func start(args []string) int {
 	zap.RedirectStdLog(log.Logger) // of libraries: only the log writes to standard error
 	metrics.DroppedLogLines(prometheus.DefaultRegisterer, func() float64 { return float64(log.Dropped()) })
 	defer func() { _ = log.Sync() }() // fails only if standard error is closed
-	return exitCode(serve(signalContext(hangupSignals()...), cfg, log.Logger), log)
+	return exitCode(serve(signalContext(hangupSignals()...), cfg, log), log)
 }
 
 // hangupSignals returns SIGHUP if it means that the terminal of this process was closed: then it stops as after Ctrl-C.
@@ -101,15 +100,20 @@ func signalContext(more ...os.Signal) context.Context {
 	return ctx
 }
 
-// serve runs a member until ctx ends.
-func serve(ctx context.Context, cfg config.Config, log *zap.Logger) error {
+// serve runs a member until ctx ends. If the member retires, serve starts it again, and it rejoins with a new ID.
+func serve(ctx context.Context, cfg config.Config, log *logging.Log) (err error) {
 	total := host.TotalMemory(os.DirFS("/"))
 	cfg.ApplyMemoryLimit(total)
 	tuner := host.StartTuner(ctx, os.Getenv, total)
-	s, err := newServer(ctx, cfg, log)
-	if err == nil {
-		tuner.Serving()
-		err = s.run(ctx)
+	for again := true; again; {
+		life, end := context.WithCancel(ctx)
+		s := &server{cfg: join.Identify(cfg), log: log.Logger, renamed: log.SetMember, manager: host.NewServiceManager(log.Logger)}
+		if err = s.open(life); err == nil {
+			tuner.Serving()
+			err = s.run(life)
+		}
+		end()
+		again = errors.Is(err, storage.ErrRetired) && !errors.Is(err, storage.ErrRefused)
 	}
 	var stop cli.Stopped
 	if errors.As(context.Cause(ctx), &stop) && (err == nil || errors.Is(err, context.Canceled)) {
@@ -157,41 +161,42 @@ type server struct {
 	ports                        []port
 	backups                      *backup.Schedule // nil without --backup-dir
 	manager                      *host.ServiceManager
-	audit                        *os.File // nil without --audit-log
+	renamed                      func(id uint64) // called when the member gets another ID
+	audit                        *os.File        // nil without --audit-log
 }
 
-// newServer opens the data directory and the ports, and restores the member. Nothing is served before run. It may have
-// to wait for DNS or for other members, until ctx ends.
-func newServer(ctx context.Context, cfg config.Config, log *zap.Logger) (_ *server, err error) {
-	s := &server{cfg: cfg, log: log, manager: host.NewServiceManager(log)}
+// open opens the data directory and the ports, and restores the member. Nothing is served before run. It may have to
+// wait for DNS or for other members, until ctx ends.
+func (s *server) open(ctx context.Context) (err error) {
+	cfg, log := &s.cfg, s.log
 	defer func() {
 		if err != nil {
 			err = errors.Join(err, s.abortStart())
 		}
 	}()
-	if s.clientConns, s.peerConns, err = conns.Limits(&cfg, log); err != nil {
-		return nil, err
+	if s.clientConns, s.peerConns, err = conns.Limits(cfg, log); err != nil {
+		return err
 	}
 	err = errors.Join(conns.WaitForDNS(ctx, cfg.ListenClient, log), conns.WaitForDNS(ctx, cfg.ListenPeer, log))
 	if err != nil {
-		return nil, err
+		return err
 	}
 	if err := identity.CheckDataDir(cfg.DataDir); err != nil {
-		return nil, err
+		return err
 	}
 	if s.disk, err = storage.Open(cfg.DataDir, cfg.ID, cfg.KeepSnapshots, log); err != nil {
-		return nil, err
+		return err
 	}
 	if err := s.loadIdentity(ctx); err != nil {
-		return nil, err
+		return err
 	}
 	if err := s.listen(); err != nil {
-		return nil, err
+		return err
 	}
 	if err := s.listenDebug(); err != nil {
-		return nil, err
+		return err
 	}
-	return s, s.restore(ctx)
+	return s.restore(ctx)
 }
 
 // restore finds the member's cluster, and creates the node and the store from the data on disk.
@@ -209,6 +214,7 @@ func (s *server) restore(ctx context.Context) error {
 		Clients: s.clientListener,
 		Call:    s.peerClient(),
 		Reopen:  s.listen,
+		Renamed: s.renamed,
 	}
 	loaded, peers, err := m.Start(ctx) // may give this member another ID
 	if err != nil {
@@ -289,8 +295,8 @@ func (s *server) startTransport(clusterID uint64, peers *membership.Table) {
 	}
 }
 
-// run serves until ctx ends (it returns nil), until this member is removed (errRemoved), or until an error after which
-// it must not continue.
+// run serves until ctx ends (it returns nil), until this member is removed (errRemoved) or retires
+// (storage.ErrRetired), or until an error after which it must not continue.
 func (s *server) run(ctx context.Context) error {
 	loop := make(chan error, 1)
 	applied := make(chan struct{})
@@ -314,7 +320,9 @@ func (s *server) run(ctx context.Context) error {
 	s.logStarted()
 
 	err := s.wait(ctx, loop, serving)
-	s.manager.Tell(host.Stopping)
+	if !errors.Is(err, storage.ErrRetired) { // otherwise the process continues
+		s.manager.Tell(host.Stopping)
+	}
 	if ctx.Err() != nil && err == nil {
 		s.drain()
 	}
@@ -343,7 +351,9 @@ func (s *server) wait(ctx context.Context, loop, serving <-chan error) error {
 			return fmt.Errorf("serve: %w", err)
 		case <-s.tr.Removed:
 			// A peer responded that this member was removed. That is final, so another peer has to confirm it.
-			if err := join.CheckRemoved(ctx, s.peerClient(), s.cfg, s.node.Table()); err != nil {
+			if err := join.CheckRemoved(ctx, s.peerClient(), s.cfg, s.node.Table()); errors.Is(err, join.ErrReplaced) {
+				return s.disk.Retire(err)
+			} else if err != nil {
 				return fmt.Errorf("%w: %w", errRemoved, err)
 			}
 		}
@@ -419,7 +429,7 @@ func (s *server) close() error {
 	return err
 }
 
-// abortStart releases what newServer had opened before it failed.
+// abortStart releases what open had opened before it failed.
 func (s *server) abortStart() error {
 	if s.tr != nil {
 		s.tr.Stop()
@@ -459,6 +469,9 @@ func (s *server) publishAddresses(ctx context.Context) {
 		cancel()
 		if err == nil {
 			s.manager.Tell(host.Ready) // this member knows a leader, and has the data of all earlier writes
+			if err := s.disk.DeleteOldFiles(); err != nil {
+				s.log.Warn("could not delete the files of the retired member; the next start tries again", zap.Error(err))
+			}
 			return
 		}
 		if errors.Is(err, errs.MemberExists) { // until that member has published its own URL

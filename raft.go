@@ -46,6 +46,7 @@ import (
 	"pontoon/internal/replication/join"
 	"pontoon/internal/replication/messages"
 	"pontoon/internal/replication/proposal"
+	"pontoon/internal/replication/recovery"
 	"pontoon/internal/replication/storage"
 	"pontoon/internal/replication/transport"
 )
@@ -78,7 +79,6 @@ type peers interface {
 	ActiveSince(types.ID) time.Time // zero while not connected
 	Reconnect(types.ID)
 	Change(context.Context, types.ID, membership.TableChange) error
-	Ask(id types.ID, q messages.Start, answered func(*messages.Progress)) // answered is called later, by any goroutine
 }
 
 // logStore is the log on disk. Only the raft loop calls it. After an error it must not be used again: the process ends
@@ -93,8 +93,10 @@ type logStore interface {
 	Install(meta *raftpb.SnapshotMetadata, hs *raftpb.HardState, ents []*raftpb.Entry) error
 	// Release deletes the part of the log that no snapshot needs anymore.
 	Release(snapshotIndex uint64) error
-	// Recover durably records the term up to which this member must not vote. Zero lets it vote again.
-	Recover(term uint64) error
+	// History returns the starts of this member and the number of its synced writes.
+	History() recovery.History
+	// Retire durably records that this member has lost data. It always returns an error.
+	Retire(reason error) error
 	// NextIncarnation durably records a new incarnation of this member, later than seen.
 	NextIncarnation(seen uint64) (uint64, error)
 }
@@ -136,6 +138,7 @@ type raftNode struct {
 
 	// Only the loop uses these. Other goroutines run functions on the loop, see runOnLoop.
 	raft           *consensus.Raft
+	gate           *recovery.Gate // every message to or from a peer passes it
 	addresses      transport.Addresses
 	pendingCommits *wait.Backlog[*fsm.Commit]
 	replayed       uint64 // last entry of the log at the start: changes up to it are not logged again
@@ -164,9 +167,9 @@ func newRaftNode(
 	n.proposals.Clock = now
 	n.state = fsm.NewApplyStatus(n.doneC)
 	n.pendingCommits = wait.NewBacklog(n.commitC, cfg.CapBuffer(maxPendingCommits))
-	n.addresses.Self = cfg.ID
+	n.addresses.Self, n.gate = cfg.ID, recovery.NewGate(cfg.ID, store.History)
 	r, err := consensus.New(consensus.Options{
-		Config: cfg, Incarnation: incarnation, Peers: n, Proposals: n.proposals, Reads: n.reads, Tasks: n.tasks,
+		Config: cfg, Peers: n, Proposals: n.proposals, Reads: n.reads, Tasks: n.tasks,
 		RequestSnapshot: n.requestSnapshot, Logger: log, Limited: n.limited, Metrics: met, Now: now,
 		Applied: &n.state.Applied, Clock: &n.state.Clock, Report: &n.state.Report, Consistency: &n.state.Consistency,
 	}, disk)
@@ -206,14 +209,14 @@ func (n *raftNode) serveChannels() error {
 		commitC, next := n.pendingCommits.Next()
 		select {
 		case <-ticker.C:
-			n.raft.Tick()
+			n.tick()
 		case p := <-proposeC:
 			n.proposals.Add(p, n.raft.Ticks())
 		case c := <-confChangeC:
 			n.raft.Change(c)
 		case <-readC:
 		case m := <-n.received.C:
-			n.raft.Step(n.received.Take(m))
+			n.step(n.received.Take(m))
 		case commitC <- next:
 			n.pendingCommits.Sent()
 		case <-n.tasks.C:
@@ -228,15 +231,33 @@ func (n *raftNode) serveChannels() error {
 func (n *raftNode) begin() {
 	n.addresses.ConnectAll(n.Table())
 	n.raft.Begin()
+	n.Send(n.gate.Tick(0, n.Table().IDs()))
+}
+
+func (n *raftNode) tick() {
+	n.raft.Tick()
+	n.Send(n.gate.Tick(n.raft.Ticks(), n.Table().IDs()))
+}
+
+// step gives raft a message from a peer, unless the gate holds it back. If the message shows that this member's disk was
+// rolled back, the loop ends before raft's next Ready.
+func (n *raftNode) step(m *raftpb.Message) {
+	admit, reply, err := n.gate.Receive(m)
+	if err != nil && n.fatalErr == nil {
+		n.fail(n.disk.Retire(err))
+	}
+	if reply != nil {
+		n.Send([]*raftpb.Message{reply})
+	}
+	if admit {
+		n.raft.Step(m)
+	}
 }
 
 // round gives raft everything that is waiting, and carries out what raft decides.
 func (n *raftNode) round() error {
 	if n.collect(); n.fatalErr != nil {
 		return n.fatalErr
-	}
-	if err := n.raft.Recovery().Save(n.disk); err != nil {
-		return err
 	}
 	n.raft.Propose()
 	if !n.raft.HasReady() {
@@ -253,7 +274,7 @@ func (n *raftNode) collect() {
 		task()
 	}
 	for range len(n.received.C) {
-		n.raft.Step(n.received.Take(<-n.received.C))
+		n.step(n.received.Take(<-n.received.C))
 	}
 	for range len(n.proposeC) {
 		n.proposals.Add(<-n.proposeC, n.raft.Ticks())
@@ -365,8 +386,11 @@ func (n *raftNode) logChange(before *membership.Table, res membership.Applied) {
 	if !ok {
 		m, _ = before.Get(c.Member.ID)
 	}
-	n.log.Info("membership changed",
-		zap.String("change", string(c.Op)), zap.Uint64("changed_member", m.ID), zap.Strings("url", m.PeerURLs))
+	log := n.log.With(zap.String("change", string(c.Op)), zap.Uint64("changed_member", m.ID), zap.Strings("url", m.PeerURLs))
+	if c.Successor != nil {
+		log = log.With(zap.Uint64("successor", c.Successor.ID))
+	}
+	log.Info("membership changed")
 }
 
 // checkLevel stops this member if the cluster uses newer formats than it supports. This was also checked at the start
@@ -380,6 +404,9 @@ func (n *raftNode) fail(err error) { n.fatalErr = cmp.Or(n.fatalErr, err) }
 func (n *raftNode) reconnect(res membership.Applied) {
 	c, isNew := res.Change, res.Index > n.replayed
 	id := c.Member.ID
+	if c.Successor != nil {
+		n.addresses.Connect(*c.Successor)
+	}
 	if isNew && len(c.Member.PeerURLs) > 0 {
 		n.addresses.Updated(id)
 	}
@@ -559,7 +586,7 @@ func (n *raftNode) Send(ms []*raftpb.Message) {
 	}
 	plain := ms[:0]
 	for _, m := range ms {
-		if m.GetType() == raftpb.MsgSnap {
+		if n.gate.Stamp(m); m.GetType() == raftpb.MsgSnap {
 			n.sendSnapshot(m)
 		} else {
 			plain = append(plain, m)
@@ -573,33 +600,6 @@ func (n *raftNode) Connected(id uint64) bool { return !n.tr.ActiveSince(types.ID
 
 // Reconnect replaces the connections to a peer.
 func (n *raftNode) Reconnect(id uint64) { n.tr.Reconnect(types.ID(id)) }
-
-// Query asks a peer what it knows about this member's log.
-func (n *raftNode) Query(id uint64, self messages.Start) {
-	n.tr.Ask(types.ID(id), self, func(p *messages.Progress) { n.tasks.Add(func() { n.handleProgress(p) }) })
-}
-
-func (n *raftNode) handleProgress(p *messages.Progress) {
-	n.checkLevel(p.Members)
-	if n.raft.Recovery().Active() { // this member's own table may be outdated or lost
-		for _, m := range p.Members.Members {
-			n.addresses.Connect(m)
-		}
-	}
-	n.raft.HandleProgress(p)
-}
-
-// Progress responds to a peer's Query.
-func (n *raftNode) Progress(ctx context.Context, q messages.Start) (*messages.Progress, error) {
-	if len(n.Table().Members) == 0 {
-		return nil, errs.NoState
-	}
-	response := make(chan *messages.Progress, 1)
-	if err := n.runOnLoop(ctx, func() { response <- n.raft.Progress(q) }); err != nil {
-		return nil, err
-	}
-	return <-response, nil
-}
 
 // Access to the loop.
 

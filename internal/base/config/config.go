@@ -32,6 +32,7 @@ import (
 // Config is the configuration of one member. The zero value is not usable: start from Default.
 type Config struct {
 	ID           uint64                    // of this member; never 0, and never reused after a removal
+	FlagID       uint64                    // value of --id; ID differs from it if the member has replaced another one
 	Cluster      []membership.ClusterEntry // all members, this one included
 	ClusterToken string                    // distinguishes clusters whose members have the same URLs
 	wantsTLS     bool                      // Cluster was given with https URLs, which the member table does not keep

@@ -18,10 +18,12 @@ import (
 	"os"
 	"os/signal"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
 	"go.uber.org/zap"
+	"go.uber.org/zap/buffer"
 	"go.uber.org/zap/zapcore"
 )
 
@@ -33,7 +35,23 @@ const (
 // Log is the log of this process.
 type Log struct {
 	*zap.Logger
-	lines *lines
+	lines  *lines
+	member *atomic.Uint64
+}
+
+// SetMember changes the member ID in all further lines, also those of derived loggers. Only JSON lines contain it.
+func (l *Log) SetMember(id uint64) { l.member.Store(id) }
+
+// memberEncoder adds the current member ID to each line.
+type memberEncoder struct {
+	zapcore.Encoder
+	member *atomic.Uint64
+}
+
+func (e memberEncoder) Clone() zapcore.Encoder { return memberEncoder{e.Encoder.Clone(), e.member} }
+
+func (e memberEncoder) EncodeEntry(entry zapcore.Entry, fields []zap.Field) (*buffer.Buffer, error) {
+	return e.Encoder.EncodeEntry(entry, append([]zap.Field{zap.Uint64("member", e.member.Load())}, fields...))
 }
 
 // New returns a log that writes to out. format is console (readable text), json, or auto, which selects console if out
@@ -41,6 +59,8 @@ type Log struct {
 func New(out *os.File, format string, level zapcore.Level, member uint64) *Log {
 	signal.Ignore(syscall.SIGPIPE)
 	var e zapcore.Encoder
+	id := new(atomic.Uint64)
+	id.Store(member)
 	if format == "console" || format == "auto" && Terminal(out) {
 		enc := zap.NewDevelopmentEncoderConfig()
 		enc.EncodeTime = func(t time.Time, a zapcore.PrimitiveArrayEncoder) { a.AppendString(t.Format("15:04:05.000")) }
@@ -49,8 +69,7 @@ func New(out *os.File, format string, level zapcore.Level, member uint64) *Log {
 	} else {
 		enc := zap.NewProductionEncoderConfig()
 		enc.EncodeTime = zapcore.RFC3339NanoTimeEncoder
-		e = zapcore.NewJSONEncoder(enc)
-		e.AddUint64("member", member)
+		e = memberEncoder{zapcore.NewJSONEncoder(enc), id}
 	}
 	l := &lines{out: out, wakeC: make(chan struct{}, 1)}
 	go l.write(func(dropped int64) []byte {
@@ -65,7 +84,7 @@ func New(out *os.File, format string, level zapcore.Level, member uint64) *Log {
 		}
 		return line.Bytes()
 	})
-	return &Log{zap.New(zapcore.NewCore(e, l, level), zap.ErrorOutput(l)), l}
+	return &Log{zap.New(zapcore.NewCore(e, l, level), zap.ErrorOutput(l)), l, id}
 }
 
 // Terminal reports whether f is a terminal.

@@ -36,7 +36,7 @@ func (m *Table) CheckChange(c TableChange, l Leader) error {
 	switch {
 	case c.Op == OpPromote && !l.CaughtUp(x.ID):
 		return fmt.Errorf("%w: member %d", errs.LearnerBehind, x.ID)
-	case c.Silent && l.Alive(x.ID):
+	case c.Successor != nil && l.Alive(x.ID):
 		return fmt.Errorf("%w: member %d is still running; stop it first", errs.MemberExists, x.ID)
 	case c.Op == OpRemove && !x.Learner && !c.Force:
 		return m.checkQuorumWithout(x.ID, l)

@@ -36,6 +36,16 @@ func EncodeChange(c TableChange) (*raftpb.ConfChangeV2, error) {
 	}, nil
 }
 
+// RaftChanges returns what raft applies for cc, which encodes c. A replacement consists of two changes, of which only the
+// first affects the voters.
+func RaftChanges(c TableChange, cc *raftpb.ConfChangeV2) []*raftpb.ConfChangeV2 {
+	if c.Op != OpRemove || c.Successor == nil {
+		return []*raftpb.ConfChangeV2{cc}
+	}
+	add := &raftpb.ConfChangeSingle{Type: raftpb.ConfChangeAddLearnerNode.Enum(), NodeId: new(c.Successor.ID)}
+	return []*raftpb.ConfChangeV2{cc, {Changes: []*raftpb.ConfChangeSingle{add}}}
+}
+
 // DecodeChange returns the change that Encode has encoded. It rejects everything else, so that raft's
 // configuration and the table cannot differ.
 func DecodeChange(cc *raftpb.ConfChangeV2) (TableChange, error) {

@@ -56,6 +56,8 @@ type Member struct {
 	// Level is the highest feature level that the member supports, or 0 until it has announced one. See
 	// Table.Level.
 	Level int `json:"level,omitempty"`
+	// Replaces lists the predecessors of this member: former members at its URL that had lost their data.
+	Replaces []uint64 `json:"replaces,omitempty"`
 }
 
 // Op is the kind of a Change.
@@ -78,8 +80,9 @@ type TableChange struct {
 	Member  Member `json:"member"`
 	// Force allows a removal even if the available members may not form a quorum.
 	Force bool `json:"force,omitempty"`
-	// Silent allows a removal only if the member does not respond.
-	Silent bool `json:"silent,omitempty"`
+	// Successor is a learner that a removal adds in the same step. Such a removal is allowed only if the member does not
+	// respond. See Table.Replacement.
+	Successor *Member `json:"successor,omitempty"`
 	// Was is the member as it was when the update was requested, so that a delayed copy of the request
 	// cannot undo later changes.
 	Was *Member `json:"was,omitempty"`
@@ -139,12 +142,25 @@ func (m *Table) IDByURL(url string) uint64 {
 	return 0
 }
 
-// NewerThan reports whether this table includes additions, promotions or removals of members that other lacks. Both
-// tables must belong to the same cluster.
-func (m *Table) NewerThan(other *Table) bool {
-	// Each member goes through up to three steps, in this order: learner, voter, removed.
-	steps := func(t *Table) int { return len(t.Members) + len(t.Voters()) + 3*len(t.Removed) }
-	return steps(m) > steps(other)
+// Current returns the member with this ID, or the one that has replaced it. There is none if the ID is unknown, or if an
+// operator has removed the member or its successor.
+func (m *Table) Current(id uint64) (Member, bool) {
+	for _, x := range m.Members {
+		if x.ID == id || slices.Contains(x.Replaces, id) {
+			return x, true
+		}
+	}
+	return Member{}, false
+}
+
+// Replacement returns the change that replaces old with a new member at the same URLs, which will have the same role.
+// instanceID is that of the new member's data directory.
+//
+// It is one change, so a member that is removed without a successor was always removed by an operator.
+func (m *Table) Replacement(old Member, instanceID uint64) TableChange {
+	return TableChange{Version: ChangeVersion, Op: OpRemove, Member: Member{ID: old.ID}, Successor: &Member{
+		ID: m.NextID(), PeerURLs: old.PeerURLs, Learner: true, Promote: !old.Learner || old.Promote, InstanceID: instanceID,
+	}}
 }
 
 // IsRemoved reports whether this ID was removed, which is permanent.
@@ -154,6 +170,14 @@ func (m *Table) IsRemoved(id uint64) bool { return slices.Contains(m.Removed, id
 // it continues.
 func (m *Table) WasRemoved(cluster, id uint64) bool {
 	return (m.ClusterID == cluster || slices.Contains(m.Continues, cluster)) && m.IsRemoved(id)
+}
+
+// IDs returns the IDs of all members in ascending order.
+func (m *Table) IDs() (ids []uint64) {
+	for _, x := range m.Members {
+		ids = append(ids, x.ID)
+	}
+	return ids
 }
 
 // Voters returns the IDs of the voters in ascending order.
@@ -219,6 +243,11 @@ func (m *Table) Apply(c TableChange) (*Table, error) {
 		next.Members = slices.Delete(next.Members, i, i+1)
 		next.Removed = append(next.Removed, c.Member.ID)
 		slices.Sort(next.Removed)
+		if c.Successor != nil {
+			successor := *c.Successor
+			successor.Learner, successor.Replaces = true, append(slices.Clone(m.Members[i].Replaces), c.Member.ID)
+			return next.Apply(TableChange{Version: c.Version, Op: OpAdd, Member: successor})
+		}
 	case OpPromote:
 		switch {
 		case i < 0:
@@ -394,14 +423,8 @@ func (m *Table) Check() error {
 	return nil
 }
 
-// MajorityWithout reports whether the voters for which ok returns true are a majority, not counting
-// member id.
-func (m *Table) MajorityWithout(id uint64, ok func(uint64) bool) bool {
-	n := 0
-	for _, v := range m.Voters() {
-		if v != id && ok(v) {
-			n++
-		}
-	}
-	return n > len(m.Voters())/2
+// MajorityWithout reports whether the voters other than member id are a majority.
+func (m *Table) MajorityWithout(id uint64) bool {
+	voters := m.Voters()
+	return !slices.Contains(voters, id) || len(voters) > 2
 }

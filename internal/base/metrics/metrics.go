@@ -73,7 +73,7 @@ type State struct {
 	MemoryLow          bool   `name:"memory_low" help:"1 while writes that add data are rejected because of low memory."`
 	DataBytes          int64  `name:"data_bytes" help:"Memory used by the data."`
 	MaxDataBytes       int64  `name:"max_data_bytes" help:"Limit of data_bytes: the lowest --max-data-bytes of all voters."`
-	Recovering         bool   `name:"recovering" help:"1 while this member recovers from lost log entries. It does not vote."`
+	Recovering         bool   `name:"recovering" help:"1 while this member catches up after joining or rejoining. It does not vote yet."`
 	Diverged           bool   `name:"diverged" help:"1 while this member serves no clients because its data is wrong."`
 	Keys               int    `name:"keys" help:"Keys in the store."`
 	Revision           int64  `name:"revision" help:"Store revision."`

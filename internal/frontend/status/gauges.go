@@ -10,6 +10,7 @@ import (
 func (r *Reporter) Gauges() metrics.State {
 	view, table, quota := r.o.Raft.Status, r.table(), r.o.Quota
 	soft, committed, applied := view.Soft.Load(), view.Committed.Load(), r.o.State.Applied.At()
+	self, known := table.Get(r.o.Config.ID)
 	watches := r.o.State.Watches.Len() // without the lock, as the hub may be busy
 	r.o.Data.RLock()
 	defer r.o.Data.RUnlock()
@@ -18,7 +19,7 @@ func (r *Reporter) Gauges() metrics.State {
 		HasLeader: soft.Lead != raft.None, IsLeader: soft.Lead == r.o.Config.ID, Term: soft.Term, Level: table.Level(),
 		Voters: len(table.Voters()), ConnectedVoters: view.AliveVoters.Load(), StalledMembers: view.Stall.Load().Len(),
 		CommittedIndex: committed, AppliedIndex: applied, ApplyLag: max(0, int64(committed-applied)),
-		ProposalsQueued: r.o.Queued(), Recovering: r.o.Raft.Recovery().Active(), Diverged: r.diverged(),
+		ProposalsQueued: r.o.Queued(), Recovering: !known || self.Promote, Diverged: r.diverged(),
 
 		DiskLow: quota.DiskLow(), DiskFreeBytes: quota.DiskFree(), DiskReserveBytes: quota.DiskReserve,
 		MemoryLow: quota.MemoryLow(), DataBytes: quota.Data(), MaxDataBytes: quota.MaxData(),

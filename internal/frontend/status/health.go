@@ -38,8 +38,6 @@ func (r *Reporter) processChecks() []frontend.Check {
 func (r *Reporter) clusterChecks() []frontend.Check {
 	stall := r.o.Raft.Status.Stall.Load()
 	return []frontend.Check{
-		{Name: "log complete", Err: r.o.Raft.Recovery().Err(),
-			Hint: "check that the other members are running, and wait; if no leader is elected, see pontoon recover --help"},
 		{Name: "space for writes", Err: r.o.Quota.Problem(), NonFatal: true},
 		{Name: "writes succeed", Err: r.o.Raft.Proposals.Problem(r.o.Config.DefaultTimeout)},
 		{Name: "log entries reach other members", Err: stall.Problem(), NonFatal: !stall.BlocksWrites()},

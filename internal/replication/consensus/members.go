@@ -194,7 +194,9 @@ func (r *Raft) ApplyChange(e *raftpb.Entry) membership.Applied {
 		res.Table = before
 		return res
 	}
-	r.node.ApplyConfChange(&cc)
+	for _, step := range membership.RaftChanges(res.Change, &cc) {
+		r.node.ApplyConfChange(step)
+	}
 	r.Status.Members.Store(res.Table)
 	if id := res.Change.Member.ID; res.Change.Op == membership.OpRemove && id != r.Config.ID {
 		r.forget(id)

@@ -1,6 +1,6 @@
 // Package consensus drives etcd's raft library, and adds the rules that Pontoon needs: which messages raft may see,
-// when proposals and reads are given to it, how members are changed, and how a member that has lost part of its log
-// recovers. It does no I/O. Raft is used like etcd's RawNode:
+// when proposals and reads are given to it, and how members are changed. It does no I/O. It assumes, as raft does,
+// that no member forgets what it has synced; package recovery ensures this. Raft is used like etcd's RawNode:
 //
 //	r.Tick()                    // at a fixed interval
 //	r.Step(m)                   // a message from a peer, after Check
@@ -20,7 +20,6 @@
 //	peers.go      which members are alive, and how much of the log they have
 //	stall.go      followers that receive heartbeats, but no log entries
 //	memlog.go     the log in memory; snapshots.go decides how much of it followers need
-//	recovery.go   the connection to package recovery
 //
 // "The thesis" in comments is Diego Ongaro, Consensus: Bridging Theory and Practice (Stanford, 2014).
 package consensus
@@ -44,9 +43,7 @@ import (
 	"pontoon/internal/base/wait"
 	"pontoon/internal/data/leaseclock"
 	"pontoon/internal/replication/consistency"
-	"pontoon/internal/replication/messages"
 	"pontoon/internal/replication/proposal"
-	"pontoon/internal/replication/recovery"
 	"pontoon/internal/replication/storage"
 )
 
@@ -61,8 +58,6 @@ type Peers interface {
 	Connected(id uint64) bool
 	// Reconnect replaces the connections to a peer.
 	Reconnect(id uint64)
-	// Query asks a peer for its progress. HandleProgress gets the response, if there is one.
-	Query(id uint64, self messages.Start)
 	// Send sends messages without waiting. It may drop any of them.
 	Send([]*raftpb.Message)
 }
@@ -70,7 +65,6 @@ type Peers interface {
 // Options are the settings and dependencies of Raft.
 type Options struct {
 	Config          config.Config
-	Incarnation     uint64 // number of this start of the member
 	Peers           Peers
 	Proposals       *proposal.Queue // commands of this member's clients
 	Reads           *ReadQueue
@@ -150,7 +144,6 @@ type Raft struct {
 	proposer proposer
 	reader   reader
 	changer  changer
-	recovery *recovery.Recovery
 	stalls   stallDetector
 
 	leasesPaused bool
@@ -169,8 +162,6 @@ func New(o Options, disk *storage.Loaded) (*Raft, error) {
 	r.stalls = stallDetector{core: c, tracker: r.tracker, followers: map[uint64]*follower{}}
 	r.snapshots.sending = map[uint64]uint64{}
 	r.own.ticks.Interval = cfg.TickInterval
-	r.recovery = recovery.New(disk.Recovering, cfg.ID, o.Incarnation, disk.Starts, cfg.Cluster)
-	r.recovery.Started(disk.Hard.GetTerm(), disk.Last(), disk.LastTerm())
 	r.leadership.Term, r.leadership.Vote = disk.Hard.GetTerm(), disk.Hard.GetVote()
 	r.leadership.committedTerm = disk.Snap.Term
 	if disk.State != nil {
@@ -232,20 +223,13 @@ func (r *Raft) RawNode() *raft.RawNode { return r.node }
 func (r *Raft) MemLog() *MemLog { return r.memLog }
 
 // Begin is called once, before anything else happens.
-func (r *Raft) Begin() {
-	r.queryPeers()
-	r.skipTerms(r.recovery.Term())
-	r.campaignIfSoleVoter()
-}
+func (r *Raft) Begin() { r.campaignIfSoleVoter() }
 
 // Tick is called every Config.TickInterval.
 func (r *Raft) Tick() {
 	r.ticks++
 	r.proposer.dropped = false
-	r.queryPeers()
-	if !r.recovery.Active() {
-		r.node.Tick()
-	}
+	r.node.Tick()
 	if r.memLog.TrimDue(r.ticks) {
 		r.trimLog()
 	}
@@ -433,7 +417,7 @@ func (r *Raft) Saved(rd Ready) error {
 		r.Status.setLast(last.GetIndex(), last.GetTerm())
 	}
 	r.unsaved.acks, r.unsaved.next = r.unsaved.next, nil
-	return r.finishRecovery()
+	return nil
 }
 
 // Acks returns the messages that had to wait for the disk. The caller sends them.
@@ -464,16 +448,12 @@ func (r *Raft) Advance(rd Ready) {
 }
 
 // campaignIfSoleVoter makes the only voter the leader immediately: there is no one to wait for. Raft silently refuses
-// while a committed membership change is not applied yet. A recovering member does not campaign, because its member
-// table may be outdated.
+// while a committed membership change is not applied yet.
 func (r *Raft) campaignIfSoleVoter() {
-	if r.isSoleVoter() && !r.recovery.Active() && r.node.BasicStatus().RaftState == raft.StateFollower {
+	isSoleVoter := slices.Equal(r.Status.Members.Load().Voters(), []uint64{r.Config.ID})
+	if isSoleVoter && r.node.BasicStatus().RaftState == raft.StateFollower {
 		r.warn("campaign", r.node.Campaign())
 	}
-}
-
-func (c *core) isSoleVoter() bool {
-	return slices.Equal(c.Status.Members.Load().Voters(), []uint64{c.Config.ID})
 }
 
 // isLeader reports whether this member is the leader at this moment. leadership is as of the last Ready: a message

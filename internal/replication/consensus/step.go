@@ -71,7 +71,7 @@ func (r *Raft) splitByDurability(ms []*raftpb.Message) (early, late []*raftpb.Me
 // Step gives raft a message from a peer that has passed Check. The rules here need raft's own state.
 func (r *Raft) Step(m *raftpb.Message) {
 	r.seen(m.GetFrom())
-	if !r.recovery.ShouldDrop(m, r.ticks) && r.accept(m) {
+	if r.accept(m) {
 		r.proposer.step(m)
 	}
 }
@@ -86,8 +86,6 @@ func (r *Raft) accept(m *raftpb.Message) bool {
 	case raftpb.MsgTransferLeader:
 		// A follower would forward it, and panic because it has a term. The last Ready may be outdated.
 		return r.node.BasicStatus().RaftState == raft.StateLeader
-	case raftpb.MsgVote, raftpb.MsgVoteResp:
-		return r.acceptVote(m)
 	case raftpb.MsgTimeoutNow:
 		return r.acceptTimeoutNow(m)
 	case raftpb.MsgApp:
@@ -139,20 +137,9 @@ func (r *Raft) acceptReadIndex(m *raftpb.Message) bool {
 // id, also if the voters are changing: one voter changes at a time, so majorities before and after it overlap. This
 // member leads, so it has not voted in a later term. Nor has id, if it accepts the response: raft ignores responses from
 // earlier terms than its own.
-//
-// A member that was rolled back can forget a vote. It could then also confirm a round of heartbeats.
 func (r *Raft) isMajorityWith(id uint64) bool {
 	voters := r.Status.Members.Load().Voters()
 	return len(voters) <= 3 && id != r.Config.ID && slices.Contains(voters, id)
-}
-
-// acceptVote holds a vote until this member and its sender have compared what they remember, see recovery.HoldVote.
-func (r *Raft) acceptVote(m *raftpb.Message) bool {
-	if !r.recovery.HoldVote(m, r.ticks) {
-		return true
-	}
-	r.queryPeer(m.GetFrom())
-	return false
 }
 
 // acceptTimeoutNow defers a request to campaign until all committed entries are applied. Before that, raft would ignore
@@ -185,7 +172,8 @@ func (r *Raft) acceptAppend(m *raftpb.Message) bool {
 }
 
 // acceptHeartbeat rejects a commit index beyond this log, over which raft would panic. A heartbeat never commits more
-// than this member has acknowledged, and that was on disk.
+// than this member has acknowledged, and that was on disk. A rollback does not break this invariant: the leader has seen
+// the position of each acknowledgment that it counts, so the member retires before the heartbeat gets here.
 func (r *Raft) acceptHeartbeat(m *raftpb.Message) bool {
 	if r.unsaved.log && r.node.HasReady() {
 		// An append or a snapshot before it may have shortened the log. Check again when the last entry is known.
@@ -193,17 +181,8 @@ func (r *Raft) acceptHeartbeat(m *raftpb.Message) bool {
 		return false
 	}
 	if m.GetCommit() > r.Status.Last.Load() && m.GetTerm() >= r.leadership.Term {
-		if r.isReplyToLeader(m) {
-			r.reject(m, "it claims to be the leader in this leader's term")
-		} else {
-			r.startRecovery(m.GetTerm(), m.GetCommit())
-		}
+		r.reject(m, "it commits entries that this log does not have")
 		return false
-	}
-	if known := r.node.BasicStatus().GetCommit(); m.GetCommit() > known && !r.recovery.HasAnswered(m.GetFrom()) {
-		// The leader may count on entries that this member had acknowledged before its disk was rolled back, and other
-		// entries may be there now. An append shows what it commits.
-		m.Commit = new(known)
 	}
 	return true
 }
@@ -256,7 +235,7 @@ func (r *Raft) reject(m *raftpb.Message, why string) {
 
 // majorityLostData explains what to do if a leader was elected that lacks entries which are committed here.
 func (c *core) majorityLostData() string {
-	return fmt.Sprintf("a majority of the members has lost data, as if restored from old images. This member keeps its "+
+	return fmt.Sprintf("members have lost data without detecting it, as if restored from old images. This member keeps its "+
 		"data and does not participate. To restore the cluster from it, stop the others and run pontoon recover here. To "+
 		"continue without it, remove it (pontoon members remove %d), and add a new member with a new ID and an empty data "+
 		"directory", c.Config.ID)

@@ -3,6 +3,7 @@ package join
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -25,39 +26,24 @@ func CheckLevel(level int, table *membership.Table) error {
 		storage.ErrRefused, table.Level(), level)
 }
 
-// AskTable requests the member table from the peers in --cluster, and returns nil if none responds.
-// A peer may have an old table, so if they differ, AskTable prefers one in which this member was
-// removed, then one with the fewest voters. Both prevent a recovery that might be unsafe.
-func AskTable(ctx context.Context, call transport.PeerClient, cfg config.Config) (table *membership.Table) {
-	for a := range call.QueryAll(ctx, cfg.OtherURLs()) {
-		if a.Err != nil {
-			continue
-		}
-		m := a.Info.Members
-		if table == nil || m.IsRemoved(cfg.ID) || !table.IsRemoved(cfg.ID) && len(m.Voters()) < len(table.Voters()) {
-			table = m
-		}
-	}
-	return table
-}
+// ErrReplaced means that a member was replaced, so its data directory is older than the one of its successor. Unlike a
+// member that an operator has removed, it retires and rejoins.
+var ErrReplaced = errors.New("the data directory was rolled back to a copy from before this member was replaced")
 
 // CheckRemoved returns an error if another member reports that this one was removed from the cluster of
 // table. It queries the members of table, and also those in --cluster: a member that has not
 // received its first snapshot has an empty table.
 func CheckRemoved(ctx context.Context, call transport.PeerClient, cfg config.Config, table *membership.Table) error {
-	urls := cfg.OtherURLs()
-	for _, x := range table.Members {
-		if x.ID != cfg.ID && !slices.Contains(urls, x.PeerURLs[0]) {
-			urls = append(urls, x.PeerURLs[0])
-		}
-	}
-	for a := range call.QueryAll(ctx, urls) {
+	for a := range call.QueryAll(ctx, otherURLs(&cfg, table.Members)) {
 		switch {
 		case a.Err != nil || !a.Info.Members.WasRemoved(table.ClusterID, cfg.ID):
 		case a.Info.Members.ClusterID != table.ClusterID:
 			return fmt.Errorf("cluster %016x continues as %016x without member %d, according to %s",
 				table.ClusterID, a.Info.Members.ClusterID, cfg.ID, a.URL)
 		default:
+			if successor, ok := a.Info.Members.Current(cfg.ID); ok {
+				return fmt.Errorf("%w by member %d", ErrReplaced, successor.ID)
+			}
 			return fmt.Errorf("member %d was removed from cluster %016x, according to %s", cfg.ID, table.ClusterID, a.URL)
 		}
 	}
@@ -74,6 +60,8 @@ func (m *Starter) checkCluster(ctx context.Context, table, last *membership.Tabl
 	cfg := m.Cfg
 	if cfg.Replace {
 		cfg.Cluster = withCurrentIDs(cfg, last)
+	} else {
+		cfg.Cluster = withSuccessors(cfg, last)
 	}
 	if cfg.Join {
 		for a := range m.Call.QueryAll(ctx, cfg.OtherURLs()) {

@@ -37,7 +37,7 @@ func ForceNewCluster(
 		return nil, fmt.Errorf("%w: %s is not the data directory of a member: %w", storage.ErrRefused, dir, err)
 	}
 	if id == 0 {
-		id = storage.Owner(dir)
+		id = storage.ReadOwner(dir).MemberID
 	}
 	d, err := storage.Open(dir, id, 2, log)
 	if err != nil {
@@ -48,27 +48,25 @@ func ForceNewCluster(
 		return nil, fmt.Errorf("%w: %s is empty", storage.ErrRefused, dir)
 	}
 	r, err := d.Load()
+	lostData := errors.Is(err, storage.ErrRetired) || errors.Is(err, storage.ErrDamaged) || err == nil && r.Snap.Index == 0
+	if lostData {
+		r, err = d.Salvage()
+	}
 	if err != nil {
 		return nil, err
-	}
-	if r.Snap.Index == 0 {
-		return nil, fmt.Errorf("%w: member %d has not received the data of its cluster yet", storage.ErrRefused, id)
 	}
 	self, err := identity.Stored(dir, log)
 	if err != nil {
 		return nil, fmt.Errorf("%w: could not query the other members: %w; if none of them is running, delete %s",
 			storage.ErrRefused, err, filepath.Join(dir, "tls"))
 	}
-	a = &ForcedCluster{ID: id, Committed: r.Hard.GetCommit(), Last: r.Last(), LastTerm: r.LastTerm()}
+	a = &ForcedCluster{ID: r.Meta.MemberID, Committed: r.Hard.GetCommit(), Last: r.Last(), LastTerm: r.LastTerm()}
 	table := r.TableAt(math.MaxUint64)
 	if err := CheckLevel(membership.Level, table); err != nil {
 		return nil, err
 	}
-	// A sole voter that was rolled back does not elect itself, so its cluster is unavailable.
-	if r.Recovering == 0 || !slices.Equal(table.Voters(), []uint64{id}) {
-		if err := checkUnavailable(ctx, transport.PeerClient{Identity: self, Plain: true}, table, id); err != nil {
-			return nil, err
-		}
+	if err := checkUnavailable(ctx, transport.PeerClient{Identity: self, Plain: true}, table, a.ID, lostData); err != nil {
+		return nil, err
 	}
 	if !dryRun {
 		a.Table, err = d.ForceNewCluster(r)
@@ -76,19 +74,25 @@ func ForceNewCluster(
 	return a, err
 }
 
-// checkUnavailable returns an error if starting member id is enough to make the cluster available.
-func checkUnavailable(ctx context.Context, call transport.PeerClient, table *membership.Table, id uint64) error {
-	if len(table.Members) == 1 && slices.Contains(table.Voters(), id) {
+// checkUnavailable returns an error if starting member id is enough to make the cluster available. A member that has lost
+// data does not count toward a majority.
+func checkUnavailable(ctx context.Context, call transport.PeerClient, table *membership.Table, id uint64, lostData bool) error {
+	alive := liveVoters(ctx, call, table, id)
+	if !lostData && slices.Contains(table.Voters(), id) {
+		alive = append(alive, id)
+	}
+	slices.Sort(alive)
+	if len(table.Members) == 1 && len(alive) == 1 {
 		return fmt.Errorf("%w: member %d is already the only member of its cluster; start it", storage.ErrRefused, id)
 	}
-	if alive := liveVoters(ctx, call, table, id); len(alive) > len(table.Voters())/2 {
+	if len(alive) > len(table.Voters())/2 {
 		return fmt.Errorf("%w: members %v form a majority and can continue without data loss; "+
 			"to force a new cluster anyway, stop them first", storage.ErrRefused, alive)
 	}
 	return nil
 }
 
-// liveVoters returns the IDs of the voters that respond, and also id if that is a voter.
+// liveVoters returns the IDs of the voters other than id that respond.
 func liveVoters(ctx context.Context, call transport.PeerClient, m *membership.Table, id uint64) (ids []uint64) {
 	voters := m.Voters()
 	var urls []string
@@ -102,9 +106,5 @@ func liveVoters(ctx context.Context, call transport.PeerClient, m *membership.Ta
 			ids = append(ids, a.Info.Member)
 		}
 	}
-	if slices.Contains(voters, id) {
-		ids = append(ids, id)
-	}
-	slices.Sort(ids)
 	return ids
 }

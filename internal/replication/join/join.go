@@ -35,8 +35,10 @@ import (
 // membership.Bootstrap). While it queries the others, it responds to their queries.
 type Joiner struct {
 	Cfg          config.Config
-	Number       uint64 // random ID of the data directory, see membership.Member
-	MayBootstrap bool   // whether it may create a new cluster if no other member has data
+	Number       uint64              // random ID of the data directory, see membership.Member
+	MayBootstrap bool                // whether it may create a new cluster if no other member has data
+	Retired      *storage.Retirement // if set, this member replaces the retired one
+	Known        []membership.Member // from old files; they are queried in addition to those in --cluster
 	Call         transport.PeerClient
 	Log          *zap.Logger
 	previous     map[uint64]uint64 // instance IDs from the previous round, by member ID; nil if a cluster exists
@@ -72,6 +74,9 @@ func (n *Joiner) Enter(ctx context.Context) (*membership.Table, error) {
 
 // awaited returns what the member is waiting for, in a few words.
 func (n *Joiner) awaited() string {
+	if n.Retired != nil {
+		return "a majority to replace this member; if the majority has lost data, " + recoverHint
+	}
 	var missing []string
 	for _, p := range n.Cfg.Cluster {
 		if _, ok := n.previous[p.ID]; !ok && n.previous != nil && n.MayBootstrap {
@@ -88,7 +93,9 @@ func (n *Joiner) info() *transport.ClusterInfo {
 
 // clientReason returns what the member is waiting for, as clients receive it.
 func (n *Joiner) clientReason() string {
-	if why, ok := n.waitReason.Load().(string); ok {
+	if why, ok := n.waitReason.Load().(string); ok && n.Retired != nil {
+		return "waiting for " + n.awaited() + ": " + why
+	} else if ok {
 		return why
 	}
 	return "the member is starting to query the others"
@@ -105,11 +112,25 @@ func (n *Joiner) poll(ctx context.Context) (*membership.Table, error) {
 	return table, err
 }
 
+// others returns the URLs to query.
+func (n *Joiner) others() []string { return otherURLs(&n.Cfg, n.Known) }
+
+// otherURLs returns the URLs of the other members in --cluster and in known. Either list may be outdated.
+func otherURLs(cfg *config.Config, known []membership.Member) []string {
+	urls := cfg.OtherURLs()
+	for _, x := range known {
+		if url := x.PeerURLs[0]; x.ID != cfg.ID && url != cfg.PeerURL() && !slices.Contains(urls, url) {
+			urls = append(urls, url)
+		}
+	}
+	return urls
+}
+
 // queryMembers returns the member table of an existing cluster that this member has joined.
 // Otherwise it returns the instance IDs of the members without data, if there is no cluster yet, and
 // why other members cannot be counted.
 func (n *Joiner) queryMembers(ctx context.Context) (*membership.Table, map[uint64]uint64, error) {
-	others := n.Cfg.OtherURLs()
+	others := n.others()
 	if !n.MayBootstrap && len(others) == 0 {
 		return nil, nil, fmt.Errorf("%w: --join requires the URL of another member in --cluster", config.ErrUsage)
 	}
@@ -167,10 +188,14 @@ func (n *Joiner) queryMembers(ctx context.Context) (*membership.Table, map[uint6
 // join joins the existing cluster whose table the member at url has returned, and returns the table
 // after that.
 func (n *Joiner) join(ctx context.Context, url string, table *membership.Table) (_ *membership.Table, err error) {
-	if err := n.checkDuplicate(ctx, table); err != nil {
+	check := n.checkDuplicate
+	if n.Retired != nil {
+		check = n.checkSuccession
+	}
+	if err := check(ctx, table); err != nil {
 		return nil, err
 	}
-	if n.Cfg.Replace {
+	if n.Cfg.Replace || n.Retired != nil {
 		if table, err = n.replace(ctx, url, table); err != nil {
 			return nil, err
 		}
@@ -225,7 +250,8 @@ func (n *Joiner) changeTable(
 		id = table.NextID()
 	}
 	if err := n.Call.Identity.SetMember(id); err != nil {
-		return nil, err
+		return nil, fmt.Errorf("%w: this member needs the new ID %d: %w; then start it with --id %[2]d, also in --cluster",
+			storage.ErrRefused, id, err)
 	}
 	c := transport.Config{
 		ID: types.ID(id), ClusterID: types.ID(table.ClusterID), URL: n.Cfg.PeerURL(), Call: n.Call,

@@ -12,19 +12,31 @@ import (
 	"pontoon/internal/replication/storage"
 )
 
-// With --replace, a member that has lost its data replaces itself, even if it is always started
-// with the same flags, as in Kubernetes. Its old ID has voted and must not be used again.
-// Therefore, the member asks the others to remove the old ID and to add a new one at the same URL.
-// From then on, the ID in the data directory takes precedence over --id.
+// A member that has lost data must not use its ID again, because that ID has voted and acknowledged entries. It asks the
+// others to replace it with a new member at the same URL. A member that has retired does so automatically. A member with
+// an empty data directory needs --replace, because its disk may only be unmounted.
+//
+// The flags stay the same, as they must in Kubernetes. So from then on, the ID in the data directory takes precedence
+// over --id.
 
-// Identify sets the ID of a member to the one in its data directory, if --replace is set.
-func Identify(cfg *config.Config) {
-	if !cfg.Replace {
-		return
+// Identify returns cfg with the member's current ID.
+func Identify(cfg config.Config) config.Config {
+	cfg.FlagID = cfg.ID
+	if owner := storage.ReadOwner(cfg.DataDir); owner.FlagID == cfg.ID {
+		cfg.Rename(owner.MemberID)
 	}
-	if id := storage.Owner(cfg.DataDir); id != 0 && id != cfg.ID {
-		cfg.Rename(id)
+	return cfg
+}
+
+// withSuccessors returns the peers in --cluster, with the IDs of their successors if they were replaced.
+func withSuccessors(cfg *config.Config, table *membership.Table) []membership.ClusterEntry {
+	peers := slices.Clone(cfg.Cluster)
+	for i, p := range peers {
+		if now, ok := table.Current(p.ID); ok && p.ID != cfg.ID && now.ID != cfg.ID {
+			peers[i].ID = now.ID
+		}
 	}
+	return peers
 }
 
 // withCurrentIDs returns the peers in --cluster with the IDs that they have in the table. With
@@ -47,28 +59,73 @@ func withCurrentIDs(cfg *config.Config, table *membership.Table) []membership.Cl
 	return peers
 }
 
-// replace replaces the member at this URL if its data is lost, and returns the table after that. If
-// there is nothing to replace, it returns table. It can be interrupted after any step.
+// rejoin replaces a member that has retired, and returns the member table with its successor. It waits until a majority
+// is available.
+func (m *Starter) rejoin(ctx context.Context, n *Joiner) (*membership.Table, error) {
+	retired, err := m.Disk.Retired()
+	if err != nil {
+		return nil, err
+	}
+	m.Log.Error("this member has lost data and has retired its ID; it will rejoin as a new member if the others are a majority",
+		zap.Uint64("retired", retired.MemberID), zap.String("reason", retired.Reason))
+	n.Retired = retired
+	if len(n.others()) == 0 {
+		return nil, n.refuse("the cluster has no other member; " + recoverHint)
+	}
+	table, err := m.enter(ctx, n)
+	if err != nil {
+		return nil, err
+	}
+	return table, m.Disk.Succeed(m.Cfg.ID, table)
+}
+
+// recoverHint says what to do if a retired member cannot rejoin because the others are not a majority.
+const recoverHint = "its files are kept: stop all members and see pontoon recover --help, or restore a backup"
+
+// refuse returns the error with which a retired member stops.
+func (n *Joiner) refuse(why string) error {
+	return fmt.Errorf("%w: member %d has lost data (%s), and cannot rejoin: %s",
+		storage.ErrRefused, n.Retired.MemberID, n.Retired.Reason, why)
+}
+
+// checkSuccession returns an error unless a retired member may take the place that it had in table.
+func (n *Joiner) checkSuccession(ctx context.Context, table *membership.Table) error {
+	id, own := n.Retired.MemberID, n.Cfg.PeerURL()
+	current, ok := table.Current(id)
+	switch {
+	case table.WasRemoved(n.Retired.ClusterID, id) && (!ok || table.ClusterID != n.Retired.ClusterID):
+		return n.refuse("it was removed from the cluster; to use this machine again, start it with --replace and an empty --data-dir")
+	case table.ClusterID != n.Retired.ClusterID || !ok:
+		return fmt.Errorf("member %d is not in the cluster of %s; check --cluster", id, describeMembers(&n.Cfg, table))
+	case !slices.Contains(current.PeerURLs, own):
+		return fmt.Errorf("member %d is at %s in the cluster but at %s in --cluster; fix --cluster, or move the member (%s)",
+			current.ID, current.PeerURLs[0], own, command(&n.Cfg, table, "move %d %s", current.ID, own))
+	case !table.MajorityWithout(current.ID):
+		return n.refuse(fmt.Sprintf("that requires 3 voters, but the cluster has %d; %s", len(table.Voters()), recoverHint))
+	}
+	// This process does not respond to queries while it waits.
+	if info, err := n.Call.Query(ctx, own); err == nil {
+		return n.refuse(fmt.Sprintf("member %d is running at %s, so %s is an outdated copy; do not start it",
+			info.Member, own, n.Cfg.DataDir))
+	}
+	return nil
+}
+
+// replace gives this member a new ID at its URL, and returns the table after that. If there is nothing to replace, it
+// returns table. If the response is lost, the next call finds the new member by its instance ID.
 func (n *Joiner) replace(ctx context.Context, url string, table *membership.Table) (_ *membership.Table, err error) {
 	own := n.Cfg.PeerURL()
-	for lost := table.IsRemoved(n.Cfg.ID); ; lost = true {
+	for {
 		var c membership.TableChange
 		owner, taken := table.Get(table.IDByURL(own))
+		retired := n.Retired != nil && owner.ID == n.Retired.MemberID
 		switch {
-		case taken && (owner.InstanceID == 0 || owner.InstanceID == n.Number):
-			if owner.ID != n.Cfg.ID {
-				if lost {
-					n.Log.Warn("this member has lost its data and is replaced by a new one",
-						zap.Uint64("old", n.Cfg.ID), zap.Uint64("new", owner.ID))
-				} else {
-					n.Log.Info("this member was added with another ID", zap.Uint64("new", owner.ID))
-				}
-				n.Cfg.Rename(owner.ID)
-			}
+		case taken && !retired && (owner.InstanceID == 0 || owner.InstanceID == n.Number):
+			n.rename(owner)
 			return table, nil
 		case taken:
-			c = membership.TableChange{Op: membership.OpRemove, Member: membership.Member{ID: owner.ID}, Silent: true}
-		case lost:
+			c = table.Replacement(owner, n.Number)
+		case n.Retired == nil && table.IsRemoved(n.Cfg.ID):
 			c = membership.TableChange{Op: membership.OpAdd,
 				Member: membership.Member{PeerURLs: []string{own}, Learner: true, Promote: true}}
 		default:
@@ -78,4 +135,17 @@ func (n *Joiner) replace(ctx context.Context, url string, table *membership.Tabl
 			return nil, fmt.Errorf("could not replace this member, which has lost its data: %w", err)
 		}
 	}
+}
+
+// rename adopts the ID that the cluster has for this member's URL.
+func (n *Joiner) rename(self membership.Member) {
+	switch {
+	case self.ID == n.Cfg.ID:
+	case len(self.Replaces) > 0:
+		n.Log.Warn("this member has lost its data and is replaced by a new one",
+			zap.Uint64("old", slices.Max(self.Replaces)), zap.Uint64("new", self.ID))
+	default:
+		n.Log.Info("this member was added with another ID", zap.Uint64("new", self.ID))
+	}
+	n.Cfg.Rename(self.ID)
 }

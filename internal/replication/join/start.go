@@ -22,18 +22,21 @@ import (
 
 // Starter contains what is needed to start this member.
 type Starter struct {
-	Cfg            *config.Config // Start may change ID (because of --replace) and Moved
+	Cfg            *config.Config // Start may change ID, Cluster and Moved
 	Disk           *storage.Store
 	Log            *zap.Logger
 	Call           transport.PeerClient
-	Peers, Clients net.Listener // used while the member is waiting, and then closed
-	Reopen         func() error // opens both listeners again
+	Peers, Clients net.Listener    // used while the member is waiting, and then closed
+	Reopen         func() error    // opens both listeners again
+	Renamed        func(id uint64) // called when the member gets another ID
 }
 
-// Start loads the data directory. If that is empty, the member first joins or creates a cluster.
-// The returned member table contains the peers to connect to until the log has been applied.
+// Start loads the data directory. If that is empty, the member first joins or creates a cluster. If it has lost data,
+// the member first rejoins with a new ID. The returned member table contains the peers to connect to until the log has
+// been applied.
 func (m *Starter) Start(ctx context.Context) (*storage.Loaded, *membership.Table, error) {
-	table, err := m.initialize(ctx)
+	m.Disk.FlagID = m.Cfg.FlagID
+	r, table, err := m.load(ctx)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -41,15 +44,6 @@ func (m *Starter) Start(ctx context.Context) (*storage.Loaded, *membership.Table
 	// member look like a new one.
 	if err := os.Remove(m.Disk.NumberPath()); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, nil, fmt.Errorf("data directory: %w", err)
-	}
-	r, err := m.Disk.LoadOrRecover(func() *membership.Table {
-		if table := AskTable(ctx, m.Call, *m.Cfg); table != nil {
-			return table
-		}
-		return m.Disk.SalvageTable()
-	})
-	if err != nil {
-		return nil, nil, err
 	}
 	switch {
 	case r.Snap.Index > 0:
@@ -59,11 +53,8 @@ func (m *Starter) Start(ctx context.Context) (*storage.Loaded, *membership.Table
 		}
 		// The last change may be committed even if this log does not contain the commit index yet.
 		err = m.checkCluster(ctx, table, r.TableAt(math.MaxUint64))
-	case r.Recovering != 0: // the member learns the current table later, when it queries the others
-		table = membership.New(m.Cfg.ClusterToken, m.Cfg.Cluster, nil)
-		table.ClusterID = r.Meta.ClusterID
 	case table == nil: // the member has joined, but was stopped before it received its first snapshot
-		table, err = m.joinOrBootstrap(ctx, r.Meta.Number, m.Cfg.ClusterToken, false)
+		table, err = m.enter(ctx, m.newJoiner(r.Meta.Number))
 	}
 	if err == nil && table.ClusterID != r.Meta.ClusterID {
 		err = fmt.Errorf("%w: %s belongs to cluster %016x, but --cluster describes cluster %016x; "+
@@ -73,21 +64,43 @@ func (m *Starter) Start(ctx context.Context) (*storage.Loaded, *membership.Table
 	return r, table, err
 }
 
-// initialize creates the files of a member without data after it has joined or created a cluster,
-// and returns the member table. If there is data already, it returns nil.
-func (m *Starter) initialize(ctx context.Context) (*membership.Table, error) {
+// load loads the data directory. If the member had to join a cluster first, it also returns the member table.
+func (m *Starter) load(ctx context.Context) (r *storage.Loaded, table *membership.Table, err error) {
+	prepare := m.initialize
 	if m.Disk.Exists() {
-		return nil, nil
+		if r, err = m.Disk.Load(); errors.Is(err, storage.ErrDamaged) {
+			err = m.Disk.Retire(err)
+		}
+		if !errors.Is(err, storage.ErrRetired) {
+			return r, nil, err
+		}
+		prepare = m.rejoin
 	}
 	number, err := m.Disk.MemberNumber()
 	if err != nil {
-		return nil, fmt.Errorf("data directory: %w", err)
+		return nil, nil, fmt.Errorf("data directory: %w", err)
 	}
+	if table, err = prepare(ctx, m.newJoiner(number)); err != nil {
+		return nil, nil, err
+	}
+	r, err = m.Disk.Load()
+	return r, table, err
+}
+
+// newJoiner returns a joiner for a data directory with this instance ID.
+func (m *Starter) newJoiner(number uint64) *Joiner {
+	return &Joiner{Cfg: *m.Cfg, Number: number, Known: m.Disk.SalvageTable().Members, Call: m.Call, Log: m.Log}
+}
+
+// initialize creates the files of a member without data after it has joined or created a cluster,
+// and returns the member table.
+func (m *Starter) initialize(ctx context.Context, n *Joiner) (*membership.Table, error) {
 	data, token, err := m.initialData()
 	if err != nil {
 		return nil, err
 	}
-	table, err := m.joinOrBootstrap(ctx, number, token, !m.Cfg.Join)
+	n.Cfg.ClusterToken, n.MayBootstrap = token, !m.Cfg.Join
+	table, err := m.enter(ctx, n)
 	if err != nil {
 		return nil, err
 	}
@@ -125,23 +138,18 @@ func (m *Starter) initialData() (data *kv.State, token string, err error) {
 	return data, fmt.Sprintf("%s with data %016x", cfg.ClusterToken, data.Hash()), nil
 }
 
-// joinOrBootstrap waits until this member has joined a cluster or, if mayBootstrap is set, has
-// created one.
-func (m *Starter) joinOrBootstrap(
-	ctx context.Context, number uint64, token string, mayBootstrap bool,
-) (*membership.Table, error) {
-	n := &Joiner{Cfg: *m.Cfg, Number: number, MayBootstrap: mayBootstrap, Call: m.Call, Log: m.Log}
-	n.Cfg.ClusterToken = token
-	if len(m.Cfg.Cluster) == 1 {
+// enter serves both ports while it waits for n.Enter, and then adopts the ID that the member has in the cluster.
+func (m *Starter) enter(ctx context.Context, n *Joiner) (*membership.Table, error) {
+	if len(n.others()) == 0 {
 		return n.Enter(ctx)
 	}
-	if !mayBootstrap {
+	if !n.MayBootstrap && n.Retired == nil {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, m.Cfg.JoinTimeout)
 		defer cancel()
 	}
 	var info *transport.ClusterInfo
-	if !m.Disk.Exists() { // otherwise it is in a cluster, and was stopped before it received its first snapshot
+	if !m.Disk.Exists() { // otherwise it has been in a cluster, and must not help to create another one
 		info = n.info()
 	}
 	waits := n.clientReason
@@ -159,7 +167,7 @@ func (m *Starter) joinOrBootstrap(
 			return nil, err
 		}
 		m.Cfg.Rename(n.Cfg.ID)
-		m.Disk.Rename(n.Cfg.ID)
+		m.Renamed(n.Cfg.ID)
 	}
 	return table, m.Reopen()
 }

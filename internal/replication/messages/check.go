@@ -4,6 +4,8 @@ import (
 	"errors"
 	"fmt"
 
+	"pontoon/internal/replication/recovery"
+
 	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/raftpb"
 )
@@ -66,6 +68,7 @@ var rules = map[raftpb.MessageType]rule{
 	raftpb.MsgTimeoutNow:     {false, none, nil},
 	raftpb.MsgReadIndex:      {true, none, checkRead},
 	raftpb.MsgReadIndexResp:  {false, none, checkRead},
+	recovery.Hello:           {true, none, nil},
 }
 
 func none(c []byte) bool     { return len(c) == 0 }

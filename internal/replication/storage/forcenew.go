@@ -4,7 +4,6 @@ import (
 	crand "crypto/rand"
 	"errors"
 	"fmt"
-	"io/fs"
 	"math"
 	"math/rand/v2"
 	"os"
@@ -32,7 +31,7 @@ import (
 //	replaced   the old files
 
 // ForceNewCluster makes this member the only member of a new cluster, and returns the cluster's
-// member table. r is the result of the preceding call of Load. Afterwards, only Close may be
+// member table. r is the result of the preceding call of Load or Salvage. Afterwards, only Close may be
 // called.
 func (d *Store) ForceNewCluster(r *Loaded) (*membership.Table, error) {
 	next, err := r.forcedCluster()
@@ -42,9 +41,7 @@ func (d *Store) ForceNewCluster(r *Loaded) (*membership.Table, error) {
 	if err := d.writeForced(next); err != nil {
 		return nil, fmt.Errorf("%w: force a new cluster: %w", ErrDisk, err)
 	}
-	err = errors.Join(d.wal.Close(), d.markFile.Close())
-	d.wal, d.markFile = nil, nil
-	if err := errors.Join(err, d.finishForceNew()); err != nil {
+	if err := errors.Join(d.closeLog(), d.finishForceNew()); err != nil {
 		return nil, fmt.Errorf("%w: force a new cluster: %w; the next start finishes it", ErrDisk, err)
 	}
 	return next.TableAt(math.MaxUint64), nil
@@ -144,7 +141,7 @@ func (d *Store) replacedDir() string { return filepath.Join(d.Dir, "replaced") }
 // interrupted by a crash at any point.
 func (d *Store) finishForceNew() error {
 	for _, step := range d.forceNewSteps() {
-		if _, err := os.Stat(d.forcedDir()); errors.Is(err, fs.ErrNotExist) {
+		if !exists(d.forcedDir()) {
 			return nil
 		}
 		if err := step(); err != nil {
@@ -156,27 +153,17 @@ func (d *Store) finishForceNew() error {
 
 // forceNewSteps returns the steps of the exchange. Each can be repeated.
 func (d *Store) forceNewSteps() (steps []func() error) {
-	move := func(name, from, to string) error {
-		// A missing file was moved by an earlier attempt, or never existed.
-		err := os.Rename(filepath.Join(from, name), filepath.Join(to, name))
-		if err != nil && !errors.Is(err, fs.ErrNotExist) {
-			return err
-		}
-		return errors.Join(syncDir(to), syncDir(from))
-	}
-	steps = append(steps, func() error {
-		return errors.Join(os.MkdirAll(d.replacedDir(), 0o700), syncDir(d.Dir))
-	})
-	for _, name := range []string{"synced", "recovering", "snap", "wal"} {
-		steps = append(steps, func() error {
-			if _, err := os.Stat(filepath.Join(d.replacedDir(), name)); err == nil {
-				return nil // the file in d.Dir is already the new one
-			}
-			return move(name, d.Dir, d.replacedDir())
-		})
+	steps = append(steps, func() error { return makeDir(d.replacedDir()) }, d.createSmallFiles)
+	for _, name := range []string{"synced", "retired", "old"} {
+		steps = append(steps, func() error { return move(name, d.Dir, d.replacedDir()) })
 	}
 	for _, name := range []string{"snap", "wal"} {
 		steps = append(steps, func() error {
+			if !exists(filepath.Join(d.forcedDir(), name)) || exists(filepath.Join(d.replacedDir(), name)) {
+				return nil // an earlier attempt has moved the old one
+			}
+			return move(name, d.Dir, d.replacedDir())
+		}, func() error {
 			_ = os.Remove(filepath.Join(d.Dir, name)) // at most an empty snap, created by Open
 			return move(name, d.forcedDir(), d.Dir)
 		})

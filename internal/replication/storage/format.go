@@ -6,12 +6,11 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"strconv"
 )
 
 // format is the number of the only data directory format that this version reads and writes. It covers all files,
 // including the commands in the log and the content of snapshots. docs/decisions/levels.md explains when to increase it.
-const format = 1
+const format = 2
 
 const formatFile = "format"
 
@@ -23,8 +22,7 @@ func checkFormat(dir string) (isNew bool, err error) {
 	case errors.Is(err, fs.ErrNotExist):
 		return true, nil
 	case errors.Is(err, errBadFormat):
-		return false, fmt.Errorf("%w: %s is damaged; copy it from another member that runs the same version",
-			ErrRefused, filepath.Join(dir, formatFile))
+		return false, nil // Load reports the damage
 	case err != nil:
 		return false, dataDirError(err)
 	case found < format:
@@ -41,24 +39,17 @@ func checkFormat(dir string) (isNew bool, err error) {
 
 // readFormat returns the format of dir, or fs.ErrNotExist if the directory is new. Data without a format file has
 // format 0. A crash cannot leave such a directory, because the file is durable before any data is written.
-func readFormat(dir string) (int, error) {
-	b, err := os.ReadFile(filepath.Join(dir, formatFile))
+func readFormat(dir string) (found int, err error) {
+	err = readJSON(filepath.Join(dir, formatFile), &found)
 	if errors.Is(err, fs.ErrNotExist) {
-		// A member creates "incarnation" before its log, and keeps it even while the log is being replaced.
+		// "incarnation" is a file of format 0 that exists even while the log is being replaced.
 		for _, name := range []string{"incarnation", "wal", "synced"} {
 			if _, err := os.Lstat(filepath.Join(dir, name)); !errors.Is(err, fs.ErrNotExist) {
 				return 0, err
 			}
 		}
 	}
-	if err != nil {
-		return 0, err
-	}
-	text, err := verifyChecksum(b)
-	if err != nil {
-		return 0, err
-	}
-	return strconv.Atoi(text)
+	return found, err
 }
 
 // recordFormat writes the format file of a new directory. The caller holds the lock. The format is checked again,
@@ -67,7 +58,7 @@ func (d *Store) recordFormat() error {
 	if isNew, err := checkFormat(d.Dir); !isNew {
 		return err
 	}
-	if err := writeFileSync(filepath.Join(d.Dir, formatFile), addChecksum(strconv.Itoa(format))); err != nil {
+	if err := writeJSON(filepath.Join(d.Dir, formatFile), format); err != nil {
 		return dataDirError(err)
 	}
 	return nil

@@ -18,13 +18,11 @@ import (
 
 // Loaded is what Load has read from disk.
 type Loaded struct {
-	Meta       Metadata
-	Hard       *raftpb.HardState
-	Entries    []*raftpb.Entry // the log after Snap
-	Snap       SnapshotHeader  // Index is 0 if a joined member has not received its first snapshot yet
-	State      *kv.State       // the data in Snap
-	Starts     Starts          // earlier starts of this member
-	Recovering uint64          // if not 0, the member must not vote until its log has an entry of a later term
+	Meta    Metadata
+	Hard    *raftpb.HardState
+	Entries []*raftpb.Entry // the log after Snap
+	Snap    SnapshotHeader  // Index is 0 if a joined member has not received its first snapshot yet
+	State   *kv.State       // the data in Snap
 }
 
 // Table returns the member table after all entries that are known to be committed. It is only for
@@ -72,9 +70,9 @@ func (r *Loaded) LastTerm() uint64 {
 
 // Load reads the newest intact snapshot that is recorded in the log, and the entries after it. It
 // removes an incomplete last write, and opens the log for appending. If data is missing or
-// corrupted, the error wraps ErrDamaged.
+// corrupted, the error wraps ErrDamaged. If the member has retired, it wraps ErrRetired.
 func (d *Store) Load() (*Loaded, error) {
-	if err := d.openMark(); err != nil {
+	if err := d.loadSmallFiles(); err != nil {
 		return nil, err
 	}
 	if err := d.flushLog(); err != nil {
@@ -91,8 +89,8 @@ func (d *Store) Load() (*Loaded, error) {
 		return nil, damaged("the log in %s is damaged: %w", d.LogDir(), err)
 	}
 	if c.meta.MemberID != d.id {
-		return nil, fmt.Errorf("%w: %s belongs to member %d, but --id is %d; fix --data-dir or --id, "+
-			"or keep --replace if it was used before", ErrRefused, d.Dir, c.meta.MemberID, d.id)
+		return nil, fmt.Errorf("%w: %s belongs to member %d, but --id is %d; fix --data-dir or --id",
+			ErrRefused, d.Dir, c.meta.MemberID, d.id)
 	}
 	if err := c.clearTornTail(); err != nil {
 		return nil, fmt.Errorf("%w: open log: %w", ErrDisk, err)
@@ -117,13 +115,24 @@ func (d *Store) Load() (*Loaded, error) {
 	if n := len(c.changes); n > 0 {
 		d.lastChange = c.changes[n-1].GetIndex()
 	}
-	d.meta, d.owner = c.meta, owner{c.meta.ClusterID, c.meta.MemberID}
-	if err := d.setMark(syncMark{c.writes, c.hard.GetTerm()}, true); err != nil {
-		return nil, fmt.Errorf("%w: write %s: %w", ErrDisk, filepath.Join(d.Dir, "synced"), err)
+	d.meta = c.meta
+	return r, d.openMark(syncMark{c.writes, c.hard.GetTerm()})
+}
+
+func (d *Store) loadSmallFiles() (err error) {
+	if exists(d.retiredPath()) {
+		return fmt.Errorf("%w: %w", ErrRefused, ErrRetired)
 	}
-	r.Starts, _ = d.readStarts() // NextIncarnation reports the error
-	r.Recovering, err = d.loadRecovery(r)
-	return r, err
+	if _, err := readFormat(d.Dir); err != nil {
+		return damaged("%s is damaged: %w", filepath.Join(d.Dir, formatFile), err)
+	}
+	if err := readJSON(d.startsPath(), &d.starts); err != nil {
+		return damaged("%s is damaged: %w", d.startsPath(), err)
+	}
+	if d.mark, _, err = d.readMark(); err != nil {
+		return damaged("%s is damaged: %w", d.markPath(), err)
+	}
+	return nil
 }
 
 // loadSnapshot reads the newest intact snapshot that is recorded in the log.
@@ -163,11 +172,9 @@ func (d *Store) loadSnapshot(r *Loaded, c *logContent) error {
 	return nil
 }
 
-// replaceHint says what to do about damaged data.
-const replaceHint = "if this is a copy of a running member's directory, stop that member and copy it again; " +
-	"if the other members are healthy, remove this member (DELETE /<id>) " +
-	"and add a new one with a new id and an empty data directory; " +
-	"otherwise start with an empty directory and restore a backup"
+// replaceHint says what to do if a member has lost data and cannot retire.
+const replaceHint = "if a majority of the members is running, start this one with --replace and an empty --data-dir; " +
+	"otherwise see pontoon recover --help"
 
 // Check returns an error if the log would make raft panic. dir is the log's directory, for the
 // text.

@@ -54,14 +54,14 @@ func decodeEntryHeader(b []byte, salt uint64) (writes uint64, ok bool) {
 
 // Metadata is stored at the start of each log segment, as JSON. It says whose log it is.
 type Metadata struct {
-	Version   int    `json:"v"`
-	ClusterID uint64 `json:"cluster_id,string"`
-	MemberID  uint64 `json:"member_id,string"`
+	Version int `json:"v"`
+	Owner
 	// Joined is set if the member was added to an existing cluster. Its log may then start without a
 	// snapshot, because the leader sends the first one.
 	Joined bool   `json:"joined,omitempty"`
 	Number uint64 `json:"number,string,omitempty"` // random ID of the data directory, see membership.Member
 	Salt   uint64 `json:"salt,string"`             // of the entry headers in this log
+	Writes uint64 `json:"writes,omitempty"`        // of the logs that this one has replaced; the count never starts over
 }
 
 // raftLog is a wal that counts its writes.
@@ -111,7 +111,7 @@ func (d *Store) buildLog(meta Metadata, fill func(*raftLog) error) error {
 	if err != nil {
 		return err
 	}
-	l := &raftLog{WAL: w, salt: meta.Salt}
+	l := &raftLog{WAL: w, salt: meta.Salt, writes: meta.Writes}
 	// The wal syncs its first file, but not the name of that file.
 	return errors.Join(fill(l), l.Close(), syncDir(d.freshWAL()), syncDir(d.Dir))
 }
@@ -142,12 +142,16 @@ type logContent struct {
 	newest     string // path of the newest segment
 	end        int64  // offset in newest after the last complete write
 	incomplete bool   // an incomplete write follows, left by a crash
+	visit      func(*raftpb.Entry)
 }
 
 // readLog reads all records without changing any file. On an error, it also returns what it has
 // read before.
-func readLog(dir string) (*logContent, error) {
-	c := &logContent{hard: &raftpb.HardState{}, last: &raftpb.Entry{}}
+func readLog(dir string) (*logContent, error) { return scanLog(dir, func(*raftpb.Entry) {}) }
+
+// scanLog is like readLog, and passes each entry to visit, in the order in which they were written.
+func scanLog(dir string, visit func(*raftpb.Entry)) (*logContent, error) {
+	c := &logContent{hard: &raftpb.HardState{}, last: &raftpb.Entry{}, visit: visit}
 	names, err := fileutil.ReadDir(dir, fileutil.WithExt(".wal"))
 	if err != nil {
 		return c, err
@@ -210,6 +214,7 @@ func (c *logContent) add(dec wal.Decoder, rec *walpb.Record) error {
 		if err := json.Unmarshal(c.head, &c.meta); err != nil || c.meta.Version != 1 {
 			return errForeignLog
 		}
+		c.writes = max(c.writes, c.meta.Writes)
 	case wal.EntryType:
 		return c.addEntry(rec.Data)
 	case wal.StateType:
@@ -243,8 +248,8 @@ func (c *logContent) addEntry(data []byte) error {
 	for n := len(c.changes); n > 0 && c.changes[n-1].GetIndex() >= e.GetIndex(); n-- { // e replaces them
 		c.changes = c.changes[:n-1]
 	}
-	if membership.IsChange(e) {
-		e.Data = e.Data[entryHeaderSize:]
+	e.Data = e.Data[entryHeaderSize:]
+	if c.visit(e); membership.IsChange(e) {
 		c.changes = append(c.changes, e)
 	}
 	c.last = &raftpb.Entry{Term: e.Term, Index: e.Index}
@@ -409,11 +414,8 @@ func (d *Store) Install(m *raftpb.SnapshotMetadata, hs *raftpb.HardState, ents [
 
 func (d *Store) replaceLog(m *raftpb.SnapshotMetadata, hs *raftpb.HardState, ents []*raftpb.Entry) error {
 	fill := func(l *raftLog) error { return errors.Join(l.SaveSnapshot(m, hs), l.Save(hs, ents)) }
-	if err := d.buildLog(d.meta, fill); err != nil {
-		return err
-	}
-	// The new log counts its writes from 0, so "synced" must not contain a higher number.
-	if err := errors.Join(d.setMark(syncMark{0, d.mark.term}, true), d.wal.Close()); err != nil {
+	d.meta.Writes = d.wal.writes
+	if err := errors.Join(d.buildLog(d.meta, fill), d.wal.Close()); err != nil {
 		return err
 	}
 	d.mu.Lock() // Purge deletes segments that are not locked

@@ -4,45 +4,52 @@ import (
 	"bytes"
 	"crypto/rand"
 	"encoding/binary"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"hash/crc32"
 	"io/fs"
 	"os"
 	"path/filepath"
-	"strconv"
-	"strings"
 	"syscall"
-	"time"
 )
 
 // The small files of a data directory. Each is always replaced as a whole.
 
-func (d *Store) incarnationPath() string { return filepath.Join(d.Dir, "incarnation") }
-
-// lastIncarnation returns the incarnation of the previous start, or 0 for a new member.
-func (d *Store) lastIncarnation() (last uint64, err error) {
-	path := d.incarnationPath()
-	hint := fmt.Sprintf("write a number there that is higher than all earlier ones, such as %d",
-		time.Now().Add(24*time.Hour).UnixMilli())
-	switch b, err := os.ReadFile(path); {
-	case err == nil:
-		text, err := verifyChecksum(b)
-		if line, ok := strings.CutSuffix(string(b), "\n"); err != nil && ok { // written by an operator, without a checksum
-			text, err = line, nil
-		}
-		if err == nil {
-			last, err = strconv.ParseUint(text, 10, 63) // 63 bits, so that it cannot overflow
-		}
-		if err != nil {
-			return 0, fmt.Errorf("%w: %s is damaged; %s", ErrRefused, path, hint)
-		}
-	case !errors.Is(err, fs.ErrNotExist):
-		return 0, fmt.Errorf("%w: read %s: %w", ErrDisk, path, err)
-	case d.Exists():
-		return 0, fmt.Errorf("%w: %s is missing; %s", ErrRefused, path, hint)
+// writeJSON replaces a small file with one line of JSON and its checksum.
+func writeJSON(path string, v any) error {
+	b, err := json.Marshal(v)
+	if err != nil {
+		return err
 	}
-	return last, nil
+	return writeFileSync(path, addChecksum(string(b)))
+}
+
+// readJSON reads what writeJSON has written.
+func readJSON(path string, v any) error {
+	b, err := os.ReadFile(path)
+	if err != nil {
+		return err
+	}
+	line, err := verifyChecksum(b)
+	if err != nil {
+		return err
+	}
+	return json.Unmarshal([]byte(line), v)
+}
+
+// exists reports whether path exists. If that cannot be determined, it reports true, so that nothing is overwritten.
+func exists(path string) bool {
+	_, err := os.Lstat(path)
+	return !errors.Is(err, fs.ErrNotExist)
+}
+
+// move durably moves a file or directory from one directory to another, unless it does not exist.
+func move(name, from, to string) error {
+	if err := os.Rename(filepath.Join(from, name), filepath.Join(to, name)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	return errors.Join(syncDir(to), syncDir(from))
 }
 
 // addChecksum appends a CRC-32C and a newline to the only line of a small file.
@@ -107,17 +114,14 @@ func SyncName(path string) error {
 // MemberNumber returns the random instance ID of a member without data, and creates it if it does
 // not exist or is damaged. See membership.Member.
 func (d *Store) MemberNumber() (uint64, error) {
-	if b, err := os.ReadFile(d.NumberPath()); err == nil {
-		if text, err := verifyChecksum(b); err == nil {
-			return strconv.ParseUint(text, 10, 64)
-		}
-	} else if !errors.Is(err, fs.ErrNotExist) {
-		return 0, err
+	var number uint64
+	if err := readJSON(d.NumberPath(), &number); !errors.Is(err, fs.ErrNotExist) && !errors.Is(err, errBadFormat) {
+		return number, err
 	}
 	var b [8]byte
 	rand.Read(b[:]) // never fails (crypto/rand)
-	number := binary.LittleEndian.Uint64(b[:]) | 1
-	return number, writeFileSync(d.NumberPath(), addChecksum(strconv.FormatUint(number, 10)))
+	number = binary.LittleEndian.Uint64(b[:]) | 1
+	return number, writeJSON(d.NumberPath(), number)
 }
 
 // NumberPath returns the path of the file that contains the instance ID.

@@ -35,6 +35,7 @@ import (
 	"pontoon/internal/base/errs"
 	"pontoon/internal/base/membership"
 	"pontoon/internal/data/kv"
+	"pontoon/internal/replication/recovery"
 )
 
 // ErrDisk marks errors of the log or of a snapshot write. The process ends with exit code 3.
@@ -43,12 +44,11 @@ var ErrDisk = errors.New("the disk failed")
 // ErrRefused marks a data directory that this process must not use. Its text says why.
 var ErrRefused = errors.New("refusing to start")
 
-// ErrDamaged marks, together with ErrRefused, a log or snapshots with missing or corrupted data.
-// In a cluster with enough voters the member can recover: see LoadOrRecover.
+// ErrDamaged marks files with missing or corrupted data. The member must then retire: see Retire.
 var ErrDamaged = errors.New("damaged")
 
 // damaged returns the error for damage that Load has found. If the cause is an error of the
-// environment, the files may be intact, so the result is ErrRefused without ErrDamaged.
+// environment, the files may be intact, so the result is ErrRefused instead of ErrDamaged.
 func damaged(format string, args ...any) error {
 	for _, arg := range args {
 		if err, ok := arg.(error); ok && isEnvironmentError(err) {
@@ -64,13 +64,10 @@ func isEnvironmentError(err error) bool {
 		errors.Is(err, syscall.ENFILE) || errors.Is(err, syscall.ENOMEM)
 }
 
-// damageError wraps the description of the damage. Its text adds what the operator can do.
+// damageError is an ErrDamaged whose text is only the description of the damage.
 type damageError struct{ error }
 
-func (e *damageError) Error() string {
-	return ErrRefused.Error() + ": " + e.error.Error() + "; " + replaceHint
-}
-func (e *damageError) Unwrap() []error { return []error{ErrRefused, ErrDamaged, e.error} }
+func (e *damageError) Unwrap() []error { return []error{ErrDamaged, e.error} }
 
 // Store keeps one member's files. docs/operations.md lists them.
 type Store struct {
@@ -87,15 +84,17 @@ type Store struct {
 	lastChange uint64              // index of the last membership change in the log
 	OnSync     func(time.Duration) // called with the duration of each sync of the log; may be nil
 
+	FlagID uint64 // Bootstrap records it in the Owner
+
 	Reserve int64 // bytes of free disk space that ReceiveSnapshot preserves
 	// MaxState is the maximum size of a received snapshot in bytes, because its data must fit into memory. Zero means
 	// no limit.
 	MaxState int64
 
-	markFile *os.File // the file "synced"
-	mark     syncMark // its content
-	owner    owner    // its content, too; zero until the log is loaded for the first time
-	recorded []uint64 // indexes of the snapshots that are recorded in the log, oldest first
+	markFile *os.File            // the file "synced"
+	mark     syncMark            // its content
+	starts   []recovery.Position // the file "starts"
+	recorded []uint64            // indexes of the snapshots that are recorded in the log, oldest first
 
 	noInodesSince atomic.Int64 // when the file system ran out of inodes, as UnixNano, or 0 while it has some
 
@@ -153,7 +152,7 @@ func Open(dir string, id uint64, keep int, log *zap.Logger) (*Store, error) {
 			ErrRefused, err)
 		return nil, errors.Join(err, d.Close())
 	}
-	if err := errors.Join(d.finishForceNew(), d.clean(), d.resumeRecovery()); err != nil {
+	if err := errors.Join(d.finishForceNew(), d.clean(), d.moveOldFiles()); err != nil {
 		return nil, errors.Join(fmt.Errorf("data directory: %w", err), d.Close())
 	}
 	return d, nil
@@ -168,20 +167,6 @@ func dataDirError(err error) error {
 	}
 	return fmt.Errorf("data directory: %w; %s", err, hint)
 }
-
-// Owner returns the ID of the member whose data is in dir, or 0 if there is none or it cannot be
-// read.
-func Owner(dir string) uint64 {
-	b, _ := os.ReadFile(filepath.Join(dir, "synced")) // Load reports the error
-	if _, o, err := decodeSyncMark(b); err == nil && o.member != 0 {
-		return o.member
-	}
-	c, _ := readLog(filepath.Join(dir, "wal")) // "synced" is written only when the log is loaded
-	return c.meta.MemberID
-}
-
-// Rename changes the ID of a member that has no data yet.
-func (d *Store) Rename(id uint64) { d.id = id }
 
 // makeDir creates dir and its parents like os.MkdirAll, and syncs their names to disk.
 func makeDir(dir string) error {
@@ -217,7 +202,7 @@ func (d *Store) clean() error {
 	}
 	for _, pattern := range []string{
 		"snap/*.tmp", "snap/tmp*", "alone.tmp", "wal.new", "wal.new.tmp", "wal.old",
-		"incarnation.tmp", "starts.tmp", "number.tmp", "removed.tmp", "synced.tmp", "recovering.tmp",
+		"starts.tmp", "number.tmp", "removed.tmp", "synced.tmp", "retired.tmp",
 		"wal/*.tmp", // the wal would reuse such a file without truncating it
 	} {
 		names, err := fs.Glob(os.DirFS(d.Dir), pattern)
@@ -243,18 +228,10 @@ func (d *Store) oldWAL() string   { return filepath.Join(d.Dir, "wal.old") }
 func (d *Store) SnapshotDir() string { return filepath.Join(d.Dir, "snap") }
 
 // Exists reports whether the directory already contains a member's data: a log, a log that is being
-// replaced, or a file "synced" that proves that there was one. A member that has lost its log must
-// not start as a new one, because it may have voted.
+// replaced, or a file that proves that there was one. A member that has lost its log must not start as
+// a new one, because it may have voted.
 func (d *Store) Exists() bool {
-	if wal.Exist(d.LogDir()) || wal.Exist(d.oldWAL()) {
-		return true
-	}
-	b, err := os.ReadFile(filepath.Join(d.Dir, "synced"))
-	if errors.Is(err, fs.ErrNotExist) || len(b) == 0 {
-		return false
-	}
-	m, _, err := decodeSyncMark(b)
-	return err != nil || m != syncMark{}
+	return wal.Exist(d.LogDir()) || wal.Exist(d.oldWAL()) || exists(d.markPath()) || exists(d.retiredPath())
 }
 
 // Bootstrap creates the files of member id. If the process crashes, either all of them exist
@@ -267,13 +244,9 @@ func (d *Store) Exists() bool {
 func (d *Store) Bootstrap(id uint64, m *membership.Table, data *kv.State) error {
 	self, _ := m.Get(id)
 	joined := data == nil
-	meta := Metadata{Version: 1, ClusterID: m.ClusterID, MemberID: id, Joined: joined, Number: self.InstanceID}
-	// Once there is a log, a missing file "incarnation" prevents the start, so create it first.
-	err := SyncName(d.Dir)
-	if _, missing := os.Stat(filepath.Join(d.Dir, "incarnation")); missing != nil {
-		err = errors.Join(err, writeFileSync(filepath.Join(d.Dir, "incarnation"), addChecksum("0")))
-	}
-	if err != nil {
+	meta := Metadata{Version: 1, Owner: Owner{m.ClusterID, id, d.FlagID}, Joined: joined, Number: self.InstanceID}
+	d.id = id
+	if err := errors.Join(SyncName(d.Dir), d.createSmallFiles()); err != nil {
 		return fmt.Errorf("%w: create log: %w", ErrDisk, err)
 	}
 	return d.createLog(meta, func(l *raftLog) error {
@@ -285,6 +258,12 @@ func (d *Store) Bootstrap(id uint64, m *membership.Table, data *kv.State) error 
 		hs := &raftpb.HardState{Term: new(uint64(1)), Vote: new(uint64(0)), Commit: new(uint64(1))}
 		return errors.Join(second(d.WriteSnapshot(h, data)), l.SaveSnapshot(h.Raft().Metadata, hs))
 	})
+}
+
+// createSmallFiles creates the files that Load expects next to a new log.
+func (d *Store) createSmallFiles() error {
+	return errors.Join(
+		writeJSON(filepath.Join(d.Dir, formatFile), format), writeJSON(d.startsPath(), recovery.NewHistory().Starts))
 }
 
 // second drops the first of two results, so that the error can be passed on.
@@ -331,15 +310,21 @@ func (d *Store) Close() error {
 		return nil
 	}
 	d.mu.fileWork.Wait()
-	var err error
+	err := d.closeLog()
+	if d.lock != nil {
+		err = errors.Join(err, d.lock.Close())
+	}
+	return err
+}
+
+// closeLog writes the latest commit index, and closes the log if it is open.
+func (d *Store) closeLog() (err error) {
 	if d.wal != nil && !d.broken {
 		err = errors.Join(d.wal.Save(d.hard, nil), d.wal.Close())
 	}
 	if d.markFile != nil {
 		err = errors.Join(err, d.markFile.Close())
 	}
-	if d.lock != nil {
-		err = errors.Join(err, d.lock.Close())
-	}
+	d.wal, d.markFile = nil, nil
 	return err
 }

@@ -6,7 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"hash/crc32"
-	"io"
+	"io/fs"
 	"os"
 	"path/filepath"
 )
@@ -14,10 +14,10 @@ import (
 // The file "synced" contains the number of writes that are on disk in the log. It is updated after
 // each sync of the log, but usually not synced itself. After a power loss it may therefore be
 // behind the log, but never ahead of it. A log that contains fewer writes is damaged, not just
-// incomplete. The update writes 48 bytes and takes about a hundredth of the time of the sync.
+// incomplete. The update writes 56 bytes and takes about a hundredth of the time of the sync.
 //
-// Term and vote are never behind: if one of them has changed, the file is synced before any message
-// of the new term is sent. Recovery relies on this (docs/decisions/recovering.md).
+// The file is synced whenever the term or the vote has changed, before any message of the new term is sent. So damage to
+// the last write cannot make a member forget a vote unnoticed, even after a power loss.
 
 // syncMark is the part of the log that is known to be on disk.
 type syncMark struct {
@@ -25,37 +25,57 @@ type syncMark struct {
 	term   uint64 // term of the hard state
 }
 
-// owner identifies the member that the log belongs to. The log's own metadata contains the same,
-// but is not available if the log is lost.
-type owner struct{ cluster, member uint64 }
+// Owner identifies the member that a data directory belongs to. Both the log and the file "synced" contain it, so it is
+// known if one of them is damaged.
+type Owner struct {
+	ClusterID uint64 `json:"cluster_id,string"`
+	MemberID  uint64 `json:"member_id,string"`
+	// FlagID is the value of --id with which the member has joined. It differs from MemberID if the member has replaced
+	// another one.
+	FlagID uint64 `json:"flag_id,string"`
+}
+
+// ReadOwner returns the owner of the data in dir, or the zero value if there is none or it cannot be read. Load reports
+// the errors.
+func ReadOwner(dir string) Owner {
+	d := &Store{Dir: dir}
+	if r, _ := d.Retired(); r != nil {
+		return r.Owner
+	}
+	if _, o, _ := d.readMark(); o.MemberID != 0 {
+		return o
+	}
+	c, _ := readLog(d.LogDir()) // "synced" is written only when the log is loaded
+	return c.meta.Owner
+}
 
 const (
-	syncMarkSize  = 48
-	syncMarkMagic = "PONTSYN2"
+	syncMarkSize  = 56
+	syncMarkMagic = "PONTSYN3"
 )
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// encode returns the content of the file: the magic, writes, term, cluster ID and member ID (8
+// encode returns the content of the file: the magic, writes, term and the fields of o (8
 // bytes each, little-endian), a CRC-32C of these, and 4 zero bytes.
-func (m syncMark) encode(o owner) []byte {
+func (m syncMark) encode(o Owner) []byte {
 	b := append(make([]byte, 0, syncMarkSize), syncMarkMagic...)
-	for _, v := range []uint64{m.writes, m.term, o.cluster, o.member} {
+	for _, v := range []uint64{m.writes, m.term, o.ClusterID, o.MemberID, o.FlagID} {
 		b = binary.LittleEndian.AppendUint64(b, v)
 	}
 	b = binary.LittleEndian.AppendUint32(b, crc32.Checksum(b, castagnoli))
 	return append(b, 0, 0, 0, 0)
 }
 
-func decodeSyncMark(b []byte) (m syncMark, o owner, err error) {
+func decodeSyncMark(b []byte) (m syncMark, o Owner, err error) {
 	if len(b) != syncMarkSize {
 		return m, o, errBadFormat
 	}
-	for i, v := range []*uint64{&m.writes, &m.term, &o.cluster, &o.member} {
+	for i, v := range []*uint64{&m.writes, &m.term, &o.ClusterID, &o.MemberID, &o.FlagID} {
 		*v = binary.LittleEndian.Uint64(b[8+8*i:])
 	}
 	if !bytes.Equal(m.encode(o), b) {
-		return syncMark{}, owner{}, errBadFormat
+		return syncMark{}, Owner{}, errBadFormat
 	}
 	return m, o, nil
 }
@@ -74,30 +94,29 @@ func (m syncMark) check(c *logContent) error {
 	return nil
 }
 
-// openMark opens the file, or creates it for a new log.
-func (d *Store) openMark() (err error) {
-	path := filepath.Join(d.Dir, "synced")
-	defer func() {
-		if err != nil && !errors.Is(err, ErrRefused) {
-			err = fmt.Errorf("%w: open %s: %w", ErrDisk, path, err)
-		}
-	}()
-	if d.markFile, err = os.OpenFile(path, os.O_RDWR|os.O_CREATE, 0o600); err != nil {
-		return err
+func (d *Store) markPath() string { return filepath.Join(d.Dir, "synced") }
+
+// readMark returns the content of the file, or zero values if it was not written yet.
+func (d *Store) readMark() (syncMark, Owner, error) {
+	b, err := os.ReadFile(d.markPath())
+	switch {
+	case errors.Is(err, fs.ErrNotExist):
+		return syncMark{}, Owner{}, nil
+	case err != nil:
+		return syncMark{}, Owner{}, err
 	}
-	b, err := io.ReadAll(d.markFile)
+	return decodeSyncMark(b)
+}
+
+// openMark replaces the file with one that contains m, and opens it for setMark.
+func (d *Store) openMark(m syncMark) error {
+	d.mark = m
+	err := writeFileSync(d.markPath(), string(m.encode(d.meta.Owner)))
+	if err == nil {
+		d.markFile, err = os.OpenFile(d.markPath(), os.O_RDWR, 0)
+	}
 	if err != nil {
-		return err
-	}
-	if len(b) == 0 {
-		if _, err := d.markFile.WriteAt(syncMark{}.encode(owner{}), 0); err != nil {
-			return err
-		}
-		return errors.Join(d.markFile.Sync(), syncDir(d.Dir))
-	}
-	if d.mark, d.owner, err = decodeSyncMark(b); err != nil {
-		return fmt.Errorf("%w: %s is damaged: %w; it only protects against a truncated log: "+
-			"if the disk is healthy, delete it", ErrRefused, path, err)
+		return fmt.Errorf("%w: write %s: %w", ErrDisk, d.markPath(), err)
 	}
 	return nil
 }
@@ -108,7 +127,7 @@ func (d *Store) setMark(m syncMark, sync bool) error {
 		return nil
 	}
 	d.mark = m
-	if _, err := d.markFile.WriteAt(m.encode(d.owner), 0); err != nil || !sync {
+	if _, err := d.markFile.WriteAt(m.encode(d.meta.Owner), 0); err != nil || !sync {
 		return err
 	}
 	return d.markFile.Sync()

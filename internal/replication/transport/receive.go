@@ -54,7 +54,6 @@ func (t *Transport) Handler(own map[string]http.HandlerFunc) http.Handler {
 	mux.Handle(rafthttp.ProbingPrefix, probing.NewHandler())
 	mux.HandleFunc(InfoPath, t.WriteInfo)
 	mux.HandleFunc("POST "+changePath, t.forMembers(t.change))
-	mux.HandleFunc("POST "+progressPath, t.forMembers(t.progress))
 	for pattern, h := range own {
 		mux.HandleFunc(pattern, t.forMembers(h))
 	}

@@ -34,6 +34,7 @@ import (
 
 	"pontoon/internal/base/membership"
 	"pontoon/internal/replication/messages"
+	"pontoon/internal/replication/recovery"
 )
 
 // Node is the member that sends and receives the messages. Its methods must be safe for concurrent
@@ -45,9 +46,6 @@ type Node interface {
 	ReceiveSnapshot(ctx context.Context, m *raftpb.Message, file io.Reader) error
 	// Change changes the cluster's members. Only the leader can do this.
 	Change(context.Context, membership.TableChange) error
-	// Progress returns what a peer asks for after its start. It fails if this member has no member
-	// table yet.
-	Progress(context.Context, messages.Start) (*messages.Progress, error)
 	// Refused is called with the reason for each request or message that was rejected.
 	Refused(error)
 }
@@ -243,14 +241,23 @@ func (t *Transport) Send(ms []*raftpb.Message) {
 		if !noReply[m.GetType()] && !commitOnly && p.waitingSince.Load() == 0 {
 			p.waitingSince.Store(time.Now().UnixNano())
 		}
+		swapLogTerm(m)
 		p.link.Send(ms[i : i+1])
+	}
+}
+
+// swapLogTerm moves the log term of an append to a field that raft does not send, or back again. Otherwise rafthttp
+// would use a short encoding for consecutive appends, which omits the header of package recovery.
+func swapLogTerm(m *raftpb.Message) {
+	if m.GetType() == raftpb.MsgApp {
+		m.LogTerm, m.Vote = m.Vote, m.LogTerm
 	}
 }
 
 // noReply contains the types of messages that get no response.
 var noReply = map[raftpb.MessageType]bool{
 	raftpb.MsgAppResp: true, raftpb.MsgVoteResp: true, raftpb.MsgPreVoteResp: true,
-	raftpb.MsgHeartbeatResp: true, raftpb.MsgReadIndexResp: true, raftpb.MsgTimeoutNow: true,
+	raftpb.MsgHeartbeatResp: true, raftpb.MsgReadIndexResp: true, raftpb.MsgTimeoutNow: true, recovery.Hello: true,
 }
 
 // SendSnapshot sends m and its file. It calls sent later with the result, unless the transport is
@@ -370,6 +377,7 @@ func (l *link) accept(ctx context.Context, m *raftpb.Message) error {
 	if err := l.checkSender(m); err != nil {
 		return err
 	}
+	swapLogTerm(m)
 	return l.node.Process(ctx, m)
 }
 
@@ -379,8 +387,10 @@ func (l *link) checkSender(m *raftpb.Message) error {
 	if l.node.IsIDRemoved(uint64(l.peer.id)) {
 		return errUnknownPeer
 	}
-	if types.ID(m.GetFrom()) != l.peer.id && !messages.Forwarded(m.GetType()) {
-		return fmt.Errorf("message %v from member %d was sent by member %d", m.GetType(), m.GetFrom(), uint64(l.peer.id))
+	peer := uint64(l.peer.id)
+	sender, stamped := recovery.Sender(m)
+	if stamped && sender != peer || m.GetFrom() != peer && !messages.Forwarded(m.GetType()) {
+		return fmt.Errorf("message %v from member %d was sent by member %d", m.GetType(), m.GetFrom(), peer)
 	}
 	return nil
 }

@@ -1,0 +1,133 @@
+// Package recovery detects that a member's disk was rolled back, before raft can rely on that disk. It does no I/O.
+//
+// Raft assumes that a member never forgets a vote or an acknowledged entry. One rule upholds this assumption:
+//
+//	Every message carries the sender's Position. After a start, a member talks to a peer only when it has checked that
+//	its disk contains the latest position that this peer has seen. A member that fails this check retires: it never
+//	uses its ID again.
+//
+// All messages that a peer accepts between two of its own starts therefore belong to one history of the member's disk.
+// To this peer, a rollback is either an ordinary restart or a permanent failure, and raft tolerates both.
+//
+// Package storage records a retirement, and package join replaces the member. docs/decisions/recovering.md explains the
+// design, and the tests of this package check it exhaustively.
+package recovery
+
+import (
+	"errors"
+	"fmt"
+
+	"go.etcd.io/raft/v3/raftpb"
+)
+
+// ErrRolledBack means that a peer has seen a position that this member's disk does not contain.
+var ErrRolledBack = errors.New("the data directory was rolled back to an older copy, or another process has used a copy of it")
+
+// helloTicks is the longest time between two messages to a peer. It limits how long a lost hello has an effect.
+const helloTicks = 10
+
+// Gate stands between raft and the transport. It attaches a header to each outgoing message, and admits an incoming
+// message only if both members have passed the check. The headers are the whole handshake, so it needs no connections
+// of its own, and nothing can overtake it. Only one goroutine may use a Gate.
+type Gate struct {
+	id      uint64
+	history func() History
+	peers   map[uint64]*peer // the transport limits the number of senders
+	err     error            // once it is set, no message is admitted
+}
+
+// peer is what this member knows about another one. It is not stored on disk: otherwise, images of all members that
+// were made one after another could not be restored together.
+type peer struct {
+	// seen is the latest position in any message that was admitted. Other messages never change it, so a peer that was
+	// rolled back cannot erase the evidence, however often it restarts.
+	seen Position
+
+	// incarnation is that of the last message, and offered is the number of the session with it. A message from any
+	// other incarnation begins a new session, and only messages of the current session are admitted. So once this
+	// member has reported seen to one incarnation, a delayed message from another one cannot raise it.
+	//
+	// Incarnations cannot replace session numbers: after a rollback with a wrong clock, the newer one may be lower.
+	incarnation, offered uint64
+
+	// accepted is the latest session that this incarnation of the peer has offered, together with a position that this
+	// disk contains. It is 0 until this member has passed the check.
+	accepted uint64
+
+	sent Position // of this member, in the last message to the peer
+}
+
+// NewGate returns the gate of member id. history returns what is synced to its disk, including the current start.
+func NewGate(id uint64, history func() History) *Gate {
+	return &Gate{id: id, history: history, peers: map[uint64]*peer{}}
+}
+
+func (g *Gate) peer(id uint64) *peer {
+	if g.peers[id] == nil {
+		g.peers[id] = &peer{}
+	}
+	return g.peers[id]
+}
+
+// Stamp attaches a header to m. Call it just before m is sent: a vote or an acknowledgment is sent after its write was
+// synced, so the position then includes that write.
+func (g *Gate) Stamp(m *raftpb.Message) {
+	p := g.peer(m.GetTo())
+	p.sent = g.history().Position()
+	header{
+		member: g.id, position: p.sent, accepted: p.accepted,
+		receiver: p.incarnation, seen: p.seen, offered: p.offered,
+	}.attach(m)
+}
+
+// Receive reports whether raft may have m. If reply is not nil, the caller stamps and sends it, to continue the
+// handshake. After an error, which wraps ErrRolledBack, the member must retire.
+func (g *Gate) Receive(m *raftpb.Message) (admit bool, reply *raftpb.Message, err error) {
+	h, ok := headerOf(m)
+	if !ok || g.err != nil {
+		return false, nil, g.err
+	}
+	p, history := g.peer(h.member), g.history()
+	if h.position.Incarnation != p.incarnation {
+		p.incarnation, p.offered, p.accepted = h.position.Incarnation, p.offered+1, 0
+	}
+	// An offer to an earlier start proves nothing, because that start may have sent more messages afterward.
+	if h.receiver != history.Position().Incarnation {
+		return false, g.hello(h.member), nil
+	}
+	if !history.Contains(h.seen) {
+		g.err = fmt.Errorf("%w: it lacks write %d of incarnation %d, which member %d has seen",
+			ErrRolledBack, h.seen.Writes, h.seen.Incarnation, h.member)
+		return false, nil, g.err
+	}
+	current := h.accepted == p.offered
+	if h.offered > p.accepted || !current {
+		p.accepted, reply = max(p.accepted, h.offered), g.hello(h.member)
+	}
+	if current && h.position.after(p.seen) {
+		p.seen = h.position
+	}
+	return current && m.GetType() != Hello, reply, nil
+}
+
+// Hello is the type of a message that consists of only a header. Raft never sends messages of this type.
+const Hello = raftpb.MsgBeat
+
+func (g *Gate) hello(to uint64) *raftpb.Message {
+	return &raftpb.Message{Type: Hello.Enum(), From: new(g.id), To: new(to)}
+}
+
+// Tick returns the hellos that the caller stamps and sends to members at this tick.
+//
+// Followers send each other nothing until there is an election. Hellos complete their handshake before then, so that
+// the election is not delayed. They also keep each follower's position up to date on the others, which can then detect a
+// rollback while the leader is down.
+func (g *Gate) Tick(tick uint64, members []uint64) (hellos []*raftpb.Message) {
+	now := g.history().Position()
+	for _, id := range members {
+		if p := g.peer(id); id != g.id && (p.accepted == 0 || p.sent != now || tick%helloTicks == 0) {
+			hellos = append(hellos, g.hello(id))
+		}
+	}
+	return hellos
+}

@@ -1,0 +1,82 @@
+package storage
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"math"
+	"slices"
+
+	"go.etcd.io/raft/v3/raftpb"
+	"go.uber.org/zap"
+
+	"pontoon/internal/base/membership"
+	"pontoon/internal/data/kv"
+)
+
+// Salvage returns what can still be read from the files of a member that has lost data, for ForceNewCluster: the newest
+// intact snapshot, and the log after it up to the first damage. If the member has no snapshot, Salvage uses the files of
+// its predecessor. It changes nothing. The result may lack acknowledged writes, so a member must not start from it.
+func (d *Store) Salvage() (*Loaded, error) {
+	r, incomplete := d.salvage((*Store).ReadSnapshot)
+	if owner := ReadOwner(d.Dir).MemberID; owner != d.id || owner == 0 {
+		return nil, fmt.Errorf("%w: nothing in %s shows that it belongs to member %d; check --id", ErrRefused, d.Dir, d.id)
+	}
+	if r == nil {
+		return nil, fmt.Errorf("%w: %s has no usable snapshot; use another member, or restore a backup", ErrRefused, d.Dir)
+	}
+	if incomplete != nil {
+		d.log.Warn("the log is damaged: later entries are lost", zap.Uint64("last", r.Last()), zap.Error(incomplete))
+	}
+	return r, nil
+}
+
+// SalvageTable returns the member table that Salvage would find, without reading the data. It may be outdated, and it is
+// empty if there is none.
+func (d *Store) SalvageTable() *membership.Table {
+	r, _ := d.salvage(func(from *Store, index uint64) (SnapshotHeader, *kv.State, error) {
+		h, err := from.SnapshotHeader(index)
+		return h, nil, err
+	})
+	if r == nil {
+		return &membership.Table{}
+	}
+	return r.TableAt(math.MaxUint64)
+}
+
+// salvage returns nil if read accepts no snapshot. Unlike Load, it also uses snapshots that the log does not record,
+// because that record may be lost. Every snapshot contains only committed entries.
+func (d *Store) salvage(read func(*Store, uint64) (SnapshotHeader, *kv.State, error)) (r *Loaded, incomplete error) {
+	for _, dir := range []string{d.Dir, d.oldDir()} {
+		from := &Store{Dir: dir, log: d.log}
+		files, _ := from.Snapshots() // a directory that cannot be read has no usable snapshot
+		for _, index := range slices.Backward(files) {
+			if h, state, err := read(from, index); err == nil {
+				r = &Loaded{Snap: h, State: state}
+				return r, from.salvageLog(r)
+			}
+		}
+	}
+	return nil, nil
+}
+
+// salvageLog adds the readable part of the log to r, and returns why that is not all of it.
+func (d *Store) salvageLog(r *Loaded) error {
+	c, err := scanLog(d.LogDir(), func(e *raftpb.Entry) {
+		if index := e.GetIndex(); index <= r.Last()+1 { // e replaces the entries from its index on
+			r.Entries = r.Entries[:max(index, r.Snap.Index+1)-r.Snap.Index-1]
+			if index > r.Snap.Index && e.GetTerm() >= r.LastTerm() {
+				r.Entries = append(r.Entries, e)
+			}
+		}
+	})
+	r.Meta = Metadata{Version: 1, Owner: ReadOwner(d.Dir), Number: c.meta.Number}
+	r.Hard = &raftpb.HardState{
+		Term: new(max(c.hard.GetTerm(), r.LastTerm())), Commit: new(min(max(c.hard.GetCommit(), r.Snap.Index), r.Last())),
+	}
+	if r.Last() < c.last.GetIndex() {
+		err = cmp.Or(err, errors.New("the log does not continue the newest intact snapshot"))
+	}
+	mark, _, _ := d.readMark() // zero if it cannot be read
+	return cmp.Or(err, mark.check(c))
+}
