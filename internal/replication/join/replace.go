@@ -59,6 +59,16 @@ func withCurrentIDs(cfg *config.Config, table *membership.Table) []membership.Cl
 	return peers
 }
 
+// retire retires a member whose files are damaged. If there is no other member, nobody relies on its ID or could replace
+// it, so nothing is recorded, and it can start again when the files are repaired.
+func (m *Starter) retire(damage error) error {
+	if len(m.newJoiner(0).others()) == 0 {
+		return fmt.Errorf("%w: %w; the cluster has no other member, so restore a backup, or keep what is intact: "+
+			"see pontoon recover --help", storage.ErrRefused, damage)
+	}
+	return m.Disk.Retire(damage)
+}
+
 // rejoin replaces a member that has retired, and returns the member table with its successor. It waits until a majority
 // is available.
 func (m *Starter) rejoin(ctx context.Context, n *Joiner) (*membership.Table, error) {
@@ -70,7 +80,7 @@ func (m *Starter) rejoin(ctx context.Context, n *Joiner) (*membership.Table, err
 		zap.Uint64("retired", retired.MemberID), zap.String("reason", retired.Reason))
 	n.Retired = retired
 	if len(n.others()) == 0 {
-		return nil, n.refuse("the cluster has no other member; " + recoverHint)
+		return nil, n.refuse("it knows no other member, so add them to --cluster; if there are none, " + recoverHint)
 	}
 	table, err := m.enter(ctx, n)
 	if err != nil {

@@ -69,7 +69,7 @@ func (m *Starter) load(ctx context.Context) (r *storage.Loaded, table *membershi
 	prepare := m.initialize
 	if m.Disk.Exists() {
 		if r, err = m.Disk.Load(); errors.Is(err, storage.ErrDamaged) {
-			err = m.Disk.Retire(err)
+			err = m.retire(err)
 		}
 		if !errors.Is(err, storage.ErrRetired) {
 			return r, nil, err
