@@ -242,12 +242,7 @@ func (c *testCluster) load(n *testNode) (*storage.Loaded, error) {
 			return nil, err
 		}
 	}
-	return n.disk.LoadOrRecover(func() *membership.Table {
-		if other := c.any(); other != nil {
-			return other.node.Table()
-		}
-		return n.disk.SalvageTable()
-	})
+	return n.disk.Load()
 }
 
 func (c *testCluster) firstTable() *membership.Table { return membership.New("test", c.table, nil) }
@@ -560,6 +555,12 @@ func (s *kvstore) delete(ctx context.Context, key string) (kv.Result, error) {
 func (n *testNode) onLoop(f func()) {
 	n.c.t.Helper()
 	must(n.c.t, n.node.runOnLoop(n.c.ctx(), f))
+}
+
+// stamped attaches this member's header to m, so that the receiver's gate admits it.
+func (n *testNode) stamped(m *raftpb.Message) *raftpb.Message {
+	n.onLoop(func() { n.node.gate.Stamp(m) })
+	return m
 }
 
 // hang blocks the member's raft loop until resume is called.

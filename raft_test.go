@@ -16,6 +16,7 @@ import (
 
 	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/raftpb"
+	"google.golang.org/protobuf/proto"
 
 	"pontoon/internal/base/config"
 	"pontoon/internal/base/errs"
@@ -617,6 +618,7 @@ func TestExtremeMessages(t *testing.T) {
 			}
 			c.level()
 			c.quiet()
+			valid := c.nodes[from].stamped(&raftpb.Message{From: new(from), To: new(n.id), Term: new(term)})
 			n.checkUnchanged(t, func() {
 				for typ := raftpb.MessageType(-1); typ < 30; typ++ {
 					if typ == raftpb.MsgTimeoutNow || typ == raftpb.MsgTransferLeader {
@@ -624,7 +626,8 @@ func TestExtremeMessages(t *testing.T) {
 					}
 					for _, change := range set {
 						for _, x := range values {
-							m := &raftpb.Message{Type: typ.Enum(), From: new(from), To: new(n.id), Term: new(term)}
+							m := proto.CloneOf(valid)
+							m.Type = typ.Enum()
 							change(m, x)
 							_ = n.node.Process(c.ctx(), m) // most are rejected
 						}

@@ -5,8 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"path/filepath"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -21,278 +19,17 @@ import (
 	"pontoon/internal/data/kv"
 	"pontoon/internal/frontend"
 	"pontoon/internal/frontend/status"
-	"pontoon/internal/replication/messages"
+	"pontoon/internal/replication/recovery"
 	"pontoon/internal/replication/storage"
 	"pontoon/internal/testing/cluster"
-	"pontoon/internal/testing/disktest"
 )
-
-// damages are ways in which a stopped member can lose synced data.
-var damages = map[string]func(t *testing.T, d *storage.Store){
-	"the end of the log": func(t *testing.T, d *storage.Store) {
-		names := disktest.Segments(t, d.Dir)
-		disktest.Rewrite(t, names[len(names)-1], func(b []byte) []byte {
-			size := len(disktest.Used(t, names[len(names)-1]))
-			clear(b[size*2/3:])
-			return b
-		})
-	},
-	"the middle of the log": func(t *testing.T, d *storage.Store) {
-		names := disktest.Segments(t, d.Dir)
-		disktest.Rewrite(t, names[len(names)-1], func(b []byte) []byte {
-			middle := len(disktest.Used(t, names[len(names)-1])) / 2
-			for i := range 8 { // up to seven bytes may be the padding of a record, where damage is harmless
-				b[middle+i] ^= 4
-			}
-			return b
-		})
-	},
-	"all snapshots": func(t *testing.T, d *storage.Store) {
-		files, err := d.Snapshots()
-		must(t, err)
-		for _, f := range files {
-			disktest.Rewrite(t, d.SnapshotPath(f), func(b []byte) []byte { return b[:len(b)/2] })
-		}
-	},
-	"the whole log": func(t *testing.T, d *storage.Store) {
-		must(t, os.RemoveAll(d.LogDir()))
-	},
-	"log and snapshots": func(t *testing.T, d *storage.Store) {
-		must(t, errors.Join(os.RemoveAll(d.LogDir()), os.RemoveAll(d.SnapshotDir())))
-	},
-}
-
-// A member that has lost data recovers automatically, while clients write. No acknowledged write is lost.
-func TestRecovery(t *testing.T) {
-	t.Parallel()
-	for name, damage := range damages {
-		t.Run(name, func(t *testing.T) {
-			withCluster(t, 3, nil, func(t *testing.T, c *testCluster) {
-				l, f := c.leader(), c.follower()
-				l.fill("before", 50)
-				c.check()
-				c.stop(f.id)
-				damage(t, f.disk)
-				acked := make(chan []string)
-				healed := make(chan struct{})
-				go func() { acked <- l.putUntil(healed) }()
-				f = c.start(f.id)
-				if !f.node.raft.Recovery().Active() || f.store.recoveryCheck() == nil {
-					t.Fatal("the member does not recover")
-				}
-				c.wait("the member to vote again", func() bool { return !f.node.raft.Recovery().Active() })
-				close(healed)
-				keys := <-acked
-				c.check()
-				for _, key := range append(keys, "before00049") {
-					if _, _, err := f.store.Get(c.ctx(), key, frontend.ReadOptions{Stale: true}); err != nil {
-						t.Errorf("get %q: %v", key, err)
-					}
-				}
-				if got, want := f.stateHash(), c.leader().stateHash(); got != want {
-					t.Error("the data differs")
-				}
-				if _, err := os.Stat(filepath.Join(f.cfg.DataDir, "recovering")); err == nil {
-					t.Error("the file recovering still exists")
-				}
-				c.stop(f.id)
-				f = c.start(f.id)
-				if f.node.raft.Recovery().Active() {
-					t.Error("the member recovers again after a restart")
-				}
-				c.check()
-			})
-		})
-	}
-}
-
-// putUntil writes until end is closed, and returns the acknowledged keys. Writes may fail while the leader changes.
-func (n *testNode) putUntil(end <-chan struct{}) (acked []string) {
-	for i := 0; ; i++ {
-		select {
-		case <-end:
-			return acked
-		default:
-		}
-		key := fmt.Sprint("during", i)
-		_, err := n.store.put(n.c.ctx(), key, []byte(key))
-		if err == nil {
-			acked = append(acked, key)
-		} else if !errors.Is(err, errs.NoLeader) && !errors.Is(err, errs.CommitTimeout) {
-			n.c.t.Errorf("put: %v", err)
-			return acked
-		}
-		<-time.After(diskLatency)
-	}
-}
-
-// recoveryCheck returns the result of the check in /readyz that fails during recovery.
-func (s *kvstore) recoveryCheck() error {
-	for _, c := range s.Checks(context.Background()) {
-		if c.Name == "log complete" {
-			return c.Err
-		}
-	}
-	return nil
-}
-
-func (n *testNode) recovering() bool { return n.node.raft.Recovery().Active() }
-
-// Only members A and B have an acknowledged entry. B loses it, and A is cut off. B and C are a majority, but must
-// not elect a leader, because both lack the entry.
-func TestNoElectionWithoutOnlyCopy(t *testing.T) {
-	t.Parallel()
-	for _, name := range []string{"the end of the log", "the whole log"} {
-		t.Run(name, func(t *testing.T) {
-			withCluster(t, 3, nil, func(t *testing.T, c *testCluster) {
-				a := c.leader()
-				c.check()
-				b, other := c.nodes[a.id%3+1], c.nodes[(a.id+1)%3+1]
-				c.isolate(other.id, true)
-				a.mustPut("only here", "v")
-				c.stop(b.id)
-				c.isolate(a.id, true)
-				c.net.Partition(a.id, b.id, true) // isolate skips b, because it is stopped
-				damages[name](t, b.disk)
-				b = c.start(b.id)
-				c.net.Partition(b.id, other.id, false)
-
-				// B and C are connected, and C starts several elections.
-				campaigns := 0
-				seen := make(chan struct{}, 1<<10)
-				c.net.Drop(func(m *raftpb.Message) bool {
-					vote := m.GetType() == raftpb.MsgPreVote || m.GetType() == raftpb.MsgVote
-					if vote && m.GetFrom() == other.id && m.GetTo() == b.id {
-						select {
-						case seen <- struct{}{}:
-						default:
-						}
-					}
-					return false
-				})
-				for campaigns < 5 {
-					<-seen
-					campaigns++
-					other.campaign()
-					for _, n := range []*testNode{b, other} {
-						if l := n.store.Leader(); l == b.id || l == other.id {
-							t.Fatalf("members %d and %d elected member %d, which lacks the entry", b.id, other.id, l)
-						}
-					}
-				}
-				c.net.Drop(nil)
-				c.isolate(a.id, false)
-				c.leader()
-				a.mustGet("only here", "v")
-				c.wait("the member to vote again", func() bool { return !b.node.raft.Recovery().Active() })
-				b.mustGet("only here", "v")
-				c.check()
-			})
-		})
-	}
-}
-
-// A is the leader, B loses an entry that only A and B have, and C comes back. If B followed A in the same term, A
-// would assume that B still has the entry. So B must wait for a leader that was elected without its vote.
-func TestOldLeaderIsNotFollowed(t *testing.T) {
-	withCluster(t, 3, nil, func(t *testing.T, c *testCluster) {
-		a := c.leader()
-		c.check()
-		b, other := c.nodes[a.id%3+1], c.nodes[(a.id+1)%3+1]
-		term := a.node.view.Soft.Load().Term
-		c.isolate(other.id, true)
-		a.mustPut("k", "v")
-		c.stop(b.id)
-		damages["the end of the log"](t, b.disk)
-		b = c.start(b.id)
-		if got := b.node.raft.Recovery().Term(); got != term {
-			t.Fatalf("recovers up to term %d, but made promises up to term %d", got, term)
-		}
-		c.isolate(other.id, false)
-		c.wait("the member to vote again", func() bool { return !b.node.raft.Recovery().Active() })
-		if err := b.node.runOnLoop(c.ctx(), func() {
-			last, err := b.node.raft.MemLog().Term(b.node.view.Last.Load())
-			if err != nil || last <= term {
-				t.Errorf("the member votes again, but its log ends in term %d, %v", last, err)
-			}
-		}); err != nil {
-			t.Fatal(err)
-		}
-		b.mustGet("k", "v")
-		c.check()
-	})
-}
-
-// Recovery continues after restarts and more damage, until the member has caught up.
-func TestRecoveryContinuesAfterRestart(t *testing.T) {
-	withCluster(t, 3, nil, func(t *testing.T, c *testCluster) {
-		c.leader().fill("k", 20)
-		c.check()
-		f := c.follower()
-		c.stop(f.id)
-		damages["the whole log"](t, f.disk)
-		var term uint64
-		c.isolate(f.id, true)
-		for round := range 4 {
-			f = c.start(f.id)
-			got := f.node.raft.Recovery().Term()
-			if got == 0 {
-				t.Fatalf("round %d: the member votes", round)
-			}
-			if term != 0 && got < term {
-				t.Fatalf("round %d: the member recovers up to term %d, before that up to term %d", round, got, term)
-			}
-			term = got
-			c.stop(f.id)
-			if round == 1 {
-				damages["the middle of the log"](t, f.disk)
-			}
-		}
-		dirs, err := filepath.Glob(filepath.Join(f.cfg.DataDir, "damaged-*"))
-		if err != nil || len(dirs) != 1 {
-			t.Errorf("damaged data is kept in %v, %v; want only the newest", dirs, err)
-		}
-		c.isolate(f.id, false)
-		f = c.start(f.id)
-		c.wait("the member to vote again", func() bool { return !f.node.raft.Recovery().Active() })
-		c.check()
-	})
-}
-
-// With fewer than three voters, the others may not have all committed entries, so there is no automatic recovery.
-func TestTooFewVotersToRecover(t *testing.T) {
-	virtual(t, func(t *testing.T) {
-		for _, voters := range []int{1, 2} {
-			c := newCluster(t, voters, nil)
-			c.leader().mustPut("k", "v")
-			c.check()
-			d := c.nodes[uint64(voters)].disk
-			c.stop(uint64(voters))
-			damages["the end of the log"](t, d)
-			for range 2 {
-				_, err := c.tryStart(uint64(voters), nil)
-				why := fmt.Sprintf("not a majority of the %d voters", voters)
-				if !errors.Is(err, storage.ErrRefused) || !strings.Contains(err.Error(), why) {
-					t.Errorf("%d voters: %v", voters, err)
-				}
-			}
-			if _, err := os.Stat(d.LogDir()); err != nil {
-				t.Errorf("%d voters: the log was moved: %v", voters, err)
-			}
-		}
-	})
-}
 
 // A member without data must not report that a key does not exist, not even to stale reads.
 func TestNoReadsWithoutData(t *testing.T) {
 	withCluster(t, 3, nil, func(t *testing.T, c *testCluster) {
-		l, f := c.leader(), c.follower()
-		l.fill("k", 50)
-		c.check()
-		c.stop(f.id)
-		damages["the whole log"](t, f.disk)
-		c.isolate(f.id, true)
-		f = c.start(f.id)
+		c.leader().fill("k", 50)
+		c.isolate(4, true)
+		f := c.join(4)
 		if _, _, err := f.store.Get(c.ctx(), "k00001", frontend.ReadOptions{Stale: true}); !errors.Is(err, errs.NoState) {
 			t.Errorf("a stale read: %v", err)
 		}
@@ -346,138 +83,159 @@ func TestRestartedMemberAppliesItsLogFirst(t *testing.T) {
 	})
 }
 
-// rollBack lets write run, and then replaces the data directory of a member with a copy from before, as if its
-// machine was restored from an image. running states whether the member was running when the image was made.
-func (c *testCluster) rollBack(id uint64, running bool, write func()) *testNode {
+// image copies the data directory of a member, as if its machine was imaged. running states whether the member keeps
+// running. restore replaces the directory with the copy, and leaves the member stopped.
+func (c *testCluster) image(id uint64, running bool) (restore func()) {
 	c.t.Helper()
-	dir := c.nodes[id].cfg.DataDir
-	if !running {
+	dir := c.config(id).DataDir
+	if running {
+		defer c.nodes[id].hang()()
+	} else {
 		c.stop(id)
+		defer c.start(id)
 	}
 	must(c.t, os.CopyFS(dir+".image", os.DirFS(dir)))
-	if !running {
-		c.start(id)
-	}
-	c.leader().mustPut("after the image", "v")
-	c.check()
-	last := c.nodes[id].node.view.Last.Load()
-	for _, n := range c.nodes { // any of them may have to report it
-		c.wait("the peers to know that it was newer", func() (known bool) {
-			err := n.node.runOnLoop(c.ctx(), func() {
-				memory := n.node.raft.Progress(messages.Start{Member: id}).Start.Remembered
-				known = n.id == id || memory.Promised.Index >= last
-			})
-			return err == nil && known
-		})
-	}
-	c.leader()
-	write()
-	c.stop(id)
-	must(c.t, errors.Join(os.RemoveAll(dir), os.Rename(dir+".image", dir)))
-	return c.start(id)
-}
-
-// A member with an older data directory detects that, and recovers, also in a cluster of two.
-func TestRollbackRecovers(t *testing.T) {
-	t.Parallel()
-	for _, members := range []int{2, 3} {
-		t.Run(fmt.Sprint(members), func(t *testing.T) {
-			withCluster(t, members, nil, func(t *testing.T, c *testCluster) {
-				l, f := c.leader(), c.follower()
-				c.check()
-				f = c.rollBack(f.id, false, func() {
-					l.fill("lost", 50)
-					c.check()
-				})
-				c.wait("the member to recover its data", func() bool {
-					return f.store.state.Applied.At() >= l.store.state.Applied.At() && !f.recovering()
-				})
-				if _, _, err := f.store.Get(c.ctx(), "lost00049", frontend.ReadOptions{}); err != nil {
-					t.Error(err)
-				}
-				c.check()
-			})
-		})
+	return func() {
+		c.stop(id)
+		must(c.t, errors.Join(os.RemoveAll(dir), os.Rename(dir+".image", dir)))
 	}
 }
 
-// Only members A and B have an acknowledged entry. B is rolled back, and learns from A that it lacks the entry. Then
-// A is cut off: B and C must not elect a leader, because both lack the entry.
+// wantRetired waits until a member has retired, and checks that it cannot start again.
+func (c *testCluster) wantRetired(id uint64) {
+	c.t.Helper()
+	c.nodes[id].ends()
+	if err := c.stop(id); !errors.Is(err, storage.ErrRetired) {
+		c.t.Fatalf("member %d ended with %v", id, err)
+	}
+	if _, err := c.tryStart(id, nil); !errors.Is(err, storage.ErrRetired) {
+		c.t.Fatalf("start the retired member %d: %v", id, err)
+	}
+}
+
+// waitTicks waits until a member has ticked a number of times.
+func (n *testNode) waitTicks(ticks int) {
+	end := n.tick() + uint64(ticks)
+	n.c.wait("ticks to pass", func() bool { return n.tick() >= end })
+}
+
+// wantNoLeader checks that a member does not find a leader within several election timeouts.
+func (n *testNode) wantNoLeader() {
+	n.c.t.Helper()
+	n.waitTicks(10 * n.cfg.ElectionTicks)
+	if l := n.store.Leader(); l != raft.None {
+		n.c.t.Fatalf("member %d follows member %d, which lacks acknowledged writes", n.id, l)
+	}
+}
+
+// roles returns the leader and the two followers of a cluster of three.
+func (c *testCluster) roles() (leader, follower, other uint64) {
+	id := c.leader().id
+	return id, id%3 + 1, (id+1)%3 + 1
+}
+
+// Only members A and B have an acknowledged entry, and B is rolled back while A is down. C has only been a follower, and
+// B has restarted several times before it reaches C. Still, B retires instead of helping to elect C.
 func TestRollbackIsDetected(t *testing.T) {
-	withCluster(t, 3, nil, func(t *testing.T, c *testCluster) {
-		a := c.leader()
-		c.check()
-		b, other := c.nodes[a.id%3+1], c.nodes[(a.id+1)%3+1]
-		b = c.rollBack(b.id, false, func() {
-			c.check()
-			c.net.Drop(func(m *raftpb.Message) bool { return m.GetTo() == other.id && m.GetType() == raftpb.MsgApp })
-			a.mustPut("only here", "v")
-		})
-		c.wait("the member to detect the rollback", b.recovering)
-		c.isolate(a.id, true)
-		c.net.Drop(nil)
-		for range 5 {
-			other.campaign()
-			ticks := other.tick()
-			c.wait("an election timeout", func() bool { return other.tick() > ticks+uint64(2*other.cfg.ElectionTicks) })
-			for _, n := range []*testNode{b, other} {
-				if l := n.store.Leader(); l == b.id || l == other.id {
-					t.Fatalf("members %d and %d elected member %d, which lacks the entry", b.id, other.id, l)
-				}
-			}
-		}
-		c.isolate(a.id, false)
-		c.wait("the member to vote again", func() bool { return !b.recovering() })
-		b.mustGet("only here", "v")
-		c.check()
-	})
-}
-
-// If a member is rolled back, its peers know that it was newer. They must tell it before it votes, even if that takes
-// long, and the member starts several times in between.
-func TestRollbackIsDetectedAtStart(t *testing.T) {
 	t.Parallel()
 	for _, running := range []bool{false, true} {
 		t.Run(fmt.Sprint("running=", running), func(t *testing.T) {
 			withCluster(t, 3, nil, func(t *testing.T, c *testCluster) {
-				a := c.leader()
+				a, b, other := c.roles()
 				c.check()
-				id, other := a.id%3+1, c.nodes[(a.id+1)%3+1]
-				var asked atomic.Bool // for a vote
-				c.rollBack(id, running, func() {
-					c.isolate(other.id, true)
-					a.mustPut("only here", "v")
-					c.stop(a.id)
-					c.net.Drop(func(m *raftpb.Message) bool {
-						if m.GetType() == raftpb.MsgVote && m.GetFrom() == other.id {
-							asked.Store(true)
-						}
-						return m.GetType() == cluster.Query
-					})
-					c.net.Partition(id, other.id, false)
-				})
+				restore := c.image(b, running)
+				c.check()
+				c.nodes[other].waitTicks(2)
+				c.isolate(other, true)
+				c.nodes[a].mustPut("only here", "v")
+				c.stop(a)
+				restore()
 				for range 3 {
-					c.stop(id)
-					c.start(id)
+					c.stop(b)
+					c.start(b)
 				}
-				b := c.nodes[id]
-				asked.Store(false)
-				c.wait("an election", func() (held bool) {
-					if b.store.Leader() != raft.None {
-						t.Fatal("elected a leader that lacks the entry")
-					}
-					return asked.Load()
-				})
-				c.net.Drop(nil)
-				c.wait("the member to detect the rollback", b.recovering)
-				c.start(a.id)
-				c.isolate(other.id, false)
-				c.wait("the member to vote again", func() bool { return !b.recovering() })
-				b.mustGet("only here", "v")
-				c.check()
+				c.isolate(other, false)
+				c.wantRetired(b)
+				c.nodes[other].wantNoLeader()
+				c.start(a)
+				c.isolate(other, false)
+				c.nodes[other].mustGet("only here", "v")
 			})
 		})
 	}
+}
+
+// A leader hangs and is replaced. Then a follower is rolled back, and reaches only the former leader. That one must
+// neither confirm a stale read nor commit a write with its help.
+func TestRollbackDoesNotReviveOldLeader(t *testing.T) {
+	withCluster(t, 3, nil, func(t *testing.T, c *testCluster) {
+		a, b, other := c.roles()
+		old := c.nodes[a]
+		restore := c.image(b, false)
+		c.check()
+		resume := old.hang()
+		defer resume()
+		c.isolate(a, true)
+		c.nodes[other].mustPut("check", "new")
+		restore()
+		c.net.Partition(b, other, true)
+		c.net.Partition(a, b, false)
+		c.start(b)
+		resume()
+		if e, _, err := old.store.Get(c.ctx(), "check", frontend.ReadOptions{}); err == nil {
+			t.Errorf("the former leader returned %q", e.Value)
+		}
+		ctx, cancel := context.WithTimeout(c.ctx(), time.Second)
+		defer cancel()
+		if _, err := old.store.put(ctx, "k", nil); err == nil {
+			t.Error("the former leader acknowledged a write")
+		}
+		c.wantRetired(b)
+		c.isolate(a, false)
+		old.mustGet("check", "new")
+	})
+}
+
+// A member is removed while it is down. Another one is rolled back to before the removal, and retires. When the leader
+// fails and the removed member comes back, these two must not elect a leader.
+func TestRetiredMemberDoesNotElectRemovedOne(t *testing.T) {
+	withCluster(t, 3, nil, func(t *testing.T, c *testCluster) {
+		a, b, removed := c.roles()
+		restore := c.image(b, false)
+		c.check()
+		c.stop(removed)
+		must(t, c.nodes[a].store.RemoveMember(c.ctx(), removed, false))
+		c.nodes[a].fill("k", 20)
+		restore()
+		c.net.Drop(func(m *raftpb.Message) bool { return m.GetType() != recovery.Hello })
+		c.start(b)
+		c.nodes[b].ends()
+		c.stop(a)
+		c.net.Drop(nil)
+		c.start(removed)
+		c.wantRetired(b)
+		c.nodes[removed].wantNoLeader()
+	})
+}
+
+// Images of all members, made one after another while clients write, can be restored together.
+func TestRollbackOfAllMembers(t *testing.T) {
+	withCluster(t, 3, nil, func(t *testing.T, c *testCluster) {
+		var restore []func()
+		for id := range uint64(3) {
+			c.leader().mustPut(fmt.Sprint("k", id), "v")
+			c.check()
+			restore = append(restore, c.image(id+1, true))
+		}
+		for _, f := range restore {
+			f()
+		}
+		for id := range uint64(3) {
+			c.start(id + 1)
+		}
+		c.check()
+		c.leader().mustGet("k1", "v") // two of the images contain it
+	})
 }
 
 // If a batch has a higher incarnation than the member that it belongs to, all later batches of this member would
@@ -490,13 +248,14 @@ func TestDuplicateMember(t *testing.T) {
 		batch := func(incarnation uint64) *raftpb.Message {
 			command := kv.AppendCommand(nil, &kv.Command{Op: kv.OpPut, Key: "theirs", Value: []byte("v")})
 			e := &raftpb.Entry{Type: raftpb.EntryNormal.Enum(), Data: kv.AppendBatch(nil, f.id, incarnation, 1, command)}
-			return &raftpb.Message{Type: raftpb.MsgProp.Enum(), From: new(f.id), To: new(l.id), Entries: []*raftpb.Entry{e}}
+			return f.stamped(&raftpb.Message{Type: raftpb.MsgProp.Enum(), From: new(f.id), To: new(l.id), Entries: []*raftpb.Entry{e}})
 		}
 		if err := l.node.Process(c.ctx(), batch(1<<64-1)); err == nil {
 			t.Error("accepted a batch with the highest incarnation")
 		}
 		later := time.Now()
 		supersede := func() {
+			f.waitTicks(2) // a new incarnation begins with a handshake
 			later = later.Add(time.Hour)
 			incarnation := uint64(later.UnixMilli())
 			must(t, l.node.Process(c.ctx(), batch(incarnation)))
@@ -534,28 +293,21 @@ func TestDuplicateMember(t *testing.T) {
 	})
 }
 
-// Two of three members are rolled back, and continue without a write that only the third has. That one keeps its
+// Two of three members are rolled back undetected, and continue without a write that only the third has. That one keeps its
 // data, and acknowledges none of their entries.
 func TestMajorityRollback(t *testing.T) {
 	withCluster(t, 3, nil, func(t *testing.T, c *testCluster) {
 		a := c.leader()
 		c.check()
 		rest := []uint64{a.id%3 + 1, (a.id+1)%3 + 1}
-		for _, id := range rest {
-			dir := c.nodes[id].cfg.DataDir
-			c.stop(id)
-			must(t, os.CopyFS(dir+".image", os.DirFS(dir)))
-			c.start(id)
-		}
-		a = c.nodes[a.id]
+		restore := []func(){c.image(rest[0], false), c.image(rest[1], false)}
 		a.mustPut("only here", "v")
 		c.check()
-		for _, id := range []uint64{a.id, rest[0], rest[1]} {
-			c.stop(id)
+		c.stop(a.id) // it forgets what it has seen
+		for _, f := range restore {
+			f()
 		}
 		for _, id := range rest {
-			dir := c.config(id).DataDir
-			must(t, errors.Join(os.RemoveAll(dir), os.Rename(dir+".image", dir)))
 			c.start(id)
 		}
 		l := c.leader()

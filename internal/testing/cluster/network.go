@@ -16,11 +16,10 @@ import (
 
 	"pontoon/internal/base/errs"
 	"pontoon/internal/base/membership"
-	"pontoon/internal/replication/messages"
 	"pontoon/internal/replication/transport"
 )
 
-// Query is the type that Network gives to the requests of Ask and Change, so that a test can drop them. No member sends
+// Query is the type that Network gives to the requests of Change, so that a test can drop them. No member sends
 // a message of this type.
 const Query = raftpb.MsgHup
 
@@ -180,19 +179,6 @@ func (p *Port) RemovePeer(id types.ID) { p.peers.Delete(uint64(id)) }
 
 // Reconnect has no effect, because messages do not depend on connections.
 func (p *Port) Reconnect(types.ID) {}
-
-// Ask sends a query to a peer.
-func (p *Port) Ask(id types.ID, q messages.Start, answered func(*messages.Progress)) {
-	peer := p.net.route(p.id, uint64(id), &raftpb.Message{Type: Query.Enum(), From: new(p.id)})
-	if peer == nil {
-		return
-	}
-	go func() {
-		if progress, err := peer.node.Progress(context.Background(), q); err == nil {
-			answered(progress)
-		}
-	}()
-}
 
 // Change asks a peer to change the members.
 func (p *Port) Change(ctx context.Context, id types.ID, c membership.TableChange) error {
