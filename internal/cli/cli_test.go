@@ -127,7 +127,7 @@ func TestCommands(t *testing.T) {
 		{"token --secret-file " + empty + "/x", 2, "", "no such file"},
 		{"members ad x", 2, "", "did you mean pontoon members add?"},
 		{"token crate x", 2, "", "did you mean pontoon token create?"},
-		{"members remove x", 2, "", "invalid member ID \"x\""},
+		{"members remove", 2, "", "usage: pontoon members remove MEMBER"},
 		{"verify", 2, "", "usage: pontoon verify FILE"},
 		{"verify " + empty + "/x", 1, "", "no such file"},
 		{"rm a", 2, "", "did you mean pontoon del?"},

@@ -76,7 +76,7 @@ func TestHintsOfMembers(t *testing.T) {
 	}
 	for hint, want := range map[string]string{
 		errs.Find(errs.NoLeader).Hint:      "(pontoon status); if they are lost for good, see pontoon recover --help",
-		errs.Find(errs.QuorumAtRisk).Hint:  "(pontoon status shows which members are active)",
+		errs.Find(errs.QuorumAtRisk).Hint:  "which members are active); to remove a member anyway, use --force",
 		errs.Find(errs.QuotaExceeded).Hint: "(pontoon token update NAME); reads and deletes still work",
 	} {
 		if got := cliHint(hint); !strings.HasSuffix(got, want) {

@@ -16,6 +16,7 @@ import (
 	"pontoon/api"
 	"pontoon/client"
 	"pontoon/internal/base/config"
+	"pontoon/internal/base/membership"
 )
 
 // table returns the lines that write produces, with their tab-separated columns aligned.
@@ -32,8 +33,8 @@ func statusCommand() *cobra.Command {
 		Use:        "status",
 		SuggestFor: []string{"health", "info"},
 		Short:      "show the state of each member",
-		Long: `Show the state of each member: its role, the term, the index of the last applied entry and how far
-that is behind, the number of keys, the version, the feature level in use, and its problems.
+		Long: `Show the state of each member: its role, its peer URL, the term, the index of the last applied entry and
+how far that is behind, the number of keys, the version, the feature level in use, and its problems.
 
 With --json, print one line per member: its status, or the error if it has not responded.`,
 		Example: "  pontoon status --endpoints 10.0.0.1:9121",
@@ -68,17 +69,17 @@ With --json, print one line per member: its status, or the error if it has not r
 		}
 		return c.print(nil, func() string {
 			return table(func(w *tabwriter.Writer) {
-				fmt.Fprintln(w, "ID\tROLE\tTERM\tAPPLIED\tLAG\tKEYS\tVERSION\tLEVEL\tWRONG")
+				fmt.Fprintln(w, "ID\tROLE\tADDRESS\tTERM\tAPPLIED\tLAG\tKEYS\tVERSION\tLEVEL\tWRONG")
 				for i, m := range members {
 					s := all[i]
 					if failures[i] != nil {
-						fmt.Fprintf(w, "%d\t%s\t-\t-\t-\t-\t-\t-\t%v\n", m.ID, m.Role, failures[i])
+						fmt.Fprintf(w, "%d\t%s\t%s\t-\t-\t-\t-\t-\t-\t%v\n", m.ID, m.Role, m.PeerURLs[0], failures[i])
 						continue
 					}
 					lag := committed - min(committed, s.AppliedIndex)
 					problems := cmp.Or(strings.Join(s.Problems, "; "), "-")
-					fmt.Fprintf(w, "%d\t%s\t%d\t%d\t%d\t%d\t%s\t%d\t%s\n",
-						m.ID, s.Role, s.Term, s.AppliedIndex, lag, s.Keys, s.Version, s.Level, problems)
+					fmt.Fprintf(w, "%d\t%s\t%s\t%d\t%d\t%d\t%d\t%s\t%d\t%s\n",
+						m.ID, s.Role, m.PeerURLs[0], s.Term, s.AppliedIndex, lag, s.Keys, s.Version, s.Level, problems)
 				}
 			})
 		})
@@ -108,16 +109,17 @@ func membersCommand() *cobra.Command {
 		added.PeerURL = c.args[0]
 		return c.addMember(added)
 	}))
+	c.AddCommand(removeCommand())
 	for _, x := range []struct{ use, short, example, method, path string }{
-		{"remove ID", "remove a member permanently", "3", http.MethodDelete, ""},
-		{"promote ID", "promote a learner that has caught up to voter", "4", http.MethodPost, "/promote"},
-		{"move ID URL", "change a member's peer URL", "3 http://10.0.0.9:12379", http.MethodPut, ""},
+		{"promote MEMBER", "promote a learner that has caught up to voter", "10.0.0.4", http.MethodPost, "/promote"},
+		{"move MEMBER URL", "change a member's peer URL", "10.0.0.3 http://10.0.0.9:12379", http.MethodPut, ""},
 	} {
 		n := strings.Count(x.use, " ")
 		c.AddCommand(clusterCommand(&cobra.Command{
 			Use: x.use, Short: x.short, Example: "  pontoon members " + strings.Fields(x.use)[0] + " " + x.example,
+			Long: strings.ToUpper(x.short[:1]) + x.short[1:] + ".\n\n" + memberHelp,
 		}, n, n, func(c *call) error {
-			id, err := memberID(c.args[0])
+			m, _, err := c.findMember(c.args[0])
 			if err != nil {
 				return err
 			}
@@ -125,22 +127,72 @@ func membersCommand() *cobra.Command {
 			if n == 2 {
 				body = api.MemberUpdate{PeerURL: c.args[1]}
 			}
-			exists := true
-			if x.method == http.MethodDelete { // it also succeeds if there is no such member
-				members, err := c.Members(c.Context())
-				if err != nil {
-					return err
-				}
-				exists = slices.ContainsFunc(members, func(m api.Member) bool { return m.ID == id })
-			}
-			err = c.Do(c.Context(), x.method, fmt.Sprint("/v1/members/", id, x.path), body, nil)
-			if err == nil && !exists {
-				return &exitError{4, fmt.Sprintf("member %d not found; pontoon members lists all members", id)}
-			}
-			return err
+			return c.Do(c.Context(), x.method, fmt.Sprint("/v1/members/", m.ID, x.path), body, nil)
 		}))
 	}
 	return c
+}
+
+func removeCommand() *cobra.Command {
+	command := &cobra.Command{
+		Use:   "remove MEMBER",
+		Short: "remove a member permanently",
+		Long: `Remove a member permanently, and print its ID and peer URL. Without --force, the command refuses to remove a
+healthy member while another one is down, or a voter without which the others would have no quorum.
+
+` + memberHelp,
+		Example: "  pontoon members remove 10.0.0.3",
+	}
+	force := command.Flags().Bool("force", false, "remove the member even if another one is down or the quorum is lost")
+	return clusterCommand(command, 1, 1, func(c *call) error {
+		// This request comes first because it moves the client to a member that has a leader. A member that is cut off
+		// may still list removed members, and considers all others down.
+		var leader api.Leader
+		if err := c.Do(c.Context(), http.MethodGet, "/v1/leader", nil, &leader); err != nil {
+			return err
+		}
+		m, members, err := c.findMember(c.args[0])
+		if err == nil && !*force {
+			err = c.checkRemoval(m, members, leader.ID)
+		}
+		if err == nil {
+			err = c.Do(c.Context(), http.MethodDelete, fmt.Sprint("/v1/members/", m.ID, "?force=", *force), nil, nil)
+		}
+		if err != nil {
+			return err
+		}
+		return c.print(m, func() string { return "removed " + describe(m) + "\n" })
+	})
+}
+
+// checkRemoval returns an error if target is healthy while another member is down, because the operator has then
+// probably confused the two. It only guards against this mistake; the leader checks the quorum.
+//
+// There are two signs of health, and each can be wrong: a member that hangs is still active for a moment, and a status
+// request can fail although raft's connections work. So one sign is enough for target to count as healthy, and another
+// member needs both.
+func (c *call) checkRemoval(target api.Member, members []api.Member, leader uint64) error {
+	view, err := c.Status(c.Context(), leader)
+	if err != nil { // The leader may be the member that has just failed.
+		if view, err = c.Status(c.Context(), 0); err != nil {
+			return err
+		}
+	}
+	active := func(id uint64) bool {
+		return id == view.ID || slices.ContainsFunc(view.Peers, func(p api.Peer) bool { return p.ID == id && p.Active })
+	}
+	responds := func(id uint64) bool {
+		s, err := c.Status(c.Context(), id)
+		return err == nil && s.ID == id // A successor at the same address has another ID.
+	}
+	skip := func(m api.Member) bool { return m.ID == target.ID || active(m.ID) && responds(m.ID) }
+	down := slices.DeleteFunc(slices.Clone(members), skip)
+	if len(down) == 0 || !active(target.ID) && !responds(target.ID) {
+		return nil
+	}
+	return fmt.Errorf("%s was not removed, because it is healthy while another member is down: %s; "+
+		"start or remove the members that are down first, or use --force, which also skips the quorum check "+
+		"and can stop all writes", describe(target), describe(down...))
 }
 
 func (c *call) listMembers() error {
@@ -162,12 +214,46 @@ func (c *call) listMembers() error {
 	})
 }
 
-func memberID(arg string) (uint64, error) {
-	id, err := strconv.ParseUint(arg, 10, 64)
+const memberHelp = `MEMBER is an ID or an address: a peer URL or client URL, its HOST:PORT, or a host with only one member.
+Prefer the address, because a member that has lost its data gets a new ID, which differs from its --id.`
+
+// findMember returns the member with an ID or address, as memberHelp describes, and all members.
+func (c *call) findMember(name string) (api.Member, []api.Member, error) {
+	members, err := c.Members(c.Context())
 	if err != nil {
-		return 0, &exitError{2, fmt.Sprintf("invalid member ID %q; pontoon members lists all members", arg)}
+		return api.Member{}, nil, err
 	}
-	return id, nil
+	found := slices.DeleteFunc(slices.Clone(members), func(m api.Member) bool { return !hasName(m, name) })
+	if len(found) == 1 {
+		return found[0], members, nil
+	}
+	e := &exitError{4, fmt.Sprintf("member %q not found; choose one of: %s", name, describe(members...))}
+	if len(found) > 1 {
+		e = &exitError{2, fmt.Sprintf("%q is ambiguous; use the ID or peer URL of one of: %s", name, describe(found...))}
+	}
+	return api.Member{}, nil, e
+}
+
+// hasName reports whether name is the ID or an address of m. The scheme does not matter, as in the member table.
+func hasName(m api.Member, name string) bool {
+	if id, err := strconv.ParseUint(name, 10, 64); err == nil {
+		return id == m.ID
+	}
+	// If name has no port, want is empty and matches no URL.
+	want, _ := membership.ParseURL("http://" + strings.TrimPrefix(strings.TrimPrefix(name, "http://"), "https://"))
+	return slices.ContainsFunc(append([]string{m.ClientURL}, m.PeerURLs...), func(address string) bool {
+		u, err := membership.ParseURL(address)
+		return err == nil && (u == want || strings.EqualFold(membership.Host(u), strings.Trim(name, "[]")))
+	})
+}
+
+// describe returns the IDs and peer URLs of members, for messages.
+func describe(members ...api.Member) string {
+	var all []string
+	for _, m := range members {
+		all = append(all, fmt.Sprintf("member %d (%s)", m.ID, m.PeerURLs[0]))
+	}
+	return strings.Join(all, ", ")
 }
 
 func (c *call) addMember(add api.MemberAdd) error {
@@ -207,16 +293,17 @@ func (c *call) securityFlags(added api.Member) string {
 
 func leaderCommand() *cobra.Command {
 	return clusterCommand(&cobra.Command{
-		Use:     "leader [ID]",
-		Short:   "show the leader and its client URL; with ID, transfer leadership to that member",
-		Example: "  pontoon leader\n  pontoon leader 2",
+		Use:     "leader [MEMBER]",
+		Short:   "show the leader and its client URL, or transfer leadership to MEMBER",
+		Long:    "Show the leader and its client URL, or transfer leadership to MEMBER.\n\n" + memberHelp,
+		Example: "  pontoon leader\n  pontoon leader 10.0.0.2",
 	}, 0, 1, func(c *call) error {
 		if len(c.args) == 1 {
-			to, err := memberID(c.args[0])
+			to, _, err := c.findMember(c.args[0])
 			if err != nil {
 				return err
 			}
-			return c.Do(c.Context(), http.MethodPost, "/v1/leader", api.LeaderTransfer{To: to}, nil)
+			return c.Do(c.Context(), http.MethodPost, "/v1/leader", api.LeaderTransfer{To: to.ID}, nil)
 		}
 		var l api.Leader
 		if err := c.Do(c.Context(), http.MethodGet, "/v1/leader", nil, &l); err != nil {

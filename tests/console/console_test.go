@@ -184,6 +184,31 @@ func TestConsoleCluster(t *testing.T) {
 	b.waitForText("#content", "2")
 }
 
+// Each member is shown with its peer address. While one is down, no healthy member can be removed.
+func TestConsoleRemoveMember(t *testing.T) {
+	t.Parallel()
+	s := consoleCluster(t, 3)
+	b := newTab(t, 1280, 800)
+	b.open(s.Procs[1].URL + "/#cluster")
+	for _, id := range s.IDs() {
+		b.waitForText(fmt.Sprintf("#members [data-member='%d']", id), harness.Address(s.Peer(id)))
+	}
+	b.click("#changes button", "Remove a member")
+	b.waitFor("[...document.querySelector('#which').options].map(option => option.value).join() === ',1,2,3'")
+	b.click("#ask button", "Cancel")
+
+	s.Procs[1].Want(http.StatusNoContent, http.MethodPost, "/4", s.Peer(4)) // It never starts.
+	b.waitForText("#members .silent", harness.Address(s.Peer(4)))
+	b.click("#changes button", "Remove a member")
+	b.waitForText("#which", "Member 4, "+harness.Address(s.Peer(4)))
+	if got := b.eval("document.querySelector('#which').options.length"); got != "2" {
+		t.Errorf("%s options, want only the prompt and member 4", got)
+	}
+	b.waitFor("document.querySelector('#which').value = 4")
+	b.click("#ask button", "Remove")
+	b.waitFor("document.querySelectorAll('#members tbody tr').length === 3")
+}
+
 // If the member that serves the page fails, the page continues on another one. If all fail, it keeps what it shows.
 func TestConsoleMemberDies(t *testing.T) {
 	t.Parallel()

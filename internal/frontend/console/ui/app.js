@@ -4,7 +4,7 @@ import {$, duration, el, home, keyOfPath, number, pause, setText} from './lib.js
 import {begin, follow, onListKey, pace, redraw, search, unfollow} from './keys.js';
 import {closeEditor, create, drawValue, edit, show, shown, updateExpiry} from './value.js';
 import {isReadOnly, learnRights} from './rights.js';
-import {learnClients, observe, otherMembers, summarise, switchMember, verdict} from './members.js';
+import {addresses, learnClients, members, observe, otherMembers, summarise, switchMember, verdict} from './members.js';
 import {changesPerSecond, sample} from './charts.js';
 import {watchElection} from './election.js';
 import {drawCluster, drawMark} from './cluster.js';
@@ -187,7 +187,7 @@ async function step() {
   await observe(isOpen('cluster'));
   watchElection();
   await sample(isOpen('cluster'));
-  if (Date.now() - (beat.learnt || 0) > 30000) {
+  if (Date.now() - (beat.learnt || 0) > 30000 || members().some(({id}) => !addresses.has(id))) {
     beat.learnt = Date.now();
     await learnClients();
   }

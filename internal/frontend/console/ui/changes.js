@@ -2,7 +2,7 @@
 // majority.
 
 import {$, call, el, get, home, inWords, plural} from './lib.js';
-import {clients, members, summarise} from './members.js';
+import {addresses, isUp, members, summarise} from './members.js';
 import {ask, copyButton, field} from './dialog.js';
 import {download} from './folder.js';
 import {mayWrite, rights, seesAll} from './rights.js';
@@ -54,10 +54,13 @@ const changes = {
     const {voters, up} = summarise(),
       enough = Math.floor((voters.length - 1) / 2) + 1,
       rest = voters.length - 1 - enough;
-    const safe = members().filter(
+    // While a member is down, a healthy one is probably chosen by mistake. Only the command line can force that.
+    const down = members().filter(member => !isUp(member.id));
+    const safe = (down.length ? down : members()).filter(
       member => member.role === 'learner' || up.filter(other => other.id !== member.id).length >= enough,
     );
     const text =
+      (down.length ? 'While a member is down, healthy members cannot be removed here. ' : '') +
       'Its process will stop, and its ID cannot be used again. ' +
       (rest
         ? `The cluster will then survive the failure of ${inWords(rest)} more ${rest === 1 ? 'member' : 'members'}.`
@@ -99,9 +102,7 @@ const send = (method, path, body) => call(path, {method, body: body && JSON.stri
 async function askMember(question, text, action, choice) {
   const impossible = 'Not possible now: too few voters are up. Start the members that are down first.';
   if (!choice.length) return ask(question, [el('p', {}, impossible)]);
-  const names = choice.map(({id}) =>
-    el('option', {value: id}, `Member ${id}${clients.get(id) ? `, ${clients.get(id)}` : ''}`),
-  );
+  const names = choice.map(({id}) => el('option', {value: id}, `Member ${id}, ${addresses.get(id)}`));
   const select = el('select', {id: 'which', required: true}, el('option', {value: ''}, 'Select a member'), ...names);
   return (await ask(question, [el('p', {}, text), field('Member', select)], action)) && +select.value;
 }

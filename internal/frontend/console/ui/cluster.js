@@ -1,7 +1,7 @@
 // The cluster view: its state, the effect of one more failure, and the members with their logs on a common scale.
 
 import {$, duration, el, home, number, setText, size} from './lib.js';
-import {clients, isUp, members, summarise, verdict, views} from './members.js';
+import {addresses, clients, isUp, members, summarise, verdict, views} from './members.js';
 import {drawStrips} from './charts.js';
 import {drawElection} from './election.js';
 import {drawChanges} from './changes.js';
@@ -78,7 +78,8 @@ function drawMember({id, role}, leader, length, log) {
   else if (state === 'leader') state = 'was leader';
   row.className = !isUp(id) ? 'silent' : state === 'leader' ? 'leader' : '';
   setText(does, isUp(id) && status.term ? `${state}, term ${status.term}` : state);
-  setText(where, clients.get(id)?.replace(/^https?:\/\/|\/$/g, '') || '');
+  setText(where, addresses.get(id) || '');
+  where.title = `Peer address. Client URL: ${clients.get(id) || 'unknown'}`;
   picture.ariaLabel = length === undefined ? null : `log up to ${number(length)}`;
   picture.replaceChildren(length === undefined ? 'unknown' : logCells(length, log));
   const texts = {

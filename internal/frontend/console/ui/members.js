@@ -5,6 +5,7 @@ import {noteRevision} from './times.js';
 
 export const views = new Map(); // member ID → {status, at, again}: its last status, when it arrived, and when to retry
 export const clients = new Map(); // member ID → its client URL, if known
+export const addresses = new Map(); // member ID → host and port of its peer URL, which identify it if its ID changes
 let settled = 0; // the last term in which this page has seen a leader
 
 export async function observe(closely) {
@@ -39,7 +40,12 @@ export const otherMembers = () =>
   [...clients].filter(([id, url]) => url && id !== home.id).sort(([a], [b]) => isUp(b) - isUp(a));
 
 export async function learnClients() {
-  for (const {id, client_url} of (await get('/v1/members')).members) clients.set(id, client_url?.replace(/\/$/, ''));
+  const all = (await get('/v1/members')).members;
+  clients.clear();
+  for (const {id, client_url, peer_urls} of all) {
+    clients.set(id, client_url?.replace(/\/$/, ''));
+    addresses.set(id, peer_urls[0].replace(/^https?:\/\//, ''));
+  }
 }
 
 export const members = () =>
