@@ -218,8 +218,9 @@ func TestReadmeNames(t *testing.T) {
 	flags := harness.FlagsOf(t)
 	known := slices.Collect(maps.Keys(flags))
 	const flagName = `--([a-z][a-z-]*)`
-	for _, command := range []string{"bench", "demo", "ls", "put", "recover", "watch"} {
-		known = append(known, harness.Submatches(flagName, harness.RunTool(t, pontoontest.Binary(t), "help", command))...)
+	for _, command := range []string{"bench", "demo", "ls", "members remove", "put", "recover", "watch"} {
+		help := harness.RunTool(t, pontoontest.Binary(t), strings.Fields(command+" --help")...)
+		known = append(known, harness.Submatches(flagName, help)...)
 	}
 	for _, m := range regexp.MustCompile(flagName).FindAllStringSubmatch(otherPrograms.ReplaceAllString(text, ""), -1) {
 		if !slices.Contains(known, m[1]) {
