@@ -60,8 +60,8 @@ groups:
         for: 15m
         labels: {severity: page}
         annotations:
-          summary: "{{ $labels.instance }} has lost part of its log and has been recovering for 15 minutes. It does not vote."
-          action: Check that the other members are running, and look at its log.
+          summary: "{{ $labels.instance }} has been catching up for 15 minutes after joining or rejoining. It does not vote."
+          action: Check its log and its free disk space, and that the other members are running.
       - alert: PontoonCertificateEnds
         # Members renew the certificates that they issue ten days before they expire. So either the renewal failed, or the
         # certificate comes from --cert.

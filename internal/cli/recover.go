@@ -21,7 +21,8 @@ func recoverCommand() *cobra.Command {
 		Long: `Force a new cluster from one member after losing the majority.
 
 The member whose data is in DIR becomes the only member of a new cluster. It must be stopped. It keeps
-its entire log. Data that only the other members had is lost, and they cannot rejoin.
+its entire log or, if that is damaged, the part before the damage. Data that only the other members had
+is lost, and they cannot rejoin.
 
 If several members are left, recover the one with the newest log: stop all of them, and run this
 command with --dry-run for each. Choose the highest last term, even if its last index is lower.

@@ -3,18 +3,12 @@
 package process
 
 import (
-	"encoding/json"
-	"errors"
 	"fmt"
 	"net/http"
-	"os"
-	"path/filepath"
 	"regexp"
 	"slices"
 	"testing"
-	"time"
 
-	"pontoon/api"
 	"pontoon/internal/testing/poll"
 	"pontoon/pontoontest"
 	"pontoon/tests/internal/harness"
@@ -163,82 +157,6 @@ func TestRecover(t *testing.T) {
 	}
 }
 
-// A member whose log is damaged recovers under load. It asks the leader to transfer leadership, and afterwards it can
-// form a majority with one other member.
-func TestProcessRecovery(t *testing.T) {
-	t.Parallel()
-	s := harness.StartCluster(t, 3)
-	damaged := s.Others(s.Leader())[0]
-	rest := s.Others(damaged)
-	l := s.Load(rest...)
-	asked := false
-	// On a busy machine, leadership may change before the member asks for it.
-	for attempt := 0; attempt < 3 && !asked; attempt++ {
-		l.WaitForWrites(100)
-		s.Procs[damaged].Kill()
-		damageLog(t, s.DataDir(damaged))
-		began := time.Now()
-		s.Start(damaged)
-		l.WaitForWrites(100)
-		l.CheckGap(began, harness.MaxWriteGap)
-		p := s.Procs[damaged]
-		p.WantLog("is recovering")
-		p.WantLog("votes again")
-		if p.Logged("remove this member") {
-			t.Fatal("the member logs that it must be removed")
-		}
-		asked = p.Logged("asked the leader to transfer leadership")
-	}
-	if !asked {
-		t.Error("the member never asked the leader to transfer leadership")
-	}
-	l.Stop()
-	s.Procs[rest[0]].Kill()
-	delete(s.Procs, rest[0])
-	s.Leader()
-	l.Verify()
-	s.Procs[damaged].Put("my-key", "hello")
-}
-
-// A member whose data directory is rolled back to an older copy recovers automatically, whether or not it was the
-// leader. Afterwards it can form a majority with one other member.
-func TestRollback(t *testing.T) {
-	t.Parallel()
-	for _, leading := range []bool{false, true} {
-		t.Run(fmt.Sprintf("leader=%v", leading), func(t *testing.T) {
-			t.Parallel()
-			s := harness.StartCluster(t, 3)
-			victim := s.Leader()
-			if !leading {
-				victim = s.Others(victim)[0]
-			}
-			rest := s.Others(victim)
-			l := s.Load(rest...)
-			l.WaitForWrites(50)
-			s.Procs[victim].Stop()
-			image := filepath.Join(s.Dir, "image")
-			harness.Must(t, os.CopyFS(image, os.DirFS(s.DataDir(victim))))
-			s.Start(victim)
-			if leading {
-				to := fmt.Sprintf(`{"to":%d}`, victim)
-				s.Procs[victim].Want(http.StatusNoContent, http.MethodPost, "/v1/leader", to)
-			}
-			l.WaitForWrites(50)
-			s.Procs[victim].Kill()
-			harness.Must(t, errors.Join(os.RemoveAll(s.DataDir(victim)), os.Rename(image, s.DataDir(victim))))
-			s.Start(victim)
-			l.WaitForWrites(50)
-			s.Procs[victim].WantLog("votes again")
-			l.Stop()
-			s.Procs[rest[0]].Kill()
-			delete(s.Procs, rest[0])
-			s.Leader()
-			l.Verify()
-			s.Procs[victim].Put("my-key", "hello")
-		})
-	}
-}
-
 // A member that has lost its data is started with --replace and its usual flags. It takes its old place under a new ID,
 // which it keeps after restarts. This is refused while another process is running under the old ID.
 func TestReplace(t *testing.T) {
@@ -253,29 +171,12 @@ func TestReplace(t *testing.T) {
 	duplicate.WaitForLog("member 2 is already running")
 	duplicate.Kill()
 
-	voters := func(want ...uint64) {
-		t.Helper()
-		poll.Until(t, fmt.Sprintf("the voters to be %v", want), func() bool {
-			var list api.MemberList
-			var ids []uint64
-			a, err := s.Procs[1].Try(http.MethodGet, "/v1/members", "")
-			if err != nil || json.Unmarshal([]byte(a.Body), &list) != nil {
-				return false
-			}
-			for _, m := range list.Members {
-				if m.Role == api.RoleVoter {
-					ids = append(ids, m.ID)
-				}
-			}
-			return slices.Equal(ids, want)
-		})
-	}
-	voters(1, 2, 3)
+	waitForVoters(s, 1, 1, 2, 3)
 	for _, want := range [][]uint64{{1, 3, 4}, {1, 3, 5}} { // the second time, --id is not the current ID any more
 		s.Procs[2].Kill()
 		s.DeleteData(2)
 		s.Start(2)
-		voters(want...)
+		waitForVoters(s, 1, want...)
 		s.Procs[2].Get("my-key", "hello")
 		s.Procs[2].Stop()
 		s.Start(2)
@@ -286,5 +187,5 @@ func TestReplace(t *testing.T) {
 	s.KillAll()
 	s.Start(1, 2, 3)
 	s.Procs[2].Get("my-key", "hello")
-	voters(1, 3, 5)
+	waitForVoters(s, 1, 1, 3, 5)
 }

@@ -50,6 +50,25 @@ func TestProcessUnauthenticated(t *testing.T) {
 	}
 }
 
+// issue returns a certificate for 127.0.0.1 and a URI, followed by its key.
+func issue(t *testing.T, ca *secret.CA, uri string) []byte {
+	u, err := url.Parse(uri)
+	harness.Must(t, err)
+	pair, err := ca.Issue(u, []string{"127.0.0.1"}, time.Now())
+	harness.Must(t, err)
+	return pair
+}
+
+// clientOf returns a client that trusts ca, and has a certificate with this URI.
+func clientOf(t *testing.T, ca *secret.CA, uri string) *http.Client {
+	both := issue(t, ca, uri)
+	pair, err := tls.X509KeyPair(both, both)
+	harness.Must(t, err)
+	pool := x509.NewCertPool()
+	pool.AddCert(ca.Cert)
+	return harness.TLSClient(&tls.Config{RootCAs: pool, Certificates: []tls.Certificate{pair}})
+}
+
 // With certificates of the user's own CA, a client whose certificate names a token has the rights of this token, on
 // every member and as soon as the token exists. It is not accepted at the peer port, although it is valid for the host
 // of the members.
@@ -58,25 +77,10 @@ func TestProcessOwnCertificates(t *testing.T) {
 	s := harness.NewCluster(t, 3)
 	company, err := secret.New().CA()
 	harness.Must(t, err)
-	issue := func(host, uri string) []byte {
-		u, err := url.Parse(uri)
-		harness.Must(t, err)
-		pair, err := company.Issue(u, []string{host}, time.Now())
-		harness.Must(t, err)
-		return pair
-	}
 	authority := harness.WriteFile(t, s.Dir, "ca.pem", string(company.PEM()))
-	withCertificate := func(uri string) *http.Client {
-		both := issue("127.0.0.1", uri)
-		pair, err := tls.X509KeyPair(both, both)
-		harness.Must(t, err)
-		pool := x509.NewCertPool()
-		pool.AddCert(company.Cert)
-		return harness.TLSClient(&tls.Config{RootCAs: pool, Certificates: []tls.Certificate{pair}})
-	}
-	s.SetClient(withCertificate("pontoon://pontoon/token/root"))
+	s.SetClient(clientOf(t, company, "pontoon://pontoon/token/root"))
 	for id := 1; id <= 3; id++ {
-		pair := issue("127.0.0.1", fmt.Sprint("pontoon://pontoon/member/", id))
+		pair := issue(t, company, fmt.Sprint("pontoon://pontoon/member/", id))
 		member := harness.WriteFile(t, s.Dir, fmt.Sprint("member", id), string(pair))
 		s.Spawn(id, "--cert", member, "--key", member, "--ca", authority)
 	}
@@ -92,7 +96,7 @@ func TestProcessOwnCertificates(t *testing.T) {
 		"pontoon://other/token/root":     http.StatusUnauthorized,
 		"pontoon://pontoon/member/1":     http.StatusUnauthorized,
 	} {
-		via := withCertificate(uri)
+		via := clientOf(t, company, uri)
 		for _, p := range s.Procs {
 			(&harness.Process{T: t, Name: uri, URL: p.URL, HTTP: via}).Want(status, http.MethodGet, "/b/secret", "")
 		}

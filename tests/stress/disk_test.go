@@ -131,15 +131,10 @@ func TestReadFails(t *testing.T) {
 	if err != nil || len(snaps) == 0 {
 		t.Fatalf("no snapshot: %v", err)
 	}
-	for file, code := range map[string]int{
-		segment:                               1,
-		snaps[0]:                              1,
-		filepath.Join(s.DataDir(1), "synced"): 3,
-		filepath.Join(s.DataDir(1), "incarnation"): 3,
-	} {
+	for _, file := range []string{segment, snaps[0], filepath.Join(s.DataDir(1), "synced"), filepath.Join(s.DataDir(1), "starts")} {
 		p := s.SpawnInShell(1, `exec strace -D -f -qq -o /dev/null -P "`+file+
 			`" -e trace=read,pread64 -e inject=read,pread64:error=EIO "$@"`)
-		p.WantFailure(code, "input/output error")
+		p.WantFailure(1, "input/output error")
 		t.Log(harness.Tail(p.Stderr(), 1))
 	}
 	s.Start(1)
