@@ -3,9 +3,8 @@
 //
 // The source is a secret file, from which the member issues its own certificate (see package
 // secret), or three files from another certificate authority. In both cases, the current
-// certificate and its key are stored in a single file in the data directory, which rafthttp reads
-// at each handshake. The file is replaced atomically, so a new certificate never appears with an
-// old key.
+// certificate and its key are stored in a single file in the data directory. The file is replaced
+// atomically, so a new certificate never appears with an old key.
 package identity
 
 import (
@@ -23,7 +22,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"go.etcd.io/etcd/client/pkg/v3/transport"
 	"go.uber.org/zap"
 
 	"pontoon/internal/base/config"
@@ -371,17 +369,8 @@ func (id *Identity) PeerPortTLS(isMember func(*x509.Certificate) error) *tls.Con
 	}}
 }
 
-// PeerDialTLS returns the TLS configuration for requests to other members with net/http.
+// PeerDialTLS returns the TLS configuration for requests to other members.
 func (id *Identity) PeerDialTLS() *tls.Config { return id.current.Load().peers.Clone() }
-
-// Files returns the TLS configuration for rafthttp. It reads the certificate at each handshake, and
-// the authorities when a transport starts.
-func (id *Identity) Files() transport.TLSInfo {
-	return transport.TLSInfo{
-		CertFile: id.pairFile(), KeyFile: id.pairFile(), TrustedCAFile: id.authoritiesFile(),
-		ClientCertAuth: true, Logger: id.Log,
-	}
-}
 
 // Tokens returns the root tokens that are derived from the secrets, or none without a secret file.
 func (id *Identity) Tokens() []string { return id.current.Load().tokens }

@@ -55,7 +55,8 @@ type Disk interface {
 	FreeBytes() (int64, error)
 }
 
-// PeerGetter decodes the JSON response to a GET request on a peer's port into response.
+// PeerGetter decodes the JSON response to a GET request on a peer's port into response. It fails if the peer does
+// not respond within a second, not counting the first DNS lookup of its host.
 type PeerGetter func(ctx context.Context, id types.ID, path string, response any) error
 
 // Reporter implements frontend.Health. Its methods may be called concurrently, except for Connect and SetEtcdURL, which
@@ -201,8 +202,6 @@ func (r *Reporter) MemberStatus(ctx context.Context, id uint64) (st api.Status, 
 	if r.table().Index(id) < 0 {
 		return st, errs.MemberNotFound
 	}
-	ctx, cancel := context.WithTimeout(ctx, time.Second)
-	defer cancel()
 	if err := r.getPeer(ctx, types.ID(id), Path, &st); err != nil {
 		return st, fmt.Errorf("%w: %w", errs.MemberUnreachable, err)
 	}

@@ -2,6 +2,7 @@ package transport
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -34,8 +35,8 @@ type ClusterInfo struct {
 // InfoPath is the only path on the peer port that does not require the cluster ID.
 const InfoPath = "/pontoon/cluster"
 
-// QueryTimeout is the timeout for requests to a peer.
-const QueryTimeout = 2 * time.Second
+// QueryTimeout is the timeout for requests to a peer, and getTimeout that of Get. Neither includes the DNS lookup.
+const QueryTimeout, getTimeout = 2 * time.Second, time.Second
 
 // version is sent as the server version where rafthttp does not set it.
 const version = "3.7.0"
@@ -58,47 +59,39 @@ func (t *Transport) WriteInfo(w http.ResponseWriter, _ *http.Request) {
 	_ = json.NewEncoder(w).Encode(info) // an error means that the caller has left
 }
 
-// Query returns the ClusterInfo of the member at a peer URL. It waits no longer than QueryTimeout.
+// Query returns the ClusterInfo of the member at a peer URL. It always opens a new connection.
 func (c PeerClient) Query(ctx context.Context, url string) (*ClusterInfo, error) {
-	ctx, cancel := context.WithTimeout(ctx, QueryTimeout)
-	defer cancel()
-	return c.query(ctx, nil, http.MethodGet, url+InfoPath, nil)
+	return c.query(ctx, call{method: http.MethodGet, url: url + InfoPath})
 }
 
 // Get sends a GET request to a peer, and decodes the JSON of the response, up to 1 MiB, into
-// answer.
+// answer. The peer has a second to respond.
 func (t *Transport) Get(ctx context.Context, id types.ID, path string, answer any) error {
-	return t.call(ctx, id, http.MethodGet, path, nil, answer)
+	return t.call(ctx, id, call{method: http.MethodGet, url: path, timeout: getTimeout}, answer)
 }
 
-func (t *Transport) call(ctx context.Context, id types.ID, method, path string, body []byte, answer any) error {
-	url, err := t.urlOf(id)
-	if err != nil {
-		return err
-	}
-	resp, err := t.Call.request(ctx, &t.Config, method, url+path, body)
-	if err != nil {
-		return err
-	}
-	defer resp.Body.Close()
-	return json.NewDecoder(io.LimitReader(resp.Body, 1<<20)).Decode(answer)
-}
-
-// urlOf returns the peer URL of a member, or errUnknownPeer.
-func (t *Transport) urlOf(id types.ID) (string, error) {
+// call sends r, whose URL is only a path, to a peer. The connection stays open for the next call, unless this one fails:
+// then the address may belong to another process by now.
+func (t *Transport) call(ctx context.Context, id types.ID, r call, answer any) error {
 	t.mu.RLock()
-	defer t.mu.RUnlock()
 	if p := t.mu.peers[id]; p != nil && len(p.urls) > 0 {
-		return p.urls[0], nil
+		r.from, r.to, r.url, r.pool = &t.Config, id, p.urls[0]+r.url, p.link.calls
 	}
-	return "", errUnknownPeer
+	t.mu.RUnlock()
+	if r.pool == nil {
+		return errUnknownPeer
+	}
+	data, err := t.Call.request(ctx, r)
+	if err != nil {
+		r.pool.CloseIdleConnections()
+		return err
+	}
+	return json.Unmarshal(data, answer)
 }
 
 // Post sends body to a peer. The URL must respond with a ClusterInfo, as in Query.
 func (c *Config) Post(ctx context.Context, url string, body []byte) (*ClusterInfo, error) {
-	ctx, cancel := context.WithTimeout(ctx, QueryTimeout)
-	defer cancel()
-	return c.Call.query(ctx, c, http.MethodPost, url, body)
+	return c.Call.query(ctx, call{from: c, method: http.MethodPost, url: url, body: body})
 }
 
 // QueryResult is the response of one peer, or the error. Info is also set if Err is ErrNoData.
@@ -129,18 +122,18 @@ func (c PeerClient) QueryAll(ctx context.Context, urls []string) iter.Seq[QueryR
 	}
 }
 
-func (c PeerClient) query(ctx context.Context, from *Config, method, url string, body []byte) (*ClusterInfo, error) {
-	resp, err := c.request(ctx, from, method, url, body)
+func (c PeerClient) query(ctx context.Context, r call) (*ClusterInfo, error) {
+	r.pool, r.timeout = c.pool(false), QueryTimeout
+	data, err := c.request(ctx, r)
 	if err != nil {
 		return nil, err
 	}
-	defer resp.Body.Close()
-	info, err := DecodeInfo(resp.Body)
+	info, err := DecodeInfo(bytes.NewReader(data))
 	if errors.Is(err, ErrNoData) {
-		return info, fmt.Errorf("%s: %w", url, err)
+		return info, fmt.Errorf("%s: %w", r.url, err)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("%s is not a Pontoon peer address (%w)", url, err)
+		return nil, fmt.Errorf("%s is not a Pontoon peer address (%w)", r.url, err)
 	}
 	return info, nil
 }
@@ -159,46 +152,73 @@ func connectionError(err error) error {
 	return err
 }
 
-// request sends a request and returns the response if its status is 200. from identifies the
-// sender; it is nil if this process is not a member yet.
-func (c PeerClient) request(ctx context.Context, from *Config, method, url string, body []byte) (*http.Response, error) {
-	req, err := http.NewRequestWithContext(ctx, method, c.currentURL(ctx, url), bytes.NewReader(body))
+// call is a request to a peer.
+type call struct {
+	from        *Config  // nil if this process is not a member yet
+	to          types.ID // zero if any member may respond
+	method, url string
+	body        []byte
+	pool        *http.Transport
+	timeout     time.Duration // starts once the host's address is known; zero means no limit
+}
+
+// request sends a request, and returns up to 1 MiB of the response if its status is 200.
+func (c PeerClient) request(ctx context.Context, r call) ([]byte, error) {
+	req, err := http.NewRequest(r.method, c.withScheme(r.url), bytes.NewReader(r.body))
 	if err != nil {
 		return nil, err
 	}
-	if from != nil {
-		req.Header.Set("X-Etcd-Cluster-ID", from.ClusterID.String())
+	if r.from != nil {
+		req.Header.Set("X-Etcd-Cluster-ID", r.from.ClusterID.String())
 		req.Header.Set("X-Server-Version", version)
-		req.Header.Set("X-Server-From", from.ID.String())
-		req.Header.Set("X-PeerURLs", ownURL(from.URL).String())
+		req.Header.Set("X-Server-From", r.from.ID.String())
+		req.Header.Set("X-PeerURLs", ownURL(r.from.URL).String())
 	}
-	url = req.URL.Scheme + "://" + req.URL.Host
-	settings := &http.Transport{DisableKeepAlives: true}
-	if c.Identity != nil {
-		settings.TLSClientConfig = c.Identity.PeerDialTLS()
+	url := req.URL.Scheme + "://" + req.URL.Host
+	dns := cmp.Or(c.resolver, systemResolver)
+	_, _ = dns.resolve(ctx, req.URL.Hostname(), false) // only waits; an error matters if the request fails
+	if r.timeout > 0 {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, r.timeout)
+		defer cancel()
 	}
-	resp, err := (&http.Client{Transport: settings}).Do(req)
+	resp, err := (&http.Client{Transport: r.pool}).Do(req.WithContext(ctx))
 	if err != nil {
-		return nil, fmt.Errorf("%w from %s: %w", ErrNoAnswer, url, explainTLSError(connectionError(err)))
+		err = explainTLSError(connectionError(err))
+		switch addrs, lookupErr := dns.resolve(ctx, req.URL.Hostname(), false); {
+		case addrs == nil:
+			err = lookupErr
+		case lookupErr != nil:
+			err = fmt.Errorf("%w; the address may be outdated: %w", err, lookupErr)
+		}
+		return nil, fmt.Errorf("%w from %s: %w", ErrNoAnswer, url, err)
 	}
-	if resp.StatusCode == http.StatusOK {
-		return resp, nil
+	defer resp.Body.Close()
+	if resp.StatusCode != http.StatusOK {
+		return nil, statusError(resp, r.from, url)
 	}
+	if id := resp.Header.Get("X-Server-From"); r.to != 0 && id != "" && id != r.to.String() {
+		return nil, fmt.Errorf("another member than %d responds at %s", uint64(r.to), url)
+	}
+	return io.ReadAll(io.LimitReader(resp.Body, 1<<20))
+}
+
+// statusError explains a response from url whose status is not 200.
+func statusError(resp *http.Response, from *Config, url string) error {
 	text, _ := io.ReadAll(io.LimitReader(resp.Body, 1<<10)) // may be incomplete
-	resp.Body.Close()
 	if strings.HasPrefix(string(text), identity.OnlyTLS) {
-		return nil, fmt.Errorf("%s: %w", url, tlsError("the peer requires TLS, but this member does not use it: "+
+		return fmt.Errorf("%s: %w", url, tlsError("the peer requires TLS, but this member does not use it: "+
 			"start it with the --secret-file of the others, or with --cert, --key and --ca"))
 	}
 	if resp.StatusCode == http.StatusNotFound { // for example from the client port
-		return nil, fmt.Errorf("%s is not a Pontoon peer address (it returned %s); "+
+		return fmt.Errorf("%s is not a Pontoon peer address (it returned %s); "+
 			"--cluster needs the peer URLs of members, not their client URLs",
 			url, resp.Status)
 	}
 	if theirs := resp.Header.Get("X-Etcd-Cluster-ID"); from != nil && theirs != "" && theirs != from.ClusterID.String() {
-		return nil, fmt.Errorf("%s is a member of cluster %s, but this member is in cluster %s", url, theirs, from.ClusterID)
+		return fmt.Errorf("%s is a member of cluster %s, but this member is in cluster %s", url, theirs, from.ClusterID)
 	}
-	return nil, fmt.Errorf("%s returned %s: %s", url, resp.Status, strings.TrimSpace(string(text)))
+	return fmt.Errorf("%s returned %s: %s", url, resp.Status, strings.TrimSpace(string(text)))
 }
 
 // DecodeInfo decodes a ClusterInfo of up to 1 MiB, and checks its member table. If the sender has

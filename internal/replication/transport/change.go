@@ -92,7 +92,7 @@ func (t *Transport) Change(ctx context.Context, id types.ID, c membership.TableC
 		return err
 	}
 	var v changeResponse
-	if err := t.call(ctx, id, http.MethodPost, changePath, body, &v); err != nil {
+	if err := t.call(ctx, id, call{method: http.MethodPost, url: changePath, body: body}, &v); err != nil {
 		return fmt.Errorf("%w: %w", errs.CommitTimeout, err)
 	}
 	return v.err()

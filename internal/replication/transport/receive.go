@@ -61,6 +61,9 @@ func (t *Transport) Handler(own map[string]http.HandlerFunc) http.Handler {
 		http.Error(w, "this port is for members; the log shows the port for clients", http.StatusNotFound)
 	})
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.Context().Err() != nil { // a read timed out during an earlier request, which cancels all later ones
+			w.Header().Set("Connection", "close")
+		}
 		readUntil(http.NewResponseController(w), time.Now().Add(RequestTimeout))
 		mux.ServeHTTP(w, r)
 	})
@@ -70,6 +73,7 @@ func (t *Transport) Handler(own map[string]http.HandlerFunc) http.Handler {
 func (t *Transport) forMembers(h http.HandlerFunc) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("X-Etcd-Cluster-ID", t.ClusterID.String())
+		w.Header().Set("X-Server-From", t.ID.String())
 		w.Header().Set("X-Server-Version", version) // otherwise rafthttp ignores the status of a stream
 		status, err := t.checkHeaders(r.Header)
 		if err == nil {

@@ -1,17 +1,12 @@
 package transport
 
 import (
-	"context"
 	"crypto/tls"
 	"crypto/x509"
 	"errors"
 	"net/http"
-	"net/url"
 	"strings"
-	"sync"
-	"time"
 
-	"go.etcd.io/etcd/client/pkg/v3/types"
 	"go.uber.org/zap"
 
 	"pontoon/internal/base/identity"
@@ -23,30 +18,17 @@ type PeerClient struct {
 	// Plain allows requests without TLS to members that do not use it yet, while a cluster changes
 	// from one to the other. The scheme of a URL in the member table is ignored.
 	Plain bool
+
+	resolver *resolver   // only tests set it
+	log      *zap.Logger // receives failed lookups, if it is set
 }
 
-// currentURL returns url with the scheme that the member currently uses.
-func (c PeerClient) currentURL(ctx context.Context, url string) string {
-	if c.Identity == nil || c.Plain && c.isPlainText(ctx, url) {
+// withScheme returns url with the scheme that this member uses for its peers.
+func (c PeerClient) withScheme(url string) string {
+	if c.Identity == nil {
 		return url
 	}
-	return httpsURL(url)
-}
-
-func httpsURL(url string) string { return "https://" + strings.TrimPrefix(url, "http://") }
-
-// isPlainText reports whether the member at a URL responds, but without TLS.
-func (c PeerClient) isPlainText(ctx context.Context, at string) bool {
-	u, err := url.Parse(at)
-	if err != nil {
-		return false
-	}
-	conn, err := (&tls.Dialer{Config: c.Identity.PeerDialTLS()}).DialContext(ctx, "tcp", u.Host)
-	if err == nil {
-		_ = conn.Close() // it was only a test
-	}
-	var other tls.RecordHeaderError
-	return errors.As(err, &other)
+	return "https://" + strings.TrimPrefix(url, "http://")
 }
 
 // tlsError says why two members cannot communicate because of TLS, and what to do.
@@ -73,50 +55,14 @@ func explainTLSError(err error) error {
 	return err
 }
 
-// logUnreachable logs why a peer that is running cannot be reached.
-func (t *Transport) logUnreachable(url string) {
-	_, err := t.Call.Query(context.Background(), url)
-	if cause, ok := errors.AsType[tlsError](err); ok {
-		t.Log.Error("cannot connect to a peer", zap.String("url", url), zap.Error(cause))
-	}
-}
-
 // urlsOf returns the URLs for connections to p.
 func (t *Transport) urlsOf(p *peer) []string {
-	switch {
-	case p.urls == nil:
+	if p.urls == nil {
 		return unreachableURL
-	case t.Call.Identity == nil || p.plain:
-		return p.urls
 	}
 	var urls []string
 	for _, u := range p.urls {
-		urls = append(urls, httpsURL(u))
+		urls = append(urls, t.Call.withScheme(u))
 	}
 	return urls
-}
-
-// updateSchemes checks which peers use TLS now, and uses it for new connections to them.
-func (t *Transport) updateSchemes() {
-	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
-	defer cancel()
-	var checks sync.WaitGroup
-	t.mu.RLock()
-	for id, p := range t.mu.peers {
-		if p.urls != nil {
-			url := p.urls[0] // read it under the lock, because it may change
-			checks.Go(func() { t.setPlain(id, t.Call.isPlainText(ctx, url)) })
-		}
-	}
-	t.mu.RUnlock()
-	checks.Wait()
-}
-
-func (t *Transport) setPlain(id types.ID, plain bool) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	if p := t.mu.peers[id]; p != nil && p.plain != plain {
-		p.plain = plain
-		p.link.UpdatePeer(id, t.urlsOf(p))
-	}
 }

@@ -13,11 +13,11 @@ package transport
 import (
 	"context"
 	"crypto/x509"
+	"errors"
 	"fmt"
 	"io"
 	"net/http"
 	"net/url"
-	"os"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -63,8 +63,8 @@ type Config struct {
 	Log     *zap.Logger
 }
 
-// A peer gets new connections if it does not respond to a message for PeerTimeout, or does not read
-// anything of a snapshot for SnapshotTimeout. Only tests change these values.
+// A peer gets new connections if it does not respond to a message for PeerTimeout. A snapshot fails
+// if the peer does not read anything of it for SnapshotTimeout. Only tests change these values.
 var PeerTimeout, SnapshotTimeout = 5 * time.Second, 30 * time.Second
 
 // maxUnknownPeers limits the number of peers that are not in the member table.
@@ -91,7 +91,6 @@ type Transport struct {
 type peer struct {
 	id           types.ID
 	urls         []string     // nil if the peer is not in the member table, and can only be answered
-	plain        bool         // the peer does not use TLS, although this member does
 	link         *link        // current connections
 	waitingSince atomic.Int64 // time of the first message without a response, as UnixNano, or 0 if there is none
 	lastProgress atomic.Int64 // when the peer last read a part of a snapshot, as UnixNano; 0 unless one is being sent
@@ -104,15 +103,16 @@ type link struct {
 	node    Node
 	handler http.Handler
 	closed  atomic.Bool // replaced by another link, or the peer was removed
+	testing atomic.Bool // replaceIfReachable is waiting for a response
+
+	trusted              *x509.CertPool  // the authorities when the link was created
+	posts, probes, calls *http.Transport // see usePools
+	cancelSnapshot       atomic.Pointer[context.CancelFunc]
 }
 
-// New returns a transport without peers. From then on, this process does not use HTTP proxies:
-// rafthttp would use one from the environment, and has no other option to disable that.
+// New returns a transport without peers.
 func New(c Config) *Transport {
-	if err := os.Setenv("NO_PROXY", "*"); err != nil {
-		// panic: cannot happen, because the name and the value are valid.
-		c.Log.Panic("could not disable HTTP proxies", zap.Error(err))
-	}
+	c.Call.log = c.Log
 	t := &Transport{
 		Config: c, Removed: make(chan error, 8), stop: make(chan struct{}),
 		large: make(chan struct{}, maxLargeMessages), snapshots: make(chan struct{}, maxSnapshots),
@@ -150,7 +150,6 @@ func (t *Transport) connectLocked(p *peer) {
 	l := &link{peer: p, node: t.Node}
 	l.Transport = rafthttp.Transport{
 		Logger:      t.Log.With(zap.Strings("peer_urls", p.urls)).WithOptions(zap.WrapCore(addHints)),
-		DialTimeout: 2 * time.Second,
 		ID:          t.ID,
 		URLs:        ownURL(t.URL),
 		ClusterID:   t.ClusterID,
@@ -160,12 +159,13 @@ func (t *Transport) connectLocked(p *peer) {
 		ErrorC:      t.Removed,
 	}
 	if t.Call.Identity != nil {
-		l.TLSInfo = t.Call.Identity.Files()
+		l.trusted = t.Call.Identity.PeerDialTLS().RootCAs
 	}
 	if err := l.Start(); err != nil {
-		// panic: cannot happen. Start fails only because of invalid certificates, and these were checked before.
+		// panic: cannot happen. Start fails only because of invalid certificates, and it gets none.
 		t.Log.Panic("start peer transport", zap.Error(err))
 	}
+	l.usePools(t.Call)
 	l.handler = l.Handler()
 	l.AddPeer(p.id, t.urlsOf(p))
 	p.link = l
@@ -190,7 +190,12 @@ func (c hintCore) Check(e zapcore.Entry, to *zapcore.CheckedEntry) *zapcore.Chec
 // closeLink closes connections without waiting for pending writes.
 func (t *Transport) closeLink(l *link) {
 	l.closed.Store(true)
-	t.running.Go(l.Stop)
+	t.running.Go(func() {
+		l.Stop()
+		l.posts.CloseIdleConnections()
+		l.probes.CloseIdleConnections()
+		l.calls.CloseIdleConnections()
+	})
 }
 
 // RemovePeer closes all connections to a peer.
@@ -218,11 +223,11 @@ func (t *Transport) Stop() {
 }
 
 // ActiveSince returns when the current connection to a peer was established, or the zero time if
-// there is none.
+// there is none, or if the peer does not respond.
 func (t *Transport) ActiveSince(id types.ID) (at time.Time) {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
-	if p := t.mu.peers[id]; p != nil {
+	if p := t.mu.peers[id]; p != nil && !late(&p.waitingSince, PeerTimeout) {
 		at = p.link.ActiveSince(id)
 	}
 	return at
@@ -303,56 +308,87 @@ func (f *progressFile) Read(b []byte) (int, error) {
 	return f.ReadCloser.Read(b)
 }
 
-// watch creates new connections to unresponsive peers: rafthttp has no timeouts for them, and TCP
-// takes minutes to detect a lost connection.
+// watch deals with unresponsive peers, for which rafthttp has no timeouts, and with new certificates.
 func (t *Transport) watch() {
 	tick := time.NewTicker(min(PeerTimeout, SnapshotTimeout) / 5)
 	defer tick.Stop()
-	var trustChanged <-chan struct{}
+	var changed <-chan struct{}
 	if t.Call.Identity != nil {
-		trustChanged = t.Call.Identity.Changed
+		changed = t.Call.Identity.Changed
 	}
 	for {
+		check := t.checkLocked
 		select {
-		case now := <-tick.C:
-			if t.Call.Identity != nil && t.Call.Plain {
-				t.updateSchemes()
-			}
-			t.reconnectSilent(now, false)
-		case <-trustChanged:
-			t.reconnectSilent(time.Time{}, true)
+		case <-tick.C:
+		case <-changed:
+			check = t.renewLocked
 		case <-t.stop:
 			return
 		}
-	}
-}
-
-// reconnectSilent creates new connections to unresponsive peers, or to all.
-func (t *Transport) reconnectSilent(now time.Time, all bool) {
-	late := func(since *atomic.Int64, timeout time.Duration) bool {
-		at := since.Load()
-		return at != 0 && now.UnixNano()-at > int64(timeout)
-	}
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	for _, p := range t.mu.peers {
-		if all || late(&p.waitingSince, PeerTimeout) || late(&p.lastProgress, SnapshotTimeout) {
-			t.replaceLocked(p)
-			if !all && p.urls != nil {
-				url := p.urls[0] // read it under the lock, because it may change
-				go t.logUnreachable(url)
-			}
+		t.mu.Lock()
+		for _, p := range t.mu.peers {
+			check(p)
 		}
+		t.mu.Unlock()
 	}
 }
 
-// Reconnect creates new connections to a peer. It is for peers that respond, although one of several
-// connections is broken.
+// renewLocked reconnects to p with new certificates. A peer that may no longer be trusted loses its
+// connections even if there can be no new ones.
+func (t *Transport) renewLocked(p *peer) {
+	if p.link.trusted.Equal(t.Call.Identity.PeerDialTLS().RootCAs) {
+		go t.replaceIfReachable(p.link, p.urls, false)
+	} else {
+		t.replaceLocked(p)
+	}
+}
+
+// late reports whether since is set, and longer ago than timeout.
+func late(since *atomic.Int64, timeout time.Duration) bool {
+	at := since.Load()
+	return at != 0 && time.Now().UnixNano()-at > int64(timeout)
+}
+
+// checkLocked cancels a snapshot that p does not read, and reconnects to p if it does not respond.
+func (t *Transport) checkLocked(p *peer) {
+	if cancel := p.link.cancelSnapshot.Load(); cancel != nil && late(&p.lastProgress, SnapshotTimeout) {
+		(*cancel)()
+	}
+	if late(&p.waitingSince, PeerTimeout) {
+		go t.replaceIfReachable(p.link, p.urls, true)
+	}
+}
+
+// Reconnect creates new connections to a peer, if that is possible. It is for peers that respond,
+// although one of several connections is broken.
 func (t *Transport) Reconnect(id types.ID) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if p := t.mu.peers[id]; p != nil {
-		t.replaceLocked(p)
+		go t.replaceIfReachable(p.link, p.urls, false)
+	}
+}
+
+// replaceIfReachable replaces l if its peer responds on a new connection, and, with onlySilent, still
+// does not on l. Silence does not prove that connections are broken: the peer may be paused, or ignore
+// a message. If they were closed while a firewall drops new ones, the peer would be lost to elections.
+func (t *Transport) replaceIfReachable(l *link, urls []string, onlySilent bool) {
+	if l.testing.Swap(true) {
+		return
+	}
+	defer l.testing.Store(false)
+	reachable := false
+	for a := range t.Call.QueryAll(context.Background(), urls) {
+		if cause, ok := errors.AsType[tlsError](a.Err); ok {
+			t.Log.Error("cannot connect to a peer", zap.String("url", a.URL), zap.Error(cause))
+		} else if !errors.Is(a.Err, ErrNoAnswer) {
+			reachable = true
+		}
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if reachable && !l.closed.Load() && (!onlySilent || late(&l.peer.waitingSince, PeerTimeout)) {
+		t.replaceLocked(l.peer)
 	}
 }
 

@@ -3,6 +3,7 @@ package transport
 import (
 	"bytes"
 	"context"
+	"crypto/x509"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -82,6 +83,7 @@ type end struct {
 	*Transport
 	node *testNode
 	url  string
+	port *peerListener
 }
 
 func newEnd(t *testing.T, id types.ID) *end { return newEndWith(t, id, Config{Log: zap.NewNop()}) }
@@ -95,26 +97,43 @@ func newEndWith(t *testing.T, id types.ID, c Config) *end {
 	if err != nil {
 		t.Fatal(err)
 	}
-	e := &end{node: n, url: "http://" + l.Addr().String()}
+	e := &end{node: n, url: "http://" + l.Addr().String(), port: &peerListener{Listener: l}}
+	if l = e.port; c.Call.Identity != nil {
+		c.CheckID = func(*x509.Certificate, uint64) error { return nil }
+		l = identity.Listen(l, c.Call.Identity.PeerPortTLS(nil), c.Call.Plain, 16, zap.NewNop())
+	}
 	c.ID, c.ClusterID, c.URL, c.Node = id, 7, e.url, n
 	e.Transport = New(c)
 	own := func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusTeapot) }
-	handler := e.Handler(map[string]http.HandlerFunc{"POST /own": own})
+	handler := e.Handler(map[string]http.HandlerFunc{"POST /own": own, "GET /own": e.serveID})
 	srv := &http.Server{Handler: handler, ReadHeaderTimeout: RequestTimeout}
-	go func() { _ = srv.Serve(peerListener{l}) }() // returns when it is closed
+	go func() { _ = srv.Serve(l) }() // returns when it is closed
 	t.Cleanup(func() { _ = srv.Close(); e.Stop() })
 	return e
 }
 
-// peerListener adds the timeouts that are used in production.
-type peerListener struct{ net.Listener }
+func (e *end) serveID(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, uint64(e.ID)) }
 
-func (l peerListener) Accept() (net.Conn, error) {
-	c, err := l.Listener.Accept()
-	if err != nil {
-		return nil, err
+// peerListener adds the timeouts that are used in production.
+type peerListener struct {
+	net.Listener
+	rejecting          atomic.Bool // new connections fail, and open ones keep working
+	accepted, rejected atomic.Int64
+}
+
+func (l *peerListener) Accept() (net.Conn, error) {
+	for {
+		c, err := l.Listener.Accept()
+		if err != nil {
+			return nil, err
+		}
+		if !l.rejecting.Load() {
+			l.accepted.Add(1)
+			return Conn(c), nil
+		}
+		l.rejected.Add(1)
+		c.Close()
 	}
-	return Conn(c), nil
 }
 
 func (e *end) beat(to uint64) {
@@ -314,7 +333,12 @@ func TestReconnectToResponsivePeer(t *testing.T) {
 	e.AddPeer(2, []string{hung(t, asked)})
 	streams := func() {
 		t.Helper()
-		got := []string{<-asked, <-asked}
+		var got []string
+		for len(got) < 2 {
+			if path := <-asked; strings.HasPrefix(path, rafthttp.RaftStreamPrefix) {
+				got = append(got, path)
+			}
+		}
 		slices.Sort(got)
 		if want := []string{"/raft/stream/message/1", "/raft/stream/msgapp/1"}; !slices.Equal(got, want) {
 			t.Fatalf("connected to %q, want %q", got, want)
@@ -516,7 +540,7 @@ func secured(t *testing.T, s secret.Secret) *identity.Identity {
 	}
 	id, err := identity.Open(identity.Config{
 		SecretFile: file, Dir: t.TempDir(), Log: zap.NewNop(),
-		URI: secret.MemberURI("test", 1), Hosts: []string{"127.0.0.1"},
+		URI: secret.MemberURI("test", 1), Hosts: []string{"127.0.0.1", peerHost},
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -566,22 +590,5 @@ func TestTLSErrorsAreExplained(t *testing.T) {
 				}).Len() > 0
 			})
 		})
-	}
-}
-
-// The URL of a peer may change while its scheme is being checked.
-func TestSchemeUpdateWhilePeersMove(t *testing.T) {
-	call := PeerClient{Identity: secured(t, secret.New()), Plain: true}
-	e := newEndWith(t, 1, Config{Call: call, Log: zap.NewNop()})
-	urls := []string{listenAs(t, nil), listenAs(t, nil)}
-	e.AddPeer(2, urls[:1])
-	for i := range 20 {
-		done := make(chan struct{})
-		go func() { defer close(done); e.updateSchemes() }()
-		e.AddPeer(2, urls[i%2:][:1])
-		<-done
-	}
-	if got := e.urlsOf(e.mu.peers[2]); got[0] != urls[1] {
-		t.Errorf("the URL of a peer without TLS is %s", got)
 	}
 }

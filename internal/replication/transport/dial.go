@@ -1,0 +1,181 @@
+package transport
+
+import (
+	"cmp"
+	"context"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"net"
+	"net/http"
+	"reflect"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/xiang90/probing"
+	"go.etcd.io/etcd/server/v3/etcdserver/api/rafthttp"
+	"go.uber.org/zap"
+)
+
+const (
+	lookupTimeout    = 30 * time.Second       // each name server that is down takes 5 s, for each search domain
+	lookupInterval   = 500 * time.Millisecond // from the end of a lookup to the next one of the same host
+	lookupWait       = 100 * time.Millisecond // after this time, new connections use the previous result
+	dialTimeout      = 2 * time.Second        // for each address, without the lookup
+	quickDialTimeout = 300 * time.Millisecond
+	handshakeTimeout = 10 * time.Second
+)
+
+// resolver remembers the addresses of hosts, so that a member can connect to its peers while DNS is down or slow. Only
+// a successful lookup replaces addresses, and only a new connection starts one: an idle member sends no DNS queries.
+type resolver struct {
+	lookupHost func(ctx context.Context, host string) ([]string, error)
+	mu         sync.Mutex
+	latest     map[string]*lookup // by host; the hosts come only from flags and member tables
+}
+
+var systemResolver = &resolver{lookupHost: net.DefaultResolver.LookupHost, latest: map[string]*lookup{}}
+
+// lookup is one lookup of a host. Until it ends, addrs and err are those of the previous one. The resolver's mutex
+// guards addrs, err and ended.
+type lookup struct {
+	addrs []string
+	err   error
+	ended time.Time
+	ready <-chan struct{} // closed when the lookup has ended or, unless it is the host's first, after lookupWait
+}
+
+// resolve returns the last known addresses of a host, and the error of its last lookup. It returns at least one of the
+// two. A known host is looked up again only if refresh is set.
+func (r *resolver) resolve(ctx context.Context, host string, refresh bool) ([]string, error) {
+	if net.ParseIP(host) != nil {
+		return []string{host}, nil
+	}
+	r.mu.Lock()
+	l := r.latest[host]
+	if l == nil || refresh && !l.ended.IsZero() && time.Since(l.ended) >= lookupInterval {
+		l = r.start(host, l)
+		r.latest[host] = l
+	}
+	r.mu.Unlock()
+	select {
+	case <-l.ready:
+	case <-ctx.Done():
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return l.addrs, l.err
+}
+
+// start starts a lookup. It continues if its callers give up, so that their next attempts have its result.
+func (r *resolver) start(host string, previous *lookup) *lookup {
+	l, wait := &lookup{err: fmt.Errorf("the DNS lookup of %s has not completed yet", host)}, lookupTimeout
+	if previous != nil {
+		l.addrs, l.err, wait = previous.addrs, previous.err, lookupWait
+	}
+	waiting, end := context.WithTimeout(context.Background(), wait)
+	l.ready = waiting.Done()
+	go func() {
+		defer end()
+		ctx, cancel := context.WithTimeout(context.Background(), lookupTimeout)
+		defer cancel()
+		addrs, err := r.lookupHost(ctx, host)
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		if l.ended = time.Now(); err == nil {
+			l.addrs, l.err = addrs, nil
+			return
+		}
+		// The rest of the text contains a random port, so the same failure would look like a new one each time.
+		cause := strings.TrimSpace(err.Error()[strings.LastIndex(err.Error(), ":")+1:])
+		l.err = fmt.Errorf("the DNS lookup of %s failed: %s; check the name and the name servers", host, cause)
+	}()
+	return l
+}
+
+// keepAlive closes a connection 6 s after the peer's machine has disappeared. A read timeout would also close the
+// connections of a process that is only paused.
+var keepAlive = net.KeepAliveConfig{Enable: true, Idle: 3 * time.Second, Interval: time.Second, Count: 3}
+
+// pool returns a new, empty pool of connections to peers.
+func (c PeerClient) pool(reuse bool) *http.Transport {
+	return &http.Transport{DialContext: c.dial, DialTLSContext: c.dialTLS, DisableKeepAlives: !reuse, MaxIdleConnsPerHost: 8}
+}
+
+// dial connects to one of the last known addresses of a host.
+func (c PeerClient) dial(ctx context.Context, network, address string) (conn net.Conn, err error) {
+	host, port, err := net.SplitHostPort(address)
+	if err != nil {
+		return nil, err
+	}
+	addrs, lookupErr := cmp.Or(c.resolver, systemResolver).resolve(ctx, host, true)
+	if lookupErr != nil && c.log != nil && ctx.Err() == nil {
+		c.log.Error("could not look up a peer; its last known addresses remain in use",
+			zap.Strings("addresses", addrs), zap.Error(lookupErr))
+	}
+	timeouts := []time.Duration{dialTimeout}
+	if len(addrs) > 1 { // an address that drops packets must not use up the time of a request
+		timeouts = []time.Duration{quickDialTimeout, dialTimeout}
+	}
+	for _, timeout := range timeouts {
+		d := net.Dialer{Timeout: timeout, KeepAliveConfig: keepAlive}
+		for _, addr := range addrs {
+			if conn, err = d.DialContext(ctx, network, net.JoinHostPort(addr, port)); err == nil {
+				return conn, nil
+			}
+		}
+	}
+	return nil, cmp.Or(err, lookupErr)
+}
+
+// dialTLS is like dial, and verifies the peer's certificate for the host in address. If Plain is set and the peer does
+// not use TLS, it returns a connection without TLS.
+func (c PeerClient) dialTLS(ctx context.Context, network, address string) (net.Conn, error) {
+	raw, err := c.dial(ctx, network, address)
+	if err != nil {
+		return nil, err
+	}
+	settings := &tls.Config{}
+	if c.Identity != nil {
+		settings = c.Identity.PeerDialTLS()
+	}
+	settings.ServerName, _, _ = net.SplitHostPort(address) // dial has checked it
+	conn := tls.Client(raw, settings)
+	handshake, cancel := context.WithTimeout(ctx, handshakeTimeout)
+	defer cancel()
+	if err = conn.HandshakeContext(handshake); err == nil {
+		return conn, nil
+	}
+	raw.Close()
+	if _, plain := errors.AsType[tls.RecordHeaderError](err); plain && c.Plain {
+		return c.dial(ctx, network, address)
+	}
+	return nil, err
+}
+
+// usePools makes rafthttp open all its connections with c. It must be called between Start and AddPeer. rafthttp has no
+// option for this, so usePools sets unexported fields. If a new version changes them, every test of a link panics.
+//
+// Each periodic request has its own pool. Otherwise, two that coincide would open another connection.
+func (l *link) usePools(c PeerClient) {
+	l.posts, l.probes, l.calls = c.pool(true), c.pool(true), c.pool(true)
+	set := func(name string, value any) {
+		f := reflect.ValueOf(&l.Transport).Elem().FieldByName(name)
+		reflect.NewAt(f.Type(), f.Addr().UnsafePointer()).Elem().Set(reflect.ValueOf(value))
+	}
+	set("streamRt", c.pool(false))
+	set("streamProber", probing.NewProber(l.probes))
+	set("pipelineRt", l)
+	set("pipelineProber", probing.NewProber(l.posts))
+}
+
+// RoundTrip sends rafthttp's POST requests. A snapshot can be canceled without closing the other connections.
+func (l *link) RoundTrip(r *http.Request) (*http.Response, error) {
+	if r.URL.Path == rafthttp.RaftSnapshotPrefix {
+		ctx, cancel := context.WithCancel(r.Context())
+		l.cancelSnapshot.Store(&cancel)
+		r = r.WithContext(ctx)
+	}
+	return l.posts.RoundTrip(r)
+}

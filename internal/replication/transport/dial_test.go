@@ -1,0 +1,266 @@
+package transport
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"os"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"go.etcd.io/etcd/client/pkg/v3/types"
+	"go.uber.org/zap"
+	"go.uber.org/zap/zaptest/observer"
+
+	"pontoon/internal/base/membership"
+	"pontoon/internal/base/secret"
+	"pontoon/internal/testing/effort"
+	"pontoon/internal/testing/poll"
+)
+
+const peerHost = "peer.example"
+
+// testDNS gives the same response for all hosts.
+type testDNS struct {
+	*resolver
+	respond atomic.Value // the argument of set
+	lookups atomic.Int64
+}
+
+func newTestDNS(addrs ...string) *testDNS {
+	d := &testDNS{}
+	d.resolver = &resolver{latest: map[string]*lookup{}, lookupHost: func(ctx context.Context, _ string) ([]string, error) {
+		d.lookups.Add(1)
+		return d.respond.Load().(func(context.Context) ([]string, error))(ctx)
+	}}
+	d.set(resolvesTo(addrs...))
+	return d
+}
+
+func (d *testDNS) set(respond func(context.Context) ([]string, error)) { d.respond.Store(respond) }
+
+func resolvesTo(addrs ...string) func(context.Context) ([]string, error) {
+	return func(context.Context) ([]string, error) { return addrs, nil }
+}
+
+func dnsDown(context.Context) ([]string, error) {
+	text := fmt.Sprintf("read udp 10.0.0.1:%d->10.0.0.2:53: read: connection refused", time.Now().Nanosecond())
+	return nil, &net.DNSError{Name: peerHost, Server: "10.0.0.2:53", Err: text}
+}
+
+const dnsDownText = "the DNS lookup of peer.example failed: connection refused; check the name and the name servers"
+
+func dnsHangs(ctx context.Context) ([]string, error) { <-ctx.Done(); return nil, ctx.Err() }
+
+// newEnd returns a member that uses d.
+func (d *testDNS) newEnd(t *testing.T, id types.ID, call PeerClient) *end {
+	call.resolver = d.resolver
+	e := newEndWith(t, id, Config{Call: call, Log: zap.NewNop()})
+	e.node.table.Store(membership.New("x", []membership.ClusterEntry{{ID: uint64(id), URL: e.url}}, nil))
+	return e
+}
+
+// named returns the URL of e with a host name.
+func (e *end) named() string { return strings.Replace(e.url, "127.0.0.1", peerHost, 1) }
+
+// answers reports whether other responds to a request from e.
+func (e *end) answers(t *testing.T, other *end) bool {
+	var id types.ID
+	return e.Get(t.Context(), other.ID, "/own", &id) == nil
+}
+
+// link returns the current link to a peer.
+func (e *end) link(id types.ID) *link {
+	e.mu.RLock()
+	defer e.mu.RUnlock()
+	return e.mu.peers[id].link
+}
+
+// exchange waits until a new message has arrived in each direction.
+func exchange(t *testing.T, a, b *end) {
+	t.Helper()
+	for from, to := range map[*end]*end{a: b, b: a} {
+		for len(to.node.received) > 0 {
+			<-to.node.received
+		}
+		poll.Until(t, "a message", func() bool { from.beat(uint64(to.ID)); return len(to.node.received) > 0 })
+	}
+}
+
+// securityModes returns the ways in which two members can be configured.
+func securityModes(t *testing.T) map[string][2]PeerClient {
+	s := secret.New()
+	return map[string][2]PeerClient{
+		"plain":      {},
+		"TLS":        {{Identity: secured(t, s)}, {Identity: secured(t, s)}},
+		"transition": {{Identity: secured(t, s), Plain: true}, {}},
+	}
+}
+
+// connectedByName returns two members that know each other by a host name, once all four streams are open.
+func connectedByName(t *testing.T, dns *testDNS, calls [2]PeerClient) (a, b *end) {
+	t.Helper()
+	a, b = dns.newEnd(t, 1, calls[0]), dns.newEnd(t, 2, calls[1])
+	core, logs := observer.New(zap.InfoLevel)
+	a.Log, b.Log = zap.New(core), zap.New(core)
+	a.AddPeer(b.ID, []string{b.named()})
+	b.AddPeer(a.ID, []string{a.named()})
+	poll.Until(t, "both ends of four streams", func() bool {
+		return logs.FilterMessageSnippet("established TCP streaming connection").Len() >= 8
+	})
+	return a, b
+}
+
+// The resolver keeps addresses until a lookup returns others, and only the first lookup delays its callers for long.
+func TestResolver(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		dns := newTestDNS()
+		slow := func(context.Context) ([]string, error) { time.Sleep(5 * time.Second); return []string{"a"}, nil }
+		for _, step := range []struct {
+			name    string
+			after   time.Duration
+			respond func(context.Context) ([]string, error)
+			refresh bool
+			want    string
+			took    time.Duration
+		}{
+			{"the first lookup", 0, slow, false, "[a] <nil>", 5 * time.Second},
+			{"too soon for another", 0, dnsDown, true, "[a] <nil>", 0},
+			{"no new connection", time.Hour, dnsDown, false, "[a] <nil>", 0},
+			{"a failure", 0, dnsDown, true, "[a] " + dnsDownText, 0},
+			{"new addresses", lookupInterval, resolvesTo("b", "c"), true, "[b c] <nil>", 0},
+			{"no response", lookupInterval, dnsHangs, true, "[b c] <nil>", lookupWait},
+			{"still no response", time.Second, dnsDown, true, "[b c] <nil>", 0},
+			{"after the timeout", lookupTimeout, resolvesTo("d"), true, "[d] <nil>", 0},
+		} {
+			time.Sleep(step.after)
+			dns.set(step.respond)
+			start := time.Now()
+			addrs, err := dns.resolve(t.Context(), peerHost, step.refresh)
+			if got, took := fmt.Sprint(addrs, err), time.Since(start); got != step.want || took != step.took {
+				t.Errorf("%s: %s after %v, want %s after %v", step.name, got, took, step.want, step.took)
+			}
+		}
+	})
+}
+
+// Streams, snapshots and requests get new connections while DNS is down.
+func TestConnectWhileDNSIsDown(t *testing.T) {
+	effort.SkipIfShort(t)
+	for name, calls := range securityModes(t) {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			dns := newTestDNS("127.0.0.1")
+			a, b := connectedByName(t, dns, calls)
+			dns.set(dnsDown)
+			poll.Until(t, "a failed lookup", func() bool { _, err := dns.resolve(t.Context(), peerHost, true); return err != nil })
+			old := a.link(b.ID)
+			a.Reconnect(b.ID)
+			poll.Until(t, "new connections", func() bool { return a.link(b.ID) != old && !a.ActiveSince(b.ID).IsZero() })
+			exchange(t, a, b)
+			sent := make(chan bool)
+			a.SendSnapshot(snapMessage(2, 1), func(ok bool) { sent <- ok })
+			if snapshot, request := <-sent, a.answers(t, b); !snapshot || !request {
+				t.Errorf("snapshot sent: %t, request answered: %t", snapshot, request)
+			}
+		})
+	}
+}
+
+// A member follows a changed address, skips addresses that do not work, and verifies the host name, not the address.
+func TestAddressesOfHost(t *testing.T) {
+	effort.SkipIfShort(t)
+	calls, dns := securityModes(t)["TLS"], newTestDNS("::1")
+	a, b := dns.newEnd(t, 1, calls[0]), dns.newEnd(t, 2, calls[1])
+	a.AddPeer(b.ID, []string{b.named()})
+	if a.answers(t, b) {
+		t.Fatal("a response from the wrong address")
+	}
+	dns.set(resolvesTo("::1", "192.0.2.1", "127.0.0.1")) // the second one is reserved for documentation
+	poll.Until(t, "the new address", func() bool { return !a.ActiveSince(b.ID).IsZero() && a.answers(t, b) })
+	_, err := a.Call.Query(t.Context(), strings.Replace(b.named(), peerHost, "other.example", 1))
+	if !strings.Contains(fmt.Sprint(err), "not other.example") {
+		t.Errorf("a certificate for another host: %v", err)
+	}
+}
+
+// If another member has taken over a peer's address, its responses are not accepted, and its connection is not kept.
+func TestAddressOfAnotherMember(t *testing.T) {
+	a, b := newEnd(t, 1), newEnd(t, 2)
+	a.AddPeer(3, []string{b.url})
+	var id uint64
+	if err := a.Get(t.Context(), 3, "/own", &id); !strings.Contains(fmt.Sprint(err), "another member") {
+		t.Errorf("member %d responded for member 3: %v", id, err)
+	}
+	b.port.rejecting.Store(true)
+	if err := a.Get(t.Context(), 3, "/own", &id); !errors.Is(err, ErrNoAnswer) {
+		t.Errorf("the connection was kept: %v", err)
+	}
+}
+
+// Failed lookups are reported as such, in errors and in the log.
+func TestDNSErrorsAreExplained(t *testing.T) {
+	dns := newTestDNS()
+	dns.set(dnsDown)
+	core, logs := observer.New(zap.ErrorLevel)
+	e := newEndWith(t, 1, Config{Call: PeerClient{resolver: dns.resolver}, Log: zap.New(core)})
+	const url = "http://" + peerHost + ":1"
+	check := func(ctx context.Context, url, want string) {
+		t.Helper()
+		if _, err := e.Call.Query(ctx, url); !errors.Is(err, ErrNoAnswer) || !strings.HasSuffix(err.Error(), want) {
+			t.Errorf("%v, want %q", err, want)
+		}
+	}
+	check(t.Context(), url, url+": "+dnsDownText)
+	if all := logs.All(); len(all) != 1 || all[0].ContextMap()["error"] != dnsDownText {
+		t.Errorf("the log contains %v", all)
+	}
+	dns.set(dnsHangs)
+	ctx, cancel := context.WithTimeout(t.Context(), time.Millisecond)
+	defer cancel()
+	check(ctx, "http://other.example:1", "the DNS lookup of other.example has not completed yet")
+}
+
+// While new connections fail, a member keeps those that are open, even if the peer does not respond to a message.
+func TestOpenConnectionsAreKept(t *testing.T) {
+	effort.SkipIfShort(t)
+	quick(t, &PeerTimeout, 100*time.Millisecond)
+	for name, calls := range securityModes(t) {
+		t.Run(name, func(t *testing.T) {
+			a, b := connectedByName(t, newTestDNS("127.0.0.1"), calls)
+			poll.Until(t, "a response", func() bool { return a.answers(t, b) })
+			a.port.rejecting.Store(true)
+			b.port.rejecting.Store(true)
+			old := a.link(b.ID)
+			a.Reconnect(b.ID)
+			if id := calls[0].Identity; id != nil {
+				id.Changed <- struct{}{} // as after a renewal
+			}
+			a.beat(2)
+			poll.Until(t, "attempts to connect", func() bool { return b.port.rejected.Load() >= 5 })
+			poll.Until(t, "the peer to count as disconnected", func() bool { return a.ActiveSince(b.ID).IsZero() })
+			if a.link(b.ID) != old || !a.answers(t, b) {
+				t.Fatal("the connections were closed")
+			}
+			exchange(t, a, b)
+		})
+	}
+}
+
+// Connections to a peer that is no longer trusted are closed, even if it accepts no new ones.
+func TestFormerSecretLosesConnections(t *testing.T) {
+	effort.SkipIfShort(t)
+	t.Parallel()
+	calls := securityModes(t)["TLS"]
+	a, b := connectedByName(t, newTestDNS("127.0.0.1"), calls)
+	b.port.rejecting.Store(true)
+	old, id := a.link(b.ID), calls[0].Identity
+	if err := errors.Join(os.WriteFile(id.SecretFile, []byte(secret.New()), 0o600), id.SetMember(1)); err != nil {
+		t.Fatal(err)
+	}
+	poll.Until(t, "the connections to be closed", old.closed.Load)
+}
