@@ -4,8 +4,10 @@ package process
 
 import (
 	"fmt"
+	"io"
 	"net"
 	"net/http"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -14,6 +16,7 @@ import (
 	"time"
 
 	"pontoon/api"
+	"pontoon/internal/replication/transport"
 	"pontoon/internal/testing/poll"
 	"pontoon/tests/internal/harness"
 )
@@ -115,6 +118,73 @@ func TestProcessFrozenLeader(t *testing.T) {
 		}
 		reads.Wait()
 		frozen.WaitReady()
+	}
+}
+
+// forward passes the connections that it accepts at one address to another. If the listener is closed, those that are
+// open keep working.
+func forward(t *testing.T, from, to string) net.Listener {
+	l, err := net.Listen("tcp", from)
+	harness.Must(t, err)
+	t.Cleanup(func() { l.Close() })
+	pipe := func(dst, src net.Conn) {
+		_, _ = io.Copy(dst, src) // ends when either side closes its connection
+		dst.Close()
+	}
+	go func() {
+		for in, err := l.Accept(); err == nil; in, err = l.Accept() {
+			out, err := net.Dial("tcp", to)
+			if err != nil {
+				in.Close()
+				continue
+			}
+			go pipe(in, out)
+			go pipe(out, in)
+		}
+	}()
+	return l
+}
+
+// Elections and leadership transfers need only the connections that are open. Members keep those to a peer that is
+// frozen for longer than they wait for a response.
+func TestProcessNewConnectionsFail(t *testing.T) {
+	t.Parallel()
+	for _, signal := range []syscall.Signal{syscall.SIGKILL, syscall.SIGTERM} {
+		t.Run(signal.String(), func(t *testing.T) {
+			t.Parallel()
+			s := harness.NewCluster(t, 3, "--log-level", "debug")
+			root := s.RootToken(s.NewSecret())
+			s.SetClient(harness.WithToken(s.HTTP, root))
+			var ports []net.Listener
+			for _, id := range s.IDs() {
+				hidden := "127.0.0.1:" + harness.FreePort(t)
+				ports = append(ports, forward(t, harness.Address(s.Peer(id)), hidden))
+				s.Spawn(id, "--listen-peer", hidden)
+			}
+			s.WaitReady(s.IDs()...)
+			for _, p := range s.Procs {
+				poll.Until(t, "two streams to and from each peer", func() bool {
+					return strings.Count(p.Stderr(), "established TCP streaming connection") >= 8
+				})
+			}
+			for _, l := range ports {
+				l.Close()
+			}
+			frozen := s.Procs[s.Others(s.Leader())[0]]
+			frozen.Signal(syscall.SIGSTOP)
+			<-time.After(transport.PeerTimeout + 3*time.Second) // the duration of the fault
+			frozen.Signal(syscall.SIGCONT)
+			s.WaitReady(s.IDs()...)
+			leader := s.Leader()
+			s.Procs[leader].Signal(signal)
+			s.Procs[leader].Wait()
+			if s.Procs[leader].Logged("leadership was not transferred") {
+				t.Error("the leader could not transfer its leadership")
+			}
+			waiting := s.Others(leader)
+			poll.Until(t, "a new leader", func() bool { return slices.Contains(waiting, s.CommonLeader(waiting)) })
+			s.WaitReady(waiting...)
+		})
 	}
 }
 

@@ -58,6 +58,7 @@ var faults = []fault{
 	{"disconnect one follower from the leader", (*chaos).partialPartition},
 	{"take down the leader's link", (*chaos).unplugLeader},
 	{"disconnect a minority with the leader", (*chaos).minority},
+	{"kill the leader while new connections fail", (*chaos).killWithoutNewConnections},
 	{"kill all members", (*chaos).killAllMembers},
 }
 
@@ -102,6 +103,20 @@ func (x *chaos) kill(id int) {
 	x.Kill(id)
 	x.waitForWrites(at, 30)
 	x.Spawn(id)
+}
+
+// killWithoutNewConnections checks that an election needs only the connections that are open.
+func (x *chaos) killWithoutNewConnections() {
+	for at := time.Now(); time.Since(at) < longerThanElection; { // the members reconnect after the previous fault
+		x.c.WaitForWrites(10)
+	}
+	x.AllowNewConnections(false)
+	leader, at := x.Leader(), time.Now()
+	x.Kill(leader)
+	waitForNewLeader(x.Cluster, leader, x.Others(leader))
+	x.waitForWrites(at, 30)
+	x.AllowNewConnections(true)
+	x.Spawn(leader)
 }
 
 func (x *chaos) killAllMembers() {

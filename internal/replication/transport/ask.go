@@ -164,7 +164,7 @@ type call struct {
 
 // request sends a request, and returns up to 1 MiB of the response if its status is 200.
 func (c PeerClient) request(ctx context.Context, r call) ([]byte, error) {
-	req, err := http.NewRequest(r.method, c.withScheme(r.url), bytes.NewReader(r.body))
+	req, err := http.NewRequestWithContext(ctx, r.method, c.withScheme(r.url), bytes.NewReader(r.body))
 	if err != nil {
 		return nil, err
 	}
@@ -177,18 +177,12 @@ func (c PeerClient) request(ctx context.Context, r call) ([]byte, error) {
 	url := req.URL.Scheme + "://" + req.URL.Host
 	dns := cmp.Or(c.resolver, systemResolver)
 	_, _ = dns.resolve(ctx, req.URL.Hostname(), false) // only waits; an error matters if the request fails
-	if r.timeout > 0 {
-		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeout(ctx, r.timeout)
-		defer cancel()
-	}
-	resp, err := (&http.Client{Transport: r.pool}).Do(req.WithContext(ctx))
+	resp, err := (&http.Client{Transport: r.pool, Timeout: r.timeout}).Do(req)
 	if err != nil {
 		err = explainTLSError(connectionError(err))
-		switch addrs, lookupErr := dns.resolve(ctx, req.URL.Hostname(), false); {
-		case addrs == nil:
+		if addrs, lookupErr := dns.resolve(ctx, req.URL.Hostname(), false); addrs == nil {
 			err = lookupErr
-		case lookupErr != nil:
+		} else if lookupErr != nil {
 			err = fmt.Errorf("%w; the address may be outdated: %w", err, lookupErr)
 		}
 		return nil, fmt.Errorf("%w from %s: %w", ErrNoAnswer, url, err)

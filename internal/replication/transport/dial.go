@@ -94,7 +94,7 @@ func (r *resolver) start(host string, previous *lookup) *lookup {
 	return l
 }
 
-// keepAlive closes a connection 6 s after the peer's machine has disappeared. A read timeout would also close the
+// keepAlive closes an idle connection 6 s after the peer's machine has disappeared. A read timeout would also close the
 // connections of a process that is only paused.
 var keepAlive = net.KeepAliveConfig{Enable: true, Idle: 3 * time.Second, Interval: time.Second, Count: 3}
 
@@ -105,10 +105,7 @@ func (c PeerClient) pool(reuse bool) *http.Transport {
 
 // dial connects to one of the last known addresses of a host.
 func (c PeerClient) dial(ctx context.Context, network, address string) (conn net.Conn, err error) {
-	host, port, err := net.SplitHostPort(address)
-	if err != nil {
-		return nil, err
-	}
+	host, port, _ := net.SplitHostPort(address) // net/http has joined them
 	addrs, lookupErr := cmp.Or(c.resolver, systemResolver).resolve(ctx, host, true)
 	if lookupErr != nil && c.log != nil && ctx.Err() == nil {
 		c.log.Error("could not look up a peer; its last known addresses remain in use",
@@ -140,7 +137,7 @@ func (c PeerClient) dialTLS(ctx context.Context, network, address string) (net.C
 	if c.Identity != nil {
 		settings = c.Identity.PeerDialTLS()
 	}
-	settings.ServerName, _, _ = net.SplitHostPort(address) // dial has checked it
+	settings.ServerName, _, _ = net.SplitHostPort(address)
 	conn := tls.Client(raw, settings)
 	handshake, cancel := context.WithTimeout(ctx, handshakeTimeout)
 	defer cancel()

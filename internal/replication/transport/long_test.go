@@ -5,8 +5,12 @@ package transport
 import (
 	"bytes"
 	"context"
+	"fmt"
 	"io"
+	"net/http"
+	"net/http/httptest"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -86,5 +90,34 @@ func TestSlowLookups(t *testing.T) {
 			}
 			poll.Until(t, "streams", func() bool { return !a.ActiveSince(b.ID).IsZero() })
 		})
+	}
+}
+
+// If a handler takes longer than the read timeout, net/http cancels all later requests on its connection. Callers must
+// not keep that connection.
+func TestCanceledConnectionIsClosed(t *testing.T) {
+	t.Parallel()
+	a, b := newEnd(t, 1), newEnd(t, 2)
+	var waited atomic.Bool
+	srv := httptest.NewUnstartedServer(b.Handler(map[string]http.HandlerFunc{
+		"GET /canceled": func(w http.ResponseWriter, r *http.Request) {
+			if !waited.Swap(true) {
+				<-r.Context().Done()
+			}
+			fmt.Fprint(w, r.Context().Err() != nil)
+		},
+	}))
+	srv.Listener = &peerListener{Listener: srv.Listener}
+	srv.Start()
+	t.Cleanup(func() { a.Stop(); b.Stop(); srv.Close() })
+	a.AddPeer(b.ID, []string{srv.URL})
+	canceled := false
+	for range 3 {
+		if err := a.call(t.Context(), b.ID, call{method: http.MethodGet, url: "/canceled"}, &canceled); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if canceled {
+		t.Error("the third request is still canceled")
 	}
 }

@@ -377,18 +377,16 @@ func (t *Transport) replaceIfReachable(l *link, urls []string, onlySilent bool) 
 		return
 	}
 	defer l.testing.Store(false)
-	reachable := false
 	for a := range t.Call.QueryAll(context.Background(), urls) {
 		if cause, ok := errors.AsType[tlsError](a.Err); ok {
 			t.Log.Error("cannot connect to a peer", zap.String("url", a.URL), zap.Error(cause))
 		} else if !errors.Is(a.Err, ErrNoAnswer) {
-			reachable = true
+			t.mu.Lock()
+			if !l.closed.Load() && (!onlySilent || late(&l.peer.waitingSince, PeerTimeout)) {
+				t.replaceLocked(l.peer)
+			}
+			t.mu.Unlock()
 		}
-	}
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	if reachable && !l.closed.Load() && (!onlySilent || late(&l.peer.waitingSince, PeerTimeout)) {
-		t.replaceLocked(l.peer)
 	}
 }
 

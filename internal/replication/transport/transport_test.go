@@ -34,7 +34,6 @@ import (
 	"pontoon/internal/base/identity"
 	"pontoon/internal/base/membership"
 	"pontoon/internal/base/secret"
-	"pontoon/internal/replication/messages"
 	"pontoon/internal/testing/effort"
 	"pontoon/internal/testing/poll"
 )
@@ -62,10 +61,7 @@ func (n *testNode) IsIDRemoved(id uint64) bool                 { return n.Table(
 func (n *testNode) ReportUnreachable(uint64)                   {}
 func (n *testNode) ReportSnapshot(uint64, raft.SnapshotStatus) {}
 func (n *testNode) Table() *membership.Table                   { return n.table.Load() }
-func (n *testNode) Progress(_ context.Context, q messages.Start) (*messages.Progress, error) {
-	return &messages.Progress{Members: n.Table(), Start: q}, nil
-}
-func (n *testNode) Refused(error) { n.refused.Add(1) }
+func (n *testNode) Refused(error)                              { n.refused.Add(1) }
 func (n *testNode) Change(context.Context, membership.TableChange) error {
 	return n.answer
 }

@@ -145,3 +145,15 @@ func (s *NetCluster) setRoute(from, to int, address string) {
 
 // SetLink sets a member's link to its peers up or down. Unlike with Cut, the member notices this.
 func (s *NetCluster) SetLink(id int, state string) { s.Namespaces[id-1].IP("link set peers %s", state) }
+
+// AllowNewConnections sets whether members can open connections. Those that are open, and those from clients, keep
+// working. It reserves all local ports, which needs no firewall.
+func (s *NetCluster) AllowNewConnections(allow bool) {
+	reserved := "1-65535"
+	if allow {
+		reserved = "\n"
+	}
+	for _, ns := range s.Namespaces {
+		ns.Do(func() { Must(s.T, os.WriteFile("/proc/sys/net/ipv4/ip_local_reserved_ports", []byte(reserved), 0)) })
+	}
+}
