@@ -178,12 +178,12 @@ func TestProcessNewConnectionsFail(t *testing.T) {
 			leader := s.Leader()
 			s.Procs[leader].Signal(signal)
 			s.Procs[leader].Wait()
-			if s.Procs[leader].Logged("leadership was not transferred") {
-				t.Error("the leader could not transfer its leadership")
-			}
 			waiting := s.Others(leader)
 			poll.Until(t, "a new leader", func() bool { return slices.Contains(waiting, s.CommonLeader(waiting)) })
 			s.WaitReady(waiting...)
+			if signal == syscall.SIGTERM {
+				s.Procs[s.Leader()].WantLog(fmt.Sprint("received MsgTimeoutNow from ", leader))
+			}
 		})
 	}
 }
