@@ -188,17 +188,19 @@ func TestAddressesOfHost(t *testing.T) {
 	}
 }
 
-// If another member has taken over a peer's address, its responses are not accepted, and its connection is not kept.
+// If another process has taken over a peer's address, its responses are not accepted, and its connection is not kept.
 func TestAddressOfAnotherMember(t *testing.T) {
-	a, b := newEnd(t, 1), newEnd(t, 2)
-	a.AddPeer(3, []string{b.url})
-	var id uint64
-	if err := a.Get(t.Context(), 3, "/own", &id); !strings.Contains(fmt.Sprint(err), "another member") {
-		t.Errorf("member %d responded for member 3: %v", id, err)
-	}
-	b.port.rejecting.Store(true)
-	if err := a.Get(t.Context(), 3, "/own", &id); !errors.Is(err, ErrNoAnswer) {
-		t.Errorf("the connection was kept: %v", err)
+	for path, want := range map[string]string{"/own": "another member", "/unknown": "not a Pontoon peer"} {
+		a, b := newEnd(t, 1), newEnd(t, 2)
+		a.AddPeer(3, []string{b.url})
+		var id uint64
+		if err := a.Get(t.Context(), 3, path, &id); !strings.Contains(fmt.Sprint(err), want) {
+			t.Errorf("%s: %v, want %q", path, err, want)
+		}
+		b.port.rejecting.Store(true)
+		if err := a.Get(t.Context(), 3, path, &id); !errors.Is(err, ErrNoAnswer) {
+			t.Errorf("%s: the connection was kept: %v", path, err)
+		}
 	}
 }
 
