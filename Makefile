@@ -51,7 +51,8 @@ sweep: ## damage every bit of a member's files, and start from what a power loss
 	go test -v -timeout 60m -tags long -run '^(TestDamageIsDetected|TestCrashImages)$$' ./internal/replication/storage -sweep.all -crash.all
 	go test -tags long -run '^TestSnapshotDamage$$' ./internal/data/kv
 
-sim: ## simulate clusters for long: SIM='-sim.duration=1h -sim.seed=1000000'; adds a line to docs/simulation.md
+sim: ## run the large searches of recovery, then simulate clusters: SIM='-sim.duration=1h -sim.seed=1000000'; adds a line to docs/simulation.md
+	go test -v -tags long -timeout 0 -run '^TestLarge' ./internal/replication/recovery
 	go test -run 'TestSim$$' -timeout 0 . $(SIM) -sim.ledger=docs/simulation.md
 
 overload: ## attack a process with thousands of connections, for minutes, and print what it cost

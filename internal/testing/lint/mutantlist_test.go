@@ -156,6 +156,38 @@ var mutants = []mutant{
 		test: "TestApply",
 	},
 
+	// Members that have lost data.
+	{
+		name: "a rollback is missed once the disk has repeated as many writes", file: "internal/replication/recovery/history.go",
+		before: "		end = start.Writes\n",
+		after:  "",
+		test:   "TestHandshake",
+	},
+	{
+		name: "a delayed message from before a rollback counts after the check", file: "internal/replication/recovery/gate.go",
+		before: "current := h.accepted == p.offered",
+		after:  "current := h.accepted != 0",
+		test:   "TestHandshake",
+	},
+	{
+		name: "a session from before a restart counts after it", file: "internal/replication/recovery/gate.go",
+		before: "if h.receiver != history.Position().Incarnation {",
+		after:  "if h.receiver == 0 {",
+		test:   "TestHandshake",
+	},
+	{
+		name: "a member that was rolled back erases the evidence on its peers", file: "internal/replication/recovery/gate.go",
+		before: "if current && h.position.after(p.seen) {",
+		after:  "if h.position.after(p.seen) {",
+		test:   "TestHandshake",
+	},
+	{
+		name: "raft gets messages before the handshake is complete", file: "internal/replication/recovery/gate.go",
+		before: "return current && m.GetType() != Hello, reply, nil",
+		after:  "return m.GetType() != Hello, reply, nil",
+		test:   "TestGuarantee",
+	},
+
 	// Reads.
 	{
 		name: "a new leader serves reads before it has committed an entry in its term", file: "internal/replication/consensus/raft.go",

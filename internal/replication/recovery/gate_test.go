@@ -1,0 +1,175 @@
+package recovery
+
+import (
+	"errors"
+	"slices"
+	"strings"
+	"testing"
+
+	"go.etcd.io/raft/v3/raftpb"
+	"google.golang.org/protobuf/proto"
+)
+
+// pair is the gates of members A and B, and their disks. Unlike in the searches, the gates keep their own state, and
+// messages are encoded.
+type pair struct {
+	t     *testing.T
+	gates [2]*Gate
+	disks [2]History
+}
+
+func newPair(t *testing.T) *pair {
+	p := &pair{t: t}
+	for i := range p.gates {
+		p.start(i, History{Starts: []Position{{}, {10, 0}}})
+	}
+	return p
+}
+
+func (p *pair) start(i int, disk History) {
+	p.disks[i], p.gates[i] = disk, NewGate(idOf(i), func() History { return p.disks[i] })
+}
+
+// send stamps a message of member from, and gives the other member a copy.
+func (p *pair) send(from int, m *raftpb.Message) (admit bool, reply *raftpb.Message, err error) {
+	p.gates[from].Stamp(m)
+	received := &raftpb.Message{}
+	encoded, err := proto.Marshal(m)
+	if err = errors.Join(err, proto.Unmarshal(encoded, received)); err != nil {
+		p.t.Fatal(err)
+	}
+	return p.gates[indexOf(m.GetTo())].Receive(received)
+}
+
+// greet sends a hello from B to A, and all replies. It returns the number of messages.
+func (p *pair) greet() (messages int, err error) {
+	for m := p.gates[b].hello(idOf(a)); m != nil && messages < 10; messages++ {
+		var admit bool
+		if admit, m, err = p.send(indexOf(m.GetFrom()), m); admit {
+			p.t.Error("raft gets a hello")
+		}
+	}
+	return messages, err
+}
+
+func (p *pair) mustGreet() {
+	p.t.Helper()
+	if messages, err := p.greet(); err != nil || messages != 4 {
+		p.t.Fatalf("the handshake has taken %d messages, want 4; error: %v", messages, err)
+	}
+}
+
+func TestEstablishedSessionNeedsNoReplies(t *testing.T) {
+	p := newPair(t)
+	p.mustGreet()
+	for from, to := range [...]int{a: b, b: a} {
+		p.disks[from].Writes++
+		if admit, reply, err := p.send(from, newMessage(to, false)); !admit || reply != nil || err != nil {
+			t.Errorf("from %s: admitted: %v, reply: %v, error: %v", nameOf(from), admit, reply, err)
+		}
+	}
+}
+
+// Otherwise, one delayed message would cause all others to be dropped for a round trip.
+func TestDelayedOfferIsIgnored(t *testing.T) {
+	p := newPair(t)
+	// A offers session 1 to B. A message from an earlier start of B then ends that session.
+	_, delayed, _ := p.send(b, newMessage(a, true))
+	p.gates[a].Stamp(delayed)
+	old := newMessage(a, true)
+	header{member: idOf(b), position: Position{Incarnation: 5}}.attach(old)
+	if _, _, err := p.gates[a].Receive(old); err != nil {
+		t.Fatal(err)
+	}
+	p.mustGreet()
+	if _, _, err := p.gates[b].Receive(delayed); err != nil {
+		t.Fatal(err)
+	}
+	if admit, _, err := p.send(b, newMessage(a, false)); !admit || err != nil {
+		t.Errorf("admitted: %v, error: %v", admit, err)
+	}
+}
+
+// Followers exchange only hellos, and must still detect each other's rollbacks.
+func TestHelloRevealsRollback(t *testing.T) {
+	p := newPair(t)
+	p.disks[b].Writes = 7
+	p.mustGreet()
+	p.start(b, History{Starts: []Position{{}, {10, 0}, {20, 6}}, Writes: 6})
+	const want = "it lacks write 7 of incarnation 10, which member 1 has seen"
+	if _, err := p.greet(); !errors.Is(err, ErrRolledBack) || !strings.Contains(err.Error(), want) {
+		t.Errorf("error %v, want %q", err, want)
+	}
+}
+
+func TestTick(t *testing.T) {
+	for _, tc := range []struct {
+		name    string
+		prepare func(*pair)
+		tick    uint64
+		want    []uint64 // the members to which B sends a hello; there is never a handshake with C
+	}{
+		{"before the handshake", func(*pair) {}, 1, []uint64{1, 3}},
+		{"after a lost hello", func(p *pair) { p.gates[b].Stamp(newMessage(a, true)) }, 1, []uint64{1, 3}},
+		{"after the handshake", (*pair).mustGreet, 1, []uint64{3}},
+		{"periodically", (*pair).mustGreet, 2 * helloTicks, []uint64{1, 3}},
+		{"after a write", func(p *pair) { p.mustGreet(); p.disks[b].Writes++ }, 1, []uint64{1, 3}},
+		{"after a write and a message", func(p *pair) {
+			p.mustGreet()
+			p.disks[b].Writes++
+			p.gates[b].Stamp(newMessage(a, false))
+		}, 1, []uint64{3}},
+	} {
+		t.Run(tc.name, func(t *testing.T) {
+			p := newPair(t)
+			tc.prepare(p)
+			var got []uint64
+			for _, m := range p.gates[b].Tick(tc.tick, []uint64{1, 2, 3}) {
+				if got = append(got, m.GetTo()); m.GetType() != Hello || m.GetFrom() != 2 {
+					t.Errorf("%v is not a hello from member 2", m)
+				}
+			}
+			if !slices.Equal(got, tc.want) {
+				t.Errorf("hellos to %v, want %v", got, tc.want)
+			}
+		})
+	}
+}
+
+// A follower forwards a proposal with the From and the header of the member that has made it.
+func TestForwardedMessage(t *testing.T) {
+	p := newPair(t)
+	p.mustGreet()
+	m := &raftpb.Message{Type: raftpb.MsgProp.Enum(), From: new(idOf(c)), To: new(idOf(a))}
+	header{member: idOf(c)}.attach(m)
+	admit, _, err := p.send(b, m)
+	if sender, ok := Sender(m); !admit || err != nil || !ok || sender != idOf(b) {
+		t.Errorf("admitted: %v, error: %v, sender: %d, %v", admit, err, sender, ok)
+	}
+}
+
+func TestMalformedHeader(t *testing.T) {
+	p := newPair(t)
+	p.mustGreet()
+	m := newMessage(a, false)
+	p.gates[b].Stamp(m)
+	valid := m.ProtoReflect().GetUnknown()
+	for _, tc := range []struct {
+		name    string
+		unknown []byte
+		want    bool
+	}{
+		{"valid", valid, true},
+		{"followed by another field", append(slices.Clone(valid), 0xa8, 0x06, 1), true},
+		{"missing", nil, false},
+		{"truncated", valid[:len(valid)-1], false},
+		{"another field", slices.Concat([]byte{0xaa}, valid[1:]), false},
+		{"another length", slices.Concat(valid[:2], []byte{headerBytes + 1}, valid[3:], []byte{0}), false},
+	} {
+		m.ProtoReflect().SetUnknown(tc.unknown)
+		admit, reply, err := p.gates[a].Receive(m)
+		if _, ok := Sender(m); ok != tc.want || admit != tc.want || reply != nil || err != nil {
+			t.Errorf("%s: has a sender: %v, admitted: %v, reply: %v, error: %v", tc.name, ok, admit, reply, err)
+		}
+	}
+}
