@@ -4,6 +4,7 @@ package storage
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -17,22 +18,25 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 	"google.golang.org/protobuf/proto"
 
+	"pontoon/internal/base/membership"
 	"pontoon/internal/data/kv"
+	"pontoon/internal/replication/recovery"
 	"pontoon/internal/testing/disktest"
 )
 
 // promise is what a member must keep from the moment when the promise appears in the trace.
 type promise struct {
-	Entries     map[uint64]uint64 `json:"entries"` // acknowledged entries: index → term
-	Commit      uint64            `json:"commit"`  // highest index that was acknowledged as committed
-	Term        uint64            `json:"term"`
-	Vote        uint64            `json:"vote"`
-	Incarnation uint64            `json:"incarnation"`
-	Recovers    uint64            `json:"recovers,omitempty"` // it recovers and must not vote up to this term
-	MayRecover  uint64            `json:"may_recover"`        // it may recover, up to this term
-	Removed     string            `json:"removed"`            // "", "may" or "is"
-	Hash        map[uint64]uint64 `json:"hash,omitempty"`     // of the data in each snapshot: index → hash
-	Served      bool              `json:"served,omitempty"`   // the data directory is complete
+	Entries  map[uint64]uint64 `json:"entries"` // acknowledged entries: index → term
+	Commit   uint64            `json:"commit"`  // highest index that was acknowledged as committed
+	Term     uint64            `json:"term"`
+	Vote     uint64            `json:"vote"`
+	Position recovery.Position `json:"position"`         // the latest one that History has returned
+	Member   uint64            `json:"member"`           // the lowest ID that may be loaded
+	Retiring bool              `json:"retiring"`         // Load may return ErrRetired
+	Salvage  uint64            `json:"salvage"`          // Salvage must return the log up to this entry
+	Removed  string            `json:"removed"`          // "", "may" or "is"
+	Hash     map[uint64]uint64 `json:"hash,omitempty"`   // of the data in each snapshot: index → hash
+	Served   bool              `json:"served,omitempty"` // the data directory is complete
 }
 
 // crashLife is the member whose writes are recorded. It runs in a separate process.
@@ -54,6 +58,9 @@ func (l *crashLife) must(errs ...error) {
 
 func (l *crashLife) promise(change func(p *promise)) {
 	l.t.Helper()
+	if l.d.wal != nil {
+		l.p.Position = l.d.History().Position()
+	}
 	change(&l.p)
 	b, err := json.Marshal(l.p)
 	l.must(err, second(l.to.Write(append(b, '\n'))))
@@ -62,17 +69,16 @@ func (l *crashLife) promise(change func(p *promise)) {
 func (l *crashLife) open(create bool) *Loaded {
 	l.t.Helper()
 	var err error
-	l.d, err = Open(l.dir, 1, 2, quietLog)
+	l.d, err = Open(l.dir, l.p.Member, 2, quietLog)
 	l.must(err)
 	if create {
-		l.must(l.d.Bootstrap(1, singleMember(), kv.NewStore()))
+		l.must(l.d.Bootstrap(1, threeMembers(), kv.NewStore()))
 	}
 	r, err := l.d.Load()
 	l.must(err)
-	incarnation, err := l.d.NextIncarnation(0)
-	l.must(err)
+	l.must(second(l.d.NextIncarnation(0)))
 	l.state = r.State
-	l.promise(func(p *promise) { p.Served, p.Incarnation = true, incarnation })
+	l.promise(func(p *promise) { p.Served = true })
 	return r
 }
 
@@ -95,7 +101,7 @@ func (l *crashLife) save(term, vote, commit uint64, ents ...*raftpb.Entry) {
 
 func (l *crashLife) snapshot(term uint64) {
 	l.t.Helper()
-	h := SnapshotHeader{Index: l.state.Applied(), Term: term, Members: singleMember()}
+	h := SnapshotHeader{Index: l.state.Applied(), Term: term, Members: threeMembers()}
 	l.promise(func(p *promise) { p.Hash[h.Index] = l.state.Hash() })
 	l.must(second(l.d.WriteSnapshot(h, l.state)), l.d.SaveSnapshot(h.Raft().Metadata))
 	if oldest := l.d.OldestSnapshot(); oldest > 0 {
@@ -138,6 +144,22 @@ func (l *crashLife) cutShort() {
 	}
 }
 
+// retire replaces the member with a successor, and returns the table after that.
+func (l *crashLife) retire(table *membership.Table) *membership.Table {
+	l.t.Helper()
+	next, id := withSuccessor(l.t, table, l.p.Member), table.NextID()
+	l.promise(func(p *promise) { p.Retiring = true })
+	l.d.mustRetire(l.t)
+	l.promise(func(p *promise) {
+		*p = promise{Member: id, Retiring: true, Salvage: p.Salvage, Entries: map[uint64]uint64{}, Hash: p.Hash, Served: true}
+	})
+	l.must(l.d.Succeed(id, next))
+	l.promise(func(p *promise) { p.Retiring = false })
+	l.must(l.d.Close())
+	l.open(false)
+	return next
+}
+
 // TestCrashLife is not a test of its own: TestCrashImages runs it under strace.
 func TestCrashLife(t *testing.T) {
 	dir := os.Getenv("PONTOON_CRASH_LIFE")
@@ -146,7 +168,7 @@ func TestCrashLife(t *testing.T) {
 	}
 	disktest.SmallSegments(t, 8<<10)
 	to, err := os.Create(os.Getenv("PONTOON_CRASH_PROMISES"))
-	first := promise{Entries: map[uint64]uint64{}, Hash: map[uint64]uint64{1: kv.NewStore().Hash()}}
+	first := promise{Member: 1, Entries: map[uint64]uint64{}, Hash: map[uint64]uint64{1: kv.NewStore().Hash()}}
 	l := &crashLife{t: t, dir: dir, to: to, p: first}
 	l.must(err)
 	l.open(true)
@@ -186,7 +208,7 @@ func TestCrashLife(t *testing.T) {
 	for i := ahead.Applied() + 1; i <= 60; i++ {
 		disktest.Apply(t, ahead, crashEntry(i, 6))
 	}
-	h := SnapshotHeader{Index: 60, Term: 6, Members: singleMember()}
+	h := SnapshotHeader{Index: 60, Term: 6, Members: threeMembers()}
 	l.promise(func(p *promise) {
 		p.Hash[60] = ahead.Hash()
 		maps.DeleteFunc(p.Entries, func(i, _ uint64) bool { return i > 44 }) // never committed
@@ -206,24 +228,16 @@ func TestCrashLife(t *testing.T) {
 		}
 	}
 	l.cutShort()
-	// The member recovers twice, and then completes the recovery.
-	for _, number := range []uint64{8, 9} {
-		l.promise(func(p *promise) { p.MayRecover = number })
-		l.must(l.d.startRecovery())
-		l.promise(func(p *promise) {
-			p.Recovers, p.Entries, p.Commit, p.Term, p.Vote = number, map[uint64]uint64{}, 0, number+1, 0
-		})
-		l.must(l.d.Close())
-		l.open(false)
-	}
+	// The member retires, and so does its successor before it has caught up.
+	l.promise(func(p *promise) { p.Salvage = slices.Max(slices.Collect(maps.Keys(p.Entries))) })
+	l.retire(l.retire(threeMembers()))
+	l.promise(func(p *promise) { p.Salvage = 0 }) // Salvage prefers the member's own snapshot
 	l.receive(file.Bytes(), 60)
 	l.must(l.d.Install(h.Raft().Metadata, hardState(12, 0, 60), nil))
 	l.state = ahead
 	l.promise(func(p *promise) { p.Term, p.Commit = 12, 60 })
 	l.save(12, 0, 60, crashEntry(61, 12))
-	l.promise(func(p *promise) { p.Recovers, p.MayRecover = 0, 9 })
-	l.must(l.d.Recover(0))
-	l.promise(func(p *promise) { p.MayRecover = 0 })
+	l.must(l.d.DeleteOldFiles())
 	l.save(12, 0, 61, crashEntry(62, 12))
 	l.promise(func(p *promise) { p.Removed = "may" })
 	l.must(l.d.MarkRemoved("member 1 was removed"))
@@ -239,7 +253,8 @@ func (p *promise) broken(t *testing.T, dir string) (broken string) {
 		}
 	}()
 	mark, markErr := os.ReadFile(filepath.Join(dir, "synced"))
-	d, err := Open(dir, 1, 2, quietLog)
+	id := cmp.Or(ReadOwner(dir).MemberID, 1)
+	d, err := Open(dir, id, 2, quietLog)
 	if p.Removed != "" && errors.Is(err, ErrRefused) && strings.Contains(err.Error(), "was removed") {
 		return ""
 	}
@@ -253,36 +268,50 @@ func (p *promise) broken(t *testing.T, dir string) (broken string) {
 		}
 		return ""
 	}
+	if p.Salvage > 0 {
+		if r, err := d.Salvage(); err != nil || r.Last() != p.Salvage || r.Meta.MemberID != 1 {
+			return fmt.Sprintf("Salvage does not return the log of member 1 up to entry %d: %v", p.Salvage, err)
+		}
+	}
 	r, err := d.Load()
-	if err != nil {
+	switch {
+	case errors.Is(err, ErrRetired) && p.Retiring:
+		return finishRetirement(t, d, p.Salvage)
+	case err != nil:
+		return err.Error()
+	case id < p.Member:
+		return fmt.Sprintf("member %d has retired, but is loaded again", id)
+	case !d.History().Contains(p.Position):
+		return fmt.Sprintf("the history %v lacks %v", d.History(), p.Position)
+	}
+	if incarnation, err := d.NextIncarnation(0); err != nil || incarnation <= p.Position.Incarnation {
+		return fmt.Sprintf("incarnation %d after %v, %v", incarnation, p.Position, err)
+	}
+	if m, _, err := decodeSyncMark(mark); p.Term > 0 && (err != nil || m.term < p.Term) {
+		return fmt.Sprintf("\"synced\" has term %d, %v, after promises in term %d", m.term, cmp.Or(markErr, err), p.Term)
+	}
+	return p.brokenBy(r)
+}
+
+// finishRetirement describes what is wrong if a retired member is replaced after the crash, or returns "".
+func finishRetirement(t *testing.T, d *Store, last uint64) string {
+	if err := d.Succeed(4, withSuccessor(t, threeMembers(), 1)); err != nil {
 		return err.Error()
 	}
-	if incarnation, err := d.NextIncarnation(0); err != nil || incarnation <= p.Incarnation {
-		return fmt.Sprintf("incarnation %d after %d, %v", incarnation, p.Incarnation, err)
+	if r, err := d.Load(); err != nil || r.Last() != 0 || r.Hard.GetTerm() != 0 {
+		return fmt.Sprintf("the successor starts with %+v, %v", r, err)
 	}
-	if p.Served {
-		if markErr != nil {
-			return markErr.Error()
-		}
-		m, _, err := decodeSyncMark(mark)
-		if err != nil || m.term+1 < p.Term || m.term < p.Term && p.Recovers == 0 && p.MayRecover == 0 {
-			return fmt.Sprintf("\"synced\" has term %d, %v, after promises in term %d", m.term, err, p.Term)
-		}
+	if r, err := d.Salvage(); err != nil || r.Last() != last {
+		return fmt.Sprintf("the successor has lost the old log up to entry %d: %v", last, err)
 	}
-	hs, lastTerm := r.Hard, r.Snap.Term
-	if n := len(r.Entries); n > 0 {
-		lastTerm = r.Entries[n-1].GetTerm()
-	}
+	return ""
+}
+
+// brokenBy describes how the loaded data breaks the promise, or returns "".
+func (p *promise) brokenBy(r *Loaded) string {
+	hs := r.Hard
 	if hs.GetTerm() < p.Term || hs.GetTerm() == p.Term && p.Vote != 0 && hs.GetVote() != p.Vote {
 		return fmt.Sprintf("the hard state is %v", hs)
-	}
-	switch {
-	case r.Recovering == 0 && lastTerm <= p.Recovers:
-		return "the member votes"
-	case r.Recovering != 0 && (r.Recovering != p.Recovers && r.Recovering != p.MayRecover):
-		return fmt.Sprintf("the member recovers up to term %d", r.Recovering)
-	case r.Recovering != 0 && p.Recovers == 0 && r.Hard.GetTerm() == r.Recovering+1 && r.Snap.Index == 0:
-		return "" // the new log is empty
 	}
 	if r.Snap.Index > 0 && p.Hash[r.Snap.Index] != 0 && r.State.Hash() != p.Hash[r.Snap.Index] {
 		return fmt.Sprintf("the snapshot at %d contains wrong data", r.Snap.Index)

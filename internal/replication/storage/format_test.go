@@ -20,7 +20,6 @@ func TestOtherFormatIsRefused(t *testing.T) {
 		"a log being swapped": {"incarnation", "x", "pontoon restore"},
 		"older":               {formatFile, addChecksum(strconv.Itoa(format - 1)), "pontoon restore"},
 		"newer":               {formatFile, addChecksum(strconv.Itoa(format + 1)), "newer version"},
-		"damaged":             {formatFile, strconv.Itoa(format) + " 0\n", "is damaged"},
 	} {
 		dir := t.TempDir()
 		path := filepath.Join(dir, x.file)

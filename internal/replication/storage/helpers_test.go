@@ -110,6 +110,24 @@ func (d *Store) mustClose(t *testing.T) {
 	must(t, d.Close())
 }
 
+var errLost = errors.New("lost")
+
+func (d *Store) mustRetire(t *testing.T) {
+	t.Helper()
+	if err := d.Retire(errLost); !errors.Is(err, ErrRetired) || errors.Is(err, ErrRefused) {
+		t.Fatal(err)
+	}
+}
+
+// withSuccessor returns table after member id has been replaced.
+func withSuccessor(t *testing.T, table *membership.Table, id uint64) *membership.Table {
+	t.Helper()
+	old, _ := table.Get(id)
+	next, err := table.Apply(table.Replacement(old, 77))
+	must(t, err)
+	return next
+}
+
 // changeEntry returns the log entry of a membership change.
 func changeEntry(t *testing.T, index, term uint64, op membership.Op, m membership.Member) *raftpb.Entry {
 	t.Helper()

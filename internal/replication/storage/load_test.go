@@ -200,7 +200,7 @@ func TestDirectoryNamedLikeAPattern(t *testing.T) {
 	mine, other := filepath.Join(base, "node[1]"), filepath.Join(base, "node1")
 	w := writeLog(t, 10, 5)
 	must(t, os.Rename(w.dir, mine))
-	files := []string{"wal.old/x", "wal.new/x", "snap/spare.tmp", "incarnation.tmp"}
+	files := []string{"wal.old/x", "wal.new/x", "snap/spare.tmp", "starts.tmp"}
 	for _, f := range files {
 		f = filepath.Join(other, f)
 		must(t, errors.Join(os.MkdirAll(filepath.Dir(f), 0o700), os.WriteFile(f, nil, 0o600)))
@@ -219,13 +219,12 @@ func TestDirectoryNamedLikeAPattern(t *testing.T) {
 func TestUnreadableIsNotDamaged(t *testing.T) {
 	for _, cause := range []error{fs.ErrPermission, syscall.EMFILE, syscall.ENFILE, syscall.ENOMEM} {
 		err := damaged("the log is damaged: %w", &fs.PathError{Op: "open", Path: "x", Err: cause})
-		if !errors.Is(err, ErrRefused) || errors.Is(err, ErrDamaged) ||
-			strings.Contains(err.Error(), "remove this member") {
+		if !errors.Is(err, ErrRefused) || errors.Is(err, ErrDamaged) {
 			t.Errorf("%v: %v", cause, err)
 		}
 	}
 	err := damaged("the log is damaged: %w", syscall.EIO)
-	if !errors.Is(err, ErrDamaged) || !strings.HasSuffix(err.Error(), replaceHint) {
+	if !errors.Is(err, ErrDamaged) || errors.Is(err, ErrRefused) {
 		t.Error(err)
 	}
 }
@@ -241,8 +240,7 @@ func TestDirectoryOfAnotherUser(t *testing.T) {
 	}
 }
 
-// A snapshot of a newer version is not damaged: a member that recovered because of it would lose
-// its log.
+// A snapshot of a newer version is not damaged: a member must not retire because of it.
 func TestNewerSnapshotIsNotDamaged(t *testing.T) {
 	d, _ := newThreeMembers(t)
 	path := d.SnapshotPath(1)
@@ -256,7 +254,7 @@ func TestNewerSnapshotIsNotDamaged(t *testing.T) {
 		}
 		must(t, errors.Join(d.Close(), os.WriteFile(path, b, 0o600)))
 		d = openTestDir(t, d.Dir)
-		if _, err = d.Load(); !errors.Is(err, ErrRefused) || errors.Is(err, ErrDamaged) == validChecksum {
+		if _, err = d.Load(); errors.Is(err, ErrRefused) != validChecksum || errors.Is(err, ErrDamaged) == validChecksum {
 			t.Errorf("valid checksum %v: %v", validChecksum, err)
 		}
 	}
@@ -274,9 +272,8 @@ func TestMembershipChangeCommitIsDurable(t *testing.T) {
 	}
 }
 
-// The only remaining voter does not recover, although its newest snapshot lists three: its log
-// contains the removals, committed or not.
-func TestLastVoterDoesNotRecover(t *testing.T) {
+// The table of a damaged member includes the changes in its log, committed or not.
+func TestSalvageTable(t *testing.T) {
 	for _, commit := range []uint64{1, 19} {
 		d, _ := newThreeMembers(t)
 		for i := uint64(2); i < 20; i++ {
@@ -292,9 +289,8 @@ func TestLastVoterDoesNotRecover(t *testing.T) {
 		end := len(disktest.Used(t, segment))
 		disktest.Rewrite(t, segment, func(b []byte) []byte { b[end-8] ^= 1; return b })
 		d = openTestDir(t, dir)
-		r, err := d.LoadOrRecover(d.SalvageTable)
-		if !errors.Is(err, ErrDamaged) || !strings.Contains(err.Error(), "of the 1 voters") {
-			t.Errorf("%v, %v", r, err)
+		if _, err := d.Load(); !errors.Is(err, ErrDamaged) || len(d.SalvageTable().Members) != 1 {
+			t.Errorf("%+v, %v", d.SalvageTable(), err)
 		}
 	}
 }

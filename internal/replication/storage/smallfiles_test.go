@@ -2,49 +2,45 @@ package storage
 
 import (
 	"errors"
-	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"pontoon/internal/data/kv"
 )
 
-// The content of the small files. Later versions must still be able to read it.
+// The content of the small files. A change requires a new format number.
 func TestSmallFilesGolden(t *testing.T) {
-	dir := t.TempDir()
-	d := openTestDir(t, dir)
-	// The format of operators who follow the hint in the error.
-	must(t, os.WriteFile(filepath.Join(dir, "incarnation"), []byte("9000000000000000041\n"), 0o600))
-	incarnation, err := d.NextIncarnation(0)
-	if err != nil || incarnation < 9000000000000000042 {
-		t.Errorf("incarnation %d, %v", incarnation, err)
-	}
-	a := &recoveryFile{Term: 7, Cluster: 0xfedcba9876543211, Member: 3, Number: 2, Moved: true}
-	must(t, d.writeRecovery(a))
+	d := openTestDir(t, t.TempDir())
+	d.FlagID = 2
+	table := singleMember()
+	table.ClusterID = 0xfedcba9876543211
+	must(t, d.Bootstrap(1, table, kv.NewStore()))
+	d.mustRetire(t)
 	for name, want := range map[string]string{
-		"format":      addChecksum(fmt.Sprint(format)),
-		"incarnation": addChecksum(fmt.Sprint(incarnation)),
-		"starts":      addChecksum(fmt.Sprint(9000000000000000041, " ", incarnation)),
-		"recovering":  `{"term":7,"cluster_id":"18364758544493064721","member_id":"3","n":2,"moved":true} 2a26e7ea` + "\n",
+		"format":  `2 83a56a17`,
+		"starts":  `[{"Incarnation":0,"Writes":0}] 05e04589`,
+		"retired": `{"cluster_id":"18364758544493064721","member_id":"1","flag_id":"2","reason":"lost"} f3795b02`,
 	} {
-		if b, err := os.ReadFile(filepath.Join(dir, name)); err != nil || string(b) != want {
+		if b, err := os.ReadFile(filepath.Join(d.Dir, name)); err != nil || string(b) != want+"\n" {
 			t.Errorf("%s: %q, %v; want %q", name, b, err, want)
 		}
 	}
 }
 
-// If the disk fails while a small file is read or written, the error wraps ErrDisk and names the
-// file.
+// If the disk fails while a small file is written, the error wraps ErrDisk and names the file. The member must then stop,
+// so the error does not wrap ErrRetired.
 func TestSmallFilesDiskFails(t *testing.T) {
-	for name, start := range map[string]func(*Store) error{
-		"incarnation":     func(d *Store) error { _, err := d.NextIncarnation(0); return err },
-		"incarnation.tmp": func(d *Store) error { _, err := d.NextIncarnation(0); return err },
-		"synced":          func(d *Store) error { return d.openMark() },
+	for name, write := range map[string]func(*Store) error{
+		"starts.tmp":  func(d *Store) error { return second(d.NextIncarnation(0)) },
+		"synced.tmp":  func(d *Store) error { return d.openMark(d.mark) },
+		"retired.tmp": func(d *Store) error { return d.Retire(errLost) },
 	} {
-		d := openTestDir(t, t.TempDir())
+		d, _ := newTestDir(t, t.TempDir())
 		// A directory can be opened, but not read or written.
 		must(t, os.Mkdir(filepath.Join(d.Dir, name), 0o700))
-		if err := start(d); !errors.Is(err, ErrDisk) || !strings.Contains(err.Error(), name) {
+		if err := write(d); !errors.Is(err, ErrDisk) || errors.Is(err, ErrRetired) || !strings.Contains(err.Error(), name) {
 			t.Errorf("%s: %v", name, err)
 		}
 	}

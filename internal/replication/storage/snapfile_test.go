@@ -133,7 +133,7 @@ func TestBootstrapInterrupted(t *testing.T) {
 		"a snapshot and wal.new": func(dir string) error {
 			return errors.Join(copyTo(dir, "snap", "snap"), copyTo(dir, "wal.new", "wal"))
 		},
-		"all except the incarnation": func(dir string) error { return copyTo(dir, ".", ".") },
+		"all except the first start": func(dir string) error { return copyTo(dir, ".", ".") },
 	} {
 		t.Run(name, func(t *testing.T) {
 			dir := t.TempDir()
@@ -142,7 +142,7 @@ func TestBootstrapInterrupted(t *testing.T) {
 			if !d.Exists() {
 				must(t, d.Bootstrap(1, singleMember(), kv.NewStore()))
 			}
-			r, err := d.LoadOrRecover(d.SalvageTable)
+			r, err := d.Load()
 			must(t, err)
 			if _, err := d.NextIncarnation(r.SeenIncarnation()); err != nil {
 				t.Fatal(err)

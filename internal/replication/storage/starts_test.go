@@ -1,59 +1,98 @@
 package storage
 
 import (
-	"math/rand/v2"
+	"errors"
 	"os"
+	"path/filepath"
+	"slices"
 	"testing"
-	"time"
+
+	"pontoon/internal/replication/recovery"
+	"pontoon/internal/testing/disktest"
 )
 
-// No two starts have the same incarnation, even if the disk is rolled back between them, and the clock always shows the
-// same time after a boot.
-func TestIncarnationsAreUnique(t *testing.T) {
-	boot := time.Date(2024, 1, 1, 0, 0, 20, 0, time.UTC)
-	rnd, seen := rand.New(rand.NewPCG(1, 2)), map[uint64]bool{}
-	image := Starts{}.Add(uint64(boot.UnixMilli()))
-	for range 100 {
-		starts := image
-		for range 3 {
-			next := starts.Next(0, boot, rnd.Uint64())
-			if starts.Know(next) || seen[next] {
-				t.Fatalf("%d was used before", next)
-			}
-			seen[next] = true
-			starts = starts.Add(next)
-		}
-	}
-}
-
-// A clock that shows an impossible time is ignored: other members would reject the writes of this one.
-func TestIncarnationOfWrongClock(t *testing.T) {
-	for _, now := range []time.Time{time.Unix(-1, 0), time.Date(2200, 1, 1, 0, 0, 0, 0, time.UTC)} {
-		if next := (Starts{5}).Next(7, now, 3); next != 11 {
-			t.Errorf("%v: incarnation %d", now, next)
-		}
-	}
-}
-
-// The data directory records the latest starts. If an operator replaces the latest one, all starts
-// up to that one count as known.
+// Each start is on disk before NextIncarnation returns. A copy of the directory lacks the positions after it, even when it
+// has counted more writes of its own.
 func TestStartsAreRecorded(t *testing.T) {
+	const ahead = 1 << 60 // an incarnation in the data, from a time when the clock was wrong
+	d, _ := newTestDir(t, t.TempDir())
+	if incarnation, err := d.NextIncarnation(ahead); err != nil || incarnation <= ahead {
+		t.Fatal(incarnation, err)
+	}
+	kept, image := d.History().Position(), disktest.Copy(t, d.Dir)
+	d.mustSave(t, hardState(2, 1, 1))
+	lost := d.History().Position()
+
+	d = openTestDir(t, image)
+	d.mustLoad(t)
+	must(t, second(d.NextIncarnation(0)))
+	d.mustSave(t, hardState(2, 2, 1))
+	d.mustSave(t, hardState(3, 2, 1))
+	if h := d.History(); !h.Contains(kept) || h.Contains(lost) || h.Position().Incarnation <= kept.Incarnation {
+		t.Errorf("%v must contain %v, but not %v", h, kept, lost)
+	}
+}
+
+// After any operation, a restart counts exactly the writes that the running member has counted. With fewer, a healthy
+// member would retire. With more, it could miss a rollback.
+func TestWriteCountSurvivesRestarts(t *testing.T) {
+	disktest.SmallSegments(t, 512)
+	d, r := newTestDir(t, t.TempDir())
+	term, last, state, want := uint64(1), uint64(1), r.State, d.History().Writes
+	vote := func() { term++; d.mustSave(t, hardState(term, 1, last)) }
+	header := func() SnapshotHeader { return SnapshotHeader{Index: last, Term: term, Members: singleMember()} }
+	steps := map[rune]struct {
+		writes uint64
+		do     func()
+	}{
+		'v': {1, vote},
+		'e': {1, func() { last++; d.mustSave(t, hardState(term, 1, last), entry(last, term)); state.SetApplied(last) }},
+		's': {1, func() { d.mustSnapshot(t, header(), state); d.mustPurge(t) }},
+		'r': {1, func() { d.mustClose(t); d = openTestDir(t, d.Dir); d.mustLoad(t) }},
+		'i': {2, func() {
+			last += 10
+			state.SetApplied(last)
+			h := header()
+			must(t, errors.Join(second(d.WriteSnapshot(h, state)), d.Install(h.Raft().Metadata, hardState(term, 1, last), nil)))
+		}},
+	}
+	// Long runs of votes fill segments that contain no entries.
+	const script = "eeeeseeeesesrvvvvvvvvvvvvvvvvesesr" + "irviivvvvvvvvvvvvvvvvreeeeeesesesr"
+	for i, c := range script {
+		steps[c].do()
+		want += steps[c].writes
+		killed := openTestDir(t, disktest.Copy(t, d.Dir))
+		killed.mustLoad(t)
+		if d.History().Writes != want || killed.History().Writes != want {
+			t.Fatalf("after %s: %d writes, and %d after a restart; want %d",
+				script[:i+1], d.History().Writes, killed.History().Writes, want)
+		}
+		killed.mustClose(t)
+	}
+	if first := filepath.Base(disktest.Segments(t, d.Dir)[0]); first < "0000000000000001" {
+		t.Errorf("%s was not purged", first)
+	}
+}
+
+// An incomplete write does not count, and a member that has written nothing has the zero position.
+func TestIncompleteWriteDoesNotCount(t *testing.T) {
 	d := openTestDir(t, t.TempDir())
-	var all Starts
-	for range 3 {
-		next, err := d.NextIncarnation(0)
-		must(t, err)
-		all = append(all, next)
+	must(t, d.Bootstrap(1, threeMembers(), nil))
+	d.mustLoad(t)
+	if h := d.History(); h.Writes != 0 || !slices.Equal(h.Starts, recovery.NewHistory().Starts) {
+		t.Errorf("a new member has the history %v", h)
 	}
-	starts, err := d.readStarts()
-	if err != nil || !starts.Know(all[0]) || !starts.Know(all[2]) || starts.Know(all[2]-1) || starts.Know(all[2]+1) {
-		t.Errorf("%v, %v; want %v", starts, err, all)
-	}
-	must(t, os.WriteFile(d.incarnationPath(), []byte(addChecksum("9000000000000000000")), 0o600))
-	if starts, err := d.readStarts(); err != nil || !starts.Know(all[2]+1) || starts.Last() != 9000000000000000000 {
-		t.Errorf("after the replacement: %v, %v", starts, err)
-	}
-	if n := len(make(Starts, maxStarts).Add(1)); n != maxStarts {
-		t.Errorf("%d starts are recorded", n)
+	d.mustSave(t, hardState(1, 1, 0))
+	d.mustSave(t, hardState(1, 1, 0), entry(1, 1))
+	dir := disktest.Copy(t, d.Dir)
+	disktest.Rewrite(t, disktest.Segments(t, dir)[0], func(b []byte) []byte {
+		records := framesOf(b)
+		clear(b[records[len(records)-2].end:])
+		return b
+	})
+	must(t, os.Remove(filepath.Join(dir, "synced")))
+	d = openTestDir(t, dir)
+	if r := d.mustLoad(t); d.History().Writes != 1 || r.Last() != 0 {
+		t.Errorf("%d writes, and entry %d", d.History().Writes, r.Last())
 	}
 }

@@ -70,8 +70,8 @@ func (w written) reload(t *testing.T, dir string) (last uint64, err error) {
 	defer d.mustClose(t)
 	r, err := d.Load()
 	if err != nil {
-		if !errors.Is(err, ErrRefused) || !strings.Contains(err.Error(), dir) {
-			t.Errorf("the error does not contain the directory: %v", err)
+		if !errors.Is(err, ErrDamaged) || !strings.Contains(err.Error(), dir) {
+			t.Errorf("the error is not ErrDamaged, or does not contain the directory: %v", err)
 		}
 		return 0, err
 	}
@@ -105,58 +105,13 @@ func TestLockNamesItsHolder(t *testing.T) {
 	}
 }
 
-func TestIncarnationsIncrease(t *testing.T) {
-	dir := t.TempDir()
-	path := filepath.Join(dir, "incarnation")
-	var last uint64
-	const ahead = 1 << 60 // written while the clock was wrong
-	const copied = "3"    // from an older copy
-	for _, before := range []string{"", "", addChecksum(copied), addChecksum(fmt.Sprint(ahead)), ""} {
-		if before != "" {
-			must(t, os.WriteFile(path, []byte(before), 0o600))
-		}
-		d := openTestDir(t, dir)
-		got, err := d.NextIncarnation(0)
-		if err != nil || got <= last && before == "" || got == last {
-			t.Fatalf("incarnation %d after %d, %v", got, last, err)
-		}
-		last = got
-		// It must be on disk before NextIncarnation returns.
-		if b, err := os.ReadFile(path); err != nil || string(b) != addChecksum(fmt.Sprint(got)) {
-			t.Fatalf("incarnation: %q %v", b, err)
-		}
-		d.mustClose(t)
-	}
-	if last > ahead+1<<22 {
-		t.Errorf("incarnation %d, want the second after %d", last, uint64(ahead))
-	}
-	for _, damage := range []string{
-		"", "x\n", "-1\n", "1", "1 2\n", "99999999999999999999\n", "\x00\x00",
-		addChecksum("x"), strings.Replace(addChecksum("7"), "7", "6", 1), addChecksum("12")[1:],
-	} {
-		must(t, os.WriteFile(filepath.Join(dir, "incarnation"), []byte(damage), 0o600))
-		d := openTestDir(t, dir)
-		if _, err := d.NextIncarnation(0); !errors.Is(err, ErrRefused) || !strings.Contains(err.Error(), "incarnation") {
-			t.Errorf("%q: %v", damage, err)
-		}
-		d.mustClose(t)
-	}
-	// If there is a log, the last incarnation is unknown without the file.
-	w := writeLog(t, 3)
-	d := openTestDir(t, w.dir)
-	must(t, os.Remove(filepath.Join(w.dir, "incarnation")))
-	if _, err := d.NextIncarnation(0); !errors.Is(err, ErrRefused) || !strings.Contains(err.Error(), "is missing") {
-		t.Errorf("without the file: %v", err)
-	}
-}
-
 func TestLeftoversAreCleared(t *testing.T) {
 	dir := t.TempDir()
 	must(t, os.MkdirAll(filepath.Join(dir, "wal.new"), 0o700))
 	must(t, os.MkdirAll(filepath.Join(dir, "snap"), 0o700))
 	keep := []string{"snap/0000000000000005.snap.db", "other"}
 	temporary := []string{
-		"snap/tmp123", "snap/0000000000000007.snap.db.tmp", "incarnation.tmp", "removed.tmp", "wal.new/x",
+		"snap/tmp123", "snap/0000000000000007.snap.db.tmp", "starts.tmp", "retired.tmp", "removed.tmp", "wal.new/x",
 	}
 	for _, name := range append(temporary, keep...) {
 		must(t, os.WriteFile(filepath.Join(dir, name), []byte("x"), 0o600))
@@ -359,11 +314,11 @@ func TestLogWithMissingEntriesIsRefused(t *testing.T) {
 // A log of another program is refused.
 func TestLogWithoutMetadataIsRefused(t *testing.T) {
 	dir := t.TempDir()
-	openTestDir(t, dir).mustClose(t)
+	d := openTestDir(t, dir)
+	must(t, d.createSmallFiles())
 	w, err := wal.Create(quietLog, filepath.Join(dir, "wal"), []byte("of another program"))
 	must(t, err)
 	must(t, w.Close())
-	d := openTestDir(t, dir)
 	if _, err := d.Load(); !errors.Is(err, ErrRefused) || !strings.Contains(err.Error(), "not written by this program") {
 		t.Fatalf("another program's log: %v", err)
 	}
@@ -423,7 +378,7 @@ func TestDamagedInstalledSnapshotIsRefused(t *testing.T) {
 	disktest.Rewrite(t, d.SnapshotPath(10), func(b []byte) []byte { return b[:len(b)/2] })
 	if r, err := d.Load(); err == nil {
 		t.Errorf("loaded snapshot %d, hard state %v, with the uncommitted entry %v", r.Snap.Index, r.Hard, r.Entries[0])
-	} else if !errors.Is(err, ErrRefused) {
+	} else if !errors.Is(err, ErrDamaged) {
 		t.Error(err)
 	}
 }
@@ -561,7 +516,9 @@ func TestInstallInterrupted(t *testing.T) {
 	} {
 		dir := filepath.Join(t.TempDir(), "x")
 		openTestDir(t, dir).mustClose(t)
-		steps := []error{os.CopyFS(filepath.Join(dir, "snap"), os.DirFS(filepath.Join(after, "snap")))}
+		steps := []error{
+			os.CopyFS(filepath.Join(dir, "snap"), os.DirFS(filepath.Join(after, "snap"))), (&Store{Dir: dir}).createSmallFiles(),
+		}
 		newLog, oldLog := os.DirFS(filepath.Join(after, "wal")), os.DirFS(filepath.Join(before, "wal"))
 		if x.wal && x.want == 10 {
 			steps = append(steps, os.CopyFS(filepath.Join(dir, "wal"), newLog))

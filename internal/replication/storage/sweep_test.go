@@ -21,6 +21,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"pontoon/internal/base/membership"
+	"pontoon/internal/replication/recovery"
 	"pontoon/internal/testing/disktest"
 )
 
@@ -33,13 +34,14 @@ var (
 // fixture is the data directory of a member that has performed all kinds of writes, and its
 // expected content.
 type fixture struct {
-	dir         string
-	entries     []*raftpb.Entry // entries[i] is entry i; nil below 2
-	hash        []uint64        // hash[i] is the hash of the data after entry i
-	hard        *raftpb.HardState
-	incarnation uint64
-	older       map[string][][]byte // earlier contents of each file
-	files       map[string][]byte   // current contents, by path in dir
+	dir      string
+	entries  []*raftpb.Entry // entries[i] is entry i; nil below 2
+	hash     []uint64        // hash[i] is the hash of the data after entry i
+	hard     *raftpb.HardState
+	position recovery.Position
+	written  map[[2]uint64]*raftpb.Entry // by index and term, including entries that were replaced
+	older    map[string][][]byte         // earlier contents of each file
+	files    map[string][]byte           // current contents, by path in dir
 }
 
 // newFixture writes a log of several segments. It contains entries of all sizes, separate commits,
@@ -49,17 +51,12 @@ func newFixture(t *testing.T) *fixture {
 	disktest.SmallSegments(t, 4096)
 	f := &fixture{
 		dir: t.TempDir(), entries: make([]*raftpb.Entry, 2), hash: make([]uint64, 2), older: map[string][][]byte{},
+		written: map[[2]uint64]*raftpb.Entry{},
 	}
 	d, r := newTestDir(t, f.dir)
-	var err error
-	for range 9 { // several versions of the file
-		if f.incarnation, err = d.NextIncarnation(0); err != nil {
-			t.Fatal(err)
-		}
+	for range 10 { // several versions of the file
+		must(t, second(d.NextIncarnation(0)))
 		f.keepVersions(t)
-	}
-	if f.incarnation, err = d.NextIncarnation(0); err != nil {
-		t.Fatal(err)
 	}
 	f.hash[1] = r.State.Hash()
 	save := func(term, vote, commit uint64, ents ...*raftpb.Entry) {
@@ -68,6 +65,7 @@ func newFixture(t *testing.T) *fixture {
 		d.mustSave(t, f.hard, ents...)
 		for _, e := range ents {
 			f.entries = append(f.entries[:e.GetIndex()], e)
+			f.written[[2]uint64{e.GetIndex(), e.GetTerm()}] = e
 		}
 		for i := r.State.Applied() + 1; i <= commit; i++ {
 			f.apply(t, r, i)
@@ -107,6 +105,7 @@ func newFixture(t *testing.T) *fixture {
 	for i := r.State.Applied() + 1; i < uint64(len(f.entries)); i++ {
 		f.apply(t, r, i)
 	}
+	f.position = d.History().Position()
 	d.mustClose(t)
 	f.keepVersions(t)
 	f.files = f.read(t)
@@ -133,7 +132,7 @@ func (f *fixture) read(t *testing.T) map[string][]byte {
 	t.Helper()
 	files := map[string][]byte{}
 	for _, pattern := range []string{
-		formatFile, "incarnation", "synced", "recovering", "removed", "wal/*.wal", "snap/*.snap.db",
+		formatFile, "starts", "synced", "wal/*.wal", "snap/*.snap.db",
 	} {
 		names, err := filepath.Glob(filepath.Join(f.dir, pattern))
 		must(t, err)
@@ -160,11 +159,8 @@ func (f *fixture) keepVersions(t *testing.T) {
 // restore resets the directory, because a start may change any file.
 func (f *fixture) restore(t *testing.T) {
 	t.Helper()
-	for name := range f.read(t) {
-		if f.files[name] == nil {
-			must(t, os.Remove(filepath.Join(f.dir, name)))
-		}
-	}
+	must(t, errors.Join(os.RemoveAll(f.dir), os.MkdirAll(filepath.Join(f.dir, "wal"), 0o700),
+		os.Mkdir(filepath.Join(f.dir, "snap"), 0o700)))
 	for name, b := range f.files {
 		must(t, os.WriteFile(filepath.Join(f.dir, name), b, 0o600))
 	}
@@ -211,12 +207,40 @@ func (f *fixture) start(t *testing.T) (wrong string, refusal error) {
 		r.Meta.ClusterID != singleMember().ClusterID:
 		return "wrong member or cluster", nil
 	}
-	if incarnation, err := d.NextIncarnation(0); err != nil {
-		return "", err
-	} else if incarnation <= f.incarnation {
-		return fmt.Sprintf("incarnation %d after %d", incarnation, f.incarnation), nil
+	if !d.History().Contains(f.position) {
+		return fmt.Sprintf("the history %v lacks %v", d.History(), f.position), nil
 	}
 	return "", nil
+}
+
+// salvage retires the damaged member, and forces a new cluster from its files. It describes what is wrong, or returns "".
+func (f *fixture) salvage(t *testing.T) (wrong string) {
+	t.Helper()
+	d := openTestDir(t, f.dir)
+	defer d.Close()
+	d.mustRetire(t)
+	if r, err := d.Retired(); err != nil || r.Owner != (Owner{ClusterID: singleMember().ClusterID, MemberID: 1}) {
+		return fmt.Sprintf("retired as %+v, %v", r, err)
+	}
+	r, err := d.Salvage() // there are three snapshots, so at least two are intact
+	if err != nil {
+		return err.Error()
+	}
+	if r.Snap.Index < 12 || r.State.Hash() != f.hash[r.Snap.Index] {
+		return fmt.Sprintf("the salvaged snapshot at %d is too old or contains wrong data", r.Snap.Index)
+	}
+	for _, e := range r.Entries {
+		if !proto.Equal(e, f.written[[2]uint64{e.GetIndex(), e.GetTerm()}]) {
+			return fmt.Sprintf("the salvaged entry %.60v was never written", e)
+		}
+	}
+	must(t, errors.Join(second(d.ForceNewCluster(r)), d.Close()))
+	d = openTestDir(t, f.dir)
+	defer d.Close()
+	if forced, err := d.Load(); err != nil || forced.Last() <= r.Last() {
+		return fmt.Sprint("the new cluster lacks entries, or cannot be loaded: ", err)
+	}
+	return ""
 }
 
 // damage is one way to damage a file.
@@ -242,6 +266,7 @@ func (f *fixture) damages() (all []damage) {
 			add("flip", bit, func(b []byte) []byte { b[bit/8] ^= 1 << (bit % 8); return b })
 		}
 		for at := range size {
+			add("byte", at, func(b []byte) []byte { b[at] ^= 0xff; return b })
 			add("cut", at, func(b []byte) []byte { return b[:at] })
 		}
 		for _, piece := range []int{512, 4096} {
@@ -268,7 +293,7 @@ func (f *fixture) damages() (all []damage) {
 		}
 		add("lost", 0, nil)
 		for v, old := range f.older[name] {
-			if name != "incarnation" && name != "synced" {
+			if name != "starts" && name != "synced" {
 				add("older file", v, func([]byte) []byte { return old })
 			}
 		}
@@ -276,8 +301,8 @@ func (f *fixture) damages() (all []damage) {
 	return all
 }
 
-// Whatever happens to a single file, a member either refuses to start or has the same entries,
-// term, vote and data. By default, only a sample is tested.
+// Whatever happens to a single file, a member either has the same entries, term, vote and data, or finds
+// the damage and can retire. By default, only a sample is tested.
 func TestDamageIsDetected(t *testing.T) {
 	effort.SkipIfShort(t)
 	f := newFixture(t)
@@ -306,6 +331,9 @@ func TestDamageIsDetected(t *testing.T) {
 		}
 		must(t, err)
 		wrong, refusal := f.start(t)
+		if errors.Is(refusal, ErrDamaged) {
+			wrong = f.salvage(t)
+		}
 		kind := x.kind + " " + filepath.Dir(x.name) + "/" + filepath.Ext(x.name)
 		if !strings.Contains(x.name, "/") {
 			kind = x.kind + " " + x.name
@@ -322,8 +350,10 @@ func TestDamageIsDetected(t *testing.T) {
 			}
 		case refusal == nil:
 			c.harmless++
-		case !errors.Is(refusal, ErrRefused):
-			t.Errorf("%s of %s at %d: the error does not wrap ErrRefused: %v", x.kind, x.name, x.at, refusal)
+		case x.name == formatFile && x.do == nil && errors.Is(refusal, ErrRefused): // it looks like format 0
+			c.noticed++
+		case !errors.Is(refusal, ErrDamaged):
+			t.Errorf("%s of %s at %d: the error does not wrap ErrDamaged: %v", x.kind, x.name, x.at, refusal)
 		default:
 			c.noticed++
 		}

@@ -5,11 +5,11 @@ import (
 	"testing"
 )
 
-// The content of "synced". A new format needs a new magic, and this test must stay.
+// The content of "synced". A new format needs a new magic.
 func TestSyncMarkGolden(t *testing.T) {
-	m, o := syncMark{writes: 0x1122334455667788, term: 4}, owner{cluster: 0xabcdef, member: 7}
-	const want = "504f4e5453594e32" + "8877665544332211" + "0400000000000000" + "efcdab0000000000" +
-		"0700000000000000" + "b0aac4ac" + "00000000"
+	m, o := syncMark{writes: 0x1122334455667788, term: 4}, Owner{ClusterID: 0xabcdef, MemberID: 7, FlagID: 2}
+	const want = "504f4e5453594e33" + "8877665544332211" + "0400000000000000" + "efcdab0000000000" +
+		"0700000000000000" + "0200000000000000" + "977001bc" + "00000000"
 	if got := hex.EncodeToString(m.encode(o)); got != want {
 		t.Errorf("encodes as\n%s, want\n%s", got, want)
 	}
@@ -21,7 +21,7 @@ func TestSyncMarkGolden(t *testing.T) {
 }
 
 func TestSyncMarkDetectsDamage(t *testing.T) {
-	good := syncMark{writes: 9, term: 4}.encode(owner{cluster: 5, member: 1})
+	good := syncMark{writes: 9, term: 4}.encode(Owner{5, 1, 1})
 	for i := range len(good) * 8 {
 		bad := append([]byte(nil), good...)
 		bad[i/8] ^= 1 << (i % 8)
@@ -56,7 +56,7 @@ func TestSyncMarkCheck(t *testing.T) {
 }
 
 func FuzzSyncMark(f *testing.F) {
-	f.Add(syncMark{writes: 1, term: 3}.encode(owner{5, 6}))
+	f.Add(syncMark{writes: 1, term: 3}.encode(Owner{5, 6, 2}))
 	f.Add([]byte(syncMarkMagic))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		if m, o, err := decodeSyncMark(b); err == nil && string(m.encode(o)) != string(b) {
