@@ -78,6 +78,21 @@ func TestLogNeverBlocks(t *testing.T) {
 	}
 }
 
+// Loggers that were derived before the member got a new ID also use that ID.
+func TestSetMember(t *testing.T) {
+	r, w := newPipe(t)
+	log := New(w, "json", zap.InfoLevel, 2)
+	derived, lines := log.Named("part").With(zap.Int("i", 1)), json.NewDecoder(r)
+	for _, want := range []uint64{2, 4} {
+		derived.Info("event")
+		var line struct{ Member, I uint64 }
+		if err := lines.Decode(&line); err != nil || line.Member != want || line.I != 1 {
+			t.Errorf("%+v, %v; want member %d", line, err, want)
+		}
+		log.SetMember(4)
+	}
+}
+
 // A blocked log delays the end of the process for a second only.
 func TestSyncIsBounded(t *testing.T) {
 	effort.SkipIfShort(t)

@@ -83,6 +83,10 @@ func TestTableAndRaftAgree(t *testing.T) {
 				c.Member.PeerURLs = []string{confURL(rapid.Uint64Range(1, 9).Draw(t, "URL"))}
 			}
 			c.Member.Learner, c.Member.Promote = rapid.Bool().Draw(t, "learner"), rapid.Bool().Draw(t, "promote")
+			if rapid.Bool().Draw(t, "with a successor") { // only a removal may use it
+				c.Successor = new(c.Member)
+				c.Successor.ID = ids.Draw(t, "successor")
+			}
 			cc, err := EncodeChange(c)
 			if err != nil {
 				t.Fatal(err)
@@ -96,7 +100,10 @@ func TestTableAndRaftAgree(t *testing.T) {
 				continue
 			}
 			m = next
-			cs := raw.ApplyConfChange(cc)
+			var cs *raftpb.ConfState
+			for _, step := range RaftChanges(decoded, cc) {
+				cs = raw.ApplyConfChange(step)
+			}
 			if !SameConfState(cs, ConfState(m)) || len(cs.VotersOutgoing)+len(cs.LearnersNext) > 0 || cs.GetAutoLeave() {
 				t.Fatalf("after %+v, raft has %v and the table %v", c, cs, ConfState(m))
 			}
@@ -136,6 +143,9 @@ func checkTable(t *rapid.T, m *Table, removed map[uint64]bool) {
 	for _, x := range m.Members {
 		if removed[x.ID] || x.ID == 0 || raft.IsLocalMsgTarget(x.ID) {
 			t.Fatalf("member %d", x.ID)
+		}
+		if slices.ContainsFunc(x.Replaces, func(id uint64) bool { return !removed[id] }) {
+			t.Fatalf("member %d replaces %v, but only %v were removed", x.ID, x.Replaces, removed)
 		}
 		for _, u := range x.PeerURLs {
 			if urls[u] {

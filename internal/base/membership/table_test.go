@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"reflect"
 	"slices"
 	"testing"
 
@@ -42,6 +43,9 @@ func TestApply(t *testing.T) {
 	urls := func(id uint64, u ...string) Member { return Member{ID: id, PeerURLs: u} }
 	learner := func(id uint64) Member { return Member{ID: id, PeerURLs: []string{testURL(id)}, Learner: true} }
 	get := func(m *Table, id uint64) Member { x, _ := m.Get(id); return x }
+	replace := func(id uint64, successor Member) TableChange {
+		return TableChange{Version: ChangeVersion, Op: OpRemove, Member: Member{ID: id}, Successor: &successor}
+	}
 	for _, x := range []struct {
 		name  string
 		c     TableChange
@@ -76,6 +80,18 @@ func TestApply(t *testing.T) {
 		{"remove an unknown member", change(OpRemove, Member{ID: 77}), ErrNoChange, nil},
 		{"remove again", change(OpRemove, Member{ID: 9}), ErrNoChange, nil},
 		{"remove id 0", change(OpRemove, Member{}), ErrNoChange, nil},
+
+		{"a successor is a learner, and cannot choose its predecessors",
+			replace(2, Member{ID: 5, PeerURLs: []string{testURL(2)}, Replaces: []uint64{9}}), nil, func(m *Table) bool {
+				return m.IsRemoved(2) && get(m, 5).Learner && slices.Equal(get(m, 5).Replaces, []uint64{2})
+			}},
+		{"replace a removed member", replace(9, at(5, 5)), ErrNoChange, nil},
+		{"replace a member with itself", replace(2, at(2, 2)), errs.MemberExists, nil},
+		{"a successor with a removed ID", replace(2, at(9, 2)), errs.MemberExists, nil},
+		{"a successor whose ID was taken since the request", replace(2, at(4, 2)), errs.MemberExists, nil},
+		{"a successor at a taken URL", replace(2, at(5, 3)), errs.MemberExists, nil},
+		{"a successor without an ID", replace(2, at(0, 2)), errs.BadRequest, nil},
+		{"a successor without a URL", replace(2, urls(5)), errs.BadRequest, nil},
 
 		{"promote", change(OpPromote, Member{ID: 4}), nil, func(m *Table) bool {
 			return !get(m, 4).Learner && !get(m, 4).Promote
@@ -129,6 +145,40 @@ func TestApply(t *testing.T) {
 				t.Fatalf("apply changed its receiver: %+v", before)
 			}
 		})
+	}
+}
+
+// Each former ID of a member leads to its latest successor, which gets the same role, until an operator removes it.
+func TestReplacement(t *testing.T) {
+	m := testTable()
+	m.Members[2].Learner = true
+	for first, promote := range map[uint64]bool{2: true, 3: false, 4: true} {
+		m, ids := m, []uint64{first}
+		for instance := uint64(7); instance <= 8; instance++ {
+			old, _ := m.Current(first)
+			next, err := m.Apply(m.Replacement(old, instance))
+			if err != nil {
+				t.Fatal(err)
+			}
+			want := Member{
+				ID: m.NextID(), PeerURLs: old.PeerURLs, Learner: true, Promote: promote, InstanceID: instance, Replaces: ids,
+			}
+			m, ids = next, append(ids, want.ID)
+			for _, id := range ids {
+				if got, ok := m.Current(id); !ok || !reflect.DeepEqual(got, want) {
+					t.Errorf("member %d is now %+v, want %+v", id, got, want)
+				}
+			}
+		}
+		m, err := m.Apply(change(OpRemove, Member{ID: ids[2]}))
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, id := range append(ids, 9, 77) {
+			if got, ok := m.Current(id); ok {
+				t.Errorf("member %d was removed or never added, but is now %+v", id, got)
+			}
+		}
 	}
 }
 
@@ -219,8 +269,7 @@ func TestCheckChange(t *testing.T) {
 	remove := func(id uint64) TableChange { return change(OpRemove, Member{ID: id}) }
 	force := remove(2)
 	force.Force = true
-	silent := remove(3)
-	silent.Silent = true
+	replace := testTable().Replacement(testTable().Members[2], 7)
 	for _, x := range []struct {
 		name string
 		c    TableChange
@@ -233,8 +282,9 @@ func TestCheckChange(t *testing.T) {
 		{"remove the leader while another voter is unavailable", remove(1), []uint64{2}, errs.QuorumAtRisk},
 		{"remove an available voter while another one is not", remove(2), []uint64{2}, errs.QuorumAtRisk},
 		{"remove an unavailable voter while another one is unavailable, too", remove(3), nil, errs.QuorumAtRisk},
-		{"remove if silent", silent, []uint64{2}, nil},
-		{"remove if silent, but it responds", silent, []uint64{2, 3}, errs.MemberExists},
+		{"replace", replace, []uint64{2}, nil},
+		{"replace a member that responds", replace, []uint64{2, 3}, errs.MemberExists},
+		{"replace while another voter is unavailable", replace, nil, errs.QuorumAtRisk},
 		{"remove by force", force, nil, nil},
 		{"remove a learner, which the quorum never needs", remove(4), nil, nil},
 		{"remove an unknown member", remove(77), nil, ErrNoChange},
@@ -300,6 +350,9 @@ func TestTableIsBounded(t *testing.T) {
 	if _, err := add(m, 99, testURL(99)); !errors.Is(err, errs.BadRequest) {
 		t.Errorf("%d members and one more: %v", MaxMembers, err)
 	}
+	if _, err := m.Apply(m.Replacement(m.Members[0], 7)); err != nil {
+		t.Errorf("replace one of %d members: %v", MaxMembers, err)
+	}
 	// With 16 long URLs per member, the table reaches its limit earlier.
 	m = testTable()
 	id := uint64(10)
@@ -318,6 +371,7 @@ func TestTableIsBounded(t *testing.T) {
 	for _, longer := range []TableChange{
 		{Op: OpAdd, Member: Member{ID: id, PeerURLs: []string{testURL(id)}, ClientURL: long(id, 0), Learner: true}},
 		{Op: OpUpdate, Member: Member{ID: 1, ClientURL: long(1, 0)}},
+		{Op: OpRemove, Member: Member{ID: 1}, Successor: &Member{ID: id, PeerURLs: []string{long(1, 0)}}},
 	} {
 		full := *m
 		for r := uint64(1 << 60); jsonSize(t, &full) < maxTableBytes-100; r += 50 {
