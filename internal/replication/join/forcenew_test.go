@@ -6,26 +6,41 @@ import (
 
 	"go.uber.org/zap"
 
-	"pontoon/internal/base/membership"
-	"pontoon/internal/data/kv"
 	"pontoon/internal/replication/storage"
 )
 
-// A sole voter can force a new cluster only if it was rolled back. Doing so ends its recovery.
-func TestForceNewClusterFromSoleVoter(t *testing.T) {
-	dir, log := t.TempDir(), zap.NewNop()
-	d, err := storage.Open(dir, 1, 2, log)
-	if err != nil {
-		t.Fatal(err)
-	}
-	table := membership.New("x", []membership.ClusterEntry{{ID: 1, URL: "http://127.0.0.1:1"}}, nil)
-	if err := errors.Join(d.Bootstrap(1, table, kv.NewStore()), d.Recover(storage.UnknownTerm), d.Close()); err != nil {
-		t.Fatal(err)
-	}
-	if _, err := ForceNewCluster(t.Context(), dir, 1, false, log); err != nil {
-		t.Fatalf("during a recovery: %v", err)
-	}
-	if _, err := ForceNewCluster(t.Context(), dir, 1, false, log); !errors.Is(err, storage.ErrRefused) {
-		t.Errorf("after the recovery: %v, want ErrRefused", err)
+// A new cluster can be forced only if the voters that respond and have their data are not a majority.
+func TestForceNewClusterNeedsLostMajority(t *testing.T) {
+	for _, x := range []struct {
+		name            string
+		voters, running int // running does not include member 1
+		retired, want   bool
+	}{
+		{"the only member", 1, 0, false, false},
+		{"the only member has retired", 1, 0, true, true},
+		{"one of three", 3, 0, false, true},
+		{"two of three", 3, 1, false, false},
+		{"two of three, but this one has retired", 3, 1, true, true},
+		{"the other two can replace this one", 3, 2, true, false},
+	} {
+		t.Run(x.name, func(t *testing.T) {
+			c := newFakeCluster(t, x.voters)
+			for _, p := range c.servers[x.running:] {
+				p.Close()
+			}
+			if x.retired {
+				c.retire()
+			}
+			got, err := ForceNewCluster(t.Context(), c.cfg.DataDir, 0, false, zap.NewNop())
+			if (err == nil) != x.want || errors.Is(err, storage.ErrRefused) == x.want {
+				t.Fatal(err)
+			}
+			if !x.want {
+				return
+			}
+			if r, err := c.start(); err != nil || r.Meta.ClusterID != got.Table.ClusterID || len(r.Table().Members) != 1 {
+				t.Errorf("the next start: %+v, %v", r, err)
+			}
+		})
 	}
 }

@@ -8,9 +8,6 @@ import (
 	"net"
 	"net/http"
 	"net/http/httptest"
-	"os"
-	"path/filepath"
-	"reflect"
 	"slices"
 	"strings"
 	"testing"
@@ -205,8 +202,15 @@ func TestRemoved(t *testing.T) {
 	if err := removed(8); err != nil {
 		t.Errorf("in another cluster: %v", err)
 	}
+	if err := removed(7); errors.Is(err, ErrReplaced) {
+		t.Errorf("removed by an operator: %v", err)
+	}
+	members[0].Replaces = []uint64{4}
+	if err := removed(7); !errors.Is(err, ErrReplaced) {
+		t.Errorf("replaced: %v", err)
+	}
 	table = table.Continued(9)
-	if err := removed(7); err == nil || !strings.Contains(err.Error(), "without member 4") {
+	if err := removed(7); errors.Is(err, ErrReplaced) || !strings.Contains(fmt.Sprint(err), "without member 4") {
 		t.Errorf("in a former cluster: %v", err)
 	}
 	table = &membership.Table{ClusterID: 7, Members: table.Members}
@@ -215,47 +219,7 @@ func TestRemoved(t *testing.T) {
 	}
 }
 
-// Whichever peer responds first, a member that wants to recover uses the table in which it was
-// removed, or else the one with the fewest voters.
-func TestAskTable(t *testing.T) {
-	members := func(n uint64) (m []membership.Member) {
-		for id := range n {
-			m = append(m, membership.Member{ID: id + 1, PeerURLs: []string{peerURL(id + 1)}})
-		}
-		return m
-	}
-	old := &membership.Table{ClusterID: 7, Members: members(5)}
-	small := &membership.Table{ClusterID: 7, Members: members(2), Removed: []uint64{3, 4, 5}}
-	gone := &membership.Table{ClusterID: 7, Members: members(4)[1:], Removed: []uint64{1}}
-	for i, tt := range []struct {
-		tables []*membership.Table
-		want   *membership.Table
-	}{
-		{[]*membership.Table{old, small}, small},
-		{[]*membership.Table{small, old}, small},
-		{[]*membership.Table{small, gone, old}, gone},
-		{[]*membership.Table{gone, small}, gone},
-		{nil, nil},
-	} {
-		cfg := config.Config{ID: 1} // member 2 is down
-		cfg.Cluster = []membership.ClusterEntry{{ID: 1, URL: peerURL(1)}, {ID: 2, URL: "http://127.0.0.1:1"}}
-		for at, m := range tt.tables {
-			srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-				if err := json.NewEncoder(w).Encode(transport.ClusterInfo{Member: 2, Members: m}); err != nil {
-					t.Error(err)
-				}
-			}))
-			t.Cleanup(srv.Close)
-			cfg.Cluster = append(cfg.Cluster, membership.ClusterEntry{ID: uint64(at + 3), URL: srv.URL})
-		}
-		if got := AskTable(t.Context(), transport.PeerClient{}, cfg); !reflect.DeepEqual(got, tt.want) {
-			t.Errorf("%d: got %+v, want %+v", i, got, tt.want)
-		}
-	}
-}
-
-// The header of a snapshot, the incarnation file and the response to a joining member are either rejected, or safe to
-// use.
+// The header of a snapshot and the response to a joining member are either rejected, or safe to use.
 func FuzzSmallFiles(f *testing.F) {
 	encode := func(v any) []byte {
 		b, err := json.Marshal(v)
@@ -278,7 +242,6 @@ func FuzzSmallFiles(f *testing.F) {
 	} {
 		f.Add([]byte(s))
 	}
-	dir := f.TempDir()
 	f.Fuzz(func(t *testing.T, data []byte) {
 		if h, err := storage.DecodeHeader(data); err == nil {
 			if err := h.Members.Check(); err != nil || h.Index == 0 {
@@ -289,20 +252,6 @@ func FuzzSmallFiles(f *testing.F) {
 		if info, err := transport.DecodeInfo(bytes.NewReader(data)); err == nil {
 			useTable(info.Members)
 			_ = CheckJoin(info.Members, config.Default(), 7, "http://peer") // most tables do not contain it
-		}
-		d := &storage.Store{Dir: dir}
-		if err := os.WriteFile(filepath.Join(dir, "incarnation"), data, 0o600); err != nil {
-			t.Fatal(err)
-		}
-		first, err := d.NextIncarnation(0)
-		if err != nil {
-			if !errors.Is(err, storage.ErrRefused) || !strings.Contains(err.Error(), "write a number there") {
-				t.Fatalf("incarnation %q: %v", data, err)
-			}
-			return
-		}
-		if second, err := d.NextIncarnation(0); err != nil || second <= first || first == 0 {
-			t.Fatalf("incarnation %q: %d, then %d, %v", data, first, second, err)
 		}
 	})
 }

@@ -60,7 +60,7 @@ func TestReplace(t *testing.T) {
 					t.Errorf("members reject a request from removed member %v: %v", from, err)
 				}
 				c := req.Change()
-				if c.Op == membership.OpRemove && !c.Silent {
+				if c.Op == membership.OpRemove && c.Successor == nil {
 					t.Error("the request could remove a running member")
 				}
 				table = apply(table, c)
@@ -130,5 +130,28 @@ func TestCurrentIDsOfOtherURLs(t *testing.T) {
 	}
 	if moved, ok := matchesTable(cfg, table); moved || ok {
 		t.Errorf("the list matches the table: %v, %v", moved, ok)
+	}
+}
+
+// Without --replace, the peers in --cluster get only the IDs of their successors. These are independent of the URLs, so
+// that all members can still move together.
+func TestWithSuccessors(t *testing.T) {
+	table := &membership.Table{Removed: []uint64{1, 2, 3, 4}, Members: []membership.Member{
+		{ID: 5, PeerURLs: []string{peerURL(1)}, Replaces: []uint64{1, 4}},
+		{ID: 6, PeerURLs: []string{peerURL(2)}, Replaces: []uint64{2}},
+		{ID: 7, PeerURLs: []string{peerURL(3)}}, // added by an operator
+	}}
+	for _, moved := range []uint64{0, 10} {
+		entries := func(ids ...uint64) (all []membership.ClusterEntry) {
+			for i, id := range ids {
+				all = append(all, membership.ClusterEntry{ID: id, URL: peerURL(uint64(i+1) + moved)})
+			}
+			return all
+		}
+		cfg := &config.Config{ID: 2, Cluster: entries(1, 2, 3), Moved: moved > 0}
+		cfg.Rename(6)
+		if got, want := withSuccessors(cfg, table), entries(5, 6, 3); !slices.Equal(got, want) {
+			t.Errorf("got %v, want %v", got, want)
+		}
 	}
 }
