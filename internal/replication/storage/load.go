@@ -79,9 +79,6 @@ func (d *Store) Load() (*Loaded, error) {
 		return nil, fmt.Errorf("%w: sync log: %w", ErrDisk, err)
 	}
 	c, err := readLog(d.LogDir())
-	if errors.Is(err, errForeignLog) {
-		return nil, fmt.Errorf("%w: the log in %s cannot be used: %w", ErrRefused, d.LogDir(), err)
-	}
 	if err == nil {
 		err = d.mark.check(c)
 	}

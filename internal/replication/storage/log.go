@@ -182,8 +182,11 @@ func scanLog(dir string, visit func(*raftpb.Entry)) (*logContent, error) {
 	if !errors.Is(err, io.EOF) && !errors.Is(err, io.ErrUnexpectedEOF) {
 		return c, err
 	}
-	if c.segments < len(names) || len(names) == 0 {
+	if c.segments < len(names) {
 		return c, fmt.Errorf("only %d of its %d segments can be read", c.segments, len(names))
+	}
+	if c.head == nil {
+		return c, errors.New("it is empty")
 	}
 	c.incomplete = errors.Is(err, io.ErrUnexpectedEOF) || dec.LastOffset() > c.end
 	later, err := c.findLaterEntry()
@@ -192,9 +195,6 @@ func scanLog(dir string, visit func(*raftpb.Entry)) (*logContent, error) {
 	}
 	return c, err
 }
-
-// errForeignLog is returned for a log of another program or of a newer version of this one.
-var errForeignLog = errors.New("it was not written by this program or by a newer one")
 
 func (c *logContent) add(dec wal.Decoder, rec *walpb.Record) error {
 	afterHead := c.afterHead
@@ -212,7 +212,7 @@ func (c *logContent) add(dec wal.Decoder, rec *walpb.Record) error {
 		}
 		c.head, c.afterHead = rec.Data, true
 		if err := json.Unmarshal(c.head, &c.meta); err != nil || c.meta.Version != 1 {
-			return errForeignLog
+			return errors.New("its metadata is invalid") // the file "format" excludes other versions
 		}
 		c.writes = max(c.writes, c.meta.Writes)
 	case wal.EntryType:

@@ -311,16 +311,19 @@ func TestLogWithMissingEntriesIsRefused(t *testing.T) {
 	}
 }
 
-// A log of another program is refused.
-func TestLogWithoutMetadataIsRefused(t *testing.T) {
-	dir := t.TempDir()
-	d := openTestDir(t, dir)
-	must(t, d.createSmallFiles())
-	w, err := wal.Create(quietLog, filepath.Join(dir, "wal"), []byte("of another program"))
-	must(t, err)
-	must(t, w.Close())
-	if _, err := d.Load(); !errors.Is(err, ErrRefused) || !strings.Contains(err.Error(), "not written by this program") {
-		t.Fatalf("another program's log: %v", err)
+// Damage to the first records of a log, which say whose it is, is damage like any other.
+func TestDamagedStartOfLog(t *testing.T) {
+	w := writeLog(t, 3)
+	for name, damage := range map[string]func([]byte) []byte{
+		"the first record looks like metadata": func(b []byte) []byte { b[9] = byte(wal.MetadataType); return b },
+		"the log ends before its metadata":     func(b []byte) []byte { return b[:framesOf(b)[0].end] },
+	} {
+		dir := disktest.Copy(t, w.dir)
+		disktest.Rewrite(t, disktest.Segments(t, dir)[0], damage)
+		must(t, os.Remove(filepath.Join(dir, "synced")))
+		if _, err := w.reload(t, dir); !errors.Is(err, ErrDamaged) {
+			t.Errorf("%s: %v", name, err)
+		}
 	}
 }
 
