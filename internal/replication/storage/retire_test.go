@@ -8,6 +8,7 @@ import (
 	"strings"
 	"testing"
 
+	"pontoon/internal/data/kv"
 	"pontoon/internal/testing/disktest"
 )
 
@@ -115,6 +116,22 @@ func TestForceNewClusterAfterDataLoss(t *testing.T) {
 				t.Errorf("%s, after step %d: %+v, %v", name, i, got, err)
 			}
 			crashed.mustClose(t)
+		}
+	}
+}
+
+// A member has received a snapshot, but not installed it. Its log continues that snapshot only if it contains the
+// snapshot's last entry.
+func TestSalvageAfterReceivedSnapshot(t *testing.T) {
+	for term, want := range map[uint64]uint64{4: 20, 3: 15, 5: 15} { // the entries have term 4
+		d := openTestDir(t, writeRetired(t))
+		state := kv.NewStore()
+		state.SetApplied(15)
+		must(t, second(d.WriteSnapshot(SnapshotHeader{Index: 15, Term: term, Members: threeMembers()}, state)))
+		r, err := d.Salvage()
+		must(t, err)
+		if r.Snap.Index != 15 || r.Last() != want {
+			t.Errorf("snapshot %d of term %d is followed by entries up to %d, want %d", r.Snap.Index, term, r.Last(), want)
 		}
 	}
 }

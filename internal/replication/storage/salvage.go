@@ -62,10 +62,13 @@ func (d *Store) salvage(read func(*Store, uint64) (SnapshotHeader, *kv.State, er
 
 // salvageLog adds the readable part of the log to r, and returns why that is not all of it.
 func (d *Store) salvageLog(r *Loaded) error {
+	continues := true // the log starts after the snapshot, or contains its last entry
 	c, err := scanLog(d.LogDir(), func(e *raftpb.Entry) {
 		if index := e.GetIndex(); index <= r.Last()+1 { // e replaces the entries from its index on
 			r.Entries = r.Entries[:max(index, r.Snap.Index+1)-r.Snap.Index-1]
-			if index > r.Snap.Index && e.GetTerm() >= r.LastTerm() {
+			if index <= r.Snap.Index {
+				continues = index == r.Snap.Index && e.GetTerm() == r.Snap.Term
+			} else if continues {
 				r.Entries = append(r.Entries, e)
 			}
 		}
