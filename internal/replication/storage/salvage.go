@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"math"
-	"slices"
 
 	"go.etcd.io/raft/v3/raftpb"
 	"go.uber.org/zap"
@@ -19,6 +18,9 @@ import (
 // its predecessor. It changes nothing. The result may lack acknowledged writes, so a member must not start from it.
 func (d *Store) Salvage() (*Loaded, error) {
 	r, incomplete := d.salvage((*Store).ReadSnapshot)
+	if isEnvironmentError(incomplete) { // the files may be intact, and must not be skipped
+		return nil, damaged("%w", incomplete)
+	}
 	if owner := ReadOwner(d.Dir).MemberID; owner != d.id || owner == 0 {
 		return nil, fmt.Errorf("%w: nothing in %s shows that it belongs to member %d; check --id", ErrRefused, d.Dir, d.id)
 	}
@@ -49,12 +51,15 @@ func (d *Store) SalvageTable() *membership.Table {
 func (d *Store) salvage(read func(*Store, uint64) (SnapshotHeader, *kv.State, error)) (r *Loaded, incomplete error) {
 	for _, dir := range []string{d.Dir, d.oldDir()} {
 		from := &Store{Dir: dir, log: d.log}
-		files, _ := from.Snapshots() // a directory that cannot be read has no usable snapshot
-		for _, index := range slices.Backward(files) {
-			if h, state, err := read(from, index); err == nil {
-				r = &Loaded{Snap: h, State: state}
+		files, err := from.Snapshots()
+		for i := len(files) - 1; i >= 0 && !isEnvironmentError(err); i-- {
+			r = &Loaded{}
+			if r.Snap, r.State, err = read(from, files[i]); err == nil {
 				return r, from.salvageLog(r)
 			}
+		}
+		if isEnvironmentError(err) {
+			return nil, err
 		}
 	}
 	return nil, nil
