@@ -34,6 +34,7 @@ type promise struct {
 	Member   uint64            `json:"member"`           // the lowest ID that may be loaded
 	Retiring bool              `json:"retiring"`         // Load may return ErrRetired
 	Salvage  uint64            `json:"salvage"`          // Salvage must return the log up to this entry
+	Deleting bool              `json:"deleting"`         // the old files are either complete or gone
 	Removed  string            `json:"removed"`          // "", "may" or "is"
 	Hash     map[uint64]uint64 `json:"hash,omitempty"`   // of the data in each snapshot: index → hash
 	Served   bool              `json:"served,omitempty"` // the data directory is complete
@@ -237,6 +238,7 @@ func TestCrashLife(t *testing.T) {
 	l.state = ahead
 	l.promise(func(p *promise) { p.Term, p.Commit = 12, 60 })
 	l.save(12, 0, 60, crashEntry(61, 12))
+	l.promise(func(p *promise) { p.Deleting = true })
 	l.must(l.d.DeleteOldFiles())
 	l.save(12, 0, 61, crashEntry(62, 12))
 	l.promise(func(p *promise) { p.Removed = "may" })
@@ -267,6 +269,9 @@ func (p *promise) broken(t *testing.T, dir string) (broken string) {
 			return "the directory contains no member"
 		}
 		return ""
+	}
+	if left, _ := os.ReadDir(d.oldDir()); p.Deleting && exists(d.oldDir()) && len(left) != 4 {
+		return fmt.Sprintf("Succeed would prefer the incomplete old files %v to newer ones", left)
 	}
 	if p.Salvage > 0 {
 		if r, err := d.Salvage(); err != nil || r.Last() != p.Salvage || r.Meta.MemberID != 1 {

@@ -105,5 +105,13 @@ func (d *Store) DeleteOldFiles() error {
 		return err
 	}
 	defer done()
-	return os.RemoveAll(d.oldDir())
+	if !exists(d.oldDir()) {
+		return nil
+	}
+	// A crash must not leave a part of "old", which moveOldFiles would keep instead of newer files.
+	deleted := d.oldDir() + ".deleted"
+	if err := errors.Join(os.Rename(d.oldDir(), deleted), syncDir(d.Dir)); err != nil {
+		return err
+	}
+	return os.RemoveAll(deleted)
 }

@@ -202,7 +202,7 @@ func (d *Store) clean() error {
 	}
 	for _, pattern := range []string{
 		"snap/*.tmp", "snap/tmp*", "alone.tmp", "wal.new", "wal.new.tmp", "wal.old",
-		"starts.tmp", "number.tmp", "removed.tmp", "synced.tmp", "retired.tmp",
+		"starts.tmp", "number.tmp", "removed.tmp", "synced.tmp", "retired.tmp", "old.deleted",
 		"wal/*.tmp", // the wal would reuse such a file without truncating it
 	} {
 		names, err := fs.Glob(os.DirFS(d.Dir), pattern)
