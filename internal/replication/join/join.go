@@ -188,11 +188,7 @@ func (n *Joiner) queryMembers(ctx context.Context) (*membership.Table, map[uint6
 // join joins the existing cluster whose table the member at url has returned, and returns the table
 // after that.
 func (n *Joiner) join(ctx context.Context, url string, table *membership.Table) (_ *membership.Table, err error) {
-	check := n.checkDuplicate
-	if n.Retired != nil {
-		check = n.checkSuccession
-	}
-	if err := check(ctx, table); err != nil {
+	if err := n.checkDuplicate(ctx, table); err != nil {
 		return nil, err
 	}
 	if n.Cfg.Replace || n.Retired != nil {
@@ -214,10 +210,10 @@ func (n *Joiner) join(ctx context.Context, url string, table *membership.Table) 
 }
 
 // checkDuplicate returns an error if another process is running as this member. Otherwise, the operator would be
-// advised to replace that one.
+// advised to replace that one. For a retired member, checkSuccession does this.
 func (n *Joiner) checkDuplicate(ctx context.Context, table *membership.Table) error {
 	self, _ := table.Get(n.Cfg.ID)
-	if self.InstanceID == 0 || self.InstanceID == n.Number {
+	if n.Retired != nil || self.InstanceID == 0 || self.InstanceID == n.Number {
 		return nil
 	}
 	elsewhere := !slices.Contains(self.PeerURLs, n.Cfg.PeerURL())

@@ -345,6 +345,16 @@ func TestRemovedMemberDoesNotRejoin(t *testing.T) {
 	}
 }
 
+// A peer with an outdated table does not let a removed member take the place of one that an operator has added since.
+func TestRemovedMemberWithOutdatedPeers(t *testing.T) {
+	c := newFakeCluster(t, 3)
+	c.retire()
+	c.set(func() { c.mu.outdated = c.mu.table })
+	c.apply(membership.OpRemove, membership.Member{ID: 1})
+	c.apply(membership.OpAdd, membership.Member{PeerURLs: []string{c.cfg.PeerURL()}, Learner: true})
+	c.fails(refusal, "--replace and an empty --data-dir")
+}
+
 // useCertificate gives the member a certificate that names id, as a restart with new files does.
 func (c *fakeCluster) useCertificate(id uint64) {
 	c.t.Helper()

@@ -126,6 +126,11 @@ func (n *Joiner) checkSuccession(ctx context.Context, table *membership.Table) e
 func (n *Joiner) replace(ctx context.Context, url string, table *membership.Table) (_ *membership.Table, err error) {
 	own := n.Cfg.PeerURL()
 	for {
+		if n.Retired != nil { // in each round, because the first table may be outdated
+			if err := n.checkSuccession(ctx, table); err != nil {
+				return nil, err
+			}
+		}
 		var c membership.TableChange
 		owner, taken := table.Get(table.IDByURL(own))
 		retired := n.Retired != nil && owner.ID == n.Retired.MemberID
