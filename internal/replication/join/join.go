@@ -280,7 +280,7 @@ func CheckJoin(m *membership.Table, cfg config.Config, number uint64, peer strin
 			storage.ErrRefused, cfg.ID, url, owner, startAsOwner)
 	case m.IsRemoved(cfg.ID):
 		return fmt.Errorf("%w: member %d was removed from the cluster, and IDs are never reused; "+
-			"to join as a new member, start it with --replace",
+			"to join as a new member, start it with --replace and an empty --data-dir",
 			storage.ErrRefused, cfg.ID)
 	case cfg.Replace && ok && owner == 0:
 		return fmt.Errorf("the cluster of %s does not contain %s; to add it: %s; if you expected another cluster, fix --cluster",

@@ -355,6 +355,27 @@ func TestRemovedMemberWithOutdatedPeers(t *testing.T) {
 	c.fails(refusal, "--replace and an empty --data-dir")
 }
 
+// A successor that has no snapshot yet keeps the ID in its files, even with --replace. If it was replaced in turn, these
+// files are an old copy, and it retires.
+func TestSuccessorWithoutSnapshot(t *testing.T) {
+	for _, replace := range []bool{false, true} {
+		c := newFakeCluster(t, 3)
+		c.cfg.Replace = replace
+		c.retire()
+		c.startsAs(4)
+		image := disktest.Copy(t, c.cfg.DataDir)
+		c.retire()
+		c.startsAs(5)
+		c.cfg.DataDir = image
+		if _, err := c.start(); !errors.Is(err, storage.ErrRetired) || errors.Is(err, storage.ErrRefused) {
+			t.Fatalf("a copy of member 4: %v", err)
+		}
+		c.startsAs(6)
+		c.apply(membership.OpRemove, membership.Member{ID: 6})
+		c.fails(refusal, "was removed", "--replace and an empty --data-dir")
+	}
+}
+
 // useCertificate gives the member a certificate that names id, as a restart with new files does.
 func (c *fakeCluster) useCertificate(id uint64) {
 	c.t.Helper()

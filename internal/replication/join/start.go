@@ -54,7 +54,7 @@ func (m *Starter) Start(ctx context.Context) (*storage.Loaded, *membership.Table
 		// The last change may be committed even if this log does not contain the commit index yet.
 		err = m.checkCluster(ctx, table, r.TableAt(math.MaxUint64))
 	case table == nil: // the member has joined, but was stopped before it received its first snapshot
-		table, err = m.enter(ctx, m.newJoiner(r.Meta.Number))
+		table, err = m.resume(ctx, r.Meta)
 	}
 	if err == nil && table.ClusterID != r.Meta.ClusterID {
 		err = fmt.Errorf("%w: %s belongs to cluster %016x, but --cluster describes cluster %016x; "+
@@ -85,6 +85,21 @@ func (m *Starter) load(ctx context.Context) (r *storage.Loaded, table *membershi
 	}
 	r, err = m.Disk.Load()
 	return r, table, err
+}
+
+// resume returns the member table for a member that has joined, but has no snapshot. Its files are for its present ID, so
+// it gets another one only by retiring.
+func (m *Starter) resume(ctx context.Context, meta storage.Metadata) (*membership.Table, error) {
+	n := m.newJoiner(meta.Number)
+	n.Cfg.Replace = false
+	table, err := m.enter(ctx, n)
+	if errors.Is(err, storage.ErrRefused) {
+		known := &membership.Table{ClusterID: meta.ClusterID, Members: n.Known}
+		if why := CheckRemoved(ctx, m.Call, n.Cfg, known); errors.Is(why, ErrReplaced) {
+			return nil, m.Disk.Retire(why)
+		}
+	}
+	return table, err
 }
 
 // newJoiner returns a joiner for a data directory with this instance ID.
