@@ -149,7 +149,7 @@ func (n *Joiner) queryMembers(ctx context.Context) (*membership.Table, map[uint6
 				refused = err
 			}
 			clusters[a.Info.Members.ClusterID] = err.Error()
-		case !errors.Is(a.Err, transport.ErrNoData):
+		case !errors.Is(a.Err, transport.ErrNoData) || n.Retired != nil:
 			missing[a.URL] = a.Err
 		case !n.MayBootstrap:
 			missing[a.URL] = fmt.Errorf("%s is also waiting for a cluster; "+
@@ -270,6 +270,9 @@ func (n *Joiner) changeTable(
 func CheckJoin(m *membership.Table, cfg config.Config, number uint64, peer string) error {
 	if err := CheckLevel(cfg.Level, m); err != nil {
 		return err
+	}
+	if now, ok := m.Current(cfg.ID); ok && now.InstanceID != number {
+		cfg.Rename(now.ID) // --id stays the same when a member is replaced, but the advice needs the current ID
 	}
 	self, ok := m.Get(cfg.ID)
 	owner, url := m.IDByURL(cfg.PeerURL()), cfg.Schemes([]string{cfg.PeerURL()})[0]

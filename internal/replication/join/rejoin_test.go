@@ -322,7 +322,7 @@ func TestRejoinWaitsForMajority(t *testing.T) {
 			return transport.ClusterInfo{Member: uint64(i + 2), Number: 7, Cluster: describeCluster(&c.cfg)}
 		})
 	}
-	c.fails("waiting for a majority", "pontoon recover")
+	c.fails("waiting for a majority", "pontoon recover", "no data yet")
 }
 
 // A member does not rejoin after an operator has removed it or its successor. The advice in the error works.
@@ -373,6 +373,19 @@ func TestSuccessorWithoutSnapshot(t *testing.T) {
 		c.startsAs(6)
 		c.apply(membership.OpRemove, membership.Member{ID: 6})
 		c.fails(refusal, "was removed", "--replace and an empty --data-dir")
+	}
+}
+
+// An empty data directory may only be an unmounted disk, also after the member was replaced.
+func TestEmptyDirectoryAfterReplacement(t *testing.T) {
+	c := newFakeCluster(t, 3)
+	c.retire()
+	c.startsAs(4)
+	c.cfg.DataDir = t.TempDir()
+	c.fails(refusal, "member 4 already exists", "the disk is mounted", "members remove 4")
+	c.cfg.Replace = true
+	if r, err := c.start(); err != nil || r.Meta.MemberID != 5 {
+		t.Error(r, err)
 	}
 }
 
