@@ -92,9 +92,9 @@ func checkUnavailable(ctx context.Context, call transport.PeerClient, table *mem
 	return nil
 }
 
-// liveVoters returns the IDs of the voters other than id that respond.
+// liveVoters returns the IDs of the voters other than id that respond. Each is a voter according to its own
+// table, because it may have replaced one in m.
 func liveVoters(ctx context.Context, call transport.PeerClient, m *membership.Table, id uint64) (ids []uint64) {
-	voters := m.Voters()
 	var urls []string
 	for _, x := range m.Members {
 		if x.ID != id && !x.Learner {
@@ -102,7 +102,7 @@ func liveVoters(ctx context.Context, call transport.PeerClient, m *membership.Ta
 		}
 	}
 	for a := range call.QueryAll(ctx, urls) {
-		if a.Err == nil && a.Info.Members.ClusterID == m.ClusterID && slices.Contains(voters, a.Info.Member) {
+		if a.Err == nil && a.Info.Members.ClusterID == m.ClusterID && slices.Contains(a.Info.Members.Voters(), a.Info.Member) {
 			ids = append(ids, a.Info.Member)
 		}
 	}

@@ -6,6 +6,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"pontoon/internal/base/membership"
 	"pontoon/internal/replication/storage"
 )
 
@@ -42,5 +43,22 @@ func TestForceNewClusterNeedsLostMajority(t *testing.T) {
 				t.Errorf("the next start: %+v, %v", r, err)
 			}
 		})
+	}
+}
+
+// The table of a retired member may be so old that the other voters have new IDs. They are still a majority.
+func TestForceNewClusterCountsSuccessors(t *testing.T) {
+	c := newFakeCluster(t, 3)
+	c.retire()
+	old, _ := c.table().Get(2)
+	c.set(func() { must(t, c.applyLocked(c.mu.table.Replacement(old, 7))) })
+	force := func() error {
+		_, err := ForceNewCluster(t.Context(), c.cfg.DataDir, 0, true, zap.NewNop())
+		return err
+	}
+	must(t, force()) // the successor does not vote yet
+	c.apply(membership.OpPromote, membership.Member{ID: 4})
+	if err := force(); !errors.Is(err, storage.ErrRefused) {
+		t.Error(err)
 	}
 }
