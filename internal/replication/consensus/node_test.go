@@ -2,7 +2,6 @@ package consensus
 
 import (
 	"encoding/json"
-	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -24,6 +23,7 @@ import (
 	"pontoon/internal/replication/consistency"
 	"pontoon/internal/replication/messages"
 	"pontoon/internal/replication/proposal"
+	"pontoon/internal/replication/recovery"
 	"pontoon/internal/replication/storage"
 )
 
@@ -31,35 +31,28 @@ import (
 // immediately.
 type testNode struct {
 	*Raft
-	now       time.Time                 // zero means the real time
-	sent      []*raftpb.Message         // messages to peers
-	progress  func() *messages.Progress // what peers respond to Query; if nil, they do not respond
-	connected bool                      // whether there are connections to the peers
-	replaced  []uint64                  // peers whose connections were replaced
+	now       time.Time         // zero means the real time
+	sent      []*raftpb.Message // messages to peers
+	connected bool              // whether there are connections to the peers
+	replaced  []uint64          // peers whose connections were replaced
 }
 
 func (n *testNode) Connected(uint64) bool     { return n.connected }
 func (n *testNode) Reconnect(id uint64)       { n.replaced = append(n.replaced, id) }
 func (n *testNode) Send(ms []*raftpb.Message) { n.sent = append(n.sent, ms...) }
-func (n *testNode) Query(uint64, messages.Start) {
-	if n.progress != nil {
-		p := n.progress()
-		n.Tasks.Add(func() { n.HandleProgress(p) })
-	}
-}
 
 func testURL(id uint64) string { return "http://127.0.0.1:" + string(rune('0'+id)) }
 
-// newTestNode starts the member with one entry in its log. All peers have responded to its query, except silent ones.
-func newTestNode(t testing.TB, silent ...uint64) *testNode {
+// newTestNode starts the member with one entry in its log.
+func newTestNode(t testing.TB) *testNode {
 	t.Helper()
-	n := restoreTestNode(t, func(*storage.Loaded) {}, silent...)
+	n := restoreTestNode(t, func(*storage.Loaded) {})
 	n.settle(t)
 	return n
 }
 
 // restoreTestNode starts the member with other data on its disk.
-func restoreTestNode(t testing.TB, change func(*storage.Loaded), silent ...uint64) *testNode {
+func restoreTestNode(t testing.TB, change func(*storage.Loaded)) *testNode {
 	t.Helper()
 	peers := []membership.ClusterEntry{{ID: 1, URL: testURL(1)}, {ID: 2, URL: testURL(2)}, {ID: 3, URL: testURL(3)}}
 	m := membership.New("x", peers, nil)
@@ -71,13 +64,13 @@ func restoreTestNode(t testing.TB, change func(*storage.Loaded), silent ...uint6
 		}
 		return n.now
 	}
-	o := Options{Config: config.Default(), Incarnation: 1, Peers: n, Proposals: proposal.NewQueue(1, 1, 1<<30, tasks.Wake),
+	o := Options{Config: config.Default(), Peers: n, Proposals: proposal.NewQueue(1, 1, 1<<30, tasks.Wake),
 		Reads: NewReadQueue(), Tasks: tasks, RequestSnapshot: func() {}, Logger: log,
 		Limited: logging.RateLimited(log), Metrics: metrics.New(prometheus.NewRegistry()), Now: now,
 		Applied: &wait.Index{}, Clock: &atomic.Pointer[leaseclock.Reading]{},
 		Report: &atomic.Pointer[consistency.Report]{}, Consistency: &wait.Value[consistency.Status]{}}
 	o.Proposals.Clock = now
-	disk := &storage.Loaded{Meta: storage.Metadata{Version: 1, ClusterID: m.ClusterID, MemberID: 1},
+	disk := &storage.Loaded{Meta: storage.Metadata{Version: 1, Owner: storage.Owner{ClusterID: m.ClusterID, MemberID: 1}},
 		Hard: &raftpb.HardState{Term: new(uint64(1)), Vote: new(uint64(0)), Commit: new(uint64(1))},
 		Snap: storage.SnapshotHeader{Index: 1, Term: 1, Members: m}, State: kv.NewState()}
 	change(disk)
@@ -87,11 +80,6 @@ func restoreTestNode(t testing.TB, change func(*storage.Loaded), silent ...uint6
 	}
 	n.Raft = r
 	n.Begin()
-	for _, id := range m.Voters() {
-		if !slices.Contains(silent, id) {
-			n.HandleProgress(&messages.Progress{Member: id, Members: m})
-		}
-	}
 	return n
 }
 
@@ -184,7 +172,6 @@ func (n *testNode) lead(t testing.TB) {
 			return
 		case raft.StateCandidate:
 			typ, term = raftpb.MsgVoteResp, st.GetTerm()
-			n.HandleProgress(&messages.Progress{Member: 2, Members: n.table()}) // otherwise the vote waits for it
 		case raft.StateFollower:
 			continue
 		}
@@ -213,12 +200,12 @@ func change(op membership.Op, m membership.Member) membership.TableChange {
 	return membership.TableChange{Version: membership.ChangeVersion, Op: op, Member: m}
 }
 
-// peerTypes are the types of messages that members exchange.
+// peerTypes are the types of messages that raft receives from other members. A hello is only for recovery.Gate.
 var peerTypes = func() map[raftpb.MessageType]bool {
 	types := map[raftpb.MessageType]bool{}
 	for typ := range raftpb.MessageType(30) {
 		err := messages.Check(&raftpb.Message{Type: typ.Enum()}, 1, 1)
-		if !strings.HasPrefix(err.Error(), "message of type") {
+		if !strings.HasPrefix(err.Error(), "message of type") && typ != recovery.Hello {
 			types[typ] = true
 		}
 	}

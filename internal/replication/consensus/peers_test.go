@@ -153,3 +153,18 @@ func TestSplitCommitted(t *testing.T) {
 		}
 	}
 }
+
+// A replacement is one log entry, but two changes for raft. A second copy of that entry changes nothing.
+func TestApplyReplacement(t *testing.T) {
+	n := newTestNode(t)
+	n.take(t, message(raftpb.MsgHeartbeat, 2, 1))
+	cc, err := membership.EncodeChange(n.table().Replacement(n.table().Members[1], 7))
+	must(t, err)
+	for _, want := range []error{nil, membership.ErrNoChange} {
+		res := n.ApplyChange(&raftpb.Entry{Type: raftpb.EntryConfChangeV2.Enum(), Data: marshal(t, cc)})
+		got := n.node.Status().Config.String()
+		if res.Err != want || got != "voters=(1 3) learners=(4)" || n.Peer(2).LastContact >= 0 {
+			t.Errorf("%v, want %v; raft has %s, and member 2 is %+v", res.Err, want, got, n.Peer(2))
+		}
+	}
+}

@@ -14,7 +14,7 @@ import (
 
 	"pontoon/internal/base/membership"
 	"pontoon/internal/data/kv"
-	"pontoon/internal/replication/messages"
+	"pontoon/internal/replication/recovery"
 )
 
 // Check rejects these messages, and does not change them.
@@ -144,6 +144,7 @@ func TestRejectedMessages(t *testing.T) {
 			bad[fmt.Sprintf("%v without a term", typ)] = message(typ, 2, 0)
 		}
 	}
+	must(t, n.Check(message(recovery.Hello, 2, 0), n.header)) // it is only invalid with a term
 	for size := range 20 {
 		for typ := range peerTypes {
 			heartbeat := typ == raftpb.MsgHeartbeat || typ == raftpb.MsgHeartbeatResp
@@ -277,15 +278,6 @@ func TestMessagesThatNeedState(t *testing.T) {
 			n.receive(beat(2, 2, 1<<64-1))
 			n.receive(beat(3, 7, 6)) // from a later leader
 			checkCommit(t, n, 1)
-		},
-		"a heartbeat, before the leader has reported whether this member was rolled back": func(t *testing.T, _ *testNode) {
-			n := newTestNode(t, 2)
-			follow(t, n)
-			n.receive(beat(2, 2, 4))
-			checkCommit(t, n, 1)
-			n.HandleProgress(&messages.Progress{Member: 2, Members: n.table()})
-			n.receive(beat(2, 2, 4))
-			checkCommit(t, n, 4)
 		},
 		"an append differs from the committed entries": func(t *testing.T, n *testNode) {
 			follow(t, n)
