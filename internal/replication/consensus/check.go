@@ -15,8 +15,8 @@ import (
 	"pontoon/internal/replication/storage"
 )
 
-// maxClockError is how far the clock of a member may be ahead. Incarnations are based on it
-// (storage.Store.NextIncarnation), and after one near the maximum, all later batches of that member would count as old.
+// maxClockError is how far the clock of a member may be ahead. Incarnations are based on the clock
+// (recovery.History.Restart), and after one near the maximum, all later batches of that member would count as old.
 const maxClockError = 100 * 365 * 24 * time.Hour
 
 var batches = sync.Pool{New: func() any { return new(kv.Batch) }}

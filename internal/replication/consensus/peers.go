@@ -44,17 +44,12 @@ func (t *tracker) newTerm() {
 	clear(t.answered)
 }
 
-// seen records a message from a member.
+// seen records a message from a member. Other senders are ignored, so that they cannot make lastSeen grow. Hellos do not
+// get here, so a leader does not count a member as alive before both have passed the check for a rollback.
 func (t *tracker) seen(id uint64) {
 	if _, known := t.lastSeen[id]; known || t.Status.Members.Load().Index(id) >= 0 {
 		t.lastSeen[id] = t.ticks
 	}
-}
-
-// seenSince reports whether a member has sent a message since a tick.
-func (t *tracker) seenSince(id, tick uint64) bool {
-	at, ok := t.lastSeen[id]
-	return ok && at >= tick
 }
 
 func (t *tracker) forget(id uint64) {
@@ -68,7 +63,7 @@ func (t *tracker) alive(id uint64) bool {
 	if id == t.Config.ID {
 		return true
 	}
-	if t.leaderIsSettled() && !t.seenSince(id, t.ticks-uint64(2*t.Config.ElectionTicks)) {
+	if at, ok := t.lastSeen[id]; t.leaderIsSettled() && (!ok || t.ticks-at > uint64(2*t.Config.ElectionTicks)) {
 		return false
 	}
 	return t.Peers.Connected(id)

@@ -29,7 +29,8 @@ func (r *Raft) SnapshotSaved(s *raftpb.Snapshot, bytes int64) {
 	r.trimLog()
 }
 
-// SnapshotInstalled is called when a snapshot from a leader has replaced the log on disk.
+// SnapshotInstalled is called when a snapshot from a leader has replaced the log on disk. Raft has taken its
+// configuration from the message, and CheckSnapshot has ensured that this equals members.
 func (r *Raft) SnapshotInstalled(s *raftpb.Snapshot, members *membership.Table) error {
 	if err := r.memLog.ApplySnapshot(s); err != nil && !errors.Is(err, raft.ErrSnapOutOfDate) {
 		return fmt.Errorf("install snapshot: %w", err)

@@ -49,7 +49,11 @@ func (u *unsaved) isDuplicate(m *raftpb.Message, tick uint64) bool {
 // Saved. Early ones may be sent while the disk is working.
 //
 // Appends are early, so a leader writes to its disk in parallel with its followers (the thesis, 10.2.1). This is safe
-// because raft counts the leader's own copy of an entry toward a majority only in Advance, after the save.
+// because raft counts the leader's own copy of an entry toward a majority only in Advance, after the save. The same
+// holds for a candidate's own vote, so its requests are early, too.
+//
+// Detecting a rollback also depends on this split: a late message is sent after its write, so the position that
+// recovery.Gate attaches to it includes that write.
 func (r *Raft) splitByDurability(ms []*raftpb.Message) (early, late []*raftpb.Message) {
 	for _, m := range ms {
 		switch m.GetType() {
@@ -68,7 +72,7 @@ func (r *Raft) splitByDurability(ms []*raftpb.Message) (early, late []*raftpb.Me
 	return early, late
 }
 
-// Step gives raft a message from a peer that has passed Check. The rules here need raft's own state.
+// Step gives raft a message from a peer that has passed Check and recovery.Gate. The rules here need raft's own state.
 func (r *Raft) Step(m *raftpb.Message) {
 	r.seen(m.GetFrom())
 	if r.accept(m) {
@@ -136,7 +140,7 @@ func (r *Raft) acceptReadIndex(m *raftpb.Message) bool {
 // request arrived, which could have committed newer writes. Its election would have needed the vote of this member or of
 // id, also if the voters are changing: one voter changes at a time, so majorities before and after it overlap. This
 // member leads, so it has not voted in a later term. Nor has id, if it accepts the response: raft ignores responses from
-// earlier terms than its own.
+// earlier terms than its own. Like a round of heartbeats, this assumes that neither member has forgotten a vote.
 func (r *Raft) isMajorityWith(id uint64) bool {
 	voters := r.Status.Members.Load().Voters()
 	return len(voters) <= 3 && id != r.Config.ID && slices.Contains(voters, id)
@@ -153,8 +157,9 @@ func (r *Raft) acceptTimeoutNow(m *raftpb.Message) bool {
 }
 
 // acceptAppend rejects a log that differs from what is committed here: raft would assume that they are equal, and
-// acknowledge it to the leader. It is enough to compare the last entry that both logs have, because two logs that share
-// an entry share all entries before it.
+// acknowledge it to the leader. Every leader has all committed entries, so this happens only after a rollback that none
+// of the leader's voters could detect. It is enough to compare the last entry that both logs have, because two logs that
+// share an entry share all entries before it.
 func (r *Raft) acceptAppend(m *raftpb.Message) bool {
 	index, term, committed := m.GetIndex(), m.GetLogTerm(), r.Status.Committed.Load()
 	if last := min(committed, index+uint64(len(m.GetEntries()))); last > index {
