@@ -154,6 +154,7 @@ func (n *Joiner) queryMembers(ctx context.Context) (*membership.Table, map[uint6
 		case !n.MayBootstrap:
 			missing[a.URL] = fmt.Errorf("%s is also waiting for a cluster; "+
 				"start the first members of a new cluster without --join", a.URL)
+		case !slices.Contains(n.Cfg.OtherURLs(), a.URL): // it is only in Known, so it is not part of a new cluster
 		case a.Info.Cluster != describeCluster(&n.Cfg):
 			missing[a.URL] = fmt.Errorf("%s is member %d of the cluster %s, but the cluster here is %s; "+
 				"use the same --cluster, --cluster-token and --initial-data for all members",

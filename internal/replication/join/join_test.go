@@ -134,6 +134,16 @@ func TestWrongID(t *testing.T) {
 	}
 }
 
+// A member without data that is known only from a leftover snapshot does not count toward a new cluster.
+func TestKnownMemberWithoutData(t *testing.T) {
+	cfg := config.Config{ID: 1, Cluster: []membership.ClusterEntry{{ID: 1, URL: peerURL(1)}}}
+	url := newPeer(t, func() any { return transport.ClusterInfo{Member: 2, Number: 8, Cluster: describeCluster(&cfg)} })
+	n := &Joiner{Cfg: cfg, Number: 7, MayBootstrap: true, Known: []membership.Member{{ID: 2, PeerURLs: []string{url}}}}
+	if _, numbers, err := n.queryMembers(t.Context()); err != nil || len(numbers) != 1 {
+		t.Error(numbers, err)
+	}
+}
+
 // newPeer returns the URL of a peer that responds with the result of info.
 func newPeer(t *testing.T, info func() any) (url string) {
 	srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
