@@ -98,8 +98,8 @@ func (n *Joiner) refuse(why string) error {
 		storage.ErrRefused, n.Retired.MemberID, n.Retired.Reason, why)
 }
 
-// checkSuccession returns an error unless a retired member may take the place that it had in table.
-func (n *Joiner) checkSuccession(ctx context.Context, table *membership.Table) error {
+// CheckRejoin returns an error unless a retired member may take the place that it had in table. It does no I/O.
+func (n *Joiner) CheckRejoin(table *membership.Table) error {
 	id, own := n.Retired.MemberID, n.Cfg.PeerURL()
 	current, ok := table.Current(id)
 	switch {
@@ -113,10 +113,18 @@ func (n *Joiner) checkSuccession(ctx context.Context, table *membership.Table) e
 	case !table.MajorityWithout(current.ID):
 		return n.refuse(fmt.Sprintf("that requires 3 voters, but the cluster has %d; %s", len(table.Voters()), recoverHint))
 	}
+	return nil
+}
+
+// checkSuccession is like CheckRejoin, but also returns an error if another process is running at this member's URL.
+func (n *Joiner) checkSuccession(ctx context.Context, table *membership.Table) error {
+	if err := n.CheckRejoin(table); err != nil {
+		return err
+	}
 	// This process does not respond to queries while it waits.
-	if info, err := n.Call.Query(ctx, own); err == nil {
+	if info, err := n.Call.Query(ctx, n.Cfg.PeerURL()); err == nil {
 		return n.refuse(fmt.Sprintf("member %d is running at %s, so %s is an outdated copy; do not start it",
-			info.Member, own, n.Cfg.DataDir))
+			info.Member, n.Cfg.PeerURL(), n.Cfg.DataDir))
 	}
 	return nil
 }
@@ -124,32 +132,38 @@ func (n *Joiner) checkSuccession(ctx context.Context, table *membership.Table) e
 // replace gives this member a new ID at its URL, and returns the table after that. If there is nothing to replace, it
 // returns table. If the response is lost, the next call finds the new member by its instance ID.
 func (n *Joiner) replace(ctx context.Context, url string, table *membership.Table) (_ *membership.Table, err error) {
-	own := n.Cfg.PeerURL()
 	for {
 		if n.Retired != nil { // in each round, because the first table may be outdated
 			if err := n.checkSuccession(ctx, table); err != nil {
 				return nil, err
 			}
 		}
-		var c membership.TableChange
-		owner, taken := table.Get(table.IDByURL(own))
-		retired := n.Retired != nil && owner.ID == n.Retired.MemberID
-		switch {
-		case taken && !retired && (owner.InstanceID == 0 || owner.InstanceID == n.Number):
-			n.rename(owner)
-			return table, nil
-		case taken:
-			c = table.Replacement(owner, n.Number)
-		case n.Retired == nil && table.IsRemoved(n.Cfg.ID):
-			c = membership.TableChange{Op: membership.OpAdd,
-				Member: membership.Member{PeerURLs: []string{own}, Learner: true, Promote: true}}
-		default:
+		c := n.NextChange(table)
+		if c == nil {
 			return table, nil
 		}
-		if table, err = n.changeTable(ctx, url, table, Request{First: &c}); err != nil {
+		if table, err = n.changeTable(ctx, url, table, Request{First: c}); err != nil {
 			return nil, fmt.Errorf("could not replace this member, which has lost its data: %w", err)
 		}
 	}
+}
+
+// NextChange returns the change that replace must request, or nil if there is none. If table already has a new ID for
+// this member, NextChange adopts it. It does no I/O.
+func (n *Joiner) NextChange(table *membership.Table) *membership.TableChange {
+	own := n.Cfg.PeerURL()
+	owner, taken := table.Get(table.IDByURL(own))
+	retired := n.Retired != nil && owner.ID == n.Retired.MemberID
+	switch {
+	case taken && !retired && (owner.InstanceID == 0 || owner.InstanceID == n.Number):
+		n.rename(owner)
+	case taken:
+		return new(table.Replacement(owner, n.Number))
+	case n.Retired == nil && table.IsRemoved(n.Cfg.ID):
+		return &membership.TableChange{Op: membership.OpAdd,
+			Member: membership.Member{PeerURLs: []string{own}, Learner: true, Promote: true}}
+	}
+	return nil
 }
 
 // rename adopts the ID that the cluster has for this member's URL.
