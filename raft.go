@@ -138,7 +138,8 @@ type raftNode struct {
 
 	// Only the loop uses these. Other goroutines run functions on the loop, see runOnLoop.
 	raft           *consensus.Raft
-	gate           *recovery.Gate // every message to or from a peer passes it
+	gate           *recovery.Gate        // every message to or from a peer passes it
+	admit          func(*raftpb.Message) // raft.Step; simulations also record the message
 	addresses      transport.Addresses
 	pendingCommits *wait.Backlog[*fsm.Commit]
 	replayed       uint64 // last entry of the log at the start: changes up to it are not logged again
@@ -176,7 +177,7 @@ func newRaftNode(
 	if err != nil {
 		return nil, err
 	}
-	n.raft, n.view, n.replayed = r, r.Status, r.Status.Last.Load()
+	n.raft, n.admit, n.view, n.replayed = r, r.Step, r.Status, r.Status.Last.Load()
 	return n, nil
 }
 
@@ -250,7 +251,7 @@ func (n *raftNode) step(m *raftpb.Message) {
 		n.Send([]*raftpb.Message{reply})
 	}
 	if admit {
-		n.raft.Step(m)
+		n.admit(m)
 	}
 }
 

@@ -26,7 +26,6 @@ import (
 	"pontoon/internal/frontend"
 	"pontoon/internal/replication/consensus"
 	"pontoon/internal/replication/fsm"
-	"pontoon/internal/replication/messages"
 	"pontoon/internal/replication/proposal"
 	"pontoon/internal/replication/storage"
 	"pontoon/internal/testing/simulation"
@@ -173,13 +172,15 @@ func startSimNode(env simulation.Env) (simulation.Node, *fsm.FSM, error) {
 		return nil, nil, err
 	}
 	n.time = env.Clock
+	step := n.admit
+	n.admit = func(m *raftpb.Message) { env.Admitted(m); step(m) }
 	n.connect(env.Peers)
 	store, machine := newKVStore(n, env.Loaded, env.Disk)
 	return &simNode{n, store}, machine, nil
 }
 
 func (n *simNode) Begin()      { n.begin() }
-func (n *simNode) Tick() error { n.raft.Tick(); return n.Round() }
+func (n *simNode) Tick() error { n.tick(); return n.Round() }
 func (n *simNode) Shutdown()   { n.shutdown() }
 
 func (n *simNode) Round() error {
@@ -205,8 +206,6 @@ func (n *simNode) Receive(m *raftpb.Message) error { return n.Process(context.Ba
 func (n *simNode) CheckSnapshot(m *raftpb.Message, h storage.SnapshotHeader) error {
 	return n.raft.CheckSnapshot(m, h)
 }
-
-func (n *simNode) Progress(q messages.Start) *messages.Progress { return n.raft.Progress(q) }
 
 // Propose does what kvstore.Propose does after its checks and before it waits.
 func (n *simNode) Propose(c *kv.Command) (*proposal.Proposal, error) {

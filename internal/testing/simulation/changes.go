@@ -24,8 +24,7 @@ func (w *world) changeMembers(m *member) {
 		return
 	}
 	if len(table.Removed) > 0 && w.faults.Chance(0.2) { // the ID of a removed member must be rejected
-		id := engine.Pick(w.faults, table.Removed)
-		w.proposeChange(m.process, addition(id))
+		w.proposeChange(m.process, addition(engine.Pick(w.faults, table.Removed), peerURL(0)))
 		w.cover.Hit("removed/asks to come back")
 		return
 	}
@@ -33,7 +32,7 @@ func (w *world) changeMembers(m *member) {
 		w.join(m)
 		return
 	}
-	if len(voters) < 3 || !w.disksIntact() { // the remaining voters must have all data
+	if len(voters) < 3 {
 		return
 	}
 	w.mark("leave", m)
@@ -41,43 +40,25 @@ func (w *world) changeMembers(m *member) {
 }
 
 // addition returns the change that adds a member.
-func addition(id uint64) membership.TableChange {
+func addition(id uint64, url string) membership.TableChange {
 	return membership.TableChange{
 		Op:     membership.OpAdd,
-		Member: membership.Member{ID: id, PeerURLs: []string{peerURL(id)}, Learner: true, Promote: true},
+		Member: membership.Member{ID: id, PeerURLs: []string{url}, Learner: true, Promote: true},
 	}
 }
 
 func (w *world) join(m *member) {
-	id := uint64(len(w.members) + 1)
-	w.addMember(id)
 	w.mark("join", m)
-	w.proposeChange(m.process, addition(id))
-}
-
-// replace removes a member whose disk is damaged, and then adds a new one.
-func (w *world) replace(m *member) {
-	up := w.up()
-	if w.changes > 0 || len(up) == 0 {
-		return
-	}
-	by := engine.Pick(w.faults, up)
-	if by.process.table().IsRemoved(m.id) {
-		m.gone = true
-		w.cover.Hit("replaced")
-		w.join(by)
-		return
-	}
-	w.proposeRemoval(by.process, m.id)
+	w.proposeChange(m.process, addition(m.process.table().NextID(), w.addMember().url))
 }
 
 func (w *world) proposeRemoval(p *process, id uint64) {
-	w.removal = w.q.Now()
 	w.proposeChange(p, membership.TableChange{Op: membership.OpRemove, Member: membership.Member{ID: id}})
 }
 
-// proposeChange does what raftNode.changeMembers does, without waiting.
-func (w *world) proposeChange(p *process, c membership.TableChange) {
+// proposeChange does what raftNode.changeMembers does, without waiting. The result becomes true when the request has
+// ended, successfully or not.
+func (w *world) proposeChange(p *process, c membership.TableChange) (ended *bool) {
 	w.changes++
 	c.Version = membership.ChangeVersion
 	b := p.node.Linearize()
@@ -124,14 +105,15 @@ func (w *world) proposeChange(p *process, c membership.TableChange) {
 		return over
 	}, end)
 	w.q.After(5*time.Second, func() { ctx.over = true; end() })
+	return &over
 }
 
 // askLeader does what raftNode.askLeader does. If the leader cannot be reached, there is no response.
 func (w *world) askLeader(ctx context.Context, p *process, lead uint64, c membership.TableChange) *consensus.ChangeRequest {
 	pending := consensus.NewChangeRequest(ctx, c)
-	if to := w.member(lead); to != nil && to.process != nil && !w.net.IsCut(p.member.id, lead) {
-		to.process.node.Change(pending)
-		w.wake(to.process)
+	if to := w.running(lead); to != nil && !w.isCut(p.member, to.member) {
+		to.node.Change(pending)
+		w.wake(to)
 	}
 	return pending
 }
@@ -160,11 +142,11 @@ func (c *cancelableContext) Err() error {
 }
 
 // admit starts a new member with an empty disk.
-func (w *world) admit(m *member, table *membership.Table) {
+func (w *world) admit(m *member, id uint64, table *membership.Table) {
 	m.level = max(m.level, table.Level())
-	if err := join.CheckJoin(table, w.config(m.id), 0, peerURL(1)); err != nil {
+	m.bootstrap(id, table, true)
+	if err := join.CheckJoin(table, w.config(m), m.disk.meta.Number, peerURL(1)); err != nil {
 		w.failf("member %d may not join: %v", m.id, err)
 	}
-	m.disk.bootstrap(m.id, table, true)
 	w.q.After(w.faults.Between(ms, 500*ms), func() { w.restart(m) })
 }

@@ -28,7 +28,7 @@ type history struct {
 	open     int // requests that are repeated until their outcome is known
 	watchers []*watcher
 	leases   []*lease
-	finals   map[uint64]int // by member, how many of its final requests remain: a write, then a read
+	finals   map[uint64]int // by host, how many of its final requests remain: a write, then a read
 	lastRev  int64
 	terms    []termSpan
 	shown    map[int64]time.Duration // revision → when the first member applied it
@@ -89,27 +89,27 @@ func (h *history) stop() {
 
 // final writes and reads on member m until both succeed, unless it does not belong to the cluster in the end.
 func (h *history) final(m *member) {
-	if m.gone || m.lost || h.forgotten(m) {
-		delete(h.finals, m.id)
+	if m.gone || h.forgotten(m) {
+		delete(h.finals, m.host)
 		return
 	}
-	if _, ok := h.finals[m.id]; !ok {
-		h.finals[m.id] = 2
+	if _, ok := h.finals[m.host]; !ok {
+		h.finals[m.host] = 2
 	}
 	again := func() { h.w.q.After(100*ms, func() { h.final(m) }) }
 	if m.process == nil {
-		if m.disk.meta.Version == 0 && !h.isMember(m.id) {
-			delete(h.finals, m.id) // the process that was adding it has ended
+		if !h.isMember(m) {
+			delete(h.finals, m.host) // the process that was adding it has ended, or it has retired and was removed
 			return
 		}
 		again()
 		return
 	}
-	if h.finals[m.id] == 2 {
+	if h.finals[m.host] == 2 {
 		op := h.write(-1, "final", "f/x", &kv.Command{Op: kv.OpPut, Key: "f/x", Value: h.value()})
 		h.propose(m.process, op, 2*time.Second, func(err error) {
 			if err == nil {
-				h.finals[m.id] = 1
+				h.finals[m.host] = 1
 			}
 			again()
 		})
@@ -117,7 +117,7 @@ func (h *history) final(m *member) {
 	}
 	h.read(m.process, -1, "final read", kv.SingleKey("f/x"), frontend.ReadOptions{}, 2*time.Second, func(err error) {
 		if err == nil {
-			delete(h.finals, m.id)
+			delete(h.finals, m.host)
 			return
 		}
 		again()
@@ -127,19 +127,19 @@ func (h *history) final(m *member) {
 // forgotten reports whether m was removed, but cannot learn this, because all members that it knows have left.
 func (h *history) forgotten(m *member) bool {
 	return m.process != nil && !slices.ContainsFunc(h.w.up(), func(o *member) bool {
-		return o != m && (o.process.table().Index(m.id) >= 0 || m.process.table().Index(o.id) >= 0)
+		return o != m && (o.process.table().Index(m.id) >= 0 || m.process.table().IDByURL(o.url) != 0)
 	}) && len(h.w.up()) > 1
 }
 
-// isMember reports whether a running member has id in its table.
-func (h *history) isMember(id uint64) bool {
-	return slices.ContainsFunc(h.w.up(), func(m *member) bool { return m.process.table().Index(id) >= 0 })
+// isMember reports whether a running member has the URL of m in its table.
+func (h *history) isMember(m *member) bool {
+	return slices.ContainsFunc(h.w.up(), func(o *member) bool { return o.process.table().IDByURL(m.url) != 0 })
 }
 
 // unsettled returns what the clients are still waiting for, or "" if there is nothing.
 func (h *history) unsettled() string {
 	for _, m := range h.w.members {
-		if n, ok := h.finals[m.id]; ok {
+		if n, ok := h.finals[m.host]; ok {
 			return fmt.Sprintf("member %d has not %s", m.id, []string{"", "read", "written"}[n])
 		}
 	}

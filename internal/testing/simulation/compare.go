@@ -58,6 +58,10 @@ func (w *world) checkChanges(p *process, c *fsm.Commit) {
 			w.failf("member %d has the table %s after entry %d, another one %s", p.member.id, is, conf.Index, was)
 		}
 		w.tables[conf.Index] = is
+		if conf.Index > w.newest.Index {
+			w.newest = conf
+			w.checkDismissed(conf)
+		}
 	}
 }
 

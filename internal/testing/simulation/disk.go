@@ -17,6 +17,8 @@ import (
 
 	"pontoon/internal/base/membership"
 	"pontoon/internal/data/kv"
+	"pontoon/internal/replication/join"
+	"pontoon/internal/replication/recovery"
 	"pontoon/internal/replication/storage"
 	"pontoon/internal/testing/simulation/engine"
 )
@@ -27,15 +29,18 @@ import (
 // It behaves like the worst real disk: Purge immediately deletes everything that it may delete, a power failure removes
 // data that was not synced, and the simulation fails if the disk is used after an error.
 type Disk struct {
-	m          *member
-	keep       int
-	meta       storage.Metadata
-	log        engine.Log
-	hard       *raftpb.HardState // as of the last Save
-	change     uint64            // index of the last membership change in the log
-	snaps      map[uint64][]byte // index → complete file
-	starts     storage.Starts
-	recovering uint64 // see storage.Loaded
+	m         *member
+	keep      int
+	meta      storage.Metadata
+	log       engine.Log
+	hard      *raftpb.HardState // as of the last Save
+	change    uint64            // index of the last membership change in the log
+	snaps     map[uint64][]byte // index → complete file
+	history   recovery.History
+	retired   *storage.Retirement
+	number    uint64  // instance ID of the successor, once the member has retired
+	lineage   lineage // only for the checks
+	rejoining bool    // see world.rejoin
 
 	recorded []uint64 // snapshots that are recorded in the log, oldest first
 	failed   bool     // a write has failed: this process must not use the disk again
@@ -43,10 +48,15 @@ type Disk struct {
 
 	fileFailed bool            // writing a snapshot file has failed; the raft loop continues until it learns this
 	spoiled    map[uint64]bool // damaged snapshots
+	logDamaged bool            // the next start fails
 
 	// Faults that happen once, set by the world.
 	failNext bool
 	stall    bool
+}
+
+func newDisk(m *member) *Disk {
+	return &Disk{m: m, keep: 2, snaps: map[uint64][]byte{}, spoiled: map[uint64]bool{}, history: recovery.NewHistory()}
 }
 
 const (
@@ -131,7 +141,10 @@ func snapRecord(m *raftpb.SnapshotMetadata) engine.Record {
 
 // bootstrap creates the data directory, like Store.Bootstrap.
 func (d *Disk) bootstrap(id uint64, table *membership.Table, joined bool) {
-	d.meta = storage.Metadata{Version: 1, ClusterID: table.ClusterID, MemberID: id, Joined: joined}
+	self, _ := table.Get(id)
+	d.meta = storage.Metadata{
+		Version: 1, Owner: storage.Owner{ClusterID: table.ClusterID, MemberID: id}, Number: self.InstanceID, Joined: joined,
+	}
 	if joined {
 		return
 	}
@@ -153,6 +166,12 @@ func (d *Disk) encodeSnapshot(h storage.SnapshotHeader, state *kv.State) []byte 
 
 // load reads the newest recorded snapshot that is not damaged, and the log after it, like Store.Load.
 func (d *Disk) load() (*storage.Loaded, error) {
+	switch {
+	case d.retired != nil:
+		return nil, storage.ErrRetired
+	case d.logDamaged:
+		return nil, fmt.Errorf("the log is %w", storage.ErrDamaged)
+	}
 	r := &storage.Loaded{Meta: d.meta, Hard: &raftpb.HardState{}, State: kv.NewState()}
 	var marks []*raftpb.SnapshotMetadata
 	var ents []*raftpb.Entry
@@ -188,7 +207,7 @@ func (d *Disk) load() (*storage.Loaded, error) {
 		break
 	}
 	if r.Snap.Index == 0 && len(damaged) > 0 {
-		return nil, fmt.Errorf("%w: no usable snapshot: %w", storage.ErrRefused, errors.Join(damaged...))
+		return nil, fmt.Errorf("%w: no usable snapshot: %w", storage.ErrDamaged, errors.Join(damaged...))
 	}
 	for _, e := range ents {
 		if e.GetIndex() <= r.Snap.Index { // it replaced all later entries
@@ -197,14 +216,11 @@ func (d *Disk) load() (*storage.Loaded, error) {
 		}
 		at := e.GetIndex() - r.Snap.Index - 1
 		if at > uint64(len(r.Entries)) {
-			return nil, fmt.Errorf("%w: entry %d follows %d entries", storage.ErrRefused, e.GetIndex(), len(r.Entries))
+			return nil, fmt.Errorf("%w: entry %d follows %d entries", storage.ErrDamaged, e.GetIndex(), len(r.Entries))
 		}
 		r.Entries = append(r.Entries[:at], e)
 	}
-	d.hard, r.Starts = r.Hard, d.starts
-	if r.Recovering = d.recovering; r.LastTerm() > d.recovering {
-		r.Recovering, d.recovering = 0, 0
-	}
+	d.hard = r.Hard
 	if err := r.Check("sim"); err != nil {
 		return nil, err
 	}
@@ -265,6 +281,7 @@ func (d *Disk) Save(hs *raftpb.HardState, ents []*raftpb.Entry) error {
 	if must {
 		d.work()
 		d.log.Sync()
+		d.countWrite()
 	}
 	w.invariants.saved(d.m, d.hard, ents)
 	w.crashPoint(p, "after a save", 2)
@@ -272,6 +289,12 @@ func (d *Disk) Save(hs *raftpb.HardState, ents []*raftpb.Entry) error {
 		At: p.at(), Who: p.member.id, What: "save", A: uint64(len(ents)), B: hs.GetTerm(), C: hs.GetCommit(),
 	})
 	return nil
+}
+
+// countWrite is called after each synced write to the log.
+func (d *Disk) countWrite() {
+	d.history.Writes++
+	d.m.w.recordWrite(d)
 }
 
 // work makes the raft loop wait for a sync.
@@ -298,6 +321,7 @@ func (d *Disk) SaveSnapshot(m *raftpb.SnapshotMetadata) error {
 		return err
 	}
 	d.log.Sync()
+	d.countWrite()
 	d.recorded = append(d.recorded, m.GetIndex())
 	d.m.w.crashPoint(d.m.process, "after a snapshot is recorded", 20)
 	return nil
@@ -312,6 +336,7 @@ func (d *Disk) Install(m *raftpb.SnapshotMetadata, hs *raftpb.HardState, ents []
 	}
 	d.work()
 	d.log.Replace([]engine.Record{snapRecord(m), frameRecord(hs, ents)})
+	d.countWrite()
 	d.hard = proto.Clone(hs).(*raftpb.HardState)
 	d.recorded = []uint64{m.GetIndex()}
 	d.m.w.invariants.replaced(d.m, m.GetIndex(), m.GetTerm())
@@ -337,6 +362,7 @@ func (d *Disk) OldestSnapshot() uint64 {
 // segments, so it may keep more.
 func (d *Disk) Purge(oldest uint64) error {
 	maps.DeleteFunc(d.snaps, func(i uint64, _ []byte) bool { return i < oldest })
+	maps.DeleteFunc(d.spoiled, func(i uint64, _ bool) bool { return i < oldest })
 	all := d.log.Records()
 	synced := len(all) - d.log.Unsynced()
 	// The log is deleted from its beginning, in the order in which it was written. So everything that was written after
@@ -448,16 +474,26 @@ func (d *Disk) FreeBytes() (int64, error) {
 	return 1 << 40, nil
 }
 
-// Recover records the term up to which the member must not vote.
-func (d *Disk) Recover(term uint64) error {
-	d.use("recover")
-	d.m.w.crashPoint(d.m.process, "before it recovers", 20)
-	d.recovering = term
-	if term != 0 {
-		d.m.missing = entryID{} // it knows that entries are missing
+// History returns the starts and the number of synced writes.
+func (d *Disk) History() recovery.History { return d.history }
+
+// Retire records that the member has lost data. It always returns an error.
+func (d *Disk) Retire(reason error) error {
+	d.use("retire")
+	w, cause := d.m.w, "rollback"
+	if errors.Is(reason, join.ErrReplaced) {
+		cause = "old ID"
 	}
-	d.m.w.crashPoint(d.m.process, "after it recovers", 20)
-	return nil
+	if !w.hasLostWrites(d) {
+		w.breachf("member %d retires although it has lost nothing: %v", d.m.id, reason)
+	}
+	w.crashPoint(d.m.process, "before it retires", 20)
+	if err := d.maybeFail(); err != nil {
+		return err
+	}
+	w.retire(d.m, cause, reason)
+	w.crashPoint(d.m.process, "after it retires", 20)
+	return fmt.Errorf("%w: %v", storage.ErrRetired, reason)
 }
 
 // NextIncarnation records a start. The clock may be wrong.
@@ -467,16 +503,17 @@ func (d *Disk) NextIncarnation(seen uint64) (uint64, error) {
 	if w.faults.Chance(w.prof.wrongClock) {
 		now = time.UnixMilli(w.faults.Int64N(5_000_000_000_000)) // 1970 to 2128
 	}
-	next := d.starts.Next(seen, now, w.faults.Uint64())
-	d.starts = d.starts.Add(next)
-	return next, nil
+	d.history = d.history.Restart(seen, now, w.faults.Uint64())
+	w.recordWrite(d)
+	return d.history.Position().Incarnation, nil
 }
 
 // copy returns a disk with the synced data of this one.
 func (d *Disk) copy() *Disk {
 	c := &Disk{
-		m: d.m, keep: d.keep, meta: d.meta, hard: d.hard, snaps: maps.Clone(d.snaps), starts: d.starts, recovering: d.recovering,
-		spoiled: map[uint64]bool{},
+		m: d.m, keep: d.keep, meta: d.meta, hard: d.hard, change: d.change, snaps: maps.Clone(d.snaps),
+		history: d.history, retired: d.retired, number: d.number, lineage: slices.Clip(d.lineage),
+		recorded: slices.Clone(d.recorded), spoiled: maps.Clone(d.spoiled), logDamaged: d.logDamaged,
 	}
 	c.log.Replace(slices.Clone(d.log.Records()[:len(d.log.Records())-d.log.Unsynced()]))
 	return c
@@ -485,16 +522,12 @@ func (d *Disk) copy() *Disk {
 // Sizes is only used for status reports.
 func (d *Disk) Sizes() (walBytes, snapBytes int64) { return 0, 0 }
 
-// spoil flips a bit in the newest snapshot, or in each snapshot. In the second case, the member has to be replaced.
-func (d *Disk) spoil(r *engine.Rand, all bool) bool {
-	if len(d.recorded) < 2 || len(d.spoiled) > 0 {
-		return false
-	}
-	which := d.recorded[len(d.recorded)-1:]
-	if all {
-		which = d.recorded
-	}
+// spoil flips a bit in each of the given snapshots.
+func (d *Disk) spoil(r *engine.Rand, which []uint64) {
 	for _, i := range which {
+		if d.spoiled[i] {
+			continue // a second flip could repair it
+		}
 		if d.snaps[i] == nil {
 			d.m.w.failf("member %d: snapshot %d is recorded in the log, but does not exist", d.m.id, i)
 		}
@@ -503,7 +536,6 @@ func (d *Disk) spoil(r *engine.Rand, all bool) bool {
 		d.snaps[i] = b
 		d.spoiled[i] = true
 	}
-	return true
 }
 
 // crash ends the use of the disk by a process. With power, unsynced records may be lost; it returns how many were.

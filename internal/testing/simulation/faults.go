@@ -7,8 +7,6 @@ import (
 	"go.etcd.io/raft/v3"
 	"go.uber.org/zap"
 
-	"pontoon/internal/replication/messages"
-	"pontoon/internal/replication/storage"
 	"pontoon/internal/testing/simulation/engine"
 )
 
@@ -96,7 +94,7 @@ func drawProfile(r *engine.Rand) profile {
 	some(0.2, func() { p.applyLag = r.Between(3*ms, 60*ms) })
 	some(0.2, func() { p.snapEntries = 150 + r.Uint64N(500) }) // so rare that followers have to request snapshots
 	some(0.1, func() { p.sluggish = r.Between(300*ms, 2*time.Second) })
-	some(0.3, func() { p.rollback = r.Float(0.05, 0.3) })
+	some(0.3, func() { p.rollback = r.Float(0.005, 0.03) })
 	some(0.4, func() { p.versions = true })
 	some(0.25, func() { p.loseEntries = true })
 	some(0.5, func() { p.wrongClock = 0.5 })
@@ -111,13 +109,14 @@ func (w *world) injectFaults() {
 	}
 	w.q.After(100*ms, w.injectFaults)
 	p, r := &w.prof, w.faults
-	up := w.up()
-	if len(up) == 0 {
-		return
-	}
 	factor := 1.0
 	if p := w.phase(); p == "installing" || p == "changing" {
 		factor = 3 // these phases are short, so faults would rarely hit them
+	}
+	w.injectLosses(factor)
+	up := w.up()
+	if len(up) == 0 {
+		return
 	}
 	one := func(chance float64, f func(*member)) {
 		if r.Chance(chance * factor) {
@@ -165,139 +164,8 @@ func (w *world) injectFaults() {
 			w.q.After(r.Between(100*ms, 3*time.Second), func() { w.setFull(m, false) })
 		}
 	})
-	one(p.spoil, func(m *member) {
-		// The table of this member may be outdated: others may have left, or be about to leave.
-		leaving := w.removal > 0 && (w.q.Now()-w.removal < 3*time.Second || w.isChanging(m))
-		remaining := slices.DeleteFunc(slices.Clone(w.members), func(x *member) bool { return x.gone })
-		three := !leaving && len(m.process.table().Voters()) > 2 && len(remaining) > 2
-		if w.disksIntact() && m.disk.spoil(r, r.Chance(0.4) && three) {
-			w.mark("rot", m)
-		}
-	})
-	one(p.rollback, w.rollBack)
 	one(p.change, w.changeMembers)
 	one(p.transfer, w.moveLeader)
-	for _, m := range w.members {
-		if m.lost && !m.gone {
-			w.replace(m)
-		}
-	}
-}
-
-// intact reports whether no disk is damaged. Faults that damage a disk require this, because a second damaged disk
-// could destroy data that a majority had.
-func (w *world) disksIntact() bool {
-	return !slices.ContainsFunc(w.members, func(m *member) bool {
-		return !m.gone && (m.lost || len(m.disk.spoiled) > 0 || m.disk.recovering != 0 || m.lastAcked.index > 0 && !w.isKnown(m))
-	}) && w.rolledBack() == nil
-}
-
-// isKnown reports whether all other members remember the current start of m. Otherwise m may still detect that it was
-// rolled back, and recover.
-func (w *world) isKnown(m *member) bool {
-	return !slices.ContainsFunc(w.members, func(o *member) bool {
-		return o != m && !o.gone && (o.process == nil || w.remembers(o, m).Incarnation != m.disk.starts.Last())
-	})
-}
-
-// remembers returns what a running member remembers about m.
-func (w *world) remembers(o, m *member) messages.Memory {
-	return o.process.node.Progress(messages.Start{Member: m.id}).Start.Remembered
-}
-
-// rolledBack returns the member that was rolled back and has not detected it yet, or nil.
-func (w *world) rolledBack() *member {
-	for _, m := range w.members {
-		if !m.gone && !m.lost && m.missing.index > 0 && !w.holds(m, m.missing) {
-			return m
-		}
-	}
-	return nil
-}
-
-// holds reports whether m has an entry, or has had it and then followed a later leader.
-func (w *world) holds(m *member, e entryID) bool {
-	s := w.invariants.synced(m)
-	return s.has(e) || s.terms[len(s.terms)-1] > e.term
-}
-
-// rollBack copies a member's disk or, if there is a copy, replaces the disk with it. In the second case, the member may
-// then start several times before it reaches any peer.
-//
-// The cluster can only be safe if each of the other voters either has everything that the member has acknowledged, or
-// remembers a later state of the member than the copy has. So the last entry must be from the current term, and members
-// without this entry that crash stay down until the member has detected the rollback. The member table must be the same
-// as in the copy, and no membership change may be in progress.
-func (w *world) rollBack(m *member) {
-	table := m.process.table()
-	is := tableText(table)
-	if m.image == nil || m.imageTable != is {
-		m.image, m.imageTable, m.imageLast = m.disk.copy(), is, w.invariants.synced(m).last()
-		return
-	}
-	last := m.process.view.Last.Load()
-	term, ok := w.invariants.synced(m).termOf(last)
-	if !ok || term != m.process.view.Soft.Load().Term || w.isChanging(m) || !w.disksIntact() {
-		return
-	}
-	holders := 0
-	for _, id := range table.Voters() {
-		o := w.member(id)
-		if o == m {
-			continue
-		}
-		if t, ok := w.invariants.synced(o).termOf(last); ok && t == term {
-			holders++
-		} else if !w.remembersNewer(o, m) {
-			return
-		}
-	}
-	if holders == 0 || 2*(holders+1) <= len(table.Voters()) { // otherwise the cluster might never continue
-		return
-	}
-	w.mark("rollback", m)
-	w.crash(m.process, true)
-	m.missing, m.lastAcked = entryID{last, term}, entryID{last, term}
-	m.disk, m.image, m.downUntil = m.image, nil, w.q.Now()+time.Second
-	for range w.faults.IntN(4) {
-		_, err := m.disk.NextIncarnation(0)
-		must(err)
-	}
-	if m.disk.recovering == storage.UnknownTerm || !slices.Contains(table.Voters(), m.id) { // m does not vote
-		m.missing = entryID{}
-	}
-	if w.faults.Chance(0.5) { // its peers may ask it for votes before they can compare anything
-		w.isolate(m)
-	}
-}
-
-// isChanging reports whether a membership change is in progress, or may have been committed beyond m's commit index. A
-// change can remain in a log after its proposer has crashed.
-func (w *world) isChanging(m *member) bool {
-	return w.changes > 0 ||
-		slices.ContainsFunc(w.members, func(o *member) bool { return o.disk.change > m.process.view.Committed.Load() })
-}
-
-// needsOperator reports whether one of two voters was rolled back and the other one has a membership change that it
-// does not know to be committed. The cluster then has no leader until an operator runs pontoon recover
-// (docs/decisions/recovering.md).
-func (w *world) needsOperator() bool {
-	return w.leader() == nil && slices.ContainsFunc(w.up(), func(m *member) bool {
-		voters := m.process.table().Voters()
-		isWaiting := func(id uint64) bool { return id != m.id && w.member(id).disk.recovering != 0 }
-		return len(voters) == 2 && slices.Contains(voters, m.id) && slices.ContainsFunc(voters, isWaiting) &&
-			m.disk.change > m.process.view.Committed.Load()
-	})
-}
-
-// remembersNewer reports whether o remembers a start or a promise of m that the copy of m's disk does not contain.
-func (w *world) remembersNewer(o, m *member) bool {
-	if o.process == nil || o.process.paused > w.q.Now() || tableText(o.process.table()) != m.imageTable {
-		return false
-	}
-	memory := w.remembers(o, m)
-	kept, term := memory.Promised, m.image.hard.GetTerm()
-	return !m.image.starts.Know(memory.Incarnation) || kept.Term > term || kept.Term == term && kept.Index > m.imageLast
 }
 
 func (w *world) pause(m *member, duration time.Duration) {
@@ -309,12 +177,12 @@ func (w *world) pause(m *member, duration time.Duration) {
 
 func (w *world) cutOneWay(m *member) {
 	o := engine.Pick(w.faults, w.members)
-	if o == m || w.net.IsCut(m.id, o.id) {
+	if o == m || w.isCut(m, o) {
 		return
 	}
 	w.mark("one-way cut", m)
-	w.net.Cut(m.id, o.id, true)
-	w.q.After(w.faults.Between(100*ms, w.prof.cutFor), func() { w.net.Cut(m.id, o.id, false) })
+	w.net.Cut(m.host, o.host, true)
+	w.q.After(w.faults.Between(100*ms, w.prof.cutFor), func() { w.net.Cut(m.host, o.host, false) })
 }
 
 func (w *world) isolate(m *member) {
@@ -328,8 +196,8 @@ func (w *world) separate(duration time.Duration, some ...*member) {
 		for _, m := range some {
 			for _, o := range w.members {
 				if !slices.Contains(some, o) {
-					w.net.Cut(m.id, o.id, cut)
-					w.net.Cut(o.id, m.id, cut)
+					w.net.Cut(m.host, o.host, cut)
+					w.net.Cut(o.host, m.host, cut)
 				}
 			}
 		}
@@ -391,8 +259,8 @@ func (w *world) deposeLeader() {
 	others := slices.DeleteFunc(w.up(), func(m *member) bool { return m == l })
 	m := engine.Pick(w.faults, others)
 	if len(l.process.table().Voters()) < 5 {
-		m = w.addMember(uint64(len(w.members) + 1))
-		c := addition(m.id)
+		m = w.addMember()
+		c := addition(l.process.table().NextID(), m.url)
 		c.Member.Promote = false
 		w.proposeChange(l.process, c)
 		w.runUntil(w.q.Now() + 2*time.Second)
@@ -417,7 +285,7 @@ func (w *world) loseEntries() {
 		return
 	}
 	for _, id := range l.process.table().Voters() {
-		if w.member(id).process == nil {
+		if w.running(id) == nil {
 			return
 		}
 	}

@@ -17,6 +17,7 @@ import (
 type invariants struct {
 	w       *world
 	disks   map[*Disk]*syncedLog
+	members map[uint64][]*syncedLog // by ID: all disks that the member has had
 	entries map[entryID]entryContent
 	leaders map[uint64]*termLeader // by term
 	commits []committedEntry       // each new commit index, in ascending order
@@ -49,6 +50,7 @@ func newInvariants(w *world) *invariants {
 	return &invariants{
 		w:       w,
 		disks:   map[*Disk]*syncedLog{},
+		members: map[uint64][]*syncedLog{},
 		entries: map[entryID]entryContent{},
 		leaders: map[uint64]*termLeader{},
 	}
@@ -59,20 +61,15 @@ func (v *invariants) synced(m *member) *syncedLog {
 	s := v.disks[m.disk]
 	if s == nil {
 		s = &syncedLog{terms: []uint64{0}, votes: map[uint64]uint64{}}
-		v.disks[m.disk] = s
+		v.disks[m.disk], v.members[m.id] = s, append(v.members[m.id], s)
 	}
 	return s
 }
 
 func (s *syncedLog) last() uint64 { return s.first + uint64(len(s.terms)) - 1 }
 
-// termOf returns the term of an entry. It returns false if the log does not have the entry.
-func (s *syncedLog) termOf(index uint64) (term uint64, ok bool) {
-	if index < s.first || index > s.last() {
-		return 0, false
-	}
-	return s.terms[index-s.first], true
-}
+// lastEntry returns the end of the log.
+func (s *syncedLog) lastEntry() entryID { return entryID{s.last(), s.terms[len(s.terms)-1]} }
 
 // has reports whether a committed entry is in the log or covered by its snapshot.
 func (s *syncedLog) has(e entryID) bool {
@@ -224,14 +221,13 @@ func (v *invariants) committed(m *member, index, term uint64) {
 	if index > s.last() {
 		v.w.failf("member %d committed entry %d; its disk has entry %d", m.id, index, s.last())
 	}
-	// QuorumLogInv: a majority has synced the entry. The voters may have changed since raft counted.
+	// QuorumLogInv: a majority has synced the entry. The voters may have changed since raft counted, and a disk may have
+	// been lost since.
 	c := committedEntry{entryID{index, s.terms[index-s.first]}, term}
 	durable := func(voters []uint64) bool {
 		n := 0
 		for _, id := range voters {
-			o := v.w.member(id)
-			hadIt := index <= o.lastAcked.index && c.term <= o.lastAcked.term // before it was rolled back
-			if hadIt || v.synced(o).has(c.entryID) {
+			if slices.ContainsFunc(v.members[id], func(s *syncedLog) bool { return s.has(c.entryID) }) {
 				n++
 			}
 		}

@@ -17,24 +17,27 @@ import (
 
 const ms = time.Millisecond
 
-// member is a member of the cluster. Its disk outlives its processes.
+// member is a machine in the cluster. Its disk outlives its processes, and its URL outlives its IDs.
 type member struct {
 	w       *world
-	id      uint64
+	host    uint64 // its address in the network
+	url     string
+	id      uint64 // the ID on its disk, or 0 until it has joined
 	disk    *Disk
 	rate    float64  // speed of its clock; a correct clock has 1
-	process *process // nil while the member is down
-	gone    bool     // removed from the cluster; it never runs again
-	lost    bool     // its disk is damaged; it has to be replaced
+	process *process // nil while the member is down or retired
+	gone    bool     // it does not run again, unless an image is restored
+	level   int      // highest feature level that the installed version supports
 
-	level int // highest feature level that the installed version supports
+	images    []image // older states of the disk, oldest first
+	dismissed bool    // an operator has removed it
+	stranded  bool    // it is gone although it has a successor in the member table, see world.mayResumeJoin
+}
 
-	image      *Disk         // an older state of the disk, if any
-	imageTable string        // the member table at that time
-	imageLast  uint64        // the last entry in it
-	missing    entryID       // last entry before the disk was rolled back; the disk is incomplete until it has this entry
-	lastAcked  entryID       // last entry that it had acknowledged before, or zero if it was never rolled back
-	downUntil  time.Duration // it must not restart earlier
+// bootstrap gives the member an ID and a new data directory.
+func (m *member) bootstrap(id uint64, table *membership.Table, joined bool) {
+	m.id, m.disk, m.w.owners[id] = id, newDisk(m), m
+	m.disk.bootstrap(id, table, joined)
 }
 
 // process is a running member. The world calls its node and its state machine, which have no goroutines here.
@@ -58,6 +61,10 @@ type process struct {
 	waiting     []*waiter
 	unapplied   []*fsm.Commit // taken from the node, but not applied yet
 	installing  int           // snapshots that are being sent to this process
+	applyFailed bool          // the state machine has stopped, and the process is about to end
+
+	origins  map[*raftpb.Message]origin // of the messages that it has received but not admitted
+	admitted map[uint64]lineage         // by sender: the latest state of its disk in any message that raft was given
 }
 
 // waiter is a request that waits. poll reports whether it is done; end is called if the process ends.
@@ -92,13 +99,17 @@ func (w *world) crashPoint(p *process, where string, often float64) {
 // boot starts a process with the member's disk.
 func (w *world) boot(m *member) {
 	r, err := m.disk.load()
-	if err != nil {
-		if !errors.Is(err, storage.ErrRefused) || len(m.disk.spoiled) == 0 {
-			w.failf("member %d does not start: %v", m.id, err)
-		}
-		w.cover.Hit("load/refused")
-		m.lost = true
-		w.line(m.id, "refuses to start", 0, 0, 0, "")
+	switch {
+	case errors.Is(err, storage.ErrRetired):
+		w.rejoin(m)
+		return
+	case err != nil && (len(m.disk.spoiled) > 0 || m.disk.logDamaged):
+		w.retire(m, "damage", err)
+		w.rejoin(m)
+		return
+	case err != nil:
+		w.failf("member %d does not start: %v", m.id, err)
+	case r.Snap.Index == 0 && !w.mayResumeJoin(m):
 		return
 	}
 	incarnation, err := m.disk.NextIncarnation(r.SeenIncarnation())
@@ -106,12 +117,13 @@ func (w *world) boot(m *member) {
 	w.chooseVersion(m, r)
 	w.invariants.started(m, r)
 	p := &process{
-		member: m, cfg: w.config(m.id), atStart: r.Hard.GetCommit(), peers: map[uint64]bool{}, busy: w.q.Now(),
+		member: m, cfg: w.config(m), atStart: r.Hard.GetCommit(), peers: map[uint64]bool{}, busy: w.q.Now(),
+		origins: map[*raftpb.Message]origin{}, admitted: map[uint64]lineage{},
 	}
 	m.process = p
 	p.node, p.machine, err = w.start(Env{
 		Config: p.cfg, Incarnation: incarnation, Loaded: r,
-		Disk: m.disk, Peers: (*Transport)(p), Logger: w.logger(m), Clock: p.clock,
+		Disk: m.disk, Peers: (*Transport)(p), Logger: w.logger(m), Clock: p.clock, Admitted: p.checkAdmitted,
 	})
 	if err != nil {
 		w.failf("member %d: %v", m.id, err)
@@ -133,7 +145,7 @@ func (w *world) boot(m *member) {
 			p.peers[o.id] = true
 		}
 	}
-	p.node.Begin()
+	w.run(p, func() error { p.node.Begin(); return nil })
 	w.history.readEarly(p)
 	w.wake(p)
 	interval := time.Duration(float64(p.cfg.TickInterval) / m.rate)
@@ -149,13 +161,22 @@ func (w *world) redial(p *process) {
 			return
 		}
 		for _, o := range w.up() {
-			reachable := p.peers[o.id] && !w.net.IsCut(p.member.id, o.id) && o.process.paused <= w.q.Now()
-			if reachable && o.process.table().IsRemoved(p.member.id) {
+			if o.process.table().IsRemoved(p.cfg.ID) && p.dials(o) && !w.isCut(p.member, o) && o.process.paused <= w.q.Now() {
 				w.noticeRemoval(p, o.process)
 			}
 		}
 		w.redial(p)
 	})
+}
+
+// dials reports whether the process connects to the URL of a member, which may have another ID by now.
+func (p *process) dials(o *member) bool {
+	for id := range p.peers { // order: any is enough
+		if p.member.w.owners[id] == o {
+			return true
+		}
+	}
+	return false
 }
 
 // tick replaces the loop's time.Ticker: while the loop is busy, it keeps one tick and drops the others.
@@ -206,6 +227,11 @@ func (w *world) run(p *process, f func() error) {
 	}
 	if errors.Is(err, ErrRemoved) {
 		w.remove(p)
+		return
+	}
+	if errors.Is(err, storage.ErrRetired) {
+		w.stop(p)
+		w.restartSoon(p.member)
 		return
 	}
 	if err != nil {
@@ -261,7 +287,7 @@ func (w *world) applySoon(p *process) {
 	})
 }
 
-func (w *world) sluggish(p *process) bool { return w.prof.sluggish > 0 && p.member.id%3 == 1 }
+func (w *world) sluggish(p *process) bool { return w.prof.sluggish > 0 && p.member.host%3 == 1 }
 
 // beside runs the apply loop a few times while the raft loop waits for the disk.
 func (w *world) applyMeanwhile(p *process) {
@@ -275,6 +301,9 @@ func (w *world) applyMeanwhile(p *process) {
 
 // apply does what kvstore.readCommits does, once.
 func (w *world) apply(p *process) {
+	if p.applyFailed {
+		return
+	}
 	if len(p.unapplied) == 0 { // no select statement, because that would choose at random
 		switch {
 		case len(p.node.SnapshotRequests()) > 0:
@@ -300,7 +329,10 @@ func (w *world) apply(p *process) {
 		w.checkLevel(p, e)
 		before = e.GetIndex()
 	}
-	p.applyCommit(c)
+	if !p.applyCommit(c) {
+		w.q.After(0, func() { w.crash(p, false); w.restartSoon(p.member) })
+		return
+	}
 	w.line(p.member.id, "apply", p.machine.Status.Applied.At(), p.machine.Status.Revision.At(), uint64(len(c.Entries)), "")
 	w.checkHash(p)
 	w.afterApply(p)
@@ -309,9 +341,16 @@ func (w *world) apply(p *process) {
 	p.poll()
 }
 
-// applyCommit applies a commit, and keeps appliedTable up to date.
-func (p *process) applyCommit(c *fsm.Commit) {
+// applyCommit applies a commit, and keeps appliedTable up to date. It returns false if the state machine has stopped,
+// because a snapshot was damaged between its installation and its use.
+func (p *process) applyCommit(c *fsm.Commit) bool {
+	if p.applyFailed {
+		return false
+	}
 	if err := p.machine.Process(c); err != nil {
+		if p.applyFailed = c.Snapshot != nil && p.member.disk.spoiled[c.Snapshot.Index]; p.applyFailed {
+			return false
+		}
 		p.member.w.failf("member %d: apply: %v", p.member.id, err)
 	}
 	if c.Snapshot != nil {
@@ -324,6 +363,7 @@ func (p *process) applyCommit(c *fsm.Commit) {
 			}
 		}
 	}
+	return true
 }
 
 // splitCommit splits a commit into single entries, so that the data of the members can be compared after each one.
@@ -431,28 +471,29 @@ func (w *world) crash(p *process, power bool) {
 	}
 }
 
-func (w *world) restart(m *member) {
-	if m.process != nil || m.gone || m.lost {
-		return
-	}
-	if m.downUntil > w.q.Now() {
-		w.q.At(m.downUntil, func() { w.restart(m) })
-		return
-	}
-	if o := w.rolledBack(); o != nil && o != m && o.disk.recovering == 0 && !w.holds(m, o.missing) {
-		// After a restart, m no longer remembers that o was newer, see rollBack.
-		w.q.After(50*ms, func() { w.restart(m) })
-		return
-	}
-	if len(m.disk.snaps) == 0 { // it had not finished joining, so it asks again
-		for _, o := range w.up() {
-			m.level = max(m.level, o.process.table().Level())
-			if err := join.CheckJoin(o.process.table(), w.config(m.id), 0, peerURL(o.id)); errors.Is(err, storage.ErrRefused) {
-				w.cover.Hit("join/refused")
-				m.gone = true
-				return
-			}
+// restartSoon starts a member again, even if the faults have ended.
+func (w *world) restartSoon(m *member) {
+	w.q.After(w.faults.Between(ms, 100*ms), func() { w.restart(m) })
+}
+
+// mayResumeJoin reports whether a member that has not received its first snapshot may start. It asks the others again.
+func (w *world) mayResumeJoin(m *member) bool {
+	for _, o := range w.up() {
+		table := o.process.table()
+		m.level = max(m.level, table.Level())
+		if err := join.CheckJoin(table, w.config(m), m.disk.meta.Number, o.url); errors.Is(err, storage.ErrRefused) {
+			w.cover.Hit("join/refused")
+			_, m.stranded = table.Current(m.id)
+			m.gone = true
+			return false
 		}
+	}
+	return true
+}
+
+func (w *world) restart(m *member) {
+	if m.process != nil || m.gone {
+		return
 	}
 	w.boot(m)
 	if m.process != nil {
@@ -472,7 +513,9 @@ func (w *world) stop(p *process) {
 		p.unapplied = append(p.unapplied, c)
 	}
 	for _, c := range p.unapplied {
-		p.applyCommit(c)
+		if p.applyCommit(c) {
+			w.checkChanges(p, c)
+		}
 	}
 	w.history.recordEvents(p)
 	w.line(p.member.id, "stop", p.machine.Status.Applied.At(), p.view.Last.Load(), p.view.Soft.Load().Term, "")

@@ -6,6 +6,8 @@
 //
 //   - world.go has the phases of a run. faults.go draws the faults of a seed, and injects them; changes.go adds and
 //     removes members, and versions.go lets them run different versions of the program.
+//   - losses.go rolls back and damages disks, and replaces the members that retire. guarantee.go checks what package
+//     recovery guarantees, and decides which other checks no longer apply after a loss.
 //   - process.go replaces the goroutines of a member. It calls the node's methods one at a time, at random moments, and
 //     lets a process crash between any two effects: before a save, before its sync, between two messages.
 //   - disk.go replaces package storage, and knows what a crash removes. transport.go replaces rafthttp.
@@ -30,6 +32,7 @@ import (
 	"fmt"
 	"io"
 	"runtime/debug"
+	"strings"
 	"time"
 
 	"go.etcd.io/raft/v3"
@@ -43,7 +46,6 @@ import (
 	"pontoon/internal/frontend"
 	"pontoon/internal/replication/consensus"
 	"pontoon/internal/replication/fsm"
-	"pontoon/internal/replication/messages"
 	"pontoon/internal/replication/proposal"
 	"pontoon/internal/replication/storage"
 	"pontoon/internal/testing/simulation/engine"
@@ -77,8 +79,7 @@ type Node interface {
 
 	// Peers. The transport calls these.
 
-	Receive(*raftpb.Message) error              // queues a message, or rejects it
-	Progress(messages.Start) *messages.Progress // responds to a query
+	Receive(*raftpb.Message) error // queues a message, or rejects it
 	ReportUnreachable(id uint64)
 	ReportSnapshot(id uint64, status raft.SnapshotStatus)
 	// CheckSnapshot returns an error if the header of a snapshot file does not match its message.
@@ -117,6 +118,7 @@ type Env struct {
 	Peers       *Transport
 	Logger      *zap.Logger
 	Clock       func() time.Time
+	Admitted    func(*raftpb.Message) // must be called before raft gets a message that Node.Receive has queued
 }
 
 // Start creates a node and its state machine, which the simulation runs itself.
@@ -135,14 +137,21 @@ type Result struct {
 func Run(seed uint64, start Start, all io.Writer) (res Result) {
 	w := newWorld(seed, start, all)
 	defer func() {
-		res = Result{Seed: seed, Trace: w.trace, Cover: w.cover, Virtual: w.q.Now()}
+		why, excused := "", w.forked
 		switch p := recover().(type) {
 		case nil:
 		case failure:
-			res.Failure = string(p)
+			why = string(p)
+		case breach:
+			why, excused = string(p), false
 		default:
-			res.Failure = fmt.Sprintf("panic: %v\n%s", p, debug.Stack())
+			why = fmt.Sprintf("panic: %v\n%s", p, debug.Stack())
 		}
+		if w.countOutcome(why != "" && excused); why != "" && excused {
+			w.line(0, "excused", 0, 0, 0, strings.SplitN(why, "\n", 2)[0])
+			why = ""
+		}
+		res = Result{Seed: seed, Failure: why, Trace: w.trace, Cover: w.cover, Virtual: w.q.Now()}
 	}()
 	w.simulate()
 	return res
@@ -169,16 +178,22 @@ func Markers() (markers []string) {
 		[]string{"leader/changing", "follower/installing"})
 	cross([]string{"drop", "duplicate", "reorder"},
 		[]string{"learner/changing", "learner/installing", "candidate/electing"})
-	cross([]string{"rollback"}, []string{"leader/steady", "follower/steady"})
+	cross([]string{"rollback", "damage"}, []string{
+		"leader/steady", "follower/steady", "leader/changing", "follower/changing", "learner/changing",
+		"1 voters", "2 voters", "3 voters", "5 voters", "after another loss",
+	})
+	cross([]string{"rollback"}, []string{"before a change", "before a replacement", "paused peer", "missed"})
+	cross([]string{"retired"}, []string{"rollback", "damage", "old ID", "replaced", "removed by an operator"})
+	cross([]string{"seed"}, []string{"no loss", "losses, all checked", "losses, majority lost", "losses, excused"})
 	cross([]string{"installs a snapshot"}, []string{"follower/installing", "learner/installing"})
 	for _, err := range []error{errs.NoLeader, errs.NotProposed, errs.DiskLow, errs.Stopping} {
 		markers = append(markers, "write/"+err.Error())
 	}
 	return append(markers,
-		"recovers/follower/steady", "entries lost/leader/steady", "deposed/leader/steady",
+		"entries lost/leader/steady", "deposed/leader/steady",
 		"crash before a snapshot is recorded/leader/steady", "crash after a snapshot is recorded/leader/steady",
 		"crash before an install/follower/installing",
-		"crash/loses records", "rot/leader/steady", "load/older snapshot", "load/refused",
+		"crash/loses records", "rot/leader/steady", "load/older snapshot",
 		"removed", "removed/refused", "removed/asks to come back", "changed/add", "changed/remove",
 		"once/retried", "once/replayed", "lease/ended", "lease/kept alive", "lease/kept alive in memory", "watch/cut", "watch/resumed",
 		"apply/behind", "write/done", "write/unknown", "read/done", "read/failed",

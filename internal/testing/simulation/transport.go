@@ -17,7 +17,8 @@ import (
 
 	"pontoon/internal/base/errs"
 	"pontoon/internal/base/membership"
-	"pontoon/internal/replication/messages"
+	"pontoon/internal/replication/join"
+	"pontoon/internal/replication/recovery"
 	"pontoon/internal/replication/storage"
 	"pontoon/internal/testing/simulation/engine"
 )
@@ -39,24 +40,11 @@ func (p *Transport) Change(context.Context, types.ID, membership.TableChange) er
 	return errConnectionLost
 }
 
-// Ask queries a peer. answered is called immediately, or never.
-func (t *Transport) Ask(id types.ID, q messages.Start, answered func(*messages.Progress)) {
-	p := (*process)(t)
-	w, m := p.member.w, p.member
-	to := w.member(uint64(id))
-	if to == nil || to.process == nil || to.process.paused > w.q.Now() || !w.connected(m, to) {
-		return
-	}
-	if progress := to.process.node.Progress(q); len(progress.Members.Members) > 0 {
-		answered(progress)
-	}
-}
-
 // ActiveSince returns an arbitrary time if the peer is connected, and otherwise zero.
 func (t *Transport) ActiveSince(id types.ID) time.Time {
 	p := (*process)(t)
-	o := p.member.w.member(uint64(id))
-	if o == nil || o.process == nil || !p.peers[uint64(id)] || !p.member.w.connected(p.member, o) {
+	o := p.member.w.running(uint64(id))
+	if o == nil || !p.peers[uint64(id)] || !p.member.w.connected(p.member, o.member) {
 		return time.Time{}
 	}
 	return time.Unix(1, 0)
@@ -69,6 +57,7 @@ func (t *Transport) Send(msgs []*raftpb.Message) {
 	if p.diskEnded() {
 		w.failf("member %d sends after its disk has failed", p.member.id)
 	}
+	from := p.origin()
 	for _, m := range msgs {
 		w.invariants.sent(p.member, m)
 		w.crashPoint(p, "between messages", 1)
@@ -79,7 +68,10 @@ func (t *Transport) Send(msgs []*raftpb.Message) {
 		if w.loses == p.member && len(m.GetEntries()) > 0 && m.GetType() != raftpb.MsgReadIndex {
 			continue
 		}
-		fate := w.net.Route(p.at(), p.member.id, to)
+		var fate engine.Fate
+		if o := w.owners[to]; o != nil { // otherwise no process has used this ID yet
+			fate = w.net.Route(p.at(), p.member.host, o.host)
+		}
 		w.trace.Add(engine.Line{
 			At: p.at(), Who: p.member.id, What: m.GetType().String(),
 			A: to, B: m.GetTerm(), C: m.GetIndex(), Text: w.describe(m, fate),
@@ -90,15 +82,15 @@ func (t *Transport) Send(msgs []*raftpb.Message) {
 		}
 		for _, at := range fate.Arrivals {
 			copied := proto.Clone(m).(*raftpb.Message) // so that a modification after the send has no effect
-			w.q.At(at, func() { w.deliver(p, to, copied) })
+			w.q.At(at, func() { w.deliver(from, copied) })
 		}
 	}
 }
 
+func (w *world) isCut(from, to *member) bool { return w.net.IsCut(from.host, to.host) }
+
 // connected reports whether neither direction between two members is cut.
-func (w *world) connected(a, b *member) bool {
-	return !w.net.IsCut(a.id, b.id) && !w.net.IsCut(b.id, a.id)
-}
+func (w *world) connected(a, b *member) bool { return !w.isCut(a, b) && !w.isCut(b, a) }
 
 func (w *world) markFate(p *process, f engine.Fate) {
 	switch {
@@ -121,41 +113,51 @@ func (w *world) describe(m *raftpb.Message, f engine.Fate) string {
 		len(m.GetEntries()), m.GetIndex()+1, m.GetCommit(), m.GetReject(), m.GetContext(), f.Arrivals)
 }
 
-// deliver gives a message to the process that is running on the receiving member now.
-func (w *world) deliver(from *process, to uint64, m *raftpb.Message) {
-	o := w.member(to)
-	if o == nil || o.process == nil {
+// deliver gives a message to the process that has the receiver's ID now.
+func (w *world) deliver(from origin, m *raftpb.Message) {
+	p, sender := w.running(m.GetTo()), from.process.cfg.ID
+	if p == nil {
 		return
 	}
-	p := o.process
 	if p.paused > w.q.Now() {
-		w.q.At(p.paused+w.faults.Between(0, ms), func() { w.deliver(from, to, m) })
+		w.q.At(p.paused+w.faults.Between(0, ms), func() { w.deliver(from, m) })
 		return
 	}
-	if !p.table().IsRemoved(from.member.id) && !w.net.IsCut(to, from.member.id) {
-		p.peers[from.member.id] = true // the sender has opened a connection, which responses can use
+	if !p.table().IsRemoved(sender) && !w.isCut(p.member, from.process.member) {
+		p.peers[sender] = true // the sender has opened a connection, which responses can use
 	}
-	if err := p.node.Receive(m); err != nil {
+	if err := p.receive(from, m); err != nil {
 		if p.table().IsRemoved(m.GetFrom()) {
 			w.cover.Hit("removed/refused")
-			if from.member.id == m.GetFrom() { // otherwise another member has forwarded it
-				w.noticeRemoval(from, p)
+			if sender == m.GetFrom() { // otherwise another member has forwarded it
+				w.noticeRemoval(from.process, p)
 			}
 			return
 		}
-		w.failf("member %d refuses %v of member %d: %v", to, m.GetType(), from.member.id, err)
+		w.failf("member %d refuses %v of member %d: %v", p.cfg.ID, m.GetType(), sender, err)
 	}
 	w.wake(p)
 }
 
-// noticeRemoval stops a member after a peer has rejected its messages because it was removed. The real transport asks
-// for the member table first (join.CheckRemoved).
+// receive queues a message, and records its origin for checkAdmitted.
+func (p *process) receive(from origin, m *raftpb.Message) error {
+	if m.GetType() != recovery.Hello {
+		p.origins[m] = from
+	}
+	return p.node.Receive(m)
+}
+
+// noticeRemoval stops a member after a peer has rejected its messages because it was removed. If it has a successor, it
+// retires instead. The real member asks for the member table first (join.CheckRemoved).
 func (w *world) noticeRemoval(from, by *process) {
-	if from.member.process != from || w.net.IsCut(by.member.id, from.member.id) || !by.table().IsRemoved(from.member.id) {
+	if from.member.process != from || w.isCut(by.member, from.member) || !by.table().IsRemoved(from.cfg.ID) {
 		return
 	}
+	_, replaced := by.table().Current(from.cfg.ID)
 	w.q.After(w.faults.Between(ms, 20*ms), func() {
-		if from.member.process == from {
+		if replaced {
+			w.run(from, func() error { return from.member.disk.Retire(join.ErrReplaced) })
+		} else if from.member.process == from {
 			w.remove(from)
 		}
 	})
@@ -176,14 +178,13 @@ func (t *Transport) SendSnapshot(m *snap.Message, sent func(ok bool)) {
 		w.mark("snapshot spoiled on its way", p.member)
 		b[w.faults.IntN(len(b))] ^= 1
 	}
-	if o := w.member(to); o != nil && o.process != nil {
-		o.process.installing++
-		there := o.process
+	if there := w.running(to); there != nil {
+		there.installing++
 		w.q.After(5*time.Second, func() { there.installing-- })
 	}
-	msg := proto.Clone(m.Message).(*raftpb.Message)
+	from, msg := p.origin(), proto.Clone(m.Message).(*raftpb.Message)
 	w.q.At(p.at()+w.faults.Between(ms, w.prof.transferTakes), func() {
-		err := w.receiveSnapshot(p, to, index, b, msg)
+		err := w.receiveSnapshot(from, to, index, b, msg)
 		if p.member.process != p {
 			return
 		}
@@ -202,9 +203,9 @@ func (t *Transport) SendSnapshot(m *snap.Message, sent func(ok bool)) {
 var errUnreachable = errors.New("unreachable")
 
 // receiveSnapshot does what the receiving transport does.
-func (w *world) receiveSnapshot(from *process, to, index uint64, b []byte, m *raftpb.Message) error {
-	o := w.member(to)
-	if o == nil || o.process == nil || w.net.IsCut(from.member.id, to) || !from.peers[to] {
+func (w *world) receiveSnapshot(from origin, to, index uint64, b []byte, m *raftpb.Message) error {
+	o := w.owners[to]
+	if w.running(to) == nil || w.isCut(from.process.member, o) || !from.process.peers[to] {
 		return errUnreachable
 	}
 	if free, _ := o.disk.FreeBytes(); free < o.process.cfg.DiskReserve { // like storage.ReceiveSnapshot
@@ -216,8 +217,8 @@ func (w *world) receiveSnapshot(from *process, to, index uint64, b []byte, m *ra
 		w.mark("snapshot refused", o)
 		return err
 	}
-	w.line(to, "receives a snapshot", from.member.id, index, 0, "")
-	err := o.process.node.Receive(m)
+	w.line(to, "receives a snapshot", from.process.cfg.ID, index, 0, "")
+	err := o.process.receive(from, m)
 	w.wake(o.process)
 	return err
 }

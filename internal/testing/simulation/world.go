@@ -27,10 +27,10 @@ type world struct {
 	versions *engine.Rand // random numbers for versions
 	trace    *engine.Trace
 	cover    engine.Cover
-	members  []*member                 // including removed ones; members[i] has ID i+1
+	members  []*member                 // including removed ones; members[i] has host i+1
+	owners   map[uint64]*member        // by ID, including former IDs
 	founded  []membership.ClusterEntry // the members with which the cluster was created
 	changes  int                       // membership changes in progress
-	removal  time.Duration             // when a removal was last proposed, or 0 before the first
 	healed   bool                      // there are no more faults
 	healAt   time.Duration
 	loses    *member // if set, all log entries that this member sends are lost
@@ -41,14 +41,16 @@ type world struct {
 	hashes     map[uint64]uint64    // index → hash of the data
 	removed    map[uint64]uint64    // member → index of its removal
 	tables     map[uint64]string    // index of a membership change → member table
+	newest     membership.Applied   // the last membership change that any member has applied
 	history    *history
 	invariants *invariants
+	guarantee
 }
 
 // failure is the value of the panic that ends a failed simulation.
 type failure string
 
-// failf ends the simulation.
+// failf ends the simulation. The run fails, unless a rollback was missed before: see guarantee.forked.
 func (w *world) failf(format string, a ...any) {
 	panic(failure(fmt.Sprintf(format, a...))) // panic: Run recovers it
 }
@@ -59,11 +61,13 @@ func newWorld(seed uint64, start Start, all io.Writer) *world {
 		seed: seed, start: start, rate: 1,
 		prof: drawProfile(r.Fork()), net: engine.NewNet(r.Fork()), faults: r.Fork(),
 		trace: engine.NewTrace(200), cover: engine.Cover{},
-		leaders: map[uint64]uint64{},
-		entries: map[uint64][2]uint64{},
-		hashes:  map[uint64]uint64{},
-		removed: map[uint64]uint64{},
-		tables:  map[uint64]string{},
+		leaders:   map[uint64]uint64{},
+		entries:   map[uint64][2]uint64{},
+		hashes:    map[uint64]uint64{},
+		removed:   map[uint64]uint64{},
+		tables:    map[uint64]string{},
+		owners:    map[uint64]*member{},
+		guarantee: guarantee{written: map[uint64]int{}, used: map[uint64]lineage{}},
 	}
 	w.trace.All = all
 	w.history = newHistory(w, r.Fork())
@@ -76,35 +80,45 @@ func newWorld(seed uint64, start Start, all io.Writer) *world {
 	}
 	table := membership.New("sim", w.founded, nil)
 	table.ClusterLevel = w.firstLevel()
-	w.tables[1] = tableText(table)
+	w.tables[1], w.newest.Table = tableText(table), table
 	for _, c := range w.founded {
-		w.addMember(c.ID).disk.bootstrap(c.ID, table, false)
+		w.addMember().bootstrap(c.ID, table, false)
 	}
 	return w
 }
 
-func peerURL(id uint64) string { return fmt.Sprintf("http://10.0.0.%d:1", id) }
+func peerURL(host uint64) string { return fmt.Sprintf("http://10.0.0.%d:1", host) }
 
-func (w *world) addMember(id uint64) *member {
-	m := &member{w: w, id: id, level: w.firstLevel(), rate: 1 + w.faults.Float(-w.prof.rates, w.prof.rates)}
+// addMember adds a machine with an empty disk.
+func (w *world) addMember() *member {
+	host := uint64(len(w.members) + 1)
+	m := &member{
+		w: w, host: host, url: peerURL(host), level: w.firstLevel(), rate: 1 + w.faults.Float(-w.prof.rates, w.prof.rates),
+	}
 	w.rate = max(w.rate, m.rate)
-	m.disk = &Disk{m: m, keep: 2, snaps: map[uint64][]byte{}, spoiled: map[uint64]bool{}}
+	m.disk = newDisk(m)
 	w.members = append(w.members, m)
 	return m
 }
 
-func (w *world) member(id uint64) *member {
-	if id == 0 || id > uint64(len(w.members)) {
-		return nil
-	}
-	return w.members[id-1]
+// at returns the member at the URL of an entry of the member table. It may have another ID.
+func (w *world) at(x membership.Member) *member {
+	return w.members[slices.IndexFunc(w.members, func(m *member) bool { return m.url == x.PeerURLs[0] })]
 }
 
-func (w *world) config(id uint64) config.Config {
+// running returns the process that has this ID, or nil if there is none.
+func (w *world) running(id uint64) *process {
+	if m := w.owners[id]; m != nil && m.id == id {
+		return m.process
+	}
+	return nil
+}
+
+func (w *world) config(m *member) config.Config {
 	cfg := config.Default()
-	cfg.ID = id
-	cfg.Cluster = append(slices.Clone(w.founded), membership.ClusterEntry{ID: id, URL: peerURL(id)})
-	cfg.Level = w.member(id).level
+	cfg.ID = m.id
+	cfg.Cluster = append(slices.Clone(w.founded), membership.ClusterEntry{ID: m.id, URL: m.url})
+	cfg.Level = m.level
 	cfg.SnapshotEntries, cfg.CatchUpBytes = w.prof.snapEntries, w.prof.catchUp
 	if w.seed%3 == 0 { // leaders then split appends, and followers acknowledge parts of them
 		cfg.MaxAppendBytes = 200
@@ -124,9 +138,6 @@ func (w *world) logger(m *member) *zap.Logger {
 		w.line(m.id, "logs: "+e.Message, 0, 0, 0, "")
 		switch {
 		case e.Message == "rejected a snapshot" && w.prof.spoilSent+w.prof.spoil > 0:
-			return nil
-		case strings.HasPrefix(e.Message, "this member's log lacks") && w.prof.rollback > 0:
-			w.mark("recovers", m)
 			return nil
 		case strings.HasPrefix(e.Message, "a snapshot on this disk is damaged") && w.prof.spoil > 0:
 			w.mark("snapshot written again", m)
@@ -206,7 +217,7 @@ func (w *world) simulate() {
 	w.runUntil(w.prof.faulty)
 	w.heal()
 	w.runUntil(w.q.Now() + healthyFor)
-	if !w.needsOperator() {
+	if w.majorityLost = w.lacksMajority(); !w.majorityLost {
 		w.history.checkExpired()
 		w.loseEntries()
 		w.deposeLeader()
@@ -227,9 +238,8 @@ func (w *world) afterApply(p *process) {
 	// A new member is started as soon as any process has it in its member table.
 	table := p.table()
 	for _, m := range table.Members {
-		x := w.member(m.ID)
-		if x.process == nil && len(x.disk.starts) == 0 && !x.gone && !x.disk.meta.Joined && m.ID > uint64(w.prof.members) {
-			w.admit(x, table)
+		if x := w.at(m); x.id == 0 {
+			w.admit(x, m.ID, table)
 		}
 	}
 }
@@ -268,11 +278,11 @@ func (w *world) unsettled() string {
 	table := l.process.table()
 	at, hash := l.process.machine.Status.Applied.At(), l.process.machine.Data.State.Hash()
 	for _, m := range table.Members {
-		x := w.member(m.ID)
+		x := w.at(m)
 		switch {
-		case x.lost:
+		case x.stranded || x.id != m.ID && w.history.forgotten(x):
 			continue // an operator has to replace it
-		case x.process == nil:
+		case w.running(m.ID) == nil:
 			return fmt.Sprintf("member %d is not running", m.ID)
 		case m.Learner && m.Promote:
 			return fmt.Sprintf("member %d is still a learner", m.ID)

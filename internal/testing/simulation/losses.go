@@ -1,0 +1,189 @@
+package simulation
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+
+	"go.uber.org/zap"
+
+	"pontoon/internal/replication/join"
+	"pontoon/internal/replication/storage"
+	"pontoon/internal/testing/simulation/engine"
+)
+
+// Any disk may be rolled back or damaged at any time, whether its member is running, down, retired or removed. Nothing
+// here decides whether the cluster can survive that: guarantee.go does, from what happens afterward.
+
+// image is a copy of a disk.
+type image struct {
+	disk   *Disk
+	voters []uint64 // of the cluster at that time
+}
+
+// injectLosses is called every 100 ms. factor multiplies the probabilities.
+func (w *world) injectLosses(factor float64) {
+	r := w.faults
+	if w.prof.rollback > 0 {
+		for _, m := range w.members {
+			if m.id != 0 && r.Chance(0.1) {
+				w.takeImage(m)
+			}
+		}
+	}
+	if r.Chance(w.prof.rollback * factor) {
+		if m := w.victim(); len(m.images) > 0 && w.risks(m) {
+			w.rollBack(m)
+		}
+	}
+	if r.Chance(w.prof.spoil * factor) {
+		switch m := w.victim(); {
+		case len(m.disk.recorded) > 1 && r.Chance(0.5): // the member can start from the older snapshot
+			m.disk.spoil(r, m.disk.recorded[len(m.disk.recorded)-1:])
+			w.mark("rot", m)
+		case m.id != 0 && w.risks(m):
+			w.damage(m)
+		}
+	}
+}
+
+// victim chooses a member, often the leader.
+func (w *world) victim() *member {
+	if l := w.leader(); l != nil && w.faults.Chance(0.25) {
+		return l
+	}
+	return engine.Pick(w.faults, w.members)
+}
+
+// risks decides whether m loses its disk now. A loss that is likely to cost the majority is possible but rare, because
+// little happens in the rest of such a run.
+func (w *world) risks(m *member) bool {
+	voters := w.newest.Table.Voters()
+	intact := slices.DeleteFunc(slices.Clone(voters), func(id uint64) bool {
+		o := w.owners[id]
+		return o == nil || o == m || w.hasFailed(id) || w.hasLostWrites(o.disk) || o.disk.logDamaged || len(o.disk.spoiled) > 1
+	})
+	return 2*len(intact) > len(voters) || w.faults.Chance(0.08)
+}
+
+// takeImage copies the disk of m. Images of all ages remain, because a random one is dropped.
+func (w *world) takeImage(m *member) {
+	if len(m.images) == 3 {
+		i := w.faults.IntN(len(m.images))
+		m.images = slices.Delete(m.images, i, i+1)
+	}
+	m.images = append(m.images, image{m.disk.copy(), w.newest.Table.Voters()})
+}
+
+// markLoss counts a loss with its circumstances.
+func (w *world) markLoss(kind string, m *member) {
+	w.mark(kind, m)
+	w.cover.Hit(fmt.Sprintf("%s/%d voters", kind, len(w.newest.Table.Voters())))
+	if w.losses > 0 {
+		w.cover.Hit(kind + "/after another loss")
+	}
+	if slices.ContainsFunc(w.up(), func(o *member) bool { return o != m && o.process.paused > w.q.Now() }) {
+		w.cover.Hit(kind + "/paused peer")
+	}
+}
+
+// rollBack replaces the disk of m with one of its images. The member may then start several times before it reaches any
+// peer.
+func (w *world) rollBack(m *member) {
+	r := w.faults
+	from := engine.Pick(r, m.images)
+	w.markLoss("rollback", m)
+	if from.disk.meta.MemberID != m.id {
+		w.cover.Hit("rollback/before a replacement")
+	} else if !slices.Equal(from.voters, w.newest.Table.Voters()) {
+		w.cover.Hit("rollback/before a change")
+	}
+	if m.process != nil {
+		w.crash(m.process, true)
+	}
+	m.id, m.disk, m.gone, m.stranded = from.disk.meta.MemberID, from.disk.copy(), false, false
+	if w.hasLostWrites(m.disk) {
+		w.losses++
+	}
+	for range r.IntN(4) {
+		_, err := m.disk.NextIncarnation(0)
+		must(err)
+	}
+	if r.Chance(0.3) { // it reaches only one peer at first, which may be the one that knows least
+		w.separate(r.Between(100*ms, w.prof.cutFor), m, engine.Pick(r, w.members))
+	}
+	w.q.After(r.Between(ms, w.prof.downFor), func() { w.restart(m) })
+}
+
+// damage damages the log of m, or all its snapshots. The member notices this at its next start.
+func (w *world) damage(m *member) {
+	w.markLoss("damage", m)
+	if len(m.disk.recorded) > 0 && w.faults.Chance(0.5) {
+		m.disk.spoil(w.faults, m.disk.recorded)
+	} else {
+		m.disk.logDamaged = true
+	}
+	if m.process != nil && w.faults.Chance(0.7) {
+		w.crash(m.process, true)
+	}
+}
+
+// retire records a retirement on the disk of m. An operator may then remove the member before it has rejoined.
+func (w *world) retire(m *member, cause string, reason error) {
+	d := m.disk
+	d.retired, d.number = &storage.Retirement{Owner: d.meta.Owner, Reason: reason.Error()}, w.faults.Uint64()|1
+	w.written[m.id]++
+	d.lineage = append(d.lineage, d.number)
+	w.losses++
+	w.cover.Hit("retired/" + cause)
+	w.line(m.id, "retires", 0, 0, 0, cause)
+	if w.healed {
+		w.healAt = max(w.healAt, w.q.Now())
+	} else if l := w.leader(); l != nil && l != m && w.faults.Chance(0.15) {
+		w.proposeRemoval(l.process, m.id)
+	}
+}
+
+// rejoin does what join.Starter does for a retired member, with the same decisions: it keeps asking the others to replace
+// it. If they refuse because of too few voters, it continues, as if a service manager had started it again.
+func (w *world) rejoin(m *member) {
+	d := m.disk
+	if d.rejoining {
+		return
+	}
+	d.rejoining = true
+	ended := new(true)
+	var poll func()
+	poll = func() {
+		if m.disk != d || m.gone {
+			return
+		}
+		w.q.After(w.faults.Between(10*ms, 200*ms), poll)
+		o := engine.Pick(w.faults, w.members)
+		if *ended && o.process != nil && o.process.paused <= w.q.Now() && w.connected(m, o) {
+			ended = w.askToRejoin(m, o.process)
+		}
+	}
+	poll()
+}
+
+// askToRejoin takes the next step of a retired member, according to the member table of p. The result is that of
+// proposeChange.
+func (w *world) askToRejoin(m *member, p *process) (ended *bool) {
+	table := p.table()
+	n := &join.Joiner{Cfg: w.config(m), Number: m.disk.number, Retired: m.disk.retired, Log: zap.NewNop()}
+	if err := n.CheckRejoin(table); err != nil {
+		if errors.Is(err, storage.ErrRefused) && table.IsRemoved(m.id) && table.IDByURL(m.url) == 0 {
+			w.cover.Hit("retired/removed by an operator")
+			m.gone = true
+		}
+		return new(true)
+	}
+	if c := n.NextChange(table); c != nil {
+		return w.proposeChange(p, *c)
+	}
+	w.cover.Hit("retired/replaced")
+	w.line(m.id, "is replaced", n.Cfg.ID, 0, 0, "")
+	w.admit(m, n.Cfg.ID, table)
+	return new(true)
+}
