@@ -25,7 +25,7 @@ type guarantee struct {
 	writes  uint64             // of all disks
 	written map[uint64]int     // by ID: the number of writes, including lost ones
 	used    map[uint64]lineage // by ID: the latest state of its disk on which the cluster has relied
-	losses  int                // rollbacks that have lost a write, and retirements
+	lost    string             // "rollback" once a write is lost; otherwise "damage" once a member has retired
 
 	// forked is set when the cluster has relied on two states of a member's disk, neither of which contains the other: on
 	// a lost write, and on the disk without it. Raft's assumptions then no longer hold. Everything that clients have seen
@@ -74,7 +74,7 @@ func (w *world) recordWrite(d *Disk) {
 	w.written[id]++
 	d.lineage = append(d.lineage, w.writes)
 	// A leader counts its own copy of an entry without a message, and a sole voter also its own vote.
-	if p := d.m.process; p != nil && p.view != nil &&
+	if p := d.m.process; p != nil && d.retired == nil &&
 		(p.view.Soft.Load().State == raft.StateLeader || slices.Equal(p.table().Voters(), []uint64{id})) {
 		w.relyOn(id, d.lineage)
 	}
@@ -105,6 +105,9 @@ func (w *world) relyOn(id uint64, disk lineage) {
 	var ok bool
 	if w.used[id], ok = later(w.used[id], disk); ok || w.forked {
 		return
+	}
+	if w.lost != "rollback" {
+		w.breachf("the disk of member %d has two histories without a rollback", id)
 	}
 	w.line(id, "rollback was missed", 0, 0, 0, "")
 	w.cover.Hit("rollback/missed")
@@ -145,7 +148,8 @@ func (w *world) lacksMajority() bool {
 			if o == nil || w.hasFailed(id) || o.gone {
 				continue
 			}
-			if last := w.invariants.synced(o).lastEntry(); cmp.Or(cmp.Compare(last.term, own.term), cmp.Compare(last.index, own.index)) <= 0 {
+			last := w.invariants.synced(o).lastEntry()
+			if last.term < own.term || last.term == own.term && last.index <= own.index {
 				votes++
 			}
 		}
@@ -161,16 +165,14 @@ func (w *world) isOutdated(m *member) bool {
 
 // countOutcome counts how much of a run was checked.
 func (w *world) countOutcome(excused bool) {
+	outcome := "all checked"
 	switch {
-	case w.losses == 0:
-		w.cover.Hit("seed/no loss")
 	case excused:
-		w.cover.Hit("seed/losses, excused")
+		outcome = "failure excused"
 	case w.majorityLost:
-		w.cover.Hit("seed/losses, majority lost")
+		outcome = "majority lost"
 	case w.forked:
-		w.cover.Hit("seed/losses, missed without harm")
-	default:
-		w.cover.Hit("seed/losses, all checked")
+		outcome = "missed without harm"
 	}
+	w.cover.Hit("seed/" + cmp.Or(w.lost, "no loss") + "/" + outcome)
 }

@@ -1,9 +1,11 @@
 package simulation
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"slices"
+	"time"
 
 	"go.uber.org/zap"
 
@@ -61,9 +63,10 @@ func (w *world) risks(m *member) bool {
 	voters := w.newest.Table.Voters()
 	intact := slices.DeleteFunc(slices.Clone(voters), func(id uint64) bool {
 		o := w.owners[id]
-		return o == nil || o == m || w.hasFailed(id) || w.hasLostWrites(o.disk) || o.disk.logDamaged || len(o.disk.spoiled) > 1
+		return o == nil || o == m || w.hasFailed(id) || w.hasLostWrites(o.disk) ||
+			o.disk.logDamaged || len(o.disk.spoiled) > 1
 	})
-	return 2*len(intact) > len(voters) || w.faults.Chance(0.08)
+	return 2*len(intact) > len(voters) || w.faults.Chance(0.06)
 }
 
 // takeImage copies the disk of m. Images of all ages remain, because a random one is dropped.
@@ -79,7 +82,7 @@ func (w *world) takeImage(m *member) {
 func (w *world) markLoss(kind string, m *member) {
 	w.mark(kind, m)
 	w.cover.Hit(fmt.Sprintf("%s/%d voters", kind, len(w.newest.Table.Voters())))
-	if w.losses > 0 {
+	if w.lost != "" {
 		w.cover.Hit(kind + "/after another loss")
 	}
 	if slices.ContainsFunc(w.up(), func(o *member) bool { return o != m && o.process.paused > w.q.Now() }) {
@@ -103,16 +106,22 @@ func (w *world) rollBack(m *member) {
 	}
 	m.id, m.disk, m.gone, m.stranded = from.disk.meta.MemberID, from.disk.copy(), false, false
 	if w.hasLostWrites(m.disk) {
-		w.losses++
+		w.lost = "rollback"
 	}
 	for range r.IntN(4) {
 		_, err := m.disk.NextIncarnation(0)
 		must(err)
 	}
-	if r.Chance(0.3) { // it reaches only one peer at first, which may be the one that knows least
-		w.separate(r.Between(100*ms, w.prof.cutFor), m, engine.Pick(r, w.members))
+	switch cutFor := r.Between(100*ms, w.prof.cutFor); r.IntN(6) {
+	case 0: // it campaigns before any handshake
+		w.separate(cutFor, m)
+	case 1: // it reaches only one peer, which may be the one that knows least
+		w.separate(cutFor, m, engine.Pick(r, w.members))
+	case 2: // a peer keeps sending messages that are meant for the previous start
+		w.cutOneWay(m)
 	}
-	w.q.After(r.Between(ms, w.prof.downFor), func() { w.restart(m) })
+	// After a quick start, messages from before the rollback are still in the network.
+	w.q.After(r.Between(ms, engine.Pick(r, []time.Duration{10 * ms, w.prof.downFor})), func() { w.restart(m) })
 }
 
 // damage damages the log of m, or all its snapshots. The member notices this at its next start.
@@ -132,9 +141,8 @@ func (w *world) damage(m *member) {
 func (w *world) retire(m *member, cause string, reason error) {
 	d := m.disk
 	d.retired, d.number = &storage.Retirement{Owner: d.meta.Owner, Reason: reason.Error()}, w.faults.Uint64()|1
-	w.written[m.id]++
-	d.lineage = append(d.lineage, d.number)
-	w.losses++
+	w.recordWrite(d)
+	w.lost = cmp.Or(w.lost, "damage")
 	w.cover.Hit("retired/" + cause)
 	w.line(m.id, "retires", 0, 0, 0, cause)
 	if w.healed {

@@ -21,7 +21,8 @@
 // of them, because rare faults would be hidden by frequent ones. Then all faults end. With some seeds, the network now
 // loses the leader's log entries for a while (loseEntries), or separates the leader and another member from the others
 // (deposeLeader). Within seconds, all members must accept writes and reads and have the same data again, and every
-// response that a client received must have been correct.
+// response that a client received must have been correct. Only a loss that the guarantee of package recovery does not
+// cover waives a part of this; the markers that begin with "seed/" count how often.
 //
 // Random numbers must be drawn in an order that depends only on the seed. To check a change that should not affect
 // behavior, compare the traces of all seeds before and after it: go test -run 'TestSim$' -sim.trace=all .
@@ -137,17 +138,18 @@ type Result struct {
 func Run(seed uint64, start Start, all io.Writer) (res Result) {
 	w := newWorld(seed, start, all)
 	defer func() {
-		why, excused := "", w.forked
+		why, excused := "", false
 		switch p := recover().(type) {
 		case nil:
-		case failure:
-			why = string(p)
 		case breach:
-			why, excused = string(p), false
+			why = string(p)
+		case failure:
+			why, excused = string(p), w.forked
 		default:
-			why = fmt.Sprintf("panic: %v\n%s", p, debug.Stack())
+			why, excused = fmt.Sprintf("panic: %v\n%s", p, debug.Stack()), w.forked
 		}
-		if w.countOutcome(why != "" && excused); why != "" && excused {
+		w.countOutcome(excused)
+		if excused {
 			w.line(0, "excused", 0, 0, 0, strings.SplitN(why, "\n", 2)[0])
 			why = ""
 		}
@@ -184,12 +186,13 @@ func Markers() (markers []string) {
 	})
 	cross([]string{"rollback"}, []string{"before a change", "before a replacement", "paused peer", "missed"})
 	cross([]string{"retired"}, []string{"rollback", "damage", "old ID", "replaced", "removed by an operator"})
-	cross([]string{"seed"}, []string{"no loss", "losses, all checked", "losses, majority lost", "losses, excused"})
+	cross([]string{"seed/rollback", "seed/damage"}, []string{"all checked", "majority lost"})
 	cross([]string{"installs a snapshot"}, []string{"follower/installing", "learner/installing"})
 	for _, err := range []error{errs.NoLeader, errs.NotProposed, errs.DiskLow, errs.Stopping} {
 		markers = append(markers, "write/"+err.Error())
 	}
 	return append(markers,
+		"seed/no loss/all checked", "seed/rollback/missed without harm", "seed/rollback/failure excused",
 		"entries lost/leader/steady", "deposed/leader/steady",
 		"crash before a snapshot is recorded/leader/steady", "crash after a snapshot is recorded/leader/steady",
 		"crash before an install/follower/installing",
