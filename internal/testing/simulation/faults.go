@@ -94,7 +94,7 @@ func drawProfile(r *engine.Rand) profile {
 	some(0.2, func() { p.applyLag = r.Between(3*ms, 60*ms) })
 	some(0.2, func() { p.snapEntries = 150 + r.Uint64N(500) }) // so rare that followers have to request snapshots
 	some(0.1, func() { p.sluggish = r.Between(300*ms, 2*time.Second) })
-	some(0.3, func() { p.rollback = r.Float(0.01, 0.04) })
+	some(0.3, func() { p.rollback = r.Float(0.01, 0.05) })
 	some(0.4, func() { p.versions = true })
 	some(0.25, func() { p.loseEntries = true })
 	some(0.5, func() { p.wrongClock = 0.5 })

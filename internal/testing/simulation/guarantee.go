@@ -97,7 +97,9 @@ func (p *process) checkAdmitted(m *raftpb.Message) {
 		w.breachf("member %d admits %v of member %d, and has missed a rollback: since its start, it has admitted messages "+
 			"that were sent after a lost write, and from the disk without that write", p.cfg.ID, m.GetType(), id)
 	}
-	w.relyOn(id, from.disk)
+	if t := m.GetType(); t != raftpb.MsgPreVote && t != raftpb.MsgPreVoteResp { // a pre-vote promises nothing
+		w.relyOn(id, from.disk)
+	}
 }
 
 // relyOn is called before raft makes a decision that depends on a state of a member's disk.

@@ -9,6 +9,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"pontoon/internal/base/membership"
 	"pontoon/internal/replication/join"
 	"pontoon/internal/replication/storage"
 	"pontoon/internal/testing/simulation/engine"
@@ -34,7 +35,7 @@ func (w *world) injectLosses(factor float64) {
 		}
 	}
 	if r.Chance(w.prof.rollback * factor) {
-		if m := w.victim(); len(m.images) > 0 && w.risks(m) {
+		if m := w.victim(); len(m.images) > 0 && w.risks(m) && (w.reachesAll(m) || r.Chance(0.2)) {
 			w.rollBack(m)
 		}
 	}
@@ -49,8 +50,11 @@ func (w *world) injectLosses(factor float64) {
 	}
 }
 
-// victim chooses a member, often the leader.
+// victim chooses a member, often a learner or the leader.
 func (w *world) victim() *member {
+	if x := engine.Pick(w.faults, w.newest.Table.Members); x.Learner {
+		return w.at(x)
+	}
 	if l := w.leader(); l != nil && w.faults.Chance(0.25) {
 		return l
 	}
@@ -66,7 +70,16 @@ func (w *world) risks(m *member) bool {
 		return o == nil || o == m || w.hasFailed(id) || w.hasLostWrites(o.disk) ||
 			o.disk.logDamaged || len(o.disk.spoiled) > 1
 	})
-	return 2*len(intact) > len(voters) || w.faults.Chance(0.06)
+	return 2*len(intact) > len(voters) || w.faults.Chance(0.08)
+}
+
+// reachesAll reports whether all other members are running and connected to m. Otherwise they are likely to miss a
+// rollback, which is then made rarer, because fewer checks apply after that.
+func (w *world) reachesAll(m *member) bool {
+	return !slices.ContainsFunc(w.newest.Table.Members, func(x membership.Member) bool {
+		o := w.at(x)
+		return o != m && (o.process == nil || !w.connected(m, o))
+	})
 }
 
 // takeImage copies the disk of m. Images of all ages remain, because a random one is dropped.
@@ -81,7 +94,14 @@ func (w *world) takeImage(m *member) {
 // markLoss counts a loss with its circumstances.
 func (w *world) markLoss(kind string, m *member) {
 	w.mark(kind, m)
-	w.cover.Hit(fmt.Sprintf("%s/%d voters", kind, len(w.newest.Table.Voters())))
+	table := w.newest.Table
+	w.cover.Hit(fmt.Sprintf("%s/voters: %d", kind, len(table.Voters())))
+	if x, _ := table.Get(m.id); x.Learner {
+		w.cover.Hit(kind + "/of a learner")
+	}
+	if w.changes > 0 || slices.ContainsFunc(table.Members, func(x membership.Member) bool { return x.Promote }) {
+		w.cover.Hit(kind + "/during a change")
+	}
 	if w.lost != "" {
 		w.cover.Hit(kind + "/after another loss")
 	}
@@ -147,7 +167,7 @@ func (w *world) retire(m *member, cause string, reason error) {
 	w.line(m.id, "retires", 0, 0, 0, cause)
 	if w.healed {
 		w.healAt = max(w.healAt, w.q.Now())
-	} else if l := w.leader(); l != nil && l != m && w.faults.Chance(0.15) {
+	} else if l := w.leader(); l != nil && l != m && w.faults.Chance(0.2) {
 		w.proposeRemoval(l.process, m.id)
 	}
 }

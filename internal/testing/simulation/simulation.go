@@ -181,18 +181,18 @@ func Markers() (markers []string) {
 	cross([]string{"drop", "duplicate", "reorder"},
 		[]string{"learner/changing", "learner/installing", "candidate/electing"})
 	cross([]string{"rollback", "damage"}, []string{
-		"leader/steady", "follower/steady", "leader/changing", "follower/changing", "learner/changing",
-		"1 voters", "2 voters", "3 voters", "5 voters", "after another loss",
+		"leader/steady", "follower/steady", "of a learner", "during a change", "after another loss",
+		"voters: 1", "voters: 2", "voters: 3", "voters: 5",
 	})
 	cross([]string{"rollback"}, []string{"before a change", "before a replacement", "paused peer", "missed"})
 	cross([]string{"retired"}, []string{"rollback", "damage", "old ID", "replaced", "removed by an operator"})
-	cross([]string{"seed/rollback", "seed/damage"}, []string{"all checked", "majority lost"})
+	cross([]string{"seed/no loss", "seed/rollback", "seed/damage"}, []string{"all checked"})
 	cross([]string{"installs a snapshot"}, []string{"follower/installing", "learner/installing"})
 	for _, err := range []error{errs.NoLeader, errs.NotProposed, errs.DiskLow, errs.Stopping} {
 		markers = append(markers, "write/"+err.Error())
 	}
 	return append(markers,
-		"seed/no loss/all checked", "seed/rollback/missed without harm", "seed/rollback/failure excused",
+		"seed/damage/majority lost", "seed/rollback/missed without harm", "seed/rollback/failure excused",
 		"entries lost/leader/steady", "deposed/leader/steady",
 		"crash before a snapshot is recorded/leader/steady", "crash after a snapshot is recorded/leader/steady",
 		"crash before an install/follower/installing",
