@@ -35,6 +35,7 @@ type profile struct {
 	change, transfer float64
 	versions         bool    // members run different versions
 	rollback         float64 // a disk is replaced with an older image
+	risk             float64 // per loss that is likely to be missed, or to cost the majority
 	loseEntries      bool    // see world.loseEntries
 	depose           bool    // see world.deposeLeader
 	wrongClock       float64 // per start
@@ -94,11 +95,12 @@ func drawProfile(r *engine.Rand) profile {
 	some(0.2, func() { p.applyLag = r.Between(3*ms, 60*ms) })
 	some(0.2, func() { p.snapEntries = 150 + r.Uint64N(500) }) // so rare that followers have to request snapshots
 	some(0.1, func() { p.sluggish = r.Between(300*ms, 2*time.Second) })
-	some(0.3, func() { p.rollback = r.Float(0.01, 0.05) })
+	some(0.3, func() { p.rollback = r.Float(0.02, 0.05) })
 	some(0.4, func() { p.versions = true })
 	some(0.25, func() { p.loseEntries = true })
 	some(0.5, func() { p.wrongClock = 0.5 })
 	some(0.4, func() { p.depose = true })
+	some(0.3, func() { p.risk = r.Float(0.1, 0.6) })
 	return p
 }
 

@@ -15,8 +15,8 @@ import (
 	"pontoon/internal/testing/simulation/engine"
 )
 
-// Any disk may be rolled back or damaged at any time, whether its member is running, down, retired or removed. Nothing
-// here decides whether the cluster can survive that: guarantee.go does, from what happens afterward.
+// Any disk may be rolled back or damaged at any time, whether its member is running, down, retired or removed. This file
+// only makes some moments more likely than others. guarantee.go decides which checks apply, from what happens afterward.
 
 // image is a copy of a disk.
 type image struct {
@@ -35,7 +35,7 @@ func (w *world) injectLosses(factor float64) {
 		}
 	}
 	if r.Chance(w.prof.rollback * factor) {
-		if m := w.victim(); len(m.images) > 0 && w.risks(m) && (w.reachesAll(m) || r.Chance(0.2)) {
+		if m := w.victim(); len(m.images) > 0 && w.risks(m) && (w.reachesAll(m) || r.Chance(w.prof.risk)) {
 			w.rollBack(m)
 		}
 	}
@@ -61,8 +61,8 @@ func (w *world) victim() *member {
 	return engine.Pick(w.faults, w.members)
 }
 
-// risks decides whether m loses its disk now. A loss that is likely to cost the majority is possible but rare, because
-// little happens in the rest of such a run.
+// risks decides whether m loses its disk now. Only some seeds have losses that are likely to cost the majority,
+// because little happens in the rest of such a run.
 func (w *world) risks(m *member) bool {
 	voters := w.newest.Table.Voters()
 	intact := slices.DeleteFunc(slices.Clone(voters), func(id uint64) bool {
@@ -70,11 +70,11 @@ func (w *world) risks(m *member) bool {
 		return o == nil || o == m || w.hasFailed(id) || w.hasLostWrites(o.disk) ||
 			o.disk.logDamaged || len(o.disk.spoiled) > 1
 	})
-	return 2*len(intact) > len(voters) || w.faults.Chance(0.08)
+	return 2*len(intact) > len(voters) || w.faults.Chance(w.prof.risk)
 }
 
 // reachesAll reports whether all other members are running and connected to m. Otherwise they are likely to miss a
-// rollback, which is then made rarer, because fewer checks apply after that.
+// rollback, and fewer checks apply after that. So only some seeds take this risk.
 func (w *world) reachesAll(m *member) bool {
 	return !slices.ContainsFunc(w.newest.Table.Members, func(x membership.Member) bool {
 		o := w.at(x)
