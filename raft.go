@@ -412,6 +412,8 @@ func (n *raftNode) reconnect(res membership.Applied) {
 		n.addresses.Updated(id)
 	}
 	switch {
+	case c.Successor != nil && id == n.cfg.ID: // only a retired member starts its successor
+		n.afterTicks(removalTicks, func() { n.fail(n.disk.Retire(join.ErrReplaced)) })
 	case c.Op == membership.OpRemove && id == n.cfg.ID:
 		// The other members learn about the commit from this member's message.
 		n.afterTicks(removalTicks, func() {
@@ -521,12 +523,6 @@ func (n *raftNode) install(rd consensus.Ready) error {
 
 // Messages to and from peers. The transport calls Process, IsIDRemoved, ReportUnreachable and ReportSnapshot
 // (rafthttp.Raft), sometimes on the loop's own goroutine during Send, so they must not wait for the loop.
-
-var (
-	_ peers           = (*transport.Transport)(nil)
-	_ transport.Node  = (*raftNode)(nil)
-	_ consensus.Peers = (*raftNode)(nil)
-)
 
 // Process queues a message from a peer.
 func (n *raftNode) Process(_ context.Context, m *raftpb.Message) error {

@@ -16,6 +16,7 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 
 	"pontoon/internal/base/errs"
+	"pontoon/internal/base/membership"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/frontend"
 	"pontoon/internal/frontend/status"
@@ -163,6 +164,21 @@ func TestRollbackIsDetected(t *testing.T) {
 			})
 		})
 	}
+}
+
+// An image may be restored while the replacement of its member is being committed. The member then finds the replacement
+// in its own log. It must retire, because a removed member would never start its successor.
+func TestMemberThatAppliesItsReplacementRetires(t *testing.T) {
+	withCluster(t, 3, nil, func(t *testing.T, c *testCluster) {
+		c.check()
+		l := c.leader() // only the leader is certain to learn of the commit
+		self, _ := l.node.Table().Get(l.id)
+		change, err := membership.EncodeChange(l.node.Table().Replacement(self, 1))
+		must(t, err)
+		must(t, l.node.runOnLoop(t.Context(), func() { err = l.node.raft.RawNode().ProposeConfChange(change) }))
+		must(t, err)
+		c.wantRetired(l.id)
+	})
 }
 
 // A leader hangs and is replaced. Then a follower is rolled back, and reaches only the former leader. That one must
