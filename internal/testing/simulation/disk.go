@@ -142,9 +142,8 @@ func snapRecord(m *raftpb.SnapshotMetadata) engine.Record {
 // bootstrap creates the data directory, like Store.Bootstrap.
 func (d *Disk) bootstrap(id uint64, table *membership.Table, joined bool) {
 	self, _ := table.Get(id)
-	d.meta = storage.Metadata{
-		Version: 1, Owner: storage.Owner{ClusterID: table.ClusterID, MemberID: id}, Number: self.InstanceID, Joined: joined,
-	}
+	owner := storage.Owner{ClusterID: table.ClusterID, MemberID: id}
+	d.meta = storage.Metadata{Version: 1, Owner: owner, Number: self.InstanceID, Joined: joined}
 	if joined {
 		return
 	}

@@ -27,9 +27,9 @@ type guarantee struct {
 	used    map[uint64]lineage // by ID: the latest state of its disk on which the cluster has relied
 	lost    string             // "rollback" once a write is lost; otherwise "damage" once a member has retired
 
-	// forked is set when the cluster has relied on two states of a member's disk, neither of which contains the other: on
-	// a lost write, and on the disk without it. Raft's assumptions then no longer hold. Everything that clients have seen
-	// is checked at that moment. The run continues, but a later failure is excused unless it is a breach.
+	// forked is set when the cluster has relied on two states of a member's disk, neither of which contains the other:
+	// on a lost write, and on the disk without it. Raft's assumptions then no longer hold. Everything that clients have
+	// seen is checked at that moment. The run continues, but a later failure is excused unless it is a breach.
 	forked bool
 
 	// majorityLost is set if no leader can be elected after the faults have ended. All safety checks still apply.
@@ -43,8 +43,8 @@ func (w *world) breachf(format string, a ...any) {
 	panic(breach(fmt.Sprintf(format, a...))) // panic: Run recovers it
 }
 
-// lineage is a state of a disk: the list of its writes, including starts and the retirement. Each write of a run has its
-// own number, so two lists with the same element are equal up to it.
+// lineage is a state of a disk: the list of its writes, including starts and the retirement. Each write of a run has
+// its own number, so two lists with the same element are equal up to it.
 type lineage []uint64
 
 func (l lineage) contains(o lineage) bool {
@@ -94,8 +94,8 @@ func (p *process) checkAdmitted(m *raftpb.Message) {
 	delete(p.origins, m)
 	id := from.process.cfg.ID
 	if p.admitted[id], ok = later(p.admitted[id], from.disk); !ok {
-		w.breachf("member %d admits %v of member %d, and has missed a rollback: since its start, it has admitted messages "+
-			"that were sent after a lost write, and from the disk without that write", p.cfg.ID, m.GetType(), id)
+		w.breachf("member %d admits %v of member %d, and has missed a rollback: since its start, it has admitted "+
+			"messages that were sent after a lost write, and from the disk without that write", p.cfg.ID, m.GetType(), id)
 	}
 	if t := m.GetType(); t != raftpb.MsgPreVote && t != raftpb.MsgPreVoteResp { // a pre-vote promises nothing
 		w.relyOn(id, from.disk)

@@ -15,8 +15,8 @@ import (
 	"pontoon/internal/testing/simulation/engine"
 )
 
-// Any disk may be rolled back or damaged at any time, whether its member is running, down, retired or removed. This file
-// only makes some moments more likely than others. guarantee.go decides which checks apply, from what happens afterward.
+// Any disk may be rolled back or damaged at any time, whether its member is running, down, retired or removed. This
+// file only makes some moments more likely than others. guarantee.go decides afterward which checks apply.
 
 // image is a copy of a disk.
 type image struct {
@@ -172,8 +172,8 @@ func (w *world) retire(m *member, cause string, reason error) {
 	}
 }
 
-// rejoin does what join.Starter does for a retired member, with the same decisions: it keeps asking the others to replace
-// it. If they refuse because of too few voters, it continues, as if a service manager had started it again.
+// rejoin does what join.Starter does for a retired member, with the same decisions: it keeps asking the others to
+// replace it. If they refuse because of too few voters, it continues, as if a service manager had started it again.
 func (w *world) rejoin(m *member) {
 	d := m.disk
 	if d.rejoining {

@@ -161,7 +161,8 @@ func (w *world) redial(p *process) {
 			return
 		}
 		for _, o := range w.up() {
-			if o.process.table().IsRemoved(p.cfg.ID) && p.dials(o) && !w.isCut(p.member, o) && o.process.paused <= w.q.Now() {
+			reachable := p.dials(o) && !w.isCut(p.member, o) && o.process.paused <= w.q.Now()
+			if reachable && o.process.table().IsRemoved(p.cfg.ID) {
 				w.noticeRemoval(p, o.process)
 			}
 		}

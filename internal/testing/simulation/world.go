@@ -92,9 +92,8 @@ func peerURL(host uint64) string { return fmt.Sprintf("http://10.0.0.%d:1", host
 // addMember adds a machine with an empty disk.
 func (w *world) addMember() *member {
 	host := uint64(len(w.members) + 1)
-	m := &member{
-		w: w, host: host, url: peerURL(host), level: w.firstLevel(), rate: 1 + w.faults.Float(-w.prof.rates, w.prof.rates),
-	}
+	m := &member{w: w, host: host, url: peerURL(host), level: w.firstLevel()}
+	m.rate = 1 + w.faults.Float(-w.prof.rates, w.prof.rates)
 	w.rate = max(w.rate, m.rate)
 	m.disk = newDisk(m)
 	w.members = append(w.members, m)
