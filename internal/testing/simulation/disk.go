@@ -479,11 +479,11 @@ func (d *Disk) History() recovery.History { return d.history }
 // Retire records that the member has lost data. It always returns an error.
 func (d *Disk) Retire(reason error) error {
 	d.use("retire")
-	w, cause := d.m.w, "rollback"
-	if errors.Is(reason, join.ErrReplaced) {
-		cause = "old ID"
+	w, cause, justified := d.m.w, "rollback", d.m.w.hasLostWrites(d)
+	if errors.Is(reason, join.ErrReplaced) { // the image may be complete, if an older one has caused the replacement
+		cause, justified = "old ID", d.m.restored
 	}
-	if !w.hasLostWrites(d) {
+	if !justified {
 		w.breachf("member %d retires although it has lost nothing: %v", d.m.id, reason)
 	}
 	w.crashPoint(d.m.process, "before it retires", 20)

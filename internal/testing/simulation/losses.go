@@ -118,6 +118,7 @@ func (w *world) rollBack(m *member) {
 	w.markLoss("rollback", m)
 	if from.disk.meta.MemberID != m.id {
 		w.cover.Hit("rollback/before a replacement")
+		w.lost = "rollback" // of everything that the member has written with its present ID
 	} else if !slices.Equal(from.voters, w.newest.Table.Voters()) {
 		w.cover.Hit("rollback/before a change")
 	}
@@ -125,6 +126,7 @@ func (w *world) rollBack(m *member) {
 		w.crash(m.process, true)
 	}
 	m.id, m.disk, m.gone, m.stranded = from.disk.meta.MemberID, from.disk.copy(), false, false
+	m.restored = true
 	if w.hasLostWrites(m.disk) {
 		w.lost = "rollback"
 	}

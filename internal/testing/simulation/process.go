@@ -30,6 +30,7 @@ type member struct {
 	level   int      // highest feature level that the installed version supports
 
 	images    []image // older states of the disk, oldest first
+	restored  bool    // it has been rolled back
 	dismissed bool    // an operator has removed it
 	stranded  bool    // it is gone although it has a successor in the member table, see world.mayResumeJoin
 }
