@@ -133,7 +133,7 @@ func (w *world) checkDismissed(c membership.Applied) {
 // hasFailed reports whether an ID has failed permanently: its disk has retired, or another one has taken its place.
 func (w *world) hasFailed(id uint64) bool {
 	m := w.owners[id]
-	return m != nil && (m.id != id || m.disk.retired != nil || m.stranded)
+	return m != nil && (m.id != id || m.disk.retired != nil)
 }
 
 // lacksMajority reports whether permanent failures have cost the majority: no voter can win an election, even if all

@@ -125,8 +125,7 @@ func (w *world) rollBack(m *member) {
 	if m.process != nil {
 		w.crash(m.process, true)
 	}
-	m.id, m.disk, m.gone, m.stranded = from.disk.meta.MemberID, from.disk.copy(), false, false
-	m.restored = true
+	m.id, m.disk, m.gone, m.restored = from.disk.meta.MemberID, from.disk.copy(), false, true
 	if w.hasLostWrites(m.disk) {
 		w.lost = "rollback"
 	}

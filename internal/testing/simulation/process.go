@@ -32,7 +32,6 @@ type member struct {
 	images    []image // older states of the disk, oldest first
 	restored  bool    // it has been rolled back
 	dismissed bool    // an operator has removed it
-	stranded  bool    // it is gone although it has a successor in the member table, see world.mayResumeJoin
 }
 
 // bootstrap gives the member an ID and a new data directory.
@@ -478,15 +477,20 @@ func (w *world) restartSoon(m *member) {
 	w.q.After(w.faults.Between(ms, 100*ms), func() { w.restart(m) })
 }
 
-// mayResumeJoin reports whether a member that has not received its first snapshot may start. It asks the others again.
+// mayResumeJoin reports whether a member that has not received its first snapshot may start. It asks the others again,
+// and retires if it was replaced, as in join.Starter.
 func (w *world) mayResumeJoin(m *member) bool {
 	for _, o := range w.up() {
 		table := o.process.table()
 		m.level = max(m.level, table.Level())
 		if err := join.CheckJoin(table, w.config(m), m.disk.meta.Number, o.url); errors.Is(err, storage.ErrRefused) {
 			w.cover.Hit("join/refused")
-			_, m.stranded = table.Current(m.id)
-			m.gone = true
+			if _, replaced := table.Current(m.id); replaced {
+				w.retire(m, "old ID", join.ErrReplaced)
+				w.rejoin(m)
+			} else {
+				m.gone = true
+			}
 			return false
 		}
 	}

@@ -279,7 +279,7 @@ func (w *world) unsettled() string {
 	for _, m := range table.Members {
 		x := w.at(m)
 		switch {
-		case x.stranded || x.id != m.ID && w.history.forgotten(x):
+		case x.id != m.ID && w.history.forgotten(x):
 			continue // an operator has to replace it
 		case w.running(m.ID) == nil:
 			return fmt.Sprintf("member %d is not running", m.ID)
