@@ -215,9 +215,11 @@ func TestDirectoryNamedLikeAPattern(t *testing.T) {
 	}
 }
 
-// Files that this process may not read are not damaged.
+// Files that this process cannot open are not damaged. Opening the log also needs disk space.
 func TestUnreadableIsNotDamaged(t *testing.T) {
-	for _, cause := range []error{fs.ErrPermission, syscall.EMFILE, syscall.ENFILE, syscall.ENOMEM} {
+	for _, cause := range []error{
+		fs.ErrPermission, syscall.EMFILE, syscall.ENFILE, syscall.ENOMEM, syscall.ENOSPC, syscall.EDQUOT, syscall.EROFS,
+	} {
 		err := damaged("the log is damaged: %w", &fs.PathError{Op: "open", Path: "x", Err: cause})
 		if !errors.Is(err, ErrRefused) || errors.Is(err, ErrDamaged) {
 			t.Errorf("%v: %v", cause, err)

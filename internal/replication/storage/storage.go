@@ -21,6 +21,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -58,10 +59,14 @@ func damaged(format string, args ...any) error {
 	return &damageError{fmt.Errorf(format, args...)}
 }
 
-// isEnvironmentError reports whether err only means that this process could not read a file.
+// isEnvironmentError reports whether err is a failed system call that says nothing about the content of a file, such as
+// a lack of permissions, file descriptors or disk space. Retirement cannot be undone, so this is true of all errors
+// except the few that mean that data is missing or unreadable.
 func isEnvironmentError(err error) bool {
-	return errors.Is(err, fs.ErrPermission) || errors.Is(err, syscall.EMFILE) ||
-		errors.Is(err, syscall.ENFILE) || errors.Is(err, syscall.ENOMEM)
+	errno, ok := errors.AsType[syscall.Errno](err)
+	lost := []syscall.Errno{syscall.EIO, syscall.EBADMSG, syscall.ENOTDIR, syscall.EISDIR}
+	return ok && !errors.Is(errno, fs.ErrNotExist) && !slices.Contains(lost, errno) ||
+		errors.Is(err, fs.ErrPermission) || errors.Is(err, fileutil.ErrLocked)
 }
 
 // damageError is an ErrDamaged whose text is only the description of the damage.
