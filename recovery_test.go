@@ -234,23 +234,25 @@ func TestRetiredMemberDoesNotElectRemovedOne(t *testing.T) {
 	})
 }
 
-// Images of all members, made one after another while clients write, can be restored together.
+// Images of all members can be restored together if all were stopped when they were made.
 func TestRollbackOfAllMembers(t *testing.T) {
 	withCluster(t, 3, nil, func(t *testing.T, c *testCluster) {
-		var restore []func()
-		for id := range uint64(3) {
-			c.leader().mustPut(fmt.Sprint("k", id), "v")
-			c.check()
-			restore = append(restore, c.image(id+1, true))
+		each := func(f func(id uint64)) {
+			for id := range uint64(3) {
+				f(id + 1)
+			}
 		}
-		for _, f := range restore {
-			f()
-		}
-		for id := range uint64(3) {
-			c.start(id + 1)
-		}
+		c.leader().mustPut("k", "before")
+		each(func(id uint64) { must(t, c.stop(id)) })
+		must(t, os.CopyFS(c.dir+".image", os.DirFS(c.dir)))
+		each(func(id uint64) { c.start(id) })
+		c.leader().mustPut("k", "after")
 		c.check()
-		c.leader().mustGet("k1", "v") // two of the images contain it
+		each(func(id uint64) { must(t, c.stop(id)) })
+		must(t, errors.Join(os.RemoveAll(c.dir), os.Rename(c.dir+".image", c.dir)))
+		each(func(id uint64) { c.start(id) })
+		c.check()
+		c.leader().mustGet("k", "before")
 	})
 }
 

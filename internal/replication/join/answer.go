@@ -31,7 +31,7 @@ func serveWaiting(
 	}
 	peer := serve(peers, func(w http.ResponseWriter, r *http.Request) {
 		if info == nil || r.URL.Path != transport.InfoPath || r.Method != http.MethodGet {
-			http.Error(w, transport.ErrNoData.Error(), http.StatusServiceUnavailable)
+			http.Error(w, "it is waiting to join or rejoin the cluster; see its log", http.StatusServiceUnavailable)
 			return
 		}
 		w.Header().Set("Content-Type", "application/json")

@@ -11,6 +11,7 @@ import (
 
 	"pontoon/internal/base/config"
 	"pontoon/internal/base/membership"
+	"pontoon/internal/replication/recovery"
 	"pontoon/internal/replication/storage"
 	"pontoon/internal/replication/transport"
 )
@@ -84,7 +85,7 @@ func (m *Starter) checkCluster(ctx context.Context, table, last *membership.Tabl
 		if a.Err != nil || a.Info.Members.ClusterID != table.ClusterID {
 			continue
 		}
-		if self, ok := a.Info.Members.Get(cfg.ID); ok && slices.Contains(self.PeerURLs, cfg.PeerURL()) {
+		if self, ok := a.Info.Members.Current(cfg.ID); ok && slices.Contains(self.PeerURLs, cfg.PeerURL()) {
 			return nil
 		}
 	}
@@ -172,6 +173,12 @@ func (m *Starter) findOtherCluster(ctx context.Context, table *membership.Table,
 			switch {
 			case a.Err != nil:
 			case a.Info.Members.ClusterID == table.ClusterID:
+				// The only voter would elect itself before any handshake. Nothing is committed without it, so its log
+				// contains the addition of every member, unless it was rolled back.
+				isOnlyVoter := slices.Equal(table.Voters(), []uint64{m.Cfg.ID})
+				if id := a.Info.Member; isOnlyVoter && table.Index(id) < 0 && !table.IsRemoved(id) {
+					return m.Disk.Retire(fmt.Errorf("%w: it lacks the addition of member %d", recovery.ErrRolledBack, id))
+				}
 				if a.Info.Cluster == "" {
 					return nil // this cluster is already running
 				}

@@ -27,7 +27,7 @@ type ForcedCluster struct {
 }
 
 // ForceNewCluster makes the member whose data is in dir the only member of a new cluster. If id is
-// not 0, it must be the ID of this member. ForceNewCluster fails while a majority of the current
+// not 0, it must be the ID or the --id of this member. ForceNewCluster fails while a majority of the current
 // cluster is available, because this member may lack acknowledged writes. A dry run only checks
 // whether it is possible.
 func ForceNewCluster(
@@ -36,8 +36,8 @@ func ForceNewCluster(
 	if _, err := os.Stat(filepath.Join(dir, "LOCK")); err != nil {
 		return nil, fmt.Errorf("%w: %s is not the data directory of a member: %w", storage.ErrRefused, dir, err)
 	}
-	if id == 0 {
-		id = storage.ReadOwner(dir).MemberID
+	if owner := storage.ReadOwner(dir); id == 0 || id == owner.FlagID {
+		id = owner.MemberID
 	}
 	d, err := storage.Open(dir, id, 2, log)
 	if err != nil {
@@ -75,36 +75,41 @@ func ForceNewCluster(
 }
 
 // checkUnavailable returns an error if starting member id is enough to make the cluster available. A member that has lost
-// data does not count toward a majority.
+// data does not count toward a majority. Its table may be outdated, so the tables of the others count, too.
 func checkUnavailable(ctx context.Context, call transport.PeerClient, table *membership.Table, id uint64, lostData bool) error {
-	alive := liveVoters(ctx, call, table, id)
-	if !lostData && slices.Contains(table.Voters(), id) {
-		alive = append(alive, id)
+	running := runningMembers(ctx, call, table)
+	if !lostData {
+		if len(table.Members) == 1 {
+			return fmt.Errorf("%w: member %d is already the only member of its cluster; start it", storage.ErrRefused, id)
+		}
+		running[id] = table
 	}
-	slices.Sort(alive)
-	if len(table.Members) == 1 && len(alive) == 1 {
-		return fmt.Errorf("%w: member %d is already the only member of its cluster; start it", storage.ErrRefused, id)
-	}
-	if len(alive) > len(table.Voters())/2 {
-		return fmt.Errorf("%w: members %v form a majority and can continue without data loss; "+
-			"to force a new cluster anyway, stop them first", storage.ErrRefused, alive)
+	for _, t := range running {
+		alive := slices.DeleteFunc(t.Voters(), func(voter uint64) bool { return running[voter] == nil })
+		if len(alive) > len(t.Voters())/2 {
+			return fmt.Errorf("%w: members %v form a majority and can continue without data loss; "+
+				"to force a new cluster anyway, stop them first", storage.ErrRefused, alive)
+		}
 	}
 	return nil
 }
 
-// liveVoters returns the IDs of the voters other than id that respond. Each is a voter according to its own
-// table, because it may have replaced one in m.
-func liveVoters(ctx context.Context, call transport.PeerClient, m *membership.Table, id uint64) (ids []uint64) {
-	var urls []string
-	for _, x := range m.Members {
-		if x.ID != id && !x.Learner {
-			urls = append(urls, x.PeerURLs[0])
+// runningMembers queries the members of table, and those that they know. It returns their tables by member ID.
+func runningMembers(ctx context.Context, call transport.PeerClient, table *membership.Table) map[uint64]*membership.Table {
+	running, asked := map[uint64]*membership.Table{}, map[string]bool{}
+	for known := table.Members; len(known) > 0; {
+		var urls []string
+		for _, x := range known {
+			if url := x.PeerURLs[0]; !asked[url] {
+				urls, asked[url] = append(urls, url), true
+			}
+		}
+		known = nil
+		for a := range call.QueryAll(ctx, urls) {
+			if a.Err == nil && a.Info.Members.ClusterID == table.ClusterID {
+				running[a.Info.Member], known = a.Info.Members, append(known, a.Info.Members.Members...)
+			}
 		}
 	}
-	for a := range call.QueryAll(ctx, urls) {
-		if a.Err == nil && a.Info.Members.ClusterID == m.ClusterID && slices.Contains(a.Info.Members.Voters(), a.Info.Member) {
-			ids = append(ids, a.Info.Member)
-		}
-	}
-	return ids
+	return running
 }

@@ -62,3 +62,13 @@ func TestForceNewClusterCountsSuccessors(t *testing.T) {
 		t.Error(err)
 	}
 }
+
+// The table of a retired member may be so old that it contains only one of the other voters, and that one as a learner.
+func TestForceNewClusterUsesNewerTables(t *testing.T) {
+	c := newFakeCluster(t, 3)
+	c.restoreImage(membership.Member{ID: 2, PeerURLs: []string{c.servers[0].URL}, Learner: true})
+	c.retire()
+	if _, err := ForceNewCluster(t.Context(), c.cfg.DataDir, 0, true, zap.NewNop()); !errors.Is(err, storage.ErrRefused) {
+		t.Error(err)
+	}
+}

@@ -247,8 +247,8 @@ func (n *Joiner) changeTable(
 		id = table.NextID()
 	}
 	if err := n.Call.Identity.SetMember(id); err != nil {
-		return nil, fmt.Errorf("%w: this member needs the new ID %d: %w; then start it with --id %[2]d, also in --cluster",
-			storage.ErrRefused, id, err)
+		return nil, fmt.Errorf("%w: this member needs the new ID %d: %w; "+
+			"then start it with --id %[2]d (also in --cluster) and --data-dir %[4]s", storage.ErrRefused, id, err, n.Cfg.DataDir)
 	}
 	c := transport.Config{
 		ID: types.ID(id), ClusterID: types.ID(table.ClusterID), URL: n.Cfg.PeerURL(), Call: n.Call,

@@ -410,7 +410,7 @@ func TestRejoinNeedsNewCertificate(t *testing.T) {
 	c := newFakeCluster(t, 3)
 	c.useCertificate(1)
 	c.damage()
-	c.fails(refusal, "pontoon://x/member/4", "--id 4, also in --cluster")
+	c.fails(refusal, "pontoon://x/member/4", "--id 4 (also in --cluster)", "--data-dir "+c.cfg.DataDir)
 	c.cfg.Rename(4)
 	c.useCertificate(4)
 	c.startsAs(4)
@@ -442,4 +442,37 @@ func TestIdentify(t *testing.T) {
 	c.startsAs(4)
 	c.cfg.Rename(7)
 	c.fails(refusal, "belongs to member 4, but --id is 7")
+}
+
+// restoreImage gives member 1 a data directory from a time when the cluster consisted of only itself and these members.
+func (c *fakeCluster) restoreImage(others ...membership.Member) {
+	must(c.t, os.RemoveAll(c.cfg.DataDir))
+	table := membership.New("x", c.cfg.Cluster[:1], map[uint64]uint64{1: 101})
+	table.ClusterID, table.Members = c.table().ClusterID, append(table.Members, others...)
+	d := c.open()
+	must(c.t, errors.Join(d.Bootstrap(1, table, kv.NewStore()), d.Close()))
+}
+
+// A member that is the only voter according to its image would elect itself. It retires first, also if the others no
+// longer send anything to its ID.
+func TestImageOfOnlyVoterRetires(t *testing.T) {
+	c := newFakeCluster(t, 3)
+	for id := uint64(4); id <= 5; id++ {
+		c.restoreImage()
+		if _, err := c.start(); !errors.Is(err, storage.ErrRetired) {
+			t.Fatal(err)
+		}
+		c.startsAs(id)
+	}
+}
+
+// An image may be older than both a replacement and a move of the member.
+func TestImageFromBeforeMoveStarts(t *testing.T) {
+	c := newFakeCluster(t, 3)
+	old, _ := c.table().Get(1)
+	c.set(func() { must(t, c.applyLocked(c.mu.table.Replacement(old, 7))) })
+	c.cfg.Cluster[0].URL = "http://" + freePort(t)
+	c.apply(membership.OpUpdate, membership.Member{ID: 4, PeerURLs: []string{c.cfg.Cluster[0].URL}})
+	_, err := c.start() // it then learns from its peers that it was replaced
+	must(t, err)
 }

@@ -116,17 +116,17 @@ func (n *Joiner) CheckRejoin(table *membership.Table) error {
 	return nil
 }
 
-// checkSuccession is like CheckRejoin, but also returns an error if another process is running at this member's URL.
+// checkSuccession is like CheckRejoin, but first checks that no other process is running in this member's place. This
+// process does not respond to queries while it waits.
 func (n *Joiner) checkSuccession(ctx context.Context, table *membership.Table) error {
-	if err := n.CheckRejoin(table); err != nil {
-		return err
+	if current, ok := table.Current(n.Retired.MemberID); ok {
+		// If table is outdated, the process may be a successor, which has a higher ID.
+		if info, err := n.Call.Query(ctx, current.PeerURLs[0]); err == nil && info.Member >= current.ID {
+			return n.refuse(fmt.Sprintf("member %d is running at %s, so %s is an outdated copy; do not start it",
+				info.Member, current.PeerURLs[0], n.Cfg.DataDir))
+		}
 	}
-	// This process does not respond to queries while it waits.
-	if info, err := n.Call.Query(ctx, n.Cfg.PeerURL()); err == nil {
-		return n.refuse(fmt.Sprintf("member %d is running at %s, so %s is an outdated copy; do not start it",
-			info.Member, n.Cfg.PeerURL(), n.Cfg.DataDir))
-	}
-	return nil
+	return n.CheckRejoin(table)
 }
 
 // replace gives this member a new ID at its URL, and returns the table after that. If there is nothing to replace, it

@@ -36,8 +36,8 @@ type Gate struct {
 	err     error            // once it is set, no message is admitted
 }
 
-// peer is what this member knows about another one. It is not stored on disk: otherwise, images of all members that
-// were made one after another could not be restored together.
+// peer is what this member knows about another one. It is not stored on disk, because that would take a sync for each
+// message.
 type peer struct {
 	// seen is the latest position in any message that was admitted. Other messages never change it, so a peer that was
 	// rolled back cannot erase the evidence, however often it restarts.
