@@ -100,7 +100,7 @@ func signalContext(more ...os.Signal) context.Context {
 	return ctx
 }
 
-// serve runs a member until ctx ends. If the member retires, serve starts it again, and it rejoins with a new ID.
+// serve runs a member until ctx ends. If the member retires, serve starts it again, and it rejoins under a new ID.
 func serve(ctx context.Context, cfg config.Config, log *logging.Log) (err error) {
 	total := host.TotalMemory(os.DirFS("/"))
 	cfg.ApplyMemoryLimit(total)
@@ -161,7 +161,7 @@ type server struct {
 	ports                        []port
 	backups                      *backup.Schedule // nil without --backup-dir
 	manager                      *host.ServiceManager
-	renamed                      func(id uint64) // called when the member gets another ID
+	renamed                      func(id uint64) // called when the member gets a new ID
 	audit                        *os.File        // nil without --audit-log
 }
 
@@ -470,7 +470,7 @@ func (s *server) publishAddresses(ctx context.Context) {
 		if err == nil {
 			s.manager.Tell(host.Ready) // this member knows a leader, and has the data of all earlier writes
 			if err := s.disk.DeleteOldFiles(); err != nil {
-				s.log.Warn("could not delete the files of the retired member; the next start tries again", zap.Error(err))
+				s.log.Warn("could not delete the retired member's files; will retry at the next start", zap.Error(err))
 			}
 			return
 		}

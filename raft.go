@@ -93,7 +93,7 @@ type logStore interface {
 	Install(meta *raftpb.SnapshotMetadata, hs *raftpb.HardState, ents []*raftpb.Entry) error
 	// Release deletes the part of the log that no snapshot needs anymore.
 	Release(snapshotIndex uint64) error
-	// History returns the starts of this member and the number of its synced writes.
+	// History returns this member's starts and its count of synced writes.
 	History() recovery.History
 	// Retire durably records that this member has lost data. It always returns an error.
 	Retire(reason error) error
@@ -138,7 +138,7 @@ type raftNode struct {
 
 	// Only the loop uses these. Other goroutines run functions on the loop, see runOnLoop.
 	raft           *consensus.Raft
-	gate           *recovery.Gate        // every message to or from a peer passes it
+	gate           *recovery.Gate        // every message to or from a peer passes through it
 	admit          func(*raftpb.Message) // raft.Step; simulations also record the message
 	addresses      transport.Addresses
 	pendingCommits *wait.Backlog[*fsm.Commit]
@@ -240,7 +240,7 @@ func (n *raftNode) tick() {
 	n.Send(n.gate.Tick(n.raft.Ticks(), n.Table().IDs()))
 }
 
-// step gives raft a message from a peer, unless the gate holds it back. If the message shows that this member's disk was
+// step gives raft a message from a peer, unless the gate rejects it. If the message shows that this member's disk was
 // rolled back, the loop ends before raft's next Ready.
 func (n *raftNode) step(m *raftpb.Message) {
 	admit, reply, err := n.gate.Receive(m)

@@ -143,7 +143,7 @@ healthy member while another one is down, or a voter without which the others wo
 ` + memberHelp,
 		Example: "  pontoon members remove 10.0.0.3",
 	}
-	force := command.Flags().Bool("force", false, "remove the member even if another one is down or the quorum is lost")
+	force := command.Flags().Bool("force", false, "remove the member even if another one is down or the quorum would be lost")
 	return clusterCommand(command, 1, 1, func(c *call) error {
 		// This request comes first because it moves the client to a member that has a leader. A member that is cut off
 		// may still list removed members, and considers all others down.
@@ -168,9 +168,9 @@ healthy member while another one is down, or a voter without which the others wo
 // checkRemoval returns an error if target is healthy while another member is down, because the operator has then
 // probably confused the two. It only guards against this mistake; the leader checks the quorum.
 //
-// There are two signs of health, and each can be wrong: a member that hangs is still active for a moment, and a status
-// request can fail although raft's connections work. So one sign is enough for target to count as healthy, and another
-// member needs both.
+// There are two signs of health, and each can be wrong: a member that hangs is still reported as active for a moment,
+// and a status request can fail although raft's connections work. So one sign is enough for target to count as healthy,
+// whereas any other member needs both.
 func (c *call) checkRemoval(target api.Member, members []api.Member, leader uint64) error {
 	view, err := c.Status(c.Context(), leader)
 	if err != nil { // The leader may be the member that has just failed.
@@ -191,7 +191,7 @@ func (c *call) checkRemoval(target api.Member, members []api.Member, leader uint
 		return nil
 	}
 	return fmt.Errorf("%s was not removed, because it is healthy while another member is down: %s; "+
-		"start or remove the members that are down first, or use --force, which also skips the quorum check "+
+		"first start or remove the members that are down, or use --force, which also skips the quorum check "+
 		"and can stop all writes", describe(target), describe(down...))
 }
 
@@ -217,7 +217,7 @@ func (c *call) listMembers() error {
 const memberHelp = `MEMBER is an ID or an address: a peer URL or client URL, its HOST:PORT, or a host with only one member.
 Prefer the address, because a member that has lost its data gets a new ID, which differs from its --id.`
 
-// findMember returns the member with an ID or address, as memberHelp describes, and all members.
+// findMember returns the member that name identifies (see memberHelp), and the list of all members.
 func (c *call) findMember(name string) (api.Member, []api.Member, error) {
 	members, err := c.Members(c.Context())
 	if err != nil {

@@ -128,7 +128,7 @@ func TestMembersRemove(t *testing.T) {
 		"part of a host":       {fakeCluster{}, "10.0.0", 4, all},
 		"shared host":          {fakeCluster{}, "10.0.0.11", 2, "one of: " + five + ", " + six},
 
-		"another is down":           {down(6), "5", 1, "is down: " + six + "; start or remove"},
+		"another is down":           {down(6), "5", 1, "is down: " + six + "; first start or remove"},
 		"by force":                  {down(6), "5 --force", 0, removed},
 		"it is down itself":         {down(5), "5", 0, removed},
 		"it is down, like another":  {down(5, 6), "5", 0, removed},

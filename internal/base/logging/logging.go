@@ -39,7 +39,7 @@ type Log struct {
 	member *atomic.Uint64
 }
 
-// SetMember changes the member ID in all further lines, also those of derived loggers. Only JSON lines contain it.
+// SetMember changes the member ID in all later lines, including those of derived loggers. Only JSON lines contain it.
 func (l *Log) SetMember(id uint64) { l.member.Store(id) }
 
 // memberEncoder adds the current member ID to each line.

@@ -80,8 +80,8 @@ type TableChange struct {
 	Member  Member `json:"member"`
 	// Force allows a removal even if the available members may not form a quorum.
 	Force bool `json:"force,omitempty"`
-	// Successor is a learner that a removal adds in the same step. Such a removal is allowed only if the member does not
-	// respond. See Table.Replacement.
+	// Successor is a learner that a removal adds in the same step. Such a removal is allowed only if the member does
+	// not respond. See Table.Replacement.
 	Successor *Member `json:"successor,omitempty"`
 	// Was is the member as it was when the update was requested, so that a delayed copy of the request
 	// cannot undo later changes.
@@ -142,7 +142,7 @@ func (m *Table) IDByURL(url string) uint64 {
 	return 0
 }
 
-// Current returns the member with this ID, or the one that has replaced it. There is none if the ID is unknown, or if an
+// Current returns the member with this ID, or its successor. There is no such member if the ID is unknown, or if an
 // operator has removed the member or its successor.
 func (m *Table) Current(id uint64) (Member, bool) {
 	for _, x := range m.Members {
@@ -156,7 +156,7 @@ func (m *Table) Current(id uint64) (Member, bool) {
 // Replacement returns the change that replaces old with a new member at the same URLs, which will have the same role.
 // instanceID is that of the new member's data directory.
 //
-// It is one change, so a member that is removed without a successor was always removed by an operator.
+// A replacement is a single change, so only an operator can remove a member without adding a successor.
 func (m *Table) Replacement(old Member, instanceID uint64) TableChange {
 	return TableChange{Version: ChangeVersion, Op: OpRemove, Member: Member{ID: old.ID}, Successor: &Member{
 		ID: m.NextID(), PeerURLs: old.PeerURLs, Learner: true, Promote: !old.Learner || old.Promote, InstanceID: instanceID,

@@ -164,7 +164,7 @@ func (r *changer) abort() {
 }
 
 // promoteLearners makes learners voters when they have caught up, one at a time. A voter that is far behind would raise
-// the quorum without helping to reach it (the thesis, 4.2.1).
+// the quorum without helping to reach it (the Raft thesis, 4.2.1).
 func (r *changer) promoteLearners() {
 	if r.current != nil || !r.isLeader() {
 		return
@@ -179,8 +179,8 @@ func (r *changer) promoteLearners() {
 }
 
 // ApplyChange applies a committed membership change to the member table, or rejects it, in the same way on every
-// member. Raft learns only about changes that the table has accepted, so its configuration always equals the table. It
-// takes a replacement in two steps, but no message is stepped between them, and only the first changes the voters.
+// member. Raft learns only about changes that the table has accepted, so its configuration always equals the table.
+// Raft applies a replacement in two steps, but receives no message between them, and only the first changes the voters.
 func (r *Raft) ApplyChange(e *raftpb.Entry) membership.Applied {
 	before := r.Status.Members.Load()
 	res := membership.Applied{Index: e.GetIndex(), Table: before}

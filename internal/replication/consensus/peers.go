@@ -44,8 +44,9 @@ func (t *tracker) newTerm() {
 	clear(t.answered)
 }
 
-// seen records a message from a member. Other senders are ignored, so that they cannot make lastSeen grow. Hellos do not
-// get here, so a leader does not count a member as alive before both have passed the check for a rollback.
+// seen records a message from a member. Other senders are ignored, so that they cannot make lastSeen grow. Hellos (see
+// recovery.Hello) never reach this method, so a leader does not count a member as alive until both have completed the
+// handshake.
 func (t *tracker) seen(id uint64) {
 	if _, known := t.lastSeen[id]; known || t.Status.Members.Load().Index(id) >= 0 {
 		t.lastSeen[id] = t.ticks

@@ -448,8 +448,8 @@ func (r *Raft) Advance(rd Ready) {
 }
 
 // campaignIfSoleVoter makes the only voter the leader immediately: there is no one to wait for. Raft silently refuses
-// while a committed membership change is not applied yet. A sole voter needs no message from a peer to serve, so nothing
-// checks its disk for a rollback before it does.
+// while a committed membership change is not applied yet. A sole voter can serve clients without a message from a peer,
+// so no handshake checks its disk for a rollback first.
 func (r *Raft) campaignIfSoleVoter() {
 	isSoleVoter := slices.Equal(r.Status.Members.Load().Voters(), []uint64{r.Config.ID})
 	if isSoleVoter && r.node.BasicStatus().RaftState == raft.StateFollower {

@@ -30,7 +30,7 @@ func (r *Raft) SnapshotSaved(s *raftpb.Snapshot, bytes int64) {
 }
 
 // SnapshotInstalled is called when a snapshot from a leader has replaced the log on disk. Raft has taken its
-// configuration from the message, and CheckSnapshot has ensured that this equals members.
+// configuration from the message, and CheckSnapshot has ensured that this configuration matches members.
 func (r *Raft) SnapshotInstalled(s *raftpb.Snapshot, members *membership.Table) error {
 	if err := r.memLog.ApplySnapshot(s); err != nil && !errors.Is(err, raft.ErrSnapOutOfDate) {
 		return fmt.Errorf("install snapshot: %w", err)

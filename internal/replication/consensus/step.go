@@ -72,7 +72,7 @@ func (r *Raft) splitByDurability(ms []*raftpb.Message) (early, late []*raftpb.Me
 	return early, late
 }
 
-// Step gives raft a message from a peer that has passed Check and recovery.Gate. The rules here need raft's own state.
+// Step gives raft a peer's message after it has passed Check and recovery.Gate. The rules here need raft's own state.
 func (r *Raft) Step(m *raftpb.Message) {
 	r.seen(m.GetFrom())
 	if r.accept(m) {
@@ -158,8 +158,8 @@ func (r *Raft) acceptTimeoutNow(m *raftpb.Message) bool {
 
 // acceptAppend rejects a log that differs from what is committed here: raft would assume that they are equal, and
 // acknowledge it to the leader. Every leader has all committed entries, so this happens only after a rollback that none
-// of the leader's voters could detect. It is enough to compare the last entry that both logs have, because two logs that
-// share an entry share all entries before it.
+// of the leader's voters could detect. It is enough to compare the last entry that both logs have, because two logs
+// that share an entry share all entries before it.
 func (r *Raft) acceptAppend(m *raftpb.Message) bool {
 	index, term, committed := m.GetIndex(), m.GetLogTerm(), r.Status.Committed.Load()
 	if last := min(committed, index+uint64(len(m.GetEntries()))); last > index {
@@ -177,8 +177,8 @@ func (r *Raft) acceptAppend(m *raftpb.Message) bool {
 }
 
 // acceptHeartbeat rejects a commit index beyond this log, over which raft would panic. A heartbeat never commits more
-// than this member has acknowledged, and that was on disk. A rollback does not break this invariant: the leader has seen
-// the position of each acknowledgment that it counts, so the member retires before the heartbeat gets here.
+// than this member has acknowledged, and that was on disk. A rollback does not break this invariant: the leader has
+// seen the position of each acknowledgment that it counts, so the member retires before the heartbeat gets here.
 func (r *Raft) acceptHeartbeat(m *raftpb.Message) bool {
 	if r.unsaved.log && r.node.HasReady() {
 		// An append or a snapshot before it may have shortened the log. Check again when the last entry is known.

@@ -27,8 +27,8 @@ func CheckLevel(level int, table *membership.Table) error {
 		storage.ErrRefused, table.Level(), level)
 }
 
-// ErrReplaced means that a member was replaced, so its data directory is older than the one of its successor. Unlike a
-// member that an operator has removed, it retires and rejoins.
+// ErrReplaced means that a member was replaced, so its data directory is older than its successor's. Unlike a member
+// that an operator has removed, this member retires and rejoins.
 var ErrReplaced = errors.New("the data directory was rolled back to a copy from before this member was replaced")
 
 // CheckRemoved returns an error if another member reports that this one was removed from the cluster of
@@ -173,7 +173,7 @@ func (m *Starter) findOtherCluster(ctx context.Context, table *membership.Table,
 			switch {
 			case a.Err != nil:
 			case a.Info.Members.ClusterID == table.ClusterID:
-				// The only voter would elect itself before any handshake. Nothing is committed without it, so its log
+				// A sole voter would elect itself before any handshake. Nothing is committed without it, so its log
 				// contains the addition of every member, unless it was rolled back.
 				isOnlyVoter := slices.Equal(table.Voters(), []uint64{m.Cfg.ID})
 				if id := a.Info.Member; isOnlyVoter && table.Index(id) < 0 && !table.IsRemoved(id) {

@@ -27,7 +27,7 @@ type ForcedCluster struct {
 }
 
 // ForceNewCluster makes the member whose data is in dir the only member of a new cluster. If id is
-// not 0, it must be the ID or the --id of this member. ForceNewCluster fails while a majority of the current
+// not 0, it must be this member's current ID or its --id. ForceNewCluster fails while a majority of the current
 // cluster is available, because this member may lack acknowledged writes. A dry run only checks
 // whether it is possible.
 func ForceNewCluster(
@@ -74,8 +74,8 @@ func ForceNewCluster(
 	return a, err
 }
 
-// checkUnavailable returns an error if starting member id is enough to make the cluster available. A member that has lost
-// data does not count toward a majority. Its table may be outdated, so the tables of the others count, too.
+// checkUnavailable returns an error if starting member id is enough to make the cluster available. A member that has
+// lost data does not count toward a majority. Its table may be outdated, so the tables of the others count, too.
 func checkUnavailable(ctx context.Context, call transport.PeerClient, table *membership.Table, id uint64, lostData bool) error {
 	running := runningMembers(ctx, call, table)
 	if !lostData {
@@ -94,7 +94,7 @@ func checkUnavailable(ctx context.Context, call transport.PeerClient, table *mem
 	return nil
 }
 
-// runningMembers queries the members of table, and those that they know. It returns their tables by member ID.
+// runningMembers queries the members of table, and the members that they know of. It returns their tables by member ID.
 func runningMembers(ctx context.Context, call transport.PeerClient, table *membership.Table) map[uint64]*membership.Table {
 	running, asked := map[uint64]*membership.Table{}, map[string]bool{}
 	for known := table.Members; len(known) > 0; {

@@ -38,7 +38,7 @@ type Joiner struct {
 	Number       uint64              // random ID of the data directory, see membership.Member
 	MayBootstrap bool                // whether it may create a new cluster if no other member has data
 	Retired      *storage.Retirement // if set, this member replaces the retired one
-	Known        []membership.Member // from old files; they are queried in addition to those in --cluster
+	Known        []membership.Member // members listed in old files; queried in addition to those in --cluster
 	Call         transport.PeerClient
 	Log          *zap.Logger
 	previous     map[uint64]uint64 // instance IDs from the previous round, by member ID; nil if a cluster exists
@@ -75,7 +75,7 @@ func (n *Joiner) Enter(ctx context.Context) (*membership.Table, error) {
 // awaited returns what the member is waiting for, in a few words.
 func (n *Joiner) awaited() string {
 	if n.Retired != nil {
-		return "a majority to replace this member; if the majority has lost data, " + recoverHint
+		return "a majority to replace this member; if a majority has lost data, " + recoverHint
 	}
 	var missing []string
 	for _, p := range n.Cfg.Cluster {
@@ -211,7 +211,7 @@ func (n *Joiner) join(ctx context.Context, url string, table *membership.Table) 
 }
 
 // checkDuplicate returns an error if another process is running as this member. Otherwise, the operator would be
-// advised to replace that one. For a retired member, checkSuccession does this.
+// advised to replace a running member. For a retired member, checkSuccession does this.
 func (n *Joiner) checkDuplicate(ctx context.Context, table *membership.Table) error {
 	self, _ := table.Get(n.Cfg.ID)
 	if n.Retired != nil || self.InstanceID == 0 || self.InstanceID == n.Number {

@@ -12,12 +12,12 @@ import (
 	"pontoon/internal/replication/storage"
 )
 
-// A member that has lost data must not use its ID again, because that ID has voted and acknowledged entries. It asks the
-// others to replace it with a new member at the same URL. A member that has retired does so automatically. A member with
-// an empty data directory needs --replace, because its disk may only be unmounted.
+// A member that has lost data must not use its ID again, because that ID has voted and acknowledged entries. It asks
+// the others to replace it with a new member, its successor, at the same URL. A member that has retired does so
+// automatically. A member with an empty data directory needs --replace, because its disk may just not be mounted yet.
 //
-// The flags stay the same, as they must in Kubernetes. So from then on, the ID in the data directory takes precedence
-// over --id.
+// The flags stay the same, as they must in Kubernetes. After a replacement, therefore, the ID in the data directory
+// takes precedence over --id.
 
 // Identify returns cfg with the member's current ID.
 func Identify(cfg config.Config) config.Config {
@@ -28,7 +28,7 @@ func Identify(cfg config.Config) config.Config {
 	return cfg
 }
 
-// withSuccessors returns the peers in --cluster, with the IDs of their successors if they were replaced.
+// withSuccessors returns the peers in --cluster, using the successor's ID for each peer that was replaced.
 func withSuccessors(cfg *config.Config, table *membership.Table) []membership.ClusterEntry {
 	peers := slices.Clone(cfg.Cluster)
 	for i, p := range peers {
@@ -59,11 +59,11 @@ func withCurrentIDs(cfg *config.Config, table *membership.Table) []membership.Cl
 	return peers
 }
 
-// retire retires a member whose files are damaged. If there is no other member, nobody relies on its ID or could replace
-// it, so nothing is recorded, and it can start again when the files are repaired.
+// retire retires a member whose files are damaged. If there is no other member, no peer relies on its ID or could
+// replace it. In that case, nothing is recorded, and the member can start again once the files are repaired.
 func (m *Starter) retire(damage error) error {
 	if len(m.newJoiner(0).others()) == 0 {
-		return fmt.Errorf("%w: %w; the cluster has no other member, so restore a backup, or keep what is intact: "+
+		return fmt.Errorf("%w: %w; the cluster has no other member, so restore a backup, or salvage the intact data: "+
 			"see pontoon recover --help", storage.ErrRefused, damage)
 	}
 	return m.Disk.Retire(damage)
@@ -76,11 +76,11 @@ func (m *Starter) rejoin(ctx context.Context, n *Joiner) (*membership.Table, err
 	if err != nil {
 		return nil, err
 	}
-	m.Log.Error("this member has lost data and has retired its ID; it will rejoin as a new member if the others are a majority",
+	m.Log.Error("this member has lost data and has retired its ID; it will rejoin as a new member if the others form a majority",
 		zap.Uint64("retired", retired.MemberID), zap.String("reason", retired.Reason))
 	n.Retired = retired
 	if len(n.others()) == 0 {
-		return nil, n.refuse("it knows no other member, so add them to --cluster; if there are none, " + recoverHint)
+		return nil, n.refuse("it knows of no other members; add them to --cluster; if there are none, " + recoverHint)
 	}
 	table, err := m.enter(ctx, n)
 	if err != nil {
@@ -89,12 +89,12 @@ func (m *Starter) rejoin(ctx context.Context, n *Joiner) (*membership.Table, err
 	return table, m.Disk.Succeed(m.Cfg.ID, table)
 }
 
-// recoverHint says what to do if a retired member cannot rejoin because the others are not a majority.
+// recoverHint says what to do if a retired member cannot rejoin because the others do not form a majority.
 const recoverHint = "its files are kept: stop all members and see pontoon recover --help, or restore a backup"
 
 // refuse returns the error with which a retired member stops.
 func (n *Joiner) refuse(why string) error {
-	return fmt.Errorf("%w: member %d has lost data (%s), and cannot rejoin: %s",
+	return fmt.Errorf("%w: member %d has lost data (%s) and cannot rejoin: %s",
 		storage.ErrRefused, n.Retired.MemberID, n.Retired.Reason, why)
 }
 
@@ -129,7 +129,7 @@ func (n *Joiner) checkSuccession(ctx context.Context, table *membership.Table) e
 	return n.CheckRejoin(table)
 }
 
-// replace gives this member a new ID at its URL, and returns the table after that. If there is nothing to replace, it
+// replace gives this member a new ID at its URL, and returns the resulting table. If there is nothing to replace, it
 // returns table. If the response is lost, the next call finds the new member by its instance ID.
 func (n *Joiner) replace(ctx context.Context, url string, table *membership.Table) (_ *membership.Table, err error) {
 	for {
@@ -171,10 +171,10 @@ func (n *Joiner) rename(self membership.Member) {
 	switch {
 	case self.ID == n.Cfg.ID:
 	case len(self.Replaces) > 0:
-		n.Log.Warn("this member has lost its data and is replaced by a new one",
+		n.Log.Warn("this member has lost its data and is being replaced by a new one",
 			zap.Uint64("old", slices.Max(self.Replaces)), zap.Uint64("new", self.ID))
 	default:
-		n.Log.Info("this member was added with another ID", zap.Uint64("new", self.ID))
+		n.Log.Info("this member was added with a different ID", zap.Uint64("new", self.ID))
 	}
 	n.Cfg.Rename(self.ID)
 }

@@ -28,12 +28,12 @@ type Starter struct {
 	Call           transport.PeerClient
 	Peers, Clients net.Listener    // used while the member is waiting, and then closed
 	Reopen         func() error    // opens both listeners again
-	Renamed        func(id uint64) // called when the member gets another ID
+	Renamed        func(id uint64) // called when the member gets a new ID
 }
 
-// Start loads the data directory. If that is empty, the member first joins or creates a cluster. If it has lost data,
-// the member first rejoins with a new ID. The returned member table contains the peers to connect to until the log has
-// been applied.
+// Start loads the data directory. If the directory is empty, the member first joins or creates a cluster. If the member
+// has lost data, it first rejoins under a new ID. The returned member table contains the peers to connect to until the
+// log has been applied.
 func (m *Starter) Start(ctx context.Context) (*storage.Loaded, *membership.Table, error) {
 	m.Disk.FlagID = m.Cfg.FlagID
 	r, table, err := m.load(ctx)
@@ -87,8 +87,8 @@ func (m *Starter) load(ctx context.Context) (r *storage.Loaded, table *membershi
 	return r, table, err
 }
 
-// resume returns the member table for a member that has joined, but has no snapshot. Its files are for its present ID, so
-// it gets another one only by retiring.
+// resume returns the member table for a member that has joined but has no snapshot. Its files belong to its current ID,
+// so it can get a new ID only by retiring.
 func (m *Starter) resume(ctx context.Context, meta storage.Metadata) (*membership.Table, error) {
 	n := m.newJoiner(meta.Number)
 	n.Cfg.Replace = false

@@ -14,7 +14,7 @@ import (
 //	voters and during any membership change. A peer misses a rollback only if, since its own start, it has admitted no
 //	message that the member sent after the first lost write.
 //
-// The first one is checked by violateSafety, and the second one for every message (see twoHistories).
+// violateSafety checks the first sentence. The second is checked for every message (see twoHistories).
 func TestGuarantee(t *testing.T) {
 	runSearches(t, []passingSearch{
 		{

@@ -7,7 +7,7 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 )
 
-// A defect disables a part of the rule from outside. The zero value disables nothing.
+// A defect disables part of the package's rule without changing its code. The zero value disables nothing.
 type defect struct {
 	history func(History) History // changes what the Gate learns about its disk
 	receive receiveFunc           // replaces Gate.Receive

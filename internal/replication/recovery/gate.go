@@ -1,10 +1,11 @@
-// Package recovery detects that a member's disk was rolled back, before raft can rely on that disk. It does no I/O.
+// Package recovery detects that a member's disk was rolled back to an older copy, before raft can rely on that disk. It
+// does no I/O.
 //
 // Raft assumes that a member never forgets a vote or an acknowledged entry. One rule upholds this assumption:
 //
-//	Every message carries the sender's Position. After a start, a member talks to a peer only when it has checked that
-//	its disk contains the latest position that this peer has seen. A member that fails this check retires: it never
-//	uses its ID again.
+//	Every message carries the sender's Position. After starting, a member talks to a peer only once a handshake has
+//	shown that its disk contains the latest position that the peer has seen from it. A member that fails this check
+//	retires: it never uses its ID again.
 //
 // All messages that a peer accepts between two of its own starts therefore belong to one history of the member's disk.
 // To this peer, a rollback is either an ordinary restart or a permanent failure, and raft tolerates both.
@@ -23,7 +24,7 @@ import (
 // ErrRolledBack means that a peer has seen a position that this member's disk does not contain.
 var ErrRolledBack = errors.New("the data directory was rolled back to an older copy, or another process has used a copy of it")
 
-// helloTicks is the longest time between two messages to a peer. It limits how long a lost hello has an effect.
+// helloTicks is the longest interval between two messages to a peer. It limits the delay that a lost Hello causes.
 const helloTicks = 10
 
 // Gate stands between raft and the transport. It attaches a header to each outgoing message, and admits an incoming
@@ -33,19 +34,20 @@ type Gate struct {
 	id      uint64
 	history func() History
 	peers   map[uint64]*peer // the transport limits the number of senders
-	err     error            // once it is set, no message is admitted
+	err     error            // once set, no message is admitted
 }
 
-// peer is what this member knows about another one. It is not stored on disk, because that would take a sync for each
-// message.
+// peer is what this member knows about another member. It is not stored on disk, because that would take a sync for
+// each message.
 type peer struct {
 	// seen is the latest position in any message that was admitted. Other messages never change it, so a peer that was
 	// rolled back cannot erase the evidence, however often it restarts.
 	seen Position
 
-	// incarnation is that of the last message, and offered is the number of the session with it. A message from any
-	// other incarnation begins a new session, and only messages of the current session are admitted. So once this
-	// member has reported seen to one incarnation, a delayed message from another one cannot raise it.
+	// incarnation is the peer's incarnation in its last message, and offered is the number of the session with that
+	// incarnation. A message from any other incarnation begins a new session, and only messages of the current session
+	// are admitted. So once this member has reported seen to one incarnation, a delayed message from another one cannot
+	// advance seen.
 	//
 	// Incarnations cannot replace session numbers: after a rollback with a wrong clock, the newer one may be lower.
 	incarnation, offered uint64
@@ -54,7 +56,7 @@ type peer struct {
 	// disk contains. It is 0 until this member has passed the check.
 	accepted uint64
 
-	sent Position // of this member, in the last message to the peer
+	sent Position // this member's position in its last message to the peer
 }
 
 // NewGate returns the gate of member id. history returns what is synced to its disk, including the current start.
@@ -80,7 +82,7 @@ func (g *Gate) Stamp(m *raftpb.Message) {
 	}.attach(m)
 }
 
-// Receive reports whether raft may have m. If reply is not nil, the caller stamps and sends it, to continue the
+// Receive reports whether m may be passed to raft. If reply is not nil, the caller stamps and sends it to continue the
 // handshake. After an error, which wraps ErrRolledBack, the member must retire.
 func (g *Gate) Receive(m *raftpb.Message) (admit bool, reply *raftpb.Message, err error) {
 	h, ok := headerOf(m)
@@ -91,7 +93,8 @@ func (g *Gate) Receive(m *raftpb.Message) (admit bool, reply *raftpb.Message, er
 	if h.position.Incarnation != p.incarnation {
 		p.incarnation, p.offered, p.accepted = h.position.Incarnation, p.offered+1, 0
 	}
-	// An offer to an earlier start proves nothing, because that start may have sent more messages afterward.
+	// An offer to an earlier incarnation proves nothing, because that incarnation may have sent more messages
+	// afterward.
 	if h.receiver != history.Position().Incarnation {
 		return false, g.hello(h.member), nil
 	}
@@ -110,7 +113,7 @@ func (g *Gate) Receive(m *raftpb.Message) (admit bool, reply *raftpb.Message, er
 	return current && m.GetType() != Hello, reply, nil
 }
 
-// Hello is the type of a message that consists of only a header. Raft never sends messages of this type.
+// Hello is the type of a message that consists only of a header. Raft never sends messages of this type.
 const Hello = raftpb.MsgBeat
 
 func (g *Gate) hello(to uint64) *raftpb.Message {
@@ -119,8 +122,8 @@ func (g *Gate) hello(to uint64) *raftpb.Message {
 
 // Tick returns the hellos that the caller stamps and sends to members at this tick.
 //
-// Followers send each other nothing until there is an election. Hellos complete their handshake before then, so that
-// the election is not delayed. They also keep each follower's position up to date on the others, which can then detect a
+// Raft sends nothing between followers until there is an election. Hellos complete their handshake before then, so that
+// the election is not delayed. Hellos also keep followers informed of each other's positions, so that they can detect a
 // rollback while the leader is down.
 func (g *Gate) Tick(tick uint64, members []uint64) (hellos []*raftpb.Message) {
 	now := g.history().Position()

@@ -10,7 +10,7 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// pair is the gates of members A and B, and their disks. Unlike in the searches, the gates keep their own state, and
+// pair holds the gates and disks of members A and B. Unlike in the searches, the gates keep their own state, and
 // messages are encoded.
 type pair struct {
 	t     *testing.T

@@ -44,11 +44,12 @@ const (
 	undetected violation = "a member does not learn on a reliable network that its peer has seen a lost write"
 )
 
-// handshake is a search of two members, A and B, without raft.
+// handshake is a search over the states of two members, A and B, without raft.
 //
 // At any time, a member may send a message, which arrives immediately or is delayed. A delayed message may arrive any
-// number of times, or never. Replies need no steps of their own: a member may send the same header at any time anyway.
-// A member that has failed the check keeps running, and may restart, as if it had crashed before it could retire.
+// number of times, or not at all. Replies need no steps of their own: a member may send the same header at any time
+// anyway. A member that has failed the check keeps running, and may restart, as if it had crashed before it could
+// retire.
 type handshake struct {
 	a, b       budget
 	wrongClock bool   // the clock may be wrong at a rollback

@@ -21,8 +21,8 @@ type header struct {
 	offered  uint64
 }
 
-// A header is a protobuf field of the message, with a number that raft does not use. It contains the values of fields,
-// 8 bytes each, little-endian.
+// A header is a protobuf field of the message, with a number that raft does not use. It contains the values that
+// header.fields lists, 8 bytes each, little-endian.
 const (
 	headerField = 100
 	headerBytes = 8 * 8
@@ -57,7 +57,7 @@ func headerOf(m *raftpb.Message) (h header, ok bool) {
 	return h, true
 }
 
-// Sender returns the member that has stamped m, according to its header. ok is false if m has no valid header; a Gate
+// Sender returns the member that stamped m, according to its header. ok is false if m has no valid header; a Gate
 // never admits such a message.
 func Sender(m *raftpb.Message) (id uint64, ok bool) {
 	h, ok := headerOf(m)

@@ -19,12 +19,12 @@ func (p Position) after(q Position) bool {
 
 // History lists the positions that a disk has passed through.
 //
-// A count of writes would not be enough. A disk that was rolled back continues to count, and soon passes the numbers of
-// the writes that it has lost. But it does so in a new incarnation, which records where the previous one ended on this
-// disk.
+// A write count alone would not be enough. A disk that was rolled back continues to count, and soon passes the numbers
+// of the writes that it has lost. But it does so in a new incarnation, which records where the previous one ended on
+// this disk.
 type History struct {
-	// Starts has the position at which each incarnation began, which is also where the previous one ended. It is in
-	// ascending order and never empty. Its first element is the zero Position until there are more than maxStarts.
+	// Starts contains the position at which each incarnation began, which is also where the previous one ended. It is
+	// in ascending order and never empty. Its first element is the zero Position until there are more than maxStarts.
 	Starts []Position
 	Writes uint64 // the current count
 }
@@ -39,8 +39,8 @@ func (h History) Position() Position {
 	return Position{h.Starts[len(h.Starts)-1].Incarnation, h.Writes}
 }
 
-// Contains reports whether the disk has every write that the member had synced at position p. Starts that are too old
-// to be recorded count as contained.
+// Contains reports whether the disk has every write that the member had synced at position p. A position that is older
+// than all recorded starts counts as contained.
 func (h History) Contains(p Position) bool {
 	end := h.Writes
 	for _, start := range slices.Backward(h.Starts) {
@@ -52,16 +52,17 @@ func (h History) Contains(p Position) bool {
 	return true
 }
 
-// maxClock is the end of the plausible times: members reject incarnations that are a century ahead of their own clocks.
+// maxClock is the latest plausible time: members reject incarnations that are a century ahead of their own clocks.
 var maxClock = time.Date(2100, 1, 1, 0, 0, 0, 0, time.UTC)
 
 // Restart returns the history with one more start. It does not change h. The result must be on disk before the member
 // sends a message.
 //
 // An incarnation must never be used twice: a lost position would look like a contained one, and members would mistake
-// new batches of commands for old ones. The new incarnation is therefore higher than all in h, and higher than seen, the
-// latest one in the data. Because the disk may have been rolled back, it is also at least the current Unix time in
-// milliseconds. A wrong clock may show the same time at two starts, so a random number below 2^16 is added.
+// new batches of commands for old ones. The new incarnation is therefore higher than all in h, and higher than seen,
+// the member's latest incarnation in the replicated data. Because the disk may have been rolled back, it is also at
+// least the current Unix time in milliseconds. A wrong clock may show the same time at two starts, so a random number
+// below 2^16 is added.
 func (h History) Restart(seen uint64, now time.Time, random uint64) History {
 	next := max(h.Position().Incarnation, seen) + 1
 	if now.Before(maxClock) {

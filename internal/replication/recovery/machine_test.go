@@ -8,7 +8,7 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 )
 
-// The invariants of the rule. Both searches check them for every message.
+// These are the invariants of the rule in the package comment. Both searches check them for every message.
 const (
 	// twoHistories contradicts the guarantee's second sentence: "A peer misses a rollback only if, since its own start,
 	// it has admitted no message that the member sent after the first lost write."
@@ -23,8 +23,8 @@ const (
 
 // machine is the state of one member, apart from raft: its disk, its Gate, and what the checker knows about it.
 //
-// Machines are immutable, and equal machines have the same address (see lab). So a model's state needs only a pointer
-// to each, and can be copied and compared cheaply.
+// Machines are immutable, and equal machines have the same address (see lab). A model's state therefore needs only a
+// pointer to each, and can be copied and compared cheaply.
 type machine struct {
 	index int
 	disk  storedHistory

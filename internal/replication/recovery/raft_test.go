@@ -1,10 +1,10 @@
 package recovery
 
-// A model of raft as Pontoon uses it: with pre-votes, learners, and membership changes that take effect when they are
-// committed.
+// This file models raft as Pontoon uses it: with pre-votes, learners, and membership changes that take effect when they
+// are committed.
 //
-// A request and its response are one step, but votes and acknowledgments stay counted for any length of time. A member
-// that is down or unreachable simply takes no steps. Pre-votes are a condition of a campaign. Snapshots are not
+// A request and its response are one step, but votes and acknowledgments remain counted indefinitely. A member
+// that is down or unreachable simply takes no steps. Pre-votes are a precondition for a campaign. Snapshots are not
 // modeled.
 
 import (

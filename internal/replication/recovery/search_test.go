@@ -5,8 +5,8 @@ package recovery
 //   - handshake_test.go has two members without raft, and a network that delays, duplicates and loses messages.
 //   - cluster_test.go has up to five members with a model of raft (raft_test.go), and a simpler network.
 //
-// defects_test.go shows that the searches fail if a part of the rule is disabled. large_test.go has wider bounds; "make
-// sim" runs it. This file contains what the searches share.
+// defects_test.go shows that the searches fail if any part of the rule is disabled. large_test.go has wider bounds;
+// "make sim" runs it. This file contains what the searches share.
 
 import (
 	"fmt"
@@ -65,7 +65,7 @@ const (
 // runs once in each state.
 //
 // Only the 64-bit hashes of visited states are kept. With maxStates, the probability of a collision is below 1 in a
-// million, and each run has another seed.
+// million, and each run uses a different seed.
 func explore[S interface {
 	comparable
 	fmt.Stringer

@@ -31,7 +31,7 @@ import (
 //	replaced   the old files
 
 // ForceNewCluster makes this member the only member of a new cluster, and returns the cluster's
-// member table. r is the result of the preceding call of Load or Salvage. Afterwards, only Close may be
+// member table. r is the result of the preceding call to Load or Salvage. Afterward, only Close may be
 // called.
 func (d *Store) ForceNewCluster(r *Loaded) (*membership.Table, error) {
 	next, err := r.forcedCluster()

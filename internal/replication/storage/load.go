@@ -70,7 +70,7 @@ func (r *Loaded) LastTerm() uint64 {
 
 // Load reads the newest intact snapshot that is recorded in the log, and the entries after it. It
 // removes an incomplete last write, and opens the log for appending. If data is missing or
-// corrupted, the error wraps ErrDamaged. If the member has retired, it wraps ErrRetired.
+// corrupted, the error wraps ErrDamaged. If the member has retired, the error wraps ErrRetired.
 func (d *Store) Load() (*Loaded, error) {
 	if err := d.loadSmallFiles(); err != nil {
 		return nil, err

@@ -61,7 +61,7 @@ type Metadata struct {
 	Joined bool   `json:"joined,omitempty"`
 	Number uint64 `json:"number,string,omitempty"` // random ID of the data directory, see membership.Member
 	Salt   uint64 `json:"salt,string"`             // of the entry headers in this log
-	Writes uint64 `json:"writes,omitempty"`        // of the logs that this one has replaced; the count never starts over
+	Writes uint64 `json:"writes,omitempty"`        // write count of the logs that this one replaced; never reset
 }
 
 // raftLog is a wal that counts its writes.

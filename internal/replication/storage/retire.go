@@ -43,8 +43,7 @@ func (d *Store) Retired() (*Retirement, error) {
 	return r, nil
 }
 
-// Retire durably records that the member has lost data. It always returns an error, which wraps ErrRetired if it has
-// succeeded.
+// Retire durably records that the member has lost data. It always returns an error, which wraps ErrRetired on success.
 func (d *Store) Retire(reason error) error {
 	owner := ReadOwner(d.Dir)
 	if owner.MemberID != d.id { // the damage prevents Load from checking this
@@ -52,7 +51,7 @@ func (d *Store) Retire(reason error) error {
 			ErrRefused, reason, d.Dir, d.id, replaceHint)
 	}
 	if err := writeJSON(d.retiredPath(), Retirement{owner, reason.Error()}); err != nil {
-		return fmt.Errorf("%w: %w, and could not record that: %w", ErrDisk, reason, err)
+		return fmt.Errorf("%w: %w; could not record the retirement: %w", ErrDisk, reason, err)
 	}
 	return fmt.Errorf("%w: %v", ErrRetired, reason)
 }
@@ -71,13 +70,13 @@ func (d *Store) Succeed(id uint64, table *membership.Table) error {
 		err = errors.Join(os.Remove(d.retiredPath()), syncDir(d.Dir))
 	}
 	if err != nil {
-		return fmt.Errorf("%w: replace the files of the retired member: %w", ErrDisk, err)
+		return fmt.Errorf("%w: could not replace the retired member's files: %w", ErrDisk, err)
 	}
 	return nil
 }
 
-// moveOldFiles moves the member's files to "old.tmp", if that directory exists, and then renames it to "old". If there
-// is an "old" already, these files belong to a successor that never caught up, and the older ones are kept instead.
+// moveOldFiles moves the member's files to "old.tmp", if that directory exists, and then renames it to "old". If "old"
+// already exists, the current files belong to a successor that never caught up, so the older files are kept instead.
 func (d *Store) moveOldFiles() error {
 	tmp := d.oldDir() + ".tmp"
 	if !exists(tmp) {
@@ -85,7 +84,7 @@ func (d *Store) moveOldFiles() error {
 	}
 	for _, name := range []string{"synced", "starts", "wal", "snap"} {
 		if exists(filepath.Join(tmp, name)) {
-			continue // at most an empty snap is left, which Open has created
+			continue // all that can remain is an empty "snap" that Open created
 		}
 		if err := move(name, d.Dir, tmp); err != nil {
 			return err
@@ -108,7 +107,7 @@ func (d *Store) DeleteOldFiles() error {
 	if !exists(d.oldDir()) {
 		return nil
 	}
-	// A crash must not leave a part of "old", which moveOldFiles would keep instead of newer files.
+	// A crash must not leave an incomplete "old", which moveOldFiles would keep instead of newer files.
 	deleted := d.oldDir() + ".deleted"
 	if err := errors.Join(os.Rename(d.oldDir(), deleted), syncDir(d.Dir)); err != nil {
 		return err

@@ -14,8 +14,9 @@ import (
 )
 
 // Salvage returns what can still be read from the files of a member that has lost data, for ForceNewCluster: the newest
-// intact snapshot, and the log after it up to the first damage. If the member has no snapshot, Salvage uses the files of
-// its predecessor. It changes nothing. The result may lack acknowledged writes, so a member must not start from it.
+// intact snapshot, and the log after it up to the first damaged record. If the member has no snapshot, Salvage uses the
+// files of its predecessor. It changes nothing. The result may lack acknowledged writes, so a member must not start
+// from it.
 func (d *Store) Salvage() (*Loaded, error) {
 	r, incomplete := d.salvage((*Store).ReadSnapshot)
 	if isEnvironmentError(incomplete) { // the files may be intact, and must not be skipped
@@ -33,8 +34,8 @@ func (d *Store) Salvage() (*Loaded, error) {
 	return r, nil
 }
 
-// SalvageTable returns the member table that Salvage would find, without reading the data. It may be outdated, and it is
-// empty if there is none.
+// SalvageTable returns the member table that Salvage would find, without reading the data. The table may be outdated,
+// and is empty if none is found.
 func (d *Store) SalvageTable() *membership.Table {
 	r, _ := d.salvage(func(from *Store, index uint64) (SnapshotHeader, *kv.State, error) {
 		h, err := from.SnapshotHeader(index)
@@ -65,7 +66,7 @@ func (d *Store) salvage(read func(*Store, uint64) (SnapshotHeader, *kv.State, er
 	return nil, nil
 }
 
-// salvageLog adds the readable part of the log to r, and returns why that is not all of it.
+// salvageLog adds the readable part of the log to r, and returns an error if the log is incomplete.
 func (d *Store) salvageLog(r *Loaded) error {
 	continues := true // the log starts after the snapshot, or contains its last entry
 	c, err := scanLog(d.LogDir(), func(e *raftpb.Entry) {

@@ -44,7 +44,7 @@ func exists(path string) bool {
 	return !errors.Is(err, fs.ErrNotExist)
 }
 
-// move durably moves a file or directory from one directory to another, unless it does not exist.
+// move durably moves a file or directory from one directory to another, if it exists.
 func move(name, from, to string) error {
 	if err := os.Rename(filepath.Join(from, name), filepath.Join(to, name)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err

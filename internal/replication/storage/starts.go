@@ -13,14 +13,14 @@ import (
 
 func (d *Store) startsPath() string { return filepath.Join(d.Dir, "starts") }
 
-// History returns the starts and the synced writes of this member. Call it after Load, and not during a write to the
-// log.
+// History returns this member's starts and its count of synced writes. Call it after Load, and not during a write to
+// the log.
 func (d *Store) History() recovery.History {
 	return recovery.History{Starts: d.starts, Writes: d.wal.writes}
 }
 
-// NextIncarnation records a start on disk, and returns its incarnation. That is higher than seen, the latest one in the
-// data. Call it after Load. An error wraps ErrDisk.
+// NextIncarnation records a start on disk, and returns its incarnation. The incarnation is higher than seen, the
+// member's latest one in the replicated data. Call it after Load. An error wraps ErrDisk.
 func (d *Store) NextIncarnation(seen uint64) (uint64, error) {
 	next := d.History().Restart(seen, time.Now(), rand.Uint64())
 	if err := writeJSON(d.startsPath(), next.Starts); err != nil {

@@ -60,8 +60,8 @@ func damaged(format string, args ...any) error {
 }
 
 // isEnvironmentError reports whether err is a failed system call that says nothing about the content of a file, such as
-// a lack of permissions, file descriptors or disk space. Retirement cannot be undone, so this is true of all errors
-// except the few that mean that data is missing or unreadable.
+// a lack of permissions, file descriptors or disk space. Retirement cannot be undone, so it reports true for all such
+// errors except the few that mean that data is missing or unreadable.
 func isEnvironmentError(err error) bool {
 	errno, ok := errors.AsType[syscall.Errno](err)
 	lost := []syscall.Errno{syscall.EIO, syscall.EBADMSG, syscall.ENOTDIR, syscall.EISDIR}

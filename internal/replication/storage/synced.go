@@ -16,8 +16,8 @@ import (
 // behind the log, but never ahead of it. A log that contains fewer writes is damaged, not just
 // incomplete. The update writes 56 bytes and takes about a hundredth of the time of the sync.
 //
-// The file is synced whenever the term or the vote has changed, before any message of the new term is sent. So damage to
-// the last write cannot make a member forget a vote unnoticed, even after a power loss.
+// The file is synced whenever the term or the vote has changed, before any message of the new term is sent. So damage
+// to the last write cannot make a member forget a vote unnoticed, even after a power loss.
 
 // syncMark is the part of the log that is known to be on disk.
 type syncMark struct {
@@ -25,12 +25,12 @@ type syncMark struct {
 	term   uint64 // term of the hard state
 }
 
-// Owner identifies the member that a data directory belongs to. Both the log and the file "synced" contain it, so it is
-// known if one of them is damaged.
+// Owner identifies the member that a data directory belongs to. Both the log and the file "synced" contain it, so the
+// owner is known even if one of them is damaged.
 type Owner struct {
 	ClusterID uint64 `json:"cluster_id,string"`
 	MemberID  uint64 `json:"member_id,string"`
-	// FlagID is the value of --id with which the member has joined. It differs from MemberID if the member has replaced
+	// FlagID is the value of --id with which the member joined. It differs from MemberID if the member has replaced
 	// another one.
 	FlagID uint64 `json:"flag_id,string"`
 }
@@ -96,7 +96,7 @@ func (m syncMark) check(c *logContent) error {
 
 func (d *Store) markPath() string { return filepath.Join(d.Dir, "synced") }
 
-// readMark returns the content of the file, or zero values if it was not written yet.
+// readMark returns the content of the file, or zero values if it has not been written yet.
 func (d *Store) readMark() (syncMark, Owner, error) {
 	b, err := os.ReadFile(d.markPath())
 	switch {

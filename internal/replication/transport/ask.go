@@ -35,7 +35,8 @@ type ClusterInfo struct {
 // InfoPath is the only path on the peer port that does not require the cluster ID.
 const InfoPath = "/pontoon/cluster"
 
-// QueryTimeout is the timeout for requests to a peer, and getTimeout that of Get. Neither includes the DNS lookup.
+// QueryTimeout is the timeout for requests to a peer, and getTimeout is the timeout for Get. Neither includes the DNS
+// lookup.
 const QueryTimeout, getTimeout = 2 * time.Second, time.Second
 
 // version is sent as the server version where rafthttp does not set it.
@@ -70,8 +71,8 @@ func (t *Transport) Get(ctx context.Context, id types.ID, path string, answer an
 	return t.call(ctx, id, call{method: http.MethodGet, url: path, timeout: getTimeout}, answer)
 }
 
-// call sends r, whose URL is only a path, to a peer. The connection stays open for the next call, unless this one fails:
-// then the address may belong to another process by now.
+// call sends r, whose URL is only a path, to a peer. The connection stays open for the next call, unless this call
+// fails, in which case the address may now belong to another process.
 func (t *Transport) call(ctx context.Context, id types.ID, r call, answer any) error {
 	t.mu.RLock()
 	if p := t.mu.peers[id]; p != nil && len(p.urls) > 0 {
@@ -192,7 +193,7 @@ func (c PeerClient) request(ctx context.Context, r call) ([]byte, error) {
 		return nil, statusError(resp, r.from, url)
 	}
 	if id := resp.Header.Get("X-Server-From"); r.to != 0 && id != "" && id != r.to.String() {
-		return nil, fmt.Errorf("another member than %d responds at %s", uint64(r.to), url)
+		return nil, fmt.Errorf("a member other than %d is responding at %s", uint64(r.to), url)
 	}
 	return io.ReadAll(io.LimitReader(resp.Body, 1<<20))
 }

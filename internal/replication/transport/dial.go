@@ -20,14 +20,14 @@ import (
 
 const (
 	lookupTimeout    = 30 * time.Second       // each name server that is down takes 5 s, for each search domain
-	lookupInterval   = 500 * time.Millisecond // from the end of a lookup to the next one of the same host
+	lookupInterval   = 500 * time.Millisecond // from the end of a lookup to the next one for the same host
 	lookupWait       = 100 * time.Millisecond // after this time, new connections use the previous result
 	dialTimeout      = 2 * time.Second        // for each address, without the lookup
 	quickDialTimeout = 300 * time.Millisecond
 	handshakeTimeout = 10 * time.Second
 )
 
-// resolver remembers the addresses of hosts, so that a member can connect to its peers while DNS is down or slow. Only
+// resolver caches the addresses of hosts, so that a member can connect to its peers while DNS is down or slow. Only
 // a successful lookup replaces addresses, and only a new connection starts one: an idle member sends no DNS queries.
 type resolver struct {
 	lookupHost func(ctx context.Context, host string) ([]string, error)
@@ -68,7 +68,8 @@ func (r *resolver) resolve(ctx context.Context, host string, refresh bool) ([]st
 	return l.addrs, l.err
 }
 
-// start starts a lookup. It continues if its callers give up, so that their next attempts have its result.
+// start starts a lookup. The lookup continues even if its callers give up, so that their next attempts can use the
+// result.
 func (r *resolver) start(host string, previous *lookup) *lookup {
 	l, wait := &lookup{err: fmt.Errorf("the DNS lookup of %s has not completed yet", host)}, lookupTimeout
 	if previous != nil {
@@ -154,7 +155,7 @@ func (c PeerClient) dialTLS(ctx context.Context, network, address string) (net.C
 // usePools makes rafthttp open all its connections with c. It must be called between Start and AddPeer. rafthttp has no
 // option for this, so usePools sets unexported fields. If a new version changes them, every test of a link panics.
 //
-// Each periodic request has its own pool. Otherwise, two that coincide would open another connection.
+// Each periodic request has its own pool. Otherwise, two simultaneous requests would open another connection.
 func (l *link) usePools(c PeerClient) {
 	l.posts, l.probes, l.calls = c.pool(true), c.pool(true), c.pool(true)
 	set := func(name string, value any) {

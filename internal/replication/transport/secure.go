@@ -20,7 +20,7 @@ type PeerClient struct {
 	Plain bool
 
 	resolver *resolver   // only tests set it
-	log      *zap.Logger // receives failed lookups, if it is set
+	log      *zap.Logger // if set, failed DNS lookups are logged here
 }
 
 // withScheme returns url with the scheme that this member uses for its peers.

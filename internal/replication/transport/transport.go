@@ -64,7 +64,7 @@ type Config struct {
 }
 
 // A peer gets new connections if it does not respond to a message for PeerTimeout. A snapshot fails
-// if the peer does not read anything of it for SnapshotTimeout. Only tests change these values.
+// if the peer stops reading it for SnapshotTimeout. Only tests change these values.
 var PeerTimeout, SnapshotTimeout = 5 * time.Second, 30 * time.Second
 
 // maxUnknownPeers limits the number of peers that are not in the member table.
@@ -105,7 +105,7 @@ type link struct {
 	closed  atomic.Bool // replaced by another link, or the peer was removed
 	testing atomic.Bool // replaceIfReachable is waiting for a response
 
-	trusted              *x509.CertPool  // the authorities when the link was created
+	trusted              *x509.CertPool  // the trusted CAs when the link was created
 	posts, probes, calls *http.Transport // see usePools
 	cancelSnapshot       atomic.Pointer[context.CancelFunc]
 }
@@ -308,7 +308,7 @@ func (f *progressFile) Read(b []byte) (int, error) {
 	return f.ReadCloser.Read(b)
 }
 
-// watch deals with unresponsive peers, for which rafthttp has no timeouts, and with new certificates.
+// watch handles unresponsive peers, for which rafthttp has no timeouts, and new certificates.
 func (t *Transport) watch() {
 	tick := time.NewTicker(min(PeerTimeout, SnapshotTimeout) / 5)
 	defer tick.Stop()
@@ -334,7 +334,7 @@ func (t *Transport) watch() {
 }
 
 // renewLocked reconnects to p with new certificates. A peer that may no longer be trusted loses its
-// connections even if there can be no new ones.
+// connections even if new ones cannot be opened.
 func (t *Transport) renewLocked(p *peer) {
 	if p.link.trusted.Equal(t.Call.Identity.PeerDialTLS().RootCAs) {
 		go t.replaceIfReachable(p.link, p.urls, false)
@@ -343,13 +343,13 @@ func (t *Transport) renewLocked(p *peer) {
 	}
 }
 
-// late reports whether since is set, and longer ago than timeout.
+// late reports whether since is set and is more than timeout in the past.
 func late(since *atomic.Int64, timeout time.Duration) bool {
 	at := since.Load()
 	return at != 0 && time.Now().UnixNano()-at > int64(timeout)
 }
 
-// checkLocked cancels a snapshot that p does not read, and reconnects to p if it does not respond.
+// checkLocked cancels a snapshot that p is not reading, and reconnects to p if p is not responding.
 func (t *Transport) checkLocked(p *peer) {
 	if cancel := p.link.cancelSnapshot.Load(); cancel != nil && late(&p.lastProgress, SnapshotTimeout) {
 		(*cancel)()
@@ -369,9 +369,10 @@ func (t *Transport) Reconnect(id types.ID) {
 	}
 }
 
-// replaceIfReachable replaces l if its peer responds on a new connection, and, with onlySilent, still
-// does not on l. Silence does not prove that connections are broken: the peer may be paused, or ignore
-// a message. If they were closed while a firewall drops new ones, the peer would be lost to elections.
+// replaceIfReachable replaces l if its peer responds on a new connection. If onlySilent is set, the peer must also
+// still be silent on l. Silence does not prove that connections are broken: the peer may be paused, or may have ignored
+// a message. If the connections were closed while a firewall was dropping new ones, the peer could not take part in
+// elections.
 func (t *Transport) replaceIfReachable(l *link, urls []string, onlySilent bool) {
 	if l.testing.Swap(true) {
 		return

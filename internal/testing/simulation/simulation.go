@@ -22,7 +22,7 @@
 // loses the leader's log entries for a while (loseEntries), or separates the leader and another member from the others
 // (deposeLeader). Within seconds, all members must accept writes and reads and have the same data again, and every
 // response that a client received must have been correct. Only a loss that the guarantee of package recovery does not
-// cover waives a part of this; the markers that begin with "seed/" count how often.
+// cover waives some of these checks; the markers that begin with "seed/" count how often that happens.
 //
 // Random numbers must be drawn in an order that depends only on the seed. To check a change that should not affect
 // behavior, compare the traces of all seeds before and after it: go test -run 'TestSim$' -sim.trace=all .
