@@ -40,8 +40,8 @@ type Gate struct {
 // peer is what this member knows about another member. It is not stored on disk, because that would take a sync for
 // each message.
 type peer struct {
-	// seen is the latest position in any message that was admitted. Other messages never change it, so a peer that was
-	// rolled back cannot erase the evidence, however often it restarts.
+	// seen is the latest position in any message of a session, including hellos. Other messages never change it, so a
+	// peer that was rolled back cannot erase the evidence, however often it restarts.
 	seen Position
 
 	// incarnation is the peer's incarnation in its last message, and offered is the number of the session with that
