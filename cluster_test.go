@@ -152,6 +152,7 @@ func (c *testCluster) startAll(n int) {
 	for _, m := range c.table {
 		c.start(m.ID)
 	}
+	time.Sleep(diskLatency) // virtual time passes only after the handshakes, before which votes are dropped
 	c.campaign()
 	c.t.Cleanup(func() {
 		for _, id := range slices.Sorted(maps.Keys(c.nodes)) {
