@@ -140,8 +140,13 @@ func (w *world) hasFailed(id uint64) bool {
 // lacksMajority reports whether permanent failures have cost the majority: no voter can win an election, even if all
 // members that have neither failed nor left are running. Each candidate counts with its own member table, because a
 // change takes effect on a member only when that member learns of its commit.
+//
+// A removed member counts as failed. If it was one of two voters, and stopped before the other one learned of the commit,
+// that one waits for its vote forever (see the package documentation of go.etcd.io/raft/v3). The simulation requests a
+// removal only with three voters or more, so this takes a replacement in between.
 func (w *world) lacksMajority() bool {
-	if !slices.ContainsFunc(w.members, func(m *member) bool { return m.disk.retired != nil || w.isOutdated(m) }) {
+	hasFailure := func(m *member) bool { return m.disk.retired != nil || w.isOutdated(m) || m.gone && w.lost != "" }
+	if !slices.ContainsFunc(w.members, hasFailure) {
 		return false
 	}
 	return !slices.ContainsFunc(w.up(), func(m *member) bool {
