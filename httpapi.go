@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net/http"
 	"time"
 
 	"go.etcd.io/etcd/client/pkg/v3/types"
@@ -141,7 +142,7 @@ func (n *raftNode) changeMembers(ctx context.Context, c membership.TableChange) 
 	unknown := false // a leader may have made the change
 	for {
 		err = n.linearize(ctx) // so there is a leader, and this member's table is not outdated
-		if !unknown && errors.Is(err, errs.NoLeader) {
+		if !unknown && (errors.Is(err, errs.NoLeader) || errors.Is(err, errs.Outdated)) {
 			return false, err
 		}
 		if err == nil {
@@ -156,7 +157,7 @@ func (n *raftNode) changeMembers(ctx context.Context, c membership.TableChange) 
 				n.log.Debug("a membership change was made, but is not known here yet", zap.Error(late))
 			}
 			return unknown || err == nil, nil
-		case errors.Is(err, errs.CommitTimeout), unknown && errors.Is(err, errs.Stopping):
+		case errors.Is(err, errs.CommitTimeout), unknown && errs.Find(err).Status == http.StatusServiceUnavailable:
 			unknown = true
 		case errors.Is(err, errs.NoLeader), errors.Is(err, errs.ReadTimeout), errors.Is(err, membership.ErrConflict):
 		default:

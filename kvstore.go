@@ -1,17 +1,16 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io"
-	"maps"
 	"time"
 
 	"go.etcd.io/raft/v3"
 	"go.uber.org/zap"
 
-	"pontoon/api"
 	"pontoon/internal/base/config"
 	"pontoon/internal/base/errs"
 	"pontoon/internal/base/wait"
@@ -35,7 +34,7 @@ const maxPastReads = 4 // concurrent reads of older revisions; more wait until t
 // Only the state machine writes the data, and handlers read it under its lock. Values are never modified, so what a
 // handler has read stays valid after the lock is released.
 type kvstore struct {
-	*status.Reporter // status and health checks
+	*status.Reporter // status, health checks and availability
 
 	node    *raftNode
 	state   *fsm.ApplyStatus
@@ -63,9 +62,11 @@ func newKVStore(n *raftNode, loaded *storage.Loaded, disk dataDir) (*kvstore, *f
 	}
 	s.Reporter = status.New(status.Options{
 		Config: &s.cfg, Version: version, Raft: n.raft, State: s.state, Data: s.data, Quota: s.quota, Disk: disk,
-		RunOnLoop: n.runOnLoop,
-		Read:      func(ctx context.Context) error { return s.Sync(ctx, frontend.ReadOptions{}) },
-		Queued:    func() int { return len(n.proposeC) },
+		Log: n.log, Outdated: &n.outdated,
+		RunOnLoop:   n.runOnLoop,
+		Read:        func(ctx context.Context) error { return s.Sync(ctx, frontend.ReadOptions{}) },
+		Queued:      func() int { return len(n.proposeC) },
+		PauseLeases: func(paused bool) { n.tasks.Add(func() { n.raft.PauseLeases(paused) }) },
 	})
 	s.quota.SetMaxData(s.cfg.MaxDataBytes)
 	s.state.Watches.SetLimit(access.MaxWatches)
@@ -88,7 +89,10 @@ func newKVStore(n *raftNode, loaded *storage.Loaded, disk dataDir) (*kvstore, *f
 // the members, committed, and applied here. Any error other than errs.CommitTimeout means that the command did not take
 // effect and never will.
 func (s *kvstore) Propose(ctx context.Context, c *kv.Command) (kv.Result, error) {
-	c, err := s.check(ctx, c)
+	outdated, err := s.node.outdated.Watch()
+	if err == nil {
+		c, err = s.check(ctx, c)
+	}
 	if err != nil {
 		return kv.Result{}, err
 	}
@@ -108,19 +112,20 @@ func (s *kvstore) Propose(ctx context.Context, c *kv.Command) (kv.Result, error)
 	}
 	select {
 	case s.node.proposeC <- p:
+		select {
+		case <-p.Done():
+			return p.Outcome()
+		case <-ctx.Done():
+		case <-outdated:
+		case <-s.node.doneC:
+		}
+		return s.abandonProposal(p)
 	case <-ctx.Done():
-		s.node.proposals.Withdraw(p)
-		return kv.Result{}, s.notProposed()
-	case <-s.node.doneC:
-		return kv.Result{}, errs.Stopping
-	}
-	select {
-	case <-p.Done():
-		return p.Outcome()
-	case <-ctx.Done():
+	case <-outdated:
 	case <-s.node.doneC:
 	}
-	return s.abandonProposal(p)
+	s.node.proposals.Withdraw(p)
+	return kv.Result{}, s.notProposed()
 }
 
 // abandonProposal stops waiting for a proposal, and returns what is known about its outcome.
@@ -164,7 +169,7 @@ func (s *kvstore) notProposed() error {
 	if s.Leader() == raft.None {
 		return errs.NoLeader
 	}
-	return errs.NotProposed
+	return cmp.Or(s.node.outdated.Load(), errs.NotProposed)
 }
 
 // readCommits runs the state machine until commitC is closed.
@@ -200,8 +205,14 @@ func (s *kvstore) recordSnapshot(written fsm.Snapshot) (oldest uint64, ok bool) 
 
 // linearize returns when this member has every write that was acknowledged before, and the leader has renewed leases.
 func (n *raftNode) linearize(ctx context.Context, leases ...int64) error {
+	outdated, err := n.outdated.Watch()
+	if err != nil {
+		return err
+	}
 	b := n.reads.Join(leases...)
 	select {
+	case <-outdated:
+		return cmp.Or(n.outdated.Load(), errs.Outdated)
 	case <-b.Done():
 		return b.Err()
 	case <-ctx.Done():
@@ -218,6 +229,9 @@ func (n *raftNode) linearize(ctx context.Context, leases ...int64) error {
 // kv.View returns one for a revision that is no longer known.
 func (s *kvstore) Sync(ctx context.Context, o frontend.ReadOptions) error {
 	if !o.Stale {
+		if _, err := s.Unavailable(); err != nil {
+			return err
+		}
 		if err := s.node.linearize(ctx); err != nil {
 			return err
 		}
@@ -379,56 +393,17 @@ func (s *kvstore) NeedsToken() bool                   { return s.data.NeedsToken
 // FreshTokens returns when this member knows all tokens that were created before the call.
 func (s *kvstore) FreshTokens(ctx context.Context) error { return s.node.linearize(ctx) }
 
-// Periodic tasks.
-
-// monitorVoters asks the voters for their status once a second, and acts on the responses, until ctx ends.
-func (s *kvstore) monitorVoters(ctx context.Context) {
-	var history quota.Retention
-	known := map[uint64]api.Status{} // the latest response of each member
+// manageHistory calls limitHistory once a second, until ctx ends.
+func (s *kvstore) manageHistory(ctx context.Context) {
+	var policy quota.Retention
 	for {
-		responses := s.Voters(ctx)
-		s.detectStuckLeader(responses, known)
-		maps.Copy(known, responses)
-		s.shareDataLimit(known)
-		s.pauseLeasesIfFull(responses)
-		s.limitHistory(ctx, &history)
 		select {
 		case <-time.After(time.Second):
+			s.limitHistory(ctx, &policy)
 		case <-ctx.Done():
 			return
 		}
 	}
-}
-
-// detectStuckLeader tests whether writes work if the leader has uncommitted entries, and has committed none since its
-// previous response. The health checks report the result.
-func (s *kvstore) detectStuckLeader(now, before map[uint64]api.Status) {
-	id := s.Leader()
-	if leader := now[id]; leader.CommittedIndex < leader.LastIndex && leader.CommittedIndex == before[id].CommittedIndex {
-		s.node.proposals.RequestProbe()
-	}
-}
-
-// shareDataLimit applies the lowest --max-data-bytes of all voters to this member. Each member stores what any of them
-// accepts, which could exceed the memory of a smaller one. If a voter does not respond, its last value is used.
-func (s *kvstore) shareDataLimit(known map[uint64]api.Status) {
-	lowest := s.cfg.MaxDataBytes
-	for _, id := range s.node.Table().Voters() {
-		if limit := known[id].Sizes.MaxDataBytes; limit > 0 { // otherwise it has no limit, or has never responded
-			lowest = min(lowest, limit)
-		}
-	}
-	s.quota.SetMaxData(lowest)
-}
-
-// pauseLeasesIfFull stops the lease clock while the disks of all voters that respond are full, because clients cannot
-// renew their leases then.
-func (s *kvstore) pauseLeasesIfFull(responses map[uint64]api.Status) {
-	full := true
-	for _, voter := range responses {
-		full = full && s.quota.IsFull(voter.DiskFreeBytes)
-	}
-	s.node.tasks.Add(func() { s.node.raft.PauseLeases(full) })
 }
 
 // limitHistory proposes a command if the history must be shorter or can be longer.

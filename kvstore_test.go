@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math"
 	"reflect"
 	"runtime"
 	"slices"
@@ -16,10 +15,8 @@ import (
 	"time"
 	"unsafe"
 
-	"go.etcd.io/etcd/client/pkg/v3/types"
 	"go.etcd.io/raft/v3/raftpb"
 
-	"pontoon/api"
 	"pontoon/internal/base/config"
 	"pontoon/internal/base/errs"
 	"pontoon/internal/base/membership"
@@ -245,57 +242,6 @@ func TestLowDiskRejectsOnlyWrites(t *testing.T) {
 		n.mustGet("k", "v")
 		n.store.quota.SetDisk(1 << 40)
 		n.mustPut("k", "w")
-	})
-}
-
-// While no voter accepts writes, leases cannot be renewed, so they must not expire.
-func TestFullDisksPauseLeases(t *testing.T) {
-	virtual(t, func(t *testing.T) {
-		for _, full := range []bool{true, false} {
-			n := newCluster(t, 1, func(cfg *config.Config) {
-				if full {
-					cfg.DiskReserve = math.MaxInt64
-				}
-			}).leader()
-			n.onLoop(func() { n.node.raft.PauseLeases(!full) })
-			ctx, cancel := context.WithCancel(context.Background())
-			var wg sync.WaitGroup
-			wg.Go(func() { n.store.monitorVoters(ctx) })
-			n.c.wait("leases to be paused or not", func() (done bool) {
-				n.onLoop(func() { done = n.node.raft.LeasesPaused() == full })
-				return done
-			})
-			cancel()
-			wg.Wait()
-		}
-	})
-}
-
-// The smallest limit among the voters applies. Voters without a limit are ignored. If a voter stops responding, the
-// limit that it last reported still counts.
-func TestSmallestDataLimitApplies(t *testing.T) {
-	virtual(t, func(t *testing.T) {
-		const own, smallest = 1 << 40, 1 << 30
-		c := newCluster(t, 3, func(cfg *config.Config) { cfg.MaxDataBytes = own })
-		c.leader()
-		s := c.nodes[1].store
-		ctx, cancel := context.WithCancel(t.Context())
-		rounds := 0
-		s.Connect(func(_ context.Context, id types.ID, _ string, status any) error {
-			if id == 3 {
-				return nil
-			}
-			if rounds++; rounds > 1 {
-				cancel() // after this round
-				return errors.New("no response")
-			}
-			status.(*api.Status).Sizes.MaxDataBytes = smallest
-			return nil
-		})
-		s.monitorVoters(ctx)
-		if got := s.quota.MaxData(); got != smallest {
-			t.Errorf("the limit is %d, want %d", got, smallest)
-		}
 	})
 }
 

@@ -309,7 +309,9 @@ func (s *server) run(ctx context.Context) error {
 	go s.fsm.Scrub(watch)
 	go s.store.quota.Watch(watch, s.disk.FreeBytes, s.log)
 	go s.manager.Watch(watch, func() error { return s.node.runOnLoop(watch, func() {}) })
-	go s.store.monitorVoters(watch)
+	go s.store.MonitorVoters(watch)
+	go s.store.MonitorAvailability(watch)
+	go s.store.manageHistory(watch)
 	for _, p := range s.ports {
 		go func() { serving <- p.Serve(p.listener) }()
 	}

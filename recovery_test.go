@@ -1,15 +1,26 @@
 package main
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
+	"maps"
+	"net/http"
 	"os"
 	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
 
+	"go.etcd.io/etcd/client/pkg/v3/types"
+
+	"pontoon/api"
+	"pontoon/internal/base/config"
+	"pontoon/internal/base/errs"
+	"pontoon/internal/data/kv"
+	"pontoon/internal/frontend"
+	"pontoon/internal/replication/consistency"
 	"pontoon/internal/testing/effort"
 
 	"go.etcd.io/raft/v3"
@@ -467,4 +478,220 @@ func TestFailingDiskOfOneMember(t *testing.T) {
 			}
 		}
 	})
+}
+
+// The remaining tests are about members that keep their data, but cannot serve clients for a while.
+
+// monitor runs the monitors of package status on all members, until the test ends.
+func (c *testCluster) monitor() {
+	ctx, cancel := context.WithCancel(context.Background())
+	var all sync.WaitGroup
+	c.t.Cleanup(func() { cancel(); all.Wait() })
+	nodes := maps.Clone(c.nodes)
+	for _, n := range nodes {
+		n.store.quota.SetDisk(1 << 40)
+		n.store.Connect(func(ctx context.Context, id types.ID, _ string, status any) error {
+			*status.(*api.Status) = nodes[uint64(id)].store.Status(ctx)
+			return nil
+		})
+		all.Go(func() { n.store.MonitorVoters(ctx) })
+		all.Go(func() { n.store.MonitorAvailability(ctx) })
+	}
+}
+
+// wantVerdict waits until the member is unavailable for this reason, or available if it is nil. The health checks must
+// agree.
+func (n *testNode) wantVerdict(want error, within time.Duration) {
+	n.c.t.Helper()
+	timeout := time.After(within)
+	for changed, why := n.store.Unavailable(); why != want; changed, why = n.store.Unavailable() {
+		select {
+		case <-changed:
+		case <-timeout:
+			n.c.t.Fatalf("after %v, member %d is unavailable with %v, want %v", within, n.id, why, want)
+		}
+	}
+	start := time.Now()
+	code, report := frontend.ReportChecks(n.store.Checks(n.c.ctx()), false)
+	if (code == http.StatusOK) != (want == nil) || time.Since(start) > time.Second || n.store.Gauges().Unavailable != (want != nil) {
+		n.c.t.Fatalf("the health checks of member %d returned %d after %v: %s", n.id, code, time.Since(start), report)
+	}
+}
+
+// wantStillAvailable fails if any member becomes unavailable in the next ten seconds.
+func (c *testCluster) wantStillAvailable() {
+	c.t.Helper()
+	before := map[uint64]<-chan struct{}{}
+	for id, n := range c.nodes {
+		before[id], _ = n.store.Unavailable()
+	}
+	time.Sleep(10 * time.Second)
+	for id, n := range c.nodes {
+		if changed, why := n.store.Unavailable(); why != nil || changed != before[id] {
+			c.t.Fatalf("member %d has become unavailable: %v", id, why)
+		}
+	}
+}
+
+// defaultTick makes seconds of virtual time cheap.
+func defaultTick(cfg *config.Config) { cfg.TickInterval = 100 * time.Millisecond }
+
+func TestOutdatedMemberIsUnavailable(t *testing.T) {
+	for name, tt := range map[string]struct {
+		start func(*testNode) (end func())
+		want  error
+	}{
+		"cut off": {func(n *testNode) func() {
+			n.c.isolate(n.id, true)
+			return func() { n.c.isolate(n.id, false) }
+		}, errs.NoLeader},
+		"hanging": {(*testNode).hang, errs.Outdated},
+	} {
+		for role, pick := range map[string]func(*testCluster) *testNode{
+			"leader": (*testCluster).leader, "follower": (*testCluster).follower,
+		} {
+			t.Run(name+" "+role, func(t *testing.T) {
+				withCluster(t, 3, defaultTick, func(t *testing.T, c *testCluster) {
+					c.level()
+					c.monitor()
+					n := pick(c)
+					n.wantVerdict(nil, 0)
+					end := sync.OnceFunc(tt.start(n))
+					defer end()
+					testUnavailable(n, tt.want)
+					end()
+					n.wantVerdict(nil, 2*time.Second)
+					n.mustGet("k", "new")
+				})
+			})
+		}
+	}
+}
+
+// testUnavailable checks a member that has just lost contact with the others.
+func testUnavailable(n *testNode, want error) {
+	t, c, start := n.c.t, n.c, time.Now()
+	waiting := make(chan error, 2)
+	go func() { _, err := n.store.put(c.ctx(), "other", nil); waiting <- err }()
+	go func() { waiting <- n.store.Sync(c.ctx(), frontend.ReadOptions{}) }()
+	n.wantVerdict(want, 3100*time.Millisecond)
+	if <-waiting == nil || <-waiting == nil {
+		t.Error("a request has succeeded")
+	}
+	_, err := n.store.put(c.ctx(), "k", nil)
+	for _, err := range []error{err, n.store.Sync(c.ctx(), frontend.ReadOptions{}), n.store.RemoveMember(c.ctx(), 9, false)} {
+		if !errors.Is(err, want) || errs.Find(err).Outcome != api.OutcomeNotApplied {
+			t.Errorf("a new request returned %v, want %v", err, want)
+		}
+	}
+	if took := time.Since(start); took > 3100*time.Millisecond {
+		t.Errorf("requests have waited for %v", took)
+	}
+	if e, _, err := n.store.Get(c.ctx(), "k", frontend.ReadOptions{Stale: true}); err != nil || e.Value != "v" {
+		t.Errorf("a stale read returned %q, %v", e.Value, err)
+	}
+	other := c.nodes[n.id%3+1]
+	other.mustPut("k", "new")
+	other.wantVerdict(nil, 0)
+}
+
+// A member that hears from the leader, but does not receive its entries, has outdated data too.
+func TestMemberWithoutEntriesIsUnavailable(t *testing.T) {
+	withCluster(t, 3, defaultTick, func(t *testing.T, c *testCluster) {
+		c.level()
+		c.monitor()
+		n := c.follower()
+		n.onLoop(func() {
+			n.node.admit = func(m *raftpb.Message) {
+				if m.GetType() != raftpb.MsgApp {
+					n.node.raft.Step(m)
+				}
+			}
+		})
+		c.leader().mustPut("k", "new")
+		n.wantVerdict(errs.Outdated, 3100*time.Millisecond)
+	})
+}
+
+// Neither an election nor a command that keeps all members busy is a reason to send clients away.
+func TestBusyMembersStayAvailable(t *testing.T) {
+	virtual(t, func(t *testing.T) {
+		c := makeCluster(t, defaultTick)
+		c.tamper = func(_ uint64, e *raftpb.Entry) *raftpb.Entry {
+			if bytes.Contains(e.Data, []byte("slow")) {
+				time.Sleep(8 * time.Second)
+			}
+			return e
+		}
+		c.startAll(3)
+		c.level()
+		c.monitor()
+		go c.follower().mustPut("slow", "")
+		c.wantStillAvailable()
+		time.AfterFunc(1500*time.Millisecond, c.leader().hang())
+		c.wantStillAvailable()
+	})
+}
+
+// A member that is out of space sends its clients away only while the others have space.
+func TestFullMemberIsUnavailable(t *testing.T) {
+	withCluster(t, 3, defaultTick, func(t *testing.T, c *testCluster) {
+		c.level()
+		c.monitor()
+		n, leader := c.follower(), c.leader()
+		lease, err := n.store.Propose(c.ctx(), &kv.Command{Op: kv.OpGrant, TTL: 20 * time.Second})
+		must(t, err)
+		renew := &kv.Command{Op: kv.OpKeepAlive, Lease: lease.Lease.ID}
+		want := func(n *testNode, put, read error) {
+			t.Helper()
+			_, err := n.store.put(c.ctx(), "k", nil)
+			if got := n.store.Sync(c.ctx(), frontend.ReadOptions{}); !errors.Is(err, put) || !errors.Is(got, read) {
+				t.Errorf("member %d: put: %v, want %v; read: %v, want %v", n.id, err, put, got, read)
+			}
+			if r, err := n.store.Propose(c.ctx(), renew); err != nil || r.Refused != kv.NotRefused {
+				t.Errorf("member %d: renewal: %v, %v", n.id, r.Refused, err)
+			}
+			if n.store.Full() != (put == errs.DiskLow) {
+				t.Errorf("member %d: wrong alarm", n.id)
+			}
+		}
+		n.store.quota.SetDisk(0)
+		n.wantVerdict(errs.MemberFull, 3*time.Second)
+		want(n, errs.MemberFull, errs.MemberFull)
+		want(leader, nil, nil)
+
+		for _, n := range c.nodes {
+			n.store.quota.SetDisk(0)
+		}
+		n.wantVerdict(nil, 2*time.Second)
+		for range 3 { // the lease does not expire meanwhile
+			c.wantStillAvailable()
+		}
+		for _, n := range c.nodes {
+			want(n, errs.DiskLow, nil)
+			_, err = n.store.delete(c.ctx(), "k")
+			must(t, err)
+		}
+	})
+}
+
+func TestDivergedMemberIsUnavailable(t *testing.T) {
+	for status, tt := range map[consistency.Status]struct {
+		want   error
+		within time.Duration
+	}{
+		consistency.Diverged: {errs.Diverged, 600 * time.Millisecond},
+		consistency.Suspect:  {errs.StateSuspect, 3100 * time.Millisecond},
+	} {
+		t.Run(fmt.Sprint(status), func(t *testing.T) {
+			withCluster(t, 1, defaultTick, func(t *testing.T, c *testCluster) {
+				c.differ = true
+				c.level()
+				c.monitor()
+				n := c.leader()
+				n.store.state.Consistency.Store(status)
+				n.wantVerdict(tt.want, tt.within)
+			})
+		})
+	}
 }

@@ -82,6 +82,7 @@ type Status struct {
 	Sizes           Sizes     `json:"sizes"`
 	MemoryBytes     int64     `json:"memory_bytes"`       // used by the process
 	DiskFreeBytes   int64     `json:"disk_free_bytes"`    // on the disk with the data directory
+	Shortage        Shortage  `json:"shortage,omitempty"` // of this member, whether or not others have space
 	Version         string    `json:"version"`            // of the program
 	Commit          string    `json:"commit"`             // that the binary was built from, or "unknown"
 	Level           int       `json:"level"`              // feature level of the cluster, which all members support
@@ -93,6 +94,17 @@ type Status struct {
 
 	Problems []string `json:"problems,omitempty"` // current problems, and what to do about them
 }
+
+// Shortage states which kind of space a member lacks.
+type Shortage string
+
+// The shortages, from the mildest to the worst.
+const (
+	NoShortage Shortage = ""
+	MemoryLow  Shortage = "memory_low" // the process is close to its memory limit
+	DiskLow    Shortage = "disk_low"   // less than --disk-reserve is free
+	DiskFull   Shortage = "disk_full"  // less than half of --disk-reserve is free
+)
 
 // Sizes are sizes in bytes.
 type Sizes struct {

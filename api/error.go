@@ -83,6 +83,7 @@ const (
 	CodeUnsupported          Code = "unsupported"
 	CodeNoLeader             Code = "no_leader"
 	CodeStopping             Code = "stopping"
+	CodeUnavailable          Code = "unavailable"
 	CodeCommitTimeout        Code = "commit_timeout"
 	CodeTransferTimeout      Code = "transfer_timeout"
 	CodeMemberSilent         Code = "member_silent"
@@ -122,6 +123,7 @@ var codeStatus = map[Code]int{
 	CodeUnsupported:          http.StatusNotImplemented,
 	CodeNoLeader:             http.StatusServiceUnavailable,
 	CodeStopping:             http.StatusServiceUnavailable,
+	CodeUnavailable:          http.StatusServiceUnavailable,
 	CodeCommitTimeout:        http.StatusGatewayTimeout,
 	CodeTransferTimeout:      http.StatusGatewayTimeout,
 	CodeMemberSilent:         http.StatusGatewayTimeout,

@@ -93,13 +93,17 @@ var (
 			"or restart the running ones, one at a time: each rebuilds its data")
 	Diverged = New(api.CodeStopping, "Data diverged", "the data of this member differs from that of the other members",
 		"retry on another member; this member's log explains what to do")
+	Outdated = New(api.CodeUnavailable, "Member unavailable", "this member cannot confirm that its data is current",
+		"retry on another member; if this persists, check this member's disk and its connection to the leader")
+	MemberFull = New(api.CodeUnavailable, "Member unavailable", "this member is nearly out of disk space or memory",
+		"retry on another member; pontoon status shows what this one lacks")
 	Stopping = New(api.CodeStopping, "Stopping", "this member is shutting down",
 		"retry on another member, or when this one is back")
 	Overloaded = New(api.CodeOverloaded, "Overloaded", "too many requests are in flight on this member",
 		"retry with exponential backoff, or distribute the load across the members")
-	DiskLow = New(api.CodeDiskLow, "Disk low", "the disk of this member is nearly full",
-		"free space on the disk of the data directory; reads still work, "+
-			"and so do deletes while half of --disk-reserve is free; writes resume automatically")
+	DiskLow = New(api.CodeDiskLow, "Disk low", "there is not enough disk space",
+		"free space on the disks of the data directories (pontoon status shows which); "+
+			"reads and deletes still work, and writes resume automatically")
 	MemoryLow = New(api.CodeMemoryLow, "Memory low", "the data has reached its memory limit",
 		"delete keys (without an Idempotency-Key, because its result would be stored), "+
 			"or raise --max-data-bytes on all members; reads and deletes still work")

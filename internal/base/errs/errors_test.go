@@ -40,6 +40,8 @@ func TestDeclarations(t *testing.T) {
 		Diverged:               "503 stopping not_applied",
 		Stopping:               "503 stopping not_applied",
 		Overloaded:             "429 overloaded not_applied",
+		Outdated:               "503 unavailable not_applied",
+		MemberFull:             "503 unavailable not_applied",
 		DiskLow:                "507 disk_low not_applied",
 		MemoryLow:              "507 memory_low not_applied",
 		QuotaExceeded:          "507 quota_exceeded not_applied",

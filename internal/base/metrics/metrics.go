@@ -67,7 +67,8 @@ type State struct {
 	AppliedIndex       uint64 `name:"applied_index" help:"Last applied log entry."`
 	ApplyLag           int64  `name:"apply_lag_entries" help:"Committed entries that are not applied yet."`
 	ProposalsQueued    int    `name:"proposals_queued" help:"Commands waiting to be proposed."`
-	DiskLow            bool   `name:"disk_low" help:"1 while writes are rejected because of low disk space."`
+	Unavailable        bool   `name:"unavailable" help:"1 while this member sends its clients to other members."`
+	DiskLow            bool   `name:"disk_low" help:"1 while less than the disk reserve is free."`
 	DiskFreeBytes      int64  `name:"disk_free_bytes" help:"Free space on the disk of the data directory."`
 	DiskReserveBytes   int64  `name:"disk_reserve_bytes" help:"Minimum free disk space for writes (--disk-reserve)."`
 	MemoryLow          bool   `name:"memory_low" help:"1 while writes that add data are rejected because of low memory."`

@@ -33,6 +33,12 @@ func (v *Value[T]) Store(value T) {
 	}
 }
 
+// Watch returns the value, and a channel that is closed when it is replaced.
+func (v *Value[T]) Watch() (changed <-chan struct{}, value T) {
+	changed = v.Changed()
+	return changed, v.Load()
+}
+
 // Changed returns a channel that the next Store closes. Call it before Load: a Store between the two calls would
 // otherwise be missed.
 func (v *Value[T]) Changed() <-chan struct{} {

@@ -1,9 +1,9 @@
 // Package quota keeps a member within its disk space and memory.
 //
 // Monitor decides which commands a member accepts while either is nearly full. It rejects commands that add data
-// (kv.Command.Grows). If memory is low, commands that free space are always accepted. If disk space is low, they are
-// accepted until half of the reserve is used, because even a delete needs space in the log. Writes resume automatically
-// when there is enough space.
+// (kv.Command.Grows), with an error that says whether other members would accept them. Commands that free space are
+// accepted, but even a delete needs space in the log, so their total size is limited while the disk is full. Writes
+// resume automatically when there is enough space.
 //
 // Retention decides how much history the store keeps.
 package quota
@@ -12,13 +12,16 @@ import (
 	"context"
 	"fmt"
 	"runtime"
+	"slices"
 	"sync/atomic"
 	"time"
 
 	"go.uber.org/zap"
 
+	"pontoon/api"
 	"pontoon/internal/base/errs"
 	"pontoon/internal/base/host"
+	"pontoon/internal/base/wait"
 	"pontoon/internal/data/kv"
 )
 
@@ -30,41 +33,103 @@ type Monitor struct {
 	maxData atomic.Int64 // limit of data; 0 for none
 	data    atomic.Int64 // memory used by the data (kv.State.Memory)
 	heap    atomic.Int64 // live heap
-	disk    atomic.Int32 // diskOK, diskLow or diskFull
 	free    atomic.Int64 // free disk space
+	disk    wait.Value[api.Shortage]
+	cluster wait.Value[Cluster]
+	deletes atomic.Int64 // bytes of commands that were checked since the disk became full
+}
+
+// Cluster is what is known about the space of the voters. The zero value is correct for a single member.
+type Cluster struct {
+	Shortage        api.Shortage // no majority of the voters has more space than this
+	OthersHaveSpace bool         // a majority of the voters has space, not counting this member
 }
 
 const (
-	diskOK   int32 = iota
-	diskLow        // commands that add data are rejected
-	diskFull       // all writes are rejected
+	// maxDeleteBytes limits the commands that a member accepts while the disk is full: about 50,000 deletes of single
+	// keys. Those of five members fit into the next segment of the log, which is allocated in advance.
+	maxDeleteBytes = 8 << 20
+	entryOverhead  = 128 // bytes in the log for a command, in addition to its encoding
 )
 
-// Check returns errs.DiskLow or errs.MemoryLow if a command must not be proposed now.
-func (r *Monitor) Check(c *kv.Command) error {
+var shortages = []api.Shortage{api.NoShortage, api.MemoryLow, api.DiskLow, api.DiskFull}
+
+// CompareShortages orders shortages from the mildest to the worst.
+func CompareShortages(a, b api.Shortage) int {
+	return slices.Index(shortages, a) - slices.Index(shortages, b)
+}
+
+// Shortage returns what this member lacks. The limit of the data does not count, because it applies to all members.
+func (r *Monitor) Shortage() api.Shortage {
 	disk := r.disk.Load()
-	if disk == diskOK && !r.MemoryLow() {
-		return nil
+	if disk == api.NoShortage && exceeds(r.heap.Load(), r.MaxHeap) {
+		return api.MemoryLow
 	}
-	grows := c.Grows()
+	return disk
+}
+
+// SetCluster records the space of the voters.
+func (r *Monitor) SetCluster(c Cluster) { r.cluster.Store(c) }
+
+// clusterShortage returns what the cluster lacks. If the cluster depends on this member, its shortage counts at once.
+func (r *Monitor) clusterShortage() api.Shortage {
+	c, own := r.cluster.Load(), r.Shortage()
+	if c.OthersHaveSpace || CompareShortages(own, c.Shortage) <= 0 {
+		return c.Shortage
+	}
+	return own
+}
+
+// Full reports whether the whole cluster rejects commands that add data.
+func (r *Monitor) Full() bool {
+	return r.clusterShortage() != api.NoShortage || exceeds(r.data.Load(), r.maxData.Load())
+}
+
+// Check returns an error if a command must not be proposed now: errs.DiskLow or errs.MemoryLow if the cluster is full,
+// and errs.MemberFull if only this member is.
+func (r *Monitor) Check(c *kv.Command) error {
+	cluster := r.clusterShortage()
+	if cluster != api.DiskFull && r.deletes.Load() != 0 {
+		r.deletes.Store(0)
+	}
 	switch {
-	case disk == diskFull, disk == diskLow && grows:
-		return errs.DiskLow
-	case !grows:
+	case cluster == api.DiskFull:
+		return r.checkWhileFull(c)
+	case !c.Grows():
 		return nil
+	case cluster == api.DiskLow:
+		return errs.DiskLow
 	case exceeds(r.data.Load(), r.maxData.Load()):
 		return fmt.Errorf("%w: the data uses %d MiB; the limit is %d MiB",
 			errs.MemoryLow, r.data.Load()>>20, r.maxData.Load()>>20)
+	case cluster == api.MemoryLow:
+		return fmt.Errorf("%w: too few members have free memory; this one uses %d of %d MiB, including requests in progress",
+			errs.MemoryLow, r.heap.Load()>>20, r.MaxHeap>>20)
+	case r.Shortage() != api.NoShortage && c.Op != kv.OpKeepAlive:
+		return errs.MemberFull
 	}
-	return fmt.Errorf("%w: this member uses %d MiB, including requests in progress; the limit is %d MiB",
-		errs.MemoryLow, r.heap.Load()>>20, r.MaxHeap>>20)
+	return nil
+}
+
+// checkWhileFull is Check for a cluster whose disks are full. Plain renewals are not counted: the lease clock is
+// stopped, so they need at most one log entry per lease.
+func (r *Monitor) checkWhileFull(c *kv.Command) error {
+	switch {
+	case c.Grows():
+		return errs.DiskLow
+	case c.Op == kv.OpKeepAlive && c.TTL == 0:
+		return nil
+	case r.deletes.Add(int64(len(kv.AppendCommand(nil, c)))+entryOverhead) > maxDeleteBytes:
+		return fmt.Errorf("%w, not even for more deletes", errs.DiskLow)
+	}
+	return nil
 }
 
 // Problem returns an error that tells operators how to free disk space or memory, or nil if neither is low.
 func (r *Monitor) Problem() error {
 	switch {
 	case r.DiskLow():
-		return fmt.Errorf("%w (bytes or inodes; see df and df -i), and writes are rejected; free some space", errs.DiskLow)
+		return fmt.Errorf("%w on this member (bytes or inodes; see df and df -i); free some space", errs.DiskLow)
 	case r.MemoryLow():
 		return fmt.Errorf("%w, and writes that add data are rejected; delete keys, or give all members more memory",
 			errs.MemoryLow)
@@ -79,11 +144,8 @@ func (r *Monitor) MemoryLow() bool {
 	return exceeds(r.data.Load(), r.maxData.Load()) || exceeds(r.heap.Load(), r.MaxHeap)
 }
 
-// DiskLow reports whether some or all writes are rejected because disk space is low.
-func (r *Monitor) DiskLow() bool { return r.disk.Load() != diskOK }
-
-// IsFull reports whether a member rejects all writes if this much disk space is free.
-func (r *Monitor) IsFull(free int64) bool { return free < r.DiskReserve/2 }
+// DiskLow reports whether this member's disk space is low.
+func (r *Monitor) DiskLow() bool { return r.disk.Load() != api.NoShortage }
 
 // DiskFree returns the free disk space when it was last checked.
 func (r *Monitor) DiskFree() int64 { return r.free.Load() }
@@ -105,12 +167,12 @@ func (r *Monitor) SetData(n int64) { r.data.Store(n) }
 func (r *Monitor) SetDisk(free int64) {
 	r.free.Store(free)
 	switch {
-	case r.IsFull(free):
-		r.disk.Store(diskFull)
+	case free < r.DiskReserve/2:
+		r.disk.Store(api.DiskFull)
 	case free < r.DiskReserve, r.DiskLow() && free <= r.DiskReserve+r.DiskReserve/16:
-		r.disk.Store(diskLow)
+		r.disk.Store(api.DiskLow)
 	default:
-		r.disk.Store(diskOK)
+		r.disk.Store(api.NoShortage)
 	}
 }
 
@@ -137,7 +199,7 @@ func (r *Monitor) Watch(ctx context.Context, free func() (int64, error), log *za
 		if is := r.MemoryLow(); is != memoryWasLow {
 			memoryWasLow = is
 			if is {
-				log.Error("memory is nearly full: writes that add data are rejected with 507, reads and deletes still work; "+
+				log.Error("memory is nearly full: rejecting writes that add data; "+
 					"delete keys, or give all members more memory",
 					zap.Int64("data_bytes", r.Data()),
 					zap.Int64("max_data_bytes", r.MaxData()),
@@ -166,8 +228,7 @@ func (r *Monitor) CheckDisk(free func() (int64, error), log *zap.Logger) {
 	r.SetDisk(n)
 	switch now := r.DiskLow(); {
 	case now && !before:
-		log.Error("the disk is nearly full (bytes or inodes; see df and df -i): writes are rejected with 507, "+
-			"reads still work, and so do deletes while half of the reserve is free; free some space",
+		log.Error("the disk is nearly full (bytes or inodes; see df and df -i): rejecting writes that add data; free some space",
 			zap.Int64("free_bytes", n),
 			zap.Int64("reserve_bytes", r.DiskReserve))
 	case before && !now:

@@ -11,6 +11,7 @@ import (
 	"go.uber.org/zap"
 	"go.uber.org/zap/zaptest/observer"
 
+	"pontoon/api"
 	"pontoon/internal/base/errs"
 	"pontoon/internal/data/kv"
 )
@@ -47,7 +48,7 @@ func TestCheck(t *testing.T) {
 			{"enough space", 100, 100, 100, nil, nil},
 			{"low disk", 99, 100, 100, errs.DiskLow, nil},
 			{"half of the reserve", 50, 100, 100, errs.DiskLow, nil},
-			{"full disk", 49, 100, 100, errs.DiskLow, errs.DiskLow},
+			{"full disk", 49, 100, 100, errs.DiskLow, nil},
 			{"too much data", 100, 101, 0, errs.MemoryLow, nil},
 			{"too large a heap", 100, 0, 101, errs.MemoryLow, nil},
 		} {
@@ -67,6 +68,60 @@ func TestCheck(t *testing.T) {
 	}
 	if err := new(Monitor).Check(put); err != nil {
 		t.Errorf("without limits: %v", err)
+	}
+}
+
+// The error tells a client whether another member would accept the command. Renewals never fail for local reasons.
+func TestOnlyAFullClusterSaysSo(t *testing.T) {
+	renewal := &kv.Command{Op: kv.OpKeepAlive, Lease: 1, IdempotencyKey: &kv.IdempotencyKey{Key: "once"}}
+	for _, tt := range []struct {
+		name         string
+		free, heap   int64
+		cluster      Cluster
+		put, renewal error
+		full         bool
+	}{
+		{"enough space", 100, 0, Cluster{OthersHaveSpace: true}, nil, nil, false},
+		{"this disk is low", 99, 0, Cluster{OthersHaveSpace: true}, errs.MemberFull, nil, false},
+		{"this disk is full", 0, 0, Cluster{OthersHaveSpace: true}, errs.MemberFull, nil, false},
+		{"this heap is too large", 100, 101, Cluster{OthersHaveSpace: true}, errs.MemberFull, nil, false},
+		{"the majority needs this disk", 99, 0, Cluster{}, errs.DiskLow, errs.DiskLow, true},
+		{"the other disks are low", 100, 0, Cluster{Shortage: api.DiskLow}, errs.DiskLow, errs.DiskLow, true},
+		{"the other heaps are too large", 100, 0, Cluster{Shortage: api.MemoryLow}, errs.MemoryLow, errs.MemoryLow, true},
+	} {
+		r := Monitor{DiskReserve: 100, MaxHeap: 100}
+		r.SetDisk(tt.free)
+		r.heap.Store(tt.heap)
+		r.SetCluster(tt.cluster)
+		if !errors.Is(r.Check(put), tt.put) || !errors.Is(r.Check(renewal), tt.renewal) || r.Check(deletion) != nil ||
+			r.Full() != tt.full {
+			t.Errorf("%s: put: %v; renewal: %v; delete: %v; full: %v",
+				tt.name, r.Check(put), r.Check(renewal), r.Check(deletion), r.Full())
+		}
+	}
+}
+
+// Deletes cannot use up what is left of a full disk. Plain renewals need no space.
+func TestDeletesOnFullDiskAreLimited(t *testing.T) {
+	r := Monitor{DiskReserve: 100}
+	for range 2 {
+		r.SetDisk(49)
+		accepted := 0
+		for accepted < 100_000 && r.Check(deletion) == nil {
+			accepted++
+		}
+		if accepted < 50_000 || accepted > 70_000 {
+			t.Errorf("%d deletes were accepted", accepted)
+		}
+		if err := r.Check(&kv.Command{Op: kv.OpKeepAlive, Lease: 1}); err != nil {
+			t.Errorf("a renewal: %v", err)
+		}
+		if err := r.Check(&kv.Command{Op: kv.OpKeepAlive, Lease: 1, TTL: time.Hour}); !errors.Is(err, errs.DiskLow) {
+			t.Errorf("a change of a TTL: %v", err)
+		}
+		if r.SetDisk(50); r.Check(deletion) != nil {
+			t.Error("a delete was rejected although half of the reserve is free")
+		}
 	}
 }
 

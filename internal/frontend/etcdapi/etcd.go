@@ -7,6 +7,7 @@
 //	etcd.go     the gRPC server, and etcd's errors
 //	response.go the memory for responses
 //	message.go  limits on messages, which apply before they are decoded
+//	failover.go how clients learn that they should use another member
 //	kv.go       Range, Put, DeleteRange, Compact
 //	txn.go      Txn
 //	watch.go    Watch; eventcache.go encodes each event once for all watches
@@ -41,7 +42,6 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/experimental"
-	"google.golang.org/grpc/health"
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
 	"google.golang.org/grpc/keepalive"
 	"google.golang.org/grpc/status"
@@ -59,7 +59,7 @@ type Node interface {
 	frontend.Cluster
 	frontend.Health
 	Raft() (cluster, term uint64) // the cluster's ID, and the current term, which never decreases
-	Full() bool                   // writes are rejected, because disk space or memory is low
+	Full() bool                   // the cluster rejects writes, because disk space or memory is low
 }
 
 // Limits on what one client can request.
@@ -157,7 +157,7 @@ func newServer(id uint64, node Node, disk Disk, who *access.Access, l frontend.L
 		s.addJSON(d)
 	}
 	rpc.RegisterService(s.limited(&mirrorService), s)
-	healthpb.RegisterHealthServer(rpc, health.NewServer()) // reports that the process responds, as in etcd
+	healthpb.RegisterHealthServer(rpc, healthService{node: node})
 	s.port = &Port{conns.NewHTTP1Server(s, log), rpc, &rpcListener{ready: make(chan net.Conn), closed: make(chan struct{})}}
 	return s
 }
@@ -206,7 +206,7 @@ func (s *Server) header(revision int64) *pb.ResponseHeader {
 }
 
 // errorTable maps errors to those of etcd; the first match wins. If the code is Unavailable, clients retry reads, but
-// never writes.
+// not writes (see errRetryWrite).
 var errorTable = []struct{ err, answer error }{
 	{errs.CommitTimeout, rpctypes.ErrGRPCTimeout},
 	{errs.TransferTimeout, rpctypes.ErrGRPCTimeout},
@@ -230,7 +230,6 @@ var errorTable = []struct{ err, answer error }{
 	{errs.NoState, rpctypes.ErrGRPCNoLeader},
 	{errs.StateSuspect, rpctypes.ErrGRPCNoLeader},
 	{errs.Stopping, rpctypes.ErrGRPCStopped},
-	{errs.Diverged, rpctypes.ErrGRPCCorrupt},
 	{errs.DiskLow, rpctypes.ErrGRPCNoSpace},
 	{errs.MemoryLow, rpctypes.ErrGRPCNoSpace},
 	{errs.QuotaExceeded, rpctypes.ErrGRPCNoSpace},
@@ -250,6 +249,9 @@ func (s *Server) fail(ctx context.Context, err error) error {
 	if _, ok := status.FromError(err); ok {
 		return err
 	}
+	if s.isRefusedWrite(ctx, err) {
+		return errRetryWrite
+	}
 	for _, row := range errorTable {
 		if errors.Is(err, row.err) {
 			return row.answer
@@ -260,6 +262,8 @@ func (s *Server) fail(ctx context.Context, err error) error {
 		return rpctypes.ErrGRPCUserEmpty
 	case errors.Is(err, errs.Unauthenticated):
 		return rpctypes.ErrGRPCInvalidAuthToken
+	case errors.Is(err, errs.Outdated), errors.Is(err, errs.MemberFull), errors.Is(err, errs.Diverged):
+		return status.Error(codes.Unavailable, err.Error())
 	case errors.Is(err, errs.BadRequest):
 		return status.Error(codes.InvalidArgument, err.Error())
 	case errors.Is(err, errs.Unsupported):

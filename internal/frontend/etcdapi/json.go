@@ -336,7 +336,9 @@ func (j *jsonStream) end(err error) {
 		return
 	case !j.mu.begun:
 		j.readUntil(time.Now().Add(time.Second)) // net/http waits for the rest of the body
-		writeError(j.w, code, st)
+		if writeError(j.w, code, st); code == http.StatusServiceUnavailable {
+			j.abortIfUnavailable()
+		}
 		return
 	}
 	_ = json.NewEncoder(j.w).Encode(map[string]any{"error": map[string]any{ // an error means that the client has left

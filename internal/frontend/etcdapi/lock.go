@@ -26,8 +26,11 @@ import (
 // maxSelfCalls limits the number of such calls. One that waits for a lock uses about 300 KB.
 const maxSelfCalls = 500
 
-// viaClient serves a call with an etcd client that has exactly the rights of the caller.
-func viaClient[T any](ctx context.Context, s *Server, serve func(*clientv3.Client) (T, error)) (none T, err error) {
+// viaClient serves a call with an etcd client that has exactly the rights of the caller. That client cannot fail over,
+// so the call ends when this member becomes unavailable.
+func viaClient[T any](
+	ctx context.Context, s *Server, serve func(context.Context, *clientv3.Client) (T, error),
+) (none T, err error) {
 	sender, err := s.caller(ctx)
 	if err != nil {
 		return none, err
@@ -57,8 +60,12 @@ func viaClient[T any](ctx context.Context, s *Server, serve func(*clientv3.Clien
 		return none, err
 	}
 	defer c.Close()
-	resp, err := serve(c)
-	if e := (rpctypes.EtcdError{}); errors.As(err, &e) {
+	available, cancel := s.untilUnavailable(ctx)
+	defer cancel()
+	resp, err := serve(available, c)
+	if err != nil && available.Err() != nil && ctx.Err() == nil {
+		err = context.Cause(available)
+	} else if e := (rpctypes.EtcdError{}); errors.As(err, &e) {
 		err = status.Error(e.Code(), e.Error())
 	} else if ctx.Err() == nil {
 		err = status.Convert(err).Err() // clients compare the text, such as "election: no leader"
@@ -107,7 +114,7 @@ const queueTTL = 60 // seconds, as in etcd
 
 // Lock returns when the caller holds the lock. It holds the lock as long as its lease exists.
 func (s *Server) Lock(ctx context.Context, r *lpb.LockRequest) (*lpb.LockResponse, error) {
-	return viaClient(ctx, s, func(c *clientv3.Client) (*lpb.LockResponse, error) {
+	return viaClient(ctx, s, func(ctx context.Context, c *clientv3.Client) (*lpb.LockResponse, error) {
 		return queue(ctx, c, r.Lease, func(lease int64) (*lpb.LockResponse, error) {
 			return v3lock.NewLockServer(c).Lock(ctx, &lpb.LockRequest{Name: r.Name, Lease: lease})
 		})
@@ -116,14 +123,14 @@ func (s *Server) Lock(ctx context.Context, r *lpb.LockRequest) (*lpb.LockRespons
 
 // Unlock releases a lock.
 func (s *Server) Unlock(ctx context.Context, r *lpb.UnlockRequest) (*lpb.UnlockResponse, error) {
-	return viaClient(ctx, s, func(c *clientv3.Client) (*lpb.UnlockResponse, error) {
+	return viaClient(ctx, s, func(ctx context.Context, c *clientv3.Client) (*lpb.UnlockResponse, error) {
 		return v3lock.NewLockServer(c).Unlock(ctx, r)
 	})
 }
 
 // Campaign returns when the caller is elected.
 func (s *Server) Campaign(ctx context.Context, r *epb.CampaignRequest) (*epb.CampaignResponse, error) {
-	return viaClient(ctx, s, func(c *clientv3.Client) (*epb.CampaignResponse, error) {
+	return viaClient(ctx, s, func(ctx context.Context, c *clientv3.Client) (*epb.CampaignResponse, error) {
 		return queue(ctx, c, r.Lease, func(lease int64) (*epb.CampaignResponse, error) {
 			return v3election.NewElectionServer(c).Campaign(ctx, &epb.CampaignRequest{Name: r.Name, Lease: lease, Value: r.Value})
 		})
@@ -132,29 +139,37 @@ func (s *Server) Campaign(ctx context.Context, r *epb.CampaignRequest) (*epb.Cam
 
 // Proclaim changes the value of the elected leader.
 func (s *Server) Proclaim(ctx context.Context, r *epb.ProclaimRequest) (*epb.ProclaimResponse, error) {
-	return viaClient(ctx, s, func(c *clientv3.Client) (*epb.ProclaimResponse, error) {
+	return viaClient(ctx, s, func(ctx context.Context, c *clientv3.Client) (*epb.ProclaimResponse, error) {
 		return v3election.NewElectionServer(c).Proclaim(ctx, r)
 	})
 }
 
 // Leader returns the current leader of an election.
 func (s *Server) Leader(ctx context.Context, r *epb.LeaderRequest) (*epb.LeaderResponse, error) {
-	return viaClient(ctx, s, func(c *clientv3.Client) (*epb.LeaderResponse, error) {
+	return viaClient(ctx, s, func(ctx context.Context, c *clientv3.Client) (*epb.LeaderResponse, error) {
 		return v3election.NewElectionServer(c).Leader(ctx, r)
 	})
 }
 
 // Observe streams all leaders of an election from now on.
 func (s *Server) Observe(r *epb.LeaderRequest, out epb.Election_ObserveServer) error {
-	_, err := viaClient(out.Context(), s, func(c *clientv3.Client) (any, error) {
-		return nil, v3election.NewElectionServer(c).Observe(r, out)
+	_, err := viaClient(out.Context(), s, func(ctx context.Context, c *clientv3.Client) (any, error) {
+		return nil, v3election.NewElectionServer(c).Observe(r, observer{out, ctx})
 	})
 	return err
 }
 
+// observer is a stream with another context.
+type observer struct {
+	epb.Election_ObserveServer
+	ctx context.Context
+}
+
+func (o observer) Context() context.Context { return o.ctx }
+
 // Resign ends the caller's leadership, so that another candidate can be elected.
 func (s *Server) Resign(ctx context.Context, r *epb.ResignRequest) (*epb.ResignResponse, error) {
-	return viaClient(ctx, s, func(c *clientv3.Client) (*epb.ResignResponse, error) {
+	return viaClient(ctx, s, func(ctx context.Context, c *clientv3.Client) (*epb.ResignResponse, error) {
 		return v3election.NewElectionServer(c).Resign(ctx, r)
 	})
 }

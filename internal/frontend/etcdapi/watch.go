@@ -29,11 +29,10 @@ import (
 // from which the client can resume. watch.Cursor explains why no event is lost or repeated on the way.
 
 const (
-	replayEvents  = 10_000          // events of the history to examine before other watches can send
-	replayBytes   = 1 << 20         // encoded size of the events at which a message of a replay is full
-	leaderTimeout = 3 * time.Second // time without a leader after which a client with requiresLeader gets an error
-	noWatch       = -1              // the ID that stands for all watches, or for none
-	watchBytes    = 8 << 10         // memory for a watch, in addition to its keys and its queue
+	replayEvents = 10_000  // events of the history to examine before other watches can send
+	replayBytes  = 1 << 20 // encoded size of the events at which a message of a replay is full
+	noWatch      = -1      // the ID that stands for all watches, or for none
+	watchBytes   = 8 << 10 // memory for a watch, in addition to its keys and its queue
 )
 
 type watchStream struct {
@@ -80,6 +79,10 @@ func (s *Server) Watch(stream pb.Watch_WatchServer) error {
 	if err != nil {
 		return err
 	}
+	changed, unavailable := s.node.Unavailable()
+	if unavailable != nil {
+		return refuseWatch(stream.Context(), unavailable)
+	}
 	ctx, cancel := context.WithCancel(stream.Context()) // ends with the client or its token
 	defer c.OnRevoked(cancel)()
 	ws := &watchStream{s: s, c: c, ctx: ctx, out: stream, failed: make(chan error, 1), wake: make(chan struct{}, 1)}
@@ -95,9 +98,7 @@ func (s *Server) Watch(stream pb.Watch_WatchServer) error {
 			ws.handle(r)
 		}
 	}()
-	leaderCheck := time.NewTicker(time.Second)
-	defer leaderCheck.Stop()
-	for leaderSeen := time.Now(); ; {
+	for unavailable == nil {
 		select {
 		case err := <-ws.failed:
 			return err
@@ -106,14 +107,11 @@ func (s *Server) Watch(stream pb.Watch_WatchServer) error {
 				return err
 			}
 			return rpctypes.ErrGRPCWatchCanceled
-		case now := <-leaderCheck.C:
-			if s.node.Leader() != 0 || !callOf(ctx).requiresLeader {
-				leaderSeen = now
-			} else if now.Sub(leaderSeen) > leaderTimeout {
-				return rpctypes.ErrGRPCNoLeader
-			}
+		case <-changed:
+			changed, unavailable = s.node.Unavailable()
 		}
 	}
+	return watchError(ctx, unavailable)
 }
 
 func (ws *watchStream) handle(r *pb.WatchRequest) {

@@ -320,9 +320,11 @@ func requestTo(t testing.TB, method, addr, target string, body io.Reader) *http.
 	return r
 }
 
-func (f *fakeBackend) Token(string) (kv.Token, bool)     { return kv.Token{}, false }
-func (f *fakeBackend) Tokens() []kv.Token                { return nil }
-func (f *fakeBackend) NeedsToken() bool                  { return false }
+func (f *fakeBackend) Token(string) (kv.Token, bool)         { return kv.Token{}, false }
+func (f *fakeBackend) Tokens() []kv.Token                    { return nil }
+func (f *fakeBackend) NeedsToken() bool                      { return false }
+func (f *fakeBackend) Unavailable() (<-chan struct{}, error) { return nil, nil }
+
 func (f *fakeBackend) FreshTokens(context.Context) error { return nil }
 
 // pipeServer serves h on one in-memory connection, inside a synctest bubble.

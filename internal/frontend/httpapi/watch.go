@@ -120,6 +120,14 @@ func (c *Call) watchFilter() watch.Filter {
 	return f
 }
 
+// unavailable is frontend.Store.Unavailable for this request: one that accepts stale data can stay on any member.
+func (c *Call) unavailable() (changed <-chan struct{}, why error) {
+	if c.read.Stale {
+		return nil, nil
+	}
+	return c.api.b.Unavailable()
+}
+
 // subscribe starts a watcher, which the caller returns to unsubscribe.
 func (c *Call) subscribe(f watch.Filter, initial bool) (*watch.Watcher, kv.History, *kv.View, error) {
 	slots := &c.api.access.Watches
@@ -361,8 +369,8 @@ func (s *watchStream) reportFailure(err error) {
 	s.flush()
 }
 
-// live sends new changes until the client leaves, the watcher is cut or the member stops. It writes all available
-// changes together.
+// live sends new changes until the client leaves, the watcher is cut, or the member stops or becomes unavailable. It
+// writes all available changes together.
 func (s *watchStream) live() {
 	var timer *time.Timer
 	var due <-chan time.Time // without progress=, it is nil and never ready
@@ -372,7 +380,8 @@ func (s *watchStream) live() {
 		due = timer.C
 	}
 	idle := false // whether the timer has expired without a change
-	for s.err == nil {
+	changed, unavailable := s.c.unavailable()
+	for s.err == nil && unavailable == nil {
 		n, st := s.takeBatch()
 		switch {
 		case st.More:
@@ -395,6 +404,8 @@ func (s *watchStream) live() {
 		case <-s.w.Wake():
 		case <-due:
 			idle = true
+		case <-changed:
+			changed, unavailable = s.c.unavailable()
 		case <-s.c.r.Context().Done():
 			return
 		}
@@ -482,7 +493,12 @@ func (c *Call) longPoll(get Getter, key string) (kv.Entry, int64, error) {
 		return (err == nil || errors.Is(err, errs.KeyNotFound)) && matchesTag(&c.opt.noneMatch, e.ModRevision)
 	}
 	for waits := true; waits && unchanged(); {
+		changed, why := c.unavailable()
+		if why != nil {
+			return e, revision, why
+		}
 		select {
+		case <-changed:
 		case <-w.Wake():
 			var batch [1]watch.Message
 			_, st := w.Take(batch[:])

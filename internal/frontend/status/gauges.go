@@ -20,6 +20,7 @@ func (r *Reporter) Gauges() metrics.State {
 		Voters: len(table.Voters()), ConnectedVoters: view.AliveVoters.Load(), StalledMembers: view.Stall.Load().Len(),
 		CommittedIndex: committed, AppliedIndex: applied, ApplyLag: max(0, int64(committed-applied)),
 		ProposalsQueued: r.o.Queued(), Recovering: !known || self.Promote, Diverged: r.diverged(),
+		Unavailable: r.unavailable.Load() != nil,
 
 		DiskLow: quota.DiskLow(), DiskFreeBytes: quota.DiskFree(), DiskReserveBytes: quota.DiskReserve,
 		MemoryLow: quota.MemoryLow(), DataBytes: quota.Data(), MaxDataBytes: quota.MaxData(),

@@ -3,31 +3,13 @@ package status
 import (
 	"testing"
 
-	"go.etcd.io/raft/v3/raftpb"
-	"go.uber.org/zap"
-
-	"pontoon/internal/base/config"
 	"pontoon/internal/base/membership"
-	"pontoon/internal/data/kv"
-	"pontoon/internal/data/quota"
-	"pontoon/internal/data/replica"
-	"pontoon/internal/replication/consensus"
-	"pontoon/internal/replication/fsm"
-	"pontoon/internal/replication/storage"
 )
 
 // A member is recovering from its start without data until it has its final role.
 func TestRecoveringGauge(t *testing.T) {
-	cfg := config.Default()
-	raft, err := consensus.New(consensus.Options{Config: cfg, Reads: consensus.NewReadQueue(), Logger: zap.NewNop()},
-		&storage.Loaded{Hard: &raftpb.HardState{}})
-	if err != nil {
-		t.Fatal(err)
-	}
-	r := New(Options{
-		Config: &cfg, Raft: raft, State: fsm.NewApplyStatus(nil), Data: &replica.Replica{State: kv.NewState()},
-		Quota: &quota.Monitor{}, Queued: func() int { return 0 },
-	})
+	r := newReporter(t, nil, nil)
+	cfg := r.o.Config
 	for _, x := range []struct {
 		name    string
 		members []membership.Member
@@ -38,7 +20,7 @@ func TestRecoveringGauge(t *testing.T) {
 		{"a permanent learner", []membership.Member{{ID: cfg.ID, Learner: true}}, false},
 		{"a voter", []membership.Member{{ID: cfg.ID}, {ID: cfg.ID + 1, Learner: true, Promote: true}}, false},
 	} {
-		raft.Status.Members.Store(&membership.Table{Members: x.members})
+		r.o.Raft.Status.Members.Store(&membership.Table{Members: x.members})
 		if got := r.Gauges().Recovering; got != x.want {
 			t.Errorf("%s: %v", x.name, got)
 		}

@@ -3,6 +3,7 @@ package status
 import (
 	"context"
 	"errors"
+	"slices"
 	"time"
 
 	"go.etcd.io/raft/v3"
@@ -44,14 +45,27 @@ func (r *Reporter) clusterChecks() []frontend.Check {
 	}
 }
 
+// availabilityCheck fails while this member is unavailable.
+func (r *Reporter) availabilityCheck() frontend.Check {
+	why := r.unavailable.Load()
+	hint := map[error]string{
+		errs.NoLeader:     checkMajority,
+		errs.StateSuspect: checkMajority,
+		errs.Outdated:     "unless it is catching up, check its disk and its connection to the leader",
+		errs.MemberFull:   "its clients are sent to other members",
+	}[why]
+	return frontend.Check{Name: "available to clients", Err: why, Hint: hint}
+}
+
 // problems returns what an operator should fix, and how.
 func (r *Reporter) problems() (out []string) {
-	var leader error
-	if r.Leader() == raft.None {
-		leader = errs.NoLeader
-	}
 	checks := append(r.processChecks(), r.clusterChecks()...)
-	for _, c := range append(checks, frontend.Check{Err: leader, Hint: checkMajority}) {
+	if r.Leader() == raft.None {
+		checks = append(checks, frontend.Check{Err: errs.NoLeader, Hint: checkMajority})
+	} else if !r.diverged() { // otherwise, it is listed already
+		checks = append(checks, r.availabilityCheck())
+	}
+	for _, c := range checks {
 		if c.Err != nil {
 			out = append(out, c.Problem())
 		}
@@ -73,6 +87,10 @@ func (r *Reporter) Live(ctx context.Context) []frontend.Check {
 
 // Checks returns the checks that decide whether this member should receive traffic.
 func (r *Reporter) Checks(ctx context.Context) []frontend.Check {
+	available := r.availabilityCheck()
+	if available.Err != nil { // do not keep the load balancer waiting for the other checks
+		return slices.Concat(r.processChecks(), r.clusterChecks(), []frontend.Check{available})
+	}
 	out := append(r.Live(ctx), r.clusterChecks()...)
 	var stopping, behind error
 	if r.stopping.Load() {
@@ -88,7 +106,7 @@ func (r *Reporter) Checks(ctx context.Context) []frontend.Check {
 	}
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	return append(out,
+	return append(out, available,
 		frontend.Check{Name: "not shutting down", Err: stopping},
 		frontend.Check{Name: "caught up", Err: behind},
 		frontend.Check{Name: "linearizable read", Err: r.o.Read(ctx), Hint: checkMajority},

@@ -1,4 +1,5 @@
-// Package status reports the state of a member: its status, its health checks and its gauges.
+// Package status reports the state of a member: its status, its health checks and its gauges. It also decides whether
+// the member is available to clients.
 //
 // All of it works without a leader and without the raft loop, so that operators can see what is wrong. Information that
 // only the loop has is omitted if the loop does not respond within a second.
@@ -17,12 +18,14 @@ import (
 	build "github.com/prometheus/common/version"
 	"go.etcd.io/etcd/client/pkg/v3/types"
 	"go.etcd.io/raft/v3"
+	"go.uber.org/zap"
 
 	"pontoon/api"
 	"pontoon/internal/base/config"
 	"pontoon/internal/base/errs"
 	"pontoon/internal/base/host"
 	"pontoon/internal/base/membership"
+	"pontoon/internal/base/wait"
 	"pontoon/internal/data/quota"
 	"pontoon/internal/data/replica"
 	"pontoon/internal/replication/consensus"
@@ -43,10 +46,14 @@ type Options struct {
 	Data    *replica.Replica
 	Quota   *quota.Monitor
 	Disk    Disk
+	Log     *zap.Logger
+	// Outdated is set to an error while the member cannot confirm that its data is current, so that requests stop waiting.
+	Outdated *wait.Value[error]
 
-	RunOnLoop func(context.Context, func()) error // runs a function on the raft loop, and waits for it
-	Read      func(context.Context) error         // performs a linearizable read
-	Queued    func() int                          // returns the number of commands in proposeC
+	RunOnLoop   func(context.Context, func()) error // runs a function on the raft loop, and waits for it
+	Read        func(context.Context) error         // performs a linearizable read
+	Queued      func() int                          // returns the number of commands in proposeC
+	PauseLeases func(paused bool)                   // stops or restarts the lease clock
 }
 
 // Disk reports the sizes of the data directory, in bytes.
@@ -67,6 +74,9 @@ type Reporter struct {
 	stopping atomic.Bool
 	getPeer  PeerGetter
 	etcdURL  string
+
+	unavailable wait.Value[error]
+	fullPolls   atomic.Int64 // the latest polls of the voters that showed this member out of space, but a majority not
 }
 
 // New returns the Reporter of a member that starts now.
@@ -156,6 +166,7 @@ func (r *Reporter) Status(ctx context.Context) api.Status {
 		},
 		MemoryBytes:   host.UsedMemory(),
 		DiskFreeBytes: diskFree,
+		Shortage:      r.o.Quota.Shortage(),
 		Version:       r.o.Version,
 		Commit:        build.GetRevision(),
 		Level:         members.Level(),
@@ -208,21 +219,10 @@ func (r *Reporter) MemberStatus(ctx context.Context, id uint64) (st api.Status, 
 	return st, nil
 }
 
-// Voters returns the status of each voter that responds, by ID.
-func (r *Reporter) Voters(ctx context.Context) map[uint64]api.Status {
-	responses := map[uint64]api.Status{}
-	for _, id := range r.table().Voters() {
-		if st, err := r.MemberStatus(ctx, id); err == nil {
-			responses[id] = st
-		}
-	}
-	return responses
-}
-
 // Raft returns the cluster ID and the current term.
 func (r *Reporter) Raft() (cluster, term uint64) {
 	return r.table().ClusterID, r.o.Raft.Status.Soft.Load().Term
 }
 
-// Full reports whether writes are rejected for lack of disk space or memory.
-func (r *Reporter) Full() bool { return r.o.Quota.DiskLow() || r.o.Quota.MemoryLow() }
+// Full reports whether the cluster rejects writes for lack of disk space or memory.
+func (r *Reporter) Full() bool { return r.o.Quota.Full() }

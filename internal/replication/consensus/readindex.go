@@ -5,6 +5,7 @@ import (
 	"crypto/rand"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"pontoon/internal/base/wait"
@@ -40,12 +41,13 @@ type ReadBatch struct {
 	Opened    time.Time // used only for a metric
 	Committed uint64    // commit index that was passed to Next; a response with a lower index is invalid
 
-	leases      []int64   // to renew in memory
-	closedAt    uint64    // tick at which the raft loop took the batch
-	requestedAt uint64    // tick of the last request
-	requestTime time.Time // time of the last request
-	seq         uint64    // number of the last request
-	err         error     // set before done is closed
+	index       atomic.Pointer[uint64] // see Index
+	leases      []int64                // to renew in memory
+	closedAt    uint64                 // tick at which the raft loop took the batch
+	requestedAt uint64                 // tick of the last request
+	requestTime time.Time              // time of the last request
+	seq         uint64                 // number of the last request
+	err         error                  // set before done is closed
 	done        chan struct{}
 }
 
@@ -54,6 +56,14 @@ func (b *ReadBatch) Done() <-chan struct{} { return b.done }
 
 // Err returns why the reads failed, or nil. It is valid once Done is closed.
 func (b *ReadBatch) Err() error { return b.err }
+
+// Index returns the log index that the reads wait for, if the leader has confirmed it. Any goroutine may call it.
+func (b *ReadBatch) Index() (index uint64, confirmed bool) {
+	if p := b.index.Load(); p != nil {
+		return *p, true
+	}
+	return 0, false
+}
 
 // Finish lets the reads continue, or fail with err. Call it once.
 func (b *ReadBatch) Finish(err error) {

@@ -68,6 +68,7 @@ func (r *reader) finish(states []raft.ReadState) {
 			b.Finish(errs.Diverged)
 			continue
 		}
+		b.index.Store(new(s.Index))
 		r.Applied.Call(s.Index, func() {
 			r.Metrics.ReadWait.Observe(time.Since(b.Opened).Seconds())
 			b.Finish(nil)

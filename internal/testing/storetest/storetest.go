@@ -2,6 +2,7 @@
 package storetest
 
 import (
+	"cmp"
 	"context"
 	"sync"
 	"sync/atomic"
@@ -23,11 +24,12 @@ type Store struct {
 	replica.Replica
 	Hub watch.Hub
 
-	Wall        int64        // The time of the latest Tick, in Unix milliseconds.
-	Unconfirmed error        // If it is not nil, all linearizable reads return it.
-	Lagging     atomic.Bool  // While it is set, changes reach the watchers only through Publish.
-	OnSync      func()       // Sync and History call it just before they return.
-	OnSubscribe func() error // Subscribe calls it first, and returns its error.
+	Wall        int64             // The time of the latest Tick, in Unix milliseconds.
+	Unconfirmed error             // If it is not nil, all linearizable reads return it.
+	Trouble     wait.Value[error] // Unavailable and all linearizable reads return it.
+	Lagging     atomic.Bool       // While it is set, changes reach the watchers only through Publish.
+	OnSync      func()            // Sync and History call it just before they return.
+	OnSubscribe func() error      // Subscribe calls it first, and returns its error.
 
 	revision wait.Index
 	writing  sync.Mutex // Held until a change is published, so that a new watcher is never behind the hub.
@@ -88,8 +90,8 @@ func (s *Store) Propose(ctx context.Context, c *kv.Command) (kv.Result, error) {
 
 // await returns when the data is as new as o requires.
 func (s *Store) await(ctx context.Context, o frontend.ReadOptions) error {
-	if s.Unconfirmed != nil && !o.Stale {
-		return s.Unconfirmed
+	if err := cmp.Or(s.Unconfirmed, s.Trouble.Load()); err != nil && !o.Stale {
+		return err
 	}
 	if s.revision.At() >= uint64(o.MinRevision) {
 		return nil
@@ -168,6 +170,9 @@ func (s *Store) Subscribe(f watch.Filter, initial bool) (*watch.Watcher, kv.Hist
 	v, err := clone.View(0)
 	return w, h, v, err
 }
+
+// Unavailable implements frontend.Store.
+func (s *Store) Unavailable() (changed <-chan struct{}, why error) { return s.Trouble.Watch() }
 
 // FreshTokens implements access.Tokens. The store always has all tokens.
 func (s *Store) FreshTokens(context.Context) error { return nil }

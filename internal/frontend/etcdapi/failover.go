@@ -1,0 +1,124 @@
+package etcdapi
+
+import (
+	"context"
+	"errors"
+	"net/http"
+	"slices"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc/codes"
+	healthpb "google.golang.org/grpc/health/grpc_health_v1"
+	"google.golang.org/grpc/status"
+
+	"pontoon/internal/base/errs"
+)
+
+// This file tells etcd's clients that this member is unavailable (frontend.Store.Unavailable). The gRPC code Unavailable
+// is not always enough to make them try another member.
+
+// errRetryWrite has the only text on which etcd's Go client repeats a write, at its next endpoint. The client takes it to
+// mean that the write was not sent, so it must only be used for a write that had no effect.
+var errRetryWrite = status.Error(codes.Unavailable, "there is no connection available")
+
+var writeMethods = []string{
+	pb.KV_Put_FullMethodName, pb.KV_DeleteRange_FullMethodName, pb.KV_Txn_FullMethodName, pb.KV_Compact_FullMethodName,
+}
+
+// isRefusedWrite reports whether err has refused a gRPC write because this member cannot serve it now.
+func (s *Server) isRefusedWrite(ctx context.Context, err error) bool {
+	_, why := s.node.Unavailable()
+	refused := errors.Is(err, errs.MemberFull) || why != nil && errors.Is(err, why)
+	return refused && !errors.Is(err, errs.CommitTimeout) && slices.Contains(writeMethods, callOf(ctx).path)
+}
+
+// watchError returns the error that ends a stream of watches because this member is unavailable. etcd's Go client
+// resumes the watches at its next endpoint, except after ErrGRPCNoLeader, which it passes to the application.
+func watchError(ctx context.Context, why error) error {
+	if callOf(ctx).requiresLeader && errors.Is(why, errs.NoLeader) {
+		return rpctypes.ErrGRPCNoLeader
+	}
+	return status.Error(codes.Unavailable, why.Error())
+}
+
+// refuseWatch returns the error for a new stream of watches. A JSON client has to wait a moment for it, because Patroni
+// retries on the same member without a pause.
+func refuseWatch(ctx context.Context, why error) error {
+	if connOf(ctx) == nil {
+		select {
+		case <-time.After(time.Second):
+		case <-ctx.Done():
+		}
+	}
+	return watchError(ctx, why)
+}
+
+// abortIfUnavailable breaks the connection after the body of a 503 response, if this member is unavailable. Patroni,
+// and other JSON clients, change members only after a connection error; after any response, they retry on the same one.
+func (j *jsonStream) abortIfUnavailable() {
+	if _, why := j.s.node.Unavailable(); why != nil {
+		_ = j.control.Flush()       // an error means that the client has left
+		panic(http.ErrAbortHandler) // panic: net/http closes the connection
+	}
+}
+
+// untilUnavailable returns a context that ends when this member becomes unavailable, with the reason as its cause.
+func (s *Server) untilUnavailable(ctx context.Context) (context.Context, context.CancelFunc) {
+	ctx, cancel := context.WithCancelCause(ctx)
+	go func() {
+		for ctx.Err() == nil {
+			changed, why := s.node.Unavailable()
+			if why != nil {
+				cancel(why)
+			}
+			select {
+			case <-changed:
+			case <-ctx.Done():
+			}
+		}
+	}()
+	return ctx, func() { cancel(nil) }
+}
+
+// healthService is gRPC's health service, which clients and proxies can use to avoid an unavailable member.
+type healthService struct {
+	healthpb.UnimplementedHealthServer
+	node Node
+}
+
+// Check returns the status of the whole server, which has the empty name.
+func (h healthService) Check(_ context.Context, r *healthpb.HealthCheckRequest) (*healthpb.HealthCheckResponse, error) {
+	if r.Service != "" {
+		return nil, status.Error(codes.NotFound, "unknown service")
+	}
+	_, response := h.status(r)
+	return response, nil
+}
+
+// Watch sends the status, and each change of it.
+func (h healthService) Watch(r *healthpb.HealthCheckRequest, out healthpb.Health_WatchServer) error {
+	for {
+		changed, response := h.status(r)
+		if err := out.Send(response); err != nil {
+			return err
+		}
+		select {
+		case <-changed:
+		case <-out.Context().Done():
+			return out.Context().Err()
+		}
+	}
+}
+
+func (h healthService) status(r *healthpb.HealthCheckRequest) (changed <-chan struct{}, _ *healthpb.HealthCheckResponse) {
+	changed, why := h.node.Unavailable()
+	st := healthpb.HealthCheckResponse_SERVING
+	if r.Service != "" {
+		st = healthpb.HealthCheckResponse_SERVICE_UNKNOWN
+	} else if why != nil {
+		st = healthpb.HealthCheckResponse_NOT_SERVING
+	}
+	return changed, &healthpb.HealthCheckResponse{Status: st}
+}

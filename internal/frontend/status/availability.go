@@ -1,0 +1,109 @@
+package status
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"time"
+
+	"go.etcd.io/raft/v3"
+	"go.uber.org/zap"
+
+	"pontoon/internal/base/errs"
+	"pontoon/internal/base/wait"
+	"pontoon/internal/replication/consensus"
+)
+
+// This file decides whether a member is unavailable, which means that its clients should use another member. The health
+// checks, the requests and the watches of both APIs all follow this decision. There are two reasons:
+//
+//   - The member cannot confirm that its data is current. It keeps probing with linearizable reads, so it does not
+//     matter what is wrong: the network, the leader, a disk that blocks the raft loop, or the data itself.
+//   - The member is out of space, but a majority of the voters is not (voters.go).
+//
+// The goroutine that decides never waits for the raft loop, the disk or the lock of the data.
+
+// probesPerTimeout is the number of probes within contactTimeout. The monitor counts intervals instead of measuring
+// time, so a process that was suspended gets a chance to reach the leader before it ends its watches.
+const probesPerTimeout = 6
+
+// contactTimeout returns how long a member serves clients without a successful probe. It is long enough for an election
+// with a split vote.
+func (r *Reporter) contactTimeout() time.Duration {
+	return max(3*time.Second, 3*r.o.Config.ElectionTimeout())
+}
+
+// Unavailable implements frontend.Store.
+func (r *Reporter) Unavailable() (changed <-chan struct{}, why error) { return r.unavailable.Watch() }
+
+// MonitorAvailability keeps Unavailable and Options.Outdated up to date until ctx ends.
+func (r *Reporter) MonitorAvailability(ctx context.Context) {
+	ticker := time.NewTicker(r.contactTimeout() / probesPerTimeout)
+	defer ticker.Stop()
+	reads := r.o.Raft.Reads
+	probe, missed := reads.Join(), 0
+	for done := probe.Done(); ; {
+		select {
+		case <-done: // so the member is available again as soon as possible
+			done = nil
+			if r.isCurrent(probe) {
+				missed = 0
+			} else if errors.Is(probe.Err(), errs.NoLeader) { // it has waited for an election already
+				probe = reads.Join()
+				done = probe.Done()
+			}
+		case <-ticker.C:
+			if done != nil && r.isCurrent(probe) {
+				done, missed = nil, 0
+			}
+			if missed++; done == nil {
+				probe = reads.Join()
+				done = probe.Done()
+			}
+		case <-ctx.Done():
+			return
+		}
+		r.decide(missed >= probesPerTimeout)
+	}
+}
+
+// isCurrent reports whether this member has everything that was committed before the probe began. It need not have
+// applied the entries yet: a large command keeps all members busy at once, so their clients gain nothing by moving.
+func (r *Reporter) isCurrent(probe *consensus.ReadBatch) bool {
+	view := r.o.Raft.Status
+	index, confirmed := probe.Index()
+	loading := r.o.State.Applied.At() < view.Snapshot.Load()
+	return confirmed && index <= view.Committed.Load() && !loading && r.o.State.CheckConsistent() == nil
+}
+
+// decide publishes and logs whether this member is unavailable. timedOut means that no probe has succeeded within
+// contactTimeout.
+func (r *Reporter) decide(timedOut bool) {
+	var outdated, full error
+	switch inconsistent := r.o.State.CheckConsistent(); {
+	case errors.Is(inconsistent, errs.Diverged), timedOut && inconsistent != nil:
+		outdated = inconsistent
+	case timedOut && r.Leader() == raft.None:
+		outdated = errs.NoLeader
+	case timedOut:
+		outdated = errs.Outdated
+	}
+	if r.fullPolls.Load() >= minFullPolls {
+		full = errs.MemberFull
+	}
+	why, before := cmp.Or(outdated, full), r.unavailable.Load()
+	storeIfChanged(&r.unavailable, why) // first, so that the requests that fail next find the reason here
+	storeIfChanged(r.o.Outdated, outdated)
+	switch {
+	case why != nil && before == nil:
+		r.o.Log.Warn("unavailable: clients are sent to other members", zap.Error(why))
+	case why == nil && before != nil:
+		r.o.Log.Info("available again: serving clients")
+	}
+}
+
+func storeIfChanged(v *wait.Value[error], err error) {
+	if v.Load() != err {
+		v.Store(err)
+	}
+}

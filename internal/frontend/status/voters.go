@@ -1,0 +1,123 @@
+package status
+
+import (
+	"context"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"pontoon/api"
+	"pontoon/internal/data/quota"
+)
+
+// This file has the decisions that depend on the status of several voters.
+
+const (
+	// silenceLimit is how long a voter that does not respond is assumed to have as much space as it last reported. It is
+	// long enough for a restart.
+	silenceLimit = 30 * time.Second
+	// minFullPolls is the number of polls in a row that must show that only a minority is out of space. Disks of equal
+	// size fill up together, and one poll may have asked the others just too early.
+	minFullPolls = 2
+)
+
+// report is the latest status of a voter.
+type report struct {
+	api.Status
+	at time.Time
+}
+
+// MonitorVoters asks the voters for their status once a second, and acts on the responses, until ctx ends.
+func (r *Reporter) MonitorVoters(ctx context.Context) {
+	ticker := time.NewTicker(time.Second)
+	defer ticker.Stop()
+	var known map[uint64]report
+	for {
+		before := known
+		known = r.pollVoters(ctx, before)
+		r.detectStuckLeader(known, before)
+		r.shareDataLimit(known)
+		r.shareShortage(known)
+		select {
+		case <-ticker.C:
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+// pollVoters returns a report for each voter, by ID. A voter that does not respond keeps its previous report, or starts
+// with an empty one.
+func (r *Reporter) pollVoters(ctx context.Context, before map[uint64]report) map[uint64]report {
+	ids := r.table().Voters()
+	reports := make([]report, len(ids))
+	var all sync.WaitGroup
+	for i, id := range ids {
+		all.Go(func() {
+			st, err := r.MemberStatus(ctx, id)
+			previous, ok := before[id]
+			if reports[i] = (report{st, time.Now()}); err != nil && ok {
+				reports[i] = previous
+			}
+		})
+	}
+	all.Wait()
+	known := map[uint64]report{}
+	for i, id := range ids {
+		known[id] = reports[i]
+	}
+	return known
+}
+
+// detectStuckLeader tests whether writes work if the leader has uncommitted entries, and has committed none since its
+// previous response. The health checks report the result.
+func (r *Reporter) detectStuckLeader(now, before map[uint64]report) {
+	leader, earlier := now[r.Leader()], before[r.Leader()]
+	if leader.at != earlier.at && leader.CommittedIndex < leader.LastIndex && leader.CommittedIndex == earlier.CommittedIndex {
+		r.o.Raft.Proposals.RequestProbe()
+	}
+}
+
+// shareDataLimit applies the lowest --max-data-bytes of all voters to this member. Each member stores what any of them
+// accepts, which could exceed the memory of a smaller one.
+func (r *Reporter) shareDataLimit(known map[uint64]report) {
+	lowest := r.o.Config.MaxDataBytes
+	for voter := range maps.Values(known) {
+		if limit := voter.Sizes.MaxDataBytes; limit > 0 && (lowest == 0 || limit < lowest) {
+			lowest = limit
+		}
+	}
+	r.o.Quota.SetMaxData(lowest)
+}
+
+// shareShortage decides whether the cluster is full, or only this member. Every write needs space on a majority, so the
+// cluster has the worst shortage within the majority that has the most space.
+//
+// While the disks of the cluster are full, the lease clock stops, because its ticks would keep filling the log.
+func (r *Reporter) shareShortage(known map[uint64]report) {
+	var all []api.Shortage
+	othersWithSpace := 0
+	for id, voter := range known {
+		if time.Since(voter.at) > silenceLimit {
+			continue
+		}
+		all = append(all, voter.Shortage)
+		if id != r.o.Config.ID && voter.Shortage == api.NoShortage {
+			othersWithSpace++
+		}
+	}
+	slices.SortFunc(all, quota.CompareShortages)
+	majority := len(known)/2 + 1
+	cluster := quota.Cluster{OthersHaveSpace: othersWithSpace >= majority}
+	if len(all) >= majority {
+		cluster.Shortage = all[majority-1]
+	}
+	r.o.Quota.SetCluster(cluster)
+	r.o.PauseLeases(cluster.Shortage == api.DiskFull)
+	if cluster.OthersHaveSpace && r.o.Quota.Shortage() != api.NoShortage {
+		r.fullPolls.Add(1)
+	} else {
+		r.fullPolls.Store(0)
+	}
+}

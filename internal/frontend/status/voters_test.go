@@ -1,0 +1,186 @@
+package status
+
+import (
+	"context"
+	"errors"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"go.etcd.io/etcd/client/pkg/v3/types"
+	"go.etcd.io/raft/v3/raftpb"
+	"go.uber.org/zap"
+
+	"pontoon/api"
+	"pontoon/internal/base/config"
+	"pontoon/internal/base/errs"
+	"pontoon/internal/base/membership"
+	"pontoon/internal/data/kv"
+	"pontoon/internal/data/quota"
+	"pontoon/internal/data/replica"
+	"pontoon/internal/replication/consensus"
+	"pontoon/internal/replication/fsm"
+	"pontoon/internal/replication/proposal"
+	"pontoon/internal/replication/storage"
+)
+
+type emptyDisk struct{}
+
+func (emptyDisk) Sizes() (int64, int64)     { return 0, 0 }
+func (emptyDisk) FreeBytes() (int64, error) { return 0, nil }
+
+// newReporter returns the Reporter of member 1, whose raft loop is not running. peer returns the status of another member,
+// or nil if it does not respond.
+func newReporter(t *testing.T, members []membership.Member, peer func(id uint64) *api.Status) *Reporter {
+	cfg := config.Default()
+	cfg.ID = 1
+	queue := proposal.NewQueue(1, 1, 0, func() {})
+	queue.Clock = time.Now
+	raft, err := consensus.New(
+		consensus.Options{Config: cfg, Reads: consensus.NewReadQueue(), Proposals: queue, Logger: zap.NewNop()},
+		&storage.Loaded{Hard: &raftpb.HardState{}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	raft.Status.Members.Store(&membership.Table{Members: members})
+	r := New(Options{
+		Config: &cfg, Raft: raft, State: fsm.NewApplyStatus(nil), Data: &replica.Replica{State: kv.NewState()},
+		Quota: &quota.Monitor{DiskReserve: 100}, Disk: emptyDisk{}, Queued: func() int { return 0 },
+		RunOnLoop: func(context.Context, func()) error { return errs.Stopping }, PauseLeases: func(bool) {},
+	})
+	r.Connect(func(_ context.Context, id types.ID, _ string, response any) error {
+		st := peer(uint64(id))
+		if st == nil {
+			return errors.New("no response")
+		}
+		*response.(*api.Status) = *st
+		return nil
+	})
+	return r
+}
+
+// monitorVoters runs MonitorVoters for some virtual time.
+func monitorVoters(r *Reporter, d time.Duration) {
+	ctx, cancel := context.WithTimeout(context.Background(), d)
+	defer cancel()
+	r.MonitorVoters(ctx)
+}
+
+func TestWhoIsOutOfSpace(t *testing.T) {
+	// Each letter is a member, starting with this one: it has space (.), its disk is low (l) or full (f), it is a learner
+	// with space (+) or with a full disk (F), it has never responded (-), or it stops responding after it had space (x).
+	const short, long = 2500 * time.Millisecond, 32500 * time.Millisecond
+	for _, tt := range []struct {
+		members        string
+		after          time.Duration
+		put            error
+		leaves, paused bool
+	}{
+		{"...", short, nil, false, false},
+		{"l..", short, errs.MemberFull, true, false},
+		{"l..", 500 * time.Millisecond, errs.MemberFull, false, false},
+		{".f.", short, nil, false, false},
+		{".ll", short, errs.DiskLow, false, false},
+		{"ll.", short, errs.DiskLow, false, false},
+		{"fll", short, errs.DiskLow, false, false},
+		{"ff.", short, errs.DiskLow, false, true},
+		{"fff", short, errs.DiskLow, false, true},
+		{"l", short, errs.DiskLow, false, false},
+		{"f", short, errs.DiskLow, false, true},
+		{"l.", short, errs.DiskLow, false, false},
+		{".l", short, errs.DiskLow, false, false},
+		{"l...", short, errs.MemberFull, true, false},
+		{"ll..", short, errs.DiskLow, false, false},
+		{"ff...", short, errs.MemberFull, true, false},
+		{"..fff", short, errs.DiskLow, false, true},
+		{"l++", short, errs.DiskLow, false, false},
+		{".FF", short, nil, false, false},
+		{"F.", short, errs.MemberFull, true, false},
+		{"l.-", short, errs.MemberFull, true, false},
+		{"l.x", short, errs.MemberFull, true, false},
+		{"l.x", long, errs.DiskLow, false, false},
+		{".l-", long, errs.DiskLow, false, false},
+		{"..x", long, nil, false, false},
+		{".xx", long, nil, false, false},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			var members []membership.Member
+			for i, c := range tt.members {
+				members = append(members, membership.Member{ID: uint64(i + 1), Learner: c == '+' || c == 'F'})
+			}
+			start, paused := time.Now(), !tt.paused
+			r := newReporter(t, members, func(id uint64) *api.Status {
+				c := tt.members[id-1]
+				if c == '-' || c == 'x' && time.Since(start) > 0 {
+					return nil
+				}
+				return &api.Status{Shortage: map[byte]api.Shortage{'l': "disk_low", 'f': "disk_full", 'F': "disk_full"}[c]}
+			})
+			r.o.PauseLeases = func(p bool) { paused = p }
+			r.o.Quota.SetDisk(map[byte]int64{'.': 100, 'l': 50}[tt.members[0]])
+			monitorVoters(r, tt.after)
+			put, leaves := r.o.Quota.Check(&kv.Command{Op: kv.OpPut}), r.fullPolls.Load() >= minFullPolls
+			if !errors.Is(put, tt.put) || leaves != tt.leaves || paused != tt.paused {
+				t.Errorf("%s after %v: put: %v; unavailable: %v; leases paused: %v", tt.members, tt.after, put, leaves, paused)
+			}
+		})
+	}
+}
+
+// The smallest limit among the voters applies. Zero means that a member has no limit. If a voter stops responding, the
+// limit that it last reported still counts.
+func TestSmallestDataLimitApplies(t *testing.T) {
+	for _, tt := range []struct {
+		limits [4]int64 // of this member, two other voters, and a learner
+		want   int64
+	}{
+		{[4]int64{50, 40, 30, 10}, 30}, {[4]int64{20, 40, 30, 10}, 20}, {[4]int64{50, 0, 60, 10}, 50},
+		{[4]int64{0, 40, 0, 10}, 40}, {[4]int64{0, 0, 0, 10}, 0},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			start := time.Now()
+			r := newReporter(t, []membership.Member{{ID: 1}, {ID: 2}, {ID: 3}, {ID: 4, Learner: true}}, func(id uint64) *api.Status {
+				if time.Since(start) > 0 {
+					return nil
+				}
+				return &api.Status{Sizes: api.Sizes{MaxDataBytes: tt.limits[id-1]}}
+			})
+			r.o.Config.MaxDataBytes = tt.limits[0]
+			if monitorVoters(r, time.Minute); r.o.Quota.MaxData() != tt.want {
+				t.Errorf("%v: the limit is %d, want %d", tt.limits, r.o.Quota.MaxData(), tt.want)
+			}
+		})
+	}
+}
+
+// Writes are in doubt only if the leader itself reports that it commits nothing although entries are waiting.
+func TestStuckLeaderIsDetected(t *testing.T) {
+	for name, tt := range map[string]struct {
+		leader func(second uint64) *api.Status
+		stuck  bool
+	}{
+		"idle":  {func(uint64) *api.Status { return &api.Status{CommittedIndex: 5, LastIndex: 5} }, false},
+		"busy":  {func(s uint64) *api.Status { return &api.Status{CommittedIndex: 5 + s, LastIndex: 9 + s} }, false},
+		"stuck": {func(s uint64) *api.Status { return &api.Status{CommittedIndex: 5, LastIndex: 6 + s} }, true},
+		"silent": {func(s uint64) *api.Status {
+			return map[uint64]*api.Status{0: {CommittedIndex: 5, LastIndex: 6}}[s]
+		}, false},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			start := time.Now()
+			r := newReporter(t, []membership.Member{{ID: 1}, {ID: 2}, {ID: 3}}, func(id uint64) *api.Status {
+				if id == 3 {
+					return &api.Status{CommittedIndex: 1, LastIndex: 2}
+				}
+				return tt.leader(uint64(time.Since(start).Seconds()))
+			})
+			soft := r.o.Raft.Status.Soft.Load()
+			soft.Lead = 2
+			r.o.Raft.Status.Soft.Store(soft)
+			monitorVoters(r, 3500*time.Millisecond)
+			if err := r.o.Raft.Proposals.Problem(time.Second); (err != nil) != tt.stuck {
+				t.Errorf("%s: %v", name, err)
+			}
+		})
+	}
+}
