@@ -26,10 +26,7 @@ import (
 	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/raftpb"
 
-	"pontoon/internal/base/errs"
 	"pontoon/internal/base/membership"
-	"pontoon/internal/data/kv"
-	"pontoon/internal/frontend"
 	"pontoon/internal/frontend/status"
 	"pontoon/internal/replication/recovery"
 	"pontoon/internal/replication/storage"
@@ -587,7 +584,7 @@ func testUnavailable(n *testNode, want error) {
 	if took := time.Since(start); took > 3100*time.Millisecond {
 		t.Errorf("requests have waited for %v", took)
 	}
-	if e, _, err := n.store.Get(c.ctx(), "k", frontend.ReadOptions{Stale: true}); err != nil || e.Value != "v" {
+	if e, _, err := n.store.Get(c.ctx(), "k", frontend.ReadOptions{Stale: true}); err != nil || string(e.Value) != "v" {
 		t.Errorf("a stale read returned %q, %v", e.Value, err)
 	}
 	other := c.nodes[n.id%3+1]

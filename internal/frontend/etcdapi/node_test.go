@@ -67,6 +67,9 @@ func (n *testNode) Propose(ctx context.Context, c *kv.Command) (kv.Result, error
 	if n.Leader() == 0 {
 		return kv.Result{}, errs.NoLeader
 	}
+	if err := n.Trouble.Load(); err != nil {
+		return kv.Result{}, err
+	}
 	return n.Store.Propose(ctx, c)
 }
 

@@ -4,11 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"strings"
 	"testing"
-	"testing/synctest"
-	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -187,32 +184,4 @@ func TestWatchEndsWithMember(t *testing.T) {
 			t.Errorf("%s: %v", options, err)
 		}
 	}
-}
-
-// silentStream is a stream whose client sends no requests.
-type silentStream struct {
-	pb.Watch_WatchServer
-	ctx context.Context
-}
-
-func (s silentStream) Context() context.Context      { return s.ctx }
-func (silentStream) Recv() (*pb.WatchRequest, error) { return nil, io.EOF }
-
-// A stream that requires a leader stays open while there is a leader, and during a short election.
-func TestWatchSurvivesElection(t *testing.T) {
-	n := serve(t)
-	synctest.Test(t, func(t *testing.T) {
-		ctx, ended := directCall(t), make(chan error, 1)
-		callOf(ctx).requiresLeader = true
-		go func() { ended <- n.server.Watch(silentStream{ctx: ctx}) }()
-		time.Sleep(time.Minute + time.Millisecond)
-		n.setLeader(0)
-		time.Sleep(leaderTimeout)
-		if len(ended) > 0 {
-			t.Fatal("the stream ended too early: ", <-ended)
-		}
-		if err := <-ended; !errors.Is(err, rpctypes.ErrGRPCNoLeader) {
-			t.Error(err)
-		}
-	})
 }

@@ -278,25 +278,6 @@ func TestWatchMany(t *testing.T) {
 	w.want("-1@3")
 }
 
-func TestWatchNeedsLeader(t *testing.T) {
-	effort.SkipIfShort(t)
-	t.Parallel()
-	n := serve(t)
-	c := n.dial(t, clientv3.Config{})
-	patient := c.Watch(t.Context(), "a")
-	other := c.Watch(clientv3.WithRequireLeader(t.Context()), "a", clientv3.WithCreatedNotify())
-	<-other
-	n.setLeader(0)
-	if r := <-other; !errors.Is(r.Err(), rpctypes.ErrNoLeader) {
-		t.Errorf("%v", r.Err())
-	}
-	n.setLeader(1)
-	n.put(t, "a", "1")
-	if r := <-patient; len(r.Events) != 1 {
-		t.Errorf("%v", r)
-	}
-}
-
 // A client that does not read affects only its own watches. Its queues are limited, and are freed when its connection
 // closes.
 func TestClientsThatDoNotRead(t *testing.T) {

@@ -37,6 +37,9 @@ func TestLongPoll(t *testing.T) {
 		{"exists", `"0"`, "", 30, nil, 200, 0, "3"},
 		{"several", `"2", "3", "4"`, "", 3, func(b *referenceBackend) { b.do(put("k", "new")) }, 304, 3 * time.Second, "4"},
 		{"stops", `"3"`, "", 30, func(b *referenceBackend) { b.Hub.Close() }, 304, time.Second, "3"},
+		{"unavailable", `"3"`, "", 30, func(b *referenceBackend) { b.Trouble.Store(errs.Outdated) }, 503, time.Second, ""},
+		{"unavailable, but stale", `"3"`, "?consistency=stale", 30,
+			func(b *referenceBackend) { b.Trouble.Store(errs.Outdated) }, 304, 30 * time.Second, "3"},
 		{"lost", `"3"`, "", 30, func(b *referenceBackend) { b.Hub.Lost() }, 304, time.Second, "3"},
 	} {
 		t.Run(row.name, func(t *testing.T) {

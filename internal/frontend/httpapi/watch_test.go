@@ -594,6 +594,24 @@ func TestWatchProgress(t *testing.T) {
 	})
 }
 
+// Progress messages must not make a client believe that it is up to date.
+func TestWatchEndsOnUnavailableMember(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		h, b := newReferenceAPI(t, testLimits())
+		b.do(put("a", "1"))
+		w, _ := watchPipe(t, h, "?key=a&progress=10s", asSSE)
+		stale, _ := watchPipe(t, h, "?key=a&consistency=stale", asSSE)
+		b.Trouble.Store(errs.Outdated)
+		w.wantEnd()
+		if a := ask(t, h, "GET", "/v1/watch", ""); a.Status != 503 {
+			t.Errorf("a new watch: %d", a.Status)
+		}
+		b.do(put("a", "2"))
+		stale.want("2: put a=2")
+		b.Hub.Close()
+	})
+}
+
 // A progress message must not overtake changes that have not been sent.
 func TestWatchProgressBehindEvents(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {

@@ -1,0 +1,156 @@
+package etcdapi
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"strings"
+	"testing"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	lpb "go.etcd.io/etcd/server/v3/etcdserver/api/v3lock/v3lockpb"
+	"google.golang.org/grpc/codes"
+	healthpb "google.golang.org/grpc/health/grpc_health_v1"
+	"google.golang.org/grpc/status"
+
+	"pontoon/internal/base/errs"
+	"pontoon/internal/testing/poll"
+)
+
+var troubles = []error{errs.NoLeader, errs.Outdated, errs.MemberFull, errs.Diverged, errs.StateSuspect}
+
+// etcd's client hides an unavailable member from the application, even for writes.
+func TestClientFailsOver(t *testing.T) {
+	for _, why := range troubles {
+		bad, good := serve(t), serve(t)
+		c := bad.dial(t, clientv3.Config{})
+		changes := c.Watch(t.Context(), "k", clientv3.WithCreatedNotify())
+		<-changes
+		bad.Trouble.Store(why)
+		c.SetEndpoints(bad.url, good.url)
+		for i := range 3 {
+			_, put := c.Put(t.Context(), "k", "v")
+			_, get := c.Get(t.Context(), "k")
+			_, txn := c.Txn(t.Context()).Then(clientv3.OpPut("other", "v")).Commit()
+			_, del := c.Delete(t.Context(), "other")
+			if err := errors.Join(put, get, txn, del); err != nil {
+				t.Fatalf("%v, round %d: %v", why, i, err)
+			}
+		}
+		var versions []int64
+		for len(versions) < 3 {
+			r := <-changes
+			if r.Err() != nil || r.Canceled {
+				t.Fatalf("%v: the watch ended with %v", why, r.Err())
+			}
+			for _, e := range r.Events {
+				versions = append(versions, e.Kv.Version)
+			}
+		}
+		if fmt.Sprint(versions) != "[1 2 3]" {
+			t.Errorf("%v: the watch returned the versions %v", why, versions)
+		}
+	}
+}
+
+// A client must not repeat a write that may have taken effect.
+func TestUnknownOutcomeIsNotRetried(t *testing.T) {
+	n := serve(t)
+	n.Trouble.Store(errs.Outdated)
+	ctx := directCall(t)
+	callOf(ctx).path = "/etcdserverpb.KV/Put"
+	if err := n.server.fail(ctx, errors.Join(errs.CommitTimeout, errs.Outdated)); err != rpctypes.ErrGRPCTimeout {
+		t.Error(err)
+	}
+}
+
+func TestWatchNeedsLeader(t *testing.T) {
+	n := serve(t)
+	changes := n.dial(t, clientv3.Config{}).Watch(clientv3.WithRequireLeader(t.Context()), "a", clientv3.WithCreatedNotify())
+	<-changes
+	n.setLeader(0) // an election alone does not end it
+	n.put(t, "a", "1")
+	if r := <-changes; len(r.Events) != 1 {
+		t.Errorf("%v", r)
+	}
+	n.Trouble.Store(errs.NoLeader)
+	if r := <-changes; !errors.Is(r.Err(), rpctypes.ErrNoLeader) {
+		t.Errorf("%v", r.Err())
+	}
+}
+
+// A client that waits for a lock would never learn that it is free.
+func TestLockEndsOnUnavailableMember(t *testing.T) {
+	n := serve(t)
+	c := n.dial(t, clientv3.Config{})
+	locks, ended := lpb.NewLockClient(c.ActiveConnection()), make(chan error)
+	if _, err := locks.Lock(t.Context(), &lpb.LockRequest{Name: []byte("l")}); err != nil {
+		t.Fatal(err)
+	}
+	lease, err := c.Grant(t.Context(), 60)
+	if err != nil {
+		t.Fatal(err)
+	}
+	go func() {
+		_, err := locks.Lock(t.Context(), &lpb.LockRequest{Name: []byte("l"), Lease: int64(lease.ID)})
+		ended <- err
+	}()
+	poll.Until(t, "the second client to wait", func() bool { return n.Hub.Len() == 1 })
+	n.Trouble.Store(errs.Outdated)
+	if err := <-ended; status.Code(err) != codes.Unavailable {
+		t.Error(err)
+	}
+}
+
+// Patroni needs a connection error. Other clients can still read the status and the reason.
+func TestJSONConnectionBreaks(t *testing.T) {
+	t.Parallel()
+	n := serve(t)
+	n.Trouble.Store(errs.MemberFull)
+	for path, pause := range map[string]time.Duration{"/v3/kv/put": 0, "/v3/kv/range": 0, "/v3/watch": time.Second} {
+		start := time.Now()
+		resp, err := http.Post(n.url+path, "application/json", strings.NewReader(`{"key":"aw=="}`))
+		if err != nil {
+			t.Fatal(err)
+		}
+		text, err := io.ReadAll(resp.Body)
+		resp.Body.Close()
+		if resp.StatusCode != 503 || !strings.Contains(string(text), "out of disk space") || !errors.Is(err, io.ErrUnexpectedEOF) ||
+			time.Since(start) < pause {
+			t.Errorf("%s: %d after %v: %s, %v", path, resp.StatusCode, time.Since(start), text, err)
+		}
+	}
+	if code, text := n.post(t, "/v3/kv/range", `{"key":"aw==","serializable":true}`); code != 200 {
+		t.Errorf("a stale read: %d %s", code, text)
+	}
+}
+
+func TestHealthService(t *testing.T) {
+	n := serve(t)
+	conn := n.dial(t, clientv3.Config{}).ActiveConnection()
+	health := healthpb.NewHealthClient(conn)
+	changes, err := health.Watch(t.Context(), &healthpb.HealthCheckRequest{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	want := func(st string) {
+		t.Helper()
+		sent, watchErr := changes.Recv()
+		now, err := health.Check(t.Context(), &healthpb.HealthCheckRequest{})
+		if sent.GetStatus().String() != st || now.GetStatus().String() != st {
+			t.Errorf("watch: %v, %v; check: %v, %v; want %s", sent, watchErr, now, err, st)
+		}
+	}
+	want("SERVING")
+	n.Trouble.Store(errs.Outdated)
+	want("NOT_SERVING")
+	if _, err := pb.NewMaintenanceClient(conn).Status(t.Context(), &pb.StatusRequest{}); err != nil {
+		t.Errorf("the status of an unavailable member: %v", err)
+	}
+	n.Trouble.Store(nil)
+	want("SERVING")
+}
