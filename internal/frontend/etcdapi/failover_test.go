@@ -18,6 +18,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"pontoon/internal/base/errs"
+	"pontoon/internal/data/kv"
 	"pontoon/internal/testing/poll"
 )
 
@@ -73,7 +74,7 @@ func TestWatchNeedsLeader(t *testing.T) {
 	changes := n.dial(t, clientv3.Config{}).Watch(clientv3.WithRequireLeader(t.Context()), "a", clientv3.WithCreatedNotify())
 	<-changes
 	n.setLeader(0) // an election alone does not end it
-	n.put(t, "a", "1")
+	n.Apply(kv.Command{Op: kv.OpPut, Key: "a"})
 	if r := <-changes; len(r.Events) != 1 {
 		t.Errorf("%v", r)
 	}
