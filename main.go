@@ -29,6 +29,7 @@ import (
 	"pontoon/internal/cli"
 	"pontoon/internal/frontend/backup"
 	"pontoon/internal/frontend/conns"
+	"pontoon/internal/frontend/httpapi"
 	"pontoon/internal/replication/fsm"
 	"pontoon/internal/replication/join"
 	"pontoon/internal/replication/storage"
@@ -216,8 +217,12 @@ func (s *server) restore(ctx context.Context) error {
 		Reopen:  s.listen,
 		Renamed: s.renamed,
 	}
-	loaded, peers, err := m.Start(ctx) // may give this member another ID
+	stop, err := httpapi.ServeStarting(s.cfg.ListenHealth, s.log)
 	if err != nil {
+		return err
+	}
+	loaded, peers, err := m.Start(ctx) // may give this member another ID
+	if stop(); err != nil {
 		return err
 	}
 	incarnation, err := s.disk.NextIncarnation(loaded.SeenIncarnation())

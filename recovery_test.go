@@ -11,6 +11,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"go.etcd.io/etcd/client/pkg/v3/types"
@@ -523,6 +524,7 @@ func (c *testCluster) wantStillAvailable() {
 		before[id], _ = n.store.Unavailable()
 	}
 	time.Sleep(10 * time.Second)
+	synctest.Wait()
 	for id, n := range c.nodes {
 		if changed, why := n.store.Unavailable(); why != nil || changed != before[id] {
 			c.t.Fatalf("member %d has become unavailable: %v", id, why)

@@ -26,6 +26,8 @@ func TestProcessUnauthenticated(t *testing.T) {
 	health := &harness.Process{T: t, Name: "health", URL: "http://" + pontoontest.FreeAddress(t)}
 	debug := pontoontest.FreeAddress(t)
 	s.Spawn(1, "--listen-health", harness.Address(health.URL), "--listen-debug", debug)
+	health.WaitForStatus(http.StatusOK, http.MethodGet, "/livez", "") // while it waits for the other members
+	health.Want(http.StatusServiceUnavailable, http.MethodGet, "/readyz", "")
 	s.Start(2, 3)
 	s.WaitReady(1)
 	for target, status := range map[string]int{

@@ -101,7 +101,7 @@ var (
 		"retry on another member, or when this one is back")
 	Overloaded = New(api.CodeOverloaded, "Overloaded", "too many requests are in flight on this member",
 		"retry with exponential backoff, or distribute the load across the members")
-	DiskLow = New(api.CodeDiskLow, "Disk low", "there is not enough disk space",
+	DiskLow = New(api.CodeDiskLow, "Disk low", "the disk is nearly full",
 		"free space on the disks of the data directories (pontoon status shows which); "+
 			"reads and deletes still work, and writes resume automatically")
 	MemoryLow = New(api.CodeMemoryLow, "Memory low", "the data has reached its memory limit",

@@ -10,6 +10,7 @@ package quota
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"runtime"
 	"slices"
@@ -120,7 +121,7 @@ func (r *Monitor) checkWhileFull(c *kv.Command) error {
 	case c.Op == kv.OpKeepAlive && c.TTL == 0:
 		return nil
 	case r.deletes.Add(int64(len(kv.AppendCommand(nil, c)))+entryOverhead) > maxDeleteBytes:
-		return fmt.Errorf("%w, not even for more deletes", errs.DiskLow)
+		return fmt.Errorf("%w, and there is no space left for more deletes", errs.DiskLow)
 	}
 	return nil
 }
@@ -129,7 +130,7 @@ func (r *Monitor) checkWhileFull(c *kv.Command) error {
 func (r *Monitor) Problem() error {
 	switch {
 	case r.DiskLow():
-		return fmt.Errorf("%w on this member (bytes or inodes; see df and df -i); free some space", errs.DiskLow)
+		return errors.New("the disk of this member is nearly full (bytes or inodes; see df and df -i); free some space")
 	case r.MemoryLow():
 		return fmt.Errorf("%w, and writes that add data are rejected; delete keys, or give all members more memory",
 			errs.MemoryLow)

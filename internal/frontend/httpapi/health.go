@@ -96,6 +96,27 @@ func ListenHealth(addr string) (net.Listener, error) {
 	return conns.Listen(addr, "--listen-health", conns.HealthSlots)
 }
 
+// ServeStarting serves the health port until stop is called, for a member that is loading its data or waiting to join. It
+// is alive, so a supervisor must not restart it, but not ready. Nothing is served if addr is empty.
+func ServeStarting(addr string, log *zap.Logger) (stop func(), err error) {
+	if addr == "" {
+		return func() {}, nil
+	}
+	l, err := ListenHealth(addr)
+	if err != nil {
+		return nil, err
+	}
+	s := conns.NewHTTP1Server(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.URL.Path != "/livez" {
+			http.Error(w, "this member is starting; see its log", http.StatusServiceUnavailable)
+			return
+		}
+		_, _ = io.WriteString(w, "ok\n") // an error means that the client has left
+	}), log)
+	go func() { _ = s.Serve(l) }()                     // ends with stop
+	return func() { _, _ = s.Close(), l.Close() }, nil // s does not close l if it has not started yet
+}
+
 // NewHealthServer returns a server for just /livez, /readyz and /metrics. It requires no token, and serves only
 // HTTP/1.1, so that the number of connections limits the number of requests.
 func NewHealthServer(
