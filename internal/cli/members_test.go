@@ -20,6 +20,7 @@ type fakeCluster struct {
 	silent     []uint64 // do not respond to status requests
 	succeeded  uint64   // another member responds at its address
 	leaderless bool
+	states     map[uint64]api.Status
 	refusal    *api.Error // the response to changes
 	changes    []string   // the requests that were accepted
 }
@@ -57,7 +58,8 @@ func (f *fakeCluster) respond(r *http.Request) any {
 	if id == f.succeeded {
 		return api.Status{ID: 7}
 	}
-	s := api.Status{ID: id, Role: api.RoleFollower}
+	s := f.states[id]
+	s.ID, s.Role = id, api.RoleFollower
 	for _, m := range fakeMembers {
 		if m.ID != id {
 			s.Peers = append(s.Peers, api.Peer{ID: m.ID, Active: id != 2 || !slices.Contains(f.inactive, m.ID)})
@@ -157,17 +159,27 @@ func TestMembersRemove(t *testing.T) {
 	}
 }
 
-// The status has the address of each member, whether it responds or not.
-func TestStatusShowsAddresses(t *testing.T) {
-	f := fakeCluster{silent: []uint64{5}}
+// The status has the address of each member, whether it responds or not. The lag is the distance to the highest index that
+// any member knows to be committed.
+func TestStatusTable(t *testing.T) {
+	f := fakeCluster{silent: []uint64{5}, states: map[uint64]api.Status{
+		1: {Term: 8, LastTerm: 7, CommittedIndex: 95, AppliedIndex: 90, Keys: 40, Version: "v", Level: 1},
+		2: {Term: 8, CommittedIndex: 100, AppliedIndex: 99, Keys: 41, Version: "v", Level: 1},
+		6: {Term: 3, CommittedIndex: 20, AppliedIndex: 20, Version: "v", Level: 1, Problems: []string{"a", "b"}},
+	}}
 	_, stdout, stderr := f.run(t, "status")
 	lines := strings.Split(stdout, "\n")
 	if len(lines) != len(fakeMembers)+2 {
 		t.Fatalf("%q, %s", stdout, stderr)
 	}
-	for i, m := range fakeMembers {
-		if got := strings.Fields(lines[i+1]); got[0] != fmt.Sprint(m.ID) || got[2] != m.PeerURLs[0] {
-			t.Errorf("member %d: %s", m.ID, lines[i+1])
+	for i, want := range []string{
+		"1 follower https://10.0.0.1:9021 8 90 10 40 v 1 -",
+		"2 follower https://[fd00::2]:9021 8 99 1 41 v 1 -",
+		"5 voter https://10.0.0.11:9021 - - - - - - Silent",
+		"6 follower https://10.0.0.11:9022 3 20 80 0 v 1 a; b",
+	} {
+		if got := strings.Join(strings.Fields(lines[i+1]), " "); !strings.HasPrefix(got, want) {
+			t.Errorf("got  %s\nwant %s", got, want)
 		}
 	}
 }

@@ -15,6 +15,8 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
+	"pontoon/api"
+	"pontoon/internal/base/errs"
 	"pontoon/internal/data/kv"
 )
 
@@ -67,6 +69,79 @@ func TestCluster(t *testing.T) {
 		if err := tt.call(); !errors.Is(err, tt.want) {
 			t.Errorf("%s: %v, want %v", name, err, tt.want)
 		}
+	}
+}
+
+// troubledNode has a different value in each field of its status, and records the changes of the cluster.
+type troubledNode struct {
+	*testNode
+	calls chan string
+}
+
+func (n troubledNode) Status(context.Context) api.Status {
+	return api.Status{
+		ID: 1, Role: api.RoleLearner, Term: 3, CommittedIndex: 20, AppliedIndex: 19, LastIndex: 21, Revision: 12,
+		Sizes: api.Sizes{StateBytes: 100, DataBytes: 200, MaxDataBytes: 300}, Diverged: true,
+	}
+}
+
+func (n troubledNode) record(call ...any) error {
+	n.calls <- strings.TrimSpace(fmt.Sprintln(call...))
+	return nil
+}
+
+func (n troubledNode) AddMember(_ context.Context, m api.MemberAdd) (api.Member, bool, error) {
+	return api.Member{}, true, n.record("add", m.PeerURL, m.Learner)
+}
+
+func (n troubledNode) RemoveMember(_ context.Context, id uint64, force bool) error {
+	return n.record("remove", id, force)
+}
+
+func (n troubledNode) UpdateMember(_ context.Context, id uint64, url string) error {
+	return n.record("update", id, url)
+}
+
+func (n troubledNode) PromoteMember(_ context.Context, id uint64) error {
+	return n.record("promote", id)
+}
+func (n troubledNode) TransferLeader(_ context.Context, id uint64) error { return n.record("lead", id) }
+
+// Each field of a request reaches the member, and each field of its status reaches the client.
+func TestClusterConversions(t *testing.T) {
+	n := troubledNode{newTestNode(), make(chan string, 1)}
+	n.mu.members = append(n.mu.members, api.Member{ID: 2})
+	n.Unconfirmed = errs.NoLeader
+	n.startAs(t, n)
+	s, ctx, urls := n.server, directCall(t), []string{"http://a:1"}
+	check := func(want string) func(any, error) {
+		return func(_ any, err error) {
+			if err != nil {
+				t.Fatalf("%s: %v", want, err)
+			} else if got := <-n.calls; got != want {
+				t.Errorf("the member got %q, want %q", got, want)
+			}
+		}
+	}
+	check("add http://a:1 false")(s.MemberAdd(ctx, &pb.MemberAddRequest{PeerURLs: urls}))
+	check("add http://a:1 true")(s.MemberAdd(ctx, &pb.MemberAddRequest{PeerURLs: urls, IsLearner: true}))
+	check("remove 2 false")(s.MemberRemove(ctx, &pb.MemberRemoveRequest{ID: 2}))
+	check("update 2 http://a:1")(s.MemberUpdate(ctx, &pb.MemberUpdateRequest{ID: 2, PeerURLs: urls}))
+	check("promote 2")(s.MemberPromote(ctx, &pb.MemberPromoteRequest{ID: 2}))
+	check("lead 2")(s.MoveLeader(ctx, &pb.MoveLeaderRequest{TargetID: 2}))
+	if _, err := s.MemberList(ctx, &pb.MemberListRequest{Linearizable: true}); !errors.Is(err, errs.NoLeader) {
+		t.Errorf("a linearizable list without a leader: %v", err)
+	}
+
+	got, err := s.Status(ctx, nil)
+	want := &pb.StatusResponse{
+		Header:    &pb.ResponseHeader{ClusterId: 7, MemberId: 1, RaftTerm: 3, Revision: 12},
+		IsLearner: true, RaftTerm: 3, RaftIndex: 20, RaftAppliedIndex: 19, DbSizeInUse: 100, DbSize: 200, DbSizeQuota: 300,
+		Errors:  []string{"etcdserver: no leader", (&pb.AlarmMember{MemberID: 1, Alarm: pb.AlarmType_CORRUPT}).String()},
+		Version: got.GetVersion(), StorageVersion: got.GetStorageVersion(), DowngradeInfo: &pb.DowngradeInfo{},
+	}
+	if err != nil || !proto.Equal(got, want) {
+		t.Errorf("%v\ngot  %v\nwant %v", err, got, want)
 	}
 }
 

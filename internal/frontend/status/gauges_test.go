@@ -1,33 +1,129 @@
 package status
 
 import (
+	"context"
+	"reflect"
+	"strings"
 	"testing"
+	"time"
 
+	"github.com/prometheus/client_golang/prometheus"
 	"go.etcd.io/raft/v3/raftpb"
 	"go.uber.org/zap"
 
+	"pontoon/api"
 	"pontoon/internal/base/config"
+	"pontoon/internal/base/errs"
 	"pontoon/internal/base/membership"
+	"pontoon/internal/base/metrics"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/data/quota"
 	"pontoon/internal/data/replica"
+	"pontoon/internal/data/watch"
 	"pontoon/internal/replication/consensus"
 	"pontoon/internal/replication/fsm"
+	"pontoon/internal/replication/proposal"
 	"pontoon/internal/replication/storage"
 )
 
-// A member is recovering from its start without data until it has its final role.
-func TestRecoveringGauge(t *testing.T) {
+type fixedDisk struct{}
+
+func (fixedDisk) Sizes() (walBytes, snapBytes int64) { return 7000, 8000 }
+func (fixedDisk) FreeBytes() (int64, error)          { return 9000, nil }
+
+// idleReporter returns the reporter of member 1, whose raft loop does not run.
+func idleReporter(t *testing.T) *Reporter {
 	cfg := config.Default()
-	raft, err := consensus.New(consensus.Options{Config: cfg, Reads: consensus.NewReadQueue(), Logger: zap.NewNop()},
-		&storage.Loaded{Hard: &raftpb.HardState{}})
+	raft, err := consensus.New(consensus.Options{
+		Config: cfg, Reads: consensus.NewReadQueue(), Proposals: proposal.NewQueue(1, 1, 1, func() {}), Logger: zap.NewNop(),
+	}, &storage.Loaded{Hard: &raftpb.HardState{}})
 	if err != nil {
 		t.Fatal(err)
 	}
-	r := New(Options{
-		Config: &cfg, Raft: raft, State: fsm.NewApplyStatus(nil), Data: &replica.Replica{State: kv.NewState()},
-		Quota: &quota.Monitor{}, Queued: func() int { return 0 },
+	return New(Options{
+		Config: &cfg, Version: "v", Raft: raft, State: fsm.NewApplyStatus(nil), Data: &replica.Replica{State: kv.NewState()},
+		Quota: &quota.Monitor{}, Disk: fixedDisk{}, Queued: func() int { return 17 },
+		RunOnLoop: func(context.Context, func()) error { return errs.Stopping },
 	})
+}
+
+// distinctReporter returns the reporter of a learner for which no two numbers are the same by accident.
+func distinctReporter(t *testing.T) *Reporter {
+	r := idleReporter(t)
+	view, quota := r.o.Raft.Status, r.o.Quota
+	view.Members.Store(&membership.Table{ClusterID: 0xabc, ClusterLevel: 6,
+		Members: []membership.Member{{ID: 1, Learner: true}, {ID: 2}, {ID: 3}, {ID: 4}}})
+	view.Soft.Store(consensus.SoftState{Lead: 2, Vote: 3, Term: 12})
+	view.LastTerm.Store(11)
+	view.Snapshot.Store(50)
+	r.o.State.Applied.Advance(60)
+	view.Committed.Store(75)
+	view.Last.Store(80)
+	view.AliveVoters.Store(2)
+	view.Stall.Store(&consensus.Stall{Members: []uint64{4}})
+	r.o.Config.MaxDataBytes, quota.DiskReserve = 500, 1000
+	quota.SetMaxData(300)
+	quota.SetData(400)
+	quota.SetDisk(2000)
+	var b kv.Batch
+	for _, key := range strings.Split("abcdaaaaa", "") {
+		b.Commands = append(b.Commands, kv.Command{Op: kv.OpPut, Key: key, Value: []byte("value")})
+	}
+	b.Commands = append(b.Commands, kv.Command{Op: kv.OpCompact, Revision: 8}, kv.Command{Op: kv.OpGrant, TTL: time.Hour})
+	r.o.Data.State.Apply(60, &b, nil)
+	if _, err := r.o.State.Watches.Add(watch.Filter{}, 9); err != nil {
+		t.Fatal(err)
+	}
+	return r
+}
+
+func TestStatusValues(t *testing.T) {
+	r := distinctReporter(t)
+	got := r.Status(t.Context())
+	want := api.Status{
+		ID: 1, ClusterID: "0000000000000abc", Role: "learner", Leader: 2, Vote: 3, Term: 12, LastTerm: 11, Level: 6,
+		SnapshotIndex: 50, AppliedIndex: 60, CommittedIndex: 75, LastIndex: 80, Revision: 9, CompactRevision: 7, Keys: 4,
+		Sizes:         api.Sizes{StateBytes: 24, DataBytes: 400, MaxDataBytes: 500, WALBytes: 7000, SnapshotBytes: 8000},
+		DiskFreeBytes: 9000, Version: "v",
+		Peers:       []api.Peer{{ID: 2, Role: "voter"}, {ID: 3, Role: "voter"}, {ID: 4, Role: "voter"}},
+		MemoryBytes: got.MemoryBytes, Commit: got.Commit, UptimeSeconds: got.UptimeSeconds, Problems: got.Problems,
+	}
+	if !reflect.DeepEqual(got, want) {
+		t.Errorf("got  %+v\nwant %+v", got, want)
+	}
+	if cluster, term := r.Raft(); cluster != 0xabc || term != 12 {
+		t.Errorf("cluster %x, term %d", cluster, term)
+	}
+	if m := r.Members(); m[0].Leader || !m[1].Leader || m[0].Role != "learner" {
+		t.Errorf("members: %+v", m)
+	}
+}
+
+func TestGaugeValues(t *testing.T) {
+	reg := prometheus.NewRegistry()
+	metrics.Register(reg, distinctReporter(t).Gauges)
+	all, err := reg.Gather()
+	got := map[string]float64{}
+	for _, m := range all {
+		got[strings.TrimPrefix(m.GetName(), "pontoon_")] = m.Metric[0].Gauge.GetValue()
+	}
+	for name, want := range map[string]float64{
+		"has_leader": 1, "is_leader": 0, "term": 12, "level": 6, "voters": 3, "connected_voters": 2, "stalled_members": 1,
+		"applied_index": 60, "committed_index": 75, "apply_lag_entries": 15, "proposals_queued": 17,
+		"disk_low": 0, "disk_free_bytes": 2000, "disk_reserve_bytes": 1000,
+		"memory_low": 1, "data_bytes": 400, "max_data_bytes": 300, "recovering": 0, "diverged": 0, "watches": 1,
+		"keys": 4, "revision": 9, "compact_revision": 7, "state_bytes": 24, "leases": 1, "idempotency_results": 0,
+	} {
+		if value, ok := got[name]; !ok || value != want {
+			t.Errorf("%s is %v, want %v; exists: %v, %v", name, value, want, ok, err)
+		}
+	}
+}
+
+// A member is recovering from its start without data until it has its final role.
+func TestRecoveringGauge(t *testing.T) {
+	r := idleReporter(t)
+	cfg, raft := r.o.Config, r.o.Raft
 	for _, x := range []struct {
 		name    string
 		members []membership.Member

@@ -175,7 +175,10 @@ func (n *testNode) lead(t testing.TB) {
 		case raft.StateFollower:
 			continue
 		}
-		n.take(t, message(typ, 2, term))
+		voters := n.table().Voters()
+		for _, id := range voters[1 : len(voters)/2+1] {
+			n.take(t, message(typ, id, term))
+		}
 	}
 	t.Fatalf("not elected: %v", n.node.BasicStatus())
 }

@@ -2,6 +2,8 @@ package consensus
 
 import (
 	"encoding/binary"
+	"errors"
+	"fmt"
 	"maps"
 	"slices"
 	"strings"
@@ -14,8 +16,10 @@ import (
 	"go.uber.org/zap/zapcore"
 	"go.uber.org/zap/zaptest/observer"
 
+	"pontoon/internal/base/errs"
 	"pontoon/internal/base/membership"
 	"pontoon/internal/base/metrics"
+	"pontoon/internal/replication/storage"
 )
 
 // A heartbeat response confirms reads only if it is from a member, and of the current term.
@@ -113,6 +117,82 @@ func TestUnreachableVotersAreLogged(t *testing.T) {
 		}
 		if got := n.Status.AliveVoters.Load(); got != int64(len(x.alive)+1) {
 			t.Errorf("%d voters count as alive, with responses from %v", got, x.alive)
+		}
+	}
+}
+
+// leadFourVoters returns the leader of voters 1 to 4 and learner 5, long after it has appended three entries. behind has
+// the members that respond, with the number of entries that they lack. The others hang after they got all entries.
+func leadFourVoters(t *testing.T, behind map[uint64]uint64) (*testNode, *observer.ObservedLogs) {
+	n := restoreTestNode(t, func(disk *storage.Loaded) {
+		disk.Snap.Members.Members = append(disk.Snap.Members.Members,
+			membership.Member{ID: 4, PeerURLs: []string{testURL(4)}},
+			membership.Member{ID: 5, PeerURLs: []string{testURL(5)}, Learner: true})
+	})
+	core, logs := observer.New(zapcore.WarnLevel)
+	n.connected, n.Logger = true, zap.New(core)
+	n.lead(t)
+	for range 3 {
+		n.append(t, 10)
+	}
+	for id := uint64(2); id <= 5; id++ {
+		n.acknowledge(t, id, n.last()-behind[id])
+	}
+	for range 40 {
+		n.Tick()
+		for id := range behind {
+			n.take(t, message(raftpb.MsgHeartbeatResp, id, n.leadership.Term))
+		}
+	}
+	return n, logs
+}
+
+// Half of the voters is not a majority, and neither a learner nor a voter that hangs adds to one.
+func TestDecisionsWithFourVoters(t *testing.T) {
+	type decisions struct {
+		alive           int64
+		successor       uint64 // for a transfer of leadership
+		blocked, warned bool   // nothing can be committed; the log says that no other voter may fail
+		askedToCampaign string
+	}
+	for _, x := range []struct {
+		behind map[uint64]uint64
+		want   decisions
+	}{
+		{map[uint64]uint64{2: 1, 3: 0, 4: 0, 5: 0}, decisions{4, 3, false, false, "[]"}},
+		{map[uint64]uint64{2: 2, 3: 1, 4: 0, 5: 0}, decisions{4, 4, true, false, "[4]"}},
+		{map[uint64]uint64{2: 1, 3: 0, 5: 0}, decisions{3, 3, true, true, "[3]"}},
+		{map[uint64]uint64{2: 2, 3: 1, 5: 0}, decisions{3, 3, true, true, "[]"}}, // only 2 and 3 would vote for 3
+	} {
+		n, logs := leadFourVoters(t, x.behind)
+		got := decisions{
+			n.Status.AliveVoters.Load(), n.TransferTarget(), n.Status.Stall.Load().BlocksWrites(),
+			logs.FilterMessageSnippet("one more failure").Len() > 0, fmt.Sprint(n.campaigns()),
+		}
+		if got != x.want || n.Changing() {
+			t.Errorf("behind by %v: %+v, want %+v; promotes the learner: %v", x.behind, got, x.want, n.Changing())
+		}
+	}
+}
+
+// A member that hangs keeps its connections, and one that lacks entries still responds. Neither gets a larger role.
+func TestUnfitMembersGetNoRole(t *testing.T) {
+	for _, x := range []struct {
+		behind map[uint64]uint64
+		op     membership.Op
+		id     uint64
+		want   error
+		match  uint64 // the log ends at entry 5
+	}{
+		{map[uint64]uint64{2: 0, 3: 0, 5: 0}, membership.OpTransferLeader, 4, errs.TransferRefused, 5},
+		{map[uint64]uint64{2: 0, 3: 0, 4: 0}, membership.OpPromote, 5, errs.LearnerBehind, 5},
+		{map[uint64]uint64{2: 0, 3: 0, 5: 1}, membership.OpPromote, 5, errs.LearnerBehind, 4},
+	} {
+		n, _ := leadFourVoters(t, x.behind)
+		err := n.changer.check(NewChangeRequest(t.Context(), change(x.op, membership.Member{ID: x.id})))
+		_, responds := x.behind[x.id]
+		if p := n.Peer(x.id); !errors.Is(err, x.want) || p.Match != x.match || p.Alive != responds {
+			t.Errorf("behind by %v: %s %d: %v, want %v; the member is %+v", x.behind, x.op, x.id, err, x.want, p)
 		}
 	}
 }

@@ -94,6 +94,16 @@ func TestStalledFollowers(t *testing.T) {
 	}
 }
 
+// If two followers have the same log, and the first does not become the leader, the other one is asked next.
+func TestFollowersAreAskedInTurn(t *testing.T) {
+	n := newLeader(t)
+	n.append(t, 10)
+	n.follow(t, 100)
+	if asked := n.campaigns(); !slices.Equal(asked, []uint64{2, 3}) {
+		t.Errorf("asked %v to campaign, want 2 and then 3", asked)
+	}
+}
+
 // Members pass leadership on less and less often if this does not help.
 func TestLeadershipIsNotPassedAroundForever(t *testing.T) {
 	effort.SkipIfShort(t)

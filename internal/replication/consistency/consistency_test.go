@@ -94,6 +94,20 @@ func TestTieNeedsThirdVoter(t *testing.T) {
 	r.want(Consistent, Diverged, Consistent)
 }
 
+// A learner does not break a tie, and the claim of a removed member is ignored.
+func TestOnlyVotersDecide(t *testing.T) {
+	r := newReplicas(t, 1, 2, 3, 4)
+	r.table.Members = []membership.Member{{ID: 1}, {ID: 2}, {ID: 3, Learner: true}}
+	for range 2 {
+		r.checkpoint(1, map[uint64]uint64{1: 9, 2: 7, 3: 9, 4: 8})
+	}
+	r.claim(4)
+	r.want(Consistent, Suspect, Consistent)
+	r.claim(2)
+	r.claim(3)
+	r.want(Suspect, Suspect, Suspect)
+}
+
 func TestDissentersAreReportedOnce(t *testing.T) {
 	c := New(0)
 	members := table(1, 2, 3)
