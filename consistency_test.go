@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"maps"
@@ -18,16 +19,22 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 	"go.etcd.io/raft/v3/raftpb"
+	"go.uber.org/zap"
 	"google.golang.org/protobuf/proto"
 
 	"pontoon/internal/base/config"
 	"pontoon/internal/base/errs"
+	"pontoon/internal/base/host"
+	"pontoon/internal/base/identity"
+	"pontoon/internal/base/membership"
 	"pontoon/internal/base/metrics"
+	"pontoon/internal/base/secret"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/data/watch"
 	"pontoon/internal/frontend"
 	"pontoon/internal/frontend/access"
 	"pontoon/internal/frontend/httpapi"
+	"pontoon/internal/replication/consensus"
 	"pontoon/internal/replication/consistency"
 	"pontoon/internal/replication/proposal"
 	"pontoon/internal/replication/storage"
@@ -616,6 +623,125 @@ func TestFourRequests(t *testing.T) {
 			if status != step.status || !strings.Contains(response, step.contains) {
 				t.Errorf("%s %s: %d %s, want %d and %q", step.method, step.path, status, response, step.status, step.contains)
 			}
+		}
+	})
+}
+
+// drainedPort calls its function for each Shutdown.
+type drainedPort struct {
+	portServer
+	shutdown func()
+}
+
+func (p drainedPort) Shutdown(context.Context) error { p.shutdown(); return nil }
+
+// A member that stops waits longer for its writes only if a majority of the voters can commit them.
+func TestDrainNeedsMajority(t *testing.T) {
+	members := []membership.Member{{ID: 1}, {ID: 2}, {ID: 3}, {ID: 4}, {ID: 5, Learner: true}, {ID: 6, Learner: true}}
+	for _, x := range []struct{ writes, alive, rounds int64 }{{0, 4, 1}, {1, 3, 4}, {1, 2, 1}} {
+		n := &raftNode{view: &consensus.RaftStatus{}, proposals: proposal.NewQueue(1, 1, 1<<20, func() {})}
+		n.view.Members.Store(&membership.Table{Members: members})
+		n.view.AliveVoters.Store(x.alive)
+		for range x.writes {
+			n.proposals.Add(proposal.New(new(put("k", "v"))), 0)
+			n.proposals.Next()
+		}
+		rounds := int64(0)
+		(&server{node: n, ports: []port{{drainedPort{shutdown: func() { rounds++ }}, nil, true}}}).drainClients()
+		if rounds != x.rounds {
+			t.Errorf("%+v: waited %d times", x, rounds)
+		}
+	}
+}
+
+// A whole server gives its parts their limits, and runs their periodic tasks.
+func TestServerConnectsItsParts(t *testing.T) {
+	virtual(t, func(t *testing.T) {
+		cfg, err := config.Parse([]string{"--data-dir", t.TempDir(), "--port=0", "--listen-peer=127.0.0.1:0",
+			"--listen-etcd=127.0.0.1:0", "--disk-reserve=130MiB", "--max-data-bytes=40MiB"}, nil)
+		must(t, err)
+		cfg.ApplyMemoryLimit(64 << 30)
+		s := &server{cfg: cfg, log: zap.NewNop(), manager: host.NewServiceManager(zap.NewNop())}
+		ctx, stop := context.WithCancel(t.Context())
+		must(t, s.open(ctx))
+		q := s.store.quota
+		if got := []int64{s.disk.Reserve, s.disk.MaxState, q.MaxHeap, q.MaxData()}; q.DiskFree() == 0 ||
+			!slices.Equal(got, []int64{130 << 20, 48 << 30, 48 << 30, 40 << 20}) {
+			t.Errorf("the limits are %d, and %d bytes are free", got, q.DiskFree())
+		}
+		var drained []bool
+		for _, p := range s.ports { // virtual time would not pass while a real port is served
+			drained = append(drained, p.clients)
+			must(t, errors.Join(p.listener.Close(), p.Close()))
+		}
+		if s.ports = nil; !slices.Equal(drained, []bool{false, true, true}) {
+			t.Errorf("requests are completed at the ports for peers, HTTP and etcd's API: %v", drained)
+		}
+		ended := make(chan error)
+		go func() { ended <- s.run(ctx) }()
+		defer func() { stop(); must(t, <-ended) }()
+
+		q.SetDisk(0) // until the next check
+		time.Sleep(3 * time.Second)
+		if self, _ := s.node.Table().Get(1); q.DiskLow() || self.Level != 1 || s.store.data.Clone().LimitHistory(10<<20) != nil {
+			t.Fatalf("the disk is not checked, the history is not limited to 10 MiB, or the level is missing in %+v", self)
+		}
+		_, err = s.store.put(ctx, "k", []byte("v"))
+		must(t, err)
+		w, _, _, err := s.store.Subscribe(watch.Filter{Keys: []string{"k"}}, false)
+		must(t, err)
+		defer w.Close()
+		synctest.Wait()
+		(&testNode{c: &testCluster{t: t}, store: s.store}).flip("k")
+		if time.Sleep(2 * time.Second); !w.IsCut() {
+			t.Error("a watch continues although the data in memory is damaged")
+		}
+		s.drain()
+		stopping := func(c frontend.Check) bool { return errors.Is(c.Err, errs.Stopping) }
+		if _, err := s.store.state.Watches.Add(watch.Filter{}, 9); err == nil || !slices.ContainsFunc(s.store.Checks(ctx), stopping) {
+			t.Errorf("a member that stops is still ready, or accepts watches: %v", err)
+		}
+	})
+}
+
+// While a cluster migrates to TLS, requests need no token, but host names and client certificates are still checked.
+func TestAccessDuringMigration(t *testing.T) {
+	file := filepath.Join(t.TempDir(), "secret")
+	must(t, os.WriteFile(file, []byte(secret.New()), 0o600))
+	cfg, err := config.Parse([]string{"--secret-file", file, "--insecure", "--data-dir", t.TempDir()}, nil)
+	must(t, err)
+	s := &server{cfg: cfg, log: zap.NewNop()}
+	s.clientID, _, err = identity.OfMember(&cfg, s.log)
+	must(t, err)
+	if a := s.access(); !a.Open || a.CheckHost("page.example") == nil || a.Trusts(&tls.ConnectionState{}) {
+		t.Errorf("open: %v; hosts: %q; trusts any certificate: %v", a.Open, a.Hosts, a.Trusts(&tls.ConnectionState{}))
+	}
+}
+
+// A member with 80 MiB of memory has buffers of 5 MiB, and a limited number of watches.
+func TestLittleMemoryLimitsBuffers(t *testing.T) {
+	withCluster(t, 1, func(cfg *config.Config) { cfg.ApplyMemoryLimit(80 << 20) }, func(t *testing.T, c *testCluster) {
+		n := c.leader()
+		if n.node.received.Put(&raftpb.Message{Context: make([]byte, 5<<20)}) {
+			t.Error("a message of 5 MiB was queued")
+		}
+		for i := range 6 {
+			n.mustPut(fmt.Sprint(i), strings.Repeat("x", 1<<20))
+		}
+		w, _, _, err := n.store.Subscribe(watch.Filter{Prefixes: []string{""}}, false)
+		must(t, err)
+		synctest.Wait()
+		size := n.store.quota.Data()
+		_, err = n.store.Propose(c.ctx(), &kv.Command{Op: kv.OpDeleteRange})
+		must(t, err)
+		if synctest.Wait(); !w.IsCut() || size < 6<<20 {
+			t.Errorf("%d bytes were deleted, want 6 MiB; the watch is cut: %v", size, w.IsCut())
+		}
+		for range 16384 {
+			_, _, _, err = n.store.Subscribe(watch.Filter{}, false)
+		}
+		if !errors.Is(err, errs.TooManyWatches) {
+			t.Errorf("watch 16385: %v", err)
 		}
 	})
 }

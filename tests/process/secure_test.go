@@ -74,13 +74,13 @@ func clientOf(t *testing.T, ca *secret.CA, uri string) *http.Client {
 // of the members.
 func TestProcessOwnCertificates(t *testing.T) {
 	t.Parallel()
-	s := harness.NewCluster(t, 3)
+	s := harness.NewCluster(t, 3, "--cluster-token", "prod")
 	company, err := secret.New().CA()
 	harness.Must(t, err)
 	authority := harness.WriteFile(t, s.Dir, "ca.pem", string(company.PEM()))
-	s.SetClient(clientOf(t, company, "pontoon://pontoon/token/root"))
+	s.SetClient(clientOf(t, company, "pontoon://prod/token/root"))
 	for id := 1; id <= 3; id++ {
-		pair := issue(t, company, fmt.Sprint("pontoon://pontoon/member/", id))
+		pair := issue(t, company, fmt.Sprint("pontoon://prod/member/", id))
 		member := harness.WriteFile(t, s.Dir, fmt.Sprint("member", id), string(pair))
 		s.Spawn(id, "--cert", member, "--key", member, "--ca", authority)
 	}
@@ -91,10 +91,10 @@ func TestProcessOwnCertificates(t *testing.T) {
 		`{"name":"all","grants":[{"prefix":"","access":"write"}],"cluster":true,"tokens":true}`)
 	admin.CreateToken("app", `{"prefix":"a/","access":"write"}`)
 	for uri, status := range map[string]int{
-		"pontoon://pontoon/token/app":    http.StatusForbidden,
-		"pontoon://pontoon/token/nobody": http.StatusUnauthorized,
-		"pontoon://other/token/root":     http.StatusUnauthorized,
-		"pontoon://pontoon/member/1":     http.StatusUnauthorized,
+		"pontoon://prod/token/app":     http.StatusForbidden,
+		"pontoon://prod/token/nobody":  http.StatusUnauthorized,
+		"pontoon://pontoon/token/root": http.StatusUnauthorized,
+		"pontoon://prod/member/1":      http.StatusUnauthorized,
 	} {
 		via := clientOf(t, company, uri)
 		for _, p := range s.Procs {
@@ -104,9 +104,18 @@ func TestProcessOwnCertificates(t *testing.T) {
 		if err == nil {
 			resp.Body.Close()
 		}
-		if isMember := uri == "pontoon://pontoon/member/1"; (err == nil) != isMember {
+		if isMember := uri == "pontoon://prod/member/1"; (err == nil) != isMember {
 			t.Errorf("%s at the peer port: %v", uri, err)
 		}
+	}
+	two := clientOf(t, company, "pontoon://prod/member/2") // it cannot act in the name of another member
+	peer := &harness.Process{T: t, URL: "https://" + harness.Address(s.Peer(1)), HTTP: two}
+	for claimed, status := range map[string]int{"2": http.StatusOK, "3": http.StatusUnauthorized} {
+		peer.Want(status, http.MethodGet, "/pontoon/status", "", "X-Server-From", claimed,
+			"X-Etcd-Cluster-ID", strings.TrimLeft(admin.Status().ClusterID, "0"), "X-Server-Version", "3.0.0")
+	}
+	if end := admin.Metric("pontoon_certificate_end_timestamp_seconds"); int64(end) < time.Now().Unix() {
+		t.Errorf("the certificate ends at %v", end)
 	}
 }
 

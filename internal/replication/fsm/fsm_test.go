@@ -107,6 +107,17 @@ func TestTickOfAnotherTerm(t *testing.T) {
 	}
 }
 
+// Before the first entry is applied, the other parts of the member know the data that was loaded from disk.
+func TestLoadedDataIsPublished(t *testing.T) {
+	old, _ := newTestFSM()
+	old.Data.State.Apply(9, &kv.Batch{Commands: []kv.Command{{Op: kv.OpPut, Key: "k", Value: make([]byte, 1000)}}}, nil)
+	f := New(old.Options, old.members, &storage.Loaded{State: old.Data.State})
+	at, rev, size := f.Status.Applied.At(), f.Status.Revision.At(), f.Quota.Data()
+	if at != 9 || rev != 1 || size < 1000 || f.Data.TickAhead < 100*time.Millisecond {
+		t.Errorf("revision %d at entry %d, with %d bytes; ticks can be %v ahead", rev, at, size, f.Data.TickAhead)
+	}
+}
+
 // An error in data that a snapshot from the leader has replaced no longer matters.
 func TestErrorInReplacedData(t *testing.T) {
 	f, _ := newTestFSM()
@@ -178,6 +189,24 @@ func TestWatchesOutliveHistory(t *testing.T) {
 	}
 	if keys != "1234" || st.Cut {
 		t.Errorf("got %q, %+v", keys, st)
+	}
+}
+
+// A change that leaves the history wakes the dispatcher before the commit ends. Wrong changes are not kept for it.
+func TestWrongChangesAreNotKept(t *testing.T) {
+	f, _ := newTestFSM()
+	f.WithdrawSnapshot = func() {}
+	w, err := f.Status.Watches.Add(watch.Filter{Keys: []string{"k"}}, 0)
+	f.Data.State.Apply(1, &kv.Batch{Commands: []kv.Command{{Op: kv.OpPut, Key: "k"}, {Op: kv.OpHistory}}}, nil)
+	if err != nil || len(f.Status.Changes) == 0 {
+		t.Fatalf("the dispatcher was not notified: %v", err)
+	}
+	f.markDiverged("")
+	f.Status.Watches.PublishHistory(kv.NewState().History(), 1)
+	f.Data.State.Apply(2, &kv.Batch{Commands: []kv.Command{{Op: kv.OpPut, Key: "k"}}}, nil)
+	f.Status.Watches.PublishHistory(kv.NewState().History(), 1)
+	if n, st := w.Take(make([]watch.Message, 2)); n != 0 || st.Cut {
+		t.Errorf("%d wrong changes were delivered: %+v", n, st)
 	}
 }
 

@@ -282,6 +282,50 @@ var mutants = []mutant{
 		test:   "TestCursorMatchesReference",
 	},
 
+	// The code that connects packages.
+	{
+		name: "a member does not check its data in memory", file: "main.go",
+		before: "	go s.fsm.Scrub(watch)\n",
+		after:  "",
+		test:   "TestServerConnectsItsParts",
+	},
+	{
+		name: "client certificates stay valid after their authority was removed", file: "listener.go",
+		before: "s.clientID.Trusts",
+		after:  "func(*tls.ConnectionState) bool { return true }",
+		test:   "TestAccessDuringMigration",
+	},
+	{
+		name: "--max-value-bytes is ignored", file: "listener.go",
+		before: "MaxValueBytes: cfg.MaxValueBytes",
+		after:  "MaxValueBytes: 1 << 20",
+		test:   "TestFlagsTakeEffect", in: "./tests/process",
+	},
+	{
+		name: "watches hold revisions that exceed the memory of a small member", file: "kvstore.go",
+		before: "s.cfg.CapBuffer(watch.MaxLargeBytes)",
+		after:  "watch.MaxLargeBytes",
+		test:   "TestLittleMemoryLimitsBuffers",
+	},
+	{
+		name: "a removal through etcd's API skips the quorum check", file: "internal/frontend/etcdapi/cluster.go",
+		before: "RemoveMember(ctx, r.ID, false)",
+		after:  "RemoveMember(ctx, r.ID, true)",
+		test:   "TestClusterConversions",
+	},
+	{
+		name: "a leader that reaches half of the voters stays the leader", file: "internal/replication/consensus/stall.go",
+		before: "len(useful) <= len(voters)/2",
+		after:  "len(useful) <= (len(voters)-1)/2",
+		test:   "TestDecisionsWithFourVoters",
+	},
+	{
+		name: "a learner decides whose data is correct", file: "internal/replication/consistency/consistency.go",
+		before: "majority(t.Voters(), c.claims)",
+		after:  "majority(t.IDs(), c.claims)",
+		test:   "TestOnlyVotersDecide",
+	},
+
 	// Bugs that etcd has had; docs/verification.md lists them.
 	{
 		name: "a revision counts as published before its events are queued", file: "internal/data/watch/watch.go",
