@@ -683,8 +683,9 @@ func TestServerConnectsItsParts(t *testing.T) {
 
 		q.SetDisk(0) // until the next check
 		time.Sleep(3 * time.Second)
-		if self, _ := s.node.Table().Get(1); q.DiskLow() || self.Level != 1 || s.store.data.Clone().LimitHistory(10<<20) != nil {
-			t.Fatalf("the disk is not checked, the history is not limited to 10 MiB, or the level is missing in %+v", self)
+		level, limited := s.node.Table().Members[0].Level, s.store.data.Clone().LimitHistory(10<<20) == nil
+		if q.DiskLow() || level != 1 || !limited {
+			t.Fatalf("disk low: %v; level %d; the history is limited to 10 MiB: %v", q.DiskLow(), level, limited)
 		}
 		_, err = s.store.put(ctx, "k", []byte("v"))
 		must(t, err)
@@ -698,7 +699,8 @@ func TestServerConnectsItsParts(t *testing.T) {
 		}
 		s.drain()
 		stopping := func(c frontend.Check) bool { return errors.Is(c.Err, errs.Stopping) }
-		if _, err := s.store.state.Watches.Add(watch.Filter{}, 9); err == nil || !slices.ContainsFunc(s.store.Checks(ctx), stopping) {
+		_, err = s.store.state.Watches.Add(watch.Filter{}, 9)
+		if err == nil || !slices.ContainsFunc(s.store.Checks(ctx), stopping) {
 			t.Errorf("a member that stops is still ready, or accepts watches: %v", err)
 		}
 	})

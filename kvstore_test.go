@@ -203,6 +203,9 @@ func TestWaitingCommandsAreBounded(t *testing.T) {
 				t.Fatalf("above the limit: %v", err)
 			}
 		}
+		if got := n.store.Gauges().ProposalsQueued; got != 7 {
+			t.Errorf("the gauge shows %d waiting commands, want 7", got)
+		}
 		resume()
 		c.wait("the queue to be empty", func() bool { return len(n.node.proposeC) == 0 })
 		n.onLoop(func() {})
@@ -462,9 +465,10 @@ func lockHub(t *testing.T, h *watch.Hub) *sync.Mutex {
 
 // Subscribing while the hub is busy does not block writes, and the watcher gets each change once. Changes between
 // the history and the watcher are published later, even if the state machine has not seen the watcher yet. If the
-// hub has skipped them, the watcher starts with a newer history.
+// hub has skipped them or the history has dropped them, the watcher starts with a newer history.
 func TestSubscribeWhileHubIsBusy(t *testing.T) {
-	for _, skipped := range []bool{false, true} {
+	for _, x := range []struct{ skipped, dropped bool }{{}, {skipped: true}, {dropped: true}} {
+		skipped := x.skipped || x.dropped
 		for _, initial := range []bool{false, true} {
 			s := idleStore()
 			write := func() {
@@ -497,9 +501,11 @@ func TestSubscribeWhileHubIsBusy(t *testing.T) {
 				busy.Unlock()
 				t.Fatalf("skipped %v, initial %v: a write waits for the hub", skipped, initial)
 			}
-			write()
+			if write(); x.dropped {
+				s.data.State.Apply(3, &kv.Batch{Commands: []kv.Command{{Op: kv.OpHistory}}}, nil)
+			}
 			s.data.Unlock()
-			if skipped {
+			if x.skipped {
 				// This is what Skip does. Skip itself would wait for the lock, behind Add.
 				published := reflect.ValueOf(&s.state.Watches).Elem().FieldByName("published")
 				(*atomic.Int64)(unsafe.Pointer(published.UnsafeAddr())).Store(2)

@@ -159,8 +159,8 @@ func TestMembersRemove(t *testing.T) {
 	}
 }
 
-// The status has the address of each member, whether it responds or not. The lag is the distance to the highest index that
-// any member knows to be committed.
+// The status has the address of each member, whether it responds or not. The lag is the distance to the highest index
+// that any member knows to be committed.
 func TestStatusTable(t *testing.T) {
 	f := fakeCluster{silent: []uint64{5}, states: map[uint64]api.Status{
 		1: {Term: 8, LastTerm: 7, CommittedIndex: 95, AppliedIndex: 90, Keys: 40, Version: "v", Level: 1},

@@ -136,7 +136,8 @@ func TestClusterConversions(t *testing.T) {
 	got, err := s.Status(ctx, nil)
 	want := &pb.StatusResponse{
 		Header:    &pb.ResponseHeader{ClusterId: 7, MemberId: 1, RaftTerm: 3, Revision: 12},
-		IsLearner: true, RaftTerm: 3, RaftIndex: 20, RaftAppliedIndex: 19, DbSizeInUse: 100, DbSize: 200, DbSizeQuota: 300,
+		IsLearner: true, RaftTerm: 3, RaftIndex: 20, RaftAppliedIndex: 19,
+		DbSizeInUse: 100, DbSize: 200, DbSizeQuota: 300,
 		Errors:  []string{"etcdserver: no leader", (&pb.AlarmMember{MemberID: 1, Alarm: pb.AlarmType_CORRUPT}).String()},
 		Version: got.GetVersion(), StorageVersion: got.GetStorageVersion(), DowngradeInfo: &pb.DowngradeInfo{},
 	}

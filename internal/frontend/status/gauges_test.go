@@ -35,14 +35,16 @@ func (fixedDisk) FreeBytes() (int64, error)          { return 9000, nil }
 func idleReporter(t *testing.T) *Reporter {
 	cfg := config.Default()
 	raft, err := consensus.New(consensus.Options{
-		Config: cfg, Reads: consensus.NewReadQueue(), Proposals: proposal.NewQueue(1, 1, 1, func() {}), Logger: zap.NewNop(),
+		Config: cfg, Reads: consensus.NewReadQueue(), Proposals: proposal.NewQueue(1, 1, 1, func() {}),
+		Logger: zap.NewNop(),
 	}, &storage.Loaded{Hard: &raftpb.HardState{}})
 	if err != nil {
 		t.Fatal(err)
 	}
 	return New(Options{
-		Config: &cfg, Version: "v", Raft: raft, State: fsm.NewApplyStatus(nil), Data: &replica.Replica{State: kv.NewState()},
-		Quota: &quota.Monitor{}, Disk: fixedDisk{}, Queued: func() int { return 17 },
+		Config: &cfg, Version: "v", Raft: raft, State: fsm.NewApplyStatus(nil),
+		Data: &replica.Replica{State: kv.NewState()}, Quota: &quota.Monitor{}, Disk: fixedDisk{},
+		Queued:    func() int { return 17 },
 		RunOnLoop: func(context.Context, func()) error { return errs.Stopping },
 	})
 }

@@ -314,7 +314,7 @@ var mutants = []mutant{
 		test:   "TestClusterConversions",
 	},
 	{
-		name: "a leader that reaches half of the voters stays the leader", file: "internal/replication/consensus/stall.go",
+		name: "a stall of half of the voters goes unresolved", file: "internal/replication/consensus/stall.go",
 		before: "len(useful) <= len(voters)/2",
 		after:  "len(useful) <= (len(voters)-1)/2",
 		test:   "TestDecisionsWithFourVoters",
