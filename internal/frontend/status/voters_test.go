@@ -8,46 +8,19 @@ import (
 	"time"
 
 	"go.etcd.io/etcd/client/pkg/v3/types"
-	"go.etcd.io/raft/v3/raftpb"
-	"go.uber.org/zap"
 
 	"pontoon/api"
-	"pontoon/internal/base/config"
 	"pontoon/internal/base/errs"
 	"pontoon/internal/base/membership"
 	"pontoon/internal/data/kv"
-	"pontoon/internal/data/quota"
-	"pontoon/internal/data/replica"
-	"pontoon/internal/replication/consensus"
-	"pontoon/internal/replication/fsm"
-	"pontoon/internal/replication/proposal"
-	"pontoon/internal/replication/storage"
 )
-
-type emptyDisk struct{}
-
-func (emptyDisk) Sizes() (int64, int64)     { return 0, 0 }
-func (emptyDisk) FreeBytes() (int64, error) { return 0, nil }
 
 // newReporter returns the Reporter of member 1, whose raft loop is not running. peer returns the status of another member,
 // or nil if it does not respond.
 func newReporter(t *testing.T, members []membership.Member, peer func(id uint64) *api.Status) *Reporter {
-	cfg := config.Default()
-	cfg.ID = 1
-	queue := proposal.NewQueue(1, 1, 0, func() {})
-	queue.Clock = time.Now
-	raft, err := consensus.New(
-		consensus.Options{Config: cfg, Reads: consensus.NewReadQueue(), Proposals: queue, Logger: zap.NewNop()},
-		&storage.Loaded{Hard: &raftpb.HardState{}})
-	if err != nil {
-		t.Fatal(err)
-	}
-	raft.Status.Members.Store(&membership.Table{Members: members})
-	r := New(Options{
-		Config: &cfg, Raft: raft, State: fsm.NewApplyStatus(nil), Data: &replica.Replica{State: kv.NewState()},
-		Quota: &quota.Monitor{DiskReserve: 100}, Disk: emptyDisk{}, Queued: func() int { return 0 },
-		RunOnLoop: func(context.Context, func()) error { return errs.Stopping }, PauseLeases: func(bool) {},
-	})
+	r := idleReporter(t)
+	r.o.Raft.Proposals.Clock, r.o.Quota.DiskReserve, r.o.PauseLeases = time.Now, 100, func(bool) {}
+	r.o.Raft.Status.Members.Store(&membership.Table{Members: members})
 	r.Connect(func(_ context.Context, id types.ID, _ string, response any) error {
 		st := peer(uint64(id))
 		if st == nil {
