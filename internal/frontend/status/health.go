@@ -3,7 +3,6 @@ package status
 import (
 	"context"
 	"errors"
-	"slices"
 	"time"
 
 	"go.etcd.io/raft/v3"
@@ -87,11 +86,6 @@ func (r *Reporter) Live(ctx context.Context) []frontend.Check {
 
 // Checks returns the checks that decide whether this member should receive traffic.
 func (r *Reporter) Checks(ctx context.Context) []frontend.Check {
-	available := r.availabilityCheck()
-	if available.Err != nil { // do not keep the load balancer waiting for the other checks
-		return slices.Concat(r.processChecks(), r.clusterChecks(), []frontend.Check{available})
-	}
-	out := append(r.Live(ctx), r.clusterChecks()...)
 	var stopping, behind error
 	if r.stopping.Load() {
 		stopping = errs.Stopping
@@ -104,11 +98,16 @@ func (r *Reporter) Checks(ctx context.Context) []frontend.Check {
 	case !m.Learner:
 		timeout += time.Second // there may be an election
 	}
-	ctx, cancel := context.WithTimeout(ctx, timeout)
-	defer cancel()
-	return append(out, available,
+	available := r.availabilityCheck()
+	out := append(r.clusterChecks(), available,
 		frontend.Check{Name: "not shutting down", Err: stopping},
 		frontend.Check{Name: "caught up", Err: behind},
-		frontend.Check{Name: "linearizable read", Err: r.o.Read(ctx), Hint: checkMajority},
 	)
+	if available.Err != nil { // do not keep the load balancer waiting for the other checks
+		return append(r.processChecks(), out...)
+	}
+	out = append(r.Live(ctx), out...)
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	return append(out, frontend.Check{Name: "linearizable read", Err: r.o.Read(ctx), Hint: checkMajority})
 }

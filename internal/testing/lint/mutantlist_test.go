@@ -326,6 +326,26 @@ var mutants = []mutant{
 		test:   "TestOnlyVotersDecide",
 	},
 
+	// Trouble on one member.
+	{
+		name: "a member that gets no entries stays available", file: "internal/frontend/status/availability.go",
+		before: "index <= view.Committed.Load() &&",
+		after:  "index > 0 &&",
+		test:   "TestMemberWithoutEntriesIsUnavailable",
+	},
+	{
+		name: "one full disk makes the cluster full", file: "internal/frontend/status/voters.go",
+		before: "all[majority-1]",
+		after:  "all[len(all)-1]",
+		test:   "TestWhoIsOutOfSpace",
+	},
+	{
+		name: "etcd's client repeats a write that may have taken effect", file: "internal/frontend/etcdapi/failover.go",
+		before: "!errors.Is(err, errs.CommitTimeout) && ",
+		after:  "",
+		test:   "TestUnknownOutcomeIsNotRetried",
+	},
+
 	// Bugs that etcd has had; docs/verification.md lists them.
 	{
 		name: "a revision counts as published before its events are queued", file: "internal/data/watch/watch.go",
