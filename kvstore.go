@@ -134,7 +134,7 @@ func (s *kvstore) abandonProposal(p *proposal.Proposal) (kv.Result, error) {
 
 // check returns the command to propose, or an error if it must not be proposed now.
 func (s *kvstore) check(ctx context.Context, c *kv.Command) (*kv.Command, error) {
-	if err := s.quota.Check(c); err != nil {
+	if err := s.quota.Check(c); err != nil && !(errors.Is(err, errs.MemoryLow) && s.quota.InMargin(c, s.data.Growth)) {
 		return nil, err
 	}
 	if err := s.state.WaitUntilConsistent(ctx); err != nil {

@@ -13,6 +13,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 	"unsafe"
 
@@ -295,6 +296,30 @@ func TestSmallestDataLimitApplies(t *testing.T) {
 		s.monitorVoters(ctx)
 		if got := s.quota.MaxData(); got != smallest {
 			t.Errorf("the limit is %d, want %d", got, smallest)
+		}
+	})
+}
+
+// When the data has reached its limit, existing keys can still grow, but only by 4 MiB together.
+func TestUpdatesAboveDataLimit(t *testing.T) {
+	virtual(t, func(t *testing.T) {
+		n := newCluster(t, 1, func(cfg *config.Config) { cfg.MaxDataBytes = 16 << 20 }).leader()
+		put := func(key string, bytes int) error {
+			_, err := n.store.Propose(t.Context(), &kv.Command{Op: kv.OpPut, Key: key, Value: make([]byte, bytes)})
+			synctest.Wait()
+			return err
+		}
+		for _, step := range []struct {
+			key   string
+			bytes int
+			want  error
+		}{
+			{"a", 0, nil}, {"b", 0, nil}, {"1", 4 << 20, nil}, {"2", 4 << 20, nil}, {"3", 4 << 20, nil}, {"4", 4 << 20, nil},
+			{"new", 0, errs.MemoryLow}, {"a", 3 << 20, nil}, {"b", 1 << 20, errs.MemoryLow}, {"b", 100, nil},
+		} {
+			if err := put(step.key, step.bytes); !errors.Is(err, step.want) {
+				t.Fatalf("%d bytes in %s: %v, want %v", step.bytes, step.key, err, step.want)
+			}
 		}
 	})
 }

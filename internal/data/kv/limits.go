@@ -18,6 +18,10 @@ type Limits struct {
 	Keys  int64 // number of keys
 }
 
+// UpdateMargin is the number of bytes by which commands that create no key may exceed Limits.Bytes, or the memory limit
+// of the data, in total. Without it, Kubernetes could not free space: it enlarges an object to mark it for deletion.
+const UpdateMargin = 4 << 20
+
 // Within returns l, lowered to most where it is higher. A limited token can give only such limits to
 // the tokens that it manages: otherwise it could bypass its own.
 func (l Limits) Within(most Limits) Limits {
@@ -171,19 +175,28 @@ func (s *State) ExceedsLimits(c *Command) bool {
 	if t.Limits == (Limits{}) {
 		return false
 	}
-	used, more := t.Usage, Usage{}
-	switch c.Op {
-	case OpGrant:
+	used, more := t.Usage, s.Growth(c)
+	if c.Op == OpGrant {
 		used, _ = s.leases.held.of.Get(c.By)
-		more = Usage{leaseMemory, 1}
-	case OpPut:
-		more = s.added(c.Key, c.Value)
-	case OpTxn:
-		more = s.addedByTxn(c.Txn, c.Txn.SeparateRevisions)
 	}
-	used = used.plus(more)
+	if used = used.plus(more); more.Keys == 0 {
+		used.Bytes -= UpdateMargin
+	}
 	return t.Limits.Bytes > 0 && more.Bytes > 0 && used.Bytes > t.Limits.Bytes ||
 		t.Limits.Keys > 0 && more.Keys > 0 && used.Keys > t.Limits.Keys
+}
+
+// Growth returns the most that a command would add to the usage. A new lease counts as a key.
+func (s *State) Growth(c *Command) Usage {
+	switch c.Op {
+	case OpGrant:
+		return Usage{leaseMemory, 1}
+	case OpPut:
+		return s.added(c.Key, c.Value)
+	case OpTxn:
+		return s.addedByTxn(c.Txn, c.Txn.SeparateRevisions)
+	}
+	return Usage{}
 }
 
 // added returns how much a put would add to the usage. Bytes is negative if it shrinks the value.
@@ -196,13 +209,14 @@ func (s *State) added(key string, value []byte) Usage {
 }
 
 // addedByTxn returns the maximum that a transaction can add, ignoring its deletes. If it can put a key several
-// times, values that shrink are ignored too, because the same freed bytes would be counted each time.
+// times, values that shrink are ignored too, because the same freed bytes would be counted each time. A put that
+// only creates never shrinks a value.
 func (s *State) addedByTxn(t *Txn, repeatsKeys bool) Usage {
 	sum := func(ops []TxnOp) (u Usage) {
 		for _, o := range ops {
 			switch {
 			case o.Op == OpPut && !o.KeepValue:
-				if more := s.added(o.Key, o.Value); more.Bytes > 0 || !repeatsKeys {
+				if more := s.added(o.Key, o.Value); more.Bytes > 0 || !repeatsKeys && !o.CreateOnly {
 					u = u.plus(more)
 				}
 			case o.Op == OpTxn:

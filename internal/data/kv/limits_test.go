@@ -81,6 +81,7 @@ func TestExceedsLimits(t *testing.T) {
 		put("a/1", "12345"), put("b/1", strings.Repeat("x", 100)))
 	app, _ := s.Token("app")
 	txn := func(ops ...TxnOp) Command { return Command{Op: OpTxn, Txn: &Txn{Then: ops}} }
+	longest := strings.Repeat("x", 17+4<<20)
 	for _, x := range []struct {
 		name string
 		c    Command
@@ -89,7 +90,14 @@ func TestExceedsLimits(t *testing.T) {
 		{"another key", put("a/2", "123456789"), false},
 		{"too many bytes", put("a/2", "1234567890"), true},
 		{"a longer value", put("a/1", "12345678901234567"), false},
-		{"a value that is too long", put("a/1", "123456789012345678"), true},
+		{"an update that uses the whole margin", put("a/1", longest), false},
+		{"an update above the margin", put("a/1", longest+"x"), true},
+		{"an update by Kubernetes", Command{Op: OpTxn, Txn: &Txn{
+			If:   []Compare{{Key: "a/1", Target: TargetModRevision, Op: Equal, Number: 2}},
+			Then: []TxnOp{opPut("a/1", longest)}, Else: []TxnOp{opGet(SingleKey("a/1"))},
+		}}, false},
+		{"an update and a new key", txn(opPut("a/1", "123456789012345"), opPut("a/2", "")), true},
+		{"a put that is skipped", txn(TxnOp{Op: OpPut, Key: "a/1", CreateOnly: true}, opPut("a/2", "1234567890")), true},
 		{"two keys in a transaction", txn(TxnOp{Op: OpPut, Key: "a/2"}, TxnOp{Op: OpPut, Key: "a/3"}), true},
 		{"a nested transaction", txn(TxnOp{Op: OpTxn, Txn: &Txn{Else: []TxnOp{
 			{Op: OpPut, Key: "a/2"}, {Op: OpPut, Key: "a/3"},
@@ -106,6 +114,12 @@ func TestExceedsLimits(t *testing.T) {
 		x.c.By = ""
 		if s.ExceedsLimits(&x.c) {
 			t.Errorf("%s, by root: true", x.name)
+		}
+	}
+	apply(t, s, put("a/2", longest[8:])) // The margin is a total, which is now used up.
+	for value, want := range map[string]bool{"123456": true, "54321": false} {
+		if got := s.ExceedsLimits(&Command{Op: OpPut, Key: "a/1", Value: []byte(value), By: app.Holder}); got != want {
+			t.Errorf("an update to %s without a margin: %v", value, got)
 		}
 	}
 }

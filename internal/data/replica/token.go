@@ -43,6 +43,13 @@ func (r *Replica) Authorize(c *kv.Command) (*kv.Command, bool) {
 	return c, r.State.Allowed(c)
 }
 
+// Growth returns the most that c would add to the data.
+func (r *Replica) Growth(c *kv.Command) kv.Usage {
+	r.RLock()
+	defer r.RUnlock()
+	return r.State.Growth(c)
+}
+
 // CheckLimits returns an error if c would exceed the limits of the token that sent it.
 func (r *Replica) CheckLimits(c *kv.Command) error {
 	if c.By == "" || c.By == kv.Anonymous || !c.Grows() {

@@ -1,0 +1,33 @@
+package quota
+
+import (
+	"testing"
+
+	"pontoon/internal/data/kv"
+)
+
+func TestInMargin(t *testing.T) {
+	const limit, margin = 100, 4 << 20
+	for _, tt := range []struct {
+		name       string
+		op         kv.Op
+		growth     kv.Usage
+		data, heap int64
+		want       bool
+	}{
+		{"an update", kv.OpPut, kv.Usage{Bytes: 10}, limit + margin - 10, 0, true},
+		{"a transaction", kv.OpTxn, kv.Usage{Bytes: 10}, limit + margin - 10, 0, true},
+		{"an update above the margin", kv.OpPut, kv.Usage{Bytes: 11}, limit + margin - 10, 0, false},
+		{"a new key", kv.OpPut, kv.Usage{Bytes: 1, Keys: 1}, limit + 1, 0, false},
+		{"a new token", kv.OpCreateToken, kv.Usage{}, limit + 1, 0, false},
+		{"too large a heap", kv.OpPut, kv.Usage{}, limit + 1, limit + 1, false},
+	} {
+		r := Monitor{MaxHeap: limit}
+		r.SetMaxData(limit)
+		r.SetData(tt.data)
+		r.heap.Store(tt.heap)
+		if got := r.InMargin(&kv.Command{Op: tt.op}, func(*kv.Command) kv.Usage { return tt.growth }); got != tt.want {
+			t.Errorf("%s: %v", tt.name, got)
+		}
+	}
+}
