@@ -29,8 +29,10 @@ var (
 	LeaseNotFound = New(api.CodeLeaseNotFound, "Lease not found", "the lease does not exist",
 		"it has expired, was deleted, never existed, or belongs to another token; create a new one with POST /v1/leases")
 	ReadsTooMuch = New(api.CodeTooLarge, "Transaction reads too much",
-		"the gets of the transaction may return more than the limit",
-		"set lower limits for its gets, or read with GET /v1/kv")
+		"the transaction reads more than the limit of 10,000 keys or 4 MiB (256 KiB with an Idempotency-Key)",
+		"set lower limits for its gets, or read the keys in pages outside the transaction")
+	ExceedsMemory = New(api.CodeTooLarge, "Request too large", "the request needs more memory than one request may use",
+		"send smaller requests, or give the member more memory")
 
 	// Revisions and watches.
 	Compacted = New(api.CodeRevisionCompacted, "Revision compacted", "the revision is no longer in the history",
@@ -116,7 +118,7 @@ var (
 		"choose another name, or delete the existing token first")
 	TokenNotFound = New(api.CodeTokenNotFound, "Token not found", "no token has this name",
 		"GET /v1/tokens lists all tokens")
-	TooManyTokens = New(api.CodeOverloaded, "Too many tokens", "the maximum number of tokens is reached",
+	TooManyTokens = New(api.CodeBadRequest, "Too many tokens", "the cluster has reached its limit of 10,000 tokens",
 		"delete unused tokens (GET /v1/tokens)")
 	HostNotAllowed = New(api.CodeHostNotAllowed, "Host not allowed", "host name not allowed",
 		"use the member's IP address, or start the member with --allowed-hosts")

@@ -2,6 +2,7 @@ package access
 
 import (
 	"context"
+	"fmt"
 	"sync"
 	"sync/atomic"
 
@@ -42,6 +43,19 @@ type Budget struct {
 // TryReserve reserves n bytes, and reports whether this was possible. If nothing else is reserved, it accepts any
 // number, so that a large response does not fail forever.
 func (b *Budget) TryReserve(holder string, n int64) bool { return b.bytes.acquire(holder, n, b.Limit) }
+
+// CheckGrowth returns errs.ExceedsMemory if a request that has reserved held bytes could not reserve n more even if it
+// were the only request. Waiting or retrying is useless then.
+func (b *Budget) CheckGrowth(holder string, held, n int64) error {
+	most := b.Limit
+	if holder != "" {
+		most /= 2
+	}
+	if held > 0 && held+n > most {
+		return fmt.Errorf("%w: the limit is %d bytes", errs.ExceedsMemory, most)
+	}
+	return nil
+}
 
 // Reserve is TryReserve, but waits until ctx ends. If the caller has reserved something else, ctx must have a deadline,
 // so that callers cannot wait for each other forever.

@@ -6,6 +6,21 @@ import (
 	"time"
 )
 
+// A request is rejected for good exactly if it could not grow although nothing else is reserved.
+func TestCheckGrowth(t *testing.T) {
+	for _, holder := range []string{"", "token"} {
+		for _, held := range []int64{0, 1, 400} {
+			for n := int64(1); n < 1100; n++ {
+				b := Budget{Limit: 1000}
+				b.Force(holder, held)
+				if err := b.CheckGrowth(holder, held, n); (err == nil) != b.TryReserve(holder, n) {
+					t.Fatalf("%q with %d bytes and %d more: %v", holder, held, n, err)
+				}
+			}
+		}
+	}
+}
+
 // A token can reserve at most half of a budget, so that another one does not wait. A single large response is always
 // possible if nothing else is reserved.
 func TestBudgetIsShared(t *testing.T) {

@@ -19,7 +19,8 @@
 //
 // It accesses the member through a Node. Package frontend has what it shares with the HTTP API.
 //
-// Clients compare the texts and codes of errors, so all of them are etcd's own (package rpctypes).
+// Clients compare the texts and codes of errors, so they are etcd's own (package rpctypes), except for limits that etcd
+// does not have.
 package etcdapi
 
 import (
@@ -74,6 +75,7 @@ const (
 	maxTxnTotal     = 4_096     // the same for a transaction with all nested ones
 	maxTxnPast      = 16        // reads at older revisions in a transaction
 	smallRange      = 1_000     // keys that are read while writers wait; larger ranges are read from a copy
+	sortBatch       = 500       // a sorted range with a lower limit drops entries only when it has twice as many
 	maxResponse     = 256 << 20 // bytes of keys and values; less if the member has little memory
 )
 
@@ -224,7 +226,6 @@ var errorTable = []struct{ err, answer error }{
 	{errs.TransferRefused, rpctypes.ErrGRPCBadLeaderTransferee},
 	{errs.Overloaded, rpctypes.ErrGRPCRequestTooManyRequests},
 	{errs.TooManyWatches, rpctypes.ErrGRPCRequestTooManyRequests},
-	{errs.ReadsTooMuch, rpctypes.ErrGRPCRequestTooManyRequests},
 	{errs.NoLeader, rpctypes.ErrGRPCNoLeader},
 	{errs.NewCluster, rpctypes.ErrGRPCNoLeader},
 	{errs.NoState, rpctypes.ErrGRPCNoLeader},
@@ -262,6 +263,8 @@ func (s *Server) fail(ctx context.Context, err error) error {
 		return rpctypes.ErrGRPCInvalidAuthToken
 	case errors.Is(err, errs.BadRequest):
 		return status.Error(codes.InvalidArgument, err.Error())
+	case errors.Is(err, errs.ReadsTooMuch), errors.Is(err, errs.ExceedsMemory):
+		return status.Errorf(codes.InvalidArgument, "etcdserver: %v; %s", err, errs.Find(err).Hint)
 	case errors.Is(err, errs.Unsupported):
 		return status.Error(codes.Unimplemented, err.Error())
 	case errors.Is(err, context.Canceled), errors.Is(err, context.DeadlineExceeded):

@@ -150,11 +150,12 @@ func (j *jsonStream) run(call jsonCall, body io.ReadCloser) error {
 		return errs.Stopping
 	}
 	switch {
-	case errors.Is(err, errs.Overloaded):
-		return rpctypes.ErrGRPCRequestTooManyRequests
+	case errors.Is(err, errs.Overloaded), errors.Is(err, errs.ExceedsMemory):
+		return j.s.fail(j.ctx, err)
 	case err != nil:
 		return rpctypes.ErrGRPCRequestTooLarge
 	}
+	callOf(j.ctx).bodyBytes = in.reserved
 	j.readUntil(time.Time{})
 	j.in = json.NewDecoder(bytes.NewReader(text))
 	return call.serve(j)
@@ -175,7 +176,7 @@ func (b *jsonBody) Read(p []byte) (int, error) {
 	b.size += int64(n)
 	if more := textFactor*(b.size-freeBody) - b.reserved; more > 0 {
 		if !b.from.TryReserve(b.from.holder, more) {
-			return 0, errs.Overloaded
+			return 0, cmp.Or(b.from.CheckGrowth(b.from.holder, b.reserved, more), errs.Overloaded)
 		}
 		b.reserved += more
 	}

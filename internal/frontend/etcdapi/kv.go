@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"iter"
+	"math"
 	"slices"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -81,47 +82,88 @@ func order(r *pb.RangeRequest) func(a, b *mvccpb.KeyValue) int {
 	return by
 }
 
-// selectEntries selects from the entries of a span, of which there are count, what the request asks for.
-// It fails if the response would exceed most bytes.
+// sizeLimit limits the keys and values in the response to a range. The first entry is returned even if it is larger, so
+// that each page makes progress.
+type sizeLimit struct {
+	bytes int64
+	paged bool // a larger response ends early and sets More, instead of failing with errs.ReadsTooMuch
+}
+
+// selectEntries selects from the entries of a span, of which there are count, what the request asks for. Even if it
+// has to sort all of them, it holds only about twice as many as the request's limit, or as sortBatch.
 func selectEntries(
-	r *pb.RangeRequest, count int, entries iter.Seq[kv.Entry], most int64,
+	r *pb.RangeRequest, count int, entries iter.Seq[kv.Entry], most sizeLimit,
 ) (*pb.RangeResponse, error) {
 	resp := &pb.RangeResponse{Count: int64(count)}
 	if r.CountOnly {
 		return resp, nil
 	}
-	size := int64(0)
+	limit := cmp.Or(max(r.Limit, 0), math.MaxInt64)
+	trim := func() {
+		if !inOrder(r) {
+			slices.SortStableFunc(resp.Kvs, order(r))
+		}
+		if int64(len(resp.Kvs)) > limit {
+			resp.Kvs, resp.More = resp.Kvs[:limit], true
+		}
+	}
+	size, final := int64(0), inOrder(r) || r.Limit <= 0 // if final, no entry can displace an earlier one
 	for e := range entries {
 		if !wanted(r, &e) {
 			continue
 		}
-		if r.Limit > 0 && int64(len(resp.Kvs)) > r.Limit && limitsFirst(r) {
-			break
-		}
 		if r.KeysOnly && r.SortTarget != pb.RangeRequest_VALUE {
 			e.Value, e.Lease = nil, 0 // as etcd, which does not read the entry then
 		}
-		if size += int64(len(e.Key) + len(e.Value)); size > most {
-			return nil, errs.ReadsTooMuch
-		}
 		resp.Kvs = append(resp.Kvs, etcdsnap.KeyValue(&e))
+		if size += int64(len(e.Key)); !r.KeysOnly {
+			size += int64(len(e.Value))
+		}
+		n := int64(len(resp.Kvs))
+		if n > limit && limitsFirst(r) || final && n > 1 && size > most.bytes {
+			break
+		}
+		if n/2 > max(limit, sortBatch) {
+			trim()
+		}
 	}
-	if !inOrder(r) {
-		slices.SortStableFunc(resp.Kvs, order(r))
-	}
-	if r.Limit > 0 && int64(len(resp.Kvs)) > r.Limit {
-		resp.Kvs, resp.More = resp.Kvs[:r.Limit], true
-	}
-	if r.KeysOnly {
-		for _, kv := range resp.Kvs {
-			kv.Value = nil
+	trim()
+	size = 0
+	for i, e := range resp.Kvs {
+		if r.KeysOnly {
+			e.Value = nil
+		}
+		if size += int64(len(e.Key) + len(e.Value)); size > most.bytes && i > 0 {
+			if !most.paged {
+				return nil, errs.ReadsTooMuch
+			}
+			resp.Kvs, resp.More = resp.Kvs[:i], true
+			break
 		}
 	}
 	return resp, nil
 }
 
-// Range returns keys.
+// Range returns keys. If the request has a limit and is sorted by key, the client can continue after any key. Such a
+// page ends early, at a size that can be reserved while other responses are being sent.
 func (s *Server) Range(ctx context.Context, r *pb.RangeRequest) (*pb.RangeResponse, error) {
+	budget := s.limits.Memory.Responses.Limit
+	if r.Limit > 0 && r.SortTarget == pb.RangeRequest_KEY {
+		page := budget / 8
+		r.Limit = min(r.Limit, page/entryBytes+1)
+		return s.limitedRange(ctx, r, sizeLimit{bytes: page, paged: true})
+	}
+	most := min(maxResponse, 2*budget)
+	resp, err := s.limitedRange(ctx, r, sizeLimit{bytes: most})
+	if errors.Is(err, errs.ReadsTooMuch) {
+		err = status.Errorf(codes.InvalidArgument, "etcdserver: the range has more than the limit of %d bytes; "+
+			"read it in pages (with a limit, sorted by key), or with RangeStream", most)
+	}
+	return resp, err
+}
+
+// limitedRange is Range with the given limit on the size of the response.
+func (s *Server) limitedRange(ctx context.Context, r *pb.RangeRequest, most sizeLimit) (*pb.RangeResponse, error) {
 	if err := checkRange(r); err != nil {
 		return nil, err
 	}
@@ -135,7 +177,7 @@ func (s *Server) Range(ctx context.Context, r *pb.RangeRequest) (*pb.RangeRespon
 	}
 	var resp *pb.RangeResponse
 	err = c.Read(func(ctx context.Context) (err error) {
-		resp, err = s.read(ctx, r, span)
+		resp, err = s.read(ctx, r, span, most)
 		return err
 	})
 	return resp, err
@@ -145,7 +187,7 @@ func (s *Server) Range(ctx context.Context, r *pb.RangeRequest) (*pb.RangeRespon
 var errLarge = errors.New("too many keys to read while writers wait")
 
 // read answers a range. The header always has the current revision of the store, even if an older one is read.
-func (s *Server) read(ctx context.Context, r *pb.RangeRequest, span kv.Span) (*pb.RangeResponse, error) {
+func (s *Server) read(ctx context.Context, r *pb.RangeRequest, span kv.Span, most sizeLimit) (*pb.RangeResponse, error) {
 	o := frontend.ReadOptions{Stale: r.Serializable, Revision: max(r.Revision, 0)}
 	now := int64(0)
 	if o.Revision > 0 {
@@ -160,12 +202,14 @@ func (s *Server) read(ctx context.Context, r *pb.RangeRequest, span kv.Span) (*p
 	}
 	var resp *pb.RangeResponse
 	var reserved int64 // for the entries of a large response
-	most := min(maxResponse, 2*s.limits.Memory.Responses.Limit)
 	read := func(whole bool) error {
 		return s.node.Read(ctx, o, whole, func(v *kv.View) (err error) {
 			count := v.Count(span)
 			few := limitsFirst(r) && !filters(r) && r.Limit > 0 && r.Limit <= smallRange
 			if !whole && count > smallRange && !few && !r.CountOnly {
+				if r.Limit > 0 && r.Limit < int64(count) {
+					count = min(count, 2*max(int(r.Limit), sortBatch))
+				}
 				reserved = int64(count) * entryBytes
 				return errLarge
 			}
@@ -189,33 +233,49 @@ func (s *Server) read(ctx context.Context, r *pb.RangeRequest, span kv.Span) (*p
 	return resp, err
 }
 
-// Each message of RangeStream has up to this many keys, and about this many bytes.
+// Each message of RangeStream has up to this many keys and bytes.
 const (
-	chunkKeys  = 1_000
+	chunkKeys  = smallRange
 	chunkBytes = 1 << 20
 )
 
-// RangeStream returns the result of Range in several messages.
+// RangeStream returns a range of any size in several messages. Only the last one has the header, Count and More.
+//
+// Each message is a page at the revision of the first one, so the stream fails if that revision is compacted meanwhile,
+// as in etcd. Walking a clone of the state would avoid this, but a slow client could then keep any amount of old data
+// in memory.
 func (s *Server) RangeStream(r *pb.RangeRequest, out pb.KV_RangeStreamServer) error {
-	all, err := s.Range(out.Context(), r)
-	if err != nil {
+	if err := checkRange(r); err != nil {
 		return err
 	}
-	for len(all.Kvs) > 0 {
-		n, size := 0, 0
-		for n < min(len(all.Kvs), chunkKeys) && size < chunkBytes {
-			size += len(all.Kvs[n].Key) + len(all.Kvs[n].Value)
-			n++
-		}
-		if n == len(all.Kvs) {
-			break
-		}
-		if err := out.Send(&pb.RangeStreamResponse{RangeResponse: &pb.RangeResponse{Kvs: all.Kvs[:n]}}); err != nil {
+	switch { // The texts are etcd's.
+	case !inOrder(r):
+		return status.Error(codes.Unimplemented, "RangeStream does not support custom sort orders")
+	case filters(r):
+		return status.Error(codes.Unimplemented, "RangeStream does not support revision filters")
+	}
+	left := cmp.Or(max(r.Limit, 0), math.MaxInt64)
+	var last *pb.RangeResponse
+	for {
+		r.Limit = min(left, chunkKeys)
+		page, err := s.limitedRange(out.Context(), r, sizeLimit{bytes: chunkBytes, paged: true})
+		if err != nil {
 			return err
 		}
-		all.Kvs = all.Kvs[n:]
+		if last == nil {
+			last = &pb.RangeResponse{Header: page.Header, Count: page.Count}
+			r.Revision = cmp.Or(max(r.Revision, 0), page.Header.Revision)
+			r.Serializable = true // this member has the revision
+		}
+		if left -= int64(len(page.Kvs)); left == 0 || !page.More {
+			last.Kvs, last.More = page.Kvs, page.More
+			return out.Send(&pb.RangeStreamResponse{RangeResponse: last})
+		}
+		r.Key = slices.Concat(page.Kvs[len(page.Kvs)-1].Key, []byte{0})
+		if err := out.Send(&pb.RangeStreamResponse{RangeResponse: &pb.RangeResponse{Kvs: page.Kvs}}); err != nil {
+			return err
+		}
 	}
-	return out.Send(&pb.RangeStreamResponse{RangeResponse: all}) // the last message has the counts
 }
 
 // propose runs one command, unless the request is too large or the members could not decode it.

@@ -1,11 +1,18 @@
 package etcdapi
 
 import (
+	"context"
 	"errors"
+	"fmt"
+	"net/http"
+	"slices"
 	"strings"
 	"testing"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 
 	"pontoon/internal/base/errs"
 	"pontoon/internal/data/kv"
@@ -53,14 +60,152 @@ func TestMemoryForResults(t *testing.T) {
 	}
 }
 
+// summary shows the keys of a response, its count, and whether there are more.
+func summary(r *pb.RangeResponse) string {
+	text := ""
+	for _, e := range r.GetKvs() {
+		text += string(e.Key)
+	}
+	return fmt.Sprint(text, " ", r.GetCount(), " ", r.GetMore())
+}
+
+// A page that is sorted by key ends early. Other ranges fail if their response is too large, whatever the size of the
+// entries that they omit.
 func TestRangeSizeIsLimited(t *testing.T) {
 	n := serve(t)
-	n.put(t, "a", "123", "b", "1")
-	n.server.limits.Memory.Responses.Limit = 2 // a response may be up to twice this size
-	for end, want := range map[string]error{"b": nil, "c": errs.ReadsTooMuch} {
-		r := &pb.RangeRequest{Key: []byte("a"), RangeEnd: []byte(end)}
-		if _, err := n.server.Range(directCall(t), r); !errors.Is(err, want) {
-			t.Errorf("up to %s: %v, want %v", end, err, want)
+	n.server.limits.Memory.Responses.Limit = 8_000 // so a page has 1,000 bytes, and another response 16,000
+	for _, e := range []struct {
+		key  string
+		size int
+	}{{"a", 499}, {"b", 499}, {"c", 0}, {"d", 15_000}, {"e", 400}, {"f", 400}} {
+		n.put(t, e.key, strings.Repeat("v", e.size))
+	}
+	const tooLarge = "InvalidArgument desc = etcdserver: the range has more than the limit of 16000 bytes; read it in pages"
+	for request, want := range map[string]string{
+		`key: "a" limit: 5`:                                      "ab 6 true",
+		`key: "c" limit: 5`:                                      "c 4 true",
+		`key: "d" limit: 5`:                                      "d 3 true",
+		`key: "e" limit: 5`:                                      "ef 2 false",
+		`key: "a" limit: 9 keys_only: true`:                      "abcdef 6 false",
+		`key: "a" limit: 5 min_mod_revision: 3`:                  "bc 6 true",
+		`key: "a" limit: 5 sort_order: DESCEND`:                  "fe 6 true",
+		`key: "a" limit: 3 sort_order: DESCEND sort_target: MOD`: "fed 6 true",
+		`key: "a" limit: 5 sort_order: DESCEND sort_target: MOD`: tooLarge,
+		`key: "a" keys_only: true sort_target: VALUE`:            "cefabd 6 false",
+		`key: "a"`:                     tooLarge,
+		`key: "a" sort_order: DESCEND`: tooLarge,
+		`key: "c"`:                     "cdef 4 false",
+	} {
+		resp, err := n.server.Range(directCall(t), parse[pb.RangeRequest](t, request+` range_end: "z"`))
+		if got := fmt.Sprint(summary(resp), " ", err); !strings.Contains(got, want) {
+			t.Errorf("%s: %s, want %s", request, got, want)
+		}
+	}
+	for _, revision := range []string{"0", "7"} {
+		r := parse[pb.TxnRequest](t, `success {request_range {key: "a" range_end: "z" limit: 5 revision: `+revision+`}}`)
+		resp, err := n.server.Txn(directCall(t), r)
+		if err != nil || summary(resp.Responses[0].GetResponseRange()) != "abcde 6 true" {
+			t.Errorf("a page in a transaction has ended early at revision %s: %v", revision, err)
+		}
+	}
+}
+
+// The memory for a page depends on its limit, not on the number of keys in its range.
+func TestPagesOfManyKeys(t *testing.T) {
+	n := serve(t)
+	n.fill(t, 5_000, 0)
+	budget := &n.server.limits.Memory.Responses
+	budget.Limit = 640_000 // too little for all entries; a page has 501
+	budget.Force("", 1)
+	n.server.waiting.Used.Store(maxWaiting) // so that calls fail instead of waiting for memory
+	for options, want := range map[string]string{
+		"limit: 1000000":                                "0 of 501",
+		"limit: 2 sort_order: DESCEND":                  "999 of 2",
+		"limit: 2 sort_order: DESCEND sort_target: MOD": "0 of 2", // all have the same revision
+	} {
+		r, err := n.server.Range(directCall(t), parse[pb.RangeRequest](t, `key: "0" range_end: "a" `+options))
+		if err != nil {
+			t.Fatalf("%s: %v", options, err)
+		}
+		if got := fmt.Sprintf("%s of %d", r.Kvs[0].Key, len(r.Kvs)); got != want || !r.More || cap(r.Kvs) > 2_000 {
+			t.Errorf("%s: %s, want %s; more: %v; room for %d entries", options, got, want, r.More, cap(r.Kvs))
+		}
+	}
+}
+
+// directStream passes the messages of RangeStream to a function.
+type directStream struct {
+	pb.KV_RangeStreamServer
+	ctx  context.Context
+	send func(*pb.RangeResponse)
+}
+
+func (s directStream) Context() context.Context { return s.ctx }
+
+func (s directStream) Send(m *pb.RangeStreamResponse) error {
+	s.send(m.RangeResponse)
+	return nil
+}
+
+// A stream has no total limit, and does not contain changes that are made while it is sent. Only its last message has
+// the counts and the header, whose revision is that of the store when the stream began.
+func TestRangeStreamIsUnlimited(t *testing.T) {
+	value := strings.Repeat("v", 400<<10)
+	for _, tt := range []struct {
+		options string
+		during  kv.Command
+		want    string
+	}{
+		{"", kv.Command{Op: kv.OpDeleteRange}, "ab 0 false@0, cd 0 false@0, e 5 false@6, <nil>"},
+		{"", kv.Command{Op: kv.OpPut, Key: "f"}, "ab 0 false@0, cd 0 false@0, e 5 false@6, <nil>"},
+		{"limit: 3", kv.Command{Op: kv.OpDeleteRange}, "ab 0 false@0, c 5 true@6, <nil>"},
+		{"limit: 5", kv.Command{Op: kv.OpDeleteRange}, "ab 0 false@0, cd 0 false@0, e 5 false@6, <nil>"},
+		{"revision: 4", kv.Command{Op: kv.OpDeleteRange}, "ab 0 false@0, c 3 false@6, <nil>"},
+		{"revision: -1", kv.Command{Op: kv.OpDeleteRange}, "ab 0 false@0, cd 0 false@0, e 5 false@6, <nil>"},
+		{"count_only: true", kv.Command{Op: kv.OpDeleteRange}, " 5 false@6, <nil>"},
+		{"revision: 4", kv.Command{Op: kv.OpCompact, Revision: 6}, "ab 0 false@0, rpc error: code = OutOfRange"},
+		{"sort_order: DESCEND", kv.Command{}, "rpc error: code = Unimplemented"},
+		{"min_mod_revision: 3", kv.Command{}, "rpc error: code = Unimplemented"},
+	} {
+		n := serve(t)
+		n.server.limits.Memory.Responses.Limit = 500 << 10
+		n.put(t, "a", value, "b", value, "c", value, "d", value, "e", value) // revisions 2 to 6
+		got := ""
+		out := directStream{ctx: directCall(t), send: func(r *pb.RangeResponse) {
+			got += fmt.Sprint(summary(r), "@", r.Header.GetRevision(), ", ")
+			n.do(t, tt.during)
+		}}
+		err := n.server.RangeStream(parse[pb.RangeRequest](t, `key: "a" range_end: "z" `+tt.options), out)
+		if got += fmt.Sprint(err); !strings.HasPrefix(got, tt.want) {
+			t.Errorf("%q: %s, want %s", tt.options, got, tt.want)
+		}
+	}
+}
+
+// If a retry cannot succeed, the error must not be one that clients retry.
+func TestLimitsAreNotRetryable(t *testing.T) {
+	n := serve(t)
+	n.fill(t, kv.MaxTxnItems+1, 0)
+	c := pb.NewKVClient(n.dial(t, clientv3.Config{}).ActiveConnection())
+	for want, r := range map[string]*pb.TxnRequest{
+		"limit of 10,000 keys": parse[pb.TxnRequest](t, `success {request_range {key: "0" range_end: "a"}}`),
+		"request is too large": {Compare: slices.Repeat([]*pb.Compare{{}}, maxParts+1)},
+	} {
+		if _, err := c.Txn(t.Context(), r); status.Code(err) != codes.InvalidArgument || !strings.Contains(err.Error(), want) {
+			t.Errorf("%v, want %s", err, want)
+		}
+	}
+	n.server.limits.Memory.Requests.Limit = 100_000
+	put := func(bytes int) string {
+		return `{"request_put":{"key":"YQ==","value":"` + strings.Repeat("Y", bytes) + `"}}`
+	}
+	for name, ops := range map[string]string{
+		"a body":               put(100_000),
+		"a body and its parts": put(20_000) + strings.Repeat(`,{"request_range":{"key":"YQ==","limit":1}}`, 120),
+	} {
+		code, got := n.post(t, "/v3/kv/txn", `{"success":[`+ops+`]}`)
+		if code != http.StatusBadRequest || !strings.Contains(got, "limitis100000bytes") {
+			t.Errorf("%s above the memory for requests: %d %.200s", name, code, got)
 		}
 	}
 }

@@ -90,8 +90,11 @@ func (r *request) reserve(parts int) bool {
 	}
 	ctx, cancel := context.WithTimeout(r.ctx, r.s.limits.DefaultTimeout)
 	defer cancel()
-	n := int64(parts) * partBytes
-	if r.err = r.s.reserve(ctx, share{&r.s.limits.Memory.Requests, callOf(ctx).holder}, n); r.err == nil {
+	n, from := int64(parts)*partBytes, share{&r.s.limits.Memory.Requests, callOf(ctx).holder}
+	if r.err = from.CheckGrowth(from.holder, callOf(ctx).bodyBytes, n); r.err != nil {
+		return false
+	}
+	if r.err = r.s.reserve(ctx, from, n); r.err == nil {
 		r.reserved = n
 	}
 	return r.err == nil
@@ -166,7 +169,11 @@ func (c codec) Unmarshal(data mem.BufferSlice, v any) error {
 		defer whole.Free()
 		left := maxParts
 		if !countParts(whole.ReadOnlyData(), m.ProtoReflect().Descriptor(), &left) {
-			return errs.TooLarge
+			if r == nil {
+				return errs.TooLarge
+			}
+			r.err = errs.TooLarge
+			return nil
 		}
 		if !r.reserve(maxParts - left) {
 			return nil

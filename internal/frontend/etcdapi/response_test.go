@@ -38,6 +38,7 @@ func TestUnreadResponses(t *testing.T) {
 		{"/etcdserverpb.KV/Range", &pb.RangeRequest{Key: []byte("large")}, largeResponses},
 		{"/etcdserverpb.KV/Range", &pb.RangeRequest{Key: []byte("a")}, smallResponses},
 		{"/etcdserverpb.KV/RangeStream", &pb.RangeRequest{Key: []byte("large")}, largeResponses},
+		{"/etcdserverpb.KV/RangeStream", &pb.RangeRequest{Key: []byte("a"), RangeEnd: []byte("z")}, largeResponses},
 		{"/etcdserverpb.Watch/Watch", watch, smallResponses},
 		{"/etcdserverpb.Cluster/MemberList", &pb.MemberListRequest{}, publicResponses},
 	} {

@@ -272,13 +272,17 @@ func (w *txnWriter) get(r *pb.RangeRequest) kv.TxnOp {
 	return o
 }
 
+// txnReads limits a range in a transaction. Its page never ends early: the transaction may delete or replace the keys
+// that the client expects to have read.
+var txnReads = sizeLimit{bytes: kv.MaxTxnReadBytes}
+
 // readPast reads at an older revision. Such reads have the same limit as those that are part of the command.
 func (w *txnWriter) readPast(r *pb.RangeRequest) {
 	if len(w.past) == maxTxnPast {
 		w.err = rpctypes.ErrGRPCTooManyOps
 		return
 	}
-	w.past[r], w.err = w.s.Range(w.ctx, r)
+	w.past[r], w.err = w.s.limitedRange(w.ctx, r, txnReads)
 	if w.pastBytes += proto.Size(w.past[r]); w.err == nil && w.pastBytes > kv.MaxTxnReadBytes {
 		w.err = errs.ReadsTooMuch
 	}
@@ -317,7 +321,8 @@ func (a *results) op(op *pb.RequestOp) *pb.ResponseOp {
 	case *pb.RequestOp_RequestRange:
 		got, resp := a.next(), a.past[o.RequestRange]
 		if resp == nil {
-			resp, _ = selectEntries(o.RequestRange, got.Count, slices.Values(got.Items), maxResponse) // cannot fail, because kv has limited the size
+			// This cannot fail, because kv has limited the size.
+			resp, _ = selectEntries(o.RequestRange, got.Count, slices.Values(got.Items), txnReads)
 		}
 		resp.Header = a.header()
 		return &pb.ResponseOp{Response: &pb.ResponseOp_ResponseRange{ResponseRange: resp}}

@@ -44,6 +44,9 @@ func (c *Call) reserveBody(n int) error {
 		return nil
 	}
 	if budget := &c.api.l.Memory.Requests; !budget.TryReserve(c.req.Holder(), int64(n)) {
+		if err := budget.CheckGrowth(c.req.Holder(), c.bodyBytes, int64(n)); err != nil {
+			return err
+		}
 		return &httpError{err: errs.Overloaded, detail: "request bodies on this member have reached the limit of " +
 			strconv.FormatInt(budget.Limit, 10) + " bytes"}
 	}

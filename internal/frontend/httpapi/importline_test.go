@@ -230,7 +230,7 @@ func (h *testAPI) imports() int64 { return h.Handler.(*httpAPI).imports.Used.Loa
 func TestImportLineBudget(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := testLimits()
-		l.Memory.Requests.Limit = 3 << 20
+		l.Memory.Requests.Limit = 4 << 20 // enough for each line, but not for both
 		h, _ := newReferenceAPI(t, l)
 		taken := func() int64 { return l.Memory.Requests.Used() }
 		begin := func() *rawhttp.Conn {
@@ -340,7 +340,7 @@ func TestImportInOnePieceIsCounted(t *testing.T) {
 		}
 		return b.String()
 	}
-	for n, want := range map[int]int{1000: 200, 4000: 429} {
+	for n, want := range map[int]int{1000: 200, 4000: 413} {
 		if a := rawhttp.Exchange(t, addr, "POST", "/v1/kv?atomic=true", "", lines(n)); a.Status != want {
 			t.Errorf("%d lines: %d, want %d; %s", n, a.Status, want, a.Body)
 		}
