@@ -499,7 +499,12 @@ func TestRenewalInMemory(t *testing.T) {
 		data := func() *kv.State { return n.store.data.Clone() }
 		deadline := func() int64 { l, _ := data().Lease(1); return l.Deadline }
 		c.wait("the lease to start", func() bool { return deadline() != 0 })
-		before, renew := deadline(), &kv.Command{Op: kv.OpKeepAlive, Lease: 1}
+		renew := &kv.Command{Op: kv.OpKeepAlive, Lease: 1}
+		if _, err := n.store.Propose(c.ctx(), renew); err != nil { // the first renewal has a log entry
+			t.Fatal(err)
+		}
+		c.wait("the lease to start again", func() bool { return deadline() != 0 })
+		before := deadline()
 		if _, err := n.store.Propose(c.ctx(), renew); err != nil {
 			t.Fatal(err)
 		}

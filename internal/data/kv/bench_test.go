@@ -427,3 +427,51 @@ func BenchmarkCheckpoint(b *testing.B) {
 		s.Checkpoint(1)
 	}
 }
+
+// BenchmarkLongestEntry1M reports the slowest log entry of each kind in a state with a million keys. Run it with
+// -benchtime 1x.
+func BenchmarkLongestEntry1M(b *testing.B) {
+	const n = 1_000_000
+	s := NewState()
+	run := func(unit string, times int, command func(i int) Command) {
+		var longest time.Duration
+		for i := range times {
+			batch, start := Batch{Commands: []Command{command(i)}}, time.Now()
+			s.Apply(s.Applied()+1, &batch, nil)
+			longest = max(longest, time.Since(start))
+		}
+		if unit != "" {
+			b.ReportMetric(longest.Seconds()*1000, "ms/"+unit)
+		}
+	}
+	once := func(unit string, c Command) { run(unit, 1, func(int) Command { return c }) }
+	ticks := func(unit string, times int, term uint64, clock int64) {
+		run(unit, times, func(int) Command { return termTick(term, clock, s.Applied()) })
+	}
+	ticks("", 1, 1, 0)
+	run("", n, func(i int) Command { return putTTL(benchKey(i), time.Minute, 0) })
+	run("", n, func(i int) Command { return renew(int64(i + 1)) })
+	ticks("start", n/maxTickKeys, 1, 0)
+	ticks("new-leader", 1, 2, 1)
+	ticks("extend", n/maxTickKeys, 2, 60_000)
+	start := time.Now()
+	s.Clone().Checkpoint(s.Applied())
+	b.ReportMetric(time.Since(start).Seconds()*1000, "ms/checkpoint")
+	once("create-token", createToken("t", 0, Rights{Grants: []Grant{{Prefix: "key", Write: true}}}))
+	once("limit-token", Command{Op: OpUpdateToken, Key: "t", Update: &Update{Limits: &Limits{Keys: 1}}})
+	once("delete-token", Command{Op: OpDeleteToken, Key: "t"})
+	once("compact", Command{Op: OpCompact, Revision: s.Revision()})
+	ticks("expire", n/maxTickKeys, 2, 70_000)
+	run("", maxResults, func(i int) Command {
+		return Command{Op: OpDelete, Key: "none", IdempotencyKey: &IdempotencyKey{Key: benchKey(i)}}
+	})
+	ticks("start-results", 27, 2, 70_000)
+	ticks("expire-results", 27, 2, 700_000)
+	once("", Command{Op: OpGrant, Lease: 1, TTL: time.Hour})
+	run("", n, func(i int) Command { return putLease(benchKey(i), 1) })
+	full := s.Clone()
+	once("revoke", Command{Op: OpRevoke, Lease: 1})
+	s = full
+	run("", n, func(i int) Command { return put(benchKey(i), "") })
+	once("delete-prefix", Command{Op: OpDeleteRange, Span: Prefix("key")})
+}

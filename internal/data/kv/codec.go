@@ -38,7 +38,7 @@ func (c *coder) fail(err error) {
 
 func (c *coder) corrupt(what string) { c.fail(fmt.Errorf("%s: %w", what, ErrCorrupt)) }
 
-func number[T ~uint8 | ~int | ~int64 | ~uint64](c *coder, v *T) {
+func number[T ~uint8 | ~int | ~int64 | ~uint32 | ~uint64](c *coder, v *T) {
 	if !c.reading {
 		c.b = binary.AppendUvarint(c.b, uint64(*v))
 		return
@@ -326,7 +326,6 @@ func (t *Tick) code(c *coder) {
 
 // codeRenewed codes the distances between the IDs, which take fewer bytes.
 func (t *Tick) codeRenewed(c *coder) {
-	c.bool(&t.NewLeader)
 	last := int64(0)
 	for i, n := 0, c.count(len(t.Renewed)); next(c, &t.Renewed, i, n); i++ {
 		distance := t.Renewed[i] - last

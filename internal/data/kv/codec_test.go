@@ -153,7 +153,7 @@ func TestGoldenBatch(t *testing.T) {
 			{Op: OpUpdateToken, Key: "app", Update: &Update{}},
 		}},
 		"batch-v1-renew.hex": {Commands: []Command{
-			{Op: OpRenew, Tick: Tick{Clock: 300, Wall: 1, Seen: 2, Term: 3, Renewed: []int64{7, 300, 1<<63 - 1}, NewLeader: true}},
+			{Op: OpRenew, Tick: Tick{Clock: 300, Wall: 1, Seen: 2, Term: 3, Renewed: []int64{7, 300, 1<<63 - 1}}},
 			{Op: OpRenew},
 		}},
 		"batch-v1-checksum.hex": {Commands: []Command{
@@ -529,7 +529,7 @@ func TestAppendCommandOmitsUnusedFields(t *testing.T) {
 		Span: Prefix("p"), Txn: &Txn{Then: []TxnOp{{
 			Op: OpDeleteRange, Key: "k", Value: []byte("v"), TTL: time.Second, Lease: 7,
 			CreateOnly: true, Limit: 3, KeysOnly: true,
-		}}}, Tick: Tick{1, 2, 3, 4, []int64{5}, true},
+		}}}, Tick: Tick{1, 2, 3, 4, []int64{5}},
 	}
 	for op, want := range map[Op]Command{
 		OpDelete:      {Op: OpDelete, Key: "k", If: full.If, Wall: 8},

@@ -268,11 +268,9 @@ type Tick struct {
 	Clock int64  // in milliseconds, from 0 to 2^60; a lower value than the current one has no effect
 	Wall  int64  // the proposer's wall clock in Unix milliseconds, from 0 to 2^60; only for display
 	Seen  uint64 // index of the last entry that the proposer had applied
-	Term  uint64 // for the caller, who must not Apply a tick that was proposed in another term
+	Term  uint64 // the proposer's raft term; the caller must not Apply a tick from a log entry of another term
 
-	// Only for OpRenew:
-	Renewed   []int64 // leases that the leader has renewed in memory, ascending
-	NewLeader bool    // renew also those that a previous leader may have renewed in memory
+	Renewed []int64 // only for OpRenew: leases that the leader has renewed in memory, ascending
 }
 
 // IdempotencyKey makes a command idempotent. Only the first command with a Key is executed; later ones return

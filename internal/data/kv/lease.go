@@ -1,14 +1,15 @@
 package kv
 
 import (
+	"slices"
 	"strings"
 	"time"
 
 	"github.com/tidwall/btree"
 )
 
-// maxTickKeys limits how many keys one tick deletes, so that the log is not blocked when many
-// leases end at the same time. A lease without keys counts as one key.
+// maxTickKeys limits how many leases one tick starts, and how many keys it deletes, so that the log is not blocked when
+// many leases start or end at the same time. A lease without keys counts as one key, and so does one that is extended.
 const maxTickKeys = 10_000
 
 // lease is a lease in the state.
@@ -23,6 +24,7 @@ type lease struct {
 	// implicit leases are created by a put with a TTL, and end with their last key. Leases that
 	// were granted can exist without keys.
 	implicit bool
+	epoch    uint32 // of the last OpKeepAlive, or 0 if there was none; see epochs
 	by       string // Command.By of the command that created it; see State.mayUseLease
 	keys     int    // number of attached keys; not encoded, because it follows from the entries
 }
@@ -35,6 +37,7 @@ func (l *lease) code(c *coder) {
 	number(c, &l.expires)
 	c.bool(&l.implicit)
 	c.string(&l.by)
+	number(c, &l.epoch)
 }
 
 // leases are all leases of a state.
@@ -46,6 +49,7 @@ type leases struct {
 	sum    uint64                    // sum of hashOf over byID, modulo 2^64
 	bytes  int64                     // size of the keys in keys
 	held   usageByHolder
+	epochs epochs
 
 	// maxTickKeys is the constant above, except in tests.
 	maxTickKeys int
@@ -74,7 +78,7 @@ func newLeases() leases {
 func (t *leases) clone() leases {
 	c := *t
 	c.byID, c.due, c.keys, c.orphans = t.byID.Copy(), t.due.clone(), t.keys.Copy(), nil
-	c.held.of = t.held.of.Copy()
+	c.held.of, c.epochs.ends = t.held.of.Copy(), slices.Clip(t.epochs.ends)
 	return c
 }
 
@@ -172,6 +176,7 @@ func (t *leases) get(id int64) (Lease, bool) {
 	if !ok {
 		return Lease{}, false
 	}
+	t.epochs.extend(&l)
 	return Lease{
 		ID: id, TTL: time.Duration(l.ttl) * time.Millisecond, Deadline: l.deadline, Expires: l.expires, Keys: l.keys,
 	}, true
@@ -207,35 +212,9 @@ func (s *State) keepAlive(c *Command, index uint64) Result {
 	if c.TTL != 0 {
 		l.ttl = c.TTL.Milliseconds()
 	}
-	l.deadline, l.index, l.expires = 0, index, c.Wall+l.ttl
+	l.deadline, l.index, l.expires, l.epoch = 0, index, c.Wall+l.ttl, s.leases.epochs.current
 	s.leases.set(l)
 	return s.leaseResult(c.Lease)
-}
-
-// maxMemoryTTL is the longest TTL of leases that the leader renews in memory (see KeepAliveInMemory).
-const maxMemoryTTL = 10 * time.Minute
-
-// responseTime is how long the responses to renewals in memory may take, in milliseconds. The TTL starts after it.
-const responseTime = 100
-
-// renewableInMemory reports whether the leader may renew the lease without a log entry of its own, at a time when the
-// clock is ahead by no more than the given duration.
-func (l *Lease) renewableInMemory(clock int64, ahead time.Duration) bool {
-	return l.TTL <= maxMemoryTTL && l.Remaining(clock)-ahead > l.TTL/2
-}
-
-// KeepAliveInMemory returns the result of an OpKeepAlive if it needs no log entry of its own. The leader must remember
-// the renewal, and write it with the next tick (Tick.Renewed). If it fails before, the first tick of the next leader
-// renews the lease, because more than half of its TTL remains (Tick.NewLeader). Ticks that are not applied here yet may
-// advance the clock by ahead.
-func (s *State) KeepAliveInMemory(c *Command, ahead time.Duration) (r Result, ok bool) {
-	l, ok := s.leases.get(c.Lease)
-	if !ok || c.Op != OpKeepAlive || c.IdempotencyKey != nil || c.TTL != 0 && c.TTL != l.TTL ||
-		!l.renewableInMemory(s.clock, ahead) || !s.Allowed(c) {
-		return Result{}, false
-	}
-	l.Deadline, l.Expires = 0, c.Wall+l.TTL.Milliseconds()
-	return Result{Revision: s.revision, Lease: &l}, true
 }
 
 func (s *State) revoke(id int64) Result {
@@ -258,50 +237,45 @@ func (s *State) endLease(id int64) int {
 }
 
 // tick renews leases, starts everything that waits and that the proposer had applied, then ends
-// everything that is due.
+// everything that is due. It leaves work beyond its limits to later ticks; see LastTick.
 func (s *State) tick(t *Tick) Result {
-	renewed := t.Renewed
-	if t.NewLeader {
-		renewed = append(s.renewableInMemory(), renewed...)
-	}
-	s.clock = max(s.clock, t.Clock)
-	s.leases.renew(renewed, t, s.clock)
+	s.leases.epochs.advance(t.Term, s.clock)
+	s.clock, s.lastTick = max(s.clock, t.Clock), Tick{Wall: t.Wall, Seen: t.Seen}
+	s.leases.renew(t, s.clock)
 	s.leases.start(t, s.clock)
 	s.idempotency.start(t, s.clock)
 	s.tokens.start(t, s.clock)
-	deleted, load := 0, 0
-	for {
-		id, ok := s.leases.due.nextDue(s.clock)
-		if !ok {
-			break
-		}
-		l, _ := s.leases.byID.Get(id)
-		n := max(l.keys, 1)
-		if load > 0 && load+n > s.leases.maxTickKeys {
-			break // the others remain overdue, which Pending reports
-		}
-		load += n
-		deleted += s.endLease(id)
-	}
+	deleted := s.expireLeases()
 	s.idempotency.expire(s.clock)
 	s.tokens.expire(s.clock)
 	return Result{Revision: s.revision, Deleted: int64(deleted)}
 }
 
-// renewableInMemory returns the leases that the previous leader may have renewed in memory.
-func (s *State) renewableInMemory() (ids []int64) {
-	s.leases.byID.Scan(func(id int64, _ lease) bool {
-		if l, _ := s.leases.get(id); l.renewableInMemory(s.clock, 0) {
-			ids = append(ids, id)
+// expireLeases ends or extends the leases that are due, and returns the number of deleted keys.
+func (s *State) expireLeases() (deleted int) {
+	for load := 0; load < s.leases.maxTickKeys; {
+		id, ok := s.leases.due.nextDue(s.clock)
+		if !ok {
+			break
 		}
-		return true
-	})
-	return ids
+		l, _ := s.leases.byID.Get(id)
+		if s.leases.epochs.extend(&l); l.deadline > s.clock {
+			s.leases.set(l)
+			load++
+			continue
+		}
+		if load > 0 && load+l.keys > s.leases.maxTickKeys {
+			break
+		}
+		load += max(l.keys, 1)
+		deleted += s.endLease(id)
+	}
+	return deleted
 }
 
 // renew gives leases their full TTL. Those that wait for their start get it then.
-func (t *leases) renew(ids []int64, tick *Tick, clock int64) {
-	for _, id := range ids {
+func (t *leases) renew(tick *Tick, clock int64) {
+	for _, id := range tick.Renewed {
 		if l, ok := t.byID.Get(id); ok && l.deadline != 0 {
 			l.deadline, l.expires = clock+responseTime+l.ttl, tick.Wall+l.ttl
 			t.set(l)
@@ -312,7 +286,7 @@ func (t *leases) renew(ids []int64, tick *Tick, clock int64) {
 // start sets the deadlines of leases that were granted or renewed by an entry that the proposer had
 // applied.
 func (t *leases) start(tick *Tick, clock int64) {
-	for {
+	for range t.maxTickKeys {
 		id, ok := t.due.nextWaiting(tick)
 		if !ok {
 			return
@@ -342,6 +316,14 @@ func (s *State) Pending() (unstarted bool, next int64) {
 		}
 	}
 	return unstarted, next
+}
+
+// LastTick returns Tick.Wall of the last tick that this replica has applied, and reports whether that tick has left
+// leases or results waiting that it could have started without its limits.
+func (s *State) LastTick() (wall int64, unfinished bool) {
+	_, leases := s.leases.due.nextWaiting(&s.lastTick)
+	_, results := s.idempotency.due.nextWaiting(&s.lastTick)
+	return s.lastTick.Wall, leases || results
 }
 
 // Lease returns the lease with the ID, and whether it exists.

@@ -3,6 +3,7 @@ package kv
 import (
 	"fmt"
 	"reflect"
+	"slices"
 	"testing"
 	"time"
 )
@@ -20,6 +21,12 @@ func grant(ttl time.Duration, wall int64) Command {
 func tick(clock, wall int64, seen uint64) Command {
 	return Command{Op: OpTick, Tick: Tick{Clock: clock, Wall: wall, Seen: seen}}
 }
+
+func termTick(term uint64, clock int64, seen uint64) Command {
+	return Command{Op: OpTick, Tick: Tick{Clock: clock, Seen: seen, Term: term}}
+}
+
+func renew(id int64) Command { return Command{Op: OpKeepAlive, Lease: id} }
 
 func pending(t *testing.T, s *State, unstarted bool, next int64) {
 	t.Helper()
@@ -114,8 +121,9 @@ func TestKeepAliveInMemory(t *testing.T) {
 	apply(t, s, createToken("old", 0, Rights{Grants: []Grant{{Write: true}}}))
 	old := by(s, "old", Command{})
 	apply(t, s, Command{Op: OpDeleteToken, Key: "old"}, grant(10*time.Second, 0), grant(time.Hour, 0))
-	apply(t, s, tick(1000, 0, s.Applied()))
-	apply(t, s, tick(4999, 0, 0)) // 6.001 s remain
+	apply(t, s, Command{Op: OpGrant, Lease: 4, TTL: 10 * time.Second}, termTick(1, 0, 0), renew(1), renew(2))
+	apply(t, s, termTick(1, 1000, s.Applied()))
+	apply(t, s, termTick(1, 4999, 0)) // 6.001 s remain
 	for name, x := range map[string]struct {
 		c    Command
 		want bool
@@ -124,12 +132,13 @@ func TestKeepAliveInMemory(t *testing.T) {
 		"the same TTL":                      {Command{Lease: 1, TTL: 10 * time.Second}, true},
 		"another TTL":                       {Command{Lease: 1, TTL: 9 * time.Second}, false},
 		"a long TTL":                        {Command{Lease: 2}, false},
+		"the first renewal":                 {Command{Lease: 4}, false},
 		"no lease":                          {Command{Lease: 3}, false},
 		"with an idempotency key":           {Command{Lease: 1, IdempotencyKey: &IdempotencyKey{Key: "k"}}, false},
 		"from a deleted token":              {Command{Lease: 1, By: old.By}, false},
 	} {
 		x.c.Op = OpKeepAlive
-		got, ok := s.KeepAliveInMemory(&x.c, ahead)
+		got, ok := s.KeepAliveInMemory(&x.c, 1, ahead)
 		if ok != x.want {
 			t.Errorf("%s: %v", name, ok)
 		}
@@ -137,20 +146,81 @@ func TestKeepAliveInMemory(t *testing.T) {
 			t.Errorf("%s: %+v, want %+v", name, got, want)
 		}
 	}
-	if _, ok := s.KeepAliveInMemory(&Command{Op: OpRevoke, Lease: 1}, ahead); ok {
+	inMemory := func(s *State, op Op, term uint64) bool {
+		_, ok := s.KeepAliveInMemory(&Command{Op: op, Lease: 1}, term, ahead)
+		return ok
+	}
+	if inMemory(s, OpRevoke, 1) {
 		t.Error("a revocation was treated as a renewal")
 	}
-	next := s.Clone()
-	apply(t, next, tick(4999+ahead.Milliseconds(), 0, 0)) // was in flight
-	apply(t, next, Command{Op: OpRenew, Tick: Tick{Clock: 7000, NewLeader: true}})
-	want := Lease{ID: 1, TTL: 10 * time.Second, Deadline: 17_100, Expires: 10_000} // 100 ms for the response
-	wantLease(t, next, want)
-	if left := want.Remaining(7000); left != want.TTL {
-		t.Errorf("remaining time %v", left)
+	if inMemory(s, OpKeepAlive, 2) {
+		t.Error("a new leader has renewed in memory before its first tick")
 	}
-	apply(t, s, tick(5000, 0, 0))
-	if _, ok := s.KeepAliveInMemory(&Command{Op: OpKeepAlive, Lease: 1}, ahead); ok {
+	next := s.Clone()
+	apply(t, next, termTick(1, 4999+ahead.Milliseconds(), 0)) // was in flight
+	apply(t, next, termTick(2, 6100, 0))
+	want := Lease{ID: 1, TTL: 10 * time.Second, Deadline: 16_099, Expires: 15_099} // 100 ms for the response
+	wantLease(t, next, want)
+	if inMemory(next, OpKeepAlive, 2) {
+		t.Error("the first renewal with a new leader was in memory")
+	}
+	apply(t, next, termTick(3, 7000, 0), termTick(4, 8000, 0))
+	wantLease(t, next, want)
+	wantLease(t, next, Lease{ID: 4, TTL: 10 * time.Second, Deadline: 11_000, Expires: 10_000})
+	if apply(t, next, renew(1)); !inMemory(next, OpKeepAlive, 4) {
+		t.Error("the second renewal with a new leader was not in memory")
+	}
+	if apply(t, s, termTick(1, 5000, 0)); inMemory(s, OpKeepAlive, 1) {
 		t.Error("a new leader may not repeat the renewal")
+	}
+}
+
+// A tick changes a limited number of leases, whether they start, are extended after a change of leader, or end.
+func TestTickChangesFewLeases(t *testing.T) {
+	s := NewState()
+	s.leases.maxTickKeys = 2
+	apply(t, s, termTick(1, 0, 0))
+	for id := range int64(5) {
+		apply(t, s, grant(10*time.Second, 0), renew(id+1))
+	}
+	for _, phase := range []struct {
+		name    string
+		term    uint64
+		clock   int64
+		changed []int // by each tick
+	}{
+		{"start", 1, 0, []int{2, 2, 1}},
+		{"run", 1, 4000, []int{0}},
+		{"new leader", 2, 4100, []int{0}},
+		{"extend", 2, 10_000, []int{2, 2, 1}},
+		{"run again", 3, 14_099, []int{0}},
+		{"end", 3, 14_100, []int{2, 2, 1}},
+	} {
+		for i, want := range phase.changed {
+			before := s.leases.byID.Values()
+			apply(t, s, termTick(phase.term, phase.clock, s.Applied()))
+			changed := slices.DeleteFunc(before, func(l lease) bool { now, _ := s.leases.byID.Get(l.id); return now == l })
+			_, unfinished := s.LastTick()
+			_, next := s.Pending()
+			more := unfinished || next != 0 && next <= phase.clock
+			if len(changed) != want || more != (i < len(phase.changed)-1) {
+				t.Errorf("%s: tick %d has changed %d leases, want %d; work remains: %v", phase.name, i, len(changed), want, more)
+			}
+		}
+	}
+}
+
+// The longest extension survives until it ends, and old changes of leader are then forgotten.
+func TestOldEpochs(t *testing.T) {
+	s := NewState()
+	apply(t, s, termTick(1, 0, 0), grant(10*time.Minute, 0), renew(1), termTick(1, 0, 1))
+	for i, clock := range []int64{0, 600_099, 600_099, 600_100, 1_300_000, 1_300_000} {
+		if apply(t, s, termTick(uint64(i+2), clock, 0)); (s.Leases() == 1) != (clock < 600_100) {
+			t.Errorf("%d leases at %d ms", s.Leases(), clock)
+		}
+	}
+	if ends := s.leases.epochs.ends; len(ends) != 1 {
+		t.Errorf("changes of leader at %v are stored", ends)
 	}
 }
 
@@ -158,7 +228,7 @@ func TestKeepAliveInMemory(t *testing.T) {
 func TestRenewalInMemoryDuringAnother(t *testing.T) {
 	s := NewState()
 	apply(t, s, grant(10*time.Second, 0))
-	apply(t, s, Command{Op: OpRenew, Tick: Tick{Clock: 1000, Renewed: []int64{1}, NewLeader: true}})
+	apply(t, s, Command{Op: OpRenew, Tick: Tick{Clock: 1000, Renewed: []int64{1}}})
 	wantLease(t, s, Lease{ID: 1, TTL: 10 * time.Second, Expires: 10_000})
 }
 
@@ -243,13 +313,13 @@ func TestRevoke(t *testing.T) {
 // before it deletes too many keys.
 func TestExpiryOrderAndLimit(t *testing.T) {
 	s := NewState()
-	s.leases.maxTickKeys = 3
 	apply(t, s, grant(2*time.Second, 0), grant(time.Second, 0), grant(time.Second, 0),
 		grant(3*time.Second, 0), grant(3*time.Second, 0))
 	for key, id := range []int64{1, 2, 2, 3, 4, 4, 4, 4, 5} {
 		apply(t, s, putLease(fmt.Sprint("k", key), id))
 	}
 	apply(t, s, tick(0, 0, s.Applied()))
+	s.leases.maxTickKeys = 3
 	step := func(wantDeleted int64, wantEvents string, wantNext int64) {
 		t.Helper()
 		from := s.Revision() + 1
@@ -270,9 +340,9 @@ func TestExpiryOrderAndLimit(t *testing.T) {
 // A lease without keys counts as one key; otherwise a tick could end any number of them.
 func TestExpiryLimitCountsEmptyLeases(t *testing.T) {
 	s := NewState()
-	s.leases.maxTickKeys = 2
 	apply(t, s, grant(time.Second, 0), grant(time.Second, 0), grant(time.Second, 0), putLease("k", 3))
 	apply(t, s, tick(0, 0, s.Applied()))
+	s.leases.maxTickKeys = 2
 	for _, want := range []int{1, 0} {
 		apply(t, s, tick(1000, 0, s.Applied()))
 		if s.Leases() != want {

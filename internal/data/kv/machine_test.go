@@ -158,7 +158,6 @@ func (m *machine) drawCommand(t *rapid.T) Command {
 	case OpTick, OpRenew:
 		c.Tick = m.drawTick(t)
 		if c.Op == OpRenew {
-			c.Tick.NewLeader = rapid.Bool().Draw(t, "new leader")
 			for id := range int64(8) {
 				if rapid.IntRange(0, 3).Draw(t, "renewed") == 0 {
 					c.Tick.Renewed = append(c.Tick.Renewed, id+1)
@@ -183,7 +182,7 @@ func (m *machine) drawTick(t *rapid.T) Tick {
 		Clock: max(0, m.model.clock+step),
 		Wall:  rapid.Int64Range(0, 1000).Draw(t, "wall"),
 		Seen:  uint64(max(0, int64(m.model.applied)-rapid.SampledFrom([]int64{0, 0, 1, 3}).Draw(t, "unseen"))),
-		Term:  7,
+		Term:  rapid.SampledFrom([]uint64{7, 7, 7, 8}).Draw(t, "term"),
 	}
 }
 

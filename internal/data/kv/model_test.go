@@ -19,6 +19,7 @@ type model struct {
 	members  map[uint64]modelMember
 
 	clock     int64
+	term      uint64
 	leases    map[int64]modelLease
 	lastLease int64
 
@@ -44,6 +45,8 @@ type modelLease struct {
 	ttl, deadline, expires int64 // a negative deadline is the remaining time before the lease starts
 	index                  uint64
 	own                    bool
+	renewed                bool  // since the last change of leader
+	atLeast                int64 // the deadline that a change of leader has granted
 }
 
 type modelResult struct {
@@ -220,7 +223,7 @@ func (m *model) run(c *Command) Result {
 	if c.TTL != 0 {
 		l.ttl = c.TTL.Milliseconds()
 	}
-	l.deadline, l.index, l.expires = 0, m.applied, c.Wall+l.ttl
+	l.deadline, l.index, l.expires, l.renewed, l.atLeast = 0, m.applied, c.Wall+l.ttl, m.term != 0, 0
 	m.leases[c.Lease] = l
 	return m.leaseResult(c.Lease)
 }
@@ -319,7 +322,7 @@ func (m *model) attached(id int64) (keys []string) {
 }
 
 func (m *model) lease(id int64) Lease {
-	l := m.leases[id]
+	l := m.leases[id].extended()
 	return Lease{
 		ID: id, TTL: time.Duration(l.ttl) * time.Millisecond,
 		Deadline: l.deadline, Expires: l.expires, Keys: len(m.attached(id)),
@@ -344,67 +347,8 @@ func (m *model) endLease(id int64) int64 {
 
 // show sets Expires from the lease of the entry.
 func (m *model) show(e Entry) Entry {
-	e.Expires = m.leases[e.Lease].expires
+	e.Expires = m.leases[e.Lease].extended().expires
 	return e
-}
-
-func (m *model) tick(t *Tick) Result {
-	before := m.clock
-	m.clock = max(m.clock, t.Clock)
-	for id, l := range m.leases {
-		left := l.deadline - before
-		if l.deadline <= 0 {
-			left = cmp.Or(-l.deadline, l.ttl)
-		}
-		renewed := slices.Contains(t.Renewed, id) || t.NewLeader && l.ttl <= 600_000 && 2*left > l.ttl
-		if renewed && l.deadline != 0 {
-			l.deadline, l.expires = m.clock+100+l.ttl, t.Wall+l.ttl
-			m.leases[id] = l
-		}
-		if l.deadline <= 0 && l.index <= t.Seen {
-			left := cmp.Or(-l.deadline, l.ttl)
-			l.deadline, l.expires = m.clock+left, t.Wall+left
-			m.leases[id] = l
-		}
-	}
-	var seen []string
-	for key, k := range m.kept {
-		if k.deadline == 0 && k.index <= t.Seen {
-			seen = append(seen, key)
-		}
-	}
-	slices.SortFunc(seen, func(a, b string) int {
-		return cmp.Or(cmp.Compare(m.kept[a].index, m.kept[b].index), cmp.Compare(a, b))
-	})
-	for _, key := range seen[:min(len(seen), m.maxTickResults)] {
-		k := m.kept[key]
-		k.deadline = m.clock + k.window.Milliseconds()
-		m.kept[key] = k
-	}
-	deleted, load := int64(0), 0
-	for _, id := range m.due() {
-		n := max(1, len(m.attached(id)))
-		if load > 0 && load+n > m.maxTickKeys {
-			break
-		}
-		load += n
-		deleted += m.endLease(id)
-	}
-	m.forget()
-	return Result{Revision: m.revision, Deleted: deleted}
-}
-
-// due returns the leases that must end, sorted by deadline and ID.
-func (m *model) due() (ids []int64) {
-	for id, l := range m.leases {
-		if l.deadline > 0 && l.deadline <= m.clock {
-			ids = append(ids, id)
-		}
-	}
-	slices.SortFunc(ids, func(a, b int64) int {
-		return cmp.Or(cmp.Compare(m.leases[a].deadline, m.leases[b].deadline), cmp.Compare(a, b))
-	})
-	return ids
 }
 
 // forget drops expired results.

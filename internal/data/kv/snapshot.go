@@ -62,6 +62,7 @@ type totals struct {
 	revision, compacted, clock, lastLease int64
 	applied                               uint64
 	needsToken                            bool
+	epochs                                epochs
 	maxHistory                            int64 // omitted if it is MaxHistory
 }
 
@@ -72,6 +73,7 @@ func (t *totals) code(c *coder) {
 	number(c, &t.lastLease)
 	number(c, &t.applied)
 	c.bool(&t.needsToken)
+	t.epochs.code(c)
 	if c.reading && len(c.b) > 0 || !c.reading && t.maxHistory != MaxHistory {
 		number(c, &t.maxHistory)
 	}
@@ -207,7 +209,7 @@ func WriteSnapshot(w io.Writer, header []byte, s *State) error {
 func (w *snapshotWriter) writeState(s *State) uint64 {
 	w.encode(partTotals, &totals{
 		revision: s.revision, compacted: s.history.compacted, clock: s.clock, lastLease: s.leases.lastID,
-		applied: s.applied, needsToken: s.tokens.required, maxHistory: s.history.maxSize,
+		applied: s.applied, needsToken: s.tokens.required, epochs: s.leases.epochs, maxHistory: s.history.maxSize,
 	})
 	for i := range s.windows {
 		w.encode(partWindow, &s.windows[i])
@@ -303,7 +305,7 @@ func ReadSnapshot(r io.Reader) (header []byte, s *State, err error) {
 		case partTotals:
 			t := totals{maxHistory: MaxHistory}
 			t.code(&in)
-			s.tokens.required = t.needsToken
+			s.tokens.required, s.leases.epochs = t.needsToken, t.epochs
 			s.revision, s.clock, s.applied, s.leases.lastID = t.revision, t.clock, t.applied, t.lastLease
 			s.history.compacted, s.history.maxSize = t.compacted, t.maxHistory
 		case partWindow:

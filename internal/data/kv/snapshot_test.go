@@ -97,7 +97,7 @@ func fullState(t testing.TB) *State {
 	}
 	const wall = 1_790_000_000_000
 	tick := func(clock int64) Command {
-		return Command{Op: OpTick, Tick: Tick{Clock: clock, Wall: wall + clock, Seen: s.Applied()}}
+		return Command{Op: OpTick, Tick: Tick{Clock: clock, Wall: wall + clock, Seen: s.Applied(), Term: uint64(clock)}}
 	}
 	grant := Command{Op: OpGrant, TTL: time.Hour, Wall: wall}
 	leased := func(key string, id int64) Command {

@@ -57,6 +57,7 @@ type State struct {
 	trace   uint64 // digest of the results since the last checkpoint
 	checked bool   // whether there was a checkpoint since this state was created or read
 
+	lastTick   Tick                      // only Wall and Seen, for LastTick; not replicated either
 	beforeDrop func(h History, to int64) // see BeforeDrop; not replicated either
 	usage      usages                    // derived from the entries
 }
@@ -325,6 +326,7 @@ func (s *State) entry(r record) Entry {
 	e := r.entry()
 	if e.Lease != 0 {
 		l, _ := s.leases.byID.Get(e.Lease) // the lease may have ended, if the record is an old one
+		s.leases.epochs.extend(&l)
 		e.Expires = l.expires
 	}
 	return e
@@ -388,6 +390,7 @@ func (s *State) Hash() uint64 {
 	for _, v := range [...]uint64{
 		s.sum, uint64(s.revision), uint64(s.history.compacted), s.history.sum + uint64(MaxHistory-s.history.maxSize),
 		uint64(s.clock), uint64(s.leases.lastID), s.leases.sum, s.idempotency.sum, s.idempotency.tombstoneSum, s.tokens.sum,
+		hashOf(&s.leases.epochs),
 	} {
 		h = fold(h, v)
 	}

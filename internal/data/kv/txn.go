@@ -39,6 +39,7 @@ func (s *State) txn(c *Command, index uint64) Result {
 		r := run.op(&ops[i])
 		if run.items > MaxTxnItems || run.size > run.limit {
 			if before != nil {
+				before.beforeDrop = s.beforeDrop // a clone has none
 				*s = *before
 			}
 			return s.refuse(RefusedTooLarge)

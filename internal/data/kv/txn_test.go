@@ -544,3 +544,14 @@ func TestValidateManyNestedTxns(t *testing.T) {
 		t.Errorf("%v after %v", err, time.Since(start))
 	}
 }
+
+// A transaction that is undone must not make the state forget to hand dropped changes to the watches.
+func TestUndoKeepsBeforeDrop(t *testing.T) {
+	s, calls := NewState(), 0
+	s.BeforeDrop(func(History, int64) { calls++ })
+	ops := []TxnOp{{Op: OpPut, Key: "k", Value: make([]byte, MaxStoredResultBytes)}, {Op: OpGet}}
+	r := apply(t, s, Command{Op: OpTxn, Txn: &Txn{Then: ops}, IdempotencyKey: &IdempotencyKey{Key: "i"}})[0]
+	if apply(t, s, put("k", ""), Command{Op: OpCompact, Revision: 1}); r.Refused != RefusedTooLarge || calls != 1 {
+		t.Errorf("refusal %d, %d calls", r.Refused, calls)
+	}
+}

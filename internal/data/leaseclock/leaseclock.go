@@ -24,8 +24,11 @@
 // counted from the response, if a follower's response took no longer than that time.
 //
 // The leader also collects renewals of leases in memory, and writes them with the next tick. Members respond to their
-// clients before that (kv.State.KeepAliveInMemory), so a renewal may be lost with its leader. The first tick of a new
-// leader therefore renews all leases that could be affected.
+// clients before that (kv.State.KeepAliveInMemory), so a renewal may be lost with its leader. The state therefore
+// extends the leases that could be affected when it applies a tick of another term.
+//
+// One tick starts and expires a limited number of leases. If more remain, the leader proposes the next tick as soon as
+// it has applied the last one, but no sooner, so that other writes wait for only one tick.
 //
 // See docs/decisions/time.md for the rationale.
 package leaseclock
@@ -55,13 +58,16 @@ type Reading struct {
 	Unstarted bool      // a lease waits for its first tick
 	Inherited bool      // there were leases when Term began
 	Next      int64     // the earliest deadline, on the same clock, or 0 if there is none
+
+	Wall       int64 // kv.Tick.Wall of the last applied tick
+	Unfinished bool  // that tick has started only some of the leases that it could
 }
 
 // Now returns the approximate time of the clock, in milliseconds, to show how much of a TTL remains.
 func (r *Reading) Now(now time.Time) int64 { return r.Clock + now.Sub(r.At).Milliseconds() }
 
-// Overdue reports whether a deadline has passed, so that the next tick will expire something.
-func (r *Reading) Overdue() bool { return r.Next != 0 && r.Next <= r.Clock }
+// Overdue reports whether the last tick has left work for the next one.
+func (r *Reading) Overdue() bool { return r.Unfinished || r.Next != 0 && r.Next <= r.Clock }
 
 // MaxAhead returns by how much ticks that are not applied yet can advance the clock.
 func MaxAhead(interval time.Duration) time.Duration { return maxAhead * interval }
@@ -75,9 +81,10 @@ type Ticker struct {
 	term  uint64
 	clock int64
 	since time.Time
+	wall  int64 // zero before the first tick of term
 
-	inherited int64              // the clock when term began
-	renewed   map[int64]struct{} // leases to renew with the next tick
+	eagerUntil time.Time          // until then, a tick is due in each Interval
+	renewed    map[int64]struct{} // leases to renew with the next tick
 
 	seen    [2]uint64 // Reading.Applied at the last two calls of Note that counted, oldest first
 	notedAt time.Time // last call of Note that counted
@@ -113,9 +120,10 @@ func (t *Ticker) Tick(r *Reading, term uint64, now time.Time) (tick kv.Tick, due
 		return tick, false
 	}
 	if t.term != term {
-		t.term, t.clock, t.since, t.inherited = term, r.Clock, now, r.Clock
+		t.term, t.clock, t.since, t.wall = term, r.Clock, now, 0
 		if r.Inherited { // the owners of these leases have to find the new leader
 			t.since = now.Add(graceTime * t.Interval)
+			t.eagerUntil = t.since.Add(graceTime * t.Interval)
 		}
 	}
 	if !r.Active {
@@ -124,21 +132,22 @@ func (t *Ticker) Tick(r *Reading, term uint64, now time.Time) (tick kv.Tick, due
 	passed := max(0, now.Sub(t.since))
 	clock := min(t.clock+passed.Milliseconds(), r.Clock+(maxAhead*t.Interval).Milliseconds())
 	switch {
+	case passed >= tickEvery*t.Interval:
 	case r.Overdue():
+		if t.wall != 0 && t.wall != r.Wall { // the last tick is not applied yet
+			return tick, false
+		}
+	case passed > 0 && now.Before(t.eagerUntil): // the time since the last tick is lost if the leader changes again
 	case r.Next != 0 && r.Next <= clock && passed >= t.Interval:
 	case r.Unstarted && passed >= 2*t.Interval:
-	case passed >= tickEvery*t.Interval:
 	default:
 		return tick, false
 	}
-	t.clock = clock
+	t.clock, t.wall = clock, now.UnixMilli()
 	if passed > 0 {
 		t.since = now
 	}
-	tick = kv.Tick{
-		Clock: clock, Wall: now.UnixMilli(), Seen: t.seen[0], Term: term,
-		Renewed: slices.Sorted(maps.Keys(t.renewed)), NewLeader: r.Inherited && r.Clock == t.inherited,
-	}
+	tick = kv.Tick{Clock: clock, Wall: t.wall, Seen: t.seen[0], Term: term, Renewed: slices.Sorted(maps.Keys(t.renewed))}
 	t.renewed = nil
 	return tick, true
 }

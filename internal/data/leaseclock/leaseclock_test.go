@@ -157,33 +157,54 @@ func TestSeenLagsBehind(t *testing.T) {
 	}
 }
 
-// Renewals are part of the next tick. The first tick of a leader that takes effect renews what previous leaders may have
-// renewed.
+// Each renewal is part of the next tick only.
 func TestRenewals(t *testing.T) {
 	s := newStore()
-	s.Inherited = true
 	s.Renew(5, 3, 5)
-	next := func() kv.Tick {
-		t.Helper()
-		for range 20 {
-			s.now = s.now.Add(s.Interval)
-			if tick, due := s.Tick(&s.Reading, s.Term, s.now); due {
-				return tick
+	s.run(1100*ms, time.Hour)
+	if p := s.pending; len(p) != 2 || !slices.Equal(p[0].Renewed, []int64{3, 5}) || len(p[1].Renewed) != 0 {
+		t.Errorf("ticks: %+v", p)
+	}
+}
+
+// While work remains, a tick is due when the last one is applied. Other commits must not add ticks to the queue.
+func TestOneOverdueTickAtATime(t *testing.T) {
+	for _, r := range []Reading{{Next: 1}, {Unstarted: true, Unfinished: true}} {
+		r.Term, r.Active, r.Clock = 7, true, 50
+		ticker, now := Ticker{Interval: 100 * ms}, time.Unix(1000, 0)
+		var last kv.Tick
+		for i, x := range []struct {
+			after        time.Duration
+			applied, due bool
+		}{
+			{0, false, true}, {ms, false, false}, {200 * ms, false, false}, {ms, true, true}, {ms, false, false},
+			{500 * ms, false, true}, // the last one may have been dropped
+		} {
+			if now = now.Add(x.after); x.applied {
+				r.Wall = last.Wall
+			}
+			tick, due := ticker.Tick(&r, 7, now)
+			if due != x.due {
+				t.Errorf("%+v, step %d: due: %v", r, i, due)
+			}
+			if due {
+				last = tick
 			}
 		}
-		t.Fatal("no tick is due")
-		return kv.Tick{}
 	}
-	lost := next()
-	if !lost.NewLeader || !slices.Equal(lost.Renewed, []int64{3, 5}) {
-		t.Errorf("the first tick: %+v", lost)
-	}
-	applied := next()
-	if !applied.NewLeader || len(applied.Renewed) != 0 {
-		t.Errorf("the second tick, while the first one is not applied: %+v", applied)
-	}
-	s.Clock = applied.Clock
-	if tick := next(); tick.NewLeader {
-		t.Errorf("the third tick: %+v", tick)
+}
+
+// Only the first second of each leader does not count, even if it leads for little longer.
+func TestShortTerms(t *testing.T) {
+	for _, term := range []time.Duration{1300 * ms, 1500 * ms, 2000 * ms} {
+		s := newStore()
+		for range 10 {
+			s.elect()
+			s.run(term, 0)
+		}
+		s.elect()
+		if got, want := time.Duration(s.Clock-5000)*ms/10, term-time.Second; got > want || got < want-s.Interval {
+			t.Errorf("%v of each term of %v have counted", got, term)
+		}
 	}
 }

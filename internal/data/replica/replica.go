@@ -13,6 +13,7 @@ import (
 	"errors"
 	"fmt"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"pontoon/internal/base/errs"
@@ -25,6 +26,7 @@ type Replica struct {
 	State *kv.State
 
 	TickAhead time.Duration // by how much ticks that are not applied yet can advance the clock of leases
+	Term      atomic.Uint64 // of the last applied entry; set before linearizable reads learn that it is applied
 
 	PastReads chan struct{}   // semaphore for reads of older revisions, which undo changes; its capacity is the limit
 	Stopped   <-chan struct{} // closed when the member stops; ends all waits
@@ -40,7 +42,7 @@ func (r *Replica) KeepAliveInMemory(c *kv.Command) (kv.Result, bool) {
 	}
 	r.RLock()
 	defer r.RUnlock()
-	return r.State.KeepAliveInMemory(c, r.TickAhead)
+	return r.State.KeepAliveInMemory(c, r.Term.Load(), r.TickAhead)
 }
 
 // Get returns the entry of key at revision, or the current one if revision is 0, and the revision that was read.

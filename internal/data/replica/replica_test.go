@@ -161,7 +161,11 @@ func TestPagesShareTheirView(t *testing.T) {
 // A renewal needs a log entry if pending ticks may end the lease first.
 func TestKeepAliveInMemory(t *testing.T) {
 	r := &Replica{State: kv.NewState()}
-	for i, c := range []kv.Command{{Op: kv.OpGrant, TTL: time.Minute}, {Op: kv.OpTick, Tick: kv.Tick{Clock: 1, Seen: 1}}} {
+	r.Term.Store(3)
+	for i, c := range []kv.Command{
+		{Op: kv.OpGrant, TTL: time.Minute}, {Op: kv.OpTick, Tick: kv.Tick{Clock: 1, Seen: 1, Term: 3}},
+		{Op: kv.OpKeepAlive, Lease: 1},
+	} {
 		r.State.Apply(uint64(i+1), &kv.Batch{Commands: []kv.Command{c}}, nil)
 	}
 	for _, row := range []struct {

@@ -28,7 +28,7 @@ func (r *Raft) ProposeTick() {
 		return
 	}
 	command := kv.Command{Op: kv.OpRenew, Tick: tick}
-	if len(tick.Renewed) == 0 && !tick.NewLeader {
+	if len(tick.Renewed) == 0 {
 		command.Op = kv.OpTick
 	}
 	// Without a batch ID: it is never proposed again, and takes effect immediately.

@@ -50,7 +50,7 @@ type Options struct {
 	// RecordSnapshot records a snapshot in the log, and returns the oldest snapshot to keep, or 0 to keep all.
 	RecordSnapshot   func(Snapshot) (oldest uint64, ok bool)
 	WithdrawSnapshot func()                  // do not send the newest snapshot to followers
-	TickDue          func()                  // a lease has expired and waits for a tick
+	TickDue          func()                  // the last tick has left work for the next one
 	CheckpointDue    func()                  // clients wait for a comparison of the data
 	Superseded       func(latest kv.BatchID) // latest supersedes this process's batches
 }
@@ -241,8 +241,10 @@ func (f *FSM) publishClock() {
 		Active: st.Leases()+st.StoredResults() > 0 || st.NeedsToken()}
 	if r.Active {
 		r.Unstarted, r.Next = st.Pending()
+		r.Wall, r.Unfinished = st.LastTick()
 	}
 	f.Data.RUnlock()
+	f.Data.Term.Store(f.term)
 	old := f.Status.Clock.Load()
 	if r.Inherited = r.Unstarted || r.Next != 0; old != nil && old.Term == r.Term {
 		r.Inherited = old.Inherited
@@ -255,7 +257,7 @@ func (f *FSM) publishClock() {
 		r.At = old.At
 	}
 	f.Status.Clock.Store(&r)
-	if r.Overdue() { // one tick deletes a limited number of keys, and there are more
+	if r.Overdue() {
 		f.TickDue()
 	}
 }

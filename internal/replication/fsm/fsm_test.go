@@ -2,6 +2,7 @@ package fsm
 
 import (
 	"errors"
+	"slices"
 	"syscall"
 	"testing"
 	"testing/synctest"
@@ -394,5 +395,32 @@ func TestClockRunsForIdempotencyKeys(t *testing.T) {
 	_, entry := f.propose(kv.Command{Op: kv.OpPut, Key: "k", IdempotencyKey: &kv.IdempotencyKey{Key: "once"}})
 	if f.commit(t, entry); !f.Status.Clock.Load().Active {
 		t.Error("the clock is stopped")
+	}
+}
+
+// The raft loop learns that a tick has started only some leases, and the data learns the term.
+func TestUnfinishedTick(t *testing.T) {
+	f, _ := newTestFSM()
+	due, index := 0, uint64(0)
+	f.TickDue = func() { due++ }
+	apply := func(c kv.Command, times int) {
+		index++
+		data := kv.AppendBatch(nil, 0, 0, 0, slices.Repeat([][]byte{kv.AppendCommand(nil, &c)}, times)...)
+		e := &raftpb.Entry{Index: new(index), Term: new(uint64(4)), Data: data}
+		if err := f.Process(&Commit{Entries: []*raftpb.Entry{e}}); err != nil {
+			t.Fatal(err)
+		}
+	}
+	for range 11 {
+		apply(kv.Command{Op: kv.OpGrant, TTL: time.Hour}, 1000)
+	}
+	for _, wall := range []int64{5, 6} {
+		apply(kv.Command{Op: kv.OpTick, Tick: kv.Tick{Wall: wall, Seen: index, Term: 4}}, 1)
+		if r := f.Status.Clock.Load(); due != 1 || r.Wall != wall || r.Unfinished != (wall == 5) {
+			t.Errorf("%d ticks were requested; reading %+v", due, r)
+		}
+	}
+	if term := f.Data.Term.Load(); term != 4 {
+		t.Errorf("the data has term %d", term)
 	}
 }

@@ -1,0 +1,83 @@
+package kv
+
+import "time"
+
+// maxMemoryTTL is the longest TTL of leases that the leader renews in memory, in milliseconds.
+const maxMemoryTTL = 10 * 60 * 1000
+
+// responseTime is how long the responses to renewals in memory may take, in milliseconds. The TTL starts after it.
+const responseTime = 100
+
+// epochs records the changes of leader, which lose the renewals that were only in the leader's memory. An epoch begins
+// with the first tick of a raft term. Epochs are counted from 1, because terms start again in a restored cluster.
+//
+// The invariant is that a renewal can be lost only at the end of the epoch of the lease's last OpKeepAlive, and only if
+// more than half of the TTL remains then. KeepAliveInMemory ensures this: it accepts a renewal only in that epoch, and
+// only if more than half remains after all ticks that the leader may have proposed. Any later tick of that leader
+// contains the renewal.
+//
+// So no lease expires early if such leases get their full TTL from the end of that epoch: later leaders count only time
+// after it. Their deadlines follow from one number, so a change of leader takes constant time. And a lease is extended
+// at most once after its last renewal, and not at all if it was never renewed, however often the leader changes.
+type epochs struct {
+	term    uint64 // of the last tick
+	current uint32
+	// ends has the clock at the end of the epochs before the current one, as long as it can extend a lease. Elements
+	// never change, so clones can share them.
+	ends []int64
+}
+
+func (e *epochs) code(c *coder) {
+	number(c, &e.term)
+	number(c, &e.current)
+	for i, n := 0, c.count(len(e.ends)); next(c, &e.ends, i, n); i++ {
+		number(c, &e.ends[i])
+	}
+}
+
+// advance records the term of a tick. clock is the time before the tick.
+func (e *epochs) advance(term uint64, clock int64) {
+	if term != e.term {
+		e.term, e.current, e.ends = term, e.current+1, append(e.ends, clock)
+	}
+	for len(e.ends) > 0 && e.ends[0]+responseTime+maxMemoryTTL <= clock {
+		e.ends = e.ends[1:]
+	}
+}
+
+// extend moves the deadline of a lease whose last renewal may have been lost. Readers apply it to their copy; the stored
+// lease changes only when its old deadline is reached. A second call has no effect.
+func (e *epochs) extend(l *lease) {
+	age := int(e.current - l.epoch)
+	if l.epoch == 0 || age <= 0 || age > len(e.ends) {
+		return
+	}
+	if end := e.ends[len(e.ends)-age]; l.deadline > 0 && l.renewableInMemory(end) {
+		more := max(0, end+responseTime+l.ttl-l.deadline)
+		l.deadline, l.expires = l.deadline+more, l.expires+more
+	}
+}
+
+// renewableInMemory reports whether the TTL is short enough, and more than half of it remains at the given time. The
+// lease must be running.
+func (l *lease) renewableInMemory(clock int64) bool {
+	return l.ttl <= maxMemoryTTL && l.deadline-clock > l.ttl/2
+}
+
+// KeepAliveInMemory returns the result of an OpKeepAlive if it needs no log entry of its own. The leader must remember
+// the renewal, and write it with its next tick (Tick.Renewed); see epochs for what happens if it fails before. term is
+// that of the last applied entry. Ticks that are not applied here yet may advance the clock by ahead.
+func (s *State) KeepAliveInMemory(c *Command, term uint64, ahead time.Duration) (r Result, ok bool) {
+	l, _ := s.leases.byID.Get(c.Lease)
+	if l.deadline == 0 { // the earliest deadline that it can get
+		l.deadline = s.clock + l.ttl
+	}
+	e := &s.leases.epochs
+	if l.epoch == 0 || l.epoch != e.current || term != e.term || !l.renewableInMemory(s.clock+ahead.Milliseconds()) ||
+		c.Op != OpKeepAlive || c.IdempotencyKey != nil || c.TTL != 0 && c.TTL.Milliseconds() != l.ttl || !s.Allowed(c) {
+		return Result{}, false
+	}
+	r = s.leaseResult(c.Lease)
+	r.Lease.Deadline, r.Lease.Expires = 0, c.Wall+l.ttl
+	return r, true
+}
