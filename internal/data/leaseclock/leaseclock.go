@@ -81,7 +81,7 @@ type Ticker struct {
 	term  uint64
 	clock int64
 	since time.Time
-	wall  int64 // zero before the first tick of term
+	wall  int64 // zero if it was dropped, or if there is none in term
 
 	eagerUntil time.Time          // until then, a tick is due in each Interval
 	renewed    map[int64]struct{} // leases to renew with the next tick
@@ -110,11 +110,16 @@ func (t *Ticker) Renew(leases ...int64) {
 	}
 }
 
+// Dropped records that raft has dropped the last tick. The next one has its renewals, and does not wait for it.
+func (t *Ticker) Dropped(tick kv.Tick) {
+	t.Renew(tick.Renewed...)
+	t.wall = 0
+}
+
 // Forget drops all renewals, because the term in which this member led has ended.
 func (t *Ticker) Forget() { t.renewed = nil }
 
-// Tick returns the tick that the leader of term must propose now, if one is due. If raft drops it, call Renew again with
-// its renewals.
+// Tick returns the tick that the leader of term must propose now, if one is due. If raft drops it, call Dropped.
 func (t *Ticker) Tick(r *Reading, term uint64, now time.Time) (tick kv.Tick, due bool) {
 	if r.Term != term {
 		return tick, false

@@ -34,7 +34,7 @@ func (r *Raft) ProposeTick() {
 	// Without a batch ID: it is never proposed again, and takes effect immediately.
 	if err := r.node.Propose(kv.AppendBatch(nil, 0, 0, 0, kv.AppendCommand(nil, &command))); err != nil {
 		r.Logger.Debug("tick not proposed", zap.Error(err))
-		r.own.ticks.Renew(tick.Renewed...)
+		r.own.ticks.Dropped(tick)
 	}
 }
 

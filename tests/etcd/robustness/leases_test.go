@@ -99,8 +99,8 @@ func isVersion(e *mvccpb.KeyValue, version int64) bool {
 	return e.GetVersion() == version && e.ModRevision == version+1 && string(e.Value) == valueOf(version)
 }
 
-// A lease is renewed in memory if more than half of its TTL remains. If this renewal were lost, the lease would expire
-// renewAfter too early, which is more than an election adds to it.
+// A lease is renewed in memory from the second time on, if more than half of its TTL remains. If this renewal were lost,
+// the lease would expire renewAfter too early, which is more than an election adds to it.
 const (
 	leaseTTL   = 20 * time.Second
 	renewAfter = 8 * time.Second
@@ -130,7 +130,7 @@ func (c *cluster) startLeases() (finish func()) {
 	}
 }
 
-// checkLease creates a lease, renews it once, and checks that it does not expire early. It reports whether the lease
+// checkLease creates a lease, renews it twice, and checks that it does not expire early. It reports whether the lease
 // existed shortly before its end. Faults may prevent this check.
 func (c *cluster) checkLease() bool {
 	ctx, cancel := context.WithTimeout(c.t.Context(), 2*leaseTTL)
@@ -140,6 +140,7 @@ func (c *cluster) checkLease() bool {
 	if err != nil {
 		return false
 	}
+	_, _ = c.client.KeepAliveOnce(ctx, lease.ID) // if this fails, the next renewal has a log entry instead
 	<-time.After(renewAfter)
 	renewed := time.Now()
 	if _, err := c.client.KeepAliveOnce(ctx, lease.ID); err != nil {
