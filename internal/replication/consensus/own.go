@@ -28,13 +28,13 @@ func (r *Raft) ProposeTick() {
 		return
 	}
 	command := kv.Command{Op: kv.OpRenew, Tick: tick}
-	if len(tick.Renewed) == 0 && !tick.NewLeader {
+	if len(tick.Renewed) == 0 {
 		command.Op = kv.OpTick
 	}
 	// Without a batch ID: it is never proposed again, and takes effect immediately.
 	if err := r.node.Propose(kv.AppendBatch(nil, 0, 0, 0, kv.AppendCommand(nil, &command))); err != nil {
 		r.Logger.Debug("tick not proposed", zap.Error(err))
-		r.own.ticks.Renew(tick.Renewed...)
+		r.own.ticks.Dropped(tick)
 	}
 }
 
