@@ -34,10 +34,11 @@ import (
 type Config struct {
 	SecretFile string
 	config.Certificate
-	Dir      string   // directory for the current certificates; its permissions are 0700
-	URI      *url.URL // identifies this member in certificates that it issues
-	Hosts    []string // names and IP addresses of this member, for the same certificates
-	ForPeers bool     // the certificate identifies this member to the others
+	Dir      string      // directory for the current certificates; its permissions are 0700
+	URI      *url.URL    // identifies this member in certificates that it issues
+	Hosts    []string    // names and IP addresses of this member, for the same certificates
+	ForPeers bool        // the certificate identifies this member to the others
+	Alone    func() bool // reports whether there are no other members; optional, and set before Follow
 	Log      *zap.Logger
 }
 
@@ -148,9 +149,11 @@ func (id *Identity) refresh(now time.Time) error {
 			return err
 		}
 	}
-	if old != nil && old.verify(now) == nil {
-		if err := next.verify(now); err != nil {
-			return fmt.Errorf("other members would reject the certificate: %w", err)
+	// A member without others needs the certificate only for its clients.
+	forPeers := id.ForPeers && (id.Alone == nil || !id.Alone())
+	if old != nil && old.verify(now, forPeers) == nil {
+		if err := next.verify(now, forPeers); err != nil {
+			return err
 		}
 	}
 	if err := errors.Join(replace(id.pairFile(), next.pair), replace(id.authoritiesFile(), next.authorities)); err != nil {
@@ -308,8 +311,15 @@ func (p *certificates) buildTLS() error {
 	return nil
 }
 
-// verify returns an error if members that trust the same authorities would reject the certificate.
-func (p *certificates) verify(now time.Time) error {
+// verify returns an error if clients would reject the certificate or, with forPeers, members that trust the same
+// authorities. It is unknown which authorities the clients trust.
+func (p *certificates) verify(now time.Time, forPeers bool) error {
+	if !forPeers {
+		self := x509.NewCertPool()
+		self.AddCert(p.leaf)
+		_, err := p.leaf.Verify(x509.VerifyOptions{Roots: self, CurrentTime: now}) // the dates, and serverAuth
+		return err
+	}
 	intermediates := x509.NewCertPool()
 	for _, der := range p.peers.Certificates[0].Certificate[1:] {
 		c, err := x509.ParseCertificate(der)
@@ -322,7 +332,11 @@ func (p *certificates) verify(now time.Time) error {
 		Roots: p.peers.RootCAs, Intermediates: intermediates, CurrentTime: now,
 		KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth},
 	})
-	return err
+	if err != nil {
+		return fmt.Errorf("other members would reject the certificate: %w; use one from a trusted authority with the "+
+			"usages serverAuth and clientAuth, or give the members --secret-file or --peer-cert", err)
+	}
+	return nil
 }
 
 func (id *Identity) pairFile() string        { return filepath.Join(id.Dir, "member.pem") }

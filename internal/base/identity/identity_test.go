@@ -3,8 +3,11 @@ package identity
 import (
 	"bufio"
 	"context"
+	"crypto/ed25519"
+	"crypto/rand"
 	"crypto/tls"
 	"crypto/x509"
+	"encoding/pem"
 	"errors"
 	"fmt"
 	"io"
@@ -183,6 +186,7 @@ func TestOwnCertificates(t *testing.T) {
 		return c
 	}
 	one, printer := open(t, issue("1", 1)), open(t, issue("printer", 99))
+	one.ForPeers = true
 	onlyOne := func(c *x509.Certificate) error {
 		if c.URIs[0].Path != "/member/1" {
 			return errors.New("not a member")
@@ -220,6 +224,53 @@ func TestOwnCertificates(t *testing.T) {
 	err = one.refresh(time.Now().Add(secret.Lifetime + time.Hour))
 	if err == nil || !strings.Contains(err.Error(), "expired") {
 		t.Errorf("an expired certificate: %v", err)
+	}
+}
+
+// A certificate needs the usage clientAuth only if other members see it.
+func TestCertificateOnlyForServers(t *testing.T) {
+	dir := t.TempDir()
+	files := config.Certificate{Cert: filepath.Join(dir, "pem"), Key: filepath.Join(dir, "pem"), CA: filepath.Join(dir, "pem")}
+	issue := func(usages ...x509.ExtKeyUsage) { // Each certificate is its own authority.
+		public, key, err := ed25519.GenerateKey(nil)
+		must(t, err)
+		template := &x509.Certificate{NotAfter: time.Now().Add(time.Hour), ExtKeyUsage: usages}
+		cert, err := x509.CreateCertificate(rand.Reader, template, template, public, key)
+		must(t, err)
+		der, err := x509.MarshalPKCS8PrivateKey(key)
+		must(t, err)
+		write(t, files.Cert, string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: cert})),
+			string(pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: der})))
+	}
+	write(t, filepath.Join(dir, "secret"), string(secret.New()))
+	for _, x := range []struct {
+		name, secret string
+		members      int
+		accepted     bool
+	}{
+		{"only for clients", filepath.Join(dir, "secret"), 2, true},
+		{"the only member", "", 1, true},
+		{"for peers", "", 2, false},
+	} {
+		c := config.Default()
+		c.DataDir, c.Clients, c.SecretFile = t.TempDir(), files, x.secret
+		c.Cluster = slices.Repeat(c.Cluster, x.members)
+		core, logs := observer.New(zap.WarnLevel)
+		issue(x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth)
+		clients, peers, err := OfMember(&c, zap.New(core))
+		must(t, err)
+		peers.Alone = func() bool { return x.members == 1 }
+		issue(x509.ExtKeyUsageClientAuth)
+		if x.accepted && clients.refresh(time.Now()) == nil {
+			t.Errorf("%s: a certificate that is not for servers was loaded", x.name)
+		}
+		issue(x509.ExtKeyUsageServerAuth)
+		if err := clients.refresh(time.Now()); (err == nil) != x.accepted {
+			t.Errorf("%s: renewal: %v", x.name, err)
+		}
+		if _, _, err := OfMember(&c, zap.New(core)); err != nil || (logs.Len() == 0) != x.accepted {
+			t.Errorf("%s: start: %v, %v", x.name, err, logs.All())
+		}
 	}
 }
 

@@ -12,6 +12,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"go.uber.org/zap"
 
@@ -35,9 +36,12 @@ func OfMember(c *config.Config, log *zap.Logger) (clients, peers *Identity, err 
 			URI: secret.MemberURI(c.ClusterToken, c.ID), Hosts: hosts(c), ForPeers: dir == "", Log: log,
 		})
 		if err != nil {
-			err = fmt.Errorf("%w: %w", config.ErrUsage, err)
+			return nil, fmt.Errorf("%w: %w", config.ErrUsage, err)
 		}
-		return id, err
+		if err := id.current.Load().verify(time.Now(), id.ForPeers && len(c.Cluster) > 1); err != nil {
+			log.Warn("connections may fail with this certificate", zap.String("file", files.Cert), zap.Error(err))
+		}
+		return id, nil
 	}
 	if peers, err = open(c.ForPeers(), ""); err != nil || c.Clients == c.ForPeers() {
 		return peers, peers, err
