@@ -293,6 +293,9 @@ func (c *Config) readEnvironment(fs *pflag.FlagSet, environ []string) error {
 	flagNames := map[string]string{} // by variable, without the prefix
 	fs.VisitAll(func(f *pflag.Flag) { flagNames[strings.TrimPrefix(Variable(f.Name), prefix)] = f.Name })
 	for _, e := range environ {
+		if strings.HasPrefix(e, "\ufeff"+prefix) {
+			return usageError("the name of a variable starts with a byte order mark; save the file that sets it without one")
+		}
 		variable, ours := strings.CutPrefix(e, prefix)
 		variable, value, _ := strings.Cut(variable, "=")
 		if !ours || kubernetesVariable.MatchString(e) || otherVariable.MatchString(variable) {
@@ -355,12 +358,12 @@ func (c *Config) checkLimits() error {
 	case c.KeepSnapshots < 2:
 		return usageError("--keep-snapshots must be at least 2: if the newest is damaged, the previous one is needed")
 	case c.MaxValueBytes < 1 || c.MaxValueBytes > 16<<20:
-		return usageError("--max-value-bytes must be between 1 and 16MiB")
+		return usageError("--max-value-bytes must be between 1KiB and 16MiB")
 	case c.CatchUpBytes < 0, c.DiskReserve < 0:
 		return usageError("--catch-up-bytes and --disk-reserve must not be negative")
 	case c.DiskReserve > 0 && c.DiskReserve < minDiskReserve:
 		return usageError("--disk-reserve %v is too small, because the log grows by 64 MB at a time; "+
-			"use %v or more, or 0 to disable it",
+			"use %v or more (with the unit), or 0 to disable it",
 			(*byteSize)(&c.DiskReserve), &minReserve)
 	case c.MaxInFlight < 1, c.MaxConns < 1:
 		return usageError("--max-in-flight and --max-connections must be at least 1")
@@ -370,7 +373,25 @@ func (c *Config) checkLimits() error {
 	case !slices.Contains([]string{"auto", "console", "json"}, c.LogFormat):
 		return usageError("--log-format must be auto, console or json, not %q", c.LogFormat)
 	}
-	return nil
+	return cmp.Or(checkUnit("max-data-bytes", c.MaxDataBytes, 1<<20), checkUnit("max-value-bytes", c.MaxValueBytes, 1<<10),
+		checkUnit("snapshot-bytes", c.SnapshotBytes, 1<<10), checkUnit("catch-up-bytes", c.CatchUpBytes, 1<<10))
+}
+
+// checkUnit rejects a size so small that its unit is probably missing. Zero has its own meaning.
+func checkUnit(flag string, size int64, least byteSize) error {
+	if size == 0 || size >= int64(least) {
+		return nil
+	}
+	return usageError("--%s must be at least %v, not %d bytes; add a unit: KiB, MiB or GiB", flag, &least, size)
+}
+
+// CommonFlags returns the values of the flags that should be the same on all members, by their names.
+func (c *Config) CommonFlags() map[string]string {
+	return map[string]string{
+		"heartbeat": c.TickInterval.String(), "election-ticks": strconv.Itoa(c.ElectionTicks),
+		"max-value-bytes": (*byteSize)(&c.MaxValueBytes).String(),
+		"listen-etcd":     c.ListenEtcd, "listen-health": c.ListenHealth,
+	}
 }
 
 // completeAddresses determines where to listen, and rejects addresses that other machines can reach without

@@ -279,3 +279,27 @@ func TestSplitFileLimit(t *testing.T) {
 		}
 	}
 }
+
+func TestSizeWithoutUnit(t *testing.T) {
+	for _, args := range []string{
+		"--max-data-bytes 512", "--max-data-bytes 65536", "--max-value-bytes 4", "--snapshot-bytes 64", "--catch-up-bytes 16",
+	} {
+		_, err := parseTestConfig(strings.Fields(args)...)
+		wantUsageError(t, args, err, "add a unit")
+	}
+	if _, err := parseTestConfig("--max-data-bytes", "1MiB", "--max-value-bytes", "1024", "--catch-up-bytes", "0"); err != nil {
+		t.Error(err)
+	}
+}
+
+func TestStrayCharactersInVariables(t *testing.T) {
+	for _, value := range []string{`"/data"`, `'/data'`, "/data\r", "/data ", "\r", "\ufeff/data"} {
+		_, err := Parse(nil, []string{"PONTOON_DATA_DIR=" + value})
+		wantUsageError(t, value, err, "PONTOON_DATA_DIR has quotes")
+	}
+	_, err := Parse(nil, []string{"\ufeffPONTOON_DATA_DIR=/data"})
+	wantUsageError(t, "the first line of a file", err, "byte order mark")
+	if c, err := Parse(nil, []string{"PONTOON_DATA_DIR=/the admins'"}); err != nil || c.DataDir != "/the admins'" {
+		t.Errorf("%q, %v", c.DataDir, err)
+	}
+}

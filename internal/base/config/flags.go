@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -87,11 +88,18 @@ func Variable(flag string) string {
 	return "PONTOON_" + strings.ToUpper(strings.ReplaceAll(flag, "-", "_"))
 }
 
+var strayCharacters = regexp.MustCompile(`^".*"$|^'.*'$|^[\s\x{feff}]|\s$`)
+
 // SetFromVariable sets a flag to the value of its environment variable, unless the value is empty or the command
-// line has the flag.
+// line has the flag. It rejects what editors and docker --env-file leave around a value, which could silently select
+// another directory. Removing it would do the same to a member that has been running with it.
 func SetFromVariable(fs *pflag.FlagSet, flag, value string) error {
 	if value == "" || fs.Changed(flag) {
 		return nil
+	}
+	if strayCharacters.MatchString(value) { // the value may be a secret
+		return fmt.Errorf("%s has quotes, white space, a carriage return or a byte order mark around its value; "+
+			"remove them, and save the file that sets it with Unix line endings", Variable(flag))
 	}
 	if fs.Lookup(flag).Value.Type() == "bool" { // systemd's spellings, which pflag does not know
 		switch strings.ToLower(value) {

@@ -58,9 +58,11 @@ func Read(file string) ([]Secret, error) {
 func parse(r io.Reader) (secrets []Secret, err error) {
 	lines := bufio.NewScanner(io.LimitReader(r, 64<<10))
 	for n := 1; lines.Scan(); n++ {
-		s := strings.TrimSpace(lines.Text())
+		s := strings.TrimSpace(strings.TrimPrefix(lines.Text(), "\ufeff")) // editors on Windows add this byte order mark
 		switch {
 		case s == "" || strings.HasPrefix(s, "#"):
+		case strings.ContainsAny(s, "\x00\r") || s[0] == s[len(s)-1] && (s[0] == '"' || s[0] == '\''):
+			return nil, fmt.Errorf("line %d has quotes or control characters: remove them, and save the file as UTF-8", n)
 		case len(s) < minLength:
 			return nil, fmt.Errorf("line %d has %d characters, but a secret needs at least %d: create one with pontoon secret",
 				n, len(s), minLength)

@@ -90,6 +90,9 @@ func TestRead(t *testing.T) {
 	}{
 		{"one", other + "\n", 0o600, 1, ""},
 		{"two, with a comment", "# new\n" + other + "\r\n\n" + string(fixed), 0o640, 2, ""},
+		{"from Windows", "\ufeff" + other + "\r\n", 0o600, 1, ""},
+		{"UTF-16", "\xff\xfe" + strings.Join(strings.Split(other, ""), "\x00"), 0o600, 0, "UTF-8"},
+		{"quoted", `"` + other + `"`, 0o600, 0, "quotes"},
 		{"empty", "\n", 0o600, 0, "contains no secret"},
 		{"short", "hunter2\n", 0o600, 0, "line 1 has 7 characters"},
 		{"three", other + "\n" + string(New()) + "\n" + string(New()), 0o600, 0, "contains 3 secrets"},
@@ -103,6 +106,9 @@ func TestRead(t *testing.T) {
 			got, err := Read(file)
 			if len(got) != c.want || (err == nil) != (c.err == "") || err != nil && !strings.Contains(err.Error(), c.err) {
 				t.Errorf("%d secrets, %v", len(got), err)
+			}
+			if len(got) > 0 && string(got[0]) != other {
+				t.Errorf("the secret is %q, want %q", got[0], other)
 			}
 			if err != nil && strings.Contains(err.Error(), other) {
 				t.Error("the error shows a secret")
