@@ -149,7 +149,7 @@ func (s *server) addServers(reg *prometheus.Registry) (err error) {
 			return err
 		}
 		s.store.SetEtcdURL(cfg.EtcdURL(l.Addr()))
-		s.ports = append(s.ports, port{etcdapi.New(cfg.ID, s.store, s.disk, access, limits, log), l, true})
+		s.ports = append(s.ports, port{etcdapi.New(cfg.ID, s.store, access, limits, log), l, true})
 	}
 	return nil
 }

@@ -1,17 +1,24 @@
 package etcdsnap
 
 import (
+	"bytes"
+	"compress/gzip"
 	"crypto/sha256"
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"io"
 	"math"
 	"math/rand/v2"
 	"os"
+	"path/filepath"
 	"reflect"
+	"slices"
 	"strings"
 	"testing"
 	"time"
+
+	"google.golang.org/protobuf/proto"
 
 	"pontoon/internal/testing/effort"
 
@@ -63,15 +70,32 @@ func randomState(r *rand.Rand) *kv.State {
 
 func write(t *testing.T, s *kv.State) (path string) {
 	t.Helper()
-	f, err := os.CreateTemp(t.TempDir(), "")
+	var content bytes.Buffer
+	f, err := New(s, func() error { return nil })
+	if err == nil {
+		err = f.Write(&content)
+	}
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer f.Close()
-	if err := Write(f, s, func() error { return nil }); err != nil {
+	if f.Size() != int64(content.Len()) {
+		t.Fatalf("Size is %d, but the file has %d bytes", f.Size(), content.Len())
+	}
+	return save(t, content.Bytes())
+}
+
+func save(t *testing.T, content []byte) (path string) {
+	t.Helper()
+	path = filepath.Join(t.TempDir(), "snapshot")
+	if err := os.WriteFile(path, content, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	return f.Name()
+	return path
+}
+
+func withChecksum(content []byte) []byte {
+	sum := sha256.Sum256(content)
+	return slices.Concat(content, sum[:])
 }
 
 func entries(t *testing.T, s *kv.State, revision int64) (all []kv.Entry) {
@@ -175,67 +199,137 @@ func TestLastRecord(t *testing.T) {
 	}
 }
 
+// bbolt accepts the database, and can change it as etcd does in a compaction. Two records of 2,000 bytes fill a leaf.
+func TestDatabaseIsValid(t *testing.T) {
+	shapes := []struct{ keys, size int }{{0, 0}, {1, 0}, {2000, 1}, {200, 1950}, {201, 1950}, {403, 1950}, {7, 70_000}}
+	if effort.Long {
+		shapes = append(shapes, struct{ keys, size int }{20_001, 1950}) // three levels of branches
+	}
+	for _, shape := range shapes {
+		s := kv.NewStore()
+		for i := range shape.keys {
+			put := kv.Command{Op: kv.OpPut, Key: fmt.Sprint(i), Value: make([]byte, shape.size)}
+			s.Apply(1, &kv.Batch{Commands: []kv.Command{put, {Op: kv.OpGrant, Lease: int64(i + 1), TTL: time.Hour}}}, nil)
+		}
+		db, err := bbolt.Open(write(t, s), 0, &bbolt.Options{NoSync: true})
+		if err != nil {
+			t.Fatal(err)
+		}
+		check := func(tx *bbolt.Tx) (err error) {
+			for problem := range tx.Check() {
+				err = errors.Join(err, problem)
+			}
+			return err
+		}
+		err = db.View(check)
+		for _, part := range [][2]int{{shape.keys - 1, shape.keys}, {0, shape.keys - 1}} { // the last leaf first
+			err = errors.Join(err, db.Update(func(tx *bbolt.Tx) (err error) {
+				b := tx.Bucket(keyBucket)
+				for i := max(part[0], 0); i < part[1] && err == nil; i++ {
+					key := revisionKey(int64(i+2), 0)
+					if len(b.Get(key)) <= shape.size {
+						return fmt.Errorf("record %d is missing", i)
+					}
+					err = b.Delete(key)
+				}
+				return err
+			}), db.View(check))
+		}
+		if err := errors.Join(err, db.Close()); err != nil {
+			t.Errorf("%+v: %v", shape, err)
+		}
+	}
+}
+
 // The caller can stop a long write.
 func TestStop(t *testing.T) {
-	f, err := os.CreateTemp(t.TempDir(), "")
+	var stop error
+	f, err := New(kv.NewStore(), func() error { return stop })
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer f.Close()
-	stop := errors.New("stop")
-	if err := Write(f, kv.NewStore(), func() error { return stop }); !errors.Is(err, stop) {
+	stop = errors.New("stop")
+	if err := f.Write(io.Discard); !errors.Is(err, stop) {
 		t.Error(err)
 	}
 }
 
+// fixture adds records to a database with bbolt itself, as etcd does.
+type fixture struct {
+	tx  *bbolt.Tx
+	err error
+}
+
+func (w *fixture) addBytes(bucket, key, value []byte) {
+	b, err := w.tx.CreateBucketIfNotExists(bucket)
+	if err == nil {
+		err = b.Put(key, value)
+	}
+	w.err = errors.Join(w.err, err)
+}
+
+func (w *fixture) add(bucket, key []byte, m proto.Message) {
+	value, err := proto.Marshal(m)
+	w.err = errors.Join(w.err, err)
+	w.addBytes(bucket, key, value)
+}
+
+func (w *fixture) addChange(e *kv.Entry, deleted bool) {
+	key := revisionKey(e.ModRevision, 0)
+	if deleted {
+		key = append(key, 't')
+	}
+	w.add(keyBucket, key, KeyValue(e))
+}
+
 // create writes a file with the given records.
-func create(t *testing.T, fill func(*writer)) (path string) {
+func create(t *testing.T, fill func(*fixture)) (path string) {
 	t.Helper()
-	f, err := os.CreateTemp(t.TempDir(), "")
+	path = save(t, nil)
+	db, err := bbolt.Open(path, 0, &bbolt.Options{NoSync: true})
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer f.Close()
-	db, err := bbolt.Open(f.Name(), 0, nil)
-	if err != nil {
+	err = db.Update(func(tx *bbolt.Tx) error {
+		w := &fixture{tx: tx}
+		fill(w)
+		return w.err
+	})
+	err = errors.Join(err, db.Close())
+	content, readErr := os.ReadFile(path)
+	if err := errors.Join(err, readErr); err != nil {
 		t.Fatal(err)
 	}
-	w := &writer{db: db, stop: func() error { return nil }}
-	fill(w)
-	w.flush()
-	if err := errors.Join(w.err, db.Close(), addChecksum(f)); err != nil {
-		t.Fatal(err)
-	}
-	return f.Name()
+	return save(t, withChecksum(content))
 }
 
 // put adds an entry that was created at the revision.
-func put(w *writer, revision int64, key string) {
+func put(w *fixture, revision int64, key string) {
 	w.addChange(&kv.Entry{Key: key, CreateRevision: revision, ModRevision: revision, Version: 1}, false)
 }
 
 func TestReadEtcd(t *testing.T) {
 	for _, tt := range []struct {
 		name                string
-		fill                func(*writer)
+		fill                func(*fixture)
 		revision, compacted int64
 		keys                int
 	}{
-		{"an empty store", func(*writer) {}, 1, 0, 0},
-		{"during a compaction", func(w *writer) {
+		{"an empty store", func(*fixture) {}, 1, 0, 0},
+		{"during a compaction", func(w *fixture) {
 			put(w, 5, "a")
 			put(w, 8, "b")
 			w.addBytes(metaBucket, finishedCompaction, revisionKey(3, 0))
 			w.addBytes(metaBucket, scheduledCompaction, revisionKey(7, 0))
 		}, 8, 7, 2},
-		{"the last change was compacted", func(w *writer) {
+		{"the last change was compacted", func(w *fixture) {
 			put(w, 5, "a")
 			w.addBytes(metaBucket, finishedCompaction, revisionKey(9, 0))
 		}, 9, 9, 1},
-		{"a deletion whose key was compacted", func(w *writer) {
+		{"a deletion whose key was compacted", func(w *fixture) {
 			w.addChange(&kv.Entry{Key: "a", ModRevision: 5}, true)
 		}, 5, 0, 0},
-		{"etcdutl snapshot restore --bump-revision", func(w *writer) {
+		{"etcdutl snapshot restore --bump-revision", func(w *fixture) {
 			put(w, 5, "a")
 			w.addBytes(keyBucket, revisionKey(100, 0), nil)
 			w.addBytes(metaBucket, scheduledCompaction, revisionKey(100, 0))
@@ -257,7 +351,7 @@ func TestReadEtcd(t *testing.T) {
 
 func TestRefused(t *testing.T) {
 	file := func(change func(content []byte) []byte) string {
-		path := create(t, func(w *writer) { put(w, 2, "a") })
+		path := create(t, func(w *fixture) { put(w, 2, "a") })
 		content, err := os.ReadFile(path)
 		if err == nil {
 			err = os.WriteFile(path, change(content), 0)
@@ -269,15 +363,25 @@ func TestRefused(t *testing.T) {
 	}
 	for _, tt := range []struct{ name, path, want string }{
 		{"a copy of the database", file(func(b []byte) []byte { return b[:len(b)-sha256.Size] }), "etcdctl snapshot save"},
+		{"the same", file(func(b []byte) []byte { return b[:len(b)-sha256.Size] }), "openssl dgst -sha256 -binary"},
+		{"a part of a copy", file(func(b []byte) []byte { return withChecksum(b[:3*os.Getpagesize()]) }), "incomplete"},
+		{"gzip", file(func(b []byte) []byte {
+			var out bytes.Buffer
+			w := gzip.NewWriter(&out)
+			_, _ = w.Write(b) // to memory
+			_ = w.Close()
+			return out.Bytes()
+		}), "gunzip"},
+		{"a backup", save(t, []byte(`{"end":true,"items":0,"revision":1}`)), "pontoon restore"},
 		{"a changed byte", file(func(b []byte) []byte { b[100]++; return b }), "copy it again"},
 		{"another file", file(func([]byte) []byte {
 			sum := sha256.Sum256(make([]byte, 512))
 			return append(make([]byte, 512), sum[:]...)
 		}), "is not a snapshot of etcd"},
-		{"a long key", create(t, func(w *writer) { put(w, 2, strings.Repeat("k", kv.MaxKeySize+1)) }), "delete it"},
-		{"too much data", create(t, func(w *writer) { put(w, 2, "a") }), "more memory"},
-		{"passwords", create(t, func(w *writer) { w.addBytes(authBucket, authEnabled, []byte{1}) }), "--secret-file"},
-		{"a negative lease", create(t, func(w *writer) {
+		{"a long key", create(t, func(w *fixture) { put(w, 2, strings.Repeat("k", kv.MaxKeySize+1)) }), "delete it"},
+		{"too much data", create(t, func(w *fixture) { put(w, 2, "a") }), "more memory"},
+		{"passwords", create(t, func(w *fixture) { w.addBytes(authBucket, authEnabled, []byte{1}) }), "--secret-file"},
+		{"a negative lease", create(t, func(w *fixture) {
 			w.add(leaseBucket, []byte("12345678"), &leasepb.Lease{ID: -1, TTL: 60})
 		}), "revoke it"},
 	} {
@@ -294,7 +398,7 @@ func FuzzRecord(f *testing.F) {
 	f.Add(int64(3), false, "b", int64(3), int64(3), int64(1), int64(7)) // the lease does not exist
 	f.Add(int64(3), false, "b", int64(3), int64(9), int64(1), int64(0)) // the revisions differ
 	f.Fuzz(func(t *testing.T, revision int64, deleted bool, key string, created, modified, version, lease int64) {
-		s, err := Read(create(t, func(w *writer) {
+		s, err := Read(create(t, func(w *fixture) {
 			put(w, 2, "a")
 			at := revisionKey(revision, 1)
 			if deleted {
@@ -317,7 +421,7 @@ func FuzzRecord(f *testing.F) {
 func TestTTLsAreConverted(t *testing.T) {
 	short := kv.NewStore()
 	short.Apply(1, &kv.Batch{Commands: []kv.Command{{Op: kv.OpGrant, Lease: 1, TTL: 1001 * time.Millisecond}}}, nil)
-	long := create(t, func(w *writer) { w.add(leaseBucket, []byte("12345678"), &leasepb.Lease{ID: 1, TTL: 9e9}) })
+	long := create(t, func(w *fixture) { w.add(leaseBucket, []byte("12345678"), &leasepb.Lease{ID: 1, TTL: 9e9}) })
 	for path, want := range map[string]time.Duration{write(t, short): 2 * time.Second, long: kv.MaxTTL} {
 		s, err := Read(path, Limits{})
 		if err != nil {

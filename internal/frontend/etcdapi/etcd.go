@@ -89,7 +89,6 @@ type Server struct {
 	epb.UnimplementedElectionServer
 
 	node          Node
-	disk          Disk
 	snapshot      sync.Mutex // held while a snapshot is created and sent
 	access        *access.Access
 	origins       http.CrossOriginProtection
@@ -115,12 +114,12 @@ type Server struct {
 }
 
 // New returns the server for a port. id is the ID of this member.
-func New(id uint64, node Node, disk Disk, who *access.Access, l frontend.Limits, log *zap.Logger) *Port {
-	return newServer(id, node, disk, who, l, log).port
+func New(id uint64, node Node, who *access.Access, l frontend.Limits, log *zap.Logger) *Port {
+	return newServer(id, node, who, l, log).port
 }
 
-func newServer(id uint64, node Node, disk Disk, who *access.Access, l frontend.Limits, log *zap.Logger) *Server {
-	s := &Server{node: node, disk: disk, access: who, limits: l, id: id, log: log,
+func newServer(id uint64, node Node, who *access.Access, l frontend.Limits, log *zap.Logger) *Server {
+	s := &Server{node: node, access: who, limits: l, id: id, log: log,
 		json: map[string]jsonCall{}, progressEvery: 5 * time.Second, sendTimeout: time.Minute}
 	s.conns.open = map[*rpcConn]struct{}{}
 	s.unidentified.Most = maxUnidentified

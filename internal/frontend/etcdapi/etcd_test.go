@@ -432,7 +432,6 @@ func errorOf[T any](_ T, err error) error { return err }
 // A member that cannot confirm that it is up to date answers only serializable reads.
 func TestReadsAreLinearizable(t *testing.T) {
 	n := newTestNode()
-	n.disk.dir = t.TempDir()
 	n.Unconfirmed = rpctypes.ErrGRPCCorrupt // any error that the client does not retry
 	n.start(t)
 	c, ctx := n.dial(t, clientv3.Config{}), t.Context()
@@ -443,7 +442,6 @@ func TestReadsAreLinearizable(t *testing.T) {
 		"compaction":          errorOf(c.Compact(ctx, 2)),
 		"lease":               errorOf(c.TimeToLive(ctx, 1)),
 		"all leases":          errorOf(c.Leases(ctx)),
-		"snapshot":            errorOf(c.SnapshotWithVersion(ctx)),
 	} {
 		if !errors.Is(rpctypes.Error(err), rpctypes.ErrCorrupt) {
 			t.Errorf("%s: %v", name, err)

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"net"
 	"net/http"
-	"os"
 	"sync"
 	"testing"
 	"time"
@@ -25,7 +24,6 @@ import (
 // testNode is a single member without raft.
 type testNode struct {
 	*storetest.Store
-	disk    testDisk
 	url     string
 	server  *Server
 	propose func() // called by Propose, if not nil
@@ -36,21 +34,6 @@ type testNode struct {
 		leader  uint64
 		full    bool
 	}
-}
-
-type testDisk struct {
-	dir   string
-	err   error  // result of CheckReserve
-	check func() // called by CheckReserve, if not nil
-}
-
-func (d *testDisk) CreateTemp() (*os.File, error) { return os.CreateTemp(d.dir, "") }
-
-func (d *testDisk) CheckReserve() error {
-	if d.check != nil {
-		d.check()
-	}
-	return d.err
 }
 
 func newTestNode() *testNode {
@@ -167,7 +150,7 @@ func (n *testNode) startAs(t testing.TB, node Node) {
 		t.Fatal(err)
 	}
 	n.url = "http://" + l.Addr().String()
-	n.server = newServer(1, node, &n.disk, who, limits, zap.NewNop())
+	n.server = newServer(1, node, who, limits, zap.NewNop())
 	s := n.server.port
 	served := make(chan error)
 	go func() { served <- s.Serve(l) }()

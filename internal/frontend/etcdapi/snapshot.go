@@ -4,10 +4,10 @@ import (
 	"cmp"
 	"context"
 	"io"
-	"os"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.uber.org/zap"
 
 	"pontoon/internal/base/errs"
 	"pontoon/internal/data/etcdsnap"
@@ -15,14 +15,9 @@ import (
 	"pontoon/internal/frontend"
 )
 
-// Disk has space for temporary files.
-type Disk interface {
-	CreateTemp() (*os.File, error)
-	CheckReserve() error // returns errs.DiskLow if the disk is nearly full
-}
-
-// Snapshot sends all data and its history in the format of etcd's snapshots. The database is created in a temporary file,
-// so there is only one snapshot at a time.
+// Snapshot sends all data and its history in the format of etcd's snapshots. It needs neither a majority nor the disk,
+// because operators use it to save the data before a repair. It holds a clone of the data, so there is only one snapshot
+// at a time.
 func (s *Server) Snapshot(_ *pb.SnapshotRequest, out pb.Maintenance_SnapshotServer) error {
 	ctx := out.Context()
 	c, err := s.caller(ctx)
@@ -36,24 +31,16 @@ func (s *Server) Snapshot(_ *pb.SnapshotRequest, out pb.Maintenance_SnapshotServ
 		return errs.Overloaded
 	}
 	defer s.snapshot.Unlock()
-	f, err := s.disk.CreateTemp()
-	if err != nil {
-		return err
+	// FreshTokens waits for all acknowledged writes. Unlike a linearizable read, it also works on a member that sends its
+	// clients elsewhere. The stale read still fails if the data differs from that of other members.
+	wait, cancel := c.WithDeadline()
+	defer cancel()
+	if err := s.access.Tokens.FreshTokens(wait); err != nil {
+		s.log.Warn("could not catch up with a leader; the snapshot may lack the latest writes", zap.Error(err))
 	}
-	defer os.Remove(f.Name())
-	defer f.Close()
-	stop := func() error { return cmp.Or(ctx.Err(), c.StillAllowed(), s.disk.CheckReserve()) }
-	if err := s.writeSnapshot(ctx, c, f, stop); err != nil {
-		return err
-	}
-	return s.sendSnapshot(out, f, stop)
-}
-
-// writeSnapshot writes the snapshot to a file. It calls stop regularly, and fails if stop returns an error.
-func (s *Server) writeSnapshot(ctx context.Context, c *frontend.Request, f *os.File, stop func() error) error {
 	var state *kv.State
-	err := c.Read(func(ctx context.Context) error {
-		return s.node.Read(ctx, frontend.ReadOptions{}, true, func(v *kv.View) error {
+	err = c.Read(func(ctx context.Context) error {
+		return s.node.Read(ctx, frontend.ReadOptions{Stale: true}, true, func(v *kv.View) error {
 			state = v.State()
 			return nil
 		})
@@ -61,16 +48,20 @@ func (s *Server) writeSnapshot(ctx context.Context, c *frontend.Request, f *os.F
 	if err != nil {
 		return err
 	}
-	return etcdsnap.Write(f, state, stop)
+	stop := func() error { return cmp.Or(ctx.Err(), c.StillAllowed()) }
+	file, err := etcdsnap.New(state, stop)
+	if err != nil {
+		return err
+	}
+	r, w := io.Pipe()
+	defer r.Close() // ends the goroutine
+	go func() { w.CloseWithError(file.Write(w)) }()
+	return s.sendSnapshot(out, r, file.Size(), stop)
 }
 
-// sendSnapshot sends a file in parts. If the client does not read, its connection is closed, because other clients wait for
-// their snapshots.
-func (s *Server) sendSnapshot(out pb.Maintenance_SnapshotServer, f *os.File, stop func() error) error {
-	left, err := f.Seek(0, io.SeekCurrent)
-	if err == nil {
-		_, err = f.Seek(0, io.SeekStart)
-	}
+// sendSnapshot sends left bytes in parts. If the client does not read, its connection is closed, because other clients wait
+// for their snapshots.
+func (s *Server) sendSnapshot(out pb.Maintenance_SnapshotServer, f io.Reader, left int64, stop func() error) (err error) {
 	stuck := time.AfterFunc(s.sendTimeout, func() {
 		if c := connOf(out.Context()); c != nil { // otherwise it uses JSON, and package httpapi has a timeout
 			_ = c.Close()

@@ -2,6 +2,7 @@ package etcdapi
 
 import (
 	"bytes"
+	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -10,6 +11,11 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"go.uber.org/zap"
+
+	"pontoon/internal/frontend"
+	"pontoon/internal/frontend/access"
 
 	"pontoon/internal/testing/effort"
 
@@ -28,7 +34,6 @@ import (
 // A token that can read all keys can create a snapshot, which contains no tokens.
 func TestSnapshot(t *testing.T) {
 	n := serve(t)
-	n.disk.dir = t.TempDir()
 	n.token(t, "admin", kv.AllRights)
 	password := n.token(t, "reader", kv.Rights{Grants: []kv.Grant{{}}})
 	c := n.dial(t, clientv3.Config{Username: "reader", Password: password})
@@ -53,15 +58,6 @@ func TestSnapshot(t *testing.T) {
 	if e, _ := s.Get("a"); s.Len() != 2 || s.Revision() != 4 || string(e.Value) != "2" {
 		t.Errorf("%d keys at revision %d, %+v", s.Len(), s.Revision(), e)
 	}
-	poll.Until(t, "the temporary file is deleted", func() bool {
-		files, err := os.ReadDir(n.disk.dir)
-		return err == nil && len(files) == 0
-	})
-
-	n.disk.err = errs.DiskLow
-	if _, err := c.SnapshotWithVersion(t.Context()); rpctypes.Error(err) != rpctypes.ErrNoSpace {
-		t.Errorf("the disk is nearly full: %v", err)
-	}
 	n.server.snapshot.Lock()
 	defer n.server.snapshot.Unlock()
 	if _, err := c.SnapshotWithVersion(t.Context()); rpctypes.Error(err) != rpctypes.ErrTooManyRequests {
@@ -73,7 +69,6 @@ func TestSnapshot(t *testing.T) {
 func TestSnapshotStuck(t *testing.T) {
 	effort.SkipIfShort(t)
 	n := serve(t)
-	n.disk.dir = t.TempDir()
 	for i := range 20 { // more than fits into the buffers of client and server
 		n.put(t, fmt.Sprint(i), strings.Repeat("x", 1<<20))
 	}
@@ -91,13 +86,72 @@ func TestSnapshotStuck(t *testing.T) {
 }
 
 func TestSnapshotEndsWithToken(t *testing.T) {
-	n := newTestNode()
-	n.disk.dir = t.TempDir()
-	n.disk.check = func() { n.do(t, kv.Command{Op: kv.OpDeleteToken, Key: "app"}) } // while the file is written
-	n.start(t)
+	n := serve(t)
 	n.token(t, "admin", kv.AllRights)
-	c := n.dial(t, clientv3.Config{Username: "app", Password: n.token(t, "app", kv.AllRights)})
-	if _, err := c.SnapshotWithVersion(t.Context()); err == nil {
-		t.Error("the client received data after its token was deleted")
+	password := n.token(t, "app", kv.AllRights)
+	n.put(t, "a", strings.Repeat("x", chunkBytes))
+	ctx := directCall(t)
+	callOf(ctx).Authorization = []string{"Bearer " + password}
+	out := &snapshotStream{ctx: ctx, sent: func() { n.do(t, kv.Command{Op: kv.OpDeleteToken, Key: "app"}) }}
+	if err := n.server.Snapshot(nil, out); !errors.Is(err, errs.Unauthenticated) || len(out.content) != chunkBytes {
+		t.Errorf("the token was deleted after the first part: %d bytes, %v", len(out.content), err)
+	}
+}
+
+// snapshotStream receives a snapshot without gRPC.
+type snapshotStream struct {
+	pb.Maintenance_SnapshotServer
+	ctx     context.Context
+	sent    func() // may be nil
+	content []byte
+}
+
+func (s *snapshotStream) Context() context.Context { return s.ctx }
+
+func (s *snapshotStream) Send(r *pb.SnapshotResponse) error {
+	s.content = append(s.content, r.Blob...)
+	if s.sent != nil {
+		s.sent()
+	}
+	return nil
+}
+
+// laggingTokens calls catchUp to wait for acknowledged writes.
+type laggingTokens struct {
+	*testNode
+	catchUp func() error
+}
+
+func (l laggingTokens) FreshTokens(context.Context) error { return l.catchUp() }
+
+type divergedNode struct{ Node }
+
+func (divergedNode) Read(context.Context, frontend.ReadOptions, bool, func(*kv.View) error) error {
+	return errs.Diverged
+}
+
+// A member that refuses linearizable reads sends a snapshot: with all acknowledged writes if it can catch up, and
+// otherwise with those that it has. A member with wrong data sends nothing.
+func TestSnapshotOfMemberInTrouble(t *testing.T) {
+	n := serve(t)
+	password := n.token(t, "admin", kv.AllRights)
+	n.put(t, "a", "early value")
+	n.Unconfirmed = errs.NoLeader
+	for want, catchUp := range map[string]func() error{
+		"early value": func() error { return errs.NoLeader },
+		"late value":  func() error { n.put(t, "b", "late value"); return nil },
+	} {
+		out := &snapshotStream{ctx: directCall(t)}
+		callOf(out.ctx).Authorization = []string{"Bearer " + password}
+		who := &access.Access{Tokens: laggingTokens{n, catchUp}}
+		s := newServer(1, n, who, n.server.limits, zap.NewNop())
+		defer s.port.Close()
+		if err := s.Snapshot(nil, out); err != nil || !bytes.Contains(out.content, []byte(want)) {
+			t.Errorf("the snapshot lacks the %s: %v", want, err)
+		}
+		s.node, out.content = divergedNode{n}, nil
+		if err := s.Snapshot(nil, out); !errors.Is(err, errs.Diverged) || out.content != nil {
+			t.Errorf("a diverged member sent %d bytes: %v", len(out.content), err)
+		}
 	}
 }

@@ -68,6 +68,7 @@ func (m *Starter) Start(ctx context.Context) (*storage.Loaded, *membership.Table
 func (m *Starter) load(ctx context.Context) (r *storage.Loaded, table *membership.Table, err error) {
 	prepare := m.initialize
 	if m.Disk.Exists() {
+		m.ignoreInitialData("the data directory is already in use")
 		if r, err = m.Disk.Load(); errors.Is(err, storage.ErrDamaged) {
 			err = m.retire(err)
 		}
@@ -121,9 +122,18 @@ func (m *Starter) initialize(ctx context.Context, n *Joiner) (*membership.Table,
 	}
 	first := table.InitialTable(token, m.Cfg.Cluster)
 	if first == nil { // the member joins a cluster, and receives its data
+		m.ignoreInitialData("the cluster already exists")
 		data = nil
 	}
 	return table, m.Disk.Bootstrap(m.Cfg.ID, cmp.Or(first, table), data)
+}
+
+// ignoreInitialData logs why --initial-data has no effect, if it is set.
+func (m *Starter) ignoreInitialData(why string) {
+	if m.Cfg.InitialData != "" {
+		m.Log.Warn("--initial-data is ignored, because " + why +
+			"; remove the flag or, to load the file, start all members with empty data directories")
+	}
 }
 
 // initialData returns the data of a new cluster, and its cluster token. With --initial-data, the token contains the hash of

@@ -335,8 +335,9 @@ func snapshot(t *testing.T, key string) (path string) {
 	state := kv.NewStore()
 	state.Apply(1, &kv.Batch{Commands: []kv.Command{{Op: kv.OpPut, Key: key}}}, nil)
 	f, err := os.CreateTemp(t.TempDir(), "")
-	if err == nil {
-		err = errors.Join(etcdsnap.Write(f, state, func() error { return nil }), f.Close())
+	file, newErr := etcdsnap.New(state, func() error { return nil })
+	if err = errors.Join(err, newErr); err == nil {
+		err = errors.Join(file.Write(f), f.Close())
 	}
 	if err != nil {
 		t.Fatal(err)
@@ -361,6 +362,9 @@ func TestInitialData(t *testing.T) {
 	s.data[1] = s.data[0]
 	s.do("1:12 2:12 =12")
 	for id, r := range s.runs {
+		if r.log.FilterMessageSnippet("is ignored").Len() > 0 {
+			t.Errorf("member %d warns about data that it has loaded", id)
+		}
 		data := r.loaded.State
 		if _, exists := data.Get("a"); !exists || data.Revision() != 2 {
 			t.Errorf("member %d starts with %d keys at revision %d", id, data.Len(), data.Revision())
@@ -368,7 +372,11 @@ func TestInitialData(t *testing.T) {
 	}
 	s.do("-1 -2")
 	s.data = []string{"missing", "missing"} // the data directory takes precedence
-	s.do("1:12 2:12 =12; -1 -2")
+	s.do("1:12 2:12 =12")
+	if s.runs[1].log.FilterMessageSnippet("--initial-data is ignored").Len() != 1 {
+		t.Error("no warning that the file is ignored")
+	}
+	s.do("-1 -2")
 }
 
 // --bump-revision raises the revision, and makes older ones unavailable. All members need the same value.

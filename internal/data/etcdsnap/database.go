@@ -1,0 +1,137 @@
+package etcdsnap
+
+import (
+	"cmp"
+	"encoding/binary"
+	"hash/fnv"
+	"io"
+)
+
+// This file writes a bbolt database (version 2 of the format) from beginning to end. The library needs a file for this,
+// but a member must be able to send a snapshot while its disk is full or hangs.
+//
+// Pages 0 and 1 describe the database, and page 2 is the empty list of free pages. Each bucket follows as a B+ tree, with
+// the leaves first. The last page is a leaf that lists the buckets. Numbers have the byte order of the machine.
+//
+//	part               fields, with their sizes in bytes
+//	page               ID (8), type (2), number of elements (2), further pages that it occupies (4), elements, their data
+//	element of leaf    1 for a bucket (4), distance to its data (4), size of the key (4), size of the value (4)
+//	element of branch  distance to its data (4), size of the key (4), ID of the child (8)
+
+const (
+	pageSize   = 4096
+	headerSize = 16  // of a page, and of an element
+	fanOut     = 100 // children of a branch; their keys fit into one page
+
+	branchPage, leafPage, metaPage, freelistPage = 1, 2, 4, 16
+)
+
+var native = binary.NativeEndian
+
+// element is a record in a leaf, or the first key of a child in a branch.
+type element struct {
+	key, value []byte
+	bucket     uint32
+	child      uint64
+}
+
+// database writes the pages of a database. Buckets, and the keys in each, must be added in ascending order. After an
+// error, it writes nothing.
+type database struct {
+	out   io.Writer
+	stop  func() error
+	err   error
+	pages uint64 // written so far
+
+	leaf     []element // not written yet
+	leafSize int       // in bytes, without the header of the page
+	leaves   []element // of the current bucket
+	buckets  []element
+	buffer   []byte
+}
+
+// begin writes the first three pages of a database that will have this many.
+func (d *database) begin(pages uint64) {
+	for transaction := range uint64(2) {
+		// The fields are the magic number, the version, the page size and flags; the page with the buckets, their sequence
+		// number, the page with the free pages, the number of pages, and the transaction. A checksum follows.
+		b := d.header(metaPage, 0)
+		b, _ = binary.Append(b, native, []uint32{0xED0CDAED, 2, pageSize, 0}) // fails only for other types
+		b, _ = binary.Append(b, native, []uint64{pages - 1, 0, 2, pages, transaction})
+		sum := fnv.New64a()
+		sum.Write(b[headerSize:])
+		d.write(native.AppendUint64(b, sum.Sum64()))
+	}
+	d.writePage(freelistPage, nil)
+}
+
+// add adds a record to the current bucket. As in bbolt, a leaf takes two records even if they exceed a page.
+func (d *database) add(key, value []byte) {
+	size := headerSize + len(key) + len(value)
+	if len(d.leaf) >= 2 && size > padding(headerSize+d.leafSize) {
+		d.endLeaf()
+	}
+	d.leaf, d.leafSize = append(d.leaf, element{key: key, value: value}), d.leafSize+size
+}
+
+func (d *database) endLeaf() {
+	d.leaves = append(d.leaves, d.writePage(leafPage, d.leaf))
+	d.leaf, d.leafSize = d.leaf[:0], 0
+}
+
+// endBucket writes the branches above the leaves. It distributes the children evenly, because bbolt panics if it deletes a
+// key below a branch that has only one child.
+func (d *database) endBucket(name []byte) {
+	d.endLeaf()
+	level := d.leaves
+	for len(level) > 1 {
+		above := make([]element, (len(level)+fanOut-1)/fanOut)
+		for i := range above {
+			above[i] = d.writePage(branchPage, level[i*len(level)/len(above):(i+1)*len(level)/len(above)])
+		}
+		level = above
+	}
+	value := native.AppendUint64(native.AppendUint64(nil, level[0].child), 0) // the root, and a sequence number
+	d.buckets, d.leaves = append(d.buckets, element{key: name, value: value, bucket: 1}), nil
+}
+
+// writePage writes a page, and returns the element for its parent.
+func (d *database) writePage(kind uint16, elements []element) element {
+	b, parent := d.header(kind, len(elements)), element{child: d.pages}
+	distance := headerSize * len(elements)
+	for _, e := range elements {
+		if kind == leafPage {
+			b = native.AppendUint32(native.AppendUint32(b, e.bucket), uint32(distance))
+			b = native.AppendUint32(native.AppendUint32(b, uint32(len(e.key))), uint32(len(e.value)))
+		} else {
+			b = native.AppendUint32(native.AppendUint32(b, uint32(distance)), uint32(len(e.key)))
+			b = native.AppendUint64(b, e.child)
+		}
+		distance += len(e.key) + len(e.value) - headerSize
+	}
+	for _, e := range elements {
+		b, parent.key = append(append(b, e.key...), e.value...), elements[0].key
+	}
+	d.write(b)
+	return parent
+}
+
+// header begins the next page.
+func (d *database) header(kind uint16, elements int) []byte {
+	b := native.AppendUint16(native.AppendUint64(d.buffer[:0], d.pages), kind)
+	return native.AppendUint32(native.AppendUint16(b, uint16(elements)), 0)
+}
+
+// write completes the header of a page, pads the page, and writes it.
+func (d *database) write(b []byte) {
+	d.buffer = append(b, make([]byte, padding(len(b)))...)
+	n := len(d.buffer) / pageSize
+	native.PutUint32(d.buffer[12:], uint32(n-1))
+	d.pages += uint64(n)
+	if d.err = cmp.Or(d.err, d.stop()); d.err == nil {
+		_, d.err = d.out.Write(d.buffer)
+	}
+}
+
+// padding returns the number of bytes from size to the end of its page.
+func padding(size int) int { return -size & (pageSize - 1) }
