@@ -122,7 +122,7 @@ func (s *server) addServers(reg *prometheus.Registry) (err error) {
 		if s.audit, err = os.OpenFile(cfg.AuditLog, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600); err != nil {
 			return fmt.Errorf("audit log: %w; fix --audit-log", err)
 		}
-		access.Audit = s.audit
+		access.Audit = s.disk.KeepReserve(s.audit)
 	}
 	counts, gathered := httpapi.NewMetrics(reg, access), prometheus.Gatherers{s.tr, reg}
 	handler := httpapi.New(s.store, s.store.handlers(), limits, access, counts, gathered, log)

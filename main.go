@@ -242,6 +242,7 @@ func (s *server) loadIdentity(ctx context.Context) (err error) {
 	}
 	if s.peerID != nil {
 		s.peerID.OnTrust(func() { s.peerTLS.Load().CloseConns() }) // peers with a former secret are no longer members
+		s.peerID.Alone = func() bool { return len(s.table().Members) == 1 }
 		go s.peerID.Follow(ctx)
 	}
 	if s.clientID != s.peerID {
@@ -263,6 +264,7 @@ func (s *server) registerMetrics(reg *prometheus.Registry) {
 			Cluster: s.node.Table().ClusterID,
 			Member:  c.ID,
 			Write:   s.store.export,
+			Limit:   s.disk.KeepReserve,
 			Log:     s.log,
 		}
 		metrics.Backups(reg, s.backups.Last, s.backups.Failures)

@@ -91,6 +91,9 @@ type Status struct {
 	EtcdURL         string    `json:"etcd_url,omitempty"` // of etcd's API on this member
 	Peers           []Peer    `json:"peers"`              // all other members
 
+	// Flags has the values of the flags that should be the same on all members, by their names without dashes.
+	Flags map[string]string `json:"flags,omitempty"`
+
 	Problems []string `json:"problems,omitempty"` // current problems, and what to do about them
 }
 
@@ -99,9 +102,10 @@ type Sizes struct {
 	StateBytes int64 `json:"state_bytes"` // keys and values
 	DataBytes  int64 `json:"data_bytes"`  // memory for keys, values, leases and stored results
 	// MaxDataBytes is this member's limit for DataBytes, or 0 if it has none. The smallest limit of all voters applies.
-	MaxDataBytes  int64 `json:"max_data_bytes"`
-	WALBytes      int64 `json:"wal_bytes"`      // log files on disk
-	SnapshotBytes int64 `json:"snapshot_bytes"` // snapshot files on disk
+	MaxDataBytes   int64 `json:"max_data_bytes"`
+	DataLimitBytes int64 `json:"data_limit_bytes,omitempty"` // the limit that applies, as far as this member knows
+	WALBytes       int64 `json:"wal_bytes"`                  // log files on disk
+	SnapshotBytes  int64 `json:"snapshot_bytes"`             // snapshot files on disk
 }
 
 // Peer is another member, as seen by the responding member.

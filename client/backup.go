@@ -15,9 +15,9 @@ var errTruncated = errors.New("the backup is truncated: its last line is missing
 
 // Backup writes all keys of one revision to w, one entry per line, without blocking writes of other
 // clients. The last line marks the backup as complete; [Client.Restore] refuses a backup without
-// it. It is also returned, and has the number of keys.
-func (c *Client) Backup(ctx context.Context, w io.Writer) (end api.Trailer, err error) {
-	r := request{method: http.MethodGet, path: "/v1/kv", repeatable: true}
+// it. It is also returned, and has the number of keys. o may be nil.
+func (c *Client) Backup(ctx context.Context, w io.Writer, o *ReadOptions) (end api.Trailer, err error) {
+	r := request{method: http.MethodGet, path: "/v1/kv", query: o.query().Encode(), repeatable: true}
 	r.set("Accept", "application/x-ndjson, application/problem+json")
 	r.readResponse = func(_ http.Header, body io.Reader) error {
 		r.repeatable = false // because a part of the backup may have been written to w

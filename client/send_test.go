@@ -134,7 +134,7 @@ func TestTruncatedBackup(t *testing.T) {
 	} {
 		cl, _ := newFake(t, responds(200, c.body))
 		var out strings.Builder
-		end, err := cl.Backup(t.Context(), &out)
+		end, err := cl.Backup(t.Context(), &out, nil)
 		if (err == nil) != c.good || out.String() != c.body || c.good && end.Revision != 7 {
 			t.Errorf("%d bytes: %v, %v", len(c.body), end, err)
 		}

@@ -50,21 +50,25 @@ func (p *progress) clear() {
 }
 
 func backupCommand() *cobra.Command {
-	return clusterCommand(&cobra.Command{
+	var o client.ReadOptions
+	command := &cobra.Command{
 		Use:        "backup FILE",
 		SuggestFor: []string{"dump", "export", "save", "snapshot"},
 		Short:      "back up all keys at one revision, without blocking writes",
 		Long: `Back up all keys at one revision, without blocking writes. If FILE is -, write to standard output.
 
 FILE is replaced when the backup is complete, on disk and verified. It has one line of JSON per key,
-and a last line that confirms that nothing is missing.`,
+and a last line that confirms that nothing is missing. Without a majority of the members, use --stale.`,
 		Example: "  pontoon backup nightly.ndjson\n  pontoon backup - | gzip > nightly.ndjson.gz",
-	}, 1, 1, func(c *call) error {
+	}
+	command.Flags().BoolVar(&o.Stale, "stale", false,
+		"back up the data of the first member that responds, even without a majority; the latest writes may be missing")
+	return clusterCommand(command, 1, 1, func(c *call) error {
 		name, shown := c.args[0], progressOf(c.Command)
 		if isStream(name) {
 			out, err := output(c.Command, name)
 			if err == nil {
-				_, err = c.Backup(c.Context(), io.MultiWriter(out, shown))
+				_, err = c.Backup(c.Context(), io.MultiWriter(out, shown), &o)
 				shown.clear()
 			}
 			return err
@@ -73,15 +77,15 @@ and a last line that confirms that nothing is missing.`,
 		if err != nil {
 			return err
 		}
-		end, err := backup.Save(c.Context(), f, name, func(ctx context.Context, w io.Writer) error {
-			_, err := c.Backup(ctx, io.MultiWriter(w, shown))
+		end, err := backup.Save(c.Context(), f, f, name, func(ctx context.Context, w io.Writer) error {
+			_, err := c.Backup(ctx, io.MultiWriter(w, shown), &o)
 			shown.clear()
 			return err
 		})
 		if err != nil {
 			return err
 		}
-		return c.print(end, func() string {
+		return c.report(end, func() string {
 			return fmt.Sprintf("%d keys at revision %d\n", end.Items, end.Revision)
 		})
 	})
@@ -147,7 +151,7 @@ and restored as it arrives. If a restore is interrupted, run the same command ag
 		if err != nil {
 			return unfinished(err, context.Cause(c.Context()))
 		}
-		return c.print(done, func() string {
+		return c.report(done, func() string {
 			expired := ""
 			if done.Skipped > 0 {
 				expired = fmt.Sprintf(", %d had expired", done.Skipped)

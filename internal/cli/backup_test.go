@@ -1,10 +1,12 @@
 package cli
 
 import (
+	"fmt"
 	"net/http"
 	"net/http/httptest"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 )
 
@@ -21,5 +23,22 @@ func TestRestoreCountsExpiredKeys(t *testing.T) {
 	code, stdout, stderr := runCommand(t, "restore", file, "--endpoints", member.URL)
 	if code != 0 || stdout != "2 keys restored, 1 had expired; the store is at revision 9\n" {
 		t.Errorf("exit code %d, %q, %q", code, stdout, stderr)
+	}
+}
+
+// A backup is linearizable unless --stale is set.
+func TestStaleBackup(t *testing.T) {
+	member := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		revision := map[string]int{"": 9, "consistency=stale": 7}[r.URL.RawQuery]
+		fmt.Fprintf(w, `{"end":true,"items":0,"revision":%d}`+"\n", revision)
+	}))
+	defer member.Close()
+	for _, file := range []string{"-", filepath.Join(t.TempDir(), "backup")} {
+		for flag, want := range map[string]string{"--json": `"revision":9`, "--stale": `"revision":7`} {
+			_, stdout, stderr := runCommand(t, "backup", file, flag, "--json", "--endpoints", member.URL)
+			if !strings.Contains(stdout, want) {
+				t.Errorf("backup %s %s: %q, %q", file, flag, stdout, stderr)
+			}
+		}
 	}
 }

@@ -14,9 +14,12 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"os"
+	"os/signal"
 	"runtime"
 	"slices"
 	"strings"
+	"syscall"
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
@@ -77,6 +80,11 @@ func (e *exitError) Error() string { return e.text }
 
 // Main runs a command in the form that Command returns, and returns the exit code.
 func Main(ctx context.Context, version string, command []string, stdout, stderr io.Writer) int {
+	// These commands must finish their work if the reader of their output exits, as tee does after Ctrl-C. SIGPIPE still
+	// ends the others, as in pontoon ls | head. With signal.Ignore, child processes would ignore it too.
+	if slices.Contains([]string{"mirror", "backup", "restore", "lock", "register"}, command[0]) {
+		signal.Notify(make(chan os.Signal, 1), syscall.SIGPIPE)
+	}
 	root := commands(version, stdout)
 	root.SetArgs(doubleDashes(root, command))
 	root.SetErr(stderr)
@@ -248,7 +256,7 @@ locks keys. It contains the addresses in --endpoints, and its first lines explai
 		c, _, err := root.Find(args)
 		if err == nil && c == root && len(args) > 0 {
 			if p := programFor(args[0]); p != nil && len(args) == 1 {
-				if err = fromEnvironment(help); err == nil {
+				if err = fromEnvironment(help, connectionFlags...); err == nil {
 					_, err = io.WriteString(help.OutOrStdout(), p.WithEndpoints(endpointURLs(o)))
 				}
 				return err

@@ -264,3 +264,11 @@ func TestClientCertificate(t *testing.T) {
 		t.Errorf("exit code %d, %q, %s", code, out, errs)
 	}
 }
+
+// A variable with quotes would silently issue a certificate for another cluster.
+func TestQuotedClusterToken(t *testing.T) {
+	t.Setenv("PONTOON_CLUSTER_TOKEN", `"prod"`)
+	if code, _, stderr := runCommand(t, "ca", "issue", "web", "-"); code != 2 || !strings.Contains(stderr, "has quotes") {
+		t.Errorf("exit code %d, %q", code, stderr)
+	}
+}

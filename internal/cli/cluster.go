@@ -10,6 +10,7 @@ import (
 	"regexp"
 	"strings"
 	"sync"
+	"syscall"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -60,7 +61,7 @@ func clusterCommand(c *cobra.Command, minArgs, maxArgs int, run func(*call) erro
 		o.OnRetry = func(err error) {
 			once.Do(func() { fmt.Fprintf(c.ErrOrStderr(), "pontoon: %v; trying again\n", err) })
 		}
-		err := fromEnvironment(c)
+		err := fromEnvironment(c, connectionFlags...)
 		if err = cmp.Or(err, checkDurations(c)); err == nil {
 			x.Client, err = client.New(*o)
 		}
@@ -90,10 +91,13 @@ func connectionOptions(c *cobra.Command) *client.Options {
 // connectionFlags are the flags of all commands that access a cluster.
 var connectionFlags = []string{"endpoints", "secret-file", "token", "ca", "timeout"}
 
-// fromEnvironment sets the connection flags that are missing on the command line from their variables. The variables
-// are not used as default values, because the help would print them.
-func fromEnvironment(c *cobra.Command) error {
-	for _, name := range connectionFlags {
+// fromEnvironment sets those of the flags that c has, and that are missing on the command line, from their variables.
+// The variables are not used as default values, because the help would print them.
+func fromEnvironment(c *cobra.Command, flags ...string) error {
+	for _, name := range flags {
+		if c.Flag(name) == nil {
+			continue
+		}
 		if err := config.SetFromVariable(c.Flags(), name, os.Getenv(config.Variable(name))); err != nil {
 			return err
 		}
@@ -183,6 +187,14 @@ func (c *call) print(v any, lines func() string) error {
 		_, err = fmt.Fprint(c.OutOrStdout(), text)
 	}
 	return err
+}
+
+// report is like print, for a command whose work is done: it succeeds even if nobody reads the output any longer.
+func (c *call) report(v any, lines func() string) error {
+	if err := c.print(v, lines); !errors.Is(err, syscall.EPIPE) {
+		return err
+	}
+	return nil
 }
 
 // format returns what print prints. lines may be nil if there is nothing to print without --json.

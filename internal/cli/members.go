@@ -34,7 +34,8 @@ func statusCommand() *cobra.Command {
 		SuggestFor: []string{"health", "info"},
 		Short:      "show the state of each member",
 		Long: `Show the state of each member: its role, its peer URL, the term, the index of the last applied entry and
-how far that is behind, the number of keys, the version, the feature level in use, and its problems.
+how far that is behind, the number of keys, the version, the feature level in use, and its problems. These
+include flags that differ from those of the other members.
 
 With --json, print one line per member: its status, or the error if it has not responded.`,
 		Example: "  pontoon status --endpoints 10.0.0.1:9121",
@@ -55,6 +56,8 @@ With --json, print one line per member: its status, or the error if it has not r
 			}
 			committed = max(committed, all[i].CommittedIndex)
 		}
+		compareFlags(members, all)
+		findDataLimit(members, all)
 		if c.json {
 			for i := range members {
 				var line any = all[i]
@@ -73,7 +76,8 @@ With --json, print one line per member: its status, or the error if it has not r
 				for i, m := range members {
 					s := all[i]
 					if failures[i] != nil {
-						fmt.Fprintf(w, "%d\t%s\t%s\t-\t-\t-\t-\t-\t-\t%v\n", m.ID, m.Role, m.PeerURLs[0], failures[i])
+						problems := strings.Join(append([]string{failures[i].Error()}, s.Problems...), "; ")
+						fmt.Fprintf(w, "%d\t%s\t%s\t-\t-\t-\t-\t-\t-\t%s\n", m.ID, m.Role, m.PeerURLs[0], problems)
 						continue
 					}
 					lag := committed - min(committed, s.AppliedIndex)

@@ -171,3 +171,55 @@ func TestStatusShowsAddresses(t *testing.T) {
 		}
 	}
 }
+
+func TestMembersAreCompared(t *testing.T) {
+	flag := func(name string, values ...string) (all []api.Status) {
+		for _, v := range values {
+			all = append(all, api.Status{Flags: map[string]string{name: v}})
+		}
+		return all
+	}
+	limits := func(used, applied int64, own ...int64) (all []api.Status) { // in MiB
+		for _, n := range own {
+			all = append(all, api.Status{Sizes: api.Sizes{DataBytes: used << 20, DataLimitBytes: applied << 20, MaxDataBytes: n << 20}})
+		}
+		return all
+	}
+	for name, x := range map[string]struct {
+		all     []api.Status
+		oneHost bool
+		down    bool   // member 3
+		want    string // the start of the only problem, which is that of member 3
+	}{
+		"heartbeat":         {all: flag("heartbeat", "1s", "1s", "2s"), want: "--heartbeat is 2s, but 1s on member 1"},
+		"unknown":           {all: flag("heartbeat", "1s", "1s", "2s"), down: true},
+		"same ports":        {all: flag("listen-etcd", "a:1", "b:1", ":1")},
+		"other port":        {all: flag("listen-etcd", ":1", ":1", ":2"), want: "--listen-etcd is set to port 2, but set to port 1"},
+		"ports on one host": {all: flag("listen-etcd", ":1", ":2", ":3"), oneHost: true},
+		"missing port":      {all: flag("listen-etcd", ":1", ":2", ""), oneHost: true, want: "--listen-etcd is not set, but set on"},
+		"low limit":         {all: limits(1, 5, 100, 100, 5), want: "--max-data-bytes of member 3 limits all members to 5 MiB"},
+		"low limit, down":   {all: limits(1, 5, 100, 100, 5), down: true, want: "--max-data-bytes of member 3 probably limits"},
+		"similar limits":    {all: limits(1, 99, 100, 100, 99)},
+		"similar, reached":  {all: limits(100, 99, 100, 100, 99), want: "--max-data-bytes of member 3 limits"},
+		"same, reached":     {all: limits(101, 100, 100, 100, 100)},
+	} {
+		var members []api.Member
+		for i := range x.all {
+			x.all[i].ID = uint64(i + 1)
+			url := fmt.Sprintf("http://10.0.0.%d:1", i+1)
+			if x.oneHost {
+				url = fmt.Sprintf("http://10.0.0.1:%d", i+1)
+			}
+			members = append(members, api.Member{ID: uint64(i + 1), Role: api.RoleVoter, PeerURLs: []string{url}})
+		}
+		if x.down {
+			x.all[2] = api.Status{}
+		}
+		compareFlags(members, x.all)
+		findDataLimit(members, x.all)
+		got := strings.Join(x.all[2].Problems, "; ")
+		if !strings.HasPrefix(got, x.want) || (got == "") != (x.want == "") || len(x.all[0].Problems)+len(x.all[1].Problems) > 0 {
+			t.Errorf("%s: %+v", name, x.all)
+		}
+	}
+}

@@ -1,10 +1,8 @@
 package cli
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
-	"os"
 	"strings"
 	"time"
 
@@ -72,8 +70,8 @@ again: it replaces FILE.`,
   pontoon ca issue kubernetes kubernetes.pem --secret-file cluster.secret`,
 	}
 	ttl := c.Flags().Duration("ttl", 365*24*time.Hour, "how long the certificate is valid")
-	cluster := c.Flags().String("cluster-token",
-		cmp.Or(os.Getenv("PONTOON_CLUSTER_TOKEN"), config.Default().ClusterToken), "`name` of the cluster, if its members have this flag")
+	cluster := c.Flags().String("cluster-token", config.Default().ClusterToken,
+		"`name` of the cluster, if its members have this flag")
 	secretCommandFor(c, func(secrets []secret.Secret) (string, error) {
 		ca, err := secrets[0].ClientCA()
 		if err != nil {
@@ -131,8 +129,11 @@ func tokenCommand() *cobra.Command {
 func secretCommandFor(c *cobra.Command, derive func([]secret.Secret) (string, error)) *cobra.Command {
 	var file string
 	c.Args = cobra.NoArgs
-	c.Flags().StringVar(&file, "secret-file", os.Getenv("PONTOON_SECRET_FILE"), "`file` with the cluster secret")
+	c.Flags().StringVar(&file, "secret-file", "", "`file` with the cluster secret")
 	c.RunE = func(c *cobra.Command, args []string) error {
+		if err := fromEnvironment(c, "secret-file", "cluster-token"); err != nil {
+			return err
+		}
 		if file == "" {
 			return errors.New("missing --secret-file or PONTOON_SECRET_FILE")
 		}

@@ -71,7 +71,7 @@ func TestClientLock(t *testing.T) {
 	harness.Must(t, next.Release())
 
 	var backup bytes.Buffer
-	end, err := first.Backup(ctx, &backup)
+	end, err := first.Backup(ctx, &backup, nil)
 	harness.Must(t, err)
 	if existed, err := first.Delete(ctx, "result", nil); err != nil || !existed {
 		t.Errorf("delete: existed = %v, %v", existed, err)

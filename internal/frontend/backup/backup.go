@@ -1,7 +1,7 @@
 // Package backup writes backups of a member's data to a directory at regular intervals, and deletes the oldest ones.
 // Each file is an export as returned by GET /v1/kv, so pontoon restore and pontoon verify can read it.
 //
-//	s := backup.Schedule{Dir: dir, Every: 24 * time.Hour, Keep: 7, Cluster: id, Member: 3, Write: write, Log: log}
+//	s := backup.Schedule{Dir: dir, Every: 24 * time.Hour, Keep: 7, Cluster: id, Member: 3, Write: write, …}
 //	s.Run(ctx)
 //
 // An older backup is deleted only when the new one is on disk and has been verified. Members and clusters can share a
@@ -39,6 +39,7 @@ type Schedule struct {
 	Keep            int                                          // number of files to keep; at least 1
 	Cluster, Member uint64                                       // part of the file names
 	Write           func(ctx context.Context, w io.Writer) error // writes an export of one revision
+	Limit           func(*os.File) io.Writer                     // returns a writer that fails before the disk is too full
 	Log             *zap.Logger
 
 	last     atomic.Pointer[time.Time] // see Last; nil if there is no backup
@@ -171,7 +172,7 @@ func (s *Schedule) runOnce(ctx context.Context) error {
 	}
 	f := file{name: s.name(next, began), began: began}
 	path := filepath.Join(s.Dir, f.name)
-	end, err := Save(ctx, temp, path, s.Write)
+	end, err := Save(ctx, temp, s.Limit(temp), path, s.Write)
 	if err != nil {
 		if rerr := os.Remove(path); !errors.Is(rerr, fs.ErrNotExist) { // its name could not be synced
 			err = errors.Join(err, rerr)

@@ -15,6 +15,8 @@ import (
 	"time"
 
 	"go.uber.org/zap"
+
+	"pontoon/internal/replication/storage"
 )
 
 // run runs a schedule for d, and returns the files that exist then. In a synctest bubble, time starts at midnight.
@@ -44,7 +46,8 @@ func export(_ context.Context, w io.Writer) error {
 }
 
 func schedule(dir string) *Schedule {
-	return &Schedule{Dir: dir, Every: time.Hour, Keep: 2, Cluster: 0xabc, Member: 3, Write: export, Log: zap.NewNop()}
+	return &Schedule{Dir: dir, Every: time.Hour, Keep: 2, Cluster: 0xabc, Member: 3, Write: export, Log: zap.NewNop(),
+		Limit: func(f *os.File) io.Writer { return f }}
 }
 
 // named returns the name of a backup by schedule; at is its time, or the part that differs from midnight of the day on
@@ -274,7 +277,7 @@ func TestStopWhileVerifying(t *testing.T) {
 		t.Fatal(err)
 	}
 	ctx, stop := context.WithCancel(t.Context())
-	_, err = Save(ctx, temp, filepath.Join(dir, "all.ndjson"), func(ctx context.Context, w io.Writer) error {
+	_, err = Save(ctx, temp, temp, filepath.Join(dir, "all.ndjson"), func(ctx context.Context, w io.Writer) error {
 		defer stop()
 		return export(ctx, w)
 	})
@@ -332,4 +335,15 @@ func TestStopIsNotAFailure(t *testing.T) {
 	if s.Run(ctx); s.Failures() != 0 {
 		t.Errorf("%d failures", s.Failures())
 	}
+}
+
+// A backup that would use the disk reserve fails, and leaves no file.
+func TestBackupKeepsReserve(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := schedule(t.TempDir())
+		s.Limit = (&storage.Store{Dir: s.Dir, Reserve: 1 << 61}).KeepReserve
+		if got := run(t, s, time.Second); len(got) != 0 || s.Failures() != 1 {
+			t.Errorf("files: %q; %d failures", got, s.Failures())
+		}
+	})
 }

@@ -49,7 +49,7 @@ func TestCrashLife(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if _, err := Save(t.Context(), temp, filepath.Join(parent, "all.ndjson"), content); err != nil {
+		if _, err := Save(t.Context(), temp, temp, filepath.Join(parent, "all.ndjson"), content); err != nil {
 			t.Fatal(err)
 		}
 		if _, err := fmt.Fprint(promises, revision); err != nil {

@@ -3,6 +3,7 @@
 package storage
 
 import (
+	"os"
 	"syscall"
 	"time"
 )
@@ -28,6 +29,13 @@ func (d *Store) FreeBytes() (int64, error) {
 		return 0, nil
 	}
 	return int64(st.Bavail) * int64(st.Bsize), nil
+}
+
+// hasLessThan reports whether the file system of f is known to have less than n bytes free. Pipes, terminals and some
+// network file systems report no size.
+func hasLessThan(f *os.File, n int64) bool {
+	var st syscall.Statfs_t
+	return syscall.Fstatfs(int(f.Fd()), &st) == nil && st.Blocks > 0 && int64(st.Bavail)*int64(st.Bsize) < n
 }
 
 // syncAll syncs all file systems.

@@ -1,9 +1,14 @@
 package storage
 
-import "errors"
+import (
+	"errors"
+	"os"
+)
 
 // Members do not run on Windows, but the client commands need the rest of this package.
 
 func (*Store) FreeBytes() (int64, error) { return 0, errors.ErrUnsupported }
+
+func hasLessThan(*os.File, int64) bool { return false }
 
 func syncAll() {}

@@ -24,7 +24,7 @@ func checkFormat(dir string) (isNew bool, err error) {
 	case errors.Is(err, errBadFormat):
 		return false, nil // Load reports the damage
 	case err != nil:
-		return false, dataDirError(err)
+		return false, dataDirError(dir, err)
 	case found < format:
 		return false, fmt.Errorf("%w: %s was written by an older version of Pontoon (format %d, not %d) and was not changed; "+
 			"to keep the data, stop all clients, start the cluster with the old binary and run 'pontoon backup FILE', then start "+
@@ -59,7 +59,7 @@ func (d *Store) recordFormat() error {
 		return err
 	}
 	if err := writeJSON(filepath.Join(d.Dir, formatFile), format); err != nil {
-		return dataDirError(err)
+		return dataDirError(d.Dir, err)
 	}
 	return nil
 }

@@ -231,11 +231,12 @@ func TestUnreadableIsNotDamaged(t *testing.T) {
 	}
 }
 
-// An operator who starts a member as the wrong user is not advised to use another directory.
+// An operator who starts a member as the wrong user, or on a full disk, is not advised to use another directory.
 func TestDirectoryOfAnotherUser(t *testing.T) {
-	hints := map[error]string{syscall.EACCES: "the user that owns it", syscall.EROFS: "; choose another"}
+	hints := map[error]string{syscall.EACCES: "the user that owns it", syscall.EROFS: "; choose another",
+		syscall.ENOSPC: "/data: open LOCK: no space left on device; free some space"}
 	for cause, hint := range hints {
-		err := dataDirError(&fs.PathError{Op: "open", Path: "LOCK", Err: cause})
+		err := dataDirError("/data", &fs.PathError{Op: "open", Path: "LOCK", Err: cause})
 		if !strings.Contains(err.Error(), hint) {
 			t.Error(err)
 		}

@@ -120,10 +120,10 @@ func (d *Store) buildLog(meta Metadata, fill func(*raftLog) error) error {
 // complete log or none.
 func (d *Store) createLog(meta Metadata, fill func(*raftLog) error) error {
 	if err := d.buildLog(meta, fill); err != nil {
-		return fmt.Errorf("%w: create log: %w", ErrDisk, err)
+		return fmt.Errorf("%w: create log in %s: %w", ErrDisk, d.Dir, err)
 	}
 	if err := errors.Join(os.Rename(d.freshWAL(), d.LogDir()), syncDir(d.Dir)); err != nil {
-		return fmt.Errorf("%w: create log: %w", ErrDisk, err)
+		return fmt.Errorf("%w: create log in %s: %w", ErrDisk, d.Dir, err)
 	}
 	return nil
 }

@@ -13,7 +13,6 @@ import (
 	"strconv"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"syscall"
 
 	"go.etcd.io/etcd/client/pkg/v3/fileutil"
@@ -141,8 +140,13 @@ func DecodeHeader(b []byte) (SnapshotHeader, error) {
 
 // WriteSnapshot writes the snapshot of state, and returns the size of the file in bytes. It syncs
 // the file before and the directory after renaming it. Nobody may change state meanwhile. An error
-// wraps ErrDisk.
+// wraps ErrDisk. The file may use the disk reserve, because the log cannot shrink without it.
 func (d *Store) WriteSnapshot(h SnapshotHeader, state *kv.State) (size int64, err error) {
+	return d.writeSnapshot(h, state, 0)
+}
+
+// writeSnapshot is like WriteSnapshot, but leaves reserve bytes free.
+func (d *Store) writeSnapshot(h SnapshotHeader, state *kv.State, reserve int64) (size int64, err error) {
 	defer func() {
 		if err != nil {
 			err = fmt.Errorf("%w: write snapshot %d: %w", ErrDisk, h.Index, err)
@@ -165,7 +169,7 @@ func (d *Store) WriteSnapshot(h SnapshotHeader, state *kv.State) (size int64, er
 	if err != nil {
 		return 0, err
 	}
-	w := &syncWriter{f: f, closed: &d.closed}
+	w := &syncWriter{reserveWriter: reserveWriter{d, f, reserve}}
 	b := bufio.NewWriterSize(w, 256<<10)
 	err = errors.Join(kv.WriteSnapshot(b, head, state), b.Flush())
 	if err = errors.Join(err, f.Truncate(w.written), f.Sync(), f.Close()); err != nil {
@@ -186,18 +190,17 @@ func NoRoom(err error) bool {
 // on the same disk. It fails as soon as the store is closed, which therefore does not have to wait
 // for a whole snapshot.
 type syncWriter struct {
-	f                *os.File
-	closed           *atomic.Bool
+	reserveWriter
 	written, unsaved int64
 }
 
 const syncEvery = 4 << 20
 
 func (w *syncWriter) Write(p []byte) (int, error) {
-	if w.closed.Load() {
+	if w.d.closed.Load() {
 		return 0, errs.Stopping
 	}
-	n, err := w.f.Write(p)
+	n, err := w.reserveWriter.Write(p)
 	w.written += int64(n)
 	if w.unsaved += int64(n); err == nil && w.unsaved >= syncEvery {
 		w.unsaved = 0
@@ -271,7 +274,7 @@ func (d *Store) Purge(oldest uint64) error {
 
 // ReceiveSnapshot writes the snapshot of the entry at index, which a peer sends in body, unless an
 // intact one exists. It verifies the checksum and calls fits with the header; only then does the
-// file get its name. The error is errs.DiskLow if less than Reserve bytes are free, and
+// file get its name. The error is errs.DiskLow if less than Reserve bytes would be free, and
 // errs.MemoryLow if the snapshot is larger than MaxState.
 func (d *Store) ReceiveSnapshot(index uint64, body io.Reader, fits func(SnapshotHeader) error) (err error) {
 	done, err := d.beginFileWork()
@@ -279,7 +282,7 @@ func (d *Store) ReceiveSnapshot(index uint64, body io.Reader, fits func(Snapshot
 		return err
 	}
 	defer done()
-	f, err := d.CreateTemp()
+	f, err := os.CreateTemp(d.SnapshotDir(), "tmp") // after a crash, the next start deletes it
 	if err != nil {
 		return err
 	}
@@ -289,9 +292,15 @@ func (d *Store) ReceiveSnapshot(index uint64, body io.Reader, fits func(Snapshot
 		}
 	}()
 	var h SnapshotHeader
-	limited := &diskReserveReader{Reader: body, d: d}
-	w := &syncWriter{f: f, closed: &d.closed}
-	b, err := kv.VerifySnapshot(bufio.NewReaderSize(io.TeeReader(limited, w), 256<<10))
+	w := &syncWriter{reserveWriter: reserveWriter{d, f, d.Reserve}}
+	if d.MaxState > 0 { // otherwise, a member that runs out of memory would do so again at each start
+		body = io.LimitReader(body, d.MaxState+1)
+	}
+	b, err := kv.VerifySnapshot(bufio.NewReaderSize(io.TeeReader(body, w), 256<<10))
+	if d.MaxState > 0 && w.written > d.MaxState {
+		err = fmt.Errorf("%w: this member can load snapshots of up to %d MiB; give it more memory",
+			errs.MemoryLow, d.MaxState>>20)
+	}
 	if err == nil {
 		h, err = DecodeHeader(b)
 	}
@@ -313,45 +322,6 @@ func (d *Store) ReceiveSnapshot(index uint64, body io.Reader, fits func(Snapshot
 	// The name of the existing file may not be on disk yet, if a crash followed its renaming.
 	return errors.Join(err, syncDir(d.SnapshotDir()))
 }
-
-// diskReserveReader fails if the disk is low, even if several snapshots arrive concurrently, or if
-// the snapshot is larger than MaxState. Without the second limit, a member that runs out of memory
-// would do so again at each start.
-type diskReserveReader struct {
-	io.Reader
-	d     *Store
-	read  int64 // bytes so far
-	ahead int   // bytes to read before the next check of the disk
-}
-
-func (r *diskReserveReader) Read(p []byte) (int, error) {
-	if r.d.MaxState > 0 && r.read > r.d.MaxState {
-		return 0, fmt.Errorf("%w: this member can load snapshots of up to %d MiB; give it more memory",
-			errs.MemoryLow, r.d.MaxState>>20)
-	}
-	if r.ahead <= 0 {
-		if err := r.d.CheckReserve(); err != nil {
-			return 0, err
-		}
-		r.ahead = 4 << 20
-	}
-	n, err := r.Reader.Read(p)
-	r.ahead -= n
-	r.read += int64(n)
-	return n, err
-}
-
-// CheckReserve returns errs.DiskLow if less than Reserve bytes are free.
-func (d *Store) CheckReserve() error {
-	free, err := d.FreeBytes()
-	if err == nil && free < d.Reserve {
-		err = errs.DiskLow
-	}
-	return err
-}
-
-// CreateTemp creates a temporary file. If the process crashes, the next start deletes it.
-func (d *Store) CreateTemp() (*os.File, error) { return os.CreateTemp(d.SnapshotDir(), "tmp") }
 
 // DivergedSuffix is appended to the name of a snapshot file with wrong data. The file is never
 // loaded, but kept for analysis.

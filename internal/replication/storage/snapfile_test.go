@@ -8,6 +8,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"testing"
 
 	"pontoon/internal/testing/effort"
@@ -158,4 +159,34 @@ func TestBootstrapInterrupted(t *testing.T) {
 			}
 		})
 	}
+}
+
+// Initial data respects the disk reserve. An empty member can start without it, and its own snapshots can use it.
+func TestBootstrapKeepsReserve(t *testing.T) {
+	d := openTestDir(t, t.TempDir())
+	d.Reserve = 1 << 61
+	data := kv.NewStore()
+	data.Apply(1, &kv.Batch{Commands: []kv.Command{{Op: kv.OpPut, Key: "a"}}}, nil)
+	err := d.Bootstrap(1, singleMember(), data)
+	if !errors.Is(err, errs.DiskLow) || !strings.Contains(err.Error(), "create log in "+d.Dir) {
+		t.Fatalf("with initial data: %v", err)
+	}
+	if left, err := os.ReadDir(d.SnapshotDir()); err != nil || len(left) != 0 || d.Exists() {
+		t.Fatalf("files are left: %v, %v", left, err)
+	}
+	d.mustClose(t)
+	d = openTestDir(t, d.Dir)
+	d.Reserve = 1 << 61
+	must(t, d.Bootstrap(1, singleMember(), kv.NewStore()))
+	must(t, second(d.WriteSnapshot(SnapshotHeader{Index: 2, Term: 1, Members: singleMember()}, data)))
+}
+
+// The audit log may be a pipe, which takes no disk space.
+func TestPipeNeedsNoReserve(t *testing.T) {
+	r, w, err := os.Pipe()
+	must(t, err)
+	defer r.Close()
+	defer w.Close()
+	d := &Store{Dir: t.TempDir(), Reserve: 1 << 61}
+	must(t, second(d.KeepReserve(w).Write([]byte("line"))))
 }

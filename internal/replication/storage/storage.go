@@ -91,7 +91,7 @@ type Store struct {
 
 	FlagID uint64 // Bootstrap records it in the Owner
 
-	Reserve int64 // bytes of free disk space that ReceiveSnapshot preserves
+	Reserve int64 // bytes of free disk space that only the log and its snapshots may use
 	// MaxState is the maximum size of a received snapshot in bytes, because its data must fit into memory. Zero means
 	// no limit.
 	MaxState int64
@@ -121,7 +121,7 @@ func Open(dir string, id uint64, keep int, log *zap.Logger) (*Store, error) {
 		return nil, err
 	}
 	if err := makeDir(filepath.Join(dir, "snap")); err != nil {
-		return nil, dataDirError(err)
+		return nil, dataDirError(dir, err)
 	}
 	d := &Store{Dir: dir, id: id, keep: keep, log: log}
 	path := filepath.Join(dir, "LOCK")
@@ -133,7 +133,7 @@ func Open(dir string, id uint64, keep int, log *zap.Logger) (*Store, error) {
 			break
 		}
 		if !errors.Is(err, fileutil.ErrLocked) {
-			return nil, dataDirError(err)
+			return nil, dataDirError(dir, err)
 		}
 		if time.Now().After(deadline) {
 			holder, _ := os.ReadFile(path) // only for the error text
@@ -144,7 +144,7 @@ func Open(dir string, id uint64, keep int, log *zap.Logger) (*Store, error) {
 	}
 	holder := fmt.Sprintf("process %d (member %d)\n", os.Getpid(), id)
 	if err := errors.Join(d.lock.Truncate(0), second(d.lock.WriteAt([]byte(holder), 0))); err != nil {
-		return nil, errors.Join(fmt.Errorf("data directory: %w", err), d.Close())
+		return nil, errors.Join(dataDirError(dir, err), d.Close())
 	}
 	if err := d.recordFormat(); err != nil {
 		return nil, errors.Join(err, d.Close())
@@ -158,19 +158,21 @@ func Open(dir string, id uint64, keep int, log *zap.Logger) (*Store, error) {
 		return nil, errors.Join(err, d.Close())
 	}
 	if err := errors.Join(d.finishForceNew(), d.clean(), d.moveOldFiles()); err != nil {
-		return nil, errors.Join(fmt.Errorf("data directory: %w", err), d.Close())
+		return nil, errors.Join(fmt.Errorf("data directory %s: %w", dir, err), d.Close())
 	}
 	return d, nil
 }
 
-// dataDirError adds what to do about a data directory that cannot be used. If only the user is
-// wrong, it does not suggest another directory first: there, the member would have no data.
-func dataDirError(err error) error {
+// dataDirError adds what to do about a data directory that cannot be used. If only the user is wrong or the disk is
+// full, it does not suggest another directory first: there, the member would have no data.
+func dataDirError(dir string, err error) error {
 	hint := "choose another with --data-dir"
 	if errors.Is(err, fs.ErrPermission) {
 		hint = "start this as the user that owns it, or, if it is new, " + hint
+	} else if NoRoom(err) {
+		hint = "free some space on its disk (bytes or inodes; see df and df -i)"
 	}
-	return fmt.Errorf("data directory: %w; %s", err, hint)
+	return fmt.Errorf("data directory %s: %w; %s", dir, err, hint)
 }
 
 // makeDir creates dir and its parents like os.MkdirAll, and syncs their names to disk.
@@ -252,7 +254,7 @@ func (d *Store) Bootstrap(id uint64, m *membership.Table, data *kv.State) error 
 	meta := Metadata{Version: 1, Owner: Owner{m.ClusterID, id, d.FlagID}, Joined: joined, Number: self.InstanceID}
 	d.id = id
 	if err := errors.Join(SyncName(d.Dir), d.createSmallFiles()); err != nil {
-		return fmt.Errorf("%w: create log: %w", ErrDisk, err)
+		return fmt.Errorf("%w: create log in %s: %w", ErrDisk, d.Dir, err)
 	}
 	return d.createLog(meta, func(l *raftLog) error {
 		if joined {
@@ -261,7 +263,11 @@ func (d *Store) Bootstrap(id uint64, m *membership.Table, data *kv.State) error 
 		data.SetApplied(1)
 		h := SnapshotHeader{Index: 1, Term: 1, Members: m}
 		hs := &raftpb.HardState{Term: new(uint64(1)), Vote: new(uint64(0)), Commit: new(uint64(1))}
-		return errors.Join(second(d.WriteSnapshot(h, data)), l.SaveSnapshot(h.Raft().Metadata, hs))
+		reserve := d.Reserve
+		if data.Len() == 0 { // an empty member can start on a disk that is nearly full
+			reserve = 0
+		}
+		return errors.Join(second(d.writeSnapshot(h, data, reserve)), l.SaveSnapshot(h.Raft().Metadata, hs))
 	})
 }
 

@@ -1,0 +1,70 @@
+package cli
+
+import (
+	"fmt"
+	"maps"
+	"net"
+	"slices"
+	"strings"
+
+	"pontoon/api"
+	"pontoon/internal/base/membership"
+)
+
+// The functions in this file add problems to the status of members. all[i] is the status of members[i], and is empty if
+// this member has not responded.
+
+// compareFlags reports each flag whose value is not shared by most of the members that respond.
+func compareFlags(members []api.Member, all []api.Status) {
+	hosts := map[string]bool{}
+	for _, m := range members {
+		hosts[membership.Host(m.PeerURLs[0])] = true
+	}
+	value := func(s api.Status, flag string) string {
+		_, port, _ := net.SplitHostPort(s.Flags[flag]) // used only for addresses
+		switch {
+		case !strings.HasPrefix(flag, "listen-"):
+			return s.Flags[flag]
+		case port == "":
+			return "not set"
+		case len(hosts) < len(members): // members on one host need different ports
+			return "set"
+		}
+		return "set to port " + port
+	}
+	for i, s := range all {
+		for _, flag := range slices.Sorted(maps.Keys(s.Flags)) {
+			known := slices.DeleteFunc(slices.Clone(all), func(o api.Status) bool { _, has := o.Flags[flag]; return !has })
+			others := slices.DeleteFunc(slices.Clone(known), func(o api.Status) bool { return value(o, flag) == value(s, flag) })
+			if 2*len(others) >= len(known) {
+				all[i].Problems = append(all[i].Problems, fmt.Sprintf("--%s is %s, but %s on member %d: make them the same",
+					flag, value(s, flag), value(others[0], flag), others[0].ID))
+			}
+		}
+	}
+}
+
+// findDataLimit reports the voter whose --max-data-bytes limits the others. The defaults of similar machines differ
+// slightly, so it ignores a difference of up to a tenth until the limit is reached. The limit of a voter that is down
+// still applies; it is reported if no other voter has this limit.
+func findDataLimit(members []api.Member, all []api.Status) {
+	i := slices.IndexFunc(all, func(s api.Status) bool {
+		limit, own := s.Sizes.DataLimitBytes, s.Sizes.MaxDataBytes
+		return limit > 0 && (limit < own/10*9 || limit < own && limit < s.Sizes.DataBytes)
+	})
+	if i < 0 {
+		return
+	}
+	limit := all[i].Sizes.DataLimitBytes
+	hasLimit := func(s api.Status) bool { return s.Sizes.MaxDataBytes == limit && s.Role != api.RoleLearner }
+	for i, m := range members {
+		verb := "limits"
+		if all[i].ID == 0 && m.Role == api.RoleVoter && !slices.ContainsFunc(all, hasLimit) {
+			verb = "probably limits"
+		} else if !hasLimit(all[i]) {
+			continue
+		}
+		all[i].Problems = append(all[i].Problems, fmt.Sprintf("--max-data-bytes of member %d %s all members to %d MiB: "+
+			"restart it with a higher value or more memory", m.ID, verb, limit>>20))
+	}
+}

@@ -1,0 +1,41 @@
+package storage
+
+import (
+	"fmt"
+	"io"
+	"os"
+
+	"go.etcd.io/etcd/server/v3/storage/wal"
+
+	"pontoon/internal/base/errs"
+)
+
+// KeepReserve returns a writer for a file that the member can do without, such as a backup. A write fails with
+// errs.DiskLow, and writes nothing, unless it leaves Reserve bytes and one segment of the log free. Without this margin,
+// the member would reject writes as soon as its log grows. The writer is safe for concurrent use.
+func (d *Store) KeepReserve(f *os.File) io.Writer {
+	if d.Reserve == 0 {
+		return f
+	}
+	return reserveWriter{d, f, d.Reserve + wal.SegmentSizeBytes}
+}
+
+// reserveWriter checks the free space before each write, because other writers use the disk at the same time.
+type reserveWriter struct {
+	d       *Store
+	f       *os.File
+	reserve int64 // bytes that must stay free; zero disables the check
+}
+
+// Write fails if both the file's disk and the data directory lack space. If only one does, they are on different disks,
+// and the file takes nothing from the log. Comparing devices would miss volumes that share their free space.
+func (w reserveWriter) Write(p []byte) (int, error) {
+	need := w.reserve + int64(len(p))
+	if w.reserve > 0 && hasLessThan(w.f, need) {
+		if free, err := w.d.FreeBytes(); err == nil && free < need {
+			return 0, fmt.Errorf("%w: writing %s would leave less than %d MiB for the log (see --disk-reserve); "+
+				"free some space", errs.DiskLow, w.f.Name(), w.reserve>>20)
+		}
+	}
+	return w.f.Write(p)
+}
