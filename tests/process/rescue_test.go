@@ -3,12 +3,14 @@
 package process
 
 import (
+	"context"
 	"io"
 	"os"
 	"regexp"
 	"strings"
 	"syscall"
 	"testing"
+	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
@@ -42,7 +44,9 @@ func saveSnapshot(t *testing.T, s *harness.Cluster) string {
 	c, err := clientv3.New(clientv3.Config{Endpoints: []string{s.Members[0].EtcdURL}, Logger: zap.NewNop()})
 	harness.Must(t, err)
 	defer c.Close()
-	stream, err := c.Snapshot(t.Context())
+	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
+	defer cancel()
+	stream, err := c.Snapshot(ctx)
 	harness.Must(t, err)
 	content, err := io.ReadAll(stream)
 	harness.Must(t, err)

@@ -201,7 +201,7 @@ func TestLastRecord(t *testing.T) {
 
 // bbolt accepts the database, and can change it as etcd does in a compaction. Two records of 2,000 bytes fill a leaf.
 func TestDatabaseIsValid(t *testing.T) {
-	shapes := []struct{ keys, size int }{{0, 0}, {1, 0}, {2000, 1}, {200, 1950}, {201, 1950}, {403, 1950}, {7, 70_000}}
+	shapes := []struct{ keys, size int }{{0, 0}, {1, 0}, {2000, 1}, {200, 1950}, {202, 1950}, {403, 1950}, {7, 70_000}}
 	if effort.Long {
 		shapes = append(shapes, struct{ keys, size int }{20_001, 1950}) // three levels of branches
 	}

@@ -471,6 +471,8 @@ func schemaKind(d *openapitest.Document, s openapitest.Schema) string {
 
 func goKind(typ reflect.Type) string {
 	switch {
+	case typ.Kind() == reflect.Map:
+		return "object"
 	case typ == reflect.TypeFor[time.Time]():
 		return "date-time"
 	case typ == reflect.TypeFor[[]byte]():
