@@ -162,7 +162,7 @@ func (r *Reporter) Status(ctx context.Context) api.Status {
 		Keys:            int64(keys),
 		Sizes: api.Sizes{
 			StateBytes: stateBytes, DataBytes: r.o.Quota.Data(), MaxDataBytes: r.o.Config.MaxDataBytes,
-			WALBytes: walBytes, SnapshotBytes: snapshotBytes,
+			DataLimitBytes: r.o.Quota.MaxData(), WALBytes: walBytes, SnapshotBytes: snapshotBytes,
 		},
 		MemoryBytes:   host.UsedMemory(),
 		DiskFreeBytes: diskFree,
@@ -170,6 +170,7 @@ func (r *Reporter) Status(ctx context.Context) api.Status {
 		Version:       r.o.Version,
 		Commit:        build.GetRevision(),
 		Level:         members.Level(),
+		Flags:         r.o.Config.CommonFlags(),
 		EtcdURL:       r.etcdURL,
 		Diverged:      r.diverged(),
 		Problems:      r.problems(),
