@@ -105,6 +105,9 @@ func (s *kvstore) Propose(ctx context.Context, c *kv.Command) (kv.Result, error)
 			return r, nil
 		}
 	}
+	if err := s.quota.Check(c); err != nil && !s.quota.InMargin(err, c, s.data.Growth) {
+		return kv.Result{}, err
+	}
 	s.node.met.Proposals.Inc()
 	p := proposal.New(c)
 	if !s.node.proposals.Offer(p) {
@@ -137,11 +140,8 @@ func (s *kvstore) abandonProposal(p *proposal.Proposal) (kv.Result, error) {
 	return r, err
 }
 
-// check returns the command to propose, or an error if it must not be proposed now.
+// check returns the command to propose, or an error if it must not be executed now.
 func (s *kvstore) check(ctx context.Context, c *kv.Command) (*kv.Command, error) {
-	if err := s.quota.Check(c); err != nil && !(errors.Is(err, errs.MemoryLow) && s.quota.InMargin(c, s.data.Growth)) {
-		return nil, err
-	}
 	if err := s.state.WaitUntilConsistent(ctx); err != nil {
 		return nil, err
 	}

@@ -1,11 +1,19 @@
 package quota
 
-import "pontoon/internal/data/kv"
+import (
+	"errors"
 
-// InMargin reports whether a command is accepted although the data has reached its limit: it creates no key, and leaves
-// the data within kv.UpdateMargin of the limit. The limit of the heap has no margin. growth is kv.State.Growth.
-func (r *Monitor) InMargin(c *kv.Command, growth func(*kv.Command) kv.Usage) bool {
-	if c.Op != kv.OpPut && c.Op != kv.OpTxn || exceeds(r.heap.Load(), r.MaxHeap) {
+	"pontoon/api"
+	"pontoon/internal/base/errs"
+	"pontoon/internal/data/kv"
+)
+
+// InMargin reports whether a command is accepted although Check has returned err: the data has reached its limit, but the
+// command creates no key, and leaves the data within kv.UpdateMargin of the limit. Disks and heaps have no margin. growth
+// is kv.State.Growth.
+func (r *Monitor) InMargin(err error, c *kv.Command, growth func(*kv.Command) kv.Usage) bool {
+	if !errors.Is(err, errs.MemoryLow) || c.Op != kv.OpPut && c.Op != kv.OpTxn ||
+		r.clusterShortage() != api.NoShortage || r.Shortage() != api.NoShortage {
 		return false
 	}
 	more := growth(c)

@@ -3,6 +3,7 @@ package quota
 import (
 	"testing"
 
+	"pontoon/internal/base/errs"
 	"pontoon/internal/data/kv"
 )
 
@@ -26,7 +27,8 @@ func TestInMargin(t *testing.T) {
 		r.SetMaxData(limit)
 		r.SetData(tt.data)
 		r.heap.Store(tt.heap)
-		if got := r.InMargin(&kv.Command{Op: tt.op}, func(*kv.Command) kv.Usage { return tt.growth }); got != tt.want {
+		c := &kv.Command{Op: tt.op}
+		if got := r.InMargin(errs.MemoryLow, c, func(*kv.Command) kv.Usage { return tt.growth }); got != tt.want {
 			t.Errorf("%s: %v", tt.name, got)
 		}
 	}

@@ -37,7 +37,8 @@ type Monitor struct {
 	free    atomic.Int64 // free disk space
 	disk    wait.Value[api.Shortage]
 	cluster wait.Value[Cluster]
-	deletes atomic.Int64 // bytes of commands that were checked since the disk became full
+
+	deletes, renewals atomic.Int64 // bytes of the commands that were checked since the disks became full
 }
 
 // Cluster is what is known about the space of the voters. The zero value is correct for a single member.
@@ -47,10 +48,11 @@ type Cluster struct {
 }
 
 const (
-	// maxDeleteBytes limits the commands that a member accepts while the disk is full: about 50,000 deletes of single
-	// keys. Those of five members fit into the next segment of the log, which is allocated in advance.
-	maxDeleteBytes = 8 << 20
-	entryOverhead  = 128 // bytes in the log for a command, in addition to its encoding
+	// These limit the commands that a member accepts while the disks are full; maxDeleteBytes is about 50,000 deletes of
+	// single keys. Those of five members fit into the next segment of the log, which is allocated in advance.
+	maxDeleteBytes  = 8 << 20
+	maxRenewalBytes = 4 << 20
+	entryOverhead   = 128 // bytes in the log for a command, in addition to its encoding
 )
 
 var shortages = []api.Shortage{api.NoShortage, api.MemoryLow, api.DiskLow, api.DiskFull}
@@ -90,8 +92,9 @@ func (r *Monitor) Full() bool {
 // and errs.MemberFull if only this member is.
 func (r *Monitor) Check(c *kv.Command) error {
 	cluster := r.clusterShortage()
-	if cluster != api.DiskFull && r.deletes.Load() != 0 {
+	if cluster != api.DiskFull && r.deletes.Load()+r.renewals.Load() != 0 {
 		r.deletes.Store(0)
+		r.renewals.Store(0)
 	}
 	switch {
 	case cluster == api.DiskFull:
@@ -112,16 +115,18 @@ func (r *Monitor) Check(c *kv.Command) error {
 	return nil
 }
 
-// checkWhileFull is Check for a cluster whose disks are full. Plain renewals are not counted: the lease clock is
-// stopped, so they need at most one log entry per lease.
+// checkWhileFull is Check for a cluster whose disks are full. Renewals have a limit of their own, so that they leave
+// space for deletes. A client loses nothing if one is rejected, because the lease clock is stopped.
 func (r *Monitor) checkWhileFull(c *kv.Command) error {
+	used, most := &r.deletes, int64(maxDeleteBytes)
+	if c.Op == kv.OpKeepAlive {
+		used, most = &r.renewals, maxRenewalBytes
+	}
 	switch {
 	case c.Grows():
 		return errs.DiskLow
-	case c.Op == kv.OpKeepAlive && c.TTL == 0:
-		return nil
-	case r.deletes.Add(int64(len(kv.AppendCommand(nil, c)))+entryOverhead) > maxDeleteBytes:
-		return fmt.Errorf("%w, and there is no space left for more deletes", errs.DiskLow)
+	case used.Add(int64(len(kv.AppendCommand(nil, c)))+entryOverhead) > most:
+		return fmt.Errorf("%w, and the log has no space left even for deletes and renewals", errs.DiskLow)
 	}
 	return nil
 }

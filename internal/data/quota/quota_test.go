@@ -104,23 +104,20 @@ func TestOnlyAFullClusterSaysSo(t *testing.T) {
 	}
 }
 
-// Deletes cannot use up what is left of a full disk. Plain renewals need no space.
-func TestDeletesOnFullDiskAreLimited(t *testing.T) {
+// Neither deletes nor renewals can use up what is left of a full disk, or each other's share.
+func TestCommandsOnFullDiskAreLimited(t *testing.T) {
 	r := Monitor{DiskReserve: 100}
-	for range 2 {
-		r.SetDisk(49)
-		accepted := 0
-		for accepted < 100_000 && r.Check(deletion) == nil {
+	thousands := func(c *kv.Command) (accepted int) {
+		for accepted < 100_000 && r.Check(c) == nil {
 			accepted++
 		}
-		if accepted < 50_000 || accepted > 70_000 {
-			t.Errorf("%d deletes were accepted", accepted)
-		}
-		if err := r.Check(&kv.Command{Op: kv.OpKeepAlive, Lease: 1}); err != nil {
-			t.Errorf("a renewal: %v", err)
-		}
-		if err := r.Check(&kv.Command{Op: kv.OpKeepAlive, Lease: 1, TTL: time.Hour}); !errors.Is(err, errs.DiskLow) {
-			t.Errorf("a change of a TTL: %v", err)
+		return accepted / 1000
+	}
+	for range 2 {
+		r.SetDisk(49)
+		renewals, deletes := thousands(&kv.Command{Op: kv.OpKeepAlive, Lease: 1}), thousands(deletion)
+		if renewals < 25 || renewals > 35 || deletes < 50 || deletes > 70 {
+			t.Errorf("%d,000 renewals and %d,000 deletes were accepted", renewals, deletes)
 		}
 		if r.SetDisk(50); r.Check(deletion) != nil {
 			t.Error("a delete was rejected although half of the reserve is free")

@@ -85,7 +85,12 @@ func TestStatusValues(t *testing.T) {
 	want := api.Status{
 		ID: 1, ClusterID: "0000000000000abc", Role: "learner", Leader: 2, Vote: 3, Term: 12, LastTerm: 11, Level: 6,
 		SnapshotIndex: 50, AppliedIndex: 60, CommittedIndex: 75, LastIndex: 80, Revision: 9, CompactRevision: 7, Keys: 4,
-		Sizes:         api.Sizes{StateBytes: 24, DataBytes: 400, MaxDataBytes: 500, WALBytes: 7000, SnapshotBytes: 8000},
+		Sizes: api.Sizes{
+			StateBytes: 24, DataBytes: 400, MaxDataBytes: 500, DataLimitBytes: 300, WALBytes: 7000, SnapshotBytes: 8000,
+		},
+		Flags: map[string]string{
+			"election-ticks": "5", "heartbeat": "100ms", "listen-etcd": "", "listen-health": "", "max-value-bytes": "1MiB",
+		},
 		DiskFreeBytes: 9000, Version: "v",
 		Peers:       []api.Peer{{ID: 2, Role: "voter"}, {ID: 3, Role: "voter"}, {ID: 4, Role: "voter"}},
 		MemoryBytes: got.MemoryBytes, Commit: got.Commit, UptimeSeconds: got.UptimeSeconds, Problems: got.Problems,

@@ -10,7 +10,7 @@ import (
 
 // format is the number of the only data directory format that this version reads and writes. It covers all files,
 // including the commands in the log and the content of snapshots. docs/decisions/levels.md explains when to increase it.
-const format = 2
+const format = 3
 
 const formatFile = "format"
 
