@@ -3,17 +3,13 @@
 package stress
 
 import (
-	"bytes"
 	"errors"
 	"fmt"
-	"io"
 	"math/rand/v2"
 	"net/http"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"regexp"
-	"runtime"
 	"slices"
 	"strconv"
 	"strings"
@@ -30,40 +26,6 @@ import (
 
 // These tests run real processes on disks that fail, hang and fill up. strace makes system calls fail or wait; a full
 // disk is a small file system.
-
-// tracer is an strace process that is attached to a member. When it ends, the member continues undisturbed.
-type tracer struct {
-	*harness.Process
-	log string // file with the traced system calls
-}
-
-// inject attaches strace to p, and returns when it is attached. args select system calls and what happens to them.
-func inject(p *harness.Process, args ...string) tracer {
-	p.T.Helper()
-	harness.Need(p.T, "strace")
-	log := filepath.Join(p.T.TempDir(), "injected")
-	args = append([]string{"-f", "-y", "-o", log, "-p", strconv.Itoa(p.PID())}, args...)
-	strace := harness.Run(p.T, exec.Command("strace", args...))
-	poll.Until(p.T, "strace to attach", func() bool { return strace.Logged("attached") || !strace.Running() })
-	if !strace.Logged("attached") && strace.Logged("ermitted") {
-		p.T.Skipf("needs permission to trace processes, to make system calls fail: %s", strace.Stderr())
-	}
-	strace.WantLog("attached")
-	return tracer{strace, log}
-}
-
-// stop detaches strace, so that system calls work again.
-func (f tracer) stop() {
-	if f.Running() {
-		_ = syscall.Kill(f.PID(), syscall.SIGKILL) // fails if strace has just exited with the member
-	}
-	f.Wait()
-}
-
-// injected returns the system calls that strace delayed or made fail.
-func (f tracer) injected() []string {
-	return harness.Submatches(`(.*\((?:INJECTED|DELAYED)\).*)`, harness.ReadFile(f.T, f.log))
-}
 
 // A failed write or sync ends the process immediately, with exit code 3, and is not retried: after a failed sync, the
 // kernel may mark pages as clean that never reached the disk, so the next sync would succeed.
@@ -95,16 +57,16 @@ func TestSyncFails(t *testing.T) {
 					file = filepath.Join(s.DataDir(victim), fault.file)
 				}
 				name, _, _ := strings.Cut(fault.call, ":")
-				f := inject(p, "-P", file, "-e", "trace="+name, "-e", "inject="+fault.call)
-				poll.Until(t, "the call to fail", func() bool { return len(f.injected()) > 0 })
+				f := harness.Inject(p, "-P", file, "-e", "trace="+name, "-e", "inject="+fault.call)
+				poll.Until(t, "the call to fail", func() bool { return len(f.Injected()) > 0 })
 				at := time.Now()
 				p.WantFailure(3, "the disk failed")
 				took := time.Since(at)
 				if took > time.Second+timingSlack {
 					t.Errorf("%s: exited after %v, want at most 1s", fault.call, took)
 				}
-				f.stop()
-				if n := f.injected(); len(n) != 1 {
+				f.Detach()
+				if n := f.Injected(); len(n) != 1 {
 					t.Errorf("%s: retried after the failure:\n%s", fault.call, strings.Join(n, "\n"))
 				}
 				if members > 1 {
@@ -125,7 +87,7 @@ func TestReadFails(t *testing.T) {
 	s := harness.StartCluster(t, 1)
 	s.Procs[1].Put("my-key", "hello")
 	segment := harness.LastSegment(t, s.DataDir(1))
-	inject(s.Procs[1], "-P", segment, "-e", "trace=none").stop() // skips the test if strace does not work here
+	harness.Inject(s.Procs[1], "-P", segment, "-e", "trace=none").Detach() // skips the test if strace does not work here
 	s.Procs[1].Stop()
 	snaps, err := filepath.Glob(filepath.Join(s.DataDir(1), "snap", "*.snap.db"))
 	if err != nil || len(snaps) == 0 {
@@ -151,12 +113,12 @@ func TestDiskStalls(t *testing.T) {
 
 	leader := s.Leader()
 	at := time.Now()
-	f := inject(s.Procs[leader], "-e", "trace=fdatasync", "-e", stall)
+	f := harness.Inject(s.Procs[leader], "-e", "trace=fdatasync", "-e", stall)
 	c.avoid(leader)
 	waitForNewLeader(s, leader, s.Others(leader))
 	c.WaitForWrites(60)
 	c.CheckGap(at, 3*900*time.Millisecond+timingSlack)
-	f.stop()
+	f.Detach()
 	s.Procs[leader].WaitReady()
 	c.avoid()
 
@@ -172,7 +134,7 @@ func TestDiskStalls(t *testing.T) {
 		return 500 / time.Since(at).Seconds()
 	}
 	before := rate()
-	f = inject(s.Procs[follower], "-e", "trace=fdatasync", "-e", stall)
+	f = harness.Inject(s.Procs[follower], "-e", "trace=fdatasync", "-e", stall)
 	var during float64
 	for range 3 { // a busy machine may be slow once; members that wait for the follower are slow each time
 		if during = max(during, rate()); during >= before/3 {
@@ -183,7 +145,7 @@ func TestDiskStalls(t *testing.T) {
 	if during < before/3 {
 		t.Errorf("%.0f writes per second while a follower's disk hangs, want at least a third of %.0f", during, before)
 	}
-	f.stop()
+	f.Detach()
 	s.Procs[follower].WaitReady()
 	c.verify()
 }
@@ -198,7 +160,7 @@ func TestProcessOnlyMemberDiskStalls(t *testing.T) {
 	s := harness.StartCluster(t, 1)
 	c := newClients(s, rand.Uint64(), 0, historyPause)
 	c.WaitForWrites(30)
-	f := inject(s.Procs[1], "-e", "trace=fdatasync", "-e", "inject=fdatasync:delay_enter=3600000000")
+	f := harness.Inject(s.Procs[1], "-e", "trace=fdatasync", "-e", "inject=fdatasync:delay_enter=3600000000")
 	var before int
 	for i := range 4 {
 		if i == 2 { // the disk may still work during the first requests
@@ -216,115 +178,38 @@ func TestProcessOnlyMemberDiskStalls(t *testing.T) {
 	if n := c.Count(); n > before {
 		t.Errorf("%d writes were acknowledged while the disk hung", n-before)
 	}
-	f.stop()
+	f.Detach()
 	c.WaitForWrites(30)
 	c.verify()
 }
 
-// smallDisks are small file systems, one for each member. They are mounted in a mount namespace of one thread of the
-// tests and the processes that it starts, so they are unmounted however the tests end.
-type smallDisks struct {
-	t       *testing.T
-	tasks   chan func() // for the thread
-	root    string      // path under which all threads see the mounts
-	mounted []string
-}
-
-func newSmallDisks(t *testing.T) *smallDisks {
-	t.Helper()
-	harness.Need(t, "mkfs.ext4", "filefrag", "findmnt", "mount")
-	d := &smallDisks{t: t, tasks: make(chan func())}
-	ready := make(chan error)
-	go func() {
-		// The thread is never unlocked, so that no other goroutine runs in its mount namespace. It ends after the test.
-		runtime.LockOSThread()
-		err := unix.Unshare(unix.CLONE_NEWNS)
-		if err == nil {
-			err = unix.Mount("", "/", "", unix.MS_REC|unix.MS_PRIVATE, "")
-		}
-		d.root = fmt.Sprintf("/proc/%d/task/%d/root", os.Getpid(), unix.Gettid())
-		ready <- err
-		for f := range d.tasks {
-			f()
-		}
-	}()
-	t.Cleanup(func() {
-		d.do(func() {
-			for _, dir := range d.mounted {
-				_ = unix.Unmount(dir, unix.MNT_DETACH) // fails if the test has unmounted it
-			}
-		})
-		close(d.tasks)
-	})
-	if err := <-ready; errors.Is(err, unix.EPERM) {
-		t.Skipf("needs root, to mount a small disk: %v", err)
-	} else if err != nil {
-		t.Fatal(err)
-	}
-	return d
-}
-
-// do runs f on the thread that sees the mounts.
-func (d *smallDisks) do(f func()) {
-	done := make(chan struct{})
-	d.tasks <- func() { defer close(done); f() }
-	<-done
-}
-
-// run runs a program that sees the mounts, and returns its output.
-func (d *smallDisks) run(name string, args ...string) string {
-	d.t.Helper()
-	var out []byte
-	var err error
-	d.do(func() { out, err = exec.Command(name, args...).CombinedOutput() })
-	if err != nil && bytes.Contains(out, []byte("loop")) {
-		d.t.Skipf("needs loop devices, to create a small disk: %s", out)
-	} else if err != nil {
-		d.t.Fatalf("%s %v: %v: %s", name, args, err, out)
-	}
-	return string(out)
-}
-
-// mount creates a file system of size bytes in the file image, and mounts it at dir.
-func (d *smallDisks) mount(dir, image string, size int64) {
-	d.t.Helper()
-	harness.Must(d.t, errors.Join(os.MkdirAll(dir, 0o700), os.MkdirAll(filepath.Dir(image), 0o700)))
-	d.run("truncate", "-s", strconv.FormatInt(size, 10), image)
-	// With blocks of 4096 bytes, the bitmaps of all groups are at the beginning. If shrink cut one off, the kernel would
-	// retry writing it forever, and processes that use the disk could not exit.
-	d.run("mkfs.ext4", "-q", "-b", "4096", "-N", "256", "-m", "0", "-J", "size=4,location=4M",
-		"-E", "lazy_itable_init=0,lazy_journal_init=0", image)
-	d.run("mount", "-o", "loop", image, dir)
-	d.mounted = append(d.mounted, dir)
-}
-
 // shrink cuts the device of dir off at an offset in bytes: reads and writes beyond it fail. Zero restores the full
 // size; the data there is unchanged.
-func (d *smallDisks) shrink(dir string, size uint64) {
-	d.t.Helper()
-	device, err := os.OpenFile(strings.TrimSpace(d.run("findmnt", "-n", "-o", "SOURCE", dir)), os.O_RDWR, 0)
-	harness.Must(d.t, err)
+func (s *smallDiskCluster) shrink(dir string, size uint64) {
+	s.T.Helper()
+	device, err := os.OpenFile(strings.TrimSpace(s.disks.Run("findmnt", "-n", "-o", "SOURCE", dir)), os.O_RDWR, 0)
+	harness.Must(s.T, err)
 	defer device.Close()
-	poll.Until(d.t, "the size of the device to change", func() bool {
+	poll.Until(s.T, "the size of the device to change", func() bool {
 		info, err := unix.IoctlLoopGetStatus64(int(device.Fd()))
 		if err == nil {
 			info.Sizelimit = size
 			err = unix.IoctlLoopSetStatus64(int(device.Fd()), info)
 		}
 		if err != nil && !errors.Is(err, unix.EAGAIN) {
-			d.t.Fatal(err)
+			s.T.Fatal(err)
 		}
 		return err == nil
 	})
 }
 
 // offsetOf returns the offset on its device at which a file begins.
-func (d *smallDisks) offsetOf(file string) uint64 {
-	d.t.Helper()
-	out := d.run("filefrag", "-v", file)
+func (s *smallDiskCluster) offsetOf(file string) uint64 {
+	s.T.Helper()
+	out := s.disks.Run("filefrag", "-v", file)
 	m := regexp.MustCompile(`(?s)of (\d+) bytes.*? 0: +0\.\. *\d+: +(\d+)\.\.`).FindStringSubmatch(out)
 	if m == nil {
-		d.t.Fatalf("unexpected output of filefrag: %s", out)
+		s.T.Fatalf("unexpected output of filefrag: %s", out)
 	}
 	size, _ := strconv.ParseUint(m[1], 10, 64)
 	block, _ := strconv.ParseUint(m[2], 10, 64)
@@ -334,7 +219,7 @@ func (d *smallDisks) offsetOf(file string) uint64 {
 // smallDiskCluster is a cluster whose members each have a small disk.
 type smallDiskCluster struct {
 	*harness.Cluster
-	disks *smallDisks
+	disks *harness.SmallDisks
 }
 
 // smallDisk is the size of a small disk in bytes. It has space for two log segments, the data that most tests write,
@@ -343,10 +228,10 @@ const smallDisk = 320 << 20
 
 func newSmallDiskCluster(t *testing.T, n int, flags ...string) *smallDiskCluster {
 	t.Helper()
-	s := &smallDiskCluster{harness.NewCluster(t, n, flags...), newSmallDisks(t)}
-	s.Enter = func(_ int, start func()) { s.disks.do(start) }
+	s := &smallDiskCluster{harness.NewCluster(t, n, flags...), harness.NewSmallDisks(t)}
+	s.Enter = func(_ int, start func()) { s.disks.Do(start) }
 	for id := 1; id <= n; id++ {
-		s.disks.mount(s.DataDir(id), s.image(id), smallDisk)
+		s.disks.Mount(s.DataDir(id), s.image(id), smallDisk)
 	}
 	return s
 }
@@ -358,35 +243,11 @@ func (s *smallDiskCluster) image(id int) string {
 
 // path returns the path of a file in a member's data directory, as all threads see it.
 func (s *smallDiskCluster) path(id int, name string) string {
-	return filepath.Join(s.disks.root, s.DataDir(id), name)
+	return filepath.Join(s.disks.Root, s.DataDir(id), name)
 }
 
-// fill enlarges the file "filler" on a member's disk until left bytes are free, accurate to one block.
-func (s *smallDiskCluster) fill(id int, left int64) {
-	t, dir := s.T, s.path(id, "")
-	var st syscall.Statfs_t
-	harness.Must(t, syscall.Statfs(dir, &st))
-	f, err := os.OpenFile(filepath.Join(dir, "filler"), os.O_CREATE|os.O_RDWR, 0o600)
-	harness.Must(t, err)
-	size, err := f.Seek(0, io.SeekEnd)
-	harness.Must(t, err)
-	more := int64(st.Bavail)*st.Bsize - left
-	for more >= st.Bsize { // the file system needs some blocks itself
-		if err := syscall.Fallocate(int(f.Fd()), 0, size, more); err == nil {
-			break
-		} else if !errors.Is(err, syscall.ENOSPC) {
-			t.Fatal(err)
-		}
-		more -= st.Bsize
-	}
-	harness.Must(t, f.Close())
-}
-
-// removeFiller frees the space that fill has taken.
-func (s *smallDiskCluster) removeFiller(id int) {
-	s.T.Helper()
-	harness.Must(s.T, os.Remove(s.path(id, "filler")))
-}
+func (s *smallDiskCluster) fill(id int, left int64) { s.disks.Fill(s.DataDir(id), left) }
+func (s *smallDiskCluster) removeFiller(id int)     { s.disks.RemoveFiller(s.DataDir(id)) }
 
 // waitForStatus waits until a write on a member returns this status, and returns how long that took.
 func (s *smallDiskCluster) waitForStatus(id, status int) time.Duration {
@@ -523,9 +384,9 @@ func TestProcessLostSync(t *testing.T) {
 	s.Start(1)
 	n := s.Procs[1]
 	n.Put("before", "hello")
-	s.disks.run("sync", "-f", s.DataDir(1)) // so that only writes to the log will fail
-	log := s.disks.offsetOf(strings.TrimPrefix(harness.LastSegment(t, s.path(1, "")), s.disks.root))
-	s.disks.shrink(s.DataDir(1), log)
+	s.disks.Run("sync", "-f", s.DataDir(1)) // so that only writes to the log will fail
+	log := s.offsetOf(strings.TrimPrefix(harness.LastSegment(t, s.path(1, "")), s.disks.Root))
+	s.shrink(s.DataDir(1), log)
 	large := strings.Repeat("x", 1<<20)
 	acked := 0
 	for ; n.Running() && acked < 8; acked++ {
@@ -534,7 +395,7 @@ func TestProcessLostSync(t *testing.T) {
 		}
 	}
 	n.WantFailure(3, "the disk failed")
-	s.disks.shrink(s.DataDir(1), 0)
+	s.shrink(s.DataDir(1), 0)
 
 	read := func() (statuses []int) {
 		for i := range acked + 1 {
@@ -547,8 +408,8 @@ func TestProcessLostSync(t *testing.T) {
 		return statuses
 	}
 	remount := func() {
-		s.disks.run("umount", s.DataDir(1))
-		s.disks.run("mount", "-o", "loop", s.image(1), s.DataDir(1))
+		s.disks.Run("umount", s.DataDir(1))
+		s.disks.Run("mount", "-o", "loop", s.image(1), s.DataDir(1))
 	}
 	// Newer kernels return an error for these pages until the disk is mounted again. Then the member refuses to start.
 	n = s.Spawn(1)

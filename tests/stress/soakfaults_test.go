@@ -50,11 +50,11 @@ func (s *soak) injectFaults() {
 
 	id, delay := pick(s.r, s.IDs()), 10+s.r.IntN(300) // ms; much slower disks need a longer election timeout
 	s.announce(fmt.Sprintf("syncs of member %d take %d ms", id, delay))
-	slow := inject(s.Procs[id], "-e", "trace=fsync,fdatasync",
+	slow := harness.Inject(s.Procs[id], "-e", "trace=fsync,fdatasync",
 		"-e", fmt.Sprint("inject=fsync,fdatasync:delay_enter=", delay*1000))
-	poll.Until(s.T, "a slow sync", func() bool { return len(slow.injected()) > 0 })
+	poll.Until(s.T, "a slow sync", func() bool { return len(slow.Injected()) > 0 })
 	s.injectFault()
-	slow.stop()
+	slow.Detach()
 
 	s.injectFault()
 	s.injectFault()
