@@ -50,6 +50,12 @@ func (l *lastLine) Write(p []byte) (int, error) {
 // store above that of the backup. Keys that are not in the backup are not changed. After an error,
 // restore the entire backup again; [api.Error].Applied has what was already written.
 func (c *Client) Restore(ctx context.Context, backup io.Reader) (done api.Imported, err error) {
+	// The backup can be sent only once, so a read finds a member that is available first.
+	if len(c.endpoints) > 1 {
+		if err := c.Do(ctx, http.MethodGet, "/v1/kv?limit=1", nil, nil); isTemporary(err) {
+			return done, err
+		}
+	}
 	err = c.Do(ctx, http.MethodPost, "/v1/kv?restore=true", backup, &done)
 	return done, err
 }

@@ -97,9 +97,11 @@ func (l *Lease) keepAlive(sent time.Time) {
 		sent = time.Now()
 		// There is no Idempotency-Key, because the result of an earlier attempt does not show the
 		// current state.
-		err := l.c.send(ctx, &request{
-			method: http.MethodPut, path: "/v1/leases/" + l.ID, repeatable: true, readResponse: decode(nil),
-		})
+		r := request{method: http.MethodPut, path: "/v1/leases/" + l.ID, repeatable: true, readResponse: decode(nil)}
+		if len(l.c.endpoints) > 1 { // even with a short TTL, there must be time left for another member
+			r.maxTimeout = min(l.ttl/3, maxAttemptTimeout)
+		}
+		err := l.c.send(ctx, &r)
 		cancel()
 		if err != nil {
 			l.cancel(err)

@@ -76,6 +76,28 @@ func TestLockSurvivesMemberFailure(t *testing.T) {
 	})
 }
 
+// However short its TTL is, a lease must survive a member that stops responding or becomes unavailable.
+func TestLeaseLeavesMember(t *testing.T) {
+	for _, ttl := range []time.Duration{time.Second, 2 * time.Second, 10 * time.Second} {
+		for _, bad := range []member{frozen, failsWith(api.CodeNoLeader, api.OutcomeNotApplied)} {
+			synctest.Test(t, func(t *testing.T) {
+				cl, f := newFake(t, then(responds(201, `{"id":"5"}`), bad), after(ttl/10, responds(200, "{}")))
+				lease, err := cl.Lease(t.Context(), ttl)
+				if err != nil {
+					t.Fatal(err)
+				}
+				time.Sleep(10 * ttl)
+				if cause := context.Cause(lease.Context()); cause != nil {
+					t.Errorf("TTL %v: lost: %v", ttl, cause)
+				}
+				if asked := f.asked(); slices.Contains(asked[2:], asked[1]) {
+					t.Errorf("TTL %v: the client has returned to the first member: %q", ttl, asked)
+				}
+			})
+		}
+	}
+}
+
 // Register must survive an outage, but not overwrite a key that another client has written since.
 func TestRegister(t *testing.T) {
 	put := responds(201, `{"key":"s","value":"","lease":"5","mod_revision":7}`)

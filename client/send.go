@@ -40,6 +40,7 @@ type request struct {
 	stream              io.Reader     // instead of body; can be read only once
 	repeatable          bool          // a retry does no harm
 	idleTimeout         time.Duration // maximum pause within the response; the default is maxAttemptTimeout
+	maxTimeout          time.Duration // maximum time for an attempt that can be retried; the same default
 
 	// readResponse reads a 2xx response. If it returns a connectionError, the request is sent to
 	// the next member.
@@ -88,8 +89,11 @@ func (c *Client) send(ctx context.Context, r *request) error {
 		var stopErr error
 		e, _ := errors.AsType[*Error](err)
 		again := r.shouldRetry(e, attempts < len(c.endpoints))
+		if again || isTemporary(err) { // even if this request cannot be retried, the next one avoids the member
+			c.switchEndpoint(r.endpoint)
+		}
 		if again {
-			if c.switchEndpoint(r.endpoint); e.Status != 0 && !r.isRead() {
+			if e.Status != 0 && !r.isRead() {
 				r.minTimeout = max(r.minTimeout, 2*time.Since(r.sentAt))
 			}
 			if attempts%len(c.endpoints) == 0 {
@@ -132,8 +136,7 @@ func (r *request) shouldRetry(e *Error, others bool) bool {
 	if e == nil || e.Outcome == api.OutcomeUnknown && !r.repeatable || e.Status != 0 && r.stream != nil {
 		return false // a part of the stream may have been read
 	}
-	itself := e.Status == http.StatusInternalServerError || e.Status == http.StatusInsufficientStorage
-	return isTemporary(e) || itself && others
+	return isTemporary(e) || e.Status == http.StatusInternalServerError && others
 }
 
 // isTemporary reports whether a retry may succeed without any other action.
@@ -177,7 +180,7 @@ var errNoResponse = errors.New("the member is not responding")
 func (c *Client) attempt(ctx context.Context, r *request, deadline time.Time) error {
 	timeout := time.Until(deadline)
 	if r.repeatable {
-		timeout = min(timeout, max(timeout/3, minAttemptTimeout, r.minTimeout), maxAttemptTimeout)
+		timeout = min(timeout, max(timeout/3, minAttemptTimeout, r.minTimeout), cmp.Or(r.maxTimeout, maxAttemptTimeout))
 	}
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)

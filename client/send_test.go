@@ -19,6 +19,7 @@ func TestWriteIsRetried(t *testing.T) {
 	timeout := failsWith(api.CodeCommitTimeout, api.OutcomeUnknown)
 	condition := failsWith(api.CodePreconditionFailed, api.OutcomeNotApplied)
 	diskLow := failsWith(api.CodeDiskLow, api.OutcomeNotApplied)
+	internal := failsWith(api.CodeInternal, api.OutcomeNotApplied)
 	badRequest := failsWith(api.CodeBadRequest, api.OutcomeNotApplied)
 	for _, c := range []struct {
 		name    string
@@ -35,8 +36,9 @@ func TestWriteIsRetried(t *testing.T) {
 		{"unknown outcome, then no leader", []member{timeout, noLeader}, "ab", api.OutcomeUnknown, context.DeadlineExceeded},
 		{"no leader, and one member is down", []member{noLeader, down}, "abab", api.OutcomeNotApplied, api.CodeNoLeader},
 		{"slow error without a leader", []member{slow(noLeader), down}, "abab", api.OutcomeNotApplied, api.CodeNoLeader},
-		{"one disk is full", []member{diskLow, responds(204, "")}, "ab", "", nil},
-		{"all disks are full", []member{diskLow, diskLow}, "ab", api.OutcomeNotApplied, api.CodeDiskLow},
+		{"the disks of a majority are full", []member{diskLow, responds(204, "")}, "a", api.OutcomeNotApplied, api.CodeDiskLow},
+		{"one member has an internal error", []member{internal, responds(204, "")}, "ab", "", nil},
+		{"all members have an internal error", []member{internal, internal}, "ab", api.OutcomeNotApplied, api.CodeInternal},
 		{"condition not met", []member{condition, down}, "a", api.OutcomeNotApplied, api.CodePreconditionFailed},
 		{"condition not met, returned to the second attempt", []member{timeout, condition}, "ab", api.OutcomeNotApplied,
 			api.CodePreconditionFailed},
@@ -106,15 +108,30 @@ func TestMembershipChangeIsNotRetried(t *testing.T) {
 		if asked := f.asked(); len(asked) != 3 {
 			t.Errorf("requests %q", asked)
 		}
+		f.members["a"] = responds(204, "")
+		if err := c.Do(t.Context(), "POST", "/v1/leader", nil, nil); err != nil {
+			t.Errorf("the next request did not avoid the member that is not responding: %v", err)
+		}
 	})
 }
 
 // A stream may be sent to another member only if none of it was read.
 func TestRestoreIsNotRetried(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c, f := newFake(t, down, failsWith(api.CodeOverloaded, api.OutcomeNotApplied), responds(200, "{}"))
+		c, f := newFake(t, then(responds(200, "{}"), down), failsWith(api.CodeOverloaded, api.OutcomeNotApplied),
+			responds(200, "{}"))
 		_, err := c.Restore(t.Context(), strings.NewReader("{}"))
-		if !errors.Is(err, api.CodeOverloaded) || len(f.asked()) != 2 {
+		if !errors.Is(err, api.CodeOverloaded) || len(f.asked()) != 3 {
+			t.Errorf("%v; requests %q", err, f.asked())
+		}
+	})
+}
+
+// A backup cannot be sent twice, so it must not be sent to a member that is unavailable.
+func TestRestoreFindsAvailableMember(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, f := newFake(t, failsWith(api.CodeNoLeader, api.OutcomeNotApplied), frozen, responds(200, "{}"))
+		if _, err := c.Restore(t.Context(), strings.NewReader("{}")); err != nil {
 			t.Errorf("%v; requests %q", err, f.asked())
 		}
 	})

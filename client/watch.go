@@ -18,7 +18,7 @@ import (
 
 // watchProgress is how often an idle member sends a message. If three of them are missing, the
 // member has stopped or is unreachable.
-const watchProgress = 5 * time.Second
+const watchProgress = 2 * time.Second
 
 // WatchOptions specify where a watch starts, and what it returns.
 type WatchOptions struct {

@@ -113,7 +113,7 @@ func TestWatchResumes(t *testing.T) {
 				for i, want := range c.from {
 					_, query, _ := strings.Cut(f.asked()[i], "?")
 					got := slices.DeleteFunc(strings.Split(query, "&"), func(s string) bool {
-						return s == "prefix=x" || s == "progress=5s"
+						return s == "prefix=x" || s == "progress=2s"
 					})
 					if strings.Join(got, "&") != want {
 						t.Errorf("request %d was %s, want %s", i, f.asked()[i], want)
@@ -122,6 +122,21 @@ func TestWatchResumes(t *testing.T) {
 			})
 		})
 	}
+}
+
+// A watch must return a new change within 10 seconds, even if its member has stopped without closing the connection.
+func TestWatchLeavesSilentMember(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		unavailable := failsWith(api.CodeNoLeader, api.OutcomeNotApplied)
+		cl, _ := newFake(t, then(streams(false), frozen), unavailable, streams(false, change(8, "", "a")))
+		began := time.Now()
+		for change, err := range cl.Watch(t.Context(), Range{}, nil) {
+			if took := time.Since(began); err != nil || change.Revision != 8 || took > 10*time.Second {
+				t.Errorf("revision %d, %v after %v", change.Revision, err, took)
+			}
+			break
+		}
+	})
 }
 
 // A slow loop must not be treated as a member that does not respond. Leaving the loop must end the

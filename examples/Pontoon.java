@@ -153,8 +153,8 @@ public class Pontoon {
   public void watch(String key, Consumer<byte[]> use) throws IOException, InterruptedException {
     for (var etag = MISSING; ; ) {
       HttpResponse<byte[]> response;
-      try { // the response arrives when the key changes, or after 10 seconds
-        response = send("GET", pathOf(key), null, 15_000, "Prefer", "wait=10", "If-None-Match", etag);
+      try { // the response arrives when the key changes, or after 4 seconds
+        response = send("GET", pathOf(key), null, 6000, "Prefer", "wait=4", "If-None-Match", etag);
       } catch (IOException e) {
         Thread.sleep(100);
         continue;

@@ -81,10 +81,11 @@ async function* linesOf(response) {
 
 // watch yields all keys with the prefix as an object, now and after each change.
 export async function* watch(prefix) {
-  const path = `/v1/watch?prefix=${encodeURIComponent(prefix)}&initial=true&progress=3s`
+  const path = `/v1/watch?prefix=${encodeURIComponent(prefix)}&initial=true&progress=2s`
   for (let keys = {}, last; ; await sleep(100)) {
+    const member = members[0]
     try {
-      const response = await send("GET", path, { headers: last && { "Last-Event-ID": last }, timeout: 9000 })
+      const response = await send("GET", path, { headers: last && { "Last-Event-ID": last }, timeout: 6000 })
       const ok = response.statusCode === 200
       if (!ok && !last) throw new Rejected(await read(response))
       if (!ok || !last) [keys, last] = [{}, undefined] // start over if it is too late to resume
@@ -101,6 +102,7 @@ export async function* watch(prefix) {
     } catch (error) {
       if (error instanceof Rejected) throw error
     }
+    if (member === members[0]) members.push(members.shift()) // it has ended the watch, or is not responding
   }
 }
 

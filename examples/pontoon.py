@@ -84,9 +84,10 @@ def watch(prefix):
     """Yields all keys with the prefix as a dict, now and after each change."""
     keys, last = {}, {}
     while True:
+        member = MEMBERS[0]
         try:
-            path = f"/v1/watch?prefix={quote(prefix)}&initial=true&progress=3s"
-            with send("GET", path, timeout=9, **last) as stream:
+            path = f"/v1/watch?prefix={quote(prefix)}&initial=true&progress=2s"
+            with send("GET", path, timeout=6, **last) as stream:
                 if stream.status != 200 and not last:
                     raise RuntimeError(stream.read().decode())
                 if stream.status != 200 or not last:  # start over if it is too late to resume
@@ -108,6 +109,8 @@ def watch(prefix):
                             yield keys
         except NO_RESPONSE:
             pass
+        if MEMBERS[0] == member:  # it has ended the watch, or is not responding
+            MEMBERS.append(MEMBERS.pop(0))
         time.sleep(0.1)
 
 

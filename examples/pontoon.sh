@@ -116,14 +116,14 @@ watch() {
   key=$(encode "$1")
   shift 2
   while :; do
-    read -r status new < <(curl -s -m 40 -o "$file.new" -w '%{http_code} %header{etag}' -H 'Prefer: wait=30' \
+    read -r status new < <(curl -s -m 6 -o "$file.new" -w '%{exitcode}:%{http_code} %header{etag}' -H 'Prefer: wait=4' \
       -H "If-None-Match: $etag" "${MEMBERS[i % ${#MEMBERS[@]}]}/v1/kv/$key")
     case $status in
-      200) etag=$new; mv "$file.new" "$file"; "$@" ;;
-      304) ;;
-      404) etag='"0"' ;; # wait until the key exists
-      40*) rejected "$status" ;;
-      *) sleep 0.1; ((i++)) ;;
+      0:200) etag=$new; mv "$file.new" "$file"; "$@" ;;
+      0:304) ;;
+      0:404) etag='"0"' ;; # wait until the key exists
+      0:40*) rejected "${status#0:}" ;;
+      *) sleep 0.1; ((i++)) ;; # also after an incomplete response
     esac
   done
 }

@@ -33,7 +33,7 @@ import (
 const (
 	attemptTimeout = 2 * time.Second
 	retryDelay     = 100 * time.Millisecond
-	maxSilence     = 9 * time.Second  // of a watch that sends its progress every 3 seconds
+	maxSilence     = 6 * time.Second  // of a watch that sends its progress every 2 seconds
 	ttl            = 10 * time.Second // until a lock is released if its holder dies
 )
 
@@ -167,6 +167,8 @@ func (c *client) stream(ctx context.Context, path string, header []string, recei
 	defer cancel()
 	silence := time.AfterFunc(maxSilence, cancel)
 	defer silence.Stop()
+	used := c.current.Load()
+	defer c.current.CompareAndSwap(used, used+1) // the member has ended the watch, or is not responding
 	response, err := c.send(ctx, http.MethodGet, path, "", header...)
 	if err != nil {
 		return nil
@@ -188,7 +190,7 @@ func (c *client) stream(ctx context.Context, path string, header []string, recei
 
 // watch calls use with all keys that have the prefix, now and after each change, until ctx ends.
 func (c *client) watch(ctx context.Context, prefix string, use func(keys map[string]string)) error {
-	path := "/v1/watch?initial=true&progress=3s&prefix=" + url.QueryEscape(prefix)
+	path := "/v1/watch?initial=true&progress=2s&prefix=" + url.QueryEscape(prefix)
 	var keys map[string]string
 	for last := int64(0); ; time.Sleep(retryDelay) { // last is the revision after which to resume, or 0 to start over
 		var header []string

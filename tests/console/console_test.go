@@ -8,6 +8,7 @@ import (
 	"net/http"
 	"os"
 	"strings"
+	"syscall"
 	"testing"
 
 	"github.com/chromedp/cdproto/security"
@@ -234,6 +235,42 @@ func TestConsoleMemberDies(t *testing.T) {
 	b.waitForText("#content", "changed")
 	s.Start(1, 2)
 	b.waitForText("#source", "Live from member")
+}
+
+// If the member that serves the page stops without closing its connections, the page misses no change.
+func TestConsoleMemberHangs(t *testing.T) {
+	t.Parallel()
+	s := consoleCluster(t, 3)
+	s.Procs[1].Put("before", "x")
+	b := newTab(t, 1280, 800)
+	b.open(s.Procs[1].URL)
+	b.waitForText("#list .row", "before")
+	s.Procs[1].Put("watched", "x")
+	b.waitForText("#list .row", "watched")
+	s.Procs[1].Signal(syscall.SIGSTOP)
+	s.Procs[2].WaitForStatus(http.StatusNoContent, http.MethodPut, "/during", "x")
+	b.waitForText("#list .row", "during")
+}
+
+// If a member rejects the watch because it is unavailable, the page says so, and continues on a member that is ready.
+func TestConsoleMemberUnavailable(t *testing.T) {
+	t.Parallel()
+	s := consoleCluster(t, 3)
+	s.Procs[1].Put("before", "x")
+	b := newTab(t, 1280, 800, `const direct = fetch;
+		window.unavailable = /.(v1.watch|readyz)/; // all members
+		window.fetch = async (url, options) => unavailable.test(url)
+			? Response.json({code: 'unavailable', detail: 'its disk is full'}, {status: 503}) : direct(url, options);`)
+	b.open(s.Procs[1].URL)
+	b.waitForText("#list .row", "before")
+	b.waitForText("#notice", "Member 1 is unavailable: its disk is full")
+	b.waitForText("#notice a", "member 3")
+	b.waitForText("#source", "May be outdated")
+	s.Procs[2].Put("during", "x")
+	b.eval("window.unavailable = /^.(v1.watch|readyz)/, true") // only the member that serves the page
+	b.waitForText("#notice", "Member 1 is unavailable. This page now uses member")
+	b.waitForText("#list .row", "during")
+	b.waitForText("#source", "Live from")
 }
 
 // A folder is deleted only as the user has seen it. Deleted keys can be found and restored.

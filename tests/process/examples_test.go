@@ -14,6 +14,7 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"pontoon/examples"
 	"pontoon/internal/testing/poll"
@@ -157,6 +158,71 @@ func TestExamplesResume(t *testing.T) {
 				return strings.Join(strings.Fields(strings.NewReplacer(": ", ":", ", ", ",").Replace(p.Stdout())), " ") == want
 			})
 			p.Kill() // before the server waits for its connection
+		})
+	}
+}
+
+// A watch continues on another member within 10 seconds, however its member fails, and shows each value once.
+func TestExamplesWatchFailsOver(t *testing.T) {
+	t.Parallel()
+	// respond sends a value, as a long poll or as a watch. If the response is incomplete, it ends within the value.
+	respond := func(w http.ResponseWriter, r *http.Request, revision int, value string, complete bool) {
+		text := value + "\n"
+		if r.URL.Path == "/v1/watch" {
+			text = fmt.Sprintf(`{"revision":%d,"events":[{"type":"put","entry":{"key":"k","value":%q}}]}`+"\n", revision, value)
+		}
+		w.Header().Set("ETag", fmt.Sprintf(`"%d"`, revision))
+		if !complete {
+			text = text[:strings.Index(text, value)+len("value")]
+			defer panic(http.ErrAbortHandler)
+		}
+		fmt.Fprint(w, text)
+		w.(http.Flusher).Flush()
+	}
+	for _, program := range examples.Programs() {
+		t.Run(program.Language, func(t *testing.T) {
+			t.Parallel()
+			example := exampleCommand(t, program.Language)
+			for name, fail := range map[string]http.HandlerFunc{
+				"silent":      func(_ http.ResponseWriter, r *http.Request) { <-r.Context().Done() },
+				"unavailable": func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusServiceUnavailable) },
+				"interrupted": func(w http.ResponseWriter, r *http.Request) { respond(w, r, 6, "value-2", false) },
+			} {
+				var failedAt atomic.Pointer[time.Time]
+				bad := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+					if !failedAt.CompareAndSwap(nil, new(time.Now())) {
+						fail(w, r)
+					} else if respond(w, r, 5, "value-1", true); name == "silent" && r.URL.Path == "/v1/watch" {
+						fail(w, r)
+					}
+				}))
+				t.Cleanup(bad.Close)
+				good := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+					switch after := r.Header.Get("Last-Event-ID") + strings.Trim(r.Header.Get("If-None-Match"), `"`); after {
+					case "5":
+						if took := time.Since(*failedAt.Load()); took > 10*time.Second {
+							t.Errorf("%s member: the watch resumed after %v", name, took)
+						}
+						respond(w, r, 6, "value-2", true)
+					case "6":
+						<-r.Context().Done()
+					default:
+						t.Errorf("%s member: the watch resumes after revision %q, want 5", name, after)
+					}
+				}))
+				t.Cleanup(good.Close)
+				args := []string{"watch", "k"}
+				if program.Language == "curl" {
+					args = append(args, "file", "cat", "file")
+				}
+				p := runExample(t, example, []string{"PONTOON_ENDPOINTS=" + bad.URL + "," + good.URL}, args...)
+				shown := func() []string { return harness.Submatches(`(value[-\d]*)`, p.Stdout()) }
+				poll.Until(t, "two values with a member that is "+name, func() bool { return len(shown()) >= 2 })
+				if got := shown(); !slices.Equal(got, []string{"value-1", "value-2"}) {
+					t.Errorf("%s member: the watch shows %q", name, got)
+				}
+				p.Kill()
+			}
 		})
 	}
 }

@@ -18,7 +18,7 @@ const isOpen = view => !$(`${view}-view`).hidden;
 function drawHeader() {
   const quiet = (Date.now() - home.heard) / 1000,
     now = summarise(),
-    old = !now.leader,
+    old = !now.leader || !!home.unavailable,
     readOnly = isReadOnly();
   if (!home.status) return;
   drawMark();
@@ -27,7 +27,7 @@ function drawHeader() {
     if (!shown.edit) drawValue();
   }
   document.body.classList.toggle('outdated', quiet > 3);
-  document.title = quiet > 3 ? 'No response – Pontoon' : old ? 'No leader – Pontoon' : 'Pontoon';
+  document.title = quiet > 3 ? 'No response – Pontoon' : old ? 'Unavailable – Pontoon' : 'Pontoon';
   setText(
     $('source'),
     quiet > 3
@@ -51,19 +51,20 @@ home.say = (text, className = '') => {
 home.onRefusal = error => home.say(`Rejected: ${error.message}.`, 'trouble');
 
 function drawNotice(now, silent) {
-  const isMessage = Date.now() < message.until;
+  const isMessage = Date.now() < message.until,
+    unavailable = home.unavailable && `Member ${home.id} is unavailable: ${home.unavailable}. `;
   const text = isMessage
     ? message.text
     : silent
       ? silence()
       : !now.leader && !isOpen('cluster')
-        ? verdict(now).join('. ')
-        : '';
+        ? `${verdict(now).join('. ')} `
+        : unavailable;
   $('notice').hidden = !text;
   $('notice').className = isMessage ? message.className : 'trouble';
   if ($('notice').dataset.text === String(text)) return; // so that screen readers do not repeat it
   $('notice').dataset.text = text;
-  $('notice').replaceChildren(...(silent ? [text, ...consoles()] : [text]));
+  $('notice').replaceChildren(...(silent || unavailable ? [text, ...consoles()] : [text]));
 }
 
 const silence = () =>
@@ -174,16 +175,22 @@ async function run() {
 }
 
 async function recover(error) {
-  const {id} = home;
   if (!error.silent && !error.status) reportError(error);
   if (!home.status) return setText($('source'), `Retrying: ${error.message}`);
-  if (!error.silent || !(await switchMember())) return;
+  if (error.silent) await leave('is not responding', '/v1/status');
+}
+
+async function leave(reason, probe) {
+  const {id} = home;
+  if (!(await switchMember(probe))) return;
+  unfollow(); // the watch resumes on the new member, even if the old one keeps its connection open
   if (!shown.edit) drawValue(); // it contains the member's address
-  home.say(`Member ${id} is not responding. This page now uses member ${home.id}.`);
+  if (home.id !== id) home.say(`Member ${id} ${reason}. This page now uses member ${home.id}.`);
 }
 
 async function step() {
   if (!home.status) await learnRights();
+  if (home.unavailable) await leave('is unavailable', '/readyz');
   await observe(isOpen('cluster'));
   watchElection();
   await sample(isOpen('cluster'));

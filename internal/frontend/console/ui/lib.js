@@ -89,10 +89,11 @@ export function example(key) {
   return `${curl()} -X PUT -d hello ${url}\n${curl()} ${url}`;
 }
 
-// ---- Requests. They go to one member: the one that serves this page or, if that one stops, another one.
+// ---- Requests. They go to one member: the one that serves this page or, if that one fails, another one.
 
-// home is this member. url is empty for the one that serves the page.
-export const home = {id: 0, url: '', heard: Date.now(), status: null, stale: false, onToken: null};
+// home is this member. url is empty for the one that serves the page. unavailable is why the member has rejected the
+// latest watch with 503, or empty.
+export const home = {id: 0, url: '', heard: Date.now(), status: null, stale: false, unavailable: '', onToken: null};
 
 const silent = () => {
   throw Object.assign(new Error('the member is not responding'), {silent: true});
@@ -132,7 +133,12 @@ export function write(method, key, {body, options = '', headers} = {}) {
 
 // watch calls onMessage for each message of a watch, until the watch ends or is aborted.
 export async function watch(options, signal, onMessage) {
-  const stream = (await call(`/v1/watch?${options}`, {signal})).body.pipeThrough(new TextDecoderStream()).getReader();
+  const answer = await call(`/v1/watch?${options}`, {signal}).catch(error => {
+    if (error.status === 503) home.unavailable = error.message;
+    throw error;
+  });
+  home.unavailable = '';
+  const stream = answer.body.pipeThrough(new TextDecoderStream()).getReader();
   for (let rest = '', part = await stream.read(); !part.done; part = await stream.read()) {
     const lines = (rest + part.value).split('\n');
     rest = lines.pop();

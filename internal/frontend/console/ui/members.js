@@ -1,6 +1,6 @@
 // What this page knows about the members. The member that serves it queries the others (GET /v1/status?member=2).
 
-import {get, home, inWords} from './lib.js';
+import {call, get, home, inWords} from './lib.js';
 import {noteRevision} from './times.js';
 
 export const views = new Map(); // member ID → {status, at, again}: its last status, when it arrived, and when to retry
@@ -26,11 +26,15 @@ async function askPeer(id, delay) {
   views.set(id, status ? {status, at: Date.now()} : {...old, again: Date.now() + delay});
 }
 
-// switchMember sends the requests of this page to another member from now on. It returns null if none responds.
-export async function switchMember() {
+// switchMember sends the requests of this page to another member from now on. It returns null if none responds to
+// a request for the path probe.
+export async function switchMember(probe) {
   for (const url of [...otherMembers().map(([, url]) => url), '']) {
-    const status = await get('/v1/status', {url, signal: AbortSignal.timeout(2000)}).catch(() => null);
-    if (status) return Object.assign(home, {id: status.id, url, status});
+    const options = {url, signal: AbortSignal.timeout(2000)};
+    const status = await call(probe, options)
+      .then(() => get('/v1/status', options))
+      .catch(() => null);
+    if (status) return Object.assign(home, {id: status.id, url, status, unavailable: ''});
   }
   return null;
 }
