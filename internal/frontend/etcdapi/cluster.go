@@ -32,15 +32,19 @@ type clientURL struct {
 	asked time.Time
 }
 
-// urlLife is how long a response is cached, including a failure.
-const urlLife = 10 * time.Second
+const (
+	urlLife    = 10 * time.Second // how long a response is cached, including a failure
+	urlTimeout = time.Second      // for a response; Patroni gives a member only a third of its retry_timeout
+)
 
 func (s *Server) clientURL(ctx context.Context, id uint64) (urls []string) {
 	s.peers.Lock()
 	defer s.peers.Unlock()
 	u := s.peers.of[id]
 	if time.Since(u.asked) > urlLife { // other calls need the response too, so it must not depend on this client
-		if st, err := s.node.MemberStatus(context.WithoutCancel(ctx), id); err == nil {
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), urlTimeout)
+		defer cancel()
+		if st, err := s.node.MemberStatus(ctx, id); err == nil {
 			u.url = st.EtcdURL
 		}
 		u.asked = time.Now()
@@ -73,6 +77,10 @@ func (s *Server) members(ctx context.Context) (all []*pb.Member) {
 // MemberList lists the members. etcd does not require a token for this call, and Patroni makes it before it has one. A
 // client without a token gets only the names and client URLs.
 func (s *Server) MemberList(ctx context.Context, r *pb.MemberListRequest) (*pb.MemberListResponse, error) {
+	// A member that is cut off may know only its own client URL, and Patroni would replace its endpoints with that.
+	if _, why := s.node.Unavailable(); why != nil && connOf(ctx) == nil {
+		return nil, why
+	}
 	c, err := s.caller(ctx)
 	if errors.Is(err, errs.Unauthenticated) {
 		resp := &pb.MemberListResponse{}

@@ -1,12 +1,14 @@
 package etcdapi
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"io"
 	"net/http"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -17,6 +19,7 @@ import (
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
 	"google.golang.org/grpc/status"
 
+	"pontoon/api"
 	"pontoon/internal/base/errs"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/testing/poll"
@@ -112,7 +115,9 @@ func TestJSONConnectionBreaks(t *testing.T) {
 	t.Parallel()
 	n := serve(t)
 	n.Trouble.Store(errs.MemberFull)
-	for path, pause := range map[string]time.Duration{"/v3/kv/put": 0, "/v3/kv/range": 0, "/v3/watch": time.Second} {
+	for path, pause := range map[string]time.Duration{
+		"/v3/kv/put": 0, "/v3/kv/range": 0, "/v3/cluster/member/list": 0, "/v3/watch": time.Second,
+	} {
 		start := time.Now()
 		resp, err := http.Post(n.url+path, "application/json", strings.NewReader(`{"key":"aw=="}`))
 		if err != nil {
@@ -128,6 +133,27 @@ func TestJSONConnectionBreaks(t *testing.T) {
 	if code, text := n.post(t, "/v3/kv/range", `{"key":"aw==","serializable":true}`); code != 200 {
 		t.Errorf("a stale read: %d %s", code, text)
 	}
+}
+
+// silentPeers is a node whose peers do not respond.
+type silentPeers struct{ Node }
+
+func (silentPeers) MemberStatus(ctx context.Context, _ uint64) (api.Status, error) {
+	select {
+	case <-ctx.Done():
+	case <-time.After(time.Minute):
+	}
+	return api.Status{}, errs.MemberUnreachable
+}
+
+// With a retry_timeout of 5 seconds and three members, Patroni waits 1.6 seconds for the member list.
+func TestSilentPeerDelaysMemberListBriefly(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, start := &Server{node: silentPeers{}}, time.Now()
+		if s.member(t.Context(), api.Member{ID: 2}); time.Since(start) > 1500*time.Millisecond {
+			t.Errorf("waited for %v", time.Since(start))
+		}
+	})
 }
 
 func TestHealthService(t *testing.T) {
