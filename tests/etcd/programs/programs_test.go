@@ -6,6 +6,7 @@ package programs
 import (
 	"bytes"
 	"cmp"
+	"context"
 	"crypto/ecdsa"
 	"crypto/elliptic"
 	"crypto/rand"
@@ -60,6 +61,9 @@ type workspace struct {
 	pair string      // file with the certificate and its key, for members and clients
 	ca   string      // file with only the certificate, which is its own CA
 	tls  *tls.Config // for clients, with this certificate
+
+	// dial opens the connections of the test's HTTP clients. If it is nil, they use the machine's network.
+	dial func(ctx context.Context, network, address string) (net.Conn, error)
 }
 
 // newWorkspace creates a directory with a certificate, which is removed at the end unless the test has failed.
@@ -193,6 +197,9 @@ func (w *workspace) certify() {
 		KeyUsage:    x509.KeyUsageDigitalSignature | x509.KeyUsageCertSign, BasicConstraintsValid: true, IsCA: true,
 		ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth},
 	}
+	for id := range byte(3) { // the addresses in a harness.NetCluster
+		template.IPAddresses = append(template.IPAddresses, net.IPv4(10, 1, 0, id+1), net.IPv4(10, 2, 0, id+1))
+	}
 	der, err := x509.CreateCertificate(rand.Reader, template, template, key.Public(), key)
 	harness.Must(w, err)
 	private, err := x509.MarshalECPrivateKey(key)
@@ -282,7 +289,7 @@ func (c *cluster) checkChanges(change func(n int), seen func(n int) bool) {
 func (w *workspace) get(url string) (code int, body string) {
 	w.Helper()
 	client := http.Client{
-		Transport: &http.Transport{TLSClientConfig: w.tls, DisableKeepAlives: true},
+		Transport: &http.Transport{TLSClientConfig: w.tls, DialContext: w.dial, DisableKeepAlives: true},
 		Timeout:   30 * time.Second,
 	}
 	resp, err := client.Get(url)
