@@ -12,6 +12,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 	"unsafe"
 
@@ -200,6 +201,9 @@ func TestWaitingCommandsAreBounded(t *testing.T) {
 				t.Fatalf("above the limit: %v", err)
 			}
 		}
+		if got := n.store.Gauges().ProposalsQueued; got != 7 {
+			t.Errorf("the gauge shows %d waiting commands, want 7", got)
+		}
 		resume()
 		c.wait("the queue to be empty", func() bool { return len(n.node.proposeC) == 0 })
 		n.onLoop(func() {})
@@ -242,6 +246,30 @@ func TestLowDiskRejectsOnlyWrites(t *testing.T) {
 		n.mustGet("k", "v")
 		n.store.quota.SetDisk(1 << 40)
 		n.mustPut("k", "w")
+	})
+}
+
+// When the data has reached its limit, existing keys can still grow, but only by 4 MiB together.
+func TestUpdatesAboveDataLimit(t *testing.T) {
+	virtual(t, func(t *testing.T) {
+		n := newCluster(t, 1, func(cfg *config.Config) { cfg.MaxDataBytes = 16 << 20 }).leader()
+		put := func(key string, bytes int) error {
+			_, err := n.store.Propose(t.Context(), &kv.Command{Op: kv.OpPut, Key: key, Value: make([]byte, bytes)})
+			synctest.Wait()
+			return err
+		}
+		for _, step := range []struct {
+			key   string
+			bytes int
+			want  error
+		}{
+			{"a", 0, nil}, {"b", 0, nil}, {"1", 4 << 20, nil}, {"2", 4 << 20, nil}, {"3", 4 << 20, nil}, {"4", 4 << 20, nil},
+			{"new", 0, errs.MemoryLow}, {"a", 3 << 20, nil}, {"b", 1 << 20, errs.MemoryLow}, {"b", 100, nil},
+		} {
+			if err := put(step.key, step.bytes); !errors.Is(err, step.want) {
+				t.Fatalf("%d bytes in %s: %v, want %v", step.bytes, step.key, err, step.want)
+			}
+		}
 	})
 }
 
@@ -408,9 +436,10 @@ func lockHub(t *testing.T, h *watch.Hub) *sync.Mutex {
 
 // Subscribing while the hub is busy does not block writes, and the watcher gets each change once. Changes between
 // the history and the watcher are published later, even if the state machine has not seen the watcher yet. If the
-// hub has skipped them, the watcher starts with a newer history.
+// hub has skipped them or the history has dropped them, the watcher starts with a newer history.
 func TestSubscribeWhileHubIsBusy(t *testing.T) {
-	for _, skipped := range []bool{false, true} {
+	for _, x := range []struct{ skipped, dropped bool }{{}, {skipped: true}, {dropped: true}} {
+		skipped := x.skipped || x.dropped
 		for _, initial := range []bool{false, true} {
 			s := idleStore()
 			write := func() {
@@ -443,9 +472,11 @@ func TestSubscribeWhileHubIsBusy(t *testing.T) {
 				busy.Unlock()
 				t.Fatalf("skipped %v, initial %v: a write waits for the hub", skipped, initial)
 			}
-			write()
+			if write(); x.dropped {
+				s.data.State.Apply(3, &kv.Batch{Commands: []kv.Command{{Op: kv.OpHistory}}}, nil)
+			}
 			s.data.Unlock()
-			if skipped {
+			if x.skipped {
 				// This is what Skip does. Skip itself would wait for the lock, behind Add.
 				published := reflect.ValueOf(&s.state.Watches).Elem().FieldByName("published")
 				(*atomic.Int64)(unsafe.Pointer(published.UnsafeAddr())).Store(2)

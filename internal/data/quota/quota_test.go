@@ -57,6 +57,9 @@ func TestCheck(t *testing.T) {
 			r.SetDisk(at.free)
 			r.SetData(at.data)
 			r.heap.Store(at.heap)
+			if r.Full() != (at.adding != nil) {
+				t.Errorf("%s: full: %v", at.name, r.Full())
+			}
 			want := at.freeing
 			if tt.grows {
 				want = at.adding
