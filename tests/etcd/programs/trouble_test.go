@@ -81,23 +81,23 @@ func TestPatroniStaysOnEtcdMember(t *testing.T) {
 		selected := harness.Submatches(`Selected new etcd server https://(\S+)`, harness.ReadFile(t, log))
 		used := slices.Index(e.clients, selected[len(selected)-1])
 		others := store{addrs: slices.Delete(slices.Clone(e.clients), used, used+1), ca: e.ca, pair: e.pair}
-		change := func(name string) time.Duration {
-			settings := fmt.Sprintf(`{"ttl":60,"loop_wait":20,"retry_timeout":5,"change":%q}`, name)
+		// Patroni logs this after the cycle in which it has seen new settings. It then sends nothing for loop_wait.
+		seen := func() int { return strings.Count(harness.ReadFile(t, log), "No PostgreSQL configuration items changed") }
+		change := func(n int) {
+			settings := fmt.Sprintf(`{"ttl":120,"loop_wait":50,"retry_timeout":5,"change":%d}`, n)
 			p.retry(p.etcdctlCommand(others, "put", patroniConfig, settings))
-			written := time.Now()
-			p.waitFor("Patroni to see the change", func() bool {
-				_, text := p.get("http://" + p.web[0] + "/config")
-				return strings.Contains(text, name)
-			})
-			return time.Since(written)
 		}
-		change("new settings")
-		before := change("before the fault")
+		for n := range 3 { // after the first change, Patroni replaces its lease
+			before := seen()
+			change(n)
+			poll.Within(t, maxDelay, "Patroni to see a change before the fault", func() bool { return seen() > before })
+		}
+		before := seen()
 		cutOff(s, used+1)
-		during := change("during the fault")
-		t.Logf("a change arrived after %v before the fault, and after %v during it", before, during)
-		if before > maxDelay || during < maxDelay {
-			t.Errorf("want less than %v before the fault, and more during it", maxDelay)
+		change(3)
+		<-time.After(maxDelay) // the change must not arrive in this time
+		if seen() > before {
+			t.Errorf("with etcd, Patroni has seen the change within %v", maxDelay)
 		}
 	})
 }
