@@ -41,12 +41,12 @@ func TestFilesKeepDiskReserve(t *testing.T) {
 		p.Put("my-key", "elsewhere")
 		p.WaitForLog("backup written")
 		p.Stop()
-		if !strings.Contains(harness.ReadFile(t, filepath.Join(s.disks.root, dir, "audit")), "my-key") {
+		if !strings.Contains(harness.ReadFile(t, filepath.Join(s.disks.Root, dir, "audit")), "my-key") {
 			t.Errorf("the audit log in %s lacks the change", dir)
 		}
 	}
 	elsewhere(t.TempDir())
 	small := filepath.Join(s.Dir, "small")
-	s.disks.mount(small, filepath.Join(s.Dir, "images", "small.ext4"), 32<<20)
+	s.disks.Mount(small, filepath.Join(s.Dir, "images", "small.ext4"), 32<<20)
 	elsewhere(small, "--data-dir", filepath.Join(s.Dir, "large"))
 }
