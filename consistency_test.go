@@ -640,7 +640,7 @@ type drainedPort struct {
 
 func (p drainedPort) Shutdown(context.Context) error { p.shutdown(); return nil }
 
-// A member that stops waits longer for its writes only if a majority of the voters can commit them.
+// A stopping member waits longer for its writes only if a majority of the voters can commit them.
 func TestDrainNeedsMajority(t *testing.T) {
 	members := []membership.Member{{ID: 1}, {ID: 2}, {ID: 3}, {ID: 4}, {ID: 5, Learner: true}, {ID: 6, Learner: true}}
 	for _, x := range []struct{ writes, alive, rounds int64 }{{0, 4, 1}, {1, 3, 4}, {1, 2, 1}} {
@@ -659,7 +659,7 @@ func TestDrainNeedsMajority(t *testing.T) {
 	}
 }
 
-// A whole server gives its parts their limits, and runs their periodic tasks.
+// The server passes the limits to its components, and runs their periodic tasks.
 func TestServerConnectsItsParts(t *testing.T) {
 	virtual(t, func(t *testing.T) {
 		cfg, err := config.Parse([]string{"--data-dir", t.TempDir(), "--port=0", "--listen-peer=127.0.0.1:0",

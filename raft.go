@@ -135,7 +135,7 @@ type raftNode struct {
 	reads       *consensus.ReadQueue
 	view        *consensus.RaftStatus // published by this loop
 	state       *fsm.ApplyStatus      // published by the state machine
-	outdated    wait.Value[error]     // published by package status: why requests must not wait for this loop
+	outdated    wait.Value[error]     // published by package status; if not nil, requests fail instead of waiting
 
 	// Only the loop uses these. Other goroutines run functions on the loop, see runOnLoop.
 	raft           *consensus.Raft

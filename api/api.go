@@ -82,7 +82,7 @@ type Status struct {
 	Sizes           Sizes     `json:"sizes"`
 	MemoryBytes     int64     `json:"memory_bytes"`       // used by the process
 	DiskFreeBytes   int64     `json:"disk_free_bytes"`    // on the disk with the data directory
-	Shortage        Shortage  `json:"shortage,omitempty"` // of this member, whether or not others have space
+	Shortage        Shortage  `json:"shortage,omitempty"` // what this member is low on, regardless of the others
 	Version         string    `json:"version"`            // of the program
 	Commit          string    `json:"commit"`             // that the binary was built from, or "unknown"
 	Level           int       `json:"level"`              // feature level of the cluster, which all members support
@@ -92,16 +92,16 @@ type Status struct {
 	EtcdURL         string    `json:"etcd_url,omitempty"` // of etcd's API on this member
 	Peers           []Peer    `json:"peers"`              // all other members
 
-	// Flags has the values of the flags that should be the same on all members, by their names without dashes.
+	// Flags holds the flags that should be the same on all members, keyed by name without the leading dashes.
 	Flags map[string]string `json:"flags,omitempty"`
 
 	Problems []string `json:"problems,omitempty"` // current problems, and what to do about them
 }
 
-// Shortage states which kind of space a member lacks.
+// Shortage names the resource that a member is low on.
 type Shortage string
 
-// The shortages, from the mildest to the worst.
+// The shortages, from least to most severe.
 const (
 	NoShortage Shortage = ""
 	MemoryLow  Shortage = "memory_low" // the process is close to its memory limit
@@ -115,7 +115,7 @@ type Sizes struct {
 	DataBytes  int64 `json:"data_bytes"`  // memory for keys, values, leases and stored results
 	// MaxDataBytes is this member's limit for DataBytes, or 0 if it has none. The smallest limit of all voters applies.
 	MaxDataBytes   int64 `json:"max_data_bytes"`
-	DataLimitBytes int64 `json:"data_limit_bytes,omitempty"` // the limit that applies, as far as this member knows
+	DataLimitBytes int64 `json:"data_limit_bytes,omitempty"` // the effective limit, as far as this member knows
 	WALBytes       int64 `json:"wal_bytes"`                  // log files on disk
 	SnapshotBytes  int64 `json:"snapshot_bytes"`             // snapshot files on disk
 }

@@ -15,7 +15,7 @@ var errTruncated = errors.New("the backup is truncated: its last line is missing
 
 // Backup writes all keys of one revision to w, one entry per line, without blocking writes of other
 // clients. The last line marks the backup as complete; [Client.Restore] refuses a backup without
-// it. It is also returned, and has the number of keys. o may be nil.
+// it. Backup also returns that line, which has the number of keys. o may be nil.
 func (c *Client) Backup(ctx context.Context, w io.Writer, o *ReadOptions) (end api.Trailer, err error) {
 	r := request{method: http.MethodGet, path: "/v1/kv", query: o.query().Encode(), repeatable: true}
 	r.set("Accept", "application/x-ndjson, application/problem+json")
@@ -50,7 +50,7 @@ func (l *lastLine) Write(p []byte) (int, error) {
 // store above that of the backup. Keys that are not in the backup are not changed. After an error,
 // restore the entire backup again; [api.Error].Applied has what was already written.
 func (c *Client) Restore(ctx context.Context, backup io.Reader) (done api.Imported, err error) {
-	// The backup can be sent only once, so a read finds a member that is available first.
+	// The backup can be sent only once, so first use a read to find an available member.
 	if len(c.endpoints) > 1 {
 		if err := c.Do(ctx, http.MethodGet, "/v1/kv?limit=1", nil, nil); isTemporary(err) {
 			return done, err

@@ -76,7 +76,7 @@ func TestLockSurvivesMemberFailure(t *testing.T) {
 	})
 }
 
-// However short its TTL is, a lease must survive a member that stops responding or becomes unavailable.
+// Even with a short TTL, a lease must survive a member that stops responding or becomes unavailable.
 func TestLeaseLeavesMember(t *testing.T) {
 	for _, ttl := range []time.Duration{time.Second, 2 * time.Second, 10 * time.Second} {
 		for _, bad := range []member{frozen, failsWith(api.CodeNoLeader, api.OutcomeNotApplied)} {

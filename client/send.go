@@ -40,7 +40,7 @@ type request struct {
 	stream              io.Reader     // instead of body; can be read only once
 	repeatable          bool          // a retry does no harm
 	idleTimeout         time.Duration // maximum pause within the response; the default is maxAttemptTimeout
-	maxTimeout          time.Duration // maximum time for an attempt that can be retried; the same default
+	maxTimeout          time.Duration // maximum time for a retryable attempt; the default is maxAttemptTimeout
 
 	// readResponse reads a 2xx response. If it returns a connectionError, the request is sent to
 	// the next member.

@@ -102,7 +102,7 @@ export async function* watch(prefix) {
     } catch (error) {
       if (error instanceof Rejected) throw error
     }
-    if (member === members[0]) members.push(members.shift()) // it has ended the watch, or is not responding
+    if (member === members[0]) members.push(members.shift()) // it ended the watch or is not responding
   }
 }
 

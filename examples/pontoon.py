@@ -109,7 +109,7 @@ def watch(prefix):
                             yield keys
         except NO_RESPONSE:
             pass
-        if MEMBERS[0] == member:  # it has ended the watch, or is not responding
+        if MEMBERS[0] == member:  # it ended the watch or is not responding
             MEMBERS.append(MEMBERS.pop(0))
         time.sleep(0.1)
 

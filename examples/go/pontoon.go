@@ -168,7 +168,7 @@ func (c *client) stream(ctx context.Context, path string, header []string, recei
 	silence := time.AfterFunc(maxSilence, cancel)
 	defer silence.Stop()
 	used := c.current.Load()
-	defer c.current.CompareAndSwap(used, used+1) // the member has ended the watch, or is not responding
+	defer c.current.CompareAndSwap(used, used+1) // the member ended the watch or is not responding
 	response, err := c.send(ctx, http.MethodGet, path, "", header...)
 	if err != nil {
 		return nil

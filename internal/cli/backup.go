@@ -58,11 +58,11 @@ func backupCommand() *cobra.Command {
 		Long: `Back up all keys at one revision, without blocking writes. If FILE is -, write to standard output.
 
 FILE is replaced when the backup is complete, on disk and verified. It has one line of JSON per key,
-and a last line that confirms that nothing is missing. Without a majority of the members, use --stale.`,
+and a last line that confirms that nothing is missing. If the cluster has lost its majority, use --stale.`,
 		Example: "  pontoon backup nightly.ndjson\n  pontoon backup - | gzip > nightly.ndjson.gz",
 	}
 	command.Flags().BoolVar(&o.Stale, "stale", false,
-		"back up the data of the first member that responds, even without a majority; the latest writes may be missing")
+		"back up from the first member that responds, even without a majority; the latest writes may be missing")
 	return clusterCommand(command, 1, 1, func(c *call) error {
 		name, shown := c.args[0], progressOf(c.Command)
 		if isStream(name) {

@@ -81,7 +81,7 @@ func (e *exitError) Error() string { return e.text }
 // Main runs a command in the form that Command returns, and returns the exit code.
 func Main(ctx context.Context, version string, command []string, stdout, stderr io.Writer) int {
 	// These commands must finish their work if the reader of their output exits, as tee does after Ctrl-C. SIGPIPE still
-	// ends the others, as in pontoon ls | head. With signal.Ignore, child processes would ignore it too.
+	// ends the others, as in pontoon ls | head. Unlike signal.Ignore, signal.Notify does not affect child processes.
 	if slices.Contains([]string{"mirror", "backup", "restore", "lock", "register"}, command[0]) {
 		signal.Notify(make(chan os.Signal, 1), syscall.SIGPIPE)
 	}

@@ -91,8 +91,8 @@ func connectionOptions(c *cobra.Command) *client.Options {
 // connectionFlags are the flags of all commands that access a cluster.
 var connectionFlags = []string{"endpoints", "secret-file", "token", "ca", "timeout"}
 
-// fromEnvironment sets those of the flags that c has, and that are missing on the command line, from their variables.
-// The variables are not used as default values, because the help would print them.
+// fromEnvironment sets the given flags from their variables, skipping flags that c lacks or that are on the command
+// line. The variables are not used as default values, because the help would print them.
 func fromEnvironment(c *cobra.Command, flags ...string) error {
 	for _, name := range flags {
 		if c.Flag(name) == nil {
@@ -189,7 +189,7 @@ func (c *call) print(v any, lines func() string) error {
 	return err
 }
 
-// report is like print, for a command whose work is done: it succeeds even if nobody reads the output any longer.
+// report is like print, for a command whose work is done: it succeeds even if the output pipe is closed.
 func (c *call) report(v any, lines func() string) error {
 	if err := c.print(v, lines); !errors.Is(err, syscall.EPIPE) {
 		return err

@@ -11,10 +11,10 @@ import (
 	"pontoon/internal/base/membership"
 )
 
-// The functions in this file add problems to the status of members. all[i] is the status of members[i], and is empty if
-// this member has not responded.
+// The functions in this file add problems to member statuses. all[i] is the status of members[i], or empty if that
+// member did not respond.
 
-// compareFlags reports each flag whose value is not shared by most of the members that respond.
+// compareFlags reports each flag whose value is not shared by a majority of the responding members.
 func compareFlags(members []api.Member, all []api.Status) {
 	hosts := map[string]bool{}
 	for _, m := range members {
@@ -37,16 +37,16 @@ func compareFlags(members []api.Member, all []api.Status) {
 			known := slices.DeleteFunc(slices.Clone(all), func(o api.Status) bool { _, has := o.Flags[flag]; return !has })
 			others := slices.DeleteFunc(slices.Clone(known), func(o api.Status) bool { return value(o, flag) == value(s, flag) })
 			if 2*len(others) >= len(known) {
-				all[i].Problems = append(all[i].Problems, fmt.Sprintf("--%s is %s, but %s on member %d: make them the same",
+				all[i].Problems = append(all[i].Problems, fmt.Sprintf("--%s is %s, but %s on member %d: set the same value",
 					flag, value(s, flag), value(others[0], flag), others[0].ID))
 			}
 		}
 	}
 }
 
-// findDataLimit reports the voter whose --max-data-bytes limits the others. The defaults of similar machines differ
-// slightly, so it ignores a difference of up to a tenth until the limit is reached. The limit of a voter that is down
-// still applies; it is reported if no other voter has this limit.
+// findDataLimit reports the voter whose --max-data-bytes limits the others. Defaults differ slightly between similar
+// machines, so differences of up to 10% are ignored until the limit is reached. A voter's limit still applies while it
+// is down; such a voter is reported if no responding voter has that limit.
 func findDataLimit(members []api.Member, all []api.Status) {
 	i := slices.IndexFunc(all, func(s api.Status) bool {
 		limit, own := s.Sizes.DataLimitBytes, s.Sizes.MaxDataBytes

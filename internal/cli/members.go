@@ -34,8 +34,8 @@ func statusCommand() *cobra.Command {
 		SuggestFor: []string{"health", "info"},
 		Short:      "show the state of each member",
 		Long: `Show the state of each member: its role, its peer URL, the term, the index of the last applied entry and
-how far that is behind, the number of keys, the version, the feature level in use, and its problems. These
-include flags that differ from those of the other members.
+how far that is behind, the number of keys, the version, the feature level in use, and its problems,
+including flags that differ between members.
 
 With --json, print one line per member: its status, or the error if it has not responded.`,
 		Example: "  pontoon status --endpoints 10.0.0.1:9121",

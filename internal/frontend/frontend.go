@@ -36,7 +36,8 @@ type Store interface {
 	// history. The view is nil unless initial is set. It stays valid for as long as the caller needs it.
 	Subscribe(f watch.Filter, initial bool) (*watch.Watcher, kv.History, *kv.View, error)
 	// Unavailable returns why clients should use another member, or nil, and a channel that is closed when that changes.
-	// The other methods check this themselves, but a watch has to end unless its client has asked for stale data.
+	// The other methods check this themselves, but the caller must end its watches unless the client accepts stale
+	// data.
 	Unavailable() (changed <-chan struct{}, why error)
 }
 

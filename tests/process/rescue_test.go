@@ -20,7 +20,7 @@ import (
 	"pontoon/tests/internal/harness"
 )
 
-// pontoon status names the member with other flags, and the one whose limit applies even after it has stopped.
+// pontoon status names the member whose flags differ, and the one whose limit applies even after it has stopped.
 func TestProcessStatusComparesMembers(t *testing.T) {
 	t.Parallel()
 	s := harness.NewCluster(t, 3)

@@ -192,7 +192,7 @@ func TestProcessStopWhileJoining(t *testing.T) {
 	}
 }
 
-// Each flag has a value of its own here, so the member behaves differently if one is ignored or mistaken for another.
+// Each flag has a distinct value here, so the member behaves differently if one is ignored or mistaken for another.
 func TestFlagsTakeEffect(t *testing.T) {
 	t.Parallel()
 	s := harness.NewCluster(t, 1)

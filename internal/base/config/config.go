@@ -294,7 +294,7 @@ func (c *Config) readEnvironment(fs *pflag.FlagSet, environ []string) error {
 	fs.VisitAll(func(f *pflag.Flag) { flagNames[strings.TrimPrefix(Variable(f.Name), prefix)] = f.Name })
 	for _, e := range environ {
 		if strings.HasPrefix(e, "\ufeff"+prefix) {
-			return usageError("the name of a variable starts with a byte order mark; save the file that sets it without one")
+			return usageError("a variable name starts with a byte order mark; remove it from the environment file")
 		}
 		variable, ours := strings.CutPrefix(e, prefix)
 		variable, value, _ := strings.Cut(variable, "=")
@@ -377,7 +377,7 @@ func (c *Config) checkLimits() error {
 		checkUnit("snapshot-bytes", c.SnapshotBytes, 1<<10), checkUnit("catch-up-bytes", c.CatchUpBytes, 1<<10))
 }
 
-// checkUnit rejects a size so small that its unit is probably missing. Zero has its own meaning.
+// checkUnit rejects a size so small that its unit is probably missing. It accepts zero, which has a special meaning.
 func checkUnit(flag string, size int64, least byteSize) error {
 	if size == 0 || size >= int64(least) {
 		return nil
@@ -385,7 +385,7 @@ func checkUnit(flag string, size int64, least byteSize) error {
 	return usageError("--%s must be at least %v, not %d bytes; add a unit: KiB, MiB or GiB", flag, &least, size)
 }
 
-// CommonFlags returns the values of the flags that should be the same on all members, by their names.
+// CommonFlags returns the flags that should be the same on all members, keyed by name.
 func (c *Config) CommonFlags() map[string]string {
 	return map[string]string{
 		"heartbeat": c.TickInterval.String(), "election-ticks": strconv.Itoa(c.ElectionTicks),

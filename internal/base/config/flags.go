@@ -91,15 +91,16 @@ func Variable(flag string) string {
 var strayCharacters = regexp.MustCompile(`^".*"$|^'.*'$|^[\s\x{feff}]|\s$`)
 
 // SetFromVariable sets a flag to the value of its environment variable, unless the value is empty or the command
-// line has the flag. It rejects what editors and docker --env-file leave around a value, which could silently select
-// another directory. Removing it would do the same to a member that has been running with it.
+// line has the flag. It rejects stray characters that editors and docker --env-file leave around a value, because they
+// could silently select the wrong directory. Stripping them would silently change the directory of a member that
+// already runs with them.
 func SetFromVariable(fs *pflag.FlagSet, flag, value string) error {
 	if value == "" || fs.Changed(flag) {
 		return nil
 	}
-	if strayCharacters.MatchString(value) { // the value may be a secret
-		return fmt.Errorf("%s has quotes, white space, a carriage return or a byte order mark around its value; "+
-			"remove them, and save the file that sets it with Unix line endings", Variable(flag))
+	if strayCharacters.MatchString(value) { // the error omits the value, which may be a secret
+		return fmt.Errorf("%s has quotes, whitespace, a carriage return or a byte order mark around its value; "+
+			"remove them, and save the environment file with Unix line endings", Variable(flag))
 	}
 	if fs.Lookup(flag).Value.Type() == "bool" { // systemd's spellings, which pflag does not know
 		switch strings.ToLower(value) {

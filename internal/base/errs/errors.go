@@ -29,9 +29,9 @@ var (
 	LeaseNotFound = New(api.CodeLeaseNotFound, "Lease not found", "the lease does not exist",
 		"it has expired, was deleted, never existed, or belongs to another token; create a new one with POST /v1/leases")
 	ReadsTooMuch = New(api.CodeTooLarge, "Transaction reads too much",
-		"the transaction reads more than the limit of 10,000 keys or 4 MiB (256 KiB with an Idempotency-Key)",
+		"the transaction reads more than 10,000 keys or 4 MiB (256 KiB with an Idempotency-Key)",
 		"set lower limits for its gets, or read the keys in pages outside the transaction")
-	ExceedsMemory = New(api.CodeTooLarge, "Request too large", "the request needs more memory than one request may use",
+	ExceedsMemory = New(api.CodeTooLarge, "Request too large", "the request exceeds the per-request memory limit",
 		"send smaller requests, or give the member more memory")
 
 	// Revisions and watches.
@@ -98,13 +98,13 @@ var (
 	Outdated = New(api.CodeUnavailable, "Member unavailable", "this member cannot confirm that its data is current",
 		"retry on another member; if this persists, check this member's disk and its connection to the leader")
 	MemberFull = New(api.CodeUnavailable, "Member unavailable", "this member is nearly out of disk space or memory",
-		"retry on another member; pontoon status shows what this one lacks")
+		"retry on another member; run pontoon status for details")
 	Stopping = New(api.CodeStopping, "Stopping", "this member is shutting down",
 		"retry on another member, or when this one is back")
 	Overloaded = New(api.CodeOverloaded, "Overloaded", "too many requests are in flight on this member",
 		"retry with exponential backoff, or distribute the load across the members")
 	DiskLow = New(api.CodeDiskLow, "Disk low", "the disk is nearly full",
-		"free space on the disks of the data directories (pontoon status shows which); "+
+		"free some disk space on the members that pontoon status reports; "+
 			"reads and deletes still work, and writes resume automatically")
 	MemoryLow = New(api.CodeMemoryLow, "Memory low", "the data has reached its memory limit",
 		"delete keys (without an Idempotency-Key, because its result would be stored), "+

@@ -149,7 +149,7 @@ func (id *Identity) refresh(now time.Time) error {
 			return err
 		}
 	}
-	// A member without others needs the certificate only for its clients.
+	// A single member needs the certificate only for its clients.
 	forPeers := id.ForPeers && (id.Alone == nil || !id.Alone())
 	if old != nil && old.verify(now, forPeers) == nil {
 		if err := next.verify(now, forPeers); err != nil {
@@ -311,13 +311,13 @@ func (p *certificates) buildTLS() error {
 	return nil
 }
 
-// verify returns an error if clients would reject the certificate or, with forPeers, members that trust the same
-// authorities. It is unknown which authorities the clients trust.
+// verify returns an error if clients would reject the certificate, whichever authorities they trust. With forPeers, it
+// instead checks whether members that trust the same authorities would reject it.
 func (p *certificates) verify(now time.Time, forPeers bool) error {
 	if !forPeers {
 		self := x509.NewCertPool()
 		self.AddCert(p.leaf)
-		_, err := p.leaf.Verify(x509.VerifyOptions{Roots: self, CurrentTime: now}) // the dates, and serverAuth
+		_, err := p.leaf.Verify(x509.VerifyOptions{Roots: self, CurrentTime: now}) // checks the dates and serverAuth
 		return err
 	}
 	intermediates := x509.NewCertPool()
@@ -334,7 +334,7 @@ func (p *certificates) verify(now time.Time, forPeers bool) error {
 	})
 	if err != nil {
 		return fmt.Errorf("other members would reject the certificate: %w; use one from a trusted authority with the "+
-			"usages serverAuth and clientAuth, or give the members --secret-file or --peer-cert", err)
+			"usages serverAuth and clientAuth, or start the members with --secret-file or --peer-cert", err)
 	}
 	return nil
 }

@@ -33,7 +33,7 @@ func (v *Value[T]) Store(value T) {
 	}
 }
 
-// Watch returns the value, and a channel that is closed when it is replaced.
+// Watch returns the current value and a channel that the next Store closes.
 func (v *Value[T]) Watch() (changed <-chan struct{}, value T) {
 	changed = v.Changed()
 	return changed, v.Load()

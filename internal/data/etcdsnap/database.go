@@ -7,14 +7,14 @@ import (
 	"io"
 )
 
-// This file writes a bbolt database (version 2 of the format) from beginning to end. The library needs a file for this,
-// but a member must be able to send a snapshot while its disk is full or hangs.
+// This file writes a bbolt database (version 2 of the format) sequentially. The bbolt library needs a file, but a
+// member must be able to send a snapshot while its disk is full or hung.
 //
-// Pages 0 and 1 describe the database, and page 2 is the empty list of free pages. Each bucket follows as a B+ tree, with
-// the leaves first. The last page is a leaf that lists the buckets. Numbers have the byte order of the machine.
+// Pages 0 and 1 describe the database, and page 2 is the empty freelist. Each bucket follows as a B+ tree, with the
+// leaves first. The last page is a leaf that lists the buckets. Numbers have the byte order of the machine.
 //
 //	part               fields, with their sizes in bytes
-//	page               ID (8), type (2), number of elements (2), further pages that it occupies (4), elements, their data
+//	page               ID (8), type (2), number of elements (2), overflow pages (4), elements, their data
 //	element of leaf    1 for a bucket (4), distance to its data (4), size of the key (4), size of the value (4)
 //	element of branch  distance to its data (4), size of the key (4), ID of the child (8)
 
@@ -44,17 +44,17 @@ type database struct {
 	pages uint64 // written so far
 
 	leaf     []element // not written yet
-	leafSize int       // in bytes, without the header of the page
+	leafSize int       // in bytes, excluding the page header
 	leaves   []element // of the current bucket
 	buckets  []element
 	buffer   []byte
 }
 
-// begin writes the first three pages of a database that will have this many.
+// begin writes the first three pages. pages is the final page count of the database.
 func (d *database) begin(pages uint64) {
 	for transaction := range uint64(2) {
-		// The fields are the magic number, the version, the page size and flags; the page with the buckets, their sequence
-		// number, the page with the free pages, the number of pages, and the transaction. A checksum follows.
+		// The fields are the magic number, version, page size and flags, then the root page and sequence number of the
+		// bucket list, the freelist page, the page count and the transaction ID. A checksum follows.
 		b := d.header(metaPage, 0)
 		b, _ = binary.Append(b, native, []uint32{0xED0CDAED, 2, pageSize, 0}) // fails only for other types
 		b, _ = binary.Append(b, native, []uint64{pages - 1, 0, 2, pages, transaction})
@@ -79,7 +79,7 @@ func (d *database) endLeaf() {
 	d.leaf, d.leafSize = d.leaf[:0], 0
 }
 
-// endBucket writes the branches above the leaves. It distributes the children evenly, because bbolt panics if it deletes a
+// endBucket writes the branches above the leaves. It distributes children evenly, because bbolt panics if it deletes a
 // key below a branch that has only one child.
 func (d *database) endBucket(name []byte) {
 	d.endLeaf()

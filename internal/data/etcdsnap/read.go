@@ -46,12 +46,12 @@ func Read(path string, l Limits) (s *kv.State, err error) {
 	return s, err
 }
 
-// otherFormats has hints for files by their first bytes. A database starts with zeros.
+// otherFormats maps the first two bytes of other file formats to a hint. A database starts with zeros.
 var otherFormats = map[string]string{
 	"\x1f\x8b": "compressed; decompress it with gunzip",
 	"\x28\xb5": "compressed; decompress it with unzstd",
 	"\xfd7":    "compressed; decompress it with unxz",
-	`{"`:       "JSON; if it is a backup of Pontoon, start without it and run pontoon restore",
+	`{"`:       "JSON; if it is a Pontoon backup, start without it and run pontoon restore",
 }
 
 // verify checks the checksum at the end of a file.
@@ -68,12 +68,12 @@ func verify(path string) error {
 	var start [2]byte
 	_, _ = f.ReadAt(start[:], 0) // a file that cannot be read is refused below
 	if hint := otherFormats[string(start[:])]; hint != "" {
-		return fmt.Errorf("%s is not a snapshot of etcd, but %s", path, hint)
+		return fmt.Errorf("%s is not a snapshot of etcd: it is %s", path, hint)
 	}
 	if info.Size()%512 != sha256.Size { // the size of a database is a multiple of 512
 		return fmt.Errorf("%s has no checksum; if it is incomplete, copy it again; otherwise, create it with "+
-			"etcdctl snapshot save, because a copy of member/snap/db lacks changes that are only in etcd's log; if nothing "+
-			"else is left, add the checksum: (cat %[1]s; openssl dgst -sha256 -binary %[1]s) > snapshot.db", path)
+			"etcdctl snapshot save, because a copy of member/snap/db lacks changes that are only in etcd's log; as a last "+
+			"resort, add the checksum: (cat %[1]s; openssl dgst -sha256 -binary %[1]s) > snapshot.db", path)
 	}
 	sum, want := sha256.New(), make([]byte, sha256.Size)
 	if _, err := io.CopyN(sum, f, info.Size()-sha256.Size); err != nil {

@@ -14,7 +14,7 @@ import (
 	"pontoon/internal/data/kv"
 )
 
-// File is a snapshot that is not stored anywhere: Write generates its content.
+// File is a snapshot whose content Write generates on the fly.
 type File struct {
 	start *kv.View // at the oldest revision of the history
 	order []change // of the entries in start
@@ -22,7 +22,7 @@ type File struct {
 	pages uint64
 }
 
-// change identifies an entry, which would need much more memory itself.
+// change identifies an entry, and needs much less memory than the entry itself.
 type change struct {
 	revision int64
 	key      string

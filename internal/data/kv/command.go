@@ -268,7 +268,7 @@ type Tick struct {
 	Clock int64  // in milliseconds, from 0 to 2^60; a lower value than the current one has no effect
 	Wall  int64  // the proposer's wall clock in Unix milliseconds, from 0 to 2^60; only for display
 	Seen  uint64 // index of the last entry that the proposer had applied
-	Term  uint64 // the proposer's raft term; the caller must not Apply a tick from a log entry of another term
+	Term  uint64 // the proposer's raft term; the caller must not Apply the tick if its log entry has another term
 
 	Renewed []int64 // only for OpRenew: leases that the leader has renewed in memory, ascending
 }

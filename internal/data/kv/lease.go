@@ -318,8 +318,8 @@ func (s *State) Pending() (unstarted bool, next int64) {
 	return unstarted, next
 }
 
-// LastTick returns Tick.Wall of the last tick that this replica has applied, and reports whether that tick has left
-// leases or results waiting that it could have started without its limits.
+// LastTick returns Tick.Wall of the last applied tick, and reports whether that tick's limits kept it from starting
+// some leases or stored results.
 func (s *State) LastTick() (wall int64, unfinished bool) {
 	_, leases := s.leases.due.nextWaiting(&s.lastTick)
 	_, results := s.idempotency.due.nextWaiting(&s.lastTick)

@@ -18,8 +18,8 @@ type Limits struct {
 	Keys  int64 // number of keys
 }
 
-// UpdateMargin is the number of bytes by which commands that create no key may exceed Limits.Bytes, or the memory limit
-// of the data, in total. Without it, Kubernetes could not free space: it enlarges an object to mark it for deletion.
+// UpdateMargin is the total number of bytes by which commands that create no key may exceed Limits.Bytes or the data's
+// memory limit. Without it, Kubernetes could not free space: it enlarges an object to mark it for deletion.
 const UpdateMargin = 4 << 20
 
 // Within returns l, lowered to most where it is higher. A limited token can give only such limits to
@@ -209,8 +209,8 @@ func (s *State) added(key string, value []byte) Usage {
 }
 
 // addedByTxn returns the maximum that a transaction can add, ignoring its deletes. If it can put a key several
-// times, values that shrink are ignored too, because the same freed bytes would be counted each time. A put that
-// only creates never shrinks a value.
+// times, values that shrink are ignored too, because the same freed bytes would be counted each time. A create-only put
+// never shrinks a value.
 func (s *State) addedByTxn(t *Txn, repeatsKeys bool) Usage {
 	sum := func(ops []TxnOp) (u Usage) {
 		for _, o := range ops {

@@ -46,7 +46,7 @@ type modelLease struct {
 	index                  uint64
 	own                    bool
 	renewed                bool  // since the last change of leader
-	atLeast                int64 // the deadline that a change of leader has granted
+	atLeast                int64 // the deadline granted by a leader change
 }
 
 type modelResult struct {

@@ -2,28 +2,29 @@ package kv
 
 import "time"
 
-// maxMemoryTTL is the longest TTL of leases that the leader renews in memory, in milliseconds.
+// maxMemoryTTL is the longest TTL, in milliseconds, of a lease that the leader renews in memory.
 const maxMemoryTTL = 10 * 60 * 1000
 
-// responseTime is how long the responses to renewals in memory may take, in milliseconds. The TTL starts after it.
+// responseTime is how long the response to an in-memory renewal may take, in milliseconds. The TTL starts afterward.
 const responseTime = 100
 
-// epochs records the changes of leader, which lose the renewals that were only in the leader's memory. An epoch begins
-// with the first tick of a raft term. Epochs are counted from 1, because terms start again in a restored cluster.
+// epochs records leader changes, each of which loses the renewals that were only in the old leader's memory. An epoch
+// begins with the first tick of a raft term. Epochs are counted from 1, because terms restart in a restored cluster.
 //
-// The invariant is that a renewal can be lost only at the end of the epoch of the lease's last OpKeepAlive, and only if
-// more than half of the TTL remains then. KeepAliveInMemory ensures this: it accepts a renewal only in that epoch, and
-// only if more than half remains after all ticks that the leader may have proposed. Any later tick of that leader
-// contains the renewal.
+// Invariant: a renewal can be lost only when the epoch of the lease's last OpKeepAlive ends, and only if more than half
+// of the TTL remains at that time. KeepAliveInMemory ensures this: it accepts a renewal only in that epoch, and only if
+// more than half remains after all ticks that the leader may have proposed. Any later tick of that leader contains the
+// renewal.
 //
-// So no lease expires early if such leases get their full TTL from the end of that epoch: later leaders count only time
-// after it. Their deadlines follow from one number, so a change of leader takes constant time. And a lease is extended
-// at most once after its last renewal, and not at all if it was never renewed, however often the leader changes.
+// Giving such leases their full TTL from the end of that epoch therefore ensures that none expires early, because later
+// leaders count only time after that point. The new deadlines all derive from one number, so a leader change takes
+// constant time. However often the leader changes, a lease is extended at most once after its last renewal, and not at
+// all if it was never renewed.
 type epochs struct {
 	term    uint64 // of the last tick
 	current uint32
-	// ends has the clock at the end of the epochs before the current one, as long as it can extend a lease. Elements
-	// never change, so clones can share them.
+	// ends holds the clock at the end of each earlier epoch, for as long as that epoch can still extend a lease.
+	// Elements never change, so clones can share them.
 	ends []int64
 }
 
@@ -45,7 +46,7 @@ func (e *epochs) advance(term uint64, clock int64) {
 	}
 }
 
-// extend moves the deadline of a lease whose last renewal may have been lost. Readers apply it to their copy; the stored
+// extend moves the deadline of a lease whose last renewal may have been lost. Readers call it on their copy; the stored
 // lease changes only when its old deadline is reached. A second call has no effect.
 func (e *epochs) extend(l *lease) {
 	age := int(e.current - l.epoch)
@@ -65,8 +66,8 @@ func (l *lease) renewableInMemory(clock int64) bool {
 }
 
 // KeepAliveInMemory returns the result of an OpKeepAlive if it needs no log entry of its own. The leader must remember
-// the renewal, and write it with its next tick (Tick.Renewed); see epochs for what happens if it fails before. term is
-// that of the last applied entry. Ticks that are not applied here yet may advance the clock by ahead.
+// the renewal, and write it with its next tick (Tick.Renewed); see epochs for what happens if the leader fails first.
+// term is the term of the last applied entry. Ticks that are not applied here yet may advance the clock by ahead.
 func (s *State) KeepAliveInMemory(c *Command, term uint64, ahead time.Duration) (r Result, ok bool) {
 	l, _ := s.leases.byID.Get(c.Lease)
 	if l.deadline == 0 { // the earliest deadline that it can get

@@ -545,7 +545,7 @@ func TestValidateManyNestedTxns(t *testing.T) {
 	}
 }
 
-// A transaction that is undone must not make the state forget to hand dropped changes to the watches.
+// After a transaction is rolled back, the state must still pass dropped changes to the watches.
 func TestUndoKeepsBeforeDrop(t *testing.T) {
 	s, calls := NewState(), 0
 	s.BeforeDrop(func(History, int64) { calls++ })

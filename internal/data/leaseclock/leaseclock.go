@@ -28,7 +28,7 @@
 // extends the leases that could be affected when it applies a tick of another term.
 //
 // One tick starts and expires a limited number of leases. If more remain, the leader proposes the next tick as soon as
-// it has applied the last one, but no sooner, so that other writes wait for only one tick.
+// it has applied the previous one, but no sooner, so that other writes wait for only one tick.
 //
 // See docs/decisions/time.md for the rationale.
 package leaseclock
@@ -60,7 +60,7 @@ type Reading struct {
 	Next      int64     // the earliest deadline, on the same clock, or 0 if there is none
 
 	Wall       int64 // kv.Tick.Wall of the last applied tick
-	Unfinished bool  // that tick has started only some of the leases that it could
+	Unfinished bool  // that tick left some leases waiting to start
 }
 
 // Now returns the approximate time of the clock, in milliseconds, to show how much of a TTL remains.
@@ -81,9 +81,9 @@ type Ticker struct {
 	term  uint64
 	clock int64
 	since time.Time
-	wall  int64 // zero if it was dropped, or if there is none in term
+	wall  int64 // zero if raft dropped that tick, or if term has had no tick yet
 
-	eagerUntil time.Time          // until then, a tick is due in each Interval
+	eagerUntil time.Time          // until this time, a tick is due every Interval
 	renewed    map[int64]struct{} // leases to renew with the next tick
 
 	seen    [2]uint64 // Reading.Applied at the last two calls of Note that counted, oldest first
@@ -110,7 +110,7 @@ func (t *Ticker) Renew(leases ...int64) {
 	}
 }
 
-// Dropped records that raft has dropped the last tick. The next one has its renewals, and does not wait for it.
+// Dropped records that raft has dropped the last tick. The next tick takes over its renewals and does not wait for it.
 func (t *Ticker) Dropped(tick kv.Tick) {
 	t.Renew(tick.Renewed...)
 	t.wall = 0

@@ -194,7 +194,7 @@ func TestOneOverdueTickAtATime(t *testing.T) {
 	}
 }
 
-// Only the first second of each leader does not count, even if it leads for little longer.
+// All but the first second of each term counts, even if the term is only slightly longer.
 func TestShortTerms(t *testing.T) {
 	for _, term := range []time.Duration{1300 * ms, 1500 * ms, 2000 * ms} {
 		s := newStore()

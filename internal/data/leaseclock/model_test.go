@@ -78,7 +78,7 @@ func (c *cluster) check(id int64, o *owner) bool {
 }
 
 // Owners renew their leases at random times and then abandon them, while commits are delayed and leaders fail. No lease
-// expires early, and the number of changes of leader does not matter for how long it can last.
+// expires early, and a lease's maximum lifetime does not depend on the number of leader changes.
 func TestLeasesAgainstModel(t *testing.T) {
 	inMemory, expired := 0, 0
 	for seed := range uint64(effort.Pick(5, 10, 500)) {

@@ -8,9 +8,9 @@ import (
 	"pontoon/internal/data/kv"
 )
 
-// InMargin reports whether a command is accepted although Check has returned err: the data has reached its limit, but the
-// command creates no key, and leaves the data within kv.UpdateMargin of the limit. Disks and heaps have no margin. growth
-// is kv.State.Growth.
+// InMargin reports whether to accept a command even though Check returned err: the data has reached its limit, but the
+// command creates no key and keeps the data within kv.UpdateMargin of the limit. There is no margin for disk or heap
+// shortages. growth is kv.State.Growth.
 func (r *Monitor) InMargin(err error, c *kv.Command, growth func(*kv.Command) kv.Usage) bool {
 	if !errors.Is(err, errs.MemoryLow) || c.Op != kv.OpPut && c.Op != kv.OpTxn ||
 		r.clusterShortage() != api.NoShortage || r.Shortage() != api.NoShortage {

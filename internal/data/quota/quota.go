@@ -38,10 +38,10 @@ type Monitor struct {
 	disk    wait.Value[api.Shortage]
 	cluster wait.Value[Cluster]
 
-	deletes, renewals atomic.Int64 // bytes of the commands that were checked since the disks became full
+	deletes, renewals atomic.Int64 // bytes of commands checked since the disks became full
 }
 
-// Cluster is what is known about the space of the voters. The zero value is correct for a single member.
+// Cluster summarizes the voters' free space. The zero value is correct for a single member.
 type Cluster struct {
 	Shortage        api.Shortage // no majority of the voters has more space than this
 	OthersHaveSpace bool         // a majority of the voters has space, not counting this member
@@ -49,7 +49,7 @@ type Cluster struct {
 
 const (
 	// These limit the commands that a member accepts while the disks are full; maxDeleteBytes is about 50,000 deletes of
-	// single keys. Those of five members fit into the next segment of the log, which is allocated in advance.
+	// single keys. The allowances of five members fit in the next log segment, which is preallocated.
 	maxDeleteBytes  = 8 << 20
 	maxRenewalBytes = 4 << 20
 	entryOverhead   = 128 // bytes in the log for a command, in addition to its encoding
@@ -57,12 +57,12 @@ const (
 
 var shortages = []api.Shortage{api.NoShortage, api.MemoryLow, api.DiskLow, api.DiskFull}
 
-// CompareShortages orders shortages from the mildest to the worst.
+// CompareShortages orders shortages from least to most severe.
 func CompareShortages(a, b api.Shortage) int {
 	return slices.Index(shortages, a) - slices.Index(shortages, b)
 }
 
-// Shortage returns what this member lacks. The limit of the data does not count, because it applies to all members.
+// Shortage returns what this member is low on. The data limit does not count, because it applies to all members.
 func (r *Monitor) Shortage() api.Shortage {
 	disk := r.disk.Load()
 	if disk == api.NoShortage && exceeds(r.heap.Load(), r.MaxHeap) {
@@ -71,10 +71,11 @@ func (r *Monitor) Shortage() api.Shortage {
 	return disk
 }
 
-// SetCluster records the space of the voters.
+// SetCluster records the voters' free space.
 func (r *Monitor) SetCluster(c Cluster) { r.cluster.Store(c) }
 
-// clusterShortage returns what the cluster lacks. If the cluster depends on this member, its shortage counts at once.
+// clusterShortage returns what the cluster is low on. If the majority depends on this member, the member's own shortage
+// counts immediately, before the next poll.
 func (r *Monitor) clusterShortage() api.Shortage {
 	c, own := r.cluster.Load(), r.Shortage()
 	if c.OthersHaveSpace || CompareShortages(own, c.Shortage) <= 0 {
@@ -115,8 +116,8 @@ func (r *Monitor) Check(c *kv.Command) error {
 	return nil
 }
 
-// checkWhileFull is Check for a cluster whose disks are full. Renewals have a limit of their own, so that they leave
-// space for deletes. A client loses nothing if one is rejected, because the lease clock is stopped.
+// checkWhileFull is Check for a cluster whose disks are full. Renewals have their own limit, so that they leave space
+// for deletes. A rejected renewal does no harm, because the lease clock is stopped.
 func (r *Monitor) checkWhileFull(c *kv.Command) error {
 	used, most := &r.deletes, int64(maxDeleteBytes)
 	if c.Op == kv.OpKeepAlive {

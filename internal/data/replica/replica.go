@@ -26,7 +26,7 @@ type Replica struct {
 	State *kv.State
 
 	TickAhead time.Duration // by how much ticks that are not applied yet can advance the clock of leases
-	Term      atomic.Uint64 // of the last applied entry; set before linearizable reads learn that it is applied
+	Term      atomic.Uint64 // of the last applied entry; set before linearizable reads can see that entry
 
 	PastReads chan struct{}   // semaphore for reads of older revisions, which undo changes; its capacity is the limit
 	Stopped   <-chan struct{} // closed when the member stops; ends all waits

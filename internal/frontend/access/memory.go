@@ -44,8 +44,8 @@ type Budget struct {
 // number, so that a large response does not fail forever.
 func (b *Budget) TryReserve(holder string, n int64) bool { return b.bytes.acquire(holder, n, b.Limit) }
 
-// CheckGrowth returns errs.ExceedsMemory if a request that has reserved held bytes could not reserve n more even if it
-// were the only request. Waiting or retrying is useless then.
+// CheckGrowth returns errs.ExceedsMemory if a request that already holds held bytes could not reserve n more even if it
+// were the only request. In that case, waiting or retrying cannot help.
 func (b *Budget) CheckGrowth(holder string, held, n int64) error {
 	most := b.Limit
 	if holder != "" {

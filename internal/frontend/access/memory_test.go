@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-// A request is rejected for good exactly if it could not grow although nothing else is reserved.
+// A request is rejected permanently if and only if it could not grow even with nothing else reserved.
 func TestCheckGrowth(t *testing.T) {
 	for _, holder := range []string{"", "token"} {
 		for _, held := range []int64{0, 1, 400} {

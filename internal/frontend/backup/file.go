@@ -18,7 +18,7 @@ import (
 
 // Save writes a backup to temp, a new file that it closes. When the backup is complete and has been verified on disk,
 // Save renames it to path, replacing an older file. If only the last step fails, syncing the new name, the new file
-// remains; after any other error, the older one does. All writes go through out, which is temp or a wrapper of it.
+// remains; after any other error, the older one does. All writes go through out, which is temp or wraps it.
 func Save(
 	ctx context.Context, temp *os.File, out io.Writer, path string, write func(context.Context, io.Writer) error,
 ) (end api.Trailer, err error) {

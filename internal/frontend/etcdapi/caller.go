@@ -19,7 +19,7 @@ type call struct {
 	access.Credentials
 	path           string
 	holder         string // see access.Caller.Holder; empty if its sender was not identified before the message was read
-	bodyBytes      int64  // reserved in Memory.Requests for the body of a call by JSON
+	bodyBytes      int64  // reserved in Memory.Requests for the body of a JSON call
 	requiresLeader bool   // the client prefers an error to waiting for a leader
 }
 

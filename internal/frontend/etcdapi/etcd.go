@@ -75,7 +75,7 @@ const (
 	maxTxnTotal     = 4_096     // the same for a transaction with all nested ones
 	maxTxnPast      = 16        // reads at older revisions in a transaction
 	smallRange      = 1_000     // keys that are read while writers wait; larger ranges are read from a copy
-	sortBatch       = 500       // a sorted range with a lower limit drops entries only when it has twice as many
+	sortBatch       = 500       // a sorted range is trimmed only once it holds over twice this many entries
 	maxResponse     = 256 << 20 // bytes of keys and values; less if the member has little memory
 )
 

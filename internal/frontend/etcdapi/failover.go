@@ -16,26 +16,26 @@ import (
 	"pontoon/internal/base/errs"
 )
 
-// This file tells etcd's clients that this member is unavailable (frontend.Store.Unavailable). The gRPC code Unavailable
-// is not always enough to make them try another member.
+// This file tells etcd's clients that this member is unavailable (frontend.Store.Unavailable). The gRPC code
+// Unavailable alone does not always make them try another member.
 
-// errRetryWrite has the only text on which etcd's Go client repeats a write, at its next endpoint. The client takes it to
-// mean that the write was not sent, so it must only be used for a write that had no effect.
+// errRetryWrite has the only message that makes etcd's Go client retry a write on its next endpoint. The client takes
+// it to mean that the write was never sent, so use it only for writes that had no effect.
 var errRetryWrite = status.Error(codes.Unavailable, "there is no connection available")
 
 var writeMethods = []string{
 	pb.KV_Put_FullMethodName, pb.KV_DeleteRange_FullMethodName, pb.KV_Txn_FullMethodName, pb.KV_Compact_FullMethodName,
 }
 
-// isRefusedWrite reports whether err has refused a gRPC write because this member cannot serve it now.
+// isRefusedWrite reports whether err means that a gRPC write was refused because this member is unavailable or full.
 func (s *Server) isRefusedWrite(ctx context.Context, err error) bool {
 	_, why := s.node.Unavailable()
 	refused := errors.Is(err, errs.MemberFull) || why != nil && errors.Is(err, why)
 	return refused && !errors.Is(err, errs.CommitTimeout) && slices.Contains(writeMethods, callOf(ctx).path)
 }
 
-// watchError returns the error that ends a stream of watches because this member is unavailable. etcd's Go client
-// resumes the watches at its next endpoint, except after ErrGRPCNoLeader, which it passes to the application.
+// watchError returns the error that ends a watch stream because this member is unavailable. etcd's Go client resumes
+// the watches at its next endpoint, except after ErrGRPCNoLeader, which it passes to the application.
 func watchError(ctx context.Context, why error) error {
 	if callOf(ctx).requiresLeader && errors.Is(why, errs.NoLeader) {
 		return rpctypes.ErrGRPCNoLeader
@@ -43,8 +43,8 @@ func watchError(ctx context.Context, why error) error {
 	return status.Error(codes.Unavailable, why.Error())
 }
 
-// refuseWatch returns the error for a new stream of watches. A JSON client has to wait a moment for it, because Patroni
-// retries on the same member without a pause.
+// refuseWatch returns the error for a new watch stream. It delays the error for JSON clients, because Patroni retries
+// on the same member without a pause.
 func refuseWatch(ctx context.Context, why error) error {
 	if connOf(ctx) == nil {
 		select {
@@ -55,8 +55,8 @@ func refuseWatch(ctx context.Context, why error) error {
 	return watchError(ctx, why)
 }
 
-// abortIfUnavailable breaks the connection after the body of a 503 response, if this member is unavailable. Patroni,
-// and other JSON clients, change members only after a connection error; after any response, they retry on the same one.
+// abortIfUnavailable breaks the connection after the body of a 503 response, if this member is unavailable. Patroni and
+// other JSON clients switch members only after a connection error; after any response, they retry on the same one.
 func (j *jsonStream) abortIfUnavailable() {
 	if _, why := j.s.node.Unavailable(); why != nil {
 		_ = j.control.Flush()       // an error means that the client has left
@@ -88,7 +88,7 @@ type healthService struct {
 	node Node
 }
 
-// Check returns the status of the whole server, which has the empty name.
+// Check returns the status of the whole server, whose service name is empty.
 func (h healthService) Check(_ context.Context, r *healthpb.HealthCheckRequest) (*healthpb.HealthCheckResponse, error) {
 	if r.Service != "" {
 		return nil, status.Error(codes.NotFound, "unknown service")
@@ -97,7 +97,7 @@ func (h healthService) Check(_ context.Context, r *healthpb.HealthCheckRequest) 
 	return response, nil
 }
 
-// Watch sends the status, and each change of it.
+// Watch sends the current status, and then every change.
 func (h healthService) Watch(r *healthpb.HealthCheckRequest, out healthpb.Health_WatchServer) error {
 	for {
 		changed, response := h.status(r)

@@ -89,8 +89,8 @@ type sizeLimit struct {
 	paged bool // a larger response ends early and sets More, instead of failing with errs.ReadsTooMuch
 }
 
-// selectEntries selects from the entries of a span, of which there are count, what the request asks for. Even if it
-// has to sort all of them, it holds only about twice as many as the request's limit, or as sortBatch.
+// selectEntries selects what the request asks for from the count entries of a span. Even if it has to sort them all, it
+// holds only about twice the request's limit or twice sortBatch, whichever is larger.
 func selectEntries(
 	r *pb.RangeRequest, count int, entries iter.Seq[kv.Entry], most sizeLimit,
 ) (*pb.RangeResponse, error) {
@@ -156,7 +156,7 @@ func (s *Server) Range(ctx context.Context, r *pb.RangeRequest) (*pb.RangeRespon
 	most := min(maxResponse, 2*budget)
 	resp, err := s.limitedRange(ctx, r, sizeLimit{bytes: most})
 	if errors.Is(err, errs.ReadsTooMuch) {
-		err = status.Errorf(codes.InvalidArgument, "etcdserver: the range has more than the limit of %d bytes; "+
+		err = status.Errorf(codes.InvalidArgument, "etcdserver: the range exceeds the limit of %d bytes; "+
 			"read it in pages (with a limit, sorted by key), or with RangeStream", most)
 	}
 	return resp, err
@@ -241,7 +241,7 @@ const (
 
 // RangeStream returns a range of any size in several messages. Only the last one has the header, Count and More.
 //
-// Each message is a page at the revision of the first one, so the stream fails if that revision is compacted meanwhile,
+// All pages are read at the revision of the first, so the stream fails if that revision is compacted in the meantime,
 // as in etcd. Walking a clone of the state would avoid this, but a slow client could then keep any amount of old data
 // in memory.
 func (s *Server) RangeStream(r *pb.RangeRequest, out pb.KV_RangeStreamServer) error {

@@ -80,7 +80,7 @@ func TestRangeSizeIsLimited(t *testing.T) {
 	}{{"a", 499}, {"b", 499}, {"c", 0}, {"d", 15_000}, {"e", 400}, {"f", 400}} {
 		n.put(t, e.key, strings.Repeat("v", e.size))
 	}
-	const tooLarge = "InvalidArgument desc = etcdserver: the range has more than the limit of 16000 bytes; read it in pages"
+	const tooLarge = "InvalidArgument desc = etcdserver: the range exceeds the limit of 16000 bytes; read it in pages"
 	for request, want := range map[string]string{
 		`key: "a" limit: 5`:                                      "ab 6 true",
 		`key: "c" limit: 5`:                                      "c 4 true",
@@ -188,8 +188,8 @@ func TestLimitsAreNotRetryable(t *testing.T) {
 	n.fill(t, kv.MaxTxnItems+1, 0)
 	c := pb.NewKVClient(n.dial(t, clientv3.Config{}).ActiveConnection())
 	for want, r := range map[string]*pb.TxnRequest{
-		"limit of 10,000 keys": parse[pb.TxnRequest](t, `success {request_range {key: "0" range_end: "a"}}`),
-		"request is too large": {Compare: slices.Repeat([]*pb.Compare{{}}, maxParts+1)},
+		"more than 10,000 keys": parse[pb.TxnRequest](t, `success {request_range {key: "0" range_end: "a"}}`),
+		"request is too large":  {Compare: slices.Repeat([]*pb.Compare{{}}, maxParts+1)},
 	} {
 		if _, err := c.Txn(t.Context(), r); status.Code(err) != codes.InvalidArgument || !strings.Contains(err.Error(), want) {
 			t.Errorf("%v, want %s", err, want)

@@ -159,7 +159,7 @@ func (s *Server) Observe(r *epb.LeaderRequest, out epb.Election_ObserveServer) e
 	return err
 }
 
-// observer is a stream with another context.
+// observer overrides the context of a stream.
 type observer struct {
 	epb.Election_ObserveServer
 	ctx context.Context

@@ -16,8 +16,8 @@ import (
 )
 
 // Snapshot sends all data and its history in the format of etcd's snapshots. It needs neither a majority nor the disk,
-// because operators use it to save the data before a repair. It holds a clone of the data, so there is only one snapshot
-// at a time.
+// because operators use it to save data before a repair. It holds a clone of the data, so only one snapshot runs at a
+// time.
 func (s *Server) Snapshot(_ *pb.SnapshotRequest, out pb.Maintenance_SnapshotServer) error {
 	ctx := out.Context()
 	c, err := s.caller(ctx)
@@ -31,8 +31,8 @@ func (s *Server) Snapshot(_ *pb.SnapshotRequest, out pb.Maintenance_SnapshotServ
 		return errs.Overloaded
 	}
 	defer s.snapshot.Unlock()
-	// FreshTokens waits for all acknowledged writes. Unlike a linearizable read, it also works on a member that sends its
-	// clients elsewhere. The stale read still fails if the data differs from that of other members.
+	// FreshTokens waits for all acknowledged writes. Unlike a linearizable read, it also works on a member that is
+	// unavailable for lack of space. The stale read still fails if the data differs from that of other members.
 	wait, cancel := c.WithDeadline()
 	defer cancel()
 	if err := s.access.Tokens.FreshTokens(wait); err != nil {
@@ -59,8 +59,8 @@ func (s *Server) Snapshot(_ *pb.SnapshotRequest, out pb.Maintenance_SnapshotServ
 	return s.sendSnapshot(out, r, file.Size(), stop)
 }
 
-// sendSnapshot sends left bytes in parts. If the client does not read, its connection is closed, because other clients wait
-// for their snapshots.
+// sendSnapshot sends left bytes from f in chunks. If the client stops reading, its connection is closed, because it
+// would block other clients' snapshots.
 func (s *Server) sendSnapshot(out pb.Maintenance_SnapshotServer, f io.Reader, left int64, stop func() error) (err error) {
 	stuck := time.AfterFunc(s.sendTimeout, func() {
 		if c := connOf(out.Context()); c != nil { // otherwise it uses JSON, and package httpapi has a timeout

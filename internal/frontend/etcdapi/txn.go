@@ -272,8 +272,8 @@ func (w *txnWriter) get(r *pb.RangeRequest) kv.TxnOp {
 	return o
 }
 
-// txnReads limits a range in a transaction. Its page never ends early: the transaction may delete or replace the keys
-// that the client expects to have read.
+// txnReads limits a range in a transaction. Such a range is never cut short: the transaction may delete or replace the
+// keys that the client expects to have read.
 var txnReads = sizeLimit{bytes: kv.MaxTxnReadBytes}
 
 // readPast reads at an older revision. Such reads have the same limit as those that are part of the command.

@@ -96,8 +96,9 @@ func ListenHealth(addr string) (net.Listener, error) {
 	return conns.Listen(addr, "--listen-health", conns.HealthSlots)
 }
 
-// ServeStarting serves the health port until stop is called, for a member that is loading its data or waiting to join. It
-// is alive, so a supervisor must not restart it, but not ready. Nothing is served if addr is empty.
+// ServeStarting serves the health port until stop is called, while the member is loading its data or waiting to join.
+// The member reports that it is live, so that a supervisor does not restart it, but not ready. Nothing is served if
+// addr is empty.
 func ServeStarting(addr string, log *zap.Logger) (stop func(), err error) {
 	if addr == "" {
 		return func() {}, nil

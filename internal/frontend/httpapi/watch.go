@@ -120,7 +120,7 @@ func (c *Call) watchFilter() watch.Filter {
 	return f
 }
 
-// unavailable is frontend.Store.Unavailable for this request: one that accepts stale data can stay on any member.
+// unavailable is frontend.Store.Unavailable for this request. A request that accepts stale data can stay on any member.
 func (c *Call) unavailable() (changed <-chan struct{}, why error) {
 	if c.read.Stale {
 		return nil, nil

@@ -14,14 +14,14 @@ import (
 	"pontoon/internal/replication/consensus"
 )
 
-// This file decides whether a member is unavailable, which means that its clients should use another member. The health
-// checks, the requests and the watches of both APIs all follow this decision. There are two reasons:
+// This file decides whether a member is unavailable, which means that its clients should use another member. Health
+// checks, requests and watches in both APIs follow this decision. A member is unavailable in two cases:
 //
 //   - The member cannot confirm that its data is current. It keeps probing with linearizable reads, so it does not
 //     matter what is wrong: the network, the leader, a disk that blocks the raft loop, or the data itself.
 //   - The member is out of space, but a majority of the voters is not (voters.go).
 //
-// The goroutine that decides never waits for the raft loop, the disk or the lock of the data.
+// The goroutine that decides never waits for the raft loop, the disk or the data lock.
 
 // probesPerTimeout is the number of probes within contactTimeout. The monitor counts intervals instead of measuring
 // time, so a process that was suspended gets a chance to reach the leader before it ends its watches.
@@ -48,7 +48,7 @@ func (r *Reporter) MonitorAvailability(ctx context.Context) {
 			done = nil
 			if r.isCurrent(probe) {
 				missed = 0
-			} else if errors.Is(probe.Err(), errs.NoLeader) { // it has waited for an election already
+			} else if errors.Is(probe.Err(), errs.NoLeader) { // the probe has already waited for an election
 				probe = reads.Join()
 				done = probe.Done()
 			}
@@ -68,7 +68,8 @@ func (r *Reporter) MonitorAvailability(ctx context.Context) {
 }
 
 // isCurrent reports whether this member has everything that was committed before the probe began. It need not have
-// applied the entries yet: a large command keeps all members busy at once, so their clients gain nothing by moving.
+// applied the entries yet: a large command keeps all members busy at once, so their clients gain nothing by failing
+// over.
 func (r *Reporter) isCurrent(probe *consensus.ReadBatch) bool {
 	view := r.o.Raft.Status
 	index, confirmed := probe.Index()
@@ -96,7 +97,7 @@ func (r *Reporter) decide(timedOut bool) {
 	storeIfChanged(r.o.Outdated, outdated)
 	switch {
 	case why != nil && before == nil:
-		r.o.Log.Warn("unavailable: clients are sent to other members", zap.Error(why))
+		r.o.Log.Warn("unavailable: sending clients to other members", zap.Error(why))
 	case why == nil && before != nil:
 		r.o.Log.Info("available again: serving clients")
 	}

@@ -51,7 +51,7 @@ func (r *Reporter) availabilityCheck() frontend.Check {
 		errs.NoLeader:     checkMajority,
 		errs.StateSuspect: checkMajority,
 		errs.Outdated:     "unless it is catching up, check its disk and its connection to the leader",
-		errs.MemberFull:   "its clients are sent to other members",
+		errs.MemberFull:   "it is sending its clients to other members",
 	}[why]
 	return frontend.Check{Name: "available to clients", Err: why, Hint: hint}
 }
@@ -61,7 +61,7 @@ func (r *Reporter) problems() (out []string) {
 	checks := append(r.processChecks(), r.clusterChecks()...)
 	if r.Leader() == raft.None {
 		checks = append(checks, frontend.Check{Err: errs.NoLeader, Hint: checkMajority})
-	} else if !r.diverged() { // otherwise, it is listed already
+	} else if !r.diverged() { // divergence is already listed
 		checks = append(checks, r.availabilityCheck())
 	}
 	for _, c := range checks {

@@ -76,7 +76,7 @@ type Reporter struct {
 	etcdURL  string
 
 	unavailable wait.Value[error]
-	fullPolls   atomic.Int64 // the latest polls of the voters that showed this member out of space, but a majority not
+	fullPolls   atomic.Int64 // consecutive polls in which this member was out of space but a majority was not
 }
 
 // New returns the Reporter of a member that starts now.

@@ -11,14 +11,14 @@ import (
 	"pontoon/internal/data/quota"
 )
 
-// This file has the decisions that depend on the status of several voters.
+// This file makes the decisions that depend on the status of several voters.
 
 const (
-	// silenceLimit is how long a voter that does not respond is assumed to have as much space as it last reported. It is
-	// long enough for a restart.
+	// silenceLimit is how long an unresponsive voter is assumed to still have the space it last reported. It is long
+	// enough for a restart.
 	silenceLimit = 30 * time.Second
-	// minFullPolls is the number of polls in a row that must show that only a minority is out of space. Disks of equal
-	// size fill up together, and one poll may have asked the others just too early.
+	// minFullPolls is the number of consecutive polls that must show that only a minority is out of space. Disks of
+	// equal size fill up together, and a single poll may reach the others just before they do.
 	minFullPolls = 2
 )
 
@@ -94,7 +94,7 @@ func (r *Reporter) shareDataLimit(known map[uint64]report) {
 // shareShortage decides whether the cluster is full, or only this member. Every write needs space on a majority, so the
 // cluster has the worst shortage within the majority that has the most space.
 //
-// While the disks of the cluster are full, the lease clock stops, because its ticks would keep filling the log.
+// While the cluster's disks are full, the lease clock stops, because its ticks would keep filling the log.
 func (r *Reporter) shareShortage(known map[uint64]report) {
 	var all []api.Shortage
 	othersWithSpace := 0

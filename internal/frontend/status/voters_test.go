@@ -15,7 +15,7 @@ import (
 	"pontoon/internal/data/kv"
 )
 
-// newReporter returns the Reporter of member 1, whose raft loop is not running. peer returns the status of another member,
+// newReporter returns the Reporter of member 1, whose raft loop is not running. peer returns another member's status,
 // or nil if it does not respond.
 func newReporter(t *testing.T, members []membership.Member, peer func(id uint64) *api.Status) *Reporter {
 	r := idleReporter(t)

@@ -121,8 +121,8 @@ func TestUnreachableVotersAreLogged(t *testing.T) {
 	}
 }
 
-// leadFourVoters returns the leader of voters 1 to 4 and learner 5, long after it has appended three entries. behind has
-// the members that respond, with the number of entries that they lack. The others hang after they got all entries.
+// leadFourVoters returns the leader of voters 1 to 4 and learner 5, long after it has appended three entries. behind
+// maps each responding member to the number of entries it lacks. The others hang after receiving all entries.
 func leadFourVoters(t *testing.T, behind map[uint64]uint64) (*testNode, *observer.ObservedLogs) {
 	n := restoreTestNode(t, func(disk *storage.Loaded) {
 		disk.Snap.Members.Members = append(disk.Snap.Members.Members,

@@ -68,7 +68,7 @@ func (m *Starter) Start(ctx context.Context) (*storage.Loaded, *membership.Table
 func (m *Starter) load(ctx context.Context) (r *storage.Loaded, table *membership.Table, err error) {
 	prepare := m.initialize
 	if m.Disk.Exists() {
-		m.ignoreInitialData("the data directory is already in use")
+		m.ignoreInitialData("this member already has data")
 		if r, err = m.Disk.Load(); errors.Is(err, storage.ErrDamaged) {
 			err = m.retire(err)
 		}
@@ -131,7 +131,7 @@ func (m *Starter) initialize(ctx context.Context, n *Joiner) (*membership.Table,
 // ignoreInitialData logs why --initial-data has no effect, if it is set.
 func (m *Starter) ignoreInitialData(why string) {
 	if m.Cfg.InitialData != "" {
-		m.Log.Warn("--initial-data is ignored, because " + why +
+		m.Log.Warn("--initial-data is ignored because " + why +
 			"; remove the flag or, to load the file, start all members with empty data directories")
 	}
 }

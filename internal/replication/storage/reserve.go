@@ -10,9 +10,9 @@ import (
 	"pontoon/internal/base/errs"
 )
 
-// KeepReserve returns a writer for a file that the member can do without, such as a backup. A write fails with
-// errs.DiskLow, and writes nothing, unless it leaves Reserve bytes and one segment of the log free. Without this margin,
-// the member would reject writes as soon as its log grows. The writer is safe for concurrent use.
+// KeepReserve returns a writer for a nonessential file, such as a backup. A write fails with errs.DiskLow, and writes
+// nothing, unless it leaves Reserve bytes plus one log segment free. Without the extra segment, the member would reject
+// writes as soon as its log grows. The writer is safe for concurrent use.
 func (d *Store) KeepReserve(f *os.File) io.Writer {
 	if d.Reserve == 0 {
 		return f
@@ -27,8 +27,8 @@ type reserveWriter struct {
 	reserve int64 // bytes that must stay free; zero disables the check
 }
 
-// Write fails if both the file's disk and the data directory lack space. If only one does, they are on different disks,
-// and the file takes nothing from the log. Comparing devices would miss volumes that share their free space.
+// Write fails if both the file's disk and the data directory's disk are low on space. If only one is, the disks are
+// different, and the file takes nothing from the log. Comparing devices would miss volumes that share their free space.
 func (w reserveWriter) Write(p []byte) (int, error) {
 	need := w.reserve + int64(len(p))
 	if w.reserve > 0 && hasLessThan(w.f, need) {

@@ -163,8 +163,8 @@ func Open(dir string, id uint64, keep int, log *zap.Logger) (*Store, error) {
 	return d, nil
 }
 
-// dataDirError adds what to do about a data directory that cannot be used. If only the user is wrong or the disk is
-// full, it does not suggest another directory first: there, the member would have no data.
+// dataDirError adds what to do about a data directory that cannot be used. For a permission error or a full disk, it
+// does not start by suggesting another directory, where the member would have no data.
 func dataDirError(dir string, err error) error {
 	hint := "choose another with --data-dir"
 	if errors.Is(err, fs.ErrPermission) {

@@ -27,8 +27,8 @@ const maxDelay = 10 * time.Second
 // patroniConfig is the key with Patroni's settings. All Patroni processes watch it, and show it at /config.
 const patroniConfig = "/service/db/config"
 
-// One member after another has a full disk, has a hanging disk, or is cut off from its peers while clients still reach
-// it. Patroni, the Kubernetes API server and pontoon watch know all three members, and must keep working.
+// Each member in turn has a full or hung disk, or is cut off from its peers while clients still reach it. Patroni, the
+// Kubernetes API server and pontoon watch know all three members, and must keep working.
 //
 // A client stays with its member until that member fails, and so does the leadership. So each kind of fault hits the
 // leader, and the member of each client, at least once.
@@ -82,7 +82,9 @@ func TestPatroniStaysOnEtcdMember(t *testing.T) {
 		used := slices.Index(e.clients, selected[len(selected)-1])
 		others := store{addrs: slices.Delete(slices.Clone(e.clients), used, used+1), ca: e.ca, pair: e.pair}
 		// Patroni logs this after the cycle in which it has seen new settings. It then sends nothing for loop_wait.
-		seen := func() int { return strings.Count(harness.ReadFile(t, log), "No PostgreSQL configuration items changed") }
+		seen := func() int {
+			return strings.Count(harness.ReadFile(t, log), "No PostgreSQL configuration items changed")
+		}
 		change := func(n int) {
 			settings := fmt.Sprintf(`{"ttl":120,"loop_wait":50,"retry_timeout":5,"change":%d}`, n)
 			p.retry(p.etcdctlCommand(others, "put", patroniConfig, settings))
@@ -142,7 +144,7 @@ func (x *trouble) startMembers() {
 	s.Start(s.IDs()...)
 }
 
-// fillDisk leaves less than half of the reserve free. Otherwise, the member would still accept deletions.
+// fillDisk leaves less than half of the reserve free, which is the most severe shortage.
 func (x *trouble) fillDisk(id int) (repair func()) {
 	x.disks.Fill(x.net.DataDir(id), 40<<20)
 	return func() { x.disks.RemoveFiller(x.net.DataDir(id)) }

@@ -99,8 +99,8 @@ func isVersion(e *mvccpb.KeyValue, version int64) bool {
 	return e.GetVersion() == version && e.ModRevision == version+1 && string(e.Value) == valueOf(version)
 }
 
-// A lease is renewed in memory from the second time on, if more than half of its TTL remains. If this renewal were lost,
-// the lease would expire renewAfter too early, which is more than an election adds to it.
+// After its first renewal, a lease is renewed in memory if more than half of its TTL remains. If this renewal were
+// lost, the lease would expire renewAfter too early, which is more than an election adds to it.
 const (
 	leaseTTL   = 20 * time.Second
 	renewAfter = 8 * time.Second

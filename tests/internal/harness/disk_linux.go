@@ -52,8 +52,8 @@ func (f Tracer) Injected() []string {
 	return Submatches(`(.*\((?:INJECTED|DELAYED)\).*)`, ReadFile(f.T, f.log))
 }
 
-// SmallDisks are small file systems, one for each member. They are mounted in a mount namespace of one thread of the
-// tests and the processes that it starts, so they are unmounted however the tests end.
+// SmallDisks are small file systems, one for each member. They are mounted in a namespace that only one test thread and
+// its child processes share, so they are unmounted no matter how the tests end.
 type SmallDisks struct {
 	t       *testing.T
 	tasks   chan func() // for the thread

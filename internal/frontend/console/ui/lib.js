@@ -91,8 +91,8 @@ export function example(key) {
 
 // ---- Requests. They go to one member: the one that serves this page or, if that one fails, another one.
 
-// home is this member. url is empty for the one that serves the page. unavailable is why the member has rejected the
-// latest watch with 503, or empty.
+// home is this member. url is empty for the one that serves the page. unavailable is the member's reason for rejecting
+// the latest watch with 503, or empty.
 export const home = {id: 0, url: '', heard: Date.now(), status: null, stale: false, unavailable: '', onToken: null};
 
 const silent = () => {

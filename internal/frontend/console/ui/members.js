@@ -26,8 +26,8 @@ async function askPeer(id, delay) {
   views.set(id, status ? {status, at: Date.now()} : {...old, again: Date.now() + delay});
 }
 
-// switchMember sends the requests of this page to another member from now on. It returns null if none responds to
-// a request for the path probe.
+// switchMember sends the requests of this page to another member from now on. probe is the path to test each member
+// with. It returns null if no member passes.
 export async function switchMember(probe) {
   for (const url of [...otherMembers().map(([, url]) => url), '']) {
     const options = {url, signal: AbortSignal.timeout(2000)};
