@@ -257,8 +257,8 @@ func (s *smallDiskCluster) waitForStatus(id, status int) time.Duration {
 	return time.Since(at)
 }
 
-// A member whose disk is nearly full rejects writes, postpones snapshots and still serves reads, while the others
-// accept writes. It accepts writes again when there is space.
+// A member whose disk is nearly full sends its clients elsewhere, postpones snapshots and still serves stale reads,
+// while the others accept writes. It accepts writes again when there is space. If all disks are full, reads work.
 func TestDiskFull(t *testing.T) {
 	t.Parallel()
 	s := newSmallDiskCluster(t, 3, "--disk-reserve", "128MiB", "--snapshot-entries", "40")
@@ -266,6 +266,12 @@ func TestDiskFull(t *testing.T) {
 	large := strings.Repeat("x", 1<<20)
 	for i := range 8 {
 		s.Procs[1].Put(fmt.Sprintf("large-%d", i), large)
+	}
+	readStale := func(id int) {
+		poll.Until(t, "a stale read", func() bool {
+			a, err := s.Procs[id].Try(http.MethodGet, "/v1/kv/large-7?consistency=stale", "")
+			return err == nil && a.Body == large
+		})
 	}
 	leader := s.Leader()
 	for _, id := range []int{leader, s.Others(leader)[0]} {
@@ -277,9 +283,9 @@ func TestDiskFull(t *testing.T) {
 			s.fill(id, 1<<20) // less than a snapshot
 		}
 		fill()
-		took := s.waitForStatus(id, http.StatusInsufficientStorage)
+		took := s.waitForStatus(id, http.StatusServiceUnavailable)
 		t.Logf("member %d rejected writes after %v", id, took.Round(time.Millisecond))
-		s.Procs[id].Get("large-7", large)
+		readStale(id)
 		l := s.Load(s.Others(id)...)
 		l.WaitForWrites(50)
 		poll.Until(t, "a snapshot to be postponed", func() bool { // the log of the full member grows, too
@@ -287,7 +293,7 @@ func TestDiskFull(t *testing.T) {
 			return s.Procs[id].Logged("snapshot postponed")
 		})
 		l.Stop()
-		s.Procs[id].Get("large-7", large)
+		readStale(id)
 		if tmp, err := filepath.Glob(s.path(id, "snap/*.tmp")); err != nil || len(tmp) > 1 {
 			t.Errorf("temporary files were not deleted: %v, %v", tmp, err)
 		}
@@ -313,8 +319,8 @@ func TestDiskFull(t *testing.T) {
 	if !errors.Is(err, syscall.ENOSPC) {
 		t.Fatal(err)
 	}
-	s.waitForStatus(leader, http.StatusInsufficientStorage)
-	s.Procs[leader].Get("large-7", large)
+	s.waitForStatus(leader, http.StatusServiceUnavailable)
+	readStale(leader)
 	harness.Must(t, os.RemoveAll(files))
 	s.waitForStatus(leader, http.StatusNoContent)
 	for id := range s.Procs {
