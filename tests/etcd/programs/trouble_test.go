@@ -8,8 +8,9 @@ import (
 	"os"
 	"os/exec"
 	"slices"
+	"strconv"
 	"strings"
-	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -217,37 +218,58 @@ func (x *trouble) numbers(text string) (all []int) {
 	return all
 }
 
-// watchKubernetes watches the objects that kubernetes.create creates. The API server must keep this one watch open: it
-// would end it if it had to list all objects again.
+// watchKubernetes follows the objects that kubernetes.create creates. Like an informer, it lists them again when its
+// watch ends. The API server ends its watches if its member has no leader, because it asks etcd's API for an error in
+// this case.
 func (x *trouble) watchKubernetes() {
 	k := x.kubernetes
-	from := k.ctl("create", "namespace", "many", "--output=jsonpath={.metadata.resourceVersion}")
-	client := http.Client{Transport: k.client.Transport}
-	resp, err := client.Get(k.url + "/api/v1/namespaces/many/configmaps?watch=true&resourceVersion=" + from)
-	harness.Must(x, err)
-	var mu sync.Mutex
-	var seen []int
-	go func() { // ends with the API server
+	k.ctl("create", "namespace", "many")
+	type object struct {
+		Metadata struct{ Name, ResourceVersion string }
+		Items    []object // of a list
+	}
+	number := func(o object) int {
+		n, _ := strconv.Atoi(strings.TrimPrefix(o.Metadata.Name, "c")) // another name counts as zero, which is out of order
+		return n
+	}
+	var seen atomic.Pointer[[]int]
+	seen.Store(new([]int))
+	client, url := http.Client{Transport: k.client.Transport}, k.url+"/api/v1/namespaces/many/configmaps"
+	follow := func() {
+		code, text := x.get(url)
+		var list object
+		if code != http.StatusOK || json.Unmarshal([]byte(text), &list) != nil {
+			return
+		}
+		var numbers []int
+		for _, o := range list.Items {
+			numbers = append(numbers, number(o))
+		}
+		slices.Sort(numbers)
+		seen.Store(new(numbers))
+		resp, err := client.Get(url + "?watch=true&resourceVersion=" + list.Metadata.ResourceVersion)
+		if err != nil {
+			return
+		}
 		defer resp.Body.Close()
 		for lines := json.NewDecoder(resp.Body); ; {
 			var event struct {
-				Object struct{ Metadata struct{ Name string } }
+				Type   string
+				Object object
 			}
-			if lines.Decode(&event) != nil {
+			if lines.Decode(&event) != nil || event.Type != "ADDED" {
 				return
 			}
-			var n int
-			_, _ = fmt.Sscanf(event.Object.Metadata.Name, "c%d", &n) // an error event counts as zero, which is out of order
-			mu.Lock()
-			seen = append(seen, n)
-			mu.Unlock()
+			numbers = append(numbers, number(event.Object))
+			seen.Store(new(numbers))
+		}
+	}
+	go func() { // ends with the API server
+		for ctx := x.Context(); ctx.Err() == nil; <-time.After(time.Second) {
+			follow()
 		}
 	}()
-	x.watchers = append(x.watchers, watcher{name: "Kubernetes", all: true, seen: func() []int {
-		mu.Lock()
-		defer mu.Unlock()
-		return slices.Clone(seen)
-	}})
+	x.watchers = append(x.watchers, watcher{name: "Kubernetes", all: true, seen: func() []int { return *seen.Load() }})
 }
 
 // endure causes a fault on a member, and makes changes for longer than the TTL of the primary's lease. Then it repairs
