@@ -13,6 +13,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"go.etcd.io/etcd/client/pkg/v3/types"
 	"go.etcd.io/raft/v3/raftpb"
@@ -558,7 +559,11 @@ func TestMembershipRequestsWaitForLeader(t *testing.T) {
 					"transfer": func(ctx context.Context) error { return asked.TransferLeader(ctx, ids[2]) },
 				} {
 					all.Go(func() {
-						if err := do(c.ctx()); err != nil {
+						start, err := time.Now(), do(c.ctx())
+						for errors.Is(err, errs.NoLeader) && time.Since(start) > old.cfg.ElectionTimeout() { // split votes
+							start, err = time.Now(), do(c.ctx())
+						}
+						if err != nil {
 							t.Errorf("%s: %v", call, err)
 						}
 					})

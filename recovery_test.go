@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"maps"
 	"net/http"
 	"os"
@@ -658,6 +659,7 @@ func TestFullMemberIsUnavailable(t *testing.T) {
 		n.wantVerdict(errs.MemberFull, 3*time.Second)
 		want(n, errs.MemberFull, errs.MemberFull)
 		want(leader, nil, nil)
+		must(t, n.store.export(c.ctx(), io.Discard)) // a backup may be on another disk
 
 		for _, n := range c.nodes {
 			n.store.quota.SetDisk(0)
@@ -670,6 +672,15 @@ func TestFullMemberIsUnavailable(t *testing.T) {
 			want(n, errs.DiskLow, nil)
 			_, err = n.store.delete(c.ctx(), "k")
 			must(t, err)
+		}
+
+		c.transferTo(n.id) // renewals stay out of the log under a new leader, too
+		c.wantStillAvailable()
+		want(n, errs.DiskLow, nil)
+		c.quiet()
+		before := n.node.view.Last.Load()
+		if want(n, errs.DiskLow, nil); n.node.view.Last.Load() != before {
+			t.Error("a renewal was logged")
 		}
 	})
 }

@@ -83,7 +83,7 @@ type Config struct {
 	LogLevel  zapcore.Level
 	LogFormat string // auto, console or json
 
-	Warnings []string // about the environment; the caller logs them
+	Warnings []string // about the flags and the environment; the caller logs them
 }
 
 // minDiskReserve is the size of one segment of the log, plus what else can be written between two checks of the
@@ -358,7 +358,7 @@ func (c *Config) checkLimits() error {
 	case c.KeepSnapshots < 2:
 		return usageError("--keep-snapshots must be at least 2: if the newest is damaged, the previous one is needed")
 	case c.MaxValueBytes < 1 || c.MaxValueBytes > 16<<20:
-		return usageError("--max-value-bytes must be between 1KiB and 16MiB")
+		return usageError("--max-value-bytes must be between 1 and 16MiB")
 	case c.CatchUpBytes < 0, c.DiskReserve < 0:
 		return usageError("--catch-up-bytes and --disk-reserve must not be negative")
 	case c.DiskReserve > 0 && c.DiskReserve < minDiskReserve:
@@ -373,16 +373,25 @@ func (c *Config) checkLimits() error {
 	case !slices.Contains([]string{"auto", "console", "json"}, c.LogFormat):
 		return usageError("--log-format must be auto, console or json, not %q", c.LogFormat)
 	}
-	return cmp.Or(checkUnit("max-data-bytes", c.MaxDataBytes, 1<<20), checkUnit("max-value-bytes", c.MaxValueBytes, 1<<10),
-		checkUnit("snapshot-bytes", c.SnapshotBytes, 1<<10), checkUnit("catch-up-bytes", c.CatchUpBytes, 1<<10))
+	return c.checkUnits()
 }
 
-// checkUnit rejects a size so small that its unit is probably missing. It accepts zero, which has a special meaning.
-func checkUnit(flag string, size int64, least byteSize) error {
-	if size == 0 || size >= int64(least) {
-		return nil
+// checkUnits finds sizes so small that their unit is probably missing. Most of them affect only this member, so they
+// cause a warning, but the smallest --max-data-bytes would stop the writes of the whole cluster.
+func (c *Config) checkUnits() error {
+	const hint = "add a unit: KiB, MiB or GiB"
+	if 0 < c.MaxDataBytes && c.MaxDataBytes < 1<<20 {
+		return usageError("--max-data-bytes must be at least 1MiB, not %d bytes; %s", c.MaxDataBytes, hint)
 	}
-	return usageError("--%s must be at least %v, not %d bytes; add a unit: KiB, MiB or GiB", flag, &least, size)
+	warn := func(flag string, size int64) {
+		if 0 < size && size < 1<<10 {
+			c.Warnings = append(c.Warnings, fmt.Sprintf("--%s is only %d bytes; if this is a mistake, %s", flag, size, hint))
+		}
+	}
+	warn("max-value-bytes", c.MaxValueBytes)
+	warn("snapshot-bytes", c.SnapshotBytes)
+	warn("catch-up-bytes", c.CatchUpBytes)
+	return nil
 }
 
 // CommonFlags returns the flags that should be the same on all members, keyed by name.

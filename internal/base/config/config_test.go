@@ -281,14 +281,18 @@ func TestSplitFileLimit(t *testing.T) {
 }
 
 func TestSizeWithoutUnit(t *testing.T) {
-	for _, args := range []string{
-		"--max-data-bytes 512", "--max-data-bytes 65536", "--max-value-bytes 4", "--snapshot-bytes 64", "--catch-up-bytes 16",
-	} {
-		_, err := parseTestConfig(strings.Fields(args)...)
-		wantUsageError(t, args, err, "add a unit")
+	for _, size := range []string{"512", "65536"} {
+		_, err := parseTestConfig("--max-data-bytes", size)
+		wantUsageError(t, size, err, "add a unit")
 	}
-	if _, err := parseTestConfig("--max-data-bytes", "1MiB", "--max-value-bytes", "1024", "--catch-up-bytes", "0"); err != nil {
-		t.Error(err)
+	for args, warnings := range map[string]int{
+		"--max-value-bytes 4 --snapshot-bytes 64 --catch-up-bytes 16":     3,
+		"--max-data-bytes 1MiB --max-value-bytes 1024 --catch-up-bytes 0": 0,
+	} {
+		c, err := parseTestConfig(strings.Fields(args)...)
+		if err != nil || strings.Count(strings.Join(c.Warnings, "\n"), "add a unit") != warnings {
+			t.Errorf("%s: %q, %v", args, c.Warnings, err)
+		}
 	}
 }
 

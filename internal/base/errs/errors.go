@@ -105,7 +105,7 @@ var (
 		"retry with exponential backoff, or distribute the load across the members")
 	DiskLow = New(api.CodeDiskLow, "Disk low", "the disk is nearly full",
 		"free some disk space on the members that pontoon status reports; "+
-			"reads and deletes still work, and writes resume automatically")
+			"reads and a limited number of deletes still work, and writes resume automatically")
 	MemoryLow = New(api.CodeMemoryLow, "Memory low", "the data has reached its memory limit",
 		"delete keys (without an Idempotency-Key, because its result would be stored), "+
 			"or raise --max-data-bytes on all members; reads and deletes still work")

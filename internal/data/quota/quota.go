@@ -75,9 +75,13 @@ func (r *Monitor) Shortage() api.Shortage {
 func (r *Monitor) SetCluster(c Cluster) { r.cluster.Store(c) }
 
 // clusterShortage returns what the cluster is low on. If the majority depends on this member, the member's own shortage
-// counts immediately, before the next poll.
+// counts immediately, before the next poll. But only SetCluster can report full disks, because only then does the lease
+// clock stop.
 func (r *Monitor) clusterShortage() api.Shortage {
 	c, own := r.cluster.Load(), r.Shortage()
+	if own == api.DiskFull {
+		own = api.DiskLow
+	}
 	if c.OthersHaveSpace || CompareShortages(own, c.Shortage) <= 0 {
 		return c.Shortage
 	}
@@ -117,7 +121,7 @@ func (r *Monitor) Check(c *kv.Command) error {
 }
 
 // checkWhileFull is Check for a cluster whose disks are full. Renewals have their own limit, so that they leave space
-// for deletes. A rejected renewal does no harm, because the lease clock is stopped.
+// for deletes. Most of them need no log entry, and a rejected one does not end the lease, because the clock is stopped.
 func (r *Monitor) checkWhileFull(c *kv.Command) error {
 	used, most := &r.deletes, int64(maxDeleteBytes)
 	if c.Op == kv.OpKeepAlive {

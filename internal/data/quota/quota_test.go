@@ -113,14 +113,15 @@ func TestCommandsOnFullDiskAreLimited(t *testing.T) {
 		}
 		return accepted / 1000
 	}
+	r.SetDisk(49)
 	for range 2 {
-		r.SetDisk(49)
+		r.SetCluster(Cluster{Shortage: api.DiskFull})
 		renewals, deletes := thousands(&kv.Command{Op: kv.OpKeepAlive, Lease: 1}), thousands(deletion)
 		if renewals < 25 || renewals > 35 || deletes < 50 || deletes > 70 {
 			t.Errorf("%d,000 renewals and %d,000 deletes were accepted", renewals, deletes)
 		}
-		if r.SetDisk(50); r.Check(deletion) != nil {
-			t.Error("a delete was rejected although half of the reserve is free")
+		if r.SetCluster(Cluster{Shortage: api.DiskLow}); thousands(&kv.Command{Op: kv.OpKeepAlive, Lease: 1}) != 100 {
+			t.Error("a renewal was rejected although the lease clock is running")
 		}
 	}
 }

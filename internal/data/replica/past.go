@@ -1,6 +1,7 @@
 package replica
 
 import (
+	"slices"
 	"sync"
 	"time"
 
@@ -52,6 +53,17 @@ func (p *pastViews) add(origin *kv.State, v *kv.View) {
 		p.mu.expiry.Reset(keepFor)
 	}
 }
+
+// dropBefore drops the views of older revisions.
+func (p *pastViews) dropBefore(revision int64) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.mu.views = slices.DeleteFunc(p.mu.views, func(v *kv.View) bool { return v.Revision() < revision })
+}
+
+// ReleaseCompacted frees the cached views of revisions that are no longer in the history. Each of them keeps all values
+// that were replaced since. Call it after changing the state.
+func (r *Replica) ReleaseCompacted() { r.past.dropBefore(r.History().Compacted()) }
 
 func (p *pastViews) clear() {
 	p.mu.Lock()

@@ -142,6 +142,9 @@ func TestPagesShareTheirView(t *testing.T) {
 		read(2, "2", 2)
 		time.Sleep(keepFor - 1)
 		read(2, "2", 2)
+		r.State.Apply(r.State.Applied()+1, &kv.Batch{Commands: []kv.Command{{Op: kv.OpCompact, Revision: 3}}}, nil)
+		r.ReleaseCompacted()
+		read(4, "4", 1) // only the view of revision 2 is left
 		r.State = kv.NewState()
 		put("a")
 		put("b")

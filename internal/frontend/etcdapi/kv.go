@@ -239,7 +239,8 @@ const (
 	chunkBytes = 1 << 20
 )
 
-// RangeStream returns a range of any size in several messages. Only the last one has the header, Count and More.
+// RangeStream returns a range of any size in several messages. Only the last one has the header, Count and More. A range
+// that is filtered, or not in ascending key order, is a single message with the limits of Range.
 //
 // All pages are read at the revision of the first, so the stream fails if that revision is compacted in the meantime,
 // as in etcd. Walking a clone of the state would avoid this, but a slow client could then keep any amount of old data
@@ -248,11 +249,12 @@ func (s *Server) RangeStream(r *pb.RangeRequest, out pb.KV_RangeStreamServer) er
 	if err := checkRange(r); err != nil {
 		return err
 	}
-	switch { // The texts are etcd's.
-	case !inOrder(r):
-		return status.Error(codes.Unimplemented, "RangeStream does not support custom sort orders")
-	case filters(r):
-		return status.Error(codes.Unimplemented, "RangeStream does not support revision filters")
+	if !inOrder(r) || filters(r) { // etcd does not stream these either
+		all, err := s.Range(out.Context(), r)
+		if err != nil {
+			return err
+		}
+		return out.Send(&pb.RangeStreamResponse{RangeResponse: all})
 	}
 	left := cmp.Or(max(r.Limit, 0), math.MaxInt64)
 	var last *pb.RangeResponse

@@ -164,8 +164,8 @@ func TestRangeStreamIsUnlimited(t *testing.T) {
 		{"revision: -1", kv.Command{Op: kv.OpDeleteRange}, "ab 0 false@0, cd 0 false@0, e 5 false@6, <nil>"},
 		{"count_only: true", kv.Command{Op: kv.OpDeleteRange}, " 5 false@6, <nil>"},
 		{"revision: 4", kv.Command{Op: kv.OpCompact, Revision: 6}, "ab 0 false@0, rpc error: code = OutOfRange"},
-		{"sort_order: DESCEND", kv.Command{}, "rpc error: code = Unimplemented"},
-		{"min_mod_revision: 3", kv.Command{}, "rpc error: code = Unimplemented"},
+		{"sort_order: DESCEND keys_only: true", kv.Command{Op: kv.OpDeleteRange}, "edcba 5 false@6, <nil>"},
+		{"min_mod_revision: 5", kv.Command{Op: kv.OpDeleteRange}, "de 5 false@6, <nil>"},
 	} {
 		n := serve(t)
 		n.server.limits.Memory.Responses.Limit = 500 << 10

@@ -99,8 +99,9 @@ func (r *Reporter) shareShortage(known map[uint64]report) {
 	var all []api.Shortage
 	othersWithSpace := 0
 	for id, voter := range known {
-		if time.Since(voter.at) > silenceLimit {
-			continue
+		reachesLeader := func(p api.Peer) bool { return p.ID == id && p.Active }
+		if time.Since(voter.at) > silenceLimit && !slices.ContainsFunc(known[r.Leader()].Peers, reachesLeader) {
+			continue // it is down, not merely out of this member's reach
 		}
 		all = append(all, voter.Shortage)
 		if id != r.o.Config.ID && voter.Shortage == api.NoShortage {

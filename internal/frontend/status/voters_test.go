@@ -3,6 +3,7 @@ package status
 import (
 	"context"
 	"errors"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -13,6 +14,7 @@ import (
 	"pontoon/internal/base/errs"
 	"pontoon/internal/base/membership"
 	"pontoon/internal/data/kv"
+	"pontoon/internal/replication/consensus"
 )
 
 // newReporter returns the Reporter of member 1, whose raft loop is not running. peer returns another member's status,
@@ -42,6 +44,7 @@ func monitorVoters(r *Reporter, d time.Duration) {
 func TestWhoIsOutOfSpace(t *testing.T) {
 	// Each letter is a member, starting with this one: it has space (.), its disk is low (l) or full (f), it is a learner
 	// with space (+) or with a full disk (F), it has never responded (-), or it stops responding after it had space (x).
+	// A voter that only the leader can reach is ~. The leader is member 2.
 	const short, long = 2500 * time.Millisecond, 32500 * time.Millisecond
 	for _, tt := range []struct {
 		members        string
@@ -73,6 +76,8 @@ func TestWhoIsOutOfSpace(t *testing.T) {
 		{"l.x", short, errs.MemberFull, true, false},
 		{"l.x", long, errs.DiskLow, false, false},
 		{".l-", long, errs.DiskLow, false, false},
+		{"l.~", long, errs.MemberFull, true, false},
+		{".l~", long, nil, false, false},
 		{"..x", long, nil, false, false},
 		{".xx", long, nil, false, false},
 	} {
@@ -84,11 +89,15 @@ func TestWhoIsOutOfSpace(t *testing.T) {
 			start, paused := time.Now(), !tt.paused
 			r := newReporter(t, members, func(id uint64) *api.Status {
 				c := tt.members[id-1]
-				if c == '-' || c == 'x' && time.Since(start) > 0 {
+				if c == '-' || c == '~' || c == 'x' && time.Since(start) > 0 {
 					return nil
 				}
-				return &api.Status{Shortage: map[byte]api.Shortage{'l': "disk_low", 'f': "disk_full", 'F': "disk_full"}[c]}
+				return &api.Status{
+					Shortage: map[byte]api.Shortage{'l': "disk_low", 'f': "disk_full", 'F': "disk_full"}[c],
+					Peers:    []api.Peer{{ID: 1, Active: true}, {ID: 3, Active: strings.HasSuffix(tt.members, "~")}},
+				}
 			})
+			r.o.Raft.Status.Soft.Store(consensus.SoftState{Lead: 2})
 			r.o.PauseLeases = func(p bool) { paused = p }
 			r.o.Quota.SetDisk(map[byte]int64{'.': 100, 'l': 50}[tt.members[0]])
 			monitorVoters(r, tt.after)
@@ -147,9 +156,7 @@ func TestStuckLeaderIsDetected(t *testing.T) {
 				}
 				return tt.leader(uint64(time.Since(start).Seconds()))
 			})
-			soft := r.o.Raft.Status.Soft.Load()
-			soft.Lead = 2
-			r.o.Raft.Status.Soft.Store(soft)
+			r.o.Raft.Status.Soft.Store(consensus.SoftState{Lead: 2})
 			monitorVoters(r, 3500*time.Millisecond)
 			if err := r.o.Raft.Proposals.Problem(time.Second); (err != nil) != tt.stuck {
 				t.Errorf("%s: %v", name, err)

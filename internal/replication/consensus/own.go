@@ -19,7 +19,8 @@ type ownProposals struct {
 // waits for the result.
 func (r *Raft) ProposeTick() {
 	clock := r.Clock.Load()
-	if clock == nil || r.leasesPaused || r.Consistency.Load() != consistency.Consistent ||
+	paused := r.leasesPaused && r.own.ticks.Ticked(r.leadership.Term) // without a first tick, every renewal is logged
+	if clock == nil || paused || r.Consistency.Load() != consistency.Consistent ||
 		!r.proposer.canPropose() || !r.isLeader() {
 		return
 	}

@@ -239,8 +239,13 @@ func TestTickWaitsForTheTerm(t *testing.T) {
 	}
 	n.Clock.Store(&overdue)
 	n.leasesPaused = true
+	if n.ProposeTick(); !n.node.HasReady() {
+		t.Error("the first tick of a term was not proposed while leases are paused")
+	}
+	n.node.Advance(n.node.Ready())
+	n.Now = func() time.Time { return time.Now().Add(time.Minute) }
 	if n.ProposeTick(); n.node.HasReady() {
-		t.Error("a tick was proposed while leases are paused")
+		t.Error("a second tick was proposed while leases are paused")
 	}
 	n.leasesPaused = false
 	if n.ProposeTick(); !n.node.HasReady() {

@@ -119,6 +119,7 @@ func (f *FSM) Process(c *Commit) error {
 		f.failed = true
 		return err
 	}
+	f.Data.ReleaseCompacted()
 	if f.snapshotDue() {
 		f.Snapshot()
 	}
