@@ -575,7 +575,7 @@ func testUnavailable(n *testNode, want error) {
 	go func() { _, err := n.store.put(c.ctx(), "other", nil); waiting <- err }()
 	go func() { waiting <- n.store.Sync(c.ctx(), frontend.ReadOptions{}) }()
 	n.wantVerdict(want, 3100*time.Millisecond)
-	if <-waiting == nil || <-waiting == nil {
+	if first, second := <-waiting, <-waiting; first == nil || second == nil {
 		t.Error("a request has succeeded")
 	}
 	_, err := n.store.put(c.ctx(), "k", nil)
@@ -626,8 +626,10 @@ func TestBusyMembersStayAvailable(t *testing.T) {
 		c.startAll(3)
 		c.level()
 		c.monitor()
-		go c.follower().mustPut("slow", "")
+		n, written := c.follower(), make(chan error, 1)
+		go func() { written <- n.write("slow", nil) }()
 		c.wantStillAvailable()
+		must(t, <-written)
 		time.AfterFunc(1500*time.Millisecond, c.leader().hang())
 		c.wantStillAvailable()
 	})

@@ -90,10 +90,10 @@ type Status struct {
 	CompactRevision int64     `json:"compact_revision"`   // changes up to it are no longer available
 	Diverged        bool      `json:"diverged,omitempty"` // its data differs from the majority's: it serves no clients
 	EtcdURL         string    `json:"etcd_url,omitempty"` // of etcd's API on this member
-	Peers           []Peer    `json:"peers"`              // all other members
 
 	// Flags holds the flags that should be the same on all members, keyed by name without the leading dashes.
 	Flags map[string]string `json:"flags,omitempty"`
+	Peers []Peer            `json:"peers"` // all other members
 
 	Problems []string `json:"problems,omitempty"` // current problems, and what to do about them
 }
