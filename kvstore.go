@@ -285,7 +285,7 @@ func (s *kvstore) Read(ctx context.Context, o frontend.ReadOptions, whole bool, 
 func (s *kvstore) export(ctx context.Context, w io.Writer) error {
 	short, cancel := context.WithTimeout(ctx, s.cfg.MaxTimeout) // the log then shows why there is no backup
 	defer cancel()
-	// Unlike a linearizable Sync, this works on a member that is out of space: the backup may be on another disk.
+	// Unlike a linearizable Sync, this works on a member that is out of space. The backup may go to another disk.
 	if err := cmp.Or(s.node.linearize(short), s.Sync(short, frontend.ReadOptions{Stale: true})); err != nil {
 		return err
 	}

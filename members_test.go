@@ -560,7 +560,8 @@ func TestMembershipRequestsWaitForLeader(t *testing.T) {
 				} {
 					all.Go(func() {
 						start, err := time.Now(), do(c.ctx())
-						for errors.Is(err, errs.NoLeader) && time.Since(start) > old.cfg.ElectionTimeout() { // split votes
+						// Retry if split votes have delayed the election.
+						for errors.Is(err, errs.NoLeader) && time.Since(start) > old.cfg.ElectionTimeout() {
 							start, err = time.Now(), do(c.ctx())
 						}
 						if err != nil {

@@ -661,7 +661,7 @@ func TestFullMemberIsUnavailable(t *testing.T) {
 		n.wantVerdict(errs.MemberFull, 3*time.Second)
 		want(n, errs.MemberFull, errs.MemberFull)
 		want(leader, nil, nil)
-		must(t, n.store.export(c.ctx(), io.Discard)) // a backup may be on another disk
+		must(t, n.store.export(c.ctx(), io.Discard)) // the backup may go to another disk
 
 		for _, n := range c.nodes {
 			n.store.quota.SetDisk(0)

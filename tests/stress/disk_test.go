@@ -258,7 +258,8 @@ func (s *smallDiskCluster) waitForStatus(id, status int) time.Duration {
 }
 
 // A member whose disk is nearly full sends its clients elsewhere, postpones snapshots and still serves stale reads,
-// while the others accept writes. It accepts writes again when there is space. If all disks are full, reads work.
+// while the others accept writes. The member accepts writes again once it has space. If all disks are full, reads still
+// work.
 func TestDiskFull(t *testing.T) {
 	t.Parallel()
 	s := newSmallDiskCluster(t, 3, "--disk-reserve", "128MiB", "--snapshot-entries", "40")

@@ -376,8 +376,9 @@ func (c *Config) checkLimits() error {
 	return c.checkUnits()
 }
 
-// checkUnits finds sizes so small that their unit is probably missing. Most of them affect only this member, so they
-// cause a warning, but the smallest --max-data-bytes would stop the writes of the whole cluster.
+// checkUnits checks for sizes so small that the unit is probably missing. Most sizes affect only this member, so they
+// cause a warning. A tiny --max-data-bytes is an error, because the lowest limit applies to the whole cluster and would
+// block all writes.
 func (c *Config) checkUnits() error {
 	const hint = "add a unit: KiB, MiB or GiB"
 	if 0 < c.MaxDataBytes && c.MaxDataBytes < 1<<20 {

@@ -116,7 +116,7 @@ func (t *Ticker) Dropped(tick kv.Tick) {
 	t.wall = 0
 }
 
-// Ticked reports whether this member has proposed a tick in term.
+// Ticked reports whether this member has proposed a tick in the given term.
 func (t *Ticker) Ticked(term uint64) bool { return t.term == term && t.wall != 0 }
 
 // Forget drops all renewals, because the term in which this member led has ended.

@@ -75,8 +75,8 @@ func (r *Monitor) Shortage() api.Shortage {
 func (r *Monitor) SetCluster(c Cluster) { r.cluster.Store(c) }
 
 // clusterShortage returns what the cluster is low on. If the majority depends on this member, the member's own shortage
-// counts immediately, before the next poll. But only SetCluster can report full disks, because only then does the lease
-// clock stop.
+// counts immediately, before the next poll. However, the result is DiskFull only if SetCluster has reported it, because
+// the lease clock does not stop until then.
 func (r *Monitor) clusterShortage() api.Shortage {
 	c, own := r.cluster.Load(), r.Shortage()
 	if own == api.DiskFull {
@@ -121,7 +121,8 @@ func (r *Monitor) Check(c *kv.Command) error {
 }
 
 // checkWhileFull is Check for a cluster whose disks are full. Renewals have their own limit, so that they leave space
-// for deletes. Most of them need no log entry, and a rejected one does not end the lease, because the clock is stopped.
+// for deletes. Most renewals need no log entry. A rejected renewal does not cause the lease to expire, because the
+// lease clock is stopped.
 func (r *Monitor) checkWhileFull(c *kv.Command) error {
 	used, most := &r.deletes, int64(maxDeleteBytes)
 	if c.Op == kv.OpKeepAlive {

@@ -54,15 +54,15 @@ func (p *pastViews) add(origin *kv.State, v *kv.View) {
 	}
 }
 
-// dropBefore drops the views of older revisions.
+// dropBefore drops the views that are older than the given revision.
 func (p *pastViews) dropBefore(revision int64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.mu.views = slices.DeleteFunc(p.mu.views, func(v *kv.View) bool { return v.Revision() < revision })
 }
 
-// ReleaseCompacted frees the cached views of revisions that are no longer in the history. Each of them keeps all values
-// that were replaced since. Call it after changing the state.
+// ReleaseCompacted frees the cached views of revisions that are no longer in the history. Each view retains all values
+// that have been replaced since its revision. Call ReleaseCompacted after changing the state.
 func (r *Replica) ReleaseCompacted() { r.past.dropBefore(r.History().Compacted()) }
 
 func (p *pastViews) clear() {

@@ -239,8 +239,8 @@ const (
 	chunkBytes = 1 << 20
 )
 
-// RangeStream returns a range of any size in several messages. Only the last one has the header, Count and More. A range
-// that is filtered, or not in ascending key order, is a single message with the limits of Range.
+// RangeStream returns a range of any size in several messages. Only the last one has the header, Count and More. A
+// range that is filtered or is not in ascending key order is sent as a single message, subject to the limits of Range.
 //
 // All pages are read at the revision of the first, so the stream fails if that revision is compacted in the meantime,
 // as in etcd. Walking a clone of the state would avoid this, but a slow client could then keep any amount of old data

@@ -101,7 +101,7 @@ func (r *Reporter) shareShortage(known map[uint64]report) {
 	for id, voter := range known {
 		reachesLeader := func(p api.Peer) bool { return p.ID == id && p.Active }
 		if time.Since(voter.at) > silenceLimit && !slices.ContainsFunc(known[r.Leader()].Peers, reachesLeader) {
-			continue // it is down, not merely out of this member's reach
+			continue // the voter is down, not just unreachable from this member
 		}
 		all = append(all, voter.Shortage)
 		if id != r.o.Config.ID && voter.Shortage == api.NoShortage {

@@ -44,7 +44,7 @@ func monitorVoters(r *Reporter, d time.Duration) {
 func TestWhoIsOutOfSpace(t *testing.T) {
 	// Each letter is a member, starting with this one: it has space (.), its disk is low (l) or full (f), it is a learner
 	// with space (+) or with a full disk (F), it has never responded (-), or it stops responding after it had space (x).
-	// A voter that only the leader can reach is ~. The leader is member 2.
+	// A tilde (~) marks a voter that only the leader can reach. The leader is member 2.
 	const short, long = 2500 * time.Millisecond, 32500 * time.Millisecond
 	for _, tt := range []struct {
 		members        string

@@ -19,7 +19,8 @@ type ownProposals struct {
 // waits for the result.
 func (r *Raft) ProposeTick() {
 	clock := r.Clock.Load()
-	paused := r.leasesPaused && r.own.ticks.Ticked(r.leadership.Term) // without a first tick, every renewal is logged
+	// The first tick of a term is proposed even while leases are paused. Without it, every renewal needs a log entry.
+	paused := r.leasesPaused && r.own.ticks.Ticked(r.leadership.Term)
 	if clock == nil || paused || r.Consistency.Load() != consistency.Consistent ||
 		!r.proposer.canPropose() || !r.isLeader() {
 		return

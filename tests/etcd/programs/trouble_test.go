@@ -220,18 +220,19 @@ func (x *trouble) numbers(text string) (all []int) {
 	return all
 }
 
-// watchKubernetes follows the objects that kubernetes.create creates. Like an informer, it lists them again when its
-// watch ends. The API server ends its watches if its member has no leader, because it asks etcd's API for an error in
-// this case.
+// watchKubernetes follows the objects that kubernetes.create creates. Like an informer, it relists them when its
+// watch ends. The API server closes its watches if the member it is connected to has no leader, because it asks the
+// etcd API to return an error in that case.
 func (x *trouble) watchKubernetes() {
 	k := x.kubernetes
 	k.ctl("create", "namespace", "many")
 	type object struct {
 		Metadata struct{ Name, ResourceVersion string }
-		Items    []object // of a list
+		Items    []object // set only for a list
 	}
 	number := func(o object) int {
-		n, _ := strconv.Atoi(strings.TrimPrefix(o.Metadata.Name, "c")) // another name counts as zero, which is out of order
+		// Any unexpected name counts as zero, which is out of order.
+		n, _ := strconv.Atoi(strings.TrimPrefix(o.Metadata.Name, "c"))
 		return n
 	}
 	var seen atomic.Pointer[[]int]
