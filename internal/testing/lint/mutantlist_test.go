@@ -331,7 +331,7 @@ var mutants = []mutant{
 		name: "a member that gets no entries stays available", file: "internal/frontend/status/availability.go",
 		before: "index <= view.Committed.Load() &&",
 		after:  "index > 0 &&",
-		test:   "TestMemberWithoutEntriesIsUnavailable",
+		test:   "TestMemberWithoutEntriesIsUnavailable", in: ".",
 	},
 	{
 		name: "one full disk makes the cluster full", file: "internal/frontend/status/voters.go",
