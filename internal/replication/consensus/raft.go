@@ -250,9 +250,6 @@ func (r *Raft) Tick() {
 // PauseLeases stops or restarts the lease clock. It has an effect only while this member is the leader.
 func (r *Raft) PauseLeases(paused bool) { r.leasesPaused = paused }
 
-// LeasesPaused reports whether PauseLeases has stopped the lease clock.
-func (r *Raft) LeasesPaused() bool { return r.leasesPaused }
-
 // ReportUnreachable tells raft that messages to a peer were lost.
 func (r *Raft) ReportUnreachable(id uint64) { r.node.ReportUnreachable(id) }
 
