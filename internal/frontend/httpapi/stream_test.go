@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"io"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -37,8 +38,8 @@ func http2Request(stream uint32, method, target, headers, body string) string {
 type unread struct {
 	*rawhttp.Conn
 	next   uint32
-	resets int
-	closed bool
+	resets atomic.Int32
+	closed atomic.Bool
 }
 
 func newUnread(c *rawhttp.Conn) *unread {
@@ -47,12 +48,12 @@ func newUnread(c *rawhttp.Conn) *unread {
 		for {
 			var head [9]byte
 			if _, err := io.ReadFull(u.Reader, head[:]); err != nil {
-				u.closed = true
+				u.closed.Store(true)
 				return
 			}
 			_, _ = io.CopyN(io.Discard, u.Reader, int64(binary.BigEndian.Uint32(head[:])>>8))
 			if head[3] == 3 {
-				u.resets++
+				u.resets.Add(1)
 			}
 		}
 	}()
@@ -77,11 +78,11 @@ func TestUnreadStreamsAreBounded(t *testing.T) {
 		for range 2 {
 			app.request(asApp)
 		}
-		if used := a.l.Memory.Streams.Used(); used < 2*streamBytes || app.resets > 0 {
-			t.Errorf("two requests reserve %d bytes; %d were reset", used, app.resets)
+		if used := a.l.Memory.Streams.Used(); used < 2*streamBytes || app.resets.Load() > 0 {
+			t.Errorf("two requests reserve %d bytes; %d were reset", used, app.resets.Load())
 		}
-		if app.request(asApp); app.resets != 1 {
-			t.Errorf("%d requests above the limit were reset, want 1", app.resets)
+		if app.request(asApp); app.resets.Load() != 1 {
+			t.Errorf("%d requests above the limit were reset, want 1", app.resets.Load())
 		}
 		for range a.unidentified.Most {
 			outsider.request("")
@@ -89,13 +90,13 @@ func TestUnreadStreamsAreBounded(t *testing.T) {
 		if n := a.streams.Load(); n != 2 {
 			t.Errorf("%d requests count toward the limit of clients with a token, want 2", n)
 		}
-		if outsider.closed {
+		if outsider.closed.Load() {
 			t.Error("a client within the limit was disconnected")
 		}
-		if newUnread(pipeServer(t, h)).request(""); !outsider.closed {
+		if newUnread(pipeServer(t, h)).request(""); !outsider.closed.Load() {
 			t.Error("the client with the oldest request without a token was not disconnected")
 		}
-		if app.closed {
+		if app.closed.Load() {
 			t.Error("a client with a token was disconnected")
 		}
 		<-time.After(conns.WriteTimeout) // the remaining streams are reset
