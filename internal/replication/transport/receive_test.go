@@ -161,7 +161,11 @@ func TestConcurrentRequestsAreBounded(t *testing.T) {
 		path  string
 		begin []byte
 		limit int
-	}{{"/raft", large, maxLargeMessages}, {"/raft/snapshot", snapshotHead(t, raftpb.MsgSnap), maxSnapshots}} {
+		slots chan struct{}
+	}{
+		{"/raft", large, maxLargeMessages, e.large},
+		{"/raft/snapshot", snapshotHead(t, raftpb.MsgSnap), maxSnapshots, e.snapshots},
+	} {
 		var open sync.WaitGroup
 		var bodies []*io.PipeWriter
 		for range x.limit {
@@ -173,7 +177,11 @@ func TestConcurrentRequestsAreBounded(t *testing.T) {
 			bodies = append(bodies, w)
 		}
 		post := func() int { status, _ := e.post(t, x.path, bytes.NewReader(large)); return status }
-		poll.Until(t, "the limit of "+x.path, func() bool { return post() == http.StatusServiceUnavailable })
+		// An earlier post could take the slot of one of the open requests, which would then be rejected.
+		poll.Until(t, "the limit of "+x.path, func() bool { return len(x.slots) == x.limit })
+		if status := post(); status != http.StatusServiceUnavailable {
+			t.Errorf("%s at the limit: %d", x.path, status)
+		}
 		small := &raftpb.Message{Type: raftpb.MsgHeartbeat.Enum(), From: new(uint64(2)), To: new(uint64(1))}
 		if status, text := e.post(t, "/raft", bytes.NewReader(marshal(t, small))); status != 204 {
 			t.Errorf("a small message meanwhile: %d %s", status, text)
