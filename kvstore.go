@@ -390,6 +390,7 @@ func (s *kvstore) fanOut(next uint64) uint64 {
 func (s *kvstore) Token(name string) (kv.Token, bool) { return s.data.Token(name) }
 func (s *kvstore) Tokens() []kv.Token                 { return s.data.Tokens() }
 func (s *kvstore) NeedsToken() bool                   { return s.data.NeedsToken() }
+func (s *kvstore) NextFence() uint64                  { return s.data.NextFence() }
 
 // FreshTokens returns when this member knows all tokens that were created before the call.
 func (s *kvstore) FreshTokens(ctx context.Context) error { return s.node.linearize(ctx) }

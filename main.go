@@ -27,6 +27,7 @@ import (
 	"pontoon/internal/base/membership"
 	"pontoon/internal/base/metrics"
 	"pontoon/internal/cli"
+	"pontoon/internal/frontend"
 	"pontoon/internal/frontend/backup"
 	"pontoon/internal/frontend/conns"
 	"pontoon/internal/frontend/httpapi"
@@ -323,6 +324,9 @@ func (s *server) run(ctx context.Context) error {
 		go func() { serving <- p.Serve(p.listener) }()
 	}
 	go s.publishAddresses(watch)
+	if s.clientID != nil {
+		go frontend.ProposeFences(watch, &s.clientID.TrustChanges, s.store.Propose, s.log)
+	}
 	if s.backups != nil {
 		go s.backups.Run(watch)
 	}

@@ -4,6 +4,7 @@
 //	frontend.go  the interfaces to the member, and the limits
 //	request.go   the steps of every request: admit, set a deadline, execute, audit
 //	execute.go   read-only transactions, and the memory that a transaction needs
+//	fence.go     how the state machine learns that the secret or the certificate authorities have changed
 //	health.go    the results of health checks
 package frontend
 

@@ -17,6 +17,9 @@ import (
 //
 // A request is admitted if one of Limits.MaxInFlight slots is free; otherwise it fails with errs.Overloaded. It holds
 // the slot only while it waits, so slow clients do not keep others out.
+//
+// The client's credentials are checked again before each command is proposed, and after each read, so a request cannot
+// outlast their revocation, however slowly the client sends it.
 type Request struct {
 	access.Caller
 	Limits *Limits
@@ -77,7 +80,7 @@ func (r *Request) Wait(f func(context.Context) error) error {
 	})
 }
 
-// Read is Wait for a function that reads data. If the client's token was deleted in the meantime, it returns
+// Read is Wait for a function that reads data. If the client's credentials were revoked in the meantime, it returns
 // errs.Unauthenticated instead of the error of f, which could reveal whether a key exists.
 func (r *Request) Read(f func(context.Context) error) error {
 	return r.Wait(func(ctx context.Context) error {
@@ -86,22 +89,52 @@ func (r *Request) Read(f func(context.Context) error) error {
 	})
 }
 
+// ChangeCluster is Wait for a function that changes the members or the leader. The state machine does not check the
+// sender of such a change, so this member checks it in an up-to-date state, and cancels f if the credentials are revoked.
+func (r *Request) ChangeCluster(f func(context.Context) error) error {
+	return r.Wait(func(ctx context.Context) error {
+		if err := cmp.Or(r.Access.Tokens.FreshTokens(ctx), r.StillAllowed()); err != nil {
+			return err
+		}
+		ctx, stop := r.UntilRevoked(ctx, nil)
+		defer stop()
+		return f(ctx)
+	})
+}
+
 // Execute is Wait for one command, which it executes with the client's rights and writes to the audit log. If the state
 // machine rejects the command, Execute returns an error from package errs together with the result.
 func (r *Request) Execute(propose Proposer, command *kv.Command) (res kv.Result, err error) {
-	command.By = r.Token.Holder
 	if command.Wall == 0 && usesLeases(command) {
 		command.Wall = time.Now().UnixMilli()
 	}
 	err = r.Wait(func(ctx context.Context) (err error) {
-		res, err = propose(ctx, command)
+		res, err = r.proposeSigned(ctx, propose, command)
 		return cmp.Or(err, rejection(&res))
 	})
 	if errors.Is(err, errs.Forbidden) {
-		err = r.MissingRight(access.ForKeys)
+		err = cmp.Or(r.StillAllowed(), r.MissingRight(access.ForKeys))
 	}
 	r.Audit(command, &res, err)
 	return res, err
+}
+
+// proposeSigned proposes a command with the client's credentials. If a fence refuses it, it checks the credentials again
+// and repeats the proposal (see kv.Proof).
+func (r *Request) proposeSigned(ctx context.Context, propose Proposer, command *kv.Command) (kv.Result, error) {
+	for {
+		r.Sign(command)
+		if err := r.StillAllowed(); err != nil {
+			return kv.Result{}, err
+		}
+		res, err := propose(ctx, command)
+		if err == nil && command.ReadOnly() {
+			err = r.StillAllowed() // as in Read
+		}
+		if err != nil || res.Refused != kv.RefusedFenced {
+			return res, err
+		}
+	}
 }
 
 // Audit writes a line to the audit log: for a command and its result or, if command is nil, for a request that executed

@@ -26,6 +26,7 @@ import (
 
 	"pontoon/internal/base/config"
 	"pontoon/internal/base/secret"
+	"pontoon/internal/base/wait"
 )
 
 // Config specifies the source of an identity: Certificate if it is set, otherwise SecretFile.
@@ -54,6 +55,8 @@ type Identity struct {
 	Changed   chan struct{}
 	reconnect time.Time // when to send the next value because of a former certificate, if ever
 	onTrust   []func()
+	// TrustChanges counts how often the trusted authorities or the root tokens have changed.
+	TrustChanges wait.Value[int]
 }
 
 // OnTrust registers f, which is called when the trusted authorities have changed. Call OnTrust
@@ -161,6 +164,9 @@ func (id *Identity) refresh(now time.Time) error {
 	}
 	id.current.Store(next)
 	if old != nil {
+		if !bytes.Equal(old.authorities, next.authorities) || !slices.Equal(old.tokens, next.tokens) {
+			id.TrustChanges.Store(id.TrustChanges.Load() + 1)
+		}
 		id.Log.Info("new certificates are in use", zap.Time("until", next.leaf.NotAfter))
 		if !bytes.Equal(old.authorities, next.authorities) {
 			for _, f := range id.onTrust {

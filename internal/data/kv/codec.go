@@ -291,11 +291,14 @@ func (m *Command) code(c *coder) {
 		if present(c, &m.Update) {
 			m.Update.code(c)
 		}
+	case OpFence:
 	default:
 		c.fail(fmt.Errorf("op %d: %w", m.Op, ErrUnknownVersion))
 	}
 	if m.Op != OpTick && m.Op != OpRenew && m.Op != OpChecksum {
 		c.string(&m.By)
+		number(c, &m.Proof.Secret)
+		number(c, &m.Proof.NextFence)
 		number(c, &m.Wall)
 		if present(c, &m.IdempotencyKey) {
 			m.IdempotencyKey.code(c)

@@ -28,10 +28,11 @@ const (
 	OpUpdateToken Op = 16 // change the token with the name in Key by Update
 	OpLongHistory Op = 17 // limit the history to Bytes, with an archive
 	OpRenew       Op = 18 // like OpTick, but renew leases first
+	OpFence       Op = 19 // refuse the commands whose credentials were checked before (see Proof)
 )
 
 // newestOps has, for each feature level from 1, the highest Op that members at this level support.
-var newestOps = [...]Op{OpRenew}
+var newestOps = [...]Op{OpFence}
 
 // Level returns the feature level that the cluster must have reached before the command is
 // proposed. At a lower level, it may have members that cannot decode the command and would stop. To
@@ -84,6 +85,8 @@ type Command struct {
 	// By identifies who sent the command: Token.Holder, Anonymous, or "" for a client with all
 	// rights.
 	By string
+	// Proof lets the state machine refuse the command if the sender's credentials were revoked in the meantime.
+	Proof Proof
 }
 
 // Grows reports whether the state may need more memory after the command: because it puts a key,
@@ -298,6 +301,8 @@ const (
 	RefusedExists         Refusal = 8  // a token with this name or a lease with this ID already exists
 	RefusedTooManyTokens  Refusal = 9  // there are already MaxTokens tokens
 	RefusedLastToken      Refusal = 10 // otherwise nobody could create tokens any more
+
+	RefusedFenced Refusal = 20 // an OpFence was applied after the sender's credentials were checked (see Proof)
 )
 
 // Result is the result of one Command.

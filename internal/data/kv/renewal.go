@@ -75,7 +75,8 @@ func (s *State) KeepAliveInMemory(c *Command, term uint64, ahead time.Duration) 
 	}
 	e := &s.leases.epochs
 	if l.epoch == 0 || l.epoch != e.current || term != e.term || !l.renewableInMemory(s.clock+ahead.Milliseconds()) ||
-		c.Op != OpKeepAlive || c.IdempotencyKey != nil || c.TTL != 0 && c.TTL.Milliseconds() != l.ttl || !s.Allowed(c) {
+		c.Op != OpKeepAlive || c.IdempotencyKey != nil || c.TTL != 0 && c.TTL.Milliseconds() != l.ttl ||
+		!s.Allowed(c) || s.fenced(c) {
 		return Result{}, false
 	}
 	r = s.leaseResult(c.Lease)

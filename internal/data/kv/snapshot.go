@@ -60,7 +60,7 @@ const MaxHeaderSize = 1 << 20
 // totals are the values that a state has only once.
 type totals struct {
 	revision, compacted, clock, lastLease int64
-	applied                               uint64
+	applied, fences                       uint64
 	needsToken                            bool
 	epochs                                epochs
 	maxHistory                            int64 // omitted if it is MaxHistory
@@ -73,6 +73,7 @@ func (t *totals) code(c *coder) {
 	number(c, &t.lastLease)
 	number(c, &t.applied)
 	c.bool(&t.needsToken)
+	number(c, &t.fences)
 	t.epochs.code(c)
 	if c.reading && len(c.b) > 0 || !c.reading && t.maxHistory != MaxHistory {
 		number(c, &t.maxHistory)
@@ -209,7 +210,8 @@ func WriteSnapshot(w io.Writer, header []byte, s *State) error {
 func (w *snapshotWriter) writeState(s *State) uint64 {
 	w.encode(partTotals, &totals{
 		revision: s.revision, compacted: s.history.compacted, clock: s.clock, lastLease: s.leases.lastID,
-		applied: s.applied, needsToken: s.tokens.required, epochs: s.leases.epochs, maxHistory: s.history.maxSize,
+		applied: s.applied, needsToken: s.tokens.required, fences: s.tokens.fences, epochs: s.leases.epochs,
+		maxHistory: s.history.maxSize,
 	})
 	for i := range s.windows {
 		w.encode(partWindow, &s.windows[i])
@@ -305,7 +307,7 @@ func ReadSnapshot(r io.Reader) (header []byte, s *State, err error) {
 		case partTotals:
 			t := totals{maxHistory: MaxHistory}
 			t.code(&in)
-			s.tokens.required, s.leases.epochs = t.needsToken, t.epochs
+			s.tokens.required, s.tokens.fences, s.leases.epochs = t.needsToken, t.fences, t.epochs
 			s.revision, s.clock, s.applied, s.leases.lastID = t.revision, t.clock, t.applied, t.lastLease
 			s.history.compacted, s.history.maxSize = t.compacted, t.maxHistory
 		case partWindow:

@@ -105,6 +105,9 @@ func (s *State) run(c *Command, index uint64) Result {
 	if !s.Allowed(c) {
 		return s.refuse(RefusedForbidden)
 	}
+	if s.fenced(c) {
+		return s.refuse(RefusedFenced)
+	}
 	if c.IdempotencyKey != nil {
 		return s.runIdempotent(c, index)
 	}
@@ -144,6 +147,9 @@ func (s *State) execute(c *Command, index uint64) Result {
 		return s.deleteToken(c)
 	case OpUpdateToken:
 		return s.updateToken(c, index)
+	case OpFence:
+		s.tokens.fences++
+		return Result{Revision: s.revision}
 	default: // OpTick or OpRenew, because DecodeBatch validates the command
 		return s.tick(&c.Tick)
 	}
@@ -390,7 +396,7 @@ func (s *State) Hash() uint64 {
 	for _, v := range [...]uint64{
 		s.sum, uint64(s.revision), uint64(s.history.compacted), s.history.sum + uint64(MaxHistory-s.history.maxSize),
 		uint64(s.clock), uint64(s.leases.lastID), s.leases.sum, s.idempotency.sum, s.idempotency.tombstoneSum, s.tokens.sum,
-		hashOf(&s.leases.epochs),
+		hashOf(&s.leases.epochs), s.tokens.fences,
 	} {
 		h = fold(h, v)
 	}

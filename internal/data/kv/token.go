@@ -73,8 +73,8 @@ func (r *Rights) Includes(other *Rights) bool {
 
 // Allowed reports whether the sender of the command, Command.By, has the required rights. This is
 // the only place that checks the rights for changes. It is called before a command is proposed, to
-// refuse it early, and again when it is applied, because the token may have been deleted in the
-// meantime.
+// refuse it early, and again when it is applied, because the token may have been deleted, or its
+// secret replaced, in the meantime.
 func (s *State) Allowed(c *Command) bool {
 	switch c.By {
 	case "":
@@ -118,11 +118,11 @@ func (s *State) Allowed(c *Command) bool {
 	return false
 }
 
-// sender returns the token that sent the command, unless it was deleted.
+// sender returns the token that sent the command, unless it was deleted or no longer has the secret.
 func (s *State) sender(c *Command) (Token, bool) {
 	name, _, _ := strings.Cut(c.By, "@")
 	t, ok := s.Token(name)
-	return t, ok && t.Holder == c.By
+	return t, ok && t.Holder == c.By && c.Proof.matches(&t)
 }
 
 // HideLeases returns a copy of the command in which the leases that its sender may not use are replaced by missing, the
@@ -256,6 +256,7 @@ type tokens struct {
 	sum      uint64 // sum of hashOf over byName, modulo 2^64
 	bytes    int64  // sum of token.size
 	required bool   // true once there was a token: from then on, every client needs one
+	fences   uint64 // number of applied OpFence commands
 }
 
 func newTokens() tokens {

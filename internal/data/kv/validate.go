@@ -102,6 +102,8 @@ func (c *Command) Validate() error {
 			return errors.New("the token is missing")
 		}
 		return c.Token.Validate()
+	case OpFence:
+		return nil
 	case OpDeleteToken:
 		return checkTokenName(c.Key)
 	case OpUpdateToken:

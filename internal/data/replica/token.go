@@ -28,6 +28,13 @@ func (r *Replica) NeedsToken() bool {
 	return r.State.NeedsToken()
 }
 
+// NextFence returns the number of the next fence (see kv.Proof).
+func (r *Replica) NextFence() uint64 {
+	r.RLock()
+	defer r.RUnlock()
+	return r.State.NextFence()
+}
+
 // Authorize checks whether the token that sent c may do so, according to this member's state, which may be outdated. It
 // returns the command to propose: leases of other tokens are replaced by one that does not exist.
 func (r *Replica) Authorize(c *kv.Command) (*kv.Command, bool) {

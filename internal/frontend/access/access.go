@@ -4,6 +4,7 @@
 //
 //	access.go  the settings, and allowed hosts
 //	caller.go  tokens and certificates, and what their holders may do
+//	revoke.go  how requests in progress learn that their credentials were revoked
 //	slots.go   limits on concurrent requests, shared between tokens
 //	memory.go  limits on memory
 //	audit.go   the audit log
@@ -68,6 +69,7 @@ type Tokens interface {
 	Token(name string) (kv.Token, bool)
 	Tokens() []kv.Token
 	NeedsToken() bool                      // a token has been created at some time
+	NextFence() uint64                     // see kv.Proof
 	FreshTokens(ctx context.Context) error // waits until the local state has all tokens, on the leader too
 }
 

@@ -31,7 +31,6 @@ const (
 
 	tokenPrefix             = "ptn_"
 	unknownTokenLogInterval = 10 * time.Second
-	tokenCheckInterval      = 400 * time.Millisecond // how often a stream checks that its token still exists
 )
 
 // Tokens with all rights: the one that is derived from the secret, and the one that applies until a token is created.
@@ -40,7 +39,7 @@ var (
 	everyone = &kv.Token{Name: Anonymous, Rights: kv.AllRights, Holder: kv.Anonymous}
 )
 
-// ErrUnknownToken also ends a stream whose token was deleted.
+// ErrUnknownToken also ends a request whose token was deleted, or whose secret was replaced.
 var ErrUnknownToken error = &Error{
 	Err:    errs.Unauthenticated,
 	Detail: "the token is unknown, deleted or expired",
@@ -90,8 +89,8 @@ type Deadline func() (context.Context, context.CancelFunc)
 // writes when the command is applied (kv.State.Allowed). Most calls do not wait, and so do not call deadline.
 func (c *Caller) Authorize(right Right, deadline Deadline) error {
 	token, err := c.authenticate(deadline)
-	if err == nil && token.Holder != "" && right != NoRight {
-		// Only this member checks this right, so its state must be up to date.
+	if err == nil && right != NoRight {
+		// Such requests read the tokens, or are checked only by this member, so its state must be up to date.
 		if err = c.refresh(deadline); err == nil {
 			token, err = c.lookupToken()
 		}
@@ -195,38 +194,6 @@ func describe(grants []kv.Grant) string {
 	return cmp.Or(strings.Join(all, ", "), "access no keys")
 }
 
-// StillAllowed returns an error if the token is gone. Call it after reading the state and before sending it: the token
-// may have been deleted while the request was waiting, or this member may not have known that tokens are required.
-func (c *Caller) StillAllowed() error {
-	if c.Token == nil {
-		return nil
-	}
-	now, err := c.lookupToken()
-	if err == nil && now.Holder != c.Token.Holder {
-		err = ErrUnknownToken
-	}
-	return err
-}
-
-// OnRevoked calls f within a second after the token was deleted, and then regularly until stop is called.
-func (c *Caller) OnRevoked(f func()) (stop func()) {
-	var stopped atomic.Bool
-	var timer *time.Timer
-	revoked := false
-	check := func() {
-		if stopped.Load() {
-			return
-		}
-		if revoked = revoked || c.StillAllowed() != nil; revoked {
-			f()
-		}
-		timer.Reset(tokenCheckInterval)
-	}
-	timer = time.AfterFunc(time.Hour, check)
-	timer.Reset(tokenCheckInterval)
-	return func() { stopped.Store(true) } // the timer fires once more, and is not set again
-}
-
 // authenticate is lookupToken for a request that begins. A token that this member does not know may have been created
 // a moment ago on another member, so it is looked up again in an up-to-date state.
 func (c *Caller) authenticate(deadline Deadline) (*kv.Token, error) {
@@ -267,17 +234,25 @@ func (c *Caller) lookupToken() (*kv.Token, error) {
 	case len(header) > 1 || len(header[0]) < len("Bearer ") || !strings.EqualFold(header[0][:len("Bearer ")], "Bearer "):
 		return nil, &Error{Err: errs.Unauthenticated, Detail: "header Authorization: expected Bearer and a token"}
 	}
-	text := strings.TrimSpace(header[0][len("Bearer "):])
+	text := c.bearerToken()
 	isText := func(root string) bool { return subtle.ConstantTimeCompare([]byte(root), []byte(text)) == 1 }
 	if a.Root != nil && slices.ContainsFunc(a.Root(), isText) {
 		return root, nil
 	}
-	name, random, _ := strings.Cut(strings.TrimPrefix(text, tokenPrefix), "_")
-	sum := sha256.Sum256([]byte(random))
+	name, sum := parseToken(text)
 	if t, ok := a.Tokens.Token(name); ok && t.HasSecret(sum) {
 		return &t, nil
 	}
 	return nil, ErrUnknownToken
+}
+
+// bearerToken returns the token in the header Authorization, whose scheme lookupToken has checked.
+func (c *Caller) bearerToken() string { return strings.TrimSpace(c.Authorization[0][len("Bearer "):]) }
+
+// parseToken returns the name of a token from NewToken, and the hash of its secret.
+func parseToken(text string) (name string, hash [sha256.Size]byte) {
+	name, random, _ := strings.Cut(strings.TrimPrefix(text, tokenPrefix), "_")
+	return name, sha256.Sum256([]byte(random))
 }
 
 // certificateToken returns the token that the client's certificate names, or that of anonymous clients.

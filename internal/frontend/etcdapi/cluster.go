@@ -104,7 +104,7 @@ func (s *Server) change(ctx context.Context, f func(context.Context) error) erro
 	if err != nil {
 		return err
 	}
-	err = c.Wait(f)
+	err = c.ChangeCluster(f)
 	c.Audit(nil, nil, err)
 	return err
 }

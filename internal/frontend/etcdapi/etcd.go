@@ -25,6 +25,7 @@
 package etcdapi
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"math"
@@ -144,8 +145,7 @@ func newServer(id uint64, node Node, who *access.Access, l frontend.Limits, log 
 			return s.unary(withCall(ctx, i.FullMethod), req, i, h)
 		}),
 		grpc.StreamInterceptor(func(srv any, ss grpc.ServerStream, i *grpc.StreamServerInfo, h grpc.StreamHandler) error {
-			ctx := withCall(ss.Context(), i.FullMethod)
-			return s.stream(ctx, func() error { return h(srv, rpcStream{ss, s, ctx}) })
+			return s.stream(rpcStream{ss, s, withCall(ss.Context(), i.FullMethod)}, srv, h)
 		}),
 	)
 	services := []*grpc.ServiceDesc{
@@ -191,14 +191,36 @@ func (s *Server) unary(ctx context.Context, req any, _ *grpc.UnaryServerInfo, ha
 	return resp, nil
 }
 
-// stream wraps each stream.
-func (s *Server) stream(ctx context.Context, handle func() error) error {
-	end, err := s.begin(ctx, false)
+// stream wraps each stream, and ends it when its client's credentials are revoked.
+func (s *Server) stream(ss grpc.ServerStream, service any, handler grpc.StreamHandler) error {
+	ctx := ss.Context()
+	sender, end, err := s.begin(ctx, false)
 	if err != nil {
 		return s.fail(ctx, err)
 	}
 	defer end()
-	return s.fail(ctx, handle())
+	ctx, stop := sender.UntilRevoked(ctx, nil)
+	defer stop()
+	if err = handler(service, revocableStream{ss, sender, ctx}); err != nil || ctx.Err() != nil {
+		err = cmp.Or(sender.StillAllowed(), err)
+	}
+	return s.fail(ctx, err)
+}
+
+// revocableStream is a stream that sends nothing after its client's credentials were revoked. Its context then ends.
+type revocableStream struct {
+	grpc.ServerStream
+	sender *frontend.Request
+	ctx    context.Context
+}
+
+func (s revocableStream) Context() context.Context { return s.ctx }
+
+func (s revocableStream) SendMsg(m any) error {
+	if err := s.sender.StillAllowed(); err != nil {
+		return err
+	}
+	return s.ServerStream.SendMsg(m)
 }
 
 func (s *Server) header(revision int64) *pb.ResponseHeader {

@@ -87,9 +87,7 @@ func (s *Server) addJSON(d *grpc.ServiceDesc) {
 		})
 	}
 	for _, m := range d.Streams {
-		add(m.StreamName, func(out *jsonStream) error {
-			return s.stream(out.ctx, func() error { return m.Handler(s, out) })
-		})
+		add(m.StreamName, func(out *jsonStream) error { return s.stream(out, s, m.Handler) })
 	}
 }
 

@@ -56,9 +56,6 @@ func (s *Server) LeaseRevoke(ctx context.Context, r *pb.LeaseRevokeRequest) (*pb
 // that does not exist, it returns a TTL of 0.
 func (s *Server) LeaseKeepAlive(stream pb.Lease_LeaseKeepAliveServer) error {
 	ctx := stream.Context()
-	if _, err := s.caller(ctx); err != nil { // required even if the client names no lease
-		return err
-	}
 	waiting := make(chan int64, maxRenewals) // IDs of leases
 	var end error                            // the reason why waiting is closed
 	go func() {
@@ -76,25 +73,35 @@ func (s *Server) LeaseKeepAlive(stream pb.Lease_LeaseKeepAliveServer) error {
 			}
 		}
 	}()
-	for id := range waiting {
-		ids := []int64{id}
-		for range len(waiting) {
-			ids = append(ids, <-waiting)
-		}
-		responses, err := s.renew(ctx, ids)
-		for _, r := range responses {
-			if err := stream.Send(r); err != nil {
+	for {
+		select {
+		case <-ctx.Done():
+			return ctx.Err()
+		case id, open := <-waiting:
+			if !open && errors.Is(end, io.EOF) {
+				return nil
+			} else if !open {
+				return end
+			}
+			ids := []int64{id}
+			for range len(waiting) {
+				ids = append(ids, <-waiting)
+			}
+			if err := s.renewAndRespond(stream, ids); err != nil {
 				return err
 			}
 		}
-		if err != nil {
+	}
+}
+
+func (s *Server) renewAndRespond(stream pb.Lease_LeaseKeepAliveServer, ids []int64) error {
+	responses, err := s.renew(stream.Context(), ids)
+	for _, r := range responses {
+		if err := stream.Send(r); err != nil {
 			return err
 		}
 	}
-	if errors.Is(end, io.EOF) {
-		return nil
-	}
-	return end
+	return err
 }
 
 // renew renews leases at the same time, which takes only one slot. The responses have the order of ids, and end before the

@@ -14,6 +14,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"pontoon/internal/base/errs"
+	"pontoon/internal/frontend"
 )
 
 // A small message can need fifty times its size when it is decoded: an empty comparison takes two bytes in a message,
@@ -40,7 +41,7 @@ func (s *Server) limited(d *grpc.ServiceDesc) *grpc.ServiceDesc {
 			srv any, ctx context.Context, decode func(any) error, interceptor grpc.UnaryServerInterceptor,
 		) (any, error) {
 			ctx = withCall(ctx, "/"+d.ServiceName+"/"+m.MethodName)
-			end, err := s.begin(ctx, slices.Contains(needNoToken, m.MethodName))
+			_, end, err := s.begin(ctx, slices.Contains(needNoToken, m.MethodName))
 			if err != nil {
 				return nil, s.fail(ctx, err)
 			}
@@ -107,31 +108,30 @@ func (r *request) release() {
 }
 
 // begin starts a call, unless it needs a token and its sender is not identified. Until end is called, its connection is
-// not closed to make room for another one.
-func (s *Server) begin(ctx context.Context, needsNoToken bool) (end func(), err error) {
+// not closed to make room for another one. The sender is nil if the call needs no token.
+func (s *Server) begin(ctx context.Context, needsNoToken bool) (sender *frontend.Request, end func(), err error) {
 	holder := ""
 	if !needsNoToken {
-		sender, err := s.caller(ctx)
-		if err != nil {
-			return nil, err
+		if sender, err = s.caller(ctx); err != nil {
+			return nil, nil, err
 		}
 		holder = sender.Holder()
 	}
 	c := connOf(ctx)
 	if c == nil || c.client == nil {
-		return func() {}, nil
+		return sender, func() {}, nil
 	}
 	if !c.client.Begin() {
-		return nil, errs.Stopping
+		return nil, nil, errs.Stopping
 	}
 	if holder == "" {
-		return c.client.End, nil
+		return sender, c.client.End, nil
 	}
 	if !c.activate(holder) {
 		c.client.End()
-		return nil, errs.Overloaded
+		return nil, nil, errs.Overloaded
 	}
-	return func() { c.deactivate(); c.client.End() }, nil
+	return sender, func() { c.deactivate(); c.client.End() }, nil
 }
 
 // activate counts a call of a token. If there is no other on the connection, it reserves one of the slots for active

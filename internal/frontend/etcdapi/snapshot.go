@@ -1,7 +1,6 @@
 package etcdapi
 
 import (
-	"cmp"
 	"context"
 	"io"
 	"time"
@@ -48,20 +47,19 @@ func (s *Server) Snapshot(_ *pb.SnapshotRequest, out pb.Maintenance_SnapshotServ
 	if err != nil {
 		return err
 	}
-	stop := func() error { return cmp.Or(ctx.Err(), c.StillAllowed()) }
-	file, err := etcdsnap.New(state, stop)
+	file, err := etcdsnap.New(state, ctx.Err)
 	if err != nil {
 		return err
 	}
 	r, w := io.Pipe()
 	defer r.Close() // ends the goroutine
 	go func() { w.CloseWithError(file.Write(w)) }()
-	return s.sendSnapshot(out, r, file.Size(), stop)
+	return s.sendSnapshot(out, r, file.Size())
 }
 
 // sendSnapshot sends left bytes from f in chunks. If the client stops reading, its connection is closed, because it
 // would block other clients' snapshots.
-func (s *Server) sendSnapshot(out pb.Maintenance_SnapshotServer, f io.Reader, left int64, stop func() error) (err error) {
+func (s *Server) sendSnapshot(out pb.Maintenance_SnapshotServer, f io.Reader, left int64) (err error) {
 	stuck := time.AfterFunc(s.sendTimeout, func() {
 		if c := connOf(out.Context()); c != nil { // otherwise it uses JSON, and package httpapi has a timeout
 			_ = c.Close()
@@ -71,9 +69,6 @@ func (s *Server) sendSnapshot(out pb.Maintenance_SnapshotServer, f io.Reader, le
 	for left > 0 && err == nil {
 		blob := make([]byte, min(left, chunkBytes))
 		if _, err = io.ReadFull(f, blob); err == nil {
-			err = stop()
-		}
-		if err == nil {
 			left -= int64(len(blob))
 			err = out.Send(&pb.SnapshotResponse{RemainingBytes: uint64(left), Blob: blob})
 			stuck.Reset(s.sendTimeout)

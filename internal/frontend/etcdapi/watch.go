@@ -83,8 +83,7 @@ func (s *Server) Watch(stream pb.Watch_WatchServer) error {
 	if unavailable != nil {
 		return refuseWatch(stream.Context(), unavailable)
 	}
-	ctx, cancel := context.WithCancel(stream.Context()) // ends with the client or its token
-	defer c.OnRevoked(cancel)()
+	ctx, cancel := context.WithCancel(stream.Context())
 	ws := &watchStream{s: s, c: c, ctx: ctx, out: stream, failed: make(chan error, 1), wake: make(chan struct{}, 1)}
 	ws.mu.watches = map[int64]*oneWatch{}
 	defer cancel() // ends the goroutines; if one is sending, the stream's end stops it
@@ -103,9 +102,6 @@ func (s *Server) Watch(stream pb.Watch_WatchServer) error {
 		case err := <-ws.failed:
 			return err
 		case <-ctx.Done():
-			if err := c.StillAllowed(); err != nil {
-				return err
-			}
 			return rpctypes.ErrGRPCWatchCanceled
 		case <-changed:
 			changed, unavailable = s.node.Unavailable()

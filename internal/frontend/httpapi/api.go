@@ -117,8 +117,6 @@ type Call struct {
 	busy          bool             // counted in conn.busy
 	active        bool             // counted in api.active
 	req           frontend.Request // Target is the path's {key} or {id}, percent-encoded, or the member in the body
-	ended         func()           // releases the resources of endWithToken; may be nil
-	tokenRevoked  atomic.Bool      // the token was deleted during the call
 	route         *route
 	start         time.Time
 	readUntil     time.Time     // the current read deadline, if any
@@ -245,8 +243,8 @@ func (c *Call) serve() error {
 	if err := c.authorize(); err != nil {
 		return err
 	}
-	if c.ended != nil {
-		defer c.ended()
+	if rt.needs != needNothing {
+		defer c.endWhenRevoked()()
 	}
 	if holder := c.req.Holder(); holder != "" && c.busy {
 		if !c.api.active.Acquire(holder, c.api.l.MaxConns) {

@@ -1,16 +1,16 @@
 package httpapi
 
 import (
-	"context"
 	"net/http"
 	"strings"
+	"time"
 
 	"pontoon/internal/data/kv"
 	"pontoon/internal/frontend/access"
 )
 
-// This file tells package access, which decides who may do what, which rights a request needs. It also ends streams
-// whose token is deleted.
+// This file tells package access, which decides who may do what, which rights a request needs. It also ends requests
+// whose credentials are revoked.
 
 // need is what a request requires of its token, in addition to the rights for its keys.
 type need uint8
@@ -38,16 +38,10 @@ func (c *Call) authorize() error {
 	if err := c.req.Authorize(right); err != nil {
 		return err
 	}
-	if c.route.needs != needKeys || c.mutates() {
+	if c.route.needs != needKeys || c.mutates() || c.req.HasAllRights() {
 		return nil
 	}
-	if !c.req.HasAllRights() {
-		if err := c.req.CheckRead(c.reads()...); err != nil {
-			return err
-		}
-	}
-	c.endWithToken()
-	return nil
+	return c.req.CheckRead(c.reads()...)
 }
 
 // reads returns the keys about which the response contains information.
@@ -68,24 +62,13 @@ func (c *Call) reads() []kv.Span {
 	return []kv.Span{c.opt.span} // all keys, for the list of leases
 }
 
-// endWithToken ends a response that may take long within a second after its token was deleted. If the client reads too
-// slowly, the handler is stuck in a write, which is ended a moment later.
-func (c *Call) endWithToken() {
-	if c.route.takes&optWatchKey == 0 && !c.opt.has(optPreferWait) && !c.wantsNDJSON() {
-		return
-	}
-	ctx, cancel := context.WithCancel(c.r.Context())
-	c.r, c.req.Context = c.r.WithContext(ctx), ctx
-	cutter := &streamCutter{conn: http.NewResponseController(c.w)}
-	stop := c.req.OnRevoked(func() {
-		if c.tokenRevoked.Swap(true) {
-			cutter.cut()
-		}
-		cancel()
+// endWhenRevoked ends the request's context after its credentials were revoked, until stop is called. If the handler is
+// waiting for the client to read or to send, the connection's deadlines end that wait a moment later.
+func (c *Call) endWhenRevoked() (stop func()) {
+	w := c.w
+	c.req.Context, stop = c.req.UntilRevoked(c.req.Context, func() {
+		conn, past := http.NewResponseController(w), time.Unix(1, 0)
+		_, _ = conn.SetReadDeadline(past), conn.SetWriteDeadline(past) // an error means that the client has left
 	})
-	c.ended = func() {
-		stop()
-		cutter.stop()
-		cancel()
-	}
+	return stop
 }

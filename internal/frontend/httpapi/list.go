@@ -14,7 +14,6 @@ import (
 	"pontoon/internal/base/errs"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/frontend"
-	"pontoon/internal/frontend/access"
 )
 
 // This file has the calls about several keys: lists, range deletes, and the history of a key. See export.go and
@@ -337,11 +336,11 @@ func (p *pieces) send() {
 	if p.err == nil && !p.begun {
 		p.begun = true
 		p.c.writeHeader(p.status)
+	} else if p.err == nil {
+		p.err = p.c.req.StillAllowed()
 	}
 	switch {
 	case p.err != nil:
-	case p.c.tokenRevoked.Load():
-		p.err = access.ErrUnknownToken
 	case p.c.r.Method == http.MethodHead:
 		p.err = io.EOF // only the header is sent
 	default:

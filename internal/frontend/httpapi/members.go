@@ -99,7 +99,7 @@ func (c *Call) removeMember() error {
 // ChangeCluster calls change within the limits, and responds with 204 if it succeeds. For raftexample's calls, it
 // returns errs.AmbiguousPath instead if the member's ID is also the name of a key.
 func (c *Call) ChangeCluster(change func(context.Context) error) error {
-	err := c.req.Wait(func(ctx context.Context) error {
+	err := c.req.ChangeCluster(func(ctx context.Context) error {
 		if err := c.checkNoKey(ctx); err != nil {
 			return err
 		}
@@ -156,7 +156,7 @@ func (c *Call) addMember() error {
 	}
 	var added api.Member
 	created := false
-	err = c.req.Wait(func(ctx context.Context) (err error) {
+	err = c.req.ChangeCluster(func(ctx context.Context) (err error) {
 		added, created, err = c.api.b.AddMember(ctx, m)
 		return err
 	})

@@ -6,7 +6,6 @@ import (
 
 	"pontoon/api"
 	"pontoon/internal/data/kv"
-	"pontoon/internal/frontend/access"
 )
 
 // Changes are sent as events of an event stream (SSE, HTML standard, section 9.2) or as lines (NDJSON). Each has one
@@ -54,9 +53,9 @@ func (s *changeStream) begin(event string, id, revision int64) {
 		s.buf = s.c.api.buffers.Get().(*[]byte)
 		*s.buf = (*s.buf)[:0]
 	}
-	if s.err == nil && s.c.tokenRevoked.Load() {
+	if err := s.c.req.StillAllowed(); err != nil && s.err == nil {
 		s.write() // ends with a complete message
-		s.err = access.ErrUnknownToken
+		s.err = err
 	}
 	b := *s.buf
 	if s.sse {

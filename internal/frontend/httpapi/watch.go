@@ -1,6 +1,7 @@
 package httpapi
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -310,7 +311,7 @@ func (s *watchStream) replay() error {
 // history returns the history of the state for which Sync has waited. Before the header, the request's deadline
 // applies.
 func (s *watchStream) history() (kv.History, error) {
-	ctx := s.c.r.Context()
+	ctx := s.c.req.Context
 	if !s.begun {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithDeadline(ctx, s.c.req.Deadline)
@@ -406,7 +407,7 @@ func (s *watchStream) live() {
 			idle = true
 		case <-changed:
 			changed, unavailable = s.c.unavailable()
-		case <-s.c.r.Context().Done():
+		case <-s.c.req.Context.Done():
 			return
 		}
 	}
@@ -471,7 +472,7 @@ func (k *streamCutter) stop() {
 //
 // The first read is as recent as the options require. It comes after subscribing, so that no change is missed.
 func (c *Call) longPoll(get Getter, key string) (kv.Entry, int64, error) {
-	ctx := c.r.Context()
+	ctx := c.req.Context
 	if !c.opt.has(optTimeout) {
 		c.req.Deadline = c.start.Add(c.opt.wait + c.api.l.DefaultTimeout)
 	}
@@ -506,10 +507,11 @@ func (c *Call) longPoll(get Getter, key string) (kv.Entry, int64, error) {
 		case <-timer.C:
 			waits = false
 		case <-ctx.Done():
-			return e, revision, ctx.Err()
+			return e, revision, context.Cause(ctx)
 		}
 		// A read of the local state does not wait, unless the member's data is suspect.
 		e, revision, err = get(readCtx, key, frontend.ReadOptions{Stale: true})
+		err = cmp.Or(c.req.StillAllowed(), err)
 	}
 	return e, revision, err
 }

@@ -1,0 +1,33 @@
+package kv
+
+import "encoding/binary"
+
+// Proof describes the credentials that a member accepted for a command. Any time can pass until the command is
+// applied, and the member may have been lagging, so the state machine decides whether they are still valid. The zero
+// Proof, which is that of a member's own commands, is always valid.
+//
+// The state contains the secrets of tokens, so it checks those itself. It does not contain the cluster's secret or the
+// trusted certificate authorities, which each member reads from its files. A member therefore proposes an OpFence
+// after these files have changed. The fence makes the state machine refuse all commands that were checked earlier, on
+// any member. Their members check the credentials again, and propose the commands again if they are still valid.
+type Proof struct {
+	Secret    uint64 // SecretID of the token's secret; zero if the client used a certificate, the root token or no token
+	NextFence uint64 // State.NextFence before the credentials were checked; zero if no file can revoke them
+}
+
+// SecretID shortens the hash of a token's secret for Proof.Secret. The ID authenticates nobody: it only tells the
+// secrets of one token apart.
+func SecretID(hash [32]byte) uint64 { return binary.BigEndian.Uint64(hash[:]) }
+
+// matches reports whether the secret, if any, is a valid one of t.
+func (p Proof) matches(t *Token) bool {
+	return p.Secret == 0 || p.Secret == SecretID(t.Hash) || p.Secret == SecretID(t.Previous)
+}
+
+// NextFence returns the number of the next OpFence. The first one is 1.
+func (s *State) NextFence() uint64 { return s.tokens.fences + 1 }
+
+// fenced reports whether an OpFence was applied after the command's credentials were checked.
+func (s *State) fenced(c *Command) bool {
+	return c.Proof.NextFence != 0 && c.Proof.NextFence < s.NextFence()
+}

@@ -1,0 +1,79 @@
+package access
+
+import (
+	"context"
+	"sync"
+	"time"
+
+	"pontoon/internal/data/kv"
+)
+
+// Credentials can be revoked while a request is in progress: its token is deleted or expires, the secret of the token
+// or of the cluster is replaced, or its certificate expires. StillAllowed detects all of these by identifying the client
+// again. Writes are also checked by the state machine (see Sign), because this member may not know yet.
+
+// recheckInterval is how often a request in progress checks its credentials.
+const recheckInterval = 400 * time.Millisecond
+
+// StillAllowed returns errs.Unauthenticated if the client's credentials are no longer valid. Call it after reading the
+// state and before sending it: the state may be newer than the revocation, or this member may not have known that tokens
+// are required.
+func (c *Caller) StillAllowed() error {
+	if c.Token == nil {
+		return nil
+	}
+	now, err := c.lookupToken()
+	if err == nil && now.Holder != c.Token.Holder {
+		err = ErrUnknownToken
+	}
+	return err
+}
+
+// Sign records in a command who sends it, and with which credentials. The caller must check StillAllowed afterwards: a
+// fence that is applied between the two steps then still counts.
+func (c *Caller) Sign(command *kv.Command) {
+	command.By, command.Proof = c.Token.Holder, kv.Proof{}
+	if c.Access.Root != nil {
+		command.Proof.NextFence = c.Access.Tokens.NextFence()
+	}
+	if !c.HasAllRights() && len(c.Authorization) > 0 {
+		_, hash := parseToken(c.bearerToken())
+		command.Proof.Secret = kv.SecretID(hash)
+	}
+}
+
+// UntilRevoked returns a context that ends within half a second after the client's credentials were revoked. Its cause
+// is then the error of StillAllowed. If the request continues anyway, because it is waiting for its client, interrupt is
+// called regularly from then on. It may be nil, and is not called after stop has returned.
+func (c *Caller) UntilRevoked(parent context.Context, interrupt func()) (_ context.Context, stop func()) {
+	ctx, cancel := context.WithCancelCause(parent)
+	var check struct {
+		sync.Mutex
+		timer            *time.Timer
+		revoked, stopped bool
+	}
+	check.Lock()
+	defer check.Unlock()
+	check.timer = time.AfterFunc(recheckInterval, func() {
+		err := c.StillAllowed() // without the lock, because it may wait for the state machine
+		check.Lock()
+		defer check.Unlock()
+		switch {
+		case check.stopped:
+			return
+		case check.revoked && interrupt != nil:
+			interrupt()
+		case err != nil:
+			check.revoked = true
+			cancel(err)
+		}
+		check.timer.Reset(recheckInterval)
+	})
+	return ctx, func() {
+		check.Lock()
+		defer check.Unlock()
+		check.stopped = true
+		check.timer.Stop()
+		cancel(nil)
+	}
+}
