@@ -81,9 +81,7 @@ func TestSecretRotation(t *testing.T) {
 	for i, secrets := range [][]string{{before, after}, {after, before}, {after}} {
 		write(file, secrets...)
 		for _, p := range s.Procs {
-			poll.Until(t, "new certificates", func() bool {
-				return strings.Count(p.Stderr(), "new certificates are in use") > i
-			})
+			poll.Until(t, "the end of the step", func() bool { return strings.Count(p.Stderr(), "credentials have changed") > i })
 		}
 		l.WaitForWrites(50)
 	}

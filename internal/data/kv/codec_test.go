@@ -155,6 +155,7 @@ func TestGoldenBatch(t *testing.T) {
 		"batch-v1-renew.hex": {Commands: []Command{
 			{Op: OpRenew, Tick: Tick{Clock: 300, Wall: 1, Seen: 2, Term: 3, Renewed: []int64{7, 300, 1<<63 - 1}}},
 			{Op: OpRenew},
+			{Op: OpFence, Proof: Proof{Secret: 1<<64 - 1, NextFence: 300}},
 		}},
 		"batch-v1-checksum.hex": {Commands: []Command{
 			{Op: OpChecksum, Checksum: &Checksum{Member: 3, Checkpoint: true, Index: 300, Sum: 1<<64 - 1}},
@@ -310,7 +311,7 @@ func TestDecodeBatchErrors(t *testing.T) {
 		{"node without seq", sealed(1, 1, 0, 0), ErrCorrupt},
 		{"op 0", sealed(0, 0, 0, 1, 0, 1, 0, 0), ErrUnknownVersion},
 		{"op 9, which is for transactions", sealed(0, 0, 0, 1, 9, 0, 0, 0), ErrUnknownVersion},
-		{"op 19", sealed(0, 0, 0, 1, 19, 1, 0, 0), ErrUnknownVersion},
+		{"op 99", sealed(0, 0, 0, 1, 99, 1, 0, 0), ErrUnknownVersion},
 		{"endlessly nested transactions", sealed(
 			append([]byte{0, 0, 0, 1}, bytes.Repeat([]byte{4, 0, 0, 0, 1}, 1000)...)...,
 		), ErrCorrupt},

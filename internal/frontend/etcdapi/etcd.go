@@ -201,10 +201,8 @@ func (s *Server) stream(ss grpc.ServerStream, service any, handler grpc.StreamHa
 	defer end()
 	ctx, stop := sender.UntilRevoked(ctx, nil)
 	defer stop()
-	if err = handler(service, revocableStream{ss, sender, ctx}); err != nil || ctx.Err() != nil {
-		err = cmp.Or(sender.StillAllowed(), err)
-	}
-	return s.fail(ctx, err)
+	err = handler(service, revocableStream{ss, sender, ctx})
+	return s.fail(ctx, cmp.Or(sender.StillAllowed(), err))
 }
 
 // revocableStream is a stream that sends nothing after its client's credentials were revoked. Its context then ends.

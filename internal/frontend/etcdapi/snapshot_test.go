@@ -93,7 +93,8 @@ func TestSnapshotEndsWithToken(t *testing.T) {
 	ctx := directCall(t)
 	callOf(ctx).Authorization = []string{"Bearer " + password}
 	out := &snapshotStream{ctx: ctx, sent: func() { n.do(t, kv.Command{Op: kv.OpDeleteToken, Key: "app"}) }}
-	if err := n.server.Snapshot(nil, out); !errors.Is(err, errs.Unauthenticated) || len(out.content) != chunkBytes {
+	err := n.server.stream(out, n.server, pb.Maintenance_ServiceDesc.Streams[0].Handler)
+	if err != rpctypes.ErrGRPCInvalidAuthToken || len(out.content) != chunkBytes {
 		t.Errorf("the token was deleted after the first part: %d bytes, %v", len(out.content), err)
 	}
 }
@@ -107,6 +108,8 @@ type snapshotStream struct {
 }
 
 func (s *snapshotStream) Context() context.Context { return s.ctx }
+func (s *snapshotStream) RecvMsg(any) error        { return nil }
+func (s *snapshotStream) SendMsg(m any) error      { return s.Send(m.(*pb.SnapshotResponse)) }
 
 func (s *snapshotStream) Send(r *pb.SnapshotResponse) error {
 	s.content = append(s.content, r.Blob...)

@@ -26,6 +26,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/metadata"
+	"google.golang.org/protobuf/types/known/emptypb"
 
 	"pontoon/internal/data/kv"
 	"pontoon/internal/frontend/access"
@@ -300,21 +301,44 @@ func TestUnauthenticatedCallsAreBounded(t *testing.T) {
 	}
 }
 
-// A watch ends when the client's token is deleted.
-func TestWatchEndsWithToken(t *testing.T) {
-	effort.SkipIfShort(t)
+// Streams end when their secret is replaced, whether they are idle or not, and send nothing that was written later.
+func TestStreamsEndWithTheirSecret(t *testing.T) {
 	n := serve(t)
 	n.token(t, "admin", kv.AllRights)
-	c := n.dial(t, clientv3.Config{Username: "app", Password: n.token(t, "app", kv.AllRights)})
-	changes := c.Watch(t.Context(), "a", clientv3.WithCreatedNotify())
-	<-changes
-	if _, err := n.Propose(t.Context(), &kv.Command{Op: kv.OpDeleteToken, Key: "app"}); err != nil {
-		t.Fatal(err)
+	conn := n.dial(t, clientv3.Config{Username: "app", Password: n.token(t, "app", kv.AllRights)}).ActiveConnection()
+	n.put(t, "election/1", "leader")
+	watch := func(key string) *pb.WatchRequest {
+		return &pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: &pb.WatchCreateRequest{Key: []byte(key)}}}
 	}
-	n.put(t, "other", "1")
-	r, ok := <-changes
-	if fmt.Sprint(r.Err()) == "<nil>" || len(r.Events) > 0 {
-		t.Errorf("%v, %v: %v", r, ok, r.Err())
+	var streams []grpc.ClientStream
+	for _, call := range []struct {
+		method  string
+		request any
+	}{
+		{pb.Watch_Watch_FullMethodName, watch("idle")},
+		{pb.Watch_Watch_FullMethodName, watch("election/1")},
+		{pb.Lease_LeaseKeepAlive_FullMethodName, &pb.LeaseKeepAliveRequest{ID: 1}},
+		{epb.Election_Observe_FullMethodName, &epb.LeaderRequest{Name: []byte("election")}},
+	} {
+		s, err := conn.NewStream(t.Context(), &grpc.StreamDesc{ServerStreams: true, ClientStreams: true}, call.method)
+		if err != nil {
+			t.Fatal(err)
+		}
+		err = s.SendMsg(call.request)
+		if call.method == epb.Election_Observe_FullMethodName {
+			err = errors.Join(err, s.CloseSend())
+		}
+		if err = errors.Join(err, s.RecvMsg(&emptypb.Empty{})); err != nil {
+			t.Fatal(call.method, err)
+		}
+		streams = append(streams, s)
+	}
+	n.do(t, kv.Command{Op: kv.OpUpdateToken, Key: "app", Update: &kv.Update{Hash: [32]byte{1}}})
+	n.put(t, "election/1", "classified")
+	for i, s := range streams {
+		if err := s.RecvMsg(&emptypb.Empty{}); rpctypes.Error(err) != rpctypes.ErrInvalidAuthToken {
+			t.Errorf("stream %d: %v", i, err)
+		}
 	}
 }
 

@@ -243,7 +243,7 @@ func (c *Call) serve() error {
 	if err := c.authorize(); err != nil {
 		return err
 	}
-	if rt.needs != needNothing {
+	if rt.needs != needNothing && !c.isSingleStep() {
 		defer c.endWhenRevoked()()
 	}
 	if holder := c.req.Holder(); holder != "" && c.busy {

@@ -62,6 +62,12 @@ func (c *Call) reads() []kv.Span {
 	return []kv.Span{c.opt.span} // all keys, for the list of leases
 }
 
+// isSingleStep reports whether the request reads or changes one key without a long poll. Such a request ends at its
+// deadline, and its only step checks the credentials (see frontend.Request), so it can save the cost of endWhenRevoked.
+func (c *Call) isSingleStep() bool {
+	return strings.HasSuffix(c.route.path, "{key}") && !c.opt.has(optPreferWait)
+}
+
 // endWhenRevoked ends the request's context after its credentials were revoked, until stop is called. If the handler is
 // waiting for the client to read or to send, the connection's deadlines end that wait a moment later.
 func (c *Call) endWhenRevoked() (stop func()) {

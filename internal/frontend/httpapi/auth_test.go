@@ -16,7 +16,6 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -24,6 +23,7 @@ import (
 	"go.uber.org/zap/zaptest/observer"
 
 	"pontoon/api"
+	"pontoon/internal/base/wait"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/frontend/access"
 	"pontoon/internal/testing/effort"
@@ -34,7 +34,17 @@ import (
 // securedReference is a referenceBackend that always requires a token.
 type securedReference struct {
 	*referenceBackend
-	fresh func(context.Context) error // if nil, the call returns immediately
+	fresh   func(context.Context) error // if nil, the call returns immediately
+	root    wait.Value[[]string]        // the root tokens
+	delayed func()                      // if not nil, it runs once, between the proposal of a command and its application
+}
+
+func (b *securedReference) Propose(ctx context.Context, c *kv.Command) (kv.Result, error) {
+	if f := b.delayed; f != nil {
+		b.delayed = nil
+		f()
+	}
+	return b.referenceBackend.Propose(ctx, c)
 }
 
 func (b *securedReference) NeedsToken() bool { return true }
@@ -70,7 +80,8 @@ func newSecured(t *testing.T, log *zap.Logger, change ...func(*access.Access)) (
 			},
 		},
 		kv.Command{Op: kv.OpGrant, TTL: time.Hour}, kv.Command{Op: kv.OpPut, Key: "b/leased", Value: []byte("classified"), Lease: 1})
-	who := &access.Access{Tokens: b, Log: log, Root: func() []string { return []string{"ptn_root_r"} }}
+	b.root.Store([]string{"ptn_root_r"})
+	who := &access.Access{Tokens: b, Log: log, Root: b.root.Load}
 	for _, f := range change {
 		f(who)
 	}
@@ -131,36 +142,6 @@ func TestEveryCallChecksRights(t *testing.T) {
 	}
 	if b.hash() != before {
 		t.Error("something has changed")
-	}
-}
-
-// A member that lags may not know that a token was deleted. Only the member that receives a request checks the rights
-// to change members and tokens, so it needs an up-to-date state first.
-func TestDeletedTokenChangesNoMembers(t *testing.T) {
-	fill := strings.NewReplacer("{key}", "3", "{id}", "3", "{name}", "app")
-	checked := 0
-	for _, rt := range newRoutes(testHandlers) {
-		if rt.needs != needCluster && rt.needs != needTokens {
-			continue
-		}
-		for method := range strings.SplitSeq(rt.methods, ", ") {
-			h, b := newSecured(t, zap.NewNop())
-			rights := kv.Rights{Cluster: true, Tokens: true}
-			b.do(kv.Command{Op: kv.OpCreateToken,
-				Token: &kv.Token{Name: "ops", Hash: sha256.Sum256([]byte("s")), Rights: rights}})
-			b.fresh = func(context.Context) error {
-				b.do(kv.Command{Op: kv.OpDeleteToken, Key: "ops"})
-				return nil
-			}
-			a := rawhttp.Exchange(t, serveTest(t, h), method, fill.Replace(rt.path), "Authorization: Bearer ptn_ops_s\r\n", "")
-			if a.Status != http.StatusUnauthorized {
-				t.Errorf("%s %s with a deleted token: %d %s", method, rt.path, a.Status, a.Body)
-			}
-			checked++
-		}
-	}
-	if checked < 5 {
-		t.Errorf("only %d calls were checked", checked)
 	}
 }
 
@@ -244,43 +225,6 @@ func TestRequestSmuggling(t *testing.T) {
 	}
 	if b.hash() != before {
 		t.Error("something has changed")
-	}
-}
-
-// A stream ends within a second after its token was deleted, even if the client does not read.
-func TestStalledStreamEndsWithItsToken(t *testing.T) {
-	for _, target := range []string{"/v1/kv?prefix=a/", "/v1/watch?prefix=a/&initial=true", "/v1/watch?prefix=a/&from=1"} {
-		for _, protocol := range []string{"HTTP/1.1", "HTTP/2"} {
-			t.Run(protocol+" "+target, func(t *testing.T) {
-				synctest.Test(t, func(t *testing.T) {
-					api, b := newSecured(t, zap.NewNop())
-					for range 4 {
-						b.do(put("a/large", strings.Repeat("x", 1<<20)))
-					}
-					var deleted, finished time.Time
-					over := make(chan struct{})
-					h := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-						defer func() { finished = time.Now(); close(over) }()
-						api.ServeHTTP(w, r)
-					})
-					go func() {
-						<-time.After(3 * time.Second)
-						deleted = time.Now()
-						b.do(kv.Command{Op: kv.OpDeleteToken, Key: "app"})
-					}()
-					headers := asApp + "Accept: application/x-ndjson\r\n"
-					if protocol == "HTTP/2" {
-						stalledStream(t, h, "GET", target, headers, "")
-					} else {
-						pipeServer(t, h).Send("GET " + target + " HTTP/1.1\r\nHost: h\r\n" + headers + "\r\n")
-					}
-					<-over
-					if took := finished.Sub(deleted); deleted.IsZero() || took < 0 || took > time.Second {
-						t.Errorf("the request ended %v after its token was deleted", took)
-					}
-				})
-			})
-		}
 	}
 }
 

@@ -1,0 +1,143 @@
+package httpapi
+
+import (
+	"context"
+	"crypto/sha256"
+	"fmt"
+	"io"
+	"net/http"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"go.uber.org/zap"
+
+	"pontoon/internal/data/kv"
+	"pontoon/internal/testing/rawhttp"
+)
+
+// eachRevocation runs a test for each way to revoke credentials, in virtual time. The header has all rights until revoke
+// is called.
+func eachRevocation(
+	t *testing.T, name string, test func(t *testing.T, h http.Handler, b *securedReference, header string, revoke func()),
+) {
+	for _, way := range []string{"deleted token", "new secret", "new cluster secret"} {
+		t.Run(name+", "+way, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				h, b := newSecured(t, zap.NewNop())
+				ops := kv.Token{Name: "ops", Hash: sha256.Sum256([]byte("s")), Rights: kv.AllRights}
+				b.do(kv.Command{Op: kv.OpCreateToken, Token: &ops})
+				header := "Authorization: Bearer ptn_ops_s\r\n"
+				revoke := func() { b.do(kv.Command{Op: kv.OpDeleteToken, Key: "ops"}) }
+				switch way {
+				case "new secret":
+					revoke = func() { b.do(kv.Command{Op: kv.OpUpdateToken, Key: "ops", Update: &kv.Update{Hash: [32]byte{1}}}) }
+				case "new cluster secret":
+					header, revoke = asRoot, func() { b.root.Store(nil); b.do(kv.Command{Op: kv.OpFence}) }
+				}
+				test(t, h, b, header, revoke)
+			})
+		})
+	}
+}
+
+// No change is applied after its credentials were revoked, even if the member learns of that only after it has accepted
+// the request. The same holds for reading tokens.
+func TestRevokedCredentialsChangeNothing(t *testing.T) {
+	fill := strings.NewReplacer("{key}", "a/1", "{id}", "1", "{name}", "app")
+	const peer = `{"peer_url":"http://h:1"}`
+	bodies := map[string]string{
+		"POST /v1/kv": `{"key":"a","value":"1"}`, "POST /v1/txn": `{"then":[{"put":{"key":"a","value":"1"}}]}`,
+		"POST /v1/leases": `{"ttl":"1m"}`, "POST /v1/tokens": `{"name":"mine","tokens":true}`,
+		"POST /v1/tokens/{name}": `{"new_secret":true}`,
+		"POST /v1/members":       peer, "PUT /v1/members/{id}": peer, "POST /v1/leader": `{"to":2}`, "POST /{id}": "http://h:1",
+	}
+	for _, rt := range newRoutes(testHandlers) {
+		method, _, _ := strings.Cut(rt.methods, ", ")
+		if method == "GET" && rt.needs != needTokens {
+			continue
+		}
+		call, target := method+" "+rt.path, fill.Replace(rt.path)
+		if call == "DELETE /v1/kv" {
+			target += "?prefix=a/"
+		}
+		eachRevocation(t, call, func(t *testing.T, h http.Handler, b *securedReference, header string, revoke func()) {
+			var want uint64
+			b.delayed = func() { revoke(); want = b.hash() }
+			waits := 0
+			b.fresh = func(context.Context) error { // a change of the cluster waits again after its body has arrived
+				if waits++; method == "GET" || waits == 2 {
+					b.delayed()
+				}
+				return nil
+			}
+			c, body := pipeServer(t, h), bodies[call]
+			c.Send(fmt.Sprintf("%s %s HTTP/1.1\r\nHost: h\r\n%sContent-Length: %d\r\n\r\n%s", method, target, header, len(body), body))
+			if a := c.Response(method); a.Status != http.StatusUnauthorized || b.hash() != want {
+				t.Errorf("%d %s", a.Status, a.Body)
+			}
+		})
+	}
+}
+
+// A fence does not affect a write whose credentials are still valid.
+func TestFencedWriteIsRepeated(t *testing.T) {
+	h, b := newSecured(t, zap.NewNop())
+	b.delayed = func() { b.do(kv.Command{Op: kv.OpFence}) }
+	a := rawhttp.Exchange(t, serveTest(t, h), "PUT", "/new", asRoot, "1")
+	if e, _ := b.State.Get("new"); a.Status >= 300 || e.Version != 1 {
+		t.Errorf("%d %s; version %d", a.Status, a.Body, e.Version)
+	}
+}
+
+// A client that is waiting for changes gets none that were made after its credentials were revoked.
+func TestRevokedCredentialsReadNothingNew(t *testing.T) {
+	for _, request := range []string{
+		"GET /v1/watch?prefix=a/ HTTP/1.1\r\n", "GET /v1/kv/a/2 HTTP/1.1\r\nIf-None-Match: \"0\"\r\nPrefer: wait=9\r\n",
+	} {
+		eachRevocation(t, request[:16], func(t *testing.T, h http.Handler, b *securedReference, header string, revoke func()) {
+			c := pipeServer(t, h)
+			c.Send(request + "Host: h\r\nConnection: close\r\n" + header + "\r\n")
+			response := make(chan []byte)
+			go func() { text, _ := io.ReadAll(c.Reader); response <- text }()
+			synctest.Wait()
+			revoke()
+			b.do(put("a/2", "classified"))
+			if text := string(<-response); strings.Contains(text, "classified") || strings.HasPrefix(text, "HTTP/1.1 400") {
+				t.Error(text)
+			}
+		})
+	}
+}
+
+// A request ends within a second after its credentials were revoked, even if it is waiting for the client.
+func TestStalledRequestEndsWithItsCredentials(t *testing.T) {
+	for _, request := range []string{
+		"GET /v1/kv?prefix=a/ HTTP/1.1", "GET /v1/watch?prefix=a/&initial=true HTTP/1.1", "GET /v1/watch?prefix=a/&from=1 HTTP/1.1",
+		"GET /v1/kv?prefix=a/ HTTP/2", "GET /v1/watch?prefix=a/&initial=true HTTP/2", "POST /v1/kv HTTP/1.1",
+	} {
+		eachRevocation(t, request, func(t *testing.T, api http.Handler, b *securedReference, header string, revoke func()) {
+			b.do(put("a/large", strings.Repeat("x", 200<<10)))
+			start, took := time.Now(), make(chan time.Duration, 1)
+			h := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+				defer func() { took <- time.Since(start) }()
+				api.ServeHTTP(w, r)
+			})
+			time.AfterFunc(3*time.Second, revoke)
+			header += "Accept: application/x-ndjson, application/json\r\n"
+			switch parts := strings.Fields(request); {
+			case parts[2] == "HTTP/2":
+				stalledStream(t, h, parts[0], parts[1], header, "")
+			case parts[0] == "POST":
+				header += "Content-Length: 100\r\n"
+				fallthrough
+			default:
+				pipeServer(t, h).Send(request + "\r\nHost: h\r\n" + header + "\r\n")
+			}
+			if after := <-took - 3*time.Second; after < 0 || after > time.Second {
+				t.Errorf("the request ended %v after the revocation", after)
+			}
+		})
+	}
+}
