@@ -519,6 +519,7 @@ func TestModel(t *testing.T) {
 			"clone":      m.clone,
 			"snapshot":   m.snapshot,
 			"view":       m.view,
+			"revocation": m.revocation,
 			"list":       m.list,
 			"history":    m.history,
 			"":           m.check,

@@ -1,10 +1,14 @@
 package kv
 
 import (
+	"bytes"
 	"cmp"
+	"math"
 	"reflect"
 	"testing"
 	"time"
+
+	"pgregory.net/rapid"
 )
 
 func createToken(name string, ttl time.Duration, r Rights) Command {
@@ -222,5 +226,68 @@ func TestResultsBelongToTheirToken(t *testing.T) {
 	late := by(s, "one", request)
 	if r := apply(t, s, Command{Op: OpDeleteToken, Key: "one"}, late)[1]; r.Refused != RefusedForbidden {
 		t.Errorf("after the token was deleted: refused %d", r.Refused)
+	}
+}
+
+// revocation is an action of TestModel. It revokes credentials in all ways, and sends random commands with credentials
+// from any earlier time. Exactly those with revoked credentials must be refused, and have no effect.
+func (m *machine) revocation(t *rapid.T) {
+	type credentials struct {
+		by    string
+		proof Proof
+		until int64 // by the state's clock
+	}
+	s, sent := m.state.Clone(), []credentials{{until: math.MaxInt64}}
+	run := func(c Command) Result { return s.Apply(s.applied+1, &Batch{Commands: []Command{c}}, nil)[0] }
+	revoke := func(at int64, which func(credentials) bool) {
+		for i := range sent {
+			if which(sent[i]) {
+				sent[i].until = min(sent[i].until, at)
+			}
+		}
+	}
+	for i := range byte(30) {
+		old, exists := s.Token("app")
+		hash, overlap := [32]byte{i + 1}, rapid.SampledFrom([]int64{0, 1000, 60_000}).Draw(t, "overlap")
+		switch event := rapid.IntRange(0, 6).Draw(t, "event"); {
+		case !exists:
+			run(Command{Op: OpCreateToken, Token: &Token{Name: "app", Hash: hash, Rights: AllRights}})
+		case event == 0:
+			run(Command{Op: OpDeleteToken, Key: "app"})
+			revoke(0, func(c credentials) bool { return c.by != "" })
+		case event == 1:
+			run(Command{Op: OpUpdateToken, Key: "app", Update: &Update{Hash: hash, Overlap: time.Duration(overlap) * time.Millisecond}})
+			revoke(0, func(c credentials) bool { return c.proof.Secret != 0 && c.proof.Secret != SecretID(old.Hash) })
+			revoke(s.clock+overlap, func(c credentials) bool { return c.proof.Secret != 0 })
+		case event == 2:
+			run(Command{Op: OpFence})
+			revoke(0, func(c credentials) bool { return c.proof.NextFence != 0 })
+		case event == 3:
+			run(Command{Op: OpTick, Tick: Tick{Clock: s.clock + 1000}})
+		case event == 4:
+			var file bytes.Buffer
+			err := WriteSnapshot(&file, nil, s)
+			if err == nil {
+				_, s, err = ReadSnapshot(&file)
+			}
+			if err != nil {
+				t.Fatal(err)
+			}
+		}
+		if now, ok := s.Token("app"); ok { // a secret, a certificate, and the root token
+			fence := Proof{NextFence: s.NextFence()}
+			sent = append(sent, credentials{now.Holder, Proof{Secret: SecretID(now.Hash)}, math.MaxInt64},
+				credentials{now.Holder, fence, math.MaxInt64}, credentials{"", fence, math.MaxInt64})
+		}
+		c, with, before := m.drawCommand(t), rapid.SampledFrom(sent).Draw(t, "credentials"), s.Hash()
+		if c.Op == OpTick || c.Op == OpRenew || c.Op == OpHistory || c.Op == OpLongHistory {
+			continue // clients do not send these
+		}
+		c.By, c.Proof = with.by, with.proof
+		r := run(c)
+		refused := r.Refused == RefusedForbidden || r.Refused == RefusedFenced
+		if refused != (s.clock >= with.until) || refused && s.Hash() != before {
+			t.Fatalf("%+v, valid until %d, at %d: %+v", c, with.until, s.clock, r)
+		}
 	}
 }
