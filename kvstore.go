@@ -156,7 +156,7 @@ func (s *kvstore) check(ctx context.Context, c *kv.Command) (*kv.Command, error)
 	if !ok {
 		return nil, errs.Forbidden
 	}
-	return c, s.data.CheckLimits(c)
+	return c, s.data.CheckLimits(ctx, c, s.FreshTokens)
 }
 
 // notProposed returns why a command was not given to raft.

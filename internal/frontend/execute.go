@@ -66,12 +66,14 @@ func rejection(res *kv.Result) error {
 		return errs.Forbidden
 	case kv.RefusedLastToken:
 		return &access.Error{Err: errs.BadRequest,
-			Detail: "at least one token must have all rights and no TTL; otherwise nobody could create tokens",
+			Detail: "at least one token must have all rights, no TTL and no quota; otherwise nobody could create tokens",
 			Hint:   `create that token first, with "grants":[{"prefix":"","access":"write"}],"cluster":true,"tokens":true`}
 	case kv.RefusedExists:
 		return errs.TokenExists
 	case kv.RefusedTooManyTokens:
 		return errs.TooManyTokens
+	case kv.RefusedQuota:
+		return errs.QuotaExceeded
 	}
 	return errors.New("the state machine rejected the command with an unknown result: " + strconv.Itoa(int(res.Refused)))
 }

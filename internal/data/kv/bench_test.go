@@ -458,7 +458,7 @@ func BenchmarkLongestEntry1M(b *testing.B) {
 	s.Clone().Checkpoint(s.Applied())
 	b.ReportMetric(time.Since(start).Seconds()*1000, "ms/checkpoint")
 	once("create-token", createToken("t", 0, Rights{Grants: []Grant{{Prefix: "key", Write: true}}}))
-	once("limit-token", Command{Op: OpUpdateToken, Key: "t", Update: &Update{Limits: &Limits{Keys: 1}}})
+	once("limit-token", limit("t", Limits{Keys: 1}))
 	once("delete-token", Command{Op: OpDeleteToken, Key: "t"})
 	once("compact", Command{Op: OpCompact, Revision: s.Revision()})
 	ticks("expire", n/maxTickKeys, 2, 70_000)

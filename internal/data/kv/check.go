@@ -38,6 +38,8 @@ func (s *State) Check() error {
 		{"tombstones", func(s *State) any { return s.idempotency.tombstoneSet.Keys() }},
 		{"waiting tokens", func(s *State) any { return s.tokens.due.waiting.Items() }},
 		{"running tokens", func(s *State) any { return s.tokens.due.running.Items() }},
+		{"usage of tokens", func(s *State) any { return s.Tokens() }},
+		{"leases of tokens", func(s *State) any { return s.leases.held.of.Values() }},
 		{"bytes of history", func(s *State) any { return s.history.size }},
 		{"archive", func(s *State) any { return s.history.archive.derived() }},
 	} {

@@ -283,6 +283,7 @@ func (m *Command) code(c *coder) {
 	case OpCreateToken:
 		if present(c, &m.Token) {
 			m.Token.code(c)
+			m.Token.Limits.code(c)
 		}
 	case OpDeleteToken:
 		c.string(&m.Key)

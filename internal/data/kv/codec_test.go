@@ -122,7 +122,7 @@ func goldenOps() Batch {
 		{Op: OpTick, Tick: Tick{Clock: 300, Wall: wall, Seen: 1<<64 - 1, Term: 1<<64 - 1}},
 		{Op: OpPut, Key: "a", Value: []byte{}, By: "app"},
 		{Op: OpCreateToken, By: "root-2@7", Token: &Token{
-			Name: "app", Hash: [32]byte{31: 0xff}, TTL: time.Hour,
+			Name: "app", Hash: [32]byte{31: 0xff}, TTL: time.Hour, Limits: Limits{Bytes: 300, Keys: 3},
 			Rights: Rights{Grants: []Grant{{Prefix: "a/", Write: true}, {Prefix: ""}}, Cluster: true, Tokens: true},
 		}},
 		{Op: OpDeleteToken, Key: "app"},
@@ -148,7 +148,7 @@ func TestGoldenBatch(t *testing.T) {
 		"batch-v1-long-history.hex": {Commands: []Command{{Op: OpLongHistory, Bytes: MinLongHistory}}},
 		"batch-v1-update.hex": {Commands: []Command{
 			{Op: OpUpdateToken, Key: "app", Update: &Update{
-				Hash: [32]byte{31: 7}, Overlap: time.Hour, Limits: &Limits{Bytes: 1 << 40, Keys: 3},
+				Hash: [32]byte{31: 7}, Overlap: time.Hour, MaxBytes: new(int64(1 << 40)), MaxKeys: new(int64(0)),
 			}},
 			{Op: OpUpdateToken, Key: "app", Update: &Update{}},
 		}},

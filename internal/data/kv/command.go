@@ -298,6 +298,7 @@ const (
 	RefusedExists         Refusal = 8  // a token with this name or a lease with this ID already exists
 	RefusedTooManyTokens  Refusal = 9  // there are already MaxTokens tokens
 	RefusedLastToken      Refusal = 10 // otherwise nobody could create tokens any more
+	RefusedQuota          Refusal = 11 // the command would exceed the Limits of its sender
 )
 
 // Result is the result of one Command.

@@ -141,6 +141,12 @@ func (o *idempotencyTable) key(c *Command) string {
 	return c.By + " " + c.IdempotencyKey.Key
 }
 
+// hasResult reports whether a result is stored for the idempotency key of a command.
+func (o *idempotencyTable) hasResult(c *Command) bool {
+	_, ok := o.results.Get(o.key(c))
+	return ok
+}
+
 // runIdempotent executes the command, unless its idempotency key was used before.
 func (s *State) runIdempotent(c *Command, index uint64) Result {
 	o := &s.idempotency
@@ -153,10 +159,13 @@ func (s *State) runIdempotent(c *Command, index uint64) Result {
 		return s.refuse(RefusedExpired)
 	}
 	class, ok := o.chooseClass()
-	if !ok {
+	if !ok || s.ExceedsResults(c) {
 		return s.refuse(RefusedTooManyResults)
 	}
-	r := s.execute(c, index)
+	r := s.executeWithinLimits(c, index)
+	if r.Refused == RefusedQuota { // not stored, so that a retry can succeed, as it can after ExceedsLimits
+		return r
+	}
 	var out coder
 	r.code(&out)
 	o.add(storedResult{id: id, class: class, index: index, result: string(out.b)})

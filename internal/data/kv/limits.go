@@ -9,10 +9,9 @@ import (
 	"github.com/tidwall/btree"
 )
 
-// Limits restrict how much can be stored under the prefixes that a token may write; 0 means no
-// limit. Usage includes the keys that others have written there. ExceedsLimits checks a command
-// before it is proposed, so concurrent requests can exceed a limit slightly. The leases of the token have the same
-// limits: each counts as a key of leaseMemory bytes.
+// Limits are the quota of a token. They restrict how much can be stored under the prefixes that the token may write,
+// including the keys that others have written there. Zero means no limit. The leases of the token have the same limits:
+// each counts as a key of leaseMemory bytes. State.executeWithinLimits enforces both.
 type Limits struct {
 	Bytes int64 // total size of keys and values
 	Keys  int64 // number of keys
@@ -22,16 +21,10 @@ type Limits struct {
 // memory limit. Without it, Kubernetes could not free space: it enlarges an object to mark it for deletion.
 const UpdateMargin = 4 << 20
 
-// Within returns l, lowered to most where it is higher. A limited token can give only such limits to
-// the tokens that it manages: otherwise it could bypass its own.
-func (l Limits) Within(most Limits) Limits {
-	lower := func(a, b int64) int64 {
-		if a == 0 || b == 0 {
-			return a + b
-		}
-		return min(a, b)
-	}
-	return Limits{lower(l.Bytes, most.Bytes), lower(l.Keys, most.Keys)}
+// exceeded reports whether a change of the usage increases it to more than the limits, with margin additional bytes.
+func (l Limits) exceeded(before, after Usage, margin int64) bool {
+	return l.Bytes > 0 && after.Bytes > before.Bytes && after.Bytes-margin > l.Bytes ||
+		l.Keys > 0 && after.Keys > before.Keys && after.Keys > l.Keys
 }
 
 func (l *Limits) code(c *coder) {
@@ -40,7 +33,7 @@ func (l *Limits) code(c *coder) {
 }
 
 func (l *Limits) validate() error {
-	if l != nil && (l.Bytes < 0 || l.Keys < 0) {
+	if l.Bytes < 0 || l.Keys < 0 {
 		return fmt.Errorf("invalid limits: %d bytes, %d keys", l.Bytes, l.Keys)
 	}
 	return nil
@@ -156,70 +149,129 @@ func (h usageByHolder) add(holder string, change Usage) {
 // ExceedsResults reports whether no result can be stored for the idempotency key of the command, because its sender has
 // at least as many as there is space for. So a token uses at most half of the space.
 func (s *State) ExceedsResults(c *Command) bool {
-	if c.IdempotencyKey == nil {
-		return false
-	}
 	o := &s.idempotency
-	if _, exists := o.results.Get(o.key(c)); exists {
+	if c.IdempotencyKey == nil || c.By == "" || c.By == Anonymous || o.hasResult(c) {
 		return false
 	}
 	u, _ := o.held.of.Get(c.By)
 	return u.Keys >= int64(o.maxResults-o.results.Len()) || u.Bytes >= o.maxBytes-o.bytes
 }
 
-// ExceedsLimits reports whether the command would exceed the limits of the token that sends it.
-// Commands that add nothing are always allowed.
-func (s *State) ExceedsLimits(c *Command) bool {
-	name, _, _ := strings.Cut(c.By, "@")
-	t, _ := s.Token(name)
-	if t.Limits == (Limits{}) {
-		return false
+// executeWithinLimits executes a command, unless it increases the usage of its sender to more than the sender's limits.
+//
+// Most commands fit even in the worst case, and are simply executed. Any other command is executed and measured, and
+// undone if it does not fit. So an estimate never causes a refusal, and only has to be an upper bound.
+func (s *State) executeWithinLimits(c *Command, index uint64) Result {
+	t, limited := s.limitedSender(c)
+	if !limited {
+		return s.execute(c, index)
 	}
-	used, more := t.Usage, s.Growth(c)
-	if c.Op == OpGrant {
-		used, _ = s.leases.held.of.Get(c.By)
+	most := s.estimate(c)
+	held, _ := s.leases.held.of.Get(t.Holder)
+	fits := func(data, leases Usage) bool {
+		return !t.Limits.exceeded(t.Usage, data, most.margin) && !t.Limits.exceeded(held, leases, 0)
 	}
-	if used = used.plus(more); more.Keys == 0 {
-		used.Bytes -= UpdateMargin
+	if fits(t.Usage.plus(most.data), held.plus(most.leases)) {
+		return s.execute(c, index)
 	}
-	return t.Limits.Bytes > 0 && more.Bytes > 0 && used.Bytes > t.Limits.Bytes ||
-		t.Limits.Keys > 0 && more.Keys > 0 && used.Keys > t.Limits.Keys
+	undo := s.savepoint()
+	r := s.execute(c, index)
+	s.leases.dropOrphans()
+	if leases, _ := s.leases.held.of.Get(t.Holder); fits(s.usageOf(&t), leases) {
+		return r
+	}
+	undo()
+	return s.refuse(RefusedQuota)
 }
 
-// Growth returns the most that a command would add to the usage. A new lease counts as a key.
+// ExceedsLimits reports whether this state is certain to refuse the command, which would exceed the limits of its
+// sender. It keeps such commands out of the log. If the answer requires executing the command, it is false.
+func (s *State) ExceedsLimits(c *Command) bool {
+	t, limited := s.limitedSender(c)
+	if !limited || c.IdempotencyKey != nil && s.idempotency.hasResult(c) {
+		return false
+	}
+	most := s.estimate(c)
+	held, _ := s.leases.held.of.Get(t.Holder)
+	return most.exact && t.Limits.exceeded(t.Usage, t.Usage.plus(most.data), most.margin) ||
+		c.Op == OpGrant && t.Limits.exceeded(held, held.plus(most.leases), 0)
+}
+
+// limitedSender returns the token that sent the command, if it has limits and the command can add keys or leases.
+func (s *State) limitedSender(c *Command) (t Token, ok bool) {
+	// If no prefix is counted, no limited token may write.
+	if len(s.usage.of) > 0 && (c.Op == OpPut || c.Op == OpTxn || c.Op == OpGrant) {
+		t, ok = s.sender(c)
+	}
+	return t, ok && t.Limits != Limits{}
+}
+
+// estimate is the most that a command adds to the usage of its sender.
+type estimate struct {
+	data, leases Usage
+	exact        bool  // the command adds exactly data, unless it is refused
+	margin       int64 // UpdateMargin if the command puts only existing keys, otherwise 0
+}
+
+// estimate returns the most that a put, grant or transaction adds if it is executed in this state.
+func (s *State) estimate(c *Command) (e estimate) {
+	ops, repeatsKeys := []TxnOp{{Op: c.Op, Key: c.Key, Value: c.Value, TTL: c.TTL}}, false
+	if c.Op == OpTxn {
+		if s.countCompared(c.Txn) > MaxTxnItems {
+			return e // State.txn refuses it
+		}
+		_, ops = s.plan(c.Txn)
+		repeatsKeys = c.Txn.SeparateRevisions
+	}
+	e.exact = !repeatsKeys
+	for i := range ops {
+		o := &ops[i]
+		e.data = e.data.plus(s.addedByPut(o, repeatsKeys))
+		e.exact = e.exact && o.Op != OpDeleteRange && !o.CreateOnly
+		if o.TTL != 0 {
+			e.leases = e.leases.plus(Usage{leaseMemory, 1})
+		}
+	}
+	if e.data.Keys == 0 {
+		e.margin = UpdateMargin
+	}
+	return e
+}
+
+// Growth returns the most that a command would add to the keys and values, whichever comparisons hold.
 func (s *State) Growth(c *Command) Usage {
 	switch c.Op {
-	case OpGrant:
-		return Usage{leaseMemory, 1}
 	case OpPut:
-		return s.added(c.Key, c.Value)
+		return s.addedByPut(&TxnOp{Op: OpPut, Key: c.Key, Value: c.Value}, false)
 	case OpTxn:
 		return s.addedByTxn(c.Txn, c.Txn.SeparateRevisions)
 	}
 	return Usage{}
 }
 
-// added returns how much a put would add to the usage. Bytes is negative if it shrinks the value.
-func (s *State) added(key string, value []byte) Usage {
-	e, exists := s.Get(key)
-	if exists {
-		return Usage{Bytes: int64(len(value)) - int64(len(e.Value))}
+// addedByPut returns the most that an operation adds to the usage, which is nothing unless it is a put. Bytes is
+// negative if it is certain to shrink the value. That excludes a put that may be skipped, and commands that can put a
+// key several times, because the same freed bytes would be counted each time.
+func (s *State) addedByPut(o *TxnOp, repeatsKeys bool) Usage {
+	if o.Op != OpPut || o.KeepValue {
+		return Usage{}
 	}
-	return Usage{int64(len(key) + len(value)), 1}
+	e, exists := s.Get(o.Key)
+	if !exists {
+		return Usage{int64(len(o.Key) + len(o.Value)), 1}
+	}
+	more := int64(len(o.Value) - len(e.Value))
+	if repeatsKeys || o.CreateOnly {
+		more = max(more, 0)
+	}
+	return Usage{Bytes: more}
 }
 
-// addedByTxn returns the maximum that a transaction can add, ignoring its deletes. If it can put a key several
-// times, values that shrink are ignored too, because the same freed bytes would be counted each time. A create-only put
-// never shrinks a value.
+// addedByTxn returns the most that any branch of a transaction adds, ignoring its deletes.
 func (s *State) addedByTxn(t *Txn, repeatsKeys bool) Usage {
 	sum := func(ops []TxnOp) (u Usage) {
 		for _, o := range ops {
-			switch {
-			case o.Op == OpPut && !o.KeepValue:
-				if more := s.added(o.Key, o.Value); more.Bytes > 0 || !repeatsKeys && !o.CreateOnly {
-					u = u.plus(more)
-				}
-			case o.Op == OpTxn:
+			if u = u.plus(s.addedByPut(&o, repeatsKeys)); o.Op == OpTxn {
 				u = u.plus(s.addedByTxn(o.Txn, repeatsKeys))
 			}
 		}

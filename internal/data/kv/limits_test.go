@@ -1,159 +1,142 @@
 package kv
 
 import (
-	"bytes"
 	"fmt"
 	"math"
-	"math/rand/v2"
+	"slices"
 	"strings"
 	"testing"
 	"time"
 
-	"pontoon/internal/testing/effort"
+	"pgregory.net/rapid"
 )
 
-// The usage of each limited token is what a count of all keys shows: after random changes, and after a snapshot is
-// read.
-func TestUsage(t *testing.T) {
-	rnd := rand.New(rand.NewPCG(1, 2))
-	s := NewStore()
-	prefixes := []string{"", "a", "a/", "a/b", "b/"}
-	var names []string
-	for i, p := range prefixes {
-		name := fmt.Sprint("t", i)
-		names = append(names, name)
-		apply(t, s, createToken(name, 0, Rights{
-			Grants: []Grant{{Prefix: p, Write: true}, {Prefix: p + "b", Write: true}, {Prefix: "x"}},
-		}))
-	}
-	check := func(s *State) {
-		t.Helper()
-		for i, name := range names {
-			token, _ := s.Token(name)
-			if token.Limits == (Limits{}) {
-				continue
-			}
-			var want Usage
-			s.Ascend("", func(e Entry) bool {
-				if strings.HasPrefix(e.Key, prefixes[i]) {
-					want = want.plus(Usage{e.size(), 1})
-				}
-				return true
-			})
-			if token.Usage != want {
-				t.Fatalf("prefix %q: %+v, want %+v", prefixes[i], token.Usage, want)
-			}
-		}
-	}
-	for range effort.Pick(100, 300, 1000) {
-		key := prefixes[rnd.IntN(len(prefixes))] + fmt.Sprint(rnd.IntN(20))
-		value := make([]byte, rnd.IntN(30))
-		c := Command{Op: OpPut, Key: key, Value: value}
-		switch rnd.IntN(20) {
-		case 0:
-			c = Command{Op: OpDeleteRange, Span: Prefix(prefixes[rnd.IntN(len(prefixes))])}
-		case 1:
-			c = Command{Op: OpUpdateToken, Key: names[rnd.IntN(len(names))], Update: &Update{Limits: &Limits{Keys: rnd.Int64N(3)}}}
-		case 2, 3, 4:
-			c = Command{Op: OpDelete, Key: key}
-		case 5:
-			c = Command{Op: OpPut, Key: key, Value: value, TTL: time.Hour}
-		}
-		apply(t, s, c)
-		check(s)
-	}
-	var file bytes.Buffer
-	if err := WriteSnapshot(&file, nil, s); err != nil {
-		t.Fatal(err)
-	}
-	_, read, err := ReadSnapshot(&file)
-	if err != nil {
-		t.Fatal(err)
-	}
-	check(read)
+func limit(name string, l Limits) Command {
+	return Command{Op: OpUpdateToken, Key: name, Update: &Update{MaxBytes: &l.Bytes, MaxKeys: &l.Keys}}
 }
 
-// A command that adds something is rejected above the limits of its sender, and one that does not is always possible.
-func TestExceedsLimits(t *testing.T) {
-	s := NewStore()
-	apply(t, s, createToken("app", 0, Rights{Grants: []Grant{{Prefix: "a/", Write: true}}}),
-		Command{Op: OpUpdateToken, Key: "app", Update: &Update{Limits: &Limits{Bytes: 20, Keys: 2}}},
-		put("a/1", "12345"), put("b/1", strings.Repeat("x", 100)))
-	app, _ := s.Token("app")
-	txn := func(ops ...TxnOp) Command { return Command{Op: OpTxn, Txn: &Txn{Then: ops}} }
-	longest := strings.Repeat("x", 17+4<<20)
-	for _, x := range []struct {
-		name string
-		c    Command
-		want bool
-	}{
-		{"another key", put("a/2", "123456789"), false},
-		{"too many bytes", put("a/2", "1234567890"), true},
-		{"a longer value", put("a/1", "12345678901234567"), false},
-		{"an update that uses the whole margin", put("a/1", longest), false},
-		{"an update above the margin", put("a/1", longest+"x"), true},
-		{"an update by Kubernetes", Command{Op: OpTxn, Txn: &Txn{
-			If:   []Compare{{Key: "a/1", Target: TargetModRevision, Op: Equal, Number: 2}},
-			Then: []TxnOp{opPut("a/1", longest)}, Else: []TxnOp{opGet(SingleKey("a/1"))},
-		}}, false},
-		{"an update and a new key", txn(opPut("a/1", "123456789012345"), opPut("a/2", "")), true},
-		{"a put that is skipped", txn(TxnOp{Op: OpPut, Key: "a/1", CreateOnly: true}, opPut("a/2", "1234567890")), true},
-		{"two keys in a transaction", txn(TxnOp{Op: OpPut, Key: "a/2"}, TxnOp{Op: OpPut, Key: "a/3"}), true},
-		{"a nested transaction", txn(TxnOp{Op: OpTxn, Txn: &Txn{Else: []TxnOp{
-			{Op: OpPut, Key: "a/2"}, {Op: OpPut, Key: "a/3"},
-		}}}), true},
-		{"an import that shrinks a value several times", Command{Op: OpTxn, Txn: &Txn{SeparateRevisions: true, Then: []TxnOp{
-			opPut("a/1", ""), opPut("a/1", ""), opPut("a/2", "123456789012345"),
-		}}}, true},
-		{"a delete", Command{Op: OpDelete, Key: "a/1"}, false},
-	} {
-		x.c.By = app.Holder
-		if got := s.ExceedsLimits(&x.c); got != x.want {
-			t.Errorf("%s: %v", x.name, got)
+// quota sends random commands with a limited token to a copy of the state, and the same ones without limits to a second
+// copy. A command must be refused exactly if a count in the second copy shows that it does not fit, and then leave no
+// trace. The values are too small to exhaust UpdateMargin.
+func (m *machine) quota(t *rapid.T) {
+	prefix := rapid.SampledFrom([]string{"", "", "", "a", "k"}).Draw(t, "prefix")
+	create := createToken("quota", 0, Rights{Grants: []Grant{{prefix + "/", true}, {prefix, true}, {"", false}}})
+	run := func(s *State, c Command) Result { return s.Apply(m.next(), &Batch{Commands: []Command{c}}, nil)[0] }
+	s := m.state.Clone()
+	run(s, create)
+	run(s, createToken("other", 0, Rights{Grants: []Grant{{"a/", true}, {"b", true}}})) // Check verifies its usage
+	run(s, limit("other", Limits{Keys: 1}))
+	token, _ := s.Token("quota")
+	count := func(s *State) (data, leases Usage) {
+		for _, r := range s.items.Items() {
+			if e := r.entry(); strings.HasPrefix(e.Key, prefix) {
+				data = data.plus(Usage{e.size(), 1})
+			}
 		}
-		x.c.By = ""
-		if s.ExceedsLimits(&x.c) {
-			t.Errorf("%s, by root: true", x.name)
+		for _, l := range s.leases.byID.Values() {
+			if l.by == token.Holder {
+				leases = leases.plus(Usage{leaseMemory, 1})
+			}
+		}
+		return data, leases
+	}
+	for range 20 {
+		c := by(s, "quota", m.drawCommand(t))
+		if rapid.Bool().Draw(t, "transaction") {
+			c = by(s, "quota", Command{Op: OpTxn, Txn: m.drawTxn(t), IdempotencyKey: c.IdempotencyKey})
+		}
+		data, leases := count(s)
+		near := rapid.SampledFrom([]Usage{data, data, leases}).Draw(t, "near")
+		l := Limits{Bytes: max(1, near.Bytes+rapid.Int64Range(-20, 40).Draw(t, "bytes"))}
+		if rapid.Bool().Draw(t, "limits keys") {
+			l = Limits{Keys: max(1, near.Keys+rapid.Int64Range(-1, 2).Draw(t, "keys"))}
+		}
+		run(s, limit("quota", l))
+		before, free := s.Clone(), s.Clone()
+		run(free, limit("quota", Limits{}))
+		early, got, want := s.ExceedsLimits(&c), run(s, c), run(free, c)
+		over := func(from, to Usage, margin bool) bool {
+			return l.Bytes > 0 && !margin && to.Bytes > max(from.Bytes, l.Bytes) ||
+				l.Keys > 0 && to.Keys > max(from.Keys, l.Keys)
+		}
+		ops := []TxnOp{{Op: c.Op, Key: c.Key}}
+		if c.Op == OpTxn {
+			_, ops = before.plan(c.Txn)
+		}
+		creates := slices.ContainsFunc(ops, func(o TxnOp) bool {
+			return o.Op == OpPut && before.items.count(SingleKey(o.Key)) == 0
+		})
+		if newData, newLeases := count(free); over(data, newData, !creates) || over(leases, newLeases, false) {
+			want, free = before.refuse(RefusedQuota), before
+		}
+		run(free, limit("quota", l))
+		now, _ := s.Token("quota")
+		if data, _ = count(s); resultText(got) != resultText(want) || s.Hash() != free.Hash() ||
+			now.Usage != data || early && (got.Refused == NotRefused || got.Replayed) {
+			t.Fatalf("%+v with %+v: usage %v, counted %v, early %v\n got %+v\nwant %+v",
+				c, l, now.Usage, data, early, got, want)
 		}
 	}
-	apply(t, s, put("a/2", longest[8:])) // The margin is a total, which is now used up.
-	for value, want := range map[string]bool{"123456": true, "54321": false} {
-		if got := s.ExceedsLimits(&Command{Op: OpPut, Key: "a/1", Value: []byte(value), By: app.Holder}); got != want {
-			t.Errorf("an update to %s without a margin: %v", value, got)
-		}
+	if err := s.Check(); err != nil {
+		t.Fatal(err)
 	}
 }
 
-// The leases of a token have the same limits as its keys. They are counted again when a snapshot is read.
-func TestLeaseLimits(t *testing.T) {
+// A command that increases the usage to more than the limits of its sender is refused, and early if that is obvious.
+func TestLimits(t *testing.T) {
 	s := NewStore()
-	apply(t, s, createToken("app", 0, Rights{Grants: []Grant{{Prefix: "a/", Write: true}}}))
-	app, _ := s.Token("app")
-	grant := Command{Op: OpGrant, TTL: time.Second, By: app.Holder}
-	lease := apply(t, s, grant, grant)[0].Lease.ID
+	create := createToken("app", 0, Rights{Grants: []Grant{{Prefix: "a/", Write: true}}})
+	create.Token.Limits = Limits{Bytes: leaseMemory, Keys: 2}
+	apply(t, s, put("a/1", "12345"), put("b/1", strings.Repeat("x", 200)), create)
+	rest := strings.Repeat("x", leaseMemory-11) // the value that fills the quota in a second key
+	longest := rest + strings.Repeat("x", 8+4<<20)
+	remove, lease := TxnOp{Op: OpDeleteRange, Span: Prefix("a/")}, grant(time.Hour, 0)
+	restore := TxnOp{Op: OpPut, Key: "a/1", Lease: 7, TTL: time.Hour, Remaining: time.Hour}
+	skipped := TxnOp{Op: OpPut, Key: "a/1", CreateOnly: true}
+	const accepted, early, late = "accepted", "refused early", "refused late"
 	for _, x := range []struct {
-		limits Limits
-		want   bool
+		name     string
+		commands []Command // the last one is checked
+		want     string
 	}{
-		{Limits{Keys: 2}, true}, {Limits{Keys: 3}, false},
-		{Limits{Bytes: 3*leaseMemory - 1}, true}, {Limits{Bytes: 3 * leaseMemory}, false},
+		{"another key", []Command{put("a/2", rest)}, accepted},
+		{"too many bytes", []Command{put("a/2", rest+"x")}, early},
+		{"an update that uses the whole margin", []Command{put("a/1", longest)}, accepted},
+		{"an update above the margin", []Command{put("a/1", longest+"x")}, early},
+		{"the margin is a total", []Command{put("a/2", ""), put("a/1", longest[3:]), put("a/2", "x")}, early},
+		{"an update in the branch that is taken", []Command{txn(Txn{
+			Then: []TxnOp{opPut("a/1", longest)}, Else: []TxnOp{opPut("a/2", longest)},
+		})}, accepted},
+		{"an update and a new key", []Command{then(opPut("a/1", "123456"), opPut("a/2", rest))}, early},
+		{"a new key instead of another", []Command{then(remove, opPut("a/2", rest+"12345678"))}, accepted},
+		{"no margin for that", []Command{then(remove, opPut("a/2", rest+"123456789"))}, late},
+		{"a put that is skipped", []Command{then(skipped, opPut("a/2", rest+"x"))}, late},
+		{"too many keys", []Command{then(opPut("a/2", ""), inside(opPut("a/3", "")))}, early},
+		{"an import that shrinks a value several times", []Command{txn(Txn{SeparateRevisions: true, Then: []TxnOp{
+			opPut("a/1", ""), opPut("a/1", ""), opPut("a/2", rest+"123456"),
+		}})}, late},
+		{"a second lease", []Command{lease, lease}, early},
+		{"a lease instead of another", []Command{lease, {Op: OpRevoke, Lease: 1}, lease}, accepted},
+		{"a key with a TTL", []Command{lease, putTTL("a/1", time.Hour, 0)}, late},
+		{"a new TTL", []Command{putTTL("a/1", time.Hour, 0), putTTL("a/1", time.Hour, 0)}, accepted},
+		{"a restored lease", []Command{lease, then(restore)}, late},
+		{"a retry", []Command{idempotent("id", lease), idempotent("id", lease)}, accepted},
 	} {
-		apply(t, s, Command{Op: OpUpdateToken, Key: "app", Update: &Update{Limits: &x.limits}})
-		var file bytes.Buffer
-		if err := WriteSnapshot(&file, nil, s); err != nil {
-			t.Fatal(err)
+		state, got := s.Clone(), ""
+		for _, c := range x.commands {
+			c, got = by(s, "app", c), accepted
+			if state.ExceedsLimits(&c) {
+				got = early
+			}
+			if r := apply(t, state, c)[0]; r.Refused == RefusedQuota && got != early {
+				got = late
+			} else if (r.Refused != NotRefused) != (got == early) {
+				got = fmt.Sprint("refusal ", r.Refused, ", but ", got)
+			}
 		}
-		_, read, err := ReadSnapshot(&file)
-		if err != nil {
-			t.Fatal(err)
+		if got != x.want {
+			t.Errorf("%s: %s, want %s", x.name, got, x.want)
 		}
-		if got, later := s.ExceedsLimits(&grant), read.ExceedsLimits(&grant); got != x.want || later != x.want {
-			t.Errorf("%+v: %v, and after a snapshot %v", x.limits, got, later)
-		}
-	}
-	apply(t, s, Command{Op: OpUpdateToken, Key: "app", Update: &Update{Limits: &Limits{Keys: 2}}}, Command{Op: OpRevoke, Lease: lease})
-	if s.ExceedsLimits(&grant) {
-		t.Error("a revoked lease still counts")
 	}
 }
 
@@ -171,8 +154,7 @@ func TestExceedsResults(t *testing.T) {
 			return by(s, token, idempotent(fmt.Sprintf("%090d", i), put("a", "")))
 		}
 		stored := func(token string) (n int) {
-			for c := request(token, n); n < 9 && !s.ExceedsResults(&c); c = request(token, n) {
-				apply(t, s, c)
+			for n < 9 && apply(t, s, request(token, n))[0].Refused == NotRefused {
 				n++
 			}
 			return n

@@ -521,6 +521,7 @@ func TestModel(t *testing.T) {
 			"view":       m.view,
 			"list":       m.list,
 			"history":    m.history,
+			"quota":      m.quota,
 			"":           m.check,
 		})
 	})

@@ -108,7 +108,7 @@ func (s *State) run(c *Command, index uint64) Result {
 	if c.IdempotencyKey != nil {
 		return s.runIdempotent(c, index)
 	}
-	return s.execute(c, index)
+	return s.executeWithinLimits(c, index)
 }
 
 func (s *State) execute(c *Command, index uint64) Result {
@@ -376,6 +376,19 @@ func (s *State) Clone() *State {
 	c.leases, c.idempotency, c.tokens, c.history = s.leases.clone(), s.idempotency.clone(), s.tokens.clone(), s.history.clone()
 	c.usage = s.usage.clone()
 	return &c
+}
+
+// savepoint returns a function that undoes the current command, which must be a put, a grant or a transaction. These
+// only append to the history and call no hook, so nobody has seen their events.
+func (s *State) savepoint() (undo func()) {
+	before := s.Clone()
+	// A clone has no hook, and would copy all events at its next change.
+	before.beforeDrop, before.history.events = s.beforeDrop, s.history.events
+	return func() {
+		events := before.history.events
+		clear(events[len(events):min(cap(events), len(s.history.events))]) // to free the records of undone events
+		*s = *before
+	}
 }
 
 // Hash returns a 64-bit digest of everything that is replicated: entries, revision, history,

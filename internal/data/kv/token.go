@@ -1,6 +1,7 @@
 package kv
 
 import (
+	"cmp"
 	"crypto/subtle"
 	"fmt"
 	"slices"
@@ -106,14 +107,17 @@ func (s *State) Allowed(c *Command) bool {
 	case OpRaise, OpCompact:
 		return r.Allows(Span{}, true)
 	case OpCreateToken:
-		// A token that expires must not create tokens, because those could outlive it.
-		return r.Tokens && t.TTL == 0 && r.Includes(&c.Token.Rights)
+		// A token that expires must not create tokens, because those could outlive it. Neither must a token with limits:
+		// each new token takes space itself, and has a quota of its own for its prefixes and leases.
+		return r.Tokens && t.TTL == 0 && t.Limits == Limits{} && r.Includes(&c.Token.Rights)
 	case OpDeleteToken:
 		old, _ := s.Token(c.Key)
 		return r.Tokens && r.Includes(&old.Rights)
 	case OpUpdateToken:
 		old, _ := s.Token(c.Key)
-		return r.Tokens && t.TTL == 0 && r.Includes(&old.Rights)
+		// A new secret for another token is as good as a new token, so a token with limits may only replace its own.
+		keepsQuota := c.Key == t.Name && c.Update.applyTo(t.Limits) == t.Limits
+		return r.Tokens && t.TTL == 0 && (t.Limits == Limits{} || keepsQuota) && r.Includes(&old.Rights)
 	}
 	return false
 }
@@ -212,7 +216,7 @@ func (t *token) code(c *coder) {
 	t.Token.code(c)
 	number(c, &t.deadline)
 	number(c, &t.index)
-	// The rest exists only after an OpUpdateToken.
+	// Most tokens have neither a previous secret nor limits.
 	if c.reading && len(c.b) > 0 || !c.reading && t.isUpdated() {
 		for i := range t.Previous {
 			number(c, &t.Previous[i])
@@ -295,8 +299,24 @@ func (t *tokens) drop(name string) (k token, ok bool) {
 	return k, ok
 }
 
-// isPermanentAdmin reports whether the token has all rights and never expires.
-func (t *Token) isPermanentAdmin() bool { return t.TTL == 0 && t.Rights.Includes(&AllRights) }
+// isPermanentAdmin reports whether the token has all rights and no limits, and never expires.
+func (t *Token) isPermanentAdmin() bool {
+	return t.TTL == 0 && t.Limits == Limits{} && t.Rights.Includes(&AllRights)
+}
+
+// isLastAdmin reports whether the command is about the last permanent admin, which its sender must then keep. A client
+// with the cluster's secret (an empty Command.By) needs none.
+func (s *State) isLastAdmin(c *Command) bool {
+	if t, _ := s.Token(c.Key); c.By == "" || !t.isPermanentAdmin() {
+		return false
+	}
+	last := true
+	s.tokens.byName.Scan(func(name string, t token) bool {
+		last = name == c.Key || !t.isPermanentAdmin()
+		return last
+	})
+	return last
+}
 
 // createToken creates a token. If the client is anonymous, this is the first token, and it must be
 // able to create all others: otherwise nobody could.
@@ -314,6 +334,9 @@ func (s *State) createToken(c *Command, index uint64) Result {
 	t.Holder = t.Name + "@" + strconv.FormatUint(index, 10)
 	s.tokens.required = true
 	s.tokens.set(token{Token: t, index: index})
+	if t.Limits != (Limits{}) {
+		s.countUsage()
+	}
 	return Result{Revision: s.revision}
 }
 
@@ -323,7 +346,13 @@ type Update struct {
 	// of the token starts over, and the previous secret remains valid for Overlap.
 	Hash    [32]byte
 	Overlap time.Duration
-	Limits  *Limits // nil keeps the current limits
+	// MaxBytes and MaxKeys replace the fields of Token.Limits. Nil keeps the current limit.
+	MaxBytes, MaxKeys *int64
+}
+
+// applyTo returns the limits after the update.
+func (u *Update) applyTo(l Limits) Limits {
+	return Limits{*cmp.Or(u.MaxBytes, &l.Bytes), *cmp.Or(u.MaxKeys, &l.Keys)}
 }
 
 func (u *Update) code(c *coder) {
@@ -331,17 +360,22 @@ func (u *Update) code(c *coder) {
 		number(c, &u.Hash[i])
 	}
 	c.duration(&u.Overlap)
-	if present(c, &u.Limits) {
-		u.Limits.code(c)
+	for _, limit := range [...]**int64{&u.MaxBytes, &u.MaxKeys} {
+		if present(c, limit) {
+			number(c, *limit)
+		}
 	}
 }
 
 func (s *State) updateToken(c *Command, index uint64) Result {
+	u := c.Update
+	if u.applyTo(Limits{}) != (Limits{}) && s.isLastAdmin(c) {
+		return s.refuse(RefusedLastToken)
+	}
 	t, ok := s.tokens.drop(c.Key)
 	if !ok {
 		return Result{Revision: s.revision}
 	}
-	u := c.Update
 	if u.Hash != [32]byte{} {
 		t.Previous, t.PreviousUntil = [32]byte{}, 0
 		if u.Overlap > 0 {
@@ -352,28 +386,15 @@ func (s *State) updateToken(c *Command, index uint64) Result {
 			t.deadline, t.index = 0, index
 		}
 	}
-	if u.Limits != nil {
-		t.Limits = *u.Limits
-	}
+	t.Limits = u.applyTo(t.Limits)
 	s.tokens.set(t)
 	s.countUsage()
 	return Result{Revision: s.revision, Existed: true}
 }
 
-// deleteToken deletes a token. It refuses to delete the last permanent admin, unless the client has
-// the cluster's secret (an empty Command.By).
 func (s *State) deleteToken(c *Command) Result {
-	if old, ok := s.Token(c.Key); ok && c.By != "" && old.isPermanentAdmin() {
-		permanent := 0
-		s.tokens.byName.Scan(func(_ string, t token) bool {
-			if t.isPermanentAdmin() {
-				permanent++
-			}
-			return permanent < 2
-		})
-		if permanent < 2 {
-			return s.refuse(RefusedLastToken)
-		}
+	if s.isLastAdmin(c) {
+		return s.refuse(RefusedLastToken)
 	}
 	_, existed := s.tokens.drop(c.Key)
 	return Result{Revision: s.revision, Existed: existed}
@@ -431,7 +452,7 @@ func (s *State) Tokens() []Token {
 	return all
 }
 
-// Validate checks the name and the size of the token.
+// Validate checks the name, the size and the limits of the token.
 func (t *Token) Validate() error {
 	if err := checkTokenName(t.Name); err != nil {
 		return err
@@ -444,7 +465,7 @@ func (t *Token) Validate() error {
 			return fmt.Errorf("the prefix of a grant can have %d bytes, not %d", MaxKeySize, len(g.Prefix))
 		}
 	}
-	return nil
+	return t.Limits.validate()
 }
 
 func checkTokenName(name string) error {

@@ -176,6 +176,9 @@ func TestFirstAndLastToken(t *testing.T) {
 	if r := apply(t, s, by(s, "admin", remove))[0]; r.Refused != RefusedLastToken {
 		t.Errorf("deleting the last token that can create others: refused %d, want %d", r.Refused, RefusedLastToken)
 	}
+	if r := apply(t, s, by(s, "admin", limit("admin", Limits{Keys: 1})))[0]; r.Refused != RefusedLastToken {
+		t.Errorf("giving that token a quota: refused %d, want %d", r.Refused, RefusedLastToken)
+	}
 	r = apply(t, s, remove, anonymous(put("k", "")), createToken("admin", 0, AllRights), old)
 	for i, want := range []Refusal{NotRefused, RefusedForbidden, NotRefused, RefusedForbidden} {
 		if r[i].Refused != want {

@@ -28,9 +28,9 @@ func (s *State) txn(c *Command, index uint64) Result {
 	if slices.ContainsFunc(ops, missesKey) {
 		return s.refuse(RefusedCondition)
 	}
-	var before *State // to undo the writes if the gets return too much
+	undo := func() {} // in case the gets return too much
 	if !c.ReadOnly() && slices.ContainsFunc(ops, func(o TxnOp) bool { return o.Op == OpGet }) {
-		before = s.Clone()
+		undo = s.savepoint()
 	}
 	for i := range ops {
 		if t.SeparateRevisions && !ops[i].nested {
@@ -38,10 +38,7 @@ func (s *State) txn(c *Command, index uint64) Result {
 		}
 		r := run.op(&ops[i])
 		if run.items > MaxTxnItems || run.size > run.limit {
-			if before != nil {
-				before.beforeDrop = s.beforeDrop // a clone has none
-				*s = *before
-			}
+			undo()
 			return s.refuse(RefusedTooLarge)
 		}
 		if !t.CountsOnly {

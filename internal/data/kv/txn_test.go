@@ -545,6 +545,17 @@ func TestValidateManyNestedTxns(t *testing.T) {
 	}
 }
 
+// A transaction that is rolled back must not keep its values in the spare capacity of the history.
+func TestUndoFreesEvents(t *testing.T) {
+	s := NewState()
+	s.history.events = make([]event, 0, 2)
+	undo := s.savepoint()
+	s.execute(ptr(put("k", "v")), 1)
+	if undo(); cap(s.history.events) != 2 || s.history.events[:1][0] != (event{}) {
+		t.Errorf("events: %#v", s.history.events[:cap(s.history.events)])
+	}
+}
+
 // After a transaction is rolled back, the state must still pass dropped changes to the watches.
 func TestUndoKeepsBeforeDrop(t *testing.T) {
 	s, calls := NewState(), 0

@@ -108,7 +108,8 @@ func (c *Command) Validate() error {
 		if c.Update == nil {
 			return errors.New("the update is missing")
 		}
-		return errors.Join(checkTokenName(c.Key), c.Update.Limits.validate())
+		limits := c.Update.applyTo(Limits{})
+		return errors.Join(checkTokenName(c.Key), limits.validate())
 	}
 	return fmt.Errorf("unknown op %d", c.Op)
 }

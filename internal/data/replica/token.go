@@ -1,6 +1,7 @@
 package replica
 
 import (
+	"context"
 	"math/rand/v2"
 
 	"pontoon/internal/base/errs"
@@ -50,11 +51,19 @@ func (r *Replica) Growth(c *kv.Command) kv.Usage {
 	return r.State.Growth(c)
 }
 
-// CheckLimits returns an error if c would exceed the limits of the token that sent it.
-func (r *Replica) CheckLimits(c *kv.Command) error {
-	if c.By == "" || c.By == kv.Anonymous || !c.Grows() {
+// CheckLimits returns an error if the state machine would refuse c because of the limits of the token that sent it.
+// The client may have freed space through another member, so an error counts only after catchUp has returned.
+func (r *Replica) CheckLimits(ctx context.Context, c *kv.Command, catchUp func(context.Context) error) error {
+	if c.By == "" || c.By == kv.Anonymous || !c.Grows() || r.checkLimits(c) == nil {
 		return nil
 	}
+	if err := catchUp(ctx); err != nil {
+		return err
+	}
+	return r.checkLimits(c)
+}
+
+func (r *Replica) checkLimits(c *kv.Command) error {
 	r.RLock()
 	defer r.RUnlock()
 	switch {

@@ -1,6 +1,7 @@
 package replica
 
 import (
+	"context"
 	"errors"
 	"testing"
 	"time"
@@ -16,7 +17,7 @@ func newTokenReplica(t *testing.T) (r *Replica, holder string) {
 	app := kv.Token{Name: "app", Rights: kv.Rights{Grants: []kv.Grant{{Prefix: "a/", Write: true}}}}
 	for _, result := range r.State.Apply(1, &kv.Batch{Commands: []kv.Command{
 		{Op: kv.OpCreateToken, Token: &app},
-		{Op: kv.OpUpdateToken, Key: "app", Update: &kv.Update{Limits: &kv.Limits{Keys: 1}}},
+		{Op: kv.OpUpdateToken, Key: "app", Update: &kv.Update{MaxKeys: new(int64(1))}},
 		{Op: kv.OpGrant, Lease: 7, TTL: time.Hour},
 		{Op: kv.OpPut, Key: "b/1", Lease: 7},
 		{Op: kv.OpPut, Key: "a/1"},
@@ -45,20 +46,24 @@ func TestAuthorize(t *testing.T) {
 	}
 }
 
-// A token that has reached its quota cannot add keys, but can still change and delete existing ones.
+// A command is rejected only if it still exceeds the quota after the member has caught up.
 func TestCheckLimits(t *testing.T) {
-	r, app := newTokenReplica(t)
 	for _, row := range []struct {
-		command kv.Command
-		want    error
+		key, deleted  string // deleted while catching up
+		failure, want error
 	}{
-		{kv.Command{Op: kv.OpPut, Key: "a/2", By: app}, errs.QuotaExceeded},
-		{kv.Command{Op: kv.OpPut, Key: "a/1", By: app}, nil},
-		{kv.Command{Op: kv.OpDelete, Key: "a/1", By: app}, nil},
-		{kv.Command{Op: kv.OpPut, Key: "a/2"}, nil},
+		{"a/2", "b/1", nil, errs.QuotaExceeded},
+		{"a/2", "a/1", nil, nil},
+		{"a/2", "b/1", errs.NoLeader, errs.NoLeader},
+		{"a/1", "b/1", errs.NoLeader, nil},
 	} {
-		if err := r.CheckLimits(&row.command); !errors.Is(err, row.want) {
-			t.Errorf("%+v: %v, want %v", row.command, err, row.want)
+		r, app := newTokenReplica(t)
+		err := r.CheckLimits(t.Context(), &kv.Command{Op: kv.OpPut, Key: row.key, By: app}, func(context.Context) error {
+			r.State.Apply(2, &kv.Batch{Commands: []kv.Command{{Op: kv.OpDelete, Key: row.deleted}}}, nil)
+			return row.failure
+		})
+		if !errors.Is(err, row.want) {
+			t.Errorf("%+v: %v", row, err)
 		}
 	}
 }

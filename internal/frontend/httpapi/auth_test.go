@@ -422,12 +422,12 @@ func TestAnonymousNeedsAllRights(t *testing.T) {
 	}
 }
 
-// A token can get a new secret and another quota. A client that manages tokens cannot exceed its own quota with them.
+// A token can get a new secret and another quota. A token with a quota cannot use other tokens to exceed it.
 func TestUpdateToken(t *testing.T) {
 	h, b := newSecured(t, zap.NewNop())
 	b.do(kv.Command{Op: kv.OpCreateToken, Token: &kv.Token{Name: "team", Hash: sha256.Sum256([]byte("t")),
-		Rights: kv.Rights{Grants: []kv.Grant{{Prefix: "a/", Write: true}}, Tokens: true}}},
-		kv.Command{Op: kv.OpUpdateToken, Key: "team", Update: &kv.Update{Limits: &kv.Limits{Bytes: 100}}})
+		Rights: kv.Rights{Grants: []kv.Grant{{Prefix: "a/", Write: true}}, Tokens: true},
+		Limits: kv.Limits{Bytes: 100}}})
 	addr := serveTest(t, h)
 	const team = "Authorization: Bearer ptn_team_t\r\n"
 	for _, x := range []struct {
@@ -435,29 +435,25 @@ func TestUpdateToken(t *testing.T) {
 		status          int
 		want            kv.Limits
 	}{
-		{asRoot, "/web", `{"max_keys":5}`, 200, kv.Limits{Keys: 5}},
-		{team, "/web", `{"max_bytes":0,"max_keys":7}`, 200, kv.Limits{Bytes: 100, Keys: 7}},
-		{team, "/team", `{"max_bytes":0}`, 200, kv.Limits{}},
-		{team, "/web", `{"max_bytes":-1}`, 400, kv.Limits{}},
-		{team, "/web", `{"overlap":"1h"}`, 400, kv.Limits{}},
-		{team, "/nobody", `{}`, 404, kv.Limits{}},
-		{asApp, "/web", `{}`, 403, kv.Limits{}},
-		{team, "", `{"name":"new","grants":[{"prefix":"a/","access":"write"}],"max_bytes":1000}`, 201, kv.Limits{Bytes: 100}},
+		{asRoot, "", `{"name":"web","max_bytes":1000}`, 201, kv.Limits{Bytes: 1000}},
+		{asRoot, "/web", `{"max_keys":5}`, 200, kv.Limits{Bytes: 1000, Keys: 5}},
+		{asRoot, "/web", `{"new_secret":true}`, 200, kv.Limits{Bytes: 1000, Keys: 5}},
+		{asRoot, "/web", `{"max_bytes":0}`, 200, kv.Limits{Keys: 5}},
+		{asRoot, "/web", `{"max_bytes":-1}`, 400, kv.Limits{Keys: 5}},
+		{asRoot, "/web", `{"overlap":"1h"}`, 400, kv.Limits{Keys: 5}},
+		{asRoot, "/nobody", `{}`, 404, kv.Limits{}},
+		{asApp, "/web", `{}`, 403, kv.Limits{Keys: 5}},
+		{team, "", `{"name":"new","max_bytes":1}`, 403, kv.Limits{Keys: 5}},
+		{team, "/web", `{"new_secret":true}`, 403, kv.Limits{Keys: 5}},
+		{team, "/team", `{"max_bytes":0}`, 403, kv.Limits{Bytes: 100}},
+		{team, "/team", `{"new_secret":true}`, 200, kv.Limits{Bytes: 100}},
 	} {
-		if x.path == "/web" && x.status == 200 {
-			b.do(kv.Command{Op: kv.OpDeleteToken, Key: "web"}, kv.Command{Op: kv.OpCreateToken, Token: &kv.Token{Name: "web"}})
-		}
 		a := rawhttp.Exchange(t, addr, "POST", "/v1/tokens"+x.path, x.who, x.body)
-		if a.Status != x.status {
-			t.Errorf("%s %s: %+v", x.path, x.body, a)
+		now, _ := b.Token(cmp.Or(strings.TrimPrefix(x.path, "/"), "web"))
+		explained := strings.Contains(a.Body, "because it has a quota")
+		if a.Status != x.status || now.Limits != x.want || explained != (x.who == team && x.status == 403) {
+			t.Errorf("%s %s: %+v, %+v", x.path, x.body, a, now.Limits)
 		}
-		name := cmp.Or(strings.TrimPrefix(x.path, "/"), "new")
-		if now, _ := b.Token(name); a.Status < 300 && name != "team" && now.Limits != x.want {
-			t.Errorf("%s %s: %+v", x.path, x.body, now.Limits)
-		}
-	}
-	if now, _ := b.Token("team"); now.Limits != (kv.Limits{Bytes: 100}) {
-		t.Errorf("the token has changed its own quota to %+v", now.Limits)
 	}
 	a := rawhttp.Exchange(t, addr, "POST", "/v1/tokens/app", asRoot, `{"new_secret":true,"overlap":"1h"}`)
 	var updated api.Token

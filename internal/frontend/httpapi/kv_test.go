@@ -476,6 +476,7 @@ func TestRejectedCommands(t *testing.T) {
 		kv.RefusedTooLarge: "413 too_large",
 		kv.RefusedMismatch: "422 idempotency_mismatch", kv.RefusedExpired: "409 idempotency_expired",
 		kv.RefusedTooManyResults: "429 overloaded",
+		kv.RefusedQuota:          "507 quota_exceeded",
 		200:                      "500 internal",
 	} {
 		f := &fakeBackend{result: &kv.Result{Refused: refused, Revision: 9, Entry: kv.Entry{ModRevision: 7},

@@ -1,6 +1,7 @@
 package httpapi
 
 import (
+	"errors"
 	"math"
 	"net/http"
 
@@ -23,19 +24,21 @@ func (c *Call) createToken() error {
 	}
 	var token string
 	token, t.Hash = access.NewToken(t.Name)
-	if _, err := c.execute(kv.Command{Op: kv.OpCreateToken, Token: t}); err != nil {
+	if _, err := c.changeToken(kv.Command{Op: kv.OpCreateToken, Token: t}); err != nil {
 		return err
-	}
-	if t.Limits = t.Limits.Within(c.req.Token.Limits); t.Limits != (kv.Limits{}) { // nobody has the secret yet
-		update := kv.Command{Op: kv.OpUpdateToken, Key: t.Name, Update: &kv.Update{Limits: &t.Limits}}
-		if _, err := c.execute(update); err != nil {
-			_, _ = c.execute(kv.Command{Op: kv.OpDeleteToken, Key: t.Name}) // nobody can use it anyway
-			return err
-		}
 	}
 	shown := c.changedToken(t, token)
 	c.w.Header()["Location"] = []string{"/v1/tokens/" + t.Name}
 	return c.writeJSON(http.StatusCreated, shown)
+}
+
+// changeToken executes a command that creates or updates a token, and explains if the client's quota forbids it.
+func (c *Call) changeToken(command kv.Command) (kv.Result, error) {
+	res, err := c.execute(command)
+	if errors.Is(err, errs.Forbidden) && c.req.Token.Limits != (kv.Limits{}) {
+		err = c.req.MissingRight("to create or change tokens, because it has a quota")
+	}
+	return res, err
 }
 
 // readToken parses the body of POST /v1/tokens.
@@ -153,7 +156,7 @@ func (c *Call) updateToken() error {
 	if err != nil {
 		return err
 	}
-	u := kv.Update{Limits: &t.Limits}
+	var u kv.Update
 	newSecret := false
 	r := jsonReader{data: body}
 	if _, err := r.object(jsonFields{"new_secret", "overlap", "max_bytes", "max_keys"}, func(field string) (err error) {
@@ -163,9 +166,11 @@ func (c *Call) updateToken() error {
 		case "overlap":
 			u.Overlap, err = r.ttl()
 		case "max_bytes":
-			t.Limits.Bytes, err = r.integer(0, math.MaxInt64)
+			u.MaxBytes = new(int64)
+			*u.MaxBytes, err = r.integer(0, math.MaxInt64)
 		default:
-			t.Limits.Keys, err = r.integer(0, math.MaxInt64)
+			u.MaxKeys = new(int64)
+			*u.MaxKeys, err = r.integer(0, math.MaxInt64)
 		}
 		return err
 	}); err != nil {
@@ -174,12 +179,11 @@ func (c *Call) updateToken() error {
 	if u.Overlap != 0 && !newSecret {
 		return badRequest("the body: overlap needs new_secret")
 	}
-	t.Limits = t.Limits.Within(c.req.Token.Limits)
 	token := ""
 	if newSecret {
 		token, u.Hash = access.NewToken(t.Name)
 	}
-	res, err := c.execute(kv.Command{Op: kv.OpUpdateToken, Key: t.Name, Update: &u})
+	res, err := c.changeToken(kv.Command{Op: kv.OpUpdateToken, Key: t.Name, Update: &u})
 	if err == nil && !res.Existed {
 		err = errs.TokenNotFound
 	}
