@@ -45,28 +45,34 @@ func (m *machine) quota(t *rapid.T) {
 		if rapid.Bool().Draw(t, "transaction") {
 			c = by(s, "quota", Command{Op: OpTxn, Txn: m.drawTxn(t), IdempotencyKey: c.IdempotencyKey})
 		}
-		data, leases := count(s)
-		near := rapid.SampledFrom([]Usage{data, data, leases}).Draw(t, "near")
-		l := Limits{Bytes: max(1, near.Bytes+rapid.Int64Range(-20, 40).Draw(t, "bytes"))}
-		if rapid.Bool().Draw(t, "limits keys") {
-			l = Limits{Keys: max(1, near.Keys+rapid.Int64Range(-1, 2).Draw(t, "keys"))}
+		ops := []TxnOp{{Op: c.Op, Key: c.Key}}
+		if c.Op == OpTxn {
+			for _, o := range c.Txn.Then {
+				if o.Op == OpPut && rapid.Bool().Draw(t, "exists") {
+					run(s, put(o.Key, "a value that shrinks"))
+				}
+			}
+			_, ops = s.plan(c.Txn)
 		}
+		run(s, limit("quota", Limits{}))
+		free := s.Clone()
+		want := run(free, c)
+		data, leases := count(s)
+		newData, newLeases := count(free)
+		// The command barely fits, or barely does not.
+		near, off := rapid.SampledFrom([]Usage{newData, newLeases}).Draw(t, "near"), rapid.Int64Range(0, 1).Draw(t, "off")
+		l := rapid.SampledFrom([]Limits{{Bytes: max(1, near.Bytes-off)}, {Keys: max(1, near.Keys-off)}}).Draw(t, "limits")
 		run(s, limit("quota", l))
-		before, free := s.Clone(), s.Clone()
-		run(free, limit("quota", Limits{}))
-		early, got, want := s.ExceedsLimits(&c), run(s, c), run(free, c)
+		before := s.Clone()
+		early, got := s.ExceedsLimits(&c), run(s, c)
 		over := func(from, to Usage, margin bool) bool {
 			return l.Bytes > 0 && !margin && to.Bytes > max(from.Bytes, l.Bytes) ||
 				l.Keys > 0 && to.Keys > max(from.Keys, l.Keys)
 		}
-		ops := []TxnOp{{Op: c.Op, Key: c.Key}}
-		if c.Op == OpTxn {
-			_, ops = before.plan(c.Txn)
-		}
 		creates := slices.ContainsFunc(ops, func(o TxnOp) bool {
 			return o.Op == OpPut && before.items.count(SingleKey(o.Key)) == 0
 		})
-		if newData, newLeases := count(free); over(data, newData, !creates) || over(leases, newLeases, false) {
+		if over(data, newData, !creates) || over(leases, newLeases, false) {
 			want, free = before.refuse(RefusedQuota), before
 		}
 		run(free, limit("quota", l))
