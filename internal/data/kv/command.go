@@ -301,8 +301,8 @@ const (
 	RefusedExists         Refusal = 8  // a token with this name or a lease with this ID already exists
 	RefusedTooManyTokens  Refusal = 9  // there are already MaxTokens tokens
 	RefusedLastToken      Refusal = 10 // otherwise nobody could create tokens any more
-
-	RefusedFenced Refusal = 20 // an OpFence was applied after the sender's credentials were checked (see Proof)
+	RefusedQuota          Refusal = 11 // the command would exceed the Limits of its sender
+	RefusedFenced         Refusal = 12 // an OpFence was applied after the sender's credentials were checked (see Proof)
 )
 
 // Result is the result of one Command.

@@ -522,6 +522,7 @@ func TestModel(t *testing.T) {
 			"revocation": m.revocation,
 			"list":       m.list,
 			"history":    m.history,
+			"quota":      m.quota,
 			"":           m.check,
 		})
 	})
