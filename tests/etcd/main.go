@@ -285,8 +285,12 @@ func (s *suite) run(work, run string, list []*known, verbose bool) (results, err
 			}
 		}
 		slices.Sort(retry)
-		fmt.Println("Retrying these tests, because their timeouts are short:", retry)
-		if err := r.test("^("+strings.Join(retry, "|")+")$", args, list, verbose); err != nil {
+		pattern := "^(" + strings.Join(retry, "|") + ")$"
+		if retry[0] == "" { // a package has failed as a whole, so some of its tests may not have run
+			pattern, r = run, results{}
+		}
+		fmt.Printf("Retrying the tests that match %q, because their timeouts are short\n", pattern)
+		if err := r.test(pattern, args, list, verbose); err != nil {
 			return nil, err
 		}
 	}
@@ -357,7 +361,9 @@ func (r results) read(out io.Reader, list []*known, verbose bool) error {
 		}
 		switch e.Action {
 		case "fail":
-			if !hasFailures[test] {
+			// A test binary prints FAIL after its last test. If it has died instead, the package itself fails.
+			died := e.Test == "" && !strings.Contains("\n"+output[test].String(), "\nFAIL\n")
+			if died || !hasFailures[test] {
 				r.fail(test, list, output[test].String())
 			}
 			test.markParents(hasFailures)

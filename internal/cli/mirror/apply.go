@@ -50,15 +50,15 @@ func (m *mirror) apply(ctx context.Context, revisions []revision) error {
 
 // applySome writes the first n revisions in one request.
 func (m *mirror) applySome(ctx context.Context, revisions []revision) (n int, err error) {
+	if err := m.fence(ctx); err != nil {
+		return 0, err
+	}
 	if m.oneByOne {
 		revisions = revisions[:1]
 	}
 	var ops []*pb.RequestOp // one per revision
-	first, changes, size := revisions[0][0], 0, 0
+	changes, size := 0, 0
 	for _, r := range revisions {
-		if first.Kv.Version == 1 && r.deletes(first.Kv.Key) {
-			break // otherwise, notApplied would hold again after the request
-		}
 		var parts []*pb.RequestOp
 		for _, e := range r {
 			parts = append(parts, operation(e))
@@ -72,7 +72,7 @@ func (m *mirror) applySome(ctx context.Context, revisions []revision) (n int, er
 	if len(ops) == 0 {
 		return 1, m.applyLarge(ctx, revisions[0])
 	}
-	return len(ops), m.write(ctx, first, ops...)
+	return len(ops), m.write(ctx, revisions[0], ops...)
 }
 
 // applyLarge writes a revision that may be too large for a request with one operation per key. The source created it
@@ -84,7 +84,7 @@ func (m *mirror) applyLarge(ctx context.Context, r revision) error {
 	}
 	if lease != 0 {
 		delete(m.leases, lease)
-		resp, err := m.target.LeaseRevoke(ctx, &pb.LeaseRevokeRequest{ID: lease})
+		resp, err := m.target.LeaseRevoke(m.ifUnchanged(ctx), &pb.LeaseRevokeRequest{ID: lease})
 		if err != nil {
 			return err
 		}
@@ -103,7 +103,7 @@ func (m *mirror) applyLarge(ctx context.Context, r revision) error {
 	if err != nil {
 		return err
 	}
-	return m.write(ctx, r[0], combine(append(deletes, puts...)))
+	return m.write(ctx, r, combine(append(deletes, puts...)))
 }
 
 // deleteRanges returns as few operations as possible that cover a revision's deleted keys. The ranges include no other
@@ -135,23 +135,27 @@ func (m *mirror) deleteRanges(
 	return ops, nil
 }
 
-// write creates one revision per operation. first is the first change that they make.
-func (m *mirror) write(ctx context.Context, first *mvccpb.Event, ops ...*pb.RequestOp) error {
-	method := applyMethod
+// write creates one revision per operation, starting with first.
+func (m *mirror) write(ctx context.Context, first revision, ops ...*pb.RequestOp) error {
+	method, req, resp := applyMethod, &pb.TxnRequest{Success: ops}, &pb.TxnResponse{}
+	witness := first[max(0, slices.IndexFunc(first, existed))]
 	if m.oneByOne {
-		method = pb.KV_Txn_FullMethodName
+		method, req.Compare = pb.KV_Txn_FullMethodName, notApplied(witness)
+		req.Success = append(ops, notCompacted(m.revision))
 	}
-	req, resp := &pb.TxnRequest{Compare: []*pb.Compare{notApplied(first)}, Success: ops}, &pb.TxnResponse{}
-	if err := m.target.Invoke(ctx, method, req, resp); err != nil {
-		return err
+	err := m.target.Invoke(m.ifUnchanged(ctx), method, req, resp)
+	if m.oneByOne && !existed(witness) && isUnanswered(err) {
+		m.unanswered = first.number()
 	}
 	switch {
+	case err != nil:
+		return err
 	case resp.Succeeded:
 		return m.advance(len(ops), resp.Header)
 	case resp.Header.Revision != m.revision:
 		return errTargetMoved
 	}
-	return fmt.Errorf("key %.200q differs at revision %d; %s", first.Kv.Key, m.revision, whyDiffer)
+	return fmt.Errorf("key %.200q differs at revision %d; %s", witness.Kv.Key, m.revision, whyDiffer)
 }
 
 // advance records that n revisions were written, and checks that the target has given them the right numbers.
@@ -160,21 +164,6 @@ func (m *mirror) advance(n int, target *pb.ResponseHeader) error {
 		return fmt.Errorf("revision %d became revision %d in the target; %s", m.revision, target.Revision, whyDiffer)
 	}
 	return nil
-}
-
-// notApplied returns a condition that holds before a change, but not after it. A request that timed out can still take
-// effect; in that case, either the request or its retry fails the condition.
-func notApplied(e *mvccpb.Event) *pb.Compare {
-	c := &pb.Compare{Key: e.Kv.Key, Target: pb.Compare_VERSION}
-	switch {
-	case e.PrevKv != nil: // etcd omits it if it is compacted
-		c.Target, c.TargetUnion = pb.Compare_MOD, &pb.Compare_ModRevision{ModRevision: e.PrevKv.ModRevision}
-	case e.Type == mvccpb.PUT:
-		c.TargetUnion = &pb.Compare_Version{Version: e.Kv.Version - 1}
-	default:
-		c.Result, c.TargetUnion = pb.Compare_GREATER, &pb.Compare_Version{Version: 0}
-	}
-	return c
 }
 
 // operation returns the operation that replays a change.
@@ -197,8 +186,11 @@ func combine(ops []*pb.RequestOp) *pb.RequestOp {
 	}
 	var groups []*pb.RequestOp
 	for group := range slices.Chunk(ops, maxOps) {
-		txn := &pb.TxnRequest{Success: group}
-		groups = append(groups, &pb.RequestOp{Request: &pb.RequestOp_RequestTxn{RequestTxn: txn}})
+		groups = append(groups, nest(group...))
 	}
 	return combine(groups)
+}
+
+func nest(ops ...*pb.RequestOp) *pb.RequestOp {
+	return &pb.RequestOp{Request: &pb.RequestOp_RequestTxn{RequestTxn: &pb.TxnRequest{Success: ops}}}
 }

@@ -21,7 +21,8 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-const callTimeout = 15 * time.Second
+// callTimeout is how long a member that hangs can delay the mirror.
+const callTimeout = 5 * time.Second
 
 // Endpoint specifies how to reach a cluster's etcd API. The credentials must give access to all keys.
 type Endpoint struct {
@@ -57,7 +58,7 @@ func connect(name string, e Endpoint) (*cluster, error) {
 		member, err := grpc.NewClient("passthrough:///"+address,
 			grpc.WithTransportCredentials(security),
 			grpc.WithConnectParams(grpc.ConnectParams{Backoff: reconnect, MinConnectTimeout: 5 * time.Second}),
-			grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: callTimeout, Timeout: callTimeout}),
+			grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: 3 * callTimeout, Timeout: 3 * callTimeout}),
 			grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(math.MaxInt32)))
 		if err != nil {
 			c.close()

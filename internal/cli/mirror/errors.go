@@ -50,15 +50,20 @@ func isTemporary(err error) bool {
 	if _, ok := errors.AsType[*callError](err); !ok {
 		return errors.Is(err, errTargetMoved)
 	}
-	switch status.Code(err) {
-	case codes.Unavailable, codes.DeadlineExceeded, codes.Canceled:
+	if isUnanswered(err) {
 		return !isTLSError(err)
-	case codes.Unknown: // etcd has no codes for some errors during elections and overload
-		return true
 	}
-	// A lease can be missing after an outage, or after applyLarge. The next attempt creates it again.
-	return isAny(err, rpctypes.ErrGRPCLeaseNotFound,
+	// Aborted is Pontoon's equivalent of errTargetMoved. A lease can be missing after an outage, or after applyLarge.
+	// The next attempt creates it again.
+	return status.Code(err) == codes.Aborted || isAny(err, rpctypes.ErrGRPCLeaseNotFound,
 		rpctypes.ErrGRPCRequestTooManyRequests, rpctypes.ErrGRPCNotLeader, rpctypes.ErrGRPCNotSupportedForLearner)
+}
+
+// isUnanswered reports whether a failed call may still take effect. etcd returns Unknown for some errors during
+// elections and overload.
+func isUnanswered(err error) bool {
+	unanswered := []codes.Code{codes.Unavailable, codes.DeadlineExceeded, codes.Canceled, codes.Unknown}
+	return slices.Contains(unanswered, status.Code(err))
 }
 
 // withHint appends a hint on what to do next if err is a callError.

@@ -135,7 +135,7 @@ func (m *mirror) copyLeases(ctx context.Context, ids []int64) error {
 	return forEach(ctx, missing, func(ctx context.Context, id int64) error {
 		ttl, err := m.source.grantedTTL(ctx, id)
 		if err == nil {
-			_, err = m.target.LeaseGrant(ctx, &pb.LeaseGrantRequest{ID: id, TTL: ttl})
+			_, err = m.target.LeaseGrant(m.ifUnchanged(ctx), &pb.LeaseGrantRequest{ID: id, TTL: ttl})
 		}
 		if err != nil && !errors.Is(err, rpctypes.ErrGRPCLeaseExist) {
 			return fmt.Errorf("could not copy lease %x: %w", uint64(id), err)
@@ -163,7 +163,7 @@ func (m *mirror) revokeEndedLeases(ctx context.Context) (source map[int64]bool, 
 	return source, forEach(ctx, ended, func(ctx context.Context, id int64) error {
 		l, err := m.target.LeaseTimeToLive(ctx, &pb.LeaseTimeToLiveRequest{ID: id, Keys: true})
 		if err == nil && len(l.Keys) == 0 {
-			_, err = m.target.LeaseRevoke(ctx, &pb.LeaseRevokeRequest{ID: id})
+			_, err = m.target.LeaseRevoke(m.ifUnchanged(ctx), &pb.LeaseRevokeRequest{ID: id})
 		}
 		return err
 	})

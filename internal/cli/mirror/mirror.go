@@ -11,6 +11,7 @@
 //	mirror.go   the steps: resume, follow, finish
 //	watch.go    reads revisions from the source
 //	apply.go    writes them to the target
+//	once.go     keeps delayed requests from taking effect
 //	compare.go  compares all keys
 //	leases.go   creates, renews and revokes the target's leases
 //	cluster.go  the connection to a cluster
@@ -60,6 +61,8 @@ type mirror struct {
 	leases   map[int64]bool // some of the leases that the target has
 	oneByOne bool           // the target accepts only one revision per request
 	result   *Result        // of the final comparison; nil until then, and after a later write
+
+	unanswered int64 // the revision of a request to etcd that needs a fence, or 0
 
 	mu struct {
 		sync.Mutex        // guards Progress, to which keepLeases also writes
@@ -222,6 +225,9 @@ func (m *mirror) lag(ctx context.Context) (int64, error) {
 
 // finish compares all keys, makes the leases equal, and sets m.result. The source may change in the meantime.
 func (m *mirror) finish(ctx context.Context) error {
+	if err := m.fence(ctx); err != nil {
+		return err
+	}
 	keys, err := m.compare(ctx, m.revision)
 	if err != nil {
 		return err

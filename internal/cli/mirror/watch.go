@@ -1,7 +1,6 @@
 package mirror
 
 import (
-	"bytes"
 	"context"
 	"fmt"
 	"slices"
@@ -37,10 +36,6 @@ func (r revision) isExpiry() bool {
 	id := r[0].PrevKv.GetLease()
 	isOther := func(e *mvccpb.Event) bool { return e.Type != mvccpb.DELETE || e.PrevKv.GetLease() != id }
 	return id != 0 && !slices.ContainsFunc(r, isOther)
-}
-
-func (r revision) deletes(key []byte) bool {
-	return slices.ContainsFunc(r, func(e *mvccpb.Event) bool { return e.Type == mvccpb.DELETE && bytes.Equal(e.Kv.Key, key) })
 }
 
 // watch delivers the revisions of a cluster in order, without gaps. It does not use etcd's client, which keeps

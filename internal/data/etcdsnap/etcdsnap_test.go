@@ -128,11 +128,17 @@ func leases(s *kv.State) (all []kv.Lease) {
 	return all
 }
 
-// A file has all entries, leases and changes. Only the oldest revision of the history is lost.
+// A file has all entries, leases and changes. Only the oldest revision of the history is lost, and everything before a
+// transaction that creates a key again.
 func TestRoundTrip(t *testing.T) {
 	for seed := range uint64(8) {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
 			old := randomState(rand.New(rand.NewPCG(seed, 0)))
+			put, recreated := kv.Command{Op: kv.OpPut, Key: "a"}, old.Revision()+2
+			if seed%4 == 0 {
+				again := &kv.Txn{Then: []kv.TxnOp{{Op: kv.OpDeleteRange, Span: kv.SingleKey("a")}, {Op: kv.OpPut, Key: "a"}}}
+				old.Apply(1000, &kv.Batch{Commands: []kv.Command{put, {Op: kv.OpTxn, Txn: again}, put, put}}, nil)
+			}
 			s, err := Read(write(t, old), Limits{})
 			if err != nil {
 				t.Fatal(err)
@@ -140,7 +146,11 @@ func TestRoundTrip(t *testing.T) {
 			if err := s.Check(); err != nil {
 				t.Error(err)
 			}
-			oldest := min(max(old.History().Compacted(), 1)+1, old.Revision())
+			oldest := old.History().Oldest()
+			if seed%4 == 0 { // only the history after it remains
+				oldest = recreated + 1
+			}
+			oldest = min(oldest, old.Revision())
 			if got := s.History(); got.Revision() != old.Revision() || got.Compacted() != oldest {
 				t.Fatalf("the history has the revisions %d to %d, want %d to %d",
 					got.Compacted(), got.Revision(), oldest, old.Revision())
@@ -160,7 +170,7 @@ func TestRoundTrip(t *testing.T) {
 	}
 }
 
-// A file can have a longer history than new clusters keep by default.
+// A file can have a longer history than new clusters keep by default. It is not compacted if the original is not.
 func TestLongHistory(t *testing.T) {
 	effort.SkipIfShort(t)
 	old := kv.NewStore()
@@ -172,7 +182,7 @@ func TestLongHistory(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if from := s.History().Compacted(); from != 2 || s.Revision() != old.Revision() {
+	if from := s.History().Compacted(); from != 0 || s.Revision() != old.Revision() {
 		t.Errorf("the history has the revisions %d to %d", from, s.Revision())
 	}
 }
@@ -309,6 +319,7 @@ func put(w *fixture, revision int64, key string) {
 }
 
 func TestReadEtcd(t *testing.T) {
+	assigned := map[int64]bool{1: true} // lease IDs that clients may still use
 	for _, tt := range []struct {
 		name                string
 		fill                func(*fixture)
@@ -329,6 +340,10 @@ func TestReadEtcd(t *testing.T) {
 		{"a deletion whose key was compacted", func(w *fixture) {
 			w.addChange(&kv.Entry{Key: "a", ModRevision: 5}, true)
 		}, 5, 0, 0},
+		{"a key is created and deleted in one revision", func(w *fixture) {
+			put(w, 2, "a")
+			w.add(keyBucket, append(revisionKey(2, 1), deletionMark), KeyValue(&kv.Entry{Key: "a"}))
+		}, 2, 0, 0},
 		{"etcdutl snapshot restore --bump-revision", func(w *fixture) {
 			put(w, 5, "a")
 			w.addBytes(keyBucket, revisionKey(100, 0), nil)
@@ -346,6 +361,11 @@ func TestReadEtcd(t *testing.T) {
 		if err := s.Check(); err != nil {
 			t.Errorf("%s: %v", tt.name, err)
 		}
+		id := s.Apply(1, &kv.Batch{Commands: []kv.Command{{Op: kv.OpGrant, TTL: time.Hour}}}, nil)[0].Lease.ID
+		if assigned[id] || id >= kv.SkipTo(0, time.Now()) {
+			t.Errorf("%s: the first lease has the ID %d", tt.name, id)
+		}
+		assigned[id] = true
 	}
 }
 

@@ -31,7 +31,11 @@ type change struct {
 // New returns the snapshot of the data and its history. New and Write call stop regularly, and fail if it returns an
 // error. Nothing else may use s until Write has returned.
 func New(s *kv.State, stop func() error) (*File, error) {
-	v, err := s.View(max(s.History().Compacted(), 1)) // revision 1 is the first one, and has no keys
+	start, err := startOf(s.History(), stop)
+	if err != nil {
+		return nil, err
+	}
+	v, err := s.View(start)
 	if err == nil {
 		err = v.Prepare(stop)
 	}
@@ -46,6 +50,23 @@ func New(s *kv.State, stop func() error) (*File, error) {
 	slices.SortStableFunc(f.order, func(a, b change) int { return cmp.Compare(a.revision, b.revision) })
 	f.pages, err = f.writeDatabase(io.Discard) // the first page contains the number of pages
 	return f, err
+}
+
+// startOf returns the oldest revision of a history that etcd can have.
+//
+// That excludes everything before a transaction that has deleted a key and created it again. Without a tombstone, etcd
+// would continue the versions of the deleted key. With a tombstone at the same revision as the put, etcd would lose the
+// put in a compaction to this revision, and crash when the key is read.
+func startOf(h kv.History, stop func() error) (start int64, err error) {
+	start = max(h.Compacted(), 1) // revision 1 is the first one, and has no keys
+	h.Events(start+1, func(e kv.Event) bool {
+		if e.Entry.Version == 1 && e.Prev.ModRevision != 0 {
+			start = e.Revision
+		}
+		err = stop()
+		return err == nil
+	})
+	return start, err
 }
 
 // Size returns the number of bytes that Write writes.
@@ -89,10 +110,12 @@ func (f *File) writeDatabase(out io.Writer) (pages uint64, err error) {
 		return w.err == nil
 	})
 	w.endBucket(leaseBucket)
-	// In etcd, the compacted revision is the oldest one with all changes.
-	compacted := revisionKey(min(start+1, s.Revision()), 0)
-	w.add(finishedCompaction, compacted)
-	w.add(scheduledCompaction, compacted)
+	if start > 1 || s.History().Compacted() > 0 {
+		// In etcd, the compacted revision is the oldest one with all changes.
+		compacted := revisionKey(min(start+1, s.Revision()), 0)
+		w.add(finishedCompaction, compacted)
+		w.add(scheduledCompaction, compacted)
+	}
 	w.endBucket(metaBucket)
 	w.writePage(leafPage, w.buckets)
 	return w.pages, w.err

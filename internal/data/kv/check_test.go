@@ -97,6 +97,7 @@ func TestHashCoversAllParts(t *testing.T) {
 		"later result":          func(s *State) { s.SetApplied(9); apply(t, s, idempotent("more", del("none"))) },
 		"tombstone":             func(s *State) { s.idempotency.addTombstone(3) },
 		"revision":              func(s *State) { s.revision++ },
+		"loaded":                func(s *State) { s.history.loaded = true },
 		"compacted":             func(s *State) { s.history.compacted++ },
 		"size of the archive":   func(s *State) { s.history.archive.maxSize++ },
 		"base record":           func(s *State) { s.history.archive.segment(0).sum++ },

@@ -297,6 +297,7 @@ func (m *Command) code(c *coder) {
 	if m.Op != OpTick && m.Op != OpRenew && m.Op != OpChecksum {
 		c.string(&m.By)
 		number(c, &m.Wall)
+		number(c, &m.IfRevision)
 		if present(c, &m.IdempotencyKey) {
 			m.IdempotencyKey.code(c)
 		}

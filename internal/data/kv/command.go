@@ -74,6 +74,9 @@ type Command struct {
 	// IdempotencyKey, if set, makes the command idempotent. It is valid for every op except OpTick and OpRenew.
 	// Tokens do not share keys.
 	IdempotencyKey *IdempotencyKey
+	// IfRevision, unless it is 0, is the store revision that the command requires. At any other revision, the result is
+	// RefusedCondition. It is valid for the same ops as IdempotencyKey.
+	IfRevision int64
 
 	Checksum *Checksum // OpChecksum
 	Revision int64     // OpRaise, OpCompact: from 0 to 2^60
@@ -96,7 +99,8 @@ func (c *Command) Grows() bool {
 // ReadOnly reports whether the command is a transaction that cannot change anything, so that a View
 // can execute it.
 func (c *Command) ReadOnly() bool {
-	return c.Op == OpTxn && c.IdempotencyKey == nil && !c.Txn.has(func(o Op) bool { return o != OpGet && o != OpTxn })
+	writes := func(o Op) bool { return o != OpGet && o != OpTxn }
+	return c.Op == OpTxn && c.IdempotencyKey == nil && c.IfRevision == 0 && !c.Txn.has(writes)
 }
 
 // has reports whether a branch of the transaction, or of a nested one, contains such an operation.
@@ -288,7 +292,7 @@ type Refusal uint8
 // Reasons. The numbers are part of the snapshot format, because results are stored.
 const (
 	NotRefused            Refusal = 0
-	RefusedCondition      Refusal = 1  // the Precondition is not met, or a put should keep parts of an absent key
+	RefusedCondition      Refusal = 1  // If or IfRevision is not met, or a put should keep parts of an absent key
 	RefusedNoLease        Refusal = 2  // the lease does not exist
 	RefusedTooLarge       Refusal = 3  // the transaction would read too much
 	RefusedMismatch       Refusal = 4  // the idempotency key was used for a different command

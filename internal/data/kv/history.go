@@ -51,6 +51,7 @@ type history struct {
 	size        int64  // sum of event.size
 	trimmedSize int64  // the same for dropped events that are still in memory, before events[0]
 	sum         uint64 // of event.hash, modulo 2^64
+	loaded      bool   // a Loader has set compacted, and there was no compaction since; see History.Oldest
 
 	maxEvents int   // the constant above, except in tests
 	maxSize   int64 // at most maxEventSize
@@ -75,7 +76,7 @@ func (h *history) add(e event) {
 
 // compact drops all revisions up to the given one.
 func (h *history) compact(to int64) {
-	h.compacted = max(h.compacted, to)
+	h.compacted, h.loaded = max(h.compacted, to), h.loaded && to < h.compacted
 	h.archive.compact(to)
 	h.remove(to)
 }
@@ -191,6 +192,7 @@ func (s *State) CompactHistory(to int64) *Command {
 // and is safe for concurrent use.
 type History struct {
 	revision, compacted int64
+	loaded              bool
 	archive             archive
 	events              []event
 }
@@ -198,7 +200,7 @@ type History struct {
 // History returns the current history in constant time.
 func (s *State) History() History {
 	h := &s.history
-	return History{revision: s.revision, compacted: h.compacted, archive: h.archive, events: h.events}
+	return History{revision: s.revision, compacted: h.compacted, loaded: h.loaded, archive: h.archive, events: h.events}
 }
 
 // Revision returns the latest revision.
@@ -207,6 +209,16 @@ func (h History) Revision() int64 { return h.revision }
 // Compacted returns the latest revision whose events were dropped, or 0 if there is none. All later
 // events are available, and so are Views from this revision on.
 func (h History) Compacted() int64 { return h.compacted }
+
+// Oldest returns the compacted revision in etcd's sense, which is the oldest one that its API may read, or 0 if there
+// was no compaction. Usually, it is the oldest revision with events. But a snapshot of etcd has only the entries at its
+// compacted revision: some versions of etcd omit the deletions, and all omit the previous values.
+func (h History) Oldest() int64 {
+	if h.compacted == 0 || h.loaded {
+		return h.compacted
+	}
+	return h.compacted + 1
+}
 
 // recent returns the events from a revision on that are not in the archive.
 func (h *History) recent(from int64) []event {

@@ -61,7 +61,7 @@ const MaxHeaderSize = 1 << 20
 type totals struct {
 	revision, compacted, clock, lastLease int64
 	applied                               uint64
-	needsToken                            bool
+	needsToken, loaded                    bool
 	epochs                                epochs
 	maxHistory                            int64 // omitted if it is MaxHistory
 }
@@ -73,6 +73,7 @@ func (t *totals) code(c *coder) {
 	number(c, &t.lastLease)
 	number(c, &t.applied)
 	c.bool(&t.needsToken)
+	c.bool(&t.loaded)
 	t.epochs.code(c)
 	if c.reading && len(c.b) > 0 || !c.reading && t.maxHistory != MaxHistory {
 		number(c, &t.maxHistory)
@@ -210,6 +211,7 @@ func (w *snapshotWriter) writeState(s *State) uint64 {
 	w.encode(partTotals, &totals{
 		revision: s.revision, compacted: s.history.compacted, clock: s.clock, lastLease: s.leases.lastID,
 		applied: s.applied, needsToken: s.tokens.required, epochs: s.leases.epochs, maxHistory: s.history.maxSize,
+		loaded: s.history.loaded,
 	})
 	for i := range s.windows {
 		w.encode(partWindow, &s.windows[i])
@@ -307,7 +309,7 @@ func ReadSnapshot(r io.Reader) (header []byte, s *State, err error) {
 			t.code(&in)
 			s.tokens.required, s.leases.epochs = t.needsToken, t.epochs
 			s.revision, s.clock, s.applied, s.leases.lastID = t.revision, t.clock, t.applied, t.lastLease
-			s.history.compacted, s.history.maxSize = t.compacted, t.maxHistory
+			s.history.compacted, s.history.maxSize, s.history.loaded = t.compacted, t.maxHistory, t.loaded
 		case partWindow:
 			var w window
 			w.code(&in)

@@ -112,6 +112,9 @@ func (s *State) run(c *Command, index uint64) Result {
 }
 
 func (s *State) execute(c *Command, index uint64) Result {
+	if c.IfRevision != 0 && c.IfRevision != s.revision {
+		return s.refuse(RefusedCondition)
+	}
 	switch c.Op {
 	case OpPut:
 		return s.put(c, index)
@@ -132,7 +135,7 @@ func (s *State) execute(c *Command, index uint64) Result {
 	case OpRaise:
 		return s.raise(c.Revision)
 	case OpCompact:
-		r := Result{Revision: s.revision, AlreadyCompacted: s.history.compacted > 0 && c.Revision-1 <= s.history.compacted}
+		r := Result{Revision: s.revision, AlreadyCompacted: s.history.compacted > 0 && c.Revision <= s.History().Oldest()}
 		s.dropHistory(min(c.Revision, s.revision) - 1)
 		return r
 	case OpHistory, OpLongHistory:
@@ -279,11 +282,12 @@ func (s *State) commit() {
 	}
 	for i := 0; i < len(s.changes); i++ {
 		e := s.changes[i]
-		if i+1 < len(s.changes) && s.changes[i+1].key() == e.key() {
-			i++
-			e.next = s.changes[i].next
+		for key := e.key(); i+1 < len(s.changes) && s.changes[i+1].key() == key; i++ {
+			e.next = s.changes[i+1].next
 		}
-		s.history.add(e)
+		if e.prev != "" || e.next != "" { // etcd can create and delete a key in one revision; see Loader
+			s.history.add(e)
+		}
 	}
 	clear(s.changes)
 	s.changes = s.changes[:0]
@@ -396,6 +400,9 @@ func (s *State) Hash() uint64 {
 	}
 	if s.tokens.required {
 		h = fold(h, 1)
+	}
+	if s.history.loaded {
+		h = fold(h, 2)
 	}
 	if a := &s.history.archive; a.maxSize > 0 {
 		h = fold(fold(h, uint64(a.maxSize)), a.hash())

@@ -245,7 +245,7 @@ func (s *Server) HashKV(ctx context.Context, r *pb.HashKVRequest) (*pb.HashKVRes
 		if err != nil {
 			return err
 		}
-		resp.Header, resp.CompactRevision = s.header(h.Revision()), oldest(h)
+		resp.Header, resp.CompactRevision = s.header(h.Revision()), h.Oldest()
 		return s.node.Read(ctx, frontend.ReadOptions{Stale: true, Revision: r.Revision}, true, func(v *kv.View) error {
 			sum := crc32.NewIEEE()
 			v.Ascend(kv.Span{}, func(e kv.Entry) bool {
@@ -258,14 +258,6 @@ func (s *Server) HashKV(ctx context.Context, r *pb.HashKVRequest) (*pb.HashKVRes
 		})
 	})
 	return resp, err
-}
-
-// oldest returns the oldest revision that has not been compacted, in etcd's sense, or 0 if none was compacted.
-func oldest(h kv.History) int64 {
-	if h.Compacted() == 0 {
-		return 0
-	}
-	return h.Compacted() + 1
 }
 
 // Defragment does nothing, because it is never necessary.

@@ -195,7 +195,7 @@ func (s *Server) read(ctx context.Context, r *pb.RangeRequest, span kv.Span, mos
 		if err != nil {
 			return nil, err
 		}
-		if now = h.Revision(); o.Revision < now && o.Revision <= h.Compacted() {
+		if now = h.Revision(); o.Revision < now && o.Revision < h.Oldest() {
 			return nil, rpctypes.ErrGRPCCompacted
 		}
 		o.Stale = true // History has already waited for an up-to-date state
@@ -292,7 +292,7 @@ func (s *Server) propose(ctx context.Context, r proto.Message, command kv.Comman
 	if err := command.Validate(); err != nil {
 		return kv.Result{}, status.Error(codes.InvalidArgument, "etcdserver: "+err.Error())
 	}
-	return c.Execute(frontend.ProposeOrRead(s.node), &command)
+	return s.execute(ctx, c, &command)
 }
 
 // Put writes a key.
@@ -360,7 +360,7 @@ func (s *Server) Compact(ctx context.Context, r *pb.CompactionRequest) (*pb.Comp
 		return nil, err
 	case r.Revision > h.Revision():
 		return nil, rpctypes.ErrGRPCFutureRev
-	case r.Revision < 0, r.Revision <= oldest(h) && oldest(h) > 0:
+	case r.Revision < 0, r.Revision <= h.Oldest() && h.Oldest() > 0:
 		return nil, rpctypes.ErrGRPCCompacted
 	}
 	res, err := s.propose(ctx, r, kv.Command{Op: kv.OpCompact, Revision: r.Revision})

@@ -4,17 +4,21 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strconv"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/status"
 
 	"pontoon/internal/base/errs"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/frontend"
 )
 
-// mirrorService is Pontoon's only addition to etcd's API. Without it, pontoon mirror would have to wait for one disk
-// sync per revision.
+// mirrorService is the only call that Pontoon adds to etcd's API. Without it, pontoon mirror would have to wait for one
+// disk sync per revision.
 var mirrorService = grpc.ServiceDesc{
 	ServiceName: "pontoon.Mirror",
 	HandlerType: (*any)(nil),
@@ -28,6 +32,24 @@ var mirrorService = grpc.ServiceDesc{
 			return s.unary(ctx, r, nil, func(ctx context.Context, _ any) (any, error) { return s.applyRevisions(ctx, r) })
 		},
 	}},
+}
+
+// ifRevisionHeader is the gRPC header with which pontoon mirror makes a write conditional on the store's revision.
+const ifRevisionHeader = "pontoon-if-revision"
+
+// execute executes the command of a call. If the call requires another revision than the store has when the command is
+// applied, it fails with the code Aborted.
+func (s *Server) execute(ctx context.Context, c *frontend.Request, command *kv.Command) (res kv.Result, err error) {
+	for _, text := range metadata.ValueFromIncomingContext(ctx, ifRevisionHeader) {
+		if command.IfRevision, err = strconv.ParseInt(text, 10, 64); err != nil || command.IfRevision < 1 {
+			return res, fmt.Errorf("%w: %s must be a revision", errs.BadRequest, ifRevisionHeader)
+		}
+	}
+	res, err = c.Execute(frontend.ProposeOrRead(s.node), command)
+	if res.Refused == kv.RefusedCondition && command.IfRevision != 0 && command.IfRevision != res.Revision {
+		err = status.Errorf(codes.Aborted, "the store is at revision %d, not %d", res.Revision, command.IfRevision)
+	}
+	return res, err
 }
 
 // applyRevisions is like Txn, but each operation in r.Success gets its own revision. The response omits their
@@ -55,7 +77,7 @@ func (s *Server) applyRevisions(ctx context.Context, r *pb.TxnRequest) (*pb.TxnR
 		return nil, err
 	}
 	defer release()
-	res, err := c.Execute(frontend.ProposeOrRead(s.node), &command)
+	res, err := s.execute(ctx, c, &command)
 	if err != nil {
 		return nil, err
 	}

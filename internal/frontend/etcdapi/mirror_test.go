@@ -30,7 +30,7 @@ import (
 // mirrorTarget is a node of another cluster.
 type mirrorTarget struct {
 	*testNode
-	oneByOne bool                       // it accepts one revision per request, like etcd
+	oneByOne bool                       // like etcd, it has no Apply and ignores IfRevision
 	before   func(*kv.Command) error    // called before each transaction, if not nil; an error rejects it
 	onRead   func(frontend.ReadOptions) // called before each read, if not nil
 	txns     atomic.Int64
@@ -41,6 +41,11 @@ type mirrorTarget struct {
 func (n *mirrorTarget) Raft() (cluster, term uint64) { return 8, 1 }
 
 func (n *mirrorTarget) Propose(ctx context.Context, c *kv.Command) (kv.Result, error) {
+	if c.IfRevision == 0 && c.Op != kv.OpKeepAlive && c.Op != kv.OpCompact {
+		return kv.Result{}, fmt.Errorf("%w: op %d has no condition", errs.BadRequest, c.Op)
+	} else if n.oneByOne {
+		c.IfRevision = 0
+	}
 	switch {
 	case n.oneByOne && c.Op == kv.OpTxn && c.Txn.SeparateRevisions:
 		return kv.Result{}, errs.Unsupported
@@ -241,26 +246,41 @@ func TestMirrorReportsFailedRenewals(t *testing.T) {
 	}
 }
 
-// A request that has timed out may take effect immediately, just before the next request, or never.
+// A request that has timed out takes effect at most once, whenever it arrives.
 func TestMirrorRetries(t *testing.T) {
 	effort.SkipIfShort(t)
-	for _, effect := range []string{"never", "immediately", "late"} {
-		withBothTargets(t, func(m *mirrorTest) {
-			var first atomic.Pointer[kv.Command]
-			m.target.before = func(c *kv.Command) error {
-				first.CompareAndSwap(nil, c)
-				n := m.target.txns.Load()
-				if n == 1 && effect == "immediately" || n == 2 && effect == "late" {
-					m.do(m.target.testNode, *first.Load())
+	for _, arrival := range []string{"immediately", "before the retry", "after the end"} {
+		for _, failed := range []int64{1, 2, 3, 4, 5} { // Pontoon may get only one request, so the others go to etcd
+			m := newMirrorTest(t, failed > 1)
+			var late atomic.Pointer[kv.Command]
+			var readsPast atomic.Bool // the request reads at the previous revision, so etcd rejects it after a compaction
+			m.target.onRead = func(o frontend.ReadOptions) { readsPast.CompareAndSwap(false, o.Revision == failed) }
+			arrive := func(when string) {
+				if when == arrival && (!readsPast.Load() || m.target.Changes().Oldest() <= failed) {
+					m.do(m.target.testNode, *late.Load())
 				}
-				if n == 1 {
+			}
+			m.target.before = func(c *kv.Command) error {
+				switch m.target.txns.Load() {
+				case failed:
+					late.Store(c)
+					arrive("immediately")
 					return errs.CommitTimeout
+				case failed + 1:
+					arrive("before the retry")
 				}
 				return nil
 			}
-			m.do(m.source, putCommand("a", "1", 0), putCommand("a", "2", 0), kv.Command{Op: kv.OpDelete, Key: "a"})
-			m.wantEqual(m.run())
-		})
+			m.do(m.source, putCommand("b", "", 0), putCommand("a", "1", 0), putCommand("a", "2", 0),
+				kv.Command{Op: kv.OpDelete, Key: "a"}, putCommand("a", "3", 0))
+			err := m.run()
+			if failed == 2 || failed == 5 { // only a request that creates a key costs etcd its history
+				m.both(kv.Command{Op: kv.OpDelete, Key: "a"})
+				m.do(m.source, kv.Command{Op: kv.OpCompact, Revision: failed + 1})
+			}
+			arrive("after the end")
+			m.wantEqual(err)
+		}
 	}
 }
 
@@ -368,6 +388,7 @@ func TestMirrorErrors(t *testing.T) {
 			m.target.before = func(c *kv.Command) error { c.Txn.Then[0].Value = nil; return nil }
 		},
 		"became revision": func(m *mirrorTest) {
+			m.target.oneByOne = true
 			m.source.put(m.T, "x", "")
 			m.target.before = func(*kv.Command) error { m.target.put(m.T, "y", ""); return nil }
 		},

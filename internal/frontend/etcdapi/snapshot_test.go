@@ -29,7 +29,26 @@ import (
 	"pontoon/internal/data/etcdsnap"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/testing/poll"
+	"pontoon/internal/testing/storetest"
 )
+
+// Like etcd, a cluster that has started from etcd's snapshot serves reads at the compacted revision, until the next one
+// is compacted.
+func TestReadAtLoadedCompaction(t *testing.T) {
+	n := newTestNode()
+	n.Store = storetest.New(kv.NewLoader(7).State(9))
+	n.startAs(t, n)
+	for _, compacted := range []int64{7, 8} {
+		for revision, want := range map[int64]error{compacted - 1: rpctypes.ErrGRPCCompacted, compacted: nil} {
+			if _, err := n.server.Range(directCall(t), &pb.RangeRequest{Key: []byte("a"), Revision: revision}); err != want {
+				t.Errorf("read at %d after a compaction to %d: %v, want %v", revision, compacted, err, want)
+			}
+		}
+		if _, err := n.server.Compact(directCall(t), &pb.CompactionRequest{Revision: compacted + 1}); err != nil {
+			t.Error(err)
+		}
+	}
+}
 
 // A token that can read all keys can create a snapshot, which contains no tokens.
 func TestSnapshot(t *testing.T) {

@@ -359,7 +359,7 @@ func (ws *watchStream) replay(w *oneWatch) (more bool) {
 	})
 	if err != nil {
 		ws.end(w, &pb.WatchResponse{
-			Header: ws.s.header(h.Revision()), CompactRevision: oldest(h), CancelReason: rpctypes.ErrCompacted.Error(),
+			Header: ws.s.header(h.Revision()), CompactRevision: h.Compacted() + 1, CancelReason: rpctypes.ErrCompacted.Error(),
 		})
 		return false
 	}

@@ -235,6 +235,9 @@ func TestMigrateData(t *testing.T) {
 		}
 		source.outliveShortLease()
 		m.finish()
+		// The mirror compacts etcd if a restart has left a request unanswered.
+		first := <-target.api.Watch(t.Context(), "", clientv3.WithFromKey(), clientv3.WithRev(start+1))
+		start = max(start, first.CompactRevision)
 		if want, got := source.content(start), target.content(start); !slices.Equal(got, want) {
 			t.Fatalf("the %d keys, changes and leases of the target differ from the %d of the source", len(got), len(want))
 		}

@@ -34,8 +34,7 @@ func moveAndReturn(t *testing.T, pontoon *clientv3.Client, compacted int64) {
 	t.Helper()
 	etcd := startEtcd(t, save(t, pontoon))
 	compare(t, pontoon, etcd, compacted)
-	// etcd's snapshot may lack deletions at the compacted revision, so Pontoon does not use the changes in it.
-	compare(t, etcd, connect(t, node.Start(t, "--initial-data", save(t, etcd))), compacted+1)
+	compare(t, etcd, connect(t, node.Start(t, "--initial-data", save(t, etcd))), compacted)
 }
 
 func connect(t *testing.T, url string) *clientv3.Client {
