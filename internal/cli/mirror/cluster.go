@@ -1,6 +1,7 @@
 package mirror
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
@@ -26,10 +27,11 @@ const callTimeout = 5 * time.Second
 
 // Endpoint specifies how to reach a cluster's etcd API. The credentials must give access to all keys.
 type Endpoint struct {
-	Addresses      []string    // of at least one member, as HOST:PORT
-	TLS            *tls.Config // nil without TLS
-	User, Password string      // for etcd; optional
-	Token          string      // for Pontoon; optional
+	Addresses      []string      // of at least one member, as HOST:PORT
+	TLS            *tls.Config   // nil without TLS
+	User, Password string        // for etcd; optional
+	Token          string        // for Pontoon; optional
+	Timeout        time.Duration // of a call; zero except in tests, for callTimeout
 }
 
 // cluster sends all calls to one member, and switches to the next one after a failure. Unlike etcd's client, it never
@@ -113,7 +115,7 @@ func (c *cluster) checkMembers(ctx context.Context) error {
 
 // Invoke implements grpc.ClientConnInterface.
 func (c *cluster) Invoke(ctx context.Context, method string, req, resp any, o ...grpc.CallOption) error {
-	ctx, cancel := context.WithTimeout(ctx, callTimeout)
+	ctx, cancel := context.WithTimeout(ctx, cmp.Or(c.endpoint.Timeout, callTimeout))
 	defer cancel()
 	member, failed := c.pick()
 	ctx, err := c.authenticate(ctx, member)

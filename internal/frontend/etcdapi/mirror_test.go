@@ -83,6 +83,7 @@ func newMirrorTest(t *testing.T, oneByOne bool) *mirrorTest {
 	m := &mirrorTest{T: t, source: serve(t), target: &mirrorTarget{testNode: newTestNode(), oneByOne: oneByOne}}
 	m.target.startAs(t, m.target)
 	m.options = mirror.Options{Progress: &m.progress, Tick: time.Millisecond}
+	m.options.Source.Timeout, m.options.Target.Timeout = time.Minute, time.Minute
 	m.options.Source.Addresses = []string{strings.TrimPrefix(m.source.url, "http://")}
 	m.options.Target.Addresses = []string{strings.TrimPrefix(m.target.url, "http://")}
 	return m
@@ -249,7 +250,7 @@ func TestMirrorReportsFailedRenewals(t *testing.T) {
 // A request that has timed out takes effect at most once, whenever it arrives.
 func TestMirrorRetries(t *testing.T) {
 	effort.SkipIfShort(t)
-	for _, arrival := range []string{"immediately", "before the retry", "after the end"} {
+	for _, arrival := range []string{"immediately", "before the retry", "after the deletion", "after the end"} {
 		for _, failed := range []int64{1, 2, 3, 4, 5} { // Pontoon may get only one request, so the others go to etcd
 			m := newMirrorTest(t, failed > 1)
 			var late atomic.Pointer[kv.Command]
@@ -268,6 +269,8 @@ func TestMirrorRetries(t *testing.T) {
 					return errs.CommitTimeout
 				case failed + 1:
 					arrive("before the retry")
+				case failed + 4:
+					arrive("after the deletion")
 				}
 				return nil
 			}
