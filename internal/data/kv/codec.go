@@ -301,6 +301,7 @@ func (m *Command) code(c *coder) {
 		number(c, &m.Proof.Secret)
 		number(c, &m.Proof.NextFence)
 		number(c, &m.Wall)
+		number(c, &m.IfRevision)
 		if present(c, &m.IdempotencyKey) {
 			m.IdempotencyKey.code(c)
 		}
