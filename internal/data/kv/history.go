@@ -347,10 +347,13 @@ func (h History) KeyEvents(key string, f func(Event) bool) {
 		}
 	}
 	for i := h.archive.len() - 1; i >= 0; i-- {
-		for _, e := range slices.Backward(h.archive.segment(i).ofKey(key, h.compacted+1)) {
-			if !f(e.event()) {
+		s := h.archive.segment(i)
+		for first, at, ok := s.ofKey(key, h.compacted+1); ok && at >= first; {
+			e, _ := s.read(at)
+			if !f(s.unpack(e).event()) {
 				return
 			}
+			at = e.prev
 		}
 	}
 }
@@ -360,8 +363,11 @@ func (h History) KeyEvents(key string, f func(Event) bool) {
 // least Compacted. Before reads all events after revision.
 func (h History) Before(key string, revision int64) (Entry, bool) {
 	for i := h.archive.find(revision + 1); i < h.archive.len(); i++ {
-		if events := h.archive.segment(i).ofKey(key, revision+1); len(events) > 0 {
-			return events[0].prev.entry(), events[0].prev != ""
+		s := h.archive.segment(i)
+		if first, _, ok := s.ofKey(key, revision+1); ok {
+			e, _ := s.read(first)
+			prev := s.recordAfter(e.key, e.prev)
+			return prev.entry(), prev != ""
 		}
 	}
 	events := h.recent(revision + 1)

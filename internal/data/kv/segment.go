@@ -243,18 +243,22 @@ func (s *segment) latest(to int64) []int {
 	return all
 }
 
-// ofKey returns the events of a key from a revision on.
-func (s *segment) ofKey(key string, from int64) (events []*event) {
+// ofKey returns the positions of the first and the last event of a key from a revision on, and whether there are any.
+// The events remain packed, because a segment can have thousands of versions of a large value.
+func (s *segment) ofKey(key string, from int64) (first, last int, ok bool) {
 	number := slices.IndexFunc(s.bases, func(r record) bool { return r.key() == key })
 	if number < 0 {
-		return nil
+		return 0, 0, false
 	}
 	for e := range s.from(from) {
-		if e.key == number {
-			events = append(events, s.unpack(e))
+		if e.key != number {
+			continue
+		}
+		if last = e.at; !ok {
+			first, ok = e.at, true
 		}
 	}
-	return events
+	return first, last, ok
 }
 
 // unpack returns an event with its records.
