@@ -4,6 +4,7 @@
 //	frontend.go  the interfaces to the member, and the limits
 //	request.go   the steps of every request: admit, set a deadline, execute, audit
 //	execute.go   read-only transactions, and the memory that a transaction needs
+//	hold.go      the limit on old data that waiting requests keep in memory
 //	health.go    the results of health checks
 package frontend
 
@@ -90,5 +91,6 @@ type Limits struct {
 	MaxConns       int           // connections with active requests; also HTTP/2 requests, on any number of connections
 	MaxExports     int           // concurrent exports; more get 429
 	MaxTxnBytes    int64         // of a transaction, and of an import that is atomic or has an idempotency key
+	MaxHeap        int64         // live heap at which the member rejects writes (see Hold); zero means no limit
 	Memory         *access.Memory
 }

@@ -75,7 +75,8 @@ func (f *File) writeDatabase(out io.Writer) (pages uint64, err error) {
 		e, _ := f.start.Get(f.order[i].key)
 		w.addChange(&e, false)
 	}
-	s.History().Events(start+1, func(e kv.Event) bool {
+	newValues := func(kv.Event, int) (next, prev bool) { return true, false }
+	s.History().Scan(start+1, newValues, func(e kv.Event) bool {
 		w.addChange(&e.Entry, e.Deleted)
 		return w.err == nil
 	})

@@ -208,6 +208,10 @@ func (h History) Revision() int64 { return h.revision }
 // events are available, and so are Views from this revision on.
 func (h History) Compacted() int64 { return h.compacted }
 
+// Released returns the latest revision whose events were dropped or archived. The state no longer keeps the records
+// that these events have replaced, except for the base records of the archive.
+func (h History) Released() int64 { return max(h.compacted, h.archive.last.last) }
+
 // recent returns the events from a revision on that are not in the archive.
 func (h *History) recent(from int64) []event {
 	i, _ := slices.BinarySearchFunc(h.events, from, func(e event, from int64) int {
@@ -233,12 +237,28 @@ func (h History) Events(from int64, f func(Event) bool) {
 	h.recentEvents(from, f)
 }
 
-// Scan is like Events, but the values in an event are valid only until f returns. It is several
-// times as fast for old events, because it allocates no memory for them.
-func (h History) Scan(from int64, f func(Event) bool) {
-	var prev, next []byte
-	for s, e := range h.archived(from) {
-		if !f(newEvent(e.revision, s.entryAfter(e.key, e.prev, &prev), s.entryAfter(e.key, e.at, &next))) {
+// Expand decides which values of an archived event are rebuilt: the new entry, and the previous one. A few bytes in the
+// archive can stand for a large value, so this is where the time and memory of a scan go. e has only its revision, key
+// and type, and size is an upper bound on the length of each value.
+type Expand func(e Event, size int) (next, prev bool)
+
+// Scan is like Events, but an archived event has only the entries that expand asks for, and their values are valid only
+// until f returns. It allocates one buffer for the new values, and one for the previous ones.
+func (h History) Scan(from int64, expand Expand, f func(Event) bool) {
+	var nextBuffer, prevBuffer []byte
+	for s, packed := range h.archived(from) {
+		base := s.bases[packed.key]
+		e := Event{Revision: packed.revision, Deleted: packed.deleted}
+		e.Entry.Key, e.Entry.ModRevision = base.key(), packed.revision
+		before := s.version(packed.key, packed.prev)
+		next, prev := expand(e, len(base)+max(len(packed.difference), len(before.difference)))
+		if next && !packed.deleted {
+			e.Entry = s.entryAfter(packed, &nextBuffer)
+		}
+		if prev && !before.deleted {
+			e.Prev = s.entryAfter(before, &prevBuffer)
+		}
+		if !f(e) {
 			return
 		}
 	}
@@ -380,12 +400,10 @@ func (h History) Before(key string, revision int64) (Entry, bool) {
 }
 
 // event converts e for clients.
-func (e *event) event() Event { return newEvent(e.revision, e.prev.entry(), e.next.entry()) }
-
-// newEvent returns the change from prev to next. The zero Entry means that the key does not exist.
-func newEvent(revision int64, prev, next Entry) Event {
-	if next.Key == "" {
-		return Event{Revision: revision, Deleted: true, Entry: Entry{Key: prev.Key, ModRevision: revision}, Prev: prev}
+func (e *event) event() Event {
+	prev := e.prev.entry()
+	if e.next == "" {
+		return Event{Revision: e.revision, Deleted: true, Entry: Entry{Key: prev.Key, ModRevision: e.revision}, Prev: prev}
 	}
-	return Event{Revision: revision, Entry: next, Prev: prev}
+	return Event{Revision: e.revision, Entry: e.next.entry(), Prev: prev}
 }

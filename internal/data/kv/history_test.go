@@ -469,7 +469,7 @@ func TestArchiveReadsLikeList(t *testing.T) {
 			return func(e Event) bool { fmt.Fprintln(&text, e); left--; return left > 0 }
 		}
 		h.Events(from, collect())
-		h.Scan(from, collect())
+		h.Scan(from, bothValues, collect())
 		for _, key := range []string{"a", "k0", "k1", "missing"} {
 			h.KeyEvents(key, collect())
 			e, ok := h.Before(key, from)

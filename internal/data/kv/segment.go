@@ -285,13 +285,9 @@ func (s *segment) recordAfter(key, at int) record {
 	return applyDifference(s.bases[key], e.revision, e.difference)
 }
 
-// entryAfter is like recordAfter, but returns an entry whose value is valid only until buffer is used again.
-func (s *segment) entryAfter(key, at int, buffer *[]byte) Entry {
-	e := s.version(key, at)
-	if e.deleted {
-		return Entry{}
-	}
-	entry := patchedEntry((*buffer)[:0], s.bases[key], e.revision, e.difference)
+// entryAfter returns the entry after an event that is not a deletion. Its value is valid only until buffer is used again.
+func (s *segment) entryAfter(e packedEvent, buffer *[]byte) Entry {
+	entry := patchedEntry((*buffer)[:0], s.bases[e.key], e.revision, e.difference)
 	*buffer = entry.Value
 	return entry
 }

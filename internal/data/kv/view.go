@@ -24,6 +24,7 @@ type View struct {
 	revision int64
 	items    records // the entries at revision, if ready is set
 	ready    bool
+	rebuilt  struct{ total, largest int } // sizes of the items that Prepare has unpacked from the archive, in bytes
 }
 
 // View returns the store at a revision, or at the current one if revision is 0. The error wraps
@@ -87,7 +88,11 @@ func (v *View) Prepare(stop func() error) error {
 	for i := history.archive.len() - 1; i >= history.archive.find(v.revision+1); i-- {
 		s := history.archive.segment(i)
 		for number, at := range s.latest(v.revision) {
-			if err := restore(s.bases[number], s.recordAfter(number, at)); err != nil {
+			r := s.recordAfter(number, at)
+			if r != s.bases[number] {
+				v.rebuilt.total, v.rebuilt.largest = v.rebuilt.total+len(r), max(v.rebuilt.largest, len(r))
+			}
+			if err := restore(s.bases[number], r); err != nil {
 				return err
 			}
 		}
@@ -96,12 +101,19 @@ func (v *View) Prepare(stop func() error) error {
 	return nil
 }
 
+// Rebuilt returns an upper bound on the memory that n entries of a prepared view do not share with the state. Only the
+// segment that contains the view's revision is unpacked, with one version of each key, so the result never exceeds the
+// size of a segment by much.
+func (v *View) Rebuilt(n int) int64 { return int64(min(v.rebuilt.total, n*v.rebuilt.largest)) }
+
 // Detach returns a copy of a prepared view for Reuse. It does not keep the State in memory, and cannot be read itself.
-func (v *View) Detach() *View { return &View{revision: v.revision, items: v.items} }
+func (v *View) Detach() *View { return &View{revision: v.revision, items: v.items, rebuilt: v.rebuilt} }
 
 // Reuse makes v use the entries of a detached view, which must have the same revision of the same store. This can be
 // repeated, and the views can be read concurrently.
-func (v *View) Reuse(detached *View) { v.items, v.ready = detached.items, true }
+func (v *View) Reuse(detached *View) {
+	v.items, v.rebuilt, v.ready = detached.items, detached.rebuilt, true
+}
 
 // stopEvery is the number of keys to restore between calls of stop.
 const stopEvery = 4096

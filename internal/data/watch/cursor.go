@@ -34,6 +34,12 @@ import (
 // The caller decides when to subscribe and how much to replay at a time, because the two APIs limit these differently.
 // A Cursor is not safe for concurrent use.
 type Cursor struct {
+	// Prev must be set if the caller needs Event.Prev. Otherwise, Replay may omit it.
+	Prev bool
+	// Reserve, if it is not nil, is called before Replay rebuilds the values of an event, with the size in bytes that
+	// its buffers then need at least.
+	Reserve func(bytes int64)
+
 	filter    Filter
 	start     int64 // The first revision that the client wants. Zero means that it wants only new changes.
 	delivered int64
@@ -81,7 +87,7 @@ func (c *Cursor) Check(h kv.History) error {
 // Replay advances a replaying cursor through h. It calls visit for each event, including those that the filter does not
 // match, so that the caller can limit its work. Once visit has returned false, Replay completes the current revision
 // and stops. The result yields the matching events again, for a caller that must measure them before it sends them. An
-// event is valid only until the function that received it returns.
+// event is valid only until the function that received it returns, and one that does not match may lack its values.
 //
 // w is the watcher that was created together with h, or nil. If Replay reaches the end of h, the cursor follows w from
 // then on; otherwise Replay closes w. The only possible error comes from Check.
@@ -92,9 +98,21 @@ func (c *Cursor) Replay(h kv.History, w *Watcher, visit func(e *kv.Event, matche
 		return nil, err
 	}
 	first, last := c.Next(), h.Revision()
+	expand := func(e kv.Event, size int) (next, prev bool) {
+		if e.Revision > last || e.Deleted && !c.Prev || !c.filter.Wants(&e) {
+			return false, false
+		}
+		if c.Prev {
+			size *= 2
+		}
+		if c.Reserve != nil {
+			c.Reserve(int64(size))
+		}
+		return true, c.Prev
+	}
 	scan := func(f func(e *kv.Event, matches bool) bool) {
 		var current kv.Event // a pointer to the parameter below would cost an allocation per event
-		h.Scan(first, func(e kv.Event) bool {
+		h.Scan(first, expand, func(e kv.Event) bool {
 			current = e
 			return e.Revision <= last && f(&current, c.filter.Wants(&current))
 		})

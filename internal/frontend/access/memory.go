@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"pontoon/internal/base/errs"
 )
@@ -13,6 +14,7 @@ import (
 // so that clients who do not read their responses do not block writes.
 type Memory struct {
 	Requests  Budget // bodies, until the command has been applied
+	Results   Budget // what etcd's API builds for a response, until that has memory of its own
 	Responses Budget // until the client has read them
 	Streams   Budget // HTTP/2 requests, without their bodies and responses: many share a connection
 	Calls     Budget // the same for gRPC, with small responses
@@ -22,7 +24,7 @@ type Memory struct {
 // NewMemory returns budgets with this limit each. Clients without a token get an eighth of it.
 func NewMemory(limit int64) *Memory {
 	return &Memory{
-		Requests: Budget{Limit: limit}, Responses: Budget{Limit: limit},
+		Requests: Budget{Limit: limit}, Results: Budget{Limit: limit}, Responses: Budget{Limit: limit},
 		Streams: Budget{Limit: limit}, Calls: Budget{Limit: limit}, Public: Budget{Limit: limit / 8},
 	}
 }
@@ -31,6 +33,9 @@ func NewMemory(limit int64) *Memory {
 // release it when it is free. holder is Caller.Holder, and must be the same for both.
 type Budget struct {
 	Limit int64 // must not change once the budget is in use
+	// Reclaim, if it is not nil, is called when a holder cannot reserve n bytes. It takes memory from a client that does
+	// not read, and reports whether there was one. Set it before the budget is in use.
+	Reclaim func(holder string, n int64) bool
 
 	bytes   Slots
 	waiting atomic.Int32
@@ -42,7 +47,17 @@ type Budget struct {
 
 // TryReserve reserves n bytes, and reports whether this was possible. If nothing else is reserved, it accepts any
 // number, so that a large response does not fail forever.
-func (b *Budget) TryReserve(holder string, n int64) bool { return b.bytes.acquire(holder, n, b.Limit) }
+func (b *Budget) TryReserve(holder string, n int64) bool {
+	for !b.bytes.acquire(holder, n, b.Limit) {
+		if b.Reclaim == nil || !b.Reclaim(holder, n) {
+			return false
+		}
+	}
+	return true
+}
+
+// ReclaimEvery is the interval at which a waiting request calls Budget.Reclaim again.
+const ReclaimEvery = 50 * time.Millisecond
 
 // CheckGrowth returns errs.ExceedsMemory if a request that already holds held bytes could not reserve n more even if it
 // were the only request. In that case, waiting or retrying cannot help.
@@ -74,6 +89,7 @@ func (b *Budget) Reserve(ctx context.Context, holder string, n int64) error {
 		}
 		select {
 		case <-freed:
+		case <-time.After(ReclaimEvery):
 		case <-ctx.Done():
 			return errs.Overloaded
 		}

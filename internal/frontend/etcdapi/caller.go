@@ -4,6 +4,7 @@ import (
 	"context"
 	"net/http"
 	"strings"
+	"sync/atomic"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc/metadata"
@@ -18,9 +19,10 @@ import (
 type call struct {
 	access.Credentials
 	path           string
-	holder         string // see access.Caller.Holder; empty if its sender was not identified before the message was read
-	bodyBytes      int64  // reserved in Memory.Requests for the body of a JSON call
-	requiresLeader bool   // the client prefers an error to waiting for a leader
+	holder         string       // see access.Caller.Holder; empty if its sender was not identified before the message was read
+	bodyBytes      int64        // reserved in Memory.Requests for the body of a JSON call
+	resultBytes    atomic.Int64 // reserved in Memory.Results
+	requiresLeader bool         // the client prefers an error to waiting for a leader
 }
 
 type callKey struct{}

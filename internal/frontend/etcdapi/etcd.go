@@ -94,7 +94,7 @@ type Server struct {
 	snapshot      sync.Mutex // held while a snapshot is created and sent
 	access        *access.Access
 	origins       http.CrossOriginProtection
-	limits        frontend.Limits // only MaxInFlight, MaxConns, DefaultTimeout and Memory apply here
+	limits        frontend.Limits // only MaxInFlight, MaxConns, DefaultTimeout, MaxHeap and Memory apply here
 	id            uint64          // of this member
 	log           *zap.Logger
 	port          *Port
@@ -125,6 +125,9 @@ func newServer(id uint64, node Node, who *access.Access, l frontend.Limits, log 
 		json: map[string]jsonCall{}, progressEvery: 5 * time.Second, sendTimeout: time.Minute}
 	s.conns.open = map[*rpcConn]struct{}{}
 	s.unidentified.Most = maxUnidentified
+	for _, b := range []*access.Budget{&l.Memory.Responses, &l.Memory.Calls, &l.Memory.Public} {
+		b.Reclaim = func(holder string, n int64) bool { return s.closeStuck(share{b, holder}, n) }
+	}
 	rpc := grpc.NewServer(
 		grpc.Creds(connCredentials),
 		grpc.InTapHandle(s.tap),
@@ -141,11 +144,14 @@ func newServer(id uint64, node Node, who *access.Access, l frontend.Limits, log 
 		// Kubernetes sends a keepalive every 30 s, which is more often than gRPC allows by default.
 		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: 5 * time.Second, PermitWithoutStream: true}),
 		grpc.UnaryInterceptor(func(ctx context.Context, req any, i *grpc.UnaryServerInfo, h grpc.UnaryHandler) (any, error) {
-			return s.unary(withCall(ctx, i.FullMethod), req, i, h)
+			ctx = withCall(ctx, i.FullMethod)
+			defer s.releaseResults(ctx)
+			return s.unary(ctx, req, i, h)
 		}),
 		grpc.StreamInterceptor(func(srv any, ss grpc.ServerStream, i *grpc.StreamServerInfo, h grpc.StreamHandler) error {
 			ctx := withCall(ss.Context(), i.FullMethod)
-			return s.stream(ctx, func() error { return h(srv, rpcStream{ss, s, ctx}) })
+			defer s.releaseResults(ctx)
+			return s.stream(ctx, func() error { return h(srv, rpcStream{ss, s, ctx, s.newHold(ctx)}) })
 		}),
 	)
 	services := []*grpc.ServiceDesc{
@@ -182,6 +188,7 @@ func (s *Server) unary(ctx context.Context, req any, _ *grpc.UnaryServerInfo, ha
 		if n := proto.Size(resp.(proto.Message)); n > tinyResponse {
 			ctx, cancel := context.WithTimeout(ctx, s.limits.DefaultTimeout)
 			defer cancel()
+			defer s.newHold(ctx).Begin().Release()
 			resp, err = s.newReply(ctx, resp.(proto.Message), n)
 		}
 	}

@@ -118,6 +118,7 @@ func (s *Server) serveJSON(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	out := &jsonStream{s: s, ctx: r.Context(), w: w, control: http.NewResponseController(w)}
+	defer s.releaseResults(out.ctx)
 	out.end(out.run(call, r.Body))
 }
 
@@ -287,6 +288,7 @@ func (j *jsonStream) SendMsg(m any) error { return j.write(m.(proto.Message), "r
 
 // write sends a message, in a field with the given name if it is not empty.
 func (j *jsonStream) write(m proto.Message, name string) error {
+	defer j.s.newHold(j.ctx).Begin().Release()
 	if n := 4 * int64(sizeOf(m)); n > smallResponse { // the text, and copies of it
 		ctx, cancel := context.WithTimeout(j.ctx, j.s.limits.DefaultTimeout)
 		defer cancel()
@@ -296,6 +298,7 @@ func (j *jsonStream) write(m proto.Message, name string) error {
 		}
 		defer from.Release(from.holder, n)
 	}
+	j.s.releaseResults(j.ctx)
 	if events, ok := m.(*eventMessage); ok {
 		data, err := appendMessage(nil, m)
 		m = events.WatchResponse

@@ -201,17 +201,14 @@ func (s *Server) read(ctx context.Context, r *pb.RangeRequest, span kv.Span, mos
 		o.Stale = true // History has already waited for an up-to-date state
 	}
 	var resp *pb.RangeResponse
-	var reserved int64 // for the entries of a large response
+	var reserved int64 // for a large result
 	read := func(whole bool) error {
 		return s.node.Read(ctx, o, whole, func(v *kv.View) (err error) {
 			count := v.Count(span)
-			few := limitsFirst(r) && !filters(r) && r.Limit > 0 && r.Limit <= smallRange
-			if !whole && count > smallRange && !few && !r.CountOnly {
-				if r.Limit > 0 && r.Limit < int64(count) {
-					count = min(count, 2*max(int(r.Limit), sortBatch))
+			if !whole {
+				if reserved = resultMemory(r, v, count); reserved > 0 {
+					return errLarge
 				}
-				reserved = int64(count) * entryBytes
-				return errLarge
 			}
 			resp, err = selectEntries(r, count, func(yield func(kv.Entry) bool) { v.Ascend(span, yield) }, most)
 			if err == nil {
@@ -222,15 +219,26 @@ func (s *Server) read(ctx context.Context, r *pb.RangeRequest, span kv.Span, mos
 	}
 	err := read(false)
 	if errors.Is(err, errLarge) {
-		var release func()
-		if release, err = s.reserveResult(ctx, reserved); err != nil {
+		if err := s.reserveResult(ctx, reserved); err != nil {
 			return nil, err
 		}
-		defer release()
 		o.Stale = true
 		err = read(true)
 	}
 	return resp, err
+}
+
+// resultMemory returns the memory for the result of a range with count keys: its entries, and the values that were rebuilt
+// from the archive. It returns 0 if the result is small enough to be read without a reservation, while writers wait.
+func resultMemory(r *pb.RangeRequest, v *kv.View, count int) int64 {
+	few := count <= smallRange || limitsFirst(r) && !filters(r) && r.Limit > 0 && r.Limit <= smallRange
+	if r.Limit > 0 && r.Limit < int64(count) {
+		count = min(count, 2*max(int(r.Limit), sortBatch))
+	}
+	if r.CountOnly || few && v.Rebuilt(count) <= smallResponse {
+		return 0
+	}
+	return int64(count)*entryBytes + v.Rebuilt(count)
 }
 
 // Each message of RangeStream has up to this many keys and bytes.

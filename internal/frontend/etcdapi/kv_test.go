@@ -18,7 +18,7 @@ import (
 	"pontoon/internal/data/kv"
 )
 
-// Calls that collect many entries reserve memory for them, and release it. Other calls work even if no memory is free.
+// Calls that collect many entries reserve memory for them, and keep it with their result. Other calls need none.
 func TestMemoryForResults(t *testing.T) {
 	n := serve(t)
 	for id := range int64(smallResponse/entryBytes + 1) {
@@ -32,7 +32,7 @@ func TestMemoryForResults(t *testing.T) {
 	}
 	deletes := parse[pb.TxnRequest](t, strings.Repeat(`success {request_delete_range {key: "x"}}`, 1_000))
 	s.waiting.Used.Store(maxWaiting) // so that calls fail instead of waiting for memory
-	budget := &s.limits.Memory.Responses
+	budget := &s.limits.Memory.Results
 	for name, tt := range map[string]struct {
 		call    func() error
 		without error // the result without memory
@@ -49,9 +49,10 @@ func TestMemoryForResults(t *testing.T) {
 			func() error { return errorOf(s.LeaseTimeToLive(ctx, &pb.LeaseTimeToLiveRequest{ID: 1})) }, errs.Overloaded,
 		},
 	} {
-		if err := tt.call(); err != nil || budget.Used() != 0 {
-			t.Fatalf("%s: %v; %d bytes are still reserved", name, err, budget.Used())
+		if err := tt.call(); err != nil || (budget.Used() > 0) != (tt.without != nil) {
+			t.Fatalf("%s: %v; %d bytes are reserved for the result", name, err, budget.Used())
 		}
+		s.releaseResults(ctx)
 		budget.Force("", budget.Limit)
 		if err := tt.call(); !errors.Is(err, tt.without) {
 			t.Errorf("%s without memory: %v, want %v", name, err, tt.without)
@@ -116,15 +117,18 @@ func TestPagesOfManyKeys(t *testing.T) {
 	n.fill(t, 5_000, 0)
 	budget := &n.server.limits.Memory.Responses
 	budget.Limit = 640_000 // too little for all entries; a page has 501
-	budget.Force("", 1)
+	results := &n.server.limits.Memory.Results
+	results.Limit = budget.Limit
+	results.Force("", 1)
 	n.server.waiting.Used.Store(maxWaiting) // so that calls fail instead of waiting for memory
 	for options, want := range map[string]string{
 		"limit: 1000000":                                "0 of 501",
 		"limit: 2 sort_order: DESCEND":                  "999 of 2",
 		"limit: 2 sort_order: DESCEND sort_target: MOD": "0 of 2", // all have the same revision
 	} {
-		r, err := n.server.Range(directCall(t), parse[pb.RangeRequest](t, `key: "0" range_end: "a" `+options))
-		if err != nil {
+		ctx := directCall(t)
+		r, err := n.server.Range(ctx, parse[pb.RangeRequest](t, `key: "0" range_end: "a" `+options))
+		if n.server.releaseResults(ctx); err != nil {
 			t.Fatalf("%s: %v", options, err)
 		}
 		if got := fmt.Sprintf("%s of %d", r.Kvs[0].Key, len(r.Kvs)); got != want || !r.More || cap(r.Kvs) > 2_000 {

@@ -164,11 +164,9 @@ func (s *Server) LeaseTimeToLive(ctx context.Context, r *pb.LeaseTimeToLiveReque
 			return err
 		}
 		l := page[0]
-		release, err := s.reserveResult(ctx, int64(l.Lease.Keys)*entryBytes)
-		if err != nil {
+		if err := s.reserveResult(ctx, int64(l.Lease.Keys)*entryBytes); err != nil {
 			return err
 		}
-		defer release()
 		keys := l.Keys
 		if len(keys) < l.Lease.Keys {
 			if keys, err = s.allKeys(ctx, r.ID); err != nil {
@@ -224,11 +222,9 @@ func (s *Server) LeaseLeases(ctx context.Context, _ *pb.LeaseLeasesRequest) (*pb
 		if err != nil {
 			return err
 		}
-		release, err := s.reserveResult(ctx, count*entryBytes)
-		if err != nil {
+		if err := s.reserveResult(ctx, count*entryBytes); err != nil {
 			return err
 		}
-		defer release()
 		for from, more := int64(1), true; more && err == nil; {
 			var page []frontend.LeaseInfo
 			page, more, err = s.node.Leases(ctx, from, leasePage, frontend.ReadOptions{Stale: true})

@@ -50,11 +50,9 @@ func (s *Server) applyRevisions(ctx context.Context, r *pb.TxnRequest) (*pb.TxnR
 	if err := command.Validate(); err != nil {
 		return nil, fmt.Errorf("%w: %w", errs.BadRequest, err)
 	}
-	release, err := s.reserveTxn(ctx, command.Txn)
-	if err != nil {
+	if err := s.reserveTxn(ctx, command.Txn); err != nil {
 		return nil, err
 	}
-	defer release()
 	res, err := c.Execute(frontend.ProposeOrRead(s.node), &command)
 	if err != nil {
 		return nil, err

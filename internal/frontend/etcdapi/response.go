@@ -10,6 +10,9 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"pontoon/internal/base/errs"
+	"pontoon/internal/frontend"
+	"pontoon/internal/frontend/access"
+	"pontoon/internal/frontend/conns"
 )
 
 // gRPC accepts responses of any number and size, and keeps them until the clients read them. So the memory of each
@@ -23,7 +26,6 @@ const (
 	messageBytes  = 2 << 10  // memory for a response, in addition to its size
 	entryBytes    = 160      // memory for an entry of a range, in addition to its value
 	stuckAfter    = time.Second
-	retryReserve  = 50 * time.Millisecond
 	maxWaiting    = 256 // calls and connections that wait for memory
 )
 
@@ -48,22 +50,33 @@ func (s *Server) newReply(ctx context.Context, m proto.Message, n int) (*reply, 
 	if err := s.reserve(ctx, r.from, r.size); err != nil {
 		return nil, err
 	}
+	s.releaseResults(ctx)
 	if !r.conn.hold(r.from, r.size) {
 		return nil, context.Canceled
 	}
 	return r, nil
 }
 
-// reserveResult reserves n bytes for building a response, unless it is small. It waits until ctx ends.
-func (s *Server) reserveResult(ctx context.Context, n int64) (release func(), err error) {
+// reserveResult reserves n bytes for building a response, unless it is small. It waits until ctx ends. The bytes stay
+// reserved until releaseResults, because the call keeps its result while it waits for the memory to encode it. That
+// memory has another budget, so results never wait for each other.
+func (s *Server) reserveResult(ctx context.Context, n int64) error {
 	if n <= smallResponse {
-		return func() {}, nil
+		return nil
 	}
-	from := share{&s.limits.Memory.Responses, callOf(ctx).holder}
-	if err := s.reserve(ctx, from, n); err != nil {
-		return nil, err
+	err := s.reserve(ctx, share{&s.limits.Memory.Results, callOf(ctx).holder}, n)
+	if err == nil {
+		callOf(ctx).resultBytes.Add(n)
 	}
-	return func() { from.Release(from.holder, n) }, nil
+	return err
+}
+
+// releaseResults releases all that reserveResult has reserved for a call. Call it when the response has its own
+// reservation, and when the call ends.
+func (s *Server) releaseResults(ctx context.Context) {
+	if n := callOf(ctx).resultBytes.Swap(0); n > 0 {
+		s.limits.Memory.Results.Release(callOf(ctx).holder, n)
+	}
 }
 
 // reserve reserves n bytes. It waits until ctx ends, unless too many others are waiting.
@@ -71,25 +84,26 @@ func (s *Server) reserve(ctx context.Context, from share, n int64) error {
 	if from.TryReserve(from.holder, n) {
 		return nil
 	}
-	if !s.waiting.Acquire(from.holder, maxWaiting) {
+	waiter := from.holder
+	if from.Budget == &s.limits.Memory.Public {
+		waiter = "public" // together, clients without a token get as many slots as one token
+	}
+	if !s.waiting.Acquire(waiter, maxWaiting) {
 		return errs.Overloaded
 	}
-	defer s.waiting.Release(from.holder)
-	for !from.TryReserve(from.holder, n) {
-		if s.closeStuck(from, n) {
-			continue
+	defer s.waiting.Release(waiter)
+	return from.Reserve(ctx, from.holder, n)
+}
+
+// newHold returns a hold that aborts a call by closing its connection. gRPC has no other way to end a blocked send.
+func (s *Server) newHold(ctx context.Context) *frontend.Hold {
+	return frontend.NewHold(s.node, &s.limits, func() {
+		if c := connOf(ctx); c != nil {
+			_ = c.Close() // the client learns it from the connection
+		} else {
+			_ = conns.Of(ctx).Close()
 		}
-		soon, cancel := context.WithTimeout(ctx, retryReserve)
-		err := from.Reserve(soon, from.holder, n)
-		cancel()
-		if err == nil {
-			return nil
-		}
-		if ctx.Err() != nil {
-			return errs.Overloaded
-		}
-	}
-	return nil
+	})
 }
 
 // closeStuck makes room for n bytes: it closes the connection that holds the most of a budget, of those whose clients do
@@ -110,7 +124,7 @@ func (s *Server) closeStuck(from share, n int64) bool {
 	}
 	s.conns.Unlock()
 	if worst == nil {
-		s.noneStuck.Store(now.Add(retryReserve).UnixNano()) // the search takes long if there are many connections
+		s.noneStuck.Store(now.Add(access.ReclaimEvery).UnixNano()) // the search takes long if there are many connections
 		return false
 	}
 	_ = worst.Close() // the client does not read

@@ -122,7 +122,7 @@ func TestTxnMemory(t *testing.T) {
 		n.put(t, fmt.Sprint("small", i), "")
 	}
 	var reserved atomic.Int64
-	budget, c := &n.server.limits.Memory.Responses, n.dial(t, clientv3.Config{})
+	budget, c := &n.server.limits.Memory.Results, n.dial(t, clientv3.Config{})
 	n.propose = func() { reserved.Store(budget.Used()) }
 	deletes := clientv3.OpTxn(nil, slices.Repeat([]clientv3.Op{clientv3.OpDelete("a")}, 50), nil)
 	for name, ops := range map[string][]clientv3.Op{

@@ -16,6 +16,7 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/protobuf/proto"
 
+	"pontoon/internal/frontend"
 	"pontoon/internal/frontend/conns"
 )
 
@@ -149,12 +150,14 @@ var connCredentials = knownConn{insecure.NewCredentials()}
 // rpcStream is a stream with the context of its call.
 type rpcStream struct {
 	grpc.ServerStream
-	s   *Server
-	ctx context.Context
+	s    *Server
+	ctx  context.Context
+	hold *frontend.Hold // active while a message waits
 }
 
 // SendMsg waits until there is memory for the message.
 func (s rpcStream) SendMsg(m any) error {
+	defer s.hold.Begin().Release()
 	r, err := s.s.newReply(s.ctx, m.(proto.Message), sizeOf(m.(proto.Message)))
 	if err != nil {
 		return err

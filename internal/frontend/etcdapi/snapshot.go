@@ -48,6 +48,7 @@ func (s *Server) Snapshot(_ *pb.SnapshotRequest, out pb.Maintenance_SnapshotServ
 	if err != nil {
 		return err
 	}
+	defer s.newHold(ctx).Begin().Release()
 	stop := func() error { return cmp.Or(ctx.Err(), c.StillAllowed()) }
 	file, err := etcdsnap.New(state, stop)
 	if err != nil {

@@ -125,11 +125,9 @@ func (s *Server) runTxn(ctx context.Context, r proto.Message, t *pb.TxnRequest) 
 	if w.err != nil {
 		return nil, w.err
 	}
-	release, err := s.reserveTxn(ctx, txn)
-	if err != nil {
+	if err := s.reserveTxn(ctx, txn); err != nil {
 		return nil, err
 	}
-	defer release()
 	res, err := s.propose(ctx, r, kv.Command{Op: kv.OpTxn, Txn: txn})
 	if err != nil {
 		return nil, err
@@ -150,18 +148,18 @@ func (s *Server) runTxn(ctx context.Context, r proto.Message, t *pb.TxnRequest) 
 }
 
 // reserveTxn reserves the memory needed to execute a transaction.
-func (s *Server) reserveTxn(ctx context.Context, txn *kv.Txn) (release func(), err error) {
+func (s *Server) reserveTxn(ctx context.Context, txn *kv.Txn) error {
 	cost := txn.Cost()
 	if cost.Low() {
-		return func() {}, nil
+		return nil
 	}
 	c, err := s.caller(ctx)
 	if err != nil {
-		return nil, err
+		return err
 	}
 	n, err := c.TxnMemory(s.node, cost)
 	if err != nil {
-		return nil, err
+		return err
 	}
 	ctx, cancel := c.WithDeadline()
 	defer cancel()

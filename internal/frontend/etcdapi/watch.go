@@ -200,6 +200,7 @@ func (ws *watchStream) create(r *pb.WatchCreateRequest) {
 	}
 	ws.mu.watches[w.id] = w
 	w.cursor = watch.NewCursor(w.filter, w.start, h.Revision())
+	w.cursor.Prev = w.prev
 	if w.start == 0 { // subscribe now: replay would fail if the history drops new changes before it is called
 		if watcher, now, err := ws.subscribe(w); err == nil {
 			w.cursor.Follow(watcher)
@@ -405,14 +406,17 @@ func (ws *watchStream) deliver(w *oneWatch, encode encoder, events iter.Seq[*kv.
 		}
 	}
 	m := message(0)
+	var fragments []*eventMessage // sent after the loop, which holds buffers for the values of old events
 	for e := range events {
 		size := encodedSize(e, w.prev)
 		if w.fragment && m.next > m.first && m.size+size >= maxRequest {
 			m.Fragment = true
-			ws.send(m)
-			m = message(m.next)
+			fragments, m = append(fragments, m), message(m.next)
 		}
 		m.next, m.size = m.next+1, m.size+size
+	}
+	for _, fragment := range fragments {
+		ws.send(fragment)
 	}
 	if m.next > m.first {
 		w.quiet = false

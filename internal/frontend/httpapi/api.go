@@ -121,15 +121,16 @@ type Call struct {
 	tokenRevoked  atomic.Bool      // the token was deleted during the call
 	route         *route
 	start         time.Time
-	readUntil     time.Time     // the current read deadline, if any
-	bodyPending   bool          // part of the body may still arrive
-	bodyBegun     bool          // the handler has read from the body
-	audited       bool          // a line is in the audit log
-	status        int           // of the response, or 0 until it is written
-	counted       int           // the status in the metrics, if it differs from status
-	bodyBytes     int64         // reserved in Memory.Requests
-	responseBytes int64         // reserved in Memory.Responses
-	headerTime    time.Duration // latency of a watch, until the header; zero means that the whole call is measured
+	readUntil     time.Time      // the current read deadline, if any
+	bodyPending   bool           // part of the body may still arrive
+	bodyBegun     bool           // the handler has read from the body
+	audited       bool           // a line is in the audit log
+	status        int            // of the response, or 0 until it is written
+	counted       int            // the status in the metrics, if it differs from status
+	bodyBytes     int64          // reserved in Memory.Requests
+	responseBytes int64          // reserved in Memory.Responses
+	hold          *frontend.Hold // nil until holdData is called
+	headerTime    time.Duration  // latency of a watch, until the header; zero means that the whole call is measured
 
 	read frontend.ReadOptions
 	opt  callOptions
@@ -195,9 +196,7 @@ func (c *Call) finish() {
 	if c.bodyBytes > 0 {
 		c.api.l.Memory.Requests.Release(c.req.Holder(), c.bodyBytes)
 	}
-	if c.responseBytes > 0 {
-		c.api.l.Memory.Responses.Release(c.req.Holder(), c.responseBytes)
-	}
+	c.releaseResponse()
 }
 
 // serve writes the response, or returns an error without having written anything.

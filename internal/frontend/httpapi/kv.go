@@ -78,7 +78,8 @@ func (c *Call) WriteEntry(e *kv.Entry, revision int64) error {
 		return nil
 	}
 	if len(e.Value) > smallResponse {
-		if err := c.reserveResponse(int64(len(e.Value)), true); err != nil {
+		// An old version may have been rebuilt for this request, so it must not wait without a reservation.
+		if err := c.reserveResponse(int64(len(e.Value)), c.read.Revision == 0); err != nil {
 			return err
 		}
 	}

@@ -37,10 +37,16 @@ func (c *Call) listKeys() error {
 		return err
 	}
 	var page kv.Page
-	if err := c.readView(func(v *kv.View) { page = v.List(q) }); err != nil {
+	var hidden int64 // a key shares its memory with the value, even if that is omitted
+	err := c.readView(func(v *kv.View) {
+		if page = v.List(q); q.KeysOnly || len(page.Prefixes) > 0 {
+			hidden = v.Rebuilt(len(page.Items) + len(page.Prefixes))
+		}
+	})
+	if err != nil {
 		return err
 	}
-	if err := c.reserveResponse(pageBytes(&page), false); err != nil {
+	if err := c.reserveResponse(pageBytes(&page)+hidden, false); err != nil {
 		return err
 	}
 	next := ""
@@ -208,65 +214,72 @@ func (c *Call) deleteRange() error {
 	return c.writeJSON(http.StatusOK, api.Deleted{Deleted: res.Deleted, Revision: res.Revision})
 }
 
-// keyHistory serves GET /v1/kv/{key}?history=N.
+// keyHistory serves GET /v1/kv/{key}?history=N. It sends each version before it rebuilds the next one, so it needs memory
+// only for the largest event.
 func (c *Call) keyHistory(key string) error {
 	var h kv.History
-	var items []api.Entry
+	var only kv.Entry // the current version, if the key has not changed since the oldest event
 	err := c.req.Read(func(ctx context.Context) (err error) {
 		if h, err = c.api.b.History(ctx, c.read); err != nil {
 			return err
 		}
-		if items = versions(h, key, c.opt.history); len(items) > 0 {
-			return nil
-		}
-		// The key has not changed since the oldest event, so its current version, if any, is the only one.
-		now := frontend.ReadOptions{Stale: true, Revision: h.Revision()}
-		e, _, err := c.api.b.Get(ctx, key, now)
-		if err == nil {
-			items = append(items, apiEntry(&e))
+		changed := false
+		h.KeyEvents(key, func(kv.Event) bool { changed = true; return false })
+		if !changed {
+			only, _, err = c.api.b.Get(ctx, key, frontend.ReadOptions{Stale: true, Revision: h.Revision()})
 		}
 		return err
 	})
 	if err != nil {
 		return err
 	}
-	held := int64(0)
-	for i := range items {
-		held += int64(len(items[i].Value)) + listedBytes
-	}
-	if err := c.reserveResponse(held, false); err != nil {
-		return err
-	}
 	c.w.Header()["Kv-Revision"] = []string{strconv.FormatInt(h.Revision(), 10)}
 	p := c.startPieces(headerJSON)
-	defer p.done()
 	p.buf = append(p.buf, `{"revision":`...)
 	p.buf = strconv.AppendInt(p.buf, h.Revision(), 10)
 	p.buf = append(p.buf, `,"compact_revision":`...)
 	p.buf = strconv.AppendInt(p.buf, h.Compacted(), 10)
 	p.buf = append(p.buf, `,"items":[`...)
-	p.entries(len(items), func(i int) api.Entry { return items[i] })
-	p.buf = append(p.buf, ']', '}', '\n')
-	return nil
+	switch err := p.versions(h, key, only); {
+	case err == nil:
+		p.buf = append(p.buf, ']', '}', '\n')
+		p.done()
+		return nil
+	case !p.begun:
+		p.release()
+		return err
+	}
+	panic(http.ErrAbortHandler) // panic: net/http aborts the response, whose status has been sent
 }
 
-// versions returns up to limit versions of a key, newest first. The oldest event also has the version before it.
-func versions(h kv.History, key string, limit int) []api.Entry {
-	var items []api.Entry
-	var oldest kv.Entry
-	h.KeyEvents(key, func(e kv.Event) bool {
-		if e.Deleted {
-			items = append(items, api.Entry{Key: key, ModRevision: e.Revision, Deleted: true})
-		} else {
-			items = append(items, apiEntry(&e.Entry))
+// versions appends the versions of a key, newest first, up to the limit of the request. The oldest event also has the
+// version before it. oldest is the only version if the key has no events, and otherwise zero.
+func (p *pieces) versions(h kv.History, key string, oldest kv.Entry) (err error) {
+	c, sent := p.c, 0
+	add := func(e api.Entry, held int) bool {
+		if err = c.reserveResponse(int64(held)-c.responseBytes, false); err != nil {
+			return false
 		}
-		oldest = e.Prev
-		return len(items) < limit
-	})
-	if len(items) < limit && oldest.ModRevision != 0 {
-		items = append(items, apiEntry(&oldest))
+		if sent++; sent > 1 {
+			p.buf = append(p.buf, ',')
+		}
+		return p.entry(&e) && sent < c.opt.history
 	}
-	return items
+	more := true
+	if oldest.ModRevision == 0 {
+		h.KeyEvents(key, func(e kv.Event) bool {
+			shown := apiEntry(&e.Entry)
+			if e.Deleted {
+				shown = api.Entry{Key: key, ModRevision: e.Revision, Deleted: true}
+			}
+			oldest, more = e.Prev, add(shown, len(e.Entry.Value)+len(e.Prev.Value))
+			return more
+		})
+	}
+	if more && oldest.ModRevision != 0 {
+		add(apiEntry(&oldest), len(oldest.Value))
+	}
+	return err
 }
 
 // pieces writes a body of unknown length through one buffer. A body that fits into the buffer is sent in a single write
@@ -298,6 +311,7 @@ func (c *Call) startPieces(contentType []string) *pieces {
 // next sends the buffer if it is large enough. It reports false if the client has left.
 func (p *pieces) next() bool {
 	if len(p.buf) >= pieceBytes {
+		p.c.holdData()
 		p.send()
 	}
 	return p.err == nil

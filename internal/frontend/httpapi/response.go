@@ -8,6 +8,7 @@ import (
 
 	"pontoon/internal/base/errs"
 	"pontoon/internal/data/kv"
+	"pontoon/internal/frontend"
 )
 
 // smallResponse is the size up to which responses are not limited, because a client's socket can hold as much.
@@ -18,19 +19,40 @@ const smallResponse = 64 << 10
 // With waits, it waits for free memory until the request's deadline. Meanwhile the request holds little itself: one
 // value, and no slot.
 func (c *Call) reserveResponse(n int64, waits bool) error {
-	if n <= smallResponse {
+	if n <= 0 || c.responseBytes+n <= smallResponse {
 		return nil
 	}
 	budget, holder := &c.api.l.Memory.Responses, c.req.Holder()
 	if !budget.TryReserve(holder, n) {
 		ctx, cancel := c.req.WithDeadline()
 		defer cancel()
+		defer frontend.NewHold(c.api.b, &c.api.l, cancel).Begin().Release()
 		if !waits || budget.Reserve(ctx, holder, n) != nil {
 			return c.responseLimitError()
 		}
 	}
 	c.responseBytes += n
 	return nil
+}
+
+// holdData must be called before a response waits for the client while it refers to data of the store.
+func (c *Call) holdData() {
+	if c.hold == nil {
+		c.hold = frontend.NewHold(c.api.b, &c.api.l, func() {
+			// A deadline in the past ends a write that is stuck. This fails only in tests.
+			_ = http.NewResponseController(c.w).SetWriteDeadline(time.Unix(1, 0))
+		})
+	}
+	c.hold.Begin()
+}
+
+// releaseResponse ends the effects of reserveResponse and holdData.
+func (c *Call) releaseResponse() {
+	c.hold.Release()
+	if c.responseBytes > 0 {
+		c.api.l.Memory.Responses.Release(c.req.Holder(), c.responseBytes)
+		c.responseBytes = 0
+	}
 }
 
 func (c *Call) responseLimitError() error {

@@ -54,6 +54,7 @@ func (s *changeStream) begin(event string, id, revision int64) {
 		s.buf = s.c.api.buffers.Get().(*[]byte)
 		*s.buf = (*s.buf)[:0]
 	}
+	s.c.holdData()
 	if s.err == nil && s.c.tokenRevoked.Load() {
 		s.write() // ends with a complete message
 		s.err = access.ErrUnknownToken
@@ -159,4 +160,5 @@ func (s *changeStream) flush() {
 		s.err = s.flusher.Flush()
 	}
 	s.unsent = false
+	s.c.hold.Release()
 }

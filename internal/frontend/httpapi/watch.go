@@ -1,6 +1,7 @@
 package httpapi
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -39,6 +40,7 @@ const (
 	nearEvents = 1_000   // a replay with fewer events than this subscribes first
 	nearBytes  = 1 << 20 // the same, in bytes of keys and values
 
+	replayEvents   = 100_000   // events to examine before the history is read again
 	replayPiece    = 256 << 10 // bytes to write before the history is read again
 	initialEntries = 1_000     // the maximum number of entries in a message of initial=true
 	initialBytes   = 1 << 20   // the same, in bytes of keys and values
@@ -70,6 +72,7 @@ func (c *Call) serveWatch() error {
 	}
 	s := watchStream{filter: c.watchFilter()}
 	s.cursor = watch.NewCursor(s.filter, c.opt.from, c.opt.from-1) // check rejects a revision in the future
+	s.cursor.Prev, s.cursor.Reserve = c.opt.prev, s.reserve
 	s.c, s.sse, s.prev = c, c.acceptsSSE(), c.opt.prev
 	s.flusher = http.NewResponseController(c.w)
 	s.cutter.conn = s.flusher
@@ -296,15 +299,28 @@ func (s *watchStream) replay() error {
 	if !s.begun {
 		s.sendHeader(h.Revision())
 	}
-	limit := s.written + replayPiece
+	defer s.c.releaseResponse()
+	examined, start := 0, s.written
 	_, err = s.cursor.Replay(h, s.w, func(e *kv.Event, matches bool) bool {
-		if matches {
+		if examined++; matches {
 			s.send(e)
 		}
-		return s.err == nil && (s.w != nil || s.written < limit)
+		return s.err == nil && (s.w != nil || s.written < start+replayPiece && examined < replayEvents)
 	})
 	s.endChange()
+	if examined >= replayEvents && s.written == start { // no write would fail if the client has left
+		return cmp.Or(err, s.c.r.Context().Err())
+	}
 	return err
+}
+
+// reserve reserves the buffers for values that a replay rebuilds, until the end of the piece. If it cannot, the stream
+// ends, and the client resumes it.
+func (s *watchStream) reserve(bytes int64) {
+	if more := bytes - s.c.responseBytes; s.err == nil && more > 0 {
+		s.c.req.Deadline = time.Time{} // the request's own deadline applies only until the header
+		s.err = s.c.reserveResponse(more, true)
+	}
 }
 
 // history returns the history of the state for which Sync has waited. Before the header, the request's deadline
@@ -330,7 +346,11 @@ func (s *watchStream) check(h kv.History) error {
 // nearEnd reports whether little is left to replay.
 func (s *watchStream) nearEnd(h kv.History) bool {
 	events, bytes := 0, 0
-	h.Scan(s.cursor.Next(), func(e kv.Event) bool {
+	measure := func(_ kv.Event, size int) (next, prev bool) {
+		bytes += 2 * size
+		return false, false
+	}
+	h.Scan(s.cursor.Next(), measure, func(e kv.Event) bool {
 		events++
 		bytes += len(e.Entry.Key) + len(e.Entry.Value) + len(e.Prev.Value)
 		return events < nearEvents && bytes < nearBytes
