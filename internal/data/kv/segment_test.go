@@ -113,6 +113,20 @@ func TestSegmentClonesHaveTheirOwnPages(t *testing.T) {
 	}
 }
 
+// Reading one version of a key does not unpack the others.
+func TestVersionsAreUnpackedOnDemand(t *testing.T) {
+	s := NewState()
+	s.history.maxEvents = 1
+	apply(t, s, Command{Op: OpLongHistory, Bytes: MinLongHistory})
+	apply(t, s, slices.Repeat([]Command{put("k", "v")}, 100)...)
+	if n := testing.AllocsPerRun(10, func() {
+		s.History().Before("k", 2)
+		s.History().KeyEvents("k", func(e Event) bool { return e.Revision == 100 })
+	}); n > 20 {
+		t.Errorf("%v allocations", n)
+	}
+}
+
 // A segment stays until all of its revisions are compacted, but its compacted revisions must not be returned.
 func TestCompactionWithinSegment(t *testing.T) {
 	s := NewState()

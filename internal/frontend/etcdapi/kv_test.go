@@ -24,6 +24,9 @@ func TestMemoryForResults(t *testing.T) {
 	for id := range int64(smallResponse/entryBytes + 1) {
 		n.grant(t, id+1)
 	}
+	n.Apply(kv.Command{Op: kv.OpLongHistory, Bytes: kv.MinLongHistory})
+	n.Apply(slices.Repeat([]kv.Command{{Op: kv.OpPut, Key: "0", Value: make([]byte, 1<<20)}}, 12)...)
+	archived := fmt.Sprint("revision: ", n.Changes().Released())
 	n.fill(t, smallRange+1, 1)
 	s, ctx := n.server, directCall(t)
 	get := func(options string) func() error {
@@ -42,6 +45,7 @@ func TestMemoryForResults(t *testing.T) {
 		"a low limit":      {get("limit: 1000"), nil},
 		"sorted keys":      {get("limit: 1 sort_order: DESCEND"), errs.Overloaded},
 		"filtered keys":    {get("limit: 1 min_mod_revision: 1"), errs.Overloaded},
+		"a rebuilt value":  {get("limit: 1 " + archived), errs.Overloaded},
 		"a count":          {get("count_only: true"), nil},
 		"all leases":       {func() error { return errorOf(s.LeaseLeases(ctx, nil)) }, errs.Overloaded},
 		"mirrored changes": {func() error { return errorOf(s.applyRevisions(ctx, deletes)) }, errs.Overloaded},

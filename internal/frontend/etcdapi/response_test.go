@@ -4,11 +4,14 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net"
 	"runtime"
 	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"pontoon/internal/testing/effort"
 
@@ -19,6 +22,8 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/protobuf/proto"
 
+	"pontoon/internal/data/kv"
+	"pontoon/internal/frontend"
 	"pontoon/internal/frontend/access"
 	"pontoon/internal/testing/poll"
 )
@@ -82,11 +87,12 @@ func TestUnreadResponses(t *testing.T) {
 	}
 }
 
-// Watches that wait for memory do not keep encoded events.
+// Watches that wait for memory do not keep encoded events. They end if they hold old data and memory is short.
 func TestWaitingWatches(t *testing.T) {
 	const watches, size = 60, 1 << 20
 	n := serve(t)
 	n.put(t, "k", strings.Repeat("v", size))
+	n.server.limits.MaxHeap = 1
 	responses := &n.server.limits.Memory.Responses
 	responses.Force("", responses.Limit)
 	before := heapSize()
@@ -96,6 +102,36 @@ func TestWaitingWatches(t *testing.T) {
 	poll.Until(t, "all watches wait", func() bool { return n.server.waiting.Used.Load() == watches })
 	if grown := heapSize() - before; grown > watches*size/2 {
 		t.Errorf("%d watches that wait for memory use %d bytes", watches, grown)
+	}
+	poll.Until(t, "all watches have ended", func() bool {
+		n.Apply(kv.Command{Op: kv.OpPut, Key: "other"}, kv.Command{Op: kv.OpCompact, Revision: n.Changes().Revision()})
+		return n.server.waiting.Used.Load() == 0
+	})
+}
+
+// Clients without a token leave slots for other calls that wait for memory.
+func TestPublicCallsLeaveSlots(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := &Server{limits: frontend.Limits{Memory: access.NewMemory(0)}}
+		for range maxWaiting {
+			go func() { _ = s.reserve(t.Context(), share{&s.limits.Memory.Public, ""}, 1) }() // always fails
+			synctest.Wait()
+		}
+		if n := s.waiting.Used.Load(); n != maxWaiting/2 {
+			t.Errorf("%d calls are waiting", n)
+		}
+	})
+}
+
+// Requests of the HTTP API, which use the budget directly, also get the memory of a client that does not read.
+func TestBudgetReclaimsMemory(t *testing.T) {
+	s := serve(t).server
+	pipe, _ := net.Pipe()
+	c, from := s.newConn(pipe, pipe), share{&s.limits.Memory.Responses, ""}
+	from.Force("", from.Limit)
+	c.hold(from, from.Limit)
+	if c.mu.progress = time.Now().Add(-stuckAfter); !from.TryReserve("", 1) || !c.mu.closed {
+		t.Errorf("%d bytes are reserved", from.Used())
 	}
 }
 

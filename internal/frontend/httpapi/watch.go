@@ -40,7 +40,7 @@ const (
 	nearEvents = 1_000   // a replay with fewer events than this subscribes first
 	nearBytes  = 1 << 20 // the same, in bytes of keys and values
 
-	replayEvents   = 100_000   // events to examine before the history is read again
+	replayEvents   = 10_000    // events to examine before the history is read again
 	replayPiece    = 256 << 10 // bytes to write before the history is read again
 	initialEntries = 1_000     // the maximum number of entries in a message of initial=true
 	initialBytes   = 1 << 20   // the same, in bytes of keys and values

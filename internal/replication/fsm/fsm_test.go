@@ -2,11 +2,13 @@ package fsm
 
 import (
 	"errors"
+	"runtime"
 	"slices"
 	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
+	"weak"
 
 	"github.com/prometheus/client_golang/prometheus"
 	"go.etcd.io/raft/v3/raftpb"
@@ -117,6 +119,26 @@ func TestLoadedDataIsPublished(t *testing.T) {
 	if at != 9 || rev != 1 || size < 1000 || f.Data.TickAhead < 100*time.Millisecond {
 		t.Errorf("revision %d at entry %d, with %d bytes; ticks can be %v ahead", rev, at, size, f.Data.TickAhead)
 	}
+}
+
+// A cached view does not keep values in memory whose revision was compacted.
+func TestCompactionReleasesViews(t *testing.T) {
+	f, _ := newTestFSM()
+	f.Data.PastReads = make(chan struct{}, 1)
+	put := kv.Command{Op: kv.OpPut, Key: "k", Value: make([]byte, kv.MaxHistory/3)} // so that the history frees it at once
+	f.Data.State.Apply(1, &kv.Batch{Commands: []kv.Command{put, put, put}}, nil)
+	var value weak.Pointer[byte]
+	err := f.Data.Read(t.Context(), 1, false, func(v *kv.View) error {
+		e, _ := v.Get("k")
+		value = weak.Make(&e.Value[0])
+		return nil
+	})
+	f.Data.State.Apply(2, &kv.Batch{Commands: []kv.Command{{Op: kv.OpCompact, Revision: 3}}}, nil)
+	err = errors.Join(err, f.Process(&Commit{Entries: []*raftpb.Entry{{Index: new(uint64(3)), Term: new(uint64(1))}}}))
+	if runtime.GC(); err != nil || value.Value() != nil {
+		t.Errorf("in memory: %v; error: %v", value.Value() != nil, err)
+	}
+	runtime.KeepAlive(f)
 }
 
 // An error in data that a snapshot from the leader has replaced no longer matters.

@@ -1,0 +1,73 @@
+package httpapi
+
+import (
+	"context"
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"pontoon/internal/data/kv"
+)
+
+// hookedWriter calls write before each write, and abort when a handler sets a deadline.
+type hookedWriter struct {
+	countingWriter
+	write, abort func()
+}
+
+func (w *hookedWriter) Header() http.Header              { return http.Header{} }
+func (w *hookedWriter) Write(p []byte) (int, error)      { w.write(); return w.countingWriter.Write(p) }
+func (w *hookedWriter) SetWriteDeadline(time.Time) error { w.abort(); return nil }
+
+// Reads rebuild only the archived values that they send, reserve memory for these, and stop if the client has left.
+func TestArchivedValues(t *testing.T) {
+	const size, versions = 256 << 10, 40
+	l := testLimits()
+	l.DefaultTimeout = time.Minute
+	h, b := newReferenceAPI(t, l)
+	b.do(kv.Command{Op: kv.OpLongHistory, Bytes: kv.MinLongHistory})
+	for range versions {
+		b.do(put("k", strings.Repeat("v", size)))
+	}
+	fillMany(b, 2*replayEvents)
+	b.OnSubscribe = func() error { t.Error("a replay continued without its client"); return nil }
+	left, leave := context.WithCancel(t.Context())
+	leave()
+	for target, want := range map[string][2]int{ // the number of values that are sent, and that are reserved
+		"kv/k?revision=2": {1, 1}, "kv/k?history=1000": {versions, 2}, "kv?revision=2&keys=true": {0, 1},
+		"watch?key=idle&from=1": {0, 0}, "watch?key=k&from=1&prev=true": {2*versions - 1, 2},
+	} {
+		reserved := 0
+		w := &hookedWriter{write: func() { reserved = max(reserved, int(l.Memory.Responses.Used())) }}
+		h.ServeHTTP(w, httptest.NewRequestWithContext(left, "GET", "/v1/"+target, nil))
+		if got := [2]int{w.bytes / size, reserved / size}; got != want || l.Memory.Responses.Used() != 0 {
+			t.Errorf("%s: %v, want %v; %d bytes are still reserved", target, got, want, l.Memory.Responses.Used())
+		}
+	}
+}
+
+// A response that waits for its client is aborted only if it holds old data and memory is short.
+func TestHeldData(t *testing.T) {
+	for _, target := range []string{"kv", "kv/k?history=1", "watch?initial=true", "watch?from=1"} {
+		for _, tt := range []struct{ maxHeap, compact int64 }{{1, 4}, {1, 3}, {1 << 50, 4}} {
+			synctest.Test(t, func(t *testing.T) {
+				l := testLimits()
+				l.MaxHeap = tt.maxHeap
+				h, b := newReferenceAPI(t, l)
+				b.do(put("k", strings.Repeat("v", pieceBytes)), put("a", ""))
+				stuck, abort := context.WithCancel(t.Context())
+				w := &hookedWriter{write: func() { <-stuck.Done() }, abort: abort}
+				go h.ServeHTTP(w, httptest.NewRequestWithContext(stuck, "GET", "/v1/"+target, nil))
+				time.Sleep(time.Second)
+				b.do(put("k", ""), put("a", ""), kv.Command{Op: kv.OpCompact, Revision: tt.compact})
+				time.Sleep(time.Second)
+				if aborted := stuck.Err() != nil; aborted != (tt.maxHeap == 1 && tt.compact == 4) {
+					t.Errorf("%s with %+v: aborted is %v", target, tt, aborted)
+				}
+			})
+		}
+	}
+}
