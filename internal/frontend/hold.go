@@ -18,8 +18,7 @@ const holdEvery = 100 * time.Millisecond
 // data. Reserving that much in advance would rule out exports of large stores, and counting it would slow down every
 // write. So the memory is taken back instead: a request is aborted if both of these are true:
 //
-//   - The live heap exceeds five sixths of Limits.MaxHeap. That is what the data and its history can fill, and still
-//     below the size at which the member rejects writes.
+//   - The next garbage collection could find the live heap above Limits.MaxHeap, at which the member rejects writes.
 //   - The store has released records that were current while the request was waiting (kv.History.Released). Otherwise,
 //     aborting the request would free next to nothing.
 type Hold struct {
@@ -81,7 +80,7 @@ func (h *Hold) check() {
 	case err != nil: // the member's data is suspect; the next check tries again
 	case h.mu.since == 0:
 		h.mu.since = now.Revision()
-	case h.mu.since < now.Released() && host.LiveHeap() > h.maxHeap/6*5:
+	case h.mu.since < now.Released() && host.NextLiveHeap() > h.maxHeap:
 		h.abort()
 		return
 	}

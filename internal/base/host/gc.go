@@ -99,6 +99,12 @@ func UsedMemory() int64 {
 	return int64(samples[0].Value.Uint64() - samples[1].Value.Uint64())
 }
 
+// NextLiveHeap returns the most that LiveHeap can return after the next collection, with the settings of Tuner.
+func NextLiveHeap() int64 {
+	alive := LiveHeap()
+	return alive + max(minGrowth, int64(float64(alive)*shareServing))
+}
+
 // LiveHeap returns how many bytes were alive after the last collection, including stacks and globals. Go's GC
 // percentage refers to this value.
 func LiveHeap() int64 {
