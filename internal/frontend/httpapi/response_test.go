@@ -38,7 +38,7 @@ func TestArchivedValues(t *testing.T) {
 	leave()
 	for target, want := range map[string][2]int{ // the number of values that are sent, and that are reserved
 		"kv/k?revision=2": {1, 1}, "kv/k?history=1000": {versions, 2}, "kv?revision=2&keys=true": {0, 1},
-		"watch?key=idle&from=1": {0, 0}, "watch?key=k&from=1&prev=true": {2*versions - 1, 2},
+		"watch?prefix=key-0000&from=1": {0, 0}, "watch?key=k&from=1&prev=true": {2*versions - 1, 2},
 	} {
 		reserved := 0
 		w := &hookedWriter{write: func() { reserved = max(reserved, int(l.Memory.Responses.Used())) }}
