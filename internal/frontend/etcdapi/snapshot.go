@@ -47,6 +47,7 @@ func (s *Server) Snapshot(_ *pb.SnapshotRequest, out pb.Maintenance_SnapshotServ
 	if err != nil {
 		return err
 	}
+	defer s.newHold(ctx).Begin().Release()
 	file, err := etcdsnap.New(state, ctx.Err)
 	if err != nil {
 		return err
