@@ -15,6 +15,7 @@ import (
 	"pontoon/api"
 	"pontoon/internal/base/errs"
 	"pontoon/internal/base/membership"
+	"pontoon/internal/frontend"
 	"pontoon/internal/frontend/httpapi"
 	"pontoon/internal/replication/consensus"
 )
@@ -156,7 +157,9 @@ func (n *raftNode) changeMembers(ctx context.Context, c membership.TableChange) 
 			if late := n.linearize(ctx); late != nil {
 				n.log.Debug("a membership change was made, but is not known here yet", zap.Error(late))
 			}
-			return unknown || err == nil, nil
+			made = unknown || err == nil
+			frontend.ReportChange(ctx, made)
+			return made, nil
 		case errors.Is(err, errs.CommitTimeout), unknown && errs.Find(err).Status == http.StatusServiceUnavailable:
 			unknown = true
 		case errors.Is(err, errs.NoLeader), errors.Is(err, errs.ReadTimeout), errors.Is(err, membership.ErrConflict):

@@ -142,6 +142,9 @@ func (s *kvstore) abandonProposal(p *proposal.Proposal) (kv.Result, error) {
 
 // check returns the command to propose, or an error if it must not be executed now.
 func (s *kvstore) check(ctx context.Context, c *kv.Command) (*kv.Command, error) {
+	if s.waitForIndex(ctx, &s.state.Applied, s.node.view.Snapshot.Load()) != nil { // a snapshot is being loaded
+		return nil, s.notProposed()
+	}
 	if err := s.state.WaitUntilConsistent(ctx); err != nil {
 		return nil, err
 	}
@@ -242,7 +245,7 @@ func (s *kvstore) Sync(ctx context.Context, o frontend.ReadOptions) error {
 	if s.state.Applied.At() == 0 { // a stale read on a member that has no data yet
 		return errs.NoState
 	}
-	if err := s.waitForIndex(ctx, &s.state.Applied, s.atStart); err != nil {
+	if err := s.waitForIndex(ctx, &s.state.Applied, max(s.atStart, s.node.view.Snapshot.Load())); err != nil {
 		return err
 	}
 	return s.state.WaitUntilConsistent(ctx)

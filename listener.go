@@ -9,7 +9,6 @@ import (
 	"net/http"
 	"os"
 	"strings"
-	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 
@@ -104,8 +103,14 @@ func (s *server) listenDebug() error {
 	if err != nil {
 		return conns.ListenError(err, s.cfg.ListenDebug, "--listen-debug")
 	}
-	s.ports = append(s.ports, port{httpapi.NewDebugServer(s.cfg.KnownHosts()), l, false})
+	s.addPort(httpapi.NewDebugServer(), l, access.OpenPort(s.cfg.ListenDebug, s.cfg.KnownHosts()))
 	return nil
+}
+
+// addPort adds a port other than those of the two APIs, and keeps web pages from using it.
+func (s *server) addPort(h *http.Server, l net.Listener, rules *access.Access) {
+	h.Handler = rules.Guard(h.Handler)
+	s.ports = append(s.ports, port{h, l, false})
 }
 
 // addServers sets up what is served on each port: the HTTP API, etcd's API, health checks, and requests from peers.
@@ -117,31 +122,24 @@ func (s *server) addServers(reg *prometheus.Registry) (err error) {
 		MaxConns: s.clientConns, MaxInFlight: cfg.MaxInFlight, MaxExports: maxExports,
 		Memory: access.NewMemory(cfg.CapBuffer(maxClientBytes)),
 	}
-	access := s.access()
+	rules := s.access()
 	if cfg.AuditLog != "" {
 		if s.audit, err = os.OpenFile(cfg.AuditLog, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600); err != nil {
 			return fmt.Errorf("audit log: %w; fix --audit-log", err)
 		}
-		access.Audit = s.disk.KeepReserve(s.audit)
+		rules.Audit = s.disk.KeepReserve(s.audit)
 	}
-	counts, gathered := httpapi.NewMetrics(reg, access), prometheus.Gatherers{s.tr, reg}
-	handler := httpapi.New(s.store, s.store.handlers(), limits, access, counts, gathered, log)
-	peers := &http.Server{
-		Handler:           s.peerHandler(),
-		ReadHeaderTimeout: 5 * time.Second,
-		IdleTimeout:       time.Minute,
-		MaxHeaderBytes:    64 << 10,
-		ErrorLog:          logging.ErrorLog(log),
-	}
-	s.ports = append(s.ports,
-		port{peers, s.peerListener, false},
-		port{conns.NewServer(handler, log), s.clientListener, true})
+	counts, gathered := httpapi.NewMetrics(reg, rules), prometheus.Gatherers{s.tr, reg}
+	handler := httpapi.New(s.store, s.store.handlers(), limits, rules, counts, gathered, log)
+	s.addPort(transport.NewServer(s.peerHandler(), log), s.peerListener, rules)
+	s.ports = append(s.ports, port{conns.NewServer(handler, log), s.clientListener, true})
 	if cfg.ListenHealth != "" {
 		health, err := httpapi.ListenHealth(cfg.ListenHealth)
 		if err != nil {
 			return err
 		}
-		s.ports = append(s.ports, port{httpapi.NewHealthServer(s.store, limits, counts, gathered, log), health, false})
+		open := access.OpenPort(cfg.ListenHealth, cfg.KnownHosts())
+		s.addPort(httpapi.NewHealthServer(s.store, limits, counts, gathered, log), health, open)
 	}
 	if cfg.ListenEtcd != "" {
 		l, err := s.listenClients(cfg.ListenEtcd, "--listen-etcd", etcdapi.TLS)
@@ -149,7 +147,7 @@ func (s *server) addServers(reg *prometheus.Registry) (err error) {
 			return err
 		}
 		s.store.SetEtcdURL(cfg.EtcdURL(l.Addr()))
-		s.ports = append(s.ports, port{etcdapi.New(cfg.ID, s.store, access, limits, log), l, true})
+		s.ports = append(s.ports, port{etcdapi.New(cfg.ID, s.store, rules, limits, log), l, true})
 	}
 	return nil
 }

@@ -216,8 +216,9 @@ func (s *server) restore(ctx context.Context) error {
 		Call:    s.peerClient(),
 		Reopen:  s.listen,
 		Renamed: s.renamed,
+		Guard:   s.access().Guard,
 	}
-	stop, err := httpapi.ServeStarting(s.cfg.ListenHealth, s.log)
+	stop, err := httpapi.ServeStarting(s.cfg.ListenHealth, s.cfg.KnownHosts(), s.log)
 	if err != nil {
 		return err
 	}

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"math"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -16,6 +17,7 @@ import (
 
 	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/raftpb"
+	"go.uber.org/zap"
 	"google.golang.org/protobuf/proto"
 
 	"pontoon/internal/base/config"
@@ -23,8 +25,10 @@ import (
 	"pontoon/internal/base/membership"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/frontend"
+	"pontoon/internal/frontend/access"
 	"pontoon/internal/replication/consensus"
 	"pontoon/internal/replication/messages"
+	"pontoon/internal/testing/rawhttp"
 )
 
 // Clients on all members propose the next write as soon as the previous one is committed, without blocking each
@@ -483,6 +487,16 @@ func TestTransferLeader(t *testing.T) {
 				t.Fatalf("transfer from a follower: %v", err)
 			}
 		}
+		var log strings.Builder
+		r := frontend.Request{Limits: &frontend.Limits{MaxInFlight: 9, DefaultTimeout: time.Second}, Context: c.ctx()}
+		r.Access, r.Token = &access.Access{Audit: &log}, &kv.Token{}
+		for i := range 70 { // only the first 60 requests that change nothing get a line, and so does the last one
+			to := []*testNode{c.leader(), c.follower()}[i/69]
+			must(t, r.ChangeCluster(func(ctx context.Context) error { return to.store.TransferLeader(ctx, to.id) }))
+		}
+		if lines := strings.Count(log.String(), "\n"); lines != 61 {
+			t.Errorf("the audit log has %d lines", lines)
+		}
 		if err := c.leader().store.TransferLeader(c.ctx(), 99); !errors.Is(err, errs.TransferRefused) {
 			t.Fatalf("transfer to an unknown member: %v", err)
 		}
@@ -653,4 +667,41 @@ func TestFullQueueDrops(t *testing.T) {
 			t.Errorf("%d messages are waiting, want %d", got, recvQueue)
 		}
 	})
+}
+
+// While a snapshot is being loaded, requests wait no longer than their deadline, and writes are not proposed.
+func TestRequestsWhileLoading(t *testing.T) {
+	withCluster(t, 1, small, func(t *testing.T, c *testCluster) {
+		n := c.leader()
+		n.node.view.Snapshot.Store(1 << 40)
+		_, _, read := n.store.Get(c.ctx(), "k", frontend.ReadOptions{Stale: true})
+		if _, write := n.store.put(c.ctx(), "k", nil); !errors.Is(read, errs.ReadTimeout) || !errors.Is(write, errs.NotProposed) {
+			t.Errorf("a stale read returned %v, and a write %v", read, write)
+		}
+	})
+}
+
+// No port serves a web page that uses DNS rebinding, or posts from another site. Members can use any name.
+func TestPortsRejectWebPages(t *testing.T) {
+	cfg, err := config.Parse([]string{"--data-dir", t.TempDir(), "--port=0", "--listen-peer=127.0.0.1:0", "--disk-reserve=0",
+		"--listen-etcd=127.0.0.1:0", "--listen-health=127.0.0.1:0", "--listen-debug=127.0.0.1:0"}, nil)
+	must(t, err)
+	s := &server{cfg: cfg, log: zap.NewNop()}
+	must(t, s.open(t.Context()))
+	defer func() { must(t, s.close()) }()
+	for i, p := range s.ports {
+		go p.Serve(p.listener)
+		for _, request := range []string{"GET /livez HTTP/1.1\r\nHost: evil.example", "PRI / HTTP/1.1\r\nHost: evil.example",
+			"POST /raft HTTP/1.1\r\nHost: localhost\r\nOrigin: http://evil.example"} {
+			c := rawhttp.Dial(t, p.listener.Addr().String())
+			if c.Send(request + "\r\n\r\n"); !slices.Contains([]int{403, 421}, c.Response("GET").Status) {
+				t.Errorf("port %d accepts %q", i, request)
+			}
+		}
+	}
+	peer := rawhttp.Dial(t, s.peerListener.Addr().String())
+	peer.Send("GET /pontoon/cluster HTTP/1.1\r\nHost: proxy.example\r\nSec-Pontoon-Peer: 1\r\n\r\n")
+	if r := peer.Response("GET"); r.Status != 200 {
+		t.Errorf("a member behind a proxy gets %+v", r)
+	}
 }

@@ -87,3 +87,21 @@ func CheckPeerURL(s string) error {
 	}
 	return nil
 }
+
+// ChangeCluster is Wait for a change of the members or of the leader, which it writes to the audit log.
+func (r *Request) ChangeCluster(change func(context.Context) error) error {
+	res := kv.Result{Changed: true}
+	err := r.Wait(func(ctx context.Context) error { return change(context.WithValue(ctx, resultKey{}, &res)) })
+	r.Audit(nil, &res, err)
+	return err
+}
+
+type resultKey struct{}
+
+// ReportChange tells ChangeCluster, if ctx is from there, whether a change was made. Without a report, a request that
+// succeeds counts as a change.
+func ReportChange(ctx context.Context, made bool) {
+	if res, ok := ctx.Value(resultKey{}).(*kv.Result); ok {
+		res.Changed = made
+	}
+}

@@ -110,7 +110,7 @@ func (r *Request) Audit(command *kv.Command, res *kv.Result, err error) {
 	if r.Access.Audit == nil {
 		return
 	}
-	if err != nil {
+	if err != nil || res == nil {
 		res = &kv.Result{}
 	}
 	r.Caller.Audit(r.Method+" "+r.Path, r.Target, command, res, err)

@@ -428,3 +428,7 @@ func (m *Table) MajorityWithout(id uint64) bool {
 	voters := m.Voters()
 	return !slices.Contains(voters, id) || len(voters) > 2
 }
+
+// PeerHeader is in every request from one member to another. It is not a credential, but it shows that the sender is
+// not a web page: the Fetch standard forbids scripts to set headers that start with "Sec-".
+const PeerHeader = "Sec-Pontoon-Peer"

@@ -14,6 +14,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"pontoon/internal/frontend/access"
 	"pontoon/internal/frontend/console"
 )
 
@@ -70,7 +71,8 @@ func (s *server) dial(ctx context.Context, network, _ string) (conn net.Conn, er
 }
 
 func (s *server) serve(l net.Listener) error {
-	h := http.Server{Handler: s, ReadHeaderTimeout: 10 * time.Second, ErrorLog: s.proxy.ErrorLog}
+	guarded := access.OpenPort(l.Addr().String(), nil).Guard(s)
+	h := http.Server{Handler: guarded, ReadHeaderTimeout: 10 * time.Second, ErrorLog: s.proxy.ErrorLog}
 	return h.Serve(l)
 }
 

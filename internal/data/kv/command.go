@@ -327,6 +327,9 @@ type Result struct {
 	// AlreadyCompacted reports that an OpCompact had no effect, because the history before its
 	// Revision had been dropped before. It is neither stored nor part of checksums.
 	AlreadyCompacted bool
+	// Changed reports that the command changed keys, the history, a token, or which leases exist and
+	// their TTLs. It is neither stored nor part of checksums.
+	Changed bool
 }
 
 // TxnResult is the result of a transaction.

@@ -40,7 +40,7 @@ func TestIdempotencyReplays(t *testing.T) {
 				t.Error("the retry changed the state")
 			}
 			want := first
-			want.Replayed = true
+			want.Replayed, want.Changed = true, false
 			want.Entry.Value = nil
 			if want.Txn != nil && want.Txn.Ops != nil {
 				for i := range want.Txn.Ops {

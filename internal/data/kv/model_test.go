@@ -697,6 +697,7 @@ func stateText(s *State) string {
 
 // resultText formats a result with the values that its pointers refer to.
 func resultText(r Result) string {
+	r.Changed = false // see TestAuditRecordsChanges in package access
 	lease, txn := "", ""
 	if r.Lease != nil {
 		lease = fmt.Sprintf("%+v", *r.Lease)

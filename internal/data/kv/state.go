@@ -91,13 +91,25 @@ func (s *State) Apply(index uint64, b *Batch, results []Result) []Result {
 		if duplicate {
 			results = append(results, Result{Revision: s.revision, Duplicate: true})
 		} else {
-			results = append(results, s.run(&b.Commands[i], index))
+			c := &b.Commands[i]
+			before := s.footprint(c)
+			results = append(results, s.run(c, index))
+			results[len(results)-1].Changed = s.footprint(c) != before
 			s.leases.dropOrphans()
 			s.trimHistory()
 		}
 		s.traceResult(&results[len(results)-1])
 	}
 	return results
+}
+
+// footprint returns numbers of which at least one differs after c if c is a change; see Result.Changed.
+func (s *State) footprint(c *Command) [5]int64 {
+	var renewed lease
+	if c.Op == OpKeepAlive {
+		renewed, _ = s.leases.byID.Get(c.Lease)
+	}
+	return [...]int64{s.revision, s.history.compacted, int64(s.tokens.sum), int64(s.Leases()), renewed.ttl}
 }
 
 // run executes a command if it is allowed and not the repetition of an earlier one.
@@ -376,6 +388,12 @@ func (s *State) Clone() *State {
 	c.leases, c.idempotency, c.tokens, c.history = s.leases.clone(), s.idempotency.clone(), s.tokens.clone(), s.history.clone()
 	c.usage = s.usage.clone()
 	return &c
+}
+
+// DropData releases the keys, the history, the leases and the stored results. Afterwards, only the
+// tokens and the replay windows may be read.
+func (s *State) DropData() {
+	s.items, s.history, s.leases, s.idempotency = newRecords(), history{}, newLeases(), newIdempotencyTable()
 }
 
 // Hash returns a 64-bit digest of everything that is replicated: entries, revision, history,

@@ -122,6 +122,9 @@ func TestApply(t *testing.T) {
 		t.Run(tt.name, func(t *testing.T) {
 			s := NewState()
 			got := apply(t, s, tt.commands...)
+			for i := range got {
+				got[i].Changed = false // see TestAuditRecordsChanges in package access
+			}
 			if !reflect.DeepEqual(got, tt.want) {
 				t.Errorf("results\n got %+v\nwant %+v", got, tt.want)
 			}

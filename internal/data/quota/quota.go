@@ -229,6 +229,34 @@ func (r *Monitor) Watch(ctx context.Context, free func() (int64, error), log *za
 	}
 }
 
+const (
+	minReclaim = 4 << 20          // less data is not worth a collection
+	maxReclaim = 30 * time.Second // a slow client must not keep a member from catching up
+)
+
+// Reclaim frees the memory of data that was dropped, so that the data that replaces it reuses this memory. Clones may
+// still hold the old data: those of a snapshot that is being written, a scrub, a backup or an export. If they do, and a
+// second copy would not fit, Reclaim waits for them, until maxReclaim has passed or stop is closed.
+func (r *Monitor) Reclaim(stop <-chan struct{}, log *zap.Logger) {
+	for start, size := time.Now(), r.Data(); size >= minReclaim; {
+		runtime.GC()
+		live := host.LiveHeap()
+		if live < size/2 || !exceeds(live+size, r.MaxHeap) {
+			return
+		}
+		if time.Since(start) >= maxReclaim {
+			log.Warn("loading a snapshot while a slow export or backup holds the old data: memory may run out",
+				zap.Int64("heap_bytes", live))
+			return
+		}
+		select {
+		case <-time.After(time.Second):
+		case <-stop:
+			return
+		}
+	}
+}
+
 // CheckDisk checks the free disk space once, and logs whether it has become low or is no longer low.
 func (r *Monitor) CheckDisk(free func() (int64, error), log *zap.Logger) {
 	n, err := free()

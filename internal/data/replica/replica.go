@@ -31,7 +31,12 @@ type Replica struct {
 	PastReads chan struct{}   // semaphore for reads of older revisions, which undo changes; its capacity is the limit
 	Stopped   <-chan struct{} // closed when the member stops; ends all waits
 
-	past pastViews
+	past    pastViews
+	outline struct { // what remains of the old state during Replace; lock it before the Replica
+		sync.RWMutex
+		state   *kv.State // nil at other times
+		summary Summary
+	}
 }
 
 // KeepAliveInMemory returns the result of an OpKeepAlive if it needs no log entry of its own. Call it before the leader

@@ -8,24 +8,21 @@ import (
 )
 
 // Token returns the token with this name, if it exists.
-func (r *Replica) Token(name string) (kv.Token, bool) {
-	r.RLock()
-	defer r.RUnlock()
-	return r.State.Token(name)
+func (r *Replica) Token(name string) (t kv.Token, ok bool) {
+	r.Peek(func(st *kv.State) { t, ok = st.Token(name) })
+	return t, ok
 }
 
 // Tokens returns all tokens.
-func (r *Replica) Tokens() []kv.Token {
-	r.RLock()
-	defer r.RUnlock()
-	return r.State.Tokens()
+func (r *Replica) Tokens() (all []kv.Token) {
+	r.Peek(func(st *kv.State) { all = st.Tokens() })
+	return all
 }
 
 // NeedsToken reports whether requests need a token, which is the case once the first token was created.
-func (r *Replica) NeedsToken() bool {
-	r.RLock()
-	defer r.RUnlock()
-	return r.State.NeedsToken()
+func (r *Replica) NeedsToken() (needs bool) {
+	r.Peek(func(st *kv.State) { needs = st.NeedsToken() })
+	return needs
 }
 
 // Authorize checks whether the token that sent c may do so, according to this member's state, which may be outdated. It

@@ -24,7 +24,9 @@ import (
 
 	"go.uber.org/zap"
 
+	"pontoon/internal/base/config"
 	"pontoon/internal/base/errs"
+	"pontoon/internal/base/membership"
 	"pontoon/internal/data/kv"
 )
 
@@ -56,6 +58,8 @@ type Access struct {
 	// These are shared by both APIs.
 	InFlight Slots // requests that are waiting on the store (see Caller.Acquire)
 	Watches  Slots // watches and long polls
+
+	AuditDropped atomic.Int64 // lines that could not be written to Audit
 
 	lookups     Slots // of unknown tokens, for each client address
 	unknown     unknownTokens
@@ -113,13 +117,26 @@ func (a *Access) isPrivate(host string) bool {
 		func(private string) bool { return strings.HasSuffix(host, private) })
 }
 
-// OnlyHosts returns a handler that passes requests to h if CheckHost accepts them.
-func (a *Access) OnlyHosts(h http.Handler) http.Handler {
+// Guard returns a handler that protects h from web pages: it rejects host names that CheckHost does not accept, and
+// cross-origin requests that may change something. Every port needs it, except those of the two APIs, which make the same
+// checks with their own error formats.
+//
+// Members are exempt, because a name by which they reach each other can be missing from Hosts: that of a proxy, or of a
+// member that was moved. They identify their requests with a header that browsers do not let a page send.
+func (a *Access) Guard(h http.Handler) http.Handler {
+	h = http.NewCrossOriginProtection().Handler(h)
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if err := a.CheckHost(r.Host); err != nil {
-			http.Error(w, err.Error(), http.StatusMisdirectedRequest)
-			return
+		if r.Header.Get(membership.PeerHeader) == "" {
+			if err := a.CheckHost(r.Host); err != nil {
+				http.Error(w, err.Error()+"; use an IP address, or --allowed-hosts", http.StatusMisdirectedRequest)
+				return
+			}
 		}
 		h.ServeHTTP(w, r)
 	})
+}
+
+// OpenPort returns the rules for a port at addr that never asks for credentials.
+func OpenPort(addr string, hosts []string) *Access {
+	return &Access{Hosts: append([]string{}, hosts...), Local: config.IsLoopback(addr)}
 }

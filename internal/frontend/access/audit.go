@@ -2,6 +2,7 @@ package access
 
 import (
 	"encoding/json"
+	"errors"
 	"maps"
 	"net/url"
 	"slices"
@@ -12,7 +13,6 @@ import (
 
 	"go.uber.org/zap"
 
-	"pontoon/api"
 	"pontoon/internal/base/errs"
 	"pontoon/internal/data/kv"
 )
@@ -21,7 +21,7 @@ import (
 const (
 	maxAuditNames    = 10  // keys and ranges in one line
 	maxAuditName     = 256 // bytes of one name
-	maxAuditRejected = 60  // lines per auditPeriod for rejected requests of one token
+	maxAuditRejected = 60  // lines per auditPeriod for requests of one token that changed nothing
 	auditPeriod      = time.Minute
 )
 
@@ -38,10 +38,10 @@ type auditLine struct {
 	Ranges  [][2]string `json:"ranges,omitempty"`
 	More    int         `json:"more,omitempty"`    // further keys and ranges
 	Outcome string      `json:"outcome"`           // ok, or the code of the error
-	Omitted int         `json:"omitted,omitempty"` // earlier rejected requests of this token that have no line
+	Omitted int         `json:"omitted,omitempty"` // earlier requests of this token that have no line
 }
 
-// rejections counts the rejected requests of each token in the current period.
+// rejections counts the requests of each token that changed nothing in the current period.
 type rejections struct {
 	sync.Mutex
 	began  time.Time
@@ -51,8 +51,7 @@ type rejections struct {
 type rejected struct{ lines, omitted int }
 
 // record reports whether to write a line for a request. omitted is the number of earlier requests of the same token
-// that have no line, and that no other line has counted. applied is false if the request was rejected without any
-// effect.
+// that have no line, and that no other line has counted. applied is false if the request changed nothing.
 func (r *rejections) record(token string, applied bool, now time.Time) (omitted int, ok bool) {
 	r.Lock()
 	defer r.Unlock()
@@ -82,25 +81,40 @@ func (r *rejections) record(token string, applied bool, now time.Time) (omitted 
 	return omitted, true
 }
 
-// Audit records a requested change: a command with its result, or a call that proposed none. target is the member,
-// token or lease, or the key in the path. Clients that were not identified are not recorded, because they could fill
-// the disk. (With its parameters in a struct, each write would allocate its result.)
+// mayHaveChanged reports whether a request that failed with err can have changed something nevertheless. A client can
+// provoke an unknown outcome with a short timeout, so it does not count for a renewal, or for a token that cannot
+// change anything.
+func (c *Caller) mayHaveChanged(command *kv.Command, err error) bool {
+	switch {
+	case !errors.Is(err, errs.CommitTimeout) && !errors.Is(err, errs.TransferTimeout):
+		return false
+	case command == nil:
+		return c.Token.Rights.Cluster
+	case command.Op == kv.OpKeepAlive && command.TTL == 0:
+		return false
+	}
+	return c.CanWrite() || c.Token.Rights.Tokens
+}
+
+// Audit records a requested change: a command with its result, or a call that proposed none. Unless res.Changed is set
+// or the outcome is unknown, the number of lines is limited. target is the member, token or lease, or the key in the
+// path. Reads are not recorded, and neither are clients that were not identified, because they could fill the disk.
+// (With its parameters in a struct, each write would allocate its result.)
 func (c *Caller) Audit(call, target string, command *kv.Command, res *kv.Result, err error) {
 	a := c.Access
-	if a.Audit == nil || c.Token == nil {
+	if a.Audit == nil || c.Token == nil || command != nil && command.ReadOnly() {
 		return
 	}
 	line := auditLine{
 		Time: time.Now().UTC(), Token: c.Token.Name, From: c.Addr,
 		Call: call, Target: shorten(target), Outcome: "ok",
 	}
-	applied := err == nil
 	if err != nil {
-		problem := errs.Find(err)
-		line.Outcome, applied = string(problem.Code), problem.Outcome != api.OutcomeNotApplied
+		line.Outcome = string(errs.Find(err).Code)
 	}
+	changed := res.Changed || c.mayHaveChanged(command, err)
 	var ok bool
-	if line.Omitted, ok = a.rejections.record(line.Token, applied, line.Time); !ok {
+	if line.Omitted, ok = a.rejections.record(line.Token, changed, line.Time); !ok {
 		return
 	}
 	if command != nil {
@@ -112,6 +126,9 @@ func (c *Caller) Audit(call, target string, command *kv.Command, res *kv.Result,
 	}
 	if err == nil {
 		_, err = a.Audit.Write(append(text, '\n'))
+	}
+	if err != nil {
+		a.AuditDropped.Add(1)
 	}
 	if failed := err != nil; a.auditFailed.Swap(failed) != failed && failed {
 		a.Log.Error("could not write to the audit log; changes are no longer recorded", zap.Error(err))

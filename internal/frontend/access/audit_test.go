@@ -22,15 +22,16 @@ func TestAuditIsLimited(t *testing.T) {
 		txn.Then = append(txn.Then, kv.TxnOp{Op: kv.OpPut, Key: strings.Repeat("\xff", 4096)})
 	}
 	command := &kv.Command{Op: kv.OpTxn, Txn: txn}
-	for range 1000 {
-		c.Audit("POST /v1/txn", "", command, &kv.Result{}, errs.Forbidden)
+	for i := range 1000 { // a short timeout makes the outcome unknown
+		c.Audit("POST /v1/txn", "", command, &kv.Result{}, []error{errs.Forbidden, errs.CommitTimeout}[i%2])
 	}
 	if lines := bytes.Count(log.Bytes(), []byte("\n")); lines != maxAuditRejected || log.Len() > lines*4000 {
 		t.Errorf("1,000 rejected requests add %d lines with %d bytes", lines, log.Len())
 	}
 	log.Reset()
+	c.Token.Rights = kv.AllRights
 	for range 100 {
-		c.Audit("POST /v1/txn", "", command, &kv.Result{}, nil)
+		c.Audit("POST /v1/txn", "", command, &kv.Result{Changed: true}, nil)
 	}
 	c.Audit("POST /v1/txn", "", command, &kv.Result{}, errs.CommitTimeout) // it may have been applied
 	if lines := bytes.Count(log.Bytes(), []byte("\n")); lines != 101 {
@@ -42,6 +43,32 @@ func TestAuditIsLimited(t *testing.T) {
 	}
 	if first.Omitted != 1000-maxAuditRejected || first.More != 128-maxAuditNames {
 		t.Errorf("the first line has omitted=%d, more=%d", first.Omitted, first.More)
+	}
+}
+
+// Once a token has used up its lines, a command gets a line if it changes something, but not if it merely succeeds.
+func TestAuditRecordsChanges(t *testing.T) {
+	var log bytes.Buffer
+	c, state := &Caller{Access: &Access{Audit: &log}, Token: root}, kv.NewStore()
+	for range maxAuditRejected {
+		c.Audit("OPTIONS /", "", nil, &kv.Result{}, nil)
+	}
+	txn := func(op kv.TxnOp) kv.Command { return kv.Command{Op: kv.OpTxn, Txn: &kv.Txn{Then: []kv.TxnOp{op}}} }
+	for i, command := range []kv.Command{ // each is a change only the first time
+		{Op: kv.OpPut, Key: "a", IdempotencyKey: &kv.IdempotencyKey{Key: "once"}}, {Op: kv.OpDelete, Key: "a"},
+		{Op: kv.OpPut, Key: "b", If: kv.Precondition{Kind: kv.CheckAbsent}}, txn(kv.TxnOp{Op: kv.OpDeleteRange}),
+		{Op: kv.OpCompact, Revision: 99}, {Op: kv.OpRaise, Revision: 99},
+		{Op: kv.OpGrant, Lease: 7, TTL: time.Hour}, {Op: kv.OpKeepAlive, Lease: 7, TTL: time.Minute}, {Op: kv.OpRevoke, Lease: 7},
+		{Op: kv.OpCreateToken, Token: &kv.Token{Name: "t"}},
+		{Op: kv.OpUpdateToken, Key: "t", Update: &kv.Update{Hash: [32]byte{1}}}, {Op: kv.OpDeleteToken, Key: "t"},
+	} {
+		log.Reset()
+		for _, res := range state.Apply(uint64(i+1), &kv.Batch{Commands: []kv.Command{command, command, command}}, nil) {
+			c.Audit("POST /", "", &command, &res, nil)
+		}
+		if lines := bytes.Count(log.Bytes(), []byte("\n")); lines != 1 {
+			t.Errorf("command %d has %d lines", i, lines)
+		}
 	}
 }
 

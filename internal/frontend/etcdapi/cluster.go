@@ -104,9 +104,7 @@ func (s *Server) change(ctx context.Context, f func(context.Context) error) erro
 	if err != nil {
 		return err
 	}
-	err = c.Wait(f)
-	c.Audit(nil, nil, err)
-	return err
+	return c.ChangeCluster(f)
 }
 
 // known returns an error if there is no such member.

@@ -165,7 +165,7 @@ func newServer(id uint64, node Node, who *access.Access, l frontend.Limits, log 
 
 // ServeHTTP serves calls by JSON, and passes HTTP/2 connections to the gRPC server.
 func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	if r.Method == "PRI" {
+	if r.ProtoMajor == 2 { // not the method PRI, which a web page can send with a body of HTTP/2 frames
 		s.hijackToGRPC(w, r)
 		return
 	}

@@ -328,6 +328,7 @@ func TestAudit(t *testing.T) {
 		{"/v3/kv/put", "{\"key\":`a/1`}"},
 		{"/v3/kv/put", "{\"key\":`b`}"},
 		{"/v3/kv/range", "{\"key\":`a/1`}"},
+		{"/v3/kv/txn", "{}"},
 		{"/v3/cluster/member/remove", `{"ID":1}`},
 	} {
 		n.post(t, call[0], call[1], "Authorization", password)

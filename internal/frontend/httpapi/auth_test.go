@@ -495,6 +495,9 @@ func TestAuditFails(t *testing.T) {
 			t.Errorf("change %d: %+v", i, a)
 		}
 	}
+	if a := rawhttp.Exchange(t, addr, "GET", "/metrics", asApp, ""); !strings.Contains(a.Body, "audit_lines_dropped_total 3\n") {
+		t.Errorf("three dropped lines are not counted: %+v", a)
+	}
 	whole := 0
 	for line := range bytes.Lines(file.text) {
 		if json.Valid(line) {

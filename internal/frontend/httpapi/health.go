@@ -99,7 +99,7 @@ func ListenHealth(addr string) (net.Listener, error) {
 // ServeStarting serves the health port until stop is called, while the member is loading its data or waiting to join.
 // The member reports that it is live, so that a supervisor does not restart it, but not ready. Nothing is served if
 // addr is empty.
-func ServeStarting(addr string, log *zap.Logger) (stop func(), err error) {
+func ServeStarting(addr string, hosts []string, log *zap.Logger) (stop func(), err error) {
 	if addr == "" {
 		return func() {}, nil
 	}
@@ -107,13 +107,13 @@ func ServeStarting(addr string, log *zap.Logger) (stop func(), err error) {
 	if err != nil {
 		return nil, err
 	}
-	s := conns.NewHTTP1Server(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	s := conns.NewHTTP1Server(access.OpenPort(addr, hosts).Guard(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.URL.Path != "/livez" {
 			http.Error(w, "this member is starting; see its log", http.StatusServiceUnavailable)
 			return
 		}
 		_, _ = io.WriteString(w, "ok\n") // an error means that the client has left
-	}), log)
+	})), log)
 	go func() { _ = s.Serve(l) }()                     // ends with stop
 	return func() { _, _ = s.Close(), l.Close() }, nil // s does not close l if it has not started yet
 }
@@ -137,14 +137,12 @@ func NewHealthServer(
 	}), log)
 }
 
-// NewDebugServer returns a server for Go's profiles. It requires no token, but rejects public host names that are not
-// in hosts.
-func NewDebugServer(hosts []string) *http.Server {
+// NewDebugServer returns a server for Go's profiles. It requires no token.
+func NewDebugServer() *http.Server {
 	mux := http.NewServeMux()
 	mux.HandleFunc("/debug/pprof/", pprof.Index)
 	mux.HandleFunc("/debug/pprof/profile", pprof.Profile)
 	mux.HandleFunc("/debug/pprof/symbol", pprof.Symbol)
 	mux.HandleFunc("/debug/pprof/trace", pprof.Trace)
-	local := access.Access{Hosts: hosts}
-	return &http.Server{Handler: local.OnlyHosts(mux)}
+	return &http.Server{Handler: mux}
 }

@@ -99,7 +99,8 @@ func (c *Call) removeMember() error {
 // ChangeCluster calls change within the limits, and responds with 204 if it succeeds. For raftexample's calls, it
 // returns errs.AmbiguousPath instead if the member's ID is also the name of a key.
 func (c *Call) ChangeCluster(change func(context.Context) error) error {
-	err := c.req.Wait(func(ctx context.Context) error {
+	c.audited = true
+	err := c.req.ChangeCluster(func(ctx context.Context) error {
 		if err := c.checkNoKey(ctx); err != nil {
 			return err
 		}
@@ -155,18 +156,20 @@ func (c *Call) addMember() error {
 		return err
 	}
 	var added api.Member
-	created := false
-	err = c.req.Wait(func(ctx context.Context) (err error) {
-		added, created, err = c.api.b.AddMember(ctx, m)
-		return err
+	c.audited = true
+	err = c.req.ChangeCluster(func(ctx context.Context) (err error) {
+		var created bool
+		if added, created, err = c.api.b.AddMember(ctx, m); err != nil {
+			return err
+		}
+		if c.req.Target = strconv.FormatUint(added.ID, 10); !created {
+			return &httpError{err: errs.MemberExists,
+				detail: "member " + c.req.Target + " already exists at " + m.PeerURL + "; nothing was changed"}
+		}
+		return nil
 	})
 	if err != nil {
 		return err
-	}
-	c.req.Target = strconv.FormatUint(added.ID, 10)
-	if !created {
-		return &httpError{err: errs.MemberExists, detail: "member " + strconv.FormatUint(added.ID, 10) +
-			" already exists at " + m.PeerURL + "; nothing was changed"}
 	}
 	c.w.Header()["Location"] = []string{"/v1/members/" + strconv.FormatUint(added.ID, 10)}
 	return c.writeJSON(http.StatusCreated, added)

@@ -52,7 +52,10 @@ func NewMetrics(reg prometheus.Registerer, who *access.Access) *httpMetrics {
 	}, func() float64 { return float64(m.watchers.Load()) }), prometheus.NewGaugeFunc(prometheus.GaugeOpts{
 		Name: "pontoon_http_requests_in_flight",
 		Help: "Requests waiting on the store; above the limit, requests get 429.",
-	}, func() float64 { return float64(m.inFlight.Load()) }))
+	}, func() float64 { return float64(m.inFlight.Load()) }), prometheus.NewCounterFunc(prometheus.CounterOpts{
+		Name: "pontoon_audit_lines_dropped_total",
+		Help: "Lines that could not be written to the audit log, for example because the disk is nearly full.",
+	}, func() float64 { return float64(who.AuditDropped.Load()) }))
 	return m
 }
 

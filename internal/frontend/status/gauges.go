@@ -11,10 +11,7 @@ func (r *Reporter) Gauges() metrics.State {
 	view, table, quota := r.o.Raft.Status, r.table(), r.o.Quota
 	soft, committed, applied := view.Soft.Load(), view.Committed.Load(), r.o.State.Applied.At()
 	self, known := table.Get(r.o.Config.ID)
-	watches := r.o.State.Watches.Len() // without the lock, as the hub may be busy
-	r.o.Data.RLock()
-	defer r.o.Data.RUnlock()
-	data := r.o.Data.State
+	data := r.o.Data.Summary()
 	return metrics.State{
 		HasLeader: soft.Lead != raft.None, IsLeader: soft.Lead == r.o.Config.ID, Term: soft.Term, Level: table.Level(),
 		Voters: len(table.Voters()), ConnectedVoters: view.AliveVoters.Load(), StalledMembers: view.Stall.Load().Len(),
@@ -25,7 +22,7 @@ func (r *Reporter) Gauges() metrics.State {
 		DiskLow: quota.DiskLow(), DiskFreeBytes: quota.DiskFree(), DiskReserveBytes: quota.DiskReserve,
 		MemoryLow: quota.MemoryLow(), DataBytes: quota.Data(), MaxDataBytes: quota.MaxData(),
 
-		Keys: data.Len(), Revision: data.Revision(), CompactRevision: data.History().Compacted(), StateBytes: data.Bytes(),
-		Leases: data.Leases(), IdempotencyResults: data.StoredResults(), Watches: watches,
+		Keys: data.Keys, Revision: data.Revision, CompactRevision: data.Compacted, StateBytes: data.Bytes,
+		Leases: data.Leases, IdempotencyResults: data.StoredResults, Watches: r.o.State.Watches.Len(),
 	}
 }

@@ -8,6 +8,7 @@ import (
 	"go.etcd.io/raft/v3"
 
 	"pontoon/internal/base/errs"
+	"pontoon/internal/data/kv"
 	"pontoon/internal/frontend"
 )
 
@@ -22,11 +23,11 @@ func (r *Reporter) processChecks() []frontend.Check {
 	if r.diverged() {
 		state = errs.Diverged
 	}
-	r.o.Data.RLock()
-	if r.o.Raft.Proposals.Superseded(r.o.Data.State.LatestBatch(r.o.Config.ID)) {
-		id = ErrDuplicateMember
-	}
-	r.o.Data.RUnlock()
+	r.o.Data.Peek(func(st *kv.State) {
+		if r.o.Raft.Proposals.Superseded(st.LatestBatch(r.o.Config.ID)) {
+			id = ErrDuplicateMember
+		}
+	})
 	return []frontend.Check{
 		{Name: "data matches other members", Err: state,
 			Hint: "restart it, so that it rebuilds its data; if this happens again, test the machine's memory"},

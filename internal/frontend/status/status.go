@@ -138,10 +138,7 @@ func (r *Reporter) Status(ctx context.Context) api.Status {
 	if m, ok := members.Get(r.o.Config.ID); !ok || m.Learner {
 		role = api.RoleLearner
 	}
-	r.o.Data.RLock()
-	data := r.o.Data.State
-	revision, compacted, keys, stateBytes := data.Revision(), data.History().Compacted(), data.Len(), data.Bytes()
-	r.o.Data.RUnlock()
+	data := r.o.Data.Summary()
 	walBytes, snapshotBytes := r.o.Disk.Sizes()
 	diskFree, _ := r.o.Disk.FreeBytes() // zero if the system does not report it
 	return api.Status{
@@ -157,11 +154,11 @@ func (r *Reporter) Status(ctx context.Context) api.Status {
 		LastIndex:       view.Last.Load(),
 		LastTerm:        view.LastTerm.Load(),
 		SnapshotIndex:   view.Snapshot.Load(),
-		Revision:        revision,
-		CompactRevision: compacted,
-		Keys:            int64(keys),
+		Revision:        data.Revision,
+		CompactRevision: data.Compacted,
+		Keys:            int64(data.Keys),
 		Sizes: api.Sizes{
-			StateBytes: stateBytes, DataBytes: r.o.Quota.Data(), MaxDataBytes: r.o.Config.MaxDataBytes,
+			StateBytes: data.Bytes, DataBytes: r.o.Quota.Data(), MaxDataBytes: r.o.Config.MaxDataBytes,
 			DataLimitBytes: r.o.Quota.MaxData(), WALBytes: walBytes, SnapshotBytes: snapshotBytes,
 		},
 		MemoryBytes:   host.UsedMemory(),

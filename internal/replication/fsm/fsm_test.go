@@ -2,11 +2,13 @@ package fsm
 
 import (
 	"errors"
+	"runtime"
 	"slices"
 	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
+	"weak"
 
 	"github.com/prometheus/client_golang/prometheus"
 	"go.etcd.io/raft/v3/raftpb"
@@ -132,14 +134,52 @@ func TestErrorInReplacedData(t *testing.T) {
 // snapshotDisk has a snapshot from the leader.
 type snapshotDisk struct {
 	Disk
-	state *kv.State
+	state   *kv.State
+	reading func() // may be nil
 }
 
 func (d *snapshotDisk) ReadSnapshot(index uint64) (storage.SnapshotHeader, *kv.State, error) {
+	if d.reading != nil {
+		d.reading()
+	}
 	return storage.SnapshotHeader{Index: index, Term: 1}, d.state, nil
 }
 
 func (d *snapshotDisk) Purge(uint64) error { return nil }
+
+// The old data is freed before a snapshot is read, although a cached view and a slow export refer to it. Meanwhile, the
+// data is locked, but the tokens and the figures are known.
+func TestOldDataIsFreedFirst(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f, _ := newTestFSM()
+		f.Quota.MaxHeap, f.Data.PastReads = 1, make(chan struct{}, 1)
+		value := kv.Command{Op: kv.OpPut, Key: "k", Value: make([]byte, 32<<20), TTL: time.Hour}
+		f.Data.State.Apply(1, &kv.Batch{Commands: []kv.Command{value, {Op: kv.OpCreateToken, Token: &kv.Token{Name: "t"}},
+			{Op: kv.OpPut, Key: "other"}}}, nil)
+		f.Quota.SetData(32 << 20)
+		var old weak.Pointer[byte]
+		go f.Data.Read(t.Context(), 1, true, func(v *kv.View) error {
+			e, _ := v.Get("k")
+			old = weak.Make(&e.Value[0])
+			time.Sleep(time.Second / 2)
+			runtime.KeepAlive(v)
+			return nil
+		})
+		synctest.Wait()
+		start := time.Now()
+		f.Disk = &snapshotDisk{state: kv.NewState(), reading: func() {
+			_, known := f.Data.Token("t")
+			if old.Value() != nil || f.Data.TryRLock() || !known || !f.Data.NeedsToken() || f.Data.Summary().Keys != 2 {
+				t.Errorf("old data in memory: %v; tokens: %v; %+v", old.Value() != nil, f.Data.Tokens(), f.Data.Summary())
+			}
+		}}
+		if err := f.Process(&Commit{Snapshot: &storage.SnapshotHeader{Index: 9}}); err != nil || f.Data.NeedsToken() {
+			t.Errorf("the new data is not used: %v", err)
+		} else if took := time.Since(start); took != time.Second {
+			t.Errorf("the old data was held for %v", took)
+		}
+	})
+}
 
 // Watches receive changes that the history drops before they are published, before and after a snapshot from the leader.
 func TestWatchesOutliveHistory(t *testing.T) {

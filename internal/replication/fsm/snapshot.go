@@ -117,18 +117,24 @@ func (f *FSM) SnapshotEnded(s Snapshot) {
 	f.snapshotted = s.Bytes
 }
 
-// restore replaces the data with that of an installed snapshot.
+// restore replaces the data with that of an installed snapshot. The old data is freed first, because a member may use
+// half of its memory for data. Nothing is lost if loading fails: the file was verified when it was received, and the
+// log already starts after it, so the member could not continue with the old data anyway.
 func (f *FSM) restore(h *storage.SnapshotHeader) error {
-	got, state, err := f.Disk.ReadSnapshot(h.Index)
+	old := f.Data.History()
+	f.keepChanges(old, old.Revision())
+	var got storage.SnapshotHeader
+	var state *kv.State
+	err := f.Data.Replace(func() (_ *kv.State, err error) {
+		f.Quota.Reclaim(f.Status.Stopped, f.Log)
+		if got, state, err = f.Disk.ReadSnapshot(h.Index); err == nil {
+			state.BeforeDrop(f.keepChanges)
+		}
+		return state, err
+	})
 	if err != nil {
 		return fmt.Errorf("%w: load snapshot: %w", storage.ErrDisk, err)
 	}
-	state.BeforeDrop(f.keepChanges)
-	f.Data.Lock()
-	old := f.Data.State
-	f.Data.State = state
-	f.keepChanges(old.History(), old.Revision())
-	f.Data.Unlock()
 	f.members, f.term, f.loaded = got.Members, got.Term, h.Index
 	f.since.entries, f.since.bytes, f.since.data = 0, 0, state.Memory()
 	f.snapshotted = state.Bytes()

@@ -6,27 +6,19 @@ import (
 	"net"
 	"net/http"
 	"strings"
-	"time"
-
-	"go.uber.org/zap"
 
 	"pontoon/internal/base/errs"
-	"pontoon/internal/base/logging"
 	"pontoon/internal/replication/transport"
 )
 
 // serveWaiting serves both ports of a member that is not in a cluster yet, until stop is called.
 // Peers receive info, unless it is nil, and clients receive an error with the result of waits.
-func serveWaiting(
-	peers, clients net.Listener, info *transport.ClusterInfo, waits func() string, log *zap.Logger,
-) (stop func()) {
+func (m *Starter) serveWaiting(info *transport.ClusterInfo, waits func() string) (stop func()) {
+	peers, clients := m.Peers, m.Clients
 	serve := func(l net.Listener, h http.HandlerFunc) *http.Server {
-		s := &http.Server{
-			Handler: h, ReadHeaderTimeout: 5 * time.Second, ErrorLog: logging.ErrorLog(log),
-			MaxHeaderBytes: 64 << 10,                                   // clients may not read the responses, so
-			HTTP2:          &http.HTTP2Config{MaxConcurrentStreams: 8}, // limit what is kept for each connection
-		}
-		go func() { _ = s.Serve(l) }() // an error means that it was stopped, or that peers cannot connect
+		s := transport.NewServer(m.Guard(h), m.Log)
+		s.HTTP2 = &http.HTTP2Config{MaxConcurrentStreams: 8} // clients may not read the responses
+		go func() { _ = s.Serve(l) }()                       // an error means that it was stopped, or that peers cannot connect
 		return s
 	}
 	peer := serve(peers, func(w http.ResponseWriter, r *http.Request) {

@@ -159,7 +159,7 @@ func (m *Starter) compareMembers(ctx context.Context, table *membership.Table) e
 // takesPrecedence decides.
 func (m *Starter) checkOtherCluster(ctx context.Context, table *membership.Table, others []string) error {
 	info := &transport.ClusterInfo{Member: m.Cfg.ID, Members: table, Cluster: describeCluster(m.Cfg)}
-	stop := serveWaiting(m.Peers, m.Clients, info, func() string { return "the member is starting" }, m.Log)
+	stop := m.serveWaiting(info, func() string { return "the member is starting" })
 	err := m.findOtherCluster(ctx, table, others)
 	stop()
 	return cmp.Or(err, m.Reopen())

@@ -2,7 +2,7 @@
 // member with data continues in its cluster. A member without data joins a cluster whose table
 // contains it, or creates a new one.
 //
-//	m := &join.Starter{Cfg: &cfg, Disk: disk, Log: log, Peers: peers, Clients: clients, Reopen: listen}
+//	m := &join.Starter{Cfg: &cfg, Disk: disk, Log: log, Peers: peers, Clients: clients, Reopen: listen, Guard: g}
 //	loaded, table, err := m.Start(ctx) // may wait for a long time
 //
 // Every error says what to do, and none suggests deleting data. See docs/decisions/beginning.md for

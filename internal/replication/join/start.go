@@ -8,6 +8,7 @@ import (
 	"io/fs"
 	"math"
 	"net"
+	"net/http"
 	"os"
 
 	"go.uber.org/zap"
@@ -29,6 +30,8 @@ type Starter struct {
 	Peers, Clients net.Listener    // used while the member is waiting, and then closed
 	Reopen         func() error    // opens both listeners again
 	Renamed        func(id uint64) // called when the member gets a new ID
+
+	Guard func(http.Handler) http.Handler // keeps web pages from using Peers and Clients
 }
 
 // Start loads the data directory. If the directory is empty, the member first joins or creates a cluster. If the member
@@ -181,7 +184,7 @@ func (m *Starter) enter(ctx context.Context, n *Joiner) (*membership.Table, erro
 	if m.Cfg.Secure() { // clients are not authenticated here
 		waits = func() string { return "see this member's log for what it is waiting for" }
 	}
-	stop := serveWaiting(m.Peers, m.Clients, info, waits, m.Log)
+	stop := m.serveWaiting(info, waits)
 	table, err := n.Enter(ctx)
 	stop()
 	if err != nil {

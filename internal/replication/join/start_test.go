@@ -94,7 +94,7 @@ func (s *site) start(id uint64, list []membership.ClusterEntry) {
 	if err != nil {
 		s.t.Fatal(err)
 	}
-	m := &Starter{Cfg: cfg, Disk: disk, Log: zap.New(core)}
+	m := &Starter{Cfg: cfg, Disk: disk, Log: zap.New(core), Guard: unguarded}
 	m.Reopen = func() (err error) {
 		if m.Clients, err = net.Listen("tcp", "127.0.0.1:0"); err == nil {
 			m.Peers, err = net.Listen("tcp", strings.TrimPrefix(s.peers[id-1].URL, "http://"))
@@ -396,3 +396,5 @@ func TestBumpRevision(t *testing.T) {
 		t.Errorf("%d keys at revision %d, compacted %d, token %s", data.Len(), data.Revision(), data.History().Compacted(), token)
 	}
 }
+
+func unguarded(h http.Handler) http.Handler { return h }

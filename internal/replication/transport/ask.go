@@ -79,7 +79,7 @@ func (t *Transport) call(ctx context.Context, id types.ID, r call, answer any) e
 		r.from, r.to, r.url, r.pool = &t.Config, id, p.urls[0]+r.url, p.link.calls
 	}
 	t.mu.RUnlock()
-	if r.pool == nil {
+	if r.pool.Transport == nil {
 		return errUnknownPeer
 	}
 	data, err := t.Call.request(ctx, r)
@@ -159,7 +159,7 @@ type call struct {
 	to          types.ID // zero if any member may respond
 	method, url string
 	body        []byte
-	pool        *http.Transport
+	pool        pool
 	timeout     time.Duration // starts once the host's address is known; zero means no limit
 }
 

@@ -16,6 +16,8 @@ import (
 	"github.com/xiang90/probing"
 	"go.etcd.io/etcd/server/v3/etcdserver/api/rafthttp"
 	"go.uber.org/zap"
+
+	"pontoon/internal/base/membership"
 )
 
 const (
@@ -100,8 +102,17 @@ func (r *resolver) start(host string, previous *lookup) *lookup {
 var keepAlive = net.KeepAliveConfig{Enable: true, Idle: 3 * time.Second, Interval: time.Second, Count: 3}
 
 // pool returns a new, empty pool of connections to peers.
-func (c PeerClient) pool(reuse bool) *http.Transport {
-	return &http.Transport{DialContext: c.dial, DialTLSContext: c.dialTLS, DisableKeepAlives: !reuse, MaxIdleConnsPerHost: 8}
+func (c PeerClient) pool(reuse bool) pool {
+	return pool{&http.Transport{DialContext: c.dial, DialTLSContext: c.dialTLS, DisableKeepAlives: !reuse, MaxIdleConnsPerHost: 8}}
+}
+
+// pool sends all requests to peers, and marks them as those of a member.
+type pool struct{ *http.Transport }
+
+func (p pool) RoundTrip(r *http.Request) (*http.Response, error) {
+	r = r.Clone(r.Context())
+	r.Header.Set(membership.PeerHeader, "1")
+	return p.Transport.RoundTrip(r)
 }
 
 // dial connects to one of the last known addresses of a host.

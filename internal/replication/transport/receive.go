@@ -22,6 +22,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"pontoon/internal/base/errs"
+	"pontoon/internal/base/logging"
 )
 
 // rafthttp handles the streams on the peer port. POST requests are handled here: they contain
@@ -43,6 +44,14 @@ const (
 var errBusy = errors.New("this member is receiving too many messages; retry")
 
 var errUnknownPeer = errors.New("unknown peer")
+
+// NewServer returns a server for the peer port.
+func NewServer(h http.Handler, log *zap.Logger) *http.Server {
+	return &http.Server{
+		Handler: h, ReadHeaderTimeout: 5 * time.Second, IdleTimeout: time.Minute, MaxHeaderBytes: 64 << 10,
+		ErrorLog: logging.ErrorLog(log),
+	}
+}
 
 // Handler returns the handler for the peer port. own contains additional handlers by pattern; only
 // members may call them.

@@ -105,8 +105,8 @@ type link struct {
 	closed  atomic.Bool // replaced by another link, or the peer was removed
 	testing atomic.Bool // replaceIfReachable is waiting for a response
 
-	trusted              *x509.CertPool  // the trusted CAs when the link was created
-	posts, probes, calls *http.Transport // see usePools
+	trusted              *x509.CertPool // the trusted CAs when the link was created
+	posts, probes, calls pool           // see usePools
 	cancelSnapshot       atomic.Pointer[context.CancelFunc]
 }
 

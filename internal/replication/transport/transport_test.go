@@ -295,6 +295,9 @@ func quick(t *testing.T, v *time.Duration, d time.Duration) {
 func hung(t *testing.T, asked chan<- string) string {
 	quit := make(chan struct{})
 	srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.Header.Get(membership.PeerHeader) == "" {
+			t.Errorf("%s is not marked as the request of a member", r.URL)
+		}
 		select {
 		case asked <- r.URL.Path:
 		default:

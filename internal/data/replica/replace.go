@@ -1,0 +1,67 @@
+package replica
+
+import "pontoon/internal/data/kv"
+
+// Summary has the figures of a state, for status reports.
+type Summary struct {
+	Revision, Compacted, Bytes  int64
+	Keys, Leases, StoredResults int
+}
+
+func summarize(st *kv.State) Summary {
+	return Summary{st.Revision(), st.History().Compacted(), st.Bytes(), st.Len(), st.Leases(), st.StoredResults()}
+}
+
+// Replace drops the state and then calls load for the next one, so that the two are never in memory together. Only the
+// writer may call it, and it must not keep a reference to the old state.
+//
+// Replace holds the lock all the time, so no reader can see that there is no data: it waits, and then gets the new
+// state. This wait has no deadline, so requests should first wait until the snapshot is applied. What must not wait at
+// all uses Peek or Summary. If load fails, the lock is never released, and the member has to stop.
+func (r *Replica) Replace(load func() (*kv.State, error)) error {
+	outline := r.Clone()
+	summary := summarize(outline)
+	outline.DropData()
+	r.setOutline(outline, summary)
+	r.Lock()
+	r.State = nil
+	r.past.clear()
+	state, err := load()
+	if err != nil {
+		return err
+	}
+	r.State = state
+	r.Unlock()
+	r.setOutline(nil, Summary{})
+	return nil
+}
+
+func (r *Replica) setOutline(state *kv.State, summary Summary) {
+	r.outline.Lock()
+	defer r.outline.Unlock()
+	r.outline.state, r.outline.summary = state, summary
+}
+
+// Peek calls f with a state of which it may use only the tokens and the replay windows. It does not wait for Replace:
+// until the new state is complete, f gets those of the old one, as on any member that lags.
+func (r *Replica) Peek(f func(*kv.State)) {
+	r.outline.RLock()
+	defer r.outline.RUnlock()
+	if r.outline.state != nil {
+		f(r.outline.state)
+		return
+	}
+	r.RLock()
+	defer r.RUnlock()
+	f(r.State)
+}
+
+// Summary returns the figures of the state. During Replace, it returns those of the old one.
+func (r *Replica) Summary() (s Summary) {
+	r.Peek(func(st *kv.State) {
+		if s = r.outline.summary; st != r.outline.state {
+			s = summarize(st)
+		}
+	})
+	return s
+}
