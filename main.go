@@ -208,15 +208,8 @@ func (s *server) restore(ctx context.Context) error {
 	s.disk.Reserve, s.disk.MaxState = s.cfg.DiskReserve, s.cfg.MaxHeap()
 	s.disk.OnSync = func(took time.Duration) { met.LogSync.Observe(took.Seconds()) }
 	m := join.Starter{
-		Cfg:     &s.cfg,
-		Disk:    s.disk,
-		Log:     s.log,
-		Peers:   s.peerListener,
-		Clients: s.clientListener,
-		Call:    s.peerClient(),
-		Reopen:  s.listen,
-		Renamed: s.renamed,
-		Guard:   s.access().Guard,
+		Cfg: &s.cfg, Disk: s.disk, Log: s.log, Call: s.peerClient(), Renamed: s.renamed,
+		Peers: s.peerListener, Clients: s.clientListener, Reopen: s.listen, Guard: s.access().Guard,
 	}
 	stop, err := httpapi.ServeStarting(s.cfg.ListenHealth, s.cfg.KnownHosts(), s.log)
 	if err != nil {
