@@ -2,9 +2,11 @@ package frontend
 
 import (
 	"context"
+	"errors"
 	"sync"
 	"time"
 
+	"pontoon/internal/base/errs"
 	"pontoon/internal/base/host"
 )
 
@@ -21,6 +23,8 @@ const holdEvery = 100 * time.Millisecond
 //   - The next garbage collection could find the live heap above Limits.MaxHeap, at which the member rejects writes.
 //   - The store has released records that were current while the request was waiting (kv.History.Released). Otherwise,
 //     aborting the request would free next to nothing.
+//
+// A snapshot from the leader replaces all data at once. While it is loaded, a request is aborted unless two copies fit.
 type Hold struct {
 	store   Store
 	maxHeap int64
@@ -76,6 +80,9 @@ func (h *Hold) check() {
 	defer h.mu.Unlock()
 	switch {
 	case !h.mu.active:
+		return
+	case errors.Is(err, errs.ReadTimeout) && 2*host.LiveHeap() > h.maxHeap: // a snapshot is being loaded
+		h.abort()
 		return
 	case err != nil: // the member's data is suspect; the next check tries again
 	case h.mu.since == 0:

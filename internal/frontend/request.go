@@ -89,17 +89,31 @@ func (r *Request) Read(f func(context.Context) error) error {
 	})
 }
 
-// ChangeCluster is Wait for a function that changes the members or the leader. The state machine does not check the
-// sender of such a change, so this member checks it in an up-to-date state, and cancels f if the credentials are revoked.
-func (r *Request) ChangeCluster(f func(context.Context) error) error {
-	return r.Wait(func(ctx context.Context) error {
+// ChangeCluster is Wait for a change of the members or of the leader, which it writes to the audit log. The state machine
+// does not check the sender of such a change, so this member checks it in an up-to-date state, and cancels the change if
+// the credentials are revoked.
+func (r *Request) ChangeCluster(change func(context.Context) error) error {
+	res := kv.Result{Changed: true}
+	err := r.Wait(func(ctx context.Context) error {
 		if err := cmp.Or(r.Access.Tokens.FreshTokens(ctx), r.StillAllowed()); err != nil {
 			return err
 		}
-		ctx, stop := r.UntilRevoked(ctx, nil)
+		ctx, stop := r.UntilRevoked(context.WithValue(ctx, resultKey{}, &res), nil)
 		defer stop()
-		return f(ctx)
+		return change(ctx)
 	})
+	r.Audit(nil, &res, err)
+	return err
+}
+
+type resultKey struct{}
+
+// ReportChange tells ChangeCluster, if ctx is from there, whether a change was made. Without a report, a request that
+// succeeds counts as a change.
+func ReportChange(ctx context.Context, made bool) {
+	if res, ok := ctx.Value(resultKey{}).(*kv.Result); ok {
+		res.Changed = made
+	}
 }
 
 // Execute is Wait for one command, which it executes with the client's rights and writes to the audit log. If the state
@@ -143,7 +157,7 @@ func (r *Request) Audit(command *kv.Command, res *kv.Result, err error) {
 	if r.Access.Audit == nil {
 		return
 	}
-	if err != nil {
+	if err != nil || res == nil {
 		res = &kv.Result{}
 	}
 	r.Caller.Audit(r.Method+" "+r.Path, r.Target, command, res, err)
