@@ -3,10 +3,9 @@
 package stress
 
 import (
-	"bufio"
+	"cmp"
 	"context"
 	"crypto/tls"
-	"encoding/base64"
 	"encoding/binary"
 	"flag"
 	"fmt"
@@ -15,43 +14,48 @@ import (
 	"math/rand/v2"
 	"net"
 	"net/http"
+	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
 	"testing"
 	"time"
 
-	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-	"google.golang.org/protobuf/proto"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.uber.org/zap"
 
+	"pontoon/api"
+	"pontoon/internal/data/kv"
+	"pontoon/internal/testing/poll"
 	"pontoon/tests/internal/harness"
 )
 
 var (
 	attackDuration = flag.Duration("attack.duration", 10*time.Second, "TestAttack: how long to attack")
-	attackSeed     = flag.Uint64("attack.seed", 1, "TestAttack: selects the attacks")
-	attackOnly     = flag.String("attack.only", "", "TestAttack: only the attacks whose names contain this `text`")
+	attackSeed     = flag.Uint64("attack.seed", 0, "TestAttack: seed for the attacks; zero selects a random one")
 )
 
 // intruder is a malicious client of a secured member. See overload_test.go for attacks on members without credentials.
 type intruder struct {
-	ports         []string   // addresses: the client port, and that of etcd's API
-	none, reader  string     // tokens: without any rights, and with read access to a/
-	until         time.Time  // end of the attack
-	rand          *rand.Rand // each goroutine has its own
-	large, nested string     // messages that need much more memory after they are decoded: for gRPC, and as JSON
+	*catalog
+	ports  []string   // addresses: the client port, and that of etcd's API
+	tokens []string   // values of the header Authorization
+	until  time.Time  // end of the attack
+	rand   *rand.Rand // each goroutine has its own
 }
 
-// newIntruder returns an intruder without a target. It creates its tokens through admin.
-func newIntruder(admin *harness.Process) (a intruder) {
-	a.none, a.reader = admin.CreateToken("none", ""), admin.CreateToken("reader", `{"prefix":"a/","access":"read"}`)
-	a.large = grpcMessage(strings.Repeat("\x0a\x00", 1<<20-100))
-	a.nested = `{"compare":[{}` + strings.Repeat(",{}", 900_000) + `]}`
-	return a
+// newIntruder returns an intruder without a target. It uses no token, one without rights, and one that can read a/.
+func newIntruder(admin *harness.Process) intruder {
+	none, reader := admin.CreateToken("none", ""), admin.CreateToken("reader", `{"prefix":"a/","access":"read"}`)
+	return intruder{catalog: newCatalog(admin.T), tokens: []string{"", "Bearer " + none, "Bearer " + reader}}
 }
+
+const derived = "requests derived from the descriptions of the APIs"
 
 // intrusions are the attacks of a single intruder, by name. Each keeps its connections open for up to five seconds.
+// The handwritten ones attack the protocols. Calls and options need no entry: see requests_test.go.
 var intrusions = map[string]func(*intruder){
+	derived: (*intruder).sendDerived,
 	"connections that send nothing": func(a *intruder) {
 		for range 100 {
 			if c, err := net.DialTimeout("tcp", a.port(), time.Second); err == nil {
@@ -61,7 +65,7 @@ var intrusions = map[string]func(*intruder){
 		a.hold()
 	},
 	"HTTP/2 connections that send nothing": func(a *intruder) {
-		a.sendAndHold(20, a.port, "h2", http2Start)
+		a.sendAndHold(20, "h2", http2Start)
 	},
 	"HTTP/2 responses that nobody reads": func(a *intruder) {
 		// GET https://x/v1/kv. The cookie stays in the table of the connection, where one byte refers to it.
@@ -71,43 +75,24 @@ var intrusions = map[string]func(*intruder){
 		for stream := uint32(3); stream < 480; stream += 2 {
 			text += http2Frame(1, 5, stream, get+strings.Repeat("\xbe", 14))
 		}
-		a.sendAndHold(40, a.port, "h2", text)
+		a.sendAndHold(40, "h2", text)
 	},
 	"messages that grow when they are decoded": func(a *intruder) {
-		token, json := pick(a.rand, []string{"", a.none}), a.rand.IntN(2) == 0
-		a.together(5, func() {
-			if json {
-				a.post("/v3/kv/txn", token, "application/json", a.nested)
-			} else {
-				a.post("/etcdserverpb.KV/Txn", token, "application/grpc", a.large)
-			}
+		r := pick(a.rand, []request{
+			{protocol: "h2", target: "/etcdserverpb.KV/Txn", body: grpcMessage(strings.Repeat("\x0a\x00", 1<<20-100))},
+			{protocol: "http/1.1", target: "/v3/kv/txn", body: `{"compare":[{}` + strings.Repeat(",{}", 900_000) + `]}`},
 		})
-	},
-	"imports of many short lines": func(a *intruder) {
-		lines := strings.Repeat(`{"key":"a","value":"x"}`+"\n", 160_000)
-		a.together(5, func() { a.post("/v1/kv?atomic=true", a.none, "", lines) })
-	},
-	"rejected transactions with large keys": func(a *intruder) {
-		put := fmt.Sprintf(`{"put":{"value":"","key_b64":%q}}`, base64.StdEncoding.EncodeToString(make([]byte, 4000)))
-		for range 20 {
-			a.post("/v1/txn", a.none, "", `{"then":[`+put+strings.Repeat(","+put, 127)+`]}`)
-		}
-	},
-	"large responses that nobody reads": func(a *intruder) {
-		get := "GET /v1/kv?prefix=a/ HTTP/1.1\r\nHost: x\r\nAuthorization: Bearer " + a.reader + "\r\n\r\n"
-		a.sendAndHold(20, a.clientPort, "http/1.1", strings.Repeat(get, 50))
+		r.method, r.addr = http.MethodPost, a.ports[1]
+		r.header = http.Header{"Content-Type": {"application/grpc"}, "Authorization": {pick(a.rand, a.tokens)}}
+		a.volley(func(int) request { return r })
 	},
 	"HTTP/2 headers that never end": func(a *intruder) {
 		fields := "\x40\x01a\x00" + strings.Repeat("\xbe", 1900) // the same one again and again
-		a.sendAndHold(40, a.port, "h2", http2Start+http2Frame(1, 0, 1, "\x82\x87\x84\x01\x01x"+fields))
+		a.sendAndHold(40, "h2", http2Start+http2Frame(1, 0, 1, "\x82\x87\x84\x01\x01x"+fields))
 	},
 	"headers with many fields": func(a *intruder) {
 		head := "POST /v1/txn HTTP/1.1\r\nHost: x\r\nContent-Length: 9\r\n"
-		a.sendAndHold(40, a.port, "http/1.1", head+strings.Repeat("a:\r\n", 12_000)+"\r\n")
-	},
-	"bodies that never arrive": func(a *intruder) {
-		const rest = " HTTP/1.1\r\nHost: x\r\nContent-Length: 9\r\n\r\n"
-		a.sendAndHold(100, a.port, "http/1.1", "POST /v1/txn"+rest, "POST /v3/kv/txn"+rest, "POST /v3/cluster/member/list"+rest)
+		a.sendAndHold(40, "http/1.1", head+strings.Repeat("a:\r\n", 12_000)+"\r\n")
 	},
 	"floods of HTTP/2 frames": func(a *intruder) {
 		request := "\x82\x87\x84\x01\x01x"
@@ -120,47 +105,8 @@ var intrusions = map[string]func(*intruder){
 		}))
 	},
 	"floods of requests without a token": func(a *intruder) {
-		a.flood("http/1.1", "", func(uint32) string { return "GET /v1/kv HTTP/1.1\r\nHost: x\r\n\r\n" })
-	},
-	"watches with long keys": func(a *intruder) {
-		field := func(text string) string { return string(binary.AppendUvarint([]byte{0x0a}, uint64(len(text)))) + text }
-		message := field(field("a/" + strings.Repeat("x", 1<<20)))
-		messages := strings.Repeat(grpcMessage(message), 10)
-		a.together(5, func() { a.post("/etcdserverpb.Watch/Watch", a.reader, "application/grpc", messages) })
-	},
-	"gRPC responses that nobody reads": func(a *intruder) {
-		key, end := []byte("a/"), []byte("a0")
-		past := &pb.RequestOp{Request: &pb.RequestOp_RequestRange{
-			RequestRange: &pb.RangeRequest{Key: key, RangeEnd: end, Revision: 30},
-		}}
-		watch := &pb.WatchRequest_CreateRequest{CreateRequest: &pb.WatchCreateRequest{Key: key, RangeEnd: end, StartRevision: 2}}
-		a.sendAndHold(10, a.etcdPort, "h2", http2Start+pick(a.rand, []string{
-			a.calls("KV/Range", &pb.RangeRequest{Key: []byte("a/small")}),
-			a.calls("KV/Range", &pb.RangeRequest{Key: key, RangeEnd: end}),
-			a.calls("KV/RangeStream", &pb.RangeRequest{Key: key, RangeEnd: end}),
-			a.calls("KV/Txn", &pb.TxnRequest{Success: slices.Repeat([]*pb.RequestOp{past}, 100)}),
-			a.calls("Watch/Watch", &pb.WatchRequest{RequestUnion: watch}),
-		}))
-	},
-	"small gRPC requests that need much memory": func(a *intruder) {
-		get := func(key, end string) *pb.RequestOp {
-			r := &pb.RangeRequest{Key: []byte(key), RangeEnd: []byte(end), Limit: 9_000}
-			return &pb.RequestOp{Request: &pb.RequestOp_RequestRange{RequestRange: r}}
-		}
-		repeat := func(op *pb.RequestOp, n int) *pb.TxnRequest {
-			return &pb.TxnRequest{Success: slices.Repeat([]*pb.RequestOp{op}, n)}
-		}
-		nested := &pb.RequestOp{Request: &pb.RequestOp_RequestTxn{RequestTxn: repeat(get("a/", ""), 30)}}
-		a.sendAndHold(10, a.etcdPort, "h2", http2Start+pick(a.rand, []string{
-			a.calls("KV/Txn", repeat(nested, 45)),
-			a.calls("KV/Txn", repeat(get("a/many/", "a/many0"), 1)),
-			a.calls("Lease/LeaseTimeToLive", &pb.LeaseTimeToLiveRequest{ID: 1, Keys: true}),
-		}))
-	},
-	"watches that nobody reads": func(a *intruder) {
-		body := `{"create_request":{"key":"YS8=","range_end":"YTA=","start_revision":1}}`
-		a.sendAndHold(20, a.etcdPort, "http/1.1", fmt.Sprintf(
-			"POST /v3/watch HTTP/1.1\r\nHost: x\r\nAuthorization: %s\r\nContent-Length: %d\r\n\r\n%s", a.reader, len(body), body))
+		path := pick(a.rand, []string{"/v1/kv", "/version", "/health", "/livez", "/readyz"})
+		a.flood("http/1.1", "", func(uint32) string { return "GET " + path + " HTTP/1.1\r\nHost: x\r\n\r\n" })
 	},
 }
 
@@ -174,28 +120,13 @@ func http2Frame(kind, flags byte, stream uint32, data string) string {
 	return string(binary.BigEndian.AppendUint32(head, stream)) + data
 }
 
-// calls returns the frames of 500 identical calls to etcd's API, with the token that can read.
-func (a *intruder) calls(method string, request proto.Message) string {
-	field := func(name, value string) string {
-		return fmt.Sprintf("\x00%c%s%c%s", len(name), name, len(value), value)
-	}
-	headers := "\x83\x87\x01\x01x" + field(":path", "/etcdserverpb."+method) + // POST https://x
-		field("content-type", "application/grpc") + field("token", a.reader)
-	message, _ := proto.Marshal(request) // it fails only for invalid strings
-	var frames strings.Builder
-	for stream := uint32(1); stream < 1000; stream += 2 {
-		frames.WriteString(http2Frame(1, 4, stream, headers) + http2Frame(0, 1, stream, grpcMessage(string(message))))
-	}
-	return frames.String()
-}
-
-// sendAndHold opens n connections to ports, sends one of the texts on each, and keeps them open without reading.
-func (a *intruder) sendAndHold(n int, port func() string, protocol string, texts ...string) {
+// sendAndHold opens n connections, sends the text on each, and keeps them open without reading.
+func (a *intruder) sendAndHold(n int, protocol, text string) {
 	for range n {
-		if c := a.connect(port(), protocol); c != nil {
+		if c := a.connect(a.port(), protocol); c != nil {
 			defer c.Close()
 			_ = c.SetWriteDeadline(time.Now().Add(5 * time.Second))
-			_, _ = io.WriteString(c, pick(a.rand, texts))
+			_, _ = io.WriteString(c, text)
 		}
 	}
 	a.hold()
@@ -208,22 +139,11 @@ func grpcMessage(m string) string {
 
 func pick[T any](r *rand.Rand, from []T) T { return from[r.IntN(len(from))] }
 
-func (a *intruder) port() string       { return pick(a.rand, a.ports) }
-func (a *intruder) clientPort() string { return a.ports[0] }
-func (a *intruder) etcdPort() string   { return a.ports[1] }
+func (a *intruder) port() string { return pick(a.rand, a.ports) }
 
 // hold waits, so that the open connections use memory for a while.
 func (a *intruder) hold() {
 	<-time.After(min(time.Until(a.until), time.Duration(a.rand.IntN(5000))*time.Millisecond))
-}
-
-// together runs f several times concurrently.
-func (a *intruder) together(times int, f func()) {
-	var wg sync.WaitGroup
-	for range times {
-		wg.Go(f)
-	}
-	wg.Wait()
 }
 
 // connect opens a TLS connection. It returns nil if the member does not accept it: there may be too many.
@@ -246,7 +166,7 @@ func (a *intruder) flood(protocol, start string, message func(i uint32) string) 
 		text.WriteString(message(i))
 	}
 	addr, until := a.port(), time.Now().Add(5*time.Second)
-	a.together(2, func() {
+	together(2, func(int) {
 		for time.Now().Before(until) && time.Now().Before(a.until) {
 			c := a.connect(addr, protocol)
 			if c == nil {
@@ -260,89 +180,196 @@ func (a *intruder) flood(protocol, start string, message func(i uint32) string) 
 	})
 }
 
-// post sends a request and reads the response, if there is one.
-func (a *intruder) post(path, token, contentType, body string) {
-	addr, protocol := a.ports[0], "http/1.1"
-	if contentType != "" {
-		addr = a.ports[1]
+// together runs f several times concurrently.
+func together(times int, f func(i int)) {
+	var wg sync.WaitGroup
+	for i := range times {
+		wg.Go(func() { f(i) })
 	}
-	if contentType == "application/grpc" {
-		protocol = "h2"
-	}
-	t := &http.Transport{
-		TLSClientConfig: &tls.Config{InsecureSkipVerify: true, NextProtos: []string{protocol}}, ForceAttemptHTTP2: protocol == "h2",
-	}
-	defer t.CloseIdleConnections()
-	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
-	defer cancel()
-	r, err := http.NewRequestWithContext(ctx, http.MethodPost, "https://"+addr+path, strings.NewReader(body))
-	if err != nil {
-		panic(err) // panic: the path is constant
-	}
-	r.Header = http.Header{"Content-Type": {contentType}, "Te": {"trailers"}, "Authorization": {"Bearer " + token}}
-	if resp, err := t.RoundTrip(r); err == nil {
-		_, _ = io.Copy(io.Discard, bufio.NewReader(resp.Body))
-		_ = resp.Body.Close()
-	}
+	wg.Wait()
 }
 
-// Malicious clients attack a member that has 512 MiB of memory, in random combinations. The member survives, and at
-// least 99 % of the requests of a well-behaved client succeed within a second.
+// The quota of the intruder that can write q/.
+const quotaBytes, quotaKeys = 2 << 20, 500
+
+// Malicious clients attack a member that has 512 MiB of memory and a store that has lived. The member survives, and
+// serves well-behaved clients without failures, 99 % of their requests within a second. The intruders stay within their
+// quota, and fill neither the disk nor the logs.
 func TestAttack(t *testing.T) {
-	s := harness.NewCluster(t, 1, "--disk-reserve", "0")
+	seed := cmp.Or(*attackSeed, rand.Uint64())
+	t.Logf("-attack.seed=%d", seed)
+	audit := filepath.Join(t.TempDir(), "audit")
+	s := harness.NewCluster(t, 1, "--disk-reserve", "0", "--audit-log", audit)
 	root := s.RootToken(s.NewSecret())
 	p := s.SpawnInShell(1, limitMemory(t, 512<<20))
 	p.WaitReady()
-	good := p.As(root)
-	a := newIntruder(good)
+	admin := p.As(root)
+	a := newIntruder(admin)
 	a.ports = []string{harness.Address(p.URL), harness.Address(s.Members[0].EtcdURL)}
-	for i := range 30 {
-		good.Want(http.StatusCreated, http.MethodPut, fmt.Sprint("/v1/kv/a/", i), strings.Repeat("x", 1<<20))
-	}
-	good.Want(http.StatusCreated, http.MethodPut, "/v1/kv/a/small", strings.Repeat("x", 60_000))
-	good.Want(http.StatusCreated, http.MethodPost, "/v1/leases", `{"ttl":"8000h"}`)
-	for i := range 200 {
-		var puts []string
-		for j := range 100 {
-			puts = append(puts, fmt.Sprintf(`{"put":{"key":"a/many/%d/%d","value":"","lease":"1"}}`, i, j))
-		}
-		good.Want(http.StatusOK, http.MethodPost, "/v1/txn", `{"then":[`+strings.Join(puts, ",")+`]}`)
-	}
-	a.until = time.Now().Add(*attackDuration)
+	etcd, err := clientv3.New(clientv3.Config{Endpoints: a.ports[1:], Username: "root", Password: root,
+		TLS: &tls.Config{InsecureSkipVerify: true}, DialTimeout: poll.Timeout, Logger: zap.NewNop()})
+	harness.Must(t, err)
+	defer etcd.Close()
+	writer := harness.Decode[api.Token](t, admin.Want(http.StatusCreated, http.MethodPost, "/v1/tokens", fmt.Sprintf(
+		`{"name":"writer","grants":[{"prefix":"a/","access":"read"},{"prefix":"q/","access":"write"}],
+		"max_bytes":%d,"max_keys":%d}`, quotaBytes, quotaKeys)).Body).Token
+	a.tokens = append(a.tokens, slices.Repeat([]string{"Bearer " + writer}, 5)...) // it gets past the most checks
+	ageStore(admin, etcd)
+	goroutines, began := admin.Metric("go_goroutines"), time.Now()
+	t.Log("the store is ready")
 
-	isExcluded := func(name string) bool { return !strings.Contains(name, *attackOnly) }
-	names := slices.DeleteFunc(slices.Sorted(maps.Keys(intrusions)), isExcluded)
+	// Single requests come first, so that each call is attacked however slow the machine is.
+	a.until, a.rand = began.Add(time.Hour), rand.New(rand.NewPCG(seed, 8))
+	a.observe(admin, p.As(writer))
+	a.probeAll(slices.Repeat(a.calls, 10))
+	t.Log("surveyed")
+	a.until = time.Now().Add(*attackDuration)
+	running := func() bool { return p.Running() && time.Now().Before(a.until) }
 	var wg sync.WaitGroup
-	for i := range 6 {
-		one := a
-		one.rand = rand.New(rand.NewPCG(*attackSeed, uint64(i)))
+	defer wg.Wait()
+	for i := range 8 {
+		one, names := a, []string{derived}
+		if one.rand = rand.New(rand.NewPCG(seed, uint64(i))); i < 2 {
+			names = slices.Sorted(maps.Keys(intrusions))
+		}
 		wg.Go(func() {
-			for time.Now().Before(one.until) {
+			for running() {
 				intrusions[pick(one.rand, names)](&one)
 			}
 		})
 	}
-	slow, all := 0, []time.Duration{}
-	for time.Now().Before(a.until) {
-		began := time.Now()
-		resp, err := good.Try(http.MethodPut, "/v1/kv/good", fmt.Sprint(len(all)))
-		took := time.Since(began)
-		if all = append(all, took); err != nil || resp.Status >= 300 || took > time.Second {
-			slow++
-			t.Logf("after %v: %v %d %s", took.Round(time.Millisecond), err, resp.Status, resp.Body)
+	for name, send := range wellBehaved(admin, etcd) {
+		wg.Go(func() { checkService(t, name, running, send) })
+	}
+	var most usage
+	for i, pace := 0, time.Tick(200*time.Millisecond); running(); i++ {
+		u := a.observe(admin, p.As(writer))
+		most = usage{max(most.bytes, u.bytes), max(most.keys, u.keys), max(most.diskMiB, u.diskMiB)}
+		if <-pace; i%10 == 0 { // lets the intruders reach their quota again and again
+			tryJSON[any](admin, http.MethodDelete, "/v1/kv?prefix=q/", "")
 		}
-		<-time.After(20 * time.Millisecond)
 	}
 	wg.Wait()
 	if !p.Running() {
-		t.Fatalf("the member has ended with exit code %d", p.Wait())
+		t.Fatalf("the member has ended with exit code %d; the last costly requests:\n%s", p.Wait(), a.lastCostly())
 	}
-	good.Want(http.StatusOK, http.MethodGet, "/readyz", "")
-	peak := (&victim{Process: p}).procStatus("VmHWM:") >> 10
+	a.checkCoverage(t)
+	t.Logf("peak: %d MiB of memory, %+v", (&victim{p}).procStatus("VmHWM:")>>10, most)
+	if most.bytes > quotaBytes+kv.UpdateMargin || most.keys > quotaKeys {
+		t.Errorf("the quota of %d bytes and %d keys was exceeded", quotaBytes, quotaKeys)
+	}
+	if most.diskMiB > 1024 { // the log and the snapshots need about half as much
+		t.Error("the data directory has grown too much")
+	}
+	lines := harness.ReadFile(t, audit)
+	for _, token := range []string{"none", "reader"} {
+		if n := strings.Count(lines, `"token":"`+token+`"`); n > 60*(int(time.Since(began).Minutes())+2) {
+			t.Errorf("the token %s, which cannot change anything, has %d lines in the audit log", token, n)
+		}
+	}
+	if long := harness.Submatches(`(?m)^(.{200})`+strings.Repeat(`.{1000}`, 8), lines); len(long) > 0 {
+		t.Errorf("a line of the audit log is too long: %s", long[0])
+	}
+	if log := p.Stderr(); strings.Contains(log, `"level":"error"`) || len(log) > 1<<20 {
+		t.Errorf("the member has logged an error, or too much (%d bytes)", len(log))
+	}
+	poll.Until(t, "the goroutines of the attack to end", func() bool { return admin.Metric("go_goroutines") <= goroutines+20 })
+}
+
+// ageStore fills a/ with what a store has after a long time: many leases, many small keys, large values, and a history
+// that takes little memory, but a gigabyte if it is expanded.
+func ageStore(admin *harness.Process, etcd *clientv3.Client) {
+	load := func(n int, line string) {
+		var lines strings.Builder
+		for i := range n {
+			fmt.Fprintf(&lines, line+"\n", i)
+		}
+		admin.Want(http.StatusOK, http.MethodPost, "/v1/kv", lines.String())
+	}
+	admin.Want(http.StatusCreated, http.MethodPost, "/v1/leases", `{"ttl":"8000h"}`)
+	load(20_000, `{"key":"a/many/leased/%d","value":"","lease":"1"}`)
+	load(10_000, `{"key":"a/many/expiring/%d","value":"","ttl":"8000h"}`)
+	load(70_000, `{"key":"a/many/%d","value":"x"}`)
+	load(500, `{"key":"a/config","value":"%d`+largeValue[:60_000]+`"}`)
+	load(20, `{"key":"a/large","value":"%d`+largeValue[100:]+`"}`)
+	together(10, func(int) {
+		for i := range 500 {
+			_, err := etcd.Grant(admin.T.Context(), 1e7)
+			if err == nil && i < 50 {
+				_, err = etcd.Put(admin.T.Context(), "a/large", "", clientv3.WithIgnoreValue())
+			}
+			if err != nil {
+				admin.T.Error(err)
+			}
+		}
+	})
+	load(20, `{"key":"a/large/%d","value":"`+largeValue+`"}`) // also moves the older versions to the archive
+}
+
+// wellBehaved returns the requests of well-behaved clients, by name. Their writes keep the history of a/config long,
+// even when the store drops its oldest part.
+func wellBehaved(web *harness.Process, etcd *clientv3.Client) map[string]func(ctx context.Context, i int) error {
+	byHTTP := func(ctx context.Context, method, target, body string) error {
+		a, err := web.Send(ctx, method, target, body)
+		if err == nil && a.Status/100 != 2 {
+			err = fmt.Errorf("%d %s", a.Status, a.Body)
+		}
+		return err
+	}
+	return map[string]func(context.Context, int) error{
+		"HTTP writes": func(ctx context.Context, i int) error {
+			return byHTTP(ctx, http.MethodPut, "/v1/kv/a/config", fmt.Sprint(i, largeValue[:60_000]))
+		},
+		"HTTP reads": func(ctx context.Context, _ int) error {
+			return byHTTP(ctx, http.MethodGet, "/v1/kv?prefix=a/many/&limit=100", "")
+		},
+		"gRPC transactions": func(ctx context.Context, i int) error {
+			_, err := etcd.Txn(ctx).Then(clientv3.OpPut("good", fmt.Sprint(i)), clientv3.OpGet("a/config")).Commit()
+			return err
+		},
+	}
+}
+
+// checkService sends up to 20 requests per second, and checks their results and latencies.
+func checkService(t *testing.T, name string, running func() bool, send func(context.Context, int) error) {
+	var all []time.Duration
+	failures := map[string]int{}
+	for pace := time.Tick(50 * time.Millisecond); len(all) == 0 || running(); <-pace {
+		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
+		began := time.Now()
+		if err := send(ctx, len(all)); err != nil {
+			failures[fmt.Sprintf("%.80s", err)]++
+		}
+		all = append(all, time.Since(began).Round(time.Millisecond))
+		cancel()
+	}
 	slices.Sort(all)
-	t.Logf("%d of %d requests were slow or failed, and 99 %% took less than %v; the member used up to %d MB",
-		slow, len(all), all[len(all)*99/100].Round(time.Millisecond), peak)
-	if slow > len(all)/100 {
-		t.Error("more than 1 % of the requests of a well-behaved client were slow or failed")
+	p99 := all[len(all)*99/100]
+	t.Logf("%d %s: median %v, p99 %v, maximum %v", len(all), name, all[len(all)/2], p99, all[len(all)-1])
+	if len(failures) > 0 || p99 >= time.Second {
+		t.Errorf("well-behaved %s were too slow, or failed: %v", name, failures)
 	}
+}
+
+// usage is what the intruder with the quota stores, and the size of the member's files.
+type usage struct{ bytes, keys, diskMiB int64 }
+
+// observe returns the current usage, and tells the intruders which revisions and leases exist.
+func (a *intruder) observe(admin, writer *harness.Process) usage {
+	st := tryJSON[api.Status](admin, http.MethodGet, "/v1/status", "")
+	a.compacted.Store(st.CompactRevision)
+	a.revision.Store(st.Revision)
+	if id := tryJSON[api.Lease](writer, http.MethodPost, "/v1/leases", `{"ttl":"20s"}`).ID; id != "" {
+		a.lease.Store(harness.Decode[int64](admin.T, id))
+	}
+	token := tryJSON[api.Token](admin, http.MethodGet, "/v1/tokens/writer", "")
+	return usage{token.Bytes, token.Keys, (st.Sizes.WALBytes + st.Sizes.SnapshotBytes) >> 20}
+}
+
+// tryJSON returns a decoded response, or the zero value if the request fails.
+func tryJSON[T any](p *harness.Process, method, target, body string) (value T) {
+	if a, err := p.Try(method, target, body); err == nil && a.Status/100 == 2 {
+		return harness.Decode[T](p.T, a.Body)
+	}
+	return value
 }

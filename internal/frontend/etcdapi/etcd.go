@@ -163,6 +163,22 @@ func newServer(id uint64, node Node, who *access.Access, l frontend.Limits, log 
 	return s
 }
 
+// Methods returns the full name of the gRPC method at each path that a server has registered, for both gRPC and JSON.
+// The attack test derives its requests from them.
+func Methods() map[string]string {
+	s, methods := newServer(0, nil, nil, frontend.Limits{}, zap.NewNop()), map[string]string{}
+	defer s.port.rpc.Stop()
+	for service, info := range s.port.rpc.GetServiceInfo() { // order: the result is a map
+		for _, m := range info.Methods {
+			methods["/"+service+"/"+m.Name] = service + "." + m.Name
+		}
+	}
+	for path, call := range s.json { // order: the result is a map
+		methods[path] = call.method
+	}
+	return methods
+}
+
 // ServeHTTP serves calls by JSON, and passes HTTP/2 connections to the gRPC server.
 func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if r.Method == "PRI" {

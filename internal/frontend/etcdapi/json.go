@@ -39,6 +39,7 @@ const (
 type jsonCall struct {
 	serve       func(*jsonStream) error
 	needNoToken bool
+	method      string // of gRPC, with its service
 }
 
 // jsonNames has the paths of the methods that are not at /v3/SERVICE/METHOD in lower case.
@@ -69,7 +70,7 @@ func (s *Server) addJSON(d *grpc.ServiceDesc) {
 			paths = []string{strings.ToLower(service + "/" + method)}
 		}
 		for _, path := range paths {
-			s.json["/v3/"+path] = jsonCall{serve, slices.Contains(needNoToken, method)}
+			s.json["/v3/"+path] = jsonCall{serve, slices.Contains(needNoToken, method), d.ServiceName + "." + method}
 		}
 	}
 	for _, m := range d.Methods {

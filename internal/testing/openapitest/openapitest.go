@@ -52,6 +52,9 @@ type Schema struct {
 	Properties map[string]Schema
 	AllowMore  *bool  `json:"additionalProperties"`
 	Encoding   string `json:"contentEncoding"`
+
+	OneOf, AllOf  []Schema
+	MaxProperties int
 }
 
 type Parameter struct {

@@ -1,0 +1,179 @@
+//go:build long && linux
+
+package stress
+
+import (
+	"cmp"
+	"context"
+	"crypto/tls"
+	"fmt"
+	"io"
+	"net/http"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+)
+
+// This file sends the requests of requests_test.go. Most random requests are harmless, so an intruder first sends
+// single probes. It then repeats one of the costly ones many times at once, in a volley.
+
+// sendDerived sends some probes and one volley.
+func (a *intruder) sendDerived() {
+	first := a.rand.IntN(len(a.calls))
+	c, seed := pick(a.rand, a.calls), a.rand.Uint64() // requests that are rejected or cheap get volleys, too
+	variant := func(i int) request { return a.generate(c, seed, i) }
+	if costly := a.probeAll(slices.Concat(a.calls, a.calls)[first:][:len(a.calls)/2]); costly != nil && seed%5 > 0 {
+		variant = pick(a.rand, costly)
+	}
+	a.volley(variant)
+}
+
+// probeAll probes each of these calls once, and returns a source of variants for each costly request.
+func (a *intruder) probeAll(calls []call) (costly []func(variant int) request) {
+	transports := map[string]*http.Transport{"h2": newTransport("h2", 0), "http/1.1": newTransport("http/1.1", 0)}
+	defer transports["h2"].CloseIdleConnections()
+	defer transports["http/1.1"].CloseIdleConnections()
+	const atOnce = 8
+	seed, found := a.rand.Uint64(), make([]func(int) request, len(calls))
+	together(atOnce, func(i int) {
+		for ; i < len(calls) && time.Now().Before(a.until); i += atOnce {
+			c, seed := calls[i], seed+uint64(i)
+			if r := a.generate(c, seed, 0); a.probe(transports[r.protocol], c, r) {
+				found[i] = func(variant int) request { return a.generate(c, seed, variant) }
+			}
+		}
+	})
+	return append(costly, slices.DeleteFunc(found, func(f func(int) request) bool { return f == nil })...)
+}
+
+// newTransport returns a transport for one protocol. With HTTP/2, it has one connection, and the member can send window
+// bytes of each response before the client reads them. Zero selects the default.
+func newTransport(protocol string, window int) *http.Transport {
+	return &http.Transport{
+		TLSClientConfig:   &tls.Config{InsecureSkipVerify: true, NextProtos: []string{protocol}},
+		ForceAttemptHTTP2: protocol == "h2", MaxConnsPerHost: map[string]int{"h2": 1}[protocol],
+		MaxIdleConnsPerHost: 8, HTTP2: &http.HTTP2Config{MaxReceiveBufferPerStream: window},
+	}
+}
+
+// send sends a request with this body. A length of -1 means that it is not announced.
+func (r *request) send(ctx context.Context, t *http.Transport, body io.Reader, length int) (*http.Response, error) {
+	req, err := http.NewRequestWithContext(ctx, r.method, "https://"+r.addr+r.target, body)
+	if err != nil {
+		return nil, err
+	}
+	if req.Header, req.ContentLength = r.header, int64(length); length == 0 {
+		req.Body = nil
+	}
+	return t.RoundTrip(req)
+}
+
+// grpcToHTTP has the HTTP status for the gRPC codes that checkCoverage distinguishes.
+var grpcToHTTP = map[string]int{"": 200, "0": 200, "3": 400, "7": 403, "8": 429, "12": 501, "16": 401}
+
+// probe sends one request, and counts its result. It reports whether the request was accepted and costly: large, with a
+// large response, or slow. The latter includes streams.
+func (a *intruder) probe(t *http.Transport, c call, r request) (costly bool) {
+	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
+	defer cancel()
+	began, status, size := time.Now(), 0, int64(0)
+	if resp, err := r.send(ctx, t, strings.NewReader(r.body), len(r.body)); err == nil {
+		defer time.AfterFunc(200*time.Millisecond, cancel).Stop()
+		size, _ = io.CopyN(io.Discard, resp.Body, 1<<20)
+		_ = resp.Body.Close()
+		if status = resp.StatusCode; status == http.StatusOK {
+			status = cmp.Or(grpcToHTTP[resp.Header.Get("Grpc-Status")+resp.Trailer.Get("Grpc-Status")], http.StatusConflict)
+		}
+	}
+	costly = status < 400 && (int(size)+len(r.body) > 20_000 || time.Since(began) > 200*time.Millisecond)
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	name := c.Method + " " + c.Path
+	if a.mu.results[name] == nil {
+		a.mu.results[name] = map[int]int{}
+	}
+	if a.mu.results[name][status]++; costly {
+		a.mu.costly = append(a.mu.costly[max(0, len(a.mu.costly)-20):], fmt.Sprintf("%s %.200s %.200q", r.method, r.target, r.body))
+	}
+	return costly
+}
+
+func (c *catalog) lastCostly() string { return strings.Join(c.mu.costly, "\n") }
+
+// checkCoverage checks that the member has responded to each call, and that most requests were valid.
+func (c *catalog) checkCoverage(t *testing.T) {
+	all, invalid, succeeded, validated := 0, 0, 0, 0
+	for _, one := range c.calls {
+		results, best := c.mu.results[one.Method+" "+one.Path], 0
+		for status, n := range results {
+			switch all += n; {
+			case status == http.StatusBadRequest:
+				invalid += n
+			case status/100 == 2:
+				best = 2
+			case status != 0 && status != http.StatusUnauthorized && status != http.StatusTooManyRequests:
+				best = max(best, 1)
+			}
+		}
+		fmt.Println("DEBUG", one.Method, one.Path, results)
+		succeeded, validated = succeeded+best/2, validated+min(best, 1)
+		if len(results) <= min(results[0], 1) {
+			t.Errorf("%s %s was never attacked, or never responded", one.Method, one.Path)
+		}
+	}
+	t.Logf("%d probes, of which %d were invalid; of %d calls, %d got past validation, and %d succeeded",
+		all, invalid, len(c.calls), validated, succeeded)
+	if invalid > all/4 || validated < len(c.calls)*9/10 || succeeded < len(c.calls)/3 {
+		t.Error("too few requests get past validation; improve generator.scalar")
+	}
+}
+
+// pause is a part of a body that has no bytes, and ends when the channel is closed.
+type pause <-chan struct{}
+
+func (p pause) Read([]byte) (int, error) { <-p; return 0, io.EOF }
+
+// volley sends many variants of a request at once, for up to three seconds. Their bodies may stall and then continue
+// all at the same time, or never end. Their responses are read at once, slowly, or never.
+func (a *intruder) volley(variant func(int) request) {
+	requests := []request{variant(0)}
+	size, protocol := len(requests[0].body)+len(requests[0].target), requests[0].protocol
+	n := pick(a.rand, map[string][]int{"http/1.1": {20, 100, 300}, "h2": {20, 300, 3000}}[protocol])
+	for n = min(n, 48<<20/size); len(requests) < min(n, 16<<20/size, 100); {
+		requests = append(requests, variant(len(requests)))
+	}
+	lasts := min(time.Until(a.until), time.Duration(1000+a.rand.IntN(2000))*time.Millisecond)
+	ctx, cancel := context.WithTimeout(context.Background(), lasts)
+	defer cancel()
+	stall, cancel := context.WithTimeout(ctx, pick(a.rand, []time.Duration{0, 0, lasts / 2, lasts / 2, lasts}))
+	defer cancel()
+	sent, open := pick(a.rand, []float64{0, .5, .9999}), a.rand.IntN(4) == 0
+	perRead := pick(a.rand, []time.Duration{0, 50 * time.Millisecond, time.Hour, time.Hour})
+	var transports []*http.Transport
+	for range pick(a.rand, []int{1, 10}) {
+		transports = append(transports, newTransport(protocol, map[bool]int{true: 1 << 10}[perRead > 0]))
+		defer transports[len(transports)-1].CloseIdleConnections()
+	}
+	together(n, func(i int) {
+		r := requests[i%len(requests)]
+		cut, length := int(sent*float64(len(r.body))), len(r.body)
+		body := io.MultiReader(strings.NewReader(r.body[:cut]), pause(stall.Done()), strings.NewReader(r.body[cut:]))
+		if open {
+			body, length = io.MultiReader(body, pause(ctx.Done())), -1
+		}
+		resp, err := r.send(ctx, transports[i%len(transports)], body, length)
+		if err != nil {
+			return
+		}
+		defer resp.Body.Close()
+		for err == nil {
+			select {
+			case <-ctx.Done():
+				return
+			case <-time.After(perRead):
+				_, err = io.CopyN(io.Discard, resp.Body, 16<<10)
+			}
+		}
+	})
+}
