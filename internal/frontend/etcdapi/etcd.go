@@ -288,6 +288,8 @@ func (s *Server) fail(ctx context.Context, err error) error {
 		return status.Error(codes.Unimplemented, err.Error())
 	case errors.Is(err, context.Canceled), errors.Is(err, context.DeadlineExceeded):
 		return status.FromContextError(err).Err()
+	case ctx.Err() != nil: // The client has left, which causes all kinds of errors. It must not be able to fill the log.
+		return status.FromContextError(ctx.Err()).Err()
 	}
 	s.log.Error("a request failed with an unexpected error", zap.String("call", callOf(ctx).path), zap.Error(err))
 	return status.Error(codes.Unknown, errs.Internal.Error())
