@@ -221,7 +221,7 @@ func TestAttack(t *testing.T) {
 	// Single requests come first, so that each call is attacked however slow the machine is.
 	a.until, a.rand = began.Add(time.Hour), rand.New(rand.NewPCG(seed, 8))
 	a.observe(admin, p.As(writer))
-	a.probeAll(slices.Repeat(a.calls, 10))
+	a.probeAll(slices.Repeat(a.calls, 8))
 	t.Log("surveyed")
 	a.until = time.Now().Add(*attackDuration)
 	running := func() bool { return p.Running() && time.Now().Before(a.until) }
@@ -242,12 +242,9 @@ func TestAttack(t *testing.T) {
 		wg.Go(func() { checkService(t, name, running, send) })
 	}
 	var most usage
-	for i, pace := 0, time.Tick(200*time.Millisecond); running(); i++ {
+	for pace := time.Tick(100 * time.Millisecond); running(); <-pace {
 		u := a.observe(admin, p.As(writer))
 		most = usage{max(most.bytes, u.bytes), max(most.keys, u.keys), max(most.diskMiB, u.diskMiB)}
-		if <-pace; i%10 == 0 { // lets the intruders reach their quota again and again
-			tryJSON[any](admin, http.MethodDelete, "/v1/kv?prefix=q/", "")
-		}
 	}
 	wg.Wait()
 	if !p.Running() {

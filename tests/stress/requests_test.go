@@ -141,12 +141,12 @@ type generator struct {
 func (a *intruder) generate(c call, seed uint64, variant int) request {
 	rnd := rand.New(rand.NewPCG(seed, 0))
 	g := &generator{catalog: a.catalog, rand: rnd, variant: variant, prefix: pick(rnd, []string{"a/", "q/"}),
-		optional: pick(rnd, []float64{.15, .3, .5}), extreme: pick(rnd, []float64{0, 0, .2}), room: 1 << 20}
+		optional: pick(rnd, []float64{.1, .2, .4}), extreme: pick(rnd, []float64{0, 0, .2}), room: 1 << 20}
 	r := request{addr: a.ports[0], protocol: pick(rnd, []string{"http/1.1", "h2"}), method: c.Method, target: c.Path,
 		header: http.Header{"Authorization": {pick(rnd, a.tokens)}}}
 	query := url.Values{}
 	for _, p := range c.Parameters {
-		if p.In != "path" && rnd.Float64() > g.optional {
+		if p.In != "path" && g.omits(p.Name) {
 			continue
 		}
 		text := fmt.Sprint(g.scalar(p.Name, p.Schema, p.Example))
@@ -250,10 +250,17 @@ func (g *generator) fields(s schema) []string {
 			required = append(required, pick(g.rand, set.OneOf).Required...)
 		}
 	}
-	optional := g.optional * min(1, 4/float64(len(names))+.3) // the more fields, the more of them exclude each other
 	return slices.DeleteFunc(names, func(name string) bool {
-		return !slices.Contains(required, name) && (slices.Contains(alternatives, name) || g.rand.Float64() > optional)
+		return !slices.Contains(required, name) && (slices.Contains(alternatives, name) || g.omits(name))
 	})
+}
+
+// omits reports whether to omit an optional field. Without some fields, most requests are rejected or harmless.
+func (g *generator) omits(name string) bool {
+	if slices.Contains([]string{"prefix", "range_end", "value", "then"}, name) {
+		return g.rand.IntN(4) == 0
+	}
+	return g.rand.Float64() > g.optional
 }
 
 var (
@@ -285,6 +292,8 @@ func (g *generator) scalar(name string, s schema, example any) any {
 		plausible = []any{fmt.Sprint(g.rand.Uint64(), "-", g.variant)}
 	case strings.Contains(s.Pattern, "ms|s"): // a duration
 		plausible, extreme = []any{"1s", "30s"}, []any{"1ns", "1ms", "8000h"}
+	case s.Format == "date-time":
+		plausible = []any{"2100-01-01T00:00:00Z"}
 	case name == "value":
 		plausible = []any{"x", largeValue[:1000], largeValue[:60_000], largeValue[:500_000]}
 		extreme = []any{"", largeValue, escapedValue}

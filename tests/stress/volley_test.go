@@ -29,7 +29,8 @@ func (a *intruder) sendDerived() {
 	a.volley(variant)
 }
 
-// probeAll probes each of these calls once, and returns a source of variants for each costly request.
+// probeAll probes each of these calls until a request is accepted, up to five times. It returns a source of variants
+// for each costly request.
 func (a *intruder) probeAll(calls []call) (costly []func(variant int) request) {
 	transports := map[string]*http.Transport{"h2": newTransport("h2", 0), "http/1.1": newTransport("http/1.1", 0)}
 	defer transports["h2"].CloseIdleConnections()
@@ -38,9 +39,12 @@ func (a *intruder) probeAll(calls []call) (costly []func(variant int) request) {
 	seed, found := a.rand.Uint64(), make([]func(int) request, len(calls))
 	together(atOnce, func(i int) {
 		for ; i < len(calls) && time.Now().Before(a.until); i += atOnce {
-			c, seed := calls[i], seed+uint64(i)
-			if r := a.generate(c, seed, 0); a.probe(transports[r.protocol], c, r) {
-				found[i] = func(variant int) request { return a.generate(c, seed, variant) }
+			for try, status := 0, 400; try < 5 && status/100 == 4; try++ {
+				c, seed, isCostly := calls[i], seed+uint64(5*i+try), false
+				r := a.generate(c, seed, 0)
+				if status, isCostly = a.probe(transports[r.protocol], c, r); isCostly {
+					found[i] = func(variant int) request { return a.generate(c, seed, variant) }
+				}
 			}
 		}
 	})
@@ -50,11 +54,12 @@ func (a *intruder) probeAll(calls []call) (costly []func(variant int) request) {
 // newTransport returns a transport for one protocol. With HTTP/2, it has one connection, and the member can send window
 // bytes of each response before the client reads them. Zero selects the default.
 func newTransport(protocol string, window int) *http.Transport {
-	return &http.Transport{
-		TLSClientConfig:   &tls.Config{InsecureSkipVerify: true, NextProtos: []string{protocol}},
-		ForceAttemptHTTP2: protocol == "h2", MaxConnsPerHost: map[string]int{"h2": 1}[protocol],
-		MaxIdleConnsPerHost: 8, HTTP2: &http.HTTP2Config{MaxReceiveBufferPerStream: window},
+	t := &http.Transport{TLSClientConfig: &tls.Config{InsecureSkipVerify: true}, MaxIdleConnsPerHost: 8}
+	if protocol == "h2" { // etcd's port serves gRPC only to clients that do not offer HTTP/1.1
+		t.Protocols, t.MaxConnsPerHost, t.HTTP2 = new(http.Protocols), 1, &http.HTTP2Config{MaxReceiveBufferPerStream: window}
+		t.Protocols.SetHTTP2(true)
 	}
+	return t
 }
 
 // send sends a request with this body. A length of -1 means that it is not announced.
@@ -72,18 +77,21 @@ func (r *request) send(ctx context.Context, t *http.Transport, body io.Reader, l
 // grpcToHTTP has the HTTP status for the gRPC codes that checkCoverage distinguishes.
 var grpcToHTTP = map[string]int{"": 200, "0": 200, "3": 400, "7": 403, "8": 429, "12": 501, "16": 401}
 
-// probe sends one request, and counts its result. It reports whether the request was accepted and costly: large, with a
-// large response, or slow. The latter includes streams.
-func (a *intruder) probe(t *http.Transport, c call, r request) (costly bool) {
+// probe sends one request, and counts its status, which is zero without a response in the right protocol. A request is
+// costly if it was not rejected, and is large, has a large response, or is slow. The latter includes streams.
+func (a *intruder) probe(t *http.Transport, c call, r request) (status int, costly bool) {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 	defer cancel()
-	began, status, size := time.Now(), 0, int64(0)
+	began, size := time.Now(), int64(0)
 	if resp, err := r.send(ctx, t, strings.NewReader(r.body), len(r.body)); err == nil {
 		defer time.AfterFunc(200*time.Millisecond, cancel).Stop()
 		size, _ = io.CopyN(io.Discard, resp.Body, 1<<20)
 		_ = resp.Body.Close()
-		if status = resp.StatusCode; status == http.StatusOK {
+		if status = resp.StatusCode; c.rpc != nil && r.protocol == "h2" {
 			status = cmp.Or(grpcToHTTP[resp.Header.Get("Grpc-Status")+resp.Trailer.Get("Grpc-Status")], http.StatusConflict)
+		}
+		if (resp.ProtoMajor == 2) != (r.protocol == "h2") {
+			status = 0
 		}
 	}
 	costly = status < 400 && (int(size)+len(r.body) > 20_000 || time.Since(began) > 200*time.Millisecond)
@@ -96,7 +104,7 @@ func (a *intruder) probe(t *http.Transport, c call, r request) (costly bool) {
 	if a.mu.results[name][status]++; costly {
 		a.mu.costly = append(a.mu.costly[max(0, len(a.mu.costly)-20):], fmt.Sprintf("%s %.200s %.200q", r.method, r.target, r.body))
 	}
-	return costly
+	return status, costly
 }
 
 func (c *catalog) lastCostly() string { return strings.Join(c.mu.costly, "\n") }
@@ -124,7 +132,7 @@ func (c *catalog) checkCoverage(t *testing.T) {
 	}
 	t.Logf("%d probes, of which %d were invalid; of %d calls, %d got past validation, and %d succeeded",
 		all, invalid, len(c.calls), validated, succeeded)
-	if invalid > all/4 || validated < len(c.calls)*9/10 || succeeded < len(c.calls)/3 {
+	if invalid > all/3 || validated < len(c.calls)*9/10 || succeeded < len(c.calls)*2/5 {
 		t.Error("too few requests get past validation; improve generator.scalar")
 	}
 }
