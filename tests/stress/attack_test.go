@@ -216,17 +216,16 @@ func TestAttack(t *testing.T) {
 	a.tokens = append(a.tokens, slices.Repeat([]string{"Bearer " + writer}, 5)...) // it gets past the most checks
 	ageStore(admin, etcd)
 	goroutines, began := admin.Metric("go_goroutines"), time.Now()
-	t.Log("the store is ready")
 
 	// Single requests come first, so that each call is attacked however slow the machine is.
 	a.until, a.rand = began.Add(time.Hour), rand.New(rand.NewPCG(seed, 8))
 	a.observe(admin, p.As(writer))
 	a.probeAll(slices.Repeat(a.calls, 8))
-	t.Log("surveyed")
+	t.Logf("single requests took %v", time.Since(began))
 	a.until = time.Now().Add(*attackDuration)
 	running := func() bool { return p.Running() && time.Now().Before(a.until) }
 	var wg sync.WaitGroup
-	defer wg.Wait()
+	defer wg.Wait() // after t.Fatal
 	for i := range 8 {
 		one, names := a, []string{derived}
 		if one.rand = rand.New(rand.NewPCG(seed, uint64(i))); i < 2 {
@@ -239,7 +238,14 @@ func TestAttack(t *testing.T) {
 		})
 	}
 	for name, send := range wellBehaved(admin, etcd) {
-		wg.Go(func() { checkService(t, name, running, send) })
+		wg.Go(func() {
+			h := honestClient{send: send, pause: 50 * time.Millisecond}
+			p99 := h.runWhile(running)
+			t.Logf("%s: %d rounds, median %v, p99 %v", name, len(h.latencies), h.latencies[len(h.latencies)/2], p99)
+			if len(h.errors) > 0 || p99 >= time.Second {
+				t.Errorf("the well-behaved %s client was too slow, or had failures: %v", name, h.errors)
+			}
+		})
 	}
 	var most usage
 	for pace := time.Tick(100 * time.Millisecond); running(); <-pace {
@@ -248,7 +254,8 @@ func TestAttack(t *testing.T) {
 	}
 	wg.Wait()
 	if !p.Running() {
-		t.Fatalf("the member has ended with exit code %d; the last costly requests:\n%s", p.Wait(), a.lastCostly())
+		t.Fatalf("the member has ended with exit code %d; the last costly requests:\n%s", p.Wait(),
+			strings.Join(a.mu.costly, "\n"))
 	}
 	a.checkCoverage(t)
 	t.Logf("peak: %d MiB of memory, %+v", (&victim{p}).procStatus("VmHWM:")>>10, most)
@@ -305,46 +312,19 @@ func ageStore(admin *harness.Process, etcd *clientv3.Client) {
 
 // wellBehaved returns the requests of well-behaved clients, by name. Their writes keep the history of a/config long,
 // even when the store drops its oldest part.
-func wellBehaved(web *harness.Process, etcd *clientv3.Client) map[string]func(ctx context.Context, i int) error {
-	byHTTP := func(ctx context.Context, method, target, body string) error {
-		a, err := web.Send(ctx, method, target, body)
-		if err == nil && a.Status/100 != 2 {
-			err = fmt.Errorf("%d %s", a.Status, a.Body)
-		}
-		return err
-	}
-	return map[string]func(context.Context, int) error{
-		"HTTP writes": func(ctx context.Context, i int) error {
-			return byHTTP(ctx, http.MethodPut, "/v1/kv/a/config", fmt.Sprint(i, largeValue[:60_000]))
+func wellBehaved(web *harness.Process, etcd *clientv3.Client) map[string]func(n int) error {
+	return map[string]func(int) error{
+		"HTTP": func(n int) error {
+			_, err := succeed(web, http.MethodPut, "/v1/kv/a/config", fmt.Sprint(n, largeValue[:60_000]))
+			_, listErr := succeed(web, http.MethodGet, "/v1/kv?prefix=a/many/&limit=100", "")
+			return cmp.Or(err, listErr)
 		},
-		"HTTP reads": func(ctx context.Context, _ int) error {
-			return byHTTP(ctx, http.MethodGet, "/v1/kv?prefix=a/many/&limit=100", "")
-		},
-		"gRPC transactions": func(ctx context.Context, i int) error {
-			_, err := etcd.Txn(ctx).Then(clientv3.OpPut("good", fmt.Sprint(i)), clientv3.OpGet("a/config")).Commit()
+		"gRPC": func(n int) error {
+			ctx, cancel := context.WithTimeout(web.T.Context(), 10*time.Second)
+			defer cancel()
+			_, err := etcd.Txn(ctx).Then(clientv3.OpPut("good", fmt.Sprint(n)), clientv3.OpGet("a/config")).Commit()
 			return err
 		},
-	}
-}
-
-// checkService sends up to 20 requests per second, and checks their results and latencies.
-func checkService(t *testing.T, name string, running func() bool, send func(context.Context, int) error) {
-	var all []time.Duration
-	failures := map[string]int{}
-	for pace := time.Tick(50 * time.Millisecond); len(all) == 0 || running(); <-pace {
-		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
-		began := time.Now()
-		if err := send(ctx, len(all)); err != nil {
-			failures[fmt.Sprintf("%.80s", err)]++
-		}
-		all = append(all, time.Since(began).Round(time.Millisecond))
-		cancel()
-	}
-	slices.Sort(all)
-	p99 := all[len(all)*99/100]
-	t.Logf("%d %s: median %v, p99 %v, maximum %v", len(all), name, all[len(all)/2], p99, all[len(all)-1])
-	if len(failures) > 0 || p99 >= time.Second {
-		t.Errorf("well-behaved %s were too slow, or failed: %v", name, failures)
 	}
 }
 
@@ -365,8 +345,8 @@ func (a *intruder) observe(admin, writer *harness.Process) usage {
 
 // tryJSON returns a decoded response, or the zero value if the request fails.
 func tryJSON[T any](p *harness.Process, method, target, body string) (value T) {
-	if a, err := p.Try(method, target, body); err == nil && a.Status/100 == 2 {
-		return harness.Decode[T](p.T, a.Body)
+	if text, err := succeed(p, method, target, body); err == nil {
+		return harness.Decode[T](p.T, text)
 	}
 	return value
 }

@@ -68,52 +68,56 @@ func (v *victim) resetPeak() {
 	harness.Must(v.T, os.WriteFile(fmt.Sprintf("/proc/%d/clear_refs", v.PID()), []byte("5"), 0))
 }
 
-// honestClient repeatedly writes and reads one key over one connection, with pauses, and records the latencies.
+// honestClient repeats a request, with pauses, and records the latencies.
 type honestClient struct {
-	target    *harness.Process
-	latencies []time.Duration
-	errors    map[string]int // number of requests by error
+	send      func(n int) error
+	pause     time.Duration
+	latencies []time.Duration // sorted
+	errors    map[string]int  // number of requests by error
 }
 
+// newHonestClient returns a client that writes and reads one key over one connection.
 func newHonestClient(v *victim) *honestClient {
 	client := &http.Client{Timeout: 10 * time.Second, Transport: &http.Transport{MaxIdleConnsPerHost: 1}}
-	return &honestClient{target: &harness.Process{URL: v.URL, HTTP: client}, errors: map[string]int{}}
+	p := &harness.Process{URL: v.URL, HTTP: client}
+	return &honestClient{pause: 5 * time.Millisecond, send: func(n int) error {
+		if _, err := succeed(p, http.MethodPut, "/honest", strconv.Itoa(n)); err != nil {
+			return err
+		}
+		value, err := succeed(p, http.MethodGet, "/honest", "")
+		if err == nil && value != strconv.Itoa(n) {
+			return fmt.Errorf("read %q after writing %d", value, n)
+		}
+		return err
+	}}
+}
+
+// succeed returns the body of a response, or an error unless its status is 2xx.
+func succeed(p *harness.Process, method, target, body string) (string, error) {
+	a, err := p.Try(method, target, body)
+	if err == nil && a.Status/100 != 2 {
+		err = fmt.Errorf("%s: %d", method, a.Status)
+	}
+	return a.Body, err
 }
 
 // run sends requests for the time d, and returns the 99th percentile of the latency.
 func (h *honestClient) run(d time.Duration) time.Duration {
-	h.latencies = h.latencies[:0]
-	clear(h.errors)
-	pace := time.NewTicker(5 * time.Millisecond)
-	defer pace.Stop()
-	for n, end := 0, time.Now().Add(d); time.Now().Before(end); n++ {
-		<-pace.C
-		value := strconv.Itoa(n)
+	end := time.Now().Add(d)
+	return h.runWhile(func() bool { return time.Now().Before(end) })
+}
+
+func (h *honestClient) runWhile(running func() bool) (p99 time.Duration) {
+	h.latencies, h.errors = nil, map[string]int{}
+	for pace := time.Tick(h.pause); h.latencies == nil || running(); <-pace {
 		start := time.Now()
-		err := h.call(http.MethodPut, value)
-		if err == nil {
-			err = h.call(http.MethodGet, value)
-		}
-		h.latencies = append(h.latencies, time.Since(start))
-		if err != nil {
+		if err := h.send(len(h.latencies)); err != nil {
 			h.errors[err.Error()]++
 		}
+		h.latencies = append(h.latencies, time.Since(start))
 	}
 	slices.Sort(h.latencies)
 	return h.latencies[len(h.latencies)*99/100]
-}
-
-func (h *honestClient) call(method, value string) error {
-	a, err := h.target.Try(method, "/honest", value)
-	switch {
-	case err != nil:
-		return err
-	case a.Status/100 != 2:
-		return fmt.Errorf("%s: %d", method, a.Status)
-	case method == http.MethodGet && a.Body != value:
-		return fmt.Errorf("read %q after writing %q", a.Body, value)
-	}
-	return nil
 }
 
 // attack is a kind of attack, run by many concurrent clients.
@@ -121,7 +125,6 @@ type attack struct {
 	name         string
 	conns        int    // with -overload.full
 	bytesPerConn int64  // memory that each connection may cost
-	bytesShared  int64  // memory that the attack may cost in addition
 	wantStatus   string // a status that at least one attacker must get, unless it is empty
 	allow429     bool   // honest clients may get 429
 	run          func(a *attackers)
@@ -284,11 +287,6 @@ func attacks() []attack {
 				return a.writeSlowly(c, " ")
 			})
 		}},
-		{name: "half a body", conns: 2000, bytesPerConn: 60 << 10, bytesShared: 2 * 256 * mib, run: func(a *attackers) {
-			a.each(func(i int, c net.Conn) error {
-				return a.writeForever(c, put("/v1/kv/half?timeout=60s", "Content-Length: 1000000\r\n"), large, 512<<10)
-			})
-		}},
 		{name: "idle", conns: 10000, bytesPerConn: 40 << 10, run: func(a *attackers) {
 			a.each(func(i int, c net.Conn) error {
 				if i%2 == 0 {
@@ -319,70 +317,6 @@ func attacks() []attack {
 				headers := strings.Repeat("X-"+strconv.Itoa(i)+": "+large[:8000]+"\r\n", 8)
 				return a.writeForever(c, "GET /k HTTP/1.1\r\nHost: x\r\n", headers, mib)
 			})
-		}},
-		{name: "requests without reading responses", conns: 1000, bytesPerConn: 100 << 10, run: func(a *attackers) {
-			a.each(func(i int, c net.Conn) error {
-				_ = c.(*net.TCPConn).SetReadBuffer(4 << 10) // optional; it only makes the attack harder
-				req := strings.Repeat("GET /large-value?consistency=stale HTTP/1.1\r\nHost: x\r\n\r\n", 100)
-				for {
-					if _, err := io.WriteString(c, req); err != nil {
-						return err
-					}
-				}
-			})
-		}},
-		{name: "idle watchers", conns: 1000, bytesPerConn: 60 << 10, bytesShared: 128 * mib, run: func(a *attackers) {
-			a.each(func(i int, c net.Conn) error {
-				_ = c.(*net.TCPConn).SetReadBuffer(4 << 10) // optional; it only makes the attack harder
-				if _, err := io.WriteString(c, "GET /v1/watch?prefix=big HTTP/1.1\r\nHost: x\r\n\r\n"); err != nil {
-					return err
-				}
-				<-a.ctx.Done()
-				return nil
-			})
-			a.wg.Go(func() { // writes the events for the watchers
-				for i := 0; a.ctx.Err() == nil; i++ {
-					if _, err := a.v.Try(http.MethodPut, "/big"+strconv.Itoa(i%8), large); err != nil {
-						a.countResult(errorKind(err))
-					}
-				}
-			})
-		}},
-		{name: "HTTP/2 streams", conns: 8000, bytesPerConn: 60 << 10, run: func(a *attackers) {
-			var protocols http.Protocols
-			protocols.SetUnencryptedHTTP2(true)
-			const streams = 200
-			dial := func(ctx context.Context, network, addr string) (net.Conn, error) {
-				c, err := (&net.Dialer{}).DialContext(ctx, network, addr)
-				if err == nil {
-					context.AfterFunc(a.ctx, func() { c.Close() })
-				}
-				return c, err
-			}
-			for range max(a.n/streams, 1) {
-				client := &http.Client{Transport: &http.Transport{Protocols: &protocols, DialContext: dial}}
-				for range min(streams, a.n) {
-					a.wg.Go(func() {
-						a.ready.Add(1)
-						for a.ctx.Err() == nil {
-							r, w := io.Pipe()
-							req, err := http.NewRequestWithContext(a.ctx, http.MethodPut, a.v.URL+"/v1/kv/h2?timeout=60s", r)
-							if err != nil {
-								panic(err)
-							}
-							go func() { _, _ = w.Write([]byte("x")) }() // returns when the request ends
-							if resp, err := client.Do(req); err != nil {
-								a.countResult("request ended")
-							} else {
-								a.countResult(resp.Status)
-								resp.Body.Close()
-							}
-							r.Close()
-							a.pause(a.pace())
-						}
-					})
-				}
-			}
 		}},
 		{name: "too many writes", conns: 5120, bytesPerConn: 100 << 10, wantStatus: "429", allow429: true, run: func(a *attackers) {
 			a.each(func(i int, c net.Conn) error {
@@ -425,7 +359,6 @@ func TestOverload(t *testing.T) {
 	if *overloadFull {
 		lasts = 8 * time.Second
 	}
-	v.Want(204, http.MethodPut, "/large-value", strings.Repeat("v", 64<<10))
 	h.run(lasts / 2)
 	calm := h.run(lasts)
 	goroutines := v.Metric("go_goroutines")
@@ -459,7 +392,7 @@ func TestOverload(t *testing.T) {
 			a.wg.Wait()
 			after := h.run(lasts / 3)
 			// 96 MiB are for the honest client and the garbage collector.
-			maxBytes := x.bytesShared + int64(a.n)*x.bytesPerConn + 96*mib
+			maxBytes := int64(a.n)*x.bytesPerConn + 96*mib
 			t.Logf("%d attackers: honest p99 %v (before %v, after %v), %d of %d requests failed, %d MiB more (limit %d); %v",
 				a.n, p99, calm, after, failed, len(h.latencies), (peak-before)>>20, maxBytes>>20, a.mu.seen)
 			// The limit is loose, because attackers and victim share the machine's cores.

@@ -94,7 +94,7 @@ func (a *intruder) probe(t *http.Transport, c call, r request) (status int, cost
 			status = 0
 		}
 	}
-	costly = status < 400 && (int(size)+len(r.body) > 20_000 || time.Since(began) > 200*time.Millisecond)
+	costly = status/100 == 2 && int(size)+len(r.body) > 20_000 || status < 400 && time.Since(began) > 200*time.Millisecond
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	name := c.Method + " " + c.Path
@@ -102,12 +102,10 @@ func (a *intruder) probe(t *http.Transport, c call, r request) (status int, cost
 		a.mu.results[name] = map[int]int{}
 	}
 	if a.mu.results[name][status]++; costly {
-		a.mu.costly = append(a.mu.costly[max(0, len(a.mu.costly)-20):], fmt.Sprintf("%s %.200s %.200q", r.method, r.target, r.body))
+		a.mu.costly = append(a.mu.costly[max(0, len(a.mu.costly)-20):], fmt.Sprintf("%s %.100s %.100q", r.method, r.target, r.body))
 	}
 	return status, costly
 }
-
-func (c *catalog) lastCostly() string { return strings.Join(c.mu.costly, "\n") }
 
 // checkCoverage checks that the member has responded to each call, and that most requests were valid.
 func (c *catalog) checkCoverage(t *testing.T) {
