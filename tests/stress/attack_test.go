@@ -254,8 +254,8 @@ func TestAttack(t *testing.T) {
 	}
 	wg.Wait()
 	if !p.Running() {
-		t.Fatalf("the member has ended with exit code %d; the last costly requests:\n%s", p.Wait(),
-			strings.Join(a.mu.costly, "\n"))
+		t.Fatalf("the member has ended with exit code %d; the last slow requests:\n%s", p.Wait(),
+			strings.Join(a.mu.slow, "\n"))
 	}
 	a.checkCoverage(t)
 	t.Logf("peak: %d MiB of memory, %+v", (&victim{p}).procStatus("VmHWM:")>>10, most)

@@ -52,7 +52,7 @@ type catalog struct {
 	mu                         struct {
 		sync.Mutex
 		results map[string]map[int]int // number of probes by path, with its method, and by HTTP status
-		costly  []string               // the latest costly probes
+		slow    []string               // the latest slow probes
 	}
 }
 

@@ -8,6 +8,7 @@ import (
 	"crypto/tls"
 	"fmt"
 	"io"
+	"net"
 	"net/http"
 	"slices"
 	"strings"
@@ -23,38 +24,45 @@ func (a *intruder) sendDerived() {
 	first := a.rand.IntN(len(a.calls))
 	c, seed := pick(a.rand, a.calls), a.rand.Uint64() // requests that are rejected or cheap get volleys, too
 	variant := func(i int) request { return a.generate(c, seed, i) }
-	if costly := a.probeAll(slices.Concat(a.calls, a.calls)[first:][:len(a.calls)/2]); costly != nil && seed%5 > 0 {
+	if costly := a.probeAll(slices.Concat(a.calls, a.calls)[first:][:len(a.calls)/2]); len(costly) > 0 && seed%5 > 0 {
 		variant = pick(a.rand, costly)
 	}
 	a.volley(variant)
 }
 
 // probeAll probes each of these calls until a request is accepted, up to five times. It returns a source of variants
-// for each costly request.
-func (a *intruder) probeAll(calls []call) (costly []func(variant int) request) {
-	transports := map[string]*http.Transport{"h2": newTransport("h2", 0), "http/1.1": newTransport("http/1.1", 0)}
-	defer transports["h2"].CloseIdleConnections()
-	defer transports["http/1.1"].CloseIdleConnections()
+// for each request with a randomly chosen kind of cost, so that a frequent kind does not crowd out the others.
+func (a *intruder) probeAll(calls []call) []func(variant int) request {
+	ctx, cancel := context.WithCancel(context.Background())
+	defer cancel()
+	transports := map[string]*http.Transport{"h2": newTransport(ctx, "h2", 0), "http/1.1": newTransport(ctx, "http/1.1", 0)}
 	const atOnce = 8
-	seed, found := a.rand.Uint64(), make([]func(int) request, len(calls))
+	seed, kind, found := a.rand.Uint64(), a.rand.IntN(3), make([]func(int) request, len(calls))
 	together(atOnce, func(i int) {
 		for ; i < len(calls) && time.Now().Before(a.until); i += atOnce {
 			for try, status := 0, 400; try < 5 && status/100 == 4; try++ {
-				c, seed, isCostly := calls[i], seed+uint64(5*i+try), false
+				c, seed, costs := calls[i], seed+uint64(5*i+try), [3]bool{}
 				r := a.generate(c, seed, 0)
-				if status, isCostly = a.probe(transports[r.protocol], c, r); isCostly {
+				if status, costs = a.probe(transports[r.protocol], c, r); costs[kind] {
 					found[i] = func(variant int) request { return a.generate(c, seed, variant) }
 				}
 			}
 		}
 	})
-	return append(costly, slices.DeleteFunc(found, func(f func(int) request) bool { return f == nil })...)
+	return slices.DeleteFunc(found, func(f func(int) request) bool { return f == nil })
 }
 
 // newTransport returns a transport for one protocol. With HTTP/2, it has one connection, and the member can send window
-// bytes of each response before the client reads them. Zero selects the default.
-func newTransport(protocol string, window int) *http.Transport {
+// bytes of each response before the client reads them. Zero selects the default. Connections end with ctx.
+func newTransport(ctx context.Context, protocol string, window int) *http.Transport {
 	t := &http.Transport{TLSClientConfig: &tls.Config{InsecureSkipVerify: true}, MaxIdleConnsPerHost: 8}
+	t.DialContext = func(_ context.Context, network, addr string) (net.Conn, error) {
+		c, err := new(net.Dialer).DialContext(ctx, network, addr)
+		if err == nil {
+			context.AfterFunc(ctx, func() { _ = c.Close() })
+		}
+		return c, err
+	}
 	if protocol == "h2" { // etcd's port serves gRPC only to clients that do not offer HTTP/1.1
 		t.Protocols, t.MaxConnsPerHost, t.HTTP2 = new(http.Protocols), 1, &http.HTTP2Config{MaxReceiveBufferPerStream: window}
 		t.Protocols.SetHTTP2(true)
@@ -77,9 +85,9 @@ func (r *request) send(ctx context.Context, t *http.Transport, body io.Reader, l
 // grpcToHTTP has the HTTP status for the gRPC codes that checkCoverage distinguishes.
 var grpcToHTTP = map[string]int{"": 200, "0": 200, "3": 400, "7": 403, "8": 429, "12": 501, "16": 401}
 
-// probe sends one request, and counts its status, which is zero without a response in the right protocol. A request is
-// costly if it was not rejected, and is large, has a large response, or is slow. The latter includes streams.
-func (a *intruder) probe(t *http.Transport, c call, r request) (status int, costly bool) {
+// probe sends one request, and counts its status, which is zero without a response in the right protocol. The costs
+// of an accepted request are a large body, a large response, and a long time, which includes streams.
+func (a *intruder) probe(t *http.Transport, c call, r request) (status int, costs [3]bool) {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 	defer cancel()
 	began, size := time.Now(), int64(0)
@@ -94,17 +102,18 @@ func (a *intruder) probe(t *http.Transport, c call, r request) (status int, cost
 			status = 0
 		}
 	}
-	costly = status/100 == 2 && int(size)+len(r.body) > 20_000 || status < 400 && time.Since(began) > 200*time.Millisecond
+	ok, slow := status/100 == 2, time.Since(began) > 200*time.Millisecond
+	costs = [3]bool{ok && len(r.body) > 20_000, ok && size > 20_000, status < 400 && slow}
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	name := c.Method + " " + c.Path
 	if a.mu.results[name] == nil {
 		a.mu.results[name] = map[int]int{}
 	}
-	if a.mu.results[name][status]++; costly {
-		a.mu.costly = append(a.mu.costly[max(0, len(a.mu.costly)-20):], fmt.Sprintf("%s %.100s %.100q", r.method, r.target, r.body))
+	if a.mu.results[name][status]++; costs[2] {
+		a.mu.slow = append(a.mu.slow[max(0, len(a.mu.slow)-20):], fmt.Sprintf("%s %.100s %.100q", r.method, r.target, r.body))
 	}
-	return status, costly
+	return status, costs
 }
 
 // checkCoverage checks that the member has responded to each call, and that most requests were valid.
@@ -122,7 +131,6 @@ func (c *catalog) checkCoverage(t *testing.T) {
 				best = max(best, 1)
 			}
 		}
-		fmt.Println("DEBUG", one.Method, one.Path, results)
 		succeeded, validated = succeeded+best/2, validated+min(best, 1)
 		if len(results) <= min(results[0], 1) {
 			t.Errorf("%s %s was never attacked, or never responded", one.Method, one.Path)
@@ -158,8 +166,7 @@ func (a *intruder) volley(variant func(int) request) {
 	perRead := pick(a.rand, []time.Duration{0, 50 * time.Millisecond, time.Hour, time.Hour})
 	var transports []*http.Transport
 	for range pick(a.rand, []int{1, 10}) {
-		transports = append(transports, newTransport(protocol, map[bool]int{true: 1 << 10}[perRead > 0]))
-		defer transports[len(transports)-1].CloseIdleConnections()
+		transports = append(transports, newTransport(ctx, protocol, map[bool]int{true: 1 << 10}[perRead > 0]))
 	}
 	together(n, func(i int) {
 		r := requests[i%len(requests)]

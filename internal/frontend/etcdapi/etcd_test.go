@@ -393,6 +393,11 @@ func TestErrorsAreTranslated(t *testing.T) {
 			t.Errorf("%v is returned as %v", err, code)
 		}
 	}
+	ctx, cancel := context.WithCancel(ctx)
+	cancel()
+	if err := n.server.fail(ctx, errors.New("broken pipe")); status.Code(err) != codes.Canceled {
+		t.Errorf("an error after the client has left is logged as unexpected: %v", err)
+	}
 }
 
 // Connections without calls of known clients are closed to make room for others.
