@@ -52,7 +52,7 @@ func TestArchivedValues(t *testing.T) {
 // A response that waits for its client is aborted only if it holds old data and memory is short.
 func TestHeldData(t *testing.T) {
 	for _, target := range []string{"kv", "kv/k?history=1", "watch?initial=true", "watch?from=1"} {
-		for _, tt := range []struct{ maxHeap, compact int64 }{{1, 4}, {1, 3}, {1 << 50, 4}} {
+		for _, tt := range []struct{ maxHeap, compact int64 }{{1, 4}, {1, 3}, {1 << 50, 4}, {1, 0}, {1 << 50, 0}} {
 			synctest.Test(t, func(t *testing.T) {
 				l := testLimits()
 				l.MaxHeap = tt.maxHeap
@@ -63,8 +63,9 @@ func TestHeldData(t *testing.T) {
 				go h.ServeHTTP(w, httptest.NewRequestWithContext(stuck, "GET", "/v1/"+target, nil))
 				time.Sleep(time.Second)
 				b.do(put("k", ""), put("a", ""), kv.Command{Op: kv.OpCompact, Revision: tt.compact})
+				b.Loading.Store(tt.compact == 0) // instead of a compaction
 				time.Sleep(time.Second)
-				if aborted := stuck.Err() != nil; aborted != (tt.maxHeap == 1 && tt.compact == 4) {
+				if aborted := stuck.Err() != nil; aborted != (tt.maxHeap == 1 && tt.compact != 3) {
 					t.Errorf("%s with %+v: aborted is %v", target, tt, aborted)
 				}
 			})

@@ -28,6 +28,7 @@ type Store struct {
 	Unconfirmed error             // If it is not nil, all linearizable reads return it.
 	Trouble     wait.Value[error] // Unavailable and all linearizable reads return it.
 	Lagging     atomic.Bool       // While it is set, changes reach the watchers only through Publish.
+	Loading     atomic.Bool       // While it is set, all reads time out, as they do while a snapshot is loaded.
 	OnSync      func()            // Sync and History call it just before they return.
 	OnSubscribe func() error      // Subscribe calls it first, and returns its error.
 
@@ -92,6 +93,9 @@ func (s *Store) Propose(ctx context.Context, c *kv.Command) (kv.Result, error) {
 func (s *Store) await(ctx context.Context, o frontend.ReadOptions) error {
 	if err := cmp.Or(s.Unconfirmed, s.Trouble.Load()); err != nil && !o.Stale {
 		return err
+	}
+	if s.Loading.Load() {
+		return errs.ReadTimeout
 	}
 	if s.revision.At() >= uint64(o.MinRevision) {
 		return nil
