@@ -489,7 +489,8 @@ func TestTransferLeader(t *testing.T) {
 		}
 		var log strings.Builder
 		r := frontend.Request{Limits: &frontend.Limits{MaxInFlight: 9, DefaultTimeout: time.Second}, Context: c.ctx()}
-		r.Access, r.Token = &access.Access{Audit: &log}, &kv.Token{}
+		r.Access = &access.Access{Tokens: c.leader().store, Audit: &log}
+		must(t, r.Authorize(access.ChangeCluster))
 		for i := range 70 { // only the first 60 requests that change nothing get a line, and so does the last one
 			to := []*testNode{c.leader(), c.follower()}[i/69]
 			must(t, r.ChangeCluster(func(ctx context.Context) error { return to.store.TransferLeader(ctx, to.id) }))

@@ -16,6 +16,7 @@ import (
 
 	"pontoon/internal/base/config"
 	"pontoon/internal/base/errs"
+	"pontoon/internal/base/host"
 	"pontoon/internal/base/membership"
 	"pontoon/internal/base/metrics"
 	"pontoon/internal/data/kv"
@@ -173,10 +174,12 @@ func TestOldDataIsFreedFirst(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f, _ := newTestFSM()
 		f.Quota.MaxHeap, f.Data.PastReads = 1, make(chan struct{}, 1)
+		runtime.GC()
+		runtime.GC()                                // empties the pools
+		f.Quota.SetData(32<<20 + 2*host.LiveHeap()) // earlier tests may have left data on the heap
 		value := kv.Command{Op: kv.OpPut, Key: "k", Value: make([]byte, 32<<20), TTL: time.Hour}
 		f.Data.State.Apply(1, &kv.Batch{Commands: []kv.Command{value, {Op: kv.OpCreateToken, Token: &kv.Token{Name: "t"}},
 			{Op: kv.OpPut, Key: "other"}}}, nil)
-		f.Quota.SetData(32 << 20)
 		var old weak.Pointer[byte]
 		go f.Data.Read(t.Context(), 1, true, func(v *kv.View) error {
 			e, _ := v.Get("k")
