@@ -173,7 +173,7 @@ func newServer(id uint64, node Node, who *access.Access, l frontend.Limits, log 
 // Methods returns the full name of the gRPC method at each path that a server has registered, for both gRPC and JSON.
 // The attack test derives its requests from them.
 func Methods() map[string]string {
-	s, methods := newServer(0, nil, nil, frontend.Limits{}, zap.NewNop()), map[string]string{}
+	s, methods := newServer(0, nil, nil, frontend.Limits{Memory: &access.Memory{}}, zap.NewNop()), map[string]string{}
 	defer s.port.rpc.Stop()
 	for service, info := range s.port.rpc.GetServiceInfo() { // order: the result is a map
 		for _, m := range info.Methods {
