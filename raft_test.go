@@ -491,7 +491,7 @@ func TestTransferLeader(t *testing.T) {
 		r := frontend.Request{Limits: &frontend.Limits{MaxInFlight: 9, DefaultTimeout: time.Second}, Context: c.ctx()}
 		r.Access = &access.Access{Tokens: c.leader().store, Audit: &log}
 		must(t, r.Authorize(access.ChangeCluster))
-		for i := range 70 { // only the first 60 requests that change nothing get a line, and so does the last one
+		for i := range 70 { // the first 60 requests get a line, and so does the last, which is the only change
 			to := []*testNode{c.leader(), c.follower()}[i/69]
 			must(t, r.ChangeCluster(func(ctx context.Context) error { return to.store.TransferLeader(ctx, to.id) }))
 		}
@@ -682,7 +682,8 @@ func TestRequestsWhileLoading(t *testing.T) {
 	})
 }
 
-// No port serves a web page that uses DNS rebinding, or posts from another site. Members can use any name.
+// No port accepts requests from a web page that uses DNS rebinding or posts from another site. Members can use any
+// name.
 func TestPortsRejectWebPages(t *testing.T) {
 	cfg, err := config.Parse([]string{"--data-dir", t.TempDir(), "--port=0", "--listen-peer=127.0.0.1:0", "--disk-reserve=0",
 		"--listen-etcd=127.0.0.1:0", "--listen-health=127.0.0.1:0", "--listen-debug=127.0.0.1:0"}, nil)

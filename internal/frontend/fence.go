@@ -13,8 +13,8 @@ import (
 // fenceTimeout limits one attempt to propose a fence, and is also the time between two attempts.
 const fenceTimeout = 5 * time.Second
 
-// ProposeFences proposes a fence (see kv.Proof) whenever the count of trustChanges grows, until ctx ends. It repeats the
-// proposal until it succeeds. An unnecessary fence only makes the writes in progress take twice as long.
+// ProposeFences proposes a fence (see kv.Proof) whenever the count of trustChanges grows, until ctx ends. It repeats
+// the proposal until it succeeds. An unnecessary fence only makes the writes in progress take twice as long.
 func ProposeFences(ctx context.Context, trustChanges *wait.Value[int], propose Proposer, log *zap.Logger) {
 	for fenced := 0; ctx.Err() == nil; {
 		changed, count := trustChanges.Watch()
@@ -31,7 +31,7 @@ func ProposeFences(ctx context.Context, trustChanges *wait.Value[int], propose P
 			<-attempt.Done()
 		} else {
 			fenced = count
-			log.Info("credentials have changed: pending writes are applied only if theirs are still valid")
+			log.Info("credentials have changed: pending writes are applied only if their credentials are still valid")
 		}
 		cancel()
 	}

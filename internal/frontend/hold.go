@@ -16,15 +16,17 @@ const holdEvery = 100 * time.Millisecond
 // Hold limits the old data that a request keeps in memory while it waits for its client, or for a budget.
 //
 // A view, a history, a watcher's queue or an entry costs nothing when it is read, because it shares the memory of the
-// store. But each later write can leave the request as the only owner of what it replaced, up to a second copy of all
-// data. Reserving that much in advance would rule out exports of large stores, and counting it would slow down every
-// write. So the memory is taken back instead: a request is aborted if both of these are true:
+// store. But each later write can leave the request as the only owner of the data that the write replaced, which can
+// add up to a second copy of all data. Reserving that much in advance would rule out exports of large stores, and
+// counting it would slow down every write. Instead, the memory is reclaimed by aborting the request if both of these
+// conditions hold:
 //
 //   - The next garbage collection could find the live heap above Limits.MaxHeap, at which the member rejects writes.
 //   - The store has released records that were current while the request was waiting (kv.History.Released). Otherwise,
 //     aborting the request would free next to nothing.
 //
-// A snapshot from the leader replaces all data at once. While it is loaded, a request is aborted unless two copies fit.
+// A snapshot from the leader replaces all data at once. While it is being loaded, a request is aborted unless two
+// copies of the data fit in memory.
 type Hold struct {
 	store   Store
 	maxHeap int64
@@ -34,7 +36,7 @@ type Hold struct {
 		sync.Mutex
 		timer  *time.Timer
 		active bool
-		since  int64 // The revision of the store at the first check. Zero means that there was none yet.
+		since  int64 // The revision of the store at the first check. Zero means that there has been no check yet.
 	}
 }
 
@@ -59,7 +61,7 @@ func (h *Hold) Begin() *Hold {
 	return h
 }
 
-// Release deactivates the hold. It has no effect on a nil or inactive one.
+// Release deactivates the hold. It has no effect on a nil or inactive hold.
 func (h *Hold) Release() {
 	if h == nil {
 		return

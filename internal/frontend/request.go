@@ -89,9 +89,9 @@ func (r *Request) Read(f func(context.Context) error) error {
 	})
 }
 
-// ChangeCluster is Wait for a change of the members or of the leader, which it writes to the audit log. The state machine
-// does not check the sender of such a change, so this member checks it in an up-to-date state, and cancels the change if
-// the credentials are revoked.
+// ChangeCluster is Wait for a membership or leadership change, which it writes to the audit log. The state machine does
+// not check the sender of such a change, so this member checks the credentials against an up-to-date state, and cancels
+// the change if the credentials are revoked.
 func (r *Request) ChangeCluster(change func(context.Context) error) error {
 	res := kv.Result{Changed: true}
 	err := r.Wait(func(ctx context.Context) error {
@@ -108,8 +108,8 @@ func (r *Request) ChangeCluster(change func(context.Context) error) error {
 
 type resultKey struct{}
 
-// ReportChange tells ChangeCluster, if ctx is from there, whether a change was made. Without a report, a request that
-// succeeds counts as a change.
+// ReportChange tells ChangeCluster whether a change was made. It does nothing unless ctx comes from ChangeCluster.
+// Without a report, a request that succeeds counts as a change.
 func ReportChange(ctx context.Context, made bool) {
 	if res, ok := ctx.Value(resultKey{}).(*kv.Result); ok {
 		res.Changed = made
@@ -133,8 +133,8 @@ func (r *Request) Execute(propose Proposer, command *kv.Command) (res kv.Result,
 	return res, err
 }
 
-// proposeSigned proposes a command with the client's credentials. If a fence refuses it, it checks the credentials again
-// and repeats the proposal (see kv.Proof).
+// proposeSigned proposes a command with the client's credentials. If the command is refused because of a fence,
+// proposeSigned checks the credentials again and repeats the proposal (see kv.Proof).
 func (r *Request) proposeSigned(ctx context.Context, propose Proposer, command *kv.Command) (kv.Result, error) {
 	for {
 		r.Sign(command)

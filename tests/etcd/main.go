@@ -361,7 +361,7 @@ func (r results) read(out io.Reader, list []*known, verbose bool) error {
 		}
 		switch e.Action {
 		case "fail":
-			// A test binary prints FAIL after its last test. If it has died instead, the package itself fails.
+			// A test binary prints FAIL after its last test. If it crashes before that, the package itself fails.
 			died := e.Test == "" && !strings.Contains("\n"+output[test].String(), "\nFAIL\n")
 			if died || !hasFailures[test] {
 				r.fail(test, list, output[test].String())

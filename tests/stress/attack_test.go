@@ -39,12 +39,13 @@ var (
 type intruder struct {
 	*catalog
 	ports  []string   // addresses: the client port, and that of etcd's API
-	tokens []string   // values of the header Authorization
+	tokens []string   // values of the Authorization header
 	until  time.Time  // end of the attack
 	rand   *rand.Rand // each goroutine has its own
 }
 
-// newIntruder returns an intruder without a target. It uses no token, one without rights, and one that can read a/.
+// newIntruder returns an intruder without a target. It sends requests without a token, with a token that has no rights,
+// and with one that can read a/.
 func newIntruder(admin *harness.Process) intruder {
 	none, reader := admin.CreateToken("none", ""), admin.CreateToken("reader", `{"prefix":"a/","access":"read"}`)
 	return intruder{catalog: newCatalog(admin.T), tokens: []string{"", "Bearer " + none, "Bearer " + reader}}
@@ -192,9 +193,9 @@ func together(times int, f func(i int)) {
 // The quota of the intruder that can write q/.
 const quotaBytes, quotaKeys = 2 << 20, 500
 
-// Malicious clients attack a member that has 512 MiB of memory and a store that has lived. The member survives, and
-// serves well-behaved clients without failures, 99 % of their requests within a second. The intruders stay within their
-// quota, and fill neither the disk nor the logs.
+// Malicious clients attack a member that has 512 MiB of memory and an aged store (see ageStore). The member survives,
+// and serves well-behaved clients without failures, completing 99% of their requests within a second. The intruders
+// stay within their quota, and fill neither the disk nor the logs.
 func TestAttack(t *testing.T) {
 	seed := cmp.Or(*attackSeed, rand.Uint64())
 	t.Logf("-attack.seed=%d", seed)
@@ -213,7 +214,7 @@ func TestAttack(t *testing.T) {
 	writer := harness.Decode[api.Token](t, admin.Want(http.StatusCreated, http.MethodPost, "/v1/tokens", fmt.Sprintf(
 		`{"name":"writer","grants":[{"prefix":"a/","access":"read"},{"prefix":"q/","access":"write"}],
 		"max_bytes":%d,"max_keys":%d}`, quotaBytes, quotaKeys)).Body).Token
-	a.tokens = append(a.tokens, slices.Repeat([]string{"Bearer " + writer}, 5)...) // it gets past the most checks
+	a.tokens = append(a.tokens, slices.Repeat([]string{"Bearer " + writer}, 5)...) // this token passes the most checks
 	ageStore(admin, etcd)
 	goroutines, began := admin.Metric("go_goroutines"), time.Now()
 
@@ -254,7 +255,7 @@ func TestAttack(t *testing.T) {
 	}
 	wg.Wait()
 	if !p.Running() {
-		t.Fatalf("the member has ended with exit code %d; the last slow requests:\n%s", p.Wait(),
+		t.Fatalf("the member exited with code %d; the last slow requests:\n%s", p.Wait(),
 			strings.Join(a.mu.slow, "\n"))
 	}
 	a.checkCoverage(t)
@@ -280,7 +281,7 @@ func TestAttack(t *testing.T) {
 	poll.Until(t, "the goroutines of the attack to end", func() bool { return admin.Metric("go_goroutines") <= goroutines+20 })
 }
 
-// ageStore fills a/ with what a store has after a long time: many leases, many small keys, large values, and a history
+// ageStore fills a/ with what a store accumulates over time: many leases, many small keys, large values, and a history
 // that takes little memory, but a gigabyte if it is expanded.
 func ageStore(admin *harness.Process, etcd *clientv3.Client) {
 	load := func(n int, line string) {

@@ -56,7 +56,7 @@ type catalog struct {
 	}
 }
 
-// sameRequestAs names, for each method without a protobuf description, another one that has the same request.
+// sameRequestAs names, for each method without a protobuf description, another method with the same request type.
 var sameRequestAs = map[string]string{"pontoon.Mirror.Apply": "etcdserverpb.KV.Txn"}
 
 func newCatalog(t *testing.T) *catalog {
@@ -128,12 +128,12 @@ type request struct {
 type generator struct {
 	*catalog
 	rand     *rand.Rand
-	prefix   string  // of most keys: a/ has the store's data, and q/ is the prefix with the quota
+	prefix   string  // prefix of most keys: a/ has the store's data, and q/ is the prefix with the quota
 	variant  int     // part of new keys
 	keys     int     // number of new keys so far
 	optional float64 // probability that an optional field is present
 	extreme  float64 // probability that a value is extreme
-	room     int     // bytes until lists end
+	room     int     // remaining bytes for lists
 }
 
 // generate returns a request for a call. Requests with the same seed differ only in their new keys, as long as the
@@ -192,7 +192,8 @@ func toGRPC(d protoreflect.MessageDescriptor, text string) string {
 	return grpcMessage(string(data))
 }
 
-// list joins random elements. Those of a long list have the same seed, because one invalid element would spoil it.
+// list joins random elements. The elements of a long list share a seed, because one invalid element would invalidate
+// the whole list.
 func (g *generator) list(separator string, element func() string) string {
 	n, outer, seed := pick(g.rand, []int{1, 1, 1, 3, 16, 128}), g.rand, g.rand.Uint64()
 	defer func() { g.rand = outer }()
@@ -265,7 +266,7 @@ func (g *generator) omits(name string) bool {
 
 var (
 	longKeys     = map[string]string{"a/": "a/" + largeValue, "q/": "q/" + largeValue} // by prefix
-	escapedValue = strings.Repeat("\x01", 200_000)                                     // JSON needs six bytes for each of these
+	escapedValue = strings.Repeat("\x01", 200_000)                                     // six bytes each in JSON
 )
 
 // scalar returns a plausible or an extreme value. Where it can, it uses the name to refer to something in the store.

@@ -31,7 +31,7 @@ func (a *intruder) sendDerived() {
 }
 
 // probeAll probes each of these calls until a request is accepted, up to five times. It returns a source of variants
-// for each request with a randomly chosen kind of cost, so that a frequent kind does not crowd out the others.
+// for each request that has one randomly chosen kind of cost, so that a frequent kind does not crowd out the others.
 func (a *intruder) probeAll(calls []call) []func(variant int) request {
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
@@ -82,11 +82,11 @@ func (r *request) send(ctx context.Context, t *http.Transport, body io.Reader, l
 	return t.RoundTrip(req)
 }
 
-// grpcToHTTP has the HTTP status for the gRPC codes that checkCoverage distinguishes.
+// grpcToHTTP maps the gRPC codes that checkCoverage distinguishes to HTTP statuses.
 var grpcToHTTP = map[string]int{"": 200, "0": 200, "3": 400, "7": 403, "8": 429, "12": 501, "16": 401}
 
-// probe sends one request, and counts its status, which is zero without a response in the right protocol. The costs
-// of an accepted request are a large body, a large response, and a long time, which includes streams.
+// probe sends one request, and counts its status, which is zero if there is no response in the right protocol. An
+// accepted request can have three kinds of cost: a large body, a large response, and a long duration (as streams have).
 func (a *intruder) probe(t *http.Transport, c call, r request) (status int, costs [3]bool) {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 	defer cancel()
@@ -143,7 +143,7 @@ func (c *catalog) checkCoverage(t *testing.T) {
 	}
 }
 
-// pause is a part of a body that has no bytes, and ends when the channel is closed.
+// pause is an empty part of a body that blocks until the channel is closed.
 type pause <-chan struct{}
 
 func (p pause) Read([]byte) (int, error) { <-p; return 0, io.EOF }

@@ -99,7 +99,7 @@ func UsedMemory() int64 {
 	return int64(samples[0].Value.Uint64() - samples[1].Value.Uint64())
 }
 
-// NextLiveHeap returns the most that LiveHeap can return after the next collection, with the settings of Tuner.
+// NextLiveHeap returns an upper bound on LiveHeap after the next collection, given the settings of Tuner.
 func NextLiveHeap() int64 {
 	alive := LiveHeap()
 	return alive + max(minGrowth, int64(float64(alive)*shareServing))

@@ -429,6 +429,6 @@ func (m *Table) MajorityWithout(id uint64) bool {
 	return !slices.Contains(voters, id) || len(voters) > 2
 }
 
-// PeerHeader is in every request from one member to another. It is not a credential, but it shows that the sender is
-// not a web page: the Fetch standard forbids scripts to set headers that start with "Sec-".
+// PeerHeader is set on every request from one member to another. It is not a credential, but it shows that the sender
+// is not a web page: the Fetch standard forbids scripts from setting headers that start with "Sec-".
 const PeerHeader = "Sec-Pontoon-Peer"

@@ -135,7 +135,7 @@ func (m *mirror) deleteRanges(
 	return ops, nil
 }
 
-// write creates one revision per operation, starting with first.
+// write creates one revision per operation. first is the revision that the first operation replays.
 func (m *mirror) write(ctx context.Context, first revision, ops ...*pb.RequestOp) error {
 	method, req, resp := applyMethod, &pb.TxnRequest{Success: ops}, &pb.TxnResponse{}
 	witness := first[max(0, slices.IndexFunc(first, existed))]

@@ -31,7 +31,7 @@ type Endpoint struct {
 	TLS            *tls.Config   // nil without TLS
 	User, Password string        // for etcd; optional
 	Token          string        // for Pontoon; optional
-	Timeout        time.Duration // of a call; zero except in tests, for callTimeout
+	Timeout        time.Duration // per call; zero means callTimeout, and only tests set it
 }
 
 // cluster sends all calls to one member, and switches to the next one after a failure. Unlike etcd's client, it never

@@ -62,7 +62,7 @@ type mirror struct {
 	oneByOne bool           // the target accepts only one revision per request
 	result   *Result        // of the final comparison; nil until then, and after a later write
 
-	unanswered int64 // the revision of a request to etcd that needs a fence, or 0
+	unanswered int64 // the revision of an unanswered request to etcd that needs a fence; zero if there is none
 
 	mu struct {
 		sync.Mutex        // guards Progress, to which keepLeases also writes

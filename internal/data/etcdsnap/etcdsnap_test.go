@@ -128,8 +128,8 @@ func leases(s *kv.State) (all []kv.Lease) {
 	return all
 }
 
-// A file has all entries, leases and changes. Only the oldest revision of the history is lost, and everything before a
-// transaction that creates a key again.
+// A file has all entries, leases and changes. It lacks only the oldest revision of the history, and everything before a
+// transaction that deletes and re-creates a key.
 func TestRoundTrip(t *testing.T) {
 	for seed := range uint64(8) {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {

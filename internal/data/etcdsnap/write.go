@@ -52,11 +52,11 @@ func New(s *kv.State, stop func() error) (*File, error) {
 	return f, err
 }
 
-// startOf returns the oldest revision of a history that etcd can have.
+// startOf returns the oldest revision from which etcd can represent the history.
 //
-// That excludes everything before a transaction that has deleted a key and created it again. Without a tombstone, etcd
-// would continue the versions of the deleted key. With a tombstone at the same revision as the put, etcd would lose the
-// put in a compaction to this revision, and crash when the key is read.
+// This excludes everything before a transaction that deleted and re-created a key. Without a tombstone, etcd would
+// continue the versions of the deleted key. With a tombstone at the same revision as the put, etcd would lose the put
+// in a compaction to this revision, and crash when the key is read.
 func startOf(h kv.History, stop func() error) (start int64, err error) {
 	start = max(h.Compacted(), 1) // revision 1 is the first one, and has no keys
 	h.Events(start+1, func(e kv.Event) bool {

@@ -28,7 +28,7 @@ const (
 	OpUpdateToken Op = 16 // change the token with the name in Key by Update
 	OpLongHistory Op = 17 // limit the history to Bytes, with an archive
 	OpRenew       Op = 18 // like OpTick, but renew leases first
-	OpFence       Op = 19 // refuse the commands whose credentials were checked before (see Proof)
+	OpFence       Op = 19 // refuse the commands whose credentials were checked earlier (see Proof)
 )
 
 // newestOps has, for each feature level from 1, the highest Op that members at this level support.
@@ -336,8 +336,8 @@ type Result struct {
 	// AlreadyCompacted reports that an OpCompact had no effect, because the history before its
 	// Revision had been dropped before. It is neither stored nor part of checksums.
 	AlreadyCompacted bool
-	// Changed reports that the command changed keys, the history, a token, or which leases exist and
-	// their TTLs. It is neither stored nor part of checksums.
+	// Changed reports whether the command changed keys, the history, a token, the set of leases or a lease's TTL. It is
+	// neither stored nor part of checksums.
 	Changed bool
 }
 

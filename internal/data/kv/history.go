@@ -51,7 +51,7 @@ type history struct {
 	size        int64  // sum of event.size
 	trimmedSize int64  // the same for dropped events that are still in memory, before events[0]
 	sum         uint64 // of event.hash, modulo 2^64
-	loaded      bool   // a Loader has set compacted, and there was no compaction since; see History.Oldest
+	loaded      bool   // a Loader has set compacted, and there has been no compaction since; see History.Oldest
 
 	maxEvents int   // the constant above, except in tests
 	maxSize   int64 // at most maxEventSize
@@ -211,7 +211,7 @@ func (h History) Revision() int64 { return h.revision }
 func (h History) Compacted() int64 { return h.compacted }
 
 // Oldest returns the compacted revision in etcd's sense, which is the oldest one that its API may read, or 0 if there
-// was no compaction. Usually, it is the oldest revision with events. But a snapshot of etcd has only the entries at its
+// was no compaction. Usually, it is the oldest revision with events. But an etcd snapshot has only the entries at its
 // compacted revision: some versions of etcd omit the deletions, and all omit the previous values.
 func (h History) Oldest() int64 {
 	if h.compacted == 0 || h.loaded {
@@ -250,8 +250,8 @@ func (h History) Events(from int64, f func(Event) bool) {
 }
 
 // Expand decides which values of an archived event are rebuilt: the new entry, and the previous one. A few bytes in the
-// archive can stand for a large value, so this is where the time and memory of a scan go. e has only its revision, key
-// and type, and size is an upper bound on the length of each value.
+// archive can stand for a large value, so rebuilding values accounts for most of a scan's time and memory. e has only
+// its revision, key and type, and size is an upper bound on the length of each value.
 type Expand func(e Event, size int) (next, prev bool)
 
 // Scan is like Events, but an archived event has only the entries that expand asks for, and their values are valid only

@@ -21,7 +21,7 @@ type Limits struct {
 // memory limit. Without it, Kubernetes could not free space: it enlarges an object to mark it for deletion.
 const UpdateMargin = 4 << 20
 
-// exceeded reports whether a change of the usage increases it to more than the limits, with margin additional bytes.
+// exceeded reports whether the usage has grown and is now above the limits. margin is added to the byte limit.
 func (l Limits) exceeded(before, after Usage, margin int64) bool {
 	return l.Bytes > 0 && after.Bytes > before.Bytes && after.Bytes-margin > l.Bytes ||
 		l.Keys > 0 && after.Keys > before.Keys && after.Keys > l.Keys
@@ -157,10 +157,10 @@ func (s *State) ExceedsResults(c *Command) bool {
 	return u.Keys >= int64(o.maxResults-o.results.Len()) || u.Bytes >= o.maxBytes-o.bytes
 }
 
-// executeWithinLimits executes a command, unless it increases the usage of its sender to more than the sender's limits.
+// executeWithinLimits executes a command, unless it would take its sender's usage above the sender's limits.
 //
 // Most commands fit even in the worst case, and are simply executed. Any other command is executed and measured, and
-// undone if it does not fit. So an estimate never causes a refusal, and only has to be an upper bound.
+// undone if it does not fit. An estimate therefore never causes a refusal here, and only has to be an upper bound.
 func (s *State) executeWithinLimits(c *Command, index uint64) Result {
 	t, limited := s.limitedSender(c)
 	if !limited {
@@ -184,8 +184,9 @@ func (s *State) executeWithinLimits(c *Command, index uint64) Result {
 	return s.refuse(RefusedQuota)
 }
 
-// ExceedsLimits reports whether this state is certain to refuse the command, which would exceed the limits of its
-// sender. It keeps such commands out of the log. If the answer requires executing the command, it is false.
+// ExceedsLimits reports whether this state is certain to refuse the command because it would exceed its sender's
+// limits. This check keeps such commands out of the log. It returns false if only executing the command would give the
+// answer.
 func (s *State) ExceedsLimits(c *Command) bool {
 	t, limited := s.limitedSender(c)
 	if !limited || c.IdempotencyKey != nil && s.idempotency.hasResult(c) {
@@ -206,7 +207,7 @@ func (s *State) limitedSender(c *Command) (t Token, ok bool) {
 	return t, ok && t.Limits != Limits{}
 }
 
-// estimate is the most that a command adds to the usage of its sender.
+// estimate is an upper bound on what a command adds to its sender's usage.
 type estimate struct {
 	data, leases Usage
 	exact        bool  // the command adds exactly data, unless it is refused
@@ -250,8 +251,8 @@ func (s *State) Growth(c *Command) Usage {
 }
 
 // addedByPut returns the most that an operation adds to the usage, which is nothing unless it is a put. Bytes is
-// negative if it is certain to shrink the value. That excludes a put that may be skipped, and commands that can put a
-// key several times, because the same freed bytes would be counted each time.
+// negative if the put is certain to shrink the value. That excludes a put that may be skipped, and commands that can
+// put a key several times, because the same freed bytes would be counted each time.
 func (s *State) addedByPut(o *TxnOp, repeatsKeys bool) Usage {
 	if o.Op != OpPut || o.KeepValue {
 		return Usage{}

@@ -15,9 +15,9 @@ func limit(name string, l Limits) Command {
 	return Command{Op: OpUpdateToken, Key: name, Update: &Update{MaxBytes: &l.Bytes, MaxKeys: &l.Keys}}
 }
 
-// quota sends random commands with a limited token to a copy of the state, and the same ones without limits to a second
-// copy. A command must be refused exactly if a count in the second copy shows that it does not fit, and then leave no
-// trace. The values are too small to exhaust UpdateMargin.
+// quota sends random commands with a limited token to a copy of the state, and the same commands without limits to a
+// second copy. A command must be refused if and only if a count in the second copy shows that it does not fit. A
+// refused command must leave no trace. The values are too small to exhaust UpdateMargin.
 func (m *machine) quota(t *rapid.T) {
 	prefix := rapid.SampledFrom([]string{"", "", "", "a", "k"}).Draw(t, "prefix")
 	create := createToken("quota", 0, Rights{Grants: []Grant{{prefix + "/", true}, {prefix, true}, {"", false}}})
@@ -88,7 +88,8 @@ func (m *machine) quota(t *rapid.T) {
 	}
 }
 
-// A command that increases the usage to more than the limits of its sender is refused, and early if that is obvious.
+// A command that takes its sender's usage above the limits is refused. If that is certain in advance, it is refused
+// early.
 func TestLimits(t *testing.T) {
 	s := NewStore()
 	create := createToken("app", 0, Rights{Grants: []Grant{{Prefix: "a/", Write: true}}})

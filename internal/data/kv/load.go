@@ -68,8 +68,8 @@ func (l *Loader) commit() {
 // State returns the state at a revision, which is at least that of the last change.
 //
 // Clients may still use the IDs of leases that have ended, which the other store no longer knows. All members must load
-// the same state, so new IDs cannot start at the current time, as they do after a restore. They start at a number that
-// the hash of the data selects from about 2^50, all of which are lower than the results of SkipTo.
+// the same state, so new IDs cannot start at the current time, as they do after a restore. Instead, the hash of the
+// data selects one of about 2^50 starting points, all of which are lower than the results of SkipTo.
 func (l *Loader) State(revision int64) *State {
 	l.commit()
 	s := l.state

@@ -2,14 +2,15 @@ package kv
 
 import "encoding/binary"
 
-// Proof describes the credentials that a member accepted for a command. Any time can pass until the command is
-// applied, and the member may have been lagging, so the state machine decides whether they are still valid. The zero
-// Proof, which is that of a member's own commands, is always valid.
+// Proof describes the credentials that a member accepted for a command. Any amount of time can pass before the command
+// is applied, and the member may have been lagging, so the state machine decides whether the credentials are still
+// valid. The zero Proof, which a member uses for its own commands, is always valid.
 //
 // The state contains the secrets of tokens, so it checks those itself. It does not contain the cluster's secret or the
-// trusted certificate authorities, which each member reads from its files. A member therefore proposes an OpFence
-// after these files have changed. The fence makes the state machine refuse all commands that were checked earlier, on
-// any member. Their members check the credentials again, and propose the commands again if they are still valid.
+// trusted certificate authorities, which each member reads from its files. A member therefore proposes an OpFence after
+// these files have changed. The fence makes the state machine refuse all commands that were checked earlier, on any
+// member. The members that proposed them check the credentials again and, if these are still valid, repeat the
+// proposals.
 type Proof struct {
 	Secret    uint64 // SecretID of the token's secret; zero if the client used a certificate, the root token or no token
 	NextFence uint64 // State.NextFence before the credentials were checked; zero if no file can revoke them
@@ -19,7 +20,7 @@ type Proof struct {
 // secrets of one token apart.
 func SecretID(hash [32]byte) uint64 { return binary.BigEndian.Uint64(hash[:]) }
 
-// matches reports whether the secret, if any, is a valid one of t.
+// matches reports whether p names no secret, or names t's current or previous secret.
 func (p Proof) matches(t *Token) bool {
 	return p.Secret == 0 || p.Secret == SecretID(t.Hash) || p.Secret == SecretID(t.Previous)
 }

@@ -285,7 +285,7 @@ func (s *segment) recordAfter(key, at int) record {
 	return applyDifference(s.bases[key], e.revision, e.difference)
 }
 
-// entryAfter returns the entry after an event that is not a deletion. Its value is valid only until buffer is used again.
+// entryAfter returns the entry after an event that is not a deletion. Its value is valid only until buffer is reused.
 func (s *segment) entryAfter(e packedEvent, buffer *[]byte) Entry {
 	entry := patchedEntry((*buffer)[:0], s.bases[e.key], e.revision, e.difference)
 	*buffer = entry.Value

@@ -103,7 +103,8 @@ func (s *State) Apply(index uint64, b *Batch, results []Result) []Result {
 	return results
 }
 
-// footprint returns numbers of which at least one differs after c if c is a change; see Result.Changed.
+// footprint returns numbers to compare before and after c. If c changes anything (see Result.Changed), at least one of
+// them differs.
 func (s *State) footprint(c *Command) [5]int64 {
 	var renewed lease
 	if c.Op == OpKeepAlive {
@@ -401,7 +402,7 @@ func (s *State) Clone() *State {
 }
 
 // savepoint returns a function that undoes the current command, which must be a put, a grant or a transaction. These
-// only append to the history and call no hook, so nobody has seen their events.
+// commands only append to the history and call no hook, so no reader has seen their events.
 func (s *State) savepoint() (undo func()) {
 	before := s.Clone()
 	// A clone has no hook, and would copy all events at its next change.
@@ -413,8 +414,8 @@ func (s *State) savepoint() (undo func()) {
 	}
 }
 
-// DropData releases the keys, the history, the leases and the stored results. Afterwards, only the
-// tokens and the replay windows may be read.
+// DropData releases the keys, the history, the leases and the stored results. Afterward, only the tokens and the replay
+// windows may be read.
 func (s *State) DropData() {
 	s.items, s.history, s.leases, s.idempotency = newRecords(), history{}, newLeases(), newIdempotencyTable()
 }

@@ -115,14 +115,16 @@ func (s *State) Allowed(c *Command) bool {
 		return r.Tokens && r.Includes(&old.Rights)
 	case OpUpdateToken:
 		old, _ := s.Token(c.Key)
-		// A new secret for another token is as good as a new token, so a token with limits may only replace its own.
+		// A new secret for another token is equivalent to a new token, so a token with limits may replace only its own
+		// secret.
 		keepsQuota := c.Key == t.Name && c.Update.applyTo(t.Limits) == t.Limits
 		return r.Tokens && t.TTL == 0 && (t.Limits == Limits{} || keepsQuota) && r.Includes(&old.Rights)
 	}
 	return false
 }
 
-// sender returns the token that sent the command, unless it was deleted or no longer has the secret.
+// sender returns the token that sent the command, unless the token was deleted or no longer accepts the secret that was
+// used.
 func (s *State) sender(c *Command) (Token, bool) {
 	name, _, _ := strings.Cut(c.By, "@")
 	t, ok := s.Token(name)
@@ -305,8 +307,8 @@ func (t *Token) isPermanentAdmin() bool {
 	return t.TTL == 0 && t.Limits == Limits{} && t.Rights.Includes(&AllRights)
 }
 
-// isLastAdmin reports whether the command is about the last permanent admin, which its sender must then keep. A client
-// with the cluster's secret (an empty Command.By) needs none.
+// isLastAdmin reports whether the command targets the last permanent admin, which must be kept. A client with the
+// cluster's secret (an empty Command.By) does not need such a token.
 func (s *State) isLastAdmin(c *Command) bool {
 	if t, _ := s.Token(c.Key); c.By == "" || !t.isPermanentAdmin() {
 		return false

@@ -232,8 +232,9 @@ func TestResultsBelongToTheirToken(t *testing.T) {
 	}
 }
 
-// revocation is an action of TestModel. It revokes credentials in all ways, and sends random commands with credentials
-// from any earlier time. Exactly those with revoked credentials must be refused, and have no effect.
+// revocation is an action of TestModel. It revokes credentials in every possible way, and sends random commands with
+// credentials from any earlier time. A command must be refused, and have no effect, if and only if its credentials were
+// revoked.
 func (m *machine) revocation(t *rapid.T) {
 	type credentials struct {
 		by    string

@@ -230,13 +230,13 @@ func (r *Monitor) Watch(ctx context.Context, free func() (int64, error), log *za
 }
 
 const (
-	minReclaim = 4 << 20          // less data is not worth a collection
+	minReclaim = 4 << 20          // a smaller amount is not worth a garbage collection
 	maxReclaim = 30 * time.Second // a slow backup must not keep a member from catching up
 )
 
-// Reclaim frees the memory of data that was dropped, so that the data that replaces it reuses this memory. Clones may
-// still hold the old data: those of a snapshot that is being written, a scrub, a backup or an export. If they do, and a
-// second copy would not fit, Reclaim waits for them, until maxReclaim has passed or stop is closed.
+// Reclaim frees the memory of data that was dropped, so that the new data can reuse it. Clones may still hold the old
+// data: those of a snapshot that is being written, a scrub, a backup or an export. If they do, and a second copy would
+// not fit, Reclaim waits for them, until maxReclaim has passed or stop is closed.
 func (r *Monitor) Reclaim(stop <-chan struct{}, log *zap.Logger) {
 	for start, size := time.Now(), r.Data(); size >= minReclaim; {
 		runtime.GC()

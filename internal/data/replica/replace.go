@@ -2,7 +2,7 @@ package replica
 
 import "pontoon/internal/data/kv"
 
-// Summary has the figures of a state, for status reports.
+// Summary holds the statistics of a state, for status reports.
 type Summary struct {
 	Revision, Compacted, Bytes  int64
 	Keys, Leases, StoredResults int
@@ -15,9 +15,9 @@ func summarize(st *kv.State) Summary {
 // Replace drops the state and then calls load for the next one, so that the two are never in memory together. Only the
 // writer may call it, and it must not keep a reference to the old state.
 //
-// Replace holds the lock all the time, so no reader can see that there is no data: it waits, and then gets the new
-// state. This wait has no deadline, so requests should first wait until the snapshot is applied. What must not wait at
-// all uses Peek or Summary. If load fails, the lock is never released, and the member has to stop.
+// Replace holds the lock throughout, so no reader can see that there is no data: a reader waits, and then gets the new
+// state. This wait has no deadline, so requests should first wait until the snapshot is applied. Callers that must not
+// wait at all use Peek or Summary. If load fails, the lock is never released, and the member has to stop.
 func (r *Replica) Replace(load func() (*kv.State, error)) error {
 	outline := r.Clone()
 	summary := summarize(outline)
@@ -42,8 +42,8 @@ func (r *Replica) setOutline(state *kv.State, summary Summary) {
 	r.outline.state, r.outline.summary = state, summary
 }
 
-// Peek calls f with a state of which it may use only the tokens and the replay windows. It does not wait for Replace:
-// until the new state is complete, f gets those of the old one, as on any member that lags.
+// Peek calls f with a state. f may use only its tokens and replay windows. Peek does not wait for Replace: until the
+// new state is complete, f sees the old tokens and windows, as it would on any lagging member.
 func (r *Replica) Peek(f func(*kv.State)) {
 	r.outline.RLock()
 	defer r.outline.RUnlock()
@@ -56,7 +56,7 @@ func (r *Replica) Peek(f func(*kv.State)) {
 	f(r.State)
 }
 
-// Summary returns the figures of the state. During Replace, it returns those of the old one.
+// Summary returns the statistics of the state. During Replace, it returns those of the old state.
 func (r *Replica) Summary() (s Summary) {
 	r.Peek(func(st *kv.State) {
 		if s = r.outline.summary; st != r.outline.state {

@@ -54,8 +54,9 @@ func (r *Replica) Growth(c *kv.Command) kv.Usage {
 	return r.State.Growth(c)
 }
 
-// CheckLimits returns an error if the state machine would refuse c because of the limits of the token that sent it.
-// The client may have freed space through another member, so an error counts only after catchUp has returned.
+// CheckLimits returns an error if the state machine would refuse c because of the limits of the token that sent it. The
+// client may have freed space through another member, so CheckLimits calls catchUp and checks again before it returns
+// such an error.
 func (r *Replica) CheckLimits(ctx context.Context, c *kv.Command, catchUp func(context.Context) error) error {
 	if c.By == "" || c.By == kv.Anonymous || !c.Grows() || r.checkLimits(c) == nil {
 		return nil

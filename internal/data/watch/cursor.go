@@ -36,8 +36,8 @@ import (
 type Cursor struct {
 	// Prev must be set if the caller needs Event.Prev. Otherwise, Replay may omit it.
 	Prev bool
-	// Reserve, if it is not nil, is called before Replay rebuilds the values of an event, with the size in bytes that
-	// its buffers then need at least.
+	// Reserve, if it is not nil, is called before Replay rebuilds the values of an event, with the minimum size in
+	// bytes that its buffers will need.
 	Reserve func(bytes int64)
 
 	filter    Filter

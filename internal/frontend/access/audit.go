@@ -41,7 +41,7 @@ type auditLine struct {
 	Omitted int         `json:"omitted,omitempty"` // earlier requests of this token that have no line
 }
 
-// rejections counts the requests of each token that changed nothing in the current period.
+// rejections counts, for each token, the requests in the current period that changed nothing.
 type rejections struct {
 	sync.Mutex
 	began  time.Time
@@ -81,8 +81,8 @@ func (r *rejections) record(token string, applied bool, now time.Time) (omitted 
 	return omitted, true
 }
 
-// mayHaveChanged reports whether a request that failed with err can have changed something nevertheless. A client can
-// provoke an unknown outcome with a short timeout, so it does not count for a renewal, or for a token that cannot
+// mayHaveChanged reports whether a request that failed with err may still have changed something. A client can provoke
+// an unknown outcome with a short timeout, so such an outcome does not count for a renewal, or for a token that cannot
 // change anything.
 func (c *Caller) mayHaveChanged(command *kv.Command, err error) bool {
 	switch {
@@ -98,8 +98,8 @@ func (c *Caller) mayHaveChanged(command *kv.Command, err error) bool {
 
 // Audit records a requested change: a command with its result, or a call that proposed none. Unless res.Changed is set
 // or the outcome is unknown, the number of lines is limited. target is the member, token or lease, or the key in the
-// path. Reads are not recorded, and neither are clients that were not identified, because they could fill the disk.
-// (With its parameters in a struct, each write would allocate its result.)
+// path. Reads are not recorded, and neither are clients that were not identified, because they could fill the disk. The
+// parameters are not in a struct, because each write would then allocate its result.
 func (c *Caller) Audit(call, target string, command *kv.Command, res *kv.Result, err error) {
 	a := c.Access
 	if a.Audit == nil || c.Token == nil || command != nil && command.ReadOnly() {

@@ -246,7 +246,7 @@ func (c *Caller) lookupToken() (*kv.Token, error) {
 	return nil, ErrUnknownToken
 }
 
-// bearerToken returns the token in the header Authorization, whose scheme lookupToken has checked.
+// bearerToken returns the token in the Authorization header, whose scheme lookupToken has checked.
 func (c *Caller) bearerToken() string { return strings.TrimSpace(c.Authorization[0][len("Bearer "):]) }
 
 // parseToken returns the name of a token from NewToken, and the hash of its secret.

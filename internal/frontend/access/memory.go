@@ -14,7 +14,7 @@ import (
 // so that clients who do not read their responses do not block writes.
 type Memory struct {
 	Requests  Budget // bodies, until the command has been applied
-	Results   Budget // what etcd's API builds for a response, until that has memory of its own
+	Results   Budget // results of etcd's API, until their responses have their own reservation
 	Responses Budget // until the client has read them
 	Streams   Budget // HTTP/2 requests, without their bodies and responses: many share a connection
 	Calls     Budget // the same for gRPC, with small responses
@@ -33,8 +33,8 @@ func NewMemory(limit int64) *Memory {
 // release it when it is free. holder is Caller.Holder, and must be the same for both.
 type Budget struct {
 	Limit int64 // must not change once the budget is in use
-	// Reclaim, if it is not nil, is called when a holder cannot reserve n bytes. It takes memory from a client that does
-	// not read, and reports whether there was one. Set it before the budget is in use.
+	// Reclaim, if it is not nil, is called when a holder cannot reserve n bytes. It takes memory back from a client
+	// that is not reading, and reports whether it found such a client. Set it before the budget is in use.
 	Reclaim func(holder string, n int64) bool
 
 	bytes   Slots

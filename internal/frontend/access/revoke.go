@@ -9,15 +9,16 @@ import (
 )
 
 // Credentials can be revoked while a request is in progress: its token is deleted or expires, the secret of the token
-// or of the cluster is replaced, or its certificate expires. StillAllowed detects all of these by identifying the client
-// again. Writes are also checked by the state machine (see Sign), because this member may not know yet.
+// or of the cluster is replaced, or its certificate expires. StillAllowed detects all of these by identifying the
+// client again. Writes are also checked by the state machine (see Sign), because this member may not know of the
+// revocation yet.
 
 // recheckInterval is how often a request in progress checks its credentials.
 const recheckInterval = 400 * time.Millisecond
 
 // StillAllowed returns errs.Unauthenticated if the client's credentials are no longer valid. Call it after reading the
-// state and before sending it: the state may be newer than the revocation, or this member may not have known that tokens
-// are required.
+// state and before sending it: the state may be newer than the revocation, or this member may not have known that
+// tokens are required.
 func (c *Caller) StillAllowed() error {
 	if c.Token == nil {
 		return nil
@@ -29,8 +30,8 @@ func (c *Caller) StillAllowed() error {
 	return err
 }
 
-// Sign records in a command who sends it, and with which credentials. The caller must check StillAllowed afterwards: a
-// fence that is applied between the two steps then still counts.
+// Sign records in a command who sends it, and with which credentials. The caller must check StillAllowed afterward, not
+// before, so that a fence that is applied between the two steps still affects the command.
 func (c *Caller) Sign(command *kv.Command) {
 	command.By, command.Proof = c.Token.Holder, kv.Proof{}
 	if c.Access.Root != nil {
@@ -42,9 +43,9 @@ func (c *Caller) Sign(command *kv.Command) {
 	}
 }
 
-// UntilRevoked returns a context that ends within half a second after the client's credentials were revoked. Its cause
-// is then the error of StillAllowed. If the request continues anyway, because it is waiting for its client, interrupt is
-// called regularly from then on. It may be nil, and is not called after stop has returned.
+// UntilRevoked returns a context that is canceled within half a second after the client's credentials are revoked. Its
+// cause is then the error of StillAllowed. If the request continues anyway, because it is waiting for its client,
+// interrupt is called regularly from then on. interrupt may be nil, and is not called after stop has returned.
 func (c *Caller) UntilRevoked(parent context.Context, interrupt func()) (_ context.Context, stop func()) {
 	ctx, cancel := context.WithCancelCause(parent)
 	var check struct {

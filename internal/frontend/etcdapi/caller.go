@@ -19,7 +19,7 @@ import (
 type call struct {
 	access.Credentials
 	path           string
-	holder         string       // see access.Caller.Holder; empty if its sender was not identified before the message was read
+	holder         string       // see access.Caller.Holder; empty if the message was read before the sender was identified
 	bodyBytes      int64        // reserved in Memory.Requests for the body of a JSON call
 	resultBytes    atomic.Int64 // reserved in Memory.Results
 	requiresLeader bool         // the client prefers an error to waiting for a leader

@@ -170,8 +170,8 @@ func newServer(id uint64, node Node, who *access.Access, l frontend.Limits, log 
 	return s
 }
 
-// Methods returns the full name of the gRPC method at each path that a server has registered, for both gRPC and JSON.
-// The attack test derives its requests from them.
+// Methods maps each gRPC and JSON path that a server registers to the full name of its gRPC method. The attack test
+// derives its requests from them.
 func Methods() map[string]string {
 	s, methods := newServer(0, nil, nil, frontend.Limits{}, zap.NewNop()), map[string]string{}
 	defer s.port.rpc.Stop()
@@ -188,7 +188,7 @@ func Methods() map[string]string {
 
 // ServeHTTP serves calls by JSON, and passes HTTP/2 connections to the gRPC server.
 func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	if r.ProtoMajor == 2 { // not the method PRI, which a web page can send with a body of HTTP/2 frames
+	if r.ProtoMajor == 2 { // do not test for the method PRI: a web page can send it with a body of HTTP/2 frames
 		s.hijackToGRPC(w, r)
 		return
 	}
@@ -229,7 +229,8 @@ func (s *Server) stream(ss grpc.ServerStream, service any, handler grpc.StreamHa
 	return s.fail(ctx, cmp.Or(sender.StillAllowed(), err))
 }
 
-// revocableStream is a stream that sends nothing after its client's credentials were revoked. Its context then ends.
+// revocableStream is a stream that sends nothing after its client's credentials are revoked. Its context is then
+// canceled.
 type revocableStream struct {
 	grpc.ServerStream
 	sender *frontend.Request
@@ -316,7 +317,7 @@ func (s *Server) fail(ctx context.Context, err error) error {
 		return status.Error(codes.Unimplemented, err.Error())
 	case errors.Is(err, context.Canceled), errors.Is(err, context.DeadlineExceeded):
 		return status.FromContextError(err).Err()
-	case ctx.Err() != nil: // The client has left, which causes all kinds of errors. It must not be able to fill the log.
+	case ctx.Err() != nil: // The client has left, which causes all kinds of errors. They must not fill the log.
 		return status.FromContextError(ctx.Err()).Err()
 	}
 	s.log.Error("a request failed with an unexpected error", zap.String("call", callOf(ctx).path), zap.Error(err))

@@ -39,7 +39,7 @@ const (
 type jsonCall struct {
 	serve       func(*jsonStream) error
 	needNoToken bool
-	method      string // of gRPC, with its service
+	method      string // the full name of the gRPC method
 }
 
 // jsonNames has the paths of the methods that are not at /v3/SERVICE/METHOD in lower case.

@@ -228,8 +228,9 @@ func (s *Server) read(ctx context.Context, r *pb.RangeRequest, span kv.Span, mos
 	return resp, err
 }
 
-// resultMemory returns the memory for the result of a range with count keys: its entries, and the values that were rebuilt
-// from the archive. It returns 0 if the result is small enough to be read without a reservation, while writers wait.
+// resultMemory returns the memory for the result of a range with count keys: its entries, and the values that were
+// rebuilt from the archive. It returns 0 if the result is small enough to be read without a reservation and while
+// writers are blocked.
 func resultMemory(r *pb.RangeRequest, v *kv.View, count int) int64 {
 	few := count <= smallRange || limitsFirst(r) && !filters(r) && r.Limit > 0 && r.Limit <= smallRange
 	if r.Limit > 0 && r.Limit < int64(count) {

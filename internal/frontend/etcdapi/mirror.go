@@ -37,8 +37,8 @@ var mirrorService = grpc.ServiceDesc{
 // ifRevisionHeader is the gRPC header with which pontoon mirror makes a write conditional on the store's revision.
 const ifRevisionHeader = "pontoon-if-revision"
 
-// execute executes the command of a call. If the call requires another revision than the store has when the command is
-// applied, it fails with the code Aborted.
+// execute executes the command of a call. If the call requires a revision other than the store's when the command is
+// applied, the call fails with the code Aborted.
 func (s *Server) execute(ctx context.Context, c *frontend.Request, command *kv.Command) (res kv.Result, err error) {
 	for _, text := range metadata.ValueFromIncomingContext(ctx, ifRevisionHeader) {
 		if command.IfRevision, err = strconv.ParseInt(text, 10, 64); err != nil || command.IfRevision < 1 {

@@ -277,7 +277,7 @@ func TestMirrorRetries(t *testing.T) {
 			m.do(m.source, putCommand("b", "", 0), putCommand("a", "1", 0), putCommand("a", "2", 0),
 				kv.Command{Op: kv.OpDelete, Key: "a"}, putCommand("a", "3", 0))
 			err := m.run()
-			if failed == 2 || failed == 5 { // only a request that creates a key costs etcd its history
+			if failed == 2 || failed == 5 { // etcd is compacted only for a request that creates a key
 				m.both(kv.Command{Op: kv.OpDelete, Key: "a"})
 				m.do(m.source, kv.Command{Op: kv.OpCompact, Revision: failed + 1})
 			}

@@ -59,7 +59,7 @@ func (s *Server) newReply(ctx context.Context, m proto.Message, n int) (*reply, 
 
 // reserveResult reserves n bytes for building a response, unless it is small. It waits until ctx ends. The bytes stay
 // reserved until releaseResults, because the call keeps its result while it waits for the memory to encode it. That
-// memory has another budget, so results never wait for each other.
+// memory comes from a different budget, so results never wait for each other.
 func (s *Server) reserveResult(ctx context.Context, n int64) error {
 	if n <= smallResponse {
 		return nil
@@ -71,7 +71,7 @@ func (s *Server) reserveResult(ctx context.Context, n int64) error {
 	return err
 }
 
-// releaseResults releases all that reserveResult has reserved for a call. Call it when the response has its own
+// releaseResults releases everything that reserveResult has reserved for a call. Call it when the response has its own
 // reservation, and when the call ends.
 func (s *Server) releaseResults(ctx context.Context) {
 	if n := callOf(ctx).resultBytes.Swap(0); n > 0 {
@@ -99,7 +99,7 @@ func (s *Server) reserve(ctx context.Context, from share, n int64) error {
 func (s *Server) newHold(ctx context.Context) *frontend.Hold {
 	return frontend.NewHold(s.node, &s.limits, func() {
 		if c := connOf(ctx); c != nil {
-			_ = c.Close() // the client learns it from the connection
+			_ = c.Close() // the client sees that the connection is closed
 		} else {
 			_ = conns.Of(ctx).Close()
 		}

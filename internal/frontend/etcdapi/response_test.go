@@ -87,7 +87,7 @@ func TestUnreadResponses(t *testing.T) {
 	}
 }
 
-// Watches that wait for memory do not keep encoded events. They end if they hold old data and memory is short.
+// Watches that wait for memory do not keep encoded events. They end if they hold old data and memory is low.
 func TestWaitingWatches(t *testing.T) {
 	const watches, size = 60, 1 << 20
 	n := serve(t)
@@ -123,7 +123,7 @@ func TestPublicCallsLeaveSlots(t *testing.T) {
 	})
 }
 
-// Requests of the HTTP API, which use the budget directly, also get the memory of a client that does not read.
+// Requests of the HTTP API, which use the budget directly, also reclaim memory from a client that is not reading.
 func TestBudgetReclaimsMemory(t *testing.T) {
 	s := serve(t).server
 	pipe, _ := net.Pipe()

@@ -32,8 +32,8 @@ import (
 	"pontoon/internal/testing/storetest"
 )
 
-// Like etcd, a cluster that has started from etcd's snapshot serves reads at the compacted revision, until the next one
-// is compacted.
+// Like etcd, a cluster that was started from an etcd snapshot serves reads at the compacted revision, until the next
+// revision is compacted.
 func TestReadAtLoadedCompaction(t *testing.T) {
 	n := newTestNode()
 	n.Store = storetest.New(kv.NewLoader(7).State(9))

@@ -63,12 +63,13 @@ func (c *Call) reads() []kv.Span {
 }
 
 // isSingleStep reports whether the request reads or changes one key without a long poll. Such a request ends at its
-// deadline, and its only step checks the credentials (see frontend.Request), so it can save the cost of endWhenRevoked.
+// deadline, and its only step checks the credentials (see frontend.Request), so it can avoid the cost of
+// endWhenRevoked.
 func (c *Call) isSingleStep() bool {
 	return strings.HasSuffix(c.route.path, "{key}") && !c.opt.has(optPreferWait)
 }
 
-// endWhenRevoked ends the request's context after its credentials were revoked, until stop is called. If the handler is
+// endWhenRevoked cancels the request's context if its credentials are revoked before stop is called. If the handler is
 // waiting for the client to read or to send, the connection's deadlines end that wait a moment later.
 func (c *Call) endWhenRevoked() (stop func()) {
 	w := c.w

@@ -366,7 +366,7 @@ func TestAnonymousNeedsAllRights(t *testing.T) {
 	}
 }
 
-// A token can get a new secret and another quota. A token with a quota cannot use other tokens to exceed it.
+// A token can get a new secret and a different quota. A token with a quota cannot use other tokens to exceed it.
 func TestUpdateToken(t *testing.T) {
 	h, b := newSecured(t, zap.NewNop())
 	b.do(kv.Command{Op: kv.OpCreateToken, Token: &kv.Token{Name: "team", Hash: sha256.Sum256([]byte("t")),

@@ -78,7 +78,7 @@ func (c *Call) WriteEntry(e *kv.Entry, revision int64) error {
 		return nil
 	}
 	if len(e.Value) > smallResponse {
-		// An old version may have been rebuilt for this request, so it must not wait without a reservation.
+		// An old version may have been rebuilt for this request, so the request must not wait without a reservation.
 		if err := c.reserveResponse(int64(len(e.Value)), c.read.Revision == 0); err != nil {
 			return err
 		}

@@ -36,7 +36,7 @@ func (c *Call) listKeys() error {
 		return err
 	}
 	var page kv.Page
-	var hidden int64 // a key shares its memory with the value, even if that is omitted
+	var hidden int64 // a key shares its memory with its value, even if the value is omitted
 	err := c.readView(func(v *kv.View) {
 		if page = v.List(q); q.KeysOnly || len(page.Prefixes) > 0 {
 			hidden = v.Rebuilt(len(page.Items) + len(page.Prefixes))
@@ -213,8 +213,8 @@ func (c *Call) deleteRange() error {
 	return c.writeJSON(http.StatusOK, api.Deleted{Deleted: res.Deleted, Revision: res.Revision})
 }
 
-// keyHistory serves GET /v1/kv/{key}?history=N. It sends each version before it rebuilds the next one, so it needs memory
-// only for the largest event.
+// keyHistory serves GET /v1/kv/{key}?history=N. It sends each version before it rebuilds the next one, so it needs
+// memory only for the largest event.
 func (c *Call) keyHistory(key string) error {
 	var h kv.History
 	var only kv.Entry // the current version, if the key has not changed since the oldest event
@@ -251,8 +251,8 @@ func (c *Call) keyHistory(key string) error {
 	panic(http.ErrAbortHandler) // panic: net/http aborts the response, whose status has been sent
 }
 
-// versions appends the versions of a key, newest first, up to the limit of the request. The oldest event also has the
-// version before it. oldest is the only version if the key has no events, and otherwise zero.
+// versions appends the versions of a key, newest first, up to the limit of the request. The oldest event also provides
+// the version that preceded it. oldest is the only version if the key has no events, and otherwise zero.
 func (p *pieces) versions(h kv.History, key string, oldest kv.Entry) (err error) {
 	c, sent := p.c, 0
 	add := func(e api.Entry, held int) bool {

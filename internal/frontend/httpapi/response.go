@@ -35,7 +35,7 @@ func (c *Call) reserveResponse(n int64, waits bool) error {
 	return nil
 }
 
-// holdData must be called before a response waits for the client while it refers to data of the store.
+// holdData must be called before a response waits for the client while it refers to the store's data.
 func (c *Call) holdData() {
 	if c.hold == nil {
 		c.hold = frontend.NewHold(c.api.b, &c.api.l, func() {
@@ -46,7 +46,7 @@ func (c *Call) holdData() {
 	c.hold.Begin()
 }
 
-// releaseResponse ends the effects of reserveResponse and holdData.
+// releaseResponse undoes reserveResponse and holdData.
 func (c *Call) releaseResponse() {
 	c.hold.Release()
 	if c.responseBytes > 0 {

@@ -22,7 +22,7 @@ func (w *hookedWriter) Header() http.Header              { return http.Header{} 
 func (w *hookedWriter) Write(p []byte) (int, error)      { w.write(); return w.countingWriter.Write(p) }
 func (w *hookedWriter) SetWriteDeadline(time.Time) error { w.abort(); return nil }
 
-// Reads rebuild only the archived values that they send, reserve memory for these, and stop if the client has left.
+// Reads rebuild only the archived values that they send, reserve memory for them, and stop if the client has left.
 func TestArchivedValues(t *testing.T) {
 	const size, versions = 256 << 10, 40
 	l := testLimits()
@@ -49,7 +49,7 @@ func TestArchivedValues(t *testing.T) {
 	}
 }
 
-// A response that waits for its client is aborted only if it holds old data and memory is short.
+// A response that waits for its client is aborted only if it holds old data and memory is low.
 func TestHeldData(t *testing.T) {
 	for _, target := range []string{"kv", "kv/k?history=1", "watch?initial=true", "watch?from=1"} {
 		for _, tt := range []struct{ maxHeap, compact int64 }{{1, 4}, {1, 3}, {1 << 50, 4}, {1, 0}, {1 << 50, 0}} {

@@ -17,8 +17,8 @@ import (
 	"pontoon/internal/testing/rawhttp"
 )
 
-// eachRevocation runs a test for each way to revoke credentials, in virtual time. The header has all rights until revoke
-// is called.
+// eachRevocation runs a test for each way of revoking credentials, in virtual time. The header has all rights until
+// revoke is called.
 func eachRevocation(
 	t *testing.T, name string, test func(t *testing.T, h http.Handler, b *securedReference, header string, revoke func()),
 ) {
@@ -42,8 +42,8 @@ func eachRevocation(
 	}
 }
 
-// No change is applied after its credentials were revoked, even if the member learns of that only after it has accepted
-// the request. The same holds for reading tokens.
+// No change is applied after its credentials were revoked, even if the member learns of the revocation only after it
+// has accepted the request. The same holds for reading tokens.
 func TestRevokedCredentialsChangeNothing(t *testing.T) {
 	fill := strings.NewReplacer("{key}", "a/1", "{id}", "1", "{name}", "app")
 	const peer = `{"peer_url":"http://h:1"}`
@@ -66,7 +66,7 @@ func TestRevokedCredentialsChangeNothing(t *testing.T) {
 			var want uint64
 			b.delayed = func() { revoke(); want = b.hash() }
 			waits := 0
-			b.fresh = func(context.Context) error { // a change of the cluster waits again after its body has arrived
+			b.fresh = func(context.Context) error { // a cluster change waits again after its body has arrived
 				if waits++; method == "GET" || waits == 2 {
 					b.delayed()
 				}

@@ -32,7 +32,8 @@ func (c *Call) createToken() error {
 	return c.writeJSON(http.StatusCreated, shown)
 }
 
-// changeToken executes a command that creates or updates a token, and explains if the client's quota forbids it.
+// changeToken executes a command that creates or updates a token. If the client's quota forbids this, the error says
+// so.
 func (c *Call) changeToken(command kv.Command) (kv.Result, error) {
 	res, err := c.execute(command)
 	if errors.Is(err, errs.Forbidden) && c.req.Token.Limits != (kv.Limits{}) {

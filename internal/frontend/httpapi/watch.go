@@ -314,8 +314,8 @@ func (s *watchStream) replay() error {
 	return err
 }
 
-// reserve reserves the buffers for values that a replay rebuilds, until the end of the piece. If it cannot, the stream
-// ends, and the client resumes it.
+// reserve reserves memory for the buffers of values that a replay rebuilds, until the end of the piece. If it cannot,
+// the stream ends, and the client resumes it.
 func (s *watchStream) reserve(bytes int64) {
 	if more := bytes - s.c.responseBytes; s.err == nil && more > 0 {
 		s.c.req.Deadline = time.Time{} // the request's own deadline applies only until the header

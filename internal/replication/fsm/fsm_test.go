@@ -122,7 +122,7 @@ func TestLoadedDataIsPublished(t *testing.T) {
 	}
 }
 
-// A cached view does not keep values in memory whose revision was compacted.
+// A cached view does not keep the values of compacted revisions in memory.
 func TestCompactionReleasesViews(t *testing.T) {
 	f, _ := newTestFSM()
 	f.Data.PastReads = make(chan struct{}, 1)
@@ -169,7 +169,7 @@ func (d *snapshotDisk) ReadSnapshot(index uint64) (storage.SnapshotHeader, *kv.S
 func (d *snapshotDisk) Purge(uint64) error { return nil }
 
 // The old data is freed before a snapshot is read, although a cached view and a slow export refer to it. Meanwhile, the
-// data is locked, but the tokens and the figures are known.
+// data is locked, but the tokens and the statistics remain available.
 func TestOldDataIsFreedFirst(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f, _ := newTestFSM()

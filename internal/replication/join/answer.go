@@ -18,7 +18,7 @@ func (m *Starter) serveWaiting(info *transport.ClusterInfo, waits func() string)
 	serve := func(l net.Listener, h http.HandlerFunc) *http.Server {
 		s := transport.NewServer(m.Guard(h), m.Log)
 		s.HTTP2 = &http.HTTP2Config{MaxConcurrentStreams: 8} // clients may not read the responses
-		go func() { _ = s.Serve(l) }()                       // an error means that it was stopped, or that peers cannot connect
+		go func() { _ = s.Serve(l) }()                       // fails if it is stopped, or if peers cannot connect
 		return s
 	}
 	peer := serve(peers, func(w http.ResponseWriter, r *http.Request) {

@@ -106,7 +106,7 @@ func (c PeerClient) pool(reuse bool) pool {
 	return pool{&http.Transport{DialContext: c.dial, DialTLSContext: c.dialTLS, DisableKeepAlives: !reuse, MaxIdleConnsPerHost: 8}}
 }
 
-// pool sends all requests to peers, and marks them as those of a member.
+// pool sends all requests to peers, and marks them as coming from a member.
 type pool struct{ *http.Transport }
 
 func (p pool) RoundTrip(r *http.Request) (*http.Response, error) {
