@@ -189,8 +189,10 @@ func (r *Monitor) SetDisk(free int64) {
 }
 
 const (
-	lookEvery    = 250 * time.Millisecond
-	collectEvery = 10 * time.Second // while memory is low, so that freed memory is noticed soon
+	lookEvery = 250 * time.Millisecond
+	// While memory is low, Watch collects garbage, so that it notices freed memory. The pause between two collections
+	// doubles up to this limit: a shortage often ends at once, because the slow requests that cause it are aborted.
+	collectEvery = 10 * time.Second
 )
 
 // Watch checks disk and memory at regular intervals until ctx is done, and logs changes. free returns the free disk
@@ -199,14 +201,16 @@ func (r *Monitor) Watch(ctx context.Context, free func() (int64, error), log *za
 	t := time.NewTicker(lookEvery)
 	defer t.Stop()
 	var collected time.Time
-	memoryWasLow := false
+	memoryWasLow, pause := false, lookEvery
 	for {
 		r.CheckDisk(free, log)
 		r.heap.Store(host.LiveHeap())
-		if exceeds(r.heap.Load(), r.MaxHeap) && time.Since(collected) > collectEvery {
+		if !exceeds(r.heap.Load(), r.MaxHeap) {
+			pause = lookEvery
+		} else if time.Since(collected) >= pause {
 			runtime.GC()
 			r.heap.Store(host.LiveHeap())
-			collected = time.Now()
+			collected, pause = time.Now(), min(2*pause, collectEvery)
 		}
 		if is := r.MemoryLow(); is != memoryWasLow {
 			memoryWasLow = is

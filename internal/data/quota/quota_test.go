@@ -3,6 +3,7 @@ package quota
 import (
 	"context"
 	"errors"
+	"runtime"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -13,6 +14,7 @@ import (
 
 	"pontoon/api"
 	"pontoon/internal/base/errs"
+	"pontoon/internal/base/host"
 	"pontoon/internal/data/kv"
 )
 
@@ -189,3 +191,19 @@ func TestWatch(t *testing.T) {
 }
 
 func txn(t kv.Txn) kv.Command { return kv.Command{Op: kv.OpTxn, Txn: &t} }
+
+// Writes resume soon after a short-lived user of memory has ended, although nothing else causes a collection.
+func TestFreedMemoryIsNoticed(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		runtime.GC()
+		r, held := &Monitor{MaxHeap: host.LiveHeap() + 16<<20}, make([]byte, 32<<20)
+		runtime.GC()
+		go r.Watch(t.Context(), func() (int64, error) { return 0, nil }, zap.NewNop())
+		time.Sleep(time.Second)
+		before := r.MemoryLow()
+		runtime.KeepAlive(held)
+		if time.Sleep(time.Second); !before || r.MemoryLow() {
+			t.Errorf("memory is low: %v while it is held, %v afterwards", before, r.MemoryLow())
+		}
+	})
+}
