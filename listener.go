@@ -120,7 +120,7 @@ func (s *server) addServers(reg *prometheus.Registry) (err error) {
 		MaxKeyBytes: cfg.MaxKeyBytes, MaxValueBytes: cfg.MaxValueBytes, MaxTxnBytes: maxTxnBytes,
 		DefaultTimeout: cfg.DefaultTimeout, MaxTimeout: cfg.MaxTimeout,
 		MaxConns: s.clientConns, MaxInFlight: cfg.MaxInFlight, MaxExports: maxExports,
-		Memory: access.NewMemory(cfg.CapBuffer(maxClientBytes)), MaxHeap: cfg.MaxHeap(),
+		Memory: access.NewMemory(cfg.CapBuffer(maxClientBytes)), MaxHeap: cfg.MaxHeap(), AbortLog: logging.Sampled(log),
 	}
 	rules := s.access()
 	if cfg.AuditLog != "" {

@@ -28,9 +28,9 @@ const holdEvery = 100 * time.Millisecond
 // A snapshot from the leader replaces all data at once. While it is being loaded, a request is aborted unless two
 // copies of the data fit in memory.
 type Hold struct {
-	store   Store
-	maxHeap int64
-	abort   func()
+	store  Store
+	limits *Limits
+	abort  func()
 
 	mu struct {
 		sync.Mutex
@@ -42,14 +42,14 @@ type Hold struct {
 
 // NewHold returns an inactive hold. abort must make the request return. It is called only between Begin and Release.
 func NewHold(s Store, l *Limits, abort func()) *Hold {
-	return &Hold{store: s, maxHeap: l.MaxHeap, abort: abort}
+	return &Hold{store: s, limits: l, abort: abort}
 }
 
 // Begin activates the hold, unless it is already active, and returns it. It may be called again after Release.
 func (h *Hold) Begin() *Hold {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if h.mu.active || h.maxHeap == 0 {
+	if h.mu.active || h.limits.MaxHeap == 0 {
 		return h
 	}
 	h.mu.active, h.mu.since = true, 0
@@ -83,15 +83,21 @@ func (h *Hold) check() {
 	switch {
 	case !h.mu.active:
 		return
-	case errors.Is(err, errs.ReadTimeout) && 2*host.LiveHeap() > h.maxHeap: // a snapshot is being loaded
-		h.abort()
+	case errors.Is(err, errs.ReadTimeout) && 2*host.LiveHeap() > h.limits.MaxHeap: // a snapshot is being loaded
+		h.abortRequest()
 		return
 	case err != nil: // the member's data is suspect; the next check tries again
 	case h.mu.since == 0:
 		h.mu.since = now.Revision()
-	case h.mu.since < now.Released() && host.NextLiveHeap() > h.maxHeap:
-		h.abort()
+	case h.mu.since < now.Released() && host.NextLiveHeap() > h.limits.MaxHeap:
+		h.abortRequest()
 		return
 	}
 	h.mu.timer.Reset(holdEvery)
+}
+
+func (h *Hold) abortRequest() {
+	h.limits.AbortLog.Warn("aborted a slow response because memory is short; if it was a backup, retry it when there " +
+		"are fewer writes, or give the member more memory")
+	h.abort()
 }

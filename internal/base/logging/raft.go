@@ -15,7 +15,12 @@ func RateLimited(log *zap.Logger) *zap.Logger {
 	if log.Core().Enabled(zap.DebugLevel) {
 		return log
 	}
-	return log.WithOptions(zap.IncreaseLevel(zap.ErrorLevel), zap.WrapCore(func(c zapcore.Core) zapcore.Core {
+	return Sampled(log.WithOptions(zap.IncreaseLevel(zap.ErrorLevel)))
+}
+
+// Sampled returns a logger that logs each message at most once in ten seconds.
+func Sampled(log *zap.Logger) *zap.Logger {
+	return log.WithOptions(zap.WrapCore(func(c zapcore.Core) zapcore.Core {
 		return zapcore.NewSamplerWithOptions(c, 10*time.Second, 1, 0)
 	}))
 }

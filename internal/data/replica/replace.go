@@ -31,8 +31,8 @@ func (r *Replica) Replace(load func() (*kv.State, error)) error {
 		return err
 	}
 	r.State = state
+	r.setOutline(nil, Summary{}) // first, so that nobody reads the new data with the old tokens
 	r.Unlock()
-	r.setOutline(nil, Summary{})
 	return nil
 }
 

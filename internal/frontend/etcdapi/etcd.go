@@ -12,7 +12,7 @@
 //	txn.go      Txn
 //	watch.go    Watch; eventcache.go encodes each event once for all watches
 //	lease.go    leases
-//	lock.go     locks and elections, built on the calls above
+//	lock.go     locks and elections, built on the calls above; observe.go: the stream of an election's leaders
 //	cluster.go  members, status, alarms, authentication
 //	snapshot.go snapshots in etcd's format
 //	mirror.go   an additional call, which speeds up pontoon mirror
@@ -223,7 +223,7 @@ func (s *Server) stream(ss grpc.ServerStream, service any, handler grpc.StreamHa
 		return s.fail(ctx, err)
 	}
 	defer end()
-	ctx, stop := sender.UntilRevoked(ctx, nil)
+	ctx, stop := sender.UntilRevoked(ctx, func() { disconnect(ss.Context()) })
 	defer stop()
 	err = handler(service, revocableStream{ss, sender, ctx})
 	return s.fail(ctx, cmp.Or(sender.StillAllowed(), err))

@@ -288,6 +288,7 @@ func (j *jsonStream) SendMsg(m any) error { return j.write(m.(proto.Message), "r
 // write sends a message, in a field with the given name if it is not empty.
 func (j *jsonStream) write(m proto.Message, name string) error {
 	defer j.s.newHold(j.ctx).Begin().Release()
+	defer j.s.releaseResults(j.ctx)                   // until then, it also covers the field names of each entry
 	if n := 4 * int64(sizeOf(m)); n > smallResponse { // the text, and copies of it
 		ctx, cancel := context.WithTimeout(j.ctx, j.s.limits.DefaultTimeout)
 		defer cancel()
@@ -297,7 +298,6 @@ func (j *jsonStream) write(m proto.Message, name string) error {
 		}
 		defer from.Release(from.holder, n)
 	}
-	j.s.releaseResults(j.ctx)
 	if events, ok := m.(*eventMessage); ok {
 		data, err := appendMessage(nil, m)
 		m = events.WatchResponse

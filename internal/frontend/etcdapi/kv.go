@@ -83,7 +83,8 @@ func order(r *pb.RangeRequest) func(a, b *mvccpb.KeyValue) int {
 }
 
 // sizeLimit limits the keys and values in the response to a range. The first entry is returned even if it is larger, so
-// that each page makes progress.
+// that each page makes progress. The same limit applies separately to the memory for the entries (entryBytes each), which
+// is far larger than their keys and values if those are small. The caller limits the number of entries in a page.
 type sizeLimit struct {
 	bytes int64
 	paged bool // a larger response ends early and sets More, instead of failing with errs.ReadsTooMuch
@@ -120,6 +121,9 @@ func selectEntries(
 			size += int64(len(e.Value))
 		}
 		n := int64(len(resp.Kvs))
+		if !most.paged && n*entryBytes > most.bytes {
+			return nil, errs.ReadsTooMuch
+		}
 		if n > limit && limitsFirst(r) || final && n > 1 && size > most.bytes {
 			break
 		}
@@ -154,10 +158,13 @@ func (s *Server) Range(ctx context.Context, r *pb.RangeRequest) (*pb.RangeRespon
 		return s.limitedRange(ctx, r, sizeLimit{bytes: page, paged: true})
 	}
 	most := min(maxResponse, 2*budget)
+	if callOf(ctx).json {
+		most /= textFactor
+	}
 	resp, err := s.limitedRange(ctx, r, sizeLimit{bytes: most})
 	if errors.Is(err, errs.ReadsTooMuch) {
-		err = status.Errorf(codes.InvalidArgument, "etcdserver: the range exceeds the limit of %d bytes; "+
-			"read it in pages (with a limit, sorted by key), or with RangeStream", most)
+		err = status.Errorf(codes.InvalidArgument, "etcdserver: the range exceeds the limit of %d bytes or %d keys; "+
+			"read it in pages (with a limit, sorted by key), or with RangeStream", most, most/entryBytes)
 	}
 	return resp, err
 }
@@ -206,7 +213,7 @@ func (s *Server) read(ctx context.Context, r *pb.RangeRequest, span kv.Span, mos
 		return s.node.Read(ctx, o, whole, func(v *kv.View) (err error) {
 			count := v.Count(span)
 			if !whole {
-				if reserved = resultMemory(r, v, count); reserved > 0 {
+				if reserved = resultMemory(r, v, count, most); reserved > 0 {
 					return errLarge
 				}
 			}
@@ -231,10 +238,13 @@ func (s *Server) read(ctx context.Context, r *pb.RangeRequest, span kv.Span, mos
 // resultMemory returns the memory for the result of a range with count keys: its entries, and the values that were
 // rebuilt from the archive. It returns 0 if the result is small enough to be read without a reservation and while
 // writers are blocked.
-func resultMemory(r *pb.RangeRequest, v *kv.View, count int) int64 {
+func resultMemory(r *pb.RangeRequest, v *kv.View, count int, most sizeLimit) int64 {
 	few := count <= smallRange || limitsFirst(r) && !filters(r) && r.Limit > 0 && r.Limit <= smallRange
 	if r.Limit > 0 && r.Limit < int64(count) {
 		count = min(count, 2*max(int(r.Limit), sortBatch))
+	}
+	if !most.paged {
+		count = min(count, int(most.bytes/entryBytes)+1)
 	}
 	if r.CountOnly || few && v.Rebuilt(count) <= smallResponse {
 		return 0

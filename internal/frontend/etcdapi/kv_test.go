@@ -85,7 +85,7 @@ func TestRangeSizeIsLimited(t *testing.T) {
 	}{{"a", 499}, {"b", 499}, {"c", 0}, {"d", 15_000}, {"e", 400}, {"f", 400}} {
 		n.put(t, e.key, strings.Repeat("v", e.size))
 	}
-	const tooLarge = "InvalidArgument desc = etcdserver: the range exceeds the limit of 16000 bytes; read it in pages"
+	const tooLarge = "InvalidArgument desc = etcdserver: the range exceeds the limit of 16000 bytes or 100 keys; read it in pages"
 	for request, want := range map[string]string{
 		`key: "a" limit: 5`:                                      "ab 6 true",
 		`key: "c" limit: 5`:                                      "c 4 true",
@@ -112,6 +112,16 @@ func TestRangeSizeIsLimited(t *testing.T) {
 		if err != nil || summary(resp.Responses[0].GetResponseRange()) != "abcde 6 true" {
 			t.Errorf("a page in a transaction has ended early at revision %s: %v", revision, err)
 		}
+	}
+}
+
+// Small keys need far more memory in a response than their size, and more still as JSON.
+func TestRangeOfSmallKeysIsLimited(t *testing.T) {
+	n := serve(t)
+	n.fill(t, 200, 0)
+	n.server.limits.Memory.Responses.Limit = 200 * entryBytes
+	if status, got := n.post(t, "/v3/kv/range", `{"key":"AA==","range_end":"AA=="}`); !strings.Contains(got, "or100keys") {
+		t.Errorf("%d %.100s", status, got)
 	}
 }
 

@@ -1,6 +1,7 @@
 package etcdapi
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"net"
@@ -23,11 +24,13 @@ import (
 // the server: each call has its own etcd client, which connects to this member within the process and acts on behalf of
 // the call's sender.
 
-// maxSelfCalls limits the number of such calls. One that waits for a lock uses about 300 KB.
-const maxSelfCalls = 500
+const (
+	maxSelfCalls  = 500       // such calls in progress; fewer on a member with little memory
+	selfCallBytes = 300 << 10 // memory for a call that waits for a lock
+)
 
 // viaClient serves a call with an etcd client that has exactly the rights of the caller. That client cannot fail over,
-// so the call ends when this member becomes unavailable.
+// so the call ends when this member becomes unavailable. It also ends when the credentials are revoked.
 func viaClient[T any](
 	ctx context.Context, s *Server, serve func(context.Context, *clientv3.Client) (T, error),
 ) (none T, err error) {
@@ -35,7 +38,7 @@ func viaClient[T any](
 	if err != nil {
 		return none, err
 	}
-	if !s.selfCalls.Acquire(sender.Holder(), maxSelfCalls) {
+	if !s.selfCalls.Acquire(sender.Holder(), min(maxSelfCalls, int(2*s.limits.Memory.Calls.Limit/selfCallBytes))) {
 		return none, rpctypes.ErrGRPCRequestTooManyRequests
 	}
 	defer s.selfCalls.Release(sender.Holder())
@@ -51,7 +54,9 @@ func viaClient[T any](
 			return nil, errs.Stopping
 		}
 	}
-	detached := context.WithoutCancel(ctx) // a client that gives up must still leave the queue for the lock
+	// A client that gives up must still leave the queue for the lock, which it cannot do with revoked credentials.
+	detached, stop := sender.UntilRevoked(context.WithoutCancel(ctx), nil)
+	defer stop()
 	c, err := clientv3.New(clientv3.Config{
 		Endpoints: []string{"passthrough:///self"}, Context: detached, Logger: zap.NewNop(),
 		DialOptions: []grpc.DialOption{grpc.WithContextDialer(dial)},
@@ -70,7 +75,7 @@ func viaClient[T any](
 	} else if ctx.Err() == nil {
 		err = status.Convert(err).Err() // clients compare the text, such as "election: no leader"
 	}
-	return resp, err
+	return resp, cmp.Or(sender.StillAllowed(), err)
 }
 
 // onBehalfOf is the context of a call that is made on behalf of another call's sender.
@@ -150,22 +155,6 @@ func (s *Server) Leader(ctx context.Context, r *epb.LeaderRequest) (*epb.LeaderR
 		return v3election.NewElectionServer(c).Leader(ctx, r)
 	})
 }
-
-// Observe streams all leaders of an election from now on.
-func (s *Server) Observe(r *epb.LeaderRequest, out epb.Election_ObserveServer) error {
-	_, err := viaClient(out.Context(), s, func(ctx context.Context, c *clientv3.Client) (any, error) {
-		return nil, v3election.NewElectionServer(c).Observe(r, observer{out, ctx})
-	})
-	return err
-}
-
-// observer overrides the context of a stream.
-type observer struct {
-	epb.Election_ObserveServer
-	ctx context.Context
-}
-
-func (o observer) Context() context.Context { return o.ctx }
 
 // Resign ends the caller's leadership, so that another candidate can be elected.
 func (s *Server) Resign(ctx context.Context, r *epb.ResignRequest) (*epb.ResignResponse, error) {

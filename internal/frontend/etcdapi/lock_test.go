@@ -126,6 +126,13 @@ func TestElectionService(t *testing.T) {
 	if _, err := e.Resign(t.Context(), &epb.ResignRequest{Leader: won.Leader}); err != nil {
 		t.Error(err)
 	}
+	n.put(t, "e/next", "c", "e/waiting", "not the leader", "e/next", "d")
+	for value := ""; value != "d"; { // the stream may have skipped some
+		r, err := leaders.Recv()
+		if value = string(r.GetKv().GetValue()); err != nil || len(value) != 1 {
+			t.Fatalf("%v, %v", r, err)
+		}
+	}
 }
 
 // The calls that a member makes on behalf of a client are limited to the rights of the client's token.

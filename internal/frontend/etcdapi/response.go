@@ -95,15 +95,18 @@ func (s *Server) reserve(ctx context.Context, from share, n int64) error {
 	return from.Reserve(ctx, from.holder, n)
 }
 
-// newHold returns a hold that aborts a call by closing its connection. gRPC has no other way to end a blocked send.
+// newHold returns a hold that aborts a call with disconnect.
 func (s *Server) newHold(ctx context.Context) *frontend.Hold {
-	return frontend.NewHold(s.node, &s.limits, func() {
-		if c := connOf(ctx); c != nil {
-			_ = c.Close() // the client sees that the connection is closed
-		} else {
-			_ = conns.Of(ctx).Close()
-		}
-	})
+	return frontend.NewHold(s.node, &s.limits, func() { disconnect(ctx) })
+}
+
+// disconnect closes the connection of a call. gRPC has no other way to end a blocked send.
+func disconnect(ctx context.Context) {
+	if c := connOf(ctx); c != nil {
+		_ = c.Close() // an error means that it was already closed
+	} else {
+		_ = conns.Of(ctx).Close()
+	}
 }
 
 // closeStuck makes room for n bytes: it closes the connection that holds the most of a budget, of those whose clients do

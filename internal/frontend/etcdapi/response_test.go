@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"net"
 	"runtime"
 	"slices"
@@ -13,14 +14,18 @@ import (
 	"testing/synctest"
 	"time"
 
+	epb "go.etcd.io/etcd/server/v3/etcdserver/api/v3election/v3electionpb"
+	"go.uber.org/zap"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/peer"
+	"google.golang.org/protobuf/proto"
+
 	"pontoon/internal/testing/effort"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
-	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials/insecure"
-	"google.golang.org/protobuf/proto"
 
 	"pontoon/internal/data/kv"
 	"pontoon/internal/frontend"
@@ -92,7 +97,7 @@ func TestWaitingWatches(t *testing.T) {
 	const watches, size = 60, 1 << 20
 	n := serve(t)
 	n.put(t, "k", strings.Repeat("v", size))
-	n.server.limits.MaxHeap = 1
+	n.server.limits.MaxHeap, n.server.limits.AbortLog = 1, zap.NewNop()
 	responses := &n.server.limits.Memory.Responses
 	responses.Force("", responses.Limit)
 	before := heapSize()
@@ -107,6 +112,70 @@ func TestWaitingWatches(t *testing.T) {
 		n.Apply(kv.Command{Op: kv.OpPut, Key: "other"}, kv.Command{Op: kv.OpCompact, Revision: n.Changes().Revision()})
 		return n.server.waiting.Used.Load() == 0
 	})
+}
+
+// slowStream receives one request. Its first response is sent at once, and the next one waits until conn is closed.
+type slowStream struct {
+	grpc.ServerStream
+	ctx                     context.Context
+	conn                    net.Conn
+	request                 proto.Message
+	received, sent, blocked atomic.Bool
+}
+
+func (s *slowStream) Context() context.Context { return s.ctx }
+
+func (s *slowStream) RecvMsg(m any) error {
+	if s.received.Swap(true) {
+		return io.EOF
+	}
+	proto.Merge(m.(proto.Message), s.request)
+	return nil
+}
+
+func (s *slowStream) SendMsg(any) (err error) {
+	if s.sent.Swap(true) {
+		s.blocked.Store(true)
+		_, err = s.conn.Write([]byte{0})
+	}
+	return err
+}
+
+// A stream that is behind is disconnected if memory is low, whatever the time that a single message takes, and also if
+// its token is deleted.
+func TestSlowStreamsAreDisconnected(t *testing.T) {
+	effort.SkipIfShort(t)
+	watch, observe := pb.Watch_ServiceDesc.Streams[0].Handler, epb.Election_ServiceDesc.Streams[0].Handler
+	for _, x := range []struct {
+		handler grpc.StreamHandler
+		request proto.Message
+		maxHeap int64 // zero means that the token is deleted instead
+	}{
+		{watch, parse[pb.WatchRequest](t, `create_request {key: "e/1"}`), 1},
+		{observe, &epb.LeaderRequest{Name: []byte("e")}, 1},
+		{observe, &epb.LeaderRequest{Name: []byte("e")}, 0},
+	} {
+		n := serve(t)
+		n.server.limits.MaxHeap, n.server.limits.AbortLog = x.maxHeap, zap.NewNop()
+		n.put(t, "e/1", "")
+		near, _ := net.Pipe()
+		ctx := peer.NewContext(directCall(t), &peer.Peer{AuthInfo: connInfo{n.server.newConn(near, near)}})
+		callOf(ctx).Authorization = []string{"Bearer " + n.token(t, "app", kv.AllRights)}
+		out, ended := &slowStream{ctx: ctx, conn: near, request: x.request}, make(chan error, 1)
+		go func() { ended <- n.server.stream(out, n.server, x.handler) }()
+		poll.Until(t, "the stream has ended", func() bool {
+			n.Apply(kv.Command{Op: kv.OpPut, Key: "e/1"})
+			if out.blocked.Load() && x.maxHeap == 0 {
+				n.Apply(kv.Command{Op: kv.OpDeleteToken, Key: "app"})
+			} else if out.blocked.Load() {
+				n.Apply(kv.Command{Op: kv.OpCompact, Revision: n.Changes().Revision()})
+			}
+			return len(ended) > 0
+		})
+		if !out.blocked.Load() {
+			t.Errorf("%v has ended early: %v", x.request, <-ended)
+		}
+	}
 }
 
 // Clients without a token leave slots for other calls that wait for memory.

@@ -239,11 +239,18 @@ func (ws *watchStream) release(w *oneWatch) {
 func (ws *watchStream) sendEvents() {
 	progress := time.NewTicker(ws.s.progressEvery)
 	defer progress.Stop()
+	// The queues hold data for as long as some watch is behind, even if the client reads each single message quickly.
+	behind := ws.s.newHold(ws.ctx)
+	defer behind.Release()
 	for {
 		select {
 		case <-ws.wake:
+			behind.Begin()
 			for _, w := range ws.takeReady() {
 				ws.step(w)
+			}
+			if len(ws.wake) == 0 {
+				behind.Release()
 			}
 		case <-progress.C:
 			ws.sendIdleProgress()

@@ -66,7 +66,7 @@ func (c *Call) reads() []kv.Span {
 // deadline, and its only step checks the credentials (see frontend.Request), so it can avoid the cost of
 // endWhenRevoked.
 func (c *Call) isSingleStep() bool {
-	return strings.HasSuffix(c.route.path, "{key}") && !c.opt.has(optPreferWait)
+	return strings.HasSuffix(c.route.path, "{key}") && !c.opt.has(optPreferWait|optHistory)
 }
 
 // endWhenRevoked cancels the request's context if its credentials are revoked before stop is called. If the handler is

@@ -9,6 +9,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"go.uber.org/zap"
+
 	"pontoon/internal/data/kv"
 )
 
@@ -55,7 +57,7 @@ func TestHeldData(t *testing.T) {
 		for _, tt := range []struct{ maxHeap, compact int64 }{{1, 4}, {1, 3}, {1 << 50, 4}, {1, 0}, {1 << 50, 0}} {
 			synctest.Test(t, func(t *testing.T) {
 				l := testLimits()
-				l.MaxHeap = tt.maxHeap
+				l.MaxHeap, l.AbortLog = tt.maxHeap, zap.NewNop()
 				h, b := newReferenceAPI(t, l)
 				b.do(put("k", strings.Repeat("v", pieceBytes)), put("a", ""))
 				stuck, abort := context.WithCancel(t.Context())

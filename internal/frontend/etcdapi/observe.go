@@ -1,0 +1,94 @@
+package etcdapi
+
+import (
+	"context"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/mvccpb"
+	epb "go.etcd.io/etcd/server/v3/etcdserver/api/v3election/v3electionpb"
+
+	"pontoon/internal/base/errs"
+	"pontoon/internal/data/etcdsnap"
+	"pontoon/internal/data/kv"
+	"pontoon/internal/data/watch"
+	"pontoon/internal/frontend/access"
+)
+
+// Observe streams the leaders of an election, and the values that they proclaim. A client that falls too far behind
+// continues with the current value.
+//
+// Unlike the other calls for elections, it does not use etcd's client, which would buffer a copy of every change for a
+// client that does not read.
+func (s *Server) Observe(r *epb.LeaderRequest, out epb.Election_ObserveServer) error {
+	ctx, cancel := s.untilUnavailable(out.Context())
+	defer cancel()
+	c, err := s.caller(ctx)
+	if err != nil {
+		return err
+	}
+	if !s.access.Watches.Acquire(c.Holder(), access.MaxWatches) {
+		return errs.TooManyWatches
+	}
+	defer s.access.Watches.Release(c.Holder())
+	for ctx.Err() == nil {
+		if err := s.observeLeader(ctx, kv.Prefix(string(r.Name)+"/"), out); err != nil {
+			return err
+		}
+	}
+	return context.Cause(ctx)
+}
+
+// observeLeader sends the values of the current leader, or of the next one if there is none. The leader is the oldest
+// key of the candidates. It returns nil when that key is deleted, when changes were missed, or when ctx ends.
+func (s *Server) observeLeader(ctx context.Context, candidates kv.Span, out epb.Election_ObserveServer) error {
+	watcher, _, _, err := s.node.Subscribe(watch.Filter{Spans: []kv.Span{candidates}}, false)
+	if err != nil {
+		return err
+	}
+	defer watcher.Close()
+	oldest, err := s.Range(ctx, &pb.RangeRequest{ // also checks the client's rights
+		Key: []byte(candidates.Start), RangeEnd: []byte(candidates.End),
+		Limit: 1, SortTarget: pb.RangeRequest_CREATE, SortOrder: pb.RangeRequest_ASCEND,
+	})
+	if err != nil {
+		return err
+	}
+	leader, after, behind := "", oldest.Header.Revision, s.newHold(ctx)
+	defer behind.Release()
+	send := func(revision int64, e *mvccpb.KeyValue) error {
+		leader = string(e.Key)
+		behind.Begin()
+		return out.Send(&epb.LeaderResponse{Header: s.header(revision), Kv: e})
+	}
+	if len(oldest.Kvs) > 0 {
+		err = send(after, oldest.Kvs[0])
+	}
+	s.releaseResults(ctx)
+	for err == nil {
+		var batch [1]watch.Message
+		n, st := watcher.Take(batch[:])
+		for e := range watch.Events(batch[:n]...) {
+			switch {
+			case e.Revision <= after, err != nil:
+			case e.Deleted && e.Entry.Key == leader:
+				return nil
+			case !e.Deleted && (e.Entry.Key == leader || leader == ""):
+				err = send(e.Revision, etcdsnap.KeyValue(&e.Entry))
+			}
+		}
+		switch {
+		case st.Closed:
+			return errs.Stopping
+		case st.Cut:
+			return err
+		case n == 0:
+			behind.Release()
+			select {
+			case <-watcher.Wake():
+			case <-ctx.Done():
+				return nil
+			}
+		}
+	}
+	return err
+}
