@@ -95,6 +95,6 @@ type Limits struct {
 	MaxExports     int           // concurrent exports; more get 429
 	MaxTxnBytes    int64         // of a transaction, and of an import that is atomic or has an idempotency key
 	MaxHeap        int64         // live heap at which the member rejects writes (see Hold); zero means no limit
-	AbortLog       *zap.Logger   // reports the requests that a Hold aborts; required if MaxHeap is set
+	AbortLog       *zap.Logger   // logs the requests that a Hold aborts; required if MaxHeap is set
 	Memory         *access.Memory
 }

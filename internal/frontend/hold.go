@@ -97,7 +97,7 @@ func (h *Hold) check() {
 }
 
 func (h *Hold) abortRequest() {
-	h.limits.AbortLog.Warn("aborted a slow response because memory is short; if it was a backup, retry it when there " +
-		"are fewer writes, or give the member more memory")
+	h.limits.AbortLog.Warn("slow response aborted: memory is low; if it was a backup, retry it when there are fewer " +
+		"writes, or give the member more memory")
 	h.abort()
 }

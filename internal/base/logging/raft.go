@@ -18,7 +18,7 @@ func RateLimited(log *zap.Logger) *zap.Logger {
 	return Sampled(log.WithOptions(zap.IncreaseLevel(zap.ErrorLevel)))
 }
 
-// Sampled returns a logger that logs each message at most once in ten seconds.
+// Sampled returns a logger that logs each message at most once every ten seconds.
 func Sampled(log *zap.Logger) *zap.Logger {
 	return log.WithOptions(zap.WrapCore(func(c zapcore.Core) zapcore.Core {
 		return zapcore.NewSamplerWithOptions(c, 10*time.Second, 1, 0)

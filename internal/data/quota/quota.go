@@ -190,8 +190,8 @@ func (r *Monitor) SetDisk(free int64) {
 
 const (
 	lookEvery = 250 * time.Millisecond
-	// While memory is low, Watch collects garbage, so that it notices freed memory. The pause between two collections
-	// doubles up to this limit: a shortage often ends at once, because the slow requests that cause it are aborted.
+	// While memory is low, Watch runs the garbage collector to detect freed memory. The pause between collections
+	// doubles up to this limit. It starts short because aborting slow requests often ends a shortage at once.
 	collectEvery = 10 * time.Second
 )
 

@@ -192,7 +192,7 @@ func TestWatch(t *testing.T) {
 
 func txn(t kv.Txn) kv.Command { return kv.Command{Op: kv.OpTxn, Txn: &t} }
 
-// Writes resume soon after a short-lived user of memory has ended, although nothing else causes a collection.
+// Writes resume soon after memory is freed, even if nothing else triggers a garbage collection.
 func TestFreedMemoryIsNoticed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		runtime.GC()

@@ -31,7 +31,7 @@ func (r *Replica) Replace(load func() (*kv.State, error)) error {
 		return err
 	}
 	r.State = state
-	r.setOutline(nil, Summary{}) // first, so that nobody reads the new data with the old tokens
+	r.setOutline(nil, Summary{}) // before unlocking, so that old tokens cannot be used to read the new data
 	r.Unlock()
 	return nil
 }

@@ -12,7 +12,7 @@
 //	txn.go      Txn
 //	watch.go    Watch; eventcache.go encodes each event once for all watches
 //	lease.go    leases
-//	lock.go     locks and elections, built on the calls above; observe.go: the stream of an election's leaders
+//	lock.go     locks and elections, built on the calls above; observe.go streams an election's leaders
 //	cluster.go  members, status, alarms, authentication
 //	snapshot.go snapshots in etcd's format
 //	mirror.go   an additional call, which speeds up pontoon mirror

@@ -288,7 +288,7 @@ func (j *jsonStream) SendMsg(m any) error { return j.write(m.(proto.Message), "r
 // write sends a message, in a field with the given name if it is not empty.
 func (j *jsonStream) write(m proto.Message, name string) error {
 	defer j.s.newHold(j.ctx).Begin().Release()
-	defer j.s.releaseResults(j.ctx)                   // until then, it also covers the field names of each entry
+	defer j.s.releaseResults(j.ctx)                   // this reservation also covers each entry's field names
 	if n := 4 * int64(sizeOf(m)); n > smallResponse { // the text, and copies of it
 		ctx, cancel := context.WithTimeout(j.ctx, j.s.limits.DefaultTimeout)
 		defer cancel()

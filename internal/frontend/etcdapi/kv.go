@@ -83,8 +83,8 @@ func order(r *pb.RangeRequest) func(a, b *mvccpb.KeyValue) int {
 }
 
 // sizeLimit limits the keys and values in the response to a range. The first entry is returned even if it is larger, so
-// that each page makes progress. The same limit applies separately to the memory for the entries (entryBytes each), which
-// is far larger than their keys and values if those are small. The caller limits the number of entries in a page.
+// that each page makes progress. The same limit applies separately to the per-entry overhead (entryBytes), which far
+// exceeds the size of small keys and values. For a page, the caller limits the number of entries instead.
 type sizeLimit struct {
 	bytes int64
 	paged bool // a larger response ends early and sets More, instead of failing with errs.ReadsTooMuch

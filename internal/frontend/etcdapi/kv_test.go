@@ -115,7 +115,7 @@ func TestRangeSizeIsLimited(t *testing.T) {
 	}
 }
 
-// Small keys need far more memory in a response than their size, and more still as JSON.
+// In a response, small keys need far more memory than their size suggests, especially as JSON.
 func TestRangeOfSmallKeysIsLimited(t *testing.T) {
 	n := serve(t)
 	n.fill(t, 200, 0)

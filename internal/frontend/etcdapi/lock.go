@@ -25,12 +25,12 @@ import (
 // the call's sender.
 
 const (
-	maxSelfCalls  = 500       // such calls in progress; fewer on a member with little memory
+	maxSelfCalls  = 500       // limit on concurrent lock and election calls; lower on a member with little memory
 	selfCallBytes = 300 << 10 // memory for a call that waits for a lock
 )
 
 // viaClient serves a call with an etcd client that has exactly the rights of the caller. That client cannot fail over,
-// so the call ends when this member becomes unavailable. It also ends when the credentials are revoked.
+// so the call ends when this member becomes unavailable. The call also ends when its credentials are revoked.
 func viaClient[T any](
 	ctx context.Context, s *Server, serve func(context.Context, *clientv3.Client) (T, error),
 ) (none T, err error) {
@@ -54,7 +54,7 @@ func viaClient[T any](
 			return nil, errs.Stopping
 		}
 	}
-	// A client that gives up must still leave the queue for the lock, which it cannot do with revoked credentials.
+	// A client that gives up must still leave the lock's queue. That is impossible once its credentials are revoked.
 	detached, stop := sender.UntilRevoked(context.WithoutCancel(ctx), nil)
 	defer stop()
 	c, err := clientv3.New(clientv3.Config{

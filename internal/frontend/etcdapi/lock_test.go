@@ -127,7 +127,7 @@ func TestElectionService(t *testing.T) {
 		t.Error(err)
 	}
 	n.put(t, "e/next", "c", "e/waiting", "not the leader", "e/next", "d")
-	for value := ""; value != "d"; { // the stream may have skipped some
+	for value := ""; value != "d"; { // the stream may skip values
 		r, err := leaders.Recv()
 		if value = string(r.GetKv().GetValue()); err != nil || len(value) != 1 {
 			t.Fatalf("%v, %v", r, err)

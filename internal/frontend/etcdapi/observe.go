@@ -14,11 +14,11 @@ import (
 	"pontoon/internal/frontend/access"
 )
 
-// Observe streams the leaders of an election, and the values that they proclaim. A client that falls too far behind
-// continues with the current value.
+// Observe streams the leaders of an election and the values that they proclaim. A client that falls too far behind
+// skips to the current value.
 //
-// Unlike the other calls for elections, it does not use etcd's client, which would buffer a copy of every change for a
-// client that does not read.
+// Unlike the other election calls, Observe does not use etcd's client, which would buffer a copy of every change for an
+// observer that is not reading.
 func (s *Server) Observe(r *epb.LeaderRequest, out epb.Election_ObserveServer) error {
 	ctx, cancel := s.untilUnavailable(out.Context())
 	defer cancel()
@@ -39,7 +39,7 @@ func (s *Server) Observe(r *epb.LeaderRequest, out epb.Election_ObserveServer) e
 }
 
 // observeLeader sends the values of the current leader, or of the next one if there is none. The leader is the oldest
-// key of the candidates. It returns nil when that key is deleted, when changes were missed, or when ctx ends.
+// key in candidates. observeLeader returns nil when that key is deleted, when changes are missed, or when ctx is done.
 func (s *Server) observeLeader(ctx context.Context, candidates kv.Span, out epb.Election_ObserveServer) error {
 	watcher, _, _, err := s.node.Subscribe(watch.Filter{Spans: []kv.Span{candidates}}, false)
 	if err != nil {

@@ -95,7 +95,7 @@ func (s *Server) reserve(ctx context.Context, from share, n int64) error {
 	return from.Reserve(ctx, from.holder, n)
 }
 
-// newHold returns a hold that aborts a call with disconnect.
+// newHold returns a hold that aborts a call by closing its connection.
 func (s *Server) newHold(ctx context.Context) *frontend.Hold {
 	return frontend.NewHold(s.node, &s.limits, func() { disconnect(ctx) })
 }

@@ -114,7 +114,7 @@ func TestWaitingWatches(t *testing.T) {
 	})
 }
 
-// slowStream receives one request. Its first response is sent at once, and the next one waits until conn is closed.
+// slowStream receives one request. Its first response is sent at once, and the next one blocks until conn is closed.
 type slowStream struct {
 	grpc.ServerStream
 	ctx                     context.Context
@@ -141,8 +141,8 @@ func (s *slowStream) SendMsg(any) (err error) {
 	return err
 }
 
-// A stream that is behind is disconnected if memory is low, whatever the time that a single message takes, and also if
-// its token is deleted.
+// A stream that has fallen behind is disconnected if memory is low, no matter how long each message takes to send. The
+// stream is also disconnected if its token is deleted.
 func TestSlowStreamsAreDisconnected(t *testing.T) {
 	effort.SkipIfShort(t)
 	watch, observe := pb.Watch_ServiceDesc.Streams[0].Handler, epb.Election_ServiceDesc.Streams[0].Handler
@@ -173,7 +173,7 @@ func TestSlowStreamsAreDisconnected(t *testing.T) {
 			return len(ended) > 0
 		})
 		if !out.blocked.Load() {
-			t.Errorf("%v has ended early: %v", x.request, <-ended)
+			t.Errorf("%v ended early: %v", x.request, <-ended)
 		}
 	}
 }

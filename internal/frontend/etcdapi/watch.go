@@ -239,7 +239,7 @@ func (ws *watchStream) release(w *oneWatch) {
 func (ws *watchStream) sendEvents() {
 	progress := time.NewTicker(ws.s.progressEvery)
 	defer progress.Stop()
-	// The queues hold data for as long as some watch is behind, even if the client reads each single message quickly.
+	// The queues hold data as long as any watch is behind, even if the client reads each message quickly.
 	behind := ws.s.newHold(ws.ctx)
 	defer behind.Release()
 	for {
