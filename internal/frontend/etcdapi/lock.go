@@ -5,8 +5,10 @@ import (
 	"context"
 	"errors"
 	"net"
+	"slices"
 	"time"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/server/v3/etcdserver/api/v3election"
@@ -15,6 +17,8 @@ import (
 	lpb "go.etcd.io/etcd/server/v3/etcdserver/api/v3lock/v3lockpb"
 	"go.uber.org/zap"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/encoding"
+	"google.golang.org/grpc/mem"
 	"google.golang.org/grpc/status"
 
 	"pontoon/internal/base/errs"
@@ -59,7 +63,9 @@ func viaClient[T any](
 	defer stop()
 	c, err := clientv3.New(clientv3.Config{
 		Endpoints: []string{"passthrough:///self"}, Context: detached, Logger: zap.NewNop(),
-		DialOptions: []grpc.DialOption{grpc.WithContextDialer(dial)},
+		DialOptions: []grpc.DialOption{
+			grpc.WithContextDialer(dial), grpc.WithDefaultCallOptions(grpc.ForceCodecV2(keysOnlyCodec{limitedCodec.CodecV2})),
+		},
 	})
 	if err != nil {
 		return none, err
@@ -73,9 +79,34 @@ func viaClient[T any](
 	} else if e := (rpctypes.EtcdError{}); errors.As(err, &e) {
 		err = status.Error(e.Code(), e.Error())
 	} else if ctx.Err() == nil {
-		err = status.Convert(err).Err() // clients compare the text, such as "election: no leader"
+		err = status.Convert(err).Err() // clients compare the text, such as "election: not leader"
 	}
 	return resp, cmp.Or(sender.StillAllowed(), err)
+}
+
+// keysOnlyCodec changes the requests of viaClient's client so that it receives no values of other candidates. It needs
+// only their keys and revisions, and no memory is reserved for the copies that it would decode.
+type keysOnlyCodec struct{ encoding.CodecV2 }
+
+func (c keysOnlyCodec) Marshal(request any) (mem.BufferSlice, error) {
+	omitValues := func(r *pb.RangeRequest) {
+		if len(r.GetRangeEnd()) > 0 {
+			r.KeysOnly = true
+		}
+	}
+	switch r := request.(type) {
+	case *pb.RangeRequest:
+		omitValues(r)
+	case *pb.TxnRequest:
+		for _, op := range slices.Concat(r.Success, r.Failure) {
+			omitValues(op.GetRequestRange())
+		}
+	case *pb.WatchRequest:
+		if create := r.GetCreateRequest(); create != nil {
+			create.Filters = []pb.WatchCreateRequest_FilterType{pb.WatchCreateRequest_NOPUT}
+		}
+	}
+	return c.CodecV2.Marshal(request)
 }
 
 // onBehalfOf is the context of a call that is made on behalf of another call's sender.
@@ -146,13 +177,6 @@ func (s *Server) Campaign(ctx context.Context, r *epb.CampaignRequest) (*epb.Cam
 func (s *Server) Proclaim(ctx context.Context, r *epb.ProclaimRequest) (*epb.ProclaimResponse, error) {
 	return viaClient(ctx, s, func(ctx context.Context, c *clientv3.Client) (*epb.ProclaimResponse, error) {
 		return v3election.NewElectionServer(c).Proclaim(ctx, r)
-	})
-}
-
-// Leader returns the current leader of an election.
-func (s *Server) Leader(ctx context.Context, r *epb.LeaderRequest) (*epb.LeaderResponse, error) {
-	return viaClient(ctx, s, func(ctx context.Context, c *clientv3.Client) (*epb.LeaderResponse, error) {
-		return v3election.NewElectionServer(c).Leader(ctx, r)
 	})
 }
 

@@ -5,7 +5,10 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
+	"go.etcd.io/etcd/client/v3/concurrency"
 	epb "go.etcd.io/etcd/server/v3/etcdserver/api/v3election/v3electionpb"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 
 	"pontoon/internal/base/errs"
 	"pontoon/internal/data/etcdsnap"
@@ -14,10 +17,30 @@ import (
 	"pontoon/internal/frontend/access"
 )
 
+// Leader returns the current leader of an election. It does not use etcd's client, which would copy the value.
+func (s *Server) Leader(ctx context.Context, r *epb.LeaderRequest) (*epb.LeaderResponse, error) {
+	oldest, err := s.oldestKey(ctx, kv.Prefix(string(r.Name)+"/"))
+	if err != nil {
+		return nil, err
+	}
+	if len(oldest.Kvs) == 0 {
+		return nil, status.Error(codes.Unknown, concurrency.ErrElectionNoLeader.Error())
+	}
+	return &epb.LeaderResponse{Header: oldest.Header, Kv: oldest.Kvs[0]}, nil
+}
+
+// oldestKey reads the key that was created first, if the client has the right to read all candidates.
+func (s *Server) oldestKey(ctx context.Context, candidates kv.Span) (*pb.RangeResponse, error) {
+	return s.Range(ctx, &pb.RangeRequest{
+		Key: []byte(candidates.Start), RangeEnd: []byte(candidates.End),
+		Limit: 1, SortTarget: pb.RangeRequest_CREATE, SortOrder: pb.RangeRequest_ASCEND,
+	})
+}
+
 // Observe streams the leaders of an election and the values that they proclaim. A client that falls too far behind
 // skips to the current value.
 //
-// Unlike the other election calls, Observe does not use etcd's client, which would buffer a copy of every change for an
+// Like Leader, Observe does not use etcd's client, which would buffer a copy of every change for an
 // observer that is not reading.
 func (s *Server) Observe(r *epb.LeaderRequest, out epb.Election_ObserveServer) error {
 	ctx, cancel := s.untilUnavailable(out.Context())
@@ -46,10 +69,7 @@ func (s *Server) observeLeader(ctx context.Context, candidates kv.Span, out epb.
 		return err
 	}
 	defer watcher.Close()
-	oldest, err := s.Range(ctx, &pb.RangeRequest{ // also checks the client's rights
-		Key: []byte(candidates.Start), RangeEnd: []byte(candidates.End),
-		Limit: 1, SortTarget: pb.RangeRequest_CREATE, SortOrder: pb.RangeRequest_ASCEND,
-	})
+	oldest, err := s.oldestKey(ctx, candidates)
 	if err != nil {
 		return err
 	}

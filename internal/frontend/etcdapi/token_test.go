@@ -123,7 +123,7 @@ func TestBusyTokenLeavesSlots(t *testing.T) {
 		}
 	}
 	elect := func(c *clientv3.Client) error {
-		_, err := epb.NewElectionClient(c.ActiveConnection()).Leader(t.Context(), &epb.LeaderRequest{Name: []byte("a/1")})
+		_, err := epb.NewElectionClient(c.ActiveConnection()).Resign(t.Context(), &epb.ResignRequest{})
 		return err
 	}
 	watch := func(c *clientv3.Client) error {
