@@ -106,10 +106,11 @@ type Server struct {
 	progressEvery time.Duration       // between progress notifications of an idle watch
 	sendTimeout   time.Duration       // for each part of a snapshot
 
-	waiting   access.Slots // for memory
-	noneStuck atomic.Int64 // until when closeStuck finds nothing; in UnixNano
-	active    access.Slots // connections with calls of tokens
-	selfCalls access.Slots // calls that this member serves through a client of its own (see lock.go)
+	replays   chan struct{} // semaphore; see watchStream.readHistory
+	waiting   access.Slots  // for memory
+	noneStuck atomic.Int64  // until when closeStuck finds nothing; in UnixNano
+	active    access.Slots  // connections with calls of tokens
+	selfCalls access.Slots  // calls that this member serves through a client of its own (see lock.go)
 	conns     struct {
 		sync.Mutex
 		open map[*rpcConn]struct{}
@@ -125,7 +126,7 @@ func newServer(id uint64, node Node, who *access.Access, l frontend.Limits, log 
 	s := &Server{node: node, access: who, limits: l, id: id, log: log,
 		json: map[string]jsonCall{}, progressEvery: 5 * time.Second, sendTimeout: time.Minute}
 	s.conns.open = map[*rpcConn]struct{}{}
-	s.unidentified.Most = maxUnidentified
+	s.unidentified.Most, s.replays = maxUnidentified, make(chan struct{}, maxReplays)
 	for _, b := range []*access.Budget{&l.Memory.Responses, &l.Memory.Calls, &l.Memory.Public} {
 		b.Reclaim = func(holder string, n int64) bool { return s.closeStuck(share{b, holder}, n) }
 	}

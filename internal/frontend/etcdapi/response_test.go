@@ -100,6 +100,12 @@ func TestWaitingWatches(t *testing.T) {
 	n.server.limits.MaxHeap, n.server.limits.AbortLog = 1, zap.NewNop()
 	responses := &n.server.limits.Memory.Responses
 	responses.Force("", responses.Limit)
+	n.OnSubscribe = func() error {
+		if len(n.server.replays) == 0 {
+			t.Error("a replay reads the history without a slot")
+		}
+		return nil
+	}
 	before := heapSize()
 	for range watches {
 		n.watch(t).create(&pb.WatchCreateRequest{Key: []byte("k"), StartRevision: 1})

@@ -31,6 +31,7 @@ import (
 const (
 	replayEvents = 10_000  // events of the history to examine before other watches can send
 	replayBytes  = 1 << 20 // encoded size of the events at which a message of a replay is full
+	maxReplays   = 4       // replays that read the history at the same time; more wait
 	noWatch      = -1      // the ID that stands for all watches, or for none
 	watchBytes   = 8 << 10 // memory for a watch, in addition to its keys and its queue
 )
@@ -328,7 +329,8 @@ func (ws *watchStream) sendNext(w *oneWatch) (more bool) {
 func (ws *watchStream) sendQueued(w *oneWatch) (more bool) {
 	var batch [64]watch.Message
 	messages, st := w.cursor.Take(batch[:])
-	ws.deliver(w, ws.s.encoded.append, watch.Events(slices.Clone(messages)...)) // the copy keeps batch on the stack
+	events := watch.Events(slices.Clone(messages)...) // the copy keeps batch on the stack
+	ws.deliver(w, ws.split(w, ws.s.encoded.append, events))
 	if st.Announce && w.progress && w.started() {
 		ws.sendPosition(w)
 	}
@@ -343,8 +345,13 @@ func (ws *watchStream) sendQueued(w *oneWatch) (more bool) {
 
 // replay sends part of the history. When it has sent everything, later changes are queued.
 func (ws *watchStream) replay(w *oneWatch) (more bool) {
-	watcher, h, err := ws.subscribe(w)
+	messages, h, err := ws.readHistory(w)
 	switch {
+	case errors.Is(err, errs.Compacted):
+		ws.end(w, &pb.WatchResponse{
+			Header: ws.s.header(h.Revision()), CompactRevision: h.Compacted() + 1, CancelReason: rpctypes.ErrCompacted.Error(),
+		})
+		return false
 	case errors.Is(err, errs.TooManyWatches):
 		ws.end(w, &pb.WatchResponse{
 			Header: ws.s.header(w.cursor.Delivered()), CancelReason: rpctypes.ErrGRPCRequestTooManyRequests.Error(),
@@ -354,6 +361,19 @@ func (ws *watchStream) replay(w *oneWatch) (more bool) {
 		ws.fail(err)
 		return false
 	}
+	ws.deliver(w, messages)
+	return true // there may be newer changes
+}
+
+// readHistory returns the next messages of a replay. To measure them, it rebuilds old values in buffers that are not
+// reserved. It never waits for the client, so a limit on concurrent calls is enough to bound this memory.
+func (ws *watchStream) readHistory(w *oneWatch) ([]*eventMessage, kv.History, error) {
+	ws.s.replays <- struct{}{}
+	defer func() { <-ws.s.replays }()
+	watcher, h, err := ws.subscribe(w)
+	if err != nil {
+		return nil, h, err
+	}
 	examined, size := 0, 0
 	events, err := w.cursor.Replay(h, watcher, func(e *kv.Event, matches bool) bool {
 		if examined++; matches {
@@ -362,13 +382,9 @@ func (ws *watchStream) replay(w *oneWatch) (more bool) {
 		return examined < replayEvents && size < replayBytes
 	})
 	if err != nil {
-		ws.end(w, &pb.WatchResponse{
-			Header: ws.s.header(h.Revision()), CompactRevision: h.Compacted() + 1, CancelReason: rpctypes.ErrCompacted.Error(),
-		})
-		return false
+		return nil, h, err
 	}
-	ws.deliver(w, appendEvent, events)
-	return true // there may be newer changes
+	return ws.split(w, appendEvent, events), h, nil
 }
 
 // eventMessage is a message with the events first to next-1 of a sequence. They are encoded only when there is memory
@@ -399,8 +415,8 @@ func (m *eventMessage) append(data []byte) []byte {
 	return data
 }
 
-// deliver sends the events that the cursor of w has just returned.
-func (ws *watchStream) deliver(w *oneWatch, encode encoder, events iter.Seq[*kv.Event]) {
+// split returns the messages for the events that the cursor of w has just returned: none, one, or several fragments.
+func (ws *watchStream) split(w *oneWatch, encode encoder, events iter.Seq[*kv.Event]) (messages []*eventMessage) {
 	header := ws.s.header(w.cursor.Delivered())
 	message := func(first int) *eventMessage {
 		return &eventMessage{
@@ -409,19 +425,22 @@ func (ws *watchStream) deliver(w *oneWatch, encode encoder, events iter.Seq[*kv.
 		}
 	}
 	m := message(0)
-	var fragments []*eventMessage // sent after the loop, which holds buffers for the values of old events
 	for e := range events {
 		size := encodedSize(e, w.prev)
 		if w.fragment && m.next > m.first && m.size+size >= maxRequest {
 			m.Fragment = true
-			fragments, m = append(fragments, m), message(m.next)
+			messages, m = append(messages, m), message(m.next)
 		}
 		m.next, m.size = m.next+1, m.size+size
 	}
-	for _, fragment := range fragments {
-		ws.send(fragment)
-	}
 	if m.next > m.first {
+		messages = append(messages, m)
+	}
+	return messages
+}
+
+func (ws *watchStream) deliver(w *oneWatch, messages []*eventMessage) {
+	for _, m := range messages {
 		w.quiet = false
 		ws.send(m)
 	}
