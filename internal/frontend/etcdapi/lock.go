@@ -64,7 +64,7 @@ func viaClient[T any](
 	c, err := clientv3.New(clientv3.Config{
 		Endpoints: []string{"passthrough:///self"}, Context: detached, Logger: zap.NewNop(),
 		DialOptions: []grpc.DialOption{
-			grpc.WithContextDialer(dial), grpc.WithDefaultCallOptions(grpc.ForceCodecV2(keysOnlyCodec{limitedCodec.CodecV2})),
+			grpc.WithContextDialer(dial), grpc.WithDefaultCallOptions(grpc.ForceCodecV2(keysOnlyCodec(limitedCodec))),
 		},
 	})
 	if err != nil {
