@@ -33,7 +33,8 @@ func (c *Credentials) flags(fs *pflag.FlagSet) {
 		to                *Certificate
 	}{
 		{"", "your own certificate, for clients and peers", "", &c.Clients},
-		{"peer-", "your own certificate for peers, if it differs", "; without --peer-cert, they are trusted in addition to the secret", &c.Peers},
+		{"peer-", "your own certificate for peers, if it differs",
+			"; without --peer-cert, they are trusted in addition to the secret", &c.Peers},
 	} {
 		fs.StringVar(&x.to.Cert, x.prefix+"cert", "", "PEM `file` with "+x.of)
 		fs.StringVar(&x.to.Key, x.prefix+"key", "", "PEM `file` with its key")
