@@ -198,12 +198,14 @@ func (s *kvstore) readCommits(commitC <-chan *fsm.Commit, machine *fsm.FSM) {
 
 // recordSnapshot has the raft loop record a snapshot. If it cannot, the process ends.
 func (s *kvstore) recordSnapshot(written fsm.Snapshot) (oldest uint64, ok bool) {
-	var err error
-	ended := s.node.runOnLoop(context.Background(), func() {
-		oldest, err = s.node.recordSnapshot(written)
-		s.node.fail(err)
-	})
-	return oldest, ended == nil && err == nil
+	done := make(chan uint64, 1)
+	s.node.recordSnapshot(written, func(oldest uint64) { done <- oldest })
+	select {
+	case oldest = <-done:
+		return oldest, true
+	case <-s.node.doneC:
+		return 0, false
+	}
 }
 
 // linearize returns when this member has every write that was acknowledged before, and the leader has renewed leases.

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -337,8 +338,7 @@ func (s *server) run(ctx context.Context) error {
 		s.drainClients()
 		err = s.markRemoved(err)
 	}
-	s.node.stop()
-	if !errors.Is(err, storage.ErrDisk) {
+	if err = cmp.Or(err, s.node.stop()); !errors.Is(err, storage.ErrDisk) {
 		<-applied
 	}
 	return errors.Join(err, s.close())
@@ -389,8 +389,8 @@ func (s *server) drain() {
 	s.drainClients()
 }
 
-// transferLeadership transfers leadership to the member with the longest log. It may fail: a shutdown must not hang if
-// the whole cluster is stopping.
+// transferLeadership transfers leadership to the most suitable member. It may fail: a shutdown must not hang if the
+// whole cluster is stopping.
 func (s *server) transferLeadership() {
 	ctx, cancel := context.WithTimeout(context.Background(), 500*time.Millisecond)
 	defer cancel()

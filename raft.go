@@ -7,8 +7,8 @@
 //	raft.go            serveChannels gives all waiting commands to raft as one log entry, and sends it to the followers;
 //	                   a follower forwards it to the leader
 //	package consensus  applies Pontoon's rules around etcd's raft library
-//	package storage    Save writes the entry to the log and syncs it: now it is durable on this member
-//	raft.go            acknowledges it; when a majority has, it is committed, and sent to commitC
+//	raft.go            writeLog writes the entry to the WAL (package storage) and syncs it, while the loop continues
+//	raft.go            serveChannels acknowledges it; when a majority has, it is committed, and sent to commitC
 //	package fsm        applies it to the data (package kv), and returns the result to Propose
 //
 // If the leader fails in between, each member proposes the commands of its own clients again to the next leader. Every
@@ -81,35 +81,21 @@ type peers interface {
 	Change(context.Context, types.ID, membership.TableChange) error
 }
 
-// logStore is the log on disk. Only the raft loop calls it. After an error it must not be used again: the process ends
-// before anything else is acknowledged.
-type logStore interface {
-	// Save writes the hard state and the entries, and returns when they are durable, as raft requires for votes and
-	// appends. It does not wait for the disk if only the commit index has changed.
-	Save(hs *raftpb.HardState, ents []*raftpb.Entry) error
-	// SaveSnapshot records that a snapshot file is complete. The file must already be durable.
-	SaveSnapshot(meta *raftpb.SnapshotMetadata) error
-	// Install starts a new log after a snapshot from a leader. Entries of the old log beyond it were never committed.
-	Install(meta *raftpb.SnapshotMetadata, hs *raftpb.HardState, ents []*raftpb.Entry) error
-	// Release deletes the part of the log that no snapshot needs anymore.
-	Release(snapshotIndex uint64) error
+// diskStore is a *storage.Store, except in tests. Only writeLog writes to the log. The raft loop itself writes only after
+// this member has lost data, with Retire and NextIncarnation.
+type diskStore interface {
+	storage.Log
 	// History returns this member's starts and its count of synced writes.
 	History() recovery.History
 	// Retire durably records that this member has lost data. It always returns an error.
 	Retire(reason error) error
 	// NextIncarnation durably records a new incarnation of this member, later than seen.
 	NextIncarnation(seen uint64) (uint64, error)
-}
 
-// diskStore is everything that the raft loop needs from the disk.
-type diskStore interface {
-	logStore
 	OpenSnapshot(index uint64) (storage.SnapshotFile, error)
-	SnapshotHeader(index uint64) (storage.SnapshotHeader, error)
 	ReceiveSnapshot(index uint64, body io.Reader, fits func(storage.SnapshotHeader) error) error
 	VerifySnapshot(index uint64) (storage.SnapshotHeader, error)
 	ForgetSnapshot(index uint64) (newest uint64)
-	OldestSnapshot() uint64
 }
 
 // raftNode runs raft in one goroutine, serveChannels.
@@ -146,6 +132,11 @@ type raftNode struct {
 	replayed       uint64 // last entry of the log at the start: changes up to it are not logged again
 	conflicts      int    // times that an incarnation was superseded after it had been used; see renewIncarnation
 	fatalErr       error  // ends the loop
+
+	// The log writer, see writeLog.
+	writeC   chan *storage.Write // has space for the write in progress and the last one, so the loop never waits
+	writtenC chan struct{}       // closed after the last write
+	writeErr error               // once it is set, nothing more is written
 }
 
 // newRaftNode restores raft from the data on disk. Nothing is running yet.
@@ -163,6 +154,8 @@ func newRaftNode(
 		stopC:       make(chan struct{}),
 		doneC:       make(chan struct{}),
 		reads:       consensus.NewReadQueue(),
+		writeC:      make(chan *storage.Write, 2),
+		writtenC:    make(chan struct{}),
 	}
 	now := func() time.Time { return n.time() }
 	n.proposals = proposal.NewQueue(cfg.ID, incarnation, cfg.CapBuffer(maxOffered), n.tasks.Wake)
@@ -190,6 +183,7 @@ func (n *raftNode) connect(tr peers) { n.tr, n.addresses.Peers = tr, tr }
 func (n *raftNode) serveChannels() error {
 	ticker := time.NewTicker(n.cfg.TickInterval)
 	defer ticker.Stop()
+	go n.writeLog()
 	defer n.shutdown()
 	n.begin()
 	err := n.round()
@@ -263,7 +257,6 @@ func (n *raftNode) round() error {
 	}
 	n.raft.Propose()
 	if !n.raft.HasReady() {
-		n.Send(n.raft.Acks())
 		return nil
 	}
 	return n.processReady()
@@ -283,35 +276,51 @@ func (n *raftNode) collect() {
 	}
 }
 
-// processReady carries out what raft has decided. The order makes writes durable: nothing is acknowledged, neither to
-// the leader nor to a client, before it is on this disk.
+// processReady carries out what raft has decided. None of it waits for the disk: package consensus holds back votes and
+// acknowledgments until saved reports that their write is durable.
 func (n *raftNode) processReady() error {
-	rd := n.raft.Ready()
-	n.Send(rd.Messages)         // new entries reach the followers while this disk is working
-	n.publishEntries(rd.OnDisk) // committed, and saved in an earlier round
-	if err := n.save(rd); err != nil {
+	rd, err := n.raft.Ready()
+	if err != nil {
 		return err
 	}
-	if rd.SendAcks { // otherwise they are sent with the messages of the next round
-		n.Send(n.raft.Acks())
-		n.publishEntries(rd.Fresh)
+	if rd.Write != nil {
+		n.writeC <- rd.Write
 	}
+	n.Send(rd.Messages)
+	n.publishEntries(rd.Committed)
 	n.raft.Advance(rd)
-	return nil
+	return n.fatalErr
 }
 
-// save makes the log entries, the term and the vote durable, with one sync.
-func (n *raftNode) save(rd consensus.Ready) error {
-	if !raft.IsEmptySnap(rd.Snapshot) {
-		if err := n.install(rd); err != nil {
-			return err
-		}
-	} else if len(rd.Entries) > 0 || !raft.IsEmptyHardState(rd.HardState) {
-		if err := n.disk.Save(rd.HardState, rd.Entries); err != nil {
-			return err
-		}
+// writeLog writes entries, terms and votes to the WAL, in a goroutine that does nothing else.
+func (n *raftNode) writeLog() {
+	defer close(n.writtenC)
+	for w := range n.writeC {
+		n.tasks.Add(n.write(w))
 	}
-	return n.raft.Saved(rd)
+}
+
+// write makes w durable, and returns the task that tells the loop.
+func (n *raftNode) write(w *storage.Write) func() {
+	if start := time.Now(); n.writeErr == nil {
+		n.writeErr = w.To(n.disk, n.checkLevel)
+		w.Took = time.Since(start)
+	}
+	err := n.writeErr
+	return func() { n.saved(w, err) }
+}
+
+// saved continues after a write. If the write has failed, the loop ends before anything else is acknowledged.
+func (n *raftNode) saved(w *storage.Write, err error) {
+	if n.fail(err); err != nil {
+		return
+	}
+	n.raft.Saved()
+	if w.Install != nil { // the state machine now loads the file
+		n.addresses.Replace(w.Installed.Members)
+		n.queueCommit(&fsm.Commit{Snapshot: &w.Installed})
+		n.log.Info("installed a snapshot", zap.Uint64("index", w.Installed.Index))
+	}
 }
 
 // publishEntries sends committed entries to the state machine. Membership changes take effect here.
@@ -325,11 +334,9 @@ func (n *raftNode) publishEntries(ents []*raftpb.Entry) {
 			c.Changes = append(c.Changes, n.applyConfChange(e))
 		}
 	}
-	if n.fatalErr != nil { // this version may not understand the entries after the change
-		return
+	if n.fatalErr == nil { // otherwise this version may not understand the entries after the change
+		n.queueCommit(c)
 	}
-	n.raft.Published(ents)
-	n.queueCommit(c)
 }
 
 // queueCommit sends c to the state machine. The state machine may be busy for seconds, loading a snapshot or deleting
@@ -367,7 +374,7 @@ func (n *raftNode) applyConfChange(e *raftpb.Entry) membership.Applied {
 	if res.Err != nil {
 		return res
 	}
-	n.checkLevel(res.Table)
+	n.fail(n.checkLevel(res.Table))
 	n.reconnect(res)
 	if res.Index > n.replayed {
 		n.logChange(before, res)
@@ -395,9 +402,9 @@ func (n *raftNode) logChange(before *membership.Table, res membership.Applied) {
 	log.Info("membership changed")
 }
 
-// checkLevel stops this member if the cluster uses newer formats than it supports. This was also checked at the start
-// (package join), but the cluster may have been upgraded since.
-func (n *raftNode) checkLevel(t *membership.Table) { n.fail(join.CheckLevel(n.cfg.Level, t)) }
+// checkLevel returns an error if the cluster uses newer formats than this member supports. This was also checked at the
+// start (package join), but the cluster may have been upgraded since.
+func (n *raftNode) checkLevel(t *membership.Table) error { return join.CheckLevel(n.cfg.Level, t) }
 
 // fail ends the loop if err is not nil.
 func (n *raftNode) fail(err error) { n.fatalErr = cmp.Or(n.fatalErr, err) }
@@ -437,21 +444,14 @@ func (n *raftNode) reconnect(res membership.Applied) {
 
 // Snapshots. Package fsm writes them.
 
-// recordSnapshot records a complete snapshot file in the log, and releases the log before it. It returns the oldest
-// snapshot to keep, or 0 to keep all.
-func (n *raftNode) recordSnapshot(s fsm.Snapshot) (oldest uint64, err error) {
-	if s.Err != nil || s.Header.Index <= n.view.Snapshot.Load() { // a snapshot from a leader is newer
-		return 0, s.Err
-	}
-	meta := s.Header.Raft()
-	if err := n.disk.SaveSnapshot(meta.Metadata); err != nil {
-		return 0, err
-	}
-	n.raft.SnapshotSaved(meta, s.Bytes)
-	if oldest = n.disk.OldestSnapshot(); oldest > 0 {
-		err = n.disk.Release(oldest)
-	}
-	return oldest, err
+// recordSnapshot records a complete snapshot file in the log, and releases the log before it. Then the loop calls done
+// with the oldest snapshot to keep, or with 0 to keep all. If either the file or the log cannot be written, the loop ends.
+func (n *raftNode) recordSnapshot(s fsm.Snapshot, done func(oldest uint64)) {
+	n.tasks.Add(func() {
+		if n.fail(s.Err); s.Err == nil {
+			n.raft.RecordSnapshot(s.Header, s.Bytes, done)
+		}
+	})
 }
 
 func (n *raftNode) requestSnapshot() {
@@ -495,31 +495,6 @@ func (n *raftNode) dropSnapshot(index uint64, why error) {
 		n.log.Error("a snapshot on this disk is damaged and will be rewritten; check the disk",
 			zap.Uint64("index", index), zap.Error(why))
 	}
-}
-
-// install replaces the log with a snapshot from a leader. Its file was verified when it was received, and the state
-// machine loads it afterwards.
-func (n *raftNode) install(rd consensus.Ready) error {
-	h, err := n.disk.SnapshotHeader(rd.Snapshot.GetMetadata().GetIndex())
-	if err != nil {
-		return fmt.Errorf("%w: install snapshot: %w", storage.ErrDisk, err)
-	}
-	if n.checkLevel(h.Members); n.fatalErr != nil {
-		return n.fatalErr
-	}
-	if raft.IsEmptyHardState(rd.HardState) || rd.HardState.GetCommit() < h.Index {
-		return fmt.Errorf("install snapshot %d: hard state %v does not commit it", h.Index, rd.HardState)
-	}
-	if err := n.disk.Install(rd.Snapshot.Metadata, rd.HardState, rd.Entries); err != nil {
-		return err
-	}
-	if err := n.raft.SnapshotInstalled(rd.Snapshot, h.Members); err != nil {
-		return err
-	}
-	n.addresses.Replace(h.Members)
-	n.queueCommit(&fsm.Commit{Snapshot: &h})
-	n.log.Info("installed a snapshot", zap.Uint64("index", h.Index))
-	return nil
 }
 
 // Messages to and from peers. The transport calls Process, IsIDRemoved, ReportUnreachable and ReportSnapshot
@@ -627,14 +602,16 @@ func (n *raftNode) afterTicks(ticks uint64, f func()) {
 	})
 }
 
-// stop ends serveChannels and waits for it.
-func (n *raftNode) stop() {
+// stop ends serveChannels, and waits for it and for its last write. It returns the error of a write that has failed.
+func (n *raftNode) stop() error {
 	select {
 	case <-n.stopC:
 	default:
 		close(n.stopC)
 	}
 	<-n.doneC
+	<-n.writtenC
+	return n.writeErr
 }
 
 // shutdown runs after the last round. Requests that are still waiting return an error.
@@ -642,7 +619,10 @@ func (n *raftNode) shutdown() {
 	for range len(n.proposeC) {
 		n.proposals.Add(<-n.proposeC, n.raft.Ticks())
 	}
-	n.raft.Close()
+	if w := n.raft.Close(); w != nil {
+		n.writeC <- w
+	}
+	close(n.writeC)
 	close(n.commitC)
 	close(n.doneC)
 }

@@ -197,8 +197,17 @@ func (n *simNode) Commits() <-chan *fsm.Commit       { return n.commitC }
 func (n *simNode) SnapshotRequests() <-chan struct{} { return n.snapReqC }
 func (n *simNode) PendingCommits() int               { return n.pendingCommits.Len() }
 
-func (n *simNode) RecordSnapshot(s fsm.Snapshot) (oldest uint64, err error) {
-	return n.recordSnapshot(s)
+func (n *simNode) RecordSnapshot(s fsm.Snapshot, done func(uint64)) { n.recordSnapshot(s, done) }
+func (n *simNode) Writes() <-chan *storage.Write                    { return n.writeC }
+
+func (n *simNode) Write(w *storage.Write) func() {
+	task := n.write(w)
+	return func() { n.tasks.Add(task) }
+}
+
+func (n *simNode) Term(index uint64) uint64 {
+	term, _ := n.raft.MemLog().Term(index)
+	return term
 }
 
 func (n *simNode) Receive(m *raftpb.Message) error { return n.Process(context.Background(), m) }

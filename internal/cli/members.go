@@ -72,18 +72,18 @@ With --json, print one line per member: its status, or the error if it has not r
 		}
 		return c.print(nil, func() string {
 			return table(func(w *tabwriter.Writer) {
-				fmt.Fprintln(w, "ID\tROLE\tADDRESS\tTERM\tAPPLIED\tLAG\tKEYS\tVERSION\tLEVEL\tWRONG")
+				fmt.Fprintln(w, "ID\tROLE\tADDRESS\tTERM\tAPPLIED\tLAG\tKEYS\tVERSION\tLEVEL\tPRIORITY\tSYNC\tWRONG")
 				for i, m := range members {
 					s := all[i]
 					if failures[i] != nil {
 						problems := strings.Join(append([]string{failures[i].Error()}, s.Problems...), "; ")
-						fmt.Fprintf(w, "%d\t%s\t%s\t-\t-\t-\t-\t-\t-\t%s\n", m.ID, m.Role, m.PeerURLs[0], problems)
+						fmt.Fprintf(w, "%d\t%s\t%s\t-\t-\t-\t-\t-\t-\t-\t-\t%s\n", m.ID, m.Role, m.PeerURLs[0], problems)
 						continue
 					}
 					lag := committed - min(committed, s.AppliedIndex)
 					problems := cmp.Or(strings.Join(s.Problems, "; "), "-")
-					fmt.Fprintf(w, "%d\t%s\t%s\t%d\t%d\t%d\t%d\t%s\t%d\t%s\n",
-						m.ID, s.Role, m.PeerURLs[0], s.Term, s.AppliedIndex, lag, s.Keys, s.Version, s.Level, problems)
+					fmt.Fprintf(w, "%d\t%s\t%s\t%d\t%d\t%d\t%d\t%s\t%d\t%d\t%.1fms\t%s\n", m.ID, s.Role, m.PeerURLs[0],
+						s.Term, s.AppliedIndex, lag, s.Keys, s.Version, s.Level, s.LeaderPriority, 1000*s.SyncSeconds, problems)
 				}
 			})
 		})
@@ -297,9 +297,10 @@ func (c *call) securityFlags(added api.Member) string {
 
 func leaderCommand() *cobra.Command {
 	return clusterCommand(&cobra.Command{
-		Use:     "leader [MEMBER]",
-		Short:   "show the leader and its client URL, or transfer leadership to MEMBER",
-		Long:    "Show the leader and its client URL, or transfer leadership to MEMBER.\n\n" + memberHelp,
+		Use:   "leader [MEMBER]",
+		Short: "show the leader and its client URL, or transfer leadership to MEMBER",
+		Long: "Show the leader and its client URL, or transfer leadership to MEMBER.\n" +
+			"A healthy voter with a higher --leader-priority takes over again after 10 seconds.\n\n" + memberHelp,
 		Example: "  pontoon leader\n  pontoon leader 10.0.0.2",
 	}, 0, 1, func(c *call) error {
 		if len(c.args) == 1 {

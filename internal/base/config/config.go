@@ -60,6 +60,7 @@ type Config struct {
 	BackupKeep  int // number of this member's backups to keep
 
 	TickInterval   time.Duration // one raft tick; the leader sends a heartbeat in each
+	LeaderPriority int           // 0 to 100; the leader hands over to a healthy voter with a higher one
 	ElectionTicks  int           // a follower campaigns after n to 2n-1 ticks without a leader
 	JoinTimeout    time.Duration // how long --join waits to be accepted
 	DefaultTimeout time.Duration // of a request without timeout=
@@ -102,6 +103,7 @@ func Default() Config {
 		BackupKeep:      7,
 		TickInterval:    100 * time.Millisecond,
 		ElectionTicks:   5,
+		LeaderPriority:  50,
 		JoinTimeout:     time.Minute,
 		DefaultTimeout:  5 * time.Second,
 		MaxTimeout:      60 * time.Second,
@@ -196,6 +198,8 @@ func (c *Config) clusterFlags(fs *pflag.FlagSet) {
 		"`n` revisions to skip after --initial-data, so that clients that have seen later ones continue to work")
 	fs.DurationVar(&c.JoinTimeout, "join-timeout", c.JoinTimeout, "how long --join waits to be accepted")
 	fs.DurationVar(&c.TickInterval, "heartbeat", c.TickInterval, "time between a leader's heartbeats")
+	fs.Var(decimal[int]{&c.LeaderPriority}, "leader-priority",
+		"`number` from 0 to 100: the healthy voter with the highest one becomes the leader")
 	fs.Var(decimal[int]{&c.ElectionTicks}, "election-ticks",
 		"`n` missed heartbeats before an election; the actual timeout is random, between n and 2n")
 	fs.Var(decimal[int]{&c.Level}, "max-level",
@@ -340,6 +344,8 @@ func (c *Config) checkCluster() error {
 		return usageError("--bump-revision requires --initial-data")
 	case c.TickInterval < 10*time.Millisecond || c.TickInterval > 10*time.Second:
 		return usageError("--heartbeat must be between 10ms and 10s, not %v", c.TickInterval)
+	case c.LeaderPriority < 0 || c.LeaderPriority > 100:
+		return usageError("--leader-priority must be between 0 and 100, not %d", c.LeaderPriority)
 	case c.ElectionTicks < 3 || c.ElectionTicks > 100:
 		return usageError("--election-ticks must be between 3 and 100, not %d", c.ElectionTicks)
 	case c.Level < 1 || c.Level > membership.Level:

@@ -56,33 +56,34 @@ func New(r prometheus.Registerer) *Events {
 
 // State is the part of a member's state that is collected by each scrape. Each field is a gauge; a bool is 1 or 0.
 type State struct {
-	HasLeader          bool   `name:"has_leader" help:"1 if this member knows a leader."`
-	IsLeader           bool   `name:"is_leader" help:"1 if this member is the leader."`
-	Term               uint64 `name:"term" help:"Raft term."`
-	Voters             int    `name:"voters" help:"Voting members."`
-	ConnectedVoters    int64  `name:"connected_voters" help:"Voters connected to this member, including itself."`
-	StalledMembers     int    `name:"stalled_members" help:"Members that answer this leader's heartbeats but receive no log entries."`
-	Level              int    `name:"level" help:"Feature level of the cluster."`
-	CommittedIndex     uint64 `name:"committed_index" help:"Last committed log entry."`
-	AppliedIndex       uint64 `name:"applied_index" help:"Last applied log entry."`
-	ApplyLag           int64  `name:"apply_lag_entries" help:"Committed entries that are not applied yet."`
-	ProposalsQueued    int    `name:"proposals_queued" help:"Commands waiting to be proposed."`
-	Unavailable        bool   `name:"unavailable" help:"1 while this member sends its clients to other members."`
-	DiskLow            bool   `name:"disk_low" help:"1 while less than the disk reserve is free."`
-	DiskFreeBytes      int64  `name:"disk_free_bytes" help:"Free space on the disk of the data directory."`
-	DiskReserveBytes   int64  `name:"disk_reserve_bytes" help:"Minimum free disk space for writes (--disk-reserve)."`
-	MemoryLow          bool   `name:"memory_low" help:"1 while writes that add data are rejected because of low memory."`
-	DataBytes          int64  `name:"data_bytes" help:"Memory used by the data."`
-	MaxDataBytes       int64  `name:"max_data_bytes" help:"Limit of data_bytes: the lowest --max-data-bytes of all voters."`
-	Recovering         bool   `name:"recovering" help:"1 while this member catches up after joining or rejoining. It does not vote yet."`
-	Diverged           bool   `name:"diverged" help:"1 while this member serves no clients because its data is wrong."`
-	Keys               int    `name:"keys" help:"Keys in the store."`
-	Revision           int64  `name:"revision" help:"Store revision."`
-	CompactRevision    int64  `name:"compact_revision" help:"Revision up to which the history was deleted."`
-	StateBytes         int64  `name:"state_bytes" help:"Total size of keys and values."`
-	Leases             int    `name:"leases" help:"Leases, including those of keys with a TTL."`
-	IdempotencyResults int    `name:"idempotency_results" help:"Results stored for idempotency keys."`
-	Watches            int    `name:"watches" help:"Open watches, including disconnected ones that are not closed yet."`
+	HasLeader          bool    `name:"has_leader" help:"1 if this member knows a leader."`
+	IsLeader           bool    `name:"is_leader" help:"1 if this member is the leader."`
+	Term               uint64  `name:"term" help:"Raft term."`
+	Voters             int     `name:"voters" help:"Voting members."`
+	ConnectedVoters    int64   `name:"connected_voters" help:"Voters connected to this member, including itself."`
+	StalledMembers     int     `name:"stalled_members" help:"Members that answer this leader's heartbeats but receive no log entries."`
+	Level              int     `name:"level" help:"Feature level of the cluster."`
+	CommittedIndex     uint64  `name:"committed_index" help:"Last committed log entry."`
+	AppliedIndex       uint64  `name:"applied_index" help:"Last applied log entry."`
+	ApplyLag           int64   `name:"apply_lag_entries" help:"Committed entries that are not applied yet."`
+	ProposalsQueued    int     `name:"proposals_queued" help:"Commands waiting to be proposed."`
+	Unavailable        bool    `name:"unavailable" help:"1 while this member sends its clients to other members."`
+	SyncSeconds        float64 `name:"disk_sync_seconds" help:"Time that a write to the log currently takes; rises if it hangs."`
+	DiskLow            bool    `name:"disk_low" help:"1 while less than the disk reserve is free."`
+	DiskFreeBytes      int64   `name:"disk_free_bytes" help:"Free space on the disk of the data directory."`
+	DiskReserveBytes   int64   `name:"disk_reserve_bytes" help:"Minimum free disk space for writes (--disk-reserve)."`
+	MemoryLow          bool    `name:"memory_low" help:"1 while writes that add data are rejected because of low memory."`
+	DataBytes          int64   `name:"data_bytes" help:"Memory used by the data."`
+	MaxDataBytes       int64   `name:"max_data_bytes" help:"Limit of data_bytes: the lowest --max-data-bytes of all voters."`
+	Recovering         bool    `name:"recovering" help:"1 while this member catches up after joining or rejoining. It does not vote yet."`
+	Diverged           bool    `name:"diverged" help:"1 while this member serves no clients because its data is wrong."`
+	Keys               int     `name:"keys" help:"Keys in the store."`
+	Revision           int64   `name:"revision" help:"Store revision."`
+	CompactRevision    int64   `name:"compact_revision" help:"Revision up to which the history was deleted."`
+	StateBytes         int64   `name:"state_bytes" help:"Total size of keys and values."`
+	Leases             int     `name:"leases" help:"Leases, including those of keys with a TTL."`
+	IdempotencyResults int     `name:"idempotency_results" help:"Results stored for idempotency keys."`
+	Watches            int     `name:"watches" help:"Open watches, including disconnected ones that are not closed yet."`
 }
 
 // Register registers the gauges of State. Each scrape calls look once.
@@ -144,6 +145,8 @@ func number(v reflect.Value) float64 {
 	switch {
 	case v.Kind() == reflect.Bool && v.Bool():
 		return 1
+	case v.CanFloat():
+		return v.Float()
 	case v.CanInt():
 		return float64(v.Int())
 	case v.CanUint():

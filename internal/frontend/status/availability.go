@@ -15,10 +15,11 @@ import (
 )
 
 // This file decides whether a member is unavailable, which means that its clients should use another member. Health
-// checks, requests and watches in both APIs follow this decision. A member is unavailable in two cases:
+// checks, requests and watches in both APIs follow this decision. A member is unavailable in three cases:
 //
 //   - The member cannot confirm that its data is current. It keeps probing with linearizable reads, so it does not
-//     matter what is wrong: the network, the leader, a disk that blocks the raft loop, or the data itself.
+//     matter what is wrong: the network, the leader, the raft loop, or the data itself.
+//   - Its disk hangs. The leader soon stops sending entries to a member that acknowledges none.
 //   - The member is out of space, but a majority of the voters is not (voters.go).
 //
 // The goroutine that decides never waits for the raft loop, the disk or the data lock.
@@ -86,7 +87,7 @@ func (r *Reporter) decide(timedOut bool) {
 		outdated = inconsistent
 	case timedOut && r.Leader() == raft.None:
 		outdated = errs.NoLeader
-	case timedOut:
+	case timedOut, r.diskHangs():
 		outdated = errs.Outdated
 	}
 	if r.fullPolls.Load() >= minFullPolls {

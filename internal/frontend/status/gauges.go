@@ -19,7 +19,8 @@ func (r *Reporter) Gauges() metrics.State {
 		ProposalsQueued: r.o.Queued(), Recovering: !known || self.Promote, Diverged: r.diverged(),
 		Unavailable: r.unavailable.Load() != nil,
 
-		DiskLow: quota.DiskLow(), DiskFreeBytes: quota.DiskFree(), DiskReserveBytes: quota.DiskReserve,
+		SyncSeconds: r.syncTime().Seconds(),
+		DiskLow:     quota.DiskLow(), DiskFreeBytes: quota.DiskFree(), DiskReserveBytes: quota.DiskReserve,
 		MemoryLow: quota.MemoryLow(), DataBytes: quota.Data(), MaxDataBytes: quota.MaxData(),
 
 		Keys: data.Keys, Revision: data.Revision, CompactRevision: data.Compacted, StateBytes: data.Bytes,

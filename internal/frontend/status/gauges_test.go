@@ -36,7 +36,7 @@ func idleReporter(t *testing.T) *Reporter {
 	cfg := config.Default()
 	raft, err := consensus.New(consensus.Options{
 		Config: cfg, Reads: consensus.NewReadQueue(), Proposals: proposal.NewQueue(1, 1, 1, func() {}),
-		Logger: zap.NewNop(),
+		Logger: zap.NewNop(), Now: time.Now,
 	}, &storage.Loaded{Hard: &raftpb.HardState{}})
 	if err != nil {
 		t.Fatal(err)
@@ -62,6 +62,7 @@ func distinctReporter(t *testing.T) *Reporter {
 	view.Committed.Store(75)
 	view.Last.Store(80)
 	view.AliveVoters.Store(2)
+	view.SyncTime.Store(int64(250 * time.Millisecond))
 	view.Stall.Store(&consensus.Stall{Members: []uint64{4}})
 	r.o.Config.MaxDataBytes, quota.DiskReserve = 500, 1000
 	quota.SetMaxData(300)
@@ -91,7 +92,7 @@ func TestStatusValues(t *testing.T) {
 		Flags: map[string]string{
 			"election-ticks": "5", "heartbeat": "100ms", "listen-etcd": "", "listen-health": "", "max-value-bytes": "1MiB",
 		},
-		DiskFreeBytes: 9000, Version: "v",
+		DiskFreeBytes: 9000, SyncSeconds: 0.25, LeaderPriority: 50, Version: "v",
 		Peers:       []api.Peer{{ID: 2, Role: "voter"}, {ID: 3, Role: "voter"}, {ID: 4, Role: "voter"}},
 		MemoryBytes: got.MemoryBytes, Commit: got.Commit, UptimeSeconds: got.UptimeSeconds, Problems: got.Problems,
 	}
@@ -117,7 +118,7 @@ func TestGaugeValues(t *testing.T) {
 	for name, want := range map[string]float64{
 		"has_leader": 1, "is_leader": 0, "term": 12, "level": 6, "voters": 3, "connected_voters": 2, "stalled_members": 1,
 		"applied_index": 60, "committed_index": 75, "apply_lag_entries": 15, "proposals_queued": 17,
-		"disk_low": 0, "disk_free_bytes": 2000, "disk_reserve_bytes": 1000,
+		"disk_low": 0, "disk_free_bytes": 2000, "disk_reserve_bytes": 1000, "disk_sync_seconds": 0.25,
 		"memory_low": 1, "data_bytes": 400, "max_data_bytes": 300, "recovering": 0, "diverged": 0, "watches": 1,
 		"keys": 4, "revision": 9, "compact_revision": 7, "state_bytes": 24, "leases": 1, "idempotency_results": 0,
 	} {

@@ -3,6 +3,7 @@ package status
 import (
 	"context"
 	"errors"
+	"fmt"
 	"time"
 
 	"go.etcd.io/raft/v3"
@@ -16,6 +17,22 @@ import (
 var ErrDuplicateMember = errors.New("another process is using this member's ID: stop it, then restart this member")
 
 const checkMajority = "check that a majority of the members is running and connected"
+
+// slowSync is the sync time from which a disk is reported as slow. Hard disks and network volumes need up to 30 ms.
+const slowSync = 100 * time.Millisecond
+
+func (r *Reporter) syncTime() time.Duration { return time.Duration(r.o.Raft.Status.SyncTime.Load()) }
+
+// diskHangs reports whether a write to the log takes so long that clients should use another member.
+func (r *Reporter) diskHangs() bool { return r.syncTime() >= r.contactTimeout() }
+
+func (r *Reporter) diskCheck() frontend.Check {
+	c := frontend.Check{Name: "disk speed", NonFatal: !r.diskHangs(), Hint: "check the disk's load and the system log"}
+	if took := r.syncTime(); took >= slowSync {
+		c.Err = fmt.Errorf("the disk is slow: a write to the log takes %v", took.Round(time.Millisecond))
+	}
+	return c
+}
 
 // processChecks returns the checks that do not wait, and that a restart of this process could fix.
 func (r *Reporter) processChecks() []frontend.Check {
@@ -32,6 +49,7 @@ func (r *Reporter) processChecks() []frontend.Check {
 		{Name: "data matches other members", Err: state,
 			Hint: "restart it, so that it rebuilds its data; if this happens again, test the machine's memory"},
 		{Name: "unique member ID", Err: id},
+		r.diskCheck(),
 	}
 }
 
@@ -77,11 +95,7 @@ func (r *Reporter) problems() (out []string) {
 func (r *Reporter) Live(ctx context.Context) []frontend.Check {
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()
-	loop := frontend.Check{
-		Name: "raft loop",
-		Err:  r.o.RunOnLoop(ctx, func() {}),
-		Hint: "its disk may be hung: check the system log",
-	}
+	loop := frontend.Check{Name: "raft loop", Err: r.o.RunOnLoop(ctx, func() {}), Hint: "check whether the machine is overloaded"}
 	return append([]frontend.Check{loop}, r.processChecks()...)
 }
 

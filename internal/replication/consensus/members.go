@@ -106,7 +106,7 @@ func (r *changer) propose() {
 }
 
 // check applies the rules of package membership; after the first proposal, only those of the table. Only voters that
-// have answered a heartbeat sent after the request count as alive.
+// have answered a heartbeat sent after the request count as alive, and only if their disks do not hang.
 func (r *changer) check(c *ChangeRequest) (err error) {
 	table := r.Status.Members.Load()
 	switch {
@@ -115,7 +115,9 @@ func (r *changer) check(c *ChangeRequest) (err error) {
 			ID:       r.Config.ID,
 			Alive:    r.tracker.alive,
 			CaughtUp: r.tracker.caughtUp,
-			Answered: func(id uint64) bool { return r.tracker.answered[id] > c.readSentBefore },
+			Answered: func(id uint64) bool {
+				return r.tracker.answered[id] > c.readSentBefore && r.reports[id].syncTime < r.Config.ElectionTimeout()
+			},
 		})
 	case c.change.Op != membership.OpTransferLeader:
 		_, err = table.Apply(c.change)

@@ -63,14 +63,6 @@ func (l *MemLog) Snapshot() (*raftpb.Snapshot, error) {
 	return nil, raft.ErrSnapshotTemporarilyUnavailable
 }
 
-// ApplySnapshot replaces the log with an empty one that starts after s.
-func (l *MemLog) ApplySnapshot(s *raftpb.Snapshot) error {
-	if s.GetMetadata().GetIndex() > l.newest.GetMetadata().GetIndex() {
-		l.newest = s
-	}
-	return l.MemoryStorage.ApplySnapshot(s)
-}
-
 const (
 	// TrimEvery is the number of bytes by which the log must grow before it is trimmed again.
 	TrimEvery = 4 << 20

@@ -1,6 +1,7 @@
 package consensus
 
 import (
+	"cmp"
 	"encoding/json"
 	"strings"
 	"sync/atomic"
@@ -35,6 +36,11 @@ type testNode struct {
 	sent      []*raftpb.Message // messages to peers
 	connected bool              // whether there are connections to the peers
 	replaced  []uint64          // peers whose connections were replaced
+
+	hung     bool           // the disk completes no write
+	syncTime time.Duration  // reported for each write
+	write    *storage.Write // in progress
+	applied  uint64         // last entry that was published
 }
 
 func (n *testNode) Connected(uint64) bool     { return n.connected }
@@ -84,7 +90,7 @@ func restoreTestNode(t testing.TB, change func(*storage.Loaded)) *testNode {
 }
 
 func (n *testNode) table() *membership.Table { return n.Status.Members.Load() }
-func (n *testNode) last() uint64             { return n.Status.Last.Load() }
+func (n *testNode) last() uint64             { return n.lastIndex() }
 
 // settle runs rounds until there is nothing left to do.
 func (n *testNode) settle(t testing.TB) {
@@ -93,9 +99,8 @@ func (n *testNode) settle(t testing.TB) {
 		for _, task := range n.Tasks.Drain() {
 			task()
 		}
-		n.Propose()
-		if !n.HasReady() {
-			n.Send(n.Acks())
+		n.finishWrite()
+		if n.Propose(); !n.HasReady() {
 			return
 		}
 		n.round(t)
@@ -103,36 +108,30 @@ func (n *testNode) settle(t testing.TB) {
 	t.Fatal("there is always something to do")
 }
 
+// finishWrite completes the write in progress, unless the disk hangs.
+func (n *testNode) finishWrite() {
+	if w := n.write; w != nil && !n.hung {
+		w.Installed = storage.SnapshotHeader{Index: w.Install.GetIndex(), Term: w.Install.GetTerm(), Members: n.table()}
+		n.write, w.Took = nil, n.syncTime
+		n.Saved()
+	}
+}
+
 // round does what the raft loop does with a Ready.
 func (n *testNode) round(t testing.TB) {
 	t.Helper()
-	rd := n.Ready()
-	n.Send(rd.Messages)
-	n.publish(rd.OnDisk)
-	if !raft.IsEmptySnap(rd.Snapshot) {
-		if err := n.SnapshotInstalled(rd.Snapshot, n.table()); err != nil {
-			t.Fatal(err)
-		}
-	}
-	if err := n.Saved(rd); err != nil {
+	rd, err := n.Ready()
+	if err != nil {
 		t.Fatal(err)
 	}
-	if rd.SendAcks {
-		n.Send(n.Acks())
-		n.publish(rd.Fresh)
-	}
-	n.Advance(rd)
-}
-
-func (n *testNode) publish(ents []*raftpb.Entry) {
-	for _, e := range ents {
-		if membership.IsChange(e) {
+	n.Send(rd.Messages)
+	n.write = cmp.Or(n.write, rd.Write)
+	for _, e := range rd.Committed {
+		if n.applied = e.GetIndex(); membership.IsChange(e) {
 			n.ApplyChange(e)
 		}
 	}
-	if len(ents) > 0 {
-		n.Published(ents)
-	}
+	n.Advance(rd)
 }
 
 // header returns the header of snapshot i, which has term i%3+1: so some snapshots match their messages, and some do

@@ -42,6 +42,7 @@ func newTracker(c *core) *tracker {
 func (t *tracker) newTerm() {
 	t.readSent = 0
 	clear(t.answered)
+	clear(t.reports)
 }
 
 // seen records a message from a member. Other senders are ignored, so that they cannot make lastSeen grow. Hellos (see
@@ -56,6 +57,7 @@ func (t *tracker) seen(id uint64) {
 func (t *tracker) forget(id uint64) {
 	delete(t.lastSeen, id)
 	delete(t.answered, id)
+	delete(t.reports, id)
 }
 
 // alive reports whether a member has sent messages recently and is connected. Connections show immediately that a
@@ -85,7 +87,7 @@ func (t *tracker) caughtUp(id uint64) (ok bool) {
 // watchVoters counts the voters that are alive. A leader also logs which are missing when that changes, and how many
 // more may fail.
 func (t *tracker) watchVoters() {
-	if t.past = append(t.past, t.Status.Last.Load()); len(t.past) > 2*t.Config.ElectionTicks {
+	if t.past = append(t.past, t.lastIndex()); len(t.past) > 2*t.Config.ElectionTicks {
 		t.past = t.past[1:]
 	}
 	voters := t.Status.Members.Load().Voters()
@@ -119,21 +121,6 @@ func (t *tracker) logNoLeader() {
 	}
 	t.Logger.Warn("no leader: writes and linearizable reads are rejected until a majority of the voters is connected",
 		zap.Duration("for", time.Duration(silent)*t.Config.TickInterval), zap.Strings("not_connected", missing))
-}
-
-// TransferTarget returns the member to transfer leadership to: the voter that is alive and has the longest log. It is
-// 0 if there is none, or if this member is not the leader.
-func (t *tracker) TransferTarget() uint64 {
-	if t.leadership.State != raft.StateLeader {
-		return raft.None
-	}
-	best, match := raft.None, uint64(0)
-	t.node.WithProgress(func(id uint64, typ raft.ProgressType, pr progress.Progress) {
-		if id != t.Config.ID && typ == raft.ProgressTypePeer && t.alive(id) && (best == raft.None || pr.Match > match) {
-			best, match = id, pr.Match
-		}
-	})
-	return best
 }
 
 // PeerStatus is what this member knows about another one.

@@ -213,27 +213,6 @@ func TestLeaderChangesAreCounted(t *testing.T) {
 	}
 }
 
-// A committed entry that is replacing another one in the log is not on disk yet.
-func TestSplitCommitted(t *testing.T) {
-	n := newTestNode(t)
-	n.Status.Last.Store(8)
-	committed := []*raftpb.Entry{entry(3, 1), entry(4, 1), entry(5, 2), entry(6, 2)}
-	for _, x := range []struct {
-		unsaved []*raftpb.Entry
-		onDisk  int
-	}{
-		{nil, 4},
-		{[]*raftpb.Entry{entry(9, 2)}, 4},
-		{[]*raftpb.Entry{entry(5, 2), entry(6, 2)}, 2},
-		{[]*raftpb.Entry{entry(3, 2)}, 0},
-	} {
-		onDisk, fresh := n.splitCommitted(raft.Ready{Entries: x.unsaved, CommittedEntries: committed})
-		if len(onDisk) != x.onDisk || len(fresh) != 4-x.onDisk {
-			t.Errorf("while %v are written: %d entries are on disk, %d are not", x.unsaved, len(onDisk), len(fresh))
-		}
-	}
-}
-
 // A replacement is one log entry, but two changes for raft. A second copy of that entry changes nothing.
 func TestApplyReplacement(t *testing.T) {
 	n := newTestNode(t)

@@ -25,15 +25,21 @@ type proposer struct {
 	// entries are uncommitted. Proposing again immediately would fail in the same way, and the raft loop would spin. So
 	// nothing is proposed until the cause may be gone: at the next tick, commit, or change of the soft state.
 	dropped bool
+
+	overlap      bool   // batches do not wait for earlier ones; see Raft.measure
+	lastProposed uint64 // tick
 }
 
 // readyToPropose reports whether proposals may be given to raft now.
-func (p *proposer) readyToPropose() bool { return p.canPropose() && !p.delayForBatch() }
+func (p *proposer) readyToPropose() bool {
+	return p.canPropose() && !p.delayForBatch() && p.writes.next.bytes < p.Config.CapBuffer(maxUnsaved)
+}
 
-// delayForBatch reports whether proposals wait for the append in flight, see proposal.BatchDelay.
+// delayForBatch reports whether proposals wait for the append in flight, so that they are combined into a larger one
+// (group commit). They wait for at most two ticks; otherwise the leader's own proposals could delay them forever.
 func (p *proposer) delayForBatch() bool {
-	return p.leadership.State == raft.StateLeader && p.Proposals.BatchDelay.Active(p.ticks) &&
-		p.Status.Last.Load() > p.node.BasicStatus().GetCommit()
+	return p.leadership.State == raft.StateLeader && !p.overlap && p.ticks-p.lastProposed < 2 &&
+		p.lastIndex() > p.node.BasicStatus().GetCommit()
 }
 
 // canPropose reports whether raft would accept a proposal. Without a leader, raft drops proposals. They wait here
@@ -42,7 +48,7 @@ func (p *proposer) canPropose() bool { return p.leadership.Lead != raft.None && 
 
 // canOpenBatch reports whether another batch of this member may be in flight.
 func (p *proposer) canOpenBatch() bool {
-	return p.Proposals.CanOpen(p.leadership.State == raft.StateLeader)
+	return p.Proposals.CanOpen(!p.overlap && p.leadership.State != raft.StateLeader)
 }
 
 // propose gives raft everything that is waiting, usually as one log entry. On a follower, raft forwards it to the
@@ -52,7 +58,7 @@ func (p *proposer) propose() {
 		return
 	}
 	for len(p.parked) > 0 && p.canPropose() {
-		p.Proposals.BatchDelay.Proposed(p.ticks)
+		p.lastProposed = p.ticks
 		m := p.parked[0]
 		p.parked = p.parked[1:]
 		p.parkedBytes -= messages.EntryBytes(m.GetEntries()...)
@@ -63,7 +69,7 @@ func (p *proposer) propose() {
 		if b == nil {
 			return
 		}
-		p.Proposals.BatchDelay.Proposed(p.ticks)
+		p.lastProposed = p.ticks
 		if !p.proposeBatch(b) {
 			p.Proposals.Requeue(b)
 		}

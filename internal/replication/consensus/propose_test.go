@@ -6,7 +6,6 @@ import (
 
 	"go.etcd.io/raft/v3/raftpb"
 
-	"pontoon/internal/base/wait"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/data/leaseclock"
 	"pontoon/internal/replication/messages"
@@ -59,37 +58,6 @@ func TestLeaderDelaysBatch(t *testing.T) {
 		if n.last() < first+2 || commits && n.last() != first+2 || n.Proposals.Waiting() != 0 || len(n.proposer.parked) != 0 {
 			t.Errorf("committed %v: %d more entries, want 2; %d own and %d forwarded proposals are waiting",
 				commits, n.last()-first, n.Proposals.Waiting(), len(n.proposer.parked))
-		}
-	}
-}
-
-// If the followers are distant, proposals do not wait for commits.
-func TestSlowCommitsDelayNoProposals(t *testing.T) {
-	n := newTestNode(t)
-	n.lead(t)
-	n.now = time.Now()
-	commitsAfter := func(d time.Duration) {
-		n.now = n.now.Add(d)
-		m := message(raftpb.MsgAppResp, 2, n.leadership.Term)
-		m.Index = new(n.last())
-		n.take(t, m)
-	}
-	propose := func() (appended bool) {
-		last := n.last()
-		n.Proposals.Add(proposal.New(&kv.Command{Op: kv.OpPut, Key: "c"}), n.ticks)
-		n.settle(t)
-		return n.last() > last
-	}
-	for _, x := range []struct {
-		took  time.Duration
-		waits bool
-	}{{wait.MaxNearby, true}, {wait.MaxNearby + 1, false}, {0, true}} {
-		for range 20 { // a few slow commits do not show that the followers are distant
-			propose()
-			commitsAfter(x.took)
-		}
-		if propose(); propose() == x.waits {
-			t.Errorf("if commits take %v, a proposal waits for the previous one: %v", x.took, !x.waits)
 		}
 	}
 }
@@ -242,7 +210,7 @@ func TestTickWaitsForTheTerm(t *testing.T) {
 	if n.ProposeTick(); !n.node.HasReady() {
 		t.Error("the first tick of a term was not proposed while leases are paused")
 	}
-	n.node.Advance(n.node.Ready())
+	n.settle(t)
 	n.Now = func() time.Time { return time.Now().Add(time.Minute) }
 	if n.ProposeTick(); n.node.HasReady() {
 		t.Error("a second tick was proposed while leases are paused")

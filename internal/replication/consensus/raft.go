@@ -5,15 +5,17 @@
 //	r.Tick()                    // at a fixed interval
 //	r.Step(m)                   // a message from a peer, after Check
 //	r.Propose()                 // what is waiting: commands, reads, a membership change
-//	rd := r.Ready()             // send rd.Messages, then save rd.HardState, rd.Entries and rd.Snapshot, with one sync
-//	r.Saved(rd)                 // now r.Acks may be sent
+//	rd := r.Ready()             // send rd.Messages, start rd.Write, and publish rd.Committed
 //	r.Advance(rd)
+//	r.Saved()                   // any time later, when the write is durable
 //
 // All methods of Raft belong to one goroutine, the raft loop, except Check and CheckSnapshot. Others read Status.
 //
 //	raft.go       Raft, the state that its parts share (core), and the cycle from Ready to Advance
 //	check.go      checks of a message that do not need the raft loop
-//	step.go       which messages raft may see, and which replies wait for the disk
+//	step.go       which messages raft may see
+//	writes.go     what is written to the log, and what waits for that
+//	latency.go    sync times and round-trip times; handover.go transfers leadership according to them
 //	propose.go    proposals of clients; own.go has those that a member makes on its own
 //	reads.go      linearizable reads; readindex.go combines them into batches
 //	members.go    membership changes and leadership transfers
@@ -25,6 +27,7 @@
 package consensus
 
 import (
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"slices"
@@ -43,6 +46,7 @@ import (
 	"pontoon/internal/base/wait"
 	"pontoon/internal/data/leaseclock"
 	"pontoon/internal/replication/consistency"
+	"pontoon/internal/replication/messages"
 	"pontoon/internal/replication/proposal"
 	"pontoon/internal/replication/storage"
 )
@@ -85,8 +89,8 @@ type Options struct {
 // RaftStatus is what the raft loop publishes for other goroutines. Each field is atomic, but they are not updated
 // together, so two fields may be from different moments.
 //
-// Committed is updated by Ready, and Last only by Saved. So Committed can exceed Last while entries that a majority
-// already has are being written to this disk. Last can decrease, when a new leader replaces uncommitted entries.
+// Committed is updated by Ready, and Last only by Saved. So Committed, and even the applied index, can exceed Last while
+// entries that a majority already has are being written to this disk. Last can decrease, when a new leader replaces uncommitted entries.
 type RaftStatus struct {
 	Soft        wait.Value[SoftState]
 	Members     atomic.Pointer[membership.Table] // as of the last committed change
@@ -94,6 +98,7 @@ type RaftStatus struct {
 	Last        atomic.Uint64                    // last entry on this disk
 	LastTerm    atomic.Uint64                    // its term
 	Snapshot    atomic.Uint64                    // last entry in the newest snapshot
+	SyncTime    atomic.Int64                     // time.Duration of recent writes to the log, or of one that hangs
 	AliveVoters atomic.Int64
 	Stall       atomic.Pointer[Stall] // followers that receive no log entries, or nil
 }
@@ -122,7 +127,7 @@ type leadership struct {
 	// A new leader has every committed entry, but does not know which of its entries are committed until it has
 	// committed one of its own term (the thesis, 3.6.2 and 6.4). Once committedTerm equals Term, its commit index
 	// covers all that earlier leaders have committed. The member table is then current as well, because membership
-	// changes are applied before Published is called. Reads, membership changes and checkpoints wait for this.
+	// changes are applied before Advance is called. Reads, membership changes and checkpoints wait for this.
 	committedTerm uint64
 }
 
@@ -135,6 +140,8 @@ type core struct {
 
 	ticks      uint64
 	leadership leadership
+	writes     writeQueue
+	latency
 }
 
 // Raft is a RawNode with Pontoon's rules.
@@ -147,17 +154,23 @@ type Raft struct {
 	stalls   stallDetector
 
 	leasesPaused bool
-	unsaved      unsaved
+	handover     handover
 	snapshots    snapshots
 	own          ownProposals
+
+	outbox   []*raftpb.Message // for the next Ready
+	lastAck  ack
+	deferred []*raftpb.Message // received messages that raft gets later
+	shortest uint64            // see acceptHeartbeat
 }
 
 // New restores raft from the data on disk. Nothing is sent before Begin.
 func New(o Options, disk *storage.Loaded) (*Raft, error) {
 	cfg := &o.Config
-	o.Reads.clock = o.Now
 	c := &core{Options: o, Status: &RaftStatus{}}
-	r := &Raft{core: c, tracker: newTracker(c)}
+	c.writes = writeQueue{saved: disk.Hard, next: &write{Write: storage.Write{HardState: disk.Hard}}}
+	c.latency = latency{started: o.Now(), reports: map[uint64]peerReport{}}
+	r := &Raft{core: c, tracker: newTracker(c), shortest: disk.Last()}
 	r.proposer, r.reader, r.changer = proposer{core: c}, reader{core: c, leases: &r.own.ticks}, changer{core: c, tracker: r.tracker}
 	r.stalls = stallDetector{core: c, tracker: r.tracker, followers: map[uint64]*follower{}}
 	r.snapshots.sending = map[uint64]uint64{}
@@ -190,6 +203,7 @@ func New(o Options, disk *storage.Loaded) (*Raft, error) {
 		MaxUncommittedEntriesSize: uint64(cfg.CapBuffer(maxUncommitted)),
 		MaxInflightMsgs:           maxInflightAppends,
 		MaxInflightBytes:          uint64(cfg.CapBuffer(16 * cfg.MaxAppendBytes)),
+		AsyncStorageWrites:        true,
 		CheckQuorum:               true,
 		PreVote:                   true,
 		StepDownOnRemoval:         true,
@@ -206,7 +220,8 @@ func (r *Raft) restoreLog(disk *storage.Loaded) error {
 	r.memLog = newMemLog(r.Status.Members.Load, r.WantSnapshot)
 	r.memLog.maxHeld = min(r.memLog.maxHeld, r.Config.MaxReplay())
 	if disk.Snap.Index > 0 {
-		if err := r.memLog.ApplySnapshot(disk.Snap.Raft()); err != nil {
+		r.memLog.newest = disk.Snap.Raft()
+		if err := r.memLog.ApplySnapshot(r.memLog.newest); err != nil {
 			return fmt.Errorf("restore snapshot: %w", err)
 		}
 	}
@@ -229,7 +244,11 @@ func (r *Raft) Begin() { r.campaignIfSoleVoter() }
 func (r *Raft) Tick() {
 	r.ticks++
 	r.proposer.dropped = false
-	r.node.Tick()
+	// Votes wait for the disk. If that time counted toward the election timeout, no election could succeed on slow disks.
+	if r.writes.current == nil || r.isLeader() {
+		r.node.Tick()
+	}
+	r.measure()
 	if r.memLog.TrimDue(r.ticks) {
 		r.trimLog()
 	}
@@ -243,6 +262,7 @@ func (r *Raft) Tick() {
 	r.ProposeCheckpoint()
 	r.watchVoters()
 	r.stalls.tick()
+	r.considerHandover()
 	r.changer.promoteLearners()
 	r.logNoLeader()
 }
@@ -271,7 +291,7 @@ func (r *Raft) ReadyToRead() bool { return r.canRead() && r.Reads.CanRequest(r.t
 
 // Busy reports whether there is work that no channel will signal.
 func (r *Raft) Busy() bool {
-	return r.node.HasReady() || len(r.unsaved.acks) > 0 ||
+	return r.HasReady() ||
 		r.proposer.readyToPropose() &&
 			(len(r.proposer.parked) > 0 || r.Proposals.Waiting() > 0 && r.proposer.canOpenBatch()) ||
 		r.canRead() && r.Reads.Pending(r.ticks)
@@ -286,54 +306,71 @@ func (r *Raft) failWithoutLeader() {
 	r.Reads.Refuse(old, errs.NoLeader)
 }
 
-// Close returns an error for everything that is still waiting.
-func (r *Raft) Close() {
+// Close returns an error for everything that is still waiting. It returns the last write, if there is one, which
+// follows the write in progress.
+func (r *Raft) Close() *storage.Write {
 	r.Proposals.FailOlder(func(uint64) bool { return true }, errs.Stopping)
 	r.changer.abort()
 	r.Reads.Close(errs.Stopping)
+	return r.writes.lastWrite()
 }
 
-// Ready is what raft has decided. The caller sends Messages, publishes OnDisk, saves HardState, Entries and Snapshot,
-// calls Saved, and publishes Fresh.
+// Ready is what raft has decided.
 type Ready struct {
-	Messages []*raftpb.Message // may be sent while the disk is working
-	OnDisk   []*raftpb.Entry   // committed, and already on this disk
-	Fresh    []*raftpb.Entry   // committed, and on this disk once Entries are saved
-
-	HardState *raftpb.HardState // empty if unchanged
-	Entries   []*raftpb.Entry
-	Snapshot  *raftpb.Snapshot // empty if there is none
-
-	// SendAcks requests that Acks are sent right after the save. Otherwise they are sent with the next messages.
-	SendAcks bool
-
-	raft raft.Ready
+	Messages  []*raftpb.Message // may be sent immediately
+	Write     *storage.Write    // nil if there is nothing to write, or if Saved was not called for the previous one yet
+	Committed []*raftpb.Entry   // for the state machine
 }
 
 // HasReady reports whether Ready has something to do.
-func (r *Raft) HasReady() bool { return r.node.HasReady() }
+func (r *Raft) HasReady() bool {
+	q := &r.writes
+	return r.node.HasReady() || len(r.outbox) > 0 || q.current == nil && q.next.due || len(q.committed) > 0 && !q.atBarrier()
+}
 
-// Ready returns what to do next. The caller must call Saved and then Advance before it steps another message.
-func (r *Raft) Ready() Ready {
-	rd := r.node.Ready()
+// Ready returns what to do next. The caller must call Advance before any other method, except ApplyChange. An error
+// means that raft's log is inconsistent.
+func (r *Raft) Ready() (out Ready, err error) {
+	rd, q := r.node.Ready(), &r.writes
 	if rd.SoftState != nil || !raft.IsEmptyHardState(rd.HardState) {
 		r.updateLeadership(rd)
 	}
-	if len(rd.Entries) > 0 {
-		r.Proposals.BatchDelay.Appends(rd.Entries[len(rd.Entries)-1].GetIndex(), r.Now())
+	if err := r.stage(rd); err != nil {
+		return out, fmt.Errorf("update the log in memory: %w", err)
 	}
-	early, late := r.splitByDurability(rd.Messages)
-	changes := slices.ContainsFunc(rd.CommittedEntries, membership.IsChange)
-	if changes {
-		// A removed member stops as soon as it learns about its removal. So the commit must be on this disk before.
-		early, late = nil, append(early, late...)
+	r.shortest = r.lastIndex()
+	for _, m := range rd.Messages {
+		switch m.GetTo() {
+		case raft.LocalAppendThread:
+			for _, response := range m.GetResponses() {
+				r.respondAfterWrite(response)
+			}
+		case raft.LocalApplyThread: // has the same entries as rd.CommittedEntries
+		default:
+			r.send(m)
+		}
 	}
-	out := Ready{HardState: rd.HardState, Entries: rd.Entries, Snapshot: rd.Snapshot, raft: rd}
-	out.Messages = append(r.Acks(), early...)
-	out.OnDisk, out.Fresh = r.splitCommitted(rd)
-	out.SendAcks = changes || len(out.Fresh) > 0 // this round may be the last, or wait for the state machine
-	r.unsaved.next = late
-	return out
+	r.reader.finish(rd.ReadStates)
+	out.Messages, r.outbox = r.outbox, nil
+	if q.current == nil && q.next.due {
+		out.Write = r.startWrite()
+	}
+	if !q.atBarrier() {
+		out.Committed, q.committed = q.committed, nil
+	}
+	return out, nil
+}
+
+// send adds a message for a peer to the next Ready.
+func (r *Raft) send(m *raftpb.Message) {
+	if c := m.GetContext(); m.GetType() == raftpb.MsgHeartbeat && len(c) == 8 {
+		r.readSent = max(r.readSent, binary.LittleEndian.Uint64(c))
+	}
+	if saved := r.writes.saved.GetCommit(); r.writes.atBarrier() && m.GetCommit() > saved {
+		m.Commit = &saved
+	}
+	r.attachTimes(m)
+	r.outbox = messages.Merge(r.outbox, m, r.Config.MaxAppendBytes)
 }
 
 // updateLeadership records who leads. After a change, everything that waits for a leader is sent.
@@ -351,7 +388,6 @@ func (r *Raft) updateLeadership(rd raft.Ready) {
 		}
 		l.Vote = rd.HardState.GetVote()
 		r.Status.Committed.Store(rd.HardState.GetCommit())
-		r.Proposals.BatchDelay.Committed(rd.HardState.GetCommit(), r.Now())
 	}
 	if l.SoftState == before {
 		return
@@ -380,64 +416,13 @@ func (r *Raft) logLeader(before uint64) {
 	}
 }
 
-// splitCommitted separates the committed entries that are on this disk from those that are among rd.Entries. Without
-// asynchronous storage, raft returns both.
-//
-// An entry is published only when it is on this disk, so the state machine is never ahead of the log. Comparing its
-// index with Status.Last is not enough: rd.Entries may replace a suffix of the log, and then the disk still has other
-// entries at these indexes.
-func (r *Raft) splitCommitted(rd raft.Ready) (onDisk, fresh []*raftpb.Entry) {
-	ents, saved := rd.CommittedEntries, r.Status.Last.Load()
-	if len(rd.Entries) > 0 {
-		saved = min(saved, rd.Entries[0].GetIndex()-1)
-	}
-	i := len(ents)
-	for i > 0 && ents[i-1].GetIndex() > saved {
-		i--
-	}
-	return ents[:i], ents[i:]
-}
-
-// Saved is called when rd is durable.
-func (r *Raft) Saved(rd Ready) error {
-	if !raft.IsEmptyHardState(rd.HardState) {
-		if err := r.memLog.SetHardState(rd.HardState); err != nil {
-			return err
-		}
-	}
-	if len(rd.Entries) > 0 {
-		r.Proposals.Appended()
-		if err := r.memLog.Append(rd.Entries); err != nil {
-			return err
-		}
-		last := rd.Entries[len(rd.Entries)-1]
-		r.Status.setLast(last.GetIndex(), last.GetTerm())
-	}
-	r.unsaved.acks, r.unsaved.next = r.unsaved.next, nil
-	return nil
-}
-
-// Acks returns the messages that had to wait for the disk. The caller sends them.
-func (r *Raft) Acks() []*raftpb.Message {
-	acks := r.unsaved.acks
-	r.unsaved.acks = nil
-	return acks
-}
-
-// Published is called for committed entries that were given to the state machine.
-func (r *Raft) Published(ents []*raftpb.Entry) {
-	r.leadership.committedTerm = ents[len(ents)-1].GetTerm()
-	r.proposer.dropped = false
-}
-
-// Advance ends what Ready began.
+// Advance is called when the committed entries of rd were given to the state machine.
 func (r *Raft) Advance(rd Ready) {
-	r.node.Advance(rd.raft)
-	r.reader.finish(rd.raft.ReadStates)
-	deferred := r.unsaved.deferred
-	r.unsaved.log, r.unsaved.deferred = false, nil
-	for _, m := range deferred {
-		r.Step(m)
+	if n := len(rd.Committed); n > 0 {
+		r.leadership.committedTerm = rd.Committed[n-1].GetTerm()
+		r.proposer.dropped = false
+		r.markApplied(rd.Committed)
+		r.stepDeferred()
 	}
 	if r.leadership.Lead == raft.None {
 		r.campaignIfSoleVoter()
@@ -478,6 +463,14 @@ func (c *core) canRead() bool {
 	}
 	return true
 }
+
+// lastIndex returns the last entry of the log as of the last Ready. It may not be on disk yet.
+func (c *core) lastIndex() uint64 {
+	last, _ := c.memLog.LastIndex() // never returns an error
+	return last
+}
+
+func (c *core) ticksIn(t time.Duration) uint64 { return uint64(t / c.Config.TickInterval) }
 
 func (c *core) warn(operation string, err error) {
 	if err != nil {

@@ -7,8 +7,6 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
-
-	"pontoon/internal/base/wait"
 )
 
 // This file lets many linearizable reads share one ReadIndex request (the thesis, 6.4), and tracks the requests in
@@ -45,7 +43,6 @@ type ReadBatch struct {
 	leases      []int64                // to renew in memory
 	closedAt    uint64                 // tick at which the raft loop took the batch
 	requestedAt uint64                 // tick of the last request
-	requestTime time.Time              // time of the last request
 	seq         uint64                 // number of the last request
 	err         error                  // set before done is closed
 	done        chan struct{}
@@ -74,8 +71,7 @@ func (b *ReadBatch) Finish(err error) {
 // ReadQueue passes batches of reads from handlers to the raft loop. Join is safe for concurrent use; only the raft loop
 // may call the other methods.
 type ReadQueue struct {
-	Wake  chan struct{}    // receives a value when a batch is opened; capacity 1
-	clock func() time.Time // used only to measure durations
+	Wake chan struct{} // receives a value when a batch is opened; capacity 1
 
 	mu struct {
 		sync.Mutex
@@ -83,20 +79,19 @@ type ReadQueue struct {
 		closed error
 	}
 
-	waiting       []*ReadBatch          // closed, but not requested yet
-	inFlight      map[string]*ReadBatch // by context
-	lastRequest   uint64                // tick
-	leaderLatency wait.LatencyTracker
-	tick          uint64 // of the last Retry
-	timeoutTicks  uint64 // doubles after each timeout, because the leader may be far away
-	seq           uint64 // number of the last request
+	waiting      []*ReadBatch          // closed, but not requested yet
+	inFlight     map[string]*ReadBatch // by context
+	lastRequest  uint64                // tick
+	overlap      bool                  // requests do not wait for earlier ones; see Raft.measure
+	tick         uint64                // of the last Retry
+	timeoutTicks uint64                // doubles after each timeout, because the leader may be far away
+	seq          uint64                // number of the last request
 }
 
 // NewReadQueue returns an empty queue.
 func NewReadQueue() *ReadQueue {
 	return &ReadQueue{
 		Wake:         make(chan struct{}, 1),
-		clock:        time.Now,
 		timeoutTicks: minTimeoutTicks,
 		inFlight:     map[string]*ReadBatch{},
 	}
@@ -125,7 +120,7 @@ func (q *ReadQueue) Join(renew ...int64) *ReadBatch {
 
 // CanRequest reports whether another request may be sent at tick now.
 func (q *ReadQueue) CanRequest(now uint64) bool {
-	return len(q.inFlight) == 0 || len(q.inFlight) < maxInFlight && (q.leaderLatency.IsHigh() || now > q.lastRequest)
+	return len(q.inFlight) == 0 || len(q.inFlight) < maxInFlight && (q.overlap || now > q.lastRequest)
 }
 
 // Pending reports whether Next would return a context at tick now.
@@ -169,7 +164,7 @@ func (q *ReadQueue) Next(now, committed uint64) []byte {
 	rand.Read(ctx) // never returns an error
 	q.seq++
 	q.lastRequest = now
-	b.Committed, b.requestedAt, b.requestTime, b.seq = committed, now, q.clock(), q.seq
+	b.Committed, b.requestedAt, b.seq = committed, now, q.seq
 	q.inFlight[string(ctx)] = b
 	return ctx
 }
@@ -180,7 +175,6 @@ func (q *ReadQueue) Answer(ctx []byte) *ReadBatch {
 	b := q.inFlight[string(ctx)]
 	if b != nil {
 		delete(q.inFlight, string(ctx))
-		q.leaderLatency.Observe(q.clock().Sub(b.requestTime))
 		if q.tick < b.requestedAt+minTimeoutTicks {
 			q.timeoutTicks = minTimeoutTicks
 		}

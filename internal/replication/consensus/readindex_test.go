@@ -3,9 +3,6 @@ package consensus
 import (
 	"errors"
 	"testing"
-	"time"
-
-	"pontoon/internal/base/wait"
 )
 
 var errTest = errors.New("test")
@@ -33,14 +30,7 @@ func TestReadsShareRequest(t *testing.T) {
 // If the leader is far away, requests overlap, up to a limit.
 func TestRequestsOverlapWithDistantLeader(t *testing.T) {
 	q := NewReadQueue()
-	now := time.Now()
-	q.clock = func() time.Time { return now }
-	for range 20 {
-		q.Join()
-		ctx := q.Next(1, 7)
-		now = now.Add(wait.MaxNearby + 1)
-		q.Answer(ctx)
-	}
+	q.overlap = true
 	for range 2 * maxInFlight {
 		q.Join()
 		q.Next(1, 7)

@@ -24,6 +24,7 @@ func restartedVoter(t *testing.T) *testNode {
 	})
 	for n.node.BasicStatus().RaftState != raft.StateLeader {
 		n.round(t)
+		n.finishWrite()
 	}
 	return n
 }

@@ -1,14 +1,10 @@
 package consensus
 
 import (
-	"errors"
-	"fmt"
-
 	"go.etcd.io/raft/v3"
-	"go.etcd.io/raft/v3/raftpb"
 	progress "go.etcd.io/raft/v3/tracker"
 
-	"pontoon/internal/base/membership"
+	"pontoon/internal/replication/storage"
 )
 
 // followerTicks is the number of ticks for which the log is kept after a follower has sent a message or needed a
@@ -22,25 +18,13 @@ type snapshots struct {
 	stateBytes int64             // size of the newest snapshot that this member has written
 }
 
-// SnapshotSaved is called when a snapshot of the state machine is on disk and recorded in the log.
-func (r *Raft) SnapshotSaved(s *raftpb.Snapshot, bytes int64) {
-	r.memLog.newest, r.snapshots.stateBytes = s, bytes
-	r.Status.Snapshot.Store(s.GetMetadata().GetIndex())
-	r.trimLog()
-}
-
-// SnapshotInstalled is called when a snapshot from a leader has replaced the log on disk. Raft has taken its
-// configuration from the message, and CheckSnapshot has ensured that this configuration matches members.
-func (r *Raft) SnapshotInstalled(s *raftpb.Snapshot, members *membership.Table) error {
-	if err := r.memLog.ApplySnapshot(s); err != nil && !errors.Is(err, raft.ErrSnapOutOfDate) {
-		return fmt.Errorf("install snapshot: %w", err)
-	}
-	index := s.GetMetadata().GetIndex()
-	r.leadership.committedTerm = s.GetMetadata().GetTerm()
-	r.Status.setLast(index, s.GetMetadata().GetTerm())
-	r.Status.Snapshot.Store(index)
-	r.Status.Members.Store(members)
-	return nil
+// snapshotInstalled is called when a snapshot from a leader has replaced the log on disk. Raft has taken its
+// configuration from the message, and CheckSnapshot has ensured that this configuration matches the header.
+func (r *Raft) snapshotInstalled(h storage.SnapshotHeader) {
+	r.memLog.newest, r.leadership.committedTerm = h.Raft(), h.Term
+	r.Status.setLast(h.Index, h.Term)
+	r.Status.Snapshot.Store(h.Index)
+	r.Status.Members.Store(h.Members)
 }
 
 // SendingSnapshot keeps the log after a snapshot until SnapshotSent.

@@ -23,8 +23,6 @@ const (
 	stallTimeouts = 3                // election timeouts without progress after which a follower has stalled
 	minAppendRate = 256 << 10        // bytes per second; a slower network may be mistaken for a stall
 	snapshotTries = 2                // failed snapshots after which a follower has stalled
-	minPause      = 5 * time.Second  // until this member may give up leadership again; doubles each time
-	maxPause      = 10 * time.Minute // upper limit of this pause
 	keepReport    = 10 * time.Minute // how long a former leader reports why it is no longer the leader
 )
 
@@ -80,9 +78,8 @@ type stallDetector struct {
 	reported *Stall
 	until    uint64 // tick at which a former leader removes its report
 
-	next  uint64        // tick from which this member may give up leadership again
-	pause time.Duration // the last pause
-	other uint64        // the last other leader; a third member with the same log is a better choice
+	backoff backoff
+	other   uint64 // the last other leader; a third member with the same log is a better choice
 }
 
 // follower is what a leader knows about the progress of a follower.
@@ -137,7 +134,7 @@ func (d *stallDetector) tickLeader() {
 			"and proxies between them", zap.Uint64s("members", now.Members), zap.Bool("writes_blocked", now.Blocked))
 	}
 	d.publish(now)
-	if now.Blocked && d.ticks >= d.next {
+	if now.Blocked {
 		d.giveUpLeadership()
 	}
 }
@@ -159,8 +156,6 @@ func (d *stallDetector) publish(s *Stall) {
 	d.Status.Stall.Store(s)
 }
 
-func (d *stallDetector) ticksIn(t time.Duration) uint64 { return uint64(t / d.Config.TickInterval) }
-
 // look returns the followers that have stalled, or nil.
 func (d *stallDetector) look() *Stall {
 	s := &Stall{}
@@ -181,7 +176,7 @@ func (d *stallDetector) look() *Stall {
 }
 
 // hasStalled reports whether a follower answers heartbeats, but acknowledges nothing. This is not the case if it does
-// not respond at all, for example because its disk hangs, or if it is waiting for a snapshot.
+// not respond at all, or if it is waiting for its disk or for a snapshot.
 func (d *stallDetector) hasStalled(id uint64, pr progress.Progress) bool {
 	f := d.followers[id]
 	if f == nil {
@@ -191,13 +186,13 @@ func (d *stallDetector) hasStalled(id uint64, pr progress.Progress) bool {
 	first, _ := d.memLog.FirstIndex() // never returns an error
 	needsSnapshot := pr.State == progress.StateSnapshot || pr.Next < first
 	switch {
-	case pr.Match > f.match || pr.Match >= d.Status.Last.Load():
+	case pr.Match > f.match || pr.Match >= d.lastIndex():
 		*f = follower{match: pr.Match, since: d.ticks, answered: f.answered}
 	case f.stalled:
 	case d.ticks-f.answered > uint64(d.Config.ElectionTicks), needsSnapshot && f.failed < snapshotTries:
 		f.since = d.ticks
 	default:
-		f.stalled = d.ticks-f.since >= d.ackTimeout(pr.Match)
+		f.stalled = d.ticks-f.since >= d.ackTimeout(id, pr.Match)
 		f.reconnect, f.pause = d.ticks+uint64(d.Config.ElectionTicks), d.ticks-f.since
 	}
 	if f.stalled && !needsSnapshot && d.ticks >= f.reconnect {
@@ -208,21 +203,18 @@ func (d *stallDetector) hasStalled(id uint64, pr progress.Progress) bool {
 }
 
 // ackTimeout returns the number of ticks that a follower has to acknowledge an entry after match. It depends on the
-// size of the next message.
-func (d *stallDetector) ackTimeout(match uint64) uint64 {
-	next, err := d.memLog.Entries(match+1, d.Status.Last.Load()+1, uint64(d.Config.MaxAppendBytes))
+// size of the next message, and on the follower's disk: an entry may wait for one write before its own.
+func (d *stallDetector) ackTimeout(id, match uint64) uint64 {
+	next, err := d.memLog.Entries(match+1, d.lastIndex()+1, uint64(d.Config.MaxAppendBytes))
 	if err != nil { // it needs a snapshot
 		next = nil
 	}
 	transfer := time.Duration(messages.EntryBytes(next...)) * time.Second / minAppendRate
-	return d.ticksIn(stallTimeouts*d.Config.ElectionTimeout() + transfer)
+	return d.ticksIn(stallTimeouts*d.Config.ElectionTimeout()+transfer) + 2*d.ticksIn(d.reports[id].syncTime)
 }
 
 // giveUpLeadership asks the follower with the most entries to campaign, unless it would lose the election. Raft's own
 // leadership transfer would never complete, because it first sends the missing entries.
-//
-// The next leader may have the same problem. Each member therefore waits longer every time, so that they do not pass
-// leadership around forever.
 func (d *stallDetector) giveUpLeadership() {
 	to, match, votes := raft.None, uint64(0), 0
 	d.node.WithProgress(func(id uint64, typ raft.ProgressType, pr progress.Progress) {
@@ -234,17 +226,13 @@ func (d *stallDetector) giveUpLeadership() {
 			to, match = id, pr.Match
 		}
 	})
-	if match >= d.Status.Last.Load() {
+	if match >= d.lastIndex() {
 		votes++ // otherwise this member has more entries, and votes against it
 	}
-	if votes <= len(d.Status.Members.Load().Voters())/2 {
+	if votes < d.quorum() || !d.backoff.try(d.core) {
 		return
 	}
-	if d.ticks > d.next+d.ticksIn(maxPause) {
-		d.pause = 0
-	}
-	d.pause = min(max(2*d.pause, minPause), maxPause)
-	d.next, d.other = d.ticks+d.ticksIn(d.pause), to
+	d.other = to
 	d.Logger.Warn("writes are blocked: asked another member to become the leader", zap.Uint64("to", to))
 	d.Peers.Send([]*raftpb.Message{{
 		Type: raftpb.MsgTimeoutNow.Enum(), To: new(to), From: new(d.Config.ID), Term: new(d.leadership.Term),

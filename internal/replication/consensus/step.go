@@ -8,75 +8,32 @@ import (
 	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/raftpb"
 	"go.uber.org/zap"
-
-	"pontoon/internal/replication/messages"
 )
 
-// unsaved holds the messages that have to wait until the current entries are on disk.
-//
-// A vote or an acknowledgment is a promise that must survive a crash (the thesis, 3.8): a member that forgot its vote
-// could help elect two leaders in one term, and one that forgot an entry could lose a committed write. So such a reply
-// takes three steps. Ready puts it into next, Saved moves it to acks, and only Acks hands it to the caller. Saved can
-// overwrite acks, because Ready has just emptied it.
-type unsaved struct {
-	// log is set from the moment that raft is given an append or a snapshot until the next Advance. Either may have
-	// replaced the end of the log, so Status.Last cannot be used to check a heartbeat in that time (see
-	// acceptHeartbeat).
-	log bool
-
-	deferred []*raftpb.Message // received messages that Advance will step
-	next     []*raftpb.Message // replies of the current Ready, until it is saved
-	acks     []*raftpb.Message // replies that may be sent
-	last     ack               // see isDuplicate
-}
-
-// ack is the content of an acknowledgment, and the tick at which it was sent.
-type ack struct{ to, term, index, tick uint64 }
-
-// isDuplicate reports whether m repeats the last acknowledgment of this tick. Raft acknowledges each append, even if it
-// contains only a commit index. A leader needs the same acknowledgment again only if the first one was lost, and then
-// asks with its next heartbeat.
-func (u *unsaved) isDuplicate(m *raftpb.Message, tick uint64) bool {
-	if m.GetType() != raftpb.MsgAppResp || m.GetReject() {
-		return false
-	}
-	before := u.last
-	u.last = ack{m.GetTo(), m.GetTerm(), m.GetIndex(), tick}
-	return u.last == before
-}
-
-// splitByDurability separates the messages of a Ready. Late ones promise that something is on this disk, and wait for
-// Saved. Early ones may be sent while the disk is working.
-//
-// Appends are early, so a leader writes to its disk in parallel with its followers (the thesis, 10.2.1). This is safe
-// because raft counts the leader's own copy of an entry toward a majority only in Advance, after the save. The same
-// holds for a candidate's own vote, so its requests are early, too.
-//
-// Detecting a rollback also depends on this split: a late message is sent after its write, so the position that
-// recovery.Gate attaches to it includes that write.
-func (r *Raft) splitByDurability(ms []*raftpb.Message) (early, late []*raftpb.Message) {
-	for _, m := range ms {
-		switch m.GetType() {
-		case raftpb.MsgAppResp, raftpb.MsgVoteResp, raftpb.MsgPreVoteResp:
-			if !r.unsaved.isDuplicate(m, r.ticks) {
-				late = messages.Merge(late, m, r.Config.MaxAppendBytes)
-			}
-			continue
-		case raftpb.MsgHeartbeat:
-			if c := m.GetContext(); len(c) == 8 {
-				r.readSent = max(r.readSent, binary.LittleEndian.Uint64(c))
-			}
-		}
-		early = messages.Merge(early, m, r.Config.MaxAppendBytes)
-	}
-	return early, late
-}
+// maxDeferred is the maximum number of messages that raft gets later. More are dropped.
+const maxDeferred = 64
 
 // Step gives raft a peer's message after it has passed Check and recovery.Gate. The rules here need raft's own state.
 func (r *Raft) Step(m *raftpb.Message) {
 	r.seen(m.GetFrom())
 	if r.accept(m) {
 		r.proposer.step(m)
+	}
+}
+
+// acceptUnless defers m while a condition holds. Saved and Advance then try again.
+func (r *Raft) acceptUnless(wait bool, m *raftpb.Message) bool {
+	if wait && len(r.deferred) < maxDeferred {
+		r.deferred = append(r.deferred, m)
+	}
+	return !wait
+}
+
+func (r *Raft) stepDeferred() {
+	deferred := r.deferred
+	r.deferred = nil
+	for _, m := range deferred {
+		r.Step(m)
 	}
 }
 
@@ -95,7 +52,9 @@ func (r *Raft) accept(m *raftpb.Message) bool {
 	case raftpb.MsgApp:
 		return r.acceptAppend(m)
 	case raftpb.MsgSnap:
-		r.unsaved.log = true
+		r.shortest = min(r.shortest, m.GetSnapshot().GetMetadata().GetIndex())
+	case raftpb.MsgVoteResp:
+		return r.acceptVote(m)
 	case raftpb.MsgHeartbeat:
 		return r.acceptHeartbeat(m)
 	case raftpb.MsgAppResp:
@@ -128,7 +87,7 @@ func (r *Raft) acceptReadIndex(m *raftpb.Message) bool {
 	if !r.isMajorityWith(m.GetFrom()) {
 		return true
 	}
-	r.unsaved.acks = append(r.unsaved.acks, &raftpb.Message{
+	r.send(&raftpb.Message{
 		Type: raftpb.MsgReadIndexResp.Enum(), From: new(r.Config.ID), To: new(m.GetFrom()),
 		Term: new(st.GetTerm()), Index: new(st.GetCommit()), Entries: m.GetEntries(),
 	})
@@ -149,11 +108,16 @@ func (r *Raft) isMajorityWith(id uint64) bool {
 // acceptTimeoutNow defers a request to campaign until all committed entries are applied. Before that, raft would ignore
 // it if there are membership changes among them.
 func (r *Raft) acceptTimeoutNow(m *raftpb.Message) bool {
-	if st := r.node.BasicStatus(); st.Applied < st.GetCommit() && r.node.HasReady() {
-		r.unsaved.deferred = append(r.unsaved.deferred, m)
-		return false
-	}
-	return true
+	st := r.node.BasicStatus()
+	return r.acceptUnless(st.Applied < st.GetCommit(), m)
+}
+
+// acceptVote defers a vote for this member until its term is on disk. Raft would let it win with only the votes of the
+// others. If it then crashed and forgot the term, it could win the same term again, and append different entries at the
+// same indexes.
+func (r *Raft) acceptVote(m *raftpb.Message) bool {
+	st := r.node.BasicStatus()
+	return r.acceptUnless(st.RaftState == raft.StateCandidate && r.writes.saved.GetTerm() < st.GetTerm(), m)
 }
 
 // acceptAppend rejects a log that differs from what is committed here: raft would assume that they are equal, and
@@ -172,30 +136,33 @@ func (r *Raft) acceptAppend(m *raftpb.Message) bool {
 			return false
 		}
 	}
-	r.unsaved.log = true
+	if n := uint64(len(m.GetEntries())); n > 0 {
+		r.shortest = min(r.shortest, m.GetIndex()+n)
+	}
 	return true
 }
 
 // acceptHeartbeat rejects a commit index beyond this log, over which raft would panic. A heartbeat never commits more
 // than this member has acknowledged, and that was on disk. A rollback does not break this invariant: the leader has
 // seen the position of each acknowledgment that it counts, so the member retires before the heartbeat gets here.
+//
+// Appends and snapshots since the last Ready may have replaced the end of the log, but it still reaches r.shortest.
 func (r *Raft) acceptHeartbeat(m *raftpb.Message) bool {
-	if r.unsaved.log && r.node.HasReady() {
-		// An append or a snapshot before it may have shortened the log. Check again when the last entry is known.
-		r.unsaved.deferred = append(r.unsaved.deferred, m)
-		return false
+	if m.GetTerm() < r.node.BasicStatus().GetTerm() {
+		return true // raft only responds with its term
 	}
-	if m.GetCommit() > r.Status.Last.Load() && m.GetTerm() >= r.leadership.Term {
+	if m.GetCommit() > r.lastIndex() {
 		r.reject(m, "it commits entries that this log does not have")
 		return false
 	}
+	m.Commit = new(min(m.GetCommit(), r.shortest))
+	r.noteHeartbeat(m)
 	return true
 }
 
-// acceptAppendResp rejects an acknowledgment of entries that this leader does not have: whatever a follower can
-// acknowledge was sent to it, and is on this disk by now.
+// acceptAppendResp rejects an acknowledgment of entries that this leader does not have.
 func (r *Raft) acceptAppendResp(m *raftpb.Message) bool {
-	if m.GetIndex() > r.Status.Last.Load() && !m.GetReject() && r.isReplyToLeader(m) {
+	if m.GetIndex() > r.lastIndex() && !m.GetReject() && r.isReplyToLeader(m) {
 		r.reject(m, "it acknowledges entries that this log does not have")
 		return false
 	}
@@ -204,8 +171,10 @@ func (r *Raft) acceptAppendResp(m *raftpb.Message) bool {
 
 // acceptHeartbeatResp records which reads a follower has confirmed. Raft would also count those that were never sent.
 func (r *Raft) acceptHeartbeatResp(m *raftpb.Message) bool {
-	if r.isReplyToLeader(m) {
+	_, known := r.lastSeen[m.GetFrom()]
+	if known && r.isReplyToLeader(m) {
 		r.stalls.answered(m.GetFrom())
+		r.noteResponse(m)
 	}
 	c := m.GetContext()
 	if len(c) != 8 {
@@ -216,7 +185,6 @@ func (r *Raft) acceptHeartbeatResp(m *raftpb.Message) bool {
 		r.reject(m, "it confirms a read that was never sent")
 		return false
 	}
-	_, known := r.lastSeen[m.GetFrom()]
 	if known && r.leadership.State == raft.StateLeader && r.leadership.Term == m.GetTerm() {
 		r.answered[m.GetFrom()] = max(r.answered[m.GetFrom()], read)
 	}
@@ -235,7 +203,7 @@ func (r *Raft) reject(m *raftpb.Message, why string) {
 	r.Metrics.RefusedMessages.Inc()
 	r.Limited.Error("ignored a peer's message: "+why,
 		zap.String("type", m.GetType().String()), zap.Uint64("from", m.GetFrom()), zap.Uint64("term", m.GetTerm()),
-		zap.Uint64("index", m.GetIndex()), zap.Uint64("commit", m.GetCommit()), zap.Uint64("last", r.Status.Last.Load()))
+		zap.Uint64("index", m.GetIndex()), zap.Uint64("commit", m.GetCommit()), zap.Uint64("last", r.lastIndex()))
 }
 
 // majorityLostData explains what to do if a leader was elected that lacks entries which are committed here.

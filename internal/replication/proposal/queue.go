@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"pontoon/internal/base/errs"
-	"pontoon/internal/base/wait"
 	"pontoon/internal/data/kv"
 )
 
@@ -30,8 +29,7 @@ const (
 // returns batches unchanged, and only Requeue lets a command move to a new batch, once the old one can no longer be
 // applied.
 type Queue struct {
-	BatchDelay BatchDelay
-	Clock      func() time.Time // used only to measure durations
+	Clock func() time.Time // used only to measure durations
 
 	member      uint64
 	incarnation atomic.Uint64 // of the batches that are opened now; see Renew
@@ -59,8 +57,6 @@ type Queue struct {
 		// second Finish, which could reach another command, because proposals are pooled.
 		open map[uint64]*OpenBatch
 
-		leaderLatency wait.LatencyTracker // time from forwarding a batch to its application
-
 		// unanswered is the time since which this member has been waiting for any of its batches to be applied, or zero
 		// if it is not waiting. Only Applied resets it. It stays set when a batch is closed because its handlers gave
 		// up, so that Problem keeps reporting the failure until a write or a probe succeeds.
@@ -87,7 +83,6 @@ type OpenBatch struct {
 	Proposals []*Proposal
 	Tried     Attempt // the caller sets it when raft has accepted the batch
 	seq       uint64
-	openedAt  time.Time
 }
 
 // fail reports an unknown outcome to the handlers of b, which must already be removed from the open batches.
@@ -144,14 +139,14 @@ func (q *Queue) Next() *OpenBatch {
 	if len(commands) == 0 {
 		return nil
 	}
-	b.seq, b.openedAt = q.seq.Add(1), q.Clock()
+	b.seq = q.seq.Add(1)
 	b.Data = kv.AppendBatch(make([]byte, 0, size+64), q.member, q.incarnation.Load(), b.seq, commands...)
 	q.appended = false
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.mu.open[b.seq] = b
 	if q.mu.unanswered.IsZero() {
-		q.mu.unanswered = b.openedAt
+		q.mu.unanswered = q.Clock()
 	}
 	return b
 }
@@ -188,20 +183,20 @@ func (q *Queue) FailOlder(old func(since uint64) bool, err error) {
 // Appended records that a leader has appended entries to this member's log.
 func (q *Queue) Appended() { q.appended = true }
 
-// CanOpen reports whether another batch may be opened. leads states whether this member is the leader.
+// CanOpen reports whether another batch may be opened. limited states whether the limit for followers applies.
 //
 // The oldest open batch must stay within kv.ReplayWindow of the newest. The state machine treats older ones as
 // duplicates, so proposing it again would have no effect.
 //
 // A follower has at most one open batch, or two if the leader has appended something since the last one: at that
 // moment the leader accepts the next batch. Batches forwarded in between would only wait there, and one large batch
-// costs less than many small ones. This limit does not apply if the leader is far away, because waiting for one
-// response would then take as long as the write itself.
-func (q *Queue) CanOpen(leads bool) bool {
+// costs less than many small ones. The caller lifts this limit if the network or the disks are slow,
+// because waiting for one response would then take as long as the write itself.
+func (q *Queue) CanOpen(limited bool) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	limit := maxOpen
-	if !leads && !q.mu.leaderLatency.IsHigh() {
+	if limited {
 		if limit = 1; q.appended {
 			limit = maxForwarded
 		}
@@ -230,11 +225,7 @@ func (q *Queue) Applied(b *kv.Batch, data []byte) *OpenBatch {
 	}
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	now := q.Clock()
-	if own != nil {
-		q.mu.leaderLatency.Observe(now.Sub(own.openedAt))
-	}
-	if q.mu.unanswered = now; len(q.mu.open) == 0 {
+	if q.mu.unanswered = q.Clock(); len(q.mu.open) == 0 {
 		q.mu.unanswered = time.Time{}
 	}
 	return own

@@ -4,10 +4,8 @@ import (
 	"errors"
 	"slices"
 	"testing"
-	"time"
 
 	"pontoon/internal/base/errs"
-	"pontoon/internal/base/wait"
 	"pontoon/internal/data/kv"
 )
 
@@ -89,7 +87,7 @@ func TestOpenBatchesAreBounded(t *testing.T) {
 	q := NewQueue(1, 1, 1<<20, func() { woken++ })
 	open := func() {
 		t.Helper()
-		if q.Add(put(1), 0); !q.CanOpen(true) {
+		if q.Add(put(1), 0); !q.CanOpen(false) {
 			t.Fatalf("CanOpen does not allow batch %d", q.seq.Load()+1)
 		}
 		q.Next()
@@ -97,7 +95,7 @@ func TestOpenBatchesAreBounded(t *testing.T) {
 	for range maxOpen {
 		open()
 	}
-	if q.CanOpen(true) {
+	if q.CanOpen(false) {
 		t.Fatalf("CanOpen allows more than %d open batches", maxOpen)
 	}
 	for seq := uint64(2); seq <= maxOpen; seq++ {
@@ -110,7 +108,7 @@ func TestOpenBatchesAreBounded(t *testing.T) {
 		open()
 		q.applied(q.seq.Load())
 	}
-	if q.CanOpen(true) {
+	if q.CanOpen(false) {
 		t.Fatal("CanOpen allows a batch that removes the oldest open one from the replay window")
 	}
 	if q.Applied(&kv.Batch{Member: 1, Incarnation: 2, Seq: 1}, nil) != nil ||
@@ -155,38 +153,6 @@ func TestOverdue(t *testing.T) {
 	q.Next().Tried = Attempt{0, 1, 5}
 	if got := q.Overdue(Attempt{1000, 1, 5}); len(got) != 0 {
 		t.Error("a leader proposes a batch again that is in its own log")
-	}
-}
-
-// Proposals wait for an append in progress, but never longer than two ticks.
-func TestBatchDelay(t *testing.T) {
-	var g BatchDelay
-	g.Proposed(10)
-	if !g.Active(11) || g.Active(12) {
-		t.Error("proposals must wait for up to two ticks")
-	}
-}
-
-// A follower waits until its forwarded batch is applied, unless the leader is far away.
-func TestDistantLeader(t *testing.T) {
-	q := NewQueue(1, 1, 1<<20, func() {})
-	now := time.Now()
-	q.Clock = func() time.Time { return now }
-	for _, x := range []struct {
-		took  time.Duration
-		waits bool
-	}{{wait.MaxNearby, true}, {wait.MaxNearby + 1, false}, {0, true}} {
-		for range 20 {
-			q.Add(put(1), 0)
-			q.Next()
-			now = now.Add(x.took)
-			q.applied(q.seq.Load())
-		}
-		q.Add(put(1), 0)
-		if q.Next(); q.CanOpen(false) == x.waits {
-			t.Errorf("with a latency of %v, the next batch waits: %v, want %v", x.took, !x.waits, x.waits)
-		}
-		q.applied(q.seq.Load())
 	}
 }
 

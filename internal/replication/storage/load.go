@@ -109,9 +109,6 @@ func (d *Store) Load() (*Loaded, error) {
 	if err := r.Check(d.LogDir()); err != nil {
 		return nil, err
 	}
-	if n := len(c.changes); n > 0 {
-		d.lastChange = c.changes[n-1].GetIndex()
-	}
 	d.meta = c.meta
 	return r, d.openMark(syncMark{c.writes, c.hard.GetTerm()})
 }

@@ -325,6 +325,7 @@ func (c *logContent) clearTornTail() error {
 		return err
 	}
 	size, err := f.Seek(0, io.SeekEnd)
+	size -= size % 8 // the wal would mistake a few bytes after its last record for an incomplete one
 	return errors.Join(err, f.Truncate(c.end), f.Truncate(size), f.Sync(), f.Close())
 }
 
@@ -351,26 +352,14 @@ func (d *Store) openLog(start *walpb.Snapshot, c *logContent) ([]*raftpb.Entry, 
 	return ents, nil
 }
 
-// Save writes the hard state and the entries, and returns when they are on disk. It does not write
-// a new commit index alone, unless that commits a membership change: the next write contains it,
-// and raft can determine it again. An error wraps ErrDisk; the store must then not be used again.
+// Save writes the hard state and the entries, and returns when they are on disk. An empty hard state stands for the
+// previous one. An error wraps ErrDisk; the store must then not be used again.
 func (d *Store) Save(hs *raftpb.HardState, ents []*raftpb.Entry) error {
 	before := d.hard
 	if hs.GetTerm() > 0 {
 		d.hard = hs
 	}
 	newVote := d.hard.GetTerm() != before.GetTerm() || d.hard.GetVote() != before.GetVote()
-	// A start uses the members in the committed part of the log. Without this write, it could wait for
-	// the vote of a member that has been removed.
-	commitsChange := before.GetCommit() < d.lastChange && d.lastChange <= d.hard.GetCommit()
-	for _, e := range ents {
-		if membership.IsChange(e) {
-			d.lastChange = e.GetIndex()
-		}
-	}
-	if !newVote && !commitsChange && len(ents) == 0 {
-		return nil
-	}
 	start := time.Now()
 	err := d.wal.Save(d.hard, ents)
 	if d.OnSync != nil {
@@ -382,7 +371,9 @@ func (d *Store) Save(hs *raftpb.HardState, ents []*raftpb.Entry) error {
 // SaveSnapshot records in the log that the snapshot m, which WriteSnapshot has written, is
 // complete. An error wraps ErrDisk.
 func (d *Store) SaveSnapshot(m *raftpb.SnapshotMetadata) error {
+	d.mu.Lock()
 	d.recorded = append(d.recorded, m.GetIndex())
+	d.mu.Unlock()
 	return d.saved(d.wal.SaveSnapshot(m, d.hard), false)
 }
 
@@ -408,6 +399,8 @@ func (d *Store) Install(m *raftpb.SnapshotMetadata, hs *raftpb.HardState, ents [
 		d.broken = true
 		return fmt.Errorf("%w: create a new log after snapshot %d: %w", ErrDisk, m.GetIndex(), err)
 	}
+	d.mu.Lock()
+	defer d.mu.Unlock()
 	d.recorded = []uint64{m.GetIndex()}
 	return nil
 }
@@ -418,8 +411,8 @@ func (d *Store) replaceLog(m *raftpb.SnapshotMetadata, hs *raftpb.HardState, ent
 	if err := errors.Join(d.buildLog(d.meta, fill), d.wal.Close()); err != nil {
 		return err
 	}
-	d.mu.Lock() // Purge deletes segments that are not locked
-	defer d.mu.Unlock()
+	d.segments.Lock() // Purge deletes segments that are not locked
+	defer d.segments.Unlock()
 	err := errors.Join(os.Rename(d.LogDir(), d.oldWAL()), os.Rename(d.freshWAL(), d.LogDir()), syncDir(d.Dir))
 	if err != nil {
 		return err
@@ -446,6 +439,8 @@ func (d *Store) Release(index uint64) error {
 // purgeLog deletes the released segments, oldest first: the wal holds locks on all others. It syncs
 // after each deletion, so that a power loss cannot leave a gap.
 func (d *Store) purgeLog() error {
+	d.segments.Lock()
+	defer d.segments.Unlock()
 	names, err := fileutil.ReadDir(d.LogDir(), fileutil.WithExt(".wal"))
 	if err != nil {
 		return err

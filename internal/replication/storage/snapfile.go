@@ -231,6 +231,8 @@ func (d *Store) Snapshots() ([]uint64, error) {
 // does not count as one of those to keep. The result is the newest of the others, or 0 if there is
 // none.
 func (d *Store) ForgetSnapshot(index uint64) (newest uint64) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
 	d.recorded = slices.DeleteFunc(d.recorded, func(i uint64) bool { return i == index })
 	if len(d.recorded) > 0 {
 		newest = slices.Max(d.recorded)
@@ -241,6 +243,8 @@ func (d *Store) ForgetSnapshot(index uint64) (newest uint64) {
 // OldestSnapshot returns the index of the oldest snapshot to keep, or 0 if there are no more than that.
 // Only snapshots that are recorded in the log count, because a member does not start from others.
 func (d *Store) OldestSnapshot() uint64 {
+	d.mu.Lock()
+	defer d.mu.Unlock()
 	if len(d.recorded) <= d.keep {
 		return 0
 	}
@@ -251,11 +255,17 @@ func (d *Store) OldestSnapshot() uint64 {
 // Purge deletes the snapshots before oldest, and the released part of the log. It may be called
 // outside the raft loop.
 func (d *Store) Purge(oldest uint64) error {
+	done, err := d.beginFileWork()
+	if err != nil {
+		return nil // the store is closed, and another process may own the directory now
+	}
+	defer done()
+	return errors.Join(d.purgeSnapshots(oldest), d.purgeLog())
+}
+
+func (d *Store) purgeSnapshots(oldest uint64) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if d.closed.Load() {
-		return nil // another process may own the directory now
-	}
 	files, err := d.Snapshots()
 	if err != nil {
 		return err
@@ -269,7 +279,7 @@ func (d *Store) Purge(oldest uint64) error {
 			err = errors.Join(err, os.Rename(d.SnapshotPath(i), d.spareSnapshot()))
 		}
 	}
-	return errors.Join(err, d.purgeLog())
+	return err
 }
 
 // ReceiveSnapshot writes the snapshot of the entry at index, which a peer sends in body, unless an

@@ -13,10 +13,10 @@ import (
 
 func (d *Store) startsPath() string { return filepath.Join(d.Dir, "starts") }
 
-// History returns this member's starts and its count of synced writes. Call it after Load, and not during a write to
-// the log.
+// History returns this member's starts and its count of synced writes. Call it after Load, on the goroutine that calls
+// NextIncarnation. Another one may be writing to the log.
 func (d *Store) History() recovery.History {
-	return recovery.History{Starts: d.starts, Writes: d.wal.writes}
+	return recovery.History{Starts: d.starts, Writes: d.writes.Load()}
 }
 
 // NextIncarnation records a start on disk, and returns its incarnation. The incarnation is higher than seen, the

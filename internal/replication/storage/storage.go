@@ -74,7 +74,7 @@ type damageError struct{ error }
 
 func (e *damageError) Unwrap() []error { return []error{ErrDamaged, e.error} }
 
-// Store keeps one member's files. docs/operations.md lists them.
+// Store keeps one member's files. docs/operations.md lists them. Only one goroutine may write to the log.
 type Store struct {
 	Dir  string
 	id   uint64
@@ -82,12 +82,13 @@ type Store struct {
 	log  *zap.Logger
 	lock *fileutil.LockedFile
 
-	wal        *raftLog
-	broken     bool // a write has failed
-	meta       Metadata
-	hard       *raftpb.HardState   // its commit index may be ahead of the one on disk
-	lastChange uint64              // index of the last membership change in the log
-	OnSync     func(time.Duration) // called with the duration of each sync of the log; may be nil
+	wal      *raftLog
+	broken   bool // a write has failed
+	meta     Metadata
+	hard     *raftpb.HardState
+	writes   atomic.Uint64       // the count in mark, for other goroutines
+	segments sync.Mutex          // held while log segments are deleted or replaced
+	OnSync   func(time.Duration) // called with the duration of each sync of the log; may be nil
 
 	FlagID uint64 // Bootstrap records it in the Owner
 
@@ -99,7 +100,7 @@ type Store struct {
 	markFile *os.File            // the file "synced"
 	mark     syncMark            // its content
 	starts   []recovery.Position // the file "starts"
-	recorded []uint64            // indexes of the snapshots that are recorded in the log, oldest first
+	recorded []uint64            // indexes of the snapshots that are recorded in the log, oldest first; protected by mu
 
 	noInodesSince atomic.Int64 // when the file system ran out of inodes, as UnixNano, or 0 while it has some
 
@@ -311,7 +312,7 @@ func (d *Store) Sizes() (walBytes, snapBytes int64) {
 	return sum(d.LogDir()), sum(d.SnapshotDir())
 }
 
-// Close waits for work on snapshots to end, writes the latest commit index and releases the lock.
+// Close waits for work on snapshots to end, closes the log and releases the lock.
 // It may be called more than once.
 func (d *Store) Close() error {
 	d.mu.Lock()
@@ -328,10 +329,10 @@ func (d *Store) Close() error {
 	return err
 }
 
-// closeLog writes the latest commit index, and closes the log if it is open.
+// closeLog closes the log if it is open.
 func (d *Store) closeLog() (err error) {
 	if d.wal != nil && !d.broken {
-		err = errors.Join(d.wal.Save(d.hard, nil), d.wal.Close())
+		err = d.wal.Close()
 	}
 	if d.markFile != nil {
 		err = errors.Join(err, d.markFile.Close())

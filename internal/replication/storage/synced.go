@@ -111,6 +111,7 @@ func (d *Store) readMark() (syncMark, Owner, error) {
 // openMark replaces the file with one that contains m, and opens it for setMark.
 func (d *Store) openMark(m syncMark) error {
 	d.mark = m
+	d.writes.Store(m.writes)
 	err := writeFileSync(d.markPath(), string(m.encode(d.meta.Owner)))
 	if err == nil {
 		d.markFile, err = os.OpenFile(d.markPath(), os.O_RDWR, 0)
@@ -123,10 +124,8 @@ func (d *Store) openMark(m syncMark) error {
 
 // setMark writes m to the file, and syncs the file if sync is set.
 func (d *Store) setMark(m syncMark, sync bool) error {
-	if m == d.mark && !sync {
-		return nil
-	}
 	d.mark = m
+	d.writes.Store(m.writes)
 	if _, err := d.markFile.WriteAt(m.encode(d.meta.Owner), 0); err != nil || !sync {
 		return err
 	}

@@ -6,15 +6,33 @@ package lint
 var mutants = []mutant{
 	// Durability.
 	{
-		name: "a follower acknowledges entries before they are synced", file: "internal/replication/consensus/raft.go",
-		before: "	out.Messages = append(r.Acks(), early...)",
-		after:  "	out.Messages = slices.Concat(r.Acks(), early, late)",
+		name: "a follower acknowledges entries before they are synced", file: "internal/replication/consensus/writes.go",
+		before: "case w == nil:",
+		after:  "case w == nil || m.GetType() == raftpb.MsgAppResp && m.GetTo() != r.Config.ID:",
 		test:   "TestSim$", in: ".",
 	},
 	{
-		name: "a member sends a vote before it is synced", file: "internal/replication/consensus/step.go",
-		before: "case raftpb.MsgAppResp, raftpb.MsgVoteResp, raftpb.MsgPreVoteResp:",
-		after:  "case raftpb.MsgAppResp, raftpb.MsgPreVoteResp:",
+		name: "a leader counts its own entries before they are synced", file: "internal/replication/consensus/writes.go",
+		before: "case w == nil:",
+		after:  "case w == nil || m.GetType() == raftpb.MsgAppResp && m.GetTo() == r.Config.ID:",
+		test:   "TestSim$", in: ".",
+	},
+	{
+		name: "a member sends a vote before it is synced", file: "internal/replication/consensus/writes.go",
+		before: "case w == nil:",
+		after:  "case w == nil || m.GetType() == raftpb.MsgVoteResp && m.GetTo() != r.Config.ID:",
+		test:   "TestSim$", in: ".",
+	},
+	{
+		name: "a repeated acknowledgment overtakes the write in progress", file: "internal/replication/consensus/writes.go",
+		before: "		w = r.writes.current\n",
+		after:  "		w = nil\n",
+		test:   "TestSim$", in: ".",
+	},
+	{
+		name: "a candidate wins before its term is synced", file: "internal/replication/consensus/step.go",
+		before: "r.writes.saved.GetTerm() < st.GetTerm()",
+		after:  "false",
 		test:   "TestSim$", in: ".",
 	},
 	{
@@ -30,19 +48,10 @@ var mutants = []mutant{
 		test:   "TestAbandon",
 	},
 	{
-		name: "old log files are released before the snapshot is recorded", file: "raft.go",
-		before: `	if err := n.disk.SaveSnapshot(meta.Metadata); err != nil {
-		return 0, err
-	}
-`,
-		after: `	if err := n.disk.Release(s.Header.Index); err != nil {
-		return 0, err
-	}
-	if err := n.disk.SaveSnapshot(meta.Metadata); err != nil {
-		return 0, err
-	}
-`,
-		test: "TestPromisesAreSavedFirst|TestSim$",
+		name: "old log files are released before the snapshot is recorded", file: "internal/replication/storage/write.go",
+		before: "	if err := log.SaveSnapshot(w.Record); err != nil {",
+		after:  "	_ = log.Release(w.Record.GetIndex())\n	if err := log.SaveSnapshot(w.Record); err != nil {",
+		test:   "TestPromisesAreSavedFirst|TestSim$", in: ".",
 	},
 	{
 		name: "a snapshot contains a member table that is newer than its data", file: "internal/replication/fsm/fsm.go",
@@ -66,8 +75,8 @@ var mutants = []mutant{
 	},
 	{
 		name: "a vote is not synced to disk", file: "internal/replication/storage/log.go",
-		before: "!newVote && !commitsChange && len(ents) == 0",
-		after:  "!commitsChange && len(ents) == 0",
+		before: "	err := d.wal.Save(d.hard, ents)",
+		after:  "	if len(ents) == 0 {\nreturn nil\n}\n	err := d.wal.Save(d.hard, ents)",
 		test:   "TestCrashImages|TestSyncMark",
 	},
 	{
@@ -89,10 +98,10 @@ var mutants = []mutant{
 		test:   "TestCrashImages",
 	},
 	{
-		name: "a committed removal can be lost in a crash", file: "internal/replication/storage/log.go",
-		before: "!newVote && !commitsChange && len(ents) == 0",
-		after:  "!newVote && (commitsChange || !commitsChange) && len(ents) == 0",
-		test:   "TestMembershipChangeCommitIsDurable",
+		name: "a committed removal can be lost in a crash", file: "internal/replication/consensus/writes.go",
+		before: "q.barrier, w.due = e.GetIndex(), true",
+		after:  "_ = e",
+		test:   "TestSim$", in: ".",
 	},
 	{
 		name: "a received snapshot is not synced to disk", file: "internal/replication/storage/snapfile.go",
@@ -131,13 +140,13 @@ var mutants = []mutant{
 	},
 	{
 		name: "a leader whose log entries are lost stays the leader", file: "internal/replication/consensus/stall.go",
-		before: "if now.Blocked && d.ticks >= d.next {",
+		before: "	if now.Blocked {",
 		after:  "if false {",
 		test:   "TestStalledFollowers",
 	},
 	{
 		name: "a follower commits entries that it does not have", file: "internal/replication/consensus/step.go",
-		before: "	if m.GetCommit() > r.Status.Last.Load() && m.GetTerm() >= r.leadership.Term {",
+		before: "	if m.GetCommit() > r.lastIndex() {",
 		after:  "	if false {",
 		test:   "TestMessagesThatNeedState",
 	},

@@ -53,6 +53,9 @@ func tableText(m *membership.Table) string {
 // checkChanges checks that membership changes have the same result on all members.
 func (w *world) checkChanges(p *process, c *fsm.Commit) {
 	for _, conf := range c.Changes {
+		if saved := w.invariants.synced(p.member).commit; saved < conf.Index {
+			w.failf("member %d applies the change at entry %d; its disk has commit index %d", p.member.id, conf.Index, saved)
+		}
 		is := tableText(conf.Table)
 		if was, ok := w.tables[conf.Index]; ok && was != is {
 			w.failf("member %d has the table %s after entry %d, another one %s", p.member.id, is, conf.Index, was)

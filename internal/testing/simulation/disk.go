@@ -11,7 +11,6 @@ import (
 	"slices"
 	"time"
 
-	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/raftpb"
 	"google.golang.org/protobuf/proto"
 
@@ -33,8 +32,6 @@ type Disk struct {
 	keep      int
 	meta      storage.Metadata
 	log       engine.Log
-	hard      *raftpb.HardState // as of the last Save
-	change    uint64            // index of the last membership change in the log
 	snaps     map[uint64][]byte // index → complete file
 	history   recovery.History
 	retired   *storage.Retirement
@@ -219,7 +216,6 @@ func (d *Disk) load() (*storage.Loaded, error) {
 		}
 		r.Entries = append(r.Entries[:at], e)
 	}
-	d.hard = r.Hard
 	if err := r.Check("sim"); err != nil {
 		return nil, err
 	}
@@ -252,41 +248,21 @@ func (d *Disk) maybeFail() error {
 	return fmt.Errorf("%w: %w", storage.ErrDisk, errInjected)
 }
 
-// Save writes the hard state and the entries, and syncs them if necessary. The process may crash at each step.
+// Save writes and syncs the hard state and the entries. The process may crash at each step.
 func (d *Disk) Save(hs *raftpb.HardState, ents []*raftpb.Entry) error {
 	d.use("save")
 	w, p := d.m.w, d.m.process
 	w.crashPoint(p, "before a save", 2)
-	must := !raft.IsEmptyHardState(hs) && raft.MustSync(hs, d.hard, len(ents)) || len(ents) > 0 ||
-		d.hard.GetCommit() < d.change && d.change <= hs.GetCommit() // see Store.Save
-	for _, e := range ents {
-		if membership.IsChange(e) {
-			d.change = e.GetIndex()
-		}
-	}
-	if must {
-		w.applyMeanwhile(p) // the apply loop and the clients continue while the disk is working
-	}
-	if !raft.IsEmptyHardState(hs) {
-		d.hard = proto.Clone(hs).(*raftpb.HardState)
-	}
-	if !raft.IsEmptyHardState(hs) || len(ents) > 0 {
-		d.log.Append(recFrame, frameRecord(d.hard, ents).Data)
-	}
+	d.log.Append(recFrame, frameRecord(hs, ents).Data)
 	if err := d.maybeFail(); err != nil {
 		return err
 	}
 	w.crashPoint(p, "before a sync", 2)
-	if must {
-		d.work()
-		d.log.Sync()
-		d.countWrite()
-	}
-	w.invariants.saved(d.m, d.hard, ents)
+	d.log.Sync()
+	d.countWrite()
+	w.invariants.saved(d.m, hs, ents)
 	w.crashPoint(p, "after a save", 2)
-	w.trace.Add(engine.Line{
-		At: p.at(), Who: p.member.id, What: "save", A: uint64(len(ents)), B: hs.GetTerm(), C: hs.GetCommit(),
-	})
+	w.line(d.m.id, "save", uint64(len(ents)), hs.GetTerm(), hs.GetCommit(), "")
 	return nil
 }
 
@@ -294,18 +270,6 @@ func (d *Disk) Save(hs *raftpb.HardState, ents []*raftpb.Entry) error {
 func (d *Disk) countWrite() {
 	d.history.Writes++
 	d.m.w.recordWrite(d)
-}
-
-// work makes the raft loop wait for a sync.
-func (d *Disk) work() {
-	w, p := d.m.w, d.m.process
-	took := w.faults.Between(w.prof.syncMin, w.prof.syncMax)
-	if d.stall {
-		d.stall = false
-		took += w.faults.Between(300*ms, 4000*ms)
-		w.mark("disk stalls", d.m)
-	}
-	p.busy = p.at() + took
 }
 
 // SaveSnapshot records a snapshot file in the log.
@@ -333,10 +297,8 @@ func (d *Disk) Install(m *raftpb.SnapshotMetadata, hs *raftpb.HardState, ents []
 	if err := d.maybeFail(); err != nil {
 		return err
 	}
-	d.work()
 	d.log.Replace([]engine.Record{snapRecord(m), frameRecord(hs, ents)})
 	d.countWrite()
-	d.hard = proto.Clone(hs).(*raftpb.HardState)
 	d.recorded = []uint64{m.GetIndex()}
 	d.m.w.invariants.replaced(d.m, m.GetIndex(), m.GetTerm())
 	d.m.w.invariants.saved(d.m, hs, ents)
@@ -510,7 +472,7 @@ func (d *Disk) NextIncarnation(seen uint64) (uint64, error) {
 // copy returns a disk with the synced data of this one.
 func (d *Disk) copy() *Disk {
 	c := &Disk{
-		m: d.m, keep: d.keep, meta: d.meta, hard: d.hard, change: d.change, snaps: maps.Clone(d.snaps),
+		m: d.m, keep: d.keep, meta: d.meta, snaps: maps.Clone(d.snaps),
 		history: d.history, retired: d.retired, number: d.number, lineage: slices.Clip(d.lineage),
 		recorded: slices.Clone(d.recorded), spoiled: maps.Clone(d.spoiled), logDamaged: d.logDamaged,
 	}

@@ -29,6 +29,8 @@ type profile struct {
 	pause            float64
 	rates            float64 // clocks run at 1 ± rates
 	syncMin, syncMax time.Duration
+	slowDisk         time.Duration // the most that every third member adds to each sync
+	priorities       bool          // members have different leader priorities
 	stall, failWrite float64
 	full, spoil      float64
 	spoilSent        float64 // per snapshot that is sent
@@ -101,6 +103,8 @@ func drawProfile(r *engine.Rand) profile {
 	some(0.5, func() { p.wrongClock = 0.5 })
 	some(0.4, func() { p.depose = true })
 	some(0.3, func() { p.risk = r.Float(0.1, 0.6) })
+	some(0.4, func() { p.slowDisk = r.Between(10*ms, 600*ms) })
+	some(0.3, func() { p.priorities = true })
 	return p
 }
 
@@ -238,13 +242,13 @@ func (w *world) moveLeader(m *member) {
 func (w *world) heal() {
 	w.healed, w.healAt = true, w.q.Now()
 	w.net.Heal()
-	w.prof.applyLag, w.prof.sluggish = min(w.prof.applyLag, 3*ms), 0
+	w.prof.applyLag, w.prof.sluggish, w.prof.slowDisk = min(w.prof.applyLag, 3*ms), 0, 0
 	w.line(0, "heal", 0, 0, 0, "")
 	for _, m := range w.members {
 		w.setFull(m, false)
 		m.disk.failNext, m.disk.stall = false, false
 		if m.process != nil { // a pause or a stalled disk that has begun continues
-			w.healAt = max(w.healAt, m.process.freeAt())
+			w.healAt = max(w.healAt, m.process.paused, m.process.syncedAt)
 		}
 		w.restartAfterHeal(m)
 	}

@@ -12,7 +12,8 @@ import (
 // module go.etcd.io/raft/v3, whose names are in the comments below, and the two rules on which they depend: a member
 // syncs a vote before it sends it, and an entry before it acknowledges it.
 //
-// The input is only what is visible outside a member: what its disk has synced, and which messages it sends. The checks
+// The input is what is visible outside a member: what its disk has synced, and which messages it sends. Only the terms
+// of entries that are not on its disk yet come from its memory. The checks
 // draw no random numbers and write no trace, so they do not change a run.
 type invariants struct {
 	w       *world
@@ -26,6 +27,7 @@ type invariants struct {
 // syncedLog is what one disk has synced.
 type syncedLog struct {
 	term, vote uint64
+	commit     uint64
 	first      uint64            // index of the snapshot with which the log begins
 	terms      []uint64          // terms[i] is the term of entry first+i
 	votes      map[uint64]uint64 // for whom the member voted in each term
@@ -71,6 +73,9 @@ func (s *syncedLog) last() uint64 { return s.first + uint64(len(s.terms)) - 1 }
 // lastEntry returns the end of the log.
 func (s *syncedLog) lastEntry() entryID { return entryID{s.last(), s.terms[len(s.terms)-1]} }
 
+// entryAt returns the entry at an index in the log of a running member. Its term is 0 if the member no longer has it.
+func entryAt(m *member, index uint64) entryID { return entryID{index, m.process.node.Term(index)} }
+
 // has reports whether a committed entry is in the log or covered by its snapshot.
 func (s *syncedLog) has(e entryID) bool {
 	return e.index < s.first || e.index <= s.last() && s.terms[e.index-s.first] == e.term
@@ -91,7 +96,7 @@ func (v *invariants) replaced(m *member, index, term uint64) {
 // saved is called when a hard state and entries are on disk.
 func (v *invariants) saved(m *member, hs *raftpb.HardState, ents []*raftpb.Entry) {
 	s := v.synced(m)
-	s.term, s.vote = hs.GetTerm(), hs.GetVote()
+	s.term, s.vote, s.commit = hs.GetTerm(), hs.GetVote(), hs.GetCommit()
 	if s.vote != 0 {
 		v.voted(m, s.term, s.vote)
 	}
@@ -115,6 +120,10 @@ func (v *invariants) saved(m *member, hs *raftpb.HardState, ents []*raftpb.Entry
 		}
 		v.entries[id] = is
 		s.terms = append(s.terms, id.term)
+	}
+	// CommittedIsDurableInv
+	if hs.GetCommit() > s.last() {
+		v.w.failf("member %d saved commit index %d; its disk has entry %d", m.id, hs.GetCommit(), s.last())
 	}
 	if m.process != nil {
 		v.committed(m, hs.GetCommit(), hs.GetTerm())
@@ -161,7 +170,7 @@ func (v *invariants) sent(m *member, msg *raftpb.Message) {
 	case raftpb.MsgReadIndexResp:
 		// A leader knows all committed entries only after it has committed one of its own term. raft does not check this
 		// if there is a single voter.
-		if !s.has(entryID{index, term}) {
+		if e := entryAt(m, index); e.term != 0 && e.term != term {
 			v.w.failf("member %d allowed a read at entry %d before it had committed an entry of term %d", m.id, index, term)
 		}
 	case raftpb.MsgApp:
@@ -176,6 +185,8 @@ func (v *invariants) sent(m *member, msg *raftpb.Message) {
 func (v *invariants) led(m *member, term, commit uint64) {
 	l, s := v.leaders[term], v.synced(m)
 	switch {
+	case s.term < term:
+		v.w.failf("member %d leads term %d; its disk has term %d", m.id, term, s.term)
 	case l == nil:
 		v.leaders[term] = &termLeader{m.id, commit}
 		// LeaderCompletenessInv: a leader has all entries that were committed in earlier terms. By LogMatchingInv, the
@@ -193,9 +204,8 @@ func (v *invariants) led(m *member, term, commit uint64) {
 		v.w.failf("members %d and %d both lead term %d", l.id, m.id, term)
 	case commit > l.commit:
 		// A leader counts replicas only for entries of its own term (figure 8 of the raft paper).
-		if !s.has(entryID{commit, term}) {
-			v.w.failf("member %d, which leads term %d, committed entry %d, which its disk does not have in this term",
-				m.id, term, commit)
+		if e := entryAt(m, commit); e.term != 0 && e.term != term && commit > v.lastCommit() {
+			v.w.failf("member %d, which leads term %d, committed entry %d of term %d", m.id, term, commit, e.term)
 		}
 		l.commit = commit
 	}
@@ -214,16 +224,12 @@ func (v *invariants) committed(m *member, index, term uint64) {
 	s := v.synced(m)
 	before, now := s.voters, m.process.table().Voters()
 	s.voters = now
-	if n := len(v.commits); n > 0 && index <= v.commits[n-1].index || index <= s.first {
+	c := committedEntry{entryAt(m, index), term}
+	if index <= v.lastCommit() || index <= s.first || c.term == 0 {
 		return
-	}
-	// CommittedIsDurableInv
-	if index > s.last() {
-		v.w.failf("member %d committed entry %d; its disk has entry %d", m.id, index, s.last())
 	}
 	// QuorumLogInv: a majority has synced the entry. The voters may have changed since raft counted, and a disk may have
 	// been lost since.
-	c := committedEntry{entryID{index, s.terms[index-s.first]}, term}
 	durable := func(voters []uint64) bool {
 		n := 0
 		for _, id := range voters {

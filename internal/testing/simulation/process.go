@@ -51,7 +51,6 @@ type process struct {
 	appliedTable *membership.Table // as of the last applied entry
 	atStart      uint64            // last entry that was known to be committed at the start
 
-	busy        time.Duration // the raft loop waits for the disk until then
 	paused      time.Duration // the whole process is frozen until then
 	roundDue    bool          // a round is in the event queue
 	applyDue    bool          // so is a call of apply
@@ -63,6 +62,11 @@ type process struct {
 	installing  int           // snapshots that are being sent to this process
 	applyFailed bool          // the state machine has stopped, and the process is about to end
 
+	writing    *storage.Write // the write that the disk is working on, or nil
+	syncedAt   time.Duration  // when it ends
+	unreported bool           // the raft loop has not learned yet that the last write has ended
+	stopping   bool           // the raft loop has ended
+
 	origins  map[*raftpb.Message]origin // of the messages that it has received but not admitted
 	admitted map[uint64]lineage         // by sender: the latest state of its disk in any message that raft was given
 }
@@ -73,15 +77,12 @@ type waiter struct {
 	end  func()
 }
 
-// at returns the time of the raft loop, which is later than that of the world while the loop waits for the disk.
-func (p *process) at() time.Duration { return max(p.member.w.q.Now(), p.busy) }
-
 // epoch is the time at which a simulation begins.
 var epoch = time.Unix(1_700_000_000, 0)
 
 // clock returns the time that the process reads.
 func (p *process) clock() time.Time {
-	return epoch.Add(time.Duration(float64(p.at()) * p.member.rate))
+	return epoch.Add(time.Duration(float64(p.member.w.q.Now()) * p.member.rate))
 }
 
 // crashSignal is the value of a panic that ends a process in the middle of a round.
@@ -90,7 +91,7 @@ type crashSignal struct{ p *process }
 // crashPoint may end the process between two effects of the raft loop. Places that are rarely reached have a higher
 // factor.
 func (w *world) crashPoint(p *process, where string, often float64) {
-	if !w.healed && w.faults.Chance(w.prof.crashAt*often) {
+	if !w.healed && !p.stopping && w.faults.Chance(w.prof.crashAt*often) {
 		w.mark("crash "+where, p.member)
 		panic(crashSignal{p}) // panic: run recovers it
 	}
@@ -117,7 +118,7 @@ func (w *world) boot(m *member) {
 	w.chooseVersion(m, r)
 	w.invariants.started(m, r)
 	p := &process{
-		member: m, cfg: w.config(m), atStart: r.Hard.GetCommit(), peers: map[uint64]bool{}, busy: w.q.Now(),
+		member: m, cfg: w.config(m), atStart: r.Hard.GetCommit(), peers: map[uint64]bool{},
 		origins: map[*raftpb.Message]origin{}, admitted: map[uint64]lineage{},
 	}
 	m.process = p
@@ -180,20 +181,18 @@ func (p *process) dials(o *member) bool {
 	return false
 }
 
-// tick replaces the loop's time.Ticker: while the loop is busy, it keeps one tick and drops the others.
+// tick replaces the loop's time.Ticker: while the process is paused, it keeps one tick and drops the others.
 func (w *world) tick(p *process, interval time.Duration) {
 	if p.member.process != p {
 		return
 	}
-	w.q.After(max(interval, p.freeAt()-w.q.Now()), func() { w.tick(p, interval) })
-	if p.freeAt() > w.q.Now() {
-		w.q.At(p.freeAt(), func() { w.run(p, p.node.Tick) })
+	w.q.After(max(interval, p.paused-w.q.Now()), func() { w.tick(p, interval) })
+	if p.paused > w.q.Now() {
+		w.q.At(p.paused, func() { w.run(p, p.node.Tick) })
 		return
 	}
 	w.run(p, p.node.Tick)
 }
-
-func (p *process) freeAt() time.Duration { return max(p.busy, p.paused) }
 
 // wake schedules a round.
 func (w *world) wake(p *process) {
@@ -201,16 +200,16 @@ func (w *world) wake(p *process) {
 		return
 	}
 	p.roundDue = true
-	w.q.At(max(p.freeAt(), w.q.Now()+w.faults.Between(0, ms/5)), func() { p.roundDue = false; w.run(p, p.node.Round) })
+	w.q.At(max(p.paused, w.q.Now()+w.faults.Between(0, ms/5)), func() { p.roundDue = false; w.run(p, p.node.Round) })
 }
 
-// run calls f on the raft loop, as soon as the loop is not busy, and handles its result.
+// run calls f on the raft loop, as soon as the process is not paused, and handles its result.
 func (w *world) run(p *process, f func() error) {
 	switch {
 	case p.member.process != p:
 		return
-	case p.freeAt() > w.q.Now():
-		w.q.At(p.freeAt(), func() { w.run(p, f) })
+	case p.paused > w.q.Now():
+		w.q.At(p.paused, func() { w.run(p, f) })
 		return
 	}
 	defer func() {
@@ -253,7 +252,10 @@ func (w *world) run(p *process, f func() error) {
 		w.failf("member %d continues after its disk has failed", p.member.id)
 	}
 	w.checkLeader(p)
-	w.invariants.published(p)
+	if !p.unreported {
+		w.invariants.published(p)
+	}
+	w.startWrite(p)
 	if p.node.Busy() {
 		w.wake(p)
 	}
@@ -290,16 +292,6 @@ func (w *world) applySoon(p *process) {
 
 func (w *world) sluggish(p *process) bool { return w.prof.sluggish > 0 && p.member.host%3 == 1 }
 
-// beside runs the apply loop a few times while the raft loop waits for the disk.
-func (w *world) applyMeanwhile(p *process) {
-	if w.sluggish(p) {
-		return
-	}
-	for range w.faults.IntN(3) {
-		w.apply(p)
-	}
-}
-
 // apply does what kvstore.readCommits does, once.
 func (w *world) apply(p *process) {
 	if p.applyFailed {
@@ -335,6 +327,9 @@ func (w *world) apply(p *process) {
 		return
 	}
 	w.line(p.member.id, "apply", p.machine.Status.Applied.At(), p.machine.Status.Revision.At(), uint64(len(c.Entries)), "")
+	if p.machine.Status.Applied.At() > p.view.Last.Load() {
+		w.cover.Hit("disk/behind the data")
+	}
 	w.checkHash(p)
 	w.afterApply(p)
 	w.wake(p)
@@ -432,26 +427,18 @@ func (w *world) writeSnapshot(p *process, h storage.SnapshotHeader, state *kv.St
 		}
 		size, err := p.member.disk.WriteSnapshot(h, state)
 		d := fsm.Snapshot{Header: h, Bytes: size, Err: err}
-		w.q.After(w.faults.Between(0, ms), func() {
-			w.run(p, func() error {
-				oldest, err := p.node.RecordSnapshot(d)
-				if err != nil {
-					return err
-				}
-				w.q.After(w.faults.Between(0, 5*ms), func() {
-					if p.member.process == p {
-						if oldest > 0 {
-							if err := p.member.disk.Purge(oldest); err != nil {
-								w.failf("member %d: purge: %v", p.member.id, err)
-							}
-						}
-						p.machine.SnapshotEnded(d)
-						w.applySoon(p)
-					}
-				})
-				return p.node.Round()
-			})
-		})
+		purge := func(oldest uint64) {
+			if p.member.process != p {
+				return
+			}
+			if oldest > 0 {
+				must(p.member.disk.Purge(oldest))
+			}
+			p.machine.SnapshotEnded(d)
+			w.applySoon(p)
+		}
+		p.node.RecordSnapshot(d, func(oldest uint64) { w.q.After(w.faults.Between(0, 5*ms), func() { purge(oldest) }) })
+		w.wake(p)
 	})
 }
 
@@ -513,6 +500,7 @@ func (w *world) restart(m *member) {
 // stop shuts the process down.
 func (w *world) stop(p *process) {
 	p.node.Shutdown()
+	w.finishWrites(p)
 	p.machine.StartWriter = func(storage.SnapshotHeader, *kv.State) {}
 	p.member.process = nil
 	for c := range p.node.Commits() {

@@ -10,6 +10,7 @@
 //     recovery guarantees, and decides which other checks no longer apply after a loss.
 //   - process.go replaces the goroutines of a member. It calls the node's methods one at a time, at random moments, and
 //     lets a process crash between any two effects: before a save, before its sync, between two messages.
+//     writer.go replaces the log writer, which runs independently of the raft loop.
 //   - disk.go replaces package storage, and knows what a crash removes. transport.go replaces rafthttp.
 //   - clients.go has clients that write, read, watch and hold leases, and records what they were told.
 //   - retention.go records the events of the store, and makes the members archive and compact them.
@@ -69,8 +70,16 @@ type Node interface {
 	Busy() bool   // reports whether another Round has something to do
 	Shutdown()    // runs after the last Round, and closes Commits
 
-	// RecordSnapshot records a snapshot file in the log. It returns the oldest snapshot to keep, or 0 to keep all.
-	RecordSnapshot(fsm.Snapshot) (oldest uint64, err error)
+	// RecordSnapshot records a snapshot file in the log. A later Round calls done with the oldest snapshot to keep.
+	RecordSnapshot(s fsm.Snapshot, done func(oldest uint64))
+	// Term returns the term of an entry in the log in memory, or 0.
+	Term(index uint64) uint64
+
+	// The log writer.
+
+	Writes() <-chan *storage.Write
+	// Write performs a write. The next Round after a call of report learns the result.
+	Write(*storage.Write) (report func())
 
 	// The output of the raft loop, for the state machine.
 
@@ -199,6 +208,7 @@ func Markers() (markers []string) {
 		"crash/loses records", "rot/leader/steady", "load/older snapshot",
 		"removed", "removed/refused", "removed/asks to come back", "changed/add", "changed/remove",
 		"once/retried", "once/replayed", "lease/ended", "lease/kept alive", "lease/kept alive in memory", "watch/cut", "watch/resumed",
+		"disk/behind the data", "disk/install and more entries", "handover/slow disk", "handover/priority",
 		"apply/behind", "write/done", "write/unknown", "read/done", "read/failed",
 		"history/compacted", "read/compacted",
 		"level/1", "level/2", "level/3", "level/refused", "level/ended")

@@ -70,10 +70,10 @@ func (t *Transport) Send(msgs []*raftpb.Message) {
 		}
 		var fate engine.Fate
 		if o := w.owners[to]; o != nil { // otherwise no process has used this ID yet
-			fate = w.net.Route(p.at(), p.member.host, o.host)
+			fate = w.net.Route(w.q.Now(), p.member.host, o.host)
 		}
 		w.trace.Add(engine.Line{
-			At: p.at(), Who: p.member.id, What: m.GetType().String(),
+			At: w.q.Now(), Who: p.member.id, What: m.GetType().String(),
 			A: to, B: m.GetTerm(), C: m.GetIndex(), Text: w.describe(m, fate),
 		})
 		w.markFate(p, fate)
@@ -183,7 +183,7 @@ func (t *Transport) SendSnapshot(m *snap.Message, sent func(ok bool)) {
 		w.q.After(5*time.Second, func() { there.installing-- })
 	}
 	from, msg := p.origin(), proto.Clone(m.Message).(*raftpb.Message)
-	w.q.At(p.at()+w.faults.Between(ms, w.prof.transferTakes), func() {
+	w.q.At(w.q.Now()+w.faults.Between(ms, w.prof.transferTakes), func() {
 		err := w.receiveSnapshot(from, to, index, b, msg)
 		if p.member.process != p {
 			return

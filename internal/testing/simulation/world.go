@@ -122,6 +122,9 @@ func (w *world) config(m *member) config.Config {
 	if w.seed%3 == 0 { // leaders then split appends, and followers acknowledge parts of them
 		cfg.MaxAppendBytes = 200
 	}
+	if w.prof.priorities {
+		cfg.LeaderPriority = int((w.seed + m.host) % 3)
+	}
 	return cfg
 }
 
@@ -132,10 +135,18 @@ func (w *world) line(who uint64, what string, a, b, c uint64, text string) {
 // logger returns a logger that fails the simulation if a node logs an error that no fault explains.
 func (w *world) logger(m *member) *zap.Logger {
 	encoder := zapcore.NewJSONEncoder(zapcore.EncoderConfig{})
-	core := zapcore.NewCore(encoder, zapcore.AddSync(io.Discard), zapcore.ErrorLevel)
+	core := zapcore.NewCore(encoder, zapcore.AddSync(io.Discard), zapcore.InfoLevel)
 	return zap.New(core, zap.Hooks(func(e zapcore.Entry) error {
 		w.line(m.id, "logs: "+e.Message, 0, 0, 0, "")
 		switch {
+		case strings.Contains(e.Message, "disk is much slower"):
+			w.cover.Hit("handover/slow disk")
+			return nil
+		case strings.Contains(e.Message, "higher --leader-priority"):
+			w.cover.Hit("handover/priority")
+			return nil
+		case e.Level < zapcore.ErrorLevel:
+			return nil
 		case e.Message == "rejected a snapshot" && w.prof.spoilSent+w.prof.spoil > 0:
 			return nil
 		case strings.HasPrefix(e.Message, "a snapshot on this disk is damaged") && w.prof.spoil > 0:

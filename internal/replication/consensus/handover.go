@@ -1,0 +1,124 @@
+package consensus
+
+import (
+	"cmp"
+	"time"
+
+	"go.etcd.io/raft/v3"
+	progress "go.etcd.io/raft/v3/tracker"
+	"go.uber.org/zap"
+)
+
+// This file decides when a leader transfers leadership on its own, and to which member.
+
+const (
+	// A disk is slow if its sync time is above minSlowSync, and slowFactor times what a majority of the other voters needs.
+	slowFactor  = 4
+	minSlowSync = 10 * time.Millisecond
+
+	slowFor      = time.Second      // how long a leader's disk is slow before the leader hands over
+	preferredFor = 10 * time.Second // how long a member with a higher priority is ready before it becomes the leader
+
+	minPause = 5 * time.Second  // until this member may give up leadership again; doubles each time
+	maxPause = 10 * time.Minute // upper limit of this pause
+)
+
+// backoff keeps members from passing leadership around forever, if the next leader has the same problem.
+type backoff struct {
+	next  uint64        // tick from which this member may give up leadership again
+	pause time.Duration // the last pause
+}
+
+// try reports whether the pause has ended. If so, it starts a longer one.
+func (b *backoff) try(c *core) bool {
+	if c.ticks < b.next {
+		return false
+	}
+	if c.ticks > b.next+c.ticksIn(maxPause) {
+		b.pause = 0
+	}
+	b.pause = min(max(2*b.pause, minPause), maxPause)
+	b.next = c.ticks + c.ticksIn(b.pause)
+	return true
+}
+
+// handover is the state of considerHandover. The first two fields count consecutive ticks.
+type handover struct {
+	slow      uint64 // this leader's disk was slow
+	preferred uint64 // a member with a higher priority was ready
+	backoff   backoff
+}
+
+// considerHandover is called at each tick. A leader with a slow disk delays nobody while all followers are healthy. But
+// it is the member with the least redundancy: membership changes wait for its disk, and its queue of writes is limited.
+func (r *Raft) considerHandover() {
+	h, best := &r.handover, r.bestSuccessor()
+	ready := best.healthy && best.caughtUp && r.isLeader()
+	h.slow = countWhile(ready && r.hasSlowDisk(r.Config.ID), h.slow)
+	h.preferred = countWhile(ready && best.priority > uint64(r.Config.LeaderPriority), h.preferred)
+	switch {
+	case h.slow > r.ticksIn(slowFor) && h.backoff.try(r.core):
+		r.Logger.Warn("transferring leadership: this member's disk is much slower than those of the others",
+			zap.Uint64("to", best.id), zap.Duration("sync_time", r.syncTime()))
+	case h.preferred > r.ticksIn(preferredFor) && !r.Changing() && h.backoff.try(r.core):
+		r.Logger.Info("transferring leadership to a member with a higher --leader-priority", zap.Uint64("to", best.id))
+	default:
+		return
+	}
+	r.node.TransferLeader(best.id)
+}
+
+func countWhile(condition bool, n uint64) uint64 {
+	if condition {
+		return n + 1
+	}
+	return 0
+}
+
+// hasSlowDisk reports whether a majority without member id would commit much sooner than that member can sync. Their
+// round-trip time counts, too. It rises on an overloaded machine, so overload does not look like a slow disk.
+func (t *tracker) hasSlowDisk(id uint64) bool {
+	own, _ := t.report(id)
+	others, ok := t.nthBest(t.quorum(), id, func(p peerReport) time.Duration { return p.syncTime })
+	network := t.roundTrips.min() + t.roundTrips.spread()
+	return ok && own.syncTime > minSlowSync && own.syncTime/slowFactor > others+network
+}
+
+// successor is a voter that could become the leader. The fields after id are in the order of their importance.
+type successor struct {
+	id                uint64
+	healthy, caughtUp bool
+	priority, match   uint64
+}
+
+func (s successor) betterThan(o successor) bool {
+	switch {
+	case s.healthy != o.healthy:
+		return s.healthy
+	case s.caughtUp != o.caughtUp:
+		return s.caughtUp
+	}
+	return o.id == raft.None || cmp.Or(cmp.Compare(s.priority, o.priority), cmp.Compare(s.match, o.match)) > 0
+}
+
+func (t *tracker) bestSuccessor() (best successor) {
+	if t.leadership.State != raft.StateLeader {
+		return best
+	}
+	t.node.WithProgress(func(id uint64, typ raft.ProgressType, pr progress.Progress) {
+		if id == t.Config.ID || typ != raft.ProgressTypePeer || !t.alive(id) {
+			return
+		}
+		report, known := t.report(id)
+		healthy := known && !report.unfit && report.syncTime < hangTime && !t.hasSlowDisk(id)
+		if s := (successor{id, healthy, t.caughtUp(id), report.priority, pr.Match}); s.betterThan(best) {
+			best = s
+		}
+	})
+	return best
+}
+
+// TransferTarget returns the member to transfer leadership to. Among the voters that are alive, it prefers those that
+// are healthy and have caught up, then a higher priority, and then a longer log. It is 0 if there is none, or if this
+// member is not the leader.
+func (t *tracker) TransferTarget() uint64 { return t.bestSuccessor().id }

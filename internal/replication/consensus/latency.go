@@ -1,0 +1,158 @@
+package consensus
+
+import (
+	"slices"
+	"time"
+
+	"go.etcd.io/raft/v3"
+	"go.etcd.io/raft/v3/raftpb"
+
+	"pontoon/internal/replication/consistency"
+)
+
+// This file measures the disk and the network. Heartbeats carry the measurements, in fields that raft does not use for
+// them. Times are in microseconds.
+//
+//	field       heartbeat                          response
+//	Index       the time on the leader's clock     the same value
+//	RejectHint  the follower's round-trip time     the follower's sync time
+//	Vote                                           the follower's --leader-priority
+//	Reject                                         the follower should not lead
+
+const (
+	// hangTime is the duration from which a write that is still in progress counts as the sync time. Single writes that
+	// are slow, but shorter than this, are normal on any disk.
+	hangTime = time.Second
+
+	// minOverlap is the shortest wait that is worth avoiding by sending smaller batches.
+	minOverlap = time.Millisecond
+)
+
+// samples are the latest measurements of a duration. A busy machine delays some of them, but distance or a slow disk
+// delays all. So the minimum shows what the hardware needs, and the spread shows how long work waits for a CPU.
+type samples struct {
+	values [6]time.Duration
+	next   int
+}
+
+func (s *samples) add(d time.Duration) { s.values[s.next], s.next = d, (s.next+1)%len(s.values) }
+
+func (s *samples) min() time.Duration { return slices.Min(s.values[:]) }
+
+// spread returns the difference between the largest and the smallest value, without one outlier.
+func (s *samples) spread() time.Duration {
+	sorted := s.values
+	slices.Sort(sorted[:])
+	return sorted[len(sorted)-2] - sorted[0]
+}
+
+// peerReport is what a leader has learned from the latest response of a follower.
+type peerReport struct {
+	roundTrip, syncTime time.Duration
+	priority            uint64
+	unfit               bool
+}
+
+// latency is the part of core that holds the measurements.
+type latency struct {
+	started    time.Time
+	syncs      samples
+	roundTrips samples       // one for each tick
+	roundTrip  time.Duration // the latest one: on a leader to the nearest majority, on a follower as told by the leader
+
+	reports   map[uint64]peerReport // on a leader
+	heartbeat *raftpb.Message       // on a follower: the latest one
+}
+
+// syncTime returns how long this member's disk currently takes for a write.
+func (c *core) syncTime() time.Duration {
+	if w := c.writes.current; w != nil {
+		// In ticks, which do not advance while the process is suspended.
+		if age := time.Duration(c.ticks-w.startedAt) * c.Config.TickInterval; age >= hangTime {
+			return max(age, c.syncs.min())
+		}
+	}
+	return c.syncs.min()
+}
+
+// ownReport returns what this member reports to a leader. A member must not lead if its data is wrong, or if its log
+// entries did not reach the others when it last led.
+func (c *core) ownReport() peerReport {
+	return peerReport{
+		syncTime: c.syncTime(), priority: uint64(c.Config.LeaderPriority),
+		unfit: c.Consistency.Load() == consistency.Diverged || c.Status.Stall.Load() != nil,
+	}
+}
+
+// attachTimes adds the measurements to a heartbeat or its response.
+func (c *core) attachTimes(m *raftpb.Message) {
+	switch m.GetType() {
+	case raftpb.MsgHeartbeat:
+		m.Index = micros(c.Now().Sub(c.started))
+		m.RejectHint = micros(max(c.roundTrip, c.reports[m.GetTo()].roundTrip))
+	case raftpb.MsgHeartbeatResp:
+		own := c.ownReport()
+		m.Index, m.RejectHint, m.Vote = new(c.heartbeat.GetIndex()), micros(own.syncTime), &own.priority
+		if own.unfit {
+			m.Reject = new(true)
+		}
+	}
+}
+
+// noteHeartbeat records the measurements in a heartbeat from the leader.
+func (c *core) noteHeartbeat(m *raftpb.Message) {
+	c.heartbeat, c.roundTrip = m, fromMicros(m.GetRejectHint())
+}
+
+// noteResponse records the measurements in a response to this leader's heartbeat.
+func (c *core) noteResponse(m *raftpb.Message) {
+	c.reports[m.GetFrom()] = peerReport{
+		roundTrip: max(0, c.Now().Sub(c.started)-fromMicros(m.GetIndex())),
+		syncTime:  fromMicros(m.GetRejectHint()), priority: m.GetVote(), unfit: m.GetReject(),
+	}
+}
+
+func micros(d time.Duration) *uint64 { return new(uint64(max(d.Microseconds(), 0))) }
+
+// fromMicros limits the value to more than a century, so that a peer cannot cause an overflow.
+func fromMicros(n uint64) time.Duration { return time.Duration(min(n, 1<<52)) * time.Microsecond }
+
+// nthBest returns the n-th lowest value among the reports of the voters that are alive, other than except. ok is false
+// if there are fewer than n.
+func (t *tracker) nthBest(n int, except uint64, value func(peerReport) time.Duration) (_ time.Duration, ok bool) {
+	var all []time.Duration
+	for _, id := range t.Status.Members.Load().Voters() {
+		if report, known := t.report(id); known && id != except && t.alive(id) {
+			all = append(all, value(report))
+		}
+	}
+	if len(all) < n {
+		return 0, false
+	}
+	slices.Sort(all)
+	return all[n-1], true
+}
+
+func (c *core) report(id uint64) (_ peerReport, known bool) {
+	if id == c.Config.ID {
+		return c.ownReport(), true
+	}
+	report, known := c.reports[id]
+	return report, known
+}
+
+func (c *core) quorum() int { return len(c.Status.Members.Load().Voters())/2 + 1 }
+
+// measure is called at each tick. It decides whether a batch of reads or writes waits for the previous one (group
+// commit), or overlaps it. Waiting makes batches larger, which saves CPU time. That pays off only while work waits longer
+// for a CPU than for the network and the disk. See docs/decisions/group-commit.md.
+func (r *Raft) measure() {
+	if r.isLeader() {
+		r.roundTrip, _ = r.nthBest(r.quorum(), raft.None, func(p peerReport) time.Duration { return p.roundTrip })
+	}
+	r.roundTrips.add(r.roundTrip)
+	network, busy := r.roundTrips.min(), max(minOverlap, r.roundTrips.spread())
+	r.Reads.overlap = network > busy
+	r.proposer.overlap = network+r.syncs.min() > busy
+	r.Status.SyncTime.Store(int64(r.syncTime()))
+}

@@ -1,0 +1,217 @@
+package consensus
+
+import (
+	"math"
+
+	"go.etcd.io/raft/v3"
+	"go.etcd.io/raft/v3/raftpb"
+
+	"pontoon/internal/base/membership"
+	"pontoon/internal/replication/consistency"
+	"pontoon/internal/replication/messages"
+	"pontoon/internal/replication/storage"
+)
+
+// The log is written while raft keeps running (raft's AsyncStorageWrites). New entries go to the log in memory at once.
+// From there they are sent to followers, and are applied as soon as any majority has synced them, with or without this
+// member (the thesis, 10.2.1). Only these things wait for this member's disk:
+//
+//   - Its votes and acknowledgments, including those to itself. They are promises that must survive a crash (the
+//     thesis, 3.8). Package recovery also depends on this: the position in such a message includes the write.
+//   - Its own election, see acceptVote.
+//   - A snapshot from a leader, and the commit of a membership change, see writeQueue.barrier.
+
+const (
+	maxUnsaved   = 64 << 20 // bytes of entries that wait for the disk; then this member proposes no more
+	maxResponses = 4096     // messages to peers that wait for one write; more are dropped, which raft tolerates
+)
+
+// write is a storage.Write, and what happens when it is durable.
+type write struct {
+	storage.Write
+	due       bool              // it has more than a new commit index, which raft can determine again after a crash
+	bytes     int64             // of the entries
+	responses []*raftpb.Message // votes and acknowledgments
+	recorded  func()            // called if Record was requested
+	startedAt uint64            // tick
+}
+
+// writeQueue has at most one write in progress. Everything that raft produces in the meantime is combined into the next
+// one, so a slow disk needs fewer syncs than a fast one.
+type writeQueue struct {
+	current *write // nil while the disk is idle
+	next    *write
+	saved   *raftpb.HardState // on disk
+
+	// barrier is the index of the latest snapshot from a leader or committed membership change. Until the commit index
+	// on disk has reached it, nothing is published, and followers do not learn of a later commit index.
+	//
+	// A removed member stops as soon as it learns of its removal. If the remaining one of two members then crashed and
+	// forgot the commit, it would wait for the other's vote forever. And entries after a snapshot cannot be applied before
+	// the snapshot itself, which is installed first.
+	barrier   uint64
+	committed []*raftpb.Entry // not published yet; raft limits their size
+}
+
+func (q *writeQueue) atBarrier() bool { return q.saved.GetCommit() < q.barrier }
+
+// stage adds the log changes of a Ready to the log in memory and to the next write.
+func (r *Raft) stage(rd raft.Ready) error {
+	q, w, committed := &r.writes, r.writes.next, r.writes.next.HardState.GetCommit()
+	if !raft.IsEmptySnap(rd.Snapshot) {
+		if err := r.memLog.ApplySnapshot(rd.Snapshot); err != nil {
+			return err
+		}
+		committed = rd.Snapshot.GetMetadata().GetIndex()
+		w.Install, w.Entries, w.bytes, w.due, q.barrier = rd.Snapshot.Metadata, nil, 0, true, committed
+		// Raft has already taken its members from the snapshot, so earlier changes must not be applied anymore.
+		r.markApplied(q.committed)
+		q.committed = nil
+	}
+	if err := r.memLog.Append(rd.Entries); err != nil {
+		return err
+	}
+	w.add(rd)
+	q.committed = append(q.committed, rd.CommittedEntries...)
+	if w.HardState.GetCommit() <= committed {
+		return nil
+	}
+	// Not rd.CommittedEntries, which may be only the first part.
+	ents, err := r.memLog.Entries(committed+1, w.HardState.GetCommit()+1, math.MaxUint64)
+	for _, e := range ents {
+		if membership.IsChange(e) {
+			q.barrier, w.due = e.GetIndex(), true
+		}
+	}
+	return err
+}
+
+// add adds the hard state and the entries of a Ready. They replace any entries with the same or later indexes.
+func (w *write) add(rd raft.Ready) {
+	if w.due = w.due || rd.MustSync; !raft.IsEmptyHardState(rd.HardState) {
+		w.HardState = rd.HardState
+	}
+	if len(rd.Entries) == 0 {
+		return
+	}
+	kept := len(w.Entries)
+	for kept > 0 && w.Entries[kept-1].GetIndex() >= rd.Entries[0].GetIndex() {
+		kept--
+	}
+	w.Entries = append(w.Entries[:kept], rd.Entries...)
+	w.bytes += messages.EntryBytes(rd.Entries...)
+}
+
+// respondAfterWrite delivers one of raft's responses when everything before it is on disk.
+func (r *Raft) respondAfterWrite(m *raftpb.Message) {
+	w := r.writes.next
+	if !w.due {
+		w = r.writes.current
+	}
+	switch {
+	case w == nil:
+		r.respond(m)
+	case m.GetType() == raftpb.MsgStorageAppendResp:
+		r.respond(m) // promises nothing: it tells raft that it can read the entries from the log in memory
+	case len(w.responses) < maxResponses || m.GetTo() == r.Config.ID:
+		w.responses = messages.Merge(w.responses, m, 0)
+	}
+}
+
+func (r *Raft) respond(m *raftpb.Message) {
+	if m.GetTo() == r.Config.ID {
+		r.proposer.step(m)
+	} else if !r.lastAck.repeats(m, r.ticks) {
+		r.send(m)
+	}
+}
+
+// ack is the content of an acknowledgment, and the tick at which it was sent.
+type ack struct{ to, term, index, tick uint64 }
+
+// repeats reports whether m repeats the last acknowledgment of this tick. Raft acknowledges each append, even if it
+// contains only a commit index. A leader needs the same acknowledgment again only if the first one was lost, and then
+// asks with its next heartbeat.
+func (a *ack) repeats(m *raftpb.Message, tick uint64) bool {
+	if m.GetType() != raftpb.MsgAppResp || m.GetReject() {
+		return false
+	}
+	before := *a
+	*a = ack{m.GetTo(), m.GetTerm(), m.GetIndex(), tick}
+	return *a == before
+}
+
+// markApplied tells raft that it need not keep committed entries for the state machine anymore.
+func (r *Raft) markApplied(ents []*raftpb.Entry) {
+	if len(ents) > 0 {
+		r.proposer.step(&raftpb.Message{
+			Type: raftpb.MsgStorageApplyResp.Enum(), From: new(raft.LocalApplyThread), To: new(r.Config.ID), Entries: ents,
+		})
+	}
+}
+
+// RecordSnapshot records a snapshot of the state machine with the next write. Its file has the given size and is
+// durable. Saved then calls done with the oldest snapshot to keep, or with 0 to keep all. There is one call at a time.
+func (r *Raft) RecordSnapshot(h storage.SnapshotHeader, bytes int64, done func(oldest uint64)) {
+	w, s := r.writes.next, h.Raft()
+	w.Record, w.due = s.Metadata, true
+	w.recorded = func() {
+		if w.Record != nil {
+			r.Status.Snapshot.Store(h.Index)
+			if r.snapshots.stateBytes = bytes; r.Consistency.Load() != consistency.Diverged {
+				r.memLog.newest = s
+			}
+			r.trimLog()
+		}
+		done(w.Oldest)
+	}
+}
+
+// startWrite returns the next write, and makes it the current one.
+func (r *Raft) startWrite() *storage.Write {
+	w := r.writes.next
+	if w.Install != nil || w.Record.GetIndex() <= r.Status.Snapshot.Load() {
+		w.Record = nil // a snapshot from a leader is newer
+	}
+	w.startedAt = r.ticks
+	r.writes.current, r.writes.next = w, &write{Write: storage.Write{HardState: w.HardState}}
+	return &w.Write
+}
+
+// Saved is called when the Write of a Ready is durable. The next Ready has the messages that were waiting for it.
+func (r *Raft) Saved() {
+	w, blocked := r.writes.current, r.writes.atBarrier()
+	r.writes.current, r.writes.saved = nil, w.HardState
+	r.syncs.add(w.Took)
+	if w.Install != nil {
+		r.snapshotInstalled(w.Installed)
+	}
+	if len(w.Entries) > 0 {
+		last := w.Entries[len(w.Entries)-1]
+		r.Status.setLast(last.GetIndex(), last.GetTerm())
+		r.Proposals.Appended()
+	}
+	if w.recorded != nil {
+		w.recorded()
+	}
+	for _, m := range w.responses {
+		r.respond(m)
+	}
+	r.stepDeferred()
+	if blocked && !r.writes.atBarrier() && r.isLeader() {
+		r.Reads.Join() // its heartbeats tell the followers the commit index
+	}
+}
+
+// lastWrite returns what is not written yet when the member stops, or nil. It includes the latest commit index, so that
+// the data is as new after a restart as it is now.
+func (q *writeQueue) lastWrite() *storage.Write {
+	w, latest := q.next, q.saved
+	if q.current != nil {
+		latest = q.current.HardState
+	}
+	if !w.due && w.HardState == latest {
+		return nil
+	}
+	return &storage.Write{HardState: w.HardState, Entries: w.Entries, Install: w.Install}
+}

@@ -1,0 +1,245 @@
+package consensus
+
+import (
+	"slices"
+	"testing"
+	"time"
+
+	"go.etcd.io/raft/v3"
+	"go.etcd.io/raft/v3/raftpb"
+
+	"pontoon/internal/base/membership"
+	"pontoon/internal/data/kv"
+	"pontoon/internal/replication/proposal"
+)
+
+// lastSent returns the last message of a type, or nil.
+func (n *testNode) lastSent(typ raftpb.MessageType) *raftpb.Message {
+	for _, m := range slices.Backward(n.sent) {
+		if m.GetType() == typ {
+			return m
+		}
+	}
+	return nil
+}
+
+func (n *testNode) resumeDisk(t *testing.T) { n.hung = false; n.settle(t) }
+
+func (n *testNode) wait(t *testing.T, d time.Duration) {
+	for range n.ticksIn(d) {
+		n.Tick()
+		n.settle(t)
+	}
+}
+
+// appendAfterFirst returns a message from member 2 that appends and commits entry 2.
+func appendAfterFirst(e *raftpb.Entry) *raftpb.Message {
+	m := message(raftpb.MsgApp, 2, 2)
+	m.Index, m.LogTerm, m.Commit, m.Entries = new(uint64(1)), new(uint64(1)), new(uint64(2)), []*raftpb.Entry{e}
+	return m
+}
+
+func removalOf3(t *testing.T) *raftpb.ConfChangeV2 {
+	cc, err := membership.EncodeChange(change(membership.OpRemove, membership.Member{ID: 3}))
+	must(t, err)
+	return cc
+}
+
+// While its disk hangs, a follower applies what the others have committed and reports its disk. It promises nothing, and
+// does not campaign.
+func TestFollowerWithHungDisk(t *testing.T) {
+	n := newTestNode(t)
+	n.hung = true
+	n.take(t, appendAfterFirst(entry(2, 2)))
+	n.wait(t, 5*time.Second)
+	if n.applied != 2 || len(n.sent) > 0 {
+		t.Errorf("applied entry %d, and sent %v", n.applied, n.sent)
+	}
+	beat := message(raftpb.MsgHeartbeat, 2, 2)
+	beat.Index = new(uint64(77))
+	n.take(t, beat)
+	if m := n.lastSent(raftpb.MsgHeartbeatResp); m.GetIndex() != 77 || m.GetRejectHint() != 5e6 || m.GetVote() != 50 {
+		t.Errorf("the response to a heartbeat is %v", m)
+	}
+	if n.resumeDisk(t); n.lastSent(raftpb.MsgAppResp).GetIndex() != 2 {
+		t.Errorf("sent %v after the sync", n.sent)
+	}
+}
+
+// The votes of the others are a majority, but a candidate leads only when its term is on its own disk.
+func TestElectionWaitsForOwnDisk(t *testing.T) {
+	n := newTestNode(t)
+	n.take(t, message(raftpb.MsgHeartbeat, 2, 1))
+	n.hung = true
+	n.take(t, message(raftpb.MsgTimeoutNow, 2, 1))
+	n.take(t, message(raftpb.MsgVoteResp, 2, 2))
+	n.take(t, message(raftpb.MsgVoteResp, 3, 2))
+	if n.wait(t, 5*time.Second); n.leadership.State != raft.StateCandidate {
+		t.Errorf("%+v before the sync", n.leadership)
+	}
+	if n.resumeDisk(t); !n.isLeader() || n.leadership.Term != 2 {
+		t.Errorf("%+v after the sync", n.leadership)
+	}
+}
+
+// A leader commits without its own disk. But nobody learns of a committed membership change before the leader would
+// remember it after a crash.
+func TestChangeWaitsForLeadersDisk(t *testing.T) {
+	n := newLeader(t)
+	n.hung = true
+	n.append(t, 10)
+	n.follow(t, 1, 2, 3)
+	if n.applied != n.last() {
+		t.Errorf("applied entry %d of %d", n.applied, n.last())
+	}
+	must(t, n.node.ProposeConfChange(removalOf3(t)))
+	n.settle(t)
+	n.follow(t, 2, 2, 3)
+	told := func(m *raftpb.Message) bool { return m.GetCommit() == n.last() }
+	if n.applied == n.last() || slices.ContainsFunc(n.sent, told) {
+		t.Error("the change was applied or announced before the sync")
+	}
+	if n.resumeDisk(t); n.applied != n.last() || !slices.ContainsFunc(n.sent, told) {
+		t.Error("the change was not applied and announced after the sync")
+	}
+}
+
+// A snapshot replaces a committed change that is still waiting for the disk.
+func TestSnapshotOvertakesChange(t *testing.T) {
+	n := newTestNode(t)
+	n.hung = true
+	e := entry(2, 2)
+	e.Type, e.Data = raftpb.EntryConfChangeV2.Enum(), marshal(t, removalOf3(t))
+	n.take(t, appendAfterFirst(e))
+	m := message(raftpb.MsgSnap, 2, 2)
+	m.Snapshot = snapshotOf(7, 2, membership.ConfState(n.table()))
+	n.take(t, m)
+	if n.resumeDisk(t); n.applied != 0 || n.Status.Last.Load() != 7 || n.lastSent(raftpb.MsgAppResp).GetIndex() != 7 {
+		t.Errorf("applied entry %d; the disk has entry %d; sent %v", n.applied, n.Status.Last.Load(), n.sent)
+	}
+}
+
+// A leader whose disk hangs stops proposing at a limit.
+func TestUnsavedBytesAreBounded(t *testing.T) {
+	n := newLeader(t)
+	n.Config.ApplyMemoryLimit(1)
+	n.hung = true
+	limit := int(n.Config.CapBuffer(maxUnsaved) >> 20)
+	for range limit + 3 {
+		n.Proposals.Add(proposal.New(&kv.Command{Op: kv.OpPut, Key: "k", Value: make([]byte, 1<<20)}), n.ticks)
+		n.follow(t, 1, 2, 3)
+	}
+	if got := n.Proposals.Waiting(); got != 2 { // one is being written
+		t.Errorf("%d proposals are waiting, want 2", got)
+	}
+	n.resumeDisk(t)
+	if n.follow(t, 2, 2, 3); n.Proposals.Waiting() > 0 {
+		t.Error("proposals are still waiting after the sync")
+	}
+}
+
+// work makes a leader write once per tick. Members 2 and 3 acknowledge everything, and respond with the given reports.
+func (n *testNode) work(t *testing.T, d time.Duration, reports ...peerReport) {
+	t.Helper()
+	for range n.ticksIn(d) {
+		n.Tick()
+		_ = n.node.Propose(testBatch("k", "v")) // fails during a transfer
+		n.settle(t)
+		for i, r := range reports {
+			m := message(raftpb.MsgHeartbeatResp, uint64(i+2), n.leadership.Term)
+			m.Index, m.RejectHint = micros(n.now.Sub(n.started)-r.roundTrip), micros(r.syncTime)
+			m.Vote, m.Reject = &r.priority, &r.unfit
+			n.take(t, m)
+			n.acknowledge(t, m.GetFrom(), n.last())
+		}
+	}
+}
+
+const ms = time.Millisecond
+
+func TestHandover(t *testing.T) {
+	fast, slow := peerReport{syncTime: ms, priority: 50}, peerReport{syncTime: 100 * ms, priority: 50}
+	overloaded := peerReport{syncTime: ms, roundTrip: 30 * ms, priority: 50}
+	for name, x := range map[string]struct {
+		own    time.Duration
+		others []peerReport
+		after  time.Duration // until the handover to member 3; zero if there is none
+	}{
+		"equal members":                  {ms, []peerReport{fast, fast}, 0},
+		"a slow leader":                  {100 * ms, []peerReport{{syncTime: ms}, fast}, slowFor},
+		"a leader whose disk hangs":      {-1, []peerReport{{syncTime: ms}, fast}, hangTime + slowFor},
+		"a slower, but fast leader":      {9 * ms, []peerReport{fast, fast}, 0},
+		"all disks are slow":             {100 * ms, []peerReport{slow, slow}, 0},
+		"only one disk is fast":          {100 * ms, []peerReport{slow, fast}, 0},
+		"an overloaded machine":          {100 * ms, []peerReport{overloaded, overloaded}, 0},
+		"a higher priority":              {ms, []peerReport{fast, {priority: 51}}, preferredFor},
+		"a higher priority, but slow":    {ms, []peerReport{fast, {priority: 51, syncTime: 100 * ms}}, 0},
+		"a higher priority, but unfit":   {ms, []peerReport{fast, {priority: 51, unfit: true}}, 0},
+		"the best of the healthy voters": {100 * ms, []peerReport{{priority: 99, unfit: true}, {}}, slowFor},
+	} {
+		n := newLeader(t)
+		n.now, n.syncTime, n.hung = n.started.Add(time.Hour), x.own, x.own < 0
+		n.work(t, max(0, x.after-100*ms), x.others...)
+		early := n.campaigns()
+		var want []uint64
+		if x.after == 0 {
+			n.work(t, 2*preferredFor, x.others...)
+		} else {
+			n.work(t, minPause, x.others...) // the target does not campaign, and is not asked again
+			want = []uint64{3}
+		}
+		if got := n.campaigns(); len(early) > 0 || !slices.Equal(got, want) {
+			t.Errorf("%s: asked members %v too early, and then %v, want %v", name, early, got, want)
+		}
+	}
+}
+
+// A batch waits for the previous one only if the network and the disk are fast, or if the CPUs are the bottleneck.
+func TestOverlap(t *testing.T) {
+	for name, x := range map[string]struct {
+		roundTrips    [2]time.Duration // alternating
+		sync          time.Duration
+		reads, writes bool
+	}{
+		"loopback":          {[2]time.Duration{ms / 10, ms / 5}, ms / 5, false, false},
+		"zones":             {[2]time.Duration{2 * ms, 3 * ms}, ms / 5, true, true},
+		"slow disks":        {[2]time.Duration{ms / 10, ms / 5}, 5 * ms, false, true},
+		"overload":          {[2]time.Duration{3 * ms, 9 * ms}, ms, false, false},
+		"overload far away": {[2]time.Duration{30 * ms, 40 * ms}, ms, true, true},
+	} {
+		leader, follower := newLeader(t), newTestNode(t)
+		leader.now, leader.syncTime, follower.syncTime = leader.started.Add(time.Hour), x.sync, x.sync
+		for i := range 10 {
+			leader.work(t, 100*ms, peerReport{roundTrip: x.roundTrips[i%2]}, peerReport{roundTrip: x.roundTrips[i%2]})
+			beat := message(raftpb.MsgHeartbeat, 2, uint64(2+i)) // a new term, so that the follower syncs
+			beat.RejectHint = leader.lastSent(raftpb.MsgHeartbeat).RejectHint
+			follower.take(t, beat)
+			follower.Tick()
+		}
+		for _, n := range []*testNode{leader, follower} {
+			for range 2 {
+				n.Proposals.Add(proposal.New(&kv.Command{Op: kv.OpPut, Key: "k"}), n.ticks)
+				n.Reads.Join()
+				n.settle(t)
+			}
+			if reads, writes := len(n.Reads.inFlight) == 2, n.Proposals.Waiting() == 0; reads != x.reads || writes != x.writes {
+				t.Errorf("%s, %v: reads overlap: %v; writes overlap: %v", name, n.leadership.State, reads, writes)
+			}
+		}
+	}
+}
+
+// A follower that waits for its disk is not reported as a problem of the network.
+func TestSlowDiskIsNoStall(t *testing.T) {
+	n := newLeader(t)
+	n.append(t, 10)
+	for i := range 3 * n.stallTicks() {
+		n.wait(t, 100*ms)
+		m := message(raftpb.MsgHeartbeatResp, 2, n.leadership.Term)
+		m.RejectHint = micros(time.Duration(i) * 100 * ms)
+		n.take(t, m)
+	}
+	if s := n.Status.Stall.Load(); s != nil {
+		t.Error(s)
+	}
+}
