@@ -238,8 +238,11 @@ func (n *raftNode) tick() {
 // step gives raft a message from a peer, unless the gate rejects it. If the message shows that this member's disk was
 // rolled back, the loop ends before raft's next Ready.
 func (n *raftNode) step(m *raftpb.Message) {
+	if n.fatalErr != nil {
+		return
+	}
 	admit, reply, err := n.gate.Receive(m)
-	if err != nil && n.fatalErr == nil {
+	if err != nil {
 		n.fail(n.disk.Retire(err))
 	}
 	if reply != nil {

@@ -438,7 +438,7 @@ func (h *history) read(p *process, client int, kind string, span kv.Span, o fron
 	timeout time.Duration, done func(error)) {
 	op := &request{client: client, kind: kind, call: h.w.q.Now(), span: span, stale: o.Stale || o.Revision > 0}
 	look := func(err error) {
-		if p.machine.Status.Applied.At() < p.atStart { // the real read would wait
+		if p.machine.Status.Applied.At() < max(p.atStart, p.view.Snapshot.Load()) { // the real read would wait
 			err = errs.ReadTimeout
 		}
 		if err == nil {

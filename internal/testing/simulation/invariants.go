@@ -12,9 +12,9 @@ import (
 // module go.etcd.io/raft/v3, whose names are in the comments below, and the two rules on which they depend: a member
 // syncs a vote before it sends it, and an entry before it acknowledges it.
 //
-// The input is what is visible outside a member: what its disk has synced, and which messages it sends. Only the terms
-// of entries that are not on its disk yet come from its memory. The checks
-// draw no random numbers and write no trace, so they do not change a run.
+// The input is what is visible outside a member: what its disk has synced, and which messages it sends. Only its commit
+// index and the terms of its entries come from its memory, because its disk may not have them yet. The checks draw no
+// random numbers and write no trace, so they do not change a run.
 type invariants struct {
 	w       *world
 	disks   map[*Disk]*syncedLog

@@ -252,6 +252,7 @@ func (w *world) run(p *process, f func() error) {
 		w.failf("member %d continues after its disk has failed", p.member.id)
 	}
 	w.checkLeader(p)
+	w.invariants.committed(p.member, p.view.Committed.Load(), p.view.Soft.Load().Term)
 	if !p.unreported {
 		w.invariants.published(p)
 	}
