@@ -27,15 +27,19 @@ type Conn struct {
 	writing    chan struct{} // capacity 1: full while an HTTP/2 connection sends data (see Read)
 	header     atomic.Int64  // bytes of the next request's header that have arrived
 	headers    *access.Budget
+	bodies     *access.Budget
+	bodiesRead chan struct{} // capacity 1: mu.unread has decreased
 	mu         struct {
 		sync.Mutex
 		until    time.Time // the deadline that a handler has set, if any
 		reserved int64     // in headers
+		unread   int64     // bytes of HTTP/2 bodies; what exceeds freeBodies is reserved in bodies
 	}
 }
 
 func newConn(c net.Conn, release func()) *Conn {
-	return &Conn{SlotConn: SlotConn{Conn: c, Release: release}, writing: make(chan struct{}, 1)}
+	return &Conn{SlotConn: SlotConn{Conn: c, Release: release},
+		writing: make(chan struct{}, 1), bodiesRead: make(chan struct{}, 1)}
 }
 
 // connKey is the context key for the connection of a request.

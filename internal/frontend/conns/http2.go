@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"net"
 	"runtime"
+	"time"
 
 	"pontoon/internal/base/errs"
 )
@@ -13,12 +14,16 @@ const (
 	http2HeaderBytes = 128 << 10 // maximum memory for a header of maxHeaderBytes, which may compress to almost nothing
 )
 
-// http2Headers is a connection that reserves memory for HTTP/2 headers that consist of several frames, until the last
-// one has arrived. A header that fits into one frame is decoded only when it is complete.
+// http2Conn is a connection that reserves memory for what net/http stores on behalf of an HTTP/2 client:
+//
+//   - Headers that consist of several frames, until the last one has arrived. A header that fits into one frame is
+//     decoded only when it is complete.
+//   - Parts of bodies that no handler has read. net/http returns the flow-control window of the connection when they
+//     are read or discarded, so they are the difference between the data that has arrived and the returned window.
 //
 // It has to see the frames, so it sits above TLS, and hides TLS from net/http. net/http then recognizes HTTP/2 by its
 // preface, as on a connection without TLS.
-type http2Headers struct {
+type http2Conn struct {
 	net.Conn
 	conn    *Conn
 	preface string // the part of HTTP2Preface that has not arrived yet
@@ -26,23 +31,36 @@ type http2Headers struct {
 	frames  Frames
 	reads   int
 	last    bool // the last frame of a header is arriving
+	sent    Frames
 }
 
-// limitHTTP2Headers wraps a connection of a BoundedListener.
-func limitHTTP2Headers(c net.Conn) *http2Headers {
-	return &http2Headers{Conn: c, conn: identifyConn(c).conn, preface: HTTP2Preface}
+// limitHTTP2 wraps a connection of a BoundedListener.
+func limitHTTP2(c net.Conn) *http2Conn {
+	return &http2Conn{Conn: c, conn: identifyConn(c).conn, preface: HTTP2Preface}
 }
 
-func (h *http2Headers) NetConn() net.Conn { return h.Conn }
-func (h *http2Headers) CloseWrite() error { return closeWrite(h.Conn) }
+func (h *http2Conn) NetConn() net.Conn { return h.Conn }
+func (h *http2Conn) CloseWrite() error { return closeWrite(h.Conn) }
 
-func (h *http2Headers) Read(p []byte) (int, error) {
+func (h *http2Conn) Read(p []byte) (int, error) {
 	n, err := h.Conn.Read(p)
 	return n, cmp.Or(h.inspect(p[:n]), err)
 }
 
+func (h *http2Conn) Write(p []byte) (int, error) {
+	if h.conn.http2.Load() {
+		h.sent.Scan(p, func(f Frame) {
+			// The first such frame opens the window. The others are much smaller: each returns one request's data.
+			if f.Kind == FrameWindow && f.Stream == 0 && f.N < connWindow/2 {
+				h.conn.releaseBodies(f.N)
+			}
+		})
+	}
+	return h.Conn.Write(p)
+}
+
 // inspect is called with everything that net/http reads. Its error ends the connection.
-func (h *http2Headers) inspect(data []byte) (err error) {
+func (h *http2Conn) inspect(data []byte) (err error) {
 	n := min(len(h.preface), len(data))
 	if h.other = h.other || string(data[:n]) != h.preface[:n]; h.other {
 		return nil
@@ -64,6 +82,8 @@ func (h *http2Headers) inspect(data []byte) (err error) {
 			}
 		case f.Kind == FrameContinuation:
 			h.last = true
+		case f.Kind == FrameData && err == nil:
+			err = h.conn.reserveBodies(f.N)
 		}
 	})
 	if h.frames.Skip == 0 {
@@ -73,9 +93,47 @@ func (h *http2Headers) inspect(data []byte) (err error) {
 }
 
 // finish is called when a frame is complete.
-func (h *http2Headers) finish() {
+func (h *http2Conn) finish() {
 	if h.last {
 		h.conn.releaseHeader()
 	}
 	h.last = false
+}
+
+// reserveBodies counts n more bytes of unread bodies. If there is no memory for them, it waits until the handlers have
+// read enough, and the connection is not read meanwhile. So an exhausted budget only slows down uploads, unless their
+// handlers read nothing for WriteTimeout.
+func (c *Conn) reserveBodies(n int64) error {
+	for !c.addUnread(n) {
+		select {
+		case <-c.bodiesRead:
+		case <-time.After(WriteTimeout):
+			return errs.Overloaded
+		}
+	}
+	return nil
+}
+
+// releaseBodies undoes reserveBodies.
+func (c *Conn) releaseBodies(n int64) {
+	c.addUnread(-n)
+	select {
+	case c.bodiesRead <- struct{}{}:
+	default:
+	}
+}
+
+// addUnread changes the size of the unread bodies, and reports whether there was enough memory.
+func (c *Conn) addUnread(n int64) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	switch more := max(c.mu.unread+n, freeBodies) - max(c.mu.unread, freeBodies); {
+	case more == 0 || c.bodies == nil:
+	case more < 0:
+		c.bodies.Release(c.client(), -more)
+	case !c.bodies.TryReserve(c.client(), more):
+		return false
+	}
+	c.mu.unread += n
+	return true
 }

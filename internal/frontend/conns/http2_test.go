@@ -5,9 +5,14 @@ import (
 	"errors"
 	"io"
 	"net"
+	"net/http"
 	"slices"
+	"strings"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
+
+	"go.uber.org/zap"
 
 	"pontoon/internal/base/errs"
 	"pontoon/internal/frontend/access"
@@ -39,6 +44,46 @@ func TestReadWaitsForStuckWrite(t *testing.T) {
 	})
 }
 
+// Bodies that wait for their handlers take memory from the budget. When it is used up, the connection is not read.
+func TestUnreadHTTP2BodiesAreBounded(t *testing.T) {
+	for _, limit := range []int64{0, 1 << 20, bodiesPerPort} {
+		synctest.Test(t, func(t *testing.T) {
+			open, read := &openConns{bodies: access.Budget{Limit: limit}}, make(chan struct{})
+			srv := NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+				select {
+				case <-read:
+					io.Copy(io.Discard, r.Body)
+				case <-r.Context().Done():
+				}
+			}), zap.NewNop())
+			pipes := rawhttp.NewPipeListener()
+			l := NewBoundedListener(pipes, 1)
+			l.Wrap = open.wrap
+			go srv.Serve(l)
+			defer srv.Close()
+			c, text := pipes.Dial(t), rawhttp.HTTP2NoWindow
+			for stream := uint32(1); stream <= 5; stream += 2 { // 3 MiB, without waiting for more window
+				text += rawhttp.HTTP2Frame(FrameHeaders, EndHeaders, stream, "\x83\x86\x84") +
+					strings.Repeat(rawhttp.HTTP2Frame(FrameData, 0, stream, strings.Repeat("x", 16<<10)), 64)
+			}
+			go io.Copy(io.Discard, c.Reader)
+			var sent atomic.Bool
+			go func() { c.Send(text); sent.Store(true) }()
+			if synctest.Wait(); open.bodies.Used() != min(limit, 3<<20-freeBodies) || sent.Load() != (limit > 3<<20) {
+				t.Errorf("%d of %d bytes are reserved; all was sent: %t", open.bodies.Used(), limit, sent.Load())
+			}
+			if sent.Load() {
+				c.Close()
+			} else {
+				close(read)
+			}
+			if synctest.Wait(); open.bodies.Used() != 0 || !sent.Load() {
+				t.Errorf("%d bytes remain reserved; all was sent: %t", open.bodies.Used(), sent.Load())
+			}
+		})
+	}
+}
+
 // The memory for incomplete HTTP/2 headers is limited, because clients can send them without a token.
 func TestUnfinishedHTTP2HeadersAreBounded(t *testing.T) {
 	open := &openConns{headers: access.Budget{Limit: http2HeaderBytes}}
@@ -46,7 +91,7 @@ func TestUnfinishedHTTP2HeadersAreBounded(t *testing.T) {
 		client, server := net.Pipe()
 		t.Cleanup(func() { client.Close() })
 		c := open.wrap(server, func() {}).(*Conn)
-		return c, limitHTTP2Headers(c).inspect
+		return c, limitHTTP2(c).inspect
 	}
 	const headers, continuation, endHeaders = 1, 9, 4
 	start := rawhttp.HTTP2NoWindow + rawhttp.HTTP2Frame(headers, endHeaders, 1, "complete") + rawhttp.HTTP2Frame(headers, 0, 3, "first part")

@@ -4,7 +4,7 @@
 //	listener.go  opens a port, and limits the number of its connections
 //	conn.go      a connection, and the timeouts for its writes
 //	server.go    the HTTP servers, and their graceful shutdown
-//	http2.go     the memory for HTTP/2 headers; frames.go finds the frames in a connection
+//	http2.go     the memory for HTTP/2 headers and unread bodies; frames.go finds the frames in a connection
 package conns
 
 import (
@@ -43,6 +43,16 @@ const (
 	freeHeader     = 3 << 10
 	headerFactor   = 20
 	headersPerPort = 16 << 20
+)
+
+// A client can send one flow-control window per round trip. A request gets net/http's default of 1 MiB, which is enough
+// for a value, and a connection gets connWindow. Memory is reserved for the data that waits for a handler, except for
+// the first bytes. This allowance must exceed one frame and the 4 KiB of window that net/http may hold back, so that a
+// connection can continue without a reservation.
+const (
+	connWindow    = 4<<20 - 1 // the largest that net/http documents as valid
+	freeBodies    = 32 << 10
+	bodiesPerPort = 16 << 20
 )
 
 // WaitForDNS waits until the host in an address can be resolved. Some names are added to the DNS only after the process
@@ -108,7 +118,8 @@ func Listen(addr, flag string, maxConns int) (net.Listener, error) {
 	if err != nil {
 		return nil, ListenError(err, addr, flag)
 	}
-	b, open := NewBoundedListener(l, min(maxConns, math.MaxInt32)+HealthSlots), &openConns{headers: access.Budget{Limit: headersPerPort}}
+	b := NewBoundedListener(l, min(maxConns, math.MaxInt32)+HealthSlots)
+	open := &openConns{headers: access.Budget{Limit: headersPerPort}, bodies: access.Budget{Limit: bodiesPerPort}}
 	b.Wrap, b.Full = open.wrap, open.closeIdle
 	return b, nil
 }
@@ -154,8 +165,8 @@ func NewBoundedListener(l net.Listener, maxConns int) *BoundedListener {
 
 // openConns is the set of client connections.
 type openConns struct {
-	headers access.Budget // shared by client addresses
-	mu      struct {
+	headers, bodies access.Budget // shared by client addresses
+	mu              struct {
 		sync.Mutex
 		all map[*Conn]struct{}
 	}
@@ -163,10 +174,11 @@ type openConns struct {
 
 func (o *openConns) wrap(conn net.Conn, release func()) net.Conn {
 	c := newConn(conn, nil)
-	c.headers = &o.headers
+	c.headers, c.bodies = &o.headers, &o.bodies
 	c.used.Store(time.Now().UnixNano())
 	c.Release = func() {
 		c.releaseHeader()
+		c.releaseBodies(math.MaxInt64 / 2) // also those that are still arriving
 		o.mu.Lock()
 		delete(o.mu.all, c)
 		o.mu.Unlock()

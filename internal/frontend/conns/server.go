@@ -43,15 +43,16 @@ func NewHTTP1Server(h http.Handler, log *zap.Logger) *http.Server {
 		Protocols:         &protocols,
 		ConnContext:       connContext,
 		HTTP2: &http.HTTP2Config{
-			MaxConcurrentStreams: maxStreams,
-			MaxReadFrameSize:     16 << 10, // each connection keeps a buffer of this size
+			MaxConcurrentStreams:          maxStreams,
+			MaxReadFrameSize:              16 << 10, // each connection keeps a buffer of this size
+			MaxReceiveBufferPerConnection: connWindow,
 		},
 		ErrorLog: logging.ErrorLog(log),
 	}
 }
 
 // Server serves HTTP/1.1 and HTTP/2 on a listener from Listen, with or without TLS. It adds two things to http.Server:
-// a limit on the memory for HTTP/2 headers, and a grace period at shutdown.
+// a limit on the memory for HTTP/2 input, and a grace period at shutdown.
 type Server struct {
 	http              *http.Server
 	draining, drained context.Context // end when the grace period begins, and when it is over
@@ -111,7 +112,7 @@ type serverListener struct {
 // serverConn is closed at the end of the grace period unless keep was called. Otherwise, http.Server.Shutdown would
 // wait five seconds for a connection's first request, only to drop it.
 type serverConn struct {
-	*http2Headers
+	*http2Conn
 	keep func() bool
 }
 
@@ -120,5 +121,5 @@ func (l serverListener) Accept() (net.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &serverConn{limitHTTP2Headers(c), context.AfterFunc(l.drained, func() { _ = c.Close() })}, nil
+	return &serverConn{limitHTTP2(c), context.AfterFunc(l.drained, func() { _ = c.Close() })}, nil
 }

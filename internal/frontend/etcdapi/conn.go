@@ -20,7 +20,9 @@ import (
 
 // gRPC accepts any number of calls and messages before it calls a handler. To know how much memory they take, a
 // connection follows the frames of HTTP/2 in both directions. It counts each call with the data that has arrived for it,
-// until the member has sent the last byte of the response, and reserves as much.
+// until the member has sent the last byte of the response, and reserves as much. Only the messages of a stream are
+// subtracted earlier, when its handler is done with them. While the memory cannot be reserved, the connection is not
+// read. So the budgets limit what a client can make the member store, and the flow-control windows do not have to.
 
 // rpcConn is a gRPC connection.
 type rpcConn struct {
@@ -33,9 +35,9 @@ type rpcConn struct {
 	in, out conns.Frames
 	mu      struct {
 		sync.Mutex
-		calls    map[uint32]int64 // by stream: received data that no handler has read
-		size     int64            // memory for calls
-		reserved int64            // of size, in budget
+		calls    map[uint32]arrived // by stream
+		size     int64              // memory for calls
+		reserved int64              // of size, in budget
 		budget   share
 		held     map[share]int64 // by responses that have not been sent
 		progress time.Time       // when the client last read something, or nothing was reserved
@@ -44,6 +46,14 @@ type rpcConn struct {
 		holder   string // that has the slot for this connection while active is not 0
 	}
 }
+
+// arrived is the data that a call has received, and that may still be in memory.
+type arrived struct{ bytes, frames int64 }
+
+// frameBytes is the memory for a frame, in addition to its data. gRPC stores each one separately, even a single byte.
+const frameBytes = 64
+
+func (a arrived) memory() int64 { return a.bytes + a.frames*frameBytes }
 
 // share is what a token may use of a budget.
 type share struct {
@@ -57,7 +67,7 @@ func (s share) exhausted(n int64) bool { return s.Used()+n > s.Limit }
 // newConn returns a connection that closeStuck considers until it is closed.
 func (s *Server) newConn(c net.Conn, r io.Reader) *rpcConn {
 	conn := &rpcConn{plainConn: plainConn{c}, s: s, r: r, in: conns.Frames{Skip: len(conns.HTTP2Preface)}}
-	conn.mu.calls = map[uint32]int64{}
+	conn.mu.calls = map[uint32]arrived{}
 	conn.mu.budget = share{&s.limits.Memory.Public, ""}
 	s.conns.Lock()
 	defer s.conns.Unlock()
@@ -121,39 +131,45 @@ func (c *rpcConn) received(f conns.Frame) {
 	data, open := c.mu.calls[f.Stream]
 	switch {
 	case f.Kind == conns.FrameHeaders && !open:
-		c.mu.calls[f.Stream] = 0
+		c.mu.calls[f.Stream] = arrived{}
 		c.mu.size += callBytes
 	case f.Kind == conns.FrameData && open:
-		c.mu.calls[f.Stream] = data + f.N
-		c.mu.size += f.N
+		c.mu.calls[f.Stream] = arrived{data.bytes + f.N, data.frames + 1}
+		c.mu.size += f.N + frameBytes
 	case f.Kind == conns.FrameReset && open:
 		c.endCall(f.Stream, data)
 	}
 }
 
-// sent subtracts what a frame to the client shows to be free.
+// sent subtracts a call if a frame to the client ends it.
 func (c *rpcConn) sent(f conns.Frame) {
-	if f.Kind != conns.FrameHeaders && f.Kind != conns.FrameReset && f.Kind != conns.FrameWindow {
+	if f.Kind != conns.FrameReset && (f.Kind != conns.FrameHeaders || f.Flags&conns.EndStream == 0) {
 		return
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	data, open := c.mu.calls[f.Stream]
-	switch {
-	case !open:
-	case f.Kind == conns.FrameReset, f.Kind == conns.FrameHeaders && f.Flags&conns.EndStream != 0:
+	if data, open := c.mu.calls[f.Stream]; open {
 		c.endCall(f.Stream, data)
-	case f.Kind == conns.FrameWindow && f.N < window*3/4: // the handler has read as much; more would be for a message to come
-		read := min(f.N, data)
-		c.mu.calls[f.Stream] = data - read
-		c.mu.size -= read
+	}
+}
+
+// consumed subtracts a message of n bytes that the handler of a stream no longer needs. It is not known which frames
+// the message arrived in, but each of the remaining frames has at least one byte.
+func (c *rpcConn) consumed(stream uint32, n int64) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if data, open := c.mu.calls[stream]; open {
+		left := max(data.bytes-n, 0)
+		rest := arrived{left, min(data.frames, left)}
+		c.mu.calls[stream] = rest
+		c.mu.size -= data.memory() - rest.memory()
 		c.releaseSurplus()
 	}
 }
 
-func (c *rpcConn) endCall(stream uint32, data int64) {
+func (c *rpcConn) endCall(stream uint32, data arrived) {
 	delete(c.mu.calls, stream)
-	c.mu.size -= callBytes + data
+	c.mu.size -= callBytes + data.memory()
 	c.mu.progress = time.Now()
 	c.releaseSurplus()
 }

@@ -1,6 +1,7 @@
 package etcdapi
 
 import (
+	"bytes"
 	"encoding/binary"
 	"io"
 	"net"
@@ -14,6 +15,7 @@ import (
 	"pontoon/internal/frontend/conns"
 	"pontoon/internal/testing/effort"
 	"pontoon/internal/testing/poll"
+	"pontoon/internal/testing/rawhttp"
 )
 
 func http2Frame(kind, flags byte, stream uint32, payload string) string {
@@ -55,15 +57,20 @@ func TestUnfinishedCallsAreBounded(t *testing.T) {
 	half := "\x00\x00\x00\xff\xff" + strings.Repeat("x", 15<<10)
 	send(conns.HTTP2Preface + http2Frame(4, 0, 0, "") + http2Call(1, "/etcdserverpb.KV/Put", busy))
 	send(http2Frame(conns.FrameData, 0, 1, half))
-	poll.Until(t, "the memory is reserved", func() bool { return calls.Used() == callBytes+int64(len(half)) })
-	send(http2Frame(conns.FrameReset, 0, 1, "\x00\x00\x00\x08"))
+	want := callBytes + frameBytes + int64(len(half))
+	poll.Until(t, "the memory is reserved", func() bool { return calls.Used() == want })
+	// A stream keeps the memory for an unfinished message, but not for the complete one before it.
+	send(http2Call(3, "/etcdserverpb.Lease/LeaseKeepAlive", busy))
+	send(http2Frame(conns.FrameData, 0, 3, "\x00\x00\x00\x00\x02\x08\x01"+half))
+	poll.Until(t, "the complete message is released", func() bool { return calls.Used() == 2*want })
+	send(http2Frame(conns.FrameReset, 0, 1, "\x00\x00\x00\x08") + http2Frame(conns.FrameReset, 0, 3, "\x00\x00\x00\x08"))
 	poll.Until(t, "the memory of a canceled call is released", func() bool { return calls.Used() == 0 })
-	for stream := uint32(3); stream < 19; stream += 2 {
+	for stream := uint32(5); stream < 21; stream += 2 {
 		send(http2Call(stream, "/etcdserverpb.KV/Put", busy))
 	}
 	poll.Until(t, "half of the memory is reserved", func() bool { return calls.Used() == calls.Limit/2 })
-	send(http2Call(19, "/etcdserverpb.KV/Put", busy))
-	if err := waitForEndOfCall(conn, 19); err != nil {
+	send(http2Call(21, "/etcdserverpb.KV/Put", busy))
+	if err := waitForEndOfCall(conn, 21); err != nil {
 		t.Errorf("a call beyond the token's share was not rejected: %v", err)
 	}
 	if _, err := n.dial(t, clientv3.Config{Username: "other", Password: other}).Get(t.Context(), "a/1"); err != nil {
@@ -71,6 +78,18 @@ func TestUnfinishedCallsAreBounded(t *testing.T) {
 	}
 	conn.Close()
 	poll.Until(t, "the memory is released", func() bool { return calls.Used() == 0 })
+}
+
+// A distant client can send the largest message, and several at once, without waiting for more window.
+func TestWindows(t *testing.T) {
+	c := rawhttp.Dial(t, strings.TrimPrefix(serve(t).url, "http://"))
+	c.Send(conns.HTTP2Preface)
+	got := make([]byte, 9+4*6+9+4) // four settings, and the window of the connection
+	_, err := io.ReadFull(c, got)
+	stream, conn := binary.BigEndian.AppendUint32([]byte{0, 4}, maxMessage), binary.BigEndian.Uint32(got[len(got)-4:])
+	if err != nil || !bytes.Contains(got, stream) || conn < 3*maxMessage {
+		t.Errorf("% x, %v", got, err)
+	}
 }
 
 // waitForEndOfCall reads HTTP/2 frames until the server has sent the status of a call.

@@ -69,7 +69,7 @@ const (
 	maxRequest      = 3 << 19   // bytes; etcd's default
 	maxMessage      = 2 << 20   // bytes; a larger message is rejected before it is read
 	maxStreams      = 10_000    // concurrent calls per connection
-	window          = 64 << 10  // bytes of a call's messages that a client may send before a handler reads them
+	connWindow      = 8 << 20   // bytes in transit on a connection; they take no memory before rpcConn reserves it
 	workers         = 128       // goroutines that are reused for calls, because their stacks have already grown
 	maxUnidentified = 64        // calls of clients that this member cannot identify
 	maxTxnOps       = 128       // comparisons, and operations in each branch
@@ -139,8 +139,8 @@ func newServer(id uint64, node Node, who *access.Access, l frontend.Limits, log 
 		grpc.MaxSendMsgSize(math.MaxInt32),
 		grpc.MaxConcurrentStreams(maxStreams),
 		grpc.MaxHeaderListSize(16<<10),
-		grpc.InitialWindowSize(window),
-		grpc.InitialConnWindowSize(16*window),
+		grpc.StaticStreamWindowSize(maxMessage), // a message needs one round trip
+		grpc.StaticConnWindowSize(connWindow),
 		grpc.NumStreamWorkers(workers),
 		grpc.ReadBufferSize(4<<10), // per connection; larger messages do not need it
 		// Kubernetes sends a keepalive every 30 s, which is more often than gRPC allows by default.
@@ -153,7 +153,7 @@ func newServer(id uint64, node Node, who *access.Access, l frontend.Limits, log 
 		grpc.StreamInterceptor(func(srv any, ss grpc.ServerStream, i *grpc.StreamServerInfo, h grpc.StreamHandler) error {
 			ctx := withCall(ss.Context(), i.FullMethod)
 			defer s.releaseResults(ctx)
-			return s.stream(rpcStream{ss, s, ctx, s.newHold(ctx)}, srv, h)
+			return s.stream(&rpcStream{ServerStream: ss, s: s, ctx: ctx, hold: s.newHold(ctx)}, srv, h)
 		}),
 	)
 	services := []*grpc.ServiceDesc{

@@ -20,6 +20,7 @@ import (
 	"google.golang.org/grpc/encoding"
 	"google.golang.org/grpc/mem"
 	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
 
 	"pontoon/internal/base/errs"
 )
@@ -31,12 +32,13 @@ import (
 const (
 	maxSelfCalls  = 500       // limit on concurrent lock and election calls; lower on a member with little memory
 	selfCallBytes = 300 << 10 // memory for a call that waits for a lock
+	requestCopies = 8         // that etcd's client, gRPC and the inner call make of a request, such as a candidate's value
 )
 
 // viaClient serves a call with an etcd client that has exactly the rights of the caller. That client cannot fail over,
 // so the call ends when this member becomes unavailable. The call also ends when its credentials are revoked.
 func viaClient[T any](
-	ctx context.Context, s *Server, serve func(context.Context, *clientv3.Client) (T, error),
+	ctx context.Context, s *Server, r proto.Message, serve func(context.Context, *clientv3.Client) (T, error),
 ) (none T, err error) {
 	sender, err := s.caller(ctx)
 	if err != nil {
@@ -46,6 +48,11 @@ func viaClient[T any](
 		return none, rpctypes.ErrGRPCRequestTooManyRequests
 	}
 	defer s.selfCalls.Release(sender.Holder())
+	copies := requestCopies * int64(proto.Size(r))
+	if !s.limits.Memory.Streams.TryReserve(sender.Holder(), copies) {
+		return none, rpctypes.ErrGRPCRequestTooManyRequests
+	}
+	defer s.limits.Memory.Streams.Release(sender.Holder(), copies)
 	dial := func(context.Context, string) (net.Conn, error) {
 		near, far := net.Pipe()
 		c := s.newConn(far, far)
@@ -150,7 +157,7 @@ const queueTTL = 60 // seconds, as in etcd
 
 // Lock returns when the caller holds the lock. It holds the lock as long as its lease exists.
 func (s *Server) Lock(ctx context.Context, r *lpb.LockRequest) (*lpb.LockResponse, error) {
-	return viaClient(ctx, s, func(ctx context.Context, c *clientv3.Client) (*lpb.LockResponse, error) {
+	return viaClient(ctx, s, r, func(ctx context.Context, c *clientv3.Client) (*lpb.LockResponse, error) {
 		return queue(ctx, c, r.Lease, func(lease int64) (*lpb.LockResponse, error) {
 			return v3lock.NewLockServer(c).Lock(ctx, &lpb.LockRequest{Name: r.Name, Lease: lease})
 		})
@@ -159,14 +166,14 @@ func (s *Server) Lock(ctx context.Context, r *lpb.LockRequest) (*lpb.LockRespons
 
 // Unlock releases a lock.
 func (s *Server) Unlock(ctx context.Context, r *lpb.UnlockRequest) (*lpb.UnlockResponse, error) {
-	return viaClient(ctx, s, func(ctx context.Context, c *clientv3.Client) (*lpb.UnlockResponse, error) {
+	return viaClient(ctx, s, r, func(ctx context.Context, c *clientv3.Client) (*lpb.UnlockResponse, error) {
 		return v3lock.NewLockServer(c).Unlock(ctx, r)
 	})
 }
 
 // Campaign returns when the caller is elected.
 func (s *Server) Campaign(ctx context.Context, r *epb.CampaignRequest) (*epb.CampaignResponse, error) {
-	return viaClient(ctx, s, func(ctx context.Context, c *clientv3.Client) (*epb.CampaignResponse, error) {
+	return viaClient(ctx, s, r, func(ctx context.Context, c *clientv3.Client) (*epb.CampaignResponse, error) {
 		return queue(ctx, c, r.Lease, func(lease int64) (*epb.CampaignResponse, error) {
 			return v3election.NewElectionServer(c).Campaign(ctx, &epb.CampaignRequest{Name: r.Name, Lease: lease, Value: r.Value})
 		})
@@ -175,14 +182,14 @@ func (s *Server) Campaign(ctx context.Context, r *epb.CampaignRequest) (*epb.Cam
 
 // Proclaim changes the value of the elected leader.
 func (s *Server) Proclaim(ctx context.Context, r *epb.ProclaimRequest) (*epb.ProclaimResponse, error) {
-	return viaClient(ctx, s, func(ctx context.Context, c *clientv3.Client) (*epb.ProclaimResponse, error) {
+	return viaClient(ctx, s, r, func(ctx context.Context, c *clientv3.Client) (*epb.ProclaimResponse, error) {
 		return v3election.NewElectionServer(c).Proclaim(ctx, r)
 	})
 }
 
 // Resign ends the caller's leadership, so that another candidate can be elected.
 func (s *Server) Resign(ctx context.Context, r *epb.ResignRequest) (*epb.ResignResponse, error) {
-	return viaClient(ctx, s, func(ctx context.Context, c *clientv3.Client) (*epb.ResignResponse, error) {
+	return viaClient(ctx, s, r, func(ctx context.Context, c *clientv3.Client) (*epb.ResignResponse, error) {
 		return v3election.NewElectionServer(c).Resign(ctx, r)
 	})
 }

@@ -108,6 +108,11 @@ func TestElectionService(t *testing.T) {
 	if _, err := e.Leader(t.Context(), name); err == nil || !strings.Contains(err.Error(), "election: no leader") {
 		t.Error("without a leader: ", err)
 	}
+	streams, large := &n.server.limits.Memory.Streams, &epb.CampaignRequest{Name: name.Name, Value: make([]byte, 1<<20)}
+	streams.Force("", streams.Limit-2<<20)
+	if _, err := e.Campaign(t.Context(), large); !errors.Is(err, rpctypes.ErrGRPCRequestTooManyRequests) {
+		t.Fatal("without memory for the copies of the value: ", err)
+	}
 	won, err := e.Campaign(t.Context(), &epb.CampaignRequest{Name: name.Name, Value: []byte("a")})
 	if err != nil {
 		t.Fatal(err)
@@ -141,7 +146,7 @@ func TestWaitersCopyNoValues(t *testing.T) {
 	n := serve(t)
 	n.put(t, "l/1", "first", "l/1", "second")
 	n.Apply(kv.Command{Op: kv.OpDelete, Key: "l/1"}, kv.Command{Op: kv.OpPut, Key: "l/2", Value: []byte("third")})
-	seen, err := viaClient(directCall(t), n.server, func(ctx context.Context, c *clientv3.Client) (string, error) {
+	seen, err := viaClient(directCall(t), n.server, nil, func(ctx context.Context, c *clientv3.Client) (string, error) {
 		got, getErr := c.Get(ctx, "l/", clientv3.WithPrefix())
 		txn, txnErr := c.Txn(ctx).Then(clientv3.OpGet("l/", clientv3.WithPrefix())).Commit()
 		return fmt.Sprint(got.Kvs, txn.Responses, (<-c.Watch(ctx, "l/1", clientv3.WithRev(1))).Events), errors.Join(getErr, txnErr)

@@ -162,7 +162,13 @@ type codec struct{ encoding.CodecV2 }
 
 var limitedCodec = codec{encoding.GetCodecV2(grpcproto.Name)}
 
+// prefixBytes is the size of the flag and the length that precede each message.
+const prefixBytes = 5
+
 func (c codec) Unmarshal(data mem.BufferSlice, v any) error {
+	if in, ok := v.(*streamMessage); ok {
+		v, in.bytes = in.message, prefixBytes+int64(data.Len()) // no compressor is registered
+	}
 	m, r := messageOf(v)
 	if data.Len() >= 2*freeParts { // each part has at least two bytes
 		whole := data.MaterializeToBuffer(bufferPool)

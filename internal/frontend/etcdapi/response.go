@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"google.golang.org/grpc/experimental"
 	"google.golang.org/grpc/mem"
 	"google.golang.org/protobuf/proto"
 
@@ -142,6 +143,9 @@ func (r *reply) Get(n int) *[]byte { return bufferPool.Get(n) }
 
 // bufferPool allocates exactly what is needed. gRPC's own pool uses a buffer of 1 MiB for 33 KiB.
 var bufferPool mem.NopBufferPool
+
+// gRPC's codec and the clients of viaClient use the default pool, which only init may replace.
+func init() { experimental.SetDefaultBufferPool(bufferPool) }
 
 // minCounted is the size in bytes up to which gRPC does not call Put.
 const minCounted = 1<<10 + 1

@@ -7,6 +7,7 @@ import (
 	"io"
 	"net"
 	"net/http"
+	"reflect"
 	"slices"
 	"strings"
 	"sync"
@@ -153,10 +154,27 @@ type rpcStream struct {
 	s    *Server
 	ctx  context.Context
 	hold *frontend.Hold // active while a message waits
+	last streamMessage
+}
+
+// streamMessage wraps a message of a stream, so that the decoder can report its size.
+type streamMessage struct {
+	message any
+	bytes   int64 // as received, with gRPC's prefix
+}
+
+// RecvMsg releases the memory of the previous message, and waits for the next one. A handler that keeps more than a few
+// bytes of the previous message must reserve memory for them.
+func (s *rpcStream) RecvMsg(m any) error {
+	// gRPC does not export the ID by which the frames refer to the stream.
+	id := reflect.ValueOf(grpc.ServerTransportStreamFromContext(s.ctx)).Elem().FieldByName("id").Uint()
+	connOf(s.ctx).consumed(uint32(id), s.last.bytes)
+	s.last = streamMessage{message: m}
+	return s.ServerStream.RecvMsg(&s.last)
 }
 
 // SendMsg waits until there is memory for the message.
-func (s rpcStream) SendMsg(m any) error {
+func (s *rpcStream) SendMsg(m any) error {
 	defer s.hold.Begin().Release()
 	r, err := s.s.newReply(s.ctx, m.(proto.Message), sizeOf(m.(proto.Message)))
 	if err != nil {
@@ -165,4 +183,4 @@ func (s rpcStream) SendMsg(m any) error {
 	return s.ServerStream.SendMsg(r)
 }
 
-func (s rpcStream) Context() context.Context { return s.ctx }
+func (s *rpcStream) Context() context.Context { return s.ctx }
