@@ -8,7 +8,6 @@ import (
 	"net"
 	"runtime"
 	"sync"
-	"time"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc/peer"
@@ -40,7 +39,9 @@ type rpcConn struct {
 		reserved int64              // of size, in budget
 		budget   share
 		held     map[share]int64 // by responses that have not been sent
-		progress time.Time       // when the client last read something, or nothing was reserved
+		progress int64           // tick at which the client last read something, or had nothing to read
+		working  int             // unary handlers
+		worked   int64           // tick at which a call last began, or a unary handler returned
 		closed   bool
 		active   int    // calls of tokens that a handler serves
 		holder   string // that has the slot for this connection while active is not 0
@@ -67,7 +68,7 @@ func (s share) exhausted(n int64) bool { return s.Used()+n > s.Limit }
 // newConn returns a connection that closeStuck considers until it is closed.
 func (s *Server) newConn(c net.Conn, r io.Reader) *rpcConn {
 	conn := &rpcConn{plainConn: plainConn{c}, s: s, r: r, in: conns.Frames{Skip: len(conns.HTTP2Preface)}}
-	conn.mu.calls = map[uint32]arrived{}
+	conn.mu.calls, conn.mu.held = map[uint32]arrived{}, map[share]int64{}
 	conn.mu.budget = share{&s.limits.Memory.Public, ""}
 	s.conns.Lock()
 	defer s.conns.Unlock()
@@ -110,7 +111,7 @@ func (c *rpcConn) Write(p []byte) (int, error) {
 	}
 	if n >= 4<<10 { // part of a response, not only a few control frames
 		c.mu.Lock()
-		c.mu.progress = time.Now()
+		c.mu.progress = c.now()
 		c.mu.Unlock()
 	}
 	return n, err
@@ -131,7 +132,7 @@ func (c *rpcConn) received(f conns.Frame) {
 	data, open := c.mu.calls[f.Stream]
 	switch {
 	case f.Kind == conns.FrameHeaders && !open:
-		c.mu.calls[f.Stream] = arrived{}
+		c.mu.calls[f.Stream], c.mu.worked = arrived{}, c.now()
 		c.mu.size += callBytes
 	case f.Kind == conns.FrameData && open:
 		c.mu.calls[f.Stream] = arrived{data.bytes + f.N, data.frames + 1}
@@ -170,7 +171,7 @@ func (c *rpcConn) consumed(stream uint32, n int64) {
 func (c *rpcConn) endCall(stream uint32, data arrived) {
 	delete(c.mu.calls, stream)
 	c.mu.size -= callBytes + data.memory()
-	c.mu.progress = time.Now()
+	c.mu.progress = c.now()
 	c.releaseSurplus()
 }
 

@@ -167,7 +167,8 @@ func newServer(id uint64, node Node, who *access.Access, l frontend.Limits, log 
 	}
 	rpc.RegisterService(s.limited(&mirrorService), s)
 	healthpb.RegisterHealthServer(rpc, healthService{node: node})
-	s.port = &Port{conns.NewHTTP1Server(s, log), rpc, &rpcListener{ready: make(chan net.Conn), closed: make(chan struct{})}}
+	s.port = &Port{Server: conns.NewHTTP1Server(s, log), rpc: rpc,
+		conns: &rpcListener{ready: make(chan net.Conn), closed: make(chan struct{})}}
 	return s
 }
 
@@ -201,8 +202,11 @@ func (s *Server) unary(ctx context.Context, req any, _ *grpc.UnaryServerInfo, ha
 	if callOf(ctx).requiresLeader && s.node.Leader() == 0 {
 		return nil, rpctypes.ErrGRPCNoLeader
 	}
+	c := connOf(ctx)
+	c.addWorking(1)
+	defer c.addWorking(-1)
 	resp, err := handler(ctx, req)
-	if err == nil && connOf(ctx) != nil { // JSON is written before the call ends
+	if err == nil && c != nil { // JSON is written before the call ends
 		if n := proto.Size(resp.(proto.Message)); n > tinyResponse {
 			ctx, cancel := context.WithTimeout(ctx, s.limits.DefaultTimeout)
 			defer cancel()

@@ -19,6 +19,9 @@ import (
 // gRPC accepts responses of any number and size, and keeps them until the clients read them. So the memory of each
 // response is reserved before it is encoded, until it has been sent. If there is not enough, the connections that hold
 // the most are closed, provided that their clients do not read.
+//
+// The member's own delays must not count against a client. So a response counts only once it is encoded, calls count
+// only while no handler is working on one, and time is measured in ticks, which a member misses while it gets no CPU.
 
 const (
 	callBytes     = 16 << 10 // memory for a call, with its first or only response if that is tiny
@@ -26,7 +29,8 @@ const (
 	smallResponse = 64 << 10 // bytes; small responses and large ones have separate budgets
 	messageBytes  = 2 << 10  // memory for a response, in addition to its size
 	entryBytes    = 160      // memory for an entry of a range, in addition to its value
-	stuckAfter    = time.Second
+	stuckTicks    = 10       // without progress, after which a client counts as not reading
+	tickEvery     = 100 * time.Millisecond
 	maxWaiting    = 256 // calls and connections that wait for memory
 )
 
@@ -52,9 +56,6 @@ func (s *Server) newReply(ctx context.Context, m proto.Message, n int) (*reply, 
 		return nil, err
 	}
 	s.releaseResults(ctx)
-	if !r.conn.hold(r.from, r.size) {
-		return nil, context.Canceled
-	}
 	return r, nil
 }
 
@@ -135,6 +136,18 @@ func (s *Server) closeStuck(from share, n int64) bool {
 	return true
 }
 
+// tick advances the clock for closeStuck until the port is closed.
+func (p *Port) tick() {
+	for tick := time.Tick(tickEvery); ; {
+		select {
+		case <-tick:
+			p.ticks.Add(1)
+		case <-p.conns.closed:
+			return
+		}
+	}
+}
+
 // Put is called by gRPC when the response has been sent, or its call has ended.
 func (r *reply) Put(*[]byte) { r.conn.unhold(r.from, r.size) }
 
@@ -157,6 +170,7 @@ func (c codec) Marshal(v any) (mem.BufferSlice, error) {
 		return c.CodecV2.Marshal(v)
 	}
 	data, err := appendMessage(make([]byte, 0, max(r.size-messageBytes, minCounted)), r.message)
+	r.conn.hold(r.from, r.size)
 	if err != nil {
 		r.Put(nil)
 		return nil, err
@@ -182,23 +196,19 @@ func appendMessage(data []byte, m proto.Message) ([]byte, error) {
 	return data, err
 }
 
-// hold counts what a response on this connection has reserved. It reports false if the connection was closed. All is
-// released then, because gRPC forgets the responses without calling Put.
-func (c *rpcConn) hold(from share, n int64) bool {
+// hold counts what an encoded response on this connection has reserved. If the connection is closed, all is released,
+// because gRPC forgets the responses without calling Put.
+func (c *rpcConn) hold(from share, n int64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.mu.closed {
 		from.Release(from.holder, n)
-		return false
+		return
 	}
 	if len(c.mu.held) == 0 {
-		c.mu.progress = time.Now()
-	}
-	if c.mu.held == nil {
-		c.mu.held = map[share]int64{}
+		c.mu.progress = c.now()
 	}
 	c.mu.held[from] += n
-	return true
 }
 
 // unhold releases what a response has reserved.
@@ -209,9 +219,21 @@ func (c *rpcConn) unhold(from share, n int64) {
 		return
 	}
 	from.Release(from.holder, n)
-	c.mu.progress = time.Now()
+	c.mu.progress = c.now()
 	if c.mu.held[from] -= n; c.mu.held[from] == 0 {
 		delete(c.mu.held, from)
+	}
+}
+
+// now returns the current tick.
+func (c *rpcConn) now() int64 { return c.s.port.ticks.Load() }
+
+// addWorking changes the number of unary handlers that are running. It does nothing for a call by JSON.
+func (c *rpcConn) addWorking(n int) {
+	if c != nil {
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		c.mu.working, c.mu.worked = c.mu.working+n, c.now()
 	}
 }
 
@@ -220,11 +242,11 @@ func (c *rpcConn) unhold(from share, n int64) {
 func (c *rpcConn) stuck(of share, all bool) (n int64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if time.Since(c.mu.progress) < stuckAfter {
+	if c.now()-c.mu.progress < stuckTicks {
 		return 0
 	}
 	counts := func(s share) bool { return s.Budget == of.Budget && (all || s.holder == of.holder) }
-	if counts(c.mu.budget) {
+	if counts(c.mu.budget) && c.mu.working == 0 && c.now()-c.mu.worked >= stuckTicks {
 		n = c.mu.reserved
 	}
 	for s, held := range c.mu.held { // order: a sum

@@ -30,6 +30,7 @@ import (
 	"pontoon/internal/data/kv"
 	"pontoon/internal/frontend"
 	"pontoon/internal/frontend/access"
+	"pontoon/internal/frontend/conns"
 	"pontoon/internal/testing/poll"
 )
 
@@ -57,7 +58,7 @@ func TestUnreadResponses(t *testing.T) {
 			n.put(t, "a", strings.Repeat("v", smallResponse/2))
 			n.put(t, "large", strings.Repeat("v", 1<<20))
 			budget := c.budget(n.server.limits.Memory)
-			budget.Limit = 4 << 20
+			budget.Limit, n.server.limits.DefaultTimeout = 4<<20, poll.Timeout // ticks are slow on a busy machine
 			conn, err := grpc.NewClient(strings.TrimPrefix(n.url, "http://"), grpc.WithStaticStreamWindowSize(64<<10),
 				grpc.WithStaticConnWindowSize(64<<10), grpc.WithTransportCredentials(insecure.NewCredentials()))
 			if err != nil {
@@ -198,15 +199,38 @@ func TestPublicCallsLeaveSlots(t *testing.T) {
 	})
 }
 
-// Requests of the HTTP API, which use the budget directly, also reclaim memory from a client that is not reading.
+// Any request, also of the HTTP API, reclaims memory from a client that is not reading. The member's own delays do not
+// count against the client.
 func TestBudgetReclaimsMemory(t *testing.T) {
-	s := serve(t).server
-	pipe, _ := net.Pipe()
-	c, from := s.newConn(pipe, pipe), share{&s.limits.Memory.Responses, ""}
-	from.Force("", from.Limit)
-	c.hold(from, from.Limit)
-	if c.mu.progress = time.Now().Add(-stuckAfter); !from.TryReserve("", 1) || !c.mu.closed {
-		t.Errorf("%d bytes are reserved", from.Used())
+	for _, budget := range []func(*access.Memory) *access.Budget{largeResponses, publicResponses} {
+		synctest.Test(t, func(t *testing.T) {
+			limits := frontend.Limits{Memory: access.NewMemory(8 * callBytes), DefaultTimeout: time.Second}
+			s, pipe := newServer(1, nil, nil, limits, zap.NewNop()), &net.TCPConn{}
+			defer s.port.Close()
+			defer s.port.conns.Close()
+			c := s.newConn(pipe, pipe)
+			check := func(when string, want bool) {
+				<-time.After(2 * stuckTicks * tickEvery)
+				if budget(limits.Memory).TryReserve("", 1) != want || c.mu.closed != want {
+					t.Errorf("%s: closed is %t", when, c.mu.closed)
+				}
+			}
+			ctx := peer.NewContext(directCall(t), &peer.Peer{AuthInfo: connInfo{c}})
+			c.received(conns.Frame{Kind: conns.FrameHeaders})
+			err := c.reserve(ctx, callBytes)
+			r, replyErr := s.newReply(ctx, &pb.RangeResponse{}, 8*callBytes)
+			if err != nil || replyErr != nil {
+				t.Fatal(err, replyErr)
+			}
+			check("while the member gets no CPU", false)
+			go s.port.tick()
+			_, _ = s.unary(ctx, nil, nil, func(context.Context, any) (any, error) {
+				check("while the member is working or encoding", false)
+				return &pb.PutResponse{}, nil
+			})
+			_, _ = limitedCodec.Marshal(r)
+			check("when the client does not read", true)
+		})
 	}
 }
 

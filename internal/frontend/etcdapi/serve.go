@@ -11,6 +11,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials"
@@ -30,12 +31,14 @@ type Port struct {
 	*http.Server
 	rpc   *grpc.Server
 	conns *rpcListener
+	ticks atomic.Int64 // see tick
 }
 
 // Serve accepts connections until Shutdown or Close is called.
 func (p *Port) Serve(l net.Listener) error {
 	p.conns.addr = l.Addr()
 	go func() { _ = p.rpc.Serve(p.conns) }() // it ends together with the HTTP server, which returns the reason
+	go p.tick()
 	return p.Server.Serve(plainListener{l})
 }
 
