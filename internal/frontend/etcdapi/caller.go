@@ -44,11 +44,8 @@ func withJSONCall(r *http.Request) context.Context {
 	})
 }
 
-// withCall returns the context for a gRPC call. If tap has already created one, it is ctx itself.
+// withCall returns the context for a gRPC call.
 func withCall(ctx context.Context, path string) context.Context {
-	if ctx.Value(callKey{}) != nil {
-		return ctx
-	}
 	c := &call{path: path}
 	if p, ok := peer.FromContext(ctx); ok {
 		conn := p.AuthInfo.(connInfo).Conn.(*rpcConn)

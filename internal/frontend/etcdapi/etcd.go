@@ -146,12 +146,11 @@ func newServer(id uint64, node Node, who *access.Access, l frontend.Limits, log 
 		// Kubernetes sends a keepalive every 30 s, which is more often than gRPC allows by default.
 		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: 5 * time.Second, PermitWithoutStream: true}),
 		grpc.UnaryInterceptor(func(ctx context.Context, req any, i *grpc.UnaryServerInfo, h grpc.UnaryHandler) (any, error) {
-			ctx = withCall(ctx, i.FullMethod)
 			defer s.releaseResults(ctx)
 			return s.unary(ctx, req, i, h)
 		}),
-		grpc.StreamInterceptor(func(srv any, ss grpc.ServerStream, i *grpc.StreamServerInfo, h grpc.StreamHandler) error {
-			ctx := withCall(ss.Context(), i.FullMethod)
+		grpc.StreamInterceptor(func(srv any, ss grpc.ServerStream, _ *grpc.StreamServerInfo, h grpc.StreamHandler) error {
+			ctx := ss.Context()
 			defer s.releaseResults(ctx)
 			return s.stream(&rpcStream{ServerStream: ss, s: s, ctx: ctx, hold: s.newHold(ctx)}, srv, h)
 		}),

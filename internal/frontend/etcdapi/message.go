@@ -40,7 +40,6 @@ func (s *Server) limited(d *grpc.ServiceDesc) *grpc.ServiceDesc {
 		out.Methods[i].Handler = func(
 			srv any, ctx context.Context, decode func(any) error, interceptor grpc.UnaryServerInterceptor,
 		) (any, error) {
-			ctx = withCall(ctx, "/"+d.ServiceName+"/"+m.MethodName)
 			_, end, err := s.begin(ctx, slices.Contains(needNoToken, m.MethodName))
 			if err != nil {
 				return nil, s.fail(ctx, err)
