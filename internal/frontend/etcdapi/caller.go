@@ -7,8 +7,7 @@ import (
 	"sync/atomic"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
-	"google.golang.org/grpc/metadata"
-	"google.golang.org/grpc/peer"
+	"google.golang.org/grpc/tap"
 
 	"pontoon/internal/frontend"
 	"pontoon/internal/frontend/access"
@@ -44,24 +43,17 @@ func withJSONCall(r *http.Request) context.Context {
 	})
 }
 
-// withCall returns the context for a gRPC call.
-func withCall(ctx context.Context, path string) context.Context {
-	c := &call{path: path}
-	if p, ok := peer.FromContext(ctx); ok {
-		conn := p.AuthInfo.(connInfo).Conn.(*rpcConn)
-		if conn.caller != nil {
-			return onBehalfOf{ctx, conn.caller}
-		}
-		c.TLS, c.Addr = conn.tls, p.Addr.String()
-	}
-	first := func(name string) []string {
-		values := metadata.ValueFromIncomingContext(ctx, name)
-		return values[:min(len(values), 1)]
-	}
+// newCall describes a gRPC call on this connection. gRPC has converted the names in the header to lower case.
+func (c *rpcConn) newCall(i *tap.Info) *call {
+	first := func(name string) []string { return i.Header[name][:min(len(i.Header[name]), 1)] }
 	token := strings.Join(first(rpctypes.TokenFieldNameGRPC), "")
-	c.Authorization = authorization(token, first(rpctypes.TokenFieldNameSwagger))
-	c.requiresLeader = strings.Join(first(rpctypes.MetadataRequireLeaderKey), "") == rpctypes.MetadataHasLeader
-	return context.WithValue(ctx, callKey{}, c)
+	return &call{
+		Credentials: access.Credentials{
+			Authorization: authorization(token, first(rpctypes.TokenFieldNameSwagger)), TLS: c.tls, Addr: c.addr,
+		},
+		path:           i.FullMethodName,
+		requiresLeader: strings.Join(first(rpctypes.MetadataRequireLeaderKey), "") == rpctypes.MetadataHasLeader,
+	}
 }
 
 // authorization returns the header Authorization in the form that package access expects. etcd's clients send the token

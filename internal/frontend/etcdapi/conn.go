@@ -29,6 +29,7 @@ type rpcConn struct {
 	s       *Server
 	r       io.Reader
 	tls     *tls.ConnectionState // nil without TLS
+	addr    string               // of the client
 	client  *conns.Conn          // of the request that started this connection, or nil if this member opened it
 	caller  context.Context      // of the call on whose behalf this connection is used, if any
 	in, out conns.Frames
@@ -234,11 +235,11 @@ var expired = func() context.Context {
 
 // tap is called for each gRPC call before its message is read.
 func (s *Server) tap(ctx context.Context, i *tap.Info) (context.Context, error) {
-	ctx = withCall(ctx, i.FullMethodName)
 	c := connOf(ctx)
 	if c.caller != nil {
-		return ctx, nil
+		return onBehalfOf{ctx, c.caller}, nil
 	}
+	ctx = context.WithValue(ctx, callKey{}, c.newCall(i))
 	if holder, ok := s.request(ctx).Known(); ok {
 		callOf(ctx).holder = holder
 		c.identify(holder)

@@ -103,7 +103,7 @@ func (s *Server) hijackToGRPC(w http.ResponseWriter, r *http.Request) {
 	}
 	read, _ := buffered.Reader.Peek(buffered.Reader.Buffered()) // cannot fail, because the data is buffered
 	rpc := s.newConn(c, io.MultiReader(strings.NewReader(preface), bytes.NewReader(read), c))
-	rpc.tls, rpc.client = conns.TLSState(r.Context()), conns.Of(r.Context())
+	rpc.tls, rpc.addr, rpc.client = conns.TLSState(r.Context()), r.RemoteAddr, conns.Of(r.Context())
 	rpc.client.UseHTTP2()
 	select {
 	case s.port.conns.ready <- rpc:
