@@ -18,11 +18,6 @@ import (
 	"pontoon/internal/testing/rawhttp"
 )
 
-func http2Frame(kind, flags byte, stream uint32, payload string) string {
-	n := len(payload)
-	return string(binary.BigEndian.AppendUint32([]byte{byte(n >> 16), byte(n >> 8), byte(n), kind, flags}, stream)) + payload
-}
-
 // http2Call returns the frame that starts a gRPC call.
 func http2Call(stream uint32, path, token string) string {
 	header := ""
@@ -30,7 +25,7 @@ func http2Call(stream uint32, path, token string) string {
 		{"content-type", "application/grpc"}, {"token", token}} {
 		header += "\x00" + string(rune(len(f[0]))) + f[0] + string(rune(len(f[1]))) + f[1] // not compressed
 	}
-	return http2Frame(conns.FrameHeaders, 4, stream, header)
+	return rawhttp.HTTP2Frame(conns.FrameHeaders, 4, stream, header)
 }
 
 // The memory for calls is reserved before their messages are complete. A token that uses its share gets errors, and
@@ -44,32 +39,25 @@ func TestUnfinishedCallsAreBounded(t *testing.T) {
 	busy, other := n.token(t, "busy", rights), n.token(t, "other", rights)
 	calls := &n.server.limits.Memory.Calls
 	calls.Limit = 16 * callBytes
-	conn, err := net.Dial("tcp", strings.TrimPrefix(n.url, "http://"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer conn.Close()
-	send := func(text string) {
-		if _, err := io.WriteString(conn, text); err != nil {
-			t.Error(err)
-		}
-	}
+	conn := rawhttp.Dial(t, strings.TrimPrefix(n.url, "http://"))
+	conn.SetDeadline(time.Time{})
 	half := "\x00\x00\x00\xff\xff" + strings.Repeat("x", 15<<10)
-	send(conns.HTTP2Preface + http2Frame(4, 0, 0, "") + http2Call(1, "/etcdserverpb.KV/Put", busy))
-	send(http2Frame(conns.FrameData, 0, 1, half))
+	conn.Send(conns.HTTP2Preface + rawhttp.HTTP2Frame(4, 0, 0, "") + http2Call(1, "/etcdserverpb.KV/Put", busy))
+	conn.Send(rawhttp.HTTP2Frame(conns.FrameData, 0, 1, half))
 	want := callBytes + frameBytes + int64(len(half))
 	poll.Until(t, "the memory is reserved", func() bool { return calls.Used() == want })
 	// A stream keeps the memory for an unfinished message, but not for the complete one before it.
-	send(http2Call(3, "/etcdserverpb.Lease/LeaseKeepAlive", busy))
-	send(http2Frame(conns.FrameData, 0, 3, "\x00\x00\x00\x00\x02\x08\x01"+half))
+	conn.Send(http2Call(3, "/etcdserverpb.Lease/LeaseKeepAlive", busy))
+	conn.Send(rawhttp.HTTP2Frame(conns.FrameData, 0, 3, "\x00\x00\x00\x00\x02\x08\x01"+half))
 	poll.Until(t, "the complete message is released", func() bool { return calls.Used() == 2*want })
-	send(http2Frame(conns.FrameReset, 0, 1, "\x00\x00\x00\x08") + http2Frame(conns.FrameReset, 0, 3, "\x00\x00\x00\x08"))
+	conn.Send(rawhttp.HTTP2Frame(conns.FrameReset, 0, 1, "\x00\x00\x00\x08"))
+	conn.Send(rawhttp.HTTP2Frame(conns.FrameReset, 0, 3, "\x00\x00\x00\x08"))
 	poll.Until(t, "the memory of a canceled call is released", func() bool { return calls.Used() == 0 })
 	for stream := uint32(5); stream < 21; stream += 2 {
-		send(http2Call(stream, "/etcdserverpb.KV/Put", busy))
+		conn.Send(http2Call(stream, "/etcdserverpb.KV/Put", busy))
 	}
 	poll.Until(t, "half of the memory is reserved", func() bool { return calls.Used() == calls.Limit/2 })
-	send(http2Call(21, "/etcdserverpb.KV/Put", busy))
+	conn.Send(http2Call(21, "/etcdserverpb.KV/Put", busy))
 	if err := waitForEndOfCall(conn, 21); err != nil {
 		t.Errorf("a call beyond the token's share was not rejected: %v", err)
 	}

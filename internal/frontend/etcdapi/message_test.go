@@ -60,8 +60,8 @@ func TestMessagesWithManyPartsAreNotDecoded(t *testing.T) {
 		{"strings", urls(maxParts + 1), errs.TooLarge},
 	} {
 		data, err := limitedCodec.Marshal(c.message)
-		if err != nil {
-			t.Fatal(err)
+		if err != nil || cap(data[0].ReadOnlyData()) != data.Len() {
+			t.Fatalf("%s: not encoded into a buffer of the exact size: %v", c.name, err)
 		}
 		got := c.message.ProtoReflect().New().Interface()
 		if err := limitedCodec.Unmarshal(data, got); !errors.Is(err, c.want) || err == nil && !proto.Equal(got, c.message) {

@@ -67,13 +67,11 @@ func TestUnreadResponses(t *testing.T) {
 			defer conn.Close()
 			ctx, leave := context.WithCancel(t.Context())
 			defer leave()
-			var calls []grpc.ClientStream
 			for range 200 {
 				s, err := conn.NewStream(ctx, &grpc.StreamDesc{ClientStreams: true, ServerStreams: true}, c.path)
 				if err != nil {
 					break // the connection was closed
 				}
-				calls = append(calls, s)
 				_ = s.SendMsg(c.message) // the error is that of the call
 			}
 			good := n.dial(t, clientv3.Config{})
@@ -88,7 +86,6 @@ func TestUnreadResponses(t *testing.T) {
 			leave()
 			conn.Close()
 			poll.Until(t, "the memory is released", func() bool { return budget.Used() == 0 })
-			_ = calls
 		})
 	}
 }
