@@ -32,7 +32,7 @@ import (
 const (
 	maxSelfCalls  = 500       // limit on concurrent lock and election calls; lower on a member with little memory
 	selfCallBytes = 300 << 10 // memory for a call that waits for a lock
-	requestCopies = 8         // that etcd's client, gRPC and the inner call make of a request, such as a candidate's value
+	requestCopies = 8         // made by etcd's client, gRPC and the inner call
 )
 
 // viaClient serves a call with an etcd client that has exactly the rights of the caller. That client cannot fail over,
