@@ -8,7 +8,6 @@ import (
 	"net"
 	"runtime"
 	"sync"
-	"time"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc/peer"
@@ -20,7 +19,9 @@ import (
 
 // gRPC accepts any number of calls and messages before it calls a handler. To know how much memory they take, a
 // connection follows the frames of HTTP/2 in both directions. It counts each call with the data that has arrived for it,
-// until the member has sent the last byte of the response, and reserves as much.
+// until the member has sent the last byte of the response, and reserves as much. Only the messages of a stream are
+// subtracted earlier, when its handler is done with them. While the memory cannot be reserved, the connection is not
+// read. So the budgets limit what a client can make the member store, and the flow-control windows do not have to.
 
 // rpcConn is a gRPC connection.
 type rpcConn struct {
@@ -28,22 +29,33 @@ type rpcConn struct {
 	s       *Server
 	r       io.Reader
 	tls     *tls.ConnectionState // nil without TLS
+	addr    string               // of the client
 	client  *conns.Conn          // of the request that started this connection, or nil if this member opened it
 	caller  context.Context      // of the call on whose behalf this connection is used, if any
 	in, out conns.Frames
 	mu      struct {
 		sync.Mutex
-		calls    map[uint32]int64 // by stream: received data that no handler has read
-		size     int64            // memory for calls
-		reserved int64            // of size, in budget
+		calls    map[uint32]arrived // by stream
+		size     int64              // memory for calls
+		reserved int64              // of size, in budget
 		budget   share
 		held     map[share]int64 // by responses that have not been sent
-		progress time.Time       // when the client last read something, or nothing was reserved
+		progress int64           // tick at which the client last read something, or had nothing to read
+		working  int             // unary handlers
+		worked   int64           // tick at which a call last began, or a unary handler returned
 		closed   bool
 		active   int    // calls of tokens that a handler serves
 		holder   string // that has the slot for this connection while active is not 0
 	}
 }
+
+// arrived is the data that a call has received, and that may still be in memory.
+type arrived struct{ bytes, frames int64 }
+
+// frameBytes is the memory for a frame, in addition to its data. gRPC stores each one separately, even a single byte.
+const frameBytes = 64
+
+func (a arrived) memory() int64 { return a.bytes + a.frames*frameBytes }
 
 // share is what a token may use of a budget.
 type share struct {
@@ -57,7 +69,7 @@ func (s share) exhausted(n int64) bool { return s.Used()+n > s.Limit }
 // newConn returns a connection that closeStuck considers until it is closed.
 func (s *Server) newConn(c net.Conn, r io.Reader) *rpcConn {
 	conn := &rpcConn{plainConn: plainConn{c}, s: s, r: r, in: conns.Frames{Skip: len(conns.HTTP2Preface)}}
-	conn.mu.calls = map[uint32]int64{}
+	conn.mu.calls, conn.mu.held = map[uint32]arrived{}, map[share]int64{}
 	conn.mu.budget = share{&s.limits.Memory.Public, ""}
 	s.conns.Lock()
 	defer s.conns.Unlock()
@@ -100,7 +112,7 @@ func (c *rpcConn) Write(p []byte) (int, error) {
 	}
 	if n >= 4<<10 { // part of a response, not only a few control frames
 		c.mu.Lock()
-		c.mu.progress = time.Now()
+		c.mu.progress = c.now()
 		c.mu.Unlock()
 	}
 	return n, err
@@ -121,40 +133,46 @@ func (c *rpcConn) received(f conns.Frame) {
 	data, open := c.mu.calls[f.Stream]
 	switch {
 	case f.Kind == conns.FrameHeaders && !open:
-		c.mu.calls[f.Stream] = 0
+		c.mu.calls[f.Stream], c.mu.worked = arrived{}, c.now()
 		c.mu.size += callBytes
 	case f.Kind == conns.FrameData && open:
-		c.mu.calls[f.Stream] = data + f.N
-		c.mu.size += f.N
+		c.mu.calls[f.Stream] = arrived{data.bytes + f.N, data.frames + 1}
+		c.mu.size += f.N + frameBytes
 	case f.Kind == conns.FrameReset && open:
 		c.endCall(f.Stream, data)
 	}
 }
 
-// sent subtracts what a frame to the client shows to be free.
+// sent subtracts a call if a frame to the client ends it.
 func (c *rpcConn) sent(f conns.Frame) {
-	if f.Kind != conns.FrameHeaders && f.Kind != conns.FrameReset && f.Kind != conns.FrameWindow {
+	if f.Kind != conns.FrameReset && (f.Kind != conns.FrameHeaders || f.Flags&conns.EndStream == 0) {
 		return
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	data, open := c.mu.calls[f.Stream]
-	switch {
-	case !open:
-	case f.Kind == conns.FrameReset, f.Kind == conns.FrameHeaders && f.Flags&conns.EndStream != 0:
+	if data, open := c.mu.calls[f.Stream]; open {
 		c.endCall(f.Stream, data)
-	case f.Kind == conns.FrameWindow && f.N < window*3/4: // the handler has read as much; more would be for a message to come
-		read := min(f.N, data)
-		c.mu.calls[f.Stream] = data - read
-		c.mu.size -= read
+	}
+}
+
+// consumed subtracts a message of n bytes that the handler of a stream no longer needs. It is not known which frames
+// the message arrived in, but each of the remaining frames has at least one byte.
+func (c *rpcConn) consumed(stream uint32, n int64) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if data, open := c.mu.calls[stream]; open {
+		left := max(data.bytes-n, 0)
+		rest := arrived{left, min(data.frames, left)}
+		c.mu.calls[stream] = rest
+		c.mu.size -= data.memory() - rest.memory()
 		c.releaseSurplus()
 	}
 }
 
-func (c *rpcConn) endCall(stream uint32, data int64) {
+func (c *rpcConn) endCall(stream uint32, data arrived) {
 	delete(c.mu.calls, stream)
-	c.mu.size -= callBytes + data
-	c.mu.progress = time.Now()
+	c.mu.size -= callBytes + data.memory()
+	c.mu.progress = c.now()
 	c.releaseSurplus()
 }
 
@@ -217,11 +235,11 @@ var expired = func() context.Context {
 
 // tap is called for each gRPC call before its message is read.
 func (s *Server) tap(ctx context.Context, i *tap.Info) (context.Context, error) {
-	ctx = withCall(ctx, i.FullMethodName)
 	c := connOf(ctx)
 	if c.caller != nil {
-		return ctx, nil
+		return onBehalfOf{ctx, c.caller}, nil
 	}
+	ctx = context.WithValue(ctx, callKey{}, c.newCall(i))
 	if holder, ok := s.request(ctx).Known(); ok {
 		callOf(ctx).holder = holder
 		c.identify(holder)

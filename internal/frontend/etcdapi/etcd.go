@@ -69,7 +69,7 @@ const (
 	maxRequest      = 3 << 19   // bytes; etcd's default
 	maxMessage      = 2 << 20   // bytes; a larger message is rejected before it is read
 	maxStreams      = 10_000    // concurrent calls per connection
-	window          = 64 << 10  // bytes of a call's messages that a client may send before a handler reads them
+	connWindow      = 8 << 20   // bytes in transit on a connection; they take no memory before rpcConn reserves it
 	workers         = 128       // goroutines that are reused for calls, because their stacks have already grown
 	maxUnidentified = 64        // calls of clients that this member cannot identify
 	maxTxnOps       = 128       // comparisons, and operations in each branch
@@ -139,21 +139,20 @@ func newServer(id uint64, node Node, who *access.Access, l frontend.Limits, log 
 		grpc.MaxSendMsgSize(math.MaxInt32),
 		grpc.MaxConcurrentStreams(maxStreams),
 		grpc.MaxHeaderListSize(16<<10),
-		grpc.InitialWindowSize(window),
-		grpc.InitialConnWindowSize(16*window),
+		grpc.StaticStreamWindowSize(maxMessage), // a message needs one round trip
+		grpc.StaticConnWindowSize(connWindow),
 		grpc.NumStreamWorkers(workers),
 		grpc.ReadBufferSize(4<<10), // per connection; larger messages do not need it
 		// Kubernetes sends a keepalive every 30 s, which is more often than gRPC allows by default.
 		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: 5 * time.Second, PermitWithoutStream: true}),
 		grpc.UnaryInterceptor(func(ctx context.Context, req any, i *grpc.UnaryServerInfo, h grpc.UnaryHandler) (any, error) {
-			ctx = withCall(ctx, i.FullMethod)
 			defer s.releaseResults(ctx)
 			return s.unary(ctx, req, i, h)
 		}),
-		grpc.StreamInterceptor(func(srv any, ss grpc.ServerStream, i *grpc.StreamServerInfo, h grpc.StreamHandler) error {
-			ctx := withCall(ss.Context(), i.FullMethod)
+		grpc.StreamInterceptor(func(srv any, ss grpc.ServerStream, _ *grpc.StreamServerInfo, h grpc.StreamHandler) error {
+			ctx := ss.Context()
 			defer s.releaseResults(ctx)
-			return s.stream(rpcStream{ss, s, ctx, s.newHold(ctx)}, srv, h)
+			return s.stream(&rpcStream{ServerStream: ss, s: s, ctx: ctx, hold: s.newHold(ctx)}, srv, h)
 		}),
 	)
 	services := []*grpc.ServiceDesc{
@@ -167,7 +166,8 @@ func newServer(id uint64, node Node, who *access.Access, l frontend.Limits, log 
 	}
 	rpc.RegisterService(s.limited(&mirrorService), s)
 	healthpb.RegisterHealthServer(rpc, healthService{node: node})
-	s.port = &Port{conns.NewHTTP1Server(s, log), rpc, &rpcListener{ready: make(chan net.Conn), closed: make(chan struct{})}}
+	s.port = &Port{Server: conns.NewHTTP1Server(s, log), rpc: rpc,
+		conns: &rpcListener{ready: make(chan net.Conn), closed: make(chan struct{})}}
 	return s
 }
 
@@ -201,8 +201,11 @@ func (s *Server) unary(ctx context.Context, req any, _ *grpc.UnaryServerInfo, ha
 	if callOf(ctx).requiresLeader && s.node.Leader() == 0 {
 		return nil, rpctypes.ErrGRPCNoLeader
 	}
+	c := connOf(ctx)
+	c.addWorking(1)
+	defer c.addWorking(-1)
 	resp, err := handler(ctx, req)
-	if err == nil && connOf(ctx) != nil { // JSON is written before the call ends
+	if err == nil && c != nil { // JSON is written before the call ends
 		if n := proto.Size(resp.(proto.Message)); n > tinyResponse {
 			ctx, cancel := context.WithTimeout(ctx, s.limits.DefaultTimeout)
 			defer cancel()

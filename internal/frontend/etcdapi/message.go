@@ -40,7 +40,6 @@ func (s *Server) limited(d *grpc.ServiceDesc) *grpc.ServiceDesc {
 		out.Methods[i].Handler = func(
 			srv any, ctx context.Context, decode func(any) error, interceptor grpc.UnaryServerInterceptor,
 		) (any, error) {
-			ctx = withCall(ctx, "/"+d.ServiceName+"/"+m.MethodName)
 			_, end, err := s.begin(ctx, slices.Contains(needNoToken, m.MethodName))
 			if err != nil {
 				return nil, s.fail(ctx, err)
@@ -162,7 +161,13 @@ type codec struct{ encoding.CodecV2 }
 
 var limitedCodec = codec{encoding.GetCodecV2(grpcproto.Name)}
 
+// prefixBytes is the size of the flag and the length that precede each message.
+const prefixBytes = 5
+
 func (c codec) Unmarshal(data mem.BufferSlice, v any) error {
+	if in, ok := v.(*streamMessage); ok {
+		v, in.bytes = in.message, prefixBytes+int64(data.Len()) // no compressor is registered
+	}
 	m, r := messageOf(v)
 	if data.Len() >= 2*freeParts { // each part has at least two bytes
 		whole := data.MaterializeToBuffer(bufferPool)

@@ -7,9 +7,11 @@ import (
 	"io"
 	"net"
 	"net/http"
+	"reflect"
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials"
@@ -29,12 +31,14 @@ type Port struct {
 	*http.Server
 	rpc   *grpc.Server
 	conns *rpcListener
+	ticks atomic.Int64 // see tick
 }
 
 // Serve accepts connections until Shutdown or Close is called.
 func (p *Port) Serve(l net.Listener) error {
 	p.conns.addr = l.Addr()
 	go func() { _ = p.rpc.Serve(p.conns) }() // it ends together with the HTTP server, which returns the reason
+	go p.tick()
 	return p.Server.Serve(plainListener{l})
 }
 
@@ -99,7 +103,7 @@ func (s *Server) hijackToGRPC(w http.ResponseWriter, r *http.Request) {
 	}
 	read, _ := buffered.Reader.Peek(buffered.Reader.Buffered()) // cannot fail, because the data is buffered
 	rpc := s.newConn(c, io.MultiReader(strings.NewReader(preface), bytes.NewReader(read), c))
-	rpc.tls, rpc.client = conns.TLSState(r.Context()), conns.Of(r.Context())
+	rpc.tls, rpc.addr, rpc.client = conns.TLSState(r.Context()), r.RemoteAddr, conns.Of(r.Context())
 	rpc.client.UseHTTP2()
 	select {
 	case s.port.conns.ready <- rpc:
@@ -153,10 +157,27 @@ type rpcStream struct {
 	s    *Server
 	ctx  context.Context
 	hold *frontend.Hold // active while a message waits
+	last streamMessage
+}
+
+// streamMessage wraps a message of a stream, so that the decoder can report its size.
+type streamMessage struct {
+	message any
+	bytes   int64 // as received, with gRPC's prefix
+}
+
+// RecvMsg releases the memory of the previous message, and waits for the next one. A handler that keeps more than a few
+// bytes of the previous message must reserve memory for them.
+func (s *rpcStream) RecvMsg(m any) error {
+	// gRPC does not export the ID by which the frames refer to the stream.
+	id := reflect.ValueOf(grpc.ServerTransportStreamFromContext(s.ctx)).Elem().FieldByName("id").Uint()
+	connOf(s.ctx).consumed(uint32(id), s.last.bytes)
+	s.last = streamMessage{message: m}
+	return s.ServerStream.RecvMsg(&s.last)
 }
 
 // SendMsg waits until there is memory for the message.
-func (s rpcStream) SendMsg(m any) error {
+func (s *rpcStream) SendMsg(m any) error {
 	defer s.hold.Begin().Release()
 	r, err := s.s.newReply(s.ctx, m.(proto.Message), sizeOf(m.(proto.Message)))
 	if err != nil {
@@ -165,4 +186,4 @@ func (s rpcStream) SendMsg(m any) error {
 	return s.ServerStream.SendMsg(r)
 }
 
-func (s rpcStream) Context() context.Context { return s.ctx }
+func (s *rpcStream) Context() context.Context { return s.ctx }
