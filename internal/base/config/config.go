@@ -65,7 +65,7 @@ type Config struct {
 	DefaultTimeout time.Duration // of a request without timeout=
 	MaxTimeout     time.Duration // upper limit for timeout=
 
-	SnapshotEntries uint64 // maximum number of log entries between snapshots
+	SnapshotEntries uint64 // maximum number of log entries between snapshots; zero means no limit
 	SnapshotBytes   int64  // log size between snapshots, or the size of the data if that is larger
 	CatchUpBytes    int64  // log kept in memory for slow followers, or 1/8 of the data size if that is larger
 	KeepSnapshots   int    // number of snapshot files to keep, with the log since the oldest one
@@ -93,30 +93,29 @@ const minDiskReserve = 128 << 20
 // Default returns the configuration of a single-member cluster on localhost.
 func Default() Config {
 	return Config{
-		ID:              1,
-		Cluster:         []membership.ClusterEntry{{ID: 1, URL: "http://127.0.0.1:9021"}},
-		ClusterToken:    "pontoon",
-		Port:            9121,
-		Level:           membership.Level,
-		BackupEvery:     24 * time.Hour,
-		BackupKeep:      7,
-		TickInterval:    100 * time.Millisecond,
-		ElectionTicks:   5,
-		JoinTimeout:     time.Minute,
-		DefaultTimeout:  5 * time.Second,
-		MaxTimeout:      60 * time.Second,
-		SnapshotEntries: 100_000,
-		SnapshotBytes:   64 << 20,
-		CatchUpBytes:    16 << 20,
-		KeepSnapshots:   2,
-		MaxAppendBytes:  4 << 20,
-		MaxKeyBytes:     4096,
-		MaxValueBytes:   1 << 20,
-		MaxInFlight:     8192,
-		MaxConns:        16384,
-		DiskReserve:     256 << 20,
-		LogLevel:        zapcore.InfoLevel,
-		LogFormat:       "auto",
+		ID:             1,
+		Cluster:        []membership.ClusterEntry{{ID: 1, URL: "http://127.0.0.1:9021"}},
+		ClusterToken:   "pontoon",
+		Port:           9121,
+		Level:          membership.Level,
+		BackupEvery:    24 * time.Hour,
+		BackupKeep:     7,
+		TickInterval:   100 * time.Millisecond,
+		ElectionTicks:  5,
+		JoinTimeout:    time.Minute,
+		DefaultTimeout: 5 * time.Second,
+		MaxTimeout:     60 * time.Second,
+		SnapshotBytes:  64 << 20,
+		CatchUpBytes:   16 << 20,
+		KeepSnapshots:  2,
+		MaxAppendBytes: 4 << 20,
+		MaxKeyBytes:    4096,
+		MaxValueBytes:  1 << 20,
+		MaxInFlight:    8192,
+		MaxConns:       16384,
+		DiskReserve:    256 << 20,
+		LogLevel:       zapcore.InfoLevel,
+		LogFormat:      "auto",
 	}
 }
 
@@ -222,7 +221,8 @@ func (c *Config) addressFlags(fs *pflag.FlagSet) {
 
 func (c *Config) storageFlags(fs *pflag.FlagSet) {
 	fs.StringVar(&c.DataDir, "data-dir", "", "`directory` for the log and snapshots (default pontoon-<id>)")
-	fs.Var(decimal[uint64]{&c.SnapshotEntries}, "snapshot-entries", "take a snapshot after at most `n` log entries")
+	fs.Var(decimal[uint64]{&c.SnapshotEntries}, "snapshot-entries",
+		"take a snapshot after at most `n` log entries (default no limit)")
 	fs.Var((*byteSize)(&c.SnapshotBytes), "snapshot-bytes",
 		"log `size` between snapshots, or the size of the data if that is larger")
 	fs.Var(decimal[int]{&c.KeepSnapshots}, "keep-snapshots",
@@ -353,8 +353,8 @@ func (c *Config) checkLimits() error {
 	switch {
 	case c.BackupEvery < time.Second || c.BackupKeep < 1:
 		return usageError("--backup-every must be at least 1s, and --backup-keep at least 1")
-	case c.SnapshotEntries < 1, c.SnapshotBytes < 1:
-		return usageError("--snapshot-entries and --snapshot-bytes must be at least 1")
+	case c.SnapshotBytes < 1:
+		return usageError("--snapshot-bytes must be at least 1")
 	case c.KeepSnapshots < 2:
 		return usageError("--keep-snapshots must be at least 2: if the newest is damaged, the previous one is needed")
 	case c.MaxValueBytes < 1 || c.MaxValueBytes > 16<<20:

@@ -187,7 +187,8 @@ func (s *State) replay(c *Command, k *storedResult) Result {
 	r.Replayed = true
 	r.Window = minRetention[k.class]
 	if k.deadline != 0 {
-		r.Window = time.Duration(max(k.deadline-s.clock, 0)) * time.Millisecond
+		left := max(k.deadline-s.clock, 0)
+		r.Window = time.Duration(left-MaxLag(left)) * time.Millisecond
 	}
 	return r
 }

@@ -78,7 +78,7 @@ func TestIdempotencyWindow(t *testing.T) {
 	window(10 * time.Minute)
 	apply(t, s, tick(7000, 0, 2))
 	pending(t, s, false, 607_000)
-	window(10 * time.Minute)
+	window(590 * time.Second) // ticks are rare, so up to 10 s may have passed
 	apply(t, s, tick(606_999, 0, 9))
 	window(time.Millisecond)
 	apply(t, s, tick(607_000, 0, 9))

@@ -122,6 +122,7 @@ func TestKeepAliveInMemory(t *testing.T) {
 	old := by(s, "old", Command{})
 	apply(t, s, Command{Op: OpDeleteToken, Key: "old"}, grant(10*time.Second, 0), grant(time.Hour, 0))
 	apply(t, s, Command{Op: OpGrant, Lease: 4, TTL: 10 * time.Second}, termTick(1, 0, 0), renew(1), renew(2))
+	apply(t, s, Command{Op: OpGrant, Lease: 5, TTL: 200 * time.Second}, renew(5))
 	apply(t, s, termTick(1, 1000, s.Applied()))
 	apply(t, s, termTick(1, 4999, 0), Command{Op: OpFence}) // 6.001 s remain
 	for name, x := range map[string]struct {
@@ -145,6 +146,13 @@ func TestKeepAliveInMemory(t *testing.T) {
 		}
 		if want := apply(t, s.Clone(), x.c)[0]; ok && !reflect.DeepEqual(got, want) {
 			t.Errorf("%s: %+v, want %+v", name, got, want)
+		}
+	}
+	for clock, want := range map[int64]bool{89_999: true, 90_000: false} { // a rare tick may be in flight
+		later := s.Clone()
+		apply(t, later, termTick(1, clock, 0))
+		if _, ok := later.KeepAliveInMemory(&Command{Op: OpKeepAlive, Lease: 5}, 1, ahead); ok != want {
+			t.Errorf("a TTL of 200 s, at %d ms: %v", clock, ok)
 		}
 	}
 	inMemory := func(s *State, op Op, term uint64) bool {

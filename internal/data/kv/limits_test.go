@@ -196,7 +196,9 @@ func TestUpdateToken(t *testing.T) {
 	for _, x := range []struct {
 		clock        int64
 		valid, there bool
-	}{{60_000, true, true}, {61_000, false, true}, {650_000, false, true}, {670_000, false, false}} {
+	}{ // the overlap and the TTL start at the first of these ticks
+		{9000, true, true}, {68_999, true, true}, {69_000, false, true}, {608_999, false, true}, {609_000, false, false},
+	} {
 		tick(x.clock)
 		now, there := s.Token("app")
 		if now.Previous == old.Hash != x.valid || there != x.there {

@@ -121,7 +121,7 @@ func (m *model) once(c *Command) Result {
 		r := k.result
 		r.Replayed, r.Window = true, k.window
 		if k.deadline != 0 {
-			r.Window = time.Duration(max(0, k.deadline-m.clock)) * time.Millisecond
+			r.Window = time.Duration(max(0, k.deadline-m.clock)-MaxLag(k.deadline-m.clock)) * time.Millisecond
 		}
 		return r
 	}

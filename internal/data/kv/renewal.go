@@ -67,14 +67,16 @@ func (l *lease) renewableInMemory(clock int64) bool {
 
 // KeepAliveInMemory returns the result of an OpKeepAlive if it needs no log entry of its own. The leader must remember
 // the renewal, and write it with its next tick (Tick.Renewed); see epochs for what happens if the leader fails first.
-// term is the term of the last applied entry. Ticks that are not applied here yet may advance the clock by ahead.
+// term is the term of the last applied entry. Ticks that are not applied here yet may advance the clock by ahead,
+// plus MaxLag.
 func (s *State) KeepAliveInMemory(c *Command, term uint64, ahead time.Duration) (r Result, ok bool) {
 	l, _ := s.leases.byID.Get(c.Lease)
 	if l.deadline == 0 { // the earliest deadline that it can get
 		l.deadline = s.clock + l.ttl
 	}
 	e := &s.leases.epochs
-	if l.epoch == 0 || l.epoch != e.current || term != e.term || !l.renewableInMemory(s.clock+ahead.Milliseconds()) ||
+	latest := s.clock + ahead.Milliseconds() + MaxLag(l.deadline-s.clock)
+	if l.epoch == 0 || l.epoch != e.current || term != e.term || !l.renewableInMemory(latest) ||
 		c.Op != OpKeepAlive || c.IdempotencyKey != nil || c.TTL != 0 && c.TTL.Milliseconds() != l.ttl ||
 		!s.Allowed(c) || s.fenced(c) {
 		return Result{}, false

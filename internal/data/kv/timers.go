@@ -6,6 +6,17 @@ import (
 	"github.com/tidwall/btree"
 )
 
+// MaxLag returns how far the state's clock may be behind the leader's if a deadline is left away, both in milliseconds,
+// in addition to the usual few heartbeats. While all deadlines are distant, the leader proposes ticks rarely, and each
+// tick may advance the clock by that much more. Even then, about a minute remains of every deadline.
+func MaxLag(left int64) int64 {
+	const lag, distant = 10_000, 70_000
+	if left > distant {
+		return lag
+	}
+	return 0
+}
+
 // timer is the time when something ends. If it has not started yet, at is the log index since which
 // it waits for a tick.
 type timer[ID cmp.Ordered] struct {

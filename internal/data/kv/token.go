@@ -30,7 +30,8 @@ type Token struct {
 	Holder string
 
 	// Previous is the hash of the previous secret, which remains valid until the state's clock
-	// reaches PreviousUntil, in milliseconds. Both are 0 if there was no overlap.
+	// reaches PreviousUntil, in milliseconds. Both are 0 if there is no overlap. The clock may be
+	// behind, so an overlap starts at a tick, like a TTL. Until then, PreviousUntil is minus its length.
 	Previous      [32]byte
 	PreviousUntil int64
 	Limits        Limits
@@ -211,7 +212,16 @@ func (s *State) mayEndLease(r *Rights, lease int64) bool {
 type token struct {
 	Token
 	deadline int64  // by the state's clock, or 0 if the token has no TTL or is waiting for a tick
-	index    uint64 // of the log entry that created it
+	index    uint64 // of the log entry that set its secret
+}
+
+// timer returns when the token or its previous secret expires, whichever is first, and false if neither does. Both
+// start at the same tick; until then, the time is not positive.
+func (t *token) timer() (at int64, ok bool) {
+	if t.PreviousUntil != 0 && (t.TTL == 0 || t.PreviousUntil < t.deadline) {
+		return t.PreviousUntil, true
+	}
+	return t.deadline, t.TTL != 0
 }
 
 func (t *token) code(c *coder) {
@@ -287,15 +297,16 @@ func (t *token) size() int64 {
 func (t *tokens) set(k token) {
 	t.bytes += k.size()
 	t.byName.Set(k.Name, k)
-	if k.TTL != 0 {
-		t.due.add(k.Name, k.deadline, k.index)
+	if at, ok := k.timer(); ok {
+		t.due.add(k.Name, at, k.index)
 	}
 	t.sum += hashOf(&k)
 }
 
 func (t *tokens) drop(name string) (k token, ok bool) {
 	if k, ok = t.byName.Delete(name); ok {
-		t.due.remove(name, k.deadline, k.index)
+		at, _ := k.timer()
+		t.due.remove(name, at, k.index)
 		t.bytes -= k.size()
 		t.sum -= hashOf(&k)
 	}
@@ -381,13 +392,10 @@ func (s *State) updateToken(c *Command, index uint64) Result {
 	}
 	if u.Hash != [32]byte{} {
 		t.Previous, t.PreviousUntil = [32]byte{}, 0
-		if u.Overlap > 0 {
-			t.Previous, t.PreviousUntil = t.Hash, s.clock+u.Overlap.Milliseconds()
+		if u.Overlap >= time.Millisecond {
+			t.Previous, t.PreviousUntil = t.Hash, -u.Overlap.Milliseconds()
 		}
-		t.Hash = u.Hash
-		if t.TTL != 0 {
-			t.deadline, t.index = 0, index
-		}
+		t.Hash, t.deadline, t.index = u.Hash, 0, index
 	}
 	t.Limits = u.applyTo(t.Limits)
 	s.tokens.set(t)
@@ -403,7 +411,7 @@ func (s *State) deleteToken(c *Command) Result {
 	return Result{Revision: s.revision, Existed: existed}
 }
 
-// start sets the deadlines of tokens whose creation the proposer of the tick had applied.
+// start sets the deadlines of tokens whose new secret the proposer of the tick had applied.
 func (t *tokens) start(tick *Tick, clock int64) {
 	for {
 		name, ok := t.due.nextWaiting(tick)
@@ -411,7 +419,12 @@ func (t *tokens) start(tick *Tick, clock int64) {
 			return
 		}
 		k, _ := t.drop(name)
-		k.deadline = clock + k.TTL.Milliseconds()
+		if k.TTL != 0 {
+			k.deadline = clock + k.TTL.Milliseconds()
+		}
+		if k.PreviousUntil < 0 {
+			k.PreviousUntil = clock - k.PreviousUntil
+		}
 		t.set(k)
 	}
 }
@@ -422,22 +435,21 @@ func (t *tokens) expire(clock int64) {
 		if !ok {
 			return
 		}
-		t.drop(name)
+		if k, _ := t.drop(name); k.TTL == 0 || k.deadline > clock { // only the overlap has ended
+			k.Previous, k.PreviousUntil = [32]byte{}, 0
+			t.set(k)
+		}
 	}
 }
 
-// Token returns the token with the name, and whether it exists. Previous is zero if it is no longer
-// valid.
+// Token returns the token with the name, and whether it exists.
 func (s *State) Token(name string) (Token, bool) {
 	t, ok := s.tokens.byName.Get(name)
 	return s.present(t), ok
 }
 
-// present returns a token for readers. Two of its fields, Previous and Usage, depend on the state.
+// present returns a token for readers, with its Usage.
 func (s *State) present(t token) Token {
-	if s.clock >= t.PreviousUntil {
-		t.Previous = [32]byte{}
-	}
 	t.Usage = s.usageOf(&t.Token)
 	return t.Token
 }

@@ -262,6 +262,7 @@ func (m *machine) revocation(t *rapid.T) {
 		case event == 1:
 			run(Command{Op: OpUpdateToken, Key: "app", Update: &Update{Hash: hash, Overlap: time.Duration(overlap) * time.Millisecond}})
 			revoke(0, func(c credentials) bool { return c.proof.Secret != 0 && c.proof.Secret != SecretID(old.Hash) })
+			run(Command{Op: OpTick, Tick: Tick{Clock: s.clock, Seen: s.applied}}) // starts the overlap
 			revoke(s.clock+overlap, func(c credentials) bool { return c.proof.Secret != 0 })
 		case event == 2:
 			run(Command{Op: OpFence})

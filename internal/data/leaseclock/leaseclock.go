@@ -12,6 +12,10 @@
 //   - No tick is further than maxAhead from the last one that the leader has applied. So hardly any time counts while
 //     commits are stalled or the leader is suspended.
 //
+// While all deadlines are distant, ticks are rare, so that an idle cluster hardly writes. The tick after one that the
+// leader has applied may then be further ahead, by kv.MaxLag. That much time may count although commits are stalled,
+// and is lost if the leader changes. Anything that has to start or be renewed gets a tick as soon as it otherwise would.
+//
 // The caller must ensure two more things:
 //
 //   - A leader proposes ticks only after it has applied an entry of its own term. By then it has applied all ticks of
@@ -43,7 +47,7 @@ import (
 
 // Times in units of Ticker.Interval.
 const (
-	tickEvery = 5 // while no deadline is near
+	tickEvery = 5 // unless ticks are rare
 	maxAhead  = 7 // longer than tickEvery, because ticks may be late
 	graceTime = 10
 )
@@ -69,7 +73,7 @@ func (r *Reading) Now(now time.Time) int64 { return r.Clock + now.Sub(r.At).Mill
 // Overdue reports whether the last tick has left work for the next one.
 func (r *Reading) Overdue() bool { return r.Unfinished || r.Next != 0 && r.Next <= r.Clock }
 
-// MaxAhead returns by how much ticks that are not applied yet can advance the clock.
+// MaxAhead returns by how much ticks that are not applied yet can advance the clock, in addition to kv.MaxLag.
 func MaxAhead(interval time.Duration) time.Duration { return maxAhead * interval }
 
 // Ticker decides when the leader proposes a tick, and computes its time. Only the raft loop may use it.
@@ -82,6 +86,9 @@ type Ticker struct {
 	clock int64
 	since time.Time
 	wall  int64 // zero if raft dropped that tick, or if term has had no tick yet
+
+	elected time.Time // first call of Tick in term
+	called  time.Time // last call of Tick
 
 	eagerUntil time.Time          // until this time, a tick is due every Interval
 	renewed    map[int64]struct{} // leases to renew with the next tick
@@ -99,6 +106,9 @@ func (t *Ticker) Note(r *Reading, now time.Time) {
 		t.seen[0], t.seen[1], t.notedAt = t.seen[1], r.Applied, now
 	}
 }
+
+// NoLease can be renewed to get a tick soon, even if ticks are rare.
+const NoLease = 0
 
 // Renew renews leases with the next tick. Only the leader may call it.
 func (t *Ticker) Renew(leases ...int64) {
@@ -128,7 +138,7 @@ func (t *Ticker) Tick(r *Reading, term uint64, now time.Time) (tick kv.Tick, due
 		return tick, false
 	}
 	if t.term != term {
-		t.term, t.clock, t.since, t.wall = term, r.Clock, now, 0
+		t.term, t.clock, t.since, t.wall, t.elected = term, r.Clock, now, 0, now
 		if r.Inherited { // the owners of these leases have to find the new leader
 			t.since = now.Add(graceTime * t.Interval)
 			t.eagerUntil = t.since.Add(graceTime * t.Interval)
@@ -137,10 +147,11 @@ func (t *Ticker) Tick(r *Reading, term uint64, now time.Time) (tick kv.Tick, due
 	if !r.Active {
 		return tick, false
 	}
+	every, ahead := t.pace(r, now)
 	passed := max(0, now.Sub(t.since))
-	clock := min(t.clock+passed.Milliseconds(), r.Clock+(maxAhead*t.Interval).Milliseconds())
+	clock := max(t.clock, min(t.clock+passed.Milliseconds(), r.Clock+ahead.Milliseconds()))
 	switch {
-	case passed >= tickEvery*t.Interval:
+	case passed >= every:
 	case r.Overdue():
 		if t.wall != 0 && t.wall != r.Wall { // the last tick is not applied yet
 			return tick, false
@@ -155,7 +166,25 @@ func (t *Ticker) Tick(r *Reading, term uint64, now time.Time) (tick kv.Tick, due
 	if passed > 0 {
 		t.since = now
 	}
+	delete(t.renewed, NoLease)
 	tick = kv.Tick{Clock: clock, Wall: t.wall, Seen: t.seen[0], Term: term, Renewed: slices.Sorted(maps.Keys(t.renewed))}
 	t.renewed = nil
 	return tick, true
+}
+
+// pace returns the longest pause between two ticks, and how far the next one may be ahead of the applied clock.
+func (t *Ticker) pace(r *Reading, now time.Time) (every, ahead time.Duration) {
+	every, ahead = tickEvery*t.Interval, MaxAhead(t.Interval)
+	suspended := max(0, now.Sub(t.called)-ahead)
+	t.called = now
+	lag := time.Duration(kv.MaxLag(r.Next-r.Clock)) * time.Millisecond
+	// A tick that is not applied yet could start a short lease, which Reading does not show.
+	if lag == 0 || t.wall == 0 || t.wall != r.Wall || t.clock != r.Clock {
+		return every, ahead
+	}
+	t.since = t.since.Add(suspended)
+	if len(t.renewed) == 0 { // the pauses grow gradually, so that most of each term counts even if terms are short
+		every = max(every, min(lag, t.since.Sub(t.elected)/2))
+	}
+	return every, ahead + lag
 }

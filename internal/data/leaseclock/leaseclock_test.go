@@ -140,6 +140,36 @@ func TestWhenTicksAreDue(t *testing.T) {
 	}
 }
 
+// While deadlines are distant, ticks are rare. The next one includes the time since the last one.
+func TestRareTicks(t *testing.T) {
+	for name, x := range map[string]struct {
+		happen func(*store)
+		want   int64 // milliseconds that the next tick adds
+	}{
+		"idle":                        {func(*store) {}, 10_000},
+		"a grant":                     {func(s *store) { s.run(6*time.Second, 0); s.Unstarted = true }, 6100},
+		"a request for a tick":        {func(s *store) { s.run(6*time.Second, 0); s.Renew(NoLease) }, 6100},
+		"a near deadline":             {func(s *store) { s.Next = s.Clock + 70_000 }, 500},
+		"a young term":                {func(s *store) { s.elected = s.now.Add(-4100 * ms) }, 2000},
+		"a suspended leader":          {func(s *store) { s.now = s.now.Add(time.Hour); s.Unstarted = true }, 700},
+		"the last tick is still open": {func(s *store) { s.Wall-- }, 500},
+	} {
+		s := newStore()
+		s.run(time.Minute, 0)
+		for len(s.pending) == 0 {
+			s.run(s.Interval, 0)
+		}
+		s.commit(s.now)
+		s.Wall = s.wall
+		for x.happen(s); len(s.pending) == 0; {
+			s.run(s.Interval, 0)
+		}
+		if tick := s.pending[0]; tick.Clock-s.Clock != x.want || len(tick.Renewed) > 0 {
+			t.Errorf("%s: tick %+v at %d ms, want %d ms more", name, tick, s.Clock, x.want)
+		}
+	}
+}
+
 // After a delay, the raft loop calls Note twice in quick succession. Followers must still get the full time.
 func TestSeenLagsBehind(t *testing.T) {
 	now := time.Unix(1000, 0)

@@ -68,6 +68,9 @@ func (c *cluster) check(id int64, o *owner) bool {
 		c.t.Fatalf("lease %d with TTL %v has expired %v after its last renewal", id, o.ttl, lived)
 	}
 	most := o.ttl + 2*time.Second // ticks in flight and the tick that starts the lease
+	if o.ttl > time.Minute {
+		most += 10 * time.Second // the clock was that far behind at the response
+	}
 	if o.renewed {
 		most += o.ttl / 2
 	}
@@ -85,20 +88,21 @@ func TestLeasesAgainstModel(t *testing.T) {
 		random := rand.New(rand.NewPCG(seed, 0))
 		c := &cluster{t: t, state: kv.NewStore(), now: time.Unix(1000, 0), owners: map[int64]*owner{}}
 		t.Log("seed", seed)
+		slow := 1 + int(seed%2)*19 // with longer TTLs and terms, ticks are often rare
 		for range 40 {
 			c.term, c.ticker, c.pending = c.term+1, Ticker{Interval: 100 * ms}, nil
 			c.now = c.now.Add(time.Duration(random.IntN(5000)) * ms)
-			for beat := range 5 + random.IntN(20<<random.IntN(3)) {
+			for beat := range 5 + random.IntN(slow*20<<random.IntN(3)) {
 				if c.now = c.now.Add(100 * ms); beat > 10 {
 					c.served += 100 * ms
 				}
 				for c.proposeTick(); len(c.pending) > 0 && random.IntN(4) > 0; c.pending = c.pending[1:] {
 					c.pending[0]()
 				}
-				for id := range int64(10) {
+				for id := range int64(max(10/slow, 2)) {
 					switch o := c.owners[id+1]; {
 					case o == nil:
-						o = &owner{ttl: time.Duration(1000+random.IntN(15_000)) * ms, renewals: random.IntN(8)}
+						o = &owner{ttl: time.Duration(slow*(1000+random.IntN(15_000))) * ms, renewals: random.IntN(8)}
 						o.requested, o.clock, c.owners[id+1] = c.served, c.state.Clock(), o
 						c.apply(kv.Command{Op: kv.OpGrant, Lease: id + 1, TTL: o.ttl})
 					case !c.check(id+1, o):
@@ -106,7 +110,7 @@ func TestLeasesAgainstModel(t *testing.T) {
 							delete(c.owners, id+1)
 							expired++
 						}
-					case o.renewals > 0 && random.IntN(15) == 0:
+					case o.renewals > 0 && random.IntN(slow*15) == 0:
 						if o.renewals--; c.renew(id+1, o) {
 							inMemory++
 						}

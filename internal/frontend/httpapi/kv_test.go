@@ -406,7 +406,7 @@ func TestIdempotentKeyCalls(t *testing.T) {
 	ref.Tick(0)
 	ref.Tick(90500 * time.Millisecond)
 	runStory(t, addr, []httpStep{{call: "PUT /v1/kv/k", headers: key("a"), body: "v1", status: 201,
-		want: []string{"Kv-Idempotency-Window: 8m29s"}}})
+		want: []string{"Kv-Idempotency-Window: 8m19s"}}})
 	ref.Tick(10 * time.Minute)
 	runStory(t, addr, []httpStep{
 		{

@@ -11,6 +11,7 @@ import (
 
 	"pontoon/internal/base/errs"
 	"pontoon/internal/base/wait"
+	"pontoon/internal/data/leaseclock"
 	"pontoon/internal/replication/consensus"
 )
 
@@ -41,13 +42,18 @@ func (r *Reporter) MonitorAvailability(ctx context.Context) {
 	ticker := time.NewTicker(r.contactTimeout() / probesPerTimeout)
 	defer ticker.Stop()
 	reads := r.o.Raft.Reads
-	probe, missed := reads.Join(), 0
+	probe, missed, behind := reads.Join(), 0, true
 	for done := probe.Done(); ; {
 		select {
 		case <-done: // so the member is available again as soon as possible
 			done = nil
 			if r.isCurrent(probe) {
-				missed = 0
+				// Remaining TTLs are counted from when the last tick was applied. A member that has just started or
+				// caught up has applied it late, and needs a new one.
+				if behind {
+					reads.Join(leaseclock.NoLease)
+				}
+				missed, behind = 0, false
 			} else if errors.Is(probe.Err(), errs.NoLeader) { // the probe has already waited for an election
 				probe = reads.Join()
 				done = probe.Done()
@@ -63,6 +69,7 @@ func (r *Reporter) MonitorAvailability(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		}
+		behind = behind || missed > 1
 		r.decide(missed >= probesPerTimeout)
 	}
 }

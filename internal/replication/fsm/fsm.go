@@ -78,6 +78,7 @@ type FSM struct {
 	}
 	loaded      uint64 // last entry in the snapshot that the data was loaded from
 	writing     bool
+	postponed   bool      // the last snapshot did not fit on the disk, so it is still due
 	snapshotted int64     // size of the last snapshot in bytes
 	notBefore   time.Time // earliest time of the next snapshot
 
@@ -138,7 +139,7 @@ func (f *FSM) apply(c *Commit) error {
 			return err
 		}
 		f.since.entries++
-		f.since.bytes += messages.EntryBytes(e)
+		f.since.bytes += max(messages.EntryBytes(e), minEntryBytes)
 		f.term = e.GetTerm()
 	}
 	f.Data.RLock()
@@ -187,7 +188,10 @@ func (f *FSM) applyEntry(e *raftpb.Entry, changes []membership.Applied) error {
 	f.Data.Lock()
 	f.results = f.Data.State.Apply(index, &f.batch, f.results[:0])
 	f.Data.Unlock()
-	f.checker.Changed()
+	// Comparing the data takes two more entries, which is too much for a tick that changes no keys.
+	if len(f.results) != 1 || f.batch.Commands[0].Op != kv.OpTick || f.results[0].Deleted > 0 {
+		f.checker.Changed()
+	}
 	if b := f.Proposals.Applied(&f.batch, e.GetData()); b != nil {
 		f.reply(b)
 	}
@@ -238,16 +242,15 @@ func (f *FSM) reply(b *proposal.OpenBatch) {
 func (f *FSM) publishClock() {
 	f.Data.RLock()
 	st := f.Data.State
-	r := leaseclock.Reading{Term: f.term, Applied: st.Applied(), Clock: st.Clock(),
-		Active: st.Leases()+st.StoredResults() > 0 || st.NeedsToken()}
-	if r.Active {
-		r.Unstarted, r.Next = st.Pending()
+	r := leaseclock.Reading{Term: f.term, Applied: st.Applied(), Clock: st.Clock()}
+	r.Unstarted, r.Next = st.Pending()
+	if r.Active = r.Unstarted || r.Next != 0; r.Active {
 		r.Wall, r.Unfinished = st.LastTick()
 	}
 	f.Data.RUnlock()
 	f.Data.Term.Store(f.term)
 	old := f.Status.Clock.Load()
-	if r.Inherited = r.Unstarted || r.Next != 0; old != nil && old.Term == r.Term {
+	if r.Inherited = r.Active; old != nil && old.Term == r.Term {
 		r.Inherited = old.Inherited
 	}
 	if old != nil && !old.Active && !r.Active && old.Term == r.Term && old.Clock == r.Clock {

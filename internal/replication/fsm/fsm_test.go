@@ -465,6 +465,20 @@ func TestDivergenceDuringSnapshot(t *testing.T) {
 	}
 }
 
+// Small entries cause a snapshot only when they outweigh the last one, unless the operator has limited their number.
+func TestSnapshotsFollowTheLog(t *testing.T) {
+	for _, x := range []struct{ last, flag, want int }{{0, 0, 10}, {40 * minEntryBytes, 0, 40}, {1 << 30, 7, 7}} {
+		f, snapshots := newTestFSM()
+		f.Config.SnapshotBytes, f.Config.SnapshotEntries = 10*minEntryBytes, f.Config.SnapshotEntries+uint64(x.flag)
+		f.SnapshotEnded(Snapshot{Bytes: int64(x.last)})
+		for n := 1; n <= x.want; n++ {
+			if f.commit(t, nil); (*snapshots > 0) != (n == x.want) {
+				t.Fatalf("%+v: %d snapshots after %d entries", x, *snapshots, n)
+			}
+		}
+	}
+}
+
 func TestPostponedSnapshotIsRetried(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f, snapshots := newTestFSM()
@@ -511,6 +525,12 @@ func TestUnfinishedTick(t *testing.T) {
 		if r := f.Status.Clock.Load(); due != 1 || r.Wall != wall || r.Unfinished != (wall == 5) {
 			t.Errorf("%d ticks were requested; reading %+v", due, r)
 		}
+	}
+	for ; f.Status.Report.Load().Wanted && index < 20; index++ {
+		f.commit(t, kv.AppendChecksum(nil, kv.Checksum{Member: 1, Checkpoint: true}))
+	}
+	if apply(kv.Command{Op: kv.OpTick, Tick: kv.Tick{Clock: 1, Term: 4}}, 1); f.Status.Report.Load().Wanted {
+		t.Error("a tick that changes no keys causes a checkpoint")
 	}
 	if term := f.Data.Term.Load(); term != 4 {
 		t.Errorf("the data has term %d", term)

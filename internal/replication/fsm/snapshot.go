@@ -39,12 +39,16 @@ type Snapshot struct {
 	Postponed bool // it did not fit on the disk
 }
 
-// snapshotDue reports whether to write a snapshot. Snapshots are frequent enough that a restart replays little. If
-// entries are large, they are rare enough that a snapshot does not cost more than the log that it replaces, unless a
-// restart would not have enough memory for that much log. If the disk is nearly full, a snapshot is also due when the
-// data has become much smaller, because it frees space.
+// minEntryBytes is the least that an entry counts toward the next snapshot. Replaying even the smallest entry takes
+// about as long as loading this many bytes of a snapshot.
+const minEntryBytes = 512
+
+// snapshotDue reports whether to write a snapshot. One is due when the log has grown by the size of the last one. So
+// snapshots cost no more than the log that they replace, and the log takes about as long to replay as a snapshot takes
+// to load. A snapshot is due earlier if a restart would not have enough memory for that much log. If the disk is nearly
+// full, a snapshot is also due when the data has become much smaller, because it frees space.
 func (f *FSM) snapshotDue() bool {
-	return f.since.entries >= f.Config.SnapshotEntries ||
+	return f.postponed || f.Config.SnapshotEntries > 0 && f.since.entries >= f.Config.SnapshotEntries ||
 		f.since.bytes >= min(max(f.Config.SnapshotBytes, f.snapshotted), f.Config.MaxReplay()) ||
 		f.Quota.DiskLow() && f.Quota.Data() < f.since.data/2
 }
@@ -60,7 +64,7 @@ func (f *FSM) Snapshot() {
 	if h.Index == 0 {
 		return
 	}
-	f.writing = true
+	f.writing, f.postponed = true, false
 	f.since.entries, f.since.bytes, f.since.data = 0, 0, state.Memory()
 	f.StartWriter(h, state)
 }
@@ -108,10 +112,9 @@ func (f *FSM) purge(oldest uint64) {
 
 // SnapshotEnded allows the next snapshot.
 func (f *FSM) SnapshotEnded(s Snapshot) {
-	f.writing = false
+	f.writing, f.postponed = false, s.Postponed
 	if s.Postponed {
 		f.notBefore = time.Now().Add(snapshotRetry)
-		f.since.entries = max(f.since.entries, f.Config.SnapshotEntries) // still due
 		return
 	}
 	f.snapshotted = s.Bytes

@@ -110,7 +110,7 @@ func checkRead(m *raftpb.Message) error {
 		return errors.New("read index without a short context")
 	}
 	for _, lease := range e[1:] {
-		if lease.GetIndex() == 0 || lease.GetIndex() >= 1<<63 || m.GetType() != raftpb.MsgReadIndex {
+		if lease.GetIndex() >= 1<<63 || m.GetType() != raftpb.MsgReadIndex {
 			return errors.New("read index with an invalid lease renewal")
 		}
 	}
