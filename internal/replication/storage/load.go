@@ -1,9 +1,10 @@
 package storage
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
-	"os"
+	"io/fs"
 	"path/filepath"
 	"slices"
 
@@ -78,39 +79,29 @@ func (d *Store) Load() (*Loaded, error) {
 	if err := d.flushLog(); err != nil {
 		return nil, fmt.Errorf("%w: sync log: %w", ErrDisk, err)
 	}
-	c, err := readLog(d.LogDir())
+	r, c, err := d.readNewest()
 	if err == nil {
-		err = d.mark.check(c)
+		err = r.Check(d.LogDir())
 	}
 	if err != nil {
-		return nil, damaged("the log in %s is damaged: %w", d.LogDir(), err)
+		return nil, err
 	}
-	if c.meta.MemberID != d.id {
-		return nil, fmt.Errorf("%w: %s belongs to member %d, but --id is %d; fix --data-dir or --id",
-			ErrRefused, d.Dir, c.meta.MemberID, d.id)
+	if n := len(c.snapshots); n > 0 && c.commits(c.snapshots[n-1]) && !exists(d.SnapshotPath(c.snapshots[n-1].GetIndex())) {
+		d.log.Error("the newest snapshot is missing; using an older one", zap.Uint64("index", r.Snap.Index))
 	}
 	if err := c.clearTornTail(); err != nil {
 		return nil, fmt.Errorf("%w: open log: %w", ErrDisk, err)
 	}
 	if c.incomplete {
 		d.log.Warn("removed an incomplete write from the end of the log, left by a crash", zap.String("dir", d.LogDir()))
-		if c, err = readLog(d.LogDir()); err != nil {
-			return nil, damaged("the log in %s is damaged: %w", d.LogDir(), err)
+	}
+	if err := d.openLog(&walpb.Snapshot{Index: new(r.Last()), Term: new(r.LastTerm())}, c); err != nil {
+		return nil, damaged("the log in %s cannot be opened after entry %d: %w", d.LogDir(), r.Last(), err)
+	}
+	for _, e := range r.Entries {
+		if membership.IsChange(e) {
+			d.lastChange = e.GetIndex()
 		}
-	}
-	r := &Loaded{Meta: c.meta, Hard: c.hard, State: kv.NewState()}
-	if err := d.loadSnapshot(r, c); err != nil {
-		return nil, err
-	}
-	start := &walpb.Snapshot{Index: new(r.Snap.Index), Term: new(r.Snap.Term)}
-	if r.Entries, err = d.openLog(start, c); err != nil {
-		return nil, damaged("the log in %s cannot be read after entry %d: %w", d.LogDir(), r.Snap.Index, err)
-	}
-	if err := r.Check(d.LogDir()); err != nil {
-		return nil, err
-	}
-	if n := len(c.changes); n > 0 {
-		d.lastChange = c.changes[n-1].GetIndex()
 	}
 	d.meta = c.meta
 	return r, d.openMark(syncMark{c.writes, c.hard.GetTerm()})
@@ -132,39 +123,74 @@ func (d *Store) loadSmallFiles() (err error) {
 	return nil
 }
 
-// loadSnapshot reads the newest intact snapshot that is recorded in the log.
-func (d *Store) loadSnapshot(r *Loaded, c *logContent) error {
-	d.recorded = nil
+// readNewest reads the newest intact snapshot that is recorded in the log, and the log after it. It changes no file.
+// Segments that only older snapshots need are read only if the newer ones turn out to be unusable.
+func (d *Store) readNewest() (*Loaded, *logContent, error) {
+	files, err := d.Snapshots()
+	if err != nil {
+		return nil, nil, damaged("%s is damaged: %w", d.SnapshotDir(), err)
+	}
 	var unusable []error
-	for _, s := range slices.Backward(c.snapshots) {
-		index := s.GetIndex()
-		if index == 0 || index > c.hard.GetCommit() || slices.Contains(d.recorded, index) {
-			continue
+	for n := len(files); n > 0; n-- {
+		r, c, err := d.readLogAfter(files[n-1])
+		record := c.record(files[n-1])
+		if record == nil && !isEnvironmentError(err) {
+			continue // err proves nothing: without entries, the writes in the newest segment cannot be counted
+		} else if err != nil {
+			return nil, nil, err
 		}
-		if r.Snap.Index > 0 { // an older one, kept as a fallback unless it was purged
-			if _, err := os.Stat(d.SnapshotPath(index)); err == nil {
-				d.recorded = append(d.recorded, index)
-			}
-			continue
-		}
-		h, state, err := d.ReadSnapshot(index)
-		if err == nil && h.Term != s.GetTerm() {
-			err = fmt.Errorf("%s has term %d, but the log records term %d", d.SnapshotPath(index), h.Term, s.GetTerm())
+		r.Snap, r.State, err = d.ReadSnapshot(record.GetIndex())
+		if err == nil && r.Snap.Term != record.GetTerm() {
+			err = fmt.Errorf("%s has term %d, but the log records term %d", d.SnapshotPath(r.Snap.Index), r.Snap.Term, record.GetTerm())
 		}
 		if errors.Is(err, kv.ErrUnknownVersion) {
-			return fmt.Errorf("%w: %w", ErrRefused, err)
+			return nil, nil, fmt.Errorf("%w: %w", ErrRefused, err)
+		} else if err == nil { // older files are kept as fallbacks; the records of some are in skipped segments
+			d.recorded = slices.DeleteFunc(files[:n], func(i uint64) bool { return i >= c.from && c.record(i) == nil })
+			return r, c, nil
 		}
-		if err != nil {
-			unusable = append(unusable, err)
-			d.log.Error("could not use the snapshot; trying the previous one", zap.Uint64("index", index), zap.Error(err))
-			continue
-		}
-		r.Snap, r.State = h, state
-		d.recorded = append(d.recorded, index)
+		unusable = append(unusable, err)
+		d.log.Error("could not use the snapshot; trying the previous one", zap.Uint64("index", files[n-1]), zap.Error(err))
 	}
-	slices.Reverse(d.recorded)
-	if r.Snap.Index == 0 && len(unusable) > 0 {
-		return damaged("no usable snapshot: %w", errors.Join(unusable...))
+	r, c, err := d.readLogAfter(0)
+	if err == nil && slices.ContainsFunc(c.snapshots, c.commits) {
+		err = damaged("no usable snapshot: %w", cmp.Or(errors.Join(unusable...), fs.ErrNotExist))
+	}
+	d.recorded = nil
+	return r, c, err
+}
+
+// readLogAfter returns the hard state, and the entries after the snapshot at index. The logContent is never nil.
+func (d *Store) readLogAfter(index uint64) (*Loaded, *logContent, error) {
+	var ents []*raftpb.Entry
+	c, err := scanLog(d.LogDir(), index, func(e *raftpb.Entry) {
+		for len(ents) > 0 && ents[len(ents)-1].GetIndex() >= e.GetIndex() { // e replaces them
+			ents = ents[:len(ents)-1]
+		}
+		if e.GetIndex() > index {
+			ents = append(ents, e)
+		}
+	})
+	if err = cmp.Or(err, d.mark.check(c)); err != nil {
+		err = damaged("the log in %s is damaged: %w", d.LogDir(), err)
+	} else if c.meta.MemberID != d.id {
+		err = fmt.Errorf("%w: %s belongs to member %d, but --id is %d; fix --data-dir or --id",
+			ErrRefused, d.Dir, c.meta.MemberID, d.id)
+	}
+	return &Loaded{Meta: c.meta, Hard: c.hard, Entries: ents, State: kv.NewState()}, c, err
+}
+
+// commits reports whether the hard state commits a snapshot record. The wal begins with a record at index 0.
+func (c *logContent) commits(s *walpb.Snapshot) bool {
+	return s.GetIndex() > 0 && s.GetIndex() <= c.hard.GetCommit()
+}
+
+// record returns the record of the snapshot at index, or nil if there is no committed one.
+func (c *logContent) record(index uint64) *walpb.Snapshot {
+	for _, s := range c.snapshots {
+		if s.GetIndex() == index && c.commits(s) {
+			return s
+		}
 	}
 	return nil
 }

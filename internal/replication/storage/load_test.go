@@ -328,6 +328,25 @@ func TestEitherSnapshotIsEnough(t *testing.T) {
 	}
 }
 
+// A start does not read the segments that only older snapshots need. They stay for as long as those snapshots do.
+func TestOldSegmentsAreSkipped(t *testing.T) {
+	disktest.SmallSegments(t, 4096)
+	w := writeLog(t, 100, 40, 80)
+	disktest.Rewrite(t, disktest.Segments(t, w.dir)[0], func(b []byte) []byte { return b[:100] })
+	d := openTestDir(t, w.dir)
+	if r, err := d.Salvage(); err != nil || r.Last() != 100 {
+		t.Fatalf("salvaged: %+v, %v", r, err)
+	}
+	d.mustLoad(t)
+	if d.mustPurge(t); exists(d.SnapshotPath(1)) {
+		t.Error("the first of three snapshots was not deleted")
+	}
+	must(t, errors.Join(d.Close(), os.Remove(d.SnapshotPath(80))))
+	if last, err := w.reload(t, w.dir); err != nil || last != 100 {
+		t.Errorf("with the snapshot at 40: %d, %v", last, err)
+	}
+}
+
 // A snapshot that has arrived is reported as sent, although its file is closed twice.
 func TestSentSnapshotIsReportedSent(t *testing.T) {
 	d := openTestDir(t, writeLog(t, 10, 5).dir)

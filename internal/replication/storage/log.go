@@ -128,13 +128,14 @@ func (d *Store) createLog(meta Metadata, fill func(*raftLog) error) error {
 	return nil
 }
 
-// logContent is the result of reading the whole log.
+// logContent is the result of reading the log, from the start of a segment to its end.
 type logContent struct {
 	head       []byte // encoded metadata
 	meta       Metadata
 	hard       *raftpb.HardState
 	snapshots  []*walpb.Snapshot // oldest first
-	changes    []*raftpb.Entry   // membership changes
+	unfinished []*raftpb.Entry   // entries of a write whose end has not been read
+	from       uint64            // index in the name of the first segment that was read, or 0 if it is the oldest
 	last       *raftpb.Entry     // last entry, without its data
 	writes     uint64
 	segments   int    // number of segments that reading has reached
@@ -142,20 +143,35 @@ type logContent struct {
 	newest     string // path of the newest segment
 	end        int64  // offset in newest after the last complete write
 	incomplete bool   // an incomplete write follows, left by a crash
-	visit      func(*raftpb.Entry)
 }
 
 // readLog reads all records without changing any file. On an error, it also returns what it has
 // read before.
-func readLog(dir string) (*logContent, error) { return scanLog(dir, func(*raftpb.Entry) {}) }
+func readLog(dir string) (*logContent, error) { return scanLog(dir, 0, func(*raftpb.Entry) {}) }
 
-// scanLog is like readLog, and passes each entry to visit, in the order in which they were written.
-func scanLog(dir string, visit func(*raftpb.Entry)) (*logContent, error) {
-	c := &logContent{hard: &raftpb.HardState{}, last: &raftpb.Entry{}, visit: visit}
+// firstNeeded returns the position in names of the first segment that a start from the snapshot at index needs, and
+// the index in its name. A segment is named after the entry that followed the last one written before it, so this one
+// or a later one has the entry at index, and all that was written after it. The name 1 says nothing: the wal also uses it
+// while a log that starts with a snapshot has no entries. If no segment can be skipped, both results are 0.
+func firstNeeded(names []string, index uint64) (i int, from uint64) {
+	for i = len(names) - 1; i > 0; i-- {
+		if _, err := fmt.Sscanf(names[i], "%x-%x.wal", new(uint64), &from); err == nil && 1 < from && from <= index {
+			return i, from
+		}
+	}
+	return 0, 0
+}
+
+// scanLog is like readLog, but skips the segments that a start from the snapshot at index does not need. It passes the
+// entries of each complete write to visit, in the order in which they were written.
+func scanLog(dir string, index uint64, visit func(*raftpb.Entry)) (*logContent, error) {
+	c := &logContent{hard: &raftpb.HardState{}, last: &raftpb.Entry{}}
 	names, err := fileutil.ReadDir(dir, fileutil.WithExt(".wal"))
 	if err != nil {
 		return c, err
 	}
+	first, from := firstNeeded(names, index)
+	names, c.from = names[first:], from
 	var readers []fileutil.FileReader
 	for _, n := range names {
 		c.newest = filepath.Join(dir, n)
@@ -176,7 +192,10 @@ func scanLog(dir string, visit func(*raftpb.Entry)) (*logContent, error) {
 			return c, fmt.Errorf("segment %d has a damaged record before byte %d", c.segments, dec.LastOffset())
 		}
 		if rec.GetType() != wal.EntryType {
-			c.end = dec.LastOffset()
+			for _, e := range c.unfinished {
+				visit(e)
+			}
+			c.end, c.unfinished = dec.LastOffset(), nil
 		}
 	}
 	if !errors.Is(err, io.EOF) && !errors.Is(err, io.ErrUnexpectedEOF) {
@@ -239,19 +258,16 @@ func (c *logContent) addEntry(data []byte) error {
 		return err
 	}
 	writes, ok := decodeEntryHeader(e.GetData(), c.meta.Salt)
-	if c.last.Index == nil { // earlier segments may have been deleted, so start counting here
+	if c.last.Index == nil { // earlier segments may have been deleted or skipped, so start counting here
 		c.writes = writes
 	}
 	if !ok || writes != c.writes {
 		return fmt.Errorf("entry %d does not follow the previous write", e.GetIndex())
 	}
-	for n := len(c.changes); n > 0 && c.changes[n-1].GetIndex() >= e.GetIndex(); n-- { // e replaces them
-		c.changes = c.changes[:n-1]
+	if e.Data = e.Data[entryHeaderSize:]; len(e.Data) == 0 {
+		e.Data = nil
 	}
-	e.Data = e.Data[entryHeaderSize:]
-	if c.visit(e); membership.IsChange(e) {
-		c.changes = append(c.changes, e)
-	}
+	c.unfinished = append(c.unfinished, e)
 	c.last = &raftpb.Entry{Term: e.Term, Index: e.Index}
 	return nil
 }
@@ -328,27 +344,19 @@ func (c *logContent) clearTornTail() error {
 	return errors.Join(err, f.Truncate(c.end), f.Truncate(size), f.Sync(), f.Close())
 }
 
-// openLog opens the log for appending, and returns the entries after the snapshot start.
-func (d *Store) openLog(start *walpb.Snapshot, c *logContent) ([]*raftpb.Entry, error) {
-	w, err := wal.Open(d.log.WithOptions(zap.IncreaseLevel(zap.ErrorLevel)), d.LogDir(), start)
+// openLog opens the log for appending. last is its last entry, or the snapshot if no entry follows that. The wal
+// cannot append until it has read the segment that it opens and all later ones, so that part is read a second time.
+// Starting at last keeps it to the newest segment, or two if the newest has no entries yet.
+func (d *Store) openLog(last *walpb.Snapshot, c *logContent) error {
+	w, err := wal.Open(d.log.WithOptions(zap.IncreaseLevel(zap.ErrorLevel)), d.LogDir(), last)
 	if err != nil {
-		return nil, err
+		return err
 	}
-	_, _, ents, err := w.ReadAll()
-	if err != nil {
-		return nil, errors.Join(err, w.Close())
+	if _, _, _, err := w.ReadAll(); err != nil { // for writing, the wal does not require a snapshot record at last
+		return errors.Join(err, w.Close())
 	}
 	d.wal, d.hard = &raftLog{WAL: w, salt: c.meta.Salt, writes: c.writes}, c.hard
-	if c.last.GetIndex() <= start.GetIndex() {
-		return nil, nil // the wal also returns entries that were replaced later
-	}
-	for _, e := range ents {
-		e.Data = e.Data[entryHeaderSize:]
-		if len(e.Data) == 0 {
-			e.Data = nil
-		}
-	}
-	return ents, nil
+	return nil
 }
 
 // Save writes the hard state and the entries, and returns when they are on disk. It does not write
@@ -428,7 +436,7 @@ func (d *Store) replaceLog(m *raftpb.SnapshotMetadata, hs *raftpb.HardState, ent
 	if err != nil {
 		return err
 	}
-	if _, err := d.openLog(&walpb.Snapshot{Index: m.Index, Term: m.Term}, c); err != nil {
+	if err := d.openLog(&walpb.Snapshot{Index: m.Index, Term: m.Term}, c); err != nil {
 		return err
 	}
 	return errors.Join(d.setMark(syncMark{c.writes, hs.GetTerm()}, true), os.RemoveAll(d.oldWAL()))
@@ -443,14 +451,15 @@ func (d *Store) Release(index uint64) error {
 	return nil
 }
 
-// purgeLog deletes the released segments, oldest first: the wal holds locks on all others. It syncs
-// after each deletion, so that a power loss cannot leave a gap.
-func (d *Store) purgeLog() error {
+// purgeLog deletes the segments that a start from the snapshot oldest does not need, unless the wal still holds their
+// locks. It deletes the oldest first, and syncs after each deletion, so that a power loss cannot leave a gap.
+func (d *Store) purgeLog(oldest uint64) error {
 	names, err := fileutil.ReadDir(d.LogDir(), fileutil.WithExt(".wal"))
 	if err != nil {
 		return err
 	}
-	for _, n := range names {
+	needed, _ := firstNeeded(names, oldest)
+	for _, n := range names[:needed] {
 		path := filepath.Join(d.LogDir(), n)
 		l, err := fileutil.TryLockFile(path, os.O_WRONLY, 0)
 		if errors.Is(err, fileutil.ErrLocked) {

@@ -69,7 +69,7 @@ func (d *Store) salvage(read func(*Store, uint64) (SnapshotHeader, *kv.State, er
 // salvageLog adds the readable part of the log to r, and returns an error if the log is incomplete.
 func (d *Store) salvageLog(r *Loaded) error {
 	continues := true // the log starts after the snapshot, or contains its last entry
-	c, err := scanLog(d.LogDir(), func(e *raftpb.Entry) {
+	add := func(e *raftpb.Entry) {
 		if index := e.GetIndex(); index <= r.Last()+1 { // e replaces the entries from its index on
 			r.Entries = r.Entries[:max(index, r.Snap.Index+1)-r.Snap.Index-1]
 			if index <= r.Snap.Index {
@@ -78,7 +78,11 @@ func (d *Store) salvageLog(r *Loaded) error {
 				r.Entries = append(r.Entries, e)
 			}
 		}
-	})
+	}
+	c, err := scanLog(d.LogDir(), r.Snap.Index, add)
+	for _, e := range c.unfinished {
+		add(e)
+	}
 	r.Meta = Metadata{Version: 1, Owner: ReadOwner(d.Dir), Number: c.meta.Number}
 	r.Hard = &raftpb.HardState{
 		Term: new(max(c.hard.GetTerm(), r.LastTerm())), Commit: new(min(max(c.hard.GetCommit(), r.Snap.Index), r.Last())),

@@ -269,7 +269,7 @@ func (d *Store) Purge(oldest uint64) error {
 			err = errors.Join(err, os.Rename(d.SnapshotPath(i), d.spareSnapshot()))
 		}
 	}
-	return errors.Join(err, d.purgeLog())
+	return errors.Join(err, d.purgeLog(oldest))
 }
 
 // ReceiveSnapshot writes the snapshot of the entry at index, which a peer sends in body, unless an

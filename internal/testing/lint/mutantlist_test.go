@@ -77,9 +77,9 @@ var mutants = []mutant{
 		test:   "TestDamageAfterPowerLoss",
 	},
 	{
-		name: "replaced log entries reappear after a restart", file: "internal/replication/storage/log.go",
-		before: "if c.last.GetIndex() <= start.GetIndex() {",
-		after:  "if false {",
+		name: "replaced log entries reappear after a restart", file: "internal/replication/storage/load.go",
+		before: "ents[len(ents)-1].GetIndex() >= e.GetIndex() {",
+		after:  "ents[len(ents)-1].GetIndex() >= e.GetIndex() && e.GetIndex() > index {",
 		test:   "TestReplacedEntries",
 	},
 	{
