@@ -75,12 +75,15 @@ type Reporter struct {
 	getPeer  PeerGetter
 	etcdURL  string
 
+	alerts      chan struct{} // capacity 1: another member has sent an urgent poll
 	unavailable wait.Value[error]
 	fullPolls   atomic.Int64 // consecutive polls in which this member was out of space but a majority was not
 }
 
 // New returns the Reporter of a member that starts now.
-func New(o Options) *Reporter { return &Reporter{o: o, started: time.Now()} }
+func New(o Options) *Reporter {
+	return &Reporter{o: o, started: time.Now(), alerts: make(chan struct{}, 1)}
+}
 
 // Connect sets how to reach the other members.
 func (r *Reporter) Connect(get PeerGetter) { r.getPeer = get }
@@ -93,8 +96,13 @@ func (r *Reporter) SetStopping() { r.stopping.Store(true) }
 
 // ServePeer responds to another member's request for Path.
 func (r *Reporter) ServePeer(w http.ResponseWriter, req *http.Request) {
-	w.Header().Set("Content-Type", "application/json")
-	_ = json.NewEncoder(w).Encode(r.Status(req.Context())) // fails only if the peer has disconnected
+	st := r.Status(req.Context())
+	var response any = st
+	if poll := req.URL.RawQuery; poll != "" {
+		response = r.answerPoll(poll, st)
+	}
+	w.Header()["Content-Type"], w.Header()["Date"] = nil, nil // they would be a large part of an idle cluster's traffic
+	_ = json.NewEncoder(w).Encode(response)                   // fails only if the peer has disconnected
 }
 
 func (r *Reporter) table() *membership.Table { return r.o.Raft.Status.Members.Load() }
@@ -204,14 +212,18 @@ func (r *Reporter) peers(ctx context.Context, members *membership.Table) []api.P
 
 // MemberStatus returns the status of any member. It returns errs.MemberNotFound for an unknown ID, and
 // errs.MemberUnreachable if the member does not respond within a second.
-func (r *Reporter) MemberStatus(ctx context.Context, id uint64) (st api.Status, err error) {
+func (r *Reporter) MemberStatus(ctx context.Context, id uint64) (api.Status, error) {
+	return r.getStatus(ctx, id, Path)
+}
+
+func (r *Reporter) getStatus(ctx context.Context, id uint64, path string) (st api.Status, err error) {
 	if id == r.o.Config.ID {
 		return r.Status(ctx), nil
 	}
 	if r.table().Index(id) < 0 {
 		return st, errs.MemberNotFound
 	}
-	if err := r.getPeer(ctx, types.ID(id), Path, &st); err != nil {
+	if err := r.getPeer(ctx, types.ID(id), path, &st); err != nil {
 		return st, fmt.Errorf("%w: %w", errs.MemberUnreachable, err)
 	}
 	return st, nil

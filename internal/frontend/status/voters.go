@@ -20,6 +20,15 @@ const (
 	// minFullPolls is the number of consecutive polls that must show that only a minority is out of space. Disks of
 	// equal size fill up together, and a single poll may reach the others just before they do.
 	minFullPolls = 2
+	// calmSeconds is the time between polls while there is nothing to decide. The peer port would close a connection
+	// that is idle for longer.
+	calmSeconds = 4
+)
+
+// Queries for Path. Both return only the fields that this file uses.
+const (
+	calmPoll   = "calm"
+	urgentPoll = "urgent" // also makes the receiver poll, if it is pausing
 )
 
 // report is the latest status of a voter.
@@ -29,33 +38,82 @@ type report struct {
 }
 
 // MonitorVoters asks the voters for their status once a second, and acts on the responses, until ctx ends.
+//
+// While all voters are calm, they poll only every calmSeconds. This delays no decision: each one still checks itself
+// once a second, and polls urgently if it is not calm, which makes the others poll at once.
 func (r *Reporter) MonitorVoters(ctx context.Context) {
 	ticker := time.NewTicker(time.Second)
 	defer ticker.Stop()
 	var known map[uint64]report
-	for {
-		before := known
-		known = r.pollVoters(ctx, before)
-		r.detectStuckLeader(known, before)
-		r.shareDataLimit(known)
-		r.shareShortage(known)
+	var alerts <-chan struct{} // nil unless all voters were calm at the last poll
+	for pause := 0; ; pause-- {
+		query, view := calmPoll, r.o.Raft.Status
+		if known == nil || !isCalm(r.o.Quota.Shortage(), view.Committed.Load(), view.Last.Load()) {
+			query = urgentPoll
+		}
+		if query == urgentPoll || pause <= 0 {
+			before := known
+			known = r.pollVoters(ctx, Path+"?"+query, before)
+			r.detectStuckLeader(known, before)
+			r.shareDataLimit(known)
+			r.shareShortage(known)
+			if pause, alerts = 0, nil; r.mayPause(known) {
+				pause, alerts = calmSeconds, r.alerts
+			}
+		}
 		select {
 		case <-ticker.C:
+		case <-alerts:
+			pause = 0
+			ticker.Reset(time.Second) // minFullPolls relies on the time between polls
 		case <-ctx.Done():
 			return
 		}
 	}
 }
 
+// isCalm reports whether a member has enough space and no uncommitted entries.
+func isCalm(shortage api.Shortage, committed, last uint64) bool {
+	return shortage == api.NoShortage && committed >= last
+}
+
+// mayPause reports whether all voters are calm, and this member is one of them. No one polls a learner.
+func (r *Reporter) mayPause(known map[uint64]report) bool {
+	_, calm := known[r.o.Config.ID]
+	for voter := range maps.Values(known) {
+		calm = calm && isCalm(voter.Shortage, voter.CommittedIndex, voter.LastIndex)
+	}
+	return calm
+}
+
+// answerPoll returns the fields of st that this file uses, with their names in JSON.
+func (r *Reporter) answerPoll(query string, st api.Status) any {
+	if query == urgentPoll {
+		select {
+		case r.alerts <- struct{}{}:
+		default: // a poll is already due
+		}
+	}
+	type object = map[string]any
+	var peers []object
+	for _, p := range st.Peers {
+		peers = append(peers, object{"id": p.ID, "active": p.Active})
+	}
+	return object{
+		"committed_index": st.CommittedIndex, "last_index": st.LastIndex, "shortage": st.Shortage, "peers": peers,
+		"sizes": object{"max_data_bytes": st.Sizes.MaxDataBytes},
+	}
+}
+
 // pollVoters returns a report for each voter, by ID. A voter that does not respond keeps its previous report, or starts
 // with an empty one.
-func (r *Reporter) pollVoters(ctx context.Context, before map[uint64]report) map[uint64]report {
+func (r *Reporter) pollVoters(ctx context.Context, path string, before map[uint64]report) map[uint64]report {
 	ids := r.table().Voters()
 	reports := make([]report, len(ids))
 	var all sync.WaitGroup
 	for i, id := range ids {
 		all.Go(func() {
-			st, err := r.MemberStatus(ctx, id)
+			st, err := r.getStatus(ctx, id, path)
 			previous, ok := before[id]
 			if reports[i] = (report{st, time.Now()}); err != nil && ok {
 				reports[i] = previous

@@ -2,7 +2,9 @@ package status
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
+	"net/http/httptest"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -23,13 +25,14 @@ func newReporter(t *testing.T, members []membership.Member, peer func(id uint64)
 	r := idleReporter(t)
 	r.o.Raft.Proposals.Clock, r.o.Quota.DiskReserve, r.o.PauseLeases = time.Now, 100, func(bool) {}
 	r.o.Raft.Status.Members.Store(&membership.Table{Members: members})
-	r.Connect(func(_ context.Context, id types.ID, _ string, response any) error {
+	r.Connect(func(_ context.Context, id types.ID, path string, response any) error {
 		st := peer(uint64(id))
 		if st == nil {
 			return errors.New("no response")
 		}
-		*response.(*api.Status) = *st
-		return nil
+		_, query, _ := strings.Cut(path, "?")
+		encoded, err := json.Marshal(New(Options{}).answerPoll(query, *st))
+		return errors.Join(err, json.Unmarshal(encoded, response))
 	})
 	return r
 }
@@ -107,6 +110,29 @@ func TestWhoIsOutOfSpace(t *testing.T) {
 			}
 		})
 	}
+}
+
+// Calm voters poll rarely, and still learn within a second that a majority is out of space.
+func TestCalmVotersPause(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		members, start := []membership.Member{{ID: 1}, {ID: 2}}, time.Now()
+		r, other, polls := newReporter(t, members, nil), newReporter(t, members, nil), [3]int{}
+		other.o.Config.ID = 2
+		for _, m := range []*Reporter{r, other} {
+			m.o.Quota.SetDisk(100)
+			m.Connect(func(_ context.Context, id types.ID, path string, response any) error {
+				w := httptest.NewRecorder()
+				polls[id]++
+				[]*Reporter{1: r, 2: other}[id].ServePeer(w, httptest.NewRequest("GET", path, nil))
+				return json.Unmarshal(w.Body.Bytes(), response)
+			})
+		}
+		time.AfterFunc(40500*time.Millisecond, func() { other.o.Quota.SetDisk(0) })
+		go monitorVoters(other, 41100*time.Millisecond)
+		if monitorVoters(r, 41200*time.Millisecond); !r.Full() || polls[2] > 13 {
+			t.Errorf("after %v and %d polls: full: %v", time.Since(start), polls[2], r.Full())
+		}
+	})
 }
 
 // The smallest limit among the voters applies. Zero means that a member has no limit. If a voter stops responding, the

@@ -164,7 +164,7 @@ func TestMalformedHeader(t *testing.T) {
 		{"missing", nil, false},
 		{"truncated", valid[:len(valid)-1], false},
 		{"another field", slices.Concat([]byte{0xaa}, valid[1:]), false},
-		{"another length", slices.Concat(valid[:2], []byte{headerBytes + 1}, valid[3:], []byte{0}), false},
+		{"another length", slices.Concat(valid[:2], []byte{valid[2] + 1}, valid[3:], []byte{0}), false},
 	} {
 		m.ProtoReflect().SetUnknown(tc.unknown)
 		admit, reply, err := p.gates[a].Receive(m)

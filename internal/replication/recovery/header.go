@@ -22,15 +22,12 @@ type header struct {
 }
 
 // A header is a protobuf field of the message, with a number that raft does not use. It contains the values that
-// header.fields lists, 8 bytes each, little-endian.
-const (
-	headerField = 100
-	headerBytes = 8 * 8
-)
+// header.fields lists, as varints. The incarnation in seen is usually the same as receiver, so it is XORed with it.
+const headerField = 100
 
-var headerPrefix = protowire.AppendVarint(protowire.AppendTag(nil, headerField, protowire.BytesType), headerBytes)
+var headerTag = protowire.AppendTag(nil, headerField, protowire.BytesType)
 
-func (h *header) fields() [headerBytes / 8]*uint64 {
+func (h *header) fields() [8]*uint64 {
 	return [...]*uint64{
 		&h.member, &h.position.Incarnation, &h.position.Writes, &h.accepted,
 		&h.receiver, &h.seen.Incarnation, &h.seen.Writes, &h.offered,
@@ -39,22 +36,26 @@ func (h *header) fields() [headerBytes / 8]*uint64 {
 
 // attach replaces the header of m, if it has one.
 func (h header) attach(m *raftpb.Message) {
-	b := append(make([]byte, 0, len(headerPrefix)+headerBytes), headerPrefix...)
+	h.seen.Incarnation ^= h.receiver
+	b := make([]byte, 0, 8*binary.MaxVarintLen64)
 	for _, v := range h.fields() {
-		b = binary.LittleEndian.AppendUint64(b, *v)
+		b = protowire.AppendVarint(b, *v)
 	}
-	m.ProtoReflect().SetUnknown(b)
+	m.ProtoReflect().SetUnknown(protowire.AppendBytes(append(make([]byte, 0, len(headerTag)+1+len(b)), headerTag...), b))
 }
 
 func headerOf(m *raftpb.Message) (h header, ok bool) {
-	b, ok := bytes.CutPrefix(m.ProtoReflect().GetUnknown(), headerPrefix)
-	if !ok || len(b) < headerBytes {
-		return h, false
+	b, ok := bytes.CutPrefix(m.ProtoReflect().GetUnknown(), headerTag)
+	b, _ = protowire.ConsumeBytes(b) // b is empty after an error
+	for _, v := range h.fields() {
+		value, n := protowire.ConsumeVarint(b)
+		if n < 0 || !ok {
+			return header{}, false
+		}
+		*v, b = value, b[n:]
 	}
-	for i, v := range h.fields() {
-		*v = binary.LittleEndian.Uint64(b[8*i:])
-	}
-	return h, true
+	h.seen.Incarnation ^= h.receiver
+	return h, len(b) == 0
 }
 
 // Sender returns the member that stamped m, according to its header. ok is false if m has no valid header; a Gate

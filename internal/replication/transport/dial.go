@@ -103,7 +103,9 @@ var keepAlive = net.KeepAliveConfig{Enable: true, Idle: 3 * time.Second, Interva
 
 // pool returns a new, empty pool of connections to peers.
 func (c PeerClient) pool(reuse bool) pool {
-	return pool{&http.Transport{DialContext: c.dial, DialTLSContext: c.dialTLS, DisableKeepAlives: !reuse, MaxIdleConnsPerHost: 8}}
+	return pool{&http.Transport{
+		DialContext: c.dial, DialTLSContext: c.dialTLS, DisableKeepAlives: !reuse, MaxIdleConnsPerHost: 8, DisableCompression: true,
+	}}
 }
 
 // pool sends all requests to peers, and marks them as coming from a member.
@@ -112,6 +114,7 @@ type pool struct{ *http.Transport }
 func (p pool) RoundTrip(r *http.Request) (*http.Response, error) {
 	r = r.Clone(r.Context())
 	r.Header.Set(membership.PeerHeader, "1")
+	r.Header.Set("User-Agent", "") // omits the header
 	return p.Transport.RoundTrip(r)
 }
 
@@ -167,16 +170,18 @@ func (c PeerClient) dialTLS(ctx context.Context, network, address string) (net.C
 // option for this, so usePools sets unexported fields. If a new version changes them, every test of a link panics.
 //
 // Each periodic request has its own pool. Otherwise, two simultaneous requests would open another connection.
+// Both of rafthttp's probers would send the same request, so they share one, which keeps a connection for POSTs open.
 func (l *link) usePools(c PeerClient) {
-	l.posts, l.probes, l.calls = c.pool(true), c.pool(true), c.pool(true)
+	l.posts, l.calls = c.pool(true), c.pool(true)
+	prober := probing.NewProber(l.posts)
 	set := func(name string, value any) {
 		f := reflect.ValueOf(&l.Transport).Elem().FieldByName(name)
 		reflect.NewAt(f.Type(), f.Addr().UnsafePointer()).Elem().Set(reflect.ValueOf(value))
 	}
 	set("streamRt", c.pool(false))
-	set("streamProber", probing.NewProber(l.probes))
+	set("streamProber", prober)
 	set("pipelineRt", l)
-	set("pipelineProber", probing.NewProber(l.posts))
+	set("pipelineProber", prober)
 }
 
 // RoundTrip sends rafthttp's POST requests. A snapshot can be canceled without closing the other connections.

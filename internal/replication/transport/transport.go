@@ -105,9 +105,9 @@ type link struct {
 	closed  atomic.Bool // replaced by another link, or the peer was removed
 	testing atomic.Bool // replaceIfReachable is waiting for a response
 
-	trusted              *x509.CertPool // the trusted CAs when the link was created
-	posts, probes, calls pool           // see usePools
-	cancelSnapshot       atomic.Pointer[context.CancelFunc]
+	trusted        *x509.CertPool // the trusted CAs when the link was created
+	posts, calls   pool           // see usePools
+	cancelSnapshot atomic.Pointer[context.CancelFunc]
 }
 
 // New returns a transport without peers.
@@ -193,7 +193,6 @@ func (t *Transport) closeLink(l *link) {
 	t.running.Go(func() {
 		l.Stop()
 		l.posts.CloseIdleConnections()
-		l.probes.CloseIdleConnections()
 		l.calls.CloseIdleConnections()
 	})
 }
