@@ -682,6 +682,29 @@ func TestTTLQuietCluster(t *testing.T) {
 	})
 }
 
+// A long lease causes one log entry every 10 s. A member that has missed some still shows the right remaining time.
+func TestLongLease(t *testing.T) {
+	withCluster(t, 3, defaultTick, func(t *testing.T, c *testCluster) {
+		c.level()
+		c.monitor()
+		n, leader, start := c.follower(), c.leader(), time.Now()
+		_, err := n.store.Propose(c.ctx(), &kv.Command{Op: kv.OpGrant, TTL: time.Hour})
+		must(t, err)
+		time.Sleep(30 * time.Second)
+		before := leader.node.view.Last.Load()
+		c.isolate(n.id, true)
+		c.wait("two ticks", func() bool { return leader.node.view.Last.Load() >= before+2 })
+		time.Sleep(4 * time.Second)
+		c.isolate(n.id, false)
+		time.Sleep(3 * time.Second)
+		page, _, err := n.store.Leases(c.ctx(), 0, 1, frontend.ReadOptions{})
+		must(t, err)
+		if took := time.Since(start); took < 47*time.Second || (took+page[0].Remaining-time.Hour).Abs() > time.Second {
+			t.Errorf("%v remain after %v", page[0].Remaining, took)
+		}
+	})
+}
+
 // A lease survives a restart of all members. Its TTL starts again at that time at the latest.
 func TestTTLRestart(t *testing.T) {
 	withCluster(t, 3, nil, func(t *testing.T, c *testCluster) {

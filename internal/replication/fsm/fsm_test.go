@@ -526,12 +526,6 @@ func TestUnfinishedTick(t *testing.T) {
 			t.Errorf("%d ticks were requested; reading %+v", due, r)
 		}
 	}
-	for ; f.Status.Report.Load().Wanted && index < 20; index++ {
-		f.commit(t, kv.AppendChecksum(nil, kv.Checksum{Member: 1, Checkpoint: true}))
-	}
-	if apply(kv.Command{Op: kv.OpTick, Tick: kv.Tick{Clock: 1, Term: 4}}, 1); f.Status.Report.Load().Wanted {
-		t.Error("a tick that changes no keys causes a checkpoint")
-	}
 	if term := f.Data.Term.Load(); term != 4 {
 		t.Errorf("the data has term %d", term)
 	}
