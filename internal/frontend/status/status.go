@@ -96,13 +96,9 @@ func (r *Reporter) SetStopping() { r.stopping.Store(true) }
 
 // ServePeer responds to another member's request for Path.
 func (r *Reporter) ServePeer(w http.ResponseWriter, req *http.Request) {
-	st := r.Status(req.Context())
-	var response any = st
-	if poll := req.URL.RawQuery; poll != "" {
-		response = r.answerPoll(poll, st)
-	}
-	w.Header()["Content-Type"], w.Header()["Date"] = nil, nil // they would be a large part of an idle cluster's traffic
-	_ = json.NewEncoder(w).Encode(response)                   // fails only if the peer has disconnected
+	w.Header()["Content-Type"], w.Header()["Date"] = nil, nil // an idle cluster would keep sending them
+	response := r.answerPoll(req.URL.RawQuery, r.Status(req.Context()))
+	_ = json.NewEncoder(w).Encode(response) // fails only if the peer has disconnected
 }
 
 func (r *Reporter) table() *membership.Table { return r.o.Raft.Status.Members.Load() }

@@ -86,8 +86,12 @@ func (r *Reporter) mayPause(known map[uint64]report) bool {
 	return calm
 }
 
-// answerPoll returns the fields of st that this file uses, with their names in JSON.
+// answerPoll returns the fields of st that this file uses, with their names in JSON, or all of st if
+// there is no query.
 func (r *Reporter) answerPoll(query string, st api.Status) any {
+	if query == "" {
+		return st
+	}
 	if query == urgentPoll {
 		select {
 		case r.alerts <- struct{}{}:

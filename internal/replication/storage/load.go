@@ -86,8 +86,8 @@ func (d *Store) Load() (*Loaded, error) {
 	if err != nil {
 		return nil, err
 	}
-	if n := len(c.snapshots); n > 0 && c.commits(c.snapshots[n-1]) && !exists(d.SnapshotPath(c.snapshots[n-1].GetIndex())) {
-		d.log.Error("the newest snapshot is missing; using an older one", zap.Uint64("index", r.Snap.Index))
+	if c.newestSnapshot() > r.Snap.Index {
+		d.log.Error("the newest snapshot is missing or unusable; using an older one", zap.Uint64("index", r.Snap.Index))
 	}
 	if err := c.clearTornTail(); err != nil {
 		return nil, fmt.Errorf("%w: open log: %w", ErrDisk, err)
@@ -131,32 +131,31 @@ func (d *Store) readNewest() (*Loaded, *logContent, error) {
 		return nil, nil, damaged("%s is damaged: %w", d.SnapshotDir(), err)
 	}
 	var unusable []error
-	for n := len(files); n > 0; n-- {
-		r, c, err := d.readLogAfter(files[n-1])
-		record := c.record(files[n-1])
-		if record == nil && !isEnvironmentError(err) {
+	for n, index := range slices.Backward(files) {
+		r, c, err := d.readLogAfter(index)
+		at := c.record(index)
+		if (at < 0 || index == 0 || index > c.hard.GetCommit()) && !isEnvironmentError(err) {
 			continue // err proves nothing: without entries, the writes in the newest segment cannot be counted
 		} else if err != nil {
 			return nil, nil, err
 		}
-		r.Snap, r.State, err = d.ReadSnapshot(record.GetIndex())
-		if err == nil && r.Snap.Term != record.GetTerm() {
-			err = fmt.Errorf("%s has term %d, but the log records term %d", d.SnapshotPath(r.Snap.Index), r.Snap.Term, record.GetTerm())
+		r.Snap, r.State, err = d.ReadSnapshot(index)
+		if term := c.snapshots[at].GetTerm(); err == nil && r.Snap.Term != term {
+			err = fmt.Errorf("%s has term %d, but the log records term %d", d.SnapshotPath(index), r.Snap.Term, term)
 		}
 		if errors.Is(err, kv.ErrUnknownVersion) {
 			return nil, nil, fmt.Errorf("%w: %w", ErrRefused, err)
 		} else if err == nil { // older files are kept as fallbacks; the records of some are in skipped segments
-			d.recorded = slices.DeleteFunc(files[:n], func(i uint64) bool { return i >= c.from && c.record(i) == nil })
+			d.recorded = slices.DeleteFunc(files[:n+1], func(i uint64) bool { return i >= c.from && c.record(i) < 0 })
 			return r, c, nil
 		}
 		unusable = append(unusable, err)
-		d.log.Error("could not use the snapshot; trying the previous one", zap.Uint64("index", files[n-1]), zap.Error(err))
+		d.log.Error("could not use the snapshot; trying the previous one", zap.Uint64("index", index), zap.Error(err))
 	}
 	r, c, err := d.readLogAfter(0)
-	if err == nil && slices.ContainsFunc(c.snapshots, c.commits) {
-		err = damaged("no usable snapshot: %w", cmp.Or(errors.Join(unusable...), fs.ErrNotExist))
+	if err == nil && c.newestSnapshot() > 0 {
+		err = damaged("no usable snapshot in %s: %w", d.SnapshotDir(), cmp.Or(errors.Join(unusable...), fs.ErrNotExist))
 	}
-	d.recorded = nil
 	return r, c, err
 }
 
@@ -180,19 +179,19 @@ func (d *Store) readLogAfter(index uint64) (*Loaded, *logContent, error) {
 	return &Loaded{Meta: c.meta, Hard: c.hard, Entries: ents, State: kv.NewState()}, c, err
 }
 
-// commits reports whether the hard state commits a snapshot record. The wal begins with a record at index 0.
-func (c *logContent) commits(s *walpb.Snapshot) bool {
-	return s.GetIndex() > 0 && s.GetIndex() <= c.hard.GetCommit()
+// record returns the position in c.snapshots of the record of the snapshot at index, or -1 if there is none.
+func (c *logContent) record(index uint64) int {
+	return slices.IndexFunc(c.snapshots, func(s *walpb.Snapshot) bool { return s.GetIndex() == index })
 }
 
-// record returns the record of the snapshot at index, or nil if there is no committed one.
-func (c *logContent) record(index uint64) *walpb.Snapshot {
+// newestSnapshot returns the highest index of a committed snapshot record, or 0 if there is none.
+func (c *logContent) newestSnapshot() (index uint64) {
 	for _, s := range c.snapshots {
-		if s.GetIndex() == index && c.commits(s) {
-			return s
+		if s.GetIndex() <= c.hard.GetCommit() {
+			index = max(index, s.GetIndex())
 		}
 	}
-	return nil
+	return index
 }
 
 // replaceHint says what to do if a member has lost data and cannot retire.

@@ -151,8 +151,8 @@ func readLog(dir string) (*logContent, error) { return scanLog(dir, 0, func(*raf
 
 // firstNeeded returns the position in names of the first segment that a start from the snapshot at index needs, and
 // the index in its name. A segment is named after the entry that followed the last one written before it, so this one
-// or a later one has the entry at index, and all that was written after it. The name 1 says nothing: the wal also uses it
-// while a log that starts with a snapshot has no entries. If no segment can be skipped, both results are 0.
+// or a later one has the entry at index, and all that was written after it. The name 1 says nothing: the wal also
+// uses it while a log that starts with a snapshot has no entries. If no segment can be skipped, both results are 0.
 func firstNeeded(names []string, index uint64) (i int, from uint64) {
 	for i = len(names) - 1; i > 0; i-- {
 		if _, err := fmt.Sscanf(names[i], "%x-%x.wal", new(uint64), &from); err == nil && 1 < from && from <= index {

@@ -103,9 +103,7 @@ var keepAlive = net.KeepAliveConfig{Enable: true, Idle: 3 * time.Second, Interva
 
 // pool returns a new, empty pool of connections to peers.
 func (c PeerClient) pool(reuse bool) pool {
-	return pool{&http.Transport{
-		DialContext: c.dial, DialTLSContext: c.dialTLS, DisableKeepAlives: !reuse, MaxIdleConnsPerHost: 8, DisableCompression: true,
-	}}
+	return pool{&http.Transport{DialContext: c.dial, DialTLSContext: c.dialTLS, DisableKeepAlives: !reuse, MaxIdleConnsPerHost: 8}}
 }
 
 // pool sends all requests to peers, and marks them as coming from a member.
@@ -114,7 +112,6 @@ type pool struct{ *http.Transport }
 func (p pool) RoundTrip(r *http.Request) (*http.Response, error) {
 	r = r.Clone(r.Context())
 	r.Header.Set(membership.PeerHeader, "1")
-	r.Header.Set("User-Agent", "") // omits the header
 	return p.Transport.RoundTrip(r)
 }
 
