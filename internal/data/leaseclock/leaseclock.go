@@ -108,7 +108,7 @@ func (t *Ticker) Note(r *Reading, now time.Time) {
 }
 
 // NoLease can be renewed to get a tick soon, even if ticks are rare.
-const NoLease = 0
+const NoLease = -1
 
 // Renew renews leases with the next tick. Only the leader may call it.
 func (t *Ticker) Renew(leases ...int64) {

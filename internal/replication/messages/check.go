@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 
+	"pontoon/internal/data/leaseclock"
 	"pontoon/internal/replication/recovery"
 
 	"go.etcd.io/raft/v3"
@@ -110,7 +111,7 @@ func checkRead(m *raftpb.Message) error {
 		return errors.New("read index without a short context")
 	}
 	for _, lease := range e[1:] {
-		if lease.GetIndex() >= 1<<63 || m.GetType() != raftpb.MsgReadIndex {
+		if id := int64(lease.GetIndex()); id <= 0 && id != leaseclock.NoLease || m.GetType() != raftpb.MsgReadIndex {
 			return errors.New("read index with an invalid lease renewal")
 		}
 	}
