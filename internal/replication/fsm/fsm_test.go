@@ -465,6 +465,20 @@ func TestDivergenceDuringSnapshot(t *testing.T) {
 	}
 }
 
+// Small entries cause a snapshot only when they outweigh the last one, unless the operator has limited their number.
+func TestSnapshotsFollowTheLog(t *testing.T) {
+	for _, x := range []struct{ last, flag, want int }{{0, 0, 10}, {40 * minEntryBytes, 0, 40}, {1 << 30, 7, 7}} {
+		f, snapshots := newTestFSM()
+		f.Config.SnapshotBytes, f.Config.SnapshotEntries = 10*minEntryBytes, f.Config.SnapshotEntries+uint64(x.flag)
+		f.SnapshotEnded(Snapshot{Bytes: int64(x.last)})
+		for n := 1; n <= x.want; n++ {
+			if f.commit(t, nil); (*snapshots > 0) != (n == x.want) {
+				t.Fatalf("%+v: %d snapshots after %d entries", x, *snapshots, n)
+			}
+		}
+	}
+}
+
 func TestPostponedSnapshotIsRetried(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f, snapshots := newTestFSM()

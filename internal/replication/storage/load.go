@@ -1,9 +1,10 @@
 package storage
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
-	"os"
+	"io/fs"
 	"path/filepath"
 	"slices"
 
@@ -78,36 +79,24 @@ func (d *Store) Load() (*Loaded, error) {
 	if err := d.flushLog(); err != nil {
 		return nil, fmt.Errorf("%w: sync log: %w", ErrDisk, err)
 	}
-	c, err := readLog(d.LogDir())
+	r, c, err := d.readNewest()
 	if err == nil {
-		err = d.mark.check(c)
+		err = r.Check(d.LogDir())
 	}
 	if err != nil {
-		return nil, damaged("the log in %s is damaged: %w", d.LogDir(), err)
+		return nil, err
 	}
-	if c.meta.MemberID != d.id {
-		return nil, fmt.Errorf("%w: %s belongs to member %d, but --id is %d; fix --data-dir or --id",
-			ErrRefused, d.Dir, c.meta.MemberID, d.id)
+	if c.newestSnapshot() > r.Snap.Index {
+		d.log.Error("the newest snapshot is missing or unusable; using an older one", zap.Uint64("index", r.Snap.Index))
 	}
 	if err := c.clearTornTail(); err != nil {
 		return nil, fmt.Errorf("%w: open log: %w", ErrDisk, err)
 	}
 	if c.incomplete {
 		d.log.Warn("removed an incomplete write from the end of the log, left by a crash", zap.String("dir", d.LogDir()))
-		if c, err = readLog(d.LogDir()); err != nil {
-			return nil, damaged("the log in %s is damaged: %w", d.LogDir(), err)
-		}
 	}
-	r := &Loaded{Meta: c.meta, Hard: c.hard, State: kv.NewState()}
-	if err := d.loadSnapshot(r, c); err != nil {
-		return nil, err
-	}
-	start := &walpb.Snapshot{Index: new(r.Snap.Index), Term: new(r.Snap.Term)}
-	if r.Entries, err = d.openLog(start, c); err != nil {
-		return nil, damaged("the log in %s cannot be read after entry %d: %w", d.LogDir(), r.Snap.Index, err)
-	}
-	if err := r.Check(d.LogDir()); err != nil {
-		return nil, err
+	if err := d.openLog(&walpb.Snapshot{Index: new(r.Last()), Term: new(r.LastTerm())}, c); err != nil {
+		return nil, damaged("the log in %s cannot be opened after entry %d: %w", d.LogDir(), r.Last(), err)
 	}
 	d.meta = c.meta
 	return r, d.openMark(syncMark{c.writes, c.hard.GetTerm()})
@@ -129,41 +118,75 @@ func (d *Store) loadSmallFiles() (err error) {
 	return nil
 }
 
-// loadSnapshot reads the newest intact snapshot that is recorded in the log.
-func (d *Store) loadSnapshot(r *Loaded, c *logContent) error {
-	d.recorded = nil
+// readNewest reads the newest intact snapshot that is recorded in the log, and the log after it. It changes no file.
+// Segments that only older snapshots need are read only if the newer ones turn out to be unusable.
+func (d *Store) readNewest() (*Loaded, *logContent, error) {
+	files, err := d.Snapshots()
+	if err != nil {
+		return nil, nil, damaged("%s is damaged: %w", d.SnapshotDir(), err)
+	}
 	var unusable []error
-	for _, s := range slices.Backward(c.snapshots) {
-		index := s.GetIndex()
-		if index == 0 || index > c.hard.GetCommit() || slices.Contains(d.recorded, index) {
-			continue
+	for n, index := range slices.Backward(files) {
+		r, c, err := d.readLogAfter(index)
+		at := c.record(index)
+		if (at < 0 || index == 0 || index > c.hard.GetCommit()) && !isEnvironmentError(err) {
+			continue // err proves nothing: without entries, the writes in the newest segment cannot be counted
+		} else if err != nil {
+			return nil, nil, err
 		}
-		if r.Snap.Index > 0 { // an older one, kept as a fallback unless it was purged
-			if _, err := os.Stat(d.SnapshotPath(index)); err == nil {
-				d.recorded = append(d.recorded, index)
-			}
-			continue
-		}
-		h, state, err := d.ReadSnapshot(index)
-		if err == nil && h.Term != s.GetTerm() {
-			err = fmt.Errorf("%s has term %d, but the log records term %d", d.SnapshotPath(index), h.Term, s.GetTerm())
+		r.Snap, r.State, err = d.ReadSnapshot(index)
+		if term := c.snapshots[at].GetTerm(); err == nil && r.Snap.Term != term {
+			err = fmt.Errorf("%s has term %d, but the log records term %d", d.SnapshotPath(index), r.Snap.Term, term)
 		}
 		if errors.Is(err, kv.ErrUnknownVersion) {
-			return fmt.Errorf("%w: %w", ErrRefused, err)
+			return nil, nil, fmt.Errorf("%w: %w", ErrRefused, err)
+		} else if err == nil { // older files are kept as fallbacks; the records of some are in skipped segments
+			d.recorded = slices.DeleteFunc(files[:n+1], func(i uint64) bool { return i >= c.from && c.record(i) < 0 })
+			return r, c, nil
 		}
-		if err != nil {
-			unusable = append(unusable, err)
-			d.log.Error("could not use the snapshot; trying the previous one", zap.Uint64("index", index), zap.Error(err))
-			continue
+		unusable = append(unusable, err)
+		d.log.Error("could not use the snapshot; trying the previous one", zap.Uint64("index", index), zap.Error(err))
+	}
+	r, c, err := d.readLogAfter(0)
+	if err == nil && c.newestSnapshot() > 0 {
+		err = damaged("no usable snapshot in %s: %w", d.SnapshotDir(), cmp.Or(errors.Join(unusable...), fs.ErrNotExist))
+	}
+	return r, c, err
+}
+
+// readLogAfter returns the hard state, and the entries after the snapshot at index. The logContent is never nil.
+func (d *Store) readLogAfter(index uint64) (*Loaded, *logContent, error) {
+	var ents []*raftpb.Entry
+	c, err := scanLog(d.LogDir(), index, func(e *raftpb.Entry) {
+		for len(ents) > 0 && ents[len(ents)-1].GetIndex() >= e.GetIndex() { // e replaces them
+			ents = ents[:len(ents)-1]
 		}
-		r.Snap, r.State = h, state
-		d.recorded = append(d.recorded, index)
+		if e.GetIndex() > index {
+			ents = append(ents, e)
+		}
+	})
+	if err = cmp.Or(err, d.mark.check(c)); err != nil {
+		err = damaged("the log in %s is damaged: %w", d.LogDir(), err)
+	} else if c.meta.MemberID != d.id {
+		err = fmt.Errorf("%w: %s belongs to member %d, but --id is %d; fix --data-dir or --id",
+			ErrRefused, d.Dir, c.meta.MemberID, d.id)
 	}
-	slices.Reverse(d.recorded)
-	if r.Snap.Index == 0 && len(unusable) > 0 {
-		return damaged("no usable snapshot: %w", errors.Join(unusable...))
+	return &Loaded{Meta: c.meta, Hard: c.hard, Entries: ents, State: kv.NewState()}, c, err
+}
+
+// record returns the position in c.snapshots of the record of the snapshot at index, or -1 if there is none.
+func (c *logContent) record(index uint64) int {
+	return slices.IndexFunc(c.snapshots, func(s *walpb.Snapshot) bool { return s.GetIndex() == index })
+}
+
+// newestSnapshot returns the highest index of a committed snapshot record, or 0 if there is none.
+func (c *logContent) newestSnapshot() (index uint64) {
+	for _, s := range c.snapshots {
+		if s.GetIndex() <= c.hard.GetCommit() {
+			index = max(index, s.GetIndex())
+		}
 	}
-	return nil
+	return index
 }
 
 // replaceHint says what to do if a member has lost data and cannot retire.

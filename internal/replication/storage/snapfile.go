@@ -260,7 +260,7 @@ func (d *Store) Purge(oldest uint64) error {
 		return nil // the store is closed, and another process may own the directory now
 	}
 	defer done()
-	return errors.Join(d.purgeSnapshots(oldest), d.purgeLog())
+	return errors.Join(d.purgeSnapshots(oldest), d.purgeLog(oldest))
 }
 
 func (d *Store) purgeSnapshots(oldest uint64) error {
