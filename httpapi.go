@@ -143,7 +143,7 @@ func (n *raftNode) changeMembers(ctx context.Context, c membership.TableChange) 
 	unknown := false // a leader may have made the change
 	for {
 		err = n.linearize(ctx) // so there is a leader, and this member's table is not outdated
-		if !unknown && (errors.Is(err, errs.NoLeader) || errors.Is(err, errs.Outdated)) {
+		if !unknown && (errors.Is(err, errs.NoLeader) || errors.Is(err, errs.Outdated) || errors.Is(err, errs.DiskHangs)) {
 			return false, err
 		}
 		if err == nil {

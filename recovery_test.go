@@ -463,7 +463,7 @@ func TestLeadersDiskHangs(t *testing.T) {
 			}
 			return c.leader().id == 2
 		})
-		c.wait("member 3 to be unavailable", func() bool { _, err := n.store.Unavailable(); return err != nil })
+		c.wait("member 3 to be unavailable", func() bool { _, err := n.store.Unavailable(); return err == errs.DiskHangs })
 		failsLiveness := func(c frontend.Check) bool { return c.Err != nil && !c.NonFatal }
 		if st := n.store.Status(c.ctx()); !strings.Contains(st.Problems[0], "the disk is slow") || st.SyncSeconds < 3 ||
 			!slices.ContainsFunc(n.store.Live(c.ctx()), failsLiveness) || len(c.nodes[2].store.Status(c.ctx()).Problems) > 0 {

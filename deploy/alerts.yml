@@ -32,7 +32,7 @@ groups:
         labels: {severity: page}
         annotations:
           summary: "{{ $labels.job }} keeps electing new leaders. Writes are delayed each time."
-          action: Look for an overloaded disk, network or CPU; pontoon_log_sync_seconds shows slow disks.
+          action: Look for an overloaded disk, network or CPU; pontoon_disk_sync_seconds shows slow disks.
       - alert: PontoonDiskLow
         # Fires before writes are rejected.
         expr: pontoon_disk_free_bytes < 2 * pontoon_disk_reserve_bytes or pontoon_disk_low == 1

@@ -300,7 +300,7 @@ func leaderCommand() *cobra.Command {
 		Use:   "leader [MEMBER]",
 		Short: "show the leader and its client URL, or transfer leadership to MEMBER",
 		Long: "Show the leader and its client URL, or transfer leadership to MEMBER.\n" +
-			"A healthy voter with a higher --leader-priority takes over again after 10 seconds.\n\n" + memberHelp,
+			"A healthy voter with a higher --leader-priority takes over again after 10 seconds or more.\n\n" + memberHelp,
 		Example: "  pontoon leader\n  pontoon leader 10.0.0.2",
 	}, 0, 1, func(c *call) error {
 		if len(c.args) == 1 {

@@ -96,7 +96,9 @@ var (
 	Diverged = New(api.CodeStopping, "Data diverged", "the data of this member differs from that of the other members",
 		"retry on another member; this member's log explains what to do")
 	Outdated = New(api.CodeUnavailable, "Member unavailable", "this member cannot confirm that its data is current",
-		"retry on another member; if this persists, check this member's disk and its connection to the leader")
+		"retry on another member; if this persists, check this member's connection to the leader")
+	DiskHangs = New(api.CodeUnavailable, "Member unavailable", "this member's disk hangs",
+		"retry on another member; if this persists, check the system log of this member")
 	MemberFull = New(api.CodeUnavailable, "Member unavailable", "this member is nearly out of disk space or memory",
 		"retry on another member; run pontoon status for details")
 	Stopping = New(api.CodeStopping, "Stopping", "this member is shutting down",

@@ -42,6 +42,7 @@ func TestDeclarations(t *testing.T) {
 		Stopping:               "503 stopping not_applied",
 		Overloaded:             "429 overloaded not_applied",
 		Outdated:               "503 unavailable not_applied",
+		DiskHangs:              "503 unavailable not_applied",
 		MemberFull:             "503 unavailable not_applied",
 		DiskLow:                "507 disk_low not_applied",
 		MemoryLow:              "507 memory_low not_applied",

@@ -311,7 +311,7 @@ func (s *Server) fail(ctx context.Context, err error) error {
 		return rpctypes.ErrGRPCUserEmpty
 	case errors.Is(err, errs.Unauthenticated):
 		return rpctypes.ErrGRPCInvalidAuthToken
-	case errors.Is(err, errs.Outdated), errors.Is(err, errs.MemberFull), errors.Is(err, errs.Diverged):
+	case errors.Is(err, errs.Outdated), errors.Is(err, errs.DiskHangs), errors.Is(err, errs.MemberFull), errors.Is(err, errs.Diverged):
 		return status.Error(codes.Unavailable, err.Error())
 	case errors.Is(err, errs.BadRequest):
 		return status.Error(codes.InvalidArgument, err.Error())

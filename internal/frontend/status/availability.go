@@ -94,7 +94,9 @@ func (r *Reporter) decide(timedOut bool) {
 		outdated = inconsistent
 	case timedOut && r.Leader() == raft.None:
 		outdated = errs.NoLeader
-	case timedOut, r.diskHangs():
+	case r.diskHangs():
+		outdated = errs.DiskHangs
+	case timedOut:
 		outdated = errs.Outdated
 	}
 	if r.fullPolls.Load() >= minFullPolls {

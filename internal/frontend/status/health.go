@@ -11,6 +11,7 @@ import (
 	"pontoon/internal/base/errs"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/frontend"
+	"pontoon/internal/replication/consensus"
 )
 
 // ErrDuplicateMember means that all members ignore the writes of this process.
@@ -18,17 +19,16 @@ var ErrDuplicateMember = errors.New("another process is using this member's ID: 
 
 const checkMajority = "check that a majority of the members is running and connected"
 
-// slowSync is the sync time from which a disk is reported as slow. Hard disks and network volumes need up to 30 ms.
-const slowSync = 100 * time.Millisecond
-
 func (r *Reporter) syncTime() time.Duration { return time.Duration(r.o.Raft.Status.SyncTime.Load()) }
 
 // diskHangs reports whether a write to the log takes so long that clients should use another member.
-func (r *Reporter) diskHangs() bool { return r.syncTime() >= r.contactTimeout() }
+func (r *Reporter) diskHangs() bool {
+	return time.Duration(r.o.Raft.Status.HangsFor.Load()) >= r.contactTimeout()
+}
 
 func (r *Reporter) diskCheck() frontend.Check {
 	c := frontend.Check{Name: "disk speed", NonFatal: !r.diskHangs(), Hint: "check the disk's load and the system log"}
-	if took := r.syncTime(); took >= slowSync {
+	if took := r.syncTime(); took >= consensus.SlowSync {
 		c.Err = fmt.Errorf("the disk is slow: a write to the log takes %v", took.Round(time.Millisecond))
 	}
 	return c
@@ -69,7 +69,7 @@ func (r *Reporter) availabilityCheck() frontend.Check {
 	hint := map[error]string{
 		errs.NoLeader:     checkMajority,
 		errs.StateSuspect: checkMajority,
-		errs.Outdated:     "unless it is catching up, check its disk and its connection to the leader",
+		errs.Outdated:     "unless it is catching up, check its connection to the leader",
 		errs.MemberFull:   "it is sending its clients to other members",
 	}[why]
 	return frontend.Check{Name: "available to clients", Err: why, Hint: hint}

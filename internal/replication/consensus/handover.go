@@ -14,7 +14,7 @@ import (
 const (
 	// A disk is slow if its sync time is above minSlowSync, and slowFactor times what a majority of the other voters needs.
 	slowFactor  = 4
-	minSlowSync = 10 * time.Millisecond
+	minSlowSync = 15 * time.Millisecond
 
 	slowFor      = time.Second      // how long a leader's disk is slow before the leader hands over
 	preferredFor = 10 * time.Second // how long a member with a higher priority is ready before it becomes the leader
@@ -42,23 +42,27 @@ func (b *backoff) try(c *core) bool {
 	return true
 }
 
-// handover is the state of considerHandover. The first two fields count consecutive ticks.
+// handover is the state of considerHandover. The first three fields count consecutive ticks.
 type handover struct {
+	hung      uint64 // this leader's disk hung, and another member's did not
 	slow      uint64 // this leader's disk was slow
 	preferred uint64 // a member with a higher priority was ready
 	backoff   backoff
 }
 
-// considerHandover is called at each tick. A leader with a slow disk delays nobody while all followers are healthy. But
-// it is the member with the least redundancy: membership changes wait for its disk, and its queue of writes is limited.
+// considerHandover is called at each tick. A slow disk on the leader delays no client as long as the followers are a
+// majority. But membership changes wait for that disk, and the queue of its writes is limited. If it hangs, the leader
+// may block the cluster while its heartbeats prevent an election, so nothing delays that handover.
 func (r *Raft) considerHandover() {
 	h, best := &r.handover, r.bestSuccessor()
-	ready := best.healthy && best.caughtUp && r.isLeader()
-	h.slow = countWhile(ready && r.hasSlowDisk(r.Config.ID), h.slow)
+	ready := best.health == healthy && best.caughtUp
+	h.hung = countWhile(best.health > unresponsive && r.hangsFor() > 0, h.hung)
+	h.slow = countWhile(ready && r.isSlow(r.Config.ID, r.syncTime(), r.roundTrips.min()+r.roundTrips.spread()), h.slow)
 	h.preferred = countWhile(ready && best.priority > uint64(r.Config.LeaderPriority), h.preferred)
 	switch {
-	case h.slow > r.ticksIn(slowFor) && h.backoff.try(r.core):
-		r.Logger.Warn("transferring leadership: this member's disk is much slower than those of the others",
+	case h.hung > r.ticksIn(slowFor), h.hung == 0 && h.slow > r.ticksIn(slowFor) && h.backoff.try(r.core):
+		h.hung, h.slow = 0, 0
+		r.Limited.Warn("transferring leadership: this member's disk is much slower than those of the others",
 			zap.Uint64("to", best.id), zap.Duration("sync_time", r.syncTime()))
 	case h.preferred > r.ticksIn(preferredFor) && !r.Changing() && h.backoff.try(r.core):
 		r.Logger.Info("transferring leadership to a member with a higher --leader-priority", zap.Uint64("to", best.id))
@@ -75,26 +79,46 @@ func countWhile(condition bool, n uint64) uint64 {
 	return 0
 }
 
-// hasSlowDisk reports whether a majority without member id would commit much sooner than that member can sync. Their
-// round-trip time counts, too. It rises on an overloaded machine, so overload does not look like a slow disk.
-func (t *tracker) hasSlowDisk(id uint64) bool {
-	own, _ := t.report(id)
+// isSlow reports whether a majority without member id would commit much sooner than a sync of that member takes. The
+// round-trip time rises on an overloaded machine, so including it keeps overload from looking like a slow disk.
+func (t *tracker) isSlow(id uint64, sync, roundTrip time.Duration) bool {
 	others, ok := t.nthBest(t.quorum(), id, func(p peerReport) time.Duration { return p.syncTime })
-	network := t.roundTrips.min() + t.roundTrips.spread()
-	return ok && own.syncTime > minSlowSync && own.syncTime/slowFactor > others+network
+	return ok && sync > minSlowSync && sync/slowFactor > others+roundTrip
+}
+
+// health is how well a follower could lead.
+type health int
+
+const (
+	unresponsive health = iota // it has sent no report, or its disk hangs
+	impaired
+	healthy
+)
+
+// health judges the disk of a follower more strictly than that of a leader. Otherwise a member near the limit would keep
+// getting leadership because of its priority, and losing it because of its disk.
+func (t *tracker) health(id uint64) health {
+	switch report, known := t.report(id); {
+	case !known || report.syncTime >= hangTime:
+		return unresponsive
+	case report.unfit || t.isSlow(id, report.syncTime*3/2, 0):
+		return impaired
+	}
+	return healthy
 }
 
 // successor is a voter that could become the leader. The fields after id are in the order of their importance.
 type successor struct {
-	id                uint64
-	healthy, caughtUp bool
-	priority, match   uint64
+	id              uint64
+	health          health
+	caughtUp        bool
+	priority, match uint64
 }
 
 func (s successor) betterThan(o successor) bool {
 	switch {
-	case s.healthy != o.healthy:
-		return s.healthy
+	case s.health != o.health:
+		return s.health > o.health
 	case s.caughtUp != o.caughtUp:
 		return s.caughtUp
 	}
@@ -102,16 +126,14 @@ func (s successor) betterThan(o successor) bool {
 }
 
 func (t *tracker) bestSuccessor() (best successor) {
-	if t.leadership.State != raft.StateLeader {
+	if !t.isLeader() {
 		return best
 	}
 	t.node.WithProgress(func(id uint64, typ raft.ProgressType, pr progress.Progress) {
 		if id == t.Config.ID || typ != raft.ProgressTypePeer || !t.alive(id) {
 			return
 		}
-		report, known := t.report(id)
-		healthy := known && !report.unfit && report.syncTime < hangTime && !t.hasSlowDisk(id)
-		if s := (successor{id, healthy, t.caughtUp(id), report.priority, pr.Match}); s.betterThan(best) {
+		if s := (successor{id, t.health(id), t.caughtUp(id), t.reports[id].priority, pr.Match}); s.betterThan(best) {
 			best = s
 		}
 	})

@@ -24,6 +24,12 @@ const (
 	// are slow, but shorter than this, are normal on any disk.
 	hangTime = time.Second
 
+	// SlowSync is the sync time from which a disk is reported as slow. Hard disks and network volumes need up to 30 ms.
+	SlowSync = 100 * time.Millisecond
+
+	// recheckAfter is the time without writes after which a slow disk is measured again.
+	recheckAfter = 10 * time.Second
+
 	// minOverlap is the shortest wait that is worth avoiding by sending smaller batches.
 	minOverlap = time.Millisecond
 )
@@ -32,12 +38,18 @@ const (
 // delays all. So the minimum shows what the hardware needs, and the spread shows how long work waits for a CPU.
 type samples struct {
 	values [6]time.Duration
-	next   int
+	count  int
 }
 
-func (s *samples) add(d time.Duration) { s.values[s.next], s.next = d, (s.next+1)%len(s.values) }
+func (s *samples) add(d time.Duration) { s.values[s.count%len(s.values)], s.count = d, s.count+1 }
 
-func (s *samples) min() time.Duration { return slices.Min(s.values[:]) }
+// min is 0 until there are enough values to tell.
+func (s *samples) min() time.Duration {
+	if s.count < len(s.values)/2 {
+		return 0
+	}
+	return slices.Min(s.values[:min(s.count, len(s.values))])
+}
 
 // spread returns the difference between the largest and the smallest value, without one outlier.
 func (s *samples) spread() time.Duration {
@@ -64,23 +76,25 @@ type latency struct {
 	heartbeat *raftpb.Message       // on a follower: the latest one
 }
 
-// syncTime returns how long this member's disk currently takes for a write.
-func (c *core) syncTime() time.Duration {
-	if w := c.writes.current; w != nil {
-		// In ticks, which do not advance while the process is suspended.
-		if age := time.Duration(c.ticks-w.startedAt) * c.Config.TickInterval; age >= hangTime {
-			return max(age, c.syncs.min())
-		}
+// hangsFor returns the age of the write in progress, or 0 if that is less than hangTime. It counts ticks, which do not
+// advance while the process is suspended.
+func (c *core) hangsFor() time.Duration {
+	if age := time.Duration(c.ticks-c.writes.startedAt) * c.Config.TickInterval; c.writes.current != nil && age >= hangTime {
+		return age
 	}
-	return c.syncs.min()
+	return 0
 }
 
-// ownReport returns what this member reports to a leader. A member must not lead if its data is wrong, or if its log
-// entries did not reach the others when it last led.
+// syncTime returns how long this member's disk currently takes for a write.
+func (c *core) syncTime() time.Duration { return max(c.hangsFor(), c.syncs.min()) }
+
+// ownReport returns what this member reports to a leader. A member should not lead if its data is wrong or is still
+// being loaded, or if its log entries did not reach the others when it last led.
 func (c *core) ownReport() peerReport {
 	return peerReport{
 		syncTime: c.syncTime(), priority: uint64(c.Config.LeaderPriority),
-		unfit: c.Consistency.Load() == consistency.Diverged || c.Status.Stall.Load() != nil,
+		unfit: c.Consistency.Load() == consistency.Diverged || c.Applied.At() < c.Status.Snapshot.Load() ||
+			c.Status.Stall.Load() != nil,
 	}
 }
 
@@ -155,4 +169,8 @@ func (r *Raft) measure() {
 	r.Reads.overlap = network > busy
 	r.proposer.overlap = network+r.syncs.min() > busy
 	r.Status.SyncTime.Store(int64(r.syncTime()))
+	r.Status.HangsFor.Store(int64(r.hangsFor()))
+	if q := &r.writes; r.syncs.min() >= SlowSync && q.current == nil && r.ticks-q.startedAt > r.ticksIn(recheckAfter) {
+		q.next.due = true // otherwise an idle member would never notice that its disk has recovered
+	}
 }

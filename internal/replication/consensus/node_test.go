@@ -39,6 +39,7 @@ type testNode struct {
 
 	hung     bool           // the disk completes no write
 	syncTime time.Duration  // reported for each write
+	jitter   time.Duration  // added to every second round trip
 	write    *storage.Write // in progress
 	applied  uint64         // last entry that was published
 }
@@ -85,6 +86,7 @@ func restoreTestNode(t testing.TB, change func(*storage.Loaded)) *testNode {
 		t.Fatal(err)
 	}
 	n.Raft = r
+	o.Applied.Advance(disk.Snap.Index)
 	n.Begin()
 	return n
 }

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"go.etcd.io/raft/v3"
+	"go.etcd.io/raft/v3/raftpb"
 	progress "go.etcd.io/raft/v3/tracker"
 	"go.uber.org/zap"
 )
@@ -32,11 +33,13 @@ type tracker struct {
 	// that has reached past[0] has caught up.
 	past []uint64
 
+	appended map[uint64]sent // peer -> the last append with entries; see repeatsAppend
+
 	missing []uint64 // voters that were last reported as unreachable
 }
 
 func newTracker(c *core) *tracker {
-	return &tracker{core: c, lastSeen: map[uint64]uint64{}, answered: map[uint64]uint64{}}
+	return &tracker{core: c, lastSeen: map[uint64]uint64{}, answered: map[uint64]uint64{}, appended: map[uint64]sent{}}
 }
 
 func (t *tracker) newTerm() {
@@ -58,6 +61,22 @@ func (t *tracker) forget(id uint64) {
 	delete(t.lastSeen, id)
 	delete(t.answered, id)
 	delete(t.reports, id)
+	delete(t.appended, id)
+}
+
+// repeatsAppend reports whether m sends entries again that the follower has had no time to acknowledge. While raft probes
+// a follower, it repeats its append after each response to a heartbeat, and every batch of reads causes one. That could
+// send megabytes for each read to a follower whose disk hangs.
+func (t *tracker) repeatsAppend(m *raftpb.Message) bool {
+	if m.GetType() != raftpb.MsgApp || len(m.GetEntries()) == 0 {
+		return false
+	}
+	last, now := t.appended[m.GetTo()], sentAt(m, t.ticks)
+	if last.term == now.term && last.index == now.index && now.tick-last.tick <= t.ticksIn(t.reports[m.GetTo()].syncTime) {
+		return true
+	}
+	t.appended[m.GetTo()] = now
+	return false
 }
 
 // alive reports whether a member has sent messages recently and is connected. Connections show immediately that a

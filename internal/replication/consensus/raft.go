@@ -99,6 +99,7 @@ type RaftStatus struct {
 	LastTerm    atomic.Uint64                    // its term
 	Snapshot    atomic.Uint64                    // last entry in the newest snapshot
 	SyncTime    atomic.Int64                     // time.Duration of recent writes to the log, or of one that hangs
+	HangsFor    atomic.Int64                     // time.Duration since which a write hangs, or 0
 	AliveVoters atomic.Int64
 	Stall       atomic.Pointer[Stall] // followers that receive no log entries, or nil
 }
@@ -159,7 +160,7 @@ type Raft struct {
 	own          ownProposals
 
 	outbox   []*raftpb.Message // for the next Ready
-	lastAck  ack
+	lastAck  sent
 	deferred []*raftpb.Message // received messages that raft gets later
 	shortest uint64            // see acceptHeartbeat
 }
@@ -363,6 +364,9 @@ func (r *Raft) Ready() (out Ready, err error) {
 
 // send adds a message for a peer to the next Ready.
 func (r *Raft) send(m *raftpb.Message) {
+	if r.repeatsAppend(m) {
+		return
+	}
 	if c := m.GetContext(); m.GetType() == raftpb.MsgHeartbeat && len(c) == 8 {
 		r.readSent = max(r.readSent, binary.LittleEndian.Uint64(c))
 	}
@@ -470,6 +474,7 @@ func (c *core) lastIndex() uint64 {
 	return last
 }
 
+// ticksIn returns the number of ticks in t.
 func (c *core) ticksIn(t time.Duration) uint64 { return uint64(t / c.Config.TickInterval) }
 
 func (c *core) warn(operation string, err error) {

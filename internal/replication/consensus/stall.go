@@ -189,10 +189,11 @@ func (d *stallDetector) hasStalled(id uint64, pr progress.Progress) bool {
 	case pr.Match > f.match || pr.Match >= d.lastIndex():
 		*f = follower{match: pr.Match, since: d.ticks, answered: f.answered}
 	case f.stalled:
-	case d.ticks-f.answered > uint64(d.Config.ElectionTicks), needsSnapshot && f.failed < snapshotTries:
+	case d.ticks-f.answered > uint64(d.Config.ElectionTicks), d.reports[id].syncTime >= hangTime,
+		needsSnapshot && f.failed < snapshotTries:
 		f.since = d.ticks
 	default:
-		f.stalled = d.ticks-f.since >= d.ackTimeout(id, pr.Match)
+		f.stalled = d.ticks-f.since >= d.ackTimeout(pr.Match)
 		f.reconnect, f.pause = d.ticks+uint64(d.Config.ElectionTicks), d.ticks-f.since
 	}
 	if f.stalled && !needsSnapshot && d.ticks >= f.reconnect {
@@ -203,14 +204,14 @@ func (d *stallDetector) hasStalled(id uint64, pr progress.Progress) bool {
 }
 
 // ackTimeout returns the number of ticks that a follower has to acknowledge an entry after match. It depends on the
-// size of the next message, and on the follower's disk: an entry may wait for one write before its own.
-func (d *stallDetector) ackTimeout(id, match uint64) uint64 {
+// size of the next message.
+func (d *stallDetector) ackTimeout(match uint64) uint64 {
 	next, err := d.memLog.Entries(match+1, d.lastIndex()+1, uint64(d.Config.MaxAppendBytes))
 	if err != nil { // it needs a snapshot
 		next = nil
 	}
 	transfer := time.Duration(messages.EntryBytes(next...)) * time.Second / minAppendRate
-	return d.ticksIn(stallTimeouts*d.Config.ElectionTimeout()+transfer) + 2*d.ticksIn(d.reports[id].syncTime)
+	return d.ticksIn(stallTimeouts*d.Config.ElectionTimeout() + transfer)
 }
 
 // giveUpLeadership asks the follower with the most entries to campaign, unless it would lose the election. Raft's own

@@ -33,15 +33,15 @@ type write struct {
 	bytes     int64             // of the entries
 	responses []*raftpb.Message // votes and acknowledgments
 	recorded  func()            // called if Record was requested
-	startedAt uint64            // tick
 }
 
 // writeQueue has at most one write in progress. Everything that raft produces in the meantime is combined into the next
 // one, so a slow disk needs fewer syncs than a fast one.
 type writeQueue struct {
-	current *write // nil while the disk is idle
-	next    *write
-	saved   *raftpb.HardState // on disk
+	current   *write // nil while the disk is idle
+	next      *write
+	saved     *raftpb.HardState // on disk
+	startedAt uint64            // tick at which the latest write began
 
 	// barrier is the index of the latest snapshot from a leader or committed membership change. Until the commit index
 	// on disk has reached it, nothing is published, and followers do not learn of a later commit index.
@@ -121,24 +121,28 @@ func (r *Raft) respondAfterWrite(m *raftpb.Message) {
 func (r *Raft) respond(m *raftpb.Message) {
 	if m.GetTo() == r.Config.ID {
 		r.proposer.step(m)
-	} else if !r.lastAck.repeats(m, r.ticks) {
+	} else if !r.repeatsAck(m) {
 		r.send(m)
 	}
 }
 
-// ack is the content of an acknowledgment, and the tick at which it was sent.
-type ack struct{ to, term, index, tick uint64 }
+// sent identifies an append or an acknowledgment, and has the tick at which it was sent.
+type sent struct{ to, term, index, tick uint64 }
 
-// repeats reports whether m repeats the last acknowledgment of this tick. Raft acknowledges each append, even if it
+func sentAt(m *raftpb.Message, tick uint64) sent {
+	return sent{m.GetTo(), m.GetTerm(), m.GetIndex(), tick}
+}
+
+// repeatsAck reports whether m repeats the last acknowledgment of this tick. Raft acknowledges each append, even if it
 // contains only a commit index. A leader needs the same acknowledgment again only if the first one was lost, and then
 // asks with its next heartbeat.
-func (a *ack) repeats(m *raftpb.Message, tick uint64) bool {
+func (r *Raft) repeatsAck(m *raftpb.Message) bool {
 	if m.GetType() != raftpb.MsgAppResp || m.GetReject() {
 		return false
 	}
-	before := *a
-	*a = ack{m.GetTo(), m.GetTerm(), m.GetIndex(), tick}
-	return *a == before
+	before := r.lastAck
+	r.lastAck = sentAt(m, r.ticks)
+	return r.lastAck == before
 }
 
 // markApplied tells raft that it need not keep committed entries for the state machine anymore.
@@ -173,7 +177,7 @@ func (r *Raft) startWrite() *storage.Write {
 	if w.Install != nil || w.Record.GetIndex() <= r.Status.Snapshot.Load() {
 		w.Record = nil // a snapshot from a leader is newer
 	}
-	w.startedAt = r.ticks
+	r.writes.startedAt = r.ticks
 	r.writes.current, r.writes.next = w, &write{Write: storage.Write{HardState: w.HardState}}
 	return &w.Write
 }

@@ -1,6 +1,7 @@
 package consensus
 
 import (
+	"math"
 	"slices"
 	"testing"
 	"time"
@@ -147,6 +148,7 @@ func (n *testNode) work(t *testing.T, d time.Duration, reports ...peerReport) {
 		n.settle(t)
 		for i, r := range reports {
 			m := message(raftpb.MsgHeartbeatResp, uint64(i+2), n.leadership.Term)
+			r.roundTrip += n.jitter * time.Duration(n.ticks%2)
 			m.Index, m.RejectHint = micros(n.now.Sub(n.started)-r.roundTrip), micros(r.syncTime)
 			m.Vote, m.Reject = &r.priority, &r.unfit
 			n.take(t, m)
@@ -159,37 +161,47 @@ const ms = time.Millisecond
 
 func TestHandover(t *testing.T) {
 	fast, slow := peerReport{syncTime: ms, priority: 50}, peerReport{syncTime: 100 * ms, priority: 50}
-	overloaded := peerReport{syncTime: ms, roundTrip: 30 * ms, priority: 50}
+	far, witness := peerReport{syncTime: ms, roundTrip: 30 * ms, priority: 50}, peerReport{syncTime: ms}
+	const hangs = -1
 	for name, x := range map[string]struct {
-		own    time.Duration
-		others []peerReport
-		after  time.Duration // until the handover to member 3; zero if there is none
+		own, jitter time.Duration
+		others      []peerReport
+		after       time.Duration // until the handover to member 3; zero if there is none
 	}{
-		"equal members":                  {ms, []peerReport{fast, fast}, 0},
-		"a slow leader":                  {100 * ms, []peerReport{{syncTime: ms}, fast}, slowFor},
-		"a leader whose disk hangs":      {-1, []peerReport{{syncTime: ms}, fast}, hangTime + slowFor},
-		"a slower, but fast leader":      {9 * ms, []peerReport{fast, fast}, 0},
-		"all disks are slow":             {100 * ms, []peerReport{slow, slow}, 0},
-		"only one disk is fast":          {100 * ms, []peerReport{slow, fast}, 0},
-		"an overloaded machine":          {100 * ms, []peerReport{overloaded, overloaded}, 0},
-		"a higher priority":              {ms, []peerReport{fast, {priority: 51}}, preferredFor},
-		"a higher priority, but slow":    {ms, []peerReport{fast, {priority: 51, syncTime: 100 * ms}}, 0},
-		"a higher priority, but unfit":   {ms, []peerReport{fast, {priority: 51, unfit: true}}, 0},
-		"the best of the healthy voters": {100 * ms, []peerReport{{priority: 99, unfit: true}, {}}, slowFor},
+		"equal members":                   {ms, 0, []peerReport{fast, fast}, 0},
+		"a slow leader":                   {100 * ms, 0, []peerReport{witness, fast}, slowFor},
+		"a slower, but fast leader":       {14 * ms, 0, []peerReport{fast, fast}, 0},
+		"all disks are slow":              {100 * ms, 0, []peerReport{slow, slow}, 0},
+		"only one disk is fast":           {100 * ms, 0, []peerReport{slow, fast}, 0},
+		"distant followers":               {100 * ms, 0, []peerReport{far, far}, 0},
+		"an overloaded machine":           {100 * ms, 30 * ms, []peerReport{fast, fast}, 0},
+		"a hung disk":                     {hangs, 0, []peerReport{witness, fast}, hangTime + slowFor},
+		"a hung disk, and no good choice": {hangs, 0, []peerReport{{syncTime: time.Hour}, {unfit: true}}, hangTime + slowFor},
+		"all disks hang":                  {hangs, 0, []peerReport{{syncTime: time.Hour}, {syncTime: time.Hour}}, 0},
+		"a higher priority":               {ms, 0, []peerReport{fast, {priority: 51}}, preferredFor},
+		"a higher priority, nearly slow":  {ms, 0, []peerReport{far, {priority: 51, syncTime: 14 * ms, roundTrip: 30 * ms}}, 0},
+		"a higher priority, but unfit":    {ms, 0, []peerReport{fast, {priority: 51, unfit: true}}, 0},
+		"the best of the healthy voters":  {100 * ms, 0, []peerReport{{priority: 99, unfit: true}, witness}, slowFor},
 	} {
 		n := newLeader(t)
-		n.now, n.syncTime, n.hung = n.started.Add(time.Hour), x.own, x.own < 0
+		n.now, n.syncTime, n.hung, n.jitter = n.started.Add(time.Hour), x.own, x.own == hangs, x.jitter
+		if n.hung {
+			n.handover.backoff.next = math.MaxUint64 // must not delay it
+		}
 		n.work(t, max(0, x.after-100*ms), x.others...)
 		early := n.campaigns()
 		var want []uint64
 		if x.after == 0 {
 			n.work(t, 2*preferredFor, x.others...)
 		} else {
-			n.work(t, minPause, x.others...) // the target does not campaign, and is not asked again
+			n.work(t, time.Second, x.others...)
 			want = []uint64{3}
 		}
 		if got := n.campaigns(); len(early) > 0 || !slices.Equal(got, want) {
 			t.Errorf("%s: asked members %v too early, and then %v, want %v", name, early, got, want)
+		}
+		if n.work(t, 20*time.Second, x.others...); !n.hung && len(n.campaigns()) > 2 { // the target never campaigns
+			t.Errorf("%s: the pauses between attempts do not grow", name)
 		}
 	}
 }
@@ -229,17 +241,36 @@ func TestOverlap(t *testing.T) {
 	}
 }
 
-// A follower that waits for its disk is not reported as a problem of the network.
-func TestSlowDiskIsNoStall(t *testing.T) {
+// A follower that waits for its disk is not reported as a problem of the network, not even when the disk resumes. And
+// although it responds to heartbeats, the leader does not keep sending it the same entries.
+func TestLeaderWithHungFollower(t *testing.T) {
 	n := newLeader(t)
 	n.append(t, 10)
+	n.ReportUnreachable(2) // raft now probes it
+	n.sent = nil
 	for i := range 3 * n.stallTicks() {
-		n.wait(t, 100*ms)
 		m := message(raftpb.MsgHeartbeatResp, 2, n.leadership.Term)
-		m.RejectHint = micros(time.Duration(i) * 100 * ms)
+		m.RejectHint = micros(time.Duration(i%(3*n.stallTicks()-2)) * 100 * ms) // 0 again at the end
 		n.take(t, m)
+		n.take(t, m)
+		n.wait(t, 100*ms)
 	}
-	if s := n.Status.Stall.Load(); s != nil {
-		t.Error(s)
+	appends := slices.DeleteFunc(n.sent, func(m *raftpb.Message) bool { return len(m.GetEntries()) == 0 })
+	if s := n.Status.Stall.Load(); s != nil || len(appends) != 1 {
+		t.Errorf("reported %v, and repeated the entry %d times, want once, after the hang", s, len(appends))
+	}
+}
+
+// An idle member notices that its disk is no longer slow.
+func TestSlowDiskIsMeasuredAgain(t *testing.T) {
+	n := newLeader(t)
+	n.syncTime = 5 * time.Second
+	n.work(t, time.Second, peerReport{syncTime: time.Hour}, peerReport{syncTime: time.Hour})
+	if n.Status.SyncTime.Load() != int64(n.syncTime) || n.Status.HangsFor.Load() != 0 {
+		t.Errorf("the sync time is %d, and a write hangs for %d", n.Status.SyncTime.Load(), n.Status.HangsFor.Load())
+	}
+	n.syncTime = ms
+	if n.follow(t, int(n.ticksIn(recheckAfter))+2, 2, 3); n.Status.SyncTime.Load() != int64(ms) {
+		t.Errorf("the sync time is still %d", n.Status.SyncTime.Load())
 	}
 }

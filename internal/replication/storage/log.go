@@ -20,8 +20,6 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 	"go.uber.org/zap"
 	"google.golang.org/protobuf/proto"
-
-	"pontoon/internal/base/membership"
 )
 
 // The log is etcd's wal. Its checksums cover the data of a record, but neither its type nor its

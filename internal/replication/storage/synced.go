@@ -16,7 +16,7 @@ import (
 // behind the log, but never ahead of it. A log that contains fewer writes is damaged, not just
 // incomplete. The update writes 56 bytes and takes about a hundredth of the time of the sync.
 //
-// The file is synced whenever the term or the vote has changed, before any message of the new term is sent. So damage
+// The file is synced whenever the term or the vote has changed, before a vote or an acknowledgment is sent. So damage
 // to the last write cannot make a member forget a vote unnoticed, even after a power loss.
 
 // syncMark is the part of the log that is known to be on disk.
