@@ -164,7 +164,7 @@ func TestMembersRemove(t *testing.T) {
 func TestStatusTable(t *testing.T) {
 	f := fakeCluster{silent: []uint64{5}, states: map[uint64]api.Status{
 		1: {Term: 8, LastTerm: 7, CommittedIndex: 95, AppliedIndex: 90, Keys: 40, Version: "v", Level: 1},
-		2: {Term: 8, CommittedIndex: 100, AppliedIndex: 99, Keys: 41, Version: "v", Level: 1},
+		2: {Term: 8, CommittedIndex: 100, AppliedIndex: 99, Keys: 41, Version: "v", Level: 1, LeaderPriority: 7, SyncSeconds: .02},
 		6: {Term: 3, CommittedIndex: 20, AppliedIndex: 20, Version: "v", Level: 1, Problems: []string{"a", "b"}},
 	}}
 	_, stdout, stderr := f.run(t, "status")
@@ -173,10 +173,10 @@ func TestStatusTable(t *testing.T) {
 		t.Fatalf("%q, %s", stdout, stderr)
 	}
 	for i, want := range []string{
-		"1 follower https://10.0.0.1:9021 8 90 10 40 v 1 -",
-		"2 follower https://[fd00::2]:9021 8 99 1 41 v 1 -",
-		"5 voter https://10.0.0.11:9021 - - - - - - Silent",
-		"6 follower https://10.0.0.11:9022 3 20 80 0 v 1 a; b",
+		"1 follower https://10.0.0.1:9021 8 90 10 40 v 1 0 0.0ms -",
+		"2 follower https://[fd00::2]:9021 8 99 1 41 v 1 7 20.0ms -",
+		"5 voter https://10.0.0.11:9021 - - - - - - - - Silent",
+		"6 follower https://10.0.0.11:9022 3 20 80 0 v 1 0 0.0ms a; b",
 	} {
 		if got := strings.Join(strings.Fields(lines[i+1]), " "); !strings.HasPrefix(got, want) {
 			t.Errorf("got  %s\nwant %s", got, want)

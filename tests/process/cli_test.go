@@ -71,7 +71,7 @@ func TestProcessCommands(t *testing.T) {
 	run(0, `app/a\t"\\xff\\n"\napp/b\ttwo\n`, "ls", "--values", "app/")
 	run(0, ` +\d+ +2 +-  app/a\n +\d+ +3 +(1h0m0s|59m\d+s)  app/b\n`, "ls", "-l", "app/")
 
-	run(0, `ID +ROLE +ADDRESS .*\n1 +leader +https://\S+ +\d+ +\d+ +0 +\d+ +\S+ +1 +50 +[\d.]+ms +-\n`, "status")
+	run(0, `ID +ROLE +ADDRESS .*\n1 +leader +https://\S+ +\d+ +\d+ +0 +\d+ +\S+ +1 +50 +[\d.]+ms +(-|the disk is slow.*)\n`, "status")
 	run(0, `ID +ROLE .*\n1 +leader +https://\S+ +https://\S+\n`, "members")
 	run(0, `1 https://\S+\n`, "leader")
 	run(4, "", "members", "promote", "7")

@@ -9,6 +9,7 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 
@@ -126,7 +127,8 @@ func TestProcessDiskLow(t *testing.T) {
 	if !strings.Contains(checks, "[!]space for writes: the disk of this member is nearly full") {
 		t.Errorf("/readyz: %s", checks)
 	}
-	if problems := s.Procs[1].Status().Problems; len(problems) != 1 || !strings.Contains(problems[0], "free some space") {
+	isSlow := func(problem string) bool { return strings.HasPrefix(problem, "the disk is slow") } // true on a busy machine
+	if problems := slices.DeleteFunc(s.Procs[1].Status().Problems, isSlow); len(problems) != 1 || !strings.Contains(problems[0], "free some space") {
 		t.Errorf("/v1/status has the problems %q", problems)
 	}
 	s.Procs[1].Stop()
