@@ -172,7 +172,7 @@ func TestAbandonedCommandHasNoEffect(t *testing.T) {
 	})
 }
 
-// While the raft loop hangs, commands wait in a queue, even if their clients have left. Its size in bytes is limited.
+// While the raft loop is hung, commands wait in a queue, even if their clients have left. Its size in bytes is limited.
 func TestWaitingCommandsAreBounded(t *testing.T) {
 	virtual(t, func(t *testing.T) {
 		c := newCluster(t, 1, func(cfg *config.Config) {

@@ -81,8 +81,8 @@ type peers interface {
 	Change(context.Context, types.ID, membership.TableChange) error
 }
 
-// diskStore is a *storage.Store, except in tests. Only writeLog writes to the log. The raft loop itself writes only after
-// this member has lost data, with Retire and NextIncarnation.
+// diskStore is a *storage.Store, except in tests. Only writeLog writes to the log. The raft loop itself writes only
+// after this member has lost data, with Retire and NextIncarnation.
 type diskStore interface {
 	storage.Log
 	// History returns this member's starts and its count of synced writes.
@@ -133,7 +133,7 @@ type raftNode struct {
 	conflicts      int    // times that an incarnation was superseded after it had been used; see renewIncarnation
 	fatalErr       error  // ends the loop
 
-	// The log writer, see writeLog.
+	// The log writer; see writeLog.
 	writeC   chan *storage.Write // has space for the write in progress and the last one, so the loop never waits
 	writtenC chan struct{}       // closed after the last write
 	writeErr error               // once it is set, nothing more is written
@@ -303,7 +303,7 @@ func (n *raftNode) writeLog() {
 	}
 }
 
-// write makes w durable, and returns the task that tells the loop.
+// write makes w durable, and returns a task that notifies the loop.
 func (n *raftNode) write(w *storage.Write) func() {
 	if start := time.Now(); n.writeErr == nil {
 		n.writeErr = w.To(n.disk, n.checkLevel)
@@ -448,7 +448,8 @@ func (n *raftNode) reconnect(res membership.Applied) {
 // Snapshots. Package fsm writes them.
 
 // recordSnapshot records a complete snapshot file in the log, and releases the log before it. Then the loop calls done
-// with the oldest snapshot to keep, or with 0 to keep all. If either the file or the log cannot be written, the loop ends.
+// with the oldest snapshot to keep, or with 0 to keep all. If either the file or the log cannot be written, the loop
+// ends.
 func (n *raftNode) recordSnapshot(s fsm.Snapshot, done func(oldest uint64)) {
 	n.tasks.Add(func() {
 		if n.fail(s.Err); s.Err == nil {
@@ -605,7 +606,7 @@ func (n *raftNode) afterTicks(ticks uint64, f func()) {
 	})
 }
 
-// stop ends serveChannels, and waits for it and for its last write. It returns the error of a write that has failed.
+// stop ends serveChannels, and waits for it and for its last write. It returns the error of any failed write.
 func (n *raftNode) stop() error {
 	select {
 	case <-n.stopC:

@@ -437,8 +437,8 @@ func TestFailingDisk(t *testing.T) {
 	}
 }
 
-// While the leader's disk hangs, no request waits for it. The leader hands over, reports its disk, and sends its clients
-// away. When the disk works again, the member's priority makes it the leader again.
+// No request waits for a leader's hung disk. The leader hands over, reports the hang, and sends its clients to other
+// members. When the disk works again, the member's priority makes it the leader again.
 func TestLeadersDiskHangs(t *testing.T) {
 	withCluster(t, 3, func(cfg *config.Config) { cfg.LeaderPriority = int(cfg.ID) }, func(t *testing.T, c *testCluster) {
 		c.stop(3)

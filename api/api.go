@@ -82,7 +82,7 @@ type Status struct {
 	Sizes           Sizes     `json:"sizes"`
 	MemoryBytes     int64     `json:"memory_bytes"`       // used by the process
 	DiskFreeBytes   int64     `json:"disk_free_bytes"`    // on the disk with the data directory
-	SyncSeconds     float64   `json:"sync_seconds"`       // that a write to the log currently takes
+	SyncSeconds     float64   `json:"sync_seconds"`       // current duration of a log write
 	LeaderPriority  int       `json:"leader_priority"`    // see --leader-priority
 	Shortage        Shortage  `json:"shortage,omitempty"` // what this member is low on, regardless of the others
 	Version         string    `json:"version"`            // of the program

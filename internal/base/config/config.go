@@ -60,7 +60,7 @@ type Config struct {
 	BackupKeep  int // number of this member's backups to keep
 
 	TickInterval   time.Duration // one raft tick; the leader sends a heartbeat in each
-	LeaderPriority int           // 0 to 100; the leader hands over to a healthy voter with a higher one
+	LeaderPriority int           // 0 to 100; a healthy voter with a higher priority takes over as leader
 	ElectionTicks  int           // a follower campaigns after n to 2n-1 ticks without a leader
 	JoinTimeout    time.Duration // how long --join waits to be accepted
 	DefaultTimeout time.Duration // of a request without timeout=
@@ -198,7 +198,7 @@ func (c *Config) clusterFlags(fs *pflag.FlagSet) {
 	fs.DurationVar(&c.JoinTimeout, "join-timeout", c.JoinTimeout, "how long --join waits to be accepted")
 	fs.DurationVar(&c.TickInterval, "heartbeat", c.TickInterval, "time between a leader's heartbeats")
 	fs.Var(decimal[int]{&c.LeaderPriority}, "leader-priority",
-		"`number` from 0 to 100: the healthy voter with the highest one becomes the leader")
+		"`number` from 0 to 100: the healthy voter with the highest priority becomes leader")
 	fs.Var(decimal[int]{&c.ElectionTicks}, "election-ticks",
 		"`n` missed heartbeats before an election; the actual timeout is random, between n and 2n")
 	fs.Var(decimal[int]{&c.Level}, "max-level",

@@ -97,8 +97,8 @@ var (
 		"retry on another member; this member's log explains what to do")
 	Outdated = New(api.CodeUnavailable, "Member unavailable", "this member cannot confirm that its data is current",
 		"retry on another member; if this persists, check this member's connection to the leader")
-	DiskHangs = New(api.CodeUnavailable, "Member unavailable", "this member's disk hangs",
-		"retry on another member; if this persists, check the system log of this member")
+	DiskHangs = New(api.CodeUnavailable, "Member unavailable", "this member's disk is hung",
+		"retry on another member; if this persists, check this member's system log")
 	MemberFull = New(api.CodeUnavailable, "Member unavailable", "this member is nearly out of disk space or memory",
 		"retry on another member; run pontoon status for details")
 	Stopping = New(api.CodeStopping, "Stopping", "this member is shutting down",

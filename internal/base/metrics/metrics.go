@@ -68,7 +68,7 @@ type State struct {
 	ApplyLag           int64   `name:"apply_lag_entries" help:"Committed entries that are not applied yet."`
 	ProposalsQueued    int     `name:"proposals_queued" help:"Commands waiting to be proposed."`
 	Unavailable        bool    `name:"unavailable" help:"1 while this member sends its clients to other members."`
-	SyncSeconds        float64 `name:"disk_sync_seconds" help:"Time that a write to the log currently takes; rises if it hangs."`
+	SyncSeconds        float64 `name:"disk_sync_seconds" help:"Current duration of a log write; rises while a write is hung."`
 	DiskLow            bool    `name:"disk_low" help:"1 while less than the disk reserve is free."`
 	DiskFreeBytes      int64   `name:"disk_free_bytes" help:"Free space on the disk of the data directory."`
 	DiskReserveBytes   int64   `name:"disk_reserve_bytes" help:"Minimum free disk space for writes (--disk-reserve)."`

@@ -6,9 +6,9 @@ import (
 	"github.com/tidwall/btree"
 )
 
-// MaxLag returns how far the state's clock may be behind the leader's if a deadline is left away, both in milliseconds,
-// in addition to the usual few heartbeats. While all deadlines are distant, the leader proposes ticks rarely, and each
-// tick may advance the clock by that much more. Even then, about a minute remains of every deadline.
+// MaxLag returns how far the state's clock may lag the leader's, beyond the usual few heartbeats, given the time left
+// until a deadline. Both are in milliseconds. While all deadlines are distant, ticks are rare, and each may advance the
+// clock by that much more. Even then, every deadline is still about a minute away.
 func MaxLag(left int64) int64 {
 	const lag, distant = 10_000, 70_000
 	if left > distant {

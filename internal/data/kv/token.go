@@ -31,7 +31,7 @@ type Token struct {
 
 	// Previous is the hash of the previous secret, which remains valid until the state's clock
 	// reaches PreviousUntil, in milliseconds. Both are 0 if there is no overlap. The clock may be
-	// behind, so an overlap starts at a tick, like a TTL. Until then, PreviousUntil is minus its length.
+	// behind, so an overlap starts at a tick, like a TTL. Until then, PreviousUntil is the negated length.
 	Previous      [32]byte
 	PreviousUntil int64
 	Limits        Limits
@@ -411,7 +411,7 @@ func (s *State) deleteToken(c *Command) Result {
 	return Result{Revision: s.revision, Existed: existed}
 }
 
-// start sets the deadlines of tokens whose new secret the proposer of the tick had applied.
+// start sets the deadlines of tokens whose new secret the tick's proposer had applied.
 func (t *tokens) start(tick *Tick, clock int64) {
 	for {
 		name, ok := t.due.nextWaiting(tick)

@@ -13,8 +13,8 @@
 //     commits are stalled or the leader is suspended.
 //
 // While all deadlines are distant, ticks are rare, so that an idle cluster hardly writes. The tick after one that the
-// leader has applied may then be further ahead, by kv.MaxLag. That much time may count although commits are stalled,
-// and is lost if the leader changes. Anything that has to start or be renewed gets a tick as soon as it otherwise would.
+// leader has applied may then be further ahead, by kv.MaxLag. That much time may count even if commits are stalled, and
+// is lost if the leader changes. Anything that has to start or be renewed gets a tick without extra delay.
 //
 // The caller must ensure two more things:
 //
@@ -73,7 +73,7 @@ func (r *Reading) Now(now time.Time) int64 { return r.Clock + now.Sub(r.At).Mill
 // Overdue reports whether the last tick has left work for the next one.
 func (r *Reading) Overdue() bool { return r.Unfinished || r.Next != 0 && r.Next <= r.Clock }
 
-// MaxAhead returns by how much ticks that are not applied yet can advance the clock, in addition to kv.MaxLag.
+// MaxAhead returns how far unapplied ticks can advance the clock, in addition to kv.MaxLag.
 func MaxAhead(interval time.Duration) time.Duration { return maxAhead * interval }
 
 // Ticker decides when the leader proposes a tick, and computes its time. Only the raft loop may use it.

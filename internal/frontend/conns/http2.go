@@ -18,8 +18,8 @@ const (
 //
 //   - Headers that consist of several frames, until the last one has arrived. A header that fits into one frame is
 //     decoded only when it is complete.
-//   - Parts of bodies that no handler has read. net/http returns the flow-control window of the connection when they
-//     are read or discarded, so they are the difference between the data that has arrived and the returned window.
+//   - Parts of bodies that no handler has read. net/http returns the connection's flow-control window when they are
+//     read or discarded, so their size is the data received minus the window returned.
 //
 // It has to see the frames, so it sits above TLS, and hides TLS from net/http. net/http then recognizes HTTP/2 by its
 // preface, as on a connection without TLS.

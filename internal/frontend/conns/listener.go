@@ -50,7 +50,7 @@ const (
 // the first bytes. This allowance must exceed one frame and the 4 KiB of window that net/http may hold back, so that a
 // connection can continue without a reservation.
 const (
-	connWindow    = 4<<20 - 1 // the largest that net/http documents as valid
+	connWindow    = 4<<20 - 1 // the maximum that net/http documents
 	freeBodies    = 32 << 10
 	bodiesPerPort = 16 << 20
 )
@@ -178,7 +178,7 @@ func (o *openConns) wrap(conn net.Conn, release func()) net.Conn {
 	c.used.Store(time.Now().UnixNano())
 	c.Release = func() {
 		c.releaseHeader()
-		c.releaseBodies(math.MaxInt64 / 2) // also those that are still arriving
+		c.releaseBodies(math.MaxInt64 / 2) // including those still arriving
 		o.mu.Lock()
 		delete(o.mu.all, c)
 		o.mu.Unlock()

@@ -37,11 +37,11 @@ type rpcConn struct {
 		sync.Mutex
 		calls    map[uint32]arrived // by stream
 		size     int64              // memory for calls
-		reserved int64              // of size, in budget
+		reserved int64              // part of size reserved in budget
 		budget   share
 		held     map[share]int64 // by responses that have not been sent
 		progress int64           // tick at which the client last read something, or had nothing to read
-		working  int             // unary handlers
+		working  int             // running unary handlers
 		worked   int64           // tick at which a call last began, or a unary handler returned
 		closed   bool
 		active   int    // calls of tokens that a handler serves
@@ -155,8 +155,8 @@ func (c *rpcConn) sent(f conns.Frame) {
 	}
 }
 
-// consumed subtracts a message of n bytes that the handler of a stream no longer needs. It is not known which frames
-// the message arrived in, but each of the remaining frames has at least one byte.
+// consumed subtracts a message of n bytes that the handler of a stream no longer needs. The frames that carried the
+// message are unknown, but each remaining frame has at least one byte.
 func (c *rpcConn) consumed(stream uint32, n int64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

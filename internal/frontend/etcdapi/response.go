@@ -196,8 +196,8 @@ func appendMessage(data []byte, m proto.Message) ([]byte, error) {
 	return data, err
 }
 
-// hold counts what an encoded response on this connection has reserved. If the connection is closed, all is released,
-// because gRPC forgets the responses without calling Put.
+// hold counts what an encoded response on this connection has reserved. Closing the connection releases it all, because
+// gRPC drops the responses without calling Put.
 func (c *rpcConn) hold(from share, n int64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -228,7 +228,7 @@ func (c *rpcConn) unhold(from share, n int64) {
 // now returns the current tick.
 func (c *rpcConn) now() int64 { return c.s.port.ticks.Load() }
 
-// addWorking changes the number of unary handlers that are running. It does nothing for a call by JSON.
+// addWorking changes the number of unary handlers that are running. It does nothing for a JSON call.
 func (c *rpcConn) addWorking(n int) {
 	if c != nil {
 		c.mu.Lock()

@@ -196,7 +196,7 @@ func TestPublicCallsLeaveSlots(t *testing.T) {
 	})
 }
 
-// Any request, also of the HTTP API, reclaims memory from a client that is not reading. The member's own delays do not
+// Any request, in either API, reclaims memory from a client that is not reading. The member's own delays do not
 // count against the client.
 func TestBudgetReclaimsMemory(t *testing.T) {
 	for _, budget := range []func(*access.Memory) *access.Budget{largeResponses, publicResponses} {

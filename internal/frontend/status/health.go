@@ -21,7 +21,7 @@ const checkMajority = "check that a majority of the members is running and conne
 
 func (r *Reporter) syncTime() time.Duration { return time.Duration(r.o.Raft.Status.SyncTime.Load()) }
 
-// diskHangs reports whether a write to the log takes so long that clients should use another member.
+// diskHangs reports whether a log write is taking so long that clients should use another member.
 func (r *Reporter) diskHangs() bool {
 	return time.Duration(r.o.Raft.Status.HangsFor.Load()) >= r.contactTimeout()
 }

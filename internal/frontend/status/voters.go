@@ -39,7 +39,7 @@ type report struct {
 
 // MonitorVoters asks the voters for their status once a second, and acts on the responses, until ctx ends.
 //
-// While all voters are calm, they poll only every calmSeconds. This delays no decision: each one still checks itself
+// While all voters are calm, they poll only every calmSeconds. This delays no decision: each voter still checks itself
 // once a second, and polls urgently if it is not calm, which makes the others poll at once.
 func (r *Reporter) MonitorVoters(ctx context.Context) {
 	ticker := time.NewTicker(time.Second)

@@ -12,12 +12,13 @@ import (
 // This file decides when a leader transfers leadership on its own, and to which member.
 
 const (
-	// A disk is slow if its sync time is above minSlowSync, and slowFactor times what a majority of the other voters needs.
+	// A disk is slow if its sync time exceeds both minSlowSync and slowFactor times what the others need for a
+	// majority.
 	slowFactor  = 4
 	minSlowSync = 15 * time.Millisecond
 
-	slowFor      = time.Second      // how long a leader's disk is slow before the leader hands over
-	preferredFor = 10 * time.Second // how long a member with a higher priority is ready before it becomes the leader
+	slowFor      = time.Second      // how long a leader's disk must be slow before a handover
+	preferredFor = 10 * time.Second // how long a higher-priority member must be ready before it takes over
 
 	minPause = 5 * time.Second  // until this member may give up leadership again; doubles each time
 	maxPause = 10 * time.Minute // upper limit of this pause
@@ -44,14 +45,14 @@ func (b *backoff) try(c *core) bool {
 
 // handover is the state of considerHandover. The first three fields count consecutive ticks.
 type handover struct {
-	hung      uint64 // this leader's disk hung, and another member's did not
+	hung      uint64 // the leader's disk was hung; another member's was not
 	slow      uint64 // this leader's disk was slow
 	preferred uint64 // a member with a higher priority was ready
 	backoff   backoff
 }
 
 // considerHandover is called at each tick. A slow disk on the leader delays no client as long as the followers are a
-// majority. But membership changes wait for that disk, and the queue of its writes is limited. If it hangs, the leader
+// majority. But membership changes wait for that disk, and its write queue is limited. If the disk hangs, the leader
 // may block the cluster while its heartbeats prevent an election, so nothing delays that handover.
 func (r *Raft) considerHandover() {
 	h, best := &r.handover, r.bestSuccessor()
@@ -62,7 +63,7 @@ func (r *Raft) considerHandover() {
 	switch {
 	case h.hung > r.ticksIn(slowFor), h.hung == 0 && h.slow > r.ticksIn(slowFor) && h.backoff.try(r.core):
 		h.hung, h.slow = 0, 0
-		r.Limited.Warn("transferring leadership: this member's disk is much slower than those of the others",
+		r.Limited.Warn("transferring leadership: this member's disk is much slower than the other members' disks",
 			zap.Uint64("to", best.id), zap.Duration("sync_time", r.syncTime()))
 	case h.preferred > r.ticksIn(preferredFor) && !r.Changing() && h.backoff.try(r.core):
 		r.Logger.Info("transferring leadership to a member with a higher --leader-priority", zap.Uint64("to", best.id))
@@ -90,13 +91,13 @@ func (t *tracker) isSlow(id uint64, sync, roundTrip time.Duration) bool {
 type health int
 
 const (
-	unresponsive health = iota // it has sent no report, or its disk hangs
+	unresponsive health = iota // it has sent no report, or its disk is hung
 	impaired
 	healthy
 )
 
-// health judges the disk of a follower more strictly than that of a leader. Otherwise a member near the limit would keep
-// getting leadership because of its priority, and losing it because of its disk.
+// health judges the disk of a follower more strictly than that of a leader. Otherwise a member near the limit would
+// keep getting leadership because of its priority, and losing it because of its disk.
 func (t *tracker) health(id uint64) health {
 	switch report, known := t.report(id); {
 	case !known || report.syncTime >= hangTime:
@@ -107,7 +108,7 @@ func (t *tracker) health(id uint64) health {
 	return healthy
 }
 
-// successor is a voter that could become the leader. The fields after id are in the order of their importance.
+// successor is a voter that could become the leader. The fields after id are in order of importance.
 type successor struct {
 	id              uint64
 	health          health
@@ -141,6 +142,6 @@ func (t *tracker) bestSuccessor() (best successor) {
 }
 
 // TransferTarget returns the member to transfer leadership to. Among the voters that are alive, it prefers those that
-// are healthy and have caught up, then a higher priority, and then a longer log. It is 0 if there is none, or if this
+// are healthy and have caught up, then a higher priority, and then a longer log. It returns 0 if there is none or this
 // member is not the leader.
 func (t *tracker) TransferTarget() uint64 { return t.bestSuccessor().id }

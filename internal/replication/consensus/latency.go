@@ -20,11 +20,11 @@ import (
 //	Reject                                         the follower should not lead
 
 const (
-	// hangTime is the duration from which a write that is still in progress counts as the sync time. Single writes that
-	// are slow, but shorter than this, are normal on any disk.
+	// hangTime is the age at which a write that is still in progress counts as the sync time. Occasional slow writes
+	// shorter than this are normal on any disk.
 	hangTime = time.Second
 
-	// SlowSync is the sync time from which a disk is reported as slow. Hard disks and network volumes need up to 30 ms.
+	// SlowSync is the sync time at which a disk is reported as slow. Hard disks and network volumes need up to 30 ms.
 	SlowSync = 100 * time.Millisecond
 
 	// recheckAfter is the time without writes after which a slow disk is measured again.
@@ -43,7 +43,7 @@ type samples struct {
 
 func (s *samples) add(d time.Duration) { s.values[s.count%len(s.values)], s.count = d, s.count+1 }
 
-// min is 0 until there are enough values to tell.
+// min returns 0 until there are enough values.
 func (s *samples) min() time.Duration {
 	if s.count < len(s.values)/2 {
 		return 0
@@ -51,7 +51,7 @@ func (s *samples) min() time.Duration {
 	return slices.Min(s.values[:min(s.count, len(s.values))])
 }
 
-// spread returns the difference between the largest and the smallest value, without one outlier.
+// spread returns the difference between the largest and smallest values, ignoring one outlier.
 func (s *samples) spread() time.Duration {
 	sorted := s.values
 	slices.Sort(sorted[:])
@@ -70,7 +70,7 @@ type latency struct {
 	started    time.Time
 	syncs      samples
 	roundTrips samples       // one for each tick
-	roundTrip  time.Duration // the latest one: on a leader to the nearest majority, on a follower as told by the leader
+	roundTrip  time.Duration // latest; a leader's is to the nearest majority, a follower's comes from the leader
 
 	reports   map[uint64]peerReport // on a leader
 	heartbeat *raftpb.Message       // on a follower: the latest one
@@ -128,7 +128,7 @@ func (c *core) noteResponse(m *raftpb.Message) {
 
 func micros(d time.Duration) *uint64 { return new(uint64(max(d.Microseconds(), 0))) }
 
-// fromMicros limits the value to more than a century, so that a peer cannot cause an overflow.
+// fromMicros caps the value at over a century, so that a peer cannot cause an overflow.
 func fromMicros(n uint64) time.Duration { return time.Duration(min(n, 1<<52)) * time.Microsecond }
 
 // nthBest returns the n-th lowest value among the reports of the voters that are alive, other than except. ok is false
@@ -158,8 +158,8 @@ func (c *core) report(id uint64) (_ peerReport, known bool) {
 func (c *core) quorum() int { return len(c.Status.Members.Load().Voters())/2 + 1 }
 
 // measure is called at each tick. It decides whether a batch of reads or writes waits for the previous one (group
-// commit), or overlaps it. Waiting makes batches larger, which saves CPU time. That pays off only while work waits longer
-// for a CPU than for the network and the disk. See docs/decisions/group-commit.md.
+// commit), or overlaps it. Waiting makes batches larger, which saves CPU time. That pays off only while work waits
+// longer for a CPU than for the network and the disk. See docs/decisions/group-commit.md.
 func (r *Raft) measure() {
 	if r.isLeader() {
 		r.roundTrip, _ = r.nthBest(r.quorum(), raft.None, func(p peerReport) time.Duration { return p.roundTrip })

@@ -106,7 +106,7 @@ func (r *changer) propose() {
 }
 
 // check applies the rules of package membership; after the first proposal, only those of the table. Only voters that
-// have answered a heartbeat sent after the request count as alive, and only if their disks do not hang.
+// have answered a heartbeat sent after the request count as alive, and only if their disks are not hung.
 func (r *changer) check(c *ChangeRequest) (err error) {
 	table := r.Status.Members.Load()
 	switch {

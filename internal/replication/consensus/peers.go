@@ -64,9 +64,9 @@ func (t *tracker) forget(id uint64) {
 	delete(t.appended, id)
 }
 
-// repeatsAppend reports whether m sends entries again that the follower has had no time to acknowledge. While raft probes
-// a follower, it repeats its append after each response to a heartbeat, and every batch of reads causes one. That could
-// send megabytes for each read to a follower whose disk hangs.
+// repeatsAppend reports whether m resends entries that the follower has had no time to acknowledge. While raft is
+// probing a follower, it repeats its append after each heartbeat response, and every batch of reads causes a heartbeat.
+// That could send megabytes per read to a follower with a hung disk.
 func (t *tracker) repeatsAppend(m *raftpb.Message) bool {
 	if m.GetType() != raftpb.MsgApp || len(m.GetEntries()) == 0 {
 		return false

@@ -89,8 +89,9 @@ type Options struct {
 // RaftStatus is what the raft loop publishes for other goroutines. Each field is atomic, but they are not updated
 // together, so two fields may be from different moments.
 //
-// Committed is updated by Ready, and Last only by Saved. So Committed, and even the applied index, can exceed Last while
-// entries that a majority already has are being written to this disk. Last can decrease, when a new leader replaces uncommitted entries.
+// Committed is updated by Ready, and Last only by Saved. So Committed, and even the applied index, can exceed Last
+// while entries that a majority already has are being written to this disk. Last can decrease, when a new leader
+// replaces uncommitted entries.
 type RaftStatus struct {
 	Soft        wait.Value[SoftState]
 	Members     atomic.Pointer[membership.Table] // as of the last committed change
@@ -98,8 +99,8 @@ type RaftStatus struct {
 	Last        atomic.Uint64                    // last entry on this disk
 	LastTerm    atomic.Uint64                    // its term
 	Snapshot    atomic.Uint64                    // last entry in the newest snapshot
-	SyncTime    atomic.Int64                     // time.Duration of recent writes to the log, or of one that hangs
-	HangsFor    atomic.Int64                     // time.Duration since which a write hangs, or 0
+	SyncTime    atomic.Int64                     // time.Duration of recent log writes, or of a hung one
+	HangsFor    atomic.Int64                     // time.Duration of a hung write so far, or 0
 	AliveVoters atomic.Int64
 	Stall       atomic.Pointer[Stall] // followers that receive no log entries, or nil
 }
@@ -161,7 +162,7 @@ type Raft struct {
 
 	outbox   []*raftpb.Message // for the next Ready
 	lastAck  sent
-	deferred []*raftpb.Message // received messages that raft gets later
+	deferred []*raftpb.Message // received messages held back from raft
 	shortest uint64            // see acceptHeartbeat
 }
 
@@ -245,7 +246,8 @@ func (r *Raft) Begin() { r.campaignIfSoleVoter() }
 func (r *Raft) Tick() {
 	r.ticks++
 	r.proposer.dropped = false
-	// Votes wait for the disk. If that time counted toward the election timeout, no election could succeed on slow disks.
+	// Votes wait for the disk. If that time counted toward the election timeout, no election could succeed on slow
+	// disks.
 	if r.writes.current == nil || r.isLeader() {
 		r.node.Tick()
 	}
@@ -319,7 +321,7 @@ func (r *Raft) Close() *storage.Write {
 // Ready is what raft has decided.
 type Ready struct {
 	Messages  []*raftpb.Message // may be sent immediately
-	Write     *storage.Write    // nil if there is nothing to write, or if Saved was not called for the previous one yet
+	Write     *storage.Write    // nil if there is nothing to write, or until Saved is called for the previous write
 	Committed []*raftpb.Entry   // for the state machine
 }
 
@@ -420,7 +422,7 @@ func (r *Raft) logLeader(before uint64) {
 	}
 }
 
-// Advance is called when the committed entries of rd were given to the state machine.
+// Advance is called after rd's committed entries are given to the state machine.
 func (r *Raft) Advance(rd Ready) {
 	if n := len(rd.Committed); n > 0 {
 		r.leadership.committedTerm = rd.Committed[n-1].GetTerm()

@@ -10,7 +10,7 @@ import (
 	"go.uber.org/zap"
 )
 
-// maxDeferred is the maximum number of messages that raft gets later. More are dropped.
+// maxDeferred is the maximum number of messages held back from raft. More are dropped.
 const maxDeferred = 64
 
 // Step gives raft a peer's message after it has passed Check and recovery.Gate. The rules here need raft's own state.

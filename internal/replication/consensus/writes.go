@@ -18,18 +18,18 @@ import (
 //
 //   - Its votes and acknowledgments, including those to itself. They are promises that must survive a crash (the
 //     thesis, 3.8). Package recovery also depends on this: the position in such a message includes the write.
-//   - Its own election, see acceptVote.
-//   - A snapshot from a leader, and the commit of a membership change, see writeQueue.barrier.
+//   - Its own election; see acceptVote.
+//   - A snapshot from a leader, and the commit of a membership change; see writeQueue.barrier.
 
 const (
-	maxUnsaved   = 64 << 20 // bytes of entries that wait for the disk; then this member proposes no more
+	maxUnsaved   = 64 << 20 // bytes of entries waiting for the disk before proposals are paused
 	maxResponses = 4096     // messages to peers that wait for one write; more are dropped, which raft tolerates
 )
 
 // write is a storage.Write, and what happens when it is durable.
 type write struct {
 	storage.Write
-	due       bool              // it has more than a new commit index, which raft can determine again after a crash
+	due       bool              // has more than a new commit index, which raft can recover after a crash
 	bytes     int64             // of the entries
 	responses []*raftpb.Message // votes and acknowledgments
 	recorded  func()            // called if Record was requested
@@ -46,9 +46,9 @@ type writeQueue struct {
 	// barrier is the index of the latest snapshot from a leader or committed membership change. Until the commit index
 	// on disk has reached it, nothing is published, and followers do not learn of a later commit index.
 	//
-	// A removed member stops as soon as it learns of its removal. If the remaining one of two members then crashed and
-	// forgot the commit, it would wait for the other's vote forever. And entries after a snapshot cannot be applied before
-	// the snapshot itself, which is installed first.
+	// A removed member stops as soon as it learns of its removal. If the only remaining member then crashed and forgot
+	// the commit, it would wait forever for the removed member's vote. Entries after a snapshot cannot be applied
+	// before the snapshot itself, which is installed first.
 	barrier   uint64
 	committed []*raftpb.Entry // not published yet; raft limits their size
 }
@@ -126,7 +126,7 @@ func (r *Raft) respond(m *raftpb.Message) {
 	}
 }
 
-// sent identifies an append or an acknowledgment, and has the tick at which it was sent.
+// sent identifies an append or an acknowledgment, and records when it was sent (a tick).
 type sent struct{ to, term, index, tick uint64 }
 
 func sentAt(m *raftpb.Message, tick uint64) sent {
@@ -155,7 +155,7 @@ func (r *Raft) markApplied(ents []*raftpb.Entry) {
 }
 
 // RecordSnapshot records a snapshot of the state machine with the next write. Its file has the given size and is
-// durable. Saved then calls done with the oldest snapshot to keep, or with 0 to keep all. There is one call at a time.
+// durable. Saved then calls done with the oldest snapshot to keep, or with 0 to keep all. Calls must not overlap.
 func (r *Raft) RecordSnapshot(h storage.SnapshotHeader, bytes int64, done func(oldest uint64)) {
 	w, s := r.writes.next, h.Raft()
 	w.Record, w.due = s.Metadata, true
@@ -207,8 +207,8 @@ func (r *Raft) Saved() {
 	}
 }
 
-// lastWrite returns what is not written yet when the member stops, or nil. It includes the latest commit index, so that
-// the data is as new after a restart as it is now.
+// lastWrite returns what is still unwritten when the member stops, or nil. It includes the latest commit index, so that
+// the data is just as current after a restart.
 func (q *writeQueue) lastWrite() *storage.Write {
 	w, latest := q.next, q.saved
 	if q.current != nil {

@@ -46,7 +46,7 @@ func removalOf3(t *testing.T) *raftpb.ConfChangeV2 {
 	return cc
 }
 
-// While its disk hangs, a follower applies what the others have committed and reports its disk. It promises nothing, and
+// A follower with a hung disk applies what the others have committed and reports the hang. It promises nothing, and
 // does not campaign.
 func TestFollowerWithHungDisk(t *testing.T) {
 	n := newTestNode(t)
@@ -83,8 +83,8 @@ func TestElectionWaitsForOwnDisk(t *testing.T) {
 	}
 }
 
-// A leader commits without its own disk. But nobody learns of a committed membership change before the leader would
-// remember it after a crash.
+// A leader commits without its own disk. But no member learns of a committed membership change until the commit is
+// durable on the leader.
 func TestChangeWaitsForLeadersDisk(t *testing.T) {
 	n := newLeader(t)
 	n.hung = true
@@ -241,8 +241,8 @@ func TestOverlap(t *testing.T) {
 	}
 }
 
-// A follower that waits for its disk is not reported as a problem of the network, not even when the disk resumes. And
-// although it responds to heartbeats, the leader does not keep sending it the same entries.
+// A follower waiting for its disk is not reported as a network problem, even when the disk resumes. Although the
+// follower responds to heartbeats, the leader does not keep sending it the same entries.
 func TestLeaderWithHungFollower(t *testing.T) {
 	n := newLeader(t)
 	n.append(t, 10)

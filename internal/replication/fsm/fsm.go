@@ -188,7 +188,7 @@ func (f *FSM) applyEntry(e *raftpb.Entry, changes []membership.Applied) error {
 	f.Data.Lock()
 	f.results = f.Data.State.Apply(index, &f.batch, f.results[:0])
 	f.Data.Unlock()
-	// Comparing the data takes two more entries, which is too much for a tick that changes no keys.
+	// Comparing the data takes two more entries, which is too costly for a tick that changes no keys.
 	if len(f.results) != 1 || f.batch.Commands[0].Op != kv.OpTick || f.results[0].Deleted > 0 {
 		f.checker.Changed()
 	}

@@ -22,7 +22,7 @@ type header struct {
 }
 
 // A header is a protobuf field of the message, with a number that raft does not use. It contains the values that
-// header.fields lists, as varints. The incarnation in seen is usually the same as receiver, so it is XORed with it.
+// header.fields lists, as varints. The incarnation in seen usually equals receiver, so the two are XORed.
 const headerField = 100
 
 var headerTag = protowire.AppendTag(nil, headerField, protowire.BytesType)

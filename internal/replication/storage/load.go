@@ -140,7 +140,7 @@ func (d *Store) readNewest() (*Loaded, *logContent, error) {
 		}
 		if errors.Is(err, kv.ErrUnknownVersion) {
 			return nil, nil, fmt.Errorf("%w: %w", ErrRefused, err)
-		} else if err == nil { // older files are kept as fallbacks; the records of some are in skipped segments
+		} else if err == nil { // older files are kept as fallbacks; some are recorded in skipped segments
 			d.recorded = slices.DeleteFunc(files[:n+1], func(i uint64) bool { return i >= c.from && c.record(i) < 0 })
 			return r, c, nil
 		}

@@ -148,9 +148,9 @@ type logContent struct {
 func readLog(dir string) (*logContent, error) { return scanLog(dir, 0, func(*raftpb.Entry) {}) }
 
 // firstNeeded returns the position in names of the first segment that a start from the snapshot at index needs, and
-// the index in its name. A segment is named after the entry that followed the last one written before it, so this one
-// or a later one has the entry at index, and all that was written after it. The name 1 says nothing: the wal also
-// uses it while a log that starts with a snapshot has no entries. If no segment can be skipped, both results are 0.
+// the index in its name. A segment is named after the entry that followed the last one written before it, so the entry
+// at index and everything after it are in this segment or later ones. The name 1 is ambiguous: the wal also uses it
+// while a log that starts with a snapshot has no entries. If no segment can be skipped, both results are 0.
 func firstNeeded(names []string, index uint64) (i int, from uint64) {
 	for i = len(names) - 1; i > 0; i-- {
 		if _, err := fmt.Sscanf(names[i], "%x-%x.wal", new(uint64), &from); err == nil && 1 < from && from <= index {
@@ -345,7 +345,7 @@ func (c *logContent) clearTornTail() error {
 
 // openLog opens the log for appending. last is its last entry, or the snapshot if no entry follows that. The wal
 // cannot append until it has read the segment that it opens and all later ones, so that part is read a second time.
-// Starting at last keeps it to the newest segment, or two if the newest has no entries yet.
+// Starting at last limits this to the newest segment, or two if that has no entries yet.
 func (d *Store) openLog(last *walpb.Snapshot, c *logContent) error {
 	w, err := wal.Open(d.log.WithOptions(zap.IncreaseLevel(zap.ErrorLevel)), d.LogDir(), last)
 	if err != nil {
@@ -358,8 +358,8 @@ func (d *Store) openLog(last *walpb.Snapshot, c *logContent) error {
 	return nil
 }
 
-// Save writes the hard state and the entries, and returns when they are on disk. An empty hard state stands for the
-// previous one. An error wraps ErrDisk; the store must then not be used again.
+// Save writes the hard state and the entries, and returns when they are on disk. An empty hard state keeps the previous
+// one. An error wraps ErrDisk; the store must then not be used again.
 func (d *Store) Save(hs *raftpb.HardState, ents []*raftpb.Entry) error {
 	before := d.hard
 	if hs.GetTerm() > 0 {

@@ -14,7 +14,7 @@ import (
 func (d *Store) startsPath() string { return filepath.Join(d.Dir, "starts") }
 
 // History returns this member's starts and its count of synced writes. Call it after Load, on the goroutine that calls
-// NextIncarnation. Another one may be writing to the log.
+// NextIncarnation. Another goroutine may be writing the log.
 func (d *Store) History() recovery.History {
 	return recovery.History{Starts: d.starts, Writes: d.writes.Load()}
 }

@@ -27,13 +27,13 @@ type Write struct {
 	Record    *raftpb.SnapshotMetadata // a snapshot of this member's own data, whose file is durable
 
 	// Results:
-	Installed SnapshotHeader // the header of the file of Install
+	Installed SnapshotHeader // the header of Install's file
 	Oldest    uint64         // after Record: the oldest snapshot to keep, or 0 to keep all
 	Took      time.Duration  // set by the caller of To
 }
 
-// To performs the write, and returns when it is durable. supported is called before a snapshot is installed, and its
-// error leaves the log unchanged. All other errors wrap ErrDisk, and the log must then not be used again.
+// To performs the write, and returns when it is durable. supported is called before a snapshot is installed; if it
+// fails, the log is unchanged. All other errors wrap ErrDisk, and the log must then not be used again.
 func (w *Write) To(log Log, supported func(*membership.Table) error) error {
 	if w.Install != nil {
 		return w.install(log, supported)

@@ -167,7 +167,7 @@ func (c PeerClient) dialTLS(ctx context.Context, network, address string) (net.C
 // option for this, so usePools sets unexported fields. If a new version changes them, every test of a link panics.
 //
 // Each periodic request has its own pool. Otherwise, two simultaneous requests would open another connection.
-// Both of rafthttp's probers would send the same request, so they share one, which keeps a connection for POSTs open.
+// Both of rafthttp's probers would send the same request, so one prober is shared; it keeps a POST connection open.
 func (l *link) usePools(c PeerClient) {
 	l.posts, l.calls = c.pool(true), c.pool(true)
 	prober := probing.NewProber(l.posts)

@@ -29,7 +29,7 @@ type profile struct {
 	pause            float64
 	rates            float64 // clocks run at 1 ± rates
 	syncMin, syncMax time.Duration
-	slowDisk         time.Duration // the most that every third member adds to each sync
+	slowDisk         time.Duration // maximum extra time per sync on every third member
 	priorities       bool          // members have different leader priorities
 	stall, failWrite float64
 	full, spoil      float64

@@ -78,7 +78,7 @@ type Node interface {
 	// The log writer.
 
 	Writes() <-chan *storage.Write
-	// Write performs a write. The next Round after a call of report learns the result.
+	// Write performs a write. Calling report passes the result to the next Round.
 	Write(*storage.Write) (report func())
 
 	// The output of the raft loop, for the state machine.

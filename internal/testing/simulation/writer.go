@@ -6,8 +6,8 @@ import (
 	"pontoon/internal/replication/storage"
 )
 
-// startWrite does what raftNode.writeLog does, for one write. The raft loop keeps running while the disk is working, and
-// again between the sync and its report. A crash may therefore lose a write, or only its report.
+// startWrite does what raftNode.writeLog does, for one write. The raft loop keeps running while the disk is working,
+// and again between the sync and its report. A crash may therefore lose a write, or only its report.
 func (w *world) startWrite(p *process) {
 	if p.writing != nil || len(p.node.Writes()) == 0 {
 		return
@@ -45,8 +45,8 @@ func (w *world) syncTime(m *member) time.Duration {
 	return took
 }
 
-// finishWrites performs the remaining writes of a process that has shut down. Their errors are ignored: the process ends
-// anyway.
+// finishWrites performs the remaining writes of a process that has shut down. Their errors are ignored: the process
+// ends anyway.
 func (w *world) finishWrites(p *process) {
 	p.stopping = true
 	var writes []*storage.Write
