@@ -17,7 +17,7 @@ const (
 	slowFactor  = 4
 	minSlowSync = 15 * time.Millisecond
 
-	slowFor      = time.Second      // how long a leader's disk must be slow before a handover
+	slowFor      = time.Second      // how long a leader's disk must be slow or hung before a handover
 	preferredFor = 10 * time.Second // how long a higher-priority member must be ready before it takes over
 
 	minPause = 5 * time.Second  // until this member may give up leadership again; doubles each time
@@ -53,7 +53,7 @@ type handover struct {
 
 // considerHandover is called at each tick. A slow disk on the leader delays no client as long as the followers are a
 // majority. But membership changes wait for that disk, and its write queue is limited. If the disk hangs, the leader
-// may block the cluster while its heartbeats prevent an election, so nothing delays that handover.
+// may block the cluster while its heartbeats prevent an election, so no backoff applies then.
 func (r *Raft) considerHandover() {
 	h, best := &r.handover, r.bestSuccessor()
 	ready := best.health == healthy && best.caughtUp

@@ -167,7 +167,7 @@ func (r *Raft) measure() {
 	r.roundTrips.add(r.roundTrip)
 	network, busy := r.roundTrips.min(), max(minOverlap, r.roundTrips.spread())
 	r.Reads.overlap = network > busy
-	r.proposer.overlap = network+r.syncs.min() > busy
+	r.proposer.overlap = network+r.syncs.min()/2 > busy // without waiting, a write still meets half of a sync in progress
 	r.Status.SyncTime.Store(int64(r.syncTime()))
 	r.Status.HangsFor.Store(int64(r.hangsFor()))
 	if q := &r.writes; r.syncs.min() >= SlowSync && q.current == nil && r.ticks-q.startedAt > r.ticksIn(recheckAfter) {

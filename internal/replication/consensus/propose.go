@@ -46,9 +46,14 @@ func (p *proposer) delayForBatch() bool {
 // instead, because a new leader is usually elected within milliseconds.
 func (p *proposer) canPropose() bool { return p.leadership.Lead != raft.None && !p.dropped }
 
-// canOpenBatch reports whether another batch of this member may be in flight.
+// canOpenBatch reports whether another batch of this member may be in flight. Unless batches overlap, a follower that is
+// writing forwards its batch together with the acknowledgment, or at the next tick if the write takes that long.
 func (p *proposer) canOpenBatch() bool {
-	return p.Proposals.CanOpen(!p.overlap && p.leadership.State != raft.StateLeader)
+	limited := !p.overlap && p.leadership.State != raft.StateLeader
+	if limited && p.writes.current != nil && p.writes.startedAt == p.ticks {
+		return false
+	}
+	return p.Proposals.CanOpen(limited)
 }
 
 // propose gives raft everything that is waiting, usually as one log entry. On a follower, raft forwards it to the

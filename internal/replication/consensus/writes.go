@@ -18,7 +18,7 @@ import (
 //
 //   - Its votes and acknowledgments, including those to itself. They are promises that must survive a crash (the
 //     thesis, 3.8). Package recovery also depends on this: the position in such a message includes the write.
-//   - Its own election; see acceptVote.
+//   - Its own election and its election timer; see acceptVote and Tick.
 //   - A snapshot from a leader, and the commit of a membership change; see writeQueue.barrier.
 
 const (

@@ -52,9 +52,14 @@ func TestFollowerWithHungDisk(t *testing.T) {
 	n := newTestNode(t)
 	n.hung = true
 	n.take(t, appendAfterFirst(entry(2, 2)))
-	n.wait(t, 5*time.Second)
-	if n.applied != 2 || len(n.sent) > 0 {
+	n.Proposals.Add(proposal.New(&kv.Command{Op: kv.OpPut, Key: "k"}), n.ticks)
+	if n.settle(t); n.applied != 2 || len(n.sent) > 0 {
 		t.Errorf("applied entry %d, and sent %v", n.applied, n.sent)
+	}
+	n.wait(t, 5*time.Second)
+	isOther := func(m *raftpb.Message) bool { return m.GetType() != raftpb.MsgProp }
+	if len(n.sent) == 0 || slices.ContainsFunc(n.sent, isOther) {
+		t.Errorf("sent %v, want only the proposal", n.sent)
 	}
 	beat := message(raftpb.MsgHeartbeat, 2, 2)
 	beat.Index = new(uint64(77))
