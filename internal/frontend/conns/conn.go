@@ -34,6 +34,8 @@ type Conn struct {
 		until    time.Time // the deadline that a handler has set, if any
 		reserved int64     // in headers
 		unread   int64     // bytes of HTTP/2 bodies; what exceeds freeBodies is reserved in bodies
+
+		returnedTwice int64 // see http2Body
 	}
 }
 

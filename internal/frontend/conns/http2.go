@@ -2,11 +2,14 @@ package conns
 
 import (
 	"cmp"
+	"context"
+	"io"
 	"net"
 	"runtime"
 	"time"
 
 	"pontoon/internal/base/errs"
+	"pontoon/internal/frontend/access"
 )
 
 const (
@@ -104,11 +107,13 @@ func (h *http2Conn) finish() {
 // read enough, and the connection is not read meanwhile. So an exhausted budget only slows down uploads, unless their
 // handlers read nothing for WriteTimeout.
 func (c *Conn) reserveBodies(n int64) error {
-	for !c.addUnread(n) {
+	for start := time.Now(); !c.addUnread(n); {
+		if time.Since(start) > WriteTimeout {
+			return errs.Overloaded
+		}
 		select {
 		case <-c.bodiesRead:
-		case <-time.After(WriteTimeout):
-			return errs.Overloaded
+		case <-time.After(access.ReclaimEvery): // other connections may have released memory
 		}
 	}
 	return nil
@@ -127,6 +132,10 @@ func (c *Conn) releaseBodies(n int64) {
 func (c *Conn) addUnread(n int64) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	if n < 0 {
+		twice := min(-n, c.mu.returnedTwice)
+		n, c.mu.returnedTwice = n+twice, c.mu.returnedTwice-twice
+	}
 	switch more := max(c.mu.unread+n, freeBodies) - max(c.mu.unread, freeBodies); {
 	case more == 0 || c.bodies == nil:
 	case more < 0:
@@ -136,4 +145,21 @@ func (c *Conn) addUnread(n int64) bool {
 	}
 	c.mu.unread += n
 	return true
+}
+
+// http2Body counts what a handler reads after its stream was reset. net/http has already returned the window for these
+// bytes, and returns it again. Without this correction, a client could use resets to hide its other unread bodies.
+type http2Body struct {
+	io.ReadCloser
+	stream context.Context
+}
+
+func (b http2Body) Read(p []byte) (int, error) {
+	n, err := b.ReadCloser.Read(p)
+	if c := Of(b.stream); c != nil && b.stream.Err() != nil {
+		c.mu.Lock()
+		c.mu.returnedTwice += int64(n)
+		c.mu.Unlock()
+	}
+	return n, err
 }

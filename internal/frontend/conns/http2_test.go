@@ -52,21 +52,25 @@ func TestUnreadHTTP2BodiesAreBounded(t *testing.T) {
 			srv := NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
 				select {
 				case <-read:
-					io.Copy(io.Discard, r.Body)
 				case <-r.Context().Done():
 				}
+				io.Copy(io.Discard, r.Body)
 			}), zap.NewNop())
 			pipes := rawhttp.NewPipeListener()
 			l := NewBoundedListener(pipes, 1)
 			l.Wrap = open.wrap
 			go srv.Serve(l)
 			defer srv.Close()
-			c, text := pipes.Dial(t), rawhttp.HTTP2NoWindow
-			for stream := uint32(1); stream <= 5; stream += 2 { // 3 MiB, without waiting for more window
+			c, text := pipes.Dial(t), ""
+			go io.Copy(io.Discard, c.Reader)
+			c.Send(rawhttp.HTTP2NoWindow + rawhttp.HTTP2Frame(FrameHeaders, EndHeaders, 1, "\x83\x86\x84") +
+				rawhttp.HTTP2Frame(FrameData, 0, 1, strings.Repeat("x", 16<<10)) + // is read after the reset
+				rawhttp.HTTP2Frame(FrameReset, 0, 1, "\x00\x00\x00\x08"))
+			synctest.Wait()
+			for stream := uint32(3); stream <= 7; stream += 2 { // 3 MiB, without waiting for more window
 				text += rawhttp.HTTP2Frame(FrameHeaders, EndHeaders, stream, "\x83\x86\x84") +
 					strings.Repeat(rawhttp.HTTP2Frame(FrameData, 0, stream, strings.Repeat("x", 16<<10)), 64)
 			}
-			go io.Copy(io.Discard, c.Reader)
 			var sent atomic.Bool
 			go func() { c.Send(text); sent.Store(true) }()
 			if synctest.Wait(); open.bodies.Used() != min(limit, 3<<20-freeBodies) || sent.Load() != (limit > 3<<20) {

@@ -35,6 +35,9 @@ func NewHTTP1Server(h http.Handler, log *zap.Logger) *http.Server {
 				panic(http.ErrAbortHandler) // panic: net/http closes the connection with no response; nothing was done
 			}
 			defer conn.End()
+			if r.ProtoMajor == 2 && r.ContentLength != 0 {
+				r.Body = http2Body{r.Body, r.Context()}
+			}
 			h.ServeHTTP(w, r)
 		}),
 		ReadHeaderTimeout: readHeaderTimeout,

@@ -51,7 +51,7 @@ func (r *Reporter) MonitorVoters(ctx context.Context) {
 		if known == nil || !isCalm(r.o.Quota.Shortage(), view.Committed.Load(), view.Last.Load()) {
 			query = urgentPoll
 		}
-		if query == urgentPoll || pause <= 0 {
+		if query == urgentPoll || pause <= 0 || len(known) != len(r.table().Voters()) {
 			before := known
 			known = r.pollVoters(ctx, Path+"?"+query, before)
 			r.detectStuckLeader(known, before)
