@@ -482,7 +482,7 @@ func (s *server) publishAddresses(ctx context.Context) {
 			return
 		}
 		if errors.Is(err, errs.MemberExists) { // until that member has published its own URL
-			s.node.limited.Warn("another member is still registered at this member's address; start that member with --moved",
+			s.node.limited.Error("another member is still registered at this member's address; start that member with --moved",
 				zap.Error(err))
 		}
 		s.log.Debug("could not publish the addresses", zap.Error(err))

@@ -63,7 +63,7 @@ func (r *Raft) considerHandover() {
 	switch {
 	case h.hung > r.ticksIn(slowFor), h.hung == 0 && h.slow > r.ticksIn(slowFor) && h.backoff.try(r.core):
 		h.hung, h.slow = 0, 0
-		r.Limited.Warn("transferring leadership: this member's disk is much slower than the other members' disks",
+		r.Logger.Warn("transferring leadership: this member's disk is much slower than the other members' disks",
 			zap.Uint64("to", best.id), zap.Duration("sync_time", r.syncTime()))
 	case h.preferred > r.ticksIn(preferredFor) && !r.Changing() && h.backoff.try(r.core):
 		r.Logger.Info("transferring leadership to a member with a higher --leader-priority", zap.Uint64("to", best.id))
