@@ -81,7 +81,7 @@ func (r *Raft) acceptReadIndex(m *raftpb.Message) bool {
 	case st.RaftState != raft.StateLeader: // raft forwards it
 		return true
 	case r.leadership.committedTerm != st.GetTerm(): // raft omits this check for a single voter, see canRead
-		return false // the follower asks again
+		return r.acceptUnless(true, m)
 	}
 	r.reader.takeRenewals(m)
 	if !r.isMajorityWith(m.GetFrom()) {

@@ -279,3 +279,18 @@ func TestSlowDiskIsMeasuredAgain(t *testing.T) {
 		t.Errorf("the sync time is still %d", n.Status.SyncTime.Load())
 	}
 }
+
+// A follower asks a new leader for reads before either has synced the first entry of the term. The leader answers as soon
+// as that entry is committed, so the follower need not wait for its timeout.
+func TestReadAtNewLeader(t *testing.T) {
+	n := newTestNode(t)
+	n.lead(t)
+	read := message(raftpb.MsgReadIndex, 2, 0)
+	read.Entries = []*raftpb.Entry{{Data: []byte("context")}}
+	if n.take(t, read); n.lastSent(raftpb.MsgReadIndexResp) != nil {
+		t.Error("answered before the commit")
+	}
+	if n.acknowledge(t, 2, n.last()); n.lastSent(raftpb.MsgReadIndexResp).GetIndex() != n.last() {
+		t.Errorf("sent %v after the commit", n.sent)
+	}
+}
