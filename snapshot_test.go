@@ -355,6 +355,7 @@ func TestDamagedSnapshotIsReplaced(t *testing.T) {
 func TestRejectedSnapshots(t *testing.T) {
 	withCluster(t, 1, nil, func(t *testing.T, c *testCluster) {
 		n := c.leader()
+		n.mustPut("k", "v") // so that the leader's first entry is committed
 		const at = 1 << 40
 		table, term := n.node.Table(), n.node.view.Soft.Load().Term
 		file := func(index uint64, members *membership.Table) io.Reader {
