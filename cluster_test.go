@@ -248,12 +248,15 @@ func (c *testCluster) load(n *testNode) (*storage.Loaded, error) {
 
 func (c *testCluster) firstTable() *membership.Table { return membership.New("test", c.table, nil) }
 
-// currentTable returns the table of a running member, or that of a new cluster.
+// currentTable returns the newest table of the running members, or that of a new cluster.
 func (c *testCluster) currentTable() *membership.Table {
-	if n := c.any(); n != nil {
-		return n.node.Table()
+	table, newest := c.firstTable(), uint64(0)
+	for _, n := range c.nodes {
+		if at := n.store.state.Applied.At(); at > newest {
+			table, newest = n.node.Table(), at
+		}
 	}
-	return c.firstTable()
+	return table
 }
 
 // loadDisk returns what a stopped member has in dir.
