@@ -648,7 +648,10 @@ func TestExtremeMessages(t *testing.T) {
 						}
 					}
 				}
+				// A follower accepts any sender as the leader of its term, until the real leader's next heartbeat.
+				c.wait("all messages to be taken", func() bool { return len(n.node.received.C) == 0 })
 				n.onLoop(func() {})
+				c.wait("the real leader", func() bool { return n.store.Leader() == l.id })
 			})
 		}
 		c.check()
