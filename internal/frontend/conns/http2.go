@@ -159,6 +159,8 @@ func (b http2Body) Read(p []byte) (int, error) {
 	if c := Of(b.stream); c != nil && b.stream.Err() != nil {
 		c.mu.Lock()
 		c.mu.returnedTwice += int64(n)
+		early := min(c.mu.returnedTwice, max(0, -c.mu.unread)) // the window may have been returned before this line
+		c.mu.unread, c.mu.returnedTwice = c.mu.unread+early, c.mu.returnedTwice-early
 		c.mu.Unlock()
 	}
 	return n, err
