@@ -46,7 +46,8 @@ func TestReadWaitsForStuckWrite(t *testing.T) {
 
 // Bodies that wait for their handlers take memory from the budget. When it is used up, the connection is not read.
 func TestUnreadHTTP2BodiesAreBounded(t *testing.T) {
-	for _, limit := range []int64{0, 1 << 20, bodiesPerPort} {
+	for i, limit := range []int64{0, 1 << 20, bodiesPerPort, bodiesPerPort} {
+		reset := i == 3 // a body is read after its reset, which must not lower the count
 		synctest.Test(t, func(t *testing.T) {
 			open, read := &openConns{bodies: access.Budget{Limit: limit}}, make(chan struct{})
 			srv := NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
@@ -63,9 +64,11 @@ func TestUnreadHTTP2BodiesAreBounded(t *testing.T) {
 			defer srv.Close()
 			c, text := pipes.Dial(t), ""
 			go io.Copy(io.Discard, c.Reader)
-			c.Send(rawhttp.HTTP2NoWindow + rawhttp.HTTP2Frame(FrameHeaders, EndHeaders, 1, "\x83\x86\x84") +
-				rawhttp.HTTP2Frame(FrameData, 0, 1, strings.Repeat("x", 16<<10)) + // is read after the reset
-				rawhttp.HTTP2Frame(FrameReset, 0, 1, "\x00\x00\x00\x08"))
+			if c.Send(rawhttp.HTTP2NoWindow); reset {
+				c.Send(rawhttp.HTTP2Frame(FrameHeaders, EndHeaders, 1, "\x83\x86\x84") +
+					rawhttp.HTTP2Frame(FrameData, 0, 1, strings.Repeat("x", 16<<10)) +
+					rawhttp.HTTP2Frame(FrameReset, 0, 1, "\x00\x00\x00\x08"))
+			}
 			synctest.Wait()
 			for stream := uint32(3); stream <= 7; stream += 2 { // 3 MiB, without waiting for more window
 				text += rawhttp.HTTP2Frame(FrameHeaders, EndHeaders, stream, "\x83\x86\x84") +
@@ -73,7 +76,9 @@ func TestUnreadHTTP2BodiesAreBounded(t *testing.T) {
 			}
 			var sent atomic.Bool
 			go func() { c.Send(text); sent.Store(true) }()
-			if synctest.Wait(); open.bodies.Used() != min(limit, 3<<20-freeBodies) || sent.Load() != (limit > 3<<20) {
+			synctest.Wait()
+			if extra := open.bodies.Used() - min(limit, 3<<20-freeBodies); extra < 0 || extra > 0 && !reset ||
+				sent.Load() != (limit > 3<<20) {
 				t.Errorf("%d of %d bytes are reserved; all was sent: %t", open.bodies.Used(), limit, sent.Load())
 			}
 			if sent.Load() {
