@@ -32,7 +32,7 @@ func (w *world) changeMembers(m *member) {
 		w.join(m)
 		return
 	}
-	if len(voters) < 3 {
+	if len(voters) < 3 || len(w.newest.Table.Voters()) < 3 { // m may be behind; see lacksMajority
 		return
 	}
 	w.mark("leave", m)
