@@ -14,7 +14,7 @@ import (
 // so that clients who do not read their responses do not block writes.
 type Memory struct {
 	Requests  Budget // bodies, until the command has been applied
-	Results   Budget // results of etcd's API, until their responses have their own reservation
+	Results   Budget // results of etcd's API, until their responses have their own reservation; its renewals
 	Responses Budget // until the client has read them
 	Streams   Budget // HTTP/2 requests, without their bodies and responses: many share a connection
 	Calls     Budget // the same for gRPC, with small responses

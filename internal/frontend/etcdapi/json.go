@@ -273,7 +273,7 @@ func (j *jsonStream) RecvMsg(v any) error {
 	if parts > maxParts {
 		return rpctypes.ErrGRPCRequestTooLarge
 	}
-	if err == nil && r.reserve(parts) {
+	if err == nil && r.reserve(parts, 0) { // jsonBody has reserved memory for the fields
 		err = protojson.UnmarshalOptions{DiscardUnknown: true}.Unmarshal(text, m)
 	}
 	if err != nil {

@@ -83,19 +83,22 @@ func (s *Server) LeaseKeepAlive(stream pb.Lease_LeaseKeepAliveServer) error {
 			} else if !open {
 				return end
 			}
-			ids := []int64{id}
-			for range len(waiting) {
-				ids = append(ids, <-waiting)
-			}
-			if err := s.renewAndRespond(stream, ids); err != nil {
+			if err := s.renewAndRespond(stream, id, waiting); err != nil {
 				return err
 			}
 		}
 	}
 }
 
-func (s *Server) renewAndRespond(stream pb.Lease_LeaseKeepAliveServer, ids []int64) error {
+// renewAndRespond renews the first lease together with as many of the waiting ones as there is memory for. Each has a
+// goroutine, and so needs as much memory as a call.
+func (s *Server) renewAndRespond(stream pb.Lease_LeaseKeepAliveServer, first int64, waiting <-chan int64) error {
+	ids, memory, holder := []int64{first}, &s.limits.Memory.Results, callOf(stream.Context()).holder
+	for len(waiting) > 0 && len(ids) < maxRenewals && memory.TryReserve(holder, callBytes) {
+		ids = append(ids, <-waiting)
+	}
 	responses, err := s.renew(stream.Context(), ids)
+	memory.Release(holder, int64(len(ids)-1)*callBytes)
 	for _, r := range responses {
 		if err := stream.Send(r); err != nil {
 			return err

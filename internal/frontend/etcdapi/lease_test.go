@@ -1,9 +1,11 @@
 package etcdapi
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"sync"
 	"testing"
 	"time"
@@ -22,30 +24,40 @@ func (n *testNode) grant(t *testing.T, id int64) {
 	}
 }
 
-// Renewals that are waiting at the same time are proposed at the same time. One after the other, each would wait for a
-// disk sync, and leases with a short TTL would expire.
+// renewals is a stream that records its responses.
+type renewals struct {
+	pb.Lease_LeaseKeepAliveServer
+	ctx  context.Context
+	ttls []int64
+}
+
+func (r *renewals) Context() context.Context { return r.ctx }
+
+func (r *renewals) Send(m *pb.LeaseKeepAliveResponse) error {
+	r.ttls = append(r.ttls, m.TTL)
+	return nil
+}
+
+// Renewals that are waiting at the same time are proposed at the same time, as far as there is memory for them. One
+// after the other, each would wait for a disk sync, and leases with a short TTL would expire.
 func TestRenewalsAreProposedTogether(t *testing.T) {
 	n := serve(t)
 	n.grant(t, 1)
 	n.server.limits.MaxInFlight = 1 // together they need only one slot
-	ids := make([]int64, maxRenewals)
+	memory, waiting := &n.server.limits.Memory.Results, make(chan int64, maxRenewals)
+	for i := range int64(maxRenewals) {
+		waiting <- i % 2 // every second one names no lease
+	}
+	memory.Limit = 4 * callBytes
 	var together sync.WaitGroup // returns when all are proposed
-	together.Add(len(ids) / 2)
-	for i := range ids {
-		ids[i] = int64(i % 2) // every second one names no lease
-	}
+	together.Add(3)
 	n.propose = func() { together.Done(); together.Wait() }
-	responses, err := n.server.renew(directCall(t), ids)
-	if err != nil || len(responses) != len(ids) {
-		t.Fatalf("%d responses, %v", len(responses), err)
+	stream := &renewals{ctx: directCall(t)}
+	if err := n.server.renewAndRespond(stream, 1, waiting); err != nil || !slices.Equal(stream.ttls, []int64{10, 0, 10, 0, 10}) {
+		t.Errorf("TTLs %v, %v", stream.ttls, err)
 	}
-	for i, r := range responses {
-		if r.ID != ids[i] || r.TTL != 10*r.ID {
-			t.Errorf("response %d: %v", i, r)
-		}
-	}
-	if used := n.server.access.InFlight.Used.Load(); used != 0 {
-		t.Errorf("%d slots are still in use", used)
+	if slots := n.server.access.InFlight.Used.Load(); slots != 0 || memory.Used() != 0 {
+		t.Errorf("%d slots and %d bytes are still in use", slots, memory.Used())
 	}
 }
 
@@ -57,14 +69,14 @@ func TestManyRenewals(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	const renewals = 5 * maxRenewals
+	const count = 5 * maxRenewals
 	go func() {
-		for i := range renewals {
+		for i := range count {
 			_ = stream.Send(&pb.LeaseKeepAliveRequest{ID: int64(i)}) // if this fails, Recv fails too
 		}
 		_ = stream.CloseSend()
 	}()
-	for i := range renewals {
+	for i := range count {
 		r, err := stream.Recv()
 		if err != nil {
 			t.Fatal(err)

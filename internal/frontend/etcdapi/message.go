@@ -83,14 +83,17 @@ func messageOf(v any) (proto.Message, *request) {
 	return v.(proto.Message), nil
 }
 
-// reserve waits until there is memory for the message's parts, and reports whether the message may be decoded.
-func (r *request) reserve(parts int) bool {
-	if r == nil || parts < freeParts {
+// reserve waits until there is memory for the message's parts and for size bytes of its fields, both decoded and as a
+// command. It reports whether the message may be decoded. The reservation of rpcConn is not enough: it ends when the
+// client resets the call, while the handler keeps waiting for the store.
+func (r *request) reserve(parts, size int) bool {
+	n := int64(parts*partBytes + 2*size)
+	if r == nil || n < callBytes {
 		return true
 	}
 	ctx, cancel := context.WithTimeout(r.ctx, r.s.limits.DefaultTimeout)
 	defer cancel()
-	n, from := int64(parts)*partBytes, share{&r.s.limits.Memory.Requests, callOf(ctx).holder}
+	from := share{&r.s.limits.Memory.Requests, callOf(ctx).holder}
 	if r.err = from.CheckGrowth(from.holder, callOf(ctx).bodyBytes, n); r.err != nil {
 		return false
 	}
@@ -180,7 +183,7 @@ func (c codec) Unmarshal(data mem.BufferSlice, v any) error {
 			r.err = errs.TooLarge
 			return nil
 		}
-		if !r.reserve(maxParts - left) {
+		if !r.reserve(maxParts-left, data.Len()) {
 			return nil
 		}
 		data = mem.BufferSlice{whole}

@@ -80,11 +80,14 @@ func TestMessagesAreNotDecodedWithoutMemory(t *testing.T) {
 	n.server.limits.DefaultTimeout = time.Millisecond
 	budget, c := &n.server.limits.Memory.Requests, n.dial(t, clientv3.Config{})
 	txn := clientv3.OpTxn(nil, slices.Repeat([]clientv3.Op{clientv3.OpDelete("a")}, 100), nil)
-	if _, err := c.Do(t.Context(), txn); err != nil || budget.Used() != 0 {
-		t.Errorf("%v; %d bytes are still reserved", err, budget.Used())
-	}
-	budget.Force("other", 2*budget.Limit)
-	if _, err := c.Do(t.Context(), txn); !errors.Is(err, rpctypes.ErrTooManyRequests) {
-		t.Errorf("without memory: %v", err)
+	for _, op := range []clientv3.Op{txn, clientv3.OpPut("a", strings.Repeat("x", callBytes))} {
+		if _, err := c.Do(t.Context(), op); err != nil || budget.Used() != 0 {
+			t.Errorf("%v; %d bytes are still reserved", err, budget.Used())
+		}
+		budget.Force("other", 2*budget.Limit)
+		if _, err := c.Do(t.Context(), op); !errors.Is(err, rpctypes.ErrTooManyRequests) {
+			t.Errorf("without memory: %v", err)
+		}
+		budget.Release("other", 2*budget.Limit)
 	}
 }
