@@ -14,18 +14,20 @@ import (
 // so that clients who do not read their responses do not block writes.
 type Memory struct {
 	Requests  Budget // bodies, until the command has been applied
-	Results   Budget // results of etcd's API, until their responses have their own reservation; its renewals
+	Results   Budget // results of etcd's API, until their responses have their own reservation
 	Responses Budget // until the client has read them
 	Streams   Budget // HTTP/2 requests, without their bodies and responses: many share a connection
 	Calls     Budget // the same for gRPC, with small responses
+	Renewals  Budget // leases that a stream of etcd's API renews together
 	Public    Budget // gRPC calls that need no token
 }
 
-// NewMemory returns budgets with this limit each. Clients without a token get an eighth of it.
+// NewMemory returns budgets with this limit each. Renewals get half of it, and clients without a token an eighth.
 func NewMemory(limit int64) *Memory {
 	return &Memory{
 		Requests: Budget{Limit: limit}, Results: Budget{Limit: limit}, Responses: Budget{Limit: limit},
-		Streams: Budget{Limit: limit}, Calls: Budget{Limit: limit}, Public: Budget{Limit: limit / 8},
+		Streams: Budget{Limit: limit}, Calls: Budget{Limit: limit},
+		Renewals: Budget{Limit: limit / 2}, Public: Budget{Limit: limit / 8},
 	}
 }
 

@@ -44,7 +44,7 @@ func TestRenewalsAreProposedTogether(t *testing.T) {
 	n := serve(t)
 	n.grant(t, 1)
 	n.server.limits.MaxInFlight = 1 // together they need only one slot
-	memory, waiting := &n.server.limits.Memory.Results, make(chan int64, maxRenewals)
+	memory, waiting := &n.server.limits.Memory.Renewals, make(chan int64, maxRenewals)
 	for i := range int64(maxRenewals) {
 		waiting <- i % 2 // every second one names no lease
 	}

@@ -47,10 +47,8 @@ func (w *steppedWatch) open(options string) { w.request("create_request {" + opt
 
 // drain sends everything that is pending, and returns the new messages.
 func (w *steppedWatch) drain() (messages string) {
-	for ready := w.takeReady(); len(ready) > 0; ready = w.takeReady() {
-		for _, one := range ready {
-			w.step(one)
-		}
+	for w.ready.watches.Len() > 0 {
+		w.sendReady()
 	}
 	messages, w.sent = strings.Join(w.sent, "; "), nil
 	return messages
@@ -60,6 +58,15 @@ func (w *steppedWatch) want(messages ...string) {
 	w.t.Helper()
 	if got, want := w.drain(), strings.Join(messages, "; "); got != want {
 		w.t.Fatalf("got  %s\nwant %s", got, want)
+	}
+}
+
+// A canceled watch has no reservation, so it must not wait for its turn behind a slow client's other watches.
+func TestCanceledWatchIsNotKept(t *testing.T) {
+	w := serve(t).steppedWatch(directCall(t), t)
+	w.open(`key: "a"`)
+	if w.request("cancel_request {}"); w.ready.watches.Len() > 0 {
+		t.Error("the watch is still ready")
 	}
 }
 

@@ -1,6 +1,7 @@
 package etcdapi
 
 import (
+	"container/list"
 	"context"
 	"errors"
 	"iter"
@@ -51,8 +52,8 @@ type watchStream struct {
 
 	wake  chan struct{} // holds a value if some watches are ready
 	ready struct {
-		sync.Mutex // held only briefly, because the hub needs it
-		watches    []*oneWatch
+		sync.Mutex           // held only briefly, because the hub needs it
+		watches    list.List // of *oneWatch
 	}
 }
 
@@ -67,7 +68,8 @@ type oneWatch struct {
 	progress bool  // The client wants progress notifications.
 	memory   int64 // The number of bytes that are reserved in Memory.Streams.
 	quiet    bool  // Nothing was sent since the last progress notification was due.
-	ready    bool  // The watch is in watchStream.ready, whose lock guards this field.
+
+	ready *list.Element // The place in watchStream.ready, or nil. The lock of that list guards this field.
 }
 
 // started reports whether the watch has reached its start revision. Before that, it must get no progress notification,
@@ -159,11 +161,11 @@ func (ws *watchStream) create(r *pb.WatchCreateRequest) {
 	if len(r.Key) == 0 {
 		r.Key = []byte{0} // the first key
 	}
+	span := spanOf(r.Key, r.RangeEnd)
 	w := &oneWatch{
-		id: r.WatchId, start: r.StartRevision, memory: watchBytes + int64(len(r.Key)+len(r.RangeEnd)), quiet: true,
+		id: r.WatchId, start: r.StartRevision, memory: watchBytes + int64(len(span.Start)+len(span.End)), quiet: true,
 		prev: r.PrevKv, fragment: r.Fragment, progress: r.ProgressNotify,
 	}
-	span := spanOf(r.Key, r.RangeEnd)
 	w.filter.Spans = []kv.Span{span}
 	for _, f := range r.Filters {
 		w.filter.NoPuts = w.filter.NoPuts || f == pb.WatchCreateRequest_NOPUT
@@ -228,10 +230,15 @@ func (ws *watchStream) end(w *oneWatch, last *pb.WatchResponse) {
 	ws.send(last)
 }
 
-// release removes a watch from the stream.
+// release removes a watch from the stream. Nothing may keep the watch afterwards, because its memory is not reserved.
 func (ws *watchStream) release(w *oneWatch) {
 	delete(ws.mu.watches, w.id)
 	w.cursor.Unsubscribe()
+	ws.ready.Lock()
+	if w.ready != nil {
+		ws.ready.watches.Remove(w.ready)
+	}
+	ws.ready.Unlock()
 	ws.s.limits.Memory.Streams.Release(ws.c.Holder(), w.memory)
 	ws.s.access.Watches.Release(ws.c.Holder())
 }
@@ -247,10 +254,7 @@ func (ws *watchStream) sendEvents() {
 		select {
 		case <-ws.wake:
 			behind.Begin()
-			for _, w := range ws.takeReady() {
-				ws.step(w)
-			}
-			if len(ws.wake) == 0 {
+			if ws.sendReady(); len(ws.wake) == 0 {
 				behind.Release()
 			}
 		case <-progress.C:
@@ -266,12 +270,17 @@ func (ws *watchStream) sendEvents() {
 	}
 }
 
-// step sends some of the events of a watch, so that others get their turn.
-func (ws *watchStream) step(w *oneWatch) {
-	ws.mu.Lock()
-	defer ws.mu.Unlock()
-	if ws.mu.watches[w.id] == w {
-		ws.sendNext(w)
+// sendReady gives each watch that is ready one turn, in which it sends some of its events.
+func (ws *watchStream) sendReady() {
+	ws.ready.Lock()
+	turns := ws.ready.watches.Len()
+	ws.ready.Unlock()
+	for range turns {
+		ws.mu.Lock()
+		if w := ws.takeReady(); w != nil && ws.mu.watches[w.id] == w {
+			ws.sendNext(w)
+		}
+		ws.mu.Unlock()
 	}
 }
 
@@ -279,26 +288,26 @@ func (ws *watchStream) step(w *oneWatch) {
 func (ws *watchStream) setReady(w *oneWatch) {
 	ws.ready.Lock()
 	defer ws.ready.Unlock()
-	if w.ready {
+	if w.ready != nil {
 		return
 	}
-	w.ready = true
-	ws.ready.watches = append(ws.ready.watches, w)
+	w.ready = ws.ready.watches.PushBack(w)
 	select {
 	case ws.wake <- struct{}{}:
 	default:
 	}
 }
 
-func (ws *watchStream) takeReady() []*oneWatch {
+// takeReady returns the watch that has been ready for the longest time, or nil.
+func (ws *watchStream) takeReady() *oneWatch {
 	ws.ready.Lock()
 	defer ws.ready.Unlock()
-	watches := ws.ready.watches
-	ws.ready.watches = nil
-	for _, w := range watches {
-		w.ready = false
+	if ws.ready.watches.Len() == 0 {
+		return nil
 	}
-	return watches
+	w := ws.ready.watches.Remove(ws.ready.watches.Front()).(*oneWatch)
+	w.ready = nil
+	return w
 }
 
 // subscribe creates a watcher that makes w ready whenever it has something to send. It receives the revisions after the

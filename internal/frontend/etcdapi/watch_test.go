@@ -305,7 +305,7 @@ func TestClientsThatDoNotRead(t *testing.T) {
 	}
 	poll.Until(t, "the watch of who has left ends", func() bool { return n.Hub.Len() == 1 })
 	memory := &n.server.limits.Memory.Streams
-	poll.Until(t, "only the memory of the other watch is reserved", func() bool { return memory.Used() == watchBytes+int64(len("k")) })
+	poll.Until(t, "only the other watch to use memory", func() bool { return memory.Used() == watchBytes+3 }) // "k" to "k\x00"
 }
 
 // Large responses that clients do not read must not exhaust the memory.
