@@ -128,7 +128,8 @@ func TestProcessDiskLow(t *testing.T) {
 		t.Errorf("/readyz: %s", checks)
 	}
 	isSlow := func(problem string) bool { return strings.HasPrefix(problem, "the disk is slow") } // true on a busy machine
-	if problems := slices.DeleteFunc(s.Procs[1].Status().Problems, isSlow); len(problems) != 1 || !strings.Contains(problems[0], "free some space") {
+	problems := slices.DeleteFunc(s.Procs[1].Status().Problems, isSlow)
+	if len(problems) != 1 || !strings.Contains(problems[0], "free some space") {
 		t.Errorf("/v1/status has the problems %q", problems)
 	}
 	s.Procs[1].Stop()

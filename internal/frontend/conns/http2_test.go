@@ -103,7 +103,8 @@ func TestUnfinishedHTTP2HeadersAreBounded(t *testing.T) {
 		return c, limitHTTP2(c).inspect
 	}
 	const headers, continuation, endHeaders = 1, 9, 4
-	start := rawhttp.HTTP2NoWindow + rawhttp.HTTP2Frame(headers, endHeaders, 1, "complete") + rawhttp.HTTP2Frame(headers, 0, 3, "first part")
+	start := rawhttp.HTTP2NoWindow + rawhttp.HTTP2Frame(headers, endHeaders, 1, "complete") +
+		rawhttp.HTTP2Frame(headers, 0, 3, "first part")
 	end := rawhttp.HTTP2Frame(continuation, endHeaders, 3, "last part")
 	for size := 1; size <= len(start); size++ {
 		c, read := connect()
