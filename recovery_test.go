@@ -700,6 +700,10 @@ func TestFullMemberIsUnavailable(t *testing.T) {
 		n.wantVerdict(errs.MemberFull, 3*time.Second)
 		want(n, errs.MemberFull, errs.MemberFull)
 		want(leader, nil, nil)
+		c.wait("the other follower to be the successor", func() (other bool) {
+			leader.onLoop(func() { other = leader.node.raft.TransferTarget() == 6-n.id-leader.id })
+			return other
+		})
 		must(t, n.store.export(c.ctx(), io.Discard)) // the backup may go to another disk
 
 		for _, n := range c.nodes {

@@ -31,7 +31,7 @@ func (decimal[T]) Type() string { return "number" }
 func (d decimal[T]) Set(s string) error {
 	n, err := strconv.ParseUint(s, 10, 64)
 	if err != nil || strconv.FormatUint(n, 10) != s || T(n) < 0 {
-		return errors.New("must be a decimal number without leading zeros")
+		return errors.New("must be a decimal number without a sign or leading zeros")
 	}
 	*d.to = T(n)
 	return nil

@@ -105,6 +105,7 @@ func (r *Reporter) decide(timedOut bool) {
 	why, before := cmp.Or(outdated, full), r.unavailable.Load()
 	storeIfChanged(&r.unavailable, why) // first, so that the requests that fail next find the reason here
 	storeIfChanged(r.o.Outdated, outdated)
+	r.o.Raft.SetUnavailable(why != nil || r.stopping.Load())
 	switch {
 	case why != nil && before == nil:
 		r.o.Log.Warn("unavailable: sending clients to other members", zap.Error(why))

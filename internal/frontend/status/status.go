@@ -91,8 +91,12 @@ func (r *Reporter) Connect(get PeerGetter) { r.getPeer = get }
 // SetEtcdURL sets the URL at which clients of etcd's API reach this member.
 func (r *Reporter) SetEtcdURL(url string) { r.etcdURL = url }
 
-// SetStopping makes the readiness check fail, because this member is shutting down.
-func (r *Reporter) SetStopping() { r.stopping.Store(true) }
+// SetStopping records that this member is shutting down. The readiness check then fails, and a leader prefers other
+// members when it hands over.
+func (r *Reporter) SetStopping() {
+	r.stopping.Store(true)
+	r.o.Raft.SetUnavailable(true)
+}
 
 // ServePeer responds to another member's request for Path.
 func (r *Reporter) ServePeer(w http.ResponseWriter, req *http.Request) {

@@ -48,7 +48,8 @@ type handover struct {
 	hung      uint64 // the leader's disk was hung; another member's was not
 	slow      uint64 // this leader's disk was slow
 	preferred uint64 // a member with a higher priority was ready
-	backoff   backoff
+
+	slowBackoff, preferredBackoff backoff // separate, so that a slow disk does not wait because of priorities
 }
 
 // considerHandover is called at each tick. A slow disk on the leader delays no client as long as the followers are a
@@ -61,11 +62,11 @@ func (r *Raft) considerHandover() {
 	h.slow = countWhile(ready && r.isSlow(r.Config.ID, r.syncTime(), r.roundTrips.min()+r.roundTrips.spread()), h.slow)
 	h.preferred = countWhile(ready && best.priority > uint64(r.Config.LeaderPriority), h.preferred)
 	switch {
-	case h.hung > r.ticksIn(slowFor), h.hung == 0 && h.slow > r.ticksIn(slowFor) && h.backoff.try(r.core):
+	case h.hung > r.ticksIn(slowFor), h.hung == 0 && h.slow > r.ticksIn(slowFor) && h.slowBackoff.try(r.core):
 		h.hung, h.slow = 0, 0
 		r.Logger.Warn("transferring leadership: this member's disk is much slower than the other members' disks",
 			zap.Uint64("to", best.id), zap.Duration("sync_time", r.syncTime()))
-	case h.preferred > r.ticksIn(preferredFor) && !r.Changing() && h.backoff.try(r.core):
+	case h.preferred > r.ticksIn(preferredFor) && !r.Changing() && h.preferredBackoff.try(r.core):
 		r.Logger.Info("transferring leadership to a member with a higher --leader-priority", zap.Uint64("to", best.id))
 	default:
 		return

@@ -2,6 +2,7 @@ package consensus
 
 import (
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"go.etcd.io/raft/v3"
@@ -43,12 +44,19 @@ type samples struct {
 
 func (s *samples) add(d time.Duration) { s.values[s.count%len(s.values)], s.count = d, s.count+1 }
 
-// min returns 0 until there are enough values.
-func (s *samples) min() time.Duration {
+// sorted returns the values in ascending order. Until there are enough values, it returns a single 0.
+func (s *samples) sorted() []time.Duration {
 	if s.count < len(s.values)/2 {
-		return 0
+		return []time.Duration{0}
 	}
-	return slices.Min(s.values[:min(s.count, len(s.values))])
+	return slices.Sorted(slices.Values(s.values[:min(s.count, len(s.values))]))
+}
+
+func (s *samples) min() time.Duration { return s.sorted()[0] }
+
+func (s *samples) median() time.Duration {
+	sorted := s.sorted()
+	return sorted[len(sorted)/2]
 }
 
 // spread returns the difference between the largest and smallest values, ignoring one outlier.
@@ -74,6 +82,8 @@ type latency struct {
 
 	reports   map[uint64]peerReport // on a leader
 	heartbeat *raftpb.Message       // on a follower: the latest one
+
+	unavailable atomic.Bool
 }
 
 // hangsFor returns the age of the write in progress, or 0 if that is less than hangTime. It counts ticks, which do not
@@ -88,13 +98,16 @@ func (c *core) hangsFor() time.Duration {
 // syncTime returns how long this member's disk currently takes for a write.
 func (c *core) syncTime() time.Duration { return max(c.hangsFor(), c.syncs.min()) }
 
+// SetUnavailable records whether this member sends its clients to other members. It is safe for concurrent use.
+func (r *Raft) SetUnavailable(unavailable bool) { r.unavailable.Store(unavailable) }
+
 // ownReport returns what this member reports to a leader. A member should not lead if its data is wrong or is still
-// being loaded, or if its log entries did not reach the others when it last led.
+// being loaded, if its log entries did not reach the others when it last led, or if it is unavailable.
 func (c *core) ownReport() peerReport {
 	return peerReport{
 		syncTime: c.syncTime(), priority: uint64(c.Config.LeaderPriority),
 		unfit: c.Consistency.Load() == consistency.Diverged || c.Applied.At() < c.Status.Snapshot.Load() ||
-			c.Status.Stall.Load() != nil,
+			c.Status.Stall.Load() != nil || c.unavailable.Load(),
 	}
 }
 
@@ -167,10 +180,10 @@ func (r *Raft) measure() {
 	r.roundTrips.add(r.roundTrip)
 	network, busy := r.roundTrips.min(), max(minOverlap, r.roundTrips.spread())
 	r.Reads.overlap = network > busy
-	r.proposer.overlap = network+r.syncs.min()/2 > busy // without waiting, a write still meets half of a sync in progress
-	r.Status.SyncTime.Store(int64(r.syncTime()))
+	r.proposer.overlap = network+r.syncs.min()/2 > busy                 // without waiting, a write still meets half of a sync in progress
+	r.Status.SyncTime.Store(int64(max(r.hangsFor(), r.syncs.median()))) // operators must also see a disk that is often slow
 	r.Status.HangsFor.Store(int64(r.hangsFor()))
-	if q := &r.writes; r.syncs.min() >= SlowSync && q.current == nil && r.ticks-q.startedAt > r.ticksIn(recheckAfter) {
+	if q := &r.writes; r.syncs.median() >= SlowSync && q.current == nil && r.ticks-q.startedAt > r.ticksIn(recheckAfter) {
 		q.next.due = true // otherwise an idle member would never notice that its disk has recovered
 	}
 }

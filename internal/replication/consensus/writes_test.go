@@ -190,8 +190,10 @@ func TestHandover(t *testing.T) {
 	} {
 		n := newLeader(t)
 		n.now, n.syncTime, n.hung, n.jitter = n.started.Add(time.Hour), x.own, x.own == hangs, x.jitter
-		if n.hung {
-			n.handover.backoff.next = math.MaxUint64 // must not delay it
+		if n.hung { // these pauses must not delay it
+			n.handover.slowBackoff.next = math.MaxUint64
+		} else if x.after == slowFor {
+			n.handover.preferredBackoff.next = math.MaxUint64
 		}
 		n.work(t, max(0, x.after-100*ms), x.others...)
 		early := n.campaigns()
@@ -266,16 +268,18 @@ func TestLeaderWithHungFollower(t *testing.T) {
 	}
 }
 
-// An idle member notices that its disk is no longer slow.
+// A disk is reported as slow even if only every second sync is. An idle member notices when it is no longer slow.
 func TestSlowDiskIsMeasuredAgain(t *testing.T) {
 	n := newLeader(t)
-	n.syncTime = 5 * time.Second
-	n.work(t, time.Second, peerReport{syncTime: time.Hour}, peerReport{syncTime: time.Hour})
+	for i := range 10 {
+		n.syncTime = time.Duration(i%2) * 5 * time.Second
+		n.work(t, 100*ms, peerReport{syncTime: time.Hour}, peerReport{syncTime: time.Hour})
+	}
 	if n.Status.SyncTime.Load() != int64(n.syncTime) || n.Status.HangsFor.Load() != 0 {
 		t.Errorf("the sync time is %d, and a write hangs for %d", n.Status.SyncTime.Load(), n.Status.HangsFor.Load())
 	}
 	n.syncTime = ms
-	if n.follow(t, int(n.ticksIn(recheckAfter))+2, 2, 3); n.Status.SyncTime.Load() != int64(ms) {
+	if n.follow(t, 2*int(n.ticksIn(recheckAfter))+4, 2, 3); n.Status.SyncTime.Load() != int64(ms) {
 		t.Errorf("the sync time is still %d", n.Status.SyncTime.Load())
 	}
 }
