@@ -614,7 +614,7 @@ func (n *raftNode) stop() error {
 		close(n.stopC)
 	}
 	<-n.doneC
-	defer time.AfterFunc(time.Second, func() { n.log.Warn("waiting for the disk; a second signal stops immediately") }).Stop()
+	defer time.AfterFunc(time.Second, func() { n.log.Warn("waiting for the disk; signal again to exit now") }).Stop()
 	<-n.writtenC
 	return n.writeErr
 }

@@ -22,7 +22,7 @@ type Memory struct {
 	Public    Budget // gRPC calls that need no token
 }
 
-// NewMemory returns budgets with this limit each. Renewals get half of it, and clients without a token an eighth.
+// NewMemory returns budgets of limit bytes each, except that Renewals gets half of that and Public an eighth.
 func NewMemory(limit int64) *Memory {
 	return &Memory{
 		Requests: Budget{Limit: limit}, Results: Budget{Limit: limit}, Responses: Budget{Limit: limit},

@@ -159,7 +159,7 @@ func (b http2Body) Read(p []byte) (int, error) {
 	if c := Of(b.stream); c != nil && b.stream.Err() != nil {
 		c.mu.Lock()
 		c.mu.returnedTwice += int64(n)
-		early := min(c.mu.returnedTwice, max(0, -c.mu.unread)) // the window may have been returned before this line
+		early := min(c.mu.returnedTwice, max(0, -c.mu.unread)) // the window may already have been returned
 		c.mu.unread, c.mu.returnedTwice = c.mu.unread+early, c.mu.returnedTwice-early
 		c.mu.Unlock()
 	}

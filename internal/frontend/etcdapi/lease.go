@@ -90,7 +90,7 @@ func (s *Server) LeaseKeepAlive(stream pb.Lease_LeaseKeepAliveServer) error {
 	}
 }
 
-// renewAndRespond renews the first lease together with as many of the waiting ones as there is memory for. Each has a
+// renewAndRespond renews the first lease together with as many waiting leases as memory allows. Each renewal has a
 // goroutine, and so needs as much memory as a call.
 func (s *Server) renewAndRespond(stream pb.Lease_LeaseKeepAliveServer, first int64, waiting <-chan int64) error {
 	ids, memory, holder := []int64{first}, &s.limits.Memory.Renewals, callOf(stream.Context()).holder

@@ -38,8 +38,8 @@ func (r *renewals) Send(m *pb.LeaseKeepAliveResponse) error {
 	return nil
 }
 
-// Renewals that are waiting at the same time are proposed at the same time, as far as there is memory for them. One
-// after the other, each would wait for a disk sync, and leases with a short TTL would expire.
+// Renewals that are waiting at the same time are proposed together, as memory allows. If they were proposed one at a
+// time, each would wait for a disk sync, and leases with a short TTL would expire.
 func TestRenewalsAreProposedTogether(t *testing.T) {
 	n := serve(t)
 	n.grant(t, 1)

@@ -69,7 +69,7 @@ type oneWatch struct {
 	memory   int64 // The number of bytes that are reserved in Memory.Streams.
 	quiet    bool  // Nothing was sent since the last progress notification was due.
 
-	ready *list.Element // The place in watchStream.ready, or nil. The lock of that list guards this field.
+	ready *list.Element // The watch's element in watchStream.ready, or nil. Guarded by that list's lock.
 }
 
 // started reports whether the watch has reached its start revision. Before that, it must get no progress notification,
@@ -230,7 +230,7 @@ func (ws *watchStream) end(w *oneWatch, last *pb.WatchResponse) {
 	ws.send(last)
 }
 
-// release removes a watch from the stream. Nothing may keep the watch afterwards, because its memory is not reserved.
+// release removes a watch from the stream. No reference to it may remain: its memory is no longer reserved.
 func (ws *watchStream) release(w *oneWatch) {
 	delete(ws.mu.watches, w.id)
 	w.cursor.Unsubscribe()
@@ -298,7 +298,7 @@ func (ws *watchStream) setReady(w *oneWatch) {
 	}
 }
 
-// takeReady returns the watch that has been ready for the longest time, or nil.
+// takeReady removes and returns the watch that has been ready longest, or nil.
 func (ws *watchStream) takeReady() *oneWatch {
 	ws.ready.Lock()
 	defer ws.ready.Unlock()

@@ -49,7 +49,7 @@ type handover struct {
 	slow      uint64 // this leader's disk was slow
 	preferred uint64 // a member with a higher priority was ready
 
-	slowBackoff, preferredBackoff backoff // separate, so that a slow disk does not wait because of priorities
+	slowBackoff, preferredBackoff backoff // separate, so priority handovers do not delay slow-disk ones
 }
 
 // considerHandover is called at each tick. A slow disk on the leader delays no client as long as the followers are a

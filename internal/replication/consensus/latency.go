@@ -180,8 +180,8 @@ func (r *Raft) measure() {
 	r.roundTrips.add(r.roundTrip)
 	network, busy := r.roundTrips.min(), max(minOverlap, r.roundTrips.spread())
 	r.Reads.overlap = network > busy
-	r.proposer.overlap = network+r.syncs.min()/2 > busy                 // without waiting, a write still meets half of a sync in progress
-	r.Status.SyncTime.Store(int64(max(r.hangsFor(), r.syncs.median()))) // operators must also see a disk that is often slow
+	r.proposer.overlap = network+r.syncs.min()/2 > busy                 // a write waits for half a sync anyway
+	r.Status.SyncTime.Store(int64(max(r.hangsFor(), r.syncs.median()))) // also reveals intermittent slowness
 	r.Status.HangsFor.Store(int64(r.hangsFor()))
 	if q := &r.writes; r.syncs.median() >= SlowSync && q.current == nil && r.ticks-q.startedAt > r.ticksIn(recheckAfter) {
 		q.next.due = true // otherwise an idle member would never notice that its disk has recovered

@@ -190,7 +190,7 @@ func TestHandover(t *testing.T) {
 	} {
 		n := newLeader(t)
 		n.now, n.syncTime, n.hung, n.jitter = n.started.Add(time.Hour), x.own, x.own == hangs, x.jitter
-		if n.hung { // these pauses must not delay it
+		if n.hung { // backoff must not delay it
 			n.handover.slowBackoff.next = math.MaxUint64
 		} else if x.after == slowFor {
 			n.handover.preferredBackoff.next = math.MaxUint64
@@ -268,7 +268,7 @@ func TestLeaderWithHungFollower(t *testing.T) {
 	}
 }
 
-// A disk is reported as slow even if only every second sync is. An idle member notices when it is no longer slow.
+// A disk is reported as slow even if only every other sync is. An idle member notices when the disk recovers.
 func TestSlowDiskIsMeasuredAgain(t *testing.T) {
 	n := newLeader(t)
 	for i := range 10 {
@@ -284,7 +284,7 @@ func TestSlowDiskIsMeasuredAgain(t *testing.T) {
 	}
 }
 
-// A follower asks a new leader for reads before either has synced the first entry of the term. The leader answers as soon
+// A follower asks a new leader for reads before either has synced the term's first entry. The leader answers as soon
 // as that entry is committed, so the follower need not wait for its timeout.
 func TestReadAtNewLeader(t *testing.T) {
 	n := newTestNode(t)
