@@ -133,6 +133,8 @@ func (r *changer) attempt(c *ChangeRequest) {
 	switch {
 	case c.change.Op == membership.OpTransferLeader:
 		to = c.change.Member.ID
+	case r.leadsAtBarrier():
+		return
 	case c.change.Op == membership.OpRemove && c.change.Member.ID == r.Config.ID && c.lastAttempt == 0:
 		to = r.tracker.TransferTarget() // the next leader removes this member, which avoids an election
 	}

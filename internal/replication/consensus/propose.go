@@ -42,9 +42,11 @@ func (p *proposer) delayForBatch() bool {
 		p.lastIndex() > p.node.BasicStatus().GetCommit()
 }
 
-// canPropose reports whether raft would accept a proposal. Without a leader, raft drops proposals. They wait here
+// canPropose reports whether raft can take a proposal now. Without a leader, raft drops proposals. They wait here
 // instead, because a new leader is usually elected within milliseconds.
-func (p *proposer) canPropose() bool { return p.leadership.Lead != raft.None && !p.dropped }
+func (p *proposer) canPropose() bool {
+	return p.leadership.Lead != raft.None && !p.dropped && !p.leadsAtBarrier()
+}
 
 // canOpenBatch reports whether another batch of this member may be in flight. Unless batches overlap, a follower that is
 // writing forwards its batch together with the acknowledgment, or at the next tick if the write takes that long.

@@ -55,6 +55,13 @@ type writeQueue struct {
 
 func (q *writeQueue) atBarrier() bool { return q.saved.GetCommit() < q.barrier }
 
+// leadsAtBarrier reports whether this member leads, but must not append entries. Followers would get them without the
+// commit index. If the leader then lost them in a crash, a promoted learner would reject its shorter log, but would not
+// campaign either, because it would not know of its promotion.
+func (c *core) leadsAtBarrier() bool {
+	return c.leadership.State == raft.StateLeader && c.writes.atBarrier()
+}
+
 // stage adds the log changes of a Ready to the log in memory and to the next write.
 func (r *Raft) stage(rd raft.Ready) error {
 	q, w, committed := &r.writes, r.writes.next, r.writes.next.HardState.GetCommit()

@@ -89,7 +89,7 @@ func TestElectionWaitsForOwnDisk(t *testing.T) {
 }
 
 // A leader commits without its own disk. But no member learns of a committed membership change until the commit is
-// durable on the leader.
+// durable on the leader. Until then, the leader appends nothing.
 func TestChangeWaitsForLeadersDisk(t *testing.T) {
 	n := newLeader(t)
 	n.hung = true
@@ -101,12 +101,16 @@ func TestChangeWaitsForLeadersDisk(t *testing.T) {
 	must(t, n.node.ProposeConfChange(removalOf3(t)))
 	n.settle(t)
 	n.follow(t, 2, 2, 3)
-	told := func(m *raftpb.Message) bool { return m.GetCommit() == n.last() }
-	if n.applied == n.last() || slices.ContainsFunc(n.sent, told) {
-		t.Error("the change was applied or announced before the sync")
+	index := n.last()
+	n.Proposals.Add(proposal.New(&kv.Command{Op: kv.OpPut, Key: "k"}), n.ticks)
+	n.changer.attempt(NewChangeRequest(t.Context(), membership.TableChange{Op: membership.OpPromote}))
+	n.follow(t, 1, 2, 3)
+	told := func(m *raftpb.Message) bool { return m.GetCommit() == index }
+	if n.applied == index || slices.ContainsFunc(n.sent, told) || n.last() != index {
+		t.Error("before the sync, the change was applied or announced, or an entry was appended")
 	}
-	if n.resumeDisk(t); n.applied != n.last() || !slices.ContainsFunc(n.sent, told) {
-		t.Error("the change was not applied and announced after the sync")
+	if n.resumeDisk(t); n.applied != index || !slices.ContainsFunc(n.sent, told) || n.last() == index {
+		t.Error("after the sync, the change was not applied and announced, or nothing was appended")
 	}
 }
 
