@@ -184,6 +184,12 @@ func (n *simNode) Tick() error { n.tick(); return n.Round() }
 func (n *simNode) Shutdown()   { n.shutdown() }
 
 func (n *simNode) Round() error {
+	commitC, next := n.pendingCommits.Next()
+	select { // as in serveChannels
+	case commitC <- next:
+		n.pendingCommits.Sent()
+	default:
+	}
 	err := n.round()
 	if errors.Is(err, errRemoved) {
 		return simulation.ErrRemoved
