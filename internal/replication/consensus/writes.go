@@ -55,9 +55,9 @@ type writeQueue struct {
 
 func (q *writeQueue) atBarrier() bool { return q.saved.GetCommit() < q.barrier }
 
-// leadsAtBarrier reports whether this member leads, but must not append entries. Followers would get them without the
-// commit index. If the leader then lost them in a crash, a promoted learner would reject its shorter log, but would not
-// campaign either, because it would not know of its promotion.
+// leadsAtBarrier reports whether this member leads but must not append. Followers would get new entries without the
+// commit index. If the leader then lost those entries in a crash, a learner unaware of its promotion would reject the
+// leader's shorter log, but would not campaign either.
 func (c *core) leadsAtBarrier() bool {
 	return c.leadership.State == raft.StateLeader && c.writes.atBarrier()
 }

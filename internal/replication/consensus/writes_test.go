@@ -110,7 +110,7 @@ func TestChangeWaitsForLeadersDisk(t *testing.T) {
 		t.Error("before the sync, the change was applied or announced, or an entry was appended")
 	}
 	if n.resumeDisk(t); n.applied != index || !slices.ContainsFunc(n.sent, told) || n.last() == index {
-		t.Error("after the sync, the change was not applied and announced, or nothing was appended")
+		t.Error("after the sync, the change was not applied or announced, or nothing was appended")
 	}
 }
 
