@@ -26,7 +26,7 @@ const maxParts = 4 * maxTxnTotal
 
 const (
 	partBytes = 256                   // memory for a decoded part, and for its share of the command
-	freeParts = callBytes / partBytes // messages with fewer parts need no reservation
+	freeParts = callBytes / partBytes // parts that fit into the reservation of a call
 )
 
 // needNoToken are the methods that clients may call before they have a token. Their messages have no lists.
