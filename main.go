@@ -267,6 +267,7 @@ func (s *server) registerMetrics(reg *prometheus.Registry) {
 			Write:   s.store.export,
 			Limit:   s.disk.KeepReserve,
 			Log:     s.log,
+			Staging: c.DataDir, Recipients: c.BackupRecipients,
 		}
 		metrics.Backups(reg, s.backups.Last, s.backups.Failures)
 	}

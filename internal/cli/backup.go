@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"bytes"
 	"context"
 	"fmt"
 	"io"
@@ -8,12 +9,12 @@ import (
 	"path/filepath"
 	"time"
 
+	"filippo.io/age"
 	"github.com/spf13/cobra"
 
 	"pontoon/client"
 	"pontoon/internal/base/logging"
 	"pontoon/internal/frontend/backup"
-	"pontoon/internal/frontend/httpapi"
 )
 
 // progress is a writer that shows how many bytes have passed through it.
@@ -49,11 +50,13 @@ func (p *progress) clear() {
 
 func backupCommand() *cobra.Command {
 	var o client.ReadOptions
+	var content backup.Content
 	command := &cobra.Command{
 		Use:        "backup FILE",
 		SuggestFor: []string{"dump", "export", "save", "snapshot"},
 		Short:      "back up all keys at one revision, without blocking writes",
 		Long: `Back up all keys at one revision, without blocking writes. If FILE is -, write to standard output.
+FILE may also be s3://BUCKET/NAME.
 
 FILE is replaced when the backup is complete, on disk and verified. It has one line of JSON per key,
 and a last line that confirms that nothing is missing. If the cluster has lost its majority, use --stale.`,
@@ -61,25 +64,27 @@ and a last line that confirms that nothing is missing. If the cluster has lost i
 	}
 	command.Flags().BoolVar(&o.Stale, "stale", false,
 		"back up from the first member that responds, even without a majority; the latest writes may be missing")
+	command.Flags().StringSliceVar(&content.Recipients, "recipient", nil,
+		"encrypt the backup for this public `KEY` from age-keygen (repeatable)")
 	return clusterCommand(command, 1, 1, func(c *call) error {
 		name, shown := c.args[0], progressOf(c.Command)
+		content.Write = func(ctx context.Context, w io.Writer) error {
+			defer shown.clear()
+			_, err := c.Backup(ctx, io.MultiWriter(w, shown), &o)
+			return err
+		}
 		if isStream(name) {
 			out, err := output(c.Command, name)
 			if err == nil {
-				_, err = c.Backup(c.Context(), io.MultiWriter(out, shown), &o)
-				shown.clear()
+				_, err = content.Copy(c.Context(), out)
 			}
 			return err
 		}
-		f, err := os.CreateTemp(filepath.Dir(name), filepath.Base(name)+".part-") // only this user can read it
+		f, err := stage(name)
 		if err != nil {
 			return err
 		}
-		end, err := backup.Save(c.Context(), f, f, name, func(ctx context.Context, w io.Writer) error {
-			_, err := c.Backup(ctx, io.MultiWriter(w, shown), &o)
-			shown.clear()
-			return err
-		})
+		end, err := backup.Save(c.Context(), f, f, name, content)
 		if err != nil {
 			return err
 		}
@@ -87,6 +92,14 @@ and a last line that confirms that nothing is missing. If the cluster has lost i
 			return fmt.Sprintf("%d keys at revision %d\n", end.Items, end.Revision)
 		})
 	})
+}
+
+// stage creates the file that a backup is written to before it gets its name. Only this user can read it.
+func stage(name string) (*os.File, error) {
+	if backup.InBucket(name) {
+		return backup.Stage(os.TempDir())
+	}
+	return os.CreateTemp(filepath.Dir(name), filepath.Base(name)+".part-")
 }
 
 // isStream reports whether name is standard output, a pipe or a device. These cannot be replaced or read twice.
@@ -119,26 +132,68 @@ func input(c *cobra.Command, name string) (io.ReadCloser, error) {
 	return os.Open(name)
 }
 
+// sourceFlags are the flags of the commands that read a backup.
+type sourceFlags struct{ identity, cluster string }
+
+func addSourceFlags(c *cobra.Command) *sourceFlags {
+	f := &sourceFlags{}
+	c.Flags().StringVar(&f.identity, "identity", "", "decrypt the backup with the private key in `FILE`, from age-keygen")
+	c.Flags().StringVar(&f.cluster, "cluster", "", "in a directory, use only the backups of the cluster with this `ID`")
+	return f
+}
+
+// open opens and verifies the backup in a file or a stream, or the newest one with keys in a directory.
+func (f *sourceFlags) open(c *cobra.Command, name string) (*backup.Source, error) {
+	o := backup.Opener{Cluster: f.cluster, Skipped: func(err error) { fmt.Fprintln(c.ErrOrStderr(), "skipped", err) }}
+	if f.identity != "" {
+		keys, err := os.ReadFile(f.identity)
+		if err == nil {
+			o.Identities, err = age.ParseIdentities(bytes.NewReader(keys))
+		}
+		if err != nil {
+			return nil, fmt.Errorf("--identity: %w", err)
+		}
+	}
+	info, err := os.Stat(name)
+	switch exists := err == nil && name != "-"; {
+	case exists && info.IsDir(), backup.InBucket(name):
+		s, err := o.Newest(c.Context(), name)
+		if err == nil {
+			fmt.Fprintln(c.ErrOrStderr(), "using", s.Name)
+		}
+		return s, err
+	case f.cluster != "":
+		return nil, fmt.Errorf("--cluster chooses among the backups in a directory, but %s is not a directory", name)
+	case exists && info.Mode().IsRegular():
+		return o.File(c.Context(), name)
+	}
+	in, err := input(c, name)
+	if err != nil {
+		return nil, err
+	}
+	defer in.Close()
+	return o.Stream(c.Context(), name, func(w io.Writer) error {
+		_, err := io.Copy(w, in)
+		return err
+	})
+}
+
 func verifyCommand() *cobra.Command {
 	c := &cobra.Command{
-		Use:                   "verify FILE",
+		Use:                   "verify FILE|DIR",
 		Short:                 "check that a backup is complete and can be restored (needs no cluster)",
 		Example:               "  pontoon verify nightly.ndjson\n  gunzip < nightly.ndjson.gz | pontoon verify -",
 		Args:                  oneArg,
 		DisableFlagsInUseLine: true,
 	}
-	x := newCall(c)
+	x, from := newCall(c), addSourceFlags(c)
 	c.RunE = runE(func(c *cobra.Command) error {
-		name := c.Flags().Arg(0)
-		in, err := input(c, name)
+		s, err := from.open(c, c.Flags().Arg(0))
 		if err != nil {
 			return err
 		}
-		defer in.Close()
-		end, err := httpapi.VerifyBackup(in)
-		if err != nil {
-			return fmt.Errorf("%s: %w", name, err)
-		}
+		defer s.Close()
+		end := s.End
 		return x.print(end, func() string {
 			return fmt.Sprintf("complete: %d keys at revision %d\n", end.Items, end.Revision)
 		})

@@ -17,7 +17,9 @@ func TestRestoreCountsExpiredKeys(t *testing.T) {
 	}))
 	defer member.Close()
 	file := filepath.Join(t.TempDir(), "backup")
-	if err := os.WriteFile(file, []byte(`{"end":true,"items":0,"revision":1}`+"\n"), 0o600); err != nil {
+	if err := os.WriteFile(file, []byte(`{"key":"k","value":"v"}
+{"end":true,"items":1,"revision":1}
+`), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	code, stdout, stderr := runCommand(t, "restore", file, "--endpoints", member.URL)

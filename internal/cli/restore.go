@@ -5,38 +5,38 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"os"
 
 	"github.com/spf13/cobra"
 
 	"pontoon/api"
 	"pontoon/client"
-	"pontoon/internal/frontend/httpapi"
+	"pontoon/internal/frontend/backup"
 )
 
 func restoreCommand() *cobra.Command {
-	return clusterCommand(&cobra.Command{
-		Use:        "restore FILE",
+	command := &cobra.Command{
+		Use:        "restore FILE|DIR",
 		SuggestFor: []string{"import", "load"},
 		Short:      "restore the keys in a backup; other keys are not changed",
 		Long: `Restore the keys in a backup, with their remaining TTLs. Other keys are not changed.
 
-A file is verified before anything is written. If FILE is -, the backup is read from standard input
-and restored as it arrives. If a restore is interrupted, run the same command again.`,
+The backup is verified before anything is written. If FILE is -, it is read from standard input.
+From DIR, the newest scheduled backup with keys is used. If a restore is interrupted, run the same command again.`,
 		Example: "  pontoon restore nightly.ndjson\n  gunzip < nightly.ndjson.gz | pontoon restore -",
-	}, 1, 1, func(c *call) error {
-		in, err := input(c.Command, c.args[0])
+	}
+	from := addSourceFlags(command)
+	return clusterCommand(command, 1, 1, func(c *call) error {
+		s, err := from.open(c.Command, c.args[0])
+		if err != nil {
+			return explain(err, context.Cause(c.Context()))
+		}
+		defer s.Close()
+		if s.End.Items == 0 {
+			return fmt.Errorf("%s: %w; give its directory to use the newest backup that has keys", s.Name, backup.ErrEmpty)
+		}
+		in, err := s.Reader()
 		if err != nil {
 			return err
-		}
-		defer in.Close()
-		if f, is := in.(*os.File); is && !isStream(c.args[0]) {
-			if _, err := httpapi.VerifyBackup(f); err != nil {
-				return fmt.Errorf("%s: %w", c.args[0], err)
-			}
-			if _, err := f.Seek(0, io.SeekStart); err != nil {
-				return err
-			}
 		}
 		shown := progressOf(c.Command)
 		done, err := c.Restore(c.Context(), io.TeeReader(in, shown))

@@ -54,10 +54,11 @@ type Config struct {
 	DataDir         string // set by Parse if the flag is missing
 	Credentials
 
-	Level       int    // highest feature level that this member supports
-	BackupDir   string // directory for scheduled backups, which are disabled if it is empty
-	BackupEvery time.Duration
-	BackupKeep  int // number of this member's backups to keep
+	Level            int    // highest feature level that this member supports
+	BackupDir        string // directory for scheduled backups, which are disabled if it is empty
+	BackupEvery      time.Duration
+	BackupRecipients []string // public keys that backups are encrypted for
+	BackupKeep       int      // number of this member's backups to keep
 
 	TickInterval   time.Duration // one raft tick; the leader sends a heartbeat in each
 	LeaderPriority int           // 0 to 100; a healthy voter with a higher priority takes over as leader
@@ -234,7 +235,8 @@ func (c *Config) storageFlags(fs *pflag.FlagSet) {
 	fs.Var((*byteSize)(&c.CatchUpBytes), "catch-up-bytes",
 		"log `size` to keep in memory for slow followers, or 1/8 of the size of the data if that is larger")
 	fs.StringVar(&c.BackupDir, "backup-dir", "",
-		"`directory` for a backup of this member's data every --backup-every, preferably on another disk (default off)")
+		"`directory` or s3://BUCKET/PREFIX for a backup of this member's data every --backup-every (default off)")
+	fs.StringSliceVar(&c.BackupRecipients, "backup-recipient", nil, "encrypt backups for this public `key` from age-keygen")
 	fs.DurationVar(&c.BackupEvery, "backup-every", c.BackupEvery, "time between backups")
 	fs.Var(decimal[int]{&c.BackupKeep}, "backup-keep", "`n` backups of this member to keep in --backup-dir")
 }

@@ -40,6 +40,8 @@ type Schedule struct {
 	Cluster, Member uint64                                       // part of the file names
 	Write           func(ctx context.Context, w io.Writer) error // writes an export of one revision
 	Limit           func(*os.File) io.Writer                     // returns a writer that fails before the disk is too full
+	Recipients      []string                                     // public keys to encrypt backups for, if any
+	Staging         string                                       // where a backup is written before it is uploaded, if Dir is in a bucket
 	Log             *zap.Logger
 
 	last     atomic.Pointer[time.Time] // see Last; nil if there is no backup
@@ -52,6 +54,8 @@ type Schedule struct {
 		info fs.FileInfo
 	}
 	damaged map[string]bool
+
+	unchecked map[string]bool // attempts that failed, but may have left an object in the bucket
 }
 
 // Last returns when the newest complete backup was started, or Unix time 0 if there is none. If this process wrote the
@@ -70,8 +74,9 @@ func (s *Schedule) Failures() int64 { return s.failures.Load() }
 // Run creates backups until ctx is done. Restarts of the member do not change the schedule.
 func (s *Schedule) Run(ctx context.Context) {
 	started, pause := time.Now(), time.Time{}
+	s.unchecked = map[string]bool{}
 	for ctx.Err() == nil {
-		if wait := max(s.untilDue(time.Since(started)), time.Until(pause)); wait > 0 {
+		if wait := max(s.untilDue(ctx, time.Since(started)), time.Until(pause)); wait > 0 {
 			select {
 			case <-time.After(min(wait, interval)):
 			case <-ctx.Done():
@@ -81,7 +86,7 @@ func (s *Schedule) Run(ctx context.Context) {
 		err := s.runOnce(ctx)
 		wait := min(interval, s.Every)
 		pause = time.Now().Add(wait)
-		if err != nil && ctx.Err() == nil {
+		if err != nil && !errors.Is(err, ErrEmpty) && ctx.Err() == nil {
 			s.failures.Add(1)
 			s.Log.Error("backup failed; will retry", zap.String("dir", s.Dir), zap.Duration("in", wait), zap.Error(err))
 		}
@@ -89,8 +94,8 @@ func (s *Schedule) Run(ctx context.Context) {
 }
 
 // untilDue looks for the newest complete backup, and returns how long to wait before writing the next one.
-func (s *Schedule) untilDue(running time.Duration) time.Duration {
-	own, _, err := s.files()
+func (s *Schedule) untilDue(ctx context.Context, running time.Duration) time.Duration {
+	own, _, err := s.files(ctx)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		s.Log.Warn("could not list the backups", zap.String("dir", s.Dir), zap.Error(err))
 	}
@@ -107,7 +112,7 @@ func (s *Schedule) untilDue(running time.Duration) time.Duration {
 			// The clock was ahead when this backup was written, or it is behind now. In both cases, the age of the
 			// backup is unknown, so it must not postpone the next one.
 			wrongClock = true
-		case !s.verify(f):
+		case !s.verify(ctx, f):
 			unusable = true
 		default:
 			newest = &f.began
@@ -125,8 +130,11 @@ func (s *Schedule) untilDue(running time.Duration) time.Duration {
 	return s.Every - time.Since(*newest)
 }
 
-// verify reports whether a backup exists and is complete.
-func (s *Schedule) verify(f file) bool {
+// verify reports whether a backup exists and is complete. Uploaded and encrypted ones are checked only when written.
+func (s *Schedule) verify(ctx context.Context, f file) bool {
+	if InBucket(s.Dir) {
+		return !s.unchecked[f.name]
+	}
 	path := filepath.Join(s.Dir, f.name)
 	info, err := os.Lstat(path)
 	if err != nil {
@@ -137,7 +145,13 @@ func (s *Schedule) verify(f file) bool {
 		info.Size() == v.info.Size() && info.ModTime().Equal(v.info.ModTime()) {
 		return true
 	}
-	if _, err := verifyFile(path); err != nil {
+	src, err := Opener{}.File(ctx, path)
+	if err == nil {
+		if err = src.Close(); src.End.Items == 0 {
+			err = ErrEmpty
+		}
+	}
+	if err != nil && !errors.Is(err, errIdentity) {
 		s.Log.Warn("a backup cannot be used", zap.String("file", path), zap.Error(err))
 		_, unreadable := errors.AsType[*fs.PathError](err)
 		s.damaged[f.name] = !unreadable
@@ -147,43 +161,52 @@ func (s *Schedule) verify(f file) bool {
 	return true
 }
 
-// runOnce writes a backup, then deletes damaged ones and the oldest ones beyond Keep.
-func (s *Schedule) runOnce(ctx context.Context) error {
-	began := time.Now()
+// stage creates the file that the next backup is written to.
+func (s *Schedule) stage(ctx context.Context) (*os.File, error) {
+	if InBucket(s.Dir) {
+		return Stage(s.Staging)
+	}
 	if err := os.Mkdir(s.Dir, 0o700); err != nil && !errors.Is(err, fs.ErrExist) {
-		return err
+		return nil, err
 	}
 	if err := storage.SyncName(filepath.Clean(s.Dir)); err != nil { // an earlier process may have created it
-		return err
-	}
-	older, next, err := s.files()
-	if err != nil {
-		return err
+		return nil, err
 	}
 	// Only this process uses the name of the temporary file. If the file exists, it is left over from an interrupted
 	// backup, or another user has created it in order to read the new backup.
 	part := filepath.Join(s.Dir, "pontoon-backup"+s.owner()+".part")
-	if err := os.Remove(part); err != nil && !errors.Is(err, fs.ErrNotExist) {
+	if err := remove(ctx, part); err != nil {
+		return nil, err
+	}
+	return os.OpenFile(part, os.O_CREATE|os.O_EXCL|os.O_RDWR, 0o600) // it contains all values
+}
+
+// runOnce writes a backup, then deletes damaged ones and the oldest ones beyond Keep. If the store is empty, it does
+// neither, and returns ErrEmpty.
+func (s *Schedule) runOnce(ctx context.Context) error {
+	began := time.Now()
+	older, next, err := s.files(ctx)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
-	temp, err := os.OpenFile(part, os.O_CREATE|os.O_EXCL|os.O_RDWR, 0o600) // it contains all values
+	temp, err := s.stage(ctx)
 	if err != nil {
 		return err
 	}
 	f := file{name: s.name(next, began), began: began}
-	path := filepath.Join(s.Dir, f.name)
-	end, err := Save(ctx, temp, s.Limit(temp), path, s.Write)
-	if err != nil {
-		if rerr := os.Remove(path); !errors.Is(rerr, fs.ErrNotExist) { // its name could not be synced
-			err = errors.Join(err, rerr)
+	path := join(s.Dir, f.name)
+	end, err := Save(ctx, temp, s.Limit(temp), path, Content{Write: s.Write, Recipients: s.Recipients, NeedKeys: true})
+	if errors.Is(err, ErrEmpty) {
+		return err
+	} else if err != nil {
+		s.unchecked[f.name] = true
+		return errors.Join(err, remove(ctx, path)) // it was not checked, or its name could not be synced
+	}
+	if s.verified.file = f; !InBucket(path) {
+		if s.verified.info, err = os.Lstat(path); err != nil {
+			return err
 		}
-		return err
 	}
-	info, err := os.Lstat(path)
-	if err != nil {
-		return err
-	}
-	s.verified.file, s.verified.info = f, info
 	s.last.Store(&began)
 	s.Log.Info("backup written",
 		zap.String("file", path),
@@ -191,9 +214,9 @@ func (s *Schedule) runOnce(ctx context.Context) error {
 		zap.Int64("revision", end.Revision),
 		zap.Duration("took", time.Since(began)))
 	for len(older) >= s.Keep {
-		i := slices.IndexFunc(older, func(f file) bool { return s.damaged[f.name] })
+		i := slices.IndexFunc(older, func(f file) bool { return s.damaged[f.name] || s.unchecked[f.name] })
 		i = max(i, 0) // the oldest one, if none is damaged
-		if err := os.Remove(filepath.Join(s.Dir, older[i].name)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		if err := remove(ctx, join(s.Dir, older[i].name)); err != nil {
 			s.Log.Warn("could not delete an old backup", zap.Error(err))
 		}
 		older = slices.Delete(older, i, i+1)

@@ -277,10 +277,11 @@ func TestStopWhileVerifying(t *testing.T) {
 		t.Fatal(err)
 	}
 	ctx, stop := context.WithCancel(t.Context())
-	_, err = Save(ctx, temp, temp, filepath.Join(dir, "all.ndjson"), func(ctx context.Context, w io.Writer) error {
-		defer stop()
-		return export(ctx, w)
-	})
+	_, err = Save(ctx, temp, temp, filepath.Join(dir, "all.ndjson"), Content{
+		Write: func(ctx context.Context, w io.Writer) error {
+			defer stop()
+			return export(ctx, w)
+		}})
 	after, serr := os.Stat(filepath.Join(dir, "all.ndjson"))
 	if !errors.Is(err, context.Canceled) || serr != nil || !os.SameFile(before, after) || len(list(t, dir)) != 1 {
 		t.Errorf("%v, %v; the files are %q", err, serr, list(t, dir))
@@ -306,7 +307,7 @@ func TestChangedBackupIsVerified(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if wait := s.untilDue(0); wait > 0 {
+		if wait := s.untilDue(t.Context(), 0); wait > 0 {
 			t.Errorf("%s: the next backup is not due for %v", name, wait)
 		}
 	}

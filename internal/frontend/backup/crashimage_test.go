@@ -13,6 +13,7 @@ import (
 	"strings"
 	"testing"
 
+	"pontoon/api"
 	"pontoon/internal/replication/storage"
 	"pontoon/internal/testing/disktest"
 )
@@ -49,13 +50,21 @@ func TestCrashLife(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if _, err := Save(t.Context(), temp, temp, filepath.Join(parent, "all.ndjson"), content); err != nil {
+		if _, err := Save(t.Context(), temp, temp, filepath.Join(parent, "all.ndjson"), Content{Write: content}); err != nil {
 			t.Fatal(err)
 		}
 		if _, err := fmt.Fprint(promises, revision); err != nil {
 			t.Fatal(err)
 		}
 	}
+}
+
+func verifyFile(path string) (api.Trailer, error) {
+	s, err := Opener{}.File(context.Background(), path)
+	if err != nil {
+		return api.Trailer{}, err
+	}
+	return s.End, s.Close()
 }
 
 // After a power failure at any time, there is a complete backup that is as new as promised.
@@ -72,7 +81,7 @@ func TestCrashImages(t *testing.T) {
 		if err != nil || end.Revision < promised {
 			return fmt.Sprintf("all.ndjson is of revision %d, want %d: %v", end.Revision, promised, err)
 		}
-		own, _, err := schedule(dir).files()
+		own, _, err := schedule(dir).files(t.Context())
 		for _, f := range own {
 			if end, ferr := verifyFile(filepath.Join(dir, f.name)); ferr == nil && end.Revision >= promised-1 {
 				return ""

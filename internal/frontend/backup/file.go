@@ -2,37 +2,87 @@ package backup
 
 import (
 	"bufio"
+	"bytes"
+	"cmp"
 	"context"
+	"crypto/sha256"
 	"errors"
 	"fmt"
 	"io"
 	"os"
 	"regexp"
 	"strconv"
+	"strings"
 	"time"
+
+	"filippo.io/age"
 
 	"pontoon/api"
 	"pontoon/internal/frontend/httpapi"
 	"pontoon/internal/replication/storage"
 )
 
+// Content defines what a backup contains.
+type Content struct {
+	Write      func(context.Context, io.Writer) error // writes an export of one revision
+	Recipients []string                               // public keys to encrypt it for, if any
+	NeedKeys   bool                                   // fail with ErrEmpty if there are no keys
+}
+
+// Copy writes the backup to out. It verifies it on the way, because an encrypted backup cannot be read afterwards.
+func (c Content) Copy(ctx context.Context, out io.Writer) (end api.Trailer, err error) {
+	buffer := bufio.NewWriterSize(out, 1<<20)
+	plain, finish := io.Writer(buffer), func() error { return nil }
+	if len(c.Recipients) > 0 {
+		to, err := age.ParseRecipients(strings.NewReader(strings.Join(c.Recipients, "\n")))
+		if err != nil {
+			return end, errors.New("a recipient must be a public key from age-keygen (age1…)") // it may be a private one
+		}
+		w, err := age.Encrypt(buffer, to...)
+		if err != nil {
+			return end, err
+		}
+		plain, finish = w, w.Close
+	}
+	r, w := io.Pipe()
+	verified := make(chan error)
+	go func() {
+		var err error
+		end, err = httpapi.VerifyBackup(r)
+		r.CloseWithError(err)
+		verified <- err
+	}()
+	err = c.Write(ctx, io.MultiWriter(plain, w))
+	w.CloseWithError(err)
+	if err = cmp.Or(err, <-verified); err != nil {
+		return end, err
+	}
+	if c.NeedKeys && end.Items == 0 {
+		return end, ErrEmpty
+	}
+	return end, cmp.Or(finish(), buffer.Flush())
+}
+
 // Save writes a backup to temp, a new file that it closes. When the backup is complete and has been verified on disk,
 // Save renames it to path, replacing an older file. If only the last step fails, syncing the new name, the new file
 // remains; after any other error, the older one does. All writes go through out, which is temp or wraps it.
-func Save(
-	ctx context.Context, temp *os.File, out io.Writer, path string, write func(context.Context, io.Writer) error,
-) (end api.Trailer, err error) {
-	w := bufio.NewWriterSize(out, 1<<20)
-	if err = write(ctx, w); err == nil {
-		err = w.Flush()
-	}
+//
+// If path is in a bucket, temp must come from Stage. Save uploads it, and downloads it again to check it.
+func Save(ctx context.Context, temp *os.File, out io.Writer, path string, c Content) (end api.Trailer, err error) {
+	written, stored := sha256.New(), sha256.New()
+	end, err = c.Copy(ctx, io.MultiWriter(out, written))
 	if err == nil {
 		err = temp.Sync()
 	}
 	if err == nil {
-		end, err = readBack(ctx, temp)
+		err = readBack(ctx, temp, path, stored)
 	}
-	if err = errors.Join(err, temp.Close()); err == nil {
+	if err == nil && !bytes.Equal(written.Sum(nil), stored.Sum(nil)) {
+		err = fmt.Errorf("%s cannot be restored: it differs from what was written", path)
+	}
+	if err = errors.Join(err, temp.Close()); InBucket(path) {
+		return end, err
+	} else if err == nil {
 		err = os.Rename(temp.Name(), path)
 	}
 	if err != nil {
@@ -44,15 +94,20 @@ func Save(
 	return end, nil
 }
 
-// readBack verifies the data on disk, not that in the page cache.
-func readBack(ctx context.Context, f *os.File) (end api.Trailer, err error) {
-	if err := storage.EvictPageCache(f); err != nil {
-		return end, err
+// readBack copies to w what has been stored: the data in the bucket, or on disk rather than in the page cache.
+func readBack(ctx context.Context, f *os.File, path string, w io.Writer) error {
+	size, err := f.Seek(0, io.SeekEnd)
+	if err = cmp.Or(err, storage.EvictPageCache(f)); err != nil {
+		return err
 	}
-	if _, err := f.Seek(0, io.SeekStart); err != nil {
-		return end, err
+	if !InBucket(path) {
+		_, err = io.Copy(w, reader{ctx, io.NewSectionReader(f, 0, size)})
+		return err
 	}
-	return httpapi.VerifyBackup(reader{ctx, f})
+	if err := upload(ctx, path, io.NewSectionReader(f, 0, size)); err != nil {
+		return err
+	}
+	return download(ctx, path, w)
 }
 
 // reader reads until its context ends, because verifying a large backup takes minutes.
@@ -66,15 +121,6 @@ func (r reader) Read(b []byte) (int, error) {
 		return 0, err
 	}
 	return r.Reader.Read(b)
-}
-
-func verifyFile(path string) (end api.Trailer, err error) {
-	f, err := os.Open(path)
-	if err != nil {
-		return end, err
-	}
-	defer f.Close()
-	return httpapi.VerifyBackup(f)
 }
 
 // file is a backup of this member. Its name is
@@ -103,18 +149,18 @@ func (s *Schedule) name(number int, began time.Time) string {
 func (s *Schedule) owner() string { return fmt.Sprintf("-%016x-%d", s.Cluster, s.Member) }
 
 // files returns the backups of this member, oldest first, and the number for the next one.
-func (s *Schedule) files() (own []file, next int, err error) {
-	all, err := os.ReadDir(s.Dir) // sorted
-	for _, e := range all {
-		parts := nameParts.FindStringSubmatch(e.Name())
-		if parts == nil || !e.Type().IsRegular() {
+func (s *Schedule) files(ctx context.Context) (own []file, next int, err error) {
+	all, err := listFiles(ctx, s.Dir)
+	for _, name := range all {
+		parts := nameParts.FindStringSubmatch(name)
+		if parts == nil {
 			continue
 		}
 		number, _ := strconv.Atoi(parts[1]) // eight digits
 		next = max(next, number)
 		if parts[3] == s.owner() {
 			began, _ := time.Parse(stamp, parts[2]) // if invalid, the backup counts as very old
-			own = append(own, file{name: e.Name(), began: began})
+			own = append(own, file{name: name, began: began})
 		}
 	}
 	return own, min(next+1, maxNumber), err
