@@ -184,7 +184,7 @@ func (s *server) open(ctx context.Context) (err error) {
 	if err != nil {
 		return err
 	}
-	if err := identity.CheckDataDir(cfg.DataDir); err != nil {
+	if err := cmp.Or(backup.CheckFlags(ctx, cfg), identity.CheckDataDir(cfg.DataDir)); err != nil {
 		return err
 	}
 	if s.disk, err = storage.Open(cfg.DataDir, cfg.ID, cfg.KeepSnapshots, log); err != nil {

@@ -7,6 +7,7 @@ COPY pontoon /
 COPY --chown=65532:65532 data /data
 VOLUME /data
 USER 65532:65532
-ENV PONTOON_DATA_DIR=/data
+# There is no /tmp, which commands need for a backup in a bucket or a pipe.
+ENV PONTOON_DATA_DIR=/data TMPDIR=/data
 EXPOSE 9121 12379
 ENTRYPOINT ["/pontoon"]

@@ -64,7 +64,7 @@ and a last line that confirms that nothing is missing. If the cluster has lost i
 	}
 	command.Flags().BoolVar(&o.Stale, "stale", false,
 		"back up from the first member that responds, even without a majority; the latest writes may be missing")
-	command.Flags().StringSliceVar(&content.Recipients, "recipient", nil,
+	command.Flags().StringArrayVar(&content.Recipients, "recipient", nil,
 		"encrypt the backup for this public `KEY` from age-keygen (repeatable)")
 	return clusterCommand(command, 1, 1, func(c *call) error {
 		name, shown := c.args[0], progressOf(c.Command)
@@ -193,9 +193,8 @@ func verifyCommand() *cobra.Command {
 			return err
 		}
 		defer s.Close()
-		end := s.End
-		return x.print(end, func() string {
-			return fmt.Sprintf("complete: %d keys at revision %d\n", end.Items, end.Revision)
+		return x.print(s.End, func() string {
+			return fmt.Sprintf("complete: %d keys at revision %d\n", s.End.Items, s.End.Revision)
 		})
 	})
 	return c

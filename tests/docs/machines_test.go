@@ -24,27 +24,15 @@ import (
 // commands that need ssh or another user, and this test starts and stops the unit, as systemd would.
 func TestThreeMachines(t *testing.T) {
 	t.Parallel()
-	s := &machines{NetCluster: harness.NewNetCluster(t, 4)}
-	s.Web.Timeout = poll.Timeout // this test does not disconnect members
+	s, operator := newMachines(t, 4)
 	page := harness.ReadFile(t, "../../docs/three-machines.md")
-	operator := s.newOperator(pontoontest.Binary(t))
-	for id := range s.Namespaces {
-		s.resetDisk(id + 1)
-		sh := s.shell(s.Namespaces[id], id+1, s.path(id+1, "root"))
-		sh.run("PATH=$PATH:" + s.path(id+1, "usr/local/bin"))
-		s.shells = append(s.shells, sh)
-	}
-
 	began := time.Now()
 	var install, copyFiles string
 	for _, b := range readmeBlocks(t, page) {
 		switch {
 		case strings.HasPrefix(b.text, "id=1 "): // step 2
 			install = b.text
-			for id := 1; id <= 3; id++ {
-				s.runOn(id, strings.Replace(install, "id=1 ", fmt.Sprintf("id=%d ", id), 1))
-			}
-			s.WaitReady(1, 2, 3)
+			s.install(install)
 		case strings.Contains(b.text, "ssh-keygen"): // machine 3 is lost, and replaced
 			copyFiles = b.text
 			s.Procs[3].Kill()
@@ -61,10 +49,7 @@ func TestThreeMachines(t *testing.T) {
 			s.runBlock(operator, b.line, strings.ReplaceAll(copyFiles, "10.0.0.3", "10.0.0.2"))
 			s.runOn(2, strings.Replace(install, "id=1 ", "id=2 ", 1))
 			s.WaitReady(2)
-		case strings.Contains(b.text, "pontoon restore"):
-			s.awaitBackup(1, "web/greeting")
-			operator.run("./pontoon del web/greeting")
-			s.runBlock(operator, b.line, b.text)
+		case strings.Contains(b.text, "backup.env"): // see TestThreeMachinesDisaster
 		case strings.Contains(b.text, "members add"):
 			s.runBlock(operator, b.line, strings.ReplaceAll(copyFiles, "10.0.0.3", "10.0.0.4"))
 			s.runBlock(operator, b.line, b.text) // add it first, or it would add itself because ID 4 was removed
@@ -87,7 +72,59 @@ func TestThreeMachines(t *testing.T) {
 		if got := listeningPorts(t, p); !slices.Equal(got, open) {
 			t.Errorf("machine %d listens on ports %v, but the page opens %v in the firewall", id, got, open)
 		}
-		s.awaitBackup(id, "")
+		s.awaitBackup(id, "web/greeting")
+	}
+}
+
+// All machines are lost with their disks. The commands on the page restore an encrypted backup from a bucket, and a
+// client continues with its old token.
+func TestThreeMachinesDisaster(t *testing.T) {
+	t.Parallel()
+	harness.Need(t, "minio", "age-keygen")
+	s, operator := newMachines(t, 3)
+	const endpoint = "10.0.0.254:9000"
+	var bucket *harness.Process
+	s.Hub.Do(func() { bucket = harness.SpawnMinio(t, endpoint) })
+	bucket.HTTP = s.Web
+	bucket.WaitForStatus(http.StatusOK, http.MethodGet, harness.MinioReady, "")
+	blocks := readmeBlocks(t, strings.NewReplacer("https://s3.example.com", bucket.URL,
+		"systemctl restart pontoon", "systemctl stop pontoon\nsystemctl start pontoon",
+	).Replace(harness.ReadFile(t, "../../docs/three-machines.md")))
+	block := func(text string) string {
+		return blocks[slices.IndexFunc(blocks, func(b readmeBlock) bool { return strings.Contains(b.text, text) })].text
+	}
+	run := func(texts ...string) {
+		for _, text := range texts {
+			s.runBlock(operator, 0, block(text))
+		}
+	}
+	enableBackups := func() {
+		for id := 1; id <= 3; id++ {
+			operator.run(fmt.Sprintf("scp backup.env root@10.0.0.%d:", id))
+			s.runOn(id, block("cat backup.env"))
+		}
+		poll.Within(t, 2*time.Minute+poll.Timeout, "an upload", func() bool { return s.Procs[3].Logged("backup written") })
+	}
+	run("go build")
+	s.install(block("id=1 "))
+	run("pontoon status", "token create web", "age-keygen -o")
+	enableBackups()
+	run("pontoon verify")
+
+	s.KillAll()
+	for id := 1; id <= 3; id++ {
+		s.resetDisk(id)
+	}
+	operator.run("rm pontoon; unset PONTOON_BACKUP_DIR AWS_ENDPOINT_URL AWS_ACCESS_KEY_ID AWS_SECRET_ACCESS_KEY")
+	s.runBlock(operator, 0, regexp.MustCompile(`.*pontoon secret.*\n`).ReplaceAllString(block("go build"), ""))
+	s.install(block("id=1 "))
+	run("pontoon status", "pontoon restore")
+	s.runBlock(operator, 0, "./pontoon get web/greeting # → hello")
+	run("10.0.0.2:9121/web/greeting")
+
+	enableBackups() // the new cluster has the same flags as the old one, but leaves its backups alone
+	if got := operator.run("./pontoon verify $PONTOON_BACKUP_DIR 2>&1 || true"); strings.Count(got, "backups: ") != 2 {
+		t.Errorf("verify does not list both clusters: %s", got)
 	}
 }
 
@@ -108,6 +145,29 @@ func TestThreeMachinesAlerts(t *testing.T) {
 type machines struct {
 	*harness.NetCluster
 	shells []*docShell // one for each machine
+}
+
+// newMachines creates n empty machines, and returns them with the operator's shell.
+func newMachines(t *testing.T, n int) (*machines, *docShell) {
+	s := &machines{NetCluster: harness.NewNetCluster(t, n)}
+	s.Web.Timeout = poll.Timeout // these tests do not disconnect members
+	operator := s.newOperator(pontoontest.Binary(t))
+	for id := range s.Namespaces {
+		s.resetDisk(id + 1)
+		sh := s.shell(s.Namespaces[id], id+1, s.path(id+1, "root"))
+		sh.run("PATH=$PATH:" + s.path(id+1, "usr/local/bin"))
+		s.shells = append(s.shells, sh)
+	}
+	return s, operator
+}
+
+// install runs step 2 of the page on the first three machines.
+func (s *machines) install(text string) {
+	s.T.Helper()
+	for id := 1; id <= 3; id++ {
+		s.runOn(id, strings.Replace(text, "id=1 ", fmt.Sprintf("id=%d ", id), 1))
+	}
+	s.WaitReady(1, 2, 3)
 }
 
 // newOperator starts the operator's shell, in a directory that looks like a clone of the repository.

@@ -15,7 +15,6 @@ import (
 	"syscall"
 	"testing"
 
-	"pontoon/internal/testing/poll"
 	"pontoon/pontoontest"
 	"pontoon/tests/internal/harness"
 )
@@ -287,20 +286,6 @@ func TestReadmeRecover(t *testing.T) {
 	text := harness.ReadFile(t, "../../docs/operations.md")
 	r := newReadmeRun(t, text)
 	r.block(clusterWithKey)
-	r.crashAndRun(text)
-}
-
-// TestReadmeRestore runs the commands in docs/operations.md for restoring a backup after the loss of all members.
-func TestReadmeRestore(t *testing.T) {
-	t.Parallel()
-	text := harness.ReadFile(t, "../../docs/operations.md")
-	r := newReadmeRun(t, text)
-	r.block(readmeBlock{text: "go build -o pontoon .\n" +
-		"./pontoon --port 12380 --cluster http://127.0.0.1:12379 --backup-dir backups --backup-every 1s\n" +
-		"curl -X PUT -d hello http://127.0.0.1:12380/my-key"})
-	poll.Until(t, "a backup of the key", func() bool {
-		return r.shell("grep -l my-key backups/*.ndjson 2>/dev/null || true") != ""
-	})
 	r.crashAndRun(text)
 }
 

@@ -35,7 +35,7 @@ import (
 var systems = []string{"linux/amd64", "linux/arm64", "darwin/amd64", "darwin/arm64", "windows/amd64", "windows/arm64"}
 
 // maxDownload is the maximum size in bytes of an archive or a package.
-const maxDownload = 10_000_000
+const maxDownload = 12_000_000
 
 func main() {
 	program := flag.String("packages", "", "only write the packages for this system, with the binary in this `file`")

@@ -236,7 +236,7 @@ func (c *Config) storageFlags(fs *pflag.FlagSet) {
 		"log `size` to keep in memory for slow followers, or 1/8 of the size of the data if that is larger")
 	fs.StringVar(&c.BackupDir, "backup-dir", "",
 		"`directory` or s3://BUCKET/PREFIX for a backup of this member's data every --backup-every (default off)")
-	fs.StringSliceVar(&c.BackupRecipients, "backup-recipient", nil, "encrypt backups for this public `key` from age-keygen")
+	fs.StringSliceVar(&c.BackupRecipients, "backup-recipient", nil, "encrypt backups for a public `key` from age-keygen")
 	fs.DurationVar(&c.BackupEvery, "backup-every", c.BackupEvery, "time between backups")
 	fs.Var(decimal[int]{&c.BackupKeep}, "backup-keep", "`n` backups of this member to keep in --backup-dir")
 }

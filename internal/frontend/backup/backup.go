@@ -1,5 +1,5 @@
-// Package backup writes backups of a member's data to a directory at regular intervals, and deletes the oldest ones.
-// Each file is an export as returned by GET /v1/kv, so pontoon restore and pontoon verify can read it.
+// Package backup writes backups of a member's data to a directory or a bucket at regular intervals, and deletes the
+// oldest ones. Each file is an export as returned by GET /v1/kv, optionally encrypted with age. An Opener reads them.
 //
 //	s := backup.Schedule{Dir: dir, Every: 24 * time.Hour, Keep: 7, Cluster: id, Member: 3, Write: write, …}
 //	s.Run(ctx)
@@ -14,11 +14,14 @@ package backup
 import (
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"io/fs"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
+	"strconv"
 	"sync/atomic"
 	"time"
 
@@ -41,7 +44,7 @@ type Schedule struct {
 	Write           func(ctx context.Context, w io.Writer) error // writes an export of one revision
 	Limit           func(*os.File) io.Writer                     // returns a writer that fails before the disk is too full
 	Recipients      []string                                     // public keys to encrypt backups for, if any
-	Staging         string                                       // where a backup is written before it is uploaded, if Dir is in a bucket
+	Staging         string                                       // directory for a backup until it is uploaded
 	Log             *zap.Logger
 
 	last     atomic.Pointer[time.Time] // see Last; nil if there is no backup
@@ -54,8 +57,6 @@ type Schedule struct {
 		info fs.FileInfo
 	}
 	damaged map[string]bool
-
-	unchecked map[string]bool // attempts that failed, but may have left an object in the bucket
 }
 
 // Last returns when the newest complete backup was started, or Unix time 0 if there is none. If this process wrote the
@@ -74,7 +75,6 @@ func (s *Schedule) Failures() int64 { return s.failures.Load() }
 // Run creates backups until ctx is done. Restarts of the member do not change the schedule.
 func (s *Schedule) Run(ctx context.Context) {
 	started, pause := time.Now(), time.Time{}
-	s.unchecked = map[string]bool{}
 	for ctx.Err() == nil {
 		if wait := max(s.untilDue(ctx, time.Since(started)), time.Until(pause)); wait > 0 {
 			select {
@@ -98,6 +98,9 @@ func (s *Schedule) untilDue(ctx context.Context, running time.Duration) time.Dur
 	own, _, err := s.files(ctx)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		s.Log.Warn("could not list the backups", zap.String("dir", s.Dir), zap.Error(err))
+		if last := s.last.Load(); last != nil && InBucket(s.Dir) {
+			return s.Every - time.Since(*last) // an extra backup after each outage would displace the older ones
+		}
 	}
 	var newest *time.Time
 	unusable, wrongClock := false, false
@@ -130,28 +133,25 @@ func (s *Schedule) untilDue(ctx context.Context, running time.Duration) time.Dur
 	return s.Every - time.Since(*newest)
 }
 
-// verify reports whether a backup exists and is complete. Uploaded and encrypted ones are checked only when written.
+// verify reports whether a backup exists and is complete. An object in a bucket is downloaded only once. A member
+// cannot read an encrypted file, so it relies on the check before the file got its name, unless it sees the file change.
 func (s *Schedule) verify(ctx context.Context, f file) bool {
-	if InBucket(s.Dir) {
-		return !s.unchecked[f.name]
-	}
-	path := filepath.Join(s.Dir, f.name)
-	info, err := os.Lstat(path)
-	if err != nil {
-		return false
-	}
-	v := &s.verified
-	if f.name == v.name && os.SameFile(info, v.info) &&
-		info.Size() == v.info.Size() && info.ModTime().Equal(v.info.ModTime()) {
-		return true
-	}
-	src, err := Opener{}.File(ctx, path)
-	if err == nil {
-		if err = src.Close(); src.End.Items == 0 {
-			err = ErrEmpty
+	path, v := join(s.Dir, f.name), &s.verified
+	info, err := v.info, error(nil)
+	if InBucket(path) {
+		if f.name != v.name {
+			err = checkUpload(ctx, path)
+		}
+	} else if info, err = os.Lstat(path); err == nil && (f.name != v.name || !os.SameFile(info, v.info) ||
+		info.Size() != v.info.Size() || !info.ModTime().Equal(v.info.ModTime())) {
+		var src *Source
+		if src, err = (Opener{}).withKeys(ctx, path); err == nil {
+			err = src.Close()
+		} else if errors.Is(err, errIdentity) && f.name != v.name {
+			err = nil
 		}
 	}
-	if err != nil && !errors.Is(err, errIdentity) {
+	if err != nil {
 		s.Log.Warn("a backup cannot be used", zap.String("file", path), zap.Error(err))
 		_, unreadable := errors.AsType[*fs.PathError](err)
 		s.damaged[f.name] = !unreadable
@@ -199,7 +199,6 @@ func (s *Schedule) runOnce(ctx context.Context) error {
 	if errors.Is(err, ErrEmpty) {
 		return err
 	} else if err != nil {
-		s.unchecked[f.name] = true
 		return errors.Join(err, remove(ctx, path)) // it was not checked, or its name could not be synced
 	}
 	if s.verified.file = f; !InBucket(path) {
@@ -214,7 +213,7 @@ func (s *Schedule) runOnce(ctx context.Context) error {
 		zap.Int64("revision", end.Revision),
 		zap.Duration("took", time.Since(began)))
 	for len(older) >= s.Keep {
-		i := slices.IndexFunc(older, func(f file) bool { return s.damaged[f.name] || s.unchecked[f.name] })
+		i := slices.IndexFunc(older, func(f file) bool { return s.damaged[f.name] })
 		i = max(i, 0) // the oldest one, if none is damaged
 		if err := remove(ctx, join(s.Dir, older[i].name)); err != nil {
 			s.Log.Warn("could not delete an old backup", zap.Error(err))
@@ -222,4 +221,47 @@ func (s *Schedule) runOnce(ctx context.Context) error {
 		older = slices.Delete(older, i, i+1)
 	}
 	return nil
+}
+
+// file is a backup of this member. Its name is
+//
+//	pontoon-backup-NUMBER-TIME-CLUSTER-MEMBER.ndjson
+//
+// where NUMBER is higher than that of every backup that was already in the directory. So names sort in the order in
+// which the backups were written. Files with other names are never deleted.
+type file struct {
+	name  string
+	began time.Time // has a monotonic time if this process has written it
+}
+
+const (
+	stamp     = "20060102T150405Z" // layout of TIME
+	maxNumber = 99_999_999
+)
+
+var nameParts = regexp.MustCompile(`^pontoon-backup-(\d{8})-(\w+)(-[0-9a-f]{16}-\d+)\.ndjson$`)
+
+func (s *Schedule) name(number int, began time.Time) string {
+	return fmt.Sprintf("pontoon-backup-%08d-%s%s.ndjson", number, began.UTC().Format(stamp), s.owner())
+}
+
+// owner returns the part of a file name that tells whose backup it is.
+func (s *Schedule) owner() string { return fmt.Sprintf("-%016x-%d", s.Cluster, s.Member) }
+
+// files returns the backups of this member, oldest first, and the number for the next one.
+func (s *Schedule) files(ctx context.Context) (own []file, next int, err error) {
+	all, err := listFiles(ctx, s.Dir)
+	for _, name := range all {
+		parts := nameParts.FindStringSubmatch(name)
+		if parts == nil {
+			continue
+		}
+		number, _ := strconv.Atoi(parts[1]) // eight digits
+		next = max(next, number)
+		if parts[3] == s.owner() {
+			began, _ := time.Parse(stamp, parts[2]) // if invalid, the backup counts as very old
+			own = append(own, file{name: name, began: began})
+		}
+	}
+	return own, min(next+1, maxNumber), err
 }

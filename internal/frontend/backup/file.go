@@ -5,15 +5,17 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"crypto/rand"
 	"crypto/sha256"
 	"errors"
 	"fmt"
 	"io"
+	"io/fs"
+	"maps"
+	"math"
 	"os"
-	"regexp"
-	"strconv"
+	"slices"
 	"strings"
-	"time"
 
 	"filippo.io/age"
 
@@ -32,17 +34,9 @@ type Content struct {
 // Copy writes the backup to out. It verifies it on the way, because an encrypted backup cannot be read afterwards.
 func (c Content) Copy(ctx context.Context, out io.Writer) (end api.Trailer, err error) {
 	buffer := bufio.NewWriterSize(out, 1<<20)
-	plain, finish := io.Writer(buffer), func() error { return nil }
-	if len(c.Recipients) > 0 {
-		to, err := age.ParseRecipients(strings.NewReader(strings.Join(c.Recipients, "\n")))
-		if err != nil {
-			return end, errors.New("a recipient must be a public key from age-keygen (age1…)") // it may be a private one
-		}
-		w, err := age.Encrypt(buffer, to...)
-		if err != nil {
-			return end, err
-		}
-		plain, finish = w, w.Close
+	plain, err := encrypt(buffer, c.Recipients)
+	if err != nil {
+		return end, err
 	}
 	r, w := io.Pipe()
 	verified := make(chan error)
@@ -60,8 +54,24 @@ func (c Content) Copy(ctx context.Context, out io.Writer) (end api.Trailer, err 
 	if c.NeedKeys && end.Items == 0 {
 		return end, ErrEmpty
 	}
-	return end, cmp.Or(finish(), buffer.Flush())
+	return end, cmp.Or(plain.Close(), buffer.Flush())
 }
+
+// encrypt returns a writer that encrypts for the recipients, if there are any. Closing it does not close w.
+func encrypt(w io.Writer, recipients []string) (io.WriteCloser, error) {
+	if len(recipients) == 0 {
+		return unencrypted{w}, nil
+	}
+	to, err := age.ParseRecipients(strings.NewReader(strings.Join(recipients, "\n")))
+	if err != nil { // not shown, because it could quote a private key
+		return nil, errors.New("a backup's recipient must be a public key from age-keygen (age1…)")
+	}
+	return age.Encrypt(w, to...)
+}
+
+type unencrypted struct{ io.Writer }
+
+func (unencrypted) Close() error { return nil }
 
 // Save writes a backup to temp, a new file that it closes. When the backup is complete and has been verified on disk,
 // Save renames it to path, replacing an older file. If only the last step fails, syncing the new name, the new file
@@ -69,16 +79,10 @@ func (c Content) Copy(ctx context.Context, out io.Writer) (end api.Trailer, err 
 //
 // If path is in a bucket, temp must come from Stage. Save uploads it, and downloads it again to check it.
 func Save(ctx context.Context, temp *os.File, out io.Writer, path string, c Content) (end api.Trailer, err error) {
-	written, stored := sha256.New(), sha256.New()
+	written := sha256.New()
 	end, err = c.Copy(ctx, io.MultiWriter(out, written))
 	if err == nil {
-		err = temp.Sync()
-	}
-	if err == nil {
-		err = readBack(ctx, temp, path, stored)
-	}
-	if err == nil && !bytes.Equal(written.Sum(nil), stored.Sum(nil)) {
-		err = fmt.Errorf("%s cannot be restored: it differs from what was written", path)
+		err = readBack(ctx, temp, path, written.Sum(nil))
 	}
 	if err = errors.Join(err, temp.Close()); InBucket(path) {
 		return end, err
@@ -94,20 +98,25 @@ func Save(ctx context.Context, temp *os.File, out io.Writer, path string, c Cont
 	return end, nil
 }
 
-// readBack copies to w what has been stored: the data in the bucket, or on disk rather than in the page cache.
-func readBack(ctx context.Context, f *os.File, path string, w io.Writer) error {
+var errDiffers = errors.New("cannot be restored: it differs from what was written")
+
+// readBack stores f in the bucket or on disk, and checks that the data there, not that in the page cache, has the sum.
+func readBack(ctx context.Context, f *os.File, path string, sum []byte) error {
 	size, err := f.Seek(0, io.SeekEnd)
-	if err = cmp.Or(err, storage.EvictPageCache(f)); err != nil {
+	if err = cmp.Or(err, f.Sync(), storage.EvictPageCache(f)); err != nil {
 		return err
 	}
-	if !InBucket(path) {
-		_, err = io.Copy(w, reader{ctx, io.NewSectionReader(f, 0, size)})
-		return err
+	content, stored := io.NewSectionReader(f, 0, size), sha256.New()
+	if InBucket(path) {
+		if err := upload(ctx, path, content, sum); err != nil {
+			return err
+		}
+		return checkUpload(ctx, path)
 	}
-	if err := upload(ctx, path, io.NewSectionReader(f, 0, size)); err != nil {
-		return err
+	if _, err = io.Copy(stored, reader{ctx, content}); err == nil && !bytes.Equal(stored.Sum(nil), sum) {
+		return fmt.Errorf("%s %w", path, errDiffers)
 	}
-	return download(ctx, path, w)
+	return err
 }
 
 // reader reads until its context ends, because verifying a large backup takes minutes.
@@ -123,45 +132,158 @@ func (r reader) Read(b []byte) (int, error) {
 	return r.Reader.Read(b)
 }
 
-// file is a backup of this member. Its name is
-//
-//	pontoon-backup-NUMBER-TIME-CLUSTER-MEMBER.ndjson
-//
-// where NUMBER is higher than that of every backup that was already in the directory. So names sort in the order in
-// which the backups were written. Files with other names are never deleted.
-type file struct {
-	name  string
-	began time.Time // has a monotonic time if this process has written it
+// Stage creates a private file that disappears when it is closed or the process ends.
+func Stage(dir string) (*os.File, error) {
+	root, err := os.OpenRoot(dir) // on Windows, only a file that was opened through a Root can be deleted while open
+	if err != nil {
+		return nil, err
+	}
+	defer root.Close()
+	name := "pontoon-backup-" + rand.Text()
+	f, err := root.OpenFile(name, os.O_CREATE|os.O_EXCL|os.O_RDWR, 0o600)
+	if err != nil {
+		return nil, err
+	}
+	return f, root.Remove(name)
 }
 
-const (
-	stamp     = "20060102T150405Z" // layout of TIME
-	maxNumber = 99_999_999
-)
+// ErrEmpty means that a backup is complete, but has no keys.
+var ErrEmpty = errors.New("the backup has no keys")
 
-var nameParts = regexp.MustCompile(`^pontoon-backup-(\d{8})-(\w+)(-[0-9a-f]{16}-\d+)\.ndjson$`)
+// errIdentity means that a backup cannot be decrypted. This does not show that it is damaged.
+var errIdentity = errors.New("the backup is encrypted; use --identity with a file that has its private key")
 
-func (s *Schedule) name(number int, began time.Time) string {
-	return fmt.Sprintf("pontoon-backup-%08d-%s%s.ndjson", number, began.UTC().Format(stamp), s.owner())
+// ageHeader is how a file that is encrypted with age begins.
+const ageHeader = "age-encryption.org/"
+
+// Source is an open backup that has been verified.
+type Source struct {
+	Name string
+	End  api.Trailer
+
+	file       *os.File
+	identities []age.Identity
 }
 
-// owner returns the part of a file name that tells whose backup it is.
-func (s *Schedule) owner() string { return fmt.Sprintf("-%016x-%d", s.Cluster, s.Member) }
+// Reader returns the decrypted backup from its start. It may be called repeatedly.
+func (s *Source) Reader() (io.Reader, error) {
+	in, head := io.NewSectionReader(s.file, 0, math.MaxInt64), make([]byte, len(ageHeader))
+	if _, err := in.ReadAt(head, 0); err != nil && !errors.Is(err, io.EOF) {
+		return nil, err
+	}
+	if string(head) != ageHeader {
+		return in, nil
+	}
+	if len(s.identities) == 0 {
+		return nil, errIdentity
+	}
+	plain, err := age.Decrypt(in, s.identities...)
+	if _, wrong := errors.AsType[*age.NoIdentityMatchError](err); wrong {
+		return nil, errIdentity
+	}
+	return plain, err
+}
 
-// files returns the backups of this member, oldest first, and the number for the next one.
-func (s *Schedule) files(ctx context.Context) (own []file, next int, err error) {
-	all, err := listFiles(ctx, s.Dir)
-	for _, name := range all {
-		parts := nameParts.FindStringSubmatch(name)
-		if parts == nil {
-			continue
+// Close releases the backup.
+func (s *Source) Close() error { return s.file.Close() }
+
+// Opener opens and verifies backups.
+type Opener struct {
+	Identities []age.Identity
+	Cluster    string      // whose backup to take from a directory; may be empty if only one cluster has written there
+	Skipped    func(error) // called for each backup in a directory that is passed over as damaged or empty
+}
+
+// File opens the backup in a regular file, or in an object of a bucket.
+func (o Opener) File(ctx context.Context, path string) (*Source, error) {
+	if InBucket(path) {
+		return o.Stream(ctx, path, func(w io.Writer) error { _, err := download(ctx, path, w); return err })
+	}
+	f, err := os.Open(path)
+	if err != nil {
+		return nil, err
+	}
+	return o.verified(ctx, path, f)
+}
+
+// withKeys is like File, but fails with ErrEmpty if the backup has no keys.
+func (o Opener) withKeys(ctx context.Context, path string) (*Source, error) {
+	s, err := o.File(ctx, path)
+	if err == nil && s.End.Items == 0 {
+		return nil, errors.Join(fmt.Errorf("%s: %w", path, ErrEmpty), s.Close())
+	}
+	return s, err
+}
+
+// Stream opens the backup that write produces, after copying it as it is to a private temporary file.
+func (o Opener) Stream(ctx context.Context, name string, write func(io.Writer) error) (*Source, error) {
+	f, err := Stage(os.TempDir())
+	if err != nil {
+		return nil, err
+	}
+	if err := write(f); err != nil {
+		return nil, errors.Join(err, f.Close())
+	}
+	return o.verified(ctx, name, f)
+}
+
+func (o Opener) verified(ctx context.Context, name string, f *os.File) (*Source, error) {
+	s := &Source{Name: name, file: f, identities: o.Identities}
+	in, err := s.Reader()
+	if err == nil {
+		s.End, err = httpapi.VerifyBackup(reader{ctx, in})
+	}
+	if err != nil {
+		return nil, errors.Join(fmt.Errorf("%s: %w", name, err), f.Close())
+	}
+	return s, nil
+}
+
+// Newest opens the newest scheduled backup in dir that is complete and has keys. It does not fall back to an older one
+// if a newer one merely cannot be read or decrypted.
+func (o Opener) Newest(ctx context.Context, dir string) (*Source, error) {
+	names, err := listFiles(ctx, dir)
+	if err == nil && len(names) == 0 && InBucket(dir) && strings.Count(strings.TrimSuffix(dir, "/"), "/") > 2 {
+		return o.File(ctx, dir) // it is not a prefix, so it may be an object
+	} else if err == nil {
+		names, err = o.candidates(dir, names)
+	}
+	if err != nil {
+		return nil, err
+	}
+	for _, name := range slices.Backward(names) {
+		s, err := o.withKeys(ctx, join(dir, name))
+		if err == nil {
+			return s, nil
 		}
-		number, _ := strconv.Atoi(parts[1]) // eight digits
-		next = max(next, number)
-		if parts[3] == s.owner() {
-			began, _ := time.Parse(stamp, parts[2]) // if invalid, the backup counts as very old
-			own = append(own, file{name: name, began: began})
+		if _, unreadable := errors.AsType[*fs.PathError](err); unreadable || errors.Is(err, errIdentity) || ctx.Err() != nil {
+			return nil, err
+		}
+		o.Skipped(err)
+	}
+	return nil, fmt.Errorf("%s has no complete scheduled backup with keys; to use another file, give its name", dir)
+}
+
+// candidates returns the names of the chosen cluster's backups, oldest first.
+func (o Opener) candidates(dir string, all []string) ([]string, error) {
+	clusters := map[string][]string{}
+	for _, name := range all {
+		if parts := nameParts.FindStringSubmatch(name); parts != nil {
+			id := strings.Split(parts[3], "-")[1]
+			clusters[id] = append(clusters[id], name)
 		}
 	}
-	return own, min(next+1, maxNumber), err
+	list := ""
+	for _, id := range slices.Sorted(maps.Keys(clusters)) {
+		names := clusters[id]
+		if o.Cluster == "" && len(clusters) == 1 || strings.TrimLeft(id, "0") == strings.TrimLeft(o.Cluster, "0") {
+			return names, nil
+		}
+		newest := nameParts.FindStringSubmatch(names[len(names)-1])[2]
+		list += fmt.Sprintf("\n  %s  backups: %d, newest: %s", id, len(names), newest)
+	}
+	if list == "" {
+		return nil, nil
+	}
+	return nil, fmt.Errorf("choose one of the clusters that have backups in %s with --cluster:%s", dir, list)
 }

@@ -6,9 +6,13 @@ package backup
 import (
 	"cmp"
 	"context"
+	"crypto/sha256"
+	"encoding/hex"
 	"errors"
+	"fmt"
 	"io"
 	"io/fs"
+	"net"
 	"net/http"
 	"net/url"
 	"os"
@@ -18,6 +22,9 @@ import (
 
 	"github.com/minio/minio-go/v7"
 	"github.com/minio/minio-go/v7/pkg/credentials"
+	"github.com/minio/minio-go/v7/pkg/s3utils"
+
+	"pontoon/internal/base/config"
 )
 
 // InBucket reports whether name is an s3:// URL.
@@ -25,23 +32,61 @@ func InBucket(name string) bool { return strings.HasPrefix(name, "s3://") }
 
 func join(dir, name string) string { return strings.TrimSuffix(dir, "/") + "/" + name }
 
-// s3 calls do with the bucket and the key of name. The client is new each time, so that renewed credentials are used.
-func s3(
-	ctx context.Context, op, name string, limit time.Duration, do func(context.Context, *minio.Client, string, string) error,
-) error {
-	u, err := url.Parse(cmp.Or(os.Getenv("AWS_ENDPOINT_URL_S3"), os.Getenv("AWS_ENDPOINT_URL"), "https://s3.amazonaws.com"))
-	if err != nil || u.Host == "" {
+// CheckFlags rejects a place or a recipient with which no backup could ever succeed. It sends no request, because a
+// member must start while the bucket is unreachable.
+func CheckFlags(ctx context.Context, c *config.Config) error {
+	_, err := encrypt(io.Discard, c.BackupRecipients)
+	if InBucket(c.BackupDir) {
+		err = cmp.Or(err, s3(ctx, "--backup-dir", c.BackupDir, func(context.Context, *minio.Client, string, string) error { return nil }))
+	} else if strings.Contains(c.BackupDir, "://") || c.BackupDir == "" && len(c.BackupRecipients) > 0 {
+		err = errors.New("--backup-dir must be a directory or s3://BUCKET/PREFIX")
+	}
+	if err != nil {
+		return fmt.Errorf("%w: %w", config.ErrUsage, err)
+	}
+	return nil
+}
+
+// stallLimit is how long a connection to a bucket may transfer nothing. A request is attempted three times.
+const stallLimit = 20 * time.Second
+
+// stallConn is a connection that fails if it makes no progress in either direction.
+type stallConn struct{ net.Conn }
+
+func (c stallConn) Read(b []byte) (int, error)  { return c.extended().Read(b) }
+func (c stallConn) Write(b []byte) (int, error) { return c.extended().Write(b) }
+
+func (c stallConn) extended() net.Conn {
+	_ = c.SetDeadline(time.Now().Add(stallLimit)) // fails only if the connection is closed, which the caller notices
+	return c.Conn
+}
+
+var transport = &http.Transport{
+	Proxy: http.ProxyFromEnvironment, DisableCompression: true,
+	DialContext: func(ctx context.Context, network, address string) (net.Conn, error) {
+		c, err := (&net.Dialer{Timeout: stallLimit}).DialContext(ctx, network, address)
+		return stallConn{c}, err
+	},
+}
+
+// s3 checks name and the endpoint, and calls do, unless it is nil, with the bucket and the key. The client is new each
+// time, so that renewed credentials are used.
+func s3(ctx context.Context, op, name string, do func(context.Context, *minio.Client, string, string) error) error {
+	endpoint := cmp.Or(os.Getenv("AWS_ENDPOINT_URL_S3"), os.Getenv("AWS_ENDPOINT_URL"), "https://s3.amazonaws.com")
+	u, err := url.Parse(endpoint)
+	if err != nil || u.Host == "" || strings.Trim(u.Path, "/") != "" {
 		return &fs.PathError{Op: op, Path: name, Err: errors.New("AWS_ENDPOINT_URL must have the form https://HOST")}
 	}
-	ctx, cancel := context.WithTimeout(ctx, limit)
+	ctx, cancel := context.WithTimeout(ctx, 6*time.Hour) // for an endpoint that is extremely slow, but never stalls
 	defer cancel()
 	c, err := minio.New(u.Host, &minio.Options{
 		Secure: u.Scheme != "http", Region: cmp.Or(os.Getenv("AWS_REGION"), os.Getenv("AWS_DEFAULT_REGION")),
-		Transport: http.DefaultTransport, MaxRetries: 3,
+		Transport: transport, MaxRetries: 3,
 		Creds: credentials.NewChainCredentials([]credentials.Provider{&credentials.EnvAWS{},
 			&credentials.FileAWSCredentials{}, &credentials.IAM{Client: &http.Client{Timeout: 2 * time.Second}}}),
 	})
-	if bucket, key, _ := strings.Cut(strings.TrimPrefix(name, "s3://"), "/"); err == nil {
+	bucket, key, _ := strings.Cut(strings.TrimPrefix(name, "s3://"), "/")
+	if err = cmp.Or(err, s3utils.CheckValidBucketName(bucket)); err == nil && do != nil {
 		err = do(ctx, c, bucket, key)
 	}
 	if err != nil {
@@ -61,42 +106,56 @@ func listFiles(ctx context.Context, dir string) (names []string, err error) {
 		}
 		return names, err
 	}
-	err = s3(ctx, "list", join(dir, ""), time.Minute, func(ctx context.Context, c *minio.Client, bucket, key string) error {
-		for o := range c.ListObjectsIter(ctx, bucket, minio.ListObjectsOptions{Prefix: key}) {
-			if o.Err != nil {
-				return o.Err
+	err = s3(ctx, "list", join(dir, ""), func(ctx context.Context, c *minio.Client, bucket, key string) error {
+		for info := range c.ListObjectsIter(ctx, bucket, minio.ListObjectsOptions{Prefix: key}) {
+			if info.Err != nil {
+				return info.Err
 			}
-			names = append(names, path.Base(o.Key))
+			names = append(names, path.Base(info.Key))
 		}
 		return ctx.Err()
 	})
 	return names, err
 }
 
-// upload uses one request, which limits a backup to 5 GB, but leaves no parts behind if it is interrupted.
-func upload(ctx context.Context, name string, f *io.SectionReader) error {
-	return s3(ctx, "upload", name, time.Hour, func(ctx context.Context, c *minio.Client, bucket, key string) error {
-		_, err := c.PutObject(ctx, bucket, key, f, f.Size(), minio.PutObjectOptions{DisableMultipart: true, SendContentMd5: true})
+// upload stores f together with its checksum. Up to 4 GiB, it uses a single request, which leaves no parts behind if
+// it is interrupted.
+func upload(ctx context.Context, name string, f *io.SectionReader, sum []byte) error {
+	return s3(ctx, "upload", name, func(ctx context.Context, c *minio.Client, bucket, key string) error {
+		_, err := c.PutObject(ctx, bucket, key, f, f.Size(), minio.PutObjectOptions{SendContentMd5: true,
+			DisableMultipart: f.Size() <= 4<<30, UserMetadata: map[string]string{"Sha256": hex.EncodeToString(sum)}})
 		return err
 	})
 }
 
-func download(ctx context.Context, name string, w io.Writer) error {
-	return s3(ctx, "download", name, time.Hour, func(ctx context.Context, c *minio.Client, bucket, key string) error {
-		o, err := c.GetObject(ctx, bucket, key, minio.GetObjectOptions{})
+// download copies an object to w, and returns the checksum that it was uploaded with, if any.
+func download(ctx context.Context, name string, w io.Writer) (sum string, err error) {
+	err = s3(ctx, "download", name, func(ctx context.Context, c *minio.Client, bucket, key string) error {
+		body, info, _, err := minio.Core{Client: c}.GetObject(ctx, bucket, key, minio.GetObjectOptions{})
 		if err != nil {
 			return err
 		}
-		defer o.Close()
-		_, err = io.Copy(w, o)
-		return err
+		sum = info.UserMetadata["Sha256"]
+		_, err = io.Copy(w, body)
+		return errors.Join(err, body.Close())
 	})
+	return sum, err
+}
+
+// checkUpload downloads an object, and compares it with its checksum. This also works if it is encrypted.
+func checkUpload(ctx context.Context, name string) error {
+	stored := sha256.New()
+	sum, err := download(ctx, name, stored)
+	if err == nil && sum != hex.EncodeToString(stored.Sum(nil)) {
+		return fmt.Errorf("%s %w", name, errDiffers)
+	}
+	return err
 }
 
 // remove deletes a backup, if it exists.
 func remove(ctx context.Context, name string) error {
 	if InBucket(name) {
-		return s3(ctx, "delete", name, time.Minute, func(ctx context.Context, c *minio.Client, bucket, key string) error {
+		return s3(ctx, "delete", name, func(ctx context.Context, c *minio.Client, bucket, key string) error {
 			return c.RemoveObject(ctx, bucket, key, minio.RemoveObjectOptions{})
 		})
 	}

@@ -6,6 +6,7 @@ import (
 	"io"
 	"net/http"
 	"strconv"
+	"time"
 
 	"go.uber.org/zap"
 
@@ -114,6 +115,8 @@ func exportEntries(v *kv.View, span kv.Span, keysOnly bool, add func(*api.Entry)
 		l, ok := v.Lease(e.Lease)
 		if !ok {
 			e.Lease = 0 // the lease has ended; an import would not find it, or find another one with this ID
+		} else if e.Expires == 0 { // the lease is from --initial-data, and its TTL has not started yet
+			e.Expires = time.Now().Add(l.TTL).UnixMilli()
 		}
 		shown = listEntry(&e, keysOnly)
 		shown.TTL = l.TTL

@@ -120,8 +120,8 @@ var mutants = []mutant{
 	},
 	{
 		name: "a backup replaces an older one before its content is on disk", file: "internal/frontend/backup/file.go",
-		before: "err = temp.Sync()",
-		after:  "_ = temp",
+		before: "f.Sync(), storage.EvictPageCache(f)",
+		after:  "storage.EvictPageCache(f)",
 		test:   "TestCrashImages",
 	},
 
