@@ -87,7 +87,7 @@ func TestThreeMachinesDisaster(t *testing.T) {
 	s.Hub.Do(func() { bucket = harness.SpawnMinio(t, endpoint) })
 	bucket.HTTP = s.Web
 	bucket.WaitForStatus(http.StatusOK, http.MethodGet, harness.MinioReady, "")
-	blocks := readmeBlocks(t, strings.NewReplacer("https://s3.example.com", bucket.URL,
+	blocks := readmeBlocks(t, strings.NewReplacer("https://s3.example.com", bucket.URL+"\nNO_PROXY=10.0.0.0/8",
 		"systemctl restart pontoon", "systemctl stop pontoon\nsystemctl start pontoon",
 	).Replace(harness.ReadFile(t, "../../docs/three-machines.md")))
 	block := func(text string) string {
