@@ -22,6 +22,7 @@ type Entry struct {
 	Expires        time.Time     // zero if the key does not expire; in JSON, RFC 3339 in UTC
 	TTL            time.Duration // in exports: that of the lease; in JSON, a string such as "30s"
 	Deleted        bool          // in the history of a key: it was deleted at ModRevision
+	Time           time.Time     // in a history: approximate time of ModRevision, or zero if it is unknown; in JSON, RFC 3339 in UTC
 }
 
 // AppendJSON appends the entry to dst as a JSON object.
@@ -57,6 +58,9 @@ func (e *Entry) StreamJSON(dst []byte, spill func([]byte) []byte) []byte {
 	}
 	if e.Deleted {
 		dst = append(dst, `,"deleted":true`...)
+	}
+	if !e.Time.IsZero() {
+		dst = append(e.Time.UTC().AppendFormat(append(dst, `,"time":"`...), time.RFC3339), '"')
 	}
 	return append(dst, '}')
 }
@@ -159,6 +163,7 @@ func (e *Entry) UnmarshalJSON(data []byte) error {
 		Expires        time.Time `json:"expires"`
 		TTL            string    `json:"ttl"`
 		Deleted        bool      `json:"deleted"`
+		Time           time.Time `json:"time"`
 	}
 	if err := json.Unmarshal(data, &raw); err != nil {
 		return err
@@ -166,7 +171,7 @@ func (e *Entry) UnmarshalJSON(data []byte) error {
 	*e = Entry{
 		Key: string(raw.KeyB64), Value: raw.ValueB64,
 		CreateRevision: raw.CreateRevision, ModRevision: raw.ModRevision, Version: raw.Version,
-		Expires: raw.Expires, Deleted: raw.Deleted,
+		Expires: raw.Expires, Deleted: raw.Deleted, Time: raw.Time,
 	}
 	switch {
 	case raw.Key != nil && raw.KeyB64 != nil, raw.Value != nil && raw.ValueB64 != nil:
@@ -226,7 +231,8 @@ type Imported struct {
 	Revision int64 `json:"revision"`
 }
 
-// History is the response to GET /v1/kv/{key}?history=N: the versions of the key, newest first.
+// History is the response to GET /v1/kv/{key}?history=N: the versions of the key, newest first. For
+// GET /v1/kv?history=N, it has the changes in a range, without values.
 type History struct {
 	Revision int64 `json:"revision"`
 	// CompactRevision is the latest revision whose changes are no longer available, or 0 if all are available.

@@ -161,7 +161,7 @@ func (c *Client) Do(ctx context.Context, method, target string, in, out any) err
 		r.body = body
 	}
 	if !isStream && method != http.MethodGet && method != http.MethodHead {
-		for _, takes := range []string{"/v1/kv", "/v1/txn", "/v1/leases"} {
+		for _, takes := range []string{"/v1/kv", "/v1/txn", "/v1/undo", "/v1/leases"} {
 			if strings.HasPrefix(path, takes) {
 				r.makeIdempotent()
 			}

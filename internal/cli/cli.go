@@ -82,7 +82,7 @@ func (e *exitError) Error() string { return e.text }
 func Main(ctx context.Context, version string, command []string, stdout, stderr io.Writer) int {
 	// These commands must finish their work if the reader of their output exits, as tee does after Ctrl-C. SIGPIPE still
 	// ends the others, as in pontoon ls | head. Unlike signal.Ignore, signal.Notify does not affect child processes.
-	if slices.Contains([]string{"mirror", "backup", "restore", "lock", "register"}, command[0]) {
+	if slices.Contains([]string{"mirror", "backup", "restore", "undo", "lock", "register"}, command[0]) {
 		signal.Notify(make(chan os.Signal, 1), syscall.SIGPIPE)
 	}
 	root := commands(version, stdout)
@@ -160,6 +160,7 @@ func commands(version string, stdout io.Writer) *cobra.Command {
 	root.AddCommand(
 		demoCommand(),
 		getCommand(), putCommand(), updateCommand(), delCommand(), lsCommand(), watchCommand(),
+		historyCommand(), undoCommand(),
 		statusCommand(), membersCommand(), leaderCommand(),
 		lockCommand(), registerCommand(),
 		backupCommand(), restoreCommand(), verifyCommand(), mirrorCommand(),

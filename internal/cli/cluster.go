@@ -126,7 +126,7 @@ var (
 		"GET /v1/members", "pontoon members", "GET /v1/kv", "pontoon ls",
 		"GET /v1/tokens", "pontoon token list", "POST /v1/tokens/NAME", "pontoon token update NAME",
 		"POST /v1/tokens", "pontoon token create",
-		"?force=true", "--force", "?timeout=", "--timeout",
+		"?partial=true", "--partial", "?force=true", "--force", "?timeout=", "--timeout",
 		"send the whole backup again", "run the same command again",
 	)
 	httpClause = regexp.MustCompile(`(^|; )[^;]*(/v1/|=|")[^;]*`)

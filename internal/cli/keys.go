@@ -21,13 +21,15 @@ import (
 )
 
 func getCommand() *cobra.Command {
-	return clusterCommand(&cobra.Command{
+	command := &cobra.Command{
 		Use:        "get KEY",
 		SuggestFor: []string{"cat", "read"},
 		Short:      "print the value of a key",
-		Example:    "  pontoon get app/colour",
-	}, 1, 1, func(c *call) error {
-		e, err := c.Get(c.Context(), c.args[0], nil)
+		Example:    "  pontoon get app/colour\n  pontoon get app/colour --at 5m",
+	}
+	past := addMomentFlags(command, "at", "print the value as of")
+	return clusterCommand(command, 1, 1, func(c *call) error {
+		e, err := c.Get(c.Context(), c.args[0], &past.ReadOptions)
 		if err != nil {
 			return err
 		}

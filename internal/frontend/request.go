@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"slices"
 	"time"
 
 	"pontoon/internal/base/errs"
@@ -119,7 +118,7 @@ func ReportChange(ctx context.Context, made bool) {
 // Execute is Wait for one command, which it executes with the client's rights and writes to the audit log. If the state
 // machine rejects the command, Execute returns an error from package errs together with the result.
 func (r *Request) Execute(propose Proposer, command *kv.Command) (res kv.Result, err error) {
-	if command.Wall == 0 && usesLeases(command) {
+	if command.Wall == 0 {
 		command.Wall = time.Now().UnixMilli()
 	}
 	err = r.Wait(func(ctx context.Context) (err error) {
@@ -161,11 +160,4 @@ func (r *Request) Audit(command *kv.Command, res *kv.Result, err error) {
 		res = &kv.Result{}
 	}
 	r.Caller.Audit(r.Method+" "+r.Path, r.Target, command, res, err)
-}
-
-// usesLeases reports whether a command grants a lease or refers to one.
-func usesLeases(c *kv.Command) bool {
-	hasTTL := func(op kv.TxnOp) bool { return op.TTL != 0 }
-	return c.TTL != 0 || c.Lease != 0 ||
-		c.Op == kv.OpTxn && (slices.ContainsFunc(c.Txn.Then, hasTTL) || slices.ContainsFunc(c.Txn.Else, hasTTL))
 }

@@ -195,12 +195,16 @@ type History struct {
 	loaded              bool
 	archive             archive
 	events              []event
+	marks               []mark
 }
 
 // History returns the current history in constant time.
 func (s *State) History() History {
 	h := &s.history
-	return History{revision: s.revision, compacted: h.compacted, loaded: h.loaded, archive: h.archive, events: h.events}
+	return History{
+		revision: s.revision, compacted: h.compacted, loaded: h.loaded, archive: h.archive, events: h.events,
+		marks: s.timeline.marks,
+	}
 }
 
 // Revision returns the latest revision.

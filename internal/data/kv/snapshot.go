@@ -52,6 +52,7 @@ const (
 	partArchive                   // savedArchive
 	partBase                      // savedBase
 	partPage                      // page
+	partMark                      // mark
 )
 
 // MaxHeaderSize is the maximum size of a snapshot's header in bytes.
@@ -259,6 +260,11 @@ func (w *snapshotWriter) writeState(s *State) uint64 {
 	if s.history.archive.maxSize > 0 {
 		seen.history.archive = archive{maxSize: s.history.archive.maxSize, sum: w.writeArchive(s)}
 	}
+	seen.timeline.sum = 0
+	for i := range s.timeline.marks {
+		w.encode(partMark, &s.timeline.marks[i])
+		seen.timeline.sum += s.timeline.marks[i].hash()
+	}
 	return seen.Hash()
 }
 
@@ -364,6 +370,10 @@ func ReadSnapshot(r io.Reader) (header []byte, s *State, err error) {
 			p.code(&in)
 			p.events = bytes.Clone(p.events)
 			pages = append(pages, p)
+		case partMark:
+			var m mark
+			m.code(&in)
+			s.timeline.add(m)
 		case partHash:
 			hash.code(&in)
 		}
@@ -566,7 +576,7 @@ func readParts(r io.Reader, f func(part byte, content []byte) error) (header []b
 		switch {
 		case err != nil:
 			return nil, err
-		case part > partPage:
+		case part > partMark:
 			return nil, in.newerOrDamaged("part", part)
 		case part < last && part != partHash:
 			return nil, fmt.Errorf("part %d after %d: %w", part, last, ErrCorrupt)

@@ -41,8 +41,9 @@ type State struct {
 	sum      uint64 // sum of record.hash over items, modulo 2^64
 
 	// changes are the events of the next revision. commit moves them to history.
-	changes []event
-	history history
+	changes  []event
+	history  history
+	timeline timeline
 
 	clock       int64 // in milliseconds; only ticks move it, and never back
 	leases      leases
@@ -92,11 +93,12 @@ func (s *State) Apply(index uint64, b *Batch, results []Result) []Result {
 			results = append(results, Result{Revision: s.revision, Duplicate: true})
 		} else {
 			c := &b.Commands[i]
-			before := s.footprint(c)
+			before, revision := s.footprint(c), s.revision
 			results = append(results, s.run(c, index))
 			results[len(results)-1].Changed = s.footprint(c) != before
 			s.leases.dropOrphans()
 			s.trimHistory()
+			s.recordTime(c, revision)
 		}
 		s.traceResult(&results[len(results)-1])
 	}
@@ -395,7 +397,7 @@ func (s *State) Ascend(from string, f func(Entry) bool) {
 func (s *State) Clone() *State {
 	c := *s
 	c.items, c.changes, c.beforeDrop = s.items.clone(), nil, nil
-	c.windows = slices.Clone(s.windows)
+	c.windows, c.timeline.marks = slices.Clone(s.windows), slices.Clip(s.timeline.marks)
 	c.leases, c.idempotency, c.tokens, c.history = s.leases.clone(), s.idempotency.clone(), s.tokens.clone(), s.history.clone()
 	c.usage = s.usage.clone()
 	return &c
@@ -420,7 +422,7 @@ func (s *State) DropData() {
 	s.items, s.history, s.leases, s.idempotency = newRecords(), history{}, newLeases(), newIdempotencyTable()
 }
 
-// Hash returns a 64-bit digest of everything that is replicated: entries, revision, history,
+// Hash returns a 64-bit digest of everything that is replicated: entries, revision, history and its times,
 // leases, tokens, clock, results stored for idempotency keys, and replay windows. It is the same on
 // every replica at the same log position, and after a snapshot is restored. It excludes Applied,
 // because replicas compare their hashes at the same index anyway.
@@ -432,7 +434,7 @@ func (s *State) Hash() uint64 {
 	for _, v := range [...]uint64{
 		s.sum, uint64(s.revision), uint64(s.history.compacted), s.history.sum + uint64(MaxHistory-s.history.maxSize),
 		uint64(s.clock), uint64(s.leases.lastID), s.leases.sum, s.idempotency.sum, s.idempotency.tombstoneSum, s.tokens.sum,
-		hashOf(&s.leases.epochs), s.tokens.fences,
+		hashOf(&s.leases.epochs), s.tokens.fences + s.timeline.sum,
 	} {
 		h = fold(h, v)
 	}

@@ -4,8 +4,9 @@
 //	routes.go    the table of all calls
 //	api.go       the Backend, and how a request reaches its call
 //	auth.go      what a request needs of its token; origin.go: requests of web pages
-//	kv.go, list.go, export.go, import.go, txn.go, watch.go, lease.go, members.go, token.go, health.go
+//	kv.go, list.go, export.go, import.go, undo.go, txn.go, watch.go, lease.go, members.go, token.go, health.go
 //	             the calls
+//	plan.go      which keys an undo or a restore brings back
 //	cursor.go    the position in a list; importline.go: one line of an import; restore.go: imports of backups
 //	options.go   query options and headers; mediatype.go: Accept
 //	body.go      request bodies; json.go: their parser
@@ -253,6 +254,11 @@ func (c *Call) serve() error {
 	}
 	if c.r.ProtoMajor > 1 && !rt.health && c.api.streams.Load() > int64(c.api.l.MaxConns) {
 		return c.limitReached(c.api.l.MaxConns, "concurrent HTTP/2 requests", "")
+	}
+	if !c.opt.at.IsZero() {
+		if err := c.resolveTime(); err != nil {
+			return err
+		}
 	}
 	return rt.serve(c)
 }

@@ -377,7 +377,7 @@ func contractRows() []contractRow {
 		},
 		contractRow{
 			method: "GET", target: "/v1/kv/k?recurse", status: 400, code: api.CodeBadRequest,
-			text: "~; this call accepts consistency, history, min_revision, revision, timeout\n",
+			text: "~; this call accepts at, consistency, history, min_revision, revision, timeout\n",
 		},
 	)
 	return slices.Concat(rows, reservedRows(), refusedOptionRows(), badBodyRows())

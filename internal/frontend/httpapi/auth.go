@@ -53,6 +53,8 @@ func (c *Call) reads() []kv.Span {
 			return nil // the request fails with the same error
 		}
 		return []kv.Span{kv.SingleKey(key)}
+	case c.route.takes&optMatch != 0:
+		return nil // planUndo checks this, also for POST
 	case c.route.takes&optWatchKey != 0:
 		f := c.watchFilter()
 		return wantedSpans(&f)

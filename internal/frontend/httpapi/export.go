@@ -31,12 +31,7 @@ func (c *Call) serveExport() error {
 	if c.r.Method == http.MethodHead {
 		return c.headExport()
 	}
-	holder := c.req.Holder()
-	if !c.api.exports.Acquire(holder, c.api.l.MaxExports) {
-		return c.limitReached(c.api.l.MaxExports, "concurrent exports", "retry when another export has finished, or on another member")
-	}
-	defer c.api.exports.Release(holder)
-	return c.export()
+	return c.longRead(c.export)
 }
 
 // headExport sends the headers that an export would have.

@@ -101,7 +101,7 @@ func commandText(c *kv.Command) string {
 	if c.Lease != 0 {
 		text += fmt.Sprintf(" lease %d", c.Lease)
 	}
-	if (c.Wall != 0) != (c.TTL != 0 || c.Lease != 0) && c.Op != kv.OpTxn {
+	if c.Wall == 0 {
 		text += fmt.Sprintf(" wall %d", c.Wall)
 	}
 	if c.IdempotencyKey != nil {

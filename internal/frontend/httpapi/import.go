@@ -221,9 +221,6 @@ func (im *importer) flush(id *kv.IdempotencyKey) error {
 	if len(k.ops) > 0 || id != nil {
 		txn := &kv.Txn{Then: k.ops, SeparateRevisions: !im.c.opt.atomic, CountsOnly: true}
 		command := kv.Command{Op: kv.OpTxn, IdempotencyKey: id, Txn: txn}
-		if k.leases {
-			command.Wall = time.Now().UnixMilli()
-		}
 		res, err := im.propose(command)
 		if errors.Is(err, errs.LeaseNotFound) && id == nil {
 			return im.withoutLease(err)

@@ -342,7 +342,7 @@ func TestImportChunks(t *testing.T) {
 	_, b := newReferenceAPI(t, testLimits())
 	var chunks []int
 	h := newTestAPIOver(&hooked{Backend: b, onPropose: func(ctx context.Context, c *kv.Command) (kv.Result, error) {
-		if !c.Txn.SeparateRevisions || !c.Txn.CountsOnly || c.IdempotencyKey != nil || c.Wall != 0 {
+		if !c.Txn.SeparateRevisions || !c.Txn.CountsOnly || c.IdempotencyKey != nil || c.Wall == 0 {
 			t.Errorf("a chunk with %+v", *c.Txn)
 		}
 		chunks = append(chunks, len(c.Txn.Then))

@@ -3,6 +3,7 @@ package httpapi
 import (
 	"context"
 	"encoding/base64"
+	"fmt"
 	"io"
 	"net/http"
 	"net/url"
@@ -25,6 +26,10 @@ const maxPageBytes = 4 << 20
 func (c *Call) listKeys() error {
 	c.w.Header()["Vary"] = headerAccept
 	switch {
+	case c.opt.has(optHistory):
+		return c.longRead(c.rangeHistory)
+	case c.opt.has(optEvents):
+		return badRequest("query option events requires history")
 	case c.wantsNDJSON():
 		return c.serveExport()
 	case c.opt.count:
@@ -232,13 +237,7 @@ func (c *Call) keyHistory(key string) error {
 	if err != nil {
 		return err
 	}
-	c.w.Header()["Kv-Revision"] = []string{strconv.FormatInt(h.Revision(), 10)}
-	p := c.startPieces(headerJSON)
-	p.buf = append(p.buf, `{"revision":`...)
-	p.buf = strconv.AppendInt(p.buf, h.Revision(), 10)
-	p.buf = append(p.buf, `,"compact_revision":`...)
-	p.buf = strconv.AppendInt(p.buf, h.Compacted(), 10)
-	p.buf = append(p.buf, `,"items":[`...)
+	p := c.startHistory(h)
 	switch err := p.versions(h, key, only); {
 	case err == nil:
 		p.buf = append(p.buf, ']', '}', '\n')
@@ -249,6 +248,14 @@ func (c *Call) keyHistory(key string) error {
 		return err
 	}
 	panic(http.ErrAbortHandler) // panic: net/http aborts the response, whose status has been sent
+}
+
+// startHistory starts an api.History, up to its first item.
+func (c *Call) startHistory(h kv.History) *pieces {
+	c.w.Header()["Kv-Revision"] = []string{strconv.FormatInt(h.Revision(), 10)}
+	p := c.startPieces(headerJSON)
+	p.buf = fmt.Appendf(p.buf, `{"revision":%d,"compact_revision":%d,"items":[`, h.Revision(), h.Compacted())
+	return p
 }
 
 // versions appends the versions of a key, newest first, up to the limit of the request. The oldest event also provides
@@ -262,6 +269,7 @@ func (p *pieces) versions(h kv.History, key string, oldest kv.Entry) (err error)
 		if sent++; sent > 1 {
 			p.buf = append(p.buf, ',')
 		}
+		e.Time = h.Time(e.ModRevision)
 		return p.entry(&e) && sent < c.opt.history
 	}
 	more := true

@@ -137,6 +137,12 @@ var optionProbes = []optionProbe{
 	{optAll, "query", "all", "true", "yes"},
 	{optAtomic, "query", "atomic", "true", "yes"},
 	{optMode, "query", "mode", "create", "replace"},
+	{optRevision, "query", "at", "2026-01-02T15:04:05Z", "14:02"},
+	{optMatch, "query", "match", "a*", ""},
+	{optOverwrite, "query", "overwrite", "true", "yes"},
+	{optDelete, "query", "delete", "true", "yes"},
+	{optPartial, "query", "partial", "true", "yes"},
+	{optBase, "query", "base", "1", "0"},
 	{optRestore, "query", "restore", "true", "yes"},
 	{optWatchKey, "query", "key", "k", ""},
 	{optFrom, "query", "from", "1", "0"},
@@ -374,6 +380,7 @@ func apiConstants(t *testing.T, typeName string) map[string]string {
 var apiTypes = []any{api.Member{}, api.MemberList{}, api.MemberAdd{}, api.MemberUpdate{}, api.Leader{},
 	api.LeaderTransfer{}, api.Status{}, api.Sizes{}, api.Peer{},
 	api.List{}, api.Trailer{}, api.Deleted{}, api.Imported{}, api.History{}, api.Lease{}, api.LeaseList{}, api.Token{},
+	api.Plan{}, api.PlanKeys{},
 	api.TokenList{}, api.TokenUpdate{}, api.Grant{}, api.TxnResult{}, api.OpResult{}, api.DeleteOp{}, api.GetResult{},
 	api.Change{}, api.Event{}, api.Error{}}
 
@@ -431,7 +438,7 @@ func TestOpenAPISchemas(t *testing.T) {
 	}
 	fields := map[string]bool{}
 	full := api.Entry{Key: "k", Value: []byte("v"), CreateRevision: 1, ModRevision: 2, Version: 3, Lease: 4,
-		Expires: time.Unix(5, 0), TTL: time.Second, Deleted: true}
+		Expires: time.Unix(5, 0), TTL: time.Second, Deleted: true, Time: time.Unix(6, 0)}
 	for _, e := range []api.Entry{full, {Key: "\xff", Value: []byte{0xff}, ModRevision: 1}} {
 		var raw map[string]any
 		text := e.AppendJSON(nil)

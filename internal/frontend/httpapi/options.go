@@ -23,7 +23,7 @@ const (
 	optTimeout optionSet = 1 << iota // accepted by every call
 	optConsistency
 	optMinRevision
-	optRevision
+	optRevision // revision= or at=
 	optHistory
 	optForce
 	optVerbose
@@ -50,6 +50,11 @@ const (
 	optPrev
 	optEvents
 	optProgress
+	optMatch // match=, can be repeated
+	optOverwrite
+	optDelete
+	optPartial
+	optBase
 
 	optIfMatch     // If-Match
 	optIfNoneMatch // If-None-Match
@@ -93,6 +98,11 @@ type callOptions struct {
 	noPuts        bool // not included in events=
 	noDeletes     bool
 	progress      time.Duration // zero disables progress messages
+
+	at                         time.Time // until resolveTime has set the revision
+	patterns                   []string
+	overwrite, delete, partial bool
+	base                       int64
 
 	check       kv.Precondition // If-Match or If-None-Match of a write
 	noneMatch   kv.Precondition // of a read: CheckAbsent for *, otherwise CheckNoneOf, where 0 is a missing key
@@ -180,7 +190,7 @@ func (c *Call) parseOptions(takes optionSet) error {
 		case !o.read(c, value):
 			return badRequest("query option " + name + "=" + errs.Quote(value) + ": must be " +
 				strings.NewReplacer("KEY", strconv.Itoa(c.api.l.MaxKeyBytes), "TIMEOUT", c.api.l.MaxTimeout.String()).Replace(o.want))
-		case c.opt.has(opt) && opt&(optWatchKey|optWatchPrefix) == 0:
+		case c.opt.has(opt) && opt&(optWatchKey|optWatchPrefix|optMatch) == 0:
 			return badRequest("duplicate query option " + name)
 		}
 		c.opt.given |= opt
@@ -213,7 +223,7 @@ func (c *Call) checkConflicts() error {
 		return both("ttl", "lease")
 	case c.read.Revision > 0 && c.read.MinRevision > c.read.Revision:
 		return both("revision", "a later min_revision")
-	case o.has(optRevision) && o.has(optHistory):
+	case o.has(optRevision) && o.has(optHistory) && c.route.path != "/v1/kv":
 		return both("revision", "history")
 	case o.has(optStart) && o.has(optEnd) && o.span.Empty():
 		return badRequest("query options start and end: no key can lie between them")
@@ -256,6 +266,9 @@ var queryOptions = map[string]queryOption{
 	"revision": {optRevision, wantRevision, func(c *Call, v string) bool {
 		return readNumber(&c.read.Revision, v, 1, math.MaxInt64)
 	}},
+	"at": {optRevision, "an RFC 3339 time such as 2030-01-02T15:04:05Z; write + as %2B", func(c *Call, v string) bool {
+		return c.opt.at.UnmarshalText([]byte(v)) == nil && !c.opt.at.IsZero()
+	}},
 	"history": {optHistory, "between 1 and " + strconv.Itoa(maxHistory) + " versions", func(c *Call, v string) bool {
 		return readNumber(&c.opt.history, v, 1, maxHistory)
 	}},
@@ -274,10 +287,11 @@ var queryOptions = map[string]queryOption{
 		return readNumber(&c.opt.lease, v, 1, math.MaxInt64)
 	}},
 
-	"prefix": {optPrefix | optWatchPrefix, wantKey, func(c *Call, v string) bool {
+	"prefix": {optPrefix | optWatchPrefix, wantKey + ", and not empty in an undo", func(c *Call, v string) bool {
 		c.opt.prefix, c.opt.watchPrefixes = v, append(c.opt.watchPrefixes, v)
 		c.opt.span = kv.Prefix(v)
-		return len(v) <= c.api.l.MaxKeyBytes
+		// An undo must not select all keys because a script has an empty variable.
+		return len(v) <= c.api.l.MaxKeyBytes && (v != "" || c.route.takes&optMatch == 0)
 	}},
 	"key": {optWatchKey, "1 to KEY bytes", func(c *Call, v string) bool {
 		c.opt.watchKeys = append(c.opt.watchKeys, v)
@@ -312,6 +326,15 @@ var queryOptions = map[string]queryOption{
 		return c.opt.create || v == "upsert"
 	}},
 	"restore": {optRestore, wantFlag, func(c *Call, v string) bool { return readFlag(&c.opt.restore, v) }},
+
+	"match": {optMatch, "1 to KEY bytes", func(c *Call, v string) bool {
+		c.opt.patterns = append(c.opt.patterns, v)
+		return v != "" && len(v) <= c.api.l.MaxKeyBytes
+	}},
+	"overwrite": {optOverwrite, wantFlag, func(c *Call, v string) bool { return readFlag(&c.opt.overwrite, v) }},
+	"delete":    {optDelete, wantFlag, func(c *Call, v string) bool { return readFlag(&c.opt.delete, v) }},
+	"partial":   {optPartial, wantFlag, func(c *Call, v string) bool { return readFlag(&c.opt.partial, v) }},
+	"base":      {optBase, wantRevision, func(c *Call, v string) bool { return readNumber(&c.opt.base, v, 1, math.MaxInt64) }},
 
 	"from": {optFrom, wantRevision, func(c *Call, v string) bool {
 		from := &c.opt.from

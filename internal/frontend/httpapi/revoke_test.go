@@ -61,6 +61,8 @@ func TestRevokedCredentialsChangeNothing(t *testing.T) {
 		call, target := method+" "+rt.path, fill.Replace(rt.path)
 		if call == "DELETE /v1/kv" {
 			target += "?prefix=a/"
+		} else if call == "POST /v1/undo" {
+			target += "?prefix=b/&revision=1&delete"
 		}
 		eachRevocation(t, call, func(t *testing.T, h http.Handler, b *securedReference, header string, revoke func()) {
 			var want uint64

@@ -38,15 +38,18 @@ func newRoutes(classic Handlers) []route {
 	list := optRead | optRevision | optSpan | optLimit | optAfter | optReverse | optKeys | optCount | optDelimiter
 	watch := optRead | optWatchKey | optWatchPrefix | optStart | optEnd |
 		optFrom | optLastEventID | optInitial | optPrev | optEvents | optProgress
+	undo := optRevision | optWatchKey | optWatchPrefix | optMatch | optOverwrite | optDelete | optPartial | optBase
 	write := optCAS | optTTL | optLease | optPreferEcho
 
 	routes := []route{
 		{methods: "GET, HEAD", path: "/v1/kv/{key}", takes: read | optHistory, serve: (*Call).getKey},
 		{methods: "PUT", path: "/v1/kv/{key}", takes: write, serve: (*Call).putKey},
 		{methods: "DELETE", path: "/v1/kv/{key}", takes: optCAS, serve: (*Call).deleteKey},
-		{methods: "GET, HEAD", path: "/v1/kv", takes: list, serve: (*Call).listKeys},
+		{methods: "GET, HEAD", path: "/v1/kv", takes: list | optHistory | optEvents, serve: (*Call).listKeys},
 		{methods: "POST", path: "/v1/kv", takes: optAtomic | optMode | optRestore | optIdempotency, serve: (*Call).importKeys},
 		{methods: "DELETE", path: "/v1/kv", takes: optSpan | optAll | optIdempotency, serve: (*Call).deleteRange},
+		{methods: "GET", path: "/v1/undo", takes: undo, serve: (*Call).getUndo},
+		{methods: "POST", path: "/v1/undo", takes: undo | optIdempotency, serve: (*Call).applyUndo},
 		{methods: "POST", path: "/v1/txn", takes: optIdempotency, serve: (*Call).serveTxn},
 		{methods: "GET", path: "/v1/watch", takes: watch, serve: (*Call).serveWatch},
 

@@ -10,7 +10,7 @@ import (
 
 // format is the number of the only data directory format that this version reads and writes. It covers all files,
 // including the commands in the log and the content of snapshots. docs/decisions/levels.md explains when to increase it.
-const format = 4
+const format = 5
 
 const formatFile = "format"
 
@@ -28,8 +28,8 @@ func checkFormat(dir string) (isNew bool, err error) {
 	case found < format:
 		return false, fmt.Errorf("%w: %s was written by an older version of Pontoon (format %d, not %d) and was not changed; "+
 			"to keep the data, stop all clients, start the cluster with the old binary and run 'pontoon backup FILE', then start "+
-			"a new cluster with this binary and empty data directories, and run 'pontoon restore FILE'; a backup contains no "+
-			"tokens, so create them again before you let clients connect", ErrRefused, dir, found, format)
+			"a new cluster with this binary and empty data directories, and run 'pontoon restore FILE'; if the backup contains no "+
+			"tokens, create them again before you let clients connect", ErrRefused, dir, found, format)
 	case found > format:
 		return false, fmt.Errorf("%w: %s was written by a newer version of Pontoon (format %d, not %d) and was not changed; "+
 			"start this member with that version", ErrRefused, dir, found, format)

@@ -1,0 +1,252 @@
+package cli
+
+import (
+	"bufio"
+	"errors"
+	"fmt"
+	"net/http"
+	"net/url"
+	"os"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"pontoon/api"
+	"pontoon/client"
+	"pontoon/internal/base/logging"
+)
+
+// moment is a past state of the store, which the user has given as a time or as a revision.
+type moment struct{ client.ReadOptions }
+
+// addMomentFlags adds --revision, and a flag for a time.
+func addMomentFlags(c *cobra.Command, timeFlag, purpose string) *moment {
+	m := &moment{}
+	c.Flags().Func(timeFlag, purpose+" this `time`: 5m (ago), 14:02 (today, local time) or 2030-01-02T14:02:00Z",
+		func(s string) (err error) {
+			m.At, err = parseTime(s, time.Now())
+			return err
+		})
+	c.Flags().Func("revision", purpose+" revision `N`", func(s string) (err error) {
+		if m.Revision, err = strconv.ParseInt(s, 10, 64); err != nil || m.Revision < 1 {
+			return errors.New("must be a whole number from 1")
+		}
+		return nil
+	})
+	c.MarkFlagsMutuallyExclusive(timeFlag, "revision")
+	return m
+}
+
+// timeLayout is how times are printed. Its offset makes a wrong time zone visible.
+const timeLayout = time.RFC3339
+
+// parseTime parses a past time: a duration before now, a time of today, or a date and time. The default zone is that of
+// now.
+func parseTime(s string, now time.Time) (time.Time, error) {
+	if d, err := time.ParseDuration(s); err == nil && d > 0 {
+		return now.Add(-d), nil
+	}
+	full := strings.Replace(s, " ", "T", 1)
+	if !strings.Contains(full, "T") {
+		full = now.Format(time.DateOnly) + "T" + s
+	}
+	for _, layout := range []string{"15:04", "15:04:05", "15:04Z07:00", "15:04:05Z07:00"} {
+		t, err := time.ParseInLocation(time.DateOnly+"T"+layout, full, now.Location())
+		if err == nil && t.After(now) {
+			return t, fmt.Errorf("that is in the future: it is now %s; check the time zone, or add the date", now.Format(timeLayout))
+		} else if err == nil {
+			return t, nil
+		}
+	}
+	return time.Time{}, errors.New("must be a duration such as 5m, or a time such as 14:02 or 2030-01-02T14:02:00Z")
+}
+
+// query returns the moment as query options.
+func (m *moment) query() url.Values {
+	switch {
+	case m.Revision != 0:
+		return url.Values{"revision": {fmt.Sprint(m.Revision)}}
+	case !m.At.IsZero():
+		return url.Values{"at": {m.At.UTC().Format(time.RFC3339)}}
+	}
+	return url.Values{}
+}
+
+func historyCommand() *cobra.Command {
+	command := &cobra.Command{
+		Use:        "history [PREFIX]",
+		SuggestFor: []string{"log", "changes"},
+		Short:      "list the latest changes, oldest first, with their revisions and times",
+		Example:    "  pontoon history app/\n  pontoon history --deleted --before 14:05",
+	}
+	limit := command.Flags().IntP("limit", "n", 30, "list the latest `N` changes, at most 1000")
+	deleted := command.Flags().Bool("deleted", false, "list only deletions")
+	until := addMomentFlags(command, "before", "list changes up to")
+	return clusterCommand(command, 0, 1, func(c *call) error {
+		q := until.query()
+		q.Set("prefix", c.arg(0))
+		q.Set("history", strconv.Itoa(*limit))
+		if *deleted {
+			q.Set("events", api.EventDelete)
+		}
+		var h api.History
+		if err := c.Do(c.Context(), http.MethodGet, "/v1/kv?"+q.Encode(), nil, &h); err != nil {
+			return err
+		}
+		return c.print(h, func() (text string) {
+			for _, e := range slices.Backward(h.Items) {
+				kind := map[bool]string{false: api.EventPut, true: api.EventDelete}[e.Deleted]
+				text += fmt.Sprintf("%d  %s  %-6s  %s\n", e.ModRevision, formatTime(e.Time), kind, oneLine(e.Key))
+			}
+			return text
+		})
+	})
+}
+
+func formatTime(t time.Time) string {
+	if t.IsZero() {
+		return "time unknown"
+	}
+	return t.Local().Format(timeLayout)
+}
+
+// planFlags are the flags of the commands that bring keys back.
+type planFlags struct {
+	prefixes, patterns []string
+	yes, dryRun        bool
+}
+
+func addPlanFlags(c *cobra.Command) *planFlags {
+	p, f := &planFlags{}, c.Flags()
+	add := func(list *[]string) func(string) error {
+		return func(s string) error {
+			if *list = append(*list, s); s == "" { // as in a script with an unset variable
+				return errors.New("must not be empty; --match '*' selects all keys")
+			}
+			return nil
+		}
+	}
+	f.Func("prefix", "select the keys that start with `P` (repeatable)", add(&p.prefixes))
+	f.Func("match", "select the keys that match `PATTERN`, where * stands for anything, even slashes (repeatable)", add(&p.patterns))
+	f.BoolVarP(&p.yes, "yes", "y", false, "do not ask for confirmation")
+	f.BoolVar(&p.dryRun, "dry-run", false, "only print the plan")
+	c.MarkFlagsMutuallyExclusive("prefix", "match") // users could expect either the union or the intersection
+	return p
+}
+
+// shownKeys is how many keys of each group a plan shows, except in a dry run.
+const shownKeys = 20
+
+// showPlan prints a plan, and the cluster that it is for. The plan is the output of a dry run; otherwise it goes to
+// standard error with the question.
+func (c *call) showPlan(f *planFlags, p *api.Plan, title string) error {
+	s, err := c.Status(c.Context(), 0)
+	if err != nil {
+		return err
+	}
+	text := fmt.Sprintf("cluster %s at %s, now at revision %d\n%s:\n", s.ClusterID, endpointURLs(c.options)[0], p.Base, title)
+	group := func(keys api.PlanKeys, action, note string) {
+		if !f.dryRun {
+			keys.Items = keys.Items[:min(len(keys.Items), shownKeys)]
+		}
+		for _, e := range keys.Items {
+			text += fmt.Sprintf("  %-9s  %s%s\n", action, oneLine(e.Key), note)
+		}
+		if more := keys.Count - len(keys.Items); more > 0 {
+			text += fmt.Sprintf("  %-9s  and %d more\n", action, more)
+		}
+	}
+	group(p.Leased, "skip", " (it has or had a lease)")
+	group(p.Keep, "keep", " (changed since; --overwrite reverts it)")
+	group(p.Create, "create", "")
+	group(p.Overwrite, "overwrite", "")
+	group(p.Delete, "delete", "")
+	text += fmt.Sprintf("%d to create, %d to overwrite, %d to delete\n", p.Create.Count, p.Overwrite.Count, p.Delete.Count)
+	if f.dryRun {
+		return c.print(p, func() string { return text })
+	}
+	c.PrintErr(text)
+	return nil
+}
+
+// confirm returns an error unless the user agrees to the plan. Only a person can answer: a pipe or a file on standard
+// input belongs to the caller (see input).
+func (c *call) confirm(f *planFlags) error {
+	if f.yes {
+		return nil
+	}
+	if c.InOrStdin() == os.Stdin && !logging.Terminal(os.Stdin) {
+		return errors.New("nothing was changed: standard input is not a terminal; add --yes to apply this plan")
+	}
+	c.PrintErr("Apply this plan? [y/N] ")
+	answer, err := bufio.NewReader(stdin(c.Command)).ReadString('\n')
+	if err != nil || !slices.Contains([]string{"y", "yes"}, strings.ToLower(strings.TrimSpace(answer))) {
+		return &exitError{1, "not confirmed; nothing was changed"}
+	}
+	return nil
+}
+
+func undoCommand() *cobra.Command {
+	command := &cobra.Command{
+		Use:        "undo KEY | --prefix P | --match PATTERN",
+		SuggestFor: []string{"revert", "rollback", "undelete"},
+		Short:      "bring back keys as they were at an earlier time or revision",
+		Long: `Bring back keys as they were at an earlier time or revision; pontoon history helps to find it.
+
+The command prints a plan, asks for confirmation, and applies the plan as one atomic change. By default,
+it only recreates deleted keys. Keys with leases are skipped. If a key of the plan changes before the
+plan is applied, nothing is applied.`,
+		Example: "  pontoon undo --prefix app/ --to 5m\n  pontoon undo app/colour --revision 41 --overwrite",
+	}
+	to, f := addMomentFlags(command, "to", "go back to"), addPlanFlags(command)
+	command.MarkFlagsOneRequired("to", "revision")
+	command.Flags().Bool("overwrite", false, "also revert values that have changed since")
+	command.Flags().Bool("delete", false, "also delete keys that have been created since")
+	command.Flags().Bool("partial", false, "if the plan is too large for one change, apply the part that fits")
+	return clusterCommand(command, 0, 1, func(c *call) error {
+		if (c.arg(0) == "") == (len(f.prefixes)+len(f.patterns) == 0) {
+			return &exitError{2, "select the keys with one of KEY, --prefix P and --match PATTERN"}
+		}
+		q := to.query()
+		q["key"], q["prefix"], q["match"] = c.args, f.prefixes, f.patterns
+		for _, name := range []string{"overwrite", "delete", "partial"} {
+			q.Set(name, c.Flag(name).Value.String())
+		}
+		return c.undo(f, q)
+	})
+}
+
+// undo gets the plan for the query options of /v1/undo, and applies it after confirmation.
+func (c *call) undo(f *planFlags, q url.Values) error {
+	var p api.Plan
+	if err := c.Do(c.Context(), http.MethodGet, "/v1/undo?"+q.Encode(), nil, &p); err != nil {
+		return err
+	}
+	err := c.showPlan(f, &p, fmt.Sprintf("back to revision %d (%s)", p.Revision, formatTime(p.Time)))
+	if err != nil || f.dryRun {
+		return err
+	}
+	if p.Changes() == 0 {
+		return &exitError{4, "nothing to undo; check the cluster, the keys and the time with pontoon history"}
+	}
+	if err := c.confirm(f); err != nil {
+		return err
+	}
+	q.Del("at")
+	q.Set("revision", fmt.Sprint(p.Revision))
+	q.Set("base", fmt.Sprint(p.Base))
+	var done api.Imported
+	if err := c.Do(c.Context(), http.MethodPost, "/v1/undo?"+q.Encode(), nil, &done); err != nil {
+		return err
+	}
+	c.PrintErrf("to reverse this, undo the same keys with --revision %d --overwrite --delete\n", done.Revision-1)
+	if p.More {
+		c.PrintErrf("more keys remain: run the command again, with --revision %d\n", p.Revision)
+	}
+	return c.report(done, func() string {
+		return fmt.Sprintf("%d keys written and %d deleted at revision %d\n", done.Put, done.Deleted, done.Revision)
+	})
+}

@@ -1,0 +1,87 @@
+package kv
+
+import (
+	"slices"
+	"sort"
+	"time"
+)
+
+// Revisions have approximate times, so that people can find the moment before a mistake. A time comes from the clock of
+// the member that received the write (Command.Wall), is part of the replicated state, and decides nothing. The state
+// records the first revision of each second, and keeps it for as long as the history.
+const (
+	maxMarks = 200_000 // twice the events of a default history; beyond this, the oldest revisions lose their times
+
+	// maxClockLag is how many seconds a clock may be behind the latest mark without starting a new one. Members whose
+	// clocks differ a little would otherwise add a mark for each write. A clock that is far ahead, on the other hand,
+	// must not give its time to all later writes.
+	maxClockLag = 60
+)
+
+// mark is the time of a revision, and of the following ones up to the next mark.
+type mark struct {
+	revision int64
+	second   int64 // Unix time
+}
+
+func (m *mark) code(c *coder) {
+	number(c, &m.revision)
+	number(c, &m.second)
+}
+
+func (m mark) hash() uint64 { return fold(fold(0, uint64(m.revision)), uint64(m.second)) }
+
+// timeline has the marks in ascending order of revision. Like history.events, they are only appended to.
+type timeline struct {
+	marks []mark
+	sum   uint64 // of mark.hash, modulo 2^64
+}
+
+func (t *timeline) add(m mark) {
+	t.marks = append(t.marks, m)
+	t.sum += m.hash()
+}
+
+// recordTime records the time of a command that found the state at revision before, and drops the marks that only
+// describe revisions before the oldest one that can be read.
+func (s *State) recordTime(c *Command, before int64) {
+	t, second := &s.timeline, max(c.Wall, c.Tick.Wall)/1000
+	if n := len(t.marks); s.revision > before && second > 0 &&
+		(n == 0 || second > t.marks[n-1].second || second < t.marks[n-1].second-maxClockLag) {
+		t.add(mark{before + 1, second})
+	}
+	for len(t.marks) > maxMarks || len(t.marks) > 1 && t.marks[1].revision <= s.history.compacted {
+		t.sum -= t.marks[0].hash()
+		t.marks = t.marks[1:]
+	}
+}
+
+// Time returns the second in which a revision was created, or the zero time if that is unknown.
+func (h History) Time(revision int64) time.Time {
+	i := sort.Search(len(h.marks), func(i int) bool { return h.marks[i].revision > revision })
+	if i == 0 {
+		return time.Time{}
+	}
+	return time.Unix(h.marks[i-1].second, 0).UTC()
+}
+
+// FirstTime returns the time of the oldest revision that has one, or the zero time.
+func (h History) FirstTime() time.Time {
+	if len(h.marks) == 0 {
+		return time.Time{}
+	}
+	return h.Time(h.marks[0].revision)
+}
+
+// RevisionAt returns the revision that the store had at the start of the second that contains t, or 0 if the times do
+// not reach back that far.
+func (h History) RevisionAt(t time.Time) int64 {
+	revision := h.revision
+	for _, m := range slices.Backward(h.marks) {
+		if m.second < t.Unix() {
+			return revision
+		}
+		revision = m.revision - 1
+	}
+	return 0
+}
