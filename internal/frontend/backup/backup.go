@@ -1,5 +1,5 @@
-// Package backup writes backups of a member's data to a directory at regular intervals, and deletes the oldest ones.
-// Each file is an export as returned by GET /v1/kv, so pontoon restore and pontoon verify can read it.
+// Package backup writes backups of a member's data to a directory or a bucket at regular intervals, and deletes the
+// oldest ones. Each file is an export as returned by GET /v1/kv, optionally encrypted with age. An Opener reads them.
 //
 //	s := backup.Schedule{Dir: dir, Every: 24 * time.Hour, Keep: 7, Cluster: id, Member: 3, Write: write, …}
 //	s.Run(ctx)
@@ -14,11 +14,14 @@ package backup
 import (
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"io/fs"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
+	"strconv"
 	"sync/atomic"
 	"time"
 
@@ -40,6 +43,8 @@ type Schedule struct {
 	Cluster, Member uint64                                       // part of the file names
 	Write           func(ctx context.Context, w io.Writer) error // writes an export of one revision
 	Limit           func(*os.File) io.Writer                     // returns a writer that fails before the disk is too full
+	Recipients      []string                                     // public keys to encrypt backups for, if any
+	Staging         string                                       // directory for a backup until it is uploaded
 	Log             *zap.Logger
 
 	last     atomic.Pointer[time.Time] // see Last; nil if there is no backup
@@ -71,7 +76,7 @@ func (s *Schedule) Failures() int64 { return s.failures.Load() }
 func (s *Schedule) Run(ctx context.Context) {
 	started, pause := time.Now(), time.Time{}
 	for ctx.Err() == nil {
-		if wait := max(s.untilDue(time.Since(started)), time.Until(pause)); wait > 0 {
+		if wait := max(s.untilDue(ctx, time.Since(started)), time.Until(pause)); wait > 0 {
 			select {
 			case <-time.After(min(wait, interval)):
 			case <-ctx.Done():
@@ -81,7 +86,7 @@ func (s *Schedule) Run(ctx context.Context) {
 		err := s.runOnce(ctx)
 		wait := min(interval, s.Every)
 		pause = time.Now().Add(wait)
-		if err != nil && ctx.Err() == nil {
+		if err != nil && !errors.Is(err, ErrEmpty) && ctx.Err() == nil {
 			s.failures.Add(1)
 			s.Log.Error("backup failed; will retry", zap.String("dir", s.Dir), zap.Duration("in", wait), zap.Error(err))
 		}
@@ -89,10 +94,13 @@ func (s *Schedule) Run(ctx context.Context) {
 }
 
 // untilDue looks for the newest complete backup, and returns how long to wait before writing the next one.
-func (s *Schedule) untilDue(running time.Duration) time.Duration {
-	own, _, err := s.files()
+func (s *Schedule) untilDue(ctx context.Context, running time.Duration) time.Duration {
+	own, _, err := s.files(ctx)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		s.Log.Warn("could not list the backups", zap.String("dir", s.Dir), zap.Error(err))
+		if last := s.last.Load(); last != nil && InBucket(s.Dir) {
+			return s.Every - time.Since(*last) // an extra backup after each outage would displace the older ones
+		}
 	}
 	var newest *time.Time
 	unusable, wrongClock := false, false
@@ -107,7 +115,7 @@ func (s *Schedule) untilDue(running time.Duration) time.Duration {
 			// The clock was ahead when this backup was written, or it is behind now. In both cases, the age of the
 			// backup is unknown, so it must not postpone the next one.
 			wrongClock = true
-		case !s.verify(f):
+		case !s.verify(ctx, f):
 			unusable = true
 		default:
 			newest = &f.began
@@ -125,19 +133,25 @@ func (s *Schedule) untilDue(running time.Duration) time.Duration {
 	return s.Every - time.Since(*newest)
 }
 
-// verify reports whether a backup exists and is complete.
-func (s *Schedule) verify(f file) bool {
-	path := filepath.Join(s.Dir, f.name)
-	info, err := os.Lstat(path)
+// verify reports whether a backup exists and is complete. An object in a bucket is downloaded only once. A member
+// cannot read an encrypted file, so it relies on the check before the file got its name, unless it sees the file change.
+func (s *Schedule) verify(ctx context.Context, f file) bool {
+	path, v := join(s.Dir, f.name), &s.verified
+	info, err := v.info, error(nil)
+	if InBucket(path) {
+		if f.name != v.name {
+			err = checkUpload(ctx, path)
+		}
+	} else if info, err = os.Lstat(path); err == nil && (f.name != v.name || !os.SameFile(info, v.info) ||
+		info.Size() != v.info.Size() || !info.ModTime().Equal(v.info.ModTime())) {
+		var src *Source
+		if src, err = (Opener{}).withKeys(ctx, path); err == nil {
+			err = src.Close()
+		} else if errors.Is(err, errIdentity) && f.name != v.name {
+			err = nil
+		}
+	}
 	if err != nil {
-		return false
-	}
-	v := &s.verified
-	if f.name == v.name && os.SameFile(info, v.info) &&
-		info.Size() == v.info.Size() && info.ModTime().Equal(v.info.ModTime()) {
-		return true
-	}
-	if _, err := verifyFile(path); err != nil {
 		s.Log.Warn("a backup cannot be used", zap.String("file", path), zap.Error(err))
 		_, unreadable := errors.AsType[*fs.PathError](err)
 		s.damaged[f.name] = !unreadable
@@ -147,43 +161,51 @@ func (s *Schedule) verify(f file) bool {
 	return true
 }
 
-// runOnce writes a backup, then deletes damaged ones and the oldest ones beyond Keep.
-func (s *Schedule) runOnce(ctx context.Context) error {
-	began := time.Now()
+// stage creates the file that the next backup is written to.
+func (s *Schedule) stage(ctx context.Context) (*os.File, error) {
+	if InBucket(s.Dir) {
+		return Stage(s.Staging)
+	}
 	if err := os.Mkdir(s.Dir, 0o700); err != nil && !errors.Is(err, fs.ErrExist) {
-		return err
+		return nil, err
 	}
 	if err := storage.SyncName(filepath.Clean(s.Dir)); err != nil { // an earlier process may have created it
-		return err
-	}
-	older, next, err := s.files()
-	if err != nil {
-		return err
+		return nil, err
 	}
 	// Only this process uses the name of the temporary file. If the file exists, it is left over from an interrupted
 	// backup, or another user has created it in order to read the new backup.
 	part := filepath.Join(s.Dir, "pontoon-backup"+s.owner()+".part")
-	if err := os.Remove(part); err != nil && !errors.Is(err, fs.ErrNotExist) {
+	if err := remove(ctx, part); err != nil {
+		return nil, err
+	}
+	return os.OpenFile(part, os.O_CREATE|os.O_EXCL|os.O_RDWR, 0o600) // it contains all values
+}
+
+// runOnce writes a backup, then deletes damaged ones and the oldest ones beyond Keep. If the store is empty, it does
+// neither, and returns ErrEmpty.
+func (s *Schedule) runOnce(ctx context.Context) error {
+	began := time.Now()
+	older, next, err := s.files(ctx)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
-	temp, err := os.OpenFile(part, os.O_CREATE|os.O_EXCL|os.O_RDWR, 0o600) // it contains all values
+	temp, err := s.stage(ctx)
 	if err != nil {
 		return err
 	}
 	f := file{name: s.name(next, began), began: began}
-	path := filepath.Join(s.Dir, f.name)
-	end, err := Save(ctx, temp, s.Limit(temp), path, s.Write)
-	if err != nil {
-		if rerr := os.Remove(path); !errors.Is(rerr, fs.ErrNotExist) { // its name could not be synced
-			err = errors.Join(err, rerr)
+	path := join(s.Dir, f.name)
+	end, err := Save(ctx, temp, s.Limit(temp), path, Content{Write: s.Write, Recipients: s.Recipients, NeedKeys: true})
+	if errors.Is(err, ErrEmpty) {
+		return err
+	} else if err != nil {
+		return errors.Join(err, remove(ctx, path)) // it was not checked, or its name could not be synced
+	}
+	if s.verified.file = f; !InBucket(path) {
+		if s.verified.info, err = os.Lstat(path); err != nil {
+			return err
 		}
-		return err
 	}
-	info, err := os.Lstat(path)
-	if err != nil {
-		return err
-	}
-	s.verified.file, s.verified.info = f, info
 	s.last.Store(&began)
 	s.Log.Info("backup written",
 		zap.String("file", path),
@@ -193,10 +215,53 @@ func (s *Schedule) runOnce(ctx context.Context) error {
 	for len(older) >= s.Keep {
 		i := slices.IndexFunc(older, func(f file) bool { return s.damaged[f.name] })
 		i = max(i, 0) // the oldest one, if none is damaged
-		if err := os.Remove(filepath.Join(s.Dir, older[i].name)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		if err := remove(ctx, join(s.Dir, older[i].name)); err != nil {
 			s.Log.Warn("could not delete an old backup", zap.Error(err))
 		}
 		older = slices.Delete(older, i, i+1)
 	}
 	return nil
+}
+
+// file is a backup of this member. Its name is
+//
+//	pontoon-backup-NUMBER-TIME-CLUSTER-MEMBER.ndjson
+//
+// where NUMBER is higher than that of every backup that was already in the directory. So names sort in the order in
+// which the backups were written. Files with other names are never deleted.
+type file struct {
+	name  string
+	began time.Time // has a monotonic time if this process has written it
+}
+
+const (
+	stamp     = "20060102T150405Z" // layout of TIME
+	maxNumber = 99_999_999
+)
+
+var nameParts = regexp.MustCompile(`^pontoon-backup-(\d{8})-(\w+)(-[0-9a-f]{16}-\d+)\.ndjson$`)
+
+func (s *Schedule) name(number int, began time.Time) string {
+	return fmt.Sprintf("pontoon-backup-%08d-%s%s.ndjson", number, began.UTC().Format(stamp), s.owner())
+}
+
+// owner returns the part of a file name that tells whose backup it is.
+func (s *Schedule) owner() string { return fmt.Sprintf("-%016x-%d", s.Cluster, s.Member) }
+
+// files returns the backups of this member, oldest first, and the number for the next one.
+func (s *Schedule) files(ctx context.Context) (own []file, next int, err error) {
+	all, err := listFiles(ctx, s.Dir)
+	for _, name := range all {
+		parts := nameParts.FindStringSubmatch(name)
+		if parts == nil {
+			continue
+		}
+		number, _ := strconv.Atoi(parts[1]) // eight digits
+		next = max(next, number)
+		if parts[3] == s.owner() {
+			began, _ := time.Parse(stamp, parts[2]) // if invalid, the backup counts as very old
+			own = append(own, file{name: name, began: began})
+		}
+	}
+	return own, min(next+1, maxNumber), err
 }
