@@ -173,7 +173,7 @@ func (s *docShell) run(command string) (output string) {
 // api/openapi.json. The page has an example of every operation.
 func TestDocsCommands(t *testing.T) {
 	t.Parallel()
-	steps := docSteps(t, harness.ReadFile(t, "../../docs/api.md"))
+	steps := docSteps(t, harness.ReadFile(t, "../../docs/api.md"), 20)
 	s := harness.StartCluster(t, 3, "--listen-etcd=")
 	proxy := &docProxy{}
 	var ports []string // those of the page, each followed by the one that this test uses
@@ -327,11 +327,13 @@ func checkDocBody(t *testing.T, d *openapitest.Document, what, media string, sch
 	}
 }
 
-// TestRecipes runs the shell commands in docs/recipes.md in one shell, with a cluster of three nodes.
-func TestRecipes(t *testing.T) {
+func TestRecipes(t *testing.T)  { runPage(t, "docs/recipes.md", 20) }
+func TestUndoPage(t *testing.T) { runPage(t, "docs/undo.md", 7) }
+
+// runPage runs the shell commands of a page in one shell, with a cluster of three members.
+func runPage(t *testing.T, page string, leastSteps int) {
 	t.Parallel()
-	page := harness.ReadFile(t, "../../docs/recipes.md")
-	steps := docSteps(t, page)
+	steps := docSteps(t, harness.ReadFile(t, "../../"+page), leastSteps)
 	s := harness.StartCluster(t, 3)
 	var addresses []string
 	for id := 1; id <= 3; id++ {
@@ -340,9 +342,10 @@ func TestRecipes(t *testing.T) {
 	replace := strings.NewReplacer(addresses...)
 	sh := newDocShell(t, t.TempDir())
 	sh.run("PATH=" + filepath.Dir(pontoontest.Binary(t)) + ":$PATH")
+	sh.run("export PONTOON_ENDPOINTS=" + addresses[1])
 	for _, step := range steps {
 		if got, want := sh.run(replace.Replace(step.command)), strings.Join(step.output, "\n"); !readmeMatches(got, want) {
-			t.Errorf("docs/recipes.md:%d: %s\nprints %q\nwant   %q", step.line, step.command, got, want)
+			t.Errorf("%s:%d: %s\nprints %q\nwant   %q", page, step.line, step.command, got, want)
 		}
 	}
 }

@@ -29,7 +29,7 @@ var docExpected = regexp.MustCompile(`^(.*?)\s*# (→ .*|[1-5]\d\d(?:, .*)?)$`)
 
 // docSteps splits the shell blocks of a page into steps. A step ends at an empty line, and before a command that
 // follows an expected result.
-func docSteps(t *testing.T, text string) (steps []docStep) {
+func docSteps(t *testing.T, text string, least int) (steps []docStep) {
 	t.Helper()
 	inBlock, inShellBlock := false, false
 	complete := false // the next command starts a new step
@@ -65,8 +65,8 @@ func docSteps(t *testing.T, text string) (steps []docStep) {
 			step.status = expected
 		}
 	}
-	if inBlock || len(steps) < 20 {
-		t.Fatalf("found %d steps, want at least 20; the last block is not closed: %v", len(steps), inBlock)
+	if inBlock || len(steps) < least {
+		t.Fatalf("found %d steps, want at least %d; the last block is not closed: %v", len(steps), least, inBlock)
 	}
 	return steps
 }
@@ -74,7 +74,7 @@ func docSteps(t *testing.T, text string) (steps []docStep) {
 // docs/api.md has an example of every feature of the API.
 func TestDocsCoverAPI(t *testing.T) {
 	var commands strings.Builder
-	for _, step := range docSteps(t, harness.ReadFile(t, "../../docs/api.md")) {
+	for _, step := range docSteps(t, harness.ReadFile(t, "../../docs/api.md"), 20) {
 		commands.WriteString(strings.ReplaceAll(strings.TrimSpace(step.command), "\n", " ") + "\n")
 	}
 	text := commands.String()
