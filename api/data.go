@@ -210,6 +210,7 @@ type Trailer struct {
 	End      bool  `json:"end"` // true
 	Items    int64 `json:"items"`
 	Revision int64 `json:"revision"`
+	Tokens   int64 `json:"tokens,omitempty"` // lines with tokens, which do not count as items
 }
 
 // Deleted is the response to DELETE /v1/kv.
@@ -224,6 +225,8 @@ type Imported struct {
 	Deleted  int64 `json:"deleted"` // existing keys that were deleted
 	Skipped  int64 `json:"skipped"` // lines that had expired; with mode=create also keys that existed
 	Revision int64 `json:"revision"`
+
+	Tokens *RestoredTokens `json:"tokens,omitempty"` // only if a backup has unexpired tokens that the cluster lacked
 }
 
 // History is the response to GET /v1/kv/{key}?history=N: the versions of the key, newest first.

@@ -46,3 +46,9 @@ const (
 type TokenList struct {
 	Tokens []Token `json:"tokens"`
 }
+
+// RestoredTokens are the tokens that a restore has created, or has skipped. It creates all of them, or none.
+type RestoredTokens struct {
+	Names   []string `json:"names"`
+	Skipped string   `json:"skipped,omitempty"` // why none was created
+}

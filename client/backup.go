@@ -7,6 +7,7 @@ import (
 	"errors"
 	"io"
 	"net/http"
+	"strconv"
 
 	"pontoon/api"
 )
@@ -16,8 +17,10 @@ var errTruncated = errors.New("the backup is truncated: its last line is missing
 // Backup writes all keys of one revision to w, one entry per line, without blocking writes of other
 // clients. The last line marks the backup as complete; [Client.Restore] refuses a backup without
 // it. Backup also returns that line, which has the number of keys. o may be nil.
+//
+// The backup includes the tokens that this client may manage, with the hashes of their secrets.
 func (c *Client) Backup(ctx context.Context, w io.Writer, o *ReadOptions) (end api.Trailer, err error) {
-	r := request{method: http.MethodGet, path: "/v1/kv", query: o.query().Encode(), repeatable: true}
+	r := request{method: http.MethodGet, path: "/v1/kv", query: "tokens=true&" + o.query().Encode(), repeatable: true}
 	r.set("Accept", "application/x-ndjson, application/problem+json")
 	r.readResponse = func(_ http.Header, body io.Reader) error {
 		r.repeatable = false // because a part of the backup may have been written to w
@@ -31,6 +34,11 @@ func (c *Client) Backup(ctx context.Context, w io.Writer, o *ReadOptions) (end a
 		return nil
 	}
 	err = c.send(ctx, &r)
+	// The member may be too old to know the option, or the client may lack the right to manage tokens.
+	if e, is := errors.AsType[*Error](err); is && e.Status >= http.StatusBadRequest && e.Status <= http.StatusForbidden {
+		r.query = o.query().Encode()
+		err = c.send(ctx, &r)
+	}
 	return end, err
 }
 
@@ -46,16 +54,25 @@ func (l *lastLine) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
+// RestoreOptions are the options of [Client.Restore]. Tokens says whether to restore the backup's tokens, even those
+// that were revoked later; existing tokens are never changed. If it is nil, tokens are restored only if the cluster has
+// never had one. Check [api.Imported].Tokens for the outcome.
+type RestoreOptions struct{ Tokens *bool }
+
 // Restore writes the keys of a backup, with their remaining TTLs, and raises the revision of the
 // store above that of the backup. Keys that are not in the backup are not changed. After an error,
-// restore the entire backup again; [api.Error].Applied has what was already written.
-func (c *Client) Restore(ctx context.Context, backup io.Reader) (done api.Imported, err error) {
+// restore the entire backup again; [api.Error].Applied has what was already written. o may be nil.
+func (c *Client) Restore(ctx context.Context, backup io.Reader, o *RestoreOptions) (done api.Imported, err error) {
 	// The backup can be sent only once, so first use a read to find an available member.
 	if len(c.endpoints) > 1 {
 		if err := c.Do(ctx, http.MethodGet, "/v1/kv?limit=1", nil, nil); isTemporary(err) {
 			return done, err
 		}
 	}
-	err = c.Do(ctx, http.MethodPost, "/v1/kv?restore=true", backup, &done)
+	path := "/v1/kv?restore=true"
+	if o != nil && o.Tokens != nil {
+		path += "&tokens=" + strconv.FormatBool(*o.Tokens)
+	}
+	err = c.Do(ctx, http.MethodPost, path, backup, &done)
 	return done, err
 }

@@ -120,7 +120,7 @@ func TestRestoreIsNotRetried(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, f := newFake(t, then(responds(200, "{}"), down), failsWith(api.CodeOverloaded, api.OutcomeNotApplied),
 			responds(200, "{}"))
-		_, err := c.Restore(t.Context(), strings.NewReader("{}"))
+		_, err := c.Restore(t.Context(), strings.NewReader("{}"), nil)
 		if !errors.Is(err, api.CodeOverloaded) || len(f.asked()) != 3 {
 			t.Errorf("%v; requests %q", err, f.asked())
 		}
@@ -131,7 +131,7 @@ func TestRestoreIsNotRetried(t *testing.T) {
 func TestRestoreFindsAvailableMember(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, f := newFake(t, failsWith(api.CodeNoLeader, api.OutcomeNotApplied), frozen, responds(200, "{}"))
-		if _, err := c.Restore(t.Context(), strings.NewReader("{}")); err != nil {
+		if _, err := c.Restore(t.Context(), strings.NewReader("{}"), nil); err != nil {
 			t.Errorf("%v; requests %q", err, f.asked())
 		}
 	})

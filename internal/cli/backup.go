@@ -4,12 +4,15 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"net/http"
 	"os"
 	"path/filepath"
+	"slices"
 	"time"
 
 	"github.com/spf13/cobra"
 
+	"pontoon/api"
 	"pontoon/client"
 	"pontoon/internal/base/logging"
 	"pontoon/internal/frontend/backup"
@@ -62,6 +65,12 @@ and a last line that confirms that nothing is missing. If the cluster has lost i
 	command.Flags().BoolVar(&o.Stale, "stale", false,
 		"back up from the first member that responds, even without a majority; the latest writes may be missing")
 	return clusterCommand(command, 1, 1, func(c *call) error {
+		var me api.Token
+		if err := c.Do(c.Context(), http.MethodGet, "/v1/whoami", nil, &me); err != nil {
+			return err
+		} else if !me.Tokens || !me.Cluster || !slices.Contains(me.Grants, api.Grant{Access: api.AccessWrite}) {
+			c.PrintErrf("warning: the backup omits the tokens that %s may not manage; to include all, %s\n", me.Name, asAdmin)
+		}
 		name, shown := c.args[0], progressOf(c.Command)
 		if isStream(name) {
 			out, err := output(c.Command, name)

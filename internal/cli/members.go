@@ -109,6 +109,7 @@ func membersCommand() *cobra.Command {
 		Example: "  pontoon members add http://10.0.0.4:12379",
 	}
 	add.Flags().Uint64Var(&added.ID, "id", 0, "`id` of the member (default: chosen by the cluster)")
+	add.Flags().BoolVar(&added.Learner, "learner", false, "keep the member a learner until you promote it, as for a standby site")
 	c.AddCommand(clusterCommand(add, 1, 1, func(c *call) error {
 		added.PeerURL = c.args[0]
 		return c.addMember(added)

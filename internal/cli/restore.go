@@ -15,7 +15,7 @@ import (
 )
 
 func restoreCommand() *cobra.Command {
-	return clusterCommand(&cobra.Command{
+	command := &cobra.Command{
 		Use:        "restore FILE",
 		SuggestFor: []string{"import", "load"},
 		Short:      "restore the keys in a backup; other keys are not changed",
@@ -24,7 +24,13 @@ func restoreCommand() *cobra.Command {
 A file is verified before anything is written. If FILE is -, the backup is read from standard input
 and restored as it arrives. If a restore is interrupted, run the same command again.`,
 		Example: "  pontoon restore nightly.ndjson\n  gunzip < nightly.ndjson.gz | pontoon restore -",
-	}, 1, 1, func(c *call) error {
+	}
+	tokens := command.Flags().Bool("tokens", false,
+		"restore missing tokens, even revoked ones (default: only if the cluster has never had a token)")
+	return clusterCommand(command, 1, 1, func(c *call) error {
+		if !c.Flag("tokens").Changed {
+			tokens = nil
+		}
 		in, err := input(c.Command, c.args[0])
 		if err != nil {
 			return err
@@ -39,10 +45,13 @@ and restored as it arrives. If a restore is interrupted, run the same command ag
 			}
 		}
 		shown := progressOf(c.Command)
-		done, err := c.Restore(c.Context(), io.TeeReader(in, shown))
+		done, err := c.Restore(c.Context(), io.TeeReader(in, shown), &client.RestoreOptions{Tokens: tokens})
 		shown.clear()
 		if err != nil {
 			return unfinished(err, context.Cause(c.Context()))
+		}
+		if err := c.reportTokens(done.Tokens); err != nil && tokens != nil {
+			return err
 		}
 		return c.report(done, func() string {
 			expired := ""

@@ -150,3 +150,19 @@ func tokenDeleteCommand() *cobra.Command {
 		return cmp.Or(c.Do(c.Context(), http.MethodDelete, path, nil, nil), exists)
 	})
 }
+
+const asAdmin = "use --secret-file or a token with all rights"
+
+// reportTokens tells the user what a restore has done with the tokens of the backup; t may be nil. If they were
+// skipped, it also returns an error, which matters only if the user has asked for them.
+func (c *call) reportTokens(t *api.RestoredTokens) error {
+	if t != nil && t.Skipped != "" {
+		c.PrintErrf("tokens NOT restored: %s\n%s\nto restore them, add --tokens, and %s\n",
+			strings.Join(t.Names, ", "), t.Skipped, asAdmin)
+		return errors.New("only the keys were restored")
+	} else if t != nil {
+		c.PrintErrf("tokens restored: %s\nwarning: later revocations, new secrets and quota changes are undone; "+
+			"repeat them with pontoon token\n", strings.Join(t.Names, ", "))
+	}
+	return nil
+}

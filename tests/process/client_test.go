@@ -76,7 +76,7 @@ func TestClientLock(t *testing.T) {
 	if existed, err := first.Delete(ctx, "result", nil); err != nil || !existed {
 		t.Errorf("delete: existed = %v, %v", existed, err)
 	}
-	done, err := second.Restore(ctx, &backup)
+	done, err := second.Restore(ctx, &backup, nil)
 	if err != nil || done.Put != end.Items || done.Revision <= end.Revision {
 		t.Errorf("restored %+v of the backup %+v: %v", done, end, err)
 	}

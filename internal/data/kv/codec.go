@@ -93,6 +93,13 @@ func (c *coder) bytes(v *[]byte) {
 	}
 }
 
+// hash codes bytes whose number is fixed.
+func (c *coder) hash(v []byte) {
+	for i := range v {
+		number(c, &v[i])
+	}
+}
+
 func (c *coder) string(v *string) {
 	if !c.reading {
 		c.b = binary.AppendUvarint(c.b, uint64(len(*v)))
@@ -292,6 +299,11 @@ func (m *Command) code(c *coder) {
 		if present(c, &m.Update) {
 			m.Update.code(c)
 		}
+	case OpRestoreTokens:
+		m.If.code(c)
+		for i, n := 0, c.count(len(m.Saved)); next(c, &m.Saved, i, n); i++ {
+			m.Saved[i].code(c)
+		}
 	case OpFence:
 	default:
 		c.fail(fmt.Errorf("op %d: %w", m.Op, ErrUnknownVersion))
@@ -349,9 +361,7 @@ func (w *Checksum) code(c *coder) {
 
 func (o *IdempotencyKey) code(c *coder) {
 	c.string(&o.Key)
-	for i := range o.Fingerprint {
-		number(c, &o.Fingerprint[i])
-	}
+	c.hash(o.Fingerprint[:])
 }
 
 func (t *Txn) code(c *coder) {

@@ -29,10 +29,12 @@ const (
 	OpLongHistory Op = 17 // limit the history to Bytes, with an archive
 	OpRenew       Op = 18 // like OpTick, but renew leases first
 	OpFence       Op = 19 // refuse the commands whose credentials were checked earlier (see Proof)
+
+	OpRestoreTokens Op = 20 // create the tokens in Saved; with CheckAbsent in If, only if there never was a token
 )
 
 // newestOps has, for each feature level from 1, the highest Op that members at this level support.
-var newestOps = [...]Op{OpFence}
+var newestOps = [...]Op{OpRestoreTokens}
 
 // Level returns the feature level that the cluster must have reached before the command is
 // proposed. At a lower level, it may have members that cannot decode the command and would stop. To
@@ -59,7 +61,7 @@ type Command struct {
 	Op    Op
 	Key   string       // OpPut, OpDelete: 1 to MaxKeySize bytes of any value; OpDeleteToken, OpUpdateToken: a name
 	Value []byte       // OpPut
-	If    Precondition // OpPut, OpDelete
+	If    Precondition // OpPut, OpDelete, OpRestoreTokens
 	// TTL is used by OpPut, OpGrant and OpKeepAlive. It is a multiple of 1 ms, up to MaxTTL. A put
 	// with a TTL creates a lease for its key alone; it cannot be combined with Lease.
 	TTL time.Duration
@@ -85,6 +87,8 @@ type Command struct {
 	Token    *Token    // OpCreateToken
 	Update   *Update   // OpUpdateToken
 
+	Saved []SavedToken // OpRestoreTokens
+
 	// By identifies who sent the command: Token.Holder, Anonymous, or "" for a client with all
 	// rights.
 	By string
@@ -96,7 +100,8 @@ type Command struct {
 // creates a lease or a token, or has a result that is stored for its idempotency key.
 func (c *Command) Grows() bool {
 	puts := func(o Op) bool { return o == OpPut }
-	return c.IdempotencyKey != nil || c.Op == OpPut || c.Op == OpGrant || c.Op == OpCreateToken || c.Op == OpTxn && c.Txn.has(puts)
+	return c.IdempotencyKey != nil || c.Op == OpPut || c.Op == OpGrant || c.Op == OpCreateToken ||
+		c.Op == OpRestoreTokens || c.Op == OpTxn && c.Txn.has(puts)
 }
 
 // ReadOnly reports whether the command is a transaction that cannot change anything, so that a View

@@ -163,6 +163,8 @@ func (s *State) execute(c *Command, index uint64) Result {
 		return s.deleteToken(c)
 	case OpUpdateToken:
 		return s.updateToken(c, index)
+	case OpRestoreTokens:
+		return s.restoreTokens(c, index)
 	case OpFence:
 		s.tokens.fences++
 		return Result{Revision: s.revision}

@@ -107,10 +107,12 @@ func (s *State) Allowed(c *Command) bool {
 		return s.mayUseLease(r, c.By, c.Lease) && s.mayEndLease(r, c.Lease)
 	case OpRaise, OpCompact:
 		return r.Allows(Span{}, true)
-	case OpCreateToken:
+	case OpCreateToken, OpRestoreTokens:
 		// A token that expires must not create tokens, because those could outlive it. Neither must a token with limits:
 		// each new token takes space itself, and has a quota of its own for its prefixes and leases.
-		return r.Tokens && t.TTL == 0 && t.Limits == Limits{} && r.Includes(&c.Token.Rights)
+		// A backup can have any token, including the one for anonymous clients, so a restore needs all rights.
+		return t.isPermanentAdmin() ||
+			c.Op == OpCreateToken && r.Tokens && t.TTL == 0 && t.Limits == Limits{} && r.Includes(&c.Token.Rights)
 	case OpDeleteToken:
 		old, _ := s.Token(c.Key)
 		return r.Tokens && r.Includes(&old.Rights)
@@ -211,7 +213,9 @@ func (s *State) mayEndLease(r *Rights, lease int64) bool {
 // token is a Token in the state.
 type token struct {
 	Token
-	deadline int64  // by the state's clock, or 0 if the token has no TTL or is waiting for a tick
+	// deadline is when the token expires, by the state's clock. It is 0 if the token has no TTL or is waiting for a
+	// tick. A restored token waits with the negated time that it has left.
+	deadline int64
 	index    uint64 // of the log entry that set its secret
 }
 
@@ -230,9 +234,7 @@ func (t *token) code(c *coder) {
 	number(c, &t.index)
 	// Most tokens have neither a previous secret nor limits.
 	if c.reading && len(c.b) > 0 || !c.reading && t.isUpdated() {
-		for i := range t.Previous {
-			number(c, &t.Previous[i])
-		}
+		c.hash(t.Previous[:])
 		number(c, &t.PreviousUntil)
 		t.Limits.code(c)
 		if !t.isUpdated() {
@@ -252,9 +254,7 @@ func (t *Token) HasSecret(sum [32]byte) bool {
 
 func (t *Token) code(c *coder) {
 	c.string(&t.Name)
-	for i := range t.Hash {
-		number(c, &t.Hash[i])
-	}
+	c.hash(t.Hash[:])
 	for i, n := 0, c.count(len(t.Rights.Grants)); next(c, &t.Rights.Grants, i, n); i++ {
 		c.string(&t.Rights.Grants[i].Prefix)
 		c.bool(&t.Rights.Grants[i].Write)
@@ -324,12 +324,8 @@ func (s *State) isLastAdmin(c *Command) bool {
 	if t, _ := s.Token(c.Key); c.By == "" || !t.isPermanentAdmin() {
 		return false
 	}
-	last := true
-	s.tokens.byName.Scan(func(name string, t token) bool {
-		last = name == c.Key || !t.isPermanentAdmin()
-		return last
-	})
-	return last
+	another := func(t token) bool { return t.Name != c.Key && t.isPermanentAdmin() }
+	return !slices.ContainsFunc(s.tokens.byName.Values(), another)
 }
 
 // createToken creates a token. If the client is anonymous, this is the first token, and it must be
@@ -370,9 +366,7 @@ func (u *Update) applyTo(l Limits) Limits {
 }
 
 func (u *Update) code(c *coder) {
-	for i := range u.Hash {
-		number(c, &u.Hash[i])
-	}
+	c.hash(u.Hash[:])
 	c.duration(&u.Overlap)
 	for _, limit := range [...]**int64{&u.MaxBytes, &u.MaxKeys} {
 		if present(c, limit) {
@@ -420,7 +414,7 @@ func (t *tokens) start(tick *Tick, clock int64) {
 		}
 		k, _ := t.drop(name)
 		if k.TTL != 0 {
-			k.deadline = clock + k.TTL.Milliseconds()
+			k.deadline = clock + cmp.Or(-k.deadline, k.TTL.Milliseconds())
 		}
 		if k.PreviousUntil < 0 {
 			k.PreviousUntil = clock - k.PreviousUntil
@@ -492,4 +486,96 @@ func checkTokenName(name string) error {
 		return fmt.Errorf("invalid token name %.80q: it must have 1 to %d characters of a-z, 0-9 and -", name, MaxTokenName)
 	}
 	return nil
+}
+
+// SavedToken is a token in a backup. The state's clock has no meaning in another cluster, so Expires and PreviousUntil
+// are wall-clock times in Unix milliseconds. Expires applies only with a TTL.
+type SavedToken struct {
+	Token
+	Expires int64
+	Leases  []int64 // the leases that it has created
+}
+
+// maxSavedLeases limits the leases of all saved tokens together, because one command restores them. The lowest IDs are
+// kept: these are the oldest leases, which are the most likely ones to be renewed.
+const maxSavedLeases = 100_000
+
+// code is also the format in backups, which all later versions must be able to read.
+func (t *SavedToken) code(c *coder) {
+	t.Token.code(c)
+	t.Limits.code(c)
+	c.hash(t.Previous[:])
+	number(c, &t.PreviousUntil)
+	number(c, &t.Expires)
+	for i, n := 0, c.count(len(t.Leases)); next(c, &t.Leases, i, n); i++ {
+		number(c, &t.Leases[i])
+	}
+}
+
+// DecodeToken decodes and validates a token from SaveTokens.
+func DecodeToken(data []byte) (t SavedToken, err error) {
+	in := coder{b: data, reading: true}
+	t.code(&in)
+	return t, cmp.Or(in.end(), t.Validate())
+}
+
+// SaveTokens calls add with each token whose rights are included in r, encoded as a SavedToken. now is the wall clock.
+func (s *State) SaveTokens(r *Rights, now int64, add func(name string, data []byte)) {
+	leases, n := map[string][]int64{}, 0
+	s.leases.byID.Scan(func(id int64, l lease) bool {
+		if l.keys > 0 && strings.Contains(l.by, "@") { // a backup has no leases without keys
+			leases[l.by], n = append(leases[l.by], id), n+1
+		}
+		return n < maxSavedLeases
+	})
+	wall := func(deadline int64) int64 {
+		if deadline <= 0 { // it is waiting for a tick, or there is none
+			return now - deadline
+		}
+		return now + deadline - s.clock - MaxLag(deadline-s.clock) // early rather than late
+	}
+	for _, t := range s.tokens.byName.Values() {
+		saved, out := SavedToken{t.Token, wall(cmp.Or(t.deadline, -t.TTL.Milliseconds())), leases[t.Holder]}, coder{}
+		if saved.PreviousUntil = wall(t.PreviousUntil); r.Includes(&t.Rights) {
+			saved.code(&out)
+			add(t.Name, out.b)
+		}
+	}
+}
+
+// restoreTokens creates the tokens of a backup whose names are not in use. They cannot be created one by one, because
+// the first one would lock out an anonymous sender.
+//
+// Each token gets those of its leases that the sender owns, which has restored them together with their keys. A lease
+// of another client only happens to have the same ID.
+func (s *State) restoreTokens(c *Command, index uint64) Result {
+	switch {
+	case c.If.Kind == CheckAbsent && s.tokens.required:
+		return s.refuse(RefusedCondition)
+	case c.By == Anonymous && !slices.ContainsFunc(c.Saved, func(t SavedToken) bool { return t.isPermanentAdmin() }):
+		return s.refuse(RefusedLastToken)
+	case s.tokens.byName.Len()+len(c.Saved) > MaxTokens:
+		return s.refuse(RefusedTooManyTokens)
+	}
+	for _, t := range c.Saved {
+		if _, exists := s.tokens.byName.Get(t.Name); exists {
+			continue
+		}
+		// The limits matter if the clock of the old cluster was ahead. A token that has expired ends at the next ticks.
+		k := token{t.Token, -min(max(t.Expires-c.Wall, 1), t.TTL.Milliseconds()), index}
+		k.PreviousUntil = -min(max(t.PreviousUntil-c.Wall, 0), MaxTTL.Milliseconds())
+		if k.PreviousUntil == 0 || k.Previous == [32]byte{} {
+			k.Previous, k.PreviousUntil = [32]byte{}, 0
+		}
+		k.Holder, s.tokens.required = t.Name+"@"+strconv.FormatUint(index, 10), true
+		s.tokens.set(k)
+		for _, id := range t.Leases {
+			if l, ok := s.leases.byID.Get(id); ok && l.by == c.By {
+				l.by = k.Holder
+				s.leases.set(l)
+			}
+		}
+	}
+	s.countUsage()
+	return Result{Revision: s.revision}
 }

@@ -3,6 +3,7 @@ package kv
 import (
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/tidwall/btree"
@@ -102,6 +103,11 @@ func (c *Command) Validate() error {
 			return errors.New("the token is missing")
 		}
 		return c.Token.Validate()
+	case OpRestoreTokens:
+		if slices.ContainsFunc(c.Saved, func(t SavedToken) bool { return t.Validate() != nil }) {
+			return errors.New("a saved token is invalid")
+		}
+		return c.If.validate()
 	case OpFence:
 		return nil
 	case OpDeleteToken:

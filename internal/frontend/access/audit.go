@@ -143,6 +143,8 @@ func (l *auditLine) describe(c *kv.Command, res *kv.Result) {
 		l.addRange(c.Span)
 	case kv.OpCreateToken:
 		l.Target = c.Token.Name
+	case kv.OpRestoreTokens:
+		l.Target = strconv.Itoa(len(c.Saved)) + " tokens"
 	case kv.OpUpdateToken:
 		l.Target = c.Key
 	case kv.OpGrant:

@@ -38,6 +38,9 @@ func (c *Call) authorize() error {
 	if err := c.req.Authorize(right); err != nil {
 		return err
 	}
+	if c.opt.tokens && !c.req.Token.Rights.Tokens { // not by Authorize, because a stale export needs no majority
+		return c.req.MissingRight("tokens")
+	}
 	if c.route.needs != needKeys || c.mutates() || c.req.HasAllRights() {
 		return nil
 	}

@@ -3,9 +3,11 @@ package httpapi
 import (
 	"cmp"
 	"context"
+	"encoding/json"
 	"io"
 	"net/http"
 	"strconv"
+	"time"
 
 	"go.uber.org/zap"
 
@@ -16,7 +18,7 @@ import (
 // An export has all entries of a span at one revision, one per line (application/x-ndjson), and an api.Trailer as the
 // last line. It reads a copy-on-write clone, so it does not block writers, and its own memory does not depend on the
 // size of the store. It does keep entries in memory that are overwritten meanwhile, so Limits.MaxExports limits the
-// number of concurrent exports.
+// number of concurrent exports. With tokens=true, a line for each token follows the entries.
 //
 // The trailer guarantees that the export is complete. It is therefore written only after the read has succeeded. After
 // an error, the connection is aborted, so that clients that ignore the trailer detect the error as well.
@@ -86,11 +88,14 @@ func (c *Call) export() error {
 			}
 			return p.err
 		})
-		return err
+		if c.opt.tokens {
+			exportTokens(v, &c.req.Token.Rights, &end, func(line []byte) []byte { return p.spill(append(p.buf, line...)) })
+		}
+		return cmp.Or(err, p.err)
 	})
 	switch {
 	case err == nil:
-		p.buf = appendTrailer(p.buf, end)
+		p.buf = appendLine(p.buf, end)
 		p.done()
 		return nil
 	case !p.begun:
@@ -108,7 +113,7 @@ func (c *Call) export() error {
 
 // exportEntries calls add with each entry of the span in the format of an export, until add fails.
 func exportEntries(v *kv.View, span kv.Span, keysOnly bool, add func(*api.Entry) error) (end api.Trailer, err error) {
-	end.Revision = v.Revision()
+	end = api.Trailer{End: true, Revision: v.Revision()}
 	var shown api.Entry // reused, because it is on the heap
 	v.Ascend(span, func(e kv.Entry) bool {
 		l, ok := v.Lease(e.Lease)
@@ -124,13 +129,20 @@ func exportEntries(v *kv.View, span kv.Span, keysOnly bool, add func(*api.Entry)
 	return end, err
 }
 
-func appendTrailer(dst []byte, end api.Trailer) []byte {
-	dst = strconv.AppendInt(append(dst, `{"end":true,"items":`...), end.Items, 10)
-	dst = strconv.AppendInt(append(dst, `,"revision":`...), end.Revision, 10)
-	return append(dst, '}', '\n')
+// exportTokens calls write with a line for each token whose rights are included in r, and counts them in end.
+func exportTokens(v *kv.View, r *kv.Rights, end *api.Trailer, write func([]byte) []byte) {
+	v.State().SaveTokens(r, time.Now().UnixMilli(), func(name string, data []byte) {
+		write(appendLine(nil, map[string]any{"token": name, "value_b64": data}))
+		end.Tokens++
+	})
 }
 
-// WriteExport writes an export of all keys to w.
+func appendLine(dst []byte, v any) []byte {
+	line, _ := json.Marshal(v) // cannot fail, because it contains only strings and numbers
+	return append(append(dst, line...), '\n')
+}
+
+// WriteExport writes an export of all keys and tokens to w.
 func WriteExport(ctx context.Context, w io.Writer, v *kv.View) (err error) {
 	var buf []byte
 	write := func(b []byte) []byte {
@@ -144,6 +156,7 @@ func WriteExport(ctx context.Context, w io.Writer, v *kv.View) (err error) {
 		err = cmp.Or(err, ctx.Err())
 		return err
 	})
-	write(appendTrailer(buf, end))
+	exportTokens(v, &kv.AllRights, &end, write)
+	write(appendLine(buf, end))
 	return err
 }

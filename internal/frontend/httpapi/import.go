@@ -34,6 +34,10 @@ type importer struct {
 	chunk   importChunk
 	done    api.Imported
 	floor   int64 // with restore=true: what raiseFloor has reserved so far
+
+	saved      []kv.SavedToken // the tokens to restore
+	tokenNames []string
+	savedBytes int // of their encodings
 }
 
 // importChunk is the content of one command.
@@ -83,7 +87,24 @@ func (c *Call) importKeys() error {
 // inSlot holds a slot during the whole import, so that a busy member rejects it before it starts, and not in the
 // middle.
 func (im *importer) inSlot(run func() error) error {
-	return im.c.req.InSlot(func() error { return im.withRevision(run) })
+	return im.c.req.InSlot(func() error {
+		if err := im.withRevision(run); err != nil || len(im.saved) == 0 {
+			return err
+		}
+		return im.restoreTokens()
+	})
+}
+
+// next returns the next entry or delete. A restore collects the tokens before it; other imports ignore them.
+func (im *importer) next() (e importEntry, err error) {
+	for e, err = im.entryReader.next(); err == nil && e.token != ""; e, err = im.entryReader.next() {
+		if im.restore && (im.c.opt.tokens || !im.c.opt.has(optTokens)) {
+			if err := im.addToken(&e); err != nil {
+				return e, err
+			}
+		}
+	}
+	return e, err
 }
 
 // withRevision calls run, and makes sure that the result has a revision.
@@ -284,7 +305,9 @@ func (im *importer) cut(err error) error {
 func (im *importer) stopped(line int64, err error) error {
 	p := errs.Find(err)
 	ref := &httpError{err: err, line: int(line), applied: &im.done}
-	if im.restore {
+	if im.savedBytes > maxSavedBytes {
+		ref.hint = "restore the backup without its tokens"
+	} else if im.restore {
 		ref.hint = restoreHint(&p)
 	} else if !errors.Is(err, errs.Incomplete) {
 		ref.hint = "continue from " + lineText(line) + ": " + p.Hint

@@ -23,6 +23,7 @@ type entryReader struct {
 	restore bool  // the lines are a backup
 	line    int64 // number of the last line that was read, starting at 1
 	items   int64 // lines that are entries or deletes
+	tokens  int64 // lines that are tokens
 	ended   bool  // the trailer has been read
 	highest int64 // highest revision that was read
 }
@@ -40,7 +41,7 @@ func newEntryReader(l entryLimits, restore bool) entryReader {
 	return entryReader{lines: lineReader{limit: longest}, limits: l, restore: restore}
 }
 
-// next returns the next entry or delete, and io.EOF after the last one.
+// next returns the next entry, delete or token, and io.EOF after the last one.
 func (r *entryReader) next() (e importEntry, err error) {
 	for {
 		line, err := r.lines.next()
@@ -75,16 +76,21 @@ func (r *entryReader) next() (e importEntry, err error) {
 			return e, err
 		}
 		r.highest = max(r.highest, e.revision)
-		if !e.end {
+		if e.token != "" {
+			r.tokens++
+			return e, nil
+		} else if !e.end {
 			r.items++
 			if !e.timeToLive(time.Now(), r.restore) {
 				return e, r.json.bad("expires must be within " + maxTTL.String() + ", the maximum TTL of a lease")
 			}
 			return e, nil
 		}
+		const incomplete = "line %d: the last line says %d %s, but there are %d; the export is incomplete"
 		if e.items != r.items {
-			return e, r.broken(lineText(r.line) + ": the last line says " + strconv.FormatInt(e.items, 10) +
-				" items, but there are " + strconv.FormatInt(r.items, 10) + "; the export is incomplete")
+			return e, r.broken(fmt.Sprintf(incomplete, r.line, e.items, "items", r.items))
+		} else if e.tokens != r.tokens {
+			return e, r.broken(fmt.Sprintf(incomplete, r.line, e.tokens, "tokens", r.tokens))
 		}
 		r.ended = true
 	}
@@ -99,7 +105,7 @@ func (r *entryReader) broken(what string) error {
 	return &httpError{err: err, detail: what}
 }
 
-// importEntry is one line of an import: a put, a delete, or the trailer of an export.
+// importEntry is one line of an import: a put, a delete, a token, or the trailer of an export.
 type importEntry struct {
 	key     string
 	value   []byte // may be part of the line; nil unless this is a put
@@ -112,12 +118,14 @@ type importEntry struct {
 
 	revision int64 // of the last change; in a trailer, that of the export
 
-	end   bool // a trailer, with the number of items
-	items int64
+	token string // its name; value is then a kv.SavedToken
+
+	end           bool // a trailer, with the numbers of items and tokens
+	items, tokens int64
 }
 
 var lineFields = jsonFields{"key", "value", "key_b64", "value_b64", "create_revision", "mod_revision", "version",
-	"ttl", "lease", "expires", "delete", "end", "items", "revision"}
+	"ttl", "lease", "expires", "delete", "end", "items", "revision", "token", "tokens"}
 
 // parseImportLine parses the line in r. The value of the entry may be part of the line.
 func parseImportLine(r *jsonReader, l *entryLimits) (e importEntry, err error) {
@@ -141,6 +149,10 @@ func parseImportLine(r *jsonReader, l *entryLimits) (e importEntry, err error) {
 			err = r.onlyTrue()
 		case "items":
 			e.items, err = r.integer(0, math.MaxInt64)
+		case "tokens":
+			e.tokens, err = r.integer(0, math.MaxInt64)
+		case "token":
+			e.token, err = r.key(false, kv.MaxTokenName)
 		case "mod_revision", "revision":
 			e.revision, err = r.integer(0, math.MaxInt64)
 		default: // revisions from the export are ignored, because a put creates its own
@@ -156,12 +168,17 @@ func parseImportLine(r *jsonReader, l *entryLimits) (e importEntry, err error) {
 
 // check rejects fields that cannot be combined.
 func (e *importEntry) check(r *jsonReader, seen jsonSeen) error {
-	if trailer := seen.count("end", "items", "revision"); trailer > 0 {
-		if trailer != 3 || seen.count(lineFields...) != 3 {
-			return r.bad("the last line of an export has exactly the fields end, items and revision; " +
-				"other lines have none of them")
+	if trailer := seen.count("end", "items", "revision", "tokens"); trailer > 0 {
+		if trailer-seen.count("tokens") != 3 || seen.count(lineFields...) != trailer {
+			return r.bad("the last line of an export has exactly the fields end, items and revision, " +
+				"and optionally tokens; other lines have none of them")
 		}
 		return nil
+	}
+	if e.token != "" && seen.count(lineFields...) == 2 && seen.count("value_b64") == 1 {
+		return nil
+	} else if e.token != "" {
+		return r.bad("a token has exactly the fields token and value_b64")
 	}
 	if err := r.oneOf(seen, "key", "key_b64"); err != nil {
 		return err

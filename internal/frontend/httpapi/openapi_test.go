@@ -373,7 +373,8 @@ func apiConstants(t *testing.T, typeName string) map[string]string {
 // apiTypes are the structs of package api, except Entry, which encodes itself.
 var apiTypes = []any{api.Member{}, api.MemberList{}, api.MemberAdd{}, api.MemberUpdate{}, api.Leader{},
 	api.LeaderTransfer{}, api.Status{}, api.Sizes{}, api.Peer{},
-	api.List{}, api.Trailer{}, api.Deleted{}, api.Imported{}, api.History{}, api.Lease{}, api.LeaseList{}, api.Token{},
+	api.List{}, api.Trailer{}, api.Deleted{}, api.Imported{}, api.RestoredTokens{},
+	api.History{}, api.Lease{}, api.LeaseList{}, api.Token{},
 	api.TokenList{}, api.TokenUpdate{}, api.Grant{}, api.TxnResult{}, api.OpResult{}, api.DeleteOp{}, api.GetResult{},
 	api.Change{}, api.Event{}, api.Error{}}
 

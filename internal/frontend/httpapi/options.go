@@ -43,6 +43,7 @@ const (
 	optAtomic
 	optMode
 	optRestore
+	optTokens
 	optWatchKey    // key=, can be repeated
 	optWatchPrefix // prefix=, can be repeated
 	optFrom
@@ -85,6 +86,7 @@ type callOptions struct {
 	atomic    bool
 	create    bool // mode=create
 	restore   bool
+	tokens    bool
 
 	watchKeys     []string
 	watchPrefixes []string
@@ -215,6 +217,8 @@ func (c *Call) checkConflicts() error {
 		return both("revision", "a later min_revision")
 	case o.has(optRevision) && o.has(optHistory):
 		return both("revision", "history")
+	case o.tokens && !o.restore && (c.mutates() || !c.wantsNDJSON()):
+		return badRequest("query option tokens needs an export (Accept: application/x-ndjson) or restore=true")
 	case o.has(optStart) && o.has(optEnd) && o.span.Empty():
 		return badRequest("query options start and end: no key can lie between them")
 	}
@@ -312,6 +316,7 @@ var queryOptions = map[string]queryOption{
 		return c.opt.create || v == "upsert"
 	}},
 	"restore": {optRestore, wantFlag, func(c *Call, v string) bool { return readFlag(&c.opt.restore, v) }},
+	"tokens":  {optTokens, wantFlag, func(c *Call, v string) bool { return readFlag(&c.opt.tokens, v) }},
 
 	"from": {optFrom, wantRevision, func(c *Call, v string) bool {
 		from := &c.opt.from

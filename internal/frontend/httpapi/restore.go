@@ -12,12 +12,14 @@ import (
 	"pontoon/internal/data/kv"
 )
 
-// A restore is an import that reads a backup. It differs from other imports in three ways:
+// A restore is an import that reads a backup. It differs from other imports in four ways:
 //
 //   - It accepts every entry that a store can contain, whichever API created it and whatever the limits of the members
 //     were. VerifyBackup uses the same code, so a verified backup can be restored.
 //   - Leases keep their IDs and their remaining time.
 //   - It never reuses a revision or a lease ID, although clients continued to write after the backup (see kv.SkipTo).
+//   - It creates the backup's tokens, with one command, after the trailer has been verified and all keys have been
+//     written. So a restore that fails leaves no tokens behind, and does not lock out the client that must repeat it.
 //
 // A restore that failed can be repeated from the start. It writes the same entries again, and leaves the leases that
 // exist unchanged.
@@ -32,20 +34,41 @@ var storedLimits = entryLimits{kv.MaxKeySize, MaxStoredValue, time.Millisecond, 
 // it.
 const maxBackupRevision = 1<<60 - 2*kv.SpareRevisions
 
-// VerifyBackup reads a backup and checks that it is complete and can be restored. It returns the number of keys, and
-// the highest revision.
-func VerifyBackup(backup io.Reader) (end api.Trailer, err error) {
+// maxSavedBytes limits the encoded tokens of a restore, and therefore the size of their command.
+const maxSavedBytes = 8 << 20
+
+// BackupLine is a line of a backup, other than the trailer. Raw and Value are valid only until the next line is read.
+type BackupLine struct {
+	Raw, Value      []byte // Raw has no line break
+	Key, Token      string // one of them is empty; Token is a name
+	Leased, Expired bool
+}
+
+// VerifyBackup reads a backup and checks that it is complete and can be restored. It returns the numbers of keys and
+// tokens, and the highest revision.
+func VerifyBackup(backup io.Reader) (api.Trailer, error) {
+	return ReadBackup(backup, func(BackupLine) error { return nil })
+}
+
+// ReadBackup is like VerifyBackup, and calls visit for each line. It stops at the first error of visit, and returns it.
+func ReadBackup(backup io.Reader, visit func(BackupLine) error) (end api.Trailer, err error) {
 	r := newEntryReader(storedLimits, true)
 	r.lines.src = backup
 	for err == nil {
-		_, err = r.next()
+		var e importEntry
+		if e, err = r.next(); err == nil && e.token != "" {
+			_, err = r.decodeToken(&e)
+		}
+		if err == nil {
+			err = visit(BackupLine{r.json.data, e.value, e.key, e.token, e.lease != 0 || e.ttl != 0, e.expired})
+		}
 	}
 	if _, invalid := errors.AsType[*httpError](err); invalid {
 		return end, fmt.Errorf("this backup cannot be restored: %w; use another one", err)
-	} else if err != io.EOF {
+	} else if err != io.EOF || !r.ended {
 		return end, err
 	}
-	return api.Trailer{End: true, Items: r.items, Revision: r.highest}, nil
+	return api.Trailer{End: true, Items: r.items, Revision: r.highest, Tokens: r.tokens}, nil
 }
 
 // prepareRestore makes the store ready for the entries of the chunk.
@@ -95,6 +118,54 @@ func (im *importer) grantChosen() error {
 		}
 		o.TTL, o.Remaining = 0, 0
 	}
+	return nil
+}
+
+// decodeToken returns the token in e, and sets e.expired.
+func (r *entryReader) decodeToken(e *importEntry) (kv.SavedToken, error) {
+	t, err := kv.DecodeToken(e.value)
+	if e.expired = t.TTL != 0 && t.Expires <= time.Now().UnixMilli(); err != nil || t.Name != e.token {
+		err = r.json.bad("the token is damaged")
+	}
+	return t, err
+}
+
+// addToken keeps the token in e for restoreTokens, unless it has expired or exists. Only a client that may list the
+// tokens learns which ones exist.
+func (im *importer) addToken(e *importEntry) error {
+	if im.savedBytes += len(e.value); im.savedBytes > maxSavedBytes {
+		return &httpError{err: errs.TooLarge, detail: "the tokens of a backup must not exceed 8 MiB"}
+	} else if err := im.c.reserveBody(lineBytes + 12*len(e.value)); err != nil { // a grant of 2 bytes needs 24
+		return err
+	}
+	t, err := im.decodeToken(e)
+	if _, exists := im.c.api.b.Token(t.Name); !e.expired && !(exists && im.c.req.Token.Rights.Tokens) {
+		im.saved, im.tokenNames = append(im.saved, t), append(im.tokenNames, t.Name)
+	}
+	return err
+}
+
+// restoreTokens creates the tokens: by default only in a store that has never had one. The keys have been restored, so
+// a refusal is part of the result, and not an error.
+func (im *importer) restoreTokens() error {
+	command := kv.Command{Op: kv.OpRestoreTokens, Saved: im.saved, Wall: time.Now().UnixMilli()}
+	if !im.c.opt.tokens {
+		command.If.Kind = kv.CheckAbsent
+	}
+	done := &api.RestoredTokens{Names: im.tokenNames}
+	switch res, err := im.propose(command); {
+	case res.Refused == kv.RefusedCondition:
+		done.Skipped = "the cluster has had tokens of its own, so these may have been revoked"
+	case res.Refused == kv.RefusedLastToken:
+		done.Skipped = "none of them has all rights, no TTL and no quota, so the members must have --secret-file"
+	case errors.Is(err, errs.Forbidden):
+		done.Skipped = "the token " + im.c.req.Token.Name + " may not restore tokens"
+	case errors.Is(err, errs.TooManyTokens):
+		done.Skipped = "the cluster would have too many tokens"
+	case err != nil:
+		return im.stopped(im.line, err)
+	}
+	im.done.Tokens = done
 	return nil
 }
 
