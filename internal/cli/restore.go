@@ -1,16 +1,22 @@
 package cli
 
 import (
+	"bytes"
 	"context"
+	"crypto/sha256"
 	"errors"
 	"fmt"
 	"io"
+	"maps"
+	"strings"
 
 	"github.com/spf13/cobra"
 
 	"pontoon/api"
 	"pontoon/client"
+	"pontoon/internal/data/kv"
 	"pontoon/internal/frontend/backup"
+	"pontoon/internal/frontend/httpapi"
 )
 
 func restoreCommand() *cobra.Command {
@@ -18,39 +24,223 @@ func restoreCommand() *cobra.Command {
 		Use:        "restore FILE|DIR",
 		SuggestFor: []string{"import", "load"},
 		Short:      "restore the keys in a backup; other keys are not changed",
-		Long: `Restore the keys in a backup, with their remaining TTLs. Other keys are not changed.
+		Long: `Restore the keys in a backup, with their remaining TTLs, and its tokens. Other keys are not changed.
+Unless the store is empty, the command prints a plan and asks for confirmation. With --prefix or --match,
+it writes only the selected keys that differ, and skips leases and tokens.
 
-The backup is verified before anything is written. If FILE is -, it is read from standard input.
-From DIR, the newest scheduled backup with keys is used. If a restore is interrupted, run the same command again.`,
-		Example: "  pontoon restore nightly.ndjson\n  gunzip < nightly.ndjson.gz | pontoon restore -",
+The backup is verified before anything is written. If FILE is -, it is read from standard input. From DIR,
+which may be s3://BUCKET/PREFIX, the newest scheduled backup with keys is used. If a restore is interrupted,
+run the same command again.`,
+		Example: "  pontoon restore nightly.ndjson\n  pontoon restore s3://backups/pontoon --identity key.txt --prefix app/",
 	}
-	from := addSourceFlags(command)
+	from, f := addSourceFlags(command), addPlanFlags(command)
+	tokens := command.Flags().Bool("tokens", false,
+		"restore missing tokens, even revoked ones (default: only if the cluster has never had a token)")
+	command.MarkFlagsMutuallyExclusive("tokens", "prefix", "match")
 	return clusterCommand(command, 1, 1, func(c *call) error {
 		s, err := from.open(c.Command, c.args[0])
 		if err != nil {
-			return explain(err, context.Cause(c.Context()))
+			return err
 		}
 		defer s.Close()
 		if s.End.Items == 0 {
 			return fmt.Errorf("%s: %w; give its directory to use the newest backup that has keys", s.Name, backup.ErrEmpty)
 		}
-		in, err := s.Reader()
-		if err != nil {
+		r := restore{call: c, flags: f, source: s, keys: httpapi.Select(nil, f.prefixes, f.patterns)}
+		if c.Flag("tokens").Changed {
+			r.tokens = tokens
+		}
+		return r.run()
+	})
+}
+
+// restore is one execution of pontoon restore. The backup may be larger than the memory, so it is read once for the plan,
+// and again to write it.
+type restore struct {
+	*call
+	flags  *planFlags
+	source *backup.Source
+	keys   httpapi.Selection // empty for the whole backup
+	tokens *bool             // nil unless the user has decided
+}
+
+func (r *restore) run() error {
+	// A token that may not read all keys cannot tell that the store is empty, so its user is asked.
+	all, err := r.List(r.Context(), client.Range{}, &client.ListOptions{CountOnly: true})
+	if err != nil && !errors.Is(err, api.CodeForbidden) {
+		return err
+	}
+	empty := err == nil && all.Count == 0
+	if empty && len(r.keys) == 0 && !r.flags.dryRun {
+		return r.writeAll()
+	}
+	plan, writes, title, err := r.plan()
+	if err != nil {
+		return err
+	}
+	if err := r.showPlan(r.flags, &plan, title); err != nil || r.flags.dryRun {
+		return err
+	}
+	if len(r.keys) > 0 && len(writes) == 0 {
+		return &exitError{4, "nothing to restore; check the cluster and the keys, or use an older backup"}
+	}
+	r.flags.yes = r.flags.yes || empty
+	if err := r.confirm(r.flags); err != nil {
+		return err
+	}
+	if len(r.keys) > 0 {
+		return r.writeSelected(writes)
+	}
+	if !r.flags.yes { // a whole restore has no conditions, and the user may have taken long to answer
+		if _, now, _, err := r.plan(); err != nil {
 			return err
+		} else if !maps.Equal(now, writes) {
+			return &exitError{4, "a key has changed since the plan was made; nothing was restored\nstop the clients, then retry"}
 		}
-		shown := progressOf(c.Command)
-		done, err := c.Restore(c.Context(), io.TeeReader(in, shown))
-		shown.clear()
-		if err != nil {
-			return unfinished(err, context.Cause(c.Context()))
-		}
-		return c.report(done, func() string {
-			expired := ""
-			if done.Skipped > 0 {
-				expired = fmt.Sprintf(", %d had expired", done.Skipped)
+	}
+	return r.writeAll()
+}
+
+// plan compares the backup with the store. writes has the current revision of each key that differs, which is 0 if the
+// key is missing.
+func (r *restore) plan() (plan api.Plan, writes map[string]int64, title string, err error) {
+	whole := len(r.keys) == 0
+	p := httpapi.Planner{Plan: api.Plan{Revision: r.source.End.Revision}, Overwrite: true, Leases: whole}
+	current, err := r.readStore(&p.Plan)
+	if err != nil {
+		return plan, nil, "", err
+	}
+	var tokens []string
+	writes = map[string]int64{}
+	err = r.readBackup(func(l httpapi.BackupLine) error {
+		if l.Token != "" {
+			tokens = append(tokens, l.Token)
+		} else if !l.Expired && (whole || r.keys.Has(l.Key)) {
+			old, now := kv.Entry{Key: l.Key, Value: digest(l.Value)}, current[l.Key]
+			if l.Leased {
+				old.Lease = 1 // the ID does not matter
 			}
-			return fmt.Sprintf("%d keys restored%s; the store is at revision %d\n", done.Put, expired, done.Revision)
-		})
+			if p.Add(&old, &now) {
+				writes[l.Key] = now.ModRevision
+			}
+		}
+		return nil
+	})
+	title = fmt.Sprintf("restore from %s (revision %d)", r.source.Name, r.source.End.Revision)
+	if whole {
+		title = "warning: restoring a whole backup discards the history, so it cannot be undone; --prefix selects keys\n" + title
+	}
+	if whole && len(tokens) > 0 && (r.tokens == nil || *r.tokens) {
+		title += ", with the tokens " + strings.Join(tokens, ", ")
+		if r.tokens == nil {
+			title += " if the cluster has never had one"
+		}
+	}
+	return p.Plan, writes, title, err
+}
+
+// readStore returns the selected entries, with digests instead of their values, and sets the base of the plan.
+func (r *restore) readStore(plan *api.Plan) (map[string]kv.Entry, error) {
+	entries, spans := map[string]kv.Entry{}, r.keys.Spans()
+	if len(spans) == 0 {
+		spans = []kv.Span{{}}
+	}
+	for _, span := range spans {
+		for o, more := (client.ListOptions{Limit: 10_000}), true; more; more = o.After != "" {
+			page, err := r.List(r.Context(), client.Range{Start: span.Start, End: span.End}, &o)
+			if err != nil {
+				return nil, err
+			}
+			for _, e := range page.Items {
+				entries[e.Key] = kv.Entry{Key: e.Key, Value: digest(e.Value), ModRevision: e.ModRevision, Lease: e.Lease}
+			}
+			plan.Base, o.After = page.Revision, page.Next
+		}
+	}
+	return entries, nil
+}
+
+func digest(value []byte) []byte {
+	sum := sha256.Sum256(value)
+	return sum[:]
+}
+
+func (r *restore) readBackup(visit func(httpapi.BackupLine) error) error {
+	in, err := r.source.Reader()
+	if err == nil {
+		_, err = httpapi.ReadBackup(in, visit)
+	}
+	return err
+}
+
+// Limits of the transactions of writeSelected. JSON can make a value six times as long, and a body can have 4 MiB.
+const (
+	maxBatchKeys  = 128
+	maxBatchBytes = 256 << 10
+)
+
+// writeSelected writes the keys of a plan as ordinary changes, each on condition that it has not changed since.
+func (r *restore) writeSelected(writes map[string]int64) error {
+	var done api.Imported
+	var batch client.Txn
+	size := 0
+	flush := func() error {
+		result, err := r.Txn(r.Context(), batch)
+		if err == nil && !result.Succeeded {
+			return &exitError{4, "a key has changed since the plan was made"}
+		} else if err == nil {
+			done.Put, done.Revision, batch, size = done.Put+int64(len(batch.Then)), result.Revision, client.Txn{}, 0
+		}
+		return err
+	}
+	err := r.readBackup(func(l httpapi.BackupLine) (err error) {
+		revision, planned := writes[l.Key]
+		if !planned {
+			return nil
+		}
+		if n := len(batch.Then); n == maxBatchKeys || n > 0 && size+len(l.Raw) > maxBatchBytes {
+			err = flush()
+		}
+		size += len(l.Raw)
+		batch.If = append(batch.If, client.Cond{Key: l.Key, ModRevision: revision, Absent: revision == 0})
+		batch.Then = append(batch.Then, client.Op{Put: l.Key, Value: bytes.Clone(l.Value)})
+		return err
+	})
+	if err == nil {
+		err = flush()
+	}
+	if err != nil {
+		r.PrintErrf("%d of %d keys were restored; run the same command again for the rest\n", done.Put, len(writes))
+		return err
+	}
+	return r.reportRestored(done)
+}
+
+// writeAll restores the whole backup, with its leases and tokens.
+func (r *restore) writeAll() error {
+	in, err := r.source.Reader()
+	if err != nil {
+		return err
+	}
+	shown := progressOf(r.Command)
+	done, err := r.Restore(r.Context(), io.TeeReader(in, shown), &client.RestoreOptions{Tokens: r.tokens})
+	shown.clear()
+	if err != nil {
+		return unfinished(err, context.Cause(r.Context()))
+	}
+	if err := r.reportTokens(done.Tokens); err != nil && r.tokens != nil {
+		return err
+	}
+	return r.reportRestored(done)
+}
+
+func (r *restore) reportRestored(done api.Imported) error {
+	return r.report(done, func() string {
+		expired := ""
+		if done.Skipped > 0 {
+			expired = fmt.Sprintf(", %d had expired", done.Skipped)
+		}
+		return fmt.Sprintf("%d keys restored%s; the store is at revision %d\n", done.Put, expired, done.Revision)
 	})
 }
 
