@@ -256,7 +256,7 @@ func (o Opener) Newest(ctx context.Context, dir string) (*Source, error) {
 		if err == nil {
 			return s, nil
 		}
-		if _, unreadable := errors.AsType[*fs.PathError](err); unreadable || errors.Is(err, errIdentity) || ctx.Err() != nil {
+		if _, ioErr := errors.AsType[*fs.PathError](err); ioErr || errors.Is(err, errIdentity) || ctx.Err() != nil {
 			return nil, err
 		}
 		o.Skipped(err)

@@ -37,7 +37,7 @@ func join(dir, name string) string { return strings.TrimSuffix(dir, "/") + "/" +
 func CheckFlags(ctx context.Context, c *config.Config) error {
 	_, err := encrypt(io.Discard, c.BackupRecipients)
 	if InBucket(c.BackupDir) {
-		err = cmp.Or(err, s3(ctx, "--backup-dir", c.BackupDir, func(context.Context, *minio.Client, string, string) error { return nil }))
+		err = cmp.Or(err, s3(ctx, "--backup-dir", c.BackupDir, nil))
 	} else if strings.Contains(c.BackupDir, "://") || c.BackupDir == "" && len(c.BackupRecipients) > 0 {
 		err = errors.New("--backup-dir must be a directory or s3://BUCKET/PREFIX")
 	}
