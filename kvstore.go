@@ -403,13 +403,8 @@ func (s *kvstore) FreshTokens(ctx context.Context) error { return s.node.lineari
 // manageHistory calls limitHistory once a second, until ctx ends.
 func (s *kvstore) manageHistory(ctx context.Context) {
 	var policy quota.Retention
-	for {
-		select {
-		case <-time.After(time.Second):
-			s.limitHistory(ctx, &policy)
-		case <-ctx.Done():
-			return
-		}
+	for wait.Sleep(ctx, time.Second) == nil {
+		s.limitHistory(ctx, &policy)
 	}
 }
 

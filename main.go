@@ -27,6 +27,7 @@ import (
 	"pontoon/internal/base/logging"
 	"pontoon/internal/base/membership"
 	"pontoon/internal/base/metrics"
+	"pontoon/internal/base/wait"
 	"pontoon/internal/cli"
 	"pontoon/internal/frontend"
 	"pontoon/internal/frontend/backup"
@@ -487,9 +488,6 @@ func (s *server) publishAddresses(ctx context.Context) {
 				zap.Error(err))
 		}
 		s.log.Debug("could not publish the addresses", zap.Error(err))
-		select {
-		case <-time.After(time.Second):
-		case <-ctx.Done():
-		}
+		wait.Sleep(ctx, time.Second)
 	}
 }

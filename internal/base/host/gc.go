@@ -13,6 +13,8 @@ import (
 	"runtime/metrics"
 	"sync"
 	"time"
+
+	"pontoon/internal/base/wait"
 )
 
 // The limits of what may be allocated between two garbage collections: minGrowth, or a share of the live heap if that
@@ -55,15 +57,8 @@ func StartTuner(ctx context.Context, getenv func(string) string, total int64) *T
 // run adjusts the percentage at regular intervals. Rejected: a cleanup that the runtime calls after each collection. A
 // busy machine delays the cleanup until the heap has grown by the old percentage of its new size.
 func (g *Tuner) run(ctx context.Context) {
-	t := time.NewTicker(every)
-	defer t.Stop()
-	for {
-		select {
-		case <-t.C:
-			g.tune()
-		case <-ctx.Done():
-			return
-		}
+	for wait.Sleep(ctx, every) == nil {
+		g.tune()
 	}
 }
 

@@ -94,22 +94,14 @@ const reloadInterval = 2 * time.Second
 // Follow reloads the source periodically until ctx is done. If that fails, it logs the error once
 // and keeps the current certificates.
 func (id *Identity) Follow(ctx context.Context) {
-	tick := time.NewTicker(reloadInterval)
-	defer tick.Stop()
 	logged := ""
-	for {
-		select {
-		case now := <-tick.C:
-			err := id.refresh(now)
-			if err != nil && err.Error() != logged {
-				id.Log.Error("could not renew certificates; the current ones remain in use",
-					zap.Time("until", id.current.Load().leaf.NotAfter), zap.Error(err))
-			}
-			if logged = ""; err != nil {
-				logged = err.Error()
-			}
-		case <-ctx.Done():
-			return
+	for wait.Sleep(ctx, reloadInterval) == nil {
+		if err := id.refresh(time.Now()); err == nil {
+			logged = ""
+		} else if err.Error() != logged {
+			logged = err.Error()
+			id.Log.Error("could not renew certificates; the current ones remain in use",
+				zap.Time("until", id.expiry()), zap.Error(err))
 		}
 	}
 }

@@ -20,7 +20,9 @@ package wait
 
 import (
 	"container/heap"
+	"context"
 	"sync"
+	"time"
 )
 
 // Index is a number that only grows. The zero value is 0 and ready to use.
@@ -123,4 +125,14 @@ func (c *callHeap) Pop() any {
 	*c = (*c)[:last]
 	x.heapIndex = -1
 	return x
+}
+
+// Sleep waits for d. If ctx ends first, it returns the error of ctx.
+func Sleep(ctx context.Context, d time.Duration) error {
+	select {
+	case <-time.After(d):
+		return nil
+	case <-ctx.Done():
+		return ctx.Err()
+	}
 }

@@ -23,6 +23,7 @@ import (
 
 	"pontoon/api"
 	"pontoon/client"
+	"pontoon/internal/base/wait"
 )
 
 // The values of Options.Op.
@@ -171,10 +172,7 @@ func (r *run) awaitNext(ctx context.Context) (due time.Time, ok bool) {
 	position := r.claimed.Add(1) - 1
 	offset := time.Duration(float64(position) * float64(time.Second) / float64(r.Rate))
 	due = r.start.Add(min(offset, r.Duration))
-	select {
-	case <-time.After(time.Until(due)):
-	case <-ctx.Done():
-	}
+	wait.Sleep(ctx, time.Until(due))
 	return due, offset < r.Duration && ctx.Err() == nil
 }
 

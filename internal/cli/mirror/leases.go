@@ -13,6 +13,8 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"golang.org/x/sync/errgroup"
+
+	"pontoon/internal/base/wait"
 )
 
 const (
@@ -41,10 +43,8 @@ func (m *mirror) keepLeases(ctx context.Context) error {
 			m.report("warning: could not renew the target's leases: %v; trying again", err)
 		}
 		failing = err != nil
-		select {
-		case <-time.After(m.Tick):
-		case <-ctx.Done():
-			return ctx.Err()
+		if err := wait.Sleep(ctx, m.Tick); err != nil {
+			return err
 		}
 	}
 }

@@ -26,6 +26,8 @@ import (
 	"slices"
 	"sync"
 	"time"
+
+	"pontoon/internal/base/wait"
 )
 
 // Intervals, in ticks.
@@ -111,10 +113,8 @@ func (m *mirror) run(ctx context.Context) (r Result, err error) {
 			return r, fmt.Errorf("stopped before anything was copied: %w", err)
 		}
 		m.report("%v; trying again", err)
-		select {
-		case <-time.After(m.Tick):
-		case <-ctx.Done():
-			return r, ctx.Err()
+		if err := wait.Sleep(ctx, m.Tick); err != nil {
+			return r, err
 		}
 	}
 }

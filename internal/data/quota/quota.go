@@ -198,8 +198,6 @@ const (
 // Watch checks disk and memory at regular intervals until ctx is done, and logs changes. free returns the free disk
 // space.
 func (r *Monitor) Watch(ctx context.Context, free func() (int64, error), log *zap.Logger) {
-	t := time.NewTicker(lookEvery)
-	defer t.Stop()
 	var collected time.Time
 	memoryWasLow, pause := false, lookEvery
 	for {
@@ -225,9 +223,7 @@ func (r *Monitor) Watch(ctx context.Context, free func() (int64, error), log *za
 				log.Info("memory is no longer low: accepting all writes", zap.Int64("data_bytes", r.Data()))
 			}
 		}
-		select {
-		case <-t.C:
-		case <-ctx.Done():
+		if wait.Sleep(ctx, lookEvery) != nil {
 			return
 		}
 	}

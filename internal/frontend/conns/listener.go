@@ -22,6 +22,7 @@ import (
 	"go.uber.org/zap"
 
 	"pontoon/internal/base/config"
+	"pontoon/internal/base/wait"
 	"pontoon/internal/frontend/access"
 )
 
@@ -71,10 +72,7 @@ func WaitForDNS(ctx context.Context, addr string, log *zap.Logger) error {
 			log.Warn("waiting for the host name to resolve; is it spelled correctly?",
 				zap.String("name", host), zap.Error(err))
 		}
-		select {
-		case <-time.After(500 * time.Millisecond):
-		case <-ctx.Done():
-		}
+		wait.Sleep(ctx, 500*time.Millisecond)
 	}
 }
 

@@ -9,6 +9,7 @@ import (
 	"go.uber.org/zap"
 
 	"pontoon/internal/base/logging"
+	"pontoon/internal/base/wait"
 )
 
 // shutdownGrace is how long Shutdown keeps serving open connections, each of which it closes after its next response.
@@ -96,10 +97,7 @@ func (s *Server) Serve(l net.Listener) error {
 // progress have been answered. It returns ctx.Err() if ctx ends first.
 func (s *Server) Shutdown(ctx context.Context) error {
 	s.drain()
-	select {
-	case <-time.After(shutdownGrace):
-	case <-ctx.Done():
-	}
+	wait.Sleep(ctx, shutdownGrace)
 	s.endGrace()
 	return s.http.Shutdown(ctx)
 }

@@ -14,6 +14,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"pontoon/internal/base/errs"
+	"pontoon/internal/base/wait"
 )
 
 // This file tells etcd's clients that this member is unavailable (frontend.Store.Unavailable). The gRPC code
@@ -47,10 +48,7 @@ func watchError(ctx context.Context, why error) error {
 // on the same member without a pause.
 func refuseWatch(ctx context.Context, why error) error {
 	if connOf(ctx) == nil {
-		select {
-		case <-time.After(time.Second):
-		case <-ctx.Done():
-		}
+		wait.Sleep(ctx, time.Second)
 	}
 	return watchError(ctx, why)
 }

@@ -10,6 +10,7 @@ import (
 	"go.uber.org/zap"
 
 	"pontoon/internal/base/errs"
+	"pontoon/internal/base/wait"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/replication/consistency"
 	"pontoon/internal/replication/storage"
@@ -142,14 +143,7 @@ func (f *FSM) publishReport() {
 // Scrub repeatedly reads all data in memory until ctx ends, to detect flipped bits. Writing a snapshot verifies the
 // data, so Scrub writes one and discards it.
 func (f *FSM) Scrub(ctx context.Context) {
-	pause := time.NewTimer(scrubPause)
-	defer pause.Stop()
-	for {
-		select {
-		case <-pause.C:
-		case <-ctx.Done():
-			return
-		}
+	for pause := scrubPause; wait.Sleep(ctx, pause) == nil; {
 		start := time.Now()
 		state := f.Data.Clone()
 		if err := kv.WriteSnapshot(io.Discard, nil, state); err != nil && f.Status.Consistency.Load() != consistency.Diverged {
@@ -159,6 +153,6 @@ func (f *FSM) Scrub(ctx context.Context) {
 				return
 			}
 		}
-		pause.Reset(max(scrubPause, scrubRatio*time.Since(start)))
+		pause = max(scrubPause, scrubRatio*time.Since(start))
 	}
 }

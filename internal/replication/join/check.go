@@ -7,10 +7,10 @@ import (
 	"fmt"
 	"slices"
 	"strings"
-	"time"
 
 	"pontoon/internal/base/config"
 	"pontoon/internal/base/membership"
+	"pontoon/internal/base/wait"
 	"pontoon/internal/replication/recovery"
 	"pontoon/internal/replication/storage"
 	"pontoon/internal/replication/transport"
@@ -195,10 +195,8 @@ func (m *Starter) findOtherCluster(ctx context.Context, table *membership.Table,
 				storage.ErrRefused, other.URL, m.Cfg.DataDir, describeMembers(m.Cfg, theirs), describeMembers(m.Cfg, table),
 				addCommand(m.Cfg, theirs, m.Cfg.ID, m.Cfg.PeerURL()))
 		}
-		select {
-		case <-time.After(pollInterval):
-		case <-ctx.Done():
-			return ctx.Err()
+		if err := wait.Sleep(ctx, pollInterval); err != nil {
+			return err
 		}
 	}
 	return nil

@@ -26,6 +26,7 @@ import (
 
 	"pontoon/internal/base/config"
 	"pontoon/internal/base/membership"
+	"pontoon/internal/base/wait"
 	"pontoon/internal/replication/storage"
 	"pontoon/internal/replication/transport"
 )
@@ -61,12 +62,9 @@ func (n *Joiner) Enter(ctx context.Context) (*membership.Table, error) {
 		if why := err.Error(); ctx.Err() == nil && n.waitReason.Swap(why) != why {
 			n.Log.Info("waiting for "+n.awaited(), zap.Error(err))
 		}
-		select {
-		case <-time.After(pollInterval):
-		case <-ctx.Done():
-			if errors.Is(ctx.Err(), context.Canceled) { // the process is shutting down
-				return nil, ctx.Err()
-			}
+		if err := wait.Sleep(ctx, pollInterval); errors.Is(err, context.Canceled) { // the process is shutting down
+			return nil, err
+		} else if err != nil {
 			return nil, fmt.Errorf("join: gave up after %v: %v", n.Cfg.JoinTimeout, n.waitReason.Load())
 		}
 	}
