@@ -175,10 +175,7 @@ func (id *Identity) refresh(now time.Time) error {
 
 func (id *Identity) signalChange() {
 	id.reconnect = time.Time{}
-	select {
-	case id.Changed <- struct{}{}:
-	default: // nobody has received the previous value yet
-	}
+	wait.Signal(id.Changed)
 }
 
 // read loads the source.

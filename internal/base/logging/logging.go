@@ -25,6 +25,8 @@ import (
 	"go.uber.org/zap"
 	"go.uber.org/zap/buffer"
 	"go.uber.org/zap/zapcore"
+
+	"pontoon/internal/base/wait"
 )
 
 const (
@@ -130,14 +132,7 @@ func (l *lines) add(line []byte, most int) {
 		return
 	}
 	l.mu.waiting = append(l.mu.waiting, line...)
-	l.wake()
-}
-
-func (l *lines) wake() {
-	select {
-	case l.wakeC <- struct{}{}:
-	default: // already signaled
-	}
+	wait.Signal(l.wakeC)
 }
 
 // Sync waits until everything is written, for a second at most.
@@ -145,7 +140,7 @@ func (l *lines) Sync() error {
 	done := make(chan struct{})
 	l.mu.Lock()
 	l.mu.synced = append(l.mu.synced, done)
-	l.wake()
+	wait.Signal(l.wakeC)
 	l.mu.Unlock()
 	select {
 	case <-done:

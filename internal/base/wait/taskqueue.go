@@ -28,12 +28,7 @@ func (b *TaskQueue) put(f func()) {
 }
 
 // Wake makes the loop run another round.
-func (b *TaskQueue) Wake() {
-	select {
-	case b.C <- struct{}{}:
-	default: // already requested
-	}
-}
+func (b *TaskQueue) Wake() { Signal(b.C) }
 
 // AddRepeated makes the loop run f once per round until f returns true. It does not wake the loop.
 func (b *TaskQueue) AddRepeated(f func() (done bool)) {

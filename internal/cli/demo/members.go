@@ -13,6 +13,8 @@ import (
 	"strings"
 	"syscall"
 	"time"
+
+	"pontoon/internal/base/wait"
 )
 
 var memberIDs = []uint64{1, 2, 3}
@@ -162,10 +164,7 @@ func (s *supervisor) memberEnded(m *member, code int) {
 	if s.outage.member == 0 || s.outage.pause != 0 { // otherwise, writes are already waiting
 		s.outage = outage{member: m.id, since: time.Now()}
 	}
-	select {
-	case s.wakeCounter <- struct{}{}:
-	default:
-	}
+	wait.Signal(s.wakeCounter)
 }
 
 // memberRemoved handles a member that the user has removed from the cluster. It can never start again.

@@ -1,6 +1,10 @@
 package watch
 
-import "sync"
+import (
+	"sync"
+
+	"pontoon/internal/base/wait"
+)
 
 // Watcher is a bounded queue of messages for one reader. Only the reader may call Take; the other methods are safe
 // for concurrent use.
@@ -156,10 +160,7 @@ func (w *Watcher) end(closing bool, resume int64) {
 
 // signal wakes the reader. The caller holds the lock of w, or is the only one that knows w.
 func (w *Watcher) signal() {
-	select {
-	case w.wake <- struct{}{}:
-	default:
-	}
+	wait.Signal(w.wake)
 	if w.mu.onWake != nil {
 		w.mu.onWake()
 	}

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"pontoon/internal/base/errs"
+	"pontoon/internal/base/wait"
 	"pontoon/internal/frontend/access"
 )
 
@@ -122,10 +123,7 @@ func (c *Conn) reserveBodies(n int64) error {
 // releaseBodies undoes reserveBodies.
 func (c *Conn) releaseBodies(n int64) {
 	c.addUnread(-n)
-	select {
-	case c.bodiesRead <- struct{}{}:
-	default:
-	}
+	wait.Signal(c.bodiesRead)
 }
 
 // addUnread changes the size of the unread bodies, and reports whether there was enough memory.

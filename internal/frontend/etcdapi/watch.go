@@ -15,6 +15,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"pontoon/internal/base/errs"
+	"pontoon/internal/base/wait"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/data/watch"
 	"pontoon/internal/frontend"
@@ -292,10 +293,7 @@ func (ws *watchStream) setReady(w *oneWatch) {
 		return
 	}
 	w.ready = ws.ready.watches.PushBack(w)
-	select {
-	case ws.wake <- struct{}{}:
-	default:
-	}
+	wait.Signal(ws.wake)
 }
 
 // takeReady removes and returns the watch that has been ready longest, or nil.

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"pontoon/api"
+	"pontoon/internal/base/wait"
 	"pontoon/internal/data/quota"
 )
 
@@ -93,10 +94,7 @@ func (r *Reporter) answerPoll(query string, st api.Status) any {
 		return st
 	}
 	if query == urgentPoll {
-		select {
-		case r.alerts <- struct{}{}:
-		default: // a poll is already due
-		}
+		wait.Signal(r.alerts)
 	}
 	type object = map[string]any
 	var peers []object

@@ -31,12 +31,7 @@ func NewApplyStatus(stopped <-chan struct{}) *ApplyStatus {
 }
 
 // SignalChanges wakes the goroutine that delivers changes to the watches.
-func (v *ApplyStatus) SignalChanges() {
-	select {
-	case v.Changes <- struct{}{}:
-	default: // it has yet to handle an earlier signal
-	}
-}
+func (v *ApplyStatus) SignalChanges() { wait.Signal(v.Changes) }
 
 // CheckConsistent returns an error if the data must not be read: errs.Diverged if it is wrong, errs.StateSuspect if
 // members disagree and no majority has confirmed a version yet.
