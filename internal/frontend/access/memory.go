@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"pontoon/internal/base/errs"
+	"pontoon/internal/base/wait"
 )
 
 // Memory limits the memory that clients can make this member use. Both APIs share it. Each purpose has its own budget,
@@ -41,10 +42,7 @@ type Budget struct {
 
 	bytes   Slots
 	waiting atomic.Int32
-	mu      struct {
-		sync.Mutex
-		freed chan struct{} // closed when memory is released; nil while no request is waiting
-	}
+	freed   wait.Value[struct{}] // stored when memory is released while a request is waiting
 }
 
 // TryReserve reserves n bytes, and reports whether this was possible. If nothing else is reserved, it accepts any
@@ -80,12 +78,7 @@ func (b *Budget) Reserve(ctx context.Context, holder string, n int64) error {
 	b.waiting.Add(1)
 	defer b.waiting.Add(-1)
 	for {
-		b.mu.Lock()
-		if b.mu.freed == nil {
-			b.mu.freed = make(chan struct{})
-		}
-		freed := b.mu.freed
-		b.mu.Unlock()
+		freed := b.freed.Changed()
 		if b.TryReserve(holder, n) {
 			return nil
 		}
@@ -104,14 +97,8 @@ func (b *Budget) Force(holder string, n int64) { b.bytes.add(holder, n) }
 // Release returns n reserved bytes.
 func (b *Budget) Release(holder string, n int64) {
 	b.bytes.add(holder, -n)
-	if b.waiting.Load() == 0 {
-		return
-	}
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	if b.mu.freed != nil {
-		close(b.mu.freed)
-		b.mu.freed = nil
+	if b.waiting.Load() != 0 {
+		b.freed.Store(struct{}{})
 	}
 }
 
@@ -125,8 +112,7 @@ type Unidentified struct {
 
 	mu struct {
 		sync.Mutex
-		ends []func() // at most Most
-		next int      // index of the oldest, if there are Most
+		ends []func() // at most Most, oldest first
 	}
 }
 
@@ -134,11 +120,9 @@ type Unidentified struct {
 func (u *Unidentified) Add(end func()) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	if len(u.mu.ends) < u.Most {
-		u.mu.ends = append(u.mu.ends, end)
-		return
+	if len(u.mu.ends) == u.Most {
+		u.mu.ends[0]()
+		u.mu.ends[0], u.mu.ends = nil, u.mu.ends[1:]
 	}
-	u.mu.ends[u.mu.next]()
-	u.mu.ends[u.mu.next] = end
-	u.mu.next = (u.mu.next + 1) % u.Most
+	u.mu.ends = append(u.mu.ends, end)
 }
