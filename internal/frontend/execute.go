@@ -45,35 +45,28 @@ func (r *Request) TxnMemory(s Store, cost kv.TxnCost) (n int64, err error) {
 	return n, err
 }
 
+// rejections are the errors for the reasons why the state machine refuses a command.
+var rejections = map[kv.Refusal]error{
+	kv.NotRefused:            nil,
+	kv.RefusedCondition:      errs.Precondition,
+	kv.RefusedNoLease:        errs.LeaseNotFound,
+	kv.RefusedTooLarge:       errs.ReadsTooMuch,
+	kv.RefusedMismatch:       errs.IdempotencyMismatch,
+	kv.RefusedExpired:        errs.IdempotencyExpired,
+	kv.RefusedTooManyResults: errs.TooManyIdempotencyKeys,
+	kv.RefusedForbidden:      errs.Forbidden,
+	kv.RefusedLastToken: &access.Error{Err: errs.BadRequest,
+		Detail: "at least one token must have all rights, no TTL and no quota; otherwise nobody could create tokens",
+		Hint:   `create that token first, with "grants":[{"prefix":"","access":"write"}],"cluster":true,"tokens":true`},
+	kv.RefusedExists:        errs.TokenExists,
+	kv.RefusedTooManyTokens: errs.TooManyTokens,
+	kv.RefusedQuota:         errs.QuotaExceeded,
+}
+
 // rejection returns the error for a command that the state machine rejected.
 func rejection(res *kv.Result) error {
-	switch res.Refused {
-	case kv.NotRefused:
-		return nil
-	case kv.RefusedCondition:
-		return errs.Precondition
-	case kv.RefusedNoLease:
-		return errs.LeaseNotFound
-	case kv.RefusedTooLarge:
-		return errs.ReadsTooMuch
-	case kv.RefusedMismatch:
-		return errs.IdempotencyMismatch
-	case kv.RefusedExpired:
-		return errs.IdempotencyExpired
-	case kv.RefusedTooManyResults:
-		return errs.TooManyIdempotencyKeys
-	case kv.RefusedForbidden:
-		return errs.Forbidden
-	case kv.RefusedLastToken:
-		return &access.Error{Err: errs.BadRequest,
-			Detail: "at least one token must have all rights, no TTL and no quota; otherwise nobody could create tokens",
-			Hint:   `create that token first, with "grants":[{"prefix":"","access":"write"}],"cluster":true,"tokens":true`}
-	case kv.RefusedExists:
-		return errs.TokenExists
-	case kv.RefusedTooManyTokens:
-		return errs.TooManyTokens
-	case kv.RefusedQuota:
-		return errs.QuotaExceeded
+	if err, known := rejections[res.Refused]; known {
+		return err
 	}
 	return errors.New("the state machine rejected the command with an unknown result: " + strconv.Itoa(int(res.Refused)))
 }

@@ -209,28 +209,18 @@ func (s *Server) serveProbe(w http.ResponseWriter, r *http.Request) {
 }
 
 // httpStatus returns the HTTP status for a gRPC code.
-func httpStatus(code codes.Code) int {
-	switch code {
-	case codes.InvalidArgument, codes.FailedPrecondition, codes.OutOfRange:
-		return http.StatusBadRequest
-	case codes.NotFound:
-		return http.StatusNotFound
-	case codes.Unauthenticated:
-		return http.StatusUnauthorized
-	case codes.PermissionDenied:
-		return http.StatusForbidden
-	case codes.ResourceExhausted:
-		return http.StatusTooManyRequests
-	case codes.Unimplemented:
-		return http.StatusNotImplemented
-	case codes.Unavailable:
-		return http.StatusServiceUnavailable
-	case codes.DeadlineExceeded:
-		return http.StatusGatewayTimeout
-	case codes.Canceled:
-		return 499 // the client has left
-	}
-	return http.StatusInternalServerError
+var httpStatus = map[codes.Code]int{
+	codes.InvalidArgument:    http.StatusBadRequest,
+	codes.FailedPrecondition: http.StatusBadRequest,
+	codes.OutOfRange:         http.StatusBadRequest,
+	codes.NotFound:           http.StatusNotFound,
+	codes.Unauthenticated:    http.StatusUnauthorized,
+	codes.PermissionDenied:   http.StatusForbidden,
+	codes.ResourceExhausted:  http.StatusTooManyRequests,
+	codes.Unimplemented:      http.StatusNotImplemented,
+	codes.Unavailable:        http.StatusServiceUnavailable,
+	codes.DeadlineExceeded:   http.StatusGatewayTimeout,
+	codes.Canceled:           499, // the client has left
 }
 
 // writeError writes an error in both formats that etcd's gateways have used.
@@ -333,7 +323,7 @@ func (j *jsonStream) end(err error) {
 	defer j.mu.Unlock()
 	j.mu.ended = true
 	st := status.Convert(err)
-	code := httpStatus(st.Code())
+	code := cmp.Or(httpStatus[st.Code()], http.StatusInternalServerError)
 	switch {
 	case err == nil:
 		return

@@ -1,6 +1,7 @@
 package httpapi
 
 import (
+	"cmp"
 	"math"
 	"slices"
 	"strconv"
@@ -117,6 +118,8 @@ var (
 	getFields    = append(deleteFields[:len(deleteFields):len(deleteFields)], "limit", "keys")
 )
 
+var operators = map[string]kv.CompareOp{"=": kv.Equal, "!=": kv.NotEqual, "<": kv.Less, ">": kv.Greater}
+
 func (r *txnReader) compares() (all []kv.Compare, err error) {
 	err = r.array(func(i int) error {
 		if i == maxTxnCompares {
@@ -181,15 +184,8 @@ func (r *txnReader) operator() (kv.CompareOp, error) {
 	if err != nil {
 		return 0, err
 	}
-	switch string(s) {
-	case "=":
-		return kv.Equal, nil
-	case "!=":
-		return kv.NotEqual, nil
-	case "<":
-		return kv.Less, nil
-	case ">":
-		return kv.Greater, nil
+	if op, ok := operators[string(s)]; ok {
+		return op, nil
 	}
 	return 0, r.bad(`expected "=", "!=", "<" or ">", not ` + errs.Quote(string(s)))
 }
