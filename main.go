@@ -119,8 +119,7 @@ func serve(ctx context.Context, cfg config.Config, log *logging.Log) (err error)
 		end()
 		again = errors.Is(err, storage.ErrRetired) && !errors.Is(err, storage.ErrRefused)
 	}
-	var stop cli.Stopped
-	if errors.As(context.Cause(ctx), &stop) && (err == nil || errors.Is(err, context.Canceled)) {
+	if stop, ok := errors.AsType[cli.Stopped](context.Cause(ctx)); ok && (err == nil || errors.Is(err, context.Canceled)) {
 		log.Info("stopped by a signal", zap.Stringer("signal", stop.By), zap.Duration("after", time.Since(stop.At)))
 	}
 	return err

@@ -1,6 +1,9 @@
 package api
 
-import "net/http"
+import (
+	"cmp"
+	"net/http"
+)
 
 // ProblemType is the media type of an [Error] (RFC 9457, section 3).
 const ProblemType = "application/problem+json"
@@ -133,9 +136,4 @@ var codeStatus = map[Code]int{
 }
 
 // Status returns the HTTP status for the code, or 500 if this version does not know the code.
-func (c Code) Status() int {
-	if s, ok := codeStatus[c]; ok {
-		return s
-	}
-	return http.StatusInternalServerError
-}
+func (c Code) Status() int { return cmp.Or(codeStatus[c], http.StatusInternalServerError) }

@@ -10,6 +10,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	mathrand "math/rand/v2"
 	"net/http"
 	"net/http/httptrace"
@@ -162,10 +163,8 @@ func (r *request) isDefinitive(code api.Code) bool {
 }
 
 func sleep(ctx context.Context, d time.Duration) {
-	timer := time.NewTimer(d)
-	defer timer.Stop()
 	select {
-	case <-timer.C:
+	case <-time.After(d):
 	case <-ctx.Done():
 	}
 }
@@ -247,9 +246,7 @@ func (c *Client) roundTrip(
 	if creds.token != "" {
 		req.Header.Set("Authorization", "Bearer "+creds.token)
 	}
-	for name, values := range r.header {
-		req.Header[name] = values
-	}
+	maps.Copy(req.Header, r.header)
 	stop := func() { timer.Stop() }
 	start := func(d time.Duration) func() { return func() { timer.Reset(d) } }
 	if r.stream != nil {

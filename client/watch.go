@@ -1,6 +1,7 @@
 package client
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -113,12 +114,7 @@ type watch struct {
 	stopped   bool // yield has returned false
 }
 
-func (w *watch) progress() time.Duration {
-	if w.o.Progress != 0 {
-		return w.o.Progress
-	}
-	return watchProgress
-}
+func (w *watch) progress() time.Duration { return cmp.Or(w.o.Progress, watchProgress) }
 
 func (w *watch) query(keys Range) url.Values {
 	q := url.Values{}

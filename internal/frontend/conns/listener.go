@@ -140,7 +140,10 @@ func ListenError(err error, addr, flag string) error {
 	case errors.Is(err, syscall.EADDRNOTAVAIL):
 		hint = "choose an address of this machine with " + flag
 	}
-	return fmt.Errorf("could not listen on %s (%s): %w; %s", addr, flag, unwrapOp(err), hint)
+	if op, ok := errors.AsType[*net.OpError](err); ok { // its text repeats the address
+		err = op.Err
+	}
+	return fmt.Errorf("could not listen on %s (%s): %w; %s", addr, flag, err, hint)
 }
 
 // BoundedListener limits the number of open connections. If there is no free slot, Accept waits until a connection or
@@ -257,14 +260,5 @@ type SlotConn struct {
 func (c *SlotConn) Close() error {
 	err := c.Conn.Close()
 	c.closeOnce.Do(c.Release)
-	return err
-}
-
-// unwrapOp returns the cause of a network error, without the address.
-func unwrapOp(err error) error {
-	var op *net.OpError
-	if errors.As(err, &op) {
-		return op.Err
-	}
 	return err
 }

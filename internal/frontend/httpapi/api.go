@@ -178,17 +178,8 @@ func (a *httpAPI) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 
 // finish records a call in the metrics, and releases its memory. A panic in the handler counts as status 500.
 func (c *Call) finish() {
-	status := c.status
-	if c.counted != 0 {
-		status = c.counted
-	} else if status == 0 {
-		status = http.StatusInternalServerError
-	}
-	took := c.headerTime
-	if took == 0 {
-		took = time.Since(c.start)
-	}
-	c.api.m.observe(c.route, c.r.Method, status, took)
+	status := cmp.Or(c.counted, c.status, http.StatusInternalServerError) // a handler that panics has none
+	c.api.m.observe(c.route, c.r.Method, status, cmp.Or(c.headerTime, time.Since(c.start)))
 	if c.value != nil {
 		c.api.putBuffer(c.value)
 	}

@@ -1,6 +1,7 @@
 package httpapi
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -30,12 +31,7 @@ type httpError struct {
 	firstLine string        // replaces `title: detail` in the plain text of raftexample's calls
 }
 
-func (e *httpError) Error() string {
-	if e.detail != "" {
-		return e.detail
-	}
-	return e.err.Error()
-}
+func (e *httpError) Error() string { return cmp.Or(e.detail, e.err.Error()) }
 
 func (e *httpError) Unwrap() error { return e.err }
 
@@ -46,10 +42,10 @@ func badRequest(detail string) error {
 // fail sends the response for an error. No part of a response may have been written before.
 func (c *Call) fail(err error) {
 	p := errs.Find(err)
-	var ref *httpError
-	if !errors.As(err, &ref) {
+	ref, ok := errors.AsType[*httpError](err)
+	if !ok {
 		ref = &httpError{err: err}
-		if denied := (*access.Error)(nil); errors.As(err, &denied) {
+		if denied, ok := errors.AsType[*access.Error](err); ok {
 			ref.hint = denied.Hint
 		}
 	}
@@ -58,12 +54,9 @@ func (c *Call) fail(err error) {
 	} else if p.Code == api.CodeUnauthenticated && c.api.access.Root == nil {
 		p.Hint = "use a token that was created in this cluster; if you have none, restart all members with --secret-file"
 	}
-	if ref.outcome != "" {
-		p.Outcome = ref.outcome
-	}
+	p.Outcome = cmp.Or(ref.outcome, p.Outcome)
 	p.CurrentRevision, p.Line, p.Applied = ref.current, ref.line, ref.applied
-	var gone *errs.CompactedError
-	if errors.As(err, &gone) {
+	if gone, ok := errors.AsType[*errs.CompactedError](err); ok {
 		p.CompactRevision = gone.Compact
 	}
 	switch {
@@ -111,10 +104,7 @@ func (c *Call) writeProblem(p *api.Error, ref *httpError) {
 
 // plainProblem returns the text for people who use curl.
 func plainProblem(p *api.Error, firstLine string) string {
-	if firstLine == "" {
-		firstLine = p.Title + ": " + p.Detail
-	}
-	text := firstLine + "\nhint: " + p.Hint + "\n"
+	text := cmp.Or(firstLine, p.Title+": "+p.Detail) + "\nhint: " + p.Hint + "\n"
 	if p.CompactRevision != 0 {
 		text += "compact_revision: " + strconv.FormatInt(p.CompactRevision, 10) + "\n"
 	}

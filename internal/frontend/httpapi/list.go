@@ -1,6 +1,7 @@
 package httpapi
 
 import (
+	"cmp"
 	"context"
 	"encoding/base64"
 	"fmt"
@@ -75,12 +76,8 @@ func (c *Call) readView(f func(*kv.View)) error {
 
 func (c *Call) listQuery() kv.Query {
 	o := &c.opt
-	q := kv.Query{Span: o.span, Reverse: o.reverse, Delimiter: o.delimiter, Prefix: o.prefix,
-		Limit: o.limit, MaxBytes: maxPageBytes, KeysOnly: o.keys}
-	if q.Limit == 0 {
-		q.Limit = defaultLimit
-	}
-	return q
+	return kv.Query{Span: o.span, Reverse: o.reverse, Delimiter: o.delimiter, Prefix: o.prefix,
+		Limit: cmp.Or(o.limit, defaultLimit), MaxBytes: maxPageBytes, KeysOnly: o.keys}
 }
 
 // continueWalk applies the position and the revision of the cursor in after=.
