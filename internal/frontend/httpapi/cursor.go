@@ -1,7 +1,6 @@
 package httpapi
 
 import (
-	"bytes"
 	"crypto/sha256"
 	"encoding/base64"
 	"encoding/binary"
@@ -74,29 +73,19 @@ func decodeCursor(text string) (k listCursor, wrong string) {
 	if b[1] > 1 || revision == 0 || revision > math.MaxInt64 {
 		return k, broken
 	}
-	k.rolled = b[1] == 1
-	k.revision = int64(revision)
-	copy(k.query[:], b[10:])
-	k.last = string(sealed[cursorHeader:])
-	return k, ""
+	return listCursor{
+		revision: int64(revision), query: [8]byte(b[10:]), last: string(sealed[cursorHeader:]), rolled: b[1] == 1,
+	}, ""
 }
 
 // walkHash identifies a query. It leaves out the options that may change from page to page: limit, timeout and
 // consistency.
-func walkHash(q *kv.Query) (sum [8]byte) {
-	var b bytes.Buffer
+func walkHash(q *kv.Query) [8]byte {
+	var b []byte
 	for _, s := range []string{q.Span.Start, q.Span.End, q.Prefix, q.Delimiter} {
-		b.Write(binary.AppendUvarint(nil, uint64(len(s))))
-		b.WriteString(s)
+		b = append(binary.AppendUvarint(b, uint64(len(s))), s...)
 	}
-	for _, flag := range []bool{q.Reverse, q.KeysOnly} {
-		if flag {
-			b.WriteByte(1)
-		} else {
-			b.WriteByte(0)
-		}
-	}
-	full := sha256.Sum256(b.Bytes())
-	copy(sum[:], full[:])
-	return sum
+	b, _ = binary.Append(b, binary.BigEndian, []bool{q.Reverse, q.KeysOnly}) // fails only for other types
+	sum := sha256.Sum256(b)
+	return [8]byte(sum[:])
 }

@@ -49,7 +49,7 @@ func (c *Call) getConsole() error { return c.delegate(c.api.console) }
 
 // delegate lets another handler write the whole response.
 func (c *Call) delegate(h http.Handler) error {
-	rec := statusRecorder{ResponseWriter: c.w}
+	rec := statusRecorder{ResponseWriter: c.w, status: http.StatusOK}
 	h.ServeHTTP(&rec, c.r)
 	c.status = rec.status
 	return nil
@@ -80,13 +80,6 @@ type statusRecorder struct {
 func (s *statusRecorder) WriteHeader(status int) {
 	s.status = status
 	s.ResponseWriter.WriteHeader(status)
-}
-
-func (s *statusRecorder) Write(p []byte) (int, error) {
-	if s.status == 0 {
-		s.status = http.StatusOK
-	}
-	return s.ResponseWriter.Write(p)
 }
 
 func (s *statusRecorder) Unwrap() http.ResponseWriter { return s.ResponseWriter }

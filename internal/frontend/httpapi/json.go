@@ -1,6 +1,7 @@
 package httpapi
 
 import (
+	"cmp"
 	"encoding/base64"
 	"errors"
 	"slices"
@@ -64,10 +65,7 @@ func (r *jsonReader) place() string {
 
 // bad returns an error at the current place.
 func (r *jsonReader) bad(what string) error {
-	if at := r.place(); at != "" {
-		return badRequest(at + ": " + what)
-	}
-	return badRequest("the body: " + what)
+	return badRequest(cmp.Or(r.place(), "the body") + ": " + what)
 }
 
 // wrong returns the error for a value of the wrong type.

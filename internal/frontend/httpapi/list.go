@@ -167,19 +167,13 @@ func (c *Call) writePage(page *kv.Page, next string) {
 	c.w.Header()["Kv-Revision"] = []string{strconv.FormatInt(page.Revision, 10)}
 	p := c.startPieces(headerJSON)
 	defer p.done()
-	p.buf = append(p.buf, `{"revision":`...)
-	p.buf = strconv.AppendInt(p.buf, page.Revision, 10)
-	p.buf = append(p.buf, `,"count":`...)
-	p.buf = strconv.AppendInt(p.buf, int64(page.Count), 10)
-	p.buf = append(p.buf, `,"items":[`...)
+	p.buf = fmt.Appendf(p.buf, `{"revision":%d,"count":%d,"items":[`, page.Revision, page.Count)
 	p.entries(len(page.Items), func(i int) api.Entry { return listEntry(&page.Items[i], c.opt.keys) })
 	p.buf = append(p.buf, `],"prefixes":[`...)
 	binary := p.prefixes(page.Prefixes)
 	p.buf = append(p.buf, ']')
 	if next != "" {
-		p.buf = append(p.buf, `,"next":"`...)
-		p.buf = append(p.buf, next...)
-		p.buf = append(p.buf, '"')
+		p.buf = api.AppendString(append(p.buf, `,"next":`...), next)
 	}
 	if len(binary) > 0 {
 		p.buf = append(p.buf, `,"prefixes_b64":[`...)
