@@ -80,11 +80,7 @@ func ConfState(m *Table) *raftpb.ConfState {
 // SameConfState reports whether two configurations have the same voters and learners, and neither uses joint
 // consensus.
 func SameConfState(a, b *raftpb.ConfState) bool {
-	set := func(ids []uint64) []uint64 {
-		out := slices.Clone(ids)
-		slices.Sort(out)
-		return out
-	}
+	set := func(ids []uint64) []uint64 { return slices.Sorted(slices.Values(ids)) }
 	return slices.Equal(set(a.GetVoters()), set(b.GetVoters())) &&
 		slices.Equal(set(a.GetLearners()), set(b.GetLearners())) && simpleConf(a) && simpleConf(b)
 }

@@ -181,8 +181,7 @@ func (m *Table) IDs() (ids []uint64) {
 }
 
 // Voters returns the IDs of the voters in ascending order.
-func (m *Table) Voters() []uint64 {
-	var ids []uint64
+func (m *Table) Voters() (ids []uint64) {
 	for _, x := range m.Members {
 		if !x.Learner {
 			ids = append(ids, x.ID)
@@ -197,14 +196,7 @@ const maxMemberID = 1<<64 - 3
 // NextID returns an ID for a new member: one more than the highest ID that was ever used, or, if
 // there is none, the lowest unused ID.
 func (m *Table) NextID() uint64 {
-	var top uint64
-	for _, x := range m.Members {
-		top = max(top, x.ID)
-	}
-	for _, id := range m.Removed {
-		top = max(top, id)
-	}
-	if top < maxMemberID {
+	if top := slices.Max(slices.Concat(m.IDs(), m.Removed, []uint64{0})); top < maxMemberID {
 		return top + 1
 	}
 	free := uint64(1)
@@ -226,6 +218,9 @@ func (m *Table) Apply(c TableChange) (*Table, error) {
 		Members: slices.Clone(m.Members), Removed: slices.Clone(m.Removed),
 	}
 	i := m.Index(c.Member.ID)
+	if i < 0 && (c.Op == OpPromote || c.Op == OpUpdate || c.Op == OpJoin) {
+		return nil, fmt.Errorf("%w: %d", errs.MemberNotFound, c.Member.ID)
+	}
 	switch c.Op {
 	case OpAdd:
 		if err := m.checkAdd(c.Member); err != nil {
@@ -249,10 +244,7 @@ func (m *Table) Apply(c TableChange) (*Table, error) {
 			return next.Apply(TableChange{Version: c.Version, Op: OpAdd, Member: successor})
 		}
 	case OpPromote:
-		switch {
-		case i < 0:
-			return nil, fmt.Errorf("%w: %d", errs.MemberNotFound, c.Member.ID)
-		case !m.Members[i].Learner:
+		if !m.Members[i].Learner {
 			return nil, ErrNoChange
 		}
 		next.Members[i].Learner, next.Members[i].Promote = false, false
@@ -263,14 +255,10 @@ func (m *Table) Apply(c TableChange) (*Table, error) {
 		if len(c.Member.PeerURLs) > 0 {
 			next.Members[i].PeerURLs = c.Member.PeerURLs
 		}
-		if c.Member.ClientURL != "" {
-			next.Members[i].ClientURL = c.Member.ClientURL
-		}
+		next.Members[i].ClientURL = cmp.Or(c.Member.ClientURL, m.Members[i].ClientURL)
 		next.Members[i].Level = cmp.Or(c.Member.Level, m.Members[i].Level)
 	case OpJoin:
 		switch {
-		case i < 0:
-			return nil, fmt.Errorf("%w: %d", errs.MemberNotFound, c.Member.ID)
 		case m.Members[i].InstanceID == c.Member.InstanceID:
 			return nil, ErrNoChange
 		case m.Members[i].InstanceID != 0:
@@ -327,17 +315,11 @@ func (m *Table) checkAdd(x Member) error {
 }
 
 func (m *Table) checkUpdate(i int, x Member, was *Member) error {
-	if i < 0 {
-		return fmt.Errorf("%w: %d", errs.MemberNotFound, x.ID)
-	}
 	if err := checkClientURL(x.ClientURL); err != nil {
 		return err
 	}
 	if len(x.PeerURLs) > 0 {
-		if err := checkPeerURLs(x.PeerURLs); err != nil {
-			return err
-		}
-		if err := m.checkURLsFree(x); err != nil {
+		if err := cmp.Or(checkPeerURLs(x.PeerURLs), m.checkURLsFree(x)); err != nil {
 			return err
 		}
 	}

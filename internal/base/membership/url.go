@@ -58,10 +58,7 @@ func ParsePeers(s string) ([]ClusterEntry, error) {
 // disable TLS without changing its URL in the member table.
 func ParseURL(s string) (string, error) {
 	url, err := ParseClientURL(s)
-	if rest, secure := strings.CutPrefix(url, "https"); secure {
-		url = "http" + rest
-	}
-	return url, err
+	return strings.Replace(url, "https://", "http://", 1), err
 }
 
 // ParseClientURL is like ParseURL, but preserves the scheme, because clients need it.
