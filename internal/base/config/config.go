@@ -326,9 +326,7 @@ func (c *Config) complete() error {
 	if err := cmp.Or(c.checkCluster(), c.checkLimits(), c.Credentials.check(), c.completeAddresses()); err != nil {
 		return err
 	}
-	if c.DataDir == "" {
-		c.DataDir = "pontoon-" + strconv.FormatUint(c.ID, 10)
-	}
+	c.DataDir = cmp.Or(c.DataDir, "pontoon-"+strconv.FormatUint(c.ID, 10))
 	return nil
 }
 
@@ -456,10 +454,8 @@ func (c *Config) completeAddresses() error {
 		if _, _, err := net.SplitHostPort(x.addr); err != nil {
 			return usageError("%s %q is not host:port, such as 127.0.0.1:9121 or :9121", x.flag, x.addr)
 		}
-		if x.protected {
-			if err := c.checkExposed(x.addr, x.flag); err != nil {
-				return err
-			}
+		if err := c.checkExposed(x.addr, x.flag); err != nil && x.protected {
+			return err
 		}
 	}
 	if c.ListenDebug != "" && !IsLoopback(c.ListenDebug) && !c.Insecure {
@@ -490,11 +486,7 @@ func (c *Config) EtcdURL(addr net.Addr) string { return c.reachableURL(c.ListenE
 func (c *Config) reachableURL(listen string, addr net.Addr) string {
 	host, _, _ := net.SplitHostPort(listen) // completeAddresses has checked it
 	if ip, err := netip.ParseAddr(host); host == "" || err == nil && ip.IsUnspecified() {
-		u, err := url.Parse(c.PeerURL())
-		if err != nil {
-			return ""
-		}
-		host = u.Hostname()
+		host = membership.Host(c.PeerURL())
 	}
 	_, port, _ := net.SplitHostPort(addr.String())
 	own := url.URL{Scheme: "http", Host: net.JoinHostPort(host, port)}

@@ -55,6 +55,7 @@ func Listen(l net.Listener, config *tls.Config, plain bool, maxHandshakes int, l
 		computing: make(chan struct{}, runtime.GOMAXPROCS(0)),
 		ready:     make(chan acceptResult), closed: make(chan struct{}),
 	}
+	t.mu.open = map[*trackedConn]struct{}{}
 	go t.run()
 	return t
 }
@@ -162,9 +163,6 @@ func (l *Listener) CloseConns() {
 func (l *Listener) startHandshake(c *trackedConn) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.mu.open == nil {
-		l.mu.open = map[*trackedConn]struct{}{}
-	}
 	l.mu.open[c] = struct{}{}
 	if len(l.mu.handshaking) == l.maxHandshakes {
 		_ = l.mu.handshaking[0].Close() // aborts its handshake, which then closes it
@@ -176,12 +174,7 @@ func (l *Listener) startHandshake(c *trackedConn) {
 func (l *Listener) endHandshake(c *trackedConn) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	for i := range l.mu.handshaking {
-		if l.mu.handshaking[i] == c.Conn {
-			l.mu.handshaking = append(l.mu.handshaking[:i], l.mu.handshaking[i+1:]...)
-			return
-		}
-	}
+	l.mu.handshaking = slices.DeleteFunc(l.mu.handshaking, func(other net.Conn) bool { return other == c.Conn })
 }
 
 func (l *Listener) handshake(raw *trackedConn) {

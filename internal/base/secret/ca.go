@@ -123,16 +123,13 @@ func (ca *CA) issue(uri *url.URL, hosts []string, now, until time.Time, usages .
 	if err != nil {
 		return nil, err
 	}
-	serial := make([]byte, 16)
-	rand.Read(serial) // never fails (crypto/rand)
-	template := &x509.Certificate{
-		SerialNumber: new(big.Int).SetBytes(serial[:]),
-		Subject:      pkix.Name{CommonName: uri.String()},
-		URIs:         []*url.URL{uri},
-		NotBefore:    now.Add(-clockSkew),
-		NotAfter:     until,
-		KeyUsage:     x509.KeyUsageDigitalSignature,
-		ExtKeyUsage:  usages,
+	template := &x509.Certificate{ // CreateCertificate chooses a random serial number
+		Subject:     pkix.Name{CommonName: uri.String()},
+		URIs:        []*url.URL{uri},
+		NotBefore:   now.Add(-clockSkew),
+		NotAfter:    until,
+		KeyUsage:    x509.KeyUsageDigitalSignature,
+		ExtKeyUsage: usages,
 	}
 	for _, host := range hosts {
 		if ip := net.ParseIP(host); ip != nil {
