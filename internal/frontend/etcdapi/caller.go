@@ -9,6 +9,7 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc/tap"
 
+	"pontoon/internal/data/kv"
 	"pontoon/internal/frontend"
 	"pontoon/internal/frontend/access"
 	"pontoon/internal/frontend/conns"
@@ -86,4 +87,13 @@ func (s *Server) authorize(ctx context.Context, right access.Right) (*frontend.R
 // caller identifies the sender of a call that needs no right except those for its keys.
 func (s *Server) caller(ctx context.Context) (*frontend.Request, error) {
 	return s.authorize(ctx, access.NoRight)
+}
+
+// reader is like caller, but also checks that the client may read a span.
+func (s *Server) reader(ctx context.Context, span kv.Span) (*frontend.Request, error) {
+	c, err := s.caller(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return c, c.CheckRead(span)
 }

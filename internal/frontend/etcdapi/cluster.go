@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"hash/crc32"
+	"slices"
 	"strconv"
 	"sync"
 	"time"
@@ -48,9 +49,6 @@ func (s *Server) clientURL(ctx context.Context, id uint64) (urls []string) {
 			u.url = st.EtcdURL
 		}
 		u.asked = time.Now()
-		if s.peers.of == nil {
-			s.peers.of = map[uint64]clientURL{}
-		}
 		s.peers.of[id] = u
 	}
 	if u.url != "" {
@@ -107,16 +105,6 @@ func (s *Server) change(ctx context.Context, f func(context.Context) error) erro
 	return c.ChangeCluster(f)
 }
 
-// known returns an error if there is no such member.
-func (s *Server) known(id uint64) error {
-	for _, m := range s.node.Members() {
-		if m.ID == id {
-			return nil
-		}
-	}
-	return errs.MemberNotFound
-}
-
 // MemberAdd adds a member.
 func (s *Server) MemberAdd(ctx context.Context, r *pb.MemberAddRequest) (*pb.MemberAddResponse, error) {
 	if len(r.PeerURLs) != 1 || frontend.CheckPeerURL(r.PeerURLs[0]) != nil {
@@ -137,8 +125,8 @@ func (s *Server) MemberAdd(ctx context.Context, r *pb.MemberAddRequest) (*pb.Mem
 // MemberRemove removes a member permanently.
 func (s *Server) MemberRemove(ctx context.Context, r *pb.MemberRemoveRequest) (*pb.MemberRemoveResponse, error) {
 	err := s.change(ctx, func(ctx context.Context) error {
-		if err := s.known(r.ID); err != nil {
-			return err
+		if !slices.ContainsFunc(s.node.Members(), func(m api.Member) bool { return m.ID == r.ID }) {
+			return errs.MemberNotFound
 		}
 		return s.node.RemoveMember(ctx, r.ID, false)
 	})
@@ -230,10 +218,7 @@ func (s *Server) Alarm(ctx context.Context, r *pb.AlarmRequest) (*pb.AlarmRespon
 
 // HashKV returns a hash of all keys and values at a revision, to compare members.
 func (s *Server) HashKV(ctx context.Context, r *pb.HashKVRequest) (*pb.HashKVResponse, error) {
-	c, err := s.caller(ctx)
-	if err == nil {
-		err = c.CheckRead(kv.Span{})
-	}
+	c, err := s.reader(ctx, kv.Span{})
 	if err != nil {
 		return nil, err
 	}

@@ -174,12 +174,9 @@ func (s *Server) limitedRange(ctx context.Context, r *pb.RangeRequest, most size
 	if err := checkRange(r); err != nil {
 		return nil, err
 	}
-	c, err := s.caller(ctx)
-	if err != nil {
-		return nil, err
-	}
 	span := spanOf(r.Key, r.RangeEnd)
-	if err := c.CheckRead(span); err != nil {
+	c, err := s.reader(ctx, span)
+	if err != nil {
 		return nil, err
 	}
 	var resp *pb.RangeResponse

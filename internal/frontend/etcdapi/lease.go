@@ -6,6 +6,7 @@ import (
 	"errors"
 	"io"
 	"math/rand/v2"
+	"slices"
 	"sync"
 	"time"
 
@@ -147,10 +148,8 @@ func (s *Server) renewInSlot(ctx context.Context, c *frontend.Request, ids []int
 		})
 	}
 	all.Wait()
-	for i, err := range failed {
-		if err != nil {
-			return responses[:i], err
-		}
+	if i := slices.IndexFunc(failed, func(err error) bool { return err != nil }); i >= 0 {
+		return responses[:i], failed[i]
 	}
 	return responses, nil
 }
@@ -215,10 +214,7 @@ func (s *Server) allKeys(ctx context.Context, lease int64) (keys []string, err e
 
 // LeaseLeases lists all leases.
 func (s *Server) LeaseLeases(ctx context.Context, _ *pb.LeaseLeasesRequest) (*pb.LeaseLeasesResponse, error) {
-	c, err := s.caller(ctx)
-	if err == nil {
-		err = c.CheckRead(kv.Span{})
-	}
+	c, err := s.reader(ctx, kv.Span{})
 	if err != nil {
 		return nil, err
 	}

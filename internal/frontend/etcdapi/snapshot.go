@@ -19,10 +19,7 @@ import (
 // time.
 func (s *Server) Snapshot(_ *pb.SnapshotRequest, out pb.Maintenance_SnapshotServer) error {
 	ctx := out.Context()
-	c, err := s.caller(ctx)
-	if err == nil {
-		err = c.CheckRead(kv.Span{})
-	}
+	c, err := s.reader(ctx, kv.Span{})
 	if err != nil {
 		return err
 	}

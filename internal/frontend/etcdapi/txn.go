@@ -2,6 +2,7 @@ package etcdapi
 
 import (
 	"context"
+	"maps"
 	"slices"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -99,9 +100,7 @@ func touchedBy(ops []*pb.RequestOp) (all keySet, err error) {
 }
 
 func (t *keySet) add(other keySet) {
-	for key := range other.puts {
-		t.puts[key] = true
-	}
+	maps.Copy(t.puts, other.puts)
 	t.deletes = append(t.deletes, other.deletes...)
 }
 
