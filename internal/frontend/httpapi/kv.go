@@ -84,7 +84,9 @@ func (c *Call) WriteEntry(e *kv.Entry, revision int64) error {
 		}
 	}
 	if !c.route.isClassic() && c.prefersJSON() {
-		c.writeEntryJSON(e, revision)
+		setNumbers(c.w.Header(), entryNumbers, e.ModRevision, revision, e.CreateRevision, e.Version)
+		setExpires(c.w.Header(), e.Expires)
+		c.writeJSONEntry(http.StatusOK, e)
 	} else {
 		c.writeValue(e, revision)
 	}
@@ -303,13 +305,6 @@ func setExpires(h http.Header, ms int64) {
 	if ms != 0 {
 		h["Kv-Expires"] = []string{unixMilli(ms).Format(time.RFC3339Nano)}
 	}
-}
-
-// writeEntryJSON is writeValue with the whole entry as JSON.
-func (c *Call) writeEntryJSON(e *kv.Entry, revision int64) {
-	setNumbers(c.w.Header(), entryNumbers, e.ModRevision, revision, e.CreateRevision, e.Version)
-	setExpires(c.w.Header(), e.Expires)
-	c.writeJSONEntry(http.StatusOK, e)
 }
 
 // writeJSONEntry sends a large value in pieces, because its JSON can be six times as long.

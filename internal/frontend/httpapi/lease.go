@@ -70,11 +70,8 @@ func (c *Call) getLease() error {
 
 func (c *Call) lease(ctx context.Context, id int64, o frontend.ReadOptions) (frontend.LeaseInfo, error) {
 	page, _, err := c.api.b.Leases(ctx, id, 1, o)
-	if err == nil && (len(page) == 0 || page[0].ID != id) {
-		err = errs.LeaseNotFound
-	}
-	if err != nil {
-		return frontend.LeaseInfo{}, err
+	if err != nil || len(page) == 0 || page[0].ID != id {
+		return frontend.LeaseInfo{}, cmp.Or(err, errs.LeaseNotFound)
 	}
 	return page[0], nil
 }

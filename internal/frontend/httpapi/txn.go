@@ -57,7 +57,8 @@ func (c *Call) runTxn() (*kv.Txn, kv.Result, error) {
 
 // reserveResult reserves the memory for the entries that a transaction will return, without their values.
 func (c *Call) reserveResult(txn *kv.Txn) error {
-	if !reads(txn) {
+	isGet := func(op kv.TxnOp) bool { return op.Op == kv.OpGet }
+	if !slices.ContainsFunc(txn.Then, isGet) && !slices.ContainsFunc(txn.Else, isGet) {
 		return nil
 	}
 	if !c.canReserveResponse() {
@@ -72,11 +73,6 @@ func (c *Call) reserveResult(txn *kv.Txn) error {
 		return err
 	}
 	return c.reserveResponse(n, true)
-}
-
-func reads(txn *kv.Txn) bool {
-	isGet := func(op kv.TxnOp) bool { return op.Op == kv.OpGet }
-	return slices.ContainsFunc(txn.Then, isGet) || slices.ContainsFunc(txn.Else, isGet)
 }
 
 // txnReader parses a transaction. The values are parts of the body, and become invalid with its buffer.
@@ -125,30 +121,30 @@ func (r *txnReader) compares() (all []kv.Compare, err error) {
 		if i == maxTxnCompares {
 			return r.bad("more than " + strconv.Itoa(maxTxnCompares) + " comparisons")
 		}
-		cmp, err := r.compare()
-		all = append(all, cmp)
+		c, err := r.compare()
+		all = append(all, c)
 		return err
 	})
 	return all, err
 }
 
 func (r *txnReader) compare() (kv.Compare, error) {
-	cmp := kv.Compare{Op: kv.Equal}
+	c := kv.Compare{Op: kv.Equal}
 	number := func(target kv.Target) (err error) {
-		cmp.Target = target
-		cmp.Number, err = r.integer(0, math.MaxInt64)
+		c.Target = target
+		c.Number, err = r.integer(0, math.MaxInt64)
 		return err
 	}
 	seen, err := r.object(compareFields, func(name string) (err error) {
 		switch name {
 		case "key", "key_b64":
-			cmp.Key, err = r.key(name == "key_b64", r.l.MaxKeyBytes)
+			c.Key, err = r.key(name == "key_b64", r.l.MaxKeyBytes)
 		case "prefix", "prefix_b64":
 			var prefix string
 			prefix, err = r.bound(name == "prefix_b64")
-			cmp.Span = kv.Prefix(prefix)
+			c.Span = kv.Prefix(prefix)
 		case "op":
-			cmp.Op, err = r.operator()
+			c.Op, err = r.operator()
 		case "mod_revision":
 			err = number(kv.TargetModRevision)
 		case "create_revision":
@@ -156,27 +152,25 @@ func (r *txnReader) compare() (kv.Compare, error) {
 		case "version":
 			err = number(kv.TargetVersion)
 		case "value", "value_b64":
-			cmp.Target = kv.TargetValue
-			cmp.Value, err = r.value(name == "value_b64", r.l.MaxValueBytes)
+			c.Target = kv.TargetValue
+			c.Value, err = r.value(name == "value_b64", r.l.MaxValueBytes)
 		case "exists":
-			cmp.Target = kv.TargetExists
+			c.Target = kv.TargetExists
 			var exists bool
 			if exists, err = r.boolean(); exists {
-				cmp.Number = 1
+				c.Number = 1
 			}
 		}
 		return err
 	})
 	if err == nil {
-		err = r.oneOf(seen, "key", "key_b64", "prefix", "prefix_b64")
+		err = cmp.Or(r.oneOf(seen, "key", "key_b64", "prefix", "prefix_b64"),
+			r.oneOf(seen, "mod_revision", "create_revision", "version", "value", "value_b64", "exists"))
 	}
-	if err == nil {
-		err = r.oneOf(seen, "mod_revision", "create_revision", "version", "value", "value_b64", "exists")
-	}
-	if err == nil && cmp.Target == kv.TargetExists && cmp.Op != kv.Equal && cmp.Op != kv.NotEqual {
+	if err == nil && c.Target == kv.TargetExists && c.Op != kv.Equal && c.Op != kv.NotEqual {
 		err = r.bad(`exists supports only "=" and "!="`)
 	}
-	return cmp, err
+	return c, err
 }
 
 func (r *txnReader) operator() (kv.CompareOp, error) {
@@ -265,10 +259,7 @@ func (r *txnReader) put() (kv.TxnOp, error) {
 		return err
 	})
 	if err == nil {
-		err = r.oneOf(seen, "key", "key_b64")
-	}
-	if err == nil {
-		err = r.oneOf(seen, "value", "value_b64")
+		err = cmp.Or(r.oneOf(seen, "key", "key_b64"), r.oneOf(seen, "value", "value_b64"))
 	}
 	if err == nil && seen.count("ttl", "lease") == 2 {
 		err = r.bad("ttl and lease cannot be combined")
