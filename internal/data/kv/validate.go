@@ -1,6 +1,7 @@
 package kv
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"slices"
@@ -41,15 +42,9 @@ func (c *Command) Validate() error {
 	}
 	switch c.Op {
 	case OpPut:
-		if err := checkPut(c.Key, c.TTL, c.Lease); err != nil {
-			return err
-		}
-		return c.If.validate()
+		return cmp.Or(checkPut(c.Key, c.TTL, c.Lease), c.If.validate())
 	case OpDelete:
-		if err := checkKey(c.Key); err != nil {
-			return err
-		}
-		return c.If.validate()
+		return cmp.Or(checkKey(c.Key), c.If.validate())
 	case OpDeleteRange:
 		return c.Span.validate()
 	case OpTxn:
@@ -62,16 +57,12 @@ func (c *Command) Validate() error {
 		return c.Txn.validate()
 	case OpGrant:
 		if c.Lease != 0 {
-			if err := checkLease(c.Lease); err != nil {
-				return err
-			}
+			return cmp.Or(checkLease(c.Lease), checkTTL(c.TTL))
 		}
 		return checkTTL(c.TTL)
 	case OpKeepAlive:
 		if c.TTL != 0 {
-			if err := checkTTL(c.TTL); err != nil {
-				return err
-			}
+			return cmp.Or(checkTTL(c.TTL), checkLease(c.Lease))
 		}
 		return checkLease(c.Lease)
 	case OpRevoke:
@@ -147,16 +138,12 @@ func checkKey(key string) error {
 }
 
 func checkPut(key string, ttl time.Duration, lease int64) error {
-	if err := checkKey(key); err != nil {
+	switch err := checkKey(key); {
+	case err != nil, ttl == 0 && lease == 0:
 		return err
-	}
-	if ttl == 0 && lease == 0 {
-		return nil
-	}
-	if ttl != 0 && lease != 0 {
+	case ttl != 0 && lease != 0:
 		return errors.New("a TTL and a lease cannot be combined")
-	}
-	if ttl != 0 {
+	case ttl != 0:
 		return checkTTL(ttl)
 	}
 	return checkLease(lease)
@@ -227,8 +214,8 @@ func (t *Txn) validate() error {
 				return fmt.Errorf("operation %d: %w", i, err)
 			}
 		}
-		if !t.SeparateRevisions {
-			if err := checkBranch(branch); err != nil {
+		if !t.SeparateRevisions && len(branch) > 1 {
+			if _, err := checkPuts(branch, new(btree.Set[string])); err != nil {
 				return err
 			}
 		}
@@ -289,17 +276,6 @@ func (o *TxnOp) validate() error {
 		return o.Txn.validate()
 	}
 	return fmt.Errorf("unknown op %d", o.Op)
-}
-
-// checkBranch refuses operations that would need two events for one key at one revision: putting a
-// key twice, or putting and then deleting it. It uses a set, so that large transactions do not take
-// quadratic time.
-func checkBranch(ops []TxnOp) error {
-	if len(ops) < 2 {
-		return nil
-	}
-	_, err := checkPuts(ops, new(btree.Set[string]))
-	return err
 }
 
 // checkPuts checks a branch, given the set of keys that earlier operations may have put. It adds the keys that the
