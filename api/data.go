@@ -69,7 +69,7 @@ func (e *Entry) StreamJSON(dst []byte, spill func([]byte) []byte) []byte {
 // `"name_b64":"base64"`.
 func AppendBytes[T string | []byte](dst []byte, name string, b T) []byte {
 	dst = append(append(dst, '"'), name...)
-	if isText(b) {
+	if utf8.Valid([]byte(b)) {
 		return AppendString(append(dst, `":`...), b)
 	}
 	dst = append(dst, `_b64":"`...)
@@ -88,7 +88,7 @@ func streamBytes(dst []byte, name string, b []byte, spill func([]byte) []byte) [
 	}
 	dst = append(append(dst, '"'), name...)
 	encode := appendEscaped[[]byte]
-	if isText(b) {
+	if utf8.Valid(b) {
 		dst = append(dst, `":"`...)
 	} else {
 		dst = append(dst, `_b64":"`...)
@@ -98,17 +98,6 @@ func streamBytes(dst []byte, name string, b []byte, spill func([]byte) []byte) [
 		dst = spill(encode(dst, b[:spillEvery]))
 	}
 	return append(encode(dst, b), '"')
-}
-
-// isText reports whether b is valid UTF-8, without copying it for a conversion.
-func isText[T string | []byte](b T) bool {
-	switch b := any(b).(type) {
-	case string:
-		return utf8.ValidString(b)
-	case []byte:
-		return utf8.Valid(b)
-	}
-	return false
 }
 
 const hexDigits = "0123456789abcdef"
