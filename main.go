@@ -127,12 +127,10 @@ func serve(ctx context.Context, cfg config.Config, log *logging.Log) (err error)
 
 func exitCode(err error, log *logging.Log) int {
 	switch {
-	case err == nil:
+	case err == nil, errors.Is(err, context.Canceled):
 		return 0
 	case errors.Is(err, errRemoved) && !errors.Is(err, storage.ErrDisk):
 		return 0 // as requested; the reason is in the log
-	case errors.Is(err, context.Canceled):
-		return 0
 	}
 	log.Last("pontoon: " + strings.ReplaceAll(strings.TrimPrefix(err.Error(), "usage: "), "\n", "; "))
 	switch {

@@ -111,9 +111,7 @@ func LiveHeap() int64 {
 	metrics.Read(samples)
 	var sum uint64
 	for _, s := range samples {
-		if s.Value.Kind() == metrics.KindUint64 {
-			sum += s.Value.Uint64()
-		}
+		sum += s.Value.Uint64()
 	}
 	return int64(sum)
 }

@@ -2,13 +2,12 @@ package storage
 
 import (
 	"bytes"
-	"crypto/rand"
-	"encoding/binary"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"hash/crc32"
 	"io/fs"
+	"math/rand/v2"
 	"os"
 	"path/filepath"
 	"syscall"
@@ -118,9 +117,7 @@ func (d *Store) MemberNumber() (uint64, error) {
 	if err := readJSON(d.NumberPath(), &number); !errors.Is(err, fs.ErrNotExist) && !errors.Is(err, errBadFormat) {
 		return number, err
 	}
-	var b [8]byte
-	rand.Read(b[:]) // never fails (crypto/rand)
-	number = binary.LittleEndian.Uint64(b[:]) | 1
+	number = rand.Uint64() | 1
 	return number, writeJSON(d.NumberPath(), number)
 }
 

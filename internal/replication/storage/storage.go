@@ -298,10 +298,7 @@ func (d *Store) beginFileWork() (done func(), err error) {
 // of the snapshots.
 func (d *Store) Sizes() (walBytes, snapBytes int64) {
 	sum := func(dir string) (n int64) {
-		names, err := os.ReadDir(dir)
-		if err != nil {
-			return 0
-		}
+		names, _ := os.ReadDir(dir) // the sizes are only for the status
 		for _, e := range names {
 			if info, err := e.Info(); err == nil {
 				n += info.Size()

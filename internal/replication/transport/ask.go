@@ -143,11 +143,10 @@ var errNoResponse = errors.New("the machine is off, a firewall drops the packets
 
 // connectionError returns why a connection failed, without the address.
 func connectionError(err error) error {
-	var op *net.OpError
-	switch {
+	switch op, isOp := errors.AsType[*net.OpError](err); {
 	case errors.Is(err, context.DeadlineExceeded), errors.Is(err, syscall.EHOSTUNREACH): // both occur if a machine is off
 		return errNoResponse
-	case errors.As(err, &op):
+	case isOp:
 		return op.Err
 	}
 	return err
