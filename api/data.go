@@ -69,7 +69,7 @@ func (e *Entry) StreamJSON(dst []byte, spill func([]byte) []byte) []byte {
 // `"name_b64":"base64"`.
 func AppendBytes[T string | []byte](dst []byte, name string, b T) []byte {
 	dst = append(append(dst, '"'), name...)
-	if utf8.Valid([]byte(b)) {
+	if utf8.Valid([]byte(b)) { // the compiler does not copy a string for this
 		return AppendString(append(dst, `":`...), b)
 	}
 	dst = append(dst, `_b64":"`...)

@@ -214,8 +214,8 @@ func (t *Txn) validate() error {
 				return fmt.Errorf("operation %d: %w", i, err)
 			}
 		}
-		if !t.SeparateRevisions && len(branch) > 1 {
-			if _, err := checkPuts(branch, new(btree.Set[string])); err != nil {
+		if !t.SeparateRevisions {
+			if err := checkBranch(branch); err != nil {
 				return err
 			}
 		}
@@ -276,6 +276,17 @@ func (o *TxnOp) validate() error {
 		return o.Txn.validate()
 	}
 	return fmt.Errorf("unknown op %d", o.Op)
+}
+
+// checkBranch refuses operations that would need two events for one key at one revision: putting a
+// key twice, or putting and then deleting it. It uses a set, so that large transactions do not take
+// quadratic time.
+func checkBranch(ops []TxnOp) error {
+	if len(ops) < 2 {
+		return nil
+	}
+	_, err := checkPuts(ops, new(btree.Set[string]))
+	return err
 }
 
 // checkPuts checks a branch, given the set of keys that earlier operations may have put. It adds the keys that the
