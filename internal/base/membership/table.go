@@ -391,7 +391,7 @@ func (m *Table) Check() error {
 	}
 	last := uint64(0)
 	for _, x := range m.Members {
-		if x.ID <= last || x.ID >= 1<<64-2 || m.IsRemoved(x.ID) {
+		if x.ID <= last || x.ID > maxMemberID || m.IsRemoved(x.ID) {
 			return fmt.Errorf("member table: ID %d is out of order, removed or invalid", x.ID)
 		}
 		last = x.ID

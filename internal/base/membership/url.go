@@ -26,9 +26,10 @@ func ParsePeers(s string) ([]ClusterEntry, error) {
 	for i, part := range strings.Split(s, ",") {
 		m := ClusterEntry{ID: uint64(i + 1), URL: strings.TrimSpace(part)}
 		if g := idPrefix.FindStringSubmatch(m.URL); g != nil {
-			id, err := parseID(g[1])
-			if err != nil {
-				return nil, fmt.Errorf("entry %d: %v", i+1, err)
+			id, err := strconv.ParseUint(g[1], 10, 64)
+			if err != nil || id > maxMemberID {
+				return nil, fmt.Errorf("entry %d: invalid member ID %q (must be a decimal number from 1, without leading zeros)",
+					i+1, g[1])
 			}
 			m.ID, m.URL = id, m.URL[len(g[0]):]
 		}
@@ -92,15 +93,6 @@ func ParseClientURL(s string) (string, error) {
 	}
 	u = &url.URL{Scheme: scheme, Host: net.JoinHostPort(host, strconv.FormatUint(n, 10))}
 	return u.String(), nil
-}
-
-// parseID parses a member ID: decimal, without leading zeros, and not higher than maxMemberID.
-func parseID(s string) (uint64, error) {
-	id, err := strconv.ParseUint(s, 10, 64)
-	if err != nil || s[0] == '0' || s[0] == '+' || id >= 1<<64-2 {
-		return 0, fmt.Errorf("invalid member ID %q (must be a decimal number from 1, without leading zeros)", s)
-	}
-	return id, nil
 }
 
 // DescribePeers returns the IDs and URLs of peers for log messages and errors.
