@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -143,11 +144,7 @@ The exit code is that of the command, 1 if the lock was lost, or 4 if it is take
 		if lost := context.Cause(lock.Context()); lost != nil { // there is nothing to release
 			return &exitError{1, fmt.Sprintf("lost the lock and terminated %s: %v", c.argv[0], lost)}
 		}
-		released := lock.Release()
-		if err != nil {
-			return sameExitCode(err)
-		}
-		return released
+		return cmp.Or(sameExitCode(err), lock.Release()) // releases it after a failure, too
 	})
 }
 

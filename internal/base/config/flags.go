@@ -103,12 +103,8 @@ func SetFromVariable(fs *pflag.FlagSet, flag, value string) error {
 			"remove them, and save the environment file with Unix line endings", Variable(flag))
 	}
 	if fs.Lookup(flag).Value.Type() == "bool" { // systemd's spellings, which pflag does not know
-		switch strings.ToLower(value) {
-		case "yes", "on":
-			value = "true"
-		case "no", "off":
-			value = "false"
-		}
+		spellings := map[string]string{"yes": "true", "on": "true", "no": "false", "off": "false"}
+		value = cmp.Or(spellings[strings.ToLower(value)], value)
 	}
 	if err := fs.Set(flag, value); err != nil {
 		return fmt.Errorf("%s: %w", Variable(flag), ExplainFlagError(fs, err))

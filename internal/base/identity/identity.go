@@ -9,6 +9,7 @@ package identity
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/tls"
 	"crypto/x509"
@@ -239,9 +240,7 @@ func (id *Identity) derive(secrets []secret.Secret, now time.Time) (next *certif
 		if err != nil {
 			return nil, err
 		}
-		if issuer == nil {
-			issuer = ca
-		}
+		issuer = cmp.Or(issuer, ca)
 		next.authorities = append(next.authorities, ca.PEM()...)
 	}
 	if id.CA != "" {

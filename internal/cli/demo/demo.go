@@ -43,10 +43,7 @@ func Run(ctx context.Context, o Options) error {
 	if ctx.Err() != nil {
 		err = nil // the user has stopped it
 	}
-	if rerr := o.removeDir(dir); err == nil {
-		err = rerr
-	}
-	return err
+	return cmp.Or(err, o.removeDir(dir))
 }
 
 // runSupervisor runs Supervise in another process.

@@ -1,6 +1,7 @@
 package conns
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"net"
@@ -216,10 +217,7 @@ func (c *Conn) SetWriteDeadline(t time.Time) error {
 
 // SetDeadline sets the deadlines for reads and writes.
 func (c *Conn) SetDeadline(t time.Time) error {
-	if err := c.SetWriteDeadline(t); err != nil {
-		return err
-	}
-	return c.Conn.SetReadDeadline(t)
+	return cmp.Or(c.SetWriteDeadline(t), c.Conn.SetReadDeadline(t))
 }
 
 // CloseWrite lets net/http end the response before the connection. If it closed the connection immediately, a client
