@@ -49,6 +49,9 @@ func (s *Server) clientURL(ctx context.Context, id uint64) (urls []string) {
 			u.url = st.EtcdURL
 		}
 		u.asked = time.Now()
+		if s.peers.of == nil {
+			s.peers.of = map[uint64]clientURL{}
+		}
 		s.peers.of[id] = u
 	}
 	if u.url != "" {
