@@ -15,6 +15,7 @@ import (
 	"syscall"
 	"testing"
 
+	"pontoon/api"
 	"pontoon/pontoontest"
 	"pontoon/tests/internal/harness"
 )
@@ -287,6 +288,38 @@ func TestReadmeRecover(t *testing.T) {
 	r := newReadmeRun(t, text)
 	r.block(clusterWithKey)
 	r.crashAndRun(text)
+}
+
+// TestReadmeStandby runs the commands in docs/operations.md that set up a standby site and make it take over.
+func TestReadmeStandby(t *testing.T) {
+	t.Parallel()
+	text := harness.ReadFile(t, "../../docs/operations.md")
+	r, blocks := newReadmeRun(t, text), blocksFor(t, text)
+	r.block(clusterWithKey)
+	r.block(blocks[0])
+	start := strings.Split(blocks[0].text, "\n")[1]
+	r.procs[start].Stop()
+	r.line(start)
+	r.line("./pontoon leader 2 --endpoints 127.0.0.1:12380")
+	r.env = append(r.env, "PONTOON_TOKEN="+r.shell(`./pontoon token create admin --write "" --cluster --tokens --endpoints 127.0.0.1:12380`))
+	r.line("./pontoon put --ttl 1h leased 1 --endpoints 127.0.0.1:12380")
+	lease := harness.Decode[api.Entry](t, r.shell("./pontoon get --json leased --endpoints 127.0.0.1:42380")).Lease
+	r.line("./pontoon status --endpoints 127.0.0.1:12380 # → …4…learner…")
+	r.procs[start].Stop()
+	delete(r.procs, start)
+	r.line("./pontoon put missed 1 --endpoints 127.0.0.1:12380")
+	for _, p := range r.procs {
+		p.Kill()
+	}
+
+	r.block(blocks[1])
+	r.line("./pontoon put later 1 --endpoints 127.0.0.1:42380")
+	r.line("./pontoon ls --endpoints 127.0.0.1:42380 # → later\nleased\nmy-key")
+	r.line(fmt.Sprintf(`curl -X PUT -H "Authorization: Bearer $PONTOON_TOKEN" 127.0.0.1:42380/v1/leases/%d # → …"leased"…`, lease))
+	r.line("curl 127.0.0.1:42380/my-key # → …missing token…")
+	join := r.shell("./pontoon members --json --endpoints 127.0.0.1:42380")
+	id := harness.Decode[api.MemberList](t, join).Members[1].ID
+	r.line(fmt.Sprintf("./pontoon --id %d --join --cluster 4=http://127.0.0.1:42379,%[1]d=http://127.0.0.1:52379", id))
 }
 
 // crashAndRun kills all members, and runs the blocks of the page that are for this test.

@@ -90,6 +90,20 @@ func TestProcessCommands(t *testing.T) {
 	run(0, `(?s).*web +read "app/"\n.*`, "token", "list")
 	run(0, "two", "get", "app/b", "--token", token)
 	run(1, "", "put", "app/b", "three", "--token", token)
+	stderr := func(code int, want string, args ...string) {
+		t.Helper()
+		p := s.begin(args...)
+		p.WantExit(code)
+		p.WantLog(want)
+	}
+	writer := strings.TrimSpace(run(0, ".*", "token", "create", "writer", "--write", ""))
+	stderr(0, "the backup omits the tokens", "backup", "-", "--token", writer)
+	run(0, ".*", "backup", "all.ndjson")
+	run(0, "", "token", "delete", "web")
+	stderr(0, "tokens NOT restored: web\n", "restore", "all.ndjson", "--yes")
+	run(1, "", "get", "app/b", "--token", token)
+	stderr(0, "tokens restored: web\nwarning: later revocations", "restore", "all.ndjson", "--yes", "--tokens")
+	run(0, "two", "get", "app/b", "--token", token)
 	run(0, "", "token", "delete", "web")
 	run(1, "", "get", "app/b", "--token", token)
 

@@ -37,7 +37,6 @@ type importer struct {
 
 	saved      []kv.SavedToken // the tokens to restore
 	tokenNames []string
-	savedBytes int // of their encodings
 }
 
 // importChunk is the content of one command.
@@ -302,8 +301,8 @@ func (im *importer) cut(err error) error {
 func (im *importer) stopped(line int64, err error) error {
 	p := errs.Find(err)
 	ref := &httpError{err: err, line: int(line), applied: &im.done}
-	if im.savedBytes > maxSavedBytes {
-		ref.hint = "restore the backup without its tokens"
+	if im.tokens > 0 && errors.Is(err, errs.ExceedsMemory) {
+		ref.hint = "restore the backup without its tokens, or on a member with more memory"
 	} else if im.restore {
 		ref.hint = restoreHint(&p)
 	} else if !errors.Is(err, errs.Incomplete) {

@@ -9,6 +9,7 @@ import (
 
 	"pontoon/api"
 	"pontoon/internal/base/errs"
+	"pontoon/internal/base/secret"
 	"pontoon/internal/data/kv"
 )
 
@@ -33,9 +34,6 @@ var storedLimits = entryLimits{kv.MaxKeySize, MaxStoredValue, time.Millisecond, 
 // maxBackupRevision is the highest revision in a backup that leaves enough higher ones to skip to. No cluster reaches
 // it.
 const maxBackupRevision = 1<<60 - 2*kv.SpareRevisions
-
-// maxSavedBytes limits the encoded tokens of a restore, and therefore the size of their command.
-const maxSavedBytes = 8 << 20
 
 // BackupLine is a line of a backup, other than the trailer. Raw and Value are valid only until the next line is read.
 type BackupLine struct {
@@ -124,7 +122,8 @@ func (im *importer) grantChosen() error {
 // decodeToken returns the token in e, and sets e.expired.
 func (r *entryReader) decodeToken(e *importEntry) (kv.SavedToken, error) {
 	t, err := kv.DecodeToken(e.value)
-	if e.expired = t.TTL != 0 && t.Expires <= time.Now().UnixMilli(); err != nil || t.Name != e.token {
+	if e.expired = t.TTL != 0 && t.Expires <= time.Now().UnixMilli(); err != nil || t.Name != e.token ||
+		t.Name == secret.TokenName {
 		err = r.json.bad("the token is damaged")
 	}
 	return t, err
@@ -133,9 +132,9 @@ func (r *entryReader) decodeToken(e *importEntry) (kv.SavedToken, error) {
 // addToken keeps the token in e for restoreTokens, unless it has expired or exists. Only a client that may list the
 // tokens learns which ones exist.
 func (im *importer) addToken(e *importEntry) error {
-	if im.savedBytes += len(e.value); im.savedBytes > maxSavedBytes {
-		return &httpError{err: errs.TooLarge, detail: "the tokens of a backup must not exceed 8 MiB"}
-	} else if err := im.c.reserveBody(lineBytes + 12*len(e.value)); err != nil { // a grant of 2 bytes needs 24
+	// A grant of 2 bytes needs 24 when it is decoded. The budget has at most 256 MiB, so this also limits the command to
+	// the size of the largest value.
+	if err := im.c.reserveBody(lineBytes + 16*len(e.value)); err != nil {
 		return err
 	}
 	t, err := im.decodeToken(e)

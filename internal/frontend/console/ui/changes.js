@@ -68,12 +68,13 @@ const changes = {
     const id = await askMember('Remove a member', text, 'Remove', safe);
     if (id) await send('DELETE', `/v1/members/${id}`);
   },
-  backup: () => download('', `pontoon-${new Date().toISOString().slice(0, 16).replace(/\D/g, '-')}.ndjson`),
+  backup: () =>
+    download('', `pontoon-${new Date().toISOString().slice(0, 16).replace(/\D/g, '-')}.ndjson`, rights.tokens),
   async restore() {
     const file = el('input', {type: 'file', required: true}),
-      text = 'This writes all keys in the backup. Keys that are not in it stay as they are.';
+      text = 'This writes all keys in the backup. Other keys stay as they are. For its tokens, use pontoon restore.';
     if (!(await ask('Restore a backup', [el('p', {}, text), field('File', file)], 'Restore'))) return;
-    const answer = await call('/v1/kv?restore=true', {method: 'POST', body: file.files[0], signal: null});
+    const answer = await call('/v1/kv?restore=true&tokens=false', {method: 'POST', body: file.files[0], signal: null});
     home.say(`Restored ${plural((await answer.json()).put, 'key')}.`);
   },
   async token() {

@@ -30,9 +30,9 @@ async function remove(prefix, count, revision) {
 }
 
 // download saves all keys that start with the prefix, as one file that can be imported or restored.
-export async function download(prefix, name) {
+export async function download(prefix, name, tokens = false) {
   const options = {headers: {Accept: 'application/x-ndjson'}, signal: null}, // may take long
-    file = await (await call(`/v1/kv?${query({prefix})}`, options)).blob();
+    file = await (await call(`/v1/kv?${query({prefix})}&tokens=${tokens}`, options)).blob();
   if (!(await file.slice(-100).text()).includes('"end":true')) throw new Error('the export is incomplete');
   const link = el('a', {href: URL.createObjectURL(file), download: name});
   link.click();
