@@ -31,8 +31,11 @@ func TestRestoreCountsExpiredKeys(t *testing.T) {
 // A backup is linearizable unless --stale is set.
 func TestStaleBackup(t *testing.T) {
 	member := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		revision := map[string]int{"": 9, "consistency=stale": 7}[r.URL.RawQuery]
-		fmt.Fprintf(w, `{"end":true,"items":0,"revision":%d}`+"\n", revision)
+		revision := map[string]int{"": 9, "stale": 7}[r.URL.Query().Get("consistency")]
+		if r.URL.Path == "/v1/kv" {
+			fmt.Fprintln(w, `{"key":"k","value":"v"}`)
+		}
+		fmt.Fprintf(w, `{"end":true,"items":1,"revision":%d}`+"\n", revision)
 	}))
 	defer member.Close()
 	for _, file := range []string{"-", filepath.Join(t.TempDir(), "backup")} {

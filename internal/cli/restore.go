@@ -2,6 +2,7 @@ package cli
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"errors"
@@ -43,8 +44,8 @@ run the same command again.`,
 			return err
 		}
 		defer s.Close()
-		if s.End.Items == 0 {
-			return fmt.Errorf("%s: %w; give its directory to use the newest backup that has keys", s.Name, backup.ErrEmpty)
+		if *tokens && s.End.Tokens == 0 {
+			return fmt.Errorf("%s has no tokens; omit --tokens, or use a backup that was made with all rights", s.Name)
 		}
 		r := restore{call: c, flags: f, source: s, keys: httpapi.Select(nil, f.prefixes, f.patterns)}
 		if c.Flag("tokens").Changed {
@@ -70,7 +71,8 @@ func (r *restore) run() error {
 	if err != nil && !errors.Is(err, api.CodeForbidden) {
 		return err
 	}
-	empty := err == nil && all.Count == 0
+	// A store that a mistake has emptied may still have newer data in its history, so a person is asked there too.
+	empty := err == nil && all.Count == 0 && (all.Revision <= 1 || !r.canAsk())
 	if empty && len(r.keys) == 0 && !r.flags.dryRun {
 		return r.writeAll()
 	}
@@ -128,9 +130,10 @@ func (r *restore) plan() (plan api.Plan, writes map[string]int64, title string, 
 	})
 	title = fmt.Sprintf("restore from %s (revision %d)", r.source.Name, r.source.End.Revision)
 	if whole {
-		title = "warning: restoring a whole backup discards the history, so it cannot be undone; --prefix selects keys\n" + title
+		title = "warning: a whole restore discards the history, so that neither it nor earlier changes can be undone;\n" +
+			"after a mistake, try pontoon undo or select keys with --prefix\n" + title
 	}
-	if whole && len(tokens) > 0 && (r.tokens == nil || *r.tokens) {
+	if whole && len(tokens) > 0 && r.wantsTokens() {
 		title += ", with the tokens " + strings.Join(tokens, ", ")
 		if r.tokens == nil {
 			title += " if the cluster has never had one"
@@ -210,7 +213,7 @@ func (r *restore) writeSelected(writes map[string]int64) error {
 		err = flush()
 	}
 	if err != nil {
-		r.PrintErrf("%d of %d keys were restored; run the same command again for the rest\n", done.Put, len(writes))
+		r.PrintErrf("only %d of %d keys were restored; the same command restores the rest\n", done.Put, len(writes))
 		return err
 	}
 	return r.reportRestored(done)
@@ -231,8 +234,14 @@ func (r *restore) writeAll() error {
 	if err := r.reportTokens(done.Tokens); err != nil && r.tokens != nil {
 		return err
 	}
+	if t := cmp.Or(done.Tokens, &api.RestoredTokens{}); r.wantsTokens() && int64(len(t.Names)) < r.source.End.Tokens {
+		r.PrintErrln("some tokens were not restored, because they have expired or their names are in use; " +
+			"to replace a token, delete it and restore with --tokens")
+	}
 	return r.reportRestored(done)
 }
+
+func (r *restore) wantsTokens() bool { return r.tokens == nil || *r.tokens }
 
 func (r *restore) reportRestored(done api.Imported) error {
 	return r.report(done, func() string {

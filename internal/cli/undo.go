@@ -40,9 +40,6 @@ func addMomentFlags(c *cobra.Command, timeFlag, purpose string) *moment {
 	return m
 }
 
-// timeLayout is how times are printed. Its offset makes a wrong time zone visible.
-const timeLayout = time.RFC3339
-
 // parseTime parses a past time: a duration before now, a time of today, or a date and time. The default zone is that of
 // now.
 func parseTime(s string, now time.Time) (time.Time, error) {
@@ -56,7 +53,7 @@ func parseTime(s string, now time.Time) (time.Time, error) {
 	for _, layout := range []string{"15:04", "15:04:05", "15:04Z07:00", "15:04:05Z07:00"} {
 		t, err := time.ParseInLocation(time.DateOnly+"T"+layout, full, now.Location())
 		if err == nil && t.After(now) {
-			return t, fmt.Errorf("that is in the future: it is now %s; check the time zone, or add the date", now.Format(timeLayout))
+			return t, fmt.Errorf("that is in the future: it is now %s; check the time zone, or add the date", now.Format(time.RFC3339))
 		} else if err == nil {
 			return t, nil
 		}
@@ -106,11 +103,12 @@ func historyCommand() *cobra.Command {
 	})
 }
 
+// formatTime includes the offset, so that a wrong time zone is visible.
 func formatTime(t time.Time) string {
 	if t.IsZero() {
 		return "time unknown"
 	}
-	return t.Local().Format(timeLayout)
+	return t.Local().Format(time.RFC3339)
 }
 
 // planFlags are the flags of the commands that bring keys back.
@@ -172,13 +170,15 @@ func (c *call) showPlan(f *planFlags, p *api.Plan, title string) error {
 	return nil
 }
 
-// confirm returns an error unless the user agrees to the plan. Only a person can answer: a pipe or a file on standard
-// input belongs to the caller (see input).
+// canAsk reports whether a person can answer. A pipe or a file on standard input belongs to the caller (see input).
+func (c *call) canAsk() bool { return c.InOrStdin() != os.Stdin || logging.Terminal(os.Stdin) }
+
+// confirm returns an error unless the user agrees to the plan.
 func (c *call) confirm(f *planFlags) error {
 	if f.yes {
 		return nil
 	}
-	if c.InOrStdin() == os.Stdin && !logging.Terminal(os.Stdin) {
+	if !c.canAsk() {
 		return errors.New("nothing was changed: standard input is not a terminal; add --yes to apply this plan")
 	}
 	c.PrintErr("Apply this plan? [y/N] ")
@@ -246,7 +246,8 @@ func (c *call) undo(f *planFlags, q url.Values) error {
 	if p.More {
 		c.PrintErrf("more keys remain: run the command again, with --revision %d\n", p.Revision)
 	}
-	return c.report(done, func() string {
+	result := map[string]any{"put": done.Put, "deleted": done.Deleted, "revision": done.Revision, "more": p.More}
+	return c.report(result, func() string {
 		return fmt.Sprintf("%d keys written and %d deleted at revision %d\n", done.Put, done.Deleted, done.Revision)
 	})
 }

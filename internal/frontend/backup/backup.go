@@ -145,7 +145,7 @@ func (s *Schedule) verify(ctx context.Context, f file) bool {
 	} else if info, err = os.Lstat(path); err == nil && (f.name != v.name || !os.SameFile(info, v.info) ||
 		info.Size() != v.info.Size() || !info.ModTime().Equal(v.info.ModTime())) {
 		var src *Source
-		if src, err = (Opener{}).withKeys(ctx, path); err == nil {
+		if src, err = (Opener{}).File(ctx, path); err == nil {
 			err = src.Close()
 		} else if errors.Is(err, errIdentity) && f.name != v.name {
 			err = nil
