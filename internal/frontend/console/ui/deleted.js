@@ -1,12 +1,11 @@
 // Recently deleted keys. The page loads them from the history when the user opens the list, and then keeps them up to date.
 
-import {$, el, home, keyOf, keyPath, keyText, list, query, watch} from './lib.js';
+import {$, el, home, keyOf, keyPath, keyText, list} from './lib.js';
 import {scopes} from './rights.js';
-import {timeOf} from './times.js';
+import {now, timeOf} from './times.js';
 
 const most = 20;
-const searched = 20000; // revisions
-let deleted = null; // key → revision, latest first; null: not loaded
+let deleted = null; // key → {time}, latest first; null: not loaded
 let matches = () => true; // the current search
 
 $('deleted').ontoggle = () => {
@@ -14,27 +13,20 @@ $('deleted').ontoggle = () => {
 };
 
 async function load() {
-  const found = new Map(),
-    stop = new AbortController(),
-    {revision, compact_revision} = home.status,
-    from = Math.max(compact_revision, revision - searched) + 1,
-    prefixes = scopes.slice(0, 100).map(prefix => query({prefix}));
-  const receive = message => {
-    for (const {entry} of message.events || []) found.set(keyOf(entry), message.revision);
-    if (message.revision >= revision) stop.abort(); // the rest is new
-  };
   deleted = new Map();
-  await watch(`${prefixes.join('&')}&events=delete&from=${from}&progress=100ms`, stop.signal, receive).catch(() => {});
-  const latest = [...found].sort((a, b) => b[1] - a[1]).slice(0, most);
+  const lists = await Promise.all(scopes.slice(0, 100).map(prefix => list({prefix, history: 1000, events: 'delete'}))),
+    changes = lists.flatMap(({items}) => items).sort((a, b) => a.mod_revision - b.mod_revision),
+    found = new Map(changes.map(item => [keyOf(item), item])),
+    latest = [...found].sort((a, b) => b[1].mod_revision - a[1].mod_revision).slice(0, most);
   const exists = await Promise.all(latest.map(([key]) => list({start: key, end: `${key}\0`, count: true})));
   deleted = new Map([...latest.filter((_, i) => !exists[i].count), ...deleted]);
   drawDeleted();
 }
 
-export function noteDeletion(key, gone, revision) {
+export function noteDeletion(key, gone) {
   if (!deleted || (!gone && !deleted.has(key))) return;
   deleted.delete(key);
-  if (gone) deleted = new Map([[key, revision], ...deleted].slice(0, most));
+  if (gone) deleted = new Map([[key, {time: now()}], ...deleted].slice(0, most));
   drawDeleted();
 }
 
@@ -46,8 +38,8 @@ export function searchDeleted(matching = () => true) {
 function drawDeleted() {
   if (!$('deleted').open || !deleted) return;
   const found = [...deleted].filter(([key]) => matches(key)),
-    rows = found.map(([key, revision]) =>
-      el('a', {href: `#keys/${keyPath(key)}`}, el('span', {}, keyText(key)), timeOf(revision)),
+    rows = found.map(([key, change]) =>
+      el('a', {href: `#keys/${keyPath(key)}`}, el('span', {}, keyText(key)), timeOf(change)),
     );
   $('deleted').lastElementChild.replaceChildren(...(rows.length ? rows : [el('p', {className: 'quiet'}, 'None')]));
 }

@@ -183,7 +183,7 @@ function apply({type, entry}, revision) {
   else if (tree.found || folders.has(parentOf(key)) || beside.has(key))
     remember(key, {text: summary(entry), revision, at});
   if (key === shown.key) changedShown(type, entry);
-  noteDeletion(key, gone, revision);
+  noteDeletion(key, gone);
   if (!gone) noteChange(key, entry);
   tree.later ||= setTimeout(() => {
     tree.later = 0;

@@ -122,12 +122,14 @@ export const list = options => get(`/v1/kv?${query({...options, consistency: 'st
 // entries reads the entries from the first to the last key, or only the first.
 export const entries = async (first, last = first) => (await list({start: first, end: `${last}\0`})).items;
 
-// write has an Idempotency-Key, so the browser can repeat it safely.
+// once returns an Idempotency-Key, so that the browser can repeat a request safely.
+export const once = () => ({'Idempotency-Key': crypto.getRandomValues(new Uint32Array(4)).join('-')});
+
 export function write(method, key, {body, options = '', headers} = {}) {
   return call(`/v1/kv/${keyPath(key)}${options}`, {
     method,
     body,
-    headers: {'Idempotency-Key': crypto.getRandomValues(new Uint32Array(4)).join('-'), ...headers},
+    headers: {...once(), ...headers},
   });
 }
 

@@ -1,7 +1,6 @@
 // What this page knows about the members. The member that serves it queries the others (GET /v1/status?member=2).
 
 import {call, get, home, inWords} from './lib.js';
-import {noteRevision} from './times.js';
 
 export const views = new Map(); // member ID → {status, at, again}: its last status, when it arrived, and when to retry
 export const clients = new Map(); // member ID → its client URL, if known
@@ -12,7 +11,6 @@ export async function observe(closely) {
   // closely: query all members
   const status = await get('/v1/status');
   Object.assign(home, {id: status.id, status});
-  noteRevision(status.revision);
   views.set(status.id, {status, at: Date.now()});
   const electing = !status.leader || status.term !== settled;
   if (closely || electing) await Promise.all(status.peers.map(peer => askPeer(peer.id, electing ? 300 : 3000)));

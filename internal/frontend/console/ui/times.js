@@ -1,30 +1,19 @@
-// When changes took place. The store numbers its revisions, but has no times, so this page notes when it first saw a
-// revision.
+// When changes took place.
 
 import {duration, el, setText} from './lib.js';
 
-const seen = []; // {revision, at}, oldest first
-const most = 10000;
+const ago = time => (time ? `${duration((Date.now() - new Date(time)) / 1000)} ago` : '');
 
-export function noteRevision(revision) {
-  if (revision === seen.at(-1)?.revision) return;
-  seen.push({revision, at: Date.now()});
-  if (seen.length > most) seen.splice(1, most / 2);
-}
+// now is the time of a change that a watch has just reported. Only the history has the server's times.
+export const now = () => new Date().toISOString();
 
-function ago(revision) {
-  // '' for changes from before this page was opened
-  const i = seen.findLastIndex(point => point.revision < revision) + 1;
-  return i && seen[i] ? `${duration((Date.now() - seen[i].at) / 1000)} ago` : '';
-}
-
-// timeOf returns a text such as "3 min ago", which drawTimes updates.
-export function timeOf(revision) {
-  const node = el('small', {}, ago(revision));
-  node.dataset.revision = revision;
+// timeOf returns a text such as "3 min ago", which drawTimes updates. It is empty if the time is unknown.
+export function timeOf({time}) {
+  const node = el('small', {}, ago(time));
+  if (time) [node.dataset.time, node.title] = [time, new Date(time).toLocaleString()];
   return node;
 }
 
 export function drawTimes() {
-  for (const node of document.querySelectorAll('[data-revision]')) setText(node, ago(+node.dataset.revision));
+  for (const node of document.querySelectorAll('[data-time]')) setText(node, ago(node.dataset.time));
 }

@@ -23,7 +23,8 @@ import {
 import {ask, copyButton} from './dialog.js';
 import {folderAtCursor, light, ready, reveal, rewatch} from './keys.js';
 import {isReadOnly, mayRead, mayWrite, suggestedPrefix} from './rights.js';
-import {timeOf} from './times.js';
+import {now, timeOf} from './times.js';
+import {openUndo} from './undo.js';
 
 // The selected key. entry is null if the key does not exist, and undefined while it is loading.
 export const shown = {key: '', entry: undefined, history: [], late: [], format: 'text', edit: null};
@@ -98,7 +99,7 @@ async function untilAnswered(key, ask) {
 export function changedShown(type, entry) {
   if (shown.entry === undefined) return void shown.late.push([type, entry]);
   if (entry.mod_revision <= (shown.history[0]?.mod_revision || 0)) return; // already loaded
-  shown.history = [type === 'delete' ? {...entry, deleted: true} : entry, ...shown.history].slice(0, 20);
+  shown.history = [{time: now(), ...entry, deleted: type === 'delete'}, ...shown.history].slice(0, 20);
   shown.entry = type === 'delete' ? null : entry;
   if (shown.edit) return shown.edit.isNew || shown.edit.saving || changedEdited();
   if (!shown.entry || !$('content') || (shown.format === 'json' && !isJSON(entry))) return drawValue();
@@ -255,7 +256,7 @@ function versions() {
       el(
         'li',
         {},
-        el('span', {className: 'revision'}, number(item.mod_revision), timeOf(item.mod_revision)),
+        el('span', {className: 'revision'}, number(item.mod_revision), timeOf(item)),
         el('div', {className: 'diff'}, ...versionLines(item, items[i + 1])),
         again ? el('button', {className: 'plain', onclick: () => edit(asText(item))}, 'Restore') : '',
       ),
@@ -272,6 +273,7 @@ function versions() {
     {id: 'history', hidden: !items.length},
     el('h2', {}, 'History'),
     list,
+    mayWrite(shown.key) ? el('button', {id: 'undo', onclick: () => openUndo({key: shown.key})}, 'Undo changes') : '',
     el('p', {className: 'quiet'}, rest),
   );
 }
