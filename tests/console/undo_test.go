@@ -4,6 +4,7 @@ package console
 
 import (
 	"net/http"
+	"strings"
 	"testing"
 )
 
@@ -42,19 +43,47 @@ func TestConsoleUndo(t *testing.T) {
 	b.waitForText("#content", "first")
 }
 
-// After a restore, revisions have 16 digits.
+// After a restore, revisions have 16 digits. They fit, and so do long keys in the dialog.
 func TestConsoleLongRevisions(t *testing.T) {
 	t.Parallel()
 	member := consoleCluster(t, 1).Procs[1]
-	member.Put("a", "first")
+	key := "config/checkout/" + strings.Repeat("long-", 12) + "name"
+	member.Put(key, "first")
+	backup := member.Want(http.StatusOK, "GET", "/v1/kv", "", "Accept", "application/x-ndjson").Body
+	member.Want(http.StatusOK, "POST", "/v1/kv?restore=true", backup)
+	member.Put(key, "second")
+	member.Put(key, "third")
+	member.Want(http.StatusNoContent, "DELETE", "/v1/kv/"+key, "")
 	for _, width := range []int64{phoneWidth, 1280} {
-		b := newTab(t, width, phoneHeight, `{
-			const parse = JSON.parse, long = (name, n) => (/^(mod_)?revision$/.test(name) ? n + 1798324925000000 : n);
-			Response.prototype.json = async function () { return parse(await this.text(), long); };
-		}`)
-		b.open(member.URL + "/#keys/a")
-		b.waitForText(".revision", "1,798,324,925,000,")
+		b := newTab(t, width, phoneHeight)
+		b.open(member.URL + "/#keys/" + key)
+		b.waitFor(`/^\d(,\d{3}){5}/.test(document.querySelector('.revision').innerText)`)
 		b.waitFor("[...document.querySelectorAll('.revision')].every(e => e.scrollWidth <= e.clientWidth)")
 		b.checkLegible()
+		b.click("#undo", "Undo changes")
+		b.waitForText("#undo-plan", "Create 1 key")
+		b.waitFor("(e => e.scrollWidth <= e.clientWidth)(document.querySelector('#ask'))")
+		b.checkLegible()
 	}
+}
+
+// A member allows only a few reads of the history at a time, but a token can have many prefixes.
+func TestConsoleDeletedInManyPrefixes(t *testing.T) {
+	t.Parallel()
+	member := consoleCluster(t, 1).Procs[1]
+	member.Put("c/key", "x")
+	member.Want(http.StatusNoContent, "DELETE", "/v1/kv/c/key", "")
+	b := newTab(t, 1280, 800, `const direct = fetch;
+		let running = 0;
+		window.fetch = async (url, options) => {
+			if (url.endsWith('/v1/whoami'))
+				return Response.json({grants: ['a/', 'b/', 'c/'].map(prefix => ({prefix, access: 'read'}))});
+			if (!url.includes('history=')) return direct(url, options);
+			if (running++) return Response.json({detail: 'too many'}, {status: 429});
+			return direct(url, options).finally(() => running--);
+		};`)
+	b.open(member.URL)
+	b.waitForText("#count", "a/, b/, c/")
+	b.click("#deleted summary", "Recently deleted")
+	b.waitForText("#deleted a", "c/key")
 }

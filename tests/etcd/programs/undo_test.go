@@ -1,6 +1,7 @@
 package programs
 
 import (
+	"fmt"
 	"net/http"
 	"os/exec"
 	"strings"
@@ -10,6 +11,15 @@ import (
 	"pontoon/tests/internal/harness"
 )
 
+// volume is a volume and its claim, both with the name %[1]s.
+const volume = `---
+{apiVersion: v1, kind: PersistentVolume, metadata: {name: %[1]s},
+ spec: {accessModes: [ReadWriteOnce], capacity: {storage: 1Gi}, csi: {driver: disks, volumeHandle: %[1]s}}}
+---
+{apiVersion: v1, kind: PersistentVolumeClaim, metadata: {name: %[1]s},
+ spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}, volumeName: %[1]s}}
+`
+
 // The command in the document brings back a deleted namespace, and keeps later changes.
 func TestUndoNamespace(t *testing.T) {
 	program(t, "kube-apiserver", kubernetesPackage)
@@ -17,48 +27,93 @@ func TestUndoNamespace(t *testing.T) {
 	k := newKubernetes(c.workspace)
 	k.serve(c.store("root"))
 	k.control()
-	shop := func(command string) string { return k.ctl(append(strings.Fields(command), "--namespace=shop")...) }
-	waitForPods := func(n int) {
-		k.waitFor("the pods", func() bool { return strings.Count(shop("get pods --output=name"), "\n") == n })
-	}
-	for _, object := range []string{
-		"namespace shop", "secret generic password --from-literal=a=b", "configmap settings", "serviceaccount robot",
-		"service clusterip web --tcp=80 --clusterip=10.96.0.80", "service nodeport outside --tcp=80",
-		"deployment web --image=web --replicas=2",
-	} {
-		shop("create " + object)
-	}
-	waitForPods(2)
-	shop("wait --for=create --timeout=10m configmap/kube-root-ca.crt")
-	const list = "get deployments,replicasets,pods,services,secrets,configmaps,serviceaccounts,ipaddresses " +
-		"--output=custom-columns=KIND:.kind,NAME:.metadata.name,UID:.metadata.uid"
-	before := shop(list)
+	k.createShop()
+	k.ctl("create", "configmap", "changed")
+	k.ctl("create", "configmap", "deleted")
+	const list = "get namespaces,deployments,replicasets,pods,services,secrets,configmaps,serviceaccounts,pvc,pv " +
+		`--output=jsonpath={range.items[*]}{.kind}/{.metadata.name}/{.metadata.uid}{"\n"}{end}`
+	before := k.shop(list)
 	moment := time.Now().Add(2 * time.Second).Truncate(time.Second) // revisions have times in whole seconds
 	k.waitFor("the moment to pass", func() bool { return time.Since(moment) > time.Second })
 
-	shop("delete namespace shop --wait=false")
+	k.shop("delete namespace shop --wait=false")
 	k.waitFor("the deletion of the namespace", func() bool {
 		code, _ := c.get(k.url + "/api/v1/namespaces/shop")
 		return code == http.StatusNotFound
 	})
-	k.ctl("create", "configmap", "later")
+	k.ctl("delete", "pv", "temporary") // as its driver would with the reclaim policy Delete
+	k.ctl("create", "configmap", "created")
+	k.ctl("label", "configmap", "changed", "a=b")
+	k.ctl("delete", "configmap", "deleted")
+	k.ctl("wait", "--for=create", "--timeout=10m", "configmap/kube-root-ca.crt")
+	others := k.ctl("get", "configmaps", "--output=yaml")
+
 	command := harness.Submatches("(?s)\npontoon (undo .*?)```", harness.ReadFile(t, "../../../docs/kubernetes.md"))[0]
 	command = strings.NewReplacer("'", "", "\\\n", "", "14:02", moment.Format(time.RFC3339)).Replace(command)
-	c.pontoon(append(strings.Fields(command), "--yes")...)
-
-	k.waitFor("the original objects", func() bool { return shop(list) == before })
-	k.ctl("get", "configmap", "later")
-	out, _ := exec.Command(k.kubectl, "create", "service", "clusterip", "other", "--tcp=80", "--clusterip=10.96.0.80",
-		"--kubeconfig="+k.config).CombinedOutput()
-	if !strings.Contains(string(out), "already allocated") {
-		t.Errorf("a Service with the same address: %s", out)
-	}
-	shop("scale deployment web --replicas=3")
-	waitForPods(3)
-	after := strings.Join(strings.Fields(shop(list)), " ")
-	for object := range strings.Lines(before) {
-		if !strings.Contains(after, strings.Join(strings.Fields(object), " ")) {
-			t.Errorf("the controllers have deleted %s", object)
+	plan := strings.Join(strings.Fields(c.pontoon(append(strings.Fields(command), "--dry-run")...)), " ")
+	for _, want := range []string{"create /registry/ipaddresses/10.96.0.80", "skip /registry/events/shop/"} {
+		if !strings.Contains(plan, want) {
+			t.Errorf("the plan lacks %q: %s", want, plan)
 		}
 	}
+	c.pontoon(append(strings.Fields(command), "--yes")...)
+
+	k.waitFor("the namespace", func() bool { return strings.Contains(k.shop(list), "Deployment/web/") })
+	k.exerciseShop()
+	after := k.shop(list)
+	for object := range strings.Lines(before) {
+		if !strings.Contains(after, object) {
+			t.Errorf("%s is missing in\n%s", object, after)
+		}
+	}
+	if got := k.ctl("get", "configmaps", "--output=yaml"); got != others {
+		t.Errorf("another namespace has\n%s\nwant\n%s", got, others)
+	}
+	k.shop("wait --for=create --timeout=10m ipaddress/10.96.0.80")
+	out, err := exec.Command(k.kubectl, "create", "service", "clusterip", "other", "--tcp=80", "--clusterip=10.96.0.80",
+		"--kubeconfig="+k.config).CombinedOutput()
+	if !strings.Contains(string(out), "already allocated") {
+		t.Errorf("a Service with the same address: %v: %s", err, out)
+	}
+}
+
+// shop runs kubectl in the namespace shop.
+func (k *kubernetes) shop(command string) string {
+	k.Helper()
+	return k.ctl(append(strings.Fields(command), "--namespace=shop")...)
+}
+
+// createShop creates the namespace shop with its objects, and waits for those that the controllers add.
+func (k *kubernetes) createShop() {
+	k.Helper()
+	for _, object := range []string{
+		"namespace shop", "secret generic password --from-literal=a=b", "configmap settings", "serviceaccount robot",
+		"service clusterip web --tcp=80 --clusterip=10.96.0.80", "service nodeport outside --tcp=80",
+		"deployment web --image=web --replicas=2",
+		"--filename=" + k.file("retained.yaml", fmt.Sprintf(volume, "retained")),
+		"--filename=" + k.file("temporary.yaml", fmt.Sprintf(volume, "temporary")),
+	} {
+		k.shop("create " + object)
+	}
+	k.shop("wait --for=create --timeout=10m configmap/kube-root-ca.crt")
+	k.shop("wait --for=jsonpath={.status.replicas}=2 --timeout=10m deployment/web")
+	k.shop("wait --for=jsonpath={.status.phase}=Bound --timeout=10m pvc --all")
+	// There is no kubelet to do this. A controller that sees its ReplicaSet return before the pods creates new ones,
+	// and then deletes the surplus, starting with those that are not running.
+	for _, pod := range strings.Fields(k.shop("get pods --output=name")) {
+		k.shop(`patch --subresource=status --patch={"status":{"phase":"Running"}} ` + pod)
+	}
+	k.waitFor("an event", func() bool { return k.shop("get events --output=name") != "" })
+}
+
+// exerciseShop waits until the controllers of deployments, of volumes and of garbage have worked on the namespace.
+func (k *kubernetes) exerciseShop() {
+	k.Helper()
+	k.shop("scale deployment web --replicas=3")
+	k.shop("wait --for=jsonpath={.status.replicas}=3 --timeout=10m deployment/web")
+	k.shop("wait --for=jsonpath={.status.phase}=Bound --timeout=10m pv,pvc --all")
+	k.shop("create configmap garbage")
+	k.shop(`patch configmap garbage --patch={"metadata":{"ownerReferences":` +
+		`[{"apiVersion":"apps/v1","kind":"ReplicaSet","name":"gone","uid":"1"}]}}`)
+	k.waitFor("the garbage collector", func() bool { return !strings.Contains(k.shop("get configmaps"), "garbage") })
 }

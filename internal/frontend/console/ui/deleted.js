@@ -14,8 +14,9 @@ $('deleted').ontoggle = () => {
 
 async function load() {
   deleted = new Map();
-  const lists = await Promise.all(scopes.slice(0, 100).map(prefix => list({prefix, history: 1000, events: 'delete'}))),
-    changes = lists.flatMap(({items}) => items).sort((a, b) => a.mod_revision - b.mod_revision),
+  const lists = []; // one after another, because a member allows only a few such reads at a time
+  for (const prefix of scopes.slice(0, 100)) lists.push(await list({prefix, history: 1000, events: 'delete'}));
+  const changes = lists.flatMap(({items}) => items).sort((a, b) => a.mod_revision - b.mod_revision),
     found = new Map(changes.map(item => [keyOf(item), item])),
     latest = [...found].sort((a, b) => b[1].mod_revision - a[1].mod_revision).slice(0, most);
   const exists = await Promise.all(latest.map(([key]) => list({start: key, end: `${key}\0`, count: true})));

@@ -12,19 +12,21 @@ async function changesOf({key, prefix}) {
   return items.filter((item, i) => item.mod_revision !== items[i - 1]?.mod_revision);
 }
 
-function option(item) {
+// option describes a change. Its key is shown only for a folder, and without the folder's name.
+function option(item, {key, prefix}) {
   const when = item.time ? new Date(item.time).toLocaleString() : `revision ${number(item.mod_revision)}`;
-  const text = `${when}: ${item.deleted ? 'deleted' : 'wrote'} ${keyText(keyOf(item))}`;
-  return el('option', {value: item.mod_revision - 1}, text);
+  const name = keyText(keyOf(item).slice((key ?? prefix).length));
+  return el('option', {value: item.mod_revision - 1}, `${when}: ${item.deleted ? 'delete' : 'write'} ${name}`);
 }
 
 function describe(plan) {
+  const line = name => el('p', {className: 'key'}, name);
   const groups = {create: 'Create', overwrite: 'Overwrite', keep: 'Keep the newer value of', leased: 'Skip (lease)'};
   const lines = Object.entries(groups).flatMap(([group, verb]) => {
     const {count, items} = plan[group],
       names = (items || []).slice(0, 5).map(item => keyText(keyOf(item)));
     if (count > names.length) names.push('…');
-    return count ? [el('p', {}, `${verb} ${plural(count, 'key')}`), el('p', {className: 'key'}, names.join(', '))] : [];
+    return count ? [el('h3', {}, `${verb} ${plural(count, 'key')}`), ...names.map(line)] : [];
   });
   return lines.length ? lines : [el('p', {}, 'Nothing to undo')];
 }
@@ -52,7 +54,7 @@ export async function openUndo(target, problem) {
         const changes = await changesOf(selected);
         if (mine !== turn) return;
         if (!changes.length) return output.replaceChildren('The history has no changes to undo.');
-        when.append(...changes.map(option));
+        when.append(...changes.map(item => option(item, selected)));
         when.selectedIndex = Math.max(0, changes.findIndex(item => item.deleted));
       }
       const options = query({...selected, revision: when.value, overwrite: overwrite.checked || undefined}),
@@ -68,7 +70,7 @@ export async function openUndo(target, problem) {
 
   what.onchange = when.onchange = overwrite.onchange = update;
   const choices = [field('Key or folder', what), field('Go back to just before', when)],
-    also = el('label', {}, overwrite, ' Also overwrite values that have changed since'),
+    also = el('label', {className: 'check'}, overwrite, 'Also overwrite values that have changed since'),
     answer = ask('Undo changes', [problem ? explain(problem) : '', ...choices, also, output], 'Undo');
   update();
   if (!(await answer)) return;

@@ -249,7 +249,9 @@ function tools() {
 
 function versions() {
   const list = el('ol', {className: 'history'}),
+    undo = el('button', {id: 'undo', onclick: () => openUndo({key: shown.key})}, 'Undo changes'),
     items = shown.history;
+  list.style.setProperty('--widest', `${number(items[0]?.mod_revision ?? 0).length}ch`);
   for (const [i, item] of items.entries()) {
     const again = i && item.value !== undefined && isPlain(item) && mayWrite(shown.key);
     list.append(
@@ -271,9 +273,8 @@ function versions() {
   return el(
     'section',
     {id: 'history', hidden: !items.length},
-    el('h2', {}, 'History'),
+    el('div', {className: 'bar'}, el('h2', {}, 'History'), mayWrite(shown.key) ? undo : ''),
     list,
-    mayWrite(shown.key) ? el('button', {id: 'undo', onclick: () => openUndo({key: shown.key})}, 'Undo changes') : '',
     el('p', {className: 'quiet'}, rest),
   );
 }
