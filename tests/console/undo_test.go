@@ -6,7 +6,13 @@ import (
 	"net/http"
 	"strings"
 	"testing"
+
+	"pontoon/tests/internal/harness"
 )
+
+// selectFolder selects the folder of the key in the undo dialog.
+const selectFolder = "(e => (e.selectedIndex = 1, e.dispatchEvent(new Event('change'))))" +
+	"(document.querySelector('#undo-what'))"
 
 // Undo applies only the plan that the user has seen, for a key or for a folder that no longer exists.
 func TestConsoleUndo(t *testing.T) {
@@ -20,7 +26,7 @@ func TestConsoleUndo(t *testing.T) {
 	b.waitForText(".history", " ago") // the changes are older than the page
 	b.click("#undo", "Undo changes")
 	b.waitForText("#undo-plan", "Create 1 key")
-	b.waitFor("(e => (e.selectedIndex = 1, e.dispatchEvent(new Event('change'))))(document.querySelector('#undo-what'))")
+	b.waitFor(selectFolder)
 	b.waitForText("#undo-plan", "Create 2 keys")
 	b.checkLegible()
 
@@ -41,6 +47,32 @@ func TestConsoleUndo(t *testing.T) {
 	b.click("#undo-overwrite", "")
 	b.click("#ask button", "Undo")
 	b.waitForText("#content", "first")
+}
+
+// A token for one prefix can undo changes there. The folder above it is not offered.
+func TestConsoleUndoWithToken(t *testing.T) {
+	t.Parallel()
+	member := consoleCluster(t, 1).Procs[1]
+	member.Put("team/web/a", "first")
+	member.Put("team/web/b", "second")
+	member.Put("team/other", "secret")
+	member.Want(http.StatusOK, "POST", "/v1/txn", `{"then":[{"delete":{"prefix":"team/"}}]}`)
+	const all = `{"name":"admin","grants":[{"prefix":"","access":"write"}],"cluster":true,"tokens":true}`
+	created := member.Want(http.StatusCreated, "POST", "/v1/tokens", all)
+	admin := member.As(harness.Submatches(`(ptn_[^"]+)`, created.Body)[0])
+	token := admin.CreateToken("web", `{"prefix":"team/web/","access":"write"}`)
+	b := newTab(t, 1280, 800, "sessionStorage.setItem('token', "+quote(token)+")")
+	b.open(member.URL + "/#keys/team/web/a")
+	b.click("#deleted summary", "Recently deleted")
+	b.waitForText("#deleted a", "team/web/b")
+	b.click("#undo", "Undo changes")
+	b.waitFor("[...document.querySelector('#undo-what').options].map(e => e.text).join() === 'team/web/a,team/web/'")
+	b.waitFor(selectFolder)
+	b.waitForText("#undo-plan", "Create 2 keys")
+	b.click("#ask button", "Undo")
+	b.waitForText("#content", "first")
+	admin.Get("team/web/b", "second")
+	admin.Want(http.StatusNotFound, "GET", "/v1/kv/team/other", "")
 }
 
 // After a restore, revisions have 16 digits. They fit, and so do long keys in the dialog.
