@@ -27,6 +27,7 @@ import (
 	"pontoon/internal/base/logging"
 	"pontoon/internal/base/membership"
 	"pontoon/internal/base/metrics"
+	"pontoon/internal/base/wait"
 	"pontoon/internal/cli"
 	"pontoon/internal/frontend"
 	"pontoon/internal/frontend/backup"
@@ -118,8 +119,7 @@ func serve(ctx context.Context, cfg config.Config, log *logging.Log) (err error)
 		end()
 		again = errors.Is(err, storage.ErrRetired) && !errors.Is(err, storage.ErrRefused)
 	}
-	var stop cli.Stopped
-	if errors.As(context.Cause(ctx), &stop) && (err == nil || errors.Is(err, context.Canceled)) {
+	if stop, ok := errors.AsType[cli.Stopped](context.Cause(ctx)); ok && (err == nil || errors.Is(err, context.Canceled)) {
 		log.Info("stopped by a signal", zap.Stringer("signal", stop.By), zap.Duration("after", time.Since(stop.At)))
 	}
 	return err
@@ -127,12 +127,10 @@ func serve(ctx context.Context, cfg config.Config, log *logging.Log) (err error)
 
 func exitCode(err error, log *logging.Log) int {
 	switch {
-	case err == nil:
+	case err == nil, errors.Is(err, context.Canceled):
 		return 0
 	case errors.Is(err, errRemoved) && !errors.Is(err, storage.ErrDisk):
 		return 0 // as requested; the reason is in the log
-	case errors.Is(err, context.Canceled):
-		return 0
 	}
 	log.Last("pontoon: " + strings.ReplaceAll(strings.TrimPrefix(err.Error(), "usage: "), "\n", "; "))
 	switch {
@@ -487,9 +485,6 @@ func (s *server) publishAddresses(ctx context.Context) {
 				zap.Error(err))
 		}
 		s.log.Debug("could not publish the addresses", zap.Error(err))
-		select {
-		case <-time.After(time.Second):
-		case <-ctx.Done():
-		}
+		wait.Sleep(ctx, time.Second)
 	}
 }

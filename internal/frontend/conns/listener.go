@@ -22,6 +22,7 @@ import (
 	"go.uber.org/zap"
 
 	"pontoon/internal/base/config"
+	"pontoon/internal/base/wait"
 	"pontoon/internal/frontend/access"
 )
 
@@ -71,10 +72,7 @@ func WaitForDNS(ctx context.Context, addr string, log *zap.Logger) error {
 			log.Warn("waiting for the host name to resolve; is it spelled correctly?",
 				zap.String("name", host), zap.Error(err))
 		}
-		select {
-		case <-time.After(500 * time.Millisecond):
-		case <-ctx.Done():
-		}
+		wait.Sleep(ctx, 500*time.Millisecond)
 	}
 }
 
@@ -142,7 +140,10 @@ func ListenError(err error, addr, flag string) error {
 	case errors.Is(err, syscall.EADDRNOTAVAIL):
 		hint = "choose an address of this machine with " + flag
 	}
-	return fmt.Errorf("could not listen on %s (%s): %w; %s", addr, flag, unwrapOp(err), hint)
+	if op, ok := errors.AsType[*net.OpError](err); ok { // its text repeats the address
+		err = op.Err
+	}
+	return fmt.Errorf("could not listen on %s (%s): %w; %s", addr, flag, err, hint)
 }
 
 // BoundedListener limits the number of open connections. If there is no free slot, Accept waits until a connection or
@@ -259,14 +260,5 @@ type SlotConn struct {
 func (c *SlotConn) Close() error {
 	err := c.Conn.Close()
 	c.closeOnce.Do(c.Release)
-	return err
-}
-
-// unwrapOp returns the cause of a network error, without the address.
-func unwrapOp(err error) error {
-	var op *net.OpError
-	if errors.As(err, &op) {
-		return op.Err
-	}
 	return err
 }
