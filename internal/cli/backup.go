@@ -89,6 +89,8 @@ and a last line that confirms that nothing is missing. If the cluster has lost i
 			}
 			return err
 		}
+		_, missing := os.Stat(name)
+		content.NeedKeys = missing == nil || backup.InBucket(name) // an empty store must not replace a good backup
 		f, err := stage(name)
 		if err != nil {
 			return err
@@ -97,10 +99,16 @@ and a last line that confirms that nothing is missing. If the cluster has lost i
 		if err != nil {
 			return err
 		}
-		return c.report(end, func() string {
-			return fmt.Sprintf("%d keys at revision %d\n", end.Items, end.Revision)
-		})
+		return c.report(end, func() string { return summarize(end) })
 	})
+}
+
+// summarize returns a line that says what a backup contains.
+func summarize(end api.Trailer) string {
+	if end.Tokens > 0 {
+		return fmt.Sprintf("%d keys and %d tokens at revision %d\n", end.Items, end.Tokens, end.Revision)
+	}
+	return fmt.Sprintf("%d keys at revision %d\n", end.Items, end.Revision)
 }
 
 // stage creates the file that a backup is written to before it gets its name. Only this user can read it.
@@ -202,9 +210,7 @@ func verifyCommand() *cobra.Command {
 			return err
 		}
 		defer s.Close()
-		return x.print(s.End, func() string {
-			return fmt.Sprintf("complete: %d keys at revision %d\n", s.End.Items, s.End.Revision)
-		})
+		return x.print(s.End, func() string { return "complete: " + summarize(s.End) })
 	})
 	return c
 }

@@ -57,18 +57,23 @@ func TestConfirmations(t *testing.T) {
 	for i := range 2 * maxBatchKeys {
 		do(fmt.Sprintf("put many/%d x", i), "<nil>")
 	}
+	run(strings.NewReader(strings.Repeat("\x01", 1<<20)), "put a", "<nil>")
+	do("backup "+file, "<nil>")
+	do("del a", "<nil>")
+	do("restore "+file+" --prefix a --yes", "1 keys restored")
+	do("restore "+file+" --tokens", "has no tokens")
 	do("put a old", "<nil>")
 	do("put lock me --ttl 1h", "<nil>")
-	do("backup "+file, "258 keys at revision 259")
+	do("backup "+file, "258 keys at revision 262")
 	do("del lock", "<nil>")
 	do("del --prefix many/", "<nil>")
 	do("undo --match * --to 1h", "reaches back to revision 1, .*pontoon restore")
 	do("restore "+file+" --prefix many/ --prefix lock --yes", "skip +lock.*create +and 236 more.*256 keys restored")
 	do("restore "+file+" --prefix many/ --yes", "nothing to restore")
-	do("undo many/ --revision 259", "nothing to undo")
+	do("undo many/ --revision 262", "nothing to undo")
 
 	// The whole restore is last, because it discards the history.
-	for _, command := range []string{"undo a --revision 259 --overwrite", "restore " + file + " --match a", "restore " + file} {
+	for _, command := range []string{"undo a --revision 262 --overwrite", "restore " + file + " --match a", "restore " + file} {
 		do("put a new", "<nil>")
 		run(os.Stdin, command, "overwrite  a\n.*add --yes")
 		do(command+" --dry-run --yes", "1 to overwrite.*<nil>")
@@ -81,4 +86,10 @@ func TestConfirmations(t *testing.T) {
 		run(answer{func() { do("put other x", "<nil>") }, "y"}, command, "<nil>")
 		do("get a", "^old <nil>")
 	}
+	for _, prefix := range []string{"a", "lock", "many/", "other"} {
+		do("del --prefix "+prefix, "<nil>")
+	}
+	do("backup "+file, "has no keys")
+	run(answer{func() {}, "n"}, "restore "+file, "try pontoon undo.*not confirmed")
+	run(os.Stdin, "restore "+file, "258 keys restored")
 }

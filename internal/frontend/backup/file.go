@@ -108,6 +108,10 @@ func readBack(ctx context.Context, f *os.File, path string, sum []byte) error {
 	}
 	content, stored := io.NewSectionReader(f, 0, size), sha256.New()
 	if InBucket(path) {
+		// Some servers hide the objects below a name that is an object itself. If listing fails, so will the upload.
+		if below, _ := listFiles(ctx, path); len(below) > 0 || strings.HasSuffix(path, "/") {
+			return fmt.Errorf("%s is a directory; add a file name", path)
+		}
 		if err := upload(ctx, path, content, sum); err != nil {
 			return err
 		}
@@ -187,7 +191,7 @@ func (s *Source) Reader() (io.Reader, error) {
 // Close releases the backup.
 func (s *Source) Close() error { return s.file.Close() }
 
-// Opener opens and verifies backups.
+// Opener opens and verifies backups. It rejects those without keys, with ErrEmpty.
 type Opener struct {
 	Identities []age.Identity
 	Cluster    string      // whose backup to take from a directory; may be empty if only one cluster has written there
@@ -204,15 +208,6 @@ func (o Opener) File(ctx context.Context, path string) (*Source, error) {
 		return nil, err
 	}
 	return o.verified(ctx, path, f)
-}
-
-// withKeys is like File, but fails with ErrEmpty if the backup has no keys.
-func (o Opener) withKeys(ctx context.Context, path string) (*Source, error) {
-	s, err := o.File(ctx, path)
-	if err == nil && s.End.Items == 0 {
-		return nil, errors.Join(fmt.Errorf("%s: %w", path, ErrEmpty), s.Close())
-	}
-	return s, err
 }
 
 // Stream opens the backup that write produces, after copying it as it is to a private temporary file.
@@ -233,6 +228,9 @@ func (o Opener) verified(ctx context.Context, name string, f *os.File) (*Source,
 	if err == nil {
 		s.End, err = httpapi.VerifyBackup(reader{ctx, in})
 	}
+	if err == nil && s.End.Items == 0 {
+		err = fmt.Errorf("%w; use an older one", ErrEmpty)
+	}
 	if err != nil {
 		return nil, errors.Join(fmt.Errorf("%s: %w", name, err), f.Close())
 	}
@@ -252,7 +250,7 @@ func (o Opener) Newest(ctx context.Context, dir string) (*Source, error) {
 		return nil, err
 	}
 	for _, name := range slices.Backward(names) {
-		s, err := o.withKeys(ctx, join(dir, name))
+		s, err := o.File(ctx, join(dir, name))
 		if err == nil {
 			return s, nil
 		}
@@ -280,10 +278,10 @@ func (o Opener) candidates(dir string, all []string) ([]string, error) {
 			return names, nil
 		}
 		newest := nameParts.FindStringSubmatch(names[len(names)-1])[2]
-		list += fmt.Sprintf("\n  %s  backups: %d, newest: %s", id, len(names), newest)
+		list += fmt.Sprintf("\n%s (backups: %d, newest: %s)", id, len(names), newest)
 	}
 	if list == "" {
 		return nil, nil
 	}
-	return nil, fmt.Errorf("choose one of the clusters that have backups in %s with --cluster:%s", dir, list)
+	return nil, fmt.Errorf("choose one of the clusters that have backups in %s with --cluster ID%s", dir, list)
 }
