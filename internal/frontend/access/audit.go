@@ -3,7 +3,6 @@ package access
 import (
 	"encoding/json"
 	"errors"
-	"maps"
 	"net/url"
 	"slices"
 	"strconv"
@@ -41,43 +40,35 @@ type auditLine struct {
 	Omitted int         `json:"omitted,omitempty"` // earlier requests of this token that have no line
 }
 
-// rejections counts, for each token, the requests in the current period that changed nothing.
+// rejections counts, for each token, the requests that changed nothing.
 type rejections struct {
 	sync.Mutex
-	began  time.Time
-	tokens map[string]*rejected
+	began   time.Time
+	lines   map[string]int // written in the current period
+	omitted map[string]int // since the last line
 }
-
-type rejected struct{ lines, omitted int }
 
 // record reports whether to write a line for a request. omitted is the number of earlier requests of the same token
 // that have no line, and that no other line has counted. applied is false if the request changed nothing.
 func (r *rejections) record(token string, applied bool, now time.Time) (omitted int, ok bool) {
 	r.Lock()
 	defer r.Unlock()
+	if r.lines == nil {
+		r.lines, r.omitted = map[string]int{}, map[string]int{}
+	}
 	if now.Sub(r.began) >= auditPeriod {
 		r.began = now
-		maps.DeleteFunc(r.tokens, func(_ string, t *rejected) bool { t.lines = 0; return t.omitted == 0 })
-	}
-	t := r.tokens[token]
-	if t == nil {
-		if applied {
-			return 0, true
-		}
-		if r.tokens == nil {
-			r.tokens = map[string]*rejected{}
-		}
-		t = &rejected{}
-		r.tokens[token] = t
+		clear(r.lines)
 	}
 	if !applied {
-		if t.lines == maxAuditRejected {
-			t.omitted++
+		if r.lines[token] == maxAuditRejected {
+			r.omitted[token]++
 			return 0, false
 		}
-		t.lines++
+		r.lines[token]++
 	}
-	omitted, t.omitted = t.omitted, 0
+	omitted = r.omitted[token]
+	delete(r.omitted, token)
 	return omitted, true
 }
 
