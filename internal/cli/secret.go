@@ -49,7 +49,6 @@ func caCommand() *cobra.Command {
 		}
 		return all, nil
 	})
-	c.Args = noOtherCommand
 	c.AddCommand(caIssueCommand())
 	return c
 }
@@ -120,7 +119,6 @@ func tokenCommand() *cobra.Command {
 		Example: `  curl -H "Authorization: Bearer $(pontoon token --secret-file cluster.secret)" ...
   pontoon token create web --read app/`,
 	}, func(s []secret.Secret) (string, error) { return s[0].Token() + "\n", nil })
-	c.Args = noOtherCommand
 	c.AddCommand(tokenCreateCommand(), tokenListCommand(), tokenUpdateCommand(), tokenDeleteCommand())
 	return c
 }
@@ -128,7 +126,7 @@ func tokenCommand() *cobra.Command {
 // secretCommandFor makes c print what derive returns for the secrets in --secret-file.
 func secretCommandFor(c *cobra.Command, derive func([]secret.Secret) (string, error)) *cobra.Command {
 	var file string
-	c.Args = cobra.NoArgs
+	c.Args = noOtherCommand
 	c.Flags().StringVar(&file, "secret-file", "", "`file` with the cluster secret")
 	c.RunE = func(c *cobra.Command, args []string) error {
 		if err := fromEnvironment(c, "secret-file", "cluster-token"); err != nil {
