@@ -154,7 +154,7 @@ func (s *supervisor) memberEnded(m *member, code int) {
 	if code > 0 {
 		fmt.Fprintf(s.out, "\nMember %d has ended: %s\nIts log is %s\n", m.id, s.lastLogLine(m), s.logFile(m))
 	}
-	if s.countRunning() == 1 {
+	if len(s.members)-len(s.stoppedMembers()) == 1 {
 		next := "Start them in the console."
 		if !m.restart.IsZero() {
 			next = fmt.Sprintf("Killed members start again after %v.", restartDelay)
@@ -177,13 +177,9 @@ func (s *supervisor) memberRemoved(m *member) {
 	fmt.Fprintf(s.out, "\nMember %d was removed from the cluster, and cannot be started again.\n", m.id)
 }
 
-func (s *supervisor) countRunning() (n int) {
-	for _, m := range s.members {
-		if m.running {
-			n++
-		}
-	}
-	return n
+// stoppedMembers returns the members that are not running.
+func (s *supervisor) stoppedMembers() []*member {
+	return slices.DeleteFunc(slices.Clone(s.members), func(m *member) bool { return m.running })
 }
 
 // lastLogLine returns the reason why a member has ended.
@@ -199,8 +195,8 @@ func (s *supervisor) lastLogLine(m *member) string {
 
 // restartKilled starts the members whose restart delay has passed.
 func (s *supervisor) restartKilled() {
-	for _, m := range s.members {
-		if !m.running && !m.restart.IsZero() && time.Now().After(m.restart) {
+	for _, m := range s.stoppedMembers() {
+		if !m.restart.IsZero() && time.Now().After(m.restart) {
 			s.restart(m)
 		}
 	}

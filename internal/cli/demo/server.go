@@ -144,10 +144,8 @@ func (s *supervisor) describe(to *state) {
 		to.Failure = s.failure.Error()
 	}
 	to.Stopped = []uint64{}
-	for _, m := range s.members {
-		if !m.running {
-			to.Stopped = append(to.Stopped, m.id)
-		}
+	for _, m := range s.stoppedMembers() {
+		to.Stopped = append(to.Stopped, m.id)
 	}
 }
 
@@ -167,11 +165,9 @@ func (s *supervisor) stopLeader() string {
 
 // startStopped starts the members that are not running. It returns why it could not, or "".
 func (s *supervisor) startStopped() string {
-	for _, m := range s.members {
-		if !m.running {
-			if err := s.restart(m); err != nil {
-				return err.Error()
-			}
+	for _, m := range s.stoppedMembers() {
+		if err := s.restart(m); err != nil {
+			return err.Error()
 		}
 	}
 	return ""

@@ -79,10 +79,11 @@ func Supervise(ctx context.Context, o Options, dir string, out io.Writer) error 
 	s.console = newServer(s)
 	go func() { s.fail(s.console.serve(listener)) }()
 	go s.runCounter()
-	if err := s.run(); ctx.Err() == nil { // otherwise the user has stopped it
+	s.run()
+	if err := context.Cause(s.ctx); ctx.Err() == nil && !errors.Is(err, context.Canceled) {
 		return err
 	}
-	return nil
+	return nil // the user has stopped it
 }
 
 // do runs f on the goroutine of the supervisor, and reports whether it did. If not, the demo has ended.
@@ -97,7 +98,7 @@ func (s *supervisor) do(f func()) bool {
 	}
 }
 
-func (s *supervisor) run() error {
+func (s *supervisor) run() {
 	slow := time.After(slowStart)
 	seconds := time.NewTicker(time.Second)
 	defer seconds.Stop()
@@ -112,10 +113,7 @@ func (s *supervisor) run() error {
 				fmt.Fprintf(s.out, "Waiting for the members to start. Their logs are in %s\n\n", s.dir)
 			}
 		case <-s.ctx.Done():
-			if err := context.Cause(s.ctx); !errors.Is(err, context.Canceled) {
-				return err
-			}
-			return nil
+			return
 		}
 	}
 }
