@@ -90,28 +90,27 @@ func (m *mirror) applyLarge(ctx context.Context, r revision) error {
 		}
 		return m.advance(1, resp.Header)
 	}
-	var puts []*pb.RequestOp
-	var changed [][]byte
-	deleted := map[string]bool{}
-	for _, e := range r {
-		if e.Type == mvccpb.PUT {
-			puts = append(puts, operation(e))
-		}
-		changed, deleted[string(e.Kv.Key)] = append(changed, e.Kv.Key), e.Type == mvccpb.DELETE
-	}
-	deletes, err := m.deleteRanges(ctx, changed, deleted)
+	ops, err := m.deleteRanges(ctx, r)
 	if err != nil {
 		return err
 	}
-	return m.write(ctx, r, combine(append(deletes, puts...)))
+	for _, e := range r {
+		if e.Type == mvccpb.PUT {
+			ops = append(ops, operation(e))
+		}
+	}
+	return m.write(ctx, r, combine(ops))
 }
 
 // deleteRanges returns as few operations as possible that cover a revision's deleted keys. The ranges include no other
 // key that the revision changed or that exists in the target.
-func (m *mirror) deleteRanges(
-	ctx context.Context, changed [][]byte, deleted map[string]bool,
-) (ops []*pb.RequestOp, err error) {
-	keys := slices.SortedFunc(slices.Values(changed), bytes.Compare)
+func (m *mirror) deleteRanges(ctx context.Context, r revision) (ops []*pb.RequestOp, err error) {
+	var keys [][]byte
+	deleted := map[string]bool{}
+	for _, e := range r {
+		keys, deleted[string(e.Kv.Key)] = append(keys, e.Kv.Key), e.Type == mvccpb.DELETE
+	}
+	slices.SortFunc(keys, bytes.Compare)
 	between := &pb.RangeRequest{Key: keys[0], RangeEnd: after(keys[len(keys)-1]), Revision: m.revision, KeysOnly: true}
 	for e, err := range m.target.entries(ctx, between) {
 		if err != nil {

@@ -153,13 +153,8 @@ func (m *mirror) revokeEndedLeases(ctx context.Context) (source map[int64]bool, 
 	if m.leases, err = m.target.leaseIDs(ctx); err != nil {
 		return nil, err
 	}
-	var ended []int64
-	for id := range m.leases {
-		if !source[id] {
-			ended = append(ended, id)
-			delete(m.leases, id)
-		}
-	}
+	ended := slices.DeleteFunc(slices.Collect(maps.Keys(m.leases)), func(id int64) bool { return source[id] })
+	maps.DeleteFunc(m.leases, func(id int64, _ bool) bool { return !source[id] })
 	return source, forEach(ctx, ended, func(ctx context.Context, id int64) error {
 		l, err := m.target.LeaseTimeToLive(ctx, &pb.LeaseTimeToLiveRequest{ID: id, Keys: true})
 		if err == nil && len(l.Keys) == 0 {

@@ -193,10 +193,18 @@ func (m *mirror) follow(ctx context.Context) (Result, error) {
 
 // check does the periodic work, and reports whether the target has all changes.
 func (m *mirror) check(ctx context.Context, ticks int) (caughtUp bool, err error) {
-	behind, err := m.lag(ctx)
+	target, err := m.target.header(ctx)
 	if err != nil {
 		return false, err
 	}
+	if target.Revision != m.revision {
+		return false, errTargetMoved
+	}
+	source, err := m.source.header(ctx)
+	if err != nil {
+		return false, err
+	}
+	behind := source.Revision - m.revision
 	if ticks%progressTicks == 1 {
 		if m.stopping() {
 			m.report("revision %d, %d behind; waiting until the source stops changing (Ctrl-C aborts)", m.revision, behind)
@@ -208,19 +216,6 @@ func (m *mirror) check(ctx context.Context, ticks int) (caughtUp bool, err error
 		_, err = m.revokeEndedLeases(ctx)
 	}
 	return behind == 0, err
-}
-
-// lag returns the number of revisions that the target lacks.
-func (m *mirror) lag(ctx context.Context) (int64, error) {
-	target, err := m.target.header(ctx)
-	if err != nil {
-		return 0, err
-	}
-	if target.Revision != m.revision {
-		return 0, errTargetMoved
-	}
-	source, err := m.source.header(ctx)
-	return source.GetRevision() - m.revision, err
 }
 
 // finish compares all keys, makes the leases equal, and sets m.result. The source may change in the meantime.
