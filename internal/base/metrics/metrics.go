@@ -88,11 +88,7 @@ type State struct {
 
 // Register registers the gauges of State. Each scrape calls look once.
 func Register(r prometheus.Registerer, look func() State) {
-	g := gauges{look: look}
-	for f := range reflect.TypeFor[State]().Fields() {
-		g.descs = append(g.descs, prometheus.NewDesc("pontoon_"+f.Tag.Get("name"), f.Tag.Get("help"), nil, nil))
-	}
-	r.MustRegister(g)
+	r.MustRegister(gauges(look))
 }
 
 // Certificates registers a gauge of when the first certificate of this member expires.
@@ -123,21 +119,16 @@ func DroppedLogLines(r prometheus.Registerer, dropped func() float64) {
 	}, dropped)
 }
 
-type gauges struct {
-	look  func() State
-	descs []*prometheus.Desc // one for each field of State, in order
-}
+// gauges collects the fields of State.
+type gauges func() State
 
-func (g gauges) Describe(c chan<- *prometheus.Desc) {
-	for _, d := range g.descs {
-		c <- d
-	}
-}
+// Describe sends nothing, so the registry accepts whatever Collect sends.
+func (gauges) Describe(chan<- *prometheus.Desc) {}
 
-func (g gauges) Collect(c chan<- prometheus.Metric) {
-	s := reflect.ValueOf(g.look())
-	for i, d := range g.descs {
-		c <- prometheus.MustNewConstMetric(d, prometheus.GaugeValue, number(s.Field(i)))
+func (look gauges) Collect(c chan<- prometheus.Metric) {
+	for field, value := range reflect.ValueOf(look()).Fields() {
+		desc := prometheus.NewDesc("pontoon_"+field.Tag.Get("name"), field.Tag.Get("help"), nil, nil)
+		c <- prometheus.MustNewConstMetric(desc, prometheus.GaugeValue, number(value))
 	}
 }
 
