@@ -126,10 +126,7 @@ func (s *supervisor) runCounter() {
 		err := c.increment(s.ctx)
 		done := time.Now()
 		status, _ := s.client.Status(s.ctx, 0) // if it fails, the leader is unknown
-		s.do(func() { s.counted(c.value, status.Leader, err) })
-		if err == nil {
-			s.do(func() { s.endOutage(sent, done) })
-		}
+		s.do(func() { s.counted(c.value, status.Leader, sent, done, err) })
 		select {
 		case <-time.After(interval - time.Since(sent)):
 		case <-s.wakeCounter:
@@ -139,7 +136,7 @@ func (s *supervisor) runCounter() {
 }
 
 // counted records the result of an increment.
-func (s *supervisor) counted(value int64, leader uint64, err error) {
+func (s *supervisor) counted(value int64, leader uint64, sent, done time.Time, err error) {
 	s.leader, s.failure = leader, err
 	switch {
 	case err == nil:
@@ -148,6 +145,7 @@ func (s *supervisor) counted(value int64, leader uint64, err error) {
 			s.ready = true
 			s.greet()
 		}
+		s.endOutage(sent, done)
 	case errors.Is(err, errLost):
 		s.lost = true
 		fmt.Fprintf(s.out, "\nThis must not happen: %v. Please report it, with the logs in %s.\n", err, s.dir)
