@@ -90,8 +90,8 @@ func TestRejectionsPerPeriod(t *testing.T) {
 		now = now.Add(auditPeriod)
 	}
 	r.record("other", true, now)
-	if len(r.tokens) != 1 {
-		t.Errorf("%d tokens are remembered", len(r.tokens))
+	if len(r.lines)+len(r.omitted) != 1 {
+		t.Errorf("%d tokens are remembered", len(r.lines)+len(r.omitted))
 	}
 }
 
