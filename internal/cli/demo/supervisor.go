@@ -79,10 +79,11 @@ func Supervise(ctx context.Context, o Options, dir string, out io.Writer) error 
 	s.console = newServer(s)
 	go func() { s.fail(s.console.serve(listener)) }()
 	go s.runCounter()
-	if err := s.run(); ctx.Err() == nil { // otherwise the user has stopped it
+	s.run()
+	if err := context.Cause(s.ctx); ctx.Err() == nil && !errors.Is(err, context.Canceled) {
 		return err
 	}
-	return nil
+	return nil // the user has stopped it
 }
 
 // do runs f on the goroutine of the supervisor, and reports whether it did. If not, the demo has ended.
@@ -97,7 +98,7 @@ func (s *supervisor) do(f func()) bool {
 	}
 }
 
-func (s *supervisor) run() error {
+func (s *supervisor) run() {
 	slow := time.After(slowStart)
 	seconds := time.NewTicker(time.Second)
 	defer seconds.Stop()
@@ -112,10 +113,7 @@ func (s *supervisor) run() error {
 				fmt.Fprintf(s.out, "Waiting for the members to start. Their logs are in %s\n\n", s.dir)
 			}
 		case <-s.ctx.Done():
-			if err := context.Cause(s.ctx); !errors.Is(err, context.Canceled) {
-				return err
-			}
-			return nil
+			return
 		}
 	}
 }
@@ -128,10 +126,7 @@ func (s *supervisor) runCounter() {
 		err := c.increment(s.ctx)
 		done := time.Now()
 		status, _ := s.client.Status(s.ctx, 0) // if it fails, the leader is unknown
-		s.do(func() { s.counted(c.value, status.Leader, err) })
-		if err == nil {
-			s.do(func() { s.endOutage(sent, done) })
-		}
+		s.do(func() { s.counted(c.value, status.Leader, sent, done, err) })
 		select {
 		case <-time.After(interval - time.Since(sent)):
 		case <-s.wakeCounter:
@@ -141,7 +136,7 @@ func (s *supervisor) runCounter() {
 }
 
 // counted records the result of an increment.
-func (s *supervisor) counted(value int64, leader uint64, err error) {
+func (s *supervisor) counted(value int64, leader uint64, sent, done time.Time, err error) {
 	s.leader, s.failure = leader, err
 	switch {
 	case err == nil:
@@ -150,6 +145,7 @@ func (s *supervisor) counted(value int64, leader uint64, err error) {
 			s.ready = true
 			s.greet()
 		}
+		s.endOutage(sent, done)
 	case errors.Is(err, errLost):
 		s.lost = true
 		fmt.Fprintf(s.out, "\nThis must not happen: %v. Please report it, with the logs in %s.\n", err, s.dir)
