@@ -47,8 +47,8 @@ type TokenList struct {
 	Tokens []Token `json:"tokens"`
 }
 
-// RestoredTokens are the tokens that a restore has created, or has skipped. It creates all of them, or none.
+// RestoredTokens are the tokens that a restore created or skipped. A restore creates all of them or none.
 type RestoredTokens struct {
 	Names   []string `json:"names"`
-	Skipped string   `json:"skipped,omitempty"` // why none was created
+	Skipped string   `json:"skipped,omitempty"` // why the tokens were not created
 }

@@ -79,4 +79,4 @@ groups:
         labels: {severity: page}
         annotations:
           summary: The newest backup of {{ $labels.job }} is {{ $value | humanizeDuration }} old.
-          action: Look for "backup failed" in the logs of the members with --backup-dir, check their clocks, and that the store is not empty.
+          action: Look for "backup failed" in the logs of the members with --backup-dir. Check their clocks, and check that the store is not empty.

@@ -103,7 +103,7 @@ and a last line that confirms that nothing is missing. If the cluster has lost i
 	})
 }
 
-// summarize returns a line that says what a backup contains.
+// summarize returns a one-line summary of a backup.
 func summarize(end api.Trailer) string {
 	if end.Tokens > 0 {
 		return fmt.Sprintf("%d keys and %d tokens at revision %d\n", end.Items, end.Tokens, end.Revision)

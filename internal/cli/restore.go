@@ -55,8 +55,8 @@ run the same command again.`,
 	})
 }
 
-// restore is one execution of pontoon restore. The backup may be larger than the memory, so it is read once for the plan,
-// and again to write it.
+// restore is one execution of pontoon restore. The backup may not fit in memory, so it is read once for the plan and
+// again to write it.
 type restore struct {
 	*call
 	flags  *planFlags
@@ -71,7 +71,7 @@ func (r *restore) run() error {
 	if err != nil && !errors.Is(err, api.CodeForbidden) {
 		return err
 	}
-	// A store that a mistake has emptied may still have newer data in its history, so a person is asked there too.
+	// A store that a mistake has emptied may still have newer data in its history, so an interactive user is asked too.
 	empty := err == nil && all.Count == 0 && (all.Revision <= 1 || !r.canAsk())
 	if empty && len(r.keys) == 0 && !r.flags.dryRun {
 		return r.writeAll()
@@ -93,7 +93,7 @@ func (r *restore) run() error {
 	if len(r.keys) > 0 {
 		return r.writeSelected(writes)
 	}
-	if !r.flags.yes { // a whole restore has no conditions, and the user may have taken long to answer
+	if !r.flags.yes { // a whole restore has no conditions, and the user may have been slow to answer
 		if _, now, _, err := r.plan(); err != nil {
 			return err
 		} else if !maps.Equal(now, writes) {
@@ -176,13 +176,13 @@ func (r *restore) readBackup(visit func(httpapi.BackupLine) error) error {
 	return err
 }
 
-// Limits of the transactions of writeSelected. JSON can make a value six times as long, and a body can have 4 MiB.
+// Limits of the transactions of writeSelected. JSON can make a value six times as long, and a body is limited to 4 MiB.
 const (
 	maxBatchKeys  = 128
 	maxBatchBytes = 256 << 10
 )
 
-// writeSelected writes the keys of a plan as ordinary changes, each on condition that it has not changed since.
+// writeSelected writes the keys of a plan as ordinary changes, each only if it is unchanged since the plan.
 func (r *restore) writeSelected(writes map[string]int64) error {
 	var done api.Imported
 	var batch client.Txn

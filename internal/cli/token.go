@@ -153,8 +153,8 @@ func tokenDeleteCommand() *cobra.Command {
 
 const asAdmin = "use --secret-file or a token with all rights"
 
-// reportTokens tells the user what a restore has done with the tokens of the backup; t may be nil. If they were
-// skipped, it also returns an error, which matters only if the user has asked for them.
+// reportTokens tells the user what a restore did with the backup's tokens; t may be nil. If they were
+// skipped, it also returns an error, which matters only if the user asked for them.
 func (c *call) reportTokens(t *api.RestoredTokens) error {
 	if t != nil && t.Skipped != "" {
 		c.PrintErrf("tokens NOT restored: %s\n%s\nto restore them, add --tokens, and %s\n",

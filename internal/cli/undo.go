@@ -19,7 +19,7 @@ import (
 	"pontoon/internal/base/logging"
 )
 
-// moment is a past state of the store, which the user has given as a time or as a revision.
+// moment is a past state of the store, specified as a time or a revision.
 type moment struct{ client.ReadOptions }
 
 // addMomentFlags adds --revision, and a flag for a time.
@@ -40,8 +40,8 @@ func addMomentFlags(c *cobra.Command, timeFlag, purpose string) *moment {
 	return m
 }
 
-// parseTime parses a past time: a duration before now, a time of today, or a date and time. The default zone is that of
-// now.
+// parseTime parses a past time: a duration before now, a time of day, or a date and time. The default time zone is
+// now.Location().
 func parseTime(s string, now time.Time) (time.Time, error) {
 	if d, err := time.ParseDuration(s); err == nil && d > 0 {
 		return now.Add(-d), nil
@@ -128,7 +128,7 @@ func addPlanFlags(c *cobra.Command) *planFlags {
 		}
 	}
 	f.Func("prefix", "select the keys that start with `P` (repeatable)", add(&p.prefixes))
-	f.Func("match", "select the keys that match `PATTERN`, where * stands for anything, even slashes (repeatable)", add(&p.patterns))
+	f.Func("match", "select the keys that match `PATTERN`, where * matches anything, even slashes (repeatable)", add(&p.patterns))
 	f.BoolVarP(&p.yes, "yes", "y", false, "do not ask for confirmation")
 	f.BoolVar(&p.dryRun, "dry-run", false, "only print the plan")
 	c.MarkFlagsMutuallyExclusive("prefix", "match") // users could expect either the union or the intersection
@@ -170,7 +170,8 @@ func (c *call) showPlan(f *planFlags, p *api.Plan, title string) error {
 	return nil
 }
 
-// canAsk reports whether a person can answer. A pipe or a file on standard input belongs to the caller (see input).
+// canAsk reports whether the user can be prompted. A pipe or a file on standard input belongs to the caller (see
+// input).
 func (c *call) canAsk() bool { return c.InOrStdin() != os.Stdin || logging.Terminal(os.Stdin) }
 
 // confirm returns an error unless the user agrees to the plan.
@@ -194,10 +195,10 @@ func undoCommand() *cobra.Command {
 		Use:        "undo KEY | --prefix P | --match PATTERN",
 		SuggestFor: []string{"revert", "rollback", "undelete"},
 		Short:      "bring back keys as they were at an earlier time or revision",
-		Long: `Bring back keys as they were at an earlier time or revision; pontoon history helps to find it.
+		Long: `Bring back keys as they were at an earlier time or revision; use pontoon history to find it.
 
 The command prints a plan, asks for confirmation, and applies the plan as one atomic change. By default,
-it only recreates deleted keys. Keys with leases are skipped. If a key of the plan changes before the
+it only recreates deleted keys. Keys with leases are skipped. If a key in the plan changes before the
 plan is applied, nothing is applied.`,
 		Example: "  pontoon undo --prefix app/ --to 5m\n  pontoon undo app/colour --revision 41 --overwrite",
 	}

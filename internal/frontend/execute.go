@@ -45,7 +45,7 @@ func (r *Request) TxnMemory(s Store, cost kv.TxnCost) (n int64, err error) {
 	return n, err
 }
 
-// rejections are the errors for the reasons why the state machine refuses a command.
+// rejections maps the state machine's reasons for refusing a command to errors.
 var rejections = map[kv.Refusal]error{
 	kv.NotRefused:            nil,
 	kv.RefusedCondition:      errs.Precondition,

@@ -60,7 +60,7 @@ func (p *s3Proxy) forward(client net.Conn, address string) {
 	}
 }
 
-// While the bucket fails, the only backup is kept, and clients notice nothing. Afterwards, backups continue.
+// While the bucket is failing, the only backup is kept, and clients notice nothing. Afterwards, backups continue.
 func TestBucketFaults(t *testing.T) {
 	t.Parallel()
 	isPut := func(b []byte) bool { return bytes.HasPrefix(b, []byte("PUT ")) }

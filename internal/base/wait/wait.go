@@ -118,7 +118,7 @@ func (c *callHeap) Pop() any {
 	return x
 }
 
-// Sleep waits for d. If ctx ends first, it returns the error of ctx.
+// Sleep waits for d. If ctx is done first, it returns ctx.Err().
 func Sleep(ctx context.Context, d time.Duration) error {
 	select {
 	case <-time.After(d):

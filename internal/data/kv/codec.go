@@ -92,7 +92,7 @@ func (c *coder) bytes(v *[]byte) {
 	}
 }
 
-// hash codes bytes whose number is fixed.
+// hash encodes or decodes a fixed number of bytes.
 func (c *coder) hash(v []byte) {
 	for i := range v {
 		number(c, &v[i])

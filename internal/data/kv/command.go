@@ -69,7 +69,7 @@ type Command struct {
 	// (OpRevoke). For OpGrant it is the ID that the client has chosen, or 0.
 	Lease int64
 	// Wall is the proposer's wall clock in Unix milliseconds, from 0 to 2^60. It is only for display: it gives
-	// the new revision its time, and shows when a new lease ends, until the first tick.
+	// the new revision its time, and shows when a new lease expires, until the first tick.
 	Wall int64
 	Span Span // OpDeleteRange
 	Txn  *Txn // OpTxn

@@ -7,8 +7,9 @@ import (
 )
 
 // Revisions have approximate times, so that people can find the moment before a mistake. A time comes from the clock of
-// the member that received the write (Command.Wall), is part of the replicated state, and decides nothing. The state
-// records the first revision of each second, and keeps it for as long as the history.
+// the member that received the write (Command.Wall), and is part of the replicated state, but does not affect the
+// outcome of any command. The state records the first revision of each second, and keeps it as long as the history
+// does.
 const (
 	maxMarks = 200_000 // twice the events of a default history; beyond this, the oldest revisions lose their times
 
@@ -31,7 +32,7 @@ func (m *mark) code(c *coder) {
 
 func (m mark) hash() uint64 { return fold(fold(0, uint64(m.revision)), uint64(m.second)) }
 
-// timeline has the marks in ascending order of revision. Like history.events, they are only appended to.
+// timeline holds the marks in ascending order of revision. Like history.events, they are only appended to.
 type timeline struct {
 	marks []mark
 	sum   uint64 // of mark.hash, modulo 2^64

@@ -110,7 +110,7 @@ func (s *State) Allowed(c *Command) bool {
 	case OpCreateToken, OpRestoreTokens:
 		// A token that expires must not create tokens, because those could outlive it. Neither must a token with limits:
 		// each new token takes space itself, and has a quota of its own for its prefixes and leases.
-		// A backup can have any token, including the one for anonymous clients, so a restore needs all rights.
+		// A backup can contain any token, including the one for anonymous clients, so a restore needs all rights.
 		return t.isPermanentAdmin() ||
 			c.Op == OpCreateToken && r.Tokens && t.TTL == 0 && t.Limits == Limits{} && r.Includes(&c.Token.Rights)
 	case OpDeleteToken:
@@ -214,7 +214,7 @@ func (s *State) mayEndLease(r *Rights, lease int64) bool {
 type token struct {
 	Token
 	// deadline is when the token expires, by the state's clock. It is 0 if the token has no TTL or is waiting for a
-	// tick. A restored token waits with the negated time that it has left.
+	// tick. While a restored token is waiting, deadline is its negated remaining time.
 	deadline int64
 	index    uint64 // of the log entry that set its secret
 }
@@ -500,7 +500,7 @@ type SavedToken struct {
 // kept: these are the oldest leases, which are the most likely ones to be renewed.
 const maxSavedLeases = 100_000
 
-// code is also the format in backups, which all later versions must be able to read.
+// code also defines the format in backups, which all later versions must be able to read.
 func (t *SavedToken) code(c *coder) {
 	t.Token.code(c)
 	t.Limits.code(c)
@@ -546,8 +546,8 @@ func (s *State) SaveTokens(r *Rights, now int64, add func(name string, data []by
 // restoreTokens creates the tokens of a backup whose names are not in use. They cannot be created one by one, because
 // the first one would lock out an anonymous sender.
 //
-// Each token gets those of its leases that the sender owns, which has restored them together with their keys. A lease
-// of another client only happens to have the same ID.
+// A token gets back only the leases that the sender owns, because the sender restored them with their keys. Another
+// client's lease has the same ID only by coincidence.
 func (s *State) restoreTokens(c *Command, index uint64) Result {
 	switch {
 	case c.If.Kind == CheckAbsent && s.tokens.required:
@@ -561,7 +561,7 @@ func (s *State) restoreTokens(c *Command, index uint64) Result {
 		if _, exists := s.tokens.byName.Get(t.Name); exists {
 			continue
 		}
-		// The limits matter if the clock of the old cluster was ahead. A token that has expired ends at the next ticks.
+		// The limits matter if the clock of the old cluster was ahead. An expired token is removed by the next ticks.
 		k := token{t.Token, -min(max(t.Expires-c.Wall, 1), t.TTL.Milliseconds()), index}
 		k.PreviousUntil = -min(max(t.PreviousUntil-c.Wall, 0), MaxTTL.Milliseconds())
 		if k.PreviousUntil == 0 || k.Previous == [32]byte{} {

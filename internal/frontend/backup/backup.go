@@ -134,7 +134,7 @@ func (s *Schedule) untilDue(ctx context.Context, running time.Duration) time.Dur
 }
 
 // verify reports whether a backup exists and is complete. An object in a bucket is downloaded only once. A member
-// cannot read an encrypted file, so it relies on the check before the file got its name, unless it sees the file change.
+// cannot read an encrypted file, so it relies on the check before the file got its name, unless the file changes.
 func (s *Schedule) verify(ctx context.Context, f file) bool {
 	path, v := join(s.Dir, f.name), &s.verified
 	info, err := v.info, error(nil)
@@ -231,7 +231,7 @@ func (s *Schedule) runOnce(ctx context.Context) error {
 // which the backups were written. Files with other names are never deleted.
 type file struct {
 	name  string
-	began time.Time // has a monotonic time if this process has written it
+	began time.Time // has a monotonic time if this process wrote it
 }
 
 const (
@@ -245,7 +245,7 @@ func (s *Schedule) name(number int, began time.Time) string {
 	return fmt.Sprintf("pontoon-backup-%08d-%s%s.ndjson", number, began.UTC().Format(stamp), s.owner())
 }
 
-// owner returns the part of a file name that tells whose backup it is.
+// owner returns the part of a file name that identifies the backup's owner.
 func (s *Schedule) owner() string { return fmt.Sprintf("-%016x-%d", s.Cluster, s.Member) }
 
 // files returns the backups of this member, oldest first, and the number for the next one.

@@ -31,7 +31,8 @@ type Content struct {
 	NeedKeys   bool                                   // fail with ErrEmpty if there are no keys
 }
 
-// Copy writes the backup to out. It verifies it on the way, because an encrypted backup cannot be read afterwards.
+// Copy writes the backup to out. It verifies the data while writing, because an encrypted backup cannot be read
+// afterwards.
 func (c Content) Copy(ctx context.Context, out io.Writer) (end api.Trailer, err error) {
 	buffer := bufio.NewWriterSize(out, 1<<20)
 	plain, err := encrypt(buffer, c.Recipients)
@@ -100,7 +101,7 @@ func Save(ctx context.Context, temp *os.File, out io.Writer, path string, c Cont
 
 var errDiffers = errors.New("cannot be restored: it differs from what was written")
 
-// readBack stores f in the bucket or on disk, and checks that the data there, not that in the page cache, has the sum.
+// readBack stores f in the bucket or on disk, and checks the stored data, not the page cache, against the checksum.
 func readBack(ctx context.Context, f *os.File, path string, sum []byte) error {
 	size, err := f.Seek(0, io.SeekEnd)
 	if err = cmp.Or(err, f.Sync(), storage.EvictPageCache(f)); err != nil {
@@ -154,10 +155,10 @@ func Stage(dir string) (*os.File, error) {
 // ErrEmpty means that a backup is complete, but has no keys.
 var ErrEmpty = errors.New("the backup has no keys")
 
-// errIdentity means that a backup cannot be decrypted. This does not show that it is damaged.
+// errIdentity means that a backup cannot be decrypted. This does not imply that it is damaged.
 var errIdentity = errors.New("the backup is encrypted; use --identity with a file that has its private key")
 
-// ageHeader is how a file that is encrypted with age begins.
+// ageHeader is the start of every age-encrypted file.
 const ageHeader = "age-encryption.org/"
 
 // Source is an open backup that has been verified.
@@ -195,7 +196,7 @@ func (s *Source) Close() error { return s.file.Close() }
 type Opener struct {
 	Identities []age.Identity
 	Cluster    string      // whose backup to take from a directory; may be empty if only one cluster has written there
-	Skipped    func(error) // called for each backup in a directory that is passed over as damaged or empty
+	Skipped    func(error) // called for each backup in a directory that is skipped as damaged or empty
 }
 
 // File opens the backup in a regular file, or in an object of a bucket.
@@ -210,7 +211,7 @@ func (o Opener) File(ctx context.Context, path string) (*Source, error) {
 	return o.verified(ctx, path, f)
 }
 
-// Stream opens the backup that write produces, after copying it as it is to a private temporary file.
+// Stream opens the backup that write produces, after copying it unchanged to a private temporary file.
 func (o Opener) Stream(ctx context.Context, name string, write func(io.Writer) error) (*Source, error) {
 	f, err := Stage(os.TempDir())
 	if err != nil {

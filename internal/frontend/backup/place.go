@@ -1,7 +1,7 @@
 package backup
 
-// This file has the operations on the place where backups are kept: a directory, or a bucket if the path begins with
-// s3://. Failures to reach a backup are of type *fs.PathError in both cases, unlike faults in its content.
+// This file implements the operations on a backup location: a directory, or a bucket if the path begins with
+// s3://. Failures to reach a backup are of type *fs.PathError in both cases, unlike errors in its content.
 
 import (
 	"cmp"
@@ -32,7 +32,7 @@ func InBucket(name string) bool { return strings.HasPrefix(name, "s3://") }
 
 func join(dir, name string) string { return strings.TrimSuffix(dir, "/") + "/" + name }
 
-// CheckFlags rejects a place or a recipient with which no backup could ever succeed. It sends no request, because a
+// CheckFlags rejects a location or a recipient with which no backup could ever succeed. It sends no request, because a
 // member must start while the bucket is unreachable.
 func CheckFlags(ctx context.Context, c *config.Config) error {
 	_, err := encrypt(io.Discard, c.BackupRecipients)
@@ -47,7 +47,7 @@ func CheckFlags(ctx context.Context, c *config.Config) error {
 	return nil
 }
 
-// stallLimit is how long a connection to a bucket may transfer nothing. A request is attempted three times.
+// stallLimit is how long a connection to a bucket may stall. A request is attempted three times.
 const stallLimit = 20 * time.Second
 
 // stallConn is a connection that fails if it makes no progress in either direction.
@@ -69,8 +69,8 @@ var transport = &http.Transport{
 	},
 }
 
-// s3 checks name and the endpoint, and calls do, unless it is nil, with the bucket and the key. The client is new each
-// time, so that renewed credentials are used.
+// s3 checks name and the endpoint, and calls do, unless it is nil, with the bucket and the key. It creates a new client
+// each time, so that renewed credentials are used.
 func s3(ctx context.Context, op, name string, do func(context.Context, *minio.Client, string, string) error) error {
 	endpoint := cmp.Or(os.Getenv("AWS_ENDPOINT_URL_S3"), os.Getenv("AWS_ENDPOINT_URL"), "https://s3.amazonaws.com")
 	u, err := url.Parse(endpoint)

@@ -208,7 +208,7 @@ func (s *Server) serveProbe(w http.ResponseWriter, r *http.Request) {
 	_, _ = io.WriteString(w, report) // an error means that the client has left
 }
 
-// httpStatus has the HTTP status for each gRPC code that does not mean 500.
+// httpStatus maps gRPC codes to HTTP statuses. All other codes map to 500.
 var httpStatus = map[codes.Code]int{
 	codes.InvalidArgument:    http.StatusBadRequest,
 	codes.FailedPrecondition: http.StatusBadRequest,

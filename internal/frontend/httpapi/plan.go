@@ -16,8 +16,8 @@ import (
 // Selection is a union of key patterns. Each one is the list of the literal parts between its wildcards.
 type Selection [][]string
 
-// Select returns the selection of some keys, the keys with some prefixes, and those that match some patterns. In a
-// pattern, * stands for any bytes, including slashes, and no other character is special.
+// Select returns a Selection of the given keys, prefixes and patterns. In a pattern, * matches any bytes, including
+// slashes, and no other character is special.
 func Select(keys, prefixes, patterns []string) (s Selection) {
 	for _, key := range keys {
 		s = append(s, []string{key})
@@ -36,8 +36,8 @@ func (s Selection) Has(key string) bool {
 	return slices.ContainsFunc(s, func(parts []string) bool { return matches(parts, key) })
 }
 
-// matches reports whether the key matches one pattern. Taking the first occurrence of each part leaves the most for
-// the following ones, so there is no need to backtrack.
+// matches reports whether the key matches one pattern. Taking the first occurrence of each part leaves the most input
+// for the remaining parts, so there is no need to backtrack.
 func matches(parts []string, key string) bool {
 	rest, ok := strings.CutPrefix(key, parts[0])
 	last := len(parts) - 1
@@ -67,8 +67,8 @@ type Planner struct {
 	Plan      api.Plan
 	Overwrite bool // revert changed values
 	Delete    bool // delete new keys
-	// Leases includes keys with leases, for a restore that brings back the leases too. Otherwise, a lock or the
-	// registration of a service would come back as a permanent key, or would be taken from its current holder.
+	// Leases includes keys with leases, for a restore that brings back the leases too. Otherwise, a lock or a service
+	// registration would come back as a permanent key, or would be taken from its current holder.
 	Leases bool
 
 	listed map[*api.PlanKeys]int // bytes

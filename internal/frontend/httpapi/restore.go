@@ -48,7 +48,7 @@ func VerifyBackup(backup io.Reader) (api.Trailer, error) {
 	return ReadBackup(backup, func(BackupLine) error { return nil })
 }
 
-// ReadBackup is like VerifyBackup, and calls visit for each line. It stops at the first error of visit, and returns it.
+// ReadBackup is like VerifyBackup, and calls visit for each line. If visit fails, it stops and returns that error.
 func ReadBackup(backup io.Reader, visit func(BackupLine) error) (end api.Trailer, err error) {
 	r := newEntryReader(storedLimits, true)
 	r.lines.src = backup
@@ -132,7 +132,7 @@ func (r *entryReader) decodeToken(e *importEntry) (kv.SavedToken, error) {
 // addToken keeps the token in e for restoreTokens, unless it has expired or exists. Only a client that may list the
 // tokens learns which ones exist.
 func (im *importer) addToken(e *importEntry) error {
-	// A grant of 2 bytes needs 24 when it is decoded. The budget has at most 256 MiB, so this also limits the command to
+	// A grant of 2 bytes needs 24 when it is decoded. The budget is at most 256 MiB, so this also limits the command to
 	// the size of the largest value.
 	if err := im.c.reserveBody(lineBytes + 16*len(e.value)); err != nil {
 		return err
@@ -145,7 +145,7 @@ func (im *importer) addToken(e *importEntry) error {
 }
 
 // restoreTokens creates the tokens: by default only in a store that has never had one. The keys have been restored, so
-// a refusal is part of the result, and not an error.
+// a refusal is part of the result, not an error.
 func (im *importer) restoreTokens() error {
 	command := kv.Command{Op: kv.OpRestoreTokens, Saved: im.saved}
 	if !im.c.opt.tokens {

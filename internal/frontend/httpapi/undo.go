@@ -15,11 +15,12 @@ import (
 	"pontoon/internal/data/kv"
 )
 
-// This file has the calls that help after a mistake: reads at a time, the latest changes in a range, and undo.
+// This file implements the calls that help after a mistake: point-in-time reads, the latest changes in a range, and
+// undo.
 //
 // A plan depends only on its options and on two revisions: the old one, and the base that it is compared with. So the
-// member stores nothing between GET and POST, and any member computes the plan that the user has confirmed. It becomes
-// one transaction, with the condition that each of its keys is still as it was at the base.
+// member stores nothing between GET and POST, and any member computes the plan that the user has confirmed. The plan
+// becomes one transaction, with the condition that each of its keys is still as it was at the base.
 
 const maxUndoTerms = 16 // keys, prefixes and patterns of an undo; each may have to read all keys
 
@@ -55,7 +56,7 @@ func beyondHistory(h kv.History) error {
 		hint: "choose a later moment, or get the keys from a backup: pontoon restore BACKUP --prefix P"}
 }
 
-// longRead runs a call that may read all keys or the entire history. Such calls share the slots of exports.
+// longRead runs a call that may read all keys or the entire history. Such calls share semaphore slots with exports.
 func (c *Call) longRead(run func() error) error {
 	holder := c.req.Holder()
 	if !c.api.exports.Acquire(holder, c.api.l.MaxExports) {
@@ -134,7 +135,7 @@ type undo struct {
 	c     *Call
 	keys  Selection
 	txn   kv.Txn
-	bytes int64 // of txn, also if it is not built
+	bytes int64 // size of txn, even if it is not built
 }
 
 func (c *Call) planUndo() (*undo, error) {

@@ -68,7 +68,7 @@ func TestUndo(t *testing.T) {
 		{call: "POST /v1/undo?key=b", status: 400},
 		{call: "POST " + undo + "&base=99", status: 400, code: api.CodeFutureRevision},
 
-		// A change after the plan stops all of it, unless the plan does not touch that key.
+		// A change made after planning aborts the whole undo, unless the plan does not touch that key.
 		{call: "PUT /a/changed", body: "3", status: 204},
 		{call: "POST " + undo + "&base=9&overwrite", status: 412, code: api.CodePreconditionFailed},
 		{call: "GET /a/gone", status: 404},

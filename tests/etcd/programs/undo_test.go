@@ -106,7 +106,8 @@ func (k *kubernetes) createShop() {
 	k.waitFor("an event", func() bool { return k.shop("get events --output=name") != "" })
 }
 
-// exerciseShop waits until the controllers of deployments, of volumes and of garbage have worked on the namespace.
+// exerciseShop waits until the deployment and volume controllers and the garbage collector have processed the
+// namespace.
 func (k *kubernetes) exerciseShop() {
 	k.Helper()
 	k.shop("scale deployment web --replicas=3")

@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-// MinioReady is the path that returns 200 once the server of SpawnMinio accepts writes.
+// MinioReady is the path that returns 200 once SpawnMinio's server accepts writes.
 const MinioReady = "/minio/health/cluster"
 
 // SpawnMinio starts an S3 server, or skips the test if it is not installed. It has the bucket my-backups, and accepts

@@ -5,7 +5,7 @@ import {scopes} from './rights.js';
 import {now, timeOf} from './times.js';
 
 const most = 20;
-let deleted = null; // key → {time}, latest first; null: not loaded
+let deleted = null; // key → {time}, latest first; null until loaded
 let matches = () => true; // the current search
 
 $('deleted').ontoggle = () => {

@@ -40,7 +40,7 @@ export async function openUndo(target, problem) {
     overwrite = el('input', {id: 'undo-overwrite', type: 'checkbox'}),
     output = el('div', {id: 'undo-plan', role: 'status'});
   let planned, // the query that applies the plan on the screen
-    turn = 0; // only the answers to the latest choice count
+    turn = 0; // only the responses to the latest choice count
 
   async function update(event) {
     const mine = ++turn,
