@@ -59,9 +59,10 @@ func (c *Client) Txn(ctx context.Context, t Txn) (result api.TxnResult, err erro
 // object is a JSON object. Its methods omit values that are not set.
 type object map[string]any
 
-// bytes sets a member to b if it is valid UTF-8, otherwise NAME_b64 to its base64 encoding.
+// bytes sets a member to b if it is valid UTF-8, otherwise NAME_b64 to its base64 encoding. Large values are encoded
+// too, because escapes could make them six times as long, and too large for a request.
 func (o object) bytes(name, b string) {
-	if utf8.ValidString(b) {
+	if utf8.ValidString(b) && len(b) <= 256<<10 {
 		o[name] = b
 	} else {
 		o[name+"_b64"] = []byte(b)
