@@ -4,7 +4,7 @@
 //	Value           a value that one goroutine publishes, and others read or watch for changes
 //	TaskQueue       functions to run on the goroutine that owns some data
 //	Backlog         a queue in front of a channel, so that the sender does not block
-//	Sleep, Signal   a pause that a context can end, and a wake-up that never blocks
+//	LatencyTracker  detects distant peers by their response times
 //
 // For example, to wait until entry 42 is applied:
 //
@@ -65,14 +65,23 @@ func (x *Index) Wait(target uint64) <-chan struct{} {
 	return done
 }
 
+// Waiting returns the number of pending callbacks.
+func (x *Index) Waiting() int {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	return len(x.mu.waiting)
+}
+
 // Advance raises the number to at and runs the callbacks that are due, lowest target first. It does nothing if the
 // number is already at least at.
 func (x *Index) Advance(at uint64) {
 	x.mu.Lock()
 	var due []func()
-	x.mu.at = max(x.mu.at, at)
-	for len(x.mu.waiting) > 0 && x.mu.waiting[0].target <= at {
-		due = append(due, heap.Pop(&x.mu.waiting).(*call).f)
+	if at > x.mu.at {
+		x.mu.at = at
+		for len(x.mu.waiting) > 0 && x.mu.waiting[0].target <= at {
+			due = append(due, heap.Pop(&x.mu.waiting).(*call).f)
+		}
 	}
 	x.mu.Unlock()
 	for _, f := range due {

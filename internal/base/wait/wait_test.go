@@ -61,16 +61,16 @@ func TestCancel(t *testing.T) {
 	cancels[1]()
 	cancels[2]()
 	cancels[2]() // no effect
-	if len(x.mu.waiting) != 3 {
-		t.Fatalf("%d callbacks are pending, want 3", len(x.mu.waiting))
+	if x.Waiting() != 3 {
+		t.Fatalf("%d callbacks are pending, want 3", x.Waiting())
 	}
 	x.Advance(10)
 	if !slices.Equal(got, []uint64{3, 5, 7}) {
 		t.Fatalf("ran %v", got)
 	}
 	cancels[0]() // has already run
-	if len(x.mu.waiting) != 0 {
-		t.Fatalf("%d callbacks are pending, want none", len(x.mu.waiting))
+	if x.Waiting() != 0 {
+		t.Fatalf("%d callbacks are pending, want none", x.Waiting())
 	}
 }
 
