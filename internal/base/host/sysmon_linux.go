@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"os"
 	"runtime"
+	"runtime/debug"
 	"runtime/pprof"
 	"strconv"
 	"sync"
@@ -88,6 +89,9 @@ const spareThreads = 8
 // Rejected: goroutines locked to their threads would need no more processors, but then the runtime starts new threads
 // from a template thread, which cannot be reached.
 func setAll(nanoseconds int) error {
+	// The runtime cannot preempt the loop below. A garbage collection would stop the goroutines that have not arrived
+	// yet, and wait forever for the others. This call also waits for a collection that is in progress.
+	defer debug.SetGCPercent(debug.SetGCPercent(-1))
 	n := pprof.Lookup("threadcreate").Count() + spareThreads
 	runtime.GOMAXPROCS(n)
 	errs := make([]error, n)

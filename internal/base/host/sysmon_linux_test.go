@@ -3,6 +3,7 @@
 package host
 
 import (
+	"context"
 	"encoding/json"
 	"fmt"
 	"os"
@@ -27,12 +28,22 @@ type report struct {
 	Err                    string
 }
 
+var garbage []byte
+
 const child = "SYSMON_TEST_CHILD"
 
 // TestMain calls ReduceWakeups and prints a report if a test has started this process as its child.
 func TestMain(m *testing.M) {
 	if os.Getenv(child) == "" {
 		os.Exit(m.Run())
+	}
+	if os.Getenv("SYSMON_TEST_GARBAGE") != "" {
+		go func() {
+			for {
+				garbage = make([]byte, 64<<10)
+				runtime.Gosched()
+			}
+		}()
 	}
 	r := report{Err: fmt.Sprint(ReduceWakeups()), PID: os.Getpid(), Processors: runtime.GOMAXPROCS(0), Args: os.Args[1:]}
 	_, r.Marked = os.LookupEnv(had)
@@ -97,6 +108,15 @@ func TestReduceWakeups(t *testing.T) {
 	// With cgo, the template thread also keeps the slack of the monitor.
 	if r.Slow < 1 || r.Slow > 2 || r.Threads < spareThreads {
 		t.Errorf("%d of %d threads have the slack of the monitor", r.Slow, r.Threads)
+	}
+}
+
+// A garbage collection must not start while the goroutines of setAll wait for each other, because it could not stop them.
+func TestReduceWakeupsWithGarbage(t *testing.T) {
+	for range 20 {
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		run(t, exec.CommandContext(ctx, os.Args[0]), "SYSMON_TEST_GARBAGE=1", "GOGC=1")
+		cancel()
 	}
 }
 
