@@ -26,8 +26,9 @@ func restoreCommand() *cobra.Command {
 		SuggestFor: []string{"import", "load"},
 		Short:      "restore the keys in a backup; other keys are not changed",
 		Long: `Restore the keys in a backup, with their remaining TTLs, and its tokens. Other keys are not changed.
-Unless the store is empty, the command prints a plan and asks for confirmation. With --prefix or --match,
-it writes only the selected keys that differ, and skips leases and tokens.
+Unless the store is new, the command prints a plan and asks for confirmation; without a terminal, it also
+restores into a store that has been emptied. With --prefix or --match, it writes only the selected keys that
+differ, and skips leases and tokens.
 
 The backup is verified before anything is written. If FILE is -, it is read from standard input. From DIR,
 which may be s3://BUCKET/PREFIX, the newest scheduled backup with keys is used. If a restore is interrupted,

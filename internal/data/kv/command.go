@@ -68,8 +68,8 @@ type Command struct {
 	// Lease is the ID of the lease to attach the key to (OpPut), to renew (OpKeepAlive) or to end
 	// (OpRevoke). For OpGrant it is the ID that the client has chosen, or 0.
 	Lease int64
-	// Wall is the proposer's wall clock in Unix milliseconds, from 0 to 2^60. It is only for display: it gives
-	// the new revision its time, and shows when a new lease expires, until the first tick.
+	// Wall is the proposer's wall clock in Unix milliseconds, from 0 to 2^60. It gives the new revision its time,
+	// shows when a new lease expires (until the first tick), and determines how long restored tokens remain valid.
 	Wall int64
 	Span Span // OpDeleteRange
 	Txn  *Txn // OpTxn

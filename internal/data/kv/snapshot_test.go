@@ -441,7 +441,7 @@ func TestReadSnapshotErrors(t *testing.T) {
 		{"a header above the limit", forge(part(partHeader, make([]byte, MaxHeaderSize+1)...), hash), ErrCorrupt, true},
 		{"no hash", forge(head, totals, a, b, event1, event2), ErrCorrupt, true},
 		{"two hashes", forge(head, totals, a, b, event1, event2, hash, hash), ErrCorrupt, true},
-		{"an unknown part", forge(head, totals, a, b, part(partPage+1, 1), hash), ErrUnknownVersion, true},
+		{"an unknown part", forge(head, totals, a, b, part(partMark+1, 1), hash), ErrUnknownVersion, true},
 		{"an archive without a limit", forge(head, totals, a, b, event1, event2, part(partArchive, 0, 0), hash), ErrCorrupt, false},
 		{"a page without a segment", forge(head, totals, a, b, event1, event2, part(partPage, 1, 0), hash), ErrCorrupt, false},
 		{"header twice", forge(head, head, totals, a, b, event1, event2, hash), ErrCorrupt, true},

@@ -61,7 +61,7 @@ func TestNewest(t *testing.T) {
 		{"px", "", "use --identity", 0},
 		{"0P", "", "no complete scheduled backup with keys", 2},
 		{"", "", "no complete scheduled backup with keys", 0},
-		{"po", "", "--cluster:\n  0000000000000abc  backups: 1, newest: 20000101T000000Z\n  0000000000000def", 0},
+		{"po", "", "--cluster ID\n0000000000000abc (backups: 1, newest: 20000101T000000Z)\n0000000000000def", 0},
 		{"ppo", "abc", "00000002", 0},
 		{"pop", "0000000000000def", "00000002", 0},
 		{"p", "def", "choose one of the clusters", 0},

@@ -143,6 +143,7 @@ var optionProbes = []optionProbe{
 	{optDelete, "query", "delete", "true", "yes"},
 	{optPartial, "query", "partial", "true", "yes"},
 	{optBase, "query", "base", "1", "0"},
+	{optTokens, "query", "tokens", "true", "yes"},
 	{optRestore, "query", "restore", "true", "yes"},
 	{optWatchKey, "query", "key", "k", ""},
 	{optFrom, "query", "from", "1", "0"},
