@@ -28,10 +28,9 @@ func keyPath(key string) string {
 // ReadOptions specify how current the result of a read must be. By default, a read is linearizable:
 // it returns every write that was acknowledged before the read started.
 type ReadOptions struct {
-	Stale       bool      // return the data of the responding member immediately
-	MinRevision int64     // wait until that member has this revision
-	Revision    int64     // read the store at this revision
-	At          time.Time // read the store as it was at the start of this second; the times of revisions are approximate
+	Stale       bool  // return the data of the responding member immediately
+	MinRevision int64 // wait until that member has this revision
+	Revision    int64 // read the store at this revision
 }
 
 func (o *ReadOptions) query() url.Values {
@@ -40,7 +39,6 @@ func (o *ReadOptions) query() url.Values {
 		option(q, "consistency", "stale", o.Stale)
 		number(q, "min_revision", o.MinRevision)
 		number(q, "revision", o.Revision)
-		option(q, "at", o.At.UTC().Format(time.RFC3339), !o.At.IsZero())
 	}
 	return q
 }

@@ -118,9 +118,13 @@ func TestWatchLines(t *testing.T) {
 		{Type: api.EventPut, Entry: api.Entry{Key: "a b", Value: []byte("one\ntwo"), ModRevision: 7}},
 		{Type: api.EventDelete, Entry: api.Entry{Key: "c", ModRevision: 7}},
 	}}
+	var encoded strings.Builder
+	if err := json.NewEncoder(&encoded).Encode(change); err != nil {
+		t.Fatal(err)
+	}
 	for asJSON, want := range map[bool]string{
 		false: "7 put a b\t\"one\\ntwo\"\n7 delete c\n",
-		true:  string(change.AppendJSON(nil)) + "\n",
+		true:  encoded.String(),
 	} {
 		var out strings.Builder
 		c := &call{Command: &cobra.Command{}, json: asJSON}

@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"io"
 	"iter"
+	"net/http"
+	"net/url"
 	"os"
 	"strconv"
 	"strings"
@@ -29,8 +31,8 @@ func getCommand() *cobra.Command {
 	}
 	past := addMomentFlags(command, "at", "print the value as of")
 	return clusterCommand(command, 1, 1, func(c *call) error {
-		e, err := c.Get(c.Context(), c.args[0], &past.ReadOptions)
-		if err != nil {
+		var e api.Entry
+		if err := c.Do(c.Context(), http.MethodGet, "/v1/kv/"+url.PathEscape(c.args[0])+"?"+past.Encode(), nil, &e); err != nil {
 			return err
 		}
 		return c.print(e, func() string { return string(e.Value) })

@@ -15,29 +15,24 @@ import (
 	"github.com/spf13/cobra"
 
 	"pontoon/api"
-	"pontoon/client"
 	"pontoon/internal/base/logging"
 )
 
-// moment is a past state of the store, specified as a time or a revision.
-type moment struct{ client.ReadOptions }
-
-// addMomentFlags adds --revision, and a flag for a time.
-func addMomentFlags(c *cobra.Command, timeFlag, purpose string) *moment {
-	m := &moment{}
+// addMomentFlags adds --revision, and a flag for a time. It returns the query options that they set.
+func addMomentFlags(c *cobra.Command, timeFlag, purpose string) url.Values {
+	q := url.Values{}
 	c.Flags().Func(timeFlag, purpose+" this `time`: 5m (ago), 14:02 (today, local time) or 2030-01-02T14:02:00Z",
-		func(s string) (err error) {
-			m.At, err = parseTime(s, time.Now())
+		func(s string) error {
+			t, err := parseTime(s, time.Now())
+			q.Set("at", t.UTC().Format(time.RFC3339))
 			return err
 		})
-	c.Flags().Func("revision", purpose+" revision `N`", func(s string) (err error) {
-		if m.Revision, err = strconv.ParseInt(s, 10, 64); err != nil || m.Revision < 1 {
-			return errors.New("must be a whole number from 1")
-		}
+	c.Flags().Func("revision", purpose+" revision `N`", func(s string) error {
+		q.Set("revision", s) // the member checks it
 		return nil
 	})
 	c.MarkFlagsMutuallyExclusive(timeFlag, "revision")
-	return m
+	return q
 }
 
 // parseTime parses a past time: a duration before now, a time of day, or a date and time. The default time zone is
@@ -61,17 +56,6 @@ func parseTime(s string, now time.Time) (time.Time, error) {
 	return time.Time{}, errors.New("must be a duration such as 5m, or a time such as 14:02 or 2030-01-02T14:02:00Z")
 }
 
-// query returns the moment as query options.
-func (m *moment) query() url.Values {
-	switch {
-	case m.Revision != 0:
-		return url.Values{"revision": {fmt.Sprint(m.Revision)}}
-	case !m.At.IsZero():
-		return url.Values{"at": {m.At.UTC().Format(time.RFC3339)}}
-	}
-	return url.Values{}
-}
-
 func historyCommand() *cobra.Command {
 	command := &cobra.Command{
 		Use:        "history [PREFIX]",
@@ -81,9 +65,8 @@ func historyCommand() *cobra.Command {
 	}
 	limit := command.Flags().IntP("limit", "n", 30, "list the latest `N` changes, at most 1000")
 	deleted := command.Flags().Bool("deleted", false, "list only deletions")
-	until := addMomentFlags(command, "before", "list changes up to")
+	q := addMomentFlags(command, "before", "list changes up to")
 	return clusterCommand(command, 0, 1, func(c *call) error {
-		q := until.query()
 		q.Set("prefix", c.arg(0))
 		q.Set("history", strconv.Itoa(*limit))
 		if *deleted {
@@ -202,7 +185,7 @@ it only recreates deleted keys. Keys with leases are skipped. If a key in the pl
 plan is applied, nothing is applied.`,
 		Example: "  pontoon undo --prefix app/ --to 5m\n  pontoon undo app/colour --revision 41 --overwrite",
 	}
-	to, f := addMomentFlags(command, "to", "go back to"), addPlanFlags(command)
+	q, f := addMomentFlags(command, "to", "go back to"), addPlanFlags(command)
 	command.MarkFlagsOneRequired("to", "revision")
 	command.Flags().Bool("overwrite", false, "also revert values that have changed since")
 	command.Flags().Bool("delete", false, "also delete keys that have been created since")
@@ -211,7 +194,6 @@ plan is applied, nothing is applied.`,
 		if (c.arg(0) == "") == (len(f.prefixes)+len(f.patterns) == 0) {
 			return &exitError{2, "select the keys with one of KEY, --prefix P and --match PATTERN"}
 		}
-		q := to.query()
 		q["key"], q["prefix"], q["match"] = c.args, f.prefixes, f.patterns
 		for _, name := range []string{"overwrite", "delete", "partial"} {
 			q.Set(name, c.Flag(name).Value.String())

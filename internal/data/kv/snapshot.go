@@ -64,7 +64,7 @@ type totals struct {
 	applied, fences                       uint64
 	needsToken, loaded                    bool
 	epochs                                epochs
-	maxHistory                            int64 // omitted if it is MaxHistory
+	maxHistory                            int64
 }
 
 func (t *totals) code(c *coder) {
@@ -77,9 +77,7 @@ func (t *totals) code(c *coder) {
 	number(c, &t.fences)
 	c.bool(&t.loaded)
 	t.epochs.code(c)
-	if c.reading && len(c.b) > 0 || !c.reading && t.maxHistory != MaxHistory {
-		number(c, &t.maxHistory)
-	}
+	number(c, &t.maxHistory)
 }
 
 // savedEvent is an event without its next record, which is either the previous record of the key's
@@ -312,7 +310,7 @@ func ReadSnapshot(r io.Reader) (header []byte, s *State, err error) {
 		in := coder{b: b, reading: true}
 		switch part {
 		case partTotals:
-			t := totals{maxHistory: MaxHistory}
+			var t totals
 			t.code(&in)
 			s.tokens.required, s.tokens.fences, s.leases.epochs = t.needsToken, t.fences, t.epochs
 			s.revision, s.clock, s.applied, s.leases.lastID = t.revision, t.clock, t.applied, t.lastLease

@@ -232,18 +232,10 @@ func (t *token) code(c *coder) {
 	t.Token.code(c)
 	number(c, &t.deadline)
 	number(c, &t.index)
-	// Most tokens have neither a previous secret nor limits.
-	if c.reading && len(c.b) > 0 || !c.reading && t.isUpdated() {
-		c.hash(t.Previous[:])
-		number(c, &t.PreviousUntil)
-		t.Limits.code(c)
-		if !t.isUpdated() {
-			c.corrupt("unnecessary part of a token")
-		}
-	}
+	c.hash(t.Previous[:])
+	number(c, &t.PreviousUntil)
+	t.Limits.code(c)
 }
-
-func (t *Token) isUpdated() bool { return t.PreviousUntil != 0 || t.Limits != Limits{} }
 
 // HasSecret reports whether sum is the hash of a valid secret of the token.
 func (t *Token) HasSecret(sum [32]byte) bool {

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"io"
 	"maps"
+	"math"
 	"net/http"
 	"os"
 	"slices"
@@ -11,6 +12,7 @@ import (
 	"time"
 
 	"pontoon/internal/base/errs"
+	"pontoon/internal/data/kv"
 )
 
 // This file reads request bodies, and limits their size and duration.
@@ -163,6 +165,13 @@ func (c *Call) readObject(fields map[string]any, required string) ([]byte, error
 			*into = string(text)
 		case *time.Duration:
 			*into, err = r.ttl()
+		case *int64:
+			*into, err = r.integer(0, math.MaxInt64)
+		case **int64: // stays nil if the field is missing
+			*into = new(int64)
+			**into, err = r.integer(0, math.MaxInt64)
+		case *[]kv.Grant:
+			err = r.array(func(int) error { return r.grant(into) })
 		}
 		return err
 	})

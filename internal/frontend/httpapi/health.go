@@ -25,12 +25,9 @@ func (c *Call) getStatus() error {
 	defer cancel()
 	var st api.Status
 	var err error
-	if c.opt.has(optMember) {
-		st, err = c.api.b.MemberStatus(ctx, c.opt.member)
-	} else {
+	if !c.opt.has(optMember) {
 		st = c.api.b.Status(ctx)
-	}
-	if err != nil {
+	} else if st, err = c.api.b.MemberStatus(ctx, c.opt.member); err != nil {
 		return err
 	}
 	if st.Peers == nil {

@@ -240,8 +240,7 @@ func (im *importer) flush(id *kv.IdempotencyKey) error {
 	}
 	if len(k.ops) > 0 || id != nil {
 		txn := &kv.Txn{Then: k.ops, SeparateRevisions: !im.c.opt.atomic, CountsOnly: true}
-		command := kv.Command{Op: kv.OpTxn, IdempotencyKey: id, Txn: txn}
-		res, err := im.propose(command)
+		res, err := im.propose(kv.Command{Op: kv.OpTxn, IdempotencyKey: id, Txn: txn})
 		if errors.Is(err, errs.LeaseNotFound) && id == nil {
 			return im.withoutLease(err)
 		}

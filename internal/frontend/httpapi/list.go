@@ -8,6 +8,7 @@ import (
 	"io"
 	"net/http"
 	"net/url"
+	"slices"
 	"strconv"
 	"strings"
 	"unicode/utf8"
@@ -170,14 +171,17 @@ func (c *Call) writePage(page *kv.Page, next string) {
 	p.buf = fmt.Appendf(p.buf, `{"revision":%d,"count":%d,"items":[`, page.Revision, page.Count)
 	p.entries(len(page.Items), func(i int) api.Entry { return listEntry(&page.Items[i], c.opt.keys) })
 	p.buf = append(p.buf, `],"prefixes":[`...)
-	binary := p.prefixes(page.Prefixes)
+	text := slices.DeleteFunc(slices.Clone(page.Prefixes), func(s string) bool { return !utf8.ValidString(s) })
+	p.elements(len(text), func(i int) { p.buf = api.AppendString(p.buf, text[i]) })
 	p.buf = append(p.buf, ']')
 	if next != "" {
 		p.buf = api.AppendString(append(p.buf, `,"next":`...), next)
 	}
-	if len(binary) > 0 {
+	if binary := slices.DeleteFunc(page.Prefixes, utf8.ValidString); len(binary) > 0 {
 		p.buf = append(p.buf, `,"prefixes_b64":[`...)
-		p.binaryPrefixes(binary)
+		p.elements(len(binary), func(i int) {
+			p.buf = api.AppendString(p.buf, base64.StdEncoding.EncodeToString([]byte(binary[i])))
+		})
 		p.buf = append(p.buf, ']')
 	}
 	p.buf = append(p.buf, '}', '\n')
@@ -325,16 +329,22 @@ func (p *pieces) entry(e *api.Entry) bool {
 	return p.next()
 }
 
-// entries appends the elements of a list, and stops if the client has left.
-func (p *pieces) entries(n int, entry func(i int) api.Entry) {
-	for i := range n {
+// elements appends the n elements of an array by calling add for each, and stops if the client has left.
+func (p *pieces) elements(n int, add func(i int)) {
+	for i := 0; i < n && p.next(); i++ {
 		if i > 0 {
 			p.buf = append(p.buf, ',')
 		}
-		if e := entry(i); !p.entry(&e) {
-			return
-		}
+		add(i)
 	}
+}
+
+// entries is elements for an array of entries.
+func (p *pieces) entries(n int, entry func(i int) api.Entry) {
+	p.elements(n, func(i int) {
+		e := entry(i)
+		p.entry(&e)
+	})
 }
 
 // spill sends the part of a large value that has been encoded.
@@ -374,37 +384,4 @@ func (p *pieces) done() {
 func (p *pieces) release() {
 	*p.pooled = p.buf[:0]
 	p.c.api.putBuffer(p.pooled)
-}
-
-func (p *pieces) prefixes(all []string) (binary []string) {
-	first := true
-	for _, s := range all {
-		if !utf8.ValidString(s) {
-			binary = append(binary, s)
-			continue
-		}
-		if !first {
-			p.buf = append(p.buf, ',')
-		}
-		first = false
-		p.buf = api.AppendString(p.buf, s)
-		if !p.next() {
-			break
-		}
-	}
-	return binary
-}
-
-func (p *pieces) binaryPrefixes(all []string) {
-	for i, s := range all {
-		if i > 0 {
-			p.buf = append(p.buf, ',')
-		}
-		p.buf = append(p.buf, '"')
-		p.buf = base64.StdEncoding.AppendEncode(p.buf, []byte(s))
-		p.buf = append(p.buf, '"')
-		if !p.next() {
-			break
-		}
-	}
 }

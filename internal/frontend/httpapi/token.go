@@ -2,7 +2,6 @@ package httpapi
 
 import (
 	"errors"
-	"math"
 	"net/http"
 
 	"pontoon/api"
@@ -44,33 +43,11 @@ func (c *Call) changeToken(command kv.Command) (kv.Result, error) {
 
 // readToken parses the body of POST /v1/tokens.
 func (c *Call) readToken() (*kv.Token, error) {
-	body, err := c.smallBody(maxJSONBytes)
-	if err != nil {
-		return nil, err
-	}
 	t := &kv.Token{}
-	r := jsonReader{data: body}
-	_, err = r.object(jsonFields{"name", "grants", "cluster", "tokens", "ttl", "max_bytes", "max_keys"}, func(field string) (err error) {
-		switch field {
-		case "name":
-			var name []byte
-			name, err = r.text()
-			t.Name = string(name)
-		case "grants":
-			err = r.array(func(int) error { return r.grant(t) })
-		case "cluster":
-			t.Rights.Cluster, err = r.boolean()
-		case "tokens":
-			t.Rights.Tokens, err = r.boolean()
-		case "max_bytes":
-			t.Limits.Bytes, err = r.integer(0, math.MaxInt64)
-		case "max_keys":
-			t.Limits.Keys, err = r.integer(0, math.MaxInt64)
-		default:
-			t.TTL, err = r.ttl()
-		}
-		return err
-	})
+	_, err := c.readObject(map[string]any{
+		"name": &t.Name, "grants": &t.Rights.Grants, "cluster": &t.Rights.Cluster, "tokens": &t.Rights.Tokens,
+		"ttl": &t.TTL, "max_bytes": &t.Limits.Bytes, "max_keys": &t.Limits.Keys,
+	}, "name")
 	if err == nil {
 		if wrong := t.Validate(); wrong != nil {
 			err = badRequest("the body: " + wrong.Error())
@@ -82,7 +59,7 @@ func (c *Call) readToken() (*kv.Token, error) {
 	return t, err
 }
 
-func (r *jsonReader) grant(t *kv.Token) error {
+func (r *jsonReader) grant(all *[]kv.Grant) error {
 	var g kv.Grant
 	var access string
 	seen, err := r.object(jsonFields{"prefix", "access"}, func(field string) error {
@@ -101,7 +78,7 @@ func (r *jsonReader) grant(t *kv.Token) error {
 		return r.bad(`expected {"prefix":"app/","access":"read"}, or "write"; the prefix "" selects all keys`)
 	}
 	g.Write = access == api.AccessWrite
-	t.Rights.Grants = append(t.Rights.Grants, g)
+	*all = append(*all, g)
 	return nil
 }
 
@@ -153,31 +130,15 @@ func (c *Call) updateToken() error {
 	if !ok {
 		return errs.TokenNotFound
 	}
-	body, err := c.smallBody(maxJSONBytes)
-	if err != nil {
-		return err
-	}
 	var u kv.Update
 	newSecret := false
-	r := jsonReader{data: body}
-	if _, err := r.object(jsonFields{"new_secret", "overlap", "max_bytes", "max_keys"}, func(field string) (err error) {
-		switch field {
-		case "new_secret":
-			newSecret, err = r.boolean()
-		case "overlap":
-			u.Overlap, err = r.ttl()
-		case "max_bytes":
-			u.MaxBytes = new(int64)
-			*u.MaxBytes, err = r.integer(0, math.MaxInt64)
-		default:
-			u.MaxKeys = new(int64)
-			*u.MaxKeys, err = r.integer(0, math.MaxInt64)
-		}
+	fields := map[string]any{"new_secret": &newSecret, "overlap": &u.Overlap, "max_bytes": &u.MaxBytes, "max_keys": &u.MaxKeys}
+	switch body, err := c.readObject(fields, ""); {
+	case err != nil:
 		return err
-	}); err != nil {
-		return err
-	}
-	if u.Overlap != 0 && !newSecret {
+	case len(body) == 0:
+		return badRequest("the body is empty")
+	case u.Overlap != 0 && !newSecret:
 		return badRequest("the body: overlap needs new_secret")
 	}
 	token := ""

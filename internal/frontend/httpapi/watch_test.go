@@ -112,7 +112,10 @@ func (w *watchReader) next() (frame, bool) {
 	if err := json.Unmarshal([]byte(f.data), &f.Change); err != nil {
 		w.t.Fatalf("%v in %.200q", err, f.data)
 	}
-	if again := string(f.Change.AppendJSON(nil)); again != f.data {
+	var encoded strings.Builder
+	encoder := json.NewEncoder(&encoded)
+	encoder.SetEscapeHTML(false)
+	if err, again := encoder.Encode(f.Change), strings.TrimSuffix(encoded.String(), "\n"); err != nil || again != f.data {
 		w.t.Fatalf("got\n%s\nbut api.Change encodes it as\n%s", f.data, again)
 	}
 	if !w.sse {
