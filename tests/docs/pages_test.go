@@ -218,7 +218,9 @@ func TestReadmeNames(t *testing.T) {
 	flags := harness.FlagsOf(t)
 	known := slices.Collect(maps.Keys(flags))
 	const flagName = `--([a-z][a-z-]*)`
-	for _, command := range []string{"backup", "bench", "demo", "ls", "members remove", "put", "recover", "verify", "watch"} {
+	for _, command := range []string{
+		"backup", "bench", "demo", "ls", "members add", "members remove", "put", "recover", "restore", "verify", "watch",
+	} {
 		help := harness.RunTool(t, pontoontest.Binary(t), strings.Fields(command+" --help")...)
 		known = append(known, harness.Submatches(flagName, help)...)
 	}

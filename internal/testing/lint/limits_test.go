@@ -166,7 +166,7 @@ func TestDocsLimits(t *testing.T) {
 		},
 		{"`progress=`", period("minProgress").String() + " to " + period("maxProgress").String()},
 		{"open watches and long polls", docCount(docConstant(t, "internal/frontend/access", "MaxWatches"))},
-		{"concurrent exports, undos and histories of ranges", docCount(root("maxExports"))},
+		{"concurrent exports, undos and range history reads", docCount(root("maxExports"))},
 		{"concurrent reads of older revisions", docCount(root("maxPastReads"))},
 		{"requests waiting on the store", docCount(c.MaxInFlight) + " (`--max-in-flight`)"},
 		{
