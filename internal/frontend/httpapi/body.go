@@ -143,12 +143,9 @@ func (c *Call) setReadDeadline(t time.Time) {
 	_ = http.NewResponseController(c.w).SetReadDeadline(t)
 }
 
-// smallBody reads the body of a call that needs no slot, because its limit is small.
-func (c *Call) smallBody(limit int64) ([]byte, error) { return c.readBody(nil, limit) }
-
 // readObject reads a JSON object into fields, and returns its text. Without a required field, the body may be empty.
 func (c *Call) readObject(fields map[string]any, required string) ([]byte, error) {
-	body, err := c.smallBody(maxJSONBytes)
+	body, err := c.readBody(nil, maxJSONBytes)
 	if err != nil || len(body) == 0 && required == "" {
 		return body, err
 	}

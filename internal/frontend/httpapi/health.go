@@ -60,8 +60,7 @@ func (c *Call) writeChecks(checks func(context.Context) []frontend.Check) error 
 	ctx, cancel := c.req.WithDeadline()
 	defer cancel()
 	status, text := frontend.ReportChecks(checks(ctx), c.opt.verbose)
-	h := c.w.Header()
-	h["Content-Type"] = headerPlainText
+	c.w.Header()["Content-Type"] = headerPlainText
 	c.safetyHeaders()
 	c.writeHeader(status)
 	_, _ = io.WriteString(c.w, text) // an error means that the client has left

@@ -71,7 +71,7 @@ func (c *Call) ParseNewMember() (api.MemberAdd, error) {
 	if err != nil {
 		return api.MemberAdd{}, err
 	}
-	body, err := c.smallBody(maxPeerURLBytes)
+	body, err := c.readBody(nil, maxPeerURLBytes)
 	if err != nil {
 		return api.MemberAdd{}, err
 	}
@@ -195,7 +195,7 @@ func (c *Call) promoteMember() error {
 	if err != nil {
 		return err
 	}
-	if body, err := c.smallBody(maxJSONBytes); err != nil {
+	if body, err := c.readBody(nil, maxJSONBytes); err != nil {
 		return err
 	} else if len(bytes.TrimSpace(body)) != 0 {
 		return badRequest("the body must be empty")
