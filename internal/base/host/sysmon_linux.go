@@ -82,6 +82,10 @@ func set(nanoseconds int) error {
 // which could inherit the slack of the monitor.
 const spareThreads = 8
 
+// maxYields limits how long a goroutine of setAll waits for the others, because the runtime does not guarantee that they
+// will all run at the same time. A thread may then keep the slack of the monitor, which only delays its timers.
+const maxYields = 100_000
+
 // setAll sets the slack of all threads except the monitor, which runs no goroutines. It starts more goroutines than
 // there are threads, and keeps each one busy until all of them have set the slack of their thread. For this it
 // increases GOMAXPROCS, which the caller must restore.
@@ -90,7 +94,7 @@ const spareThreads = 8
 // from a template thread, which cannot be reached.
 func setAll(nanoseconds int) error {
 	// The runtime cannot preempt the loop below. A garbage collection would stop the goroutines that have not arrived
-	// yet, and wait forever for the others. This call also waits for a collection that is in progress.
+	// yet, and wait for the others. This call also waits for a collection that is in progress.
 	defer debug.SetGCPercent(debug.SetGCPercent(-1))
 	n := pprof.Lookup("threadcreate").Count() + spareThreads
 	runtime.GOMAXPROCS(n)
@@ -100,7 +104,8 @@ func setAll(nanoseconds int) error {
 	for i := range n {
 		left.Go(func() {
 			errs[i] = set(nanoseconds)
-			for arrived.Add(1); arrived.Load() < int64(n); {
+			arrived.Add(1)
+			for yields := 0; yields < maxYields && arrived.Load() < int64(n); yields++ {
 				_, _, _ = unix.RawSyscall(unix.SYS_SCHED_YIELD, 0, 0, 0) // never fails; a raw call keeps Go's processor
 			}
 		})

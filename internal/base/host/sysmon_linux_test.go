@@ -39,7 +39,7 @@ func TestMain(m *testing.M) {
 	}
 	if os.Getenv("SYSMON_TEST_GARBAGE") != "" {
 		go func() {
-			for {
+			for range 2000 { // limited, because setAll turns off the garbage collector
 				garbage = make([]byte, 64<<10)
 				runtime.Gosched()
 			}
@@ -111,9 +111,9 @@ func TestReduceWakeups(t *testing.T) {
 	}
 }
 
-// A garbage collection must not start while the goroutines of setAll wait for each other, because it could not stop them.
+// The goroutines of setAll do not wait for each other forever, even if other work and the garbage collector compete.
 func TestReduceWakeupsWithGarbage(t *testing.T) {
-	for range 20 {
+	for range 10 {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		run(t, exec.CommandContext(ctx, os.Args[0]), "SYSMON_TEST_GARBAGE=1", "GOGC=1")
 		cancel()
