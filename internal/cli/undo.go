@@ -128,7 +128,7 @@ func (c *call) showPlan(f *planFlags, p *api.Plan, title string) error {
 	if err != nil {
 		return err
 	}
-	text := fmt.Sprintf("cluster %s at %s, now at revision %d\n%s:\n", s.ClusterID, endpointURLs(c.options)[0], p.Base, title)
+	text := fmt.Sprintf("cluster %s with %d keys, now at revision %d\n%s:\n", s.ClusterID, s.Keys, p.Base, title)
 	group := func(keys api.PlanKeys, action, note string) {
 		if !f.dryRun {
 			keys.Items = keys.Items[:min(len(keys.Items), shownKeys)]

@@ -159,7 +159,7 @@ func (s *soak) backUpAndRestore() {
 func (s *soak) restoreBackup() {
 	if s.progress.Backup != nil {
 		harness.Must(s.T, os.WriteFile("backup.ndjson", s.progress.Backup, 0o600))
-		s.command("restore", "backup.ndjson")
+		s.command("restore", "backup.ndjson", "--yes")
 	}
 }
 
