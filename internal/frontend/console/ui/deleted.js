@@ -1,7 +1,7 @@
 // Recently deleted keys. The page loads them from the history when the user opens the list, and then keeps them up to date.
 
 import {$, el, home, keyOf, keyPath, keyText, list} from './lib.js';
-import {scopes} from './rights.js';
+import {learnRights, scopes} from './rights.js';
 import {now, timeOf} from './times.js';
 
 const most = 20;
@@ -14,6 +14,7 @@ $('deleted').ontoggle = () => {
 
 async function load() {
   deleted = new Map();
+  await learnRights(); // the user may have opened the list before the page knew them
   const lists = []; // one after another, because a member allows only a few such reads at a time
   for (const prefix of scopes.slice(0, 100)) lists.push(await list({prefix, history: 1000, events: 'delete'}));
   const changes = lists.flatMap(({items}) => items).sort((a, b) => a.mod_revision - b.mod_revision),
