@@ -106,16 +106,20 @@ func TestConsoleDeletedInManyPrefixes(t *testing.T) {
 	member.Put("c/key", "x")
 	member.Want(http.StatusNoContent, "DELETE", "/v1/kv/c/key", "")
 	b := newTab(t, 1280, 800, `const direct = fetch;
-		let running = 0;
+		let running = 0, calls = 0;
 		window.fetch = async (url, options) => {
 			if (url.endsWith('/v1/whoami'))
 				return Response.json({grants: ['a/', 'b/', 'c/'].map(prefix => ({prefix, access: 'read'}))});
 			if (!url.includes('history=')) return direct(url, options);
+			if (!calls++) return Response.json({detail: 'first call'}, {status: 429});
 			if (running++) return Response.json({detail: 'too many'}, {status: 429});
 			return direct(url, options).finally(() => running--);
 		};`)
 	b.open(member.URL)
 	b.waitForText("#count", "a/, b/, c/")
+	b.click("#deleted summary", "Recently deleted")
+	b.waitForText("body", "Rejected: first call")
+	b.eval("document.querySelector('#deleted').open = false") // opening the list again retries
 	b.click("#deleted summary", "Recently deleted")
 	b.waitForText("#deleted a", "c/key")
 }

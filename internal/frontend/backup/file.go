@@ -109,7 +109,7 @@ func readBack(ctx context.Context, f *os.File, path string, sum []byte) error {
 	}
 	content, stored := io.NewSectionReader(f, 0, size), sha256.New()
 	if InBucket(path) {
-		// Some servers hide the objects below a name that is an object itself. If listing fails, so will the upload.
+		// Some servers hide the objects below a name that is an object itself. A user who may not list can still upload.
 		if below, _ := listFiles(ctx, path); len(below) > 0 || strings.HasSuffix(path, "/") {
 			return fmt.Errorf("%s is a directory; add a file name", path)
 		}

@@ -9,7 +9,11 @@ let deleted = null; // key → {time}, latest first; null until loaded
 let matches = () => true; // the current search
 
 $('deleted').ontoggle = () => {
-  if ($('deleted').open && !deleted) load().catch(home.onRefusal);
+  if (!$('deleted').open || deleted) return;
+  load().catch(error => {
+    deleted = null; // opening the list again retries
+    home.onRefusal(error);
+  });
 };
 
 async function load() {
