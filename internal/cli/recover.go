@@ -56,7 +56,7 @@ other members back, start them without their old data and with --replace.`,
 		_, err = fmt.Fprintf(c.OutOrStdout(), `Member %d is now the only member of the new cluster %016x.
 Its commit index was %d and its log ends at %d. Entries in between are now committed,
 even if no client received a reply; later writes may be lost.
-Start it as before. To get the other members back, start them without their old data and with --replace.
+Start it as before. Start the others without their old data, with --replace, and with this member in --cluster.
 The old files are in %s; delete them when you are sure that nothing is missing.
 `, a.ID, a.Table.ClusterID, a.Committed, a.Last, filepath.Join(dir, "replaced"))
 		return err

@@ -9,12 +9,14 @@ import (
 	"fmt"
 	"io"
 	"maps"
+	"os"
 	"strings"
 
 	"github.com/spf13/cobra"
 
 	"pontoon/api"
 	"pontoon/client"
+	"pontoon/internal/base/logging"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/frontend/backup"
 	"pontoon/internal/frontend/httpapi"
@@ -26,8 +28,8 @@ func restoreCommand() *cobra.Command {
 		SuggestFor: []string{"import", "load"},
 		Short:      "restore the keys in a backup; other keys are not changed",
 		Long: `Restore the keys in a backup, with their remaining TTLs, and its tokens. Other keys are not changed.
-Unless the store is new, the command prints a plan and asks for confirmation; without a terminal, it also
-restores into a store that has been emptied. With --prefix or --match, it writes only the selected keys that
+Unless the store is new, the command prints a plan and asks for confirmation. Without a terminal, it also
+skips the confirmation if the store is empty. With --prefix or --match, it writes only the selected keys that
 differ, and skips leases and tokens.
 
 The backup is verified before anything is written. If FILE is -, it is read from standard input. From DIR,
@@ -73,7 +75,8 @@ func (r *restore) run() error {
 		return err
 	}
 	// A store that a mistake has emptied may still have newer data in its history, so an interactive user is asked too.
-	empty := err == nil && all.Count == 0 && (all.Revision <= 1 || !r.canAsk())
+	// If the backup comes from a pipe, only standard error is a terminal.
+	empty := err == nil && all.Count == 0 && (all.Revision <= 1 || !r.canAsk() && !logging.Terminal(os.Stderr))
 	if empty && len(r.keys) == 0 && !r.flags.dryRun {
 		return r.writeAll()
 	}

@@ -128,7 +128,7 @@ func (c *call) showPlan(f *planFlags, p *api.Plan, title string) error {
 	if err != nil {
 		return err
 	}
-	text := fmt.Sprintf("cluster %s with %d keys, now at revision %d\n%s:\n", s.ClusterID, s.Keys, p.Base, title)
+	text := fmt.Sprintf("cluster %s (keys: %d), now at revision %d\n%s:\n", s.ClusterID, s.Keys, p.Base, title)
 	group := func(keys api.PlanKeys, action, note string) {
 		if !f.dryRun {
 			keys.Items = keys.Items[:min(len(keys.Items), shownKeys)]
@@ -225,12 +225,12 @@ func (c *call) undo(f *planFlags, q url.Values) error {
 	if err := c.Do(c.Context(), http.MethodPost, "/v1/undo?"+q.Encode(), nil, &done); err != nil {
 		return err
 	}
-	c.PrintErrf("to reverse this, undo the same keys with --revision %d --overwrite --delete\n", done.Revision-1)
+	c.PrintErrf("to reverse this and all later changes to the selected keys: --revision %d --overwrite --delete\n", done.Revision-1)
 	if p.More {
 		c.PrintErrf("more keys remain: run the command again, with --revision %d\n", p.Revision)
 	}
 	result := map[string]any{"put": done.Put, "deleted": done.Deleted, "revision": done.Revision, "more": p.More}
 	return c.report(result, func() string {
-		return fmt.Sprintf("%d keys written and %d deleted at revision %d\n", done.Put, done.Deleted, done.Revision)
+		return fmt.Sprintf("revision %d: %d written, %d deleted\n", done.Revision, done.Put, done.Deleted)
 	})
 }

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"testing"
 
+	"pontoon/pontoontest"
 	"pontoon/tests/internal/harness"
 )
 
@@ -83,6 +84,10 @@ func TestProcessCommands(t *testing.T) {
 	run(0, "", "del", "app/a")
 	run(4, "", "del", "app/a")
 	run(0, "", "del", "--prefix", "app/")
+	// A user at a terminal must confirm even a piped restore. Any character device counts as a terminal.
+	piped := harness.Run(t, harness.Command(s.Dir, s.env, "sh", "-c", `cat all.ndjson | "$0" restore - 2>/dev/zero`, pontoontest.Binary(t)))
+	piped.WantExit(1)
+	run(4, "", "get", "app/a")
 	run(0, `\d+ keys restored(, 1 had expired)?; the store is at revision \d+\n`, "restore", "all.ndjson")
 	exact()
 

@@ -82,8 +82,9 @@ func set(nanoseconds int) error {
 // which could inherit the slack of the monitor.
 const spareThreads = 8
 
-// maxYields limits how long a goroutine of setAll waits for the others, because the runtime does not guarantee that they
-// will all run at the same time. A thread may then keep the slack of the monitor, which only delays its timers.
+// maxYields limits how long each goroutine in setAll waits for the others, because the runtime does not guarantee that
+// they will all run at the same time. If the limit is reached, a thread may keep the monitor's slack, which only delays
+// that thread's timers.
 const maxYields = 100_000
 
 // setAll sets the slack of all threads except the monitor, which runs no goroutines. It starts more goroutines than

@@ -83,7 +83,7 @@ func Supervise(ctx context.Context, o Options, dir string, out io.Writer) error 
 	if err := context.Cause(s.ctx); ctx.Err() == nil && !errors.Is(err, context.Canceled) {
 		return err
 	}
-	return nil // the user has stopped it
+	return nil // the user has stopped the demo
 }
 
 // do runs f on the goroutine of the supervisor, and reports whether it did. If not, the demo has ended.

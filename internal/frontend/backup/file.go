@@ -109,7 +109,8 @@ func readBack(ctx context.Context, f *os.File, path string, sum []byte) error {
 	}
 	content, stored := io.NewSectionReader(f, 0, size), sha256.New()
 	if InBucket(path) {
-		// Some servers hide the objects below a name that is an object itself. A user who may not list can still upload.
+		// Some servers hide the objects below a name that is itself an object. Listing errors are ignored, because
+		// a user without permission to list objects can still upload.
 		if below, _ := listFiles(ctx, path); len(below) > 0 || strings.HasSuffix(path, "/") {
 			return fmt.Errorf("%s is a directory; add a file name", path)
 		}
@@ -168,6 +169,7 @@ type Source struct {
 
 	file       *os.File
 	identities []age.Identity
+	live       bool // it has a key that has not expired
 }
 
 // Reader returns the decrypted backup from its start. It may be called repeatedly.
@@ -227,7 +229,10 @@ func (o Opener) verified(ctx context.Context, name string, f *os.File) (*Source,
 	s := &Source{Name: name, file: f, identities: o.Identities}
 	in, err := s.Reader()
 	if err == nil {
-		s.End, err = httpapi.VerifyBackup(reader{ctx, in})
+		s.End, err = httpapi.ReadBackup(reader{ctx, in}, func(l httpapi.BackupLine) error {
+			s.live = s.live || l.Key != "" && !l.Expired
+			return nil
+		})
 	}
 	if err == nil && s.End.Items == 0 {
 		err = fmt.Errorf("%w; use an older one", ErrEmpty)
@@ -238,8 +243,8 @@ func (o Opener) verified(ctx context.Context, name string, f *os.File) (*Source,
 	return s, nil
 }
 
-// Newest opens the newest scheduled backup in dir that is complete and has keys. It does not fall back to an older one
-// if a newer one merely cannot be read or decrypted.
+// Newest opens the newest scheduled backup in dir that is complete and has keys that have not expired. It does not fall
+// back to an older one if a newer one merely cannot be read or decrypted.
 func (o Opener) Newest(ctx context.Context, dir string) (*Source, error) {
 	names, err := listFiles(ctx, dir)
 	if err == nil && len(names) == 0 && InBucket(dir) && strings.Count(strings.TrimSuffix(dir, "/"), "/") > 2 {
@@ -252,8 +257,10 @@ func (o Opener) Newest(ctx context.Context, dir string) (*Source, error) {
 	}
 	for _, name := range slices.Backward(names) {
 		s, err := o.File(ctx, join(dir, name))
-		if err == nil {
+		if err == nil && s.live {
 			return s, nil
+		} else if err == nil {
+			err = errors.Join(fmt.Errorf("%s: all its keys have expired", s.Name), s.Close())
 		}
 		if _, ioErr := errors.AsType[*fs.PathError](err); ioErr || errors.Is(err, errIdentity) || ctx.Err() != nil {
 			return nil, err

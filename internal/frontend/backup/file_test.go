@@ -48,9 +48,10 @@ func TestNewest(t *testing.T) {
 		content[kind] = b.Bytes()
 	}
 	content['P'], content['E'], content['o'] = content['p'][:30], content['e'][:len(content['e'])-1], content['p']
+	content['t'] = bytes.Replace(content['p'], []byte(`"v"`), []byte(`"v","lease":"1","expires":"2001-01-01T00:00:00Z","ttl":"5s"`), 1)
 	for _, c := range []struct {
-		// The files, oldest first: plain, encrypted, truncated (P and E), empty (0), encrypted for another key (x), and
-		// from another cluster (o).
+		// The files, oldest first: plain, encrypted, truncated (P and E), empty (0), encrypted for another key (x), from
+		// another cluster (o), and with only an expired key (t).
 		files, cluster string
 		want           string // in the name of the backup, or in the error
 		skipped        int
@@ -58,6 +59,7 @@ func TestNewest(t *testing.T) {
 		{"pp", "", "00000002", 0},
 		{"pe", "", "00000002", 0},
 		{"peE0P", "", "00000002", 3},
+		{"ppt", "", "00000002", 1},
 		{"px", "", "use --identity", 0},
 		{"0P", "", "no complete scheduled backup with keys", 2},
 		{"", "", "no complete scheduled backup with keys", 0},

@@ -49,9 +49,6 @@ func (s *Server) clientURL(ctx context.Context, id uint64) (urls []string) {
 			u.url = st.EtcdURL
 		}
 		u.asked = time.Now()
-		if s.peers.of == nil {
-			s.peers.of = map[uint64]clientURL{}
-		}
 		s.peers.of[id] = u
 	}
 	if u.url != "" {
@@ -60,17 +57,13 @@ func (s *Server) clientURL(ctx context.Context, id uint64) (urls []string) {
 	return urls
 }
 
-func (s *Server) member(ctx context.Context, m api.Member) *pb.Member {
-	// Clients assume that a member without a name has not started.
-	return &pb.Member{
-		ID: m.ID, Name: "pontoon-" + strconv.FormatUint(m.ID, 10), IsLearner: m.Role == api.RoleLearner,
-		PeerURLs: m.PeerURLs, ClientURLs: s.clientURL(ctx, m.ID),
-	}
-}
-
 func (s *Server) members(ctx context.Context) (all []*pb.Member) {
 	for _, m := range s.node.Members() {
-		all = append(all, s.member(ctx, m))
+		// Clients assume that a member without a name has not started.
+		all = append(all, &pb.Member{
+			ID: m.ID, Name: "pontoon-" + strconv.FormatUint(m.ID, 10), IsLearner: m.Role == api.RoleLearner,
+			PeerURLs: m.PeerURLs, ClientURLs: s.clientURL(ctx, m.ID),
+		})
 	}
 	return all
 }

@@ -125,7 +125,7 @@ func New(id uint64, node Node, who *access.Access, l frontend.Limits, log *zap.L
 func newServer(id uint64, node Node, who *access.Access, l frontend.Limits, log *zap.Logger) *Server {
 	s := &Server{node: node, access: who, limits: l, id: id, log: log,
 		json: map[string]jsonCall{}, progressEvery: 5 * time.Second, sendTimeout: time.Minute}
-	s.conns.open = map[*rpcConn]struct{}{}
+	s.conns.open, s.peers.of = map[*rpcConn]struct{}{}, map[uint64]clientURL{}
 	s.unidentified.Most, s.replays = maxUnidentified, make(chan struct{}, maxReplays)
 	for _, b := range []*access.Budget{&l.Memory.Responses, &l.Memory.Calls, &l.Memory.Public} {
 		b.Reclaim = func(holder string, n int64) bool { return s.closeStuck(share{b, holder}, n) }

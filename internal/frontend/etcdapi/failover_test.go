@@ -150,7 +150,8 @@ func (silentPeers) MemberStatus(ctx context.Context, _ uint64) (api.Status, erro
 func TestSilentPeerDelaysMemberListBriefly(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s, start := &Server{node: silentPeers{}}, time.Now()
-		if s.member(t.Context(), api.Member{ID: 2}); time.Since(start) > 1500*time.Millisecond {
+		s.peers.of = map[uint64]clientURL{}
+		if s.clientURL(t.Context(), 2); time.Since(start) > 1500*time.Millisecond {
 			t.Errorf("waited for %v", time.Since(start))
 		}
 	})

@@ -339,7 +339,7 @@ func (p *pieces) elements(n int, add func(i int)) {
 	}
 }
 
-// entries is elements for an array of entries.
+// entries is like elements, but appends an array of entries.
 func (p *pieces) entries(n int, entry func(i int) api.Entry) {
 	p.elements(n, func(i int) {
 		e := entry(i)

@@ -26,9 +26,8 @@ func (c *Call) createToken() error {
 	if _, err := c.changeToken(kv.Command{Op: kv.OpCreateToken, Token: t}); err != nil {
 		return err
 	}
-	shown := c.changedToken(t, token)
 	c.w.Header()["Location"] = []string{"/v1/tokens/" + t.Name}
-	return c.writeJSON(http.StatusCreated, shown)
+	return c.writeJSON(http.StatusCreated, c.changedToken(t, token))
 }
 
 // changeToken executes a command that creates or updates a token. If the client's quota forbids this, the error says
@@ -131,7 +130,7 @@ func (c *Call) updateToken() error {
 		return errs.TokenNotFound
 	}
 	var u kv.Update
-	newSecret := false
+	newSecret, token := false, ""
 	fields := map[string]any{"new_secret": &newSecret, "overlap": &u.Overlap, "max_bytes": &u.MaxBytes, "max_keys": &u.MaxKeys}
 	switch body, err := c.readObject(fields, ""); {
 	case err != nil:
@@ -141,7 +140,6 @@ func (c *Call) updateToken() error {
 	case u.Overlap != 0 && !newSecret:
 		return badRequest("the body: overlap needs new_secret")
 	}
-	token := ""
 	if newSecret {
 		token, u.Hash = access.NewToken(t.Name)
 	}

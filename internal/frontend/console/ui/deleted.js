@@ -18,7 +18,7 @@ $('deleted').ontoggle = () => {
 
 async function load() {
   deleted = new Map();
-  await learnRights(); // the user may have opened the list before the page knew them
+  await learnRights(); // the user may have opened the list before the rights were loaded
   const lists = []; // one after another, because a member allows only a few such reads at a time
   for (const prefix of scopes.slice(0, 100)) lists.push(await list({prefix, history: 1000, events: 'delete'}));
   const changes = lists.flatMap(({items}) => items).sort((a, b) => a.mod_revision - b.mod_revision),
