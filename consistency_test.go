@@ -720,7 +720,7 @@ func TestAccessDuringMigration(t *testing.T) {
 	s := &server{cfg: cfg, log: zap.NewNop()}
 	s.clientID, _, err = identity.OfMember(&cfg, s.log)
 	must(t, err)
-	if a := s.access(); !a.Open || a.CheckHost("page.example") == nil || a.Trusts(&tls.ConnectionState{}) {
+	if a := access.New(&cfg, s.clientID, nil, s.log); !a.Open || a.CheckHost("page.example") == nil || a.Trusts(&tls.ConnectionState{}) {
 		t.Errorf("open: %v; hosts: %q; trusts any certificate: %v", a.Open, a.Hosts, a.Trusts(&tls.ConnectionState{}))
 	}
 }

@@ -128,11 +128,13 @@ func (s *kvstore) Propose(ctx context.Context, c *kv.Command) (kv.Result, error)
 	case <-s.node.doneC:
 	}
 	s.node.proposals.Withdraw(p)
+	s.node.met.Failed.Inc()
 	return kv.Result{}, s.notProposed()
 }
 
 // abandonProposal stops waiting for a proposal, and returns what is known about its outcome.
 func (s *kvstore) abandonProposal(p *proposal.Proposal) (kv.Result, error) {
+	s.node.met.Failed.Inc()
 	r, err := p.Abandon()
 	if errors.Is(err, errs.NotProposed) {
 		err = s.notProposed()

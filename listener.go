@@ -2,7 +2,6 @@ package main
 
 import (
 	"context"
-	"crypto/tls"
 	"encoding/json"
 	"fmt"
 	"net"
@@ -18,11 +17,11 @@ import (
 	"pontoon/internal/frontend/status"
 	"pontoon/internal/replication/join"
 
-	"go.uber.org/zap"
-
+	"pontoon/internal/base/config"
 	"pontoon/internal/base/identity"
 	"pontoon/internal/base/logging"
 	"pontoon/internal/base/membership"
+	"pontoon/internal/base/metrics"
 	"pontoon/internal/frontend/access"
 	"pontoon/internal/frontend/conns"
 	"pontoon/internal/replication/transport"
@@ -51,8 +50,12 @@ type portServer interface {
 
 // listen opens the ports for clients and peers.
 func (s *server) listen() (err error) {
-	if s.clientListener, err = s.listenClients(s.cfg.ListenClient, s.cfg.ClientFlag, nil); err != nil {
-		return err
+	if s.cfg.ListenClient != "" {
+		all, err := conns.ListenAll([]config.Endpoint{s.cfg.HTTPPort()}, s.clientConns, s.clientID.ClientPortTLS(), s.cfg.Insecure, s.log)
+		if err != nil {
+			return err
+		}
+		s.clientListener = all[0]
 	}
 	if s.peerListener, err = listenPeer(s.cfg.ListenPeer, s.cfg.PeerFlag, s.peerConns); err != nil || s.peerID == nil {
 		return err
@@ -65,18 +68,9 @@ func (s *server) listen() (err error) {
 	return nil
 }
 
-// listenClients opens a port for clients, with TLS if this member has a certificate. adapt changes the TLS settings; it
-// may be nil.
-func (s *server) listenClients(addr, flag string, adapt func(*tls.Config) *tls.Config) (net.Listener, error) {
-	l, err := conns.Listen(addr, flag, s.clientConns)
-	if err != nil || s.clientID == nil {
-		return l, err
-	}
-	settings := s.clientID.ClientPortTLS()
-	if adapt != nil {
-		settings = adapt(settings)
-	}
-	return identity.Listen(l, settings, s.cfg.Insecure, s.clientConns/4, zap.NewNop()), nil
+// listenHealth opens the ports for health checks and metrics.
+func (s *server) listenHealth() ([]net.Listener, error) {
+	return conns.ListenAll(s.cfg.HealthPorts(), conns.HealthSlots, etcdapi.TLS(s.clientID.ClientPortTLS()), false, s.log)
 }
 
 // listenPeer opens the peer port. Its connections time out when they make no progress. Only the handlers limit the
@@ -122,7 +116,7 @@ func (s *server) addServers(reg *prometheus.Registry) (err error) {
 		MaxConns: s.clientConns, MaxInFlight: cfg.MaxInFlight, MaxExports: maxExports,
 		Memory: access.NewMemory(cfg.CapBuffer(maxClientBytes)), MaxHeap: cfg.MaxHeap(), AbortLog: logging.Sampled(log),
 	}
-	rules := s.access()
+	rules := access.New(cfg, s.clientID, s.store, log)
 	if cfg.AuditLog != "" {
 		if s.audit, err = os.OpenFile(cfg.AuditLog, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600); err != nil {
 			return fmt.Errorf("audit log: %w; fix --audit-log", err)
@@ -130,41 +124,40 @@ func (s *server) addServers(reg *prometheus.Registry) (err error) {
 		rules.Audit = s.disk.KeepReserve(s.audit)
 	}
 	counts, gathered := httpapi.NewMetrics(reg, rules), prometheus.Gatherers{s.tr, reg}
-	handler := httpapi.New(s.store, s.store.handlers(), limits, rules, counts, gathered, log)
-	s.addPort(transport.NewServer(s.peerHandler(), log), s.peerListener, rules)
-	s.ports = append(s.ports, port{conns.NewServer(handler, log), s.clientListener, true})
-	if cfg.ListenHealth != "" {
-		health, err := httpapi.ListenHealth(cfg.ListenHealth)
-		if err != nil {
-			return err
-		}
-		open := access.OpenPort(cfg.ListenHealth, cfg.KnownHosts())
-		s.addPort(httpapi.NewHealthServer(s.store, limits, counts, gathered, log), health, open)
-	}
 	if cfg.ListenEtcd != "" {
-		l, err := s.listenClients(cfg.ListenEtcd, "--listen-etcd", etcdapi.TLS)
-		if err != nil {
-			return err
-		}
-		s.store.SetEtcdURL(cfg.EtcdURL(l.Addr()))
-		s.ports = append(s.ports, port{etcdapi.New(cfg.ID, s.store, rules, limits, log), l, true})
+		gathered[1] = metrics.WithEtcdNames(reg)
 	}
-	return nil
+	s.addPort(transport.NewServer(s.peerHandler(), log), s.peerListener, rules)
+	if s.clientListener != nil {
+		handler := httpapi.New(s.store, s.store.handlers(), limits, rules, counts, gathered, log)
+		s.ports = append(s.ports, port{conns.NewServer(handler, log), s.clientListener, true})
+	}
+	health, err := s.listenHealth()
+	if err != nil {
+		return err
+	}
+	probes := frontend.Probes{Live: s.store.Live, Ready: s.store.Checks, Full: s.store.Full}
+	for i, e := range cfg.HealthPorts() {
+		s.addPort(httpapi.NewHealthServer(probes, metrics.Handler(gathered), log), health[i], access.OpenPort(e.Addr, cfg.KnownHosts()))
+	}
+	return s.addEtcdServer(rules, limits, etcdapi.Monitoring{Registry: reg, Handler: metrics.Handler(gathered), Public: cfg.AsEtcd})
 }
 
-// access returns the rules for admitting clients. With certificates from another authority, there is no root token: a
-// client's certificate can contain the name of its token instead.
-func (s *server) access() *access.Access {
-	a := &access.Access{Tokens: s.store, Log: s.log}
-	if s.clientID == nil {
-		a.Hosts, a.Local = s.cfg.KnownHosts(), !s.cfg.Insecure
-		return a
+// addEtcdServer opens the ports of etcd's API. They are the last ones, so this member then knows all its URLs.
+func (s *server) addEtcdServer(rules *access.Access, limits frontend.Limits, m etcdapi.Monitoring) error {
+	all, err := conns.ListenAll(s.cfg.EtcdPorts(), s.clientConns, etcdapi.TLS(s.clientID.ClientPortTLS()), s.cfg.Insecure, s.log)
+	if err != nil {
+		return err
 	}
-	a.Root, a.Cluster, a.Trusts, a.Open = s.clientID.Tokens, s.cfg.ClusterToken, s.clientID.Trusts, s.cfg.Insecure
-	if a.Open {
-		a.Hosts = s.cfg.KnownHosts()
+	s.self = s.cfg.Announcement(s.clientListener, all)
+	s.store.SetSelf(s.self)
+	if len(all) > 0 {
+		api := etcdapi.New(s.cfg.ID, s.store, rules, limits, m, s.log)
+		for _, l := range all {
+			s.ports = append(s.ports, port{api, l, true})
+		}
 	}
-	return a
+	return nil
 }
 
 // peerHandler serves the peer port: raft's messages, and the requests that the transport does not handle itself.

@@ -30,6 +30,7 @@ import (
 	"pontoon/internal/base/wait"
 	"pontoon/internal/cli"
 	"pontoon/internal/frontend"
+	"pontoon/internal/frontend/access"
 	"pontoon/internal/frontend/backup"
 	"pontoon/internal/frontend/conns"
 	"pontoon/internal/frontend/httpapi"
@@ -42,7 +43,7 @@ import (
 // version is shown by pontoon version, /v1/status and /metrics, with the commit that the build found in git.
 const version = "0.3.0"
 
-func main() { os.Exit(start(os.Args[1:])) }
+func main() { os.Exit(start(cli.Args(os.Args))) }
 
 // start returns the exit code.
 func start(args []string) int {
@@ -52,6 +53,10 @@ func start(args []string) int {
 	}
 	cfg, err := config.Parse(args, os.Environ())
 	switch {
+	case errors.Is(err, config.ErrVersion):
+		return cli.Main(context.Background(), version, []string{"etcd"}, os.Stdout, os.Stderr)
+	case errors.Is(err, config.ErrHelp) && cfg.AsEtcd:
+		return start([]string{"help", "etcd"})
 	case errors.Is(err, config.ErrHelp):
 		return start([]string{"help"})
 	case err != nil:
@@ -158,7 +163,8 @@ type server struct {
 	peerTLS                      atomic.Pointer[identity.Listener]
 	running                      atomic.Pointer[raftNode] // node, as soon as there is one
 	clientConns, peerConns       int                      // maximum numbers of connections
-	clientListener, peerListener net.Listener
+	clientListener, peerListener net.Listener             // clientListener is nil without the HTTP API
+	self                         membership.Member        // what this member announces
 	ports                        []port
 	backups                      *backup.Schedule // nil without --backup-dir
 	manager                      *host.ServiceManager
@@ -209,12 +215,13 @@ func (s *server) restore(ctx context.Context) error {
 	s.disk.OnSync = func(took time.Duration) { met.LogSync.Observe(took.Seconds()) }
 	m := join.Starter{
 		Cfg: &s.cfg, Disk: s.disk, Log: s.log, Call: s.peerClient(), Renamed: s.renamed,
-		Peers: s.peerListener, Clients: s.clientListener, Reopen: s.listen, Guard: s.access().Guard,
+		Peers: s.peerListener, Clients: s.clientListener, Reopen: s.listen, Guard: access.New(&s.cfg, s.clientID, nil, s.log).Guard,
 	}
-	stop, err := httpapi.ServeStarting(s.cfg.ListenHealth, s.cfg.KnownHosts(), s.log)
+	health, err := s.listenHealth()
 	if err != nil {
 		return err
 	}
+	stop := httpapi.ServeStarting(health, s.cfg.KnownHosts(), s.log)
 	loaded, peers, err := m.Start(ctx) // may give this member another ID
 	if stop(); err != nil {
 		return err
@@ -252,7 +259,7 @@ func (s *server) loadIdentity(ctx context.Context) (err error) {
 
 func (s *server) registerMetrics(reg *prometheus.Registry) {
 	metrics.Register(reg, s.store.Gauges)
-	if s.clientID != nil {
+	if s.clientID != nil || s.peerID != nil {
 		metrics.Certificates(reg, func() time.Time { return identity.Ends(s.clientID, s.peerID) })
 	}
 	if c := &s.cfg; c.BackupDir != "" {
@@ -453,28 +460,28 @@ func (s *server) abortStart() error {
 
 // logStarted logs one line that shows where this member is, and what to try next.
 func (s *server) logStarted() {
-	here := s.cfg.ClientURL(s.clientListener.Addr())
-	try := "curl -X PUT -d hello " + here + "/my-key"
-	if s.cfg.Secure() {
-		try = "pontoon put my-key hello --endpoints " + here + s.cfg.ClientFlags()
+	clients, try := s.cfg.ListenEtcd, "etcdctl put my-key hello --endpoints "+cmp.Or(s.self.EtcdURLs...)
+	if here := s.self.ClientURL; here != "" {
+		clients, try = trimAddr(s.clientListener), "curl -X PUT -d hello "+here+"/my-key"
+		if s.cfg.Secure() {
+			try = "pontoon put my-key hello --endpoints " + here + s.cfg.ClientFlags()
+		}
 	}
 	s.log.Info(fmt.Sprintf("member %d of cluster %016x serves clients on %s, peers on %s, data in %s; try: %s",
-		s.cfg.ID, uint64(s.tr.ClusterID), trimAddr(s.clientListener), trimAddr(s.peerListener), s.cfg.DataDir, try))
+		s.cfg.ID, uint64(s.tr.ClusterID), clients, trimAddr(s.peerListener), s.cfg.DataDir, try))
 }
 
 // publishAddresses puts this member's URLs and feature level into the member table, as soon as there is a leader.
 func (s *server) publishAddresses(ctx context.Context) {
-	change := membership.TableChange{Op: membership.OpUpdate,
-		Member: membership.Member{ID: s.cfg.ID, ClientURL: s.cfg.ClientURL(s.clientListener.Addr()), Level: s.cfg.Level}}
-	if s.cfg.Moved {
-		change.Member.PeerURLs = []string{s.cfg.PeerURL()}
-	}
 	for ctx.Err() == nil {
 		try, cancel := context.WithTimeout(ctx, s.cfg.DefaultTimeout)
-		_, err := s.node.changeMembers(try, change)
+		_, err := s.node.changeMembers(try, membership.TableChange{Op: membership.OpUpdate, Member: s.self})
 		cancel()
 		if err == nil {
 			s.manager.Tell(host.Ready) // this member knows a leader, and has the data of all earlier writes
+			if s.cfg.AsEtcd {
+				s.log.Info("ready to serve client requests") // programs that start etcd wait for this line
+			}
 			if err := s.disk.DeleteOldFiles(); err != nil {
 				s.log.Warn("could not delete the retired member's files; will retry at the next start", zap.Error(err))
 			}

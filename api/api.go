@@ -30,6 +30,8 @@ type Member struct {
 	ID        uint64   `json:"id"`                   // never 0, and never used again after a removal
 	PeerURLs  []string `json:"peer_urls"`            // for the other members
 	ClientURL string   `json:"client_url,omitempty"` // for clients; empty until the member has announced it
+	EtcdURLs  []string `json:"etcd_urls,omitempty"`  // of etcd's API; empty if the member does not serve it
+	Name      string   `json:"name,omitempty"`       // in etcd's member list; empty until the member has started
 	Role      string   `json:"role"`                 // RoleVoter or RoleLearner
 	Leader    bool     `json:"leader"`               // as far as the responding member knows
 }

@@ -16,13 +16,16 @@ import (
 	"io"
 	"os"
 	"os/signal"
+	"path/filepath"
 	"runtime"
 	"slices"
 	"strings"
 	"syscall"
 
+	build "github.com/prometheus/common/version"
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
+	etcdversion "go.etcd.io/etcd/api/v3/version"
 
 	"pontoon/client"
 	"pontoon/examples"
@@ -33,7 +36,7 @@ import (
 // --json and the flags for the connection may precede the command.
 func Command(args []string) []string {
 	switch {
-	case len(args) == 0:
+	case len(args) == 0, args[0] == "etcd": // it runs a member
 		return nil
 	case args[0] == "-version" || args[0] == "--version":
 		return []string{"version"}
@@ -158,7 +161,7 @@ func commands(version string, stdout io.Writer) *cobra.Command {
 	})
 	root.SetFlagErrorFunc(flagError)
 	root.AddCommand(
-		demoCommand(),
+		demoCommand(), etcdCommand(),
 		getCommand(), putCommand(), updateCommand(), delCommand(), lsCommand(), watchCommand(),
 		historyCommand(), undoCommand(),
 		statusCommand(), membersCommand(), leaderCommand(),
@@ -172,6 +175,33 @@ func commands(version string, stdout io.Writer) *cobra.Command {
 	root.SetHelpCommand(helpCommand(root))
 	root.InitDefaultHelpCmd()
 	return root
+}
+
+// Args returns the arguments in a command line. A binary that is named etcd runs pontoon etcd.
+func Args(commandLine []string) []string {
+	if strings.TrimSuffix(filepath.Base(commandLine[0]), ".exe") == "etcd" {
+		return append([]string{"etcd"}, commandLine[1:]...)
+	}
+	return commandLine[1:]
+}
+
+// etcdCommand provides the help and the version for pontoon etcd. Package config parses its flags.
+func etcdCommand() *cobra.Command {
+	return &cobra.Command{
+		Use:   "etcd [flags of etcd]",
+		Short: "run a member with etcd's flags",
+		Long: `Run a member with etcd's flags, ETCD_* variables or --config-file. A binary that is named etcd does the same.
+
+The member opens only the ports that these settings name. It logs the settings that it ignores, and does not
+start if it cannot honor one that concerns security or data. PONTOON_* variables set what etcd has no flag for,
+such as PONTOON_INITIAL_DATA, and PONTOON_LISTEN_CLIENT for the HTTP API. See docs/etcd.md for all settings.`,
+		Example: "  pontoon etcd --listen-client-urls http://127.0.0.1:2379 --data-dir data",
+		RunE: runE(func(c *cobra.Command) error { // installers parse the first line
+			_, err := fmt.Fprintf(c.OutOrStdout(), "etcd Version: %s\nPontoon Version: %s\nGo Version: %s\n",
+				etcdversion.Version, build.Version, runtime.Version())
+			return err
+		}),
+	}
 }
 
 func versionCommand(version string) *cobra.Command {

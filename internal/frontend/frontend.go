@@ -6,7 +6,7 @@
 //	execute.go   read-only transactions, and the memory that a transaction needs
 //	hold.go      the limit on old data that waiting requests keep in memory
 //	fence.go     how the state machine learns that the secret or the certificate authorities have changed
-//	health.go    the results of health checks
+//	health.go    health checks
 package frontend
 
 import (

@@ -1,7 +1,13 @@
 package frontend
 
 import (
+	"context"
+	"encoding/json"
+	"errors"
+	"io"
 	"net/http"
+	"slices"
+	"strconv"
 	"strings"
 )
 
@@ -41,4 +47,50 @@ func ReportChecks(checks []Check, verbose bool) (status int, report string) {
 		text.WriteString("ok\n")
 	}
 	return status, text.String()
+}
+
+// ConsistencyCheck is the name of the check that fails if this member's data is wrong.
+const ConsistencyCheck = "data matches other members"
+
+// Probes serves health checks with etcd's paths and parameters.
+type Probes struct {
+	Live, Ready func(context.Context) []Check // see Health
+	Full        func() bool                   // reports whether the cluster rejects writes for lack of space
+}
+
+// needsMajority has the paths of all health checks, and whether each fails without a majority.
+var needsMajority = map[string]bool{
+	"/health": true, "/readyz": true, "/readyz/linearizable_read": true, "/readyz/non_learner": true,
+	"/livez": false, "/livez/serializable_read": false, "/readyz/serializable_read": false, "/readyz/data_corruption": false,
+}
+
+// Serve responds to r if it is a health check, and reports whether it is one.
+func (p Probes) Serve(w http.ResponseWriter, r *http.Request) bool {
+	ready, ok := needsMajority[r.URL.Path]
+	if !ok {
+		return false
+	}
+	query, run := r.URL.Query(), p.Live
+	excludes := func(name string) bool { return slices.Contains(query["exclude"], name) }
+	if ready && query.Get("serializable") != "true" && !excludes("linearizable_read") {
+		run = p.Ready
+	}
+	checks := slices.DeleteFunc(run(context.WithoutCancel(r.Context())), func(c Check) bool {
+		return c.Name == ConsistencyCheck && (excludes("CORRUPT") || excludes("data_corruption"))
+	})
+	isJSON := r.URL.Path == "/health"
+	if isJSON && !excludes("NOSPACE") && p.Full() {
+		checks = append(checks, Check{Name: "ALARM NOSPACE", Err: errors.New("the cluster rejects writes that add data")})
+	}
+	status, report := ReportChecks(checks, query.Has("verbose") && !isJSON)
+	w.Header().Set("Content-Type", "text/plain; charset=utf-8")
+	if isJSON {
+		reason := strings.TrimPrefix(strings.TrimSpace(strings.TrimPrefix(report, "ok")), "[-]")
+		text, _ := json.Marshal(map[string]string{"health": strconv.FormatBool(status == http.StatusOK), "reason": reason})
+		report = string(text)
+		w.Header().Set("Content-Type", "application/json")
+	}
+	w.WriteHeader(status)
+	_, _ = io.WriteString(w, report) // an error means that the client has left
+	return true
 }

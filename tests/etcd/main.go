@@ -56,7 +56,7 @@ var suites = []suite{
 	{name: "cacher", module: "k8s.io/apiserver", packages: []string{"pkg/storage/cacher"}, seam: kubernetes},
 	{
 		name: "etcdctl", module: "go.etcd.io/etcd/tests/v3", packages: []string{"common"},
-		args: []string{"-tags=e2e"}, programs: []string{"pontoon/tests/etcd/etcd", "go.etcd.io/etcd/etcdctl/v3"},
+		args: []string{"-tags=e2e"}, programs: []string{"go.etcd.io/etcd/etcdctl/v3"},
 	},
 	{
 		name: "clients", module: "go.etcd.io/etcd/tests/v3",
@@ -138,6 +138,9 @@ func runSuites(names []string, run string, verbose bool) error {
 	program := filepath.Join(work, "bin", "pontoon")
 	if err := command("go", "build", "-C", "../..", "-o", program, ".").Run(); err != nil {
 		return fmt.Errorf("could not build the server: %w", err)
+	}
+	if err := os.Symlink("pontoon", filepath.Join(work, "bin", "etcd")); err != nil { // for the suite etcdctl
+		return err
 	}
 	// E2E_TEST_MINIMAL limits the suite etcdctl to clusters of one member, and of three with TLS.
 	for name, value := range map[string]string{pontoontest.BinaryVariable: program, "E2E_TEST_MINIMAL": "true"} {

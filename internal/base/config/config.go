@@ -2,6 +2,8 @@
 // applies what the user has set.
 //
 //	config.go       Config, its flags, and their validation
+//	addresses.go    where the member listens, and which URLs it advertises
+//	etcd.go         etcd's flags, variables and configuration file, for pontoon etcd
 //	credentials.go  the flags for secrets, certificates and the audit log
 //	values.go       types of flag values
 //	flags.go        parsing and error messages, which the client commands use as well
@@ -14,9 +16,6 @@ import (
 	"fmt"
 	"maps"
 	"math"
-	"net"
-	"net/netip"
-	"net/url"
 	"regexp"
 	"slices"
 	"strconv"
@@ -42,16 +41,18 @@ type Config struct {
 	InitialData  string                    // snapshot of etcd with the data of a new cluster; optional
 	BumpRevision int                       // how much higher the first revision is than that of InitialData
 
-	Port            int    // client port
-	ListenClient    string // host:port; set by Parse if the flag is missing
-	ClientFlag      string // the flag that determined ListenClient, for error messages
-	ListenPeer      string // host:port; set by Parse if the flag is missing
-	PeerFlag        string // the flag that determined ListenPeer
-	ListenDebug     string // host:port for net/http/pprof; disabled if empty
-	ListenHealth    string // host:port for health and metrics only, without TLS and tokens; disabled if empty
-	ListenEtcd      string // host:port for etcd's API; disabled if empty
-	AdvertiseClient string // URL shown in /v1/members; ClientURL has the default
-	DataDir         string // set by Parse if the flag is missing
+	Port            int      // client port
+	ListenClient    string   // host:port; set by Parse if the flag is missing, except with AsEtcd
+	ClientFlag      string   // the flag that determined ListenClient, for error messages
+	ListenPeer      string   // host:port; set by Parse if the flag is missing
+	PeerFlag        string   // the flag that determined ListenPeer
+	ListenDebug     string   // host:port for net/http/pprof; disabled if empty
+	ListenHealth    string   // addresses for health and metrics only, without tokens; see HealthPorts
+	ListenEtcd      string   // addresses for etcd's API; see EtcdPorts
+	AdvertiseEtcd   []string // URLs in etcd's member list; Announcement has the default
+	Name            string   // in etcd's member list; Announcement has the default
+	AdvertiseClient string   // URL shown in /v1/members; ClientURL has the default
+	DataDir         string   // set by Parse if the flag is missing
 	Credentials
 
 	Level            int    // highest feature level that this member supports
@@ -216,9 +217,11 @@ func (c *Config) addressFlags(fs *pflag.FlagSet) {
 	fs.StringVar(&c.ListenDebug, "listen-debug", "",
 		"`host:port` to serve Go profiles (pprof) on; they expose all data (default off)")
 	fs.StringVar(&c.ListenHealth, "listen-health", "",
-		"`host:port` to serve only /livez, /readyz and /metrics on, without TLS and tokens (default off)")
+		"comma-separated `host:port` addresses to serve only health checks and /metrics on, without TLS and tokens (default off)")
 	fs.StringVar(&c.ListenEtcd, "listen-etcd", "",
-		"`host:port` to serve etcd's API on, for etcd clients; they expect port 2379 (default off)")
+		"comma-separated `host:port` addresses to serve etcd's API on; its clients expect port 2379 (default off)")
+	fs.StringSliceVar(&c.AdvertiseEtcd, "advertise-etcd", nil,
+		"comma-separated `URLs` to show in etcd's member list (default --listen-etcd, on the host of --advertise-client)")
 	fs.StringVar(&c.AdvertiseClient, "advertise-client", "",
 		"client `URL` to show in /v1/members "+
 			"(default --listen-client, or this member's host in --cluster with the client port)")
@@ -258,8 +261,22 @@ func (c *Config) limitFlags(fs *pflag.FlagSet) {
 
 // Parse applies args (without the program's name), then the variables in environ (in the format of os.Environ) for
 // flags that args does not set. It returns ErrHelp if args asks for help, and otherwise errors that wrap ErrUsage.
+//
+// If the first argument is "etcd", the settings are those of etcd, and the error may also be ErrVersion.
 func Parse(args, environ []string) (Config, error) {
+	if len(args) > 0 && args[0] == "etcd" {
+		return parseEtcd(args[1:], environ)
+	}
 	c := Default()
+	if found := etcdVariables(environ); len(found) > 0 {
+		c.Warnings = append(c.Warnings, "etcd's environment variables are ignored; to use them, run pontoon etcd: "+
+			strings.Join(slices.Sorted(maps.Keys(found)), ", "))
+	}
+	return c.parse(args, environ)
+}
+
+// parse returns c with the settings in args and environ.
+func (c Config) parse(args, environ []string) (Config, error) {
 	fs := c.flagSet()
 	if err := ParseFlags(fs, args); errors.Is(err, ErrHelp) {
 		return c, err
@@ -274,7 +291,7 @@ func Parse(args, environ []string) (Config, error) {
 			return c, usageError("--%s is empty; omit it to use the default", name)
 		}
 	}
-	if c.wantsTLS && !c.Secure() && !c.Insecure {
+	if c.wantsTLS && !c.PeerTLS() && !c.Insecure {
 		return c, usageError("--cluster has https URLs, which require --secret-file, or --cert, --key and --ca")
 	}
 	return c, c.complete()
@@ -410,102 +427,15 @@ func (c *Config) CommonFlags() map[string]string {
 	}
 }
 
-// completeAddresses determines where to listen, and rejects addresses that other machines can reach without
-// credentials.
-func (c *Config) completeAddresses() error {
-	if c.Port < 0 || c.Port > 65535 {
-		return usageError("--port must be between 0 and 65535, not %d", c.Port)
-	}
-	c.ClientFlag = "--listen-client"
-	if c.ListenClient == "" {
-		host := "127.0.0.1"
-		if c.Secure() || c.Insecure {
-			host = ""
-		}
-		c.ClientFlag = "--port"
-		c.ListenClient = net.JoinHostPort(host, strconv.Itoa(c.Port))
-	}
-	c.PeerFlag = "--listen-peer"
-	if c.ListenPeer == "" {
-		c.PeerFlag = "--cluster"
-		u, err := url.Parse(c.PeerURL())
-		if err != nil {
-			return usageError("--cluster: %v", err)
-		}
-		host := u.Hostname()
-		if _, err := netip.ParseAddr(host); err != nil && host != "localhost" {
-			host = "" // the name may resolve to another address here: on Debian a machine's own name is 127.0.1.1
-		}
-		c.ListenPeer = net.JoinHostPort(host, u.Port())
-	}
-	for _, x := range []struct {
-		flag, addr string
-		protected  bool // requires credentials or --insecure if other machines can reach it
-	}{
-		{c.PeerFlag, c.ListenPeer, true},
-		{c.ClientFlag, c.ListenClient, true},
-		{"--listen-etcd", c.ListenEtcd, true},
-		{"--listen-debug", c.ListenDebug, false},
-		{"--listen-health", c.ListenHealth, false},
-	} {
-		if x.addr == "" { // off by default
-			continue
-		}
-		if _, _, err := net.SplitHostPort(x.addr); err != nil {
-			return usageError("%s %q is not host:port, such as 127.0.0.1:9121 or :9121", x.flag, x.addr)
-		}
-		if err := c.checkExposed(x.addr, x.flag); err != nil && x.protected {
-			return err
-		}
-	}
-	if c.ListenDebug != "" && !IsLoopback(c.ListenDebug) && !c.Insecure {
-		return usageError("--listen-debug %s: this address is reachable from other machines and exposes all data "+
-			"without a token; use a loopback address such as 127.0.0.1:6060", c.ListenDebug)
-	}
-	if c.AdvertiseClient != "" {
-		if _, err := membership.ParseClientURL(c.AdvertiseClient); err != nil {
-			return usageError("--advertise-client: %v", err)
-		}
-	}
-	return nil
-}
-
-// ClientURL returns the URL at which clients reach this member, which listens at addr. If it listens on all
-// interfaces, the host is that of its peer URL.
-func (c *Config) ClientURL(addr net.Addr) string {
-	if c.AdvertiseClient != "" {
-		return c.AdvertiseClient
-	}
-	return c.reachableURL(c.ListenClient, addr)
-}
-
-// EtcdURL is like ClientURL, for etcd's API.
-func (c *Config) EtcdURL(addr net.Addr) string { return c.reachableURL(c.ListenEtcd, addr) }
-
-// reachableURL returns the URL of a port. listen is the configured address, and addr has the actual port number.
-func (c *Config) reachableURL(listen string, addr net.Addr) string {
-	host, _, _ := net.SplitHostPort(listen) // completeAddresses has checked it
-	if ip, err := netip.ParseAddr(host); host == "" || err == nil && ip.IsUnspecified() {
-		host = membership.Host(c.PeerURL())
-	}
-	_, port, _ := net.SplitHostPort(addr.String())
-	own := url.URL{Scheme: "http", Host: net.JoinHostPort(host, port)}
-	return c.Schemes([]string{own.String()})[0]
-}
-
 // ApplyMemoryLimit adapts limits to the memory that the process may use, in bytes; 0 if that is unknown.
 func (c *Config) ApplyMemoryLimit(total int64) {
 	c.memory = total
-	if c.MaxDataBytes == 0 {
+	if c.MaxDataBytes == 0 || c.AsEtcd && total > 0 && c.MaxDataBytes > total/2 { // etcd's quota is for a disk
 		c.MaxDataBytes = total / 2
 	}
 	c.SnapshotBytes, c.CatchUpBytes = c.CapBuffer(c.SnapshotBytes), c.CapBuffer(c.CatchUpBytes)
 	if total > 0 {
-		ports := int64(1)
-		if c.ListenEtcd != "" {
-			ports++
-		}
-		c.MaxConns = int(min(int64(c.MaxConns), max(total/memoryPerConn/ports, minConns)))
+		c.MaxConns = int(min(int64(c.MaxConns), max(total/memoryPerConn/int64(c.ClientPorts()), minConns)))
 	}
 }
 

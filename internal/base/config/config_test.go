@@ -194,6 +194,13 @@ func TestListenPeer(t *testing.T) {
 	}
 }
 
+// port is a listener that only has a port number.
+type port int
+
+func (p port) Addr() net.Addr          { return &net.TCPAddr{Port: int(p)} }
+func (port) Accept() (net.Conn, error) { return nil, net.ErrClosed }
+func (port) Close() error              { return nil }
+
 func TestClientURL(t *testing.T) {
 	for _, x := range []struct {
 		args []string
@@ -207,7 +214,7 @@ func TestClientURL(t *testing.T) {
 		{[]string{"--advertise-client", "http://kv.example:443"}, "http://kv.example:443"},
 	} {
 		c, err := parseTestConfig(append(x.args, "--insecure")...)
-		if got := c.ClientURL(&net.TCPAddr{Port: 7}); err != nil || got != x.want {
+		if got := c.Announcement(port(7), nil).ClientURL; err != nil || got != x.want {
 			t.Errorf("%q: %s, %v; want %s", x.args, got, err, x.want)
 		}
 	}

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"net"
 	"net/netip"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -20,7 +21,21 @@ type Credentials struct {
 	Insecure     bool     // accept connections from other machines without TLS and tokens
 	AuditLog     string   // file with one line for each change; optional
 	AllowedHosts []string // more host names under which clients may access this member
+	// CertAuth is the name of the token for client certificates without a pontoon:// URI, or CommonName. If it is empty,
+	// such certificates grant nothing.
+	CertAuth string
+
+	// AsEtcd selects etcd's rules. Clients need no token until authentication is enabled. Peers and clients use TLS
+	// independently. If Clients has a CA, each client needs a certificate.
+	AsEtcd       bool
+	MinTLS       uint16   // lowest TLS version for clients; zero selects the default
+	CipherSuites []uint16 // for clients with TLS 1.2; nil selects the default
 }
+
+// CommonName is the value of CertAuth with which the common name of a certificate is the name of its token.
+const CommonName = "cn"
+
+var certAuthValue = regexp.MustCompile(`^[a-z0-9][a-z0-9-]*$`)
 
 // Certificate has the names of three PEM files, which were not issued from the cluster secret.
 type Certificate struct{ Cert, Key, CA string }
@@ -40,6 +55,8 @@ func (c *Credentials) flags(fs *pflag.FlagSet) {
 		fs.StringVar(&x.to.Key, x.prefix+"key", "", "PEM `file` with its key")
 		fs.StringVar(&x.to.CA, x.prefix+"ca", "", "PEM `file` with the certificate authorities to trust"+x.alone)
 	}
+	fs.StringVar(&c.CertAuth, "client-cert-auth", c.CertAuth,
+		"`token` whose rights apply to any client certificate from --ca, or cn for the token in its common name (default off)")
 	fs.BoolVar(&c.Insecure, "insecure", false,
 		"accept connections without TLS and tokens, from other machines too; with --secret-file, accept both kinds")
 	fs.StringVar(&c.AuditLog, "audit-log", "", "`file` for the audit log: one JSON line per change")
@@ -56,8 +73,11 @@ func (c *Credentials) flags(fs *pflag.FlagSet) {
 	})
 }
 
-// Secure reports whether the client and peer ports use TLS.
+// Secure reports whether this member has a certificate for clients.
 func (c *Credentials) Secure() bool { return c.SecretFile != "" || c.Clients.Cert != "" }
+
+// PeerTLS reports whether the peer port uses TLS.
+func (c *Credentials) PeerTLS() bool { return c.SecretFile != "" || c.ForPeers().Cert != "" }
 
 // ClientFlags returns the flags that a pontoon command needs to connect to a member with these credentials.
 func (c *Credentials) ClientFlags() string {
@@ -73,7 +93,7 @@ func (c *Credentials) ClientFlags() string {
 // Schemes returns peer URLs with the scheme that is in use. The member table has http URLs even with TLS.
 func (c *Credentials) Schemes(urls []string) (out []string) {
 	for _, u := range urls {
-		if rest, ok := strings.CutPrefix(u, "http:"); ok && c.Secure() {
+		if rest, ok := strings.CutPrefix(u, "http:"); ok && c.PeerTLS() {
 			u = "https:" + rest
 		}
 		out = append(out, u)
@@ -84,13 +104,23 @@ func (c *Credentials) Schemes(urls []string) (out []string) {
 // ForPeers returns the certificate for the peer port. If Cert is empty, the certificate is issued from the cluster
 // secret, and CA, if set, has additional authorities to trust.
 func (c *Credentials) ForPeers() Certificate {
-	if c.Peers.Cert == "" && c.SecretFile == "" {
+	if c.Peers.Cert == "" && c.SecretFile == "" && !c.AsEtcd {
 		return c.Clients
 	}
 	return c.Peers
 }
 
 func (c *Credentials) check() error {
+	switch {
+	case c.AsEtcd && (c.SecretFile != "" || c.Insecure):
+		return usageError("PONTOON_SECRET_FILE and PONTOON_INSECURE cannot be combined with etcd's flags")
+	case c.CertAuth != "" && c.Clients.CA == "":
+		return usageError("--client-cert-auth requires --cert, --key and --ca")
+	case c.CertAuth == "true", c.CertAuth == "false", c.CertAuth != "" && !certAuthValue.MatchString(c.CertAuth):
+		return usageError("--client-cert-auth must be cn or the name of a token, such as root, not %q", c.CertAuth)
+	case c.AsEtcd:
+		return nil // etcdSettings.certificate has checked the files
+	}
 	for _, x := range []struct {
 		prefix string
 		Certificate
@@ -110,7 +140,7 @@ func (c *Credentials) check() error {
 
 // checkExposed returns an error if other machines can reach addr without credentials. flag is where addr comes from.
 func (c *Config) checkExposed(addr, flag string) error {
-	if c.Secure() || c.Insecure || IsLoopback(addr) {
+	if c.Secure() || c.Insecure || c.AsEtcd || IsLoopback(addr) {
 		return nil
 	}
 	return usageError(`%s (%s) is reachable from other machines but not protected; use one of
@@ -126,15 +156,19 @@ func IsLoopback(addr string) bool {
 	return err == nil && (host == "localhost" || ipErr == nil && ip.Unmap().IsLoopback())
 }
 
-// KnownHosts returns the host names in the configuration. Requests may have them in their Host header.
+// KnownHosts returns the host names in the configuration. Requests may have them in their Host header. It returns nil
+// if any name is allowed, which is etcd's default.
 func (c *Config) KnownHosts() []string {
-	urls := []string{c.AdvertiseClient}
+	if c.AsEtcd && len(c.AllowedHosts) == 0 {
+		return nil
+	}
+	hosts := c.AdvertisedHosts()
 	for _, p := range c.Cluster {
-		urls = append(urls, p.URL)
+		hosts = append(hosts, membership.Host(p.URL))
 	}
 	names := slices.Clone(c.AllowedHosts)
-	for _, u := range urls {
-		if host := strings.ToLower(membership.Host(u)); host != "" && !slices.Contains(names, host) {
+	for _, host := range hosts {
+		if host := strings.ToLower(host); host != "" && !slices.Contains(names, host) {
 			names = append(names, host)
 		}
 	}

@@ -42,6 +42,11 @@ type Config struct {
 	ForPeers bool        // the certificate identifies this member to the others
 	Alone    func() bool // reports whether there are no other members; optional, and set before Follow
 	Log      *zap.Logger
+
+	// For the client port:
+	NeedsClientCert bool     // rejects clients without a certificate, unless there is no CA
+	MinTLS          uint16   // zero selects TLS 1.2
+	CipherSuites    []uint16 // nil selects secure ones
 }
 
 // Identity is the current certificate and the trusted authorities. Its methods are safe for
@@ -64,8 +69,9 @@ type Identity struct {
 // before Follow.
 func (id *Identity) OnTrust(f func()) { id.onTrust = append(id.onTrust, f) }
 
-// Ends returns when the first certificate of these identities expires.
+// Ends returns when the first certificate of these identities expires. At least one of them must not be nil.
 func Ends(ids ...*Identity) time.Time {
+	ids = slices.DeleteFunc(ids, func(id *Identity) bool { return id == nil })
 	return slices.MinFunc(ids, func(a, b *Identity) int { return a.expiry().Compare(b.expiry()) }).expiry()
 }
 
@@ -93,10 +99,10 @@ func Open(c Config) (*Identity, error) {
 const reloadInterval = 2 * time.Second
 
 // Follow reloads the source periodically until ctx is done. If that fails, it logs the error once
-// and keeps the current certificates.
+// and keeps the current certificates. Without TLS, id is nil.
 func (id *Identity) Follow(ctx context.Context) {
 	logged := ""
-	for wait.Sleep(ctx, reloadInterval) == nil {
+	for id != nil && wait.Sleep(ctx, reloadInterval) == nil {
 		if err := id.refresh(time.Now()); err == nil {
 			logged = ""
 		} else if err.Error() != logged {
@@ -137,7 +143,7 @@ func (id *Identity) refresh(now time.Time) error {
 		bytes.Equal(old.authorities, next.authorities) && slices.Equal(old.tokens, next.tokens) {
 		return nil
 	}
-	if err := next.buildTLS(); err != nil {
+	if err := next.buildTLS(&id.Config); err != nil {
 		return err
 	}
 	if id.ForPeers {
@@ -212,7 +218,7 @@ func (id *Identity) ownFiles(now time.Time) (*certificates, error) {
 	var files [3][]byte
 	for i, name := range []string{id.Cert, id.Key, id.CA} {
 		var err error
-		if files[i], err = os.ReadFile(name); err != nil {
+		if files[i], err = os.ReadFile(name); err != nil && name != "" { // pontoon etcd needs no CA
 			return nil, err
 		}
 	}
@@ -281,22 +287,30 @@ var cipherSuites = []uint16{
 }
 
 // buildTLS sets leaf, clients and peers.
-func (p *certificates) buildTLS() error {
+func (p *certificates) buildTLS(c *Config) error {
 	pair, err := tls.X509KeyPair(p.pair, p.pair)
 	if err != nil {
 		return err
 	}
 	pool := x509.NewCertPool()
-	if !pool.AppendCertsFromPEM(p.authorities) {
+	if !pool.AppendCertsFromPEM(p.authorities) && c.CA != "" {
 		return errors.New("the CA file contains no certificate")
 	}
 	clients := pool.Clone()
 	clients.AppendCertsFromPEM(p.clientAuthorities) // none without a secret
 	p.leaf = pair.Leaf
 	p.clients = &tls.Config{
-		MinVersion: tls.VersionTLS12, CipherSuites: cipherSuites,
+		MinVersion: max(c.MinTLS, tls.VersionTLS12), CipherSuites: cipherSuites,
 		Certificates: []tls.Certificate{pair}, NextProtos: []string{"h2", "http/1.1"},
 		ClientCAs: clients, ClientAuth: tls.VerifyClientCertIfGiven,
+	}
+	if c.CipherSuites != nil {
+		p.clients.CipherSuites = c.CipherSuites
+	}
+	if len(p.authorities) == 0 {
+		p.clients.ClientAuth = tls.NoClientCert
+	} else if c.NeedsClientCert {
+		p.clients.ClientAuth = tls.RequireAndVerifyClientCert
 	}
 	p.peers = &tls.Config{
 		MinVersion: tls.VersionTLS13, Certificates: []tls.Certificate{pair}, RootCAs: pool,
@@ -344,7 +358,7 @@ func replace(name string, data []byte) error {
 	return secret.WriteFile(name, data)
 }
 
-// ClientPortTLS returns the TLS configuration of the client port, where client certificates are optional.
+// ClientPortTLS returns the TLS configuration of the client port.
 func (id *Identity) ClientPortTLS() *tls.Config {
 	return &tls.Config{GetConfigForClient: func(*tls.ClientHelloInfo) (*tls.Config, error) {
 		return id.current.Load().clients, nil

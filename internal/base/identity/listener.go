@@ -5,6 +5,7 @@ import (
 	"crypto/tls"
 	"crypto/x509"
 	"errors"
+	"fmt"
 	"io"
 	"net"
 	"runtime"
@@ -192,14 +193,28 @@ func (l *Listener) handshake(raw *trackedConn) {
 // logCertificateError logs why a handshake failed if a certificate was the cause. Because members
 // connect to each other, the logs of both then contain such a message.
 func (l *Listener) logCertificateError(c net.Conn, err error) {
-	const hint = "; compare the secret files or certificates, and the clocks, of both"
-	var invalid *tls.CertificateVerificationError
-	switch {
-	case errors.As(err, &invalid), errors.Is(err, errNotMember):
-		l.log.Error("rejected a peer's certificate"+hint, zap.Stringer("from", c.RemoteAddr()), zap.Error(err))
-	case err != nil && strings.Contains(err.Error(), "remote error: tls:"): // crypto/tls has no type for it
-		l.log.Error("a peer rejected this member's certificate"+hint, zap.Stringer("from", c.RemoteAddr()), zap.Error(err))
+	if err == nil {
+		return
 	}
+	const hint = "; compare the secret files or certificates, and the clocks, of both sides"
+	fields := []zap.Field{zap.Stringer("from", c.RemoteAddr()), zap.Error(err)}
+	invalid, isInvalid := errors.AsType[*tls.CertificateVerificationError](err)
+	if isInvalid {
+		fields = append(fields, Subject(invalid.UnverifiedCertificates[0]))
+	}
+	switch { // crypto/tls has no types for the other errors
+	case isInvalid, errors.Is(err, errNotMember):
+		l.log.Error("rejected a certificate"+hint, fields...)
+	case strings.Contains(err.Error(), "didn't provide a certificate"):
+		l.log.Error("rejected a connection without a certificate from a trusted authority", fields...)
+	case strings.Contains(err.Error(), "remote error: tls:"):
+		l.log.Error("a peer or client rejected this member's certificate"+hint, fields...)
+	}
+}
+
+// Subject returns the subject of a certificate for a log message. Its length is limited, because a client chooses it.
+func Subject(cert *x509.Certificate) zap.Field {
+	return zap.String("subject", fmt.Sprintf("%.200s", cert.Subject))
 }
 
 const tlsHandshake = 22 // the first byte of a TLS connection (RFC 8446, 5.1)

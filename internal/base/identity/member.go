@@ -22,11 +22,8 @@ import (
 )
 
 // OfMember returns the identities of a member for its client port and its peer port, which may be
-// the same. They are nil without credentials.
+// the same. Each is nil if its port has no TLS.
 func OfMember(c *config.Config, log *zap.Logger) (clients, peers *Identity, err error) {
-	if !c.Secure() {
-		return nil, nil, nil
-	}
 	open := func(files config.Certificate, dir string) (*Identity, error) {
 		if info, err := os.Stat(files.Key); err == nil && info.Mode().IsRegular() && info.Mode()&0o007 != 0 {
 			log.Warn("every user of this machine can read the private key of a certificate; chmod 600 " + files.Key)
@@ -34,6 +31,7 @@ func OfMember(c *config.Config, log *zap.Logger) (clients, peers *Identity, err 
 		id, err := Open(Config{
 			SecretFile: c.SecretFile, Certificate: files, Dir: filepath.Join(c.DataDir, "tls", dir),
 			URI: secret.MemberURI(c.ClusterToken, c.ID), Hosts: hosts(c), ForPeers: dir == "", Log: log,
+			NeedsClientCert: c.AsEtcd, MinTLS: c.MinTLS, CipherSuites: c.CipherSuites,
 		})
 		if err != nil {
 			return nil, fmt.Errorf("%w: %w", config.ErrUsage, err)
@@ -43,10 +41,14 @@ func OfMember(c *config.Config, log *zap.Logger) (clients, peers *Identity, err 
 		}
 		return id, nil
 	}
-	if peers, err = open(c.ForPeers(), ""); err != nil || c.Clients == c.ForPeers() {
-		return peers, peers, err
+	if c.PeerTLS() {
+		if peers, err = open(c.ForPeers(), ""); err != nil || c.Clients == c.ForPeers() {
+			return peers, peers, err
+		}
 	}
-	clients, err = open(c.Clients, "clients")
+	if c.Secure() {
+		clients, err = open(c.Clients, "clients")
+	}
 	return clients, peers, err
 }
 
@@ -64,7 +66,7 @@ func Stored(dataDir string, log *zap.Logger) (*Identity, error) {
 // hosts returns the names and IP addresses of this member: those in its configuration, and those of
 // this machine.
 func hosts(c *config.Config) []string {
-	all := append(c.AllowedHosts, membership.Host(c.PeerURL()), membership.Host(c.AdvertiseClient), "localhost")
+	all := slices.Concat(c.AllowedHosts, c.AdvertisedHosts(), []string{membership.Host(c.PeerURL()), "localhost"})
 	if name, err := os.Hostname(); err == nil {
 		all = append(all, name)
 	}

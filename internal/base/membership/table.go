@@ -47,6 +47,8 @@ type Member struct {
 	ID        uint64   `json:"id"`
 	PeerURLs  []string `json:"peer_urls"`
 	ClientURL string   `json:"client_url,omitempty"`
+	EtcdURLs  []string `json:"etcd_urls,omitempty"` // of etcd's API
+	Name      string   `json:"name,omitempty"`      // for etcd's member list
 	Learner   bool     `json:"learner,omitempty"`
 	// Promote requests that the leader promotes this learner to voter when it has caught up.
 	Promote bool `json:"promote,omitempty"`
@@ -67,7 +69,7 @@ const (
 	OpAdd            Op = "add"
 	OpRemove         Op = "remove"
 	OpPromote        Op = "promote"
-	OpUpdate         Op = "update" // changes peer URLs, client URL or level
+	OpUpdate         Op = "update" // changes the peer URLs and, with a level, what the member announces
 	OpJoin           Op = "join"   // sets the instance ID
 	OpTransferLeader Op = "lead"   // transfers leadership to the member; sent to the leader like the others, but never in the log
 )
@@ -99,7 +101,7 @@ const ChangeVersion = 1
 // Limits of the table.
 const (
 	MaxMembers  = 64
-	maxPeerURLs = 16 // per member
+	maxURLs     = 16 // per member and port
 	maxURLBytes = 2 << 10
 	// maxTableBytes limits the table as JSON: it is part of the headers of snapshots and of responses
 	// to peers, and these must not exceed 1 MiB.
@@ -252,11 +254,7 @@ func (m *Table) Apply(c TableChange) (*Table, error) {
 		if err := m.checkUpdate(i, c.Member, c.Was); err != nil {
 			return nil, err
 		}
-		if len(c.Member.PeerURLs) > 0 {
-			next.Members[i].PeerURLs = c.Member.PeerURLs
-		}
-		next.Members[i].ClientURL = cmp.Or(c.Member.ClientURL, m.Members[i].ClientURL)
-		next.Members[i].Level = cmp.Or(c.Member.Level, m.Members[i].Level)
+		next.Members[i] = m.Members[i].Updated(c.Member)
 	case OpJoin:
 		switch {
 		case m.Members[i].InstanceID == c.Member.InstanceID:
@@ -302,7 +300,7 @@ func (m *Table) checkAdd(x Member) error {
 	if m.IsRemoved(x.ID) {
 		return fmt.Errorf("%w: ID %d was removed; choose another, for example %d", errs.MemberExists, x.ID, m.NextID())
 	}
-	if err := errors.Join(checkPeerURLs(x.PeerURLs), checkClientURL(x.ClientURL)); err != nil {
+	if err := errors.Join(checkPeerURLs(x.PeerURLs), x.checkAnnouncement()); err != nil {
 		return err
 	}
 	if old, ok := m.Get(x.ID); ok {
@@ -315,7 +313,7 @@ func (m *Table) checkAdd(x Member) error {
 }
 
 func (m *Table) checkUpdate(i int, x Member, was *Member) error {
-	if err := checkClientURL(x.ClientURL); err != nil {
+	if err := x.checkAnnouncement(); err != nil {
 		return err
 	}
 	if len(x.PeerURLs) > 0 {
@@ -324,23 +322,38 @@ func (m *Table) checkUpdate(i int, x Member, was *Member) error {
 		}
 	}
 	old := m.Members[i]
-	samePeers := len(x.PeerURLs) == 0 || slices.Equal(x.PeerURLs, old.PeerURLs)
-	sameClient := x.ClientURL == "" || x.ClientURL == old.ClientURL
-	if samePeers && sameClient && (x.Level == 0 || x.Level == old.Level) {
+	if old.sameUpdates(old.Updated(x)) {
 		return ErrNoChange
 	}
-	if was != nil && (!slices.Equal(was.PeerURLs, old.PeerURLs) ||
-		was.ClientURL != old.ClientURL || was.Level != old.Level) {
+	if was != nil && !old.sameUpdates(*was) {
 		return ErrConflict
 	}
 	return nil
 }
 
+// Updated returns m after an OpUpdate with x. An update with a level is the member's own announcement, which also
+// clears the URLs of an API that it no longer serves.
+func (m Member) Updated(x Member) Member {
+	if len(x.PeerURLs) > 0 {
+		m.PeerURLs = x.PeerURLs
+	}
+	if x.Level != 0 || x.ClientURL != "" {
+		m.ClientURL, m.EtcdURLs, m.Name, m.Level = x.ClientURL, x.EtcdURLs, x.Name, cmp.Or(x.Level, m.Level)
+	}
+	return m
+}
+
+// sameUpdates reports whether m and x are equal in all fields that an OpUpdate can change.
+func (m Member) sameUpdates(x Member) bool {
+	return slices.Equal(m.PeerURLs, x.PeerURLs) && slices.Equal(m.EtcdURLs, x.EtcdURLs) &&
+		m.ClientURL == x.ClientURL && m.Name == x.Name && m.Level == x.Level
+}
+
 // checkPeerURLs is also needed when a change is applied, because rafthttp panics on a URL that it
 // cannot parse.
 func checkPeerURLs(urls []string) error {
-	if len(urls) == 0 || len(urls) > maxPeerURLs {
-		return fmt.Errorf("%w: %d peer URLs; a member must have 1 to %d", errs.BadRequest, len(urls), maxPeerURLs)
+	if len(urls) == 0 || len(urls) > maxURLs {
+		return fmt.Errorf("%w: %d peer URLs; a member must have 1 to %d", errs.BadRequest, len(urls), maxURLs)
 	}
 	for _, u := range urls {
 		if len(u) > maxURLBytes {
@@ -357,7 +370,18 @@ func checkPeerURLs(urls []string) error {
 	return nil
 }
 
-// checkClientURL limits the length of client URLs, because every snapshot contains the table.
+// checkAnnouncement limits what a member announces, because every snapshot contains the table.
+func (m Member) checkAnnouncement() error {
+	if len(m.Name) > maxURLBytes || len(m.EtcdURLs) > maxURLs {
+		return fmt.Errorf("%w: a member can have a name of %d bytes, and %d URLs for etcd's API", errs.BadRequest, maxURLBytes, maxURLs)
+	}
+	err := checkClientURL(m.ClientURL)
+	for _, u := range m.EtcdURLs {
+		err = cmp.Or(err, checkClientURL(u))
+	}
+	return err
+}
+
 func checkClientURL(u string) error {
 	if u == "" {
 		return nil
@@ -395,7 +419,7 @@ func (m *Table) Check() error {
 			return fmt.Errorf("member table: ID %d is out of order, removed or invalid", x.ID)
 		}
 		last = x.ID
-		if err := errors.Join(checkPeerURLs(x.PeerURLs), checkClientURL(x.ClientURL), m.checkURLsFree(x)); err != nil {
+		if err := errors.Join(checkPeerURLs(x.PeerURLs), x.checkAnnouncement(), m.checkURLsFree(x)); err != nil {
 			return fmt.Errorf("member table: member %d: %w", x.ID, err)
 		}
 	}

@@ -359,13 +359,13 @@ func TestTableIsBounded(t *testing.T) {
 	for next := m; err == nil; id++ {
 		m = next
 		var urls []string
-		for i := range maxPeerURLs {
+		for i := range maxURLs {
 			urls = append(urls, long(id, i))
 		}
 		next, err = add(m, id, urls...)
 	}
 	size := jsonSize(t, m)
-	if !errors.Is(err, errs.BadRequest) || size > maxTableBytes || size < maxTableBytes-maxPeerURLs*maxURLBytes {
+	if !errors.Is(err, errs.BadRequest) || size > maxTableBytes || size < maxTableBytes-maxURLs*maxURLBytes {
 		t.Errorf("at %d bytes: %v", size, err)
 	}
 	for _, longer := range []TableChange{

@@ -4,21 +4,24 @@
 //	met.Proposals.Inc()
 //	metrics.Register(registry, func() metrics.State { return metrics.State{Term: 3} })
 //
-// Metrics of the HTTP API are in internal/frontend/httpapi. etcd's libraries register theirs in the default registry;
+// Each API defines the metrics of its requests. etcd's libraries register theirs in the default registry;
 // internal/replication/transport exposes those of rafthttp.
 package metrics
 
 import (
+	"net/http"
 	"reflect"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promauto"
+	"github.com/prometheus/client_golang/prometheus/promhttp"
+	dto "github.com/prometheus/client_model/go"
 )
 
 // Events are the metrics that are updated as things happen.
 type Events struct {
-	Proposals, Reproposed            prometheus.Counter
+	Proposals, Failed, Reproposed    prometheus.Counter
 	ReadIndexes, ReadRetries         prometheus.Counter
 	DroppedMessages, RefusedMessages prometheus.Counter
 	LeaderChanges                    prometheus.Counter
@@ -41,6 +44,7 @@ func New(r prometheus.Registerer) *Events {
 	}
 	return &Events{
 		Proposals:       counter("proposals_total", "Commands proposed to raft for clients of this member."),
+		Failed:          counter("proposals_failed_total", "Commands that were not applied in time, for example for lack of a leader."),
 		Reproposed:      counter("reproposed_batches_total", "Batches proposed again because their outcome was unknown."),
 		ReadIndexes:     counter("read_indexes_total", "ReadIndex requests; many reads share one."),
 		ReadRetries:     counter("read_index_retries_total", "ReadIndex requests that timed out and were repeated."),
@@ -117,6 +121,42 @@ func DroppedLogLines(r prometheus.Registerer, dropped func() float64) {
 		Name: "pontoon_log_lines_dropped_total",
 		Help: "Log lines that were dropped because standard error was blocked.",
 	}, dropped)
+}
+
+// RequestSeconds are the buckets for the durations of requests. Both APIs use the same, so that they can be added.
+var RequestSeconds = []float64{.0001, .00025, .0005, .001, .0025, .005, .01, .025, .05, .1, .25, .5, 1, 2.5, 5, 10, 30, 60}
+
+// Handler serves /metrics at one port.
+func Handler(g prometheus.Gatherer) http.Handler {
+	return promhttp.HandlerFor(g, promhttp.HandlerOpts{MaxRequestsInFlight: 4})
+}
+
+// etcdNames has the names under which etcd's standard alerts and dashboard expect these metrics.
+var etcdNames = map[string][]string{
+	"pontoon_has_leader":             {"etcd_server_has_leader"},
+	"pontoon_is_leader":              {"etcd_server_is_leader"},
+	"pontoon_leader_changes_total":   {"etcd_server_leader_changes_seen_total"},
+	"pontoon_committed_index":        {"etcd_server_proposals_committed_total"},
+	"pontoon_applied_index":          {"etcd_server_proposals_applied_total"},
+	"pontoon_proposals_queued":       {"etcd_server_proposals_pending"},
+	"pontoon_proposals_failed_total": {"etcd_server_proposals_failed_total"},
+	"pontoon_data_bytes":             {"etcd_mvcc_db_total_size_in_bytes", "etcd_mvcc_db_total_size_in_use_in_bytes"},
+	"pontoon_max_data_bytes":         {"etcd_server_quota_backend_bytes"},
+	"pontoon_keys":                   {"etcd_debugging_mvcc_keys_total"},
+	"pontoon_watches":                {"etcd_debugging_mvcc_watcher_total"},
+}
+
+// WithEtcdNames returns the metrics of g, and copies of some under etcd's names.
+func WithEtcdNames(g prometheus.Gatherer) prometheus.Gatherer {
+	return prometheus.GathererFunc(func() ([]*dto.MetricFamily, error) {
+		all, err := g.Gather()
+		for _, f := range all {
+			for _, name := range etcdNames[f.GetName()] {
+				all = append(all, &dto.MetricFamily{Name: &name, Help: f.Help, Type: f.Type, Metric: f.Metric})
+			}
+		}
+		return all, err
+	})
 }
 
 // gauges collects the fields of State.

@@ -27,6 +27,7 @@ import (
 
 	"pontoon/internal/base/config"
 	"pontoon/internal/base/errs"
+	"pontoon/internal/base/identity"
 	"pontoon/internal/base/membership"
 	"pontoon/internal/data/kv"
 )
@@ -44,6 +45,8 @@ type Access struct {
 	Cluster string
 	// Trusts reports whether the certificate that a client presented when it connected is still valid.
 	Trusts func(*tls.ConnectionState) bool
+	// CertAuth is the token for client certificates without a pontoon:// URI; see config.Credentials.
+	CertAuth string
 	// Open accepts requests without a token anyway, while clients are being migrated to tokens.
 	Open bool
 	// Hosts are the host names that clients may use for this member, in addition to those that nobody can register
@@ -62,10 +65,27 @@ type Access struct {
 
 	AuditDropped atomic.Int64 // lines that could not be written to Audit
 
-	lookups     Slots // of unknown tokens, for each client address
-	unknown     unknownTokens
-	auditFailed atomic.Bool // the last line could not be written
-	rejections  rejections
+	lookups      Slots       // of unknown tokens, for each client address
+	unknown      rateLimit   // of messages about unknown tokens
+	certificates rateLimit   // of messages about certificates that grant nothing
+	auditFailed  atomic.Bool // the last line could not be written
+	rejections   rejections
+}
+
+// New returns the rules for a member's configuration. id is its identity for clients, or nil without TLS. With
+// certificates from another authority, there is no root token: a client's certificate names its token instead.
+func New(cfg *config.Config, id *identity.Identity, tokens Tokens, log *zap.Logger) *Access {
+	a := &Access{Tokens: tokens, Log: log, Cluster: cfg.ClusterToken, CertAuth: cfg.CertAuth}
+	if id == nil || cfg.Insecure || cfg.AsEtcd {
+		a.Hosts, a.Local = cfg.KnownHosts(), !cfg.Insecure && !cfg.AsEtcd
+	}
+	if id != nil {
+		a.Trusts, a.Open = id.Trusts, cfg.Insecure
+	}
+	if id != nil && !cfg.AsEtcd {
+		a.Root = id.Tokens
+	}
+	return a
 }
 
 // Tokens are part of the replicated data.
@@ -138,7 +158,7 @@ func (a *Access) Guard(h http.Handler) http.Handler {
 	})
 }
 
-// OpenPort returns the rules for a port at addr that never asks for credentials.
+// OpenPort returns the rules for a port at addr that never asks for credentials. For hosts, see Access.Hosts.
 func OpenPort(addr string, hosts []string) *Access {
-	return &Access{Hosts: append([]string{}, hosts...), Local: config.IsLoopback(addr)}
+	return &Access{Hosts: hosts, Local: config.IsLoopback(addr)}
 }

@@ -7,7 +7,9 @@ import (
 	"crypto/sha256"
 	"crypto/subtle"
 	"crypto/tls"
+	"crypto/x509"
 	"encoding/hex"
+	"errors"
 	"fmt"
 	"net"
 	"slices"
@@ -17,7 +19,9 @@ import (
 
 	"go.uber.org/zap"
 
+	"pontoon/internal/base/config"
 	"pontoon/internal/base/errs"
+	"pontoon/internal/base/identity"
 	"pontoon/internal/base/secret"
 	"pontoon/internal/data/kv"
 )
@@ -29,8 +33,8 @@ const (
 	// errs.Overloaded.
 	MaxLookups = 64
 
-	tokenPrefix             = "ptn_"
-	unknownTokenLogInterval = 10 * time.Second
+	tokenPrefix          = "ptn_"
+	rejectionLogInterval = 10 * time.Second
 )
 
 // Tokens with all rights: the one that is derived from the secret, and the one that applies until a token is created.
@@ -94,6 +98,9 @@ func (c *Caller) Authorize(right Right, deadline Deadline) error {
 		if err = c.refresh(deadline); err == nil {
 			token, err = c.lookupToken()
 		}
+	}
+	if errors.Is(err, errs.Unauthenticated) {
+		c.logRejection(err)
 	}
 	if err != nil {
 		return err
@@ -210,10 +217,7 @@ func (c *Caller) authenticate(deadline Deadline) (*kv.Token, error) {
 	if err := c.refresh(deadline); err != nil {
 		return nil, err
 	}
-	if t, err = c.lookupToken(); err == ErrUnknownToken {
-		a.unknown.log(a.Log, c.Addr)
-	}
-	return t, err
+	return c.lookupToken()
 }
 
 // refresh waits until this member knows all tokens that other members know.
@@ -257,14 +261,8 @@ func parseToken(text string) (name string, hash [sha256.Size]byte) {
 
 // certificateToken returns the token that the client's certificate names, or that of anonymous clients.
 func (c *Caller) certificateToken() (*kv.Token, error) {
-	a, name := c.Access, Anonymous
-	if c.TLS != nil && len(c.TLS.VerifiedChains) > 0 && a.Trusts(c.TLS) {
-		for _, uri := range c.TLS.PeerCertificates[0].URIs {
-			if token, ok := strings.CutPrefix(uri.Path, "/token/"); ok && uri.Scheme == "pontoon" && uri.Host == a.Cluster {
-				name = token
-			}
-		}
-	}
+	a := c.Access
+	name := a.tokenName(c.certificate())
 	if name == secret.TokenName || name == Anonymous && a.Open {
 		return root, nil
 	}
@@ -277,17 +275,57 @@ func (c *Caller) certificateToken() (*kv.Token, error) {
 	return nil, &Error{Err: errs.Unauthenticated, Detail: "missing token"}
 }
 
-// unknownTokens counts requests with tokens that do not exist, and logs them at most once per interval.
-type unknownTokens struct {
+// certificate returns the client's certificate if it is valid, and otherwise nil.
+func (c *Caller) certificate() *x509.Certificate {
+	if c.TLS == nil || len(c.TLS.VerifiedChains) == 0 || !c.Access.Trusts(c.TLS) {
+		return nil
+	}
+	return c.TLS.PeerCertificates[0]
+}
+
+// tokenName returns the name of the token that a certificate stands for, or Anonymous. cert may be nil.
+func (a *Access) tokenName(cert *x509.Certificate) string {
+	if cert == nil {
+		return Anonymous
+	}
+	name := a.CertAuth
+	if name == config.CommonName {
+		name = cert.Subject.CommonName
+	}
+	for _, uri := range cert.URIs {
+		if token, ok := strings.CutPrefix(uri.Path, "/token/"); ok && uri.Scheme == "pontoon" && uri.Host == a.Cluster {
+			return token
+		} else if uri.Scheme == "pontoon" { // it belongs to a member or to another cluster, so CertAuth does not apply
+			name = ""
+		}
+	}
+	return cmp.Or(name, Anonymous)
+}
+
+// logRejection logs why the client's token or certificate was rejected, at a limited rate.
+func (c *Caller) logRejection(err error) {
+	a, from := c.Access, zap.String("last_from", c.Addr)
+	if cert := c.certificate(); cert != nil && len(c.Authorization) == 0 {
+		reason := "it names no token; see --client-cert-auth"
+		if err == ErrUnknownToken {
+			reason = "there is no token or user " + errs.Quote(a.tokenName(cert))
+		}
+		a.certificates.warn(a.Log, "rejected requests with a valid certificate", from, identity.Subject(cert), zap.String("reason", reason))
+	} else if err == ErrUnknownToken {
+		a.unknown.warn(a.Log, "rejected requests with unknown tokens: a deleted or expired token is still in use, or someone is guessing", from)
+	}
+}
+
+// rateLimit counts events, and logs them at most once per rejectionLogInterval.
+type rateLimit struct {
 	calls atomic.Int64 // since the last line
 	until atomic.Int64 // in UnixNano; no line is written before
 }
 
-func (u *unknownTokens) log(log *zap.Logger, addr string) {
+func (u *rateLimit) warn(log *zap.Logger, message string, fields ...zap.Field) {
 	u.calls.Add(1)
 	now, until := time.Now(), u.until.Load()
-	if now.UnixNano() >= until && u.until.CompareAndSwap(until, now.Add(unknownTokenLogInterval).UnixNano()) {
-		log.Warn("rejected requests with unknown tokens: a deleted or expired token is still in use, or someone is guessing",
-			zap.Int64("calls", u.calls.Swap(0)), zap.String("last_from", addr))
+	if now.UnixNano() >= until && u.until.CompareAndSwap(until, now.Add(rejectionLogInterval).UnixNano()) {
+		log.Warn(message, append(fields, zap.Int64("calls", u.calls.Swap(0)))...)
 	}
 }

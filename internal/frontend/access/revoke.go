@@ -34,7 +34,7 @@ func (c *Caller) StillAllowed() error {
 // before, so that a fence that is applied between the two steps still affects the command.
 func (c *Caller) Sign(command *kv.Command) {
 	command.By, command.Proof = c.Token.Holder, kv.Proof{}
-	if c.Access.Root != nil {
+	if c.Access.Root != nil || c.Access.Trusts != nil {
 		command.Proof.NextFence = c.Access.Tokens.NextFence()
 	}
 	if !c.HasAllRights() && len(c.Authorization) > 0 {

@@ -10,6 +10,7 @@ package conns
 import (
 	"cmp"
 	"context"
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"math"
@@ -22,6 +23,8 @@ import (
 	"go.uber.org/zap"
 
 	"pontoon/internal/base/config"
+	"pontoon/internal/base/identity"
+	"pontoon/internal/base/logging"
 	"pontoon/internal/base/wait"
 	"pontoon/internal/frontend/access"
 )
@@ -94,16 +97,32 @@ func Limits(cfg *config.Config, log *zap.Logger) (clients, peers int, err error)
 	if err != nil {
 		return 0, 0, err
 	}
-	ports := 1 // for clients; they share the descriptors
-	if cfg.ListenEtcd != "" {
-		ports++
-	}
+	ports := cfg.ClientPorts()
 	clients, peers = config.SplitFileLimit(cfg.MaxConns*ports, files)
 	if clients /= ports; clients < min(cfg.MaxConns, 1000) { // enough for most users
 		log.Warn("fewer client connections than --max-connections: the open-file limit is too low; raise it (ulimit -n)",
 			zap.Int("connections", clients), zap.Int("asked", cfg.MaxConns))
 	}
 	return clients, peers, nil
+}
+
+// ListenAll opens ports for clients as Listen does. Those with TLS use settings, and also accept plain connections if
+// plain is set. After an error, all ports are closed.
+func ListenAll(ports []config.Endpoint, maxConns int, settings *tls.Config, plain bool, log *zap.Logger) (all []net.Listener, _ error) {
+	for _, e := range ports {
+		l, err := Listen(e.Addr, e.Flag, maxConns)
+		if err != nil {
+			for _, l := range all {
+				_ = l.Close() // nothing was served on it
+			}
+			return nil, err
+		}
+		if e.TLS {
+			l = identity.Listen(l, settings, plain, maxConns/4, logging.Sampled(log))
+		}
+		all = append(all, l)
+	}
+	return all, nil
 }
 
 // Listen opens a port for clients. At most maxConns+HealthSlots connections are open at once. To make room for a new

@@ -6,9 +6,6 @@ import (
 	"fmt"
 	"hash/crc32"
 	"slices"
-	"strconv"
-	"sync"
-	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -21,48 +18,10 @@ import (
 	"pontoon/internal/frontend/access"
 )
 
-// clientURLs caches the URLs at which the members serve etcd's API. Each member knows only its own, so the others are
-// queried from time to time.
-type clientURLs struct {
-	sync.Mutex
-	of map[uint64]clientURL
-}
-
-type clientURL struct {
-	url   string // as last reported, if any
-	asked time.Time
-}
-
-const (
-	urlLife    = 10 * time.Second // how long a response is cached, including a failure
-	urlTimeout = time.Second      // for a response; Patroni gives a member only a third of its retry_timeout
-)
-
-func (s *Server) clientURL(ctx context.Context, id uint64) (urls []string) {
-	s.peers.Lock()
-	defer s.peers.Unlock()
-	u := s.peers.of[id]
-	if time.Since(u.asked) > urlLife { // other calls need the response too, so it must not depend on this client
-		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), urlTimeout)
-		defer cancel()
-		if st, err := s.node.MemberStatus(ctx, id); err == nil {
-			u.url = st.EtcdURL
-		}
-		u.asked = time.Now()
-		s.peers.of[id] = u
-	}
-	if u.url != "" {
-		urls = []string{u.url}
-	}
-	return urls
-}
-
-func (s *Server) members(ctx context.Context) (all []*pb.Member) {
+func (s *Server) members() (all []*pb.Member) {
 	for _, m := range s.node.Members() {
-		// Clients assume that a member without a name has not started.
 		all = append(all, &pb.Member{
-			ID: m.ID, Name: "pontoon-" + strconv.FormatUint(m.ID, 10), IsLearner: m.Role == api.RoleLearner,
-			PeerURLs: m.PeerURLs, ClientURLs: s.clientURL(ctx, m.ID),
+			ID: m.ID, Name: m.Name, IsLearner: m.Role == api.RoleLearner, PeerURLs: m.PeerURLs, ClientURLs: m.EtcdURLs,
 		})
 	}
 	return all
@@ -71,14 +30,10 @@ func (s *Server) members(ctx context.Context) (all []*pb.Member) {
 // MemberList lists the members. etcd does not require a token for this call, and Patroni makes it before it has one. A
 // client without a token gets only the names and client URLs.
 func (s *Server) MemberList(ctx context.Context, r *pb.MemberListRequest) (*pb.MemberListResponse, error) {
-	// A member that is cut off may know only its own client URL, and Patroni would replace its endpoints with that.
-	if _, why := s.node.Unavailable(); why != nil && connOf(ctx) == nil {
-		return nil, why
-	}
 	c, err := s.caller(ctx)
 	if errors.Is(err, errs.Unauthenticated) {
 		resp := &pb.MemberListResponse{}
-		for _, m := range s.members(ctx) {
+		for _, m := range s.members() {
 			resp.Members = append(resp.Members, &pb.Member{Name: m.Name, ClientURLs: m.ClientURLs})
 		}
 		return resp, nil
@@ -89,7 +44,7 @@ func (s *Server) MemberList(ctx context.Context, r *pb.MemberListRequest) (*pb.M
 	if err != nil {
 		return nil, err
 	}
-	return &pb.MemberListResponse{Header: s.header(0), Members: s.members(ctx)}, nil
+	return &pb.MemberListResponse{Header: s.header(0), Members: s.members()}, nil
 }
 
 // change runs a change of the cluster, if the client has the right to make it.
@@ -114,7 +69,7 @@ func (s *Server) MemberAdd(ctx context.Context, r *pb.MemberAddRequest) (*pb.Mem
 	if err != nil {
 		return nil, err
 	}
-	return &pb.MemberAddResponse{Header: s.header(0), Members: s.members(ctx),
+	return &pb.MemberAddResponse{Header: s.header(0), Members: s.members(),
 		Member: &pb.Member{ID: added.ID, PeerURLs: added.PeerURLs, IsLearner: r.IsLearner}}, nil
 }
 
@@ -129,7 +84,7 @@ func (s *Server) MemberRemove(ctx context.Context, r *pb.MemberRemoveRequest) (*
 	if err != nil {
 		return nil, err
 	}
-	return &pb.MemberRemoveResponse{Header: s.header(0), Members: s.members(ctx)}, nil
+	return &pb.MemberRemoveResponse{Header: s.header(0), Members: s.members()}, nil
 }
 
 // MemberUpdate changes a member's peer URL.
@@ -141,7 +96,7 @@ func (s *Server) MemberUpdate(ctx context.Context, r *pb.MemberUpdateRequest) (*
 	if err := s.change(ctx, update); err != nil {
 		return nil, err
 	}
-	return &pb.MemberUpdateResponse{Header: s.header(0), Members: s.members(ctx)}, nil
+	return &pb.MemberUpdateResponse{Header: s.header(0), Members: s.members()}, nil
 }
 
 // MemberPromote promotes a learner to voter.
@@ -149,7 +104,7 @@ func (s *Server) MemberPromote(ctx context.Context, r *pb.MemberPromoteRequest) 
 	if err := s.change(ctx, func(ctx context.Context) error { return s.node.PromoteMember(ctx, r.ID) }); err != nil {
 		return nil, err
 	}
-	return &pb.MemberPromoteResponse{Header: s.header(0), Members: s.members(ctx)}, nil
+	return &pb.MemberPromoteResponse{Header: s.header(0), Members: s.members()}, nil
 }
 
 // MoveLeader transfers leadership.
@@ -178,7 +133,7 @@ func (s *Server) Status(ctx context.Context, _ *pb.StatusRequest) (*pb.StatusRes
 		Header: s.header(st.Revision), Version: version.Version, StorageVersion: version.APIVersion + ".0",
 		Leader: st.Leader, IsLearner: st.Role == api.RoleLearner, DowngradeInfo: &pb.DowngradeInfo{},
 		RaftIndex: st.CommittedIndex, RaftAppliedIndex: st.AppliedIndex, RaftTerm: st.Term,
-		DbSize: st.Sizes.DataBytes, DbSizeInUse: st.Sizes.StateBytes, DbSizeQuota: st.Sizes.MaxDataBytes,
+		DbSize: st.Sizes.DataBytes, DbSizeInUse: st.Sizes.DataBytes, DbSizeQuota: st.Sizes.MaxDataBytes,
 	}
 	if st.Leader == 0 {
 		resp.Errors = append(resp.Errors, rpctypes.ErrNoLeader.Error())
@@ -237,6 +192,12 @@ func (s *Server) HashKV(ctx context.Context, r *pb.HashKVRequest) (*pb.HashKVRes
 		})
 	})
 	return resp, err
+}
+
+// Hash returns the hash of HashKV for the current revision.
+func (s *Server) Hash(ctx context.Context, _ *pb.HashRequest) (*pb.HashResponse, error) {
+	resp, err := s.HashKV(ctx, &pb.HashKVRequest{})
+	return &pb.HashResponse{Header: resp.GetHeader(), Hash: resp.GetHash()}, err
 }
 
 // Defragment does nothing, because it is never necessary.

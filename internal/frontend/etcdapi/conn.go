@@ -101,6 +101,7 @@ func (c *rpcConn) Read(p []byte) (int, error) {
 	}
 	if c.caller == nil {
 		c.in.Scan(p[:n], c.received)
+		c.s.calls.received.Add(float64(n))
 	}
 	return n, err
 }
@@ -109,6 +110,7 @@ func (c *rpcConn) Write(p []byte) (int, error) {
 	n, err := c.Conn.Write(p)
 	if c.caller == nil {
 		c.out.Scan(p[:n], c.sent)
+		c.s.calls.sent.Add(float64(n))
 	}
 	if n >= 4<<10 { // part of a response, not only a few control frames
 		c.mu.Lock()

@@ -15,8 +15,9 @@
 //	lock.go     locks and elections, built on the calls above; observe.go streams an election's leaders
 //	cluster.go  members, status, alarms, authentication
 //	snapshot.go snapshots in etcd's format
+//	metrics.go  the metrics of calls
 //	mirror.go   an additional call, which speeds up pontoon mirror
-//	json.go     the same calls as JSON, /version, and health checks
+//	json.go     the same calls as JSON, and /version
 //
 // It accesses the member through a Node. Package frontend has what it shares with the HTTP API.
 //
@@ -100,7 +101,8 @@ type Server struct {
 	log           *zap.Logger
 	port          *Port
 	json          map[string]jsonCall
-	peers         clientURLs
+	monitoring    Monitoring
+	calls         callMetrics
 	encoded       eventCache
 	unidentified  access.Unidentified // calls of clients that this member cannot identify
 	progressEvery time.Duration       // between progress notifications of an idle watch
@@ -118,14 +120,16 @@ type Server struct {
 }
 
 // New returns the server for a port. id is the ID of this member.
-func New(id uint64, node Node, who *access.Access, l frontend.Limits, log *zap.Logger) *Port {
-	return newServer(id, node, who, l, log).port
+func New(id uint64, node Node, who *access.Access, l frontend.Limits, m Monitoring, log *zap.Logger) *Port {
+	s := newServer(id, node, who, l, log)
+	s.monitoring, s.calls = m, newCallMetrics(m.Registry)
+	return s.port
 }
 
 func newServer(id uint64, node Node, who *access.Access, l frontend.Limits, log *zap.Logger) *Server {
 	s := &Server{node: node, access: who, limits: l, id: id, log: log,
 		json: map[string]jsonCall{}, progressEvery: 5 * time.Second, sendTimeout: time.Minute}
-	s.conns.open, s.peers.of = map[*rpcConn]struct{}{}, map[uint64]clientURL{}
+	s.conns.open, s.calls = map[*rpcConn]struct{}{}, newCallMetrics(nil)
 	s.unidentified.Most, s.replays = maxUnidentified, make(chan struct{}, maxReplays)
 	for _, b := range []*access.Budget{&l.Memory.Responses, &l.Memory.Calls, &l.Memory.Public} {
 		b.Reclaim = func(holder string, n int64) bool { return s.closeStuck(share{b, holder}, n) }
@@ -149,10 +153,12 @@ func newServer(id uint64, node Node, who *access.Access, l frontend.Limits, log 
 			defer s.releaseResults(ctx)
 			return s.unary(ctx, req, i, h)
 		}),
-		grpc.StreamInterceptor(func(srv any, ss grpc.ServerStream, _ *grpc.StreamServerInfo, h grpc.StreamHandler) error {
+		grpc.StreamInterceptor(func(srv any, ss grpc.ServerStream, i *grpc.StreamServerInfo, h grpc.StreamHandler) error {
 			ctx := ss.Context()
 			defer s.releaseResults(ctx)
-			return s.stream(&rpcStream{ServerStream: ss, s: s, ctx: ctx, hold: s.newHold(ctx)}, srv, h)
+			return s.calls.count(streamMethod(i.FullMethod, i.IsClientStream), func() error {
+				return s.stream(&rpcStream{ServerStream: ss, s: s, ctx: ctx, hold: s.newHold(ctx)}, srv, h)
+			})
 		}),
 	)
 	services := []*grpc.ServiceDesc{
@@ -161,10 +167,10 @@ func newServer(id uint64, node Node, who *access.Access, l frontend.Limits, log 
 	}
 	for _, d := range services {
 		d = s.limited(d)
-		rpc.RegisterService(d, s)
+		rpc.RegisterService(s.counted(d), s)
 		s.addJSON(d)
 	}
-	rpc.RegisterService(s.limited(&mirrorService), s)
+	rpc.RegisterService(s.counted(s.limited(&mirrorService)), s)
 	healthpb.RegisterHealthServer(rpc, healthService{node: node})
 	s.port = &Port{Server: conns.NewHTTP1Server(s, log), rpc: rpc,
 		conns: &rpcListener{ready: make(chan net.Conn), closed: make(chan struct{})}}
@@ -182,7 +188,7 @@ func Methods() map[string]string {
 		}
 	}
 	for path, call := range s.json { // order: the result is a map
-		methods[path] = call.method
+		methods[path] = call.method.service + "." + call.method.name
 	}
 	return methods
 }
@@ -307,6 +313,8 @@ func (s *Server) fail(ctx context.Context, err error) error {
 		}
 	}
 	switch {
+	case errors.Is(err, access.ErrUnknownToken) && len(callOf(ctx).Authorization) == 0: // a certificate of an unknown user
+		return rpctypes.ErrGRPCPermissionDenied
 	case errors.Is(err, errs.Unauthenticated) && strings.Join(callOf(ctx).Authorization, "") == "":
 		return rpctypes.ErrGRPCUserEmpty
 	case errors.Is(err, errs.Unauthenticated):

@@ -39,7 +39,7 @@ const (
 type jsonCall struct {
 	serve       func(*jsonStream) error
 	needNoToken bool
-	method      string // the full name of the gRPC method
+	method      method
 }
 
 // jsonNames has the paths of the methods that are not at /v3/SERVICE/METHOD in lower case.
@@ -64,17 +64,17 @@ var jsonNames = map[string][]string{
 // addJSON adds the calls of a service.
 func (s *Server) addJSON(d *grpc.ServiceDesc) {
 	_, service, _ := strings.Cut(d.ServiceName, ".")
-	add := func(method string, serve func(*jsonStream) error) {
-		paths, ok := jsonNames[service+"/"+method]
+	add := func(m method, serve func(*jsonStream) error) {
+		paths, ok := jsonNames[service+"/"+m.name]
 		if !ok {
-			paths = []string{strings.ToLower(service + "/" + method)}
+			paths = []string{strings.ToLower(service + "/" + m.name)}
 		}
 		for _, path := range paths {
-			s.json["/v3/"+path] = jsonCall{serve, slices.Contains(needNoToken, method), d.ServiceName + "." + method}
+			s.json["/v3/"+path] = jsonCall{serve, slices.Contains(needNoToken, m.name), m}
 		}
 	}
 	for _, m := range d.Methods {
-		add(m.MethodName, func(out *jsonStream) error {
+		add(method{unaryKind, d.ServiceName, m.MethodName}, func(out *jsonStream) error {
 			resp, err := m.Handler(s, out.ctx, func(m any) error {
 				if err := out.RecvMsg(m); !errors.Is(err, io.EOF) {
 					return err
@@ -88,7 +88,8 @@ func (s *Server) addJSON(d *grpc.ServiceDesc) {
 		})
 	}
 	for _, m := range d.Streams {
-		add(m.StreamName, func(out *jsonStream) error { return s.stream(out, s, m.Handler) })
+		add(streamMethod("/"+d.ServiceName+"/"+m.StreamName, m.ClientStreams),
+			func(out *jsonStream) error { return s.stream(out, s, m.Handler) })
 	}
 }
 
@@ -99,26 +100,25 @@ func (s *Server) serveJSON(w http.ResponseWriter, r *http.Request) {
 		writeError(w, http.StatusForbidden, status.New(codes.PermissionDenied, err.Error()))
 		return
 	}
-	switch r.URL.Path {
-	case "/version":
+	switch {
+	case r.URL.Path == "/version":
 		v := version.Versions{Server: version.Version, Cluster: version.APIVersion + ".0", Storage: version.APIVersion + ".0"}
 		_ = json.NewEncoder(w).Encode(v) // an error means that the client has left
 		return
-	case "/health":
-		s.serveHealth(w, r)
+	case r.URL.Path == "/metrics" && s.monitoring.Handler != nil:
+		s.serveMetrics(w, r)
 		return
-	case "/livez", "/readyz":
-		s.serveProbe(w, r)
+	case frontend.Probes{Live: s.node.Live, Ready: s.node.Checks, Full: s.node.Full}.Serve(w, r):
 		return
 	}
-	call := s.json[r.URL.Path]
+	call := s.json[strings.Replace(r.URL.Path, "/v3beta/", "/v3/", 1)]
 	if call.serve == nil || r.Method != http.MethodPost {
 		writeError(w, http.StatusNotFound, status.New(codes.NotFound, "Not Found"))
 		return
 	}
 	out := &jsonStream{s: s, ctx: r.Context(), w: w, control: http.NewResponseController(w)}
 	defer s.releaseResults(out.ctx)
-	out.end(out.run(call, r.Body))
+	out.end(s.calls.count(call.method, func() error { return out.run(call, r.Body) }))
 }
 
 // run serves a call. It identifies the client before it reads the body.
@@ -181,31 +181,6 @@ func (b *jsonBody) Read(p []byte) (int, error) {
 		b.reserved += more
 	}
 	return n, err
-}
-
-// serveHealth reports whether this member can write, in etcd's format.
-func (s *Server) serveHealth(w http.ResponseWriter, r *http.Request) {
-	answer := map[string]string{"health": "true", "reason": ""}
-	for _, c := range s.node.Checks(r.Context()) {
-		if c.Err != nil && !c.NonFatal {
-			answer["health"], answer["reason"] = "false", c.Name+": "+c.Err.Error()
-			w.WriteHeader(http.StatusServiceUnavailable)
-			break
-		}
-	}
-	_ = json.NewEncoder(w).Encode(answer) // an error means that the client has left
-}
-
-// serveProbe serves /livez and /readyz. etcd has them at this port too.
-func (s *Server) serveProbe(w http.ResponseWriter, r *http.Request) {
-	checks := s.node.Checks
-	if r.URL.Path == "/livez" {
-		checks = s.node.Live
-	}
-	code, report := frontend.ReportChecks(checks(r.Context()), r.URL.Query().Has("verbose"))
-	w.Header().Set("Content-Type", "text/plain; charset=utf-8")
-	w.WriteHeader(code)
-	_, _ = io.WriteString(w, report) // an error means that the client has left
 }
 
 // httpStatus maps gRPC codes to HTTP statuses. All other codes map to 500.

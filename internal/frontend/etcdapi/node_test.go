@@ -153,6 +153,7 @@ func (n *testNode) startAs(t testing.TB, node Node) {
 		t.Fatal(err)
 	}
 	n.url = "http://" + l.Addr().String()
+	n.mu.members[0].Name, n.mu.members[0].EtcdURLs = "pontoon-1", []string{n.url}
 	n.server = newServer(1, node, who, limits, zap.NewNop())
 	s := n.server.port
 	served := make(chan error)

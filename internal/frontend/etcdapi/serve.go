@@ -26,19 +26,22 @@ import (
 // passes those with HTTP/2 to gRPC's own server. (net/http could serve gRPC as well, but needs five times as long per
 // call.)
 
-// Port is the server for a port.
+// Port is the server for the ports of etcd's API.
 type Port struct {
 	*http.Server
 	rpc   *grpc.Server
 	conns *rpcListener
+	start sync.Once
 	ticks atomic.Int64 // see tick
 }
 
-// Serve accepts connections until Shutdown or Close is called.
+// Serve accepts connections until Shutdown or Close is called. It may be called for several listeners.
 func (p *Port) Serve(l net.Listener) error {
-	p.conns.addr = l.Addr()
-	go func() { _ = p.rpc.Serve(p.conns) }() // it ends together with the HTTP server, which returns the reason
-	go p.tick()
+	p.start.Do(func() {
+		p.conns.addr = l.Addr()
+		go func() { _ = p.rpc.Serve(p.conns) }() // it ends together with the HTTP server, which returns the reason
+		go p.tick()
+	})
 	return p.Server.Serve(plainListener{l})
 }
 

@@ -25,11 +25,11 @@ import (
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
-	"github.com/prometheus/client_golang/prometheus/promhttp"
 	"go.uber.org/zap"
 
 	"pontoon/api"
 	"pontoon/internal/base/errs"
+	"pontoon/internal/base/metrics"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/frontend"
 	"pontoon/internal/frontend/access"
@@ -101,7 +101,7 @@ func New(
 ) http.Handler {
 	a := &httpAPI{b: b, routes: newRoutes(classic), l: l, access: who, m: m, console: console.Handler(), log: log}
 	a.unidentified.Most = maxUnidentified
-	a.metrics = promhttp.HandlerFor(gather, promhttp.HandlerOpts{MaxRequestsInFlight: 4})
+	a.metrics = metrics.Handler(gather)
 	a.buffers.New = func() any {
 		buf := make([]byte, 0, minBodyBuffer)
 		return &buf

@@ -2,13 +2,12 @@ package httpapi
 
 import (
 	"context"
+	"errors"
 	"io"
 	"net"
 	"net/http"
 	"net/http/pprof"
-	"slices"
 
-	"github.com/prometheus/client_golang/prometheus"
 	"go.uber.org/zap"
 
 	"pontoon/api"
@@ -80,49 +79,39 @@ func (s *statusRecorder) WriteHeader(status int) {
 
 func (s *statusRecorder) Unwrap() http.ResponseWriter { return s.ResponseWriter }
 
-// ListenHealth opens the port for NewHealthServer.
-func ListenHealth(addr string) (net.Listener, error) {
-	return conns.Listen(addr, "--listen-health", conns.HealthSlots)
-}
-
-// ServeStarting serves the health port until stop is called, while the member is loading its data or waiting to join.
-// The member reports that it is live, so that a supervisor does not restart it, but not ready. Nothing is served if
-// addr is empty.
-func ServeStarting(addr string, hosts []string, log *zap.Logger) (stop func(), err error) {
-	if addr == "" {
-		return func() {}, nil
+// ServeStarting serves the health ports until stop is called, while the member is loading its data or waiting to join.
+// The member reports that it is live, so that a supervisor does not restart it, but not ready.
+func ServeStarting(ports []net.Listener, hosts []string, log *zap.Logger) (stop func()) {
+	starting := errors.New("this member is starting; see its log")
+	s := NewHealthServer(frontend.Probes{
+		Live:  func(context.Context) []frontend.Check { return nil },
+		Ready: func(context.Context) []frontend.Check { return []frontend.Check{{Name: "started", Err: starting}} },
+		Full:  func() bool { return false },
+	}, http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		http.Error(w, starting.Error(), http.StatusServiceUnavailable)
+	}), log)
+	s.Handler = (&access.Access{Hosts: hosts}).Guard(s.Handler)
+	for _, l := range ports {
+		go func() { _ = s.Serve(l) }() // ends with stop
 	}
-	l, err := ListenHealth(addr)
-	if err != nil {
-		return nil, err
-	}
-	s := conns.NewHTTP1Server(access.OpenPort(addr, hosts).Guard(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if r.URL.Path != "/livez" {
-			http.Error(w, "this member is starting; see its log", http.StatusServiceUnavailable)
-			return
+	return func() {
+		_ = s.Close() // an error means that a listener is already closed
+		for _, l := range ports {
+			_ = l.Close() // s does not close l if it has not started yet
 		}
-		_, _ = io.WriteString(w, "ok\n") // an error means that the client has left
-	})), log)
-	go func() { _ = s.Serve(l) }()                     // ends with stop
-	return func() { _, _ = s.Close(), l.Close() }, nil // s does not close l if it has not started yet
+	}
 }
 
-// NewHealthServer returns a server for just /livez, /readyz and /metrics. It requires no token, and serves only
+// NewHealthServer returns a server for just the health checks and /metrics. It requires no token, and serves only
 // HTTP/1.1, so that the number of connections limits the number of requests.
-func NewHealthServer(
-	b Backend, l frontend.Limits, m *httpMetrics, gather prometheus.Gatherer, log *zap.Logger,
-) *http.Server {
-	everybody := &access.Access{Tokens: b, Log: log, Root: func() []string { return nil }, Open: true}
-	all := New(b, Handlers{}, l, everybody, m, gather, log)
+func NewHealthServer(probes frontend.Probes, metrics http.Handler, log *zap.Logger) *http.Server {
 	return conns.NewHTTP1Server(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		path, _ := rawPath(r)
-		isHealth := slices.Contains([]string{"/livez", "/readyz", "/metrics"}, path)
-		if !isHealth || r.Method != http.MethodGet && r.Method != http.MethodHead {
-			http.Error(w, "this port serves only GET /livez, /readyz and /metrics", http.StatusNotFound)
-			return
+		isGet := r.Method == http.MethodGet || r.Method == http.MethodHead
+		if isGet && r.URL.Path == "/metrics" {
+			metrics.ServeHTTP(w, r)
+		} else if !isGet || !probes.Serve(w, r) {
+			http.Error(w, "this port serves only GET /livez, /readyz, /health and /metrics", http.StatusNotFound)
 		}
-		r.Header.Del("Authorization") // so that an expired token is not rejected
-		all.ServeHTTP(w, r)
 	}), log)
 }
 

@@ -8,6 +8,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"pontoon/internal/base/metrics"
 	"pontoon/internal/frontend/access"
 )
 
@@ -31,7 +32,7 @@ func NewMetrics(reg prometheus.Registerer, who *access.Access) *httpMetrics {
 		durations: prometheus.NewHistogramVec(prometheus.HistogramOpts{
 			Name:    "pontoon_http_request_duration_seconds",
 			Help:    "Request latency by route and method; for watches, until the response header.",
-			Buckets: []float64{.0001, .00025, .0005, .001, .0025, .005, .01, .025, .05, .1, .25, .5, 1, 2.5, 5, 10, 30, 60},
+			Buckets: metrics.RequestSeconds,
 		}, []string{"route", "method"}),
 		requests: prometheus.NewCounterVec(prometheus.CounterOpts{
 			Name: "pontoon_http_requests_total",

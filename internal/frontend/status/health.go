@@ -46,7 +46,7 @@ func (r *Reporter) processChecks() []frontend.Check {
 		}
 	})
 	return []frontend.Check{
-		{Name: "data matches other members", Err: state,
+		{Name: frontend.ConsistencyCheck, Err: state,
 			Hint: "restart it, so that it rebuilds its data; if this happens again, test the machine's memory"},
 		{Name: "unique member ID", Err: id},
 		r.diskCheck(),

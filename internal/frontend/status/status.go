@@ -66,14 +66,14 @@ type Disk interface {
 // not respond within a second, not counting the first DNS lookup of its host.
 type PeerGetter func(ctx context.Context, id types.ID, path string, response any) error
 
-// Reporter implements frontend.Health. Its methods may be called concurrently, except for Connect and SetEtcdURL, which
+// Reporter implements frontend.Health. Its methods may be called concurrently, except for Connect and SetSelf, which
 // are called before the member serves requests.
 type Reporter struct {
 	o        Options
 	started  time.Time
 	stopping atomic.Bool
 	getPeer  PeerGetter
-	etcdURL  string
+	self     membership.Member // what this member announces
 
 	alerts      chan struct{} // capacity 1: another member has sent an urgent poll
 	unavailable wait.Value[error]
@@ -88,8 +88,8 @@ func New(o Options) *Reporter {
 // Connect sets how to reach the other members.
 func (r *Reporter) Connect(get PeerGetter) { r.getPeer = get }
 
-// SetEtcdURL sets the URL at which clients of etcd's API reach this member.
-func (r *Reporter) SetEtcdURL(url string) { r.etcdURL = url }
+// SetSelf sets the URLs and the name of this member. The member table has them only once there is a leader.
+func (r *Reporter) SetSelf(m membership.Member) { r.self = m }
 
 // SetStopping records that this member is shutting down. The readiness check then fails, and a leader prefers other
 // members when it hands over.
@@ -118,10 +118,15 @@ func (r *Reporter) Describe(m membership.Member) api.Member {
 	if m.Learner {
 		role = api.RoleLearner
 	}
+	if m.ID == r.self.ID {
+		m.Name, m.EtcdURLs = r.self.Name, r.self.EtcdURLs
+	}
 	return api.Member{
 		ID:        m.ID,
 		PeerURLs:  r.o.Config.Schemes(m.PeerURLs),
 		ClientURL: m.ClientURL,
+		EtcdURLs:  m.EtcdURLs,
+		Name:      m.Name,
 		Role:      role,
 		Leader:    m.ID == r.Leader(),
 	}
@@ -178,7 +183,7 @@ func (r *Reporter) Status(ctx context.Context) api.Status {
 		Commit:         build.GetRevision(),
 		Level:          members.Level(),
 		Flags:          r.o.Config.CommonFlags(),
-		EtcdURL:        r.etcdURL,
+		EtcdURL:        cmp.Or(r.self.EtcdURLs...),
 		Diverged:       r.diverged(),
 		Problems:       r.problems(),
 		UptimeSeconds:  time.Since(r.started).Seconds(),

@@ -14,14 +14,16 @@ import (
 // serveWaiting serves both ports of a member that is not in a cluster yet, until stop is called.
 // Peers receive info, unless it is nil, and clients receive an error with the result of waits.
 func (m *Starter) serveWaiting(info *transport.ClusterInfo, waits func() string) (stop func()) {
-	peers, clients := m.Peers, m.Clients
-	serve := func(l net.Listener, h http.HandlerFunc) *http.Server {
+	serve := func(l net.Listener, h http.HandlerFunc) (stop func()) {
+		if l == nil {
+			return func() {}
+		}
 		s := transport.NewServer(m.Guard(h), m.Log)
 		s.HTTP2 = &http.HTTP2Config{MaxConcurrentStreams: 8} // clients may not read the responses
 		go func() { _ = s.Serve(l) }()                       // fails if it is stopped, or if peers cannot connect
-		return s
+		return func() { _, _ = s.Close(), l.Close() }        // a server that was closed before it started does not close its listener
 	}
-	peer := serve(peers, func(w http.ResponseWriter, r *http.Request) {
+	stopPeers := serve(m.Peers, func(w http.ResponseWriter, r *http.Request) {
 		if info == nil || r.URL.Path != transport.InfoPath || r.Method != http.MethodGet {
 			http.Error(w, "it is waiting to join or rejoin the cluster; see its log", http.StatusServiceUnavailable)
 			return
@@ -29,10 +31,10 @@ func (m *Starter) serveWaiting(info *transport.ClusterInfo, waits func() string)
 		w.Header().Set("Content-Type", "application/json")
 		_ = json.NewEncoder(w).Encode(info) // an error means that the caller has left
 	})
-	client := serve(clients, func(w http.ResponseWriter, r *http.Request) { serveClient(w, r, waits()) })
+	stopClients := serve(m.Clients, func(w http.ResponseWriter, r *http.Request) { serveClient(w, r, waits()) })
 	return func() {
-		_, _ = peer.Close(), client.Close()
-		_, _ = peers.Close(), clients.Close() // a server that was closed before it started does not close its listener
+		stopPeers()
+		stopClients()
 	}
 }
 

@@ -59,7 +59,11 @@ func CheckRemoved(ctx context.Context, call transport.PeerClient, cfg config.Con
 // not.
 func (m *Starter) checkCluster(ctx context.Context, table, last *membership.Table) error {
 	cfg := m.Cfg
-	if cfg.Replace {
+	if cfg.AsEtcd && !cfg.Moved {
+		cfg.Cluster = tablePeers(cfg, last)
+		return nil
+	}
+	if cfg.Replace || cfg.AsEtcd {
 		cfg.Cluster = withCurrentIDs(cfg, last)
 	} else {
 		cfg.Cluster = withSuccessors(cfg, last)

@@ -38,6 +38,7 @@ type Joiner struct {
 	Cfg          config.Config
 	Number       uint64              // random ID of the data directory, see membership.Member
 	MayBootstrap bool                // whether it may create a new cluster if no other member has data
+	FindID       bool                // whether its ID in an existing cluster is that of its peer URL, rather than Cfg.ID
 	Retired      *storage.Retirement // if set, this member replaces the retired one
 	Known        []membership.Member // members listed in old files; queried in addition to those in --cluster
 	Call         transport.PeerClient
@@ -187,6 +188,12 @@ func (n *Joiner) queryMembers(ctx context.Context) (*membership.Table, map[uint6
 // join joins the existing cluster whose table the member at url has returned, and returns the table
 // after that.
 func (n *Joiner) join(ctx context.Context, url string, table *membership.Table) (_ *membership.Table, err error) {
+	if id := table.IDByURL(n.Cfg.PeerURL()); n.FindID && id != 0 {
+		n.Cfg.Rename(id)
+	} else if n.FindID {
+		return nil, fmt.Errorf("the cluster of %s does not contain this member; to add it: etcdctl member add %s --peer-urls %s",
+			describeMembers(&n.Cfg, table), n.Cfg.Name, n.Cfg.Schemes([]string{n.Cfg.PeerURL()})[0])
+	}
 	if err := n.checkDuplicate(ctx, table); err != nil {
 		return nil, err
 	}

@@ -22,10 +22,22 @@ import (
 // Identify returns cfg with the member's current ID.
 func Identify(cfg config.Config) config.Config {
 	cfg.FlagID = cfg.ID
-	if owner := storage.ReadOwner(cfg.DataDir); owner.FlagID == cfg.ID {
+	if owner := storage.ReadOwner(cfg.DataDir); owner.FlagID == cfg.ID || cfg.AsEtcd && owner.MemberID != 0 {
 		cfg.Rename(owner.MemberID)
 	}
 	return cfg
+}
+
+// tablePeers returns the members of table in the form of --cluster. etcd's flags have no IDs, and describe only the
+// initial cluster, so the table replaces them as soon as it is known.
+func tablePeers(cfg *config.Config, table *membership.Table) (peers []membership.ClusterEntry) {
+	for _, m := range table.Members {
+		peers = append(peers, membership.ClusterEntry{ID: m.ID, URL: m.PeerURLs[0]})
+	}
+	if table.Index(cfg.ID) < 0 {
+		peers = append(peers, membership.ClusterEntry{ID: cfg.ID, URL: cfg.PeerURL()})
+	}
+	return peers
 }
 
 // withSuccessors returns the peers in --cluster, using the successor's ID for each peer that was replaced.

@@ -27,7 +27,7 @@ type Starter struct {
 	Disk           *storage.Store
 	Log            *zap.Logger
 	Call           transport.PeerClient
-	Peers, Clients net.Listener    // used while the member is waiting, and then closed
+	Peers, Clients net.Listener    // used while the member is waiting, and then closed; Clients may be nil
 	Reopen         func() error    // opens both listeners again
 	Renamed        func(id uint64) // called when the member gets a new ID
 
@@ -118,7 +118,7 @@ func (m *Starter) initialize(ctx context.Context, n *Joiner) (*membership.Table,
 	if err != nil {
 		return nil, err
 	}
-	n.Cfg.ClusterToken, n.MayBootstrap = token, !m.Cfg.Join
+	n.Cfg.ClusterToken, n.MayBootstrap, n.FindID = token, !m.Cfg.Join, m.Cfg.AsEtcd
 	table, err := m.enter(ctx, n)
 	if err != nil {
 		return nil, err
@@ -190,12 +190,15 @@ func (m *Starter) enter(ctx context.Context, n *Joiner) (*membership.Table, erro
 	if err != nil {
 		return nil, err
 	}
-	if n.Cfg.ID != m.Cfg.ID { // changed by replace
+	if n.Cfg.ID != m.Cfg.ID {
 		if err := m.Call.Identity.SetMember(n.Cfg.ID); err != nil {
 			return nil, err
 		}
 		m.Cfg.Rename(n.Cfg.ID)
 		m.Renamed(n.Cfg.ID)
+	}
+	if m.Cfg.AsEtcd {
+		m.Cfg.Cluster = tablePeers(m.Cfg, table)
 	}
 	return table, m.Reopen()
 }

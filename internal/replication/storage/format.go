@@ -10,13 +10,20 @@ import (
 
 // format is the number of the only data directory format that this version reads and writes. It covers all files,
 // including the commands in the log and the content of snapshots. docs/decisions/levels.md explains when to increase it.
-const format = 5
+const format = 6
 
 const formatFile = "format"
 
 // checkFormat returns an error that wraps ErrRefused if dir has a different format. It changes nothing. isNew reports
 // whether the directory has neither a format nor data yet.
 func checkFormat(dir string) (isNew bool, err error) {
+	for _, name := range []string{"member/snap/db", "member/wal"} {
+		if _, err := os.Lstat(filepath.Join(dir, name)); err == nil {
+			return false, fmt.Errorf("%w: %s is a data directory of etcd and was not changed; to move its data, start etcd, "+
+				"stop its clients and run 'etcdctl snapshot save FILE', then start all members with an empty --data-dir and "+
+				"'--initial-data FILE' (with etcd's flags: PONTOON_INITIAL_DATA=FILE)", ErrRefused, dir)
+		}
+	}
 	found, err := readFormat(dir)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):

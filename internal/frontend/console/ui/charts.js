@@ -31,16 +31,17 @@ export async function sample(closely) {
 export const changesPerSecond = () => samples.at(-1)?.writes || 0;
 
 async function durations() {
-  // histogram of PUTs on this member: upper bound in seconds → count
+  // histogram of writes through both APIs of this member: upper bound in seconds → count
   const text = await call('/metrics', {headers: {Accept: 'text/plain'}})
       .then(answer => answer.text())
       .catch(() => ''),
     buckets = new Map();
   // The bucket +Inf has no upper bound, and no request takes longer than the one before it: 60 s.
-  for (const [, bound, count] of text.matchAll(
+  for (const writes of [
     /^pontoon_http_request_duration_seconds_bucket\{method="PUT",route="\/(?:v1\/kv\/)?\{key\}",le="([\d.]+)"\} (\S+)/gm,
-  ))
-    buckets.set(+bound, (buckets.get(+bound) || 0) + +count);
+    /^grpc_server_handling_seconds_bucket\{grpc_method="(?:Put|Txn)",.*,le="([\d.]+)"\} (\S+)/gm,
+  ])
+    for (const [, bound, count] of text.matchAll(writes)) buckets.set(+bound, (buckets.get(+bound) || 0) + +count);
   return buckets;
 }
 

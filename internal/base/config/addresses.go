@@ -1,0 +1,172 @@
+package config
+
+import (
+	"cmp"
+	"fmt"
+	"net"
+	"net/netip"
+	"net/url"
+	"slices"
+	"strconv"
+	"strings"
+
+	"pontoon/internal/base/membership"
+)
+
+// Endpoint is an address at which a member listens.
+type Endpoint struct {
+	Addr string // host:port
+	Flag string // that determined the address, for error messages
+	TLS  bool
+}
+
+// HTTPPort returns the port of the HTTP API. Its address is empty if the API is disabled.
+func (c *Config) HTTPPort() Endpoint { return Endpoint{c.ListenClient, c.ClientFlag, c.Secure()} }
+
+// EtcdPorts returns the ports of etcd's API.
+func (c *Config) EtcdPorts() []Endpoint {
+	return c.endpoints(c.ListenEtcd, "--listen-etcd", "--listen-client-urls", c.Secure())
+}
+
+// HealthPorts returns the ports for health checks and metrics.
+func (c *Config) HealthPorts() []Endpoint {
+	return c.endpoints(c.ListenHealth, "--listen-health", "--listen-metrics-urls", false)
+}
+
+// ClientPorts returns the number of ports of both APIs. They share the memory and the file descriptors.
+func (c *Config) ClientPorts() int { return len(c.EtcdPorts()) + min(len(c.ListenClient), 1) }
+
+// endpoints splits a list of addresses. With AsEtcd, they are URLs, and each has its own scheme.
+func (c *Config) endpoints(list, flag, etcdFlag string, secure bool) (all []Endpoint) {
+	for _, addr := range splitList(list) {
+		if scheme, rest, isURL := strings.Cut(addr, "://"); c.AsEtcd && isURL {
+			addr, flag, secure = rest, etcdFlag, scheme == "https"
+		}
+		all = append(all, Endpoint{addr, flag, secure})
+	}
+	return all
+}
+
+// splitList splits a comma-separated list, and omits spaces and empty entries.
+func splitList(list string) []string { return strings.Fields(strings.ReplaceAll(list, ",", " ")) }
+
+// completeAddresses determines where to listen, and checks all addresses.
+func (c *Config) completeAddresses() error {
+	if c.Port < 0 || c.Port > 65535 {
+		return usageError("--port must be between 0 and 65535, not %d", c.Port)
+	}
+	c.ClientFlag = "--listen-client"
+	if c.ListenClient == "" && !c.AsEtcd {
+		host := "127.0.0.1"
+		if c.Secure() || c.Insecure {
+			host = ""
+		}
+		c.ClientFlag = "--port"
+		c.ListenClient = net.JoinHostPort(host, strconv.Itoa(c.Port))
+	}
+	c.PeerFlag = cmp.Or(c.PeerFlag, "--listen-peer")
+	if c.ListenPeer == "" {
+		c.PeerFlag = "--cluster"
+		u, err := url.Parse(c.PeerURL())
+		if err != nil {
+			return usageError("--cluster: %v", err)
+		}
+		host := u.Hostname()
+		if _, err := netip.ParseAddr(host); err != nil && host != "localhost" {
+			host = "" // the name may resolve to another address here: on Debian a machine's own name is 127.0.1.1
+		}
+		c.ListenPeer = net.JoinHostPort(host, u.Port())
+	}
+	return cmp.Or(c.checkPorts(), c.checkAdvertised())
+}
+
+// checkPorts rejects invalid addresses, and those that other machines can reach without credentials.
+func (c *Config) checkPorts() error {
+	protected := append([]Endpoint{{Addr: c.ListenPeer, Flag: c.PeerFlag}, c.HTTPPort()}, c.EtcdPorts()...)
+	for i, e := range slices.Concat(protected, c.HealthPorts(), []Endpoint{{Addr: c.ListenDebug, Flag: "--listen-debug"}}) {
+		if e.Addr == "" { // off by default
+			continue
+		}
+		if _, _, err := net.SplitHostPort(e.Addr); err != nil {
+			return usageError("%s %q is not host:port, such as 127.0.0.1:9121 or :9121", e.Flag, e.Addr)
+		}
+		if err := c.checkExposed(e.Addr, e.Flag); err != nil && i < len(protected) {
+			return err
+		}
+	}
+	if c.ListenDebug != "" && !IsLoopback(c.ListenDebug) && !c.Insecure {
+		return usageError("--listen-debug %s: this address is reachable from other machines and exposes all data "+
+			"without a token; use a loopback address such as 127.0.0.1:6060", c.ListenDebug)
+	}
+	return nil
+}
+
+func (c *Config) checkAdvertised() error {
+	if _, err := membership.ParseClientURL(c.AdvertiseClient); err != nil && c.AdvertiseClient != "" {
+		return usageError("--advertise-client: %v", err)
+	}
+	for _, u := range c.AdvertiseEtcd {
+		if _, err := membership.ParseClientURL(u); err != nil {
+			return usageError("--advertise-etcd: %v", err)
+		}
+	}
+	if len(c.AdvertiseEtcd) > 0 && c.ListenEtcd == "" {
+		return usageError("--advertise-etcd requires --listen-etcd")
+	}
+	for _, e := range c.EtcdPorts() {
+		host := cmp.Or(membership.Host(c.AdvertiseClient), c.reachableHost(e))
+		if len(c.AdvertiseEtcd) == 0 && !IsLoopback(e.Addr) && IsLoopback(net.JoinHostPort(host, "0")) {
+			c.Warnings = append(c.Warnings, "etcd's member list sends clients to "+host+
+				", which other machines cannot reach; set --advertise-etcd")
+		}
+	}
+	return nil
+}
+
+// Announcement returns what this member puts into the member table. client is the listener of HTTPPort, or nil, and etcd
+// has those of EtcdPorts. They have the actual port numbers.
+func (c *Config) Announcement(client net.Listener, etcd []net.Listener) membership.Member {
+	m := membership.Member{ID: c.ID, Name: cmp.Or(c.Name, fmt.Sprint("pontoon-", c.ID)), Level: c.Level, EtcdURLs: c.AdvertiseEtcd}
+	if client != nil {
+		m.ClientURL = cmp.Or(c.AdvertiseClient, c.HTTPPort().url(c.reachableHost(c.HTTPPort()), client))
+	}
+	ports := c.EtcdPorts()
+	hasExposed := slices.ContainsFunc(ports, func(e Endpoint) bool { return !IsLoopback(e.Addr) })
+	for i, e := range ports {
+		if len(c.AdvertiseEtcd) == 0 && (!hasExposed || !IsLoopback(e.Addr)) {
+			m.EtcdURLs = append(m.EtcdURLs, e.url(cmp.Or(membership.Host(c.AdvertiseClient), c.reachableHost(e)), etcd[i]))
+		}
+	}
+	m.EtcdURLs = slices.Compact(m.EtcdURLs)
+	if c.Moved {
+		m.PeerURLs = []string{c.PeerURL()}
+	}
+	return m
+}
+
+// reachableHost returns the host of e or, if e is on all interfaces, that of the peer URL.
+func (c *Config) reachableHost(e Endpoint) string {
+	host, _, _ := net.SplitHostPort(e.Addr) // checkPorts reports the error
+	if ip, err := netip.ParseAddr(host); host == "" || err == nil && ip.IsUnspecified() {
+		return membership.Host(c.PeerURL())
+	}
+	return host
+}
+
+// url returns the URL of e at host, with the port number of l.
+func (e Endpoint) url(host string, l net.Listener) string {
+	_, port, _ := net.SplitHostPort(l.Addr().String())
+	u := url.URL{Scheme: "http", Host: net.JoinHostPort(host, port)}
+	if e.TLS {
+		u.Scheme = "https"
+	}
+	return u.String()
+}
+
+// AdvertisedHosts returns the hosts in the URLs that the flags give to clients.
+func (c *Config) AdvertisedHosts() (hosts []string) {
+	for _, u := range append([]string{c.AdvertiseClient}, c.AdvertiseEtcd...) {
+		hosts = append(hosts, membership.Host(u))
+	}
+	return hosts
+}

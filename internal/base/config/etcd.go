@@ -1,0 +1,356 @@
+package config
+
+import (
+	"cmp"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"maps"
+	"net"
+	"os"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+
+	"go.etcd.io/etcd/client/pkg/v3/tlsutil"
+	"go.yaml.in/yaml/v3"
+
+	"pontoon/internal/base/membership"
+)
+
+// This file translates etcd's settings into Pontoon's flags. Each setting is translated, ignored or refused. It is refused
+// if ignoring it would make the member less secure than its operator expects, or start it with other data.
+
+// ErrVersion is returned by Parse if etcd's command line asks for the version.
+var ErrVersion = errors.New("the version was requested")
+
+// The names of etcd's settings, from version 3.4 to 3.7.
+var (
+	etcdTranslated = regexp.MustCompile(`^(name|data-dir|config-file|listen-(client|client-http|peer|metrics)-urls|` +
+		`advertise-client-urls|initial-(advertise-peer-urls|cluster|cluster-state|cluster-token)|` +
+		`(peer-)?(cert-file|key-file|trusted-ca-file|client-cert-auth)|cipher-suites|tls-min-version|host-whitelist|` +
+		`quota-backend-bytes|heartbeat-interval|election-timeout|log-level|log-format|auth-token)$`)
+	etcdRefused = regexp.MustCompile(`^((peer-)?auto-tls|(client|peer)-(crl-file|cert-allowed-.*)|peer-client-(cert|key)-file|` +
+		`auth-token-ttl|wal-dir|force-new-cluster|proxy|discovery(-srv|-token|-endpoints)?)$`)
+	etcdIgnored = regexp.MustCompile(`^((experimental|auto-compaction|backend|bootstrap|compact|compaction|corrupt|discovery|` +
+		`distributed-tracing|downgrade|enable|grpc-keepalive|log|max|proxy|raft|snapshot|socket|warning|watch)-.*|` +
+		`bcrypt-cost|client-(cert|key)-file|cors|debug|feature-gates|initial-election-tick-advance|logger|memory-mlock|metrics|` +
+		`peer-skip-client-san-verification|pre-vote|self-signed-cert-validity|strict-reconfig-check|tls-max-version|` +
+		`unsafe-no-fsync|v2-deprecation)$`)
+)
+
+func isEtcdSetting(name string) bool {
+	return etcdTranslated.MatchString(name) || etcdRefused.MatchString(name) || etcdIgnored.MatchString(name)
+}
+
+// etcdSettings are the values of etcd's settings, by the names of their flags.
+type etcdSettings map[string]string
+
+// parseEtcd is Parse for etcd's settings. Pontoon's variables apply to everything that these do not set.
+func parseEtcd(args, environ []string) (Config, error) {
+	c := Default()
+	c.AsEtcd, c.PeerFlag = true, "--listen-peer-urls"
+	s, err := readEtcdSettings(args, environ)
+	if errors.Is(err, ErrHelp) || errors.Is(err, ErrVersion) {
+		return c, err
+	}
+	var flags []string
+	if err == nil {
+		flags, err = s.translate(&c)
+	}
+	if err != nil {
+		return c, usageError("%v (see pontoon help etcd)", err)
+	}
+	return c.parse(flags, environ)
+}
+
+// readEtcdSettings returns the flags and variables or, as in etcd, only the configuration file if there is one.
+func readEtcdSettings(args, environ []string) (etcdSettings, error) {
+	s := etcdSettings{}
+	for variable, value := range etcdVariables(environ) { // order: the result is a map
+		s[etcdFlagName(variable)] = value
+	}
+	for i := 0; i < len(args); i++ {
+		name, value, hasValue := strings.Cut(strings.TrimLeft(args[i], "-"), "=")
+		switch {
+		case !strings.HasPrefix(args[i], "-"):
+			return nil, fmt.Errorf("unexpected argument %q: only flags are allowed", args[i])
+		case name == "h", name == "help":
+			return nil, ErrHelp
+		case name == "version":
+			return nil, ErrVersion
+		case !isEtcdSetting(name):
+			return nil, fmt.Errorf("unknown flag --%s", name)
+		case hasValue:
+		case i+1 < len(args) && !strings.HasPrefix(args[i+1], "-"):
+			i++
+			value = args[i]
+		default:
+			value = "true"
+		}
+		s[name] = value
+	}
+	if s["config-file"] == "" {
+		return s, nil
+	}
+	return readEtcdFile(s["config-file"])
+}
+
+// etcdVariables returns the variables in environ that are settings of etcd. Other programs use the same prefix, for
+// example in ETCD_ENDPOINTS.
+func etcdVariables(environ []string) map[string]string {
+	found := map[string]string{}
+	for _, e := range environ {
+		variable, value, _ := strings.Cut(e, "=")
+		if strings.HasPrefix(e, "ETCD_") && value != "" && isEtcdSetting(etcdFlagName(variable)) {
+			found[variable] = value
+		}
+	}
+	return found
+}
+
+func etcdFlagName(variable string) string {
+	return strings.ToLower(strings.ReplaceAll(strings.TrimPrefix(variable, "ETCD_"), "_", "-"))
+}
+
+// readEtcdFile reads a configuration file in YAML or JSON.
+func readEtcdFile(path string) (etcdSettings, error) {
+	var file map[string]any
+	text, err := os.ReadFile(path)
+	if err == nil {
+		err = yaml.Unmarshal(text, &file)
+	}
+	if err != nil {
+		return nil, fmt.Errorf("--config-file: %w", err)
+	}
+	s := etcdSettings{}
+	for name, value := range file { // order: the result is a map
+		section, isSection := value.(map[string]any)
+		if !isSection {
+			s[name] = yamlText(value)
+		}
+		for field, value := range section { // order: the result is a map
+			s[etcdFlagInSection(name, field)] = yamlText(value)
+		}
+	}
+	return s, nil
+}
+
+// etcdFlagInSection returns the name of the flag for a field in a section of the configuration file.
+func etcdFlagInSection(section, field string) string {
+	side, isTLS := strings.CutSuffix(section, "-transport-security")
+	switch {
+	case !isTLS:
+		return strings.TrimSuffix(section, "-config") + "-" + strings.TrimPrefix(field, "discovery-")
+	case strings.HasPrefix(field, "allowed-"):
+		return side + "-cert-" + field
+	case side == "peer" || field == "crl-file":
+		return side + "-" + field
+	}
+	return field
+}
+
+// yamlText returns a value as it would be written in a flag.
+func yamlText(value any) string {
+	switch v := value.(type) {
+	case nil:
+		return ""
+	case []any:
+		var items []string
+		for _, item := range v {
+			items = append(items, yamlText(item))
+		}
+		return strings.Join(items, ",")
+	}
+	return fmt.Sprint(value)
+}
+
+// isSet reports whether a setting has a value that does not disable it.
+func (s etcdSettings) isSet(name string) bool {
+	return !slices.Contains([]string{"", "0", "f", "false", "no", "off"}, strings.ToLower(s[name]))
+}
+
+// translate returns Pontoon's flags. It stores the settings that have no flag, and its warnings, in c.
+func (s etcdSettings) translate(c *Config) ([]string, error) {
+	c.Name = cmp.Or(s["name"], "default")
+	flags := map[string]string{
+		"data-dir": cmp.Or(s["data-dir"], c.Name+".etcd"), "cluster-token": cmp.Or(s["initial-cluster-token"], "etcd-cluster"),
+		"log-format": s["log-format"], "log-level": strings.NewReplacer("panic", "error", "fatal", "error").Replace(s["log-level"]),
+	}
+	if hosts := s["host-whitelist"]; !strings.Contains(hosts, "*") {
+		flags["allowed-hosts"] = hosts
+	}
+	if s.isSet("quota-backend-bytes") {
+		flags["max-data-bytes"] = s["quota-backend-bytes"]
+	}
+	if err := cmp.Or(s.checkSupport(c), s.cluster(c, flags), s.clientPorts(c, flags), s.timing(flags), s.tlsOptions(c)); err != nil {
+		return nil, err
+	}
+	var args []string
+	for _, name := range slices.Sorted(maps.Keys(flags)) {
+		if flags[name] != "" {
+			args = append(args, "--"+name+"="+flags[name])
+		}
+	}
+	return args, nil
+}
+
+// checkSupport returns an error for the settings that must not be ignored, and adds a warning about those that are.
+func (s etcdSettings) checkSupport(c *Config) error {
+	var refused, ignored []string
+	for _, name := range slices.Sorted(maps.Keys(s)) {
+		switch {
+		case name == "auth-token" && s.isSet(name) && s[name] != "simple", etcdRefused.MatchString(name) && s.isSet(name):
+			refused = append(refused, "--"+name)
+		case !etcdTranslated.MatchString(name) && !etcdRefused.MatchString(name):
+			ignored = append(ignored, "--"+name)
+		}
+	}
+	if len(refused) > 0 {
+		return fmt.Errorf("cannot honor %s, and will not ignore settings that concern security or data", strings.Join(refused, ", "))
+	}
+	if len(ignored) > 0 {
+		c.Warnings = append(c.Warnings, "these settings of etcd are ignored: "+strings.Join(ignored, ", "))
+	}
+	return nil
+}
+
+var etcdURL = regexp.MustCompile(`^https?://[^/]*:[0-9]+$`)
+
+// urls returns the URLs of a setting, or those in fallback if it has none.
+func (s etcdSettings) urls(name, fallback string) ([]string, error) {
+	all := splitList(cmp.Or(strings.Trim(s[name], ", "), fallback))
+	for i, u := range all {
+		if all[i] = strings.TrimSuffix(u, "/"); !etcdURL.MatchString(all[i]) {
+			return nil, fmt.Errorf("--%s: %q is not http://host:port or https://host:port", name, u)
+		}
+	}
+	return all, nil
+}
+
+func isHTTPS(url string) bool { return strings.HasPrefix(url, "https:") }
+
+// cluster translates the members and the peer port. A member has one peer URL. Its ID in a new cluster is its position
+// among the sorted names; package join looks up the IDs in an existing one.
+func (s etcdSettings) cluster(c *Config, flags map[string]string) error {
+	own, err := s.urls("initial-advertise-peer-urls", "http://localhost:2380")
+	if err != nil {
+		return err
+	}
+	byName := map[string]string{}
+	for _, entry := range splitList(cmp.Or(s["initial-cluster"], c.Name+"="+own[0])) {
+		name, url, _ := strings.Cut(entry, "=")
+		if _, err := membership.ParseURL(url); err != nil {
+			return fmt.Errorf("--initial-cluster: %q is not NAME=URL: %w", entry, err)
+		}
+		byName[name] = cmp.Or(byName[name], url)
+	}
+	names, urls := slices.Sorted(maps.Keys(byName)), []string{}
+	for _, name := range names {
+		urls = append(urls, byName[name])
+	}
+	state := cmp.Or(s["initial-cluster-state"], "new")
+	switch {
+	case byName[c.Name] == "":
+		return fmt.Errorf("--initial-cluster does not contain this member, whose --name is %s", c.Name)
+	case state != "new" && state != "existing":
+		return fmt.Errorf("--initial-cluster-state must be new or existing, not %q", state)
+	case slices.ContainsFunc(urls, func(u string) bool { return isHTTPS(u) != isHTTPS(urls[0]) }):
+		return errors.New("--initial-cluster must have either only http URLs or only https URLs")
+	}
+	flags["id"], flags["cluster"] = strconv.Itoa(slices.Index(names, c.Name)+1), strings.Join(urls, ",")
+	flags["join"] = strconv.FormatBool(state == "existing")
+	return s.peerPort(c, flags, byName[c.Name])
+}
+
+// peerPort selects the listen address at which the others reach the peer URL own.
+func (s etcdSettings) peerPort(c *Config, flags map[string]string, own string) error {
+	all, err := s.urls("listen-peer-urls", "http://localhost:2380")
+	if err != nil {
+		return err
+	}
+	reachable := func(u string) bool { return !IsLoopback(net.JoinHostPort(membership.Host(u), "0")) }
+	i := slices.Index(all, own)
+	if i < 0 {
+		i = max(slices.IndexFunc(all, reachable), 0)
+	}
+	if len(all) > 1 {
+		c.Warnings = append(c.Warnings, "--listen-peer-urls has several addresses; only "+all[i]+" is used")
+	}
+	if isHTTPS(own) && !isHTTPS(all[i]) {
+		return fmt.Errorf("--listen-peer-urls must have an https URL, because the peer URL is %s", own)
+	}
+	if _, flags["listen-peer"], _ = strings.Cut(all[i], "://"); isHTTPS(all[i]) && s["peer-trusted-ca-file"] == "" {
+		return errors.New("https for peers requires --peer-trusted-ca-file, because members always verify each other")
+	}
+	return s.certificate(c, flags, "peer-", all[i:i+1])
+}
+
+// clientPorts translates the ports for clients and for metrics.
+func (s etcdSettings) clientPorts(c *Config, flags map[string]string) error {
+	clients, err1 := s.urls("listen-client-urls", "http://localhost:2379")
+	web, err2 := s.urls("listen-client-http-urls", "")
+	health, err3 := s.urls("listen-metrics-urls", "")
+	advertised, err4 := s.urls("advertise-client-urls", "")
+	if err := cmp.Or(err1, err2, err3, err4); err != nil {
+		return err
+	}
+	clients = append(clients, web...)
+	flags["listen-etcd"], flags["listen-health"] = strings.Join(clients, ","), strings.Join(health, ",")
+	flags["advertise-etcd"] = strings.Join(advertised, ",")
+	err := s.certificate(c, flags, "", slices.Concat(clients, health))
+	if s.isSet("client-cert-auth") && flags["cert"] != "" {
+		c.CertAuth = CommonName
+	}
+	return err
+}
+
+// certificate translates the certificate for the ports at urls. prefix is "peer-" or empty.
+func (s etcdSettings) certificate(c *Config, flags map[string]string, prefix string, urls []string) error {
+	cert, key, ca := s[prefix+"cert-file"], s[prefix+"key-file"], s[prefix+"trusted-ca-file"]
+	verifies := s.isSet(prefix + "client-cert-auth")
+	for _, u := range urls {
+		switch {
+		case !isHTTPS(u):
+			if cert != "" || verifies {
+				c.Warnings = append(c.Warnings, u+" is served without TLS and certificates, because its scheme is http")
+			}
+		case cert == "" || key == "":
+			return fmt.Errorf("%s requires --%scert-file and --%[2]skey-file", u, prefix)
+		case verifies && ca == "":
+			return fmt.Errorf("--%sclient-cert-auth requires --%[1]strusted-ca-file", prefix)
+		default:
+			flags[prefix+"cert"], flags[prefix+"key"], flags[prefix+"ca"] = cert, key, ca
+		}
+	}
+	return nil
+}
+
+// timing translates the heartbeat and the election timeout, which are in milliseconds.
+func (s etcdSettings) timing(flags map[string]string) error {
+	if s["heartbeat-interval"]+s["election-timeout"] == "" {
+		return nil
+	}
+	heartbeat, err1 := strconv.ParseUint(cmp.Or(s["heartbeat-interval"], "100"), 10, 31)
+	election, err2 := strconv.ParseUint(cmp.Or(s["election-timeout"], "1000"), 10, 31)
+	if err1 != nil || err2 != nil {
+		return errors.New("--heartbeat-interval and --election-timeout must be numbers of milliseconds")
+	}
+	heartbeat = max(heartbeat, 10, (election+99)/100) // an election takes at most 100 ticks
+	flags["heartbeat"], flags["election-ticks"] = fmt.Sprint(heartbeat, "ms"), fmt.Sprint(max(election/heartbeat, 3))
+	return nil
+}
+
+// tlsOptions translates the restrictions on TLS. Peers always use TLS 1.3, which satisfies all of them.
+func (s etcdSettings) tlsOptions(c *Config) (err error) {
+	if c.MinTLS, err = tlsutil.GetTLSVersion(s["tls-min-version"]); err != nil {
+		return fmt.Errorf("--tls-min-version: %w", err)
+	}
+	if names := splitList(s["cipher-suites"]); len(names) > 0 && c.MinTLS != tls.VersionTLS13 {
+		if c.CipherSuites, err = tlsutil.GetCipherSuites(names); err != nil {
+			return fmt.Errorf("--cipher-suites: %w", err)
+		}
+	}
+	return nil
+}

@@ -1,0 +1,98 @@
+package etcdapi
+
+import (
+	"context"
+	"net/http"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/promauto"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"pontoon/internal/base/metrics"
+)
+
+// Monitoring connects a server to the metrics of its member. With the zero value, the server exports nothing.
+type Monitoring struct {
+	Registry prometheus.Registerer // receives the metrics of calls
+	Handler  http.Handler          // serves /metrics
+	Public   bool                  // /metrics requires no token, as in etcd
+}
+
+// callMetrics count the calls by gRPC and by JSON. They have the names and labels that etcd's alerts use.
+type callMetrics struct {
+	started, handled *prometheus.CounterVec
+	seconds          *prometheus.HistogramVec
+	received, sent   prometheus.Counter
+}
+
+func newCallMetrics(reg prometheus.Registerer) callMetrics {
+	f, labels := promauto.With(reg), []string{"grpc_type", "grpc_service", "grpc_method"}
+	named := func(name, help string) prometheus.CounterOpts { return prometheus.CounterOpts{Name: name, Help: help} }
+	return callMetrics{
+		started: f.NewCounterVec(named("grpc_server_started_total", "Calls of etcd's API that have started."), labels),
+		handled: f.NewCounterVec(named("grpc_server_handled_total", "Calls of etcd's API that have ended."), append(labels, "grpc_code")),
+		seconds: f.NewHistogramVec(prometheus.HistogramOpts{
+			Name: "grpc_server_handling_seconds", Help: "Latency of unary calls of etcd's API.", Buckets: metrics.RequestSeconds,
+		}, labels),
+		received: f.NewCounter(named("etcd_network_client_grpc_received_bytes_total", "Bytes received from gRPC clients.")),
+		sent:     f.NewCounter(named("etcd_network_client_grpc_sent_bytes_total", "Bytes sent to gRPC clients.")),
+	}
+}
+
+// method has the labels of a call.
+type method struct{ kind, service, name string }
+
+const unaryKind = "unary"
+
+// streamMethod returns the labels of a stream. path is /SERVICE/METHOD.
+func streamMethod(path string, clientStreams bool) method {
+	service, name, _ := strings.Cut(path[1:], "/")
+	if clientStreams {
+		return method{"bidi_stream", service, name}
+	}
+	return method{"server_stream", service, name}
+}
+
+// count runs a call, which must return an error with a gRPC status, and counts it.
+func (m *callMetrics) count(of method, call func() error) error {
+	m.started.WithLabelValues(of.kind, of.service, of.name).Inc()
+	start := time.Now()
+	err := call()
+	m.handled.WithLabelValues(of.kind, of.service, of.name, status.Code(err).String()).Inc()
+	if of.kind == unaryKind {
+		m.seconds.WithLabelValues(of.kind, of.service, of.name).Observe(time.Since(start).Seconds())
+	}
+	return err
+}
+
+// counted returns a service whose unary calls are counted. An interceptor would miss those that are rejected before
+// their message is decoded.
+func (s *Server) counted(d *grpc.ServiceDesc) *grpc.ServiceDesc {
+	out := *d
+	out.Methods = slices.Clone(d.Methods)
+	for i, m := range d.Methods {
+		out.Methods[i].Handler = func(srv any, ctx context.Context, decode func(any) error, next grpc.UnaryServerInterceptor) (resp any, _ error) {
+			err := s.calls.count(method{unaryKind, d.ServiceName, m.MethodName}, func() (err error) {
+				resp, err = m.Handler(srv, ctx, decode, next)
+				return err
+			})
+			return resp, err
+		}
+	}
+	return &out
+}
+
+func (s *Server) serveMetrics(w http.ResponseWriter, r *http.Request) {
+	if !s.monitoring.Public {
+		if _, err := s.caller(r.Context()); err != nil {
+			writeError(w, http.StatusUnauthorized, status.New(codes.Unauthenticated, err.Error()+"; send a token, or use --listen-health"))
+			return
+		}
+	}
+	s.monitoring.Handler.ServeHTTP(w, r)
+}
