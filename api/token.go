@@ -3,11 +3,12 @@ package api
 // Token is an access token. Only the response that creates it, or gives it a new secret, contains
 // the secret.
 type Token struct {
-	Name    string  `json:"name"`            // 1 to 64 of a-z, 0-9 and -
-	Token   string  `json:"token,omitempty"` // the secret, for the header Authorization: Bearer
-	Grants  []Grant `json:"grants"`
-	Cluster bool    `json:"cluster"` // may change members and leadership
-	Tokens  bool    `json:"tokens"`  // may create and delete tokens that have no more rights than itself
+	Name    string   `json:"name"`            // 1 to 64 of a-z, 0-9 and -
+	Token   string   `json:"token,omitempty"` // the secret, for the header Authorization: Bearer
+	Grants  []Grant  `json:"grants"`
+	Roles   []string `json:"roles,omitempty"` // of a user of etcd's API; Grants includes theirs
+	Cluster bool     `json:"cluster"`         // may change members and leadership
+	Tokens  bool     `json:"tokens"`          // may create and delete tokens that have no more rights than itself
 	// TTL counts from the creation of the token, or of its latest secret. A token without a TTL does not expire.
 	TTL string `json:"ttl,omitempty"`
 
@@ -34,12 +35,16 @@ type TokenUpdate struct {
 type Grant struct {
 	Prefix string `json:"prefix"` // the empty prefix covers all keys
 	Access string `json:"access"` // AccessRead or AccessWrite
+	// End is set only by roles. The grant then covers the keys from Prefix to End, exclusive; "\x00" means no limit.
+	End string `json:"end,omitempty"`
 }
 
 // Kinds of access. Write access includes read access.
 const (
 	AccessRead  = "read"
 	AccessWrite = "write"
+
+	AccessWriteOnly = "write-only" // without read access; set only by roles
 )
 
 // TokenList is the response to GET /v1/tokens.

@@ -65,7 +65,7 @@ func commandFirst(args []string, i int) []string {
 func Order(args []string) string {
 	for i, arg := range args {
 		for _, c := range commands("", io.Discard).Commands() {
-			if c.Name() == arg {
+			if c.Name() == arg && args[0] != "etcd" {
 				return "; put the command first: pontoon " + strings.Join(commandFirst(args, i), " ")
 			}
 		}

@@ -74,7 +74,12 @@ func tokenListCommand() *cobra.Command {
 func rights(t api.Token) string {
 	var all []string
 	for _, g := range t.Grants {
-		all = append(all, fmt.Sprintf("%s %q", g.Access, g.Prefix))
+		if all = append(all, fmt.Sprintf("%s %q", g.Access, g.Prefix)); g.End != "" {
+			all[len(all)-1] += fmt.Sprintf(" to %q", g.End)
+		}
+	}
+	for _, role := range t.Roles {
+		all = append(all, "role "+role)
 	}
 	if t.Cluster {
 		all = append(all, "cluster")

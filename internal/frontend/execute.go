@@ -3,6 +3,7 @@ package frontend
 import (
 	"context"
 	"errors"
+	"fmt"
 	"net/url"
 	"strconv"
 
@@ -60,7 +61,12 @@ var rejections = map[kv.Refusal]error{
 		Hint:   `create that token first, with "grants":[{"prefix":"","access":"write"}],"cluster":true,"tokens":true`},
 	kv.RefusedExists:        errs.TokenExists,
 	kv.RefusedTooManyTokens: errs.TooManyTokens,
-	kv.RefusedQuota:         errs.QuotaExceeded,
+	kv.RefusedNoUser:        errs.TokenNotFound,
+	kv.RefusedNoRole:        errs.TokenNotFound,
+	kv.RefusedTooManyGrants: &access.Error{Err: errs.BadRequest,
+		Detail: fmt.Sprintf("a user can have at most %d roles, and a role %d permissions", kv.MaxRoles, kv.MaxRoleGrants)},
+	kv.RefusedUserQuota: &access.Error{Err: errs.BadRequest, Detail: "a token with a quota cannot have a password or roles"},
+	kv.RefusedQuota:     errs.QuotaExceeded,
 }
 
 // rejection returns the error for a command that the state machine rejected.

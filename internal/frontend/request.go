@@ -40,6 +40,17 @@ func (r *Request) Authorize(right access.Right) error {
 	return r.Caller.Authorize(right, r.WithDeadline)
 }
 
+// CheckRead is like access.Caller.CheckRead. A user may have received the right a moment ago through another member, so
+// it is rejected only by an up-to-date state.
+func (r *Request) CheckRead(spans ...kv.Span) error {
+	if r.Token.User && !r.MayRead(spans...) {
+		if err := r.Wait(r.Access.Tokens.FreshTokens); err != nil {
+			return err
+		}
+	}
+	return r.Caller.CheckRead(spans...)
+}
+
 // WithDeadline returns the context for a wait on the store.
 //
 // The context ends with the connection only if the request may wait longer than Limits.DefaultTimeout. net/http also
@@ -123,6 +134,11 @@ func (r *Request) Execute(propose Proposer, command *kv.Command) (res kv.Result,
 	}
 	err = r.Wait(func(ctx context.Context) (err error) {
 		res, err = r.proposeSigned(ctx, propose, command)
+		if errors.Is(err, errs.Forbidden) && r.Token.User { // as in CheckRead
+			if err = r.Access.Tokens.FreshTokens(ctx); err == nil {
+				res, err = r.proposeSigned(ctx, propose, command)
+			}
+		}
 		return cmp.Or(err, rejection(&res))
 	})
 	if errors.Is(err, errs.Forbidden) {

@@ -34,7 +34,12 @@ func (c *Config) HealthPorts() []Endpoint {
 }
 
 // ClientPorts returns the number of ports of both APIs. They share the memory and the file descriptors.
-func (c *Config) ClientPorts() int { return len(c.EtcdPorts()) + min(len(c.ListenClient), 1) }
+func (c *Config) ClientPorts() int {
+	if c.AsEtcd && c.ListenClient == "" {
+		return len(c.EtcdPorts())
+	}
+	return len(c.EtcdPorts()) + 1
+}
 
 // endpoints splits a list of addresses. With AsEtcd, they are URLs, and each has its own scheme.
 func (c *Config) endpoints(list, flag, etcdFlag string, secure bool) (all []Endpoint) {

@@ -208,7 +208,8 @@ func (s etcdSettings) checkSupport(c *Config) error {
 		}
 	}
 	if len(refused) > 0 {
-		return fmt.Errorf("cannot honor %s, and will not ignore settings that concern security or data", strings.Join(refused, ", "))
+		return fmt.Errorf("cannot honor %s; settings that concern security or data are never ignored, so remove them "+
+			"if you can do without them", strings.Join(refused, ", "))
 	}
 	if len(ignored) > 0 {
 		c.Warnings = append(c.Warnings, "these settings of etcd are ignored: "+strings.Join(ignored, ", "))

@@ -525,7 +525,7 @@ func TestCertificateErrorIsLogged(t *testing.T) {
 		of   int
 		as   *tls.Config
 		want string
-	}{{0, ids[1].PeerDialTLS(), "a peer rejected"}, {1, ids[0].PeerDialTLS(), "a peer rejected"}} {
+	}{{0, ids[1].PeerDialTLS(), "a peer or client rejected"}, {1, ids[0].PeerDialTLS(), "a peer or client rejected"}} {
 		if connect(peer(t, ids[c.of], nil), c.as) == nil {
 			t.Fatal("another secret was accepted")
 		}

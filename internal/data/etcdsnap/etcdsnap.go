@@ -11,6 +11,8 @@
 //	meta    scheduledCompactRev, finishedCompactRev           revision, "_", 0
 //	auth    authEnabled                                       one byte: 1 if clients need a password
 //
+// It also reads authUsers and authRoles, which have an authpb.User or authpb.Role for each name.
+//
 // Changes before the compacted revision are present only if the key still had this value then. A change of the empty key
 // has no effect, but its revision counts.
 package etcdsnap
@@ -30,6 +32,8 @@ var (
 	leaseBucket = []byte("lease")
 	metaBucket  = []byte("meta")
 	authBucket  = []byte("auth")
+	userBucket  = []byte("authUsers")
+	roleBucket  = []byte("authRoles")
 
 	scheduledCompaction = []byte("scheduledCompactRev")
 	finishedCompaction  = []byte("finishedCompactRev")

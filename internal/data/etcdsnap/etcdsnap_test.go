@@ -400,7 +400,7 @@ func TestRefused(t *testing.T) {
 		}), "is not a snapshot of etcd"},
 		{"a long key", create(t, func(w *fixture) { put(w, 2, strings.Repeat("k", kv.MaxKeySize+1)) }), "delete it"},
 		{"too much data", create(t, func(w *fixture) { put(w, 2, "a") }), "more memory"},
-		{"passwords", create(t, func(w *fixture) { w.addBytes(authBucket, authEnabled, []byte{1}) }), "--secret-file"},
+		{"passwords", create(t, func(w *fixture) { w.addBytes(authBucket, authEnabled, []byte{1}) }), "--insecure"},
 		{"a negative lease", create(t, func(w *fixture) {
 			w.add(leaseBucket, []byte("12345678"), &leasepb.Lease{ID: -1, TTL: 60})
 		}), "revoke it"},

@@ -89,10 +89,6 @@ func verify(path string) error {
 }
 
 func readData(tx *bbolt.Tx, l Limits) (*kv.State, error) {
-	if b := tx.Bucket(authBucket); b != nil && l.NoUsers && bytes.Equal(b.Get(authEnabled), []byte{1}) {
-		return nil, errors.New("clients need a password for this data in etcd, but would not need a token here; " +
-			"start the members with --secret-file, or run etcdctl auth disable and create a new snapshot")
-	}
 	compacted := int64(0)
 	if b := tx.Bucket(metaBucket); b != nil {
 		// They differ during a compaction, when some changes are already missing.
@@ -103,6 +99,9 @@ func readData(tx *bbolt.Tx, l Limits) (*kv.State, error) {
 		}
 	}
 	loader, revision := kv.NewLoader(compacted), max(compacted, 1)
+	if err := readUsers(tx, loader, l); err != nil {
+		return nil, err
+	}
 	if b := tx.Bucket(leaseBucket); b != nil {
 		err := b.ForEach(func(_, value []byte) error { return readLease(loader, value) })
 		if err != nil {

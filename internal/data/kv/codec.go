@@ -303,6 +303,10 @@ func (m *Command) code(c *coder) {
 		for i, n := 0, c.count(len(m.Saved)); next(c, &m.Saved, i, n); i++ {
 			m.Saved[i].code(c)
 		}
+	case OpAuth:
+		if present(c, &m.Auth) {
+			m.Auth.code(c)
+		}
 	case OpFence:
 	default:
 		c.fail(fmt.Errorf("op %d: %w", m.Op, ErrUnknownVersion))

@@ -153,8 +153,14 @@ func TestGoldenBatch(t *testing.T) {
 			{Op: OpUpdateToken, Key: "app", Update: &Update{}},
 		}},
 		"batch-v1-restore.hex": {Commands: []Command{{Op: OpRestoreTokens, If: Precondition{Kind: CheckAbsent}, Saved: []SavedToken{
-			{Token{Name: "a", Hash: [32]byte{1}, TTL: time.Hour, Previous: [32]byte{2}, PreviousUntil: 3, Limits: Limits{4, 5}}, 6, []int64{7}},
+			{Token{Name: "a", Hash: [32]byte{1}, TTL: time.Hour, Previous: [32]byte{2}, PreviousUntil: 3, Limits: Limits{4, 5}},
+				6, []int64{7}, false},
+			{Token: Token{Name: "u", User: true, Roles: []string{"r"}, Salt: "s", Bcrypt: "b"}, Disabled: true},
+			{Token: NewRole("r", []Grant{{"a", true, "c", true}})},
 		}}}},
+		"batch-v1-auth.hex": {Commands: []Command{
+			{Op: OpAuth, Auth: &AuthChange{GrantPermission, "u", "r", Grant{"a", true, "c", false}, "s", [32]byte{1}}},
+		}},
 		"batch-v1-renew.hex": {Commands: []Command{
 			{Op: OpRenew, Tick: Tick{Clock: 300, Wall: 1, Seen: 2, Term: 3, Renewed: []int64{7, 300, 1<<63 - 1}}},
 			{Op: OpRenew},

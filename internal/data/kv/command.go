@@ -31,10 +31,11 @@ const (
 	OpFence       Op = 19 // refuse the commands whose credentials were checked earlier (see Proof)
 
 	OpRestoreTokens Op = 20 // create the tokens in Saved; with CheckAbsent in If, only if there never was a token
+	OpAuth          Op = 21 // change users or roles by Auth
 )
 
 // newestOps has, for each feature level from 1, the highest Op that members at this level support.
-var newestOps = [...]Op{OpRestoreTokens}
+var newestOps = [...]Op{OpAuth}
 
 // Level returns the feature level that the cluster must have reached before the command is
 // proposed. At a lower level, it may have members that cannot decode the command and would stop. To
@@ -81,11 +82,12 @@ type Command struct {
 	// RefusedCondition. It is valid for the same ops as IdempotencyKey.
 	IfRevision int64
 
-	Checksum *Checksum // OpChecksum
-	Revision int64     // OpRaise, OpCompact: from 0 to 2^60
-	Bytes    int64     // OpHistory: from 0 to MaxHistory; OpLongHistory: from 1 to 2^60
-	Token    *Token    // OpCreateToken
-	Update   *Update   // OpUpdateToken
+	Checksum *Checksum   // OpChecksum
+	Revision int64       // OpRaise, OpCompact: from 0 to 2^60
+	Bytes    int64       // OpHistory: from 0 to MaxHistory; OpLongHistory: from 1 to 2^60
+	Token    *Token      // OpCreateToken
+	Update   *Update     // OpUpdateToken
+	Auth     *AuthChange // OpAuth
 
 	Saved []SavedToken // OpRestoreTokens
 
@@ -101,7 +103,8 @@ type Command struct {
 func (c *Command) Grows() bool {
 	puts := func(o Op) bool { return o == OpPut }
 	return c.IdempotencyKey != nil || c.Op == OpPut || c.Op == OpGrant || c.Op == OpCreateToken ||
-		c.Op == OpRestoreTokens || c.Op == OpTxn && c.Txn.has(puts)
+		c.Op == OpRestoreTokens || c.Op == OpTxn && c.Txn.has(puts) ||
+		c.Op == OpAuth && slices.Contains([]AuthOp{AddUser, AddRole, GrantPermission}, c.Auth.Op)
 }
 
 // ReadOnly reports whether the command is a transaction that cannot change anything, so that a View
@@ -312,6 +315,10 @@ const (
 	RefusedLastToken      Refusal = 10 // otherwise nobody could create tokens any more
 	RefusedQuota          Refusal = 11 // the command would exceed the Limits of its sender
 	RefusedFenced         Refusal = 12 // an OpFence was applied after the sender's credentials were checked (see Proof)
+	RefusedNoUser         Refusal = 13 // the user does not exist
+	RefusedNoRole         Refusal = 14 // the role does not exist
+	RefusedTooManyGrants  Refusal = 15 // the user already has MaxRoles roles, or the role MaxRoleGrants grants
+	RefusedUserQuota      Refusal = 16 // a token cannot both be a user and have Limits
 )
 
 // Result is the result of one Command.

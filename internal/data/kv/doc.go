@@ -28,7 +28,7 @@
 //
 // command.go defines the commands, and state.go executes them. record.go has the format of an entry
 // in memory, history.go the events, and times.go their times.
-// txn.go, lease.go, token.go, idempotency.go and replay.go each
+// txn.go, lease.go, token.go, user.go, idempotency.go and replay.go each
 // implement one feature, renewal.go in-memory lease renewals, timers.go what leases, tokens and stored results have in
 // common, and view.go the reads. codec.go defines the format of log entries, snapshot.go that of snapshots, and
 // digest.go how replicas compare their states. load.go creates a state from the data of another store.

@@ -20,11 +20,12 @@ func limit(name string, l Limits) Command {
 // refused command must leave no trace. The values are too small to exhaust UpdateMargin.
 func (m *machine) quota(t *rapid.T) {
 	prefix := rapid.SampledFrom([]string{"", "", "", "a", "k"}).Draw(t, "prefix")
-	create := createToken("quota", 0, Rights{Grants: []Grant{{prefix + "/", true}, {prefix, true}, {"", false}}})
+	create := createToken("quota", 0, Rights{Grants: []Grant{{Prefix: prefix + "/", Write: true}, {Prefix: prefix, Write: true}, {}}})
 	run := func(s *State, c Command) Result { return s.Apply(m.next(), &Batch{Commands: []Command{c}}, nil)[0] }
 	s := m.state.Clone()
 	run(s, create)
-	run(s, createToken("other", 0, Rights{Grants: []Grant{{"a/", true}, {"b", true}}})) // Check verifies its usage
+	// Check verifies the usage of this token.
+	run(s, createToken("other", 0, Rights{Grants: []Grant{{Prefix: "a/", Write: true}, {Prefix: "b", Write: true}}}))
 	run(s, limit("other", Limits{Keys: 1}))
 	token, _ := s.Token("quota")
 	count := func(s *State) (data, leases Usage) {

@@ -2,6 +2,7 @@ package kv
 
 import (
 	"errors"
+	"fmt"
 	"time"
 )
 
@@ -25,9 +26,24 @@ func (l *Loader) AddLease(id int64, ttl time.Duration) error {
 	if err := errors.Join(checkLease(id), checkTTL(ttl)); err != nil {
 		return err
 	}
-	l.state.leases.set(lease{id: id, ttl: ttl.Milliseconds()})
+	l.state.leases.set(lease{id: id, ttl: ttl.Milliseconds(), by: Anonymous})
 	return nil
 }
+
+// AddUser adds a user, or the result of NewRole.
+func (l *Loader) AddUser(t Token) error {
+	if err := t.Validate(); err != nil {
+		return err
+	}
+	if l.state.addUser(t, 0) != NotRefused {
+		return fmt.Errorf("there can be at most %d users and roles", MaxTokens)
+	}
+	l.state.tokens.revision++
+	return nil
+}
+
+// EnableAuth makes the state require tokens.
+func (l *Loader) EnableAuth() { l.state.tokens.required = true }
 
 // Add adds a change. Revisions must not decrease. Up to the revision compacted, changes can be missing if later ones have
 // replaced them. Prev is not used.

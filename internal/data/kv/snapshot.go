@@ -61,7 +61,7 @@ const MaxHeaderSize = 1 << 20
 // totals are the values that a state has only once.
 type totals struct {
 	revision, compacted, clock, lastLease int64
-	applied, fences                       uint64
+	applied, fences, authRevision         uint64
 	needsToken, loaded                    bool
 	epochs                                epochs
 	maxHistory                            int64
@@ -78,6 +78,7 @@ func (t *totals) code(c *coder) {
 	c.bool(&t.loaded)
 	t.epochs.code(c)
 	number(c, &t.maxHistory)
+	number(c, &t.authRevision)
 }
 
 // savedEvent is an event without its next record, which is either the previous record of the key's
@@ -211,7 +212,8 @@ func (w *snapshotWriter) writeState(s *State) uint64 {
 	w.encode(partTotals, &totals{
 		revision: s.revision, compacted: s.history.compacted, clock: s.clock, lastLease: s.leases.lastID,
 		applied: s.applied, needsToken: s.tokens.required, fences: s.tokens.fences, epochs: s.leases.epochs,
-		maxHistory: s.history.maxSize, loaded: s.history.loaded,
+		authRevision: s.tokens.revision,
+		maxHistory:   s.history.maxSize, loaded: s.history.loaded,
 	})
 	for i := range s.windows {
 		w.encode(partWindow, &s.windows[i])
@@ -313,6 +315,7 @@ func ReadSnapshot(r io.Reader) (header []byte, s *State, err error) {
 			var t totals
 			t.code(&in)
 			s.tokens.required, s.tokens.fences, s.leases.epochs = t.needsToken, t.fences, t.epochs
+			s.tokens.revision = t.authRevision
 			s.revision, s.clock, s.applied, s.leases.lastID = t.revision, t.clock, t.applied, t.lastLease
 			s.history.compacted, s.history.maxSize, s.history.loaded = t.compacted, t.maxHistory, t.loaded
 		case partWindow:

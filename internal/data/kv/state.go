@@ -112,7 +112,7 @@ func (s *State) footprint(c *Command) [5]int64 {
 	if c.Op == OpKeepAlive {
 		renewed, _ = s.leases.byID.Get(c.Lease)
 	}
-	return [...]int64{s.revision, s.history.compacted, int64(s.tokens.sum), int64(s.Leases()), renewed.ttl}
+	return [...]int64{s.revision, s.history.compacted, int64(s.tokens.sum + s.tokens.revision), int64(s.Leases()), renewed.ttl}
 }
 
 // run executes a command if it is allowed and not the repetition of an earlier one.
@@ -165,6 +165,8 @@ func (s *State) execute(c *Command, index uint64) Result {
 		return s.deleteToken(c)
 	case OpUpdateToken:
 		return s.updateToken(c, index)
+	case OpAuth:
+		return s.changeAuth(c, index)
 	case OpRestoreTokens:
 		return s.restoreTokens(c, index)
 	case OpFence:
@@ -436,7 +438,7 @@ func (s *State) Hash() uint64 {
 	for _, v := range [...]uint64{
 		s.sum, uint64(s.revision), uint64(s.history.compacted), s.history.sum + uint64(MaxHistory-s.history.maxSize),
 		uint64(s.clock), uint64(s.leases.lastID), s.leases.sum, s.idempotency.sum, s.idempotency.tombstoneSum, s.tokens.sum,
-		hashOf(&s.leases.epochs), s.tokens.fences + s.timeline.sum,
+		hashOf(&s.leases.epochs), s.tokens.fences + s.timeline.sum + s.tokens.revision<<32,
 	} {
 		h = fold(h, v)
 	}

@@ -36,11 +36,21 @@ type Token struct {
 	PreviousUntil int64
 	Limits        Limits
 	Usage         Usage // of the prefixes that it may write; 0 without Limits
+
+	// User is set for a token that etcd's Auth service has created or changed (see user.go). Only such a token has the
+	// fields below, and only its rights can change.
+	User   bool
+	Roles  []string // sorted; State.Token adds their grants to Rights
+	Salt   string   // if it is not empty, the secret is derived from a password
+	Bcrypt string   // hash of a password from etcd, until the first login replaces it with Hash
 }
 
 // Anonymous is the Command.By of clients without a token. They have all rights until the first
 // token is created.
 const Anonymous = "*"
+
+// AnonymousName is the name of the token whose rights apply to clients without one after that.
+const AnonymousName = "anonymous"
 
 // Rights are what a client may do. The zero Rights permit nothing.
 type Rights struct {
@@ -53,24 +63,60 @@ type Rights struct {
 type Grant struct {
 	Prefix string
 	Write  bool
+
+	// Only the grants of roles have these fields.
+	End       string // if it is not empty, the keys are those from Prefix to End, exclusive; or NoEnd
+	WriteOnly bool   // with Write: reading is not permitted
+}
+
+// NoEnd is the Grant.End of a range without an upper limit.
+const NoEnd = "\x00"
+
+// Span returns the keys of the grant.
+func (g *Grant) Span() Span {
+	switch g.End {
+	case "":
+		return Prefix(g.Prefix)
+	case NoEnd:
+		return Span{Start: g.Prefix}
+	}
+	return Span{g.Prefix, g.End}
 }
 
 // AllRights are the rights of clients that need no token.
 var AllRights = Rights{Grants: []Grant{{Write: true}}, Cluster: true, Tokens: true}
 
-// Allows reports whether a single grant permits reading, or writing, all keys in the span.
+// Allows reports whether the grants together permit reading, or writing, all keys in the span.
 func (r *Rights) Allows(span Span, write bool) bool {
-	return slices.ContainsFunc(r.Grants, func(g Grant) bool {
-		granted := Prefix(g.Prefix)
-		covers := granted.Start <= span.Start && (granted.End == "" || span.End != "" && span.End <= granted.End)
-		return (g.Write || !write) && covers
-	})
+	for from := span.Start; ; {
+		end, ok := r.grantEnd(from, write)
+		if !ok || end == "" || span.End != "" && span.End <= end {
+			return ok
+		}
+		from = end
+	}
+}
+
+// grantEnd returns the Span.End of a grant that permits reading, or writing, the key, and whether there is one.
+func (r *Rights) grantEnd(key string, write bool) (end string, ok bool) {
+	for i := range r.Grants {
+		g := &r.Grants[i]
+		if write && !g.Write || !write && g.WriteOnly || g.End == "" && !strings.HasPrefix(key, g.Prefix) {
+			continue
+		}
+		if span := g.Span(); span.Contains(key) {
+			return span.End, true
+		}
+	}
+	return "", false
 }
 
 // Includes reports whether r permits everything that other permits.
 func (r *Rights) Includes(other *Rights) bool {
 	return (r.Cluster || !other.Cluster) && (r.Tokens || !other.Tokens) &&
-		!slices.ContainsFunc(other.Grants, func(g Grant) bool { return !r.Allows(Prefix(g.Prefix), g.Write) })
+		!slices.ContainsFunc(other.Grants, func(g Grant) bool {
+			return g.Write && !r.Allows(g.Span(), true) || !g.WriteOnly && !r.Allows(g.Span(), false)
+		})
 }
 
 // Allowed reports whether the sender of the command, Command.By, has the required rights. This is
@@ -90,10 +136,9 @@ func (s *State) Allowed(c *Command) bool {
 	}
 	r := &t.Rights
 	switch c.Op {
-	case OpPut:
-		return r.Allows(SingleKey(c.Key), true) && s.mayUseLease(r, c.By, c.Lease)
-	case OpDelete:
-		return r.Allows(SingleKey(c.Key), true)
+	case OpPut, OpDelete: // the result of a precondition reveals the current entry
+		key := SingleKey(c.Key)
+		return r.Allows(key, true) && (c.If.Kind == CheckNothing || r.Allows(key, false)) && s.mayUseLease(r, c.By, c.Lease)
 	case OpDeleteRange:
 		return r.Allows(c.Span, true)
 	case OpTxn:
@@ -111,26 +156,39 @@ func (s *State) Allowed(c *Command) bool {
 		// A token that expires must not create tokens, because those could outlive it. Neither must a token with limits:
 		// each new token takes space itself, and has a quota of its own for its prefixes and leases.
 		// A backup can contain any token, including the one for anonymous clients, so a restore needs all rights.
-		return t.isPermanentAdmin() ||
+		return t.IsAdmin() ||
 			c.Op == OpCreateToken && r.Tokens && t.TTL == 0 && t.Limits == Limits{} && r.Includes(&c.Token.Rights)
+	case OpAuth:
+		return t.IsAdmin()
 	case OpDeleteToken:
-		old, _ := s.Token(c.Key)
-		return r.Tokens && r.Includes(&old.Rights)
+		return s.mayManage(&t, c.Key)
 	case OpUpdateToken:
-		old, _ := s.Token(c.Key)
 		// A new secret for another token is equivalent to a new token, so a token with limits may replace only its own
 		// secret.
 		keepsQuota := c.Key == t.Name && c.Update.applyTo(t.Limits) == t.Limits
-		return r.Tokens && t.TTL == 0 && (t.Limits == Limits{} || keepsQuota) && r.Includes(&old.Rights)
+		return t.TTL == 0 && (t.Limits == Limits{} || keepsQuota) && s.mayManage(&t, c.Key)
 	}
 	return false
+}
+
+// mayManage reports whether t may change or delete the token with the name. A user may get any right later, so that
+// requires an admin.
+func (s *State) mayManage(t *Token, name string) bool {
+	old, _ := s.Token(name)
+	return t.Rights.Tokens && t.Rights.Includes(&old.Rights) && (!old.User || t.IsAdmin())
+}
+
+// holderOf returns the Token.Holder for a token that the log entry with this index creates. A holder has no
+// spaces (see idempotencyTable.key), and a name has no NUL.
+func holderOf(name string, index uint64) string {
+	return strings.ReplaceAll(name, " ", "\x00") + "@" + strconv.FormatUint(index, 10)
 }
 
 // sender returns the token that sent the command, unless the token was deleted or no longer accepts the secret that was
 // used.
 func (s *State) sender(c *Command) (Token, bool) {
-	name, _, _ := strings.Cut(c.By, "@")
-	t, ok := s.Token(name)
+	name := c.By[:max(strings.LastIndexByte(c.By, '@'), 0)]
+	t, ok := s.Token(strings.ReplaceAll(name, "\x00", " "))
 	return t, ok && t.Holder == c.By && c.Proof.matches(&t)
 }
 
@@ -185,10 +243,11 @@ func (s *State) allowedTxn(r *Rights, by string, t *Txn) bool {
 
 // mayUseLease reports whether the client may attach keys to a lease, or renew it. Because a lease
 // determines how long its keys exist, it is reserved for the token that created it, and for clients
-// that may write all keys. 0 means no lease.
+// that may write all keys. A lease from before tokens were required has no such owner, so it is
+// available to any client that may write its keys. 0 means no lease.
 func (s *State) mayUseLease(r *Rights, by string, lease int64) bool {
 	l, ok := s.leases.byID.Get(lease)
-	return !ok || l.by == by || r.Allows(Span{}, true)
+	return !ok || l.by == by || r.Allows(Span{}, true) || l.by == Anonymous && s.mayEndLease(r, lease)
 }
 
 // mayEndLease reports whether the client may delete all keys of a lease. A client that may write
@@ -200,12 +259,9 @@ func (s *State) mayEndLease(r *Rights, lease int64) bool {
 		if len(keys) == 0 {
 			return true
 		}
-		i := slices.IndexFunc(r.Grants, func(g Grant) bool { return g.Write && strings.HasPrefix(keys[0], g.Prefix) })
-		if i < 0 {
-			return false
-		}
-		if from = Prefix(r.Grants[i].Prefix).End; from == "" {
-			return true
+		end, ok := r.grantEnd(keys[0], true)
+		if from = end; !ok || end == "" {
+			return ok
 		}
 	}
 }
@@ -235,6 +291,7 @@ func (t *token) code(c *coder) {
 	c.hash(t.Previous[:])
 	number(c, &t.PreviousUntil)
 	t.Limits.code(c)
+	t.codeUser(c)
 }
 
 // HasSecret reports whether sum is the hash of a valid secret of the token.
@@ -263,7 +320,8 @@ type tokens struct {
 	due      timers[string]
 	sum      uint64 // sum of hashOf over byName, modulo 2^64
 	bytes    int64  // sum of token.size
-	required bool   // true once there was a token: from then on, every client needs one
+	required bool   // every client needs a token: since the first OpCreateToken, or since AuthEnable
+	revision uint64 // number of changes by OpAuth
 	fences   uint64 // number of applied OpFence commands
 }
 
@@ -279,9 +337,9 @@ func (t *tokens) clone() tokens {
 
 // size estimates how many bytes of memory the token needs.
 func (t *token) size() int64 {
-	n := int64(300)
+	n := int64(400 + len(t.Roles)*(16+MaxUserName))
 	for _, g := range t.Rights.Grants {
-		n += 32 + int64(len(g.Prefix))
+		n += 48 + int64(len(g.Prefix)+len(g.End))
 	}
 	return n
 }
@@ -305,18 +363,18 @@ func (t *tokens) drop(name string) (k token, ok bool) {
 	return k, ok
 }
 
-// isPermanentAdmin reports whether the token has all rights and no limits, and never expires.
-func (t *Token) isPermanentAdmin() bool {
-	return t.TTL == 0 && t.Limits == Limits{} && t.Rights.Includes(&AllRights)
+// IsAdmin reports whether the token has all rights and no limits, and never expires.
+func (t *Token) IsAdmin() bool {
+	return t.TTL == 0 && t.Limits == Limits{} && (t.Rights.Includes(&AllRights) || slices.Contains(t.Roles, Root))
 }
 
-// isLastAdmin reports whether the command targets the last permanent admin, which must be kept. A client with the
-// cluster's secret (an empty Command.By) does not need such a token.
-func (s *State) isLastAdmin(c *Command) bool {
-	if t, _ := s.Token(c.Key); c.By == "" || !t.isPermanentAdmin() {
+// isLastAdmin reports whether the token with the name is the last admin, which must be kept. by is a Command.By. A
+// client that has all rights without a token in the state does not need an admin.
+func (s *State) isLastAdmin(by, name string) bool {
+	if t, _ := s.Token(name); by == "" || by == Anonymous || !t.IsAdmin() {
 		return false
 	}
-	another := func(t token) bool { return t.Name != c.Key && t.isPermanentAdmin() }
+	another := func(t token) bool { return t.Name != name && t.IsAdmin() }
 	return !slices.ContainsFunc(s.tokens.byName.Values(), another)
 }
 
@@ -324,7 +382,7 @@ func (s *State) isLastAdmin(c *Command) bool {
 // able to create all others: otherwise nobody could.
 func (s *State) createToken(c *Command, index uint64) Result {
 	t := *c.Token
-	if c.By == Anonymous && !t.isPermanentAdmin() {
+	if c.By == Anonymous && !t.IsAdmin() {
 		return s.refuse(RefusedLastToken)
 	}
 	if _, exists := s.tokens.byName.Get(t.Name); exists {
@@ -333,7 +391,7 @@ func (s *State) createToken(c *Command, index uint64) Result {
 	if s.tokens.byName.Len() >= MaxTokens {
 		return s.refuse(RefusedTooManyTokens)
 	}
-	t.Holder = t.Name + "@" + strconv.FormatUint(index, 10)
+	t.Holder = holderOf(t.Name, index)
 	s.tokens.required = true
 	s.tokens.set(token{Token: t, index: index})
 	if t.Limits != (Limits{}) {
@@ -369,7 +427,9 @@ func (u *Update) code(c *coder) {
 
 func (s *State) updateToken(c *Command, index uint64) Result {
 	u := c.Update
-	if u.applyTo(Limits{}) != (Limits{}) && s.isLastAdmin(c) {
+	if old, _ := s.Token(c.Key); u.applyTo(Limits{}) != (Limits{}) && old.User {
+		return s.refuse(RefusedUserQuota)
+	} else if u.applyTo(Limits{}) != (Limits{}) && s.isLastAdmin(c.By, c.Key) {
 		return s.refuse(RefusedLastToken)
 	}
 	t, ok := s.tokens.drop(c.Key)
@@ -381,7 +441,7 @@ func (s *State) updateToken(c *Command, index uint64) Result {
 		if u.Overlap >= time.Millisecond {
 			t.Previous, t.PreviousUntil = t.Hash, -u.Overlap.Milliseconds()
 		}
-		t.Hash, t.deadline, t.index = u.Hash, 0, index
+		t.Hash, t.Salt, t.Bcrypt, t.deadline, t.index = u.Hash, "", "", 0, index
 	}
 	t.Limits = u.applyTo(t.Limits)
 	s.tokens.set(t)
@@ -390,7 +450,7 @@ func (s *State) updateToken(c *Command, index uint64) Result {
 }
 
 func (s *State) deleteToken(c *Command) Result {
-	if s.isLastAdmin(c) {
+	if s.isLastAdmin(c.By, c.Key) {
 		return s.refuse(RefusedLastToken)
 	}
 	_, existed := s.tokens.drop(c.Key)
@@ -431,23 +491,36 @@ func (t *tokens) expire(clock int64) {
 // Token returns the token with the name, and whether it exists.
 func (s *State) Token(name string) (Token, bool) {
 	t, ok := s.tokens.byName.Get(name)
-	return s.present(t), ok
+	if !ok || t.isRole() {
+		return Token{}, false
+	}
+	return s.present(t), true
 }
 
-// present returns a token for readers, with its Usage.
+// present returns a token for readers, with its Usage and the rights of its roles.
 func (s *State) present(t token) Token {
 	t.Usage = s.usageOf(&t.Token)
+	for _, name := range t.Roles {
+		if name == Root {
+			t.Rights = AllRights
+			break
+		}
+		grants, _ := s.Role(name)
+		t.Rights.Grants = append(slices.Clip(t.Rights.Grants), grants...)
+	}
 	return t.Token
 }
 
-// NeedsToken reports whether clients need a token, because there was one at some time.
+// NeedsToken reports whether clients need a token.
 func (s *State) NeedsToken() bool { return s.tokens.required }
 
 // Tokens returns all tokens, sorted by name.
 func (s *State) Tokens() []Token {
 	var all []Token
 	s.tokens.byName.Scan(func(_ string, t token) bool {
-		all = append(all, s.present(t))
+		if !t.isRole() {
+			all = append(all, s.present(t))
+		}
 		return true
 	})
 	return all
@@ -455,6 +528,9 @@ func (s *State) Tokens() []Token {
 
 // Validate checks the name, the size and the limits of the token.
 func (t *Token) Validate() error {
+	if t.User {
+		return t.validateUser()
+	}
 	if err := checkTokenName(t.Name); err != nil {
 		return err
 	}
@@ -484,8 +560,9 @@ func checkTokenName(name string) error {
 // are wall-clock times in Unix milliseconds. Expires applies only with a TTL.
 type SavedToken struct {
 	Token
-	Expires int64
-	Leases  []int64 // the leases that it has created
+	Expires  int64
+	Leases   []int64 // the leases that it has created
+	Disabled bool    // the cluster did not require tokens
 }
 
 // maxSavedLeases limits the leases of all saved tokens together, because one command restores them. The lowest IDs are
@@ -502,6 +579,10 @@ func (t *SavedToken) code(c *coder) {
 	for i, n := 0, c.count(len(t.Leases)); next(c, &t.Leases, i, n); i++ {
 		number(c, &t.Leases[i])
 	}
+	if !c.reading || len(c.b) > 0 { // older backups end here
+		t.codeUser(c)
+		c.bool(&t.Disabled)
+	}
 }
 
 // DecodeToken decodes and validates a token from SaveTokens.
@@ -511,7 +592,8 @@ func DecodeToken(data []byte) (t SavedToken, err error) {
 	return t, cmp.Or(in.end(), t.Validate())
 }
 
-// SaveTokens calls add with each token whose rights are included in r, encoded as a SavedToken. now is the wall clock.
+// SaveTokens calls add with each token whose rights are included in r, encoded as a SavedToken. Users and roles require
+// all rights. now is the wall clock.
 func (s *State) SaveTokens(r *Rights, now int64, add func(name string, data []byte)) {
 	leases, n := map[string][]int64{}, 0
 	s.leases.byID.Scan(func(id int64, l lease) bool {
@@ -527,8 +609,8 @@ func (s *State) SaveTokens(r *Rights, now int64, add func(name string, data []by
 		return now + deadline - s.clock - MaxLag(deadline-s.clock) // early rather than late
 	}
 	for _, t := range s.tokens.byName.Values() {
-		saved, out := SavedToken{t.Token, wall(cmp.Or(t.deadline, -t.TTL.Milliseconds())), leases[t.Holder]}, coder{}
-		if saved.PreviousUntil = wall(t.PreviousUntil); r.Includes(&t.Rights) {
+		saved, out := SavedToken{t.Token, wall(cmp.Or(t.deadline, -t.TTL.Milliseconds())), leases[t.Holder], !s.tokens.required}, coder{}
+		if saved.PreviousUntil = wall(t.PreviousUntil); r.Includes(&t.Rights) && (!t.User || r.Includes(&AllRights)) {
 			saved.code(&out)
 			add(t.Name, out.b)
 		}
@@ -541,10 +623,15 @@ func (s *State) SaveTokens(r *Rights, now int64, add func(name string, data []by
 // A token gets back only the leases that the sender owns, because the sender restored them with their keys. Another
 // client's lease has the same ID only by coincidence.
 func (s *State) restoreTokens(c *Command, index uint64) Result {
+	isNewAdmin := func(t SavedToken) bool {
+		_, exists := s.Token(t.Name)
+		return !exists && t.IsAdmin()
+	}
+	enables := slices.ContainsFunc(c.Saved, func(t SavedToken) bool { return !t.Disabled })
 	switch {
-	case c.If.Kind == CheckAbsent && s.tokens.required:
+	case c.If.Kind == CheckAbsent && (s.tokens.required || s.tokens.revision > 0):
 		return s.refuse(RefusedCondition)
-	case c.By == Anonymous && !slices.ContainsFunc(c.Saved, func(t SavedToken) bool { return t.isPermanentAdmin() }):
+	case c.By == Anonymous && enables && !slices.ContainsFunc(c.Saved, isNewAdmin):
 		return s.refuse(RefusedLastToken)
 	case s.tokens.byName.Len()+len(c.Saved) > MaxTokens:
 		return s.refuse(RefusedTooManyTokens)
@@ -559,7 +646,10 @@ func (s *State) restoreTokens(c *Command, index uint64) Result {
 		if k.PreviousUntil == 0 || k.Previous == [32]byte{} {
 			k.Previous, k.PreviousUntil = [32]byte{}, 0
 		}
-		k.Holder, s.tokens.required = t.Name+"@"+strconv.FormatUint(index, 10), true
+		k.Holder, s.tokens.required = holderOf(t.Name, index), s.tokens.required || enables
+		if t.User {
+			s.tokens.revision++
+		}
 		s.tokens.set(k)
 		for _, id := range t.Leases {
 			if l, ok := s.leases.byID.Get(id); ok && l.by == c.By {

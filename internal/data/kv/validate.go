@@ -101,14 +101,16 @@ func (c *Command) Validate() error {
 		return c.If.validate()
 	case OpFence:
 		return nil
+	case OpAuth:
+		return c.Auth.validate()
 	case OpDeleteToken:
-		return checkTokenName(c.Key)
+		return checkUserName(c.Key)
 	case OpUpdateToken:
 		if c.Update == nil {
 			return errors.New("the update is missing")
 		}
 		limits := c.Update.applyTo(Limits{})
-		return errors.Join(checkTokenName(c.Key), limits.validate())
+		return errors.Join(checkUserName(c.Key), limits.validate())
 	}
 	return fmt.Errorf("unknown op %d", c.Op)
 }

@@ -4,6 +4,7 @@
 //
 //	access.go  the settings, and allowed hosts
 //	caller.go  tokens and certificates, and what their holders may do
+//	password.go  passwords, and the limits on guessing them
 //	revoke.go  how requests in progress learn that their credentials were revoked
 //	slots.go   limits on concurrent requests, shared between tokens
 //	memory.go  limits on memory
@@ -65,9 +66,10 @@ type Access struct {
 
 	AuditDropped atomic.Int64 // lines that could not be written to Audit
 
-	lookups      Slots       // of unknown tokens, for each client address
-	unknown      rateLimit   // of messages about unknown tokens
-	certificates rateLimit   // of messages about certificates that grant nothing
+	lookups      Slots     // of unknown tokens, for each client address
+	unknown      rateLimit // of messages about unknown tokens
+	certificates rateLimit // of messages about certificates that grant nothing
+	logins       logins
 	auditFailed  atomic.Bool // the last line could not be written
 	rejections   rejections
 }
@@ -92,7 +94,7 @@ func New(cfg *config.Config, id *identity.Identity, tokens Tokens, log *zap.Logg
 type Tokens interface {
 	Token(name string) (kv.Token, bool)
 	Tokens() []kv.Token
-	NeedsToken() bool                      // a token has been created at some time
+	NeedsToken() bool                      // see kv.State.NeedsToken
 	NextFence() uint64                     // see kv.Proof
 	FreshTokens(ctx context.Context) error // waits until the local state has all tokens, on the leader too
 }

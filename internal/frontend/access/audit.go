@@ -136,6 +136,11 @@ func (l *auditLine) describe(c *kv.Command, res *kv.Result) {
 		l.Target = c.Token.Name
 	case kv.OpRestoreTokens:
 		l.Target = strconv.Itoa(len(c.Saved)) + " tokens"
+	case kv.OpAuth:
+		l.Target = shorten(strings.TrimSpace(c.Auth.User + " " + c.Auth.Role))
+		if c.Auth.Op == kv.GrantPermission || c.Auth.Op == kv.RevokePermission {
+			l.addRange(c.Auth.Grant.Span())
+		}
 	case kv.OpUpdateToken:
 		l.Target = c.Key
 	case kv.OpGrant:

@@ -11,7 +11,7 @@ import (
 	"encoding/hex"
 	"errors"
 	"fmt"
-	"net"
+	"net/url"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -28,7 +28,7 @@ import (
 
 const (
 	// Anonymous is the name of the token that applies to requests without one.
-	Anonymous = "anonymous"
+	Anonymous = kv.AnonymousName
 	// MaxLookups is how many unknown tokens are looked up at once, and half of it for one client address; further ones get
 	// errs.Overloaded.
 	MaxLookups = 64
@@ -53,8 +53,12 @@ var ErrUnknownToken error = &Error{
 func NewToken(name string) (token string, hash [sha256.Size]byte) {
 	random := make([]byte, 32)
 	rand.Read(random) // never fails (crypto/rand)
-	text := hex.EncodeToString(random)
-	return tokenPrefix + name + "_" + text, sha256.Sum256([]byte(text))
+	return tokenWithSecret(name, random)
+}
+
+func tokenWithSecret(name string, secret []byte) (token string, hash [sha256.Size]byte) {
+	text := hex.EncodeToString(secret)
+	return tokenPrefix + url.QueryEscape(name) + "_" + text, sha256.Sum256([]byte(text))
 }
 
 // Credentials are what a request contains about its sender.
@@ -69,6 +73,8 @@ type Caller struct {
 	Credentials
 	Access *Access
 	Token  *kv.Token // nil until Authorize has identified the client
+
+	used *usedRights // nil unless the token is a user, whose rights can change
 }
 
 // Rights for keys that a client lacks (see MissingRight).
@@ -105,11 +111,17 @@ func (c *Caller) Authorize(right Right, deadline Deadline) error {
 	if err != nil {
 		return err
 	}
-	c.Token = token
+	if c.Token = token; token.User {
+		c.used = &usedRights{right: right}
+	}
+	return c.checkRight(&token.Rights, right)
+}
+
+func (c *Caller) checkRight(have *kv.Rights, right Right) error {
 	switch {
-	case right == ChangeCluster && !token.Rights.Cluster:
+	case right == ChangeCluster && !have.Cluster:
 		return c.MissingRight("cluster")
-	case right == ManageTokens && !token.Rights.Tokens:
+	case right == ManageTokens && !have.Tokens:
 		return c.MissingRight("tokens")
 	}
 	return nil
@@ -125,12 +137,26 @@ func (c *Caller) Known() (holder string, ok bool) {
 // HasAllRights reports whether no right has to be checked.
 func (c *Caller) HasAllRights() bool { return c.Token == root || c.Token == everyone }
 
-// CheckRead rejects a client that may not read all keys of the spans.
+// CheckRead rejects a client that may not read all keys of the spans. Otherwise, StillAllowed checks them from then on.
 func (c *Caller) CheckRead(spans ...kv.Span) error {
-	if slices.ContainsFunc(spans, func(s kv.Span) bool { return !c.Token.Rights.Allows(s, false) }) {
+	if !c.MayRead(spans...) {
 		return c.MissingRight(readKeys)
 	}
+	c.used.add(spans)
 	return nil
+}
+
+// MayRead reports whether the client's current rights permit reading all keys of the spans.
+func (c *Caller) MayRead(spans ...kv.Span) bool {
+	if !c.Token.User && allowsReading(c.Token, spans) {
+		return true
+	}
+	now, err := c.lookupToken()
+	return err == nil && allowsReading(now, spans)
+}
+
+func allowsReading(t *kv.Token, spans []kv.Span) bool {
+	return !slices.ContainsFunc(spans, func(s kv.Span) bool { return !t.Rights.Allows(s, false) })
 }
 
 // OwnsLease reports whether the client may use a lease, as decided by kv.State.Allowed.
@@ -196,6 +222,9 @@ func describe(grants []kv.Grant) string {
 		if g.Prefix != "" {
 			keys = strings.Trim(fmt.Sprintf("%.60q", g.Prefix), `"`)
 		}
+		if g.End != "" {
+			keys = "a range from " + keys
+		}
 		all = append(all, access+keys)
 	}
 	return cmp.Or(strings.Join(all, ", "), "access no keys")
@@ -208,8 +237,7 @@ func (c *Caller) authenticate(deadline Deadline) (*kv.Token, error) {
 	if err != ErrUnknownToken {
 		return t, err
 	}
-	a := c.Access
-	host, _, _ := net.SplitHostPort(c.Addr) // empty in some tests
+	a, host := c.Access, c.host()
 	if !a.lookups.Acquire(host, MaxLookups) {
 		return nil, &Error{Err: errs.Overloaded, Detail: "too many requests with unknown tokens"}
 	}
@@ -255,8 +283,10 @@ func (c *Caller) bearerToken() string { return strings.TrimSpace(c.Authorization
 
 // parseToken returns the name of a token from NewToken, and the hash of its secret.
 func parseToken(text string) (name string, hash [sha256.Size]byte) {
-	name, random, _ := strings.Cut(strings.TrimPrefix(text, tokenPrefix), "_")
-	return name, sha256.Sum256([]byte(random))
+	text = strings.TrimPrefix(text, tokenPrefix)
+	i := strings.LastIndexByte(text, '_')
+	name, _ = url.QueryUnescape(text[:max(i, 0)]) // after an error, no token is found
+	return name, sha256.Sum256([]byte(text[i+1:]))
 }
 
 // certificateToken returns the token that the client's certificate names, or that of anonymous clients.

@@ -5,6 +5,7 @@ import (
 	"sync"
 	"time"
 
+	"pontoon/internal/base/errs"
 	"pontoon/internal/data/kv"
 )
 
@@ -16,7 +17,26 @@ import (
 // recheckInterval is how often a request in progress checks its credentials.
 const recheckInterval = 400 * time.Millisecond
 
-// StillAllowed returns errs.Unauthenticated if the client's credentials are no longer valid. Call it after reading the
+// usedRights are the rights that a request has needed so far.
+type usedRights struct {
+	right Right
+	mu    sync.Mutex
+	reads []kv.Span
+}
+
+// add records spans that the request reads, and returns all of them. u may be nil.
+func (u *usedRights) add(spans []kv.Span) (all []kv.Span) {
+	if u == nil {
+		return nil
+	}
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	u.reads = append(u.reads, spans...)
+	return u.reads
+}
+
+// StillAllowed returns errs.Unauthenticated if the client's credentials are no longer valid, and errs.Forbidden if it
+// has lost a right that Authorize or CheckRead has checked. Call it after reading the
 // state and before sending it: the state may be newer than the revocation, or this member may not have known that
 // tokens are required.
 func (c *Caller) StillAllowed() error {
@@ -24,10 +44,17 @@ func (c *Caller) StillAllowed() error {
 		return nil
 	}
 	now, err := c.lookupToken()
-	if err == nil && now.Holder != c.Token.Holder {
-		err = ErrUnknownToken
+	switch {
+	case err != nil || now == everyone:
+		return err
+	case now.Holder != c.Token.Holder:
+		return ErrUnknownToken
+	case c.used == nil:
+		return nil
+	case !allowsReading(now, c.used.add(nil)):
+		return &Error{Err: errs.Forbidden, Detail: "the user " + now.Name + " has lost the right " + readKeys}
 	}
-	return err
+	return c.checkRight(&now.Rights, c.used.right)
 }
 
 // Sign records in a command who sends it, and with which credentials. The caller must check StillAllowed afterward, not

@@ -27,11 +27,11 @@ func (s *Server) members() (all []*pb.Member) {
 	return all
 }
 
-// MemberList lists the members. etcd does not require a token for this call, and Patroni makes it before it has one. A
-// client without a token gets only the names and client URLs.
+// MemberList lists the members. Patroni makes this call by JSON before it has a token, so a JSON client without one gets
+// the names and client URLs.
 func (s *Server) MemberList(ctx context.Context, r *pb.MemberListRequest) (*pb.MemberListResponse, error) {
 	c, err := s.caller(ctx)
-	if errors.Is(err, errs.Unauthenticated) {
+	if errors.Is(err, errs.Unauthenticated) && callOf(ctx).json {
 		resp := &pb.MemberListResponse{}
 		for _, m := range s.members() {
 			resp.Members = append(resp.Members, &pb.Member{Name: m.Name, ClientURLs: m.ClientURLs})
@@ -160,7 +160,11 @@ func (s *Server) Alarm(ctx context.Context, r *pb.AlarmRequest) (*pb.AlarmRespon
 	if r.Action == pb.AlarmRequest_ACTIVATE {
 		return s.UnimplementedMaintenanceServer.Alarm(ctx, r)
 	}
-	if _, err := s.caller(ctx); err != nil {
+	right := access.NoRight
+	if r.Action != pb.AlarmRequest_GET {
+		right = access.ChangeCluster
+	}
+	if _, err := s.authorize(ctx, right); err != nil {
 		return nil, err
 	}
 	st := s.node.Status(ctx)
@@ -202,32 +206,6 @@ func (s *Server) Hash(ctx context.Context, _ *pb.HashRequest) (*pb.HashResponse,
 
 // Defragment does nothing, because it is never necessary.
 func (s *Server) Defragment(ctx context.Context, _ *pb.DefragmentRequest) (*pb.DefragmentResponse, error) {
-	_, err := s.caller(ctx)
+	_, err := s.authorize(ctx, access.ChangeCluster)
 	return &pb.DefragmentResponse{Header: s.header(0)}, err
-}
-
-// AuthStatus reports whether calls require a token.
-func (s *Server) AuthStatus(ctx context.Context, _ *pb.AuthStatusRequest) (*pb.AuthStatusResponse, error) {
-	c, err := s.caller(ctx)
-	if err != nil {
-		return nil, err
-	}
-	return &pb.AuthStatusResponse{Header: s.header(0), Enabled: c.Token.Holder != kv.Anonymous}, nil
-}
-
-// Authenticate accepts the name of a token as the user, and the token as the password. It returns the same token, so
-// clients that send the token with each call do not need Authenticate.
-func (s *Server) Authenticate(ctx context.Context, r *pb.AuthenticateRequest) (*pb.AuthenticateResponse, error) {
-	login := *callOf(ctx)
-	login.Authorization = []string{"Bearer " + r.Password}
-	c, err := s.caller(context.WithValue(ctx, callKey{}, &login))
-	switch {
-	case err == nil && c.Token.Holder == kv.Anonymous:
-		return nil, rpctypes.ErrGRPCAuthNotEnabled
-	case err == nil && c.Token.Name != r.Name, errors.Is(err, errs.Unauthenticated):
-		return nil, rpctypes.ErrGRPCAuthFailed
-	case err != nil:
-		return nil, fmt.Errorf("authenticate: %w", err)
-	}
-	return &pb.AuthenticateResponse{Header: s.header(0), Token: r.Password}, nil
 }

@@ -126,7 +126,7 @@ func TestClusterConversions(t *testing.T) {
 	want := &pb.StatusResponse{
 		Header:    &pb.ResponseHeader{ClusterId: 7, MemberId: 1, RaftTerm: 3, Revision: 12},
 		IsLearner: true, RaftTerm: 3, RaftIndex: 20, RaftAppliedIndex: 19,
-		DbSizeInUse: 100, DbSize: 200, DbSizeQuota: 300,
+		DbSizeInUse: 200, DbSize: 200, DbSizeQuota: 300,
 		Errors:  []string{"etcdserver: no leader", (&pb.AlarmMember{MemberID: 1, Alarm: pb.AlarmType_CORRUPT}).String()},
 		Version: got.GetVersion(), StorageVersion: got.GetStorageVersion(), DowngradeInfo: &pb.DowngradeInfo{},
 	}
@@ -151,7 +151,7 @@ func TestStatusAndAlarms(t *testing.T) {
 	if r, err := c.AlarmList(t.Context()); err != nil || len(r.Alarms) != 1 || r.Alarms[0].Alarm != pb.AlarmType_NOSPACE {
 		t.Errorf("%v, %v", r, err)
 	}
-	if _, err := c.UserList(t.Context()); status.Code(err) != codes.Unimplemented {
+	if _, err := c.Downgrade(t.Context(), clientv3.DowngradeValidate, "3.6"); status.Code(err) != codes.Unimplemented {
 		t.Errorf("what is not there: %v", err)
 	}
 	n.put(t, "a", "1")

@@ -13,7 +13,8 @@
 //	watch.go    Watch; eventcache.go encodes each event once for all watches
 //	lease.go    leases
 //	lock.go     locks and elections, built on the calls above; observe.go streams an election's leaders
-//	cluster.go  members, status, alarms, authentication
+//	cluster.go  members, status, alarms
+//	auth.go     users, roles and logins
 //	snapshot.go snapshots in etcd's format
 //	metrics.go  the metrics of calls
 //	mirror.go   an additional call, which speeds up pontoon mirror

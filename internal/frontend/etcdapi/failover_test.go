@@ -1,14 +1,12 @@
 package etcdapi
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"io"
 	"net/http"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -19,7 +17,6 @@ import (
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
 	"google.golang.org/grpc/status"
 
-	"pontoon/api"
 	"pontoon/internal/base/errs"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/testing/poll"
@@ -116,7 +113,7 @@ func TestJSONConnectionBreaks(t *testing.T) {
 	n := serve(t)
 	n.Trouble.Store(errs.MemberFull)
 	for path, pause := range map[string]time.Duration{
-		"/v3/kv/put": 0, "/v3/kv/range": 0, "/v3/cluster/member/list": 0, "/v3/watch": time.Second,
+		"/v3/kv/put": 0, "/v3/kv/range": 0, "/v3/watch": time.Second,
 	} {
 		start := time.Now()
 		resp, err := http.Post(n.url+path, "application/json", strings.NewReader(`{"key":"aw=="}`))
@@ -133,28 +130,9 @@ func TestJSONConnectionBreaks(t *testing.T) {
 	if code, text := n.post(t, "/v3/kv/range", `{"key":"aw==","serializable":true}`); code != 200 {
 		t.Errorf("a stale read: %d %s", code, text)
 	}
-}
-
-// silentPeers is a node whose peers do not respond.
-type silentPeers struct{ Node }
-
-func (silentPeers) MemberStatus(ctx context.Context, _ uint64) (api.Status, error) {
-	select {
-	case <-ctx.Done():
-	case <-time.After(time.Minute):
+	if code, text := n.post(t, "/v3/cluster/member/list", "{}"); code != 200 {
+		t.Errorf("the member list: %d %s", code, text)
 	}
-	return api.Status{}, errs.MemberUnreachable
-}
-
-// With a retry_timeout of 5 seconds and three members, Patroni waits 1.6 seconds for the member list.
-func TestSilentPeerDelaysMemberListBriefly(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		s, start := &Server{node: silentPeers{}}, time.Now()
-		s.peers.of = map[uint64]clientURL{}
-		if s.clientURL(t.Context(), 2); time.Since(start) > 1500*time.Millisecond {
-			t.Errorf("waited for %v", time.Since(start))
-		}
-	})
 }
 
 func TestHealthService(t *testing.T) {

@@ -84,7 +84,7 @@ func TestJSON(t *testing.T) {
 		{"/v3/cluster/member/list", `{}`, 200, `{"header":{"cluster_id":"7","member_id":"1","raft_term":"3"},"members":[` +
 			`{"ID":"1","name":"pontoon-1","peerURLs":["http://127.0.0.1:9021"],"clientURLs":["` + n.url + `"]}]}`},
 		{"/v3/auth/authenticate", `{"name":"a","password":"b"}`, 400, failure(9, "etcdserver:authenticationisnotenabled")},
-		{"/v3/maintenance/hash", `{}`, 501, failure(12, "methodHashnotimplemented")},
+		{"/v3beta/maintenance/downgrade", `{}`, 501, failure(12, "methodDowngradenotimplemented")},
 	} {
 		if status, got := n.post(t, tt.path, tt.body); status != tt.status || got != b64(tt.want) {
 			t.Errorf("%s %s: %d\n got %s\nwant %s", tt.path, tt.body, status, got, b64(tt.want))
@@ -153,7 +153,7 @@ func TestVersionAndHealth(t *testing.T) {
 	if got := get("/readyz"); got != "503 Service Unavailable [-]leader failed: none" {
 		t.Error(got)
 	}
-	if got := get("/health"); got != `503 Service Unavailable {"health":"false","reason":"leader: none"}` {
+	if got := get("/health"); got != `503 Service Unavailable {"health":"false","reason":"leader failed: none"}` {
 		t.Error(got)
 	}
 }

@@ -182,6 +182,9 @@ func (s *Server) LeaseTimeToLive(ctx context.Context, r *pb.LeaseTimeToLiveReque
 				return err
 			}
 		}
+		if c.Token.User && r.Keys && len(c.Readable(slices.Clone(keys))) < len(keys) {
+			return errs.Forbidden // as in etcd; other tokens get the keys that they may read
+		}
 		if keys, err = c.ReadLease(&l.Lease, keys); err != nil {
 			return nil // as for a lease that does not exist
 		}
@@ -212,11 +215,15 @@ func (s *Server) allKeys(ctx context.Context, lease int64) (keys []string, err e
 	return keys, err
 }
 
-// LeaseLeases lists all leases.
+// LeaseLeases lists all leases. This requires the right to read all keys or, for a user, those of the leases.
 func (s *Server) LeaseLeases(ctx context.Context, _ *pb.LeaseLeasesRequest) (*pb.LeaseLeasesResponse, error) {
-	c, err := s.reader(ctx, kv.Span{})
+	c, err := s.caller(ctx)
 	if err != nil {
 		return nil, err
+	}
+	denied := c.CheckRead(kv.Span{})
+	if denied != nil && !c.Token.User {
+		return nil, denied
 	}
 	resp := &pb.LeaseLeasesResponse{}
 	err = c.Read(func(ctx context.Context) error {
@@ -235,6 +242,9 @@ func (s *Server) LeaseLeases(ctx context.Context, _ *pb.LeaseLeasesRequest) (*pb
 			var page []frontend.LeaseInfo
 			page, more, err = s.node.Leases(ctx, from, leasePage, frontend.ReadOptions{Stale: true})
 			for _, l := range page {
+				if denied != nil && len(c.Readable(l.Keys)) < l.Lease.Keys {
+					return denied
+				}
 				resp.Leases = append(resp.Leases, &pb.LeaseStatus{ID: l.ID})
 				from = l.ID + 1
 			}

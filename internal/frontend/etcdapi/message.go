@@ -30,7 +30,7 @@ const (
 )
 
 // needNoToken are the methods that clients may call before they have a token. Their messages have no lists.
-var needNoToken = []string{"MemberList", "Authenticate"}
+var needNoToken = []string{"MemberList", "Authenticate", "AuthStatus"}
 
 // limited returns a service that decodes a message only if its sender is identified.
 func (s *Server) limited(d *grpc.ServiceDesc) *grpc.ServiceDesc {

@@ -53,8 +53,20 @@ func (s *Server) Observe(r *epb.LeaderRequest, out epb.Election_ObserveServer) e
 		return errs.TooManyWatches
 	}
 	defer s.access.Watches.Release(c.Holder())
+	candidates := kv.Prefix(string(r.Name) + "/")
+	if err := c.CheckRead(candidates); err != nil {
+		return err
+	}
+	ctx, stop := c.UntilRevoked(ctx, nil)
+	defer stop()
+	send := func(r *epb.LeaderResponse) error {
+		if err := c.StillAllowed(); err != nil {
+			return err
+		}
+		return out.Send(r)
+	}
 	for ctx.Err() == nil {
-		if err := s.observeLeader(ctx, kv.Prefix(string(r.Name)+"/"), out); err != nil {
+		if err := s.observeLeader(ctx, candidates, send); err != nil {
 			return err
 		}
 	}
@@ -63,7 +75,7 @@ func (s *Server) Observe(r *epb.LeaderRequest, out epb.Election_ObserveServer) e
 
 // observeLeader sends the values of the current leader, or of the next one if there is none. The leader is the oldest
 // key in candidates. observeLeader returns nil when that key is deleted, when changes are missed, or when ctx is done.
-func (s *Server) observeLeader(ctx context.Context, candidates kv.Span, out epb.Election_ObserveServer) error {
+func (s *Server) observeLeader(ctx context.Context, candidates kv.Span, out func(*epb.LeaderResponse) error) error {
 	watcher, _, _, err := s.node.Subscribe(watch.Filter{Spans: []kv.Span{candidates}}, false)
 	if err != nil {
 		return err
@@ -78,7 +90,7 @@ func (s *Server) observeLeader(ctx context.Context, candidates kv.Span, out epb.
 	send := func(revision int64, e *mvccpb.KeyValue) error {
 		leader = string(e.Key)
 		behind.Begin()
-		return out.Send(&epb.LeaderResponse{Header: s.header(revision), Kv: e})
+		return out(&epb.LeaderResponse{Header: s.header(revision), Kv: e})
 	}
 	if len(oldest.Kvs) > 0 {
 		err = send(after, oldest.Kvs[0])

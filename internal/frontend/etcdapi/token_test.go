@@ -219,8 +219,11 @@ func TestNoCallWithoutToken(t *testing.T) {
 	if status, got := n.post(t, "/v3/cluster/member/list", "{}"); status != 200 || got != want {
 		t.Errorf("the members: %d %s", status, got)
 	}
+	if status, got := n.post(t, "/v3/auth/status", "{}"); status != 200 || got != `{"enabled":true}` {
+		t.Errorf("the status of authentication: %d %s", status, got)
+	}
 	for path := range n.server.json {
-		if path == "/v3/cluster/member/list" {
+		if path == "/v3/cluster/member/list" || path == "/v3/auth/status" {
 			continue
 		}
 		for _, body := range []string{

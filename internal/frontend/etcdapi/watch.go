@@ -172,11 +172,14 @@ func (ws *watchStream) create(r *pb.WatchCreateRequest) {
 		w.filter.NoPuts = w.filter.NoPuts || f == pb.WatchCreateRequest_NOPUT
 		w.filter.NoDeletes = w.filter.NoDeletes || f == pb.WatchCreateRequest_NODELETE
 	}
-	switch {
+	switch _, denied := ws.s.reader(ws.ctx, span); {
 	case r.StartRevision < 0:
 		err = rpctypes.ErrCompacted
-	case ws.c.CheckRead(span) != nil:
+	case errors.Is(denied, errs.Forbidden), errors.Is(denied, errs.Unauthenticated):
 		err = rpctypes.ErrGRPCPermissionDenied
+	case denied != nil:
+		ws.fail(denied)
+		return
 	case span.Empty():
 		err = errEmptyRange
 	case r.WatchId != 0 && ws.mu.watches[r.WatchId] != nil:
@@ -248,6 +251,10 @@ func (ws *watchStream) release(w *oneWatch) {
 func (ws *watchStream) sendEvents() {
 	progress := time.NewTicker(ws.s.progressEvery)
 	defer progress.Stop()
+	var recheck <-chan time.Time
+	if ws.c.Token.User {
+		recheck = time.Tick(time.Second)
+	}
 	// The queues hold data as long as any watch is behind, even if the client reads each message quickly.
 	behind := ws.s.newHold(ws.ctx)
 	defer behind.Release()
@@ -260,6 +267,8 @@ func (ws *watchStream) sendEvents() {
 			}
 		case <-progress.C:
 			ws.sendIdleProgress()
+		case <-recheck:
+			ws.endAllForbidden()
 		case <-ws.ctx.Done():
 			ws.mu.Lock()
 			defer ws.mu.Unlock()
@@ -337,7 +346,9 @@ func (ws *watchStream) sendQueued(w *oneWatch) (more bool) {
 	var batch [64]watch.Message
 	messages, st := w.cursor.Take(batch[:])
 	events := watch.Events(slices.Clone(messages)...) // the copy keeps batch on the stack
-	ws.deliver(w, ws.split(w, ws.s.encoded.append, events))
+	if !ws.deliver(w, ws.split(w, ws.s.encoded.append, events)) {
+		return false
+	}
 	if st.Announce && w.progress && w.started() {
 		ws.sendPosition(w)
 	}
@@ -368,8 +379,7 @@ func (ws *watchStream) replay(w *oneWatch) (more bool) {
 		ws.fail(err)
 		return false
 	}
-	ws.deliver(w, messages)
-	return true // there may be newer changes
+	return ws.deliver(w, messages) // there may be newer changes
 }
 
 // readHistory returns the next messages of a replay. To measure them, it rebuilds old values in buffers that are not
@@ -446,10 +456,33 @@ func (ws *watchStream) split(w *oneWatch, encode encoder, events iter.Seq[*kv.Ev
 	return messages
 }
 
-func (ws *watchStream) deliver(w *oneWatch, messages []*eventMessage) {
+// deliver sends events, and reports whether the watch continues.
+func (ws *watchStream) deliver(w *oneWatch, messages []*eventMessage) bool {
+	if ws.endIfForbidden(w) {
+		return false
+	}
 	for _, m := range messages {
 		w.quiet = false
 		ws.send(m)
+	}
+	return true
+}
+
+// endIfForbidden cancels a watch whose client has lost the right to read its keys, and reports whether it did. The other
+// watches of the stream continue.
+func (ws *watchStream) endIfForbidden(w *oneWatch) bool {
+	forbidden := !ws.c.MayRead(w.filter.Spans...)
+	if forbidden {
+		ws.end(w, &pb.WatchResponse{Header: ws.s.header(0), CancelReason: rpctypes.ErrGRPCPermissionDenied.Error()})
+	}
+	return forbidden
+}
+
+func (ws *watchStream) endAllForbidden() {
+	ws.mu.Lock()
+	defer ws.mu.Unlock()
+	for _, w := range ws.mu.watches {
+		ws.endIfForbidden(w)
 	}
 }
 
@@ -468,7 +501,7 @@ func (ws *watchStream) sendProgress() {
 		for range 3 { // a new watch first reads the history, and then its queue
 			more = more && ws.sendNext(w)
 		}
-		if more || !w.started() {
+		if more || !w.started() || ws.mu.watches[w.id] != w {
 			return // the client will repeat the request
 		}
 		least, most = min(least, w.cursor.Delivered()), max(most, w.cursor.Delivered())
@@ -488,7 +521,7 @@ func (ws *watchStream) sendIdleProgress() {
 	ws.mu.Lock()
 	defer ws.mu.Unlock()
 	for _, w := range ws.mu.watches {
-		if w.progress && w.quiet && w.cursor.Following() && !ws.sendNext(w) && w.started() {
+		if w.progress && w.quiet && w.cursor.Following() && !ws.sendNext(w) && w.started() && ws.mu.watches[w.id] == w {
 			ws.sendPosition(w)
 		}
 		w.quiet = true

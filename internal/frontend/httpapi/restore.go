@@ -123,7 +123,7 @@ func (im *importer) grantChosen() error {
 func (r *entryReader) decodeToken(e *importEntry) (kv.SavedToken, error) {
 	t, err := kv.DecodeToken(e.value)
 	if e.expired = t.TTL != 0 && t.Expires <= time.Now().UnixMilli(); err != nil || t.Name != e.token ||
-		t.Name == secret.TokenName {
+		t.Name == secret.TokenName && !t.User {
 		err = r.json.bad("the token is damaged")
 	}
 	return t, err

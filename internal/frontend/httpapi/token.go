@@ -82,14 +82,16 @@ func (r *jsonReader) grant(all *[]kv.Grant) error {
 }
 
 func apiToken(t *kv.Token) api.Token {
-	shown := api.Token{Name: t.Name, Cluster: t.Rights.Cluster, Tokens: t.Rights.Tokens, Grants: []api.Grant{},
+	shown := api.Token{Name: t.Name, Cluster: t.Rights.Cluster, Tokens: t.Rights.Tokens, Grants: []api.Grant{}, Roles: t.Roles,
 		MaxBytes: t.Limits.Bytes, MaxKeys: t.Limits.Keys, Bytes: t.Usage.Bytes, Keys: t.Usage.Keys}
 	for _, g := range t.Rights.Grants {
 		access := api.AccessRead
-		if g.Write {
+		if g.WriteOnly {
+			access = api.AccessWriteOnly
+		} else if g.Write {
 			access = api.AccessWrite
 		}
-		shown.Grants = append(shown.Grants, api.Grant{Prefix: g.Prefix, Access: access})
+		shown.Grants = append(shown.Grants, api.Grant{Prefix: g.Prefix, End: g.End, Access: access})
 	}
 	if t.TTL != 0 {
 		shown.TTL = t.TTL.String()
@@ -154,7 +156,8 @@ func (c *Call) updateToken() error {
 }
 
 func (c *Call) deleteToken() error {
-	if wrong := (&kv.Token{Name: c.req.Target}).Validate(); wrong != nil {
+	_, exists := c.api.b.Token(c.req.Target) // the name of a user can have other characters
+	if wrong := (&kv.Token{Name: c.req.Target}).Validate(); wrong != nil && !exists {
 		return badRequest(wrong.Error())
 	}
 	if _, err := c.execute(kv.Command{Op: kv.OpDeleteToken, Key: c.req.Target}); err != nil {

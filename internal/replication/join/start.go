@@ -147,7 +147,7 @@ func (m *Starter) initialData() (data *kv.State, token string, err error) {
 		return kv.NewStore(), cfg.ClusterToken, nil
 	}
 	data, err = etcdsnap.Read(cfg.InitialData, etcdsnap.Limits{
-		Memory: cfg.MaxDataBytes, NoUsers: !cfg.Secure() || cfg.Insecure,
+		Memory: cfg.MaxDataBytes, NoUsers: cfg.Secure() && cfg.Insecure,
 	})
 	if err == nil && cfg.BumpRevision > 0 {
 		raise := kv.Command{Op: kv.OpRaise, Revision: data.Revision() + int64(cfg.BumpRevision)}
@@ -162,7 +162,9 @@ func (m *Starter) initialData() (data *kv.State, token string, err error) {
 		zap.Int64("revision", data.Revision()),
 		zap.Int64("compacted", data.History().Compacted()),
 		zap.Int("keys", data.Len()),
-		zap.Int("leases", data.Leases()))
+		zap.Int("leases", data.Leases()),
+		zap.Int("users", len(data.Tokens())),
+		zap.Bool("auth_enabled", data.NeedsToken()))
 	return data, fmt.Sprintf("%s with data %016x", cfg.ClusterToken, data.Hash()), nil
 }
 

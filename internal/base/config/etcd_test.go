@@ -1,0 +1,152 @@
+package config
+
+import (
+	"crypto/tls"
+	"fmt"
+	"net"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+)
+
+func parseAsEtcd(args string, environ ...string) (Config, error) {
+	return Parse(strings.Fields("etcd "+args), environ)
+}
+
+func TestEtcdDefaults(t *testing.T) {
+	c, err := parseAsEtcd("")
+	got := fmt.Sprintln(c.ID, c.Name, c.DataDir, c.Cluster, c.ListenPeer, c.EtcdPorts(), c.HealthPorts(), c.Warnings)
+	want := "1 default default.etcd [{1 http://localhost:2380}] localhost:2380 [{localhost:2379 --listen-client-urls false}] [] []\n"
+	if err != nil || got != want || c.ListenClient != "" {
+		t.Errorf("%s%v; HTTP API at %q", got, err, c.ListenClient)
+	}
+}
+
+// Flags, variables and the configuration file express the same settings.
+func TestEtcdSettings(t *testing.T) {
+	settings := []string{
+		"name=b", "initial-cluster=c=https://10.0.0.3:2380,b=https://10.0.0.2:2380,b=https://b:2380,a=https://10.0.0.1:2380",
+		"listen-peer-urls=https://127.0.0.1:2380,https://0.0.0.0:2380", "initial-cluster-state=existing",
+		"listen-client-urls=http://127.0.0.1:2379,https://10.0.0.2:2379/", "listen-metrics-urls=http://0.0.0.0:2381",
+		"quota-backend-bytes=8589934592", "heartbeat-interval=250", "election-timeout=5000", "snapshot-count=10000",
+		"tls-min-version=TLS1.3", "force-new-cluster=false", "auth-token=simple",
+	}
+	security := []string{"cert-file=c", "key-file=k", "trusted-ca-file=ca", "client-cert-auth=true"}
+	var args, environ []string
+	var yaml strings.Builder
+	for _, s := range settings {
+		fmt.Fprintln(&yaml, strings.Replace(s, "=", ": ", 1))
+	}
+	for _, side := range []string{"client", "peer"} {
+		fmt.Fprintf(&yaml, "%s-transport-security:\n  auto-tls: false\n  allowed-cn:\n", side)
+		for _, s := range security {
+			if side == "peer" && s != "client-cert-auth=true" {
+				s += "2"
+			}
+			fmt.Fprintln(&yaml, " ", strings.Replace(s, "=", ": ", 1))
+			settings = append(settings, strings.TrimPrefix(side+"-", "client-")+s)
+		}
+	}
+	for _, s := range settings {
+		name, value, _ := strings.Cut(s, "=")
+		args, environ = append(args, "-"+name, value), append(environ, "ETCD"+strings.TrimPrefix(Variable(name), "PONTOON")+"="+value)
+	}
+	file := filepath.Join(t.TempDir(), "etcd.yaml")
+	if err := os.WriteFile(file, []byte(yaml.String()), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	for source, parse := range map[string]func() (Config, error){
+		"flags":     func() (Config, error) { return parseAsEtcd(strings.Join(args, " "), "ETCD_NAME=a") },
+		"variables": func() (Config, error) { return parseAsEtcd("", environ...) },
+		"file":      func() (Config, error) { return parseAsEtcd("--name a --config-file " + file) },
+	} {
+		c, err := parse()
+		if err != nil {
+			t.Fatalf("%s: %v", source, err)
+		}
+		c.ApplyMemoryLimit(4 << 30)
+		got := fmt.Sprintln(c.ID, c.Join, c.PeerURL(), c.ListenPeer, c.EtcdPorts(), c.HealthPorts(), c.Clients, c.ForPeers(), c.CertAuth)
+		want := "2 true http://10.0.0.2:2380 0.0.0.0:2380 " +
+			"[{127.0.0.1:2379 --listen-client-urls false} {10.0.0.2:2379 --listen-client-urls true}] " +
+			"[{0.0.0.0:2381 --listen-metrics-urls false}] {c k ca} {c2 k2 ca2} cn\n"
+		if got != want || c.MaxDataBytes != 2<<30 || c.MinTLS != tls.VersionTLS13 || c.ElectionTimeout() != 10*time.Second ||
+			!slices.Contains(c.Warnings, "these settings of etcd are ignored: --snapshot-count") {
+			t.Errorf("%s: %s%+v", source, got, c)
+		}
+	}
+}
+
+func TestEtcdRefusals(t *testing.T) {
+	const https = "--listen-client-urls=https://127.0.0.1:2379 --cert-file=c --key-file=k "
+	for args, want := range map[string]string{
+		"--client-cert-auht":                                                  "unknown flag --client-cert-auht",
+		"grpc-proxy start":                                                    "unexpected argument",
+		"--auto-tls --wal-dir=/wal":                                           "cannot honor --auto-tls, --wal-dir",
+		"--peer-cert-allowed-cn=etcd":                                         "cannot honor",
+		"--client-cert-allowed-hostname=a":                                    "cannot honor",
+		"--client-crl-file=crl":                                               "cannot honor",
+		"--force-new-cluster":                                                 "cannot honor",
+		"--discovery-srv=example.com":                                         "cannot honor",
+		"--auth-token=jwt,ttl=10m":                                            "cannot honor",
+		"--listen-client-urls=unix://localhost:1":                             "is not http://host:port",
+		"--listen-client-urls=https://127.0.0.1:2379":                         "requires --cert-file",
+		https + "--client-cert-auth":                                          "requires --trusted-ca-file",
+		https + "--cipher-suites=NONE":                                        "--cipher-suites",
+		"--initial-cluster=a=http://a:1":                                      "does not contain this member",
+		"--initial-cluster=default=https://a:1":                               "must have an https URL",
+		"--initial-cluster=default=http://a:1,b=https://b:1":                  "only https URLs",
+		"--listen-peer-urls=https://a:1 --peer-cert-file=c --peer-key-file=k": "requires --peer-trusted-ca-file",
+	} {
+		_, err := parseAsEtcd(args)
+		wantUsageError(t, args, err, want)
+	}
+	_, err := parseAsEtcd("", "PONTOON_INSECURE=true")
+	wantUsageError(t, "PONTOON_INSECURE", err, "cannot be combined")
+	for section, want := range map[string]string{
+		"client-transport-security: {allowed-cn: [a]}": "--client-cert-allowed-cn",
+		"client-transport-security: {auto-tls: true}":  "--auto-tls",
+		"peer-transport-security: {crl-file: a}":       "--peer-crl-file",
+	} {
+		file := filepath.Join(t.TempDir(), "etcd.yaml")
+		if err := os.WriteFile(file, []byte(section), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		_, err := parseAsEtcd("", "ETCD_CONFIG_FILE="+file)
+		wantUsageError(t, section, err, "cannot honor "+want)
+	}
+}
+
+func TestEtcdVariablesCauseWarning(t *testing.T) {
+	c, err := Parse(nil, []string{"ETCD_DATA_DIR=/data", "ETCD_ENDPOINTS=a", "ETCD_NAME="})
+	if err != nil || len(c.Warnings) != 1 || !strings.HasSuffix(c.Warnings[0], "pontoon etcd: ETCD_DATA_DIR") {
+		t.Errorf("%q, %v", c.Warnings, err)
+	}
+}
+
+func TestEtcdURLs(t *testing.T) {
+	for args, want := range map[string]string{
+		"--listen-etcd 127.0.0.1:0":                                      "[http://127.0.0.1:7] 0",
+		"--listen-etcd :0":                                               "[http://127.0.0.1:7] 1",
+		"--listen-etcd 127.0.0.1:0,10.0.0.1:0":                           "[http://10.0.0.1:8] 0",
+		"--listen-etcd :0 --advertise-client http://kv:1":                "[http://kv:7] 0",
+		"--listen-etcd :0 --advertise-etcd http://a:1,https://b:2":       "[http://a:1 https://b:2] 0",
+		"--listen-etcd :0 --cluster http://kv:1 --cert c --key k --ca a": "[https://kv:7] 0",
+	} {
+		c, err := parseTestConfig(strings.Fields("--insecure " + args)...)
+		if got := fmt.Sprint(c.Announcement(nil, []net.Listener{port(7), port(8)}).EtcdURLs, len(c.Warnings)); err != nil || got != want {
+			t.Errorf("%s: URLs and warnings: %s, %v; want %s", args, got, err, want)
+		}
+	}
+	for args, want := range map[string]string{
+		"--listen-etcd 127.0.0.1:1,10.0.0.1:1":            "not protected",
+		"--advertise-etcd http://a:1":                     "requires --listen-etcd",
+		"--client-cert-auth root":                         "requires --cert",
+		"--client-cert-auth true --cert c --key k --ca a": "must be cn or the name of a token",
+	} {
+		_, err := parseTestConfig(strings.Fields(args)...)
+		wantUsageError(t, args, err, want)
+	}
+}

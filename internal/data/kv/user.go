@@ -1,0 +1,289 @@
+package kv
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"unicode"
+	"unicode/utf8"
+)
+
+// etcd's users and roles are a view of tokens. A user is a token with roles. A role is stored as a token that has
+// grants, but no secret, and that State.Token does not return. So snapshots, checksums and backups contain both, and
+// State.Allowed remains the only place that checks rights.
+
+// Limits of users and roles. Each also counts toward MaxTokens.
+const (
+	MaxUserName   = 255 // bytes; also of a role
+	MaxRoles      = 64  // of one user
+	MaxRoleGrants = 512
+)
+
+// Root is the name of the role with all rights, and of the user that must have it while authentication is enabled.
+const Root = "root"
+
+// RolePrefix starts the names of the tokens that store roles.
+const RolePrefix = "role:"
+
+// AuthOp is the kind of an AuthChange.
+type AuthOp uint8
+
+// The numbers are part of the log format. Each comment lists the fields of AuthChange that are used.
+const (
+	AuthEnable       AuthOp = 1  // require tokens
+	AuthDisable      AuthOp = 2  // accept clients without a token
+	AddUser          AuthOp = 3  // User, Salt, Hash
+	DeleteUser       AuthOp = 4  // User
+	SetPassword      AuthOp = 5  // User, Salt, Hash
+	ConvertPassword  AuthOp = 6  // User, Salt, Hash: replace Token.Bcrypt, unless the user now has another salt
+	GrantRole        AuthOp = 7  // User, Role
+	RevokeRole       AuthOp = 8  // User, Role
+	AddRole          AuthOp = 9  // Role
+	DeleteRole       AuthOp = 10 // Role; also revokes it from all users
+	GrantPermission  AuthOp = 11 // Role, Grant; replaces a grant for the same keys
+	RevokePermission AuthOp = 12 // Role, and the keys of Grant
+)
+
+// AuthChange changes users or roles.
+type AuthChange struct {
+	Op         AuthOp
+	User, Role string
+	Grant      Grant
+	Salt       string   // empty for a user without a password
+	Hash       [32]byte // see Token.Hash; zero for a user without a password
+}
+
+func (a *AuthChange) code(c *coder) {
+	number(c, &a.Op)
+	for _, text := range [...]*string{&a.User, &a.Role, &a.Salt, &a.Grant.Prefix, &a.Grant.End} {
+		c.string(text)
+	}
+	c.bool(&a.Grant.Write)
+	c.bool(&a.Grant.WriteOnly)
+	c.hash(a.Hash[:])
+}
+
+// codeUser codes the fields that only users and roles have.
+func (t *Token) codeUser(c *coder) {
+	if c.bool(&t.User); !t.User {
+		return
+	}
+	for i, n := 0, c.count(len(t.Roles)); next(c, &t.Roles, i, n); i++ {
+		c.string(&t.Roles[i])
+	}
+	c.string(&t.Salt)
+	c.string(&t.Bcrypt)
+	for i := range t.Rights.Grants {
+		c.string(&t.Rights.Grants[i].End)
+		c.bool(&t.Rights.Grants[i].WriteOnly)
+	}
+}
+
+func (a *AuthChange) validate() error {
+	switch {
+	case a == nil || a.Op < AuthEnable || a.Op > RevokePermission:
+		return errors.New("the change of users or roles is missing or unknown")
+	case a.User == AnonymousName && a.Op != GrantRole && a.Op != RevokeRole && a.Op != DeleteUser:
+		return errors.New("the user name " + AnonymousName + " is reserved for clients without a token")
+	case a.Op == AddUser:
+		return checkUserName(a.User)
+	case a.Op == AddRole:
+		return checkName(a.Role)
+	case len(a.User) > MaxUserName || len(a.Role) > MaxUserName:
+		return fmt.Errorf("a name can have at most %d bytes", MaxUserName)
+	}
+	return a.Grant.validate()
+}
+
+func (g *Grant) validate() error {
+	if max(len(g.Prefix), len(g.End)) > MaxKeySize {
+		return fmt.Errorf("the keys of a grant can have at most %d bytes", MaxKeySize)
+	}
+	return nil
+}
+
+// validateUser is Validate for a user or a role.
+func (t *Token) validateUser() error {
+	err := checkUserName(t.Name)
+	if role, ok := strings.CutPrefix(t.Name, RolePrefix); ok {
+		err = checkName(role)
+	}
+	if len(t.Roles) > MaxRoles || len(t.Rights.Grants) > MaxRoleGrants || t.Limits != (Limits{}) {
+		return fmt.Errorf("a user can have at most %d roles and no quota, and a role %d permissions", MaxRoles, MaxRoleGrants)
+	}
+	for _, g := range t.Rights.Grants {
+		err = cmp.Or(err, g.validate())
+	}
+	return err
+}
+
+// checkUserName checks the name of any token, including that of a user.
+func checkUserName(name string) error {
+	if strings.HasPrefix(name, RolePrefix) {
+		return fmt.Errorf("invalid user name %.80q: it must not start with %s", name, RolePrefix)
+	}
+	return checkName(name)
+}
+
+func checkName(name string) error {
+	if name == "" || len(name) > MaxUserName || !utf8.ValidString(name) || strings.ContainsFunc(name, unicode.IsControl) {
+		return fmt.Errorf("invalid name %.80q: it must have 1 to %d bytes of UTF-8, without control characters", name, MaxUserName)
+	}
+	return nil
+}
+
+// NewRole returns the token that stores a role.
+func NewRole(name string, grants []Grant) Token {
+	return Token{Name: RolePrefix + name, User: true, Rights: Rights{Grants: grants}}
+}
+
+func (t *Token) isRole() bool { return strings.HasPrefix(t.Name, RolePrefix) }
+
+// Role returns the grants of a role, which must not be modified, and whether it exists.
+func (s *State) Role(name string) ([]Grant, bool) {
+	t, ok := s.tokens.byName.Get(RolePrefix + name)
+	return t.Rights.Grants, ok
+}
+
+// Roles returns the names of all roles, sorted.
+func (s *State) Roles() (names []string) {
+	s.tokens.byName.Ascend(RolePrefix, func(name string, t token) bool {
+		if t.isRole() {
+			names = append(names, name[len(RolePrefix):])
+		}
+		return t.isRole()
+	})
+	return names
+}
+
+// AuthRevision returns a number that grows with each change of users or roles.
+func (s *State) AuthRevision() uint64 { return s.tokens.revision }
+
+// changeAuth executes an OpAuth.
+func (s *State) changeAuth(c *Command, index uint64) Result {
+	var why Refusal
+	switch a := c.Auth; a.Op {
+	case AuthEnable:
+		why = s.enableAuth()
+	case AuthDisable:
+		s.tokens.required = false
+	case AddUser:
+		why = s.addUser(Token{Name: a.User, User: true, Salt: a.Salt, Hash: a.Hash}, index)
+	case AddRole:
+		why = s.addUser(NewRole(a.Role, nil), index)
+	case DeleteRole:
+		why = s.deleteRole(c)
+	case GrantPermission, RevokePermission:
+		why = s.changeRole(a)
+	default:
+		why = s.changeUser(c)
+	}
+	if why == NotRefused {
+		s.tokens.revision++
+	}
+	return s.refuse(why)
+}
+
+func (s *State) enableAuth() Refusal {
+	switch root, exists := s.Token(Root); {
+	case s.tokens.required:
+	case !exists:
+		return RefusedNoUser
+	case !root.IsAdmin():
+		return RefusedCondition
+	}
+	s.tokens.required = true
+	return NotRefused
+}
+
+// addUser adds a user or a role.
+func (s *State) addUser(t Token, index uint64) Refusal {
+	if _, exists := s.tokens.byName.Get(t.Name); exists {
+		return RefusedExists
+	}
+	if s.tokens.byName.Len() >= MaxTokens {
+		return RefusedTooManyTokens
+	}
+	t.Holder = holderOf(t.Name, index)
+	s.tokens.set(token{Token: t, index: index})
+	return NotRefused
+}
+
+// replace stores a changed user or role. Clones share the slices of the old one, so those must not have been modified.
+func (t *tokens) replace(k token) {
+	t.drop(k.Name)
+	k.User = true
+	t.set(k)
+}
+
+func (s *State) changeUser(c *Command) Refusal {
+	a := c.Auth
+	t, exists := s.tokens.byName.Get(a.User)
+	i, hasRole := slices.BinarySearch(t.Roles, a.Role)
+	_, roleExists := s.Role(a.Role)
+	losesRoot := a.Op == DeleteUser || a.Op == RevokeRole && a.Role == Root
+	switch {
+	case losesRoot && (s.tokens.required && a.User == Root || s.isLastAdmin(c.By, a.User)):
+		return RefusedLastToken
+	case !exists || t.isRole():
+		return RefusedNoUser
+	case a.Op == DeleteUser:
+		s.tokens.drop(a.User)
+		return NotRefused
+	case t.Limits != (Limits{}):
+		return RefusedUserQuota
+	case a.Op == RevokeRole && !hasRole, a.Op == ConvertPassword && t.Salt != a.Salt:
+		return RefusedCondition
+	case a.Op == RevokeRole:
+		t.Roles = slices.Concat(t.Roles[:i], t.Roles[i+1:])
+	case a.Op != GrantRole:
+		t.Salt, t.Hash, t.Bcrypt, t.Previous = a.Salt, a.Hash, "", [32]byte{}
+	case !roleExists && a.Role != Root:
+		return RefusedNoRole
+	case !hasRole && len(t.Roles) == MaxRoles:
+		return RefusedTooManyGrants
+	case !hasRole:
+		t.Roles = slices.Concat(t.Roles[:i], []string{a.Role}, t.Roles[i:])
+	}
+	s.tokens.replace(t)
+	return NotRefused
+}
+
+func (s *State) deleteRole(c *Command) Refusal {
+	name := c.Auth.Role
+	if name == Root && s.tokens.required {
+		return RefusedLastToken
+	}
+	if _, existed := s.tokens.drop(RolePrefix + name); !existed {
+		return RefusedNoRole
+	}
+	for _, t := range s.tokens.byName.Values() {
+		if i, ok := slices.BinarySearch(t.Roles, name); ok {
+			t.Roles = slices.Concat(t.Roles[:i], t.Roles[i+1:])
+			s.tokens.replace(t)
+		}
+	}
+	return NotRefused
+}
+
+// changeRole grants or revokes a permission. The grants of a role are sorted by their first key.
+func (s *State) changeRole(a *AuthChange) Refusal {
+	t, exists := s.tokens.byName.Get(RolePrefix + a.Role)
+	others := slices.DeleteFunc(slices.Clone(t.Rights.Grants), func(g Grant) bool { return g.Span() == a.Grant.Span() })
+	switch {
+	case !exists:
+		return RefusedNoRole
+	case a.Op == RevokePermission && len(others) == len(t.Rights.Grants):
+		return RefusedCondition
+	case a.Op == GrantPermission && len(others) == MaxRoleGrants:
+		return RefusedTooManyGrants
+	case a.Op == GrantPermission:
+		others = append(others, a.Grant)
+		slices.SortStableFunc(others, func(a, b Grant) int { return cmp.Compare(a.Prefix, b.Prefix) })
+	}
+	t.Rights.Grants = others
+	s.tokens.replace(t)
+	return NotRefused
+}

@@ -1,0 +1,146 @@
+package kv
+
+import (
+	"reflect"
+	"slices"
+	"testing"
+	"time"
+
+	"pgregory.net/rapid"
+)
+
+func auth(a AuthChange) Command { return Command{Op: OpAuth, Auth: &a, By: Anonymous} }
+
+// withUsers returns a state with the users root and app. The role of app has the grants.
+func withUsers(t *testing.T, grants ...Grant) *State {
+	s := NewState()
+	changes := []AuthChange{
+		{Op: AddUser, User: Root, Salt: "s", Hash: [32]byte{1}}, {Op: GrantRole, User: Root, Role: Root},
+		{Op: AddUser, User: "App @1"}, {Op: AddRole, Role: "r"}, {Op: GrantRole, User: "App @1", Role: "r"},
+	}
+	for _, g := range grants {
+		changes = append(changes, AuthChange{Op: GrantPermission, Role: "r", Grant: g})
+	}
+	for _, a := range changes {
+		if r := apply(t, s, auth(a))[0]; r.Refused != NotRefused || !r.Changed {
+			t.Fatalf("%+v: %+v", a, r)
+		}
+	}
+	return s
+}
+
+// Allows agrees with a check of each key.
+func TestAllowsMatchesEachKey(t *testing.T) {
+	keys := []string{"", "a", "a\x00", "aa", "ab", "b", "b\x00", "ba", "c", "\xff", "\xff\xff"}
+	key := rapid.SampledFrom([]string{"", "a", "aa", "b", "\xff"})
+	end := rapid.SampledFrom([]string{"", NoEnd, "a\x00", "ab", "b", "b\x00", "c"})
+	rapid.Check(t, func(t *rapid.T) {
+		r := Rights{Grants: rapid.SliceOfN(rapid.Custom(func(t *rapid.T) Grant {
+			kind := rapid.IntRange(0, 2).Draw(t, "kind")
+			return Grant{Prefix: key.Draw(t, "key"), End: end.Draw(t, "end"), Write: kind > 0, WriteOnly: kind == 2}
+		}), 0, 4).Draw(t, "grants")}
+		span, write := (&Grant{Prefix: key.Draw(t, "from"), End: end.Draw(t, "to")}).Span(), rapid.Bool().Draw(t, "write")
+		want := !slices.ContainsFunc(keys, func(key string) bool {
+			return span.Contains(key) && !slices.ContainsFunc(r.Grants, func(g Grant) bool {
+				return g.Span().Contains(key) && (write && g.Write || !write && !g.WriteOnly)
+			})
+		})
+		if got := r.Allows(span, write); !span.Empty() && got != want {
+			t.Errorf("Allows(%q, %v) = %v", span, write, got)
+		}
+	})
+}
+
+func TestRolesGiveAndTakeRights(t *testing.T) {
+	s := withUsers(t, Grant{Prefix: "a", End: "c", Write: true}, Grant{Prefix: "w", Write: true, WriteOnly: true})
+	if s.NeedsToken() {
+		t.Error("adding users has enabled authentication")
+	}
+	apply(t, s, auth(AuthChange{Op: AuthEnable}))
+	allowed := func(s *State, c Command) bool { return s.Allowed(new(by(s, "App @1", c))) }
+	probe := Command{Op: OpPut, Key: "w1", If: Precondition{Kind: CheckExists}}
+	if !allowed(s, put("b", "")) || !allowed(s, put("w1", "")) || allowed(s, put("c", "")) || allowed(s, probe) ||
+		allowed(s, then(TxnOp{Op: OpGet, Span: SingleKey("w1")})) || allowed(s, auth(AuthChange{Op: AddRole, Role: "x"})) {
+		t.Error("the user's rights differ from those of its role")
+	}
+	for _, a := range []AuthChange{
+		{Op: RevokePermission, Role: "r", Grant: Grant{Prefix: "a", End: "c"}},
+		{Op: GrantPermission, Role: "r", Grant: Grant{Prefix: "a", End: "c"}},
+		{Op: RevokeRole, User: "App @1", Role: "r"}, {Op: DeleteRole, Role: "r"}, {Op: DeleteUser, User: "App @1"},
+	} {
+		changed, before := s.Clone(), s.Hash()
+		apply(t, changed, by(s, Root, auth(a)))
+		if allowed(changed, put("b", "")) || !allowed(s, put("b", "")) || s.Hash() != before || changed.Hash() == before {
+			t.Errorf("%+v: the right remains, or the clone shares the change", a)
+		}
+	}
+	if _, isToken := s.Token(RolePrefix + "r"); isToken || len(s.Tokens()) != 2 || !slices.Equal(s.Roles(), []string{"r"}) {
+		t.Errorf("tokens: %+v; roles: %q", s.Tokens(), s.Roles())
+	}
+}
+
+func TestRefusedAuthChanges(t *testing.T) {
+	s := withUsers(t)
+	apply(t, s, createToken("quota", 0, Rights{}), limit("quota", Limits{Keys: 1}), createToken("ops", 0, Rights{Tokens: true}))
+	for _, c := range []struct {
+		by      string
+		command Command
+		want    Refusal
+	}{
+		{Root, auth(AuthChange{Op: AddUser, User: "quota"}), RefusedExists},
+		{Root, auth(AuthChange{Op: DeleteUser, User: RolePrefix + "r"}), RefusedNoUser},
+		{Root, auth(AuthChange{Op: GrantRole, User: Root, Role: "none"}), RefusedNoRole},
+		{Root, auth(AuthChange{Op: DeleteUser, User: Root}), RefusedLastToken},
+		{Root, auth(AuthChange{Op: RevokeRole, User: Root, Role: Root}), RefusedLastToken},
+		{Root, auth(AuthChange{Op: DeleteRole, Role: Root}), RefusedLastToken},
+		{Root, Command{Op: OpDeleteToken, Key: Root}, RefusedLastToken},
+		{Root, auth(AuthChange{Op: ConvertPassword, User: Root, Salt: "former"}), RefusedCondition},
+		{Root, auth(AuthChange{Op: GrantRole, User: "quota", Role: "r"}), RefusedUserQuota},
+		{Root, limit("App @1", Limits{Keys: 1}), RefusedUserQuota},
+		{"ops", auth(AuthChange{Op: GrantRole, User: "ops", Role: Root}), RefusedForbidden},
+		{"ops", Command{Op: OpUpdateToken, Key: "App @1", Update: &Update{Hash: [32]byte{1}}}, RefusedForbidden},
+		{"ops", Command{Op: OpDeleteToken, Key: "App @1"}, RefusedForbidden},
+	} {
+		if r := apply(t, s, by(s, c.by, c.command))[0]; r.Refused != c.want || r.Changed {
+			t.Errorf("%s, op %d, %+v: %+v, want %d", c.by, c.command.Op, c.command.Auth, r, c.want)
+		}
+	}
+}
+
+// Clients keep their leases when authentication is enabled, but cannot use those of each other.
+func TestLeaseFromBeforeAuthentication(t *testing.T) {
+	s := withUsers(t, Grant{Prefix: "a/", Write: true})
+	lease := Command{Op: OpGrant, TTL: time.Hour, By: Anonymous}
+	apply(t, s, lease, lease, putLease("a/1", 1), putLease("b/1", 2), auth(AuthChange{Op: AuthEnable}))
+	for id, want := range map[int64]bool{1: true, 2: false} {
+		if got := s.Allowed(new(by(s, "App @1", Command{Op: OpKeepAlive, Lease: id}))); got != want {
+			t.Errorf("may renew lease %d: %v", id, got)
+		}
+	}
+}
+
+func TestBackupContainsUsers(t *testing.T) {
+	for _, op := range []AuthOp{AuthEnable, AuthDisable} {
+		s := withUsers(t, Grant{Prefix: "a", End: "c", Write: true, WriteOnly: true})
+		apply(t, s, auth(AuthChange{Op: op}))
+		restore := Command{Op: OpRestoreTokens, By: Anonymous, If: Precondition{Kind: CheckAbsent}}
+		s.SaveTokens(&AllRights, 0, func(_ string, data []byte) {
+			saved, err := DecodeToken(data)
+			if restore.Saved = append(restore.Saved, saved); err != nil {
+				t.Fatal(err)
+			}
+		})
+		restored := NewState()
+		apply(t, restored, restore)
+		got, want := restored.Tokens(), s.Tokens()
+		for i := range got {
+			got[i].Holder = want[i].Holder
+		}
+		if !reflect.DeepEqual(got, want) || restored.NeedsToken() != (op == AuthEnable) {
+			t.Errorf("requires tokens: %v; restored %+v, want %+v", restored.NeedsToken(), got, want)
+		}
+		s.SaveTokens(&Rights{Grants: AllRights.Grants, Tokens: true}, 0, func(name string, _ []byte) {
+			t.Errorf("a client without all rights gets %s", name)
+		})
+	}
+}

@@ -1,0 +1,285 @@
+package etcdapi
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"slices"
+
+	"go.etcd.io/etcd/api/v3/authpb"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"pontoon/internal/base/errs"
+	"pontoon/internal/data/etcdsnap"
+	"pontoon/internal/data/kv"
+	"pontoon/internal/frontend"
+	"pontoon/internal/frontend/access"
+)
+
+// Every token is a user. Package kv has the rules for users and roles, and package access those for passwords.
+
+// authRefusal is a reason for which the state machine refuses a kind of change. An op of zero stands for any kind.
+type authRefusal struct {
+	why kv.Refusal
+	op  kv.AuthOp
+}
+
+var authErrors = map[authRefusal]error{
+	{kv.RefusedNoUser, kv.AuthEnable}:          rpctypes.ErrGRPCRootUserNotExist,
+	{kv.RefusedCondition, kv.AuthEnable}:       rpctypes.ErrGRPCRootRoleNotExist,
+	{kv.RefusedCondition, kv.RevokeRole}:       rpctypes.ErrGRPCRoleNotGranted,
+	{kv.RefusedCondition, kv.RevokePermission}: rpctypes.ErrGRPCPermissionNotGranted,
+	{kv.RefusedExists, kv.AddUser}:             rpctypes.ErrGRPCUserAlreadyExist,
+	{kv.RefusedExists, kv.AddRole}:             rpctypes.ErrGRPCRoleAlreadyExist,
+	{why: kv.RefusedNoUser}:                    rpctypes.ErrGRPCUserNotFound,
+	{why: kv.RefusedNoRole}:                    rpctypes.ErrGRPCRoleNotFound,
+	{why: kv.RefusedLastToken}:                 rpctypes.ErrGRPCInvalidAuthMgmt,
+	{why: kv.RefusedTooManyTokens}:             status.Error(codes.ResourceExhausted, "etcdserver: too many users and roles"),
+}
+
+// changeAuth changes users or roles. If there is a password, the change gets its hash.
+func (s *Server) changeAuth(ctx context.Context, change kv.AuthChange, password ...string) (*pb.ResponseHeader, error) {
+	c, err := s.authorize(ctx, access.ManageTokens)
+	if err != nil {
+		c.Audit(nil, nil, err)
+		return nil, err
+	}
+	command := &kv.Command{Op: kv.OpAuth, Auth: &change}
+	if err := cmp.Or(s.checkAuthChange(&change), badRequest(command.Validate())); err != nil {
+		return nil, err
+	}
+	if len(password) > 0 {
+		if err := c.Wait(func(ctx context.Context) error { return c.HashPassword(ctx, &change, password[0]) }); err != nil {
+			return nil, err
+		}
+	}
+	res, err := c.Execute(s.node.Propose, command)
+	return s.header(res.Revision), cmp.Or(authErrors[authRefusal{res.Refused, change.Op}], authErrors[authRefusal{why: res.Refused}], err)
+}
+
+func badRequest(err error) error {
+	if err == nil {
+		return nil
+	}
+	return status.Error(codes.InvalidArgument, "etcdserver: "+err.Error())
+}
+
+// checkAuthChange returns etcd's errors for missing names, and rejects a change that this member's flags would override.
+func (s *Server) checkAuthChange(c *kv.AuthChange) error {
+	switch {
+	case c.Op == kv.AddUser && c.User == "":
+		return rpctypes.ErrGRPCUserEmpty
+	case c.Op == kv.AddRole && c.Role == "":
+		return rpctypes.ErrGRPCRoleEmpty
+	case c.Op == kv.AuthEnable && s.access.Open:
+		return badRequest(errors.New("cannot enable authentication while members run with --insecure; restart them without it"))
+	case c.Op == kv.AuthDisable && s.access.Root != nil:
+		return badRequest(errors.New("cannot disable authentication, because the members run with --secret-file or --cert"))
+	}
+	return nil
+}
+
+// readAuth calls f with the current users and roles, and with the client's token.
+func (s *Server) readAuth(ctx context.Context, f func(_ *kv.State, client *kv.Token) error) (h *pb.ResponseHeader, _ error) {
+	c, err := s.caller(ctx)
+	if err == nil {
+		err = c.Read(func(ctx context.Context) error {
+			return s.node.Read(ctx, frontend.ReadOptions{}, true, func(v *kv.View) error {
+				client, _ := v.State().Token(c.Token.Name)
+				if h = s.header(v.Revision()); c.HasAllRights() || !v.State().NeedsToken() && s.access.Root == nil {
+					client.Rights = kv.AllRights
+				}
+				return f(v.State(), &client)
+			})
+		})
+	}
+	return h, err
+}
+
+// AuthStatus reports whether calls require a token. A client without a valid one learns nothing else.
+func (s *Server) AuthStatus(ctx context.Context, _ *pb.AuthStatusRequest) (*pb.AuthStatusResponse, error) {
+	resp := &pb.AuthStatusResponse{}
+	_, known := s.request(ctx).Known()
+	read, cancel := context.WithTimeout(ctx, s.limits.DefaultTimeout)
+	defer cancel()
+	return resp, s.node.Read(read, frontend.ReadOptions{}, false, func(v *kv.View) error {
+		resp.Enabled = s.access.Root != nil || v.State().NeedsToken()
+		if known || !resp.Enabled {
+			resp.Header, resp.AuthRevision = s.header(v.Revision()), v.State().AuthRevision()+1 // etcd starts at 1
+		}
+		return nil
+	})
+}
+
+// Authenticate returns the token for a user and its password, or for the name of a token and the token itself.
+func (s *Server) Authenticate(ctx context.Context, r *pb.AuthenticateRequest) (*pb.AuthenticateResponse, error) {
+	c := s.request(ctx)
+	ctx, cancel := c.WithDeadline()
+	defer cancel()
+	token, err := c.Login(ctx, r.Name, r.Password, func(change *kv.AuthChange) error {
+		res, err := s.node.Propose(ctx, &kv.Command{Op: kv.OpAuth, Auth: change})
+		if err == nil && res.Refused != kv.NotRefused {
+			err = access.ErrWrongPassword // it was changed meanwhile
+		}
+		return err
+	})
+	switch {
+	case errors.Is(err, access.ErrNoLogin):
+		return nil, rpctypes.ErrGRPCAuthNotEnabled
+	case errors.Is(err, access.ErrWrongPassword):
+		return nil, rpctypes.ErrGRPCAuthFailed
+	}
+	return &pb.AuthenticateResponse{Header: s.header(0), Token: token}, err
+}
+
+// AuthEnable makes all calls require a token.
+func (s *Server) AuthEnable(ctx context.Context, _ *pb.AuthEnableRequest) (*pb.AuthEnableResponse, error) {
+	h, err := s.changeAuth(ctx, kv.AuthChange{Op: kv.AuthEnable})
+	return &pb.AuthEnableResponse{Header: h}, err
+}
+
+// AuthDisable gives all rights to all clients.
+func (s *Server) AuthDisable(ctx context.Context, _ *pb.AuthDisableRequest) (*pb.AuthDisableResponse, error) {
+	h, err := s.changeAuth(ctx, kv.AuthChange{Op: kv.AuthDisable})
+	return &pb.AuthDisableResponse{Header: h}, err
+}
+
+// UserAdd creates a user without any rights.
+func (s *Server) UserAdd(ctx context.Context, r *pb.AuthUserAddRequest) (*pb.AuthUserAddResponse, error) {
+	password := []string{r.Password}
+	if r.GetOptions().GetNoPassword() {
+		password = nil
+	}
+	h, err := s.changeAuth(ctx, kv.AuthChange{Op: kv.AddUser, User: r.Name}, password...)
+	return &pb.AuthUserAddResponse{Header: h}, err
+}
+
+// UserChangePassword replaces a user's password, which revokes its token.
+func (s *Server) UserChangePassword(ctx context.Context, r *pb.AuthUserChangePasswordRequest) (*pb.AuthUserChangePasswordResponse, error) {
+	if r.Password == "" {
+		return nil, badRequest(errors.New("the password is empty; a hashed password is not supported"))
+	}
+	h, err := s.changeAuth(ctx, kv.AuthChange{Op: kv.SetPassword, User: r.Name}, r.Password)
+	return &pb.AuthUserChangePasswordResponse{Header: h}, err
+}
+
+// UserDelete deletes a user.
+func (s *Server) UserDelete(ctx context.Context, r *pb.AuthUserDeleteRequest) (*pb.AuthUserDeleteResponse, error) {
+	h, err := s.changeAuth(ctx, kv.AuthChange{Op: kv.DeleteUser, User: r.Name})
+	return &pb.AuthUserDeleteResponse{Header: h}, err
+}
+
+// UserGrantRole gives a role to a user.
+func (s *Server) UserGrantRole(ctx context.Context, r *pb.AuthUserGrantRoleRequest) (*pb.AuthUserGrantRoleResponse, error) {
+	h, err := s.changeAuth(ctx, kv.AuthChange{Op: kv.GrantRole, User: r.User, Role: r.Role})
+	return &pb.AuthUserGrantRoleResponse{Header: h}, err
+}
+
+// UserRevokeRole takes a role from a user.
+func (s *Server) UserRevokeRole(ctx context.Context, r *pb.AuthUserRevokeRoleRequest) (*pb.AuthUserRevokeRoleResponse, error) {
+	h, err := s.changeAuth(ctx, kv.AuthChange{Op: kv.RevokeRole, User: r.Name, Role: r.Role})
+	return &pb.AuthUserRevokeRoleResponse{Header: h}, err
+}
+
+// RoleAdd creates a role without any permissions.
+func (s *Server) RoleAdd(ctx context.Context, r *pb.AuthRoleAddRequest) (*pb.AuthRoleAddResponse, error) {
+	h, err := s.changeAuth(ctx, kv.AuthChange{Op: kv.AddRole, Role: r.Name})
+	return &pb.AuthRoleAddResponse{Header: h}, err
+}
+
+// RoleDelete deletes a role, and takes it from all users.
+func (s *Server) RoleDelete(ctx context.Context, r *pb.AuthRoleDeleteRequest) (*pb.AuthRoleDeleteResponse, error) {
+	h, err := s.changeAuth(ctx, kv.AuthChange{Op: kv.DeleteRole, Role: r.Role})
+	return &pb.AuthRoleDeleteResponse{Header: h}, err
+}
+
+// RoleGrantPermission adds a permission to a role, or replaces the one for the same keys.
+func (s *Server) RoleGrantPermission(
+	ctx context.Context, r *pb.AuthRoleGrantPermissionRequest,
+) (*pb.AuthRoleGrantPermissionResponse, error) {
+	if r.Perm == nil {
+		return nil, rpctypes.ErrGRPCPermissionNotGiven
+	}
+	if _, known := authpb.Permission_Type_name[int32(r.Perm.PermType)]; !known || len(r.Perm.Key) == 0 || spanOf(r.Perm.Key, r.Perm.RangeEnd).Empty() {
+		return nil, rpctypes.ErrGRPCInvalidAuthMgmt
+	}
+	h, err := s.changeAuth(ctx, kv.AuthChange{Op: kv.GrantPermission, Role: r.Name, Grant: etcdsnap.Grant(r.Perm)})
+	return &pb.AuthRoleGrantPermissionResponse{Header: h}, err
+}
+
+// RoleRevokePermission removes the permission for exactly these keys.
+func (s *Server) RoleRevokePermission(
+	ctx context.Context, r *pb.AuthRoleRevokePermissionRequest,
+) (*pb.AuthRoleRevokePermissionResponse, error) {
+	keys := etcdsnap.Grant(&authpb.Permission{Key: r.Key, RangeEnd: r.RangeEnd})
+	h, err := s.changeAuth(ctx, kv.AuthChange{Op: kv.RevokePermission, Role: r.Role, Grant: keys})
+	return &pb.AuthRoleRevokePermissionResponse{Header: h}, err
+}
+
+// UserGet returns the roles of a user. Each user may get its own.
+func (s *Server) UserGet(ctx context.Context, r *pb.AuthUserGetRequest) (_ *pb.AuthUserGetResponse, err error) {
+	resp := &pb.AuthUserGetResponse{}
+	resp.Header, err = s.readAuth(ctx, func(st *kv.State, client *kv.Token) error {
+		user, exists := st.Token(r.Name)
+		if !client.Rights.Tokens && client.Name != r.Name {
+			return errs.Forbidden
+		} else if !exists {
+			return rpctypes.ErrGRPCUserNotFound
+		}
+		resp.Roles = user.Roles
+		return nil
+	})
+	return resp, err
+}
+
+// RoleGet returns the permissions of a role. Each user may get those of its own roles.
+func (s *Server) RoleGet(ctx context.Context, r *pb.AuthRoleGetRequest) (_ *pb.AuthRoleGetResponse, err error) {
+	resp := &pb.AuthRoleGetResponse{}
+	resp.Header, err = s.readAuth(ctx, func(st *kv.State, client *kv.Token) error {
+		grants, exists := st.Role(r.Role)
+		switch {
+		case !client.Rights.Tokens && !slices.Contains(client.Roles, r.Role):
+			return errs.Forbidden
+		case !exists:
+			return rpctypes.ErrGRPCRoleNotFound
+		case r.Role == kv.Root:
+			resp.Perm, grants = []*authpb.Permission{{PermType: authpb.Permission_READWRITE, RangeEnd: []byte(kv.NoEnd)}}, nil
+		}
+		for _, g := range grants {
+			resp.Perm = append(resp.Perm, etcdsnap.Permission(g))
+		}
+		return nil
+	})
+	return resp, err
+}
+
+// UserList returns the names of all users.
+func (s *Server) UserList(ctx context.Context, _ *pb.AuthUserListRequest) (_ *pb.AuthUserListResponse, err error) {
+	resp := &pb.AuthUserListResponse{}
+	resp.Header, err = s.readAuth(ctx, func(st *kv.State, client *kv.Token) error {
+		if !client.Rights.Tokens {
+			return errs.Forbidden
+		}
+		for _, t := range st.Tokens() {
+			resp.Users = append(resp.Users, t.Name)
+		}
+		return nil
+	})
+	return resp, err
+}
+
+// RoleList returns the names of all roles.
+func (s *Server) RoleList(ctx context.Context, _ *pb.AuthRoleListRequest) (_ *pb.AuthRoleListResponse, err error) {
+	resp := &pb.AuthRoleListResponse{}
+	resp.Header, err = s.readAuth(ctx, func(st *kv.State, client *kv.Token) error {
+		if !client.Rights.Tokens {
+			return errs.Forbidden
+		}
+		resp.Roles = st.Roles()
+		return nil
+	})
+	return resp, err
+}

@@ -1,0 +1,151 @@
+package etcdapi
+
+import (
+	"errors"
+	"net/http"
+	"strings"
+	"testing"
+
+	"go.etcd.io/etcd/api/v3/authpb"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	epb "go.etcd.io/etcd/server/v3/etcdserver/api/v3election/v3electionpb"
+	"google.golang.org/protobuf/proto"
+
+	"pontoon/internal/data/etcdsnap"
+	"pontoon/internal/data/kv"
+)
+
+func (n *testNode) changeAuth(t *testing.T, changes ...kv.AuthChange) {
+	t.Helper()
+	for _, a := range changes {
+		if res, err := n.Propose(t.Context(), &kv.Command{Op: kv.OpAuth, Auth: &a}); err != nil || res.Refused != kv.NotRefused {
+			t.Fatalf("%+v: %d, %v", a, res.Refused, err)
+		}
+	}
+}
+
+// reader returns a client for the user app, whose role r may read the prefixes.
+func (n *testNode) reader(t *testing.T, prefixes ...string) *clientv3.Client {
+	password := n.token(t, "app", kv.Rights{})
+	n.changeAuth(t, kv.AuthChange{Op: kv.AddRole, Role: "r"}, kv.AuthChange{Op: kv.GrantRole, User: "app", Role: "r"})
+	for _, p := range prefixes {
+		n.changeAuth(t, kv.AuthChange{Op: kv.GrantPermission, Role: "r", Grant: kv.Grant{Prefix: p}})
+	}
+	return n.dial(t, clientv3.Config{Username: "app", Password: password})
+}
+
+// A reduced right ends the watches that needed it, whether or not their keys change. The others continue.
+func TestReducedRightEndsWatches(t *testing.T) {
+	n := serve(t)
+	n.put(t, "lost/leader", "")
+	c, ctx := n.reader(t, "lost/", "kept/"), t.Context()
+	stream, err := pb.NewWatchClient(c.ActiveConnection()).Watch(ctx)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, key := range []string{"lost/busy", "lost/idle", "kept/1"} {
+		err := stream.Send(&pb.WatchRequest{
+			RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: &pb.WatchCreateRequest{Key: []byte(key)}},
+		})
+		if r, recvErr := stream.Recv(); err != nil || !r.GetCreated() || r.Canceled {
+			t.Fatal(r, err, recvErr)
+		}
+	}
+	observer, err := epb.NewElectionClient(c.ActiveConnection()).Observe(ctx, &epb.LeaderRequest{Name: []byte("lost")})
+	if err == nil {
+		_, err = observer.Recv()
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	n.changeAuth(t, kv.AuthChange{Op: kv.RevokePermission, Role: "r", Grant: kv.Grant{Prefix: "lost/"}})
+	n.put(t, "lost/busy", "secret", "lost/leader", "secret")
+	for range 2 {
+		if r, err := stream.Recv(); !strings.Contains(r.GetCancelReason(), "permission denied") || !r.Canceled || r.WatchId == 2 {
+			t.Fatalf("%v, %v", r, err)
+		}
+	}
+	if r, err := observer.Recv(); !errors.Is(rpctypes.Error(err), rpctypes.ErrPermissionDenied) {
+		t.Errorf("observer: %v, %v", r, err)
+	}
+	n.put(t, "kept/1", "")
+	if r, err := stream.Recv(); len(r.GetEvents()) != 1 || r.WatchId != 2 {
+		t.Errorf("the other watch: %v, %v", r, err)
+	}
+}
+
+func TestUserSeesOnlyItself(t *testing.T) {
+	n := serve(t)
+	c, ctx := n.reader(t, "a"), t.Context()
+	n.changeAuth(t, kv.AuthChange{Op: kv.AddRole, Role: "other"}, kv.AuthChange{Op: kv.AddUser, User: "other"})
+	user, err1 := c.UserGet(ctx, "app")
+	role, err2 := c.RoleGet(ctx, "r")
+	if err1 != nil || err2 != nil || len(user.Roles) != 1 || string(role.Perm[0].RangeEnd) != "b" {
+		t.Errorf("%v, %v; %v, %v", user, err1, role, err2)
+	}
+	for name, call := range map[string]func() error{
+		"other user":   func() error { _, err := c.UserGet(ctx, "other"); return err },
+		"unknown user": func() error { _, err := c.UserGet(ctx, "unknown"); return err },
+		"other role":   func() error { _, err := c.RoleGet(ctx, "other"); return err },
+		"users":        func() error { _, err := c.UserList(ctx); return err },
+		"roles":        func() error { _, err := c.RoleList(ctx); return err },
+		"grant":        func() error { _, err := c.UserGrantRole(ctx, "app", "root"); return err },
+		"password":     func() error { _, err := c.UserChangePassword(ctx, "other", "x"); return err },
+		"disable":      func() error { _, err := c.AuthDisable(ctx); return err },
+	} {
+		if err := call(); !errors.Is(err, rpctypes.ErrPermissionDenied) {
+			t.Errorf("%s: %v", name, err)
+		}
+	}
+}
+
+// A member must not report a change of authentication that its flags override.
+func TestFlagsOverrideAuthentication(t *testing.T) {
+	s := serve(t).server
+	s.access.Root, s.access.Open = func() []string { return nil }, true
+	_, enable := s.AuthEnable(directCall(t), &pb.AuthEnableRequest{})
+	_, disable := s.AuthDisable(directCall(t), &pb.AuthDisableRequest{})
+	if enable == nil || disable == nil || !strings.Contains(enable.Error(), "--insecure") || !strings.Contains(disable.Error(), "--secret-file") {
+		t.Errorf("enable: %v; disable: %v", enable, disable)
+	}
+}
+
+func TestPermissionsKeepTheirForm(t *testing.T) {
+	for keys, want := range map[[2]string]kv.Span{
+		{"a", ""}: kv.SingleKey("a"), {"a/", "a0"}: kv.Prefix("a/"), {"a", "c"}: {Start: "a", End: "c"},
+		{"a", "\x00"}: {Start: "a"}, {"\xff", "\x00"}: {Start: "\xff"}, {"\x00", "\x00"}: {},
+	} {
+		for kind := range authpb.Permission_READWRITE + 1 {
+			p := &authpb.Permission{PermType: kind, Key: []byte(keys[0]), RangeEnd: []byte(keys[1])}
+			if g := etcdsnap.Grant(p); g.Span() != want || !proto.Equal(etcdsnap.Permission(g), p) {
+				t.Errorf("%v becomes %+v, and then %v", p, g, etcdsnap.Permission(g))
+			}
+		}
+	}
+}
+
+func TestProbes(t *testing.T) {
+	n := serve(t)
+	want := func(code int, paths ...string) {
+		t.Helper()
+		for _, path := range paths {
+			resp, err := http.Get(n.url + path)
+			if err != nil {
+				t.Fatal(err)
+			}
+			if resp.Body.Close(); resp.StatusCode != code {
+				t.Errorf("%s: %d, want %d", path, resp.StatusCode, code)
+			}
+		}
+	}
+	n.mu.Lock()
+	n.mu.full = true
+	n.mu.Unlock()
+	want(503, "/health", "/health?serializable=true")
+	want(200, "/health?exclude=CORRUPT&exclude=NOSPACE", "/readyz", "/livez")
+	n.setLeader(0)
+	want(503, "/health?exclude=NOSPACE&serializable=false", "/readyz", "/readyz/linearizable_read", "/readyz?exclude=data_corruption")
+	want(200, "/health?exclude=NOSPACE&serializable=true", "/readyz?exclude=linearizable_read", "/livez/serializable_read")
+}
