@@ -398,7 +398,7 @@ func (n *raftNode) logChange(before *membership.Table, res membership.Applied) {
 	if !ok {
 		m, _ = before.Get(c.Member.ID)
 	}
-	log := n.log.With(zap.String("change", string(c.Op)), zap.Uint64("changed_member", m.ID), zap.Strings("url", m.PeerURLs))
+	log := n.log.With(zap.String("change", string(c.Op)), zap.Uint64("changed_member", m.ID), zap.Strings("url", n.cfg.Schemes(m.PeerURLs)))
 	if c.Successor != nil {
 		log = log.With(zap.Uint64("successor", c.Successor.ID))
 	}

@@ -33,7 +33,7 @@ type Listener struct {
 	computing     chan struct{}     // capacity: one per processor; a handshake holds a slot, except while it waits for its client
 	ready         chan acceptResult // unbuffered: connections wait for Accept or Close
 	closed        chan struct{}
-	once          sync.Once
+	start, once   sync.Once
 
 	mu struct {
 		sync.Mutex
@@ -57,7 +57,6 @@ func Listen(l net.Listener, config *tls.Config, plain bool, maxHandshakes int, l
 		ready:     make(chan acceptResult), closed: make(chan struct{}),
 	}
 	t.mu.open = map[*trackedConn]struct{}{}
-	go t.run()
 	return t
 }
 
@@ -270,6 +269,7 @@ func refusePlain(c *trackedConn) error {
 
 // Accept returns the next connection whose handshake is complete.
 func (l *Listener) Accept() (net.Conn, error) {
+	l.start.Do(func() { go l.run() }) // not earlier: until it has loaded its data, a member may not know its peers
 	select {
 	case a := <-l.ready:
 		return a.Conn, a.err

@@ -61,7 +61,8 @@ func (m *Starter) checkCluster(ctx context.Context, table, last *membership.Tabl
 	cfg := m.Cfg
 	if cfg.AsEtcd && !cfg.Moved {
 		cfg.Cluster = tablePeers(cfg, last)
-		return nil
+		m.serveWaiting(nil, func() string { return "the member is starting" })() // closes the ports
+		return m.Reopen()                                                        // the peer port now accepts the certificates of these members
 	}
 	if cfg.Replace || cfg.AsEtcd {
 		cfg.Cluster = withCurrentIDs(cfg, last)
