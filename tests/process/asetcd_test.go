@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"net/http"
 	"os"
@@ -107,7 +108,7 @@ func TestProcessAsEtcd(t *testing.T) {
 	}
 }
 
-// Users survive a restart, and a restore into a new cluster. A new password revokes the old token.
+// Users survive a restart, a snapshot and a backup. A new password revokes the old token.
 func TestProcessUsers(t *testing.T) {
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute)
@@ -146,6 +147,15 @@ func TestProcessUsers(t *testing.T) {
 	m.Kill()
 	start(m)
 	check(m)
+	snapshot, err := m.dial(t, "root", "r").SnapshotWithVersion(ctx)
+	harness.Must(t, err)
+	content, err := io.ReadAll(snapshot.Snapshot)
+	harness.Must(t, err)
+	fromSnapshot := newEtcdMember(t, "snapshot")
+	fromSnapshot.start(t, []*etcdMember{fromSnapshot}, "PONTOON_INITIAL_DATA="+harness.WriteFile(t, m.dir, "etcd.db", string(content)))
+	fromSnapshot.waitReady()
+	check(fromSnapshot)
+
 	file := filepath.Join(m.dir, "backup.ndjson")
 	harness.Launch(t, m.dir, nil, "backup", file, "--endpoints", "http://"+web, "--token", root.Token).WantExit(0)
 	m.Kill()

@@ -355,7 +355,7 @@ func (c *Config) checkCluster() error {
 		return usageError("--id %d is not in --cluster, which lists %s; "+
 			"fix --id, or write it before the URL of this member: %d=URL",
 			c.ID, membership.DescribePeers(c.Cluster), c.ID)
-	case c.InitialData != "" && c.Join:
+	case c.InitialData != "" && c.Join && !c.AsEtcd: // installers switch to "existing" after the first start
 		return usageError("--initial-data and --join cannot be combined, because the cluster already has data")
 	case c.BumpRevision > 0 && c.InitialData == "":
 		return usageError("--bump-revision requires --initial-data")

@@ -125,15 +125,21 @@ func readEtcdFile(path string) (etcdSettings, error) {
 		return nil, fmt.Errorf("--config-file: %w", err)
 	}
 	s := etcdSettings{}
+	inSections := etcdSettings{}
 	for name, value := range file { // order: the result is a map
+		name = strings.ToLower(name) // as in etcd
 		section, isSection := value.(map[string]any)
-		if !isSection {
+		if !isSection && value != nil {
 			s[name] = yamlText(value)
 		}
 		for field, value := range section { // order: the result is a map
-			s[etcdFlagInSection(name, field)] = yamlText(value)
+			flag := etcdFlagInSection(name, strings.ToLower(field))
+			if inSections[flag] = yamlText(value); strings.HasSuffix(name, "-security") && !isEtcdSetting(flag) && inSections.isSet(flag) {
+				return nil, fmt.Errorf("--config-file: unknown setting %s in %s", field, name)
+			}
 		}
 	}
+	maps.Copy(s, inSections)
 	return s, nil
 }
 
@@ -176,12 +182,15 @@ func (s etcdSettings) translate(c *Config) ([]string, error) {
 	c.Name = cmp.Or(s["name"], "default")
 	flags := map[string]string{
 		"data-dir": cmp.Or(s["data-dir"], c.Name+".etcd"), "cluster-token": cmp.Or(s["initial-cluster-token"], "etcd-cluster"),
-		"log-format": s["log-format"], "log-level": strings.NewReplacer("panic", "error", "fatal", "error").Replace(s["log-level"]),
+		"log-format": s["log-format"], "log-level": s["log-level"],
+	}
+	if slices.Contains([]string{"dpanic", "panic", "fatal"}, s["log-level"]) {
+		flags["log-level"] = "error"
 	}
 	if hosts := s["host-whitelist"]; !strings.Contains(hosts, "*") {
-		flags["allowed-hosts"] = hosts
+		flags["allowed-hosts"] = regexp.MustCompile(`:[0-9]+(,|$)`).ReplaceAllString(hosts, "$1") // without ports
 	}
-	if s.isSet("quota-backend-bytes") {
+	if s.isSet("quota-backend-bytes") && !strings.HasPrefix(s["quota-backend-bytes"], "-") {
 		flags["max-data-bytes"] = s["quota-backend-bytes"]
 	}
 	if err := cmp.Or(s.checkSupport(c), s.cluster(c, flags), s.clientPorts(c, flags), s.timing(flags), s.tlsOptions(c)); err != nil {
@@ -220,11 +229,12 @@ func (s etcdSettings) checkSupport(c *Config) error {
 var etcdURL = regexp.MustCompile(`^https?://[^/]*:[0-9]+$`)
 
 // urls returns the URLs of a setting, or those in fallback if it has none.
-func (s etcdSettings) urls(name, fallback string) ([]string, error) {
-	all := splitList(cmp.Or(strings.Trim(s[name], ", "), fallback))
-	for i, u := range all {
-		if all[i] = strings.TrimSuffix(u, "/"); !etcdURL.MatchString(all[i]) {
+func (s etcdSettings) urls(name, fallback string) (all []string, _ error) {
+	for _, u := range splitList(cmp.Or(strings.Trim(s[name], ", "), fallback)) {
+		if u = strings.TrimSuffix(u, "/"); !etcdURL.MatchString(u) {
 			return nil, fmt.Errorf("--%s: %q is not http://host:port or https://host:port", name, u)
+		} else if !slices.Contains(all, u) {
+			all = append(all, u)
 		}
 	}
 	return all, nil
@@ -251,18 +261,21 @@ func (s etcdSettings) cluster(c *Config, flags map[string]string) error {
 	for _, name := range names {
 		urls = append(urls, byName[name])
 	}
-	state := cmp.Or(s["initial-cluster-state"], "new")
+	self, state := slices.Index(names, c.Name), cmp.Or(s["initial-cluster-state"], "new")
+	if self < 0 { // it may have been renamed
+		self = slices.Index(urls, own[0])
+	}
 	switch {
-	case byName[c.Name] == "":
+	case self < 0:
 		return fmt.Errorf("--initial-cluster does not contain this member, whose --name is %s", c.Name)
 	case state != "new" && state != "existing":
 		return fmt.Errorf("--initial-cluster-state must be new or existing, not %q", state)
 	case slices.ContainsFunc(urls, func(u string) bool { return isHTTPS(u) != isHTTPS(urls[0]) }):
 		return errors.New("--initial-cluster must have either only http URLs or only https URLs")
 	}
-	flags["id"], flags["cluster"] = strconv.Itoa(slices.Index(names, c.Name)+1), strings.Join(urls, ",")
+	flags["id"], flags["cluster"] = strconv.Itoa(self+1), strings.Join(urls, ",")
 	flags["join"] = strconv.FormatBool(state == "existing")
-	return s.peerPort(c, flags, byName[c.Name])
+	return s.peerPort(c, flags, urls[self])
 }
 
 // peerPort selects the listen address at which the others reach the peer URL own.

@@ -79,6 +79,14 @@ func TestEtcdSettings(t *testing.T) {
 	}
 }
 
+func TestEtcdLeniency(t *testing.T) {
+	c, err := parseAsEtcd("--name new --initial-cluster default=http://localhost:2380 --quota-backend-bytes=-1 --log-level dpanic "+
+		"--listen-client-urls http://a:1,http://a:1/ --host-whitelist a:1,b --initial-cluster-state existing", "PONTOON_INITIAL_DATA=f")
+	if err != nil || c.ListenEtcd != "http://a:1" || !slices.Equal(c.AllowedHosts, []string{"a", "b"}) {
+		t.Errorf("%+v, %v", c, err)
+	}
+}
+
 func TestEtcdRefusals(t *testing.T) {
 	const https = "--listen-client-urls=https://127.0.0.1:2379 --cert-file=c --key-file=k "
 	for args, want := range map[string]string{
@@ -106,16 +114,17 @@ func TestEtcdRefusals(t *testing.T) {
 	_, err := parseAsEtcd("", "PONTOON_INSECURE=true")
 	wantUsageError(t, "PONTOON_INSECURE", err, "cannot be combined")
 	for section, want := range map[string]string{
-		"client-transport-security: {allowed-cn: [a]}": "--client-cert-allowed-cn",
-		"client-transport-security: {auto-tls: true}":  "--auto-tls",
-		"peer-transport-security: {crl-file: a}":       "--peer-crl-file",
+		"client-transport-security: {allowed-cn: [a]}": "cannot honor --client-cert-allowed-cn",
+		"client-transport-security: {ca-file: a}":      "unknown setting ca-file",
+		"client-transport-security: {Auto-TLS: true}":  "cannot honor --auto-tls",
+		"peer-transport-security: {crl-file: a}":       "cannot honor --peer-crl-file",
 	} {
 		file := filepath.Join(t.TempDir(), "etcd.yaml")
 		if err := os.WriteFile(file, []byte(section), 0o600); err != nil {
 			t.Fatal(err)
 		}
 		_, err := parseAsEtcd("", "ETCD_CONFIG_FILE="+file)
-		wantUsageError(t, section, err, "cannot honor "+want)
+		wantUsageError(t, section, err, want)
 	}
 }
 

@@ -99,3 +99,31 @@ func decodeUser(value []byte) (kv.Token, error) {
 	}
 	return t, err
 }
+
+// addUsers adds the users and roles, if there are any. Other tokens cannot be expressed. etcd can require passwords only
+// if the user root has the role root.
+func (w *writer) addUsers(s *kv.State) {
+	if s.AuthRevision() == 0 {
+		return
+	}
+	if root, _ := s.Token(kv.Root); s.NeedsToken() && slices.Contains(root.Roles, kv.Root) {
+		w.add(authEnabled, []byte{1})
+	}
+	w.endBucket(authBucket)
+	for _, name := range s.Roles() {
+		role := &authpb.Role{Name: []byte(name)}
+		grants, _ := s.Role(name)
+		for _, g := range grants {
+			role.KeyPermission = append(role.KeyPermission, Permission(g))
+		}
+		w.addMessage(role.Name, role)
+	}
+	w.endBucket(roleBucket)
+	for _, t := range s.Tokens() {
+		if t.User && t.Name != kv.AnonymousName {
+			options := &authpb.UserAddOptions{NoPassword: t.Bcrypt == ""}
+			w.addMessage([]byte(t.Name), &authpb.User{Name: []byte(t.Name), Password: []byte(t.Bcrypt), Roles: t.Roles, Options: options})
+		}
+	}
+	w.endBucket(userBucket)
+}

@@ -92,6 +92,7 @@ func (f *File) writeDatabase(out io.Writer) (pages uint64, err error) {
 	s, start := f.start.State(), f.start.Revision()
 	w := writer{database: database{out: out, stop: f.stop}}
 	w.begin(f.pages)
+	w.addUsers(s) // buckets are sorted by name
 	for i := 0; i < len(f.order) && w.err == nil; i++ {
 		e, _ := f.start.Get(f.order[i].key)
 		w.addChange(&e, false)

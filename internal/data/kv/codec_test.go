@@ -159,7 +159,7 @@ func TestGoldenBatch(t *testing.T) {
 			{Token: NewRole("r", []Grant{{"a", true, "c", true}})},
 		}}}},
 		"batch-v1-auth.hex": {Commands: []Command{
-			{Op: OpAuth, Auth: &AuthChange{GrantPermission, "u", "r", Grant{"a", true, "c", false}, "s", [32]byte{1}}},
+			{Op: OpAuth, Auth: &AuthChange{GrantPermission, "u", "r", Grant{"a", true, "c", false}, "s", [32]byte{1}, "b", true}},
 		}},
 		"batch-v1-renew.hex": {Commands: []Command{
 			{Op: OpRenew, Tick: Tick{Clock: 300, Wall: 1, Seen: 2, Term: 3, Renewed: []int64{7, 300, 1<<63 - 1}}},

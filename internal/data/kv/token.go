@@ -42,7 +42,7 @@ type Token struct {
 	User   bool
 	Roles  []string // sorted; State.Token adds their grants to Rights
 	Salt   string   // if it is not empty, the secret is derived from a password
-	Bcrypt string   // hash of a password from etcd, until the first login replaces it with Hash
+	Bcrypt string   // hash of the password for etcd's snapshots; a user from one has no Hash until its first login
 }
 
 // Anonymous is the Command.By of clients without a token. They have all rights until the first
@@ -500,13 +500,15 @@ func (s *State) Token(name string) (Token, bool) {
 // present returns a token for readers, with its Usage and the rights of its roles.
 func (s *State) present(t token) Token {
 	t.Usage = s.usageOf(&t.Token)
-	for _, name := range t.Roles {
-		if name == Root {
-			t.Rights = AllRights
-			break
+	if slices.Contains(t.Roles, Root) {
+		t.Rights = AllRights
+	} else if len(t.Roles) > 0 {
+		lists := append(make([][]Grant, 0, 4), t.Rights.Grants)
+		for _, name := range t.Roles {
+			grants, _ := s.Role(name)
+			lists = append(lists, grants)
 		}
-		grants, _ := s.Role(name)
-		t.Rights.Grants = append(slices.Clip(t.Rights.Grants), grants...)
+		t.Rights.Grants = slices.Concat(lists...)
 	}
 	return t.Token
 }

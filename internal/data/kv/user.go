@@ -34,10 +34,10 @@ type AuthOp uint8
 const (
 	AuthEnable       AuthOp = 1  // require tokens
 	AuthDisable      AuthOp = 2  // accept clients without a token
-	AddUser          AuthOp = 3  // User, Salt, Hash
+	AddUser          AuthOp = 3  // User, Salt, Hash, Bcrypt
 	DeleteUser       AuthOp = 4  // User
-	SetPassword      AuthOp = 5  // User, Salt, Hash
-	ConvertPassword  AuthOp = 6  // User, Salt, Hash: replace Token.Bcrypt, unless the user now has another salt
+	SetPassword      AuthOp = 5  // User, Salt, Hash, Bcrypt
+	ConvertPassword  AuthOp = 6  // like SetPassword, but only if the user still has this salt
 	GrantRole        AuthOp = 7  // User, Role
 	RevokeRole       AuthOp = 8  // User, Role
 	AddRole          AuthOp = 9  // Role
@@ -51,18 +51,22 @@ type AuthChange struct {
 	Op         AuthOp
 	User, Role string
 	Grant      Grant
-	Salt       string   // empty for a user without a password
-	Hash       [32]byte // see Token.Hash; zero for a user without a password
+	Salt       string // as in Token; the three fields are zero for a user without a password
+	Hash       [32]byte
+	Bcrypt     string
+	// Require makes the state require tokens. A member sets it if its flags already do, so that backups record this.
+	Require bool
 }
 
 func (a *AuthChange) code(c *coder) {
 	number(c, &a.Op)
-	for _, text := range [...]*string{&a.User, &a.Role, &a.Salt, &a.Grant.Prefix, &a.Grant.End} {
+	for _, text := range [...]*string{&a.User, &a.Role, &a.Salt, &a.Bcrypt, &a.Grant.Prefix, &a.Grant.End} {
 		c.string(text)
 	}
 	c.bool(&a.Grant.Write)
 	c.bool(&a.Grant.WriteOnly)
 	c.hash(a.Hash[:])
+	c.bool(&a.Require)
 }
 
 // codeUser codes the fields that only users and roles have.
@@ -170,7 +174,7 @@ func (s *State) changeAuth(c *Command, index uint64) Result {
 	case AuthDisable:
 		s.tokens.required = false
 	case AddUser:
-		why = s.addUser(Token{Name: a.User, User: true, Salt: a.Salt, Hash: a.Hash}, index)
+		why = s.addUser(Token{Name: a.User, User: true, Salt: a.Salt, Hash: a.Hash, Bcrypt: a.Bcrypt}, index)
 	case AddRole:
 		why = s.addUser(NewRole(a.Role, nil), index)
 	case DeleteRole:
@@ -182,6 +186,7 @@ func (s *State) changeAuth(c *Command, index uint64) Result {
 	}
 	if why == NotRefused {
 		s.tokens.revision++
+		s.tokens.required = s.tokens.required || c.Auth.Require
 	}
 	return s.refuse(why)
 }
@@ -239,7 +244,7 @@ func (s *State) changeUser(c *Command) Refusal {
 	case a.Op == RevokeRole:
 		t.Roles = slices.Concat(t.Roles[:i], t.Roles[i+1:])
 	case a.Op != GrantRole:
-		t.Salt, t.Hash, t.Bcrypt, t.Previous = a.Salt, a.Hash, "", [32]byte{}
+		t.Salt, t.Hash, t.Bcrypt, t.Previous = a.Salt, a.Hash, a.Bcrypt, [32]byte{}
 	case !roleExists && a.Role != Root:
 		return RefusedNoRole
 	case !hasRole && len(t.Roles) == MaxRoles:

@@ -42,7 +42,8 @@ type Access struct {
 	// Root returns the tokens that are derived from the cluster's secret: they have all rights.
 	// If it is nil, requests without a token are accepted until the first token is created.
 	Root func() []string
-	// Cluster is the value of --cluster-token, by which client certificates refer to this cluster.
+	// Cluster is the value of --cluster-token, by which client certificates refer to this cluster. If it is empty,
+	// their URIs are ignored, as in etcd.
 	Cluster string
 	// Trusts reports whether the certificate that a client presented when it connected is still valid.
 	Trusts func(*tls.ConnectionState) bool
@@ -77,7 +78,7 @@ type Access struct {
 // New returns the rules for a member's configuration. id is its identity for clients, or nil without TLS. With
 // certificates from another authority, there is no root token: a client's certificate names its token instead.
 func New(cfg *config.Config, id *identity.Identity, tokens Tokens, log *zap.Logger) *Access {
-	a := &Access{Tokens: tokens, Log: log, Cluster: cfg.ClusterToken, CertAuth: cfg.CertAuth}
+	a := &Access{Tokens: tokens, Log: log, CertAuth: cfg.CertAuth}
 	if id == nil || cfg.Insecure || cfg.AsEtcd {
 		a.Hosts, a.Local = cfg.KnownHosts(), !cfg.Insecure && !cfg.AsEtcd
 	}
@@ -85,7 +86,7 @@ func New(cfg *config.Config, id *identity.Identity, tokens Tokens, log *zap.Logg
 		a.Trusts, a.Open = id.Trusts, cfg.Insecure
 	}
 	if id != nil && !cfg.AsEtcd {
-		a.Root = id.Tokens
+		a.Root, a.Cluster = id.Tokens, cfg.ClusterToken
 	}
 	return a
 }

@@ -323,11 +323,13 @@ func (a *Access) tokenName(cert *x509.Certificate) string {
 		name = cert.Subject.CommonName
 	}
 	for _, uri := range cert.URIs {
-		if token, ok := strings.CutPrefix(uri.Path, "/token/"); ok && uri.Scheme == "pontoon" && uri.Host == a.Cluster {
-			return token
-		} else if uri.Scheme == "pontoon" { // it belongs to a member or to another cluster, so CertAuth does not apply
-			name = ""
+		if uri.Scheme != "pontoon" || a.Cluster == "" {
+			continue
 		}
+		if token, ok := strings.CutPrefix(uri.Path, "/token/"); ok && uri.Host == a.Cluster {
+			return token
+		}
+		name = "" // it belongs to a member or to another cluster, so CertAuth does not apply
 	}
 	return cmp.Or(name, Anonymous)
 }

@@ -7,9 +7,11 @@ import (
 	"crypto/rand"
 	"crypto/sha256"
 	"errors"
+	"fmt"
 	"net"
 	"runtime"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"go.uber.org/zap"
@@ -22,19 +24,26 @@ import (
 // The secret of a user's token is derived from its password with PBKDF2 (RFC 8018). A login repeats the derivation, and
 // returns an ordinary token. So there are no sessions: every member accepts the token until the password is changed.
 //
-// A derivation is slow on purpose, and anyone can request one. A login therefore waits in three queues:
+// A derivation is slow on purpose, and anyone can request one, so logins wait in queues:
 //
-//  1. for its client address and user name. After a wrong password, the next attempt waits for guessInterval.
-//  2. for its client address, so that addresses take turns.
-//  3. for a CPU. Half of the CPUs remain free for other requests.
+//	queue              lets this many proceed  purpose
+//	address and user   1                       after a wrong password, the next attempt waits for guessInterval
+//	all that guess     1                       those that have just sent a wrong password together count as one address
+//	address            1                       addresses take turns
+//	CPUs               half of them            other requests continue
+//
+// Once a user has logged in from an address, its logins from there need no derivation: the member remembers a keyed hash
+// of the password. They only wait in a queue that allows knownGuesses wrong passwords per guessInterval. So a client that
+// guesses does not lock out others behind the same proxy.
 
 const (
-	// MaxPassword is the maximum length of a password in bytes.
-	MaxPassword = 1 << 10
-
+	maxPassword     = 72      // bytes of a new password; the limit of bcrypt, and so of etcd
+	maxLoginBytes   = 1 << 10 // of a password at a login; older versions of etcd accepted longer ones
 	guessInterval   = time.Second
-	maxLogins       = 4096 // in progress; one client address can have half of them
-	maxQueuedLogins = 128  // for one client address and user name
+	knownGuesses    = 64
+	maxLogins       = 4096   // in progress; one client address can have half of them
+	maxQueuedLogins = 512    // for one client address and user name
+	maxKnownLogins  = 16_384 // that the member remembers
 )
 
 // Errors of Login.
@@ -49,35 +58,44 @@ var iterations = 600_000
 // cpus is a semaphore for derivations.
 var cpus = make(chan struct{}, max(runtime.GOMAXPROCS(0)/2, 1))
 
-// logins are the logins in progress.
+// knownKey makes the hashes in knownLogin useless outside this process.
+var knownKey = rand.Text()
+
+// logins are the logins in progress, and those that have succeeded.
 type logins struct {
 	slots  Slots
 	failed rateLimit
 	mu     sync.Mutex
 	queues map[queueKey]*queue
+	known  map[queueKey]knownLogin
 }
 
-// queueKey identifies a queue. user is empty for the queue of a client address.
-type queueKey struct{ host, user string }
+// queueKey identifies a queue. user is empty for that of an address, and both are empty for that of all that guess.
+type queueKey struct {
+	host, user string
+	known      bool // the user has logged in from this address with its current password
+}
 
-// queue lets logins proceed one at a time. It exists only while it has any.
+type knownLogin struct {
+	salt, token string
+	sum         [sha256.Size]byte // of knownKey and the password
+}
+
+// queue lets a limited number of logins proceed. It exists only while it has any.
 type queue struct {
-	turn chan struct{} // capacity 1
-	size int           // guarded by logins.mu
-	// The last password that was verified, and its token. Clients that start together then need only one derivation.
-	// Guarded by turn.
-	verified [sha256.Size]byte
-	token    string
+	turns   chan struct{} // a semaphore
+	size    int           // guarded by logins.mu
+	guesses atomic.Bool   // one of its logins had a wrong password
 }
 
-// enter waits for the turn in a queue of at most limit logins. The caller must call leave unless there is an error.
-func (l *logins) enter(ctx context.Context, key queueKey, limit int) (_ *queue, leave func(), _ error) {
+// enter waits for a turn in a queue. The caller must call leave unless there is an error.
+func (l *logins) enter(ctx context.Context, key queueKey) (_ *queue, leave func(), _ error) {
 	q, size := l.resize(key, 1)
-	if size > limit || !acquire(ctx, q.turn) {
+	if key.user != "" && size > maxQueuedLogins || !acquire(ctx, q.turns) {
 		l.resize(key, -1)
 		return nil, nil, errs.Overloaded
 	}
-	return q, func() { <-q.turn; l.resize(key, -1) }, nil
+	return q, func() { <-q.turns; l.resize(key, -1) }, nil
 }
 
 // resize changes the size of a queue, and returns the queue with its new size.
@@ -85,14 +103,35 @@ func (l *logins) resize(key queueKey, change int) (*queue, int) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.queues == nil {
-		l.queues = map[queueKey]*queue{}
+		l.queues, l.known = map[queueKey]*queue{}, map[queueKey]knownLogin{}
 	}
-	q := cmp.Or(l.queues[key], &queue{turn: make(chan struct{}, 1)})
+	turns := 1
+	if key.known {
+		turns = knownGuesses
+	}
+	q := cmp.Or(l.queues[key], &queue{turns: make(chan struct{}, turns)})
 	l.queues[key] = q
 	if q.size += change; q.size == 0 {
 		delete(l.queues, key)
 	}
 	return q, q.size
+}
+
+// recall returns the last login of a user from an address, and whether it had the user's current password.
+func (l *logins) recall(host string, user *kv.Token) (knownLogin, bool) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	k, ok := l.known[queueKey{host: host, user: user.Name}]
+	return k, ok && k.salt == user.Salt
+}
+
+func (l *logins) remember(host, user string, k knownLogin) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if len(l.known) == maxKnownLogins {
+		clear(l.known)
+	}
+	l.known[queueKey{host: host, user: user}] = k
 }
 
 func acquire(ctx context.Context, semaphore chan<- struct{}) bool {
@@ -107,16 +146,16 @@ func acquire(ctx context.Context, semaphore chan<- struct{}) bool {
 // host returns the client's address without the port. All addresses of an IPv6 /64 network count as one, because a
 // single machine can use any of them.
 func (c *Caller) host() string {
-	host, _, _ := net.SplitHostPort(c.Addr) // empty in some tests
+	host, _, _ := net.SplitHostPort(c.Addr)
 	if ip := net.ParseIP(host); ip != nil && ip.To4() == nil {
 		return ip.Mask(net.CIDRMask(64, 128)).String()
 	}
-	return host
+	return cmp.Or(host, "unknown")
 }
 
 // compute runs a slow function when it is the turn of the client's address, and a CPU is available.
 func (c *Caller) compute(ctx context.Context, f func()) error {
-	_, leave, err := c.Access.logins.enter(ctx, queueKey{host: c.host()}, maxLogins)
+	_, leave, err := c.Access.logins.enter(ctx, queueKey{host: c.host()})
 	if err != nil {
 		return err
 	}
@@ -140,11 +179,15 @@ func derive(user, password, salt string) (token string, hash [sha256.Size]byte) 
 
 // HashPassword sets the fields of change for a new password.
 func (c *Caller) HashPassword(ctx context.Context, change *kv.AuthChange, password string) error {
-	if len(password) > MaxPassword {
-		return &Error{Err: errs.BadRequest, Detail: "a password can have at most 1024 bytes"}
+	if len(password) > maxPassword {
+		return &Error{Err: errs.BadRequest, Detail: fmt.Sprintf("a password can have at most %d bytes", maxPassword)}
 	}
 	change.Salt = rand.Text()
-	return c.compute(ctx, func() { _, change.Hash = derive(change.User, password, change.Salt) })
+	return c.compute(ctx, func() {
+		_, change.Hash = derive(change.User, password, change.Salt)
+		hash, _ := bcrypt.GenerateFromPassword([]byte(password), bcrypt.DefaultCost) // fails only if it is too long
+		change.Bcrypt = string(hash)
+	})
 }
 
 // Login returns the token for a user and its password. The password may also be the token itself. convert must
@@ -181,34 +224,49 @@ func (c *Caller) Login(ctx context.Context, user, password string, convert func(
 }
 
 // checkPassword is the part of Login that waits in the queues.
-func (c *Caller) checkPassword(ctx context.Context, user, password string, convert func(*kv.AuthChange) error) (string, error) {
-	a := c.Access
-	if t, _ := a.Tokens.Token(user); t.Salt == "" || len(password) > MaxPassword {
+func (c *Caller) checkPassword(ctx context.Context, user, password string, convert func(*kv.AuthChange) error) (token string, err error) {
+	l, host, sum := &c.Access.logins, c.host(), sha256.Sum256([]byte(knownKey+password))
+	t, _ := c.Access.Tokens.Token(user)
+	if t.Salt == "" || len(password) > maxLoginBytes {
 		return "", ErrWrongPassword
 	}
-	q, leave, err := a.logins.enter(ctx, queueKey{c.host(), user}, maxQueuedLogins)
+	_, known := l.recall(host, &t)
+	q, leave, err := l.enter(ctx, queueKey{host, user, known})
 	if err != nil {
 		return "", err
 	}
-	t, _ := a.Tokens.Token(user) // it may have changed meanwhile
-	if sum := sha256.Sum256([]byte(t.Salt + password)); sum != q.verified {
-		token, err := c.verify(ctx, &t, password, convert)
+	defer func() {
+		if err != ErrWrongPassword {
+			leave()
+			return
+		}
+		q.guesses.Store(true)
+		time.AfterFunc(guessInterval, leave)
+	}()
+	if k, known := l.recall(host, &t); known && k.sum == sum { // again, because another login may just have succeeded
+		return k.token, nil
+	} else if known {
+		return "", ErrWrongPassword
+	}
+	if q.guesses.Load() {
+		_, leaveGuessers, err := l.enter(ctx, queueKey{})
 		if err != nil {
-			time.AfterFunc(guessInterval, leave)
 			return "", err
 		}
-		q.verified, q.token = sum, token
+		defer leaveGuessers()
 	}
-	defer leave()
-	return q.token, nil
+	if token, err = c.verify(ctx, &t, password, convert); err == nil {
+		l.remember(host, user, knownLogin{t.Salt, token, sum})
+	}
+	return token, err
 }
 
 // verify returns the token of t if the password is correct.
 func (c *Caller) verify(ctx context.Context, t *kv.Token, password string, convert func(*kv.AuthChange) error) (token string, _ error) {
-	change, matchesEtcd := &kv.AuthChange{Op: kv.ConvertPassword, User: t.Name, Salt: t.Salt}, false
+	change, matchesEtcd := &kv.AuthChange{Op: kv.ConvertPassword, User: t.Name, Salt: t.Salt, Bcrypt: t.Bcrypt}, false
 	err := c.compute(ctx, func() {
 		token, change.Hash = derive(t.Name, password, t.Salt)
-		matchesEtcd = t.Bcrypt != "" && bcrypt.CompareHashAndPassword([]byte(t.Bcrypt), []byte(password)) == nil
+		matchesEtcd = t.Hash == [sha256.Size]byte{} && bcrypt.CompareHashAndPassword([]byte(t.Bcrypt), []byte(password)) == nil
 	})
 	switch {
 	case err != nil:

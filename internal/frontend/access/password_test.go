@@ -77,6 +77,21 @@ func TestGuessingIsLimited(t *testing.T) {
 			t.Errorf("results in 2.5 s: %v", count)
 		}
 		<-time.After(guessInterval)
+
+		// From an address where the user has logged in before, it can also do so while another client guesses.
+		for range knownGuesses - 1 {
+			if _, err := login(t.Context(), a, "10.0.0.1:2", "app", "wrong"); err != ErrWrongPassword {
+				t.Fatal(err)
+			}
+		}
+		start = time.Now()
+		for i, wait := range []time.Duration{0, 0, guessInterval} {
+			_, err := login(t.Context(), a, "10.0.0.1:2", "app", []string{"right", "wrong"}[i%2])
+			if (err == nil) != (i%2 == 0) || time.Since(start) != wait {
+				t.Errorf("login %d: %v after %v, want it after %v", i, err, time.Since(start), wait)
+			}
+		}
+		<-time.After(guessInterval)
 		if n := len(a.logins.queues); n > 0 {
 			t.Errorf("%d queues remain", n)
 		}
@@ -101,7 +116,7 @@ func TestPasswordFromEtcd(t *testing.T) {
 		return nil
 	})
 	user, lookup := (&Caller{Access: a, Credentials: Credentials{Authorization: []string{"Bearer " + token}}}).lookupToken()
-	if err != nil || lookup != nil || user.Name != "a_b c" || user.Bcrypt != "" {
+	if err != nil || lookup != nil || user.Name != "a_b c" || user.Bcrypt != string(old) {
 		t.Errorf("%+v, %v, %v", user, err, lookup)
 	}
 }
@@ -117,11 +132,15 @@ func TestClientCertAuth(t *testing.T) {
 		{"cn", "root", "pontoon://here/token/app", "app"},
 		{"root", "root", "pontoon://here/member/1", ""},
 		{"root", "root", "pontoon://elsewhere/token/root", ""},
+		{"etcd", "app", "pontoon://here/token/root", "app"},
 		{"cn", "app", "spiffe://example.com/app", "app"},
 	} {
 		a := loadUsers(t, kv.Token{Name: "app"})
 		core, logs := observer.New(zap.WarnLevel)
 		a.CertAuth, a.Cluster, a.Log, a.Trusts = c.flag, "here", zap.New(core), func(*tls.ConnectionState) bool { return true }
+		if c.flag == "etcd" {
+			a.CertAuth, a.Cluster = "cn", ""
+		}
 		uri, _ := url.Parse(c.uri)
 		chain := []*x509.Certificate{{Subject: pkix.Name{CommonName: c.name, Country: []string{"DE"}}, URIs: []*url.URL{uri}}}
 		state := &tls.ConnectionState{PeerCertificates: chain, VerifiedChains: [][]*x509.Certificate{chain}}

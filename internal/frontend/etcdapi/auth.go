@@ -47,6 +47,7 @@ func (s *Server) changeAuth(ctx context.Context, change kv.AuthChange, password 
 		c.Audit(nil, nil, err)
 		return nil, err
 	}
+	change.Require = s.access.Root != nil
 	command := &kv.Command{Op: kv.OpAuth, Auth: &change}
 	if err := cmp.Or(s.checkAuthChange(&change), badRequest(command.Validate())); err != nil {
 		return nil, err

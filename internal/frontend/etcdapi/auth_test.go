@@ -78,11 +78,11 @@ func TestReducedRightEndsWatches(t *testing.T) {
 
 func TestUserSeesOnlyItself(t *testing.T) {
 	n := serve(t)
-	c, ctx := n.reader(t, "a"), t.Context()
+	c, ctx := n.reader(t, "", "a"), t.Context()
 	n.changeAuth(t, kv.AuthChange{Op: kv.AddRole, Role: "other"}, kv.AuthChange{Op: kv.AddUser, User: "other"})
 	user, err1 := c.UserGet(ctx, "app")
 	role, err2 := c.RoleGet(ctx, "r")
-	if err1 != nil || err2 != nil || len(user.Roles) != 1 || string(role.Perm[0].RangeEnd) != "b" {
+	if err1 != nil || err2 != nil || len(user.Roles) != 1 || string(role.Perm[1].RangeEnd) != "b" {
 		t.Errorf("%v, %v; %v, %v", user, err1, role, err2)
 	}
 	for name, call := range map[string]func() error{
@@ -93,6 +93,7 @@ func TestUserSeesOnlyItself(t *testing.T) {
 		"roles":        func() error { _, err := c.RoleList(ctx); return err },
 		"grant":        func() error { _, err := c.UserGrantRole(ctx, "app", "root"); return err },
 		"password":     func() error { _, err := c.UserChangePassword(ctx, "other", "x"); return err },
+		"snapshot":     func() error { _, err := c.SnapshotWithVersion(ctx); return rpctypes.Error(err) },
 		"disable":      func() error { _, err := c.AuthDisable(ctx); return err },
 	} {
 		if err := call(); !errors.Is(err, rpctypes.ErrPermissionDenied) {
@@ -109,6 +110,9 @@ func TestFlagsOverrideAuthentication(t *testing.T) {
 	_, disable := s.AuthDisable(directCall(t), &pb.AuthDisableRequest{})
 	if enable == nil || disable == nil || !strings.Contains(enable.Error(), "--insecure") || !strings.Contains(disable.Error(), "--secret-file") {
 		t.Errorf("enable: %v; disable: %v", enable, disable)
+	}
+	if _, err := s.RoleAdd(directCall(t), &pb.AuthRoleAddRequest{Name: "r"}); err != nil || !s.access.Tokens.NeedsToken() {
+		t.Errorf("backups would not record that tokens are required: %v", err)
 	}
 }
 

@@ -10,6 +10,8 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"go.etcd.io/etcd/api/v3/version"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 
 	"pontoon/api"
 	"pontoon/internal/base/errs"
@@ -158,7 +160,7 @@ func (s *Server) alarms(st *api.Status) (all []*pb.AlarmMember) {
 // Alarm lists the alarms. They end automatically, so a request to disarm one has no effect.
 func (s *Server) Alarm(ctx context.Context, r *pb.AlarmRequest) (*pb.AlarmResponse, error) {
 	if r.Action == pb.AlarmRequest_ACTIVATE {
-		return s.UnimplementedMaintenanceServer.Alarm(ctx, r)
+		return nil, status.Error(codes.Unimplemented, "clients cannot raise alarms; members raise and clear them automatically")
 	}
 	right := access.NoRight
 	if r.Action != pb.AlarmRequest_GET {

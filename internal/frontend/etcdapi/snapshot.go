@@ -44,6 +44,9 @@ func (s *Server) Snapshot(_ *pb.SnapshotRequest, out pb.Maintenance_SnapshotServ
 	if err != nil {
 		return err
 	}
+	if state.AuthRevision() > 0 && !c.Token.Rights.Includes(&kv.AllRights) { // it contains the hashes of passwords
+		return errs.Forbidden
+	}
 	defer s.newHold(ctx).Begin().Release()
 	file, err := etcdsnap.New(state, ctx.Err)
 	if err != nil {

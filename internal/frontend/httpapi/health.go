@@ -7,6 +7,7 @@ import (
 	"net"
 	"net/http"
 	"net/http/pprof"
+	"sync"
 
 	"go.uber.org/zap"
 
@@ -91,14 +92,13 @@ func ServeStarting(ports []net.Listener, hosts []string, log *zap.Logger) (stop 
 		http.Error(w, starting.Error(), http.StatusServiceUnavailable)
 	}), log)
 	s.Handler = (&access.Access{Hosts: hosts}).Guard(s.Handler)
+	var serving sync.WaitGroup
 	for _, l := range ports {
-		go func() { _ = s.Serve(l) }() // ends with stop
+		serving.Go(func() { _ = s.Serve(l) }) // ends with stop
 	}
 	return func() {
-		_ = s.Close() // an error means that a listener is already closed
-		for _, l := range ports {
-			_ = l.Close() // s does not close l if it has not started yet
-		}
+		_ = s.Close()
+		serving.Wait() // Serve closes its listener, even if it starts only now; the port is free once it has returned
 	}
 }
 

@@ -6,6 +6,7 @@ import (
 	"net"
 	"net/http"
 	"strings"
+	"sync"
 
 	"pontoon/internal/base/errs"
 	"pontoon/internal/replication/transport"
@@ -20,8 +21,12 @@ func (m *Starter) serveWaiting(info *transport.ClusterInfo, waits func() string)
 		}
 		s := transport.NewServer(m.Guard(h), m.Log)
 		s.HTTP2 = &http.HTTP2Config{MaxConcurrentStreams: 8} // clients may not read the responses
-		go func() { _ = s.Serve(l) }()                       // fails if it is stopped, or if peers cannot connect
-		return func() { _, _ = s.Close(), l.Close() }        // a server that was closed before it started does not close its listener
+		var serving sync.WaitGroup
+		serving.Go(func() { _ = s.Serve(l) }) // fails if it is stopped, or if peers cannot connect
+		return func() {
+			_ = s.Close()
+			serving.Wait() // Serve closes l, even if it starts only now; the port is free once it has returned
+		}
 	}
 	stopPeers := serve(m.Peers, func(w http.ResponseWriter, r *http.Request) {
 		if info == nil || r.URL.Path != transport.InfoPath || r.Method != http.MethodGet {

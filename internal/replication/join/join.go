@@ -302,6 +302,10 @@ func CheckJoin(m *membership.Table, cfg config.Config, number uint64, peer strin
 		return fmt.Errorf("the cluster of %s does not contain member %d; to add it: %s; "+
 			"if you expected another cluster, fix --cluster",
 			describeMembers(&cfg, m), cfg.ID, addCommand(&cfg, m, cfg.ID, cfg.PeerURL()))
+	case self.InstanceID != 0 && self.InstanceID != number && cfg.AsEtcd:
+		return fmt.Errorf("%w: member %s already exists in the cluster of %s, but its data directory %s is empty. "+
+			"Check --data-dir and that the disk is mounted. Only if the data is lost, start it once with PONTOON_REPLACE=true, "+
+			"or run etcdctl member remove %x and etcdctl member add", storage.ErrRefused, cfg.Name, peer, cfg.DataDir, cfg.ID)
 	case self.InstanceID != 0 && self.InstanceID != number:
 		// A member that has lost its data could vote a second time in the same term.
 		return fmt.Errorf("%w: member %d already exists in the cluster of %s, but its data directory %s is empty. "+
