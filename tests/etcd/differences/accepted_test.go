@@ -23,8 +23,43 @@ var acceptedDifferences = []struct{ request, difference, reason string }{
 	{`^Watch/Watch`, `\.prev_kv\.`, "events have their previous entry, even if its revision was compacted"},
 	{`^Maintenance/Status`, `^dbSize`, "an empty store has the size 0"},
 	{`^Maintenance/Defragment`, `^( = empty|header)`, "nothing has to be defragmented; the response also has a header"},
-	{`^Cluster/MemberList`, `^members`, "other IDs, names and URLs"},
-	{`^Auth/`, `→ Unimplemented`, "tokens replace users and roles"},
+	{`Cluster/MemberList`, `^members`, "other IDs, names and URLs"},
+	{`Auth/Authenticate`, `^header.revision = `, "a login does not read the store"},
+	{
+		`Auth/Authenticate`, `no password user.* → .*invalid user ID or password`,
+		"the error does not reveal that the user exists",
+	},
+	{
+		`Auth/Authenticate`, `no password user.* → ok`,
+		"a user that was created without a password can get one; etcd reports success for the change, but ignores it",
+	},
+	{
+		`Auth/RoleGrantPermission.*key:"d" range_end:"a"`, `(denied|is empty|auth token).* → .*invalid auth management`,
+		"if there are several errors, another one may be returned",
+	},
+	{`^AS (nobody|alice) .*Auth/AuthStatus`, `^header`, "a client without a valid token learns only that it needs one"},
+	{`Auth/UserGet $`, `name not found.* → .*name is empty`, "etcd lets a client without a token get the empty name"},
+	{
+		`^AS alice .*key:"z" range_end:"y"`, `^PermissionDenied.* → ok`,
+		"a range that ends before it starts has no keys, so nothing is read or deleted",
+	},
+	{
+		`^Auth/RoleGet role:"overlap"`, `^perm`,
+		"of permissions with the same first key, etcd can replace only the first one, and duplicates the others",
+	},
+	{`Auth/AuthStatus`, `^authRevision = `, "changes are counted in another way; the number only has to grow"},
+	{
+		`Auth/UserChangePassword name:"\w+"( hashedPassword:.*)?$`, `^ok → .*the password is empty`,
+		"bcrypt hashes are not accepted, and etcd would store an empty one, which locks the user out",
+	},
+	{
+		`^AS .*Watch/Watch`, `^ok → .*(user name is empty|invalid auth token)`,
+		"a client without a valid token cannot keep a stream open; etcd cancels only the watch, with the same error",
+	},
+	{
+		`^AS alice KV/Put key:"inbox" ignore_value`, `^ok → PermissionDenied`,
+		"a put that keeps the value also needs the right to read, because it reveals whether the key exists",
+	},
 	{`^GET /health`, `^(Content-Type|body|health|reason) = `, "the same JSON, but with its own content type"},
 	{`^POST /v3/lease/keepalive x`, `^ok → 400 `, "etcd closes the connection"},
 }

@@ -56,7 +56,7 @@ func (p *pair) differences(all []request) iter.Seq2[*difference, error] {
 					return
 				}
 			}
-			if (etcd.err == "") != (pontoon.err == "") {
+			if (etcd.err == "") != (pontoon.err == "") && !r.onlyCreatesWatch() {
 				return // from here on, the stores differ
 			}
 		}
@@ -71,11 +71,13 @@ func (p *pair) first(all []request) (*difference, error) {
 	return nil, nil
 }
 
-func TestRandomRequests(t *testing.T) {
-	p := start(t)
+func TestRandomRequests(t *testing.T) { start(t).compareRandom(t, generator.sequence) }
+
+// compareRandom sends random sequences, and reports each kind of difference once.
+func (p *pair) compareRandom(t *testing.T, sequence func(generator) []request) {
 	kinds := map[string]bool{}
 	for n, sent := *seed, 0; sent < *steps; n++ {
-		all := generator{rand.New(rand.NewPCG(n, 0))}.sequence()
+		all := sequence(generator{rand.New(rand.NewPCG(n, 0))})
 		sent += len(all)
 		d, err := p.first(all)
 		if err != nil {
@@ -85,7 +87,8 @@ func TestRandomRequests(t *testing.T) {
 			continue
 		}
 		kinds[d.kind] = true
-		t.Errorf("%s\nTo repeat it: make etcd SUITE='differences -run=Random -seed=%d -steps=1'", p.reduce(all, d), n)
+		t.Errorf("%s\nTo repeat it: make etcd SUITE='differences -run=%s -seed=%d -steps=1'",
+			p.reduce(all, d), t.Name(), n)
 		if len(kinds) == 20 {
 			t.Fatal("there are too many differences")
 		}

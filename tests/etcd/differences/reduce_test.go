@@ -19,9 +19,11 @@ func (p *pair) reduce(all []request, d *difference) string {
 		return true
 	}
 	attempt(all)
-	for i := len(all) - 1; i >= 0; i-- {
-		if i < len(all) {
-			attempt(slices.Delete(slices.Clone(all), i, i+1))
+	for _, n := range []int{32, 8, 1} { // requests to remove at once
+		for i := len(all) - n; i >= 0; i -= n {
+			if i+n <= len(all) {
+				attempt(slices.Delete(slices.Clone(all), i, i+n))
+			}
 		}
 	}
 	for i := range all {

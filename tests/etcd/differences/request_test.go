@@ -10,6 +10,7 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/genproto/googleapis/api/annotations"
+	"google.golang.org/grpc/metadata"
 	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/encoding/prototext"
 	"google.golang.org/protobuf/proto"
@@ -24,6 +25,7 @@ import (
 //
 //	KV/Put key:"a" value:"1"                       a gRPC call, with the message in protobuf's text format
 //	JSON KV/Put key:"a" value:"1"                  the same call as JSON
+//	AS alice JSON KV/Put key:"a"                   a call with the token of the user's last login, if there was one
 //	POST /v3/kv/put Accept:text/html {"key":"YQ"}  an HTTP request: method, path, headers, body
 //
 // Revisions in messages and responses are relative: firstRevision is the store's revision before the first request.
@@ -31,6 +33,7 @@ type request struct {
 	method protoreflect.MethodDescriptor // nil for an HTTP request
 	msg    proto.Message
 	json   bool
+	user   string
 	http   []string // method, path, headers, body
 }
 
@@ -42,11 +45,16 @@ func parse(text string) (r request, err error) {
 	if parts := httpRequest.FindStringSubmatch(text); parts != nil {
 		return request{http: parts[1:]}, nil
 	}
+	var user string
+	if rest, ok := strings.CutPrefix(text, "AS "); ok {
+		user, text, _ = strings.Cut(rest, " ")
+	}
 	text, r.json = strings.CutPrefix(text, "JSON ")
 	call, fields, _ := strings.Cut(text, " ")
 	if r, err = newRequest(call, r.json); err != nil {
 		return r, err
 	}
+	r.user = user
 	return r, prototext.Unmarshal([]byte(fields), r.msg)
 }
 
@@ -78,8 +86,16 @@ func (r request) String() string {
 		return r.call() + r.http[2] + " " + r.http[3]
 	}
 	fields := prototext.MarshalOptions{}.Format(r.msg)
-	return r.call() + " " + strings.ReplaceAll(fields, "  ", " ") // the format varies in its spaces
+	text := r.call() + " " + strings.ReplaceAll(fields, "  ", " ") // the format varies in its spaces
+	if r.user != "" {
+		return "AS " + r.user + " " + text
+	}
+	return text
 }
+
+// onlyCreatesWatch reports whether the request has its own watch stream, which ends after the first response. A user
+// cannot share the stream of the sequence, because a stream has only one token.
+func (r request) onlyCreatesWatch() bool { return r.user != "" && r.method.Name() == "Watch" }
 
 // isRevision has the fields that are relative to firstRevision.
 var isRevision = map[string]bool{
@@ -108,14 +124,20 @@ func (s *server) absolute(msg proto.Message) proto.Message {
 // timeout ends requests that never get a response. It is long, because the machine may be busy.
 const timeout = 2 * time.Minute
 
-// do sends a request and returns the response.
-func (s *server) do(r request) response {
+// send sends a request and returns the response.
+func (s *server) send(r request) response {
 	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
 	if r.method == nil {
-		return s.doHTTP(ctx, r.http[0], r.http[1], r.http[2], r.http[3])
+		return s.doHTTP(ctx, r.http[0], r.http[1], r.http[2], r.http[3], 2)
 	}
-	msg := s.absolute(r.msg)
+	msg, headers, most := s.absolute(r.msg), "", 2
+	if token := s.tokens[r.user]; token != "" {
+		ctx, headers = metadata.AppendToOutgoingContext(ctx, "token", token), "Authorization:"+token
+	}
+	if r.onlyCreatesWatch() {
+		most = 1
+	}
 	switch {
 	case r.json:
 		body, err := protojson.MarshalOptions{UseProtoNames: true}.Marshal(msg)
@@ -123,8 +145,8 @@ func (s *server) do(r request) response {
 			return response{err: err.Error()}
 		}
 		rule := proto.GetExtension(r.method.Options(), annotations.E_Http).(*annotations.HttpRule)
-		return s.doHTTP(ctx, http.MethodPost, rule.GetPost(), "", string(body))
-	case r.call() == "Watch/Watch":
+		return s.doHTTP(ctx, http.MethodPost, rule.GetPost(), headers, string(body), most)
+	case r.call() == "Watch/Watch" && !r.onlyCreatesWatch():
 		request := &pb.WatchRequest{}
 		proto.Merge(request, msg)
 		return s.watch(ctx, request)

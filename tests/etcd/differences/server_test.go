@@ -30,10 +30,12 @@ import (
 
 // server is one of the two servers that are compared.
 type server struct {
-	grpc     *grpc.ClientConn
-	http     *http.Client
-	revision int64 // before the first request of the sequence
-	watches  watches
+	grpc      *grpc.ClientConn
+	http      *http.Client
+	revision  int64 // before the first request of the sequence
+	watches   watches
+	tokens    map[string]string // by user
+	succeeded map[string]bool   // calls that have succeeded
 }
 
 func connect(t *testing.T, network, addr string) *server {
@@ -46,7 +48,9 @@ func connect(t *testing.T, network, addr string) *server {
 	t.Cleanup(func() { conn.Close() })
 	web := &http.Transport{DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) { return dial(ctx) }}
 	t.Cleanup(web.CloseIdleConnections)
-	return &server{grpc: conn, http: &http.Client{Transport: web}}
+	return &server{
+		grpc: conn, http: &http.Client{Transport: web}, tokens: map[string]string{}, succeeded: map[string]bool{},
+	}
 }
 
 // startEtcd runs etcd in this process. It listens on Unix sockets, so it needs no free ports.
@@ -54,6 +58,7 @@ func startEtcd(t *testing.T) *server {
 	t.Helper()
 	config := embed.NewConfig()
 	config.Dir, config.UnsafeNoFsync, config.LogLevel = t.TempDir(), true, "panic"
+	config.BcryptCost = 4 // the fastest
 	socket := func(name string) []url.URL {
 		return []url.URL{{Scheme: "unix", Path: filepath.Join(config.Dir, name)}}
 	}
@@ -72,9 +77,12 @@ func startPontoon(t *testing.T) *server {
 	return connect(t, "tcp", strings.TrimPrefix(node.Start(t), "http://"))
 }
 
-// reset deletes all keys and leases, and compacts the history.
+// reset deletes all users, roles, keys and leases, and compacts the history.
 func (s *server) reset(ctx context.Context) error {
 	s.watches.close()
+	if err := s.resetAuth(ctx); err != nil {
+		return err
+	}
 	leases, err := pb.NewLeaseClient(s.grpc).LeaseLeases(ctx, &pb.LeaseLeasesRequest{})
 	if err != nil {
 		return err
@@ -97,7 +105,7 @@ func (s *server) reset(ctx context.Context) error {
 	return err
 }
 
-// doGRPC makes a gRPC call. It returns the fields of all messages in the response.
+// doGRPC makes a gRPC call. It returns the fields of all messages in the response, or of a watch's first one.
 func (s *server) doGRPC(ctx context.Context, method protoreflect.MethodDescriptor, msg proto.Message) (r response) {
 	name := fmt.Sprintf("/%s/%s", method.Parent().FullName(), method.Name())
 	stream, err := s.grpc.NewStream(ctx, &grpc.StreamDesc{ClientStreams: true, ServerStreams: true}, name)
@@ -114,7 +122,9 @@ func (s *server) doGRPC(ctx context.Context, method protoreflect.MethodDescripto
 			r.err = errorText(err)
 			return r
 		}
-		r.fields = append(r.fields, s.messageFields("", out)...)
+		if r.fields = append(r.fields, s.messageFields("", out)...); method.Name() == "Watch" {
+			return r
+		}
 	}
 }
 
@@ -132,9 +142,9 @@ func (s *server) messageFields(path string, msg proto.Message) []string {
 	return s.jsonFields(path, json.NewDecoder(strings.NewReader(string(text))))
 }
 
-// doHTTP sends an HTTP request. It reads at most two JSON values of the response, because responses with events do not
-// end.
-func (s *server) doHTTP(ctx context.Context, method, path, headers, body string) (r response) {
+// doHTTP sends an HTTP request. It reads only the first JSON values of the response, because responses with events do
+// not end.
+func (s *server) doHTTP(ctx context.Context, method, path, headers, body string, most int) (r response) {
 	req, err := http.NewRequestWithContext(ctx, method, "http://localhost"+path, strings.NewReader(body))
 	if err != nil {
 		return response{err: err.Error()}
@@ -156,7 +166,7 @@ func (s *server) doHTTP(ctx context.Context, method, path, headers, body string)
 		r.fields = append(r.fields, fmt.Sprintf("body = %q %v", text, err))
 	} else {
 		values := json.NewDecoder(resp.Body)
-		for range 2 {
+		for range most {
 			r.fields = append(r.fields, s.jsonFields("", values)...)
 		}
 	}

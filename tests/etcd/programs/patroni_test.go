@@ -67,6 +67,51 @@ func TestPatroni(t *testing.T) {
 	p.waitFor("the old primary to become a replica", func() bool { now := p.primary(3); return now >= 0 && now != next })
 }
 
+// Patroni logs in as a user whose role permits only its own prefix. Pontoon is started and set up as etcd would be.
+func TestPatroniWithUser(t *testing.T) {
+	p := newPatroni(t)
+	e := p.newEtcd(1)
+	e.peers[0] = strings.Replace(e.peers[0], "https:", "http:", 1) // the certificate names a token, not a member
+	client := "https://" + e.clients[0]
+	p.spawn(exec.Command(pontoontest.Binary(t), slices.Concat([]string{"etcd"}, e.identity(0), []string{
+		"--listen-peer-urls=" + e.peers[0], "--listen-client-urls=" + client, "--advertise-client-urls=" + client,
+		"--cert-file=" + p.pair, "--key-file=" + p.pair,
+	})...))
+	e.waitForMember(0)
+	ctl := func(args string) *exec.Cmd { return p.etcdctlCommand(e.store(), strings.Fields(args)...) }
+	for _, args := range []string{
+		"user add root:secret", "user grant-role root root", "user add patroni:elephant", "role add db",
+		"role grant-permission db readwrite /service/db/ --prefix", "user grant-role patroni db", "auth enable",
+	} {
+		p.output(ctl(args))
+	}
+	for args, want := range map[string]string{
+		"--user=patroni:elephant put /service/other/leader p0": "permission denied",
+		"get /service/db/leader":                               "user name is empty",
+	} {
+		if out, err := ctl(args).CombinedOutput(); err == nil || !strings.Contains(string(out), want) {
+			t.Errorf("etcdctl %s: got %v, %s, want %s", args, err, out, want)
+		}
+	}
+
+	p.hosts, p.login = e.clients, "username: patroni, password: elephant"
+	p.launch(0)
+	p.waitFor("a primary", func() bool { return p.primary(1) == 0 })
+	const getLock = "--user=root:secret get /service/db/leader --write-out=json"
+	var before, after struct {
+		Kvs []struct {
+			Lease   int64
+			Created int64 `json:"create_revision"`
+		}
+	}
+	p.must(json.Unmarshal([]byte(p.output(ctl(getLock))), &before))
+	<-time.After(ttl + 5*time.Second) // the lock expires in this time unless Patroni renews its lease
+	p.must(json.Unmarshal([]byte(p.output(ctl(getLock))), &after))
+	if len(before.Kvs) != 1 || before.Kvs[0].Lease == 0 || !slices.Equal(after.Kvs, before.Kvs) || p.primary(1) != 0 {
+		t.Errorf("the primary has not kept its lock: it was %+v, and is %+v", before.Kvs, after.Kvs)
+	}
+}
+
 // Patroni moves from etcd to Pontoon and back, as in docs/move-from-etcd.md, while PostgreSQL keeps running.
 func TestPatroniMigration(t *testing.T) {
 	p := newPatroni(t)

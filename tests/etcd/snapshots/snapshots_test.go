@@ -37,9 +37,17 @@ func moveAndReturn(t *testing.T, pontoon *clientv3.Client, compacted int64) {
 	compare(t, etcd, connect(t, node.Start(t, "--initial-data", save(t, etcd))), compacted)
 }
 
-func connect(t *testing.T, url string) *clientv3.Client {
+func config(url, user, password string) clientv3.Config {
+	return clientv3.Config{
+		Endpoints: []string{url}, Username: user, Password: password, DialTimeout: time.Minute, Logger: zap.NewNop(),
+	}
+}
+
+func connect(t *testing.T, url string) *clientv3.Client { return login(t, url, "", "") }
+
+func login(t *testing.T, url, user, password string) *clientv3.Client {
 	t.Helper()
-	c, err := clientv3.New(clientv3.Config{Endpoints: []string{url}, DialTimeout: time.Minute, Logger: zap.NewNop()})
+	c, err := clientv3.New(config(url, user, password))
 	harness.Must(t, err)
 	t.Cleanup(func() { c.Close() })
 	return c
@@ -78,7 +86,7 @@ func save(t *testing.T, from *clientv3.Client) string {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "snapshot")
 	manager := snapshot.NewV3(zap.NewNop())
-	_, err := manager.Save(t.Context(), clientv3.Config{Endpoints: from.Endpoints(), Logger: zap.NewNop()}, path)
+	_, err := manager.Save(t.Context(), config(from.Endpoints()[0], from.Username, from.Password), path)
 	harness.Must(t, err)
 	status, err := manager.Status(path)
 	harness.Must(t, err)
