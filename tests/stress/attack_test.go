@@ -193,6 +193,38 @@ func together(times int, f func(i int)) {
 // The quota of the intruder that can write q/.
 const quotaBytes, quotaKeys = 2 << 20, 500
 
+// startTarget starts a secured member with 512 MiB of memory. It also returns a client with all rights for each API.
+func startTarget(t *testing.T, flags ...string) (p, admin *harness.Process, etcd *clientv3.Client) {
+	t.Helper()
+	s := harness.NewCluster(t, 1, append(flags, "--disk-reserve", "0")...)
+	root := s.RootToken(s.NewSecret())
+	p = s.SpawnInShell(1, limitMemory(t, 512<<20))
+	p.WaitReady()
+	etcd, err := clientv3.New(clientv3.Config{
+		Endpoints: []string{harness.Address(s.Members[0].EtcdURL)}, Username: "root", Password: root,
+		TLS: &tls.Config{InsecureSkipVerify: true}, DialTimeout: poll.Timeout, Logger: zap.NewNop(),
+	})
+	harness.Must(t, err)
+	t.Cleanup(func() { etcd.Close() })
+	return p, p.As(root), etcd
+}
+
+// intruderUser is the name of the intruders' user.
+const intruderUser = "mallory"
+
+// addUser creates a user that can read a/, and returns its token. Its password and its role are its name.
+func addUser(t *testing.T, etcd *clientv3.Client, name string) string {
+	t.Helper()
+	ctx, must := t.Context(), func(_ any, err error) { t.Helper(); harness.Must(t, err) }
+	must(etcd.UserAdd(ctx, name, name))
+	must(etcd.RoleAdd(ctx, name))
+	must(etcd.RoleGrantPermission(ctx, name, "a/", "a0", clientv3.PermissionType(clientv3.PermRead)))
+	must(etcd.UserGrantRole(ctx, name, name))
+	login, err := etcd.Authenticate(ctx, name, name)
+	harness.Must(t, err)
+	return login.Token
+}
+
 // Malicious clients attack a member that has 512 MiB of memory and an aged store (see ageStore). The member survives,
 // and serves well-behaved clients without failures, completing 99% of their requests within a second. The intruders
 // stay within their quota, and fill neither the disk nor the logs.
@@ -200,21 +232,14 @@ func TestAttack(t *testing.T) {
 	seed := cmp.Or(*attackSeed, rand.Uint64())
 	t.Logf("-attack.seed=%d", seed)
 	audit := filepath.Join(t.TempDir(), "audit")
-	s := harness.NewCluster(t, 1, "--disk-reserve", "0", "--audit-log", audit)
-	root := s.RootToken(s.NewSecret())
-	p := s.SpawnInShell(1, limitMemory(t, 512<<20))
-	p.WaitReady()
-	admin := p.As(root)
+	p, admin, etcd := startTarget(t, "--audit-log", audit)
 	a := newIntruder(admin)
-	a.ports = []string{harness.Address(p.URL), harness.Address(s.Members[0].EtcdURL)}
-	etcd, err := clientv3.New(clientv3.Config{Endpoints: a.ports[1:], Username: "root", Password: root,
-		TLS: &tls.Config{InsecureSkipVerify: true}, DialTimeout: poll.Timeout, Logger: zap.NewNop()})
-	harness.Must(t, err)
-	defer etcd.Close()
+	a.ports = []string{harness.Address(p.URL), etcd.Endpoints()[0]}
 	writer := harness.Decode[api.Token](t, admin.Want(http.StatusCreated, http.MethodPost, "/v1/tokens", fmt.Sprintf(
 		`{"name":"writer","grants":[{"prefix":"a/","access":"read"},{"prefix":"q/","access":"write"}],
 		"max_bytes":%d,"max_keys":%d}`, quotaBytes, quotaKeys)).Body).Token
 	a.tokens = append(a.tokens, slices.Repeat([]string{"Bearer " + writer}, 5)...) // this token passes the most checks
+	a.tokens = append(a.tokens, "Bearer "+addUser(t, etcd, intruderUser))
 	ageStore(admin, etcd)
 	goroutines, began := admin.Metric("go_goroutines"), time.Now()
 

@@ -36,11 +36,25 @@ import (
 
 type schema = openapitest.Schema
 
-// call is an operation of the HTTP API, or a gRPC method at one of its paths.
+// call is an operation of the HTTP API, a gRPC method at one of its paths, or one of etcdPages.
 type call struct {
 	*openapitest.Operation
 	body schema
-	rpc  protoreflect.MethodDescriptor // nil for the HTTP API
+	rpc  protoreflect.MethodDescriptor // nil unless it is a gRPC method
+	etcd bool                          // it is served at etcd's port
+}
+
+// etcdPages are the other paths at etcd's port, which no description lists.
+var etcdPages = []string{
+	"/version", "/metrics", "/health", "/livez", "/livez/serializable_read", "/readyz", "/readyz/linearizable_read",
+	"/readyz/non_learner", "/readyz/serializable_read", "/readyz/data_corruption",
+}
+
+func (c call) String() string {
+	if c.etcd {
+		return c.Method + " " + c.Path + " at etcd's port"
+	}
+	return c.Method + " " + c.Path
 }
 
 // catalog has all calls, and what the intruders have learned about them and about the store.
@@ -49,9 +63,10 @@ type catalog struct {
 	schemas map[string]schema // by name
 
 	compacted, revision, lease atomic.Int64 // of the store; the lease is one of the intruder's
+	beta                       atomic.Int64 // number of probes that succeeded at /v3beta/
 	mu                         struct {
 		sync.Mutex
-		results map[string]map[int]int // number of probes by path, with its method, and by HTTP status
+		results map[string]map[int]int // number of probes by call and by HTTP status
 		slow    []string               // the latest slow probes
 	}
 }
@@ -77,7 +92,16 @@ func newCatalog(t *testing.T) *catalog {
 			t.Fatalf("cannot attack %s; import its description, or add it to sameRequestAs: %v", path, err)
 		}
 		m := d.(protoreflect.MethodDescriptor)
-		c.calls = append(c.calls, call{&openapitest.Operation{Method: http.MethodPost, Path: path}, c.convert(m.Input()), m})
+		op := &openapitest.Operation{Method: http.MethodPost, Path: path}
+		c.calls = append(c.calls, call{op, c.convert(m.Input()), m, true})
+	}
+	options := []*openapitest.Parameter{
+		{Name: "exclude", Example: "NOSPACE"}, {Name: "serializable", Example: "true"},
+		{Name: "verbose", Example: "true"},
+	}
+	for _, path := range etcdPages {
+		op := &openapitest.Operation{Method: http.MethodGet, Path: path, Parameters: options}
+		c.calls = append(c.calls, call{Operation: op, etcd: true})
 	}
 	return c
 }
@@ -129,6 +153,7 @@ type generator struct {
 	*catalog
 	rand     *rand.Rand
 	prefix   string  // prefix of most keys: a/ has the store's data, and q/ is the prefix with the quota
+	auth     bool    // the request is for the Auth service
 	variant  int     // part of new keys
 	keys     int     // number of new keys so far
 	optional float64 // probability that an optional field is present
@@ -142,6 +167,7 @@ func (a *intruder) generate(c call, seed uint64, variant int) request {
 	rnd := rand.New(rand.NewPCG(seed, 0))
 	g := &generator{catalog: a.catalog, rand: rnd, variant: variant, prefix: pick(rnd, []string{"a/", "q/"}),
 		optional: pick(rnd, []float64{.1, .2, .4}), extreme: pick(rnd, []float64{0, 0, .2}), room: 1 << 20}
+	g.auth = c.rpc != nil && c.rpc.Parent().Name() == "Auth"
 	r := request{addr: a.ports[0], protocol: pick(rnd, []string{"http/1.1", "h2"}), method: c.Method, target: c.Path,
 		header: http.Header{"Authorization": {pick(rnd, a.tokens)}}}
 	query := url.Values{}
@@ -163,8 +189,9 @@ func (a *intruder) generate(c call, seed uint64, variant int) request {
 		r.header.Set("Accept", pick(rnd, slices.Sorted(maps.Keys(ok.Content))))
 	}
 	message := func() string { return g.json("", c.body) }
-	if c.rpc != nil {
+	if c.etcd {
 		r.addr, r.protocol = a.ports[1], "http/1.1"
+		r.target = strings.Replace(r.target, "/v3/", pick(rnd, []string{"/v3/", "/v3beta/"}), 1)
 	}
 	if c.rpc != nil && !strings.HasPrefix(c.Path, "/v3/") {
 		r.protocol, r.header["Content-Type"] = "h2", []string{"application/grpc"}
@@ -258,7 +285,7 @@ func (g *generator) fields(s schema) []string {
 
 // omits reports whether to omit an optional field. Without some fields, most requests are rejected or harmless.
 func (g *generator) omits(name string) bool {
-	if slices.Contains([]string{"prefix", "range_end", "value", "then"}, name) {
+	if slices.Contains([]string{"prefix", "range_end", "value", "then", "password", "role", "perm"}, name) {
 		return g.rand.IntN(4) == 0
 	}
 	return g.rand.Float64() > g.optional
@@ -281,6 +308,8 @@ func (g *generator) scalar(name string, s schema, example any) any {
 		return pick(g.rand, s.Enum)
 	case s.Type == "boolean":
 		return true
+	case g.auth && s.Type == "string" && s.Encoding == "":
+		plausible = []any{intruderUser, intruderUser, "root", "writer"}
 	case name == "lease", name == "id":
 		plausible, extreme = []any{1, g.lease.Load(), g.lease.Load()}, numbers
 	case strings.Contains(name, "rev"), name == "from", name == "last-event-id":

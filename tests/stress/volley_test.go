@@ -104,9 +104,12 @@ func (a *intruder) probe(t *http.Transport, c call, r request) (status int, cost
 	}
 	ok, slow := status/100 == 2, time.Since(began) > 200*time.Millisecond
 	costs = [3]bool{ok && len(r.body) > 20_000, ok && size > 20_000, status < 400 && slow}
+	if ok && strings.HasPrefix(r.target, "/v3beta/") {
+		a.beta.Add(1)
+	}
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	name := c.Method + " " + c.Path
+	name := c.String()
 	if a.mu.results[name] == nil {
 		a.mu.results[name] = map[int]int{}
 	}
@@ -120,7 +123,7 @@ func (a *intruder) probe(t *http.Transport, c call, r request) (status int, cost
 func (c *catalog) checkCoverage(t *testing.T) {
 	all, invalid, succeeded, validated := 0, 0, 0, 0
 	for _, one := range c.calls {
-		results, best := c.mu.results[one.Method+" "+one.Path], 0
+		results, best := c.mu.results[one.String()], 0
 		for status, n := range results {
 			switch all += n; {
 			case status == http.StatusBadRequest:
@@ -133,11 +136,17 @@ func (c *catalog) checkCoverage(t *testing.T) {
 		}
 		succeeded, validated = succeeded+best/2, validated+min(best, 1)
 		if len(results) <= min(results[0], 1) {
-			t.Errorf("%s %s was never attacked, or never responded", one.Method, one.Path)
+			t.Errorf("%v was never attacked, or never responded", one)
+		}
+		if one.etcd && one.rpc == nil && best < 2 {
+			t.Errorf("%v never succeeded: %v", one, results)
 		}
 	}
 	t.Logf("%d probes, of which %d were invalid; of %d calls, %d got past validation, and %d succeeded",
 		all, invalid, len(c.calls), validated, succeeded)
+	if c.beta.Load() == 0 {
+		t.Error("no request succeeded at /v3beta/")
+	}
 	if invalid > all/3 || validated < len(c.calls)*9/10 || succeeded < len(c.calls)*2/5 {
 		t.Error("too few requests get past validation; improve generator.scalar")
 	}
