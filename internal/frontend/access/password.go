@@ -11,7 +11,6 @@ import (
 	"net"
 	"runtime"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"go.uber.org/zap"
@@ -42,7 +41,7 @@ const (
 	guessInterval   = time.Second
 	knownGuesses    = 64
 	maxLogins       = 4096   // in progress; one client address can have half of them
-	maxQueuedLogins = 512    // for one client address and user name
+	maxQueuedLogins = 256    // for one client address and user
 	maxKnownLogins  = 16_384 // that the member remembers
 )
 
@@ -85,13 +84,18 @@ type knownLogin struct {
 type queue struct {
 	turns   chan struct{} // a semaphore
 	size    int           // guarded by logins.mu
-	guesses atomic.Bool   // one of its logins had a wrong password
+	guessed chan struct{} // closed after the first wrong password
+	once    sync.Once
 }
 
 // enter waits for a turn in a queue. The caller must call leave unless there is an error.
 func (l *logins) enter(ctx context.Context, key queueKey) (_ *queue, leave func(), _ error) {
 	q, size := l.resize(key, 1)
-	if key.user != "" && size > maxQueuedLogins || !acquire(ctx, q.turns) {
+	var rejected chan struct{}
+	if size > 2*cap(q.turns)+3 { // a long queue of guesses would only use up the memory and the slots for other logins
+		rejected = q.guessed
+	}
+	if key.user != "" && size > maxQueuedLogins || !acquire(ctx, q.turns, rejected) {
 		l.resize(key, -1)
 		return nil, nil, errs.Overloaded
 	}
@@ -109,7 +113,7 @@ func (l *logins) resize(key queueKey, change int) (*queue, int) {
 	if key.known {
 		turns = knownGuesses
 	}
-	q := cmp.Or(l.queues[key], &queue{turns: make(chan struct{}, turns)})
+	q := cmp.Or(l.queues[key], &queue{turns: make(chan struct{}, turns), guessed: make(chan struct{})})
 	l.queues[key] = q
 	if q.size += change; q.size == 0 {
 		delete(l.queues, key)
@@ -134,10 +138,12 @@ func (l *logins) remember(host, user string, k knownLogin) {
 	l.known[queueKey{host: host, user: user}] = k
 }
 
-func acquire(ctx context.Context, semaphore chan<- struct{}) bool {
+func acquire(ctx context.Context, semaphore chan<- struct{}, rejected <-chan struct{}) bool {
 	select {
 	case semaphore <- struct{}{}:
 		return true
+	case <-rejected:
+		return false
 	case <-ctx.Done():
 		return false
 	}
@@ -160,7 +166,7 @@ func (c *Caller) compute(ctx context.Context, f func()) error {
 		return err
 	}
 	defer leave()
-	if !acquire(ctx, cpus) {
+	if !acquire(ctx, cpus, nil) {
 		return errs.Overloaded
 	}
 	defer func() { <-cpus }()
@@ -240,7 +246,7 @@ func (c *Caller) checkPassword(ctx context.Context, user, password string, conve
 			leave()
 			return
 		}
-		q.guesses.Store(true)
+		q.once.Do(func() { close(q.guessed) })
 		time.AfterFunc(guessInterval, leave)
 	}()
 	if k, known := l.recall(host, &t); known && k.sum == sum { // again, because another login may just have succeeded
@@ -248,7 +254,9 @@ func (c *Caller) checkPassword(ctx context.Context, user, password string, conve
 	} else if known {
 		return "", ErrWrongPassword
 	}
-	if q.guesses.Load() {
+	select {
+	default:
+	case <-q.guessed:
 		_, leaveGuessers, err := l.enter(ctx, queueKey{})
 		if err != nil {
 			return "", err

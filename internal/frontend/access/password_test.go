@@ -52,7 +52,7 @@ func TestGuessingIsLimited(t *testing.T) {
 		a := loadUsers(t, kv.Token{Name: "app", Salt: "salt", Hash: hash}, kv.Token{Name: "other", Salt: "salt", Hash: other})
 		ctx, cancel := context.WithTimeout(t.Context(), 2500*time.Millisecond)
 		defer cancel()
-		results := make(chan error, 1000)
+		results := make(chan error, 200)
 		var guessers sync.WaitGroup
 		for i := range cap(results) {
 			guessers.Go(func() {
@@ -73,7 +73,7 @@ func TestGuessingIsLimited(t *testing.T) {
 		for err := range results {
 			count[err]++
 		}
-		if count[ErrWrongPassword] != 3 || count[errs.Overloaded] != 997 {
+		if count[ErrWrongPassword] != 3 || count[errs.Overloaded] != 197 {
 			t.Errorf("results in 2.5 s: %v", count)
 		}
 		<-time.After(guessInterval)
@@ -92,6 +92,7 @@ func TestGuessingIsLimited(t *testing.T) {
 			}
 		}
 		<-time.After(guessInterval)
+		synctest.Wait()
 		if n := len(a.logins.queues); n > 0 {
 			t.Errorf("%d queues remain", n)
 		}

@@ -11,6 +11,7 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
 
 	"pontoon/internal/base/errs"
 	"pontoon/internal/data/etcdsnap"
@@ -117,6 +118,10 @@ func (s *Server) AuthStatus(ctx context.Context, _ *pb.AuthStatusRequest) (*pb.A
 
 // Authenticate returns the token for a user and its password, or for the name of a token and the token itself.
 func (s *Server) Authenticate(ctx context.Context, r *pb.AuthenticateRequest) (*pb.AuthenticateResponse, error) {
+	if proto.Size(r) > freeBody { // as with JSON; while it waits, it would use the memory for other logins
+		return nil, rpctypes.ErrGRPCRequestTooLarge
+	}
+	callOf(ctx).logsIn.Store(true)
 	c := s.request(ctx)
 	ctx, cancel := c.WithDeadline()
 	defer cancel()

@@ -22,6 +22,7 @@ type call struct {
 	holder         string       // see access.Caller.Holder; empty if the message was read before the sender was identified
 	bodyBytes      int64        // reserved in Memory.Requests for the body of a JSON call
 	resultBytes    atomic.Int64 // reserved in Memory.Results
+	logsIn         atomic.Bool  // Authenticate has started
 	json           bool         // the call uses JSON instead of gRPC
 	requiresLeader bool         // the client prefers an error to waiting for a leader
 }

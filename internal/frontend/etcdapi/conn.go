@@ -8,7 +8,9 @@ import (
 	"net"
 	"runtime"
 	"sync"
+	"time"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc/peer"
 	"google.golang.org/grpc/tap"
@@ -197,6 +199,9 @@ func (c *rpcConn) unreserved() int64 {
 func (c *rpcConn) reserve(ctx context.Context, most int64) error {
 	c.mu.Lock()
 	budget, n := c.mu.budget, min(c.mu.size-c.mu.reserved, most)
+	if budget.Budget == &c.s.limits.Memory.Public && c.mu.size > budget.Limit/16 {
+		ctx = expired // no legitimate client needs this much without a token, so it must not make logins wait
+	}
 	c.mu.Unlock()
 	if n <= 0 {
 		return nil
@@ -255,8 +260,21 @@ func (s *Server) tap(ctx context.Context, i *tap.Info) (context.Context, error) 
 }
 
 // addUnidentified returns the context for a call from a client that this member cannot identify.
+//
+// Newer calls end the oldest ones. Any burst of calls would then make logins fail, because they wait for a slow hash.
+// So a login gets another second for its message to arrive. After that, package access limits it.
 func (s *Server) addUnidentified(ctx context.Context) context.Context {
-	ctx, end := context.WithCancel(ctx)
-	s.unidentified.Add(end)
+	c := callOf(ctx)
+	ctx, cancel := context.WithCancel(ctx)
+	end := func() {
+		if !c.logsIn.Load() {
+			cancel()
+		}
+	}
+	if c.path == pb.Auth_Authenticate_FullMethodName {
+		s.unidentified.Add(func() { time.AfterFunc(time.Second, end) })
+	} else {
+		s.unidentified.Add(end)
+	}
 	return ctx
 }
