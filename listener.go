@@ -143,7 +143,7 @@ func (s *server) addServers(reg *prometheus.Registry) (err error) {
 	return s.addEtcdServer(rules, limits, etcdapi.Monitoring{Registry: reg, Handler: metrics.Handler(gathered), Public: cfg.AsEtcd})
 }
 
-// addEtcdServer opens the ports of etcd's API. They are the last ones, so this member then knows all its URLs.
+// addEtcdServer opens the ports of etcd's API. They are opened last, so this member then knows all its URLs.
 func (s *server) addEtcdServer(rules *access.Access, limits frontend.Limits, m etcdapi.Monitoring) error {
 	all, err := conns.ListenAll(s.cfg.EtcdPorts(), s.clientConns, etcdapi.TLS(s.clientID.ClientPortTLS()), s.cfg.Insecure, s.log)
 	if err != nil {

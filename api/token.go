@@ -6,7 +6,7 @@ type Token struct {
 	Name    string   `json:"name"`            // 1 to 64 of a-z, 0-9 and -
 	Token   string   `json:"token,omitempty"` // the secret, for the header Authorization: Bearer
 	Grants  []Grant  `json:"grants"`
-	Roles   []string `json:"roles,omitempty"` // of a user of etcd's API; Grants includes theirs
+	Roles   []string `json:"roles,omitempty"` // of an etcd user; their grants are included in Grants
 	Cluster bool     `json:"cluster"`         // may change members and leadership
 	Tokens  bool     `json:"tokens"`          // may create and delete tokens that have no more rights than itself
 	// TTL counts from the creation of the token, or of its latest secret. A token without a TTL does not expire.

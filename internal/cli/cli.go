@@ -177,7 +177,7 @@ func commands(version string, stdout io.Writer) *cobra.Command {
 	return root
 }
 
-// Args returns the arguments in a command line. A binary that is named etcd runs pontoon etcd.
+// Args returns the arguments in a command line. A binary named etcd runs pontoon etcd.
 func Args(commandLine []string) []string {
 	if strings.TrimSuffix(filepath.Base(commandLine[0]), ".exe") == "etcd" {
 		return append([]string{"etcd"}, commandLine[1:]...)
@@ -188,13 +188,13 @@ func Args(commandLine []string) []string {
 // etcdCommand provides the help and the version for pontoon etcd. Package config parses its flags.
 func etcdCommand() *cobra.Command {
 	return &cobra.Command{
-		Use:   "etcd [flags of etcd]",
+		Use:   "etcd [etcd flags]",
 		Short: "run a member with etcd's flags",
-		Long: `Run a member with etcd's flags, ETCD_* variables or --config-file. A binary that is named etcd does the same.
+		Long: `Run a member with etcd's flags, ETCD_* variables or --config-file. A binary named etcd does the same.
 
-The member opens only the ports that these settings name. It logs the settings that it ignores, and does not
-start if it cannot honor one that concerns security or data. PONTOON_* variables set what etcd has no flag for,
-such as PONTOON_INITIAL_DATA, and PONTOON_LISTEN_CLIENT for the HTTP API. See docs/etcd.md for all settings.`,
+The member opens only the ports that these settings specify. It logs the settings that it ignores, and does not
+start if it cannot honor one that affects security or data. Use PONTOON_* variables for features that etcd lacks,
+such as PONTOON_INITIAL_DATA, or PONTOON_LISTEN_CLIENT for the HTTP API. See docs/etcd.md for all settings.`,
 		Example: "  pontoon etcd --listen-client-urls http://127.0.0.1:2379 --data-dir data",
 		RunE: runE(func(c *cobra.Command) error { // installers parse the first line
 			_, err := fmt.Fprintf(c.OutOrStdout(), "etcd Version: %s\nPontoon Version: %s\nGo Version: %s\n",

@@ -64,7 +64,7 @@ var rejections = map[kv.Refusal]error{
 	kv.RefusedNoUser:        errs.TokenNotFound,
 	kv.RefusedNoRole:        errs.TokenNotFound,
 	kv.RefusedTooManyGrants: &access.Error{Err: errs.BadRequest,
-		Detail: fmt.Sprintf("a user can have at most %d roles, and a role %d permissions", kv.MaxRoles, kv.MaxRoleGrants)},
+		Detail: fmt.Sprintf("a user can have at most %d roles, and a role at most %d permissions", kv.MaxRoles, kv.MaxRoleGrants)},
 	kv.RefusedUserQuota: &access.Error{Err: errs.BadRequest, Detail: "a token with a quota cannot have a password or roles"},
 	kv.RefusedQuota:     errs.QuotaExceeded,
 }

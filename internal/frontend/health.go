@@ -58,7 +58,7 @@ type Probes struct {
 	Full        func() bool                   // reports whether the cluster rejects writes for lack of space
 }
 
-// needsMajority has the paths of all health checks, and whether each fails without a majority.
+// needsMajority maps the path of each health check to whether the check fails without a majority.
 var needsMajority = map[string]bool{
 	"/health": true, "/readyz": true, "/readyz/linearizable_read": true, "/readyz/non_learner": true,
 	"/livez": false, "/livez/serializable_read": false, "/readyz/serializable_read": false, "/readyz/data_corruption": false,

@@ -41,7 +41,7 @@ func (r *Request) Authorize(right access.Right) error {
 }
 
 // CheckRead is like access.Caller.CheckRead. A user may have received the right a moment ago through another member, so
-// it is rejected only by an up-to-date state.
+// this member catches up before it rejects the request.
 func (r *Request) CheckRead(spans ...kv.Span) error {
 	if r.Token.User && !r.MayRead(spans...) {
 		if err := r.Wait(r.Access.Tokens.FreshTokens); err != nil {

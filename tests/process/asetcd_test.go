@@ -59,8 +59,8 @@ func (m *etcdMember) dial(t *testing.T, user, password string) *clientv3.Client 
 
 func errorOf[T any](_ T, err error) error { return err }
 
-// A member is replaced in etcd's way, under a name that changes the order of the names. The member list stays complete
-// without a majority.
+// A member is replaced with etcd's procedure, under a name that changes the order of the names. The member list stays
+// complete without a majority.
 func TestProcessAsEtcd(t *testing.T) {
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute)

@@ -20,7 +20,7 @@ import (
 	"pontoon/internal/testing/poll"
 )
 
-// loginRequest returns a login by gRPC (h2) or by JSON (http/1.1). By gRPC, it can have padding in an unknown field.
+// loginRequest returns a gRPC (h2) or JSON (http/1.1) login. A gRPC login can have padding in an unknown field.
 func loginRequest(addr, protocol, user, password, padding string) request {
 	r := request{addr: addr, protocol: protocol, method: http.MethodPost, target: "/v3/auth/authenticate",
 		header: http.Header{}, body: fmt.Sprintf(`{"name":%q,"password":%q}`, user, password)}
@@ -103,7 +103,7 @@ func TestPasswordGuessing(t *testing.T) {
 	for _, protocol := range []string{"h2", "http/1.1"} {
 		r := loginRequest(addr, protocol, "alice", "alice", "")
 		clients[protocol+" login"] = func(int) error {
-			ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second) // as etcdctl
+			ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second) // like etcdctl
 			defer cancel()
 			return r.login(ctx, newTransport(ctx, protocol, 0))
 		}

@@ -16,7 +16,7 @@ import (
 // Endpoint is an address at which a member listens.
 type Endpoint struct {
 	Addr string // host:port
-	Flag string // that determined the address, for error messages
+	Flag string // the flag that determined the address, for error messages
 	TLS  bool
 }
 
@@ -33,7 +33,7 @@ func (c *Config) HealthPorts() []Endpoint {
 	return c.endpoints(c.ListenHealth, "--listen-health", "--listen-metrics-urls", false)
 }
 
-// ClientPorts returns the number of ports of both APIs. They share the memory and the file descriptors.
+// ClientPorts returns the total number of ports for both APIs. These ports share memory and file descriptors.
 func (c *Config) ClientPorts() int {
 	if c.AsEtcd && c.ListenClient == "" {
 		return len(c.EtcdPorts())
@@ -128,8 +128,8 @@ func (c *Config) checkAdvertised() error {
 	return nil
 }
 
-// Announcement returns what this member puts into the member table. client is the listener of HTTPPort, or nil, and etcd
-// has those of EtcdPorts. They have the actual port numbers.
+// Announcement returns what this member puts into the member table. client is the listener for HTTPPort, or nil, and
+// etcd holds the listeners for EtcdPorts. The listeners provide the actual port numbers.
 func (c *Config) Announcement(client net.Listener, etcd []net.Listener) membership.Member {
 	m := membership.Member{ID: c.ID, Name: cmp.Or(c.Name, fmt.Sprint("pontoon-", c.ID)), Level: c.Level, EtcdURLs: c.AdvertiseEtcd}
 	if client != nil {
@@ -149,7 +149,7 @@ func (c *Config) Announcement(client net.Listener, etcd []net.Listener) membersh
 	return m
 }
 
-// reachableHost returns the host of e or, if e is on all interfaces, that of the peer URL.
+// reachableHost returns the host of e or, if e listens on all interfaces, that of the peer URL.
 func (c *Config) reachableHost(e Endpoint) string {
 	host, _, _ := net.SplitHostPort(e.Addr) // checkPorts reports the error
 	if ip, err := netip.ParseAddr(host); host == "" || err == nil && ip.IsUnspecified() {

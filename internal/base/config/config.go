@@ -49,9 +49,9 @@ type Config struct {
 	ListenDebug     string   // host:port for net/http/pprof; disabled if empty
 	ListenHealth    string   // addresses for health and metrics only, without tokens; see HealthPorts
 	ListenEtcd      string   // addresses for etcd's API; see EtcdPorts
-	AdvertiseEtcd   []string // URLs in etcd's member list; Announcement has the default
-	Name            string   // in etcd's member list; Announcement has the default
-	AdvertiseClient string   // URL shown in /v1/members; ClientURL has the default
+	AdvertiseEtcd   []string // URLs in etcd's member list; Announcement provides the default
+	Name            string   // name in etcd's member list; Announcement provides the default
+	AdvertiseClient string   // URL shown in /v1/members; Announcement provides the default
 	DataDir         string   // set by Parse if the flag is missing
 	Credentials
 
@@ -217,7 +217,7 @@ func (c *Config) addressFlags(fs *pflag.FlagSet) {
 	fs.StringVar(&c.ListenDebug, "listen-debug", "",
 		"`host:port` to serve Go profiles (pprof) on; they expose all data (default off)")
 	fs.StringVar(&c.ListenHealth, "listen-health", "",
-		"comma-separated `host:port` addresses to serve only health checks and /metrics on, without TLS and tokens (default off)")
+		"comma-separated `host:port` addresses to serve only health checks and /metrics on, without TLS or tokens (default off)")
 	fs.StringVar(&c.ListenEtcd, "listen-etcd", "",
 		"comma-separated `host:port` addresses to serve etcd's API on; its clients expect port 2379 (default off)")
 	fs.StringSliceVar(&c.AdvertiseEtcd, "advertise-etcd", nil,
@@ -269,7 +269,7 @@ func Parse(args, environ []string) (Config, error) {
 	}
 	c := Default()
 	if found := etcdVariables(environ); len(found) > 0 {
-		c.Warnings = append(c.Warnings, "etcd's environment variables are ignored; to use them, run pontoon etcd: "+
+		c.Warnings = append(c.Warnings, "these etcd environment variables are ignored unless you run pontoon etcd: "+
 			strings.Join(slices.Sorted(maps.Keys(found)), ", "))
 	}
 	return c.parse(args, environ)
@@ -430,7 +430,7 @@ func (c *Config) CommonFlags() map[string]string {
 // ApplyMemoryLimit adapts limits to the memory that the process may use, in bytes; 0 if that is unknown.
 func (c *Config) ApplyMemoryLimit(total int64) {
 	c.memory = total
-	if c.MaxDataBytes == 0 || c.AsEtcd && total > 0 && c.MaxDataBytes > total/2 { // etcd's quota is for a disk
+	if c.MaxDataBytes == 0 || c.AsEtcd && total > 0 && c.MaxDataBytes > total/2 { // etcd's quota is sized for a disk
 		c.MaxDataBytes = total / 2
 	}
 	c.SnapshotBytes, c.CatchUpBytes = c.CapBuffer(c.SnapshotBytes), c.CapBuffer(c.CatchUpBytes)

@@ -21,8 +21,8 @@ type Credentials struct {
 	Insecure     bool     // accept connections from other machines without TLS and tokens
 	AuditLog     string   // file with one line for each change; optional
 	AllowedHosts []string // more host names under which clients may access this member
-	// CertAuth is the name of the token for client certificates without a pontoon:// URI, or CommonName. If it is empty,
-	// such certificates grant nothing.
+	// CertAuth is the name of the token for client certificates without a pontoon:// URI, or CommonName. If it is
+	// empty, such certificates grant nothing.
 	CertAuth string
 
 	// AsEtcd selects etcd's rules. Clients need no token until authentication is enabled. Peers and clients use TLS
@@ -32,7 +32,7 @@ type Credentials struct {
 	CipherSuites []uint16 // for clients with TLS 1.2; nil selects the default
 }
 
-// CommonName is the value of CertAuth with which the common name of a certificate is the name of its token.
+// CommonName is the value of CertAuth that uses a certificate's common name as the name of its token.
 const CommonName = "cn"
 
 var certAuthValue = regexp.MustCompile(`^[a-z0-9][a-z0-9-]*$`)
@@ -56,7 +56,7 @@ func (c *Credentials) flags(fs *pflag.FlagSet) {
 		fs.StringVar(&x.to.CA, x.prefix+"ca", "", "PEM `file` with the certificate authorities to trust"+x.alone)
 	}
 	fs.StringVar(&c.CertAuth, "client-cert-auth", c.CertAuth,
-		"`token` whose rights apply to any client certificate from --ca, or cn for the token in its common name (default off)")
+		"`token` whose rights apply to any client certificate from --ca, or cn to use the certificate's common name (default off)")
 	fs.BoolVar(&c.Insecure, "insecure", false,
 		"accept connections without TLS and tokens, from other machines too; with --secret-file, accept both kinds")
 	fs.StringVar(&c.AuditLog, "audit-log", "", "`file` for the audit log: one JSON line per change")

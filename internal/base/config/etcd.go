@@ -19,8 +19,8 @@ import (
 	"pontoon/internal/base/membership"
 )
 
-// This file translates etcd's settings into Pontoon's flags. Each setting is translated, ignored or refused. It is refused
-// if ignoring it would make the member less secure than its operator expects, or start it with other data.
+// This file translates etcd's settings into Pontoon's flags. Each setting is translated, ignored or refused. It is
+// refused if ignoring it would make the member less secure than its operator expects, or start it with the wrong data.
 
 // ErrVersion is returned by Parse if etcd's command line asks for the version.
 var ErrVersion = errors.New("the version was requested")
@@ -44,10 +44,10 @@ func isEtcdSetting(name string) bool {
 	return etcdTranslated.MatchString(name) || etcdRefused.MatchString(name) || etcdIgnored.MatchString(name)
 }
 
-// etcdSettings are the values of etcd's settings, by the names of their flags.
+// etcdSettings are the values of etcd's settings, by flag name.
 type etcdSettings map[string]string
 
-// parseEtcd is Parse for etcd's settings. Pontoon's variables apply to everything that these do not set.
+// parseEtcd is Parse for etcd's settings. Pontoon's variables apply to everything that those settings leave unset.
 func parseEtcd(args, environ []string) (Config, error) {
 	c := Default()
 	c.AsEtcd, c.PeerFlag = true, "--listen-peer-urls"
@@ -97,7 +97,7 @@ func readEtcdSettings(args, environ []string) (etcdSettings, error) {
 	return readEtcdFile(s["config-file"])
 }
 
-// etcdVariables returns the variables in environ that are settings of etcd. Other programs use the same prefix, for
+// etcdVariables returns the variables in environ that are etcd settings. Other programs use the same prefix, for
 // example in ETCD_ENDPOINTS.
 func etcdVariables(environ []string) map[string]string {
 	found := map[string]string{}
@@ -205,7 +205,7 @@ func (s etcdSettings) translate(c *Config) ([]string, error) {
 	return args, nil
 }
 
-// checkSupport returns an error for the settings that must not be ignored, and adds a warning about those that are.
+// checkSupport returns an error for the settings that must not be ignored, and adds a warning about ignored ones.
 func (s etcdSettings) checkSupport(c *Config) error {
 	var refused, ignored []string
 	for _, name := range slices.Sorted(maps.Keys(s)) {
@@ -217,11 +217,11 @@ func (s etcdSettings) checkSupport(c *Config) error {
 		}
 	}
 	if len(refused) > 0 {
-		return fmt.Errorf("cannot honor %s; settings that concern security or data are never ignored, so remove them "+
-			"if you can do without them", strings.Join(refused, ", "))
+		return fmt.Errorf("cannot honor %s; settings that affect security or data are never ignored, so remove them "+
+			"if you do not need them", strings.Join(refused, ", "))
 	}
 	if len(ignored) > 0 {
-		c.Warnings = append(c.Warnings, "these settings of etcd are ignored: "+strings.Join(ignored, ", "))
+		c.Warnings = append(c.Warnings, "these etcd settings are ignored: "+strings.Join(ignored, ", "))
 	}
 	return nil
 }
@@ -243,7 +243,7 @@ func (s etcdSettings) urls(name, fallback string) (all []string, _ error) {
 func isHTTPS(url string) bool { return strings.HasPrefix(url, "https:") }
 
 // cluster translates the members and the peer port. A member has one peer URL. Its ID in a new cluster is its position
-// among the sorted names; package join looks up the IDs in an existing one.
+// among the sorted names; package join looks up the IDs in an existing cluster.
 func (s etcdSettings) cluster(c *Config, flags map[string]string) error {
 	own, err := s.urls("initial-advertise-peer-urls", "http://localhost:2380")
 	if err != nil {
@@ -271,14 +271,14 @@ func (s etcdSettings) cluster(c *Config, flags map[string]string) error {
 	case state != "new" && state != "existing":
 		return fmt.Errorf("--initial-cluster-state must be new or existing, not %q", state)
 	case slices.ContainsFunc(urls, func(u string) bool { return isHTTPS(u) != isHTTPS(urls[0]) }):
-		return errors.New("--initial-cluster must have either only http URLs or only https URLs")
+		return errors.New("--initial-cluster cannot mix http and https URLs")
 	}
 	flags["id"], flags["cluster"] = strconv.Itoa(self+1), strings.Join(urls, ",")
 	flags["join"] = strconv.FormatBool(state == "existing")
 	return s.peerPort(c, flags, urls[self])
 }
 
-// peerPort selects the listen address at which the others reach the peer URL own.
+// peerPort selects the listen address that corresponds to own, this member's peer URL.
 func (s etcdSettings) peerPort(c *Config, flags map[string]string, own string) error {
 	all, err := s.urls("listen-peer-urls", "http://localhost:2380")
 	if err != nil {
@@ -328,7 +328,7 @@ func (s etcdSettings) certificate(c *Config, flags map[string]string, prefix str
 		switch {
 		case !isHTTPS(u):
 			if cert != "" || verifies {
-				c.Warnings = append(c.Warnings, u+" is served without TLS and certificates, because its scheme is http")
+				c.Warnings = append(c.Warnings, u+" is served without TLS or client certificate checks, because its scheme is http")
 			}
 		case cert == "" || key == "":
 			return fmt.Errorf("%s requires --%scert-file and --%[2]skey-file", u, prefix)
@@ -349,7 +349,7 @@ func (s etcdSettings) timing(flags map[string]string) error {
 	heartbeat, err1 := strconv.ParseUint(cmp.Or(s["heartbeat-interval"], "100"), 10, 31)
 	election, err2 := strconv.ParseUint(cmp.Or(s["election-timeout"], "1000"), 10, 31)
 	if err1 != nil || err2 != nil {
-		return errors.New("--heartbeat-interval and --election-timeout must be numbers of milliseconds")
+		return errors.New("--heartbeat-interval and --election-timeout must be whole numbers of milliseconds")
 	}
 	heartbeat = max(heartbeat, 10, (election+99)/100) // an election takes at most 100 ticks
 	flags["heartbeat"], flags["election-ticks"] = fmt.Sprint(heartbeat, "ms"), fmt.Sprint(max(election/heartbeat, 3))

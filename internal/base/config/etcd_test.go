@@ -73,7 +73,7 @@ func TestEtcdSettings(t *testing.T) {
 			"[{127.0.0.1:2379 --listen-client-urls false} {10.0.0.2:2379 --listen-client-urls true}] " +
 			"[{0.0.0.0:2381 --listen-metrics-urls false}] {c k ca} {c2 k2 ca2} cn\n"
 		if got != want || c.MaxDataBytes != 2<<30 || c.MinTLS != tls.VersionTLS13 || c.ElectionTimeout() != 10*time.Second ||
-			!slices.Contains(c.Warnings, "these settings of etcd are ignored: --snapshot-count") {
+			!slices.Contains(c.Warnings, "these etcd settings are ignored: --snapshot-count") {
 			t.Errorf("%s: %s%+v", source, got, c)
 		}
 	}
@@ -105,7 +105,7 @@ func TestEtcdRefusals(t *testing.T) {
 		https + "--cipher-suites=NONE":                                        "--cipher-suites",
 		"--initial-cluster=a=http://a:1":                                      "does not contain this member",
 		"--initial-cluster=default=https://a:1":                               "must have an https URL",
-		"--initial-cluster=default=http://a:1,b=https://b:1":                  "only https URLs",
+		"--initial-cluster=default=http://a:1,b=https://b:1":                  "cannot mix http and https",
 		"--listen-peer-urls=https://a:1 --peer-cert-file=c --peer-key-file=k": "requires --peer-trusted-ca-file",
 	} {
 		_, err := parseAsEtcd(args)

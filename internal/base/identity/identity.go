@@ -46,7 +46,7 @@ type Config struct {
 	// For the client port:
 	NeedsClientCert bool     // rejects clients without a certificate, unless there is no CA
 	MinTLS          uint16   // zero selects TLS 1.2
-	CipherSuites    []uint16 // nil selects secure ones
+	CipherSuites    []uint16 // nil selects the default
 }
 
 // Identity is the current certificate and the trusted authorities. Its methods are safe for

@@ -269,7 +269,7 @@ func refusePlain(c *trackedConn) error {
 
 // Accept returns the next connection whose handshake is complete.
 func (l *Listener) Accept() (net.Conn, error) {
-	l.start.Do(func() { go l.run() }) // not earlier: until it has loaded its data, a member may not know its peers
+	l.start.Do(func() { go l.run() }) // starts here because a member may not know its peers until it has loaded its data
 	select {
 	case a := <-l.ready:
 		return a.Conn, a.err

@@ -373,7 +373,7 @@ func checkPeerURLs(urls []string) error {
 // checkAnnouncement limits what a member announces, because every snapshot contains the table.
 func (m Member) checkAnnouncement() error {
 	if len(m.Name) > maxURLBytes || len(m.EtcdURLs) > maxURLs {
-		return fmt.Errorf("%w: a member can have a name of %d bytes, and %d URLs for etcd's API", errs.BadRequest, maxURLBytes, maxURLs)
+		return fmt.Errorf("%w: a member can have a name of at most %d bytes, and at most %d etcd URLs", errs.BadRequest, maxURLBytes, maxURLs)
 	}
 	err := checkClientURL(m.ClientURL)
 	for _, u := range m.EtcdURLs {

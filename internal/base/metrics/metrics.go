@@ -123,7 +123,7 @@ func DroppedLogLines(r prometheus.Registerer, dropped func() float64) {
 	}, dropped)
 }
 
-// RequestSeconds are the buckets for the durations of requests. Both APIs use the same, so that they can be added.
+// RequestSeconds are the buckets for request durations. Both APIs use them, so that their histograms can be summed.
 var RequestSeconds = []float64{.0001, .00025, .0005, .001, .0025, .005, .01, .025, .05, .1, .25, .5, 1, 2.5, 5, 10, 30, 60}
 
 // Handler serves /metrics at one port.
@@ -131,7 +131,7 @@ func Handler(g prometheus.Gatherer) http.Handler {
 	return promhttp.HandlerFor(g, promhttp.HandlerOpts{MaxRequestsInFlight: 4})
 }
 
-// etcdNames has the names under which etcd's standard alerts and dashboard expect these metrics.
+// etcdNames lists the names under which etcd's standard alerts and dashboard expect these metrics.
 var etcdNames = map[string][]string{
 	"pontoon_has_leader":             {"etcd_server_has_leader"},
 	"pontoon_is_leader":              {"etcd_server_is_leader"},

@@ -11,7 +11,7 @@
 //	meta    scheduledCompactRev, finishedCompactRev           revision, "_", 0
 //	auth    authEnabled                                       one byte: 1 if clients need a password
 //
-// The buckets authUsers and authRoles have an authpb.User or authpb.Role for each name.
+// The buckets authUsers and authRoles contain an authpb.User or authpb.Role for each name.
 //
 // Changes before the compacted revision are present only if the key still had this value then. A change of the empty key
 // has no effect, but its revision counts.

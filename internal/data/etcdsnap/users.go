@@ -15,7 +15,7 @@ import (
 	"pontoon/internal/data/kv"
 )
 
-// Grant converts a permission of etcd. If its keys are those with a prefix, so are those of the grant.
+// Grant converts an etcd permission. A range that matches a prefix exactly becomes a prefix grant.
 func Grant(p *authpb.Permission) kv.Grant {
 	g := kv.Grant{
 		Prefix: string(p.Key), End: string(p.RangeEnd),
@@ -51,7 +51,7 @@ func Permission(g kv.Grant) *authpb.Permission {
 func readUsers(tx *bbolt.Tx, loader *kv.Loader, l Limits) error {
 	if b := tx.Bucket(authBucket); b != nil && bytes.Equal(b.Get(authEnabled), []byte{1}) {
 		if l.NoUsers {
-			return errors.New("clients need a password for this data in etcd, but --insecure accepts them without one; " +
+			return errors.New("the snapshot has authentication enabled, but --insecure accepts clients without a password; " +
 				"remove the flag, or run etcdctl auth disable and create a new snapshot")
 		}
 		loader.EnableAuth()
@@ -100,8 +100,8 @@ func decodeUser(value []byte) (kv.Token, error) {
 	return t, err
 }
 
-// addUsers adds the users and roles, if there are any. Other tokens cannot be expressed. etcd can require passwords only
-// if the user root has the role root.
+// addUsers adds the users and roles, if there are any. etcd's format cannot represent other tokens. etcd can require
+// passwords only if the user root has the role root.
 func (w *writer) addUsers(s *kv.State) {
 	if s.AuthRevision() == 0 {
 		return

@@ -31,7 +31,7 @@ const (
 	OpFence       Op = 19 // refuse the commands whose credentials were checked earlier (see Proof)
 
 	OpRestoreTokens Op = 20 // create the tokens in Saved; with CheckAbsent in If, only if there never was a token
-	OpAuth          Op = 21 // change users or roles by Auth
+	OpAuth          Op = 21 // change users or roles as specified in Auth
 )
 
 // newestOps has, for each feature level from 1, the highest Op that members at this level support.

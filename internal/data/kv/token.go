@@ -42,14 +42,13 @@ type Token struct {
 	User   bool
 	Roles  []string // sorted; State.Token adds their grants to Rights
 	Salt   string   // if it is not empty, the secret is derived from a password
-	Bcrypt string   // hash of the password for etcd's snapshots; a user from one has no Hash until its first login
+	Bcrypt string   // hash of the password for etcd's snapshots; an imported user has no Hash until its first login
 }
 
-// Anonymous is the Command.By of clients without a token. They have all rights until the first
-// token is created.
+// Anonymous is the Command.By of clients without a token. They have all rights unless the state requires tokens.
 const Anonymous = "*"
 
-// AnonymousName is the name of the token whose rights apply to clients without one after that.
+// AnonymousName is the name of the token whose rights apply to clients without a token once tokens are required.
 const AnonymousName = "anonymous"
 
 // Rights are what a client may do. The zero Rights permit nothing.
@@ -65,7 +64,7 @@ type Grant struct {
 	Write  bool
 
 	// Only the grants of roles have these fields.
-	End       string // if it is not empty, the keys are those from Prefix to End, exclusive; or NoEnd
+	End       string // if set, the grant covers the keys from Prefix to End, exclusive; see also NoEnd
 	WriteOnly bool   // with Write: reading is not permitted
 }
 
@@ -171,8 +170,8 @@ func (s *State) Allowed(c *Command) bool {
 	return false
 }
 
-// mayManage reports whether t may change or delete the token with the name. A user may get any right later, so that
-// requires an admin.
+// mayManage reports whether t may change or delete the named token. Only an admin may manage a user, because a user may
+// be granted any right later.
 func (s *State) mayManage(t *Token, name string) bool {
 	old, _ := s.Token(name)
 	return t.Rights.Tokens && t.Rights.Includes(&old.Rights) && (!old.User || t.IsAdmin())
@@ -368,7 +367,7 @@ func (t *Token) IsAdmin() bool {
 	return t.TTL == 0 && t.Limits == Limits{} && (t.Rights.Includes(&AllRights) || slices.Contains(t.Roles, Root))
 }
 
-// isLastAdmin reports whether the token with the name is the last admin, which must be kept. by is a Command.By. A
+// isLastAdmin reports whether the named token is the last admin, which must be kept. by is a Command.By. A
 // client that has all rights without a token in the state does not need an admin.
 func (s *State) isLastAdmin(by, name string) bool {
 	if t, _ := s.Token(name); by == "" || by == Anonymous || !t.IsAdmin() {

@@ -10,21 +10,21 @@ import (
 	"unicode/utf8"
 )
 
-// etcd's users and roles are a view of tokens. A user is a token with roles. A role is stored as a token that has
-// grants, but no secret, and that State.Token does not return. So snapshots, checksums and backups contain both, and
+// etcd's users and roles are a view of tokens. A user is a token with roles. A role is stored as a token with grants
+// but no secret; State.Token does not return it. Snapshots, checksums and backups therefore cover both, and
 // State.Allowed remains the only place that checks rights.
 
-// Limits of users and roles. Each also counts toward MaxTokens.
+// Limits on users and roles. Each user and role also counts toward MaxTokens.
 const (
-	MaxUserName   = 255 // bytes; also of a role
-	MaxRoles      = 64  // of one user
+	MaxUserName   = 255 // bytes; also applies to role names
+	MaxRoles      = 64  // per user
 	MaxRoleGrants = 512
 )
 
 // Root is the name of the role with all rights, and of the user that must have it while authentication is enabled.
 const Root = "root"
 
-// RolePrefix starts the names of the tokens that store roles.
+// RolePrefix is the name prefix of the tokens that store roles.
 const RolePrefix = "role:"
 
 // AuthOp is the kind of an AuthChange.
@@ -88,7 +88,7 @@ func (t *Token) codeUser(c *coder) {
 func (a *AuthChange) validate() error {
 	switch {
 	case a == nil || a.Op < AuthEnable || a.Op > RevokePermission:
-		return errors.New("the change of users or roles is missing or unknown")
+		return errors.New("the user or role change is missing or unknown")
 	case a.User == AnonymousName && a.Op != GrantRole && a.Op != RevokeRole && a.Op != DeleteUser:
 		return errors.New("the user name " + AnonymousName + " is reserved for clients without a token")
 	case a.Op == AddUser:
@@ -115,7 +115,7 @@ func (t *Token) validateUser() error {
 		err = checkName(role)
 	}
 	if len(t.Roles) > MaxRoles || len(t.Rights.Grants) > MaxRoleGrants || t.Limits != (Limits{}) {
-		return fmt.Errorf("a user can have at most %d roles and no quota, and a role %d permissions", MaxRoles, MaxRoleGrants)
+		return fmt.Errorf("a user can have at most %d roles and no quota, and a role at most %d permissions", MaxRoles, MaxRoleGrants)
 	}
 	for _, g := range t.Rights.Grants {
 		err = cmp.Or(err, g.validate())
@@ -162,7 +162,7 @@ func (s *State) Roles() (names []string) {
 	return names
 }
 
-// AuthRevision returns a number that grows with each change of users or roles.
+// AuthRevision returns a number that grows with each change to users or roles.
 func (s *State) AuthRevision() uint64 { return s.tokens.revision }
 
 // changeAuth executes an OpAuth.

@@ -107,7 +107,7 @@ func TestRefusedAuthChanges(t *testing.T) {
 	}
 }
 
-// Clients keep their leases when authentication is enabled, but cannot use those of each other.
+// Clients keep their leases when authentication is enabled, but cannot use each other's.
 func TestLeaseFromBeforeAuthentication(t *testing.T) {
 	s := withUsers(t, Grant{Prefix: "a/", Write: true})
 	lease := Command{Op: OpGrant, TTL: time.Hour, By: Anonymous}

@@ -2,13 +2,13 @@
 // rights, and writes the audit log. The HTTP API and etcd's API share one Access, so that both apply the same rules
 // and limits.
 //
-//	access.go  the settings, and allowed hosts
-//	caller.go  tokens and certificates, and what their holders may do
+//	access.go    the settings, and allowed hosts
+//	caller.go    tokens and certificates, and what their holders may do
 //	password.go  passwords, and the limits on guessing them
-//	revoke.go  how requests in progress learn that their credentials were revoked
-//	slots.go   limits on concurrent requests, shared between tokens
-//	memory.go  limits on memory
-//	audit.go   the audit log
+//	revoke.go    how requests in progress learn that their credentials were revoked
+//	slots.go     limits on concurrent requests, shared between tokens
+//	memory.go    limits on memory
+//	audit.go     the audit log
 package access
 
 import (

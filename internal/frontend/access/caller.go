@@ -137,7 +137,8 @@ func (c *Caller) Known() (holder string, ok bool) {
 // HasAllRights reports whether no right has to be checked.
 func (c *Caller) HasAllRights() bool { return c.Token == root || c.Token == everyone }
 
-// CheckRead rejects a client that may not read all keys of the spans. Otherwise, StillAllowed checks them from then on.
+// CheckRead rejects a client that may not read all keys in the spans. For a user, it also records the spans, so that
+// StillAllowed rechecks them.
 func (c *Caller) CheckRead(spans ...kv.Span) error {
 	if !c.MayRead(spans...) {
 		return c.MissingRight(readKeys)
@@ -146,7 +147,7 @@ func (c *Caller) CheckRead(spans ...kv.Span) error {
 	return nil
 }
 
-// MayRead reports whether the client's current rights permit reading all keys of the spans.
+// MayRead reports whether the client's current rights permit reading all keys in the spans.
 func (c *Caller) MayRead(spans ...kv.Span) bool {
 	if !c.Token.User && allowsReading(c.Token, spans) {
 		return true

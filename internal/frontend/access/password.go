@@ -21,23 +21,23 @@ import (
 )
 
 // The secret of a user's token is derived from its password with PBKDF2 (RFC 8018). A login repeats the derivation, and
-// returns an ordinary token. So there are no sessions: every member accepts the token until the password is changed.
+// returns an ordinary token. There are no sessions: every member accepts the token until the password is changed.
 //
 // A derivation is slow on purpose, and anyone can request one, so logins wait in queues:
 //
-//	queue              lets this many proceed  purpose
-//	address and user   1                       after a wrong password, the next attempt waits for guessInterval
-//	all that guess     1                       those that have just sent a wrong password together count as one address
-//	address            1                       addresses take turns
-//	CPUs               half of them            other requests continue
+//	queue             concurrency    purpose
+//	address and user  1              after a wrong password, the next attempt waits for guessInterval
+//	all guessers      1              all clients that have just sent a wrong password count as one address
+//	address           1              addresses take turns
+//	CPUs              half the CPUs  other requests can still be served
 //
-// Once a user has logged in from an address, its logins from there need no derivation: the member remembers a keyed hash
-// of the password. They only wait in a queue that allows knownGuesses wrong passwords per guessInterval. So a client that
-// guesses does not lock out others behind the same proxy.
+// Once a user has logged in from an address, its logins from there need no derivation: the member remembers a keyed
+// hash of the password. These logins wait only in a queue that allows knownGuesses wrong passwords per guessInterval. A
+// client that guesses therefore does not lock out others behind the same proxy.
 
 const (
 	maxPassword     = 72      // bytes of a new password; the limit of bcrypt, and so of etcd
-	maxLoginBytes   = 1 << 10 // of a password at a login; older versions of etcd accepted longer ones
+	maxLoginBytes   = 1 << 10 // bytes of a password in a login; older versions of etcd accepted longer ones
 	guessInterval   = time.Second
 	knownGuesses    = 64
 	maxLogins       = 4096   // in progress; one client address can have half of them
@@ -69,7 +69,7 @@ type logins struct {
 	known  map[queueKey]knownLogin
 }
 
-// queueKey identifies a queue. user is empty for that of an address, and both are empty for that of all that guess.
+// queueKey identifies a queue. For an address's queue, user is empty. For the queue of all guessers, host is empty too.
 type queueKey struct {
 	host, user string
 	known      bool // the user has logged in from this address with its current password
@@ -80,7 +80,7 @@ type knownLogin struct {
 	sum         [sha256.Size]byte // of knownKey and the password
 }
 
-// queue lets a limited number of logins proceed. It exists only while it has any.
+// queue lets a limited number of logins proceed. It exists only while it contains a login.
 type queue struct {
 	turns   chan struct{} // a semaphore
 	size    int           // guarded by logins.mu
@@ -121,7 +121,7 @@ func (l *logins) resize(key queueKey, change int) (*queue, int) {
 	return q, q.size
 }
 
-// recall returns the last login of a user from an address, and whether it had the user's current password.
+// recall returns the last login of a user from an address, and whether it used the user's current password.
 func (l *logins) recall(host string, user *kv.Token) (knownLogin, bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -159,7 +159,7 @@ func (c *Caller) host() string {
 	return cmp.Or(host, "unknown")
 }
 
-// compute runs a slow function when it is the turn of the client's address, and a CPU is available.
+// compute runs a slow function once the client's address has its turn and a CPU is available.
 func (c *Caller) compute(ctx context.Context, f func()) error {
 	_, leave, err := c.Access.logins.enter(ctx, queueKey{host: c.host()})
 	if err != nil {
@@ -197,7 +197,7 @@ func (c *Caller) HashPassword(ctx context.Context, change *kv.AuthChange, passwo
 }
 
 // Login returns the token for a user and its password. The password may also be the token itself. convert must
-// execute its argument with all rights; it is called at the first login of a user from etcd.
+// execute its argument with all rights; it is called at the first login of a user imported from etcd.
 //
 // Login returns errs.Overloaded if too many others are waiting, or if it had to wait until ctx ended.
 func (c *Caller) Login(ctx context.Context, user, password string, convert func(*kv.AuthChange) error) (token string, err error) {

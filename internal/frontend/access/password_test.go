@@ -99,7 +99,7 @@ func TestGuessingIsLimited(t *testing.T) {
 	})
 }
 
-// The hash in a snapshot of etcd is no credential; only the password is.
+// The hash in an etcd snapshot is not a credential; only the password is.
 func TestPasswordFromEtcd(t *testing.T) {
 	defer cheapPasswords()()
 	old, err := bcrypt.GenerateFromPassword([]byte("right"), bcrypt.MinCost)

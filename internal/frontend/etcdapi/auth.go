@@ -20,7 +20,7 @@ import (
 	"pontoon/internal/frontend/access"
 )
 
-// Every token is a user. Package kv has the rules for users and roles, and package access those for passwords.
+// Every token is a user. Package kv has the rules for users and roles, and package access has those for passwords.
 
 // authRefusal is a reason for which the state machine refuses a kind of change. An op of zero stands for any kind.
 type authRefusal struct {
@@ -41,7 +41,7 @@ var authErrors = map[authRefusal]error{
 	{why: kv.RefusedTooManyTokens}:             status.Error(codes.ResourceExhausted, "etcdserver: too many users and roles"),
 }
 
-// changeAuth changes users or roles. If there is a password, the change gets its hash.
+// changeAuth changes users or roles. If a password is given, its hash is added to the change.
 func (s *Server) changeAuth(ctx context.Context, change kv.AuthChange, password ...string) (*pb.ResponseHeader, error) {
 	c, err := s.authorize(ctx, access.ManageTokens)
 	if err != nil {
@@ -69,7 +69,7 @@ func badRequest(err error) error {
 	return status.Error(codes.InvalidArgument, "etcdserver: "+err.Error())
 }
 
-// checkAuthChange returns etcd's errors for missing names, and rejects a change that this member's flags would override.
+// checkAuthChange returns etcd's errors for missing names, and rejects changes that this member's flags would override.
 func (s *Server) checkAuthChange(c *kv.AuthChange) error {
 	switch {
 	case c.Op == kv.AddUser && c.User == "":
@@ -118,7 +118,7 @@ func (s *Server) AuthStatus(ctx context.Context, _ *pb.AuthStatusRequest) (*pb.A
 
 // Authenticate returns the token for a user and its password, or for the name of a token and the token itself.
 func (s *Server) Authenticate(ctx context.Context, r *pb.AuthenticateRequest) (*pb.AuthenticateResponse, error) {
-	if proto.Size(r) > freeBody { // as with JSON; while it waits, it would use the memory for other logins
+	if proto.Size(r) > freeBody { // as with JSON; a large request would hold memory that other logins need
 		return nil, rpctypes.ErrGRPCRequestTooLarge
 	}
 	callOf(ctx).logsIn.Store(true)
@@ -128,7 +128,7 @@ func (s *Server) Authenticate(ctx context.Context, r *pb.AuthenticateRequest) (*
 	token, err := c.Login(ctx, r.Name, r.Password, func(change *kv.AuthChange) error {
 		res, err := s.node.Propose(ctx, &kv.Command{Op: kv.OpAuth, Auth: change})
 		if err == nil && res.Refused != kv.NotRefused {
-			err = access.ErrWrongPassword // it was changed meanwhile
+			err = access.ErrWrongPassword // the password was changed in the meantime
 		}
 		return err
 	})
@@ -166,7 +166,7 @@ func (s *Server) UserAdd(ctx context.Context, r *pb.AuthUserAddRequest) (*pb.Aut
 // UserChangePassword replaces a user's password, which revokes its token.
 func (s *Server) UserChangePassword(ctx context.Context, r *pb.AuthUserChangePasswordRequest) (*pb.AuthUserChangePasswordResponse, error) {
 	if r.Password == "" {
-		return nil, badRequest(errors.New("the password is empty; a hashed password is not supported"))
+		return nil, badRequest(errors.New("the password is empty; hashed passwords are not supported"))
 	}
 	h, err := s.changeAuth(ctx, kv.AuthChange{Op: kv.SetPassword, User: r.Name}, r.Password)
 	return &pb.AuthUserChangePasswordResponse{Header: h}, err
@@ -184,7 +184,7 @@ func (s *Server) UserGrantRole(ctx context.Context, r *pb.AuthUserGrantRoleReque
 	return &pb.AuthUserGrantRoleResponse{Header: h}, err
 }
 
-// UserRevokeRole takes a role from a user.
+// UserRevokeRole revokes a role from a user.
 func (s *Server) UserRevokeRole(ctx context.Context, r *pb.AuthUserRevokeRoleRequest) (*pb.AuthUserRevokeRoleResponse, error) {
 	h, err := s.changeAuth(ctx, kv.AuthChange{Op: kv.RevokeRole, User: r.Name, Role: r.Role})
 	return &pb.AuthUserRevokeRoleResponse{Header: h}, err
@@ -196,7 +196,7 @@ func (s *Server) RoleAdd(ctx context.Context, r *pb.AuthRoleAddRequest) (*pb.Aut
 	return &pb.AuthRoleAddResponse{Header: h}, err
 }
 
-// RoleDelete deletes a role, and takes it from all users.
+// RoleDelete deletes a role, and revokes it from all users.
 func (s *Server) RoleDelete(ctx context.Context, r *pb.AuthRoleDeleteRequest) (*pb.AuthRoleDeleteResponse, error) {
 	h, err := s.changeAuth(ctx, kv.AuthChange{Op: kv.DeleteRole, Role: r.Role})
 	return &pb.AuthRoleDeleteResponse{Header: h}, err

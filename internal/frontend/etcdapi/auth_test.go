@@ -36,7 +36,7 @@ func (n *testNode) reader(t *testing.T, prefixes ...string) *clientv3.Client {
 	return n.dial(t, clientv3.Config{Username: "app", Password: password})
 }
 
-// A reduced right ends the watches that needed it, whether or not their keys change. The others continue.
+// Revoking a permission ends the watches that depend on it, whether or not their keys change. The others continue.
 func TestReducedRightEndsWatches(t *testing.T) {
 	n := serve(t)
 	n.put(t, "lost/leader", "")

@@ -29,8 +29,8 @@ func (s *Server) members() (all []*pb.Member) {
 	return all
 }
 
-// MemberList lists the members. Patroni makes this call by JSON before it has a token, so a JSON client without one gets
-// the names and client URLs.
+// MemberList lists the members. Patroni makes this call over JSON before it has a token, so a JSON client without one
+// gets the names and client URLs.
 func (s *Server) MemberList(ctx context.Context, r *pb.MemberListRequest) (*pb.MemberListResponse, error) {
 	c, err := s.caller(ctx)
 	if errors.Is(err, errs.Unauthenticated) && callOf(ctx).json {
@@ -200,7 +200,7 @@ func (s *Server) HashKV(ctx context.Context, r *pb.HashKVRequest) (*pb.HashKVRes
 	return resp, err
 }
 
-// Hash returns the hash of HashKV for the current revision.
+// Hash returns the same hash as HashKV for the current revision.
 func (s *Server) Hash(ctx context.Context, _ *pb.HashRequest) (*pb.HashResponse, error) {
 	resp, err := s.HashKV(ctx, &pb.HashKVRequest{})
 	return &pb.HashResponse{Header: resp.GetHeader(), Hash: resp.GetHash()}, err

@@ -261,8 +261,8 @@ func (s *Server) tap(ctx context.Context, i *tap.Info) (context.Context, error) 
 
 // addUnidentified returns the context for a call from a client that this member cannot identify.
 //
-// Newer calls end the oldest ones. Any burst of calls would then make logins fail, because they wait for a slow hash.
-// So a login gets another second for its message to arrive. After that, package access limits it.
+// New calls evict the oldest ones. Any burst of calls would then make logins fail, because logins wait for a slow hash.
+// A login therefore gets an extra second for its message to arrive. After that, package access limits it.
 func (s *Server) addUnidentified(ctx context.Context) context.Context {
 	c := callOf(ctx)
 	ctx, cancel := context.WithCancel(ctx)

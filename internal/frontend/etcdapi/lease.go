@@ -215,7 +215,7 @@ func (s *Server) allKeys(ctx context.Context, lease int64) (keys []string, err e
 	return keys, err
 }
 
-// LeaseLeases lists all leases. This requires the right to read all keys or, for a user, those of the leases.
+// LeaseLeases lists all leases. This requires the right to read all keys or, for a user, all keys attached to leases.
 func (s *Server) LeaseLeases(ctx context.Context, _ *pb.LeaseLeasesRequest) (*pb.LeaseLeasesResponse, error) {
 	c, err := s.caller(ctx)
 	if err != nil {

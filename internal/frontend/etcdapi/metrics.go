@@ -23,7 +23,7 @@ type Monitoring struct {
 	Public   bool                  // /metrics requires no token, as in etcd
 }
 
-// callMetrics count the calls by gRPC and by JSON. They have the names and labels that etcd's alerts use.
+// callMetrics count gRPC and JSON calls. They have the names and labels that etcd's alerts use.
 type callMetrics struct {
 	started, handled *prometheus.CounterVec
 	seconds          *prometheus.HistogramVec
@@ -34,17 +34,17 @@ func newCallMetrics(reg prometheus.Registerer) callMetrics {
 	f, labels := promauto.With(reg), []string{"grpc_type", "grpc_service", "grpc_method"}
 	named := func(name, help string) prometheus.CounterOpts { return prometheus.CounterOpts{Name: name, Help: help} }
 	return callMetrics{
-		started: f.NewCounterVec(named("grpc_server_started_total", "Calls of etcd's API that have started."), labels),
-		handled: f.NewCounterVec(named("grpc_server_handled_total", "Calls of etcd's API that have ended."), append(labels, "grpc_code")),
+		started: f.NewCounterVec(named("grpc_server_started_total", "Calls to etcd's API that have started."), labels),
+		handled: f.NewCounterVec(named("grpc_server_handled_total", "Calls to etcd's API that have ended."), append(labels, "grpc_code")),
 		seconds: f.NewHistogramVec(prometheus.HistogramOpts{
-			Name: "grpc_server_handling_seconds", Help: "Latency of unary calls of etcd's API.", Buckets: metrics.RequestSeconds,
+			Name: "grpc_server_handling_seconds", Help: "Latency of unary calls to etcd's API.", Buckets: metrics.RequestSeconds,
 		}, labels),
 		received: f.NewCounter(named("etcd_network_client_grpc_received_bytes_total", "Bytes received from gRPC clients.")),
 		sent:     f.NewCounter(named("etcd_network_client_grpc_sent_bytes_total", "Bytes sent to gRPC clients.")),
 	}
 }
 
-// method has the labels of a call.
+// method holds the labels of a call.
 type method struct{ kind, service, name string }
 
 const unaryKind = "unary"

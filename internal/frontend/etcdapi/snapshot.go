@@ -44,7 +44,7 @@ func (s *Server) Snapshot(_ *pb.SnapshotRequest, out pb.Maintenance_SnapshotServ
 	if err != nil {
 		return err
 	}
-	if state.AuthRevision() > 0 && !c.Token.Rights.Includes(&kv.AllRights) { // it contains the hashes of passwords
+	if state.AuthRevision() > 0 && !c.Token.Rights.Includes(&kv.AllRights) { // the snapshot contains password hashes
 		return errs.Forbidden
 	}
 	defer s.newHold(ctx).Begin().Release()

@@ -468,8 +468,8 @@ func (ws *watchStream) deliver(w *oneWatch, messages []*eventMessage) bool {
 	return true
 }
 
-// endIfForbidden cancels a watch whose client has lost the right to read its keys, and reports whether it did. The other
-// watches of the stream continue.
+// endIfForbidden cancels a watch whose client has lost the right to read its keys, and reports whether it did. Other
+// watches on the stream continue.
 func (ws *watchStream) endIfForbidden(w *oneWatch) bool {
 	forbidden := !ws.c.MayRead(w.filter.Spans...)
 	if forbidden {

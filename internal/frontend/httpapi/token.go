@@ -156,7 +156,7 @@ func (c *Call) updateToken() error {
 }
 
 func (c *Call) deleteToken() error {
-	_, exists := c.api.b.Token(c.req.Target) // the name of a user can have other characters
+	_, exists := c.api.b.Token(c.req.Target) // user names allow more characters than token names
 	if wrong := (&kv.Token{Name: c.req.Target}).Validate(); wrong != nil && !exists {
 		return badRequest(wrong.Error())
 	}

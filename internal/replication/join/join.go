@@ -38,7 +38,7 @@ type Joiner struct {
 	Cfg          config.Config
 	Number       uint64              // random ID of the data directory, see membership.Member
 	MayBootstrap bool                // whether it may create a new cluster if no other member has data
-	FindID       bool                // whether its ID in an existing cluster is that of its peer URL, rather than Cfg.ID
+	FindID       bool                // whether to look up its ID in an existing cluster by peer URL instead of using Cfg.ID
 	Retired      *storage.Retirement // if set, this member replaces the retired one
 	Known        []membership.Member // members listed in old files; queried in addition to those in --cluster
 	Call         transport.PeerClient

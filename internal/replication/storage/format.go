@@ -19,7 +19,7 @@ const formatFile = "format"
 func checkFormat(dir string) (isNew bool, err error) {
 	for _, name := range []string{"member/snap/db", "member/wal"} {
 		if _, err := os.Lstat(filepath.Join(dir, name)); err == nil {
-			return false, fmt.Errorf("%w: %s is a data directory of etcd and was not changed; to move its data, start etcd, "+
+			return false, fmt.Errorf("%w: %s is an etcd data directory and was left unchanged; to move its data, start etcd, "+
 				"stop its clients and run 'etcdctl snapshot save FILE', then start all members with an empty --data-dir and "+
 				"'--initial-data FILE' (with etcd's flags: PONTOON_INITIAL_DATA=FILE)", ErrRefused, dir)
 		}

@@ -18,7 +18,7 @@ var acceptedDifferences = []struct{ request, difference, reason string }{
 	},
 	{
 		`KV/Txn`, `(not found|required revision).* → .*(not found|required revision)`,
-		"if there are several errors, another one may be returned",
+		"if several errors apply, a different one may be returned",
 	},
 	{`^Watch/Watch`, `\.prev_kv\.`, "events have their previous entry, even if its revision was compacted"},
 	{`^Maintenance/Status`, `^dbSize`, "an empty store has the size 0"},
@@ -35,7 +35,7 @@ var acceptedDifferences = []struct{ request, difference, reason string }{
 	},
 	{
 		`Auth/RoleGrantPermission.*key:"d" range_end:"a"`, `(denied|is empty|auth token).* → .*invalid auth management`,
-		"if there are several errors, another one may be returned",
+		"if several errors apply, a different one may be returned",
 	},
 	{`^AS (nobody|alice) .*Auth/AuthStatus`, `^header`, "a client without a valid token learns only that it needs one"},
 	{`Auth/UserGet $`, `name not found.* → .*name is empty`, "etcd lets a client without a token get the empty name"},
@@ -45,9 +45,9 @@ var acceptedDifferences = []struct{ request, difference, reason string }{
 	},
 	{
 		`^Auth/RoleGet role:"overlap"`, `^perm`,
-		"of permissions with the same first key, etcd can replace only the first one, and duplicates the others",
+		"among permissions with the same first key, etcd can replace only the first one, and duplicates the others",
 	},
-	{`Auth/AuthStatus`, `^authRevision = `, "changes are counted in another way; the number only has to grow"},
+	{`Auth/AuthStatus`, `^authRevision = `, "changes are counted differently; the number only has to grow"},
 	{
 		`Auth/UserChangePassword name:"\w+"( hashedPassword:.*)?$`, `^ok → .*the password is empty`,
 		"bcrypt hashes are not accepted, and etcd would store an empty one, which locks the user out",
@@ -58,7 +58,7 @@ var acceptedDifferences = []struct{ request, difference, reason string }{
 	},
 	{
 		`^AS alice KV/Put key:"inbox" ignore_value`, `^ok → PermissionDenied`,
-		"a put that keeps the value also needs the right to read, because it reveals whether the key exists",
+		"a put that keeps the value also needs read access, because it reveals whether the key exists",
 	},
 	{`^GET /health`, `^(Content-Type|body|health|reason) = `, "the same JSON, but with its own content type"},
 	{`^POST /v3/lease/keepalive x`, `^ok → 400 `, "etcd closes the connection"},

@@ -77,7 +77,7 @@ var authRequests = map[string][]string{
 		`key:$key`, `key:$key`, `key:"a" range_end:"b"`, `key:"a/" range_end:"a0"`, `key:"b" range_end:"d"`,
 		`key:"a" range_end:"c"`, `key:$key range_end:"\x00"`, `key:"\x00" range_end:"\x00"`,
 	},
-	"$granted": { // each starts at another key; see requests.txt for the others
+	"$granted": { // each starts at a different key; see requests.txt for the others
 		`key:"a"`, `key:"a/" range_end:"a0"`, `key:"a/1"`, `key:"a0" range_end:"b"`, `key:"b" range_end:"d"`,
 		`key:"c" range_end:"\x00"`, `key:"\x00" range_end:"\x00"`, `key:"0" range_end:"b"`, `key:"d" range_end:"a"`,
 	},
