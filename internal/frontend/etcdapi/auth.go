@@ -155,6 +155,9 @@ func (s *Server) AuthDisable(ctx context.Context, _ *pb.AuthDisableRequest) (*pb
 
 // UserAdd creates a user without any rights.
 func (s *Server) UserAdd(ctx context.Context, r *pb.AuthUserAddRequest) (*pb.AuthUserAddResponse, error) {
+	if r.HashedPassword != "" && r.Password == "" { // otherwise, the user would get an empty password
+		return nil, badRequest(errors.New("hashed passwords are not supported"))
+	}
 	password := []string{r.Password}
 	if r.GetOptions().GetNoPassword() {
 		password = nil

@@ -116,6 +116,13 @@ func TestFlagsOverrideAuthentication(t *testing.T) {
 	}
 }
 
+func TestHashedPasswordIsRejected(t *testing.T) {
+	_, err := serve(t).server.UserAdd(directCall(t), &pb.AuthUserAddRequest{Name: "app", HashedPassword: "hash"})
+	if err == nil {
+		t.Error("the user was created with an empty password")
+	}
+}
+
 func TestPermissionsKeepTheirForm(t *testing.T) {
 	for keys, want := range map[[2]string]kv.Span{
 		{"a", ""}: kv.SingleKey("a"), {"a/", "a0"}: kv.Prefix("a/"), {"a", "c"}: {Start: "a", End: "c"},
