@@ -45,7 +45,10 @@ func (m *etcdMember) start(t *testing.T, cluster []*etcdMember, env ...string) {
 	m.URL = m.url
 }
 
-func (m *etcdMember) waitReady() { m.WaitForLog("ready to serve client requests") }
+func (m *etcdMember) waitReady() {
+	m.WaitReady()
+	m.WaitForLog("ready to serve client requests")
+}
 
 func (m *etcdMember) dial(t *testing.T, user, password string) *clientv3.Client {
 	t.Helper()

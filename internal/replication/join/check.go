@@ -59,11 +59,6 @@ func CheckRemoved(ctx context.Context, call transport.PeerClient, cfg config.Con
 // not.
 func (m *Starter) checkCluster(ctx context.Context, table, last *membership.Table) error {
 	cfg := m.Cfg
-	if cfg.AsEtcd && !cfg.Moved {
-		cfg.Cluster = tablePeers(cfg, last)
-		m.serveWaiting(nil, func() string { return "the member is starting" })() // closes the ports
-		return m.Reopen()                                                        // the peer port now accepts the certificates of these members
-	}
 	if cfg.Replace || cfg.AsEtcd {
 		cfg.Cluster = withCurrentIDs(cfg, last)
 	} else {

@@ -50,12 +50,18 @@ func (m *Starter) Start(ctx context.Context) (*storage.Loaded, *membership.Table
 	}
 	switch {
 	case r.Snap.Index > 0:
+		entered := table != nil
 		table = r.Table()
 		if err := CheckLevel(m.Cfg.Level, table); err != nil {
 			return nil, nil, err
 		}
 		// The last change may be committed even if this log does not contain the commit index yet.
-		err = m.checkCluster(ctx, table, r.TableAt(math.MaxUint64))
+		if last := r.TableAt(math.MaxUint64); !m.Cfg.AsEtcd || m.Cfg.Moved {
+			err = m.checkCluster(ctx, table, last)
+		} else if !entered {
+			m.serveWaiting(nil, func() string { return "the member is starting" })() // closes the ports
+			err = m.reopen(last)
+		}
 	case table == nil: // the member has joined, but was stopped before it received its first snapshot
 		table, err = m.resume(ctx, r.Meta)
 	}
@@ -199,8 +205,13 @@ func (m *Starter) enter(ctx context.Context, n *Joiner) (*membership.Table, erro
 		m.Cfg.Rename(n.Cfg.ID)
 		m.Renamed(n.Cfg.ID)
 	}
+	return table, m.reopen(table)
+}
+
+// reopen opens the ports again. With etcd's flags, the peer port then accepts the certificates of the members in table.
+func (m *Starter) reopen(table *membership.Table) error {
 	if m.Cfg.AsEtcd {
 		m.Cfg.Cluster = tablePeers(m.Cfg, table)
 	}
-	return table, m.Reopen()
+	return m.Reopen()
 }
