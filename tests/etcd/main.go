@@ -57,6 +57,9 @@ var suites = []suite{
 	{
 		name: "etcdctl", module: "go.etcd.io/etcd/tests/v3", packages: []string{"common"},
 		args: []string{"-tags=e2e"}, programs: []string{"go.etcd.io/etcd/etcdctl/v3"},
+		seam: []edit{ // these tests start etcd with JWT, although they are about something else
+			{file: "common/auth_test.go", old: "ClusterSize: 1, AuthToken: defaultAuthToken}))", new: "ClusterSize: 1}))"},
+		},
 	},
 	{
 		name: "clients", module: "go.etcd.io/etcd/tests/v3",

@@ -69,11 +69,15 @@ func TestProcessAsEtcd(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute)
 	defer cancel()
 	all := []*etcdMember{newEtcdMember(t, "m"), newEtcdMember(t, "b"), newEtcdMember(t, "x")}
-	for _, m := range all {
-		m.start(t, all)
-	}
+	all[0].start(t, all)
+	all[0].WaitForLog("once all members in --initial-cluster are running")
+	all[1].start(t, all)
+	all[2].start(t, all)
 	for _, m := range all {
 		m.waitReady()
+	}
+	if os.MkdirAll(filepath.Join(all[0].dir, "m.etcd", "member"), 0o700) == nil {
+		t.Error("etcd could start in the data directory")
 	}
 	c := all[0].dial(t, "", "")
 	harness.Must(t, errorOf(c.Put(ctx, "key", "value")))
@@ -183,4 +187,9 @@ func TestProcessNamedEtcd(t *testing.T) {
 	if files, err := fs.Glob(os.DirFS(dir), "data/*"); err != nil || fmt.Sprint(files) != "[data/member]" {
 		t.Errorf("etcd's data directory contains %q: %v", files, err)
 	}
+	other := harness.NewCluster(t, 1)
+	other.Start(1)
+	other.KillAll()
+	harness.Must(t, os.MkdirAll(filepath.Join(other.DataDir(1), "member/wal"), 0o700))
+	other.Spawn(1).WantFailure(1, "to continue with Pontoon's data")
 }

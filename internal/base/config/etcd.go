@@ -162,6 +162,8 @@ func yamlText(value any) string {
 	switch v := value.(type) {
 	case nil:
 		return ""
+	case float64: // tools write large numbers as 8.589934592e+09
+		return strconv.FormatFloat(v, 'f', -1, 64)
 	case []any:
 		var items []string
 		for _, item := range v {
@@ -190,8 +192,10 @@ func (s etcdSettings) translate(c *Config) ([]string, error) {
 	if hosts := s["host-whitelist"]; !strings.Contains(hosts, "*") {
 		flags["allowed-hosts"] = regexp.MustCompile(`:[0-9]+(,|$)`).ReplaceAllString(hosts, "$1") // without ports
 	}
-	if s.isSet("quota-backend-bytes") && !strings.HasPrefix(s["quota-backend-bytes"], "-") {
-		flags["max-data-bytes"] = s["quota-backend-bytes"]
+	if quota, err := strconv.ParseInt(cmp.Or(s["quota-backend-bytes"], "0"), 0, 64); err != nil {
+		return nil, errors.New("--quota-backend-bytes must be a number of bytes")
+	} else if quota > 0 {
+		flags["max-data-bytes"] = fmt.Sprint(max(quota, 1<<20))
 	}
 	if err := cmp.Or(s.checkSupport(c), s.cluster(c, flags), s.clientPorts(c, flags), s.timing(flags), s.tlsOptions(c)); err != nil {
 		return nil, err
@@ -367,4 +371,16 @@ func (s etcdSettings) tlsOptions(c *Config) (err error) {
 		}
 	}
 	return nil
+}
+
+var etcdFlagNames = strings.NewReplacer(
+	"without --join", "with --initial-cluster-state=new", "--cluster", "--initial-cluster", "--initial-data", "PONTOON_INITIAL_DATA",
+)
+
+// WithFlagNames returns a message about joining a cluster, with the names of the settings that the operator has used.
+func (c *Config) WithFlagNames(message string) string {
+	if c.AsEtcd {
+		return etcdFlagNames.Replace(message)
+	}
+	return message
 }

@@ -85,6 +85,9 @@ func TestEtcdLeniency(t *testing.T) {
 	if err != nil || c.ListenEtcd != "http://a:1" || !slices.Equal(c.AllowedHosts, []string{"a", "b"}) {
 		t.Errorf("%+v, %v", c, err)
 	}
+	if c, err := parseAsEtcd("--quota-backend-bytes=5120"); err != nil || c.MaxDataBytes != 1<<20 || yamlText(8e9) != "8000000000" {
+		t.Errorf("a quota of %d bytes, %v; 8e9 in YAML is %s", c.MaxDataBytes, err, yamlText(8e9))
+	}
 }
 
 func TestEtcdRefusals(t *testing.T) {

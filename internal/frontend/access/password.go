@@ -10,6 +10,7 @@ import (
 	"fmt"
 	"net"
 	"runtime"
+	"strings"
 	"sync"
 	"time"
 
@@ -36,8 +37,7 @@ import (
 // client that guesses therefore does not lock out others behind the same proxy.
 
 const (
-	maxPassword     = 72      // bytes of a new password; the limit of bcrypt, and so of etcd
-	maxLoginBytes   = 1 << 10 // bytes of a password in a login; older versions of etcd accepted longer ones
+	maxPassword     = 72 // bytes of a new password; the limit of bcrypt, and so of etcd
 	guessInterval   = time.Second
 	knownGuesses    = 64
 	maxLogins       = 4096   // in progress; one client address can have half of them
@@ -231,9 +231,10 @@ func (c *Caller) Login(ctx context.Context, user, password string, convert func(
 
 // checkPassword is the part of Login that waits in the queues.
 func (c *Caller) checkPassword(ctx context.Context, user, password string, convert func(*kv.AuthChange) error) (token string, err error) {
+	password = password[:min(len(password), maxPassword)] // older versions of etcd accepted longer ones, but ignored the rest
 	l, host, sum := &c.Access.logins, c.host(), sha256.Sum256([]byte(knownKey+password))
 	t, _ := c.Access.Tokens.Token(user)
-	if t.Salt == "" || len(password) > maxLoginBytes {
+	if t.Salt == "" {
 		return "", ErrWrongPassword
 	}
 	_, known := l.recall(host, &t)
@@ -274,7 +275,9 @@ func (c *Caller) verify(ctx context.Context, t *kv.Token, password string, conve
 	change, matchesEtcd := &kv.AuthChange{Op: kv.ConvertPassword, User: t.Name, Salt: t.Salt, Bcrypt: t.Bcrypt}, false
 	err := c.compute(ctx, func() {
 		token, change.Hash = derive(t.Name, password, t.Salt)
-		matchesEtcd = t.Hash == [sha256.Size]byte{} && bcrypt.CompareHashAndPassword([]byte(t.Bcrypt), []byte(password)) == nil
+		// bcrypt also accepts repetitions of the password with NUL in between. Those must not replace it.
+		matchesEtcd = t.Hash == [sha256.Size]byte{} && !strings.Contains(password, "\x00") &&
+			bcrypt.CompareHashAndPassword([]byte(t.Bcrypt), []byte(password)) == nil
 	})
 	switch {
 	case err != nil:

@@ -112,6 +112,9 @@ func TestPasswordFromEtcd(t *testing.T) {
 			t.Errorf("%s: %v", user, err)
 		}
 	}
+	if _, err := login(t.Context(), a, "10.0.0.2:1", "a_b c", "right\x00right"); err != ErrWrongPassword {
+		t.Errorf("a repetition of the password: %v", err)
+	}
 	token, err := (&Caller{Access: a}).Login(t.Context(), "a_b c", "right", func(change *kv.AuthChange) error {
 		a.Tokens.(stateTokens).Apply(1, &kv.Batch{Commands: []kv.Command{{Op: kv.OpAuth, Auth: change}}}, nil)
 		return nil

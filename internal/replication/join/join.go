@@ -61,12 +61,12 @@ func (n *Joiner) Enter(ctx context.Context) (*membership.Table, error) {
 			continue // all members have responded: start the second round
 		}
 		if why := err.Error(); ctx.Err() == nil && n.waitReason.Swap(why) != why {
-			n.Log.Info("waiting for "+n.awaited(), zap.Error(err))
+			n.Log.Info("waiting for "+n.awaited(), zap.String("error", n.Cfg.WithFlagNames(why)))
 		}
 		if err := wait.Sleep(ctx, pollInterval); errors.Is(err, context.Canceled) { // the process is shutting down
 			return nil, err
 		} else if err != nil {
-			return nil, fmt.Errorf("join: gave up after %v: %v", n.Cfg.JoinTimeout, n.waitReason.Load())
+			return nil, fmt.Errorf("join: gave up after %v: %v", n.Cfg.JoinTimeout, n.Cfg.WithFlagNames(n.clientReason()))
 		}
 	}
 }
@@ -305,7 +305,7 @@ func CheckJoin(m *membership.Table, cfg config.Config, number uint64, peer strin
 	case self.InstanceID != 0 && self.InstanceID != number && cfg.AsEtcd:
 		return fmt.Errorf("%w: member %s already exists in the cluster of %s, but its data directory %s is empty. "+
 			"Check --data-dir and that the disk is mounted. Only if the data is lost, start it once with PONTOON_REPLACE=true, "+
-			"or run etcdctl member remove %x and etcdctl member add", storage.ErrRefused, cfg.Name, peer, cfg.DataDir, cfg.ID)
+			"or run etcdctl member remove %x and etcdctl member add", storage.ErrRefused, cfg.Name, cfg.Schemes([]string{peer})[0], cfg.DataDir, cfg.ID)
 	case self.InstanceID != 0 && self.InstanceID != number:
 		// A member that has lost its data could vote a second time in the same term.
 		return fmt.Errorf("%w: member %d already exists in the cluster of %s, but its data directory %s is empty. "+

@@ -10,6 +10,7 @@ import (
 	"net"
 	"net/http"
 	"os"
+	"path/filepath"
 
 	"go.uber.org/zap"
 
@@ -48,6 +49,7 @@ func (m *Starter) Start(ctx context.Context) (*storage.Loaded, *membership.Table
 	if err := os.Remove(m.Disk.NumberPath()); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, nil, fmt.Errorf("data directory: %w", err)
 	}
+	m.keepEtcdOut()
 	switch {
 	case r.Snap.Index > 0:
 		entered := table != nil
@@ -71,6 +73,16 @@ func (m *Starter) Start(ctx context.Context) (*storage.Loaded, *membership.Table
 			storage.ErrRefused, m.Cfg.DataDir, r.Meta.ClusterID, table.ClusterID)
 	}
 	return r, table, err
+}
+
+// keepEtcdOut creates a file where etcd needs a directory. If etcd's binary returns, for example with a package upgrade,
+// it then fails instead of serving an empty store without authentication.
+func (m *Starter) keepEtcdOut() {
+	if m.Cfg.AsEtcd {
+		if err := os.WriteFile(filepath.Join(m.Cfg.DataDir, "member"), nil, 0o600); err != nil {
+			m.Log.Warn("could not protect the data directory from being used by etcd", zap.Error(err))
+		}
+	}
 }
 
 // load loads the data directory. If the member had to join a cluster first, it also returns the member table.

@@ -17,14 +17,18 @@ const formatFile = "format"
 // checkFormat returns an error that wraps ErrRefused if dir has a different format. It changes nothing. isNew reports
 // whether the directory has neither a format nor data yet.
 func checkFormat(dir string) (isNew bool, err error) {
-	for _, name := range []string{"member/snap/db", "member/wal"} {
-		if _, err := os.Lstat(filepath.Join(dir, name)); err == nil {
-			return false, fmt.Errorf("%w: %s is an etcd data directory and was left unchanged; to move its data, start etcd, "+
-				"stop its clients and run 'etcdctl snapshot save FILE', then start all members with an empty --data-dir and "+
-				"'--initial-data FILE' (with etcd's flags: PONTOON_INITIAL_DATA=FILE)", ErrRefused, dir)
-		}
-	}
 	found, err := readFormat(dir)
+	for _, name := range []string{"member/snap/db", "member/wal"} {
+		if _, statErr := os.Lstat(filepath.Join(dir, name)); statErr != nil {
+			continue
+		} else if err == nil {
+			return false, fmt.Errorf("%w: etcd was started on Pontoon's data in %s, and has created a separate store; "+
+				"to continue with Pontoon's data, move %s away", ErrRefused, dir, filepath.Join(dir, "member"))
+		}
+		return false, fmt.Errorf("%w: %s is an etcd data directory and was left unchanged; to move its data, start etcd, "+
+			"stop its clients and run 'etcdctl snapshot save FILE', then start all members with an empty --data-dir and "+
+			"'--initial-data FILE' (with etcd's flags: PONTOON_INITIAL_DATA=FILE)", ErrRefused, dir)
+	}
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
 		return true, nil
