@@ -32,22 +32,30 @@ func withUsers(t *testing.T, grants ...Grant) *State {
 // Allows agrees with a check of each key.
 func TestAllowsMatchesEachKey(t *testing.T) {
 	keys := []string{"", "a", "a\x00", "aa", "ab", "b", "b\x00", "ba", "c", "\xff", "\xff\xff"}
-	key := rapid.SampledFrom([]string{"", "a", "aa", "b", "\xff"})
-	end := rapid.SampledFrom([]string{"", NoEnd, "a\x00", "ab", "b", "b\x00", "c"})
+	starts, ends := []string{"", "a", "aa", "b", "\xff"}, []string{"", NoEnd, "a\x00", "ab", "b", "b\x00", "c"}
+	key, end := rapid.SampledFrom(starts), rapid.SampledFrom(ends)
 	rapid.Check(t, func(t *rapid.T) {
 		r := Rights{Grants: rapid.SliceOfN(rapid.Custom(func(t *rapid.T) Grant {
 			kind := rapid.IntRange(0, 2).Draw(t, "kind")
 			return Grant{Prefix: key.Draw(t, "key"), End: end.Draw(t, "end"), Write: kind > 0, WriteOnly: kind == 2}
 		}), 0, 4).Draw(t, "grants")}
-		span, write := (&Grant{Prefix: key.Draw(t, "from"), End: end.Draw(t, "to")}).Span(), rapid.Bool().Draw(t, "write")
-		want := !slices.ContainsFunc(keys, func(key string) bool {
-			return span.Contains(key) && !slices.ContainsFunc(r.Grants, func(g Grant) bool {
-				return g.Span().Contains(key) && (write && g.Write || !write && !g.WriteOnly)
-			})
-		})
-		if got := r.Allows(span, write); !span.Empty() && got != want {
-			t.Errorf("Allows(%q, %v) = %v", span, write, got)
+		for _, from := range starts {
+			for _, to := range ends {
+				span := (&Grant{Prefix: from, End: to}).Span()
+				for _, write := range []bool{false, true} {
+					want := !slices.ContainsFunc(keys, func(key string) bool { return span.Contains(key) && !r.allowsKey(key, write) })
+					if got := r.Allows(span, write); !span.Empty() && got != want {
+						t.Errorf("Allows(%q, %v) = %v", span, write, got)
+					}
+				}
+			}
 		}
+	})
+}
+
+func (r *Rights) allowsKey(key string, write bool) bool {
+	return slices.ContainsFunc(r.Grants, func(g Grant) bool {
+		return g.Span().Contains(key) && (write && g.Write || !write && !g.WriteOnly)
 	})
 }
 
