@@ -10,6 +10,7 @@ import (
 	"os/signal"
 	"slices"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"syscall"
 	"time"
@@ -166,6 +167,7 @@ type server struct {
 	clientListener, peerListener net.Listener             // clientListener is nil without the HTTP API
 	self                         membership.Member        // what this member announces
 	ports                        []port
+	serving                      sync.WaitGroup   // of ports
 	backups                      *backup.Schedule // nil without --backup-dir
 	manager                      *host.ServiceManager
 	renamed                      func(id uint64) // called when the member gets a new ID
@@ -322,7 +324,7 @@ func (s *server) run(ctx context.Context) error {
 	go s.store.MonitorAvailability(watch)
 	go s.store.manageHistory(watch)
 	for _, p := range s.ports {
-		go func() { serving <- p.Serve(p.listener) }()
+		s.serving.Go(func() { serving <- p.Serve(p.listener) })
 	}
 	go s.publishAddresses(watch)
 	if s.clientID != nil {
@@ -432,7 +434,8 @@ func (s *server) close() error {
 	for _, p := range s.ports {
 		err = errors.Join(err, p.Close())
 	}
-	s.tr.Stop() // waits for what is being written to these connections
+	s.serving.Wait() // a server that had not started yet closes its port only now, and a restart needs the port
+	s.tr.Stop()      // waits for what is being written to these connections
 	if s.audit != nil {
 		err = errors.Join(err, s.audit.Close())
 	}
