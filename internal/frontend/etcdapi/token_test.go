@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"pontoon/internal/testing/effort"
+	"pontoon/internal/testing/poll"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -116,11 +117,14 @@ func TestBusyTokenLeavesSlots(t *testing.T) {
 	token, _ := n.Token("busy")
 	get := func(c *clientv3.Client) error { _, err := c.Get(t.Context(), "a/1"); return err }
 	renew := func(c *clientv3.Client) error {
-		for {
-			if _, err := c.KeepAliveOnce(t.Context(), 1); !errors.Is(err, io.EOF) { // the stream ended before the client sent
-				return err
-			}
+		ctx, cancel := context.WithCancel(t.Context())
+		defer cancel()
+		stream, err := pb.NewLeaseClient(c.ActiveConnection()).LeaseKeepAlive(ctx)
+		if err == nil {
+			_ = stream.Send(&pb.LeaseKeepAliveRequest{ID: 1}) // if the stream has ended, Recv returns the reason
+			_, err = stream.Recv()
 		}
+		return err
 	}
 	elect := func(c *clientv3.Client) error {
 		_, err := epb.NewElectionClient(c.ActiveConnection()).Resign(t.Context(), &epb.ResignRequest{})
@@ -159,6 +163,10 @@ func TestBusyTokenLeavesSlots(t *testing.T) {
 		{"memory", memory, renew},
 		{"watch", slots(&n.server.access.Watches, access.MaxWatches), watch}, // last, because the client may keep its stream
 	} {
+		// The member releases what a call has used only after the client has received the response.
+		poll.Until(t, "earlier calls to end", func() bool {
+			return n.server.limits.Memory.Calls.Used() == 0 && n.server.active.Used.Load() == 0
+		})
 		held := 0
 		for x.use(true) {
 			held++
