@@ -152,8 +152,8 @@ var mutants = []mutant{
 	},
 	{
 		name: "a member with an empty data directory reuses its old ID", file: "internal/replication/join/join.go",
-		before: "self.InstanceID != 0 && self.InstanceID != number",
-		after:  "false",
+		before: "self.InstanceID != 0 && self.InstanceID != number:",
+		after:  "false:",
 		test:   "TestJoinerIsRejected",
 	},
 	{
@@ -299,10 +299,10 @@ var mutants = []mutant{
 		test:   "TestServerConnectsItsParts",
 	},
 	{
-		name: "client certificates stay valid after their authority was removed", file: "listener.go",
-		before: "s.clientID.Trusts",
+		name: "client certificates stay valid after their authority was removed", file: "internal/frontend/access/access.go",
+		before: "id.Trusts",
 		after:  "func(*tls.ConnectionState) bool { return true }",
-		test:   "TestAccessDuringMigration",
+		test:   "TestAccessDuringMigration", in: ".",
 	},
 	{
 		name: "--max-value-bytes is ignored", file: "listener.go",
@@ -377,8 +377,8 @@ var mutants = []mutant{
 	},
 	{
 		name: "a watch that has not begun gets progress notifications", file: "internal/frontend/etcdapi/watch.go",
-		before: "!ws.sendNext(w) && w.started() {",
-		after:  "!ws.sendNext(w) {",
+		before: "!ws.sendNext(w) && w.started() &&",
+		after:  "!ws.sendNext(w) &&",
 		test:   "TestIdleProgress",
 	},
 }
