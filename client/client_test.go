@@ -89,7 +89,9 @@ func TestSecretFile(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			revision, err := cl.Put(t.Context(), "k", []byte("v"), nil)
+			// A TLS server closes the connection after its response to plain HTTP. If a body arrived after
+			// that, the kernel would reset the connection, and the response could be lost.
+			revision, err := cl.Put(t.Context(), "k", nil, nil)
 			failed := err != nil && c.err != "" && strings.Contains(err.Error(), c.err)
 			if succeeded := err == nil && c.err == "" && revision == 7; !failed && !succeeded {
 				t.Errorf("%d, %v", revision, err)

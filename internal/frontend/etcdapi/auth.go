@@ -212,7 +212,8 @@ func (s *Server) RoleGrantPermission(
 	if r.Perm == nil {
 		return nil, rpctypes.ErrGRPCPermissionNotGiven
 	}
-	if _, known := authpb.Permission_Type_name[int32(r.Perm.PermType)]; !known || len(r.Perm.Key) == 0 || spanOf(r.Perm.Key, r.Perm.RangeEnd).Empty() {
+	_, known := authpb.Permission_Type_name[int32(r.Perm.PermType)]
+	if !known || len(r.Perm.Key) == 0 || spanOf(r.Perm.Key, r.Perm.RangeEnd).Empty() {
 		return nil, rpctypes.ErrGRPCInvalidAuthMgmt
 	}
 	h, err := s.changeAuth(ctx, kv.AuthChange{Op: kv.GrantPermission, Role: r.Name, Grant: etcdsnap.Grant(r.Perm)})

@@ -108,7 +108,8 @@ func TestFlagsOverrideAuthentication(t *testing.T) {
 	s.access.Root, s.access.Open = func() []string { return nil }, true
 	_, enable := s.AuthEnable(directCall(t), &pb.AuthEnableRequest{})
 	_, disable := s.AuthDisable(directCall(t), &pb.AuthDisableRequest{})
-	if enable == nil || disable == nil || !strings.Contains(enable.Error(), "--insecure") || !strings.Contains(disable.Error(), "--secret-file") {
+	if enable == nil || disable == nil ||
+		!strings.Contains(enable.Error(), "--insecure") || !strings.Contains(disable.Error(), "--secret-file") {
 		t.Errorf("enable: %v; disable: %v", enable, disable)
 	}
 	if _, err := s.RoleAdd(directCall(t), &pb.AuthRoleAddRequest{Name: "r"}); err != nil || !s.access.Tokens.NeedsToken() {

@@ -76,7 +76,9 @@ func (s *Server) counted(d *grpc.ServiceDesc) *grpc.ServiceDesc {
 	out := *d
 	out.Methods = slices.Clone(d.Methods)
 	for i, m := range d.Methods {
-		out.Methods[i].Handler = func(srv any, ctx context.Context, decode func(any) error, next grpc.UnaryServerInterceptor) (resp any, _ error) {
+		out.Methods[i].Handler = func(
+			srv any, ctx context.Context, decode func(any) error, next grpc.UnaryServerInterceptor,
+		) (resp any, _ error) {
 			err := s.calls.count(method{unaryKind, d.ServiceName, m.MethodName}, func() (err error) {
 				resp, err = m.Handler(srv, ctx, decode, next)
 				return err

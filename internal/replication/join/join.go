@@ -305,7 +305,8 @@ func CheckJoin(m *membership.Table, cfg config.Config, number uint64, peer strin
 	case self.InstanceID != 0 && self.InstanceID != number && cfg.AsEtcd:
 		return fmt.Errorf("%w: member %s already exists in the cluster of %s, but its data directory %s is empty. "+
 			"Check --data-dir and that the disk is mounted. Only if the data is lost, start it once with PONTOON_REPLACE=true, "+
-			"or run etcdctl member remove %x and etcdctl member add", storage.ErrRefused, cfg.Name, cfg.Schemes([]string{peer})[0], cfg.DataDir, cfg.ID)
+			"or run etcdctl member remove %x and etcdctl member add",
+			storage.ErrRefused, cfg.Name, cfg.Schemes([]string{peer})[0], cfg.DataDir, cfg.ID)
 	case self.InstanceID != 0 && self.InstanceID != number:
 		// A member that has lost its data could vote a second time in the same term.
 		return fmt.Errorf("%w: member %d already exists in the cluster of %s, but its data directory %s is empty. "+

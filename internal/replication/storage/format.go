@@ -6,6 +6,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 )
 
 // format is the number of the only data directory format that this version reads and writes. It covers all files,
@@ -18,18 +19,14 @@ const formatFile = "format"
 // whether the directory has neither a format nor data yet.
 func checkFormat(dir string) (isNew bool, err error) {
 	found, err := readFormat(dir)
-	for _, name := range []string{"member/snap/db", "member/wal"} {
-		if _, statErr := os.Lstat(filepath.Join(dir, name)); statErr != nil {
-			continue
-		} else if err == nil {
-			return false, fmt.Errorf("%w: etcd was started on Pontoon's data in %s, and has created a separate store; "+
-				"to continue with Pontoon's data, move %s away", ErrRefused, dir, filepath.Join(dir, "member"))
-		}
+	switch etcd := hasEtcdData(dir); {
+	case etcd && err == nil:
+		return false, fmt.Errorf("%w: etcd was started on Pontoon's data in %s, and has created a separate store; "+
+			"to continue with Pontoon's data, move %s away", ErrRefused, dir, filepath.Join(dir, "member"))
+	case etcd:
 		return false, fmt.Errorf("%w: %s is an etcd data directory and was left unchanged; to move its data, start etcd, "+
 			"stop its clients and run 'etcdctl snapshot save FILE', then start all members with an empty --data-dir and "+
 			"'--initial-data FILE' (with etcd's flags: PONTOON_INITIAL_DATA=FILE)", ErrRefused, dir)
-	}
-	switch {
 	case errors.Is(err, fs.ErrNotExist):
 		return true, nil
 	case errors.Is(err, errBadFormat):
@@ -46,6 +43,13 @@ func checkFormat(dir string) (isNew bool, err error) {
 			"start this member with that version", ErrRefused, dir, found, format)
 	}
 	return false, nil
+}
+
+func hasEtcdData(dir string) bool {
+	return slices.ContainsFunc([]string{"member/snap/db", "member/wal"}, func(name string) bool {
+		_, err := os.Lstat(filepath.Join(dir, name))
+		return err == nil
+	})
 }
 
 // readFormat returns the format of dir, or fs.ErrNotExist if the directory is new. Data without a format file has
