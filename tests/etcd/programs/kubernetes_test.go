@@ -81,9 +81,9 @@ func (k *kubernetes) serve(s store, flags ...string) *exec.Cmd {
 }
 
 // control starts the controllers.
-func (k *kubernetes) control(flags ...string) {
+func (k *kubernetes) control(flags ...string) *exec.Cmd {
 	k.Helper()
-	k.spawn(exec.Command(program(k.T, "kube-controller-manager", kubernetesPackage), append(flags,
+	return k.spawn(exec.Command(program(k.T, "kube-controller-manager", kubernetesPackage), append(flags,
 		"--kubeconfig="+k.config, "--leader-elect=false", "--secure-port=0",
 		"--service-account-private-key-file="+k.pair, "--root-ca-file="+k.ca)...))
 }

@@ -5,6 +5,7 @@ import (
 	"net/http"
 	"os/exec"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -26,7 +27,7 @@ func TestUndoNamespace(t *testing.T) {
 	c := start(t)
 	k := newKubernetes(c.workspace)
 	k.serve(c.store("root"))
-	k.control()
+	controllers := k.control()
 	k.createShop()
 	k.ctl("create", "configmap", "changed")
 	k.ctl("create", "configmap", "deleted")
@@ -48,6 +49,8 @@ func TestUndoNamespace(t *testing.T) {
 	k.ctl("wait", "--for=create", "--timeout=10m", "configmap/kube-root-ca.crt")
 	others := k.ctl("get", "configmaps", "--output=yaml")
 
+	end(controllers, syscall.SIGKILL) // as the document requires
+	k.control()
 	command := harness.Submatches("(?s)\npontoon (undo .*?)```", harness.ReadFile(t, "../../../docs/kubernetes.md"))[0]
 	command = strings.NewReplacer("'", "", "\\\n", "", "14:02", moment.Format(time.RFC3339)).Replace(command)
 	plan := strings.Join(strings.Fields(c.pontoon(append(strings.Fields(command), "--dry-run")...)), " ")
