@@ -73,7 +73,7 @@ func start(args []string) int {
 		log.Warn(w)
 	}
 	zap.RedirectStdLog(log.Logger) // of libraries: only the log writes to standard error
-	metrics.DroppedLogLines(prometheus.DefaultRegisterer, func() float64 { return float64(log.Dropped()) })
+	metrics.DroppedLogLines(prometheus.DefaultRegisterer, log.Dropped)
 	defer func() { _ = log.Sync() }() // fails only if standard error is closed
 	return exitCode(serve(signalContext(hangupSignals()...), cfg, log), log)
 }

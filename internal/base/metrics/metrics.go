@@ -11,6 +11,7 @@ package metrics
 import (
 	"net/http"
 	"reflect"
+	"strings"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -31,12 +32,9 @@ type Events struct {
 
 // New creates and registers the event metrics.
 func New(r prometheus.Registerer) *Events {
-	f := promauto.With(r)
-	counter := func(name, help string) prometheus.Counter {
-		return f.NewCounter(prometheus.CounterOpts{Name: "pontoon_" + name, Help: help})
-	}
+	counter := func(name, help string) prometheus.Counter { return Counter(r, name, help) }
 	histogram := func(name, help string, first, factor float64, buckets int) prometheus.Histogram {
-		return f.NewHistogram(prometheus.HistogramOpts{
+		return promauto.With(r).NewHistogram(prometheus.HistogramOpts{
 			Name:    "pontoon_" + name,
 			Help:    help,
 			Buckets: prometheus.ExponentialBuckets(first, factor, buckets),
@@ -95,32 +93,38 @@ func Register(r prometheus.Registerer, look func() State) {
 	r.MustRegister(gauges(look))
 }
 
+// Counter registers and returns a counter. Its name gets the prefix pontoon_.
+func Counter(r prometheus.Registerer, name, help string) prometheus.Counter {
+	return promauto.With(r).NewCounter(prometheus.CounterOpts{Name: "pontoon_" + name, Help: help})
+}
+
+// Func registers a metric whose value is read by each scrape: a counter if its name ends with _total, and otherwise a
+// gauge. The name gets the prefix pontoon_.
+func Func(r prometheus.Registerer, name string, value func() int64, help string) {
+	opts, read := prometheus.Opts{Name: "pontoon_" + name, Help: help}, func() float64 { return float64(value()) }
+	if strings.HasSuffix(name, "_total") {
+		promauto.With(r).NewCounterFunc(prometheus.CounterOpts(opts), read)
+	} else {
+		promauto.With(r).NewGaugeFunc(prometheus.GaugeOpts(opts), read)
+	}
+}
+
 // Certificates registers a gauge of when the first certificate of this member expires.
 func Certificates(r prometheus.Registerer, expiry func() time.Time) {
-	promauto.With(r).NewGaugeFunc(prometheus.GaugeOpts{
-		Name: "pontoon_certificate_end_timestamp_seconds",
-		Help: "When the first certificate of this member expires, as a Unix time.",
-	}, func() float64 { return float64(expiry().Unix()) })
+	Func(r, "certificate_end_timestamp_seconds", func() int64 { return expiry().Unix() },
+		"When the first certificate of this member expires, as a Unix time.")
 }
 
 // Backups registers a gauge of when the newest backup of this member was started, and a counter of failures.
 func Backups(r prometheus.Registerer, last func() time.Time, failures func() int64) {
-	promauto.With(r).NewGaugeFunc(prometheus.GaugeOpts{
-		Name: "pontoon_backup_timestamp_seconds",
-		Help: "When the newest complete backup of this member was started, as a Unix time; 0 if there is none.",
-	}, func() float64 { return float64(last().Unix()) })
-	promauto.With(r).NewCounterFunc(prometheus.CounterOpts{
-		Name: "pontoon_backup_failures_total",
-		Help: "Failed attempts to write a backup; each is retried within a minute.",
-	}, func() float64 { return float64(failures()) })
+	Func(r, "backup_timestamp_seconds", func() int64 { return last().Unix() },
+		"When the newest complete backup of this member was started, as a Unix time; 0 if there is none.")
+	Func(r, "backup_failures_total", failures, "Failed attempts to write a backup; each is retried within a minute.")
 }
 
 // DroppedLogLines registers a counter of the log lines that could not be written.
-func DroppedLogLines(r prometheus.Registerer, dropped func() float64) {
-	promauto.With(r).NewCounterFunc(prometheus.CounterOpts{
-		Name: "pontoon_log_lines_dropped_total",
-		Help: "Log lines that were dropped because standard error was blocked.",
-	}, dropped)
+func DroppedLogLines(r prometheus.Registerer, dropped func() int64) {
+	Func(r, "log_lines_dropped_total", dropped, "Log lines that were dropped because standard error was blocked.")
 }
 
 // RequestSeconds are the buckets for request durations. Both APIs use them, so that their histograms can be summed.

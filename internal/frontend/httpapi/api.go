@@ -27,7 +27,6 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"go.uber.org/zap"
 
-	"pontoon/api"
 	"pontoon/internal/base/errs"
 	"pontoon/internal/base/metrics"
 	"pontoon/internal/data/kv"
@@ -55,22 +54,16 @@ const (
 	drainPiece      = 64 << 10         // must arrive within drainTime
 )
 
-// These header values are shared by all responses, because net/http only reads them.
+const plainText = "text/plain; charset=utf-8"
+
+// The header values of the most frequent responses are shared, because net/http only reads them.
 var (
-	headerRetryAfter  = []string{"1"}
-	headerProblemJSON = []string{api.ProblemType}
-	headerJSON        = []string{"application/json"}
-	headerPlainText   = []string{"text/plain; charset=utf-8"}
-	headerOctets      = []string{"application/octet-stream"}
-	headerNosniff     = []string{"nosniff"}
-	headerSandbox     = []string{"sandbox"}
-	headerZero        = []string{"0"}
-	headerOne         = []string{"1"}
-	headerTrue        = []string{"true"}
-	headerClose       = []string{"close"}
-	headerBearer      = []string{"Bearer"}
-	headerAccept      = []string{"Accept"}
-	headerEcho        = []string{"return=representation"}
+	headerJSON    = []string{"application/json"}
+	headerOctets  = []string{"application/octet-stream"}
+	headerNoStore = []string{"no-store"}
+	headerNosniff = []string{"nosniff"}
+	headerSandbox = []string{"sandbox"}
+	headerAccept  = []string{"Accept"}
 )
 
 // httpAPI is the handler of the HTTP API. It starts no goroutines, and holds no lock while it waits.
@@ -146,7 +139,7 @@ func (a *httpAPI) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	} else if r.TransferEncoding != nil {
 		// With a Content-Length as well, net/http would continue with the next request, although a proxy may disagree
 		// about where it starts (RFC 9112, section 6.1).
-		w.Header()["Connection"] = headerClose
+		w.Header().Set("Connection", "close")
 	}
 	c := &Call{api: a, route: &otherRoute, w: w, r: r, start: time.Now(), bodyPending: r.ContentLength != 0}
 	if c.conn = conns.Of(r.Context()); c.conn != nil {

@@ -38,7 +38,7 @@ func (c *Call) authorize() error {
 	if err := c.req.Authorize(right); err != nil {
 		return err
 	}
-	if c.opt.tokens && !c.req.Token.Rights.Tokens { // not by Authorize, because a stale export needs no majority
+	if c.opt.isOn(optTokens) && !c.req.Token.Rights.Tokens { // not by Authorize, because a stale export needs no majority
 		return c.req.MissingRight("tokens")
 	}
 	if c.route.needs != needKeys || c.mutates() || c.req.HasAllRights() {

@@ -78,7 +78,7 @@ func TestResponseBudget(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				h, send := newAPI(t)
 				stalled := []*rawhttp.Conn{send("GET /a"), send("GET /v1/kv/b")}
-				if got := h.m.inFlight.Load(); got != 0 {
+				if got := h.inFlight.Load(); got != 0 {
 					t.Errorf("%d slots are held", got)
 				}
 				start := time.Now()
@@ -137,7 +137,7 @@ func TestBodyBudget(t *testing.T) {
 	}
 	first := slow("/v1/kv/a")
 	poll.Until(t, "half of a body", func() bool { return bodies.Used() >= half-minBodyBuffer })
-	if n := h.m.inFlight.Load(); n != 0 {
+	if n := h.inFlight.Load(); n != 0 {
 		t.Errorf("a body that is being sent holds %d slots", n)
 	}
 	others := []*rawhttp.Conn{slow("/v1/kv/b"), slow("/c")}
@@ -162,7 +162,7 @@ func TestBodyBudget(t *testing.T) {
 	if a := rawhttp.Exchange(t, addr, "PUT", "/large", "", strings.Repeat("x", 800000)); a.Status != 204 {
 		t.Errorf("afterwards: %d", a.Status)
 	}
-	poll.Until(t, "the room to be given back", func() bool { return bodies.Used() == 0 && h.m.inFlight.Load() == 0 })
+	poll.Until(t, "the room to be given back", func() bool { return bodies.Used() == 0 && h.inFlight.Load() == 0 })
 }
 
 // HTTP/2 streams need no connection of their own, so the number of those whose bodies are being read is limited. HTTP/1

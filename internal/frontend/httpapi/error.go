@@ -78,9 +78,9 @@ func (c *Call) writeProblem(p *api.Error, ref *httpError) {
 	h := c.w.Header()
 	switch p.Status {
 	case http.StatusTooManyRequests, http.StatusServiceUnavailable:
-		h["Retry-After"] = headerRetryAfter
+		h.Set("Retry-After", "1")
 	case http.StatusUnauthorized:
-		h["WWW-Authenticate"] = headerBearer
+		h["WWW-Authenticate"] = []string{"Bearer"} // spelled as in its standard
 	case http.StatusMethodNotAllowed:
 		h["Allow"] = []string{ref.allow}
 	}
@@ -90,10 +90,10 @@ func (c *Call) writeProblem(p *api.Error, ref *httpError) {
 	}
 	c.safetyHeaders()
 	h["Vary"] = headerAccept
-	h["Content-Type"] = headerPlainText
+	h.Set("Content-Type", plainText)
 	body := []byte(plainProblem(p, ref.firstLine))
 	if c.acceptsJSON() {
-		h["Content-Type"] = headerProblemJSON
+		h.Set("Content-Type", api.ProblemType)
 		body, _ = json.Marshal(p) // cannot fail, because it contains only strings and numbers
 		body = append(body, '\n')
 	}

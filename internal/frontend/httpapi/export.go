@@ -6,7 +6,6 @@ import (
 	"encoding/json"
 	"io"
 	"net/http"
-	"strconv"
 	"time"
 
 	"go.uber.org/zap"
@@ -46,9 +45,8 @@ func (c *Call) headExport() error {
 }
 
 func (c *Call) exportHeaders(v *kv.View) {
-	h := c.w.Header()
-	h["Kv-Revision"] = []string{strconv.FormatInt(v.Revision(), 10)}
-	h["Content-Type"] = headerNDJSON
+	c.setRevision(v.Revision())
+	c.w.Header()["Content-Type"] = headerNDJSON
 	c.safetyHeaders()
 }
 
@@ -75,7 +73,7 @@ func (c *Call) export() error {
 		waits = false
 		c.req.Release()
 		c.exportHeaders(v)
-		end, err = exportEntries(v, c.opt.span, c.opt.keys, func(e *api.Entry) error {
+		end, err = exportEntries(v, c.opt.span, c.opt.isOn(optKeys), func(e *api.Entry) error {
 			p.entry(e)
 			p.buf = append(p.buf, '\n')
 			if len(p.buf) == 1 && p.err == nil { // a piece was sent
@@ -83,7 +81,7 @@ func (c *Call) export() error {
 			}
 			return p.err
 		})
-		if c.opt.tokens {
+		if c.opt.isOn(optTokens) {
 			exportTokens(v, &c.req.Token.Rights, &end, func(line []byte) []byte { return p.spill(append(p.buf, line...)) })
 		}
 		return cmp.Or(err, p.err)

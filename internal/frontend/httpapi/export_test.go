@@ -107,7 +107,7 @@ func TestExportErrors(t *testing.T) {
 		"Accept: application/problem+json"); a.Status != 410 || problemOf(t, a).CompactRevision == 0 {
 		t.Errorf("compacted: %d %s", a.Status, a.Body)
 	}
-	if n := h.m.inFlight.Load(); n != 0 {
+	if n := h.inFlight.Load(); n != 0 {
 		t.Errorf("%d slots are in use", n)
 	}
 }
@@ -270,7 +270,7 @@ func TestExportBound(t *testing.T) {
 		go func() { done <- ask(t, h, "GET", "/v1/kv", "", acceptNDJSON) }()
 		<-begun
 	}
-	if n := h.m.inFlight.Load(); n != 0 {
+	if n := h.inFlight.Load(); n != 0 {
 		t.Errorf("%d slots held by exports that stream", n)
 	}
 	a := ask(t, h, "GET", "/v1/kv", "", acceptNDJSON, "Accept: application/json;q=0.5")

@@ -9,6 +9,7 @@ import (
 	"net/http"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -253,8 +254,9 @@ func testLimits() frontend.Limits {
 type testAPI struct {
 	http.Handler
 	*fakeBackend
-	m   *httpMetrics
-	reg *prometheus.Registry
+	m        *httpMetrics
+	reg      *prometheus.Registry
+	inFlight *atomic.Int64 // requests that wait on the store
 }
 
 // anybody accepts all clients until a token is created.
@@ -267,7 +269,7 @@ func newTestAPIOver(b Backend, f *fakeBackend, l frontend.Limits) *testAPI {
 	reg := prometheus.NewRegistry()
 	who := anybody(b)
 	m := NewMetrics(reg, who)
-	return &testAPI{New(b, testHandlers, l, who, m, reg, zap.NewNop()), f, m, reg}
+	return &testAPI{New(b, testHandlers, l, who, m, reg, zap.NewNop()), f, m, reg, &who.InFlight.Used}
 }
 
 // serveTest serves h on a socket until the test ends, and returns its address.

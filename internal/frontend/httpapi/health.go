@@ -59,8 +59,8 @@ func (c *Call) getReady() error { return c.writeChecks(c.api.b.Checks) }
 func (c *Call) writeChecks(checks func(context.Context) []frontend.Check) error {
 	ctx, cancel := c.req.WithDeadline()
 	defer cancel()
-	status, text := frontend.ReportChecks(checks(ctx), c.opt.verbose)
-	c.w.Header()["Content-Type"] = headerPlainText
+	status, text := frontend.ReportChecks(checks(ctx), c.opt.isOn(optVerbose))
+	c.w.Header().Set("Content-Type", plainText)
 	c.safetyHeaders()
 	c.writeHeader(status)
 	_, _ = io.WriteString(c.w, text) // an error means that the client has left

@@ -1,6 +1,7 @@
 package httpapi
 
 import (
+	"bytes"
 	"cmp"
 	"errors"
 	"io"
@@ -30,6 +31,7 @@ import (
 type importer struct {
 	entryReader
 	c       *Call
+	streams bool // the import is streamed
 	timeout time.Duration
 	chunk   importChunk
 	done    api.Imported
@@ -65,22 +67,27 @@ func (c *Call) importKeys() error {
 	if !c.req.CanWrite() { // before the body needs memory
 		return c.req.MissingRight(access.ForKeys)
 	}
-	limits := entryLimits{c.api.l.MaxKeyBytes, c.api.l.MaxValueBytes, minTTL, maxTTL}
-	if c.opt.restore {
-		limits = storedLimits
+	im := importer{c: c, timeout: c.req.Deadline.Sub(c.start), streams: !c.opt.isOn(optAtomic | optIdempotency)}
+	run := im.onePiece
+	if im.streams {
+		run = im.streamed
 	}
-	im := importer{entryReader: newEntryReader(limits, c.opt.restore), c: c, timeout: c.req.Deadline.Sub(c.start)}
-	var err error
-	if c.opt.atomic || c.opt.has(optIdempotency) {
-		err = im.onePiece()
-	} else {
-		err = im.streamed()
-	}
-	if err != nil {
+	if err := run(); err != nil {
 		return err
 	}
-	c.w.Header()["Kv-Revision"] = []string{strconv.FormatInt(im.done.Revision, 10)}
+	c.setRevision(im.done.Revision)
 	return c.writeJSON(http.StatusOK, im.done)
+}
+
+// readFrom sets the source of the lines.
+func (im *importer) readFrom(src io.Reader) {
+	c := im.c
+	limits := entryLimits{c.api.l.MaxKeyBytes, c.api.l.MaxValueBytes, minTTL, maxTTL}
+	if c.opt.isOn(optRestore) {
+		limits = storedLimits
+	}
+	im.entryReader = newEntryReader(src, limits, c.opt.isOn(optRestore))
+	im.lines.reserve = c.resizeBody
 }
 
 // inSlot holds a slot during the whole import, so that a busy member rejects it before it starts, and not in the
@@ -97,7 +104,7 @@ func (im *importer) inSlot(run func() error) error {
 // next returns the next entry or delete. A restore collects the tokens before it; other imports ignore them.
 func (im *importer) next() (e importEntry, err error) {
 	for e, err = im.entryReader.next(); err == nil && e.token != ""; e, err = im.entryReader.next() {
-		if im.restore && (im.c.opt.tokens || !im.c.opt.has(optTokens)) {
+		if im.restore && (im.c.opt.isOn(optTokens) || !im.c.opt.has(optTokens)) {
 			if err := im.addToken(&e); err != nil {
 				return e, err
 			}
@@ -123,7 +130,7 @@ func (im *importer) withRevision(run func() error) error {
 
 // renewDeadline sets the deadline for the next wait of a streamed import.
 func (im *importer) renewDeadline() {
-	if im.lines.src != nil && !im.c.opt.has(optTimeout) {
+	if im.streams && !im.c.opt.has(optTimeout) {
 		im.c.req.Deadline = time.Now().Add(im.timeout)
 	}
 }
@@ -142,7 +149,7 @@ func (im *importer) streamed() error {
 }
 
 func (im *importer) stream() error {
-	im.lines.src, im.lines.reserve = &bodyReader{c: im.c}, im.c.resizeBody
+	im.readFrom(&bodyReader{c: im.c})
 	for {
 		e, err := im.next()
 		switch {
@@ -183,7 +190,7 @@ func (im *importer) onePiece() error {
 }
 
 func (im *importer) proposePiece(body []byte) error {
-	im.lines.buf = body
+	im.readFrom(bytes.NewReader(body))
 	put := map[string]int64{} // the line with the put of each key, if atomic=true
 	for {
 		e, err := im.next()
@@ -200,7 +207,7 @@ func (im *importer) proposePiece(body []byte) error {
 		if err := im.c.reserveBody(lineBytes); err != nil {
 			return &httpError{err: err, hint: "retry later, or split the import into several requests"}
 		}
-		if im.c.opt.atomic && !e.delete {
+		if im.c.opt.isOn(optAtomic) && !e.delete {
 			put[e.key] = im.line
 		}
 		im.add(&e)
@@ -239,7 +246,7 @@ func (im *importer) flush(id *kv.IdempotencyKey) error {
 		}
 	}
 	if len(k.ops) > 0 || id != nil {
-		txn := &kv.Txn{Then: k.ops, SeparateRevisions: !im.c.opt.atomic, CountsOnly: true}
+		txn := &kv.Txn{Then: k.ops, SeparateRevisions: !im.c.opt.isOn(optAtomic), CountsOnly: true}
 		res, err := im.propose(kv.Command{Op: kv.OpTxn, IdempotencyKey: id, Txn: txn})
 		if errors.Is(err, errs.LeaseNotFound) && id == nil {
 			return im.withoutLease(err)
@@ -262,7 +269,7 @@ func (im *importer) flush(id *kv.IdempotencyKey) error {
 
 func (im *importer) propose(command kv.Command) (kv.Result, error) {
 	c := im.c
-	if im.lines.src != nil {
+	if im.streams {
 		im.renewDeadline()
 		if c.bodyPending {
 			// If the read deadline passes, HTTP/2 aborts the body, even while nothing is being read.
@@ -275,7 +282,7 @@ func (im *importer) propose(command kv.Command) (kv.Result, error) {
 // failed returns the error if a chunk was not applied, or may not have been. An import in one piece fails as a whole,
 // so no line is named.
 func (im *importer) failed(err error) error {
-	if im.lines.src == nil {
+	if !im.streams {
 		return err
 	}
 	first := cmp.Or(im.chunk.first, im.line) // no chunk has the trailer
@@ -327,7 +334,7 @@ func (im *importer) withoutLease(refused error) error {
 	ref := k.refs[i]
 	bad := &httpError{err: refused, line: int(ref.line),
 		detail: lineText(ref.line) + ": the lease " + strconv.FormatInt(k.ops[i].Lease, 10) + " does not exist"}
-	if im.lines.src == nil {
+	if !im.streams {
 		return bad
 	}
 	k.ops, k.refs, k.puts, k.last = k.ops[:i], k.refs[:i], ref.putsBefore, ref.line-1

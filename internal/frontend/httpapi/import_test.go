@@ -156,7 +156,7 @@ func TestImport(t *testing.T) {
 			if want := strconv.FormatInt(b.Changes().Revision(), 10); a.Header.Get("Kv-Revision") != want {
 				t.Errorf("Kv-Revision %q, want %s", a.Header.Get("Kv-Revision"), want)
 			}
-			if n := h.m.inFlight.Load(); n != 0 {
+			if n := h.inFlight.Load(); n != 0 {
 				t.Errorf("%d slots are in use", n)
 			}
 		})
@@ -401,7 +401,7 @@ func TestImportFailsInTheMiddle(t *testing.T) {
 			!strings.HasPrefix(p.Hint, fmt.Sprintf("continue from line %d: ", p.Line)) {
 			t.Errorf("%v: %s", row, a.Body)
 		}
-		if n := h.m.inFlight.Load(); n != 0 {
+		if n := h.inFlight.Load(); n != 0 {
 			t.Errorf("%d slots are in use", n)
 		}
 		// An import in one piece fails as a whole.
@@ -646,7 +646,7 @@ func TestSlowImport(t *testing.T) {
 						t.Errorf("a wait for raft of %v, want 5s", w)
 					}
 				}
-				if n := h.m.inFlight.Load(); n != 0 {
+				if n := h.inFlight.Load(); n != 0 {
 					t.Errorf("%d slots are in use", n)
 				}
 			})
@@ -766,7 +766,7 @@ func TestImportBound(t *testing.T) {
 		go func() { done <- ask(t, h, "POST", "/v1/kv", importLines(1)) }()
 		<-begun
 	}
-	if n := h.m.inFlight.Load(); n != 2 {
+	if n := h.inFlight.Load(); n != 2 {
 		t.Errorf("2 imports use %d slots", n)
 	}
 	a := ask(t, h, "POST", "/v1/kv", importLines(1), "Accept: application/json")

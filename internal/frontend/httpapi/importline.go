@@ -1,6 +1,7 @@
 package httpapi
 
 import (
+	"bufio"
 	"bytes"
 	"cmp"
 	"errors"
@@ -35,10 +36,10 @@ type entryLimits struct {
 	minTTL, maxTTL time.Duration
 }
 
-func newEntryReader(l entryLimits, restore bool) entryReader {
+func newEntryReader(src io.Reader, l entryLimits, restore bool) entryReader {
 	// The longest line has the longest value, with each byte escaped as \u0001.
 	longest := 6*(int(l.value)+l.key) + minBodyBuffer
-	return entryReader{lines: lineReader{limit: longest}, limits: l, restore: restore}
+	return entryReader{lines: newLineReader(src, longest), limits: l, restore: restore}
 }
 
 // next returns the next entry, delete or token, and io.EOF after the last one.
@@ -253,13 +254,11 @@ func (r *jsonReader) onlyTrue() error {
 
 // lineReader splits the data of src into lines. It holds one line at a time.
 type lineReader struct {
-	open    bool      // the last line did not end with a line break
-	src     io.Reader // nil if all data is in buf
-	buf     []byte
-	start   int               // of the next line
-	scanned int               // there is no line break before this position
+	src     *bufio.Reader
 	limit   int               // maximum bytes per line
-	reserve func(n int) error // called when the buffer grows beyond lineBuffer or shrinks; may be nil
+	reserve func(n int) error // called when buf grows or shrinks by n bytes
+	buf     []byte            // the last line, if it did not fit into the buffer of src
+	open    bool              // the last line did not end with a line break
 	err     error
 }
 
@@ -267,76 +266,50 @@ const lineBuffer = 32 << 10
 
 var errLineTooLong = errors.New("the line is too long")
 
+func newLineReader(src io.Reader, limit int) lineReader {
+	return lineReader{src: bufio.NewReaderSize(src, lineBuffer), limit: limit, reserve: func(int) error { return nil }}
+}
+
 // next returns the next line without its line break, which is optional in the last line. The line is valid until the
 // next call. After an error, including io.EOF, all calls return the same error.
-func (l *lineReader) next() ([]byte, error) {
-	for {
-		if i := bytes.IndexByte(l.buf[l.scanned:], '\n'); i >= 0 {
-			line := l.buf[l.start : l.scanned+i]
-			l.start = l.scanned + i + 1
-			l.scanned = l.start
-			return l.checked(line)
-		}
-		l.scanned = len(l.buf)
-		rest := l.buf[l.start:]
-		switch {
-		case len(rest) > l.limit:
-			return l.checked(rest)
-		case l.err == io.EOF && len(rest) > 0:
-			l.start, l.open = len(l.buf), true
-			return rest, nil
-		case l.err != nil:
-			return nil, l.err
-		case l.src == nil:
-			l.err = io.EOF
-		default:
-			l.fill()
-		}
-	}
-}
-
-func (l *lineReader) checked(line []byte) ([]byte, error) {
-	if len(line) > l.limit {
-		l.err = errLineTooLong
-		l.start = len(l.buf)
-		l.scanned = l.start
+func (l *lineReader) next() (line []byte, err error) {
+	if l.err != nil {
 		return nil, l.err
 	}
-	return line, nil
+	line, l.err = l.read()
+	line = bytes.TrimSuffix(line, []byte("\n"))
+	if len(line) > l.limit {
+		l.err = errLineTooLong
+	}
+	if l.open = l.err == io.EOF && len(line) > 0; l.open {
+		return line, nil
+	}
+	return line, l.err
 }
 
-// fill reads once. If there is not enough space, it first moves the line to the front, or doubles the buffer. So the
-// buffer grows with the data that has arrived. It shrinks again after a long line.
-func (l *lineReader) fill() {
-	rest, size := l.buf[l.start:], cap(l.buf)
-	switch full := len(l.buf) == size; {
-	case size == 0, size > 8*lineBuffer && len(rest) <= lineBuffer/2:
-		size = lineBuffer
-	case full && len(rest) > size/2:
-		size = min(2*size, l.limit+lineBuffer)
-	case !full:
-		l.read()
-		return
+// read reads up to a line break, but not much beyond the limit. The memory for a long line grows with the data that has
+// arrived, and is released when the next line is read.
+func (l *lineReader) read() ([]byte, error) {
+	if err := l.reserve(-cap(l.buf)); err != nil {
+		return nil, err
 	}
-	to := l.buf[:0]
-	if size != cap(l.buf) {
-		if l.reserve != nil {
-			if l.err = l.reserve(size - max(cap(l.buf), lineBuffer)); l.err != nil {
-				return
-			}
+	l.buf = nil
+	for {
+		part, err := l.src.ReadSlice('\n')
+		if err != bufio.ErrBufferFull && l.buf == nil {
+			return part, err
 		}
-		to = make([]byte, 0, size)
+		if len(l.buf)+len(part) > cap(l.buf) {
+			size := min(2*(len(l.buf)+len(part)), l.limit+lineBuffer)
+			if err := l.reserve(size - cap(l.buf)); err != nil {
+				return nil, err
+			}
+			l.buf = append(make([]byte, 0, size), l.buf...)
+		}
+		if l.buf = append(l.buf, part...); err != bufio.ErrBufferFull || len(l.buf) > l.limit {
+			return l.buf, err
+		}
 	}
-	l.buf = append(to, rest...)
-	l.scanned -= l.start
-	l.start = 0
-	l.read()
-}
-
-func (l *lineReader) read() {
-	n, err := l.src.Read(l.buf[len(l.buf):cap(l.buf)])
-	l.buf = l.buf[:len(l.buf)+n]
-	l.err = err
 }
 
 // bodyReader reads a body of any length. The body may take long, but it must keep arriving: the read deadline moves

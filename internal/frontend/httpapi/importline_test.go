@@ -31,7 +31,7 @@ func TestLineReader(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		limit := rapid.IntRange(1, 30).Draw(t, "limit")
 		text := rapid.StringOfN(rapid.RuneFrom([]rune{'a', 'b', '\n'}), 0, 200, -1).Draw(t, "text")
-		l := lineReader{src: &dripReader{t: t, text: text}, limit: limit}
+		l := newLineReader(&dripReader{t: t, text: text}, limit)
 		want := strings.SplitAfter(text, "\n")
 		for _, line := range want {
 			if line == "" {
@@ -77,7 +77,7 @@ func (r *dripReader) Read(p []byte) (int, error) {
 
 // The buffer grows with the data that has arrived, up to its limit.
 func TestLineReaderBuffer(t *testing.T) {
-	l := lineReader{src: strings.NewReader(strings.Repeat("x", 10<<20)), limit: 1 << 20}
+	l := newLineReader(strings.NewReader(strings.Repeat("x", 10<<20)), 1<<20)
 	if _, err := l.next(); !errors.Is(err, errLineTooLong) {
 		t.Error(err)
 	}

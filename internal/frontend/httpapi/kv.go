@@ -72,7 +72,7 @@ func (c *Call) lookupOnce(get Getter, key string) (e kv.Entry, revision int64, e
 // WriteEntry responds with an entry that was read at the given revision of the store, or with 304 if the client already
 // has it. It returns errs.Overloaded if there is no memory for a large response.
 func (c *Call) WriteEntry(e *kv.Entry, revision int64) error {
-	if c.opt.has(optIfNoneMatch) && matchesTag(&c.opt.noneMatch, e.ModRevision) {
+	if c.opt.has(optIfNoneMatch) && matchesTag(&c.opt.check, e.ModRevision) {
 		setRevisions(c.w.Header(), e.ModRevision, revision)
 		c.writeHeader(http.StatusNotModified)
 		return nil
@@ -171,7 +171,7 @@ func (c *Call) WritePutResult(put *kv.Command, res *kv.Result) {
 	}
 	if !c.opt.echo {
 		if status == http.StatusCreated {
-			h["Content-Length"] = headerZero
+			h.Set("Content-Length", "0")
 		}
 		c.writeHeader(status)
 		return
@@ -179,7 +179,7 @@ func (c *Call) WritePutResult(put *kv.Command, res *kv.Result) {
 	if status == http.StatusNoContent {
 		status = http.StatusOK
 	}
-	h["Preference-Applied"] = headerEcho
+	h.Set("Preference-Applied", "return=representation")
 	e := res.Entry
 	e.Key, e.Value = put.Key, put.Value // a stored result has no value, but a retry sends the same one
 	c.writeJSONEntry(status, &e)
@@ -194,14 +194,18 @@ func (c *Call) deleteKey() error {
 	if err != nil {
 		return err
 	}
-	h := c.w.Header()
-	h["Kv-Revision"] = []string{strconv.FormatInt(res.Revision, 10)}
-	h["Kv-Deleted"] = headerZero
 	if res.Existed {
-		h["Kv-Deleted"] = headerOne
+		res.Deleted = 1
 	}
-	c.writeHeader(http.StatusNoContent)
+	c.writeDeleted(&res)
 	return nil
+}
+
+// writeDeleted responds to the deletion of a key or a lease.
+func (c *Call) writeDeleted(res *kv.Result) {
+	c.setRevision(res.Revision)
+	c.w.Header().Set("Kv-Deleted", strconv.FormatInt(res.Deleted, 10))
+	c.writeHeader(http.StatusNoContent)
 }
 
 // execute is Execute on the backend.
@@ -228,7 +232,7 @@ func (c *Call) setIdempotencyHeaders(res *kv.Result) {
 		c.w.Header()["Kv-Idempotency-Window"] = []string{window.String()}
 	}
 	if res.Replayed {
-		c.w.Header()["Kv-Idempotent-Replay"] = headerTrue
+		c.w.Header().Set("Kv-Idempotent-Replay", "true")
 	}
 }
 

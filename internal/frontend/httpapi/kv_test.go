@@ -561,8 +561,8 @@ func TestSlotsBoundDataCalls(t *testing.T) {
 		runStory(t, addr, []httpStep{{call: call, body: body, status: http.StatusTooManyRequests, code: api.CodeOverloaded,
 			want: []string{"Retry-After: 1"}}})
 	}
-	if calls := ref.fake.takeCalls(); len(calls) != 0 || h.m.inFlight.Load() != 0 {
-		t.Errorf("calls %q, %d in flight", calls, h.m.inFlight.Load())
+	if calls := ref.fake.takeCalls(); len(calls) != 0 || h.inFlight.Load() != 0 {
+		t.Errorf("calls %q, %d in flight", calls, h.inFlight.Load())
 	}
 }
 

@@ -154,10 +154,7 @@ func (c *Call) revokeLease() error {
 	if err != nil {
 		return err
 	}
-	h := c.w.Header()
-	h["Kv-Deleted"] = []string{strconv.FormatInt(res.Deleted, 10)}
-	h["Kv-Revision"] = []string{strconv.FormatInt(res.Revision, 10)}
-	c.writeHeader(http.StatusNoContent)
+	c.writeDeleted(&res)
 	return nil
 }
 

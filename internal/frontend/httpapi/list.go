@@ -34,7 +34,7 @@ func (c *Call) listKeys() error {
 		return badRequest("query option events requires history")
 	case c.wantsNDJSON():
 		return c.serveExport()
-	case c.opt.count:
+	case c.opt.isOn(optCount):
 		return c.serveCount()
 	}
 	q := c.listQuery()
@@ -77,8 +77,8 @@ func (c *Call) readView(f func(*kv.View)) error {
 
 func (c *Call) listQuery() kv.Query {
 	o := &c.opt
-	return kv.Query{Span: o.span, Reverse: o.reverse, Delimiter: o.delimiter, Prefix: o.prefix,
-		Limit: cmp.Or(o.limit, defaultLimit), MaxBytes: maxPageBytes, KeysOnly: o.keys}
+	return kv.Query{Span: o.span, Reverse: o.isOn(optReverse), Delimiter: o.delimiter, Prefix: o.prefix,
+		Limit: cmp.Or(o.limit, defaultLimit), MaxBytes: maxPageBytes, KeysOnly: o.isOn(optKeys)}
 }
 
 // continueWalk applies the position and the revision of the cursor in after=.
@@ -123,21 +123,12 @@ func (c *Call) serveCount() error {
 	return nil
 }
 
-// rejectOptions returns an error for the first of the other options that is set.
+// rejectOptions returns an error if any of the other options is set. A flag with the value false is allowed.
 func (c *Call) rejectOptions(what string, others optionSet) error {
-	for _, o := range [...]struct {
-		opt  optionSet
-		name string
-		on   bool // a flag with the value false is allowed
-	}{
-		{optLimit, "limit", true}, {optAfter, "after", true}, {optCount, "count", c.opt.count},
-		{optKeys, "keys", c.opt.keys}, {optReverse, "reverse", c.opt.reverse}, {optDelimiter, "delimiter", true},
-	} {
-		if others&o.opt != 0 && c.opt.has(o.opt) && o.on {
-			return badRequest("query option " + o.name + " cannot be combined with " + what)
-		}
+	if !c.opt.isOn(others) {
+		return nil
 	}
-	return nil
+	return badRequest("query option " + (others & c.opt.given &^ c.opt.off).String() + " cannot be combined with " + what)
 }
 
 // nextLink returns the Link header (RFC 8288) for the next page: the same request with a new cursor. The query is
@@ -165,11 +156,11 @@ func (c *Call) nextLink(next string) string {
 
 // writePage writes an api.List in pieces, because the JSON can be six times as long as the 4 MiB of a page.
 func (c *Call) writePage(page *kv.Page, next string) {
-	c.w.Header()["Kv-Revision"] = []string{strconv.FormatInt(page.Revision, 10)}
+	c.setRevision(page.Revision)
 	p := c.startPieces(headerJSON)
 	defer p.done()
 	p.buf = fmt.Appendf(p.buf, `{"revision":%d,"count":%d,"items":[`, page.Revision, page.Count)
-	p.entries(len(page.Items), func(i int) api.Entry { return listEntry(&page.Items[i], c.opt.keys) })
+	p.entries(len(page.Items), func(i int) api.Entry { return listEntry(&page.Items[i], c.opt.isOn(optKeys)) })
 	p.buf = append(p.buf, `],"prefixes":[`...)
 	text := slices.DeleteFunc(slices.Clone(page.Prefixes), func(s string) bool { return !utf8.ValidString(s) })
 	p.elements(len(text), func(i int) { p.buf = api.AppendString(p.buf, text[i]) })
@@ -199,17 +190,17 @@ func listEntry(e *kv.Entry, keysOnly bool) api.Entry {
 // empty variable sends prefix= too.
 func (c *Call) deleteRange() error {
 	switch everything := c.opt.span == (kv.Span{}); {
-	case everything && !c.opt.all:
+	case everything && !c.opt.isOn(optAll):
 		return &httpError{err: errs.BadRequest, detail: "refusing to delete all keys: prefix, start or end is missing",
 			hint: "set one of them, or use all=true to delete all keys"}
-	case !everything && c.opt.all:
+	case !everything && c.opt.isOn(optAll):
 		return badRequest("query option all cannot be combined with prefix, start or end")
 	}
 	res, err := c.execute(kv.Command{Op: kv.OpDeleteRange, Span: c.opt.span, IdempotencyKey: c.idempotencyKey(nil)})
 	if err != nil {
 		return err
 	}
-	c.w.Header()["Kv-Revision"] = []string{strconv.FormatInt(res.Revision, 10)}
+	c.setRevision(res.Revision)
 	return c.writeJSON(http.StatusOK, api.Deleted{Deleted: res.Deleted, Revision: res.Revision})
 }
 
@@ -247,7 +238,7 @@ func (c *Call) keyHistory(key string) error {
 
 // startHistory starts an api.History, up to its first item.
 func (c *Call) startHistory(h kv.History) *pieces {
-	c.w.Header()["Kv-Revision"] = []string{strconv.FormatInt(h.Revision(), 10)}
+	c.setRevision(h.Revision())
 	p := c.startPieces(headerJSON)
 	p.buf = fmt.Appendf(p.buf, `{"revision":%d,"compact_revision":%d,"items":[`, h.Revision(), h.Compacted())
 	return p

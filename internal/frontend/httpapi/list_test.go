@@ -670,7 +670,7 @@ func TestListWaits(t *testing.T) {
 		}
 	}
 	b.Unconfirmed = nil
-	h.m.inFlight.Store(int64(l.MaxInFlight))
+	h.inFlight.Store(int64(l.MaxInFlight))
 	for _, row := range [][2]string{{"GET", "/v1/kv"}, {"GET", "/v1/kv?count"}, {"GET", "/v1/kv/a?history=1"},
 		{"DELETE", "/v1/kv?prefix=a"}, {"POST", "/v1/kv"}, {"POST", "/v1/kv?atomic"}} {
 		if a := ask(t, h, row[0], row[1], ""); a.Status != 429 {
@@ -680,7 +680,7 @@ func TestListWaits(t *testing.T) {
 	if a := ask(t, h, "GET", "/v1/kv", "", "Accept: application/x-ndjson"); a.Status != 429 {
 		t.Errorf("an export, without a free slot: %d", a.Status)
 	}
-	if n := h.m.inFlight.Load(); n != int64(l.MaxInFlight) {
+	if n := h.inFlight.Load(); n != int64(l.MaxInFlight) {
 		t.Errorf("%d slots are in use, want %d", n, l.MaxInFlight)
 	}
 }

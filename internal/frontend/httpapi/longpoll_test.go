@@ -54,7 +54,7 @@ func TestLongPoll(t *testing.T) {
 				c.Send(fmt.Sprintf("GET /v1/kv/k%s HTTP/1.1\r\nHost: h\r\nIf-None-Match: %s\r\nPrefer: wait=%d\r\n\r\n",
 					row.query, row.match, row.wait))
 				synctest.Wait()
-				if n := h.m.inFlight.Load(); n != 0 {
+				if n := h.inFlight.Load(); n != 0 {
 					t.Errorf("the long poll holds %d slots while it is waiting", n)
 				}
 				if row.took > 0 && (h.m.watchers.Load() != 1 || b.Hub.Len() != 1) {

@@ -12,12 +12,9 @@ import (
 // listed. A malformed value counts as 0, so that it selects nothing.
 func (c *Call) weight(mediaRange string) float64 {
 	weight := -1.0
-	for _, line := range c.r.Header["Accept"] {
-		for item := range strings.SplitSeq(line, ",") {
-			name, params, _ := strings.Cut(item, ";")
-			if strings.EqualFold(strings.TrimSpace(name), mediaRange) {
-				weight = max(weight, quality(params))
-			}
+	for item := range listItems(c.r.Header["Accept"]) {
+		if name, params, _ := strings.Cut(item, ";"); strings.EqualFold(strings.TrimSpace(name), mediaRange) {
+			weight = max(weight, quality(params))
 		}
 	}
 	return weight

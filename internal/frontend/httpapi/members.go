@@ -85,7 +85,7 @@ func (c *Call) ParseNewMember() (api.MemberAdd, error) {
 // ParseRemoval returns the ID of the member to remove, and whether to remove it even if that puts the quorum at risk.
 func (c *Call) ParseRemoval() (id uint64, force bool, err error) {
 	id, err = c.memberID()
-	return id, c.opt.force, err
+	return id, c.opt.isOn(optForce), err
 }
 
 func (c *Call) removeMember() error {

@@ -2,6 +2,7 @@ package httpapi
 
 import (
 	"fmt"
+	"iter"
 	"math"
 	"net/url"
 	"slices"
@@ -69,13 +70,12 @@ const (
 	optCAS  = optIfMatch | optIfNoneMatch | optIdempotency
 )
 
-// callOptions are the parsed options of a call. The set given has those that were sent. All others are zero.
+// callOptions are the parsed options of a call. The fields of options that were not sent are zero.
 type callOptions struct {
-	given optionSet
+	given optionSet // all options that were sent
+	off   optionSet // flags that were sent with the value false
 
-	force, verbose bool
-	member         uint64
-
+	member    uint64
 	history   int           // number of versions, newest first
 	ttl       time.Duration // between minTTL and maxTTL
 	lease     int64
@@ -83,37 +83,28 @@ type callOptions struct {
 	prefix    string
 	limit     int
 	after     string // a cursor, still encoded
-	reverse   bool
-	keys      bool // without values
-	count     bool // only the number of keys
 	delimiter string
-	all       bool
-	atomic    bool
 	create    bool // mode=create
-	restore   bool
-	tokens    bool
 
-	watchKeys     []string
-	watchPrefixes []string
-	from          int64 // the first revision to send; Last-Event-ID + 1 takes precedence over from=
-	initial, prev bool
-	noPuts        bool // not included in events=
-	noDeletes     bool
-	progress      time.Duration // zero disables progress messages
+	watchKeys, watchPrefixes, patterns []string
 
-	at                         time.Time // until resolveTime has set the revision
-	patterns                   []string
-	overwrite, delete, partial bool
-	base                       int64
+	from              int64         // the first revision to send; Last-Event-ID + 1 takes precedence over from=
+	noPuts, noDeletes bool          // not included in events=
+	progress          time.Duration // zero disables progress messages
+	at                time.Time     // until resolveTime has set the revision
+	base              int64
 
-	check       kv.Precondition // If-Match or If-None-Match of a write
-	noneMatch   kv.Precondition // of a read: CheckAbsent for *, otherwise CheckNoneOf, where 0 is a missing key
+	check       kv.Precondition // If-Match or If-None-Match; for a read, revision 0 is a missing key
 	idempotency string          // the Idempotency-Key, if any
 	wait        time.Duration   // Prefer: wait=
 	echo        bool            // Prefer: return=representation
 }
 
+// has reports whether any of the options was sent.
 func (o *callOptions) has(opt optionSet) bool { return o.given&opt != 0 }
+
+// isOn reports whether a flag is true.
+func (o *callOptions) isOn(flag optionSet) bool { return o.has(flag &^ o.off) }
 
 // Limits of options.
 const (
@@ -163,7 +154,7 @@ func (c *Call) parseOptions(takes optionSet) error {
 		if takes&ho.opts == 0 {
 			return badRequest("header " + ho.name + " is not supported by this call; remove it")
 		}
-		if err := c.parseHeader(takes, ho.name, values); err != nil {
+		if err := c.parseHeader(takes, ho.opts, ho.name, values); err != nil {
 			return err
 		}
 	}
@@ -227,7 +218,7 @@ func (c *Call) checkConflicts() error {
 		return both("revision", "a later min_revision")
 	case o.has(optRevision) && o.has(optHistory) && c.route.path != "/v1/kv":
 		return both("revision", "history")
-	case o.tokens && !o.restore && (c.mutates() || !c.wantsNDJSON()):
+	case o.isOn(optTokens) && !o.isOn(optRestore) && (c.mutates() || !c.wantsNDJSON()):
 		return badRequest("query option tokens needs an export (Accept: application/x-ndjson) or restore=true")
 	case o.has(optStart) && o.has(optEnd) && o.span.Empty():
 		return badRequest("query options start and end: no key can lie between them")
@@ -242,11 +233,7 @@ type queryOption struct {
 	read func(c *Call, value string) bool
 }
 
-const (
-	wantFlag     = "true, false or empty"
-	wantKey      = "at most KEY bytes"
-	wantRevision = "a revision, a whole number from 1"
-)
+const wantKey = "at most KEY bytes"
 
 var (
 	wantTTL = fmt.Sprintf("a duration in whole milliseconds between %v and %dh (%d days), such as 30s or 1m30s",
@@ -264,22 +251,16 @@ var queryOptions = map[string]queryOption{
 		c.read.Stale = v == "stale"
 		return c.read.Stale || v == "linearizable"
 	}},
-	"min_revision": {optMinRevision, "a revision, a whole number from 0", func(c *Call, v string) bool {
-		return readNumber(&c.read.MinRevision, v, 0, math.MaxInt64)
-	}},
-	"revision": {optRevision, wantRevision, func(c *Call, v string) bool {
-		return readNumber(&c.read.Revision, v, 1, math.MaxInt64)
-	}},
+	"min_revision": idOption(optMinRevision, "a revision", 0, func(c *Call) *int64 { return &c.read.MinRevision }),
+	"revision":     idOption(optRevision, "a revision", 1, func(c *Call) *int64 { return &c.read.Revision }),
 	"at": {optRevision, "an RFC 3339 time such as 2030-01-02T15:04:05Z; write + as %2B", func(c *Call, v string) bool {
 		return c.opt.at.UnmarshalText([]byte(v)) == nil && !c.opt.at.IsZero()
 	}},
-	"history": {optHistory, "between 1 and " + strconv.Itoa(maxHistory) + " versions", func(c *Call, v string) bool {
-		return readNumber(&c.opt.history, v, 1, maxHistory)
-	}},
+	"history": countOption(optHistory, maxHistory, " versions", func(c *Call) *int { return &c.opt.history }),
 	"force": {optForce, "true or false", func(c *Call, v string) bool {
-		return v != "" && readFlag(&c.opt.force, v)
+		return v != "" && c.opt.readFlag(optForce, v)
 	}},
-	"verbose": {optVerbose, wantFlag, func(c *Call, v string) bool { return readFlag(&c.opt.verbose, v) }},
+	"verbose": flagOption(optVerbose),
 	"member": {optMember, "a member ID, a whole number from 1", func(c *Call, v string) (ok bool) {
 		c.opt.member, ok = parseMemberID(v)
 		return ok
@@ -287,9 +268,7 @@ var queryOptions = map[string]queryOption{
 	"ttl": {optTTL, wantTTL, func(c *Call, v string) bool {
 		return readDuration(&c.opt.ttl, v, minTTL, maxTTL) && c.opt.ttl%time.Millisecond == 0
 	}},
-	"lease": {optLease, "a lease ID, a whole number from 1", func(c *Call, v string) bool {
-		return readNumber(&c.opt.lease, v, 1, math.MaxInt64)
-	}},
+	"lease": idOption(optLease, "a lease ID", 1, func(c *Call) *int64 { return &c.opt.lease }),
 
 	"prefix": {optPrefix | optWatchPrefix, wantKey + ", and not empty in an undo", func(c *Call, v string) bool {
 		c.opt.prefix, c.opt.watchPrefixes = v, append(c.opt.watchPrefixes, v)
@@ -309,47 +288,45 @@ var queryOptions = map[string]queryOption{
 		c.opt.span.End = v
 		return v != "" && len(v) <= c.api.l.MaxKeyBytes
 	}},
-	"limit": {optLimit, "between 1 and " + strconv.Itoa(maxListLimit), func(c *Call, v string) bool {
-		return readNumber(&c.opt.limit, v, 1, maxListLimit)
-	}},
+	"limit": countOption(optLimit, maxListLimit, "", func(c *Call) *int { return &c.opt.limit }),
 	"after": {optAfter, "the value of `next` in the previous response", func(c *Call, v string) bool {
 		c.opt.after = v
 		return v != "" && len(v) <= 4*c.api.l.MaxKeyBytes
 	}},
-	"reverse": {optReverse, wantFlag, func(c *Call, v string) bool { return readFlag(&c.opt.reverse, v) }},
-	"keys":    {optKeys, wantFlag, func(c *Call, v string) bool { return readFlag(&c.opt.keys, v) }},
-	"count":   {optCount, wantFlag, func(c *Call, v string) bool { return readFlag(&c.opt.count, v) }},
+	"reverse": flagOption(optReverse),
+	"keys":    flagOption(optKeys),
+	"count":   flagOption(optCount),
 	"delimiter": {optDelimiter, "1 to " + strconv.Itoa(maxDelimiter) + " bytes", func(c *Call, v string) bool {
 		c.opt.delimiter = v
 		return v != "" && len(v) <= maxDelimiter
 	}},
-	"all":    {optAll, wantFlag, func(c *Call, v string) bool { return readFlag(&c.opt.all, v) }},
-	"atomic": {optAtomic, wantFlag, func(c *Call, v string) bool { return readFlag(&c.opt.atomic, v) }},
+	"all":    flagOption(optAll),
+	"atomic": flagOption(optAtomic),
 	"mode": {optMode, "upsert or create", func(c *Call, v string) bool {
 		c.opt.create = v == "create"
 		return c.opt.create || v == "upsert"
 	}},
-	"restore": {optRestore, wantFlag, func(c *Call, v string) bool { return readFlag(&c.opt.restore, v) }},
-	"tokens":  {optTokens, wantFlag, func(c *Call, v string) bool { return readFlag(&c.opt.tokens, v) }},
+	"restore": flagOption(optRestore),
+	"tokens":  flagOption(optTokens),
 
 	"match": {optMatch, "1 to KEY bytes", func(c *Call, v string) bool {
 		c.opt.patterns = append(c.opt.patterns, v)
 		return v != "" && len(v) <= c.api.l.MaxKeyBytes
 	}},
-	"overwrite": {optOverwrite, wantFlag, func(c *Call, v string) bool { return readFlag(&c.opt.overwrite, v) }},
-	"delete":    {optDelete, wantFlag, func(c *Call, v string) bool { return readFlag(&c.opt.delete, v) }},
-	"partial":   {optPartial, wantFlag, func(c *Call, v string) bool { return readFlag(&c.opt.partial, v) }},
-	"base":      {optBase, wantRevision, func(c *Call, v string) bool { return readNumber(&c.opt.base, v, 1, math.MaxInt64) }},
+	"overwrite": flagOption(optOverwrite),
+	"delete":    flagOption(optDelete),
+	"partial":   flagOption(optPartial),
+	"base":      idOption(optBase, "a revision", 1, func(c *Call) *int64 { return &c.opt.base }),
 
-	"from": {optFrom, wantRevision, func(c *Call, v string) bool {
+	"from": {optFrom, "a revision, a whole number from 1", func(c *Call, v string) bool {
 		from := &c.opt.from
 		if c.opt.has(optLastEventID) { // a browser that reconnects repeats the query and adds the header
 			from = new(int64)
 		}
 		return readNumber(from, v, 1, math.MaxInt64)
 	}},
-	"initial": {optInitial, wantFlag, func(c *Call, v string) bool { return readFlag(&c.opt.initial, v) }},
-	"prev":    {optPrev, wantFlag, func(c *Call, v string) bool { return readFlag(&c.opt.prev, v) }},
+	"initial": flagOption(optInitial),
+	"prev":    flagOption(optPrev),
 	"events": {optEvents, "put, delete or put,delete", func(c *Call, v string) bool {
 		names := strings.Split(v, ",")
 		c.opt.noPuts, c.opt.noDeletes = !slices.Contains(names, "put"), !slices.Contains(names, "delete")
@@ -358,6 +335,25 @@ var queryOptions = map[string]queryOption{
 	"progress": {optProgress, wantProgress, func(c *Call, v string) bool {
 		return readDuration(&c.opt.progress, v, minProgress, maxProgress)
 	}},
+}
+
+// flagOption returns an option that is true or false.
+func flagOption(opt optionSet) queryOption {
+	return queryOption{opt, "true, false or empty", func(c *Call, v string) bool { return c.opt.readFlag(opt, v) }}
+}
+
+// idOption returns an option whose value is a revision or a lease ID.
+func idOption(opt optionSet, what string, least int64, field func(*Call) *int64) queryOption {
+	return queryOption{opt, fmt.Sprintf("%s, a whole number from %d", what, least), func(c *Call, v string) bool {
+		return readNumber(field(c), v, least, math.MaxInt64)
+	}}
+}
+
+// countOption returns an option whose value is between 1 and most.
+func countOption(opt optionSet, most int64, unit string, field func(*Call) *int) queryOption {
+	return queryOption{opt, fmt.Sprintf("between 1 and %d%s", most, unit), func(c *Call, v string) bool {
+		return readNumber(field(c), v, 1, most)
+	}}
 }
 
 // The following functions parse a value and report whether it is valid.
@@ -375,8 +371,10 @@ func readDuration(into *time.Duration, value string, least, most time.Duration) 
 }
 
 // readFlag parses a flag. An option without a value is true.
-func readFlag(into *bool, value string) bool {
-	*into = value != "false"
+func (o *callOptions) readFlag(flag optionSet, value string) bool {
+	if value == "false" {
+		o.off |= flag
+	}
 	return value == "" || value == "true" || value == "false"
 }
 
@@ -390,53 +388,47 @@ func parseNumber(s string, least, most int64) (int64, bool) {
 	return n, err == nil && n >= least && n <= most
 }
 
-// parseHeader parses one header into c.
-func (c *Call) parseHeader(takes optionSet, name string, values []string) error {
+// parseHeader parses one header into c. opt is its entry in headerOptions.
+func (c *Call) parseHeader(takes, opt optionSet, name string, values []string) (err error) {
 	o := &c.opt
 	bad := func(what string) error { return badRequest("header " + name + ": " + what) }
-	if name != "Prefer" && name != "If-Match" && name != "If-None-Match" && len(values) > 1 {
+	switch {
+	case name == "Prefer":
+		for item := range listItems(values) {
+			if err := c.parsePreference(takes, item); err != nil {
+				return err
+			}
+		}
+		return nil
+	case opt == optIfMatch, opt == optIfNoneMatch:
+		o.check, err = parseETags(name, values, c.mutates())
+	case len(values) > 1:
 		return bad("duplicate header")
-	}
-	switch name {
-	case "If-Match", "If-None-Match":
-		check, err := parseETags(name, values, c.mutates())
-		if err != nil {
-			return err
+	case opt == optIdempotency:
+		if o.idempotency = values[0]; o.idempotency == "" || len(o.idempotency) > kv.MaxIdempotencyKey {
+			return bad("must have 1 to " + strconv.Itoa(kv.MaxIdempotencyKey) + " characters, such as a random UUID")
+		} else if strings.ContainsFunc(o.idempotency, func(r rune) bool { return r <= ' ' || r > '~' }) {
+			return bad(errs.Quote(o.idempotency) + " has a character that is not visible ASCII")
 		}
-		switch {
-		case name == "If-Match":
-			o.given |= optIfMatch
-			o.check = check
-		case c.mutates():
-			o.given |= optIfNoneMatch
-			o.check = check
-		default:
-			o.given |= optIfNoneMatch
-			o.noneMatch = check
-		}
-	case "Idempotency-Key":
-		if err := checkIdempotencyKey(values[0]); err != "" {
-			return bad(err)
-		}
-		o.given |= optIdempotency
-		o.idempotency = values[0]
-	case "Last-Event-ID":
-		n, ok := parseNumber(values[0], 0, math.MaxInt64-1)
-		if !ok {
+	case opt == optLastEventID:
+		last, ok := parseNumber(values[0], 0, math.MaxInt64-1)
+		if o.from = last + 1; !ok {
 			return bad(errs.Quote(values[0]) + " is not a revision; send the ID of the last event that you received")
 		}
-		o.given |= optLastEventID
-		o.from = n + 1
-	case "Prefer":
-		for _, line := range values {
-			for item := range strings.SplitSeq(line, ",") {
-				if err := c.parsePreference(takes, strings.TrimSpace(item)); err != nil {
-					return err
-				}
+	}
+	o.given |= opt
+	return err
+}
+
+// listItems returns the items of a header that is a comma-separated list, without the white space around them.
+func listItems(values []string) iter.Seq[string] {
+	return func(yield func(string) bool) {
+		for item := range strings.SplitSeq(strings.Join(values, ","), ",") {
+			if !yield(strings.TrimSpace(item)) {
+				return
 			}
 		}
 	}
-	return nil
 }
 
 // parsePreference parses one preference (RFC 7240, section 2). The standard allows ignoring unknown ones, but here they
@@ -445,27 +437,19 @@ func (c *Call) parsePreference(takes optionSet, item string) error {
 	name, value, _ := strings.Cut(item, "=")
 	name, value = strings.ToLower(strings.TrimSpace(name)), strings.Trim(strings.TrimSpace(value), `"`)
 	bad := func(what string) error { return badRequest("header Prefer: " + errs.Quote(item) + ": " + what) }
-	var opt optionSet
-	switch name {
-	case "wait":
-		opt = optPreferWait
-	case "return":
-		opt = optPreferEcho
-	}
+	opt := map[string]optionSet{"wait": optPreferWait, "return": optPreferEcho}[name]
 	switch {
 	case takes&opt == 0:
 		return bad("not supported by this call")
 	case c.opt.has(opt):
 		return bad("duplicate preference")
-	}
-	switch opt {
-	case optPreferWait:
+	case opt == optPreferWait:
 		n, ok := parseNumber(value, 0, maxWaitSeconds)
 		if !ok {
 			return bad("must be between 0 and " + strconv.Itoa(maxWaitSeconds) + " seconds")
 		}
 		c.opt.wait = time.Duration(n) * time.Second
-	case optPreferEcho:
+	case opt == optPreferEcho:
 		c.opt.echo = value == "representation"
 		if !c.opt.echo && value != "minimal" {
 			return bad("must be return=representation or return=minimal")
@@ -483,58 +467,27 @@ func parseETags(header string, values []string, write bool) (kv.Precondition, er
 		return kv.Precondition{}, &httpError{err: errs.BadRequest, detail: "header " + header + ": " + what,
 			hint: `send the ETag of an earlier response with its quotes, such as ` + header + `: "17"`}
 	}
-	exists := header == "If-Match"
+	anyTag, p := kv.Precondition{Kind: kv.CheckAbsent}, kv.Precondition{Kind: kv.CheckNoneOf}
+	if header == "If-Match" {
+		anyTag.Kind, p.Kind = kv.CheckExists, kv.CheckAnyOf
+	}
 	if len(values) == 1 && strings.TrimSpace(values[0]) == "*" {
-		if exists {
-			return kv.Precondition{Kind: kv.CheckExists}, nil
-		}
-		return kv.Precondition{Kind: kv.CheckAbsent}, nil
+		return anyTag, nil
 	}
-	p := kv.Precondition{Kind: kv.CheckNoneOf}
-	if exists {
-		p.Kind = kv.CheckAnyOf
-	}
-	for _, line := range values {
-		for item := range strings.SplitSeq(line, ",") {
-			tag := strings.TrimSpace(item)
-			if tag == `""` && !write {
-				continue // matches nothing; `curl --etag-compare` sends it until it has a tag
-			}
-			weak := strings.HasPrefix(tag, "W/")
-			if weak && write {
-				return bad(errs.Quote(tag) + " is a weak tag, which never matches in a write")
-			}
-			if weak {
-				tag = tag[2:]
-			}
-			least := int64(1)
-			if !write {
-				least = 0
-			}
-			if len(tag) < 3 || tag[0] != '"' || tag[len(tag)-1] != '"' {
-				return bad(errs.Quote(tag) + " is not a quoted revision")
-			}
-			n, ok := parseNumber(tag[1:len(tag)-1], least, math.MaxInt64)
-			if !ok {
-				return bad(errs.Quote(tag) + " is not a quoted revision")
-			}
-			if p.Revisions = append(p.Revisions, n); len(p.Revisions) > kv.MaxRevisions {
-				return bad("more than " + strconv.Itoa(kv.MaxRevisions) + " tags")
-			}
+	for item := range listItems(values) {
+		tag, weak := strings.CutPrefix(item, "W/")
+		n, ok := parseNumber(strings.Trim(tag, `"`), 0, math.MaxInt64)
+		switch {
+		case item == `""` && !write:
+			continue // matches nothing; `curl --etag-compare` sends it until it has a tag
+		case weak && write:
+			return bad(errs.Quote(item) + " is a weak tag, which never matches in a write")
+		case !ok || tag != `"`+strconv.FormatInt(n, 10)+`"` || n == 0 && write:
+			return bad(errs.Quote(tag) + " is not a quoted revision")
+		case len(p.Revisions) == kv.MaxRevisions:
+			return bad("more than " + strconv.Itoa(kv.MaxRevisions) + " tags")
 		}
+		p.Revisions = append(p.Revisions, n)
 	}
 	return p, nil
-}
-
-// checkIdempotencyKey returns what is wrong with an idempotency key, or "".
-func checkIdempotencyKey(key string) string {
-	if key == "" || len(key) > kv.MaxIdempotencyKey {
-		return "must have 1 to " + strconv.Itoa(kv.MaxIdempotencyKey) + " characters, such as a random UUID"
-	}
-	for i := range len(key) {
-		if key[i] <= ' ' || key[i] > '~' {
-			return errs.Quote(key) + " has a character that is not visible ASCII"
-		}
-	}
-	return ""
 }

@@ -145,6 +145,11 @@ func setNumbers(h http.Header, names []string, numbers ...int64) {
 // entryNumbers are the headers of an entry. ETag is written as in its standard, because scripts search for it.
 var entryNumbers = []string{"ETag", "Kv-Revision", "Kv-Create-Revision", "Kv-Version", "Content-Length"}
 
+// setRevision sets the header with the revision of the store.
+func (c *Call) setRevision(revision int64) {
+	c.w.Header().Set("Kv-Revision", strconv.FormatInt(revision, 10))
+}
+
 func setRevisions(h http.Header, mod, store int64) { setNumbers(h, entryNumbers, mod, store) }
 
 // writeValue sends the value. For HEAD, net/http omits it.

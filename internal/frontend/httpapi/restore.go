@@ -50,8 +50,7 @@ func VerifyBackup(backup io.Reader) (api.Trailer, error) {
 
 // ReadBackup is like VerifyBackup, and calls visit for each line. If visit fails, it stops and returns that error.
 func ReadBackup(backup io.Reader, visit func(BackupLine) error) (end api.Trailer, err error) {
-	r := newEntryReader(storedLimits, true)
-	r.lines.src = backup
+	r := newEntryReader(backup, storedLimits, true)
 	for err == nil {
 		var e importEntry
 		if e, err = r.next(); err == nil && e.token != "" {
@@ -148,7 +147,7 @@ func (im *importer) addToken(e *importEntry) error {
 // a refusal is part of the result, not an error.
 func (im *importer) restoreTokens() error {
 	command := kv.Command{Op: kv.OpRestoreTokens, Saved: im.saved}
-	if !im.c.opt.tokens {
+	if !im.c.opt.isOn(optTokens) {
 		command.If.Kind = kv.CheckAbsent
 	}
 	done := &api.RestoredTokens{Names: im.tokenNames}

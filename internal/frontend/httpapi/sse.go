@@ -23,12 +23,6 @@ const (
 	sseOverflow  = "overflow"
 )
 
-var (
-	headerSSE      = []string{mediaSSE}
-	headerNoStore  = []string{"no-store"}
-	headerNoBuffer = []string{"no"}
-)
-
 // changeStream encodes changes and writes them in pieces. A change can be larger than any buffer, such as the deletion
 // of a million keys. So it is encoded event by event, with large values in parts, and never held as a whole.
 //

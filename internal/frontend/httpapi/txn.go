@@ -29,7 +29,7 @@ func (c *Call) serveTxn() error {
 		held += entriesBytes(res.Txn.Ops[i].Items)
 	}
 	c.countResponse(held)
-	c.w.Header()["Kv-Revision"] = []string{strconv.FormatInt(res.Revision, 10)}
+	c.setRevision(res.Revision)
 	p := c.startPieces(headerJSON)
 	p.txnResult(txn, &res)
 	p.done()

@@ -379,7 +379,7 @@ func TestTxnReservesResult(t *testing.T) {
 				start, done := time.Now(), make(chan rawhttp.Response, 1)
 				go func() { done <- ask(t, h, "POST", "/v1/txn?timeout="+timeout.String(), row.body) }()
 				synctest.Wait()
-				if n := h.m.inFlight.Load(); n != 0 {
+				if n := h.inFlight.Load(); n != 0 {
 					t.Errorf("%d slots are held during the wait", n)
 				}
 				if row.freedAfter > 0 {

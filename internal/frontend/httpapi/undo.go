@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"net/http"
 	"slices"
-	"strconv"
 	"time"
 
 	"pontoon/api"
@@ -123,7 +122,7 @@ func (c *Call) applyUndo() error {
 		return &httpError{err: errs.Precondition, detail: "a key has changed since the plan was made; nothing was applied",
 			hint: "make a new plan; if clients keep changing these keys, stop them or select fewer keys"}
 	}
-	c.w.Header()["Kv-Revision"] = []string{strconv.FormatInt(res.Revision, 10)}
+	c.setRevision(res.Revision)
 	return c.writeJSON(http.StatusOK, api.Imported{
 		Put: res.Txn.Put, Deleted: res.Txn.Deleted, Skipped: int64(u.Plan.Leased.Count), Revision: res.Revision,
 	})
@@ -141,7 +140,7 @@ type undo struct {
 func (c *Call) planUndo() (*undo, error) {
 	o := &c.opt
 	u := &undo{c: c, keys: Select(o.watchKeys, o.watchPrefixes, o.patterns), txn: kv.Txn{CountsOnly: true}}
-	u.Overwrite, u.Delete = o.overwrite, o.delete
+	u.Overwrite, u.Delete = o.isOn(optOverwrite), o.isOn(optDelete)
 	switch {
 	case len(u.keys) == 0 || len(u.keys) > maxUndoTerms:
 		return nil, badRequest(fmt.Sprintf("select 1 to %d keys, prefixes or patterns; match=* selects all keys", maxUndoTerms))
@@ -161,7 +160,7 @@ func (c *Call) planUndo() (*undo, error) {
 	err := c.req.Read(func(ctx context.Context) error {
 		return c.api.b.Read(ctx, c.read, true, func(old *kv.View) error { return u.compare(ctx, old) })
 	})
-	if u.Plan.More = errors.Is(err, errPlanTooLarge); u.Plan.More && o.partial {
+	if u.Plan.More = errors.Is(err, errPlanTooLarge); u.Plan.More && o.isOn(optPartial) {
 		return u, nil
 	}
 	return u, err

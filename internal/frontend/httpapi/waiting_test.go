@@ -10,6 +10,7 @@ import (
 	"net/http/httptest"
 	"strconv"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -102,26 +103,26 @@ func TestInFlightBound(t *testing.T) {
 			t.Errorf("a write that was waiting: %d", a.Status)
 		}
 	}
-	if a := rawhttp.Exchange(t, addr, "PUT", "/k", "", "v"); a.Status != 204 || h.m.inFlight.Load() != 0 {
-		t.Errorf("after: status %d, %d in flight", a.Status, h.m.inFlight.Load())
+	if a := rawhttp.Exchange(t, addr, "PUT", "/k", "", "v"); a.Status != 204 || h.inFlight.Load() != 0 {
+		t.Errorf("after: status %d, %d in flight", a.Status, h.inFlight.Load())
 	}
 }
 
 // slotWatcher checks that no slot is held while a response is written.
 type slotWatcher struct {
 	http.ResponseWriter
-	m      *httpMetrics
-	during int64
+	inFlight *atomic.Int64
+	during   int64
 }
 
 func (w *slotWatcher) Write(p []byte) (int, error) {
-	w.during = w.m.inFlight.Load()
+	w.during = w.inFlight.Load()
 	return w.ResponseWriter.Write(p)
 }
 
 func TestSlotIsFreeWhileValueIsWritten(t *testing.T) {
 	h := newTestAPI(&fakeBackend{}, testLimits())
-	w := &slotWatcher{ResponseWriter: httptest.NewRecorder(), m: h.m, during: -1}
+	w := &slotWatcher{ResponseWriter: httptest.NewRecorder(), inFlight: h.inFlight, during: -1}
 	h.ServeHTTP(w, httptest.NewRequest("GET", "/k", nil))
 	if w.during != 0 {
 		t.Errorf("%d slots held while writing", w.during)
@@ -136,7 +137,7 @@ func TestPanicReleasesResources(t *testing.T) {
 	if rest, err := io.ReadAll(c.Reader); err != nil || len(rest) != 0 {
 		t.Errorf("response %q, %v; want a closed connection", rest, err)
 	}
-	if n := h.m.inFlight.Load(); n != 0 {
+	if n := h.inFlight.Load(); n != 0 {
 		t.Errorf("%d in flight", n)
 	}
 	if text := metricsText(t, h); !strings.Contains(text, `pontoon_http_requests_total{code="500",route="/{key}"} 1`) {
@@ -270,7 +271,7 @@ func TestInFlightOnConnections(t *testing.T) {
 		first, second := pipeServer(t, a), pipeServer(t, a)
 		first.Send(plainGet)
 		synctest.Wait()
-		if n := a.m.inFlight.Load(); n != 1 {
+		if n := a.inFlight.Load(); n != 1 {
 			t.Errorf("%d in flight, want 1", n)
 		}
 		for _, request := range []string{plainGet, plainPut} {
@@ -284,8 +285,8 @@ func TestInFlightOnConnections(t *testing.T) {
 			t.Errorf("the first: %+v", got)
 		}
 		second.Send(plainPut)
-		if got := second.Response("PUT"); got.Status != 204 || a.m.inFlight.Load() != 0 {
-			t.Errorf("afterwards: %+v, %d in flight", got, a.m.inFlight.Load())
+		if got := second.Response("PUT"); got.Status != 204 || a.inFlight.Load() != 0 {
+			t.Errorf("afterwards: %+v, %d in flight", got, a.inFlight.Load())
 		}
 	})
 }

@@ -72,8 +72,8 @@ func (c *Call) serveWatch() error {
 	}
 	s := watchStream{filter: c.watchFilter()}
 	s.cursor = watch.NewCursor(s.filter, c.opt.from, c.opt.from-1) // check rejects a revision in the future
-	s.cursor.Prev, s.cursor.Reserve = c.opt.prev, s.reserve
-	s.c, s.sse, s.prev = c, c.acceptsSSE(), c.opt.prev
+	s.cursor.Prev, s.cursor.Reserve = c.opt.isOn(optPrev), s.reserve
+	s.c, s.sse, s.prev = c, c.acceptsSSE(), c.opt.isOn(optPrev)
 	s.flusher = http.NewResponseController(c.w)
 	s.cutter.conn = s.flusher
 	defer s.close()
@@ -104,8 +104,8 @@ func (c *Call) checkWatch() error {
 	case len(o.watchKeys)+len(o.watchPrefixes) > maxWatchTerms:
 		return badRequest("query options key and prefix: must be at most " + strconv.Itoa(maxWatchTerms) + " in total")
 	case o.has(optLastEventID):
-		o.initial = false
-	case o.initial && o.has(optFrom):
+		o.off |= optInitial
+	case o.isOn(optInitial) && o.has(optFrom):
 		return badRequest("query options from and initial cannot be combined")
 	}
 	return nil
@@ -155,7 +155,7 @@ func (c *Call) unsubscribe(w *watch.Watcher) {
 // subscribe creates the stream's watcher, which receives the revisions after the history. The view is nil without
 // initial=true.
 func (s *watchStream) subscribe() (h kv.History, view *kv.View, err error) {
-	if s.w, h, view, err = s.c.subscribe(s.filter, s.c.opt.initial); err == nil {
+	if s.w, h, view, err = s.c.subscribe(s.filter, s.c.opt.isOn(optInitial)); err == nil {
 		s.w.OnEnd(s.cutter.start)
 	}
 	return h, view, err
@@ -175,10 +175,10 @@ func (s *watchStream) sendHeader(revision int64) {
 	h := s.c.w.Header()
 	h["Content-Type"] = headerNDJSON
 	if s.sse {
-		h["Content-Type"] = headerSSE
+		h.Set("Content-Type", mediaSSE)
 	}
-	h["X-Accel-Buffering"] = headerNoBuffer // otherwise a proxy would buffer the stream
-	h["Kv-Revision"] = []string{strconv.FormatInt(revision, 10)}
+	h.Set("X-Accel-Buffering", "no") // otherwise a proxy would buffer the stream
+	s.c.setRevision(revision)
 	s.c.safetyHeaders()
 	s.c.writeHeader(http.StatusOK)
 	s.c.headerTime = time.Since(s.c.start)
@@ -193,7 +193,7 @@ func (s *watchStream) startNow() error {
 		return err
 	}
 	s.cursor.Follow(s.w)
-	if !s.c.opt.initial {
+	if !s.c.opt.isOn(optInitial) {
 		s.sendHeader(h.Revision())
 		return nil
 	}
@@ -486,7 +486,7 @@ func (k *streamCutter) stop() {
 	}
 }
 
-// longPoll waits until the key no longer matches c.opt.noneMatch or the wait (c.opt.wait) is over, and returns the key.
+// longPoll waits until the key no longer matches c.opt.check or the wait (c.opt.wait) is over, and returns the key.
 // A missing key is errs.KeyNotFound, and matches as revision 0.
 //
 // The first read is as recent as the options require. It comes after subscribing, so that no change is missed.
@@ -510,7 +510,7 @@ func (c *Call) longPoll(get Getter, key string) (kv.Entry, int64, error) {
 	timer := time.NewTimer(time.Until(waitEnd))
 	defer timer.Stop()
 	unchanged := func() bool {
-		return (err == nil || errors.Is(err, errs.KeyNotFound)) && matchesTag(&c.opt.noneMatch, e.ModRevision)
+		return (err == nil || errors.Is(err, errs.KeyNotFound)) && matchesTag(&c.opt.check, e.ModRevision)
 	}
 	for waits := true; waits && unchanged(); {
 		changed, why := c.unavailable()

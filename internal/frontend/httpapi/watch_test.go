@@ -668,7 +668,7 @@ func FuzzWatchRequest(f *testing.F) {
 				}
 			}
 		}
-		if n := h.m.inFlight.Load(); n != 0 {
+		if n := h.inFlight.Load(); n != 0 {
 			t.Errorf("%d slots are still in use", n)
 		}
 	})

@@ -34,7 +34,7 @@ func TestWatchOverflow(t *testing.T) {
 			for i := range 12 {
 				b.do(put("a", large), put("b", ""))
 				synctest.Wait() // the handler is stuck in the first write, or done
-				if i == 0 && h.m.inFlight.Load() != 0 {
+				if i == 0 && h.inFlight.Load() != 0 {
 					t.Error("a stream uses a slot")
 				}
 			}
@@ -239,7 +239,7 @@ func TestStalledStreamEnds(t *testing.T) {
 					t.Errorf("after %v: reset %v; want a reset within %v", after, reset, conns.WriteTimeout)
 				}
 				synctest.Wait()
-				if n := h.m.watchers.Load() + h.m.inFlight.Load() + int64(b.Hub.Len()); n != 0 {
+				if n := h.m.watchers.Load() + h.inFlight.Load() + int64(b.Hub.Len()); n != 0 {
 					t.Errorf("%d watchers or slots are left", n)
 				}
 			})
@@ -361,7 +361,7 @@ func TestWatchClientLeaves(t *testing.T) {
 				c.Close()
 			}
 			<-finished
-			if n := b.Hub.Len(); n != 0 || h.m.watchers.Load() != 0 || h.m.inFlight.Load() != 0 {
+			if n := b.Hub.Len(); n != 0 || h.m.watchers.Load() != 0 || h.inFlight.Load() != 0 {
 				t.Errorf("%d watchers are left", n)
 			}
 		}
@@ -384,11 +384,11 @@ func TestWatchesHoldNoSlots(t *testing.T) {
 	for _, w := range watches {
 		w.want("1: put k=v")
 	}
-	h.m.inFlight.Add(1)
+	h.inFlight.Add(1)
 	if a := rawhttp.Exchange(t, addr, "GET", "/v1/watch", "", ""); a.Status != 429 {
 		t.Errorf("the start needs a slot: status %d", a.Status)
 	}
-	h.m.inFlight.Add(-1)
+	h.inFlight.Add(-1)
 	b.Hub.Close()
 	if text := metricsText(t, h); !strings.Contains(text, "pontoon_watch_events_total 10\n") {
 		t.Error("10 events were sent")
