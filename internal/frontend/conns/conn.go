@@ -35,14 +35,7 @@ type Conn struct {
 		until    time.Time // the deadline that a handler has set, if any
 		reserved int64     // in headers
 		unread   int64     // bytes of HTTP/2 bodies; what exceeds freeBodies is reserved in bodies
-
-		returnedTwice int64 // see http2Body
 	}
-}
-
-func newConn(c net.Conn, release func()) *Conn {
-	return &Conn{SlotConn: SlotConn{Conn: c, Release: release},
-		writing: make(chan struct{}, 1), bodiesRead: make(chan struct{}, 1)}
 }
 
 // connKey is the context key for the connection of a request.
@@ -55,10 +48,7 @@ type connID struct {
 }
 
 func connContext(ctx context.Context, c net.Conn) context.Context {
-	if id := identifyConn(c); id.conn != nil {
-		return context.WithValue(ctx, connKey{}, id)
-	}
-	return ctx
+	return context.WithValue(ctx, connKey{}, identifyConn(c))
 }
 
 func identifyConn(c net.Conn) (id connID) {
@@ -134,9 +124,6 @@ func (c *Conn) Read(p []byte) (int, error) {
 
 // reserveHeader reserves size bytes for the header that is arriving, and reports whether this was possible.
 func (c *Conn) reserveHeader(size int64) bool {
-	if c.headers == nil {
-		return true
-	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	n := size - c.mu.reserved

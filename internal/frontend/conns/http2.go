@@ -130,23 +130,19 @@ func (c *Conn) releaseBodies(n int64) {
 func (c *Conn) addUnread(n int64) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if n < 0 {
-		twice := min(-n, c.mu.returnedTwice)
-		n, c.mu.returnedTwice = n+twice, c.mu.returnedTwice-twice
-	}
 	switch more := max(c.mu.unread+n, freeBodies) - max(c.mu.unread, freeBodies); {
-	case more == 0 || c.bodies == nil:
 	case more < 0:
 		c.bodies.Release(c.client(), -more)
-	case !c.bodies.TryReserve(c.client(), more):
+	case more > 0 && !c.bodies.TryReserve(c.client(), more):
 		return false
 	}
 	c.mu.unread += n
 	return true
 }
 
-// http2Body counts what a handler reads after its stream was reset. net/http has already returned the window for these
-// bytes, and returns it again. Without this correction, a client could use resets to hide its other unread bodies.
+// http2Body counts what a handler reads after its stream was reset as if it had arrived again. net/http has already
+// returned the window for these bytes, and returns it a second time. Without this correction, a client could use resets
+// to hide its other unread bodies.
 type http2Body struct {
 	io.ReadCloser
 	stream context.Context
@@ -154,12 +150,8 @@ type http2Body struct {
 
 func (b http2Body) Read(p []byte) (int, error) {
 	n, err := b.ReadCloser.Read(p)
-	if c := Of(b.stream); c != nil && b.stream.Err() != nil {
-		c.mu.Lock()
-		c.mu.returnedTwice += int64(n)
-		early := min(c.mu.returnedTwice, max(0, -c.mu.unread)) // the window may already have been returned
-		c.mu.unread, c.mu.returnedTwice = c.mu.unread+early, c.mu.returnedTwice-early
-		c.mu.Unlock()
+	if c := Of(b.stream); b.stream.Err() != nil && c.reserveBodies(int64(n)) != nil {
+		_ = c.Close() // as for any other data without memory
 	}
 	return n, err
 }

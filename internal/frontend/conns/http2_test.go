@@ -24,7 +24,7 @@ func TestReadWaitsForStuckWrite(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		client, server := net.Pipe()
 		defer client.Close()
-		c := newConn(server, func() {})
+		c := new(openConns).wrap(server, func() {}).(*Conn)
 		c.http2.Store(true)
 		read := false
 		go c.Write([]byte("response"))

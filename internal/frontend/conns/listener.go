@@ -136,8 +136,7 @@ func Listen(addr, flag string, maxConns int) (net.Listener, error) {
 		return nil, ListenError(err, addr, flag)
 	}
 	b := NewBoundedListener(l, min(maxConns, math.MaxInt32)+HealthSlots)
-	open := &openConns{headers: access.Budget{Limit: headersPerPort}, bodies: access.Budget{Limit: bodiesPerPort}}
-	b.Wrap, b.Full = open.wrap, open.closeIdle
+	b.Full = b.open.closeIdle
 	return b, nil
 }
 
@@ -169,47 +168,37 @@ func ListenError(err error, addr, flag string) error {
 // the listener is closed, and calls Full, if set, to free a slot.
 type BoundedListener struct {
 	net.Listener
-	Wrap      func(c net.Conn, release func()) net.Conn // release frees the slot
+	Wrap      func(c net.Conn, release func()) net.Conn // release frees the slot; the default returns a *Conn
 	Full      func()
 	Slots     chan struct{}
+	open      *openConns // of the default Wrap
 	closed    chan struct{}
 	closeOnce sync.Once
 }
 
 func NewBoundedListener(l net.Listener, maxConns int) *BoundedListener {
-	return &BoundedListener{Listener: l, Slots: make(chan struct{}, max(maxConns, 1)), closed: make(chan struct{}),
-		Wrap: func(c net.Conn, release func()) net.Conn {
-			return newConn(c, release)
-		}}
+	open := &openConns{headers: access.Budget{Limit: headersPerPort}, bodies: access.Budget{Limit: bodiesPerPort}}
+	return &BoundedListener{Listener: l, Wrap: open.wrap, open: open,
+		Slots: make(chan struct{}, max(maxConns, 1)), closed: make(chan struct{})}
 }
 
 // openConns is the set of client connections.
 type openConns struct {
 	headers, bodies access.Budget // shared by client addresses
-	mu              struct {
-		sync.Mutex
-		all map[*Conn]struct{}
-	}
+	all             sync.Map      // the keys are of type *Conn
 }
 
 func (o *openConns) wrap(conn net.Conn, release func()) net.Conn {
-	c := newConn(conn, nil)
-	c.headers, c.bodies = &o.headers, &o.bodies
+	c := &Conn{SlotConn: SlotConn{Conn: conn}, headers: &o.headers, bodies: &o.bodies,
+		writing: make(chan struct{}, 1), bodiesRead: make(chan struct{}, 1)}
 	c.used.Store(time.Now().UnixNano())
 	c.Release = func() {
 		c.releaseHeader()
 		c.releaseBodies(math.MaxInt64 / 2) // including those still arriving
-		o.mu.Lock()
-		delete(o.mu.all, c)
-		o.mu.Unlock()
+		o.all.Delete(c)
 		release()
 	}
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	if o.mu.all == nil {
-		o.mu.all = map[*Conn]struct{}{}
-	}
-	o.mu.all[c] = struct{}{}
+	o.all.Store(c, nil)
 	return c
 }
 
@@ -217,13 +206,11 @@ func (o *openConns) wrap(conn net.Conn, release func()) net.Conn {
 // once, because it has to examine all of them.
 func (o *openConns) closeIdle() {
 	var idle []*Conn
-	o.mu.Lock()
-	for c := range o.mu.all { // order: sorted below
-		if c.calls.Load() == 0 {
+	for key := range o.all.Range {
+		if c := key.(*Conn); c.calls.Load() == 0 {
 			idle = append(idle, c)
 		}
 	}
-	o.mu.Unlock()
 	slices.SortFunc(idle, func(a, b *Conn) int { return cmp.Compare(a.used.Load(), b.used.Load()) })
 	for _, c := range idle[:min(len(idle), 1+len(idle)/256)] {
 		if c.calls.CompareAndSwap(0, math.MinInt32) { // prevents new requests
@@ -267,6 +254,20 @@ func (l *BoundedListener) takeSlot() bool {
 func (l *BoundedListener) Close() error {
 	l.closeOnce.Do(func() { close(l.closed) })
 	return l.Listener.Close()
+}
+
+// WrappingListener passes each connection that it accepts through Wrap.
+type WrappingListener struct {
+	net.Listener
+	Wrap func(net.Conn) net.Conn
+}
+
+func (l *WrappingListener) Accept() (net.Conn, error) {
+	c, err := l.Listener.Accept()
+	if err != nil {
+		return nil, err
+	}
+	return l.Wrap(c), nil
 }
 
 // SlotConn frees its slot when it is closed.

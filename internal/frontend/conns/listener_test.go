@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"io"
+	"maps"
 	"net"
 	"net/http"
 	"os"
@@ -202,8 +203,8 @@ func TestOnlyIdleConnectionsClose(t *testing.T) {
 	conns[1].End()
 	for _, want := range []int{2, 1, 1} { // first the connection that was never used, then the one that was
 		open.closeIdle()
-		if len(open.mu.all) != want {
-			t.Errorf("%d are open, want %d", len(open.mu.all), want)
+		if got := len(maps.Collect(open.all.Range)); got != want {
+			t.Errorf("%d are open, want %d", got, want)
 		}
 		if conns[2].Begin() {
 			t.Error("a request started on a closed connection")

@@ -86,7 +86,9 @@ func NewServer(h http.Handler, log *zap.Logger) *Server {
 // Serve accepts connections until Shutdown or Close is called, and then returns http.ErrServerClosed.
 func (s *Server) Serve(l net.Listener) error {
 	defer context.AfterFunc(s.draining, func() { _ = l.Close() })()
-	err := s.http.Serve(serverListener{l, s.drained})
+	err := s.http.Serve(&WrappingListener{l, func(c net.Conn) net.Conn {
+		return &serverConn{limitHTTP2(c), context.AfterFunc(s.drained, func() { _ = c.Close() })}
+	}})
 	if s.draining.Err() != nil {
 		return http.ErrServerClosed
 	}
@@ -105,22 +107,9 @@ func (s *Server) Shutdown(ctx context.Context) error {
 // Close closes the listener and all connections immediately.
 func (s *Server) Close() error { return s.http.Close() }
 
-type serverListener struct {
-	net.Listener
-	drained context.Context
-}
-
 // serverConn is closed at the end of the grace period unless keep was called. Otherwise, http.Server.Shutdown would
 // wait five seconds for a connection's first request, only to drop it.
 type serverConn struct {
 	*http2Conn
 	keep func() bool
-}
-
-func (l serverListener) Accept() (net.Conn, error) {
-	c, err := l.Listener.Accept()
-	if err != nil {
-		return nil, err
-	}
-	return &serverConn{limitHTTP2(c), context.AfterFunc(l.drained, func() { _ = c.Close() })}, nil
 }
