@@ -16,6 +16,7 @@ import (
 
 	"go.uber.org/zap"
 	"golang.org/x/crypto/bcrypt"
+	"golang.org/x/sync/semaphore"
 
 	"pontoon/internal/base/errs"
 	"pontoon/internal/data/kv"
@@ -55,7 +56,7 @@ var (
 var iterations = 600_000
 
 // cpus is a semaphore for derivations.
-var cpus = make(chan struct{}, max(runtime.GOMAXPROCS(0)/2, 1))
+var cpus = semaphore.NewWeighted(int64(max(runtime.GOMAXPROCS(0)/2, 1)))
 
 // knownKey makes the hashes in knownLogin useless outside this process.
 var knownKey = rand.Text()
@@ -72,7 +73,7 @@ type logins struct {
 // queueKey identifies a queue. For an address's queue, user is empty. For the queue of all guessers, host is empty too.
 type queueKey struct {
 	host, user string
-	known      bool // the user has logged in from this address with its current password
+	turns      int // logins that proceed at once; more than one if the user has logged in from this address
 }
 
 type knownLogin struct {
@@ -82,24 +83,29 @@ type knownLogin struct {
 
 // queue lets a limited number of logins proceed. It exists only while it contains a login.
 type queue struct {
-	turns   chan struct{} // a semaphore
-	size    int           // guarded by logins.mu
-	guessed chan struct{} // closed after the first wrong password
-	once    sync.Once
+	turns       chan struct{}   // a semaphore
+	size        int             // guarded by logins.mu
+	guessed     context.Context // ends after the first wrong password
+	markGuessed context.CancelFunc
 }
 
 // enter waits for a turn in a queue. The caller must call leave unless there is an error.
 func (l *logins) enter(ctx context.Context, key queueKey) (_ *queue, leave func(), _ error) {
 	q, size := l.resize(key, 1)
-	var rejected chan struct{}
+	var rejected <-chan struct{}
 	if size > 2*cap(q.turns)+3 { // a long queue of guesses would only use up the memory and the slots for other logins
-		rejected = q.guessed
+		rejected = q.guessed.Done()
 	}
-	if key.user != "" && size > maxQueuedLogins || !acquire(ctx, q.turns, rejected) {
-		l.resize(key, -1)
-		return nil, nil, errs.Overloaded
+	if key.user == "" || size <= maxQueuedLogins {
+		select {
+		case q.turns <- struct{}{}:
+			return q, func() { <-q.turns; l.resize(key, -1) }, nil
+		case <-rejected:
+		case <-ctx.Done():
+		}
 	}
-	return q, func() { <-q.turns; l.resize(key, -1) }, nil
+	l.resize(key, -1)
+	return nil, nil, errs.Overloaded
 }
 
 // resize changes the size of a queue, and returns the queue with its new size.
@@ -109,12 +115,12 @@ func (l *logins) resize(key queueKey, change int) (*queue, int) {
 	if l.queues == nil {
 		l.queues, l.known = map[queueKey]*queue{}, map[queueKey]knownLogin{}
 	}
-	turns := 1
-	if key.known {
-		turns = knownGuesses
+	q := l.queues[key]
+	if q == nil {
+		q = &queue{turns: make(chan struct{}, key.turns)}
+		q.guessed, q.markGuessed = context.WithCancel(context.Background())
+		l.queues[key] = q
 	}
-	q := cmp.Or(l.queues[key], &queue{turns: make(chan struct{}, turns), guessed: make(chan struct{})})
-	l.queues[key] = q
 	if q.size += change; q.size == 0 {
 		delete(l.queues, key)
 	}
@@ -138,17 +144,6 @@ func (l *logins) remember(host, user string, k knownLogin) {
 	l.known[queueKey{host: host, user: user}] = k
 }
 
-func acquire(ctx context.Context, semaphore chan<- struct{}, rejected <-chan struct{}) bool {
-	select {
-	case semaphore <- struct{}{}:
-		return true
-	case <-rejected:
-		return false
-	case <-ctx.Done():
-		return false
-	}
-}
-
 // host returns the client's address without the port. All addresses of an IPv6 /64 network count as one, because a
 // single machine can use any of them.
 func (c *Caller) host() string {
@@ -161,15 +156,15 @@ func (c *Caller) host() string {
 
 // compute runs a slow function once the client's address has its turn and a CPU is available.
 func (c *Caller) compute(ctx context.Context, f func()) error {
-	_, leave, err := c.Access.logins.enter(ctx, queueKey{host: c.host()})
+	_, leave, err := c.Access.logins.enter(ctx, queueKey{host: c.host(), turns: 1})
 	if err != nil {
 		return err
 	}
 	defer leave()
-	if !acquire(ctx, cpus, nil) {
+	if cpus.Acquire(ctx, 1) != nil {
 		return errs.Overloaded
 	}
-	defer func() { <-cpus }()
+	defer cpus.Release(1)
 	f()
 	return nil
 }
@@ -237,8 +232,11 @@ func (c *Caller) checkPassword(ctx context.Context, user, password string, conve
 	if t.Salt == "" {
 		return "", ErrWrongPassword
 	}
-	_, known := l.recall(host, &t)
-	q, leave, err := l.enter(ctx, queueKey{host, user, known})
+	key := queueKey{host, user, 1}
+	if _, known := l.recall(host, &t); known {
+		key.turns = knownGuesses
+	}
+	q, leave, err := l.enter(ctx, key)
 	if err != nil {
 		return "", err
 	}
@@ -247,7 +245,7 @@ func (c *Caller) checkPassword(ctx context.Context, user, password string, conve
 			leave()
 			return
 		}
-		q.once.Do(func() { close(q.guessed) })
+		q.markGuessed()
 		time.AfterFunc(guessInterval, leave)
 	}()
 	if k, known := l.recall(host, &t); known && k.sum == sum { // again, because another login may just have succeeded
@@ -255,10 +253,8 @@ func (c *Caller) checkPassword(ctx context.Context, user, password string, conve
 	} else if known {
 		return "", ErrWrongPassword
 	}
-	select {
-	default:
-	case <-q.guessed:
-		_, leaveGuessers, err := l.enter(ctx, queueKey{})
+	if q.guessed.Err() != nil {
+		_, leaveGuessers, err := l.enter(ctx, queueKey{turns: 1})
 		if err != nil {
 			return "", err
 		}

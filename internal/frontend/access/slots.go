@@ -59,15 +59,11 @@ func (s *Slots) acquire(holder string, n, limit int64) bool {
 // holder has.
 func (s *Slots) add(holder string, n int64) (used, held int64) {
 	if holder != "" {
-		a, b := s.counters(holder)
+		hash := maphash.String(slotSeed, holder)
+		a, b := &s.held[0][hash>>(64-slotBits)], &s.held[1][hash%(1<<slotBits)]
 		held = min(a.Add(n), b.Add(n))
 	}
 	return s.Used.Add(n), held
-}
-
-func (s *Slots) counters(holder string) (a, b *atomic.Int64) {
-	hash := maphash.String(slotSeed, holder)
-	return &s.held[0][hash>>(64-slotBits)], &s.held[1][hash%(1<<slotBits)]
 }
 
 // Holder identifies the client for Slots. It is empty for clients that may use all slots.

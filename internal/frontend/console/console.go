@@ -10,10 +10,9 @@ import (
 	"embed"
 	"encoding/json"
 	"io"
-	"io/fs"
 	"net/http"
+	"path"
 	"strings"
-	"sync"
 	"time"
 
 	"pontoon/examples"
@@ -21,6 +20,9 @@ import (
 
 //go:embed ui
 var embedded embed.FS
+
+//go:embed ui/index.html
+var indexPage []byte
 
 // policy allows only scripts and styles that this member serves as files, and forbids embedding the page in others. The
 // page may connect to all members, whose addresses must not be known before the user has logged in.
@@ -30,43 +32,27 @@ const policy = "default-src 'self'; connect-src 'self' http: https:; " +
 // line is the response to requests for `/` that do not accept HTML, for example from load balancers.
 const line = "Pontoon: see /v1/openapi.json for the API, or open this address in a browser for the console\n"
 
-// examplePrograms returns the response to GET /ui/examples.json: a client program for each of several languages, and the
-// addresses in their text, which the page replaces with those of the members.
-func examplePrograms() []byte {
-	text, err := json.Marshal(struct {
-		Endpoints string             `json:"endpoints"`
-		Programs  []examples.Program `json:"programs"`
-	}{examples.Endpoints, examples.Programs()})
-	if err != nil {
-		panic(err) // panic: cannot happen, because the value has only strings
-	}
-	return text
-}
-
 // Handler returns the handler for the console.
 func Handler() http.Handler {
-	files, err := fs.Sub(embedded, "ui")
-	if err != nil {
-		panic(err) // panic: cannot happen, because the name is valid
-	}
-	page := http.FileServerFS(files)
-	below := http.StripPrefix("/ui", page)
-	programs := sync.OnceValue(examplePrograms)
+	// The examples are a client program for each of several languages, and the addresses in their text, which the page
+	// replaces with those of the members.
+	programs := map[string]any{"endpoints": examples.Endpoints, "programs": examples.Programs()}
+	files := http.FileServerFS(embedded)
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		h := w.Header()
 		setHeaders(h)
 		if r.URL.Path == "/ui/examples.json" {
 			h.Set("Content-Type", "application/json")
-			_, _ = w.Write(programs()) // fails if the client has disconnected
+			_ = json.NewEncoder(w).Encode(programs) // fails if the client has disconnected
 			return
 		}
 		if strings.HasPrefix(r.URL.Path, "/ui/") {
-			below.ServeHTTP(w, r)
+			files.ServeHTTP(w, r)
 			return
 		}
 		h.Set("Vary", "Accept")
 		if strings.Contains(r.Header.Get("Accept"), "text/html") {
-			page.ServeHTTP(w, r)
+			http.ServeFileFS(w, r, embedded, path.Join("ui", r.URL.Path))
 			return
 		}
 		h.Set("Content-Type", "text/plain; charset=utf-8")
@@ -81,11 +67,7 @@ const demoHead = `<link rel="stylesheet" href="/ui/demo.css">
 
 // DemoHandler is like Handler, but the page also has the controls of pontoon demo.
 func DemoHandler() http.Handler {
-	page, err := embedded.ReadFile("ui/index.html")
-	if err != nil {
-		panic(err) // panic: cannot happen, because the file is embedded
-	}
-	page = bytes.Replace(page, []byte(`<script src="/ui/app.js"`), []byte(demoHead), 1)
+	page := bytes.Replace(indexPage, []byte(`<script src="/ui/app.js"`), []byte(demoHead), 1)
 	files := Handler()
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.URL.Path != "/" {
