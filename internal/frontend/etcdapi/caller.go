@@ -1,13 +1,14 @@
 package etcdapi
 
 import (
+	"cmp"
 	"context"
+	"crypto/tls"
 	"net/http"
 	"strings"
 	"sync/atomic"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
-	"google.golang.org/grpc/tap"
 
 	"pontoon/internal/data/kv"
 	"pontoon/internal/frontend"
@@ -31,31 +32,23 @@ type callKey struct{}
 
 func callOf(ctx context.Context) *call { return ctx.Value(callKey{}).(*call) }
 
-// withJSONCall returns the context for a call by JSON.
-func withJSONCall(r *http.Request) context.Context {
-	return context.WithValue(r.Context(), callKey{}, &call{
-		Credentials: access.Credentials{
-			Authorization: authorization(r.Header.Get(rpctypes.TokenFieldNameGRPC), r.Header["Authorization"]),
-			TLS:           conns.TLSState(r.Context()),
-			Addr:          r.RemoteAddr,
-		},
-		path:           r.URL.Path,
-		json:           true,
-		requiresLeader: r.Header.Get(rpctypes.MetadataRequireLeaderKey) == rpctypes.MetadataHasLeader,
-	})
-}
-
-// newCall describes a gRPC call on this connection. gRPC has converted the names in the header to lower case.
-func (c *rpcConn) newCall(i *tap.Info) *call {
-	first := func(name string) []string { return i.Header[name][:min(len(i.Header[name]), 1)] }
-	token := strings.Join(first(rpctypes.TokenFieldNameGRPC), "")
+// newCall describes a call. header returns the values of a header field, whose name is in lower case.
+func newCall(path, addr string, secure *tls.ConnectionState, header func(name string) []string) *call {
+	token := cmp.Or(header(rpctypes.TokenFieldNameGRPC)...)
 	return &call{
 		Credentials: access.Credentials{
-			Authorization: authorization(token, first(rpctypes.TokenFieldNameSwagger)), TLS: c.tls, Addr: c.addr,
+			Authorization: authorization(token, header(rpctypes.TokenFieldNameSwagger)), TLS: secure, Addr: addr,
 		},
-		path:           i.FullMethodName,
-		requiresLeader: strings.Join(first(rpctypes.MetadataRequireLeaderKey), "") == rpctypes.MetadataHasLeader,
+		path:           path,
+		requiresLeader: cmp.Or(header(rpctypes.MetadataRequireLeaderKey)...) == rpctypes.MetadataHasLeader,
 	}
+}
+
+// withJSONCall returns the context for a call by JSON.
+func withJSONCall(r *http.Request) context.Context {
+	c := newCall(r.URL.Path, r.RemoteAddr, conns.TLSState(r.Context()), r.Header.Values)
+	c.json = true
+	return context.WithValue(r.Context(), callKey{}, c)
 }
 
 // authorization returns the header Authorization in the form that package access expects. etcd's clients send the token

@@ -68,11 +68,8 @@ func (s *Server) MemberAdd(ctx context.Context, r *pb.MemberAddRequest) (*pb.Mem
 		added, _, err = s.node.AddMember(ctx, api.MemberAdd{PeerURL: r.PeerURLs[0], Learner: r.IsLearner})
 		return err
 	})
-	if err != nil {
-		return nil, err
-	}
 	return &pb.MemberAddResponse{Header: s.header(0), Members: s.members(),
-		Member: &pb.Member{ID: added.ID, PeerURLs: added.PeerURLs, IsLearner: r.IsLearner}}, nil
+		Member: &pb.Member{ID: added.ID, PeerURLs: added.PeerURLs, IsLearner: r.IsLearner}}, err
 }
 
 // MemberRemove removes a member permanently.
@@ -83,10 +80,7 @@ func (s *Server) MemberRemove(ctx context.Context, r *pb.MemberRemoveRequest) (*
 		}
 		return s.node.RemoveMember(ctx, r.ID, false)
 	})
-	if err != nil {
-		return nil, err
-	}
-	return &pb.MemberRemoveResponse{Header: s.header(0), Members: s.members()}, nil
+	return &pb.MemberRemoveResponse{Header: s.header(0), Members: s.members()}, err
 }
 
 // MemberUpdate changes a member's peer URL.
@@ -94,28 +88,20 @@ func (s *Server) MemberUpdate(ctx context.Context, r *pb.MemberUpdateRequest) (*
 	if len(r.PeerURLs) != 1 || frontend.CheckPeerURL(r.PeerURLs[0]) != nil {
 		return nil, rpctypes.ErrGRPCMemberBadURLs
 	}
-	update := func(ctx context.Context) error { return s.node.UpdateMember(ctx, r.ID, r.PeerURLs[0]) }
-	if err := s.change(ctx, update); err != nil {
-		return nil, err
-	}
-	return &pb.MemberUpdateResponse{Header: s.header(0), Members: s.members()}, nil
+	err := s.change(ctx, func(ctx context.Context) error { return s.node.UpdateMember(ctx, r.ID, r.PeerURLs[0]) })
+	return &pb.MemberUpdateResponse{Header: s.header(0), Members: s.members()}, err
 }
 
 // MemberPromote promotes a learner to voter.
 func (s *Server) MemberPromote(ctx context.Context, r *pb.MemberPromoteRequest) (*pb.MemberPromoteResponse, error) {
-	if err := s.change(ctx, func(ctx context.Context) error { return s.node.PromoteMember(ctx, r.ID) }); err != nil {
-		return nil, err
-	}
-	return &pb.MemberPromoteResponse{Header: s.header(0), Members: s.members()}, nil
+	err := s.change(ctx, func(ctx context.Context) error { return s.node.PromoteMember(ctx, r.ID) })
+	return &pb.MemberPromoteResponse{Header: s.header(0), Members: s.members()}, err
 }
 
 // MoveLeader transfers leadership.
 func (s *Server) MoveLeader(ctx context.Context, r *pb.MoveLeaderRequest) (*pb.MoveLeaderResponse, error) {
-	transfer := func(ctx context.Context) error { return s.node.TransferLeader(ctx, r.TargetID) }
-	if err := s.change(ctx, transfer); err != nil {
-		return nil, err
-	}
-	return &pb.MoveLeaderResponse{Header: s.header(0)}, nil
+	err := s.change(ctx, func(ctx context.Context) error { return s.node.TransferLeader(ctx, r.TargetID) })
+	return &pb.MoveLeaderResponse{Header: s.header(0)}, err
 }
 
 // Status returns the status of this member. The version is that of etcd's API, because clients decide by it which

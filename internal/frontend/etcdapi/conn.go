@@ -73,16 +73,22 @@ func (s *Server) newConn(c net.Conn, r io.Reader) *rpcConn {
 	conn := &rpcConn{plainConn: plainConn{c}, s: s, r: r, in: conns.Frames{Skip: len(conns.HTTP2Preface)}}
 	conn.mu.calls, conn.mu.held = map[uint32]arrived{}, map[share]int64{}
 	conn.mu.budget = share{&s.limits.Memory.Public, ""}
-	s.conns.Lock()
-	defer s.conns.Unlock()
-	s.conns.open[conn] = struct{}{}
+	s.conns.Store(conn, nil)
 	return conn
 }
+
+// connAddr is an address that refers to its connection. gRPC tells handlers the addresses, but not the connection.
+type connAddr struct {
+	net.Addr
+	conn *rpcConn
+}
+
+func (c *rpcConn) LocalAddr() net.Addr { return connAddr{c.Conn.LocalAddr(), c} }
 
 // connOf returns the connection of a call by gRPC, and nil if it uses JSON.
 func connOf(ctx context.Context) *rpcConn {
 	if p, ok := peer.FromContext(ctx); ok {
-		return p.AuthInfo.(connInfo).Conn.(*rpcConn)
+		return p.LocalAddr.(connAddr).conn
 	}
 	return nil
 }
@@ -123,9 +129,7 @@ func (c *rpcConn) Write(p []byte) (int, error) {
 }
 
 func (c *rpcConn) Close() error {
-	c.s.conns.Lock()
-	delete(c.s.conns.open, c)
-	c.s.conns.Unlock()
+	c.s.conns.Delete(c)
 	c.releaseAll()
 	return c.Conn.Close()
 }
@@ -246,7 +250,8 @@ func (s *Server) tap(ctx context.Context, i *tap.Info) (context.Context, error) 
 	if c.caller != nil {
 		return onBehalfOf{ctx, c.caller}, nil
 	}
-	ctx = context.WithValue(ctx, callKey{}, c.newCall(i))
+	first := func(name string) []string { return i.Header[name][:min(len(i.Header[name]), 1)] }
+	ctx = context.WithValue(ctx, callKey{}, newCall(i.FullMethodName, c.addr, c.tls, first))
 	if holder, ok := s.request(ctx).Known(); ok {
 		callOf(ctx).holder = holder
 		c.identify(holder)

@@ -33,6 +33,7 @@ import (
 	"math"
 	"net"
 	"net/http"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -100,7 +101,6 @@ type Server struct {
 	limits        frontend.Limits // only MaxInFlight, MaxConns, DefaultTimeout, MaxHeap and Memory apply here
 	id            uint64          // of this member
 	log           *zap.Logger
-	port          *Port
 	json          map[string]jsonCall
 	monitoring    Monitoring
 	calls         callMetrics
@@ -114,29 +114,26 @@ type Server struct {
 	noneStuck atomic.Int64  // until when closeStuck finds nothing; in UnixNano
 	active    access.Slots  // connections with calls of tokens
 	selfCalls access.Slots  // calls that this member serves through a client of its own (see lock.go)
-	conns     struct {
-		sync.Mutex
-		open map[*rpcConn]struct{}
-	}
+	conns     sync.Map      // the keys are the open connections, of type *rpcConn
+
+	http     *http.Server
+	rpc      *grpc.Server
+	incoming *rpcListener
+	start    sync.Once
+	ticks    atomic.Int64 // see tick
 }
 
-// New returns the server for a port. id is the ID of this member.
-func New(id uint64, node Node, who *access.Access, l frontend.Limits, m Monitoring, log *zap.Logger) *Port {
-	s := newServer(id, node, who, l, log)
-	s.monitoring, s.calls = m, newCallMetrics(m.Registry)
-	return s.port
-}
-
-func newServer(id uint64, node Node, who *access.Access, l frontend.Limits, log *zap.Logger) *Server {
-	s := &Server{node: node, access: who, limits: l, id: id, log: log,
+// New returns the server for the ports of etcd's API. id is the ID of this member.
+func New(id uint64, node Node, who *access.Access, l frontend.Limits, m Monitoring, log *zap.Logger) *Server {
+	s := &Server{node: node, access: who, limits: l, id: id, log: log, monitoring: m, calls: newCallMetrics(m.Registry),
 		json: map[string]jsonCall{}, progressEvery: 5 * time.Second, sendTimeout: time.Minute}
-	s.conns.open, s.calls = map[*rpcConn]struct{}{}, newCallMetrics(nil)
 	s.unidentified.Most, s.replays = maxUnidentified, make(chan struct{}, maxReplays)
 	for _, b := range []*access.Budget{&l.Memory.Responses, &l.Memory.Calls, &l.Memory.Public} {
 		b.Reclaim = func(holder string, n int64) bool { return s.closeStuck(share{b, holder}, n) }
 	}
-	rpc := grpc.NewServer(
-		grpc.Creds(connCredentials),
+	s.http, s.incoming = conns.NewHTTP1Server(s, log), &rpcListener{ready: make(chan net.Conn)}
+	s.incoming.closed, s.incoming.close = context.WithCancel(context.Background())
+	s.rpc = grpc.NewServer(
 		grpc.InTapHandle(s.tap),
 		grpc.ForceServerCodecV2(limitedCodec),
 		experimental.BufferPool(bufferPool),
@@ -150,15 +147,10 @@ func newServer(id uint64, node Node, who *access.Access, l frontend.Limits, log 
 		grpc.ReadBufferSize(4<<10), // per connection; larger messages do not need it
 		// Kubernetes sends a keepalive every 30 s, which is more often than gRPC allows by default.
 		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: 5 * time.Second, PermitWithoutStream: true}),
-		grpc.UnaryInterceptor(func(ctx context.Context, req any, i *grpc.UnaryServerInfo, h grpc.UnaryHandler) (any, error) {
-			defer s.releaseResults(ctx)
-			return s.unary(ctx, req, i, h)
-		}),
+		grpc.UnaryInterceptor(s.unary),
 		grpc.StreamInterceptor(func(srv any, ss grpc.ServerStream, i *grpc.StreamServerInfo, h grpc.StreamHandler) error {
-			ctx := ss.Context()
-			defer s.releaseResults(ctx)
-			return s.calls.count(streamMethod(i.FullMethod, i.IsClientStream), func() error {
-				return s.stream(&rpcStream{ServerStream: ss, s: s, ctx: ctx, hold: s.newHold(ctx)}, srv, h)
+			return s.runCall(ss.Context(), streamMethod(i.FullMethod, i.IsClientStream), func() error {
+				return s.stream(&rpcStream{ServerStream: ss, s: s, hold: s.newHold(ss.Context())}, srv, h)
 			})
 		}),
 	)
@@ -167,23 +159,39 @@ func newServer(id uint64, node Node, who *access.Access, l frontend.Limits, log 
 		&pb.Maintenance_ServiceDesc, &pb.Auth_ServiceDesc, &lpb.Lock_ServiceDesc, &epb.Election_ServiceDesc,
 	}
 	for _, d := range services {
-		d = s.limited(d)
-		rpc.RegisterService(s.counted(d), s)
+		s.addGRPC(*d)
 		s.addJSON(d)
 	}
-	rpc.RegisterService(s.counted(s.limited(&mirrorService)), s)
-	healthpb.RegisterHealthServer(rpc, healthService{node: node})
-	s.port = &Port{Server: conns.NewHTTP1Server(s, log), rpc: rpc,
-		conns: &rpcListener{ready: make(chan net.Conn), closed: make(chan struct{})}}
+	s.addGRPC(mirrorService)
+	healthpb.RegisterHealthServer(s.rpc, healthService{node: node})
 	return s
+}
+
+// addGRPC adds the calls of a service. An interceptor is not enough for unary calls, because it runs only after their
+// message has been decoded.
+func (s *Server) addGRPC(d grpc.ServiceDesc) {
+	d.Methods = slices.Clone(d.Methods)
+	for i, m := range d.Methods {
+		d.Methods[i].Handler = func(
+			_ any, ctx context.Context, decode func(any) error, _ grpc.UnaryServerInterceptor,
+		) (resp any, err error) {
+			err = s.runCall(ctx, method{unaryKind, d.ServiceName, m.MethodName}, func() (err error) {
+				resp, err = s.decodeAndServe(ctx, m, decode)
+				return err
+			})
+			return resp, err
+		}
+	}
+	s.rpc.RegisterService(&d, s)
 }
 
 // Methods maps each gRPC and JSON path that a server registers to the full name of its gRPC method. The attack test
 // derives its requests from them.
 func Methods() map[string]string {
-	s, methods := newServer(0, nil, nil, frontend.Limits{Memory: &access.Memory{}}, zap.NewNop()), map[string]string{}
-	defer s.port.rpc.Stop()
-	for service, info := range s.port.rpc.GetServiceInfo() { // order: the result is a map
+	s := New(0, nil, nil, frontend.Limits{Memory: &access.Memory{}}, Monitoring{}, zap.NewNop())
+	defer s.rpc.Stop()
+	methods := map[string]string{}
+	for service, info := range s.rpc.GetServiceInfo() { // order: the result is a map
 		for _, m := range info.Methods {
 			methods["/"+service+"/"+m.Name] = service + "." + m.Name
 		}

@@ -42,35 +42,24 @@ type jsonCall struct {
 	method      method
 }
 
-// jsonNames has the paths of the methods that are not at /v3/SERVICE/METHOD in lower case.
+// jsonPath converts SERVICE/METHOD to the path of the method below /v3, except for the case of its letters. The path
+// does not repeat the service, and has a segment for the kind of object, as in auth/user/add.
+var jsonPath = strings.NewReplacer(
+	"Lease/Lease", "lease/", "Auth/Authenticate", "auth/authenticate", "Auth/Auth", "auth/",
+	"/Member", "/member/", "/User", "/user/", "/Role", "/role/",
+)
+
+// jsonNames has the paths of the methods to which jsonPath does not apply.
 var jsonNames = map[string][]string{
 	"KV/Compact":                {"kv/compaction"},
 	"Watch/Watch":               {"watch"},
-	"Lease/LeaseGrant":          {"lease/grant"},
 	"Lease/LeaseRevoke":         {"lease/revoke", "kv/lease/revoke"},
-	"Lease/LeaseKeepAlive":      {"lease/keepalive"},
 	"Lease/LeaseTimeToLive":     {"lease/timetolive", "kv/lease/timetolive"},
 	"Lease/LeaseLeases":         {"lease/leases", "kv/lease/leases"},
-	"Cluster/MemberAdd":         {"cluster/member/add"},
-	"Cluster/MemberRemove":      {"cluster/member/remove"},
-	"Cluster/MemberUpdate":      {"cluster/member/update"},
-	"Cluster/MemberList":        {"cluster/member/list"},
-	"Cluster/MemberPromote":     {"cluster/member/promote"},
 	"Maintenance/MoveLeader":    {"maintenance/transfer-leadership"},
-	"Auth/AuthStatus":           {"auth/status"},
-	"Auth/AuthEnable":           {"auth/enable"},
-	"Auth/AuthDisable":          {"auth/disable"},
-	"Auth/UserAdd":              {"auth/user/add"},
-	"Auth/UserGet":              {"auth/user/get"},
-	"Auth/UserList":             {"auth/user/list"},
-	"Auth/UserDelete":           {"auth/user/delete"},
 	"Auth/UserChangePassword":   {"auth/user/changepw"},
 	"Auth/UserGrantRole":        {"auth/user/grant"},
 	"Auth/UserRevokeRole":       {"auth/user/revoke"},
-	"Auth/RoleAdd":              {"auth/role/add"},
-	"Auth/RoleGet":              {"auth/role/get"},
-	"Auth/RoleList":             {"auth/role/list"},
-	"Auth/RoleDelete":           {"auth/role/delete"},
 	"Auth/RoleGrantPermission":  {"auth/role/grant"},
 	"Auth/RoleRevokePermission": {"auth/role/revoke"},
 	"KV/RangeStream":            {}, // only by gRPC
@@ -82,7 +71,7 @@ func (s *Server) addJSON(d *grpc.ServiceDesc) {
 	add := func(m method, serve func(*jsonStream) error) {
 		paths, ok := jsonNames[service+"/"+m.name]
 		if !ok {
-			paths = []string{strings.ToLower(service + "/" + m.name)}
+			paths = []string{strings.ToLower(jsonPath.Replace(service + "/" + m.name))}
 		}
 		for _, path := range paths {
 			s.json["/v3/"+path] = jsonCall{serve, slices.Contains(needNoToken, m.name), m}
@@ -90,12 +79,12 @@ func (s *Server) addJSON(d *grpc.ServiceDesc) {
 	}
 	for _, m := range d.Methods {
 		add(method{unaryKind, d.ServiceName, m.MethodName}, func(out *jsonStream) error {
-			resp, err := m.Handler(s, out.ctx, func(m any) error {
+			resp, err := s.decodeAndServe(out.ctx, m, func(m any) error {
 				if err := out.RecvMsg(m); !errors.Is(err, io.EOF) {
 					return err
 				}
 				return nil // an empty body is a request without fields
-			}, s.unary)
+			})
 			if err != nil {
 				return err
 			}
@@ -132,8 +121,7 @@ func (s *Server) serveJSON(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	out := &jsonStream{s: s, ctx: r.Context(), w: w, control: http.NewResponseController(w)}
-	defer s.releaseResults(out.ctx)
-	out.end(s.calls.count(call.method, func() error { return out.run(call, r.Body) }))
+	out.end(s.runCall(out.ctx, call.method, func() error { return out.run(call, r.Body) }))
 }
 
 // run serves a call. It identifies the client before it reads the body.

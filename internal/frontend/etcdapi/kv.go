@@ -262,9 +262,6 @@ const (
 // as in etcd. Walking a clone of the state would avoid this, but a slow client could then keep any amount of old data
 // in memory.
 func (s *Server) RangeStream(r *pb.RangeRequest, out pb.KV_RangeStreamServer) error {
-	if err := checkRange(r); err != nil {
-		return err
-	}
 	if !inOrder(r) || filters(r) { // etcd does not stream these either
 		all, err := s.Range(out.Context(), r)
 		if err != nil {
@@ -306,7 +303,7 @@ func (s *Server) propose(ctx context.Context, r proto.Message, command kv.Comman
 		return kv.Result{}, rpctypes.ErrGRPCRequestTooLarge
 	}
 	if err := command.Validate(); err != nil {
-		return kv.Result{}, status.Error(codes.InvalidArgument, "etcdserver: "+err.Error())
+		return kv.Result{}, badRequest(err)
 	}
 	return s.execute(ctx, c, &command)
 }

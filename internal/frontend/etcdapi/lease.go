@@ -110,12 +110,11 @@ func (s *Server) renewAndRespond(stream pb.Lease_LeaseKeepAliveServer, first int
 
 // renew renews leases at the same time, which takes only one slot. The responses have the order of ids, and end before the
 // first renewal that has failed.
-func (s *Server) renew(ctx context.Context, ids []int64) ([]*pb.LeaseKeepAliveResponse, error) {
+func (s *Server) renew(ctx context.Context, ids []int64) (responses []*pb.LeaseKeepAliveResponse, err error) {
 	c, err := s.caller(ctx)
 	if err != nil {
 		return nil, err
 	}
-	var responses []*pb.LeaseKeepAliveResponse
 	err = c.InSlot(func() (err error) {
 		responses, err = s.renewInSlot(ctx, c, ids)
 		return err

@@ -21,8 +21,6 @@ import (
 	"google.golang.org/grpc/mem"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
-
-	"pontoon/internal/base/errs"
 )
 
 // etcd's client builds locks and elections from leases, transactions and watches. These services run the same code on
@@ -57,13 +55,8 @@ func viaClient[T any](
 		near, far := net.Pipe()
 		c := s.newConn(far, far)
 		c.caller = ctx
-		select {
-		case s.port.conns.ready <- c:
-			return near, nil
-		case <-s.port.conns.closed:
-			_ = c.Close()
-			return nil, errs.Stopping
-		}
+		s.incoming.add(c)
+		return near, nil
 	}
 	// A client that gives up must still leave the lock's queue. That is impossible once its credentials are revoked.
 	detached, stop := sender.UntilRevoked(context.WithoutCancel(ctx), nil)

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"strings"
 	"testing"
 
@@ -43,9 +44,7 @@ func TestLockService(t *testing.T) {
 	}
 	poll.Until(t, "no calls of its own", func() bool { return n.server.selfCalls.Used.Load() == 0 })
 	poll.Until(t, "its own connections are closed", func() bool {
-		n.server.conns.Lock()
-		defer n.server.conns.Unlock()
-		return len(n.server.conns.open) == 1 // the client's connection
+		return len(maps.Collect(n.server.conns.Range)) == 1 // the client's connection
 	})
 }
 

@@ -32,28 +32,20 @@ const (
 // needNoToken are the methods that clients may call before they have a token. Their messages have no lists.
 var needNoToken = []string{"MemberList", "Authenticate", "AuthStatus"}
 
-// limited returns a service that decodes a message only if its sender is identified.
-func (s *Server) limited(d *grpc.ServiceDesc) *grpc.ServiceDesc {
-	out := *d
-	out.Methods = slices.Clone(d.Methods)
-	for i, m := range d.Methods {
-		out.Methods[i].Handler = func(
-			srv any, ctx context.Context, decode func(any) error, interceptor grpc.UnaryServerInterceptor,
-		) (any, error) {
-			_, end, err := s.begin(ctx, slices.Contains(needNoToken, m.MethodName))
-			if err != nil {
-				return nil, s.fail(ctx, err)
-			}
-			defer end()
-			if slices.Contains(needNoToken, m.MethodName) { // it must not use the memory of other clients
-				return m.Handler(srv, ctx, decode, interceptor)
-			}
-			r := &request{s: s, ctx: ctx}
-			defer r.release()
-			return m.Handler(srv, ctx, func(message any) error { return r.decode(message, decode) }, interceptor)
-		}
+// decodeAndServe serves a unary call. It decodes the message only if the sender is identified.
+func (s *Server) decodeAndServe(ctx context.Context, m grpc.MethodDesc, decode func(any) error) (any, error) {
+	public := slices.Contains(needNoToken, m.MethodName)
+	_, end, err := s.begin(ctx, public)
+	if err != nil {
+		return nil, s.fail(ctx, err)
 	}
-	return &out
+	defer end()
+	if public { // it must not use the memory of other clients
+		return m.Handler(s, ctx, decode, s.unary)
+	}
+	r := &request{s: s, ctx: ctx}
+	defer r.release()
+	return m.Handler(s, ctx, func(message any) error { return r.decode(message, decode) }, s.unary)
 }
 
 // request wraps the message of a unary call. Decoders receive it instead of the message itself, so that they can

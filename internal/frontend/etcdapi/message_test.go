@@ -28,8 +28,8 @@ func TestMessagesOfUnidentifiedClientsAreNotDecoded(t *testing.T) {
 	decoded := errors.New("decoded")
 	for _, d := range []*grpc.ServiceDesc{&pb.KV_ServiceDesc, &pb.Lease_ServiceDesc, &pb.Cluster_ServiceDesc,
 		&pb.Maintenance_ServiceDesc, &pb.Auth_ServiceDesc, &lpb.Lock_ServiceDesc, &epb.Election_ServiceDesc} {
-		for _, m := range n.server.limited(d).Methods {
-			_, err := m.Handler(n.server, ctx, func(any) error { return decoded }, nil)
+		for _, m := range d.Methods {
+			_, err := n.server.decodeAndServe(ctx, m, func(any) error { return decoded })
 			if mayDecode := slices.Contains(needNoToken, m.MethodName); errors.Is(err, decoded) != mayDecode {
 				t.Errorf("%s: %v", m.MethodName, err)
 			}

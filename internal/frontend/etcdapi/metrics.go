@@ -3,13 +3,11 @@ package etcdapi
 import (
 	"context"
 	"net/http"
-	"slices"
 	"strings"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promauto"
-	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
@@ -58,35 +56,18 @@ func streamMethod(path string, clientStreams bool) method {
 	return method{"server_stream", service, name}
 }
 
-// count runs a call, which must return an error with a gRPC status, and counts it.
-func (m *callMetrics) count(of method, call func() error) error {
-	m.started.WithLabelValues(of.kind, of.service, of.name).Inc()
+// runCall runs a call, which must return an error with a gRPC status. It counts the call, and releases the memory for
+// its results.
+func (s *Server) runCall(ctx context.Context, of method, call func() error) error {
+	defer s.releaseResults(ctx)
+	s.calls.started.WithLabelValues(of.kind, of.service, of.name).Inc()
 	start := time.Now()
 	err := call()
-	m.handled.WithLabelValues(of.kind, of.service, of.name, status.Code(err).String()).Inc()
+	s.calls.handled.WithLabelValues(of.kind, of.service, of.name, status.Code(err).String()).Inc()
 	if of.kind == unaryKind {
-		m.seconds.WithLabelValues(of.kind, of.service, of.name).Observe(time.Since(start).Seconds())
+		s.calls.seconds.WithLabelValues(of.kind, of.service, of.name).Observe(time.Since(start).Seconds())
 	}
 	return err
-}
-
-// counted returns a service whose unary calls are counted. An interceptor would miss those that are rejected before
-// their message is decoded.
-func (s *Server) counted(d *grpc.ServiceDesc) *grpc.ServiceDesc {
-	out := *d
-	out.Methods = slices.Clone(d.Methods)
-	for i, m := range d.Methods {
-		out.Methods[i].Handler = func(
-			srv any, ctx context.Context, decode func(any) error, next grpc.UnaryServerInterceptor,
-		) (resp any, _ error) {
-			err := s.calls.count(method{unaryKind, d.ServiceName, m.MethodName}, func() (err error) {
-				resp, err = m.Handler(srv, ctx, decode, next)
-				return err
-			})
-			return resp, err
-		}
-	}
-	return &out
 }
 
 func (s *Server) serveMetrics(w http.ResponseWriter, r *http.Request) {

@@ -154,8 +154,8 @@ func (n *testNode) startAs(t testing.TB, node Node) {
 	}
 	n.url = "http://" + l.Addr().String()
 	n.mu.members[0].Name, n.mu.members[0].EtcdURLs = "pontoon-1", []string{n.url}
-	n.server = newServer(1, node, who, limits, zap.NewNop())
-	s := n.server.port
+	n.server = New(1, node, who, limits, Monitoring{}, zap.NewNop())
+	s := n.server
 	served := make(chan error)
 	go func() { served <- s.Serve(l) }()
 	t.Cleanup(func() {

@@ -45,7 +45,8 @@ func (s *Server) oldestKey(ctx context.Context, candidates kv.Span) (*pb.RangeRe
 func (s *Server) Observe(r *epb.LeaderRequest, out epb.Election_ObserveServer) error {
 	ctx, cancel := s.untilUnavailable(out.Context())
 	defer cancel()
-	c, err := s.caller(ctx)
+	candidates := kv.Prefix(string(r.Name) + "/")
+	c, err := s.reader(ctx, candidates)
 	if err != nil {
 		return err
 	}
@@ -53,10 +54,6 @@ func (s *Server) Observe(r *epb.LeaderRequest, out epb.Election_ObserveServer) e
 		return errs.TooManyWatches
 	}
 	defer s.access.Watches.Release(c.Holder())
-	candidates := kv.Prefix(string(r.Name) + "/")
-	if err := c.CheckRead(candidates); err != nil {
-		return err
-	}
 	ctx, stop := c.UntilRevoked(ctx, nil)
 	defer stop()
 	send := func(r *epb.LeaderResponse) error {

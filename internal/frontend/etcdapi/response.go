@@ -11,6 +11,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"pontoon/internal/base/errs"
+	"pontoon/internal/base/wait"
 	"pontoon/internal/frontend"
 	"pontoon/internal/frontend/access"
 	"pontoon/internal/frontend/conns"
@@ -121,13 +122,12 @@ func (s *Server) closeStuck(from share, n int64) bool {
 	}
 	var worst *rpcConn
 	most := int64(0)
-	s.conns.Lock()
-	for c := range s.conns.open { // order: the result is the maximum
+	for key := range s.conns.Range {
+		c := key.(*rpcConn)
 		if n := c.stuck(from, full); n > most {
 			worst, most = c, n
 		}
 	}
-	s.conns.Unlock()
 	if worst == nil {
 		s.noneStuck.Store(now.Add(access.ReclaimEvery).UnixNano()) // the search takes long if there are many connections
 		return false
@@ -136,15 +136,10 @@ func (s *Server) closeStuck(from share, n int64) bool {
 	return true
 }
 
-// tick advances the clock for closeStuck until the port is closed.
-func (p *Port) tick() {
-	for tick := time.Tick(tickEvery); ; {
-		select {
-		case <-tick:
-			p.ticks.Add(1)
-		case <-p.conns.closed:
-			return
-		}
+// tick advances the clock for closeStuck until the server is closed.
+func (s *Server) tick() {
+	for wait.Sleep(s.incoming.closed, tickEvery) == nil {
+		s.ticks.Add(1)
 	}
 }
 
@@ -226,7 +221,7 @@ func (c *rpcConn) unhold(from share, n int64) {
 }
 
 // now returns the current tick.
-func (c *rpcConn) now() int64 { return c.s.port.ticks.Load() }
+func (c *rpcConn) now() int64 { return c.s.ticks.Load() }
 
 // addWorking changes the number of unary handlers that are running. It does nothing for a JSON call.
 func (c *rpcConn) addWorking(n int) {

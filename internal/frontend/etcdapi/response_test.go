@@ -163,7 +163,7 @@ func TestSlowStreamsAreDisconnected(t *testing.T) {
 		n.server.limits.MaxHeap, n.server.limits.AbortLog = x.maxHeap, zap.NewNop()
 		n.put(t, "e/1", "")
 		near, _ := net.Pipe()
-		ctx := peer.NewContext(directCall(t), &peer.Peer{AuthInfo: connInfo{n.server.newConn(near, near)}})
+		ctx := peer.NewContext(directCall(t), &peer.Peer{LocalAddr: n.server.newConn(near, near).LocalAddr()})
 		callOf(ctx).Authorization = []string{"Bearer " + n.token(t, "app", kv.AllRights)}
 		out, ended := &slowStream{ctx: ctx, conn: near, request: x.request}, make(chan error, 1)
 		go func() { ended <- n.server.stream(out, n.server, x.handler) }()
@@ -202,9 +202,9 @@ func TestBudgetReclaimsMemory(t *testing.T) {
 	for _, budget := range []func(*access.Memory) *access.Budget{largeResponses, publicResponses} {
 		synctest.Test(t, func(t *testing.T) {
 			limits := frontend.Limits{Memory: access.NewMemory(8 * callBytes), DefaultTimeout: time.Second}
-			s, pipe := newServer(1, nil, nil, limits, zap.NewNop()), &net.TCPConn{}
-			defer s.port.Close()
-			defer s.port.conns.Close()
+			s, pipe := New(1, nil, nil, limits, Monitoring{}, zap.NewNop()), &net.TCPConn{}
+			defer s.Close()
+			defer s.incoming.Close()
 			c := s.newConn(pipe, pipe)
 			check := func(when string, want bool) {
 				<-time.After(2 * stuckTicks * tickEvery)
@@ -212,7 +212,7 @@ func TestBudgetReclaimsMemory(t *testing.T) {
 					t.Errorf("%s: closed is %t", when, c.mu.closed)
 				}
 			}
-			ctx := peer.NewContext(directCall(t), &peer.Peer{AuthInfo: connInfo{c}})
+			ctx := peer.NewContext(directCall(t), &peer.Peer{LocalAddr: c.LocalAddr()})
 			c.received(conns.Frame{Kind: conns.FrameHeaders})
 			err := c.reserve(ctx, callBytes)
 			r, replyErr := s.newReply(ctx, &pb.RangeResponse{}, 8*callBytes)
@@ -220,7 +220,7 @@ func TestBudgetReclaimsMemory(t *testing.T) {
 				t.Fatal(err, replyErr)
 			}
 			check("while the member gets no CPU", false)
-			go s.port.tick()
+			go s.tick()
 			_, _ = s.unary(ctx, nil, nil, func(context.Context, any) (any, error) {
 				check("while the member is working or encoding", false)
 				return &pb.PutResponse{}, nil

@@ -10,12 +10,8 @@ import (
 	"reflect"
 	"slices"
 	"strings"
-	"sync"
-	"sync/atomic"
 
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/credentials"
-	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/protobuf/proto"
 
 	"pontoon/internal/frontend"
@@ -26,45 +22,32 @@ import (
 // passes those with HTTP/2 to gRPC's own server. (net/http could serve gRPC as well, but needs five times as long per
 // call.)
 
-// Port is the server for the ports of etcd's API.
-type Port struct {
-	*http.Server
-	rpc   *grpc.Server
-	conns *rpcListener
-	start sync.Once
-	ticks atomic.Int64 // see tick
-}
-
 // Serve accepts connections until Shutdown or Close is called. It may be called for several listeners.
-func (p *Port) Serve(l net.Listener) error {
-	p.start.Do(func() {
-		p.conns.addr = l.Addr()
-		go func() { _ = p.rpc.Serve(p.conns) }() // it ends together with the HTTP server, which returns the reason
-		go p.tick()
+func (s *Server) Serve(l net.Listener) error {
+	s.start.Do(func() {
+		s.incoming.addr = l.Addr()
+		go func() { _ = s.rpc.Serve(s.incoming) }() // it ends together with the HTTP server, which returns the reason
+		go s.tick()
 	})
-	return p.Server.Serve(plainListener{l})
+	return s.http.Serve(&conns.WrappingListener{Listener: l, Wrap: func(c net.Conn) net.Conn { return plainConn{c} }})
 }
 
 // Shutdown stops accepting calls, and waits for those in progress until ctx ends.
-func (p *Port) Shutdown(ctx context.Context) error {
-	err := p.Server.Shutdown(ctx)
-	done := make(chan struct{})
+func (s *Server) Shutdown(ctx context.Context) error {
+	err := s.http.Shutdown(ctx)
+	ctx, stopped := context.WithCancel(ctx)
 	go func() {
-		p.rpc.GracefulStop()
-		close(done)
+		s.rpc.GracefulStop()
+		stopped()
 	}()
-	select {
-	case <-done:
-	case <-ctx.Done():
-	}
+	<-ctx.Done()
 	return err
 }
 
 // Close aborts all calls.
-func (p *Port) Close() error {
-	err := p.Server.Close()
-	p.rpc.Stop()
-	return err
+func (s *Server) Close() error {
+	defer s.rpc.Stop()
+	return s.http.Close()
 }
 
 // TLS makes gRPC clients use HTTP/2 and all others HTTP/1.1: only gRPC clients do not offer HTTP/1.1.
@@ -79,17 +62,7 @@ func TLS(c *tls.Config) *tls.Config {
 	}}
 }
 
-// plainListener hides TLS from net/http, which would otherwise use the negotiated protocol.
-type plainListener struct{ net.Listener }
-
-func (l plainListener) Accept() (net.Conn, error) {
-	c, err := l.Listener.Accept()
-	if err != nil {
-		return nil, err
-	}
-	return plainConn{c}, nil
-}
-
+// plainConn hides TLS from net/http, which would otherwise use the negotiated protocol.
 type plainConn struct{ net.Conn }
 
 // NetConn is used by package conns to find the connection below.
@@ -108,57 +81,46 @@ func (s *Server) hijackToGRPC(w http.ResponseWriter, r *http.Request) {
 	rpc := s.newConn(c, io.MultiReader(strings.NewReader(preface), bytes.NewReader(read), c))
 	rpc.tls, rpc.addr, rpc.client = conns.TLSState(r.Context()), r.RemoteAddr, conns.Of(r.Context())
 	rpc.client.UseHTTP2()
-	select {
-	case s.port.conns.ready <- rpc:
-	case <-s.port.conns.closed:
-		_ = rpc.Close() // the server is stopping
-	}
+	s.incoming.add(rpc)
 }
 
 // rpcListener passes connections to the gRPC server.
 type rpcListener struct {
 	ready  chan net.Conn // capacity 0
-	closed chan struct{}
-	once   sync.Once
+	closed context.Context
+	close  context.CancelFunc
 	addr   net.Addr
+}
+
+// add passes a connection to the gRPC server, or closes it if the server is stopping.
+func (l *rpcListener) add(c *rpcConn) {
+	select {
+	case l.ready <- c:
+	case <-l.closed.Done():
+		_ = c.Close() // nothing was served on it
+	}
 }
 
 func (l *rpcListener) Accept() (net.Conn, error) {
 	select {
 	case c := <-l.ready:
 		return c, nil
-	case <-l.closed:
+	case <-l.closed.Done():
 		return nil, net.ErrClosed
 	}
 }
 
 func (l *rpcListener) Close() error {
-	l.once.Do(func() { close(l.closed) })
+	l.close()
 	return nil
 }
 
 func (l *rpcListener) Addr() net.Addr { return l.addr }
 
-// knownConn lets gRPC's handlers find the connection of a call. The TLS handshake, if any, has already happened.
-type knownConn struct {
-	credentials.TransportCredentials
-}
-
-type connInfo struct{ net.Conn }
-
-func (connInfo) AuthType() string { return "" }
-
-func (knownConn) ServerHandshake(c net.Conn) (net.Conn, credentials.AuthInfo, error) {
-	return c, connInfo{c}, nil
-}
-
-var connCredentials = knownConn{insecure.NewCredentials()}
-
-// rpcStream is a stream with the context of its call.
+// rpcStream is a gRPC stream that accounts for the memory of its messages.
 type rpcStream struct {
 	grpc.ServerStream
 	s    *Server
-	ctx  context.Context
 	hold *frontend.Hold // active while a message waits
 	last streamMessage
 }
@@ -173,8 +135,8 @@ type streamMessage struct {
 // bytes of the previous message must reserve memory for them.
 func (s *rpcStream) RecvMsg(m any) error {
 	// gRPC does not export the ID by which the frames refer to the stream.
-	id := reflect.ValueOf(grpc.ServerTransportStreamFromContext(s.ctx)).Elem().FieldByName("id").Uint()
-	connOf(s.ctx).consumed(uint32(id), s.last.bytes)
+	id := reflect.ValueOf(grpc.ServerTransportStreamFromContext(s.Context())).Elem().FieldByName("id").Uint()
+	connOf(s.Context()).consumed(uint32(id), s.last.bytes)
 	s.last = streamMessage{message: m}
 	return s.ServerStream.RecvMsg(&s.last)
 }
@@ -182,11 +144,9 @@ func (s *rpcStream) RecvMsg(m any) error {
 // SendMsg waits until there is memory for the message.
 func (s *rpcStream) SendMsg(m any) error {
 	defer s.hold.Begin().Release()
-	r, err := s.s.newReply(s.ctx, m.(proto.Message), sizeOf(m.(proto.Message)))
+	r, err := s.s.newReply(s.Context(), m.(proto.Message), sizeOf(m.(proto.Message)))
 	if err != nil {
 		return err
 	}
 	return s.ServerStream.SendMsg(r)
 }
-
-func (s *rpcStream) Context() context.Context { return s.ctx }

@@ -166,8 +166,8 @@ func TestSnapshotOfMemberInTrouble(t *testing.T) {
 		out := &snapshotStream{ctx: directCall(t)}
 		callOf(out.ctx).Authorization = []string{"Bearer " + password}
 		who := &access.Access{Tokens: laggingTokens{n, catchUp}}
-		s := newServer(1, n, who, n.server.limits, zap.NewNop())
-		defer s.port.Close()
+		s := New(1, n, who, n.server.limits, Monitoring{}, zap.NewNop())
+		defer s.Close()
 		if err := s.Snapshot(nil, out); err != nil || !bytes.Contains(out.content, []byte(want)) {
 			t.Errorf("the snapshot lacks the %s: %v", want, err)
 		}

@@ -29,7 +29,8 @@ func (n *testNode) steppedWatch(ctx context.Context, t *testing.T) *steppedWatch
 		t.Fatal(err)
 	}
 	w := &steppedWatch{t: t}
-	w.watchStream = &watchStream{s: n.server, c: c, ctx: ctx, out: w, failed: make(chan error, 1)}
+	ctx, fail := context.WithCancelCause(ctx)
+	w.watchStream = &watchStream{s: n.server, c: c, ctx: ctx, fail: fail, out: w}
 	w.mu.watches = map[int64]*oneWatch{}
 	return w
 }
@@ -186,8 +187,7 @@ func TestWatchEndsWithMember(t *testing.T) {
 		w.open(options)
 		n.Hub.Close()
 		w.want("0@1 created")
-		close(w.failed)
-		if err := n.server.fail(w.ctx, <-w.failed); !errors.Is(err, rpctypes.ErrGRPCStopped) {
+		if err := n.server.fail(w.ctx, context.Cause(w.ctx)); !errors.Is(err, rpctypes.ErrGRPCStopped) {
 			t.Errorf("%s: %v", options, err)
 		}
 	}

@@ -118,9 +118,9 @@ func (t *keySet) overlaps(other keySet) bool {
 func (s *Server) runTxn(ctx context.Context, r proto.Message, t *pb.TxnRequest) (*pb.TxnResponse, error) {
 	w := txnWriter{s: s, ctx: ctx, past: map[*pb.RangeRequest]*pb.RangeResponse{}}
 	txn := &kv.Txn{If: comparisons(t.Compare)}
-	var missing [2]error // of the branches
-	txn.Then, missing[0] = w.branch(t.Success)
-	txn.Else, missing[1] = w.branch(t.Failure)
+	missing := map[bool]error{} // of the branches, by whether the comparisons succeed
+	txn.Then, missing[true] = w.branch(t.Success)
+	txn.Else, missing[false] = w.branch(t.Failure)
 	if w.err != nil {
 		return nil, w.err
 	}
@@ -131,10 +131,7 @@ func (s *Server) runTxn(ctx context.Context, r proto.Message, t *pb.TxnRequest) 
 	if err != nil {
 		return nil, err
 	}
-	if err := missing[0]; err != nil && res.Txn.Succeeded {
-		return nil, err
-	}
-	if err := missing[1]; err != nil && !res.Txn.Succeeded {
+	if err := missing[res.Txn.Succeeded]; err != nil {
 		return nil, err
 	}
 	out := results{ops: res.Txn.Ops, revision: res.Revision, last: res.Revision, past: w.past}

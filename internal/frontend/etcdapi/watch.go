@@ -39,11 +39,11 @@ const (
 )
 
 type watchStream struct {
-	s      *Server
-	c      *frontend.Request
-	ctx    context.Context // ends with the client or its token
-	out    pb.Watch_WatchServer
-	failed chan error // holds the first reason to end the stream
+	s    *Server
+	c    *frontend.Request
+	ctx  context.Context         // ends with the client or its token, or when fail is called
+	fail context.CancelCauseFunc // ends the stream; the client gets the first reason
+	out  pb.Watch_WatchServer
 
 	mu struct {
 		sync.Mutex
@@ -87,10 +87,10 @@ func (s *Server) Watch(stream pb.Watch_WatchServer) error {
 	if unavailable != nil {
 		return refuseWatch(stream.Context(), unavailable)
 	}
-	ctx, cancel := context.WithCancel(stream.Context())
-	ws := &watchStream{s: s, c: c, ctx: ctx, out: stream, failed: make(chan error, 1), wake: make(chan struct{}, 1)}
+	ctx, fail := context.WithCancelCause(stream.Context())
+	ws := &watchStream{s: s, c: c, ctx: ctx, fail: fail, out: stream, wake: make(chan struct{}, 1)}
 	ws.mu.watches = map[int64]*oneWatch{}
-	defer cancel() // ends the goroutines; if one is sending, the stream's end stops it
+	defer fail(nil) // ends the goroutines; if one is sending, the stream's end stops it
 	go ws.sendEvents()
 	go func() {
 		for {
@@ -103,10 +103,11 @@ func (s *Server) Watch(stream pb.Watch_WatchServer) error {
 	}()
 	for unavailable == nil {
 		select {
-		case err := <-ws.failed:
-			return err
 		case <-ctx.Done():
-			return rpctypes.ErrGRPCWatchCanceled
+			if stream.Context().Err() != nil {
+				return rpctypes.ErrGRPCWatchCanceled
+			}
+			return context.Cause(ctx)
 		case <-changed:
 			changed, unavailable = s.node.Unavailable()
 		}
@@ -129,14 +130,6 @@ func (ws *watchStream) handle(r *pb.WatchRequest) {
 		}
 	case *pb.WatchRequest_ProgressRequest:
 		ws.sendProgress()
-	}
-}
-
-// fail ends the stream.
-func (ws *watchStream) fail(err error) {
-	select {
-	case ws.failed <- err:
-	default: // it is ending already
 	}
 }
 
@@ -168,10 +161,8 @@ func (ws *watchStream) create(r *pb.WatchCreateRequest) {
 		prev: r.PrevKv, fragment: r.Fragment, progress: r.ProgressNotify,
 	}
 	w.filter.Spans = []kv.Span{span}
-	for _, f := range r.Filters {
-		w.filter.NoPuts = w.filter.NoPuts || f == pb.WatchCreateRequest_NOPUT
-		w.filter.NoDeletes = w.filter.NoDeletes || f == pb.WatchCreateRequest_NODELETE
-	}
+	w.filter.NoPuts = slices.Contains(r.Filters, pb.WatchCreateRequest_NOPUT)
+	w.filter.NoDeletes = slices.Contains(r.Filters, pb.WatchCreateRequest_NODELETE)
 	switch _, denied := ws.s.reader(ws.ctx, span); {
 	case r.StartRevision < 0:
 		err = rpctypes.ErrCompacted
@@ -365,21 +356,20 @@ func (ws *watchStream) sendQueued(w *oneWatch) (more bool) {
 func (ws *watchStream) replay(w *oneWatch) (more bool) {
 	messages, h, err := ws.readHistory(w)
 	switch {
+	case err == nil:
+		return ws.deliver(w, messages) // there may be newer changes
 	case errors.Is(err, errs.Compacted):
 		ws.end(w, &pb.WatchResponse{
 			Header: ws.s.header(h.Revision()), CompactRevision: h.Compacted() + 1, CancelReason: rpctypes.ErrCompacted.Error(),
 		})
-		return false
 	case errors.Is(err, errs.TooManyWatches):
 		ws.end(w, &pb.WatchResponse{
 			Header: ws.s.header(w.cursor.Delivered()), CancelReason: rpctypes.ErrGRPCRequestTooManyRequests.Error(),
 		})
-		return false
-	case err != nil:
+	default:
 		ws.fail(err)
-		return false
 	}
-	return ws.deliver(w, messages) // there may be newer changes
+	return false
 }
 
 // readHistory returns the next messages of a replay. To measure them, it rebuilds old values in buffers that are not
