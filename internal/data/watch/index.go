@@ -20,7 +20,8 @@ import (
 // term is a key, a prefix or a span, with its watchers.
 type term struct {
 	kind     termKind
-	span     kv.Span // a key or prefix has only Start
+	keys     kv.Span // all keys that match
+	id       kv.Span // in index.terms: like keys, but a key or prefix has only Start
 	watchers map[*Watcher]bool
 
 	// The following fields are used while a revision is published: the range of matching events, and the message that
@@ -28,17 +29,6 @@ type term struct {
 	touched  bool
 	from, to int
 	message  Message
-}
-
-// keys returns the span of all keys that match.
-func (t *term) keys() kv.Span {
-	switch t.kind {
-	case termKey:
-		return kv.SingleKey(t.span.Start)
-	case termPrefix:
-		return kv.Prefix(t.span.Start)
-	}
-	return t.span
 }
 
 type termKind uint8
@@ -71,33 +61,35 @@ func (x *index) add(w *Watcher, f *Filter) {
 		}
 	}
 	x.all[w] = true
-	join := func(kind termKind, span kv.Span) {
-		t := x.terms[kind][span]
-		if t == nil {
-			t = &term{kind: kind, span: span, watchers: map[*Watcher]bool{}}
-			x.terms[kind][span] = t
-			x.countPrefix(t, 1)
-		}
-		if !t.watchers[w] {
-			t.watchers[w] = true
-			w.terms = append(w.terms, t)
-		}
-	}
 	for _, key := range f.Keys {
-		join(termKey, kv.Span{Start: key})
+		x.join(w, kv.SingleKey(key))
 	}
 	for _, p := range f.Prefixes {
-		join(termPrefix, kv.Span{Start: p})
+		x.join(w, kv.Prefix(p))
 	}
-	for _, s := range f.Spans { // match checks every span, so use a key or a prefix if it means the same
-		switch s {
-		case kv.SingleKey(s.Start):
-			join(termKey, kv.Span{Start: s.Start})
-		case kv.Prefix(s.Start):
-			join(termPrefix, kv.Span{Start: s.Start})
-		default:
-			join(termSpan, s)
-		}
+	for _, s := range f.Spans {
+		x.join(w, s)
+	}
+}
+
+// join adds w to the term for these keys.
+func (x *index) join(w *Watcher, keys kv.Span) {
+	kind, id := termSpan, keys
+	switch keys { // match checks every span, so use a key or a prefix if it means the same
+	case kv.SingleKey(keys.Start):
+		kind, id.End = termKey, ""
+	case kv.Prefix(keys.Start):
+		kind, id.End = termPrefix, ""
+	}
+	t := x.terms[kind][id]
+	if t == nil {
+		t = &term{kind: kind, keys: keys, id: id, watchers: map[*Watcher]bool{}}
+		x.terms[kind][id] = t
+		x.countPrefix(t, 1)
+	}
+	if !t.watchers[w] {
+		t.watchers[w] = true
+		w.terms = append(w.terms, t)
 	}
 }
 
@@ -106,7 +98,7 @@ func (x *index) countPrefix(t *term, n int) {
 	if t.kind != termPrefix {
 		return
 	}
-	size := len(t.span.Start)
+	size := len(t.keys.Start)
 	if missing := size + 1 - len(x.prefixes); missing > 0 {
 		x.prefixes = append(x.prefixes, make([]int, missing)...)
 	}
@@ -117,7 +109,7 @@ func (x *index) countPrefix(t *term, n int) {
 func (x *index) remove(w *Watcher) {
 	for _, t := range w.terms {
 		if delete(t.watchers, w); len(t.watchers) == 0 {
-			delete(x.terms[t.kind], t.span)
+			delete(x.terms[t.kind], t.id)
 			x.countPrefix(t, -1)
 		}
 	}
@@ -141,8 +133,8 @@ func (x *index) match(events []kv.Event) []*Watcher {
 		}
 	}
 	for _, t := range x.terms[termSpan] {
-		from := sort.Search(len(events), func(i int) bool { return events[i].Entry.Key >= t.span.Start })
-		to := from + sort.Search(len(events)-from, func(i int) bool { return !t.span.Contains(events[from+i].Entry.Key) })
+		from := sort.Search(len(events), func(i int) bool { return events[i].Entry.Key >= t.keys.Start })
+		to := from + sort.Search(len(events)-from, func(i int) bool { return !t.keys.Contains(events[from+i].Entry.Key) })
 		if from < to {
 			x.touch(t, from, to)
 		}
@@ -200,7 +192,8 @@ func (x *index) messageFor(w *Watcher, revision int64) Message {
 func newMessage(revision int64, events []kv.Event) Message {
 	m := Message{Revision: revision, events: events}
 	for i := range events {
-		m.size += eventSize(&events[i])
+		e := &events[i]
+		m.size += eventBytes + int64(len(e.Entry.Key)+len(e.Entry.Value)+len(e.Prev.Key)+len(e.Prev.Value))
 	}
 	return m
 }
@@ -212,11 +205,6 @@ func (x *index) eventRange(from, to int) []kv.Event {
 		return x.events
 	}
 	return slices.Clone(x.events[from:to])
-}
-
-// eventSize returns the number of bytes that an event counts against the limit of a queue.
-func eventSize(e *kv.Event) int64 {
-	return eventBytes + int64(len(e.Entry.Key)+len(e.Entry.Value)+len(e.Prev.Key)+len(e.Prev.Value))
 }
 
 // reset prepares the index for the next revision.

@@ -107,7 +107,7 @@ func (h *Hub) publishLarge(c kv.Changes) {
 func (w *Watcher) matching(c kv.Changes) (parts []kv.Changes) {
 	spans := make([]kv.Span, len(w.terms))
 	for i, t := range w.terms {
-		spans[i] = t.keys()
+		spans[i] = t.keys
 	}
 	for _, span := range kv.MergeSpans(spans) {
 		if part := c.In(span); part.Len() > 0 {

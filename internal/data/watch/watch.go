@@ -82,7 +82,7 @@ type Message struct {
 	Revision int64
 	events   []kv.Event
 	large    []kv.Changes // replaces events in a large revision; see publishLarge
-	size     int64        // the size of events in bytes; see eventSize
+	size     int64        // the size of events in bytes, which counts against the limit of a queue
 }
 
 // Events returns the events of the messages, in order. The caller must not modify them.
