@@ -102,33 +102,36 @@ func readData(tx *bbolt.Tx, l Limits) (*kv.State, error) {
 	if err := readUsers(tx, loader, l); err != nil {
 		return nil, err
 	}
-	if b := tx.Bucket(leaseBucket); b != nil {
-		err := b.ForEach(func(_, value []byte) error { return readLease(loader, value) })
-		if err != nil {
-			return nil, err
-		}
+	if err := forEach(tx, leaseBucket, func(_, value []byte) error { return readLease(loader, value) }); err != nil {
+		return nil, err
 	}
-	if b := tx.Bucket(keyBucket); b != nil {
-		err := b.ForEach(func(key, value []byte) error {
-			if len(key) < revisionSize || binary.BigEndian.Uint64(key) > kv.MaxRestored {
-				return fmt.Errorf("invalid revision %x", key)
-			}
-			revision = max(revision, int64(binary.BigEndian.Uint64(key)))
-			if err := readChange(loader, revision, key, value); err != nil {
-				return err
-			}
-			if l.Memory > 0 && loader.Memory() > l.Memory {
-				return fmt.Errorf("the data needs more than %d MiB of memory (--max-data-bytes); "+
-					"give all members more memory", l.Memory>>20)
-			}
-			return nil
-		})
-		if err != nil {
-			return nil, err
+	err := forEach(tx, keyBucket, func(key, value []byte) error {
+		if len(key) < revisionSize || binary.BigEndian.Uint64(key) > kv.MaxRestored {
+			return fmt.Errorf("invalid revision %x", key)
 		}
+		revision = max(revision, int64(binary.BigEndian.Uint64(key)))
+		if err := readChange(loader, revision, key, value); err != nil {
+			return err
+		}
+		if l.Memory > 0 && loader.Memory() > l.Memory {
+			return fmt.Errorf("the data needs more than %d MiB of memory (--max-data-bytes); "+
+				"give all members more memory", l.Memory>>20)
+		}
+		return nil
+	})
+	if err != nil {
+		return nil, err
 	}
 	s := loader.State(revision)
 	return s, checkLeases(s)
+}
+
+// forEach calls f for each record of a bucket, if the bucket exists.
+func forEach(tx *bbolt.Tx, bucket []byte, f func(key, value []byte) error) error {
+	if b := tx.Bucket(bucket); b != nil {
+		return b.ForEach(f)
+	}
+	return nil
 }
 
 // checkLeases returns an error if a key has a lease that does not exist. etcd tolerates this.

@@ -57,10 +57,7 @@ func readUsers(tx *bbolt.Tx, loader *kv.Loader, l Limits) error {
 		loader.EnableAuth()
 	}
 	read := func(bucket []byte, decode func([]byte) (kv.Token, error)) error {
-		if tx.Bucket(bucket) == nil {
-			return nil
-		}
-		return tx.Bucket(bucket).ForEach(func(name, value []byte) error {
+		return forEach(tx, bucket, func(name, value []byte) error {
 			t, err := decode(value)
 			if err == nil {
 				err = loader.AddUser(t)
