@@ -110,22 +110,23 @@ func (c *coder) string(v *string) {
 	*v = string(b)
 }
 
-// count codes the length of a list.
-func (c *coder) count(n int) int {
+// list codes the length of a list, and calls code for each element. When decoding, it appends the elements to v one
+// by one, because the length may be damaged.
+func list[T any](c *coder, v *[]T, code func(*T)) {
+	n := len(*v)
 	number(c, &n)
-	return n
+	for i := 0; i < n && c.err == nil; i++ {
+		if c.reading {
+			*v = append(*v, *new(T))
+		}
+		code(&(*v)[i])
+	}
 }
 
-// next reports whether a list of n elements has an element i. When decoding, it appends that
-// element to v. It does not allocate n elements at once, because n may be damaged.
-func next[T any](c *coder, v *[]T, i, n int) bool {
-	if i >= n || c.err != nil {
-		return false
-	}
-	if c.reading {
-		*v = append(*v, *new(T))
-	}
-	return true
+// decode returns the value that the method code reads.
+func decode[T any](c *coder, code func(*T, *coder)) (v T) {
+	code(&v, c)
+	return v
 }
 
 // present codes whether *v is nil. When decoding, it allocates a value for a pointer that is not.
@@ -144,6 +145,24 @@ func (c *coder) end() error {
 		c.corrupt(fmt.Sprintf("%d unexpected bytes at the end", len(c.b)))
 	}
 	return c.err
+}
+
+// appendNumbers appends each number to dst as a uvarint.
+func appendNumbers[T int | int64 | uint64](dst []byte, numbers ...T) []byte {
+	for _, n := range numbers {
+		dst = binary.AppendUvarint(dst, uint64(n))
+	}
+	return dst
+}
+
+// readNumbers fills numbers with the uvarints at the start of b, and returns the rest. Unlike a coder, it requires
+// valid input.
+func readNumbers[T int | int64](b []byte, numbers []T) (rest []byte) {
+	for i := range numbers {
+		n, size := binary.Uvarint(b)
+		numbers[i], b = T(n), b[size:]
+	}
+	return b
 }
 
 // Format of a log entry:
@@ -180,9 +199,7 @@ func AppendBatch(dst []byte, member, incarnation, seq uint64, commands ...[]byte
 	}
 	start := len(dst)
 	dst = append(slices.Grow(dst, size), batchVersion, 0, 0, 0, 0)
-	for _, v := range [...]uint64{member, incarnation, seq, uint64(len(commands))} {
-		dst = binary.AppendUvarint(dst, v)
-	}
+	dst = appendNumbers(dst, member, incarnation, seq, uint64(len(commands)))
 	for _, c := range commands {
 		dst = append(dst, c...)
 	}
@@ -245,9 +262,7 @@ func (b *Batch) code(c *coder) {
 	number(c, &b.Member)
 	number(c, &b.Incarnation)
 	number(c, &b.Seq)
-	for i, n := 0, c.count(len(b.Commands)); next(c, &b.Commands, i, n); i++ {
-		b.Commands[i].code(c)
-	}
+	list(c, &b.Commands, func(m *Command) { m.code(c) })
 }
 
 func (m *Command) code(c *coder) {
@@ -300,9 +315,7 @@ func (m *Command) code(c *coder) {
 		}
 	case OpRestoreTokens:
 		m.If.code(c)
-		for i, n := 0, c.count(len(m.Saved)); next(c, &m.Saved, i, n); i++ {
-			m.Saved[i].code(c)
-		}
+		list(c, &m.Saved, func(t *SavedToken) { t.code(c) })
 	case OpAuth:
 		if present(c, &m.Auth) {
 			m.Auth.code(c)
@@ -331,9 +344,7 @@ func (s *Span) code(c *coder) {
 func (p *Precondition) code(c *coder) {
 	number(c, &p.Kind)
 	if p.Kind == CheckAnyOf || p.Kind == CheckNoneOf {
-		for i, n := 0, c.count(len(p.Revisions)); next(c, &p.Revisions, i, n); i++ {
-			number(c, &p.Revisions[i])
-		}
+		list(c, &p.Revisions, func(revision *int64) { number(c, revision) })
 	}
 }
 
@@ -347,12 +358,12 @@ func (t *Tick) code(c *coder) {
 // codeRenewed codes the distances between the IDs, which take fewer bytes.
 func (t *Tick) codeRenewed(c *coder) {
 	last := int64(0)
-	for i, n := 0, c.count(len(t.Renewed)); next(c, &t.Renewed, i, n); i++ {
-		distance := t.Renewed[i] - last
+	list(c, &t.Renewed, func(id *int64) {
+		distance := *id - last
 		number(c, &distance)
 		last += distance
-		t.Renewed[i] = last
-	}
+		*id = last
+	})
 }
 
 func (w *Checksum) code(c *coder) {
@@ -370,15 +381,9 @@ func (o *IdempotencyKey) code(c *coder) {
 func (t *Txn) code(c *coder) {
 	c.bool(&t.SeparateRevisions)
 	c.bool(&t.CountsOnly)
-	for i, n := 0, c.count(len(t.If)); next(c, &t.If, i, n); i++ {
-		t.If[i].code(c)
-	}
-	for i, n := 0, c.count(len(t.Then)); next(c, &t.Then, i, n); i++ {
-		t.Then[i].code(c)
-	}
-	for i, n := 0, c.count(len(t.Else)); next(c, &t.Else, i, n); i++ {
-		t.Else[i].code(c)
-	}
+	list(c, &t.If, func(m *Compare) { m.code(c) })
+	list(c, &t.Then, func(o *TxnOp) { o.code(c) })
+	list(c, &t.Else, func(o *TxnOp) { o.code(c) })
 }
 
 func (m *Compare) code(c *coder) {
@@ -472,9 +477,7 @@ func (t *TxnResult) code(c *coder) {
 	number(c, &t.Put)
 	number(c, &t.Deleted)
 	number(c, &t.Skipped)
-	for i, n := 0, c.count(len(t.Ops)); next(c, &t.Ops, i, n); i++ {
-		t.Ops[i].code(c)
-	}
+	list(c, &t.Ops, func(o *OpResult) { o.code(c) })
 }
 
 func (o *OpResult) code(c *coder) {
@@ -484,8 +487,8 @@ func (o *OpResult) code(c *coder) {
 	c.bool(&o.Skipped)
 	number(c, &o.Deleted)
 	number(c, &o.Count)
-	for i, n := 0, c.count(len(o.Items)); next(c, &o.Items, i, n); i++ {
-		o.Items[i].code(c)
-		c.bytes(&o.Items[i].Value)
-	}
+	list(c, &o.Items, func(e *Entry) {
+		e.code(c)
+		c.bytes(&e.Value)
+	})
 }

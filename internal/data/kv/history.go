@@ -191,20 +191,14 @@ func (s *State) CompactHistory(to int64) *Command {
 // History is a snapshot of the events in a state. It is not affected by later changes of the state,
 // and is safe for concurrent use.
 type History struct {
-	revision, compacted int64
-	loaded              bool
-	archive             archive
-	events              []event
-	marks               []mark
+	history  // a copy that is only read
+	revision int64
+	marks    []mark
 }
 
 // History returns the current history in constant time.
 func (s *State) History() History {
-	h := &s.history
-	return History{
-		revision: s.revision, compacted: h.compacted, loaded: h.loaded, archive: h.archive, events: h.events,
-		marks: s.timeline.marks,
-	}
+	return History{history: s.history, revision: s.revision, marks: s.timeline.marks}
 }
 
 // Revision returns the latest revision.
@@ -282,9 +276,8 @@ func (h History) Scan(from int64, expand Expand, f func(Event) bool) {
 }
 
 func (h *History) recentEvents(from int64, f func(Event) bool) {
-	events := h.recent(from)
-	for i := range events {
-		if !f(events[i].event()) {
+	for _, e := range h.recent(from) {
+		if !f(e.event()) {
 			return
 		}
 	}
@@ -406,9 +399,8 @@ func (h History) Before(key string, revision int64) (Entry, bool) {
 			return prev.entry(), prev != ""
 		}
 	}
-	events := h.recent(revision + 1)
-	for i := range events {
-		if e := &events[i]; e.key() == key {
+	for _, e := range h.recent(revision + 1) {
+		if e.key() == key {
 			return e.prev.entry(), e.prev != ""
 		}
 	}

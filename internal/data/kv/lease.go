@@ -105,17 +105,16 @@ func (t *leases) has(id int64) bool {
 	return ok
 }
 
-// grant creates a lease with a new ID, which it returns.
-func (t *leases) grant(ttl time.Duration, c *Command, index uint64, own bool) int64 {
-	for t.lastID++; t.has(t.lastID); t.lastID++ { // a client has chosen this ID
+// grant creates a lease and returns its ID. If id is 0, it assigns a new one.
+func (t *leases) grant(id int64, ttl time.Duration, c *Command, index uint64, implicit bool) int64 {
+	if id == 0 {
+		for t.lastID++; t.has(t.lastID); t.lastID++ { // a client has chosen this ID
+		}
+		id = t.lastID
 	}
-	t.create(t.lastID, ttl, c, index, own)
-	return t.lastID
-}
-
-func (t *leases) create(id int64, ttl time.Duration, c *Command, index uint64, own bool) {
 	ms := ttl.Milliseconds()
-	t.set(lease{id: id, ttl: ms, index: index, expires: c.Wall + ms, implicit: own, by: c.By})
+	t.set(lease{id: id, ttl: ms, index: index, expires: c.Wall + ms, implicit: implicit, by: c.By})
+	return id
 }
 
 // restore creates a lease from a backup, unless it exists.
@@ -190,16 +189,10 @@ func (s *State) leaseResult(id int64) Result {
 }
 
 func (s *State) grant(c *Command, index uint64) Result {
-	id := c.Lease
-	switch {
-	case id == 0:
-		id = s.leases.grant(c.TTL, c, index, false)
-	case s.leases.has(id):
+	if s.leases.has(c.Lease) {
 		return s.refuse(RefusedExists)
-	default:
-		s.leases.create(id, c.TTL, c, index, false)
 	}
-	return s.leaseResult(id)
+	return s.leaseResult(s.leases.grant(c.Lease, c.TTL, c, index, false))
 }
 
 // keepAlive stops the lease. It starts again with its full TTL at the next tick whose proposer has

@@ -52,25 +52,8 @@ type usages struct {
 
 func (u *usages) clone() usages { return usages{maps.Clone(u.of), u.lengths} }
 
-func (u *usages) set(prefix string, usage Usage) {
-	u.of[prefix] = usage
-	if !slices.Contains(u.lengths, len(prefix)) {
-		u.lengths = append(u.lengths, len(prefix))
-	}
-}
-
-// update updates the usage of all prefixes of a key whose record changes from prev to next. "" means
-// that there is no record.
-func (u *usages) update(prev, next record) {
-	change, key := Usage{}, ""
-	if prev != "" {
-		e := prev.entry()
-		change, key = Usage{-e.size(), -1}, e.Key
-	}
-	if next != "" {
-		e := next.entry()
-		change, key = change.plus(Usage{e.size(), 1}), e.Key
-	}
+// update adds a change to the usage of all prefixes of a key.
+func (u *usages) update(key string, change Usage) {
 	for _, n := range u.lengths {
 		if n > len(key) {
 			continue
@@ -85,9 +68,9 @@ func (u *usages) update(prev, next record) {
 // only the prefixes that were not counted before.
 func (s *State) countUsage() {
 	now := usages{of: map[string]Usage{}}
-	s.tokens.byName.Scan(func(_ string, t token) bool {
+	for _, t := range s.tokens.byName.Scan {
 		if t.Limits == (Limits{}) {
-			return true
+			continue
 		}
 		for _, prefix := range t.Rights.writable() {
 			if _, counted := now.of[prefix]; counted {
@@ -101,10 +84,11 @@ func (s *State) countUsage() {
 					return true
 				})
 			}
-			now.set(prefix, u)
+			now.of[prefix], now.lengths = u, append(now.lengths, len(prefix))
 		}
-		return true
-	})
+	}
+	slices.Sort(now.lengths)
+	now.lengths = slices.Compact(now.lengths)
 	s.usage = now
 }
 

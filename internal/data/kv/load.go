@@ -35,7 +35,7 @@ func (l *Loader) AddUser(t Token) error {
 	if err := t.Validate(); err != nil {
 		return err
 	}
-	if l.state.addUser(t, 0) != NotRefused {
+	if l.state.addToken(t, 0) != NotRefused {
 		return fmt.Errorf("there can be at most %d users and roles", MaxTokens)
 	}
 	l.state.tokens.revision++

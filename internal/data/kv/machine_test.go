@@ -13,6 +13,7 @@ import (
 
 	"pontoon/internal/testing/effort"
 
+	"github.com/tidwall/btree"
 	"pgregory.net/rapid"
 )
 
@@ -252,7 +253,8 @@ func (m *machine) drawBranch(t *rapid.T, each bool, depth int) (ops []TxnOp) {
 			o.Op, o.Span = OpDeleteRange, pickSpan(t)
 		}
 		// Skip operations that would make the branch invalid.
-		if more := append(slices.Clone(ops), o); each || checkBranch(more) == nil {
+		more := append(slices.Clone(ops), o)
+		if _, err := checkPuts(more, new(btree.Set[string])); each || err == nil {
 			ops = more
 		}
 	}
@@ -418,7 +420,7 @@ func (m *machine) list(t *rapid.T) {
 	}
 	entries := m.model.at(revision)
 	for {
-		got, want := v.List(q), list(revision, entries, q)
+		got, want := v.List(q), listEntries(revision, entries, q)
 		if fmt.Sprint(got) != fmt.Sprint(want) {
 			t.Fatalf("revision %d, query %+v\n got %+v\nwant %+v", revision, q, got, want)
 		}

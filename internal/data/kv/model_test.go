@@ -561,8 +561,8 @@ func (m *model) at(revision int64) []Entry {
 	return sorted
 }
 
-// list executes a query on the entries of its revision.
-func list(revision int64, entries []Entry, q Query) Page {
+// listEntries executes a query on the entries of its revision.
+func listEntries(revision int64, entries []Entry, q Query) Page {
 	p := Page{Revision: revision}
 	entries = slices.DeleteFunc(slices.Clone(entries), func(e Entry) bool { return !q.Span.Contains(e.Key) })
 	p.Count = len(entries)

@@ -22,9 +22,7 @@ func appendPatch(dst, old, next []byte) []byte {
 			return dst
 		}
 		skip, add := nextMatch(old, next)
-		dst = binary.AppendUvarint(dst, uint64(same))
-		dst = binary.AppendUvarint(dst, uint64(skip))
-		dst = binary.AppendUvarint(dst, uint64(add))
+		dst = appendNumbers(dst, same, skip, add)
 		dst = append(dst, next[:add]...)
 		old, next = old[skip:], next[add:]
 	}
@@ -73,10 +71,7 @@ func commonPrefix(a, b []byte) (n int) {
 func appendPatched(dst, old, patch []byte) []byte {
 	for len(patch) > 0 {
 		var n [3]int // to keep, to skip, to add
-		for i := range n {
-			v, size := binary.Uvarint(patch)
-			n[i], patch = int(v), patch[size:]
-		}
+		patch = readNumbers(patch, n[:])
 		dst = append(append(dst, old[:n[0]]...), patch[:n[2]]...)
 		old, patch = old[n[0]+n[1]:], patch[n[2]:]
 	}

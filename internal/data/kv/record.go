@@ -30,10 +30,7 @@ type record string
 func newRecord(e *Entry) record {
 	var front, numbers [4 * binary.MaxVarintLen64]byte
 	size := binary.PutUvarint(front[:], uint64(len(e.Key)))
-	n := numbers[:0]
-	for _, v := range [...]int64{e.ModRevision, e.ModRevision - e.CreateRevision, e.Version, e.Lease} {
-		n = binary.AppendUvarint(n, uint64(v))
-	}
+	n := appendNumbers(numbers[:0], e.ModRevision, e.ModRevision-e.CreateRevision, e.Version, e.Lease)
 	var b strings.Builder
 	b.Grow(size + len(e.Key) + len(n) + len(e.Value))
 	b.Write(front[:size])
@@ -82,11 +79,8 @@ func (r record) entry() Entry {
 	n0, size := binary.Uvarint(b)
 	key, b := string(r[size:size+int(n0)]), b[size+int(n0):]
 	var n [4]int64
-	for i := range n {
-		v, size := binary.Uvarint(b)
-		n[i], b = int64(v), b[size:]
-	}
-	return Entry{Key: key, Value: b, ModRevision: n[0], CreateRevision: n[0] - n[1], Version: n[2], Lease: n[3]}
+	value := readNumbers(b, n[:])
+	return Entry{Key: key, Value: value, ModRevision: n[0], CreateRevision: n[0] - n[1], Version: n[2], Lease: n[3]}
 }
 
 // bytes returns the record as a byte slice without copying it, which requires unsafe. The caller
@@ -95,10 +89,13 @@ func (r record) bytes() []byte { return unsafe.Slice(unsafe.StringData(string(r)
 
 func (r record) hash() uint64 { return xxhash.Sum64String(string(r)) }
 
-// fold adds a number to a digest. For a fixed digest, different numbers give different results, and
-// vice versa.
-func fold(digest, v uint64) uint64 {
-	return bits.RotateLeft64((digest^v)*0x9e3779b97f4a7c15, 32)
+// fold adds numbers to a digest, one by one. For a fixed digest, different numbers give different
+// results, and vice versa.
+func fold(digest uint64, numbers ...uint64) uint64 {
+	for _, n := range numbers {
+		digest = bits.RotateLeft64((digest^n)*0x9e3779b97f4a7c15, 32)
+	}
+	return digest
 }
 
 // records are the entries of a state, sorted by key. A clone takes constant time: both share tree
@@ -139,7 +136,7 @@ func (t records) count(span Span) int {
 	if span.Empty() {
 		return 0
 	}
-	if key, ok := strings.CutSuffix(span.End, "\x00"); ok && key == span.Start { // a single key: one lookup is enough
+	if span.isSingleKey() { // one lookup is enough
 		if _, ok := t.Get(pivot(span.Start)); ok {
 			return 1
 		}

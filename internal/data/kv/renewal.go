@@ -31,9 +31,7 @@ type epochs struct {
 func (e *epochs) code(c *coder) {
 	number(c, &e.term)
 	number(c, &e.current)
-	for i, n := 0, c.count(len(e.ends)); next(c, &e.ends, i, n); i++ {
-		number(c, &e.ends[i])
-	}
+	list(c, &e.ends, func(end *int64) { number(c, end) })
 }
 
 // advance records the term of a tick. clock is the time before the tick.

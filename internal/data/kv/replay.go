@@ -1,6 +1,9 @@
 package kv
 
-import "slices"
+import (
+	"cmp"
+	"slices"
+)
 
 // ReplayWindow is the number of recent batches per member for which duplicates are detected. Older
 // ones are always treated as duplicates, so a member must have fewer than ReplayWindow batches in
@@ -52,36 +55,26 @@ func (s *State) LatestBatch(member uint64) BatchID {
 
 func (w *window) admit(seq uint64) bool {
 	if seq > w.high {
-		w.advance(seq)
-		return true
+		// The window moves. The bits of the new numbers belonged to numbers that are now outside it.
+		for back := range min(seq-w.high, ReplayWindow) {
+			word, bit := w.locate(seq - back)
+			*word &^= bit
+		}
+		w.high = seq
 	}
+	word, bit := w.locate(seq)
 	// This cannot overflow, because seq is at most high here.
-	if w.high-seq >= ReplayWindow || w.has(seq) {
+	if w.high-seq >= ReplayWindow || *word&bit != 0 {
 		return false
 	}
-	w.set(seq)
+	*word |= bit
 	return true
 }
 
-// advance moves the window to seq and marks it as seen. It clears the bits of the skipped numbers,
-// which belonged to numbers that are now outside the window.
-func (w *window) advance(seq uint64) {
-	if seq-w.high >= ReplayWindow {
-		w.seen = [ReplayWindow / 64]uint64{}
-	} else {
-		for skipped := w.high + 1; skipped < seq; skipped++ {
-			w.seen[skipped%ReplayWindow/64] &^= 1 << (skipped % 64)
-		}
-	}
-	w.high = seq
-	w.set(seq)
+// locate returns the bit for a sequence number, and the element of seen that contains it.
+func (w *window) locate(seq uint64) (word *uint64, bit uint64) {
+	return &w.seen[seq%ReplayWindow/64], 1 << (seq % 64)
 }
-
-func (w *window) has(seq uint64) bool {
-	return w.seen[seq%ReplayWindow/64]&(1<<(seq%64)) != 0
-}
-
-func (w *window) set(seq uint64) { w.seen[seq%ReplayWindow/64] |= 1 << (seq % 64) }
 
 // ForgetMember removes the replay window of a member. Call it on every replica when it applies the
 // removal of the member, because windows are part of the state.
@@ -94,15 +87,9 @@ func (s *State) ForgetMember(member uint64) {
 	}
 }
 
-// findWindow returns the index of the window of a member, or where to insert it. A linear search is
-// enough, because there are as many windows as members.
+// findWindow returns the index of the window of a member, or where to insert it.
 func (s *State) findWindow(member uint64) (int, bool) {
-	for i := range s.windows {
-		if s.windows[i].member >= member {
-			return i, s.windows[i].member == member
-		}
-	}
-	return len(s.windows), false
+	return slices.BinarySearchFunc(s.windows, member, func(w window, m uint64) int { return cmp.Compare(w.member, m) })
 }
 
 func (w *window) code(c *coder) {

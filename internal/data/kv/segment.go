@@ -2,7 +2,6 @@ package kv
 
 import (
 	"cmp"
-	"encoding/binary"
 	"iter"
 	"slices"
 	"sort"
@@ -123,11 +122,8 @@ func (s *segment) hash() uint64 {
 // tailHash returns the hash of the tail as it was written, even if a memory error has changed it since.
 func (s *segment) tailHash() uint64 { return fold(s.tailSum.Sum64(), uint64(s.tail.revision)) }
 
-func (t *segmentTotals) hash() (h uint64) {
-	for _, v := range [...]int64{t.last, int64(t.events), t.listBytes, t.baseBytes} {
-		h = fold(h, uint64(v))
-	}
-	return h
+func (t *segmentTotals) hash() uint64 {
+	return fold(0, uint64(t.last), uint64(t.events), uint64(t.listBytes), uint64(t.baseBytes))
 }
 
 func (p *page) hash() uint64 { return fold(xxhash.Sum64(p.events), uint64(p.revision)) }
@@ -161,10 +157,7 @@ func (s *segment) add(e *event) {
 	if latest := s.keys.latest[key]; latest >= 0 {
 		distance = at - latest
 	}
-	b := s.tail.events
-	for _, v := range [...]int{int(e.revision - s.tail.revision), key, distance, length} {
-		b = binary.AppendUvarint(b, uint64(v))
-	}
+	b := appendNumbers(s.tail.events, int(e.revision-s.tail.revision), key, distance, length)
 	b = append(b, difference...)
 	added := b[len(s.tail.events):]
 	s.eventBytes += int64(len(added))
@@ -200,12 +193,8 @@ func (s *segment) keyNumber(r record) int {
 // read decodes the event at a position, and returns the offset of the next one in the page.
 func (s *segment) read(at int) (e packedEvent, next int) {
 	p := s.page(at / pageSize)
-	b := p.events[at%pageSize:]
 	var n [4]int
-	for i := range n {
-		v, size := binary.Uvarint(b)
-		n[i], b = int(v), b[size:]
-	}
+	b := readNumbers(p.events[at%pageSize:], n[:])
 	e = packedEvent{revision: p.revision + int64(n[0]), key: n[1], at: at, prev: at - n[2], deleted: n[3] == 0}
 	if n[2] == 0 {
 		e.prev = -1
@@ -279,10 +268,15 @@ func (s *segment) version(key, at int) packedEvent {
 // recordAfter returns the record of a key after its event at a position, or before the segment if the position is -1.
 func (s *segment) recordAfter(key, at int) record {
 	e := s.version(key, at)
-	if e.deleted {
+	base := s.bases[key]
+	switch {
+	case e.deleted:
 		return ""
+	case len(e.difference) == 0:
+		return base
 	}
-	return applyDifference(s.bases[key], e.revision, e.difference)
+	entry := patchedEntry(make([]byte, 0, len(base)+len(e.difference)), base, e.revision, e.difference)
+	return newRecord(&entry)
 }
 
 // entryAfter returns the entry after an event that is not a deletion. Its value is valid only until buffer is reused.
@@ -310,41 +304,28 @@ func appendDifference(dst []byte, base, next record) []byte {
 	if n.Lease != b.Lease {
 		lease = 1 + n.Lease
 	}
-	for _, v := range [...]int64{age, version, lease} {
-		dst = binary.AppendUvarint(dst, uint64(v))
-	}
+	dst = appendNumbers(dst, age, version, lease)
 	return appendPatch(dst, b.Value, n.Value)
 }
 
-// applyDifference returns the record of a revision, from its difference to base.
-func applyDifference(base record, revision int64, difference []byte) record {
-	if len(difference) == 0 {
-		return base
-	}
-	e := patchedEntry(make([]byte, 0, len(base)+len(difference)), base, revision, difference)
-	return newRecord(&e)
-}
-
-// patchedEntry is like applyDifference, but returns an entry. It appends the value to buffer, which must be empty.
+// patchedEntry returns the entry of a revision, from its difference to base. It appends the value to buffer, which must
+// be empty.
 func patchedEntry(buffer []byte, base record, revision int64, difference []byte) Entry {
 	e := base.entry()
 	if len(difference) == 0 {
 		e.Value = append(buffer, e.Value...)
 		return e
 	}
-	var n [3]uint64
-	for i := range n {
-		v, size := binary.Uvarint(difference)
-		n[i], difference = v, difference[size:]
-	}
+	var n [3]int64
+	patch := readNumbers(difference, n[:])
 	if e.ModRevision = revision; n[0] == 0 {
-		e.Version += int64(n[1])
+		e.Version += n[1]
 	} else {
-		e.CreateRevision, e.Version = revision+1-int64(n[0]), int64(n[1])
+		e.CreateRevision, e.Version = revision+1-n[0], n[1]
 	}
 	if n[2] != 0 {
-		e.Lease = int64(n[2] - 1)
+		e.Lease = n[2] - 1
 	}
-	e.Value = appendPatched(buffer, e.Value, difference)
+	e.Value = appendPatched(buffer, e.Value, patch)
 	return e
 }

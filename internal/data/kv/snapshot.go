@@ -6,6 +6,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"hash"
 	"hash/crc32"
 	"io"
 	"slices"
@@ -40,7 +41,7 @@ const (
 
 const (
 	partHeader    byte = iota + 1 // bytes for the caller
-	partTotals                    // totals
+	partTotals                    // State.codeTotals
 	partWindow                    // window
 	partLease                     // lease
 	partEntry                     // record
@@ -58,27 +59,19 @@ const (
 // MaxHeaderSize is the maximum size of a snapshot's header in bytes.
 const MaxHeaderSize = 1 << 20
 
-// totals are the values that a state has only once.
-type totals struct {
-	revision, compacted, clock, lastLease int64
-	applied, fences, authRevision         uint64
-	needsToken, loaded                    bool
-	epochs                                epochs
-	maxHistory                            int64
-}
-
-func (t *totals) code(c *coder) {
-	number(c, &t.revision)
-	number(c, &t.compacted)
-	number(c, &t.clock)
-	number(c, &t.lastLease)
-	number(c, &t.applied)
-	c.bool(&t.needsToken)
-	number(c, &t.fences)
-	c.bool(&t.loaded)
-	t.epochs.code(c)
-	number(c, &t.maxHistory)
-	number(c, &t.authRevision)
+// codeTotals codes the values that a state has only once.
+func (s *State) codeTotals(c *coder) {
+	number(c, &s.revision)
+	number(c, &s.history.compacted)
+	number(c, &s.clock)
+	number(c, &s.leases.lastID)
+	number(c, &s.applied)
+	c.bool(&s.tokens.required)
+	number(c, &s.tokens.fences)
+	c.bool(&s.history.loaded)
+	s.leases.epochs.code(c)
+	number(c, &s.history.maxSize)
+	number(c, &s.tokens.revision)
 }
 
 // savedEvent is an event without its next record, which is either the previous record of the key's
@@ -117,15 +110,14 @@ type savedSegment struct {
 
 func (a *savedArchive) code(c *coder) {
 	number(c, &a.maxSize)
-	for i, n := 0, c.count(len(a.segments)); next(c, &a.segments, i, n); i++ {
-		s := &a.segments[i]
+	list(c, &a.segments, func(s *savedSegment) {
 		number(c, &s.last)
 		number(c, &s.events)
 		number(c, &s.listBytes)
 		number(c, &s.baseBytes)
 		number(c, &s.bases)
 		number(c, &s.pages)
-	}
+	})
 }
 
 // savedBase is a base record, or only its key if it is still the current entry. The two then share memory again when the
@@ -173,10 +165,10 @@ func (w *snapshotWriter) writePart(part byte, b []byte) {
 	w.write(b)
 }
 
-// encode writes a value as a part, and returns the hash of its encoding.
-func (w *snapshotWriter) encode(part byte, x interface{ code(*coder) }) uint64 {
+// encode writes a value as a part, with its method code, and returns the hash of its encoding.
+func (w *snapshotWriter) encode(part byte, code func(*coder)) uint64 {
 	w.out.b = w.out.b[:0]
-	x.code(&w.out)
+	code(&w.out)
 	w.writePart(part, w.out.b)
 	return xxhash.Sum64(w.out.b)
 }
@@ -199,7 +191,7 @@ func WriteSnapshot(w io.Writer, header []byte, s *State) error {
 	if out.err == nil && uint64(hash) != s.Hash() {
 		return fmt.Errorf("kv: write snapshot: %w", ErrBroken)
 	}
-	out.encode(partHash, &hash)
+	out.encode(partHash, hash.code)
 	out.writeChecksum()
 	if err := out.w.Flush(); err != nil {
 		return fmt.Errorf("kv: write snapshot: %w", err)
@@ -209,61 +201,44 @@ func WriteSnapshot(w io.Writer, header []byte, s *State) error {
 
 // writeState writes all of s, and returns the hash of what it has written.
 func (w *snapshotWriter) writeState(s *State) uint64 {
-	w.encode(partTotals, &totals{
-		revision: s.revision, compacted: s.history.compacted, clock: s.clock, lastLease: s.leases.lastID,
-		applied: s.applied, needsToken: s.tokens.required, fences: s.tokens.fences, epochs: s.leases.epochs,
-		authRevision: s.tokens.revision,
-		maxHistory:   s.history.maxSize, loaded: s.history.loaded,
-	})
+	w.encode(partTotals, s.codeTotals)
 	for i := range s.windows {
-		w.encode(partWindow, &s.windows[i])
+		w.encode(partWindow, s.windows[i].code)
 	}
 	seen := *s // with sums that are computed again
 	seen.sum, seen.leases.sum, seen.history.sum = 0, 0, 0
 	seen.idempotency.sum, seen.idempotency.tombstoneSum, seen.tokens.sum = 0, 0, 0
-	var l lease // declared outside the loop, to have one heap allocation for all
-	s.leases.byID.Scan(func(_ int64, next lease) bool {
-		l = next
-		seen.leases.sum += w.encode(partLease, &l)
-		return w.err == nil
-	})
+	for _, l := range s.leases.byID.Scan {
+		seen.leases.sum += w.encode(partLease, l.code)
+	}
 	s.items.Scan(func(r record) bool {
 		w.writePart(partEntry, r.bytes())
 		seen.sum += r.hash()
 		return w.err == nil
 	})
-	var saved savedEvent
-	for i := range s.history.events {
-		e := &s.history.events[i]
-		saved = savedEvent{revision: e.revision, key: e.key(), prev: e.prev}
-		w.encode(partEvent, &saved)
+	for _, e := range s.history.events {
+		saved := savedEvent{revision: e.revision, key: e.key(), prev: e.prev}
+		w.encode(partEvent, saved.code)
 		seen.history.sum += e.checksum()
 	}
-	var k storedResult
-	s.idempotency.results.Scan(func(_ string, next storedResult) bool {
-		k = next
-		seen.idempotency.sum += w.encode(partResult, &k)
-		return w.err == nil
-	})
-	var tomb digest
+	for _, k := range s.idempotency.results.Scan {
+		seen.idempotency.sum += w.encode(partResult, k.code)
+	}
 	for _, hash := range s.idempotency.tombstones {
-		tomb = digest(hash)
-		w.encode(partTombstone, &tomb)
+		tomb := digest(hash)
+		w.encode(partTombstone, tomb.code)
 		seen.idempotency.tombstoneSum += hash
 	}
-	var t token
-	s.tokens.byName.Scan(func(_ string, next token) bool {
-		t = next
-		seen.tokens.sum += w.encode(partToken, &t)
-		return w.err == nil
-	})
+	for _, t := range s.tokens.byName.Scan {
+		seen.tokens.sum += w.encode(partToken, t.code)
+	}
 	if s.history.archive.maxSize > 0 {
 		seen.history.archive = archive{maxSize: s.history.archive.maxSize, sum: w.writeArchive(s)}
 	}
 	seen.timeline.sum = 0
-	for i := range s.timeline.marks {
-		w.encode(partMark, &s.timeline.marks[i])
-		seen.timeline.sum += s.timeline.marks[i].hash()
+	for _, m := range s.timeline.marks {
+		w.encode(partMark, m.code)
+		seen.timeline.sum += m.hash()
 	}
 	return seen.Hash()
 }
@@ -276,21 +251,21 @@ func (w *snapshotWriter) writeArchive(s *State) (sum uint64) {
 		s := a.segment(i)
 		saved.segments = append(saved.segments, savedSegment{s.segmentTotals, len(s.bases), len(s.pages) + 1})
 	}
-	w.encode(partArchive, &saved)
+	w.encode(partArchive, saved.code)
 	for i := range a.len() {
 		for _, r := range a.segment(i).bases {
 			base := savedBase{bytes: r.bytes()}
 			if s.isCurrent(r) {
 				base = savedBase{current: true, bytes: []byte(r.key())}
 			}
-			w.encode(partBase, &base)
+			w.encode(partBase, base.code)
 			sum += r.hash()
 		}
 	}
 	for i := range a.len() {
 		for j := range saved.segments[i].pages {
 			p := a.segment(i).page(j)
-			w.encode(partPage, p)
+			w.encode(partPage, p.code)
 			sum += p.hash()
 		}
 		sum += saved.segments[i].hash()
@@ -308,24 +283,17 @@ func ReadSnapshot(r io.Reader) (header []byte, s *State, err error) {
 	var bases []record
 	var pages []page
 	var hash digest
+	in := new(coder) // one allocation for all parts
 	header, err = readParts(r, func(part byte, b []byte) error {
-		in := coder{b: b, reading: true}
+		*in = coder{b: b, reading: true}
 		switch part {
 		case partTotals:
-			var t totals
-			t.code(&in)
-			s.tokens.required, s.tokens.fences, s.leases.epochs = t.needsToken, t.fences, t.epochs
-			s.tokens.revision = t.authRevision
-			s.revision, s.clock, s.applied, s.leases.lastID = t.revision, t.clock, t.applied, t.lastLease
-			s.history.compacted, s.history.maxSize, s.history.loaded = t.compacted, t.maxHistory, t.loaded
+			s.leases.epochs = epochs{} // decoding appends to its list
+			s.codeTotals(in)
 		case partWindow:
-			var w window
-			w.code(&in)
-			s.windows = append(s.windows, w)
+			s.windows = append(s.windows, decode(in, (*window).code))
 		case partLease:
-			var l lease
-			l.code(&in)
-			s.leases.set(l)
+			s.leases.set(decode(in, (*lease).code))
 		case partEntry:
 			r, err := readRecord(b)
 			if err != nil {
@@ -335,48 +303,35 @@ func ReadSnapshot(r io.Reader) (header []byte, s *State, err error) {
 			s.updateSums("", r)
 			return nil
 		case partEvent:
-			var e savedEvent
-			e.code(&in)
-			events = append(events, e)
+			events = append(events, decode(in, (*savedEvent).code))
 		case partResult:
-			var k storedResult
-			k.code(&in)
-			s.idempotency.add(k)
+			s.idempotency.add(decode(in, (*storedResult).code))
 		case partTombstone:
-			var d digest
-			d.code(&in)
-			s.idempotency.addTombstone(uint64(d))
+			s.idempotency.addTombstone(uint64(decode(in, (*digest).code)))
 		case partToken:
-			var t token
-			t.code(&in)
-			s.tokens.set(t)
+			s.tokens.set(decode(in, (*token).code))
 		case partArchive:
 			if archived.maxSize > 0 {
 				return fmt.Errorf("a second archive: %w", ErrCorrupt)
 			}
-			archived.code(&in)
+			archived.code(in)
 			if archived.maxSize < 1 {
 				return fmt.Errorf("archive of %d bytes: %w", archived.maxSize, ErrCorrupt)
 			}
 		case partBase:
-			var base savedBase
-			base.code(&in)
-			r, err := s.readBase(&base)
+			r, err := s.readBase(decode(in, (*savedBase).code))
 			if err != nil {
 				return err
 			}
 			bases = append(bases, r)
 		case partPage:
-			var p page
-			p.code(&in)
+			p := decode(in, (*page).code)
 			p.events = bytes.Clone(p.events)
 			pages = append(pages, p)
 		case partMark:
-			var m mark
-			m.code(&in)
-			s.timeline.add(m)
+			s.timeline.add(decode(in, (*mark).code))
 		case partHash:
-			hash.code(&in)
+			hash.code(in)
 		}
 		return in.end()
 	})
@@ -405,7 +360,7 @@ func (s *State) isCurrent(r record) bool {
 }
 
 // readBase returns a base record. All entries must have been read before.
-func (s *State) readBase(b *savedBase) (r record, err error) {
+func (s *State) readBase(b savedBase) (r record, err error) {
 	if b.current {
 		r, _ = s.items.Get(pivot(string(b.bytes)))
 	} else if r, err = readRecord(b.bytes); err != nil {
@@ -436,11 +391,9 @@ func (a *archive) restore(saved *savedArchive, bases []record, pages []page) err
 
 // linkHistory creates the history from its saved events. All entries must have been read before.
 func (s *State) linkHistory(saved []savedEvent) error {
-	h := &s.history
-	h.events = make([]event, len(saved))
+	events := make([]event, len(saved))
 	present := map[string]record{} // by key: the record after the event, if the key has a later one
-	for i := len(saved) - 1; i >= 0; i-- {
-		e := saved[i]
+	for i, e := range slices.Backward(saved) {
 		next, ok := present[e.key]
 		if !ok {
 			next, _ = s.items.Get(pivot(e.key))
@@ -448,13 +401,12 @@ func (s *State) linkHistory(saved []savedEvent) error {
 		if e.prev == "" && next == "" {
 			return fmt.Errorf("revision %d changes key %q, which does not exist: %w", e.revision, e.key, ErrCorrupt)
 		}
-		h.events[i] = event{revision: e.revision, prev: e.prev, next: next}
+		events[i] = event{revision: e.revision, prev: e.prev, next: next}
 		present[e.key] = e.prev
 	}
-	events := h.events
-	h.events = h.events[:0]
+	s.history.events = events[:0] // add overwrites each event with itself and its hash
 	for _, e := range events {
-		h.add(e)
+		s.history.add(e)
 	}
 	return nil
 }
@@ -471,7 +423,7 @@ func VerifySnapshot(r io.Reader) (header []byte, err error) {
 
 // ReadSnapshotHeader returns the header of a file. It does not check the rest of the file.
 func ReadSnapshotHeader(r io.Reader) (header []byte, err error) {
-	in := snapshotReader{r: bufio.NewReader(r)}
+	in := snapshotReader{r: bufio.NewReader(r), sum: crc32.New(castagnoli)}
 	if header, err = in.readHeader(); err != nil {
 		return nil, fmt.Errorf("kv: read snapshot header: %w", err)
 	}
@@ -481,7 +433,7 @@ func ReadSnapshotHeader(r io.Reader) (header []byte, err error) {
 // snapshotReader reads parts and verifies checksums.
 type snapshotReader struct {
 	r   *bufio.Reader
-	sum uint32
+	sum hash.Hash32
 	buf []byte // result of the last read
 }
 
@@ -499,12 +451,12 @@ func (r *snapshotReader) read(n int) ([]byte, error) {
 			return nil, err
 		}
 	}
-	r.sum = crc32.Update(r.sum, castagnoli, r.buf)
+	r.sum.Write(r.buf)
 	return r.buf, nil
 }
 
 func (r *snapshotReader) verifyChecksum() error {
-	sum := r.sum
+	sum := r.sum.Sum32()
 	b, err := r.read(4)
 	if err == nil && binary.LittleEndian.Uint32(b) != sum {
 		err = fmt.Errorf("checksum mismatch: %w", ErrCorrupt)
@@ -518,20 +470,13 @@ const crcResidue = 0x48674bc7
 // newerOrDamaged returns the error for an unknown number: ErrUnknownVersion if the file ends with a
 // valid checksum, as every version of the format does, otherwise ErrCorrupt.
 func (r *snapshotReader) newerOrDamaged(what string, number any) error {
-	b := make([]byte, 64<<10)
-	for {
-		n, err := r.r.Read(b)
-		r.sum = crc32.Update(r.sum, castagnoli, b[:n])
-		switch {
-		case err == nil:
-		case err != io.EOF:
-			return err
-		case r.sum != crcResidue:
-			return fmt.Errorf("unknown %s %v and a checksum mismatch: %w", what, number, ErrCorrupt)
-		default:
-			return fmt.Errorf("unknown %s %v: %w", what, number, ErrUnknownVersion)
-		}
+	if _, err := io.Copy(r.sum, r.r); err != nil {
+		return err
 	}
+	if r.sum.Sum32() != crcResidue {
+		return fmt.Errorf("unknown %s %v and a checksum mismatch: %w", what, number, ErrCorrupt)
+	}
+	return fmt.Errorf("unknown %s %v: %w", what, number, ErrUnknownVersion)
 }
 
 func (r *snapshotReader) readPart() (part byte, content []byte, err error) {
@@ -568,7 +513,7 @@ func (r *snapshotReader) readHeader() ([]byte, error) {
 
 // readParts reads a file, verifies it, and calls f for each part after the header.
 func readParts(r io.Reader, f func(part byte, content []byte) error) (header []byte, err error) {
-	in := snapshotReader{r: bufio.NewReaderSize(r, 64<<10)}
+	in := snapshotReader{r: bufio.NewReaderSize(r, 64<<10), sum: crc32.New(castagnoli)}
 	if header, err = in.readHeader(); err != nil {
 		return nil, err
 	}

@@ -186,7 +186,7 @@ func (s *State) put(c *Command, index uint64) Result {
 	}
 	lease := c.Lease
 	if c.TTL != 0 {
-		lease = s.leases.grant(c.TTL, c, index, true)
+		lease = s.leases.grant(0, c.TTL, c, index, true)
 	} else if lease != 0 && !s.leases.has(lease) {
 		return s.refuse(RefusedNoLease)
 	}
@@ -270,24 +270,20 @@ func (s *State) change(key string, next record) {
 
 // updateSums subtracts prev from the sums and adds next. Either can be empty.
 func (s *State) updateSums(prev, next record) {
-	from, to := int64(0), int64(0)
-	if len(s.usage.of) > 0 {
-		s.usage.update(prev, next)
-	}
+	before, after := prev.entry(), next.entry()
+	key, change := cmp.Or(after.Key, before.Key), Usage{Bytes: after.size() - before.size()}
 	if prev != "" {
-		e := prev.entry()
-		s.bytes -= e.size()
 		s.sum -= prev.hash()
-		from = e.Lease
+		change.Keys--
 	}
 	if next != "" {
-		e := next.entry()
-		s.bytes += e.size()
 		s.sum += next.hash()
-		to = e.Lease
+		change.Keys++
 	}
-	if from != to {
-		s.leases.move(cmp.Or(next, prev).key(), from, to)
+	s.bytes += change.Bytes
+	s.usage.update(key, change)
+	if before.Lease != after.Lease {
+		s.leases.move(key, before.Lease, after.Lease)
 	}
 }
 
@@ -325,11 +321,6 @@ func (s *State) raise(to int64) Result {
 	if to > s.revision {
 		s.revision = to // so the history shows that there are no changes in between
 		s.dropHistory(to)
-		h := &s.history
-		*h = history{
-			compacted: to, maxEvents: h.maxEvents, maxSize: h.maxSize,
-			archive: archive{maxSize: h.archive.maxSize, minEvents: h.archive.minEvents},
-		}
 	}
 	return Result{Revision: s.revision}
 }
@@ -434,14 +425,10 @@ func (s *State) DropData() {
 // It takes constant time, because Apply maintains the sums. It detects replicas that differ by
 // accident, but does not protect against deliberate collisions.
 func (s *State) Hash() uint64 {
-	h := uint64(0)
-	for _, v := range [...]uint64{
-		s.sum, uint64(s.revision), uint64(s.history.compacted), s.history.sum + uint64(MaxHistory-s.history.maxSize),
-		uint64(s.clock), uint64(s.leases.lastID), s.leases.sum, s.idempotency.sum, s.idempotency.tombstoneSum, s.tokens.sum,
-		hashOf(&s.leases.epochs), s.tokens.fences + s.timeline.sum + s.tokens.revision<<32,
-	} {
-		h = fold(h, v)
-	}
+	h := fold(0,
+		s.sum, uint64(s.revision), uint64(s.history.compacted), s.history.sum+uint64(MaxHistory-s.history.maxSize),
+		uint64(s.clock), uint64(s.leases.lastID), s.leases.sum, s.idempotency.sum, s.idempotency.tombstoneSum,
+		s.tokens.sum, hashOf(&s.leases.epochs), s.tokens.fences+s.timeline.sum+s.tokens.revision<<32)
 	if s.tokens.required {
 		h = fold(h, 1)
 	}
@@ -449,7 +436,7 @@ func (s *State) Hash() uint64 {
 		h = fold(h, 2)
 	}
 	if a := &s.history.archive; a.maxSize > 0 {
-		h = fold(fold(h, uint64(a.maxSize)), a.hash())
+		h = fold(h, uint64(a.maxSize), a.hash())
 	}
 	for i := range s.windows {
 		h = fold(h, hashOf(&s.windows[i]))

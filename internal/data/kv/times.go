@@ -30,7 +30,7 @@ func (m *mark) code(c *coder) {
 	number(c, &m.second)
 }
 
-func (m mark) hash() uint64 { return fold(fold(0, uint64(m.revision)), uint64(m.second)) }
+func (m mark) hash() uint64 { return fold(0, uint64(m.revision), uint64(m.second)) }
 
 // timeline holds the marks in ascending order of revision. Like history.events, they are only appended to.
 type timeline struct {

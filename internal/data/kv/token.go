@@ -303,10 +303,10 @@ func (t *Token) HasSecret(sum [32]byte) bool {
 func (t *Token) code(c *coder) {
 	c.string(&t.Name)
 	c.hash(t.Hash[:])
-	for i, n := 0, c.count(len(t.Rights.Grants)); next(c, &t.Rights.Grants, i, n); i++ {
-		c.string(&t.Rights.Grants[i].Prefix)
-		c.bool(&t.Rights.Grants[i].Write)
-	}
+	list(c, &t.Rights.Grants, func(g *Grant) {
+		c.string(&g.Prefix)
+		c.bool(&g.Write)
+	})
 	c.bool(&t.Rights.Cluster)
 	c.bool(&t.Rights.Tokens)
 	c.duration(&t.TTL)
@@ -384,19 +384,27 @@ func (s *State) createToken(c *Command, index uint64) Result {
 	if c.By == Anonymous && !t.IsAdmin() {
 		return s.refuse(RefusedLastToken)
 	}
-	if _, exists := s.tokens.byName.Get(t.Name); exists {
-		return s.refuse(RefusedExists)
+	if why := s.addToken(t, index); why != NotRefused {
+		return s.refuse(why)
 	}
-	if s.tokens.byName.Len() >= MaxTokens {
-		return s.refuse(RefusedTooManyTokens)
-	}
-	t.Holder = holderOf(t.Name, index)
 	s.tokens.required = true
-	s.tokens.set(token{Token: t, index: index})
 	if t.Limits != (Limits{}) {
 		s.countUsage()
 	}
 	return Result{Revision: s.revision}
+}
+
+// addToken adds a token, a user or a role.
+func (s *State) addToken(t Token, index uint64) Refusal {
+	if _, exists := s.tokens.byName.Get(t.Name); exists {
+		return RefusedExists
+	}
+	if s.tokens.byName.Len() >= MaxTokens {
+		return RefusedTooManyTokens
+	}
+	t.Holder = holderOf(t.Name, index)
+	s.tokens.set(token{Token: t, index: index})
+	return NotRefused
 }
 
 // Update changes a token. Its holder keeps its leases.
@@ -518,12 +526,11 @@ func (s *State) NeedsToken() bool { return s.tokens.required }
 // Tokens returns all tokens, sorted by name.
 func (s *State) Tokens() []Token {
 	var all []Token
-	s.tokens.byName.Scan(func(_ string, t token) bool {
+	for _, t := range s.tokens.byName.Scan {
 		if !t.isRole() {
 			all = append(all, s.present(t))
 		}
-		return true
-	})
+	}
 	return all
 }
 
@@ -547,11 +554,8 @@ func (t *Token) Validate() error {
 }
 
 func checkTokenName(name string) error {
-	ok := len(name) > 0 && len(name) <= MaxTokenName
-	for _, c := range []byte(name) {
-		ok = ok && (c >= 'a' && c <= 'z' || c >= '0' && c <= '9' || c == '-')
-	}
-	if !ok {
+	invalid := func(c rune) bool { return (c < 'a' || c > 'z') && (c < '0' || c > '9') && c != '-' }
+	if name == "" || len(name) > MaxTokenName || strings.ContainsFunc(name, invalid) {
 		return fmt.Errorf("invalid token name %.80q: it must have 1 to %d characters of a-z, 0-9 and -", name, MaxTokenName)
 	}
 	return nil
@@ -577,9 +581,7 @@ func (t *SavedToken) code(c *coder) {
 	c.hash(t.Previous[:])
 	number(c, &t.PreviousUntil)
 	number(c, &t.Expires)
-	for i, n := 0, c.count(len(t.Leases)); next(c, &t.Leases, i, n); i++ {
-		number(c, &t.Leases[i])
-	}
+	list(c, &t.Leases, func(id *int64) { number(c, id) })
 	if !c.reading || len(c.b) > 0 { // older backups end here
 		t.codeUser(c)
 		c.bool(&t.Disabled)

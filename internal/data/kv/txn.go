@@ -198,7 +198,7 @@ func (r *txnRun) put(o *TxnOp) OpResult {
 	if lease != 0 && o.TTL != 0 {
 		s.leases.restore(o, r.c, r.index)
 	} else if o.TTL != 0 {
-		lease = s.leases.grant(o.TTL, r.c, r.index, true)
+		lease = s.leases.grant(0, o.TTL, r.c, r.index, true)
 	}
 	r.out.Put++
 	return OpResult{Op: o.Op, Entry: s.store(&old, o.Key, value, lease), Existed: existed}

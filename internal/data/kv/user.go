@@ -74,9 +74,7 @@ func (t *Token) codeUser(c *coder) {
 	if c.bool(&t.User); !t.User {
 		return
 	}
-	for i, n := 0, c.count(len(t.Roles)); next(c, &t.Roles, i, n); i++ {
-		c.string(&t.Roles[i])
-	}
+	list(c, &t.Roles, c.string)
 	c.string(&t.Salt)
 	c.string(&t.Bcrypt)
 	for i := range t.Rights.Grants {
@@ -174,9 +172,9 @@ func (s *State) changeAuth(c *Command, index uint64) Result {
 	case AuthDisable:
 		s.tokens.required = false
 	case AddUser:
-		why = s.addUser(Token{Name: a.User, User: true, Salt: a.Salt, Hash: a.Hash, Bcrypt: a.Bcrypt}, index)
+		why = s.addToken(Token{Name: a.User, User: true, Salt: a.Salt, Hash: a.Hash, Bcrypt: a.Bcrypt}, index)
 	case AddRole:
-		why = s.addUser(NewRole(a.Role, nil), index)
+		why = s.addToken(NewRole(a.Role, nil), index)
 	case DeleteRole:
 		why = s.deleteRole(c)
 	case GrantPermission, RevokePermission:
@@ -200,19 +198,6 @@ func (s *State) enableAuth() Refusal {
 		return RefusedCondition
 	}
 	s.tokens.required = true
-	return NotRefused
-}
-
-// addUser adds a user or a role.
-func (s *State) addUser(t Token, index uint64) Refusal {
-	if _, exists := s.tokens.byName.Get(t.Name); exists {
-		return RefusedExists
-	}
-	if s.tokens.byName.Len() >= MaxTokens {
-		return RefusedTooManyTokens
-	}
-	t.Holder = holderOf(t.Name, index)
-	s.tokens.set(token{Token: t, index: index})
 	return NotRefused
 }
 

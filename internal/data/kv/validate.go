@@ -80,15 +80,9 @@ func (c *Command) Validate() error {
 		}
 		return nil
 	case OpHistory:
-		if c.Bytes < 0 || c.Bytes > MaxHistory {
-			return fmt.Errorf("the history must have 0 to %d bytes, not %d", MaxHistory, c.Bytes)
-		}
-		return nil
+		return checkSize("the history", c.Bytes, 0, MaxHistory)
 	case OpLongHistory:
-		if c.Bytes < 1 || c.Bytes > maxMillis {
-			return fmt.Errorf("a long history must have 1 to %d bytes, not %d", int64(maxMillis), c.Bytes)
-		}
-		return nil
+		return checkSize("a long history", c.Bytes, 1, maxMillis)
 	case OpCreateToken:
 		if c.Token == nil {
 			return errors.New("the token is missing")
@@ -132,12 +126,14 @@ func (t *Tick) validate() error {
 	return nil
 }
 
-func checkKey(key string) error {
-	if len(key) == 0 || len(key) > MaxKeySize {
-		return fmt.Errorf("a key must have 1 to %d bytes, not %d", MaxKeySize, len(key))
+func checkSize(what string, bytes, least, most int64) error {
+	if bytes < least || bytes > most {
+		return fmt.Errorf("%s must have %d to %d bytes, not %d", what, least, most, bytes)
 	}
 	return nil
 }
+
+func checkKey(key string) error { return checkSize("a key", int64(len(key)), 1, MaxKeySize) }
 
 func checkPut(key string, ttl time.Duration, lease int64) error {
 	switch err := checkKey(key); {
@@ -174,20 +170,14 @@ func (s Span) validate() error {
 }
 
 func (p *Precondition) validate() error {
-	switch p.Kind {
-	case CheckNothing, CheckExists, CheckAbsent:
-		return nil
-	case CheckAnyOf, CheckNoneOf:
-	default:
+	switch {
+	case p.Kind == CheckNothing, p.Kind == CheckExists, p.Kind == CheckAbsent:
+	case p.Kind != CheckAnyOf && p.Kind != CheckNoneOf:
 		return fmt.Errorf("unknown precondition %d", p.Kind)
-	}
-	if len(p.Revisions) < 1 || len(p.Revisions) > MaxRevisions {
+	case len(p.Revisions) < 1 || len(p.Revisions) > MaxRevisions:
 		return fmt.Errorf("a precondition must have 1 to %d revisions, not %d", MaxRevisions, len(p.Revisions))
-	}
-	for _, r := range p.Revisions {
-		if r < 0 {
-			return fmt.Errorf("invalid revision %d in a precondition", r)
-		}
+	case slices.Min(p.Revisions) < 0:
+		return fmt.Errorf("invalid revision %d in a precondition", slices.Min(p.Revisions))
 	}
 	return nil
 }
@@ -216,8 +206,8 @@ func (t *Txn) validate() error {
 				return fmt.Errorf("operation %d: %w", i, err)
 			}
 		}
-		if !t.SeparateRevisions {
-			if err := checkBranch(branch); err != nil {
+		if !t.SeparateRevisions && len(branch) > 1 {
+			if _, err := checkPuts(branch, new(btree.Set[string])); err != nil {
 				return err
 			}
 		}
@@ -229,26 +219,17 @@ func (t *Txn) validate() error {
 }
 
 func (c *Compare) validate() error {
-	err := c.Span.validate()
-	if c.Key != "" {
-		err = checkKey(c.Key)
-	}
-	if err != nil {
-		return err
-	}
-	if c.Op < Equal || c.Op > Greater {
+	switch {
+	case c.Op < Equal || c.Op > Greater:
 		return fmt.Errorf("unknown operator %d", c.Op)
+	case c.Target < TargetModRevision || c.Target > TargetLease:
+		return fmt.Errorf("unknown target %d", c.Target)
+	case c.Target == TargetExists && (c.Op != Equal && c.Op != NotEqual || c.Number != 0 && c.Number != 1):
+		return fmt.Errorf("invalid test for existence, with operator %d and number %d", c.Op, c.Number)
+	case c.Key != "":
+		return checkKey(c.Key)
 	}
-	switch c.Target {
-	case TargetModRevision, TargetCreateRevision, TargetVersion, TargetValue, TargetLease:
-		return nil
-	case TargetExists:
-		if c.Op != Equal && c.Op != NotEqual || c.Number != 0 && c.Number != 1 {
-			return fmt.Errorf("invalid test for existence, with operator %d and number %d", c.Op, c.Number)
-		}
-		return nil
-	}
-	return fmt.Errorf("unknown target %d", c.Target)
+	return c.Span.validate()
 }
 
 func (o *TxnOp) validate() error {
@@ -280,19 +261,11 @@ func (o *TxnOp) validate() error {
 	return fmt.Errorf("unknown op %d", o.Op)
 }
 
-// checkBranch refuses operations that would need two events for one key at one revision: putting a
-// key twice, or putting and then deleting it. It uses a set, so that large transactions do not take
-// quadratic time.
-func checkBranch(ops []TxnOp) error {
-	if len(ops) < 2 {
-		return nil
-	}
-	_, err := checkPuts(ops, new(btree.Set[string]))
-	return err
-}
-
-// checkPuts checks a branch, given the set of keys that earlier operations may have put. It adds the keys that the
-// branch may put to this set, and returns them.
+// checkPuts refuses a branch that would need two events for one key at one revision: putting a key twice, or putting
+// and then deleting it. It uses a set, so that large transactions do not take quadratic time.
+//
+// put has the keys that earlier operations may have put. checkPuts adds the keys that the branch may put to this set,
+// and returns them.
 func checkPuts(ops []TxnOp, put *btree.Set[string]) (added []string, err error) {
 	for i := range ops {
 		o := &ops[i]
