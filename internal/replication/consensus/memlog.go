@@ -25,20 +25,9 @@ type MemLog struct {
 	maxHeld int64            // maximum size in bytes while a follower receives a snapshot
 
 	members         func() *membership.Table
-	requestSnapshot func()
+	requestSnapshot func() // called when a follower needs a snapshot and the newest file is not suitable
 	grownBytes      int64  // since the last Trim
 	recheckAt       uint64 // tick at which to call Trim again, if any
-}
-
-// newMemLog returns an empty log. requestSnapshot is called when a follower needs a snapshot and the newest file is not
-// suitable.
-func newMemLog(members func() *membership.Table, requestSnapshot func()) *MemLog {
-	return &MemLog{
-		MemoryStorage:   raft.NewMemoryStorage(),
-		maxHeld:         1 << 30,
-		members:         members,
-		requestSnapshot: requestSnapshot,
-	}
 }
 
 // Append adds entries, like MemoryStorage.Append, and counts their size.

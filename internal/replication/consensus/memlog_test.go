@@ -3,9 +3,9 @@ package consensus
 import (
 	"testing"
 
+	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/raftpb"
 
-	"pontoon/internal/base/membership"
 	"pontoon/internal/replication/messages"
 )
 
@@ -25,7 +25,7 @@ func TestTrim(t *testing.T) {
 		"all entries, if Keep is large": {logNeeds{10 * size, 10, noFollower, noFollower}, 1, false},
 		"all entries, if Snapshot is 0": {logNeeds{1 * size, 10, 0, noFollower}, 1, true},
 	} {
-		l := newMemLog(func() *membership.Table { return &membership.Table{} }, func() {})
+		l := &MemLog{MemoryStorage: raft.NewMemoryStorage(), maxHeld: 1 << 30}
 		var ents []*raftpb.Entry
 		for i := range uint64(10) {
 			data := make([]byte, size-messages.EntryObject)
@@ -38,7 +38,7 @@ func TestTrim(t *testing.T) {
 				name, first, x.first, l.TrimDue(5+recheckTicks), x.again)
 		}
 	}
-	l := newMemLog(nil, nil)
+	l := &MemLog{MemoryStorage: raft.NewMemoryStorage()}
 	if err := l.trim(1, logNeeds{}); err != nil {
 		t.Errorf("empty log: %v", err)
 	}

@@ -219,8 +219,10 @@ func New(o Options, disk *storage.Loaded) (*Raft, error) {
 }
 
 func (r *Raft) restoreLog(disk *storage.Loaded) error {
-	r.memLog = newMemLog(r.Status.Members.Load, r.WantSnapshot)
-	r.memLog.maxHeld = min(r.memLog.maxHeld, r.Config.MaxReplay())
+	r.memLog = &MemLog{
+		MemoryStorage: raft.NewMemoryStorage(), maxHeld: min(1<<30, r.Config.MaxReplay()),
+		members: r.Status.Members.Load, requestSnapshot: r.WantSnapshot,
+	}
 	if disk.Snap.Index > 0 {
 		r.memLog.newest = disk.Snap.Raft()
 		if err := r.memLog.ApplySnapshot(r.memLog.newest); err != nil {
@@ -399,14 +401,11 @@ func (r *Raft) updateLeadership(rd raft.Ready) {
 		return
 	}
 	if l.Lead != before.Lead {
-		l.Since = r.Now()
+		l.Since, l.since = r.Now(), r.ticks
+		r.logLeader(before.Lead)
 	}
 	r.Status.Soft.Store(l.SoftState)
 	r.proposer.dropped = false
-	if l.Lead != before.Lead {
-		l.since = r.ticks
-		r.logLeader(before.Lead)
-	}
 	if l.Lead != raft.None {
 		r.Tasks.Add(func() { r.proposer.repropose(); r.reader.retry(true) }) // after this Ready
 	}

@@ -7,6 +7,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"pontoon/internal/base/wait"
 )
 
 // This file lets many linearizable reads share one ReadIndex request (the thesis, 6.4), and tracks the requests in
@@ -111,10 +113,7 @@ func (q *ReadQueue) Join(renew ...int64) *ReadBatch {
 		return b
 	}
 	q.mu.open = b
-	select {
-	case q.Wake <- struct{}{}:
-	default: // the raft loop has not handled the last value yet
-	}
+	wait.Signal(q.Wake)
 	return b
 }
 
@@ -135,18 +134,13 @@ func (q *ReadQueue) Pending(now uint64) bool {
 
 // CloseBatch closes the open batch, so that later reads join a new one.
 func (q *ReadQueue) CloseBatch(now uint64) {
-	if b := q.takeOpen(); b != nil {
-		b.closedAt = now
-		q.waiting = append(q.waiting, b)
-	}
-}
-
-func (q *ReadQueue) takeOpen() *ReadBatch {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	b := q.mu.open
-	q.mu.open = nil
-	return b
+	if b := q.mu.open; b != nil {
+		b.closedAt = now
+		q.waiting = append(q.waiting, b)
+		q.mu.open = nil
+	}
 }
 
 // Next returns the context for a new ReadIndex request at tick now, or nil if no read is waiting or too many requests
@@ -220,9 +214,7 @@ func (q *ReadQueue) Close(err error) {
 	q.mu.Lock()
 	q.mu.closed = err
 	q.mu.Unlock()
-	if b := q.takeOpen(); b != nil {
-		b.Finish(err)
-	}
+	q.CloseBatch(0)
 	q.Retry(0, true)
 	q.Refuse(func(uint64) bool { return true }, err)
 }

@@ -75,8 +75,7 @@ type stallDetector struct {
 	tracker   *tracker
 	followers map[uint64]*follower
 
-	reported *Stall
-	until    uint64 // tick at which a former leader removes its report
+	until uint64 // tick at which a former leader removes its report from Status.Stall
 
 	backoff backoff
 	other   uint64 // the last other leader; a third member with the same log is a better choice
@@ -114,18 +113,18 @@ func (d *stallDetector) tick() {
 	} else {
 		d.tickFollower()
 	}
-	if d.reported != nil && d.reported.Former && d.ticks >= d.until {
-		d.publish(nil)
+	if s := d.Status.Stall.Load(); s != nil && s.Former && d.ticks >= d.until {
+		d.Status.Stall.Store(nil)
 	}
 }
 
 // tickLeader reports stalled followers. If nothing can be committed without them, the leader gives up leadership.
 func (d *stallDetector) tickLeader() {
-	before, now := d.reported, d.look()
+	before, now := d.Status.Stall.Load(), d.look()
 	if now == nil {
 		if before != nil && !before.Former {
 			d.Logger.Info("all members receive log entries again")
-			d.publish(nil)
+			d.Status.Stall.Store(nil)
 		}
 		return
 	}
@@ -133,7 +132,7 @@ func (d *stallDetector) tickLeader() {
 		d.Logger.Warn("members answer heartbeats but do not receive log entries; check their logs, the MTU, firewalls "+
 			"and proxies between them", zap.Uint64s("members", now.Members), zap.Bool("writes_blocked", now.Blocked))
 	}
-	d.publish(now)
+	d.Status.Stall.Store(now)
 	if now.Blocked {
 		d.giveUpLeadership()
 	}
@@ -145,15 +144,10 @@ func (d *stallDetector) tickFollower() {
 	if lead := d.leadership.Lead; lead != raft.None && lead != d.Config.ID {
 		d.other = lead
 	}
-	if d.reported != nil && !d.reported.Former {
+	if s := d.Status.Stall.Load(); s != nil && !s.Former {
 		d.until = d.ticks + d.ticksIn(keepReport)
-		d.publish(&Stall{Members: d.reported.Members, Former: true})
+		d.Status.Stall.Store(&Stall{Members: s.Members, Former: true})
 	}
-}
-
-func (d *stallDetector) publish(s *Stall) {
-	d.reported = s
-	d.Status.Stall.Store(s)
 }
 
 // look returns the followers that have stalled, or nil.
@@ -206,10 +200,8 @@ func (d *stallDetector) hasStalled(id uint64, pr progress.Progress) bool {
 // ackTimeout returns the number of ticks that a follower has to acknowledge an entry after match. It depends on the
 // size of the next message.
 func (d *stallDetector) ackTimeout(match uint64) uint64 {
-	next, err := d.memLog.Entries(match+1, d.lastIndex()+1, uint64(d.Config.MaxAppendBytes))
-	if err != nil { // it needs a snapshot
-		next = nil
-	}
+	// An error means that the follower needs a snapshot. There are no entries then.
+	next, _ := d.memLog.Entries(match+1, d.lastIndex()+1, uint64(d.Config.MaxAppendBytes))
 	transfer := time.Duration(messages.EntryBytes(next...)) * time.Second / minAppendRate
 	return d.ticksIn(stallTimeouts*d.Config.ElectionTimeout() + transfer)
 }
