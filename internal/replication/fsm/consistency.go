@@ -116,15 +116,12 @@ func (f *FSM) quarantineSnapshots() {
 
 // resetConsistency starts to compare the data of an installed snapshot.
 func (f *FSM) resetConsistency(index uint64) {
-	was := f.Status.Consistency.Load()
-	if was != consistency.Consistent {
+	if f.Status.Consistency.Load() != consistency.Consistent {
 		f.Status.Watches.Discard() // changes of the old data may be wrong
+		f.Log.Warn("installed another member's data: serving clients again", zap.Uint64("index", index))
 	}
 	f.checker = consistency.New(index)
 	f.setConsistency(consistency.Consistent, errs.CommitTimeout)
-	if was != consistency.Consistent {
-		f.Log.Warn("installed another member's data: serving clients again", zap.Uint64("index", index))
-	}
 }
 
 // publishReport publishes which comparisons to propose. It runs after each commit.

@@ -221,18 +221,14 @@ func (f *FSM) applyChange(c membership.Applied) {
 func (f *FSM) reply(b *proposal.OpenBatch) {
 	for i, p := range b.Proposals {
 		r := f.results[i]
-		if r.Duplicate {
-			// It was applied as part of a snapshot that this member has installed, so its result is not known here.
+		switch status := f.Status.Consistency.Load(); {
+		case r.Duplicate, status == consistency.Diverged:
+			// The result is not known here. A duplicate was applied as part of an installed snapshot.
 			p.Finish(kv.Result{}, errs.CommitTimeout)
-			continue
-		}
-		switch f.Status.Consistency.Load() {
-		case consistency.Consistent:
-			p.Finish(r, nil)
-		case consistency.Suspect:
+		case status == consistency.Suspect:
 			f.heldReplies = append(f.heldReplies, func(err error) { p.Finish(r, err) })
-		case consistency.Diverged:
-			p.Finish(kv.Result{}, errs.CommitTimeout)
+		default:
+			p.Finish(r, nil)
 		}
 	}
 }

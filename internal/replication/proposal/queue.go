@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"fmt"
+	"maps"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -97,11 +98,10 @@ type Attempt struct{ Tick, Leader, Term uint64 }
 
 // Offer reserves space for p before it is sent to the raft loop. It returns false if the limit is reached.
 func (q *Queue) Offer(p *Proposal) bool {
-	size := int64(len(p.command))
-	if q.offered.Add(size) <= q.maxOffered {
+	if q.offered.Add(int64(len(p.command))) <= q.maxOffered {
 		return true
 	}
-	q.offered.Add(-size)
+	q.Withdraw(p)
 	return false
 }
 
@@ -338,10 +338,5 @@ func (q *Queue) Renew(incarnation uint64, latest kv.BatchID) {
 func (q *Queue) Open() []*OpenBatch {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	out := make([]*OpenBatch, 0, len(q.mu.open))
-	for _, b := range q.mu.open { // order: sorted below
-		out = append(out, b)
-	}
-	slices.SortFunc(out, func(a, b *OpenBatch) int { return cmp.Compare(a.seq, b.seq) })
-	return out
+	return slices.SortedFunc(maps.Values(q.mu.open), func(a, b *OpenBatch) int { return cmp.Compare(a.seq, b.seq) })
 }

@@ -343,25 +343,20 @@ const DivergedSuffix = ".diverged"
 // deleted. The result lists the affected files by their old names; after an error, some may not
 // have been renamed.
 func (d *Store) QuarantineSnapshots(good, applied uint64) (files []string, err error) {
-	snaps := os.DirFS(d.SnapshotDir())
-	names, err := fs.Glob(snaps, "*.snap.db")
+	indexes, err := d.Snapshots()
 	if err != nil {
 		return nil, err
 	}
-	old, err := fs.Glob(snaps, "*"+DivergedSuffix)
+	old, err := fs.Glob(os.DirFS(d.SnapshotDir()), "*"+DivergedSuffix)
 	for _, name := range old {
 		err = errors.Join(err, os.Remove(filepath.Join(d.SnapshotDir(), name))) // keep only the latest set
 	}
-	for _, name := range names {
-		index, perr := strconv.ParseUint(strings.TrimSuffix(name, ".snap.db"), 16, 64)
-		if perr != nil || index <= good || index > applied {
-			continue
+	for _, index := range indexes {
+		if name := d.SnapshotPath(index); good < index && index <= applied {
+			files = append(files, name)
+			err = errors.Join(err, os.Rename(name, name+DivergedSuffix))
 		}
-		name = filepath.Join(d.SnapshotDir(), name)
-		files = append(files, name)
-		err = errors.Join(err, os.Rename(name, name+DivergedSuffix))
 	}
-	slices.Sort(files)
 	return files, errors.Join(err, syncDir(d.SnapshotDir()))
 }
 

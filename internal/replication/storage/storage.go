@@ -213,10 +213,7 @@ func (d *Store) clean() error {
 		"starts.tmp", "number.tmp", "removed.tmp", "synced.tmp", "retired.tmp", "old.deleted",
 		"wal/*.tmp", // the wal would reuse such a file without truncating it
 	} {
-		names, err := fs.Glob(os.DirFS(d.Dir), pattern)
-		if err != nil {
-			return err
-		}
+		names, _ := fs.Glob(os.DirFS(d.Dir), pattern) // fails only for a malformed pattern
 		for _, n := range names {
 			if err := os.RemoveAll(filepath.Join(d.Dir, n)); err != nil {
 				return err
@@ -319,11 +316,7 @@ func (d *Store) Close() error {
 		return nil
 	}
 	d.mu.fileWork.Wait()
-	err := d.closeLog()
-	if d.lock != nil {
-		err = errors.Join(err, d.lock.Close())
-	}
-	return err
+	return errors.Join(d.closeLog(), d.lock.Close())
 }
 
 // closeLog closes the log if it is open.
