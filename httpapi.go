@@ -182,9 +182,8 @@ func (n *raftNode) changeMembers(ctx context.Context, c membership.TableChange) 
 // askLeader has the current leader make a change. It returns errs.NoLeader if no leader has received it, and
 // errs.CommitTimeout if the outcome is unknown.
 func (n *raftNode) askLeader(ctx context.Context, c membership.TableChange) error {
-	changed := n.view.Soft.Changed()
-	leader := n.view.Soft.Load().Lead
-	switch leader {
+	changed, soft := n.view.Soft.Watch()
+	switch soft.Lead {
 	case raft.None:
 		return errs.NoLeader
 	case n.cfg.ID:
@@ -193,7 +192,7 @@ func (n *raftNode) askLeader(ctx context.Context, c membership.TableChange) erro
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	response := make(chan error, 1)
-	go func() { response <- n.tr.Change(ctx, types.ID(leader), c) }()
+	go func() { response <- n.tr.Change(ctx, types.ID(soft.Lead), c) }()
 	select {
 	case err := <-response:
 		return err

@@ -301,9 +301,7 @@ func (s *server) startTransport(clusterID uint64, peers *membership.Table) {
 			s.node.addresses.Move(c.ID, m.PeerURLs[0], c.URL)
 		}
 	}
-	for _, m := range peers.Members {
-		s.node.addresses.Connect(m)
-	}
+	s.node.addresses.ConnectAll(peers)
 }
 
 // run serves until ctx ends (it returns nil), until this member is removed (errRemoved) or retires

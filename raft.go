@@ -458,12 +458,7 @@ func (n *raftNode) recordSnapshot(s fsm.Snapshot, done func(oldest uint64)) {
 	})
 }
 
-func (n *raftNode) requestSnapshot() {
-	select {
-	case n.snapReqC <- struct{}{}:
-	default: // already requested
-	}
-}
+func (n *raftNode) requestSnapshot() { wait.Signal(n.snapReqC) }
 
 // sendSnapshot sends a snapshot file with its message.
 func (n *raftNode) sendSnapshot(m *raftpb.Message) {

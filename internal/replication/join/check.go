@@ -124,9 +124,7 @@ func matchesTable(c *config.Config, table *membership.Table) (moved, ok bool) {
 // calls checkOtherCluster.
 func (m *Starter) compareMembers(ctx context.Context, table *membership.Table) error {
 	var differs, others []string
-	listed := map[uint64]bool{}
 	for _, p := range m.Cfg.Cluster {
-		listed[p.ID] = true
 		x, known := table.Get(p.ID)
 		switch {
 		case table.IsRemoved(p.ID):
@@ -139,7 +137,7 @@ func (m *Starter) compareMembers(ctx context.Context, table *membership.Table) e
 		}
 	}
 	for _, x := range table.Members {
-		if !listed[x.ID] {
+		if !slices.ContainsFunc(m.Cfg.Cluster, func(p membership.ClusterEntry) bool { return p.ID == x.ID }) {
 			differs = append(differs, fmt.Sprintf("member %d at %s is not in --cluster", x.ID, x.PeerURLs[0]))
 		}
 	}

@@ -161,13 +161,13 @@ func removedStatus(r *http.Request) int {
 // the peer is not in the member table, this member can still respond on the connection that the
 // peer has opened. That is necessary because the table of this member may be outdated: without
 // responses, a leader that was added later could not send it the changes.
-func (t *Transport) linkFrom(hexID string) (*link, int) {
+func (t *Transport) linkFrom(r *http.Request, hexID string) (*link, int) {
 	id, err := types.IDFromString(hexID)
 	if err != nil || id == 0 || id == t.ID || raft.IsLocalMsgTarget(uint64(id)) {
 		return nil, http.StatusNotFound
 	}
 	if t.Node.IsIDRemoved(uint64(id)) {
-		return nil, http.StatusGone
+		return nil, removedStatus(r)
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -189,9 +189,9 @@ func (t *Transport) linkFrom(hexID string) (*link, int) {
 }
 
 func (t *Transport) stream(w http.ResponseWriter, r *http.Request) {
-	l, status := t.linkFrom(r.PathValue("from"))
+	l, status := t.linkFrom(r, r.PathValue("from"))
 	if l == nil {
-		http.Error(w, errUnknownPeer.Error(), status) // for rafthttp, 410 means "you were removed"
+		http.Error(w, errUnknownPeer.Error(), status)
 		return
 	}
 	l.handler.ServeHTTP(w, r)
@@ -200,11 +200,8 @@ func (t *Transport) stream(w http.ResponseWriter, r *http.Request) {
 // post returns a handler that calls receive, and converts its error to an HTTP status.
 func (t *Transport) post(receive func(*http.Request, *link, *body) error) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
-		l, status := t.linkFrom(r.Header.Get("X-Server-From"))
+		l, status := t.linkFrom(r, r.Header.Get("X-Server-From"))
 		if l == nil {
-			if status == http.StatusGone {
-				status = removedStatus(r)
-			}
 			http.Error(w, errUnknownPeer.Error(), status)
 			return
 		}
@@ -279,11 +276,10 @@ func (t *Transport) snapshot(r *http.Request, l *link, b *body) error {
 	default:
 		return errBusy
 	}
-	var size [8]byte
-	if _, err := io.ReadFull(b, size[:]); err != nil {
+	var n uint64
+	if err := binary.Read(b, binary.BigEndian, &n); err != nil {
 		return fmt.Errorf("the message is incomplete: %w", err)
 	}
-	n := binary.BigEndian.Uint64(size[:])
 	if n > maxSnapMessageBytes {
 		return fmt.Errorf("the message before the snapshot has more than %d bytes", maxSnapMessageBytes)
 	}
