@@ -65,8 +65,7 @@ func New(out *os.File, format string, level zapcore.Level, member uint64) *Log {
 	id.Store(member)
 	if format == "console" || format == "auto" && Terminal(out) {
 		enc := zap.NewDevelopmentEncoderConfig()
-		enc.EncodeTime = func(t time.Time, a zapcore.PrimitiveArrayEncoder) { a.AppendString(t.Format("15:04:05.000")) }
-		enc.EncodeLevel = zapcore.CapitalLevelEncoder
+		enc.EncodeTime = zapcore.TimeEncoderOfLayout("15:04:05.000")
 		e = zapcore.NewConsoleEncoder(enc)
 	} else {
 		enc := zap.NewProductionEncoderConfig()
@@ -100,22 +99,19 @@ func Terminal(f *os.File) bool {
 func (l *Log) Last(line string) { l.lines.add([]byte(line+"\n"), 2*maxWaiting) }
 
 // Dropped returns how many lines were lost so far.
-func (l *Log) Dropped() int64 {
-	l.lines.mu.Lock()
-	defer l.lines.mu.Unlock()
-	return l.lines.mu.dropped
-}
+func (l *Log) Dropped() int64 { return l.lines.dropped.Load() }
 
 // lines is a zapcore.WriteSyncer that never blocks on out.
 type lines struct {
-	out   io.Writer
-	cut   bool          // the last write ended within a line; owned by write
-	wakeC chan struct{} // capacity 1: signals that mu has work for write
-	mu    struct {
+	out     io.Writer
+	cut     bool          // the last write ended within a line; owned by write
+	wakeC   chan struct{} // capacity 1: signals that write has work
+	dropped atomic.Int64
+	syncs   atomic.Uint64 // counts the calls of Sync
+	synced  wait.Index    // the number of those calls whose lines have been written
+	mu      struct {
 		sync.Mutex
-		waiting []byte          // complete lines
-		synced  []chan struct{} // closed when all lines in waiting have been written
-		dropped int64
+		waiting []byte // complete lines
 	}
 }
 
@@ -128,7 +124,7 @@ func (l *lines) add(line []byte, most int) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if len(l.mu.waiting)+len(line) > most {
-		l.mu.dropped++
+		l.dropped.Add(1)
 		return
 	}
 	l.mu.waiting = append(l.mu.waiting, line...)
@@ -137,11 +133,8 @@ func (l *lines) add(line []byte, most int) {
 
 // Sync waits until everything is written, for a second at most.
 func (l *lines) Sync() error {
-	done := make(chan struct{})
-	l.mu.Lock()
-	l.mu.synced = append(l.mu.synced, done)
+	done := l.synced.Wait(l.syncs.Add(1))
 	wait.Signal(l.wakeC)
-	l.mu.Unlock()
 	select {
 	case <-done:
 		return nil
@@ -157,20 +150,13 @@ func (l *lines) write(notice func(dropped int64) []byte) {
 	for range l.wakeC {
 		l.mu.Lock()
 		buf, l.mu.waiting = l.mu.waiting, buf[:0]
-		synced, dropped := l.mu.synced, l.mu.dropped
-		l.mu.synced = nil
+		syncs, dropped := l.syncs.Load(), l.dropped.Load() // under the lock, so that buf has the lines of these syncs
 		l.mu.Unlock()
 		if dropped > reported && l.put(notice(dropped-reported)) == 0 {
 			reported = dropped
 		}
-		if lost := l.put(buf); lost > 0 {
-			l.mu.Lock()
-			l.mu.dropped += int64(lost)
-			l.mu.Unlock()
-		}
-		for _, done := range synced {
-			close(done)
-		}
+		l.dropped.Add(int64(l.put(buf)))
+		l.synced.Advance(syncs)
 	}
 }
 
@@ -185,10 +171,7 @@ func (l *lines) put(b []byte) (lost int) {
 			return bytes.Count(b, newline)
 		}
 	}
-	n, err := l.out.Write(b)
+	n, _ := l.out.Write(b) // after an error, n shows what was lost
 	l.cut = n > 0 && b[n-1] != '\n'
-	if err == nil {
-		return 0
-	}
 	return bytes.Count(b[n:], newline)
 }

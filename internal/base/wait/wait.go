@@ -1,10 +1,9 @@
 // Package wait has small types for coordination between goroutines.
 //
-//	Index           a number that only grows, such as the applied index, with callbacks for values
-//	Value           a value that one goroutine publishes, and others read or watch for changes
-//	TaskQueue       functions to run on the goroutine that owns some data
-//	Backlog         a queue in front of a channel, so that the sender does not block
-//	LatencyTracker  detects distant peers by their response times
+//	Index      a number that only grows, such as the applied index, with callbacks for values
+//	Value      a value that one goroutine publishes, and others read or watch for changes
+//	TaskQueue  functions to run on the goroutine that owns some data
+//	Backlog    a queue in front of a channel, so that the sender does not block
 //
 // For example, to wait until entry 42 is applied:
 //
@@ -19,19 +18,32 @@
 package wait
 
 import (
-	"container/heap"
 	"context"
+	"slices"
+	"sort"
 	"sync"
 	"time"
 )
 
 // Index is a number that only grows. The zero value is 0 and ready to use.
+//
+// The callbacks are in a sorted slice instead of a heap, because --max-in-flight limits how many requests can wait.
 type Index struct {
 	mu struct {
 		sync.Mutex
 		at      uint64
-		waiting callHeap
+		waiting []*call // sorted by target; all targets are above at
 	}
+}
+
+type call struct {
+	target uint64
+	f      func()
+}
+
+// dueAt returns how many of the waiting calls are due when the number is at. The caller must hold mu.
+func (x *Index) dueAt(at uint64) int {
+	return sort.Search(len(x.mu.waiting), func(i int) bool { return x.mu.waiting[i].target > at })
 }
 
 // Call runs f once the number is at least target, unless cancel is called first. If that is already the case, f runs
@@ -40,7 +52,7 @@ func (x *Index) Call(target uint64, f func()) (cancel func()) {
 	c := &call{target: target, f: f}
 	x.mu.Lock()
 	if x.mu.at < target {
-		heap.Push(&x.mu.waiting, c)
+		x.mu.waiting = slices.Insert(x.mu.waiting, x.dueAt(target), c)
 		x.mu.Unlock()
 		return func() { x.cancel(c) }
 	}
@@ -52,8 +64,8 @@ func (x *Index) Call(target uint64, f func()) (cancel func()) {
 func (x *Index) cancel(c *call) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	if c.heapIndex >= 0 {
-		heap.Remove(&x.mu.waiting, c.heapIndex)
+	if i := slices.Index(x.mu.waiting, c); i >= 0 {
+		x.mu.waiting = slices.Delete(x.mu.waiting, i, i+1)
 	}
 }
 
@@ -76,16 +88,12 @@ func (x *Index) Waiting() int {
 // number is already at least at.
 func (x *Index) Advance(at uint64) {
 	x.mu.Lock()
-	var due []func()
-	if at > x.mu.at {
-		x.mu.at = at
-		for len(x.mu.waiting) > 0 && x.mu.waiting[0].target <= at {
-			due = append(due, heap.Pop(&x.mu.waiting).(*call).f)
-		}
-	}
+	x.mu.at = max(x.mu.at, at)
+	due := slices.Clone(x.mu.waiting[:x.dueAt(at)])
+	x.mu.waiting = slices.Delete(x.mu.waiting, 0, len(due))
 	x.mu.Unlock()
-	for _, f := range due {
-		f()
+	for _, c := range due {
+		c.f()
 	}
 }
 
@@ -94,37 +102,6 @@ func (x *Index) At() uint64 {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	return x.mu.at
-}
-
-type call struct {
-	target    uint64
-	f         func()
-	heapIndex int // position in callHeap; -1 after its removal
-}
-
-// callHeap is a heap with the lowest target first.
-type callHeap []*call
-
-func (c callHeap) Len() int           { return len(c) }
-func (c callHeap) Less(i, j int) bool { return c[i].target < c[j].target }
-func (c callHeap) Swap(i, j int) {
-	c[i], c[j] = c[j], c[i]
-	c[i].heapIndex, c[j].heapIndex = i, j
-}
-
-func (c *callHeap) Push(v any) {
-	x := v.(*call)
-	x.heapIndex = len(*c)
-	*c = append(*c, x)
-}
-
-func (c *callHeap) Pop() any {
-	last := len(*c) - 1
-	x := (*c)[last]
-	(*c)[last] = nil
-	*c = (*c)[:last]
-	x.heapIndex = -1
-	return x
 }
 
 // Sleep waits for d. If ctx is done first, it returns ctx.Err().
