@@ -24,7 +24,6 @@ import (
 
 	"pontoon/internal/base/config"
 	"pontoon/internal/base/errs"
-	"pontoon/internal/base/host"
 	"pontoon/internal/base/identity"
 	"pontoon/internal/base/membership"
 	"pontoon/internal/base/metrics"
@@ -666,7 +665,7 @@ func TestServerConnectsItsParts(t *testing.T) {
 			"--listen-etcd=127.0.0.1:0", "--disk-reserve=130MiB", "--max-data-bytes=40MiB"}, nil)
 		must(t, err)
 		cfg.ApplyMemoryLimit(64 << 30)
-		s := &server{cfg: cfg, log: zap.NewNop(), manager: host.NewServiceManager(zap.NewNop())}
+		s := &server{cfg: cfg, log: zap.NewNop()}
 		ctx, stop := context.WithCancel(t.Context())
 		must(t, s.open(ctx))
 		q := s.store.quota

@@ -114,10 +114,10 @@ func signalContext(more ...os.Signal) context.Context {
 func serve(ctx context.Context, cfg config.Config, log *logging.Log) (err error) {
 	total := host.TotalMemory(os.DirFS("/"))
 	cfg.ApplyMemoryLimit(total)
-	tuner := host.StartTuner(ctx, os.Getenv, total)
+	tuner := host.StartTuner(ctx, total)
 	for again := true; again; {
 		life, end := context.WithCancel(ctx)
-		s := &server{cfg: join.Identify(cfg), log: log.Logger, renamed: log.SetMember, manager: host.NewServiceManager(log.Logger)}
+		s := &server{cfg: join.Identify(cfg), log: log.Logger, renamed: log.SetMember}
 		if err = s.open(life); err == nil {
 			tuner.Serving()
 			err = s.run(life)
@@ -169,9 +169,8 @@ type server struct {
 	ports                        []port
 	serving                      sync.WaitGroup   // of ports
 	backups                      *backup.Schedule // nil without --backup-dir
-	manager                      *host.ServiceManager
-	renamed                      func(id uint64) // called when the member gets a new ID
-	audit                        *os.File        // nil without --audit-log
+	renamed                      func(id uint64)  // called when the member gets a new ID
+	audit                        *os.File         // nil without --audit-log
 }
 
 // open opens the data directory and the ports, and restores the member. Nothing is served before run. It may have to
@@ -249,7 +248,7 @@ func (s *server) loadIdentity(ctx context.Context) (err error) {
 		return err
 	}
 	if s.peerID != nil {
-		s.peerID.OnTrust(func() { s.peerTLS.Load().CloseConns() }) // peers with a former secret are no longer members
+		s.peerID.OnTrust = func() { s.peerTLS.Load().CloseConns() } // peers with a former secret are no longer members
 		s.peerID.Alone = func() bool { return len(s.table().Members) == 1 }
 		go s.peerID.Follow(ctx)
 	}
@@ -317,7 +316,7 @@ func (s *server) run(ctx context.Context) error {
 	go s.store.dispatch(watch)
 	go s.fsm.Scrub(watch)
 	go s.store.quota.Watch(watch, s.disk.FreeBytes, s.log)
-	go s.manager.Watch(watch, func() error { return s.node.runOnLoop(watch, func() {}) })
+	go host.ServeWatchdog(watch, s.log, func() error { return s.node.runOnLoop(watch, func() {}) })
 	go s.store.MonitorVoters(watch)
 	go s.store.MonitorAvailability(watch)
 	go s.store.manageHistory(watch)
@@ -335,7 +334,7 @@ func (s *server) run(ctx context.Context) error {
 
 	err := s.wait(ctx, loop, serving)
 	if !errors.Is(err, storage.ErrRetired) { // otherwise the process continues
-		s.manager.Tell(host.Stopping)
+		host.Notify(s.log, host.Stopping)
 	}
 	if ctx.Err() != nil && err == nil {
 		s.drain()
@@ -479,7 +478,7 @@ func (s *server) publishAddresses(ctx context.Context) {
 		_, err := s.node.changeMembers(try, membership.TableChange{Op: membership.OpUpdate, Member: s.self})
 		cancel()
 		if err == nil {
-			s.manager.Tell(host.Ready) // this member knows a leader, and has the data of all earlier writes
+			host.Notify(s.log, host.Ready) // this member knows a leader, and has the data of all earlier writes
 			if s.cfg.AsEtcd {
 				s.log.Info("ready to serve client requests") // programs that start etcd wait for this line
 			}

@@ -9,9 +9,10 @@ package host
 
 import (
 	"context"
+	"os"
 	"runtime/debug"
 	"runtime/metrics"
-	"sync"
+	"sync/atomic"
 	"time"
 
 	"pontoon/internal/base/wait"
@@ -30,24 +31,19 @@ const (
 // Tuner adjusts Go's GC percentage to the size of the live heap. GOGC in the environment turns it off. In addition, the
 // runtime collects garbage before the process exceeds GOMEMLIMIT, or else seven eighths of the available memory.
 type Tuner struct {
-	alive func() int64 // LiveHeap
-	set   func(percent int)
-
-	mu struct {
-		sync.Mutex
-		share   float64
-		percent int // the last value passed to set
-	}
+	alive   func() int64 // LiveHeap
+	set     func(percent int)
+	serving atomic.Bool // the loading phase has ended
+	percent int         // the last value passed to set; owned by run
 }
 
-// StartTuner starts a tuner for this process, in the loading phase. total is the result of Total.
-func StartTuner(ctx context.Context, getenv func(string) string, total int64) *Tuner {
+// StartTuner starts a tuner for this process, in the loading phase. total is the result of TotalMemory.
+func StartTuner(ctx context.Context, total int64) *Tuner {
 	g := &Tuner{alive: LiveHeap, set: func(percent int) { debug.SetGCPercent(percent) }}
-	g.mu.share = shareLoading
-	if getenv("GOMEMLIMIT") == "" && total > 0 {
+	if os.Getenv("GOMEMLIMIT") == "" && total > 0 {
 		debug.SetMemoryLimit(total - total/8) // the kernel needs the rest for connections and files
 	}
-	if getenv("GOGC") == "" {
+	if os.Getenv("GOGC") == "" {
 		g.tune()
 		go g.run(ctx)
 	}
@@ -63,21 +59,18 @@ func (g *Tuner) run(ctx context.Context) {
 }
 
 // Serving ends the loading phase.
-func (g *Tuner) Serving() {
-	g.mu.Lock()
-	g.mu.share = shareServing
-	g.mu.Unlock()
-}
+func (g *Tuner) Serving() { g.serving.Store(true) }
 
 // tune sets the percentage if it is wrong by more than a tenth. Setting it stops the world for a moment.
 func (g *Tuner) tune() {
-	alive := g.alive()
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	want := percentFor(alive, g.mu.share)
-	if off := want - g.mu.percent; off*10 > g.mu.percent || -off*10 > g.mu.percent {
+	share := shareLoading
+	if g.serving.Load() {
+		share = shareServing
+	}
+	want := percentFor(g.alive(), share)
+	if off := want - g.percent; off*10 > g.percent || -off*10 > g.percent {
 		g.set(want)
-		g.mu.percent = want
+		g.percent = want
 	}
 }
 

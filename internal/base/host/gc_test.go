@@ -34,7 +34,6 @@ func TestTuner(t *testing.T) {
 	var alive int64
 	var sets []int
 	g := &Tuner{alive: func() int64 { return alive }, set: func(percent int) { sets = append(sets, percent) }}
-	g.mu.share = shareLoading
 	for _, mib := range []int64{1, 1, 128, 130, 400} {
 		alive = mib << 20
 		g.tune()
@@ -55,7 +54,6 @@ func TestTunerRuns(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		alive, sets := int64(128<<20), 0
 		g := &Tuner{alive: func() int64 { alive *= 2; return alive }, set: func(int) { sets++ }}
-		g.mu.share = shareLoading
 		go g.run(ctx)
 		time.Sleep(3*every + every/2)
 		synctest.Wait()

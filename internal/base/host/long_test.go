@@ -15,13 +15,13 @@ import (
 func TestBusyManager(t *testing.T) {
 	c := listen(t)
 	core, logs := observer.New(zap.WarnLevel)
-	m := NewServiceManager(zap.New(core))
+	log := zap.New(core)
 	for start := time.Now(); logs.Len() == 0; { // until its queue is full
-		if m.Tell(Ready); time.Since(start) > time.Minute {
+		if Notify(log, Ready); time.Since(start) > time.Minute {
 			t.Fatal("everything was sent, although nothing is read")
 		}
 	}
-	m.Tell(Stopping)
+	Notify(log, Stopping)
 	if err := c.SetReadDeadline(time.Now().Add(10 * time.Second)); err != nil {
 		t.Fatal(err)
 	}

@@ -29,17 +29,17 @@ func listen(t *testing.T) *net.UnixConn {
 // The watchdog is served three times per timeout, and no longer once the check fails.
 func TestWatchdog(t *testing.T) {
 	c := listen(t)
-	m := NewServiceManager(zap.NewNop())
+	log := zap.NewNop()
 	synctest.Test(t, func(t *testing.T) {
 		start := time.Now()
-		m.Watch(t.Context(), func() error {
+		ServeWatchdog(t.Context(), log, func() error {
 			if time.Since(start) < time.Minute {
 				return nil
 			}
 			return errors.New("the loop hangs")
 		})
 	})
-	m.Tell(Stopping)
+	Notify(log, Stopping)
 	b := make([]byte, 100)
 	for sent := 0; ; sent++ {
 		n, err := c.Read(b)
@@ -62,9 +62,9 @@ func TestNoManager(t *testing.T) {
 	t.Setenv("NOTIFY_SOCKET", "")
 	t.Setenv("WATCHDOG_USEC", "")
 	core, logs := observer.New(zap.WarnLevel)
-	m := NewServiceManager(zap.New(core))
-	m.Tell(Ready)
-	m.Watch(t.Context(), nil)
+	log := zap.New(core)
+	Notify(log, Ready)
+	ServeWatchdog(t.Context(), log, nil)
 	if logs.Len() != 0 {
 		t.Errorf("logged %v", logs.All())
 	}

@@ -41,6 +41,7 @@ type Config struct {
 	Hosts    []string    // names and IP addresses of this member, for the same certificates
 	ForPeers bool        // the certificate identifies this member to the others
 	Alone    func() bool // reports whether there are no other members; optional, and set before Follow
+	OnTrust  func()      // called when the trusted authorities have changed; optional, and set before Follow
 	Log      *zap.Logger
 
 	// For the client port:
@@ -60,14 +61,9 @@ type Identity struct {
 	// peers then close the connections that use it. Its capacity is 1.
 	Changed   chan struct{}
 	reconnect time.Time // when to send the next value because of a former certificate, if ever
-	onTrust   []func()
 	// TrustChanges counts how often the trusted authorities or the root tokens have changed.
 	TrustChanges wait.Value[int]
 }
-
-// OnTrust registers f, which is called when the trusted authorities have changed. Call OnTrust
-// before Follow.
-func (id *Identity) OnTrust(f func()) { id.onTrust = append(id.onTrust, f) }
 
 // Ends returns when the first certificate of these identities expires. At least one of them must not be nil.
 func Ends(ids ...*Identity) time.Time {
@@ -168,8 +164,8 @@ func (id *Identity) refresh(now time.Time) error {
 		}
 		id.Log.Info("new certificates are in use", zap.Time("until", next.leaf.NotAfter))
 		if !bytes.Equal(old.authorities, next.authorities) {
-			for _, f := range id.onTrust {
-				f()
+			if id.OnTrust != nil {
+				id.OnTrust()
 			}
 			id.signalChange()
 		} else if id.reconnect.IsZero() {

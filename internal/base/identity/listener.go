@@ -1,7 +1,6 @@
 package identity
 
 import (
-	"context"
 	"crypto/tls"
 	"crypto/x509"
 	"errors"
@@ -241,7 +240,7 @@ func (l *Listener) serverConn(raw *trackedConn) (net.Conn, error) {
 		t := tls.Server(raw, l.config)
 		l.computing <- struct{}{} // otherwise, requests would wait for the handshakes of all new connections
 		raw.inHandshake = true
-		err := t.HandshakeContext(context.Background())
+		err := t.Handshake()
 		raw.inHandshake = false
 		<-l.computing
 		if err == nil {

@@ -123,10 +123,9 @@ func (m *Members) CheckID(cert *x509.Certificate, id uint64) error {
 	case len(ids) > 0 || id == 0:
 		return fmt.Errorf("%w with ID %d: it names members %d", errNotMember, id, ids)
 	}
-	peers := m.peers()
-	isOther := func(p membership.ClusterEntry) bool { return p.ID != id }
-	if slices.ContainsFunc(peers, func(p membership.ClusterEntry) bool { return !isOther(p) }) { // otherwise it was added recently
-		peers = slices.DeleteFunc(peers, isOther)
+	peers := slices.DeleteFunc(m.peers(), func(p membership.ClusterEntry) bool { return p.ID != id })
+	if len(peers) == 0 { // the member was added recently
+		peers = m.peers()
 	}
 	return checkHosts(cert, peers)
 }
