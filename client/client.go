@@ -52,7 +52,6 @@ type Client struct {
 	options     Options
 	endpoints   []string      // URLs without a path
 	current     atomic.Uint32 // the endpoint to use, modulo len(endpoints); increases when one fails
-	timeout     time.Duration
 	credentials atomic.Pointer[credentials]
 }
 
@@ -71,7 +70,7 @@ func New(o Options) (*Client, error) {
 	if len(o.Endpoints) == 0 {
 		o.Endpoints = []string{"127.0.0.1:9121", "127.0.0.1:12380"}
 	}
-	c := &Client{options: o, timeout: cmp.Or(o.Timeout, 10*time.Second)}
+	c := &Client{options: o}
 	if err := c.readFiles(); err != nil {
 		return nil, fmt.Errorf("pontoon client: %w", err)
 	}

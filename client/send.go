@@ -76,7 +76,7 @@ func (c *Client) send(ctx context.Context, r *request) error {
 	start := time.Now()
 	deadline, bounded := ctx.Deadline()
 	if !bounded {
-		deadline = start.Add(c.timeout)
+		deadline = start.Add(cmp.Or(c.options.Timeout, 10*time.Second))
 	}
 	pause := minRetryDelay
 	unknown := false     // an earlier attempt may have taken effect, or may do so later

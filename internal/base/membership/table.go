@@ -215,10 +215,8 @@ func (m *Table) Apply(c TableChange) (*Table, error) {
 	if c.Version != ChangeVersion {
 		return nil, fmt.Errorf("%w: membership change of version %d; upgrade this member", errs.Unsupported, c.Version)
 	}
-	next := &Table{
-		ClusterID: m.ClusterID, ClusterLevel: m.ClusterLevel, Continues: m.Continues,
-		Members: slices.Clone(m.Members), Removed: slices.Clone(m.Removed),
-	}
+	next := new(*m)
+	next.Members, next.Removed = slices.Clone(m.Members), slices.Clone(m.Removed)
 	i := m.Index(c.Member.ID)
 	if i < 0 && (c.Op == OpPromote || c.Op == OpUpdate || c.Op == OpJoin) {
 		return nil, fmt.Errorf("%w: %d", errs.MemberNotFound, c.Member.ID)
@@ -397,11 +395,9 @@ func checkClientURL(u string) error {
 
 // checkURLsFree returns an error if another member has one of the peer URLs of x.
 func (m *Table) checkURLsFree(x Member) error {
-	for _, o := range m.Members {
-		for _, u := range x.PeerURLs {
-			if o.ID != x.ID && slices.Contains(o.PeerURLs, u) {
-				return fmt.Errorf("%w: %s belongs to member %d", errs.MemberExists, u, o.ID)
-			}
+	for _, u := range x.PeerURLs {
+		if owner := m.IDByURL(u); owner != 0 && owner != x.ID {
+			return fmt.Errorf("%w: %s belongs to member %d", errs.MemberExists, u, owner)
 		}
 	}
 	return nil

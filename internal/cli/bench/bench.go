@@ -19,6 +19,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/HdrHistogram/hdrhistogram-go"
 	"golang.org/x/sync/errgroup"
 
 	"pontoon/api"
@@ -101,15 +102,23 @@ type store interface {
 // run is the state that the clients share.
 type run struct {
 	Options
-	random   []byte // every value is a part of it
-	start    time.Time
-	claimed  atomic.Int64 // number of positions in the schedule that clients have taken
-	sent     atomic.Int64 // number of measured requests that have started
-	recorder *recorder
+	random  []byte // every value is a part of it
+	start   time.Time
+	claimed atomic.Int64 // number of positions in the schedule that clients have taken
+	sent    atomic.Int64 // number of measured requests that have started
+
+	mu struct {
+		sync.Mutex
+		counts    Result
+		latencies map[string]*hdrhistogram.Histogram // in microseconds, by operation
+		lastErr   error
+	}
 }
 
 func measure(ctx context.Context, o Options, clients []store) (*Result, error) {
-	r := &run{Options: o, random: make([]byte, valueOffsets+o.ValueSize), recorder: newRecorder()}
+	r := &run{Options: o, random: make([]byte, valueOffsets+o.ValueSize)}
+	r.mu.counts = Result{Endpoints: map[string]int64{}, Errors: map[string]int64{}, Latency: map[string]Latency{}}
+	r.mu.latencies = map[string]*hdrhistogram.Histogram{}
 	_, _ = crand.Read(r.random) // never fails
 	if err := r.prepare(ctx, clients); err != nil {
 		return nil, fmt.Errorf("could not write the keys before the measurement: %w", err)
@@ -121,7 +130,7 @@ func measure(ctx context.Context, o Options, clients []store) (*Result, error) {
 	}
 	running.Wait()
 	elapsed := time.Since(r.start)
-	res, err := r.recorder.result(elapsed)
+	res, err := r.result(elapsed)
 	res.Options, res.Interrupted = o, ctx.Err() != nil
 	scheduled := int64(min(elapsed, o.Duration).Seconds() * float64(o.Rate))
 	res.Unsent = max(scheduled-r.sent.Load(), 0)
@@ -195,7 +204,7 @@ func (r *run) send(ctx context.Context, c store, due time.Time) {
 	}
 	out.latency = time.Since(due)
 	if out.err == nil || ctx.Err() == nil { // an interrupted request is not a failure of the cluster
-		r.recorder.record(out)
+		r.record(out)
 	}
 }
 

@@ -7,7 +7,6 @@ import (
 	"maps"
 	"slices"
 	"strings"
-	"sync"
 	"time"
 
 	"github.com/HdrHistogram/hdrhistogram-go"
@@ -75,24 +74,8 @@ type outcome struct {
 	err      error
 }
 
-// recorder adds up outcomes. It is safe for concurrent use.
-type recorder struct {
-	mu struct {
-		sync.Mutex
-		counts    Result
-		latencies map[string]*hdrhistogram.Histogram // in microseconds, by operation
-		lastErr   error
-	}
-}
-
-func newRecorder() *recorder {
-	r := &recorder{}
-	r.mu.counts = Result{Endpoints: map[string]int64{}, Errors: map[string]int64{}, Latency: map[string]Latency{}}
-	r.mu.latencies = map[string]*hdrhistogram.Histogram{}
-	return r
-}
-
-func (r *recorder) record(out outcome) {
+// record adds an outcome to the totals.
+func (r *run) record(out outcome) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	counts := &r.mu.counts
@@ -124,7 +107,7 @@ func errorCode(err error) string {
 }
 
 // result returns the totals after the last call of record, and also an error if no request succeeded.
-func (r *recorder) result(elapsed time.Duration) (*Result, error) {
+func (r *run) result(elapsed time.Duration) (*Result, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	res := r.mu.counts

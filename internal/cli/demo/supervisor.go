@@ -100,13 +100,12 @@ func (s *supervisor) do(f func()) bool {
 
 func (s *supervisor) run() {
 	slow := time.After(slowStart)
-	seconds := time.NewTicker(time.Second)
-	defer seconds.Stop()
+	seconds := time.Tick(time.Second)
 	for {
 		select {
 		case f := <-s.tasks:
 			f()
-		case <-seconds.C:
+		case <-seconds:
 			s.restartKilled()
 		case <-slow:
 			if !s.ready {

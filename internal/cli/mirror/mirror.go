@@ -152,8 +152,7 @@ func (m *mirror) follow(ctx context.Context) (Result, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	w := startWatch(ctx, m.source, m.revision+1)
-	ticker := time.NewTicker(m.Tick)
-	defer ticker.Stop()
+	tickC := time.Tick(m.Tick)
 	for ticks, lastWrite := 0, 0; ; {
 		select {
 		case first, open := <-w.revisions:
@@ -173,7 +172,7 @@ func (m *mirror) follow(ctx context.Context) (Result, error) {
 			if slices.ContainsFunc(revisions, func(r revision) bool { return !r.isExpiry() }) {
 				lastWrite, m.result = ticks, nil
 			}
-		case <-ticker.C:
+		case <-tickC:
 			ticks++
 			caughtUp, err := m.check(ctx, ticks)
 			if err != nil {

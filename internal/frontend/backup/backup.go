@@ -27,6 +27,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"pontoon/internal/base/wait"
 	"pontoon/internal/replication/storage"
 )
 
@@ -76,19 +77,16 @@ func (s *Schedule) Failures() int64 { return s.failures.Load() }
 func (s *Schedule) Run(ctx context.Context) {
 	started, pause := time.Now(), time.Time{}
 	for ctx.Err() == nil {
-		if wait := max(s.untilDue(ctx, time.Since(started)), time.Until(pause)); wait > 0 {
-			select {
-			case <-time.After(min(wait, interval)):
-			case <-ctx.Done():
-			}
+		if left := max(s.untilDue(ctx, time.Since(started)), time.Until(pause)); left > 0 {
+			wait.Sleep(ctx, min(left, interval))
 			continue
 		}
 		err := s.runOnce(ctx)
-		wait := min(interval, s.Every)
-		pause = time.Now().Add(wait)
+		delay := min(interval, s.Every)
+		pause = time.Now().Add(delay)
 		if err != nil && !errors.Is(err, ErrEmpty) && ctx.Err() == nil {
 			s.failures.Add(1)
-			s.Log.Error("backup failed; will retry", zap.String("dir", s.Dir), zap.Duration("in", wait), zap.Error(err))
+			s.Log.Error("backup failed; will retry", zap.String("dir", s.Dir), zap.Duration("in", delay), zap.Error(err))
 		}
 	}
 }

@@ -40,8 +40,7 @@ func (r *Reporter) Unavailable() (changed <-chan struct{}, why error) { return r
 
 // MonitorAvailability keeps Unavailable and Options.Outdated up to date until ctx ends.
 func (r *Reporter) MonitorAvailability(ctx context.Context) {
-	ticker := time.NewTicker(r.contactTimeout() / probesPerTimeout)
-	defer ticker.Stop()
+	ticks := time.Tick(r.contactTimeout() / probesPerTimeout)
 	reads := r.o.Raft.Reads
 	probe, missed, behind := reads.Join(), 0, true
 	for done := probe.Done(); ; {
@@ -59,7 +58,7 @@ func (r *Reporter) MonitorAvailability(ctx context.Context) {
 				probe = reads.Join()
 				done = probe.Done()
 			}
-		case <-ticker.C:
+		case <-ticks:
 			if done != nil && r.isCurrent(probe) {
 				done, missed = nil, 0
 			}
