@@ -299,8 +299,8 @@ func (l *lineReader) read() ([]byte, error) {
 		if err != bufio.ErrBufferFull && l.buf == nil {
 			return part, err
 		}
-		if len(l.buf)+len(part) > cap(l.buf) {
-			size := min(2*(len(l.buf)+len(part)), l.limit+lineBuffer)
+		if len(l.buf)+len(part)+lineBuffer > cap(l.buf) { // includes what is arriving in the buffer of src
+			size := min(2*len(l.buf)+3*lineBuffer, l.limit+lineBuffer)
 			if err := l.reserve(size - cap(l.buf)); err != nil {
 				return nil, err
 			}

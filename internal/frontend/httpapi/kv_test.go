@@ -536,7 +536,7 @@ func TestSlotIsFreeWhileResponsesAreWritten(t *testing.T) {
 		if name, value, ok := strings.Cut(row.headers, ": "); ok {
 			r.Header.Set(name, value)
 		}
-		w := &slotWatcher{ResponseWriter: httptest.NewRecorder(), m: h.m, during: -1}
+		w := &slotWatcher{ResponseWriter: httptest.NewRecorder(), inFlight: h.inFlight, during: -1}
 		h.ServeHTTP(w, r)
 		if w.during != 0 {
 			t.Errorf("%s: %d slots held while writing", row.call, w.during)

@@ -690,7 +690,7 @@ func TestPageHoldsNoSlot(t *testing.T) {
 	h, b := newReferenceAPI(t, testLimits())
 	fill(b, "a")
 	for _, target := range []string{"/v1/kv", "/v1/kv/a?history=1"} {
-		w := &slotWatcher{ResponseWriter: httptest.NewRecorder(), m: h.m, during: -1}
+		w := &slotWatcher{ResponseWriter: httptest.NewRecorder(), inFlight: h.inFlight, during: -1}
 		h.ServeHTTP(w, httptest.NewRequest("GET", target, nil))
 		if w.during != 0 {
 			t.Errorf("%s: %d slots are in use while the response is written", target, w.during)
