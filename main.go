@@ -59,7 +59,7 @@ func start(args []string) int {
 	case errors.Is(err, config.ErrHelp) && cfg.AsEtcd:
 		return start([]string{"help", "etcd"})
 	case errors.Is(err, config.ErrHelp):
-		return start([]string{"help"})
+		return cmp.Or(start([]string{"help"}), start([]string{"help", "flags"}))
 	case err != nil:
 		fmt.Fprintln(os.Stderr, "pontoon:", strings.TrimPrefix(err.Error(), "usage: ")+cli.Order(args))
 		return 2

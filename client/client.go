@@ -25,8 +25,8 @@ import (
 // without TLS on this machine.
 type Options struct {
 	// Endpoints are the client ports of members, as HOST:PORT or as URLs. The client starts with
-	// the first one and switches to the next when one fails. The default is 127.0.0.1:9121 and
-	// 127.0.0.1:12380, the ports of a member on this machine.
+	// the first one and switches to the next when one fails. The default is 127.0.0.1 with the
+	// ports of a single member (9121) and of the demo's members (12380, 22380 and 32380).
 	Endpoints []string
 
 	// SecretFile is the file with the cluster's secret. The client then trusts the members'
@@ -68,7 +68,7 @@ type credentials struct {
 // are invalid.
 func New(o Options) (*Client, error) {
 	if len(o.Endpoints) == 0 {
-		o.Endpoints = []string{"127.0.0.1:9121", "127.0.0.1:12380"}
+		o.Endpoints = []string{"127.0.0.1:9121", "127.0.0.1:12380", "127.0.0.1:22380", "127.0.0.1:32380"}
 	}
 	c := &Client{options: o}
 	if err := c.readFiles(); err != nil {

@@ -38,7 +38,7 @@ import javax.net.ssl.TrustManagerFactory;
  * PONTOON_CA to the file with their CA certificate (pontoon ca), and PONTOON_TOKEN to an access token.
  */
 public class Pontoon {
-  static final String ENDPOINTS = System.getenv().getOrDefault("PONTOON_ENDPOINTS", "127.0.0.1:9121,127.0.0.1:12380");
+  static final String ENDPOINTS = System.getenv().getOrDefault("PONTOON_ENDPOINTS", "127.0.0.1:9121,127.0.0.1:12380,127.0.0.1:22380");
   static final String CA = System.getenv("PONTOON_CA"), TOKEN = System.getenv("PONTOON_TOKEN");
   static final int TTL = 10_000; // milliseconds until a lock is released if its holder dies
   static final String MISSING = "\"0\""; // the ETag of a key that does not exist

@@ -11,7 +11,7 @@ import (
 var files embed.FS
 
 // Endpoints are the addresses in the text of each program. Replace them with those of a cluster.
-const Endpoints = "127.0.0.1:9121,127.0.0.1:12380"
+const Endpoints = "127.0.0.1:9121,127.0.0.1:12380,127.0.0.1:22380"
 
 // Program is an example program.
 type Program struct {

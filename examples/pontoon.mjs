@@ -16,7 +16,7 @@ import { setTimeout as sleep } from "node:timers/promises"
 
 const { PONTOON_ENDPOINTS, PONTOON_CA, PONTOON_TOKEN } = process.env
 const ca = PONTOON_CA && readFileSync(PONTOON_CA)
-const members = (PONTOON_ENDPOINTS || "127.0.0.1:9121,127.0.0.1:12380").split(",")
+const members = (PONTOON_ENDPOINTS || "127.0.0.1:9121,127.0.0.1:12380,127.0.0.1:22380").split(",")
   .map(member => member.includes("://") ? member : `http${ca ? "s" : ""}://${member}`)
 const TTL = 10_000 // milliseconds until a lock is released if its holder dies
 

@@ -26,7 +26,7 @@ from urllib.parse import quote
 
 CA, TOKEN = os.environ.get("PONTOON_CA"), os.environ.get("PONTOON_TOKEN")
 MEMBERS = [member if "://" in member else f"http{'s' if CA else ''}://{member}"
-           for member in os.environ.get("PONTOON_ENDPOINTS", "127.0.0.1:9121,127.0.0.1:12380").split(",")]
+           for member in os.environ.get("PONTOON_ENDPOINTS", "127.0.0.1:9121,127.0.0.1:12380,127.0.0.1:22380").split(",")]
 HTTP = urllib.request.build_opener(
     urllib.request.ProxyHandler({}),  # ignore HTTP_PROXY
     urllib.request.HTTPSHandler(context=ssl.create_default_context(cafile=CA)),

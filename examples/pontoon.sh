@@ -20,7 +20,7 @@ curl() {
   )
   command curl --noproxy '*' -K <(printf '%s\n' "$config") "$@"
 }
-IFS=, read -ra MEMBERS <<<"${PONTOON_ENDPOINTS:-127.0.0.1:9121,127.0.0.1:12380}"
+IFS=, read -ra MEMBERS <<<"${PONTOON_ENDPOINTS:-127.0.0.1:9121,127.0.0.1:12380,127.0.0.1:22380}"
 
 # call CURL_ARGUMENTS... PATH: retries a request until a member responds, and prints status, ETag and lease.
 # A write takes effect only once, because all attempts have the same Idempotency-Key.

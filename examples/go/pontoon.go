@@ -57,7 +57,7 @@ func newClient() (*client, error) {
 		transport.TLSClientConfig.RootCAs.AppendCertsFromPEM(pem)
 	}
 	c.http.Transport = transport
-	for member := range strings.SplitSeq(cmp.Or(os.Getenv("PONTOON_ENDPOINTS"), "127.0.0.1:9121,127.0.0.1:12380"), ",") {
+	for member := range strings.SplitSeq(cmp.Or(os.Getenv("PONTOON_ENDPOINTS"), "127.0.0.1:9121,127.0.0.1:12380,127.0.0.1:22380"), ",") {
 		if !strings.Contains(member, "://") {
 			member = scheme + member
 		}

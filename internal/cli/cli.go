@@ -274,9 +274,10 @@ func unknownCommand(parent *cobra.Command, name string) error {
 
 func helpCommand(root *cobra.Command) *cobra.Command {
 	c := &cobra.Command{
-		Use:   "help [COMMAND|LANGUAGE]",
-		Short: "show the help for a command, or a client program for a language",
-		Long: `Show the help for a command or, without an argument, for the server.
+		Use:   "help [COMMAND|LANGUAGE|flags]",
+		Short: "explain a command or the flags of a member, or print a client program",
+		Long: `Show the help for a command or, without an argument, list all commands. With flags, list the
+flags of a member.
 
 With curl, python, javascript, java or go, print a complete client program, which reads, watches and
 locks keys. It contains the addresses in --endpoints, and its first lines explain how to use it.`,
@@ -284,6 +285,10 @@ locks keys. It contains the addresses in --endpoints, and its first lines explai
 	}
 	o := connectionOptions(c)
 	c.RunE = func(help *cobra.Command, args []string) error {
+		if slices.Equal(args, []string{"flags"}) {
+			_, err := io.WriteString(help.OutOrStdout(), config.FlagsHelp())
+			return err
+		}
 		c, _, err := root.Find(args)
 		if err == nil && c == root && len(args) > 0 {
 			if p := programFor(args[0]); p != nil && len(args) == 1 {

@@ -79,7 +79,7 @@ func connectionOptions(c *cobra.Command) *client.Options {
 	f := c.Flags()
 	f.SortFlags = false
 	f.StringSliceVar(&o.Endpoints, "endpoints", nil,
-		"client `addresses` of members (default 127.0.0.1:9121,127.0.0.1:12380).\n"+
+		"client `addresses` of members (default: ports 9121, 12380, 22380 and 32380 on 127.0.0.1).\n"+
 			"This flag and the next four can also be set as variables: PONTOON_ENDPOINTS, and so on")
 	f.StringVar(&o.SecretFile, "secret-file", "", "`file` with the cluster secret, for full access")
 	f.StringVar(&o.Token, "token", "", "access `token`")

@@ -72,7 +72,7 @@ With --json, print one line per member: its status, or the error if it has not r
 		}
 		return c.print(nil, func() string {
 			return table(func(w *tabwriter.Writer) {
-				fmt.Fprintln(w, "ID\tROLE\tADDRESS\tTERM\tAPPLIED\tLAG\tKEYS\tVERSION\tLEVEL\tPRIORITY\tSYNC\tWRONG")
+				fmt.Fprintln(w, "ID\tROLE\tADDRESS\tTERM\tAPPLIED\tLAG\tKEYS\tVERSION\tLEVEL\tPRIORITY\tSYNC\tPROBLEMS")
 				for i, m := range members {
 					s := all[i]
 					if failures[i] != nil {

@@ -37,7 +37,7 @@ func caCommand() *cobra.Command {
 		Use:   "ca",
 		Short: "print the CA certificate of the members, for clients; issue client certificates",
 		Example: `  pontoon ca --secret-file cluster.secret > ca.pem
-  curl --cacert ca.pem https://10.0.0.1:12380/readyz
+  curl --cacert ca.pem https://10.0.0.1:9121/readyz
   pontoon ca issue web web.pem --secret-file cluster.secret`,
 	}, func(secrets []secret.Secret) (all string, err error) {
 		for _, s := range secrets {

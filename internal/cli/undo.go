@@ -225,7 +225,8 @@ func (c *call) undo(f *planFlags, q url.Values) error {
 	if err := c.Do(c.Context(), http.MethodPost, "/v1/undo?"+q.Encode(), nil, &done); err != nil {
 		return err
 	}
-	c.PrintErrf("to reverse this and all later changes to the selected keys: --revision %d --overwrite --delete\n", done.Revision-1)
+	c.PrintErrf("to reverse this and all later changes to the selected keys, run pontoon undo with "+
+		"--revision %d --overwrite --delete\n", done.Revision-1)
 	if p.More {
 		c.PrintErrf("more keys remain: run the command again, with --revision %d\n", p.Revision)
 	}

@@ -54,7 +54,7 @@ func TestProcessFlags(t *testing.T) {
 	}
 
 	flags := harness.FlagsOf(t)
-	for _, args := range [][]string{{"--help"}, {"-h"}, {"help"}} {
+	for _, args := range [][]string{{"--help"}, {"-h"}, {"help", "flags"}} {
 		help := harness.Launch(t, t.TempDir(), nil, args...)
 		if code := help.Wait(); code != 0 || help.Stderr() != "" {
 			t.Errorf("%v: exit code %d, stderr %q", args, code, help.Stderr())

@@ -8,6 +8,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 
 	"github.com/goreleaser/nfpm/v2"
@@ -106,7 +107,7 @@ func (r *release) writeManPages(dir, program string) error {
 	}
 	var write func(command []string, summary string) error
 	write = func(command []string, summary string) error {
-		help, err := runHere(program, append([]string{"help"}, command...)...)
+		help, err := runHere(program, append(slices.Clone(command), "--help")...)
 		if err != nil {
 			return err
 		}

@@ -140,12 +140,15 @@ Three members that share a secret (same --cluster, different --id):
 To add a fourth, add it to the cluster, then start it with --join; pontoon members add prints the command.
   pontoon members add https://10.0.0.4:12379 --secret-file cluster.secret --endpoints https://10.0.0.1:9121
 
-Flags can be written with one dash or two, or set as environment variables: PONTOON_DATA_DIR is
---data-dir. A flag takes precedence over its variable.
+"pontoon help flags" lists the flags of a member, and "pontoon help COMMAND" explains a command.
+Exit codes of a command: 0 success; 1 failure; 2 invalid usage; 4 not found, or a condition does not hold.
+`
+
+const flagsText = `The flags of a member can be written with one dash or two, or set as environment variables:
+PONTOON_DATA_DIR is --data-dir. A flag takes precedence over its variable.
 
 Exit codes of a member: 0 stopped, or removed from the cluster; 1 could not start or run; 2 invalid flags;
 3 disk failure: nothing was acknowledged after it.
-Exit codes of a command: 0 success; 1 failure; 2 invalid usage; 4 not found, or a condition does not hold.
 
 Flags:
 `
@@ -156,11 +159,11 @@ var ErrUsage = errors.New("usage")
 // ErrHelp is returned by Parse if the command line asks for help.
 var ErrHelp = pflag.ErrHelp
 
-// Help returns the help for the whole program. commands has one line for each command.
-func Help(commands string) string {
-	c := Default()
-	return fmt.Sprintf(usageText, commands) + c.flagSet().FlagUsagesWrapped(100)
-}
+// Help returns an overview of the whole program. commands has one line for each command.
+func Help(commands string) string { return fmt.Sprintf(usageText, commands) }
+
+// FlagsHelp returns the help for the flags of a member.
+func FlagsHelp() string { return flagsText + new(Default()).flagSet().FlagUsagesWrapped(100) }
 
 // flagSet returns all flags of a member.
 func (c *Config) flagSet() *pflag.FlagSet {
@@ -281,7 +284,7 @@ func (c Config) parse(args, environ []string) (Config, error) {
 	if err := ParseFlags(fs, args); errors.Is(err, ErrHelp) {
 		return c, err
 	} else if err != nil {
-		return c, fmt.Errorf("%w: %v (try pontoon help)", ErrUsage, err)
+		return c, fmt.Errorf("%w: %v (try pontoon help flags)", ErrUsage, err)
 	}
 	if err := c.readEnvironment(fs, environ); err != nil {
 		return c, err

@@ -60,7 +60,7 @@ func (c *Credentials) flags(fs *pflag.FlagSet) {
 	fs.BoolVar(&c.Insecure, "insecure", false,
 		"accept connections without TLS and tokens, from other machines too; with --secret-file, accept both kinds")
 	fs.StringVar(&c.AuditLog, "audit-log", "", "`file` for the audit log: one JSON line per change")
-	const usage = "comma-separated host `names` under which browsers may access this member"
+	const usage = "comma-separated host `names` under which clients reach this member; they are added to its certificate"
 	fs.Func("allowed-hosts", usage, func(s string) error {
 		for host := range strings.SplitSeq(strings.ToLower(s), ",") {
 			host = strings.TrimSpace(host)

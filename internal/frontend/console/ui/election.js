@@ -75,7 +75,7 @@ function headline() {
     ago = until > 1 ? `, ${duration((Date.now() - until) / 1000)} ago` : '';
   if (!until) return `No leader for about ${took}`;
   return since
-    ? `The last election${ago}, took up to ${took}`
+    ? `The last election${ago}: this page found the new leader after ${took}`
     : `The last election: member ${leader} became the leader in term ${term}${ago}`;
 }
 
@@ -83,6 +83,8 @@ function ballot(term, votes, {voters, quorum}) {
   // a box for each vote, and a line that marks the majority
   const rows = [...new Set(votes.values())].map(candidate => {
     const given = [...votes].filter(([, choice]) => choice === candidate).map(([id]) => id);
+    // The quorum may have changed since the election, but a leader had the majority of that time.
+    const won = given.length >= quorum || (term === election.term && candidate === election.leader);
     const boxes = voters.map((_, i) => el('span', {className: given[i] ? 'full' : ''}, given[i] || ''));
     boxes.splice(quorum, 0, el('i'));
     return el(
@@ -93,7 +95,7 @@ function ballot(term, votes, {voters, quorum}) {
       el(
         'span',
         {className: 'quiet'},
-        given.length >= quorum ? 'has the majority' : `${given.length} of ${quorum} needed`,
+        won ? 'has the majority' : `${given.length} of ${quorum} needed`,
       ),
     );
   });

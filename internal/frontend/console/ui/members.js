@@ -80,12 +80,12 @@ export function verdict({voters, up, quorum, leader, spare}) {
       `No majority: member ${home.id} reaches ${up.length > 1 ? inWords(up.length - 1) : 'none'} ` +
         `of the other ${inWords(voters.length - 1)}`,
       `Writes fail until ${inWords(quorum - up.length)} more ${quorum - up.length === 1 ? 'is' : 'are'} up. ` +
-        'Reads still work, but may be outdated. No acknowledged write is lost.',
+        'Reads fail too, unless they ask for stale data. No acknowledged write is lost.',
     ];
   if (!leader)
     return [
       'The members are electing a leader',
-      'Writes wait for the new leader, usually for less than a second. Until then, reads may be outdated.',
+      'Writes wait for the new leader, usually for less than a second. Reads wait, too.',
     ];
   const count = all
     ? `${voters.length === 2 ? 'Both' : `All ${inWords(up.length)}`} members are up`
@@ -96,6 +96,6 @@ export function verdict({voters, up, quorum, leader, spare}) {
       ? `The cluster survives the failure of ${spare === 1 ? 'one member' : `${inWords(spare)} members`}. ` +
         'If the leader fails, writes are delayed by about a second.'
       : `If one ${all ? '' : 'more '}fails, writes stop until a majority is up again. ` +
-        'Reads will still work, but may be outdated. No acknowledged write will be lost.',
+        'Reads fail too, unless they ask for stale data. No acknowledged write will be lost.',
   ];
 }
