@@ -10,7 +10,7 @@ SUITE    ?=
 DIR      ?= build/soak-$(shell git describe --always --dirty)
 SIM      ?= -sim.duration=1h -sim.seed=1000000
 
-.PHONY: help test etcd race lint fuzz stress sweep chaos soak attack bench ci clean sim overload mutants release
+.PHONY: help test etcd race lint fuzz stress sweep chaos soak attack bench ci clean sim overload mutants release release-data generate
 
 help: ## this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "%-12s %s\n", $$1, $$2 }' Makefile
@@ -51,9 +51,9 @@ sweep: ## damage every bit of a member's files, and start from what a power loss
 	go test -v -timeout 60m -tags long -run '^(TestDamageIsDetected|TestCrashImages)$$' ./internal/replication/storage -sweep.all -crash.all
 	go test -tags long -run '^TestSnapshotDamage$$' ./internal/data/kv
 
-sim: ## run the large searches of recovery, then simulate clusters: SIM='-sim.duration=1h -sim.seed=1000000'; adds a line to docs/simulation.md
+sim: ## run the large searches of recovery, then simulate clusters: SIM='-sim.duration=1h -sim.seed=1000000'; adds a line to docs/contributing/simulation.md
 	go test -v -tags long -timeout 0 -run '^TestLarge' ./internal/replication/recovery
-	go test -run 'TestSim$$' -timeout 0 . $(SIM) -sim.ledger=docs/simulation.md
+	go test -run 'TestSim$$' -timeout 0 . $(SIM) -sim.ledger=docs/contributing/simulation.md
 
 overload: ## attack a process with thousands of connections, for minutes, and print what it cost
 	go test -v -timeout 20m -tags long -run '^(TestOverload|TestDescriptors)$$' ./tests/stress -overload.full
@@ -66,6 +66,12 @@ bench: ## run the benchmarks BENCH (all) in PKG
 
 release: ## build the last commit into dist/: archives, packages, checksums, an SBOM and provenance; COSIGN_KEY signs them
 	go run -C tools ./release
+
+release-data: ## save a data directory of this version, which all later versions must read
+	go test -count=1 -run '^TestReleasedData$$' ./tests/process -release.keep
+
+generate: ## update docs/*.gen.md, and deploy/kubernetes.yaml, which needs helm
+	go test -count=1 -tags long -run '^TestGenerated' ./tests/docs ./tests/deploy -update
 
 etcd: ## run the tests that were written for etcd: SUITE=differences, for example; tests/etcd/README.md lists the suites
 	go run -C tests/etcd . $(SUITE)

@@ -1,13 +1,21 @@
-# The image contains only the binary, which is built outside of it:
-#   mkdir -p build/data && CGO_ENABLED=0 go build -trimpath -o build/pontoon .
-#   docker build -t pontoon -f deploy/Dockerfile build
+# Build the image in the root of the repository: docker build -t localhost/pontoon:0.3.0 -f deploy/Dockerfile .
+ARG GO_IMAGE=docker.io/library/golang:1.26
+FROM ${GO_IMAGE} AS build
+WORKDIR /empty
+WORKDIR /src
+COPY . .
+ENV CGO_ENABLED=0 GOTOOLCHAIN=auto
+RUN ["/usr/local/go/bin/go", "build", "-trimpath", "-ldflags=-s -w", "-o", "/pontoon", "."]
+
 FROM scratch
-COPY pontoon /
+COPY --from=build /pontoon /
+# For backups to S3.
+COPY --from=build /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/
 # A new volume inherits the owner of this directory.
-COPY --chown=65532:65532 data /data
+COPY --from=build --chown=65532:65532 /empty /data
 VOLUME /data
 USER 65532:65532
 # There is no /tmp, which commands need for a backup in a bucket or a pipe.
 ENV PONTOON_DATA_DIR=/data TMPDIR=/data
-EXPOSE 9121 12379
+EXPOSE 9121 9122 2379 12379
 ENTRYPOINT ["/pontoon"]

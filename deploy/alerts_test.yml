@@ -21,6 +21,22 @@ tests:
       - {series: 'pontoon_recovering{job="a", instance="1"}', values: '1x10 0x50'}
       - {series: 'pontoon_certificate_end_timestamp_seconds{job="a", instance="1"}', values: '864000x60'}
       - {series: 'pontoon_backup_timestamp_seconds{job="a", instance="1"}', values: '0x60'}
+      - {series: 'pontoon_http_requests_total{job="a", instance="1", route="/{key}", code="204"}', values: '0+100x90'}
+      - {series: 'pontoon_http_requests_total{job="a", instance="1", route="/{key}", code="504"}', values: '0+4x90'}
+      - {series: 'pontoon_http_request_duration_seconds_bucket{job="a", instance="1", route="/{key}", method="PUT", le="0.5"}', values: '0+995x90'}
+      - {series: 'pontoon_http_request_duration_seconds_bucket{job="a", instance="1", route="/{key}", method="PUT", le="1"}', values: '0+1000x90'}
+      - {series: 'pontoon_http_request_duration_seconds_bucket{job="a", instance="1", route="/{key}", method="PUT", le="+Inf"}', values: '0+1000x90'}
+      - {series: 'pontoon_log_sync_seconds_bucket{job="a", instance="1", le="0.1"}', values: '0+995x90'}
+      - {series: 'pontoon_log_sync_seconds_bucket{job="a", instance="1", le="0.2"}', values: '0+1000x90'}
+      - {series: 'pontoon_log_sync_seconds_bucket{job="a", instance="1", le="+Inf"}', values: '0+1000x90'}
+      - {series: 'pontoon_http_requests_total{job="a", instance="1", route="/readyz", code="503"}', values: '0+100x60'}
+      - {series: 'pontoon_unavailable{job="a", instance="1"}', values: '0x10 1x2 0x48'}
+      # Another program with the same gRPC metrics:
+      - {series: 'grpc_server_handled_total{job="etcd", instance="1", grpc_type="unary", grpc_code="OK"}', values: '0+100x90'}
+      - {series: 'grpc_server_handled_total{job="etcd", instance="1", grpc_type="unary", grpc_code="Unavailable"}', values: '0+50x90'}
+      - {series: 'grpc_server_handling_seconds_bucket{job="etcd", instance="1", grpc_service="etcdserverpb.KV", le="0.5"}', values: '0+500x90'}
+      - {series: 'grpc_server_handling_seconds_bucket{job="etcd", instance="1", grpc_service="etcdserverpb.KV", le="1"}', values: '0+1000x90'}
+      - {series: 'grpc_server_handling_seconds_bucket{job="etcd", instance="1", grpc_service="etcdserverpb.KV", le="+Inf"}', values: '0+1000x90'}
     promql_expr_test:
       - {expr: 'count(ALERTS{alertstate="firing"})', eval_time: 1h, exp_samples: []}
       - {expr: 'count(count_over_time(ALERTS{alertstate="firing"}[1h]))', eval_time: 1h, exp_samples: []}
@@ -45,6 +61,24 @@ tests:
       - {series: 'pontoon_certificate_end_timestamp_seconds{job="b", instance="1"}', values: '360000x90'}
       - {series: 'pontoon_backup_timestamp_seconds{job="a", instance="1"}', values: '9000000x90'} # its clock is ahead
       - {series: 'pontoon_backup_timestamp_seconds{job="b", instance="1"}', values: '-180000x90'}
+      - {series: 'up{job="pontoon-d", instance="1"}', values: '0x90'}
+      - {series: 'pontoon_has_leader{job="pontoon-d", instance="2"}', values: '1x90'}
+      - {series: 'pontoon_unavailable{job="b", instance="2"}', values: '1x90'}
+      - {series: 'pontoon_has_leader{job="c", instance="1"}', values: '1x90'}
+      - {series: 'pontoon_disk_sync_seconds{job="c", instance="1"}', values: '0+60x90'}
+      - {series: 'pontoon_http_requests_total{job="b", instance="1", route="/{key}", code="204"}', values: '0+100x90'}
+      - {series: 'pontoon_http_requests_total{job="b", instance="1", route="/{key}", code="504"}', values: '0+6x90'}
+      - {series: 'pontoon_http_request_duration_seconds_bucket{job="b", instance="1", route="/{key}", method="PUT", le="0.5"}', values: '0+980x90'}
+      - {series: 'pontoon_http_request_duration_seconds_bucket{job="b", instance="1", route="/{key}", method="PUT", le="1"}', values: '0+1000x90'}
+      - {series: 'pontoon_http_request_duration_seconds_bucket{job="b", instance="1", route="/{key}", method="PUT", le="+Inf"}', values: '0+1000x90'}
+      - {series: 'pontoon_log_sync_seconds_bucket{job="b", instance="1", le="0.1"}', values: '0+980x90'}
+      - {series: 'pontoon_log_sync_seconds_bucket{job="b", instance="1", le="0.2"}', values: '0+1000x90'}
+      - {series: 'pontoon_log_sync_seconds_bucket{job="b", instance="1", le="+Inf"}', values: '0+1000x90'}
+      - {series: 'grpc_server_handled_total{job="c", instance="1", grpc_type="unary", grpc_code="OK"}', values: '0+100x90'}
+      - {series: 'grpc_server_handled_total{job="c", instance="1", grpc_type="unary", grpc_code="Unavailable"}', values: '0+6x90'}
+      - {series: 'grpc_server_handling_seconds_bucket{job="c", instance="1", grpc_service="etcdserverpb.KV", le="0.5"}', values: '0+980x90'}
+      - {series: 'grpc_server_handling_seconds_bucket{job="c", instance="1", grpc_service="etcdserverpb.KV", le="1"}', values: '0+1000x90'}
+      - {series: 'grpc_server_handling_seconds_bucket{job="c", instance="1", grpc_service="etcdserverpb.KV", le="+Inf"}', values: '0+1000x90'}
     promql_expr_test:
       - expr: 'group by (alertname, job) (ALERTS{alertstate="firing"})'
         eval_time: 80m
@@ -57,12 +91,42 @@ tests:
           - {labels: '{alertname="PontoonMemoryLow", job="b"}', value: 1}
           - {labels: '{alertname="PontoonDiverged", job="b"}', value: 1}
           - {labels: '{alertname="PontoonRecovering", job="b"}', value: 1}
-          - {labels: '{alertname="PontoonCertificateEnds", job="b"}', value: 1}
+          - {labels: '{alertname="PontoonCertificateExpiring", job="b"}', value: 1}
           - {labels: '{alertname="PontoonBackupOld", job="a"}', value: 1}
           - {labels: '{alertname="PontoonBackupOld", job="b"}', value: 1}
+          - {labels: '{alertname="PontoonMemberDown", job="pontoon-d"}', value: 1}
+          - {labels: '{alertname="PontoonMemberUnavailable", job="b"}', value: 1}
+          - {labels: '{alertname="PontoonRequestsFailing", job="b"}', value: 1}
+          - {labels: '{alertname="PontoonRequestsFailing", job="c"}', value: 1}
+          - {labels: '{alertname="PontoonRequestsSlow", job="b"}', value: 1}
+          - {labels: '{alertname="PontoonRequestsSlow", job="c"}', value: 1}
+          - {labels: '{alertname="PontoonSyncsSlow", job="b"}', value: 1}
+          - {labels: '{alertname="PontoonSyncsSlow", job="c"}', value: 1}
 
-  - name: Prometheus reaches no member
+  - name: one of several clusters is completely down
+    interval: 1m
+    input_series:
+      - {series: 'pontoon_has_leader{job="pontoon-healthy", instance="1"}', values: '1x30'}
+      - {series: 'up{job="pontoon-healthy", instance="1"}', values: '1x30'}
+      - {series: 'up{job="pontoon-healthy", instance="2"}', values: '0x30'}
+      - {series: 'up{job="pontoon-never-started", instance="1"}', values: '0x30'}
+      - {series: 'pontoon_has_leader{job="targets-gone", instance="1"}', values: '1x5 stale'}
+      - {series: 'up{job="another-program", instance="1"}', values: '0x30'}
+    promql_expr_test:
+      - expr: 'group by (alertname, job, severity) (ALERTS{alertstate="firing"})'
+        eval_time: 10m
+        exp_samples:
+          - {labels: '{alertname="PontoonClusterDown", job="pontoon-never-started", severity="critical"}', value: 1}
+          - {labels: '{alertname="PontoonClusterDown", job="targets-gone", severity="critical"}', value: 1}
+
+  - name: Prometheus has no targets
     interval: 1m
     input_series: []
-    promql_expr_test:
-      - {expr: 'ALERTS{alertstate="firing"}', eval_time: 5m, exp_samples: [{labels: 'ALERTS{alertname="PontoonNoLeader", alertstate="firing", severity="page"}', value: 1}]}
+    alert_rule_test:
+      - alertname: PontoonClusterDown
+        eval_time: 5m
+        exp_alerts:
+          - exp_labels: {severity: critical}
+            exp_annotations:
+              summary: No member of any cluster responds.
+              runbook_url: docs/runbook.md#a-cluster-is-down

@@ -3,6 +3,7 @@
 package deploy
 
 import (
+	"cmp"
 	"flag"
 	"fmt"
 	"net/http"
@@ -21,8 +22,7 @@ import (
 )
 
 var deployImage = flag.Bool("deploy.image", false, "build and run the image of deploy/Dockerfile, "+
-	"validate deploy/kubernetes.yaml with the schema of Kubernetes, and install the package in a new Debian system "+
-	"(takes a few minutes)")
+	"and install the package in a new Debian system (takes a few minutes)")
 
 // container has the arguments and variables that an orchestrator starts a container with.
 type container struct {
@@ -60,7 +60,7 @@ func kubernetesContainers(t *testing.T) (all []container) {
 				Spec struct {
 					Containers []struct {
 						Args []string
-						Env  []struct{ Name string }
+						Env  []struct{ Name, Value string }
 					}
 				}
 			}
@@ -73,12 +73,17 @@ func kubernetesContainers(t *testing.T) (all []container) {
 	}
 	for i := range m.Spec.Replicas {
 		c := m.Spec.Template.Spec.Containers[0]
-		all = append(all, container{c.Args, []string{
-			fmt.Sprintf("%s=%d", c.Env[0].Name, m.Spec.Ordinals.Start+i),
+		id := fmt.Sprint(m.Spec.Ordinals.Start + i)
+		expand := strings.NewReplacer("$(POD)", "pontoon-"+id, "$(NAMESPACE)", "prod")
+		var env []string
+		for _, v := range c.Env {
+			env = append(env, v.Name+"="+expand.Replace(cmp.Or(v.Value, id))) // only PONTOON_ID is read from a field
+		}
+		all = append(all, container{strings.Fields(expand.Replace(strings.Join(c.Args, " "))), append(env,
 			"PONTOON_PORT=tcp://10.0.0.1:9121",
 			"PONTOON_SERVICE_HOST=10.0.0.1",
 			"PONTOON_MEMBERS_PORT_12379_TCP_ADDR=10.0.0.2",
-		}})
+		)})
 	}
 	return all
 }
@@ -108,6 +113,7 @@ func TestContainers(t *testing.T) {
 				replacer := strings.NewReplacer(append(replacements,
 					"=/data", "="+s.DataDir(id),
 					":9122", ":"+harness.FreePort(t),
+					"=:2379", "=:"+harness.FreePort(t),
 				)...)
 				c.args, c.env = slices.Clone(c.args), slices.Clone(c.env)
 				for _, words := range [][]string{c.args, c.env} {
@@ -125,6 +131,9 @@ func TestContainers(t *testing.T) {
 			start(3, all[2])
 			for _, p := range s.Procs {
 				p.WaitReady()
+				if name == "kubernetes" {
+					checkServiceNames(t, p)
+				}
 				for line := range strings.Lines(p.Stderr()) {
 					// A busy machine may delay heartbeats.
 					busy := strings.Contains(line, `"msg":"no leader`) || strings.Contains(line, `"msg":"voters unreachable`)
@@ -134,6 +143,16 @@ func TestContainers(t *testing.T) {
 				}
 			}
 		})
+	}
+}
+
+// checkServiceNames checks that a member's certificate is valid for all names of the Service.
+func checkServiceNames(t *testing.T, p *harness.Process) {
+	resp, err := p.Client().Get(p.URL + "/livez")
+	harness.Must(t, err)
+	defer resp.Body.Close()
+	for _, name := range []string{"pontoon", "pontoon.prod", "pontoon.prod.svc", "pontoon.prod.svc.cluster.local"} {
+		harness.Must(t, resp.TLS.PeerCertificates[0].VerifyHostname(name))
 	}
 }
 
@@ -156,7 +175,8 @@ func TestDeployAsPID1(t *testing.T) {
 	p.Stop()
 }
 
-// The commands in docs/operations.md build the image, which runs without root, a shell or /proc.
+// The command in docs/helm.md builds the image, which runs without root, a shell or /proc. This machine's Go replaces the
+// golang image, so that no registry is needed.
 func TestDeployImage(t *testing.T) {
 	if !*deployImage {
 		t.Skip("takes a minute: run with -deploy.image")
@@ -165,16 +185,18 @@ func TestDeployImage(t *testing.T) {
 		t.Skip("needs root, to build an image without a daemon")
 	}
 	harness.Need(t, "buildah")
-	_, rest, _ := strings.Cut(harness.ReadFile(t, "../../docs/operations.md"), "## Containers")
-	_, rest, _ = strings.Cut(rest, "```\n")
-	commands, _, _ := strings.Cut(rest, "```")
+	build := harness.Submatches(`(?m)^docker build -t \S+ (.*)$`, harness.ReadFile(t, "../../docs/helm.md"))[0]
 	dir := t.TempDir()
 	buildah := fmt.Sprintf("buildah --storage-driver vfs --root %[1]s/images --runroot %[1]s/run", dir)
-	script := strings.NewReplacer(
-		"build/", dir+"/build/",
-		"deploy/Dockerfile build", "deploy/Dockerfile "+dir+"/build",
-		"docker build", buildah+" build --isolation chroot",
-	).Replace(commands) + fmt.Sprintf("%[1]s from --name c pontoon && %[1]s mount c", buildah)
+	script := strings.ReplaceAll(`
+		BUILDAH from --name go scratch
+		BUILDAH copy go /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/
+		BUILDAH config --env GOMODCACHE=/modules --env GOCACHE=/cache --env GOTMPDIR=/cache go
+		BUILDAH commit go golang
+		BUILDAH build --isolation chroot -t pontoon --build-arg GO_IMAGE=localhost/golang -v "$(go env GOROOT):/usr/local/go:ro" \
+			-v "$(go env GOMODCACHE):/modules" -v "$(go env GOCACHE):/cache" `+build+`
+		BUILDAH from --name c pontoon
+		BUILDAH mount c`, "BUILDAH", buildah)
 	cmd := exec.Command("sh", "-ec", script)
 	cmd.Dir = "../.."
 	out, err := cmd.CombinedOutput()
@@ -202,18 +224,10 @@ func TestDeployImage(t *testing.T) {
 	p.WaitReady()
 	p.Put("my-key", "hello")
 	p.Stop()
-	if files, err := filepath.Glob(root + "/*"); err != nil || len(files) != 2 {
-		t.Errorf("the image contains %v, want 2 files: %v", files, err)
+	if files, err := filepath.Glob(root + "/*"); err != nil || len(files) != 3 {
+		t.Errorf("the image contains %v, want 3 files: %v", files, err)
 	}
 	if _, err := os.Stat(root + "/data/wal"); err != nil {
 		t.Errorf("the data is not in /data: %v", err)
 	}
-}
-
-// The manifests are valid according to the schema of Kubernetes.
-func TestDeployManifests(t *testing.T) {
-	if !*deployImage {
-		t.Skip("takes a minute: run with -deploy.image")
-	}
-	t.Log(harness.RunTool(t, "go", "-C", "../../tools", "run", "./manifests", "../deploy/kubernetes.yaml"))
 }

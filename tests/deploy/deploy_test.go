@@ -3,13 +3,13 @@ package deploy
 import (
 	"encoding/json"
 	"fmt"
+	"maps"
 	"math/rand/v2"
 	"net"
 	"net/http"
 	"os"
 	"path/filepath"
 	"regexp"
-	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -86,39 +86,34 @@ func TestDeployNotify(t *testing.T) {
 	}
 }
 
-// docs/operations.md explains every alert, and no others.
+// Every alert links to the section of the runbook that names it, and the runbook names no other alerts.
 func TestDeployAlertsAreDocumented(t *testing.T) {
 	t.Parallel()
-	names := func(pattern, file string) []string { return harness.Submatches(pattern, harness.ReadFile(t, file)) }
-	rules := names(`(?m)^ +- alert: (\w+)$`, "../../deploy/alerts.yml")
-	rows := names("(?m)^\\| `(Pontoon\\w+)` \\| \\w", "../../docs/operations.md")
-	if !slices.Equal(rules, rows) || len(rules) == 0 {
-		t.Errorf("the alerts are %q, but docs/operations.md explains %q", rules, rows)
+	linked, explained := map[string]string{}, map[string]string{}
+	rule := regexp.MustCompile(`(?s)- alert: (\w+)\n.*?runbook_url: (\S+)`)
+	for _, m := range rule.FindAllStringSubmatch(harness.ReadFile(t, "../../deploy/alerts.yml"), -1) {
+		linked[m[1]] = m[2]
+	}
+	for section := range strings.SplitSeq(harness.ReadFile(t, "../../docs/runbook.md"), "\n### ") {
+		heading, text, _ := strings.Cut(section, "\n")
+		for _, alert := range harness.Submatches("`(Pontoon\\w+)`", text) {
+			explained[alert] = "docs/runbook.md#" + strings.ReplaceAll(strings.ToLower(heading), " ", "-")
+		}
+	}
+	if !maps.Equal(linked, explained) || len(linked) == 0 {
+		t.Errorf("the alerts link to\n%v\nbut are explained in\n%v", linked, explained)
 	}
 }
 
-// Every metric that docs/operations.md, the alert rules and the dashboard use exists on a member with a secret and a
-// backup directory. The names of counters, and no others, end in _total.
+// Every metric that the alert rules and the dashboard use exists. The names of counters, and no others, end in _total.
 func TestDeployMetrics(t *testing.T) {
 	t.Parallel()
-	s := harness.NewCluster(t, 1, "--backup-dir", ".")
-	root := s.RootToken(s.NewSecret())
-	s.Start(1)
 	has := map[string]bool{}
-	metrics := s.Procs[1].As(root).Want(http.StatusOK, http.MethodGet, "/metrics", "").Body
-	for _, m := range regexp.MustCompile(`(?m)^# TYPE (\S+) (\S+)`).FindAllStringSubmatch(metrics, -1) {
-		has[m[1]] = true
-		if m[2] == "histogram" {
-			has[m[1]+"_bucket"] = true
-		}
-		if strings.HasPrefix(m[1], "pontoon_") && (m[2] == "counter") != strings.HasSuffix(m[1], "_total") {
+	row := regexp.MustCompile("(?m)^\\| `(\\w+)` \\| (\\w+) ")
+	for _, m := range row.FindAllStringSubmatch(harness.ReadFile(t, "../../docs/metrics.gen.md"), -1) {
+		has[m[1]], has[m[1]+"_bucket"] = m[2] != "histogram", m[2] == "histogram"
+		if (m[2] == "counter") != strings.HasSuffix(m[1], "_total") {
 			t.Errorf("%s is a %s; counters, and nothing else, end in _total", m[1], m[2])
-		}
-	}
-	metric := regexp.MustCompile("`((?:pontoon|etcd)_[a-z_]+)`")
-	for _, name := range metric.FindAllStringSubmatch(harness.ReadFile(t, "../../docs/operations.md"), -1) {
-		if !has[name[1]] {
-			t.Errorf("docs/operations.md mentions the metric %s, which does not exist", name[1])
 		}
 	}
 	for _, file := range []string{"alerts.yml", "dashboard.json"} {
@@ -126,8 +121,7 @@ func TestDeployMetrics(t *testing.T) {
 		if strings.HasSuffix(file, ".json") && !json.Valid([]byte(text)) {
 			t.Errorf("%s is not valid JSON", file)
 		}
-		queries := strings.Join(harness.Submatches(`(?m)expr"?: (.*)$`, text), "\n")
-		used := slices.Compact(slices.Sorted(slices.Values(harness.Submatches(`\b((?:pontoon|process|etcd|go)_[a-z_]+)`, queries))))
+		used := harness.Submatches(`\b((?:pontoon|grpc_server)_[a-z_]+)`, text)
 		for _, name := range used {
 			if !has[name] {
 				t.Errorf("%s uses the metric %s, which does not exist", file, name)

@@ -19,119 +19,126 @@ import (
 	"pontoon/tests/internal/harness"
 )
 
-// TestThreeMachines runs the commands in docs/three-machines.md. Each machine is a network namespace with an address
-// from the page, and a directory for its files. The operator uses the hub's namespace. Shell functions replace the
-// commands that need ssh or another user, and this test starts and stops the unit, as systemd would.
-func TestThreeMachines(t *testing.T) {
-	t.Parallel()
-	s, operator := newMachines(t, 4)
-	page := harness.ReadFile(t, "../../docs/three-machines.md")
-	began := time.Now()
-	var install, copyFiles string
-	for _, b := range readmeBlocks(t, page) {
-		switch {
-		case strings.HasPrefix(b.text, "id=1 "): // step 2
-			install = b.text
-			s.install(install)
-		case strings.Contains(b.text, "ssh-keygen"): // machine 3 is lost, and replaced
-			copyFiles = b.text
-			s.Procs[3].Kill()
-			s.resetDisk(3)
-			s.runBlock(operator, b.line, copyFiles)
-			s.runOn(3, strings.Replace(install, "id=1 ", "id=3 ", 1))
-			s.WaitReady(3)
-		case strings.Contains(b.text, "pontoon recover"): // machines 2 and 3 are lost
-			s.Kill(2, 3)
-			s.runOn(1, b.text)
-		case strings.HasPrefix(b.text, "systemctl stop"): // machine 3 comes back, and machine 2 is replaced
-			s.runOn(3, b.text)
-			s.resetDisk(2)
-			s.runBlock(operator, b.line, strings.ReplaceAll(copyFiles, "10.0.0.3", "10.0.0.2"))
-			s.runOn(2, strings.Replace(install, "id=1 ", "id=2 ", 1))
-			s.WaitReady(2)
-		case strings.Contains(b.text, "backup.env"): // see TestThreeMachinesDisaster
-		case strings.Contains(b.text, "members add"):
-			s.runBlock(operator, b.line, strings.ReplaceAll(copyFiles, "10.0.0.3", "10.0.0.4"))
-			s.runBlock(operator, b.line, b.text) // add it first, or it would add itself because ID 4 was removed
-			s.runOn(4, strings.NewReplacer("id=1 ", "id=4 ", "10.0.0.3:12379", "10.0.0.3:12379,https://10.0.0.4:12379").Replace(install))
-			s.WaitReady(4)
-		default:
-			s.runBlock(operator, b.line, b.text)
-		}
-	}
-	s.runBlock(operator, 0, "./pontoon get web/greeting # → hello")
-	t.Logf("all commands took %v", time.Since(began).Round(time.Millisecond))
+// These tests run the commands in docs/systemd.md and docs/runbook.md. Each machine is a network namespace with an
+// address from the pages, and a directory for its files. The operator uses the hub's namespace. Shell functions replace
+// the commands that need ssh or another user, and the tests start and stop the unit, as systemd would.
 
-	for _, m := range regexp.MustCompile(`'(10\.0\.0\.\d:\d+)'`).FindAllStringSubmatch(page, -1) {
-		target := &harness.Process{T: t, Name: m[1], URL: "http://" + m[1], HTTP: s.Web}
-		target.Want(http.StatusOK, http.MethodGet, "/metrics", "")
-	}
-	open := harness.Submatches(`(?m)^\| (\d+) \|`, page) // in the page's table
+// TestRunbook follows the procedures one after another on the same data, as an operator would over the years.
+func TestRunbook(t *testing.T) {
+	t.Parallel()
+	harness.Need(t, "minio", "age-keygen", "etcd", "etcdctl")
+	s := newMachines(t, 4)
+	s.migrateFromEtcd()
+	s.run("pontoon status", "token create web")
+
+	s.Procs[3].Kill()
+	s.replace(3)
+
+	s.do("sed -i '/^PONTOON_CLUSTER=/s|$|,4=https://10.0.0.4:12379|' pontoon.env")
+	s.install(4)
+	s.start(4)
+	s.Procs[4].WaitForLog("pontoon members add")
+	s.run("pontoon members add https")
+	s.WaitReady(4)
+	open := harness.Submatches(`(?m)^\| (\d+) \|`, harness.ReadFile(t, "../../docs/operations.md"))
 	slices.Sort(open)
 	for id, p := range s.Procs {
 		if got := listeningPorts(t, p); !slices.Equal(got, open) {
-			t.Errorf("machine %d listens on ports %v, but the page opens %v in the firewall", id, got, open)
+			t.Errorf("machine %d listens on ports %v, but docs/operations.md lists %v", id, got, open)
 		}
-		s.awaitBackup(id, "web/greeting")
+		s.awaitBackup(id, "from/etcd")
 	}
+
+	s.do(`before=$(pontoon put --json web/last 1 | sed 's/.*"revision":\([0-9]*\).*/\1/')
+		pontoon del --prefix web/
+		pontoon undo --prefix web/ --revision $before --yes # → …2 written…`)
+
+	s.run("pontoon members remove")
+	s.Procs[4].WantExit(0)
+	s.do("sed -i 's|,4=https://10.0.0.4:12379||' pontoon.env")
+
+	s.Kill(2, 3)
+	s.runOn(1, s.block("pontoon recover --data-dir"))
+	s.runOn(3, s.block("mv /var/lib/pontoon")) // it returns with its data
+	s.replace(2)
+
+	s.storeBackupsOffSite()
+	s.Kill(1, 2, 3)
+	s.replace(1, 2, 3)
+	s.run("pontoon restore")
+	s.do(`curl --cacert ca.pem -H "Authorization: Bearer $(cat web.token)" https://10.0.0.2:9121/web/greeting # → hello`)
+	s.do(`etcdctl --endpoints https://10.0.0.3:2379 --cacert ca.pem --user root:$(pontoon token) get --prefix from/ ` +
+		`--print-value-only # → snapshot…mirror`)
 }
 
-// All machines are lost with their disks. The commands on the page restore an encrypted backup from a bucket, and a
-// client continues with its old token.
-func TestThreeMachinesDisaster(t *testing.T) {
-	t.Parallel()
-	harness.Need(t, "minio", "age-keygen")
-	s, operator := newMachines(t, 3)
-	const endpoint = "10.0.0.254:9000"
+// migrateFromEtcd follows docs/move-from-etcd.md. The etcd has no TLS.
+func (s *machines) migrateFromEtcd() {
+	const url = "http://10.0.0.254:2379"
+	s.Hub.Do(func() {
+		harness.Run(s.T, harness.Command(s.Dir, nil, "etcd", "--listen-client-urls", url, "--advertise-client-urls", url))
+	})
+	certificates := regexp.MustCompile(`https://10.0.1.1:2379( --\S+ \S+){3}`)
+	s.do("etcdctl --endpoints " + url + " --dial-timeout 1m --command-timeout 1m put from/etcd snapshot")
+	s.run("go build", "cat > pontoon.env", "PONTOON_INITIAL_DATA")
+	s.install(1, 2, 3)
+	s.do(strings.TrimSpace(certificates.ReplaceAllString(s.block("--from-ca"), url)) + " > mirror.log 2>&1 & mirror=$!")
+	s.do(certificates.ReplaceAllString(s.block("snapshot save etcd.db"), url))
+	s.start(1, 2, 3)
+	s.WaitReady(1, 2, 3)
+	s.do("etcdctl --endpoints " + url + " put from/later mirror")
+	poll.Until(s.T, "the mirror", func() bool { return strings.Contains(s.operator.run("cat mirror.log"), " 0 behind") })
+	s.do("kill $mirror; wait $mirror; cat mirror.log # → …both clusters have the same 2 keys…")
+	s.do("sed -i /^PONTOON_INITIAL_DATA=/d pontoon.env")
+	s.changeSettings()
+}
+
+func (s *machines) storeBackupsOffSite() {
 	var bucket *harness.Process
-	s.Hub.Do(func() { bucket = harness.SpawnMinio(t, endpoint) })
+	s.Hub.Do(func() { bucket = harness.SpawnMinio(s.T, "10.0.0.254:9000") })
 	bucket.HTTP = s.Web
 	bucket.WaitForStatus(http.StatusOK, http.MethodGet, harness.MinioReady, "")
-	blocks := readmeBlocks(t, strings.NewReplacer("https://s3.example.com", bucket.URL+"\nNO_PROXY=10.0.0.0/8",
-		"systemctl restart pontoon", "systemctl stop pontoon\nsystemctl start pontoon",
-	).Replace(harness.ReadFile(t, "../../docs/three-machines.md")))
-	block := func(text string) string {
-		return blocks[slices.IndexFunc(blocks, func(b readmeBlock) bool { return strings.Contains(b.text, text) })].text
-	}
-	run := func(texts ...string) {
-		for _, text := range texts {
-			s.runBlock(operator, 0, block(text))
-		}
-	}
-	enableBackups := func() {
-		for id := 1; id <= 3; id++ {
-			operator.run(fmt.Sprintf("scp backup.env root@10.0.0.%d:", id))
-			s.runOn(id, block("cat backup.env"))
-		}
-		poll.Within(t, 2*time.Minute+poll.Timeout, "an upload", func() bool { return s.Procs[3].Logged("backup written") })
-	}
-	run("go build")
-	s.install(block("id=1 "))
-	run("pontoon status", "token create web", "age-keygen -o")
-	enableBackups()
-	run("pontoon verify")
-
-	s.KillAll()
-	for id := 1; id <= 3; id++ {
-		s.resetDisk(id)
-	}
-	operator.run("rm pontoon; unset PONTOON_BACKUP_DIR AWS_ENDPOINT_URL AWS_ACCESS_KEY_ID AWS_SECRET_ACCESS_KEY")
-	s.runBlock(operator, 0, regexp.MustCompile(`.*pontoon secret.*\n`).ReplaceAllString(block("go build"), ""))
-	s.install(block("id=1 "))
-	run("pontoon status", "pontoon restore")
-	s.runBlock(operator, 0, "./pontoon get web/greeting # → hello")
-	run("10.0.0.2:9121/web/greeting")
-
-	enableBackups() // the new cluster has the same flags as the old one, but leaves its backups alone
-	if got := operator.run("./pontoon verify $PONTOON_BACKUP_DIR 2>&1 || true"); strings.Count(got, "backups: ") != 2 {
-		t.Errorf("verify does not list both clusters: %s", got)
-	}
+	s.do(strings.Replace(s.block("age-keygen -o"), "https://s3.example.com", bucket.URL+"\nNO_PROXY=10.0.0.0/8", 1))
+	s.run("PONTOON_BACKUP_RECIPIENT")
+	s.changeSettings()
+	poll.Within(s.T, 2*time.Minute+poll.Timeout, "an upload", func() bool { return s.Procs[3].Logged("backup written") })
+	s.run("pontoon verify")
 }
 
-// Prometheus accepts the configuration on the page.
-func TestThreeMachinesAlerts(t *testing.T) {
+// A learner at another site takes over with its keys, leases and tokens, but without the writes that it has missed.
+func TestStandby(t *testing.T) {
 	t.Parallel()
-	_, config, _ := strings.Cut(harness.ReadFile(t, "../../docs/three-machines.md"), "```yaml\n")
+	s := newMachines(t, 4)
+	s.run("go build", "cat > pontoon.env")
+	s.replace(1, 2, 3)
+	s.run("pontoon status", "token create web")
+	s.join(4, s.operator.run(s.block("members add --learner")))
+	s.do("pontoon put --ttl 1h leased 1; pontoon get leased --endpoints 10.0.0.4:9121; pontoon status # → 1…learner…")
+	s.Procs[4].Stop()
+	s.do("pontoon put missed 1")
+	s.Kill(1, 2, 3)
+
+	s.runOn(4, s.block("pontoon recover --data-dir"))
+	s.do("export PONTOON_ENDPOINTS=10.0.0.4:9121; pontoon put later 1; pontoon ls # → later\n# → leased\n# → web/greeting")
+	s.do(`pontoon get leased --json # → …"expires"…`)
+	s.do(`curl --cacert ca.pem -H "Authorization: Bearer $(cat web.token)" https://10.0.0.4:9121/web/greeting # → hello`)
+	s.resetDisk(1)
+	s.join(1, s.operator.run("pontoon members add https://10.0.0.1:12379"))
+}
+
+// join installs and starts a machine with the flags that pontoon members add has printed.
+func (s *machines) join(id int, command string) {
+	flags := regexp.MustCompile(`--id (\d+) --join .* --cluster (\S+)`).FindStringSubmatch(command)
+	s.install(id)
+	s.runOn(id, fmt.Sprintf(`printf 'PONTOON_JOIN=yes\nPONTOON_ID=%s\nPONTOON_CLUSTER=%s\n' > /etc/pontoon/env.local`,
+		flags[1], flags[2]))
+	s.start(id)
+	s.WaitReady(id)
+}
+
+// Prometheus accepts the configuration in docs/systemd.md.
+func TestPrometheusConfiguration(t *testing.T) {
+	t.Parallel()
+	_, config, _ := strings.Cut(harness.ReadFile(t, "../../docs/systemd.md"), "```yaml\n")
 	config, _, _ = strings.Cut(config, "```")
 	dir := t.TempDir()
 	file := harness.WriteFile(t, dir, "prometheus.yml", config)
@@ -141,33 +148,83 @@ func TestThreeMachinesAlerts(t *testing.T) {
 	}
 }
 
-// machines are the machines on the page: 10.0.0.1 and so on.
+// machines are the machines on the pages: 10.0.0.1 and so on.
 type machines struct {
 	*harness.NetCluster
-	shells []*docShell // one for each machine
+	shells   []*docShell // one for each machine
+	operator *docShell
+	blocks   []readmeBlock
 }
 
-// newMachines creates n empty machines, and returns them with the operator's shell.
-func newMachines(t *testing.T, n int) (*machines, *docShell) {
+// newMachines creates n empty machines.
+func newMachines(t *testing.T, n int) *machines {
 	s := &machines{NetCluster: harness.NewNetCluster(t, n)}
 	s.Web.Timeout = poll.Timeout // these tests do not disconnect members
-	operator := s.newOperator(pontoontest.Binary(t))
+	s.operator = s.newOperator(pontoontest.Binary(t))
+	for _, page := range []string{"systemd", "runbook", "move-from-etcd"} {
+		s.blocks = append(s.blocks, readmeBlocks(t, harness.ReadFile(t, "../../docs/"+page+".md"))...)
+	}
 	for id := range s.Namespaces {
 		s.resetDisk(id + 1)
 		sh := s.shell(s.Namespaces[id], id+1, s.path(id+1, "root"))
 		sh.run("PATH=$PATH:" + s.path(id+1, "usr/local/bin"))
 		s.shells = append(s.shells, sh)
 	}
-	return s, operator
+	return s
 }
 
-// install runs step 2 of the page on the first three machines.
-func (s *machines) install(text string) {
+// block returns the first code block of the pages that contains a text.
+func (s *machines) block(text string) string {
+	s.T.Helper()
+	i := slices.IndexFunc(s.blocks, func(b readmeBlock) bool { return strings.Contains(b.text, text) })
+	if i < 0 {
+		s.T.Fatalf("no code block contains %q", text)
+	}
+	return s.blocks[i].text
+}
+
+// run runs the code blocks with these texts in the operator's shell.
+func (s *machines) run(texts ...string) {
+	s.T.Helper()
+	for _, text := range texts {
+		s.do(s.block(text))
+	}
+}
+
+// install runs step 3 of docs/systemd.md.
+func (s *machines) install(ids ...int) {
+	s.T.Helper()
+	for _, id := range ids {
+		s.do(strings.Replace(s.block("scp pontoon"), "10.0.0.1 10.0.0.2 10.0.0.3", fmt.Sprint("10.0.0.", id), 1))
+		s.runOn(id, strings.Replace(s.block("id=1 "), "id=1 ", fmt.Sprintf("id=%d ", id), 1))
+	}
+}
+
+func (s *machines) start(ids ...int) {
+	s.T.Helper()
+	for _, id := range ids {
+		s.runOn(id, s.block("systemctl start --no-block"))
+	}
+}
+
+// replace sets up machines with empty disks, and waits until they are ready.
+func (s *machines) replace(ids ...int) {
+	s.T.Helper()
+	for _, id := range ids {
+		s.resetDisk(id)
+	}
+	s.install(ids...)
+	s.start(ids...)
+	s.WaitReady(ids...)
+}
+
+// changeSettings applies pontoon.env to the first three machines.
+func (s *machines) changeSettings() {
 	s.T.Helper()
 	for id := 1; id <= 3; id++ {
-		s.runOn(id, strings.Replace(text, "id=1 ", fmt.Sprintf("id=%d ", id), 1))
+		s.do(fmt.Sprintf("scp pontoon.env root@10.0.0.%d:", id))
+		s.runOn(id, strings.Replace(s.block("systemctl restart"), "restart", "stop pontoon\nsystemctl start", 1))
 	}
-	s.WaitReady(1, 2, 3)
 }
 
 // newOperator starts the operator's shell, in a directory that looks like a clone of the repository.
@@ -183,7 +240,7 @@ func (s *machines) newOperator(binary string) *docShell {
 			for to; do :; done
 			while [ $# -gt 1 ]; do cp $(path "$1") "$(path "$to")"; shift; done
 		}`, source, binary))
-	sh.run(`alias ssh-keygen=:`)
+	sh.run(`ssh() { :; }`) // it only starts the unit
 	// An operator would repeat a command that fails during an election, and a busy machine can have one at any time.
 	sh.run(`export PONTOON_TIMEOUT=1m; curl() { command curl -s --fail --retry 60 --retry-delay 1 "$@"; }`)
 	return sh
@@ -232,12 +289,12 @@ func (s *machines) shell(ns harness.Netns, id int, dir string) (sh *docShell) {
 	return sh
 }
 
-// runBlock runs a code block of the page, and checks its output. If a command fails, the shell and the test end.
-func (s *machines) runBlock(sh *docShell, line int, text string) {
+// do runs commands in the operator's shell, and checks their output. If a command fails, the shell and the test end.
+func (s *machines) do(text string) {
 	s.T.Helper()
 	want := harness.Submatches(`(?m)# → (.*)$`, text)
-	if got := sh.run(text); want != nil && !readmeMatches(got, strings.Join(want, "\n")) {
-		s.T.Errorf("docs/three-machines.md:%d prints %q, want %q", line, got, want)
+	if got := s.operator.run(text); want != nil && !readmeMatches(got, strings.Join(want, "\n")) {
+		s.T.Errorf("%s\nprints %q", text, got)
 	}
 }
 
@@ -269,12 +326,12 @@ func (s *machines) runOn(id int, text string) {
 // boot starts the unit that the page has installed, as systemd would.
 func (s *machines) boot(id int) {
 	s.T.Helper()
-	unit := s.localPaths(id, harness.ReadFile(s.T, s.path(id, "etc/systemd/system/pontoon.service")))
-	setting := func(name string) string {
-		return regexp.MustCompile(`(?m)^` + name + `=(.*)$`).FindStringSubmatch(unit)[1]
+	unit := harness.ReadFile(s.T, s.path(id, "etc/systemd/system/pontoon.service"))
+	var env []string
+	for _, file := range harness.Submatches(`(?m)^EnvironmentFile=-?(.*)$`, unit) {
+		env = append(env, strings.Fields(s.localPaths(id, harness.ReadFile(s.T, s.path(id, file))))...)
 	}
-	env := strings.Fields(harness.ReadFile(s.T, setting("EnvironmentFile")))
-	args := strings.Fields(setting("ExecStart"))
+	args := strings.Fields(s.localPaths(id, harness.Submatches(`(?m)^ExecStart=(.*)$`, unit)[0]))
 	s.Run(id, harness.Command("/", env, args[0], args[1:]...)).URL = fmt.Sprintf("http://10.0.0.%d:9122", id)
 }
 

@@ -205,14 +205,15 @@ func procfile(t *testing.T) map[string][]string {
 
 // otherPrograms matches commands of other programs, which have their own flags.
 var otherPrograms = regexp.MustCompile("(?m)" +
-	"^(?:curl|docker|etcdctl|consul|kubectl|redis-cli|systemctl|useradd) .*$|`(?:etcdctl|consul) [^`]*`")
+	"(?:docker|kubectl) .*$|^(?:curl|etcdctl|consul|helm|redis-cli|systemctl|useradd) .*$|" +
+	"`(?:etcdctl|consul|helm|systemctl|--set|--wait)[^`]*`")
 
 // TestReadmeNames checks that the flags and environment variables in the documents exist, and that their defaults are
 // correct.
 func TestReadmeNames(t *testing.T) {
 	t.Parallel()
 	text := harness.ReadFile(t, "../../README.md")
-	for _, page := range []string{"guarantees", "migration", "operations", "tutorial"} {
+	for _, page := range []string{"guarantees", "helm", "migration", "operations", "runbook", "systemd", "tutorial"} {
 		text += harness.ReadFile(t, "../../docs/"+page+".md")
 	}
 	flags := harness.FlagsOf(t)
@@ -220,6 +221,7 @@ func TestReadmeNames(t *testing.T) {
 	const flagName = `--([a-z][a-z-]*)`
 	for _, command := range []string{
 		"backup", "bench", "demo", "ls", "members add", "members remove", "put", "recover", "restore", "verify", "watch",
+		"token create",
 	} {
 		help := harness.RunTool(t, pontoontest.Binary(t), strings.Fields(command+" --help")...)
 		known = append(known, harness.Submatches(flagName, help)...)

@@ -15,13 +15,12 @@ import (
 	"syscall"
 	"testing"
 
-	"pontoon/api"
 	"pontoon/pontoontest"
 	"pontoon/tests/internal/harness"
 )
 
-// These tests run the commands in README.md, docs/tutorial.md and docs/operations.md, and compare their output with the
-// text after →. They replace ports with free ones, and run servers in the background.
+// These tests run the commands in README.md and docs/tutorial.md, and compare their output with the text after →.
+// They replace ports with free ones, and run servers in the background.
 
 // readmeBlock is a block of shell commands (```sh).
 type readmeBlock struct {
@@ -241,11 +240,6 @@ func TestReadmeCommands(t *testing.T) {
 	}
 }
 
-// clusterWithKey starts a cluster and writes a key.
-var clusterWithKey = readmeBlock{text: "go build -o pontoon .\n" +
-	"go tool goreman -exit-on-stop=false start\n" +
-	"curl -X PUT -d hello http://127.0.0.1:12380/my-key"}
-
 // TestReadmeGoClient runs the command in README.md that makes Pontoon's packages available to another module. That
 // module has the example of package pontoontest as its test, which also uses package client.
 func TestReadmeGoClient(t *testing.T) {
@@ -262,74 +256,6 @@ func TestReadmeGoClient(t *testing.T) {
 	}
 	if got := r.shell("go test -v"); !strings.Contains(got, "--- PASS: TestExample") {
 		t.Errorf("go test printed %s", got)
-	}
-}
-
-// TestReadmeReplace runs the commands in docs/operations.md that replace a lost member, each block on a new cluster.
-func TestReadmeReplace(t *testing.T) {
-	t.Parallel()
-	text := harness.ReadFile(t, "../../docs/operations.md")
-	for _, b := range blocksFor(t, text) {
-		t.Run(fmt.Sprint("line ", b.line), func(t *testing.T) {
-			t.Parallel()
-			r := newReadmeRun(t, text)
-			r.block(clusterWithKey)
-			r.procs["pontoon3"].Kill()
-			r.shell("rm -r pontoon-3")
-			r.block(b)
-		})
-	}
-}
-
-// TestReadmeRecover runs the commands in docs/operations.md for recovering from the loss of a majority.
-func TestReadmeRecover(t *testing.T) {
-	t.Parallel()
-	text := harness.ReadFile(t, "../../docs/operations.md")
-	r := newReadmeRun(t, text)
-	r.block(clusterWithKey)
-	r.crashAndRun(text)
-}
-
-// TestReadmeStandby runs the commands in docs/operations.md that set up a standby site and make it take over.
-func TestReadmeStandby(t *testing.T) {
-	t.Parallel()
-	text := harness.ReadFile(t, "../../docs/operations.md")
-	r, blocks := newReadmeRun(t, text), blocksFor(t, text)
-	r.block(clusterWithKey)
-	r.block(blocks[0])
-	start := strings.Split(blocks[0].text, "\n")[1]
-	r.procs[start].Stop()
-	r.line(start)
-	r.line("./pontoon leader 2 --endpoints 127.0.0.1:12380")
-	r.env = append(r.env, "PONTOON_TOKEN="+r.shell(`./pontoon token create admin --write "" --cluster --tokens --endpoints 127.0.0.1:12380`))
-	r.line("./pontoon put --ttl 1h leased 1 --endpoints 127.0.0.1:12380")
-	lease := harness.Decode[api.Entry](t, r.shell("./pontoon get --json leased --endpoints 127.0.0.1:42380")).Lease
-	r.line("./pontoon status --endpoints 127.0.0.1:12380 # → …4…learner…")
-	r.procs[start].Stop()
-	delete(r.procs, start)
-	r.line("./pontoon put missed 1 --endpoints 127.0.0.1:12380")
-	for _, p := range r.procs {
-		p.Kill()
-	}
-
-	r.block(blocks[1])
-	r.line("./pontoon put later 1 --endpoints 127.0.0.1:42380")
-	r.line("./pontoon ls --endpoints 127.0.0.1:42380 # → later\nleased\nmy-key")
-	r.line(fmt.Sprintf(`curl -X PUT -H "Authorization: Bearer $PONTOON_TOKEN" 127.0.0.1:42380/v1/leases/%d # → …"leased"…`, lease))
-	r.line("curl 127.0.0.1:42380/my-key # → …missing token…")
-	join := r.shell("./pontoon members --json --endpoints 127.0.0.1:42380")
-	id := harness.Decode[api.MemberList](t, join).Members[1].ID
-	r.line(fmt.Sprintf("./pontoon --id %d --join --cluster 4=http://127.0.0.1:42379,%[1]d=http://127.0.0.1:52379", id))
-}
-
-// crashAndRun kills all members, and runs the blocks of the page that are for this test.
-func (r *readmeRun) crashAndRun(page string) {
-	r.t.Helper()
-	for _, p := range r.procs {
-		p.Kill()
-	}
-	for _, b := range blocksFor(r.t, page) {
-		r.block(b)
 	}
 }
 

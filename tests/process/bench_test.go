@@ -48,13 +48,13 @@ func TestBench(t *testing.T) {
 	}
 }
 
-// docs/bench.md mentions only flags that exist, and explains all fields of the JSON report.
+// docs/contributing/bench.md mentions only flags that exist, and explains all fields of the JSON report.
 func TestBenchDocs(t *testing.T) {
-	text := harness.ReadFile(t, "../../docs/bench.md")
+	text := harness.ReadFile(t, "../../docs/contributing/bench.md")
 	flags := harness.FlagsOf(t, "bench")
 	for _, m := range regexp.MustCompile("--([a-z][a-z-]*)").FindAllStringSubmatch(text, -1) {
 		if _, ok := flags[m[1]]; !ok && m[1] != "help" {
-			t.Errorf("docs/bench.md mentions the flag --%s, which does not exist", m[1])
+			t.Errorf("docs/contributing/bench.md mentions the flag --%s, which does not exist", m[1])
 		}
 	}
 	out, err := json.Marshal(bench.Result{Latency: map[string]bench.Latency{"put": {}}})
@@ -67,6 +67,6 @@ func TestBenchDocs(t *testing.T) {
 		}
 	}
 	if len(missing) > 0 {
-		t.Errorf("docs/bench.md does not explain the JSON fields %v", missing)
+		t.Errorf("docs/contributing/bench.md does not explain the JSON fields %v", missing)
 	}
 }

@@ -37,7 +37,7 @@ var (
 	soakChild    = flag.Bool("soak.child", false, "TestSoak: set by the test for the process that runs a cluster")
 )
 
-// TestSoak combines all kinds of faults for hours. See docs/testing.md.
+// TestSoak combines all kinds of faults for hours. See docs/contributing/testing.md.
 func TestSoak(t *testing.T) {
 	if *soakDir == "" {
 		t.Skip("takes hours: run make soak")

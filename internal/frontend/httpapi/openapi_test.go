@@ -11,7 +11,6 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"net/url"
-	"os"
 	"path/filepath"
 	"reflect"
 	"regexp"
@@ -611,36 +610,6 @@ func TestOpenAPIServed(t *testing.T) {
 		if w.Code != http.StatusOK || w.Header().Get("Content-Type") != "application/json" ||
 			w.Header().Get("Content-Length") != strconv.Itoa(len(api.OpenAPI)) || !bytes.Equal(w.Body.Bytes(), api.OpenAPI) {
 			t.Errorf("%s: %d %v, %d bytes", method, w.Code, w.Header(), w.Body.Len())
-		}
-	}
-}
-
-// TestDocsErrors checks that the table of errors has all codes, with the server's status and outcome.
-func TestDocsErrors(t *testing.T) {
-	outcomes := map[api.Code]api.Outcome{}
-	for _, err := range errs.All() {
-		e := errs.Find(err)
-		outcomes[e.Code] = e.Outcome
-	}
-	page, err := os.ReadFile("../../../docs/api.md")
-	if err != nil {
-		t.Fatal(err)
-	}
-	found := map[api.Code]bool{}
-	for _, m := range regexp.MustCompile("(?m)^\\| ((?:`[a-z_]+`(?:, )?)+) \\| (\\d{3}) \\| (\\w+) \\|").FindAllStringSubmatch(string(page),
-		-1) {
-		for name := range strings.SplitSeq(m[1], ", ") {
-			code := api.Code(strings.Trim(name, "`"))
-			found[code] = true
-			if m[2] != strconv.Itoa(code.Status()) || m[3] != string(outcomes[code]) {
-				t.Errorf("docs/api.md has %s and %s for %s, but the server %d and %s",
-					m[2], m[3], code, code.Status(), outcomes[code])
-			}
-		}
-	}
-	for _, code := range apiConstants(t, "Code") {
-		if !found[api.Code(code)] {
-			t.Errorf("docs/api.md does not explain the code %s", code)
 		}
 	}
 }

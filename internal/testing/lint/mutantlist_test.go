@@ -355,7 +355,7 @@ var mutants = []mutant{
 		test:   "TestUnknownOutcomeIsNotRetried",
 	},
 
-	// Bugs that etcd has had; docs/verification.md lists them.
+	// Bugs that etcd has had; docs/contributing/verification.md lists them.
 	{
 		name: "a revision counts as published before its events are queued", file: "internal/data/watch/watch.go",
 		before: "	var cut []*Watcher\n",

@@ -8,6 +8,7 @@ import (
 	"io"
 	"net/http"
 	"os/exec"
+	"path/filepath"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -96,6 +97,7 @@ func TestKubernetes(t *testing.T) {
 	server := k.serve(c.store("root"))
 	k.control()
 
+	k.applyChartVariants()
 	k.applyManifests(c.secret)
 	text := strings.Repeat("0123456789abcdef", 1<<16)
 	k.ctl("create", "configmap", "large", "--from-file=text="+c.file("large", text))
@@ -146,6 +148,29 @@ func (k *kubernetes) applyManifests(secret string) {
 	k.waitFor("three pods", func() bool {
 		return k.ctl("get", "pods", "--output=name") == "pod/pontoon-1\npod/pontoon-2\npod/pontoon-3\n"
 	})
+}
+
+// applyChartVariants has the API server validate each variant of the chart. Custom resources are accepted with any content.
+func (k *kubernetes) applyChartVariants() {
+	k.Helper()
+	for kind, group := range map[string]string{
+		"Certificate": "cert-manager.io", "ServiceMonitor": "monitoring.coreos.com", "PrometheusRule": "monitoring.coreos.com",
+	} {
+		k.ctl("create", "--filename="+k.file("crd.yaml", fmt.Sprintf(`---
+{apiVersion: apiextensions.k8s.io/v1, kind: CustomResourceDefinition, metadata: {name: %[2]ss.%[3]s},
+ spec: {group: %[3]s, scope: Namespaced, names: {kind: %[1]s, plural: %[2]ss}, versions: [{name: v1, served: true,
+  storage: true, schema: {openAPIV3Schema: {type: object, x-kubernetes-preserve-unknown-fields: true}}}]}}
+`, kind, strings.ToLower(kind), group)))
+	}
+	k.ctl("wait", "--for=condition=Established", "--timeout=10m", "crd", "--all")
+	variants, err := filepath.Glob("../../deploy/testdata/chart/*.yaml")
+	if err != nil || len(variants) == 0 {
+		k.Fatal(variants, err)
+	}
+	for _, values := range variants {
+		helm := exec.Command(program(k.T, "helm", "kubernetes-helm"), "template", "../../../deploy/helm", "--values", values)
+		k.ctl("create", "--dry-run=server", "--validate=strict", "--filename="+k.file("chart.yaml", k.output(helm)))
+	}
 }
 
 // killLeader writes many objects, and kills the leader in between. A watch must return each object exactly once.

@@ -1,6 +1,7 @@
 package harness
 
 import (
+	"cmp"
 	"encoding/json"
 	"flag"
 	"fmt"
@@ -37,7 +38,7 @@ func EditedBinary(t *testing.T, edits ...Edit) string {
 	for i, e := range edits {
 		file, err := filepath.Abs(e.File)
 		Must(t, err)
-		source, before := ReadFile(t, file), regexp.MustCompile(e.Before)
+		source, before := ReadFile(t, cmp.Or(replace[file], file)), regexp.MustCompile(e.Before)
 		if n := len(before.FindAllString(source, -1)); n != 1 {
 			t.Fatalf("%s has %d matches for %s, want 1: update the edit", e.File, n, e.Before)
 		}

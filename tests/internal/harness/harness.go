@@ -155,3 +155,15 @@ func LastSegment(t *testing.T, dataDir string) string {
 	}
 	return slices.Max(names)
 }
+
+var update = flag.Bool("update", false, "write generated files instead of checking them")
+
+// CheckGenerated fails the test unless a generated file has the given text. With -update, it writes the file.
+func CheckGenerated(t *testing.T, file, text string) {
+	t.Helper()
+	if *update {
+		Must(t, os.WriteFile(file, []byte(text), 0o644))
+	} else if ReadFile(t, file) != text {
+		t.Errorf("%s is out of date: run make generate", file)
+	}
+}

@@ -1,0 +1,152 @@
+{{- $name := include "pontoon.name" . }}
+{{- $labels := include "pontoon.labels" . }}
+{{- $scheme := include "pontoon.scheme" . }}
+{{- with lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
+{{- if and (gt (int .spec.replicas) (int $.Values.members)) (not $.Values.membersRemoved) }}
+{{- fail "fewer pods could lose the quorum: first run pontoon members remove for each surplus member, then add --set membersRemoved=true" }}
+{{- end }}
+{{- end -}}
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: {{ $name }}
+  labels: {{ $labels }}
+spec:
+  replicas: {{ .Values.members }}
+  serviceName: {{ $name }}-members
+  # By default, the second pod starts when the first is ready, but the first waits for the second.
+  podManagementPolicy: Parallel
+  ordinals: {start: 1} # member IDs start at 1
+  selector:
+    matchLabels: {{ $labels }}
+  template:
+    metadata:
+      labels: {{ $labels }}
+      {{- with .Values.podAnnotations }}
+      annotations: {{ toJson . }}
+      {{- end }}
+    spec:
+      {{- include "pontoon.podSettings" . | nindent 6 }}
+      {{- if eq .Values.spread.nodes "required" }}
+      affinity:
+        podAntiAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            - topologyKey: kubernetes.io/hostname
+              labelSelector:
+                matchLabels: {{ $labels }}
+      {{- end }}
+      topologySpreadConstraints:
+        {{- if eq .Values.spread.nodes "preferred" }}
+        - topologyKey: kubernetes.io/hostname
+          maxSkew: 1
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector:
+            matchLabels: {{ $labels }}
+        {{- end }}
+        {{- if ne .Values.spread.zones "none" }}
+        - topologyKey: topology.kubernetes.io/zone
+          maxSkew: 1
+          {{- if eq .Values.spread.zones "required" }}
+          minDomains: 3
+          whenUnsatisfiable: DoNotSchedule
+          {{- else }}
+          whenUnsatisfiable: ScheduleAnyway
+          {{- end }}
+          labelSelector:
+            matchLabels: {{ $labels }}
+        {{- end }}
+      containers:
+        - name: pontoon
+          {{- include "pontoon.containerSettings" . | nindent 10 }}
+          args:
+            - --cluster={{ include "pontoon.urls" (list . 12379) }}
+            - --allowed-hosts={{ include "pontoon.hosts" (list . "$(NAMESPACE)" "$(POD)") }}
+            - --data-dir=/data
+            - --listen-health=:9122
+            {{- if .Values.etcd.enabled }}
+            - --listen-etcd=:2379
+            {{- end }}
+            {{- if not .Values.tls.enabled }}
+            - --insecure
+            {{- end }}
+            {{- with .Values.backup }}{{ if .url }}
+            - {{ print "--backup-dir=" .url | quote }}
+            - --backup-every={{ .every }}
+            - --backup-keep={{ .keep }}
+            {{- range .recipients }}
+            - --backup-recipient={{ . }}
+            {{- end }}
+            {{- end }}{{ end }}
+            # Only a lost volume replaces a member. A pod that stops never changes the members.
+            - --replace
+          env: # the commands in "kubectl exec" use these variables, too
+            - {name: PONTOON_ID, valueFrom: {fieldRef: {fieldPath: "metadata.labels['apps.kubernetes.io/pod-index']"}}}
+            - {name: POD, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
+            - {name: NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
+            - name: PONTOON_ADVERTISE_CLIENT
+              value: {{ $scheme }}://$(POD).{{ $name }}-members.$(NAMESPACE).svc.{{ .Values.clusterDomain }}:9121
+            - name: PONTOON_ENDPOINTS
+              value: {{ include "pontoon.urls" (list . 9121) }}
+            {{- if .Values.tls.enabled }}
+            - {name: PONTOON_SECRET_FILE, value: /secret/cluster.secret}
+            {{- end }}
+            {{- if .Values.tls.certManager.enabled }}
+            - {name: PONTOON_CERT, value: /certificate/tls.crt}
+            - {name: PONTOON_KEY, value: /certificate/tls.key}
+            - {name: PONTOON_CA, value: /certificate/ca.crt}
+            {{- end }}
+            {{- with .Values.backup.endpoint }}
+            - {name: AWS_ENDPOINT_URL, value: {{ quote . }}}
+            {{- end }}
+            {{- range .Values.extraEnv }}
+            - {{ toJson . }}
+            {{- end }}
+          {{- with .Values.backup.existingSecret }}
+          envFrom: [{secretRef: {name: {{ quote . }}}}]
+          {{- end }}
+          ports:
+            - {name: clients, containerPort: 9121}
+            {{- if .Values.etcd.enabled }}
+            - {name: etcd, containerPort: 2379}
+            {{- end }}
+            - {name: peers, containerPort: 12379}
+            - {name: health, containerPort: 9122}
+          # The client port responds even while a member is waiting for the others.
+          startupProbe:
+            httpGet: {path: /livez, port: clients, scheme: {{ upper $scheme }}}
+            periodSeconds: 2
+            failureThreshold: 300 # loading the data can take minutes
+          livenessProbe:
+            httpGet: {path: /livez, port: clients, scheme: {{ upper $scheme }}}
+            periodSeconds: 10
+            timeoutSeconds: 5
+            failureThreshold: 6
+          readinessProbe:
+            httpGet: {path: /readyz, port: clients, scheme: {{ upper $scheme }}}
+            periodSeconds: 2
+            timeoutSeconds: 4
+          # Clients may still be routed to this pod for some seconds, but the member stops within one.
+          lifecycle: {preStop: {sleep: {seconds: 5}}}
+          volumeMounts:
+            - {name: data, mountPath: /data}
+            {{- if .Values.tls.enabled }}
+            - {name: secret, mountPath: /secret, readOnly: true}
+            {{- end }}
+            {{- if .Values.tls.certManager.enabled }}
+            - {name: certificate, mountPath: /certificate, readOnly: true}
+            {{- end }}
+      {{- if .Values.tls.enabled }}
+      volumes: # 288 is the mode 0440
+        - {name: secret, secret: {secretName: {{ .Values.tls.existingSecret | default $name | quote }}, defaultMode: 288}}
+        {{- if .Values.tls.certManager.enabled }}
+        - {name: certificate, secret: {secretName: {{ $name }}-certificate, defaultMode: 288}}
+        {{- end }}
+      {{- end }}
+  volumeClaimTemplates:
+    - metadata: {name: data}
+      spec:
+        accessModes: [ReadWriteOnce]
+        {{- with .Values.storage.className }}
+        storageClassName: {{ quote . }}
+        {{- end }}
+        resources: {requests: {storage: {{ .Values.storage.size }}}}

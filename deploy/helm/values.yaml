@@ -1,0 +1,78 @@
+# docs/helm.md explains how to install the chart, and docs/runbook.md how to operate the cluster.
+
+# No image has been published yet. Build deploy/Dockerfile, and push the image to your registry.
+image:
+  repository: localhost/pontoon
+  tag: "" # default: the chart's appVersion
+  pullPolicy: IfNotPresent
+  pullSecrets: [] # names of Secrets
+
+# 1, 3 or 5. Changing this value does not add or remove members; follow the runbook.
+members: 3
+# Confirms that the surplus members have been removed, so that an upgrade may lower "members".
+membersRemoved: false
+
+etcd:
+  enabled: true # serve etcd's API on port 2379
+
+tls:
+  # Without TLS, there are no tokens: anyone who can reach a pod can read and change all data.
+  # Choose this before the installation.
+  enabled: true
+  # A Secret with the output of "pontoon secret" under the key cluster.secret. The chart does not generate it, because
+  # the secret would change whenever the chart is rendered. Default: the name of the client Service.
+  existingSecret: ""
+  extraNames: [] # host names for the certificates, in addition to those of the Services
+  # Gets the client-facing certificate from cert-manager. Members still derive their peer certificates from the secret.
+  certManager:
+    enabled: false
+    issuerRef: {} # such as {name: my-ca, kind: ClusterIssuer}; the issuer must provide ca.crt
+clusterDomain: cluster.local
+
+backup:
+  url: "" # s3://BUCKET/PREFIX; backups are off if it is empty
+  endpoint: "" # URL of the S3 server; default: Amazon S3
+  existingSecret: "" # a Secret with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY; default: the pod's role
+  recipients: [] # public keys from age-keygen; backups are not encrypted without one
+  every: 24h
+  keep: 7
+
+storage: # Kubernetes cannot change these after installation
+  size: 10Gi
+  className: "" # default: the Kubernetes cluster's default storage class
+
+resources: # the data may use half of the memory limit
+  requests: {cpu: 500m, memory: 1Gi}
+  limits: {memory: 1Gi}
+
+# required, preferred or none. With "required", a pod stays pending rather than share a node with another member, or
+# give one zone a majority.
+spread:
+  nodes: required
+  zones: preferred # "required" needs at least three zones
+nodeSelector: {}
+tolerations: []
+priorityClassName: ""
+serviceAccountName: ""
+podAnnotations: {}
+extraEnv: [] # such as [{name: PONTOON_LOG_LEVEL, value: debug}]
+
+disruptionBudget:
+  enabled: true # drain one member at a time; not used with a single member
+
+networkPolicy:
+  enabled: true # only members can reach the peer port
+  clients: [] # NetworkPolicyPeers that can reach the client ports; default: all
+  monitoring: [] # the same for the health port
+
+monitoring:
+  serviceMonitor: false # needs the Prometheus Operator
+  alerts: false # a PrometheusRule; needs the ServiceMonitor
+  runbookURL: docs/runbook.md # where your team reads the runbook
+  labels: {} # labels by which Prometheus selects both objects
+  dashboard: false # a ConfigMap for Grafana's sidecar
+
+# Only for rendering templates/recover.yaml after losing the majority; see the runbook.
+recover:
+  member: 0 # the number of the pod whose volume is recovered
+  dryRun: false

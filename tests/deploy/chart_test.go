@@ -1,0 +1,84 @@
+//go:build long
+
+package deploy
+
+import (
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+
+	"pontoon/pontoontest"
+	"pontoon/tests/internal/harness"
+)
+
+// TestKubernetes in tests/etcd/programs also sends each variant in testdata/chart to a real API server.
+
+const chart = "../../deploy/helm"
+
+func TestGeneratedManifest(t *testing.T) {
+	t.Parallel()
+	const header = "# Generated from deploy/helm by make generate. Do not edit it here; docs/helm.md explains how to use it.\n"
+	harness.CheckGenerated(t, "../../deploy/kubernetes.yaml", header+harness.RunTool(t, "helm", "template", "pontoon", chart))
+}
+
+func TestChartLint(t *testing.T) {
+	t.Parallel()
+	variants, err := filepath.Glob("testdata/chart/*.yaml")
+	if err != nil || len(variants) == 0 {
+		t.Fatal(variants, err)
+	}
+	for _, file := range variants {
+		harness.RunTool(t, "helm", "lint", "--strict", chart, "--values", file)
+	}
+	version := strings.Fields(harness.RunTool(t, pontoontest.Binary(t), "version"))[1]
+	if !strings.Contains(harness.ReadFile(t, chart+"/Chart.yaml"), "appVersion: "+version+"\n") {
+		t.Errorf("the chart's appVersion is not %s", version)
+	}
+}
+
+func TestChartRejectsMistakes(t *testing.T) {
+	t.Parallel()
+	harness.Need(t, "helm")
+	for values, want := range map[string]string{
+		"members=2":                    "members",
+		"replicas=5":                   "replicas",
+		"backup.url=/backups":          "url",
+		"monitoring.alerts=true":       "requires monitoring.serviceMonitor",
+		"tls.certManager.enabled=true": "requires tls.certManager.issuerRef.name",
+		"tls.certManager.enabled=true,tls.enabled=false": "requires tls.enabled",
+	} {
+		out, err := exec.Command("helm", "template", chart, "--set", values).CombinedOutput()
+		if err == nil || !strings.Contains(string(out), want) {
+			t.Errorf("%s: %v, %.200s", values, err, out)
+		}
+	}
+}
+
+// The alerts of a release fire for its own cluster only, even if that has never had a pod.
+func TestChartAlerts(t *testing.T) {
+	t.Parallel()
+	objects := harness.RunTool(t, "helm", "template", "a", chart, "--namespace", "prod", "--values", "testdata/chart/all.yaml")
+	rules := regexp.MustCompile(`(?s)kind: PrometheusRule.*?\nspec:\n((?:  [^\n]*\n)+)`).FindStringSubmatch(objects)[1]
+	if !strings.Contains(strings.Join(strings.Fields(rules), " "), "> 2 * 5400") {
+		t.Errorf("the alert for old backups ignores backup.every:\n%s", rules)
+	}
+	dir := t.TempDir()
+	harness.WriteFile(t, dir, "rules.yml", rules)
+	harness.RunTool(t, "promtool", "test", "rules", harness.WriteFile(t, dir, "test.yml", `
+rule_files: [rules.yml]
+tests:
+  - interval: 1m
+    input_series:
+      - {series: 'pontoon_has_leader{job="pontoon/prod/a"}', values: '_x10 0x10'}
+      - {series: 'pontoon_has_leader{job="pontoon/prod/b"}', values: '0x20'}
+    promql_expr_test:
+      - expr: 'group by (alertname, job) (ALERTS{alertstate="firing"})'
+        eval_time: 5m
+        exp_samples: [{labels: '{alertname="PontoonClusterDown", job="pontoon/prod/a"}', value: 1}]
+      - expr: 'group by (alertname, job) (ALERTS{alertstate="firing"})'
+        eval_time: 15m
+        exp_samples: [{labels: '{alertname="PontoonNoLeader", job="pontoon/prod/a"}', value: 1}]
+`))
+}

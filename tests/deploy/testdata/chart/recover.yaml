@@ -1,0 +1,2 @@
+recover: {member: 2, dryRun: true}
+spread: {nodes: preferred}

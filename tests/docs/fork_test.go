@@ -1,0 +1,45 @@
+//go:build long
+
+package docs
+
+import (
+	"fmt"
+	"net/http"
+	"regexp"
+	"strings"
+	"testing"
+
+	"pontoon/internal/testing/poll"
+	"pontoon/tests/internal/harness"
+)
+
+// The diffs in docs/build-on-raft.md add a command that is replicated, checks rights, and survives a restart.
+func TestBuildOnRaft(t *testing.T) {
+	t.Parallel()
+	var edits []harness.Edit
+	page := harness.ReadFile(t, "../../docs/build-on-raft.md")
+	for _, diff := range regexp.MustCompile(`(?m)^--- (\S+)\n((?:(?:[ +].*|-[^-].*)\n)+)`).FindAllStringSubmatch(page, -1) {
+		side := func(signs string) string {
+			return strings.Join(harness.Submatches(`(?m)^[`+signs+`](.*\n)`, diff[2]), "")
+		}
+		edits = append(edits, harness.Edit{File: "../../" + diff[1], Before: regexp.QuoteMeta(side(" -")), After: side(" +")})
+	}
+	s := harness.NewCluster(t, 3)
+	s.Binary = harness.EditedBinary(t, edits...)
+	root := s.RootToken(s.NewSecret())
+	s.HTTP = harness.WithToken(s.HTTP, root)
+	s.Start(1, 2, 3)
+	for id, p := range s.Procs {
+		poll.Until(t, fmt.Sprint("the new level on member ", id), func() bool { return p.Status().Level == 2 })
+	}
+	for i, want := range []string{"on", "off", "on"} {
+		if got := s.Procs[i+1].Want(http.StatusOK, http.MethodPost, "/v1/toggle/light", "").Body; got != want {
+			t.Errorf("member %d returned %q, want %q", i+1, got, want)
+		}
+	}
+	reader := s.Procs[1].CreateToken("reader", `{"prefix":"","access":"read"}`)
+	s.Procs[1].As(reader).Want(http.StatusForbidden, http.MethodPost, "/v1/toggle/light", "")
+	s.KillAll()
+	s.Start(1, 2, 3)
+	s.Procs[2].Get("light", "on")
+}
