@@ -144,7 +144,7 @@ func (n *testNode) checkRejects(want error) {
 	})
 	refused("put", func(ctx context.Context) error { _, err := n.store.put(ctx, "refused", nil); return err })
 	refused("watch", func(context.Context) error {
-		_, _, _, err := n.store.Subscribe(watch.Filter{Prefixes: []string{""}}, true)
+		_, _, _, err := n.store.Subscribe(watch.Filter{Spans: []kv.Span{kv.Prefix("")}}, true)
 		return err
 	})
 }
@@ -185,7 +185,7 @@ func TestDivergedMemberStopsServing(t *testing.T) {
 							n.mustGet("good", "1")
 						}
 					}
-					w, _, _, err := bad.store.Subscribe(watch.Filter{Prefixes: []string{""}}, false)
+					w, _, _, err := bad.store.Subscribe(watch.Filter{Spans: []kv.Span{kv.Prefix("")}}, false)
 					must(t, err)
 					defer w.Close()
 					c.waitForCheckpoint()
@@ -534,7 +534,7 @@ func TestWatchesWaitForAgreement(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := idleStore()
 		go s.dispatch(t.Context())
-		w, _, _, err := s.Subscribe(watch.Filter{Keys: []string{"k"}}, false)
+		w, _, _, err := s.Subscribe(watch.Filter{Spans: []kv.Span{kv.SingleKey("k")}}, false)
 		must(t, err)
 		s.data.State.Apply(1, &kv.Batch{Commands: []kv.Command{put("k", "v")}}, nil)
 		for _, status := range []consistency.Status{consistency.Suspect, consistency.Consistent} {
@@ -693,7 +693,7 @@ func TestServerConnectsItsParts(t *testing.T) {
 		}
 		_, err = s.store.put(ctx, "k", []byte("v"))
 		must(t, err)
-		w, _, _, err := s.store.Subscribe(watch.Filter{Keys: []string{"k"}}, false)
+		w, _, _, err := s.store.Subscribe(watch.Filter{Spans: []kv.Span{kv.SingleKey("k")}}, false)
 		must(t, err)
 		defer w.Close()
 		synctest.Wait()
@@ -734,7 +734,7 @@ func TestLittleMemoryLimitsBuffers(t *testing.T) {
 		for i := range 6 {
 			n.mustPut(fmt.Sprint(i), strings.Repeat("x", 1<<20))
 		}
-		w, _, _, err := n.store.Subscribe(watch.Filter{Prefixes: []string{""}}, false)
+		w, _, _, err := n.store.Subscribe(watch.Filter{Spans: []kv.Span{kv.Prefix("")}}, false)
 		must(t, err)
 		synctest.Wait()
 		size := n.store.quota.Data()

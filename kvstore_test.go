@@ -391,7 +391,7 @@ func TestDispatcherFallsBehind(t *testing.T) {
 		s.data.State.Apply(index, &kv.Batch{Commands: []kv.Command{put("k", value)}}, nil)
 	}
 	subscribe := func() *watch.Watcher {
-		w, err := s.state.Watches.Add(watch.Filter{Keys: []string{"k"}}, s.data.State.Revision())
+		w, err := s.state.Watches.Add(watch.Filter{Spans: []kv.Span{kv.SingleKey("k")}}, s.data.State.Revision())
 		must(t, err)
 		return w
 	}
@@ -457,7 +457,7 @@ func TestSubscribeWhileHubIsBusy(t *testing.T) {
 			done := make(chan struct{})
 			go func() {
 				defer close(done)
-				w, h, v, err = s.Subscribe(watch.Filter{Keys: []string{"k"}}, initial)
+				w, h, v, err = s.Subscribe(watch.Filter{Spans: []kv.Span{kv.SingleKey("k")}}, initial)
 			}()
 			waiting := func() bool {
 				stacks := make([]byte, 1<<20)
@@ -519,7 +519,7 @@ func TestSubscribeBehindDispatcher(t *testing.T) {
 	}
 	cut := func(what string) {
 		t.Helper()
-		w, err := s.state.Watches.Add(watch.Filter{Keys: []string{"k"}}, 1)
+		w, err := s.state.Watches.Add(watch.Filter{Spans: []kv.Span{kv.SingleKey("k")}}, 1)
 		must(t, err)
 		defer w.Close()
 		if !w.IsCut() {
@@ -531,7 +531,7 @@ func TestSubscribeBehindDispatcher(t *testing.T) {
 	next := s.fanOut(1)
 	cut("without watchers")
 
-	w, err := s.state.Watches.Add(watch.Filter{Keys: []string{"k"}}, 2)
+	w, err := s.state.Watches.Add(watch.Filter{Spans: []kv.Span{kv.SingleKey("k")}}, 2)
 	must(t, err)
 	defer w.Close()
 	for s.data.State.History().Compacted() < int64(next) {

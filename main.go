@@ -375,10 +375,7 @@ func (s *server) wait(ctx context.Context, loop, serving <-chan error) error {
 // markRemoved records in the data directory that this member was removed, for the next start.
 func (s *server) markRemoved(err error) error {
 	s.log.Warn("this member was removed from the cluster and shuts down", zap.Error(err))
-	note := fmt.Sprintf(
-		"%v. IDs are never reused; to use this machine again, start it with --replace and an empty --data-dir",
-		err,
-	)
+	note := err.Error() + ". IDs are never reused; to use this machine again, start it with --replace and an empty --data-dir"
 	if merr := s.disk.MarkRemoved(note); merr != nil {
 		return errors.Join(err, fmt.Errorf("%w: note that this member was removed: %w", storage.ErrDisk, merr))
 	}

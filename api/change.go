@@ -1,9 +1,6 @@
 package api
 
-// AppendJSON appends the event to dst as a JSON object.
-func (e *Event) AppendJSON(dst []byte) []byte { return e.StreamJSON(dst, nil) }
-
-// StreamJSON is AppendJSON with bounded memory; see [Entry.StreamJSON].
+// StreamJSON appends the event to dst as a JSON object. For spill, see [Entry.StreamJSON].
 func (e *Event) StreamJSON(dst []byte, spill func([]byte) []byte) []byte {
 	dst = AppendString(append(dst, `{"type":`...), e.Type)
 	dst = e.Entry.StreamJSON(append(dst, `,"entry":`...), spill)

@@ -32,7 +32,7 @@ func (e *Entry) AppendJSON(dst []byte) []byte { return e.StreamJSON(dst, nil) }
 // with the bytes so far. spill can send them, and returns the slice to append to. If spill is nil,
 // StreamJSON equals AppendJSON.
 func (e *Entry) StreamJSON(dst []byte, spill func([]byte) []byte) []byte {
-	dst = AppendBytes(append(dst, '{'), "key", e.Key)
+	dst = streamBytes(append(dst, '{'), "key", []byte(e.Key), nil)
 	if e.Value != nil {
 		dst = streamBytes(append(dst, ','), "value", e.Value, spill)
 	}
@@ -65,27 +65,13 @@ func (e *Entry) StreamJSON(dst []byte, spill func([]byte) []byte) []byte {
 	return append(dst, '}')
 }
 
-// AppendBytes appends a JSON member: `"name":"text"` if b is valid UTF-8, otherwise
-// `"name_b64":"base64"`.
-func AppendBytes[T string | []byte](dst []byte, name string, b T) []byte {
-	dst = append(append(dst, '"'), name...)
-	if utf8.Valid([]byte(b)) { // the compiler does not copy a string for this
-		return AppendString(append(dst, `":`...), b)
-	}
-	dst = append(dst, `_b64":"`...)
-	dst = base64.StdEncoding.AppendEncode(dst, []byte(b))
-	return append(dst, '"')
-}
-
 // spillEvery is the number of bytes that streamBytes encodes at a time. It is a multiple of 3, so
 // that the encoded parts can be joined to valid base64.
 const spillEvery = 3 << 9
 
-// streamBytes is AppendBytes with bounded memory; see [Entry.StreamJSON].
+// streamBytes appends a JSON member: `"name":"text"` if b is valid UTF-8, otherwise
+// `"name_b64":"base64"`. For spill, see [Entry.StreamJSON].
 func streamBytes(dst []byte, name string, b []byte, spill func([]byte) []byte) []byte {
-	if spill == nil || len(b) <= spillEvery {
-		return AppendBytes(dst, name, b)
-	}
 	dst = append(append(dst, '"'), name...)
 	encode := appendEscaped[[]byte]
 	if utf8.Valid(b) {
@@ -94,7 +80,7 @@ func streamBytes(dst []byte, name string, b []byte, spill func([]byte) []byte) [
 		dst = append(dst, `_b64":"`...)
 		encode = base64.StdEncoding.AppendEncode
 	}
-	for ; len(b) > spillEvery; b = b[spillEvery:] {
+	for ; spill != nil && len(b) > spillEvery; b = b[spillEvery:] {
 		dst = spill(encode(dst, b[:spillEvery]))
 	}
 	return append(encode(dst, b), '"')
@@ -148,7 +134,7 @@ func (e *Entry) UnmarshalJSON(data []byte) error {
 		CreateRevision int64     `json:"create_revision"`
 		ModRevision    int64     `json:"mod_revision"`
 		Version        int64     `json:"version"`
-		Lease          string    `json:"lease"`
+		Lease          int64     `json:"lease,string"`
 		Expires        time.Time `json:"expires"`
 		TTL            string    `json:"ttl"`
 		Deleted        bool      `json:"deleted"`
@@ -160,7 +146,7 @@ func (e *Entry) UnmarshalJSON(data []byte) error {
 	*e = Entry{
 		Key: string(raw.KeyB64), Value: raw.ValueB64,
 		CreateRevision: raw.CreateRevision, ModRevision: raw.ModRevision, Version: raw.Version,
-		Expires: raw.Expires, Deleted: raw.Deleted, Time: raw.Time,
+		Lease: raw.Lease, Expires: raw.Expires, Deleted: raw.Deleted, Time: raw.Time,
 	}
 	switch {
 	case raw.Key != nil && raw.KeyB64 != nil, raw.Value != nil && raw.ValueB64 != nil:
@@ -177,13 +163,6 @@ func (e *Entry) UnmarshalJSON(data []byte) error {
 			return fmt.Errorf("api: invalid TTL of an entry: %w", err)
 		}
 		e.TTL = ttl
-	}
-	if raw.Lease != "" {
-		id, err := strconv.ParseInt(raw.Lease, 10, 64)
-		if err != nil || id < 1 {
-			return fmt.Errorf("api: invalid lease ID %q", raw.Lease)
-		}
-		e.Lease = id
 	}
 	return nil
 }

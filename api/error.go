@@ -1,8 +1,8 @@
 package api
 
 import (
-	"cmp"
 	"net/http"
+	"slices"
 )
 
 // ProblemType is the media type of an [Error] (RFC 9457, section 3).
@@ -95,45 +95,36 @@ const (
 	CodeQuotaExceeded        Code = "quota_exceeded"
 )
 
-var codeStatus = map[Code]int{
-	CodeKeyNotFound:          http.StatusNotFound,
-	CodeLeaseNotFound:        http.StatusNotFound,
-	CodeMemberNotFound:       http.StatusNotFound,
-	CodePathNotFound:         http.StatusNotFound,
-	CodeTokenNotFound:        http.StatusNotFound,
-	CodeUnauthenticated:      http.StatusUnauthorized,
-	CodeForbidden:            http.StatusForbidden,
-	CodeTokenExists:          http.StatusConflict,
-	CodeHostNotAllowed:       http.StatusMisdirectedRequest,
-	CodeBadRequest:           http.StatusBadRequest,
-	CodeFutureRevision:       http.StatusBadRequest,
-	CodeIncomplete:           http.StatusBadRequest,
-	CodeCrossOrigin:          http.StatusForbidden,
-	CodeMethodNotAllowed:     http.StatusMethodNotAllowed,
-	CodeRevisionCompacted:    http.StatusGone,
-	CodeAmbiguousPath:        http.StatusConflict,
-	CodeMemberExists:         http.StatusConflict,
-	CodeMembershipInProgress: http.StatusConflict,
-	CodeQuorumAtRisk:         http.StatusConflict,
-	CodeTransferRefused:      http.StatusConflict,
-	CodePreconditionFailed:   http.StatusPreconditionFailed,
-	CodeTooLarge:             http.StatusRequestEntityTooLarge,
-	CodeKeyTooLong:           http.StatusRequestURITooLong,
-	CodeIdempotencyMismatch:  http.StatusUnprocessableEntity,
-	CodeIdempotencyExpired:   http.StatusConflict,
-	CodeOverloaded:           http.StatusTooManyRequests,
-	CodeInternal:             http.StatusInternalServerError,
-	CodeUnsupported:          http.StatusNotImplemented,
-	CodeNoLeader:             http.StatusServiceUnavailable,
-	CodeStopping:             http.StatusServiceUnavailable,
-	CodeUnavailable:          http.StatusServiceUnavailable,
-	CodeCommitTimeout:        http.StatusGatewayTimeout,
-	CodeTransferTimeout:      http.StatusGatewayTimeout,
-	CodeMemberSilent:         http.StatusGatewayTimeout,
-	CodeDiskLow:              http.StatusInsufficientStorage,
-	CodeMemoryLow:            http.StatusInsufficientStorage,
-	CodeQuotaExceeded:        http.StatusInsufficientStorage,
+// statusCodes lists the codes of each HTTP status.
+var statusCodes = map[int][]Code{
+	http.StatusBadRequest:       {CodeBadRequest, CodeFutureRevision, CodeIncomplete},
+	http.StatusUnauthorized:     {CodeUnauthenticated},
+	http.StatusForbidden:        {CodeForbidden, CodeCrossOrigin},
+	http.StatusNotFound:         {CodeKeyNotFound, CodeLeaseNotFound, CodeMemberNotFound, CodePathNotFound, CodeTokenNotFound},
+	http.StatusMethodNotAllowed: {CodeMethodNotAllowed},
+	http.StatusConflict: {
+		CodeTokenExists, CodeAmbiguousPath, CodeMemberExists, CodeMembershipInProgress, CodeQuorumAtRisk,
+		CodeTransferRefused, CodeIdempotencyExpired,
+	},
+	http.StatusGone:                  {CodeRevisionCompacted},
+	http.StatusPreconditionFailed:    {CodePreconditionFailed},
+	http.StatusRequestEntityTooLarge: {CodeTooLarge},
+	http.StatusRequestURITooLong:     {CodeKeyTooLong},
+	http.StatusMisdirectedRequest:    {CodeHostNotAllowed},
+	http.StatusUnprocessableEntity:   {CodeIdempotencyMismatch},
+	http.StatusTooManyRequests:       {CodeOverloaded},
+	http.StatusNotImplemented:        {CodeUnsupported},
+	http.StatusServiceUnavailable:    {CodeNoLeader, CodeStopping, CodeUnavailable},
+	http.StatusGatewayTimeout:        {CodeCommitTimeout, CodeTransferTimeout, CodeMemberSilent},
+	http.StatusInsufficientStorage:   {CodeDiskLow, CodeMemoryLow, CodeQuotaExceeded},
 }
 
 // Status returns the HTTP status for the code, or 500 if this version does not know the code.
-func (c Code) Status() int { return cmp.Or(codeStatus[c], http.StatusInternalServerError) }
+func (c Code) Status() int {
+	for status, codes := range statusCodes { // order: each code is in one list
+		if slices.Contains(codes, c) {
+			return status
+		}
+	}
+	return http.StatusInternalServerError
+}

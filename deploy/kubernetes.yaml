@@ -104,7 +104,8 @@ spec:
           args:
             - --cluster=https://pontoon-1.pontoon-members:12379,https://pontoon-2.pontoon-members:12379,https://pontoon-3.pontoon-members:12379
             - --allowed-hosts=pontoon,pontoon.$(NAMESPACE),pontoon.$(NAMESPACE).svc,pontoon.$(NAMESPACE).svc.cluster.local,pontoon-members,pontoon-members.$(NAMESPACE),pontoon-members.$(NAMESPACE).svc,pontoon-members.$(NAMESPACE).svc.cluster.local,$(POD).pontoon-members,$(POD).pontoon-members.$(NAMESPACE),$(POD).pontoon-members.$(NAMESPACE).svc,$(POD).pontoon-members.$(NAMESPACE).svc.cluster.local
-            - --data-dir=/data
+            # Some provisioners make the volume's root directory world-writable, which a data directory must not be.
+            - --data-dir=/data/member
             - --listen-health=:9122
             - --listen-etcd=:2379
             # Only a lost volume replaces a member. A pod that stops never changes the members.

@@ -17,7 +17,7 @@ etcd:
 
 tls:
   # Without TLS, there are no tokens: anyone who can reach a pod can read and change all data.
-  # Choose this before the installation.
+  # Set this before you install the chart.
   enabled: true
   # A Secret with the output of "pontoon secret" under the key cluster.secret. The chart does not generate it, because
   # the secret would change whenever the chart is rendered. Default: the name of the client Service.
@@ -33,7 +33,7 @@ backup:
   url: "" # s3://BUCKET/PREFIX; backups are off if it is empty
   endpoint: "" # URL of the S3 server; default: Amazon S3
   existingSecret: "" # a Secret with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY; default: the pod's role
-  recipients: [] # public keys from age-keygen; backups are not encrypted without one
+  recipients: [] # public keys from age-keygen; backups are not encrypted if this list is empty
   every: 24h
   keep: 7
 
@@ -41,7 +41,7 @@ storage: # Kubernetes cannot change these after installation
   size: 10Gi
   className: "" # default: the Kubernetes cluster's default storage class
 
-resources: # the data may use half of the memory limit
+resources: # enough for about 300 MB of keys and values; see "Sizing" in docs/operations.md
   requests: {cpu: 500m, memory: 1Gi}
   limits: {memory: 1Gi}
 

@@ -22,7 +22,7 @@ import (
 
 // progress is a writer that shows how many bytes have passed through it.
 type progress struct {
-	out     io.Writer // if nil, nothing is shown
+	out     io.Writer
 	bytes   int64
 	printed time.Time // when it was last shown
 }
@@ -32,12 +32,12 @@ func progressOf(c *cobra.Command) *progress {
 	if f, is := c.ErrOrStderr().(*os.File); is && logging.Terminal(f) {
 		return &progress{out: f, printed: time.Now()}
 	}
-	return &progress{}
+	return &progress{out: io.Discard}
 }
 
 func (p *progress) Write(b []byte) (int, error) {
 	p.bytes += int64(len(b))
-	if p.out != nil && time.Since(p.printed) > 200*time.Millisecond {
+	if time.Since(p.printed) > 200*time.Millisecond {
 		p.printed = time.Now()
 		fmt.Fprintf(p.out, "\r%d MB ", p.bytes/1e6)
 	}
@@ -45,11 +45,7 @@ func (p *progress) Write(b []byte) (int, error) {
 }
 
 // clear removes the progress from the terminal.
-func (p *progress) clear() {
-	if p.out != nil {
-		fmt.Fprint(p.out, "\r\033[K")
-	}
-}
+func (p *progress) clear() { fmt.Fprint(p.out, "\r\033[K") }
 
 func backupCommand() *cobra.Command {
 	var o client.ReadOptions
@@ -99,7 +95,7 @@ and a last line that confirms that nothing is missing. If the cluster has lost i
 		if err != nil {
 			return err
 		}
-		return c.report(end, func() string { return summarize(end) })
+		return c.report(end, summarize(end))
 	})
 }
 
@@ -210,7 +206,7 @@ func verifyCommand() *cobra.Command {
 			return err
 		}
 		defer s.Close()
-		return x.print(s.End, func() string { return "complete: " + summarize(s.End) })
+		return x.print(s.End, "complete: "+summarize(s.End))
 	})
 	return c
 }

@@ -30,7 +30,7 @@ prints the result so far. The exit code is 0 if any measured request succeeded.`
 		if res == nil {
 			return err
 		}
-		return cmp.Or(c.print(res, res.String), err)
+		return cmp.Or(c.print(res, res.String()), err)
 	})
 	f := c.Flags()
 	f.Lookup("json").Usage = "print the result as JSON"

@@ -180,9 +180,9 @@ func explain(err, stopped error) error {
 	return &exitError{code, text}
 }
 
-// print prints v as JSON if --json is set, and otherwise the result of lines.
-func (c *call) print(v any, lines func() string) error {
-	text, err := c.format(v, lines)
+// print prints v as JSON if --json is set, and otherwise text.
+func (c *call) print(v any, text string) error {
+	text, err := c.format(v, text)
 	if err == nil {
 		_, err = fmt.Fprint(c.OutOrStdout(), text)
 	}
@@ -190,23 +190,20 @@ func (c *call) print(v any, lines func() string) error {
 }
 
 // report is like print, for a command whose work is done: it succeeds even if the output pipe is closed.
-func (c *call) report(v any, lines func() string) error {
-	if err := c.print(v, lines); !errors.Is(err, syscall.EPIPE) {
+func (c *call) report(v any, text string) error {
+	if err := c.print(v, text); !errors.Is(err, syscall.EPIPE) {
 		return err
 	}
 	return nil
 }
 
-// format returns what print prints. lines may be nil if there is nothing to print without --json.
-func (c *call) format(v any, lines func() string) (string, error) {
+// format returns what print prints.
+func (c *call) format(v any, text string) (string, error) {
 	if c.json {
 		b, err := json.Marshal(v)
 		return string(b) + "\n", err
 	}
-	if lines == nil {
-		return "", nil
-	}
-	return lines(), nil
+	return text, nil
 }
 
 // arg returns argument i, or "" if there are fewer.

@@ -27,7 +27,7 @@ func getCommand() *cobra.Command {
 		Use:        "get KEY",
 		SuggestFor: []string{"cat", "read"},
 		Short:      "print the value of a key",
-		Example:    "  pontoon get app/colour\n  pontoon get app/colour --at 5m",
+		Example:    "  pontoon get app/color\n  pontoon get app/color --at 5m",
 	}
 	past := addMomentFlags(command, "at", "print the value as of")
 	return clusterCommand(command, 1, 1, func(c *call) error {
@@ -35,7 +35,7 @@ func getCommand() *cobra.Command {
 		if err := c.Do(c.Context(), http.MethodGet, "/v1/kv/"+url.PathEscape(c.args[0])+"?"+past.Encode(), nil, &e); err != nil {
 			return err
 		}
-		return c.print(e, func() string { return string(e.Value) })
+		return c.print(e, string(e.Value))
 	})
 }
 
@@ -46,7 +46,7 @@ func putCommand() *cobra.Command {
 		Use:        "put KEY [VALUE]",
 		SuggestFor: []string{"set", "write"},
 		Short:      "write a key; without VALUE or with -, read it from standard input",
-		Example: `  pontoon put app/colour blue
+		Example: `  pontoon put app/color blue
   pontoon put --ttl 30s hosts/a up
   pontoon put app/config < config.json`,
 	}
@@ -77,7 +77,7 @@ func putCommand() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		return c.print(api.Imported{Put: 1, Revision: revision}, nil)
+		return c.print(api.Imported{Put: 1, Revision: revision}, "")
 	})
 }
 
@@ -87,7 +87,7 @@ func delCommand() *cobra.Command {
 		Use:        "del KEY | --prefix P",
 		SuggestFor: []string{"delete", "rm", "remove"},
 		Short:      "delete a key, or all keys with a prefix",
-		Example:    "  pontoon del app/colour\n  pontoon del --prefix app/",
+		Example:    "  pontoon del app/color\n  pontoon del --prefix app/",
 	}
 	c.Flags().StringVar(&prefix, "prefix", "", "delete all keys that start with `P`")
 	return clusterCommand(c, 0, 1, func(c *call) error {
@@ -103,7 +103,7 @@ func delCommand() *cobra.Command {
 		if n == 0 {
 			return &exitError{4, "key not found; nothing was deleted"}
 		}
-		return c.print(api.Deleted{Deleted: n, Revision: result.Revision}, nil)
+		return c.print(api.Deleted{Deleted: n, Revision: result.Revision}, "")
 	})
 }
 
@@ -124,19 +124,17 @@ func lsCommand() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		return c.print(list, func() string {
-			if values {
-				return formatValues(list)
+		if values {
+			return c.print(list, formatValues(list))
+		}
+		var b strings.Builder
+		for _, e := range list.Items {
+			if long {
+				fmt.Fprintf(&b, "%10d %8d %10s  ", e.ModRevision, len(e.Value), remainingTTL(e))
 			}
-			var b strings.Builder
-			for _, e := range list.Items {
-				if long {
-					fmt.Fprintf(&b, "%10d %8d %10s  ", e.ModRevision, len(e.Value), remainingTTL(e))
-				}
-				fmt.Fprintln(&b, oneLine(e.Key))
-			}
-			return b.String()
-		})
+			fmt.Fprintln(&b, oneLine(e.Key))
+		}
+		return c.print(list, b.String())
 	})
 }
 
@@ -180,7 +178,7 @@ func (c *call) putUnder(lock string, put client.Op) error {
 	if !result.Succeeded {
 		return &exitError{4, "lock " + lock + " is no longer held; nothing was written"}
 	}
-	return c.print(api.Imported{Put: 1, Revision: result.Revision}, nil)
+	return c.print(api.Imported{Put: 1, Revision: result.Revision}, "")
 }
 
 func updateCommand() *cobra.Command {
@@ -208,7 +206,7 @@ not exist, the old value is empty. If the key has a TTL, it is removed.`,
 		if err != nil {
 			return err
 		}
-		return c.print(api.Imported{Put: 1, Revision: revision}, nil)
+		return c.print(api.Imported{Put: 1, Revision: revision}, "")
 	})
 }
 
@@ -263,13 +261,13 @@ func forEach[T any](c *call, all iter.Seq2[T, error], handle func(T) error) erro
 func (c *call) listHandler() func(api.List) error {
 	last := "-" // no list has this text
 	return func(list api.List) error {
-		text, err := c.format(list, func() string { return formatValues(list) })
+		text, err := c.format(list, formatValues(list))
 		if err != nil || text == last {
 			return err
 		}
 		last = text
 		if c.argv == nil {
-			return c.print(list, func() string { return text + "\n" })
+			return c.print(list, text+"\n")
 		}
 		revision := fmt.Sprint("PONTOON_REVISION=", list.Revision)
 		if err := c.run(context.WithoutCancel(c.Context()), strings.NewReader(text), revision); err != nil {
@@ -289,17 +287,15 @@ func (c *call) handleChange(change api.Change) error {
 			"deleted keys may be missing; to handle this, use --list, which shows all keys after each change\n", change.Revision)
 	}
 	if c.argv == nil {
-		return c.print(&change, func() string {
-			var b strings.Builder
-			for _, e := range change.Events {
-				fmt.Fprintf(&b, "%d %s %s", e.Entry.ModRevision, e.Type, oneLine(e.Entry.Key))
-				if e.Type == api.EventPut {
-					fmt.Fprintf(&b, "\t%s", oneLine(string(e.Entry.Value)))
-				}
-				b.WriteByte('\n')
+		var b strings.Builder
+		for _, e := range change.Events {
+			fmt.Fprintf(&b, "%d %s %s", e.Entry.ModRevision, e.Type, oneLine(e.Entry.Key))
+			if e.Type == api.EventPut {
+				fmt.Fprintf(&b, "\t%s", oneLine(string(e.Entry.Value)))
 			}
-			return b.String()
-		})
+			b.WriteByte('\n')
+		}
+		return c.print(&change, b.String())
 	}
 	for _, e := range change.Events {
 		if strings.Contains(e.Entry.Key, "\x00") || len(e.Entry.Key) > maxVariable {

@@ -19,11 +19,13 @@ import (
 	"pontoon/internal/base/membership"
 )
 
-// table returns the lines that write produces, with their tab-separated columns aligned.
-func table(write func(w *tabwriter.Writer)) string {
+// table returns the rows as lines, with their tab-separated columns aligned.
+func table(rows []string) string {
 	var b strings.Builder
 	w := tabwriter.NewWriter(&b, 0, 0, 2, ' ', 0)
-	write(w)
+	for _, row := range rows {
+		fmt.Fprintln(w, row)
+	}
 	_ = w.Flush() // to memory
 	return b.String()
 }
@@ -48,45 +50,37 @@ With --json, print one line per member: its status, or the error if it has not r
 		failures := make([]*client.Error, len(members)) // of members that have not responded
 		committed := uint64(0)
 		for i, m := range members {
-			if all[i], err = c.Status(c.Context(), m.ID); err != nil {
-				var is bool
-				if failures[i], is = errors.AsType[*client.Error](err); !is {
-					return err
-				}
+			s, err := c.Status(c.Context(), m.ID)
+			if all[i] = s; err != nil && !errors.As(err, &failures[i]) {
+				return err
 			}
 			committed = max(committed, all[i].CommittedIndex)
 		}
 		compareFlags(members, all)
 		findDataLimit(members, all)
-		if c.json {
-			for i := range members {
-				var line any = all[i]
-				if failures[i] != nil {
-					line = failures[i]
-				}
-				if err := c.print(line, nil); err != nil {
-					return err
-				}
+		var objects []any
+		rows := []string{"ID\tROLE\tADDRESS\tTERM\tAPPLIED\tLAG\tKEYS\tVERSION\tLEVEL\tPRIORITY\tSYNC\tPROBLEMS"}
+		for i, m := range members {
+			s := all[i]
+			if failures[i] != nil {
+				problems := strings.Join(append([]string{failures[i].Error()}, s.Problems...), "; ")
+				rows = append(rows, fmt.Sprintf("%d\t%s\t%s\t-\t-\t-\t-\t-\t-\t-\t-\t%s", m.ID, m.Role, m.PeerURLs[0], problems))
+				objects = append(objects, failures[i])
+				continue
 			}
-			return nil
+			lag := committed - min(committed, s.AppliedIndex)
+			problems := cmp.Or(strings.Join(s.Problems, "; "), "-")
+			rows = append(rows, fmt.Sprintf("%d\t%s\t%s\t%d\t%d\t%d\t%d\t%s\t%d\t%d\t%.1fms\t%s", m.ID, s.Role, m.PeerURLs[0],
+				s.Term, s.AppliedIndex, lag, s.Keys, s.Version, s.Level, s.LeaderPriority, 1000*s.SyncSeconds, problems))
+			objects = append(objects, s)
 		}
-		return c.print(nil, func() string {
-			return table(func(w *tabwriter.Writer) {
-				fmt.Fprintln(w, "ID\tROLE\tADDRESS\tTERM\tAPPLIED\tLAG\tKEYS\tVERSION\tLEVEL\tPRIORITY\tSYNC\tPROBLEMS")
-				for i, m := range members {
-					s := all[i]
-					if failures[i] != nil {
-						problems := strings.Join(append([]string{failures[i].Error()}, s.Problems...), "; ")
-						fmt.Fprintf(w, "%d\t%s\t%s\t-\t-\t-\t-\t-\t-\t-\t-\t%s\n", m.ID, m.Role, m.PeerURLs[0], problems)
-						continue
-					}
-					lag := committed - min(committed, s.AppliedIndex)
-					problems := cmp.Or(strings.Join(s.Problems, "; "), "-")
-					fmt.Fprintf(w, "%d\t%s\t%s\t%d\t%d\t%d\t%d\t%s\t%d\t%d\t%.1fms\t%s\n", m.ID, s.Role, m.PeerURLs[0],
-						s.Term, s.AppliedIndex, lag, s.Keys, s.Version, s.Level, s.LeaderPriority, 1000*s.SyncSeconds, problems)
-				}
-			})
-		})
+		if !c.json {
+			return c.print(nil, table(rows))
+		}
+		for _, object := range objects {
+			err = cmp.Or(err, c.print(object, ""))
+		}
+		return err
 	})
 }
 
@@ -166,7 +160,7 @@ healthy member while another one is down, or a voter without which the others wo
 		if err != nil {
 			return err
 		}
-		return c.print(m, func() string { return "removed " + describe(m) + "\n" })
+		return c.print(m, "removed "+describe(m)+"\n")
 	})
 }
 
@@ -205,18 +199,14 @@ func (c *call) listMembers() error {
 	if err != nil {
 		return err
 	}
-	return c.print(api.MemberList{Members: members}, func() string {
-		return table(func(w *tabwriter.Writer) {
-			fmt.Fprintln(w, "ID\tROLE\tPEERS\tCLIENTS")
-			for _, m := range members {
-				role := m.Role
-				if m.Leader {
-					role = api.RoleLeader
-				}
-				fmt.Fprintf(w, "%d\t%s\t%s\t%s\n", m.ID, role, strings.Join(m.PeerURLs, ","), m.ClientURL)
-			}
-		})
-	})
+	rows := []string{"ID\tROLE\tPEERS\tCLIENTS"}
+	for _, m := range members {
+		if m.Leader {
+			m.Role = api.RoleLeader
+		}
+		rows = append(rows, fmt.Sprintf("%d\t%s\t%s\t%s", m.ID, m.Role, strings.Join(m.PeerURLs, ","), m.ClientURL))
+	}
+	return c.print(api.MemberList{Members: members}, table(rows))
 }
 
 const memberHelp = `MEMBER is an ID or an address: a peer URL or client URL, its HOST:PORT, or a host with only one member.
@@ -270,14 +260,12 @@ func (c *call) addMember(add api.MemberAdd) error {
 	if err := c.Do(c.Context(), http.MethodPost, "/v1/members", add, &added); err != nil {
 		return err
 	}
-	return c.print(added, func() string {
-		var cluster []string
-		for _, m := range append(members, added) {
-			cluster = append(cluster, fmt.Sprintf("%d=%s", m.ID, m.PeerURLs[0]))
-		}
-		return fmt.Sprintf("pontoon --id %d --join%s --cluster %s\n",
-			added.ID, c.securityFlags(added), strings.Join(cluster, ","))
-	})
+	var cluster []string
+	for _, m := range append(members, added) {
+		cluster = append(cluster, fmt.Sprintf("%d=%s", m.ID, m.PeerURLs[0]))
+	}
+	return c.print(added, fmt.Sprintf("pontoon --id %d --join%s --cluster %s\n",
+		added.ID, c.securityFlags(added), strings.Join(cluster, ",")))
 }
 
 // securityFlags returns the flags with which a new member gets the same protection as the others. They follow from the
@@ -315,6 +303,6 @@ func leaderCommand() *cobra.Command {
 		if err := c.Do(c.Context(), http.MethodGet, "/v1/leader", nil, &l); err != nil {
 			return err
 		}
-		return c.print(l, func() string { return fmt.Sprintln(l.ID, l.ClientURL) })
+		return c.print(l, fmt.Sprintln(l.ID, l.ClientURL))
 	})
 }

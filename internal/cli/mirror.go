@@ -50,10 +50,8 @@ them from other users: PONTOON_FROM_USER, PONTOON_TO_TOKEN, and so on.`,
 		}
 		r, err := mirror.Run(context.WithoutCancel(c.Context()), c.Context().Done(), o)
 		if err == nil {
-			err = x.report(r, func() string {
-				return fmt.Sprintf("both clusters have the same %d keys and %d leases at revision %d; "+
-					"start the clients with the new addresses\n", r.Keys, r.Leases, r.Revision)
-			})
+			err = x.report(r, fmt.Sprintf("both clusters have the same %d keys and %d leases at revision %d; "+
+				"start the clients with the new addresses\n", r.Keys, r.Leases, r.Revision))
 		}
 		return explain(err, nil)
 	}

@@ -248,13 +248,11 @@ func (r *restore) writeAll() error {
 func (r *restore) wantsTokens() bool { return r.tokens == nil || *r.tokens }
 
 func (r *restore) reportRestored(done api.Imported) error {
-	return r.report(done, func() string {
-		expired := ""
-		if done.Skipped > 0 {
-			expired = fmt.Sprintf(", %d had expired", done.Skipped)
-		}
-		return fmt.Sprintf("%d keys restored%s; the store is at revision %d\n", done.Put, expired, done.Revision)
-	})
+	expired := ""
+	if done.Skipped > 0 {
+		expired = fmt.Sprintf(", %d had expired", done.Skipped)
+	}
+	return r.report(done, fmt.Sprintf("%d keys restored%s; the store is at revision %d\n", done.Put, expired, done.Revision))
 }
 
 // unfinished returns the error for a restore that failed, or that was stopped by a signal.

@@ -7,7 +7,6 @@ import (
 	"net/http"
 	"net/url"
 	"strings"
-	"text/tabwriter"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -47,7 +46,7 @@ func tokenCreateCommand() *cobra.Command {
 		if err := c.Do(c.Context(), http.MethodPost, "/v1/tokens", t, &created); err != nil {
 			return err
 		}
-		return c.print(created, func() string { return created.Token + "\n" })
+		return c.print(created, created.Token+"\n")
 	})
 }
 
@@ -61,13 +60,11 @@ func tokenListCommand() *cobra.Command {
 		if err := c.Do(c.Context(), http.MethodGet, "/v1/tokens", nil, &list); err != nil {
 			return err
 		}
-		return c.print(list, func() string {
-			return table(func(w *tabwriter.Writer) {
-				for _, t := range list.Tokens {
-					fmt.Fprintf(w, "%s\t%s\n", t.Name, rights(t))
-				}
-			})
-		})
+		var rows []string
+		for _, t := range list.Tokens {
+			rows = append(rows, t.Name+"\t"+rights(t))
+		}
+		return c.print(list, table(rows))
 	})
 }
 
@@ -131,12 +128,7 @@ can replace it everywhere. Leases and locks are kept.`,
 		if err := c.Do(c.Context(), http.MethodPost, "/v1/tokens/"+url.PathEscape(c.args[0]), u, &updated); err != nil {
 			return err
 		}
-		return c.print(updated, func() string {
-			if updated.Token == "" {
-				return updated.Name + "\t" + rights(updated) + "\n"
-			}
-			return updated.Token + "\n"
-		})
+		return c.print(updated, cmp.Or(updated.Token, updated.Name+"\t"+rights(updated))+"\n")
 	})
 }
 

@@ -76,13 +76,12 @@ func historyCommand() *cobra.Command {
 		if err := c.Do(c.Context(), http.MethodGet, "/v1/kv?"+q.Encode(), nil, &h); err != nil {
 			return err
 		}
-		return c.print(h, func() (text string) {
-			for _, e := range slices.Backward(h.Items) {
-				kind := map[bool]string{false: api.EventPut, true: api.EventDelete}[e.Deleted]
-				text += fmt.Sprintf("%d  %s  %-6s  %s\n", e.ModRevision, formatTime(e.Time), kind, oneLine(e.Key))
-			}
-			return text
-		})
+		var text string
+		for _, e := range slices.Backward(h.Items) {
+			kind := map[bool]string{false: api.EventPut, true: api.EventDelete}[e.Deleted]
+			text += fmt.Sprintf("%d  %s  %-6s  %s\n", e.ModRevision, formatTime(e.Time), kind, oneLine(e.Key))
+		}
+		return c.print(h, text)
 	})
 }
 
@@ -147,7 +146,7 @@ func (c *call) showPlan(f *planFlags, p *api.Plan, title string) error {
 	group(p.Delete, "delete", "")
 	text += fmt.Sprintf("%d to create, %d to overwrite, %d to delete\n", p.Create.Count, p.Overwrite.Count, p.Delete.Count)
 	if f.dryRun {
-		return c.print(p, func() string { return text })
+		return c.print(p, text)
 	}
 	c.PrintErr(text)
 	return nil
@@ -183,7 +182,7 @@ func undoCommand() *cobra.Command {
 The command prints a plan, asks for confirmation, and applies the plan as one atomic change. By default,
 it only recreates deleted keys. Keys with leases are skipped. If a key in the plan changes before the
 plan is applied, nothing is applied.`,
-		Example: "  pontoon undo --prefix app/ --to 5m\n  pontoon undo app/colour --revision 41 --overwrite",
+		Example: "  pontoon undo --prefix app/ --to 5m\n  pontoon undo app/color --revision 41 --overwrite",
 	}
 	q, f := addMomentFlags(command, "to", "go back to"), addPlanFlags(command)
 	command.MarkFlagsOneRequired("to", "revision")
@@ -231,7 +230,5 @@ func (c *call) undo(f *planFlags, q url.Values) error {
 		c.PrintErrf("more keys remain: run the command again, with --revision %d\n", p.Revision)
 	}
 	result := map[string]any{"put": done.Put, "deleted": done.Deleted, "revision": done.Revision, "more": p.More}
-	return c.report(result, func() string {
-		return fmt.Sprintf("revision %d: %d written, %d deleted\n", done.Revision, done.Put, done.Deleted)
-	})
+	return c.report(result, fmt.Sprintf("revision %d: %d written, %d deleted\n", done.Revision, done.Put, done.Deleted))
 }

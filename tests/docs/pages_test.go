@@ -236,7 +236,7 @@ func TestReadmeNames(t *testing.T) {
 			t.Errorf("the documents mention the variable PONTOON_%s, but there is no flag --%s", m[1], name)
 		}
 	}
-	if reserve := fmt.Sprintf("`--disk-reserve` (%s)", flags["disk-reserve"]); !strings.Contains(text, reserve) {
+	if reserve := fmt.Sprintf("`--disk-reserve` (default `%s`)", flags["disk-reserve"]); !strings.Contains(text, reserve) {
 		t.Errorf("the documents do not contain %q", reserve)
 	}
 	for name, value := range map[string]string{

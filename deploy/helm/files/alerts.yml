@@ -22,7 +22,7 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.job }} has no leader, so writes fail."
+          summary: "{{ $labels.job }} has no leader, so writes are failing."
           runbook_url: docs/runbook.md#there-is-no-leader
       - alert: PontoonRequestsFailing
         # Counts both APIs, but not health checks, streams or client errors.
@@ -39,14 +39,14 @@ groups:
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $value | humanizePercentage }} of the requests to {{ $labels.job }} fail."
+          summary: "{{ $value | humanizePercentage }} of the requests to {{ $labels.job }} are failing."
           runbook_url: docs/runbook.md#requests-fail
       - alert: PontoonDiverged
         expr: pontoon_diverged == 1
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "The data of {{ $labels.instance }} differs from the majority's, so it serves no clients."
+          summary: "The data of {{ $labels.instance }} differs from the majority's, so the member is not serving clients."
           runbook_url: docs/runbook.md#a-member-has-diverged
       - alert: PontoonDiskLow
         # Fires before writes are rejected.
@@ -84,7 +84,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} is sending its clients to other members."
+          summary: "{{ $labels.instance }} is unavailable and is rejecting client requests."
           runbook_url: docs/runbook.md#a-member-is-missing
       - alert: PontoonRecovering
         expr: pontoon_recovering == 1
@@ -99,7 +99,7 @@ groups:
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "Heartbeats from {{ $labels.instance }} reach other members, but log entries do not."
+          summary: "Heartbeats from {{ $labels.instance }} are reaching other members, but log entries are not."
           runbook_url: docs/runbook.md#log-entries-are-lost
       - alert: PontoonLeaderUnstable
         expr: max by (job) (increase(pontoon_leader_changes_total[15m])) > 5
@@ -128,7 +128,7 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "Disk syncs on {{ $labels.instance }} take {{ $value | humanizeDuration }}."
+          summary: "Disk syncs on {{ $labels.instance }} are taking {{ $value | humanizeDuration }}."
           runbook_url: docs/runbook.md#the-cluster-is-slow
       - alert: PontoonCertificateExpiring
         # Members renew the certificates that they issue ten days before they expire. So either the renewal failed, or
@@ -139,6 +139,14 @@ groups:
         annotations:
           summary: "A certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}."
           runbook_url: docs/runbook.md#a-certificate-is-expiring
+      - alert: PontoonBackupFailing
+        # A failed backup is retried every minute. This alert does not depend on the interval between backups.
+        expr: increase(pontoon_backup_failures_total[15m]) > 0
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "The backups of {{ $labels.instance }} have been failing for an hour."
+          runbook_url: docs/runbook.md#backups-fail-or-are-old
       - alert: PontoonBackupOld
         # For daily backups. Members without --backup-dir do not have this metric. Without abs, a member whose clock is
         # ahead would hide that the others have no recent backup.
@@ -147,4 +155,4 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.job }} has no recent backup."
-          runbook_url: docs/runbook.md#the-last-backup-is-old
+          runbook_url: docs/runbook.md#backups-fail-or-are-old

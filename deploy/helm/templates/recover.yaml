@@ -13,7 +13,7 @@ spec:
       containers:
         - name: recover
           {{- include "pontoon.containerSettings" $ | nindent 10 }}
-          args: [recover, --data-dir=/data, --dry-run={{ $.Values.recover.dryRun }}]
+          args: [recover, --data-dir=/data/member, --dry-run={{ $.Values.recover.dryRun }}]
           volumeMounts: [{name: data, mountPath: /data}]
       volumes:
         - {name: data, persistentVolumeClaim: {claimName: data-{{ include "pontoon.name" $ }}-{{ . }}}}

@@ -61,7 +61,8 @@ spec:
           args:
             - --cluster={{ include "pontoon.urls" (list . 12379) }}
             - --allowed-hosts={{ include "pontoon.hosts" (list . "$(NAMESPACE)" "$(POD)") }}
-            - --data-dir=/data
+            # Some provisioners make the volume's root directory world-writable, which a data directory must not be.
+            - --data-dir=/data/member
             - --listen-health=:9122
             {{- if .Values.etcd.enabled }}
             - --listen-etcd=:2379

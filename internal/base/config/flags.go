@@ -9,6 +9,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/agnivade/levenshtein"
 	"github.com/spf13/pflag"
 )
 
@@ -116,7 +117,7 @@ func SetFromVariable(fs *pflag.FlagSet, flag, value string) error {
 // word is similar. words must not be empty.
 func Closest(name string, words []string) string {
 	distance := func(word string) int {
-		d := editDistance(name, word)
+		d := levenshtein.ComputeDistance(name, word)
 		for _, contains := range []func(string, string) bool{strings.HasPrefix, strings.HasSuffix} {
 			if contains(word, name) || contains(name, word) { // such as data for data-dir
 				d = min(d, 1)
@@ -131,25 +132,4 @@ func Closest(name string, words []string) string {
 		return ""
 	}
 	return closest
-}
-
-// editDistance returns the Levenshtein distance: the minimum number of bytes to replace, insert or delete.
-func editDistance(a, b string) int {
-	row := make([]int, len(b)+1) // distances from the part of a that was read so far to each prefix of b
-	for j := range row {
-		row[j] = j
-	}
-	for i := range len(a) {
-		diagonal := row[0]
-		row[0] = i + 1
-		for j := range len(b) {
-			replace := diagonal
-			if a[i] != b[j] {
-				replace++
-			}
-			diagonal = row[j+1]
-			row[j+1] = min(replace, diagonal+1, row[j]+1)
-		}
-	}
-	return row[len(b)]
 }

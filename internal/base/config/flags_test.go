@@ -101,12 +101,4 @@ func TestClosest(t *testing.T) {
 			t.Errorf("%s: %s, want %s", word, got, want)
 		}
 	}
-	for _, x := range []struct {
-		a, b string
-		want int
-	}{{"", "", 0}, {"", "abc", 3}, {"kitten", "sitting", 3}, {"abc", "ca", 3}, {"flaw", "lawn", 2}} {
-		if got, back := editDistance(x.a, x.b), editDistance(x.b, x.a); got != x.want || back != x.want {
-			t.Errorf("%q to %q: %d and %d, want %d", x.a, x.b, got, back, x.want)
-		}
-	}
 }

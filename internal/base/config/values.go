@@ -3,8 +3,10 @@ package config
 import (
 	"errors"
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
+	"unicode"
 
 	"go.uber.org/zap/zapcore"
 )
@@ -40,32 +42,25 @@ func (d decimal[T]) Set(s string) error {
 // byteSize is a flag value: a number of bytes, with an optional suffix KiB, MiB or GiB.
 type byteSize int64
 
+var sizeUnits = []string{"", "KiB", "MiB", "GiB"}
+
 func (b *byteSize) String() string {
-	n := int64(*b)
-	for _, u := range []struct {
-		size int64
-		name string
-	}{{1 << 30, "GiB"}, {1 << 20, "MiB"}, {1 << 10, "KiB"}} {
-		if n != 0 && n%u.size == 0 {
-			return strconv.FormatInt(n/u.size, 10) + u.name
-		}
+	n, unit := int64(*b), 0
+	for n != 0 && n%1024 == 0 && unit+1 < len(sizeUnits) {
+		n, unit = n/1024, unit+1
 	}
-	return strconv.FormatInt(n, 10)
+	return strconv.FormatInt(n, 10) + sizeUnits[unit]
 }
 
 func (*byteSize) Type() string { return "size" }
 
 func (b *byteSize) Set(s string) error {
-	unit := int64(1)
-	for name, u := range map[string]int64{"KiB": 1 << 10, "MiB": 1 << 20, "GiB": 1 << 30} {
-		if rest, ok := strings.CutSuffix(s, name); ok {
-			s, unit = rest, u
-		}
-	}
-	n, err := strconv.ParseInt(s, 10, 64)
-	if err != nil || n < 0 || n > (1<<62)/unit {
+	number := strings.TrimRightFunc(s, unicode.IsLetter)
+	shift := 10 * slices.Index(sizeUnits, s[len(number):])
+	n, err := strconv.ParseInt(number, 10, 64)
+	if err != nil || shift < 0 || n < 0 || n > 1<<62>>shift {
 		return errors.New("must be a size such as 65536, 512KiB or 64MiB")
 	}
-	*b = byteSize(n * unit)
+	*b = byteSize(n << shift)
 	return nil
 }

@@ -177,15 +177,8 @@ func (look gauges) Collect(c chan<- prometheus.Metric) {
 }
 
 func number(v reflect.Value) float64 {
-	switch {
-	case v.Kind() == reflect.Bool && v.Bool():
-		return 1
-	case v.CanFloat():
-		return v.Float()
-	case v.CanInt():
-		return float64(v.Int())
-	case v.CanUint():
-		return float64(v.Uint())
+	if v.Kind() == reflect.Bool {
+		return map[bool]float64{true: 1}[v.Bool()]
 	}
-	return 0
+	return v.Convert(reflect.TypeFor[float64]()).Float()
 }

@@ -17,10 +17,10 @@ func BenchmarkPublish(b *testing.B) {
 		key    string
 		wanted int // number of watchers that receive the event
 	}{
-		{"keys", func(i int) Filter { return Filter{Keys: []string{fmt.Sprintf("job/%05d", i)}} }, "job/00042", 1},
-		{"keys-none", func(i int) Filter { return Filter{Keys: []string{fmt.Sprintf("job/%05d", i)}} }, "job/none", 0},
-		{"prefixes", func(i int) Filter { return Filter{Prefixes: []string{fmt.Sprintf("job/%05d/", i)}} }, "job/00042/x", 1},
-		{"one-prefix", func(int) Filter { return Filter{Prefixes: []string{"job/"}} }, "job/00042", watchers},
+		{"keys", func(i int) Filter { return Filter{Spans: []kv.Span{kv.SingleKey(fmt.Sprintf("job/%05d", i))}} }, "job/00042", 1},
+		{"keys-none", func(i int) Filter { return Filter{Spans: []kv.Span{kv.SingleKey(fmt.Sprintf("job/%05d", i))}} }, "job/none", 0},
+		{"prefixes", func(i int) Filter { return Filter{Spans: []kv.Span{kv.Prefix(fmt.Sprintf("job/%05d/", i))}} }, "job/00042/x", 1},
+		{"one-prefix", func(int) Filter { return Filter{Spans: []kv.Span{kv.Prefix("job/")}} }, "job/00042", watchers},
 		{"spans", func(i int) Filter {
 			return Filter{Spans: []kv.Span{{Start: fmt.Sprintf("job/%05d", i), End: fmt.Sprintf("job/%05d", i+1)}}}
 		}, "job/00042", 1},
@@ -65,7 +65,7 @@ func BenchmarkPublishLarge(b *testing.B) {
 	h := &Hub{}
 	var watchers []*Watcher
 	for range 10_000 {
-		w, err := h.Add(Filter{Prefixes: []string{"job/"}}, 0)
+		w, err := h.Add(Filter{Spans: []kv.Span{kv.Prefix("job/")}}, 0)
 		if err != nil {
 			b.Fatal(err)
 		}
@@ -91,13 +91,13 @@ func BenchmarkPublishLarge(b *testing.B) {
 func BenchmarkAddClose(b *testing.B) {
 	h := &Hub{}
 	for range 10_000 {
-		if _, err := h.Add(Filter{Prefixes: []string{"job/"}}, 0); err != nil {
+		if _, err := h.Add(Filter{Spans: []kv.Span{kv.Prefix("job/")}}, 0); err != nil {
 			b.Fatal(err)
 		}
 	}
 	b.ReportAllocs()
 	for b.Loop() {
-		w, err := h.Add(Filter{Prefixes: []string{"job/"}}, 0)
+		w, err := h.Add(Filter{Spans: []kv.Span{kv.Prefix("job/")}}, 0)
 		if err != nil {
 			b.Fatal(err)
 		}

@@ -117,7 +117,7 @@ func TestCursorMatchesReference(t *testing.T) {
 
 func checkCursor(t *rapid.T) {
 	m := &cursorModel{store: newStore(t, &Hub{})}
-	m.filter = Filter{Prefixes: []string{"a"}, NoDeletes: rapid.Bool().Draw(t, "no deletes")}
+	m.filter = Filter{Spans: []kv.Span{kv.Prefix("a")}, NoDeletes: rapid.Bool().Draw(t, "no deletes")}
 	m.hub.SetQueue(rapid.IntRange(1, 4).Draw(t, "queue"), DefaultMaxBytes)
 	m.apply(atomically("b"))
 	for range rapid.IntRange(0, 8).Draw(t, "old revisions") {

@@ -61,12 +61,6 @@ func (x *index) add(w *Watcher, f *Filter) {
 		}
 	}
 	x.all[w] = true
-	for _, key := range f.Keys {
-		x.join(w, kv.SingleKey(key))
-	}
-	for _, p := range f.Prefixes {
-		x.join(w, kv.Prefix(p))
-	}
 	for _, s := range f.Spans {
 		x.join(w, s)
 	}

@@ -11,7 +11,7 @@ import (
 // when its events are in all queues.
 func TestDeliveredIsNotAhead(t *testing.T) {
 	var h Hub
-	w := add(t, &h, Filter{Prefixes: []string{""}}, 1)
+	w := add(t, &h, Filter{Spans: []kv.Span{kv.Prefix("")}}, 1)
 	w.mu.Lock() // so that Publish cannot queue the event
 	done := make(chan struct{})
 	go func() { publish(&h, 2, "a"); close(done) }()
@@ -47,7 +47,7 @@ func TestOneRevisionIsCompacted(t *testing.T) {
 		apply(kv.Command{Op: kv.OpPut, Key: "a"})
 	}
 	var h Hub
-	w := add(t, &h, Filter{Keys: []string{"a"}}, 2)
+	w := add(t, &h, Filter{Spans: []kv.Span{kv.SingleKey("a")}}, 2)
 	apply(kv.Command{Op: kv.OpCompact, Revision: 4})
 	changes := s.History()
 	if changes.Compacted() != 3 || changes.Revision() != 4 {

@@ -55,10 +55,7 @@ func (n *referenceHub) publish(revision int64, events []kv.Event, large bool) {
 		var keys []string
 		for _, e := range events {
 			key := e.Entry.Key
-			wanted := slices.Contains(w.f.Keys, key)
-			for _, p := range w.f.Prefixes {
-				wanted = wanted || strings.HasPrefix(key, p)
-			}
+			wanted := false
 			for _, s := range w.f.Spans {
 				wanted = wanted || s.Contains(key)
 			}
@@ -112,10 +109,14 @@ var genKey = rapid.StringMatching(`[ab]{0,4}`)
 
 func genFilter(t *rapid.T) Filter {
 	f := Filter{
-		Keys:      rapid.SliceOfN(genKey, 0, 3).Draw(t, "keys"),
-		Prefixes:  rapid.SliceOfN(genKey, 0, 3).Draw(t, "prefixes"),
 		NoPuts:    rapid.IntRange(0, 4).Draw(t, "puts") == 0,
 		NoDeletes: rapid.IntRange(0, 4).Draw(t, "deletes") == 0,
+	}
+	for _, key := range rapid.SliceOfN(genKey, 0, 3).Draw(t, "keys") {
+		f.Spans = append(f.Spans, kv.SingleKey(key))
+	}
+	for _, prefix := range rapid.SliceOfN(genKey, 0, 3).Draw(t, "prefixes") {
+		f.Spans = append(f.Spans, kv.Prefix(prefix))
 	}
 	for range rapid.IntRange(0, 2).Draw(t, "spans") {
 		start := genKey.Draw(t, "start")

@@ -8,7 +8,7 @@
 // [Watcher] is a bounded queue of messages, with a channel that wakes its reader:
 //
 //	var hub watch.Hub
-//	w, err := hub.Add(watch.Filter{Prefixes: []string{"jobs/"}}, revision)
+//	w, err := hub.Add(watch.Filter{Spans: []kv.Span{kv.Prefix("jobs/")}}, revision)
 //	...
 //	defer w.Close()
 //	var batch [16]watch.Message
@@ -37,7 +37,6 @@ import (
 	"cmp"
 	"iter"
 	"slices"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"unsafe"
@@ -55,11 +54,8 @@ const (
 // eventBytes is the size of an event without its keys and values. It matters for revisions with many small events.
 const eventBytes = int64(unsafe.Sizeof(kv.Event{}))
 
-// Filter selects the events whose key matches any of its keys, prefixes or spans. An event that matches several of
-// them is delivered once.
+// Filter selects the events whose key is in any of its spans. An event that matches several of them is delivered once.
 type Filter struct {
-	Keys      []string
-	Prefixes  []string // an empty prefix matches all keys
 	Spans     []kv.Span
 	NoPuts    bool
 	NoDeletes bool
@@ -71,10 +67,7 @@ func (f *Filter) Wants(e *kv.Event) bool {
 	if e.Deleted && f.NoDeletes || !e.Deleted && f.NoPuts {
 		return false
 	}
-	key := e.Entry.Key
-	return slices.Contains(f.Keys, key) ||
-		slices.ContainsFunc(f.Prefixes, func(p string) bool { return strings.HasPrefix(key, p) }) ||
-		slices.ContainsFunc(f.Spans, func(s kv.Span) bool { return s.Contains(key) })
+	return slices.ContainsFunc(f.Spans, func(s kv.Span) bool { return s.Contains(e.Entry.Key) })
 }
 
 // Message has the events of one revision that a watcher wants: at least one, sorted by key.

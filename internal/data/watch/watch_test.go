@@ -76,16 +76,16 @@ func TestFilter(t *testing.T) {
 		want   string
 	}{
 		{"empty filter", Filter{}, ""},
-		{"key", Filter{Keys: []string{"b"}}, "1:b 2:-b"},
-		{"same key twice", Filter{Keys: []string{"b", "b"}}, "1:b 2:-b"},
-		{"two keys", Filter{Keys: []string{"c", "a"}}, "1:a 3:a,c"},
-		{"key is a prefix of others", Filter{Keys: []string{"aa"}}, ""},
-		{"empty prefix", Filter{Prefixes: []string{""}}, "1:a,b 2:aab,-b 3:a,-ab,b/x,c"},
-		{"prefix", Filter{Prefixes: []string{"a"}}, "1:a 2:aab 3:a,-ab"},
-		{"longer prefix", Filter{Prefixes: []string{"aa"}}, "2:aab"},
-		{"prefix longer than all keys", Filter{Prefixes: []string{"aaaaaaaa"}}, ""},
-		{"nested prefixes", Filter{Prefixes: []string{"a", "aa", "aab"}}, "1:a 2:aab 3:a,-ab"},
-		{"keys and prefix", Filter{Keys: []string{"aab", "c"}, Prefixes: []string{"a"}}, "1:a 2:aab 3:a,-ab,c"},
+		{"key", Filter{Spans: []kv.Span{kv.SingleKey("b")}}, "1:b 2:-b"},
+		{"same key twice", Filter{Spans: []kv.Span{kv.SingleKey("b"), kv.SingleKey("b")}}, "1:b 2:-b"},
+		{"two keys", Filter{Spans: []kv.Span{kv.SingleKey("c"), kv.SingleKey("a")}}, "1:a 3:a,c"},
+		{"key is a prefix of others", Filter{Spans: []kv.Span{kv.SingleKey("aa")}}, ""},
+		{"empty prefix", Filter{Spans: []kv.Span{kv.Prefix("")}}, "1:a,b 2:aab,-b 3:a,-ab,b/x,c"},
+		{"prefix", Filter{Spans: []kv.Span{kv.Prefix("a")}}, "1:a 2:aab 3:a,-ab"},
+		{"longer prefix", Filter{Spans: []kv.Span{kv.Prefix("aa")}}, "2:aab"},
+		{"prefix longer than all keys", Filter{Spans: []kv.Span{kv.Prefix("aaaaaaaa")}}, ""},
+		{"nested prefixes", Filter{Spans: []kv.Span{kv.Prefix("a"), kv.Prefix("aa"), kv.Prefix("aab")}}, "1:a 2:aab 3:a,-ab"},
+		{"keys and prefix", Filter{Spans: []kv.Span{kv.SingleKey("aab"), kv.SingleKey("c"), kv.Prefix("a")}}, "1:a 2:aab 3:a,-ab,c"},
 		{"span", Filter{Spans: []kv.Span{{Start: "ab", End: "c"}}}, "1:b 2:-b 3:-ab,b/x"},
 		{"span without end", Filter{Spans: []kv.Span{{Start: "b/"}}}, "3:b/x,c"},
 		{"empty span", Filter{Spans: []kv.Span{{Start: "b", End: "b"}}}, ""},
@@ -96,10 +96,10 @@ func TestFilter(t *testing.T) {
 			"overlapping spans", Filter{Spans: []kv.Span{{Start: "a", End: "b"}, {Start: "ab", End: "b0"}}},
 			"1:a,b 2:aab,-b 3:a,-ab,b/x",
 		},
-		{"first and last event", Filter{Keys: []string{"a"}, Spans: []kv.Span{{Start: "c"}}}, "1:a 3:a,c"},
-		{"no puts", Filter{Prefixes: []string{""}, NoPuts: true}, "2:-b 3:-ab"},
-		{"no deletes", Filter{Prefixes: []string{""}, NoDeletes: true}, "1:a,b 2:aab 3:a,b/x,c"},
-		{"no puts, some messages empty", Filter{Prefixes: []string{"a"}, Keys: []string{"c"}, NoPuts: true}, "3:-ab"},
+		{"first and last event", Filter{Spans: []kv.Span{kv.SingleKey("a"), {Start: "c"}}}, "1:a 3:a,c"},
+		{"no puts", Filter{Spans: []kv.Span{kv.Prefix("")}, NoPuts: true}, "2:-b 3:-ab"},
+		{"no deletes", Filter{Spans: []kv.Span{kv.Prefix("")}, NoDeletes: true}, "1:a,b 2:aab 3:a,b/x,c"},
+		{"no puts, some messages empty", Filter{Spans: []kv.Span{kv.SingleKey("c"), kv.Prefix("a")}, NoPuts: true}, "3:-ab"},
 	}
 	for _, together := range []bool{false, true} {
 		h := &Hub{}
@@ -161,7 +161,7 @@ func checkEmpty(t tester, h *Hub) {
 
 func TestAfter(t *testing.T) {
 	h := &Hub{}
-	all := Filter{Prefixes: []string{""}}
+	all := Filter{Spans: []kv.Span{kv.Prefix("")}}
 	w := add(t, h, all, 5) // the publisher has not reached this revision yet
 	publish(h, 4, "a")
 	publish(h, 5, "a")
@@ -185,7 +185,7 @@ func TestAfter(t *testing.T) {
 // A publisher can skip the revisions before the first watcher.
 func TestPublished(t *testing.T) {
 	h := &Hub{}
-	all := Filter{Prefixes: []string{""}}
+	all := Filter{Spans: []kv.Span{kv.Prefix("")}}
 	want := func(published int64) {
 		t.Helper()
 		if h.Published() != published {
@@ -222,7 +222,7 @@ func TestPublished(t *testing.T) {
 // Delivered stays behind the messages in the queue, and advances with revisions that the watcher does not want.
 func TestDelivered(t *testing.T) {
 	h := &Hub{}
-	w := add(t, h, Filter{Keys: []string{"a"}}, 0)
+	w := add(t, h, Filter{Spans: []kv.Span{kv.SingleKey("a")}}, 0)
 	for r := int64(1); r <= 10; r++ {
 		publish(h, r, []string{"a", "b"}[r%2]) // even: a
 	}
@@ -245,7 +245,7 @@ func TestDelivered(t *testing.T) {
 
 func TestWake(t *testing.T) {
 	h := &Hub{}
-	w := add(t, h, Filter{Keys: []string{"a"}}, 0)
+	w := add(t, h, Filter{Spans: []kv.Span{kv.SingleKey("a")}}, 0)
 	awake := func() bool {
 		select {
 		case <-w.Wake():
@@ -265,7 +265,7 @@ func TestWake(t *testing.T) {
 	}
 	for name, end := range map[string]func(*Hub){"lost": (*Hub).Lost, "closed": (*Hub).Close} {
 		h = &Hub{}
-		w = add(t, h, Filter{Keys: []string{"a"}}, 3)
+		w = add(t, h, Filter{Spans: []kv.Span{kv.SingleKey("a")}}, 3)
 		if end(h); !awake() {
 			t.Errorf("%s: not woken", name)
 		}
@@ -281,7 +281,7 @@ func TestWake(t *testing.T) {
 func TestOnWake(t *testing.T) {
 	h := &Hub{}
 	h.SetQueue(1, 1<<20)
-	w, calls := add(t, h, Filter{Keys: []string{"a"}}, 0), 0
+	w, calls := add(t, h, Filter{Spans: []kv.Span{kv.SingleKey("a")}}, 0), 0
 	w.OnWake(func() { calls++ })
 	for i, want := range []int{1, 2, 3, 3} { // revision 1 is queued, 2 ends the watcher, and 3 does not reach it
 		if calls != want {
@@ -294,8 +294,8 @@ func TestOnWake(t *testing.T) {
 func TestFullQueueCuts(t *testing.T) {
 	h := &Hub{}
 	h.SetQueue(3, 1<<20)
-	w := add(t, h, Filter{Keys: []string{"a"}}, 0)
-	other := add(t, h, Filter{Keys: []string{"a", "b"}}, 0)
+	w := add(t, h, Filter{Spans: []kv.Span{kv.SingleKey("a")}}, 0)
+	other := add(t, h, Filter{Spans: []kv.Span{kv.SingleKey("a"), kv.SingleKey("b")}}, 0)
 	ended := 0
 	w.OnEnd(func() {
 		ended++
@@ -341,7 +341,7 @@ func TestQueueCountsBytes(t *testing.T) {
 	}
 	h := &Hub{}
 	h.SetQueue(100, 10_000)
-	w := add(t, h, Filter{Keys: []string{"a"}}, 0)
+	w := add(t, h, Filter{Spans: []kv.Span{kv.SingleKey("a")}}, 0)
 	h.Publish(1, large(1, 50_000)) // a single message may exceed the limit
 	if got, st := takeAll(w, 1); got != "1:a" || st.Cut {
 		t.Errorf("got %q, %+v", got, st)
@@ -358,7 +358,7 @@ func TestQueueCountsBytes(t *testing.T) {
 }
 
 func TestLostAndClose(t *testing.T) {
-	all := Filter{Prefixes: []string{""}}
+	all := Filter{Spans: []kv.Span{kv.Prefix("")}}
 	h := &Hub{}
 	h.SetLimit(2)
 	ended := 0
@@ -400,7 +400,7 @@ func TestLostAndClose(t *testing.T) {
 // A watcher that ends has received all events up to the revision after which it can resume, even if other watchers
 // return and the publisher continues while the remaining ones are being notified.
 func TestEndedWatchersSkipNothing(t *testing.T) {
-	all := Filter{Prefixes: []string{""}}
+	all := Filter{Spans: []kv.Span{kv.Prefix("")}}
 	for name, end := range map[string]func(*Hub){"lost": (*Hub).Lost, "close": (*Hub).Close} {
 		h := &Hub{}
 		var watchers [3]*Watcher
@@ -426,8 +426,8 @@ func TestEndedWatchersSkipNothing(t *testing.T) {
 // memory.
 func TestEventsAreShared(t *testing.T) {
 	h := &Hub{}
-	a, b := add(t, h, Filter{Prefixes: []string{"a"}}, 0), add(t, h, Filter{Prefixes: []string{"a"}}, 0)
-	one := add(t, h, Filter{Keys: []string{"a1"}}, 0)
+	a, b := add(t, h, Filter{Spans: []kv.Span{kv.Prefix("a")}}, 0), add(t, h, Filter{Spans: []kv.Span{kv.Prefix("a")}}, 0)
+	one := add(t, h, Filter{Spans: []kv.Span{kv.SingleKey("a1")}}, 0)
 	events := []kv.Event{event(1, "a1"), event(1, "a2"), event(1, "b1"), event(1, "b2"), event(1, "b3")}
 	h.Publish(1, events)
 	take := func(w *Watcher) []kv.Event {
@@ -452,9 +452,7 @@ func TestPublishDoesNotAllocate(t *testing.T) {
 	h := &Hub{}
 	for i := range 100 {
 		add(t, h, Filter{
-			Keys:     []string{fmt.Sprint("k", i)},
-			Prefixes: []string{fmt.Sprint("p", i)},
-			Spans:    []kv.Span{{Start: "s", End: "t"}},
+			Spans: []kv.Span{kv.SingleKey(fmt.Sprint("k", i)), kv.Prefix(fmt.Sprint("p", i)), {Start: "s", End: "t"}},
 		}, 0)
 	}
 	events := []kv.Event{event(1, "other"), event(1, "pother")}
@@ -477,7 +475,7 @@ func TestConcurrent(t *testing.T) {
 			at := int64(0)
 			for at < last {
 				state.RLock()
-				w, err := h.Add(Filter{Keys: []string{"a"}, Prefixes: []string{"a"}}, revision)
+				w, err := h.Add(Filter{Spans: []kv.Span{kv.SingleKey("a"), kv.Prefix("a")}}, revision)
 				at = revision
 				state.RUnlock()
 				if err != nil {

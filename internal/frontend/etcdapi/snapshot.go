@@ -61,11 +61,7 @@ func (s *Server) Snapshot(_ *pb.SnapshotRequest, out pb.Maintenance_SnapshotServ
 // sendSnapshot sends left bytes from f in chunks. If the client stops reading, its connection is closed, because it
 // would block other clients' snapshots.
 func (s *Server) sendSnapshot(out pb.Maintenance_SnapshotServer, f io.Reader, left int64) (err error) {
-	stuck := time.AfterFunc(s.sendTimeout, func() {
-		if c := connOf(out.Context()); c != nil { // otherwise it uses JSON, and package httpapi has a timeout
-			_ = c.Close()
-		}
-	})
+	stuck := time.AfterFunc(s.sendTimeout, func() { disconnect(out.Context()) })
 	defer stuck.Stop()
 	for left > 0 && err == nil {
 		blob := make([]byte, min(left, chunkBytes))

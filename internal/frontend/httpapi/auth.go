@@ -59,8 +59,7 @@ func (c *Call) reads() []kv.Span {
 	case c.route.takes&optMatch != 0:
 		return nil // planUndo checks this, also for POST
 	case c.route.takes&optWatchKey != 0:
-		f := c.watchFilter()
-		return wantedSpans(&f)
+		return c.watchFilter().Spans
 	case c.route.path == "/v1/leases/{id}":
 		return nil // its keys are checked when they are known
 	}

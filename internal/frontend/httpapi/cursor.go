@@ -5,8 +5,6 @@ import (
 	"encoding/base64"
 	"encoding/binary"
 	"hash/crc32"
-	"math"
-	"strings"
 
 	"pontoon/internal/data/kv"
 )
@@ -54,28 +52,18 @@ func (k *listCursor) encode() string {
 // decodeCursor is the inverse of encode. Each cursor has exactly one encoding. The text describes the error, and is
 // empty if there is none.
 func decodeCursor(text string) (k listCursor, wrong string) {
-	const broken = "invalid cursor; pass `next` from the previous response unchanged"
 	b, err := cursorEncoding.DecodeString(text)
-	if err != nil || strings.ContainsAny(text, "\r\n") { // the decoder ignores line breaks
-		return k, broken
-	}
-	if len(b) > 0 && b[0] != cursorVersion {
+	if err == nil && len(b) > 0 && b[0] != cursorVersion {
 		return k, "invalid cursor, or one from another version of the server; start again from the first page"
 	}
-	if len(b) <= cursorHeader+cursorChecksum {
-		return k, broken
+	if len(b) > cursorHeader+cursorChecksum {
+		k.rolled, k.revision, k.query = b[1] == 1, int64(binary.BigEndian.Uint64(b[2:])), [8]byte(b[10:])
+		k.last = string(b[cursorHeader : len(b)-cursorChecksum])
 	}
-	sealed, sum := b[:len(b)-cursorChecksum], b[len(b)-cursorChecksum:]
-	if crc32.Checksum(sealed, crc32.MakeTable(crc32.Castagnoli)) != binary.BigEndian.Uint32(sum) {
-		return k, broken
+	if k.revision < 1 || k.encode() != text { // encoding it again checks everything else, including the checksum
+		return listCursor{}, "invalid cursor; pass `next` from the previous response unchanged"
 	}
-	revision := binary.BigEndian.Uint64(b[2:])
-	if b[1] > 1 || revision == 0 || revision > math.MaxInt64 {
-		return k, broken
-	}
-	return listCursor{
-		revision: int64(revision), query: [8]byte(b[10:]), last: string(sealed[cursorHeader:]), rolled: b[1] == 1,
-	}, ""
+	return k, ""
 }
 
 // walkHash identifies a query. It leaves out the options that may change from page to page: limit, timeout and

@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"io"
 	"net/http"
+	"sync"
 	"time"
 
 	"go.uber.org/zap"
@@ -54,12 +55,8 @@ func (c *Call) export() error {
 	if err := c.req.Acquire(c.api.l.MaxInFlight); err != nil {
 		return err
 	}
-	waits := true // on the store, which needs a slot
-	defer func() {
-		if waits {
-			c.req.Release()
-		}
-	}()
+	release := sync.OnceFunc(c.req.Release) // only the wait on the store needs a slot
+	defer release()
 	// The deadline applies to the wait for the clone. After that, the client must keep reading.
 	ctx, cancel := c.req.WithDeadline()
 	defer cancel()
@@ -70,8 +67,7 @@ func (c *Call) export() error {
 		if err := c.req.StillAllowed(); err != nil {
 			return err
 		}
-		waits = false
-		c.req.Release()
+		release()
 		c.exportHeaders(v)
 		end, err = exportEntries(v, c.opt.span, c.opt.isOn(optKeys), func(e *api.Entry) error {
 			p.entry(e)

@@ -9,6 +9,7 @@ import (
 	"net/http/pprof"
 	"sync"
 
+	"github.com/felixge/httpsnoop"
 	"go.uber.org/zap"
 
 	"pontoon/api"
@@ -46,9 +47,7 @@ func (c *Call) getConsole() error { return c.delegate(c.api.console) }
 
 // delegate lets another handler write the whole response.
 func (c *Call) delegate(h http.Handler) error {
-	rec := statusRecorder{ResponseWriter: c.w, status: http.StatusOK}
-	h.ServeHTTP(&rec, c.r)
-	c.status = rec.status
+	c.status = httpsnoop.CaptureMetrics(h, c.w, c.r).Code
 	return nil
 }
 
@@ -66,19 +65,6 @@ func (c *Call) writeChecks(checks func(context.Context) []frontend.Check) error 
 	_, _ = io.WriteString(c.w, text) // an error means that the client has left
 	return nil
 }
-
-// statusRecorder records the status that another handler sends, for the metrics.
-type statusRecorder struct {
-	http.ResponseWriter
-	status int
-}
-
-func (s *statusRecorder) WriteHeader(status int) {
-	s.status = status
-	s.ResponseWriter.WriteHeader(status)
-}
-
-func (s *statusRecorder) Unwrap() http.ResponseWriter { return s.ResponseWriter }
 
 // ServeStarting serves the health ports until stop is called, while the member is loading its data or waiting to join.
 // The member reports that it is live, so that a supervisor does not restart it, but not ready.

@@ -295,10 +295,7 @@ func (im *importer) failed(err error) error {
 
 // cut returns the error if the body stopped.
 func (im *importer) cut(err error) error {
-	first := im.line
-	if im.chunk.first != 0 {
-		first = im.chunk.first
-	}
+	first := cmp.Or(im.chunk.first, im.line)
 	return im.stopped(first, im.broken(lineText(im.line)+": "+err.Error()+"; nothing was applied from "+
 		lineText(first)+" on"))
 }

@@ -47,8 +47,7 @@ func (r *entryReader) next() (e importEntry, err error) {
 	for {
 		line, err := r.lines.next()
 		if err == io.EOF && r.restore && !r.ended {
-			return e, r.broken("the backup ends after " + strconv.FormatInt(r.line, 10) +
-				" lines, without its `end` line")
+			return e, r.broken("the backup ends after " + lineText(r.line) + ", without its `end` line")
 		}
 		if err == io.EOF {
 			return e, err

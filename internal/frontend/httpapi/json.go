@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"encoding/base64"
 	"errors"
+	"fmt"
 	"slices"
 	"strconv"
 	"strings"
@@ -254,18 +255,13 @@ func (r *jsonReader) text() ([]byte, error) {
 	return text, nil
 }
 
-// base64 reads a string with base64 (RFC 4648, section 4): padded, without line breaks.
-func (r *jsonReader) base64() ([]byte, error) {
-	s, err := r.text()
-	if err != nil {
-		return nil, err
-	}
-	b := make([]byte, base64.StdEncoding.DecodedLen(len(s)))
-	n, err := base64.StdEncoding.Strict().Decode(b, s)
+// base64 decodes a string that was just read (RFC 4648, section 4): padded, without line breaks.
+func (r *jsonReader) base64(s []byte) ([]byte, error) {
+	b, err := base64.StdEncoding.Strict().AppendDecode([]byte{}, s)
 	if err != nil || slices.Contains(s, '\n') || slices.Contains(s, '\r') {
 		return nil, r.bad("expected base64 with + and /, padding and no line breaks, not " + errs.Quote(string(s)))
 	}
-	return b[:n], nil
+	return b, nil
 }
 
 // integer reads a whole number between least and most.
@@ -351,32 +347,26 @@ func (r *jsonReader) duration(least, most time.Duration) (time.Duration, error) 
 
 // key reads a key with 1 to limit bytes, as text or as base64.
 func (r *jsonReader) key(asBase64 bool, limit int) (string, error) {
-	k, err := r.bytes(asBase64)
-	switch {
-	case err != nil:
-		return "", err
-	case len(k) == 0:
-		return "", r.bad("the key is empty")
-	case len(k) > limit:
-		return "", &httpError{err: errs.KeyTooLong, detail: r.place() + ": the key has " + strconv.Itoa(len(k)) +
-			" bytes; the limit is " + strconv.Itoa(limit)}
+	k, err := r.bytes(asBase64, int64(limit), "key", errs.KeyTooLong)
+	if err == nil && len(k) == 0 {
+		err = r.bad("the key is empty")
 	}
-	return string(k), nil
+	return string(k), err
 }
 
 // value reads a value of up to limit bytes, which may be part of data. It is never nil.
 func (r *jsonReader) value(asBase64 bool, limit int64) ([]byte, error) {
-	v, err := r.bytes(asBase64)
-	if err == nil && int64(len(v)) > limit {
-		err = &httpError{err: errs.TooLarge, detail: r.place() + ": the value has " + strconv.Itoa(len(v)) +
-			" bytes; the limit is " + strconv.FormatInt(limit, 10)}
-	}
-	return v, err
+	return r.bytes(asBase64, limit, "value", errs.TooLarge)
 }
 
-func (r *jsonReader) bytes(asBase64 bool) ([]byte, error) {
-	if asBase64 {
-		return r.base64()
+// bytes reads text or base64. Above the limit, it returns tooLong, with details that use the given noun.
+func (r *jsonReader) bytes(asBase64 bool, limit int64, noun string, tooLong error) ([]byte, error) {
+	b, err := r.text()
+	if err == nil && asBase64 {
+		b, err = r.base64(b)
 	}
-	return r.text()
+	if err == nil && int64(len(b)) > limit {
+		return nil, &httpError{err: tooLong, detail: fmt.Sprintf("%s: the %s has %d bytes; the limit is %d", r.place(), noun, len(b), limit)}
+	}
+	return b, err
 }

@@ -120,7 +120,7 @@ func TestJSONErrorPositions(t *testing.T) {
 			case "b":
 				_, err = r.boolean()
 			case "raw":
-				_, err = r.base64()
+				_, err = r.value(true, 1<<30)
 			case "ttl":
 				_, err = r.ttl()
 			case "lease":
@@ -213,7 +213,7 @@ func TestJSONTextsAndBytes(t *testing.T) {
 		every[i] = byte(i)
 	}
 	r := jsonReader{data: []byte(`"` + base64.StdEncoding.EncodeToString(every) + `"`)}
-	if got, err := r.base64(); err != nil || !bytes.Equal(got, every) {
+	if got, err := r.value(true, 1<<30); err != nil || !bytes.Equal(got, every) {
 		t.Errorf("%q, %v", got, err)
 	}
 	for _, text := range []string{"", "plain", "é\u2028😀", "\x00\x1f\x7f\"\\/\b\f\n\r\t", strings.Repeat("x\n", 1000)} {

@@ -6,10 +6,8 @@ import (
 	"encoding/binary"
 	"errors"
 	"net/http"
-	"net/url"
 	"slices"
 	"strconv"
-	"strings"
 	"time"
 
 	"pontoon/api"
@@ -262,18 +260,7 @@ func (c *Call) idempotencyKey(body []byte) *kv.IdempotencyKey {
 	part(c.r.Method)
 	part(c.route.path)
 	part(c.req.Target)
-	var pieces []string
-	for piece := range strings.SplitSeq(c.r.URL.RawQuery, "&") {
-		rawName, _, _ := strings.Cut(piece, "=")
-		if name, err := url.QueryUnescape(rawName); piece != "" && err == nil && name != "timeout" {
-			pieces = append(pieces, piece)
-		}
-	}
-	slices.Sort(pieces)
-	part(strconv.Itoa(len(pieces)))
-	for _, piece := range pieces {
-		part(piece)
-	}
+	part(c.queryWithout("timeout"))
 	scratch = append(scratch[:0], byte(c.opt.check.Kind), byte(len(c.opt.check.Revisions)))
 	for _, revision := range c.opt.check.Revisions {
 		scratch = binary.AppendVarint(scratch, revision)
@@ -313,19 +300,11 @@ func setExpires(h http.Header, ms int64) {
 
 // writeJSONEntry sends a large value in pieces, because its JSON can be six times as long.
 func (c *Call) writeJSONEntry(status int, e *kv.Entry) {
-	shown := apiEntry(e)
-	if len(e.Value) > wholeValue {
-		p := c.startPieces(headerJSON)
-		p.status = status
-		p.entry(&shown)
-		p.buf = append(p.buf, '\n')
-		p.done()
-		return
-	}
-	buf := c.api.buffers.Get().(*[]byte)
-	defer c.api.putBuffer(buf)
-	*buf = append(shown.AppendJSON((*buf)[:0]), '\n')
-	c.writeJSONBytes(status, *buf)
+	p := c.startPieces(headerJSON)
+	p.status = status
+	p.entry(new(apiEntry(e)))
+	p.buf = append(p.buf, '\n')
+	p.done()
 }
 
 // writeJSONBytes sends encoded JSON.

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"io"
 	"net/http"
-	"net/url"
 	"slices"
 	"strconv"
 	"strings"
@@ -134,24 +133,7 @@ func (c *Call) rejectOptions(what string, others optionSet) error {
 // nextLink returns the Link header (RFC 8288) for the next page: the same request with a new cursor. The query is
 // encoded again, because net/http accepts bytes in it that would end the URL in the header.
 func (c *Call) nextLink(next string) string {
-	var b strings.Builder
-	b.WriteString("</v1/kv?")
-	for piece := range strings.SplitSeq(c.r.URL.RawQuery, "&") {
-		rawName, rawValue, hasValue := strings.Cut(piece, "=")
-		// This cannot fail, because the query was already parsed.
-		name, _ := url.QueryUnescape(rawName)
-		value, _ := url.QueryUnescape(rawValue)
-		if name == "" || name == "after" {
-			continue
-		}
-		b.WriteString(name) // a known option, so it needs no encoding
-		if hasValue {
-			b.WriteString("=" + url.QueryEscape(value))
-		}
-		b.WriteByte('&')
-	}
-	b.WriteString("after=" + next + `>; rel="next"`)
-	return b.String()
+	return "</v1/kv?" + strings.TrimPrefix(c.queryWithout("after")+"&after="+next, "&") + `>; rel="next"`
 }
 
 // writePage writes an api.List in pieces, because the JSON can be six times as long as the 4 MiB of a page.
@@ -288,10 +270,7 @@ type pieces struct {
 	err    error
 }
 
-const (
-	pieceBytes = 48 << 10 // sent when the buffer has this many bytes; well below maxPooledBuffer
-	wholeValue = 8 << 10  // larger values are encoded in parts
-)
+const pieceBytes = 48 << 10 // sent when the buffer has this many bytes; well below maxPooledBuffer
 
 func (c *Call) startPieces(contentType []string) *pieces {
 	c.w.Header()["Content-Type"] = contentType
@@ -312,11 +291,7 @@ func (p *pieces) next() bool {
 
 // entry appends an entry, and returns the result of next.
 func (p *pieces) entry(e *api.Entry) bool {
-	if len(e.Value) <= wholeValue {
-		p.buf = e.AppendJSON(p.buf)
-	} else {
-		p.buf = e.StreamJSON(p.buf, p.spill)
-	}
+	p.buf = e.StreamJSON(p.buf, p.spill)
 	return p.next()
 }
 

@@ -321,7 +321,7 @@ func TestLinkQuery(t *testing.T) {
 		}
 		seen = append(seen, page.Items[0].Key[len(page.Items[0].Key)-1:])
 		target = linkOf(t, rawhttp.Response{Header: w.Header()})
-		if target != "" && (!strings.Contains(target, "&reverse&") || !strings.Contains(target, "min_revision=1") ||
+		if target != "" && (!strings.Contains(target, "&reverse=&") || !strings.Contains(target, "min_revision=1") ||
 			strings.Count(target, "after=") != 1) {
 			t.Errorf("Link %s", target)
 		}

@@ -191,6 +191,14 @@ func (c *Call) parseOptions(takes optionSet) error {
 	return c.checkConflicts()
 }
 
+// queryWithout returns the query without one option, in a canonical form: sorted by name, and encoded again.
+func (c *Call) queryWithout(name string) string {
+	// parseOptions has accepted the query. Unlike package url, it treats a semicolon as an ordinary character.
+	query, _ := url.ParseQuery(strings.ReplaceAll(c.r.URL.RawQuery, ";", "%3B"))
+	query.Del(name)
+	return query.Encode()
+}
+
 // String returns the names of the query options.
 func (s optionSet) String() string {
 	var names []string
@@ -381,11 +389,8 @@ func (o *callOptions) readFlag(flag optionSet, value string) bool {
 // parseNumber parses a decimal number without sign or leading zeros. So equal numbers always have the same text, which
 // entity tags require.
 func parseNumber(s string, least, most int64) (int64, bool) {
-	if s == "" || s[0] < '0' || s[0] > '9' || s[0] == '0' && len(s) > 1 {
-		return 0, false
-	}
 	n, err := strconv.ParseInt(s, 10, 64)
-	return n, err == nil && n >= least && n <= most
+	return n, err == nil && strconv.FormatInt(n, 10) == s && n >= least && n <= most
 }
 
 // parseHeader parses one header into c. opt is its entry in headerOptions.

@@ -249,9 +249,6 @@ func kvPath(key string) string {
 
 // decodeKey decodes only percent-encoding. A `+` remains a plus sign.
 func decodeKey(raw string) (string, error) {
-	if strings.IndexByte(raw, '%') < 0 {
-		return raw, nil
-	}
 	key, err := url.PathUnescape(raw)
 	if err != nil {
 		return "", &httpError{err: errs.BadRequest, detail: "the path is not valid percent-encoding: " + err.Error(),

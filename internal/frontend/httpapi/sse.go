@@ -84,18 +84,11 @@ func (s *changeStream) event(e *kv.Event) {
 		b = append(b, ',')
 	}
 	s.first = false
-	if len(shown.Entry.Value)+len(prev.Value) <= wholeValue {
-		*s.buf = shown.AppendJSON(b)
-	} else {
-		*s.buf = shown.StreamJSON(b, s.spill)
-	}
+	s.spill(shown.StreamJSON(b, s.spill))
 	s.events++
-	if len(*s.buf) >= streamPiece {
-		s.write()
-	}
 }
 
-// spill writes the part of a large event that has been encoded.
+// spill makes b the buffer, and writes it if it is large enough. It returns the slice to append to.
 func (s *changeStream) spill(b []byte) []byte {
 	if *s.buf = b; len(b) >= streamPiece {
 		s.write()
@@ -113,10 +106,7 @@ func (s *changeStream) end(flags string) {
 	if s.sse {
 		b = append(b, '\n') // an empty line ends an event
 	}
-	*s.buf = b
-	if len(b) >= streamPiece {
-		s.write()
-	}
+	s.spill(b)
 }
 
 // note sends a change without events.

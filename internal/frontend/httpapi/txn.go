@@ -2,6 +2,7 @@ package httpapi
 
 import (
 	"cmp"
+	"fmt"
 	"math"
 	"slices"
 	"strconv"
@@ -211,15 +212,8 @@ func (r *txnReader) branch() (ops []kv.TxnOp, err error) {
 	return ops, err
 }
 
-// sibling returns the place of another element of the current array.
-func (r *txnReader) sibling(i int) string {
-	last := &r.path[len(r.path)-1]
-	own := last.index
-	last.index = i
-	place := r.place()
-	last.index = own
-	return place
-}
+// sibling returns the place of another operation in the current branch.
+func (r *txnReader) sibling(i int) string { return fmt.Sprintf("%s[%d]", r.path[0].name, i) }
 
 func (r *txnReader) op() (op kv.TxnOp, err error) {
 	seen, err := r.object(opFields, func(name string) (err error) {
@@ -315,11 +309,7 @@ func (r *txnReader) spanOp(kind kv.Op, fields jsonFields) (kv.TxnOp, error) {
 
 // bound parses a prefix or the start of a range, which may be empty.
 func (r *txnReader) bound(asBase64 bool) (string, error) {
-	b, err := r.bytes(asBase64)
-	if err == nil && len(b) > r.l.MaxKeyBytes {
-		err = &httpError{err: errs.KeyTooLong, detail: r.place() + ": it has " + strconv.Itoa(len(b)) +
-			" bytes; the limit is " + strconv.Itoa(r.l.MaxKeyBytes)}
-	}
+	b, err := r.bytes(asBase64, int64(r.l.MaxKeyBytes), "key", errs.KeyTooLong)
 	return string(b), err
 }
 
@@ -351,15 +341,8 @@ func (p *pieces) txnResult(txn *kv.Txn, res *kv.Result) {
 	if !res.Txn.Succeeded {
 		branch = txn.Else
 	}
-	p.buf = strconv.AppendBool(append(p.buf, `{"succeeded":`...), res.Txn.Succeeded)
-	p.buf = strconv.AppendInt(append(p.buf, `,"revision":`...), res.Revision, 10)
-	p.buf = append(p.buf, `,"results":[`...)
-	for i := range res.Txn.Ops {
-		if i > 0 {
-			p.buf = append(p.buf, ',')
-		}
-		p.opResult(&branch[i], &res.Txn.Ops[i])
-	}
+	p.buf = fmt.Appendf(p.buf, `{"succeeded":%t,"revision":%d,"results":[`, res.Txn.Succeeded, res.Revision)
+	p.elements(len(res.Txn.Ops), func(i int) { p.opResult(&branch[i], &res.Txn.Ops[i]) })
 	p.buf = append(p.buf, "]}\n"...)
 }
 
@@ -369,11 +352,9 @@ func (p *pieces) opResult(op *kv.TxnOp, res *kv.OpResult) {
 		e := listEntry(&res.Entry, true) // the client has the value
 		p.buf = e.AppendJSON(append(p.buf, `{"put":`...))
 	case kv.OpDeleteRange:
-		p.buf = strconv.AppendInt(append(p.buf, `{"delete":{"deleted":`...), res.Deleted, 10)
-		p.buf = append(p.buf, '}')
+		p.buf = fmt.Appendf(p.buf, `{"delete":{"deleted":%d}`, res.Deleted)
 	case kv.OpGet:
-		p.buf = strconv.AppendInt(append(p.buf, `{"get":{"count":`...), int64(res.Count), 10)
-		p.buf = append(p.buf, `,"items":[`...)
+		p.buf = fmt.Appendf(p.buf, `{"get":{"count":%d,"items":[`, res.Count)
 		p.entries(len(res.Items), func(i int) api.Entry { return listEntry(&res.Items[i], op.KeysOnly) })
 		p.buf = append(p.buf, `]}`...)
 	}

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"slices"
 	"strconv"
 	"sync"
 	"time"
@@ -58,7 +59,7 @@ type watchStream struct {
 	w      *watch.Watcher // It is nil during a long replay.
 	begun  bool           // The header has been sent, so errors become messages.
 	open   int64          // The revision of the change that is being encoded. Zero means that there is none.
-	cutter streamCutter
+	cutter *streamCutter
 }
 
 func (c *Call) serveWatch() error {
@@ -75,7 +76,7 @@ func (c *Call) serveWatch() error {
 	s.cursor.Prev, s.cursor.Reserve = c.opt.isOn(optPrev), s.reserve
 	s.c, s.sse, s.prev = c, c.acceptsSSE(), c.opt.isOn(optPrev)
 	s.flusher = http.NewResponseController(c.w)
-	s.cutter.conn = s.flusher
+	s.cutter = &streamCutter{conn: s.flusher}
 	defer s.close()
 	if c.opt.from == 0 {
 		err = s.startNow()
@@ -113,12 +114,9 @@ func (c *Call) checkWatch() error {
 
 func (c *Call) watchFilter() watch.Filter {
 	o := &c.opt
-	f := watch.Filter{Keys: o.watchKeys, Prefixes: o.watchPrefixes, NoPuts: o.noPuts, NoDeletes: o.noDeletes}
-	switch {
-	case o.has(optStart | optEnd):
-		f.Spans = []kv.Span{o.span}
-	case !o.has(optWatchKey | optWatchPrefix):
-		f.Prefixes = []string{""}
+	f := watch.Filter{Spans: []kv.Span{o.span}, NoPuts: o.noPuts, NoDeletes: o.noDeletes}
+	if o.has(optWatchKey | optWatchPrefix) {
+		f.Spans = Select(o.watchKeys, o.watchPrefixes, nil).Spans()
 	}
 	return f
 }
@@ -199,7 +197,7 @@ func (s *watchStream) startNow() error {
 	}
 	list := initialList{view: view}
 	if !s.filter.NoPuts {
-		list.spans = kv.MergeSpans(wantedSpans(&s.filter))
+		list.spans = kv.MergeSpans(slices.Clone(s.filter.Spans))
 	}
 	entries, more := list.next(nil)
 	if more { // the view, a clone of the state, is held for longer
@@ -262,22 +260,6 @@ func (l *initialList) next(dst []kv.Entry) (entries []kv.Entry, more bool) {
 		}
 	}
 	return dst, more
-}
-
-// wantedSpans returns the spans of a filter as the client specified them.
-func wantedSpans(f *watch.Filter) (spans []kv.Span) {
-	for _, key := range f.Keys {
-		spans = append(spans, kv.SingleKey(key))
-	}
-	for _, p := range f.Prefixes {
-		spans = append(spans, kv.Prefix(p))
-	}
-	for _, span := range f.Spans {
-		if !span.Empty() {
-			spans = append(spans, span)
-		}
-	}
-	return spans
 }
 
 // replay sends one piece of the history. If little is left, it subscribes and sends all of it.
@@ -392,14 +374,8 @@ func (s *watchStream) reportFailure(err error) {
 // live sends new changes until the client leaves, the watcher is cut, or the member stops or becomes unavailable. It
 // writes all available changes together.
 func (s *watchStream) live() {
-	var timer *time.Timer
 	var due <-chan time.Time // without progress=, it is nil and never ready
-	if s.c.opt.progress > 0 {
-		timer = time.NewTimer(s.c.opt.progress)
-		defer timer.Stop()
-		due = timer.C
-	}
-	idle := false // whether the timer has expired without a change
+	idle := false            // whether the timer has expired without a change
 	changed, unavailable := s.c.unavailable()
 	for s.err == nil && unavailable == nil {
 		n, st := s.takeBatch()
@@ -416,8 +392,8 @@ func (s *watchStream) live() {
 		if s.err != nil || st.Cut || st.Closed {
 			return
 		}
-		if timer != nil && (n > 0 || idle) {
-			timer.Reset(s.c.opt.progress)
+		if s.c.opt.progress > 0 && (due == nil || n > 0 || idle) {
+			due = time.After(s.c.opt.progress)
 		}
 		idle = false
 		select {
@@ -453,38 +429,17 @@ func (s *watchStream) takeBatch() (int, watch.Status) {
 // that starts it cannot wait, and the handler may be stuck in a write.
 type streamCutter struct {
 	conn *http.ResponseController
-	mu   struct {
-		sync.Mutex
-		timer *time.Timer
-		done  bool // the handler is returning, so conn must not be used any more
-	}
+	once sync.Once // either cuts the stream, or marks conn as no longer usable, whichever comes first
 }
 
+// start is called at most once.
 func (k *streamCutter) start() {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	if !k.mu.done && k.mu.timer == nil {
-		k.mu.timer = time.AfterFunc(cutTimeout, k.cut)
-	}
+	// A deadline in the past ends a write that is stuck. This fails only in tests.
+	time.AfterFunc(cutTimeout, func() { k.once.Do(func() { _ = k.conn.SetWriteDeadline(time.Unix(1, 0)) }) })
 }
 
-func (k *streamCutter) cut() {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	if !k.mu.done {
-		// A deadline in the past ends a write that is stuck. This fails only in tests.
-		_ = k.conn.SetWriteDeadline(time.Unix(1, 0))
-	}
-}
-
-func (k *streamCutter) stop() {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	k.mu.done = true
-	if k.mu.timer != nil {
-		k.mu.timer.Stop()
-	}
-}
+// stop must be called before the handler returns. Afterward, the timer keeps nothing of the request in memory.
+func (k *streamCutter) stop() { k.once.Do(func() { k.conn = nil }) }
 
 // longPoll waits until the key no longer matches c.opt.check or the wait (c.opt.wait) is over, and returns the key.
 // A missing key is errs.KeyNotFound, and matches as revision 0.
@@ -499,7 +454,7 @@ func (c *Call) longPoll(get Getter, key string) (kv.Entry, int64, error) {
 	if c.req.Deadline.Before(waitEnd) {
 		waitEnd = c.req.Deadline
 	}
-	w, _, _, err := c.subscribe(watch.Filter{Keys: []string{key}}, false)
+	w, _, _, err := c.subscribe(watch.Filter{Spans: []kv.Span{kv.SingleKey(key)}}, false)
 	if err != nil {
 		return kv.Entry{}, 0, err
 	}

@@ -221,7 +221,7 @@ func TestWatchesOutliveHistory(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	w, err := f.Status.Watches.Add(watch.Filter{Prefixes: []string{""}}, 0)
+	w, err := f.Status.Watches.Add(watch.Filter{Spans: []kv.Span{kv.Prefix("")}}, 0)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -260,7 +260,7 @@ func TestWatchesOutliveHistory(t *testing.T) {
 func TestWrongChangesAreNotKept(t *testing.T) {
 	f, _ := newTestFSM()
 	f.WithdrawSnapshot = func() {}
-	w, err := f.Status.Watches.Add(watch.Filter{Keys: []string{"k"}}, 0)
+	w, err := f.Status.Watches.Add(watch.Filter{Spans: []kv.Span{kv.SingleKey("k")}}, 0)
 	f.Data.State.Apply(1, &kv.Batch{Commands: []kv.Command{{Op: kv.OpPut, Key: "k"}, {Op: kv.OpHistory}}}, nil)
 	if err != nil || len(f.Status.Changes) == 0 {
 		t.Fatalf("the dispatcher was not notified: %v", err)
@@ -422,7 +422,7 @@ func TestSupersededWriteInSnapshot(t *testing.T) {
 // Data that is replaced before a majority has confirmed it reaches neither writers, nor watchers, nor snapshots.
 func TestSuspectDataIsReplaced(t *testing.T) {
 	f, snapshots := newTestFSM()
-	w, err := f.Status.Watches.Add(watch.Filter{Keys: []string{"wrong"}}, 0)
+	w, err := f.Status.Watches.Add(watch.Filter{Spans: []kv.Span{kv.SingleKey("wrong")}}, 0)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -142,8 +142,8 @@ func TestDocsLimits(t *testing.T) {
 		{"versions returned by `history=`", docCount(http("maxHistory"))},
 		{
 			"history for `revision=`, `history=` and `from=`",
-			docCount(state("maxEvents")) + " events, " + docBytes(state("maxEventSize")) +
-				"; [longer](guarantees.md#limits) with enough memory",
+			docCount(state("maxEvents")) + " changes, " + docBytes(state("maxEventSize")) +
+				"; [varies](guarantees.md#limits) with memory",
 		},
 		{
 			"TTL",
@@ -153,7 +153,7 @@ func TestDocsLimits(t *testing.T) {
 		{"keys listed in a lease", docCount(docConstant(t, "internal/frontend", "MaxLeaseKeys")) + "; `key_count` counts all"},
 		{"Idempotency-Key", docCount(state("MaxIdempotencyKey")) + " characters"},
 		{"stored results of requests with an Idempotency-Key", docCount(state("maxResults")) + ", " + docBytes(state("maxResultBytes"))},
-		{"minimum time for which a result is stored; the more there are, the shorter", docWindows(t)},
+		{"minimum time for which a result is stored, depending on the number of results", docWindows(t)},
 		{"keys and prefixes of a watch", docCount(http("maxWatchTerms"))},
 		{
 			"queue of a watch; a single message may be larger",
@@ -186,16 +186,17 @@ func TestDocsLimits(t *testing.T) {
 		},
 		{
 			"active connections",
-			docCount(c.MaxConns) + " (`--max-connections`), the open-file limit minus " +
-				docCount(2*docConstant(t, "internal/base/config", "maxPeerConns")) + ", or one per " +
+			"the lowest of " + docCount(c.MaxConns) + " (`--max-connections`), the open-file limit minus " +
+				docCount(2*docConstant(t, "internal/base/config", "maxPeerConns")) + ", and one per " +
 				docBytes(docConstant(t, "internal/base/config", "memoryPerConn")) + " of memory",
 		},
 		{"concurrent HTTP/2 requests, except health checks", "same as connections"},
 		{"concurrent HTTP/2 requests on one connection", docCount(docConstant(t, "internal/frontend/conns", "maxStreams"))},
 		{"memory for HTTP/2 requests, with their headers", docBytes(root("maxClientBytes"))},
 		{"`timeout=`", c.DefaultTimeout.String() + " by default, " + c.MaxTimeout.String() + " at most"},
-		{"`Prefer: wait=`", docCount(http("maxWaitSeconds")) + " seconds"},
+		{"`Prefer: wait=`", docCount(http("maxWaitSeconds")) + "s"},
 	} {
+		want[1] = strings.NewReplacer("h0m0s", "h", "m0s", "m").Replace(want[1]) // as people write durations
 		if rows[want[0]] != want[1] {
 			t.Errorf("docs/api.md: the limit of %s is %q, want %q", want[0], rows[want[0]], want[1])
 		}

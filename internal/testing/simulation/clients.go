@@ -73,7 +73,7 @@ func (h *history) begin() {
 		h.w.q.After(h.rand.Between(0, 500*ms), func() { h.client(c) })
 	}
 	for i, prefix := range []string{"", engine.Pick(h.rand, []string{"p/", "k/", "t/"})} {
-		x := &watcher{h: h, id: i, filter: watch.Filter{Prefixes: []string{prefix}}}
+		x := &watcher{h: h, id: i, filter: watch.Filter{Spans: []kv.Span{kv.Prefix(prefix)}}}
 		h.watchers = append(h.watchers, x)
 		h.w.q.After(h.rand.Between(0, time.Second), x.begin)
 	}
