@@ -1,15 +1,15 @@
-# docs/helm.md explains how to install the chart, and docs/runbook.md how to operate the cluster.
+# docs/helm.md explains how to install the chart; docs/runbook.md explains how to operate the cluster.
 
-# No image has been published yet. Build deploy/Dockerfile, and push the image to your registry.
+# No image has been published yet. Build deploy/Dockerfile and push the image to your registry.
 image:
   repository: localhost/pontoon
   tag: "" # default: the chart's appVersion
   pullPolicy: IfNotPresent
   pullSecrets: [] # names of Secrets
 
-# 1, 3 or 5. Changing this value does not add or remove members; follow the runbook.
+# The number of members: 1, 3 or 5. Changing this value does not add or remove members; follow the runbook.
 members: 3
-# Confirms that the surplus members have been removed, so that an upgrade may lower "members".
+# Confirms that the surplus members have been removed, which allows an upgrade to lower "members".
 membersRemoved: false
 
 etcd:
@@ -19,11 +19,13 @@ tls:
   # Without TLS, there are no tokens: anyone who can reach a pod can read and change all data.
   # Set this before you install the chart.
   enabled: true
-  # A Secret with the output of "pontoon secret" under the key cluster.secret. The chart does not generate it, because
-  # the secret would change whenever the chart is rendered. Default: the name of the client Service.
+  # A Secret that holds the cluster secret (the output of "pontoon secret") under the key cluster.secret. The chart does
+  # not generate the cluster secret because it would then change whenever the chart is rendered.
+  # Default: the name of the client Service.
   existingSecret: ""
   extraNames: [] # host names for the certificates, in addition to those of the Services
-  # Gets the client-facing certificate from cert-manager. Members still derive their peer certificates from the secret.
+  # Gets the client-facing certificate from cert-manager. Members still derive their peer certificates from the
+  # cluster secret.
   certManager:
     enabled: false
     issuerRef: {} # such as {name: my-ca, kind: ClusterIssuer}; the issuer must provide ca.crt
@@ -45,8 +47,8 @@ resources: # enough for about 300 MB of keys and values; see "Sizing" in docs/op
   requests: {cpu: 500m, memory: 1Gi}
   limits: {memory: 1Gi}
 
-# required, preferred or none. With "required", a pod stays pending rather than share a node with another member, or
-# give one zone a majority.
+# Each setting is "required", "preferred" or "none". With "required", a pod stays pending rather than share a node with
+# another member or give one zone a majority.
 spread:
   nodes: required
   zones: preferred # "required" needs at least three zones

@@ -46,7 +46,7 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "The data of {{ $labels.instance }} differs from the majority's, so the member is not serving clients."
+          summary: "The data on {{ $labels.instance }} differs from the majority's, so the member is not serving clients."
           runbook_url: docs/runbook.md#a-member-has-diverged
       - alert: PontoonDiskLow
         # Fires before writes are rejected.
@@ -54,14 +54,14 @@ groups:
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: "The disk of {{ $labels.instance }} is nearly full."
+          summary: "The disk on {{ $labels.instance }} is nearly full."
           runbook_url: docs/runbook.md#disk-or-memory-is-low
       - alert: PontoonMemoryLow
         expr: pontoon_max_data_bytes > 0 and pontoon_data_bytes > 0.9 * pontoon_max_data_bytes or pontoon_memory_low == 1
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: "The data of {{ $labels.job }} is near its memory limit."
+          summary: "The data in {{ $labels.job }} is near its memory limit."
           runbook_url: docs/runbook.md#disk-or-memory-is-low
       - alert: PontoonVoterMissing
         # Longer than it takes to restart a member or its machine. One more failure may stop all writes.
@@ -77,7 +77,7 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "A member of {{ $labels.job }} is down, or has not joined."
+          summary: "A member of {{ $labels.job }} is down or has not joined."
           runbook_url: docs/runbook.md#a-member-is-missing
       - alert: PontoonMemberUnavailable
         expr: pontoon_unavailable == 1
@@ -91,7 +91,7 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} has been catching up for 15 minutes, and does not vote yet."
+          summary: "{{ $labels.instance }} has been catching up for 15 minutes and does not vote yet."
           runbook_url: docs/runbook.md#a-member-is-missing
       - alert: PontoonMemberStalled
         # Keeps firing for ten minutes after a leader has lost its leadership because of this.
@@ -137,7 +137,7 @@ groups:
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: "A certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}."
+          summary: "A certificate on {{ $labels.instance }} expires in {{ $value | humanizeDuration }}."
           runbook_url: docs/runbook.md#a-certificate-is-expiring
       - alert: PontoonBackupFailing
         # A failed backup is retried every minute. This alert does not depend on the interval between backups.
