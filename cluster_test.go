@@ -53,8 +53,8 @@ import (
 func TestMain(m *testing.M) {
 	// A member reads a whole segment of its log when it starts, and 64 MiB would take longer than most tests.
 	wal.SegmentSizeBytes = 1 << 20
-	_ = flag.Set("test.parallel", "8") // a valid default; the tests spend much of their time waiting for the disk
-	os.Exit(m.Run())
+	effort.AvoidSyncs()
+	effort.Main(m)
 }
 
 const (

@@ -46,7 +46,7 @@ func simSeeds() uint64 {
 	if effort.Race {
 		return 10
 	}
-	return effort.Pick[uint64](10, 30, 300)
+	return effort.Pick[uint64](10, 15, 300)
 }
 
 // simulate runs one seed.

@@ -1,6 +1,7 @@
 package api
 
 import (
+	"cmp"
 	"encoding/base64"
 	"encoding/json"
 	"errors"
@@ -32,7 +33,11 @@ func (e *Entry) AppendJSON(dst []byte) []byte { return e.StreamJSON(dst, nil) }
 // with the bytes so far. spill can send them, and returns the slice to append to. If spill is nil,
 // StreamJSON equals AppendJSON.
 func (e *Entry) StreamJSON(dst []byte, spill func([]byte) []byte) []byte {
-	dst = streamBytes(append(dst, '{'), "key", []byte(e.Key), nil)
+	if utf8.ValidString(e.Key) { // avoids a copy of the key
+		dst = AppendString(append(dst, `{"key":`...), e.Key)
+	} else {
+		dst = streamBytes(append(dst, '{'), "key", []byte(e.Key), nil)
+	}
 	if e.Value != nil {
 		dst = streamBytes(append(dst, ','), "value", e.Value, spill)
 	}
@@ -125,7 +130,7 @@ func appendEscaped[T string | []byte](dst []byte, s T) []byte {
 func (e Entry) MarshalJSON() ([]byte, error) { return e.AppendJSON(nil), nil }
 
 // UnmarshalJSON implements json.Unmarshaler. It ignores unknown fields, which later versions may add.
-func (e *Entry) UnmarshalJSON(data []byte) error {
+func (e *Entry) UnmarshalJSON(data []byte) (err error) {
 	var raw struct {
 		Key            *string   `json:"key"`
 		KeyB64         []byte    `json:"key_b64"`
@@ -157,12 +162,11 @@ func (e *Entry) UnmarshalJSON(data []byte) error {
 	if raw.Value != nil {
 		e.Value = []byte(*raw.Value)
 	}
-	if raw.TTL != "" {
-		ttl, err := time.ParseDuration(raw.TTL)
-		if err != nil {
-			return fmt.Errorf("api: invalid TTL of an entry: %w", err)
-		}
-		e.TTL = ttl
+	if raw.Lease < 0 {
+		return fmt.Errorf("api: invalid lease ID %d", raw.Lease)
+	}
+	if e.TTL, err = time.ParseDuration(cmp.Or(raw.TTL, "0s")); err != nil {
+		return fmt.Errorf("api: invalid TTL of an entry: %w", err)
 	}
 	return nil
 }

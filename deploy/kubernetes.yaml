@@ -104,7 +104,7 @@ spec:
           args:
             - --cluster=https://pontoon-1.pontoon-members:12379,https://pontoon-2.pontoon-members:12379,https://pontoon-3.pontoon-members:12379
             - --allowed-hosts=pontoon,pontoon.$(NAMESPACE),pontoon.$(NAMESPACE).svc,pontoon.$(NAMESPACE).svc.cluster.local,pontoon-members,pontoon-members.$(NAMESPACE),pontoon-members.$(NAMESPACE).svc,pontoon-members.$(NAMESPACE).svc.cluster.local,$(POD).pontoon-members,$(POD).pontoon-members.$(NAMESPACE),$(POD).pontoon-members.$(NAMESPACE).svc,$(POD).pontoon-members.$(NAMESPACE).svc.cluster.local
-            # Some provisioners make the volume's root directory world-writable, which a data directory must not be.
+            # Some volumes are world-writable, which a member accepts only if they are a separate file system.
             - --data-dir=/data/member
             - --listen-health=:9122
             - --listen-etcd=:2379

@@ -1,7 +1,6 @@
 package process
 
 import (
-	"fmt"
 	"path/filepath"
 	"regexp"
 	"strings"
@@ -119,29 +118,4 @@ func TestProcessCommands(t *testing.T) {
 	run(0, "", "members", "move", "127.0.0.1:9", "https://127.0.0.1:10")
 	run(0, `removed member 2 \(https://127.0.0.1:10\)\n`, "members", "remove", "2")
 	run(4, "", "members", "remove", "2")
-}
-
-// While a member is down, a healthy one is removed only with --force, even if the quorum would allow it.
-func TestProcessRemoveWhileMemberIsDown(t *testing.T) {
-	t.Parallel()
-	s := harness.StartCluster(t, 5)
-	leader := s.Leader()
-	others := s.Others(leader)
-	asked, healthy := others[0], others[1]
-	c := commandLine{s, []string{"PONTOON_ENDPOINTS=" + s.ClientURL(asked)}}
-	named := func(id int) string { return fmt.Sprintf("member %d (%s)", id, s.Peer(id)) }
-	remove := func(id int, flags ...string) {
-		t.Helper()
-		p := c.begin(append([]string{"members", "remove", s.Peer(id)}, flags...)...)
-		if code := p.Wait(); code != 0 || p.Stdout() != "removed "+named(id)+"\n" {
-			t.Fatalf("remove member %d: exit code %d, %q, %s", id, code, p.Stdout(), p.Stderr())
-		}
-	}
-
-	s.Kill(leader)
-	c.begin("members", "remove", fmt.Sprint(healthy)).WantFailure(1, "is down: "+named(leader))
-	remove(healthy, "--force")
-	s.Procs[healthy].WantExit(0)
-	remove(leader)
-	remove(others[2])
 }

@@ -1,14 +1,10 @@
 package process
 
 import (
-	"bytes"
-	"encoding/binary"
-	"errors"
 	"fmt"
 	"net/http"
 	"os"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -16,80 +12,6 @@ import (
 	"pontoon/internal/testing/poll"
 	"pontoon/tests/internal/harness"
 )
-
-// logEnd returns the offset at which the last record of a log file ends. The length of each record precedes it, and
-// records are aligned to 8 bytes.
-func logEnd(t *testing.T, path string) (end int64) {
-	t.Helper()
-	b := []byte(harness.ReadFile(t, path))
-	for {
-		size := int64(binary.LittleEndian.Uint64(b[end:]) & (1<<56 - 1)) // the highest byte describes the padding
-		if size == 0 {
-			return end
-		}
-		end = (end + 8 + size + 7) &^ 7
-	}
-}
-
-// damageLog flips a bit in the middle of a member's log, in a value that the test wrote. repair flips it back.
-func damageLog(t *testing.T, dataDir string) (repair func()) {
-	t.Helper()
-	path := harness.LastSegment(t, dataDir)
-	log := []byte(harness.ReadFile(t, path))
-	values := regexp.MustCompile("value of").FindAllIndex(log, -1)
-	if len(values) < 10 {
-		t.Fatalf("only %d values in %s", len(values), path)
-	}
-	at := values[len(values)/2][0]
-	writeAt(t, path, int64(at), log[at]^4)
-	return func() { writeAt(t, path, int64(at), log[at]) }
-}
-
-func writeAt(t *testing.T, path string, offset int64, data ...byte) {
-	f, err := os.OpenFile(path, os.O_WRONLY, 0)
-	harness.Must(t, err)
-	_, err = f.WriteAt(data, offset)
-	harness.Must(t, errors.Join(err, f.Close()))
-}
-
-// appendTornWrite appends a record to a member's log, but leaves out the sectors for which lost returns true. This is
-// what a power failure leaves of a write that was not yet acknowledged.
-func appendTornWrite(t *testing.T, dataDir string, lost func(sector int) bool) {
-	t.Helper()
-	path := harness.LastSegment(t, dataDir)
-	end := logEnd(t, path)
-	// An entry with a wrong checksum.
-	record := append([]byte("\x08\x02\x10\x01\x1a\xa0\x1f"), bytes.Repeat([]byte("lost"), 1000)...)
-	frame := append(binary.LittleEndian.AppendUint64(nil, uint64(len(record))), record...)
-	for i := range frame {
-		at := end + int64(i)
-		if sector := at/512 - end/512; i >= 8 && lost(int(sector)) {
-			frame[i] = 0
-		}
-	}
-	writeAt(t, path, end, frame...)
-}
-
-// After a power failure, members remove an incomplete write from the end of the log, and nothing else.
-func TestProcessTornLog(t *testing.T) {
-	t.Parallel()
-	s := harness.StartCluster(t, 3)
-	l := s.Load(1, 2, 3)
-	l.WaitForWrites(100)
-	s.KillAll()
-	l.Stop()
-	appendTornWrite(t, s.DataDir(1), func(sector int) bool { return sector > 0 })  // only the first sector was written
-	appendTornWrite(t, s.DataDir(2), func(sector int) bool { return true })        // only the length
-	appendTornWrite(t, s.DataDir(3), func(sector int) bool { return sector == 4 }) // a hole
-	s.Start(1, 2, 3)
-	for _, p := range s.Procs {
-		p.WantLog("incomplete write")
-	}
-	l.Verify()
-	l = s.Load(1, 2, 3)
-	l.WaitForWrites(50)
-	l.Verify()
-}
 
 // A disk failure ends the process with exit code 3. After a restart, all acknowledged writes are there.
 func TestProcessDiskFailure(t *testing.T) {

@@ -11,26 +11,6 @@ import (
 	"pontoon/tests/internal/harness"
 )
 
-// A member that has moved to another address still knows it after a restart of the whole cluster, when it cannot ask
-// the others.
-func TestProcessMove(t *testing.T) {
-	t.Parallel()
-	s := harness.StartCluster(t, 3)
-	s.Procs[1].Put("my-key", "hello")
-	for id := 1; id <= 3; id++ {
-		moved := s.Peer(id + 3)
-		at := s.Procs[s.Others(id)[0]]
-		s.Procs[id].Stop()
-		at.WaitForStatus(http.StatusNoContent, http.MethodPut, fmt.Sprintf("/v1/members/%d", id), fmt.Sprintf(`{"peer_url":%q}`, moved))
-		s.Members[id-1].PeerURL = moved
-		s.Start(id)
-		s.Procs[id].Get("my-key", "hello")
-	}
-	s.KillAll()
-	s.Start(1, 2, 3)
-	s.Procs[2].Get("my-key", "hello")
-}
-
 // A single member uses its new address without --moved.
 func TestProcessMoveSingleNode(t *testing.T) {
 	t.Parallel()

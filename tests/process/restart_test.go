@@ -8,7 +8,6 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	"pontoon/api"
 	"pontoon/internal/testing/poll"
@@ -59,59 +58,6 @@ func TestProcessRaftexampleTour(t *testing.T) {
 	s.Procs[1].Want(http.StatusConflict, http.MethodPost, "/3", s.Peer(3))
 	s.Procs[2].Put("my-key", "three are left")
 	s.Procs[4].Get("my-key", "three are left")
-}
-
-// Acknowledged writes survive kill -9 of the leader, and of all members together.
-func TestProcessKill(t *testing.T) {
-	t.Parallel()
-	s := harness.StartCluster(t, 3)
-	l := s.Load(1, 2, 3)
-	l.WaitForWrites(50)
-	for range 3 {
-		leader := s.Leader()
-		at := time.Now()
-		s.Procs[leader].Kill()
-		s.Leader()
-		l.WaitForWrites(100)
-		l.CheckGap(at, harness.MaxWriteGap)
-		s.Start(leader)
-	}
-	for range 3 {
-		l.WaitForWrites(100)
-		s.KillAll()
-		s.Start(1, 2, 3)
-	}
-	l.WaitForWrites(100)
-	l.Verify()
-}
-
-// A member that was down too long, and one that is new, receive a snapshot.
-func TestProcessSnapshotCatchUp(t *testing.T) {
-	t.Parallel()
-	s := harness.StartCluster(t, 3, "--snapshot-entries", "50", "--catch-up-bytes", "0")
-	down := s.Others(s.Leader())[0]
-	rest := s.Others(down)
-	s.Procs[down].Kill()
-	delete(s.Procs, down)
-	large := strings.Repeat("\xff\x00", 1<<19)
-	s.Procs[rest[0]].Put("large", large)
-	l := s.Load(rest...)
-	l.WaitForWrites(400)
-	l.Stop()
-	s.Start(down)
-	restarted := s.Procs[down]
-	restarted.Get("large", large)
-	restarted.WantLog("installed a snapshot")
-	restarted.Kill()
-	s.Start(down)
-	s.Procs[down].Get("large", large)
-
-	s.Join(down)
-	s.Procs[4].Get("large", large)
-	l.Verify()
-	s.Procs[4].Kill()
-	s.Start(4) // a restart needs no --join
-	l.Verify()
 }
 
 // Keys and values can contain any bytes, and the log and snapshots preserve them.

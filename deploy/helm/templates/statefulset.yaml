@@ -61,7 +61,7 @@ spec:
           args:
             - --cluster={{ include "pontoon.urls" (list . 12379) }}
             - --allowed-hosts={{ include "pontoon.hosts" (list . "$(NAMESPACE)" "$(POD)") }}
-            # Some provisioners make the volume's root directory world-writable, which a data directory must not be.
+            # Some volumes are world-writable, which a member accepts only if they are a separate file system.
             - --data-dir=/data/member
             - --listen-health=:9122
             {{- if .Values.etcd.enabled }}

@@ -10,6 +10,8 @@ import (
 	"pontoon/internal/testing/effort"
 )
 
+func TestMain(m *testing.M) { effort.Main(m) }
+
 // world simulates members that create a cluster. Queries are performed one at a time. Meanwhile,
 // members can restart, which makes them forget earlier responses, start with another --cluster, or
 // lose their data directory.

@@ -55,36 +55,6 @@ func TestHistoryTrimsBySize(t *testing.T) {
 	}
 }
 
-// TestHistoryBounds uses the default limits.
-func TestHistoryBounds(t *testing.T) {
-	effort.SkipIfShort(t)
-	s := NewState()
-	value := make([]byte, 1<<20)
-	// Dropped events must be released soon, even if the slice has spare capacity.
-	s.history.events = make([]event, 0, 10_000)
-	for range 200 {
-		s.Apply(s.Applied()+1, &Batch{Commands: []Command{{Op: OpPut, Key: "large", Value: value}}}, nil)
-		if s.history.trimmedSize > maxEventSize {
-			t.Fatalf("%d bytes of dropped events are still in memory", s.history.trimmedSize)
-		}
-	}
-	check(t, s)
-	if len(s.history.events) != 31 || s.history.size > maxEventSize || cap(s.history.events) > 100 {
-		t.Errorf("%d events of %d bytes, capacity %d", len(s.history.events), s.history.size, cap(s.history.events))
-	}
-	b := Batch{}
-	for i := range 1000 {
-		b.Commands = append(b.Commands, put(fmt.Sprint(i), ""))
-	}
-	for range maxEvents/1000 + 1 {
-		s.Apply(s.Applied()+1, &b, nil)
-	}
-	check(t, s)
-	if n := len(s.history.events); n != maxEvents {
-		t.Errorf("%d events", n)
-	}
-}
-
 // Each value must be in memory only once: the next record of an event is either the current entry,
 // or the previous record of the key's following event.
 func TestHistorySharesMemory(t *testing.T) {

@@ -5,8 +5,6 @@ import (
 	"errors"
 	"flag"
 	"fmt"
-	"os"
-	"runtime/debug"
 	"slices"
 	"testing"
 	"time"
@@ -504,11 +502,10 @@ func TestMain(m *testing.M) {
 		checks = "150"
 	}
 	_ = flag.Set("rapid.checks", checks) // a valid number, so there is no error
-	os.Exit(m.Run())
+	effort.Main(m)
 }
 
 func TestModel(t *testing.T) {
-	defer debug.SetGCPercent(debug.SetGCPercent(400)) // faster, because most of the memory is garbage
 	rapid.Check(t, func(t *rapid.T) {
 		m := newMachine(t)
 		t.Repeat(map[string]func(*rapid.T){

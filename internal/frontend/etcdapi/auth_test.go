@@ -38,6 +38,7 @@ func (n *testNode) reader(t *testing.T, prefixes ...string) *clientv3.Client {
 
 // Revoking a permission ends the watches that depend on it, whether or not their keys change. The others continue.
 func TestReducedRightEndsWatches(t *testing.T) {
+	t.Parallel()
 	n := serve(t)
 	n.put(t, "lost/leader", "")
 	c, ctx := n.reader(t, "lost/", "kept/"), t.Context()

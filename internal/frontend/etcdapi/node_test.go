@@ -18,8 +18,11 @@ import (
 	"pontoon/internal/frontend"
 	"pontoon/internal/frontend/access"
 	"pontoon/internal/frontend/conns"
+	"pontoon/internal/testing/effort"
 	"pontoon/internal/testing/storetest"
 )
+
+func TestMain(m *testing.M) { effort.Main(m) }
 
 // testNode is a single member without raft.
 type testNode struct {

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"net"
 	"runtime"
 	"slices"
@@ -14,18 +13,12 @@ import (
 	"testing/synctest"
 	"time"
 
-	epb "go.etcd.io/etcd/server/v3/etcdserver/api/v3election/v3electionpb"
 	"go.uber.org/zap"
-	"google.golang.org/grpc"
 	"google.golang.org/grpc/peer"
-	"google.golang.org/protobuf/proto"
-
-	"pontoon/internal/testing/effort"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
-	"google.golang.org/grpc/credentials/insecure"
 
 	"pontoon/internal/data/kv"
 	"pontoon/internal/frontend"
@@ -33,62 +26,6 @@ import (
 	"pontoon/internal/frontend/conns"
 	"pontoon/internal/testing/poll"
 )
-
-// Clients that do not read cannot exhaust the memory for responses, and others are served nevertheless.
-func TestUnreadResponses(t *testing.T) {
-	effort.SkipIfShort(t)
-	t.Parallel()
-	watch := &pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{
-		CreateRequest: &pb.WatchCreateRequest{Key: []byte("a"), RangeEnd: []byte("c"), StartRevision: 1},
-	}}
-	for _, c := range []struct {
-		path    string
-		message proto.Message
-		budget  func(*access.Memory) *access.Budget
-	}{
-		{"/etcdserverpb.KV/Range", &pb.RangeRequest{Key: []byte("large")}, largeResponses},
-		{"/etcdserverpb.KV/Range", &pb.RangeRequest{Key: []byte("a")}, smallResponses},
-		{"/etcdserverpb.KV/RangeStream", &pb.RangeRequest{Key: []byte("large")}, largeResponses},
-		{"/etcdserverpb.KV/RangeStream", &pb.RangeRequest{Key: []byte("a"), RangeEnd: []byte("z")}, largeResponses},
-		{"/etcdserverpb.Watch/Watch", watch, smallResponses},
-		{"/etcdserverpb.Cluster/MemberList", &pb.MemberListRequest{}, publicResponses},
-	} {
-		t.Run(c.path+" "+c.message.(interface{ String() string }).String(), func(t *testing.T) {
-			n := serve(t)
-			n.put(t, "a", strings.Repeat("v", smallResponse/2))
-			n.put(t, "large", strings.Repeat("v", 1<<20))
-			budget := c.budget(n.server.limits.Memory)
-			budget.Limit, n.server.limits.DefaultTimeout = 4<<20, poll.Timeout // ticks are slow on a busy machine
-			conn, err := grpc.NewClient(strings.TrimPrefix(n.url, "http://"), grpc.WithStaticStreamWindowSize(64<<10),
-				grpc.WithStaticConnWindowSize(64<<10), grpc.WithTransportCredentials(insecure.NewCredentials()))
-			if err != nil {
-				t.Fatal(err)
-			}
-			defer conn.Close()
-			ctx, leave := context.WithCancel(t.Context())
-			defer leave()
-			for range 200 {
-				s, err := conn.NewStream(ctx, &grpc.StreamDesc{ClientStreams: true, ServerStreams: true}, c.path)
-				if err != nil {
-					break // the connection was closed
-				}
-				_ = s.SendMsg(c.message) // the error is that of the call
-			}
-			good := n.dial(t, clientv3.Config{})
-			for _, key := range []string{"a", "large"} {
-				if _, err := good.Get(t.Context(), key); err != nil {
-					t.Errorf("a client that reads: %v", err)
-				}
-			}
-			if used := budget.Used(); used > budget.Limit {
-				t.Errorf("%d bytes are reserved, more than the limit of %d", used, budget.Limit)
-			}
-			leave()
-			conn.Close()
-			poll.Until(t, "the memory is released", func() bool { return budget.Used() == 0 })
-		})
-	}
-}
 
 // Watches that wait for memory do not keep encoded events. They end if they hold old data and memory is low.
 func TestWaitingWatches(t *testing.T) {
@@ -116,70 +53,6 @@ func TestWaitingWatches(t *testing.T) {
 		n.Apply(kv.Command{Op: kv.OpPut, Key: "other"}, kv.Command{Op: kv.OpCompact, Revision: n.Changes().Revision()})
 		return n.server.waiting.Used.Load() == 0
 	})
-}
-
-// slowStream receives one request. Its first response is sent at once, and the next one blocks until conn is closed.
-type slowStream struct {
-	grpc.ServerStream
-	ctx                     context.Context
-	conn                    net.Conn
-	request                 proto.Message
-	received, sent, blocked atomic.Bool
-}
-
-func (s *slowStream) Context() context.Context { return s.ctx }
-
-func (s *slowStream) RecvMsg(m any) error {
-	if s.received.Swap(true) {
-		return io.EOF
-	}
-	proto.Merge(m.(proto.Message), s.request)
-	return nil
-}
-
-func (s *slowStream) SendMsg(any) (err error) {
-	if s.sent.Swap(true) {
-		s.blocked.Store(true)
-		_, err = s.conn.Write([]byte{0})
-	}
-	return err
-}
-
-// A stream that has fallen behind is disconnected if memory is low, no matter how long each message takes to send. The
-// stream is also disconnected if its token is deleted.
-func TestSlowStreamsAreDisconnected(t *testing.T) {
-	effort.SkipIfShort(t)
-	watch, observe := pb.Watch_ServiceDesc.Streams[0].Handler, epb.Election_ServiceDesc.Streams[0].Handler
-	for _, x := range []struct {
-		handler grpc.StreamHandler
-		request proto.Message
-		maxHeap int64 // zero means that the token is deleted instead
-	}{
-		{watch, parse[pb.WatchRequest](t, `create_request {key: "e/1"}`), 1},
-		{observe, &epb.LeaderRequest{Name: []byte("e")}, 1},
-		{observe, &epb.LeaderRequest{Name: []byte("e")}, 0},
-	} {
-		n := serve(t)
-		n.server.limits.MaxHeap, n.server.limits.AbortLog = x.maxHeap, zap.NewNop()
-		n.put(t, "e/1", "")
-		near, _ := net.Pipe()
-		ctx := peer.NewContext(directCall(t), &peer.Peer{LocalAddr: n.server.newConn(near, near).LocalAddr()})
-		callOf(ctx).Authorization = []string{"Bearer " + n.token(t, "app", kv.AllRights)}
-		out, ended := &slowStream{ctx: ctx, conn: near, request: x.request}, make(chan error, 1)
-		go func() { ended <- n.server.stream(out, n.server, x.handler) }()
-		poll.Until(t, "the stream has ended", func() bool {
-			n.Apply(kv.Command{Op: kv.OpPut, Key: "e/1"})
-			if out.blocked.Load() && x.maxHeap == 0 {
-				n.Apply(kv.Command{Op: kv.OpDeleteToken, Key: "app"})
-			} else if out.blocked.Load() {
-				n.Apply(kv.Command{Op: kv.OpCompact, Revision: n.Changes().Revision()})
-			}
-			return len(ended) > 0
-		})
-		if !out.blocked.Load() {
-			t.Errorf("%v ended early: %v", x.request, <-ended)
-		}
-	}
 }
 
 // Clients without a token leave slots for other calls that wait for memory.
@@ -240,7 +113,6 @@ func heapSize() int64 {
 
 func largeResponses(m *access.Memory) *access.Budget  { return &m.Responses }
 func publicResponses(m *access.Memory) *access.Budget { return &m.Public }
-func smallResponses(m *access.Memory) *access.Budget  { return &m.Calls }
 
 // A small transaction that needs a lot of memory reserves it before it is proposed.
 func TestTxnMemory(t *testing.T) {

@@ -123,6 +123,7 @@ func TestResponseBudget(t *testing.T) {
 // Slow bodies hold no slots, and share a memory limit. A request that exceeds it is told to retry, but small values are
 // always accepted.
 func TestBodyBudget(t *testing.T) {
+	t.Parallel()
 	effort.SkipIfShort(t)
 	l := testLimits()
 	l.MaxInFlight, l.Memory.Requests.Limit = 2, 1<<20
@@ -168,6 +169,7 @@ func TestBodyBudget(t *testing.T) {
 // HTTP/2 streams need no connection of their own, so the number of those whose bodies are being read is limited. HTTP/1
 // clients are still served.
 func TestStreamsWithBodiesAreCounted(t *testing.T) {
+	t.Parallel()
 	effort.SkipIfShort(t)
 	l := testLimits()
 	l.MaxInFlight = 3

@@ -30,15 +30,10 @@ func (c *Call) serveExport() error {
 	if err := c.rejectOptions(all, optLimit|optAfter|optCount|optReverse|optDelimiter); err != nil {
 		return err
 	}
-	if c.r.Method == http.MethodHead {
-		return c.headExport()
+	if c.r.Method != http.MethodHead {
+		return c.longRead(c.export)
 	}
-	return c.longRead(c.export)
-}
-
-// headExport sends the headers that an export would have.
-func (c *Call) headExport() error {
-	err := c.readView(func(v *kv.View) { c.exportHeaders(v) })
+	err := c.readView(c.exportHeaders)
 	if err == nil {
 		c.writeHeader(http.StatusOK)
 	}

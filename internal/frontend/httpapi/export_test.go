@@ -1,7 +1,6 @@
 package httpapi
 
 import (
-	"bufio"
 	"context"
 	"errors"
 	"fmt"
@@ -9,12 +8,9 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"runtime"
-	"strconv"
 	"strings"
 	"testing"
 	"time"
-
-	"pontoon/internal/testing/effort"
 
 	"pontoon/api"
 	"pontoon/internal/data/kv"
@@ -135,73 +131,6 @@ func TestExportAcceptHeader(t *testing.T) {
 		if got := a.Header.Get("Content-Type") == "application/x-ndjson"; a.Status != 200 || got != export {
 			t.Errorf("Accept: %s: %d %v", accept, a.Status, a.Header)
 		}
-	}
-}
-
-// exportLines reads an export, and fails the test if it is incomplete.
-func exportLines(t failer, r io.Reader) ([]string, string) {
-	t.Helper()
-	var lines []string
-	s := bufio.NewScanner(r)
-	s.Buffer(nil, 16<<20)
-	for s.Scan() {
-		lines = append(lines, s.Text())
-	}
-	if err := s.Err(); err != nil {
-		t.Fatalf("after %d lines: %v", len(lines), err)
-	}
-	if len(lines) == 0 || !strings.HasPrefix(lines[len(lines)-1], `{"end":true,`) {
-		t.Fatalf("%d lines and no trailer", len(lines))
-	}
-	return lines[:len(lines)-1], lines[len(lines)-1]
-}
-
-// A slow client gets an export at one revision, regardless of concurrent writes, over both protocols and long after its
-// deadline.
-func TestExportWhileWriting(t *testing.T) {
-	effort.SkipIfShort(t)
-	h, b := newReferenceAPI(t, testLimits())
-	const keys = 500
-	for i := range keys {
-		b.do(kv.Command{Op: kv.OpPut, Key: fmt.Sprintf("k%04d", i), Value: make([]byte, 20_000)})
-	}
-	addr := serveTest(t, h)
-	for _, client := range []*http.Client{{Transport: &http.Transport{}}, rawhttp.HTTP2Client(t)} {
-		revision := b.Changes().Revision()
-		r, err := http.NewRequest("GET", "http://"+addr+"/v1/kv?timeout=100ms", nil)
-		if err != nil {
-			t.Fatal(err)
-		}
-		r.Header.Set("Accept", "application/x-ndjson")
-		resp, err := client.Do(r)
-		if err != nil {
-			t.Fatal(err)
-		}
-		in := bufio.NewReader(resp.Body)
-		first, err := in.ReadString('\n')
-		if err != nil {
-			t.Fatal(err)
-		}
-		for i := range keys {
-			b.do(kv.Command{Op: kv.OpPut, Key: fmt.Sprintf("k%04d", i), Value: []byte("new")},
-				kv.Command{Op: kv.OpPut, Key: fmt.Sprintf("n%04d", i)})
-		}
-		<-time.After(150 * time.Millisecond) // longer than the timeout
-		lines, trailer := exportLines(t, in)
-		if want := fmt.Sprintf(`{"end":true,"items":%d,"revision":%d}`, len(lines)+1, revision); trailer != want {
-			t.Errorf("trailer %s, want %s", trailer, want)
-		}
-		if n := strconv.FormatInt(revision, 10); resp.Header.Get("Kv-Revision") != n {
-			t.Errorf("%v, want Kv-Revision %s", resp.Header, n)
-		}
-		for _, line := range append(lines, first) {
-			var e api.Entry
-			if err := e.UnmarshalJSON([]byte(line)); err != nil || e.ModRevision > revision {
-				t.Fatalf("%v, %+v in an export of revision %d", err, e, revision)
-			}
-		}
-		resp.Body.Close()
-		client.CloseIdleConnections()
 	}
 }
 

@@ -23,8 +23,11 @@ import (
 	"pontoon/internal/frontend"
 	"pontoon/internal/frontend/access"
 	"pontoon/internal/frontend/conns"
+	"pontoon/internal/testing/effort"
 	"pontoon/internal/testing/rawhttp"
 )
+
+func TestMain(m *testing.M) { effort.Main(m) }
 
 // fakeBackend returns what it is told to, and records the calls. The zero value has every key, with the value "value",
 // mod revision 7 and store revision 9, except those that are numbers.

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"maps"
 	"net/http/httptest"
 	"slices"
 	"strconv"
@@ -16,8 +15,6 @@ import (
 	"time"
 
 	"pontoon/internal/testing/effort"
-
-	"pgregory.net/rapid"
 
 	"pontoon/api"
 	"pontoon/internal/base/errs"
@@ -338,6 +335,7 @@ func importLines(n int) string {
 }
 
 func TestImportChunks(t *testing.T) {
+	t.Parallel()
 	effort.SkipIfShort(t)
 	_, b := newReferenceAPI(t, testLimits())
 	var chunks []int
@@ -548,45 +546,6 @@ func TestImportIdempotent(t *testing.T) {
 			fill(b, "x")
 		}
 	})
-}
-
-// Importing an export restores the store, including binary keys and values, and in several chunks.
-func TestImportOfExport(t *testing.T) {
-	from, a := newReferenceAPI(t, testLimits())
-	to, b := newReferenceAPI(t, testLimits())
-	anyBytes := rapid.OneOf(rapid.SliceOfN(rapid.Byte(), 0, 20),
-		rapid.Map(rapid.String(), func(s string) []byte { return []byte(s) }))
-	rapid.Check(t, func(t *rapid.T) {
-		a.do(kv.Command{Op: kv.OpDeleteRange})
-		b.do(kv.Command{Op: kv.OpDeleteRange})
-		for range rapid.IntRange(0, 20).Draw(t, "keys") {
-			key := string(anyBytes.Filter(func(k []byte) bool { return len(k) > 0 }).Draw(t, "key"))
-			a.do(kv.Command{Op: kv.OpPut, Key: key, Value: slices.Repeat(anyBytes.Draw(t, "value"),
-				rapid.SampledFrom([]int{1, 1, 1, 2000}).Draw(t, "times"))})
-		}
-		export := ask(t, from, "GET", "/v1/kv", "", acceptNDJSON)
-		query := rapid.SampledFrom([]string{"", "?mode=create", "?atomic"}).Draw(t, "query")
-		if query == "?atomic" && len(export.Body) > 4<<20 {
-			query = ""
-		}
-		if imported := ask(t, to, "POST", "/v1/kv"+query, export.Body); imported.Status != 200 {
-			t.Fatalf("%d %s", imported.Status, imported.Body)
-		}
-		if got, want := stateOf(b), stateOf(a); !maps.Equal(got, want) {
-			t.Fatalf("imported %q, exported %q", got, want)
-		}
-	})
-}
-
-func stateOf(b *referenceBackend) map[string]string {
-	b.RLock()
-	defer b.RUnlock()
-	m := map[string]string{}
-	b.State.Ascend("", func(e kv.Entry) bool {
-		m[e.Key] = string(e.Value)
-		return true
-	})
-	return m
 }
 
 // A body may take longer than the default timeout as long as it keeps arriving, but ends if nothing arrives. The

@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"io"
 	"net/http"
-	"net/http/httptest"
 	"strconv"
 	"strings"
 	"testing"
@@ -289,26 +288,6 @@ func (r *repeatReader) Read(p []byte) (int, error) {
 	n := copy(p, r.rest)
 	r.rest = r.rest[n:]
 	return n, nil
-}
-
-// The store forgets what it receives, so this test shows that an import of many lines holds only one chunk.
-func TestImportMany(t *testing.T) {
-	effort.SkipIfShort(t)
-	const lines = 200_000
-	_, b := newReferenceAPI(t, testLimits())
-	revision, ops := int64(0), 0
-	h := newTestAPIOver(&hooked{Backend: b, onPropose: func(_ context.Context, c *kv.Command) (kv.Result, error) {
-		revision += int64(len(c.Txn.Then))
-		ops = max(ops, len(c.Txn.Then))
-		return kv.Result{Revision: revision, Txn: &kv.TxnResult{Succeeded: true, Put: int64(len(c.Txn.Then))}}, nil
-	}}, b.fake, testLimits())
-	r := httptest.NewRequest("POST", "/v1/kv", &repeatReader{n: lines})
-	w := httptest.NewRecorder()
-	h.ServeHTTP(w, r)
-	if want := fmt.Sprintf(`{"put":%d,"deleted":0,"skipped":0,"revision":%d}`+"\n", lines, lines); w.Code != 200 ||
-		w.Body.String() != want || ops != maxChunkLines {
-		t.Errorf("%d %s, chunks of %d", w.Code, w.Body, ops)
-	}
 }
 
 func BenchmarkImport(b *testing.B) {

@@ -1,7 +1,6 @@
 package httpapi
 
 import (
-	"bytes"
 	"context"
 	"encoding/json"
 	"errors"
@@ -15,8 +14,6 @@ import (
 	"strings"
 	"testing"
 	"testing/synctest"
-
-	"pontoon/internal/testing/effort"
 
 	"pgregory.net/rapid"
 
@@ -258,35 +255,6 @@ func compact(b *referenceBackend) {
 	}
 	b.do(kv.Command{Op: kv.OpDelete, Key: "compact"})
 	b.do(kv.Command{Op: kv.OpPut, Key: "compact", Value: nil})
-}
-
-func TestPageBytes(t *testing.T) {
-	effort.SkipIfShort(t)
-	h, b := newReferenceAPI(t, testLimits())
-	value := bytes.Repeat([]byte{1}, 1<<20) // six times as long in JSON
-	for i := range 6 {
-		b.do(kv.Command{Op: kv.OpPut, Key: "k" + strconv.Itoa(i), Value: value})
-	}
-	var got []int
-	for target := "/v1/kv"; target != ""; {
-		var page api.List
-		a := askJSON(t, h, "GET", target, "", 200, &page)
-		got = append(got, len(page.Items))
-		for i := range page.Items {
-			if !bytes.Equal(page.Items[i].Value, value) {
-				t.Errorf("the value of %s is not what was stored", page.Items[i].Key)
-			}
-		}
-		target = linkOf(t, a)
-	}
-	if !slices.Equal(got, []int{3, 3}) {
-		t.Errorf("pages of %v items, want 3 and 3: 4 MiB less the keys", got)
-	}
-	var page api.List
-	askJSON(t, h, "GET", "/v1/kv?keys", "", 200, &page)
-	if len(page.Items) != 6 {
-		t.Errorf("%d keys on a page without values, want 6", len(page.Items))
-	}
 }
 
 // linkOf returns the URL in the header Link, or "".

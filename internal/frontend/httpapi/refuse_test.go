@@ -13,6 +13,7 @@ import (
 
 // A body that is too large gets a 413, however its length is announced, and the client can read the response.
 func TestTooLargeGetsResponse(t *testing.T) {
+	t.Parallel()
 	effort.SkipIfShort(t)
 	l := testLimits()
 	l.MaxValueBytes = 1 << 20

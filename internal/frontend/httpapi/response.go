@@ -60,17 +60,13 @@ func (c *Call) responseLimitError() error {
 		strconv.FormatInt(c.api.l.Memory.Responses.Limit, 10) + " bytes"}
 }
 
-// countResponse is reserveResponse for the result of a command, which can no longer be rejected. Call
-// canReserveResponse before the command is proposed.
+// countResponse is reserveResponse for the result of a command, which can no longer be rejected. Check
+// that the budget has room before the command is proposed.
 func (c *Call) countResponse(n int64) {
 	if n > smallResponse {
 		c.api.l.Memory.Responses.Force(c.req.Holder(), n)
 		c.responseBytes += n
 	}
-}
-
-func (c *Call) canReserveResponse() bool {
-	return c.api.l.Memory.Responses.TryReserve(c.req.Holder(), 0)
 }
 
 // listedBytes is the size of an entry on a page, in addition to its key and value.

@@ -62,7 +62,7 @@ func (c *Call) reserveResult(txn *kv.Txn) error {
 	if !slices.ContainsFunc(txn.Then, isGet) && !slices.ContainsFunc(txn.Else, isGet) {
 		return nil
 	}
-	if !c.canReserveResponse() {
+	if !c.api.l.Memory.Responses.TryReserve(c.req.Holder(), 0) { // see countResponse
 		return c.responseLimitError()
 	}
 	cost := txn.Cost()

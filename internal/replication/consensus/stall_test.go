@@ -11,6 +11,8 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 )
 
+func TestMain(m *testing.M) { effort.Main(m) }
+
 // follow lets ticks pass. In each, members 2 and 3 answer heartbeats, and those in acks acknowledge all entries.
 func (n *testNode) follow(t *testing.T, ticks int, acks ...uint64) {
 	t.Helper()

@@ -28,6 +28,11 @@ import (
 	"pontoon/internal/testing/poll"
 )
 
+func TestMain(m *testing.M) {
+	effort.AvoidSyncs()
+	effort.Main(m)
+}
+
 // site is a set of members that can be started and stopped. Each has its own data directory and
 // peer port. After a successful start, a member only returns its table and accepts requests to
 // join.

@@ -18,6 +18,8 @@ import (
 	"pontoon/internal/testing/effort"
 )
 
+func TestMain(m *testing.M) { effort.Main(m) }
+
 // An action is a step that a model may take from its current state. take reports whether the step was possible.
 type action struct {
 	name string

@@ -3,7 +3,6 @@ package storage
 import (
 	"errors"
 	"fmt"
-	"os"
 	"strings"
 	"testing"
 
@@ -14,11 +13,13 @@ import (
 
 	"pontoon/internal/base/membership"
 	"pontoon/internal/data/kv"
+	"pontoon/internal/testing/effort"
 )
 
 func TestMain(m *testing.M) {
 	wal.SegmentSizeBytes = 1 << 16 // reading a segment of the usual size would take longer than most tests
-	os.Exit(m.Run())
+	effort.AvoidSyncs()
+	effort.Main(m)
 }
 
 // must ends the test if there is an error.

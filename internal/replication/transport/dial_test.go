@@ -150,6 +150,7 @@ func TestResolver(t *testing.T) {
 
 // Streams, snapshots and requests get new connections while DNS is down.
 func TestConnectWhileDNSIsDown(t *testing.T) {
+	t.Parallel()
 	effort.SkipIfShort(t)
 	for name, calls := range securityModes(t) {
 		t.Run(name, func(t *testing.T) {
@@ -173,6 +174,7 @@ func TestConnectWhileDNSIsDown(t *testing.T) {
 
 // A member follows a changed address, skips addresses that do not work, and verifies the host name, not the address.
 func TestAddressesOfHost(t *testing.T) {
+	t.Parallel()
 	effort.SkipIfShort(t)
 	calls, dns := securityModes(t)["TLS"], newTestDNS("::1")
 	a, b := dns.newEnd(t, 1, calls[0]), dns.newEnd(t, 2, calls[1])

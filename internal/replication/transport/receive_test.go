@@ -72,6 +72,7 @@ func snapshotHead(t *testing.T, typ raftpb.MessageType) []byte {
 }
 
 func TestRejectedRequests(t *testing.T) {
+	t.Parallel()
 	effort.SkipIfShort(t)
 	e := newEnd(t, 1)
 	const stream = "/raft/stream/msgapp/"
@@ -282,18 +283,6 @@ func TestSlowPeers(t *testing.T) {
 			t.Errorf("%s afterwards: %d %s", path, w.Code, w.Body)
 		}
 	}
-}
-
-// pacedReader returns a part of the data at each tick.
-type pacedReader struct {
-	io.Reader
-	ticks <-chan time.Time
-	part  int
-}
-
-func (r *pacedReader) Read(p []byte) (int, error) {
-	<-r.ticks
-	return r.Reader.Read(p[:min(len(p), r.part)])
 }
 
 // A joining member that waits for its first snapshot has no member table for others.
