@@ -131,5 +131,5 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical}
             exp_annotations:
-              summary: No member of any cluster responds.
+              summary: No member of any cluster is responding.
               runbook_url: docs/runbook.md#a-cluster-is-down

@@ -20,7 +20,7 @@ tls:
   # Set this before you install the chart.
   enabled: true
   # A Secret that holds the cluster secret (the output of "pontoon secret") under the key cluster.secret. The chart does
-  # not generate the cluster secret because it would then change whenever the chart is rendered.
+  # not generate the cluster secret because the secret would then change whenever the chart is rendered.
   # Default: the name of the client Service.
   existingSecret: ""
   extraNames: [] # host names for the certificates, in addition to those of the Services
@@ -39,7 +39,7 @@ backup:
   every: 24h
   keep: 7
 
-storage: # Kubernetes cannot change these after installation
+storage: # the chart cannot change these after installation
   size: 10Gi
   className: "" # default: the Kubernetes cluster's default storage class
 
@@ -60,18 +60,18 @@ podAnnotations: {}
 extraEnv: [] # such as [{name: PONTOON_LOG_LEVEL, value: debug}]
 
 disruptionBudget:
-  enabled: true # drain one member at a time; not used with a single member
+  enabled: true # evict at most one member at a time; not used with a single member
 
 networkPolicy:
   enabled: true # only members can reach the peer port
   clients: [] # NetworkPolicyPeers that can reach the client ports; default: all
-  monitoring: [] # the same for the health port
+  monitoring: [] # NetworkPolicyPeers that can reach the health port; default: all
 
 monitoring:
   serviceMonitor: false # needs the Prometheus Operator
   alerts: false # a PrometheusRule; needs the ServiceMonitor
   runbookURL: docs/runbook.md # where your team reads the runbook
-  labels: {} # labels by which Prometheus selects both objects
+  labels: {} # labels by which Prometheus selects the ServiceMonitor and the PrometheusRule
   dashboard: false # a ConfigMap for Grafana's sidecar
 
 # Only for rendering templates/recover.yaml after losing the majority; see the runbook.

@@ -14,7 +14,7 @@ groups:
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: "No member of {{ or $labels.job `any cluster` }} responds."
+          summary: "No member of {{ or $labels.job `any cluster` }} is responding."
           runbook_url: docs/runbook.md#a-cluster-is-down
       - alert: PontoonNoLeader
         # Elections take a second. A member that is isolated from the others has no leader, but the others do.
@@ -91,7 +91,7 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} has been catching up for 15 minutes and does not vote yet."
+          summary: "{{ $labels.instance }} has been catching up for 15 minutes and is not voting yet."
           runbook_url: docs/runbook.md#a-member-is-missing
       - alert: PontoonMemberStalled
         # Keeps firing for ten minutes after a leader has lost its leadership because of this.
@@ -100,7 +100,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Heartbeats from {{ $labels.instance }} are reaching other members, but log entries are not."
-          runbook_url: docs/runbook.md#log-entries-are-lost
+          runbook_url: docs/runbook.md#replication-is-stalled
       - alert: PontoonLeaderUnstable
         expr: max by (job) (increase(pontoon_leader_changes_total[15m])) > 5
         labels: {severity: warning}

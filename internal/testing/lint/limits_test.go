@@ -142,8 +142,8 @@ func TestDocsLimits(t *testing.T) {
 		{"versions returned by `history=`", docCount(http("maxHistory"))},
 		{
 			"history for `revision=`, `history=` and `from=`",
-			docCount(state("maxEvents")) + " changes, " + docBytes(state("maxEventSize")) +
-				"; [varies](guarantees.md#limits) with memory",
+			"usually 10 minutes; with [little memory](guarantees.md#limits), " + docCount(state("maxEvents")) + " changes or " +
+				docBytes(state("maxEventSize")),
 		},
 		{
 			"TTL",
@@ -152,7 +152,10 @@ func TestDocsLimits(t *testing.T) {
 		},
 		{"keys listed in a lease", docCount(docConstant(t, "internal/frontend", "MaxLeaseKeys")) + "; `key_count` counts all"},
 		{"Idempotency-Key", docCount(state("MaxIdempotencyKey")) + " characters"},
-		{"stored results of requests with an Idempotency-Key", docCount(state("maxResults")) + ", " + docBytes(state("maxResultBytes"))},
+		{
+			"stored results of requests with an Idempotency-Key",
+			docCount(state("maxResults")) + " results, " + docBytes(state("maxResultBytes")),
+		},
 		{"minimum time for which a result is stored, depending on the number of results", docWindows(t)},
 		{"keys and prefixes of a watch", docCount(http("maxWatchTerms"))},
 		{
