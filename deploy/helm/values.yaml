@@ -9,7 +9,7 @@ image:
 
 # The number of members: 1, 3 or 5. Changing this value does not add or remove members; follow the runbook.
 members: 3
-# Confirms that the surplus members have been removed, which allows an upgrade to lower "members".
+# Confirms that the surplus members have been removed, so that "helm upgrade" can lower "members".
 membersRemoved: false
 
 etcd:

@@ -142,8 +142,8 @@ func TestDocsLimits(t *testing.T) {
 		{"versions returned by `history=`", docCount(http("maxHistory"))},
 		{
 			"history for `revision=`, `history=` and `from=`",
-			"usually 10 minutes; with [little memory](guarantees.md#limits), " + docCount(state("maxEvents")) + " changes or " +
-				docBytes(state("maxEventSize")),
+			"usually 10 minutes; with [little memory](guarantees.md#limits), at most " + docCount(state("maxEvents")) +
+				" changes or " + docBytes(state("maxEventSize")),
 		},
 		{
 			"TTL",
@@ -165,7 +165,7 @@ func TestDocsLimits(t *testing.T) {
 		},
 		{
 			"changes at one revision, with the previous values, if any of these keys is watched",
-			docBytes(docConstant(t, "internal/data/watch", "MaxLargeBytes")) + ", or 1/16 of the memory",
+			"the lower of " + docBytes(docConstant(t, "internal/data/watch", "MaxLargeBytes")) + " and 1/16 of the memory",
 		},
 		{"`progress=`", period("minProgress").String() + " to " + period("maxProgress").String()},
 		{"open watches and long polls", docCount(docConstant(t, "internal/frontend/access", "MaxWatches"))},
@@ -173,7 +173,7 @@ func TestDocsLimits(t *testing.T) {
 		{"concurrent reads of older revisions", docCount(root("maxPastReads"))},
 		{"requests waiting on the store", docCount(c.MaxInFlight) + " (`--max-in-flight`)"},
 		{
-			"request bodies, except the first " + docBytes(http("minBodyBuffer")) +
+			"memory for request bodies, except the first " + docBytes(http("minBodyBuffer")) +
 				" of each; for imports in chunks, lines above " + docBytes(http("lineBuffer")),
 			docBytes(root("maxClientBytes")),
 		},
@@ -184,7 +184,7 @@ func TestDocsLimits(t *testing.T) {
 				" every " + period("importProgress").String(),
 		},
 		{
-			"responses above " + docBytes(http("smallResponse")) + " that clients have not read yet",
+			"memory for responses above " + docBytes(http("smallResponse")) + " that clients have not read yet",
 			docBytes(root("maxClientBytes")),
 		},
 		{
