@@ -34,7 +34,7 @@ clusterDomain: cluster.local
 backup:
   url: "" # s3://BUCKET/PREFIX; backups are off if it is empty
   endpoint: "" # URL of the S3 server; default: Amazon S3
-  existingSecret: "" # a Secret with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY; default: the pod's role
+  existingSecret: "" # a Secret with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY; default: the pod's IAM role
   recipients: [] # public keys from age-keygen; backups are not encrypted if this list is empty
   every: 24h
   keep: 7
@@ -64,7 +64,7 @@ disruptionBudget:
 
 networkPolicy:
   enabled: true # only members can reach the peer port
-  clients: [] # NetworkPolicyPeers that can reach the client ports; default: all
+  clients: [] # NetworkPolicyPeers that can reach the client and etcd ports; default: all
   monitoring: [] # NetworkPolicyPeers that can reach the health port; default: all
 
 monitoring:

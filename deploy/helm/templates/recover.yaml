@@ -1,4 +1,5 @@
 {{- with .Values.recover.member -}}
+{{- if gt (int .) (int $.Values.members) }}{{ fail "recover.member must be a pod number, not a member ID" }}{{ end -}}
 # Runs pontoon recover on the volume of a stopped member. The runbook explains when and how to use it.
 apiVersion: batch/v1
 kind: Job

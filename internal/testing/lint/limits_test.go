@@ -165,7 +165,7 @@ func TestDocsLimits(t *testing.T) {
 		},
 		{
 			"changes at one revision, with the previous values, if any of these keys is watched",
-			"the lower of " + docBytes(docConstant(t, "internal/data/watch", "MaxLargeBytes")) + " and 1/16 of the memory",
+			"the lower of " + docBytes(docConstant(t, "internal/data/watch", "MaxLargeBytes")) + " and a sixteenth of the member's memory",
 		},
 		{"`progress=`", period("minProgress").String() + " to " + period("maxProgress").String()},
 		{"open watches and long polls", docCount(docConstant(t, "internal/frontend/access", "MaxWatches"))},
@@ -174,7 +174,7 @@ func TestDocsLimits(t *testing.T) {
 		{"requests waiting on the store", docCount(c.MaxInFlight) + " (`--max-in-flight`)"},
 		{
 			"memory for request bodies, except the first " + docBytes(http("minBodyBuffer")) +
-				" of each; for imports in chunks, lines above " + docBytes(http("lineBuffer")),
+				" of each; for imports in chunks, only lines above " + docBytes(http("lineBuffer")) + " count",
 			docBytes(root("maxClientBytes")),
 		},
 		{"concurrent imports in chunks", docCount(http("maxImports")) + ", at most half of `--max-in-flight`"},
