@@ -17,7 +17,7 @@ etcd:
 
 tls:
   # Without TLS, there are no tokens: anyone who can reach a pod can read and change all data.
-  # Set this before you install the chart.
+  # Set this value before you install the chart.
   enabled: true
   # A Secret that holds the cluster secret (the output of "pontoon secret") under the key cluster.secret. The chart does
   # not generate the cluster secret because the secret would then change whenever the chart is rendered.
@@ -32,14 +32,14 @@ tls:
 clusterDomain: cluster.local
 
 backup:
-  url: "" # s3://BUCKET/PREFIX; backups are off if it is empty
+  url: "" # s3://BUCKET/PREFIX; backups are off if this value is empty
   endpoint: "" # URL of the S3 server; default: Amazon S3
   existingSecret: "" # a Secret with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY; default: the pod's IAM role
   recipients: [] # public keys from age-keygen; backups are not encrypted if this list is empty
   every: 24h
   keep: 7
 
-storage: # the chart cannot change these after installation
+storage: # the chart cannot change these settings after installation
   size: 10Gi
   className: "" # default: the Kubernetes cluster's default storage class
 
@@ -68,13 +68,13 @@ networkPolicy:
   monitoring: [] # NetworkPolicyPeers that can reach the health port; default: all
 
 monitoring:
-  serviceMonitor: false # needs the Prometheus Operator
-  alerts: false # a PrometheusRule; needs the ServiceMonitor
+  serviceMonitor: false # creates a ServiceMonitor; needs the Prometheus Operator
+  alerts: false # creates a PrometheusRule; needs the ServiceMonitor
   runbookURL: docs/runbook.md # where your team reads the runbook
   labels: {} # labels by which Prometheus selects the ServiceMonitor and the PrometheusRule
-  dashboard: false # a ConfigMap for Grafana's sidecar
+  dashboard: false # creates a ConfigMap for Grafana's sidecar
 
-# Only for rendering templates/recover.yaml after losing the majority; see the runbook.
+# These settings are used only to render templates/recover.yaml after the majority is lost; see the runbook.
 recover:
   member: 0 # the number of the pod whose volume is recovered
   dryRun: false
