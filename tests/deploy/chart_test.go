@@ -44,6 +44,7 @@ func TestChartRejectsMistakes(t *testing.T) {
 	for values, want := range map[string]string{
 		"members=2":                    "members",
 		"replicas=5":                   "replicas",
+		"recover.member=4":             "pod number",
 		"backup.url=/backups":          "url",
 		"monitoring.alerts=true":       "requires monitoring.serviceMonitor",
 		"tls.certManager.enabled=true": "requires tls.certManager.issuerRef.name",
