@@ -14,7 +14,7 @@ import (
 
 // docs/recipes.md shows these functions; TestRecipes compares them.
 
-// register registers this instance until ctx ends.
+// register registers this instance until ctx is canceled.
 func register(ctx context.Context, c *client.Client) error {
 	return c.Register(ctx, "services/web/a", []byte("10.0.0.4:8080"), 10*time.Second)
 }
@@ -55,10 +55,10 @@ func Example_discovery() {
 	// nobody
 }
 
-// sendMail runs on one machine at a time. If that fails, another one takes over.
+// sendMail runs on one machine at a time. If that machine fails, another one takes over.
 func sendMail(ctx context.Context, c *client.Client) error {
 	return c.Elect(ctx, "leaders/mail", nil, func(ctx context.Context, lock *client.Lock) error {
-		// ctx ends if leadership is lost. Write also checks this, in case the process was suspended.
+		// ctx is canceled if leadership is lost. Write also checks this, in case the process was suspended.
 		return lock.Write(ctx, client.Op{Put: "mail/sent", Value: []byte("7")})
 	})
 }

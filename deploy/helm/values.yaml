@@ -70,7 +70,7 @@ networkPolicy:
 monitoring:
   serviceMonitor: false # creates a ServiceMonitor; needs the Prometheus Operator
   alerts: false # creates a PrometheusRule; needs the ServiceMonitor
-  runbookURL: docs/runbook.md # where your team reads the runbook
+  runbookURL: docs/runbook.md # URL of your copy of the runbook
   labels: {} # labels by which Prometheus selects the ServiceMonitor and the PrometheusRule
   dashboard: false # creates a ConfigMap for Grafana's sidecar
 

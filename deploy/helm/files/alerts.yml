@@ -94,7 +94,7 @@ groups:
           summary: "{{ $labels.instance }} has been catching up for 15 minutes and is not voting yet."
           runbook_url: docs/runbook.md#a-member-is-missing
       - alert: PontoonMemberStalled
-        # Keeps firing for ten minutes after a leader has lost its leadership because of this.
+        # Keeps firing for ten minutes after a stall has caused a leader to lose its leadership.
         expr: pontoon_stalled_members > 0
         for: 1m
         labels: {severity: warning}
@@ -121,7 +121,7 @@ groups:
           summary: "The 99th percentile latency of {{ $labels.job }} is {{ $value | humanizeDuration }}."
           runbook_url: docs/runbook.md#the-cluster-is-slow
       - alert: PontoonSyncsSlow
-        # The histogram lacks a sync that never completes, but the gauge shows it.
+        # A sync that never completes appears in the gauge but not in the histogram.
         expr: |
           histogram_quantile(0.99, rate(pontoon_log_sync_seconds_bucket[5m])) > 0.1
           or pontoon_disk_sync_seconds > 0.1

@@ -116,6 +116,7 @@ func TestDocsLimits(t *testing.T) {
 	state := func(name string) int64 { return docConstant(t, "internal/data/kv", name) }
 	http := func(name string) int64 { return docConstant(t, "internal/frontend/httpapi", name) }
 	period := func(name string) time.Duration { return time.Duration(http(name)) }
+	inProse := strings.NewReplacer("1m0s", "1 minute", "m0s", " minutes", "s", " s")
 	rows := map[string]string{}
 	for _, m := range regexp.MustCompile(`(?m)^\| ([^|]+) \| ([^|]+) \| [^|]*\|$`).FindAllStringSubmatch(string(page), -1) {
 		rows[m[1]] = m[2]
@@ -130,7 +131,7 @@ func TestDocsLimits(t *testing.T) {
 		{
 			"results of all gets in a transaction",
 			docCount(state("MaxTxnItems")) + " entries, " + docBytes(state("MaxTxnReadBytes")) + "; " +
-				docBytes(state("MaxStoredResultBytes")) + " with an Idempotency-Key",
+				docBytes(state("MaxStoredResultBytes")) + " with an `Idempotency-Key`",
 		},
 		{
 			"page of a list",
@@ -151,12 +152,12 @@ func TestDocsLimits(t *testing.T) {
 				strconv.Itoa(int(period("maxTTL").Hours()/24)) + " days)",
 		},
 		{"keys listed in a lease", docCount(docConstant(t, "internal/frontend", "MaxLeaseKeys")) + "; `key_count` counts all"},
-		{"Idempotency-Key", docCount(state("MaxIdempotencyKey")) + " characters"},
+		{"`Idempotency-Key`", docCount(state("MaxIdempotencyKey")) + " characters"},
 		{
-			"stored results of requests with an Idempotency-Key",
+			"stored results of requests with an `Idempotency-Key`",
 			docCount(state("maxResults")) + " results, " + docBytes(state("maxResultBytes")),
 		},
-		{"minimum time for which a result is stored, depending on the number of results", docWindows(t)},
+		{"minimum time for which a result is stored, depending on the number of results", inProse.Replace(docWindows(t))},
 		{"keys and prefixes of a watch", docCount(http("maxWatchTerms"))},
 		{
 			"queue of a watch; a single message may be larger",
@@ -180,8 +181,8 @@ func TestDocsLimits(t *testing.T) {
 		{"concurrent imports in chunks", docCount(http("maxImports")) + ", at most half of `--max-in-flight`"},
 		{
 			"pause in a request body",
-			period("bodyIdleTimeout").String() + "; imports in chunks must also send " + docBytes(http("importPiece")) +
-				" every " + period("importProgress").String(),
+			inProse.Replace(period("bodyIdleTimeout").String()) + "; imports in chunks must also send " + docBytes(http("importPiece")) +
+				" every " + inProse.Replace(period("importProgress").String()),
 		},
 		{
 			"memory for responses above " + docBytes(http("smallResponse")) + " that clients have not read yet",
