@@ -16,7 +16,7 @@ etcd:
   enabled: true # serve etcd's API on port 2379
 
 tls:
-  # Without TLS, there are no tokens: anyone who can reach a pod can read and change all data.
+  # Without TLS, no token is needed by default: anyone who can reach a pod can read and change all data.
   # Set this value before you install the chart.
   enabled: true
   # A Secret that holds the cluster secret (the output of "pontoon secret") under the key cluster.secret. The chart does

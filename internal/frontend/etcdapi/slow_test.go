@@ -108,9 +108,8 @@ func TestUnreadResponses(t *testing.T) {
 					t.Errorf("a client that reads: %v", err)
 				}
 			}
-			if used := budget.Used(); used > budget.Limit {
-				t.Errorf("%d bytes are reserved, more than the limit of %d", used, budget.Limit)
-			}
+			// One reading is not enough: Used includes each refused attempt for a moment, and waiting calls keep trying.
+			poll.Until(t, "the reservations are within the limit", func() bool { return budget.Used() <= budget.Limit })
 			leave()
 			conn.Close()
 			poll.Until(t, "the memory is released", func() bool { return budget.Used() == 0 })

@@ -1,6 +1,7 @@
 package lint
 
 import (
+	"fmt"
 	"go/ast"
 	"go/constant"
 	"go/parser"
@@ -148,7 +149,7 @@ func TestDocsLimits(t *testing.T) {
 		},
 		{
 			"TTL",
-			period("minTTL").String() + " to " + strconv.Itoa(int(period("maxTTL").Hours())) + "h (" +
+			"`" + period("minTTL").String() + "` to `" + strconv.Itoa(int(period("maxTTL").Hours())) + "h` (" +
 				strconv.Itoa(int(period("maxTTL").Hours()/24)) + " days)",
 		},
 		{"keys listed in a lease", docCount(docConstant(t, "internal/frontend", "MaxLeaseKeys")) + "; `key_count` counts all"},
@@ -168,7 +169,7 @@ func TestDocsLimits(t *testing.T) {
 			"changes at one revision, with the previous values, if any of these keys is watched",
 			"the lower of " + docBytes(docConstant(t, "internal/data/watch", "MaxLargeBytes")) + " and a sixteenth of the member's memory",
 		},
-		{"`progress=`", period("minProgress").String() + " to " + period("maxProgress").String()},
+		{"`progress=`", "`" + period("minProgress").String() + "` to `" + period("maxProgress").String() + "`"},
 		{"open watches and long polls", docCount(docConstant(t, "internal/frontend/access", "MaxWatches"))},
 		{"concurrent exports, undos and range history reads", docCount(root("maxExports"))},
 		{"concurrent reads of older revisions", docCount(root("maxPastReads"))},
@@ -197,10 +198,10 @@ func TestDocsLimits(t *testing.T) {
 		{"concurrent HTTP/2 requests, except health checks", "same as connections"},
 		{"concurrent HTTP/2 requests on one connection", docCount(docConstant(t, "internal/frontend/conns", "maxStreams"))},
 		{"memory for HTTP/2 requests, with their headers", docBytes(root("maxClientBytes"))},
-		{"`timeout=`", c.DefaultTimeout.String() + " by default, " + c.MaxTimeout.String() + " at most"},
-		{"`Prefer: wait=`", docCount(http("maxWaitSeconds")) + "s"},
+		{"`timeout=`", fmt.Sprintf("%v s by default, %v s at most", c.DefaultTimeout.Seconds(), c.MaxTimeout.Seconds())},
+		{"`Prefer: wait=`", docCount(http("maxWaitSeconds")) + " s"},
 	} {
-		want[1] = strings.NewReplacer("h0m0s", "h", "m0s", "m").Replace(want[1]) // as people write durations
+		want[1] = strings.ReplaceAll(want[1], "h0m0s", "h") // as people write durations
 		if rows[want[0]] != want[1] {
 			t.Errorf("docs/api.md: the limit of %s is %q, want %q", want[0], rows[want[0]], want[1])
 		}
