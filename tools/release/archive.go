@@ -4,6 +4,7 @@ import (
 	"archive/tar"
 	"archive/zip"
 	"bytes"
+	"cmp"
 	"compress/flate"
 	"compress/gzip"
 	"debug/buildinfo"
@@ -99,9 +100,9 @@ func (r *release) licenses(program string) ([]byte, error) {
 	var texts []string
 	owners := map[string][]string{} // of each text
 	for _, name := range names {
-		files, err := filepath.Glob(filepath.Join(dirs[name], "LICENSE*"))
+		files, err := filepath.Glob(filepath.Join(dirs[name], "L[Ii][Cc][Ee][Nn][Ss][Ee]*"))
 		if err != nil || len(files) == 0 {
-			return nil, fmt.Errorf("%s has no license: %w", name, err)
+			return nil, cmp.Or(err, fmt.Errorf("%s has no license file", name))
 		}
 		text, err := os.ReadFile(files[0])
 		if err != nil {
