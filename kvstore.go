@@ -110,8 +110,8 @@ func (s *kvstore) Propose(ctx context.Context, c *kv.Command) (kv.Result, error)
 	}
 	s.node.met.Proposals.Inc()
 	p := proposal.New(c)
-	if !s.node.proposals.Offer(p) {
-		return kv.Result{}, errs.Overloaded
+	if err := s.node.proposals.Offer(p); err != nil {
+		return kv.Result{}, err
 	}
 	select {
 	case s.node.proposeC <- p:

@@ -207,8 +207,9 @@ func TestWaitingCommandsAreBounded(t *testing.T) {
 		resume()
 		c.wait("the queue to be empty", func() bool { return len(n.node.proposeC) == 0 })
 		n.onLoop(func() {})
-		if !n.node.proposals.Offer(proposal.New(&kv.Command{Op: kv.OpPut, Key: "k", Value: make([]byte, limit-100)})) {
-			t.Error("commands count that are no longer in the queue")
+		large := proposal.New(&kv.Command{Op: kv.OpPut, Key: "k", Value: make([]byte, limit-100)})
+		if err := n.node.proposals.Offer(large); err != nil {
+			t.Errorf("commands count that are no longer in the queue: %v", err)
 		}
 	})
 }
@@ -232,6 +233,25 @@ func TestUnsupportedCommandIsRejected(t *testing.T) {
 			}
 		}
 		n.mustPut("a", "1")
+	})
+}
+
+// A command that members could not decode is rejected on the leader and on a follower. It harms no other write.
+func TestInvalidCommandIsRejected(t *testing.T) {
+	invalid := map[string]kv.Command{
+		"an empty key":    {Op: kv.OpPut},
+		"an invalid user": {Op: kv.OpDeleteToken, Key: strings.Repeat("x", 1000)},
+		"a negative TTL":  {Op: kv.OpPut, Key: "k", TTL: -time.Second},
+	}
+	withCluster(t, 3, nil, func(t *testing.T, c *testCluster) {
+		for _, n := range []*testNode{c.leader(), c.follower()} {
+			for name, command := range invalid {
+				if _, err := n.store.Propose(c.ctx(), &command); !errors.Is(err, errs.BadRequest) {
+					t.Errorf("%s on member %d: %v", name, n.id, err)
+				}
+			}
+		}
+		c.check()
 	})
 }
 

@@ -19,7 +19,6 @@ import (
 	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/raftpb"
 
-	"pontoon/internal/base/errs"
 	"pontoon/internal/base/metrics"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/data/watch"
@@ -225,8 +224,8 @@ func (n *simNode) CheckSnapshot(m *raftpb.Message, h storage.SnapshotHeader) err
 // Propose does what kvstore.Propose does after its checks and before it waits.
 func (n *simNode) Propose(c *kv.Command) (*proposal.Proposal, error) {
 	p := proposal.New(c)
-	if !n.proposals.Offer(p) {
-		return nil, errs.Overloaded
+	if err := n.proposals.Offer(p); err != nil {
+		return nil, err
 	}
 	select {
 	case n.proposeC <- p:

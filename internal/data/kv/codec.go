@@ -182,12 +182,23 @@ const (
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
 // AppendCommand appends the encoding of one command to dst, without the fields that its Op does not
-// use. It does not call Validate: the caller must not propose a command that DecodeBatch would
-// refuse.
+// use. It also encodes an invalid command; see CheckCommand.
 func AppendCommand(dst []byte, c *Command) []byte {
 	out := coder{b: slices.Grow(dst, 64+len(c.Key)+len(c.Value))}
 	c.code(&out)
 	return out.b
+}
+
+// CheckCommand returns an error if DecodeBatch would refuse a command that AppendCommand has encoded. Such a command
+// must never be committed: every member would stop at its log entry, and again after each restart.
+func CheckCommand(encoded []byte) error {
+	var c Command
+	in := coder{b: encoded, reading: true}
+	c.code(&in)
+	if err := in.end(); err != nil {
+		return err
+	}
+	return c.Validate()
 }
 
 // AppendBatch appends a log entry to dst. Each element of commands is the result of AppendCommand

@@ -34,8 +34,7 @@ func (r *Raft) ProposeTick() {
 		command.Op = kv.OpTick
 	}
 	// Without a batch ID: it is never proposed again, and takes effect immediately.
-	if err := r.node.Propose(kv.AppendBatch(nil, 0, 0, 0, kv.AppendCommand(nil, &command))); err != nil {
-		r.Logger.Debug("tick not proposed", zap.Error(err))
+	if !r.proposeOwn(kv.AppendBatch(nil, 0, 0, 0, kv.AppendCommand(nil, &command))) {
 		r.own.ticks.Dropped(tick)
 	}
 }
@@ -54,7 +53,8 @@ func (r *Raft) ProposeCheckpoint() {
 		return
 	}
 	if r.own.checks.ClaimDue(*report, r.ticks) {
-		r.proposeChecksum(kv.Checksum{Member: r.Config.ID, Index: report.Compared.Index, Sum: report.Compared.Checksum})
+		claim := kv.Checksum{Member: r.Config.ID, Index: report.Compared.Index, Sum: report.Compared.Checksum}
+		r.proposeOwn(kv.AppendChecksum(nil, claim))
 	}
 	alone := len(r.Status.Members.Load().Members) < 2 && report.Status == consistency.Consistent
 	if alone || r.leadership.committedTerm != r.leadership.Term || !r.isLeader() ||
@@ -65,12 +65,19 @@ func (r *Raft) ProposeCheckpoint() {
 	if report.Newest.Comparable {
 		c.Index, c.Sum = report.Newest.Index, report.Newest.Checksum
 	}
-	r.proposeChecksum(c)
+	r.proposeOwn(kv.AppendChecksum(nil, c))
 }
 
-// proposeChecksum proposes a checksum once. It has no batch ID, because it does not change the data.
-func (r *Raft) proposeChecksum(c kv.Checksum) {
-	if err := r.node.Propose(kv.AppendChecksum(nil, c)); err != nil {
-		r.Logger.Debug("checkpoint not proposed", zap.Error(err))
+// proposeOwn proposes a log entry once, and reports whether raft has taken it. Like the commands of clients
+// (proposal.Queue.Offer) and forwarded entries (checkBatch), the entry must first pass the decoder.
+func (r *Raft) proposeOwn(entry []byte) bool {
+	if err := kv.DecodeBatch(entry, &kv.Batch{}); err != nil {
+		r.Limited.Error("did not propose an invalid log entry; check this machine's clock", zap.Error(err))
+		return false
 	}
+	if err := r.node.Propose(entry); err != nil {
+		r.Logger.Debug("raft dropped a tick or a checksum", zap.Error(err))
+		return false
+	}
+	return true
 }

@@ -220,3 +220,18 @@ func TestTickWaitsForTheTerm(t *testing.T) {
 		t.Error("no tick was proposed, although a deadline has passed")
 	}
 }
+
+// A leader does not propose a tick that members could not decode, such as one with a time before 1970.
+func TestInvalidTickIsNotProposed(t *testing.T) {
+	for year, proposed := range map[int]bool{1969: false, 1971: true} {
+		n := newLeader(t)
+		n.now = time.Date(year, 1, 1, 0, 0, 0, 0, time.UTC)
+		n.Clock.Store(&leaseclock.Reading{Term: n.leadership.Term, Active: true, Unfinished: true})
+		before := n.last()
+		n.ProposeTick()
+		n.settle(t)
+		if got := n.last() > before; got != proposed {
+			t.Errorf("in %d, the leader has proposed a tick: %v", year, got)
+		}
+	}
+}

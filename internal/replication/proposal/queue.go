@@ -96,13 +96,18 @@ func (b *OpenBatch) fail() {
 // Attempt records when a batch was proposed, and to which leader.
 type Attempt struct{ Tick, Leader, Term uint64 }
 
-// Offer reserves space for p before it is sent to the raft loop. It returns false if the limit is reached.
-func (q *Queue) Offer(p *Proposal) bool {
-	if q.offered.Add(int64(len(p.command))) <= q.maxOffered {
-		return true
+// Offer admits p before it is sent to the raft loop, and reserves space for it. Every command of a client passes through
+// here, so a handler that forgets a check cannot stop the cluster. The error is errs.BadRequest if members could not
+// decode the command, and errs.Overloaded if there is no space.
+func (q *Queue) Offer(p *Proposal) error {
+	if err := kv.CheckCommand(p.command); err != nil {
+		return fmt.Errorf("%w: %w", errs.BadRequest, err)
 	}
-	q.Withdraw(p)
-	return false
+	if q.offered.Add(int64(len(p.command))) > q.maxOffered {
+		q.Withdraw(p)
+		return errs.Overloaded
+	}
+	return nil
 }
 
 // Withdraw releases the space of an offered proposal that was not sent to the raft loop.

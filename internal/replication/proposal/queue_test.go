@@ -164,7 +164,9 @@ func TestRenew(t *testing.T) {
 	for range 3 {
 		p := put(1)
 		all = append(all, p)
-		q.Offer(p)
+		if err := q.Offer(p); err != nil {
+			t.Fatal(err)
+		}
 		q.Add(p, 1)
 		q.Next()
 	}
