@@ -162,7 +162,25 @@ func (s *server) addEtcdServer(rules *access.Access, limits frontend.Limits, m e
 
 // peerHandler serves the peer port: raft's messages, and the requests that the transport does not handle itself.
 func (s *server) peerHandler() http.Handler {
-	return s.tr.Handler(map[string]http.HandlerFunc{"GET " + status.Path: s.store.ServePeer, "POST " + join.Path: s.serveJoin})
+	return s.tr.Handler(map[string]http.HandlerFunc{
+		"GET " + status.Path:      s.store.ServePeer,
+		"POST " + join.Path:       s.serveJoin,
+		"POST " + join.LogEndPath: s.serveLogEnd,
+	})
+}
+
+// serveLogEnd compares the log of a sole voter that is starting with this member's, and responds with the commit index.
+func (s *server) serveLogEnd(w http.ResponseWriter, r *http.Request) {
+	var end join.LogEnd
+	if err := json.NewDecoder(http.MaxBytesReader(w, r.Body, 1<<10)).Decode(&end); err != nil {
+		http.Error(w, err.Error(), http.StatusBadRequest)
+		return
+	}
+	if err := s.node.runOnLoop(r.Context(), func() { s.node.raft.CompareLog(end.Member, end.Last) }); err != nil {
+		http.Error(w, err.Error(), http.StatusServiceUnavailable)
+		return
+	}
+	s.tr.WriteInfo(w, r)
 }
 
 // serveJoin adds a new member to the member table if necessary, and responds with the table.

@@ -9,8 +9,6 @@ import (
 	"maps"
 	"net/http"
 	"os"
-	"slices"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -435,43 +433,6 @@ func TestFailingDisk(t *testing.T) {
 			})
 		}
 	}
-}
-
-// No request waits for a leader's hung disk. The leader hands over, reports the hang, and sends its clients to other
-// members. When the disk works again, the member's priority makes it the leader again.
-func TestLeadersDiskHangs(t *testing.T) {
-	withCluster(t, 3, func(cfg *config.Config) { cfg.LeaderPriority = int(cfg.ID) }, func(t *testing.T, c *testCluster) {
-		c.stop(3)
-		var hangs atomic.Bool
-		hung, resume := context.WithCancel(t.Context())
-		defer resume()
-		n := c.startWith(3, onWrite(func(_ cluster.Write, write func() error) error {
-			if hangs.Load() {
-				<-hung.Done()
-			}
-			return write()
-		}))
-		go n.store.MonitorAvailability(t.Context())
-		c.wait("member 3 to lead", func() bool { return c.leader() == n })
-		hangs.Store(true)
-		n.mustPut("k", "v")
-		c.wait("member 2 to lead", func() bool {
-			start := time.Now()
-			c.nodes[1].mustPut("k", "v")
-			if c.nodes[1].mustGet("k", "v"); time.Since(start) > 2*testTick {
-				t.Errorf("a write and a read took %v", time.Since(start))
-			}
-			return c.leader().id == 2
-		})
-		c.wait("member 3 to be unavailable", func() bool { _, err := n.store.Unavailable(); return err == errs.DiskHangs })
-		failsLiveness := func(c frontend.Check) bool { return c.Err != nil && !c.NonFatal }
-		if st := n.store.Status(c.ctx()); !strings.Contains(st.Problems[0], "the disk is slow") || st.SyncSeconds < 3 ||
-			!slices.ContainsFunc(n.store.Live(c.ctx()), failsLiveness) || len(c.nodes[2].store.Status(c.ctx()).Problems) > 0 {
-			t.Errorf("%+v, and at the leader %+v", st, c.nodes[2].store.Status(c.ctx()))
-		}
-		resume()
-		c.wait("member 3 to lead again", func() bool { return c.leader() == n })
-	})
 }
 
 // If the disk of one member fails, the others continue, and it can come back.

@@ -171,6 +171,7 @@ func startSimNode(env simulation.Env) (simulation.Node, *fsm.FSM, error) {
 		return nil, nil, err
 	}
 	n.time = env.Clock
+	n.afterFunc = env.AfterFunc
 	step := n.admit
 	n.admit = func(m *raftpb.Message) { env.Admitted(m); step(m) }
 	n.connect(env.Peers)

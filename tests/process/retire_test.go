@@ -39,19 +39,6 @@ func waitForVoters(s *harness.Cluster, at int, want ...uint64) {
 	})
 }
 
-// image stops a member and copies its data directory. restore kills the member and replaces the directory with the copy.
-func image(s *harness.Cluster, id int) (restore func()) {
-	s.Procs[id].Stop()
-	dir := filepath.Join(s.T.TempDir(), "image")
-	harness.Must(s.T, os.CopyFS(dir, os.DirFS(s.DataDir(id))))
-	return func() {
-		if s.Procs[id].Running() {
-			s.Kill(id)
-		}
-		harness.Must(s.T, errors.Join(os.RemoveAll(s.DataDir(id)), os.CopyFS(s.DataDir(id), os.DirFS(dir))))
-	}
-}
-
 func transferLeadership(s *harness.Cluster, to int) {
 	s.Procs[to].Want(http.StatusNoContent, http.MethodPost, "/v1/leader", fmt.Sprintf(`{"to":%d}`, to))
 }

@@ -329,6 +329,36 @@ func TestProcessKill(t *testing.T) {
 	l.Verify()
 }
 
+// If the leader's process dies, the others do not wait for their election timeout, which is at least 2.9 s here.
+func TestProcessFastFailover(t *testing.T) {
+	t.Parallel()
+	for _, secure := range []bool{false, true} {
+		t.Run(fmt.Sprint("TLS=", secure), func(t *testing.T) {
+			t.Parallel()
+			s := harness.NewCluster(t, 3, "--election-ticks", "30")
+			if secure {
+				token := s.RootToken(s.NewSecret())
+				s.SetClient(harness.WithToken(s.HTTP, token))
+			}
+			s.Start(1, 2, 3)
+			harness.TryFiveTimes(t, "replace a killed leader early", func() bool {
+				leader := s.Leader()
+				l := s.Load(s.Others(leader)...)
+				l.WaitForWrites(100)
+				at := time.Now()
+				s.Kill(leader)
+				l.WaitForWrites(100)
+				l.Stop()
+				gap := l.LongestGap(at)
+				t.Logf("writes paused for %v", gap.Round(time.Millisecond))
+				s.Start(leader)
+				l.Verify()
+				return gap < 2*time.Second
+			})
+		})
+	}
+}
+
 // A member that has moved to another address still knows it after a restart of the whole cluster, when it cannot ask
 // the others.
 func TestProcessMove(t *testing.T) {

@@ -20,7 +20,8 @@ import (
 //
 //   - The member cannot confirm that its data is current. It keeps probing with linearizable reads, so it does not
 //     matter what is wrong: the network, the leader, the raft loop, or the data itself.
-//   - Its disk is hung. The leader soon stops sending entries to a member that acknowledges none.
+//   - Its disk is hung, but a majority works without it. The leader soon stops sending entries to a member that
+//     acknowledges none.
 //   - The member is out of space, but a majority of the voters is not (voters.go).
 //
 // The goroutine that decides never waits for the raft loop, the disk or the data lock.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"go.etcd.io/raft/v3"
@@ -21,13 +22,14 @@ const checkMajority = "check that a majority of the members is running and conne
 
 func (r *Reporter) syncTime() time.Duration { return time.Duration(r.o.Raft.Status.SyncTime.Load()) }
 
-// diskHangs reports whether a log write is taking so long that clients should use another member.
+// diskHangs reports whether a log write is taking so long that clients are better off with another member.
 func (r *Reporter) diskHangs() bool {
-	return time.Duration(r.o.Raft.Status.HangsFor.Load()) >= r.contactTimeout()
+	return time.Duration(r.o.Raft.Status.HangsAloneFor.Load()) >= r.contactTimeout()
 }
 
+// diskCheck is never fatal. A restart does not repair a disk, and availabilityCheck fails if clients should leave.
 func (r *Reporter) diskCheck() frontend.Check {
-	c := frontend.Check{Name: "disk speed", NonFatal: !r.diskHangs(), Hint: "check the disk's load and the system log"}
+	c := frontend.Check{Name: "disk speed", NonFatal: true, Hint: "check the disk's load and the system log"}
 	if took := r.syncTime(); took >= consensus.SlowSync {
 		c.Err = fmt.Errorf("the disk is slow: a write to the log takes %v", took.Round(time.Millisecond))
 	}
@@ -46,17 +48,31 @@ func (r *Reporter) processChecks() []frontend.Check {
 		}
 	})
 	return []frontend.Check{
-		{Name: frontend.ConsistencyCheck, Err: state,
-			Hint: "restart it, so that it rebuilds its data; if this happens again, test the machine's memory"},
+		{Name: frontend.ConsistencyCheck, Err: state, Hint: r.divergenceHint()},
 		{Name: "unique member ID", Err: id},
-		r.diskCheck(),
 	}
+}
+
+// divergenceHint says what to do if this member's data differs from that of the voters. A sole voter is a majority by
+// itself, but that does not prove that its data is right.
+func (r *Reporter) divergenceHint() string {
+	const restart = "restart it, so that it rebuilds its data; if this happens again, test the machine's memory"
+	voters := r.table().Voters()
+	if len(voters) != 1 || voters[0] == r.o.Config.ID {
+		return restart
+	}
+	return fmt.Sprintf("if member %d, the only voter, was restored from an older image, this member may have the only "+
+		"copy of some writes (see pontoon recover --help); otherwise %s", voters[0], restart)
 }
 
 // clusterChecks returns the other checks that do not wait.
 func (r *Reporter) clusterChecks() []frontend.Check {
 	stall := r.o.Raft.Status.Stall.Load()
+	if loss := r.o.Raft.Status.Loss.Load(); loss != nil && !stall.BlocksWrites() {
+		stall = nil // a member that has lost entries cannot replicate, whatever the state of the network
+	}
 	return []frontend.Check{
+		r.diskCheck(),
 		{Name: "space for writes", Err: r.o.Quota.Problem(), NonFatal: true},
 		{Name: "writes succeed", Err: r.o.Raft.Proposals.Problem(r.o.Config.DefaultTimeout)},
 		{Name: "log entries reach other members", Err: stall.Problem(), NonFatal: !stall.BlocksWrites()},
@@ -77,7 +93,8 @@ func (r *Reporter) availabilityCheck() frontend.Check {
 
 // problems returns what an operator should fix, and how.
 func (r *Reporter) problems() (out []string) {
-	checks := append(r.processChecks(), r.clusterChecks()...)
+	loss := frontend.Check{Err: r.o.Raft.Status.Loss.Load().Problem()} // first, because it explains other problems
+	checks := slices.Concat([]frontend.Check{loss}, r.processChecks(), r.clusterChecks())
 	if r.Leader() == raft.None {
 		checks = append(checks, frontend.Check{Err: errs.NoLeader, Hint: checkMajority})
 	} else if !r.diverged() { // divergence is already listed

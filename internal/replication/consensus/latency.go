@@ -5,20 +5,17 @@ import (
 	"sync/atomic"
 	"time"
 
-	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/raftpb"
-
-	"pontoon/internal/replication/consistency"
 )
 
 // This file measures the disk and the network. Heartbeats carry the measurements, in fields that raft does not use for
 // them. Times are in microseconds.
 //
-//	field       heartbeat                          response
-//	Index       the time on the leader's clock     the same value
-//	RejectHint  the follower's round-trip time     the follower's sync time
-//	Vote                                           the follower's --leader-priority
-//	Reject                                         the follower should not lead
+//	field       heartbeat                              response
+//	Index       the time on the leader's clock         the same value
+//	RejectHint  the follower's round-trip time         the follower's sync time
+//	Vote                                               the follower's --leader-priority
+//	Reject      the follower's disk hangs alone        the follower should not lead
 
 const (
 	// hangTime is the age at which a write that is still in progress counts as the sync time. Occasional slow writes
@@ -87,12 +84,40 @@ type latency struct {
 }
 
 // hangsFor returns the age of the write in progress, or 0 if that is less than hangTime. It counts ticks, which do not
-// advance while the process is suspended.
+// advance while the process is suspended. The first tick does not count, because it may follow the start at once.
 func (c *core) hangsFor() time.Duration {
-	if age := time.Duration(c.ticks-c.writes.startedAt) * c.Config.TickInterval; c.writes.current != nil && age >= hangTime {
-		return age
+	age := (time.Duration(c.ticks-c.writes.startedAt) - 1) * c.Config.TickInterval
+	if c.writes.current == nil || age < hangTime {
+		return 0
 	}
-	return 0
+	return age
+}
+
+// workingVoters returns the set of voters that are alive and have working disks, compared with a write that has been
+// hanging for the given time. Only a leader has the reports for this.
+//
+// A disk works if its writes take less than hangTime, or less than half as long as the hung write. So disks that stall
+// together never count, and a disk that is merely slow counts after a while.
+func (t *tracker) workingVoters(hang time.Duration) map[uint64]bool {
+	working := map[uint64]bool{}
+	for _, id := range t.Status.Members.Load().Voters() {
+		report, known := t.report(id)
+		if known && t.alive(id) && report.syncTime < max(hangTime, hang/2) {
+			working[id] = true
+		}
+	}
+	return working
+}
+
+// hangsAlone reports whether the disk of a member hangs while a majority works without it. Only then does it help if
+// that member gives up its clients. The leader decides this, and tells the followers with its heartbeats.
+func (t *tracker) hangsAlone(id uint64) bool {
+	if !t.isLeader() {
+		fromLeader := t.heartbeat.GetFrom() == t.leadership.Lead
+		return id == t.Config.ID && fromLeader && t.heartbeat.GetReject()
+	}
+	report, _ := t.report(id)
+	return report.syncTime >= hangTime && len(t.workingVoters(report.syncTime)) >= t.quorum()
 }
 
 // syncTime returns how long this member's disk currently takes for a write.
@@ -106,20 +131,25 @@ func (r *Raft) SetUnavailable(unavailable bool) { r.unavailable.Store(unavailabl
 func (c *core) ownReport() peerReport {
 	return peerReport{
 		syncTime: c.syncTime(), priority: uint64(c.Config.LeaderPriority),
-		unfit: c.Consistency.Load() == consistency.Diverged || c.Applied.At() < c.Status.Snapshot.Load() ||
+		unfit: c.diverged() || c.Applied.At() < c.Status.Snapshot.Load() ||
 			c.Status.Stall.Load() != nil || c.unavailable.Load(),
 	}
 }
 
 // attachTimes adds the measurements to a heartbeat or its response.
-func (c *core) attachTimes(m *raftpb.Message) {
+func (t *tracker) attachTimes(m *raftpb.Message) {
 	switch m.GetType() {
 	case raftpb.MsgHeartbeat:
-		m.Index = micros(c.Now().Sub(c.started))
-		m.RejectHint = micros(max(c.roundTrip, c.reports[m.GetTo()].roundTrip))
+		m.Index = micros(t.Now().Sub(t.started))
+		m.RejectHint = micros(max(t.roundTrip, t.reports[m.GetTo()].roundTrip))
+		if t.hangsAlone(m.GetTo()) {
+			m.Reject = new(true)
+		}
 	case raftpb.MsgHeartbeatResp:
-		own := c.ownReport()
-		m.Index, m.RejectHint, m.Vote = new(c.heartbeat.GetIndex()), micros(own.syncTime), &own.priority
+		own := t.ownReport()
+		m.Index = new(t.heartbeat.GetIndex())
+		m.RejectHint = micros(own.syncTime)
+		m.Vote = &own.priority
 		if own.unfit {
 			m.Reject = new(true)
 		}
@@ -144,20 +174,19 @@ func micros(d time.Duration) *uint64 { return new(uint64(max(d.Microseconds(), 0
 // fromMicros caps the value at over a century, so that a peer cannot cause an overflow.
 func fromMicros(n uint64) time.Duration { return time.Duration(min(n, 1<<52)) * time.Microsecond }
 
-// nthBest returns the n-th lowest value among the reports of the voters that are alive, other than except. ok is false
-// if there are fewer than n.
-func (t *tracker) nthBest(n int, except uint64, value func(peerReport) time.Duration) (_ time.Duration, ok bool) {
+// majorityRoundTrip returns this leader's round-trip time to the nearest majority, or 0 if no majority has reported.
+func (t *tracker) majorityRoundTrip() time.Duration {
 	var all []time.Duration
 	for _, id := range t.Status.Members.Load().Voters() {
-		if report, known := t.report(id); known && id != except && t.alive(id) {
-			all = append(all, value(report))
+		if report, known := t.report(id); known && t.alive(id) {
+			all = append(all, report.roundTrip)
 		}
 	}
-	if len(all) < n {
-		return 0, false
+	if len(all) < t.quorum() {
+		return 0
 	}
 	slices.Sort(all)
-	return all[n-1], true
+	return all[t.quorum()-1]
 }
 
 func (c *core) report(id uint64) (_ peerReport, known bool) {
@@ -175,14 +204,18 @@ func (c *core) quorum() int { return len(c.Status.Members.Load().Voters())/2 + 1
 // longer for a CPU than for the network and the disk. See docs/decisions/group-commit.md.
 func (r *Raft) measure() {
 	if r.isLeader() {
-		r.roundTrip, _ = r.nthBest(r.quorum(), raft.None, func(p peerReport) time.Duration { return p.roundTrip })
+		r.roundTrip = r.majorityRoundTrip()
 	}
 	r.roundTrips.add(r.roundTrip)
 	network, busy := r.roundTrips.min(), max(minOverlap, r.roundTrips.spread())
 	r.Reads.overlap = network > busy
 	r.proposer.overlap = network+r.syncs.min()/2 > busy                 // a write waits for half a sync anyway
 	r.Status.SyncTime.Store(int64(max(r.hangsFor(), r.syncs.median()))) // also reveals intermittent slowness
-	r.Status.HangsFor.Store(int64(r.hangsFor()))
+	if r.hangsAlone(r.Config.ID) {
+		r.Status.HangsAloneFor.Store(int64(r.hangsFor()))
+	} else {
+		r.Status.HangsAloneFor.Store(0)
+	}
 	if q := &r.writes; r.syncs.median() >= SlowSync && q.current == nil && r.ticks-q.startedAt > r.ticksIn(recheckAfter) {
 		q.next.due = true // otherwise an idle member would never notice that its disk has recovered
 	}

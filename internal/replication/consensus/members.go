@@ -55,8 +55,9 @@ func (c *ChangeRequest) Done() <-chan error { return c.done }
 // again.
 type changer struct {
 	*core
-	tracker *tracker
-	current *ChangeRequest // the change in progress, or nil
+	tracker    *tracker
+	nextLeader func() uint64  // Raft.TransferTarget
+	current    *ChangeRequest // the change in progress, or nil
 }
 
 // Change starts a membership change. The caller checks Changing first.
@@ -136,7 +137,7 @@ func (r *changer) attempt(c *ChangeRequest) {
 	case r.leadsAtBarrier():
 		return
 	case c.change.Op == membership.OpRemove && c.change.Member.ID == r.Config.ID && c.lastAttempt == 0:
-		to = r.tracker.TransferTarget() // the next leader removes this member, which avoids an election
+		to = r.nextLeader() // the next leader removes this member, which avoids an election
 	}
 	if to != raft.None {
 		r.node.TransferLeader(to)
@@ -206,6 +207,7 @@ func (r *Raft) ApplyChange(e *raftpb.Entry) membership.Applied {
 	r.Status.Members.Store(res.Table)
 	if id := res.Change.Member.ID; res.Change.Op == membership.OpRemove && id != r.Config.ID {
 		r.forget(id)
+		r.forgetLoss(id)
 	}
 	r.Tasks.Wake() // the current change may be complete
 	return res

@@ -63,7 +63,7 @@ const (
 type logNeeds struct {
 	Keep     int64  // bytes of the newest entries to keep in any case, for followers that lag a little or restart
 	Applied  uint64 // last applied entry; raft may still return later ones in a Ready
-	Snapshot uint64 // oldest snapshot that a follower is receiving or waiting for
+	Snapshot uint64 // oldest snapshot that a follower is waiting for, receiving or installing
 	Lag      uint64 // last entry that all recently active followers have
 }
 

@@ -43,3 +43,26 @@ func TestTrim(t *testing.T) {
 		t.Errorf("empty log: %v", err)
 	}
 }
+
+// A leader keeps the entries after a snapshot until the follower has installed it, however slow its disk is.
+func TestLogIsKeptUntilSnapshotIsInstalled(t *testing.T) {
+	n := newLeader(t)
+	n.Config.CatchUpBytes = 100
+	n.append(t, 10)
+	snapshot := n.last()
+	n.SendingSnapshot(3, snapshot)
+	n.SnapshotSent(3, true)
+	for range 10 {
+		n.append(t, 1000)
+		n.follow(t, 1, 2)
+	}
+	for _, installed := range []bool{false, true} {
+		if installed {
+			n.acknowledge(t, 3, snapshot)
+		}
+		n.trimLog()
+		if first, _ := n.memLog.FirstIndex(); (first > snapshot+1) != installed {
+			t.Errorf("snapshot %d is installed: %v; the log starts at entry %d", snapshot, installed, first)
+		}
+	}
+}

@@ -39,9 +39,11 @@ type testNode struct {
 
 	hung     bool           // the disk completes no write
 	syncTime time.Duration  // reported for each write
-	jitter   time.Duration  // added to every second round trip
 	write    *storage.Write // in progress
 	applied  uint64         // last entry that was published
+
+	elapsed time.Duration              // see preVotes
+	timers  map[time.Duration][]func() // by the value of elapsed at which they are due
 }
 
 func (n *testNode) Connected(uint64) bool     { return n.connected }
@@ -63,7 +65,7 @@ func restoreTestNode(t testing.TB, change func(*storage.Loaded)) *testNode {
 	t.Helper()
 	peers := []membership.ClusterEntry{{ID: 1, URL: testURL(1)}, {ID: 2, URL: testURL(2)}, {ID: 3, URL: testURL(3)}}
 	m := membership.New("x", peers, nil)
-	n := &testNode{}
+	n := &testNode{timers: map[time.Duration][]func(){}}
 	log, tasks := zap.NewNop(), wait.NewTaskQueue()
 	now := func() time.Time {
 		if n.now.IsZero() {
@@ -77,6 +79,7 @@ func restoreTestNode(t testing.TB, change func(*storage.Loaded)) *testNode {
 		Applied: &wait.Index{}, Clock: &atomic.Pointer[leaseclock.Reading]{},
 		Report: &atomic.Pointer[consistency.Report]{}, Consistency: &wait.Value[consistency.Status]{}}
 	o.Proposals.Clock = now
+	o.After = func(d time.Duration, f func()) { n.timers[n.elapsed+d] = append(n.timers[n.elapsed+d], f) }
 	disk := &storage.Loaded{Meta: storage.Metadata{Version: 1, Owner: storage.Owner{ClusterID: m.ClusterID, MemberID: 1}},
 		Hard: &raftpb.HardState{Term: new(uint64(1)), Vote: new(uint64(0)), Commit: new(uint64(1))},
 		Snap: storage.SnapshotHeader{Index: 1, Term: 1, Members: m}, State: kv.NewState()}

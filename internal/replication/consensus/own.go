@@ -1,7 +1,6 @@
 package consensus
 
 import (
-	"go.etcd.io/raft/v3"
 	"go.uber.org/zap"
 
 	"pontoon/internal/data/kv"
@@ -39,17 +38,10 @@ func (r *Raft) ProposeTick() {
 	}
 }
 
-// ProposeCheckpoint proposes the comparisons of data that the state machine's report asks for, if they are due. A leader
-// whose data has diverged transfers leadership.
+// ProposeCheckpoint proposes the comparisons of data that the state machine's report asks for, if they are due.
 func (r *Raft) ProposeCheckpoint() {
 	report := r.Report.Load()
-	if report == nil || !r.proposer.canPropose() {
-		return
-	}
-	if report.Status == consistency.Diverged {
-		if to := r.TransferTarget(); r.isLeader() && to != raft.None {
-			r.node.TransferLeader(to)
-		}
+	if report == nil || report.Status == consistency.Diverged || !r.proposer.canPropose() {
 		return
 	}
 	if r.own.checks.ClaimDue(*report, r.ticks) {

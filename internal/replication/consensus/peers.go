@@ -97,10 +97,18 @@ func (t *tracker) alive(id uint64) bool {
 func (t *tracker) caughtUp(id uint64) (ok bool) {
 	t.node.WithProgress(func(p uint64, _ raft.ProgressType, pr progress.Progress) {
 		if p == id {
-			ok = pr.State == progress.StateReplicate && len(t.past) > 0 && pr.Match >= t.past[0] && t.alive(id)
+			ok = pr.State == progress.StateReplicate && pr.Match >= t.caughtUpIndex() && t.alive(id)
 		}
 	})
 	return ok
+}
+
+// caughtUpIndex returns the entry that a follower must have to count as caught up.
+func (t *tracker) caughtUpIndex() uint64 {
+	if len(t.past) == 0 { // before the first tick
+		return t.lastIndex()
+	}
+	return t.past[0]
 }
 
 // watchVoters counts the voters that are alive. A leader also logs which are missing when that changes, and how many

@@ -19,7 +19,6 @@ import (
 	"pontoon/internal/base/errs"
 	"pontoon/internal/base/membership"
 	"pontoon/internal/base/metrics"
-	"pontoon/internal/replication/storage"
 )
 
 // A heartbeat response confirms reads only if it is from a member, and of the current term.
@@ -124,11 +123,7 @@ func TestUnreachableVotersAreLogged(t *testing.T) {
 // leadFourVoters returns the leader of voters 1 to 4 and learner 5, long after it has appended three entries. behind
 // maps each responding member to the number of entries it lacks. The others hang after receiving all entries.
 func leadFourVoters(t *testing.T, behind map[uint64]uint64) (*testNode, *observer.ObservedLogs) {
-	n := restoreTestNode(t, func(disk *storage.Loaded) {
-		disk.Snap.Members.Members = append(disk.Snap.Members.Members,
-			membership.Member{ID: 4, PeerURLs: []string{testURL(4)}},
-			membership.Member{ID: 5, PeerURLs: []string{testURL(5)}, Learner: true})
-	})
+	n := restoreTestNode(t, withMembers(5, 4))
 	core, logs := observer.New(zapcore.WarnLevel)
 	n.connected, n.Logger = true, zap.New(core)
 	n.lead(t)

@@ -61,9 +61,9 @@ func (r *reader) finish(states []raft.ReadState) {
 		if b == nil {
 			continue
 		}
-		if s.Index < b.Committed {
-			// A leader has all committed entries, so it or this member has lost data.
-			r.Limited.Error("this member has committed more entries than the leader: "+r.majorityLostData(),
+		if s.Index < b.Committed { // a leader has all committed entries, unless data was lost
+			loss := r.recordLoss(r.leadership.Lead, r.Config.ID)
+			r.Limited.Error("this member has committed more entries than the leader: "+loss.Error(),
 				zap.Uint64("here", b.Committed), zap.Uint64("leader", s.Index))
 			b.Finish(errs.Diverged)
 			continue

@@ -14,6 +14,7 @@ const followerTicks = 50
 // snapshots decides how much of the log stays in memory.
 type snapshots struct {
 	sending    map[uint64]uint64 // peer -> index of the snapshot that is being sent there
+	delivered  map[uint64]uint64 // peer -> index of the last snapshot that it has received in this term
 	wanted     uint64            // tick at which a follower last waited for a snapshot
 	stateBytes int64             // size of the newest snapshot that this member has written
 }
@@ -30,12 +31,15 @@ func (r *Raft) snapshotInstalled(h storage.SnapshotHeader) {
 // SendingSnapshot keeps the log after a snapshot until SnapshotSent.
 func (r *Raft) SendingSnapshot(to, index uint64) { r.snapshots.sending[to] = index }
 
-// SnapshotSent is called when a snapshot was sent, or could not be.
+// SnapshotSent is called when a snapshot was sent, or could not be. The log after the snapshot is kept until the follower
+// has installed it. Otherwise a follower with a slow disk could need one snapshot after another.
 func (r *Raft) SnapshotSent(to uint64, ok bool) {
-	delete(r.snapshots.sending, to)
-	if !ok {
+	if ok {
+		r.snapshots.delivered[to] = r.snapshots.sending[to]
+	} else {
 		r.stalls.snapshotFailed(to)
 	}
+	delete(r.snapshots.sending, to)
 }
 
 // ReportSnapshot tells raft whether a follower has received a snapshot.
@@ -86,6 +90,8 @@ func (r *Raft) trimLog() {
 			case !ok || r.ticks-seen > followerTicks: // this member itself is never seen
 			case p.State == progress.StateSnapshot:
 				needs.Snapshot = min(needs.Snapshot, p.PendingSnapshot)
+			case p.Match < r.snapshots.delivered[id]:
+				needs.Snapshot = min(needs.Snapshot, r.snapshots.delivered[id])
 			default:
 				needs.Lag = min(needs.Lag, p.Match)
 			}

@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"go.etcd.io/raft/v3"
-	"go.etcd.io/raft/v3/raftpb"
 	progress "go.etcd.io/raft/v3/tracker"
 	"go.uber.org/zap"
 
@@ -76,9 +75,6 @@ type stallDetector struct {
 	followers map[uint64]*follower
 
 	until uint64 // tick at which a former leader removes its report from Status.Stall
-
-	backoff backoff
-	other   uint64 // the last other leader; a third member with the same log is a better choice
 }
 
 // follower is what a leader knows about the progress of a follower.
@@ -118,7 +114,7 @@ func (d *stallDetector) tick() {
 	}
 }
 
-// tickLeader reports stalled followers. If nothing can be committed without them, the leader gives up leadership.
+// tickLeader reports stalled followers. considerTransfer reacts if nothing can be committed without them.
 func (d *stallDetector) tickLeader() {
 	before, now := d.Status.Stall.Load(), d.look()
 	if now == nil {
@@ -133,17 +129,11 @@ func (d *stallDetector) tickLeader() {
 			"and proxies between them", zap.Uint64s("members", now.Members), zap.Bool("writes_blocked", now.Blocked))
 	}
 	d.Status.Stall.Store(now)
-	if now.Blocked {
-		d.giveUpLeadership()
-	}
 }
 
 // tickFollower turns the report of a leader into that of a former leader, which expires after keepReport.
 func (d *stallDetector) tickFollower() {
 	clear(d.followers)
-	if lead := d.leadership.Lead; lead != raft.None && lead != d.Config.ID {
-		d.other = lead
-	}
 	if s := d.Status.Stall.Load(); s != nil && !s.Former {
 		d.until = d.ticks + d.ticksIn(keepReport)
 		d.Status.Stall.Store(&Stall{Members: s.Members, Former: true})
@@ -204,30 +194,4 @@ func (d *stallDetector) ackTimeout(match uint64) uint64 {
 	next, _ := d.memLog.Entries(match+1, d.lastIndex()+1, uint64(d.Config.MaxAppendBytes))
 	transfer := time.Duration(messages.EntryBytes(next...)) * time.Second / minAppendRate
 	return d.ticksIn(stallTimeouts*d.Config.ElectionTimeout() + transfer)
-}
-
-// giveUpLeadership asks the follower with the most entries to campaign, unless it would lose the election. Raft's own
-// leadership transfer would never complete, because it first sends the missing entries.
-func (d *stallDetector) giveUpLeadership() {
-	to, match, votes := raft.None, uint64(0), 0
-	d.node.WithProgress(func(id uint64, typ raft.ProgressType, pr progress.Progress) {
-		if id == d.Config.ID || typ != raft.ProgressTypePeer || !d.tracker.alive(id) {
-			return
-		}
-		votes++
-		if to == raft.None || pr.Match > match || pr.Match == match && to == d.other {
-			to, match = id, pr.Match
-		}
-	})
-	if match >= d.lastIndex() {
-		votes++ // otherwise this member has more entries, and votes against it
-	}
-	if votes < d.quorum() || !d.backoff.try(d.core) {
-		return
-	}
-	d.other = to
-	d.Logger.Warn("writes are blocked: asked another member to become the leader", zap.Uint64("to", to))
-	d.Peers.Send([]*raftpb.Message{{
-		Type: raftpb.MsgTimeoutNow.Enum(), To: new(to), From: new(d.Config.ID), Term: new(d.leadership.Term),
-	}})
 }

@@ -15,6 +15,9 @@ const maxDeferred = 64
 
 // Step gives raft a peer's message after it has passed Check and recovery.Gate. The rules here need raft's own state.
 func (r *Raft) Step(m *raftpb.Message) {
+	if m.GetFrom() == r.election.ignored {
+		return
+	}
 	r.seen(m.GetFrom())
 	if r.accept(m) {
 		r.proposer.step(m)
@@ -53,6 +56,8 @@ func (r *Raft) accept(m *raftpb.Message) bool {
 		return r.acceptAppend(m)
 	case raftpb.MsgSnap:
 		r.shortest = min(r.shortest, m.GetSnapshot().GetMetadata().GetIndex())
+	case raftpb.MsgPreVote:
+		return r.acceptPreVote(m)
 	case raftpb.MsgVoteResp:
 		return r.acceptVote(m)
 	case raftpb.MsgHeartbeat:
@@ -112,14 +117,6 @@ func (r *Raft) acceptTimeoutNow(m *raftpb.Message) bool {
 	return r.acceptUnless(st.Applied < st.GetCommit(), m)
 }
 
-// acceptVote defers a vote for this member until its term is on disk. Raft would let it win with only the votes of the
-// others. If it then crashed and forgot the term, it could win the same term again, and append different entries at the
-// same indexes.
-func (r *Raft) acceptVote(m *raftpb.Message) bool {
-	st := r.node.BasicStatus()
-	return r.acceptUnless(st.RaftState == raft.StateCandidate && r.writes.saved.GetTerm() < st.GetTerm(), m)
-}
-
 // acceptAppend rejects a log that differs from what is committed here: raft would assume that they are equal, and
 // acknowledge it to the leader. Every leader has all committed entries, so this happens only after a rollback that none
 // of the leader's voters could detect. It is enough to compare the last entry that both logs have, because two logs
@@ -131,8 +128,8 @@ func (r *Raft) acceptAppend(m *raftpb.Message) bool {
 	}
 	if index <= committed && m.GetTerm() >= r.leadership.Term {
 		if t, err := r.memLog.Term(index); err == nil && t != term {
-			r.reject(m, fmt.Sprintf("its log has term %d where entry %d, of term %d, is committed here: %s",
-				term, index, t, r.majorityLostData()))
+			loss := r.recordLoss(m.GetFrom(), r.Config.ID)
+			r.reject(m, fmt.Sprintf("its log has term %d where entry %d, of term %d, is committed here: %v", term, index, t, loss))
 			return false
 		}
 	}
@@ -163,7 +160,8 @@ func (r *Raft) acceptHeartbeat(m *raftpb.Message) bool {
 // acceptAppendResp rejects an acknowledgment of entries that this leader does not have.
 func (r *Raft) acceptAppendResp(m *raftpb.Message) bool {
 	if m.GetIndex() > r.lastIndex() && !m.GetReject() && r.isReplyToLeader(m) {
-		r.reject(m, "it acknowledges entries that this log does not have")
+		loss := r.recordLoss(r.Config.ID, m.GetFrom())
+		r.reject(m, "it acknowledges entries that this log does not have: "+loss.Error())
 		return false
 	}
 	return true
@@ -204,12 +202,4 @@ func (r *Raft) reject(m *raftpb.Message, why string) {
 	r.Limited.Error("ignored a peer's message: "+why,
 		zap.String("type", m.GetType().String()), zap.Uint64("from", m.GetFrom()), zap.Uint64("term", m.GetTerm()),
 		zap.Uint64("index", m.GetIndex()), zap.Uint64("commit", m.GetCommit()), zap.Uint64("last", r.lastIndex()))
-}
-
-// majorityLostData explains what to do if a leader was elected that lacks entries which are committed here.
-func (c *core) majorityLostData() string {
-	return fmt.Sprintf("members have lost data without detecting it, as if restored from old images. This member keeps its "+
-		"data and does not participate. To restore the cluster from it, stop the others and run pontoon recover here. To "+
-		"continue without it, remove it (pontoon members remove %d), and add a new member with a new ID and an empty data "+
-		"directory", c.Config.ID)
 }

@@ -7,7 +7,6 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 
 	"pontoon/internal/base/membership"
-	"pontoon/internal/replication/consistency"
 	"pontoon/internal/replication/messages"
 	"pontoon/internal/replication/storage"
 )
@@ -18,7 +17,7 @@ import (
 //
 //   - Its votes and acknowledgments, including those to itself. They are promises that must survive a crash (the
 //     thesis, 3.8). Package recovery also depends on this: the position in such a message includes the write.
-//   - Its own election and its election timer; see acceptVote and Tick.
+//   - Its own election and its election timer; see acceptVote and timerRuns.
 //   - A snapshot from a leader, and the commit of a membership change; see writeQueue.barrier.
 
 const (
@@ -169,7 +168,8 @@ func (r *Raft) RecordSnapshot(h storage.SnapshotHeader, bytes int64, done func(o
 	w.recorded = func() {
 		if w.Record != nil {
 			r.Status.Snapshot.Store(h.Index)
-			if r.snapshots.stateBytes = bytes; r.Consistency.Load() != consistency.Diverged {
+			r.snapshots.stateBytes = bytes
+			if !r.diverged() {
 				r.memLog.newest = s
 			}
 			r.trimLog()

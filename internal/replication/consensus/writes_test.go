@@ -1,7 +1,6 @@
 package consensus
 
 import (
-	"math"
 	"slices"
 	"testing"
 	"time"
@@ -64,7 +63,7 @@ func TestFollowerWithHungDisk(t *testing.T) {
 	beat := message(raftpb.MsgHeartbeat, 2, 2)
 	beat.Index = new(uint64(77))
 	n.take(t, beat)
-	if m := n.lastSent(raftpb.MsgHeartbeatResp); m.GetIndex() != 77 || m.GetRejectHint() != 5e6 || m.GetVote() != 50 {
+	if m := n.lastSent(raftpb.MsgHeartbeatResp); m.GetIndex() != 77 || m.GetRejectHint() != 4.9e6 || m.GetVote() != 50 {
 		t.Errorf("the response to a heartbeat is %v", m)
 	}
 	if n.resumeDisk(t); n.lastSent(raftpb.MsgAppResp).GetIndex() != 2 {
@@ -157,7 +156,6 @@ func (n *testNode) work(t *testing.T, d time.Duration, reports ...peerReport) {
 		n.settle(t)
 		for i, r := range reports {
 			m := message(raftpb.MsgHeartbeatResp, uint64(i+2), n.leadership.Term)
-			r.roundTrip += n.jitter * time.Duration(n.ticks%2)
 			m.Index, m.RejectHint = micros(n.now.Sub(n.started)-r.roundTrip), micros(r.syncTime)
 			m.Vote, m.Reject = &r.priority, &r.unfit
 			n.take(t, m)
@@ -167,55 +165,6 @@ func (n *testNode) work(t *testing.T, d time.Duration, reports ...peerReport) {
 }
 
 const ms = time.Millisecond
-
-func TestHandover(t *testing.T) {
-	fast, slow := peerReport{syncTime: ms, priority: 50}, peerReport{syncTime: 100 * ms, priority: 50}
-	far, witness := peerReport{syncTime: ms, roundTrip: 30 * ms, priority: 50}, peerReport{syncTime: ms}
-	const hangs = -1
-	for name, x := range map[string]struct {
-		own, jitter time.Duration
-		others      []peerReport
-		after       time.Duration // until the handover to member 3; zero if there is none
-	}{
-		"equal members":                   {ms, 0, []peerReport{fast, fast}, 0},
-		"a slow leader":                   {100 * ms, 0, []peerReport{witness, fast}, slowFor},
-		"a slower, but fast leader":       {14 * ms, 0, []peerReport{fast, fast}, 0},
-		"all disks are slow":              {100 * ms, 0, []peerReport{slow, slow}, 0},
-		"only one disk is fast":           {100 * ms, 0, []peerReport{slow, fast}, 0},
-		"distant followers":               {100 * ms, 0, []peerReport{far, far}, 0},
-		"an overloaded machine":           {100 * ms, 30 * ms, []peerReport{fast, fast}, 0},
-		"a hung disk":                     {hangs, 0, []peerReport{witness, fast}, hangTime + slowFor},
-		"a hung disk, and no good choice": {hangs, 0, []peerReport{{syncTime: time.Hour}, {unfit: true}}, hangTime + slowFor},
-		"all disks hang":                  {hangs, 0, []peerReport{{syncTime: time.Hour}, {syncTime: time.Hour}}, 0},
-		"a higher priority":               {ms, 0, []peerReport{fast, {priority: 51}}, preferredFor},
-		"a higher priority, nearly slow":  {ms, 0, []peerReport{far, {priority: 51, syncTime: 14 * ms, roundTrip: 30 * ms}}, 0},
-		"a higher priority, but unfit":    {ms, 0, []peerReport{fast, {priority: 51, unfit: true}}, 0},
-		"the best of the healthy voters":  {100 * ms, 0, []peerReport{{priority: 99, unfit: true}, witness}, slowFor},
-	} {
-		n := newLeader(t)
-		n.now, n.syncTime, n.hung, n.jitter = n.started.Add(time.Hour), x.own, x.own == hangs, x.jitter
-		if n.hung { // backoff must not delay it
-			n.handover.slowBackoff.next = math.MaxUint64
-		} else if x.after == slowFor {
-			n.handover.preferredBackoff.next = math.MaxUint64
-		}
-		n.work(t, max(0, x.after-100*ms), x.others...)
-		early := n.campaigns()
-		var want []uint64
-		if x.after == 0 {
-			n.work(t, 2*preferredFor, x.others...)
-		} else {
-			n.work(t, time.Second, x.others...)
-			want = []uint64{3}
-		}
-		if got := n.campaigns(); len(early) > 0 || !slices.Equal(got, want) {
-			t.Errorf("%s: asked members %v too early, and then %v, want %v", name, early, got, want)
-		}
-		if n.work(t, 20*time.Second, x.others...); !n.hung && len(n.campaigns()) > 2 { // the target never campaigns
-			t.Errorf("%s: the pauses between attempts do not grow", name)
-		}
-	}
-}
 
 // A batch waits for the previous one only if the network and the disk are fast, or if the CPUs are the bottleneck.
 func TestOverlap(t *testing.T) {
@@ -279,8 +228,8 @@ func TestSlowDiskIsMeasuredAgain(t *testing.T) {
 		n.syncTime = time.Duration(i%2) * 5 * time.Second
 		n.work(t, 100*ms, peerReport{syncTime: time.Hour}, peerReport{syncTime: time.Hour})
 	}
-	if n.Status.SyncTime.Load() != int64(n.syncTime) || n.Status.HangsFor.Load() != 0 {
-		t.Errorf("the sync time is %d, and a write hangs for %d", n.Status.SyncTime.Load(), n.Status.HangsFor.Load())
+	if n.Status.SyncTime.Load() != int64(n.syncTime) || n.hangsFor() != 0 {
+		t.Errorf("the sync time is %d, and a write hangs for %v", n.Status.SyncTime.Load(), n.hangsFor())
 	}
 	n.syncTime = ms
 	if n.follow(t, 2*int(n.ticksIn(recheckAfter))+4, 2, 3); n.Status.SyncTime.Load() != int64(ms) {

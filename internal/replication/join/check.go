@@ -156,11 +156,20 @@ func (m *Starter) compareMembers(ctx context.Context, table *membership.Table) e
 // running takes precedence, so that nothing in use is stopped. If both are starting,
 // takesPrecedence decides.
 func (m *Starter) checkOtherCluster(ctx context.Context, table *membership.Table, others []string) error {
+	return m.whileStarting(table, func() error { return m.findOtherCluster(ctx, table, others) })
+}
+
+// whileStarting runs a check that queries other members. It answers their queries meanwhile, because they may be
+// starting at the same time.
+func (m *Starter) whileStarting(table *membership.Table, check func() error) error {
 	info := &transport.ClusterInfo{Member: m.Cfg.ID, Members: table, Cluster: describeCluster(m.Cfg)}
 	stop := m.serveWaiting(info, func() string { return "the member is starting" })
-	err := m.findOtherCluster(ctx, table, others)
+	err := check()
 	stop()
-	return cmp.Or(err, m.Reopen())
+	if err != nil {
+		return err
+	}
+	return m.Reopen()
 }
 
 // findOtherCluster queries the peers for checkOtherCluster.

@@ -64,6 +64,9 @@ func (m *Starter) Start(ctx context.Context) (*storage.Loaded, *membership.Table
 			m.serveWaiting(nil, func() string { return "the member is starting" })() // closes the ports
 			err = m.reopen(last)
 		}
+		if err == nil {
+			err = m.checkSoleVoter(ctx, r)
+		}
 	case table == nil: // the member has joined, but was stopped before it received its first snapshot
 		table, err = m.resume(ctx, r.Meta)
 	}

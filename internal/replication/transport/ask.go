@@ -26,6 +26,8 @@ import (
 type ClusterInfo struct {
 	Member  uint64            `json:"member,string"`
 	Members *membership.Table `json:"membership,omitempty"`
+	// Committed is the index of the last entry that a running member knows to be committed.
+	Committed uint64 `json:"committed,string,omitempty"`
 	// A member without data has no table. Instead, it sends its random instance ID (see
 	// membership.Member) and a description of the cluster that it could create.
 	Number  uint64 `json:"number,string,omitempty"`
@@ -56,7 +58,7 @@ func (t *Transport) WriteInfo(w http.ResponseWriter, _ *http.Request) {
 		return
 	}
 	w.Header().Set("Content-Type", "application/json")
-	info := ClusterInfo{Member: uint64(t.ID), Members: table}
+	info := ClusterInfo{Member: uint64(t.ID), Members: table, Committed: t.Node.Committed()}
 	_ = json.NewEncoder(w).Encode(info) // an error means that the caller has left
 }
 
@@ -105,13 +107,24 @@ type QueryResult struct {
 // QueryAll queries the peers at these URLs concurrently, and yields the results as they arrive. If
 // the caller stops the iteration, the remaining requests are canceled.
 func (c PeerClient) QueryAll(ctx context.Context, urls []string) iter.Seq[QueryResult] {
+	return askAll(ctx, urls, c.Query)
+}
+
+// PostAll is like QueryAll, but calls Post for a path at each URL.
+func (c *Config) PostAll(ctx context.Context, urls []string, path string, body []byte) iter.Seq[QueryResult] {
+	return askAll(ctx, urls, func(ctx context.Context, url string) (*ClusterInfo, error) {
+		return c.Post(ctx, url+path, body)
+	})
+}
+
+func askAll(ctx context.Context, urls []string, ask func(context.Context, string) (*ClusterInfo, error)) iter.Seq[QueryResult] {
 	return func(yield func(QueryResult) bool) {
 		ctx, cancel := context.WithCancel(ctx)
 		defer cancel()
 		answers := make(chan QueryResult, len(urls))
 		for _, url := range urls {
 			go func() {
-				info, err := c.Query(ctx, url)
+				info, err := ask(ctx, url)
 				answers <- QueryResult{url, info, err}
 			}()
 		}

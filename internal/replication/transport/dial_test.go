@@ -5,9 +5,12 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"net/http"
+	"net/http/httptest"
 	"os"
 	"strings"
 	"sync/atomic"
+	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -267,4 +270,47 @@ func TestFormerSecretLosesConnections(t *testing.T) {
 		t.Fatal(err)
 	}
 	poll.Until(t, "the connections to be closed", old.closed.Load)
+}
+
+// A peer is reported as down when its port refuses new streams, and only once until it has accepted a stream again.
+func TestDownIsReported(t *testing.T) {
+	refused := &net.OpError{Op: "dial", Err: syscall.ECONNREFUSED}
+	reset := &net.OpError{Op: "read", Err: syscall.ECONNRESET}
+	timeout := &net.OpError{Op: "dial", Err: os.ErrDeadlineExceeded}
+	server := httptest.NewServer(http.NotFoundHandler())
+	defer server.Close()
+	for name, x := range map[string]struct {
+		dials    []error // the results of new connections
+		requests int     // by rafthttp
+		reports  int64
+	}{
+		"it has never run":          {[]error{refused}, 1, 0},
+		"it dies":                   {[]error{nil, refused, refused}, 3, 1},
+		"it dies twice":             {[]error{nil, refused, nil, refused}, 4, 2},
+		"its port is closed last":   {[]error{nil, reset, refused}, 2, 1},
+		"its connections are reset": {[]error{nil, reset, reset, nil}, 3, 0},
+		"its machine disappears":    {[]error{nil, timeout}, 2, 0},
+	} {
+		dial := func(_ context.Context, network, address string) (net.Conn, error) {
+			err := x.dials[0]
+			x.dials = x.dials[1:]
+			if err != nil {
+				return nil, err
+			}
+			return net.Dial(network, address)
+		}
+		node := &testNode{}
+		client := http.Client{Transport: streamDialer{
+			pool: pool{&http.Transport{DialContext: dial, DisableKeepAlives: true}},
+			link: &link{peer: &peer{id: 2}, node: node},
+		}}
+		for range x.requests {
+			if resp, err := client.Get(server.URL); err == nil {
+				resp.Body.Close()
+			}
+		}
+		if got := node.down.Load(); got != x.reports || len(x.dials) > 0 {
+			t.Errorf("%s: %d reports, want %d; %d connections were not opened", name, got, x.reports, len(x.dials))
+		}
+	}
 }

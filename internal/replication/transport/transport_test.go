@@ -48,7 +48,8 @@ type testNode struct {
 	rejectFiles bool // reject snapshots without reading them
 
 	refused atomic.Int64
-	answer  error // result of Change
+	down    atomic.Int64 // calls of ReportDown
+	answer  error        // result of Change
 }
 
 func (n *testNode) Process(_ context.Context, m *raftpb.Message) error {
@@ -61,6 +62,8 @@ func (n *testNode) Process(_ context.Context, m *raftpb.Message) error {
 func (n *testNode) IsIDRemoved(id uint64) bool                 { return n.Table().IsRemoved(id) }
 func (n *testNode) ReportUnreachable(uint64)                   {}
 func (n *testNode) ReportSnapshot(uint64, raft.SnapshotStatus) {}
+func (n *testNode) ReportDown(uint64)                          { n.down.Add(1) }
+func (n *testNode) Committed() uint64                          { return 0 }
 func (n *testNode) Table() *membership.Table                   { return n.table.Load() }
 func (n *testNode) Refused(error)                              { n.refused.Add(1) }
 func (n *testNode) Change(context.Context, membership.TableChange) error {

@@ -42,6 +42,11 @@ type profile struct {
 	depose           bool    // see world.deposeLeader
 	wrongClock       float64 // per start
 
+	falseReports float64       // that the leader has died
+	killLeader   bool          // see world.killLeader
+	stallAll     bool          // see world.stallAllDisks
+	slowVoter    time.Duration // extra time per sync; see world.needSlowVoter
+
 	applyLag      time.Duration
 	sluggish      time.Duration // applyLag of every third member, if not 0
 	applySingly   bool          // see world.splitCommit
@@ -105,6 +110,10 @@ func drawProfile(r *engine.Rand) profile {
 	some(0.3, func() { p.risk = r.Float(0.1, 0.6) })
 	some(0.4, func() { p.slowDisk = r.Between(10*ms, 600*ms) })
 	some(0.3, func() { p.priorities = true })
+	some(0.3, func() { p.falseReports = r.Float(0, 0.2) })
+	some(0.3, func() { p.killLeader = true })
+	some(0.3, func() { p.stallAll = true })
+	some(0.3, func() { p.slowVoter = r.Between(300*ms, 2*time.Second) })
 	return p
 }
 
@@ -172,6 +181,7 @@ func (w *world) injectFaults() {
 	})
 	one(p.change, w.changeMembers)
 	one(p.transfer, w.moveLeader)
+	one(p.falseReports, w.reportFalsely)
 }
 
 func (w *world) pause(m *member, duration time.Duration) {

@@ -29,6 +29,8 @@ type member struct {
 	gone    bool     // it does not run again, unless an image is restored
 	level   int      // highest feature level that the installed version supports
 
+	extraSync time.Duration // added to each sync, even after the faults have ended
+
 	images    []image // older states of the disk, oldest first
 	restored  bool    // it has been rolled back
 	dismissed bool    // an operator has removed it
@@ -85,6 +87,15 @@ func (p *process) clock() time.Time {
 	return epoch.Add(time.Duration(float64(p.member.w.q.Now()) * p.member.rate))
 }
 
+// afterFunc calls f after a delay on the clock of the process, and then runs a round.
+func (p *process) afterFunc(delay time.Duration, f func()) {
+	w := p.member.w
+	w.q.After(time.Duration(float64(delay)/p.member.rate), func() {
+		f()
+		w.wake(p)
+	})
+}
+
 // crashSignal is the value of a panic that ends a process in the middle of a round.
 type crashSignal struct{ p *process }
 
@@ -124,7 +135,8 @@ func (w *world) boot(m *member) {
 	m.process = p
 	p.node, p.machine, err = w.start(Env{
 		Config: p.cfg, Incarnation: incarnation, Loaded: r,
-		Disk: m.disk, Peers: (*Transport)(p), Logger: w.logger(m), Clock: p.clock, Admitted: p.checkAdmitted,
+		Disk: m.disk, Peers: (*Transport)(p), Logger: w.logger(m), Clock: p.clock, AfterFunc: p.afterFunc,
+		Admitted: p.checkAdmitted,
 	})
 	if err != nil {
 		w.failf("member %d: %v", m.id, err)
@@ -443,7 +455,7 @@ func (w *world) writeSnapshot(p *process, h storage.SnapshotHeader, state *kv.St
 	})
 }
 
-// crash ends the process immediately. With power, the disk loses what was not synced.
+// crash ends the process immediately. With power, the disk loses what was not synced, and the peers get no signal.
 func (w *world) crash(p *process, power bool) {
 	if p.member.process != p {
 		return
@@ -455,6 +467,9 @@ func (w *world) crash(p *process, power bool) {
 		w.cover.Hit("crash/loses records")
 	}
 	p.endWaits()
+	if !power {
+		w.reportDown(p.member)
+	}
 	if !w.healed {
 		w.q.After(w.faults.Between(50*ms, w.prof.downFor), func() { w.restart(p.member) })
 	}
@@ -517,6 +532,7 @@ func (w *world) stop(p *process) {
 	p.paused = 0
 	p.poll() // deliver the results that exist
 	p.endWaits()
+	w.reportDown(p.member)
 }
 
 func (p *process) endWaits() {

@@ -5,7 +5,8 @@
 // as a [Node]. This package replaces everything around them:
 //
 //   - world.go has the phases of a run. faults.go draws the faults of a seed, and injects them; changes.go adds and
-//     removes members, and versions.go lets them run different versions of the program.
+//     removes members, and versions.go lets them run different versions of the program. failover.go has the scenarios
+//     with dead leaders and with slow or stalled disks.
 //   - losses.go rolls back and damages disks, and replaces the members that retire. guarantee.go checks what package
 //     recovery guarantees, and decides which other checks no longer apply after a loss.
 //   - process.go replaces the goroutines of a member. It calls the node's methods one at a time, at random moments, and
@@ -19,9 +20,10 @@
 //     what disks have synced and which messages are sent.
 //
 // A run has three phases. For 8 to 20 virtual seconds, the cluster has the faults of its seed; each seed has only some
-// of them, because rare faults would be hidden by frequent ones. Then all faults end. With some seeds, the network now
-// loses the leader's log entries for a while (loseEntries), or separates the leader and another member from the others
-// (deposeLeader). Within seconds, all members must accept writes and reads and have the same data again, and every
+// of them, because rare faults would be hidden by frequent ones. Then all faults end. With some seeds, scenarios
+// follow: all disks stall (stallAllDisks), the leader's process dies (killLeader), the network loses the leader's log
+// entries (loseEntries) or separates the leader (deposeLeader), or a needed voter becomes slow for good (needSlowVoter).
+// Within seconds, all members must accept writes and reads and have the same data again, and every
 // response that a client received must have been correct. Only a loss that the guarantee of package recovery does not
 // cover waives some of these checks; the markers that begin with "seed/" count how often that happens.
 //
@@ -91,6 +93,7 @@ type Node interface {
 
 	Receive(*raftpb.Message) error // queues a message, or rejects it
 	ReportUnreachable(id uint64)
+	ReportDown(id uint64)
 	ReportSnapshot(id uint64, status raft.SnapshotStatus)
 	// CheckSnapshot returns an error if the header of a snapshot file does not match its message.
 	CheckSnapshot(*raftpb.Message, storage.SnapshotHeader) error
@@ -128,7 +131,8 @@ type Env struct {
 	Peers       *Transport
 	Logger      *zap.Logger
 	Clock       func() time.Time
-	Admitted    func(*raftpb.Message) // must be called before raft gets a message that Node.Receive has queued
+	AfterFunc   func(time.Duration, func()) // replaces time.AfterFunc
+	Admitted    func(*raftpb.Message)       // must be called before raft gets a message that Node.Receive has queued
 }
 
 // Start creates a node and its state machine, which the simulation runs itself.
@@ -203,12 +207,14 @@ func Markers() (markers []string) {
 	return append(markers,
 		"seed/damage/majority lost", "seed/rollback/missed without harm", "seed/rollback/failure excused",
 		"entries lost/leader/steady", "deposed/leader/steady",
+		"false report/follower/steady", "false report to all/leader/steady", "leader killed/leader/steady",
+		"all disks stall/leader/steady", "slow voter needed/leader/steady",
 		"crash before a snapshot is recorded/leader/steady", "crash after a snapshot is recorded/leader/steady",
 		"crash before an install/follower/installing",
 		"crash/loses records", "rot/leader/steady", "load/older snapshot",
 		"removed", "removed/refused", "removed/asks to come back", "changed/add", "changed/remove",
 		"once/retried", "once/replayed", "lease/ended", "lease/kept alive", "lease/kept alive in memory", "watch/cut", "watch/resumed",
-		"disk/behind the data", "disk/install and more entries", "handover/slow disk", "handover/priority",
+		"disk/behind the data", "disk/install and more entries", "transfer/hung disk", "transfer/priority",
 		"apply/behind", "write/done", "write/unknown", "read/done", "read/failed",
 		"history/compacted", "read/compacted",
 		"level/1", "level/2", "level/3", "level/refused", "level/ended")

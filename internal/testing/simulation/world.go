@@ -36,6 +36,8 @@ type world struct {
 	loses    *member // if set, all log entries that this member sends are lost
 	rate     float64 // of the fastest clock
 
+	stalledUntil time.Duration // no write that starts before this time ends before it
+
 	leaders    map[uint64]uint64    // term → leader
 	entries    map[uint64][2]uint64 // index → term, checksum
 	hashes     map[uint64]uint64    // index → hash of the data
@@ -139,11 +141,11 @@ func (w *world) logger(m *member) *zap.Logger {
 	return zap.New(core, zap.Hooks(func(e zapcore.Entry) error {
 		w.line(m.id, "logs: "+e.Message, 0, 0, 0, "")
 		switch {
-		case strings.Contains(e.Message, "disk is much slower"):
-			w.cover.Hit("handover/slow disk")
+		case strings.Contains(e.Message, "disk is hung"):
+			w.cover.Hit("transfer/hung disk")
 			return nil
 		case strings.Contains(e.Message, "higher --leader-priority"):
-			w.cover.Hit("handover/priority")
+			w.cover.Hit("transfer/priority")
 			return nil
 		case e.Level < zapcore.ErrorLevel:
 			return nil
@@ -229,8 +231,11 @@ func (w *world) simulate() {
 	w.runUntil(w.q.Now() + healthyFor)
 	if w.majorityLost = w.lacksMajority(); !w.majorityLost {
 		w.history.checkExpired()
+		w.stallAllDisks()
+		w.killLeader()
 		w.loseEntries()
 		w.deposeLeader()
+		w.needSlowVoter()
 		w.settle()
 	}
 	w.history.check()

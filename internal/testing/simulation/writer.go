@@ -12,7 +12,8 @@ func (w *world) startWrite(p *process) {
 	if p.writing != nil || len(p.node.Writes()) == 0 {
 		return
 	}
-	write, took := <-p.node.Writes(), w.syncTime(p.member)
+	write := <-p.node.Writes()
+	took := w.syncTime(p.member, write)
 	p.writing, p.syncedAt = write, w.q.Now()+took
 	if write.Install != nil && len(write.Entries) > 0 {
 		w.cover.Hit("disk/install and more entries")
@@ -31,9 +32,14 @@ func (w *world) startWrite(p *process) {
 	})
 }
 
-// syncTime returns how long the next write of a member takes.
-func (w *world) syncTime(m *member) time.Duration {
-	took := w.faults.Between(w.prof.syncMin, w.prof.syncMax)
+// syncTime returns how long a write of a member takes.
+func (w *world) syncTime(m *member, write *storage.Write) time.Duration {
+	took := w.faults.Between(w.prof.syncMin, w.prof.syncMax) + m.extraSync
+	saved, hard := w.invariants.synced(m), write.HardState
+	if hard.GetTerm() != saved.term || hard.GetVote() != saved.vote {
+		took += m.extraSync // package storage syncs a vote twice
+	}
+	took += max(0, w.stalledUntil-w.q.Now())
 	if m.host%3 == 2 {
 		took += w.faults.Between(w.prof.slowDisk/2, w.prof.slowDisk)
 	}

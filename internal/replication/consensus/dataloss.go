@@ -1,0 +1,64 @@
+package consensus
+
+import (
+	"fmt"
+	"slices"
+)
+
+// DataLoss describes a leader that lacks committed entries. Raft rules this out, so a disk was rolled back, and none of
+// the members that elected the leader could detect it (see package recovery).
+type DataLoss struct {
+	Leader    uint64 // lacks the entries
+	Holder    uint64 // still has them
+	SoleVoter bool   // Leader needed no other member's vote, so its own disk was rolled back
+}
+
+// Problem returns the error to report, or nil if no loss is known.
+func (l *DataLoss) Problem() error {
+	if l == nil {
+		return nil
+	}
+	return l
+}
+
+// Error describes the loss, and what to do.
+func (l *DataLoss) Error() string {
+	who := fmt.Sprintf("member %d, or a member that elected it,", l.Leader)
+	if l.SoleVoter {
+		who = fmt.Sprintf("member %d", l.Leader)
+	}
+	return fmt.Sprintf("%[1]s has lost data, as if restored from an older image: member %[2]d has committed entries "+
+		"that member %[3]d lacks. To keep these entries, stop all members and run pontoon recover on member %[2]d. "+
+		"To continue without them, remove that member (pontoon members remove %[2]d), and add a new one with an empty "+
+		"data directory", who, l.Holder, l.Leader)
+}
+
+// recordLoss publishes that leader lacks entries which holder has committed, and returns the report. The report stays
+// even when the leader's log has grown, because its new entries are not the lost ones.
+func (c *core) recordLoss(leader, holder uint64) *DataLoss {
+	loss := &DataLoss{
+		Leader:    leader,
+		Holder:    holder,
+		SoleVoter: slices.Equal(c.Status.Members.Load().Voters(), []uint64{leader}),
+	}
+	c.Status.Loss.Store(loss)
+	return loss
+}
+
+// forgetLoss removes a report that concerns member id.
+func (c *core) forgetLoss(id uint64) {
+	if loss := c.Status.Loss.Load(); loss != nil && (loss.Leader == id || loss.Holder == id) {
+		c.Status.Loss.Store(nil)
+	}
+}
+
+// CompareLog is called when the sole voter id is starting with a log that ends at index last. Nothing is committed
+// without that member's disk, so its log must reach this member's commit index.
+func (r *Raft) CompareLog(id, last uint64) {
+	if last >= r.Status.Committed.Load() {
+		r.forgetLoss(id) // the operator may have found a newer copy of its disk
+		return
+	}
+	loss := r.recordLoss(id, r.Config.ID)
+	r.Limited.Error("the only voter has started with an incomplete log: " + loss.Error())
+}

@@ -1,0 +1,54 @@
+package consensus
+
+import (
+	"strings"
+	"testing"
+
+	"go.etcd.io/raft/v3/raftpb"
+
+	"pontoon/internal/replication/storage"
+)
+
+// A learner reports that the sole voter has lost data, until that voter starts with a complete log.
+func TestCompareLog(t *testing.T) {
+	n := restoreTestNode(t, func(disk *storage.Loaded) {
+		disk.Snap.Members.Members[0].Learner = true
+		disk.Snap.Members.Members[2].Learner = true
+	})
+	n.take(t, appendAfterFirst(entry(2, 2)))
+	n.CompareLog(2, 1)
+	err := n.Status.Loss.Load().Problem()
+	if err == nil || !strings.HasPrefix(err.Error(), "member 2 has lost data") || !strings.Contains(err.Error(), "recover on member 1") {
+		t.Errorf("with a short log: %v", err)
+	}
+	n.CompareLog(2, 2)
+	if err := n.Status.Loss.Load().Problem(); err != nil {
+		t.Errorf("with a complete log: %v", err)
+	}
+}
+
+// A leader reports that a follower has entries that it lacks, until that follower is removed.
+func TestLeaderReportsLoss(t *testing.T) {
+	n := newLeader(t)
+	n.acknowledge(t, 3, n.last()+1)
+	if got := n.Status.Loss.Load(); got == nil || *got != (DataLoss{Leader: 1, Holder: 3}) {
+		t.Errorf("reported %+v", got)
+	}
+	n.ApplyChange(&raftpb.Entry{Type: raftpb.EntryConfChangeV2.Enum(), Data: marshal(t, removalOf3(t))})
+	if got := n.Status.Loss.Load(); got != nil {
+		t.Errorf("still reported after the removal: %v", got)
+	}
+}
+
+// A follower reports a leader whose log contradicts a committed entry.
+func TestFollowerReportsLoss(t *testing.T) {
+	n := newTestNode(t)
+	n.take(t, appendAfterFirst(entry(2, 2)))
+	other := appendAfterFirst(entry(2, 3))
+	other.From = new(uint64(3))
+	other.Term = new(uint64(3))
+	n.take(t, other)
+	if got := n.Status.Loss.Load(); got == nil || *got != (DataLoss{Leader: 3, Holder: 1}) {
+		t.Errorf("reported %+v", got)
+	}
+}

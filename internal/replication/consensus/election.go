@@ -1,0 +1,139 @@
+package consensus
+
+import (
+	"slices"
+	"time"
+
+	"go.etcd.io/raft/v3"
+	"go.etcd.io/raft/v3/raftpb"
+	"go.uber.org/zap"
+)
+
+// This file decides when an election starts: later than raft would start it while votes wait for a slow disk, and
+// sooner if the leader's process has died. These rules only delay ticks, drop messages and start pre-votes. Raft
+// tolerates all three at any time, and nothing in Pontoon relies on the election timeout for safety: reads and lease
+// renewals use ReadIndex.
+
+const (
+	// maxVoteTime is how long a candidate waits for a majority to answer. A vote takes two syncs, and may have to wait
+	// for a third, so this allows for syncs of 2 s. The limit also ends the wait if the requests were lost.
+	maxVoteTime = 7 * time.Second
+
+	// noticeTime is the time within which all followers usually notice that the leader's process has died.
+	noticeTime = 3 * time.Millisecond
+
+	// minTurn is the time that one voter has to start an election before the next one tries, on fast hardware.
+	minTurn = 20 * time.Millisecond
+)
+
+// election is what a member knows about the election of the current term.
+type election struct {
+	since    uint64   // tick at which the term began
+	answered []uint64 // peers whose disks no longer delay the election; see noteAnswer
+	ignored  uint64   // the leader, for a moment after it was reported as down
+}
+
+// timerRuns reports whether the current tick counts toward raft's timeouts.
+//
+// Time that an election spends waiting for a disk does not count. Otherwise a candidate would give up before a slow
+// voter has synced its vote, and each new term would make that voter start over. Giving up is useless as long as fewer
+// than a majority have answered, because the next election would need the same voters.
+func (r *Raft) timerRuns() bool {
+	switch {
+	case r.isLeader():
+		return true
+	case r.writes.current != nil:
+		return false
+	case r.leadership.State == raft.StateCandidate:
+		majorityAnswered := 1+len(r.election.answered) >= r.quorum() // including this member
+		return majorityAnswered || r.ticks-r.election.since > r.ticksIn(maxVoteTime)
+	}
+	return true
+}
+
+// noteAnswer records that a voter has granted or refused its vote, or that it is trying to start another election. In
+// both cases, it is not syncing a vote for this member.
+func (r *Raft) noteAnswer(id uint64) {
+	if slices.Contains(r.Status.Members.Load().Voters(), id) && !slices.Contains(r.election.answered, id) {
+		r.election.answered = append(r.election.answered, id)
+	}
+}
+
+// acceptPreVote drops a pre-vote while this member is still syncing its term or its vote. The response would leave
+// together with that vote, and would start a new election just as the current one is won.
+func (r *Raft) acceptPreVote(m *raftpb.Message) bool {
+	r.noteAnswer(m.GetFrom())
+	st, saved := r.node.BasicStatus(), r.writes.saved
+	return saved.GetTerm() == st.GetTerm() && saved.GetVote() == st.GetVote()
+}
+
+// acceptVote defers a vote for this member until its term is on disk. Raft would let it win with only the votes of the
+// others. If it then crashed and forgot the term, it could win the same term again, and append different entries at the
+// same indexes.
+func (r *Raft) acceptVote(m *raftpb.Message) bool {
+	st := r.node.BasicStatus()
+	if m.GetTerm() == st.GetTerm() {
+		r.noteAnswer(m.GetFrom())
+	}
+	return r.acceptUnless(st.RaftState == raft.StateCandidate && r.writes.saved.GetTerm() < st.GetTerm(), m)
+}
+
+// ReportDown is called when the process of a peer seems to have died. If that peer is the leader, this member forgets
+// it, so that it grants pre-votes at once, and campaigns without waiting for the election timeout.
+//
+// A false report changes no term: the members that still follow the leader ignore the pre-vote, and the leader's next
+// message ends the attempt. Only if a majority gets such a report at the same time is there an election.
+func (r *Raft) ReportDown(id uint64) {
+	st := r.node.BasicStatus()
+	if st.RaftState != raft.StateFollower || st.Lead != id {
+		return
+	}
+	r.Logger.Info("the leader refuses connections: starting an election early", zap.Uint64("leader", id))
+	r.warn("forget the leader", r.node.ForgetLeader())
+
+	// The last messages of the dead process may still be queued, and each of them would make it the leader again.
+	r.election.ignored = id
+	r.After(minTurn, func() { r.election.ignored = raft.None })
+
+	for _, delay := range r.turns(id) {
+		r.After(delay, func() { r.campaignInTerm(st.GetTerm()) })
+	}
+}
+
+// turns returns the delays after which this member campaigns if the leader is down.
+//
+// All followers notice a crash at the same moment, and would split the vote. So they take turns in the order of their
+// IDs. Each has two turns, because at its first one the others may not have noticed yet. After that, the election
+// timeout applies. A member with a slow disk starts late, because it cannot win before it has synced its own vote.
+func (r *Raft) turns(leader uint64) []time.Duration {
+	voters := slices.DeleteFunc(r.Status.Members.Load().Voters(), func(id uint64) bool {
+		return id == leader || !r.alive(id)
+	})
+	rank := slices.Index(voters, r.Config.ID)
+	if rank < 0 {
+		return nil // a learner
+	}
+	turn := minTurn + 2*(r.roundTrip+r.syncTime())
+	first := noticeTime + r.syncTime() + time.Duration(rank)*turn
+	return []time.Duration{first, first + time.Duration(len(voters))*turn}
+}
+
+// campaignInTerm starts a pre-vote, unless there is a leader again, or another member has started an election. A member
+// that is writing skips its turn: its response to another pre-vote may be waiting for that write, and both members
+// would become candidates at the same moment.
+func (r *Raft) campaignInTerm(term uint64) {
+	st := r.node.BasicStatus()
+	if st.Lead == raft.None && st.GetTerm() == term && r.writes.current == nil {
+		r.warn("campaign", r.node.Campaign())
+	}
+}
+
+// campaignIfSoleVoter makes the only voter the leader immediately: there is no one to wait for. Raft silently refuses
+// while a committed membership change is not applied yet. A sole voter can serve clients without a message from a peer,
+// so no handshake checks its disk for a rollback first; package join asks its learners instead.
+func (r *Raft) campaignIfSoleVoter() {
+	isSoleVoter := slices.Equal(r.Status.Members.Load().Voters(), []uint64{r.Config.ID})
+	if isSoleVoter && r.node.BasicStatus().RaftState == raft.StateFollower {
+		r.warn("campaign", r.node.Campaign())
+	}
+}

@@ -1,0 +1,174 @@
+package consensus
+
+import (
+	"slices"
+	"testing"
+	"time"
+
+	"go.etcd.io/raft/v3/raftpb"
+
+	"pontoon/internal/replication/consistency"
+)
+
+// Reports of followers.
+var (
+	fast    = peerReport{syncTime: ms, priority: 50}
+	slow    = peerReport{syncTime: 100 * ms, priority: 50}
+	slowest = peerReport{syncTime: 2 * time.Second, priority: 50}
+	hung    = peerReport{syncTime: time.Hour, priority: 50}
+	witness = peerReport{syncTime: ms}
+)
+
+func TestTransfer(t *testing.T) {
+	healthy := func(*testNode) {}
+	slowDisk := func(n *testNode) { n.syncTime = 900 * ms }
+	hungDisk := func(n *testNode) { n.hung = true }
+	diverged := func(n *testNode) { n.Consistency.Store(consistency.Diverged) }
+	preferred := peerReport{priority: 51}
+	for name, x := range map[string]struct {
+		leader func(*testNode)
+		others []peerReport  // of members 2 and 3; a member without a report is down
+		after  time.Duration // until the transfer to member 3; zero if there is none
+	}{
+		"equal members":                     {healthy, []peerReport{fast, fast}, 0},
+		"a slow disk":                       {slowDisk, []peerReport{fast, fast}, 0},
+		"a hung disk":                       {hungDisk, []peerReport{witness, slow}, 2 * time.Second},
+		"a hung disk, and very slow others": {hungDisk, []peerReport{witness, slowest}, 5 * time.Second},
+		"a hung disk, and a member is down": {hungDisk, []peerReport{fast}, 0},
+		"two disks hang":                    {hungDisk, []peerReport{hung, fast}, 0},
+		"all disks hang":                    {hungDisk, []peerReport{hung, hung}, 0},
+		"the best of the fit voters":        {hungDisk, []peerReport{{priority: 99, unfit: true}, witness}, 2 * time.Second},
+		"diverged data":                     {diverged, []peerReport{hung, witness}, 100 * ms},
+		"diverged data, and no other disk":  {diverged, []peerReport{hung, hung}, 0},
+		"a higher priority":                 {healthy, []peerReport{fast, preferred}, preferredFor},
+		"a higher priority, but unfit":      {healthy, []peerReport{hung, {priority: 51, unfit: true}}, 0},
+		"a higher priority, but hung":       {healthy, []peerReport{fast, {priority: 51, syncTime: time.Hour}}, 0},
+	} {
+		n := newLeader(t)
+		n.now = n.started.Add(time.Hour)
+		n.work(t, 100*ms, x.others...)
+		x.leader(n)
+		n.work(t, max(0, x.after-100*ms), x.others...)
+		early := n.campaigns()
+		var want []uint64
+		if x.after == 0 {
+			n.work(t, 2*preferredFor, x.others...)
+		} else {
+			n.work(t, time.Second, x.others...)
+			want = []uint64{3}
+		}
+		if got := n.campaigns(); len(early) > 0 || !slices.Equal(got, want) {
+			t.Errorf("%s: asked members %v too early, and then %v, want %v", name, early, got, want)
+		}
+		n.work(t, 20*time.Second, x.others...) // the target never campaigns
+		if attempts := len(n.campaigns()); want != nil && (attempts > 2) != n.hung {
+			t.Errorf("%s: %d more attempts in 20 s; only a hung disk should be exempt from the backoff", name, attempts)
+		}
+	}
+}
+
+// The followers notice a stall of shared storage a little later than the leader.
+func TestNoTransferIfAllDisksStall(t *testing.T) {
+	n := newLeader(t)
+	n.hung = true
+	for stalled := -500 * ms; stalled < time.Minute; stalled += 100 * ms {
+		report := fast
+		if stalled >= hangTime {
+			report.syncTime = stalled
+		}
+		n.work(t, 100*ms, report, report)
+		if len(n.campaigns()) > 0 || stalled > 2*time.Second && n.Status.HangsAloneFor.Load() > 0 {
+			t.Fatalf("the leader gives up its leadership or its clients after %v", stalled)
+		}
+	}
+}
+
+// A write that spans a tick is not hung, however long a tick is.
+func TestLongTickIsNotAHang(t *testing.T) {
+	n := newLeader(t)
+	n.Config.TickInterval = 10 * time.Second
+	n.hung = true
+	n.append(t, 10)
+	for _, want := range []time.Duration{0, 10 * time.Second} {
+		n.Tick()
+		if got := n.hangsFor(); got != want {
+			t.Errorf("the write hangs for %v, want %v", got, want)
+		}
+	}
+}
+
+// A follower that has all entries is a better leader than one with a higher priority that lacks many.
+func TestTransfereeHasCaughtUp(t *testing.T) {
+	n := newLeader(t)
+	n.append(t, 10)
+	for _, x := range []struct {
+		ticks int
+		want  uint64
+	}{{1, 3}, {15, 2}} {
+		n.follow(t, x.ticks, 2)
+		n.reports[3] = peerReport{priority: 99}
+		if got := n.TransferTarget(); got != x.want {
+			t.Errorf("after %d more ticks, the target is member %d, want %d", x.ticks, got, x.want)
+		}
+	}
+}
+
+// Transfers for one reason do not delay a transfer for another, and a long calm period ends the backoff.
+func TestBackoff(t *testing.T) {
+	n := newTestNode(t)
+	var b backoff
+	for i, x := range []struct {
+		after  time.Duration
+		reason transferReason
+		want   bool
+	}{
+		{0, higherPriority, true},
+		{minPause, higherPriority, true},
+		{minPause, higherPriority, false},
+		{0, entriesLost, true},
+		{minPause, entriesLost, true},
+		{2 * maxPause, entriesLost, true},
+		{minPause, entriesLost, true},
+	} {
+		n.ticks += n.ticksIn(x.after)
+		if got := b.try(n.core, x.reason); got != x.want {
+			t.Errorf("attempt %d: %v, want %v", i, got, x.want)
+		}
+	}
+}
+
+// The leader tells a follower whether a majority works without its hung disk.
+func TestFollowerHangsAlone(t *testing.T) {
+	for name, x := range map[string]struct {
+		leaderHangs bool
+		others      []peerReport
+		want        bool
+	}{
+		"no disk hangs":      {false, []peerReport{fast, fast}, false},
+		"one disk hangs":     {false, []peerReport{{syncTime: 4 * time.Second}, fast}, true},
+		"two disks hang":     {false, []peerReport{{syncTime: 4 * time.Second}, hung}, false},
+		"the leader's hangs": {true, []peerReport{{syncTime: 4 * time.Second}, fast}, false},
+		"a member is down":   {false, []peerReport{{syncTime: 4 * time.Second}}, false},
+	} {
+		leader, follower := newLeader(t), newTestNode(t)
+		leader.hung = x.leaderHangs
+		leader.work(t, 4*time.Second, x.others...)
+		toFollower := slices.DeleteFunc(leader.sent, func(m *raftpb.Message) bool {
+			return m.GetType() != raftpb.MsgHeartbeat || m.GetTo() != 2
+		})
+		beat := message(raftpb.MsgHeartbeat, 2, 2)
+		beat.Reject = toFollower[len(toFollower)-1].Reject
+
+		follower.hung = true
+		follower.take(t, beat)
+		follower.wait(t, 4*time.Second)
+		if got := follower.Status.HangsAloneFor.Load() > 0; got != x.want {
+			t.Errorf("%s: the follower's disk hangs alone: %v", name, got)
+		}
+		follower.ReportDown(2)
+		follower.wait(t, 200*ms)
+		if follower.Status.HangsAloneFor.Load() > 0 {
+			t.Errorf("%s: the follower still relies on the report of a former leader", name)
+		}
+	}
+}

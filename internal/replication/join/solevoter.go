@@ -1,0 +1,96 @@
+package join
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"math"
+	"slices"
+	"time"
+
+	"go.etcd.io/etcd/client/pkg/v3/types"
+	"go.uber.org/zap"
+
+	"pontoon/internal/base/membership"
+	"pontoon/internal/base/wait"
+	"pontoon/internal/replication/recovery"
+	"pontoon/internal/replication/storage"
+	"pontoon/internal/replication/transport"
+)
+
+// A sole voter elects itself without a message from a peer, so no handshake checks its disk for a rollback. But nothing
+// is committed without that disk. If a learner has committed an entry that the disk lacks, the disk was rolled back.
+
+const learnerWait = time.Second
+
+// LogEndPath is the path on the peer port that accepts a LogEnd, and responds with a transport.ClusterInfo.
+const LogEndPath = "/pontoon/log-end"
+
+// LogEnd is what a sole voter sends to its learners when it starts. If it retires, it cannot report why, so the status
+// of the learner must do that.
+type LogEnd struct {
+	Member uint64 `json:"member,string"`
+	Last   uint64 `json:"last,string"` // index of the last entry in its log
+}
+
+// checkSoleVoter retires this member if it is the only voter, and a learner shows that it has lost data.
+func (m *Starter) checkSoleVoter(ctx context.Context, r *storage.Loaded) error {
+	table := r.TableAt(math.MaxUint64)
+	if !slices.Equal(r.Table().Voters(), []uint64{m.Cfg.ID}) || len(table.Members) == 1 {
+		return nil
+	}
+	return m.whileStarting(table, func() error { return m.askLearners(ctx, table, r.Last()) })
+}
+
+// askLearners asks until all learners have answered, but only briefly: the cluster must not depend on its learners.
+func (m *Starter) askLearners(ctx context.Context, table *membership.Table, last uint64) error {
+	body, err := json.Marshal(LogEnd{Member: m.Cfg.ID, Last: last})
+	if err != nil {
+		return err
+	}
+	self := transport.Config{
+		ID:        types.ID(m.Cfg.ID),
+		ClusterID: types.ID(table.ClusterID),
+		URL:       m.Cfg.PeerURL(),
+		Call:      m.Call,
+	}
+	brief, cancel := context.WithTimeout(ctx, learnerWait)
+	defer cancel()
+
+	silent := slices.DeleteFunc(table.IDs(), func(id uint64) bool { return id == m.Cfg.ID })
+	for {
+		for a := range self.PostAll(brief, m.peerURLs(table, silent), LogEndPath, body) {
+			if a.Err != nil {
+				continue
+			}
+			if a.Info.Committed > last {
+				return m.Disk.Retire(fmt.Errorf("%w: its log ends at entry %d, but member %d has committed entry %d, "+
+					"so recover the cluster from that member", recovery.ErrRolledBack, last, a.Info.Member, a.Info.Committed))
+			}
+			silent = slices.DeleteFunc(silent, func(id uint64) bool { return id == a.Info.Member })
+		}
+		if len(silent) == 0 {
+			return nil
+		}
+		if wait.Sleep(brief, pollInterval) != nil {
+			m.Log.Warn("learners did not answer: serving without checking this member's log against theirs",
+				zap.Uint64s("learners", silent))
+			return ctx.Err()
+		}
+	}
+}
+
+// peerURLs returns a URL for each of these members of table.
+func (m *Starter) peerURLs(table *membership.Table, ids []uint64) (urls []string) {
+	for _, id := range ids {
+		member, _ := table.Get(id)
+		url := member.PeerURLs[0]
+		for _, listed := range m.Cfg.Cluster {
+			if m.Cfg.Moved && listed.ID == id {
+				url = listed.URL
+			}
+		}
+		urls = append(urls, url)
+	}
+	return urls
+}
