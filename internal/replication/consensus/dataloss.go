@@ -29,8 +29,8 @@ func (l *DataLoss) Error() string {
 	}
 	return fmt.Sprintf("%[1]s has lost data, as if restored from an older image: member %[2]d has committed entries "+
 		"that member %[3]d lacks. To keep these entries, stop all members and run pontoon recover on member %[2]d. "+
-		"To continue without them, remove that member (pontoon members remove %[2]d), and add a new one with an empty "+
-		"data directory", who, l.Holder, l.Leader)
+		"If member %[3]d is running, you can instead discard them: remove member %[2]d (pontoon members remove %[2]d), "+
+		"and add a new member with an empty data directory", who, l.Holder, l.Leader)
 }
 
 // recordLoss publishes that leader lacks entries which holder has committed, and returns the report. The report stays

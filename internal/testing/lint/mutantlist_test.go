@@ -30,7 +30,7 @@ var mutants = []mutant{
 		test:   "TestSim$", in: ".",
 	},
 	{
-		name: "a candidate wins before its term is synced", file: "internal/replication/consensus/step.go",
+		name: "a candidate wins before its term is synced", file: "internal/replication/consensus/election.go",
 		before: "r.writes.saved.GetTerm() < st.GetTerm()",
 		after:  "false",
 		test:   "TestSim$", in: ".",
@@ -139,9 +139,9 @@ var mutants = []mutant{
 		test:   "TestProcessChaos", in: "./tests/stress",
 	},
 	{
-		name: "a leader whose log entries are lost stays the leader", file: "internal/replication/consensus/stall.go",
-		before: "	if now.Blocked {",
-		after:  "if false {",
+		name: "a leader whose log entries are lost stays the leader", file: "internal/replication/consensus/transfer.go",
+		before: "	case r.Status.Stall.Load().BlocksWrites():",
+		after:  "	case false:",
 		test:   "TestStalledFollowers",
 	},
 	{
