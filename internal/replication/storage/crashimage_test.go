@@ -270,7 +270,7 @@ func (p *promise) broken(t *testing.T, dir string) (broken string) {
 		}
 		return ""
 	}
-	if left, _ := os.ReadDir(d.oldDir()); p.Deleting && exists(d.oldDir()) && len(left) != 4 {
+	if left, _ := os.ReadDir(d.oldDir()); p.Deleting && present(d.oldDir()) && len(left) != 4 {
 		return fmt.Sprintf("Succeed would prefer the incomplete old files %v to newer ones", left)
 	}
 	if p.Salvage > 0 {

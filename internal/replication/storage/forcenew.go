@@ -141,8 +141,8 @@ func (d *Store) replacedDir() string { return filepath.Join(d.Dir, "replaced") }
 // interrupted by a crash at any point.
 func (d *Store) finishForceNew() error {
 	for _, step := range d.forceNewSteps() {
-		if !exists(d.forcedDir()) {
-			return nil
+		if pending, err := exists(d.forcedDir()); err != nil || !pending {
+			return err
 		}
 		if err := step(); err != nil {
 			return err
@@ -159,8 +159,12 @@ func (d *Store) forceNewSteps() (steps []func() error) {
 	}
 	for _, name := range []string{"snap", "wal"} {
 		steps = append(steps, func() error {
-			if !exists(filepath.Join(d.forcedDir(), name)) || exists(filepath.Join(d.replacedDir(), name)) {
-				return nil // an earlier attempt has moved the old one
+			// An earlier attempt may have moved the new one, or only the old one.
+			if pending, err := exists(filepath.Join(d.forcedDir(), name)); err != nil || !pending {
+				return err
+			}
+			if moved, err := exists(filepath.Join(d.replacedDir(), name)); err != nil || moved {
+				return err
 			}
 			return move(name, d.Dir, d.replacedDir())
 		}, func() error {

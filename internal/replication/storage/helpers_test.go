@@ -3,6 +3,7 @@ package storage
 import (
 	"errors"
 	"fmt"
+	"os"
 	"strings"
 	"testing"
 
@@ -137,4 +138,10 @@ func changeEntry(t *testing.T, index, term uint64, op membership.Op, m membershi
 	data, err := proto.Marshal(cc)
 	must(t, err)
 	return &raftpb.Entry{Type: raftpb.EntryConfChangeV2.Enum(), Term: new(term), Index: new(index), Data: data}
+}
+
+// present reports whether path exists.
+func present(path string) bool {
+	_, err := os.Lstat(path)
+	return err == nil
 }

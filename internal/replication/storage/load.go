@@ -72,14 +72,26 @@ func (r *Loaded) LastTerm() uint64 {
 // Load reads the newest intact snapshot that is recorded in the log, and the entries after it. It
 // removes an incomplete last write, and opens the log for appending. If data is missing or
 // corrupted, the error wraps ErrDamaged. If the member has retired, the error wraps ErrRetired.
+// If any read has failed, the error wraps neither.
 func (d *Store) Load() (*Loaded, error) {
+	var unusable []error
+	r, err := d.load(&unusable)
+	// With a snapshot that could not be read, the member might not need the files that are damaged.
+	if cause := errors.Join(unusable...); errors.Is(err, ErrDamaged) && isEnvironmentError(cause) {
+		return nil, unreadable(cause)
+	}
+	return r, err
+}
+
+// load does the work of Load. It adds the error of each snapshot that it skips to unusable.
+func (d *Store) load(unusable *[]error) (*Loaded, error) {
 	if err := d.loadSmallFiles(); err != nil {
 		return nil, err
 	}
 	if err := d.flushLog(); err != nil {
-		return nil, fmt.Errorf("%w: sync log: %w", ErrDisk, err)
+		return nil, fmt.Errorf("%w: sync log: %w; %s", ErrDisk, err, unreadableHint)
 	}
-	r, c, err := d.readNewest()
+	r, c, err := d.readNewest(unusable)
 	if err == nil {
 		err = r.Check(d.LogDir())
 	}
@@ -90,7 +102,7 @@ func (d *Store) Load() (*Loaded, error) {
 		d.log.Error("the newest snapshot is missing or unusable; using an older one", zap.Uint64("index", r.Snap.Index))
 	}
 	if err := c.clearTornTail(); err != nil {
-		return nil, fmt.Errorf("%w: open log: %w", ErrDisk, err)
+		return nil, fmt.Errorf("%w: open log: %w; %s", ErrDisk, err, unreadableHint)
 	}
 	if c.incomplete {
 		d.log.Warn("removed an incomplete write from the end of the log, left by a crash", zap.String("dir", d.LogDir()))
@@ -102,8 +114,12 @@ func (d *Store) Load() (*Loaded, error) {
 	return r, d.openMark(syncMark{c.writes, c.hard.GetTerm()})
 }
 
-func (d *Store) loadSmallFiles() (err error) {
-	if exists(d.retiredPath()) {
+func (d *Store) loadSmallFiles() error {
+	retired, err := exists(d.retiredPath())
+	if err != nil {
+		return unreadable(err)
+	}
+	if retired {
 		return fmt.Errorf("%w: %w", ErrRefused, ErrRetired)
 	}
 	if _, err := readFormat(d.Dir); err != nil {
@@ -120,12 +136,11 @@ func (d *Store) loadSmallFiles() (err error) {
 
 // readNewest reads the newest intact snapshot that is recorded in the log, and the log after it. It changes no file.
 // Segments that only older snapshots need are read only if the newer ones turn out to be unusable.
-func (d *Store) readNewest() (*Loaded, *logContent, error) {
+func (d *Store) readNewest(unusable *[]error) (*Loaded, *logContent, error) {
 	files, err := d.Snapshots()
 	if err != nil {
 		return nil, nil, damaged("%s is damaged: %w", d.SnapshotDir(), err)
 	}
-	var unusable []error
 	for n, index := range slices.Backward(files) {
 		r, c, err := d.readLogAfter(index)
 		at := c.record(index)
@@ -144,12 +159,16 @@ func (d *Store) readNewest() (*Loaded, *logContent, error) {
 			d.recorded = slices.DeleteFunc(files[:n+1], func(i uint64) bool { return i >= c.from && c.record(i) < 0 })
 			return r, c, nil
 		}
-		unusable = append(unusable, err)
+		*unusable = append(*unusable, err)
 		d.log.Error("could not use the snapshot; trying the previous one", zap.Uint64("index", index), zap.Error(err))
 	}
 	r, c, err := d.readLogAfter(0)
 	if err == nil && c.newestSnapshot() > 0 {
-		err = damaged("no usable snapshot in %s: %w", d.SnapshotDir(), cmp.Or(errors.Join(unusable...), fs.ErrNotExist))
+		cause := errors.Join(*unusable...)
+		if cause == nil {
+			cause = fs.ErrNotExist
+		}
+		err = damaged("no usable snapshot in %s: %w", d.SnapshotDir(), cause)
 	}
 	return r, c, err
 }

@@ -215,17 +215,18 @@ func TestDirectoryNamedLikeAPattern(t *testing.T) {
 	}
 }
 
-// Files that this process cannot open are not damaged. Opening the log also needs disk space.
+// Files that this process cannot open or read are not damaged. Opening the log also needs disk space.
 func TestUnreadableIsNotDamaged(t *testing.T) {
 	for _, cause := range []error{
 		fs.ErrPermission, syscall.EMFILE, syscall.ENFILE, syscall.ENOMEM, syscall.ENOSPC, syscall.EDQUOT, syscall.EROFS,
+		syscall.EIO, syscall.EBADMSG, errors.Join(syscall.ENOENT, syscall.EIO),
 	} {
 		err := damaged("the log is damaged: %w", &fs.PathError{Op: "open", Path: "x", Err: cause})
 		if !errors.Is(err, ErrRefused) || errors.Is(err, ErrDamaged) {
 			t.Errorf("%v: %v", cause, err)
 		}
 	}
-	err := damaged("the log is damaged: %w", syscall.EIO)
+	err := damaged("the log is damaged: %w", errors.Join(syscall.ENOENT, syscall.ENOTDIR, syscall.EISDIR))
 	if !errors.Is(err, ErrDamaged) || errors.Is(err, ErrRefused) {
 		t.Error(err)
 	}
@@ -338,7 +339,7 @@ func TestOldSegmentsAreSkipped(t *testing.T) {
 		t.Fatalf("salvaged: %+v, %v", r, err)
 	}
 	d.mustLoad(t)
-	if d.mustPurge(t); exists(d.SnapshotPath(1)) {
+	if d.mustPurge(t); present(d.SnapshotPath(1)) {
 		t.Error("the first of three snapshots was not deleted")
 	}
 	must(t, errors.Join(d.Close(), os.Remove(d.SnapshotPath(80))))

@@ -299,6 +299,9 @@ func (c *logContent) findLaterEntry() (int64, error) {
 	for from := c.end; err == nil && from < end; from += int64(len(window) - entryHeaderSize + 1) {
 		var n int
 		n, err = f.ReadAt(window, from)
+		if isEnvironmentError(err) {
+			return 0, err
+		}
 		for at := 0; ; at++ {
 			i := bytes.Index(window[at:n], salt)
 			if i < 0 {
@@ -321,9 +324,9 @@ func (c *logContent) findLaterEntry() (int64, error) {
 // cache: if a sync has failed, the kernel marks the pages as clean, and every reader sees data that
 // is not on disk. Both can affect only the newest segment.
 func (d *Store) flushLog() error {
-	names, err := fileutil.ReadDir(d.LogDir(), fileutil.WithExt(".wal"))
-	if err != nil || len(names) == 0 {
-		return nil // readLog returns a better error
+	names, err := listSegments(d.LogDir())
+	if err != nil || len(names) == 0 { // readLog reports a missing log.
+		return err
 	}
 	f, err := os.OpenFile(filepath.Join(d.LogDir(), names[len(names)-1]), os.O_RDWR, 0)
 	if err != nil {

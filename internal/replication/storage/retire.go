@@ -79,19 +79,27 @@ func (d *Store) Succeed(id uint64, table *membership.Table) error {
 // already exists, the current files belong to a successor that never caught up, so the older files are kept instead.
 func (d *Store) moveOldFiles() error {
 	tmp := d.oldDir() + ".tmp"
-	if !exists(tmp) {
-		return nil
+	if begun, err := exists(tmp); err != nil || !begun {
+		return err
 	}
 	for _, name := range []string{"synced", "starts", "wal", "snap"} {
-		if exists(filepath.Join(tmp, name)) {
+		moved, err := exists(filepath.Join(tmp, name))
+		if err != nil {
+			return err
+		}
+		if moved {
 			continue // all that can remain is an empty "snap" that Open created
 		}
 		if err := move(name, d.Dir, tmp); err != nil {
 			return err
 		}
 	}
+	hasOlder, err := exists(d.oldDir())
+	if err != nil {
+		return err
+	}
 	finish := func() error { return os.Rename(tmp, d.oldDir()) }
-	if exists(d.oldDir()) {
+	if hasOlder {
 		finish = func() error { return os.RemoveAll(tmp) }
 	}
 	return errors.Join(finish(), syncDir(d.Dir), makeDir(d.SnapshotDir()))
@@ -104,8 +112,8 @@ func (d *Store) DeleteOldFiles() error {
 		return err
 	}
 	defer done()
-	if !exists(d.oldDir()) {
-		return nil
+	if found, err := exists(d.oldDir()); err != nil || !found {
+		return err
 	}
 	// A crash must not leave an incomplete "old", which moveOldFiles would keep instead of newer files.
 	deleted := d.oldDir() + ".deleted"

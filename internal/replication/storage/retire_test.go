@@ -49,7 +49,7 @@ func TestRetireChecksOwner(t *testing.T) {
 	must(t, err)
 	defer d.mustClose(t)
 	for _, err := range []error{d.Retire(errLost), second(d.Salvage())} {
-		if !errors.Is(err, ErrRefused) || !strings.Contains(err.Error(), "check --id") || exists(d.retiredPath()) {
+		if !errors.Is(err, ErrRefused) || !strings.Contains(err.Error(), "check --id") || present(d.retiredPath()) {
 			t.Error(err)
 		}
 	}

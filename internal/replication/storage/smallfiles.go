@@ -37,10 +37,14 @@ func readJSON(path string, v any) error {
 	return json.Unmarshal([]byte(line), v)
 }
 
-// exists reports whether path exists. If that cannot be determined, it reports true, so that nothing is overwritten.
-func exists(path string) bool {
+// exists reports whether path exists. It returns an error if that cannot be determined, because either guess could make
+// the caller delete or overwrite data.
+func exists(path string) (bool, error) {
 	_, err := os.Lstat(path)
-	return !errors.Is(err, fs.ErrNotExist)
+	if isEnvironmentError(err) {
+		return false, err
+	}
+	return err == nil, nil
 }
 
 // move durably moves a file or directory from one directory to another, if it exists.

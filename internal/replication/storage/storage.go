@@ -21,7 +21,6 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -29,7 +28,6 @@ import (
 	"time"
 
 	"go.etcd.io/etcd/client/pkg/v3/fileutil"
-	"go.etcd.io/etcd/server/v3/storage/wal"
 	"go.etcd.io/raft/v3/raftpb"
 	"go.uber.org/zap"
 
@@ -44,35 +42,6 @@ var ErrDisk = errors.New("the disk failed")
 
 // ErrRefused marks a data directory that this process must not use. Its text says why.
 var ErrRefused = errors.New("refusing to start")
-
-// ErrDamaged marks files with missing or corrupted data. The member must then retire: see Retire.
-var ErrDamaged = errors.New("damaged")
-
-// damaged returns the error for damage that Load has found. If the cause is an error of the
-// environment, the files may be intact, so the result is ErrRefused instead of ErrDamaged.
-func damaged(format string, args ...any) error {
-	for _, arg := range args {
-		if err, ok := arg.(error); ok && isEnvironmentError(err) {
-			return fmt.Errorf("%w: %w; the data may be intact: fix this and restart", ErrRefused, err)
-		}
-	}
-	return &damageError{fmt.Errorf(format, args...)}
-}
-
-// isEnvironmentError reports whether err is a failed system call that says nothing about the content of a file, such as
-// a lack of permissions, file descriptors or disk space. Retirement cannot be undone, so it reports true for all such
-// errors except the few that mean that data is missing or unreadable.
-func isEnvironmentError(err error) bool {
-	errno, ok := errors.AsType[syscall.Errno](err)
-	lost := []syscall.Errno{syscall.EIO, syscall.EBADMSG, syscall.ENOTDIR, syscall.EISDIR}
-	return ok && !errors.Is(errno, fs.ErrNotExist) && !slices.Contains(lost, errno) ||
-		errors.Is(err, fs.ErrPermission) || errors.Is(err, fileutil.ErrLocked)
-}
-
-// damageError is an ErrDamaged whose text is only the description of the damage.
-type damageError struct{ error }
-
-func (e *damageError) Unwrap() []error { return []error{ErrDamaged, e.error} }
 
 // Store keeps one member's files. docs/operations.md lists them. Only one goroutine may write to the log.
 type Store struct {
@@ -158,20 +127,24 @@ func Open(dir string, id uint64, keep int, log *zap.Logger) (*Store, error) {
 			ErrRefused, err)
 		return nil, errors.Join(err, d.Close())
 	}
-	if err := errors.Join(d.finishForceNew(), d.clean(), d.moveOldFiles()); err != nil {
-		return nil, errors.Join(fmt.Errorf("data directory %s: %w", dir, err), d.Close())
+	for _, step := range []func() error{d.finishForceNew, d.clean, d.moveOldFiles} {
+		if err := step(); err != nil {
+			return nil, errors.Join(fmt.Errorf("data directory %s: %w; %s", dir, err, unreadableHint), d.Close())
+		}
 	}
 	return d, nil
 }
 
-// dataDirError adds what to do about a data directory that cannot be used. For a permission error or a full disk, it
-// does not start by suggesting another directory, where the member would have no data.
+// dataDirError adds what to do about a data directory that cannot be used. For a permission error, a full disk or an
+// I/O error, it does not start by suggesting another directory, where the member would have no data.
 func dataDirError(dir string, err error) error {
 	hint := "choose another with --data-dir"
 	if errors.Is(err, fs.ErrPermission) {
 		hint = "start this as the user that owns it, or, if it is new, " + hint
 	} else if NoRoom(err) {
 		hint = "free some space on its disk (bytes or inodes; see df and df -i)"
+	} else if errors.Is(err, syscall.EIO) || errors.Is(err, syscall.EBADMSG) {
+		hint = unreadableHint
 	}
 	return fmt.Errorf("data directory %s: %w; %s", dir, err, hint)
 }
@@ -197,11 +170,8 @@ func makeDir(dir string) error {
 // clean removes temporary files: snapshots that were being written or received (CreateTemp
 // names them tmp*), and logs that were being created.
 func (d *Store) clean() error {
-	// A crash between the two renames of Install: the new log is complete.
-	if _, err := os.Stat(d.oldWAL()); err == nil && !wal.Exist(d.LogDir()) {
-		if err := errors.Join(os.Rename(d.freshWAL(), d.LogDir()), syncDir(d.Dir)); err != nil {
-			return err
-		}
+	if err := d.finishInstall(); err != nil {
+		return err
 	}
 	// Without this sync, a power loss could bring back an old file under the name of the new one,
 	// after the new one has been deleted here.
@@ -213,14 +183,54 @@ func (d *Store) clean() error {
 		"starts.tmp", "number.tmp", "removed.tmp", "synced.tmp", "retired.tmp", "old.deleted",
 		"wal/*.tmp", // the wal would reuse such a file without truncating it
 	} {
-		names, _ := fs.Glob(os.DirFS(d.Dir), pattern) // fails only for a malformed pattern
-		for _, n := range names {
-			if err := os.RemoveAll(filepath.Join(d.Dir, n)); err != nil {
-				return err
-			}
+		if err := d.removeMatching(pattern); err != nil {
+			return err
 		}
 	}
 	return nil
+}
+
+// finishInstall puts the new log in place after a crash between the two renames of Install. That log is complete.
+func (d *Store) finishInstall() error {
+	begun, err := exists(d.oldWAL())
+	if err != nil || !begun {
+		return err
+	}
+	segments, err := listSegments(d.LogDir())
+	if err != nil || len(segments) > 0 {
+		return err
+	}
+	return errors.Join(os.Rename(d.freshWAL(), d.LogDir()), syncDir(d.Dir))
+}
+
+// removeMatching removes the files and directories that match pattern, which is relative to the data directory. It does
+// not use fs.Glob, because that ignores I/O errors.
+func (d *Store) removeMatching(pattern string) error {
+	dir := filepath.Join(d.Dir, filepath.Dir(pattern))
+	names, err := fileutil.ReadDir(dir)
+	if isEnvironmentError(err) { // Load reports a missing directory.
+		return err
+	}
+	for _, name := range names {
+		matches, _ := filepath.Match(filepath.Base(pattern), name) // It fails only for a malformed pattern.
+		if !matches {
+			continue
+		}
+		if err := os.RemoveAll(filepath.Join(dir, name)); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// listSegments returns the sorted names of the log segments in dir. A missing directory has none. Unlike wal.Exist, it
+// does not mistake a directory that cannot be read for an empty one.
+func listSegments(dir string) ([]string, error) {
+	names, err := fileutil.ReadDir(dir, fileutil.WithExt(".wal"))
+	if isEnvironmentError(err) {
+		return nil, err
+	}
+	return names, nil
 }
 
 // LogDir returns the directory of the log.
@@ -234,9 +244,19 @@ func (d *Store) SnapshotDir() string { return filepath.Join(d.Dir, "snap") }
 
 // Exists reports whether the directory already contains a member's data: a log, a log that is being
 // replaced, or a file that proves that there was one. A member that has lost its log must not start as
-// a new one, because it may have voted.
+// a new one, because it may have voted. For the same reason, Exists reports true if it cannot find out.
 func (d *Store) Exists() bool {
-	return wal.Exist(d.LogDir()) || wal.Exist(d.oldWAL()) || exists(d.markPath()) || exists(d.retiredPath())
+	for _, dir := range []string{d.LogDir(), d.oldWAL()} {
+		if segments, err := listSegments(dir); err != nil || len(segments) > 0 {
+			return true
+		}
+	}
+	for _, path := range []string{d.markPath(), d.retiredPath()} {
+		if found, err := exists(path); err != nil || found {
+			return true
+		}
+	}
+	return false
 }
 
 // Bootstrap creates the files of member id. If the process crashes, either all of them exist

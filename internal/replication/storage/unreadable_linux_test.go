@@ -5,9 +5,13 @@ import (
 	"os"
 	"path/filepath"
 	"runtime"
+	"strings"
+	"syscall"
 	"testing"
 
 	"golang.org/x/sys/unix"
+
+	"pontoon/internal/testing/disktest"
 )
 
 // withoutPrivileges runs f on a thread that is subject to file permissions, even if the user is root.
@@ -44,5 +48,90 @@ func TestFilePermissionsAreNotDamage(t *testing.T) {
 			t.Errorf("Salvage without access to %s: %v", name, err)
 		}
 		must(t, errors.Join(os.Chmod(filepath.Join(dir, name), 0o700), d.Close()))
+	}
+}
+
+// failReads makes reads of a file fail with EIO until restore is called. No memory is mapped at address 0, so that is
+// the error for the start of /proc/self/mem.
+func failReads(t *testing.T, path string) (restore func()) {
+	t.Helper()
+	saved := filepath.Join(t.TempDir(), "saved")
+	must(t, os.Rename(path, saved))
+	must(t, os.Symlink("/proc/self/mem", path))
+	return func() { must(t, os.Rename(saved, path)) }
+}
+
+// wantUnreadable checks that err reports a failed read, and says what to do.
+func wantUnreadable(t *testing.T, what string, err error) {
+	t.Helper()
+	refused := errors.Is(err, ErrRefused) && !errors.Is(err, ErrDamaged)
+	if !refused || !errors.Is(err, syscall.EIO) || !strings.Contains(err.Error(), "ddrescue") {
+		t.Errorf("%s: %v", what, err)
+	}
+}
+
+// An I/O error is not a reason to retire, and the member starts once the error has gone away.
+func TestReadErrorsAreNotDamage(t *testing.T) {
+	w := writeLog(t, 500)
+	segments := disktest.Segments(t, w.dir)
+	if len(segments) < 2 { // Load syncs the newest segment before it reads, which fails with another error.
+		t.Fatalf("the log has only the segments %q", segments)
+	}
+	d := openTestDir(t, w.dir)
+	for _, path := range []string{filepath.Join(w.dir, formatFile), d.startsPath(), d.markPath(), segments[0], d.SnapshotPath(1)} {
+		restore := failReads(t, path)
+		wantUnreadable(t, "Load without "+path, second(d.Load()))
+		if filepath.Dir(path) != w.dir {
+			wantUnreadable(t, "Salvage without "+path, second(d.Salvage()))
+		}
+		restore()
+	}
+	if last := d.mustLoad(t).Last(); last != 500 {
+		t.Errorf("the log ends at entry %d", last)
+	}
+}
+
+// If the newest snapshot cannot be read, an older one is used. Damage to the older files is not a reason to retire,
+// because the member does not need them once the newest snapshot can be read again.
+func TestUnreadableSnapshotAndOlderDamage(t *testing.T) {
+	for name, damage := range map[string]func(d *Store) error{
+		"none":            nil,
+		"older snapshot":  func(d *Store) error { return os.Truncate(d.SnapshotPath(1), 20) },
+		"older segment":   func(d *Store) error { return os.Truncate(disktest.Segments(t, d.Dir)[0], 1000) },
+		"missing segment": func(d *Store) error { return os.Remove(disktest.Segments(t, d.Dir)[0]) },
+	} {
+		d := openTestDir(t, writeLog(t, 500, 490).dir)
+		restore := failReads(t, d.SnapshotPath(490))
+		want := uint64(1)
+		if damage != nil {
+			must(t, damage(d))
+			wantUnreadable(t, name, second(d.Load()))
+			restore()
+			want = 490
+		}
+		if r := d.mustLoad(t); r.Snap.Index != want || r.Last() != 500 {
+			t.Errorf("%s: loaded snapshot %d and the log up to entry %d", name, r.Snap.Index, r.Last())
+		}
+	}
+}
+
+// A member that cannot check for the file "retired" does not conclude that it has retired.
+func TestUnknownRetirement(t *testing.T) {
+	d := openTestDir(t, writeLog(t, 3).dir)
+	must(t, os.Chmod(d.Dir, 0))
+	err := withoutPrivileges(func() error { return second(d.Load()) })
+	must(t, os.Chmod(d.Dir, 0o700))
+	if !errors.Is(err, os.ErrPermission) || errors.Is(err, ErrRetired) {
+		t.Error(err)
+	}
+}
+
+// After a crash between the two renames of Install, the new log survives even if the old one cannot be examined.
+func TestInstallWithUnreadableOldLog(t *testing.T) {
+	d := &Store{Dir: writeLog(t, 3).dir}
+	must(t, os.Rename(d.LogDir(), d.freshWAL()))
+	must(t, os.Symlink(d.oldWAL(), d.oldWAL())) // Following this link fails with ELOOP.
+	if last := openTestDir(t, d.Dir).mustLoad(t).Last(); last != 3 {
+		t.Errorf("the log ends at entry %d", last)
 	}
 }
