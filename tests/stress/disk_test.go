@@ -99,6 +99,18 @@ func TestReadFails(t *testing.T) {
 		p.WantFailure(1, "input/output error")
 		t.Log(harness.Tail(p.Stderr(), 1))
 	}
+	// A member that guessed the results of these calls would truncate or move its files.
+	for _, c := range []struct {
+		call, file string
+		code       int
+	}{
+		{"lseek", segment, 3},
+		{"%%stat", filepath.Join(s.DataDir(1), "alone"), 1},
+		{"%%stat", filepath.Join(s.DataDir(1), "retired"), 1},
+	} {
+		p := s.SpawnInShell(1, `exec strace -D -f -qq -o /dev/null -P "`+c.file+`" -e inject=`+c.call+`:error=EIO "$@"`)
+		p.WantFailure(c.code, "the data may be intact")
+	}
 	s.Start(1)
 	s.Procs[1].Get("my-key", "hello")
 }

@@ -342,8 +342,11 @@ func (c *logContent) clearTornTail() error {
 		return err
 	}
 	size, err := f.Seek(0, io.SeekEnd)
+	if err != nil {
+		return errors.Join(err, f.Close())
+	}
 	size -= size % 8 // the wal would mistake a few bytes after its last record for an incomplete one
-	return errors.Join(err, f.Truncate(c.end), f.Truncate(size), f.Sync(), f.Close())
+	return errors.Join(f.Truncate(c.end), f.Truncate(size), f.Sync(), f.Close())
 }
 
 // openLog opens the log for appending. last is its last entry, or the snapshot if no entry follows that. The wal
