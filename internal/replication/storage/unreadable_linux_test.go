@@ -78,7 +78,8 @@ func TestReadErrorsAreNotDamage(t *testing.T) {
 		t.Fatalf("the log has only the segments %q", segments)
 	}
 	d := openTestDir(t, w.dir)
-	for _, path := range []string{filepath.Join(w.dir, formatFile), d.startsPath(), d.markPath(), segments[0], d.SnapshotPath(1)} {
+	files := []string{filepath.Join(w.dir, formatFile), d.startsPath(), d.markPath(), segments[0], d.SnapshotPath(1)}
+	for _, path := range files {
 		restore := failReads(t, path)
 		wantUnreadable(t, "Load without "+path, second(d.Load()))
 		if filepath.Dir(path) != w.dir {
