@@ -14,6 +14,8 @@ import (
 	"time"
 
 	"go.uber.org/zap"
+
+	"pontoon/internal/base/membership"
 )
 
 // Unauthenticated clients can start handshakes, so both their duration and their number are
@@ -201,7 +203,10 @@ func (l *Listener) logCertificateError(c net.Conn, err error) {
 		fields = append(fields, Subject(invalid.UnverifiedCertificates[0]))
 	}
 	switch { // crypto/tls has no types for the other errors
-	case isInvalid, errors.Is(err, errNotMember):
+	case errors.Is(err, errNotMember):
+		l.log.Error("rejected a certificate that is trusted but does not belong to a member; "+
+			"members of another cluster may expect this member at its URL: "+membership.SecondClusterHint, fields...)
+	case isInvalid:
 		l.log.Error("rejected a certificate"+hint, fields...)
 	case strings.Contains(err.Error(), "didn't provide a certificate"):
 		l.log.Error("rejected a connection without a certificate from a trusted authority", fields...)

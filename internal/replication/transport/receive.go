@@ -23,6 +23,7 @@ import (
 
 	"pontoon/internal/base/errs"
 	"pontoon/internal/base/logging"
+	"pontoon/internal/base/membership"
 )
 
 // rafthttp handles the streams on the peer port. POST requests are handled here: they contain
@@ -120,8 +121,12 @@ func (t *Transport) checkHeaders(h http.Header) (status int, err error) {
 			// For rafthttp, 410 means "you were removed".
 			return http.StatusGone, errors.New("that member was removed from the cluster")
 		}
-		t.Log.Error("rejected a peer of another cluster; one of the two has a wrong --cluster or --data-dir: "+
-			"compare cluster_id in /v1/status and the members in /v1/members of both",
+		hint := "one of the two has a wrong --cluster or --data-dir: " +
+			"compare cluster_id in /v1/status and the members in /v1/members of both"
+		if len(t.Node.Table().Members) == 1 { // A member of a larger cluster must not be advised to give up its data.
+			hint = "its members expect this member at its URL: " + membership.SecondClusterHint + "; otherwise, " + hint
+		}
+		t.Log.Error("rejected a peer of another cluster; "+hint,
 			zap.Uint64("peer", uint64(id)), zap.String("url", h.Get("X-PeerURLs")),
 			zap.Stringer("its_cluster", cluster), zap.Stringer("this_cluster", t.ClusterID))
 		return http.StatusPreconditionFailed, rafthttp.ErrClusterIDMismatch
