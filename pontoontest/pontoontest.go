@@ -137,7 +137,7 @@ type Member struct {
 	ID      int
 	URL     string // of the HTTP API, such as http://127.0.0.1:13579
 	EtcdURL string // of etcd's API
-	PeerURL string // for the other members
+	PeerURL string // for the other members; a sole member listens there, but advertises the default URL
 
 	cluster *Cluster
 }
@@ -162,9 +162,13 @@ func (m *Member) Command(flags ...string) *exec.Cmd {
 	}
 	_, address, _ := strings.Cut(m.URL, "://")
 	_, etcdAddress, _ := strings.Cut(m.EtcdURL, "://")
-	cmd := exec.Command(c.Binary, "--id", strconv.Itoa(m.ID), "--cluster", strings.Join(peers, ","),
-		"--listen-client", address, "--listen-etcd", etcdAddress)
-	cmd.Args = slices.Concat(cmd.Args, c.Flags, flags)
+	peerFlags := []string{"--cluster", strings.Join(peers, ",")}
+	if len(peers) == 1 { // With --cluster, a new sole member would first listen for other members for a second.
+		_, peerAddress, _ := strings.Cut(m.PeerURL, "://")
+		peerFlags = []string{"--listen-peer", peerAddress}
+	}
+	cmd := exec.Command(c.Binary, "--id", strconv.Itoa(m.ID), "--listen-client", address, "--listen-etcd", etcdAddress)
+	cmd.Args = slices.Concat(cmd.Args, peerFlags, c.Flags, flags)
 	isFlag := func(variable string) bool { return strings.HasPrefix(variable, "PONTOON_") }
 	cmd.Dir, cmd.Env = c.Dir, append(slices.DeleteFunc(os.Environ(), isFlag), c.Env...)
 	return cmd

@@ -35,6 +35,7 @@ type Config struct {
 	Cluster      []membership.ClusterEntry // all members, this one included
 	ClusterToken string                    // distinguishes clusters whose members have the same URLs
 	wantsTLS     bool                      // Cluster was given with https URLs, which the member table does not keep
+	HasPeerURL   bool                      // this member's URL in Cluster was configured, and is not the default
 	Join         bool                      // join a running cluster, and never create one
 	Moved        bool                      // Cluster has newer addresses than the member table
 	Replace      bool                      // without data, replace the member at this member's URL
@@ -293,6 +294,9 @@ func (c Config) parse(args, environ []string) (Config, error) {
 		if fs.Changed(name) && fs.Lookup(name).Value.String() == "" {
 			return c, usageError("--%s is empty; omit it to use the default", name)
 		}
+	}
+	if !c.AsEtcd { // etcd's settings are always translated to --cluster.
+		c.HasPeerURL = fs.Changed("cluster")
 	}
 	if c.wantsTLS && !c.PeerTLS() && !c.Insecure {
 		return c, usageError("--cluster has https URLs, which require --secret-file, or --cert, --key and --ca")

@@ -278,6 +278,7 @@ func (s etcdSettings) cluster(c *Config, flags map[string]string) error {
 		return errors.New("--initial-cluster cannot mix http and https URLs")
 	}
 	flags["id"], flags["cluster"] = strconv.Itoa(self+1), strings.Join(urls, ",")
+	c.HasPeerURL = s["initial-advertise-peer-urls"] != "" || s["initial-cluster"] != ""
 	flags["join"] = strconv.FormatBool(state == "existing")
 	return s.peerPort(c, flags, urls[self])
 }

@@ -16,6 +16,25 @@ func parseAsEtcd(args string, environ ...string) (Config, error) {
 	return Parse(strings.Fields("etcd "+args), environ)
 }
 
+func TestHasPeerURL(t *testing.T) {
+	for _, c := range []struct {
+		args, variable string
+		want           bool
+	}{
+		{"--listen-peer 127.0.0.1:1", "", false},
+		{"--cluster http://127.0.0.1:1", "", true},
+		{"", "PONTOON_CLUSTER=http://127.0.0.1:1", true},
+		{"etcd --listen-peer-urls http://localhost:0", "", false},
+		{"etcd --initial-advertise-peer-urls http://localhost:1", "", true},
+		{"etcd", "ETCD_INITIAL_CLUSTER=default=http://localhost:1", true},
+	} {
+		cfg, err := Parse(strings.Fields(c.args), strings.Fields(c.variable))
+		if err != nil || cfg.HasPeerURL != c.want {
+			t.Errorf("%s %s: %v, %v", c.variable, c.args, cfg.HasPeerURL, err)
+		}
+	}
+}
+
 func TestEtcdDefaults(t *testing.T) {
 	c, err := parseAsEtcd("")
 	got := fmt.Sprintln(c.ID, c.Name, c.DataDir, c.Cluster, c.ListenPeer, c.EtcdPorts(), c.HealthPorts(), c.Warnings)

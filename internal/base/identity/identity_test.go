@@ -385,6 +385,36 @@ func TestCertificateBelongsToOneMember(t *testing.T) {
 	}
 }
 
+// A member that knows no other member accepts servers on any host, because their requests reveal its cluster.
+func TestMemberWithoutPeersAcceptsAnyHost(t *testing.T) {
+	both := []membership.ClusterEntry{{ID: 1, URL: "http://10.0.0.1:12379"}, {ID: 2, URL: "http://10.0.0.2:12379"}}
+	alone := both[:1]
+	empty := &membership.Table{}
+	token := &url.URL{Scheme: "pontoon", Host: "test", Path: "/token/app"}
+	for _, c := range []struct {
+		name     string
+		cluster  []membership.ClusterEntry
+		table    *membership.Table
+		cert     x509.Certificate
+		accepted bool
+	}{
+		{"a server", alone, empty, x509.Certificate{}, true},
+		{"a client", alone, empty, x509.Certificate{ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}}, false},
+		{"a token", alone, empty, x509.Certificate{URIs: []*url.URL{token}}, false},
+		{"with another member in --cluster", both, empty, x509.Certificate{}, false},
+		{"with a member table", alone, membership.New("test", alone, nil), x509.Certificate{}, false},
+	} {
+		c.cert.IPAddresses = []net.IP{net.IPv4(10, 0, 0, 7)}
+		m := NewMembers(&config.Config{Cluster: c.cluster}, func() *membership.Table { return c.table })
+		if err := m.Check(&c.cert); (err == nil) != c.accepted {
+			t.Errorf("%s: %v", c.name, err)
+		}
+		if m.CheckID(&c.cert, 2) == nil {
+			t.Errorf("%s may send messages as member 2", c.name)
+		}
+	}
+}
+
 // If a client certificate expires, or its authority is no longer trusted, it loses its rights, even
 // on an existing connection.
 func TestTrustEndsWithItsAuthority(t *testing.T) {

@@ -105,10 +105,18 @@ func NewMembers(c *config.Config, table func() *membership.Table) *Members {
 
 // Check returns an error if the certificate does not belong to any member. It accepts IDs that are not in the member
 // table, because new members ask to be added, and removed members ask why others reject them.
+//
+// While this member has no table and knows no other member, Check accepts a server certificate for any host. The member
+// may have lost its data, and only its callers can tell it that its cluster exists. Such a connection cannot carry
+// raft's messages, because CheckID makes no such exception.
 func (m *Members) Check(cert *x509.Certificate) error {
 	ids, err := memberIDs(cert, m.token)
 	if err != nil || len(ids) > 0 {
 		return err
+	}
+	knowsNoPeer := len(m.cluster) == 1 && len(m.table().Members) == 0
+	if knowsNoPeer && isForServer(cert) {
+		return nil
 	}
 	return checkHosts(cert, m.peers())
 }
@@ -178,14 +186,18 @@ func (id *Identity) checkName(cert *x509.Certificate) error {
 	return err
 }
 
-// checkHosts returns an error unless the certificate is valid for a server at the host of one of the peers. Certificates
-// that are only for clients are common on the machines of members, for example those of Kubernetes.
-func checkHosts(cert *x509.Certificate, peers []membership.ClusterEntry) error {
-	isServer := len(cert.ExtKeyUsage)+len(cert.UnknownExtKeyUsage) == 0 ||
+// isForServer reports whether a server may use the certificate. Certificates that are only for clients are common on
+// the machines of members, for example those of Kubernetes.
+func isForServer(cert *x509.Certificate) bool {
+	return len(cert.ExtKeyUsage)+len(cert.UnknownExtKeyUsage) == 0 ||
 		slices.Contains(cert.ExtKeyUsage, x509.ExtKeyUsageAny) ||
 		slices.Contains(cert.ExtKeyUsage, x509.ExtKeyUsageServerAuth)
+}
+
+// checkHosts returns an error unless the certificate is valid for a server at the host of one of the peers.
+func checkHosts(cert *x509.Certificate, peers []membership.ClusterEntry) error {
 	for _, p := range peers {
-		if isServer && cert.VerifyHostname(membership.Host(p.URL)) == nil {
+		if isForServer(cert) && cert.VerifyHostname(membership.Host(p.URL)) == nil {
 			return nil
 		}
 	}

@@ -15,6 +15,19 @@ import (
 // serveWaiting serves both ports of a member that is not in a cluster yet, until stop is called.
 // Peers receive info, unless it is nil, and clients receive an error with the result of waits.
 func (m *Starter) serveWaiting(info *transport.ClusterInfo, waits func() string) (stop func()) {
+	peers := func(w http.ResponseWriter, r *http.Request) {
+		if info == nil || r.URL.Path != transport.InfoPath || r.Method != http.MethodGet {
+			http.Error(w, "it is waiting to join or rejoin the cluster; see its log", http.StatusServiceUnavailable)
+			return
+		}
+		w.Header().Set("Content-Type", "application/json")
+		_ = json.NewEncoder(w).Encode(info) // an error means that the caller has left
+	}
+	return m.servePorts(peers, waits)
+}
+
+// servePorts is like serveWaiting, but with any handler for the peer port.
+func (m *Starter) servePorts(peers http.HandlerFunc, waits func() string) (stop func()) {
 	serve := func(l net.Listener, h http.HandlerFunc) (stop func()) {
 		if l == nil {
 			return func() {}
@@ -28,14 +41,7 @@ func (m *Starter) serveWaiting(info *transport.ClusterInfo, waits func() string)
 			serving.Wait() // Serve closes l, even if it starts only now; the port is free once it has returned
 		}
 	}
-	stopPeers := serve(m.Peers, func(w http.ResponseWriter, r *http.Request) {
-		if info == nil || r.URL.Path != transport.InfoPath || r.Method != http.MethodGet {
-			http.Error(w, "it is waiting to join or rejoin the cluster; see its log", http.StatusServiceUnavailable)
-			return
-		}
-		w.Header().Set("Content-Type", "application/json")
-		_ = json.NewEncoder(w).Encode(info) // an error means that the caller has left
-	})
+	stopPeers := serve(m.Peers, peers)
 	stopClients := serve(m.Clients, func(w http.ResponseWriter, r *http.Request) { serveClient(w, r, waits()) })
 	return func() {
 		stopPeers()

@@ -40,7 +40,7 @@ type Joiner struct {
 	MayBootstrap bool                // whether it may create a new cluster if no other member has data
 	FindID       bool                // whether to look up its ID in an existing cluster by peer URL instead of using Cfg.ID
 	Retired      *storage.Retirement // if set, this member replaces the retired one
-	Known        []membership.Member // members listed in old files; queried in addition to those in --cluster
+	Known        []membership.Member // callers, or members listed in old files; queried in addition to --cluster
 	Call         transport.PeerClient
 	Log          *zap.Logger
 	previous     map[uint64]uint64 // instance IDs from the previous round, by member ID; nil if a cluster exists

@@ -29,7 +29,7 @@ type Starter struct {
 	Log            *zap.Logger
 	Call           transport.PeerClient
 	Peers, Clients net.Listener    // used while the member is waiting, and then closed; Clients may be nil
-	Reopen         func() error    // opens both listeners again
+	Reopen         func() error    // opens both listeners again, and stores them in Peers and Clients
 	Renamed        func(id uint64) // called when the member gets a new ID
 
 	Guard func(http.Handler) http.Handler // keeps web pages from using Peers and Clients
@@ -192,6 +192,11 @@ func (m *Starter) initialData() (data *kv.State, token string, err error) {
 // enter serves both ports while it waits for n.Enter, and then adopts the ID that the member has in the cluster.
 func (m *Starter) enter(ctx context.Context, n *Joiner) (*membership.Table, error) {
 	if len(n.others()) == 0 {
+		if err := m.findCallers(ctx, n); err != nil {
+			return nil, err
+		}
+	}
+	if len(n.others()) == 0 {
 		return n.Enter(ctx)
 	}
 	if !n.MayBootstrap && n.Retired == nil {
@@ -223,9 +228,10 @@ func (m *Starter) enter(ctx context.Context, n *Joiner) (*membership.Table, erro
 	return table, m.reopen(table)
 }
 
-// reopen opens the ports again. With etcd's flags, the peer port then accepts the certificates of the members in table.
+// reopen opens the ports again. With etcd's flags, or if --cluster lists no other member, the peer port then accepts
+// the certificates of the members in table.
 func (m *Starter) reopen(table *membership.Table) error {
-	if m.Cfg.AsEtcd {
+	if m.Cfg.AsEtcd || len(m.Cfg.OtherURLs()) == 0 {
 		m.Cfg.Cluster = tablePeers(m.Cfg, table)
 	}
 	return m.Reopen()

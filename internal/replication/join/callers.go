@@ -1,0 +1,107 @@
+package join
+
+import (
+	"context"
+	"fmt"
+	"net/http"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"go.uber.org/zap"
+
+	"pontoon/internal/base/membership"
+	"pontoon/internal/base/wait"
+)
+
+// The first member of a cluster that has grown may keep flags that list no other member. If it loses its data directory,
+// only the requests of the other members show that its cluster exists. Each of these requests contains the caller's
+// peer URL. See docs/decisions/beginning.md for the rule and its limit.
+
+// peerWait is how long a starting member listens for other members. Running members call a missing one several times
+// in this period.
+const peerWait = time.Second
+
+// maxCallers limits the number of peer URLs that are collected. Further callers are ignored.
+const maxCallers = 16
+
+// findCallers adds the members that call this one to n.Known. If there are any, n may not create a cluster. It is for a
+// member that has no member table and knows no other member.
+func (m *Starter) findCallers(ctx context.Context, n *Joiner) error {
+	hasJoined := m.Disk.Exists() // It was stopped before it received its first snapshot.
+	mayBeCalled := n.MayBootstrap && m.Cfg.HasPeerURL
+	if !hasJoined && !mayBeCalled {
+		return nil
+	}
+	callers := &callerList{own: m.Cfg.PeerURL()}
+	stop := m.servePorts(callers.serve, func() string { return "the member is starting" })
+	err := wait.Sleep(ctx, peerWait)
+	if hasJoined && err == nil {
+		err = m.awaitCaller(ctx, callers)
+	}
+	stop()
+	if err != nil {
+		return err
+	}
+	if urls := callers.urls(); len(urls) > 0 {
+		m.Log.Info("members of an existing cluster are calling this peer URL; querying them instead of creating a cluster",
+			zap.Strings("urls", m.Cfg.Schemes(urls)))
+		n.MayBootstrap = false
+		for _, url := range urls {
+			n.Known = append(n.Known, membership.Member{PeerURLs: []string{url}})
+		}
+	}
+	return m.Reopen()
+}
+
+// awaitCaller waits up to --join-timeout until there is a caller.
+func (m *Starter) awaitCaller(ctx context.Context, callers *callerList) error {
+	if len(callers.urls()) > 0 {
+		return nil
+	}
+	m.Log.Info("waiting for another member to call; this member has joined a cluster, but has no member table yet")
+	deadline := time.Now().Add(m.Cfg.JoinTimeout)
+	for len(callers.urls()) == 0 {
+		if time.Now().After(deadline) {
+			return fmt.Errorf("join: gave up after %v: no other member has called; check that the members are running",
+				m.Cfg.JoinTimeout)
+		}
+		if err := wait.Sleep(ctx, pollInterval); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// callerList collects the peer URLs of the members that send requests to the peer port.
+type callerList struct {
+	own string // This member's peer URL is never collected.
+	mu  struct {
+		sync.Mutex
+		urls []string
+	}
+}
+
+// serve records the caller's peer URL, and rejects the request.
+func (c *callerList) serve(w http.ResponseWriter, r *http.Request) {
+	first, _, _ := strings.Cut(r.Header.Get("X-PeerURLs"), ",")
+	if url, err := membership.ParseURL(first); err == nil && url != c.own {
+		c.add(url)
+	}
+	http.Error(w, "it is starting; see its log", http.StatusServiceUnavailable)
+}
+
+func (c *callerList) add(url string) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if len(c.mu.urls) < maxCallers && !slices.Contains(c.mu.urls, url) {
+		c.mu.urls = append(c.mu.urls, url)
+	}
+}
+
+func (c *callerList) urls() []string {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return slices.Clone(c.mu.urls)
+}
