@@ -19,8 +19,8 @@ import (
 // only the requests of the other members show that its cluster exists. Each of these requests contains the caller's
 // peer URL. See docs/decisions/beginning.md for the rule and its limit.
 
-// peerWait is how long a starting member listens for other members. Running members call a missing one several times
-// in this period.
+// peerWait is how long a member that could serve alone waits for other members when it starts. Running members call a
+// missing one several times in this period.
 const peerWait = time.Second
 
 // maxCallers limits the number of peer URLs that are collected. Further callers are ignored.

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"math"
 	"slices"
-	"time"
 
 	"go.etcd.io/etcd/client/pkg/v3/types"
 	"go.uber.org/zap"
@@ -20,8 +19,6 @@ import (
 
 // A sole voter elects itself without a message from a peer, so no handshake checks its disk for a rollback. But nothing
 // is committed without that disk. If a learner has committed an entry that the disk lacks, the disk was rolled back.
-
-const learnerWait = time.Second
 
 // LogEndPath is the path on the peer port that accepts a LogEnd, and responds with a transport.ClusterInfo.
 const LogEndPath = "/pontoon/log-end"
@@ -54,7 +51,7 @@ func (m *Starter) askLearners(ctx context.Context, table *membership.Table, last
 		URL:       m.Cfg.PeerURL(),
 		Call:      m.Call,
 	}
-	brief, cancel := context.WithTimeout(ctx, learnerWait)
+	brief, cancel := context.WithTimeout(ctx, peerWait)
 	defer cancel()
 
 	silent := slices.DeleteFunc(table.IDs(), func(id uint64) bool { return id == m.Cfg.ID })
