@@ -43,6 +43,7 @@ func TestCandidateWaitsForMajority(t *testing.T) {
 		"a lost request":             {[]*raftpb.Message{grant, message(raftpb.MsgPreVote, 3, term)}, false},
 	} {
 		n := restoreTestNode(t, withMembers(6, 5))
+		n.ticks = n.ticksIn(time.Hour)
 		n.take(t, message(raftpb.MsgHeartbeat, 2, 1))
 		n.take(t, message(raftpb.MsgPreVote, 4, term)) // answers from before the election do not count
 		n.take(t, message(raftpb.MsgPreVote, 5, term))

@@ -66,3 +66,22 @@ func TestLogIsKeptUntilSnapshotIsInstalled(t *testing.T) {
 		}
 	}
 }
+
+// A new leader does not know which entries a follower has. A snapshot that it sent in an earlier term keeps no entries.
+func TestSnapshotOfEarlierTermKeepsNoLog(t *testing.T) {
+	n := newLeader(t)
+	n.Config.CatchUpBytes = 100
+	snapshot := n.last()
+	n.SendingSnapshot(3, snapshot)
+	n.SnapshotSent(3, true)
+	n.take(t, message(raftpb.MsgHeartbeat, 2, n.leadership.Term+1))
+	n.lead(t)
+	for range 10 {
+		n.append(t, 1000)
+		n.follow(t, 1, 2)
+	}
+	n.trimLog()
+	if first, _ := n.memLog.FirstIndex(); first <= snapshot+1 {
+		t.Errorf("the log still starts at entry %d", first)
+	}
+}

@@ -7,6 +7,7 @@ import (
 
 	"go.etcd.io/raft/v3/raftpb"
 
+	"pontoon/internal/base/membership"
 	"pontoon/internal/replication/consistency"
 )
 
@@ -24,25 +25,29 @@ func TestTransfer(t *testing.T) {
 	slowDisk := func(n *testNode) { n.syncTime = 900 * ms }
 	hungDisk := func(n *testNode) { n.hung = true }
 	diverged := func(n *testNode) { n.Consistency.Store(consistency.Diverged) }
+	changing := func(n *testNode) { // the change is never proposed, because no follower confirms that it is alive
+		n.Change(NewChangeRequest(t.Context(), change(membership.OpRemove, membership.Member{ID: 2})))
+	}
 	preferred := peerReport{priority: 51}
 	for name, x := range map[string]struct {
 		leader func(*testNode)
 		others []peerReport  // of members 2 and 3; a member without a report is down
 		after  time.Duration // until the transfer to member 3; zero if there is none
 	}{
-		"equal members":                     {healthy, []peerReport{fast, fast}, 0},
-		"a slow disk":                       {slowDisk, []peerReport{fast, fast}, 0},
-		"a hung disk":                       {hungDisk, []peerReport{witness, slow}, 2 * time.Second},
-		"a hung disk, and very slow others": {hungDisk, []peerReport{witness, slowest}, 5 * time.Second},
-		"a hung disk, and a member is down": {hungDisk, []peerReport{fast}, 0},
-		"two disks hang":                    {hungDisk, []peerReport{hung, fast}, 0},
-		"all disks hang":                    {hungDisk, []peerReport{hung, hung}, 0},
-		"the best of the fit voters":        {hungDisk, []peerReport{{priority: 99, unfit: true}, witness}, 2 * time.Second},
-		"diverged data":                     {diverged, []peerReport{hung, witness}, 100 * ms},
-		"diverged data, and no other disk":  {diverged, []peerReport{hung, hung}, 0},
-		"a higher priority":                 {healthy, []peerReport{fast, preferred}, preferredFor},
-		"a higher priority, but unfit":      {healthy, []peerReport{hung, {priority: 51, unfit: true}}, 0},
-		"a higher priority, but hung":       {healthy, []peerReport{fast, {priority: 51, syncTime: time.Hour}}, 0},
+		"equal members":                      {healthy, []peerReport{fast, fast}, 0},
+		"a slow disk":                        {slowDisk, []peerReport{fast, fast}, 0},
+		"a hung disk":                        {hungDisk, []peerReport{witness, slow}, 2 * time.Second},
+		"a hung disk, and very slow others":  {hungDisk, []peerReport{witness, slowest}, 5 * time.Second},
+		"a hung disk, and a member is down":  {hungDisk, []peerReport{fast}, 0},
+		"two disks hang":                     {hungDisk, []peerReport{hung, fast}, 0},
+		"all disks hang":                     {hungDisk, []peerReport{hung, hung}, 0},
+		"the best of the fit voters":         {hungDisk, []peerReport{{priority: 99, unfit: true}, witness}, 2 * time.Second},
+		"diverged data":                      {diverged, []peerReport{hung, witness}, 100 * ms},
+		"diverged data, and no other disk":   {diverged, []peerReport{hung, hung}, 0},
+		"a higher priority":                  {healthy, []peerReport{fast, preferred}, preferredFor},
+		"a higher priority, but unfit":       {healthy, []peerReport{hung, {priority: 51, unfit: true}}, 0},
+		"a higher priority, during a change": {changing, []peerReport{fast, preferred}, 0},
+		"a higher priority, but hung":        {healthy, []peerReport{fast, {priority: 51, syncTime: time.Hour}}, 0},
 	} {
 		n := newLeader(t)
 		n.now = n.started.Add(time.Hour)
@@ -109,6 +114,20 @@ func TestTransfereeHasCaughtUp(t *testing.T) {
 		n.reports[3] = peerReport{priority: 99}
 		if got := n.TransferTarget(); got != x.want {
 			t.Errorf("after %d more ticks, the target is member %d, want %d", x.ticks, got, x.want)
+		}
+	}
+}
+
+// Of two equal followers, the better leader is the one that has not just given up its leadership.
+func TestFormerLeaderIsLastChoice(t *testing.T) {
+	for former, want := range map[uint64]uint64{2: 3, 3: 2} {
+		n := newTestNode(t)
+		n.connected = true
+		n.take(t, message(raftpb.MsgHeartbeat, former, 2))
+		n.lead(t)
+		n.follow(t, 3, 2, 3)
+		if got := n.TransferTarget(); got != want {
+			t.Errorf("after member %d, the target is member %d", former, got)
 		}
 	}
 }

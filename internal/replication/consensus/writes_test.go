@@ -11,6 +11,7 @@ import (
 	"pontoon/internal/base/membership"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/replication/proposal"
+	"pontoon/internal/replication/storage"
 )
 
 // lastSent returns the last message of a type, or nil.
@@ -249,5 +250,80 @@ func TestReadAtNewLeader(t *testing.T) {
 	}
 	if n.acknowledge(t, 2, n.last()); n.lastSent(raftpb.MsgReadIndexResp).GetIndex() != n.last() {
 		t.Errorf("sent %v after the commit", n.sent)
+	}
+}
+
+// newWritingFollower returns a follower of member 2 whose disk hangs in a write, so that later changes are combined.
+func newWritingFollower(t *testing.T) *testNode {
+	n := newTestNode(t)
+	n.hung = true
+	n.take(t, message(raftpb.MsgHeartbeat, 2, 2))
+	return n
+}
+
+// uncommitted returns a message from the leader of a term that appends entry 2, but does not commit it.
+func uncommitted(leader, term uint64) *raftpb.Message {
+	m := appendAfterFirst(entry(2, term))
+	m.From = new(leader)
+	m.Term = new(term)
+	m.Commit = nil
+	return m
+}
+
+// An entry that is replaced before it is written never reaches the disk.
+func TestReplacedEntryIsNotWritten(t *testing.T) {
+	n := newWritingFollower(t)
+	n.take(t, uncommitted(2, 2))
+	n.take(t, uncommitted(3, 3))
+	if w := n.Close(); len(w.Entries) != 1 || w.Entries[0].GetTerm() != 3 {
+		t.Errorf("the write has the entries %v, want only that of term 3", w.Entries)
+	}
+}
+
+// A snapshot replaces the entries that wait for the disk. It is installed even if the member stops first, because the
+// hard state commits it.
+func TestSnapshotReplacesWaitingEntries(t *testing.T) {
+	n := newWritingFollower(t)
+	n.take(t, uncommitted(2, 2))
+	m := message(raftpb.MsgSnap, 2, 2)
+	m.Snapshot = snapshotOf(7, 2, membership.ConfState(n.table()))
+	n.take(t, m)
+	if w := n.Close(); w.Install.GetIndex() != 7 || w.HardState.GetCommit() != 7 || len(w.Entries) > 0 {
+		t.Errorf("the last write is %+v", w)
+	}
+}
+
+// A snapshot of this member's own data is not recorded if a newer one from the leader has replaced the log.
+func TestOutdatedSnapshotIsNotRecorded(t *testing.T) {
+	n := newTestNode(t)
+	m := message(raftpb.MsgSnap, 2, 2)
+	m.Snapshot = snapshotOf(7, 2, membership.ConfState(n.table()))
+	n.take(t, m)
+	done := false
+	n.RecordSnapshot(storage.SnapshotHeader{Index: 5, Term: 2, Members: n.table()}, 100, func(uint64) { done = true })
+	n.settle(t)
+	if got := n.Status.Snapshot.Load(); got != 7 || !done {
+		t.Errorf("the newest snapshot is %d; the state machine was notified: %v", got, done)
+	}
+}
+
+// If too many responses wait for the disk, those to peers are dropped. A member's vote for itself is not, because nothing
+// would repeat it.
+func TestOwnVoteIsNeverDropped(t *testing.T) {
+	n := newWritingFollower(t)
+	n.take(t, uncommitted(2, 2))
+	for range maxResponses + 1 {
+		n.take(t, message(raftpb.MsgVote, 3, 3)) // rejected, because its log is shorter
+	}
+	if got := len(n.writes.next.responses); got > maxResponses {
+		t.Errorf("%d responses are waiting", got)
+	}
+	n.take(t, message(raftpb.MsgHeartbeat, 2, 4))
+	n.take(t, message(raftpb.MsgTimeoutNow, 2, 4))
+	n.take(t, message(raftpb.MsgVoteResp, 2, 5))
+	n.resumeDisk(t)
+	n.settle(t)
+	if !n.isLeader() {
+		t.Errorf("with its own vote and another, the member is a %v", n.leadership.State)
 	}
 }

@@ -314,3 +314,16 @@ func TestDownIsReported(t *testing.T) {
 		}
 	}
 }
+
+// A transport notices by itself that a peer has closed its port and its connections.
+func TestClosedPortIsReported(t *testing.T) {
+	a, b := newEnd(t, 1), newEnd(t, 2)
+	b.AddPeer(1, []string{a.url})
+	a.AddPeer(2, []string{b.url})
+	poll.Until(t, "a stream", func() bool { return !a.ActiveSince(2).IsZero() })
+	if err := b.port.Close(); err != nil {
+		t.Fatal(err)
+	}
+	b.Stop()
+	poll.Until(t, "a report", func() bool { return a.node.down.Load() == 1 })
+}

@@ -113,7 +113,10 @@ func drawProfile(r *engine.Rand) profile {
 	some(0.3, func() { p.falseReports = r.Float(0, 0.2) })
 	some(0.3, func() { p.killLeader = true })
 	some(0.3, func() { p.stallAll = true })
-	some(0.3, func() { p.slowVoter = r.Between(300*ms, 2*time.Second) })
+	some(0.25, func() {
+		p.slowVoter = r.Between(300*ms, 2*time.Second)
+		p.catchUp += 32 << 10 // a follower that always lags by more than the leader keeps would never catch up
+	})
 	return p
 }
 
