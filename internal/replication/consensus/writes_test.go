@@ -312,10 +312,11 @@ func TestOutdatedSnapshotIsNotRecorded(t *testing.T) {
 func TestOwnVoteIsNeverDropped(t *testing.T) {
 	n := newWritingFollower(t)
 	n.take(t, uncommitted(2, 2))
+	n.ReportDown(2) // otherwise it would ignore requests for its vote
 	for range maxResponses + 1 {
 		n.take(t, message(raftpb.MsgVote, 3, 3)) // rejected, because its log is shorter
 	}
-	if got := len(n.writes.next.responses); got > maxResponses {
+	if got := len(n.writes.next.responses); got != maxResponses {
 		t.Errorf("%d responses are waiting", got)
 	}
 	n.take(t, message(raftpb.MsgHeartbeat, 2, 4))
