@@ -108,7 +108,8 @@ func TestReadFails(t *testing.T) {
 		{"%%stat", filepath.Join(s.DataDir(1), "alone"), 1},
 		{"%%stat", filepath.Join(s.DataDir(1), "retired"), 1},
 	} {
-		p := s.SpawnInShell(1, `exec strace -D -f -qq -o /dev/null -P "`+c.file+`" -e inject=`+c.call+`:error=EIO "$@"`)
+		script := `exec strace -D -f -qq -o /dev/null -P "` + c.file + `" -e inject=` + c.call + `:error=EIO "$@"`
+		p := s.SpawnInShell(1, script, "--data-dir", s.DataDir(1)) // strace compares the paths as text.
 		p.WantFailure(c.code, "the data may be intact")
 	}
 	s.Start(1)
