@@ -55,7 +55,7 @@ func (c *Client) Lock(ctx context.Context, key string, o *LockOptions) (*Lock, e
 			if err = lock.waitForEtcd(o.Try); err == nil {
 				return lock, nil
 			}
-			lost := lease.Context().Err() != nil
+			lost := errors.Is(err, errKeyGone) || lease.Context().Err() != nil
 			_ = lease.Release() // it may have ended
 			if lost && ctx.Err() == nil {
 				continue
@@ -85,12 +85,16 @@ func (c *Client) waitForDelete(ctx context.Context, key string, revision int64) 
 	return nil
 }
 
+// errKeyGone means that the key of a lock was deleted while its client was waiting. Lock then starts over.
+var errKeyGone = errors.New("the key of the lock was deleted")
+
 // waitForEtcd waits until no client of etcd's API holds the lock or has waited for it longer than
 // this client. There is nothing to wait for if the key does not end with a slash.
 //
 // In etcd's API, each client that holds or waits for the lock "name" has a key "name/LEASE", where
 // LEASE is the hexadecimal ID of its lease. The oldest key below "name/" holds the lock. So other
-// clients already wait for this one, whose key is "name/".
+// clients already wait for this one, whose key is "name/". That is true only while this key exists,
+// so the list that shows no older key must also show this one. Otherwise, the error is errKeyGone.
 func (l *Lock) waitForEtcd(try bool) error {
 	for strings.HasSuffix(l.Key, "/") {
 		list, err := l.c.List(l.ctx, Range{Prefix: l.Key}, &ListOptions{KeysOnly: true})
@@ -99,6 +103,10 @@ func (l *Lock) waitForEtcd(try bool) error {
 				continue
 			}
 			return err
+		}
+		isOwn := func(e api.Entry) bool { return e.Key == l.Key && e.CreateRevision == l.Fence }
+		if !slices.ContainsFunc(list.Items, isOwn) {
+			return errKeyGone
 		}
 		i := slices.IndexFunc(list.Items, func(e api.Entry) bool {
 			return e.CreateRevision < l.Fence && e.Lease != 0 && e.Key == l.Key+strconv.FormatInt(e.Lease, 16)
@@ -112,9 +120,23 @@ func (l *Lock) waitForEtcd(try bool) error {
 				Code: api.CodePreconditionFailed, Outcome: api.OutcomeNotApplied,
 			}
 		}
-		if err := l.c.waitForDelete(l.ctx, list.Items[i].Key, list.Items[i].ModRevision); err != nil {
+		err = l.waitForChange(list.Items[i].Key, list.Revision)
+		if err != nil {
 			return err
 		}
+	}
+	return nil
+}
+
+// waitForChange waits until the key of the lock or another key may have changed after a revision.
+// Puts count too, because a transaction that deletes a key and creates it again causes only a put.
+func (l *Lock) waitForChange(other string, revision int64) error {
+	o := &WatchOptions{From: revision + 1, Also: []Range{{Key: other}}}
+	for _, err := range l.c.Watch(l.ctx, Range{Key: l.Key}, o) {
+		if errors.Is(err, api.CodeRevisionCompacted) {
+			return nil
+		}
+		return err
 	}
 	return nil
 }

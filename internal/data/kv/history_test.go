@@ -189,6 +189,31 @@ func TestBeforeDrop(t *testing.T) {
 	}
 }
 
+// A full archive drops a segment only after the function that was passed to BeforeDrop could read it.
+func TestBeforeDropOfSegment(t *testing.T) {
+	s := NewState()
+	s.history.limit(1<<20, true)
+	var announced int64
+	s.BeforeDrop(func(h History, to int64) {
+		if h.Compacted() != announced {
+			t.Errorf("revisions up to %d are gone, but only those up to %d were announced", h.Compacted(), announced)
+		}
+		announced = to
+	})
+	// The archive keeps at least as much as a history without an archive would.
+	command := put("k", strings.Repeat("v", 1<<20))
+	for range MaxHistory>>20 + 8 {
+		s.Apply(s.Applied()+1, &Batch{Commands: []Command{command}}, nil)
+	}
+	h := s.History()
+	if h.Compacted() == 0 || h.archive.len() == 0 {
+		t.Fatalf("the test needs a full archive, but has %d segments after revision %d", h.archive.len(), h.Compacted())
+	}
+	if announced != h.Compacted() {
+		t.Errorf("revisions up to %d are gone, but only those up to %d were announced", h.Compacted(), announced)
+	}
+}
+
 func TestChanges(t *testing.T) {
 	s := NewState()
 	apply(t, s, put("a", "1"), put("b", "1"), put("c", "1"))

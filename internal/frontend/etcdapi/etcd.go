@@ -12,7 +12,7 @@
 //	txn.go      Txn
 //	watch.go    Watch; eventcache.go encodes each event once for all watches
 //	lease.go    leases
-//	lock.go     locks and elections, built on the calls above; observe.go streams an election's leaders
+//	lock.go     locks and elections, built on the calls above; candidate.go waits for them; observe.go streams leaders
 //	cluster.go  members, status, alarms
 //	auth.go     users, roles and logins
 //	snapshot.go snapshots in etcd's format

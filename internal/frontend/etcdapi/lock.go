@@ -5,10 +5,8 @@ import (
 	"context"
 	"errors"
 	"net"
-	"slices"
 	"time"
 
-	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/server/v3/etcdserver/api/v3election"
@@ -17,15 +15,13 @@ import (
 	lpb "go.etcd.io/etcd/server/v3/etcdserver/api/v3lock/v3lockpb"
 	"go.uber.org/zap"
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/encoding"
-	"google.golang.org/grpc/mem"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 )
 
-// etcd's client builds locks and elections from leases, transactions and watches. These services run the same code on
-// the server: each call has its own etcd client, which connects to this member within the process and acts on behalf of
-// the call's sender.
+// Locks and elections are built from leases and transactions. Each call has its own etcd client, which connects to this
+// member within the process and acts on behalf of the call's sender. Lock and Campaign wait as a candidate (see
+// candidate.go). The other calls run etcd's code.
 
 const (
 	maxSelfCalls  = 500       // limit on concurrent lock and election calls; lower on a member with little memory
@@ -63,9 +59,7 @@ func viaClient[T any](
 	defer stop()
 	c, err := clientv3.New(clientv3.Config{
 		Endpoints: []string{"passthrough:///self"}, Context: detached, Logger: zap.NewNop(),
-		DialOptions: []grpc.DialOption{
-			grpc.WithContextDialer(dial), grpc.WithDefaultCallOptions(grpc.ForceCodecV2(keysOnlyCodec(limitedCodec))),
-		},
+		DialOptions: []grpc.DialOption{grpc.WithContextDialer(dial)},
 	})
 	if err != nil {
 		return none, err
@@ -82,31 +76,6 @@ func viaClient[T any](
 		err = status.Convert(err).Err() // clients compare the text, such as "election: not leader"
 	}
 	return resp, cmp.Or(sender.StillAllowed(), err)
-}
-
-// keysOnlyCodec changes the requests of viaClient's client so that it receives no values of other candidates. It needs
-// only their keys and revisions, and no memory is reserved for the copies that it would decode.
-type keysOnlyCodec struct{ encoding.CodecV2 }
-
-func (c keysOnlyCodec) Marshal(request any) (mem.BufferSlice, error) {
-	omitValues := func(r *pb.RangeRequest) {
-		if len(r.GetRangeEnd()) > 0 {
-			r.KeysOnly = true
-		}
-	}
-	switch r := request.(type) {
-	case *pb.RangeRequest:
-		omitValues(r)
-	case *pb.TxnRequest:
-		for _, op := range slices.Concat(r.Success, r.Failure) {
-			omitValues(op.GetRequestRange())
-		}
-	case *pb.WatchRequest:
-		if create := r.GetCreateRequest(); create != nil {
-			create.Filters = []pb.WatchCreateRequest_FilterType{pb.WatchCreateRequest_NOPUT}
-		}
-	}
-	return c.CodecV2.Marshal(request)
 }
 
 // onBehalfOf is the context of a call that is made on behalf of another call's sender.
@@ -148,11 +117,17 @@ func queue[T any](ctx context.Context, c *clientv3.Client, lease int64, wait fun
 
 const queueTTL = 60 // seconds, as in etcd
 
-// Lock returns when the caller holds the lock. It holds the lock as long as its lease exists.
+// Lock returns when the caller holds the lock. It holds the lock as long as its lease exists. Lock fails as
+// soon as the key of a waiting caller is deleted.
 func (s *Server) Lock(ctx context.Context, r *lpb.LockRequest) (*lpb.LockResponse, error) {
 	return viaClient(ctx, s, r, func(ctx context.Context, c *clientv3.Client) (*lpb.LockResponse, error) {
 		return queue(ctx, c, r.Lease, func(lease int64) (*lpb.LockResponse, error) {
-			return v3lock.NewLockServer(c).Lock(ctx, &lpb.LockRequest{Name: r.Name, Lease: lease})
+			me := s.newCandidate(c, r.Name, lease, errLockKeyGone)
+			header, err := me.acquire(ctx, nil)
+			if err != nil {
+				return nil, err
+			}
+			return &lpb.LockResponse{Header: header, Key: []byte(me.key)}, nil
 		})
 	})
 }
@@ -164,11 +139,17 @@ func (s *Server) Unlock(ctx context.Context, r *lpb.UnlockRequest) (*lpb.UnlockR
 	})
 }
 
-// Campaign returns when the caller is elected.
+// Campaign returns when the caller is elected. It fails as soon as the key of a waiting caller is deleted.
 func (s *Server) Campaign(ctx context.Context, r *epb.CampaignRequest) (*epb.CampaignResponse, error) {
 	return viaClient(ctx, s, r, func(ctx context.Context, c *clientv3.Client) (*epb.CampaignResponse, error) {
 		return queue(ctx, c, r.Lease, func(lease int64) (*epb.CampaignResponse, error) {
-			return v3election.NewElectionServer(c).Campaign(ctx, &epb.CampaignRequest{Name: r.Name, Lease: lease, Value: r.Value})
+			me := s.newCandidate(c, r.Name, lease, errCampaignKeyGone)
+			_, err := me.acquire(ctx, new(string(r.Value)))
+			if err != nil {
+				return nil, err
+			}
+			leader := &epb.LeaderKey{Name: r.Name, Key: []byte(me.key), Rev: me.created, Lease: lease}
+			return &epb.CampaignResponse{Header: me.joined, Leader: leader}, nil
 		})
 	})
 }

@@ -3,7 +3,6 @@ package etcdapi
 import (
 	"context"
 	"errors"
-	"fmt"
 	"maps"
 	"strings"
 	"testing"
@@ -137,21 +136,6 @@ func TestElectionService(t *testing.T) {
 		if value = string(r.GetKv().GetValue()); err != nil || len(value) != 1 {
 			t.Fatalf("%v, %v", r, err)
 		}
-	}
-}
-
-// The client that serves locks and elections receives no values of other candidates.
-func TestWaitersCopyNoValues(t *testing.T) {
-	n := serve(t)
-	n.put(t, "l/1", "first", "l/1", "second")
-	n.Apply(kv.Command{Op: kv.OpDelete, Key: "l/1"}, kv.Command{Op: kv.OpPut, Key: "l/2", Value: []byte("third")})
-	seen, err := viaClient(directCall(t), n.server, nil, func(ctx context.Context, c *clientv3.Client) (string, error) {
-		got, getErr := c.Get(ctx, "l/", clientv3.WithPrefix())
-		txn, txnErr := c.Txn(ctx).Then(clientv3.OpGet("l/", clientv3.WithPrefix())).Commit()
-		return fmt.Sprint(got.Kvs, txn.Responses, (<-c.Watch(ctx, "l/1", clientv3.WithRev(1))).Events), errors.Join(getErr, txnErr)
-	})
-	if err != nil || strings.Contains(seen, "value:") || strings.Count(seen, `"l/`) != 3 {
-		t.Errorf("%s, %v", seen, err)
 	}
 }
 

@@ -20,6 +20,7 @@ import (
 	"pontoon/internal/base/membership"
 	"pontoon/internal/base/metrics"
 	"pontoon/internal/data/kv"
+	"pontoon/internal/data/leaseclock"
 	"pontoon/internal/data/quota"
 	"pontoon/internal/data/replica"
 	"pontoon/internal/data/watch"
@@ -108,6 +109,36 @@ func TestTickOfAnotherTerm(t *testing.T) {
 	apply(kv.Command{Op: kv.OpTick, Tick: kv.Tick{Clock: 1 << 40, Seen: 1 << 40, Term: 7}})
 	if at := f.Data.State.Clock(); at != 1000 {
 		t.Errorf("the clock is at %d, want 1000", at)
+	}
+}
+
+// A renewal needs a log entry if the ticks that are not applied yet could use up half of the TTL. A new leader extends
+// only leases that have more time left, so the lease could expire early if the renewal were only in memory.
+func TestRenewalAllowsForUnappliedTicks(t *testing.T) {
+	const ttl = 10 * time.Second
+	ahead := leaseclock.MaxAhead(config.Default().TickInterval)
+	for _, row := range []struct {
+		left     time.Duration
+		inMemory bool
+	}{
+		{ttl/2 + ahead + time.Millisecond, true},
+		{ttl/2 + ahead, false},
+	} {
+		f, _ := newTestFSM()
+		tick := func(clock int64) kv.Command {
+			return kv.Command{Op: kv.OpTick, Tick: kv.Tick{Clock: clock, Seen: f.Status.Applied.At(), Term: 1}}
+		}
+		apply := func(c kv.Command) { f.commit(t, kv.AppendBatch(nil, 0, 0, 0, kv.AppendCommand(nil, &c))) }
+		renewal := kv.Command{Op: kv.OpKeepAlive, Lease: 1}
+		apply(kv.Command{Op: kv.OpGrant, TTL: ttl})
+		apply(tick(1000))
+		apply(renewal)
+		apply(tick(2000)) // The TTL starts here.
+		apply(tick(2000 + (ttl - row.left).Milliseconds()))
+		_, inMemory := f.Data.KeepAliveInMemory(&renewal)
+		if inMemory != row.inMemory {
+			t.Errorf("with %v left: renewed in memory: %v, want %v", row.left, inMemory, row.inMemory)
+		}
 	}
 }
 

@@ -1,0 +1,59 @@
+package client
+
+import (
+	"context"
+	"fmt"
+	"net/http"
+	"slices"
+	"testing"
+	"testing/synctest"
+	"time"
+)
+
+// If the key of a lock is deleted while its client waits for a client of etcd's API, Lock starts over with a new key.
+func TestLockKeyDeletedWhileWaiting(t *testing.T) {
+	const older = `{"key":"l/1","lease":"1","create_revision":3,"mod_revision":3}`
+	own := func(revision int) string {
+		return fmt.Sprintf(`{"key":"l/","lease":"5","create_revision":%d,"mod_revision":%[1]d}`, revision)
+	}
+	list := func(revision int, items string) member {
+		return responds(200, fmt.Sprintf(`{"revision":%d,"items":[%s]}`, revision, items))
+	}
+	// The client reads the keys again after any change, so the events do not matter.
+	const changed = `{"revision":8,"events":[]}`
+	const compacted = `{"compacted":true,"compact_revision":8}`
+	for _, row := range []struct {
+		name    string
+		watched string // The watch gets the line only if it includes this key.
+		line    string
+		left    string // These keys exist afterward.
+	}{
+		{"deleted", "l/", changed, older},
+		{"deleted with the older key", "l/1", changed, ""},
+		{"created again", "l/1", changed, own(8)},
+		{"deleted and compacted", "l/1", compacted, ""},
+	} {
+		t.Run(row.name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				watch := func(req *http.Request) (*http.Response, error) {
+					if slices.Contains(req.URL.Query()["key"], row.watched) {
+						return streams(false, row.line)(req)
+					}
+					return streams(false)(req)
+				}
+				first := []member{responds(201, own(7)), list(7, own(7)+","+older), watch, list(8, row.left)}
+				second := []member{responds(204, ""), responds(201, own(9)), list(9, own(9))}
+				cl, f := newFake(t, then(slices.Concat(first, second)...))
+				ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+				defer cancel()
+				lock, err := cl.Lock(ctx, "l/", nil)
+				if err != nil {
+					t.Fatalf("%v after the requests %q", err, f.asked())
+				}
+				if lock.Fence != 9 {
+					t.Errorf("the lock has the key of revision %d, want 9", lock.Fence)
+				}
+			})
+		})
+	}
+}
