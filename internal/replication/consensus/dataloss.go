@@ -29,7 +29,8 @@ func (l *DataLoss) Error() string {
 	}
 	return fmt.Sprintf("%[1]s has lost data, as if restored from an older image: member %[2]d has committed entries "+
 		"that member %[3]d lacks. To keep these entries, stop all members and run pontoon recover on member %[2]d. "+
-		"If member %[3]d is running, you can instead discard them: remove member %[2]d (pontoon members remove %[2]d), "+
+		"That discards what member %[3]d has accepted since, so back it up first if it is running. To discard the older "+
+		"entries instead, remove member %[2]d while member %[3]d is running (pontoon members remove %[2]d), "+
 		"and add a new member with an empty data directory", who, l.Holder, l.Leader)
 }
 

@@ -7,16 +7,17 @@ import (
 	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/raftpb"
 	"go.uber.org/zap"
+	"google.golang.org/protobuf/proto"
 )
 
 // This file decides when an election starts: later than raft would start it while votes wait for a slow disk, and
-// sooner if the leader's process has died. These rules only delay ticks, drop messages and start pre-votes. Raft
-// tolerates all three at any time, and nothing in Pontoon relies on the election timeout for safety: reads and lease
-// renewals use ReadIndex.
+// sooner if the leader's process has died. These rules only delay ticks, drop or repeat messages, and start
+// pre-votes. Raft tolerates all of this at any time, and nothing in Pontoon relies on the election timeout for
+// safety: reads and lease renewals use ReadIndex.
 
 const (
 	// maxVoteTime is how long a candidate waits for a majority to answer. A vote takes two syncs, and may have to wait
-	// for a third, so this allows for syncs of 2 s. The limit also ends the wait if the requests were lost.
+	// for a third, so this allows for syncs of 2 s.
 	maxVoteTime = 7 * time.Second
 
 	// noticeTime is the time within which all followers usually notice that the leader's process has died.
@@ -31,6 +32,8 @@ type election struct {
 	since    uint64   // tick at which the term began
 	answered []uint64 // peers whose disks no longer delay the election; see noteAnswer
 	ignored  uint64   // the leader, for a moment after it was reported as down
+
+	requests []*raftpb.Message // for votes, if this member has campaigned; see repeatVoteRequests
 }
 
 // timerRuns reports whether the current tick counts toward raft's timeouts.
@@ -49,6 +52,20 @@ func (r *Raft) timerRuns() bool {
 		return majorityAnswered || r.ticks-r.election.since > r.ticksIn(maxVoteTime)
 	}
 	return true
+}
+
+// repeatVoteRequests is called at each tick. A candidate asks again if a voter has not answered, because a lost request
+// or response would otherwise make it wait for maxVoteTime.
+func (r *Raft) repeatVoteRequests() {
+	due := (r.ticks-r.election.since)%uint64(r.Config.ElectionTicks) == 0
+	if !due || r.leadership.State != raft.StateCandidate {
+		return
+	}
+	for _, m := range r.election.requests {
+		if !slices.Contains(r.election.answered, m.GetTo()) {
+			r.send(proto.CloneOf(m))
+		}
+	}
 }
 
 // noteAnswer records that a voter has granted or refused its vote, or that it is trying to start another election. In

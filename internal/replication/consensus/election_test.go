@@ -67,6 +67,25 @@ func TestCandidateWaitsForMajority(t *testing.T) {
 	}
 }
 
+// A candidate repeats its request to the voters that have not answered.
+func TestVoteRequestIsRepeated(t *testing.T) {
+	n := restoreTestNode(t, withMembers(5, 5))
+	n.take(t, message(raftpb.MsgHeartbeat, 2, 1))
+	n.take(t, message(raftpb.MsgTimeoutNow, 2, 1))
+	n.take(t, message(raftpb.MsgVoteResp, 2, 2))
+	n.sent = nil
+	n.wait(t, n.Config.ElectionTimeout()/2)
+	var asked []uint64
+	for _, m := range n.sent {
+		if m.GetType() == raftpb.MsgVote && m.GetTerm() == 2 {
+			asked = append(asked, m.GetTo())
+		}
+	}
+	if !slices.Equal(asked, []uint64{3, 4, 5}) {
+		t.Errorf("asked members %v again, want 3, 4 and 5", asked)
+	}
+}
+
 // A slow voter does not help to start another election while it is syncing its vote.
 func TestNoPreVoteWhileVoting(t *testing.T) {
 	request := func(typ raftpb.MessageType, from, term uint64) *raftpb.Message {

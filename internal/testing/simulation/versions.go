@@ -71,11 +71,19 @@ func (w *world) publishLevel(p *process) {
 	w.proposeAndForget(p, &kv.Command{Op: kv.OpDelete, Key: fmt.Sprint(levelPrefix, table.Level())})
 }
 
-// proposeAndForget proposes a command without waiting for the result.
+// proposeAndForget proposes a command without waiting for the result. Like every real request, it has a deadline.
+// Otherwise a member that lags behind would keep proposing all its commands again, and fall behind even further.
 func (w *world) proposeAndForget(p *process, c *kv.Command) {
-	if _, err := p.node.Propose(c); err == nil {
-		w.wake(p)
+	proposal, err := p.node.Propose(c)
+	if err != nil {
+		return
 	}
+	w.wake(p)
+	w.q.After(p.cfg.DefaultTimeout, func() {
+		if p.member.process == p {
+			_, _ = p.node.Abandon(proposal) // no one needs the outcome
+		}
+	})
 }
 
 // checkLevel checks that a member supports the commands that it applies.
