@@ -121,7 +121,9 @@ func (w *world) config(m *member) config.Config {
 	cfg.Cluster = append(slices.Clone(w.founded), membership.ClusterEntry{ID: m.id, URL: m.url})
 	cfg.Level = m.level
 	cfg.SnapshotEntries, cfg.CatchUpBytes = w.prof.snapEntries, w.prof.catchUp
-	if w.seed%3 == 0 { // leaders then split appends, and followers acknowledge parts of them
+	// Leaders then split appends, and followers acknowledge parts of them. But this also limits the bytes in flight, so
+	// a voter that stays slow would receive entries more slowly than the clients write them.
+	if w.seed%3 == 0 && w.prof.slowVoter == 0 {
 		cfg.MaxAppendBytes = 200
 	}
 	if w.prof.priorities {
