@@ -43,7 +43,7 @@ type candidate struct {
 	errGone error // The call fails with this error if the key is deleted.
 
 	created int64              // The create revision of the key. It is zero until join has created or found the key.
-	joined  *pb.ResponseHeader // The header of the transaction that has created or found the key.
+	joined  *pb.ResponseHeader // The header of the transaction that created or found the key.
 
 	// queued is set once this call has created the key or has found another one ahead of it. Until then, the key may
 	// belong to an earlier call that holds the lock, so leave must not delete it.
@@ -61,8 +61,8 @@ func (s *Server) newCandidate(client *clientv3.Client, name []byte, lease int64,
 	}
 }
 
-// acquire joins the queue and waits until the candidate wins. It returns the header of the read that has shown this.
-// The key gets the value, unless that is nil. After an error, the candidate leaves the queue.
+// acquire joins the queue and waits until the candidate wins. It returns the header of the read that showed the win.
+// The key is set to value, unless value is nil. After an error, the candidate leaves the queue.
 func (c *candidate) acquire(ctx context.Context, value *string) (*pb.ResponseHeader, error) {
 	alone, err := c.join(ctx, value)
 	if err != nil {
@@ -200,7 +200,7 @@ func (c *candidate) leave() {
 	ctx, cancel := context.WithTimeout(c.client.Ctx(), queueTTL*time.Second)
 	defer cancel()
 	remove := c.client.Txn(ctx).If(createdAt(c.key, c.created)).Then(clientv3.OpDelete(c.key))
-	_, _ = remove.Commit() // If this fails, the key remains until its lease ends.
+	_, _ = remove.Commit() // If this fails, the key remains until its lease expires or is revoked.
 }
 
 // createdAt returns the condition that a key has a create revision. Zero means that the key does not exist.

@@ -34,8 +34,8 @@ func (l *DataLoss) Error() string {
 		"and add a new member with an empty data directory", who, l.Holder, l.Leader)
 }
 
-// recordLoss publishes that leader lacks entries which holder has committed, and returns the report. The report stays
-// even when the leader's log has grown, because its new entries are not the lost ones.
+// recordLoss reports that leader lacks entries that holder has committed, and returns the report. The report remains
+// even after the leader's log has grown, because its new entries are not the lost ones.
 func (c *core) recordLoss(leader, holder uint64) *DataLoss {
 	loss := &DataLoss{
 		Leader:    leader,

@@ -33,7 +33,7 @@ type election struct {
 	answered []uint64 // peers whose disks no longer delay the election; see noteAnswer
 	ignored  uint64   // the leader, for a moment after it was reported as down
 
-	requests []*raftpb.Message // for votes, if this member has campaigned; see repeatVoteRequests
+	requests []*raftpb.Message // vote requests, if this member has campaigned; see repeatVoteRequests
 }
 
 // timerRuns reports whether the current tick counts toward raft's timeouts.
@@ -76,7 +76,7 @@ func (r *Raft) noteAnswer(id uint64) {
 	}
 }
 
-// acceptPreVote drops a pre-vote while this member is still syncing its term or its vote. The response would leave
+// acceptPreVote drops a pre-vote while this member is still syncing its term or its vote. The response would be sent
 // together with that vote, and would start a new election just as the current one is won.
 func (r *Raft) acceptPreVote(m *raftpb.Message) bool {
 	r.noteAnswer(m.GetFrom())
@@ -99,7 +99,7 @@ func (r *Raft) acceptVote(m *raftpb.Message) bool {
 // it, so that it grants pre-votes at once, and campaigns without waiting for the election timeout.
 //
 // A false report changes no term: the members that still follow the leader ignore the pre-vote, and the leader's next
-// message ends the attempt. Only if a majority gets such a report at the same time is there an election.
+// message ends the attempt. An election takes place only if a majority gets such a report at the same time.
 func (r *Raft) ReportDown(id uint64) {
 	st := r.node.BasicStatus()
 	if st.RaftState != raft.StateFollower || st.Lead != id {

@@ -61,7 +61,7 @@ func (r *Raft) considerTransfer() {
 	if reason == "" || r.ticks-t.since < r.ticksIn(delay) {
 		return
 	}
-	// A hung disk does not wait for the backoff. The cluster could be blocked meanwhile, and leadership cannot keep
+	// Backoff does not apply to a hung disk. The cluster could be blocked meanwhile, and leadership cannot keep
 	// circulating, because the next leader has a working disk.
 	if reason != diskHung && !t.backoff.try(r.core, reason) {
 		return
@@ -72,7 +72,7 @@ func (r *Raft) considerTransfer() {
 }
 
 // reasonToTransfer returns the most urgent reason for next to lead instead of this member, and how long that reason
-// must apply first.
+// must persist before the transfer.
 func (r *Raft) reasonToTransfer(next transferee) (_ transferReason, delay time.Duration) {
 	switch {
 	case !r.canBeElected(next):

@@ -26,8 +26,8 @@ const peerWait = time.Second
 // maxCallers limits the number of peer URLs that are collected. Further callers are ignored.
 const maxCallers = 16
 
-// findCallers adds the members that call this one to n.Known. If there are any, n may not create a cluster. It is for a
-// member that has no member table and knows no other member.
+// findCallers adds the members that call this one to n.Known. If there are any, n may not create a cluster. It applies
+// to a member that has no member table and knows of no other member.
 func (m *Starter) findCallers(ctx context.Context, n *Joiner) error {
 	hasJoined := m.Disk.Exists() // It was stopped before it received its first snapshot.
 	mayBeCalled := n.MayBootstrap && m.Cfg.HasPeerURL

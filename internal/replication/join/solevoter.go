@@ -23,8 +23,8 @@ import (
 // LogEndPath is the path on the peer port that accepts a LogEnd, and responds with a transport.ClusterInfo.
 const LogEndPath = "/pontoon/log-end"
 
-// LogEnd is what a sole voter sends to its learners when it starts. If it retires, it cannot report why, so the status
-// of the learner must do that.
+// LogEnd is what a sole voter sends to its learners when it starts. If the voter retires, it cannot report why, so the
+// learner's status must give the reason.
 type LogEnd struct {
 	Member uint64 `json:"member,string"`
 	Last   uint64 `json:"last,string"` // index of the last entry in its log
