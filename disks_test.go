@@ -7,6 +7,7 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"pontoon/internal/base/config"
@@ -102,6 +103,7 @@ func TestStallWithoutWorkingMajority(t *testing.T) {
 				}
 				written := make(chan error, 1)
 				go func() { written <- l.write("k", []byte("v")) }()
+				synctest.Wait() // the write has reached the stalled disks
 
 				c.wantStillAvailable()
 				for _, n := range c.nodes {

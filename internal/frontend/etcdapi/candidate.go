@@ -114,7 +114,7 @@ func (c *candidate) join(ctx context.Context, value *string) (alone bool, err er
 
 // wait returns when the key is the oldest one, or fails when it is gone.
 //
-// The ranges are not part of a transaction, which could not sort more than kv.AllTxnItems keys.
+// The ranges are not part of a transaction, which cannot sort more than kv.MaxTxnItems keys.
 func (c *candidate) wait(ctx context.Context) (*pb.ResponseHeader, error) {
 	findOldest := append(clientv3.WithFirstCreate(), clientv3.WithKeysOnly())
 	findPrevious := append(clientv3.WithLastCreate(), clientv3.WithKeysOnly(), clientv3.WithMaxCreateRev(c.created-1))
