@@ -88,6 +88,11 @@ func (s *soak) run() {
 		s.restoreBackup()
 		s.kill(s.IDs()...)
 	})
+	if s.progress.Rounds > 1 { // the backup of the previous cluster contains the intruder's tokens
+		for _, name := range []string{"none", "reader"} {
+			s.Procs[survivor].WaitForStatus(http.StatusNoContent, http.MethodDelete, "/v1/tokens/"+name, "")
+		}
+	}
 	s.intruder = newIntruder(s.Procs[survivor])
 	for s.progress.Rounds < end && s.progress.Elapsed < *soakDuration {
 		s.round(s.injectFaults)
