@@ -33,6 +33,9 @@ func rollBackSoleVoter(t *testing.T) *harness.Cluster {
 	s.Spawn(2, "--join").WaitReady()
 	restore := image(s, 1)
 	s.Start(1)
+	for range 50 { // more entries than the voter writes by itself after the rollback
+		s.Procs[1].Put("other-key", "hello")
+	}
 	s.Procs[1].Put("my-key", "hello")
 	s.Procs[2].WaitForStatus(http.StatusOK, http.MethodGet, "/my-key", "")
 	s.Procs[2].Stop()
