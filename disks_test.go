@@ -122,6 +122,26 @@ func TestStallWithoutWorkingMajority(t *testing.T) {
 	}
 }
 
+// Failing writes make no member unready while all members wait for the same disks.
+func TestReadyDuringSharedStall(t *testing.T) {
+	withCluster(t, 3, defaultTick, func(t *testing.T, c *testCluster) {
+		disks := c.controlDisks()
+		spared := c.follower()
+		for id, disk := range disks {
+			disk.stalled.Store(id != spared.id)
+		}
+		for _, n := range c.nodes {
+			ctx, cancel := context.WithTimeout(t.Context(), 2*n.store.cfg.DefaultTimeout)
+			_, err := n.store.put(ctx, "k", []byte("v"))
+			cancel()
+			code, report := frontend.ReportChecks(n.store.Checks(c.ctx()), true)
+			if err == nil || code != http.StatusOK || !strings.Contains(report, "no write through this member has succeeded") {
+				t.Errorf("member %d: the write returned %v, and the readiness check %d:\n%s", n.id, err, code, report)
+			}
+		}
+	})
+}
+
 // A follower with a hung disk sends its clients away only while the others work without it.
 func TestFollowersDiskHangs(t *testing.T) {
 	withCluster(t, 3, defaultTick, func(t *testing.T, c *testCluster) {

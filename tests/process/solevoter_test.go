@@ -2,6 +2,7 @@ package process
 
 import (
 	"errors"
+	"fmt"
 	"net/http"
 	"os"
 	"path/filepath"
@@ -33,9 +34,6 @@ func rollBackSoleVoter(t *testing.T) *harness.Cluster {
 	s.Spawn(2, "--join").WaitReady()
 	restore := image(s, 1)
 	s.Start(1)
-	for range 50 { // more entries than the voter writes by itself after the rollback
-		s.Procs[1].Put("other-key", "hello")
-	}
 	s.Procs[1].Put("my-key", "hello")
 	s.Procs[2].WaitForStatus(http.StatusOK, http.MethodGet, "/my-key", "")
 	s.Procs[2].Stop()
@@ -66,13 +64,28 @@ func TestSoleVoterAsksLearner(t *testing.T) {
 	s.Procs[2].Get("my-key", "hello")
 }
 
-// A sole voter serves if its learner does not answer. When the learner returns, both report the loss.
+// A sole voter serves if its learner does not answer. When the learner returns, both report the loss, however long the
+// voter's log has become, and the cluster can still be recovered from the learner.
 func TestSoleVoterServesWithoutLearner(t *testing.T) {
 	t.Parallel()
-	s := rollBackSoleVoter(t)
-	s.Start(1)
-	s.Procs[1].WantLog("learners did not answer")
-	s.Spawn(2)
-	wantLossReported(s, 1)
-	wantLossReported(s, 2)
+	for _, writes := range []int{0, 1, 50} {
+		t.Run(fmt.Sprint(writes, " writes"), func(t *testing.T) {
+			t.Parallel()
+			s := rollBackSoleVoter(t)
+			s.Start(1)
+			s.Procs[1].WantLog("learners did not answer")
+			for range writes {
+				s.Procs[1].Put("other-key", "hello")
+			}
+			s.Spawn(2)
+			wantLossReported(s, 1)
+			wantLossReported(s, 2)
+
+			s.Procs[1].Stop()
+			s.Procs[2].Stop()
+			s.Output("recover", "--data-dir", s.DataDir(2))
+			s.Start(2)
+			s.Procs[2].Get("my-key", "hello")
+		})
+	}
 }

@@ -220,3 +220,31 @@ func TestCandidateAdoptsKey(t *testing.T) {
 		t.Errorf("got %+v, want value b in version 2", e)
 	}
 }
+
+// If the holder calls again with the same lease and that call fails, it keeps its key.
+func TestFailedCallKeepsHoldersKey(t *testing.T) {
+	n := serve(t)
+	n.grant(t, 26)
+	elections := epb.NewElectionClient(n.dial(t, clientv3.Config{}).ActiveConnection())
+	campaign := func(value string) error {
+		return errorOf(elections.Campaign(t.Context(), &epb.CampaignRequest{Name: []byte("q"), Lease: 26, Value: []byte(value)}))
+	}
+	var proposals atomic.Int32
+	n.propose = func() {
+		// The first call creates the key. The second one finds it, and then fails to change its value.
+		if proposals.Add(1) == 3 {
+			n.setLeader(0)
+		} else {
+			n.setLeader(1)
+		}
+	}
+	if err := campaign("a"); err != nil {
+		t.Fatal(err)
+	}
+	if err := campaign("b"); err == nil {
+		t.Fatal("the second call succeeded")
+	}
+	if e, _ := n.Clone().Get("q/1a"); string(e.Value) != "a" {
+		t.Errorf("got %+v, want the key with value a", e)
+	}
+}

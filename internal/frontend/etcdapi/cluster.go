@@ -123,6 +123,9 @@ func (s *Server) Status(ctx context.Context, _ *pb.StatusRequest) (*pb.StatusRes
 		RaftIndex: st.CommittedIndex, RaftAppliedIndex: st.AppliedIndex, RaftTerm: st.Term,
 		DbSize: st.Sizes.DataBytes, DbSizeInUse: st.Sizes.DataBytes, DbSizeQuota: st.Sizes.MaxDataBytes,
 	}
+	if err := s.node.DataLoss(); err != nil {
+		resp.Errors = append(resp.Errors, err.Error())
+	}
 	if st.Leader == 0 {
 		resp.Errors = append(resp.Errors, rpctypes.ErrNoLeader.Error())
 	}

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"slices"
 	"strings"
 	"testing"
 
@@ -279,4 +280,16 @@ func FuzzTxn(f *testing.F) {
 			}
 		}
 	})
+}
+
+// The status names a member that has lost data, as that of the HTTP API does.
+func TestStatusReportsDataLoss(t *testing.T) {
+	n := serve(t)
+	n.mu.Lock()
+	n.mu.loss = errors.New("member 2 has lost data")
+	n.mu.Unlock()
+	st, err := n.dial(t, clientv3.Config{}).Status(t.Context(), n.url)
+	if err != nil || !slices.Equal(st.Errors, []string{"member 2 has lost data"}) {
+		t.Errorf("got %v, %v", st, err)
+	}
 }

@@ -36,6 +36,7 @@ type testNode struct {
 		members []api.Member
 		leader  uint64
 		full    bool
+		loss    error
 	}
 }
 
@@ -109,6 +110,12 @@ func (n *testNode) Full() bool {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	return n.mu.full
+}
+
+func (n *testNode) DataLoss() error {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	return n.mu.loss
 }
 
 func (n *testNode) Raft() (cluster, term uint64) { return 7, 3 }

@@ -74,9 +74,16 @@ func (r *Reporter) clusterChecks() []frontend.Check {
 	return []frontend.Check{
 		r.diskCheck(),
 		{Name: "space for writes", Err: r.o.Quota.Problem(), NonFatal: true},
-		{Name: "writes succeed", Err: r.o.Raft.Proposals.Problem(r.o.Config.DefaultTimeout)},
+		{Name: "writes succeed", Err: r.o.Raft.Proposals.Problem(r.o.Config.DefaultTimeout), NonFatal: r.writesWaitForDisks()},
 		{Name: "log entries reach other members", Err: stall.Problem(), NonFatal: !stall.BlocksWrites()},
 	}
+}
+
+// writesWaitForDisks reports whether this member's log waits for its own disk or for a majority. Failing writes are then
+// no reason to send clients away: either all members wait, or availabilityCheck fails.
+func (r *Reporter) writesWaitForDisks() bool {
+	st := r.o.Raft.Status
+	return r.syncTime() >= consensus.HangTime || st.Last.Load() > st.Committed.Load()
 }
 
 // availabilityCheck fails while this member is unavailable.
@@ -93,7 +100,7 @@ func (r *Reporter) availabilityCheck() frontend.Check {
 
 // problems returns what an operator should fix, and how.
 func (r *Reporter) problems() (out []string) {
-	loss := frontend.Check{Err: r.o.Raft.Status.Loss.Load().Problem()} // first, because it explains other problems
+	loss := frontend.Check{Err: r.DataLoss()} // first, because it explains other problems
 	checks := slices.Concat([]frontend.Check{loss}, r.processChecks(), r.clusterChecks())
 	if r.Leader() == raft.None {
 		checks = append(checks, frontend.Check{Err: errs.NoLeader, Hint: checkMajority})

@@ -241,5 +241,8 @@ func (r *Reporter) Raft() (cluster, term uint64) {
 	return r.table().ClusterID, r.o.Raft.Status.Soft.Load().Term
 }
 
+// DataLoss returns an error that names a member that has lost committed entries, or nil if none is known.
+func (r *Reporter) DataLoss() error { return r.o.Raft.Status.Loss.Load().Problem() }
+
 // Full reports whether the cluster rejects writes for lack of disk space or memory.
 func (r *Reporter) Full() bool { return r.o.Quota.Full() }

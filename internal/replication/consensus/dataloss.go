@@ -2,7 +2,10 @@ package consensus
 
 import (
 	"fmt"
+	"math"
 	"slices"
+
+	"go.etcd.io/raft/v3/raftpb"
 )
 
 // DataLoss describes a leader that lacks committed entries. Raft rules this out, so a disk was rolled back, and none of
@@ -44,6 +47,21 @@ func (c *core) recordLoss(leader, holder uint64) *DataLoss {
 	}
 	c.Status.Loss.Store(loss)
 	return loss
+}
+
+// beyondAnyLog is an index that no log reaches.
+const beyondAnyLog uint64 = math.MaxInt64
+
+// notifyLeaderOfLoss responds to an append from a leader that lacks committed entries. It acknowledges beyondAnyLog, so
+// that leader records the loss too, and never gives the response to raft (see acceptAppendResp).
+func (r *Raft) notifyLeaderOfLoss(m *raftpb.Message) {
+	r.send(&raftpb.Message{
+		Type:  raftpb.MsgAppResp.Enum(),
+		From:  new(r.Config.ID),
+		To:    new(m.GetFrom()),
+		Term:  new(m.GetTerm()),
+		Index: new(beyondAnyLog),
+	})
 }
 
 // forgetLoss removes a report that concerns member id.

@@ -18,9 +18,9 @@ import (
 //	Reject      the follower's disk hangs alone        the follower should not lead
 
 const (
-	// hangTime is the age at which a write that is still in progress counts as the sync time. Occasional slow writes
+	// HangTime is the age at which a write that is still in progress counts as the sync time. Occasional slow writes
 	// shorter than this are normal on any disk.
-	hangTime = time.Second
+	HangTime = time.Second
 
 	// SlowSync is the sync time at which a disk is reported as slow. Hard disks and network volumes need up to 30 ms.
 	SlowSync = 100 * time.Millisecond
@@ -83,11 +83,11 @@ type latency struct {
 	unavailable atomic.Bool
 }
 
-// hangsFor returns the age of the write in progress, or 0 if that is less than hangTime. It counts ticks, which do not
+// hangsFor returns the age of the write in progress, or 0 if that is less than HangTime. It counts ticks, which do not
 // advance while the process is suspended. The first tick does not count, because it may follow the start at once.
 func (c *core) hangsFor() time.Duration {
 	age := (time.Duration(c.ticks-c.writes.startedAt) - 1) * c.Config.TickInterval
-	if c.writes.current == nil || age < hangTime {
+	if c.writes.current == nil || age < HangTime {
 		return 0
 	}
 	return age
@@ -96,13 +96,13 @@ func (c *core) hangsFor() time.Duration {
 // workingVoters returns the set of voters that are alive and have working disks, compared with a write that has been
 // hanging for the given time. Only a leader has the reports for this.
 //
-// A disk works if its writes take less than hangTime, or less than half as long as the hung write. So disks that stall
+// A disk works if its writes take less than HangTime, or less than half as long as the hung write. So disks that stall
 // together never count, and a disk that is merely slow counts after a while.
 func (t *tracker) workingVoters(hang time.Duration) map[uint64]bool {
 	working := map[uint64]bool{}
 	for _, id := range t.Status.Members.Load().Voters() {
 		report, known := t.report(id)
-		if known && t.alive(id) && report.syncTime < max(hangTime, hang/2) {
+		if known && t.alive(id) && report.syncTime < max(HangTime, hang/2) {
 			working[id] = true
 		}
 	}
@@ -117,7 +117,7 @@ func (t *tracker) hangsAlone(id uint64) bool {
 		return id == t.Config.ID && fromLeader && t.heartbeat.GetReject()
 	}
 	report, _ := t.report(id)
-	return report.syncTime >= hangTime && len(t.workingVoters(report.syncTime)) >= t.quorum()
+	return report.syncTime >= HangTime && len(t.workingVoters(report.syncTime)) >= t.quorum()
 }
 
 // syncTime returns how long this member's disk currently takes for a write.

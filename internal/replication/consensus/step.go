@@ -130,6 +130,7 @@ func (r *Raft) acceptAppend(m *raftpb.Message) bool {
 		if t, err := r.memLog.Term(index); err == nil && t != term {
 			loss := r.recordLoss(m.GetFrom(), r.Config.ID)
 			r.reject(m, fmt.Sprintf("its log has term %d where entry %d, of term %d, is committed here: %v", term, index, t, loss))
+			r.notifyLeaderOfLoss(m)
 			return false
 		}
 	}

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"encoding/binary"
 	"fmt"
+	"slices"
 	"testing"
 
 	"go.etcd.io/raft/v3"
@@ -300,10 +301,14 @@ func TestMessagesThatNeedState(t *testing.T) {
 			n.sent = nil
 			n.receive(appendTo(3, 5, 2, 2, entry(3, 5)))
 			n.settle(t)
+			var acknowledged []uint64
 			for _, m := range n.sent {
 				if m.GetType() == raftpb.MsgAppResp && m.GetTo() == 3 {
-					t.Errorf("it acknowledged entry %d", m.GetIndex())
+					acknowledged = append(acknowledged, m.GetIndex())
 				}
+			}
+			if !slices.Equal(acknowledged, []uint64{beyondAnyLog}) {
+				t.Errorf("it acknowledged entries %d, want only the report of the loss", acknowledged)
 			}
 		},
 		"a heartbeat commits entries that an append has just removed": func(t *testing.T, n *testNode) {

@@ -5,9 +5,11 @@ import (
 	"encoding/json"
 	"fmt"
 	"math"
+	"math/rand/v2"
 	"slices"
 
 	"go.etcd.io/etcd/client/pkg/v3/types"
+	"go.etcd.io/raft/v3/raftpb"
 	"go.uber.org/zap"
 
 	"pontoon/internal/base/membership"
@@ -36,11 +38,12 @@ func (m *Starter) checkSoleVoter(ctx context.Context, r *storage.Loaded) error {
 	if !slices.Equal(r.Table().Voters(), []uint64{m.Cfg.ID}) || len(table.Members) == 1 {
 		return nil
 	}
-	return m.whileStarting(table, func() error { return m.askLearners(ctx, table, r.Last()) })
+	return m.whileStarting(table, func() error { return m.askLearners(ctx, table, r) })
 }
 
 // askLearners asks until all learners have answered, but only briefly: the cluster must not depend on its learners.
-func (m *Starter) askLearners(ctx context.Context, table *membership.Table, last uint64) error {
+func (m *Starter) askLearners(ctx context.Context, table *membership.Table, r *storage.Loaded) error {
+	last := r.Last()
 	body, err := json.Marshal(LogEnd{Member: m.Cfg.ID, Last: last})
 	if err != nil {
 		return err
@@ -72,9 +75,19 @@ func (m *Starter) askLearners(ctx context.Context, table *membership.Table, last
 		if wait.Sleep(brief, pollInterval) != nil {
 			m.Log.Warn("learners did not answer: serving without checking this member's log against theirs",
 				zap.Uint64s("learners", silent))
+			skipTerms(r)
 			return ctx.Err()
 		}
 	}
+}
+
+// skipTerms advances the term by a large random number, which is always safe in Raft. A disk that was rolled back would
+// otherwise repeat the terms of its lost entries. A learner that has those entries could not tell them from the new
+// ones, and would continue one history with the other instead of reporting the loss.
+func skipTerms(r *storage.Loaded) {
+	const minSkip, maxSkip = 1000, 10_000
+	term := r.Hard.GetTerm() + minSkip + rand.Uint64N(maxSkip-minSkip)
+	r.Hard = &raftpb.HardState{Term: &term, Commit: r.Hard.Commit}
 }
 
 // peerURLs returns a URL for each of these members of table.

@@ -62,6 +62,7 @@ func (w *world) checkChanges(p *process, c *fsm.Commit) {
 		}
 		w.tables[conf.Index] = is
 		if conf.Index > w.newest.Index {
+			w.noteRemoval(w.newest.Table, conf)
 			w.newest = conf
 			w.checkDismissed(conf)
 		}

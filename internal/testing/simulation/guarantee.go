@@ -35,6 +35,9 @@ type guarantee struct {
 
 	// majorityLost is set if no leader can be elected after the faults have ended. All safety checks still apply.
 	majorityLost bool
+
+	// removedOneOfTwo is set once a voter has been removed from a cluster of two voters; see lacksMajority.
+	removedOneOfTwo bool
 }
 
 // breach is like failure, but is never excused.
@@ -131,6 +134,13 @@ func (w *world) checkDismissed(c membership.Applied) {
 	}
 }
 
+// noteRemoval is called once for each membership change, with the member table before it.
+func (w *world) noteRemoval(before *membership.Table, c membership.Applied) {
+	if before != nil && len(before.Voters()) == 2 && len(c.Table.Voters()) == 1 {
+		w.removedOneOfTwo = true
+	}
+}
+
 // hasFailed reports whether an ID has failed permanently: its disk has retired, or another one has taken its place.
 func (w *world) hasFailed(id uint64) bool {
 	m := w.owners[id]
@@ -143,9 +153,11 @@ func (w *world) hasFailed(id uint64) bool {
 //
 // A removed member counts as failed. If it was one of two voters, and stopped before the other one learned of the commit,
 // that one waits for its vote forever (see the package documentation of go.etcd.io/raft/v3). The simulation requests a
-// removal only with three voters or more, so this takes a replacement in between.
+// removal only with three voters or more, so this takes a replacement or another removal in between. In all other runs
+// without a loss, a removal must never cost the majority.
 func (w *world) lacksMajority() bool {
-	hasFailure := func(m *member) bool { return m.disk.retired != nil || w.isOutdated(m) || m.gone && w.lost != "" }
+	removalCounts := w.lost != "" || w.removedOneOfTwo
+	hasFailure := func(m *member) bool { return m.disk.retired != nil || w.isOutdated(m) || (m.gone && removalCounts) }
 	if !slices.ContainsFunc(w.members, hasFailure) {
 		return false
 	}
