@@ -122,7 +122,7 @@ func TestStallWithoutWorkingMajority(t *testing.T) {
 	}
 }
 
-// Failing writes make no member unready while all members wait for the same disks.
+// Failing writes do not make any member unready while all members are waiting for the same disks.
 func TestReadyDuringSharedStall(t *testing.T) {
 	withCluster(t, 3, defaultTick, func(t *testing.T, c *testCluster) {
 		disks := c.controlDisks()
@@ -136,7 +136,7 @@ func TestReadyDuringSharedStall(t *testing.T) {
 			cancel()
 			code, report := frontend.ReportChecks(n.store.Checks(c.ctx()), true)
 			if err == nil || code != http.StatusOK || !strings.Contains(report, "no write through this member has succeeded") {
-				t.Errorf("member %d: the write returned %v, and the readiness check %d:\n%s", n.id, err, code, report)
+				t.Errorf("member %d: the write returned %v, and the readiness check returned %d:\n%s", n.id, err, code, report)
 			}
 		}
 	})

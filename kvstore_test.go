@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net/http"
 	"reflect"
 	"runtime"
 	"slices"
@@ -386,6 +387,9 @@ func TestHealthWithoutWrites(t *testing.T) {
 			t.Fatal("a write that the leader did not receive has succeeded")
 		}
 		c.wait("the checks to fail", func() bool { return slices.Equal(failed(), []string{"writes succeed"}) })
+		if code, report := frontend.ReportChecks(f.store.Checks(c.ctx()), true); code != http.StatusServiceUnavailable {
+			t.Errorf("the member is still ready, although the others can write:\n%s", report)
+		}
 		c.net.Drop(nil)
 		c.wait("the checks to succeed", func() bool { return len(failed()) == 0 })
 	})

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"maps"
+	"math"
 	"net/http"
 	"os"
 	"sync"
@@ -343,9 +344,10 @@ func TestMajorityRollback(t *testing.T) {
 		id := a.id
 		var told, acked atomic.Uint64
 		c.net.Drop(func(m *raftpb.Message) bool {
+			reportsLoss := m.GetIndex() == math.MaxInt64 // raft never sees this response
 			if m.GetType() == raftpb.MsgApp && m.GetTo() == id {
 				told.Add(1)
-			} else if m.GetType() == raftpb.MsgAppResp && m.GetFrom() == id && !m.GetReject() {
+			} else if m.GetType() == raftpb.MsgAppResp && m.GetFrom() == id && !m.GetReject() && !reportsLoss {
 				acked.Store(max(acked.Load(), m.GetIndex()))
 			}
 			return false
@@ -353,6 +355,7 @@ func TestMajorityRollback(t *testing.T) {
 		a = c.start(id)
 		l.fill("more", 50)
 		c.wait("the member to receive entries from the others", func() bool { return told.Load() > 10 })
+		c.wait("the leader to report the loss", func() bool { return l.store.DataLoss() != nil })
 		if acked.Load() > 0 {
 			t.Errorf("the member acknowledged entry %d", acked.Load())
 		}

@@ -54,6 +54,8 @@ func wantLossReported(s *harness.Cluster, id int) {
 func TestSoleVoterAsksLearner(t *testing.T) {
 	t.Parallel()
 	s := rollBackSoleVoter(t)
+	wrongMember := harness.Launch(t, s.Dir, nil, "recover", "--data-dir", s.DataDir(1), "--dry-run")
+	wrongMember.WantFailure(1, "run pontoon recover on a learner")
 	s.Spawn(2).WaitForLog("serves clients")
 	s.Spawn(1).WantFailure(1, "member 2 has committed entry")
 	wantLossReported(s, 2)
@@ -64,8 +66,8 @@ func TestSoleVoterAsksLearner(t *testing.T) {
 	s.Procs[2].Get("my-key", "hello")
 }
 
-// A sole voter serves if its learner does not answer. When the learner returns, both report the loss, however long the
-// voter's log has become, and the cluster can still be recovered from the learner.
+// A sole voter serves if its learner does not answer. When the learner returns, both report the loss, even if the
+// voter's log has grown longer than the learner's. The cluster can still be recovered from the learner.
 func TestSoleVoterServesWithoutLearner(t *testing.T) {
 	t.Parallel()
 	for _, writes := range []int{0, 1, 50} {

@@ -221,7 +221,7 @@ func TestCandidateAdoptsKey(t *testing.T) {
 	}
 }
 
-// If the holder calls again with the same lease and that call fails, it keeps its key.
+// If the holder calls again with the same lease and that call fails, the holder keeps its key.
 func TestFailedCallKeepsHoldersKey(t *testing.T) {
 	n := serve(t)
 	n.grant(t, 26)

@@ -282,7 +282,7 @@ func FuzzTxn(f *testing.F) {
 	})
 }
 
-// The status names a member that has lost data, as that of the HTTP API does.
+// Like the HTTP API's status, etcd's status names a member that has lost data.
 func TestStatusReportsDataLoss(t *testing.T) {
 	n := serve(t)
 	n.mu.Lock()

@@ -65,7 +65,7 @@ type Node interface {
 	frontend.Health
 	Raft() (cluster, term uint64) // the cluster's ID, and the current term, which never decreases
 	Full() bool                   // the cluster rejects writes, because disk space or memory is low
-	DataLoss() error              // names a member that has lost committed entries, if one is known
+	DataLoss() error              // the error names a member that has lost committed entries; nil if no loss is known
 }
 
 // Limits on what one client can request.

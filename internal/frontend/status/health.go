@@ -74,16 +74,19 @@ func (r *Reporter) clusterChecks() []frontend.Check {
 	return []frontend.Check{
 		r.diskCheck(),
 		{Name: "space for writes", Err: r.o.Quota.Problem(), NonFatal: true},
-		{Name: "writes succeed", Err: r.o.Raft.Proposals.Problem(r.o.Config.DefaultTimeout), NonFatal: r.writesWaitForDisks()},
+		r.writesCheck(),
 		{Name: "log entries reach other members", Err: stall.Problem(), NonFatal: !stall.BlocksWrites()},
 	}
 }
 
-// writesWaitForDisks reports whether this member's log waits for its own disk or for a majority. Failing writes are then
-// no reason to send clients away: either all members wait, or availabilityCheck fails.
-func (r *Reporter) writesWaitForDisks() bool {
-	st := r.o.Raft.Status
-	return r.syncTime() >= consensus.HangTime || st.Last.Load() > st.Committed.Load()
+// writesCheck fails while the writes of this member keep failing. That is not fatal while nothing is being committed:
+// either the writes of all members are waiting, or this member is cut off, and availabilityCheck fails.
+func (r *Reporter) writesCheck() frontend.Check {
+	return frontend.Check{
+		Name:     "writes succeed",
+		Err:      r.o.Raft.Proposals.Problem(r.o.Config.DefaultTimeout),
+		NonFatal: r.o.Raft.Status.CommitStalled.Load(),
+	}
 }
 
 // availabilityCheck fails while this member is unavailable.

@@ -80,6 +80,9 @@ func checkBatch(data []byte, now time.Time) error {
 // CheckSnapshot compares the message of a snapshot with the header of its file. It may be called by any goroutine. The
 // file itself is verified while it is received.
 func (c *core) CheckSnapshot(m *raftpb.Message, h storage.SnapshotHeader) error {
+	if err := c.checkKeepsLostEntries(m.GetFrom()); err != nil {
+		return err
+	}
 	meta := m.GetSnapshot().GetMetadata()
 	switch {
 	case h.Members.ClusterID != c.Status.Members.Load().ClusterID:

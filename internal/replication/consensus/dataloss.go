@@ -52,8 +52,8 @@ func (c *core) recordLoss(leader, holder uint64) *DataLoss {
 // beyondAnyLog is an index that no log reaches.
 const beyondAnyLog uint64 = math.MaxInt64
 
-// notifyLeaderOfLoss responds to an append from a leader that lacks committed entries. It acknowledges beyondAnyLog, so
-// that leader records the loss too, and never gives the response to raft (see acceptAppendResp).
+// notifyLeaderOfLoss responds to an append from a leader that lacks committed entries. It acknowledges beyondAnyLog, which
+// makes the leader record the loss too. The leader never passes this response to raft (see acceptAppendResp).
 func (r *Raft) notifyLeaderOfLoss(m *raftpb.Message) {
 	r.send(&raftpb.Message{
 		Type:  raftpb.MsgAppResp.Enum(),
@@ -62,6 +62,15 @@ func (r *Raft) notifyLeaderOfLoss(m *raftpb.Message) {
 		Term:  new(m.GetTerm()),
 		Index: new(beyondAnyLog),
 	})
+}
+
+// checkKeepsLostEntries returns an error if a snapshot from leader would replace entries that it has lost. This member
+// may have their only copy.
+func (c *core) checkKeepsLostEntries(leader uint64) error {
+	if loss := c.Status.Loss.Load(); loss != nil && loss.Leader == leader && loss.Holder == c.Config.ID {
+		return loss
+	}
+	return nil
 }
 
 // forgetLoss removes a report that concerns member id.

@@ -1,6 +1,7 @@
 package consensus
 
 import (
+	"errors"
 	"strings"
 	"testing"
 
@@ -50,5 +51,9 @@ func TestFollowerReportsLoss(t *testing.T) {
 	n.take(t, other)
 	if got := n.Status.Loss.Load(); got == nil || *got != (DataLoss{Leader: 3, Holder: 1}) {
 		t.Errorf("reported %+v", got)
+	}
+	snapshot := &raftpb.Message{Type: raftpb.MsgSnap.Enum(), From: other.From}
+	if _, ok := errors.AsType[*DataLoss](n.CheckSnapshot(snapshot, storage.SnapshotHeader{})); !ok {
+		t.Error("a snapshot from that leader may replace the entries that it has lost")
 	}
 }

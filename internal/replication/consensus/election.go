@@ -105,7 +105,7 @@ func (r *Raft) ReportDown(id uint64) {
 	if st.RaftState != raft.StateFollower || st.Lead != id {
 		return
 	}
-	r.Logger.Info("the leader refuses connections: not waiting for the election timeout", zap.Uint64("leader", id))
+	r.Logger.Info("the leader is refusing connections: not waiting for the election timeout", zap.Uint64("leader", id))
 	r.warn("forget the leader", r.node.ForgetLeader())
 
 	// The last messages of the dead process may still be queued, and each of them would make it the leader again.

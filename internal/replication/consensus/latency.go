@@ -18,9 +18,9 @@ import (
 //	Reject      the follower's disk hangs alone        the follower should not lead
 
 const (
-	// HangTime is the age at which a write that is still in progress counts as the sync time. Occasional slow writes
+	// hangTime is the age at which a write that is still in progress counts as the sync time. Occasional slow writes
 	// shorter than this are normal on any disk.
-	HangTime = time.Second
+	hangTime = time.Second
 
 	// SlowSync is the sync time at which a disk is reported as slow. Hard disks and network volumes need up to 30 ms.
 	SlowSync = 100 * time.Millisecond
@@ -80,14 +80,17 @@ type latency struct {
 	reports   map[uint64]peerReport // on a leader
 	heartbeat *raftpb.Message       // on a follower: the latest one
 
+	commit   uint64 // commit index at the latest tick
+	commitAt uint64 // latest tick at which the commit index had advanced, or had reached the end of the log
+
 	unavailable atomic.Bool
 }
 
-// hangsFor returns the age of the write in progress, or 0 if that is less than HangTime. It counts ticks, which do not
+// hangsFor returns the age of the write in progress, or 0 if that is less than hangTime. It counts ticks, which do not
 // advance while the process is suspended. The first tick does not count, because it may follow the start at once.
 func (c *core) hangsFor() time.Duration {
 	age := (time.Duration(c.ticks-c.writes.startedAt) - 1) * c.Config.TickInterval
-	if c.writes.current == nil || age < HangTime {
+	if c.writes.current == nil || age < hangTime {
 		return 0
 	}
 	return age
@@ -96,13 +99,13 @@ func (c *core) hangsFor() time.Duration {
 // workingVoters returns the set of voters that are alive and have working disks, compared with a write that has been
 // hanging for the given time. Only a leader has the reports for this.
 //
-// A disk works if its writes take less than HangTime, or less than half as long as the hung write. So disks that stall
+// A disk works if its writes take less than hangTime, or less than half as long as the hung write. So disks that stall
 // together never count, and a disk that is merely slow counts after a while.
 func (t *tracker) workingVoters(hang time.Duration) map[uint64]bool {
 	working := map[uint64]bool{}
 	for _, id := range t.Status.Members.Load().Voters() {
 		report, known := t.report(id)
-		if known && t.alive(id) && report.syncTime < max(HangTime, hang/2) {
+		if known && t.alive(id) && report.syncTime < max(hangTime, hang/2) {
 			working[id] = true
 		}
 	}
@@ -117,7 +120,7 @@ func (t *tracker) hangsAlone(id uint64) bool {
 		return id == t.Config.ID && fromLeader && t.heartbeat.GetReject()
 	}
 	report, _ := t.report(id)
-	return report.syncTime >= HangTime && len(t.workingVoters(report.syncTime)) >= t.quorum()
+	return report.syncTime >= hangTime && len(t.workingVoters(report.syncTime)) >= t.quorum()
 }
 
 // syncTime returns how long this member's disk currently takes for a write.
@@ -199,6 +202,16 @@ func (c *core) report(id uint64) (_ peerReport, known bool) {
 
 func (c *core) quorum() int { return len(c.Status.Members.Load().Voters())/2 + 1 }
 
+// commitStalled is called at each tick. It reports whether entries have been waiting for hangTime without any commit.
+func (c *core) commitStalled() bool {
+	commit := c.Status.Committed.Load()
+	if commit != c.commit || commit >= c.lastIndex() {
+		c.commit = commit
+		c.commitAt = c.ticks
+	}
+	return c.ticks-c.commitAt >= c.ticksIn(hangTime)
+}
+
 // measure is called at each tick. It decides whether a batch of reads or writes waits for the previous one (group
 // commit), or overlaps it. Waiting makes batches larger, which saves CPU time. That pays off only while work waits
 // longer for a CPU than for the network and the disk. See docs/decisions/group-commit.md.
@@ -211,6 +224,7 @@ func (r *Raft) measure() {
 	r.Reads.overlap = network > busy
 	r.proposer.overlap = network+r.syncs.min()/2 > busy                 // a write waits for half a sync anyway
 	r.Status.SyncTime.Store(int64(max(r.hangsFor(), r.syncs.median()))) // also reveals intermittent slowness
+	r.Status.CommitStalled.Store(r.commitStalled())
 	if r.hangsAlone(r.Config.ID) {
 		r.Status.HangsAloneFor.Store(int64(r.hangsFor()))
 	} else {

@@ -173,7 +173,7 @@ func (d *stallDetector) hasStalled(id uint64, pr progress.Progress) bool {
 	case pr.Match > f.match || pr.Match >= d.lastIndex():
 		*f = follower{match: pr.Match, since: d.ticks, answered: f.answered}
 	case f.stalled:
-	case d.ticks-f.answered > uint64(d.Config.ElectionTicks), d.reports[id].syncTime >= HangTime,
+	case d.ticks-f.answered > uint64(d.Config.ElectionTicks), d.reports[id].syncTime >= hangTime,
 		needsSnapshot && f.failed < snapshotTries:
 		f.since = d.ticks
 	default:

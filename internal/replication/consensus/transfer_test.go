@@ -78,7 +78,7 @@ func TestNoTransferIfAllDisksStall(t *testing.T) {
 	n.hung = true
 	for stalled := -500 * ms; stalled < time.Minute; stalled += 100 * ms {
 		report := fast
-		if stalled >= HangTime {
+		if stalled >= hangTime {
 			report.syncTime = stalled
 		}
 		n.work(t, 100*ms, report, report)

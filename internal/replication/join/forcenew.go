@@ -83,8 +83,8 @@ func checkUnavailable(ctx context.Context, call transport.PeerClient, table *mem
 			return fmt.Errorf("%w: member %d is already the only member of its cluster; start it", storage.ErrRefused, id)
 		}
 		if slices.Equal(table.Voters(), []uint64{id}) {
-			return fmt.Errorf("%w: member %d is the only voter of its cluster; start it, or, if it was restored from "+
-				"an older image, run pontoon recover on one of its learners", storage.ErrRefused, id)
+			return fmt.Errorf("%w: member %d is the only voter of its cluster; if it was restored from an older image, "+
+				"run pontoon recover on a learner; otherwise start it", storage.ErrRefused, id)
 		}
 		running[id] = table
 	}

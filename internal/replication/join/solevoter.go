@@ -38,12 +38,12 @@ func (m *Starter) checkSoleVoter(ctx context.Context, r *storage.Loaded) error {
 	if !slices.Equal(r.Table().Voters(), []uint64{m.Cfg.ID}) || len(table.Members) == 1 {
 		return nil
 	}
-	return m.whileStarting(table, func() error { return m.askLearners(ctx, table, r) })
+	skipTerms(r)
+	return m.whileStarting(table, func() error { return m.askLearners(ctx, table, r.Last()) })
 }
 
 // askLearners asks until all learners have answered, but only briefly: the cluster must not depend on its learners.
-func (m *Starter) askLearners(ctx context.Context, table *membership.Table, r *storage.Loaded) error {
-	last := r.Last()
+func (m *Starter) askLearners(ctx context.Context, table *membership.Table, last uint64) error {
 	body, err := json.Marshal(LogEnd{Member: m.Cfg.ID, Last: last})
 	if err != nil {
 		return err
@@ -75,15 +75,14 @@ func (m *Starter) askLearners(ctx context.Context, table *membership.Table, r *s
 		if wait.Sleep(brief, pollInterval) != nil {
 			m.Log.Warn("learners did not answer: serving without checking this member's log against theirs",
 				zap.Uint64s("learners", silent))
-			skipTerms(r)
 			return ctx.Err()
 		}
 	}
 }
 
-// skipTerms advances the term by a large random number, which is always safe in Raft. A disk that was rolled back would
-// otherwise repeat the terms of its lost entries. A learner that has those entries could not tell them from the new
-// ones, and would continue one history with the other instead of reporting the loss.
+// skipTerms advances the term by a large random number, which is always safe in Raft. A voter whose disk was rolled back
+// would otherwise reuse the terms of its lost entries. A learner that has those entries could not tell them from the new
+// ones, and would append the new history to the old one instead of reporting the loss.
 func skipTerms(r *storage.Loaded) {
 	const minSkip, maxSkip = 1000, 10_000
 	term := r.Hard.GetTerm() + minSkip + rand.Uint64N(maxSkip-minSkip)

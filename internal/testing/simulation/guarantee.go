@@ -153,8 +153,8 @@ func (w *world) hasFailed(id uint64) bool {
 //
 // A removed member counts as failed. If it was one of two voters, and stopped before the other one learned of the commit,
 // that one waits for its vote forever (see the package documentation of go.etcd.io/raft/v3). The simulation requests a
-// removal only with three voters or more, so this takes a replacement or another removal in between. In all other runs
-// without a loss, a removal must never cost the majority.
+// removal only with three voters or more, so this requires a replacement or another removal in between. In any other
+// run without data loss, a removal must not cause the loss of the majority.
 func (w *world) lacksMajority() bool {
 	removalCounts := w.lost != "" || w.removedOneOfTwo
 	hasFailure := func(m *member) bool { return m.disk.retired != nil || w.isOutdated(m) || (m.gone && removalCounts) }
