@@ -320,10 +320,12 @@ func TestClosedPortIsReported(t *testing.T) {
 	a, b := newEnd(t, 1), newEnd(t, 2)
 	b.AddPeer(1, []string{a.url})
 	a.AddPeer(2, []string{b.url})
-	poll.Until(t, "a stream", func() bool { return !a.ActiveSince(2).IsZero() })
+	// ActiveSince would also count the streams that b has opened, but only a's own streams can detect the failure.
+	poll.Until(t, "a stream to b", a.link(2).wasUp.Load)
 	if err := b.port.Close(); err != nil {
 		t.Fatal(err)
 	}
 	b.Stop()
-	poll.Until(t, "a report", func() bool { return a.node.down.Load() == 1 })
+	// Unlike a dead process, b may still respond on a connection that it has accepted. That causes a second report.
+	poll.Until(t, "a report", func() bool { return a.node.down.Load() > 0 })
 }
