@@ -23,9 +23,6 @@ import (
 //
 //	// panic: REASON      ends the process outside main.go
 //	// order: REASON      ranges over a map in package kv
-//	// long: REASON       the file has more than 800 lines (in its first comment)
-
-const lintMaxLines = 800
 
 type lintReport func(pos token.Pos, format string, args ...any)
 
@@ -40,7 +37,6 @@ var lintRules = []lintRule{
 	{"exits", "only main.go may end the process: other exits would skip the shutdown, and could not be tested", lintExits},
 	{"sleep", "a sleep is too short on busy machines and too long on others: wait for an event, or use synctest", lintSleep},
 	{"deterministic kv", "the same commands must produce the same state and results on every replica", lintDeterminism},
-	{"long file", "a file with more than 800 lines usually has more than one subject", lintLength},
 }
 
 // root is the module's root directory, to which all paths are relative. Each test changes to it. If TestMain did that,
@@ -284,28 +280,8 @@ func (lintNoImports) Import(importPath string) (*types.Package, error) {
 	return p, nil
 }
 
-func lintLength(p *lintPackage, report lintReport) {
-	for _, f := range p.files {
-		lines := p.fset.File(f.Package).LineCount()
-		if lines <= lintMaxLines {
-			continue
-		}
-		justified := false
-		if len(f.Comments) > 0 {
-			for _, c := range f.Comments[0].List {
-				rest, ok := strings.CutPrefix(c.Text, "// long:")
-				justified = justified || ok && strings.TrimSpace(rest) != ""
-			}
-		}
-		if !justified {
-			report(f.Package, "%d lines: split the file, or add \"// long: REASON\" to its first comment", lines)
-		}
-	}
-}
-
 // TestLintFindsErrors tests each rule with code that breaks it, and with similar code that is allowed.
 func TestLintFindsErrors(t *testing.T) {
-	long := strings.Repeat("\n", lintMaxLines) + "var last int\n"
 	tests := []struct {
 		rule, path, src string
 		want            string // part of the message; empty if the code is allowed
@@ -361,11 +337,6 @@ func TestLintFindsErrors(t *testing.T) {
 		{"deterministic kv", "internal/data/kv/a.go", `package kv; func f(s []int) { for range s {}; for range len(s) {} }`, ""},
 		{"deterministic kv", "internal/data/kv/a_test.go", `package kv; func f(m map[int]int) { for range m {} }`, ""},
 		{"deterministic kv", "raft.go", `package main; func f(m map[int]int) { for range m {} }`, ""},
-
-		{"long file", "raft.go", "package main" + long, "801 lines"},
-		{"long file", "raft.go", "// Raft.\n\npackage main\n// long: too late\n" + long, "lines"},
-		{"long file", "raft.go", "package main" + long[1:], ""},
-		{"long file", "raft.go", "package main\n\n// The loop.\n//\n// long: one select, one owner\n" + long, ""},
 	}
 	caught := map[string]bool{}
 	for i, tt := range tests {

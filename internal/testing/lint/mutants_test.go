@@ -41,6 +41,14 @@ func TestMutants(t *testing.T) {
 	}
 }
 
+// TestMutantsMatch checks only that each mutant still matches the source. Unlike TestMutants, it takes no time.
+func TestMutantsMatch(t *testing.T) {
+	t.Chdir(root)
+	for _, m := range mutants {
+		t.Run(m.name, func(t *testing.T) { m.overlay(t) })
+	}
+}
+
 // overlay returns a file for the -overlay flag of the go command, which adds the bug without changing the source.
 func (m *mutant) overlay(t *testing.T) string {
 	source := read(t, m.file)
