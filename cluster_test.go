@@ -135,8 +135,13 @@ func newCluster(t *testing.T, n int, change func(*config.Config)) *testCluster {
 // makeCluster returns a cluster without members, for tests that change something before startAll.
 func makeCluster(t *testing.T, change func(*config.Config)) *testCluster {
 	return &testCluster{
-		t: t, dir: t.TempDir(), nodes: map[uint64]*testNode{}, change: change, net: cluster.NewNetwork(),
-		logger: zaptest.NewLogger(t, zaptest.Level(zap.WarnLevel)), timeout: poll.Timeout,
+		t:       t,
+		dir:     t.TempDir(),
+		nodes:   map[uint64]*testNode{},
+		change:  change,
+		net:     cluster.NewNetwork(),
+		logger:  zaptest.NewLogger(t, zaptest.Level(zap.WarnLevel)),
+		timeout: poll.Timeout,
 	}
 }
 

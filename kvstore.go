@@ -55,14 +55,25 @@ type dataDir interface {
 // newKVStore returns the store for handlers and, separately, the state machine that applies commits.
 func newKVStore(n *raftNode, loaded *storage.Loaded, disk dataDir) (*kvstore, *fsm.FSM) {
 	s := &kvstore{
-		node: n, state: n.state, cfg: n.cfg, log: n.log,
+		node:    n,
+		state:   n.state,
+		cfg:     n.cfg,
+		log:     n.log,
 		data:    &replica.Replica{State: loaded.State, PastReads: make(chan struct{}, maxPastReads), Stopped: n.doneC},
 		quota:   &quota.Monitor{DiskReserve: n.cfg.DiskReserve, MaxHeap: n.cfg.MaxHeap()},
-		atStart: loaded.Hard.GetCommit(), failC: make(chan error, 1),
+		atStart: loaded.Hard.GetCommit(),
+		failC:   make(chan error, 1),
 	}
 	s.Reporter = status.New(status.Options{
-		Config: &s.cfg, Version: version, Raft: n.raft, State: s.state, Data: s.data, Quota: s.quota, Disk: disk,
-		Log: n.log, Outdated: &n.outdated,
+		Config:      &s.cfg,
+		Version:     version,
+		Raft:        n.raft,
+		State:       s.state,
+		Data:        s.data,
+		Quota:       s.quota,
+		Disk:        disk,
+		Log:         n.log,
+		Outdated:    &n.outdated,
 		RunOnLoop:   n.runOnLoop,
 		Read:        func(ctx context.Context) error { return s.Sync(ctx, frontend.ReadOptions{}) },
 		Queued:      func() int { return len(n.proposeC) },
@@ -72,8 +83,14 @@ func newKVStore(n *raftNode, loaded *storage.Loaded, disk dataDir) (*kvstore, *f
 	s.state.Watches.SetLimit(access.MaxWatches)
 	s.state.Watches.SetLargest(s.cfg.CapBuffer(watch.MaxLargeBytes))
 	machine := fsm.New(fsm.Options{
-		Config: n.cfg, Disk: disk, Status: n.state, Data: s.data, Quota: s.quota, Proposals: n.proposals,
-		Log: n.log, Metrics: n.met,
+		Config:           n.cfg,
+		Disk:             disk,
+		Status:           n.state,
+		Data:             s.data,
+		Quota:            s.quota,
+		Proposals:        n.proposals,
+		Log:              n.log,
+		Metrics:          n.met,
 		Now:              func() time.Time { return n.time() },
 		RecordSnapshot:   s.recordSnapshot,
 		WithdrawSnapshot: func() { n.tasks.Add(n.raft.WithdrawSnapshot) },

@@ -111,10 +111,17 @@ func (s *server) addPort(h *http.Server, l net.Listener, rules *access.Access) {
 func (s *server) addServers(reg *prometheus.Registry) (err error) {
 	cfg, log := &s.cfg, s.log
 	limits := frontend.Limits{
-		MaxKeyBytes: cfg.MaxKeyBytes, MaxValueBytes: cfg.MaxValueBytes, MaxTxnBytes: maxTxnBytes,
-		DefaultTimeout: cfg.DefaultTimeout, MaxTimeout: cfg.MaxTimeout,
-		MaxConns: s.clientConns, MaxInFlight: cfg.MaxInFlight, MaxExports: maxExports,
-		Memory: access.NewMemory(cfg.CapBuffer(maxClientBytes)), MaxHeap: cfg.MaxHeap(), AbortLog: logging.Sampled(log),
+		MaxKeyBytes:    cfg.MaxKeyBytes,
+		MaxValueBytes:  cfg.MaxValueBytes,
+		MaxTxnBytes:    maxTxnBytes,
+		DefaultTimeout: cfg.DefaultTimeout,
+		MaxTimeout:     cfg.MaxTimeout,
+		MaxConns:       s.clientConns,
+		MaxInFlight:    cfg.MaxInFlight,
+		MaxExports:     maxExports,
+		Memory:         access.NewMemory(cfg.CapBuffer(maxClientBytes)),
+		MaxHeap:        cfg.MaxHeap(),
+		AbortLog:       logging.Sampled(log),
 	}
 	rules := access.New(cfg, s.clientID, s.store, log)
 	if cfg.AuditLog != "" {

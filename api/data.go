@@ -149,9 +149,15 @@ func (e *Entry) UnmarshalJSON(data []byte) (err error) {
 		return err
 	}
 	*e = Entry{
-		Key: string(raw.KeyB64), Value: raw.ValueB64,
-		CreateRevision: raw.CreateRevision, ModRevision: raw.ModRevision, Version: raw.Version,
-		Lease: raw.Lease, Expires: raw.Expires, Deleted: raw.Deleted, Time: raw.Time,
+		Key:            string(raw.KeyB64),
+		Value:          raw.ValueB64,
+		CreateRevision: raw.CreateRevision,
+		ModRevision:    raw.ModRevision,
+		Version:        raw.Version,
+		Lease:          raw.Lease,
+		Expires:        raw.Expires,
+		Deleted:        raw.Deleted,
+		Time:           raw.Time,
 	}
 	switch {
 	case raw.Key != nil && raw.KeyB64 != nil, raw.Value != nil && raw.ValueB64 != nil:

@@ -122,8 +122,11 @@ func (c *Client) readFiles() (err error) {
 		}
 	}
 	next.transport = &http.Transport{
-		TLSClientConfig: config, ForceAttemptHTTP2: true, DisableCompression: true,
-		MaxIdleConnsPerHost: 64, IdleConnTimeout: time.Minute,
+		TLSClientConfig:     config,
+		ForceAttemptHTTP2:   true,
+		DisableCompression:  true,
+		MaxIdleConnsPerHost: 64,
+		IdleConnTimeout:     time.Minute,
 	}
 	if c.credentials.CompareAndSwap(old, next) && old != nil {
 		old.transport.(*http.Transport).CloseIdleConnections()
@@ -146,7 +149,11 @@ func (c *Client) readFiles() (err error) {
 func (c *Client) Do(ctx context.Context, method, target string, in, out any) error {
 	path, query, _ := strings.Cut(target, "?")
 	r := request{
-		method: method, path: path, query: query, repeatable: method != http.MethodPost, readResponse: decode(out),
+		method:       method,
+		path:         path,
+		query:        query,
+		repeatable:   method != http.MethodPost,
+		readResponse: decode(out),
 	}
 	stream, isStream := in.(io.Reader)
 	switch {

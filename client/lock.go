@@ -116,8 +116,11 @@ func (l *Lock) waitForEtcd(try bool) error {
 			return nil
 		case try:
 			return &Error{
-				Title: "Lock taken", Detail: list.Items[i].Key, Status: http.StatusPreconditionFailed,
-				Code: api.CodePreconditionFailed, Outcome: api.OutcomeNotApplied,
+				Title:   "Lock taken",
+				Detail:  list.Items[i].Key,
+				Status:  http.StatusPreconditionFailed,
+				Code:    api.CodePreconditionFailed,
+				Outcome: api.OutcomeNotApplied,
 			}
 		}
 		err = l.waitForChange(list.Items[i].Key, list.Revision)
@@ -151,8 +154,12 @@ func (l *Lock) Write(ctx context.Context, ops ...Op) error {
 	result, err := l.c.Txn(ctx, Txn{If: []Cond{l.Held()}, Then: ops})
 	if err == nil && !result.Succeeded {
 		err = &Error{
-			Title: "Lock lost", Detail: l.Key, Status: http.StatusPreconditionFailed, Code: api.CodePreconditionFailed,
-			Outcome: api.OutcomeNotApplied, Hint: "stop the work that needs the lock, then acquire it again",
+			Title:   "Lock lost",
+			Detail:  l.Key,
+			Status:  http.StatusPreconditionFailed,
+			Code:    api.CodePreconditionFailed,
+			Outcome: api.OutcomeNotApplied,
+			Hint:    "stop the work that needs the lock, then acquire it again",
 		}
 	}
 	return err

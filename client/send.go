@@ -203,8 +203,10 @@ func (c *Client) attempt(ctx context.Context, r *request, deadline time.Time) er
 		err = cause
 	}
 	e := &Error{
-		Title: "No response", Detail: endpoint + ": " + err.Error(), Outcome: api.OutcomeNotApplied,
-		Hint: "check that the members are running, and that the endpoints are their client ports",
+		Title:   "No response",
+		Detail:  endpoint + ": " + err.Error(),
+		Outcome: api.OutcomeNotApplied,
+		Hint:    "check that the members are running, and that the endpoints are their client ports",
 	}
 	if _, plain := errors.AsType[tls.RecordHeaderError](err); plain {
 		e.Hint = "the member does not use TLS: remove the TLS options, such as the secret file, " +
@@ -280,8 +282,11 @@ func readError(resp *http.Response, body io.Reader) error {
 		return &e
 	}
 	e = Error{
-		Title: "HTTP " + resp.Status, Detail: string(text[:min(len(text), 200)]), Status: resp.StatusCode,
-		Outcome: api.OutcomeNotApplied, Hint: "check that the endpoint is the client port of a Pontoon member",
+		Title:   "HTTP " + resp.Status,
+		Detail:  string(text[:min(len(text), 200)]),
+		Status:  resp.StatusCode,
+		Outcome: api.OutcomeNotApplied,
+		Hint:    "check that the endpoint is the client port of a Pontoon member",
 	}
 	if resp.StatusCode >= 500 {
 		e.Outcome = api.OutcomeUnknown

@@ -157,9 +157,13 @@ func (w *watch) read(h http.Header, body io.Reader) error {
 		w.pause = minRetryDelay
 		if change.Compacted {
 			return &Error{
-				Title: "Revision compacted", Status: http.StatusGone, Code: api.CodeRevisionCompacted,
+				Title:           "Revision compacted",
+				Status:          http.StatusGone,
+				Code:            api.CodeRevisionCompacted,
 				Detail:          fmt.Sprintf("changes up to revision %d are no longer available", change.CompactRevision),
-				CompactRevision: change.CompactRevision, Outcome: api.OutcomeNotApplied, Hint: "start over with Initial",
+				CompactRevision: change.CompactRevision,
+				Outcome:         api.OutcomeNotApplied,
+				Hint:            "start over with Initial",
 			}
 		}
 		if change.Initial {

@@ -142,8 +142,11 @@ func init() { cobra.EnableCommandSorting = false } // help lists the most common
 // commands returns the root command with all others.
 func commands(version string, stdout io.Writer) *cobra.Command {
 	root := &cobra.Command{
-		Use: "pontoon", SilenceErrors: true, SilenceUsage: true,
-		Args: cobra.ArbitraryArgs, DisableFlagParsing: true,
+		Use:                "pontoon",
+		SilenceErrors:      true,
+		SilenceUsage:       true,
+		Args:               cobra.ArbitraryArgs,
+		DisableFlagParsing: true,
 	}
 	root.SetOut(stdout)
 	root.RunE = func(_ *cobra.Command, args []string) error { return unknownCommand(root, args[0]) }

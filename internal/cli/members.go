@@ -115,8 +115,10 @@ func membersCommand() *cobra.Command {
 	} {
 		n := strings.Count(x.use, " ")
 		c.AddCommand(clusterCommand(&cobra.Command{
-			Use: x.use, Short: x.short, Example: "  pontoon members " + strings.Fields(x.use)[0] + " " + x.example,
-			Long: strings.ToUpper(x.short[:1]) + x.short[1:] + ".\n\n" + memberHelp,
+			Use:     x.use,
+			Short:   x.short,
+			Example: "  pontoon members " + strings.Fields(x.use)[0] + " " + x.example,
+			Long:    strings.ToUpper(x.short[:1]) + x.short[1:] + ".\n\n" + memberHelp,
 		}, n, n, func(c *call) error {
 			m, _, err := c.findMember(c.args[0])
 			if err != nil {

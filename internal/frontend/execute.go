@@ -83,8 +83,11 @@ func CheckPeerURL(s string) error {
 	u, err := url.Parse(s)
 	if err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Hostname() == "" || u.Port() == "" ||
 		u.User != nil || u.RawQuery != "" || u.Fragment != "" || u.Path != "" && u.Path != "/" {
-		return &access.Error{Err: errs.BadRequest, Detail: "the peer URL must have the form http://HOST:PORT, not " + errs.Quote(s),
-			Hint: "use the address where the other members can reach the new one, such as http://10.0.0.4:12379"}
+		return &access.Error{
+			Err:    errs.BadRequest,
+			Detail: "the peer URL must have the form http://HOST:PORT, not " + errs.Quote(s),
+			Hint:   "use the address where the other members can reach the new one, such as http://10.0.0.4:12379",
+		}
 	}
 	return nil
 }

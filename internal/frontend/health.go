@@ -60,8 +60,14 @@ type Probes struct {
 
 // needsMajority maps the path of each health check to whether the check fails without a majority.
 var needsMajority = map[string]bool{
-	"/health": true, "/readyz": true, "/readyz/linearizable_read": true, "/readyz/non_learner": true,
-	"/livez": false, "/livez/serializable_read": false, "/readyz/serializable_read": false, "/readyz/data_corruption": false,
+	"/health":                   true,
+	"/readyz":                   true,
+	"/readyz/linearizable_read": true,
+	"/readyz/non_learner":       true,
+	"/livez":                    false,
+	"/livez/serializable_read":  false,
+	"/readyz/serializable_read": false,
+	"/readyz/data_corruption":   false,
 }
 
 // Serve responds to r if it is a health check, and reports whether it is one.

@@ -55,14 +55,18 @@ var suites = []suite{
 	{name: "kubernetes", module: "k8s.io/apiserver", packages: []string{"pkg/storage/etcd3"}, seam: kubernetes},
 	{name: "cacher", module: "k8s.io/apiserver", packages: []string{"pkg/storage/cacher"}, seam: kubernetes},
 	{
-		name: "etcdctl", module: "go.etcd.io/etcd/tests/v3", packages: []string{"common"},
-		args: []string{"-tags=e2e"}, programs: []string{"go.etcd.io/etcd/etcdctl/v3"},
+		name:     "etcdctl",
+		module:   "go.etcd.io/etcd/tests/v3",
+		packages: []string{"common"},
+		args:     []string{"-tags=e2e"},
+		programs: []string{"go.etcd.io/etcd/etcdctl/v3"},
 		seam: []edit{ // these tests start etcd with JWT, although they are about something else
 			{file: "common/auth_test.go", old: "ClusterSize: 1, AuthToken: defaultAuthToken}))", new: "ClusterSize: 1}))"},
 		},
 	},
 	{
-		name: "clients", module: "go.etcd.io/etcd/tests/v3",
+		name:   "clients",
+		module: "go.etcd.io/etcd/tests/v3",
 		packages: []string{
 			"integration/clientv3/concurrency", "integration/clientv3/experimental/recipes", "integration/clientv3/lease",
 			"integration/clientv3/watch", "integration/clientv3/naming", "integration/clientv3",
@@ -72,8 +76,9 @@ var suites = []suite{
 			{file: integration, old: "c := &Cluster{Cfg: cfg}", new: "pontoon = node.Start(t)\n\tc := &Cluster{Cfg: cfg}"},
 			{file: integration, old: "c.WaitMembersMatch(t, c.ProtoMembers())"}, // Pontoon has other members
 			{
-				file: integration, old: "go m.GRPCServer.Serve(m.GRPCListener)",
-				new: "m.ServerClosers = append(m.ServerClosers, node.Forward(m.GRPCListener, pontoon))",
+				file: integration,
+				old:  "go m.GRPCServer.Serve(m.GRPCListener)",
+				new:  "m.ServerClosers = append(m.ServerClosers, node.Forward(m.GRPCListener, pontoon))",
 			},
 			{file: integration, old: "import (", new: "import (\n\t\"pontoon/tests/etcd/node\""},
 		},

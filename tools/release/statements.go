@@ -46,9 +46,11 @@ func (r *release) writeBOM(programs map[string]string) error {
 	}
 	slices.SortFunc(parts, func(a, b component) int { return cmp.Compare(a.PURL, b.PURL) })
 	return r.writeJSON("sbom.json", map[string]any{
-		"bomFormat": "CycloneDX", "specVersion": "1.6", "version": 1,
-		"metadata":   map[string]any{"component": module("application", r.module, r.version)},
-		"components": slices.Compact(parts),
+		"bomFormat":   "CycloneDX",
+		"specVersion": "1.6",
+		"version":     1,
+		"metadata":    map[string]any{"component": module("application", r.module, r.version)},
+		"components":  slices.Compact(parts),
 	})
 }
 

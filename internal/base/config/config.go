@@ -428,9 +428,11 @@ func (c *Config) checkUnits() error {
 // CommonFlags returns the flags that should be the same on all members, keyed by name.
 func (c *Config) CommonFlags() map[string]string {
 	return map[string]string{
-		"heartbeat": c.TickInterval.String(), "election-ticks": strconv.Itoa(c.ElectionTicks),
+		"heartbeat":       c.TickInterval.String(),
+		"election-ticks":  strconv.Itoa(c.ElectionTicks),
 		"max-value-bytes": (*byteSize)(&c.MaxValueBytes).String(),
-		"listen-etcd":     c.ListenEtcd, "listen-health": c.ListenHealth,
+		"listen-etcd":     c.ListenEtcd,
+		"listen-health":   c.ListenHealth,
 	}
 }
 

@@ -183,8 +183,10 @@ func (s etcdSettings) isSet(name string) bool {
 func (s etcdSettings) translate(c *Config) ([]string, error) {
 	c.Name = cmp.Or(s["name"], "default")
 	flags := map[string]string{
-		"data-dir": cmp.Or(s["data-dir"], c.Name+".etcd"), "cluster-token": cmp.Or(s["initial-cluster-token"], "etcd-cluster"),
-		"log-format": s["log-format"], "log-level": s["log-level"],
+		"data-dir":      cmp.Or(s["data-dir"], c.Name+".etcd"),
+		"cluster-token": cmp.Or(s["initial-cluster-token"], "etcd-cluster"),
+		"log-format":    s["log-format"],
+		"log-level":     s["log-level"],
 	}
 	if slices.Contains([]string{"dpanic", "panic", "fatal"}, s["log-level"]) {
 		flags["log-level"] = "error"

@@ -199,8 +199,14 @@ func unknown(code api.Code, title, text, hint string) error {
 }
 
 func declare(code api.Code, outcome api.Outcome, title, text, hint string) error {
-	d := &declared{text, api.Error{Type: "urn:pontoon:error:" + string(code), Title: title, Status: code.Status(),
-		Code: code, Outcome: outcome, Hint: hint}}
+	d := &declared{text, api.Error{
+		Type:    "urn:pontoon:error:" + string(code),
+		Title:   title,
+		Status:  code.Status(),
+		Code:    code,
+		Outcome: outcome,
+		Hint:    hint,
+	}}
 	all = append(all, d)
 	return d
 }

@@ -296,9 +296,12 @@ func (p *certificates) buildTLS(c *Config) error {
 	clients.AppendCertsFromPEM(p.clientAuthorities) // none without a secret
 	p.leaf = pair.Leaf
 	p.clients = &tls.Config{
-		MinVersion: max(c.MinTLS, tls.VersionTLS12), CipherSuites: cipherSuites,
-		Certificates: []tls.Certificate{pair}, NextProtos: []string{"h2", "http/1.1"},
-		ClientCAs: clients, ClientAuth: tls.VerifyClientCertIfGiven,
+		MinVersion:   max(c.MinTLS, tls.VersionTLS12),
+		CipherSuites: cipherSuites,
+		Certificates: []tls.Certificate{pair},
+		NextProtos:   []string{"h2", "http/1.1"},
+		ClientCAs:    clients,
+		ClientAuth:   tls.VerifyClientCertIfGiven,
 	}
 	if c.CipherSuites != nil {
 		p.clients.CipherSuites = c.CipherSuites
@@ -309,8 +312,11 @@ func (p *certificates) buildTLS(c *Config) error {
 		p.clients.ClientAuth = tls.RequireAndVerifyClientCert
 	}
 	p.peers = &tls.Config{
-		MinVersion: tls.VersionTLS13, Certificates: []tls.Certificate{pair}, RootCAs: pool,
-		ClientCAs: pool, ClientAuth: tls.RequireAndVerifyClientCert,
+		MinVersion:   tls.VersionTLS13,
+		Certificates: []tls.Certificate{pair},
+		RootCAs:      pool,
+		ClientCAs:    pool,
+		ClientAuth:   tls.RequireAndVerifyClientCert,
 	}
 	return nil
 }
@@ -333,8 +339,10 @@ func (p *certificates) verify(now time.Time, forPeers bool) error {
 		intermediates.AddCert(c)
 	}
 	_, err := p.leaf.Verify(x509.VerifyOptions{
-		Roots: p.peers.RootCAs, Intermediates: intermediates, CurrentTime: now,
-		KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth},
+		Roots:         p.peers.RootCAs,
+		Intermediates: intermediates,
+		CurrentTime:   now,
+		KeyUsages:     []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth},
 	})
 	if err != nil {
 		return fmt.Errorf("other members would reject the certificate: %w; use one from a trusted authority with the "+
@@ -366,7 +374,8 @@ func (id *Identity) ClientPortTLS() *tls.Config {
 func (id *Identity) Trusts(s *tls.ConnectionState) bool {
 	now := time.Now()
 	roots := x509.VerifyOptions{
-		Roots: id.current.Load().clients.ClientCAs, KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageAny},
+		Roots:     id.current.Load().clients.ClientCAs,
+		KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageAny},
 	}
 	return slices.ContainsFunc(s.VerifiedChains, func(chain []*x509.Certificate) bool {
 		_, err := chain[len(chain)-1].Verify(roots)

@@ -53,9 +53,14 @@ type acceptResult struct {
 // unauthenticated clients can cause any number of these, so limit their rate.
 func Listen(l net.Listener, config *tls.Config, plain bool, maxHandshakes int, log *zap.Logger) *Listener {
 	t := &Listener{
-		Listener: l, config: config, plain: plain, log: log, maxHandshakes: max(maxHandshakes, 1),
-		computing: make(chan struct{}, runtime.GOMAXPROCS(0)),
-		ready:     make(chan acceptResult), closed: make(chan struct{}),
+		Listener:      l,
+		config:        config,
+		plain:         plain,
+		log:           log,
+		maxHandshakes: max(maxHandshakes, 1),
+		computing:     make(chan struct{}, runtime.GOMAXPROCS(0)),
+		ready:         make(chan acceptResult),
+		closed:        make(chan struct{}),
 	}
 	t.mu.open = map[*trackedConn]struct{}{}
 	return t

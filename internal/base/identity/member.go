@@ -29,9 +29,16 @@ func OfMember(c *config.Config, log *zap.Logger) (clients, peers *Identity, err 
 			log.Warn("every user of this machine can read the private key of a certificate; chmod 600 " + files.Key)
 		}
 		id, err := Open(Config{
-			SecretFile: c.SecretFile, Certificate: files, Dir: filepath.Join(c.DataDir, "tls", dir),
-			URI: secret.MemberURI(c.ClusterToken, c.ID), Hosts: hosts(c), ForPeers: dir == "", Log: log,
-			NeedsClientCert: c.AsEtcd, MinTLS: c.MinTLS, CipherSuites: c.CipherSuites,
+			SecretFile:      c.SecretFile,
+			Certificate:     files,
+			Dir:             filepath.Join(c.DataDir, "tls", dir),
+			URI:             secret.MemberURI(c.ClusterToken, c.ID),
+			Hosts:           hosts(c),
+			ForPeers:        dir == "",
+			Log:             log,
+			NeedsClientCert: c.AsEtcd,
+			MinTLS:          c.MinTLS,
+			CipherSuites:    c.CipherSuites,
 		})
 		if err != nil {
 			return nil, fmt.Errorf("%w: %w", config.ErrUsage, err)

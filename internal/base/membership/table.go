@@ -160,9 +160,18 @@ func (m *Table) Current(id uint64) (Member, bool) {
 //
 // A replacement is a single change, so only an operator can remove a member without adding a successor.
 func (m *Table) Replacement(old Member, instanceID uint64) TableChange {
-	return TableChange{Version: ChangeVersion, Op: OpRemove, Member: Member{ID: old.ID}, Successor: &Member{
-		ID: m.NextID(), PeerURLs: old.PeerURLs, Learner: true, Promote: !old.Learner || old.Promote, InstanceID: instanceID,
-	}}
+	return TableChange{
+		Version: ChangeVersion,
+		Op:      OpRemove,
+		Member:  Member{ID: old.ID},
+		Successor: &Member{
+			ID:         m.NextID(),
+			PeerURLs:   old.PeerURLs,
+			Learner:    true,
+			Promote:    !old.Learner || old.Promote,
+			InstanceID: instanceID,
+		},
+	}
 }
 
 // IsRemoved reports whether this ID was removed, which is permanent.

@@ -54,8 +54,12 @@ func revisionKey(revision, change int64) []byte {
 // KeyValue converts an entry to etcd's format. The key and the value are not copied, and must not be changed.
 func KeyValue(e *kv.Entry) *mvccpb.KeyValue {
 	return &mvccpb.KeyValue{
-		Key: KeyBytes(e.Key), Value: e.Value, Lease: e.Lease,
-		CreateRevision: e.CreateRevision, ModRevision: e.ModRevision, Version: e.Version,
+		Key:            KeyBytes(e.Key),
+		Value:          e.Value,
+		Lease:          e.Lease,
+		CreateRevision: e.CreateRevision,
+		ModRevision:    e.ModRevision,
+		Version:        e.Version,
 	}
 }
 

@@ -170,10 +170,18 @@ func readChange(loader *kv.Loader, revision int64, key, value []byte) error {
 	if !deleted && e.ModRevision != int64(binary.BigEndian.Uint64(key)) {
 		return fmt.Errorf("key %.100q is damaged; create a snapshot on another member", e.Key)
 	}
-	err := loader.Add(&kv.Event{Revision: revision, Deleted: deleted, Entry: kv.Entry{
-		Key: string(e.Key), Value: e.Value, Lease: e.Lease,
-		CreateRevision: e.CreateRevision, ModRevision: e.ModRevision, Version: e.Version,
-	}})
+	err := loader.Add(&kv.Event{
+		Revision: revision,
+		Deleted:  deleted,
+		Entry: kv.Entry{
+			Key:            string(e.Key),
+			Value:          e.Value,
+			Lease:          e.Lease,
+			CreateRevision: e.CreateRevision,
+			ModRevision:    e.ModRevision,
+			Version:        e.Version,
+		},
+	})
 	if err != nil {
 		return fmt.Errorf("key %.100q: %w; delete it, compact etcd's history, and create a new snapshot", e.Key, err)
 	}

@@ -18,8 +18,10 @@ import (
 // Grant converts an etcd permission. A range that matches a prefix exactly becomes a prefix grant.
 func Grant(p *authpb.Permission) kv.Grant {
 	g := kv.Grant{
-		Prefix: string(p.Key), End: string(p.RangeEnd),
-		Write: p.PermType != authpb.Permission_READ, WriteOnly: p.PermType == authpb.Permission_WRITE,
+		Prefix:    string(p.Key),
+		End:       string(p.RangeEnd),
+		Write:     p.PermType != authpb.Permission_READ,
+		WriteOnly: p.PermType == authpb.Permission_WRITE,
 	}
 	switch {
 	case g.End == "":

@@ -79,9 +79,14 @@ type idempotencyTable struct {
 
 func newIdempotencyTable() idempotencyTable {
 	return idempotencyTable{
-		results: new(btree.Map[string, storedResult]), due: newTimers[string](), tombstoneSet: new(btree.Set[uint64]),
-		held:       usageByHolder{new(btree.Map[string, Usage])},
-		maxResults: maxResults, maxTombstones: maxTombstones, maxTickResults: maxTickResults, maxBytes: maxResultBytes,
+		results:        new(btree.Map[string, storedResult]),
+		due:            newTimers[string](),
+		tombstoneSet:   new(btree.Set[uint64]),
+		held:           usageByHolder{new(btree.Map[string, Usage])},
+		maxResults:     maxResults,
+		maxTombstones:  maxTombstones,
+		maxTickResults: maxTickResults,
+		maxBytes:       maxResultBytes,
 	}
 }
 

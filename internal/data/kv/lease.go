@@ -123,7 +123,12 @@ func (t *leases) restore(o *TxnOp, c *Command, index uint64) {
 		t.lastID = max(t.lastID, o.Lease)
 		left := o.Remaining.Milliseconds()
 		t.set(lease{
-			id: o.Lease, ttl: o.TTL.Milliseconds(), deadline: -left, index: index, expires: c.Wall + left, by: c.By,
+			id:       o.Lease,
+			ttl:      o.TTL.Milliseconds(),
+			deadline: -left,
+			index:    index,
+			expires:  c.Wall + left,
+			by:       c.By,
 		})
 	}
 }
@@ -177,7 +182,11 @@ func (t *leases) get(id int64) (Lease, bool) {
 	}
 	t.epochs.extend(&l)
 	return Lease{
-		ID: id, TTL: time.Duration(l.ttl) * time.Millisecond, Deadline: l.deadline, Expires: l.expires, Keys: l.keys,
+		ID:       id,
+		TTL:      time.Duration(l.ttl) * time.Millisecond,
+		Deadline: l.deadline,
+		Expires:  l.expires,
+		Keys:     l.keys,
 	}, true
 }
 

@@ -24,10 +24,17 @@ func SkipTo(revision int64, now time.Time) int64 {
 func Skip(to int64, key string) []Command {
 	lease := min(to, MaxRestored)
 	return []Command{
-		{Op: OpTxn, Txn: &Txn{SeparateRevisions: true, CountsOnly: true, Then: []TxnOp{
-			{Op: OpPut, Key: key, Lease: lease, TTL: time.Minute, Remaining: time.Minute},
-			{Op: OpDeleteRange, Span: SingleKey(key)},
-		}}},
+		{
+			Op: OpTxn,
+			Txn: &Txn{
+				SeparateRevisions: true,
+				CountsOnly:        true,
+				Then: []TxnOp{
+					{Op: OpPut, Key: key, Lease: lease, TTL: time.Minute, Remaining: time.Minute},
+					{Op: OpDeleteRange, Span: SingleKey(key)},
+				},
+			},
+		},
 		{Op: OpRevoke, Lease: lease},
 		{Op: OpRaise, Revision: to},
 	}

@@ -74,8 +74,11 @@ func NewStore() *State {
 // NewState returns an empty state at revision 0.
 func NewState() *State {
 	return &State{
-		items: newRecords(), leases: newLeases(), idempotency: newIdempotencyTable(), tokens: newTokens(),
-		history: history{maxEvents: maxEvents, maxSize: maxEventSize, archive: archive{minEvents: minSegment}},
+		items:       newRecords(),
+		leases:      newLeases(),
+		idempotency: newIdempotencyTable(),
+		tokens:      newTokens(),
+		history:     history{maxEvents: maxEvents, maxSize: maxEventSize, archive: archive{minEvents: minSegment}},
 	}
 }
 
@@ -232,7 +235,12 @@ func (p *Precondition) holds(e *Entry) bool {
 // zero if there is none. lease must exist, or be 0 for none.
 func (s *State) store(old *Entry, key string, value []byte, lease int64) Entry {
 	e := Entry{
-		Key: key, Value: value, ModRevision: s.revision + 1, CreateRevision: s.revision + 1, Version: 1, Lease: lease,
+		Key:            key,
+		Value:          value,
+		ModRevision:    s.revision + 1,
+		CreateRevision: s.revision + 1,
+		Version:        1,
+		Lease:          lease,
 	}
 	if old.ModRevision != 0 {
 		e.CreateRevision, e.Version = old.CreateRevision, old.Version+1

@@ -97,8 +97,12 @@ func (c *Caller) Audit(call, target string, command *kv.Command, res *kv.Result,
 		return
 	}
 	line := auditLine{
-		Time: time.Now().UTC(), Token: c.Token.Name, From: c.Addr,
-		Call: call, Target: shorten(target), Outcome: "ok",
+		Time:    time.Now().UTC(),
+		Token:   c.Token.Name,
+		From:    c.Addr,
+		Call:    call,
+		Target:  shorten(target),
+		Outcome: "ok",
 	}
 	if err != nil {
 		line.Outcome = string(errs.Find(err).Code)

@@ -26,9 +26,13 @@ type Memory struct {
 // NewMemory returns budgets of limit bytes each, except that Renewals gets half of that and Public an eighth.
 func NewMemory(limit int64) *Memory {
 	return &Memory{
-		Requests: Budget{Limit: limit}, Results: Budget{Limit: limit}, Responses: Budget{Limit: limit},
-		Streams: Budget{Limit: limit}, Calls: Budget{Limit: limit},
-		Renewals: Budget{Limit: limit / 2}, Public: Budget{Limit: limit / 8},
+		Requests:  Budget{Limit: limit},
+		Results:   Budget{Limit: limit},
+		Responses: Budget{Limit: limit},
+		Streams:   Budget{Limit: limit},
+		Calls:     Budget{Limit: limit},
+		Renewals:  Budget{Limit: limit / 2},
+		Public:    Budget{Limit: limit / 8},
 	}
 }
 

@@ -62,7 +62,8 @@ func (c stallConn) extended() net.Conn {
 }
 
 var transport = &http.Transport{
-	Proxy: http.ProxyFromEnvironment, DisableCompression: true,
+	Proxy:              http.ProxyFromEnvironment,
+	DisableCompression: true,
 	DialContext: func(ctx context.Context, network, address string) (net.Conn, error) {
 		c, err := (&net.Dialer{Timeout: stallLimit}).DialContext(ctx, network, address)
 		return stallConn{c}, err
@@ -80,8 +81,10 @@ func s3(ctx context.Context, op, name string, do func(context.Context, *minio.Cl
 	ctx, cancel := context.WithTimeout(ctx, 6*time.Hour) // for an endpoint that is extremely slow, but never stalls
 	defer cancel()
 	c, err := minio.New(u.Host, &minio.Options{
-		Secure: u.Scheme != "http", Region: cmp.Or(os.Getenv("AWS_REGION"), os.Getenv("AWS_DEFAULT_REGION")),
-		Transport: transport, MaxRetries: 3,
+		Secure:     u.Scheme != "http",
+		Region:     cmp.Or(os.Getenv("AWS_REGION"), os.Getenv("AWS_DEFAULT_REGION")),
+		Transport:  transport,
+		MaxRetries: 3,
 		Creds: credentials.NewChainCredentials([]credentials.Provider{&credentials.EnvAWS{},
 			&credentials.FileAWSCredentials{}, &credentials.IAM{Client: &http.Client{Timeout: 2 * time.Second}}}),
 	})
@@ -122,8 +125,11 @@ func listFiles(ctx context.Context, dir string) (names []string, err error) {
 // it is interrupted.
 func upload(ctx context.Context, name string, f *io.SectionReader, sum []byte) error {
 	return s3(ctx, "upload", name, func(ctx context.Context, c *minio.Client, bucket, key string) error {
-		_, err := c.PutObject(ctx, bucket, key, f, f.Size(), minio.PutObjectOptions{SendContentMd5: true,
-			DisableMultipart: f.Size() <= 4<<30, UserMetadata: map[string]string{"Sha256": hex.EncodeToString(sum)}})
+		_, err := c.PutObject(ctx, bucket, key, f, f.Size(), minio.PutObjectOptions{
+			SendContentMd5:   true,
+			DisableMultipart: f.Size() <= 4<<30,
+			UserMetadata:     map[string]string{"Sha256": hex.EncodeToString(sum)},
+		})
 		return err
 	})
 }

@@ -129,7 +129,10 @@ func ListenAll(ports []config.Endpoint, maxConns int, settings *tls.Config, plai
 // one, the connection that has been idle the longest is closed. Errors mention the flag that the address came from.
 func Listen(addr, flag string, maxConns int) (net.Listener, error) {
 	lc := net.ListenConfig{KeepAliveConfig: net.KeepAliveConfig{
-		Enable: true, Idle: 30 * time.Second, Interval: 10 * time.Second, Count: 3,
+		Enable:   true,
+		Idle:     30 * time.Second,
+		Interval: 10 * time.Second,
+		Count:    3,
 	}}
 	l, err := lc.Listen(context.Background(), "tcp", addr)
 	if err != nil {
@@ -178,8 +181,13 @@ type BoundedListener struct {
 
 func NewBoundedListener(l net.Listener, maxConns int) *BoundedListener {
 	open := &openConns{headers: access.Budget{Limit: headersPerPort}, bodies: access.Budget{Limit: bodiesPerPort}}
-	return &BoundedListener{Listener: l, Wrap: open.wrap, open: open,
-		Slots: make(chan struct{}, max(maxConns, 1)), closed: make(chan struct{})}
+	return &BoundedListener{
+		Listener: l,
+		Wrap:     open.wrap,
+		open:     open,
+		Slots:    make(chan struct{}, max(maxConns, 1)),
+		closed:   make(chan struct{}),
+	}
 }
 
 // openConns is the set of client connections.
@@ -189,8 +197,13 @@ type openConns struct {
 }
 
 func (o *openConns) wrap(conn net.Conn, release func()) net.Conn {
-	c := &Conn{SlotConn: SlotConn{Conn: conn}, headers: &o.headers, bodies: &o.bodies,
-		writing: make(chan struct{}, 1), bodiesRead: make(chan struct{}, 1)}
+	c := &Conn{
+		SlotConn:   SlotConn{Conn: conn},
+		headers:    &o.headers,
+		bodies:     &o.bodies,
+		writing:    make(chan struct{}, 1),
+		bodiesRead: make(chan struct{}, 1),
+	}
 	c.used.Store(time.Now().UnixNano())
 	c.Release = func() {
 		c.releaseHeader()

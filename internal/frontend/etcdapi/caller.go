@@ -37,7 +37,9 @@ func newCall(path, addr string, secure *tls.ConnectionState, header func(name st
 	token := cmp.Or(header(rpctypes.TokenFieldNameGRPC)...)
 	return &call{
 		Credentials: access.Credentials{
-			Authorization: authorization(token, header(rpctypes.TokenFieldNameSwagger)), TLS: secure, Addr: addr,
+			Authorization: authorization(token, header(rpctypes.TokenFieldNameSwagger)),
+			TLS:           secure,
+			Addr:          addr,
 		},
 		path:           path,
 		requiresLeader: cmp.Or(header(rpctypes.MetadataRequireLeaderKey)...) == rpctypes.MetadataHasLeader,
@@ -67,8 +69,11 @@ func authorization(token string, header []string) []string {
 func (s *Server) request(ctx context.Context) *frontend.Request {
 	c := callOf(ctx)
 	return &frontend.Request{
-		Caller: access.Caller{Credentials: c.Credentials, Access: s.access},
-		Limits: &s.limits, Context: ctx, Method: http.MethodPost, Path: c.path,
+		Caller:  access.Caller{Credentials: c.Credentials, Access: s.access},
+		Limits:  &s.limits,
+		Context: ctx,
+		Method:  http.MethodPost,
+		Path:    c.path,
 	}
 }
 

@@ -23,7 +23,11 @@ import (
 func (s *Server) members() (all []*pb.Member) {
 	for _, m := range s.node.Members() {
 		all = append(all, &pb.Member{
-			ID: m.ID, Name: m.Name, IsLearner: m.Role == api.RoleLearner, PeerURLs: m.PeerURLs, ClientURLs: m.EtcdURLs,
+			ID:         m.ID,
+			Name:       m.Name,
+			IsLearner:  m.Role == api.RoleLearner,
+			PeerURLs:   m.PeerURLs,
+			ClientURLs: m.EtcdURLs,
 		})
 	}
 	return all
@@ -68,8 +72,11 @@ func (s *Server) MemberAdd(ctx context.Context, r *pb.MemberAddRequest) (*pb.Mem
 		added, _, err = s.node.AddMember(ctx, api.MemberAdd{PeerURL: r.PeerURLs[0], Learner: r.IsLearner})
 		return err
 	})
-	return &pb.MemberAddResponse{Header: s.header(0), Members: s.members(),
-		Member: &pb.Member{ID: added.ID, PeerURLs: added.PeerURLs, IsLearner: r.IsLearner}}, err
+	return &pb.MemberAddResponse{
+		Header:  s.header(0),
+		Members: s.members(),
+		Member:  &pb.Member{ID: added.ID, PeerURLs: added.PeerURLs, IsLearner: r.IsLearner},
+	}, err
 }
 
 // MemberRemove removes a member permanently.
@@ -118,10 +125,18 @@ func (s *Server) Status(ctx context.Context, _ *pb.StatusRequest) (*pb.StatusRes
 	}
 	st := s.node.Status(ctx)
 	resp := &pb.StatusResponse{
-		Header: s.header(st.Revision), Version: version.Version, StorageVersion: version.APIVersion + ".0",
-		Leader: st.Leader, IsLearner: st.Role == api.RoleLearner, DowngradeInfo: &pb.DowngradeInfo{},
-		RaftIndex: st.CommittedIndex, RaftAppliedIndex: st.AppliedIndex, RaftTerm: st.Term,
-		DbSize: st.Sizes.DataBytes, DbSizeInUse: st.Sizes.DataBytes, DbSizeQuota: st.Sizes.MaxDataBytes,
+		Header:           s.header(st.Revision),
+		Version:          version.Version,
+		StorageVersion:   version.APIVersion + ".0",
+		Leader:           st.Leader,
+		IsLearner:        st.Role == api.RoleLearner,
+		DowngradeInfo:    &pb.DowngradeInfo{},
+		RaftIndex:        st.CommittedIndex,
+		RaftAppliedIndex: st.AppliedIndex,
+		RaftTerm:         st.Term,
+		DbSize:           st.Sizes.DataBytes,
+		DbSizeInUse:      st.Sizes.DataBytes,
+		DbSizeQuota:      st.Sizes.MaxDataBytes,
 	}
 	if err := s.node.DataLoss(); err != nil {
 		resp.Errors = append(resp.Errors, err.Error())

@@ -126,8 +126,18 @@ type Server struct {
 
 // New returns the server for the ports of etcd's API. id is the ID of this member.
 func New(id uint64, node Node, who *access.Access, l frontend.Limits, m Monitoring, log *zap.Logger) *Server {
-	s := &Server{node: node, access: who, limits: l, id: id, log: log, monitoring: m, calls: newCallMetrics(m.Registry),
-		json: map[string]jsonCall{}, progressEvery: 5 * time.Second, sendTimeout: time.Minute}
+	s := &Server{
+		node:          node,
+		access:        who,
+		limits:        l,
+		id:            id,
+		log:           log,
+		monitoring:    m,
+		calls:         newCallMetrics(m.Registry),
+		json:          map[string]jsonCall{},
+		progressEvery: 5 * time.Second,
+		sendTimeout:   time.Minute,
+	}
 	s.unidentified.Most, s.replays = maxUnidentified, make(chan struct{}, maxReplays)
 	for _, b := range []*access.Budget{&l.Memory.Responses, &l.Memory.Calls, &l.Memory.Public} {
 		b.Reclaim = func(holder string, n int64) bool { return s.closeStuck(share{b, holder}, n) }

@@ -205,7 +205,9 @@ var httpStatus = map[codes.Code]int{
 func writeError(w http.ResponseWriter, code int, st *status.Status) {
 	w.WriteHeader(code)
 	_ = json.NewEncoder(w).Encode(map[string]any{ // an error means that the client has left
-		"error": st.Message(), "code": st.Code(), "message": st.Message(),
+		"error":   st.Message(),
+		"code":    st.Code(),
+		"message": st.Message(),
 	})
 }
 
@@ -313,7 +315,10 @@ func (j *jsonStream) end(err error) {
 		return
 	}
 	_ = json.NewEncoder(j.w).Encode(map[string]any{"error": map[string]any{ // an error means that the client has left
-		"grpc_code": st.Code(), "http_code": code,
-		"message": st.Message(), "http_status": http.StatusText(code), "code": st.Code(),
+		"grpc_code":   st.Code(),
+		"http_code":   code,
+		"message":     st.Message(),
+		"http_status": http.StatusText(code),
+		"code":        st.Code(),
 	}})
 }

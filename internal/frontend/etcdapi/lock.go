@@ -58,7 +58,9 @@ func viaClient[T any](
 	detached, stop := sender.UntilRevoked(context.WithoutCancel(ctx), nil)
 	defer stop()
 	c, err := clientv3.New(clientv3.Config{
-		Endpoints: []string{"passthrough:///self"}, Context: detached, Logger: zap.NewNop(),
+		Endpoints:   []string{"passthrough:///self"},
+		Context:     detached,
+		Logger:      zap.NewNop(),
 		DialOptions: []grpc.DialOption{grpc.WithContextDialer(dial)},
 	})
 	if err != nil {

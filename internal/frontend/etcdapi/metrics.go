@@ -35,7 +35,9 @@ func newCallMetrics(reg prometheus.Registerer) callMetrics {
 		started: f.NewCounterVec(named("grpc_server_started_total", "Calls to etcd's API that have started."), labels),
 		handled: f.NewCounterVec(named("grpc_server_handled_total", "Calls to etcd's API that have ended."), append(labels, "grpc_code")),
 		seconds: f.NewHistogramVec(prometheus.HistogramOpts{
-			Name: "grpc_server_handling_seconds", Help: "Latency of unary calls to etcd's API.", Buckets: metrics.RequestSeconds,
+			Name:    "grpc_server_handling_seconds",
+			Help:    "Latency of unary calls to etcd's API.",
+			Buckets: metrics.RequestSeconds,
 		}, labels),
 		received: f.NewCounter(named("etcd_network_client_grpc_received_bytes_total", "Bytes received from gRPC clients.")),
 		sent:     f.NewCounter(named("etcd_network_client_grpc_sent_bytes_total", "Bytes sent to gRPC clients.")),

@@ -66,9 +66,15 @@ func (s *Server) applyRevisions(ctx context.Context, r *pb.TxnRequest) (*pb.TxnR
 		return nil, fmt.Errorf("%w: this call accepts only plain puts and deletes", errs.BadRequest)
 	}
 	var w txnWriter // its fields are needed only for reads
-	command := kv.Command{Op: kv.OpTxn, Txn: &kv.Txn{
-		If: comparisons(r.Compare), Then: w.ops(r.Success), SeparateRevisions: true, CountsOnly: true,
-	}}
+	command := kv.Command{
+		Op: kv.OpTxn,
+		Txn: &kv.Txn{
+			If:                comparisons(r.Compare),
+			Then:              w.ops(r.Success),
+			SeparateRevisions: true,
+			CountsOnly:        true,
+		},
+	}
 	if err := command.Validate(); err != nil {
 		return nil, fmt.Errorf("%w: %w", errs.BadRequest, err)
 	}

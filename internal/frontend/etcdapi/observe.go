@@ -32,8 +32,11 @@ func (s *Server) Leader(ctx context.Context, r *epb.LeaderRequest) (*epb.LeaderR
 // oldestKey reads the key that was created first, if the client has the right to read all candidates.
 func (s *Server) oldestKey(ctx context.Context, candidates kv.Span) (*pb.RangeResponse, error) {
 	return s.Range(ctx, &pb.RangeRequest{
-		Key: []byte(candidates.Start), RangeEnd: []byte(candidates.End),
-		Limit: 1, SortTarget: pb.RangeRequest_CREATE, SortOrder: pb.RangeRequest_ASCEND,
+		Key:        []byte(candidates.Start),
+		RangeEnd:   []byte(candidates.End),
+		Limit:      1,
+		SortTarget: pb.RangeRequest_CREATE,
+		SortOrder:  pb.RangeRequest_ASCEND,
 	})
 }
 

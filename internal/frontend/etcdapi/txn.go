@@ -197,8 +197,10 @@ func compare(c *pb.Compare) []kv.Compare {
 		out.Key, out.Span = "", spanOf(c.Key, c.RangeEnd)
 	}
 	out.Op = map[pb.Compare_CompareResult]kv.CompareOp{
-		pb.Compare_EQUAL: kv.Equal, pb.Compare_NOT_EQUAL: kv.NotEqual,
-		pb.Compare_LESS: kv.Less, pb.Compare_GREATER: kv.Greater,
+		pb.Compare_EQUAL:     kv.Equal,
+		pb.Compare_NOT_EQUAL: kv.NotEqual,
+		pb.Compare_LESS:      kv.Less,
+		pb.Compare_GREATER:   kv.Greater,
 	}[c.Result]
 	switch c.Target {
 	case pb.Compare_VERSION:
@@ -227,8 +229,12 @@ func (w *txnWriter) ops(requests []*pb.RequestOp) (ops []kv.TxnOp) {
 				ops = append(ops, kv.TxnOp{Op: kv.OpGet, Span: kv.SingleKey(string(r.Key))})
 			}
 			ops = append(ops, kv.TxnOp{
-				Op: kv.OpPut, Key: string(r.Key), Value: r.Value, Lease: r.Lease,
-				KeepValue: r.IgnoreValue, KeepLease: r.IgnoreLease,
+				Op:        kv.OpPut,
+				Key:       string(r.Key),
+				Value:     r.Value,
+				Lease:     r.Lease,
+				KeepValue: r.IgnoreValue,
+				KeepLease: r.IgnoreLease,
 			})
 		case *pb.RequestOp_RequestDeleteRange:
 			span := spanOf(o.RequestDeleteRange.Key, o.RequestDeleteRange.RangeEnd)
@@ -237,9 +243,14 @@ func (w *txnWriter) ops(requests []*pb.RequestOp) (ops []kv.TxnOp) {
 			}
 			ops = append(ops, kv.TxnOp{Op: kv.OpDeleteRange, Span: span})
 		case *pb.RequestOp_RequestTxn:
-			ops = append(ops, kv.TxnOp{Op: kv.OpTxn, Txn: &kv.Txn{
-				If: comparisons(o.RequestTxn.Compare), Then: w.ops(o.RequestTxn.Success), Else: w.ops(o.RequestTxn.Failure),
-			}})
+			ops = append(ops, kv.TxnOp{
+				Op: kv.OpTxn,
+				Txn: &kv.Txn{
+					If:   comparisons(o.RequestTxn.Compare),
+					Then: w.ops(o.RequestTxn.Success),
+					Else: w.ops(o.RequestTxn.Failure),
+				},
+			})
 		}
 	}
 	return ops
@@ -247,7 +258,9 @@ func (w *txnWriter) ops(requests []*pb.RequestOp) (ops []kv.TxnOp) {
 
 func (w *txnWriter) get(r *pb.RangeRequest) kv.TxnOp {
 	o := kv.TxnOp{
-		Op: kv.OpGet, Span: spanOf(r.Key, r.RangeEnd), Limit: kv.AllTxnItems,
+		Op:       kv.OpGet,
+		Span:     spanOf(r.Key, r.RangeEnd),
+		Limit:    kv.AllTxnItems,
 		KeysOnly: r.KeysOnly && r.SortTarget != pb.RangeRequest_VALUE,
 	}
 	switch {

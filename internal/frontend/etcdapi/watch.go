@@ -157,8 +157,13 @@ func (ws *watchStream) create(r *pb.WatchCreateRequest) {
 	}
 	span := spanOf(r.Key, r.RangeEnd)
 	w := &oneWatch{
-		id: r.WatchId, start: r.StartRevision, memory: watchBytes + int64(len(span.Start)+len(span.End)), quiet: true,
-		prev: r.PrevKv, fragment: r.Fragment, progress: r.ProgressNotify,
+		id:       r.WatchId,
+		start:    r.StartRevision,
+		memory:   watchBytes + int64(len(span.Start)+len(span.End)),
+		quiet:    true,
+		prev:     r.PrevKv,
+		fragment: r.Fragment,
+		progress: r.ProgressNotify,
 	}
 	w.filter.Spans = []kv.Span{span}
 	w.filter.NoPuts = slices.Contains(r.Filters, pb.WatchCreateRequest_NOPUT)
@@ -180,8 +185,11 @@ func (ws *watchStream) create(r *pb.WatchCreateRequest) {
 	}
 	if err != nil {
 		ws.send(&pb.WatchResponse{
-			Header: ws.s.header(h.Revision()), WatchId: noWatch,
-			Created: true, Canceled: true, CancelReason: err.Error(),
+			Header:       ws.s.header(h.Revision()),
+			WatchId:      noWatch,
+			Created:      true,
+			Canceled:     true,
+			CancelReason: err.Error(),
 		})
 		return
 	}
@@ -360,11 +368,14 @@ func (ws *watchStream) replay(w *oneWatch) (more bool) {
 		return ws.deliver(w, messages) // there may be newer changes
 	case errors.Is(err, errs.Compacted):
 		ws.end(w, &pb.WatchResponse{
-			Header: ws.s.header(h.Revision()), CompactRevision: h.Compacted() + 1, CancelReason: rpctypes.ErrCompacted.Error(),
+			Header:          ws.s.header(h.Revision()),
+			CompactRevision: h.Compacted() + 1,
+			CancelReason:    rpctypes.ErrCompacted.Error(),
 		})
 	case errors.Is(err, errs.TooManyWatches):
 		ws.end(w, &pb.WatchResponse{
-			Header: ws.s.header(w.cursor.Delivered()), CancelReason: rpctypes.ErrGRPCRequestTooManyRequests.Error(),
+			Header:       ws.s.header(w.cursor.Delivered()),
+			CancelReason: rpctypes.ErrGRPCRequestTooManyRequests.Error(),
 		})
 	default:
 		ws.fail(err)
@@ -428,7 +439,11 @@ func (ws *watchStream) split(w *oneWatch, encode encoder, events iter.Seq[*kv.Ev
 	message := func(first int) *eventMessage {
 		return &eventMessage{
 			WatchResponse: &pb.WatchResponse{Header: header, WatchId: w.id},
-			events:        events, first: first, next: first, prev: w.prev, encode: encode,
+			events:        events,
+			first:         first,
+			next:          first,
+			prev:          w.prev,
+			encode:        encode,
 		}
 	}
 	m := message(0)

@@ -146,11 +146,16 @@ func (a *httpAPI) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		defer c.endOnConn()
 	}
 	credentials := access.Credentials{
-		Authorization: r.Header["Authorization"], TLS: conns.TLSState(r.Context()), Addr: r.RemoteAddr,
+		Authorization: r.Header["Authorization"],
+		TLS:           conns.TLSState(r.Context()),
+		Addr:          r.RemoteAddr,
 	}
 	c.req = frontend.Request{
-		Caller: access.Caller{Credentials: credentials, Access: a.access},
-		Limits: &a.l, Context: r.Context(), Deadline: c.start.Add(a.l.DefaultTimeout), Method: r.Method,
+		Caller:   access.Caller{Credentials: credentials, Access: a.access},
+		Limits:   &a.l,
+		Context:  r.Context(),
+		Deadline: c.start.Add(a.l.DefaultTimeout),
+		Method:   r.Method,
 	}
 	if stream != nil {
 		defer c.holdStream()()

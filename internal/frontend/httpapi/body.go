@@ -49,8 +49,11 @@ func (c *Call) reserveBody(n int) error {
 		if err := budget.CheckGrowth(c.req.Holder(), c.bodyBytes, int64(n)); err != nil {
 			return err
 		}
-		return &httpError{err: errs.Overloaded, detail: "request bodies on this member have reached the limit of " +
-			strconv.FormatInt(budget.Limit, 10) + " bytes"}
+		return &httpError{
+			err: errs.Overloaded,
+			detail: "request bodies on this member have reached the limit of " +
+				strconv.FormatInt(budget.Limit, 10) + " bytes",
+		}
 	}
 	c.bodyBytes += int64(n)
 	return nil

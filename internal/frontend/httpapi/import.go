@@ -180,8 +180,11 @@ func (im *importer) onePiece() error {
 	limit := im.c.api.l.MaxTxnBytes
 	body, err := im.c.readBody(nil, limit)
 	if errors.Is(err, errs.TooLarge) {
-		return &httpError{err: err, hint: "split the import into several requests; " +
-			"without atomic=true and an Idempotency-Key, its length is not limited"}
+		return &httpError{
+			err: err,
+			hint: "split the import into several requests; " +
+				"without atomic=true and an Idempotency-Key, its length is not limited",
+		}
 	}
 	if err != nil {
 		return err
@@ -329,8 +332,11 @@ func (im *importer) withoutLease(refused error) error {
 		return im.failed(refused)
 	}
 	ref := k.refs[i]
-	bad := &httpError{err: refused, line: int(ref.line),
-		detail: lineText(ref.line) + ": the lease " + strconv.FormatInt(k.ops[i].Lease, 10) + " does not exist"}
+	bad := &httpError{
+		err:    refused,
+		line:   int(ref.line),
+		detail: lineText(ref.line) + ": the lease " + strconv.FormatInt(k.ops[i].Lease, 10) + " does not exist",
+	}
 	if !im.streams {
 		return bad
 	}

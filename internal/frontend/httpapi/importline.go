@@ -56,8 +56,11 @@ func (r *entryReader) next() (e importEntry, err error) {
 		r.json = jsonReader{data: line, line: r.line, path: r.json.path[:0]}
 		switch {
 		case errors.Is(err, errLineTooLong):
-			return e, &httpError{err: errs.TooLarge, detail: lineText(r.line) + " exceeds the limit of " +
-				strconv.Itoa(r.lines.limit) + " bytes"}
+			return e, &httpError{
+				err: errs.TooLarge,
+				detail: lineText(r.line) + " exceeds the limit of " +
+					strconv.Itoa(r.lines.limit) + " bytes",
+			}
 		case err != nil:
 			return e, err
 		case blank(line):
@@ -225,7 +228,13 @@ func (e *importEntry) op(create bool) kv.TxnOp {
 		return kv.TxnOp{Op: kv.OpDeleteRange, Span: kv.SingleKey(e.key)}
 	}
 	return kv.TxnOp{
-		Op: kv.OpPut, Key: e.key, Value: e.value, TTL: e.ttl, Lease: e.lease, Remaining: e.left, CreateOnly: create,
+		Op:         kv.OpPut,
+		Key:        e.key,
+		Value:      e.value,
+		TTL:        e.ttl,
+		Lease:      e.lease,
+		Remaining:  e.left,
+		CreateOnly: create,
 	}
 }
 

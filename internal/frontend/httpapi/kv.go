@@ -145,7 +145,12 @@ func (c *Call) ParsePut() (kv.Command, error) {
 		return kv.Command{}, err
 	}
 	return kv.Command{
-		Op: kv.OpPut, Key: key, Value: *c.value, If: c.opt.check, TTL: c.opt.ttl, Lease: c.opt.lease,
+		Op:             kv.OpPut,
+		Key:            key,
+		Value:          *c.value,
+		If:             c.opt.check,
+		TTL:            c.opt.ttl,
+		Lease:          c.opt.lease,
 		IdempotencyKey: c.idempotencyKey(*c.value),
 	}, nil
 }
@@ -241,8 +246,11 @@ func (c *Call) preconditionFailed(res *kv.Result) error {
 		return &httpError{err: errs.Precondition, detail: "the precondition does not hold: the key does not exist"}
 	}
 	setRevisions(c.w.Header(), mod, res.Revision)
-	return &httpError{err: errs.Precondition, current: mod,
-		detail: "the precondition does not hold: the key is at revision " + strconv.FormatInt(mod, 10)}
+	return &httpError{
+		err:     errs.Precondition,
+		current: mod,
+		detail:  "the precondition does not hold: the key is at revision " + strconv.FormatInt(mod, 10),
+	}
 }
 
 // idempotencyKey returns the idempotency key of the request with a fingerprint, or nil without the header. The
@@ -275,8 +283,15 @@ func (c *Call) idempotencyKey(body []byte) *kv.IdempotencyKey {
 
 // apiEntry converts an entry with its value, which is not copied.
 func apiEntry(e *kv.Entry) api.Entry {
-	a := api.Entry{Key: e.Key, Value: e.Value, CreateRevision: e.CreateRevision, ModRevision: e.ModRevision,
-		Version: e.Version, Lease: e.Lease, Expires: unixMilli(e.Expires)}
+	a := api.Entry{
+		Key:            e.Key,
+		Value:          e.Value,
+		CreateRevision: e.CreateRevision,
+		ModRevision:    e.ModRevision,
+		Version:        e.Version,
+		Lease:          e.Lease,
+		Expires:        unixMilli(e.Expires),
+	}
 	if a.Value == nil {
 		a.Value = []byte{} // nil would be omitted
 	}

@@ -19,8 +19,11 @@ import (
 func (c *Call) leaseID() (int64, error) {
 	id, ok := parseLeaseID(c.req.Target)
 	if !ok {
-		return 0, &httpError{err: errs.BadRequest, detail: "invalid lease ID " + errs.Quote(c.req.Target),
-			hint: "a lease ID is a decimal number without leading zeros, as returned by POST /v1/leases"}
+		return 0, &httpError{
+			err:    errs.BadRequest,
+			detail: "invalid lease ID " + errs.Quote(c.req.Target),
+			hint:   "a lease ID is a decimal number without leading zeros, as returned by POST /v1/leases",
+		}
 	}
 	return id, nil
 }
@@ -159,8 +162,13 @@ func (c *Call) revokeLease() error {
 }
 
 func apiLease(l *frontend.LeaseInfo) api.Lease {
-	a := api.Lease{ID: strconv.FormatInt(l.ID, 10), TTL: l.TTL.String(), Remaining: l.Remaining.String(),
-		Keys: []string{}, KeyCount: l.Lease.Keys}
+	a := api.Lease{
+		ID:        strconv.FormatInt(l.ID, 10),
+		TTL:       l.TTL.String(),
+		Remaining: l.Remaining.String(),
+		Keys:      []string{},
+		KeyCount:  l.Lease.Keys,
+	}
 	for _, key := range l.Keys {
 		if utf8.ValidString(key) {
 			a.Keys = append(a.Keys, key)

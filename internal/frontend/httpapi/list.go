@@ -76,8 +76,15 @@ func (c *Call) readView(f func(*kv.View)) error {
 
 func (c *Call) listQuery() kv.Query {
 	o := &c.opt
-	return kv.Query{Span: o.span, Reverse: o.isOn(optReverse), Delimiter: o.delimiter, Prefix: o.prefix,
-		Limit: cmp.Or(o.limit, defaultLimit), MaxBytes: maxPageBytes, KeysOnly: o.isOn(optKeys)}
+	return kv.Query{
+		Span:      o.span,
+		Reverse:   o.isOn(optReverse),
+		Delimiter: o.delimiter,
+		Prefix:    o.prefix,
+		Limit:     cmp.Or(o.limit, defaultLimit),
+		MaxBytes:  maxPageBytes,
+		KeysOnly:  o.isOn(optKeys),
+	}
 }
 
 // continueWalk applies the position and the revision of the cursor in after=.
@@ -173,8 +180,11 @@ func listEntry(e *kv.Entry, keysOnly bool) api.Entry {
 func (c *Call) deleteRange() error {
 	switch everything := c.opt.span == (kv.Span{}); {
 	case everything && !c.opt.isOn(optAll):
-		return &httpError{err: errs.BadRequest, detail: "refusing to delete all keys: prefix, start or end is missing",
-			hint: "set one of them, or use all=true to delete all keys"}
+		return &httpError{
+			err:    errs.BadRequest,
+			detail: "refusing to delete all keys: prefix, start or end is missing",
+			hint:   "set one of them, or use all=true to delete all keys",
+		}
 	case !everything && c.opt.isOn(optAll):
 		return badRequest("query option all cannot be combined with prefix, start or end")
 	}

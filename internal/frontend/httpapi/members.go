@@ -27,8 +27,11 @@ func (c *Call) memberID() (uint64, error) {
 	}
 	id, ok := parseMemberID(c.req.Target)
 	if !ok {
-		return 0, &httpError{err: errs.BadRequest, detail: "invalid member ID " + errs.Quote(c.req.Target),
-			hint: "a member ID is a decimal number without leading zeros; GET /v1/members lists the IDs"}
+		return 0, &httpError{
+			err:    errs.BadRequest,
+			detail: "invalid member ID " + errs.Quote(c.req.Target),
+			hint:   "a member ID is a decimal number without leading zeros; GET /v1/members lists the IDs",
+		}
 	}
 	return id, nil
 }
@@ -43,8 +46,12 @@ func (c *Call) classicMemberID() (uint64, error) {
 	if ok {
 		return id, nil
 	}
-	return 0, &httpError{err: errs.BadRequest, firstLine: "Failed on " + c.r.Method,
-		detail: "the path is not a member ID", hint: c.classicHint(key, "{id}")}
+	return 0, &httpError{
+		err:       errs.BadRequest,
+		firstLine: "Failed on " + c.r.Method,
+		detail:    "the path is not a member ID",
+		hint:      c.classicHint(key, "{id}"),
+	}
 }
 
 // classicHint names the requests that are meant by one of raftexample's calls: one for a key, the other for a member.
@@ -129,8 +136,11 @@ func (c *Call) checkNoKey(ctx context.Context) error {
 	case err != nil:
 		return &httpError{err: err, outcome: api.OutcomeNotApplied}
 	}
-	return &httpError{err: errs.AmbiguousPath, hint: c.classicHint(key, key),
-		detail: "there is a key with this name, but " + c.r.Method + " /" + key + " changes the members"}
+	return &httpError{
+		err:    errs.AmbiguousPath,
+		hint:   c.classicHint(key, key),
+		detail: "there is a key with this name, but " + c.r.Method + " /" + key + " changes the members",
+	}
 }
 
 func (c *Call) listMembers() error {

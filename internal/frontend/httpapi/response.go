@@ -56,8 +56,11 @@ func (c *Call) releaseResponse() {
 }
 
 func (c *Call) responseLimitError() error {
-	return &httpError{err: errs.Overloaded, detail: "responses on this member have reached the limit of " +
-		strconv.FormatInt(c.api.l.Memory.Responses.Limit, 10) + " bytes"}
+	return &httpError{
+		err: errs.Overloaded,
+		detail: "responses on this member have reached the limit of " +
+			strconv.FormatInt(c.api.l.Memory.Responses.Limit, 10) + " bytes",
+	}
 }
 
 // countResponse is reserveResponse for the result of a command, which can no longer be rejected. Check

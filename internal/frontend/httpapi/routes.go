@@ -205,9 +205,20 @@ func (c *Call) noSuchPath(path string) error {
 
 // otherNames has names that other stores use for similar calls, with or without /v1.
 var otherNames = map[string]string{
-	"health": "/readyz", "healthz": "/readyz", "ready": "/readyz", "live": "/livez", "ping": "/livez",
-	"version": "/v1/status", "debug": "/v1/status", "cluster": "/v1/members", "nodes": "/v1/members",
-	"keys": "/v1/kv", "snapshot": "/v1/kv", "session": "/v1/leases", "transaction": "/v1/txn", "ui": "/ui/",
+	"health":      "/readyz",
+	"healthz":     "/readyz",
+	"ready":       "/readyz",
+	"live":        "/livez",
+	"ping":        "/livez",
+	"version":     "/v1/status",
+	"debug":       "/v1/status",
+	"cluster":     "/v1/members",
+	"nodes":       "/v1/members",
+	"keys":        "/v1/kv",
+	"snapshot":    "/v1/kv",
+	"session":     "/v1/leases",
+	"transaction": "/v1/txn",
+	"ui":          "/ui/",
 }
 
 // suggestPath returns the path that the user may have meant: one with the same name elsewhere, or one with the same
@@ -228,8 +239,12 @@ func (a *httpAPI) suggestPath(path string) string {
 
 // badMethod returns the error that lists the methods for the path.
 func (c *Call) badMethod() error {
-	ref := &httpError{err: errs.MethodNotAllowed, allow: c.route.allow, detail: c.route.path + " accepts " + c.route.allow +
-		", not " + errs.Quote(c.r.Method)}
+	ref := &httpError{
+		err:   errs.MethodNotAllowed,
+		allow: c.route.allow,
+		detail: c.route.path + " accepts " + c.route.allow +
+			", not " + errs.Quote(c.r.Method),
+	}
 	if c.r.Method == http.MethodPost && c.route.path == "/v1/kv/{key}" {
 		ref.hint = "write a key with PUT: curl -X PUT -d VALUE …"
 	}
@@ -251,8 +266,11 @@ func kvPath(key string) string {
 func decodeKey(raw string) (string, error) {
 	key, err := url.PathUnescape(raw)
 	if err != nil {
-		return "", &httpError{err: errs.BadRequest, detail: "the path is not valid percent-encoding: " + err.Error(),
-			hint: "write a percent sign as %25"}
+		return "", &httpError{
+			err:    errs.BadRequest,
+			detail: "the path is not valid percent-encoding: " + err.Error(),
+			hint:   "write a percent sign as %25",
+		}
 	}
 	return key, nil
 }
@@ -266,8 +284,11 @@ func (c *Call) key() (string, error) {
 	case key == "":
 		return "", errs.EmptyKey
 	case len(key) > c.api.l.MaxKeyBytes:
-		return "", &httpError{err: errs.KeyTooLong, detail: "the key has " + strconv.Itoa(len(key)) +
-			" bytes; the limit is " + strconv.Itoa(c.api.l.MaxKeyBytes)}
+		return "", &httpError{
+			err: errs.KeyTooLong,
+			detail: "the key has " + strconv.Itoa(len(key)) +
+				" bytes; the limit is " + strconv.Itoa(c.api.l.MaxKeyBytes),
+		}
 	}
 	return key, nil
 }

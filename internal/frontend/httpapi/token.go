@@ -44,8 +44,13 @@ func (c *Call) changeToken(command kv.Command) (kv.Result, error) {
 func (c *Call) readToken() (*kv.Token, error) {
 	t := &kv.Token{}
 	_, err := c.readObject(map[string]any{
-		"name": &t.Name, "grants": &t.Rights.Grants, "cluster": &t.Rights.Cluster, "tokens": &t.Rights.Tokens,
-		"ttl": &t.TTL, "max_bytes": &t.Limits.Bytes, "max_keys": &t.Limits.Keys,
+		"name":      &t.Name,
+		"grants":    &t.Rights.Grants,
+		"cluster":   &t.Rights.Cluster,
+		"tokens":    &t.Rights.Tokens,
+		"ttl":       &t.TTL,
+		"max_bytes": &t.Limits.Bytes,
+		"max_keys":  &t.Limits.Keys,
 	}, "name")
 	if err == nil {
 		if wrong := t.Validate(); wrong != nil {
@@ -82,8 +87,17 @@ func (r *jsonReader) grant(all *[]kv.Grant) error {
 }
 
 func apiToken(t *kv.Token) api.Token {
-	shown := api.Token{Name: t.Name, Cluster: t.Rights.Cluster, Tokens: t.Rights.Tokens, Grants: []api.Grant{}, Roles: t.Roles,
-		MaxBytes: t.Limits.Bytes, MaxKeys: t.Limits.Keys, Bytes: t.Usage.Bytes, Keys: t.Usage.Keys}
+	shown := api.Token{
+		Name:     t.Name,
+		Cluster:  t.Rights.Cluster,
+		Tokens:   t.Rights.Tokens,
+		Grants:   []api.Grant{},
+		Roles:    t.Roles,
+		MaxBytes: t.Limits.Bytes,
+		MaxKeys:  t.Limits.Keys,
+		Bytes:    t.Usage.Bytes,
+		Keys:     t.Usage.Keys,
+	}
 	for _, g := range t.Rights.Grants {
 		access := api.AccessRead
 		if g.WriteOnly {

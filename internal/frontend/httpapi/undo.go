@@ -35,8 +35,11 @@ func (c *Call) readHistory() (h kv.History, err error) {
 // resolveTime replaces at= with the revision at that time.
 func (c *Call) resolveTime() error {
 	if now := time.Now(); c.opt.at.After(now) {
-		return &httpError{err: errs.FutureRevision, hint: "check the time zone, and the clocks",
-			detail: "the time is in the future; on this member, it is " + now.UTC().Format(time.RFC3339)}
+		return &httpError{
+			err:    errs.FutureRevision,
+			hint:   "check the time zone, and the clocks",
+			detail: "the time is in the future; on this member, it is " + now.UTC().Format(time.RFC3339),
+		}
 	}
 	h, err := c.readHistory()
 	if c.read.Revision = h.RevisionAt(c.opt.at); err == nil && c.read.Revision == 0 {
@@ -51,8 +54,11 @@ func beyondHistory(h kv.History) error {
 	if t := h.FirstTime(); !t.IsZero() {
 		detail += ", and its times to " + t.Add(time.Second).Format(time.RFC3339)
 	}
-	return &httpError{err: &errs.CompactedError{Compact: h.Compacted()}, detail: detail,
-		hint: "choose a later moment, or get the keys from a backup: pontoon restore BACKUP --prefix P"}
+	return &httpError{
+		err:    &errs.CompactedError{Compact: h.Compacted()},
+		detail: detail,
+		hint:   "choose a later moment, or get the keys from a backup: pontoon restore BACKUP --prefix P",
+	}
 }
 
 // longRead runs a call that may read all keys or the entire history. Such calls share semaphore slots with exports.
@@ -119,12 +125,18 @@ func (c *Call) applyUndo() error {
 		return err
 	}
 	if !res.Txn.Succeeded {
-		return &httpError{err: errs.Precondition, detail: "a key has changed since the plan was made; nothing was applied",
-			hint: "make a new plan; if clients keep changing these keys, stop them or select fewer keys"}
+		return &httpError{
+			err:    errs.Precondition,
+			detail: "a key has changed since the plan was made; nothing was applied",
+			hint:   "make a new plan; if clients keep changing these keys, stop them or select fewer keys",
+		}
 	}
 	c.setRevision(res.Revision)
 	return c.writeJSON(http.StatusOK, api.Imported{
-		Put: res.Txn.Put, Deleted: res.Txn.Deleted, Skipped: int64(u.Plan.Leased.Count), Revision: res.Revision,
+		Put:      res.Txn.Put,
+		Deleted:  res.Txn.Deleted,
+		Skipped:  int64(u.Plan.Leased.Count),
+		Revision: res.Revision,
 	})
 }
 
@@ -166,8 +178,11 @@ func (c *Call) planUndo() (*undo, error) {
 	return u, err
 }
 
-var errPlanTooLarge = &httpError{err: errs.TooLarge, detail: "the plan is too large for one change; nothing was applied",
-	hint: "select fewer keys, or apply it in several changes with ?partial=true"}
+var errPlanTooLarge = &httpError{
+	err:    errs.TooLarge,
+	detail: "the plan is too large for one change; nothing was applied",
+	hint:   "select fewer keys, or apply it in several changes with ?partial=true",
+}
 
 // compare compares the selected keys at the old revision with those at the base.
 func (u *undo) compare(ctx context.Context, old *kv.View) error {

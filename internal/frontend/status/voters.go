@@ -102,8 +102,11 @@ func (r *Reporter) answerPoll(query string, st api.Status) any {
 		peers = append(peers, object{"id": p.ID, "active": p.Active})
 	}
 	return object{
-		"committed_index": st.CommittedIndex, "last_index": st.LastIndex, "shortage": st.Shortage, "peers": peers,
-		"sizes": object{"max_data_bytes": st.Sizes.MaxDataBytes},
+		"committed_index": st.CommittedIndex,
+		"last_index":      st.LastIndex,
+		"shortage":        st.Shortage,
+		"peers":           peers,
+		"sizes":           object{"max_data_bytes": st.Sizes.MaxDataBytes},
 	}
 }
 

@@ -133,7 +133,8 @@ func (r *Raft) SetUnavailable(unavailable bool) { r.unavailable.Store(unavailabl
 // being loaded, if its log entries did not reach the others when it last led, or if it is unavailable.
 func (c *core) ownReport() peerReport {
 	return peerReport{
-		syncTime: c.syncTime(), priority: uint64(c.Config.LeaderPriority),
+		syncTime: c.syncTime(),
+		priority: uint64(c.Config.LeaderPriority),
 		unfit: c.diverged() || c.Applied.At() < c.Status.Snapshot.Load() ||
 			c.Status.Stall.Load() != nil || c.unavailable.Load(),
 	}
@@ -168,7 +169,9 @@ func (c *core) noteHeartbeat(m *raftpb.Message) {
 func (c *core) noteResponse(m *raftpb.Message) {
 	c.reports[m.GetFrom()] = peerReport{
 		roundTrip: max(0, c.Now().Sub(c.started)-fromMicros(m.GetIndex())),
-		syncTime:  fromMicros(m.GetRejectHint()), priority: m.GetVote(), unfit: m.GetReject(),
+		syncTime:  fromMicros(m.GetRejectHint()),
+		priority:  m.GetVote(),
+		unfit:     m.GetReject(),
 	}
 }
 

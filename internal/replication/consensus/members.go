@@ -177,7 +177,10 @@ func (r *changer) promoteLearners() {
 	for _, m := range r.Status.Members.Load().Members {
 		if m.Learner && m.Promote && r.tracker.caughtUp(m.ID) {
 			r.current = NewChangeRequest(context.Background(), membership.TableChange{
-				Version: membership.ChangeVersion, Op: membership.OpPromote, Member: membership.Member{ID: m.ID}})
+				Version: membership.ChangeVersion,
+				Op:      membership.OpPromote,
+				Member:  membership.Member{ID: m.ID},
+			})
 			return
 		}
 	}

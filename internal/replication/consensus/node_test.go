@@ -73,16 +73,30 @@ func restoreTestNode(t testing.TB, change func(*storage.Loaded)) *testNode {
 		}
 		return n.now
 	}
-	o := Options{Config: config.Default(), Peers: n, Proposals: proposal.NewQueue(1, 1, 1<<30, tasks.Wake),
-		Reads: NewReadQueue(), Tasks: tasks, RequestSnapshot: func() {}, Logger: log,
-		Limited: logging.RateLimited(log), Metrics: metrics.New(prometheus.NewRegistry()), Now: now,
-		Applied: &wait.Index{}, Clock: &atomic.Pointer[leaseclock.Reading]{},
-		Report: &atomic.Pointer[consistency.Report]{}, Consistency: &wait.Value[consistency.Status]{}}
+	o := Options{
+		Config:          config.Default(),
+		Peers:           n,
+		Proposals:       proposal.NewQueue(1, 1, 1<<30, tasks.Wake),
+		Reads:           NewReadQueue(),
+		Tasks:           tasks,
+		RequestSnapshot: func() {},
+		Logger:          log,
+		Limited:         logging.RateLimited(log),
+		Metrics:         metrics.New(prometheus.NewRegistry()),
+		Now:             now,
+		Applied:         &wait.Index{},
+		Clock:           &atomic.Pointer[leaseclock.Reading]{},
+		Report:          &atomic.Pointer[consistency.Report]{},
+		Consistency:     &wait.Value[consistency.Status]{},
+	}
 	o.Proposals.Clock = now
 	o.After = func(d time.Duration, f func()) { n.timers[n.elapsed+d] = append(n.timers[n.elapsed+d], f) }
-	disk := &storage.Loaded{Meta: storage.Metadata{Version: 1, Owner: storage.Owner{ClusterID: m.ClusterID, MemberID: 1}},
-		Hard: &raftpb.HardState{Term: new(uint64(1)), Vote: new(uint64(0)), Commit: new(uint64(1))},
-		Snap: storage.SnapshotHeader{Index: 1, Term: 1, Members: m}, State: kv.NewState()}
+	disk := &storage.Loaded{
+		Meta:  storage.Metadata{Version: 1, Owner: storage.Owner{ClusterID: m.ClusterID, MemberID: 1}},
+		Hard:  &raftpb.HardState{Term: new(uint64(1)), Vote: new(uint64(0)), Commit: new(uint64(1))},
+		Snap:  storage.SnapshotHeader{Index: 1, Term: 1, Members: m},
+		State: kv.NewState(),
+	}
 	change(disk)
 	r, err := New(o, disk)
 	if err != nil {

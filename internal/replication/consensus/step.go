@@ -93,8 +93,12 @@ func (r *Raft) acceptReadIndex(m *raftpb.Message) bool {
 		return true
 	}
 	r.send(&raftpb.Message{
-		Type: raftpb.MsgReadIndexResp.Enum(), From: new(r.Config.ID), To: new(m.GetFrom()),
-		Term: new(st.GetTerm()), Index: new(st.GetCommit()), Entries: m.GetEntries(),
+		Type:    raftpb.MsgReadIndexResp.Enum(),
+		From:    new(r.Config.ID),
+		To:      new(m.GetFrom()),
+		Term:    new(st.GetTerm()),
+		Index:   new(st.GetCommit()),
+		Entries: m.GetEntries(),
 	})
 	return false
 }

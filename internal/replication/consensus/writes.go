@@ -155,7 +155,10 @@ func (r *Raft) repeatsAck(m *raftpb.Message) bool {
 func (r *Raft) markApplied(ents []*raftpb.Entry) {
 	if len(ents) > 0 {
 		r.proposer.step(&raftpb.Message{
-			Type: raftpb.MsgStorageApplyResp.Enum(), From: new(raft.LocalApplyThread), To: new(r.Config.ID), Entries: ents,
+			Type:    raftpb.MsgStorageApplyResp.Enum(),
+			From:    new(raft.LocalApplyThread),
+			To:      new(r.Config.ID),
+			Entries: ents,
 		})
 	}
 }

@@ -172,8 +172,10 @@ type Report struct {
 func (c *Checker) Report(self uint64) Report {
 	sum, said := c.claims[self]
 	return Report{
-		Status: c.status, Newest: c.newest, Compared: c.compared,
-		Wanted:  c.changed || c.pending || c.status == Suspect,
-		Claimed: said && sum == c.compared.Checksum,
+		Status:   c.status,
+		Newest:   c.newest,
+		Compared: c.compared,
+		Wanted:   c.changed || c.pending || c.status == Suspect,
+		Claimed:  said && sum == c.compared.Checksum,
 	}
 }

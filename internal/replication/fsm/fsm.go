@@ -89,9 +89,14 @@ type FSM struct {
 // New returns the state machine with the data that was loaded from disk.
 func New(o Options, members *membership.Table, disk *storage.Loaded) *FSM {
 	f := &FSM{
-		Options: o, Written: make(chan Snapshot, 1), Broken: make(chan Snapshot, 1),
-		members: members, term: disk.Snap.Term, loaded: disk.Snap.Index, snapshotted: disk.State.Bytes(),
-		checker: consistency.New(disk.Snap.Index),
+		Options:     o,
+		Written:     make(chan Snapshot, 1),
+		Broken:      make(chan Snapshot, 1),
+		members:     members,
+		term:        disk.Snap.Term,
+		loaded:      disk.Snap.Index,
+		snapshotted: disk.State.Bytes(),
+		checker:     consistency.New(disk.Snap.Index),
 	}
 	f.Data.TickAhead = leaseclock.MaxAhead(o.Config.TickInterval)
 	f.since.data = disk.State.Memory()

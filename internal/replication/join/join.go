@@ -256,7 +256,10 @@ func (n *Joiner) changeTable(
 			"then start it with --id %[2]d (also in --cluster) and --data-dir %[4]s", storage.ErrRefused, id, err, n.Cfg.DataDir)
 	}
 	c := transport.Config{
-		ID: types.ID(id), ClusterID: types.ID(table.ClusterID), URL: n.Cfg.PeerURL(), Call: n.Call,
+		ID:        types.ID(id),
+		ClusterID: types.ID(table.ClusterID),
+		URL:       n.Cfg.PeerURL(),
+		Call:      n.Call,
 	}
 	body, err := json.Marshal(r)
 	if err != nil {

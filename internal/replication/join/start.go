@@ -168,7 +168,8 @@ func (m *Starter) initialData() (data *kv.State, token string, err error) {
 		return kv.NewStore(), cfg.ClusterToken, nil
 	}
 	data, err = etcdsnap.Read(cfg.InitialData, etcdsnap.Limits{
-		Memory: cfg.MaxDataBytes, NoUsers: cfg.Secure() && cfg.Insecure,
+		Memory:  cfg.MaxDataBytes,
+		NoUsers: cfg.Secure() && cfg.Insecure,
 	})
 	if err == nil && cfg.BumpRevision > 0 {
 		raise := kv.Command{Op: kv.OpRaise, Revision: data.Revision() + int64(cfg.BumpRevision)}

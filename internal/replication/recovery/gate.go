@@ -77,8 +77,12 @@ func (g *Gate) Stamp(m *raftpb.Message) {
 	p := g.peer(m.GetTo())
 	p.sent = g.history().Position()
 	header{
-		member: g.id, position: p.sent, accepted: p.accepted,
-		receiver: p.incarnation, seen: p.seen, offered: p.offered,
+		member:   g.id,
+		position: p.sent,
+		accepted: p.accepted,
+		receiver: p.incarnation,
+		seen:     p.seen,
+		offered:  p.offered,
 	}.attach(m)
 }
 

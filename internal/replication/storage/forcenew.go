@@ -58,7 +58,10 @@ func (r *Loaded) forcedCluster() (*Loaded, error) {
 	var changes []membership.TableChange
 	change := func(op membership.Op, id uint64) {
 		changes = append(changes, membership.TableChange{
-			Version: membership.ChangeVersion, Op: op, Member: membership.Member{ID: id}})
+			Version: membership.ChangeVersion,
+			Op:      op,
+			Member:  membership.Member{ID: id},
+		})
 	}
 	if self.Learner { // first, because there must always be a voter
 		change(membership.OpPromote, self.ID)
@@ -108,7 +111,11 @@ func (r *Loaded) withoutOwnRemoval() *Loaded {
 
 func (r *Loaded) add(t raftpb.EntryType, data []byte) {
 	r.Entries = append(r.Entries, &raftpb.Entry{
-		Type: t.Enum(), Index: new(r.Last() + 1), Term: new(r.Hard.GetTerm()), Data: data})
+		Type:  t.Enum(),
+		Index: new(r.Last() + 1),
+		Term:  new(r.Hard.GetTerm()),
+		Data:  data,
+	})
 }
 
 // Last returns the index of the last entry.

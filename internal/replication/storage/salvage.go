@@ -85,7 +85,8 @@ func (d *Store) salvageLog(r *Loaded) error {
 	}
 	r.Meta = Metadata{Version: 1, Owner: ReadOwner(d.Dir), Number: c.meta.Number}
 	r.Hard = &raftpb.HardState{
-		Term: new(max(c.hard.GetTerm(), r.LastTerm())), Commit: new(min(max(c.hard.GetCommit(), r.Snap.Index), r.Last())),
+		Term:   new(max(c.hard.GetTerm(), r.LastTerm())),
+		Commit: new(min(max(c.hard.GetCommit(), r.Snap.Index), r.Last())),
 	}
 	if r.Last() < c.last.GetIndex() {
 		err = cmp.Or(err, errors.New("the log does not continue the newest intact snapshot"))

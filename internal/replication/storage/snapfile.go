@@ -363,6 +363,8 @@ func (d *Store) QuarantineSnapshots(good, applied uint64) (files []string, err e
 // Raft returns the snapshot without data, in the form that raft needs.
 func (h *SnapshotHeader) Raft() *raftpb.Snapshot {
 	return &raftpb.Snapshot{Metadata: &raftpb.SnapshotMetadata{
-		Index: new(h.Index), Term: new(h.Term), ConfState: membership.ConfState(h.Members),
+		Index:     new(h.Index),
+		Term:      new(h.Term),
+		ConfState: membership.ConfState(h.Members),
 	}}
 }

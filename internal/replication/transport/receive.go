@@ -49,8 +49,11 @@ var errUnknownPeer = errors.New("unknown peer")
 // NewServer returns a server for the peer port.
 func NewServer(h http.Handler, log *zap.Logger) *http.Server {
 	return &http.Server{
-		Handler: h, ReadHeaderTimeout: 5 * time.Second, IdleTimeout: time.Minute, MaxHeaderBytes: 64 << 10,
-		ErrorLog: logging.ErrorLog(log),
+		Handler:           h,
+		ReadHeaderTimeout: 5 * time.Second,
+		IdleTimeout:       time.Minute,
+		MaxHeaderBytes:    64 << 10,
+		ErrorLog:          logging.ErrorLog(log),
 	}
 }
 

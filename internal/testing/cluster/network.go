@@ -44,8 +44,13 @@ func NewNetwork() *Network {
 // Attach connects a member. It replaces the port that the member had before.
 func (n *Network) Attach(id uint64, node transport.Node) *Port {
 	p := &Port{
-		Removed: make(chan struct{}, 1), id: id, net: n, node: node, received: make(chan *raftpb.Message, 4096),
-		quit: make(chan struct{}), done: make(chan struct{}),
+		Removed:  make(chan struct{}, 1),
+		id:       id,
+		net:      n,
+		node:     node,
+		received: make(chan *raftpb.Message, 4096),
+		quit:     make(chan struct{}),
+		done:     make(chan struct{}),
 	}
 	n.mu.Lock()
 	n.mu.ports[id] = p

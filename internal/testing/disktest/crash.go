@@ -56,7 +56,10 @@ func CrashImages(
 			continue
 		}
 		ways := map[string]func(*inode) []diskOp{
-			"nothing": keepNothing, "all": keepAll, "names": keepNames, "writes": keepWrites,
+			"nothing": keepNothing,
+			"all":     keepAll,
+			"names":   keepNames,
+			"writes":  keepWrites,
 		}
 		for i := range 4 {
 			ways[fmt.Sprint("some ", i)] = keepSome(rng)

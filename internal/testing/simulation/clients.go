@@ -290,8 +290,12 @@ func (h *history) bulk(p *process, client int, timeout time.Duration, done func(
 func (h *history) once(client, try int, op *request, next func()) {
 	if op.cmd == nil {
 		value := h.value()
-		op.cmd = &kv.Command{Op: kv.OpPut, Key: op.key, Value: value,
-			IdempotencyKey: &kv.IdempotencyKey{Key: "once-" + string(value)}}
+		op.cmd = &kv.Command{
+			Op:             kv.OpPut,
+			Key:            op.key,
+			Value:          value,
+			IdempotencyKey: &kv.IdempotencyKey{Key: "once-" + string(value)},
+		}
 		h.open++
 	}
 	again := func() { h.w.q.After(h.rand.Between(0, 100*ms), func() { h.once(client, try+1, op, next) }) }

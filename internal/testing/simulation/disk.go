@@ -122,9 +122,15 @@ func encoded(m proto.Message) []byte {
 }
 
 func frameRecord(hs *raftpb.HardState, ents []*raftpb.Entry) engine.Record {
-	return engine.Record{Kind: recFrame, Data: encoded(&raftpb.Message{
-		Term: new(hs.GetTerm()), Vote: new(hs.GetVote()), Commit: new(hs.GetCommit()), Entries: ents,
-	})}
+	return engine.Record{
+		Kind: recFrame,
+		Data: encoded(&raftpb.Message{
+			Term:    new(hs.GetTerm()),
+			Vote:    new(hs.GetVote()),
+			Commit:  new(hs.GetCommit()),
+			Entries: ents,
+		}),
+	}
 }
 
 func frameOf(rec engine.Record) (*raftpb.HardState, []*raftpb.Entry) {
@@ -472,9 +478,17 @@ func (d *Disk) NextIncarnation(seen uint64) (uint64, error) {
 // copy returns a disk with the synced data of this one.
 func (d *Disk) copy() *Disk {
 	c := &Disk{
-		m: d.m, keep: d.keep, meta: d.meta, snaps: maps.Clone(d.snaps),
-		history: d.history, retired: d.retired, number: d.number, lineage: slices.Clip(d.lineage),
-		recorded: slices.Clone(d.recorded), spoiled: maps.Clone(d.spoiled), logDamaged: d.logDamaged,
+		m:          d.m,
+		keep:       d.keep,
+		meta:       d.meta,
+		snaps:      maps.Clone(d.snaps),
+		history:    d.history,
+		retired:    d.retired,
+		number:     d.number,
+		lineage:    slices.Clip(d.lineage),
+		recorded:   slices.Clone(d.recorded),
+		spoiled:    maps.Clone(d.spoiled),
+		logDamaged: d.logDamaged,
 	}
 	c.log.Replace(slices.Clone(d.log.Records()[:len(d.log.Records())-d.log.Unsynced()]))
 	return c

@@ -129,14 +129,24 @@ func (w *world) boot(m *member) {
 	w.chooseVersion(m, r)
 	w.invariants.started(m, r)
 	p := &process{
-		member: m, cfg: w.config(m), atStart: r.Hard.GetCommit(), peers: map[uint64]bool{},
-		origins: map[*raftpb.Message]origin{}, admitted: map[uint64]lineage{},
+		member:   m,
+		cfg:      w.config(m),
+		atStart:  r.Hard.GetCommit(),
+		peers:    map[uint64]bool{},
+		origins:  map[*raftpb.Message]origin{},
+		admitted: map[uint64]lineage{},
 	}
 	m.process = p
 	p.node, p.machine, err = w.start(Env{
-		Config: p.cfg, Incarnation: incarnation, Loaded: r,
-		Disk: m.disk, Peers: (*Transport)(p), Logger: w.logger(m), Clock: p.clock, AfterFunc: p.afterFunc,
-		Admitted: p.checkAdmitted,
+		Config:      p.cfg,
+		Incarnation: incarnation,
+		Loaded:      r,
+		Disk:        m.disk,
+		Peers:       (*Transport)(p),
+		Logger:      w.logger(m),
+		Clock:       p.clock,
+		AfterFunc:   p.afterFunc,
+		Admitted:    p.checkAdmitted,
 	})
 	if err != nil {
 		w.failf("member %d: %v", m.id, err)

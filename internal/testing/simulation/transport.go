@@ -73,8 +73,13 @@ func (t *Transport) Send(msgs []*raftpb.Message) {
 			fate = w.net.Route(w.q.Now(), p.member.host, o.host)
 		}
 		w.trace.Add(engine.Line{
-			At: w.q.Now(), Who: p.member.id, What: m.GetType().String(),
-			A: to, B: m.GetTerm(), C: m.GetIndex(), Text: w.describe(m, fate),
+			At:   w.q.Now(),
+			Who:  p.member.id,
+			What: m.GetType().String(),
+			A:    to,
+			B:    m.GetTerm(),
+			C:    m.GetIndex(),
+			Text: w.describe(m, fate),
 		})
 		w.markFate(p, fate)
 		if len(fate.Arrivals) == 0 && w.faults.Chance(0.5) {

@@ -60,9 +60,14 @@ func (w *world) failf(format string, a ...any) {
 func newWorld(seed uint64, start Start, all io.Writer) *world {
 	r := engine.NewRand(seed)
 	w := &world{
-		seed: seed, start: start, rate: 1,
-		prof: drawProfile(r.Fork()), net: engine.NewNet(r.Fork()), faults: r.Fork(),
-		trace: engine.NewTrace(200), cover: engine.Cover{},
+		seed:      seed,
+		start:     start,
+		rate:      1,
+		prof:      drawProfile(r.Fork()),
+		net:       engine.NewNet(r.Fork()),
+		faults:    r.Fork(),
+		trace:     engine.NewTrace(200),
+		cover:     engine.Cover{},
 		leaders:   map[uint64]uint64{},
 		entries:   map[uint64][2]uint64{},
 		hashes:    map[uint64]uint64{},

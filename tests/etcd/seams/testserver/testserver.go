@@ -22,7 +22,9 @@ func NewTestConfig(testing.TB) *embed.Config { return embed.NewConfig() }
 func RunEtcd(t testing.TB, _ *embed.Config) *kubernetes.Client {
 	t.Helper()
 	client, err := kubernetes.New(clientv3.Config{
-		Endpoints: []string{node.Start(t)}, DialTimeout: 10 * time.Second, Logger: zap.NewNop(),
+		Endpoints:   []string{node.Start(t)},
+		DialTimeout: 10 * time.Second,
+		Logger:      zap.NewNop(),
 	})
 	if err != nil {
 		t.Fatal(err)
