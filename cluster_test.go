@@ -231,7 +231,7 @@ func (c *testCluster) tryStart(id uint64, wrap wrapDisk) (*testNode, error) {
 	go func() { n.store.readCommits(c.commits(n), n.fsm); close(n.apply) }()
 	ctx, cancel := context.WithCancel(context.Background())
 	n.stopWatches = cancel
-	go n.store.dispatch(ctx)
+	go n.store.Dispatch(ctx)
 	go n.fsm.Scrub(ctx)
 	c.nodes[id] = n
 	return n, nil
@@ -476,7 +476,7 @@ func (c *testCluster) agree() {
 		var cs *raftpb.ConfState
 		var table *membership.Table
 		n.onLoop(func() {
-			cs, table = raftConf(n.node.raft.RawNode()), n.node.Table()
+			cs, table = raftConf(n.node.raw), n.node.Table()
 		})
 		if !membership.SameConfState(cs, membership.ConfState(table)) {
 			c.t.Fatalf("member %d: raft has %v, the table %v", id, cs, membership.ConfState(table))
@@ -592,7 +592,7 @@ func onWrite(f func(w cluster.Write, write func() error) error) wrapDisk {
 func (n *testNode) waitForCompaction(index uint64) {
 	n.c.t.Helper()
 	n.c.wait("compaction", func() bool {
-		first, err := n.node.raft.MemLog().FirstIndex()
+		first, err := n.node.rules.MemLog().FirstIndex()
 		return err == nil && first > index+1
 	})
 }
@@ -669,7 +669,7 @@ func (n *testNode) stateHash() uint64 {
 // tick returns the number of ticks since the member's start.
 func (n *testNode) tick() (ticks uint64) {
 	n.c.t.Helper()
-	n.onLoop(func() { ticks = n.node.raft.Ticks() })
+	n.onLoop(func() { ticks = n.node.rules.Ticks() })
 	return ticks
 }
 
@@ -701,17 +701,17 @@ func (c *testCluster) transferTo(id uint64) {
 // campaign starts an election. Raft may refuse.
 func (n *testNode) campaign() {
 	n.c.t.Helper()
-	n.onLoop(func() { _ = n.node.raft.RawNode().Campaign() })
+	n.onLoop(func() { _ = n.node.raw.Campaign() })
 }
 
 // hasChangeAfter reports whether the log has a membership change after an entry.
 func (n *testNode) hasChangeAfter(index uint64) (found bool) {
 	n.onLoop(func() {
-		last, _ := n.node.raft.MemLog().LastIndex()
+		last, _ := n.node.rules.MemLog().LastIndex()
 		if last <= index {
 			return
 		}
-		ents, err := n.node.raft.MemLog().Entries(index+1, last+1, math.MaxUint64)
+		ents, err := n.node.rules.MemLog().Entries(index+1, last+1, math.MaxUint64)
 		found = err == nil && slices.ContainsFunc(ents, membership.IsChange)
 	})
 	return found

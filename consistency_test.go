@@ -255,7 +255,7 @@ func TestDivergenceIsReportedInTime(t *testing.T) {
 			t.Errorf("quarantined: %v", left)
 		}
 		bad.onLoop(func() {
-			if s, err := bad.node.raft.MemLog().Snapshot(); err == nil {
+			if s, err := bad.node.rules.MemLog().Snapshot(); err == nil {
 				t.Errorf("the member would send the snapshot of entry %d", s.GetMetadata().GetIndex())
 			}
 		})
@@ -533,7 +533,7 @@ func TestRenewalInMemory(t *testing.T) {
 func TestWatchesWaitForAgreement(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := idleStore()
-		go s.dispatch(t.Context())
+		go s.Dispatch(t.Context())
 		w, _, _, err := s.Subscribe(watch.Filter{Spans: []kv.Span{kv.SingleKey("k")}}, false)
 		must(t, err)
 		s.data.State.Apply(1, &kv.Batch{Commands: []kv.Command{put("k", "v")}}, nil)

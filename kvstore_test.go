@@ -423,11 +423,11 @@ func TestDispatcherFallsBehind(t *testing.T) {
 
 	w, next := subscribe(), uint64(1)
 	apply("seen")
-	next = s.fanOut(next)
+	next = s.FanOut(next)
 	for s.data.State.History().Compacted() < int64(next) {
 		apply(strings.Repeat("x", 1<<20))
 	}
-	next = s.fanOut(next)
+	next = s.FanOut(next)
 	n, status := w.Take(got)
 	if n != 1 || got[0].Revision != 1 {
 		t.Errorf("before the gap: %+v", got[:n])
@@ -439,7 +439,7 @@ func TestDispatcherFallsBehind(t *testing.T) {
 
 	w = subscribe()
 	apply("after")
-	s.fanOut(next)
+	s.FanOut(next)
 	if n, status = w.Take(got); n != 1 || got[0].Revision != s.data.State.Revision() || status.Cut {
 		t.Errorf("a watcher after the gap got %+v, %+v", got[:n], status)
 	}
@@ -471,7 +471,7 @@ func TestSubscribeWhileHubIsBusy(t *testing.T) {
 				s.state.Revision.Advance(uint64(s.data.State.Revision()))
 			}
 			write()
-			next := s.fanOut(1)
+			next := s.FanOut(1)
 
 			busy := lockHub(t, &s.state.Watches)
 			var w *watch.Watcher
@@ -513,7 +513,7 @@ func TestSubscribeWhileHubIsBusy(t *testing.T) {
 			select {
 			case <-s.state.Changes:
 				signaled = true
-				s.fanOut(next)
+				s.FanOut(next)
 			default:
 			}
 			start := int64(1)
@@ -552,7 +552,7 @@ func TestSubscribeBehindDispatcher(t *testing.T) {
 	}
 	write("")
 	write("")
-	next := s.fanOut(1)
+	next := s.FanOut(1)
 	cut("without watchers")
 
 	w, err := s.state.Watches.Add(watch.Filter{Spans: []kv.Span{kv.SingleKey("k")}}, 2)
@@ -561,7 +561,7 @@ func TestSubscribeBehindDispatcher(t *testing.T) {
 	for s.data.State.History().Compacted() < int64(next) {
 		write(strings.Repeat("x", 1<<20))
 	}
-	s.fanOut(next)
+	s.FanOut(next)
 	if !w.IsCut() || s.state.Watches.Published() != s.data.State.Revision() {
 		t.Errorf("after a gap: closed %v, published %d, want %d",
 			w.IsCut(), s.state.Watches.Published(), s.data.State.Revision())

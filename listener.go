@@ -109,7 +109,8 @@ func (s *server) addPort(h *http.Server, l net.Listener, rules *access.Access) {
 
 // addServers sets up what is served on each port: the HTTP API, etcd's API, health checks, and requests from peers.
 func (s *server) addServers(reg *prometheus.Registry) (err error) {
-	cfg, log := &s.cfg, s.log
+	cfg := &s.cfg
+	log := s.log
 	limits := frontend.Limits{
 		MaxKeyBytes:    cfg.MaxKeyBytes,
 		MaxValueBytes:  cfg.MaxValueBytes,
@@ -130,7 +131,8 @@ func (s *server) addServers(reg *prometheus.Registry) (err error) {
 		}
 		rules.Audit = s.disk.KeepReserve(s.audit)
 	}
-	counts, gathered := httpapi.NewMetrics(reg, rules), prometheus.Gatherers{s.tr, reg}
+	counts := httpapi.NewMetrics(reg, rules)
+	gathered := prometheus.Gatherers{s.tr, reg}
 	if cfg.ListenEtcd != "" {
 		gathered[1] = metrics.WithEtcdNames(reg)
 	}
@@ -183,7 +185,7 @@ func (s *server) serveLogEnd(w http.ResponseWriter, r *http.Request) {
 		http.Error(w, err.Error(), http.StatusBadRequest)
 		return
 	}
-	if err := s.node.runOnLoop(r.Context(), func() { s.node.raft.CompareLog(end.Member, end.Last) }); err != nil {
+	if err := s.node.runOnLoop(r.Context(), func() { s.node.rules.CompareLog(end.Member, end.Last) }); err != nil {
 		http.Error(w, err.Error(), http.StatusServiceUnavailable)
 		return
 	}

@@ -271,7 +271,7 @@ func TestLaggingLearnerIsNotPromoted(t *testing.T) {
 		c.isolate(4, true)
 		l.mustPut("k", "v")
 		c.wait("the leader to notice", func() (behind bool) {
-			l.onLoop(func() { behind = !l.node.raft.Peer(4).Alive })
+			l.onLoop(func() { behind = !l.node.rules.Peer(4).Alive })
 			return behind
 		})
 		if err := l.store.PromoteMember(c.ctx(), 4); !errors.Is(err, errs.LearnerBehind) {
@@ -381,7 +381,7 @@ func TestRemoveAtQuorumRisk(t *testing.T) {
 		}
 
 		c.wait("the leader to detect that a member is down", func() (silent bool) {
-			l.onLoop(func() { silent = !l.node.raft.Peer(f.id).Alive })
+			l.onLoop(func() { silent = !l.node.rules.Peer(f.id).Alive })
 			return silent
 		})
 		if err := l.store.RemoveMember(c.ctx(), other.id, false); !errors.Is(err, errs.QuorumAtRisk) {
@@ -545,7 +545,7 @@ func TestMembershipRequestsWaitForLeader(t *testing.T) {
 					c.isolate(old.id, true)
 				case "transfers leadership":
 					gone = ids[3]
-					old.onLoop(func() { old.node.raft.RawNode().TransferLeader(ids[1]) })
+					old.onLoop(func() { old.node.raw.TransferLeader(ids[1]) })
 				}
 				var all sync.WaitGroup
 				for call, do := range map[string]func(context.Context) error{
@@ -600,7 +600,7 @@ func TestRequestIsSentToNextLeader(t *testing.T) {
 		go func() { done <- f.store.UpdateMember(c.ctx(), f.id, testURL(71)) }()
 		<-asked
 		c.net.Drop(nil)
-		l.onLoop(func() { l.node.raft.RawNode().TransferLeader(6 - l.id - f.id) })
+		l.onLoop(func() { l.node.raw.TransferLeader(6 - l.id - f.id) })
 		if err := <-done; err != nil {
 			t.Error(err)
 		}
@@ -754,7 +754,7 @@ func TestUnsupportedLevelStopsMember(t *testing.T) {
 		n.mustPut("k", "v")
 		rise, bad := membership.EncodeChange(change(membership.OpUpdate, membership.Member{ID: n.id, Level: n.cfg.Level + 1}))
 		err := n.node.runOnLoop(c.ctx(), func() { // both are committed at once
-			raw := n.node.raft.RawNode()
+			raw := n.node.raw
 			bad = errors.Join(bad, raw.ProposeConfChange(rise), raw.Propose(testBatch("newer", "v")))
 		})
 		must(t, errors.Join(err, bad))

@@ -249,9 +249,9 @@ func TestDroppedReproposalIsRepeated(t *testing.T) {
 		c.wait("an open batch", func() bool { return len(f.node.proposals.Open()) == 1 })
 		// f becomes the leader, and immediately starts to transfer leadership to a member that cannot respond.
 		f.node.tasks.AddRepeated(func() bool {
-			leads := f.node.raft.RawNode().BasicStatus().RaftState == raft.StateLeader
+			leads := f.node.raw.BasicStatus().RaftState == raft.StateLeader
 			if leads {
-				f.node.raft.RawNode().TransferLeader(l.id)
+				f.node.raw.TransferLeader(l.id)
 			}
 			return leads
 		})
@@ -583,7 +583,7 @@ func (n *testNode) checkUnchanged(t *testing.T, f func()) {
 	}
 	look := func() (v view) {
 		if err := n.node.runOnLoop(n.c.ctx(), func() {
-			v = view{n.node.view.Soft.Load(), n.node.Table(), n.node.raft.RawNode().BasicStatus().GetCommit()}
+			v = view{n.node.view.Soft.Load(), n.node.Table(), n.node.raw.BasicStatus().GetCommit()}
 		}); err != nil {
 			t.Fatalf("the loop has ended: %v", err)
 		}

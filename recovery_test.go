@@ -186,7 +186,7 @@ func TestMemberThatAppliesItsReplacementRetires(t *testing.T) {
 		self, _ := l.node.Table().Get(l.id)
 		change, err := membership.EncodeChange(l.node.Table().Replacement(self, 1))
 		must(t, err)
-		must(t, l.node.runOnLoop(t.Context(), func() { err = l.node.raft.RawNode().ProposeConfChange(change) }))
+		must(t, l.node.runOnLoop(t.Context(), func() { err = l.node.raw.ProposeConfChange(change) }))
 		must(t, err)
 		c.wantRetired(l.id)
 	})
@@ -607,7 +607,7 @@ func TestMemberWithoutEntriesIsUnavailable(t *testing.T) {
 		n.onLoop(func() {
 			n.node.admit = func(m *raftpb.Message) {
 				if m.GetType() != raftpb.MsgApp {
-					n.node.raft.Step(m)
+					n.node.rules.Step(m)
 				}
 			}
 		})
@@ -665,7 +665,7 @@ func TestFullMemberIsUnavailable(t *testing.T) {
 		want(n, errs.MemberFull, errs.MemberFull)
 		want(leader, nil, nil)
 		c.wait("the other follower to be the successor", func() (other bool) {
-			leader.onLoop(func() { other = leader.node.raft.TransferTarget() == 6-n.id-leader.id })
+			leader.onLoop(func() { other = leader.node.rules.TransferTarget() == 6-n.id-leader.id })
 			return other
 		})
 		must(t, n.store.export(c.ctx(), io.Discard)) // the backup may go to another disk

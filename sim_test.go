@@ -197,29 +197,29 @@ func (n *simNode) Round() error {
 	return err
 }
 
-func (n *simNode) Busy() bool { return n.raft.Busy() || len(n.received.C) > 0 || len(n.proposeC) > 0 }
+func (n *simNode) Busy() bool { return n.rules.Busy() || len(n.received.C) > 0 || len(n.proposeC) > 0 }
 
 func (n *simNode) Commits() <-chan *fsm.Commit       { return n.commitC }
 func (n *simNode) SnapshotRequests() <-chan struct{} { return n.snapReqC }
 func (n *simNode) PendingCommits() int               { return n.pendingCommits.Len() }
 
 func (n *simNode) RecordSnapshot(s fsm.Snapshot, done func(uint64)) { n.recordSnapshot(s, done) }
-func (n *simNode) Writes() <-chan *storage.Write                    { return n.writeC }
+func (n *simNode) Writes() <-chan *storage.Write                    { return n.walC }
 
 func (n *simNode) Write(w *storage.Write) func() {
-	task := n.write(w)
-	return func() { n.tasks.Add(task) }
+	err := n.write(w)
+	return func() { n.tasks.Add(func() { n.saved(w, err) }) }
 }
 
 func (n *simNode) Term(index uint64) uint64 {
-	term, _ := n.raft.MemLog().Term(index)
+	term, _ := n.rules.MemLog().Term(index)
 	return term
 }
 
 func (n *simNode) Receive(m *raftpb.Message) error { return n.Process(context.Background(), m) }
 
 func (n *simNode) CheckSnapshot(m *raftpb.Message, h storage.SnapshotHeader) error {
-	return n.raft.CheckSnapshot(m, h)
+	return n.rules.CheckSnapshot(m, h)
 }
 
 // Propose does what kvstore.Propose does after its checks and before it waits.
@@ -251,14 +251,14 @@ func (n *simNode) Subscribe(f watch.Filter) (*watch.Watcher, kv.History, error) 
 	return w, history, err
 }
 
-func (n *simNode) FanOut(next uint64) uint64 { return n.store.fanOut(next) }
+func (n *simNode) FanOut(next uint64) uint64 { return n.store.FanOut(next) }
 
 func (n *simNode) Change(c *consensus.ChangeRequest) {
 	n.tasks.AddRepeated(func() bool {
-		if n.raft.Changing() {
+		if n.rules.Changing() {
 			return false
 		}
-		n.raft.Change(c)
+		n.rules.Change(c)
 		return true
 	})
 }
@@ -266,11 +266,11 @@ func (n *simNode) Change(c *consensus.ChangeRequest) {
 func (n *simNode) TransferLeader(to uint64) {
 	n.tasks.Add(func() {
 		if to == raft.None {
-			to = n.raft.TransferTarget()
+			to = n.rules.TransferTarget()
 		}
 		isLeader := n.view.Soft.Load().State == raft.StateLeader
-		if to != raft.None && (!isLeader || to == n.cfg.ID || n.raft.Peer(to).Alive) {
-			n.raft.RawNode().TransferLeader(to) // a follower passes this on to the leader
+		if to != raft.None && (!isLeader || to == n.cfg.ID || n.rules.Peer(to).Alive) {
+			n.raw.TransferLeader(to) // a follower passes this on to the leader
 		}
 	})
 }

@@ -332,7 +332,7 @@ func TestDamagedSnapshotIsReplaced(t *testing.T) {
 				c.wait("a snapshot of the last entry", func() bool { return l.node.view.Snapshot.Load() >= at })
 				index := l.node.view.Snapshot.Load()
 				l.onLoop(func() {
-					if err := l.node.raft.MemLog().Compact(index); err != nil && !errors.Is(err, raft.ErrCompacted) {
+					if err := l.node.rules.MemLog().Compact(index); err != nil && !errors.Is(err, raft.ErrCompacted) {
 						t.Error(err)
 					}
 				})
@@ -404,12 +404,12 @@ func TestOldLeaderInstallsSnapshot(t *testing.T) {
 			old = c.leader()
 			old.mustPut("k", "v")
 			old.onLoop(func() {
-				if leads = old.node.raft.RawNode().BasicStatus().RaftState == raft.StateLeader; !leads {
+				if leads = old.node.raw.BasicStatus().RaftState == raft.StateLeader; !leads {
 					return
 				}
 				c.isolate(old.id, true)
 				for i := range 150 {
-					if err := old.node.raft.RawNode().Propose(testBatch("lost", fmt.Sprint(i))); err != nil {
+					if err := old.node.raw.Propose(testBatch("lost", fmt.Sprint(i))); err != nil {
 						t.Errorf("entry %d: %v", i, err)
 					}
 				}
@@ -546,9 +546,9 @@ func (n *testNode) memoryLog() (first uint64, held int64) {
 	ctx, cancel := context.WithTimeout(n.c.ctx(), 10*time.Second)
 	defer cancel()
 	err := n.node.runOnLoop(ctx, func() {
-		first, _ = n.node.raft.MemLog().FirstIndex()
-		last, _ := n.node.raft.MemLog().LastIndex()
-		ents, _ := n.node.raft.MemLog().Entries(first, last+1, math.MaxUint64)
+		first, _ = n.node.rules.MemLog().FirstIndex()
+		last, _ := n.node.rules.MemLog().LastIndex()
+		ents, _ := n.node.rules.MemLog().Entries(first, last+1, math.MaxUint64)
 		for _, e := range ents {
 			held += messages.EntryBytes(e)
 		}
@@ -612,7 +612,7 @@ func TestMemoryLogWaitsForConnectedFollower(t *testing.T) {
 		}
 		c.wait("the log to be checked", func() bool {
 			var due bool
-			l.onLoop(func() { due = l.node.raft.MemLog().TrimDue(l.node.raft.Ticks()) })
+			l.onLoop(func() { due = l.node.rules.MemLog().TrimDue(l.node.rules.Ticks()) })
 			return !due
 		})
 		if first, _ := l.memoryLog(); first > f.node.view.Last.Load()+1 {

@@ -17,6 +17,7 @@ import (
 
 	"pontoon/api"
 	"pontoon/internal/data/kv"
+	"pontoon/internal/data/replica"
 	"pontoon/internal/data/watch"
 	"pontoon/internal/frontend/access"
 )
@@ -72,15 +73,11 @@ type ReadOptions struct {
 }
 
 // LeaseInfo is the state of a lease at one point in time.
-type LeaseInfo struct {
-	kv.Lease
-	Remaining time.Duration
-	Keys      []string // the first MaxLeaseKeys keys that are attached to it
-}
+type LeaseInfo = replica.LeaseInfo
 
 const (
-	MaxLeaseKeys  = 1_000
-	MaxListedKeys = 10_000 // of all leases on one page; a page ends when it has more
+	MaxLeaseKeys  = replica.MaxLeaseKeys
+	MaxListedKeys = replica.MaxListedKeys
 )
 
 // Limits are the limits for a single client and for all clients of a member. See docs/decisions/limits.md for the

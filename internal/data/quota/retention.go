@@ -1,9 +1,12 @@
 package quota
 
 import (
+	"context"
 	"time"
 
+	"pontoon/internal/base/wait"
 	"pontoon/internal/data/kv"
+	"pontoon/internal/data/replica"
 )
 
 // This file decides how much history the store keeps. The history is part of the data, so only commands can
@@ -16,6 +19,20 @@ const (
 	minBytes     = 8 << 20   // space for a few large values, which watches would miss otherwise
 	defaultBytes = 256 << 20 // if the memory for the data is not limited
 )
+
+// LimitHistory checks the history once a second until ctx ends, and calls propose with each command that should make it
+// shorter or allow it to be longer.
+func LimitHistory(ctx context.Context, data *replica.Replica, limits *Monitor, propose func(*kv.Command)) {
+	var policy Retention
+	for wait.Sleep(ctx, time.Second) == nil {
+		data.RLock()
+		c := policy.Next(time.Now(), data.State, limits.MaxData())
+		data.RUnlock()
+		if c != nil {
+			propose(c)
+		}
+	}
+}
 
 // Retention records when the store reached its latest revisions, because the data does not contain these times. So a
 // leader that has just started keeps older changes for another ten minutes.

@@ -43,7 +43,9 @@ func (r *Reporter) Unavailable() (changed <-chan struct{}, why error) { return r
 func (r *Reporter) MonitorAvailability(ctx context.Context) {
 	ticks := time.Tick(r.contactTimeout() / probesPerTimeout)
 	reads := r.o.Raft.Reads
-	probe, missed, behind := reads.Join(), 0, true
+	probe := reads.Join()
+	missed := 0    // intervals since the last probe that succeeded
+	behind := true // this member has just started, or has missed a probe
 	for done := probe.Done(); ; {
 		select {
 		case <-done: // so the member is available again as soon as possible
@@ -54,16 +56,19 @@ func (r *Reporter) MonitorAvailability(ctx context.Context) {
 				if behind {
 					reads.Join(leaseclock.NoLease)
 				}
-				missed, behind = 0, false
+				missed = 0
+				behind = false
 			} else if errors.Is(probe.Err(), errs.NoLeader) { // the probe has already waited for an election
 				probe = reads.Join()
 				done = probe.Done()
 			}
 		case <-ticks:
 			if done != nil && r.isCurrent(probe) {
-				done, missed = nil, 0
+				done = nil
+				missed = 0
 			}
-			if missed++; done == nil {
+			missed++
+			if done == nil {
 				probe = reads.Join()
 				done = probe.Done()
 			}

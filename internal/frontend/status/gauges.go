@@ -8,8 +8,12 @@ import (
 
 // Gauges returns the current values for /metrics.
 func (r *Reporter) Gauges() metrics.State {
-	view, table, quota := r.o.Raft.Status, r.table(), r.o.Quota
-	soft, committed, applied := view.Soft.Load(), view.Committed.Load(), r.o.State.Applied.At()
+	view := r.o.Raft.Status
+	table := r.table()
+	quota := r.o.Quota
+	soft := view.Soft.Load()
+	committed := view.Committed.Load()
+	applied := r.o.State.Applied.At()
 	self, known := table.Get(r.o.Config.ID)
 	data := r.o.Data.Summary()
 	return metrics.State{

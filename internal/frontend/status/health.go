@@ -135,7 +135,7 @@ func (r *Reporter) Checks(ctx context.Context) []frontend.Check {
 	// A read takes as long as a round of replication, and the leader promotes a learner by the same rule.
 	timeout := r.o.Config.ElectionTimeout()
 	switch m, ok := r.table().Get(r.o.Config.ID); {
-	case !ok || m.Learner && m.Promote:
+	case !ok, m.Learner && m.Promote:
 		behind = errors.New("this member has not caught up yet, and does not vote")
 	case !m.Learner:
 		timeout += time.Second // there may be an election

@@ -41,7 +41,7 @@ const Path = "/pontoon/status"
 type Options struct {
 	Config  *config.Config
 	Version string
-	Raft    *consensus.Raft
+	Raft    *consensus.Rules
 	State   *fsm.ApplyStatus
 	Data    *replica.Replica
 	Quota   *quota.Monitor

@@ -58,8 +58,12 @@ func (r *Reporter) MonitorVoters(ctx context.Context) {
 			r.detectStuckLeader(known, before)
 			r.shareDataLimit(known)
 			r.shareShortage(known)
-			if pause, alerts = 0, nil; r.mayPause(known) {
-				pause, alerts = calmSeconds, r.alerts
+			if r.mayPause(known) {
+				pause = calmSeconds
+				alerts = r.alerts
+			} else {
+				pause = 0
+				alerts = nil
 			}
 		}
 		select {
@@ -119,8 +123,8 @@ func (r *Reporter) pollVoters(ctx context.Context, path string, before map[uint6
 	for i, id := range ids {
 		all.Go(func() {
 			st, err := r.getStatus(ctx, id, path)
-			previous, ok := before[id]
-			if reports[i] = (report{st, time.Now()}); err != nil && ok {
+			reports[i] = report{st, time.Now()}
+			if previous, ok := before[id]; ok && err != nil {
 				reports[i] = previous
 			}
 		})

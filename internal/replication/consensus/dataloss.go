@@ -54,7 +54,7 @@ const beyondAnyLog uint64 = math.MaxInt64
 
 // notifyLeaderOfLoss responds to an append from a leader that lacks committed entries. It acknowledges beyondAnyLog, which
 // makes the leader record the loss too. The leader never passes this response to raft (see acceptAppendResp).
-func (r *Raft) notifyLeaderOfLoss(m *raftpb.Message) {
+func (r *Rules) notifyLeaderOfLoss(m *raftpb.Message) {
 	r.send(&raftpb.Message{
 		Type:  raftpb.MsgAppResp.Enum(),
 		From:  new(r.Config.ID),
@@ -82,7 +82,7 @@ func (c *core) forgetLoss(id uint64) {
 
 // CompareLog is called when the sole voter id is starting with a log that ends at index last. Nothing is committed
 // without that member's disk, so its log must reach this member's commit index.
-func (r *Raft) CompareLog(id, last uint64) {
+func (r *Rules) CompareLog(id, last uint64) {
 	if last >= r.Status.Committed.Load() {
 		r.forgetLoss(id) // the operator may have found a newer copy of its disk
 		return

@@ -41,7 +41,7 @@ type election struct {
 // Time that an election spends waiting for a disk does not count. Otherwise a candidate would give up before a slow
 // voter has synced its vote, and each new term would make that voter start over. Giving up is useless as long as fewer
 // than a majority have answered, because the next election would need the same voters.
-func (r *Raft) timerRuns() bool {
+func (r *Rules) timerRuns() bool {
 	switch {
 	case r.isLeader():
 		return true
@@ -56,7 +56,7 @@ func (r *Raft) timerRuns() bool {
 
 // repeatVoteRequests is called at each tick. A candidate asks again if a voter has not answered, because a lost request
 // or response would otherwise make it wait for maxVoteTime.
-func (r *Raft) repeatVoteRequests() {
+func (r *Rules) repeatVoteRequests() {
 	due := (r.ticks-r.election.since)%uint64(r.Config.ElectionTicks) == 0
 	if !due || r.leadership.State != raft.StateCandidate {
 		return
@@ -70,7 +70,7 @@ func (r *Raft) repeatVoteRequests() {
 
 // noteAnswer records that a voter has granted or refused its vote, or that it is trying to start another election. In
 // both cases, it is not syncing a vote for this member.
-func (r *Raft) noteAnswer(id uint64) {
+func (r *Rules) noteAnswer(id uint64) {
 	if slices.Contains(r.Status.Members.Load().Voters(), id) && !slices.Contains(r.election.answered, id) {
 		r.election.answered = append(r.election.answered, id)
 	}
@@ -78,16 +78,17 @@ func (r *Raft) noteAnswer(id uint64) {
 
 // acceptPreVote drops a pre-vote while this member is still syncing its term or its vote. The response would be sent
 // together with that vote, and would start a new election just as the current one is won.
-func (r *Raft) acceptPreVote(m *raftpb.Message) bool {
+func (r *Rules) acceptPreVote(m *raftpb.Message) bool {
 	r.noteAnswer(m.GetFrom())
-	st, saved := r.node.BasicStatus(), r.writes.saved
+	st := r.node.BasicStatus()
+	saved := r.writes.saved
 	return saved.GetTerm() == st.GetTerm() && saved.GetVote() == st.GetVote()
 }
 
 // acceptVote defers a vote for this member until its term is on disk. Raft would let it win with only the votes of the
 // others. If it then crashed and forgot the term, it could win the same term again, and append different entries at the
 // same indexes.
-func (r *Raft) acceptVote(m *raftpb.Message) bool {
+func (r *Rules) acceptVote(m *raftpb.Message) bool {
 	st := r.node.BasicStatus()
 	if m.GetTerm() == st.GetTerm() {
 		r.noteAnswer(m.GetFrom())
@@ -100,7 +101,7 @@ func (r *Raft) acceptVote(m *raftpb.Message) bool {
 //
 // A false report changes no term: the members that still follow the leader ignore the pre-vote, and the leader's next
 // message ends the attempt. An election takes place only if a majority gets such a report at the same time.
-func (r *Raft) ReportDown(id uint64) {
+func (r *Rules) ReportDown(id uint64) {
 	st := r.node.BasicStatus()
 	if st.RaftState != raft.StateFollower || st.Lead != id {
 		return
@@ -122,7 +123,7 @@ func (r *Raft) ReportDown(id uint64) {
 // All followers notice a crash at the same moment, and would split the vote. So they take turns in the order of their
 // IDs. Each has two turns, because at its first one the others may not have noticed yet. After that, the election
 // timeout applies. A member with a slow disk starts late, because it cannot win before it has synced its own vote.
-func (r *Raft) turns(leader uint64) []time.Duration {
+func (r *Rules) turns(leader uint64) []time.Duration {
 	voters := slices.DeleteFunc(r.Status.Members.Load().Voters(), func(id uint64) bool {
 		return id == leader || !r.alive(id)
 	})
@@ -138,7 +139,7 @@ func (r *Raft) turns(leader uint64) []time.Duration {
 // campaignInTerm starts a pre-vote, unless there is a leader again, or another member has started an election. A member
 // that is writing skips its turn: its response to another pre-vote may be waiting for that write, and both members
 // would become candidates at the same moment.
-func (r *Raft) campaignInTerm(term uint64) {
+func (r *Rules) campaignInTerm(term uint64) {
 	st := r.node.BasicStatus()
 	if st.Lead == raft.None && st.GetTerm() == term && r.writes.current == nil {
 		r.warn("campaign", r.node.Campaign())
@@ -148,7 +149,7 @@ func (r *Raft) campaignInTerm(term uint64) {
 // campaignIfSoleVoter makes the only voter the leader immediately: there is no one to wait for. Raft silently refuses
 // while a committed membership change is not applied yet. A sole voter can serve clients without a message from a peer,
 // so no handshake checks its disk for a rollback first; package join asks its learners instead.
-func (r *Raft) campaignIfSoleVoter() {
+func (r *Rules) campaignIfSoleVoter() {
 	isSoleVoter := slices.Equal(r.Status.Members.Load().Voters(), []uint64{r.Config.ID})
 	if isSoleVoter && r.node.BasicStatus().RaftState == raft.StateFollower {
 		r.warn("campaign", r.node.Campaign())

@@ -39,7 +39,10 @@ type samples struct {
 	count  int
 }
 
-func (s *samples) add(d time.Duration) { s.values[s.count%len(s.values)], s.count = d, s.count+1 }
+func (s *samples) add(d time.Duration) {
+	s.values[s.count%len(s.values)] = d
+	s.count++
+}
 
 // sorted returns the values in ascending order. Until there are enough values, it returns a single 0.
 func (s *samples) sorted() []time.Duration {
@@ -127,7 +130,7 @@ func (t *tracker) hangsAlone(id uint64) bool {
 func (c *core) syncTime() time.Duration { return max(c.hangsFor(), c.syncs.min()) }
 
 // SetUnavailable records whether this member sends its clients to other members. It is safe for concurrent use.
-func (r *Raft) SetUnavailable(unavailable bool) { r.unavailable.Store(unavailable) }
+func (r *Rules) SetUnavailable(unavailable bool) { r.unavailable.Store(unavailable) }
 
 // ownReport returns what this member reports to a leader. A member should not lead if its data is wrong or is still
 // being loaded, if its log entries did not reach the others when it last led, or if it is unavailable.
@@ -162,7 +165,8 @@ func (t *tracker) attachTimes(m *raftpb.Message) {
 
 // noteHeartbeat records the measurements in a heartbeat from the leader.
 func (c *core) noteHeartbeat(m *raftpb.Message) {
-	c.heartbeat, c.roundTrip = m, fromMicros(m.GetRejectHint())
+	c.heartbeat = m
+	c.roundTrip = fromMicros(m.GetRejectHint())
 }
 
 // noteResponse records the measurements in a response to this leader's heartbeat.
@@ -218,12 +222,13 @@ func (c *core) commitStalled() bool {
 // measure is called at each tick. It decides whether a batch of reads or writes waits for the previous one (group
 // commit), or overlaps it. Waiting makes batches larger, which saves CPU time. That pays off only while work waits
 // longer for a CPU than for the network and the disk. See docs/decisions/group-commit.md.
-func (r *Raft) measure() {
+func (r *Rules) measure() {
 	if r.isLeader() {
 		r.roundTrip = r.majorityRoundTrip()
 	}
 	r.roundTrips.add(r.roundTrip)
-	network, busy := r.roundTrips.min(), max(minOverlap, r.roundTrips.spread())
+	network := r.roundTrips.min()
+	busy := max(minOverlap, r.roundTrips.spread())
 	r.Reads.overlap = network > busy
 	r.proposer.overlap = network+r.syncs.min()/2 > busy                 // a write waits for half a sync anyway
 	r.Status.SyncTime.Store(int64(max(r.hangsFor(), r.syncs.median()))) // also reveals intermittent slowness

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"go.etcd.io/raft/v3"
@@ -34,7 +35,7 @@ type ChangeRequest struct {
 	lastAttempt uint64
 }
 
-// NewChangeRequest returns a change for Raft.Change. ctx can cancel it only before it is proposed.
+// NewChangeRequest returns a change for Rules.Change. ctx can cancel it only before it is proposed.
 func NewChangeRequest(ctx context.Context, c membership.TableChange) *ChangeRequest {
 	return &ChangeRequest{ctx: ctx, change: c, done: make(chan error, 1)}
 }
@@ -56,15 +57,15 @@ func (c *ChangeRequest) Done() <-chan error { return c.done }
 type changer struct {
 	*core
 	tracker    *tracker
-	nextLeader func() uint64  // Raft.TransferTarget
+	nextLeader func() uint64  // Rules.TransferTarget
 	current    *ChangeRequest // the change in progress, or nil
 }
 
 // Change starts a membership change. The caller checks Changing first.
-func (r *Raft) Change(c *ChangeRequest) { r.changer.current = c }
+func (r *Rules) Change(c *ChangeRequest) { r.changer.current = c }
 
 // Changing reports whether a membership change is in progress. Others wait.
-func (r *Raft) Changing() bool { return r.changer.current != nil }
+func (r *Rules) Changing() bool { return r.changer.current != nil }
 
 // propose works on the current change until the member table shows it.
 func (r *changer) propose() {
@@ -82,7 +83,9 @@ func (r *changer) propose() {
 		return
 	}
 	if c.since.IsZero() {
-		c.since, c.readSentBefore, c.change = r.Now(), r.tracker.readSent, r.Status.Members.Load().AssignID(c.change)
+		c.since = r.Now()
+		c.readSentBefore = r.tracker.readSent
+		c.change = r.Status.Members.Load().AssignID(c.change)
 	}
 	// A member that takes longer to respond would not follow this leader either. The minimum is for tests: their short
 	// ticks do not make a busy machine faster.
@@ -189,29 +192,78 @@ func (r *changer) promoteLearners() {
 // ApplyChange applies a committed membership change to the member table, or rejects it, in the same way on every
 // member. Raft learns only about changes that the table has accepted, so its configuration always equals the table.
 // Raft applies a replacement in two steps, but receives no message between them, and only the first changes the voters.
-func (r *Raft) ApplyChange(e *raftpb.Entry) membership.Applied {
+func (r *Rules) ApplyChange(e *raftpb.Entry) membership.Applied {
 	before := r.Status.Members.Load()
-	res := membership.Applied{Index: e.GetIndex(), Table: before}
-	var cc raftpb.ConfChangeV2
-	if e.GetType() != raftpb.EntryConfChangeV2 {
-		res.Err = fmt.Errorf("%w: entry type %v", errs.Unsupported, e.GetType())
-	} else if err := proto.Unmarshal(e.GetData(), &cc); err != nil {
-		res.Err = fmt.Errorf("%w: membership change: %v", errs.BadRequest, err)
-	} else if res.Change, res.Err = membership.DecodeChange(&cc); res.Err == nil {
-		res.Table, res.Err = before.Apply(res.Change)
+	change, confChange, err := decodeChange(e)
+	var after *membership.Table
+	if err == nil {
+		after, err = before.Apply(change)
 	}
-	if res.Err != nil {
-		res.Table = before
-		return res
+	if err != nil {
+		return membership.Applied{Index: e.GetIndex(), Change: change, Table: before, Err: err}
 	}
-	for _, step := range membership.RaftChanges(res.Change, &cc) {
+
+	for _, step := range membership.RaftChanges(change, confChange) {
 		r.node.ApplyConfChange(step)
 	}
-	r.Status.Members.Store(res.Table)
-	if id := res.Change.Member.ID; res.Change.Op == membership.OpRemove && id != r.Config.ID {
+	r.Status.Members.Store(after)
+	if id := change.Member.ID; change.Op == membership.OpRemove && id != r.Config.ID {
 		r.forget(id)
 		r.forgetLoss(id)
 	}
+	if !r.IsReplayed(e.GetIndex()) {
+		r.logChange(change, before, after)
+	}
 	r.Tasks.Wake() // the current change may be complete
-	return res
+	return membership.Applied{Index: e.GetIndex(), Change: change, Table: after}
+}
+
+// decodeChange returns the membership change in a log entry, and its form for raft.
+func decodeChange(e *raftpb.Entry) (membership.TableChange, *raftpb.ConfChangeV2, error) {
+	if e.GetType() != raftpb.EntryConfChangeV2 {
+		return membership.TableChange{}, nil, fmt.Errorf("%w: entry type %v", errs.Unsupported, e.GetType())
+	}
+	confChange := &raftpb.ConfChangeV2{}
+	if err := proto.Unmarshal(e.GetData(), confChange); err != nil {
+		return membership.TableChange{}, nil, fmt.Errorf("%w: membership change: %v", errs.BadRequest, err)
+	}
+	change, err := membership.DecodeChange(confChange)
+	return change, confChange, err
+}
+
+// IsReplayed reports whether the entry at index was already in the log when the member started. A membership change in
+// such an entry may have been superseded since.
+func (r *Rules) IsReplayed(index uint64) bool { return index <= r.lastAtStart }
+
+// logChange logs a membership change that has been applied.
+func (r *Rules) logChange(c membership.TableChange, before, after *membership.Table) {
+	setsURL := c.Op == membership.OpUpdate && len(c.Member.PeerURLs) > 0
+	if setsURL && c.Member.ID == r.Config.ID && !slices.Contains(c.Member.PeerURLs, r.Config.PeerURL()) {
+		r.Logger.Warn("this member was moved: restart it with its new URL in --cluster",
+			zap.Strings("url", c.Member.PeerURLs), zap.String("now", r.Config.PeerURL()))
+	}
+	isNewCluster := before.ClusterLevel == 0
+	if !isNewCluster && after.Level() > before.ClusterLevel {
+		r.Logger.Info("the feature level has risen: versions with a lower level can no longer start with this data",
+			zap.Int("level", after.Level()))
+	}
+
+	// Each member reports its client URL and its level when it starts.
+	isRoutine := c.Op == membership.OpJoin || (c.Op == membership.OpUpdate && !setsURL)
+	if isRoutine {
+		return
+	}
+	member, ok := after.Get(c.Member.ID)
+	if !ok {
+		member, _ = before.Get(c.Member.ID)
+	}
+	fields := []zap.Field{
+		zap.String("change", string(c.Op)),
+		zap.Uint64("changed_member", member.ID),
+		zap.Strings("url", r.Config.Schemes(member.PeerURLs)),
+	}
+	if c.Successor != nil {
+		fields = append(fields, zap.Uint64("successor", c.Successor.ID))
+	}
+	r.Logger.Info("membership changed", fields...)
 }

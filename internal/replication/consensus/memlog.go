@@ -72,12 +72,14 @@ const noFollower = math.MaxUint64
 
 // TrimDue reports whether Trim should be called. The raft loop asks at every tick.
 func (l *MemLog) TrimDue(tick uint64) bool {
-	return l.grownBytes >= TrimEvery || l.recheckAt > 0 && tick >= l.recheckAt
+	recheckDue := l.recheckAt > 0 && tick >= l.recheckAt
+	return l.grownBytes >= TrimEvery || recheckDue
 }
 
 // trim removes the entries that are not needed, whether or not a snapshot contains them.
 func (l *MemLog) trim(tick uint64, n logNeeds) error {
-	l.grownBytes, l.recheckAt = 0, 0
+	l.grownBytes = 0
+	l.recheckAt = 0
 	first, _ := l.FirstIndex() // neither call returns errors
 	last, _ := l.LastIndex()
 	ents, err := l.Entries(first, last+1, math.MaxUint64)
@@ -107,7 +109,10 @@ func (n logNeeds) lastUnneeded(ents []*raftpb.Entry, maxHeld int64) (to uint64, 
 		if held <= n.Keep || i > n.Applied {
 			continue
 		}
-		if held > maxHeld || i <= n.Snapshot && (held > 4*n.Keep || i <= n.Lag) {
+		neededAfterSnapshot := i > n.Snapshot
+		neededByFollower := i > n.Lag && held <= 4*n.Keep
+		isNeeded := neededAfterSnapshot || neededByFollower
+		if !isNeeded || held > maxHeld {
 			return i, more
 		}
 		more = true

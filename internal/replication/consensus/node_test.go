@@ -31,7 +31,7 @@ import (
 // testNode is member 1 of three, without goroutines, disk or network: a test runs it step by step, and sees each effect
 // immediately.
 type testNode struct {
-	*Raft
+	*Rules
 	now       time.Time         // zero means the real time
 	sent      []*raftpb.Message // messages to peers
 	connected bool              // whether there are connections to the peers
@@ -102,7 +102,12 @@ func restoreTestNode(t testing.TB, change func(*storage.Loaded)) *testNode {
 	if err != nil {
 		t.Fatal(err)
 	}
-	n.Raft = r
+	node, err := raft.NewRawNode(r.RaftConfig())
+	if err != nil {
+		t.Fatal(err)
+	}
+	r.Attach(node)
+	n.Rules = r
 	o.Applied.Advance(disk.Snap.Index)
 	n.Begin()
 	return n
@@ -119,7 +124,7 @@ func (n *testNode) settle(t testing.TB) {
 			task()
 		}
 		n.finishWrite()
-		if n.Propose(); !n.HasReady() {
+		if n.Propose(); !n.HasWork() {
 			return
 		}
 		n.round(t)
@@ -139,7 +144,7 @@ func (n *testNode) finishWrite() {
 // round does what the raft loop does with a Ready.
 func (n *testNode) round(t testing.TB) {
 	t.Helper()
-	rd, err := n.Ready()
+	rd, err := n.Schedule(n.node.Ready())
 	if err != nil {
 		t.Fatal(err)
 	}

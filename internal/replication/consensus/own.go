@@ -16,7 +16,7 @@ type ownProposals struct {
 
 // ProposeTick advances the clock of the state machine, if this member is the leader and something can expire. No one
 // waits for the result.
-func (r *Raft) ProposeTick() {
+func (r *Rules) ProposeTick() {
 	clock := r.Clock.Load()
 	// The first tick of a term is proposed even while leases are paused. Without it, every renewal needs a log entry.
 	paused := r.leasesPaused && r.own.ticks.Ticked(r.leadership.Term)
@@ -39,7 +39,7 @@ func (r *Raft) ProposeTick() {
 }
 
 // ProposeCheckpoint proposes the comparisons of data that the state machine's report asks for, if they are due.
-func (r *Raft) ProposeCheckpoint() {
+func (r *Rules) ProposeCheckpoint() {
 	report := r.Report.Load()
 	if report == nil || report.Status == consistency.Diverged || !r.proposer.canPropose() {
 		return
@@ -55,14 +55,15 @@ func (r *Raft) ProposeCheckpoint() {
 	}
 	c := kv.Checksum{Member: r.Config.ID, Checkpoint: true}
 	if report.Newest.Comparable {
-		c.Index, c.Sum = report.Newest.Index, report.Newest.Checksum
+		c.Index = report.Newest.Index
+		c.Sum = report.Newest.Checksum
 	}
 	r.proposeOwn(kv.AppendChecksum(nil, c))
 }
 
 // proposeOwn proposes a log entry once, and reports whether raft has taken it. Like the commands of clients
 // (proposal.Queue.Offer) and forwarded entries (checkBatch), the entry must first pass the decoder.
-func (r *Raft) proposeOwn(entry []byte) bool {
+func (r *Rules) proposeOwn(entry []byte) bool {
 	if err := kv.DecodeBatch(entry, &kv.Batch{}); err != nil {
 		r.Limited.Error("did not propose an invalid log entry; check this machine's clock", zap.Error(err))
 		return false

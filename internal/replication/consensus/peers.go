@@ -71,7 +71,8 @@ func (t *tracker) repeatsAppend(m *raftpb.Message) bool {
 	if m.GetType() != raftpb.MsgApp || len(m.GetEntries()) == 0 {
 		return false
 	}
-	last, now := t.appended[m.GetTo()], sentAt(m, t.ticks)
+	last := t.appended[m.GetTo()]
+	now := sentAt(m, t.ticks)
 	if last.term == now.term && last.index == now.index && now.tick-last.tick <= t.ticksIn(t.reports[m.GetTo()].syncTime) {
 		return true
 	}
@@ -114,7 +115,8 @@ func (t *tracker) caughtUpIndex() uint64 {
 // watchVoters counts the voters that are alive. A leader also logs which are missing when that changes, and how many
 // more may fail.
 func (t *tracker) watchVoters() {
-	if t.past = append(t.past, t.lastIndex()); len(t.past) > 2*t.Config.ElectionTicks {
+	t.past = append(t.past, t.lastIndex())
+	if len(t.past) > 2*t.Config.ElectionTicks {
 		t.past = t.past[1:]
 	}
 	voters := t.Status.Members.Load().Voters()

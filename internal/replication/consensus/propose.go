@@ -26,7 +26,7 @@ type proposer struct {
 	// nothing is proposed until the cause may be gone: at the next tick, commit, or change of the soft state.
 	dropped bool
 
-	overlap      bool   // batches do not wait for earlier ones; see Raft.measure
+	overlap      bool   // batches do not wait for earlier ones; see Rules.measure
 	lastProposed uint64 // tick
 }
 
@@ -56,6 +56,14 @@ func (p *proposer) canOpenBatch() bool {
 		return false
 	}
 	return p.Proposals.CanOpen(limited)
+}
+
+// hasWaiting reports whether propose would find a forwarded proposal, or commands for which it may open a batch.
+func (p *proposer) hasWaiting() bool {
+	if len(p.parked) > 0 {
+		return true
+	}
+	return p.Proposals.Waiting() > 0 && p.canOpenBatch()
 }
 
 // propose gives raft everything that is waiting, usually as one log entry. On a follower, raft forwards it to the

@@ -84,7 +84,7 @@ type ReadQueue struct {
 	waiting      []*ReadBatch          // closed, but not requested yet
 	inFlight     map[string]*ReadBatch // by context
 	lastRequest  uint64                // tick
-	overlap      bool                  // requests do not wait for earlier ones; see Raft.measure
+	overlap      bool                  // requests do not wait for earlier ones; see Rules.measure
 	tick         uint64                // of the last Retry
 	timeoutTicks uint64                // doubles after each timeout, because the leader may be far away
 	seq          uint64                // number of the last request
@@ -119,7 +119,11 @@ func (q *ReadQueue) Join(renew ...int64) *ReadBatch {
 
 // CanRequest reports whether another request may be sent at tick now.
 func (q *ReadQueue) CanRequest(now uint64) bool {
-	return len(q.inFlight) == 0 || len(q.inFlight) < maxInFlight && (q.overlap || now > q.lastRequest)
+	if len(q.inFlight) == 0 {
+		return true
+	}
+	mayOverlap := q.overlap || now > q.lastRequest
+	return mayOverlap && len(q.inFlight) < maxInFlight
 }
 
 // Pending reports whether Next would return a context at tick now.
@@ -149,7 +153,8 @@ func (q *ReadQueue) Next(now, committed uint64) []byte {
 	if !q.CanRequest(now) {
 		return nil
 	}
-	if q.CloseBatch(now); len(q.waiting) == 0 {
+	q.CloseBatch(now)
+	if len(q.waiting) == 0 {
 		return nil
 	}
 	b := q.waiting[0]
@@ -158,7 +163,9 @@ func (q *ReadQueue) Next(now, committed uint64) []byte {
 	rand.Read(ctx) // never returns an error
 	q.seq++
 	q.lastRequest = now
-	b.Committed, b.requestedAt, b.seq = committed, now, q.seq
+	b.Committed = committed
+	b.requestedAt = now
+	b.seq = q.seq
 	q.inFlight[string(ctx)] = b
 	return ctx
 }

@@ -21,19 +21,20 @@ type snapshots struct {
 
 // snapshotInstalled is called when a snapshot from a leader has replaced the log on disk. Raft has taken its
 // configuration from the message, and CheckSnapshot has ensured that this configuration matches the header.
-func (r *Raft) snapshotInstalled(h storage.SnapshotHeader) {
-	r.memLog.newest, r.leadership.committedTerm = h.Raft(), h.Term
+func (r *Rules) snapshotInstalled(h storage.SnapshotHeader) {
+	r.memLog.newest = h.Raft()
+	r.leadership.committedTerm = h.Term
 	r.Status.setLast(h.Index, h.Term)
 	r.Status.Snapshot.Store(h.Index)
 	r.Status.Members.Store(h.Members)
 }
 
 // SendingSnapshot keeps the log after a snapshot until SnapshotSent.
-func (r *Raft) SendingSnapshot(to, index uint64) { r.snapshots.sending[to] = index }
+func (r *Rules) SendingSnapshot(to, index uint64) { r.snapshots.sending[to] = index }
 
 // SnapshotSent is called when a snapshot was sent, or could not be. The log after the snapshot is kept until the follower
 // has installed it. Otherwise a follower with a slow disk could need one snapshot after another.
-func (r *Raft) SnapshotSent(to uint64, ok bool) {
+func (r *Rules) SnapshotSent(to uint64, ok bool) {
 	if ok {
 		r.snapshots.delivered[to] = r.snapshots.sending[to]
 	} else {
@@ -42,17 +43,12 @@ func (r *Raft) SnapshotSent(to uint64, ok bool) {
 	delete(r.snapshots.sending, to)
 }
 
-// ReportSnapshot tells raft whether a follower has received a snapshot.
-func (r *Raft) ReportSnapshot(id uint64, status raft.SnapshotStatus) {
-	r.node.ReportSnapshot(id, status)
-}
-
 // WithdrawSnapshot stops sending the newest snapshot to followers.
-func (r *Raft) WithdrawSnapshot() { r.memLog.newest = nil }
+func (r *Rules) WithdrawSnapshot() { r.memLog.newest = nil }
 
 // SnapshotLost is called when the file of the snapshot at index cannot be read. newest is the index of the newest
 // snapshot that remains. It reports whether followers were being sent the lost one; if so, it requests a new snapshot.
-func (r *Raft) SnapshotLost(index, newest uint64) bool {
+func (r *Rules) SnapshotLost(index, newest uint64) bool {
 	if r.memLog.newest.GetMetadata().GetIndex() != index {
 		return false // it may just have been deleted
 	}
@@ -63,14 +59,14 @@ func (r *Raft) SnapshotLost(index, newest uint64) bool {
 }
 
 // WantSnapshot is called when a follower needs a snapshot that does not exist.
-func (r *Raft) WantSnapshot() {
+func (r *Rules) WantSnapshot() {
 	r.snapshots.wanted = r.ticks
 	r.RequestSnapshot()
 }
 
 // trimLog removes entries from memory that no one will need. A follower that is too far behind gets a snapshot, which
 // costs as much as all data, so entries worth an eighth of that are kept.
-func (r *Raft) trimLog() {
+func (r *Rules) trimLog() {
 	needs := logNeeds{
 		Keep:     max(r.Config.CatchUpBytes, r.snapshots.stateBytes/8),
 		Applied:  r.node.BasicStatus().Applied,

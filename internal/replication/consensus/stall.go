@@ -116,7 +116,8 @@ func (d *stallDetector) tick() {
 
 // tickLeader reports stalled followers. considerTransfer reacts if nothing can be committed without them.
 func (d *stallDetector) tickLeader() {
-	before, now := d.Status.Stall.Load(), d.look()
+	before := d.Status.Stall.Load()
+	now := d.look()
 	if now == nil {
 		if before != nil && !before.Former {
 			d.Logger.Info("all members receive log entries again")
@@ -178,11 +179,13 @@ func (d *stallDetector) hasStalled(id uint64, pr progress.Progress) bool {
 		f.since = d.ticks
 	default:
 		f.stalled = d.ticks-f.since >= d.ackTimeout(pr.Match)
-		f.reconnect, f.pause = d.ticks+uint64(d.Config.ElectionTicks), d.ticks-f.since
+		f.reconnect = d.ticks + uint64(d.Config.ElectionTicks)
+		f.pause = d.ticks - f.since
 	}
 	if f.stalled && !needsSnapshot && d.ticks >= f.reconnect {
 		d.Peers.Reconnect(id) // perhaps only the connection for entries is broken
-		f.reconnect, f.pause = d.ticks+f.pause, 2*f.pause
+		f.reconnect = d.ticks + f.pause
+		f.pause = 2 * f.pause
 	}
 	return f.stalled
 }

@@ -14,7 +14,7 @@ import (
 const maxDeferred = 64
 
 // Step gives raft a peer's message after it has passed Check and recovery.Gate. The rules here need raft's own state.
-func (r *Raft) Step(m *raftpb.Message) {
+func (r *Rules) Step(m *raftpb.Message) {
 	if m.GetFrom() == r.election.ignored {
 		return
 	}
@@ -25,14 +25,14 @@ func (r *Raft) Step(m *raftpb.Message) {
 }
 
 // acceptUnless defers m while a condition holds. Saved and Advance then try again.
-func (r *Raft) acceptUnless(wait bool, m *raftpb.Message) bool {
+func (r *Rules) acceptUnless(wait bool, m *raftpb.Message) bool {
 	if wait && len(r.deferred) < maxDeferred {
 		r.deferred = append(r.deferred, m)
 	}
 	return !wait
 }
 
-func (r *Raft) stepDeferred() {
+func (r *Rules) stepDeferred() {
 	deferred := r.deferred
 	r.deferred = nil
 	for _, m := range deferred {
@@ -41,7 +41,7 @@ func (r *Raft) stepDeferred() {
 }
 
 // accept reports whether raft may have a message now. If not, it was dropped or is kept for later.
-func (r *Raft) accept(m *raftpb.Message) bool {
+func (r *Rules) accept(m *raftpb.Message) bool {
 	switch m.GetType() {
 	case raftpb.MsgProp:
 		return r.acceptProposal(m)
@@ -55,7 +55,7 @@ func (r *Raft) accept(m *raftpb.Message) bool {
 	case raftpb.MsgApp:
 		return r.acceptAppend(m)
 	case raftpb.MsgSnap:
-		r.shortest = min(r.shortest, m.GetSnapshot().GetMetadata().GetIndex())
+		r.minLastIndex = min(r.minLastIndex, m.GetSnapshot().GetMetadata().GetIndex())
 	case raftpb.MsgPreVote:
 		return r.acceptPreVote(m)
 	case raftpb.MsgVoteResp:
@@ -70,7 +70,7 @@ func (r *Raft) accept(m *raftpb.Message) bool {
 	return true
 }
 
-func (r *Raft) acceptProposal(m *raftpb.Message) bool {
+func (r *Rules) acceptProposal(m *raftpb.Message) bool {
 	if r.proposer.readyToPropose() {
 		return true
 	}
@@ -80,7 +80,7 @@ func (r *Raft) acceptProposal(m *raftpb.Message) bool {
 
 // acceptReadIndex answers a follower's read immediately if it can, see isMajorityWith. Otherwise raft answers it after a
 // round of heartbeats. The leader first records the lease renewals in the message.
-func (r *Raft) acceptReadIndex(m *raftpb.Message) bool {
+func (r *Rules) acceptReadIndex(m *raftpb.Message) bool {
 	st := r.node.BasicStatus()
 	switch {
 	case st.RaftState != raft.StateLeader: // raft forwards it
@@ -109,14 +109,14 @@ func (r *Raft) acceptReadIndex(m *raftpb.Message) bool {
 // id, also if the voters are changing: one voter changes at a time, so majorities before and after it overlap. This
 // member leads, so it has not voted in a later term. Nor has id, if it accepts the response: raft ignores responses from
 // earlier terms than its own. Like a round of heartbeats, this assumes that neither member has forgotten a vote.
-func (r *Raft) isMajorityWith(id uint64) bool {
+func (r *Rules) isMajorityWith(id uint64) bool {
 	voters := r.Status.Members.Load().Voters()
 	return len(voters) <= 3 && id != r.Config.ID && slices.Contains(voters, id)
 }
 
 // acceptTimeoutNow defers a request to campaign until all committed entries are applied. Before that, raft would ignore
 // it if there are membership changes among them.
-func (r *Raft) acceptTimeoutNow(m *raftpb.Message) bool {
+func (r *Rules) acceptTimeoutNow(m *raftpb.Message) bool {
 	st := r.node.BasicStatus()
 	return r.acceptUnless(st.Applied < st.GetCommit(), m)
 }
@@ -125,8 +125,10 @@ func (r *Raft) acceptTimeoutNow(m *raftpb.Message) bool {
 // acknowledge it to the leader. Every leader has all committed entries, so this happens only after a rollback that none
 // of the leader's voters could detect. It is enough to compare the last entry that both logs have, because two logs
 // that share an entry share all entries before it.
-func (r *Raft) acceptAppend(m *raftpb.Message) bool {
-	index, term, committed := m.GetIndex(), m.GetLogTerm(), r.Status.Committed.Load()
+func (r *Rules) acceptAppend(m *raftpb.Message) bool {
+	index := m.GetIndex()
+	term := m.GetLogTerm()
+	committed := r.Status.Committed.Load()
 	if last := min(committed, index+uint64(len(m.GetEntries()))); last > index {
 		index, term = last, m.GetEntries()[last-index-1].GetTerm()
 	}
@@ -139,7 +141,7 @@ func (r *Raft) acceptAppend(m *raftpb.Message) bool {
 		}
 	}
 	if n := uint64(len(m.GetEntries())); n > 0 {
-		r.shortest = min(r.shortest, m.GetIndex()+n)
+		r.minLastIndex = min(r.minLastIndex, m.GetIndex()+n)
 	}
 	return true
 }
@@ -148,8 +150,8 @@ func (r *Raft) acceptAppend(m *raftpb.Message) bool {
 // than this member has acknowledged, and that was on disk. A rollback does not break this invariant: the leader has
 // seen the position of each acknowledgment that it counts, so the member retires before the heartbeat gets here.
 //
-// Appends and snapshots since the last Ready may have replaced the end of the log, but it still reaches r.shortest.
-func (r *Raft) acceptHeartbeat(m *raftpb.Message) bool {
+// Appends and snapshots since the last Ready may have replaced the end of the log, but it still reaches r.minLastIndex.
+func (r *Rules) acceptHeartbeat(m *raftpb.Message) bool {
 	if m.GetTerm() < r.node.BasicStatus().GetTerm() {
 		return true // raft only responds with its term
 	}
@@ -157,13 +159,13 @@ func (r *Raft) acceptHeartbeat(m *raftpb.Message) bool {
 		r.reject(m, "it commits entries that this log does not have")
 		return false
 	}
-	m.Commit = new(min(m.GetCommit(), r.shortest))
+	m.Commit = new(min(m.GetCommit(), r.minLastIndex))
 	r.noteHeartbeat(m)
 	return true
 }
 
 // acceptAppendResp rejects an acknowledgment of entries that this leader does not have.
-func (r *Raft) acceptAppendResp(m *raftpb.Message) bool {
+func (r *Rules) acceptAppendResp(m *raftpb.Message) bool {
 	if m.GetIndex() > r.lastIndex() && !m.GetReject() && r.isReplyToLeader(m) {
 		loss := r.recordLoss(r.Config.ID, m.GetFrom())
 		r.reject(m, "it acknowledges entries that this log does not have: "+loss.Error())
@@ -173,7 +175,7 @@ func (r *Raft) acceptAppendResp(m *raftpb.Message) bool {
 }
 
 // acceptHeartbeatResp records which reads a follower has confirmed. Raft would also count those that were never sent.
-func (r *Raft) acceptHeartbeatResp(m *raftpb.Message) bool {
+func (r *Rules) acceptHeartbeatResp(m *raftpb.Message) bool {
 	_, known := r.lastSeen[m.GetFrom()]
 	if known && r.isReplyToLeader(m) {
 		r.stalls.answered(m.GetFrom())
@@ -196,13 +198,13 @@ func (r *Raft) acceptHeartbeatResp(m *raftpb.Message) bool {
 
 // isReplyToLeader reports whether m responds to this leader. Raft ignores other responses: a leader that was restarted
 // receives some to messages that it no longer knows.
-func (r *Raft) isReplyToLeader(m *raftpb.Message) bool {
+func (r *Rules) isReplyToLeader(m *raftpb.Message) bool {
 	st := r.node.BasicStatus()
 	return st.RaftState == raft.StateLeader && st.GetTerm() == m.GetTerm()
 }
 
 // reject drops a message that would break raft's invariants: it is malicious, or one of the two logs has lost entries.
-func (r *Raft) reject(m *raftpb.Message, why string) {
+func (r *Rules) reject(m *raftpb.Message, why string) {
 	r.Metrics.RefusedMessages.Inc()
 	r.Limited.Error("ignored a peer's message: "+why,
 		zap.String("type", m.GetType().String()), zap.Uint64("from", m.GetFrom()), zap.Uint64("term", m.GetTerm()),

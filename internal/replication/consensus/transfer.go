@@ -46,7 +46,7 @@ type transfer struct {
 }
 
 // considerTransfer is called at each tick.
-func (r *Raft) considerTransfer() {
+func (r *Rules) considerTransfer() {
 	t := &r.transfer
 	if lead := r.leadership.Lead; lead != raft.None && lead != r.Config.ID {
 		t.recent = lead
@@ -73,7 +73,7 @@ func (r *Raft) considerTransfer() {
 
 // reasonToTransfer returns the most urgent reason for next to lead instead of this member, and how long that reason
 // must persist before the transfer.
-func (r *Raft) reasonToTransfer(next transferee) (_ transferReason, delay time.Duration) {
+func (r *Rules) reasonToTransfer(next transferee) (_ transferReason, delay time.Duration) {
 	switch {
 	case !r.canBeElected(next):
 		return "", 0
@@ -91,7 +91,7 @@ func (r *Raft) reasonToTransfer(next transferee) (_ transferReason, delay time.D
 }
 
 // canBeElected reports whether next and enough other voters have working disks to complete an election.
-func (r *Raft) canBeElected(next transferee) bool {
+func (r *Rules) canBeElected(next transferee) bool {
 	if !next.diskWorks {
 		return false
 	}
@@ -103,7 +103,7 @@ func (r *Raft) canBeElected(next transferee) bool {
 }
 
 // transferTo makes a follower campaign.
-func (r *Raft) transferTo(id uint64, reason transferReason) {
+func (r *Rules) transferTo(id uint64, reason transferReason) {
 	level := zap.WarnLevel
 	if reason == higherPriority {
 		level = zap.InfoLevel
@@ -177,7 +177,7 @@ func compareBools(a, b bool) int {
 }
 
 // bestTransferee returns the zero value if this member is not the leader, or if no other voter is alive.
-func (r *Raft) bestTransferee() (best transferee) {
+func (r *Rules) bestTransferee() (best transferee) {
 	if !r.isLeader() {
 		return best
 	}
@@ -204,4 +204,4 @@ func (r *Raft) bestTransferee() (best transferee) {
 
 // TransferTarget returns the voter that is best suited to lead next. It returns 0 if this member is not the leader, or
 // if no other voter is alive.
-func (r *Raft) TransferTarget() uint64 { return r.bestTransferee().id }
+func (r *Rules) TransferTarget() uint64 { return r.bestTransferee().id }

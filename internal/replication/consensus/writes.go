@@ -54,6 +54,12 @@ type writeQueue struct {
 
 func (q *writeQueue) atBarrier() bool { return q.saved.GetCommit() < q.barrier }
 
+// canStart reports whether the disk is idle, and the next write is due.
+func (q *writeQueue) canStart() bool { return q.current == nil && q.next.due }
+
+// canPublish reports whether there are committed entries that may go to the state machine.
+func (q *writeQueue) canPublish() bool { return len(q.committed) > 0 && !q.atBarrier() }
+
 // leadsAtBarrier reports whether this member leads but must not append. Followers would get new entries without the
 // commit index. If the leader then lost those entries in a crash, a learner unaware of its promotion would reject the
 // leader's shorter log, but would not campaign either.
@@ -62,14 +68,21 @@ func (c *core) leadsAtBarrier() bool {
 }
 
 // stage adds the log changes of a Ready to the log in memory and to the next write.
-func (r *Raft) stage(rd raft.Ready) error {
-	q, w, committed := &r.writes, r.writes.next, r.writes.next.HardState.GetCommit()
+func (r *Rules) stage(rd raft.Ready) error {
+	q := &r.writes
+	w := r.writes.next
+	committed := r.writes.next.HardState.GetCommit()
 	if !raft.IsEmptySnap(rd.Snapshot) {
 		if err := r.memLog.ApplySnapshot(rd.Snapshot); err != nil {
 			return err
 		}
 		committed = rd.Snapshot.GetMetadata().GetIndex()
-		w.Install, w.Entries, w.bytes, w.due, q.barrier = rd.Snapshot.Metadata, nil, 0, true, committed
+		w.Install = rd.Snapshot.Metadata
+		w.Entries = nil // the snapshot replaces them
+		w.bytes = 0
+		w.due = true
+		q.barrier = committed // publish nothing until the snapshot is on disk
+
 		// Raft has already taken its members from the snapshot, so earlier changes must not be applied anymore.
 		r.markApplied(q.committed)
 		q.committed = nil
@@ -86,7 +99,8 @@ func (r *Raft) stage(rd raft.Ready) error {
 	ents, err := r.memLog.Entries(committed+1, w.HardState.GetCommit()+1, math.MaxUint64)
 	for _, e := range ents {
 		if membership.IsChange(e) {
-			q.barrier, w.due = e.GetIndex(), true
+			q.barrier = e.GetIndex()
+			w.due = true
 		}
 	}
 	return err
@@ -94,7 +108,10 @@ func (r *Raft) stage(rd raft.Ready) error {
 
 // add adds the hard state and the entries of a Ready. They replace any entries with the same or later indexes.
 func (w *write) add(rd raft.Ready) {
-	if w.due = w.due || rd.MustSync; !raft.IsEmptyHardState(rd.HardState) {
+	if rd.MustSync {
+		w.due = true
+	}
+	if !raft.IsEmptyHardState(rd.HardState) {
 		w.HardState = rd.HardState
 	}
 	if len(rd.Entries) == 0 {
@@ -109,7 +126,7 @@ func (w *write) add(rd raft.Ready) {
 }
 
 // respondAfterWrite delivers one of raft's responses when everything before it is on disk.
-func (r *Raft) respondAfterWrite(m *raftpb.Message) {
+func (r *Rules) respondAfterWrite(m *raftpb.Message) {
 	w := r.writes.next
 	if !w.due {
 		w = r.writes.current
@@ -124,7 +141,7 @@ func (r *Raft) respondAfterWrite(m *raftpb.Message) {
 	}
 }
 
-func (r *Raft) respond(m *raftpb.Message) {
+func (r *Rules) respond(m *raftpb.Message) {
 	if m.GetTo() == r.Config.ID {
 		r.proposer.step(m)
 	} else if !r.repeatsAck(m) {
@@ -142,7 +159,7 @@ func sentAt(m *raftpb.Message, tick uint64) sent {
 // repeatsAck reports whether m repeats the last acknowledgment of this tick. Raft acknowledges each append, even if it
 // contains only a commit index. A leader needs the same acknowledgment again only if the first one was lost, and then
 // asks with its next heartbeat.
-func (r *Raft) repeatsAck(m *raftpb.Message) bool {
+func (r *Rules) repeatsAck(m *raftpb.Message) bool {
 	if m.GetType() != raftpb.MsgAppResp || m.GetReject() {
 		return false
 	}
@@ -152,7 +169,7 @@ func (r *Raft) repeatsAck(m *raftpb.Message) bool {
 }
 
 // markApplied tells raft that it need not keep committed entries for the state machine anymore.
-func (r *Raft) markApplied(ents []*raftpb.Entry) {
+func (r *Rules) markApplied(ents []*raftpb.Entry) {
 	if len(ents) > 0 {
 		r.proposer.step(&raftpb.Message{
 			Type:    raftpb.MsgStorageApplyResp.Enum(),
@@ -165,9 +182,11 @@ func (r *Raft) markApplied(ents []*raftpb.Entry) {
 
 // RecordSnapshot records a snapshot of the state machine with the next write. Its file has the given size and is
 // durable. Saved then calls done with the oldest snapshot to keep, or with 0 to keep all. Calls must not overlap.
-func (r *Raft) RecordSnapshot(h storage.SnapshotHeader, bytes int64, done func(oldest uint64)) {
-	w, s := r.writes.next, h.Raft()
-	w.Record, w.due = s.Metadata, true
+func (r *Rules) RecordSnapshot(h storage.SnapshotHeader, bytes int64, done func(oldest uint64)) {
+	w := r.writes.next
+	s := h.Raft()
+	w.Record = s.Metadata
+	w.due = true
 	w.recorded = func() {
 		if w.Record != nil {
 			r.Status.Snapshot.Store(h.Index)
@@ -182,20 +201,23 @@ func (r *Raft) RecordSnapshot(h storage.SnapshotHeader, bytes int64, done func(o
 }
 
 // startWrite returns the next write, and makes it the current one.
-func (r *Raft) startWrite() *storage.Write {
+func (r *Rules) startWrite() *storage.Write {
 	w := r.writes.next
 	if w.Install != nil || w.Record.GetIndex() <= r.Status.Snapshot.Load() {
 		w.Record = nil // a snapshot from a leader is newer
 	}
 	r.writes.startedAt = r.ticks
-	r.writes.current, r.writes.next = w, &write{Write: storage.Write{HardState: w.HardState}}
+	r.writes.current = w
+	r.writes.next = &write{Write: storage.Write{HardState: w.HardState}}
 	return &w.Write
 }
 
 // Saved is called when the Write of a Ready is durable. The next Ready has the messages that were waiting for it.
-func (r *Raft) Saved() {
-	w, blocked := r.writes.current, r.writes.atBarrier()
-	r.writes.current, r.writes.saved = nil, w.HardState
+func (r *Rules) Saved() {
+	w := r.writes.current
+	blocked := r.writes.atBarrier()
+	r.writes.current = nil
+	r.writes.saved = w.HardState
 	r.syncs.add(w.Took)
 	if w.Install != nil {
 		r.snapshotInstalled(w.Installed)
@@ -220,7 +242,8 @@ func (r *Raft) Saved() {
 // lastWrite returns what is still unwritten when the member stops, or nil. It includes the latest commit index, so that
 // the data is just as current after a restart.
 func (q *writeQueue) lastWrite() *storage.Write {
-	w, latest := q.next, q.saved
+	w := q.next
+	latest := q.saved
 	if q.current != nil {
 		latest = q.current.HardState
 	}

@@ -207,7 +207,7 @@ func TestOverlap(t *testing.T) {
 func TestLeaderWithHungFollower(t *testing.T) {
 	n := newLeader(t)
 	n.append(t, 10)
-	n.ReportUnreachable(2) // raft now probes it
+	n.node.ReportUnreachable(2) // raft now probes it
 	n.sent = nil
 	for i := range 3 * n.stallTicks() {
 		m := message(raftpb.MsgHeartbeatResp, 2, n.leadership.Term)

@@ -126,7 +126,8 @@ func (f *FSM) resetConsistency(index uint64) {
 
 // publishReport publishes which comparisons to propose. It runs after each commit.
 func (f *FSM) publishReport() {
-	before, now := f.Status.Report.Load(), f.checker.Report(f.Config.ID)
+	before := f.Status.Report.Load()
+	now := f.checker.Report(f.Config.ID)
 	if before != nil && *before == now {
 		return
 	}

@@ -148,7 +148,8 @@ func (f *FSM) apply(c *Commit) error {
 		f.term = e.GetTerm()
 	}
 	f.Data.RLock()
-	index, revision := f.Data.State.Applied(), f.Data.State.Revision()
+	index := f.Data.State.Applied()
+	revision := f.Data.State.Revision()
 	latest := f.Data.State.LatestBatch(f.Config.ID)
 	f.Quota.SetData(f.Data.State.Memory())
 	f.Data.RUnlock()
@@ -158,7 +159,8 @@ func (f *FSM) apply(c *Commit) error {
 	f.publishClock()
 	f.publishReport()
 	f.Status.Applied.Advance(index)
-	if f.Status.Revision.Advance(uint64(revision)); f.Status.Watches.Len() > 0 {
+	f.Status.Revision.Advance(uint64(revision))
+	if f.Status.Watches.Len() > 0 {
 		f.Status.SignalChanges()
 	}
 	return nil
@@ -184,7 +186,8 @@ func (f *FSM) applyEntry(e *raftpb.Entry, changes []membership.Applied) error {
 		f.applyChecksum(index, sum)
 		return nil
 	}
-	if f.members != nil && f.members.IsRemoved(f.batch.Member) || !leaseclock.Allows(&f.batch, e.GetTerm()) {
+	fromRemovedMember := f.members != nil && f.members.IsRemoved(f.batch.Member)
+	if fromRemovedMember || !leaseclock.Allows(&f.batch, e.GetTerm()) {
 		// The replay window of a removed member is gone (ForgetMember), so a batch that it proposed twice could be
 		// applied twice. No one is waiting for it anymore.
 		f.skip(index)
@@ -245,13 +248,15 @@ func (f *FSM) publishClock() {
 	st := f.Data.State
 	r := leaseclock.Reading{Term: f.term, Applied: st.Applied(), Clock: st.Clock()}
 	r.Unstarted, r.Next = st.Pending()
-	if r.Active = r.Unstarted || r.Next != 0; r.Active {
+	r.Active = r.Unstarted || r.Next != 0
+	if r.Active {
 		r.Wall, r.Unfinished = st.LastTick()
 	}
 	f.Data.RUnlock()
 	f.Data.Term.Store(f.term)
 	old := f.Status.Clock.Load()
-	if r.Inherited = r.Active; old != nil && old.Term == r.Term {
+	r.Inherited = r.Active
+	if old != nil && old.Term == r.Term {
 		r.Inherited = old.Inherited
 	}
 	if old != nil && !old.Active && !r.Active && old.Term == r.Term && old.Clock == r.Clock {

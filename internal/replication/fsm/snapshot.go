@@ -48,9 +48,10 @@ const minEntryBytes = 512
 // to load. A snapshot is due earlier if a restart would not have enough memory for that much log. If the disk is nearly
 // full, a snapshot is also due when the data has become much smaller, because it frees space.
 func (f *FSM) snapshotDue() bool {
-	return f.postponed || f.Config.SnapshotEntries > 0 && f.since.entries >= f.Config.SnapshotEntries ||
-		f.since.bytes >= min(max(f.Config.SnapshotBytes, f.snapshotted), f.Config.MaxReplay()) ||
-		f.Quota.DiskLow() && f.Quota.Data() < f.since.data/2
+	manyEntries := f.Config.SnapshotEntries > 0 && f.since.entries >= f.Config.SnapshotEntries
+	maxLogBytes := min(max(f.Config.SnapshotBytes, f.snapshotted), f.Config.MaxReplay())
+	freesSpace := f.Quota.DiskLow() && f.Quota.Data() < f.since.data/2
+	return f.postponed || manyEntries || f.since.bytes >= maxLogBytes || freesSpace
 }
 
 // Snapshot starts to write the current data to a file, unless another snapshot is being written.
@@ -64,8 +65,11 @@ func (f *FSM) Snapshot() {
 	if h.Index == 0 {
 		return
 	}
-	f.writing, f.postponed = true, false
-	f.since.entries, f.since.bytes, f.since.data = 0, 0, state.Memory()
+	f.writing = true
+	f.postponed = false
+	f.since.entries = 0
+	f.since.bytes = 0
+	f.since.data = state.Memory()
 	f.StartWriter(h, state)
 }
 
@@ -112,7 +116,8 @@ func (f *FSM) purge(oldest uint64) {
 
 // SnapshotEnded allows the next snapshot.
 func (f *FSM) SnapshotEnded(s Snapshot) {
-	f.writing, f.postponed = false, s.Postponed
+	f.writing = false
+	f.postponed = s.Postponed
 	if s.Postponed {
 		f.notBefore = time.Now().Add(snapshotRetry)
 		return
@@ -138,8 +143,12 @@ func (f *FSM) restore(h *storage.SnapshotHeader) error {
 	if err != nil {
 		return fmt.Errorf("%w: load snapshot: %w", storage.ErrDisk, err)
 	}
-	f.members, f.term, f.loaded = got.Members, got.Term, h.Index
-	f.since.entries, f.since.bytes, f.since.data = 0, 0, state.Memory()
+	f.members = got.Members
+	f.term = got.Term
+	f.loaded = h.Index
+	f.since.entries = 0
+	f.since.bytes = 0
+	f.since.data = state.Memory()
 	f.snapshotted = state.Bytes()
 	f.Proposals.SnapshotLoaded()
 	f.resetConsistency(h.Index)

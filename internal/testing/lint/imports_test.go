@@ -76,11 +76,11 @@ func lintImports(p *lintPackage, report lintReport) {
 
 func lintRawNode(p *lintPackage, report lintReport) {
 	for _, f := range p.files {
-		if f.test || p.dir == "internal/replication/consensus" {
+		if f.test || f.path == "raft.go" {
 			continue
 		}
 		f.mentions("go.etcd.io/raft/v3", []string{"NewRawNode", "StartNode", "RestartNode"}, func(sel *ast.SelectorExpr) {
-			report(sel.Pos(), "raft.%s outside package consensus", sel.Sel.Name)
+			report(sel.Pos(), "raft.%s outside raft.go", sel.Sel.Name)
 		})
 	}
 }

@@ -33,7 +33,7 @@ type lintRule struct {
 
 var lintRules = []lintRule{
 	{"imports", "ARCHITECTURE.md explains the groups and the direction of their imports", lintImports},
-	{"raw node", "only package consensus drives raft, so that none of its safety rules can be bypassed", lintRawNode},
+	{"raw node", "only raft.go creates a RawNode, so that the rules of package consensus cannot be bypassed", lintRawNode},
 	{"exits", "only main.go may end the process: other exits would skip the shutdown, and could not be tested", lintExits},
 	{"sleep", "a sleep is too short on busy machines and too long on others: wait for an event, or use synctest", lintSleep},
 	{"deterministic kv", "the same commands must produce the same state and results on every replica", lintDeterminism},
@@ -301,8 +301,8 @@ func TestLintFindsErrors(t *testing.T) {
 		{"imports", "client/a.go", `package client; import "pontoon/internal/base/errs"`, "Go client"},
 		{"imports", "api/a.go", `package api; import "go.uber.org/zap"`, "Go client"},
 
-		{"raw node", "raft.go", `package main; import "go.etcd.io/raft/v3"; var f = raft.NewRawNode`, "NewRawNode"},
-		{"raw node", "internal/replication/consensus/a.go", `package a; import "go.etcd.io/raft/v3"; var f = raft.NewRawNode`, ""},
+		{"raw node", "raft.go", `package main; import "go.etcd.io/raft/v3"; var f = raft.NewRawNode`, ""},
+		{"raw node", "internal/replication/consensus/a.go", `package a; import "go.etcd.io/raft/v3"; var f = raft.NewRawNode`, "NewRawNode"},
 
 		{"exits", "main.go", `package main; import "os"; func f() { os.Exit(1) }`, ""},
 		{"exits", "raft.go", `package main; import "os"; func f() { os.Exit(1) }`, "os.Exit outside"},

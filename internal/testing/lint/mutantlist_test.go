@@ -61,9 +61,9 @@ var mutants = []mutant{
 	},
 	{
 		name:   "old log files are released before the snapshot is recorded",
-		file:   "internal/replication/storage/write.go",
-		before: "	if err := log.SaveSnapshot(w.Record); err != nil {",
-		after:  "	_ = log.Release(w.Record.GetIndex())\n	if err := log.SaveSnapshot(w.Record); err != nil {",
+		file:   "raft.go",
+		before: "	if err := n.disk.SaveSnapshot(w.Record); err != nil {",
+		after:  "	_ = n.disk.Release(w.Record.GetIndex())\n	if err := n.disk.SaveSnapshot(w.Record); err != nil {",
 		test:   "TestPromisesAreSavedFirst|TestSim$",
 		in:     ".",
 	},
@@ -163,7 +163,7 @@ var mutants = []mutant{
 	},
 	{
 		name:   "an isolated leader does not step down",
-		file:   "internal/replication/consensus/raft.go",
+		file:   "internal/replication/consensus/rules.go",
 		before: "		CheckQuorum:               true,",
 		after:  "		CheckQuorum:               false,",
 		test:   "TestProcessChaos",
@@ -240,7 +240,7 @@ var mutants = []mutant{
 	// Reads.
 	{
 		name:   "a new leader serves reads before it has committed an entry in its term",
-		file:   "internal/replication/consensus/raft.go",
+		file:   "internal/replication/consensus/rules.go",
 		before: "		return c.leadership.committedTerm == c.leadership.Term",
 		after:  "		return true",
 		test:   "TestOwnReadWaitsForTheTerm",
@@ -325,10 +325,11 @@ var mutants = []mutant{
 	},
 	{
 		name:   "a new watch starts behind the dispatcher and is closed",
-		file:   "kvstore.go",
-		before: "attempt < attempts && (missed || w.IsCut())",
-		after:  "missed && false",
+		file:   "internal/replication/fsm/dispatcher.go",
+		before: "missedChanges && attempt < subscribeAttempts",
+		after:  "missedChanges && false",
 		test:   "TestSubscribe",
+		in:     ".",
 	},
 	{
 		name:   "a long replay sends events twice",
@@ -371,7 +372,7 @@ var mutants = []mutant{
 	{
 		name:   "--max-value-bytes is ignored",
 		file:   "listener.go",
-		before: "MaxValueBytes: cfg.MaxValueBytes",
+		before: "MaxValueBytes:  cfg.MaxValueBytes",
 		after:  "MaxValueBytes: 1 << 20",
 		test:   "TestFlagsTakeEffect",
 		in:     "./tests/process",

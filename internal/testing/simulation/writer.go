@@ -6,7 +6,7 @@ import (
 	"pontoon/internal/replication/storage"
 )
 
-// startWrite does what raftNode.writeLog does, for one write. The raft loop keeps running while the disk is working,
+// startWrite does what raftNode.writeWAL does, for one write. The raft loop keeps running while the disk is working,
 // and again between the sync and its report. A crash may therefore lose a write, or only its report.
 func (w *world) startWrite(p *process) {
 	if p.writing != nil || len(p.node.Writes()) == 0 {

@@ -1,17 +1,20 @@
-// Package consensus drives etcd's raft library, and adds the rules that Pontoon needs: which messages raft may see,
-// when proposals and reads are given to it, and how members are changed. It does no I/O. It assumes, as raft does,
-// that no member forgets what it has synced; package recovery ensures this. Raft is used like etcd's RawNode:
+// Package consensus has the rules that Pontoon adds to etcd's raft library: which messages raft may see, when proposals
+// and reads are given to it, what waits for the disk, and how members are changed. It does no I/O. It assumes, as raft
+// does, that no member forgets what it has synced; package recovery ensures this.
 //
-//	r.Tick()                    // at a fixed interval
-//	r.Step(m)                   // a message from a peer, after Check
-//	r.Propose()                 // what is waiting: commands, reads, a membership change
-//	rd := r.Ready()             // send rd.Messages, start rd.Write, and publish rd.Committed
-//	r.Advance(rd)
-//	r.Saved()                   // any time later, when the write is durable
+// The raft loop creates a RawNode with Rules.RaftConfig, attaches it, and then gives it all input through the rules:
 //
-// All methods of Raft belong to one goroutine, the raft loop, except Check and CheckSnapshot. Others read Status.
+//	rules.Tick()                            // at a fixed interval
+//	rules.Step(m)                           // a message from a peer, after Check
+//	rules.Propose()                         // what is waiting: commands, reads, a membership change
+//	work, err := rules.Schedule(raw.Ready())
+//	…                                       // start work.Write, send work.Messages, and publish work.Committed
+//	rules.Advance(work)
+//	rules.Saved()                           // any time later, when the write is durable
 //
-//	raft.go       Raft, the state that its parts share (core), and the cycle from Ready to Advance
+// All methods of Rules belong to the raft loop, except Check and CheckSnapshot. Other goroutines read Status.
+//
+//	rules.go      Rules, the state that its parts share (core), and the cycle from Schedule to Advance
 //	check.go      checks of a message that do not need the raft loop
 //	step.go       which messages raft may see
 //	writes.go     what is written to the log, and what waits for that
@@ -59,7 +62,7 @@ const (
 	maxInflightAppends = 256      // append messages in flight to one follower
 )
 
-// Peers is what Raft needs from the other members.
+// Peers is what Rules needs from the other members.
 type Peers interface {
 	// Connected reports whether there is a connection to a peer.
 	Connected(id uint64) bool
@@ -67,7 +70,7 @@ type Peers interface {
 	Reconnect(id uint64)
 }
 
-// Options are the settings and dependencies of Raft.
+// Options are the settings and dependencies of Rules.
 type Options struct {
 	Config          config.Config
 	Peers           Peers
@@ -143,7 +146,7 @@ type leadership struct {
 	committedTerm uint64
 }
 
-// core is the state that the parts of Raft share.
+// core is the state that the parts of Rules share.
 type core struct {
 	Options
 	Status *RaftStatus
@@ -156,8 +159,8 @@ type core struct {
 	latency
 }
 
-// Raft is a RawNode with Pontoon's rules.
-type Raft struct {
+// Rules drives a RawNode according to the rules of this package.
+type Rules struct {
 	*core
 	*tracker
 	proposer proposer
@@ -174,16 +177,21 @@ type Raft struct {
 	outbox   []*raftpb.Message // for the next Ready
 	lastAck  sent
 	deferred []*raftpb.Message // received messages held back from raft
-	shortest uint64            // see acceptHeartbeat
+
+	// minLastIndex is an index that raft's log certainly reaches now. Appends and snapshots that were stepped since the
+	// last Ready may have made that log shorter than the one in memory.
+	minLastIndex uint64
+
+	lastAtStart uint64 // last entry that was in the log when the member started
 }
 
 // New restores raft from the data on disk. Nothing is sent before Begin.
-func New(o Options, disk *storage.Loaded) (*Raft, error) {
+func New(o Options, disk *storage.Loaded) (*Rules, error) {
 	cfg := &o.Config
 	c := &core{Options: o, Status: &RaftStatus{}}
 	c.writes = writeQueue{saved: disk.Hard, next: &write{Write: storage.Write{HardState: disk.Hard}}}
 	c.latency = latency{started: o.Now(), reports: map[uint64]peerReport{}}
-	r := &Raft{core: c, tracker: newTracker(c), shortest: disk.Last()}
+	r := &Rules{core: c, tracker: newTracker(c), minLastIndex: disk.Last(), lastAtStart: disk.Last()}
 	r.proposer = proposer{core: c}
 	r.reader = reader{core: c, leases: &r.own.ticks}
 	r.changer = changer{core: c, tracker: r.tracker, nextLeader: r.TransferTarget}
@@ -191,7 +199,8 @@ func New(o Options, disk *storage.Loaded) (*Raft, error) {
 	r.snapshots.sending = map[uint64]uint64{}
 	r.snapshots.delivered = map[uint64]uint64{}
 	r.own.ticks.Interval = cfg.TickInterval
-	r.leadership.Term, r.leadership.Vote = disk.Hard.GetTerm(), disk.Hard.GetVote()
+	r.leadership.Term = disk.Hard.GetTerm()
+	r.leadership.Vote = disk.Hard.GetVote()
 	r.leadership.committedTerm = disk.Snap.Term
 	if disk.State != nil {
 		r.snapshots.stateBytes = disk.State.Bytes()
@@ -208,12 +217,18 @@ func New(o Options, disk *storage.Loaded) (*Raft, error) {
 	if err := r.restoreLog(disk); err != nil {
 		return nil, err
 	}
-	node, err := raft.NewRawNode(&raft.Config{
+	return r, nil
+}
+
+// RaftConfig returns the settings for the RawNode. The rules of this package depend on them.
+func (r *Rules) RaftConfig() *raft.Config {
+	cfg := &r.Config
+	return &raft.Config{
 		ID:                        cfg.ID,
 		ElectionTick:              cfg.ElectionTicks,
 		HeartbeatTick:             1,
 		Storage:                   r.memLog,
-		Applied:                   disk.Snap.Index,
+		Applied:                   r.Status.Snapshot.Load(),
 		MaxSizePerMsg:             uint64(cfg.MaxAppendBytes),
 		MaxCommittedSizePerReady:  uint64(cfg.CapBuffer(16 * cfg.MaxAppendBytes)),
 		MaxUncommittedEntriesSize: uint64(cfg.CapBuffer(maxUncommitted)),
@@ -223,16 +238,14 @@ func New(o Options, disk *storage.Loaded) (*Raft, error) {
 		CheckQuorum:               true,
 		PreVote:                   true,
 		StepDownOnRemoval:         true,
-		Logger:                    logging.Raft{Logger: o.Logger},
-	})
-	if err != nil {
-		return nil, fmt.Errorf("start raft: %w", err)
+		Logger:                    logging.Raft{Logger: r.Logger},
 	}
-	r.node = node
-	return r, nil
 }
 
-func (r *Raft) restoreLog(disk *storage.Loaded) error {
+// Attach sets the RawNode, which must have been created with RaftConfig. It is called once, before Begin.
+func (r *Rules) Attach(node *raft.RawNode) { r.node = node }
+
+func (r *Rules) restoreLog(disk *storage.Loaded) error {
 	r.memLog = &MemLog{
 		MemoryStorage:   raft.NewMemoryStorage(),
 		maxHeld:         min(1<<30, r.Config.MaxReplay()),
@@ -251,17 +264,14 @@ func (r *Raft) restoreLog(disk *storage.Loaded) error {
 	return nil
 }
 
-// RawNode returns raft itself. It is only for tests, which use it to bypass the rules of this package.
-func (r *Raft) RawNode() *raft.RawNode { return r.node }
-
 // MemLog returns the log in memory. It is only for tests.
-func (r *Raft) MemLog() *MemLog { return r.memLog }
+func (r *Rules) MemLog() *MemLog { return r.memLog }
 
 // Begin is called once, before anything else happens.
-func (r *Raft) Begin() { r.campaignIfSoleVoter() }
+func (r *Rules) Begin() { r.campaignIfSoleVoter() }
 
 // Tick is called every Config.TickInterval.
-func (r *Raft) Tick() {
+func (r *Rules) Tick() {
 	r.ticks++
 	r.proposer.dropped = false
 	if r.timerRuns() {
@@ -288,37 +298,39 @@ func (r *Raft) Tick() {
 }
 
 // PauseLeases stops or restarts the lease clock. It has an effect only while this member is the leader.
-func (r *Raft) PauseLeases(paused bool) { r.leasesPaused = paused }
-
-// ReportUnreachable tells raft that messages to a peer were lost.
-func (r *Raft) ReportUnreachable(id uint64) { r.node.ReportUnreachable(id) }
+func (r *Rules) PauseLeases(paused bool) { r.leasesPaused = paused }
 
 // Ticks is the number of ticks since the start.
-func (r *Raft) Ticks() uint64 { return r.ticks }
+func (r *Rules) Ticks() uint64 { return r.ticks }
 
 // Propose gives raft everything that is waiting.
-func (r *Raft) Propose() {
+func (r *Rules) Propose() {
 	r.proposer.propose()
 	r.changer.propose()
 	r.reader.request()
 }
 
 // ReadyToPropose reports whether raft can take a command now.
-func (r *Raft) ReadyToPropose() bool { return r.proposer.readyToPropose() && r.proposer.canOpenBatch() }
+func (r *Rules) ReadyToPropose() bool {
+	return r.proposer.readyToPropose() && r.proposer.canOpenBatch()
+}
 
 // ReadyToRead reports whether raft can take a ReadIndex request now.
-func (r *Raft) ReadyToRead() bool { return r.canRead() && r.Reads.CanRequest(r.ticks) }
+func (r *Rules) ReadyToRead() bool { return r.canRead() && r.Reads.CanRequest(r.ticks) }
 
 // Busy reports whether there is work that no channel will signal.
-func (r *Raft) Busy() bool {
-	return r.HasReady() ||
-		r.proposer.readyToPropose() &&
-			(len(r.proposer.parked) > 0 || r.Proposals.Waiting() > 0 && r.proposer.canOpenBatch()) ||
-		r.canRead() && r.Reads.Pending(r.ticks)
+func (r *Rules) Busy() bool {
+	if r.HasWork() {
+		return true
+	}
+	if r.proposer.readyToPropose() && r.proposer.hasWaiting() {
+		return true
+	}
+	return r.canRead() && r.Reads.Pending(r.ticks)
 }
 
 // failWithoutLeader returns an error for requests that have waited for a leader for an election timeout.
-func (r *Raft) failWithoutLeader() {
+func (r *Rules) failWithoutLeader() {
 	old := func(since uint64) bool {
 		return r.leadership.Lead == raft.None && r.ticks-since > uint64(2*r.Config.ElectionTicks)
 	}
@@ -328,64 +340,71 @@ func (r *Raft) failWithoutLeader() {
 
 // Close returns an error for everything that is still waiting. It returns the last write, if there is one, which
 // follows the write in progress.
-func (r *Raft) Close() *storage.Write {
+func (r *Rules) Close() *storage.Write {
 	r.Proposals.FailOlder(func(uint64) bool { return true }, errs.Stopping)
 	r.changer.abort()
 	r.Reads.Close(errs.Stopping)
 	return r.writes.lastWrite()
 }
 
-// Ready is what raft has decided.
-type Ready struct {
+// Work is what the raft loop has to do now.
+type Work struct {
 	Messages  []*raftpb.Message // may be sent immediately
 	Write     *storage.Write    // nil if there is nothing to write, or until Saved is called for the previous write
 	Committed []*raftpb.Entry   // for the state machine
 }
 
-// HasReady reports whether Ready has something to do.
-func (r *Raft) HasReady() bool {
-	q := &r.writes
-	return r.node.HasReady() || len(r.outbox) > 0 || q.current == nil && q.next.due || len(q.committed) > 0 && !q.atBarrier()
+// HasWork reports whether raft has a Ready, or whether Schedule would return work that had to wait earlier.
+func (r *Rules) HasWork() bool {
+	return r.node.HasReady() || len(r.outbox) > 0 || r.writes.canStart() || r.writes.canPublish()
 }
 
-// Ready returns what to do next. The caller must call Advance before any other method, except ApplyChange. An error
-// means that raft's log is inconsistent.
-func (r *Raft) Ready() (out Ready, err error) {
-	rd, q := r.node.Ready(), &r.writes
+// Schedule takes a Ready from raft, and returns the work that does not have to wait for the disk. The caller must call
+// Advance before any other method, except ApplyChange. An error means that raft's log is inconsistent.
+func (r *Rules) Schedule(rd raft.Ready) (Work, error) {
 	if rd.SoftState != nil || !raft.IsEmptyHardState(rd.HardState) {
 		r.updateLeadership(rd)
 	}
 	if err := r.stage(rd); err != nil {
-		return out, fmt.Errorf("update the log in memory: %w", err)
+		return Work{}, fmt.Errorf("update the log in memory: %w", err)
 	}
-	r.shortest = r.lastIndex()
+	r.minLastIndex = r.lastIndex()
 	for _, m := range rd.Messages {
-		switch m.GetTo() {
-		case raft.LocalAppendThread:
-			for _, response := range m.GetResponses() {
-				r.respondAfterWrite(response)
-			}
-		case raft.LocalApplyThread: // has the same entries as rd.CommittedEntries
-		default:
-			if m.GetType() == raftpb.MsgVote {
-				r.election.requests = append(r.election.requests, proto.CloneOf(m))
-			}
-			r.send(m)
-		}
+		r.route(m)
 	}
 	r.reader.finish(rd.ReadStates)
-	out.Messages, r.outbox = r.outbox, nil
-	if q.current == nil && q.next.due {
-		out.Write = r.startWrite()
+
+	work := Work{Messages: r.outbox}
+	r.outbox = nil
+	if r.writes.canStart() {
+		work.Write = r.startWrite()
 	}
-	if !q.atBarrier() {
-		out.Committed, q.committed = q.committed, nil
+	if r.writes.canPublish() {
+		work.Committed = r.writes.committed
+		r.writes.committed = nil
 	}
-	return out, nil
+	return work, nil
+}
+
+// route handles a message in a Ready. With AsyncStorageWrites, raft also addresses messages to the local disk and to the
+// local state machine.
+func (r *Rules) route(m *raftpb.Message) {
+	switch m.GetTo() {
+	case raft.LocalAppendThread:
+		for _, response := range m.GetResponses() {
+			r.respondAfterWrite(response)
+		}
+	case raft.LocalApplyThread: // has the same entries as Ready.CommittedEntries
+	default:
+		if m.GetType() == raftpb.MsgVote {
+			r.election.requests = append(r.election.requests, proto.CloneOf(m))
+		}
+		r.send(m)
+	}
 }
 
 // send adds a message for a peer to the next Ready.
-func (r *Raft) send(m *raftpb.Message) {
+func (r *Rules) send(m *raftpb.Message) {
 	if r.repeatsAppend(m) {
 		return
 	}
@@ -400,11 +419,12 @@ func (r *Raft) send(m *raftpb.Message) {
 }
 
 // updateLeadership records who leads. After a change, everything that waits for a leader is sent.
-func (r *Raft) updateLeadership(rd raft.Ready) {
+func (r *Rules) updateLeadership(rd raft.Ready) {
 	l := &r.leadership
 	before := l.SoftState
 	if rd.SoftState != nil {
-		l.Lead, l.State = rd.SoftState.Lead, rd.SoftState.RaftState
+		l.Lead = rd.SoftState.Lead
+		l.State = rd.SoftState.RaftState
 	}
 	if !raft.IsEmptyHardState(rd.HardState) {
 		if t := rd.HardState.GetTerm(); t != l.Term {
@@ -421,17 +441,21 @@ func (r *Raft) updateLeadership(rd raft.Ready) {
 		return
 	}
 	if l.Lead != before.Lead {
-		l.Since, l.since = r.Now(), r.ticks
+		l.Since = r.Now()
+		l.since = r.ticks
 		r.logLeader(before.Lead)
 	}
 	r.Status.Soft.Store(l.SoftState)
 	r.proposer.dropped = false
 	if l.Lead != raft.None {
-		r.Tasks.Add(func() { r.proposer.repropose(); r.reader.retry(true) }) // after this Ready
+		r.Tasks.Add(func() { // after this Ready
+			r.proposer.repropose()
+			r.reader.retry(true)
+		})
 	}
 }
 
-func (r *Raft) logLeader(before uint64) {
+func (r *Rules) logLeader(before uint64) {
 	if l := &r.leadership; l.Lead == raft.None {
 		r.Logger.Info("lost the leader; writes are waiting for a new one",
 			zap.Uint64("was", before), zap.Uint64("term", l.Term))
@@ -441,12 +465,12 @@ func (r *Raft) logLeader(before uint64) {
 	}
 }
 
-// Advance is called after rd's committed entries are given to the state machine.
-func (r *Raft) Advance(rd Ready) {
-	if n := len(rd.Committed); n > 0 {
-		r.leadership.committedTerm = rd.Committed[n-1].GetTerm()
+// Advance is called after the committed entries of work have been given to the state machine.
+func (r *Rules) Advance(work Work) {
+	if n := len(work.Committed); n > 0 {
+		r.leadership.committedTerm = work.Committed[n-1].GetTerm()
 		r.proposer.dropped = false
-		r.markApplied(rd.Committed)
+		r.markApplied(work.Committed)
 		r.stepDeferred()
 	}
 	if r.leadership.Lead == raft.None {

@@ -1,0 +1,96 @@
+package fsm
+
+import (
+	"context"
+
+	"pontoon/internal/data/kv"
+	"pontoon/internal/data/replica"
+	"pontoon/internal/data/watch"
+	"pontoon/internal/replication/consistency"
+)
+
+// subscribeAttempts is the number of times that Subscribe tries to start a watch that has missed no changes.
+const subscribeAttempts = 10
+
+// Dispatcher delivers the changes that the state machine has applied to the watchers. It reads them from the history in
+// the data, so the state machine never waits for it. Changes that do not fit into the history are handed to the hub
+// instead (watch.Hub.Keep).
+type Dispatcher struct {
+	status *ApplyStatus
+	data   *replica.Replica
+}
+
+// NewDispatcher returns a dispatcher for the state machine that publishes status and writes data.
+func NewDispatcher(status *ApplyStatus, data *replica.Replica) Dispatcher {
+	return Dispatcher{status: status, data: data}
+}
+
+// Dispatch delivers every change, in order, until ctx ends. Then it ends all watches.
+func (d Dispatcher) Dispatch(ctx context.Context) {
+	defer d.status.Watches.Close()
+	next := d.status.Revision.At() + 1
+	for {
+		select {
+		case <-d.status.Changes:
+		case <-ctx.Done():
+			return
+		}
+		switch d.status.Consistency.Load() {
+		case consistency.Consistent:
+			next = d.FanOut(next)
+		case consistency.Suspect: // there is another signal when it is resolved
+		case consistency.Diverged:
+			d.status.Watches.Lost()
+		}
+	}
+}
+
+// FanOut is one step of Dispatch. It delivers the changes from revision next, and returns the revision to continue from.
+func (d Dispatcher) FanOut(next uint64) uint64 {
+	history := d.data.History()
+	d.status.Watches.PublishHistory(history, int64(next))
+	return uint64(history.Revision()) + 1
+}
+
+// Subscribe starts a watch at the current data of this member. The watcher receives all revisions after that of the
+// returned history. With initial, Subscribe also returns a view of the data at that revision.
+//
+// Subscribe does not hold the data's lock, because the hub may be busy with a large revision. If the watcher misses
+// changes as a result, Subscribe tries again. The last attempt may return a closed watcher, and the client starts over.
+func (d Dispatcher) Subscribe(f watch.Filter, initial bool) (*watch.Watcher, kv.History, *kv.View, error) {
+	if err := d.status.CheckConsistent(); err != nil {
+		return nil, kv.History{}, nil, err
+	}
+	for attempt := 1; ; attempt++ {
+		start, state := d.startingPoint(initial)
+		watcher, err := d.status.Watches.Add(f, start.Revision())
+		if err != nil {
+			return nil, start, nil, err
+		}
+
+		now := d.data.History()
+		missedChanges := now.Compacted() > start.Revision() || watcher.IsCut()
+		if missedChanges && attempt < subscribeAttempts {
+			watcher.Close()
+			continue
+		}
+		if now.Revision() > start.Revision() {
+			d.status.SignalChanges() // the state machine has not seen this watcher
+		}
+
+		if !initial {
+			return watcher, start, nil, nil
+		}
+		view, err := state.View(0)
+		return watcher, start, view, err
+	}
+}
+
+// startingPoint returns the current history and, with initial, a clone of the data at the same revision.
+func (d Dispatcher) startingPoint(initial bool) (kv.History, *kv.State) {
+	if !initial {
+		return d.data.History(), nil
+	}
+	state := d.data.Clone()
+	return state.History(), state
+}
