@@ -96,7 +96,8 @@ func (a *archive) compact(to int64) {
 		a.sum -= a.segments[i].hash()
 	}
 	if n > len(a.segments) {
-		a.segments, a.last = nil, segment{}
+		a.segments = nil
+		a.last = segment{}
 	} else if n > 0 {
 		a.segments = slices.Clone(a.segments[n:])
 	}

@@ -17,10 +17,11 @@ func (s *State) Check() error {
 	if err := WriteSnapshot(&file, nil, s); err != nil {
 		return err
 	}
-	_, made, err := ReadSnapshot(&file)
+	_, rebuilt, err := ReadSnapshot(&file)
 	if err != nil {
 		return err
 	}
+
 	for _, part := range []struct {
 		name    string
 		derived func(*State) any
@@ -43,12 +44,14 @@ func (s *State) Check() error {
 		{"bytes of history", func(s *State) any { return s.history.size }},
 		{"archive", func(s *State) any { return s.history.archive.derived() }},
 	} {
-		if got, want := part.derived(s), part.derived(made); !reflect.DeepEqual(got, want) {
+		got, want := part.derived(s), part.derived(rebuilt)
+		if !reflect.DeepEqual(got, want) {
 			return fmt.Errorf("kv: check: %s: got %v, expected %v", part.name, got, want)
 		}
 	}
+
 	switch {
-	case !slices.Equal(s.history.events, made.history.events):
+	case !slices.Equal(s.history.events, rebuilt.history.events):
 		return errors.New("kv: check: the history does not match the entries")
 	case len(s.leases.orphans) > 0 || len(s.changes) > 0:
 		return errors.New("kv: check: a command was not completed")

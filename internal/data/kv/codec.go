@@ -1,7 +1,6 @@
 package kv
 
 import (
-	"cmp"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -31,7 +30,9 @@ type coder struct {
 }
 
 func (c *coder) fail(err error) {
-	c.err = cmp.Or(c.err, err)
+	if c.err == nil {
+		c.err = err
+	}
 	c.b = nil
 }
 
@@ -42,12 +43,16 @@ func number[T ~uint8 | ~int | ~int64 | ~uint32 | ~uint64](c *coder, v *T) {
 		c.b = binary.AppendUvarint(c.b, uint64(*v))
 		return
 	}
+
 	n, size := binary.Uvarint(c.b)
-	if size <= 0 || size > 1 && c.b[size-1] == 0 || uint64(T(n)) != n {
+	padded := size > 1 && c.b[size-1] == 0 // not the shortest form
+	overflows := uint64(T(n)) != n
+	if size <= 0 || padded || overflows {
 		c.corrupt("invalid number")
 		return
 	}
-	*v, c.b = T(n), c.b[size:]
+	*v = T(n)
+	c.b = c.b[size:]
 }
 
 func (c *coder) bool(v *bool) {
@@ -88,7 +93,8 @@ func (c *coder) bytes(v *[]byte) {
 	case n < 0 || n > len(c.b):
 		c.corrupt("truncated")
 	default:
-		*v, c.b = c.b[:n:n], c.b[n:]
+		*v = c.b[:n:n]
+		c.b = c.b[n:]
 	}
 }
 
@@ -160,7 +166,8 @@ func appendNumbers[T int | int64 | uint64](dst []byte, numbers ...T) []byte {
 func readNumbers[T int | int64](b []byte, numbers []T) (rest []byte) {
 	for i := range numbers {
 		n, size := binary.Uvarint(b)
-		numbers[i], b = T(n), b[size:]
+		numbers[i] = T(n)
+		b = b[size:]
 	}
 	return b
 }
@@ -208,6 +215,7 @@ func AppendBatch(dst []byte, member, incarnation, seq uint64, commands ...[]byte
 	for _, c := range commands {
 		size += len(c)
 	}
+
 	start := len(dst)
 	dst = append(slices.Grow(dst, size), batchVersion, 0, 0, 0, 0)
 	dst = appendNumbers(dst, member, incarnation, seq, uint64(len(commands)))
@@ -242,6 +250,7 @@ func (b *Batch) decode(data []byte) error {
 	case crc32.Checksum(data[batchHeadSize:], castagnoli) != binary.LittleEndian.Uint32(data[1:]):
 		return fmt.Errorf("checksum mismatch: %w", ErrCorrupt)
 	}
+
 	in := coder{b: data[batchHeadSize:], reading: true}
 	b.code(&in)
 	if err := in.end(); err != nil {
@@ -435,7 +444,8 @@ func (o *TxnOp) code(c *coder) {
 		if o.Txn == nil {
 			o.Txn = &Txn{}
 		}
-		if c.depth++; c.reading && c.depth > MaxTxnDepth {
+		c.depth++
+		if c.reading && c.depth > MaxTxnDepth {
 			c.corrupt("too many levels of nested transactions")
 			return
 		}

@@ -116,7 +116,12 @@ func (c *Command) ReadOnly() bool {
 
 // has reports whether a branch of the transaction, or of a nested one, contains such an operation.
 func (t *Txn) has(such func(Op) bool) bool {
-	is := func(o TxnOp) bool { return such(o.Op) || o.Op == OpTxn && o.Txn.has(such) }
+	is := func(o TxnOp) bool {
+		if such(o.Op) {
+			return true
+		}
+		return o.Op == OpTxn && o.Txn.has(such)
+	}
 	return slices.ContainsFunc(t.Then, is) || slices.ContainsFunc(t.Else, is)
 }
 
@@ -168,11 +173,16 @@ func MergeSpans(spans []Span) []Span {
 	slices.SortFunc(spans, func(a, b Span) int { return cmp.Compare(a.Start, b.Start) })
 	merged := spans[:0]
 	for _, span := range spans {
-		last := len(merged) - 1
-		if last < 0 || merged[last].End != "" && merged[last].End < span.Start {
+		if len(merged) == 0 {
 			merged = append(merged, span)
-		} else if merged[last].End != "" && (span.End == "" || span.End > merged[last].End) {
-			merged[last].End = span.End
+			continue
+		}
+		switch last := &merged[len(merged)-1]; {
+		case last.End == "": // it already contains all later keys
+		case last.End < span.Start:
+			merged = append(merged, span)
+		case span.End == "" || span.End > last.End:
+			last.End = span.End
 		}
 	}
 	return merged

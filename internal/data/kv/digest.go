@@ -51,8 +51,11 @@ func (b *Batch) Checksum() (w Checksum, ok bool) {
 // there was no checkpoint since this state was created or read: then results are missing from the
 // checksum, and it must not be compared.
 func (s *State) Checkpoint(index uint64) (sum uint64, whole bool) {
-	sum, whole = fold(s.Hash(), s.trace), s.checked
-	s.applied, s.trace, s.checked = index, 0, true
+	sum = fold(s.Hash(), s.trace)
+	whole = s.checked
+	s.applied = index
+	s.trace = 0
+	s.checked = true
 	return sum, whole
 }
 

@@ -60,7 +60,8 @@ type history struct {
 // clone returns a copy that shares all events. An append to either copies them.
 func (h *history) clone() history {
 	c := *h
-	c.events, c.archive = slices.Clip(h.events), h.archive.clone()
+	c.events = slices.Clip(h.events)
+	c.archive = h.archive.clone()
 	return c
 }
 
@@ -76,7 +77,10 @@ func (h *history) add(e event) {
 
 // compact drops all revisions up to the given one.
 func (h *history) compact(to int64) {
-	h.compacted, h.loaded = max(h.compacted, to), h.loaded && to < h.compacted
+	if to >= h.compacted {
+		h.compacted = to
+		h.loaded = false
+	}
 	h.archive.compact(to)
 	h.remove(to)
 }
@@ -113,7 +117,8 @@ func (h *history) excess() (revision int64) {
 // releaseTrimmed frees the memory of dropped events once there are many.
 func (h *history) releaseTrimmed() {
 	if h.trimmedSize > h.maxSize/4 {
-		h.events, h.trimmedSize = slices.Clone(h.events), 0
+		h.events = slices.Clone(h.events)
+		h.trimmedSize = 0
 	}
 }
 
@@ -127,6 +132,7 @@ func (s *State) trimHistory() {
 	default: // there is no archive, or a command has changed so much that packing it would take too long
 		s.dropHistory(excess)
 	}
+
 	for h.archive.bytes() > h.archive.maxSize && h.canDropSegment() {
 		s.dropHistory(h.archive.segment(0).last)
 	}
@@ -149,17 +155,21 @@ func (s *State) BeforeDrop(f func(h History, to int64)) { s.beforeDrop = f }
 // canDropSegment reports whether the history is at least as long without its oldest segment as it would be without an
 // archive.
 func (h *history) canDropSegment() bool {
-	a, events, size := &h.archive, len(h.events), h.size
+	a := &h.archive
+	events := len(h.events)
+	size := h.size
 	for i := 1; i < a.len(); i++ {
 		events += a.segment(i).events
 		size += a.segment(i).listBytes
 	}
-	return a.len() > 0 && (a.maxSize == 0 || events >= maxEvents || size >= maxEventSize)
+	enoughRemains := events >= maxEvents || size >= maxEventSize
+	return a.len() > 0 && (a.maxSize == 0 || enoughRemains)
 }
 
 // limit sets the size of the history in bytes, which includes the archive if there is one.
 func (h *history) limit(bytes int64, archive bool) {
-	h.maxSize, h.archive.maxSize = bytes, 0
+	h.maxSize = bytes
+	h.archive.maxSize = 0
 	if archive {
 		h.maxSize = min(bytes/8, maxRecent)
 		h.archive.maxSize = bytes - h.maxSize
@@ -259,7 +269,9 @@ func (h History) Scan(from int64, expand Expand, f func(Event) bool) {
 	for s, packed := range h.archived(from) {
 		base := s.bases[packed.key]
 		e := Event{Revision: packed.revision, Deleted: packed.deleted}
-		e.Entry.Key, e.Entry.ModRevision = base.key(), packed.revision
+		e.Entry.Key = base.key()
+		e.Entry.ModRevision = packed.revision
+
 		before := s.version(packed.key, packed.prev)
 		next, prev := expand(e, len(base)+max(len(packed.difference), len(before.difference)))
 		if next && !packed.deleted {
@@ -304,6 +316,7 @@ func (h History) Revisions(from int64) iter.Seq[Changes] {
 		if last.Len() > 0 && !yield(last) {
 			return
 		}
+
 		for events := h.recent(from); len(events) > 0; {
 			n := 1
 			for n < len(events) && events[n].revision == events[0].revision {
@@ -335,13 +348,14 @@ func (c Changes) Bytes() (size int64) {
 func (c Changes) In(span Span) Changes {
 	start := sort.Search(len(c.events), func(i int) bool { return c.events[i].key() >= span.Start })
 	events := c.events[start:]
-	return Changes{events[:sort.Search(len(events), func(i int) bool { return !span.Contains(events[i].key()) })]}
+	end := sort.Search(len(events), func(i int) bool { return !span.Contains(events[i].key()) })
+	return Changes{events[:end]}
 }
 
 // Split separates puts from deletes.
 func (c Changes) Split() (puts, deletes Changes) {
 	for _, e := range c.events {
-		if e.next != "" {
+		if e.next != noRecord {
 			puts.events = append(puts.events, e)
 		}
 	}
@@ -351,7 +365,7 @@ func (c Changes) Split() (puts, deletes Changes) {
 	case c.Len():
 		return c, deletes
 	}
-	return puts, Changes{slices.DeleteFunc(slices.Clone(c.events), func(e event) bool { return e.next != "" })}
+	return puts, Changes{slices.DeleteFunc(slices.Clone(c.events), func(e event) bool { return e.next != noRecord })}
 }
 
 // Clone returns a copy that does not keep other revisions in memory.
@@ -377,7 +391,11 @@ func (h History) KeyEvents(key string, f func(Event) bool) {
 	}
 	for i := h.archive.len() - 1; i >= 0; i-- {
 		s := h.archive.segment(i)
-		for first, at, ok := s.ofKey(key, h.compacted+1); ok && at >= first; {
+		first, last, ok := s.ofKey(key, h.compacted+1)
+		if !ok {
+			continue
+		}
+		for at := last; at >= first; {
 			e, _ := s.read(at)
 			if !f(s.unpack(e).event()) {
 				return
@@ -396,12 +414,12 @@ func (h History) Before(key string, revision int64) (Entry, bool) {
 		if first, _, ok := s.ofKey(key, revision+1); ok {
 			e, _ := s.read(first)
 			prev := s.recordAfter(e.key, e.prev)
-			return prev.entry(), prev != ""
+			return prev.entry(), prev != noRecord
 		}
 	}
 	for _, e := range h.recent(revision + 1) {
 		if e.key() == key {
-			return e.prev.entry(), e.prev != ""
+			return e.prev.entry(), e.prev != noRecord
 		}
 	}
 	return Entry{}, false
@@ -410,7 +428,7 @@ func (h History) Before(key string, revision int64) (Entry, bool) {
 // event converts e for clients.
 func (e *event) event() Event {
 	prev := e.prev.entry()
-	if e.next == "" {
+	if e.next == noRecord {
 		return Event{Revision: e.revision, Deleted: true, Entry: Entry{Key: prev.Key, ModRevision: e.revision}, Prev: prev}
 	}
 	return Event{Revision: e.revision, Entry: e.next.entry(), Prev: prev}

@@ -92,8 +92,11 @@ func newIdempotencyTable() idempotencyTable {
 
 func (o *idempotencyTable) clone() idempotencyTable {
 	c := *o
-	c.results, c.due, c.held.of = o.results.Copy(), o.due.clone(), o.held.of.Copy()
-	c.tombstones, c.tombstoneSet = slices.Clip(o.tombstones), o.tombstoneSet.Copy()
+	c.results = o.results.Copy()
+	c.due = o.due.clone()
+	c.held.of = o.held.of.Copy()
+	c.tombstones = slices.Clip(o.tombstones)
+	c.tombstoneSet = o.tombstoneSet.Copy()
 	return c
 }
 
@@ -157,6 +160,7 @@ func (s *State) runIdempotent(c *Command, index uint64) Result {
 	o := &s.idempotency
 	id := *c.IdempotencyKey
 	id.Key = o.key(c)
+
 	if k, ok := o.results.Get(id.Key); ok {
 		return s.replay(c, &k)
 	}
@@ -167,10 +171,12 @@ func (s *State) runIdempotent(c *Command, index uint64) Result {
 	if !ok || s.ExceedsResults(c) {
 		return s.refuse(RefusedTooManyResults)
 	}
+
 	r := s.executeWithinLimits(c, index)
 	if r.Refused == RefusedQuota { // not stored, so that a retry can succeed, as it can if ExceedsLimits rejects it
 		return r
 	}
+
 	var out coder
 	r.code(&out)
 	o.add(storedResult{id: id, class: class, index: index, result: string(out.b)})
@@ -183,12 +189,15 @@ func (s *State) replay(c *Command, k *storedResult) Result {
 	if k.id.Fingerprint != c.IdempotencyKey.Fingerprint {
 		return s.refuse(RefusedMismatch)
 	}
+
 	var r Result
 	in := coder{b: []byte(k.result), reading: true}
-	if r.code(&in); in.end() != nil {
+	r.code(&in)
+	if err := in.end(); err != nil {
 		// panic: memory that only this package writes is corrupt, so any result could be wrong.
-		panic("kv: a stored result in memory is corrupt: " + in.err.Error())
+		panic("kv: a stored result in memory is corrupt: " + err.Error())
 	}
+
 	r.Replayed = true
 	r.Window = minRetention[k.class]
 	if k.deadline != 0 {

@@ -68,7 +68,10 @@ func newLeases() leases {
 		byID: new(btree.Map[int64, lease]),
 		due:  newTimers[int64](),
 		keys: newTree(func(a, b attachment) bool {
-			return a.lease < b.lease || a.lease == b.lease && a.key < b.key
+			if a.lease != b.lease {
+				return a.lease < b.lease
+			}
+			return a.key < b.key
 		}),
 		held:        usageByHolder{new(btree.Map[string, Usage])},
 		maxTickKeys: maxTickKeys,
@@ -77,8 +80,12 @@ func newLeases() leases {
 
 func (t *leases) clone() leases {
 	c := *t
-	c.byID, c.due, c.keys, c.orphans = t.byID.Copy(), t.due.clone(), t.keys.Copy(), nil
-	c.held.of, c.epochs.ends = t.held.of.Copy(), slices.Clip(t.epochs.ends)
+	c.byID = t.byID.Copy()
+	c.due = t.due.clone()
+	c.keys = t.keys.Copy()
+	c.orphans = nil
+	c.held.of = t.held.of.Copy()
+	c.epochs.ends = slices.Clip(t.epochs.ends)
 	return c
 }
 
@@ -108,13 +115,20 @@ func (t *leases) has(id int64) bool {
 // grant creates a lease and returns its ID. If id is 0, it assigns a new one.
 func (t *leases) grant(id int64, ttl time.Duration, c *Command, index uint64, implicit bool) int64 {
 	if id == 0 {
-		for t.lastID++; t.has(t.lastID); t.lastID++ { // a client has chosen this ID
+		t.lastID++
+		for t.has(t.lastID) { // a client has chosen this ID
+			t.lastID++
 		}
 		id = t.lastID
 	}
 	ms := ttl.Milliseconds()
 	t.set(lease{id: id, ttl: ms, index: index, expires: c.Wall + ms, implicit: implicit, by: c.By})
 	return id
+}
+
+// grantImplicit creates the lease for a put with a TTL, and returns its ID.
+func (t *leases) grantImplicit(ttl time.Duration, c *Command, index uint64) int64 {
+	return t.grant(0, ttl, c, index, true)
 }
 
 // restore creates a lease from a backup, unless it exists.
@@ -214,7 +228,10 @@ func (s *State) keepAlive(c *Command, index uint64) Result {
 	if c.TTL != 0 {
 		l.ttl = c.TTL.Milliseconds()
 	}
-	l.deadline, l.index, l.expires, l.epoch = 0, index, c.Wall+l.ttl, s.leases.epochs.current
+	l.deadline = 0
+	l.index = index
+	l.expires = c.Wall + l.ttl
+	l.epoch = s.leases.epochs.current
 	s.leases.set(l)
 	return s.leaseResult(c.Lease)
 }
@@ -231,7 +248,7 @@ func (s *State) revoke(id int64) Result {
 func (s *State) endLease(id int64) int {
 	keys := s.leases.keysOf(id, "", -1)
 	for _, key := range keys {
-		s.change(key, "")
+		s.deleteKey(key)
 	}
 	s.commit()
 	s.leases.drop(id)
@@ -242,11 +259,14 @@ func (s *State) endLease(id int64) int {
 // everything that is due. It leaves work beyond its limits to later ticks; see LastTick.
 func (s *State) tick(t *Tick) Result {
 	s.leases.epochs.advance(t.Term, s.clock)
-	s.clock, s.lastTick = max(s.clock, t.Clock), Tick{Wall: t.Wall, Seen: t.Seen}
+	s.clock = max(s.clock, t.Clock)
+	s.lastTick = Tick{Wall: t.Wall, Seen: t.Seen}
+
 	s.leases.renew(t, s.clock)
 	s.leases.start(t, s.clock)
 	s.idempotency.start(t, s.clock)
 	s.tokens.start(t, s.clock)
+
 	deleted := s.expireLeases()
 	s.idempotency.expire(s.clock)
 	s.tokens.expire(s.clock)
@@ -261,11 +281,14 @@ func (s *State) expireLeases() (deleted int) {
 			break
 		}
 		l, _ := s.leases.byID.Get(id)
-		if s.leases.epochs.extend(&l); l.deadline > s.clock {
+		s.leases.epochs.extend(&l)
+		if l.deadline > s.clock {
 			s.leases.set(l)
 			load++
 			continue
 		}
+
+		// The first lease ends however many keys it has, so that every tick makes progress.
 		if load > 0 && load+l.keys > s.leases.maxTickKeys {
 			break
 		}
@@ -279,7 +302,8 @@ func (s *State) expireLeases() (deleted int) {
 func (t *leases) renew(tick *Tick, clock int64) {
 	for _, id := range tick.Renewed {
 		if l, ok := t.byID.Get(id); ok && l.deadline != 0 {
-			l.deadline, l.expires = clock+responseTime+l.ttl, tick.Wall+l.ttl
+			l.deadline = clock + responseTime + l.ttl
+			l.expires = tick.Wall + l.ttl
 			t.set(l)
 		}
 	}
@@ -298,7 +322,8 @@ func (t *leases) start(tick *Tick, clock int64) {
 		if l.deadline < 0 {
 			left = -l.deadline
 		}
-		l.deadline, l.expires = clock+left, tick.Wall+left
+		l.deadline = clock + left
+		l.expires = tick.Wall + left
 		t.set(l)
 	}
 }

@@ -23,8 +23,9 @@ const UpdateMargin = 4 << 20
 
 // exceeded reports whether the usage has grown and is now above the limits. margin is added to the byte limit.
 func (l Limits) exceeded(before, after Usage, margin int64) bool {
-	return l.Bytes > 0 && after.Bytes > before.Bytes && after.Bytes-margin > l.Bytes ||
-		l.Keys > 0 && after.Keys > before.Keys && after.Keys > l.Keys
+	tooManyBytes := l.Bytes > 0 && after.Bytes > before.Bytes && after.Bytes-margin > l.Bytes
+	tooManyKeys := l.Keys > 0 && after.Keys > before.Keys && after.Keys > l.Keys
+	return tooManyBytes || tooManyKeys
 }
 
 func (l *Limits) code(c *coder) {
@@ -84,7 +85,8 @@ func (s *State) countUsage() {
 					return true
 				})
 			}
-			now.of[prefix], now.lengths = u, append(now.lengths, len(prefix))
+			now.of[prefix] = u
+			now.lengths = append(now.lengths, len(prefix))
 		}
 	}
 	slices.Sort(now.lengths)
@@ -98,7 +100,10 @@ func (r *Rights) writable() (prefixes []string) {
 		included := false
 		for j, other := range r.Grants {
 			includes := other.Write && strings.HasPrefix(g.Prefix, other.Prefix)
-			included = included || includes && (g.Prefix != other.Prefix || j < i) // of two equal ones, the first remains
+			prevails := g.Prefix != other.Prefix || j < i // of two equal ones, the first remains
+			if includes && prevails {
+				included = true
+			}
 		}
 		if g.Write && !included {
 			prefixes = append(prefixes, g.Prefix)
@@ -123,7 +128,8 @@ type usageByHolder struct{ of *btree.Map[string, Usage] }
 
 func (h usageByHolder) add(holder string, change Usage) {
 	u, _ := h.of.Get(holder)
-	if u = u.plus(change); u.Keys == 0 {
+	u = u.plus(change)
+	if u.Keys == 0 {
 		h.of.Delete(holder)
 	} else {
 		h.of.Set(holder, u)
@@ -158,10 +164,12 @@ func (s *State) executeWithinLimits(c *Command, index uint64) Result {
 	if fits(t.Usage.plus(most.data), held.plus(most.leases)) {
 		return s.execute(c, index)
 	}
+
 	undo := s.savepoint()
 	r := s.execute(c, index)
 	s.leases.dropOrphans()
-	if leases, _ := s.leases.held.of.Get(t.Holder); fits(s.usageOf(&t), leases) {
+	leases, _ := s.leases.held.of.Get(t.Holder)
+	if fits(s.usageOf(&t), leases) {
 		return r
 	}
 	undo()
@@ -173,13 +181,18 @@ func (s *State) executeWithinLimits(c *Command, index uint64) Result {
 // answer.
 func (s *State) ExceedsLimits(c *Command) bool {
 	t, limited := s.limitedSender(c)
-	if !limited || c.IdempotencyKey != nil && s.idempotency.hasResult(c) {
+	if !limited {
 		return false
 	}
+	if c.IdempotencyKey != nil && s.idempotency.hasResult(c) {
+		return false // the command will not be executed again
+	}
+
 	most := s.estimate(c)
 	held, _ := s.leases.held.of.Get(t.Holder)
-	return most.exact && t.Limits.exceeded(t.Usage, t.Usage.plus(most.data), most.margin) ||
-		c.Op == OpGrant && t.Limits.exceeded(held, held.plus(most.leases), 0)
+	tooMuchData := most.exact && t.Limits.exceeded(t.Usage, t.Usage.plus(most.data), most.margin)
+	tooManyLeases := c.Op == OpGrant && t.Limits.exceeded(held, held.plus(most.leases), 0)
+	return tooMuchData || tooManyLeases
 }
 
 // limitedSender returns the token that sent the command, if it has limits and the command can add keys or leases.
@@ -200,7 +213,8 @@ type estimate struct {
 
 // estimate returns the most that a put, grant or transaction adds if it is executed in this state.
 func (s *State) estimate(c *Command) (e estimate) {
-	ops, repeatsKeys := []TxnOp{{Op: c.Op, Key: c.Key, Value: c.Value, TTL: c.TTL}}, false
+	ops := []TxnOp{{Op: c.Op, Key: c.Key, Value: c.Value, TTL: c.TTL}}
+	repeatsKeys := false
 	if c.Op == OpTxn {
 		if s.countCompared(c.Txn) > MaxTxnItems {
 			return e // State.txn refuses it
@@ -208,11 +222,14 @@ func (s *State) estimate(c *Command) (e estimate) {
 		_, ops = s.plan(c.Txn)
 		repeatsKeys = c.Txn.SeparateRevisions
 	}
+
 	e.exact = !repeatsKeys
 	for i := range ops {
 		o := &ops[i]
 		e.data = e.data.plus(s.addedByPut(o, repeatsKeys))
-		e.exact = e.exact && o.Op != OpDeleteRange && !o.CreateOnly
+		if o.Op == OpDeleteRange || o.CreateOnly {
+			e.exact = false
+		}
 		if o.TTL != 0 {
 			e.leases = e.leases.plus(Usage{leaseMemory, 1})
 		}
@@ -256,12 +273,14 @@ func (s *State) addedByPut(o *TxnOp, repeatsKeys bool) Usage {
 func (s *State) addedByTxn(t *Txn, repeatsKeys bool) Usage {
 	sum := func(ops []TxnOp) (u Usage) {
 		for _, o := range ops {
-			if u = u.plus(s.addedByPut(&o, repeatsKeys)); o.Op == OpTxn {
+			u = u.plus(s.addedByPut(&o, repeatsKeys))
+			if o.Op == OpTxn {
 				u = u.plus(s.addedByTxn(o.Txn, repeatsKeys))
 			}
 		}
 		return u
 	}
-	then, otherwise := sum(t.Then), sum(t.Else)
+	then := sum(t.Then)
+	otherwise := sum(t.Else)
 	return Usage{max(then.Bytes, otherwise.Bytes), max(then.Keys, otherwise.Keys)}
 }

@@ -55,7 +55,7 @@ func (l *Loader) Add(e *Event) error {
 	}
 	if e.Deleted {
 		if _, exists := s.Get(e.Entry.Key); exists {
-			s.change(e.Entry.Key, "")
+			s.deleteKey(e.Entry.Key)
 		}
 		return nil
 	}
@@ -66,7 +66,7 @@ func (l *Loader) Add(e *Event) error {
 	if err != nil {
 		return err
 	}
-	s.change(e.Entry.Key, r)
+	s.setRecord(r)
 	return nil
 }
 
@@ -89,7 +89,8 @@ func (l *Loader) commit() {
 func (l *Loader) State(revision int64) *State {
 	l.commit()
 	s := l.state
-	s.revision, s.history.loaded = revision, s.history.compacted > 0
+	s.revision = revision
+	s.history.loaded = s.history.compacted > 0
 	s.leases.lastID = 1<<32 + int64(s.Hash()>>14)
 	return s
 }

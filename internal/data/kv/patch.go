@@ -36,7 +36,8 @@ func nextMatch(old, next []byte) (skip, add int) {
 	for add = 0; add < len(next); add += 1 + add/64 {
 		if matchAt(old, next, add, add) {
 			return add, add
-		} else if matchAt(old, next, add+moved, add) {
+		}
+		if matchAt(old, next, add+moved, add) {
 			return add + moved, add
 		}
 	}
@@ -70,10 +71,16 @@ func commonPrefix(a, b []byte) (n int) {
 // appendPatched appends the result of a patch for old to dst.
 func appendPatched(dst, old, patch []byte) []byte {
 	for len(patch) > 0 {
-		var n [3]int // to keep, to skip, to add
+		var n [3]int
 		patch = readNumbers(patch, n[:])
-		dst = append(append(dst, old[:n[0]]...), patch[:n[2]]...)
-		old, patch = old[n[0]+n[1]:], patch[n[2]:]
+		keep := n[0]
+		skip := n[1]
+		add := n[2]
+
+		dst = append(dst, old[:keep]...)
+		dst = append(dst, patch[:add]...)
+		old = old[keep+skip:]
+		patch = patch[add:]
 	}
 	return append(dst, old...)
 }

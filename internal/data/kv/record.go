@@ -23,14 +23,16 @@ import (
 //	uvarint  version
 //	uvarint  lease
 //	         the value, up to the end
-//
-// The empty record means that there is no entry.
 type record string
+
+// noRecord means that there is no entry.
+const noRecord record = ""
 
 func newRecord(e *Entry) record {
 	var front, numbers [4 * binary.MaxVarintLen64]byte
 	size := binary.PutUvarint(front[:], uint64(len(e.Key)))
 	n := appendNumbers(numbers[:0], e.ModRevision, e.ModRevision-e.CreateRevision, e.Version, e.Lease)
+
 	var b strings.Builder
 	b.Grow(size + len(e.Key) + len(n) + len(e.Value))
 	b.Write(front[:size])
@@ -45,17 +47,24 @@ func readRecord(b []byte) (record, error) {
 	in := coder{b: b, reading: true}
 	var key []byte
 	in.bytes(&key)
-	var n [4]int64 // in the order of the format
+	var n [4]int64
 	for i := range n {
 		number(&in, &n[i])
 	}
+
+	modRevision := n[0]
+	age := n[1] // revisions since the key was created
+	version := n[2]
+	lease := n[3]
+	validRevisions := modRevision >= 1 && age >= 0 && age < modRevision
+	validVersion := version >= 1 && version <= age+1 // a revision puts a key at most once
 	switch {
 	case in.err != nil:
-		return "", in.err
+		return noRecord, in.err
 	case len(key) < 1 || len(key) > MaxKeySize:
-		return "", fmt.Errorf("key of %d bytes: %w", len(key), ErrCorrupt)
-	case n[0] < 1 || n[1] < 0 || n[1] >= n[0] || n[2] < 1 || n[2] > n[1]+1 || n[3] < 0:
-		return "", fmt.Errorf("key %q has invalid revisions, version or lease %v: %w", key, n, ErrCorrupt)
+		return noRecord, fmt.Errorf("key of %d bytes: %w", len(key), ErrCorrupt)
+	case !validRevisions || !validVersion || lease < 0:
+		return noRecord, fmt.Errorf("key %q has invalid revisions, version or lease %v: %w", key, n, ErrCorrupt)
 	}
 	return record(b), nil
 }
@@ -72,15 +81,23 @@ func (r record) key() string {
 
 // entry decodes the record. Key and value share its memory.
 func (r record) entry() Entry {
-	if r == "" {
+	if r == noRecord {
 		return Entry{}
 	}
 	b := r.bytes()
-	n0, size := binary.Uvarint(b)
-	key, b := string(r[size:size+int(n0)]), b[size+int(n0):]
-	var n [4]int64
-	value := readNumbers(b, n[:])
-	return Entry{Key: key, Value: value, ModRevision: n[0], CreateRevision: n[0] - n[1], Version: n[2], Lease: n[3]}
+	keyLen, keyStart := binary.Uvarint(b)
+	keyEnd := keyStart + int(keyLen)
+
+	var n [4]int64 // in the order of the format
+	value := readNumbers(b[keyEnd:], n[:])
+	return Entry{
+		Key:            string(r[keyStart:keyEnd]),
+		Value:          value,
+		ModRevision:    n[0],
+		CreateRevision: n[0] - n[1],
+		Version:        n[2],
+		Lease:          n[3],
+	}
 }
 
 // bytes returns the record as a byte slice without copying it, which requires unsafe. The caller

@@ -37,7 +37,9 @@ func (e *epochs) code(c *coder) {
 // advance records the term of a tick. clock is the time before the tick.
 func (e *epochs) advance(term uint64, clock int64) {
 	if term != e.term {
-		e.term, e.current, e.ends = term, e.current+1, append(e.ends, clock)
+		e.term = term
+		e.current = e.current + 1
+		e.ends = append(e.ends, clock)
 	}
 	for len(e.ends) > 0 && e.ends[0]+responseTime+maxMemoryTTL <= clock {
 		e.ends = e.ends[1:]
@@ -53,7 +55,8 @@ func (e *epochs) extend(l *lease) {
 	}
 	if end := e.ends[len(e.ends)-age]; l.deadline > 0 && l.renewableInMemory(end) {
 		more := max(0, end+responseTime+l.ttl-l.deadline)
-		l.deadline, l.expires = l.deadline+more, l.expires+more
+		l.deadline = l.deadline + more
+		l.expires = l.expires + more
 	}
 }
 
@@ -67,18 +70,27 @@ func (l *lease) renewableInMemory(clock int64) bool {
 // the renewal, and write it with its next tick (Tick.Renewed); see epochs for what happens if the leader fails first.
 // term is the term of the last applied entry. Ticks not yet applied here may advance the clock by ahead plus MaxLag.
 func (s *State) KeepAliveInMemory(c *Command, term uint64, ahead time.Duration) (r Result, ok bool) {
+	if c.Op != OpKeepAlive || c.IdempotencyKey != nil {
+		return Result{}, false
+	}
+
 	l, _ := s.leases.byID.Get(c.Lease)
 	if l.deadline == 0 { // the earliest deadline that it can get
 		l.deadline = s.clock + l.ttl
 	}
 	e := &s.leases.epochs
 	latest := s.clock + ahead.Milliseconds() + MaxLag(l.deadline-s.clock)
-	if l.epoch == 0 || l.epoch != e.current || term != e.term || !l.renewableInMemory(latest) ||
-		c.Op != OpKeepAlive || c.IdempotencyKey != nil || c.TTL != 0 && c.TTL.Milliseconds() != l.ttl ||
-		!s.Allowed(c) || s.fenced(c) {
+	sameEpoch := l.epoch != 0 && l.epoch == e.current && term == e.term
+	changesTTL := c.TTL != 0 && c.TTL.Milliseconds() != l.ttl
+	if !sameEpoch || changesTTL || !l.renewableInMemory(latest) {
 		return Result{}, false
 	}
+	if !s.Allowed(c) || s.fenced(c) {
+		return Result{}, false
+	}
+
 	r = s.leaseResult(c.Lease)
-	r.Lease.Deadline, r.Lease.Expires = 0, c.Wall+l.ttl
+	r.Lease.Deadline = 0
+	r.Lease.Expires = c.Wall + l.ttl
 	return r, true
 }

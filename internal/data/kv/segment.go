@@ -102,7 +102,10 @@ func newSegment(totals segmentTotals, bases []record, pages []page) segment {
 // clone returns a copy to which events can be added independently.
 func (s *segment) clone() segment {
 	c := *s
-	c.bases, c.pages, c.tail.events, c.keys = slices.Clip(s.bases), slices.Clip(s.pages), slices.Clip(s.tail.events), nil
+	c.bases = slices.Clip(s.bases)
+	c.pages = slices.Clip(s.pages)
+	c.tail.events = slices.Clip(s.tail.events)
+	c.keys = nil
 	return c
 }
 
@@ -139,7 +142,8 @@ func (s *segment) page(i int) *page {
 // add adds an event. Its revision is at least that of the last one.
 func (s *segment) add(e *event) {
 	if s.isEmpty() {
-		s.first, s.tail.revision = e.revision, e.revision
+		s.first = e.revision
+		s.tail.revision = e.revision
 		s.tailSum.Reset()
 	} else if len(s.tail.events) >= fullPage {
 		s.sum += s.tailHash()
@@ -147,22 +151,29 @@ func (s *segment) add(e *event) {
 		s.tail = page{revision: e.revision, events: make([]byte, 0, pageSize)}
 		s.tailSum.Reset()
 	}
+
 	key := s.keyNumber(cmp.Or(e.prev, e.next))
-	difference, length := s.keys.buffer[:0], 0
-	if e.next != "" {
+	difference := s.keys.buffer[:0]
+	length := 0
+	if e.next != noRecord {
 		difference = appendDifference(difference, s.bases[key], e.next)
 		length = 1 + len(difference)
 	}
-	at, distance := len(s.pages)*pageSize+len(s.tail.events), 0
+	at := len(s.pages)*pageSize + len(s.tail.events)
+	distance := 0
 	if latest := s.keys.latest[key]; latest >= 0 {
 		distance = at - latest
 	}
+
 	b := appendNumbers(s.tail.events, int(e.revision-s.tail.revision), key, distance, length)
 	b = append(b, difference...)
 	added := b[len(s.tail.events):]
 	s.eventBytes += int64(len(added))
 	_, _ = s.tailSum.Write(added)
-	s.tail.events, s.keys.latest[key], s.keys.buffer = b, at, difference
+	s.tail.events = b
+	s.keys.latest[key] = at
+	s.keys.buffer = difference
+
 	s.last = e.revision
 	s.events++
 	s.listBytes += e.size()
@@ -185,7 +196,8 @@ func (s *segment) keyNumber(r record) int {
 		s.bases = append(s.bases, r)
 		s.baseBytes += baseOverhead
 		s.sum += r.hash()
-		s.keys.numbers[r.key()], s.keys.latest = number, append(s.keys.latest, -1)
+		s.keys.numbers[r.key()] = number
+		s.keys.latest = append(s.keys.latest, -1)
 	}
 	return number
 }
@@ -243,9 +255,11 @@ func (s *segment) ofKey(key string, from int64) (first, last int, ok bool) {
 		if e.key != number {
 			continue
 		}
-		if last = e.at; !ok {
-			first, ok = e.at, true
+		if !ok {
+			first = e.at
+			ok = true
 		}
+		last = e.at
 	}
 	return first, last, ok
 }
@@ -296,10 +310,14 @@ func appendDifference(dst []byte, base, next record) []byte {
 	if base == next {
 		return dst
 	}
-	b, n := base.entry(), next.entry()
-	age, version, lease := int64(0), n.Version-b.Version, int64(0)
+	b := base.entry()
+	n := next.entry()
+
+	var age, lease int64
+	version := n.Version - b.Version
 	if n.CreateRevision != b.CreateRevision {
-		age, version = 1+n.ModRevision-n.CreateRevision, n.Version
+		age = 1 + n.ModRevision - n.CreateRevision
+		version = n.Version
 	}
 	if n.Lease != b.Lease {
 		lease = 1 + n.Lease
@@ -316,15 +334,22 @@ func patchedEntry(buffer []byte, base record, revision int64, difference []byte)
 		e.Value = append(buffer, e.Value...)
 		return e
 	}
+
 	var n [3]int64
 	patch := readNumbers(difference, n[:])
-	if e.ModRevision = revision; n[0] == 0 {
-		e.Version += n[1]
+	age := n[0] // these three are encoded as appendDifference describes
+	version := n[1]
+	lease := n[2]
+
+	e.ModRevision = revision
+	if age == 0 {
+		e.Version += version
 	} else {
-		e.CreateRevision, e.Version = revision+1-n[0], n[1]
+		e.CreateRevision = revision + 1 - age
+		e.Version = version
 	}
-	if n[2] != 0 {
-		e.Lease = n[2] - 1
+	if lease != 0 {
+		e.Lease = lease - 1
 	}
 	e.Value = appendPatched(buffer, e.Value, patch)
 	return e

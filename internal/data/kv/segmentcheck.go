@@ -22,7 +22,8 @@ func (a *archive) check(revision int64) error {
 // isValid reports whether all events can be read, are in order, and match the totals. It does not unpack their values.
 func (s *segment) isValid() bool {
 	latest := slices.Repeat([]int{-1}, len(s.bases)) // by key: position of its latest event so far
-	revision, events := s.first, 0
+	revision := s.first
+	events := 0
 	for i := range len(s.pages) + 1 {
 		p := s.page(i)
 		for offset := 0; offset < len(p.events); events++ {
@@ -30,10 +31,13 @@ func (s *segment) isValid() bool {
 				return false
 			}
 			e, next := s.read(i*pageSize + offset)
-			if e.revision < revision || uint(e.key) >= uint(len(latest)) || e.prev != latest[e.key] || !s.canUnpack(&e) {
+			knownKey := e.key >= 0 && e.key < len(latest)
+			if e.revision < revision || !knownKey || e.prev != latest[e.key] || !s.canUnpack(&e) {
 				return false
 			}
-			revision, latest[e.key], offset = e.revision, e.at, next
+			revision = e.revision
+			latest[e.key] = e.at
+			offset = next
 		}
 	}
 	return revision == s.last && events == s.events
@@ -55,7 +59,7 @@ func (s *segment) canUnpack(e *packedEvent) bool {
 	case !e.deleted:
 		return len(e.difference) == 0 || isDifference(s.bases[e.key], e.difference)
 	case e.prev < 0:
-		return s.recordAfter(e.key, e.prev) != ""
+		return s.recordAfter(e.key, e.prev) != noRecord
 	}
 	prev, _ := s.read(e.prev)
 	return !prev.deleted

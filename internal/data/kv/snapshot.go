@@ -90,7 +90,8 @@ func (e *savedEvent) code(c *coder) {
 	c.bytes(&prev)
 	if c.reading && len(prev) > 0 {
 		var err error
-		if e.prev, err = readRecord(prev); err != nil {
+		e.prev, err = readRecord(prev)
+		if err != nil {
 			c.fail(err)
 		}
 	}
@@ -183,10 +184,12 @@ func WriteSnapshot(w io.Writer, header []byte, s *State) error {
 	if len(header) > MaxHeaderSize {
 		return fmt.Errorf("kv: write snapshot: the header can have %d bytes, not %d", MaxHeaderSize, len(header))
 	}
+
 	out := snapshotWriter{w: bufio.NewWriterSize(w, 64<<10)}
 	out.write(binary.LittleEndian.AppendUint32([]byte(snapshotMagic), snapshotVersion))
 	out.writePart(partHeader, header)
 	out.writeChecksum()
+
 	hash := digest(out.writeState(s))
 	if out.err == nil && uint64(hash) != s.Hash() {
 		return fmt.Errorf("kv: write snapshot: %w", ErrBroken)
@@ -205,9 +208,17 @@ func (w *snapshotWriter) writeState(s *State) uint64 {
 	for i := range s.windows {
 		w.encode(partWindow, s.windows[i].code)
 	}
-	seen := *s // with sums that are computed again
-	seen.sum, seen.leases.sum, seen.history.sum = 0, 0, 0
-	seen.idempotency.sum, seen.idempotency.tombstoneSum, seen.tokens.sum = 0, 0, 0
+
+	// seen is a copy whose sums are computed again, from what is written.
+	seen := *s
+	seen.sum = 0
+	seen.leases.sum = 0
+	seen.history.sum = 0
+	seen.idempotency.sum = 0
+	seen.idempotency.tombstoneSum = 0
+	seen.tokens.sum = 0
+	seen.timeline.sum = 0
+
 	for _, l := range s.leases.byID.Scan {
 		seen.leases.sum += w.encode(partLease, l.code)
 	}
@@ -235,7 +246,6 @@ func (w *snapshotWriter) writeState(s *State) uint64 {
 	if s.history.archive.maxSize > 0 {
 		seen.history.archive = archive{maxSize: s.history.archive.maxSize, sum: w.writeArchive(s)}
 	}
-	seen.timeline.sum = 0
 	for _, m := range s.timeline.marks {
 		w.encode(partMark, m.code)
 		seen.timeline.sum += m.hash()
@@ -277,80 +287,100 @@ func (w *snapshotWriter) writeArchive(s *State) (sum uint64) {
 // long or has any wrong bit, the error wraps ErrCorrupt or ErrUnknownVersion, otherwise the error of
 // r. Memory use is proportional to what was read, even if a length in the file is wrong.
 func ReadSnapshot(r io.Reader) (header []byte, s *State, err error) {
-	s = NewState()
-	var events []savedEvent
-	var archived savedArchive
-	var bases []record
-	var pages []page
-	var hash digest
-	in := new(coder) // one allocation for all parts
-	header, err = readParts(r, func(part byte, b []byte) error {
-		*in = coder{b: b, reading: true}
-		switch part {
-		case partTotals:
-			s.leases.epochs = epochs{} // decoding appends to its list
-			s.codeTotals(in)
-		case partWindow:
-			s.windows = append(s.windows, decode(in, (*window).code))
-		case partLease:
-			s.leases.set(decode(in, (*lease).code))
-		case partEntry:
-			r, err := readRecord(b)
-			if err != nil {
-				return err
-			}
-			s.items.Load(r)
-			s.updateSums("", r)
-			return nil
-		case partEvent:
-			events = append(events, decode(in, (*savedEvent).code))
-		case partResult:
-			s.idempotency.add(decode(in, (*storedResult).code))
-		case partTombstone:
-			s.idempotency.addTombstone(uint64(decode(in, (*digest).code)))
-		case partToken:
-			s.tokens.set(decode(in, (*token).code))
-		case partArchive:
-			if archived.maxSize > 0 {
-				return fmt.Errorf("a second archive: %w", ErrCorrupt)
-			}
-			archived.code(in)
-			if archived.maxSize < 1 {
-				return fmt.Errorf("archive of %d bytes: %w", archived.maxSize, ErrCorrupt)
-			}
-		case partBase:
-			r, err := s.readBase(decode(in, (*savedBase).code))
-			if err != nil {
-				return err
-			}
-			bases = append(bases, r)
-		case partPage:
-			p := decode(in, (*page).code)
-			p.events = bytes.Clone(p.events)
-			pages = append(pages, p)
-		case partMark:
-			s.timeline.add(decode(in, (*mark).code))
-		case partHash:
-			hash.code(in)
-		}
-		return in.end()
-	})
-	if err == nil {
-		err = s.history.archive.restore(&archived, bases, pages)
-	}
-	if err == nil {
-		err = errors.Join(s.history.archive.check(s.revision), s.linkHistory(events))
-	}
-	if err == nil {
-		s.countUsage()
-		if uint64(hash) != s.Hash() {
-			err = fmt.Errorf("the state has hash %016x instead of %016x: %w", s.Hash(), hash, ErrCorrupt)
-		}
-	}
+	b := stateBuilder{state: NewState()}
+	header, err = readParts(r, b.addPart)
 	if err != nil {
 		return nil, nil, fmt.Errorf("kv: read snapshot: %w", err)
 	}
-	return header, s, nil
+	if err := b.finish(); err != nil {
+		return nil, nil, fmt.Errorf("kv: read snapshot: %w", err)
+	}
+	return header, b.state, nil
+}
+
+// stateBuilder creates a state from the parts of a snapshot.
+type stateBuilder struct {
+	state *State
+	in    coder // reused for all parts, to avoid an allocation for each
+
+	// These parts can only be used when all others have been read.
+	events  []savedEvent
+	archive savedArchive
+	bases   []record
+	pages   []page
+	hash    digest
+}
+
+func (b *stateBuilder) addPart(part byte, content []byte) error {
+	s := b.state
+	b.in = coder{b: content, reading: true}
+	in := &b.in
+
+	switch part {
+	case partTotals:
+		s.leases.epochs = epochs{} // decoding appends to its list
+		s.codeTotals(in)
+	case partWindow:
+		s.windows = append(s.windows, decode(in, (*window).code))
+	case partLease:
+		s.leases.set(decode(in, (*lease).code))
+	case partEntry:
+		r, err := readRecord(content)
+		if err != nil {
+			return err
+		}
+		s.items.Load(r)
+		s.updateSums(noRecord, r)
+		return nil
+	case partEvent:
+		b.events = append(b.events, decode(in, (*savedEvent).code))
+	case partResult:
+		s.idempotency.add(decode(in, (*storedResult).code))
+	case partTombstone:
+		s.idempotency.addTombstone(uint64(decode(in, (*digest).code)))
+	case partToken:
+		s.tokens.set(decode(in, (*token).code))
+	case partArchive:
+		if b.archive.maxSize > 0 {
+			return fmt.Errorf("a second archive: %w", ErrCorrupt)
+		}
+		b.archive.code(in)
+		if b.archive.maxSize < 1 {
+			return fmt.Errorf("archive of %d bytes: %w", b.archive.maxSize, ErrCorrupt)
+		}
+	case partBase:
+		r, err := s.readBase(decode(in, (*savedBase).code))
+		if err != nil {
+			return err
+		}
+		b.bases = append(b.bases, r)
+	case partPage:
+		p := decode(in, (*page).code)
+		p.events = bytes.Clone(p.events)
+		b.pages = append(b.pages, p)
+	case partMark:
+		s.timeline.add(decode(in, (*mark).code))
+	case partHash:
+		b.hash.code(in)
+	}
+	return in.end()
+}
+
+// finish creates the history, and verifies the hash of the complete state.
+func (b *stateBuilder) finish() error {
+	s := b.state
+	if err := s.history.archive.restore(&b.archive, b.bases, b.pages); err != nil {
+		return err
+	}
+	if err := errors.Join(s.history.archive.check(s.revision), s.linkHistory(b.events)); err != nil {
+		return err
+	}
+	s.countUsage()
+
+	if hash := s.Hash(); hash != uint64(b.hash) {
+		return fmt.Errorf("the state has hash %016x instead of %016x: %w", hash, b.hash, ErrCorrupt)
+	}
+	return nil
 }
 
 // isCurrent reports whether r is the current record of its key.
@@ -363,10 +393,13 @@ func (s *State) isCurrent(r record) bool {
 func (s *State) readBase(b savedBase) (r record, err error) {
 	if b.current {
 		r, _ = s.items.Get(pivot(string(b.bytes)))
-	} else if r, err = readRecord(b.bytes); err != nil {
-		return "", err
+	} else {
+		r, err = readRecord(b.bytes)
+		if err != nil {
+			return "", err
+		}
 	}
-	if r == "" || s.isCurrent(r) != b.current {
+	if r == noRecord || s.isCurrent(r) != b.current {
 		return "", fmt.Errorf("invalid base record %q: %w", b.bytes, ErrCorrupt)
 	}
 	return r, nil
@@ -381,7 +414,8 @@ func (a *archive) restore(saved *savedArchive, bases []record, pages []page) err
 		}
 		// The copies free the memory of a segment when it is dropped, even if others remain.
 		a.append(newSegment(n.segmentTotals, slices.Clone(bases[:n.bases]), slices.Clone(pages[:n.pages])))
-		bases, pages = bases[n.bases:], pages[n.pages:]
+		bases = bases[n.bases:]
+		pages = pages[n.pages:]
 	}
 	if len(bases)+len(pages) > 0 {
 		return fmt.Errorf("%d keys and %d pages without a segment: %w", len(bases), len(pages), ErrCorrupt)
@@ -398,7 +432,7 @@ func (s *State) linkHistory(saved []savedEvent) error {
 		if !ok {
 			next, _ = s.items.Get(pivot(e.key))
 		}
-		if e.prev == "" && next == "" {
+		if e.prev == noRecord && next == noRecord {
 			return fmt.Errorf("revision %d changes key %q, which does not exist: %w", e.revision, e.key, ErrCorrupt)
 		}
 		events[i] = event{revision: e.revision, prev: e.prev, next: next}
@@ -442,12 +476,14 @@ type snapshotReader struct {
 func (r *snapshotReader) read(n int) ([]byte, error) {
 	r.buf = r.buf[:0]
 	for len(r.buf) < n {
-		start, more := len(r.buf), min(n-len(r.buf), 1<<20)
+		start := len(r.buf)
+		more := min(n-len(r.buf), 1<<20)
 		r.buf = slices.Grow(r.buf, more)[:start+more]
 		_, err := io.ReadFull(r.r, r.buf[start:])
 		if errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
 			return nil, fmt.Errorf("the file is truncated: %w", ErrCorrupt)
-		} else if err != nil {
+		}
+		if err != nil {
 			return nil, err
 		}
 	}
@@ -458,10 +494,13 @@ func (r *snapshotReader) read(n int) ([]byte, error) {
 func (r *snapshotReader) verifyChecksum() error {
 	sum := r.sum.Sum32()
 	b, err := r.read(4)
-	if err == nil && binary.LittleEndian.Uint32(b) != sum {
-		err = fmt.Errorf("checksum mismatch: %w", ErrCorrupt)
+	if err != nil {
+		return err
 	}
-	return err
+	if binary.LittleEndian.Uint32(b) != sum {
+		return fmt.Errorf("checksum mismatch: %w", ErrCorrupt)
+	}
+	return nil
 }
 
 // crcResidue is the CRC-32C of any data that is followed by its own CRC-32C.
@@ -500,6 +539,7 @@ func (r *snapshotReader) readHeader() ([]byte, error) {
 	if v := binary.LittleEndian.Uint32(b[len(snapshotMagic):]); v != snapshotVersion {
 		return nil, r.newerOrDamaged("version", v)
 	}
+
 	part, content, err := r.readPart()
 	if err != nil {
 		return nil, err
@@ -517,6 +557,7 @@ func readParts(r io.Reader, f func(part byte, content []byte) error) (header []b
 	if header, err = in.readHeader(); err != nil {
 		return nil, err
 	}
+
 	for last := partTotals; last != partHash; {
 		part, content, err := in.readPart()
 		switch {
@@ -532,6 +573,7 @@ func readParts(r io.Reader, f func(part byte, content []byte) error) (header []b
 		}
 		last = part
 	}
+
 	if err := in.verifyChecksum(); err != nil {
 		return nil, err
 	}

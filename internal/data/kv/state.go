@@ -34,16 +34,16 @@ type Entry struct {
 // State is the replicated state at one position of the log. Create it with NewStore, NewState or
 // ReadSnapshot; the zero State is not usable. See docs/decisions/state.md for the rationale.
 type State struct {
-	items    records
-	revision int64  // store revision; 0 only in a state that was never used
-	applied  uint64 // raft index of the last applied entry
-	bytes    int64  // sum of len(key)+len(value)
-	sum      uint64 // sum of record.hash over items, modulo 2^64
+	items    records // the current entries, sorted by key
+	revision int64   // store revision; 0 only in a state that was never used
+	applied  uint64  // raft index of the last applied entry
+	bytes    int64   // sum of len(key)+len(value)
+	sum      uint64  // sum of record.hash over items, modulo 2^64
 
 	// changes are the events of the next revision. commit moves them to history.
 	changes  []event
 	history  history
-	timeline timeline
+	timeline timeline // when the revisions in history were created
 
 	clock       int64 // in milliseconds; only ticks move it, and never back
 	leases      leases
@@ -54,13 +54,14 @@ type State struct {
 	// because it has only a few elements and its order must be the same on all replicas.
 	windows []window
 
-	// These fields are not replicated; see digest.go.
-	trace   uint64 // digest of the results since the last checkpoint
-	checked bool   // whether there was a checkpoint since this state was created or read
+	// usage is derived from the entries. It is what the quotas of tokens limit.
+	usage usages
 
-	lastTick   Tick                      // only Wall and Seen, for LastTick; not replicated either
-	beforeDrop func(h History, to int64) // see BeforeDrop; not replicated either
-	usage      usages                    // derived from the entries
+	// The remaining fields are not replicated.
+	trace      uint64                    // digest of the results since the last checkpoint; see digest.go
+	checked    bool                      // whether there was a checkpoint since this state was created or read
+	lastTick   Tick                      // only Wall and Seen; see LastTick
+	beforeDrop func(h History, to int64) // see BeforeDrop
 }
 
 // NewStore returns the initial state of a new cluster. It is empty and at revision 1, because many
@@ -78,7 +79,11 @@ func NewState() *State {
 		leases:      newLeases(),
 		idempotency: newIdempotencyTable(),
 		tokens:      newTokens(),
-		history:     history{maxEvents: maxEvents, maxSize: maxEventSize, archive: archive{minEvents: minSegment}},
+		history: history{
+			maxEvents: maxEvents,
+			maxSize:   maxEventSize,
+			archive:   archive{minEvents: minSegment},
+		},
 	}
 }
 
@@ -90,35 +95,61 @@ func NewState() *State {
 func (s *State) Apply(index uint64, b *Batch, results []Result) []Result {
 	s.applied = index
 	results = slices.Grow(results, len(b.Commands))
+
+	// A member proposes a batch again if it does not know whether the first attempt was committed.
 	duplicate := b.Member != 0 && !s.admit(b.Member, b.Incarnation, b.Seq)
+
 	for i := range b.Commands {
+		var result Result
 		if duplicate {
-			results = append(results, Result{Revision: s.revision, Duplicate: true})
+			result = Result{Revision: s.revision, Duplicate: true}
 		} else {
-			c := &b.Commands[i]
-			before, revision := s.footprint(c), s.revision
-			results = append(results, s.run(c, index))
-			results[len(results)-1].Changed = s.footprint(c) != before
-			s.leases.dropOrphans()
-			s.trimHistory()
-			s.recordTime(c, revision)
+			result = s.applyCommand(&b.Commands[i], index)
 		}
-		s.traceResult(&results[len(results)-1])
+		s.traceResult(&result)
+		results = append(results, result)
 	}
 	return results
 }
 
-// footprint returns numbers to compare before and after c. If c changes anything (see Result.Changed), at least one of
-// them differs.
-func (s *State) footprint(c *Command) [5]int64 {
-	var renewed lease
-	if c.Op == OpKeepAlive {
-		renewed, _ = s.leases.byID.Get(c.Lease)
-	}
-	return [...]int64{s.revision, s.history.compacted, int64(s.tokens.sum + s.tokens.revision), int64(s.Leases()), renewed.ttl}
+// applyCommand runs one command, and then does the housekeeping that follows every command.
+func (s *State) applyCommand(c *Command, index uint64) Result {
+	before := s.footprint(c)
+	result := s.run(c, index)
+	result.Changed = s.footprint(c) != before
+
+	s.leases.dropOrphans()
+	s.trimHistory()
+	s.recordTime(c, before.revision)
+	return result
 }
 
-// run executes a command if it is allowed and not the repetition of an earlier one.
+// footprint is a summary of the state that is compared before and after a command. If the command changes anything
+// (see Result.Changed), at least one field differs.
+type footprint struct {
+	revision  int64
+	compacted int64
+	tokens    uint64 // differs after any change to tokens, users or roles
+	leases    int    // their number
+	leaseTTL  int64  // of the lease that an OpKeepAlive renews
+}
+
+func (s *State) footprint(c *Command) footprint {
+	f := footprint{
+		revision:  s.revision,
+		compacted: s.history.compacted,
+		tokens:    s.tokens.sum + s.tokens.revision,
+		leases:    s.Leases(),
+	}
+	if c.Op == OpKeepAlive {
+		renewed, _ := s.leases.byID.Get(c.Lease)
+		f.leaseTTL = renewed.ttl
+	}
+	return f
+}
+
+// run takes a command through its checks, in this order: the sender's rights and credentials, the idempotency key
+// (runIdempotent), and the sender's quota (executeWithinLimits). A command that passes them all reaches execute.
 func (s *State) run(c *Command, index uint64) Result {
 	if !s.Allowed(c) {
 		return s.refuse(RefusedForbidden)
@@ -132,6 +163,7 @@ func (s *State) run(c *Command, index uint64) Result {
 	return s.executeWithinLimits(c, index)
 }
 
+// execute performs the operation of a command, unless the command requires another store revision.
 func (s *State) execute(c *Command, index uint64) Result {
 	if c.IfRevision != 0 && c.IfRevision != s.revision {
 		return s.refuse(RefusedCondition)
@@ -180,25 +212,27 @@ func (s *State) execute(c *Command, index uint64) Result {
 	}
 }
 
-// put creates a revision even if the value stays the same, because watchers and preconditions treat
+// put writes a key. It creates a revision even if the value stays the same, because watchers and preconditions treat
 // every put as a change.
 func (s *State) put(c *Command, index uint64) Result {
 	old, existed := s.Get(c.Key)
 	if !c.If.holds(&old) {
 		return Result{Revision: s.revision, Refused: RefusedCondition, Entry: old, Existed: existed}
 	}
-	lease := c.Lease
+
+	leaseID := c.Lease
 	if c.TTL != 0 {
-		lease = s.leases.grant(0, c.TTL, c, index, true)
-	} else if lease != 0 && !s.leases.has(lease) {
+		leaseID = s.leases.grantImplicit(c.TTL, c, index)
+	} else if leaseID != 0 && !s.leases.has(leaseID) {
 		return s.refuse(RefusedNoLease)
 	}
-	e := s.store(&old, c.Key, c.Value, lease)
+
+	stored := s.store(&old, c.Key, c.Value, leaseID)
 	s.commit()
-	return Result{Revision: s.revision, Entry: e, Existed: existed}
+	return Result{Revision: s.revision, Entry: stored, Existed: existed}
 }
 
-// delete does not create a revision if the key does not exist.
+// delete deletes a key. It does not create a revision if the key does not exist.
 func (s *State) delete(c *Command) Result {
 	old, existed := s.Get(c.Key)
 	if !c.If.holds(&old) {
@@ -207,7 +241,8 @@ func (s *State) delete(c *Command) Result {
 	if !existed {
 		return Result{Revision: s.revision}
 	}
-	s.change(c.Key, "")
+
+	s.deleteKey(c.Key)
 	s.commit()
 	return Result{Revision: s.revision, Entry: old, Existed: true, Deleted: 1}
 }
@@ -215,9 +250,12 @@ func (s *State) delete(c *Command) Result {
 // refuse returns the result of a command that changes nothing.
 func (s *State) refuse(why Refusal) Result { return Result{Revision: s.revision, Refused: why} }
 
+// exists reports whether e is an entry, and not the zero Entry that stands for an absent key.
+func (e *Entry) exists() bool { return e.ModRevision != 0 }
+
 // holds reports whether e meets the precondition. e is the current entry, or zero if there is none.
 func (p *Precondition) holds(e *Entry) bool {
-	exists := e.ModRevision != 0
+	exists := e.exists()
 	switch p.Kind {
 	case CheckExists:
 		return exists
@@ -242,11 +280,13 @@ func (s *State) store(old *Entry, key string, value []byte, lease int64) Entry {
 		Version:        1,
 		Lease:          lease,
 	}
-	if old.ModRevision != 0 {
-		e.CreateRevision, e.Version = old.CreateRevision, old.Version+1
+	if old.exists() {
+		e.CreateRevision = old.CreateRevision
+		e.Version = old.Version + 1
 	}
+
 	r := newRecord(&e)
-	s.change(key, r)
+	s.setRecord(r)
 	return s.entry(r)
 }
 
@@ -258,38 +298,48 @@ func (s *State) deleteSpan(span Span) int64 {
 		return true
 	})
 	for _, key := range keys {
-		s.change(key, "")
+		s.deleteKey(key)
 	}
 	return int64(len(keys))
 }
 
-// change replaces the record of a key with next, or deletes it if next is empty; the key must exist
-// then. It updates all sums and counts, and adds the event to changes.
-func (s *State) change(key string, next record) {
-	var prev record
-	if next != "" {
-		prev, _ = s.items.Set(next)
-	} else {
-		prev, _ = s.items.Delete(pivot(key))
-	}
+// setRecord inserts or replaces the record of a key at the next revision.
+func (s *State) setRecord(next record) {
+	prev, _ := s.items.Set(next)
+	s.noteChange(prev, next)
+}
+
+// deleteKey deletes a key at the next revision. The key must exist.
+func (s *State) deleteKey(key string) {
+	prev, _ := s.items.Delete(pivot(key))
+	s.noteChange(prev, noRecord)
+}
+
+// noteChange updates the sums after next has replaced prev in items, and keeps the event for commit.
+func (s *State) noteChange(prev, next record) {
 	s.updateSums(prev, next)
 	s.changes = append(s.changes, event{revision: s.revision + 1, prev: prev, next: next})
 }
 
-// updateSums subtracts prev from the sums and adds next. Either can be empty.
+// updateSums updates everything that is derived from the entries after next has replaced prev: the digest, the size,
+// the usage of quotas, and the keys of leases. Either record can be noRecord.
 func (s *State) updateSums(prev, next record) {
-	before, after := prev.entry(), next.entry()
-	key, change := cmp.Or(after.Key, before.Key), Usage{Bytes: after.size() - before.size()}
-	if prev != "" {
+	before := prev.entry()
+	after := next.entry()
+	key := cmp.Or(after.Key, before.Key)
+
+	growth := Usage{Bytes: after.size() - before.size()}
+	if prev != noRecord {
 		s.sum -= prev.hash()
-		change.Keys--
+		growth.Keys--
 	}
-	if next != "" {
+	if next != noRecord {
 		s.sum += next.hash()
-		change.Keys++
+		growth.Keys++
 	}
-	s.bytes += change.Bytes
-	s.usage.update(key, change)
+	s.bytes += growth.Bytes
+	s.usage.update(key, growth)
+
 	if before.Lease != after.Lease {
 		s.leases.move(key, before.Lease, after.Lease)
 	}
@@ -306,28 +356,41 @@ func (s *State) commit() {
 		return
 	}
 	s.revision++
+
+	// The sort is stable, so the changes of each key remain in the order in which they were made.
 	if len(s.changes) > 1 {
 		slices.SortStableFunc(s.changes, func(a, b event) int { return strings.Compare(a.key(), b.key()) })
 	}
-	for i := 0; i < len(s.changes); i++ {
-		e := s.changes[i]
-		for key := e.key(); i+1 < len(s.changes) && s.changes[i+1].key() == key; i++ {
-			e.next = s.changes[i+1].next
-		}
-		if e.prev != "" || e.next != "" { // etcd can create and delete a key in one revision; see Loader
+	for rest := s.changes; len(rest) > 0; {
+		var e event
+		e, rest = mergeFirstKey(rest)
+		// Both are absent if the key was created and deleted in one revision, which etcd can do; see Loader.
+		if e.prev != noRecord || e.next != noRecord {
 			s.history.add(e)
 		}
 	}
-	clear(s.changes)
+
+	clear(s.changes) // so that the reused slice does not keep the records in memory
 	s.changes = s.changes[:0]
 }
 
-// raise makes the state continue after revision to. Others may have seen revisions up to it with
-// changes that this state does not have. Reads of revisions before it then fail with ErrCompacted,
-// instead of returning wrong data.
+// mergeFirstKey merges the changes of the first key into one event, and returns the changes of the other keys.
+func mergeFirstKey(changes []event) (merged event, rest []event) {
+	merged, rest = changes[0], changes[1:]
+	key := merged.key()
+	for len(rest) > 0 && rest[0].key() == key {
+		merged.next = rest[0].next
+		rest = rest[1:]
+	}
+	return merged, rest
+}
+
+// raise skips to the given revision, unless the state has already reached it. After a loss of data, clients may have
+// seen the skipped revisions, with changes that this state does not have. raise therefore drops the history, so that
+// reads of earlier revisions fail with ErrCompacted instead of returning wrong data.
 func (s *State) raise(to int64) Result {
 	if to > s.revision {
-		s.revision = to // so the history shows that there are no changes in between
+		s.revision = to // first, so that the BeforeDrop hook sees that the skipped revisions have no changes
 		s.dropHistory(to)
 	}
 	return Result{Revision: s.revision}
@@ -349,7 +412,7 @@ func (s *State) Get(key string) (Entry, bool) {
 	return s.entry(r), ok
 }
 
-// entry converts a record to an Entry, and adds when its lease ends.
+// entry converts a record to an Entry. Records do not contain Expires, so it comes from the lease.
 func (s *State) entry(r record) Entry {
 	e := r.entry()
 	if e.Lease != 0 {
@@ -370,10 +433,12 @@ func (s *State) Bytes() int64 { return s.bytes }
 // results stored for idempotency keys. Only commands can free this memory. The estimate is the same
 // on every replica, and after a restart. It excludes the history, which has its own limit.
 func (s *State) Memory() int64 {
-	return s.bytes + s.bytes/32 + int64(s.Len())*entryMemory +
-		int64(s.leases.byID.Len())*leaseMemory + int64(s.leases.keys.Len())*attachedMemory + s.leases.bytes +
-		s.idempotency.bytes + int64(s.idempotency.results.Len())*resultMemory + int64(len(s.idempotency.tombstones))*tombMemory +
-		s.tokens.bytes
+	entries := s.bytes + s.bytes/32 + int64(s.Len())*entryMemory // the allocator rounds sizes up
+	leases := int64(s.leases.byID.Len()) * leaseMemory
+	attachedKeys := s.leases.bytes + int64(s.leases.keys.Len())*attachedMemory
+	results := s.idempotency.bytes + int64(s.idempotency.results.Len())*resultMemory
+	tombstones := int64(len(s.idempotency.tombstones)) * tombMemory
+	return entries + leases + attachedKeys + results + tombstones + s.tokens.bytes
 }
 
 // Memory overhead per item in bytes, in addition to the sizes that are counted: its share of the
@@ -399,30 +464,48 @@ func (s *State) Ascend(from string, f func(Entry) bool) {
 // one writes to s, and the other way round.
 func (s *State) Clone() *State {
 	c := *s
-	c.items, c.changes, c.beforeDrop = s.items.clone(), nil, nil
-	c.windows, c.timeline.marks = slices.Clone(s.windows), slices.Clip(s.timeline.marks)
-	c.leases, c.idempotency, c.tokens, c.history = s.leases.clone(), s.idempotency.clone(), s.tokens.clone(), s.history.clone()
+	c.items = s.items.clone()
+	c.history = s.history.clone()
+	c.timeline.marks = slices.Clip(s.timeline.marks) // an append to the clone then copies the marks
+	c.leases = s.leases.clone()
+	c.idempotency = s.idempotency.clone()
+	c.tokens = s.tokens.clone()
+	c.windows = slices.Clone(s.windows)
 	c.usage = s.usage.clone()
+
+	// The buffer and the hook belong to the original.
+	c.changes = nil
+	c.beforeDrop = nil
 	return &c
 }
 
-// savepoint returns a function that undoes the current command, which must be a put, a grant or a transaction. These
-// commands only append to the history and call no hook, so no reader has seen their events.
+// savepoint returns a function that undoes the current command. The command may only append to the history, and must
+// not call the BeforeDrop hook, so that no reader has seen its events. Puts, grants and transactions qualify.
 func (s *State) savepoint() (undo func()) {
-	before := s.Clone()
-	// A clone has no hook, and would copy all events at its next change.
-	before.beforeDrop, before.history.events = s.beforeDrop, s.history.events
+	saved := s.Clone()
+
+	// The clone may replace s, so it needs the hook. It also needs the spare capacity of the events, or its next change
+	// would copy them all.
+	saved.beforeDrop = s.beforeDrop
+	saved.history.events = s.history.events
+
 	return func() {
-		events := before.history.events
-		clear(events[len(events):min(cap(events), len(s.history.events))]) // to free the records of undone events
-		*s = *before
+		// The command has appended its events to that spare capacity. Clear them to free their records.
+		kept := saved.history.events
+		end := min(cap(kept), len(s.history.events))
+		clear(kept[len(kept):end])
+
+		*s = *saved
 	}
 }
 
 // DropData releases the keys, the history, the leases and the stored results. Afterward, only the tokens and the replay
 // windows may be read.
 func (s *State) DropData() {
-	s.items, s.history, s.leases, s.idempotency = newRecords(), history{}, newLeases(), newIdempotencyTable()
+	s.items = newRecords()
+	s.history = history{}
+	s.leases = newLeases()
+	s.idempotency = newIdempotencyTable()
 }
 
 // Hash returns a 64-bit digest of everything that is replicated: entries, revision, history and its times,
@@ -433,10 +516,23 @@ func (s *State) DropData() {
 // It takes constant time, because Apply maintains the sums. It detects replicas that differ by
 // accident, but does not protect against deliberate collisions.
 func (s *State) Hash() uint64 {
+	// Snapshots contain the hash, so the order of the terms, and which ones are added together, must not change.
 	h := fold(0,
-		s.sum, uint64(s.revision), uint64(s.history.compacted), s.history.sum+uint64(MaxHistory-s.history.maxSize),
-		uint64(s.clock), uint64(s.leases.lastID), s.leases.sum, s.idempotency.sum, s.idempotency.tombstoneSum,
-		s.tokens.sum, hashOf(&s.leases.epochs), s.tokens.fences+s.timeline.sum+s.tokens.revision<<32)
+		s.sum,
+		uint64(s.revision),
+		uint64(s.history.compacted),
+		s.history.sum+uint64(MaxHistory-s.history.maxSize),
+		uint64(s.clock),
+		uint64(s.leases.lastID),
+		s.leases.sum,
+		s.idempotency.sum,
+		s.idempotency.tombstoneSum,
+		s.tokens.sum,
+		hashOf(&s.leases.epochs),
+		s.tokens.fences+s.timeline.sum+(s.tokens.revision<<32),
+	)
+
+	// Each flag has an arbitrary number of its own.
 	if s.tokens.required {
 		h = fold(h, 1)
 	}

@@ -32,7 +32,12 @@ type timers[ID cmp.Ordered] struct {
 }
 
 func newTimers[ID cmp.Ordered]() timers[ID] {
-	less := func(a, b timer[ID]) bool { return a.at < b.at || a.at == b.at && a.id < b.id }
+	less := func(a, b timer[ID]) bool {
+		if a.at != b.at {
+			return a.at < b.at
+		}
+		return a.id < b.id
+	}
 	return timers[ID]{newTree(less), newTree(less)}
 }
 

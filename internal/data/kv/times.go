@@ -46,12 +46,30 @@ func (t *timeline) add(m mark) {
 // recordTime records the time of a command that found the state at revision before, and drops the marks that only
 // describe revisions before the oldest one that can be read.
 func (s *State) recordTime(c *Command, before int64) {
-	t, second := &s.timeline, max(c.Wall, c.Tick.Wall)/1000
-	if n := len(t.marks); s.revision > before && second > 0 &&
-		(n == 0 || second > t.marks[n-1].second || second < t.marks[n-1].second-maxClockLag) {
-		t.add(mark{before + 1, second})
+	t := &s.timeline
+	second := max(c.Wall, c.Tick.Wall) / 1000
+	if s.revision > before && second > 0 && t.needsMark(second) {
+		t.add(mark{revision: before + 1, second: second})
 	}
-	for len(t.marks) > maxMarks || len(t.marks) > 1 && t.marks[1].revision <= s.history.compacted {
+	t.trim(s.history.compacted)
+}
+
+// needsMark reports whether a revision that is created in the given second cannot share the latest mark.
+func (t *timeline) needsMark(second int64) bool {
+	if len(t.marks) == 0 {
+		return true
+	}
+	latest := t.marks[len(t.marks)-1].second
+	return second > latest || second < latest-maxClockLag
+}
+
+// trim drops the oldest marks while there are too many, or while they only describe revisions before compacted.
+func (t *timeline) trim(compacted int64) {
+	for len(t.marks) > 1 {
+		obsolete := t.marks[1].revision <= compacted
+		if !obsolete && len(t.marks) <= maxMarks {
+			return
+		}
 		t.sum -= t.marks[0].hash()
 		t.marks = t.marks[1:]
 	}

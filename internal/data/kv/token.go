@@ -82,6 +82,14 @@ func (g *Grant) Span() Span {
 	return Span{g.Prefix, g.End}
 }
 
+// permits reports whether the grant permits reading, or writing, its keys.
+func (g *Grant) permits(write bool) bool {
+	if write {
+		return g.Write
+	}
+	return !g.WriteOnly
+}
+
 // AllRights are the rights of clients that need no token.
 var AllRights = Rights{Grants: []Grant{{Write: true}}, Cluster: true, Tokens: true}
 
@@ -89,8 +97,12 @@ var AllRights = Rights{Grants: []Grant{{Write: true}}, Cluster: true, Tokens: tr
 func (r *Rights) Allows(span Span, write bool) bool {
 	for from := span.Start; ; {
 		end, ok := r.grantEnd(from, write)
-		if !ok || end == "" || span.End != "" && span.End <= end {
-			return ok
+		if !ok {
+			return false
+		}
+		coversRest := end == "" || (span.End != "" && span.End <= end)
+		if coversRest {
+			return true
 		}
 		from = end
 	}
@@ -100,8 +112,11 @@ func (r *Rights) Allows(span Span, write bool) bool {
 func (r *Rights) grantEnd(key string, write bool) (end string, ok bool) {
 	for i := range r.Grants {
 		g := &r.Grants[i]
-		if write && !g.Write || !write && g.WriteOnly || g.End == "" && !strings.HasPrefix(key, g.Prefix) {
+		if !g.permits(write) {
 			continue
+		}
+		if g.End == "" && !strings.HasPrefix(key, g.Prefix) {
+			continue // without computing the span, which allocates
 		}
 		if span := g.Span(); span.Contains(key) {
 			return span.End, true
@@ -112,10 +127,21 @@ func (r *Rights) grantEnd(key string, write bool) (end string, ok bool) {
 
 // Includes reports whether r permits everything that other permits.
 func (r *Rights) Includes(other *Rights) bool {
-	return (r.Cluster || !other.Cluster) && (r.Tokens || !other.Tokens) &&
-		!slices.ContainsFunc(other.Grants, func(g Grant) bool {
-			return g.Write && !r.Allows(g.Span(), true) || !g.WriteOnly && !r.Allows(g.Span(), false)
-		})
+	if other.Cluster && !r.Cluster {
+		return false
+	}
+	if other.Tokens && !r.Tokens {
+		return false
+	}
+	for _, g := range other.Grants {
+		if g.Write && !r.Allows(g.Span(), true) {
+			return false
+		}
+		if !g.WriteOnly && !r.Allows(g.Span(), false) {
+			return false
+		}
+	}
+	return true
 }
 
 // Allowed reports whether the sender of the command, Command.By, has the required rights. This is
@@ -174,7 +200,10 @@ func (s *State) Allowed(c *Command) bool {
 // be granted any right later.
 func (s *State) mayManage(t *Token, name string) bool {
 	old, _ := s.Token(name)
-	return t.Rights.Tokens && t.Rights.Includes(&old.Rights) && (!old.User || t.IsAdmin())
+	if old.User && !t.IsAdmin() {
+		return false
+	}
+	return t.Rights.Tokens && t.Rights.Includes(&old.Rights)
 }
 
 // holderOf returns the Token.Holder for a token that the log entry with this index creates. A holder has no
@@ -224,20 +253,32 @@ func (s *State) hideTxnLeases(r *Rights, by string, t *Txn, missing int64) *Txn 
 // allowedTxn checks both branches, not only the one that will be executed: otherwise the result
 // would reveal values that the comparisons have read.
 func (s *State) allowedTxn(r *Rights, by string, t *Txn) bool {
-	forbidden := slices.ContainsFunc(t.If, func(x Compare) bool { return !r.Allows(x.span(), false) })
-	for _, o := range slices.Concat(t.Then, t.Else) {
-		switch o.Op {
-		case OpPut:
-			forbidden = forbidden || !r.Allows(SingleKey(o.Key), true) || !s.mayUseLease(r, by, o.Lease)
-		case OpDeleteRange:
-			forbidden = forbidden || !r.Allows(o.Span, true)
-		case OpTxn:
-			forbidden = forbidden || !s.allowedTxn(r, by, o.Txn)
-		default: // OpGet, because the command is valid
-			forbidden = forbidden || !r.Allows(o.Span, false)
+	for i := range t.If {
+		if !r.Allows(t.If[i].span(), false) {
+			return false
 		}
 	}
-	return !forbidden
+	for _, branch := range [...][]TxnOp{t.Then, t.Else} {
+		for i := range branch {
+			if !s.allowedTxnOp(r, by, &branch[i]) {
+				return false
+			}
+		}
+	}
+	return true
+}
+
+func (s *State) allowedTxnOp(r *Rights, by string, o *TxnOp) bool {
+	switch o.Op {
+	case OpPut:
+		return r.Allows(SingleKey(o.Key), true) && s.mayUseLease(r, by, o.Lease)
+	case OpDeleteRange:
+		return r.Allows(o.Span, true)
+	case OpTxn:
+		return s.allowedTxn(r, by, o.Txn)
+	default: // OpGet, because the command is valid
+		return r.Allows(o.Span, false)
+	}
 }
 
 // mayUseLease reports whether the client may attach keys to a lease, or renew it. Because a lease
@@ -246,7 +287,10 @@ func (s *State) allowedTxn(r *Rights, by string, t *Txn) bool {
 // available to any client that may write its keys. 0 means no lease.
 func (s *State) mayUseLease(r *Rights, by string, lease int64) bool {
 	l, ok := s.leases.byID.Get(lease)
-	return !ok || l.by == by || r.Allows(Span{}, true) || l.by == Anonymous && s.mayEndLease(r, lease)
+	if !ok || l.by == by || r.Allows(Span{}, true) {
+		return true
+	}
+	return l.by == Anonymous && s.mayEndLease(r, lease)
 }
 
 // mayEndLease reports whether the client may delete all keys of a lease. A client that may write
@@ -259,9 +303,13 @@ func (s *State) mayEndLease(r *Rights, lease int64) bool {
 			return true
 		}
 		end, ok := r.grantEnd(keys[0], true)
-		if from = end; !ok || end == "" {
-			return ok
+		if !ok {
+			return false
 		}
+		if end == "" {
+			return true
+		}
+		from = end
 	}
 }
 
@@ -277,7 +325,8 @@ type token struct {
 // timer returns when the token or its previous secret expires, whichever is first, and false if neither does. Both
 // start at the same tick; until then, the time is not positive.
 func (t *token) timer() (at int64, ok bool) {
-	if t.PreviousUntil != 0 && (t.TTL == 0 || t.PreviousUntil < t.deadline) {
+	overlapEndsFirst := t.TTL == 0 || t.PreviousUntil < t.deadline
+	if t.PreviousUntil != 0 && overlapEndsFirst {
 		return t.PreviousUntil, true
 	}
 	return t.deadline, t.TTL != 0
@@ -330,7 +379,8 @@ func newTokens() tokens {
 
 func (t *tokens) clone() tokens {
 	c := *t
-	c.byName, c.due = t.byName.Copy(), t.due.clone()
+	c.byName = t.byName.Copy()
+	c.due = t.due.clone()
 	return c
 }
 
@@ -353,7 +403,8 @@ func (t *tokens) set(k token) {
 }
 
 func (t *tokens) drop(name string) (k token, ok bool) {
-	if k, ok = t.byName.Delete(name); ok {
+	k, ok = t.byName.Delete(name)
+	if ok {
 		at, _ := k.timer()
 		t.due.remove(name, at, k.index)
 		t.bytes -= k.size()
@@ -364,13 +415,25 @@ func (t *tokens) drop(name string) (k token, ok bool) {
 
 // IsAdmin reports whether the token has all rights and no limits, and never expires.
 func (t *Token) IsAdmin() bool {
-	return t.TTL == 0 && t.Limits == Limits{} && (t.Rights.Includes(&AllRights) || slices.Contains(t.Roles, Root))
+	if t.TTL != 0 || t.hasLimits() {
+		return false
+	}
+	return t.Rights.Includes(&AllRights) || slices.Contains(t.Roles, Root)
+}
+
+func (t *Token) hasLimits() bool { return t.Limits != Limits{} }
+
+// dropPrevious makes the previous secret invalid.
+func (t *Token) dropPrevious() {
+	t.Previous = [32]byte{}
+	t.PreviousUntil = 0
 }
 
 // isLastAdmin reports whether the named token is the last admin, which must be kept. by is a Command.By. A
 // client that has all rights without a token in the state does not need an admin.
 func (s *State) isLastAdmin(by, name string) bool {
-	if t, _ := s.Token(name); by == "" || by == Anonymous || !t.IsAdmin() {
+	t, _ := s.Token(name)
+	if by == "" || by == Anonymous || !t.IsAdmin() {
 		return false
 	}
 	another := func(t token) bool { return t.Name != name && t.IsAdmin() }
@@ -419,7 +482,13 @@ type Update struct {
 
 // applyTo returns the limits after the update.
 func (u *Update) applyTo(l Limits) Limits {
-	return Limits{*cmp.Or(u.MaxBytes, &l.Bytes), *cmp.Or(u.MaxKeys, &l.Keys)}
+	if u.MaxBytes != nil {
+		l.Bytes = *u.MaxBytes
+	}
+	if u.MaxKeys != nil {
+		l.Keys = *u.MaxKeys
+	}
+	return l
 }
 
 func (u *Update) code(c *coder) {
@@ -434,21 +503,31 @@ func (u *Update) code(c *coder) {
 
 func (s *State) updateToken(c *Command, index uint64) Result {
 	u := c.Update
-	if old, _ := s.Token(c.Key); u.applyTo(Limits{}) != (Limits{}) && old.User {
-		return s.refuse(RefusedUserQuota)
-	} else if u.applyTo(Limits{}) != (Limits{}) && s.isLastAdmin(c.By, c.Key) {
-		return s.refuse(RefusedLastToken)
+	setsLimits := u.applyTo(Limits{}) != Limits{}
+	if setsLimits {
+		if old, _ := s.Token(c.Key); old.User {
+			return s.refuse(RefusedUserQuota)
+		}
+		if s.isLastAdmin(c.By, c.Key) {
+			return s.refuse(RefusedLastToken)
+		}
 	}
+
 	t, ok := s.tokens.drop(c.Key)
 	if !ok {
 		return Result{Revision: s.revision}
 	}
 	if u.Hash != [32]byte{} {
-		t.Previous, t.PreviousUntil = [32]byte{}, 0
+		t.dropPrevious()
 		if u.Overlap >= time.Millisecond {
-			t.Previous, t.PreviousUntil = t.Hash, -u.Overlap.Milliseconds()
+			t.Previous = t.Hash
+			t.PreviousUntil = -u.Overlap.Milliseconds()
 		}
-		t.Hash, t.Salt, t.Bcrypt, t.deadline, t.index = u.Hash, "", "", 0, index
+		t.Hash = u.Hash
+		t.Salt = ""
+		t.Bcrypt = ""
+		t.deadline = 0 // the TTL starts over at the next tick
+		t.index = index
 	}
 	t.Limits = u.applyTo(t.Limits)
 	s.tokens.set(t)
@@ -473,7 +552,11 @@ func (t *tokens) start(tick *Tick, clock int64) {
 		}
 		k, _ := t.drop(name)
 		if k.TTL != 0 {
-			k.deadline = clock + cmp.Or(-k.deadline, k.TTL.Milliseconds())
+			left := k.TTL.Milliseconds()
+			if k.deadline != 0 { // the token was restored
+				left = -k.deadline
+			}
+			k.deadline = clock + left
 		}
 		if k.PreviousUntil < 0 {
 			k.PreviousUntil = clock - k.PreviousUntil
@@ -488,8 +571,9 @@ func (t *tokens) expire(clock int64) {
 		if !ok {
 			return
 		}
-		if k, _ := t.drop(name); k.TTL == 0 || k.deadline > clock { // only the overlap has ended
-			k.Previous, k.PreviousUntil = [32]byte{}, 0
+		k, _ := t.drop(name)
+		if k.TTL == 0 || k.deadline > clock { // only the overlap has ended
+			k.dropPrevious()
 			t.set(k)
 		}
 	}
@@ -592,31 +676,52 @@ func (t *SavedToken) code(c *coder) {
 func DecodeToken(data []byte) (t SavedToken, err error) {
 	in := coder{b: data, reading: true}
 	t.code(&in)
-	return t, cmp.Or(in.end(), t.Validate())
+	if err := in.end(); err != nil {
+		return t, err
+	}
+	return t, t.Validate()
 }
 
 // SaveTokens calls add with each token whose rights are included in r, encoded as a SavedToken. Users and roles require
 // all rights. now is the wall clock.
 func (s *State) SaveTokens(r *Rights, now int64, add func(name string, data []byte)) {
-	leases, n := map[string][]int64{}, 0
+	leases := map[string][]int64{}
+	n := 0
 	s.leases.byID.Scan(func(id int64, l lease) bool {
 		if l.keys > 0 && strings.Contains(l.by, "@") { // a backup has no leases without keys
-			leases[l.by], n = append(leases[l.by], id), n+1
+			leases[l.by] = append(leases[l.by], id)
+			n = n + 1
 		}
 		return n < maxSavedLeases
 	})
+
 	wall := func(deadline int64) int64 {
 		if deadline <= 0 { // it is waiting for a tick, or there is none
 			return now - deadline
 		}
 		return now + deadline - s.clock - MaxLag(deadline-s.clock) // early rather than late
 	}
+
 	for _, t := range s.tokens.byName.Values() {
-		saved, out := SavedToken{t.Token, wall(cmp.Or(t.deadline, -t.TTL.Milliseconds())), leases[t.Holder], !s.tokens.required}, coder{}
-		if saved.PreviousUntil = wall(t.PreviousUntil); r.Includes(&t.Rights) && (!t.User || r.Includes(&AllRights)) {
-			saved.code(&out)
-			add(t.Name, out.b)
+		if !r.Includes(&t.Rights) {
+			continue
 		}
+		if t.User && !r.Includes(&AllRights) {
+			continue
+		}
+
+		deadline := cmp.Or(t.deadline, -t.TTL.Milliseconds()) // a token that has not started has its whole TTL left
+		saved := SavedToken{
+			Token:    t.Token,
+			Expires:  wall(deadline),
+			Leases:   leases[t.Holder],
+			Disabled: !s.tokens.required,
+		}
+		saved.PreviousUntil = wall(t.PreviousUntil)
+
+		var out coder
+		saved.code(&out)
+		add(t.Name, out.b)
 	}
 }
 
@@ -631,36 +736,52 @@ func (s *State) restoreTokens(c *Command, index uint64) Result {
 		return !exists && t.IsAdmin()
 	}
 	enables := slices.ContainsFunc(c.Saved, func(t SavedToken) bool { return !t.Disabled })
+	hadTokens := s.tokens.required || s.tokens.revision > 0
 	switch {
-	case c.If.Kind == CheckAbsent && (s.tokens.required || s.tokens.revision > 0):
+	case c.If.Kind == CheckAbsent && hadTokens:
 		return s.refuse(RefusedCondition)
 	case c.By == Anonymous && enables && !slices.ContainsFunc(c.Saved, isNewAdmin):
 		return s.refuse(RefusedLastToken)
 	case s.tokens.byName.Len()+len(c.Saved) > MaxTokens:
 		return s.refuse(RefusedTooManyTokens)
 	}
-	for _, t := range c.Saved {
-		if _, exists := s.tokens.byName.Get(t.Name); exists {
+
+	for i := range c.Saved {
+		saved := &c.Saved[i]
+		if _, exists := s.tokens.byName.Get(saved.Name); exists {
 			continue
 		}
-		// The limits matter if the clock of the old cluster was ahead. An expired token is removed by the next ticks.
-		k := token{t.Token, -min(max(t.Expires-c.Wall, 1), t.TTL.Milliseconds()), index}
-		k.PreviousUntil = -min(max(t.PreviousUntil-c.Wall, 0), MaxTTL.Milliseconds())
-		if k.PreviousUntil == 0 || k.Previous == [32]byte{} {
-			k.Previous, k.PreviousUntil = [32]byte{}, 0
-		}
-		k.Holder, s.tokens.required = holderOf(t.Name, index), s.tokens.required || enables
-		if t.User {
-			s.tokens.revision++
-		}
-		s.tokens.set(k)
-		for _, id := range t.Leases {
-			if l, ok := s.leases.byID.Get(id); ok && l.by == c.By {
-				l.by = k.Holder
-				s.leases.set(l)
-			}
+		s.restoreToken(saved, c, index)
+		if enables {
+			s.tokens.required = true
 		}
 	}
 	s.countUsage()
 	return Result{Revision: s.revision}
+}
+
+// restoreToken creates one token of the command c, and gives it back its leases.
+func (s *State) restoreToken(saved *SavedToken, c *Command, index uint64) {
+	// The upper limits matter if the clock of the old cluster was ahead. An expired token is removed by the next ticks.
+	left := min(max(saved.Expires-c.Wall, 1), saved.TTL.Milliseconds())
+	overlap := min(max(saved.PreviousUntil-c.Wall, 0), MaxTTL.Milliseconds())
+
+	// Negative times start to run at the next tick.
+	k := token{Token: saved.Token, deadline: -left, index: index}
+	k.Holder = holderOf(saved.Name, index)
+	k.PreviousUntil = -overlap
+	if overlap == 0 || k.Previous == [32]byte{} {
+		k.dropPrevious()
+	}
+	if k.User {
+		s.tokens.revision++
+	}
+	s.tokens.set(k)
+
+	for _, id := range saved.Leases {
+		if l, ok := s.leases.byID.Get(id); ok && l.by == c.By {
+			l.by = k.Holder
+			s.leases.set(l)
+		}
+	}
 }

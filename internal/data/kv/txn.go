@@ -12,26 +12,31 @@ func (s *State) txn(c *Command, index uint64) Result {
 	if s.countCompared(t) > MaxTxnItems {
 		return s.refuse(RefusedTooLarge)
 	}
-	run := txnRun{s: s, c: c, index: index, limit: MaxTxnReadBytes}
-	if c.IdempotencyKey != nil {
-		run.limit = MaxStoredResultBytes
-	}
+
 	succeeded, ops := s.plan(t)
-	run.out = &TxnResult{Succeeded: succeeded}
 	missesLease := func(o TxnOp) bool {
 		return o.Op == OpPut && o.Lease != 0 && o.TTL == 0 && !s.leases.has(o.Lease)
 	}
 	if slices.ContainsFunc(ops, missesLease) {
 		return s.refuse(RefusedNoLease)
 	}
-	missesKey := func(o TxnOp) bool { return (o.KeepValue || o.KeepLease) && s.items.count(SingleKey(o.Key)) == 0 }
+	missesKey := func(o TxnOp) bool {
+		needsKey := o.KeepValue || o.KeepLease
+		return needsKey && s.items.count(SingleKey(o.Key)) == 0
+	}
 	if slices.ContainsFunc(ops, missesKey) {
 		return s.refuse(RefusedCondition)
+	}
+
+	run := txnRun{s: s, c: c, index: index, out: &TxnResult{Succeeded: succeeded}, limit: MaxTxnReadBytes}
+	if c.IdempotencyKey != nil {
+		run.limit = MaxStoredResultBytes
 	}
 	undo := func() {} // in case the gets return too much
 	if !c.ReadOnly() && slices.ContainsFunc(ops, func(o TxnOp) bool { return o.Op == OpGet }) {
 		undo = s.savepoint()
 	}
+
 	for i := range ops {
 		if t.SeparateRevisions && !ops[i].nested {
 			s.commit() // the previous operation
@@ -70,13 +75,15 @@ func (s *State) countCompared(t *Txn) (n int) {
 // replaced by an OpTxn that records whether its comparisons hold, followed by the operations of its
 // branch.
 func (s *State) plan(t *Txn) (holds bool, ops []TxnOp) {
+	holds = s.holds(t.If)
 	ops = t.Else
-	if holds = s.holds(t.If); holds {
+	if holds {
 		ops = t.Then
 	}
 	if !slices.ContainsFunc(ops, func(o TxnOp) bool { return o.Op == OpTxn }) {
 		return holds, ops
 	}
+
 	var all []TxnOp
 	for _, o := range ops {
 		var inside []TxnOp
@@ -110,18 +117,24 @@ func (s *State) comparisonHolds(c *Compare) bool {
 		e, _ := s.Get(c.Key)
 		return c.holds(&e)
 	}
-	some, all := false, true
+
+	empty := true
+	holds := true
 	s.items.walk(c.Span, false, func(r record) bool {
 		e := s.entry(r)
-		some, all = true, c.holds(&e)
-		return all
+		empty = false
+		holds = c.holds(&e)
+		return holds
 	})
-	return all && (some || c.holds(&Entry{}))
+	if empty {
+		return c.holds(&Entry{})
+	}
+	return holds
 }
 
 // holds evaluates the comparison for one entry, which is zero if the key does not exist.
 func (c *Compare) holds(e *Entry) bool {
-	exists := e.ModRevision != 0
+	exists := e.exists()
 	var order int
 	switch c.Target {
 	case TargetModRevision:
@@ -188,7 +201,8 @@ func (r *txnRun) put(o *TxnOp) OpResult {
 		r.out.Skipped++
 		return OpResult{Op: o.Op, Existed: true, Skipped: true}
 	}
-	value, lease := o.Value, o.Lease
+	value := o.Value
+	lease := o.Lease
 	if o.KeepValue {
 		value = old.Value
 	}
@@ -198,7 +212,7 @@ func (r *txnRun) put(o *TxnOp) OpResult {
 	if lease != 0 && o.TTL != 0 {
 		s.leases.restore(o, r.c, r.index)
 	} else if o.TTL != 0 {
-		lease = s.leases.grant(0, o.TTL, r.c, r.index, true)
+		lease = s.leases.grantImplicit(o.TTL, r.c, r.index)
 	}
 	r.out.Put++
 	return OpResult{Op: o.Op, Entry: s.store(&old, o.Key, value, lease), Existed: existed}

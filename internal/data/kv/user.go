@@ -71,7 +71,8 @@ func (a *AuthChange) code(c *coder) {
 
 // codeUser codes the fields that only users and roles have.
 func (t *Token) codeUser(c *coder) {
-	if c.bool(&t.User); !t.User {
+	c.bool(&t.User)
+	if !t.User {
 		return
 	}
 	list(c, &t.Roles, c.string)
@@ -108,17 +109,19 @@ func (g *Grant) validate() error {
 
 // validateUser is Validate for a user or a role.
 func (t *Token) validateUser() error {
-	err := checkUserName(t.Name)
-	if role, ok := strings.CutPrefix(t.Name, RolePrefix); ok {
-		err = checkName(role)
+	if len(t.Roles) > MaxRoles || len(t.Rights.Grants) > MaxRoleGrants || t.hasLimits() {
+		return fmt.Errorf("a user can have at most %d roles and no quota, and a role at most %d permissions",
+			MaxRoles, MaxRoleGrants)
 	}
-	if len(t.Roles) > MaxRoles || len(t.Rights.Grants) > MaxRoleGrants || t.Limits != (Limits{}) {
-		return fmt.Errorf("a user can have at most %d roles and no quota, and a role at most %d permissions", MaxRoles, MaxRoleGrants)
+	if err := checkName(strings.TrimPrefix(t.Name, RolePrefix)); err != nil {
+		return err
 	}
 	for _, g := range t.Rights.Grants {
-		err = cmp.Or(err, g.validate())
+		if err := g.validate(); err != nil {
+			return err
+		}
 	}
-	return err
+	return nil
 }
 
 // checkUserName checks the name of any token, including that of a user.
@@ -182,11 +185,15 @@ func (s *State) changeAuth(c *Command, index uint64) Result {
 	default:
 		why = s.changeUser(c)
 	}
-	if why == NotRefused {
-		s.tokens.revision++
-		s.tokens.required = s.tokens.required || c.Auth.Require
+	if why != NotRefused {
+		return s.refuse(why)
 	}
-	return s.refuse(why)
+
+	s.tokens.revision++
+	if c.Auth.Require {
+		s.tokens.required = true
+	}
+	return Result{Revision: s.revision}
 }
 
 func (s *State) enableAuth() Refusal {
@@ -208,34 +215,54 @@ func (t *tokens) replace(k token) {
 	t.set(k)
 }
 
+// changeUser deletes a user, or changes its roles or its password.
 func (s *State) changeUser(c *Command) Refusal {
 	a := c.Auth
+	revokesRoot := a.Op == RevokeRole && a.Role == Root
+	if a.Op == DeleteUser || revokesRoot {
+		isRequiredRoot := s.tokens.required && a.User == Root
+		if isRequiredRoot || s.isLastAdmin(c.By, a.User) {
+			return RefusedLastToken
+		}
+	}
+
 	t, exists := s.tokens.byName.Get(a.User)
-	i, hasRole := slices.BinarySearch(t.Roles, a.Role)
-	_, roleExists := s.Role(a.Role)
-	losesRoot := a.Op == DeleteUser || a.Op == RevokeRole && a.Role == Root
-	switch {
-	case losesRoot && (s.tokens.required && a.User == Root || s.isLastAdmin(c.By, a.User)):
-		return RefusedLastToken
-	case !exists || t.isRole():
+	if !exists || t.isRole() {
 		return RefusedNoUser
-	case a.Op == DeleteUser:
+	}
+	if a.Op == DeleteUser {
 		s.tokens.drop(a.User)
 		return NotRefused
-	case t.Limits != (Limits{}):
+	}
+	if t.hasLimits() {
 		return RefusedUserQuota
-	case a.Op == RevokeRole && !hasRole, a.Op == ConvertPassword && t.Salt != a.Salt:
-		return RefusedCondition
-	case a.Op == RevokeRole:
+	}
+
+	i, hasRole := slices.BinarySearch(t.Roles, a.Role)
+	switch a.Op {
+	case GrantRole:
+		if _, exists := s.Role(a.Role); !exists && a.Role != Root {
+			return RefusedNoRole
+		}
+		if !hasRole {
+			if len(t.Roles) == MaxRoles {
+				return RefusedTooManyGrants
+			}
+			t.Roles = slices.Concat(t.Roles[:i], []string{a.Role}, t.Roles[i:])
+		}
+	case RevokeRole:
+		if !hasRole {
+			return RefusedCondition
+		}
 		t.Roles = slices.Concat(t.Roles[:i], t.Roles[i+1:])
-	case a.Op != GrantRole:
-		t.Salt, t.Hash, t.Bcrypt, t.Previous = a.Salt, a.Hash, a.Bcrypt, [32]byte{}
-	case !roleExists && a.Role != Root:
-		return RefusedNoRole
-	case !hasRole && len(t.Roles) == MaxRoles:
-		return RefusedTooManyGrants
-	case !hasRole:
-		t.Roles = slices.Concat(t.Roles[:i], []string{a.Role}, t.Roles[i:])
+	default: // SetPassword or ConvertPassword
+		if a.Op == ConvertPassword && t.Salt != a.Salt {
+			return RefusedCondition
+		}
+		t.Salt = a.Salt
+		t.Hash = a.Hash
+		t.Bcrypt = a.Bcrypt
+		t.Previous = [32]byte{}
 	}
 	s.tokens.replace(t)
 	return NotRefused

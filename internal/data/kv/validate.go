@@ -136,9 +136,12 @@ func checkSize(what string, bytes, least, most int64) error {
 func checkKey(key string) error { return checkSize("a key", int64(len(key)), 1, MaxKeySize) }
 
 func checkPut(key string, ttl time.Duration, lease int64) error {
-	switch err := checkKey(key); {
-	case err != nil, ttl == 0 && lease == 0:
+	if err := checkKey(key); err != nil {
 		return err
+	}
+	switch {
+	case ttl == 0 && lease == 0:
+		return nil
 	case ttl != 0 && lease != 0:
 		return errors.New("a TTL and a lease cannot be combined")
 	case ttl != 0:
@@ -212,19 +215,23 @@ func (t *Txn) validate() error {
 			}
 		}
 	}
-	if t.SeparateRevisions && (len(t.Else) > 0 || t.has(func(o Op) bool { return o == OpGet })) {
+
+	isGet := func(o Op) bool { return o == OpGet }
+	if t.SeparateRevisions && (len(t.Else) > 0 || t.has(isGet)) {
 		return errors.New("separate revisions cannot be combined with gets or else")
 	}
 	return nil
 }
 
 func (c *Compare) validate() error {
+	testsEquality := c.Op == Equal || c.Op == NotEqual
+	isBoolean := c.Number == 0 || c.Number == 1
 	switch {
 	case c.Op < Equal || c.Op > Greater:
 		return fmt.Errorf("unknown operator %d", c.Op)
 	case c.Target < TargetModRevision || c.Target > TargetLease:
 		return fmt.Errorf("unknown target %d", c.Target)
-	case c.Target == TargetExists && (c.Op != Equal && c.Op != NotEqual || c.Number != 0 && c.Number != 1):
+	case c.Target == TargetExists && (!testsEquality || !isBoolean):
 		return fmt.Errorf("invalid test for existence, with operator %d and number %d", c.Op, c.Number)
 	case c.Key != "":
 		return checkKey(c.Key)
@@ -235,12 +242,16 @@ func (c *Compare) validate() error {
 func (o *TxnOp) validate() error {
 	switch o.Op {
 	case OpPut:
-		if o.KeepValue && len(o.Value) > 0 || o.KeepLease && (o.TTL != 0 || o.Lease != 0) {
+		setsValue := len(o.Value) > 0
+		setsLease := o.TTL != 0 || o.Lease != 0
+		if (o.KeepValue && setsValue) || (o.KeepLease && setsLease) {
 			return errors.New("a put cannot both keep and replace a value or lease")
 		}
 		if o.TTL == 0 || o.Lease == 0 {
 			return checkPut(o.Key, o.TTL, o.Lease)
 		}
+
+		// A put with both a TTL and a lease restores that lease.
 		if o.Lease < 0 || o.Lease > MaxRestored {
 			return fmt.Errorf("invalid ID %d of a restored lease", o.Lease)
 		}
@@ -298,7 +309,8 @@ func checkPuts(ops []TxnOp, put *btree.Set[string]) (added []string, err error) 
 			for _, key := range then {
 				put.Insert(key)
 			}
-			added = append(append(added, then...), otherwise...)
+			added = append(added, then...)
+			added = append(added, otherwise...)
 		}
 	}
 	return added, nil

@@ -65,39 +65,45 @@ func (v *View) Prepare(stop func() error) error {
 	if v.ready {
 		return nil
 	}
-	items, history := v.state.items.clone(), v.state.History()
+	items := v.state.items.clone()
+	history := v.state.History()
 	restored := 0
 	restore := func(key, r record) error {
-		if restored++; restored%stopEvery == 1 {
+		restored++
+		if restored%stopEvery == 1 {
 			if err := stop(); err != nil {
 				return err
 			}
 		}
-		if r != "" {
+		if r != noRecord {
 			items.Set(r)
 		} else {
 			items.Delete(key)
 		}
 		return nil
 	}
+
 	for _, e := range slices.Backward(history.recent(v.revision + 1)) {
 		if err := restore(e.next, e.prev); err != nil {
 			return err
 		}
 	}
+
 	for i := history.archive.len() - 1; i >= history.archive.find(v.revision+1); i-- {
 		s := history.archive.segment(i)
 		for number, at := range s.latest(v.revision) {
 			r := s.recordAfter(number, at)
 			if r != s.bases[number] {
-				v.rebuilt.total, v.rebuilt.largest = v.rebuilt.total+len(r), max(v.rebuilt.largest, len(r))
+				v.rebuilt.total = v.rebuilt.total + len(r)
+				v.rebuilt.largest = max(v.rebuilt.largest, len(r))
 			}
 			if err := restore(s.bases[number], r); err != nil {
 				return err
 			}
 		}
 	}
-	v.items, v.ready = items, true
+	v.items = items
+	v.ready = true
 	return nil
 }
 
@@ -112,7 +118,9 @@ func (v *View) Detach() *View { return &View{revision: v.revision, items: v.item
 // Reuse makes v use the entries of a detached view, which must have the same revision of the same store. This can be
 // repeated, and the views can be read concurrently.
 func (v *View) Reuse(detached *View) {
-	v.items, v.rebuilt, v.ready = detached.items, detached.rebuilt, true
+	v.items = detached.items
+	v.rebuilt = detached.rebuilt
+	v.ready = true
 }
 
 // stopEvery is the number of keys to restore between calls of stop.
@@ -237,7 +245,8 @@ func (l *lister) run() {
 			return
 		}
 		l.p.Prefixes = append(l.p.Prefixes, group)
-		l.p.Last, l.p.LastIsPrefix = group, true
+		l.p.Last = group
+		l.p.LastIsPrefix = true
 		rest = l.q.spanAfter(rest, group, true)
 	}
 }
@@ -246,7 +255,9 @@ func (l *lister) run() {
 // there is another one.
 func (l *lister) fits(size int64) bool {
 	n := len(l.p.Items) + len(l.p.Prefixes)
-	if n > 0 && (n >= l.q.Limit || l.q.MaxBytes > 0 && l.size+size > l.q.MaxBytes) {
+	tooMany := n >= l.q.Limit
+	tooLarge := l.q.MaxBytes > 0 && l.size+size > l.q.MaxBytes
+	if n > 0 && (tooMany || tooLarge) {
 		l.p.More = true
 		return false
 	}
@@ -263,7 +274,8 @@ func (l *lister) addItem(r record) bool {
 		return false
 	}
 	l.p.Items = append(l.p.Items, e)
-	l.p.Last, l.p.LastIsPrefix = e.Key, false
+	l.p.Last = e.Key
+	l.p.LastIsPrefix = false
 	return true
 }
 
