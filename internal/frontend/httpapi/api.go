@@ -141,8 +141,10 @@ func (a *httpAPI) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		// about where it starts (RFC 9112, section 6.1).
 		w.Header().Set("Connection", "close")
 	}
+
 	c := &Call{api: a, route: &otherRoute, w: w, r: r, start: time.Now(), bodyPending: r.ContentLength != 0}
-	if c.conn = conns.Of(r.Context()); c.conn != nil {
+	c.conn = conns.Of(r.Context())
+	if c.conn != nil {
 		defer c.endOnConn()
 	}
 	credentials := access.Credentials{
@@ -157,10 +159,12 @@ func (a *httpAPI) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		Deadline: c.start.Add(a.l.DefaultTimeout),
 		Method:   r.Method,
 	}
+
 	if stream != nil {
 		defer c.holdStream()()
 	}
 	defer c.finish()
+
 	err := c.serve()
 	if err != nil {
 		c.fail(err)
@@ -178,6 +182,7 @@ func (a *httpAPI) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 func (c *Call) finish() {
 	status := cmp.Or(c.counted, c.status, http.StatusInternalServerError) // a handler that panics has none
 	c.api.m.observe(c.route, c.r.Method, status, cmp.Or(c.headerTime, time.Since(c.start)))
+
 	if c.value != nil {
 		c.api.putBuffer(c.value)
 	}
@@ -198,15 +203,19 @@ func (c *Call) serve() error {
 	}
 	rt, arg, ok := c.api.find(c.r.Method, path)
 	if rt != nil {
-		c.route, c.req.Path, c.req.Target = rt, rt.path, arg
+		c.route = rt
+		c.req.Path = rt.path
+		c.req.Target = arg
 	}
+
 	if err := c.api.access.CheckHost(c.r.Host); err != nil {
 		return err
 	}
 	if err := c.checkOrigin(); err != nil {
 		return err
 	}
-	unknown := rt == nil || rt.isClassic() && isReserved(arg)
+
+	unknown := rt == nil || (rt.isClassic() && isReserved(arg))
 	switch {
 	case c.r.Method == http.MethodOptions: // load balancers send it with any path
 		c.w.Header()["Allow"] = []string{http.MethodOptions}
@@ -220,12 +229,19 @@ func (c *Call) serve() error {
 	case !ok:
 		return c.badMethod()
 	}
+	return c.serveRoute(rt)
+}
+
+// serveRoute checks the limits, the options and the client's rights, and then calls the route's handler.
+func (c *Call) serveRoute(rt *route) error {
 	if c.conn != nil && !rt.health {
 		c.busy = true
-		if c.conn.AddBusy(1) == 1 && c.api.busy.Add(1) > int64(c.api.l.MaxConns) {
+		firstOnConn := c.conn.AddBusy(1) == 1
+		if firstOnConn && c.api.busy.Add(1) > int64(c.api.l.MaxConns) {
 			return c.tooManyActive()
 		}
 	}
+
 	if err := c.parseOptions(rt.takes); err != nil {
 		return err
 	}
@@ -235,6 +251,7 @@ func (c *Call) serve() error {
 	if rt.needs != needNothing && !c.isSingleStep() {
 		defer c.endWhenRevoked()()
 	}
+
 	if holder := c.req.Holder(); holder != "" && c.busy {
 		if !c.api.active.Acquire(holder, c.api.l.MaxConns) {
 			return c.tooManyActive()
@@ -244,6 +261,7 @@ func (c *Call) serve() error {
 	if c.r.ProtoMajor > 1 && !rt.health && c.api.streams.Load() > int64(c.api.l.MaxConns) {
 		return c.limitReached(c.api.l.MaxConns, "concurrent HTTP/2 requests", "")
 	}
+
 	if !c.opt.at.IsZero() {
 		if err := c.resolveTime(); err != nil {
 			return err

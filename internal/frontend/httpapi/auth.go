@@ -35,12 +35,14 @@ func (c *Call) authorize() error {
 	case needTokens:
 		right = access.ManageTokens
 	}
+
 	if err := c.req.Authorize(right); err != nil {
 		return err
 	}
 	if c.opt.isOn(optTokens) && !c.req.Token.Rights.Tokens { // not by Authorize, because a stale export needs no majority
 		return c.req.MissingRight("tokens")
 	}
+
 	if c.route.needs != needKeys || c.mutates() || c.req.HasAllRights() {
 		return nil
 	}
@@ -78,8 +80,11 @@ func (c *Call) isSingleStep() bool {
 func (c *Call) endWhenRevoked() (stop func()) {
 	w := c.w
 	c.req.Context, stop = c.req.UntilRevoked(c.req.Context, func() {
-		conn, past := http.NewResponseController(w), time.Unix(1, 0)
-		_, _ = conn.SetReadDeadline(past), conn.SetWriteDeadline(past) // an error means that the client has left
+		// An error means that the client has left.
+		conn := http.NewResponseController(w)
+		past := time.Unix(1, 0)
+		_ = conn.SetReadDeadline(past)
+		_ = conn.SetWriteDeadline(past)
 	})
 	return stop
 }

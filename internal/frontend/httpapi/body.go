@@ -79,6 +79,7 @@ func (c *Call) readBody(buf []byte, limit int64) ([]byte, error) {
 	if announced == 0 {
 		return buf, nil
 	}
+
 	if c.r.ProtoMajor > 1 {
 		holder := c.req.Holder()
 		if !c.api.bodyStreams.Acquire(holder, c.api.l.MaxInFlight) {
@@ -89,6 +90,7 @@ func (c *Call) readBody(buf []byte, limit int64) ([]byte, error) {
 	if c.reserveBody(cap(buf)-minBodyBuffer) != nil {
 		buf = nil // start with a smaller buffer
 	}
+
 	for {
 		if len(buf) == cap(buf) {
 			grown := growBody(buf, announced, limit)
@@ -97,6 +99,7 @@ func (c *Call) readBody(buf []byte, limit int64) ([]byte, error) {
 			}
 			buf = grown
 		}
+
 		c.armRead()
 		n, err := c.r.Body.Read(buf[len(buf):min(int64(cap(buf)), limit+1)])
 		buf = buf[:len(buf)+n]
@@ -141,17 +144,22 @@ func (c *Call) armRead() {
 }
 
 func (c *Call) setReadDeadline(t time.Time) {
-	c.readUntil, c.bodyBegun = t, true
-	// This fails only in tests, whose bodies are in memory
+	c.readUntil = t
+	c.bodyBegun = true
+	// This fails only in tests, whose bodies are in memory.
 	_ = http.NewResponseController(c.w).SetReadDeadline(t)
 }
 
 // readObject reads a JSON object into fields, and returns its text. Without a required field, the body may be empty.
 func (c *Call) readObject(fields map[string]any, required string) ([]byte, error) {
 	body, err := c.readBody(nil, maxJSONBytes)
-	if err != nil || len(body) == 0 && required == "" {
+	if err != nil {
 		return body, err
 	}
+	if len(body) == 0 && required == "" {
+		return body, nil
+	}
+
 	r := jsonReader{data: body}
 	seen, err := r.object(slices.Sorted(maps.Keys(fields)), func(name string) (err error) {
 		switch into := fields[name].(type) {
@@ -175,10 +183,13 @@ func (c *Call) readObject(fields map[string]any, required string) ([]byte, error
 		}
 		return err
 	})
-	if err == nil && required != "" && seen.count(required) == 0 {
-		err = r.bad("missing field " + required)
+	if err != nil {
+		return body, err
 	}
-	return body, err
+	if required != "" && seen.count(required) == 0 {
+		return body, r.bad("missing field " + required)
+	}
+	return body, nil
 }
 
 // drain reads the rest of the body, as long as it keeps arriving. A client that is still sending may otherwise never

@@ -57,7 +57,9 @@ func decodeCursor(text string) (k listCursor, wrong string) {
 		return k, "invalid cursor, or one from another version of the server; start again from the first page"
 	}
 	if len(b) > cursorHeader+cursorChecksum {
-		k.rolled, k.revision, k.query = b[1] == 1, int64(binary.BigEndian.Uint64(b[2:])), [8]byte(b[10:])
+		k.rolled = b[1] == 1
+		k.revision = int64(binary.BigEndian.Uint64(b[2:]))
+		k.query = [8]byte(b[10:])
 		k.last = string(b[cursorHeader : len(b)-cursorChecksum])
 	}
 	if k.revision < 1 || k.encode() != text { // encoding it again checks everything else, including the checksum

@@ -31,7 +31,12 @@ type httpError struct {
 	firstLine string        // replaces `title: detail` in the plain text of raftexample's calls
 }
 
-func (e *httpError) Error() string { return cmp.Or(e.detail, e.err.Error()) }
+func (e *httpError) Error() string {
+	if e.detail != "" {
+		return e.detail
+	}
+	return e.err.Error()
+}
 
 func (e *httpError) Unwrap() error { return e.err }
 
@@ -49,16 +54,20 @@ func (c *Call) fail(err error) {
 			ref.hint = denied.Hint
 		}
 	}
+
 	if ref.hint != "" {
 		p.Hint = ref.hint
 	} else if p.Code == api.CodeUnauthenticated && c.api.access.Root == nil {
 		p.Hint = "use a token that was created in this cluster; if you have none, restart all members with --secret-file"
 	}
 	p.Outcome = cmp.Or(ref.outcome, p.Outcome)
-	p.CurrentRevision, p.Line, p.Applied = ref.current, ref.line, ref.applied
+	p.CurrentRevision = ref.current
+	p.Line = ref.line
+	p.Applied = ref.applied
 	if gone, ok := errors.AsType[*errs.CompactedError](err); ok {
 		p.CompactRevision = gone.Compact
 	}
+
 	switch {
 	case p.Code == api.CodeInternal:
 		c.api.log.Error("a request failed with an unexpected error",
@@ -88,6 +97,7 @@ func (c *Call) writeProblem(p *api.Error, ref *httpError) {
 	case api.CodeNoLeader, api.CodeCommitTimeout, api.CodeTransferRefused, api.CodeTransferTimeout:
 		p.Leader = c.api.b.Leader()
 	}
+
 	c.safetyHeaders()
 	h["Vary"] = headerAccept
 	h.Set("Content-Type", plainText)

@@ -1,7 +1,6 @@
 package httpapi
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
 	"io"
@@ -33,11 +32,11 @@ func (c *Call) serveExport() error {
 	if c.r.Method != http.MethodHead {
 		return c.longRead(c.export)
 	}
-	err := c.readView(c.exportHeaders)
-	if err == nil {
-		c.writeHeader(http.StatusOK)
+	if err := c.readView(c.exportHeaders); err != nil {
+		return err
 	}
-	return err
+	c.writeHeader(http.StatusOK)
+	return nil
 }
 
 func (c *Call) exportHeaders(v *kv.View) {
@@ -52,9 +51,11 @@ func (c *Call) export() error {
 	}
 	release := sync.OnceFunc(c.req.Release) // only the wait on the store needs a slot
 	defer release()
+
 	// The deadline applies to the wait for the clone. After that, the client must keep reading.
 	ctx, cancel := c.req.WithDeadline()
 	defer cancel()
+
 	p := c.startPieces(headerNDJSON)
 	flush := http.NewResponseController(c.w)
 	var end api.Trailer
@@ -63,6 +64,7 @@ func (c *Call) export() error {
 			return err
 		}
 		release()
+
 		c.exportHeaders(v)
 		end, err = exportEntries(v, c.opt.span, c.opt.isOn(optKeys), func(e *api.Entry) error {
 			p.entry(e)
@@ -73,10 +75,16 @@ func (c *Call) export() error {
 			return p.err
 		})
 		if c.opt.isOn(optTokens) {
-			exportTokens(v, &c.req.Token.Rights, &end, func(line []byte) []byte { return p.spill(append(p.buf, line...)) })
+			exportTokens(v, &c.req.Token.Rights, &end, func(line []byte) []byte {
+				return p.spill(append(p.buf, line...))
+			})
 		}
-		return cmp.Or(err, p.err)
+		if err != nil {
+			return err
+		}
+		return p.err
 	})
+
 	switch {
 	case err == nil:
 		p.buf = appendLine(p.buf, end)
@@ -137,9 +145,12 @@ func WriteExport(ctx context.Context, w io.Writer, v *kv.View) (err error) {
 		}
 		return b[:0]
 	}
+
 	end, _ := exportEntries(v, kv.Span{}, false, func(e *api.Entry) error {
 		buf = write(append(e.StreamJSON(buf, write), '\n'))
-		err = cmp.Or(err, ctx.Err())
+		if err == nil {
+			err = ctx.Err()
+		}
 		return err
 	})
 	exportTokens(v, &kv.AllRights, &end, write)

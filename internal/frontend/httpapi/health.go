@@ -24,12 +24,16 @@ import (
 func (c *Call) getStatus() error {
 	ctx, cancel := c.req.WithDeadline()
 	defer cancel()
+
 	var st api.Status
-	var err error
-	if !c.opt.has(optMember) {
+	if c.opt.has(optMember) {
+		var err error
+		st, err = c.api.b.MemberStatus(ctx, c.opt.member)
+		if err != nil {
+			return err
+		}
+	} else {
 		st = c.api.b.Status(ctx)
-	} else if st, err = c.api.b.MemberStatus(ctx, c.opt.member); err != nil {
-		return err
 	}
 	if st.Peers == nil {
 		st.Peers = []api.Peer{}
@@ -70,14 +74,17 @@ func (c *Call) writeChecks(checks func(context.Context) []frontend.Check) error 
 // The member reports that it is live, so that a supervisor does not restart it, but not ready.
 func ServeStarting(ports []net.Listener, hosts []string, log *zap.Logger) (stop func()) {
 	starting := errors.New("this member is starting; see its log")
-	s := NewHealthServer(frontend.Probes{
+	probes := frontend.Probes{
 		Live:  func(context.Context) []frontend.Check { return nil },
 		Ready: func(context.Context) []frontend.Check { return []frontend.Check{{Name: "started", Err: starting}} },
 		Full:  func() bool { return false },
-	}, http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+	}
+	noMetrics := http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		http.Error(w, starting.Error(), http.StatusServiceUnavailable)
-	}), log)
+	})
+	s := NewHealthServer(probes, noMetrics, log)
 	s.Handler = (&access.Access{Hosts: hosts}).Guard(s.Handler)
+
 	var serving sync.WaitGroup
 	for _, l := range ports {
 		serving.Go(func() { _ = s.Serve(l) }) // ends with stop

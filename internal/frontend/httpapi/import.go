@@ -67,7 +67,12 @@ func (c *Call) importKeys() error {
 	if !c.req.CanWrite() { // before the body needs memory
 		return c.req.MissingRight(access.ForKeys)
 	}
-	im := importer{c: c, timeout: c.req.Deadline.Sub(c.start), streams: !c.opt.isOn(optAtomic | optIdempotency)}
+
+	im := importer{
+		c:       c,
+		timeout: c.req.Deadline.Sub(c.start),
+		streams: !c.opt.isOn(optAtomic | optIdempotency),
+	}
 	run := im.onePiece
 	if im.streams {
 		run = im.streamed
@@ -94,8 +99,11 @@ func (im *importer) readFrom(src io.Reader) {
 // middle.
 func (im *importer) inSlot(run func() error) error {
 	return im.c.req.InSlot(func() error {
-		if err := im.withRevision(run); err != nil || len(im.saved) == 0 {
+		if err := im.withRevision(run); err != nil {
 			return err
+		}
+		if len(im.saved) == 0 {
+			return nil
 		}
 		return im.restoreTokens()
 	})
@@ -103,21 +111,29 @@ func (im *importer) inSlot(run func() error) error {
 
 // next returns the next entry or delete. A restore collects the tokens before it; other imports ignore them.
 func (im *importer) next() (e importEntry, err error) {
-	for e, err = im.entryReader.next(); err == nil && e.token != ""; e, err = im.entryReader.next() {
-		if im.restore && (im.c.opt.isOn(optTokens) || !im.c.opt.has(optTokens)) {
+	for {
+		e, err = im.entryReader.next()
+		if err != nil || e.token == "" {
+			return e, err
+		}
+		declined := im.c.opt.has(optTokens) && !im.c.opt.isOn(optTokens) // tokens=false
+		if im.restore && !declined {
 			if err := im.addToken(&e); err != nil {
 				return e, err
 			}
 		}
 	}
-	return e, err
 }
 
 // withRevision calls run, and makes sure that the result has a revision.
 func (im *importer) withRevision(run func() error) error {
-	if err := run(); err != nil || im.done.Revision != 0 {
+	if err := run(); err != nil {
 		return err
 	}
+	if im.done.Revision != 0 {
+		return nil
+	}
+
 	// No command was proposed, or it changed nothing in an empty store.
 	im.renewDeadline()
 	ctx, cancel := im.c.req.WithDeadline()
@@ -166,7 +182,10 @@ func (im *importer) stream() error {
 			}
 			return im.stopped(im.line, err)
 		}
-		if n := len(im.chunk.ops); n >= maxChunkLines || n > 0 && im.chunk.bytes+e.size() > maxChunkBytes {
+
+		lines := len(im.chunk.ops)
+		tooLarge := lines > 0 && im.chunk.bytes+e.size() > maxChunkBytes
+		if lines >= maxChunkLines || tooLarge {
 			if err := im.flush(nil); err != nil {
 				return err
 			}
@@ -207,6 +226,7 @@ func (im *importer) proposePiece(body []byte) error {
 		if err != nil {
 			return &httpError{err: err, line: int(im.line)}
 		}
+
 		if err := im.c.reserveBody(lineBytes); err != nil {
 			return &httpError{err: err, hint: "retry later, or split the import into several requests"}
 		}
@@ -224,6 +244,7 @@ func (im *importer) add(e *importEntry) {
 		k.first = im.line
 	}
 	k.last = im.line
+
 	ref := importRef{im.line, k.puts}
 	if !e.delete {
 		k.puts++
@@ -234,6 +255,7 @@ func (im *importer) add(e *importEntry) {
 		k.values = append(k.values, e.value...)
 		e.value = k.values[len(k.values)-len(e.value) : len(k.values) : len(k.values)]
 	}
+
 	k.bytes += e.size()
 	k.ops = append(k.ops, e.op(im.c.opt.create))
 	k.refs = append(k.refs, ref)
@@ -242,12 +264,14 @@ func (im *importer) add(e *importEntry) {
 // flush proposes the chunk and starts the next one.
 func (im *importer) flush(id *kv.IdempotencyKey) error {
 	k := &im.chunk
-	var did kv.TxnResult
-	if im.restore && (len(k.ops) > 0 || im.ended) { // otherwise the body may not be a backup at all
+	looksLikeBackup := len(k.ops) > 0 || im.ended
+	if im.restore && looksLikeBackup {
 		if err := im.prepareRestore(); err != nil {
 			return im.failed(err)
 		}
 	}
+
+	var did kv.TxnResult
 	if len(k.ops) > 0 || id != nil {
 		txn := &kv.Txn{Then: k.ops, SeparateRevisions: !im.c.opt.isOn(optAtomic), CountsOnly: true}
 		res, err := im.propose(kv.Command{Op: kv.OpTxn, IdempotencyKey: id, Txn: txn})
@@ -260,11 +284,13 @@ func (im *importer) flush(id *kv.IdempotencyKey) error {
 		did = *res.Txn
 		im.done.Revision = res.Revision
 	}
+
 	im.done.Put += did.Put
 	im.done.Deleted += did.Deleted
 	// Calculated this way, a retry with the same idempotency key returns the same numbers, even if more lines have
 	// expired since.
 	im.done.Skipped += k.puts - did.Put
+
 	clear(k.ops) // so that the keys can be freed
 	*k = importChunk{ops: k.ops[:0], refs: k.refs[:0], values: k.values[:0]}
 	return nil
@@ -331,6 +357,7 @@ func (im *importer) withoutLease(refused error) error {
 	case i < 0:
 		return im.failed(refused)
 	}
+
 	ref := k.refs[i]
 	bad := &httpError{
 		err:    refused,
@@ -340,7 +367,12 @@ func (im *importer) withoutLease(refused error) error {
 	if !im.streams {
 		return bad
 	}
-	k.ops, k.refs, k.puts, k.last = k.ops[:i], k.refs[:i], ref.putsBefore, ref.line-1
+
+	// Shorten the chunk to the lines before that one.
+	k.ops = k.ops[:i]
+	k.refs = k.refs[:i]
+	k.puts = ref.putsBefore
+	k.last = ref.line - 1
 	if err := im.flush(nil); err != nil { // if another lease has ended meanwhile, the error is about an earlier line
 		return err
 	}
@@ -352,6 +384,7 @@ func (im *importer) missingLease() (int, error) {
 	im.renewDeadline()
 	ctx, cancel := im.c.req.WithDeadline()
 	defer cancel()
+
 	known := map[int64]bool{}
 	for i := range im.chunk.ops {
 		id := im.chunk.ops[i].Lease
@@ -359,11 +392,13 @@ func (im *importer) missingLease() (int, error) {
 			continue
 		}
 		info, err := im.c.lease(ctx, id, frontend.ReadOptions{Stale: true})
-		if errors.Is(err, errs.LeaseNotFound) || err == nil && !im.c.req.OwnsLease(&info.Lease) {
+		switch {
+		case errors.Is(err, errs.LeaseNotFound):
 			return i, nil
-		}
-		if err != nil {
+		case err != nil:
 			return 0, err
+		case !im.c.req.OwnsLease(&info.Lease):
+			return i, nil
 		}
 		known[id] = true
 	}

@@ -208,14 +208,16 @@ func (e *importEntry) timeToLive(now time.Time, restore bool) bool {
 	if e.expires.IsZero() {
 		return true
 	}
-	left, longest := e.expires.Sub(now), maxTTL
+	left := e.expires.Sub(now)
+	longest := maxTTL
 	if restore { // the clock of the old cluster may have been ahead
 		longest = cmp.Or(e.ttl, kv.MaxTTL)
 	}
 	e.expired = left <= 0
 	e.left = min(max(left.Truncate(time.Millisecond), minTTL), longest)
 	if !restore || e.lease == 0 {
-		e.lease, e.ttl = 0, e.left
+		e.lease = 0
+		e.ttl = e.left
 	}
 	e.ttl = cmp.Or(e.ttl, e.left)
 	return restore || left <= maxTTL+clockSkew
@@ -289,7 +291,8 @@ func (l *lineReader) next() (line []byte, err error) {
 	if len(line) > l.limit {
 		l.err = errLineTooLong
 	}
-	if l.open = l.err == io.EOF && len(line) > 0; l.open {
+	l.open = l.err == io.EOF && len(line) > 0
+	if l.open {
 		return line, nil
 	}
 	return line, l.err
@@ -314,7 +317,8 @@ func (l *lineReader) read() ([]byte, error) {
 			}
 			l.buf = append(make([]byte, 0, size), l.buf...)
 		}
-		if l.buf = append(l.buf, part...); err != bufio.ErrBufferFull || len(l.buf) > l.limit {
+		l.buf = append(l.buf, part...)
+		if err != bufio.ErrBufferFull || len(l.buf) > l.limit {
 			return l.buf, err
 		}
 	}
@@ -352,8 +356,10 @@ func (b *bodyReader) Read(p []byte) (int, error) {
 	c.setReadDeadline(until)
 	n, err := c.r.Body.Read(p)
 	b.waited += time.Since(start)
-	if b.came += n; b.came >= importPiece {
-		b.waited, b.came = 0, 0
+	b.came += n
+	if b.came >= importPiece {
+		b.waited = 0
+		b.came = 0
 	}
 	late := errors.Is(err, os.ErrDeadlineExceeded)
 	switch {

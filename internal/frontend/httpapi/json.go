@@ -71,7 +71,8 @@ func (r *jsonReader) bad(what string) error {
 
 // wrong returns the error for a value of the wrong type.
 func (r *jsonReader) wrong(want string) error {
-	if r.peek(); r.pos == len(r.data) {
+	r.peek() // skips white space
+	if r.pos == len(r.data) {
 		return r.cut()
 	}
 	end := r.pos
@@ -106,7 +107,8 @@ func (r *jsonReader) take(c byte) bool {
 
 // end checks that nothing follows the outermost value.
 func (r *jsonReader) end() error {
-	if r.peek(); len(r.path) == 0 && r.pos < len(r.data) {
+	r.peek() // skips white space
+	if len(r.path) == 0 && r.pos < len(r.data) {
 		rest := r.data[r.pos:min(len(r.data), r.pos+24)]
 		return r.bad("unexpected data after the JSON value: " + errs.Quote(string(rest)))
 	}
@@ -223,7 +225,8 @@ func (r *jsonReader) text() ([]byte, error) {
 	if !r.take('"') {
 		return nil, r.wrong("a string")
 	}
-	start, escaped := r.pos, false
+	start := r.pos
+	escaped := false
 	for ; ; r.pos++ {
 		if r.pos >= len(r.data) {
 			return nil, r.cut()

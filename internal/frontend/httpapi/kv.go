@@ -81,6 +81,7 @@ func (c *Call) WriteEntry(e *kv.Entry, revision int64) error {
 			return err
 		}
 	}
+
 	if !c.route.isClassic() && c.prefersJSON() {
 		setNumbers(c.w.Header(), entryNumbers, e.ModRevision, revision, e.CreateRevision, e.Version)
 		setExpires(c.w.Header(), e.Expires)
@@ -98,9 +99,11 @@ func (c *Call) checkRead() error {
 	case o.has(optHistory) && o.has(optIfNoneMatch):
 		return badRequest("header If-None-Match and query option history cannot be combined")
 	case o.has(optPreferWait) && !o.has(optIfNoneMatch):
-		return &httpError{err: errs.BadRequest,
+		return &httpError{
+			err:    errs.BadRequest,
 			detail: "header Prefer: wait= requires If-None-Match: it waits until the key no longer matches",
-			hint:   `send the ETag that you have, or If-None-Match: "0" to wait until the key exists`}
+			hint:   `send the ETag that you have, or If-None-Match: "0" to wait until the key exists`,
+		}
 	case o.has(optPreferWait) && o.has(optRevision):
 		return badRequest("header Prefer: wait= and query option revision cannot be combined: " +
 			"a past revision never changes")
@@ -259,12 +262,14 @@ func (c *Call) idempotencyKey(body []byte) *kv.IdempotencyKey {
 	if !c.opt.has(optIdempotency) {
 		return nil
 	}
+
 	h := sha256.New()
 	var scratch []byte
 	part := func(p string) { // with its length, so that different lists of parts never have the same encoding
 		scratch = append(binary.AppendUvarint(scratch[:0], uint64(len(p))), p...)
 		h.Write(scratch)
 	}
+
 	part(c.r.Method)
 	part(c.route.path)
 	part(c.req.Target)
@@ -276,6 +281,7 @@ func (c *Call) idempotencyKey(body []byte) *kv.IdempotencyKey {
 	scratch = strconv.AppendBool(scratch, c.opt.echo)
 	h.Write(scratch)
 	h.Write(body) // last, so that its length is not needed
+
 	id := &kv.IdempotencyKey{Key: c.opt.idempotency}
 	copy(id.Fingerprint[:], h.Sum(nil))
 	return id

@@ -52,20 +52,24 @@ func (c *Call) getLease() error {
 	if err != nil {
 		return err
 	}
+
 	var info frontend.LeaseInfo
 	err = c.req.Read(func(ctx context.Context) (err error) {
 		info, err = c.lease(ctx, id, c.read)
 		return err
 	})
-	if err == nil {
-		info.Keys, err = c.req.ReadLease(&info.Lease, info.Keys)
-	} else if errors.Is(err, errs.LeaseNotFound) {
-		err = c.req.LeaseNotFound()
-	}
-	if err == nil {
-		err = c.reserveResponse(keysBytes(info.Keys), false)
+	if errors.Is(err, errs.LeaseNotFound) {
+		return c.req.LeaseNotFound()
 	}
 	if err != nil {
+		return err
+	}
+
+	info.Keys, err = c.req.ReadLease(&info.Lease, info.Keys)
+	if err != nil {
+		return err
+	}
+	if err := c.reserveResponse(keysBytes(info.Keys), false); err != nil {
 		return err
 	}
 	return c.writeJSON(http.StatusOK, apiLease(&info))
@@ -73,8 +77,11 @@ func (c *Call) getLease() error {
 
 func (c *Call) lease(ctx context.Context, id int64, o frontend.ReadOptions) (frontend.LeaseInfo, error) {
 	page, _, err := c.api.b.Leases(ctx, id, 1, o)
-	if err != nil || len(page) == 0 || page[0].ID != id {
-		return frontend.LeaseInfo{}, cmp.Or(err, errs.LeaseNotFound)
+	if err != nil {
+		return frontend.LeaseInfo{}, err
+	}
+	if len(page) == 0 || page[0].ID != id {
+		return frontend.LeaseInfo{}, errs.LeaseNotFound
 	}
 	return page[0], nil
 }
@@ -89,6 +96,7 @@ func (c *Call) listLeases() error {
 				"; pass `next` from the previous response unchanged")
 		}
 	}
+
 	var page []frontend.LeaseInfo
 	var more bool
 	err := c.req.Read(func(ctx context.Context) (err error) {
@@ -98,7 +106,9 @@ func (c *Call) listLeases() error {
 	if err != nil {
 		return err
 	}
-	list, held := api.LeaseList{Leases: make([]api.Lease, len(page))}, int64(0)
+
+	list := api.LeaseList{Leases: make([]api.Lease, len(page))}
+	var held int64
 	for i := range page {
 		list.Leases[i] = apiLease(&page[i])
 		held += keysBytes(page[i].Keys)
@@ -136,6 +146,7 @@ func (c *Call) keepLeaseAlive() error {
 	if err != nil {
 		return err
 	}
+
 	info := frontend.LeaseInfo{Lease: *res.Lease, Remaining: res.Lease.TTL}
 	// The command has been applied on this member, so a local read is up to date. An error means that the lease has
 	// ended since, together with its keys.

@@ -36,15 +36,22 @@ func (c *Call) listKeys() error {
 	case c.opt.isOn(optCount):
 		return c.serveCount()
 	}
+	return c.servePage()
+}
+
+// servePage returns one page of a list, with a cursor if more pages follow.
+func (c *Call) servePage() error {
 	q := c.listQuery()
 	walk := walkHash(&q)
 	if err := c.continueWalk(&q, walk); err != nil {
 		return err
 	}
+
 	var page kv.Page
 	var hidden int64 // a key shares its memory with its value, even if the value is omitted
 	err := c.readView(func(v *kv.View) {
-		if page = v.List(q); q.KeysOnly || len(page.Prefixes) > 0 {
+		page = v.List(q)
+		if q.KeysOnly || len(page.Prefixes) > 0 {
 			hidden = v.Rebuilt(len(page.Items) + len(page.Prefixes))
 		}
 	})
@@ -54,6 +61,7 @@ func (c *Call) listKeys() error {
 	if err := c.reserveResponse(pageBytes(&page)+hidden, false); err != nil {
 		return err
 	}
+
 	next := ""
 	if page.More {
 		k := listCursor{revision: page.Revision, query: walk, last: page.Last, rolled: page.LastIsPrefix}
@@ -104,12 +112,14 @@ func (c *Call) continueWalk(q *kv.Query, walk [8]byte) error {
 	case c.read.MinRevision > k.revision:
 		return bad("a cursor of revision " + strconv.FormatInt(k.revision, 10) + " and a later min_revision cannot be combined")
 	}
+
 	c.read.Revision = k.revision
 	if c.read.Stale {
 		// The previous page may have come from a member that is ahead of this one.
 		c.read.MinRevision = k.revision
 	}
-	q.After, q.AfterIsPrefix = k.last, k.rolled
+	q.After = k.last
+	q.AfterIsPrefix = k.rolled
 	return nil
 }
 
@@ -120,7 +130,8 @@ func (c *Call) serveCount() error {
 	}
 	var page kv.Page
 	err := c.readView(func(v *kv.View) {
-		page.Revision, page.Count = v.Revision(), v.Count(c.opt.span)
+		page.Revision = v.Revision()
+		page.Count = v.Count(c.opt.span)
 	})
 	if err != nil {
 		return err
@@ -134,7 +145,8 @@ func (c *Call) rejectOptions(what string, others optionSet) error {
 	if !c.opt.isOn(others) {
 		return nil
 	}
-	return badRequest("query option " + (others & c.opt.given &^ c.opt.off).String() + " cannot be combined with " + what)
+	conflicting := others & c.opt.given &^ c.opt.off
+	return badRequest("query option " + conflicting.String() + " cannot be combined with " + what)
 }
 
 // nextLink returns the Link header (RFC 8288) for the next page: the same request with a new cursor. The query is
@@ -148,12 +160,15 @@ func (c *Call) writePage(page *kv.Page, next string) {
 	c.setRevision(page.Revision)
 	p := c.startPieces(headerJSON)
 	defer p.done()
+
 	p.buf = fmt.Appendf(p.buf, `{"revision":%d,"count":%d,"items":[`, page.Revision, page.Count)
 	p.entries(len(page.Items), func(i int) api.Entry { return listEntry(&page.Items[i], c.opt.isOn(optKeys)) })
+
 	p.buf = append(p.buf, `],"prefixes":[`...)
 	text := slices.DeleteFunc(slices.Clone(page.Prefixes), func(s string) bool { return !utf8.ValidString(s) })
 	p.elements(len(text), func(i int) { p.buf = api.AppendString(p.buf, text[i]) })
 	p.buf = append(p.buf, ']')
+
 	if next != "" {
 		p.buf = api.AppendString(append(p.buf, `,"next":`...), next)
 	}
@@ -178,7 +193,8 @@ func listEntry(e *kv.Entry, keysOnly bool) api.Entry {
 // deleteRange deletes the keys of a span at one revision. Deleting all keys requires all=true, because a script with an
 // empty variable sends prefix= too.
 func (c *Call) deleteRange() error {
-	switch everything := c.opt.span == (kv.Span{}); {
+	everything := c.opt.span == (kv.Span{})
+	switch {
 	case everything && !c.opt.isOn(optAll):
 		return &httpError{
 			err:    errs.BadRequest,
@@ -188,6 +204,7 @@ func (c *Call) deleteRange() error {
 	case !everything && c.opt.isOn(optAll):
 		return badRequest("query option all cannot be combined with prefix, start or end")
 	}
+
 	res, err := c.execute(kv.Command{Op: kv.OpDeleteRange, Span: c.opt.span, IdempotencyKey: c.idempotencyKey(nil)})
 	if err != nil {
 		return err
@@ -206,7 +223,10 @@ func (c *Call) keyHistory(key string) error {
 			return err
 		}
 		changed := false
-		h.KeyEvents(key, func(kv.Event) bool { changed = true; return false })
+		h.KeyEvents(key, func(kv.Event) bool {
+			changed = true
+			return false
+		})
 		if !changed {
 			only, _, err = c.api.b.Get(ctx, key, frontend.ReadOptions{Stale: true, Revision: h.Revision()})
 		}
@@ -215,6 +235,7 @@ func (c *Call) keyHistory(key string) error {
 	if err != nil {
 		return err
 	}
+
 	p := c.startHistory(h)
 	switch err := p.versions(h, key, only); {
 	case err == nil:
@@ -239,17 +260,20 @@ func (c *Call) startHistory(h kv.History) *pieces {
 // versions appends the versions of a key, newest first, up to the limit of the request. The oldest event also provides
 // the version that preceded it. oldest is the only version if the key has no events, and otherwise zero.
 func (p *pieces) versions(h kv.History, key string, oldest kv.Entry) (err error) {
-	c, sent := p.c, 0
+	c := p.c
+	sent := 0
 	add := func(e api.Entry, held int) bool {
 		if err = c.reserveResponse(int64(held)-c.responseBytes, false); err != nil {
 			return false
 		}
-		if sent++; sent > 1 {
+		sent++
+		if sent > 1 {
 			p.buf = append(p.buf, ',')
 		}
 		e.Time = h.Time(e.ModRevision)
 		return p.entry(&e) && sent < c.opt.history
 	}
+
 	more := true
 	if oldest.ModRevision == 0 {
 		h.KeyEvents(key, func(e kv.Event) bool {
@@ -257,7 +281,8 @@ func (p *pieces) versions(h kv.History, key string, oldest kv.Entry) (err error)
 			if e.Deleted {
 				shown = api.Entry{Key: key, ModRevision: e.Revision, Deleted: true}
 			}
-			oldest, more = e.Prev, add(shown, len(e.Entry.Value)+len(e.Prev.Value))
+			oldest = e.Prev
+			more = add(shown, len(e.Entry.Value)+len(e.Prev.Value))
 			return more
 		})
 	}
@@ -332,12 +357,15 @@ func (p *pieces) spill(buf []byte) []byte {
 
 // send empties the buffer, even if the client has left.
 func (p *pieces) send() {
-	if p.err == nil && !p.begun {
-		p.begun = true
-		p.c.writeHeader(p.status)
-	} else if p.err == nil {
-		p.err = p.c.req.StillAllowed()
+	if p.err == nil {
+		if p.begun {
+			p.err = p.c.req.StillAllowed()
+		} else {
+			p.begun = true
+			p.c.writeHeader(p.status)
+		}
 	}
+
 	switch {
 	case p.err != nil:
 	case p.c.r.Method == http.MethodHead:

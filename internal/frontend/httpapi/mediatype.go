@@ -13,7 +13,8 @@ import (
 func (c *Call) weight(mediaRange string) float64 {
 	weight := -1.0
 	for item := range listItems(c.r.Header["Accept"]) {
-		if name, params, _ := strings.Cut(item, ";"); strings.EqualFold(strings.TrimSpace(name), mediaRange) {
+		name, params, _ := strings.Cut(item, ";")
+		if strings.EqualFold(strings.TrimSpace(name), mediaRange) {
 			weight = max(weight, quality(params))
 		}
 	}
@@ -28,7 +29,8 @@ func quality(params string) float64 {
 			continue
 		}
 		q, err := strconv.ParseFloat(strings.TrimSpace(value), 64)
-		if err != nil || !(q >= 0 && q <= 1) {
+		inRange := q >= 0 && q <= 1 // false for NaN
+		if err != nil || !inRange {
 			return 0
 		}
 		return q

@@ -113,10 +113,11 @@ func (c *Call) ChangeCluster(change func(context.Context) error) error {
 		}
 		return change(ctx)
 	})
-	if err == nil {
-		c.writeHeader(http.StatusNoContent)
+	if err != nil {
+		return err
 	}
-	return err
+	c.writeHeader(http.StatusNoContent)
+	return nil
 }
 
 // checkNoKey is for raftexample's calls that change the members. It returns an error if a key has the same name as the
@@ -126,9 +127,13 @@ func (c *Call) checkNoKey(ctx context.Context) error {
 		return nil
 	}
 	key, err := c.key()
-	if err != nil || c.req.CheckRead(kv.SingleKey(key)) != nil {
+	if err != nil {
 		return err
 	}
+	if c.req.CheckRead(kv.SingleKey(key)) != nil {
+		return nil
+	}
+
 	_, _, err = c.api.b.Get(ctx, key, frontend.ReadOptions{})
 	switch {
 	case errors.Is(err, errs.KeyNotFound):
@@ -165,6 +170,7 @@ func (c *Call) addMember() error {
 	if err := frontend.CheckPeerURL(m.PeerURL); err != nil {
 		return err
 	}
+
 	var added api.Member
 	c.audited = true
 	err = c.req.ChangeCluster(func(ctx context.Context) (err error) {
@@ -172,15 +178,19 @@ func (c *Call) addMember() error {
 		if added, created, err = c.api.b.AddMember(ctx, m); err != nil {
 			return err
 		}
-		if c.req.Target = strconv.FormatUint(added.ID, 10); !created {
-			return &httpError{err: errs.MemberExists,
-				detail: "member " + c.req.Target + " already exists at " + m.PeerURL + "; nothing was changed"}
+		c.req.Target = strconv.FormatUint(added.ID, 10)
+		if !created {
+			return &httpError{
+				err:    errs.MemberExists,
+				detail: "member " + c.req.Target + " already exists at " + m.PeerURL + "; nothing was changed",
+			}
 		}
 		return nil
 	})
 	if err != nil {
 		return err
 	}
+
 	c.w.Header()["Location"] = []string{"/v1/members/" + strconv.FormatUint(added.ID, 10)}
 	return c.writeJSON(http.StatusCreated, added)
 }
@@ -205,9 +215,11 @@ func (c *Call) promoteMember() error {
 	if err != nil {
 		return err
 	}
-	if body, err := c.readBody(nil, maxJSONBytes); err != nil {
+	body, err := c.readBody(nil, maxJSONBytes)
+	if err != nil {
 		return err
-	} else if len(bytes.TrimSpace(body)) != 0 {
+	}
+	if len(bytes.TrimSpace(body)) != 0 {
 		return badRequest("the body must be empty")
 	}
 	return c.ChangeCluster(func(ctx context.Context) error { return c.api.b.PromoteMember(ctx, id) })

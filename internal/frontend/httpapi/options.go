@@ -126,8 +126,10 @@ var headerOptions = [...]struct {
 	inMap string // as in http.Header
 	opts  optionSet
 }{
-	{"If-Match", "If-Match", optIfMatch}, {"If-None-Match", "If-None-Match", optIfNoneMatch},
-	{"Idempotency-Key", "Idempotency-Key", optIdempotency}, {"Prefer", "Prefer", optPreferWait | optPreferEcho},
+	{"If-Match", "If-Match", optIfMatch},
+	{"If-None-Match", "If-None-Match", optIfNoneMatch},
+	{"Idempotency-Key", "Idempotency-Key", optIdempotency},
+	{"Prefer", "Prefer", optPreferWait | optPreferEcho},
 	{"Last-Event-ID", "Last-Event-Id", optLastEventID},
 	// This header is not supported, and ignoring a precondition would be worse than rejecting it. If-Modified-Since,
 	// which wget -N sends, can be ignored: keys have no dates, so the client gets all data.
@@ -138,6 +140,13 @@ var headerOptions = [...]struct {
 
 // parseOptions parses the query and the headers. It rejects options that the call does not support.
 func (c *Call) parseOptions(takes optionSet) error {
+	if err := c.parseHeaders(takes); err != nil {
+		return err
+	}
+	return c.parseQuery(takes | optTimeout)
+}
+
+func (c *Call) parseHeaders(takes optionSet) error {
 	for i := range headerOptions {
 		ho := &headerOptions[i]
 		values := c.r.Header[ho.inMap]
@@ -161,29 +170,34 @@ func (c *Call) parseOptions(takes optionSet) error {
 	if c.opt.has(optIfMatch) && c.opt.has(optIfNoneMatch) {
 		return badRequest("headers If-Match and If-None-Match cannot be combined")
 	}
+	return nil
+}
+
+func (c *Call) parseQuery(takes optionSet) error {
 	if c.r.URL.RawQuery == "" {
 		return nil
 	}
-	takes |= optTimeout
 	for piece := range strings.SplitSeq(c.r.URL.RawQuery, "&") {
 		if piece == "" {
 			continue
 		}
 		rawName, rawValue, _ := strings.Cut(piece, "=")
-		name, err1 := url.QueryUnescape(rawName)
-		value, err2 := url.QueryUnescape(rawValue)
-		if err1 != nil || err2 != nil {
+		name, nameErr := url.QueryUnescape(rawName)
+		value, valueErr := url.QueryUnescape(rawValue)
+		if nameErr != nil || valueErr != nil {
 			return badRequest("query option " + errs.Quote(piece) + " is not valid percent-encoding")
 		}
+
 		o := queryOptions[name]
 		opt := o.opt & takes
+		repeatable := opt&(optWatchKey|optWatchPrefix|optMatch) != 0
 		switch {
 		case opt == 0:
 			return badRequest("unknown query option " + errs.Quote(name) + "; this call accepts " + takes.String())
 		case !o.read(c, value):
-			return badRequest("query option " + name + "=" + errs.Quote(value) + ": must be " +
-				strings.NewReplacer("KEY", strconv.Itoa(c.api.l.MaxKeyBytes), "TIMEOUT", c.api.l.MaxTimeout.String()).Replace(o.want))
-		case c.opt.has(opt) && opt&(optWatchKey|optWatchPrefix|optMatch) == 0:
+			limits := strings.NewReplacer("KEY", strconv.Itoa(c.api.l.MaxKeyBytes), "TIMEOUT", c.api.l.MaxTimeout.String())
+			return badRequest("query option " + name + "=" + errs.Quote(value) + ": must be " + limits.Replace(o.want))
+		case c.opt.has(opt) && !repeatable:
 			return badRequest("duplicate query option " + name)
 		}
 		c.opt.given |= opt
@@ -218,7 +232,7 @@ func (c *Call) checkConflicts() error {
 		return badRequest("query options " + a + " and " + b + " cannot be combined")
 	}
 	switch {
-	case o.has(optPrefix) && (o.has(optStart) || o.has(optEnd)):
+	case o.has(optPrefix) && o.has(optStart|optEnd):
 		return both("prefix", "start or end")
 	case o.has(optTTL) && o.has(optLease):
 		return both("ttl", "lease")
@@ -226,13 +240,16 @@ func (c *Call) checkConflicts() error {
 		return both("revision", "a later min_revision")
 	case o.has(optRevision) && o.has(optHistory) && c.route.path != "/v1/kv":
 		return both("revision", "history")
-	case o.isOn(optTokens) && !o.isOn(optRestore) && (c.mutates() || !c.wantsNDJSON()):
+	case o.isOn(optTokens) && !o.isOn(optRestore) && !c.isExport():
 		return badRequest("query option tokens needs an export (Accept: application/x-ndjson) or restore=true")
 	case o.has(optStart) && o.has(optEnd) && o.span.Empty():
 		return badRequest("query options start and end: no key can lie between them")
 	}
 	return nil
 }
+
+// isExport reports whether a request for /v1/kv asks for an export.
+func (c *Call) isExport() bool { return !c.mutates() && c.wantsNDJSON() }
 
 // queryOption parses one query option.
 type queryOption struct {
@@ -279,10 +296,15 @@ var queryOptions = map[string]queryOption{
 	"lease": idOption(optLease, "a lease ID", 1, func(c *Call) *int64 { return &c.opt.lease }),
 
 	"prefix": {optPrefix | optWatchPrefix, wantKey + ", and not empty in an undo", func(c *Call, v string) bool {
-		c.opt.prefix, c.opt.watchPrefixes = v, append(c.opt.watchPrefixes, v)
+		c.opt.prefix = v
+		c.opt.watchPrefixes = append(c.opt.watchPrefixes, v)
 		c.opt.span = kv.Prefix(v)
 		// An undo must not select all keys because a script has an empty variable.
-		return len(v) <= c.api.l.MaxKeyBytes && (v != "" || c.route.takes&optMatch == 0)
+		isUndo := c.route.takes&optMatch != 0
+		if isUndo && v == "" {
+			return false
+		}
+		return len(v) <= c.api.l.MaxKeyBytes
 	}},
 	"key": {optWatchKey, "1 to KEY bytes", func(c *Call, v string) bool {
 		c.opt.watchKeys = append(c.opt.watchKeys, v)
@@ -337,7 +359,8 @@ var queryOptions = map[string]queryOption{
 	"prev":    flagOption(optPrev),
 	"events": {optEvents, "put, delete or put,delete", func(c *Call, v string) bool {
 		names := strings.Split(v, ",")
-		c.opt.noPuts, c.opt.noDeletes = !slices.Contains(names, "put"), !slices.Contains(names, "delete")
+		c.opt.noPuts = !slices.Contains(names, "put")
+		c.opt.noDeletes = !slices.Contains(names, "delete")
 		return !slices.ContainsFunc(names, func(e string) bool { return e != "put" && e != "delete" })
 	}},
 	"progress": {optProgress, wantProgress, func(c *Call, v string) bool {
@@ -410,16 +433,19 @@ func (c *Call) parseHeader(takes, opt optionSet, name string, values []string) (
 	case len(values) > 1:
 		return bad("duplicate header")
 	case opt == optIdempotency:
-		if o.idempotency = values[0]; o.idempotency == "" || len(o.idempotency) > kv.MaxIdempotencyKey {
+		o.idempotency = values[0]
+		if o.idempotency == "" || len(o.idempotency) > kv.MaxIdempotencyKey {
 			return bad("must have 1 to " + strconv.Itoa(kv.MaxIdempotencyKey) + " characters, such as a random UUID")
-		} else if strings.ContainsFunc(o.idempotency, func(r rune) bool { return r <= ' ' || r > '~' }) {
+		}
+		if strings.ContainsFunc(o.idempotency, func(r rune) bool { return r <= ' ' || r > '~' }) {
 			return bad(errs.Quote(o.idempotency) + " has a character that is not visible ASCII")
 		}
 	case opt == optLastEventID:
 		last, ok := parseNumber(values[0], 0, math.MaxInt64-1)
-		if o.from = last + 1; !ok {
+		if !ok {
 			return bad(errs.Quote(values[0]) + " is not a revision; send the ID of the last event that you received")
 		}
+		o.from = last + 1
 	}
 	o.given |= opt
 	return err
@@ -440,7 +466,9 @@ func listItems(values []string) iter.Seq[string] {
 // are errors.
 func (c *Call) parsePreference(takes optionSet, item string) error {
 	name, value, _ := strings.Cut(item, "=")
-	name, value = strings.ToLower(strings.TrimSpace(name)), strings.Trim(strings.TrimSpace(value), `"`)
+	name = strings.ToLower(strings.TrimSpace(name))
+	value = strings.Trim(strings.TrimSpace(value), `"`)
+
 	bad := func(what string) error { return badRequest("header Prefer: " + errs.Quote(item) + ": " + what) }
 	opt := map[string]optionSet{"wait": optPreferWait, "return": optPreferEcho}[name]
 	switch {
@@ -475,22 +503,27 @@ func parseETags(header string, values []string, write bool) (kv.Precondition, er
 			hint:   `send the ETag of an earlier response with its quotes, such as ` + header + `: "17"`,
 		}
 	}
-	anyTag, p := kv.Precondition{Kind: kv.CheckAbsent}, kv.Precondition{Kind: kv.CheckNoneOf}
+
+	anyTag := kv.Precondition{Kind: kv.CheckAbsent}
+	p := kv.Precondition{Kind: kv.CheckNoneOf}
 	if header == "If-Match" {
-		anyTag.Kind, p.Kind = kv.CheckExists, kv.CheckAnyOf
+		anyTag.Kind = kv.CheckExists
+		p.Kind = kv.CheckAnyOf
 	}
 	if len(values) == 1 && strings.TrimSpace(values[0]) == "*" {
 		return anyTag, nil
 	}
+
 	for item := range listItems(values) {
 		tag, weak := strings.CutPrefix(item, "W/")
 		n, ok := parseNumber(strings.Trim(tag, `"`), 0, math.MaxInt64)
+		isRevision := ok && tag == `"`+strconv.FormatInt(n, 10)+`"`
 		switch {
 		case item == `""` && !write:
 			continue // matches nothing; `curl --etag-compare` sends it until it has a tag
 		case weak && write:
 			return bad(errs.Quote(item) + " is a weak tag, which never matches in a write")
-		case !ok || tag != `"`+strconv.FormatInt(n, 10)+`"` || n == 0 && write:
+		case !isRevision || (n == 0 && write):
 			return bad(errs.Quote(tag) + " is not a quoted revision")
 		case len(p.Revisions) == kv.MaxRevisions:
 			return bad("more than " + strconv.Itoa(kv.MaxRevisions) + " tags")

@@ -14,12 +14,15 @@ import (
 // own stops. For them, it adds the headers of the CORS protocol.
 func (c *Call) checkOrigin() error {
 	origin := c.r.Header["Origin"]
-	if len(origin) != 1 || !slices.ContainsFunc(c.api.b.Members(), func(m api.Member) bool { return serves(m, origin[0]) }) {
+	fromMember := len(origin) == 1 &&
+		slices.ContainsFunc(c.api.b.Members(), func(m api.Member) bool { return serves(m, origin[0]) })
+	if !fromMember {
 		if err := c.api.origins.Check(c.r); err != nil {
 			return &httpError{err: errs.CrossOrigin, detail: err.Error()}
 		}
 		return nil
 	}
+
 	h := c.w.Header()
 	h["Access-Control-Allow-Origin"] = origin // without Allow-Credentials, so browsers send no client certificate
 	if c.r.Method == http.MethodOptions {
@@ -33,5 +36,6 @@ func (c *Call) checkOrigin() error {
 // serves reports whether a member serves the console at an origin. Users may open a member on their own machine as
 // localhost.
 func serves(m api.Member, origin string) bool {
-	return m.ClientURL != "" && strings.TrimSuffix(m.ClientURL, "/") == strings.Replace(origin, "//localhost:", "//127.0.0.1:", 1)
+	origin = strings.Replace(origin, "//localhost:", "//127.0.0.1:", 1)
+	return m.ClientURL != "" && strings.TrimSuffix(m.ClientURL, "/") == origin
 }

@@ -81,10 +81,12 @@ const maxListedBytes = 256 << 10
 // zero if the key is missing.
 func (p *Planner) Add(old, now *kv.Entry) (changes bool) {
 	group := &p.Plan.Overwrite
-	switch both := old.Key != "" && now.Key != ""; {
+	both := old.Key != "" && now.Key != ""
+	leased := old.Lease != 0 || now.Lease != 0
+	switch {
 	case both && bytes.Equal(old.Value, now.Value), old.Key == "" && !p.Delete:
 		return false
-	case !p.Leases && (old.Lease != 0 || now.Lease != 0):
+	case leased && !p.Leases:
 		group = &p.Plan.Leased
 	case both && !p.Overwrite:
 		group = &p.Plan.Keep
@@ -93,11 +95,13 @@ func (p *Planner) Add(old, now *kv.Entry) (changes bool) {
 	case now.Key == "":
 		group = &p.Plan.Create
 	}
+
 	if p.listed == nil {
 		p.listed = map[*api.PlanKeys]int{}
 	}
 	key := cmp.Or(old.Key, now.Key)
-	if p.listed[group] += len(key) + 64; p.listed[group] <= maxListedBytes {
+	p.listed[group] += len(key) + 64
+	if p.listed[group] <= maxListedBytes {
 		// A key shares its memory with its value, which the plan must not keep.
 		item := api.Entry{Key: strings.Clone(key), ModRevision: cmp.Or(old.ModRevision, now.ModRevision)}
 		group.Items = append(group.Items, item)

@@ -22,11 +22,14 @@ func (c *Call) reserveResponse(n int64, waits bool) error {
 	if n <= 0 || c.responseBytes+n <= smallResponse {
 		return nil
 	}
-	budget, holder := &c.api.l.Memory.Responses, c.req.Holder()
+
+	budget := &c.api.l.Memory.Responses
+	holder := c.req.Holder()
 	if !budget.TryReserve(holder, n) {
 		ctx, cancel := c.req.WithDeadline()
 		defer cancel()
-		defer frontend.NewHold(c.api.b, &c.api.l, cancel).Begin().Release()
+		hold := frontend.NewHold(c.api.b, &c.api.l, cancel).Begin()
+		defer hold.Release()
 		if !waits || budget.Reserve(ctx, holder, n) != nil {
 			return c.responseLimitError()
 		}
@@ -93,7 +96,9 @@ func entriesBytes(items []kv.Entry) (n int64) {
 // writeHeader sends the status. If the body was not read, it limits how long net/http waits for the rest of it.
 func (c *Call) writeHeader(status int) {
 	if c.bodyPending {
-		if status >= 400 && c.mutates() && (c.bodyBegun || c.r.Header["Expect"] == nil) {
+		// A client that sent Expect holds back its body until the first read.
+		sending := c.bodyBegun || c.r.Header["Expect"] == nil
+		if status >= 400 && c.mutates() && sending {
 			c.drain()
 		} else {
 			c.setReadDeadline(time.Now().Add(drainTime))
@@ -124,7 +129,8 @@ func (c *Call) writeJSON(status int, v any) error {
 // setNumbers sets numeric headers, with one string and one slice for all of them.
 func setNumbers(h http.Header, names []string, numbers ...int64) {
 	var digits [128]byte
-	text, ends := digits[:0], make([]int, 0, 5)
+	text := digits[:0]
+	ends := make([]int, 0, 5)
 	for i, n := range numbers {
 		if names[i] == "ETag" {
 			text = append(strconv.AppendInt(append(text, '"'), n, 10), '"')
@@ -133,10 +139,13 @@ func setNumbers(h http.Header, names []string, numbers ...int64) {
 		}
 		ends = append(ends, len(text))
 	}
-	all, start := string(text), 0
+
+	all := string(text)
+	start := 0
 	values := make([]string, len(numbers))
 	for i, end := range ends {
-		values[i], start = all[start:end], end
+		values[i] = all[start:end]
+		start = end
 		h[names[i]] = values[i : i+1 : i+1]
 	}
 }

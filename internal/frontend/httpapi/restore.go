@@ -52,20 +52,37 @@ func VerifyBackup(backup io.Reader) (api.Trailer, error) {
 func ReadBackup(backup io.Reader, visit func(BackupLine) error) (end api.Trailer, err error) {
 	r := newEntryReader(backup, storedLimits, true)
 	for err == nil {
-		var e importEntry
-		if e, err = r.next(); err == nil && e.token != "" {
-			_, err = r.decodeToken(&e)
-		}
-		if err == nil {
-			err = visit(BackupLine{r.json.data, e.value, e.key, e.token, e.lease != 0 || e.ttl != 0, e.expired})
-		}
+		err = r.visitNext(visit)
 	}
+
 	if _, invalid := errors.AsType[*httpError](err); invalid {
 		return end, fmt.Errorf("this backup cannot be restored: %w; use another one", err)
-	} else if err != io.EOF || !r.ended {
+	}
+	if err != io.EOF || !r.ended {
 		return end, err
 	}
 	return api.Trailer{End: true, Items: r.items, Revision: r.highest, Tokens: r.tokens}, nil
+}
+
+// visitNext reads the next line of a backup, and calls visit if it is valid.
+func (r *entryReader) visitNext(visit func(BackupLine) error) error {
+	e, err := r.next()
+	if err != nil {
+		return err
+	}
+	if e.token != "" {
+		if _, err := r.decodeToken(&e); err != nil {
+			return err
+		}
+	}
+	return visit(BackupLine{
+		Raw:     r.json.data,
+		Value:   e.value,
+		Key:     e.key,
+		Token:   e.token,
+		Leased:  e.lease != 0 || e.ttl != 0,
+		Expired: e.expired,
+	})
 }
 
 // prepareRestore makes the store ready for the entries of the chunk.
@@ -113,7 +130,8 @@ func (im *importer) grantChosen() error {
 			}
 			granted[o.Lease] = true
 		}
-		o.TTL, o.Remaining = 0, 0
+		o.TTL = 0
+		o.Remaining = 0
 	}
 	return nil
 }
@@ -121,11 +139,12 @@ func (im *importer) grantChosen() error {
 // decodeToken returns the token in e, and sets e.expired.
 func (r *entryReader) decodeToken(e *importEntry) (kv.SavedToken, error) {
 	t, err := kv.DecodeToken(e.value)
-	if e.expired = t.TTL != 0 && t.Expires <= time.Now().UnixMilli(); err != nil || t.Name != e.token ||
-		t.Name == secret.TokenName && !t.User {
-		err = r.json.bad("the token is damaged")
+	e.expired = t.TTL != 0 && t.Expires <= time.Now().UnixMilli()
+	reservedName := t.Name == secret.TokenName && !t.User
+	if err != nil || t.Name != e.token || reservedName {
+		return t, r.json.bad("the token is damaged")
 	}
-	return t, err
+	return t, nil
 }
 
 // addToken keeps the token in e for restoreTokens, unless it has expired or exists. Only a client that may list the
@@ -136,9 +155,13 @@ func (im *importer) addToken(e *importEntry) error {
 	if err := im.c.reserveBody(lineBytes + 16*len(e.value)); err != nil {
 		return err
 	}
+
 	t, err := im.decodeToken(e)
-	if _, exists := im.c.api.b.Token(t.Name); !e.expired && !(exists && im.c.req.Token.Rights.Tokens) {
-		im.saved, im.tokenNames = append(im.saved, t), append(im.tokenNames, t.Name)
+	_, exists := im.c.api.b.Token(t.Name)
+	knownToExist := exists && im.c.req.Token.Rights.Tokens
+	if !e.expired && !knownToExist {
+		im.saved = append(im.saved, t)
+		im.tokenNames = append(im.tokenNames, t.Name)
 	}
 	return err
 }
@@ -150,8 +173,10 @@ func (im *importer) restoreTokens() error {
 	if !im.c.opt.isOn(optTokens) {
 		command.If.Kind = kv.CheckAbsent
 	}
+
 	done := &api.RestoredTokens{Names: im.tokenNames}
-	switch res, err := im.propose(command); {
+	res, err := im.propose(command)
+	switch {
 	case res.Refused == kv.RefusedCondition:
 		done.Skipped = "the cluster has had tokens of its own, so these may have been revoked"
 	case res.Refused == kv.RefusedLastToken:
@@ -169,10 +194,11 @@ func (im *importer) restoreTokens() error {
 
 // restoreHint returns the hint for a restore that failed with p.
 func restoreHint(p *api.Error) string {
-	switch {
-	case p.Code == api.CodeIncomplete, p.Code == api.CodeBadRequest, p.Code == api.CodeTooLarge, p.Code == api.CodeKeyTooLong:
+	switch p.Code {
+	case api.CodeIncomplete, api.CodeBadRequest, api.CodeTooLarge, api.CodeKeyTooLong:
 		return "the file is not a complete backup: restore another one; the entries before that line have been written"
-	case p.Outcome == api.OutcomeUnknown:
+	}
+	if p.Outcome == api.OutcomeUnknown {
 		return "send the whole backup again"
 	}
 	return "send the whole backup again: " + p.Hint

@@ -138,14 +138,19 @@ func (a *httpAPI) find(method, path string) (found *route, arg string, ok bool) 
 	for i := range a.routes {
 		r := &a.routes[i]
 		rest, matches := r.match(path)
-		if !matches || found != nil && r.path != found.path && !r.isClassic() {
+		if !matches {
+			continue
+		}
+		shadowed := found != nil && r.path != found.path
+		if shadowed && !r.isClassic() {
 			continue
 		}
 		if slices.Contains(knownMethods, method) && strings.Contains(r.methods, method) {
 			return r, rest, true
 		}
 		if found == nil {
-			found, arg = r, rest
+			found = r
+			arg = rest
 		}
 	}
 	return found, arg, false
@@ -165,8 +170,10 @@ func rawPath(r *http.Request) (string, bool) {
 	if strings.HasPrefix(target, "/") {
 		return target, true
 	}
+
 	scheme, rest, found := strings.Cut(target, "://")
-	if !found || !strings.EqualFold(scheme, "http") && !strings.EqualFold(scheme, "https") {
+	isHTTP := strings.EqualFold(scheme, "http") || strings.EqualFold(scheme, "https")
+	if !found || !isHTTP {
 		return "", false
 	}
 	if i := strings.IndexByte(rest, '/'); i >= 0 {
@@ -193,6 +200,7 @@ func (c *Call) noSuchPath(path string) error {
 	if err != nil {
 		return err
 	}
+
 	hint := "a key with this name is at " + kvPath(key)
 	if strings.HasPrefix(path, "/v3/") {
 		hint = "etcd's API is on another port (--listen-etcd); " + hint
@@ -230,7 +238,9 @@ func (a *httpAPI) suggestPath(path string) string {
 	}
 	for i := range a.routes {
 		own := strings.TrimPrefix(strings.TrimPrefix(a.routes[i].path, "/v1"), "/")
-		if own != "" && own[0] != '{' && (strings.HasPrefix(own, name) || strings.HasPrefix(name, own)) {
+		literal := own != "" && own[0] != '{'
+		similar := strings.HasPrefix(own, name) || strings.HasPrefix(name, own)
+		if literal && similar {
 			return a.routes[i].path
 		}
 	}
@@ -240,10 +250,9 @@ func (a *httpAPI) suggestPath(path string) string {
 // badMethod returns the error that lists the methods for the path.
 func (c *Call) badMethod() error {
 	ref := &httpError{
-		err:   errs.MethodNotAllowed,
-		allow: c.route.allow,
-		detail: c.route.path + " accepts " + c.route.allow +
-			", not " + errs.Quote(c.r.Method),
+		err:    errs.MethodNotAllowed,
+		allow:  c.route.allow,
+		detail: c.route.path + " accepts " + c.route.allow + ", not " + errs.Quote(c.r.Method),
 	}
 	if c.r.Method == http.MethodPost && c.route.path == "/v1/kv/{key}" {
 		ref.hint = "write a key with PUT: curl -X PUT -d VALUE …"

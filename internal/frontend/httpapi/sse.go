@@ -52,6 +52,7 @@ func (s *changeStream) begin(event string, id, revision int64) {
 		s.write() // ends with a complete message
 		s.err = err
 	}
+
 	b := *s.buf
 	if s.sse {
 		if id != noID {
@@ -77,6 +78,7 @@ func (s *changeStream) event(e *kv.Event) {
 		prev = apiEntry(&e.Prev)
 		shown.Prev = &prev
 	}
+
 	b := *s.buf
 	if s.first {
 		b = append(b, `,"events":[`...)
@@ -90,7 +92,8 @@ func (s *changeStream) event(e *kv.Event) {
 
 // spill makes b the buffer, and writes it if it is large enough. It returns the slice to append to.
 func (s *changeStream) spill(b []byte) []byte {
-	if *s.buf = b; len(b) >= streamPiece {
+	*s.buf = b
+	if len(b) >= streamPiece {
 		s.write()
 	}
 	return *s.buf

@@ -40,6 +40,7 @@ func (c *Call) holdStream() (release func()) {
 			a.streams.Add(-1)
 		}
 	}
+
 	ended := new(atomic.Bool)
 	if conn := c.conn; conn != nil {
 		a.unidentified.Add(func() {
@@ -72,7 +73,8 @@ func (s *streamWriter) Write(p []byte) (written int, err error) {
 		s.arm()
 		n, err := s.ResponseWriter.Write(p[:min(len(p), conns.WritePiece)])
 		written += n
-		if p = p[n:]; err != nil || len(p) == 0 {
+		p = p[n:]
+		if err != nil || len(p) == 0 {
 			return written, err
 		}
 	}

@@ -21,6 +21,7 @@ func (c *Call) createToken() error {
 	if t.Name == access.Anonymous && !c.req.Token.Rights.Includes(&kv.AllRights) {
 		return c.req.MissingRight("to give access to everyone: this needs all rights")
 	}
+
 	var token string
 	token, t.Hash = access.NewToken(t.Name)
 	if _, err := c.changeToken(kv.Command{Op: kv.OpCreateToken, Token: t}); err != nil {
@@ -52,15 +53,18 @@ func (c *Call) readToken() (*kv.Token, error) {
 		"max_bytes": &t.Limits.Bytes,
 		"max_keys":  &t.Limits.Keys,
 	}, "name")
-	if err == nil {
-		if wrong := t.Validate(); wrong != nil {
-			err = badRequest("the body: " + wrong.Error())
-		} else if t.Name == secret.TokenName {
-			err = badRequest("the body: " + secret.TokenName +
-				" is the name of the token that is derived from the secret; choose another")
-		}
+	if err != nil {
+		return nil, err
 	}
-	return t, err
+
+	if err := t.Validate(); err != nil {
+		return nil, badRequest("the body: " + err.Error())
+	}
+	if t.Name == secret.TokenName {
+		return nil, badRequest("the body: " + secret.TokenName +
+			" is the name of the token that is derived from the secret; choose another")
+	}
+	return t, nil
 }
 
 func (r *jsonReader) grant(all *[]kv.Grant) error {
@@ -75,10 +79,12 @@ func (r *jsonReader) grant(all *[]kv.Grant) error {
 		}
 		return err
 	})
-	switch {
-	case err != nil:
+	if err != nil {
 		return err
-	case seen.count("prefix", "access") != 2 || access != api.AccessRead && access != api.AccessWrite:
+	}
+
+	knownAccess := access == api.AccessRead || access == api.AccessWrite
+	if seen.count("prefix", "access") != 2 || !knownAccess {
 		return r.bad(`expected {"prefix":"app/","access":"read"}, or "write"; the prefix "" selects all keys`)
 	}
 	g.Write = access == api.AccessWrite
@@ -145,10 +151,16 @@ func (c *Call) updateToken() error {
 	if !ok {
 		return errs.TokenNotFound
 	}
+
 	var u kv.Update
-	newSecret, token := false, ""
-	fields := map[string]any{"new_secret": &newSecret, "overlap": &u.Overlap, "max_bytes": &u.MaxBytes, "max_keys": &u.MaxKeys}
-	switch body, err := c.readObject(fields, ""); {
+	var newSecret bool
+	body, err := c.readObject(map[string]any{
+		"new_secret": &newSecret,
+		"overlap":    &u.Overlap,
+		"max_bytes":  &u.MaxBytes,
+		"max_keys":   &u.MaxKeys,
+	}, "")
+	switch {
 	case err != nil:
 		return err
 	case len(body) == 0:
@@ -156,15 +168,17 @@ func (c *Call) updateToken() error {
 	case u.Overlap != 0 && !newSecret:
 		return badRequest("the body: overlap needs new_secret")
 	}
+
+	var token string
 	if newSecret {
 		token, u.Hash = access.NewToken(t.Name)
 	}
 	res, err := c.changeToken(kv.Command{Op: kv.OpUpdateToken, Key: t.Name, Update: &u})
-	if err == nil && !res.Existed {
-		err = errs.TokenNotFound
-	}
 	if err != nil {
 		return err
+	}
+	if !res.Existed {
+		return errs.TokenNotFound
 	}
 	return c.writeJSON(http.StatusOK, c.changedToken(&t, token))
 }

@@ -1,7 +1,6 @@
 package httpapi
 
 import (
-	"cmp"
 	"fmt"
 	"math"
 	"slices"
@@ -25,11 +24,13 @@ func (c *Call) serveTxn() error {
 	if err != nil {
 		return err
 	}
+
 	held := int64(0)
 	for i := range res.Txn.Ops {
 		held += entriesBytes(res.Txn.Ops[i].Items)
 	}
 	c.countResponse(held)
+
 	c.setRevision(res.Revision)
 	p := c.startPieces(headerJSON)
 	p.txnResult(txn, &res)
@@ -65,6 +66,7 @@ func (c *Call) reserveResult(txn *kv.Txn) error {
 	if !c.api.l.Memory.Responses.TryReserve(c.req.Holder(), 0) { // see countResponse
 		return c.responseLimitError()
 	}
+
 	cost := txn.Cost()
 	if cost.Low() {
 		return nil
@@ -158,20 +160,27 @@ func (r *txnReader) compare() (kv.Compare, error) {
 		case "exists":
 			c.Target = kv.TargetExists
 			var exists bool
-			if exists, err = r.boolean(); exists {
+			exists, err = r.boolean()
+			if exists {
 				c.Number = 1
 			}
 		}
 		return err
 	})
-	if err == nil {
-		err = cmp.Or(r.oneOf(seen, "key", "key_b64", "prefix", "prefix_b64"),
-			r.oneOf(seen, "mod_revision", "create_revision", "version", "value", "value_b64", "exists"))
+	if err != nil {
+		return c, err
 	}
-	if err == nil && c.Target == kv.TargetExists && c.Op != kv.Equal && c.Op != kv.NotEqual {
-		err = r.bad(`exists supports only "=" and "!="`)
+
+	if err := r.oneOf(seen, "key", "key_b64", "prefix", "prefix_b64"); err != nil {
+		return c, err
 	}
-	return c, err
+	if err := r.oneOf(seen, "mod_revision", "create_revision", "version", "value", "value_b64", "exists"); err != nil {
+		return c, err
+	}
+	if c.Target == kv.TargetExists && c.Op != kv.Equal && c.Op != kv.NotEqual {
+		return c, r.bad(`exists supports only "=" and "!="`)
+	}
+	return c, nil
 }
 
 func (r *txnReader) operator() (kv.CompareOp, error) {
@@ -189,13 +198,15 @@ func (r *txnReader) operator() (kv.CompareOp, error) {
 // revision has at most one change per key.
 func (r *txnReader) branch() (ops []kv.TxnOp, err error) {
 	err = r.array(func(int) error {
-		if r.ops++; r.ops > maxTxnOps {
+		r.ops++
+		if r.ops > maxTxnOps {
 			return r.bad("more than " + strconv.Itoa(maxTxnOps) + " operations in then and else together")
 		}
 		op, err := r.op()
 		if err != nil {
 			return err
 		}
+
 		for j := range ops {
 			switch earlier := &ops[j]; {
 			case earlier.Op != kv.OpPut:
@@ -227,10 +238,10 @@ func (r *txnReader) op() (op kv.TxnOp, err error) {
 		}
 		return err
 	})
-	if err == nil {
-		err = r.oneOf(seen, opFields...)
+	if err != nil {
+		return op, err
 	}
-	return op, err
+	return op, r.oneOf(seen, opFields...)
 }
 
 func (r *txnReader) put() (kv.TxnOp, error) {
@@ -252,16 +263,23 @@ func (r *txnReader) put() (kv.TxnOp, error) {
 		}
 		return err
 	})
-	if err == nil {
-		err = cmp.Or(r.oneOf(seen, "key", "key_b64"), r.oneOf(seen, "value", "value_b64"))
+	if err != nil {
+		return op, err
 	}
-	if err == nil && seen.count("ttl", "lease") == 2 {
-		err = r.bad("ttl and lease cannot be combined")
+
+	if err := r.oneOf(seen, "key", "key_b64"); err != nil {
+		return op, err
 	}
-	if err == nil && seen.count("expires") > seen.count("lease") {
-		err = r.bad("expires requires a lease; use ttl")
+	if err := r.oneOf(seen, "value", "value_b64"); err != nil {
+		return op, err
 	}
-	return op, err
+	if seen.count("ttl", "lease") == 2 {
+		return op, r.bad("ttl and lease cannot be combined")
+	}
+	if seen.count("expires") > seen.count("lease") {
+		return op, r.bad("expires requires a lease; use ttl")
+	}
+	return op, nil
 }
 
 // spanOp parses a delete or a get.
@@ -270,6 +288,7 @@ func (r *txnReader) spanOp(kind kv.Op, fields jsonFields) (kv.TxnOp, error) {
 	if kind == kv.OpGet {
 		op.Limit = kv.AllTxnItems
 	}
+
 	var start, end, prefix, key string
 	var all bool
 	seen, err := r.object(fields, func(name string) (err error) {
@@ -296,6 +315,7 @@ func (r *txnReader) spanOp(kind kv.Op, fields jsonFields) (kv.TxnOp, error) {
 	if err != nil {
 		return op, err
 	}
+
 	switch {
 	case seen.count("key", "key_b64") > 0:
 		op.Span = kv.SingleKey(key)
@@ -316,10 +336,12 @@ func (r *txnReader) bound(asBase64 bool) (string, error) {
 // checkSpan checks that the keys are specified in exactly one way, and that all keys are selected only with "all":true.
 func (r *txnReader) checkSpan(seen jsonSeen, span kv.Span, all bool) error {
 	forms := seen.count("key", "key_b64") + seen.count("prefix", "prefix_b64")
-	starts, ends := seen.count("start", "start_b64"), seen.count("end", "end_b64")
+	starts := seen.count("start", "start_b64")
+	ends := seen.count("end", "end_b64")
 	if starts+ends > 0 {
 		forms++
 	}
+
 	everything := span == kv.Span{}
 	switch {
 	case forms > 1 || starts > 1 || ends > 1:

@@ -42,10 +42,14 @@ func (c *Call) resolveTime() error {
 		}
 	}
 	h, err := c.readHistory()
-	if c.read.Revision = h.RevisionAt(c.opt.at); err == nil && c.read.Revision == 0 {
+	if err != nil {
+		return err
+	}
+	c.read.Revision = h.RevisionAt(c.opt.at)
+	if c.read.Revision == 0 {
 		return beyondHistory(h)
 	}
-	return err
+	return nil
 }
 
 // beyondHistory returns the error for a time or revision that is older than the history.
@@ -65,7 +69,8 @@ func beyondHistory(h kv.History) error {
 func (c *Call) longRead(run func() error) error {
 	holder := c.req.Holder()
 	if !c.api.exports.Acquire(holder, c.api.l.MaxExports) {
-		return c.limitReached(c.api.l.MaxExports, "concurrent exports", "retry when another export has finished, or on another member")
+		return c.limitReached(c.api.l.MaxExports, "concurrent exports",
+			"retry when another export has finished, or on another member")
 	}
 	defer c.api.exports.Release(holder)
 	return run()
@@ -83,16 +88,8 @@ func (c *Call) rangeHistory() error {
 	if c.read.Revision != 0 && c.read.Revision < h.Compacted() {
 		return beyondHistory(h)
 	}
-	var latest []api.Entry
-	o, last := &c.opt, cmp.Or(c.read.Revision, h.Revision())
-	h.Scan(0, func(kv.Event, int) (next, prev bool) { return false, false }, func(e kv.Event) bool {
-		if e.Revision <= last && o.span.Contains(e.Entry.Key) && !(e.Deleted && o.noDeletes) && (e.Deleted || !o.noPuts) {
-			latest = latest[max(0, len(latest)+1-o.history):]
-			latest = append(latest, api.Entry{Key: e.Entry.Key, ModRevision: e.Revision, Deleted: e.Deleted})
-		}
-		return e.Revision <= last
-	})
-	slices.Reverse(latest)
+
+	latest := c.latestChanges(h)
 	p := c.startHistory(h)
 	p.entries(len(latest), func(i int) api.Entry {
 		latest[i].Time = h.Time(latest[i].ModRevision)
@@ -101,6 +98,31 @@ func (c *Call) rangeHistory() error {
 	p.buf = append(p.buf, ']', '}', '\n')
 	p.done()
 	return nil
+}
+
+// latestChanges returns the latest changes that the request selects, newest first.
+func (c *Call) latestChanges(h kv.History) []api.Entry {
+	o := &c.opt
+	last := cmp.Or(c.read.Revision, h.Revision())
+	noValues := func(kv.Event, int) (next, prev bool) { return false, false }
+
+	var latest []api.Entry
+	h.Scan(0, noValues, func(e kv.Event) bool {
+		if e.Revision > last {
+			return false
+		}
+		excluded := o.noPuts
+		if e.Deleted {
+			excluded = o.noDeletes
+		}
+		if !excluded && o.span.Contains(e.Entry.Key) {
+			latest = latest[max(0, len(latest)+1-o.history):] // drops the oldest change if the list is full
+			latest = append(latest, api.Entry{Key: e.Entry.Key, ModRevision: e.Revision, Deleted: e.Deleted})
+		}
+		return true
+	})
+	slices.Reverse(latest)
+	return latest
 }
 
 // getUndo returns a plan.
@@ -117,9 +139,14 @@ func (c *Call) getUndo() error {
 // applyUndo applies a plan.
 func (c *Call) applyUndo() error {
 	var u *undo
-	if err := c.longRead(func() (err error) { u, err = c.planUndo(); return err }); err != nil {
+	err := c.longRead(func() (err error) {
+		u, err = c.planUndo()
+		return err
+	})
+	if err != nil {
 		return err
 	}
+
 	res, err := c.execute(kv.Command{Op: kv.OpTxn, Txn: &u.txn, IdempotencyKey: c.idempotencyKey(nil)})
 	if err != nil {
 		return err
@@ -131,6 +158,7 @@ func (c *Call) applyUndo() error {
 			hint:   "make a new plan; if clients keep changing these keys, stop them or select fewer keys",
 		}
 	}
+
 	c.setRevision(res.Revision)
 	return c.writeJSON(http.StatusOK, api.Imported{
 		Put:      res.Txn.Put,
@@ -152,7 +180,8 @@ type undo struct {
 func (c *Call) planUndo() (*undo, error) {
 	o := &c.opt
 	u := &undo{c: c, keys: Select(o.watchKeys, o.watchPrefixes, o.patterns), txn: kv.Txn{CountsOnly: true}}
-	u.Overwrite, u.Delete = o.isOn(optOverwrite), o.isOn(optDelete)
+	u.Overwrite = o.isOn(optOverwrite)
+	u.Delete = o.isOn(optDelete)
 	switch {
 	case len(u.keys) == 0 || len(u.keys) > maxUndoTerms:
 		return nil, badRequest(fmt.Sprintf("select 1 to %d keys, prefixes or patterns; match=* selects all keys", maxUndoTerms))
@@ -164,15 +193,20 @@ func (c *Call) planUndo() (*undo, error) {
 	if err := c.req.CheckRead(u.keys.Spans()...); err != nil {
 		return nil, err
 	}
-	if h, err := c.readHistory(); err != nil {
+
+	h, err := c.readHistory()
+	if err != nil {
 		return nil, err
-	} else if c.read.Revision < h.Compacted() {
+	}
+	if c.read.Revision < h.Compacted() {
 		return nil, beyondHistory(h)
 	}
-	err := c.req.Read(func(ctx context.Context) error {
+
+	err = c.req.Read(func(ctx context.Context) error {
 		return c.api.b.Read(ctx, c.read, true, func(old *kv.View) error { return u.compare(ctx, old) })
 	})
-	if u.Plan.More = errors.Is(err, errPlanTooLarge); u.Plan.More && o.isOn(optPartial) {
+	u.Plan.More = errors.Is(err, errPlanTooLarge)
+	if u.Plan.More && o.isOn(optPartial) {
 		return u, nil
 	}
 	return u, err
@@ -193,14 +227,19 @@ func (u *undo) compare(ctx context.Context, old *kv.View) error {
 	if base.Prepare(ctx.Err) != nil {
 		return errs.ReadTimeout
 	}
-	u.Plan.Revision, u.Plan.Base = old.Revision(), base.Revision()
+	u.Plan.Revision = old.Revision()
+	u.Plan.Base = base.Revision()
 	u.Plan.Time = old.State().History().Time(old.Revision())
+
 	err = u.walk(ctx, old, func(then *kv.Entry) error {
 		now, _ := base.Get(then.Key)
 		return u.add(then, &now)
 	})
-	if err != nil || !u.Delete {
+	if err != nil {
 		return err
+	}
+	if !u.Delete {
+		return nil
 	}
 	return u.walk(ctx, base, func(now *kv.Entry) error {
 		if then, existed := old.Get(now.Key); !existed {
@@ -217,7 +256,8 @@ func (u *undo) walk(ctx context.Context, v *kv.View, f func(*kv.Entry) error) (e
 		v.Ascend(span, func(e kv.Entry) bool {
 			if ctx.Err() != nil {
 				err = errs.ReadTimeout
-			} else if current = e; err == nil && matches(u.keys[i], e.Key) && !u.keys[:i].Has(e.Key) {
+			} else if err == nil && matches(u.keys[i], e.Key) && !u.keys[:i].Has(e.Key) {
+				current = e
 				err = f(&current)
 			}
 			return err == nil
@@ -232,17 +272,21 @@ func (u *undo) add(old, now *kv.Entry) error {
 	if !u.Add(old, now) {
 		return nil
 	}
+
 	key := cmp.Or(old.Key, now.Key)
-	size := 2*len(key) + len(old.Value) + 32                                             // the comparison has the key too
-	if u.bytes += int64(size); u.bytes > u.c.api.l.MaxTxnBytes && before.Changes() > 0 { // one key always fits
+	size := 2*len(key) + len(old.Value) + 32 // the comparison has the key too
+	u.bytes += int64(size)
+	if u.bytes > u.c.api.l.MaxTxnBytes && before.Changes() > 0 { // one key always fits
 		u.Plan = before
 		return errPlanTooLarge
 	}
+
 	if !u.c.mutates() {
 		return nil
 	}
 	e := importEntry{key: key, value: old.Value, delete: old.Key == ""}
-	u.txn.If, u.txn.Then = append(u.txn.If, unchanged(key, now.ModRevision)), append(u.txn.Then, e.op(false))
+	u.txn.If = append(u.txn.If, unchanged(key, now.ModRevision))
+	u.txn.Then = append(u.txn.Then, e.op(false))
 	return u.c.reserveBody(size + 2*lineBytes)
 }
 

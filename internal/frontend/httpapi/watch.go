@@ -1,7 +1,6 @@
 package httpapi
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -71,13 +70,18 @@ func (c *Call) serveWatch() error {
 	if err != nil {
 		return err
 	}
+
 	s := watchStream{filter: c.watchFilter()}
 	s.cursor = watch.NewCursor(s.filter, c.opt.from, c.opt.from-1) // check rejects a revision in the future
-	s.cursor.Prev, s.cursor.Reserve = c.opt.isOn(optPrev), s.reserve
-	s.c, s.sse, s.prev = c, c.acceptsSSE(), c.opt.isOn(optPrev)
+	s.cursor.Prev = c.opt.isOn(optPrev)
+	s.cursor.Reserve = s.reserve
+	s.c = c
+	s.sse = c.acceptsSSE()
+	s.prev = c.opt.isOn(optPrev)
 	s.flusher = http.NewResponseController(c.w)
 	s.cutter = &streamCutter{conn: s.flusher}
 	defer s.close()
+
 	if c.opt.from == 0 {
 		err = s.startNow()
 	}
@@ -153,10 +157,12 @@ func (c *Call) unsubscribe(w *watch.Watcher) {
 // subscribe creates the stream's watcher, which receives the revisions after the history. The view is nil without
 // initial=true.
 func (s *watchStream) subscribe() (h kv.History, view *kv.View, err error) {
-	if s.w, h, view, err = s.c.subscribe(s.filter, s.c.opt.isOn(optInitial)); err == nil {
-		s.w.OnEnd(s.cutter.start)
+	s.w, h, view, err = s.c.subscribe(s.filter, s.c.opt.isOn(optInitial))
+	if err != nil {
+		return h, nil, err
 	}
-	return h, view, err
+	s.w.OnEnd(s.cutter.start)
+	return h, view, nil
 }
 
 // close releases all resources. The response must not be used after it.
@@ -180,7 +186,8 @@ func (s *watchStream) sendHeader(revision int64) {
 	s.c.safetyHeaders()
 	s.c.writeHeader(http.StatusOK)
 	s.c.headerTime = time.Since(s.c.start)
-	s.begun, s.unsent = true, true
+	s.begun = true
+	s.unsent = true
 	s.flush()
 }
 
@@ -195,6 +202,11 @@ func (s *watchStream) startNow() error {
 		s.sendHeader(h.Revision())
 		return nil
 	}
+	return s.sendInitial(view)
+}
+
+// sendInitial sends the header, and then the selected entries of the view in one or more messages.
+func (s *watchStream) sendInitial(view *kv.View) error {
 	list := initialList{view: view}
 	if !s.filter.NoPuts {
 		list.spans = kv.MergeSpans(slices.Clone(s.filter.Spans))
@@ -208,6 +220,7 @@ func (s *watchStream) startNow() error {
 		}
 		defer s.c.api.exports.Release(holder)
 	}
+
 	revision := view.Revision()
 	s.sendHeader(revision)
 	for {
@@ -222,9 +235,11 @@ func (s *watchStream) startNow() error {
 // initial sends one part of the entries. Only the last part has an ID, because a client that was disconnected before it
 // must start over.
 func (s *watchStream) initial(entries []kv.Entry, revision int64, more bool) {
-	id, flags := revision, `,"initial":true`
+	id := revision
+	flags := `,"initial":true`
 	if more {
-		id, flags = noID, `,"initial":true,"more":true`
+		id = noID
+		flags = `,"initial":true,"more":true`
 	}
 	s.begin(sseChange, id, revision)
 	for i := range entries {
@@ -248,8 +263,10 @@ func (l *initialList) next(dst []kv.Entry) (entries []kv.Entry, more bool) {
 	for len(l.spans) > 0 && !more {
 		l.view.Ascend(l.spans[0], func(e kv.Entry) bool {
 			bytes += len(e.Key) + len(e.Value)
-			if len(dst) > 0 && (len(dst) == initialEntries || bytes > initialBytes) {
-				l.spans[0].Start, more = e.Key, true
+			full := len(dst) == initialEntries || bytes > initialBytes
+			if full && len(dst) > 0 { // one entry always fits
+				l.spans[0].Start = e.Key
+				more = true
 				return false
 			}
 			dst = append(dst, e)
@@ -267,33 +284,45 @@ func (l *initialList) next(dst []kv.Entry) (entries []kv.Entry, more bool) {
 // It reads the history again for each piece. Otherwise a slow client would keep old history in memory.
 func (s *watchStream) replay() error {
 	h, err := s.history()
-	if err == nil {
-		err = s.check(h)
-	}
-	if err == nil && s.nearEnd(h) {
-		if h, _, err = s.subscribe(); err == nil {
-			err = s.check(h)
-		}
-	}
 	if err != nil {
 		return err
+	}
+	if err := s.check(h); err != nil {
+		return err
+	}
+	if s.nearEnd(h) {
+		h, _, err = s.subscribe()
+		if err != nil {
+			return err
+		}
+		if err := s.check(h); err != nil {
+			return err
+		}
 	}
 	if !s.begun {
 		s.sendHeader(h.Revision())
 	}
+
 	defer s.c.releaseResponse()
-	examined, start := 0, s.written
+	examined := 0
+	start := s.written
 	_, err = s.cursor.Replay(h, s.w, func(e *kv.Event, matches bool) bool {
-		if examined++; matches {
+		examined++
+		if matches {
 			s.send(e)
 		}
-		return s.err == nil && (s.w != nil || s.written < start+replayPiece && examined < replayEvents)
+		subscribed := s.w != nil // then this piece is the last one, and has no limit
+		pieceHasRoom := s.written < start+replayPiece && examined < replayEvents
+		return s.err == nil && (subscribed || pieceHasRoom)
 	})
 	s.endChange()
-	if examined >= replayEvents && s.written == start { // no write would fail if the client has left
-		return cmp.Or(err, s.c.req.Context.Err())
+	if err != nil {
+		return err
 	}
-	return err
+	if examined >= replayEvents && s.written == start { // no write would fail if the client has left
+		return s.c.req.Context.Err()
+	}
+	return nil
 }
 
 // reserve reserves memory for the buffers of values that a replay rebuilds, until the end of the piece. If it cannot,
@@ -320,14 +349,15 @@ func (s *watchStream) history() (kv.History, error) {
 // check returns an error if the replay cannot continue in h.
 func (s *watchStream) check(h kv.History) error {
 	if next := s.cursor.Next(); next > h.Revision()+1 {
-		return fmt.Errorf("%w: the watch continues at revision %d, but the store is at %d", errs.FutureRevision, next, h.Revision())
+		return fmt.Errorf("%w: the watch continues at revision %d, but the store is at %d",
+			errs.FutureRevision, next, h.Revision())
 	}
 	return s.cursor.Check(h)
 }
 
 // nearEnd reports whether little is left to replay.
 func (s *watchStream) nearEnd(h kv.History) bool {
-	events, bytes := 0, 0
+	var events, bytes int
 	measure := func(_ kv.Event, size int) (next, prev bool) {
 		bytes += 2 * size
 		return false, false
@@ -379,20 +409,24 @@ func (s *watchStream) live() {
 	changed, unavailable := s.c.unavailable()
 	for s.err == nil && unavailable == nil {
 		n, st := s.takeBatch()
+		stillIdle := idle && n == 0
+		announce := st.Announce && s.c.opt.progress > 0
 		switch {
 		case st.More:
 			continue
 		case st.Cut:
 			s.note(sseOverflow, st.Delivered, st.Delivered, `,"overflow":true`)
 			s.c.api.m.watchesCut.Inc()
-		case !st.Closed && (n == 0 && idle || st.Announce && s.c.opt.progress > 0):
+		case !st.Closed && (stillIdle || announce):
 			s.note(sseProgress, st.Delivered, st.Delivered, `,"progress":true`)
 		}
 		s.flush()
 		if s.err != nil || st.Cut || st.Closed {
 			return
 		}
-		if s.c.opt.progress > 0 && (due == nil || n > 0 || idle) {
+
+		restartTimer := due == nil || n > 0 || idle
+		if s.c.opt.progress > 0 && restartTimer {
 			due = time.After(s.c.opt.progress)
 		}
 		idle = false
@@ -434,8 +468,10 @@ type streamCutter struct {
 
 // start is called at most once.
 func (k *streamCutter) start() {
-	// A deadline in the past ends a write that is stuck. This fails only in tests.
-	time.AfterFunc(cutTimeout, func() { k.once.Do(func() { _ = k.conn.SetWriteDeadline(time.Unix(1, 0)) }) })
+	time.AfterFunc(cutTimeout, func() {
+		// A deadline in the past ends a write that is stuck. This fails only in tests.
+		k.once.Do(func() { _ = k.conn.SetWriteDeadline(time.Unix(1, 0)) })
+	})
 }
 
 // stop must be called before the handler returns. Afterward, the timer keeps nothing of the request in memory.
@@ -454,18 +490,21 @@ func (c *Call) longPoll(get Getter, key string) (kv.Entry, int64, error) {
 	if c.req.Deadline.Before(waitEnd) {
 		waitEnd = c.req.Deadline
 	}
+
 	w, _, _, err := c.subscribe(watch.Filter{Spans: []kv.Span{kv.SingleKey(key)}}, false)
 	if err != nil {
 		return kv.Entry{}, 0, err
 	}
 	defer c.unsubscribe(w)
 	e, revision, err := c.lookupOnce(get, key)
+
 	readCtx, cancel := context.WithDeadline(ctx, c.req.Deadline)
 	defer cancel()
 	timer := time.NewTimer(time.Until(waitEnd))
 	defer timer.Stop()
 	unchanged := func() bool {
-		return (err == nil || errors.Is(err, errs.KeyNotFound)) && matchesTag(&c.opt.check, e.ModRevision)
+		wasRead := err == nil || errors.Is(err, errs.KeyNotFound)
+		return wasRead && matchesTag(&c.opt.check, e.ModRevision)
 	}
 	for waits := true; waits && unchanged(); {
 		changed, why := c.unavailable()
@@ -483,9 +522,12 @@ func (c *Call) longPoll(get Getter, key string) (kv.Entry, int64, error) {
 		case <-ctx.Done():
 			return e, revision, context.Cause(ctx)
 		}
+
 		// A read of the local state does not wait, unless the member's data is suspect.
 		e, revision, err = get(readCtx, key, frontend.ReadOptions{Stale: true})
-		err = cmp.Or(c.req.StillAllowed(), err)
+		if revoked := c.req.StillAllowed(); revoked != nil {
+			err = revoked
+		}
 	}
 	return e, revision, err
 }
