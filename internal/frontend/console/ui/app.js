@@ -1,8 +1,20 @@
 // The frame of the page: views, header, notices, keyboard shortcuts, and the loop that updates everything.
 
 import {$, duration, el, home, keyOfPath, number, pause, setText} from './lib.js';
-import {begin, follow, onListKey, pace, redraw, search, unfollow} from './keys.js';
-import {closeEditor, create, drawValue, edit, show, shown, updateExpiry} from './value.js';
+import {begin, follow, onListKey, pace, redraw, search, unfollow, valuePane} from './keys.js';
+import {
+  changedShown,
+  closeEditor,
+  create,
+  drawValue,
+  edit,
+  noteChange,
+  show,
+  showAgain,
+  shown,
+  summary,
+  updateExpiry,
+} from './value.js';
 import {isReadOnly, learnRights} from './rights.js';
 import {addresses, learnClients, members, observe, otherMembers, summarise, switchMember, verdict} from './members.js';
 import {changesPerSecond, sample} from './charts.js';
@@ -214,6 +226,7 @@ function wait() {
   return beat.lost && Date.now() - beat.lost < 10000 ? 150 : 1000;
 }
 
+Object.assign(valuePane, {changedShown, noteChange, showAgain, shown, summary});
 $('list').onscroll = redraw;
 $('list').onkeydown = onListKey;
 $('search').oninput = onSearch;

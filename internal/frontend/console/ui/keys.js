@@ -21,10 +21,13 @@ import {
   toKey,
   watch,
 } from './lib.js';
-import {changedShown, noteChange, showAgain, shown, summary} from './value.js';
 import {noteDeletion, searchDeleted} from './deleted.js';
 import {openFolder} from './folder.js';
 import {exampleKey, mayRead, scopeOf, scopeText, scopes, seesAll} from './rights.js';
+
+// What the tree needs of value.js: changedShown, noteChange, showAgain, shown and summary. app.js fills it in, because
+// value.js imports this module.
+export const valuePane = {};
 
 const most = 100000; // names per folder, and names that the search looks through
 const folders = new Map(); // prefix → {prefix, flat, ids, revision, cut, late}; late: changes while it was loading
@@ -181,10 +184,10 @@ function apply({type, entry}, revision) {
   for (const id of parents) if (beside.has(id)) beside.get(id).at = at;
   if (gone) beside.delete(key);
   else if (tree.found || folders.has(parentOf(key)) || beside.has(key))
-    remember(key, {text: summary(entry), revision, at});
-  if (key === shown.key) changedShown(type, entry);
+    remember(key, {text: valuePane.summary(entry), revision, at});
+  if (key === valuePane.shown.key) valuePane.changedShown(type, entry);
   noteDeletion(key, gone);
-  if (!gone) noteChange(key, entry);
+  if (!gone) valuePane.noteChange(key, entry);
   tree.later ||= setTimeout(() => {
     tree.later = 0;
     redraw();
@@ -215,7 +218,9 @@ function terms() {
   if (!isBusy() && scopes.length <= 100) return scopes.map(prefix => query({prefix})).join('&');
   const prefixes = termsOf(top()),
     seen = slots.filter(slot => !slot.hidden && !slot.data.folder).map(slot => slot.data.id);
-  const keys = [shown.key, ...seen].filter(key => key && mayRead(key) && !prefixes.some(p => key.startsWith(p)));
+  const keys = [valuePane.shown.key, ...seen].filter(
+    key => key && mayRead(key) && !prefixes.some(p => key.startsWith(p)),
+  );
   const all = [...new Set(keys)].map(key => ({key})).concat(prefixes.map(prefix => ({prefix})));
   return all.slice(0, 100).map(query).sort().join('&') || 'key=%00';
 }
@@ -234,7 +239,7 @@ export async function follow() {
     if (isBusy()) for (const known of beside.values()) known.old = true;
     redraw();
     await watch(`${tree.terms}&from=${tree.revision + 1}&progress=5s`, stop.signal, receive).catch(
-      error => error.code === 'revision_compacted' && begin().then(showAgain, () => {}),
+      error => error.code === 'revision_compacted' && begin().then(valuePane.showAgain, () => {}),
     );
     if (!stop.signal.aborted) await pause(500);
   }
@@ -363,7 +368,7 @@ function fill(slot, row, index, height, cursor) {
   slot.style.transform = `translateY(${index * height}px)`;
   name.style.paddingLeft = `${depth * 18 + 36}px`;
   slot.classList.toggle('folder', row.folder);
-  slot.classList.toggle('shown', !row.folder && id === shown.key);
+  slot.classList.toggle('shown', !row.folder && id === valuePane.shown.key);
   setText(name, keyText(row.flat ? id : id.slice(row.parent.lastIndexOf('/') + 1)) || '(the folder itself)');
   setText(peek, row.folder ? folderText(id) : known?.text || '');
   if (slot.data?.id !== id || at - slot.at > 500) {
@@ -461,7 +466,7 @@ function runs(rows) {
 async function readValues(run) {
   const found = await entries(run[0].id, run.at(-1).id),
     last = found.length ? keyOf(found.at(-1)) : run.at(-1).id;
-  for (const entry of found) remember(keyOf(entry), {text: summary(entry), revision: entry.mod_revision});
+  for (const entry of found) remember(keyOf(entry), {text: valuePane.summary(entry), revision: entry.mod_revision});
   for (const {id} of run) {
     const deleted = id <= last && (beside.get(id)?.old ?? true);
     if (deleted) remember(id, {text: '', revision: 0});
