@@ -80,13 +80,16 @@ type Access struct {
 func New(cfg *config.Config, id *identity.Identity, tokens Tokens, log *zap.Logger) *Access {
 	a := &Access{Tokens: tokens, Log: log, CertAuth: cfg.CertAuth}
 	if id == nil || cfg.Insecure || cfg.AsEtcd {
-		a.Hosts, a.Local = cfg.KnownHosts(), !cfg.Insecure && !cfg.AsEtcd
+		a.Hosts = cfg.KnownHosts()
+		a.Local = !cfg.Insecure && !cfg.AsEtcd
 	}
 	if id != nil {
-		a.Trusts, a.Open = id.Trusts, cfg.Insecure
+		a.Trusts = id.Trusts
+		a.Open = cfg.Insecure
 	}
 	if id != nil && !cfg.AsEtcd {
-		a.Root, a.Cluster = id.Tokens, cfg.ClusterToken
+		a.Root = id.Tokens
+		a.Cluster = cfg.ClusterToken
 	}
 	return a
 }
@@ -119,7 +122,11 @@ func (a *Access) CheckHost(host string) error {
 		host = h
 	}
 	host = strings.ToLower(strings.TrimSuffix(strings.Trim(host, "[]"), "."))
-	if _, err := netip.ParseAddr(host); err == nil || slices.Contains(a.Hosts, host) || a.isPrivate(host) {
+
+	if _, err := netip.ParseAddr(host); err == nil {
+		return nil // an IP address cannot be rebound
+	}
+	if slices.Contains(a.Hosts, host) || a.isPrivate(host) {
 		return nil
 	}
 	name := url.PathEscape(host)
@@ -138,8 +145,11 @@ func (a *Access) isPrivate(host string) bool {
 		own := err == nil && strings.EqualFold(strings.TrimSuffix(host, ".local"), name)
 		return own || host == "localhost" || strings.HasSuffix(host, ".localhost")
 	}
-	return !strings.Contains(host, ".") || slices.ContainsFunc([]string{".localhost", ".local", ".internal", ".svc"},
-		func(private string) bool { return strings.HasSuffix(host, private) })
+	if !strings.Contains(host, ".") {
+		return true
+	}
+	privateDomains := []string{".localhost", ".local", ".internal", ".svc"}
+	return slices.ContainsFunc(privateDomains, func(domain string) bool { return strings.HasSuffix(host, domain) })
 }
 
 // Guard returns a handler that protects h from web pages: it rejects host names that CheckHost does not accept, and

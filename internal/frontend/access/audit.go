@@ -54,7 +54,8 @@ func (r *rejections) record(token string, applied bool, now time.Time) (omitted 
 	r.Lock()
 	defer r.Unlock()
 	if r.lines == nil {
-		r.lines, r.omitted = map[string]int{}, map[string]int{}
+		r.lines = map[string]int{}
+		r.omitted = map[string]int{}
 	}
 	if now.Sub(r.began) >= auditPeriod {
 		r.began = now
@@ -93,9 +94,13 @@ func (c *Caller) mayHaveChanged(command *kv.Command, err error) bool {
 // parameters are not in a struct, because each write would then allocate its result.
 func (c *Caller) Audit(call, target string, command *kv.Command, res *kv.Result, err error) {
 	a := c.Access
-	if a.Audit == nil || c.Token == nil || command != nil && command.ReadOnly() {
+	if a.Audit == nil || c.Token == nil {
 		return
 	}
+	if command != nil && command.ReadOnly() {
+		return
+	}
+
 	line := auditLine{
 		Time:    time.Now().UTC(),
 		Token:   c.Token.Name,
@@ -108,24 +113,33 @@ func (c *Caller) Audit(call, target string, command *kv.Command, res *kv.Result,
 		line.Outcome = string(errs.Find(err).Code)
 	}
 	changed := res.Changed || c.mayHaveChanged(command, err)
-	var ok bool
-	if line.Omitted, ok = a.rejections.record(line.Token, changed, line.Time); !ok {
+	omitted, ok := a.rejections.record(line.Token, changed, line.Time)
+	if !ok {
 		return
 	}
+	line.Omitted = omitted
 	if command != nil {
 		line.describe(command, res)
 	}
-	text, err := json.Marshal(&line)
+	a.writeAudit(&line)
+}
+
+// writeAudit appends a line to the audit log. It logs only the first of consecutive failures.
+func (a *Access) writeAudit(line *auditLine) {
+	text, err := json.Marshal(line)
 	if a.auditFailed.Load() { // part of the last line may be in the file
 		text = append([]byte{'\n'}, text...)
 	}
 	if err == nil {
 		_, err = a.Audit.Write(append(text, '\n'))
 	}
-	if err != nil {
-		a.AuditDropped.Add(1)
+	if err == nil {
+		a.auditFailed.Store(false)
+		return
 	}
-	if failed := err != nil; a.auditFailed.Swap(failed) != failed && failed {
+
+	a.AuditDropped.Add(1)
+	if alreadyFailing := a.auditFailed.Swap(true); !alreadyFailing {
 		a.Log.Error("could not write to the audit log; changes are no longer recorded", zap.Error(err))
 	}
 }

@@ -34,6 +34,7 @@ const (
 	MaxLookups = 64
 
 	tokenPrefix          = "ptn_"
+	bearerPrefix         = "Bearer "
 	rejectionLogInterval = 10 * time.Second
 )
 
@@ -111,7 +112,9 @@ func (c *Caller) Authorize(right Right, deadline Deadline) error {
 	if err != nil {
 		return err
 	}
-	if c.Token = token; token.User {
+
+	c.Token = token
+	if token.User {
 		c.used = &usedRights{right: right}
 	}
 	return c.checkRight(&token.Rights, right)
@@ -169,7 +172,8 @@ func (c *Caller) OwnsLease(l *kv.Lease) bool {
 // LeaseNotFound if the client cannot read all keys, or if there are none: it must not learn that the lease exists.
 func (c *Caller) ReadLease(l *kv.Lease, keys []string) ([]string, error) {
 	keys = c.Readable(keys)
-	if (len(keys) == 0 || len(keys) < l.Keys) && !c.OwnsLease(l) && c.CheckRead(kv.Span{}) != nil {
+	readsAllKeys := len(keys) > 0 && len(keys) >= l.Keys
+	if !readsAllKeys && !c.OwnsLease(l) && c.CheckRead(kv.Span{}) != nil {
 		return nil, c.LeaseNotFound()
 	}
 	return keys, nil
@@ -216,10 +220,11 @@ func describe(grants []kv.Grant) string {
 			all = append(all, "…")
 			break
 		}
-		access, keys := "read ", "all keys"
+		access := "read "
 		if g.Write {
 			access = "write "
 		}
+		keys := "all keys"
 		if g.Prefix != "" {
 			keys = strings.Trim(fmt.Sprintf("%.60q", g.Prefix), `"`)
 		}
@@ -238,7 +243,9 @@ func (c *Caller) authenticate(deadline Deadline) (*kv.Token, error) {
 	if err != ErrUnknownToken {
 		return t, err
 	}
-	a, host := c.Access, c.host()
+
+	a := c.Access
+	host := c.host()
 	if !a.lookups.Acquire(host, MaxLookups) {
 		return nil, &Error{Err: errs.Overloaded, Detail: "too many requests with unknown tokens"}
 	}
@@ -258,20 +265,22 @@ func (c *Caller) refresh(deadline Deadline) error {
 
 // lookupToken returns the client's token from the local state.
 func (c *Caller) lookupToken() (*kv.Token, error) {
-	a, header := c.Access, c.Authorization
+	a := c.Access
 	switch {
 	case a.Root == nil && !a.Tokens.NeedsToken():
 		return everyone, nil
-	case len(header) == 0:
+	case len(c.Authorization) == 0:
 		return c.certificateToken()
-	case len(header) > 1 || len(header[0]) < len("Bearer ") || !strings.EqualFold(header[0][:len("Bearer ")], "Bearer "):
+	case !c.hasBearerToken():
 		return nil, &Error{Err: errs.Unauthenticated, Detail: "header Authorization: expected Bearer and a token"}
 	}
+
 	text := c.bearerToken()
 	isText := func(root string) bool { return subtle.ConstantTimeCompare([]byte(root), []byte(text)) == 1 }
 	if a.Root != nil && slices.ContainsFunc(a.Root(), isText) {
 		return root, nil
 	}
+
 	name, sum := parseToken(text)
 	if t, ok := a.Tokens.Token(name); ok && t.HasSecret(sum) {
 		return &t, nil
@@ -279,8 +288,19 @@ func (c *Caller) lookupToken() (*kv.Token, error) {
 	return nil, ErrUnknownToken
 }
 
+// hasBearerToken reports whether there is exactly one Authorization header, and its scheme is Bearer.
+func (c *Caller) hasBearerToken() bool {
+	if len(c.Authorization) != 1 {
+		return false
+	}
+	header := c.Authorization[0]
+	return len(header) >= len(bearerPrefix) && strings.EqualFold(header[:len(bearerPrefix)], bearerPrefix)
+}
+
 // bearerToken returns the token in the Authorization header, whose scheme lookupToken has checked.
-func (c *Caller) bearerToken() string { return strings.TrimSpace(c.Authorization[0][len("Bearer "):]) }
+func (c *Caller) bearerToken() string {
+	return strings.TrimSpace(c.Authorization[0][len(bearerPrefix):])
+}
 
 // parseToken returns the name of a token from NewToken, and the hash of its secret.
 func parseToken(text string) (name string, hash [sha256.Size]byte) {
@@ -294,7 +314,10 @@ func parseToken(text string) (name string, hash [sha256.Size]byte) {
 func (c *Caller) certificateToken() (*kv.Token, error) {
 	a := c.Access
 	name := a.tokenName(c.certificate())
-	if name == secret.TokenName || name == Anonymous && a.Open {
+	if name == secret.TokenName {
+		return root, nil
+	}
+	if name == Anonymous && a.Open {
 		return root, nil
 	}
 	if t, ok := a.Tokens.Token(name); ok {
@@ -337,15 +360,18 @@ func (a *Access) tokenName(cert *x509.Certificate) string {
 
 // logRejection logs why the client's token or certificate was rejected, at a limited rate.
 func (c *Caller) logRejection(err error) {
-	a, from := c.Access, zap.String("last_from", c.Addr)
+	a := c.Access
+	from := zap.String("last_from", c.Addr)
 	if cert := c.certificate(); cert != nil && len(c.Authorization) == 0 {
 		reason := "it names no token; see --client-cert-auth"
 		if err == ErrUnknownToken {
 			reason = "there is no token or user " + errs.Quote(a.tokenName(cert))
 		}
-		a.certificates.warn(a.Log, "rejected requests with a valid certificate", from, identity.Subject(cert), zap.String("reason", reason))
+		a.certificates.warn(a.Log, "rejected requests with a valid certificate",
+			from, identity.Subject(cert), zap.String("reason", reason))
 	} else if err == ErrUnknownToken {
-		a.unknown.warn(a.Log, "rejected requests with unknown tokens: a deleted or expired token is still in use, or someone is guessing", from)
+		a.unknown.warn(a.Log, "rejected requests with unknown tokens: "+
+			"a deleted or expired token is still in use, or someone is guessing", from)
 	}
 }
 
@@ -357,7 +383,8 @@ type rateLimit struct {
 
 func (u *rateLimit) warn(log *zap.Logger, message string, fields ...zap.Field) {
 	u.calls.Add(1)
-	now, until := time.Now(), u.until.Load()
+	now := time.Now()
+	until := u.until.Load()
 	if now.UnixNano() >= until && u.until.CompareAndSwap(until, now.Add(rejectionLogInterval).UnixNano()) {
 		log.Warn(message, append(fields, zap.Int64("calls", u.calls.Swap(0)))...)
 	}

@@ -126,7 +126,8 @@ func (u *Unidentified) Add(end func()) {
 	defer u.mu.Unlock()
 	if len(u.mu.ends) == u.Most {
 		u.mu.ends[0]()
-		u.mu.ends[0], u.mu.ends = nil, u.mu.ends[1:]
+		u.mu.ends[0] = nil // so that the request can be freed
+		u.mu.ends = u.mu.ends[1:]
 	}
 	u.mu.ends = append(u.mu.ends, end)
 }

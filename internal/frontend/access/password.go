@@ -121,7 +121,8 @@ func (l *logins) resize(key queueKey, change int) (*queue, int) {
 		q.guessed, q.markGuessed = context.WithCancel(context.Background())
 		l.queues[key] = q
 	}
-	if q.size += change; q.size == 0 {
+	q.size += change
+	if q.size == 0 {
 		delete(l.queues, key)
 	}
 	return q, q.size
@@ -227,7 +228,9 @@ func (c *Caller) Login(ctx context.Context, user, password string, convert func(
 // checkPassword is the part of Login that waits in the queues.
 func (c *Caller) checkPassword(ctx context.Context, user, password string, convert func(*kv.AuthChange) error) (token string, err error) {
 	password = password[:min(len(password), maxPassword)] // older versions of etcd accepted longer ones, but ignored the rest
-	l, host, sum := &c.Access.logins, c.host(), sha256.Sum256([]byte(knownKey+password))
+	l := &c.Access.logins
+	host := c.host()
+	sum := sha256.Sum256([]byte(knownKey + password))
 	t, _ := c.Access.Tokens.Token(user)
 	if t.Salt == "" {
 		return "", ErrWrongPassword

@@ -36,9 +36,8 @@ func (u *usedRights) add(spans []kv.Span) (all []kv.Span) {
 }
 
 // StillAllowed returns errs.Unauthenticated if the client's credentials are no longer valid, and errs.Forbidden if it
-// has lost a right that Authorize or CheckRead has checked. Call it after reading the
-// state and before sending it: the state may be newer than the revocation, or this member may not have known that
-// tokens are required.
+// has lost a right that Authorize or CheckRead has checked. Call it after reading the state and before sending it: the
+// state may be newer than the revocation, or this member may not have known that tokens are required.
 func (c *Caller) StillAllowed() error {
 	if c.Token == nil {
 		return nil
@@ -60,7 +59,8 @@ func (c *Caller) StillAllowed() error {
 // Sign records in a command who sends it, and with which credentials. The caller must check StillAllowed afterward, not
 // before, so that a fence that is applied between the two steps still affects the command.
 func (c *Caller) Sign(command *kv.Command) {
-	command.By, command.Proof = c.Token.Holder, kv.Proof{}
+	command.By = c.Token.Holder
+	command.Proof = kv.Proof{}
 	if c.Access.Root != nil || c.Access.Trusts != nil {
 		command.Proof.NextFence = c.Access.Tokens.NextFence()
 	}
@@ -82,6 +82,7 @@ func (c *Caller) UntilRevoked(parent context.Context, interrupt func()) (_ conte
 	}
 	check.Lock()
 	defer check.Unlock()
+
 	check.timer = time.AfterFunc(recheckInterval, func() {
 		err := c.StillAllowed() // without the lock, because it may wait for the state machine
 		check.Lock()
@@ -97,6 +98,7 @@ func (c *Caller) UntilRevoked(parent context.Context, interrupt func()) (_ conte
 		}
 		check.timer.Reset(recheckInterval)
 	})
+
 	return ctx, func() {
 		check.Lock()
 		defer check.Unlock()

@@ -41,18 +41,34 @@ func (s *Slots) Release(holder string) { s.add(holder, -1) }
 // acquire reserves n of limit slots at once. It always succeeds if nobody else has one.
 func (s *Slots) acquire(holder string, n, limit int64) bool {
 	used, held := s.add(holder, n)
-	free, ok := limit-used, used <= limit
-	if holder != "" {
-		reserved, first := limit/8, held == n && n <= max(limit/16, 1)
-		if first {
-			reserved /= 2
-		}
-		ok = free >= max(reserved, min(limit-1, 1)) && (first || held <= free)
+	alone := used == n && limit > 0
+	if alone {
+		return true
 	}
-	if ok = ok || used == n && limit > 0; !ok {
+
+	ok := used <= limit
+	if holder != "" {
+		ok = withinShare(n, held, limit-used, limit)
+	}
+	if !ok {
 		s.add(holder, -n)
 	}
 	return ok
+}
+
+// withinShare reports whether a token may take n of limit slots, by the rule described at Slots. held and free are the
+// numbers of slots that the token would then have, and that would remain.
+func withinShare(n, held, free, limit int64) bool {
+	first := held == n && n <= max(limit/16, 1) // a large request does not qualify, even if it is the first
+	reserved := limit / 8
+	if first {
+		reserved /= 2
+	}
+	reserved = max(reserved, min(limit-1, 1)) // one slot remains for root, unless there is only one
+	if free < reserved {
+		return false
+	}
+	return first || held <= free
 }
 
 // add changes the number of slots that a holder has. It returns the number of all that are in use, and of those that the
@@ -60,7 +76,8 @@ func (s *Slots) acquire(holder string, n, limit int64) bool {
 func (s *Slots) add(holder string, n int64) (used, held int64) {
 	if holder != "" {
 		hash := maphash.String(slotSeed, holder)
-		a, b := &s.held[0][hash>>(64-slotBits)], &s.held[1][hash%(1<<slotBits)]
+		a := &s.held[0][hash>>(64-slotBits)]
+		b := &s.held[1][hash%(1<<slotBits)]
 		held = min(a.Add(n), b.Add(n))
 	}
 	return s.Used.Add(n), held
