@@ -56,17 +56,25 @@ var rejections = map[kv.Refusal]error{
 	kv.RefusedExpired:        errs.IdempotencyExpired,
 	kv.RefusedTooManyResults: errs.TooManyIdempotencyKeys,
 	kv.RefusedForbidden:      errs.Forbidden,
-	kv.RefusedLastToken: &access.Error{Err: errs.BadRequest,
+	kv.RefusedLastToken: &access.Error{
+		Err:    errs.BadRequest,
 		Detail: "at least one token must have all rights, no TTL and no quota; otherwise nobody could create tokens",
-		Hint:   `create that token first, with "grants":[{"prefix":"","access":"write"}],"cluster":true,"tokens":true`},
+		Hint:   `create that token first, with "grants":[{"prefix":"","access":"write"}],"cluster":true,"tokens":true`,
+	},
 	kv.RefusedExists:        errs.TokenExists,
 	kv.RefusedTooManyTokens: errs.TooManyTokens,
 	kv.RefusedNoUser:        errs.TokenNotFound,
 	kv.RefusedNoRole:        errs.TokenNotFound,
-	kv.RefusedTooManyGrants: &access.Error{Err: errs.BadRequest,
-		Detail: fmt.Sprintf("a user can have at most %d roles, and a role at most %d permissions", kv.MaxRoles, kv.MaxRoleGrants)},
-	kv.RefusedUserQuota: &access.Error{Err: errs.BadRequest, Detail: "a token with a quota cannot have a password or roles"},
-	kv.RefusedQuota:     errs.QuotaExceeded,
+	kv.RefusedTooManyGrants: &access.Error{
+		Err: errs.BadRequest,
+		Detail: fmt.Sprintf("a user can have at most %d roles, and a role at most %d permissions",
+			kv.MaxRoles, kv.MaxRoleGrants),
+	},
+	kv.RefusedUserQuota: &access.Error{
+		Err:    errs.BadRequest,
+		Detail: "a token with a quota cannot have a password or roles",
+	},
+	kv.RefusedQuota: errs.QuotaExceeded,
 }
 
 // rejection returns the error for a command that the state machine rejected.
@@ -81,8 +89,7 @@ func rejection(res *kv.Result) error {
 // the mistake before anything is proposed.
 func CheckPeerURL(s string) error {
 	u, err := url.Parse(s)
-	if err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Hostname() == "" || u.Port() == "" ||
-		u.User != nil || u.RawQuery != "" || u.Fragment != "" || u.Path != "" && u.Path != "/" {
+	if err != nil || !isPeerURL(u) {
 		return &access.Error{
 			Err:    errs.BadRequest,
 			Detail: "the peer URL must have the form http://HOST:PORT, not " + errs.Quote(s),
@@ -90,4 +97,13 @@ func CheckPeerURL(s string) error {
 		}
 	}
 	return nil
+}
+
+// isPeerURL reports whether u consists of only an HTTP or HTTPS scheme, a host and a port.
+func isPeerURL(u *url.URL) bool {
+	isHTTP := u.Scheme == "http" || u.Scheme == "https"
+	hasAddress := u.Hostname() != "" && u.Port() != ""
+	hasPath := u.Path != "" && u.Path != "/"
+	hasOtherParts := u.User != nil || u.RawQuery != "" || u.Fragment != ""
+	return isHTTP && hasAddress && !hasPath && !hasOtherParts
 }

@@ -25,6 +25,7 @@ func ProposeFences(ctx context.Context, trustChanges *wait.Value[int], propose P
 			}
 			continue
 		}
+
 		attempt, cancel := context.WithTimeout(ctx, fenceTimeout)
 		if _, err := propose(attempt, &kv.Command{Op: kv.OpFence}); err != nil {
 			log.Debug("could not propose a fence", zap.Error(err))

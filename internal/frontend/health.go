@@ -76,18 +76,22 @@ func (p Probes) Serve(w http.ResponseWriter, r *http.Request) bool {
 	if !ok {
 		return false
 	}
-	query, run := r.URL.Query(), p.Live
+
+	query := r.URL.Query()
 	excludes := func(name string) bool { return slices.Contains(query["exclude"], name) }
+	run := p.Live
 	if ready && query.Get("serializable") != "true" && !excludes("linearizable_read") {
 		run = p.Ready
 	}
-	checks := slices.DeleteFunc(run(context.WithoutCancel(r.Context())), func(c Check) bool {
-		return c.Name == ConsistencyCheck && (excludes("CORRUPT") || excludes("data_corruption"))
-	})
+	checks := run(context.WithoutCancel(r.Context()))
+	if excludes("CORRUPT") || excludes("data_corruption") {
+		checks = slices.DeleteFunc(checks, func(c Check) bool { return c.Name == ConsistencyCheck })
+	}
 	isJSON := r.URL.Path == "/health"
 	if isJSON && !excludes("NOSPACE") && p.Full() {
 		checks = append(checks, Check{Name: "ALARM NOSPACE", Err: errors.New("the cluster rejects writes that add data")})
 	}
+
 	status, report := ReportChecks(checks, query.Has("verbose") && !isJSON)
 	w.Header().Set("Content-Type", "text/plain; charset=utf-8")
 	if isJSON {

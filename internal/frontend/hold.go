@@ -52,7 +52,8 @@ func (h *Hold) Begin() *Hold {
 	if h.mu.active || h.limits.MaxHeap == 0 {
 		return h
 	}
-	h.mu.active, h.mu.since = true, 0
+	h.mu.active = true
+	h.mu.since = 0
 	if h.mu.timer == nil {
 		h.mu.timer = time.AfterFunc(holdEvery, h.check)
 	} else {
@@ -78,6 +79,7 @@ func (h *Hold) check() {
 	ctx, cancel := context.WithTimeout(context.Background(), holdEvery)
 	defer cancel()
 	now, err := h.store.History(ctx, ReadOptions{Stale: true})
+
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	switch {

@@ -95,7 +95,10 @@ func (r *Request) Wait(f func(context.Context) error) error {
 func (r *Request) Read(f func(context.Context) error) error {
 	return r.Wait(func(ctx context.Context) error {
 		err := f(ctx)
-		return cmp.Or(r.StillAllowed(), err)
+		if revoked := r.StillAllowed(); revoked != nil {
+			return revoked
+		}
+		return err
 	})
 }
 
@@ -105,7 +108,10 @@ func (r *Request) Read(f func(context.Context) error) error {
 func (r *Request) ChangeCluster(change func(context.Context) error) error {
 	res := kv.Result{Changed: true}
 	err := r.Wait(func(ctx context.Context) error {
-		if err := cmp.Or(r.Access.Tokens.FreshTokens(ctx), r.StillAllowed()); err != nil {
+		if err := r.Access.Tokens.FreshTokens(ctx); err != nil {
+			return err
+		}
+		if err := r.StillAllowed(); err != nil {
 			return err
 		}
 		ctx, stop := r.UntilRevoked(context.WithValue(ctx, resultKey{}, &res), nil)
@@ -139,10 +145,17 @@ func (r *Request) Execute(propose Proposer, command *kv.Command) (res kv.Result,
 				res, err = r.proposeSigned(ctx, propose, command)
 			}
 		}
-		return cmp.Or(err, rejection(&res))
+		if err != nil {
+			return err
+		}
+		return rejection(&res)
 	})
 	if errors.Is(err, errs.Forbidden) {
-		err = cmp.Or(r.StillAllowed(), r.MissingRight(access.ForKeys))
+		// The cause is either a revocation or a missing right for the keys.
+		err = r.StillAllowed()
+		if err == nil {
+			err = r.MissingRight(access.ForKeys)
+		}
 	}
 	r.Audit(command, &res, err)
 	return res, err
