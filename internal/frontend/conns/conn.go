@@ -1,7 +1,6 @@
 package conns
 
 import (
-	"cmp"
 	"context"
 	"crypto/tls"
 	"net"
@@ -116,7 +115,10 @@ func (c *Conn) Read(p []byte) (int, error) {
 	if c.calls.Load() > 0 {
 		return n, err
 	}
-	if size := min(c.header.Add(int64(n)), maxHeaderBytes); size > freeHeader && !c.reserveHeader(headerFactor*(size-freeHeader)) {
+
+	// No request is in progress, so the data belongs to the header of the next one.
+	size := min(c.header.Add(int64(n)), maxHeaderBytes)
+	if size > freeHeader && !c.reserveHeader(headerFactor*(size-freeHeader)) {
 		return 0, errs.Overloaded
 	}
 	return n, err
@@ -204,7 +206,12 @@ func (c *Conn) SetWriteDeadline(t time.Time) error {
 
 // SetDeadline sets the deadlines for reads and writes.
 func (c *Conn) SetDeadline(t time.Time) error {
-	return cmp.Or(c.SetWriteDeadline(t), c.Conn.SetReadDeadline(t))
+	writeErr := c.SetWriteDeadline(t)
+	readErr := c.Conn.SetReadDeadline(t) // also after an error
+	if writeErr != nil {
+		return writeErr
+	}
+	return readErr
 }
 
 // CloseWrite lets net/http end the response before the connection. If it closed the connection immediately, a client

@@ -1,7 +1,6 @@
 package conns
 
 import (
-	"cmp"
 	"context"
 	"io"
 	"net"
@@ -48,7 +47,10 @@ func (h *http2Conn) CloseWrite() error { return closeWrite(h.Conn) }
 
 func (h *http2Conn) Read(p []byte) (int, error) {
 	n, err := h.Conn.Read(p)
-	return n, cmp.Or(h.inspect(p[:n]), err)
+	if err := h.inspect(p[:n]); err != nil {
+		return n, err
+	}
+	return n, err
 }
 
 func (h *http2Conn) Write(p []byte) (int, error) {
@@ -66,10 +68,12 @@ func (h *http2Conn) Write(p []byte) (int, error) {
 // inspect is called with everything that net/http reads. Its error ends the connection.
 func (h *http2Conn) inspect(data []byte) (err error) {
 	n := min(len(h.preface), len(data))
-	if h.other = h.other || string(data[:n]) != h.preface[:n]; h.other {
+	if h.other || string(data[:n]) != h.preface[:n] {
+		h.other = true
 		return nil
 	}
-	if h.preface = h.preface[n:]; n > 0 && h.preface == "" {
+	h.preface = h.preface[n:]
+	if n > 0 && h.preface == "" {
 		h.conn.UseHTTP2()
 		h.conn.header.Store(0)
 		h.conn.releaseHeader()

@@ -99,7 +99,8 @@ func Limits(cfg *config.Config, log *zap.Logger) (clients, peers int, err error)
 	}
 	ports := cfg.ClientPorts()
 	clients, peers = config.SplitFileLimit(cfg.MaxConns*ports, files)
-	if clients /= ports; clients < min(cfg.MaxConns, 1000) { // enough for most users
+	clients /= ports
+	if clients < min(cfg.MaxConns, 1000) { // enough for most users
 		log.Warn("fewer client connections than --max-connections: the open-file limit is too low; raise it (ulimit -n)",
 			zap.Int("connections", clients), zap.Int("asked", cfg.MaxConns))
 	}
@@ -108,7 +109,9 @@ func Limits(cfg *config.Config, log *zap.Logger) (clients, peers int, err error)
 
 // ListenAll opens ports for clients as Listen does. Those with TLS use settings, and also accept plain connections if
 // plain is set. After an error, all ports are closed.
-func ListenAll(ports []config.Endpoint, maxConns int, settings *tls.Config, plain bool, log *zap.Logger) (all []net.Listener, _ error) {
+func ListenAll(
+	ports []config.Endpoint, maxConns int, settings *tls.Config, plain bool, log *zap.Logger,
+) (all []net.Listener, _ error) {
 	for _, e := range ports {
 		l, err := Listen(e.Addr, e.Flag, maxConns)
 		if err != nil {
@@ -224,6 +227,7 @@ func (o *openConns) closeIdle() {
 			idle = append(idle, c)
 		}
 	}
+
 	slices.SortFunc(idle, func(a, b *Conn) int { return cmp.Compare(a.used.Load(), b.used.Load()) })
 	for _, c := range idle[:min(len(idle), 1+len(idle)/256)] {
 		if c.calls.CompareAndSwap(0, math.MinInt32) { // prevents new requests

@@ -86,9 +86,13 @@ func NewServer(h http.Handler, log *zap.Logger) *Server {
 // Serve accepts connections until Shutdown or Close is called, and then returns http.ErrServerClosed.
 func (s *Server) Serve(l net.Listener) error {
 	defer context.AfterFunc(s.draining, func() { _ = l.Close() })()
-	err := s.http.Serve(&WrappingListener{l, func(c net.Conn) net.Conn {
-		return &serverConn{limitHTTP2(c), context.AfterFunc(s.drained, func() { _ = c.Close() })}
-	}})
+	wrap := func(c net.Conn) net.Conn {
+		return &serverConn{
+			http2Conn: limitHTTP2(c),
+			keep:      context.AfterFunc(s.drained, func() { _ = c.Close() }),
+		}
+	}
+	err := s.http.Serve(&WrappingListener{Listener: l, Wrap: wrap})
 	if s.draining.Err() != nil {
 		return http.ErrServerClosed
 	}
