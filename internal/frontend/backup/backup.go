@@ -63,10 +63,11 @@ type Schedule struct {
 // Last returns when the newest complete backup was started, or Unix time 0 if there is none. If this process wrote the
 // backup, later changes of the clock are taken into account.
 func (s *Schedule) Last() time.Time {
-	began, now := s.last.Load(), time.Now()
+	began := s.last.Load()
 	if began == nil {
 		return time.Unix(0, 0)
 	}
+	now := time.Now()
 	return now.Add(-now.Sub(*began)) // Sub uses the monotonic clock, if began has it
 }
 
@@ -75,15 +76,18 @@ func (s *Schedule) Failures() int64 { return s.failures.Load() }
 
 // Run creates backups until ctx is done. Restarts of the member do not change the schedule.
 func (s *Schedule) Run(ctx context.Context) {
-	started, pause := time.Now(), time.Time{}
+	started := time.Now()
+	var pausedUntil time.Time
 	for ctx.Err() == nil {
-		if left := max(s.untilDue(ctx, time.Since(started)), time.Until(pause)); left > 0 {
+		untilDue := s.untilDue(ctx, time.Since(started))
+		if left := max(untilDue, time.Until(pausedUntil)); left > 0 {
 			wait.Sleep(ctx, min(left, interval))
 			continue
 		}
+
 		err := s.runOnce(ctx)
 		delay := min(interval, s.Every)
-		pause = time.Now().Add(delay)
+		pausedUntil = time.Now().Add(delay)
 		if err != nil && !errors.Is(err, ErrEmpty) && ctx.Err() == nil {
 			s.failures.Add(1)
 			s.Log.Error("backup failed; will retry", zap.String("dir", s.Dir), zap.Duration("in", delay), zap.Error(err))
@@ -100,8 +104,9 @@ func (s *Schedule) untilDue(ctx context.Context, running time.Duration) time.Dur
 			return s.Every - time.Since(*last) // an extra backup after each outage would displace the older ones
 		}
 	}
+
 	var newest *time.Time
-	unusable, wrongClock := false, false
+	var unusable, wrongClock bool
 	s.damaged = map[string]bool{}
 	for i := len(own) - 1; i >= 0 && newest == nil; i-- {
 		f := own[i]
@@ -120,6 +125,7 @@ func (s *Schedule) untilDue(ctx context.Context, running time.Duration) time.Dur
 		}
 	}
 	s.last.Store(newest)
+
 	switch {
 	case unusable:
 		return 0
@@ -134,20 +140,14 @@ func (s *Schedule) untilDue(ctx context.Context, running time.Duration) time.Dur
 // verify reports whether a backup exists and is complete. An object in a bucket is downloaded only once. A member
 // cannot read an encrypted file, so it relies on the check before the file got its name, unless the file changes.
 func (s *Schedule) verify(ctx context.Context, f file) bool {
-	path, v := join(s.Dir, f.name), &s.verified
-	info, err := v.info, error(nil)
-	if InBucket(path) {
-		if f.name != v.name {
-			err = checkUpload(ctx, path)
-		}
-	} else if info, err = os.Lstat(path); err == nil && (f.name != v.name || !os.SameFile(info, v.info) ||
-		info.Size() != v.info.Size() || !info.ModTime().Equal(v.info.ModTime())) {
-		var src *Source
-		if src, err = (Opener{}).File(ctx, path); err == nil {
-			err = src.Close()
-		} else if errors.Is(err, errIdentity) && f.name != v.name {
-			err = nil
-		}
+	path := join(s.Dir, f.name)
+	info := s.verified.info
+	var err error
+	switch {
+	case !InBucket(path):
+		info, err = s.verifyOnDisk(ctx, f.name)
+	case f.name != s.verified.name:
+		err = checkUpload(ctx, path)
 	}
 	if err != nil {
 		s.Log.Warn("a backup cannot be used", zap.String("file", path), zap.Error(err))
@@ -155,8 +155,36 @@ func (s *Schedule) verify(ctx context.Context, f file) bool {
 		s.damaged[f.name] = !unreadable
 		return false
 	}
-	v.file, v.info = f, info
+	s.verified.file = f
+	s.verified.info = info
 	return true
+}
+
+// verifyOnDisk reads a backup in a directory, unless it has already been verified and has not changed since.
+func (s *Schedule) verifyOnDisk(ctx context.Context, name string) (fs.FileInfo, error) {
+	path := join(s.Dir, name)
+	info, err := os.Lstat(path)
+	if err != nil {
+		return nil, err
+	}
+	known := name == s.verified.name
+	if known && unchanged(s.verified.info, info) {
+		return info, nil
+	}
+
+	src, err := Opener{}.File(ctx, path)
+	if errors.Is(err, errIdentity) && !known {
+		return info, nil // it was checked before it got its name
+	}
+	if err != nil {
+		return nil, err
+	}
+	return info, src.Close()
+}
+
+// unchanged reports whether before and after describe the same file, with the same size and modification time.
+func unchanged(before, after fs.FileInfo) bool {
+	return os.SameFile(before, after) && before.Size() == after.Size() && before.ModTime().Equal(after.ModTime())
 }
 
 // stage creates the file that the next backup is written to.
@@ -187,6 +215,7 @@ func (s *Schedule) runOnce(ctx context.Context) error {
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
+
 	temp, err := s.stage(ctx)
 	if err != nil {
 		return err
@@ -196,11 +225,15 @@ func (s *Schedule) runOnce(ctx context.Context) error {
 	end, err := Save(ctx, temp, s.Limit(temp), path, Content{Write: s.Write, Recipients: s.Recipients, NeedKeys: true})
 	if errors.Is(err, ErrEmpty) {
 		return err
-	} else if err != nil {
+	}
+	if err != nil {
 		return errors.Join(err, remove(ctx, path)) // it was not checked, or its name could not be synced
 	}
-	if s.verified.file = f; !InBucket(path) {
-		if s.verified.info, err = os.Lstat(path); err != nil {
+
+	s.verified.file = f
+	if !InBucket(path) {
+		s.verified.info, err = os.Lstat(path)
+		if err != nil {
 			return err
 		}
 	}
@@ -210,6 +243,13 @@ func (s *Schedule) runOnce(ctx context.Context) error {
 		zap.Int64("keys", end.Items),
 		zap.Int64("revision", end.Revision),
 		zap.Duration("took", time.Since(began)))
+
+	s.prune(ctx, older)
+	return nil
+}
+
+// prune deletes older backups, damaged ones first, until Keep remain together with the new one.
+func (s *Schedule) prune(ctx context.Context, older []file) {
 	for len(older) >= s.Keep {
 		i := slices.IndexFunc(older, func(f file) bool { return s.damaged[f.name] })
 		i = max(i, 0) // the oldest one, if none is damaged
@@ -218,7 +258,6 @@ func (s *Schedule) runOnce(ctx context.Context) error {
 		}
 		older = slices.Delete(older, i, i+1)
 	}
-	return nil
 }
 
 // file is a backup of this member. Its name is

@@ -3,7 +3,6 @@ package backup
 import (
 	"bufio"
 	"bytes"
-	"cmp"
 	"context"
 	"crypto/rand"
 	"crypto/sha256"
@@ -39,6 +38,7 @@ func (c Content) Copy(ctx context.Context, out io.Writer) (end api.Trailer, err 
 	if err != nil {
 		return end, err
 	}
+
 	r, w := io.Pipe()
 	verified := make(chan error)
 	go func() {
@@ -49,13 +49,21 @@ func (c Content) Copy(ctx context.Context, out io.Writer) (end api.Trailer, err 
 	}()
 	err = c.Write(ctx, io.MultiWriter(plain, w))
 	w.CloseWithError(err)
-	if err = cmp.Or(err, <-verified); err != nil {
+	verifyErr := <-verified // also after an error, because the goroutine sets end
+	if err != nil {
 		return end, err
 	}
+	if verifyErr != nil {
+		return end, verifyErr
+	}
+
 	if c.NeedKeys && end.Items == 0 {
 		return end, ErrEmpty
 	}
-	return end, cmp.Or(plain.Close(), buffer.Flush())
+	if err := plain.Close(); err != nil {
+		return end, err
+	}
+	return end, buffer.Flush()
 }
 
 // encrypt returns a writer that encrypts for the recipients, if there are any. Closing it does not close w.
@@ -85,9 +93,12 @@ func Save(ctx context.Context, temp *os.File, out io.Writer, path string, c Cont
 	if err == nil {
 		err = readBack(ctx, temp, path, written.Sum(nil))
 	}
-	if err = errors.Join(err, temp.Close()); InBucket(path) {
+	err = errors.Join(err, temp.Close())
+	if InBucket(path) {
 		return end, err
-	} else if err == nil {
+	}
+
+	if err == nil {
 		err = os.Rename(temp.Name(), path)
 	}
 	if err != nil {
@@ -104,10 +115,17 @@ var errDiffers = errors.New("cannot be restored: it differs from what was writte
 // readBack stores f in the bucket or on disk, and checks the stored data, not the page cache, against the checksum.
 func readBack(ctx context.Context, f *os.File, path string, sum []byte) error {
 	size, err := f.Seek(0, io.SeekEnd)
-	if err = cmp.Or(err, f.Sync(), storage.EvictPageCache(f)); err != nil {
+	if err != nil {
 		return err
 	}
-	content, stored := io.NewSectionReader(f, 0, size), sha256.New()
+	if err := f.Sync(); err != nil {
+		return err
+	}
+	if err := storage.EvictPageCache(f); err != nil {
+		return err
+	}
+
+	content := io.NewSectionReader(f, 0, size)
 	if InBucket(path) {
 		// Some servers hide the objects below a name that is itself an object. Listing errors are ignored, because
 		// a user without permission to list objects can still upload.
@@ -119,10 +137,15 @@ func readBack(ctx context.Context, f *os.File, path string, sum []byte) error {
 		}
 		return checkUpload(ctx, path)
 	}
-	if _, err = io.Copy(stored, reader{ctx, content}); err == nil && !bytes.Equal(stored.Sum(nil), sum) {
+
+	stored := sha256.New()
+	if _, err := io.Copy(stored, reader{ctx, content}); err != nil {
+		return err
+	}
+	if !bytes.Equal(stored.Sum(nil), sum) {
 		return fmt.Errorf("%s %w", path, errDiffers)
 	}
-	return err
+	return nil
 }
 
 // reader reads until its context ends, because verifying a large backup takes minutes.
@@ -174,7 +197,8 @@ type Source struct {
 
 // Reader returns the decrypted backup from its start. It may be called repeatedly.
 func (s *Source) Reader() (io.Reader, error) {
-	in, head := io.NewSectionReader(s.file, 0, math.MaxInt64), make([]byte, len(ageHeader))
+	in := io.NewSectionReader(s.file, 0, math.MaxInt64)
+	head := make([]byte, len(ageHeader))
 	if _, err := in.ReadAt(head, 0); err != nil && !errors.Is(err, io.EOF) {
 		return nil, err
 	}
@@ -204,7 +228,10 @@ type Opener struct {
 // File opens the backup in a regular file, or in an object of a bucket.
 func (o Opener) File(ctx context.Context, path string) (*Source, error) {
 	if InBucket(path) {
-		return o.Stream(ctx, path, func(w io.Writer) error { _, err := download(ctx, path, w); return err })
+		return o.Stream(ctx, path, func(w io.Writer) error {
+			_, err := download(ctx, path, w)
+			return err
+		})
 	}
 	f, err := os.Open(path)
 	if err != nil {
@@ -230,7 +257,9 @@ func (o Opener) verified(ctx context.Context, name string, f *os.File) (*Source,
 	in, err := s.Reader()
 	if err == nil {
 		s.End, err = httpapi.ReadBackup(reader{ctx, in}, func(l httpapi.BackupLine) error {
-			s.live = s.live || l.Key != "" && !l.Expired
+			if l.Key != "" && !l.Expired {
+				s.live = true
+			}
 			return nil
 		})
 	}
@@ -247,22 +276,28 @@ func (o Opener) verified(ctx context.Context, name string, f *os.File) (*Source,
 // back to an older one if a newer one merely cannot be read or decrypted.
 func (o Opener) Newest(ctx context.Context, dir string) (*Source, error) {
 	names, err := listFiles(ctx, dir)
-	if err == nil && len(names) == 0 && InBucket(dir) && strings.Count(strings.TrimSuffix(dir, "/"), "/") > 2 {
-		return o.File(ctx, dir) // it is not a prefix, so it may be an object
-	} else if err == nil {
-		names, err = o.candidates(dir, names)
-	}
 	if err != nil {
 		return nil, err
 	}
+	hasKey := InBucket(dir) && strings.Count(strings.TrimSuffix(dir, "/"), "/") > 2 // s3://BUCKET/KEY
+	if len(names) == 0 && hasKey {
+		return o.File(ctx, dir) // it is not a prefix, so it may be an object
+	}
+	names, err = o.candidates(dir, names)
+	if err != nil {
+		return nil, err
+	}
+
 	for _, name := range slices.Backward(names) {
 		s, err := o.File(ctx, join(dir, name))
 		if err == nil && s.live {
 			return s, nil
-		} else if err == nil {
+		}
+		if err == nil {
 			err = errors.Join(fmt.Errorf("%s: all its keys have expired", s.Name), s.Close())
 		}
-		if _, ioErr := errors.AsType[*fs.PathError](err); ioErr || errors.Is(err, errIdentity) || ctx.Err() != nil {
+		_, unreadable := errors.AsType[*fs.PathError](err)
+		if unreadable || errors.Is(err, errIdentity) || ctx.Err() != nil {
 			return nil, err
 		}
 		o.Skipped(err)
@@ -279,10 +314,12 @@ func (o Opener) candidates(dir string, all []string) ([]string, error) {
 			clusters[id] = append(clusters[id], name)
 		}
 	}
+
+	takeOnlyCluster := o.Cluster == "" && len(clusters) == 1
 	list := ""
 	for _, id := range slices.Sorted(maps.Keys(clusters)) {
 		names := clusters[id]
-		if o.Cluster == "" && len(clusters) == 1 || strings.TrimLeft(id, "0") == strings.TrimLeft(o.Cluster, "0") {
+		if takeOnlyCluster || strings.TrimLeft(id, "0") == strings.TrimLeft(o.Cluster, "0") {
 			return names, nil
 		}
 		newest := nameParts.FindStringSubmatch(names[len(names)-1])[2]

@@ -36,9 +36,13 @@ func join(dir, name string) string { return strings.TrimSuffix(dir, "/") + "/" +
 // member must start while the bucket is unreachable.
 func CheckFlags(ctx context.Context, c *config.Config) error {
 	_, err := encrypt(io.Discard, c.BackupRecipients)
-	if InBucket(c.BackupDir) {
-		err = cmp.Or(err, s3(ctx, "--backup-dir", c.BackupDir, nil))
-	} else if strings.Contains(c.BackupDir, "://") || c.BackupDir == "" && len(c.BackupRecipients) > 0 {
+	lacksDir := c.BackupDir == "" && len(c.BackupRecipients) > 0
+	switch {
+	case InBucket(c.BackupDir):
+		if err == nil {
+			err = s3(ctx, "--backup-dir", c.BackupDir, nil)
+		}
+	case strings.Contains(c.BackupDir, "://"), lacksDir:
 		err = errors.New("--backup-dir must be a directory or s3://BUCKET/PREFIX")
 	}
 	if err != nil {
@@ -78,6 +82,7 @@ func s3(ctx context.Context, op, name string, do func(context.Context, *minio.Cl
 	if err != nil || u.Host == "" || strings.Trim(u.Path, "/") != "" {
 		return &fs.PathError{Op: op, Path: name, Err: errors.New("AWS_ENDPOINT_URL must have the form https://HOST")}
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, 6*time.Hour) // for an endpoint that is extremely slow, but never stalls
 	defer cancel()
 	c, err := minio.New(u.Host, &minio.Options{
@@ -85,11 +90,18 @@ func s3(ctx context.Context, op, name string, do func(context.Context, *minio.Cl
 		Region:     cmp.Or(os.Getenv("AWS_REGION"), os.Getenv("AWS_DEFAULT_REGION")),
 		Transport:  transport,
 		MaxRetries: 3,
-		Creds: credentials.NewChainCredentials([]credentials.Provider{&credentials.EnvAWS{},
-			&credentials.FileAWSCredentials{}, &credentials.IAM{Client: &http.Client{Timeout: 2 * time.Second}}}),
+		Creds: credentials.NewChainCredentials([]credentials.Provider{
+			&credentials.EnvAWS{},
+			&credentials.FileAWSCredentials{},
+			&credentials.IAM{Client: &http.Client{Timeout: 2 * time.Second}},
+		}),
 	})
+
 	bucket, key, _ := strings.Cut(strings.TrimPrefix(name, "s3://"), "/")
-	if err = cmp.Or(err, s3utils.CheckValidBucketName(bucket)); err == nil && do != nil {
+	if err == nil {
+		err = s3utils.CheckValidBucketName(bucket)
+	}
+	if err == nil && do != nil {
 		err = do(ctx, c, bucket, key)
 	}
 	if err != nil {

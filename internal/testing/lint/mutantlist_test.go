@@ -147,8 +147,8 @@ var mutants = []mutant{
 	{
 		name:   "a backup replaces an older one before its content is on disk",
 		file:   "internal/frontend/backup/file.go",
-		before: "f.Sync(), storage.EvictPageCache(f)",
-		after:  "storage.EvictPageCache(f)",
+		before: "err := f.Sync()",
+		after:  "err := error(nil)",
 		test:   "TestCrashImages",
 	},
 
