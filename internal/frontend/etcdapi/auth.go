@@ -1,7 +1,6 @@
 package etcdapi
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"slices"
@@ -48,18 +47,29 @@ func (s *Server) changeAuth(ctx context.Context, change kv.AuthChange, password 
 		c.Audit(nil, nil, err)
 		return nil, err
 	}
+
 	change.Require = s.access.Root != nil
 	command := &kv.Command{Op: kv.OpAuth, Auth: &change}
-	if err := cmp.Or(s.checkAuthChange(&change), badRequest(command.Validate())); err != nil {
+	if err := s.checkAuthChange(&change); err != nil {
 		return nil, err
 	}
+	if err := command.Validate(); err != nil {
+		return nil, badRequest(err)
+	}
 	if len(password) > 0 {
-		if err := c.Wait(func(ctx context.Context) error { return c.HashPassword(ctx, &change, password[0]) }); err != nil {
+		err := c.Wait(func(ctx context.Context) error { return c.HashPassword(ctx, &change, password[0]) })
+		if err != nil {
 			return nil, err
 		}
 	}
+
 	res, err := c.Execute(s.node.Propose, command)
-	return s.header(res.Revision), cmp.Or(authErrors[authRefusal{res.Refused, change.Op}], authErrors[authRefusal{why: res.Refused}], err)
+	if refusal, ok := authErrors[authRefusal{res.Refused, change.Op}]; ok {
+		err = refusal
+	} else if refusal, ok := authErrors[authRefusal{why: res.Refused}]; ok {
+		err = refusal
+	}
+	return s.header(res.Revision), err
 }
 
 func badRequest(err error) error {
@@ -87,18 +97,25 @@ func (s *Server) checkAuthChange(c *kv.AuthChange) error {
 // readAuth calls f with the current users and roles, and with the client's token.
 func (s *Server) readAuth(ctx context.Context, f func(_ *kv.State, client *kv.Token) error) (h *pb.ResponseHeader, _ error) {
 	c, err := s.caller(ctx)
-	if err == nil {
-		err = c.Read(func(ctx context.Context) error {
-			return s.node.Read(ctx, frontend.ReadOptions{}, true, func(v *kv.View) error {
-				client, _ := v.State().Token(c.Token.Name)
-				if h = s.header(v.Revision()); c.HasAllRights() || !v.State().NeedsToken() && s.access.Root == nil {
-					client.Rights = kv.AllRights
-				}
-				return f(v.State(), &client)
-			})
-		})
+	if err != nil {
+		return nil, err
 	}
+	err = c.Read(func(ctx context.Context) error {
+		return s.node.Read(ctx, frontend.ReadOptions{}, true, func(v *kv.View) error {
+			h = s.header(v.Revision())
+			client, _ := v.State().Token(c.Token.Name)
+			if c.HasAllRights() || !s.authEnabled(v.State()) {
+				client.Rights = kv.AllRights
+			}
+			return f(v.State(), &client)
+		})
+	})
 	return h, err
+}
+
+// authEnabled reports whether calls require a token.
+func (s *Server) authEnabled(state *kv.State) bool {
+	return s.access.Root != nil || state.NeedsToken()
 }
 
 // AuthStatus reports whether calls require a token. A client without a valid one learns nothing else.
@@ -108,9 +125,10 @@ func (s *Server) AuthStatus(ctx context.Context, _ *pb.AuthStatusRequest) (*pb.A
 	read, cancel := context.WithTimeout(ctx, s.limits.DefaultTimeout)
 	defer cancel()
 	return resp, s.node.Read(read, frontend.ReadOptions{}, false, func(v *kv.View) error {
-		resp.Enabled = s.access.Root != nil || v.State().NeedsToken()
+		resp.Enabled = s.authEnabled(v.State())
 		if known || !resp.Enabled {
-			resp.Header, resp.AuthRevision = s.header(v.Revision()), v.State().AuthRevision()+1 // etcd starts at 1
+			resp.Header = s.header(v.Revision())
+			resp.AuthRevision = v.State().AuthRevision() + 1 // etcd starts at 1
 		}
 		return nil
 	})
@@ -167,7 +185,9 @@ func (s *Server) UserAdd(ctx context.Context, r *pb.AuthUserAddRequest) (*pb.Aut
 }
 
 // UserChangePassword replaces a user's password, which revokes its token.
-func (s *Server) UserChangePassword(ctx context.Context, r *pb.AuthUserChangePasswordRequest) (*pb.AuthUserChangePasswordResponse, error) {
+func (s *Server) UserChangePassword(
+	ctx context.Context, r *pb.AuthUserChangePasswordRequest,
+) (*pb.AuthUserChangePasswordResponse, error) {
 	if r.Password == "" {
 		return nil, badRequest(errors.New("the password is empty; hashed passwords are not supported"))
 	}
@@ -236,7 +256,8 @@ func (s *Server) UserGet(ctx context.Context, r *pb.AuthUserGetRequest) (_ *pb.A
 		user, exists := st.Token(r.Name)
 		if !client.Rights.Tokens && client.Name != r.Name {
 			return errs.Forbidden
-		} else if !exists {
+		}
+		if !exists {
 			return rpctypes.ErrGRPCUserNotFound
 		}
 		resp.Roles = user.Roles
@@ -256,7 +277,8 @@ func (s *Server) RoleGet(ctx context.Context, r *pb.AuthRoleGetRequest) (_ *pb.A
 		case !exists:
 			return rpctypes.ErrGRPCRoleNotFound
 		case r.Role == kv.Root:
-			resp.Perm, grants = []*authpb.Permission{{PermType: authpb.Permission_READWRITE, RangeEnd: []byte(kv.NoEnd)}}, nil
+			resp.Perm = []*authpb.Permission{{PermType: authpb.Permission_READWRITE, RangeEnd: []byte(kv.NoEnd)}}
+			return nil
 		}
 		for _, g := range grants {
 			resp.Perm = append(resp.Perm, etcdsnap.Permission(g))

@@ -123,6 +123,7 @@ func (s *Server) Status(ctx context.Context, _ *pb.StatusRequest) (*pb.StatusRes
 	if err := c.StillAllowed(); err != nil {
 		return nil, err
 	}
+
 	st := s.node.Status(ctx)
 	resp := &pb.StatusResponse{
 		Header:           s.header(st.Revision),
@@ -138,6 +139,7 @@ func (s *Server) Status(ctx context.Context, _ *pb.StatusRequest) (*pb.StatusRes
 		DbSizeInUse:      st.Sizes.DataBytes,
 		DbSizeQuota:      st.Sizes.MaxDataBytes,
 	}
+
 	if err := s.node.DataLoss(); err != nil {
 		resp.Errors = append(resp.Errors, err.Error())
 	}
@@ -189,7 +191,8 @@ func (s *Server) HashKV(ctx context.Context, r *pb.HashKVRequest) (*pb.HashKVRes
 		if err != nil {
 			return err
 		}
-		resp.Header, resp.CompactRevision = s.header(h.Revision()), h.Oldest()
+		resp.Header = s.header(h.Revision())
+		resp.CompactRevision = h.Oldest()
 		return s.node.Read(ctx, frontend.ReadOptions{Stale: true, Revision: r.Revision}, true, func(v *kv.View) error {
 			sum := crc32.NewIEEE()
 			v.Ascend(kv.Span{}, func(e kv.Entry) bool {
@@ -197,7 +200,8 @@ func (s *Server) HashKV(ctx context.Context, r *pb.HashKVRequest) (*pb.HashKVRes
 				_, _ = sum.Write(e.Value) // never fails
 				return ctx.Err() == nil
 			})
-			resp.Hash, resp.HashRevision = sum.Sum32(), v.Revision()
+			resp.Hash = sum.Sum32()
+			resp.HashRevision = v.Revision()
 			return ctx.Err()
 		})
 	})

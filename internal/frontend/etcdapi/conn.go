@@ -71,7 +71,8 @@ func (s share) exhausted(n int64) bool { return s.Used()+n > s.Limit }
 // newConn returns a connection that closeStuck considers until it is closed.
 func (s *Server) newConn(c net.Conn, r io.Reader) *rpcConn {
 	conn := &rpcConn{plainConn: plainConn{c}, s: s, r: r, in: conns.Frames{Skip: len(conns.HTTP2Preface)}}
-	conn.mu.calls, conn.mu.held = map[uint32]arrived{}, map[share]int64{}
+	conn.mu.calls = map[uint32]arrived{}
+	conn.mu.held = map[share]int64{}
 	conn.mu.budget = share{&s.limits.Memory.Public, ""}
 	s.conns.Store(conn, nil)
 	return conn
@@ -103,6 +104,7 @@ func (c *rpcConn) Read(p []byte) (int, error) {
 			return 0, err
 		}
 	}
+
 	n, err := c.r.Read(p)
 	if n >= 4<<10 { // there may be more data, so let other clients continue
 		runtime.Gosched()
@@ -141,7 +143,8 @@ func (c *rpcConn) received(f conns.Frame) {
 	data, open := c.mu.calls[f.Stream]
 	switch {
 	case f.Kind == conns.FrameHeaders && !open:
-		c.mu.calls[f.Stream], c.mu.worked = arrived{}, c.now()
+		c.mu.calls[f.Stream] = arrived{}
+		c.mu.worked = c.now()
 		c.mu.size += callBytes
 	case f.Kind == conns.FrameData && open:
 		c.mu.calls[f.Stream] = arrived{data.bytes + f.N, data.frames + 1}
@@ -153,7 +156,8 @@ func (c *rpcConn) received(f conns.Frame) {
 
 // sent subtracts a call if a frame to the client ends it.
 func (c *rpcConn) sent(f conns.Frame) {
-	if f.Kind != conns.FrameReset && (f.Kind != conns.FrameHeaders || f.Flags&conns.EndStream == 0) {
+	isTrailer := f.Kind == conns.FrameHeaders && f.Flags&conns.EndStream != 0
+	if f.Kind != conns.FrameReset && !isTrailer {
 		return
 	}
 	c.mu.Lock()
@@ -202,7 +206,8 @@ func (c *rpcConn) unreserved() int64 {
 // calls it.
 func (c *rpcConn) reserve(ctx context.Context, most int64) error {
 	c.mu.Lock()
-	budget, n := c.mu.budget, min(c.mu.size-c.mu.reserved, most)
+	budget := c.mu.budget
+	n := min(c.mu.size-c.mu.reserved, most)
 	if budget.Budget == &c.s.limits.Memory.Public && c.mu.size > budget.Limit/16 {
 		ctx = expired // no legitimate client needs this much without a token, so it must not make logins wait
 	}
@@ -210,9 +215,11 @@ func (c *rpcConn) reserve(ctx context.Context, most int64) error {
 	if n <= 0 {
 		return nil
 	}
+
 	if err := c.s.reserve(ctx, budget, n); err != nil {
 		return err
 	}
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.mu.closed {
@@ -230,7 +237,8 @@ func (c *rpcConn) identify(holder string) {
 	defer c.mu.Unlock()
 	if calls := &c.s.limits.Memory.Calls; c.mu.budget.Budget != calls {
 		c.mu.budget.Release(c.mu.budget.holder, c.mu.reserved)
-		c.mu.budget, c.mu.reserved = share{calls, holder}, 0
+		c.mu.budget = share{calls, holder}
+		c.mu.reserved = 0
 	}
 }
 
@@ -250,6 +258,7 @@ func (s *Server) tap(ctx context.Context, i *tap.Info) (context.Context, error) 
 	if c.caller != nil {
 		return onBehalfOf{ctx, c.caller}, nil
 	}
+
 	first := func(name string) []string { return i.Header[name][:min(len(i.Header[name]), 1)] }
 	ctx = context.WithValue(ctx, callKey{}, newCall(i.FullMethodName, c.addr, c.tls, first))
 	if holder, ok := s.request(ctx).Known(); ok {
@@ -258,8 +267,14 @@ func (s *Server) tap(ctx context.Context, i *tap.Info) (context.Context, error) 
 	} else {
 		ctx = s.addUnidentified(ctx)
 	}
-	if c.reserve(expired, callBytes) != nil && (c.unreserved() > maxUnreserved || !c.mu.budget.exhausted(callBytes)) {
-		return nil, rpctypes.ErrGRPCRequestTooManyRequests // otherwise, the next Read waits for memory
+
+	if err := c.reserve(expired, callBytes); err != nil {
+		// A few calls may start without memory if the whole budget is exhausted, rather than only the token's share. The
+		// next Read then waits for memory.
+		canWait := c.unreserved() <= maxUnreserved && c.mu.budget.exhausted(callBytes)
+		if !canWait {
+			return nil, rpctypes.ErrGRPCRequestTooManyRequests
+		}
 	}
 	return ctx, nil
 }

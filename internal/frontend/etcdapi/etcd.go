@@ -27,7 +27,6 @@
 package etcdapi
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"math"
@@ -137,12 +136,15 @@ func New(id uint64, node Node, who *access.Access, l frontend.Limits, m Monitori
 		json:          map[string]jsonCall{},
 		progressEvery: 5 * time.Second,
 		sendTimeout:   time.Minute,
+		unidentified:  access.Unidentified{Most: maxUnidentified},
+		replays:       make(chan struct{}, maxReplays),
 	}
-	s.unidentified.Most, s.replays = maxUnidentified, make(chan struct{}, maxReplays)
 	for _, b := range []*access.Budget{&l.Memory.Responses, &l.Memory.Calls, &l.Memory.Public} {
 		b.Reclaim = func(holder string, n int64) bool { return s.closeStuck(share{b, holder}, n) }
 	}
-	s.http, s.incoming = conns.NewHTTP1Server(s, log), &rpcListener{ready: make(chan net.Conn)}
+
+	s.http = conns.NewHTTP1Server(s, log)
+	s.incoming = &rpcListener{ready: make(chan net.Conn)}
 	s.incoming.closed, s.incoming.close = context.WithCancel(context.Background())
 	s.rpc = grpc.NewServer(
 		grpc.InTapHandle(s.tap),
@@ -165,6 +167,7 @@ func New(id uint64, node Node, who *access.Access, l frontend.Limits, m Monitori
 			})
 		}),
 	)
+
 	services := []*grpc.ServiceDesc{
 		&pb.KV_ServiceDesc, &pb.Watch_ServiceDesc, &pb.Lease_ServiceDesc, &pb.Cluster_ServiceDesc,
 		&pb.Maintenance_ServiceDesc, &pb.Auth_ServiceDesc, &lpb.Lock_ServiceDesc, &epb.Election_ServiceDesc,
@@ -227,22 +230,31 @@ func (s *Server) unary(ctx context.Context, req any, _ *grpc.UnaryServerInfo, ha
 	if callOf(ctx).requiresLeader && s.node.Leader() == 0 {
 		return nil, rpctypes.ErrGRPCNoLeader
 	}
+
 	c := connOf(ctx)
 	c.addWorking(1)
 	defer c.addWorking(-1)
 	resp, err := handler(ctx, req)
-	if err == nil && c != nil { // JSON is written before the call ends
-		if n := proto.Size(resp.(proto.Message)); n > tinyResponse {
-			ctx, cancel := context.WithTimeout(ctx, s.limits.DefaultTimeout)
-			defer cancel()
-			defer s.newHold(ctx).Begin().Release()
-			resp, err = s.newReply(ctx, resp.(proto.Message), n)
-		}
-	}
 	if err != nil {
 		return nil, s.fail(ctx, err)
 	}
-	return resp, nil
+	if c == nil {
+		return resp, nil // JSON is written before the call ends
+	}
+
+	message := resp.(proto.Message)
+	size := proto.Size(message)
+	if size <= tinyResponse {
+		return resp, nil // it is part of callBytes
+	}
+	limited, cancel := context.WithTimeout(ctx, s.limits.DefaultTimeout)
+	defer cancel()
+	defer s.newHold(limited).Begin().Release()
+	reserved, err := s.newReply(limited, message, size)
+	if err != nil {
+		return nil, s.fail(ctx, err)
+	}
+	return reserved, nil
 }
 
 // stream wraps each stream, and ends it when its client's credentials are revoked.
@@ -253,10 +265,14 @@ func (s *Server) stream(ss grpc.ServerStream, service any, handler grpc.StreamHa
 		return s.fail(ctx, err)
 	}
 	defer end()
+
 	ctx, stop := sender.UntilRevoked(ctx, func() { disconnect(ss.Context()) })
 	defer stop()
 	err = handler(service, revocableStream{ss, sender, ctx})
-	return s.fail(ctx, cmp.Or(sender.StillAllowed(), err))
+	if revoked := sender.StillAllowed(); revoked != nil {
+		err = revoked
+	}
+	return s.fail(ctx, err)
 }
 
 // revocableStream is a stream that sends nothing after its client's credentials are revoked. Its context is then
@@ -339,7 +355,8 @@ func (s *Server) fail(ctx context.Context, err error) error {
 		return rpctypes.ErrGRPCUserEmpty
 	case errors.Is(err, errs.Unauthenticated):
 		return rpctypes.ErrGRPCInvalidAuthToken
-	case errors.Is(err, errs.Outdated), errors.Is(err, errs.DiskHangs), errors.Is(err, errs.MemberFull), errors.Is(err, errs.Diverged):
+	case errors.Is(err, errs.Outdated), errors.Is(err, errs.DiskHangs),
+		errors.Is(err, errs.MemberFull), errors.Is(err, errs.Diverged):
 		return status.Error(codes.Unavailable, err.Error())
 	case errors.Is(err, errs.BadRequest):
 		return status.Error(codes.InvalidArgument, err.Error())

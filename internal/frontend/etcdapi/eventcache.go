@@ -47,9 +47,12 @@ func (c *eventCache) encode(e *kv.Event, prev bool) []byte {
 	if ok {
 		return data
 	}
+
 	data = appendEvent(nil, e, prev)
-	if c.mu.size += len(data); c.mu.events == nil || c.mu.size > maxEncoded {
-		c.mu.events, c.mu.size = map[eventID][]byte{}, len(data)
+	c.mu.size += len(data)
+	if c.mu.events == nil || c.mu.size > maxEncoded {
+		c.mu.events = map[eventID][]byte{}
+		c.mu.size = len(data)
 	}
 	id.key = strings.Clone(id.key) // otherwise it could keep a large value in memory
 	c.mu.events[id] = data

@@ -31,7 +31,8 @@ var writeMethods = []string{
 // isRefusedWrite reports whether err means that a gRPC write was refused because this member is unavailable or full.
 func (s *Server) isRefusedWrite(ctx context.Context, err error) bool {
 	_, why := s.node.Unavailable()
-	refused := errors.Is(err, errs.MemberFull) || why != nil && errors.Is(err, why)
+	unavailable := why != nil && errors.Is(err, why)
+	refused := unavailable || errors.Is(err, errs.MemberFull)
 	return refused && !errors.Is(err, errs.CommitTimeout) && slices.Contains(writeMethods, callOf(ctx).path)
 }
 

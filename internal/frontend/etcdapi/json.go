@@ -100,10 +100,11 @@ func (s *Server) addJSON(d *grpc.ServiceDesc) {
 func (s *Server) serveJSON(w http.ResponseWriter, r *http.Request) {
 	w.Header().Set("Content-Type", "application/json")
 	w.Header().Set("X-Content-Type-Options", "nosniff")
-	if err := cmp.Or(s.access.CheckHost(r.Host), s.origins.Check(r)); err != nil {
+	if err := s.checkOrigin(r); err != nil {
 		writeError(w, http.StatusForbidden, status.New(codes.PermissionDenied, err.Error()))
 		return
 	}
+
 	switch {
 	case r.URL.Path == "/version":
 		v := version.Versions{Server: version.Version, Cluster: version.APIVersion + ".0", Storage: version.APIVersion + ".0"}
@@ -115,6 +116,7 @@ func (s *Server) serveJSON(w http.ResponseWriter, r *http.Request) {
 	case frontend.Probes{Live: s.node.Live, Ready: s.node.Checks, Full: s.node.Full}.Serve(w, r):
 		return
 	}
+
 	call := s.json[strings.Replace(r.URL.Path, "/v3beta/", "/v3/", 1)]
 	if call.serve == nil || r.Method != http.MethodPost {
 		writeError(w, http.StatusNotFound, status.New(codes.NotFound, "Not Found"))
@@ -122,6 +124,14 @@ func (s *Server) serveJSON(w http.ResponseWriter, r *http.Request) {
 	}
 	out := &jsonStream{s: s, ctx: r.Context(), w: w, control: http.NewResponseController(w)}
 	out.end(s.runCall(out.ctx, call.method, func() error { return out.run(call, r.Body) }))
+}
+
+// checkOrigin rejects requests that a web page may have sent.
+func (s *Server) checkOrigin(r *http.Request) error {
+	if err := s.access.CheckHost(r.Host); err != nil {
+		return err
+	}
+	return s.origins.Check(r)
 }
 
 // run serves a call. It identifies the client before it reads the body.
@@ -134,7 +144,9 @@ func (j *jsonStream) run(call jsonCall, body io.ReadCloser) error {
 			return j.s.fail(j.ctx, err)
 		}
 		holder := sender.Holder()
-		callOf(j.ctx).holder, in.from.holder, limit = holder, holder, maxMessage*4/3 // base64 adds a third
+		callOf(j.ctx).holder = holder
+		in.from.holder = holder
+		limit = maxMessage * 4 / 3 // base64 adds a third
 		if holder != "" {
 			if !j.s.active.Acquire(holder, j.s.limits.MaxConns) {
 				return rpctypes.ErrGRPCRequestTooManyRequests
@@ -142,6 +154,7 @@ func (j *jsonStream) run(call jsonCall, body io.ReadCloser) error {
 			defer j.s.active.Release(holder)
 		}
 	}
+
 	defer func() { in.from.Release(in.from.holder, in.reserved) }()
 	j.readUntil(time.Now().Add(j.s.limits.DefaultTimeout))
 	in.Reader = http.MaxBytesReader(j.w, body, limit)
@@ -158,6 +171,7 @@ func (j *jsonStream) run(call jsonCall, body io.ReadCloser) error {
 	case err != nil:
 		return rpctypes.ErrGRPCRequestTooLarge
 	}
+
 	callOf(j.ctx).bodyBytes = in.reserved
 	j.readUntil(time.Time{})
 	j.in = json.NewDecoder(bytes.NewReader(text))
@@ -179,7 +193,10 @@ func (b *jsonBody) Read(p []byte) (int, error) {
 	b.size += int64(n)
 	if more := textFactor*(b.size-freeBody) - b.reserved; more > 0 {
 		if !b.from.TryReserve(b.from.holder, more) {
-			return 0, cmp.Or(b.from.CheckGrowth(b.from.holder, b.reserved, more), errs.Overloaded)
+			if err := b.from.CheckGrowth(b.from.holder, b.reserved, more); err != nil {
+				return 0, err
+			}
+			return 0, errs.Overloaded
 		}
 		b.reserved += more
 	}
@@ -239,6 +256,7 @@ func (j *jsonStream) RecvMsg(v any) error {
 	if errors.Is(err, io.EOF) {
 		return err
 	}
+
 	parts := jsonParts(text)
 	if parts > maxParts {
 		return rpctypes.ErrGRPCRequestTooLarge
@@ -268,10 +286,14 @@ func (j *jsonStream) write(m proto.Message, name string) error {
 		}
 		defer from.Release(from.holder, n)
 	}
+
 	if events, ok := m.(*eventMessage); ok {
 		data, err := appendMessage(nil, m)
+		if err != nil {
+			return err
+		}
 		m = events.WatchResponse
-		if err = cmp.Or(err, proto.Unmarshal(data, m)); err != nil {
+		if err := proto.Unmarshal(data, m); err != nil {
 			return err
 		}
 	}
@@ -282,6 +304,7 @@ func (j *jsonStream) write(m proto.Message, name string) error {
 	if name != "" {
 		text = []byte(`{"` + name + `":` + string(text) + "}\n")
 	}
+
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	if j.mu.ended {
@@ -309,7 +332,8 @@ func (j *jsonStream) end(err error) {
 		return
 	case !j.mu.begun:
 		j.readUntil(time.Now().Add(time.Second)) // net/http waits for the rest of the body
-		if writeError(j.w, code, st); code == http.StatusServiceUnavailable {
+		writeError(j.w, code, st)
+		if code == http.StatusServiceUnavailable {
 			j.abortIfUnavailable()
 		}
 		return

@@ -54,7 +54,10 @@ func inOrder(r *pb.RangeRequest) bool {
 // limitsFirst reports whether only the first keys are read, one more than the limit, and then sorted. etcd does so even
 // if the request has another sort target, but no order.
 func limitsFirst(r *pb.RangeRequest) bool {
-	return inOrder(r) || r.SortOrder == pb.RangeRequest_NONE && !filters(r)
+	if inOrder(r) {
+		return true
+	}
+	return r.SortOrder == pb.RangeRequest_NONE && !filters(r)
 }
 
 // filters reports whether the request selects entries by revision.
@@ -62,9 +65,13 @@ func filters(r *pb.RangeRequest) bool {
 	return r.MinModRevision != 0 || r.MaxModRevision != 0 || r.MinCreateRevision != 0 || r.MaxCreateRevision != 0
 }
 
+// wanted reports whether an entry passes the request's filters. A maximum of zero means no limit.
 func wanted(r *pb.RangeRequest, e *kv.Entry) bool {
-	return (r.MaxModRevision == 0 || e.ModRevision <= r.MaxModRevision) && e.ModRevision >= r.MinModRevision &&
-		(r.MaxCreateRevision == 0 || e.CreateRevision <= r.MaxCreateRevision) && e.CreateRevision >= r.MinCreateRevision
+	within := func(revision, least, most int64) bool {
+		return revision >= least && (most == 0 || revision <= most)
+	}
+	return within(e.ModRevision, r.MinModRevision, r.MaxModRevision) &&
+		within(e.CreateRevision, r.MinCreateRevision, r.MaxCreateRevision)
 }
 
 // order returns the comparison that sorts the response.
@@ -105,26 +112,35 @@ func selectEntries(
 			slices.SortStableFunc(resp.Kvs, order(r))
 		}
 		if int64(len(resp.Kvs)) > limit {
-			resp.Kvs, resp.More = resp.Kvs[:limit], true
+			resp.Kvs = resp.Kvs[:limit]
+			resp.More = true
 		}
 	}
-	size, final := int64(0), inOrder(r) || r.Limit <= 0 // if final, no entry can displace an earlier one
+
+	var size int64
+	final := inOrder(r) || r.Limit <= 0 // no entry can displace an earlier one
 	for e := range entries {
 		if !wanted(r, &e) {
 			continue
 		}
 		if r.KeysOnly && r.SortTarget != pb.RangeRequest_VALUE {
-			e.Value, e.Lease = nil, 0 // as etcd, which does not read the entry then
+			// etcd does not read the entry in this case.
+			e.Value = nil
+			e.Lease = 0
 		}
 		resp.Kvs = append(resp.Kvs, etcdsnap.KeyValue(&e))
-		if size += int64(len(e.Key)); !r.KeysOnly {
+		size += int64(len(e.Key))
+		if !r.KeysOnly {
 			size += int64(len(e.Value))
 		}
+
 		n := int64(len(resp.Kvs))
 		if !most.paged && n*entryBytes > most.bytes {
 			return nil, errs.ReadsTooMuch
 		}
-		if n > limit && limitsFirst(r) || final && n > 1 && size > most.bytes {
+		enoughKeys := n > limit && limitsFirst(r)
+		tooLarge := final && n > 1 && size > most.bytes
+		if enoughKeys || tooLarge {
 			break
 		}
 		if n/2 > max(limit, sortBatch) {
@@ -132,16 +148,20 @@ func selectEntries(
 		}
 	}
 	trim()
+
+	// Sorting may have changed which entries remain, so their size is counted again.
 	size = 0
 	for i, e := range resp.Kvs {
 		if r.KeysOnly {
 			e.Value = nil
 		}
-		if size += int64(len(e.Key) + len(e.Value)); size > most.bytes && i > 0 {
+		size += int64(len(e.Key) + len(e.Value))
+		if size > most.bytes && i > 0 {
 			if !most.paged {
 				return nil, errs.ReadsTooMuch
 			}
-			resp.Kvs, resp.More = resp.Kvs[:i], true
+			resp.Kvs = resp.Kvs[:i]
+			resp.More = true
 			break
 		}
 	}
@@ -199,11 +219,13 @@ func (s *Server) read(ctx context.Context, r *pb.RangeRequest, span kv.Span, mos
 		if err != nil {
 			return nil, err
 		}
-		if now = h.Revision(); o.Revision < now && o.Revision < h.Oldest() {
+		now = h.Revision()
+		if o.Revision < now && o.Revision < h.Oldest() {
 			return nil, rpctypes.ErrGRPCCompacted
 		}
 		o.Stale = true // History has already waited for an up-to-date state
 	}
+
 	var resp *pb.RangeResponse
 	var reserved int64 // for a large result
 	read := func(whole bool) error {
@@ -221,6 +243,7 @@ func (s *Server) read(ctx context.Context, r *pb.RangeRequest, span kv.Span, mos
 			return err
 		})
 	}
+
 	err := read(false)
 	if errors.Is(err, errLarge) {
 		if err := s.reserveResult(ctx, reserved); err != nil {
@@ -236,14 +259,21 @@ func (s *Server) read(ctx context.Context, r *pb.RangeRequest, span kv.Span, mos
 // rebuilt from the archive. It returns 0 if the result is small enough to be read without a reservation and while
 // writers are blocked.
 func resultMemory(r *pb.RangeRequest, v *kv.View, count int, most sizeLimit) int64 {
-	few := count <= smallRange || limitsFirst(r) && !filters(r) && r.Limit > 0 && r.Limit <= smallRange
+	smallLimit := r.Limit > 0 && r.Limit <= smallRange
+	stopsEarly := smallLimit && limitsFirst(r) && !filters(r)
+	few := count <= smallRange || stopsEarly
+
 	if r.Limit > 0 && r.Limit < int64(count) {
 		count = min(count, 2*max(int(r.Limit), sortBatch))
 	}
 	if !most.paged {
 		count = min(count, int(most.bytes/entryBytes)+1)
 	}
-	if r.CountOnly || few && v.Rebuilt(count) <= smallResponse {
+
+	if r.CountOnly {
+		return 0
+	}
+	if few && v.Rebuilt(count) <= smallResponse {
 		return 0
 	}
 	return int64(count)*entryBytes + v.Rebuilt(count)
@@ -269,6 +299,7 @@ func (s *Server) RangeStream(r *pb.RangeRequest, out pb.KV_RangeStreamServer) er
 		}
 		return out.Send(&pb.RangeStreamResponse{RangeResponse: all})
 	}
+
 	left := cmp.Or(max(r.Limit, 0), math.MaxInt64)
 	var last *pb.RangeResponse
 	for {
@@ -282,8 +313,10 @@ func (s *Server) RangeStream(r *pb.RangeRequest, out pb.KV_RangeStreamServer) er
 			r.Revision = cmp.Or(max(r.Revision, 0), page.Header.Revision)
 			r.Serializable = true // this member has the revision
 		}
-		if left -= int64(len(page.Kvs)); left == 0 || !page.More {
-			last.Kvs, last.More = page.Kvs, page.More
+		left -= int64(len(page.Kvs))
+		if left == 0 || !page.More {
+			last.Kvs = page.Kvs
+			last.More = page.More
 			return out.Send(&pb.RangeStreamResponse{RangeResponse: last})
 		}
 		r.Key = slices.Concat(page.Kvs[len(page.Kvs)-1].Key, []byte{0})

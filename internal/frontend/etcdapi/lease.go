@@ -74,14 +74,16 @@ func (s *Server) LeaseKeepAlive(stream pb.Lease_LeaseKeepAliveServer) error {
 			}
 		}
 	}()
+
 	for {
 		select {
 		case <-ctx.Done():
 			return ctx.Err()
 		case id, open := <-waiting:
-			if !open && errors.Is(end, io.EOF) {
-				return nil
-			} else if !open {
+			if !open {
+				if errors.Is(end, io.EOF) {
+					return nil
+				}
 				return end
 			}
 			if err := s.renewAndRespond(stream, id, waiting); err != nil {
@@ -94,7 +96,9 @@ func (s *Server) LeaseKeepAlive(stream pb.Lease_LeaseKeepAliveServer) error {
 // renewAndRespond renews the first lease together with as many waiting leases as memory allows. Each renewal has a
 // goroutine, and so needs as much memory as a call.
 func (s *Server) renewAndRespond(stream pb.Lease_LeaseKeepAliveServer, first int64, waiting <-chan int64) error {
-	ids, memory, holder := []int64{first}, &s.limits.Memory.Renewals, callOf(stream.Context()).holder
+	ids := []int64{first}
+	memory := &s.limits.Memory.Renewals
+	holder := callOf(stream.Context()).holder
 	for len(waiting) > 0 && len(ids) < maxRenewals && memory.TryReserve(holder, callBytes) {
 		ids = append(ids, <-waiting)
 	}
@@ -129,11 +133,14 @@ func (s *Server) renewInSlot(ctx context.Context, c *frontend.Request, ids []int
 	if err != nil {
 		return nil, err
 	}
-	responses, failed := make([]*pb.LeaseKeepAliveResponse, len(ids)), make([]error, len(ids))
+
+	responses := make([]*pb.LeaseKeepAliveResponse, len(ids))
+	failed := make([]error, len(ids))
 	var all sync.WaitGroup
 	for i, id := range ids {
 		r := &pb.LeaseKeepAliveResponse{Header: s.header(h.Revision()), ID: id}
-		if responses[i] = r; id < 1 {
+		responses[i] = r
+		if id < 1 {
 			continue
 		}
 		all.Go(func() {
@@ -147,6 +154,7 @@ func (s *Server) renewInSlot(ctx context.Context, c *frontend.Request, ids []int
 		})
 	}
 	all.Wait()
+
 	if i := slices.IndexFunc(failed, func(err error) bool { return err != nil }); i >= 0 {
 		return responses[:i], failed[i]
 	}
@@ -171,6 +179,7 @@ func (s *Server) LeaseTimeToLive(ctx context.Context, r *pb.LeaseTimeToLiveReque
 		if err != nil || len(page) == 0 || page[0].ID != r.ID {
 			return err
 		}
+
 		l := page[0]
 		if err := s.reserveResult(ctx, int64(l.Lease.Keys)*entryBytes); err != nil {
 			return err
@@ -187,6 +196,7 @@ func (s *Server) LeaseTimeToLive(ctx context.Context, r *pb.LeaseTimeToLiveReque
 		if keys, err = c.ReadLease(&l.Lease, keys); err != nil {
 			return nil // as for a lease that does not exist
 		}
+
 		// Round down to whole seconds below the remaining time, so that waiting one second more is enough.
 		resp.TTL = int64((l.Remaining - time.Millisecond) / time.Second)
 		resp.GrantedTTL = int64((l.TTL + time.Second - 1) / time.Second) // rounded up, so that a copy does not end early
@@ -224,11 +234,13 @@ func (s *Server) LeaseLeases(ctx context.Context, _ *pb.LeaseLeasesRequest) (*pb
 	if denied != nil && !c.Token.User {
 		return nil, denied
 	}
+
 	resp := &pb.LeaseLeasesResponse{}
 	err = c.Read(func(ctx context.Context) error {
 		var count int64
 		err := s.node.Read(ctx, frontend.ReadOptions{}, false, func(v *kv.View) error {
-			resp.Header, count = s.header(v.Revision()), int64(v.State().Leases())
+			resp.Header = s.header(v.Revision())
+			count = int64(v.State().Leases())
 			return nil
 		})
 		if err != nil {
@@ -237,9 +249,13 @@ func (s *Server) LeaseLeases(ctx context.Context, _ *pb.LeaseLeasesRequest) (*pb
 		if err := s.reserveResult(ctx, count*entryBytes); err != nil {
 			return err
 		}
-		for from, more := int64(1), true; more && err == nil; {
-			var page []frontend.LeaseInfo
-			page, more, err = s.node.Leases(ctx, from, leasePage, frontend.ReadOptions{Stale: true})
+
+		from := int64(1)
+		for {
+			page, more, err := s.node.Leases(ctx, from, leasePage, frontend.ReadOptions{Stale: true})
+			if err != nil {
+				return err
+			}
 			for _, l := range page {
 				if denied != nil && len(c.Readable(l.Keys)) < l.Lease.Keys {
 					return denied
@@ -247,8 +263,10 @@ func (s *Server) LeaseLeases(ctx context.Context, _ *pb.LeaseLeasesRequest) (*pb
 				resp.Leases = append(resp.Leases, &pb.LeaseStatus{ID: l.ID})
 				from = l.ID + 1
 			}
+			if !more {
+				return nil
+			}
 		}
-		return err
 	})
 	return resp, err
 }

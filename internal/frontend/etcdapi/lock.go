@@ -1,7 +1,6 @@
 package etcdapi
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"net"
@@ -38,7 +37,9 @@ func viaClient[T any](
 	if err != nil {
 		return none, err
 	}
-	if !s.selfCalls.Acquire(sender.Holder(), min(maxSelfCalls, int(2*s.limits.Memory.Calls.Limit/selfCallBytes))) {
+
+	maxCalls := min(maxSelfCalls, int(2*s.limits.Memory.Calls.Limit/selfCallBytes))
+	if !s.selfCalls.Acquire(sender.Holder(), maxCalls) {
 		return none, rpctypes.ErrGRPCRequestTooManyRequests
 	}
 	defer s.selfCalls.Release(sender.Holder())
@@ -47,6 +48,7 @@ func viaClient[T any](
 		return none, rpctypes.ErrGRPCRequestTooManyRequests
 	}
 	defer s.limits.Memory.Streams.Release(sender.Holder(), copies)
+
 	dial := func(context.Context, string) (net.Conn, error) {
 		near, far := net.Pipe()
 		c := s.newConn(far, far)
@@ -67,6 +69,7 @@ func viaClient[T any](
 		return none, err
 	}
 	defer c.Close()
+
 	available, cancel := s.untilUnavailable(ctx)
 	defer cancel()
 	resp, err := serve(available, c)
@@ -77,7 +80,10 @@ func viaClient[T any](
 	} else if ctx.Err() == nil {
 		err = status.Convert(err).Err() // clients compare the text, such as "election: not leader"
 	}
-	return resp, cmp.Or(sender.StillAllowed(), err)
+	if revoked := sender.StillAllowed(); revoked != nil {
+		err = revoked
+	}
+	return resp, err
 }
 
 // onBehalfOf is the context of a call that is made on behalf of another call's sender.

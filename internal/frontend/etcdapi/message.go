@@ -86,13 +86,16 @@ func (r *request) reserve(parts, size int) bool {
 	ctx, cancel := context.WithTimeout(r.ctx, r.s.limits.DefaultTimeout)
 	defer cancel()
 	from := share{&r.s.limits.Memory.Requests, callOf(ctx).holder}
-	if r.err = from.CheckGrowth(from.holder, callOf(ctx).bodyBytes, n); r.err != nil {
+	r.err = from.CheckGrowth(from.holder, callOf(ctx).bodyBytes, n)
+	if r.err != nil {
 		return false
 	}
-	if r.err = r.s.reserve(ctx, from, n); r.err == nil {
-		r.reserved = n
+	r.err = r.s.reserve(ctx, from, n)
+	if r.err != nil {
+		return false
 	}
-	return r.err == nil
+	r.reserved = n
+	return true
 }
 
 func (r *request) release() {
@@ -111,6 +114,7 @@ func (s *Server) begin(ctx context.Context, needsNoToken bool) (sender *frontend
 		}
 		holder = sender.Holder()
 	}
+
 	c := connOf(ctx)
 	if c == nil || c.client == nil {
 		return sender, func() {}, nil
@@ -125,7 +129,11 @@ func (s *Server) begin(ctx context.Context, needsNoToken bool) (sender *frontend
 		c.client.End()
 		return nil, nil, errs.Overloaded
 	}
-	return sender, func() { c.deactivate(); c.client.End() }, nil
+	end = func() {
+		c.deactivate()
+		c.client.End()
+	}
+	return sender, end, nil
 }
 
 // activate counts a call of a token. If there is no other on the connection, it reserves one of the slots for active
@@ -146,7 +154,8 @@ func (c *rpcConn) activate(holder string) bool {
 func (c *rpcConn) deactivate() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.mu.active--; c.mu.active == 0 {
+	c.mu.active--
+	if c.mu.active == 0 {
 		c.s.active.Release(c.mu.holder)
 	}
 }
@@ -161,7 +170,8 @@ const prefixBytes = 5
 
 func (c codec) Unmarshal(data mem.BufferSlice, v any) error {
 	if in, ok := v.(*streamMessage); ok {
-		v, in.bytes = in.message, prefixBytes+int64(data.Len()) // no compressor is registered
+		v = in.message
+		in.bytes = prefixBytes + int64(data.Len()) // no compressor is registered
 	}
 	m, r := messageOf(v)
 	if data.Len() >= 2*freeParts { // each part has at least two bytes
@@ -195,13 +205,17 @@ func countParts(data []byte, d protoreflect.MessageDescriptor, left *int) bool {
 		if n = protowire.ConsumeFieldValue(number, kind, data); n < 0 {
 			return true
 		}
+
 		f := d.Fields().ByNumber(number)
-		if f != nil && (f.IsList() || f.Message() != nil) {
-			if *left--; *left < 0 {
+		isList := f != nil && f.IsList()
+		isMessage := f != nil && f.Message() != nil
+		if isList || isMessage {
+			*left--
+			if *left < 0 {
 				return false
 			}
 		}
-		if f != nil && f.Message() != nil && kind == protowire.BytesType {
+		if isMessage && kind == protowire.BytesType {
 			part, _ := protowire.ConsumeBytes(data)
 			if !countParts(part, f.Message(), left) {
 				return false

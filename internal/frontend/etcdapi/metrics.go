@@ -29,11 +29,13 @@ type callMetrics struct {
 }
 
 func newCallMetrics(reg prometheus.Registerer) callMetrics {
-	f, labels := promauto.With(reg), []string{"grpc_type", "grpc_service", "grpc_method"}
+	f := promauto.With(reg)
+	labels := []string{"grpc_type", "grpc_service", "grpc_method"}
 	named := func(name, help string) prometheus.CounterOpts { return prometheus.CounterOpts{Name: name, Help: help} }
 	return callMetrics{
 		started: f.NewCounterVec(named("grpc_server_started_total", "Calls to etcd's API that have started."), labels),
-		handled: f.NewCounterVec(named("grpc_server_handled_total", "Calls to etcd's API that have ended."), append(labels, "grpc_code")),
+		handled: f.NewCounterVec(named("grpc_server_handled_total", "Calls to etcd's API that have ended."),
+			append(labels, "grpc_code")),
 		seconds: f.NewHistogramVec(prometheus.HistogramOpts{
 			Name:    "grpc_server_handling_seconds",
 			Help:    "Latency of unary calls to etcd's API.",

@@ -25,7 +25,8 @@ var mirrorService = grpc.ServiceDesc{
 	Methods: []grpc.MethodDesc{{
 		MethodName: "Apply",
 		Handler: func(srv any, ctx context.Context, decode func(any) error, _ grpc.UnaryServerInterceptor) (any, error) {
-			s, r := srv.(*Server), &pb.TxnRequest{}
+			s := srv.(*Server)
+			r := &pb.TxnRequest{}
 			if err := decode(r); err != nil {
 				return nil, err
 			}
@@ -41,7 +42,8 @@ const ifRevisionHeader = "pontoon-if-revision"
 // applied, the call fails with the code Aborted.
 func (s *Server) execute(ctx context.Context, c *frontend.Request, command *kv.Command) (res kv.Result, err error) {
 	for _, text := range metadata.ValueFromIncomingContext(ctx, ifRevisionHeader) {
-		if command.IfRevision, err = strconv.ParseInt(text, 10, 64); err != nil || command.IfRevision < 1 {
+		command.IfRevision, err = strconv.ParseInt(text, 10, 64)
+		if err != nil || command.IfRevision < 1 {
 			return res, fmt.Errorf("%w: %s must be a revision", errs.BadRequest, ifRevisionHeader)
 		}
 	}
@@ -65,6 +67,7 @@ func (s *Server) applyRevisions(ctx context.Context, r *pb.TxnRequest) (*pb.TxnR
 	if len(r.Failure) > 0 || slices.ContainsFunc(r.Success, isComplex) {
 		return nil, fmt.Errorf("%w: this call accepts only plain puts and deletes", errs.BadRequest)
 	}
+
 	var w txnWriter // its fields are needed only for reads
 	command := kv.Command{
 		Op: kv.OpTxn,
@@ -78,6 +81,7 @@ func (s *Server) applyRevisions(ctx context.Context, r *pb.TxnRequest) (*pb.TxnR
 	if err := command.Validate(); err != nil {
 		return nil, fmt.Errorf("%w: %w", errs.BadRequest, err)
 	}
+
 	if err := s.reserveTxn(ctx, command.Txn); err != nil {
 		return nil, err
 	}

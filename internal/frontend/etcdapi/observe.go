@@ -57,6 +57,7 @@ func (s *Server) Observe(r *epb.LeaderRequest, out epb.Election_ObserveServer) e
 		return errs.TooManyWatches
 	}
 	defer s.access.Watches.Release(c.Holder())
+
 	ctx, stop := c.UntilRevoked(ctx, nil)
 	defer stop()
 	send := func(r *epb.LeaderResponse) error {
@@ -85,7 +86,10 @@ func (s *Server) observeLeader(ctx context.Context, candidates kv.Span, out func
 	if err != nil {
 		return err
 	}
-	leader, after, behind := "", oldest.Header.Revision, s.newHold(ctx)
+
+	leader := "" // its key; empty until there is one
+	after := oldest.Header.Revision
+	behind := s.newHold(ctx)
 	defer behind.Release()
 	send := func(revision int64, e *mvccpb.KeyValue) error {
 		leader = string(e.Key)
@@ -96,15 +100,18 @@ func (s *Server) observeLeader(ctx context.Context, candidates kv.Span, out func
 		err = send(after, oldest.Kvs[0])
 	}
 	s.releaseResults(ctx)
+
 	for err == nil {
 		var batch [1]watch.Message
 		n, st := watcher.Take(batch[:])
 		for e := range watch.Events(batch[:n]...) {
 			switch {
 			case e.Revision <= after, err != nil:
-			case e.Deleted && e.Entry.Key == leader:
-				return nil
-			case !e.Deleted && (e.Entry.Key == leader || leader == ""):
+			case e.Deleted:
+				if e.Entry.Key == leader {
+					return nil
+				}
+			case e.Entry.Key == leader, leader == "":
 				err = send(e.Revision, etcdsnap.KeyValue(&e.Entry))
 			}
 		}

@@ -45,7 +45,8 @@ type reply struct {
 
 // newReply reserves the memory for a response of n bytes. It waits until ctx ends.
 func (s *Server) newReply(ctx context.Context, m proto.Message, n int) (*reply, error) {
-	call, memory := callOf(ctx), s.limits.Memory
+	call := callOf(ctx)
+	memory := s.limits.Memory
 	r := &reply{message: m, conn: connOf(ctx), from: share{&memory.Calls, call.holder}, size: int64(n) + messageBytes}
 	switch {
 	case slices.Contains(needNoToken, path.Base(call.path)):
@@ -116,16 +117,19 @@ func disconnect(ctx context.Context) {
 // not read. If the budget is not exhausted, but only the share of a token, it considers only the connections of this
 // token. It reports false if there is none.
 func (s *Server) closeStuck(from share, n int64) bool {
-	now, full := time.Now(), from.exhausted(n)
+	now := time.Now()
+	full := from.exhausted(n)
 	if now.UnixNano() < s.noneStuck.Load() {
 		return false
 	}
+
 	var worst *rpcConn
 	most := int64(0)
 	for key := range s.conns.Range {
 		c := key.(*rpcConn)
 		if n := c.stuck(from, full); n > most {
-			worst, most = c, n
+			worst = c
+			most = n
 		}
 	}
 	if worst == nil {
@@ -215,7 +219,8 @@ func (c *rpcConn) unhold(from share, n int64) {
 	}
 	from.Release(from.holder, n)
 	c.mu.progress = c.now()
-	if c.mu.held[from] -= n; c.mu.held[from] == 0 {
+	c.mu.held[from] -= n
+	if c.mu.held[from] == 0 {
 		delete(c.mu.held, from)
 	}
 }
@@ -228,7 +233,8 @@ func (c *rpcConn) addWorking(n int) {
 	if c != nil {
 		c.mu.Lock()
 		defer c.mu.Unlock()
-		c.mu.working, c.mu.worked = c.mu.working+n, c.now()
+		c.mu.working += n
+		c.mu.worked = c.now()
 	}
 }
 
@@ -240,8 +246,15 @@ func (c *rpcConn) stuck(of share, all bool) (n int64) {
 	if c.now()-c.mu.progress < stuckTicks {
 		return 0
 	}
-	counts := func(s share) bool { return s.Budget == of.Budget && (all || s.holder == of.holder) }
-	if counts(c.mu.budget) && c.mu.working == 0 && c.now()-c.mu.worked >= stuckTicks {
+
+	counts := func(s share) bool {
+		if s.Budget != of.Budget {
+			return false
+		}
+		return all || s.holder == of.holder
+	}
+	handlersIdle := c.mu.working == 0 && c.now()-c.mu.worked >= stuckTicks
+	if counts(c.mu.budget) && handlersIdle {
 		n = c.mu.reserved
 	}
 	for s, held := range c.mu.held { // order: a sum
@@ -260,6 +273,9 @@ func (c *rpcConn) releaseAll() {
 		from.Release(from.holder, n)
 	}
 	c.mu.budget.Release(c.mu.budget.holder, c.mu.reserved)
-	c.mu.closed, c.mu.held, c.mu.reserved, c.mu.size = true, nil, 0, 0
+	c.mu.closed = true
+	c.mu.held = nil
+	c.mu.reserved = 0
+	c.mu.size = 0
 	clear(c.mu.calls)
 }

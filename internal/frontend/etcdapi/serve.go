@@ -79,7 +79,9 @@ func (s *Server) hijackToGRPC(w http.ResponseWriter, r *http.Request) {
 	}
 	read, _ := buffered.Reader.Peek(buffered.Reader.Buffered()) // cannot fail, because the data is buffered
 	rpc := s.newConn(c, io.MultiReader(strings.NewReader(preface), bytes.NewReader(read), c))
-	rpc.tls, rpc.addr, rpc.client = conns.TLSState(r.Context()), r.RemoteAddr, conns.Of(r.Context())
+	rpc.tls = conns.TLSState(r.Context())
+	rpc.addr = r.RemoteAddr
+	rpc.client = conns.Of(r.Context())
 	rpc.client.UseHTTP2()
 	s.incoming.add(rpc)
 }

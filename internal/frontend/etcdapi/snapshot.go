@@ -27,6 +27,7 @@ func (s *Server) Snapshot(_ *pb.SnapshotRequest, out pb.Maintenance_SnapshotServ
 		return errs.Overloaded
 	}
 	defer s.snapshot.Unlock()
+
 	// FreshTokens waits for all acknowledged writes. Unlike a linearizable read, it also works on a member that is
 	// unavailable for lack of space. The stale read still fails if the data differs from that of other members.
 	wait, cancel := c.WithDeadline()
@@ -47,6 +48,7 @@ func (s *Server) Snapshot(_ *pb.SnapshotRequest, out pb.Maintenance_SnapshotServ
 	if state.AuthRevision() > 0 && !c.Token.Rights.Includes(&kv.AllRights) { // the snapshot contains password hashes
 		return errs.Forbidden
 	}
+
 	defer s.newHold(ctx).Begin().Release()
 	file, err := etcdsnap.New(state, ctx.Err)
 	if err != nil {
@@ -60,16 +62,19 @@ func (s *Server) Snapshot(_ *pb.SnapshotRequest, out pb.Maintenance_SnapshotServ
 
 // sendSnapshot sends left bytes from f in chunks. If the client stops reading, its connection is closed, because it
 // would block other clients' snapshots.
-func (s *Server) sendSnapshot(out pb.Maintenance_SnapshotServer, f io.Reader, left int64) (err error) {
+func (s *Server) sendSnapshot(out pb.Maintenance_SnapshotServer, f io.Reader, left int64) error {
 	stuck := time.AfterFunc(s.sendTimeout, func() { disconnect(out.Context()) })
 	defer stuck.Stop()
-	for left > 0 && err == nil {
+	for left > 0 {
 		blob := make([]byte, min(left, chunkBytes))
-		if _, err = io.ReadFull(f, blob); err == nil {
-			left -= int64(len(blob))
-			err = out.Send(&pb.SnapshotResponse{RemainingBytes: uint64(left), Blob: blob})
-			stuck.Reset(s.sendTimeout)
+		if _, err := io.ReadFull(f, blob); err != nil {
+			return err
 		}
+		left -= int64(len(blob))
+		if err := out.Send(&pb.SnapshotResponse{RemainingBytes: uint64(left), Blob: blob}); err != nil {
+			return err
+		}
+		stuck.Reset(s.sendTimeout)
 	}
-	return err
+	return nil
 }

@@ -124,6 +124,7 @@ func (s *Server) runTxn(ctx context.Context, r proto.Message, t *pb.TxnRequest) 
 	if w.err != nil {
 		return nil, w.err
 	}
+
 	if err := s.reserveTxn(ctx, txn); err != nil {
 		return nil, err
 	}
@@ -134,6 +135,7 @@ func (s *Server) runTxn(ctx context.Context, r proto.Message, t *pb.TxnRequest) 
 	if err := missing[res.Txn.Succeeded]; err != nil {
 		return nil, err
 	}
+
 	out := results{ops: res.Txn.Ops, revision: res.Revision, last: res.Revision, past: w.past}
 	if slices.ContainsFunc(out.ops, func(o kv.OpResult) bool { return o.Op == kv.OpPut || o.Deleted > 0 }) {
 		out.revision-- // until the first change
@@ -194,7 +196,8 @@ func comparisons(all []*pb.Compare) (out []kv.Compare) {
 func compare(c *pb.Compare) []kv.Compare {
 	out := kv.Compare{Key: string(c.Key)}
 	if len(c.RangeEnd) > 0 {
-		out.Key, out.Span = "", spanOf(c.Key, c.RangeEnd)
+		out.Key = ""
+		out.Span = spanOf(c.Key, c.RangeEnd)
 	}
 	out.Op = map[pb.Compare_CompareResult]kv.CompareOp{
 		pb.Compare_EQUAL:     kv.Equal,
@@ -204,15 +207,20 @@ func compare(c *pb.Compare) []kv.Compare {
 	}[c.Result]
 	switch c.Target {
 	case pb.Compare_VERSION:
-		out.Target, out.Number = kv.TargetVersion, c.GetVersion()
+		out.Target = kv.TargetVersion
+		out.Number = c.GetVersion()
 	case pb.Compare_CREATE:
-		out.Target, out.Number = kv.TargetCreateRevision, c.GetCreateRevision()
+		out.Target = kv.TargetCreateRevision
+		out.Number = c.GetCreateRevision()
 	case pb.Compare_MOD:
-		out.Target, out.Number = kv.TargetModRevision, c.GetModRevision()
+		out.Target = kv.TargetModRevision
+		out.Number = c.GetModRevision()
 	case pb.Compare_LEASE:
-		out.Target, out.Number = kv.TargetLease, c.GetLease()
+		out.Target = kv.TargetLease
+		out.Number = c.GetLease()
 	case pb.Compare_VALUE: // a comparison with the value of a missing key is always false
-		out.Target, out.Value = kv.TargetValue, c.GetValue()
+		out.Target = kv.TargetValue
+		out.Value = c.GetValue()
 		return []kv.Compare{out, {Key: out.Key, Span: out.Span, Target: kv.TargetExists, Op: kv.Equal, Number: 1}}
 	}
 	return []kv.Compare{out}
@@ -272,7 +280,8 @@ func (w *txnWriter) get(r *pb.RangeRequest) kv.TxnOp {
 	}
 	switch {
 	case r.CountOnly || r.Revision > 0:
-		o.Limit, o.KeysOnly = 1, true
+		o.Limit = 1
+		o.KeysOnly = true
 	case r.Limit > 0 && limitsFirst(r) && !filters(r):
 		o.Limit = int(min(r.Limit, kv.AllTxnItems-1)) + 1 // one more shows whether there are more
 	}
@@ -290,7 +299,8 @@ func (w *txnWriter) readPast(r *pb.RangeRequest) {
 		return
 	}
 	w.past[r], w.err = w.s.limitedRange(w.ctx, r, txnReads)
-	if w.pastBytes += proto.Size(w.past[r]); w.err == nil && w.pastBytes > kv.MaxTxnReadBytes {
+	w.pastBytes += proto.Size(w.past[r])
+	if w.err == nil && w.pastBytes > kv.MaxTxnReadBytes {
 		w.err = errs.ReadsTooMuch
 	}
 }
@@ -306,8 +316,9 @@ type results struct {
 // header returns the header of an operation. Like etcd's, it has only the revision.
 func (a *results) header() *pb.ResponseHeader { return &pb.ResponseHeader{Revision: a.revision} }
 
-func (a *results) next() (o kv.OpResult) {
-	o, a.ops = a.ops[0], a.ops[1:]
+func (a *results) next() kv.OpResult {
+	o := a.ops[0]
+	a.ops = a.ops[1:]
 	return o
 }
 
@@ -326,7 +337,8 @@ func (a *results) txn(r *pb.TxnRequest, succeeded bool) *pb.TxnResponse {
 func (a *results) op(op *pb.RequestOp) *pb.ResponseOp {
 	switch o := op.Request.(type) {
 	case *pb.RequestOp_RequestRange:
-		got, resp := a.next(), a.past[o.RequestRange]
+		got := a.next()
+		resp := a.past[o.RequestRange]
 		if resp == nil {
 			// This cannot fail, because kv has limited the size.
 			resp, _ = selectEntries(o.RequestRange, got.Count, slices.Values(got.Items), txnReads)
@@ -350,12 +362,15 @@ func (a *results) op(op *pb.RequestOp) *pb.ResponseOp {
 				resp.PrevKvs = append(resp.PrevKvs, etcdsnap.KeyValue(&e))
 			}
 		}
-		if resp.Deleted = a.next().Deleted; resp.Deleted > 0 {
+		resp.Deleted = a.next().Deleted
+		if resp.Deleted > 0 {
 			a.revision = a.last
 		}
 		resp.Header = a.header()
 		return &pb.ResponseOp{Response: &pb.ResponseOp_ResponseDeleteRange{ResponseDeleteRange: resp}}
 	default: // a transaction, because the request has been checked
-		return &pb.ResponseOp{Response: &pb.ResponseOp_ResponseTxn{ResponseTxn: a.txn(op.GetRequestTxn(), a.next().Existed)}}
+		succeeded := a.next().Existed
+		resp := a.txn(op.GetRequestTxn(), succeeded)
+		return &pb.ResponseOp{Response: &pb.ResponseOp_ResponseTxn{ResponseTxn: resp}}
 	}
 }

@@ -87,6 +87,7 @@ func (s *Server) Watch(stream pb.Watch_WatchServer) error {
 	if unavailable != nil {
 		return refuseWatch(stream.Context(), unavailable)
 	}
+
 	ctx, fail := context.WithCancelCause(stream.Context())
 	ws := &watchStream{s: s, c: c, ctx: ctx, fail: fail, out: stream, wake: make(chan struct{}, 1)}
 	ws.mu.watches = map[int64]*oneWatch{}
@@ -101,6 +102,7 @@ func (s *Server) Watch(stream pb.Watch_WatchServer) error {
 			ws.handle(r)
 		}
 	}()
+
 	for unavailable == nil {
 		select {
 		case <-ctx.Done():
@@ -152,6 +154,7 @@ func (ws *watchStream) create(r *pb.WatchCreateRequest) {
 		ws.fail(err)
 		return
 	}
+
 	if len(r.Key) == 0 {
 		r.Key = []byte{0} // the first key
 	}
@@ -168,7 +171,9 @@ func (ws *watchStream) create(r *pb.WatchCreateRequest) {
 	w.filter.Spans = []kv.Span{span}
 	w.filter.NoPuts = slices.Contains(r.Filters, pb.WatchCreateRequest_NOPUT)
 	w.filter.NoDeletes = slices.Contains(r.Filters, pb.WatchCreateRequest_NODELETE)
-	switch _, denied := ws.s.reader(ws.ctx, span); {
+
+	_, denied := ws.s.reader(ws.ctx, span)
+	switch {
 	case r.StartRevision < 0:
 		err = rpctypes.ErrCompacted
 	case errors.Is(denied, errs.Forbidden), errors.Is(denied, errs.Unauthenticated):
@@ -193,6 +198,7 @@ func (ws *watchStream) create(r *pb.WatchCreateRequest) {
 		})
 		return
 	}
+
 	if r.WatchId == 0 {
 		for ws.mu.watches[ws.mu.next] != nil {
 			ws.mu.next++
@@ -215,7 +221,9 @@ func (ws *watchStream) create(r *pb.WatchCreateRequest) {
 
 // acquire reserves one of the slots for watches, and memory. It reports whether both are available.
 func (ws *watchStream) acquire(w *oneWatch) bool {
-	watches, memory, holder := &ws.s.access.Watches, &ws.s.limits.Memory.Streams, ws.c.Holder()
+	watches := &ws.s.access.Watches
+	memory := &ws.s.limits.Memory.Streams
+	holder := ws.c.Holder()
 	if !watches.Acquire(holder, access.MaxWatches) {
 		return false
 	}
@@ -229,7 +237,8 @@ func (ws *watchStream) acquire(w *oneWatch) bool {
 // end cancels a watch and notifies the client.
 func (ws *watchStream) end(w *oneWatch, last *pb.WatchResponse) {
 	ws.release(w)
-	last.WatchId, last.Canceled = w.id, true
+	last.WatchId = w.id
+	last.Canceled = true
 	ws.send(last)
 }
 
@@ -246,6 +255,9 @@ func (ws *watchStream) release(w *oneWatch) {
 	ws.s.access.Watches.Release(ws.c.Holder())
 }
 
+// isOpen reports whether a watch has not ended. Its ID may since have been given to another watch.
+func (ws *watchStream) isOpen(w *oneWatch) bool { return ws.mu.watches[w.id] == w }
+
 // sendEvents sends the events and progress notifications of all watches until the stream ends.
 func (ws *watchStream) sendEvents() {
 	progress := time.NewTicker(ws.s.progressEvery)
@@ -261,7 +273,8 @@ func (ws *watchStream) sendEvents() {
 		select {
 		case <-ws.wake:
 			behind.Begin()
-			if ws.sendReady(); len(ws.wake) == 0 {
+			ws.sendReady()
+			if len(ws.wake) == 0 {
 				behind.Release()
 			}
 		case <-progress.C:
@@ -286,7 +299,7 @@ func (ws *watchStream) sendReady() {
 	ws.ready.Unlock()
 	for range turns {
 		ws.mu.Lock()
-		if w := ws.takeReady(); w != nil && ws.mu.watches[w.id] == w {
+		if w := ws.takeReady(); w != nil && ws.isOpen(w) {
 			ws.sendNext(w)
 		}
 		ws.mu.Unlock()
@@ -392,9 +405,11 @@ func (ws *watchStream) readHistory(w *oneWatch) ([]*eventMessage, kv.History, er
 	if err != nil {
 		return nil, h, err
 	}
-	examined, size := 0, 0
+
+	var examined, size int
 	events, err := w.cursor.Replay(h, watcher, func(e *kv.Event, matches bool) bool {
-		if examined++; matches {
+		examined++
+		if matches {
 			size += encodedSize(e, w.prev)
 		}
 		return examined < replayEvents && size < replayBytes
@@ -426,7 +441,8 @@ func (m *eventMessage) append(data []byte) []byte {
 		if i >= m.first {
 			data = m.encode(data, e, m.prev)
 		}
-		if i++; i == m.next {
+		i++
+		if i == m.next {
 			break
 		}
 	}
@@ -446,14 +462,17 @@ func (ws *watchStream) split(w *oneWatch, encode encoder, events iter.Seq[*kv.Ev
 			encode:        encode,
 		}
 	}
+
 	m := message(0)
 	for e := range events {
 		size := encodedSize(e, w.prev)
 		if w.fragment && m.next > m.first && m.size+size >= maxRequest {
 			m.Fragment = true
-			messages, m = append(messages, m), message(m.next)
+			messages = append(messages, m)
+			m = message(m.next)
 		}
-		m.next, m.size = m.next+1, m.size+size
+		m.next++
+		m.size += size
 	}
 	if m.next > m.first {
 		messages = append(messages, m)
@@ -500,17 +519,20 @@ func (ws *watchStream) sendPosition(w *oneWatch) {
 // the watches are at different revisions, each gets its own message: clients resume after the revision in the last
 // message, so sending only the lowest revision would make them receive events twice.
 func (ws *watchStream) sendProgress() {
-	least, most := int64(math.MaxInt64), int64(0)
+	least := int64(math.MaxInt64)
+	most := int64(0)
 	for _, w := range ws.mu.watches {
 		more := true
 		for range 3 { // a new watch first reads the history, and then its queue
 			more = more && ws.sendNext(w)
 		}
-		if more || !w.started() || ws.mu.watches[w.id] != w {
+		if more || !w.started() || !ws.isOpen(w) {
 			return // the client will repeat the request
 		}
-		least, most = min(least, w.cursor.Delivered()), max(most, w.cursor.Delivered())
+		least = min(least, w.cursor.Delivered())
+		most = max(most, w.cursor.Delivered())
 	}
+
 	if least == most {
 		ws.send(&pb.WatchResponse{Header: ws.s.header(least), WatchId: noWatch})
 		return
@@ -526,8 +548,11 @@ func (ws *watchStream) sendIdleProgress() {
 	ws.mu.Lock()
 	defer ws.mu.Unlock()
 	for _, w := range ws.mu.watches {
-		if w.progress && w.quiet && w.cursor.Following() && !ws.sendNext(w) && w.started() && ws.mu.watches[w.id] == w {
-			ws.sendPosition(w)
+		if w.progress && w.quiet && w.cursor.Following() {
+			more := ws.sendNext(w) // this may end the watch
+			if !more && w.started() && ws.isOpen(w) {
+				ws.sendPosition(w)
+			}
 		}
 		w.quiet = true
 	}

@@ -455,8 +455,8 @@ var mutants = []mutant{
 	{
 		name:   "a watch that has not begun gets progress notifications",
 		file:   "internal/frontend/etcdapi/watch.go",
-		before: "!ws.sendNext(w) && w.started() &&",
-		after:  "!ws.sendNext(w) &&",
+		before: "!more && w.started() &&",
+		after:  "!more &&",
 		test:   "TestIdleProgress",
 	},
 }
