@@ -147,8 +147,8 @@ var mutants = []mutant{
 	{
 		name:   "a backup replaces an older one before its content is on disk",
 		file:   "internal/frontend/backup/file.go",
-		before: "f.Sync(), storage.EvictPageCache(f)",
-		after:  "storage.EvictPageCache(f)",
+		before: "err := f.Sync()",
+		after:  "err := error(nil)",
 		test:   "TestCrashImages",
 	},
 
@@ -456,8 +456,8 @@ var mutants = []mutant{
 	{
 		name:   "a watch that has not begun gets progress notifications",
 		file:   "internal/frontend/etcdapi/watch.go",
-		before: "!ws.sendNext(w) && w.started() &&",
-		after:  "!ws.sendNext(w) &&",
+		before: "!more && w.started() &&",
+		after:  "!more &&",
 		test:   "TestIdleProgress",
 	},
 }
