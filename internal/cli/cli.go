@@ -197,7 +197,9 @@ func etcdCommand() *cobra.Command {
 
 The member opens only the ports that these settings specify. It logs the settings that it ignores, and does not
 start if it cannot honor one that affects security or data. Use PONTOON_* variables for features that etcd lacks,
-such as PONTOON_INITIAL_DATA, or PONTOON_LISTEN_CLIENT for the HTTP API. See docs/etcd.md for all settings.`,
+such as PONTOON_INITIAL_DATA, or PONTOON_LISTEN_CLIENT for the HTTP API. See docs/etcd.md for details.
+
+` + config.EtcdHelp(),
 		Example: "  pontoon etcd --listen-client-urls http://127.0.0.1:2379 --data-dir data",
 		RunE: runE(func(c *cobra.Command) error { // installers parse the first line
 			_, err := fmt.Fprintf(c.OutOrStdout(), "etcd Version: %s\nPontoon Version: %s\nGo Version: %s\n",

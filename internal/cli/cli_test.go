@@ -87,6 +87,7 @@ func TestCommands(t *testing.T) {
 		{"-version", 0, "pontoon 1.2.3 ", ""},
 		{"help flags", 0, "\n      --data-dir ", ""},
 		{"help", 0, "\n  pontoon put          write a key", ""},
+		{"help etcd", 0, "\n  --wal-dir path ", ""},
 		{"help bench", 0, "\n      --endpoints ", ""},
 		{"bench --help", 0, "\n      --endpoints ", ""},
 		{"bench -op nix", 2, "", "--op"},

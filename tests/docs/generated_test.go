@@ -21,6 +21,12 @@ func TestGeneratedFlags(t *testing.T) {
 	harness.CheckGenerated(t, "../../docs/flags.gen.md", generatedNote+"# Flags\n\n```\n"+config.FlagsHelp()+"```\n")
 }
 
+func TestGeneratedEtcdSettings(t *testing.T) {
+	harness.CheckGenerated(t, "../../docs/etcd-settings.gen.md", generatedNote+"# etcd's settings\n\n"+
+		"[`pontoon etcd`](etcd.md#etcds-settings) accepts these settings of etcd 3.4 to 3.7.\n\n"+
+		"```\n"+config.EtcdHelp()+"```\n")
+}
+
 func TestGeneratedErrors(t *testing.T) {
 	var rows []string
 	for _, err := range errs.All() {

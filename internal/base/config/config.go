@@ -4,6 +4,7 @@
 //	config.go       Config, its flags, and their validation
 //	addresses.go    where the member listens, and which URLs it advertises
 //	etcd.go         etcd's flags, variables and configuration file, for pontoon etcd
+//	etcdtable.go    which of etcd's settings are translated, ignored or refused
 //	credentials.go  the flags for secrets, certificates and the audit log
 //	values.go       types of flag values
 //	flags.go        parsing and error messages, which the client commands use as well

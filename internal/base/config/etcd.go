@@ -19,30 +19,10 @@ import (
 	"pontoon/internal/base/membership"
 )
 
-// This file translates etcd's settings into Pontoon's flags. Each setting is translated, ignored or refused. It is
-// refused if ignoring it would make the member less secure than its operator expects, or start it with the wrong data.
+// This file translates etcd's settings into Pontoon's flags. etcdTable says which are translated, ignored or refused.
 
 // ErrVersion is returned by Parse if etcd's command line asks for the version.
 var ErrVersion = errors.New("the version was requested")
-
-// The names of etcd's settings, from version 3.4 to 3.7.
-var (
-	etcdTranslated = regexp.MustCompile(`^(name|data-dir|config-file|listen-(client|client-http|peer|metrics)-urls|` +
-		`advertise-client-urls|initial-(advertise-peer-urls|cluster|cluster-state|cluster-token)|` +
-		`(peer-)?(cert-file|key-file|trusted-ca-file|client-cert-auth)|cipher-suites|tls-min-version|host-whitelist|` +
-		`quota-backend-bytes|heartbeat-interval|election-timeout|log-level|log-format|auth-token)$`)
-	etcdRefused = regexp.MustCompile(`^((peer-)?auto-tls|(client|peer)-(crl-file|cert-allowed-.*)|peer-client-(cert|key)-file|` +
-		`auth-token-ttl|wal-dir|force-new-cluster|proxy|discovery(-srv|-token|-endpoints)?)$`)
-	etcdIgnored = regexp.MustCompile(`^((experimental|auto-compaction|backend|bootstrap|compact|compaction|corrupt|discovery|` +
-		`distributed-tracing|downgrade|enable|grpc-keepalive|log|max|proxy|raft|snapshot|socket|warning|watch)-.*|` +
-		`bcrypt-cost|client-(cert|key)-file|cors|debug|feature-gates|initial-election-tick-advance|logger|memory-mlock|metrics|` +
-		`peer-skip-client-san-verification|pre-vote|self-signed-cert-validity|strict-reconfig-check|tls-max-version|` +
-		`unsafe-no-fsync|v2-deprecation)$`)
-)
-
-func isEtcdSetting(name string) bool {
-	return etcdTranslated.MatchString(name) || etcdRefused.MatchString(name) || etcdIgnored.MatchString(name)
-}
 
 // etcdSettings are the values of etcd's settings, by flag name.
 type etcdSettings map[string]string
@@ -50,20 +30,25 @@ type etcdSettings map[string]string
 // parseEtcd is Parse for etcd's settings. Pontoon's variables apply to everything that those settings leave unset.
 func parseEtcd(args, environ []string) (Config, error) {
 	c := Default()
-	c.AsEtcd, c.PeerFlag = true, "--listen-peer-urls"
+	c.AsEtcd = true
+	c.PeerFlag = "--listen-peer-urls"
+
 	s, err := readEtcdSettings(args, environ)
 	if errors.Is(err, ErrHelp) || errors.Is(err, ErrVersion) {
 		return c, err
 	}
-	var flags []string
-	if err == nil {
-		flags, err = s.translate(&c)
-	}
 	if err != nil {
-		return c, usageError("%v (see pontoon help etcd)", err)
+		return c, etcdUsageError(err)
+	}
+
+	flags, err := s.translate(&c)
+	if err != nil {
+		return c, etcdUsageError(err)
 	}
 	return c.parse(flags, environ)
 }
+
+func etcdUsageError(err error) error { return usageError("%v (see pontoon help etcd)", err) }
 
 // readEtcdSettings returns the flags and variables or, as in etcd, only the configuration file if there is one.
 func readEtcdSettings(args, environ []string) (etcdSettings, error) {
@@ -116,14 +101,15 @@ func etcdFlagName(variable string) string {
 
 // readEtcdFile reads a configuration file in YAML or JSON.
 func readEtcdFile(path string) (etcdSettings, error) {
-	var file map[string]any
 	text, err := os.ReadFile(path)
-	if err == nil {
-		err = yaml.Unmarshal(text, &file)
-	}
 	if err != nil {
 		return nil, fmt.Errorf("--config-file: %w", err)
 	}
+	var file map[string]any
+	if err := yaml.Unmarshal(text, &file); err != nil {
+		return nil, fmt.Errorf("--config-file: %w", err)
+	}
+
 	s := etcdSettings{}
 	inSections := etcdSettings{}
 	for name, value := range file { // order: the result is a map
@@ -134,7 +120,11 @@ func readEtcdFile(path string) (etcdSettings, error) {
 		}
 		for field, value := range section { // order: the result is a map
 			flag := etcdFlagInSection(name, strings.ToLower(field))
-			if inSections[flag] = yamlText(value); strings.HasSuffix(name, "-security") && !isEtcdSetting(flag) && inSections.isSet(flag) {
+			inSections[flag] = yamlText(value)
+
+			// As in etcd, a file may contain unknown keys. But one that may be meant to protect the member is an error.
+			affectsSecurity := strings.HasSuffix(name, "-security") && inSections.isSet(flag)
+			if affectsSecurity && !isEtcdSetting(flag) {
 				return nil, fmt.Errorf("--config-file: unknown setting %s in %s", field, name)
 			}
 		}
@@ -174,6 +164,12 @@ func yamlText(value any) string {
 	return fmt.Sprint(value)
 }
 
+// value returns the value of a setting, or its default if it is empty.
+func (s etcdSettings) value(name string) string {
+	setting, _ := findEtcdSetting(name)
+	return cmp.Or(s[name], setting.defaultValue)
+}
+
 // isSet reports whether a setting has a value that does not disable it.
 func (s etcdSettings) isSet(name string) bool {
 	return !slices.Contains([]string{"", "0", "f", "false", "no", "off"}, strings.ToLower(s[name]))
@@ -181,27 +177,27 @@ func (s etcdSettings) isSet(name string) bool {
 
 // translate returns Pontoon's flags. It stores the settings that have no flag, and its warnings, in c.
 func (s etcdSettings) translate(c *Config) ([]string, error) {
-	c.Name = cmp.Or(s["name"], "default")
-	flags := map[string]string{
-		"data-dir":      cmp.Or(s["data-dir"], c.Name+".etcd"),
-		"cluster-token": cmp.Or(s["initial-cluster-token"], "etcd-cluster"),
-		"log-format":    s["log-format"],
-		"log-level":     s["log-level"],
-	}
-	if slices.Contains([]string{"dpanic", "panic", "fatal"}, s["log-level"]) {
-		flags["log-level"] = "error"
-	}
-	if hosts := s["host-whitelist"]; !strings.Contains(hosts, "*") {
-		flags["allowed-hosts"] = regexp.MustCompile(`:[0-9]+(,|$)`).ReplaceAllString(hosts, "$1") // without ports
-	}
-	if quota, err := strconv.ParseInt(cmp.Or(s["quota-backend-bytes"], "0"), 0, 64); err != nil {
-		return nil, errors.New("--quota-backend-bytes must be a number of bytes")
-	} else if quota > 0 {
-		flags["max-data-bytes"] = fmt.Sprint(max(quota, 1<<20))
-	}
-	if err := cmp.Or(s.checkSupport(c), s.cluster(c, flags), s.clientPorts(c, flags), s.timing(flags), s.tlsOptions(c)); err != nil {
+	c.Name = s.value("name")
+	flags := map[string]string{}
+	if err := s.general(c, flags); err != nil {
 		return nil, err
 	}
+	if err := s.checkSupport(c); err != nil {
+		return nil, err
+	}
+	if err := s.cluster(c, flags); err != nil {
+		return nil, err
+	}
+	if err := s.clientPorts(c, flags); err != nil {
+		return nil, err
+	}
+	if err := s.timing(flags); err != nil {
+		return nil, err
+	}
+	if err := s.tlsOptions(c); err != nil {
+		return nil, err
+	}
+
 	var args []string
 	for _, name := range slices.Sorted(maps.Keys(flags)) {
 		if flags[name] != "" {
@@ -211,35 +207,73 @@ func (s etcdSettings) translate(c *Config) ([]string, error) {
 	return args, nil
 }
 
+// portInList matches the ports in a list of hosts.
+var portInList = regexp.MustCompile(`:[0-9]+(,|$)`)
+
+// general translates the settings that each correspond to one flag.
+func (s etcdSettings) general(c *Config, flags map[string]string) error {
+	flags["data-dir"] = cmp.Or(s["data-dir"], c.Name+".etcd")
+	flags["cluster-token"] = s.value("initial-cluster-token")
+	flags["log-format"] = s["log-format"]
+
+	switch level := s["log-level"]; level {
+	case "dpanic", "panic", "fatal":
+		flags["log-level"] = "error"
+	default:
+		flags["log-level"] = level
+	}
+
+	if hosts := s.value("host-whitelist"); !strings.Contains(hosts, "*") {
+		flags["allowed-hosts"] = portInList.ReplaceAllString(hosts, "$1")
+	}
+
+	quota, err := strconv.ParseInt(s.value("quota-backend-bytes"), 0, 64)
+	if err != nil {
+		return errors.New("--quota-backend-bytes must be a number of bytes")
+	}
+	if quota > 0 {
+		flags["max-data-bytes"] = fmt.Sprint(max(quota, 1<<20))
+	}
+	return nil
+}
+
 // checkSupport returns an error for the settings that must not be ignored, and adds a warning about ignored ones.
 func (s etcdSettings) checkSupport(c *Config) error {
-	var refused, ignored []string
+	var refusedFlags, ignoredFlags []string
 	for _, name := range slices.Sorted(maps.Keys(s)) {
+		setting, known := findEtcdSetting(name) // only a configuration file can have unknown names
 		switch {
-		case name == "auth-token" && s.isSet(name) && s[name] != "simple", etcdRefused.MatchString(name) && s.isSet(name):
-			refused = append(refused, "--"+name)
-		case !etcdTranslated.MatchString(name) && !etcdRefused.MatchString(name):
-			ignored = append(ignored, "--"+name)
+		case !known, setting.treatment == ignored:
+			ignoredFlags = append(ignoredFlags, "--"+name)
+		case setting.treatment == refused && s.isSet(name) && s[name] != setting.defaultValue:
+			refusedFlags = append(refusedFlags, "--"+name)
 		}
 	}
-	if len(refused) > 0 {
+
+	if len(refusedFlags) > 0 {
 		return fmt.Errorf("cannot honor %s; settings that affect security or data are never ignored, so remove them "+
-			"if you do not need them", strings.Join(refused, ", "))
+			"if you do not need them", strings.Join(refusedFlags, ", "))
 	}
-	if len(ignored) > 0 {
-		c.Warnings = append(c.Warnings, "these etcd settings are ignored: "+strings.Join(ignored, ", "))
+	if len(ignoredFlags) > 0 {
+		c.Warnings = append(c.Warnings, "these etcd settings are ignored: "+strings.Join(ignoredFlags, ", "))
 	}
 	return nil
 }
 
 var etcdURL = regexp.MustCompile(`^https?://[^/]*:[0-9]+$`)
 
-// urls returns the URLs of a setting, or those in fallback if it has none.
-func (s etcdSettings) urls(name, fallback string) (all []string, _ error) {
-	for _, u := range splitList(cmp.Or(strings.Trim(s[name], ", "), fallback)) {
-		if u = strings.TrimSuffix(u, "/"); !etcdURL.MatchString(u) {
+// urls returns the distinct URLs of a setting, or its default if it has none.
+func (s etcdSettings) urls(name string) ([]string, error) {
+	setting, _ := findEtcdSetting(name)
+	list := cmp.Or(strings.Trim(s[name], ", "), setting.defaultValue)
+
+	var all []string
+	for _, u := range splitList(list) {
+		u = strings.TrimSuffix(u, "/")
+		if !etcdURL.MatchString(u) {
 			return nil, fmt.Errorf("--%s: %q is not http://host:port or https://host:port", name, u)
-		} else if !slices.Contains(all, u) {
+		}
+		if !slices.Contains(all, u) {
 			all = append(all, u)
 		}
 	}
@@ -251,10 +285,11 @@ func isHTTPS(url string) bool { return strings.HasPrefix(url, "https:") }
 // cluster translates the members and the peer port. A member has one peer URL. Its ID in a new cluster is its position
 // among the sorted names; package join looks up the IDs in an existing cluster.
 func (s etcdSettings) cluster(c *Config, flags map[string]string) error {
-	own, err := s.urls("initial-advertise-peer-urls", "http://localhost:2380")
+	own, err := s.urls("initial-advertise-peer-urls")
 	if err != nil {
 		return err
 	}
+
 	byName := map[string]string{}
 	for _, entry := range splitList(cmp.Or(s["initial-cluster"], c.Name+"="+own[0])) {
 		name, url, _ := strings.Cut(entry, "=")
@@ -263,14 +298,17 @@ func (s etcdSettings) cluster(c *Config, flags map[string]string) error {
 		}
 		byName[name] = cmp.Or(byName[name], url)
 	}
-	names, urls := slices.Sorted(maps.Keys(byName)), []string{}
+	names := slices.Sorted(maps.Keys(byName))
+	var urls []string
 	for _, name := range names {
 		urls = append(urls, byName[name])
 	}
-	self, state := slices.Index(names, c.Name), cmp.Or(s["initial-cluster-state"], "new")
+
+	self := slices.Index(names, c.Name)
 	if self < 0 { // it may have been renamed
 		self = slices.Index(urls, own[0])
 	}
+	state := s.value("initial-cluster-state")
 	switch {
 	case self < 0:
 		return fmt.Errorf("--initial-cluster does not contain this member, whose --name is %s", c.Name)
@@ -279,7 +317,9 @@ func (s etcdSettings) cluster(c *Config, flags map[string]string) error {
 	case slices.ContainsFunc(urls, func(u string) bool { return isHTTPS(u) != isHTTPS(urls[0]) }):
 		return errors.New("--initial-cluster cannot mix http and https URLs")
 	}
-	flags["id"], flags["cluster"] = strconv.Itoa(self+1), strings.Join(urls, ",")
+
+	flags["id"] = strconv.Itoa(self + 1)
+	flags["cluster"] = strings.Join(urls, ",")
 	c.HasPeerURL = s["initial-advertise-peer-urls"] != "" || s["initial-cluster"] != ""
 	flags["join"] = strconv.FormatBool(state == "existing")
 	return s.peerPort(c, flags, urls[self])
@@ -287,7 +327,7 @@ func (s etcdSettings) cluster(c *Config, flags map[string]string) error {
 
 // peerPort selects the listen address that corresponds to own, this member's peer URL.
 func (s etcdSettings) peerPort(c *Config, flags map[string]string, own string) error {
-	all, err := s.urls("listen-peer-urls", "http://localhost:2380")
+	all, err := s.urls("listen-peer-urls")
 	if err != nil {
 		return err
 	}
@@ -302,35 +342,54 @@ func (s etcdSettings) peerPort(c *Config, flags map[string]string, own string) e
 	if isHTTPS(own) && !isHTTPS(all[i]) {
 		return fmt.Errorf("--listen-peer-urls must have an https URL, because the peer URL is %s", own)
 	}
-	if _, flags["listen-peer"], _ = strings.Cut(all[i], "://"); isHTTPS(all[i]) && s["peer-trusted-ca-file"] == "" {
+	if isHTTPS(all[i]) && s["peer-trusted-ca-file"] == "" {
 		return errors.New("https for peers requires --peer-trusted-ca-file, because members always verify each other")
 	}
+
+	_, flags["listen-peer"], _ = strings.Cut(all[i], "://")
 	return s.certificate(c, flags, "peer-", all[i:i+1])
 }
 
 // clientPorts translates the ports for clients and for metrics.
 func (s etcdSettings) clientPorts(c *Config, flags map[string]string) error {
-	clients, err1 := s.urls("listen-client-urls", "http://localhost:2379")
-	web, err2 := s.urls("listen-client-http-urls", "")
-	health, err3 := s.urls("listen-metrics-urls", "")
-	advertised, err4 := s.urls("advertise-client-urls", "")
-	if err := cmp.Or(err1, err2, err3, err4); err != nil {
+	clients, err := s.urls("listen-client-urls")
+	if err != nil {
 		return err
 	}
+	web, err := s.urls("listen-client-http-urls")
+	if err != nil {
+		return err
+	}
+	health, err := s.urls("listen-metrics-urls")
+	if err != nil {
+		return err
+	}
+	advertised, err := s.urls("advertise-client-urls")
+	if err != nil {
+		return err
+	}
+
 	clients = append(clients, web...)
-	flags["listen-etcd"], flags["listen-health"] = strings.Join(clients, ","), strings.Join(health, ",")
+	flags["listen-etcd"] = strings.Join(clients, ",")
+	flags["listen-health"] = strings.Join(health, ",")
 	flags["advertise-etcd"] = strings.Join(advertised, ",")
-	err := s.certificate(c, flags, "", slices.Concat(clients, health))
+
+	if err := s.certificate(c, flags, "", slices.Concat(clients, health)); err != nil {
+		return err
+	}
 	if s.isSet("client-cert-auth") && flags["cert"] != "" {
 		c.CertAuth = CommonName
 	}
-	return err
+	return nil
 }
 
 // certificate translates the certificate for the ports at urls. prefix is "peer-" or empty.
 func (s etcdSettings) certificate(c *Config, flags map[string]string, prefix string, urls []string) error {
-	cert, key, ca := s[prefix+"cert-file"], s[prefix+"key-file"], s[prefix+"trusted-ca-file"]
+	cert := s[prefix+"cert-file"]
+	key := s[prefix+"key-file"]
+	ca := s[prefix+"trusted-ca-file"]
 	verifies := s.isSet(prefix + "client-cert-auth")
+
 	for _, u := range urls {
 		switch {
 		case !isHTTPS(u):
@@ -342,7 +401,9 @@ func (s etcdSettings) certificate(c *Config, flags map[string]string, prefix str
 		case verifies && ca == "":
 			return fmt.Errorf("--%sclient-cert-auth requires --%[1]strusted-ca-file", prefix)
 		default:
-			flags[prefix+"cert"], flags[prefix+"key"], flags[prefix+"ca"] = cert, key, ca
+			flags[prefix+"cert"] = cert
+			flags[prefix+"key"] = key
+			flags[prefix+"ca"] = ca
 		}
 	}
 	return nil
@@ -350,34 +411,43 @@ func (s etcdSettings) certificate(c *Config, flags map[string]string, prefix str
 
 // timing translates the heartbeat and the election timeout, which are in milliseconds.
 func (s etcdSettings) timing(flags map[string]string) error {
-	if s["heartbeat-interval"]+s["election-timeout"] == "" {
+	if s["heartbeat-interval"] == "" && s["election-timeout"] == "" {
 		return nil
 	}
-	heartbeat, err1 := strconv.ParseUint(cmp.Or(s["heartbeat-interval"], "100"), 10, 31)
-	election, err2 := strconv.ParseUint(cmp.Or(s["election-timeout"], "1000"), 10, 31)
+	heartbeat, err1 := strconv.ParseUint(s.value("heartbeat-interval"), 10, 31)
+	election, err2 := strconv.ParseUint(s.value("election-timeout"), 10, 31)
 	if err1 != nil || err2 != nil {
 		return errors.New("--heartbeat-interval and --election-timeout must be whole numbers of milliseconds")
 	}
+
 	heartbeat = max(heartbeat, 10, (election+99)/100) // an election takes at most 100 ticks
-	flags["heartbeat"], flags["election-ticks"] = fmt.Sprint(heartbeat, "ms"), fmt.Sprint(max(election/heartbeat, 3))
+	flags["heartbeat"] = fmt.Sprint(heartbeat, "ms")
+	flags["election-ticks"] = fmt.Sprint(max(election/heartbeat, 3))
 	return nil
 }
 
 // tlsOptions translates the restrictions on TLS. Peers always use TLS 1.3, which satisfies all of them.
 func (s etcdSettings) tlsOptions(c *Config) (err error) {
-	if c.MinTLS, err = tlsutil.GetTLSVersion(s["tls-min-version"]); err != nil {
+	c.MinTLS, err = tlsutil.GetTLSVersion(s["tls-min-version"])
+	if err != nil {
 		return fmt.Errorf("--tls-min-version: %w", err)
 	}
-	if names := splitList(s["cipher-suites"]); len(names) > 0 && c.MinTLS != tls.VersionTLS13 {
-		if c.CipherSuites, err = tlsutil.GetCipherSuites(names); err != nil {
-			return fmt.Errorf("--cipher-suites: %w", err)
-		}
+
+	names := splitList(s["cipher-suites"])
+	if len(names) == 0 || c.MinTLS == tls.VersionTLS13 { // the cipher suites of TLS 1.3 are not configurable
+		return nil
+	}
+	c.CipherSuites, err = tlsutil.GetCipherSuites(names)
+	if err != nil {
+		return fmt.Errorf("--cipher-suites: %w", err)
 	}
 	return nil
 }
 
 var etcdFlagNames = strings.NewReplacer(
-	"without --join", "with --initial-cluster-state=new", "--cluster", "--initial-cluster", "--initial-data", "PONTOON_INITIAL_DATA",
+	"without --join", "with --initial-cluster-state=new",
+	"--cluster", "--initial-cluster",
+	"--initial-data", "PONTOON_INITIAL_DATA",
 )
 
 // WithFlagNames returns a message about joining a cluster, with the names of the settings that the operator has used.

@@ -98,6 +98,28 @@ func TestEtcdSettings(t *testing.T) {
 	}
 }
 
+func TestEtcdTable(t *testing.T) {
+	seen := map[string]bool{}
+	for _, setting := range etcdTable {
+		if seen[setting.name] || setting.reason == "" {
+			t.Errorf("%s is listed twice, or has no reason", setting.name)
+		}
+		seen[setting.name] = true
+
+		flag := "--" + strings.Replace(setting.name, "*", "anything", 1)
+		c, err := parseAsEtcd(flag + "=1")
+		isIgnored := slices.Contains(c.Warnings, "these etcd settings are ignored: "+flag)
+		isRefused := err != nil && strings.Contains(err.Error(), "cannot honor "+flag)
+		if isIgnored != (setting.treatment == ignored) || isRefused != (setting.treatment == refused) {
+			t.Errorf("%s: warnings %q, error %v", flag, c.Warnings, err)
+		}
+
+		if _, err := parseAsEtcd(flag + "=" + setting.defaultValue); err != nil {
+			t.Errorf("%s with its default: %v", flag, err)
+		}
+	}
+}
+
 func TestEtcdLeniency(t *testing.T) {
 	c, err := parseAsEtcd("--name new --initial-cluster default=http://localhost:2380 --quota-backend-bytes=-1 --log-level dpanic "+
 		"--listen-client-urls http://a:1,http://a:1/ --host-whitelist a:1,b --initial-cluster-state existing", "PONTOON_INITIAL_DATA=f")
@@ -113,6 +135,8 @@ func TestEtcdRefusals(t *testing.T) {
 	const https = "--listen-client-urls=https://127.0.0.1:2379 --cert-file=c --key-file=k "
 	for args, want := range map[string]string{
 		"--client-cert-auht":                                                  "unknown flag --client-cert-auht",
+		"--max-foo=1":                                                         "unknown flag --max-foo",
+		"--peer-cert-allowed-nc=etcd":                                         "unknown flag --peer-cert-allowed-nc",
 		"grpc-proxy start":                                                    "unexpected argument",
 		"--auto-tls --wal-dir=/wal":                                           "cannot honor --auto-tls, --wal-dir",
 		"--peer-cert-allowed-cn=etcd":                                         "cannot honor",
