@@ -41,14 +41,9 @@ func (e *Entry) StreamJSON(dst []byte, spill func([]byte) []byte) []byte {
 	if e.Value != nil {
 		dst = streamBytes(append(dst, ','), "value", e.Value, spill)
 	}
-	for _, f := range [...]struct {
-		name  string
-		value int64
-	}{{`,"create_revision":`, e.CreateRevision}, {`,"mod_revision":`, e.ModRevision}, {`,"version":`, e.Version}} {
-		if f.value != 0 {
-			dst = strconv.AppendInt(append(dst, f.name...), f.value, 10)
-		}
-	}
+	dst = appendNonZero(dst, `,"create_revision":`, e.CreateRevision)
+	dst = appendNonZero(dst, `,"mod_revision":`, e.ModRevision)
+	dst = appendNonZero(dst, `,"version":`, e.Version)
 	if e.Lease != 0 {
 		dst = strconv.AppendInt(append(dst, `,"lease":"`...), e.Lease, 10)
 		dst = append(dst, '"')
@@ -59,15 +54,27 @@ func (e *Entry) StreamJSON(dst []byte, spill func([]byte) []byte) []byte {
 		dst = append(dst, '"')
 	}
 	if e.TTL != 0 {
-		dst = append(append(append(dst, `,"ttl":"`...), e.TTL.String()...), '"')
+		dst = append(dst, `,"ttl":"`...)
+		dst = append(dst, e.TTL.String()...)
+		dst = append(dst, '"')
 	}
 	if e.Deleted {
 		dst = append(dst, `,"deleted":true`...)
 	}
 	if !e.Time.IsZero() {
-		dst = append(e.Time.UTC().AppendFormat(append(dst, `,"time":"`...), time.RFC3339), '"')
+		dst = append(dst, `,"time":"`...)
+		dst = e.Time.UTC().AppendFormat(dst, time.RFC3339)
+		dst = append(dst, '"')
 	}
 	return append(dst, '}')
+}
+
+// appendNonZero appends prefix and n, unless n is zero.
+func appendNonZero(dst []byte, prefix string, n int64) []byte {
+	if n == 0 {
+		return dst
+	}
+	return strconv.AppendInt(append(dst, prefix...), n, 10)
 }
 
 // spillEvery is the number of bytes that streamBytes encodes at a time. It is a multiple of 3, so
@@ -148,6 +155,7 @@ func (e *Entry) UnmarshalJSON(data []byte) (err error) {
 	if err := json.Unmarshal(data, &raw); err != nil {
 		return err
 	}
+
 	*e = Entry{
 		Key:            string(raw.KeyB64),
 		Value:          raw.ValueB64,
@@ -168,10 +176,12 @@ func (e *Entry) UnmarshalJSON(data []byte) (err error) {
 	if raw.Value != nil {
 		e.Value = []byte(*raw.Value)
 	}
+
 	if raw.Lease < 0 {
 		return fmt.Errorf("api: invalid lease ID %d", raw.Lease)
 	}
-	if e.TTL, err = time.ParseDuration(cmp.Or(raw.TTL, "0s")); err != nil {
+	e.TTL, err = time.ParseDuration(cmp.Or(raw.TTL, "0s"))
+	if err != nil {
 		return fmt.Errorf("api: invalid TTL of an entry: %w", err)
 	}
 	return nil

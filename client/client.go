@@ -74,33 +74,52 @@ func New(o Options) (*Client, error) {
 	if err := c.readFiles(); err != nil {
 		return nil, fmt.Errorf("pontoon client: %w", err)
 	}
+
 	scheme := "http://"
 	if o.SecretFile != "" || o.CAFile != "" || o.TLS != nil {
 		scheme = "https://"
 	}
 	for _, endpoint := range o.Endpoints {
-		endpoint = strings.TrimSpace(endpoint)
-		hasScheme := strings.Contains(endpoint, "://") // a URL, whose port can be omitted
-		if !hasScheme {
-			endpoint = scheme + endpoint
+		u, err := parseEndpoint(endpoint, scheme, o.SecretFile != "")
+		if err != nil {
+			return nil, fmt.Errorf("pontoon client: %w", err)
 		}
-		u, err := url.Parse(endpoint)
-		valid := err == nil && (u.Scheme == "http" || u.Scheme == "https") && u.Host != "" &&
-			(hasScheme || u.Port() != "") && strings.Trim(u.Path, "/") == ""
-		if !valid {
-			return nil, fmt.Errorf("pontoon client: invalid endpoint %q: it must have the form HOST:PORT", endpoint)
-		}
-		if o.SecretFile != "" && u.Scheme == "http" {
-			return nil, fmt.Errorf("pontoon client: %s would send credentials in clear text: use https", endpoint)
-		}
-		c.endpoints = append(c.endpoints, u.Scheme+"://"+u.Host)
+		c.endpoints = append(c.endpoints, u)
 	}
 	return c, nil
 }
 
+// parseEndpoint returns the URL of an endpoint, without a path. scheme is used if the endpoint has none.
+func parseEndpoint(endpoint, scheme string, needsTLS bool) (string, error) {
+	endpoint = strings.TrimSpace(endpoint)
+	hasScheme := strings.Contains(endpoint, "://")
+	if !hasScheme {
+		endpoint = scheme + endpoint
+	}
+
+	u, err := url.Parse(endpoint)
+	if err != nil || !isValidEndpoint(u, hasScheme) {
+		return "", fmt.Errorf("invalid endpoint %q: it must have the form HOST:PORT", endpoint)
+	}
+	if needsTLS && u.Scheme == "http" {
+		return "", fmt.Errorf("%s would send credentials in clear text: use https", endpoint)
+	}
+	return u.Scheme + "://" + u.Host, nil
+}
+
+// isValidEndpoint reports whether u is the address of a member. Only an endpoint with a scheme may omit the port.
+func isValidEndpoint(u *url.URL, hasScheme bool) bool {
+	isHTTP := u.Scheme == "http" || u.Scheme == "https"
+	knowsPort := hasScheme || u.Port() != ""
+	hasPath := strings.Trim(u.Path, "/") != ""
+	return isHTTP && u.Host != "" && knowsPort && !hasPath
+}
+
 // readFiles updates c.credentials if the files in the options have changed.
 func (c *Client) readFiles() (err error) {
-	o, next, old := &c.options, &credentials{token: c.options.Token}, c.credentials.Load()
+	o := &c.options
+	next := &credentials{token: c.options.Token}
+	old := c.credentials.Load()
 	if o.SecretFile != "" {
 		if next.secrets, err = secret.Read(o.SecretFile); err != nil {
 			return err
@@ -115,6 +134,7 @@ func (c *Client) readFiles() (err error) {
 	if old != nil && slices.Equal(old.secrets, next.secrets) && bytes.Equal(old.ca, next.ca) {
 		return nil
 	}
+
 	config := o.TLS
 	if o.CAFile != "" || next.secrets != nil {
 		if config, err = secret.Trust(o.TLS, next.ca, next.secrets); err != nil {
@@ -128,7 +148,9 @@ func (c *Client) readFiles() (err error) {
 		MaxIdleConnsPerHost: 64,
 		IdleConnTimeout:     time.Minute,
 	}
-	if c.credentials.CompareAndSwap(old, next) && old != nil {
+
+	swapped := c.credentials.CompareAndSwap(old, next)
+	if swapped && old != nil {
 		old.transport.(*http.Transport).CloseIdleConnections()
 	}
 	return nil
@@ -158,7 +180,8 @@ func (c *Client) Do(ctx context.Context, method, target string, in, out any) err
 	stream, isStream := in.(io.Reader)
 	switch {
 	case isStream:
-		r.stream, r.repeatable = stream, false
+		r.stream = stream
+		r.repeatable = false
 	case in != nil:
 		body, err := json.Marshal(in)
 		if err != nil {
@@ -166,6 +189,7 @@ func (c *Client) Do(ctx context.Context, method, target string, in, out any) err
 		}
 		r.body = body
 	}
+
 	if !isStream && method != http.MethodGet && method != http.MethodHead {
 		for _, takes := range []string{"/v1/kv", "/v1/txn", "/v1/undo", "/v1/leases"} {
 			if strings.HasPrefix(path, takes) {

@@ -162,7 +162,8 @@ func (c *Client) List(ctx context.Context, keys Range, o *ListOptions) (list api
 	}
 	q := o.query()
 	if keys.Key != "" {
-		keys.Start, keys.End = keys.Key, keys.Key+"\x00"
+		keys.Start = keys.Key
+		keys.End = keys.Key + "\x00"
 	}
 	option(q, "prefix", keys.Prefix, keys.Prefix != "")
 	option(q, "start", keys.Start, keys.Start != "")
@@ -173,7 +174,10 @@ func (c *Client) List(ctx context.Context, keys Range, o *ListOptions) (list api
 	option(q, "keys", "true", o.KeysOnly)
 	option(q, "count", "true", o.CountOnly)
 	option(q, "delimiter", o.Delimiter, o.Delimiter != "")
-	list.Items, list.Prefixes = []api.Entry{}, []string{} // not nil, which would become null in JSON
+
+	// These are not nil, which would become null in JSON.
+	list.Items = []api.Entry{}
+	list.Prefixes = []string{}
 	for {
 		var page api.List
 		if err := c.Do(ctx, http.MethodGet, "/v1/kv?"+q.Encode(), nil, &page); err != nil {
@@ -182,7 +186,8 @@ func (c *Client) List(ctx context.Context, keys Range, o *ListOptions) (list api
 		page.Items = append(list.Items, page.Items...)
 		page.Prefixes = append(list.Prefixes, page.Prefixes...)
 		page.PrefixesB64 = append(list.PrefixesB64, page.PrefixesB64...)
-		if list = page; o.Limit != 0 || page.Next == "" {
+		list = page
+		if o.Limit != 0 || page.Next == "" {
 			return list, nil
 		}
 		q.Set("after", page.Next)

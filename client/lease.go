@@ -55,6 +55,7 @@ func (c *Client) createLease(ctx context.Context, r *request, ttl time.Duration)
 		}
 		return decode(&made)(h, body)
 	}
+
 	err := c.send(ctx, r)
 	if e, _ := errors.AsType[*Error](err); e != nil && e.Outcome == api.OutcomeUnknown {
 		// The lease may exist, and would block others for its TTL: get its ID with another attempt,
@@ -68,6 +69,7 @@ func (c *Client) createLease(ctx context.Context, r *request, ttl time.Duration)
 	if err != nil {
 		return nil, 0, err
 	}
+
 	l := &Lease{ID: cmp.Or(made.ID, made.Lease), c: c, ttl: ttl, stopped: make(chan struct{})}
 	l.ctx, l.cancel = context.WithCancelCause(ctx)
 	go l.keepAlive(sent)
@@ -93,6 +95,7 @@ func (l *Lease) keepAlive(sent time.Time) {
 		if l.ctx.Err() != nil {
 			return
 		}
+
 		ctx, cancel := context.WithDeadline(l.ctx, sent.Add(l.ttl-l.ttl/10))
 		sent = time.Now()
 		// There is no Idempotency-Key, because the result of an earlier attempt does not show the

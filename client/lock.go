@@ -51,8 +51,9 @@ func (c *Client) Lock(ctx context.Context, key string, o *LockOptions) (*Lock, e
 	for waits := false; ; waits = true {
 		lease, revision, err := c.putWithLease(ctx, key, o.Value, &write)
 		if err == nil {
-			lock := &Lock{lease, key, revision}
-			if err = lock.waitForEtcd(o.Try); err == nil {
+			lock := &Lock{Lease: lease, Key: key, Fence: revision}
+			err = lock.waitForEtcd(o.Try)
+			if err == nil {
 				return lock, nil
 			}
 			lost := errors.Is(err, errKeyGone) || lease.Context().Err() != nil
@@ -62,6 +63,7 @@ func (c *Client) Lock(ctx context.Context, key string, o *LockOptions) (*Lock, e
 			}
 			return nil, err
 		}
+
 		taken, _ := errors.AsType[*Error](err)
 		if errors.Is(err, api.CodePreconditionFailed) && !o.Try {
 			err = c.waitForDelete(ctx, key, taken.CurrentRevision)
@@ -104,10 +106,12 @@ func (l *Lock) waitForEtcd(try bool) error {
 			}
 			return err
 		}
+
 		isOwn := func(e api.Entry) bool { return e.Key == l.Key && e.CreateRevision == l.Fence }
 		if !slices.ContainsFunc(list.Items, isOwn) {
 			return errKeyGone
 		}
+
 		i := slices.IndexFunc(list.Items, func(e api.Entry) bool {
 			return e.CreateRevision < l.Fence && e.Lease != 0 && e.Key == l.Key+strconv.FormatInt(e.Lease, 16)
 		})
@@ -152,8 +156,11 @@ func (l *Lock) Held() Cond { return Cond{Key: l.Key, CreateRevision: l.Fence} }
 // suspended and has not noticed yet that it lost the lock.
 func (l *Lock) Write(ctx context.Context, ops ...Op) error {
 	result, err := l.c.Txn(ctx, Txn{If: []Cond{l.Held()}, Then: ops})
-	if err == nil && !result.Succeeded {
-		err = &Error{
+	if err != nil {
+		return err
+	}
+	if !result.Succeeded {
+		return &Error{
 			Title:   "Lock lost",
 			Detail:  l.Key,
 			Status:  http.StatusPreconditionFailed,
@@ -162,7 +169,7 @@ func (l *Lock) Write(ctx context.Context, ops ...Op) error {
 			Hint:    "stop the work that needs the lock, then acquire it again",
 		}
 	}
-	return err
+	return nil
 }
 
 // Elect takes part in a leader election. It acquires the lock and calls lead. If the lock is lost,
@@ -178,6 +185,7 @@ func (c *Client) Elect(ctx context.Context, key string, o *LockOptions, lead fun
 		if err != nil {
 			return err
 		}
+
 		err = lead(lock.Context(), lock)
 		lost := lock.Context().Err() != nil
 		released := lock.Release()

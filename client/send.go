@@ -78,15 +78,18 @@ func (c *Client) send(ctx context.Context, r *request) error {
 	if !bounded {
 		deadline = start.Add(cmp.Or(c.options.Timeout, 10*time.Second))
 	}
+
 	pause := minRetryDelay
 	unknown := false     // an earlier attempt may have taken effect, or may do so later
 	var lastReply *Error // the latest error response, which is more useful than a later timeout
 	for attempts := 1; ; attempts++ {
-		r.endpoint, r.sentAt = c.current.Load(), time.Now()
+		r.endpoint = c.current.Load()
+		r.sentAt = time.Now()
 		err := c.attempt(ctx, r, deadline)
 		if err == nil {
 			return nil
 		}
+
 		var stopErr error
 		e, _ := errors.AsType[*Error](err)
 		again := r.shouldRetry(e, attempts < len(c.endpoints))
@@ -104,10 +107,12 @@ func (c *Client) send(ctx context.Context, r *request) error {
 				sleep(ctx, min(time.Until(deadline), pause/2+mathrand.N(pause/2)))
 				pause = min(2*pause, maxRetryDelay)
 			}
-			if stopErr = context.Cause(ctx); stopErr == nil && time.Until(deadline) <= r.minTimeout {
+			stopErr = context.Cause(ctx)
+			if stopErr == nil && time.Until(deadline) <= r.minTimeout {
 				stopErr = context.DeadlineExceeded
 			}
 		}
+
 		if e != nil && unknown && !r.isDefinitive(e.Code) {
 			e.Outcome = api.OutcomeUnknown
 		}
@@ -115,7 +120,8 @@ func (c *Client) send(ctx context.Context, r *request) error {
 			lastReply = e
 		}
 		if stopErr != nil && lastReply != nil && lastReply != e {
-			lastReply.Outcome, err = e.Outcome, lastReply
+			lastReply.Outcome = e.Outcome
+			err = lastReply
 		}
 		switch {
 		case stopErr != nil:
@@ -134,10 +140,17 @@ func (c *Client) switchEndpoint(at uint32) { c.current.CompareAndSwap(at, at+1) 
 // shouldRetry reports whether to try another member. others means that some have not been tried
 // yet.
 func (r *request) shouldRetry(e *Error, others bool) bool {
-	if e == nil || e.Outcome == api.OutcomeUnknown && !r.repeatable || e.Status != 0 && r.stream != nil {
+	switch {
+	case e == nil:
+		return false
+	case e.Outcome == api.OutcomeUnknown && !r.repeatable:
+		return false // the request could take effect twice
+	case e.Status != 0 && r.stream != nil:
 		return false // a part of the stream may have been read
+	case e.Status == http.StatusInternalServerError:
+		return others
 	}
-	return isTemporary(e) || e.Status == http.StatusInternalServerError && others
+	return isTemporary(e)
 }
 
 // isTemporary reports whether a retry may succeed without any other action.
@@ -185,23 +198,40 @@ func (c *Client) attempt(ctx context.Context, r *request, deadline time.Time) er
 	defer cancel(nil)
 	timer := time.AfterFunc(timeout, func() { cancel(errNoResponse) })
 	defer timer.Stop()
+
 	var connected atomic.Bool
 	trace := httptrace.ClientTrace{GotConn: func(httptrace.GotConnInfo) { connected.Store(true) }}
 	ctx = httptrace.WithClientTrace(ctx, &trace)
 
-	endpoint, creds := c.endpoints[int(r.endpoint)%len(c.endpoints)], c.credentials.Load()
+	endpoint := c.endpoints[int(r.endpoint)%len(c.endpoints)]
+	creds := c.credentials.Load()
 	err := c.roundTrip(ctx, creds, r, endpoint, timer, timeout)
-	if isTrustError(err) && r.stream == nil && c.readFiles() == nil && c.credentials.Load() != creds {
-		err = c.roundTrip(ctx, c.credentials.Load(), r, endpoint, timer, timeout)
+	if isTrustError(err) && r.stream == nil {
+		// The secret or the CA may have been rotated. The member has not executed the request, so it can be sent again.
+		reloadErr := c.readFiles()
+		if reloadErr == nil && c.credentials.Load() != creds {
+			err = c.roundTrip(ctx, c.credentials.Load(), r, endpoint, timer, timeout)
+		}
 	}
+
 	broken, is := errors.AsType[connectionError](err)
 	if !is {
 		return err
 	}
-	err = broken.error
+	e := noResponseError(ctx, endpoint, broken)
+	if connected.Load() && !r.isRead() {
+		e.Outcome = api.OutcomeUnknown
+	}
+	return e
+}
+
+// noResponseError describes a failed connection. If ctx has ended, its cause is the reason.
+func noResponseError(ctx context.Context, endpoint string, broken connectionError) *Error {
+	err := broken.error
 	if cause := context.Cause(ctx); cause != nil {
 		err = cause
 	}
+
 	e := &Error{
 		Title:   "No response",
 		Detail:  endpoint + ": " + err.Error(),
@@ -213,9 +243,6 @@ func (c *Client) attempt(ctx context.Context, r *request, deadline time.Time) er
 			"or check the member's configuration"
 	} else if isTrustError(broken) {
 		e.Hint = "check that the secret file, or the CA certificate, is the same as that of the members"
-	}
-	if connected.Load() && !r.isRead() {
-		e.Outcome = api.OutcomeUnknown
 	}
 	return e
 }
@@ -249,6 +276,7 @@ func (c *Client) roundTrip(
 		req.Header.Set("Authorization", "Bearer "+creds.token)
 	}
 	maps.Copy(req.Header, r.header)
+
 	stop := func() { timer.Stop() }
 	start := func(d time.Duration) func() { return func() { timer.Reset(d) } }
 	if r.stream != nil {
@@ -257,6 +285,7 @@ func (c *Client) roundTrip(
 		req.Body = io.NopCloser(&timedBody{bytes.NewReader(r.body), stop, start(timeout)})
 		req.ContentLength = int64(len(r.body))
 	}
+
 	resp, err := creds.transport.RoundTrip(req)
 	if err != nil {
 		return connectionError{err}

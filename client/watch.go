@@ -70,7 +70,8 @@ func (c *Client) Watch(ctx context.Context, keys Range, o *WatchOptions) iter.Se
 				w.pause = min(2*w.pause, maxRetryDelay)
 			case err == nil: // ctx has ended, and the next attempt returns its error
 			case errors.Is(err, api.CodeRevisionCompacted) && (o.Initial || o.AllowGaps):
-				w.missing, w.from = max(w.missing, w.from), 0
+				w.missing = max(w.missing, w.from)
+				w.from = 0
 			case ctx.Err() == nil && w.connected && isTemporary(err):
 			default:
 				yield(api.Change{}, err)
@@ -138,7 +139,8 @@ func (w *watch) startsOver() bool { return w.from == 0 && (w.o.Initial || w.miss
 // read returns changes until the stream ends for any reason. w.from is then the next revision to
 // request.
 func (w *watch) read(h http.Header, body io.Reader) error {
-	w.connected, w.initial = true, nil
+	w.connected = true
+	w.initial = nil
 	if w.from == 0 && !w.startsOver() {
 		revision, err := strconv.ParseInt(h.Get("Kv-Revision"), 10, 64)
 		if err != nil {
@@ -146,14 +148,19 @@ func (w *watch) read(h http.Header, body io.Reader) error {
 		}
 		w.from = revision + 1
 	}
-	for lines := json.NewDecoder(body); ; {
+
+	lines := json.NewDecoder(body)
+	for {
 		var change api.Change
 		err := lines.Decode(&change)
-		if _, broken := errors.AsType[connectionError](err); broken || err == io.EOF || err == io.ErrUnexpectedEOF {
+		_, broken := errors.AsType[connectionError](err)
+		if broken || err == io.EOF || err == io.ErrUnexpectedEOF {
 			return nil
-		} else if err != nil {
+		}
+		if err != nil {
 			return err
 		}
+
 		w.pause = minRetryDelay
 		if change.Compacted {
 			return &Error{
@@ -171,13 +178,15 @@ func (w *watch) read(h http.Header, body io.Reader) error {
 			if change.More {
 				continue
 			}
-			change.Events, w.initial = w.initial, nil
+			change.Events = w.initial
+			w.initial = nil
 			if !w.o.Initial {
 				known := func(e api.Event) bool { return e.Entry.ModRevision < w.missing }
 				change.Events = slices.DeleteFunc(change.Events, known)
 			}
 			w.missing = 0
 		}
+
 		w.from = change.Revision + 1
 		if change.Overflow {
 			return nil
@@ -185,7 +194,8 @@ func (w *watch) read(h http.Header, body io.Reader) error {
 		if change.Progress && w.o.Progress == 0 {
 			continue
 		}
-		if w.stopped = !w.yield(change, nil); w.stopped {
+		if !w.yield(change, nil) {
+			w.stopped = true
 			return nil
 		}
 	}
