@@ -45,7 +45,9 @@ func (c *Config) ClientPorts() int {
 func (c *Config) endpoints(list, flag, etcdFlag string, secure bool) (all []Endpoint) {
 	for _, addr := range splitList(list) {
 		if scheme, rest, isURL := strings.Cut(addr, "://"); c.AsEtcd && isURL {
-			addr, flag, secure = rest, etcdFlag, scheme == "https"
+			addr = rest
+			flag = etcdFlag
+			secure = scheme == "https"
 		}
 		all = append(all, Endpoint{addr, flag, secure})
 	}
@@ -60,6 +62,7 @@ func (c *Config) completeAddresses() error {
 	if c.Port < 0 || c.Port > 65535 {
 		return usageError("--port must be between 0 and 65535, not %d", c.Port)
 	}
+
 	c.ClientFlag = "--listen-client"
 	if c.ListenClient == "" && !c.AsEtcd {
 		host := "127.0.0.1"
@@ -69,6 +72,7 @@ func (c *Config) completeAddresses() error {
 		c.ClientFlag = "--port"
 		c.ListenClient = net.JoinHostPort(host, strconv.Itoa(c.Port))
 	}
+
 	c.PeerFlag = cmp.Or(c.PeerFlag, "--listen-peer")
 	if c.ListenPeer == "" {
 		c.PeerFlag = "--cluster"
@@ -82,13 +86,18 @@ func (c *Config) completeAddresses() error {
 		}
 		c.ListenPeer = net.JoinHostPort(host, u.Port())
 	}
-	return cmp.Or(c.checkPorts(), c.checkAdvertised())
+
+	if err := c.checkPorts(); err != nil {
+		return err
+	}
+	return c.checkAdvertised()
 }
 
 // checkPorts rejects invalid addresses, and those that other machines can reach without credentials.
 func (c *Config) checkPorts() error {
 	protected := append([]Endpoint{{Addr: c.ListenPeer, Flag: c.PeerFlag}, c.HTTPPort()}, c.EtcdPorts()...)
-	for i, e := range slices.Concat(protected, c.HealthPorts(), []Endpoint{{Addr: c.ListenDebug, Flag: "--listen-debug"}}) {
+	unprotected := append(c.HealthPorts(), Endpoint{Addr: c.ListenDebug, Flag: "--listen-debug"})
+	for i, e := range slices.Concat(protected, unprotected) {
 		if e.Addr == "" { // off by default
 			continue
 		}
@@ -131,18 +140,27 @@ func (c *Config) checkAdvertised() error {
 // Announcement returns what this member puts into the member table. client is the listener for HTTPPort, or nil, and
 // etcd holds the listeners for EtcdPorts. The listeners provide the actual port numbers.
 func (c *Config) Announcement(client net.Listener, etcd []net.Listener) membership.Member {
-	m := membership.Member{ID: c.ID, Name: cmp.Or(c.Name, fmt.Sprint("pontoon-", c.ID)), Level: c.Level, EtcdURLs: c.AdvertiseEtcd}
+	m := membership.Member{
+		ID:       c.ID,
+		Name:     cmp.Or(c.Name, fmt.Sprint("pontoon-", c.ID)),
+		Level:    c.Level,
+		EtcdURLs: c.AdvertiseEtcd,
+	}
 	if client != nil {
 		m.ClientURL = cmp.Or(c.AdvertiseClient, c.HTTPPort().url(c.reachableHost(c.HTTPPort()), client))
 	}
+
 	ports := c.EtcdPorts()
 	hasExposed := slices.ContainsFunc(ports, func(e Endpoint) bool { return !IsLoopback(e.Addr) })
 	for i, e := range ports {
-		if len(c.AdvertiseEtcd) == 0 && (!hasExposed || !IsLoopback(e.Addr)) {
-			m.EtcdURLs = append(m.EtcdURLs, e.url(cmp.Or(membership.Host(c.AdvertiseClient), c.reachableHost(e)), etcd[i]))
+		isBestAddress := !hasExposed || !IsLoopback(e.Addr) // a loopback address is only a last resort
+		if len(c.AdvertiseEtcd) == 0 && isBestAddress {
+			host := cmp.Or(membership.Host(c.AdvertiseClient), c.reachableHost(e))
+			m.EtcdURLs = append(m.EtcdURLs, e.url(host, etcd[i]))
 		}
 	}
 	m.EtcdURLs = slices.Compact(m.EtcdURLs)
+
 	if c.Moved {
 		m.PeerURLs = []string{c.PeerURL()}
 	}
@@ -152,7 +170,9 @@ func (c *Config) Announcement(client net.Listener, etcd []net.Listener) membersh
 // reachableHost returns the host of e or, if e listens on all interfaces, that of the peer URL.
 func (c *Config) reachableHost(e Endpoint) string {
 	host, _, _ := net.SplitHostPort(e.Addr) // checkPorts reports the error
-	if ip, err := netip.ParseAddr(host); host == "" || err == nil && ip.IsUnspecified() {
+	ip, err := netip.ParseAddr(host)
+	isUnspecified := err == nil && ip.IsUnspecified()
+	if host == "" || isUnspecified {
 		return membership.Host(c.PeerURL())
 	}
 	return host

@@ -283,14 +283,17 @@ func Parse(args, environ []string) (Config, error) {
 // parse returns c with the settings in args and environ.
 func (c Config) parse(args, environ []string) (Config, error) {
 	fs := c.flagSet()
-	if err := ParseFlags(fs, args); errors.Is(err, ErrHelp) {
+	err := ParseFlags(fs, args)
+	if errors.Is(err, ErrHelp) {
 		return c, err
-	} else if err != nil {
+	}
+	if err != nil {
 		return c, fmt.Errorf("%w: %v (try pontoon help flags)", ErrUsage, err)
 	}
 	if err := c.readEnvironment(fs, environ); err != nil {
 		return c, err
 	}
+
 	for _, name := range []string{"data-dir", "listen-client", "listen-peer", "cluster-token"} {
 		if fs.Changed(name) && fs.Lookup(name).Value.String() == "" {
 			return c, usageError("--%s is empty; omit it to use the default", name)
@@ -332,6 +335,7 @@ func (c *Config) readEnvironment(fs *pflag.FlagSet, environ []string) error {
 		if !ours || kubernetesVariable.MatchString(e) || otherVariable.MatchString(variable) {
 			continue
 		}
+
 		name, known := flagNames[variable]
 		if !known {
 			warning := "unknown environment variable " + prefix + variable
@@ -348,7 +352,16 @@ func (c *Config) readEnvironment(fs *pflag.FlagSet, environ []string) error {
 
 // complete checks the configuration, and sets the fields whose defaults depend on others.
 func (c *Config) complete() error {
-	if err := cmp.Or(c.checkCluster(), c.checkLimits(), c.Credentials.check(), c.completeAddresses()); err != nil {
+	if err := c.checkCluster(); err != nil {
+		return err
+	}
+	if err := c.checkLimits(); err != nil {
+		return err
+	}
+	if err := c.Credentials.check(); err != nil {
+		return err
+	}
+	if err := c.completeAddresses(); err != nil {
 		return err
 	}
 	c.DataDir = cmp.Or(c.DataDir, "pontoon-"+strconv.FormatUint(c.ID, 10))
@@ -440,12 +453,15 @@ func (c *Config) CommonFlags() map[string]string {
 // ApplyMemoryLimit adapts limits to the memory that the process may use, in bytes; 0 if that is unknown.
 func (c *Config) ApplyMemoryLimit(total int64) {
 	c.memory = total
-	if c.MaxDataBytes == 0 || c.AsEtcd && total > 0 && c.MaxDataBytes > total/2 { // etcd's quota is sized for a disk
+	quotaTooHigh := c.AsEtcd && total > 0 && c.MaxDataBytes > total/2 // etcd's quota is sized for a disk
+	if c.MaxDataBytes == 0 || quotaTooHigh {
 		c.MaxDataBytes = total / 2
 	}
-	c.SnapshotBytes, c.CatchUpBytes = c.CapBuffer(c.SnapshotBytes), c.CapBuffer(c.CatchUpBytes)
+	c.SnapshotBytes = c.CapBuffer(c.SnapshotBytes)
+	c.CatchUpBytes = c.CapBuffer(c.CatchUpBytes)
 	if total > 0 {
-		c.MaxConns = int(min(int64(c.MaxConns), max(total/memoryPerConn/int64(c.ClientPorts()), minConns)))
+		connsPerPort := max(total/memoryPerConn/int64(c.ClientPorts()), minConns)
+		c.MaxConns = int(min(int64(c.MaxConns), connsPerPort))
 	}
 }
 

@@ -127,7 +127,8 @@ func (c *Credentials) check() error {
 	}{{"", c.Clients}, {"peer-", c.Peers}} {
 		files := []string{x.Cert, x.Key, x.CA}
 		onlyCA := x.prefix != "" && x.Cert+x.Key == "" && c.SecretFile != "" // while members change to other certificates
-		if slices.Contains(files, "") && strings.Join(files, "") != "" && !onlyCA {
+		incomplete := slices.Contains(files, "") && strings.Join(files, "") != ""
+		if incomplete && !onlyCA {
 			return usageError("--%[1]scert, --%[1]skey and --%[1]sca must be used together "+
 				"(also if set as environment variables, such as PONTOON_CA)", x.prefix)
 		}
@@ -152,8 +153,14 @@ func (c *Config) checkExposed(addr, flag string) error {
 // IsLoopback reports whether addr is an address that only this machine can reach.
 func IsLoopback(addr string) bool {
 	host, _, err := net.SplitHostPort(addr)
-	ip, ipErr := netip.ParseAddr(host)
-	return err == nil && (host == "localhost" || ipErr == nil && ip.Unmap().IsLoopback())
+	if err != nil {
+		return false
+	}
+	if host == "localhost" {
+		return true
+	}
+	ip, err := netip.ParseAddr(host)
+	return err == nil && ip.Unmap().IsLoopback()
 }
 
 // KnownHosts returns the host names in the configuration. Requests may have them in their Host header. It returns nil

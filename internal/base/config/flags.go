@@ -48,7 +48,8 @@ func DoubleDash(fs *pflag.FlagSet, args []string) []string {
 		flag = strings.TrimPrefix(flag, "-")
 		name, _, hasValue := strings.Cut(flag, "=")
 		f := fs.Lookup(name)
-		if f != nil || len(name) > 1 && fs.ShorthandLookup(name[:1]) == nil {
+		looksLong := len(name) > 1 && fs.ShorthandLookup(name[:1]) == nil
+		if f != nil || looksLong {
 			args[i] = "--" + flag
 		}
 		if f != nil && !hasValue && f.NoOptDefVal == "" {
@@ -70,7 +71,8 @@ func ExplainFlagError(fs *pflag.FlagSet, err error) error {
 		return errors.New(text)
 	}
 	if invalid, is := errors.AsType[*pflag.InvalidValueError](err); is {
-		f, cause := invalid.GetFlag(), invalid.Unwrap()
+		f := invalid.GetFlag()
+		cause := invalid.Unwrap()
 		switch number, is := errors.AsType[*strconv.NumError](cause); {
 		case f.Value.Type() == "bool":
 			cause = errors.New("must be true or false")

@@ -45,9 +45,11 @@ type byteSize int64
 var sizeUnits = []string{"", "KiB", "MiB", "GiB"}
 
 func (b *byteSize) String() string {
-	n, unit := int64(*b), 0
+	n := int64(*b)
+	unit := 0
 	for n != 0 && n%1024 == 0 && unit+1 < len(sizeUnits) {
-		n, unit = n/1024, unit+1
+		n /= 1024
+		unit++
 	}
 	return strconv.FormatInt(n, 10) + sizeUnits[unit]
 }

@@ -238,7 +238,11 @@ func find(err error) (found *declared) {
 		return find(x.Unwrap())
 	case interface{ Unwrap() []error }:
 		for _, e := range x.Unwrap() {
-			if d := find(e); found == nil || d != nil && d.isUnknown() && !found.isUnknown() {
+			d := find(e)
+			if d == nil {
+				continue
+			}
+			if found == nil || (d.isUnknown() && !found.isUnknown()) {
 				found = d
 			}
 		}

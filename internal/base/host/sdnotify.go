@@ -52,7 +52,9 @@ func ServeWatchdog(ctx context.Context, log *zap.Logger, check func() error) {
 	if timeout == 0 {
 		return
 	}
-	for due := time.Tick(timeout / 3); check() == nil; {
+
+	due := time.Tick(timeout / 3)
+	for check() == nil {
 		send(log, daemon.SdNotifyWatchdog)
 		select {
 		case <-due:

@@ -26,10 +26,12 @@ const had = "PONTOON_TIMER_SLACK"
 
 // ReduceWakeups reduces the wake-ups of the runtime's monitor thread. An error is harmless: it only costs CPU time.
 func ReduceWakeups() error {
-	processors, asked := runtime.GOMAXPROCS(0), os.Getenv("GOMAXPROCS") != ""
+	processors := runtime.GOMAXPROCS(0)
+	asked := os.Getenv("GOMAXPROCS") != ""
 	if processors < 2 && asked {
 		return nil
 	}
+
 	now, err := unix.PrctlRetInt(unix.PR_GET_TIMERSLACK, 0, 0, 0, 0)
 	if err != nil {
 		return fmt.Errorf("read the timer slack: %w", err)
@@ -42,6 +44,7 @@ func ReduceWakeups() error {
 	if err != nil || time.Duration(now) != slack {
 		return nil // the variable was not set by execute
 	}
+
 	err = errors.Join(os.Unsetenv(had), setAll(usual))
 	if processors < 2 || asked {
 		runtime.GOMAXPROCS(max(processors, 2))
@@ -99,6 +102,7 @@ func setAll(nanoseconds int) error {
 	defer debug.SetGCPercent(debug.SetGCPercent(-1))
 	n := pprof.Lookup("threadcreate").Count() + spareThreads
 	runtime.GOMAXPROCS(n)
+
 	errs := make([]error, n)
 	var arrived atomic.Int64
 	var left sync.WaitGroup

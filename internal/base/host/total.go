@@ -35,7 +35,10 @@ func throttleLimit(root fs.FS) uint64 {
 	groups, _ := fs.ReadFile(root, "proc/self/cgroup")
 	for line := range strings.Lines(string(groups)) {
 		group, ok := strings.CutPrefix(strings.TrimSpace(line), "0::") // of version 2; version 1 has no such limit
-		for dir := path.Join(mount, group); ok && strings.HasPrefix(dir, mount); dir = path.Dir(dir) {
+		if !ok {
+			continue
+		}
+		for dir := path.Join(mount, group); strings.HasPrefix(dir, mount); dir = path.Dir(dir) {
 			b, _ := fs.ReadFile(root, path.Join(dir, "memory.high"))
 			if n, err := strconv.ParseUint(strings.TrimSpace(string(b)), 10, 64); err == nil { // not "max"
 				limit = min(limit, n)

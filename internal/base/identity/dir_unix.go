@@ -52,7 +52,8 @@ func stat(info fs.FileInfo) *syscall.Stat_t { return info.Sys().(*syscall.Stat_t
 
 // checkOwner checks a file in the data directory, or the directory itself. created returns the result of newFile.
 func checkOwner(name string, info fs.FileInfo, created func() *syscall.Stat_t) error {
-	owner, self := stat(info).Uid, os.Geteuid()
+	owner := stat(info).Uid
+	self := os.Geteuid()
 	switch {
 	case info.IsDir() && info.Mode()&0o002 != 0 && created().Mode&0o002 == 0:
 		return fmt.Errorf("%w: every user of this machine can create files in %s: chmod 700 %[2]s", config.ErrUsage, name)

@@ -130,15 +130,16 @@ func (id *Identity) refresh(now time.Time) error {
 	if !id.reconnect.IsZero() && now.After(id.reconnect) {
 		id.signalChange()
 	}
+
 	next, err := id.read(now)
 	if err != nil {
 		return err
 	}
 	old := id.current.Load()
-	if old != nil && bytes.Equal(old.pair, next.pair) &&
-		bytes.Equal(old.authorities, next.authorities) && slices.Equal(old.tokens, next.tokens) {
+	if old != nil && bytes.Equal(old.pair, next.pair) && old.sameTrust(next) {
 		return nil
 	}
+
 	if err := next.buildTLS(&id.Config); err != nil {
 		return err
 	}
@@ -154,26 +155,38 @@ func (id *Identity) refresh(now time.Time) error {
 			return err
 		}
 	}
+
 	if err := errors.Join(replace(id.pairFile(), next.pair), replace(id.authoritiesFile(), next.authorities)); err != nil {
 		return fmt.Errorf("store certificates: %w", err)
 	}
 	id.current.Store(next)
 	if old != nil {
-		if !bytes.Equal(old.authorities, next.authorities) || !slices.Equal(old.tokens, next.tokens) {
-			id.TrustChanges.Store(id.TrustChanges.Load() + 1)
-		}
-		id.Log.Info("new certificates are in use", zap.Time("until", next.leaf.NotAfter))
-		if !bytes.Equal(old.authorities, next.authorities) {
-			if id.OnTrust != nil {
-				id.OnTrust()
-			}
-			id.signalChange()
-		} else if id.reconnect.IsZero() {
-			// Not immediately: if its clock is behind, a peer may not accept the new certificate yet.
-			id.reconnect = now.Add(old.leaf.NotAfter.Sub(now) / 2)
-		}
+		id.announce(old, next, now)
 	}
 	return nil
+}
+
+// sameTrust reports whether p and other have the same authorities and root tokens.
+func (p *certificates) sameTrust(other *certificates) bool {
+	return bytes.Equal(p.authorities, other.authorities) && slices.Equal(p.tokens, other.tokens)
+}
+
+// announce tells the users of the identity that next has replaced old. The caller holds id.refreshing.
+func (id *Identity) announce(old, next *certificates, now time.Time) {
+	if !old.sameTrust(next) {
+		id.TrustChanges.Store(id.TrustChanges.Load() + 1)
+	}
+	id.Log.Info("new certificates are in use", zap.Time("until", next.leaf.NotAfter))
+
+	if !bytes.Equal(old.authorities, next.authorities) {
+		if id.OnTrust != nil {
+			id.OnTrust()
+		}
+		id.signalChange()
+	} else if id.reconnect.IsZero() {
+		// Not immediately: if its clock is behind, a peer may not accept the new certificate yet.
+		id.reconnect = now.Add(old.leaf.NotAfter.Sub(now) / 2)
+	}
 }
 
 func (id *Identity) signalChange() {
@@ -214,7 +227,8 @@ func (id *Identity) ownFiles(now time.Time) (*certificates, error) {
 	var files [3][]byte
 	for i, name := range []string{id.Cert, id.Key, id.CA} {
 		var err error
-		if files[i], err = os.ReadFile(name); err != nil && name != "" { // pontoon etcd needs no CA
+		files[i], err = os.ReadFile(name)
+		if err != nil && name != "" { // pontoon etcd needs no CA
 			return nil, err
 		}
 	}
@@ -252,7 +266,9 @@ func (id *Identity) derive(secrets []secret.Secret, now time.Time) (next *certif
 		}
 		next.authorities = append(next.authorities, others...)
 	}
-	if next.pair, err = os.ReadFile(id.pairFile()); err == nil && id.isUsable(next.pair, issuer, now) {
+
+	next.pair, err = os.ReadFile(id.pairFile())
+	if err == nil && id.isUsable(next.pair, issuer, now) {
 		return next, nil
 	}
 	next.pair, err = issuer.Issue(id.URI, id.Hosts, now)
@@ -262,16 +278,21 @@ func (id *Identity) derive(secrets []secret.Secret, now time.Time) (next *certif
 // isUsable reports whether an existing certificate, with its key in PEM, can be reused.
 func (id *Identity) isUsable(both []byte, issuer *secret.CA, now time.Time) bool {
 	pair, err := tls.X509KeyPair(both, both)
-	if err != nil || pair.Leaf.CheckSignatureFrom(issuer.Cert) != nil || now.Before(pair.Leaf.NotBefore) ||
-		now.Add(secret.Lifetime/3).After(pair.Leaf.NotAfter) {
+	if err != nil || pair.Leaf.CheckSignatureFrom(issuer.Cert) != nil {
 		return false
 	}
+	expiresSoon := now.Add(secret.Lifetime / 3).After(pair.Leaf.NotAfter)
+	if now.Before(pair.Leaf.NotBefore) || expiresSoon {
+		return false
+	}
+
 	names := pair.Leaf.DNSNames
 	for _, ip := range pair.Leaf.IPAddresses {
 		names = append(names, ip.String())
 	}
-	return len(pair.Leaf.URIs) == 1 && pair.Leaf.URIs[0].String() == id.URI.String() &&
-		!slices.ContainsFunc(id.Hosts, func(host string) bool { return !slices.Contains(names, host) })
+	namesMember := len(pair.Leaf.URIs) == 1 && pair.Leaf.URIs[0].String() == id.URI.String()
+	lacksHost := slices.ContainsFunc(id.Hosts, func(host string) bool { return !slices.Contains(names, host) })
+	return namesMember && !lacksHost
 }
 
 // cipherSuites are those of TLS 1.2 with forward secrecy and authenticated encryption. Those of TLS
@@ -289,11 +310,13 @@ func (p *certificates) buildTLS(c *Config) error {
 		return err
 	}
 	pool := x509.NewCertPool()
-	if !pool.AppendCertsFromPEM(p.authorities) && c.CA != "" {
+	hasAuthority := pool.AppendCertsFromPEM(p.authorities)
+	if !hasAuthority && c.CA != "" {
 		return errors.New("the CA file contains no certificate")
 	}
 	clients := pool.Clone()
 	clients.AppendCertsFromPEM(p.clientAuthorities) // none without a secret
+
 	p.leaf = pair.Leaf
 	p.clients = &tls.Config{
 		MinVersion:   max(c.MinTLS, tls.VersionTLS12),
@@ -311,6 +334,7 @@ func (p *certificates) buildTLS(c *Config) error {
 	} else if c.NeedsClientCert {
 		p.clients.ClientAuth = tls.RequireAndVerifyClientCert
 	}
+
 	p.peers = &tls.Config{
 		MinVersion:   tls.VersionTLS13,
 		Certificates: []tls.Certificate{pair},
@@ -330,6 +354,7 @@ func (p *certificates) verify(now time.Time, forPeers bool) error {
 		_, err := p.leaf.Verify(x509.VerifyOptions{Roots: self, CurrentTime: now}) // checks the dates and serverAuth
 		return err
 	}
+
 	intermediates := x509.NewCertPool()
 	for _, der := range p.peers.Certificates[0].Certificate[1:] {
 		c, err := x509.ParseCertificate(der)

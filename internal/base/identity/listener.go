@@ -266,13 +266,13 @@ func (l *Listener) serverConn(raw *trackedConn) (net.Conn, error) {
 // refusePlain writes the response to a client without TLS. It then reads for a moment, because
 // closing the connection immediately would reset it before the client has read the response.
 func refusePlain(c *trackedConn) error {
-	_, err := io.WriteString(c, wrongScheme)
-	if err == nil {
-		err = c.CloseWrite()
+	if _, err := io.WriteString(c, wrongScheme); err != nil {
+		return err
 	}
-	if err == nil {
-		_, err = io.CopyN(io.Discard, c, 64<<10)
+	if err := c.CloseWrite(); err != nil {
+		return err
 	}
+	_, err := io.CopyN(io.Discard, c, 64<<10)
 	return err
 }
 

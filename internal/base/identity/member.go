@@ -48,8 +48,10 @@ func OfMember(c *config.Config, log *zap.Logger) (clients, peers *Identity, err 
 		}
 		return id, nil
 	}
+
 	if c.PeerTLS() {
-		if peers, err = open(c.ForPeers(), ""); err != nil || c.Clients == c.ForPeers() {
+		peers, err = open(c.ForPeers(), "")
+		if err != nil || c.Clients == c.ForPeers() {
 			return peers, peers, err
 		}
 	}

@@ -60,10 +60,11 @@ func (e memberEncoder) EncodeEntry(entry zapcore.Entry, fields []zap.Field) (*bu
 // is a terminal. New also ignores SIGPIPE: if the reader of a pipe exits, writes fail, but the process continues.
 func New(out *os.File, format string, level zapcore.Level, member uint64) *Log {
 	signal.Ignore(syscall.SIGPIPE)
+
 	var e zapcore.Encoder
 	id := new(atomic.Uint64)
 	id.Store(member)
-	if format == "console" || format == "auto" && Terminal(out) {
+	if format == "console" || (format == "auto" && Terminal(out)) {
 		enc := zap.NewDevelopmentEncoderConfig()
 		enc.EncodeTime = zapcore.TimeEncoderOfLayout("15:04:05.000")
 		e = zapcore.NewConsoleEncoder(enc)
@@ -72,6 +73,7 @@ func New(out *os.File, format string, level zapcore.Level, member uint64) *Log {
 		enc.EncodeTime = zapcore.RFC3339NanoTimeEncoder
 		e = memberEncoder{zapcore.NewJSONEncoder(enc), id}
 	}
+
 	l := &lines{out: out, wakeC: make(chan struct{}, 1)}
 	go l.write(func(dropped int64) []byte {
 		entry := zapcore.Entry{
@@ -150,10 +152,14 @@ func (l *lines) write(notice func(dropped int64) []byte) {
 	for range l.wakeC {
 		l.mu.Lock()
 		buf, l.mu.waiting = l.mu.waiting, buf[:0]
-		syncs, dropped := l.syncs.Load(), l.dropped.Load() // under the lock, so that buf has the lines of these syncs
+		syncs := l.syncs.Load() // under the lock, so that buf has the lines of these syncs
+		dropped := l.dropped.Load()
 		l.mu.Unlock()
-		if dropped > reported && l.put(notice(dropped-reported)) == 0 {
-			reported = dropped
+
+		if dropped > reported {
+			if lost := l.put(notice(dropped - reported)); lost == 0 {
+				reported = dropped
+			}
 		}
 		l.dropped.Add(int64(l.put(buf)))
 		l.synced.Advance(syncs)

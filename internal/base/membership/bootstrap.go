@@ -36,6 +36,7 @@ func New(token string, peers []ClusterEntry, numbers map[uint64]uint64) *Table {
 		m.Members = append(m.Members, Member{ID: p.ID, PeerURLs: []string{p.URL}, InstanceID: numbers[p.ID]})
 	}
 	slices.SortFunc(m.Members, func(a, b Member) int { return cmp.Compare(a.ID, b.ID) })
+
 	h := sha256.New()
 	fmt.Fprintf(h, "pontoon cluster\n%q\n", token)
 	for _, x := range m.Members {
@@ -49,7 +50,8 @@ func New(token string, peers []ClusterEntry, numbers map[uint64]uint64) *Table {
 // one.
 func (m *Table) Continued(clusterID uint64) *Table {
 	next := *m
-	next.ClusterID, next.Continues = clusterID, append(slices.Clone(m.Continues), m.ClusterID)
+	next.ClusterID = clusterID
+	next.Continues = append(slices.Clone(m.Continues), m.ClusterID)
 	return &next
 }
 

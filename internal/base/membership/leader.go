@@ -30,6 +30,7 @@ func (m *Table) CheckChange(c TableChange, l Leader) error {
 		}
 		return nil
 	}
+
 	if _, err := m.Apply(c); err != nil {
 		return err
 	}
@@ -67,7 +68,8 @@ func (m *Table) checkQuorumWithout(id uint64, l Leader) error {
 
 // AssignID returns c with an ID for the added member, if the request does not contain one.
 func (m *Table) AssignID(c TableChange) TableChange {
-	if urls := c.Member.PeerURLs; c.Op == OpAdd && c.Member.ID == 0 && len(urls) > 0 {
+	urls := c.Member.PeerURLs
+	if c.Op == OpAdd && c.Member.ID == 0 && len(urls) > 0 {
 		c.Member.ID = cmp.Or(m.IDByURL(urls[0]), m.NextID())
 	}
 	return c

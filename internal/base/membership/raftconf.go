@@ -46,7 +46,7 @@ func RaftChanges(c TableChange, cc *raftpb.ConfChangeV2) []*raftpb.ConfChangeV2 
 	return []*raftpb.ConfChangeV2{cc, {Changes: []*raftpb.ConfChangeSingle{add}}}
 }
 
-// DecodeChange returns the change that Encode has encoded. It rejects everything else, so that raft's
+// DecodeChange returns the change that EncodeChange has encoded. It rejects everything else, so that raft's
 // configuration and the table cannot differ.
 func DecodeChange(cc *raftpb.ConfChangeV2) (TableChange, error) {
 	var c TableChange
@@ -57,11 +57,19 @@ func DecodeChange(cc *raftpb.ConfChangeV2) (TableChange, error) {
 	if err != nil {
 		return c, err
 	}
-	if len(cc.Changes) != 1 || cc.GetTransition() != raftpb.ConfChangeTransitionAuto ||
-		cc.Changes[0].GetType() != want.Changes[0].GetType() || cc.Changes[0].GetNodeId() != want.Changes[0].GetNodeId() {
+	if !isSameChange(cc, want.Changes[0]) {
 		return c, fmt.Errorf("%w: inconsistent membership change", errs.BadRequest)
 	}
 	return c, nil
+}
+
+// isSameChange reports whether cc consists of exactly the change in want, without joint consensus.
+func isSameChange(cc *raftpb.ConfChangeV2, want *raftpb.ConfChangeSingle) bool {
+	if len(cc.Changes) != 1 || cc.GetTransition() != raftpb.ConfChangeTransitionAuto {
+		return false
+	}
+	got := cc.Changes[0]
+	return got.GetType() == want.GetType() && got.GetNodeId() == want.GetNodeId()
 }
 
 // ConfState returns raft's configuration for the table.

@@ -224,12 +224,16 @@ func (m *Table) Apply(c TableChange) (*Table, error) {
 	if c.Version != ChangeVersion {
 		return nil, fmt.Errorf("%w: membership change of version %d; upgrade this member", errs.Unsupported, c.Version)
 	}
+
 	next := new(*m)
-	next.Members, next.Removed = slices.Clone(m.Members), slices.Clone(m.Removed)
+	next.Members = slices.Clone(m.Members)
+	next.Removed = slices.Clone(m.Removed)
 	i := m.Index(c.Member.ID)
-	if i < 0 && (c.Op == OpPromote || c.Op == OpUpdate || c.Op == OpJoin) {
+	needsMember := c.Op == OpPromote || c.Op == OpUpdate || c.Op == OpJoin
+	if i < 0 && needsMember {
 		return nil, fmt.Errorf("%w: %d", errs.MemberNotFound, c.Member.ID)
 	}
+
 	switch c.Op {
 	case OpAdd:
 		if err := m.checkAdd(c.Member); err != nil {
@@ -249,14 +253,16 @@ func (m *Table) Apply(c TableChange) (*Table, error) {
 		slices.Sort(next.Removed)
 		if c.Successor != nil {
 			successor := *c.Successor
-			successor.Learner, successor.Replaces = true, append(slices.Clone(m.Members[i].Replaces), c.Member.ID)
+			successor.Learner = true
+			successor.Replaces = append(slices.Clone(m.Members[i].Replaces), c.Member.ID)
 			return next.Apply(TableChange{Version: c.Version, Op: OpAdd, Member: successor})
 		}
 	case OpPromote:
 		if !m.Members[i].Learner {
 			return nil, ErrNoChange
 		}
-		next.Members[i].Learner, next.Members[i].Promote = false, false
+		next.Members[i].Learner = false
+		next.Members[i].Promote = false
 	case OpUpdate:
 		if err := m.checkUpdate(i, c.Member, c.Was); err != nil {
 			return nil, err
@@ -273,6 +279,7 @@ func (m *Table) Apply(c TableChange) (*Table, error) {
 	default:
 		return nil, fmt.Errorf("%w: membership operation %q", errs.Unsupported, c.Op)
 	}
+
 	lowest := slices.MinFunc(next.Members, func(a, b Member) int { return cmp.Compare(a.Level, b.Level) })
 	next.ClusterLevel = max(m.ClusterLevel, lowest.Level)
 	if c.Op == OpAdd || c.Op == OpUpdate { // other changes add at most a few bytes per member
@@ -324,10 +331,14 @@ func (m *Table) checkUpdate(i int, x Member, was *Member) error {
 		return err
 	}
 	if len(x.PeerURLs) > 0 {
-		if err := cmp.Or(checkPeerURLs(x.PeerURLs), m.checkURLsFree(x)); err != nil {
+		if err := checkPeerURLs(x.PeerURLs); err != nil {
+			return err
+		}
+		if err := m.checkURLsFree(x); err != nil {
 			return err
 		}
 	}
+
 	old := m.Members[i]
 	if old.sameUpdates(old.Updated(x)) {
 		return ErrNoChange
@@ -345,7 +356,10 @@ func (m Member) Updated(x Member) Member {
 		m.PeerURLs = x.PeerURLs
 	}
 	if x.Level != 0 || x.ClientURL != "" {
-		m.ClientURL, m.EtcdURLs, m.Name, m.Level = x.ClientURL, x.EtcdURLs, x.Name, cmp.Or(x.Level, m.Level)
+		m.ClientURL = x.ClientURL
+		m.EtcdURLs = x.EtcdURLs
+		m.Name = x.Name
+		m.Level = cmp.Or(x.Level, m.Level)
 	}
 	return m
 }
@@ -380,13 +394,18 @@ func checkPeerURLs(urls []string) error {
 // checkAnnouncement limits what a member announces, because every snapshot contains the table.
 func (m Member) checkAnnouncement() error {
 	if len(m.Name) > maxURLBytes || len(m.EtcdURLs) > maxURLs {
-		return fmt.Errorf("%w: a member can have a name of at most %d bytes, and at most %d etcd URLs", errs.BadRequest, maxURLBytes, maxURLs)
+		return fmt.Errorf("%w: a member can have a name of at most %d bytes, and at most %d etcd URLs",
+			errs.BadRequest, maxURLBytes, maxURLs)
 	}
-	err := checkClientURL(m.ClientURL)
+	if err := checkClientURL(m.ClientURL); err != nil {
+		return err
+	}
 	for _, u := range m.EtcdURLs {
-		err = cmp.Or(err, checkClientURL(u))
+		if err := checkClientURL(u); err != nil {
+			return err
+		}
 	}
-	return err
+	return nil
 }
 
 func checkClientURL(u string) error {

@@ -31,7 +31,8 @@ func ParsePeers(s string) ([]ClusterEntry, error) {
 				return nil, fmt.Errorf("entry %d: invalid member ID %q (must be a decimal number from 1, without leading zeros)",
 					i+1, g[1])
 			}
-			m.ID, m.URL = id, m.URL[len(g[0]):]
+			m.ID = id
+			m.URL = m.URL[len(g[0]):]
 		}
 		if m.URL == "" || strings.Contains(m.URL, " ") {
 			return nil, fmt.Errorf("entry %d is %q; expected URL,URL without spaces", i+1, m.URL)
@@ -65,9 +66,11 @@ func ParseURL(s string) (string, error) {
 // ParseClientURL is like ParseURL, but preserves the scheme, because clients need it.
 func ParseClientURL(s string) (string, error) {
 	scheme, _, ok := strings.Cut(strings.ToLower(s), "://")
-	if !ok || scheme != "http" && scheme != "https" {
+	isHTTP := scheme == "http" || scheme == "https"
+	if !ok || !isHTTP {
 		return "", fmt.Errorf("%q must start with http:// or https://", s)
 	}
+
 	// The % before the zone of an IPv6 address must be written as %25 (RFC 6874), but often is not.
 	if at := strings.Index(s, "%"); at >= 0 && !strings.HasPrefix(s[at:], "%25") {
 		s = s[:at] + "%25" + s[at+1:]
@@ -76,7 +79,8 @@ func ParseClientURL(s string) (string, error) {
 	if err != nil {
 		return "", fmt.Errorf("%q is not http://host:port: %w", s, errors.Unwrap(err))
 	}
-	host, port := u.Hostname(), u.Port()
+	host := u.Hostname()
+	port := u.Port()
 	n, err := strconv.ParseUint(port, 10, 16)
 	switch {
 	case host == "" || port == "":
@@ -86,6 +90,7 @@ func ParseClientURL(s string) (string, error) {
 	case err != nil || n == 0:
 		return "", fmt.Errorf("%q has an invalid port", s)
 	}
+
 	if ip, err := netip.ParseAddr(host); err == nil {
 		host = ip.Unmap().String()
 	} else {

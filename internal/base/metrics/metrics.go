@@ -101,7 +101,8 @@ func Counter(r prometheus.Registerer, name, help string) prometheus.Counter {
 // Func registers a metric whose value is read by each scrape: a counter if its name ends with _total, and otherwise a
 // gauge. The name gets the prefix pontoon_.
 func Func(r prometheus.Registerer, name string, value func() int64, help string) {
-	opts, read := prometheus.Opts{Name: "pontoon_" + name, Help: help}, func() float64 { return float64(value()) }
+	opts := prometheus.Opts{Name: "pontoon_" + name, Help: help}
+	read := func() float64 { return float64(value()) }
 	if strings.HasSuffix(name, "_total") {
 		promauto.With(r).NewCounterFunc(prometheus.CounterOpts(opts), read)
 	} else {
@@ -178,7 +179,10 @@ func (look gauges) Collect(c chan<- prometheus.Metric) {
 
 func number(v reflect.Value) float64 {
 	if v.Kind() == reflect.Bool {
-		return map[bool]float64{true: 1}[v.Bool()]
+		if v.Bool() {
+			return 1
+		}
+		return 0
 	}
 	return v.Convert(reflect.TypeFor[float64]()).Float()
 }

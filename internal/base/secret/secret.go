@@ -61,7 +61,7 @@ func parse(r io.Reader) (secrets []Secret, err error) {
 		s := strings.TrimSpace(strings.TrimPrefix(lines.Text(), "\ufeff")) // editors on Windows add this byte order mark
 		switch {
 		case s == "" || strings.HasPrefix(s, "#"):
-		case strings.ContainsAny(s, "\x00\r") || s[0] == s[len(s)-1] && (s[0] == '"' || s[0] == '\''):
+		case strings.ContainsAny(s, "\x00\r") || isQuoted(s):
 			return nil, fmt.Errorf("line %d has quotes or control characters: remove them, and save the file as UTF-8", n)
 		case len(s) < minLength:
 			return nil, fmt.Errorf("line %d has %d characters, but a secret needs at least %d: create one with pontoon secret",
@@ -79,6 +79,12 @@ func parse(r io.Reader) (secrets []Secret, err error) {
 		return nil, fmt.Errorf("it contains %d secrets; expected one, or two during a rotation", len(secrets))
 	}
 	return secrets, nil
+}
+
+// isQuoted reports whether s, which must not be empty, starts and ends with the same quotation mark.
+func isQuoted(s string) bool {
+	startsWithQuote := s[0] == '"' || s[0] == '\''
+	return startsWithQuote && s[len(s)-1] == s[0]
 }
 
 // derive derives n bytes from the secret (HKDF, RFC 5869). Each purpose has its own name.
