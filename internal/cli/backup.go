@@ -69,10 +69,14 @@ and a last line that confirms that nothing is missing. If the cluster has lost i
 		var me api.Token
 		if err := c.Do(c.Context(), http.MethodGet, "/v1/whoami", nil, &me); err != nil {
 			return err
-		} else if !me.Tokens || !me.Cluster || !slices.Contains(me.Grants, api.Grant{Access: api.AccessWrite}) {
+		}
+		hasAllRights := me.Tokens && me.Cluster && slices.Contains(me.Grants, api.Grant{Access: api.AccessWrite})
+		if !hasAllRights {
 			c.PrintErrf("warning: the backup omits the tokens that %s may not manage; to include all, %s\n", me.Name, asAdmin)
 		}
-		name, shown := c.args[0], progressOf(c.Command)
+
+		name := c.args[0]
+		shown := progressOf(c.Command)
 		content.Write = func(ctx context.Context, w io.Writer) error {
 			defer shown.clear()
 			_, err := c.Backup(ctx, io.MultiWriter(w, shown), &o)
@@ -80,13 +84,15 @@ and a last line that confirms that nothing is missing. If the cluster has lost i
 		}
 		if isStream(name) {
 			out, err := output(c.Command, name)
-			if err == nil {
-				_, err = content.Copy(c.Context(), out)
+			if err != nil {
+				return err
 			}
+			_, err = content.Copy(c.Context(), out)
 			return err
 		}
-		_, missing := os.Stat(name)
-		content.NeedKeys = missing == nil || backup.InBucket(name) // an empty store must not replace a good backup
+
+		_, statErr := os.Stat(name)
+		content.NeedKeys = statErr == nil || backup.InBucket(name) // an empty store must not replace a good backup
 		f, err := stage(name)
 		if err != nil {
 			return err
@@ -117,15 +123,24 @@ func stage(name string) (*os.File, error) {
 
 // isStream reports whether name is standard output, a pipe or a device. These cannot be replaced or read twice.
 func isStream(name string) bool {
+	if isStdout(name) {
+		return true
+	}
 	info, err := os.Stat(name)
-	return isStdout(name) || err == nil && !info.Mode().IsRegular()
+	return err == nil && !info.Mode().IsRegular()
 }
 
 // isStdout reports whether name is standard output, which has several names (- and /dev/stdout) and may be a file.
 func isStdout(name string) bool {
+	if name == "-" {
+		return true
+	}
 	info, err := os.Stat(name)
-	out, none := os.Stdout.Stat()
-	return name == "-" || err == nil && none == nil && os.SameFile(info, out)
+	if err != nil {
+		return false
+	}
+	out, err := os.Stdout.Stat()
+	return err == nil && os.SameFile(info, out)
 }
 
 // output opens a stream for writing. It stays open until the process ends.
@@ -160,26 +175,31 @@ func (f *sourceFlags) open(c *cobra.Command, name string) (*backup.Source, error
 	o := backup.Opener{Cluster: f.cluster, Skipped: func(err error) { fmt.Fprintln(c.ErrOrStderr(), "skipped", err) }}
 	if f.identity != "" {
 		keys, err := os.ReadFile(f.identity)
-		if err == nil {
-			o.Identities, err = age.ParseIdentities(bytes.NewReader(keys))
+		if err != nil {
+			return nil, fmt.Errorf("--identity: %w", err)
 		}
+		o.Identities, err = age.ParseIdentities(bytes.NewReader(keys))
 		if err != nil {
 			return nil, fmt.Errorf("--identity: %w", err)
 		}
 	}
+
 	info, err := os.Stat(name)
-	switch exists := err == nil && name != "-"; {
+	exists := err == nil && name != "-"
+	switch {
 	case exists && info.IsDir(), backup.InBucket(name):
 		s, err := o.Newest(c.Context(), name)
-		if err == nil {
-			fmt.Fprintln(c.ErrOrStderr(), "using", s.Name)
+		if err != nil {
+			return s, err
 		}
-		return s, err
+		fmt.Fprintln(c.ErrOrStderr(), "using", s.Name)
+		return s, nil
 	case f.cluster != "":
 		return nil, fmt.Errorf("--cluster chooses among the backups in a directory, but %s is not a directory", name)
 	case exists && info.Mode().IsRegular():
 		return o.File(c.Context(), name)
 	}
+
 	in, err := input(c, name)
 	if err != nil {
 		return nil, err
@@ -199,7 +219,8 @@ func verifyCommand() *cobra.Command {
 		Args:                  oneArg,
 		DisableFlagsInUseLine: true,
 	}
-	x, from := newCall(c), addSourceFlags(c)
+	x := newCall(c)
+	from := addSourceFlags(c)
 	c.RunE = runE(func(c *cobra.Command) error {
 		s, err := from.open(c, c.Flags().Arg(0))
 		if err != nil {

@@ -1,7 +1,6 @@
 package cli
 
 import (
-	"cmp"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -30,7 +29,11 @@ prints the result so far. The exit code is 0 if any measured request succeeded.`
 		if res == nil {
 			return err
 		}
-		return cmp.Or(c.print(res, res.String()), err)
+		// A run in which no request succeeded has both a result and an error.
+		if printErr := c.print(res, res.String()); printErr != nil {
+			return printErr
+		}
+		return err
 	})
 	f := c.Flags()
 	f.Lookup("json").Usage = "print the result as JSON"

@@ -43,6 +43,7 @@ func Command(args []string) []string {
 	case !strings.HasPrefix(args[0], "-"):
 		return args
 	}
+
 	before := pflag.NewFlagSet("", pflag.ContinueOnError)
 	before.SetInterspersed(false)
 	before.Usage = func() {}
@@ -88,6 +89,7 @@ func Main(ctx context.Context, version string, command []string, stdout, stderr 
 	if slices.Contains([]string{"mirror", "backup", "restore", "undo", "lock", "register"}, command[0]) {
 		signal.Notify(make(chan os.Signal, 1), syscall.SIGPIPE)
 	}
+
 	root := commands(version, stdout)
 	root.SetArgs(doubleDashes(root, command))
 	root.SetErr(stderr)
@@ -95,6 +97,7 @@ func Main(ctx context.Context, version string, command []string, stdout, stderr 
 	if err == nil {
 		return 0
 	}
+
 	e := &exitError{2, fmt.Sprintf("%v (try %s --help)", err, c.CommandPath())}
 	errors.As(err, &e)
 	if e.text != "" {
@@ -150,6 +153,7 @@ func commands(version string, stdout io.Writer) *cobra.Command {
 	}
 	root.SetOut(stdout)
 	root.RunE = func(_ *cobra.Command, args []string) error { return unknownCommand(root, args[0]) }
+
 	help := root.HelpFunc()
 	root.SetHelpFunc(func(c *cobra.Command, args []string) {
 		if c != root {
@@ -162,6 +166,7 @@ func commands(version string, stdout io.Writer) *cobra.Command {
 		}
 		fmt.Fprint(c.OutOrStdout(), config.Help(all.String()))
 	})
+
 	root.SetFlagErrorFunc(flagError)
 	root.AddCommand(
 		demoCommand(), etcdCommand(),
@@ -224,7 +229,10 @@ func versionCommand(version string) *cobra.Command {
 
 // oneArg checks that there is exactly one argument, and that it is in c.ValidArgs if that is set.
 func oneArg(c *cobra.Command, args []string) error {
-	if len(args) != 1 || c.ValidArgs != nil && !slices.Contains(c.ValidArgs, args[0]) {
+	if len(args) != 1 {
+		return usage(c)
+	}
+	if c.ValidArgs != nil && !slices.Contains(c.ValidArgs, args[0]) {
 		return usage(c)
 	}
 	return nil
@@ -243,7 +251,8 @@ func completionCommand() *cobra.Command {
 		Args:                  oneArg,
 		DisableFlagsInUseLine: true,
 		RunE: runE(func(c *cobra.Command) error {
-			root, out := c.Root(), c.OutOrStdout()
+			root := c.Root()
+			out := c.OutOrStdout()
 			switch c.Flags().Arg(0) {
 			case "bash":
 				return root.GenBashCompletionV2(out, true)
@@ -297,9 +306,10 @@ locks keys. It contains the addresses in --endpoints, and its first lines explai
 		c, _, err := root.Find(args)
 		if err == nil && c == root && len(args) > 0 {
 			if p := programFor(args[0]); p != nil && len(args) == 1 {
-				if err = fromEnvironment(help, connectionFlags...); err == nil {
-					_, err = io.WriteString(help.OutOrStdout(), p.WithEndpoints(endpointURLs(o)))
+				if err := fromEnvironment(help, connectionFlags...); err != nil {
+					return err
 				}
+				_, err := io.WriteString(help.OutOrStdout(), p.WithEndpoints(endpointURLs(o)))
 				return err
 			}
 			err = unknownCommand(root, args[0])
@@ -328,8 +338,9 @@ func endpointURLs(o *client.Options) []string {
 	if len(urls) == 0 {
 		urls = strings.Split(examples.Endpoints, ",")
 	}
+	usesTLS := o.SecretFile != "" || o.CAFile != ""
 	for i, url := range urls {
-		if usesTLS := o.SecretFile != "" || o.CAFile != ""; usesTLS && !strings.Contains(url, "://") {
+		if usesTLS && !strings.Contains(url, "://") {
 			urls[i] = "https://" + url
 		}
 	}

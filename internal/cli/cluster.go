@@ -1,7 +1,6 @@
 package cli
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -49,7 +48,8 @@ func clusterCommand(c *cobra.Command, minArgs, maxArgs int, run func(*call) erro
 	c.RunE = func(c *cobra.Command, args []string) error {
 		x.args = args
 		if dash := c.ArgsLenAtDash(); dash >= 0 && takesCommand {
-			x.args, x.argv = args[:dash], args[dash:]
+			x.args = args[:dash]
+			x.argv = args[dash:]
 		}
 		if len(x.args) < minArgs || len(x.args) > maxArgs {
 			if c.HasSubCommands() {
@@ -57,20 +57,30 @@ func clusterCommand(c *cobra.Command, minArgs, maxArgs int, run func(*call) erro
 			}
 			return usage(c)
 		}
-		var once sync.Once
-		o.OnRetry = func(err error) {
-			once.Do(func() { fmt.Fprintf(c.ErrOrStderr(), "pontoon: %v; trying again\n", err) })
-		}
-		err := fromEnvironment(c, connectionFlags...)
-		if err = cmp.Or(err, checkDurations(c)); err == nil {
-			x.Client, err = client.New(*o)
-		}
-		if err != nil {
+
+		if err := x.connect(); err != nil {
 			return errors.New(strings.TrimPrefix(err.Error(), "pontoon client: "))
 		}
 		return explain(run(x), context.Cause(c.Context()))
 	}
 	return c
+}
+
+// connect completes c.options from the environment, and sets c.Client.
+func (c *call) connect() (err error) {
+	if err := fromEnvironment(c.Command, connectionFlags...); err != nil {
+		return err
+	}
+	if err := checkDurations(c.Command); err != nil {
+		return err
+	}
+
+	var once sync.Once
+	c.options.OnRetry = func(err error) {
+		once.Do(func() { fmt.Fprintf(c.ErrOrStderr(), "pontoon: %v; trying again\n", err) })
+	}
+	c.Client, err = client.New(*c.options)
+	return err
 }
 
 // connectionOptions adds the flags for the connection to c, and returns the options that they set.
@@ -109,7 +119,10 @@ func fromEnvironment(c *cobra.Command, flags ...string) error {
 // missing.
 func checkDurations(c *cobra.Command) (err error) {
 	c.Flags().Visit(func(f *pflag.Flag) {
-		if value := f.Value.String(); f.Value.Type() == "duration" && (value == "0s" || value[0] == '-') {
+		if f.Value.Type() != "duration" {
+			return
+		}
+		if value := f.Value.String(); value == "0s" || value[0] == '-' {
 			err = fmt.Errorf("--%s must be positive, not %s", f.Name, value)
 		}
 	})
@@ -122,11 +135,16 @@ const access = "use the --secret-file of this cluster, or its --ca and a --token
 // httpClause finds clauses that only apply to HTTP.
 var (
 	cliHints = strings.NewReplacer(
-		"GET /v1/status of the leader", "pontoon status", "GET /v1/status", "pontoon status",
-		"GET /v1/members", "pontoon members", "GET /v1/kv", "pontoon ls",
-		"GET /v1/tokens", "pontoon token list", "POST /v1/tokens/NAME", "pontoon token update NAME",
+		"GET /v1/status of the leader", "pontoon status",
+		"GET /v1/status", "pontoon status",
+		"GET /v1/members", "pontoon members",
+		"GET /v1/kv", "pontoon ls",
+		"GET /v1/tokens", "pontoon token list",
+		"POST /v1/tokens/NAME", "pontoon token update NAME",
 		"POST /v1/tokens", "pontoon token create",
-		"?partial=true", "--partial", "?force=true", "--force", "?timeout=", "--timeout",
+		"?partial=true", "--partial",
+		"?force=true", "--force",
+		"?timeout=", "--timeout",
 		"send the whole backup again", "run the same command again",
 	)
 	httpClause = regexp.MustCompile(`(^|; )[^;]*(/v1/|=|")[^;]*`)
@@ -144,21 +162,18 @@ func explain(err, stopped error) error {
 	}
 	e, is := errors.AsType[*client.Error](err)
 	if !is {
-		return &exitError{1, cmp.Or(stopped, err).Error()}
-	}
-	code, text := 1, strings.TrimSpace(e.Error())
-	switch e.Code {
-	case api.CodeKeyNotFound, api.CodeLeaseNotFound, api.CodeMemberNotFound, api.CodeTokenNotFound, api.CodePreconditionFailed:
-		code = 4
-	case api.CodeBadRequest:
-		if e.Line == 0 { // otherwise the backup is wrong, not the command
-			code = 2
+		if stopped != nil {
+			err = stopped // the signal is the real cause
 		}
+		return &exitError{1, err.Error()}
 	}
+
+	text := strings.TrimSpace(e.Error())
 	hint := cliHint(e.Hint)
 	switch {
 	case stopped != nil:
-		text, hint = stopped.Error(), ""
+		text = stopped.Error()
+		hint = ""
 	case e.Code == api.CodeKeyNotFound:
 		hint = "pontoon ls lists the existing keys"
 	case e.Code == api.CodePreconditionFailed && e.CurrentRevision != 0:
@@ -169,23 +184,40 @@ func explain(err, stopped error) error {
 		strings.Contains(e.Detail, "unknown authority"):
 		hint = access
 	case strings.Contains(e.Detail, "https only"):
-		text, hint = "the members require TLS", access
+		text = "the members require TLS"
+		hint = access
 	}
+
 	if hint != "" {
 		text += "\n" + hint
 	}
 	if e.Outcome == api.OutcomeUnknown {
 		text += "\nthe outcome is unknown: check before you retry"
 	}
-	return &exitError{code, text}
+	return &exitError{exitCode(e), text}
+}
+
+// exitCode returns the exit code for an error response.
+func exitCode(e *client.Error) int {
+	switch e.Code {
+	case api.CodeKeyNotFound, api.CodeLeaseNotFound, api.CodeMemberNotFound, api.CodeTokenNotFound,
+		api.CodePreconditionFailed:
+		return 4
+	case api.CodeBadRequest:
+		if e.Line == 0 { // otherwise the backup is wrong, not the command
+			return 2
+		}
+	}
+	return 1
 }
 
 // print prints v as JSON if --json is set, and otherwise text.
 func (c *call) print(v any, text string) error {
 	text, err := c.format(v, text)
-	if err == nil {
-		_, err = fmt.Fprint(c.OutOrStdout(), text)
+	if err != nil {
+		return err
 	}
+	_, err = fmt.Fprint(c.OutOrStdout(), text)
 	return err
 }
 

@@ -32,9 +32,13 @@ func compareFlags(members []api.Member, all []api.Status) {
 		}
 		return "set to port " + port
 	}
+
 	for i, s := range all {
 		for _, flag := range slices.Sorted(maps.Keys(s.Flags)) {
-			known := slices.DeleteFunc(slices.Clone(all), func(o api.Status) bool { _, has := o.Flags[flag]; return !has })
+			known := slices.DeleteFunc(slices.Clone(all), func(o api.Status) bool {
+				_, has := o.Flags[flag]
+				return !has
+			})
 			others := slices.DeleteFunc(slices.Clone(known), func(o api.Status) bool { return value(o, flag) == value(s, flag) })
 			if 2*len(others) >= len(known) {
 				all[i].Problems = append(all[i].Problems, fmt.Sprintf("--%s is %s, but %s on member %d: set the same value",
@@ -49,12 +53,16 @@ func compareFlags(members []api.Member, all []api.Status) {
 // is down; such a voter is reported if no responding voter has that limit.
 func findDataLimit(members []api.Member, all []api.Status) {
 	i := slices.IndexFunc(all, func(s api.Status) bool {
-		limit, own := s.Sizes.DataLimitBytes, s.Sizes.MaxDataBytes
-		return limit > 0 && (limit < own/10*9 || limit < own && limit < s.Sizes.DataBytes)
+		limit := s.Sizes.DataLimitBytes
+		own := s.Sizes.MaxDataBytes
+		muchLower := limit < own/10*9
+		lowerAndReached := limit < own && limit < s.Sizes.DataBytes
+		return limit > 0 && (muchLower || lowerAndReached)
 	})
 	if i < 0 {
 		return
 	}
+
 	limit := all[i].Sizes.DataLimitBytes
 	hasLimit := func(s api.Status) bool { return s.Sizes.MaxDataBytes == limit && s.Role != api.RoleLearner }
 	for i, m := range members {

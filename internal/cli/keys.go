@@ -32,7 +32,8 @@ func getCommand() *cobra.Command {
 	past := addMomentFlags(command, "at", "print the value as of")
 	return clusterCommand(command, 1, 1, func(c *call) error {
 		var e api.Entry
-		if err := c.Do(c.Context(), http.MethodGet, "/v1/kv/"+url.PathEscape(c.args[0])+"?"+past.Encode(), nil, &e); err != nil {
+		target := "/v1/kv/" + url.PathEscape(c.args[0]) + "?" + past.Encode()
+		if err := c.Do(c.Context(), http.MethodGet, target, nil, &e); err != nil {
 			return err
 		}
 		return c.print(e, string(e.Value))
@@ -72,7 +73,10 @@ func putCommand() *cobra.Command {
 		if lock != "" {
 			return c.putUnder(lock, client.Op{Put: c.args[0], Value: value, TTL: o.TTL})
 		}
-		o.IfAbsent = o.IfAbsent || c.Flags().Changed("if-revision") && o.IfRevision == 0
+
+		if c.Flags().Changed("if-revision") && o.IfRevision == 0 {
+			o.IfAbsent = true
+		}
 		revision, err := c.Put(c.Context(), c.args[0], value, &o)
 		if err != nil {
 			return err

@@ -46,18 +46,21 @@ With --json, print one line per member: its status, or the error if it has not r
 		if err != nil {
 			return err
 		}
+
 		all := make([]api.Status, len(members))
 		failures := make([]*client.Error, len(members)) // of members that have not responded
 		committed := uint64(0)
 		for i, m := range members {
 			s, err := c.Status(c.Context(), m.ID)
-			if all[i] = s; err != nil && !errors.As(err, &failures[i]) {
+			all[i] = s
+			if err != nil && !errors.As(err, &failures[i]) {
 				return err
 			}
 			committed = max(committed, all[i].CommittedIndex)
 		}
 		compareFlags(members, all)
 		findDataLimit(members, all)
+
 		var objects []any
 		rows := []string{"ID\tROLE\tADDRESS\tTERM\tAPPLIED\tLAG\tKEYS\tVERSION\tLEVEL\tPRIORITY\tSYNC\tPROBLEMS"}
 		for i, m := range members {
@@ -74,13 +77,16 @@ With --json, print one line per member: its status, or the error if it has not r
 				s.Term, s.AppliedIndex, lag, s.Keys, s.Version, s.Level, s.LeaderPriority, 1000*s.SyncSeconds, problems))
 			objects = append(objects, s)
 		}
+
 		if !c.json {
 			return c.print(nil, table(rows))
 		}
 		for _, object := range objects {
-			err = cmp.Or(err, c.print(object, ""))
+			if err := c.print(object, ""); err != nil {
+				return err
+			}
 		}
-		return err
+		return nil
 	})
 }
 
@@ -96,6 +102,7 @@ func membersCommand() *cobra.Command {
 		Short:   "list the members, as without a command",
 		Example: "  pontoon members list",
 	}, 0, 0, (*call).listMembers))
+
 	var added api.MemberAdd
 	add := &cobra.Command{
 		Use:     "add URL",
@@ -153,13 +160,17 @@ healthy member while another one is down, or a voter without which the others wo
 			return err
 		}
 		m, members, err := c.findMember(c.args[0])
-		if err == nil && !*force {
-			err = c.checkRemoval(m, members, leader.ID)
-		}
-		if err == nil {
-			err = c.Do(c.Context(), http.MethodDelete, fmt.Sprint("/v1/members/", m.ID, "?force=", *force), nil, nil)
-		}
 		if err != nil {
+			return err
+		}
+		if !*force {
+			if err := c.checkRemoval(m, members, leader.ID); err != nil {
+				return err
+			}
+		}
+
+		target := fmt.Sprint("/v1/members/", m.ID, "?force=", *force)
+		if err := c.Do(c.Context(), http.MethodDelete, target, nil, nil); err != nil {
 			return err
 		}
 		return c.print(m, "removed "+describe(m)+"\n")
@@ -179,6 +190,7 @@ func (c *call) checkRemoval(target api.Member, members []api.Member, leader uint
 			return err
 		}
 	}
+
 	active := func(id uint64) bool {
 		return id == view.ID || slices.ContainsFunc(view.Peers, func(p api.Peer) bool { return p.ID == id && p.Active })
 	}
@@ -186,9 +198,20 @@ func (c *call) checkRemoval(target api.Member, members []api.Member, leader uint
 		s, err := c.Status(c.Context(), id)
 		return err == nil && s.ID == id // A successor at the same address has another ID.
 	}
-	skip := func(m api.Member) bool { return m.ID == target.ID || active(m.ID) && responds(m.ID) }
-	down := slices.DeleteFunc(slices.Clone(members), skip)
-	if len(down) == 0 || !active(target.ID) && !responds(target.ID) {
+
+	var down []api.Member
+	for _, m := range members {
+		if m.ID == target.ID {
+			continue
+		}
+		if healthy := active(m.ID) && responds(m.ID); !healthy {
+			down = append(down, m)
+		}
+	}
+	if len(down) == 0 {
+		return nil
+	}
+	if healthy := active(target.ID) || responds(target.ID); !healthy {
 		return nil
 	}
 	return fmt.Errorf("%s was not removed, because it is healthy while another member is down: %s; "+
@@ -240,7 +263,10 @@ func hasName(m api.Member, name string) bool {
 	want, _ := membership.ParseURL("http://" + strings.TrimPrefix(strings.TrimPrefix(name, "http://"), "https://"))
 	return slices.ContainsFunc(append([]string{m.ClientURL}, m.PeerURLs...), func(address string) bool {
 		u, err := membership.ParseURL(address)
-		return err == nil && (u == want || strings.EqualFold(membership.Host(u), strings.Trim(name, "[]")))
+		if err != nil {
+			return false
+		}
+		return u == want || strings.EqualFold(membership.Host(u), strings.Trim(name, "[]"))
 	})
 }
 
@@ -262,6 +288,7 @@ func (c *call) addMember(add api.MemberAdd) error {
 	if err := c.Do(c.Context(), http.MethodPost, "/v1/members", add, &added); err != nil {
 		return err
 	}
+
 	var cluster []string
 	for _, m := range append(members, added) {
 		cluster = append(cluster, fmt.Sprintf("%d=%s", m.ID, m.PeerURLs[0]))

@@ -38,7 +38,8 @@ them from other users: PONTOON_FROM_USER, PONTOON_TO_TOKEN, and so on.`,
 		DisableFlagsInUseLine: true,
 	}
 	c.Flags().SortFlags = false
-	from, to := newEtcdFlags(c, "from", "source"), newEtcdFlags(c, "to", "target")
+	from := newEtcdFlags(c, "from", "source")
+	to := newEtcdFlags(c, "to", "target")
 	x := newCall(c)
 	c.RunE = func(c *cobra.Command, _ []string) (err error) {
 		o := mirror.Options{Progress: c.ErrOrStderr(), Tick: mirror.DefaultTick}
@@ -48,11 +49,13 @@ them from other users: PONTOON_FROM_USER, PONTOON_TO_TOKEN, and so on.`,
 		if o.Target, err = to.endpoint(); err != nil {
 			return err
 		}
+
 		r, err := mirror.Run(context.WithoutCancel(c.Context()), c.Context().Done(), o)
-		if err == nil {
-			err = x.report(r, fmt.Sprintf("both clusters have the same %d keys and %d leases at revision %d; "+
-				"start the clients with the new addresses\n", r.Keys, r.Leases, r.Revision))
+		if err != nil {
+			return explain(err, nil)
 		}
+		err = x.report(r, fmt.Sprintf("both clusters have the same %d keys and %d leases at revision %d; "+
+			"start the clients with the new addresses\n", r.Keys, r.Leases, r.Revision))
 		return explain(err, nil)
 	}
 	return c
@@ -83,7 +86,9 @@ func newEtcdFlags(c *cobra.Command, name, cluster string) *etcdFlags {
 // endpoint checks the flags and their environment variables, and reads the files that they name.
 func (f *etcdFlags) endpoint() (e mirror.Endpoint, err error) {
 	f.set.VisitAll(func(flag *pflag.Flag) {
-		err = cmp.Or(err, config.SetFromVariable(f.set, flag.Name, os.Getenv(config.Variable(flag.Name))))
+		if err == nil { // VisitAll cannot be stopped
+			err = config.SetFromVariable(f.set, flag.Name, os.Getenv(config.Variable(flag.Name)))
+		}
 	})
 	if err != nil {
 		return e, err
@@ -91,12 +96,16 @@ func (f *etcdFlags) endpoint() (e mirror.Endpoint, err error) {
 	if len(f.urls) == 0 {
 		return e, fmt.Errorf("missing --%s URL", f.name)
 	}
+
 	e.Token = f.token
-	if e.User, e.Password, _ = strings.Cut(f.user, ":"); f.user != "" && e.Password == "" {
+	e.User, e.Password, _ = strings.Cut(f.user, ":")
+	if f.user != "" && e.Password == "" {
 		return e, fmt.Errorf("--%s-user must have the form NAME:PASSWORD", f.name)
 	}
+
 	scheme := "http"
-	if strings.HasPrefix(f.urls[0], "https://") || cmp.Or(f.ca, f.cert, f.key, f.secretFile) != "" {
+	hasTLSFiles := f.ca != "" || f.cert != "" || f.key != "" || f.secretFile != ""
+	if strings.HasPrefix(f.urls[0], "https://") || hasTLSFiles {
 		scheme = "https"
 		if err := f.readFiles(&e); err != nil {
 			return e, err

@@ -3,7 +3,6 @@
 package cli
 
 import (
-	"cmp"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -21,9 +20,19 @@ func becomeOwner(dir string) error {
 	if owner.Uid == 0 {
 		return nil
 	}
-	err = cmp.Or(syscall.Setgroups(nil), syscall.Setgid(int(owner.Gid)), syscall.Setuid(int(owner.Uid)))
-	if err != nil {
+	if err := switchUser(int(owner.Uid), int(owner.Gid)); err != nil {
 		return fmt.Errorf("run this command as the user that owns %s (ID %d): %w", dir, owner.Uid, err)
 	}
 	return nil
+}
+
+// switchUser gives up the rights of root. The user ID comes last, because only root may change the groups.
+func switchUser(uid, gid int) error {
+	if err := syscall.Setgroups(nil); err != nil {
+		return err
+	}
+	if err := syscall.Setgid(gid); err != nil {
+		return err
+	}
+	return syscall.Setuid(uid)
 }

@@ -37,7 +37,8 @@ which may be s3://BUCKET/PREFIX, the newest scheduled backup with keys is used. 
 run the same command again.`,
 		Example: "  pontoon restore nightly.ndjson\n  pontoon restore s3://backups/pontoon --identity key.txt --prefix app/",
 	}
-	from, f := addSourceFlags(command), addPlanFlags(command)
+	from := addSourceFlags(command)
+	f := addPlanFlags(command)
 	tokens := command.Flags().Bool("tokens", false,
 		"restore missing tokens, even revoked ones (default: only if the cluster has never had a token)")
 	command.MarkFlagsMutuallyExclusive("tokens", "prefix", "match")
@@ -75,11 +76,13 @@ func (r *restore) run() error {
 		return err
 	}
 	// A store that a mistake has emptied may still have newer data in its history, so an interactive user is asked too.
-	// If the backup comes from a pipe, only standard error is a terminal.
-	empty := err == nil && all.Count == 0 && (all.Revision <= 1 || !r.canAsk() && !logging.Terminal(os.Stderr))
+	isNew := all.Revision <= 1
+	interactive := r.canAsk() || logging.Terminal(os.Stderr) // if the backup comes from a pipe, only the latter holds
+	empty := err == nil && all.Count == 0 && (isNew || !interactive)
 	if empty && len(r.keys) == 0 && !r.flags.dryRun {
 		return r.writeAll()
 	}
+
 	plan, writes, title, err := r.plan()
 	if err != nil {
 		return err
@@ -90,6 +93,7 @@ func (r *restore) run() error {
 	if len(r.keys) > 0 && len(writes) == 0 {
 		return &exitError{4, "nothing to restore; check the cluster and the keys, or use an older backup"}
 	}
+
 	r.flags.yes = r.flags.yes || empty
 	if err := r.confirm(r.flags); err != nil {
 		return err
@@ -98,9 +102,11 @@ func (r *restore) run() error {
 		return r.writeSelected(writes)
 	}
 	if !r.flags.yes { // a whole restore has no conditions, and the user may have been slow to answer
-		if _, now, _, err := r.plan(); err != nil {
+		_, now, _, err := r.plan()
+		if err != nil {
 			return err
-		} else if !maps.Equal(now, writes) {
+		}
+		if !maps.Equal(now, writes) {
 			return &exitError{4, "a key has changed since the plan was made; nothing was restored\nstop the clients, then retry"}
 		}
 	}
@@ -116,22 +122,30 @@ func (r *restore) plan() (plan api.Plan, writes map[string]int64, title string, 
 	if err != nil {
 		return plan, nil, "", err
 	}
+
 	var tokens []string
 	writes = map[string]int64{}
 	err = r.readBackup(func(l httpapi.BackupLine) error {
 		if l.Token != "" {
 			tokens = append(tokens, l.Token)
-		} else if !l.Expired && (whole || r.keys.Has(l.Key)) {
-			old, now := kv.Entry{Key: l.Key, Value: digest(l.Value)}, current[l.Key]
-			if l.Leased {
-				old.Lease = 1 // the ID does not matter
-			}
-			if p.Add(&old, &now) {
-				writes[l.Key] = now.ModRevision
-			}
+			return nil
+		}
+		selected := whole || r.keys.Has(l.Key)
+		if l.Expired || !selected {
+			return nil
+		}
+
+		old := kv.Entry{Key: l.Key, Value: digest(l.Value)}
+		now := current[l.Key]
+		if l.Leased {
+			old.Lease = 1 // the ID does not matter
+		}
+		if p.Add(&old, &now) {
+			writes[l.Key] = now.ModRevision
 		}
 		return nil
 	})
+
 	title = fmt.Sprintf("restore from %s (revision %d)", r.source.Name, r.source.End.Revision)
 	if whole {
 		title = "warning: a whole restore discards the history, so that neither it nor earlier changes can be undone;\n" +
@@ -148,12 +162,14 @@ func (r *restore) plan() (plan api.Plan, writes map[string]int64, title string, 
 
 // readStore returns the selected entries, with digests instead of their values, and sets the base of the plan.
 func (r *restore) readStore(plan *api.Plan) (map[string]kv.Entry, error) {
-	entries, spans := map[string]kv.Entry{}, r.keys.Spans()
+	entries := map[string]kv.Entry{}
+	spans := r.keys.Spans()
 	if len(spans) == 0 {
 		spans = []kv.Span{{}}
 	}
 	for _, span := range spans {
-		for o, more := (client.ListOptions{Limit: 10_000}), true; more; more = o.After != "" {
+		o := client.ListOptions{Limit: 10_000}
+		for {
 			page, err := r.List(r.Context(), client.Range{Start: span.Start, End: span.End}, &o)
 			if err != nil {
 				return nil, err
@@ -161,7 +177,11 @@ func (r *restore) readStore(plan *api.Plan) (map[string]kv.Entry, error) {
 			for _, e := range page.Items {
 				entries[e.Key] = kv.Entry{Key: e.Key, Value: digest(e.Value), ModRevision: e.ModRevision, Lease: e.Lease}
 			}
-			plan.Base, o.After = page.Revision, page.Next
+			plan.Base = page.Revision
+			if page.Next == "" {
+				break
+			}
+			o.After = page.Next
 		}
 	}
 	return entries, nil
@@ -174,9 +194,10 @@ func digest(value []byte) []byte {
 
 func (r *restore) readBackup(visit func(httpapi.BackupLine) error) error {
 	in, err := r.source.Reader()
-	if err == nil {
-		_, err = httpapi.ReadBackup(in, visit)
+	if err != nil {
+		return err
 	}
+	_, err = httpapi.ReadBackup(in, visit)
 	return err
 }
 
@@ -193,25 +214,34 @@ func (r *restore) writeSelected(writes map[string]int64) error {
 	size := 0
 	flush := func() error {
 		result, err := r.Txn(r.Context(), batch)
-		if err == nil && !result.Succeeded {
-			return &exitError{4, "a key has changed since the plan was made"}
-		} else if err == nil {
-			done.Put, done.Revision, batch, size = done.Put+int64(len(batch.Then)), result.Revision, client.Txn{}, 0
+		if err != nil {
+			return err
 		}
-		return err
+		if !result.Succeeded {
+			return &exitError{4, "a key has changed since the plan was made"}
+		}
+		done.Put += int64(len(batch.Then))
+		done.Revision = result.Revision
+		batch = client.Txn{}
+		size = 0
+		return nil
 	}
-	err := r.readBackup(func(l httpapi.BackupLine) (err error) {
+
+	err := r.readBackup(func(l httpapi.BackupLine) error {
 		revision, planned := writes[l.Key]
 		if !planned {
 			return nil
 		}
-		if n := len(batch.Then); n == maxBatchKeys || n > 0 && size+len(l.Raw) > maxBatchBytes {
-			err = flush()
+		tooLarge := len(batch.Then) > 0 && size+len(l.Raw) > maxBatchBytes
+		if len(batch.Then) == maxBatchKeys || tooLarge {
+			if err := flush(); err != nil {
+				return err
+			}
 		}
 		size += len(l.Raw)
 		batch.If = append(batch.If, client.Cond{Key: l.Key, ModRevision: revision, Absent: revision == 0})
 		batch.Then = append(batch.Then, client.Op{Put: l.Key, Value: bytes.Clone(l.Value)})
-		return err
+		return nil
 	})
 	if err == nil {
 		err = flush()
@@ -235,10 +265,12 @@ func (r *restore) writeAll() error {
 	if err != nil {
 		return unfinished(err, context.Cause(r.Context()))
 	}
+
 	if err := r.reportTokens(done.Tokens); err != nil && r.tokens != nil {
 		return err
 	}
-	if t := cmp.Or(done.Tokens, &api.RestoredTokens{}); r.wantsTokens() && int64(len(t.Names)) < r.source.End.Tokens {
+	listed := cmp.Or(done.Tokens, &api.RestoredTokens{}).Names
+	if r.wantsTokens() && int64(len(listed)) < r.source.End.Tokens {
 		r.PrintErrln("some tokens were not restored, because they have expired or their names are in use; " +
 			"to replace a token, delete it and restore with --tokens")
 	}
@@ -263,7 +295,12 @@ func unfinished(err, stopped error) error {
 		e.Outcome = api.OutcomeApplied // so that explain does not warn about an unknown outcome: a restore can be repeated
 	}
 	err = explain(err, stopped)
-	if failed, _ := errors.AsType[*exitError](err); begun && (stopped != nil || e.Status == 0) {
+	if !begun {
+		return err
+	}
+
+	if interrupted := stopped != nil || e.Status == 0; interrupted {
+		failed, _ := errors.AsType[*exitError](err) // explain has returned one
 		failed.text += "\nrun the same command again to complete the restore"
 	}
 	return err

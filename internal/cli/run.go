@@ -1,7 +1,6 @@
 package cli
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -48,8 +47,11 @@ const terminateGrace = 800 * time.Millisecond
 // command may take any time to end.
 func (c *call) run(held context.Context, in io.Reader, env ...string) error {
 	cmd := exec.CommandContext(held, c.argv[0], c.argv[1:]...)
-	cmd.Stdin, cmd.Stdout, cmd.Stderr = in, c.OutOrStdout(), c.ErrOrStderr()
+	cmd.Stdin = in
+	cmd.Stdout = c.OutOrStdout()
+	cmd.Stderr = c.ErrOrStderr()
 	cmd.Env = append(os.Environ(), env...)
+
 	// In a process group of its own, the processes that the command starts can be terminated with it. On a terminal,
 	// it has to stay in the foreground group, which can read from the terminal and receives Ctrl-C.
 	group := !logging.Terminal(os.Stdin)
@@ -60,6 +62,7 @@ func (c *call) run(held context.Context, in io.Reader, env ...string) error {
 	killWithParent(cmd.SysProcAttr)
 	runtime.LockOSThread() // killWithParent takes effect when this thread ends, not the process
 	defer runtime.UnlockOSThread()
+
 	signal := func(s syscall.Signal) error {
 		if group {
 			return signalGroup(cmd.Process.Pid, s)
@@ -71,6 +74,7 @@ func (c *call) run(held context.Context, in io.Reader, env ...string) error {
 	if err := cmd.Start(); err != nil {
 		return err
 	}
+
 	stop := context.AfterFunc(c.Context(), func() {
 		s := syscall.SIGTERM
 		if by, is := errors.AsType[Stopped](context.Cause(c.Context())); is {
@@ -81,6 +85,7 @@ func (c *call) run(held context.Context, in io.Reader, env ...string) error {
 		}
 	})
 	defer stop()
+
 	err := cmd.Wait()
 	if held.Err() != nil {
 		_ = signal(syscall.SIGKILL) // to processes that the command has left behind
@@ -128,6 +133,7 @@ The exit code is that of the command, 1 if the lock was lost, or 4 if it is take
 			return err
 		}
 		o.Value = fmt.Appendf(nil, "%s, process %d", host, os.Getpid())
+
 		// A signal cancels the wait for the lock, but not the lock itself: while the command is ending, it still needs it.
 		ctx, end := context.WithCancel(context.WithoutCancel(c.Context()))
 		defer end()
@@ -140,11 +146,16 @@ The exit code is that of the command, 1 if the lock was lost, or 4 if it is take
 			return err
 		}
 		waited()
+
 		err = c.run(lock.Context(), c.InOrStdin(), fmt.Sprint("PONTOON_FENCE=", lock.Fence))
 		if lost := context.Cause(lock.Context()); lost != nil { // there is nothing to release
 			return &exitError{1, fmt.Sprintf("lost the lock and terminated %s: %v", c.argv[0], lost)}
 		}
-		return cmp.Or(sameExitCode(err), lock.Release()) // releases it after a failure, too
+		releaseErr := lock.Release() // also after a failure
+		if err != nil {
+			return sameExitCode(err)
+		}
+		return releaseErr
 	})
 }
 
@@ -164,6 +175,7 @@ With CMD, the exit code is that of CMD, or 1 if the registration was lost.`,
 		if len(c.argv) == 0 {
 			return c.Register(c.Context(), c.args[0], []byte(c.args[1]), registrationTTL)
 		}
+
 		ctx, end := context.WithCancel(c.Context())
 		defer end()
 		kept, lose := context.WithCancelCause(context.WithoutCancel(c.Context()))
@@ -175,6 +187,7 @@ With CMD, the exit code is that of CMD, or 1 if the registration was lost.`,
 			}
 			over <- err
 		}()
+
 		err := c.run(kept, c.InOrStdin())
 		end()
 		gone := <-over

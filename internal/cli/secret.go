@@ -76,16 +76,18 @@ again: it replaces FILE.`,
 		if err != nil {
 			return "", err
 		}
-		now, args := time.Now(), c.Flags().Args()
+		now := time.Now()
+		args := c.Flags().Args()
 		pair, err := ca.IssueClient(secret.TokenURI(*cluster, args[0]), now, now.Add(*ttl))
 		if err != nil {
 			return "", err
 		}
 		if isStream(args[1]) {
 			out, err := output(c, args[1])
-			if err == nil {
-				_, err = out.Write(pair)
+			if err != nil {
+				return "", err
 			}
+			_, err = out.Write(pair)
 			return "", err
 		}
 		return "", secret.WriteFile(args[1], pair)
@@ -141,9 +143,10 @@ func secretCommandFor(c *cobra.Command, derive func([]secret.Secret) (string, er
 		}
 		return runE(func(c *cobra.Command) error {
 			text, err := derive(secrets)
-			if err == nil {
-				_, err = fmt.Fprint(c.OutOrStdout(), text)
+			if err != nil {
+				return err
 			}
+			_, err = fmt.Fprint(c.OutOrStdout(), text)
 			return err
 		})(c, args)
 	}

@@ -32,7 +32,8 @@ func tokenCreateCommand() *cobra.Command {
 	f.Int64Var(&t.MaxBytes, "max-bytes", 0, "limit the size of all keys and values under its --write prefixes")
 	f.Int64Var(&t.MaxKeys, "max-keys", 0, "limit the number of these keys")
 	return clusterCommand(c, 1, 1, func(c *call) error {
-		t.Name, t.Grants = c.args[0], []api.Grant{}
+		t.Name = c.args[0]
+		t.Grants = []api.Grant{}
 		for _, prefix := range read {
 			t.Grants = append(t.Grants, api.Grant{Prefix: prefix, Access: api.AccessRead})
 		}
@@ -71,9 +72,11 @@ func tokenListCommand() *cobra.Command {
 func rights(t api.Token) string {
 	var all []string
 	for _, g := range t.Grants {
-		if all = append(all, fmt.Sprintf("%s %q", g.Access, g.Prefix)); g.End != "" {
-			all[len(all)-1] += fmt.Sprintf(" to %q", g.End)
+		grant := fmt.Sprintf("%s %q", g.Access, g.Prefix)
+		if g.End != "" {
+			grant += fmt.Sprintf(" to %q", g.End)
 		}
+		all = append(all, grant)
 	}
 	for _, role := range t.Roles {
 		all = append(all, "role "+role)
@@ -140,11 +143,14 @@ func tokenDeleteCommand() *cobra.Command {
 	}, 1, 1, func(c *call) error {
 		path := "/v1/tokens/" + url.PathEscape(c.args[0])
 		// DELETE also succeeds if there is no such token, which would hide a misspelled name.
-		exists := c.Do(c.Context(), http.MethodGet, path, nil, nil)
-		if exists != nil && !errors.Is(exists, api.CodeTokenNotFound) {
-			return exists
+		lookupErr := c.Do(c.Context(), http.MethodGet, path, nil, nil)
+		if lookupErr != nil && !errors.Is(lookupErr, api.CodeTokenNotFound) {
+			return lookupErr
 		}
-		return cmp.Or(c.Do(c.Context(), http.MethodDelete, path, nil, nil), exists)
+		if err := c.Do(c.Context(), http.MethodDelete, path, nil, nil); err != nil {
+			return err
+		}
+		return lookupErr
 	})
 }
 
@@ -153,13 +159,15 @@ const asAdmin = "use --secret-file or a token with all rights"
 // reportTokens tells the user what a restore did with the backup's tokens; t may be nil. If they were
 // skipped, it also returns an error, which matters only if the user asked for them.
 func (c *call) reportTokens(t *api.RestoredTokens) error {
-	if t != nil && t.Skipped != "" {
+	if t == nil {
+		return nil
+	}
+	if t.Skipped != "" {
 		c.PrintErrf("tokens NOT restored: %s\n%s\nto restore them, add --tokens, and %s\n",
 			strings.Join(t.Names, ", "), t.Skipped, asAdmin)
 		return errors.New("only the keys were restored")
-	} else if t != nil {
-		c.PrintErrf("tokens restored: %s\nwarning: later revocations, new secrets and quota changes are undone; "+
-			"repeat them with pontoon token\n", strings.Join(t.Names, ", "))
 	}
+	c.PrintErrf("tokens restored: %s\nwarning: later revocations, new secrets and quota changes are undone; "+
+		"repeat them with pontoon token\n", strings.Join(t.Names, ", "))
 	return nil
 }

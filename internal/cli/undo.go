@@ -47,11 +47,14 @@ func parseTime(s string, now time.Time) (time.Time, error) {
 	}
 	for _, layout := range []string{"15:04", "15:04:05", "15:04Z07:00", "15:04:05Z07:00"} {
 		t, err := time.ParseInLocation(time.DateOnly+"T"+layout, full, now.Location())
-		if err == nil && t.After(now) {
-			return t, fmt.Errorf("that is in the future: it is now %s; check the time zone, or add the date", now.Format(time.RFC3339))
-		} else if err == nil {
-			return t, nil
+		if err != nil {
+			continue
 		}
+		if t.After(now) {
+			return t, fmt.Errorf("that is in the future: it is now %s; check the time zone, or add the date",
+				now.Format(time.RFC3339))
+		}
+		return t, nil
 	}
 	return time.Time{}, errors.New("must be a duration such as 5m, or a time such as 14:02 or 2030-01-02T14:02:00Z")
 }
@@ -76,9 +79,13 @@ func historyCommand() *cobra.Command {
 		if err := c.Do(c.Context(), http.MethodGet, "/v1/kv?"+q.Encode(), nil, &h); err != nil {
 			return err
 		}
+
 		var text string
 		for _, e := range slices.Backward(h.Items) {
-			kind := map[bool]string{false: api.EventPut, true: api.EventDelete}[e.Deleted]
+			kind := api.EventPut
+			if e.Deleted {
+				kind = api.EventDelete
+			}
 			text += fmt.Sprintf("%d  %s  %-6s  %s\n", e.ModRevision, formatTime(e.Time), kind, oneLine(e.Key))
 		}
 		return c.print(h, text)
@@ -100,10 +107,12 @@ type planFlags struct {
 }
 
 func addPlanFlags(c *cobra.Command) *planFlags {
-	p, f := &planFlags{}, c.Flags()
+	p := &planFlags{}
+	f := c.Flags()
 	add := func(list *[]string) func(string) error {
 		return func(s string) error {
-			if *list = append(*list, s); s == "" { // as in a script with an unset variable
+			*list = append(*list, s)
+			if s == "" { // as in a script with an unset variable
 				return errors.New("must not be empty; --match '*' selects all keys")
 			}
 			return nil
@@ -127,6 +136,7 @@ func (c *call) showPlan(f *planFlags, p *api.Plan, title string) error {
 	if err != nil {
 		return err
 	}
+
 	text := fmt.Sprintf("cluster %s (keys: %d), now at revision %d\n%s:\n", s.ClusterID, s.Keys, p.Base, title)
 	group := func(keys api.PlanKeys, action, note string) {
 		if !f.dryRun {
@@ -184,16 +194,21 @@ it only recreates deleted keys. Keys with leases are skipped. If a key in the pl
 plan is applied, nothing is applied.`,
 		Example: "  pontoon undo --prefix app/ --to 5m\n  pontoon undo app/color --revision 41 --overwrite",
 	}
-	q, f := addMomentFlags(command, "to", "go back to"), addPlanFlags(command)
+	q := addMomentFlags(command, "to", "go back to")
+	f := addPlanFlags(command)
 	command.MarkFlagsOneRequired("to", "revision")
 	command.Flags().Bool("overwrite", false, "also revert values that have changed since")
 	command.Flags().Bool("delete", false, "also delete keys that have been created since")
 	command.Flags().Bool("partial", false, "if the plan is too large for one change, apply the part that fits")
 	return clusterCommand(command, 0, 1, func(c *call) error {
-		if (c.arg(0) == "") == (len(f.prefixes)+len(f.patterns) == 0) {
+		hasKey := c.arg(0) != ""
+		hasSelection := len(f.prefixes) > 0 || len(f.patterns) > 0
+		if hasKey == hasSelection {
 			return &exitError{2, "select the keys with one of KEY, --prefix P and --match PATTERN"}
 		}
-		q["key"], q["prefix"], q["match"] = c.args, f.prefixes, f.patterns
+		q["key"] = c.args
+		q["prefix"] = f.prefixes
+		q["match"] = f.patterns
 		for _, name := range []string{"overwrite", "delete", "partial"} {
 			q.Set(name, c.Flag(name).Value.String())
 		}
@@ -217,6 +232,7 @@ func (c *call) undo(f *planFlags, q url.Values) error {
 	if err := c.confirm(f); err != nil {
 		return err
 	}
+
 	q.Del("at")
 	q.Set("revision", fmt.Sprint(p.Revision))
 	q.Set("base", fmt.Sprint(p.Base))
@@ -224,6 +240,7 @@ func (c *call) undo(f *planFlags, q url.Values) error {
 	if err := c.Do(c.Context(), http.MethodPost, "/v1/undo?"+q.Encode(), nil, &done); err != nil {
 		return err
 	}
+
 	c.PrintErrf("to reverse this and all later changes to the selected keys, run pontoon undo with "+
 		"--revision %d --overwrite --delete\n", done.Revision-1)
 	if p.More {

@@ -56,14 +56,22 @@ func (o Options) Check() error {
 	if !slices.Contains([]string{opPut, opGet, opMixed}, o.Op) {
 		return fmt.Errorf("--op must be put, get or mixed, not %q", o.Op)
 	}
-	return cmp.Or(
-		checkRange("--clients", o.Clients, 1, 10_000),
-		checkRange("--rate", o.Rate, 0, 10_000_000),
-		checkRange("--keys", o.Keys, 1, 1_000_000_000),
-		checkRange("the length of --prefix", len(o.Prefix), 1, 1024),
-		checkRange("--value-size", o.ValueSize, 0, 16<<20),
-		checkRange("--duration", o.Duration, 10*time.Millisecond, maxDuration),
-	)
+	if err := checkRange("--clients", o.Clients, 1, 10_000); err != nil {
+		return err
+	}
+	if err := checkRange("--rate", o.Rate, 0, 10_000_000); err != nil {
+		return err
+	}
+	if err := checkRange("--keys", o.Keys, 1, 1_000_000_000); err != nil {
+		return err
+	}
+	if err := checkRange("the length of --prefix", len(o.Prefix), 1, 1024); err != nil {
+		return err
+	}
+	if err := checkRange("--value-size", o.ValueSize, 0, 16<<20); err != nil {
+		return err
+	}
+	return checkRange("--duration", o.Duration, 10*time.Millisecond, maxDuration)
 }
 
 func checkRange[T cmp.Ordered](name string, value, lowest, highest T) error {
@@ -123,15 +131,18 @@ func measure(ctx context.Context, o Options, clients []store) (*Result, error) {
 	if err := r.prepare(ctx, clients); err != nil {
 		return nil, fmt.Errorf("could not write the keys before the measurement: %w", err)
 	}
+
 	r.start = time.Now()
 	var running sync.WaitGroup
 	for _, c := range clients {
 		running.Go(func() { r.drive(ctx, c) })
 	}
 	running.Wait()
+
 	elapsed := time.Since(r.start)
 	res, err := r.result(elapsed)
-	res.Options, res.Interrupted = o, ctx.Err() != nil
+	res.Options = o
+	res.Interrupted = ctx.Err() != nil
 	scheduled := int64(min(elapsed, o.Duration).Seconds() * float64(o.Rate))
 	res.Unsent = max(scheduled-r.sent.Load(), 0)
 	return res, err
@@ -194,8 +205,10 @@ func (r *run) send(ctx context.Context, c store, due time.Time) {
 		out.endpoint = endpoint
 		out.attempts++
 	}})
+
 	key := r.key(rand.N(r.Keys))
-	if r.Op == opGet || r.Op == opMixed && rand.Float64() < mixedReads {
+	isMixedRead := r.Op == opMixed && rand.Float64() < mixedReads
+	if r.Op == opGet || isMixedRead {
 		out.op = opGet
 		_, out.err = c.Get(traced, key, nil)
 	} else {

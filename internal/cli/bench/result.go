@@ -1,7 +1,6 @@
 package bench
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"maps"
@@ -86,6 +85,7 @@ func (r *run) record(out outcome) {
 		r.mu.lastErr = out.err
 		return
 	}
+
 	counts.Ops++
 	counts.Endpoints[out.endpoint]++
 	if r.mu.latencies[out.op] == nil {
@@ -113,8 +113,12 @@ func (r *run) result(elapsed time.Duration) (*Result, error) {
 	res := r.mu.counts
 	res.MeasuredSeconds = elapsed.Seconds()
 	if res.Ops == 0 {
-		return &res, fmt.Errorf("no request succeeded: %w", cmp.Or(r.mu.lastErr, errors.New("interrupted")))
+		if r.mu.lastErr == nil {
+			return &res, errors.New("no request succeeded: interrupted")
+		}
+		return &res, fmt.Errorf("no request succeeded: %w", r.mu.lastErr)
 	}
+
 	res.OpsPerSecond = float64(res.Ops) / res.MeasuredSeconds
 	for op, h := range r.mu.latencies {
 		at := h.ValueAtPercentile

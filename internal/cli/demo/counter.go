@@ -27,11 +27,15 @@ func (c *counter) increment(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	value, newest := c.value, list.Revision // if the key does not exist, or was deleted
+
+	// These apply if the key does not exist, or was deleted.
+	value := c.value
+	newest := list.Revision
 	condition := client.WriteOptions{IfAbsent: true}
 	if len(list.Items) > 0 {
 		e := list.Items[0]
-		newest, condition = e.ModRevision, client.WriteOptions{IfRevision: e.ModRevision}
+		newest = e.ModRevision
+		condition = client.WriteOptions{IfRevision: e.ModRevision}
 		if n, err := strconv.ParseInt(string(e.Value), 10, 64); err == nil {
 			value = n
 		}
@@ -40,9 +44,12 @@ func (c *counter) increment(ctx context.Context) error {
 		return fmt.Errorf("%w: the counter was %d at revision %d, and is %d at revision %d",
 			errLost, c.value, c.revision, value, newest)
 	}
+
 	revision, err := c.client.Put(ctx, counterKey, strconv.AppendInt(nil, value+1, 10), &condition)
-	if err == nil {
-		c.value, c.revision = value+1, revision
+	if err != nil {
+		return err
 	}
-	return err
+	c.value = value + 1
+	c.revision = revision
+	return nil
 }

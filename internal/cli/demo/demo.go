@@ -43,7 +43,12 @@ func Run(ctx context.Context, o Options) error {
 	if ctx.Err() != nil {
 		err = nil // the user has stopped it
 	}
-	return cmp.Or(err, o.removeDir(dir))
+
+	removeErr := o.removeDir(dir) // also after an error
+	if err != nil {
+		return err
+	}
+	return removeErr
 }
 
 // runSupervisor runs Supervise in another process.
@@ -55,19 +60,24 @@ func (o *Options) runSupervisor(ctx context.Context, dir string) error {
 	cmd := exec.CommandContext(ctx, program,
 		"demo", "--supervise", dir, "--keep", o.Keep, fmt.Sprintf("--no-browser=%t", o.NoBrowser))
 	cmd.Args[0] = os.Args[0] // for the commands that it prints
-	cmd.Stdout, cmd.Stderr = os.Stdout, os.Stderr
+	cmd.Stdout = os.Stdout
+	cmd.Stderr = os.Stderr
+
 	// The supervisor ends with its standard input, which the kernel closes if this process is killed.
 	stdin, err := cmd.StdinPipe()
 	if err != nil {
 		return err
 	}
-	cmd.Cancel, cmd.WaitDelay = stdin.Close, 2*killTimeout
+	cmd.Cancel = stdin.Close
+	cmd.WaitDelay = 2 * killTimeout
+
 	// The supervisor and the members are in a process group of their own. So Ctrl-C does not reach them, and they can be
 	// killed together.
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	if err := cmd.Start(); err != nil {
 		return err
 	}
+
 	err = cmd.Wait()
 	_ = syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) // fails if, as usual, no member is left
 	if cmd.ProcessState.ExitCode() == 1 {
@@ -92,6 +102,7 @@ func (o *Options) createDir() (dir string, err error) {
 	if _, err := os.Stat(filepath.Join(dir, "pontoon-1")); err == nil {
 		return dir, nil // the space is already in use
 	}
+
 	var disk syscall.Statfs_t
 	if err := syscall.Statfs(dir, &disk); err != nil {
 		return dir, err

@@ -57,7 +57,8 @@ func (s *supervisor) killCommand() string {
 // hasDesktop reports whether the user can see a browser that this process opens.
 func hasDesktop() bool {
 	isLocal := logging.Terminal(os.Stdout) && os.Getenv("SSH_CONNECTION") == ""
-	return isLocal && (runtime.GOOS == "darwin" || os.Getenv("DISPLAY") != "" || os.Getenv("WAYLAND_DISPLAY") != "")
+	hasDisplay := runtime.GOOS == "darwin" || os.Getenv("DISPLAY") != "" || os.Getenv("WAYLAND_DISPLAY") != ""
+	return isLocal && hasDisplay
 }
 
 // openBrowser does nothing if it fails, because the address is also on the terminal.

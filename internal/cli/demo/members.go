@@ -106,6 +106,7 @@ func (s *supervisor) start(m *member) error {
 		return err
 	}
 	defer log.Close()
+
 	id := strconv.FormatUint(m.id, 10)
 	cmd := exec.Command(program, "--id", id, "--cluster", s.ports.cluster(),
 		"--port", strconv.Itoa(s.ports.client(m.id)), "--listen-etcd", local(s.ports.etcd(m.id)),
@@ -113,14 +114,20 @@ func (s *supervisor) start(m *member) error {
 		"--moved", // with --keep, the ports may have been different before
 		"--disk-reserve", "128MiB", "--log-format", "console")
 	cmd.Env = slices.DeleteFunc(os.Environ(), func(v string) bool { return strings.HasPrefix(v, "PONTOON_") })
-	cmd.Stdout, cmd.Stderr = log, log
+	cmd.Stdout = log
+	cmd.Stderr = log
 	cmd.SysProcAttr = &syscall.SysProcAttr{}
 	s.KillWithParent(cmd.SysProcAttr)
 	if err := cmd.Start(); err != nil {
 		return err
 	}
+
 	ended := make(chan struct{})
-	m.process, m.ended, m.running, m.stopped, m.restart = cmd.Process, ended, true, false, time.Time{}
+	m.process = cmd.Process
+	m.ended = ended
+	m.running = true
+	m.stopped = false
+	m.restart = time.Time{}
 	go func() {
 		_ = cmd.Wait() // ProcessState has the result
 		close(ended)
@@ -148,6 +155,7 @@ func (s *supervisor) memberEnded(m *member, code int) {
 		s.fail(fmt.Errorf("member %d did not start: %s", m.id, s.lastLogLine(m)))
 		return
 	}
+
 	if code <= 0 && !m.stopped { // in a terminal, with kill
 		m.restart = time.Now().Add(restartDelay)
 	}
@@ -161,6 +169,7 @@ func (s *supervisor) memberEnded(m *member, code int) {
 		}
 		fmt.Fprintf(s.out, "\nMember %d was stopped, too. Writes wait until two members are running. %s\n", m.id, next)
 	}
+
 	if s.outage.member == 0 || s.outage.pause != 0 { // otherwise, writes are already waiting
 		s.outage = outage{member: m.id, since: time.Now()}
 	}

@@ -40,7 +40,8 @@ func newServer(s *supervisor) *server {
 	x.proxy = httputil.ReverseProxy{
 		Rewrite: func(r *httputil.ProxyRequest) {
 			// dial chooses the member, which checks the original Host and Origin.
-			r.Out.URL.Scheme, r.Out.URL.Host = "http", "member"
+			r.Out.URL.Scheme = "http"
+			r.Out.URL.Host = "member"
 		},
 		Transport:     &http.Transport{DialContext: x.dial},
 		FlushInterval: -1, // for watches
@@ -104,12 +105,16 @@ func (s *server) control(w http.ResponseWriter, r *http.Request) {
 	var done state
 	request := r.Method + " " + r.URL.Path
 	act, known := map[string]func() string{
-		"POST /demo/login": func() string { done.Token = s.token; return "" },
+		"POST /demo/login": func() string {
+			done.Token = s.token
+			return ""
+		},
 		"GET /demo/state":  func() string { return "" },
 		"POST /demo/stop":  s.stopLeader,
 		"POST /demo/start": s.startStopped,
 	}[request]
-	switch given := strings.TrimPrefix(r.Header.Get("Authorization"), "Bearer "); {
+	given := strings.TrimPrefix(r.Header.Get("Authorization"), "Bearer ")
+	switch {
 	case !known:
 		http.NotFound(w, r)
 		return
@@ -117,7 +122,12 @@ func (s *server) control(w http.ResponseWriter, r *http.Request) {
 		http.Error(w, "open the address that pontoon demo printed", http.StatusForbidden)
 		return
 	}
-	if !s.do(func() { done.Problem = act(); s.describe(&done) }) {
+
+	ran := s.do(func() {
+		done.Problem = act()
+		s.describe(&done)
+	})
+	if !ran {
 		http.Error(w, "the demo has ended", http.StatusServiceUnavailable)
 		return
 	}
@@ -138,8 +148,11 @@ func (s *server) allows(given string, login bool) bool {
 
 // describe sets the fields that do not depend on the request.
 func (s *supervisor) describe(to *state) {
-	to.Count, to.Leader, to.Lost = s.count, s.leader, s.lost
-	to.Outage, to.PauseMS = s.outage.member, s.outage.pause.Milliseconds()
+	to.Count = s.count
+	to.Leader = s.leader
+	to.Lost = s.lost
+	to.Outage = s.outage.member
+	to.PauseMS = s.outage.pause.Milliseconds()
 	if s.failure != nil {
 		to.Failure = s.failure.Error()
 	}

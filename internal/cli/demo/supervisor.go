@@ -55,6 +55,7 @@ func Supervise(ctx context.Context, o Options, dir string, out io.Writer) error 
 	runtime.LockOSThread() // KillWithParent takes effect when this thread ends, not the process
 	defer runtime.UnlockOSThread()
 	signal.Ignore(syscall.SIGTTOU) // after stty tostop, it would suspend background processes that write to the terminal
+
 	s := &supervisor{Options: o, dir: dir, out: out, wakeCounter: make(chan struct{}, 1), tasks: make(chan func())}
 	s.ctx, s.fail = context.WithCancelCause(ctx)
 	defer s.fail(nil)
@@ -62,20 +63,24 @@ func Supervise(ctx context.Context, o Options, dir string, out io.Writer) error 
 		_, _ = io.Copy(io.Discard, os.Stdin)
 		s.fail(nil)
 	}()
+
 	listener, first, err := choosePorts()
 	if err != nil {
 		return err
 	}
 	defer listener.Close()
 	s.ports = first
-	if s.client, err = client.New(client.Options{Endpoints: s.ports.clients()}); err != nil {
+	s.client, err = client.New(client.Options{Endpoints: s.ports.clients()})
+	if err != nil {
 		return err
 	}
+
 	defer func() { _ = s.removeDir(dir) }() // Run reports the error
 	defer s.killMembers()
 	if err := s.startMembers(); err != nil {
 		return err
 	}
+
 	s.console = newServer(s)
 	go func() { s.fail(s.console.serve(listener)) }()
 	go s.runCounter()
@@ -89,8 +94,12 @@ func Supervise(ctx context.Context, o Options, dir string, out io.Writer) error 
 // do runs f on the goroutine of the supervisor, and reports whether it did. If not, the demo has ended.
 func (s *supervisor) do(f func()) bool {
 	done := make(chan struct{})
+	task := func() {
+		f()
+		close(done)
+	}
 	select {
-	case s.tasks <- func() { f(); close(done) }:
+	case s.tasks <- task:
 		<-done
 		return true
 	case <-s.ctx.Done():
@@ -136,7 +145,8 @@ func (s *supervisor) runCounter() {
 
 // counted records the result of an increment.
 func (s *supervisor) counted(value int64, leader uint64, sent, done time.Time, err error) {
-	s.leader, s.failure = leader, err
+	s.leader = leader
+	s.failure = err
 	switch {
 	case err == nil:
 		s.count = value

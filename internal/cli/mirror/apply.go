@@ -34,6 +34,7 @@ func (m *mirror) apply(ctx context.Context, revisions []revision) error {
 	if err := m.copyLeases(ctx, leases); err != nil {
 		return err
 	}
+
 	for len(revisions) > 0 {
 		n, err := m.applySome(ctx, revisions)
 		if status.Code(err) == codes.Unimplemented && !m.oneByOne {
@@ -56,6 +57,7 @@ func (m *mirror) applySome(ctx context.Context, revisions []revision) (n int, er
 	if m.oneByOne {
 		revisions = revisions[:1]
 	}
+
 	var ops []*pb.RequestOp // one per revision
 	changes, size := 0, 0
 	for _, r := range revisions {
@@ -64,7 +66,8 @@ func (m *mirror) applySome(ctx context.Context, revisions []revision) (n int, er
 			parts = append(parts, operation(e))
 			size += len(e.Kv.Key) + len(e.Kv.Value)
 		}
-		if changes += len(r); changes > maxChanges || size > maxBytes {
+		changes += len(r)
+		if changes > maxChanges || size > maxBytes {
 			break
 		}
 		ops = append(ops, combine(parts))
@@ -90,6 +93,7 @@ func (m *mirror) applyLarge(ctx context.Context, r revision) error {
 		}
 		return m.advance(1, resp.Header)
 	}
+
 	ops, err := m.deleteRanges(ctx, r)
 	if err != nil {
 		return err
@@ -108,7 +112,8 @@ func (m *mirror) deleteRanges(ctx context.Context, r revision) (ops []*pb.Reques
 	var keys [][]byte
 	deleted := map[string]bool{}
 	for _, e := range r {
-		keys, deleted[string(e.Kv.Key)] = append(keys, e.Kv.Key), e.Type == mvccpb.DELETE
+		keys = append(keys, e.Kv.Key)
+		deleted[string(e.Kv.Key)] = e.Type == mvccpb.DELETE
 	}
 	slices.SortFunc(keys, bytes.Compare)
 	between := &pb.RangeRequest{Key: keys[0], RangeEnd: after(keys[len(keys)-1]), Revision: m.revision, KeysOnly: true}
@@ -119,6 +124,7 @@ func (m *mirror) deleteRanges(ctx context.Context, r revision) (ops []*pb.Reques
 		keys = append(keys, e.Key)
 	}
 	slices.SortFunc(keys, bytes.Compare)
+
 	var open *pb.DeleteRangeRequest // the range that contains the previous key
 	for _, key := range slices.CompactFunc(keys, bytes.Equal) {
 		switch {
@@ -136,12 +142,16 @@ func (m *mirror) deleteRanges(ctx context.Context, r revision) (ops []*pb.Reques
 
 // write creates one revision per operation. first is the revision that the first operation replays.
 func (m *mirror) write(ctx context.Context, first revision, ops ...*pb.RequestOp) error {
-	method, req, resp := applyMethod, &pb.TxnRequest{Success: ops}, &pb.TxnResponse{}
+	method := applyMethod
+	req := &pb.TxnRequest{Success: ops}
+	resp := &pb.TxnResponse{}
 	witness := first[max(0, slices.IndexFunc(first, existed))]
 	if m.oneByOne {
-		method, req.Compare = pb.KV_Txn_FullMethodName, notApplied(witness)
+		method = pb.KV_Txn_FullMethodName
+		req.Compare = notApplied(witness)
 		req.Success = append(ops, notCompacted(m.revision))
 	}
+
 	err := m.target.Invoke(m.ifUnchanged(ctx), method, req, resp)
 	if m.oneByOne && !existed(witness) && isUnanswered(err) {
 		m.unanswered = first.number()
@@ -159,7 +169,8 @@ func (m *mirror) write(ctx context.Context, first revision, ops ...*pb.RequestOp
 
 // advance records that n revisions were written, and checks that the target has given them the right numbers.
 func (m *mirror) advance(n int, target *pb.ResponseHeader) error {
-	if m.revision += int64(n); target.Revision != m.revision {
+	m.revision += int64(n)
+	if target.Revision != m.revision {
 		return fmt.Errorf("revision %d became revision %d in the target; %s", m.revision, target.Revision, whyDiffer)
 	}
 	return nil

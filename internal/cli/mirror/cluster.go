@@ -49,7 +49,8 @@ type cluster struct {
 // connect returns a cluster without waiting for its members.
 func connect(name string, e Endpoint) (*cluster, error) {
 	c := &cluster{name: name, endpoint: e}
-	c.KVClient, c.LeaseClient = pb.NewKVClient(c), pb.NewLeaseClient(c)
+	c.KVClient = pb.NewKVClient(c)
+	c.LeaseClient = pb.NewLeaseClient(c)
 	security := insecure.NewCredentials()
 	if e.TLS != nil {
 		security = credentials.NewTLS(e.TLS)
@@ -178,7 +179,8 @@ func (c *cluster) authenticate(ctx context.Context, member *grpc.ClientConn) (co
 		resp, err := pb.NewAuthClient(member).Authenticate(ctx, user)
 		if errors.Is(err, rpctypes.ErrGRPCAuthNotEnabled) { // but it may be enabled later
 			return ctx, nil
-		} else if err != nil {
+		}
+		if err != nil {
 			return nil, err
 		}
 		token = resp.Token

@@ -2,7 +2,6 @@ package mirror
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"fmt"
 	"iter"
@@ -31,14 +30,19 @@ func after(key []byte) []byte { return append(slices.Clip(key), 0) }
 
 // compare checks that both clusters have the same entries at a revision, and returns the number of keys.
 func (m *mirror) compare(ctx context.Context, revision int64) (keys int, err error) {
-	if err := cmp.Or(m.source.checkMembers(ctx), m.target.checkMembers(ctx)); err != nil {
+	if err := m.source.checkMembers(ctx); err != nil {
 		return 0, err
 	}
+	if err := m.target.checkMembers(ctx); err != nil {
+		return 0, err
+	}
+
 	all := &pb.RangeRequest{Key: firstKey, RangeEnd: noEnd, Revision: revision}
 	nextSource, stopSource := iter.Pull2(m.source.entries(ctx, all))
 	defer stopSource()
 	nextTarget, stopTarget := iter.Pull2(m.target.entries(ctx, all))
 	defer stopTarget()
+
 	for ; ; keys++ {
 		source, err, _ := nextSource()
 		if err != nil {
@@ -60,8 +64,9 @@ func (m *mirror) compare(ctx context.Context, revision int64) (keys int, err err
 // which may be secret.
 func difference(source, target *mvccpb.KeyValue) string {
 	order := bytes.Compare(source.GetKey(), target.GetKey())
+	sourceIsFirst := source != nil && order < 0
 	switch {
-	case target == nil || source != nil && order < 0:
+	case target == nil || sourceIsFirst:
 		return fmt.Sprintf("key %.200q exists only in the source", source.Key)
 	case order != 0:
 		return fmt.Sprintf("key %.200q exists only in the target", target.Key)
@@ -75,16 +80,20 @@ func difference(source, target *mvccpb.KeyValue) string {
 func (c *cluster) entries(ctx context.Context, r *pb.RangeRequest) iter.Seq2[*mvccpb.KeyValue, error] {
 	return func(yield func(*mvccpb.KeyValue, error) bool) {
 		r := proto.CloneOf(r)
-		for r.Limit = firstPageKeys; ; {
+		r.Limit = firstPageKeys
+		for {
 			page, err := c.Range(ctx, r)
-			if code := status.Code(err); (code == codes.ResourceExhausted || code == codes.DeadlineExceeded) && r.Limit > 1 {
-				r.Limit = max(1, r.Limit/16) // the page was probably too large
+			code := status.Code(err)
+			probablyTooLarge := code == codes.ResourceExhausted || code == codes.DeadlineExceeded
+			if probablyTooLarge && r.Limit > 1 {
+				r.Limit = max(1, r.Limit/16)
 				continue
 			}
 			if err != nil {
 				yield(nil, err)
 				return
 			}
+
 			for _, e := range page.Kvs {
 				if !yield(e, nil) {
 					return

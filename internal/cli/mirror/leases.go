@@ -33,7 +33,8 @@ type renewal struct {
 // keepLeases renews all leases of the target until ctx ends, or a request fails permanently. It reports only the first
 // of a series of temporary failures.
 func (m *mirror) keepLeases(ctx context.Context) error {
-	leases, failing := map[int64]renewal{}, false
+	leases := map[int64]renewal{}
+	failing := false
 	for {
 		err := m.target.renewDue(ctx, leases)
 		if err != nil && !isTemporary(err) {
@@ -59,6 +60,7 @@ func (c *cluster) renewDue(ctx context.Context, leases map[int64]renewal) error 
 			leases[id] = renewal{}
 		}
 	}
+
 	now := time.Now()
 	due := slices.DeleteFunc(slices.Collect(maps.Keys(leases)), func(id int64) bool { return leases[id].due.After(now) })
 	slices.SortFunc(due, func(a, b int64) int { return cmp.Compare(leases[a].ttl, leases[b].ttl) })
@@ -129,7 +131,8 @@ func (m *mirror) copyLeases(ctx context.Context, ids []int64) error {
 	var missing []int64
 	for _, id := range ids {
 		if id != 0 && !m.leases[id] {
-			missing, m.leases[id] = append(missing, id), true // after an error, resume clears m.leases
+			missing = append(missing, id)
+			m.leases[id] = true // after an error, resume clears m.leases
 		}
 	}
 	return forEach(ctx, missing, func(ctx context.Context, id int64) error {
@@ -147,19 +150,23 @@ func (m *mirror) copyLeases(ctx context.Context, ids []int64) error {
 // revokeEndedLeases revokes the target's leases that have ended in the source, and returns the source's leases. Leases
 // that still have keys remain, because the deletion of these keys is a revision that has yet to be copied.
 func (m *mirror) revokeEndedLeases(ctx context.Context) (source map[int64]bool, err error) {
-	if source, err = m.source.leaseIDs(ctx); err != nil {
+	source, err = m.source.leaseIDs(ctx)
+	if err != nil {
 		return nil, err
 	}
-	if m.leases, err = m.target.leaseIDs(ctx); err != nil {
+	m.leases, err = m.target.leaseIDs(ctx)
+	if err != nil {
 		return nil, err
 	}
+
 	ended := slices.DeleteFunc(slices.Collect(maps.Keys(m.leases)), func(id int64) bool { return source[id] })
 	maps.DeleteFunc(m.leases, func(id int64, _ bool) bool { return !source[id] })
 	return source, forEach(ctx, ended, func(ctx context.Context, id int64) error {
 		l, err := m.target.LeaseTimeToLive(ctx, &pb.LeaseTimeToLiveRequest{ID: id, Keys: true})
-		if err == nil && len(l.Keys) == 0 {
-			_, err = m.target.LeaseRevoke(m.ifUnchanged(ctx), &pb.LeaseRevokeRequest{ID: id})
+		if err != nil || len(l.Keys) > 0 {
+			return err
 		}
+		_, err = m.target.LeaseRevoke(m.ifUnchanged(ctx), &pb.LeaseRevokeRequest{ID: id})
 		return err
 	})
 }
@@ -175,6 +182,7 @@ func (m *mirror) syncLeases(ctx context.Context) (int, error) {
 	if err := m.copyLeases(ctx, ids); err != nil {
 		return 0, err
 	}
+
 	var example atomic.Int64
 	err = forEach(ctx, ids, func(ctx context.Context, id int64) error {
 		want, err := m.source.grantedTTL(ctx, id)

@@ -77,11 +77,13 @@ type mirror struct {
 // an error with a hint for anything else. Canceling ctx aborts it; a later Run can resume.
 func Run(ctx context.Context, stop <-chan struct{}, o Options) (r Result, err error) {
 	m := &mirror{Options: o, stop: stop}
-	if m.source, err = connect("source", o.Source); err != nil {
+	m.source, err = connect("source", o.Source)
+	if err != nil {
 		return r, err
 	}
 	defer m.source.close()
-	if m.target, err = connect("target", o.Target); err != nil {
+	m.target, err = connect("target", o.Target)
+	if err != nil {
 		return r, err
 	}
 	defer m.target.close()
@@ -94,7 +96,8 @@ func Run(ctx context.Context, stop <-chan struct{}, o Options) (r Result, err er
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	renewer.Go(func() { cancel(m.keepLeases(ctx)) })
-	if r, err = m.run(ctx); err != nil && ctx.Err() != nil {
+	r, err = m.run(ctx)
+	if err != nil && ctx.Err() != nil {
 		err = context.Cause(ctx)
 	}
 	return r, withHint(err)
@@ -121,7 +124,8 @@ func (m *mirror) run(ctx context.Context) (r Result, err error) {
 
 // resume determines the revision after which to continue, and checks that the target has the right data.
 func (m *mirror) resume(ctx context.Context) error {
-	m.leases, m.result = map[int64]bool{}, nil
+	m.leases = map[int64]bool{}
+	m.result = nil
 	target, err := m.target.header(ctx)
 	if err != nil {
 		return err
@@ -138,6 +142,7 @@ func (m *mirror) resume(ctx context.Context) error {
 	case target.Revision == m.revision:
 		return nil
 	}
+
 	keys, err := m.compare(ctx, target.Revision)
 	if err != nil {
 		return err
@@ -153,7 +158,9 @@ func (m *mirror) follow(ctx context.Context) (Result, error) {
 	defer cancel()
 	w := startWatch(ctx, m.source, m.revision+1)
 	tickC := time.Tick(m.Tick)
-	for ticks, lastWrite := 0, 0; ; {
+	ticks := 0
+	lastWrite := 0 // the value of ticks at the latest write
+	for {
 		select {
 		case first, open := <-w.revisions:
 			if !open {
@@ -170,7 +177,8 @@ func (m *mirror) follow(ctx context.Context) (Result, error) {
 			// Leases continue to expire when all clients are stopped, so expiries must not keep the mirror from
 			// finishing.
 			if slices.ContainsFunc(revisions, func(r revision) bool { return !r.isExpiry() }) {
-				lastWrite, m.result = ticks, nil
+				lastWrite = ticks
+				m.result = nil
 			}
 		case <-tickC:
 			ticks++
@@ -203,6 +211,7 @@ func (m *mirror) check(ctx context.Context, ticks int) (caughtUp bool, err error
 	if err != nil {
 		return false, err
 	}
+
 	behind := source.Revision - m.revision
 	if ticks%progressTicks == 1 {
 		if m.stopping() {
@@ -227,10 +236,11 @@ func (m *mirror) finish(ctx context.Context) error {
 		return err
 	}
 	leases, err := m.syncLeases(ctx)
-	if err == nil {
-		m.result = &Result{m.revision, keys, leases}
+	if err != nil {
+		return err
 	}
-	return err
+	m.result = &Result{Revision: m.revision, Keys: keys, Leases: leases}
+	return nil
 }
 
 func (m *mirror) stopping() bool {
