@@ -1,7 +1,6 @@
 package storage
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -91,22 +90,25 @@ func (d *Store) load(unusable *[]error) (*Loaded, error) {
 	if err := d.flushLog(); err != nil {
 		return nil, fmt.Errorf("%w: sync log: %w; %s", ErrDisk, err, unreadableHint)
 	}
+
 	r, c, err := d.readNewest(unusable)
-	if err == nil {
-		err = r.Check(d.LogDir())
-	}
 	if err != nil {
+		return nil, err
+	}
+	if err := r.Check(d.LogDir()); err != nil {
 		return nil, err
 	}
 	if c.newestSnapshot() > r.Snap.Index {
 		d.log.Error("the newest snapshot is missing or unusable; using an older one", zap.Uint64("index", r.Snap.Index))
 	}
+
 	if err := c.clearTornTail(); err != nil {
 		return nil, fmt.Errorf("%w: open log: %w; %s", ErrDisk, err, unreadableHint)
 	}
 	if c.incomplete {
 		d.log.Warn("removed an incomplete write from the end of the log, left by a crash", zap.String("dir", d.LogDir()))
 	}
+
 	if err := d.openLog(&walpb.Snapshot{Index: new(r.Last()), Term: new(r.LastTerm())}, c); err != nil {
 		return nil, damaged("the log in %s cannot be opened after entry %d: %w", d.LogDir(), r.Last(), err)
 	}
@@ -144,24 +146,31 @@ func (d *Store) readNewest(unusable *[]error) (*Loaded, *logContent, error) {
 	for n, index := range slices.Backward(files) {
 		r, c, err := d.readLogAfter(index)
 		at := c.record(index)
-		if (at < 0 || index == 0 || index > c.hard.GetCommit()) && !isEnvironmentError(err) {
+		committed := at >= 0 && index > 0 && index <= c.hard.GetCommit()
+		if !committed && !isEnvironmentError(err) {
 			continue // err proves nothing: without entries, the writes in the newest segment cannot be counted
-		} else if err != nil {
+		}
+		if err != nil {
 			return nil, nil, err
 		}
+
 		r.Snap, r.State, err = d.ReadSnapshot(index)
 		if term := c.snapshots[at].GetTerm(); err == nil && r.Snap.Term != term {
 			err = fmt.Errorf("%s has term %d, but the log records term %d", d.SnapshotPath(index), r.Snap.Term, term)
 		}
 		if errors.Is(err, kv.ErrUnknownVersion) {
 			return nil, nil, fmt.Errorf("%w: %w", ErrRefused, err)
-		} else if err == nil { // older files are kept as fallbacks; some are recorded in skipped segments
+		}
+		if err == nil {
+			// Older files are kept as fallbacks. Some of them are recorded in skipped segments.
 			d.recorded = slices.DeleteFunc(files[:n+1], func(i uint64) bool { return i >= c.from && c.record(i) < 0 })
 			return r, c, nil
 		}
 		*unusable = append(*unusable, err)
 		d.log.Error("could not use the snapshot; trying the previous one", zap.Uint64("index", index), zap.Error(err))
 	}
+
+	// Only a member that has never had a snapshot can start without one.
 	r, c, err := d.readLogAfter(0)
 	if err == nil && c.newestSnapshot() > 0 {
 		cause := errors.Join(*unusable...)
@@ -184,7 +193,11 @@ func (d *Store) readLogAfter(index uint64) (*Loaded, *logContent, error) {
 			ents = append(ents, e)
 		}
 	})
-	if err = cmp.Or(err, d.mark.check(c)); err != nil {
+	if err == nil {
+		err = d.mark.check(c)
+	}
+
+	if err != nil {
 		err = damaged("the log in %s is damaged: %w", d.LogDir(), err)
 	} else if c.meta.MemberID != d.id {
 		err = fmt.Errorf("%w: %s belongs to member %d, but --id is %d; fix --data-dir or --id",
@@ -215,7 +228,8 @@ const replaceHint = "if a majority of the members is running, start this one wit
 // Check returns an error if the log would make raft panic. dir is the log's directory, for the
 // text.
 func (r *Loaded) Check(dir string) error {
-	last, term := r.Snap.Index, r.Snap.Term
+	last := r.Snap.Index
+	term := r.Snap.Term
 	for _, e := range r.Entries {
 		switch {
 		case e.GetIndex() != last+1:
@@ -224,9 +238,11 @@ func (r *Loaded) Check(dir string) error {
 			return damaged("the log in %s has entry %d with term %d after an entry with term %d; its current term is %d",
 				dir, e.GetIndex(), e.GetTerm(), term, r.Hard.GetTerm())
 		}
-		last, term = e.GetIndex(), e.GetTerm()
+		last = e.GetIndex()
+		term = e.GetTerm()
 	}
-	if c := r.Hard.GetCommit(); c > last || (c < r.Snap.Index && r.Snap.Index > 0) {
+
+	if c := r.Hard.GetCommit(); c > last || c < r.Snap.Index {
 		return damaged("the log in %s ends at entry %d, but entry %d was committed", dir, last, c)
 	}
 	if r.Snap.Index == 0 && !r.Meta.Joined {

@@ -78,12 +78,15 @@ func (l *raftLog) Save(hs *raftpb.HardState, ents []*raftpb.Entry) error {
 		data := append(entryHeader(l.salt, l.writes), e.GetData()...)
 		stored[i] = &raftpb.Entry{Type: e.Type, Term: e.Term, Index: e.Index, Data: data}
 	}
+
 	walSyncs := len(ents) > 0
 	if hs.GetTerm() > 0 {
 		l.writes++
 		walSyncs = walSyncs || hs.GetTerm() != l.term || hs.GetVote() != l.vote
-		l.term, l.vote = hs.GetTerm(), hs.GetVote()
+		l.term = hs.GetTerm()
+		l.vote = hs.GetVote()
 	}
+
 	err := l.WAL.Save(hs, stored)
 	if err == nil && !walSyncs {
 		err = l.Sync() // the wal does not sync if only the commit index has changed
@@ -169,7 +172,9 @@ func scanLog(dir string, index uint64, visit func(*raftpb.Entry)) (*logContent, 
 		return c, err
 	}
 	first, from := firstNeeded(names, index)
-	names, c.from = names[first:], from
+	names = names[first:]
+	c.from = from
+
 	var readers []fileutil.FileReader
 	for _, n := range names {
 		c.newest = filepath.Join(dir, n)
@@ -180,6 +185,7 @@ func scanLog(dir string, index uint64, visit func(*raftpb.Entry)) (*logContent, 
 		defer f.Close()
 		readers = append(readers, fileutil.NewFileReader(f))
 	}
+
 	dec := wal.NewDecoder(readers...)
 	var rec walpb.Record
 	for err = dec.Decode(&rec); err == nil; err = dec.Decode(&rec) {
@@ -193,9 +199,11 @@ func scanLog(dir string, index uint64, visit func(*raftpb.Entry)) (*logContent, 
 			for _, e := range c.unfinished {
 				visit(e)
 			}
-			c.end, c.unfinished = dec.LastOffset(), nil
+			c.end = dec.LastOffset()
+			c.unfinished = nil
 		}
 	}
+
 	if !errors.Is(err, io.EOF) && !errors.Is(err, io.ErrUnexpectedEOF) {
 		return c, err
 	}
@@ -205,6 +213,7 @@ func scanLog(dir string, index uint64, visit func(*raftpb.Entry)) (*logContent, 
 	if c.head == nil {
 		return c, errors.New("it is empty")
 	}
+
 	c.incomplete = errors.Is(err, io.ErrUnexpectedEOF) || dec.LastOffset() > c.end
 	later, err := c.findLaterEntry()
 	if err == nil && later > 0 {
@@ -227,7 +236,8 @@ func (c *logContent) add(dec wal.Decoder, rec *walpb.Record) error {
 		if c.head != nil && !bytes.Equal(c.head, rec.Data) {
 			return errors.New("its segments belong to different logs")
 		}
-		c.head, c.afterHead = rec.Data, true
+		c.head = rec.Data
+		c.afterHead = true
 		if err := json.Unmarshal(c.head, &c.meta); err != nil || c.meta.Version != 1 {
 			return errors.New("its metadata is invalid") // the file "format" excludes other versions
 		}
@@ -262,7 +272,9 @@ func (c *logContent) addEntry(data []byte) error {
 	if !ok || writes != c.writes {
 		return fmt.Errorf("entry %d does not follow the previous write", e.GetIndex())
 	}
-	if e.Data = e.Data[entryHeaderSize:]; len(e.Data) == 0 {
+
+	e.Data = e.Data[entryHeaderSize:]
+	if len(e.Data) == 0 {
 		e.Data = nil
 	}
 	c.unfinished = append(c.unfinished, e)
@@ -293,6 +305,7 @@ func (c *logContent) findLaterEntry() (int64, error) {
 		return 0, err
 	}
 	defer f.Close()
+
 	salt := binary.LittleEndian.AppendUint64(nil, c.meta.Salt)
 	window := make([]byte, 1<<20)
 	end := dataEnd(f) // most of a new segment is only preallocated; reading that part would dominate the startup time
@@ -360,7 +373,8 @@ func (d *Store) openLog(last *walpb.Snapshot, c *logContent) error {
 	if _, _, _, err := w.ReadAll(); err != nil { // for writing, the wal does not require a snapshot record at last
 		return errors.Join(err, w.Close())
 	}
-	d.wal, d.hard = &raftLog{WAL: w, salt: c.meta.Salt, writes: c.writes}, c.hard
+	d.wal = &raftLog{WAL: w, salt: c.meta.Salt, writes: c.writes}
+	d.hard = c.hard
 	return nil
 }
 

@@ -1,7 +1,6 @@
 package storage
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"math"
@@ -70,27 +69,36 @@ func (d *Store) salvage(read func(*Store, uint64) (SnapshotHeader, *kv.State, er
 func (d *Store) salvageLog(r *Loaded) error {
 	continues := true // the log starts after the snapshot, or contains its last entry
 	add := func(e *raftpb.Entry) {
-		if index := e.GetIndex(); index <= r.Last()+1 { // e replaces the entries from its index on
-			r.Entries = r.Entries[:max(index, r.Snap.Index+1)-r.Snap.Index-1]
-			if index <= r.Snap.Index {
-				continues = index == r.Snap.Index && e.GetTerm() == r.Snap.Term
-			} else if continues {
-				r.Entries = append(r.Entries, e)
-			}
+		index := e.GetIndex()
+		if index > r.Last()+1 {
+			return
+		}
+		// e replaces the entries from its index on.
+		r.Entries = r.Entries[:max(index, r.Snap.Index+1)-r.Snap.Index-1]
+		if index <= r.Snap.Index {
+			continues = index == r.Snap.Index && e.GetTerm() == r.Snap.Term
+		} else if continues {
+			r.Entries = append(r.Entries, e)
 		}
 	}
 	c, err := scanLog(d.LogDir(), r.Snap.Index, add)
 	for _, e := range c.unfinished {
 		add(e)
 	}
+
 	r.Meta = Metadata{Version: 1, Owner: ReadOwner(d.Dir), Number: c.meta.Number}
 	r.Hard = &raftpb.HardState{
 		Term:   new(max(c.hard.GetTerm(), r.LastTerm())),
 		Commit: new(min(max(c.hard.GetCommit(), r.Snap.Index), r.Last())),
 	}
+
+	// r is complete at this point. The rest only determines whether anything was lost.
+	if err != nil {
+		return err
+	}
 	if r.Last() < c.last.GetIndex() {
-		err = cmp.Or(err, errors.New("the log does not continue the newest intact snapshot"))
+		return errors.New("the log does not continue the newest intact snapshot")
 	}
 	mark, _, _ := d.readMark() // zero if it cannot be read
-	return cmp.Or(err, mark.check(c))
+	return mark.check(c)
 }

@@ -202,7 +202,8 @@ func (w *syncWriter) Write(p []byte) (int, error) {
 	}
 	n, err := w.reserveWriter.Write(p)
 	w.written += int64(n)
-	if w.unsaved += int64(n); err == nil && w.unsaved >= syncEvery {
+	w.unsaved += int64(n)
+	if err == nil && w.unsaved >= syncEvery {
 		w.unsaved = 0
 		err = fileutil.Fdatasync(w.f)
 	}
@@ -352,7 +353,8 @@ func (d *Store) QuarantineSnapshots(good, applied uint64) (files []string, err e
 		err = errors.Join(err, os.Remove(filepath.Join(d.SnapshotDir(), name))) // keep only the latest set
 	}
 	for _, index := range indexes {
-		if name := d.SnapshotPath(index); good < index && index <= applied {
+		if good < index && index <= applied {
+			name := d.SnapshotPath(index)
 			files = append(files, name)
 			err = errors.Join(err, os.Rename(name, name+DivergedSuffix))
 		}

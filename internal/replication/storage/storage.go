@@ -347,6 +347,7 @@ func (d *Store) closeLog() (err error) {
 	if d.markFile != nil {
 		err = errors.Join(err, d.markFile.Close())
 	}
-	d.wal, d.markFile = nil, nil
+	d.wal = nil
+	d.markFile = nil
 	return err
 }
