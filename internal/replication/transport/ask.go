@@ -78,7 +78,10 @@ func (t *Transport) Get(ctx context.Context, id types.ID, path string, answer an
 func (t *Transport) call(ctx context.Context, id types.ID, r call, answer any) error {
 	t.mu.RLock()
 	if p := t.mu.peers[id]; p != nil && len(p.urls) > 0 {
-		r.from, r.to, r.url, r.pool = &t.Config, id, p.urls[0]+r.url, p.link.calls
+		r.from = &t.Config
+		r.to = id
+		r.url = p.urls[0] + r.url
+		r.pool = p.link.calls
 	}
 	t.mu.RUnlock()
 	if r.pool.Transport == nil {
@@ -137,7 +140,8 @@ func askAll(ctx context.Context, urls []string, ask func(context.Context, string
 }
 
 func (c PeerClient) query(ctx context.Context, r call) (*ClusterInfo, error) {
-	r.pool, r.timeout = c.pool(false), QueryTimeout
+	r.pool = c.pool(false)
+	r.timeout = QueryTimeout
 	data, err := c.request(ctx, r)
 	if err != nil {
 		return nil, err

@@ -329,7 +329,8 @@ func (f *snapshotFile) Read(p []byte) (int, error) {
 		if f.received < minSnapshotBytes && err == nil {
 			err = fmt.Errorf("received only %d bytes of the snapshot in %v", f.received, SnapshotTimeout)
 		}
-		f.since, f.received = now, 0
+		f.since = now
+		f.received = 0
 	}
 	return n, err
 }
