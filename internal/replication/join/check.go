@@ -89,7 +89,9 @@ func (m *Starter) checkCluster(ctx context.Context, table, last *membership.Tabl
 			return nil
 		}
 	}
-	if self, _ := table.Get(cfg.ID); moved {
+
+	if moved {
+		self, _ := table.Get(cfg.ID)
 		return fmt.Errorf("%w: member %d is at %s in the cluster but at %s in --cluster; "+
 			"fix --cluster or move the member (%s); if no majority is running, start each member with --moved",
 			storage.ErrRefused, cfg.ID, self.PeerURLs[0], cfg.PeerURL(), moveCommand(cfg, table))
@@ -116,7 +118,8 @@ func matchesTable(c *config.Config, table *membership.Table) (moved, ok bool) {
 			}
 		}
 	}
-	return moved, !moved && (known == 0 || same > 0)
+	othersMatch := known == 0 || same > 0
+	return moved, !moved && othersMatch
 }
 
 // compareMembers logs the differences between --cluster and the table, with the commands that add

@@ -47,14 +47,17 @@ func ForceNewCluster(
 	if !d.Exists() {
 		return nil, fmt.Errorf("%w: %s is empty", storage.ErrRefused, dir)
 	}
+
 	r, err := d.Load()
-	lostData := errors.Is(err, storage.ErrRetired) || errors.Is(err, storage.ErrDamaged) || err == nil && r.Snap.Index == 0
-	if lostData {
+	lostData := errors.Is(err, storage.ErrRetired) || errors.Is(err, storage.ErrDamaged)
+	noSnapshot := err == nil && r.Snap.Index == 0
+	if lostData || noSnapshot {
 		r, err = d.Salvage()
 	}
 	if err != nil {
 		return nil, err
 	}
+
 	self, err := identity.Stored(dir, log)
 	if err != nil {
 		return nil, fmt.Errorf("%w: could not query the other members: %w; if none of them is running, delete %s",
@@ -100,18 +103,21 @@ func checkUnavailable(ctx context.Context, call transport.PeerClient, table *mem
 
 // runningMembers queries the members of table, and the members that they know of. It returns their tables by member ID.
 func runningMembers(ctx context.Context, call transport.PeerClient, table *membership.Table) map[uint64]*membership.Table {
-	running, asked := map[uint64]*membership.Table{}, map[string]bool{}
+	running := map[uint64]*membership.Table{}
+	asked := map[string]bool{}
 	for known := table.Members; len(known) > 0; {
 		var urls []string
 		for _, x := range known {
 			if url := x.PeerURLs[0]; !asked[url] {
-				urls, asked[url] = append(urls, url), true
+				urls = append(urls, url)
+				asked[url] = true
 			}
 		}
 		known = nil
 		for a := range call.QueryAll(ctx, urls) {
 			if a.Err == nil && a.Info.Members.ClusterID == table.ClusterID {
-				running[a.Info.Member], known = a.Info.Members, append(known, a.Info.Members.Members...)
+				running[a.Info.Member] = a.Info.Members
+				known = append(known, a.Info.Members.Members...)
 			}
 		}
 	}

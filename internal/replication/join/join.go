@@ -284,7 +284,8 @@ func CheckJoin(m *membership.Table, cfg config.Config, number uint64, peer strin
 		cfg.Rename(now.ID) // --id stays the same when a member is replaced, but the advice needs the current ID
 	}
 	self, ok := m.Get(cfg.ID)
-	owner, url := m.IDByURL(cfg.PeerURL()), cfg.Schemes([]string{cfg.PeerURL()})[0]
+	owner := m.IDByURL(cfg.PeerURL())
+	url := cfg.Schemes([]string{cfg.PeerURL()})[0]
 	startAsOwner := fmt.Sprintf("start it with --id %d, and with %[1]d=%s in --cluster", owner, url)
 	switch {
 	case m.IsRemoved(cfg.ID) && owner != 0:

@@ -22,7 +22,9 @@ import (
 // Identify returns cfg with the member's current ID.
 func Identify(cfg config.Config) config.Config {
 	cfg.FlagID = cfg.ID
-	if owner := storage.ReadOwner(cfg.DataDir); owner.FlagID == cfg.ID || cfg.AsEtcd && owner.MemberID != 0 {
+	owner := storage.ReadOwner(cfg.DataDir)
+	idFromDisk := cfg.AsEtcd && owner.MemberID != 0 // etcd's flags have no IDs
+	if owner.FlagID == cfg.ID || idFromDisk {
 		cfg.Rename(owner.MemberID)
 	}
 	return cfg
@@ -55,7 +57,8 @@ func withSuccessors(cfg *config.Config, table *membership.Table) []membership.Cl
 // --replace, the IDs of members change, but --cluster stays the same. If a peer is not in the table, and
 // its ID has become that of another peer, it gets one that no member has had.
 func withCurrentIDs(cfg *config.Config, table *membership.Table) []membership.ClusterEntry {
-	peers, next := slices.Clone(cfg.Cluster), table.NextID()
+	peers := slices.Clone(cfg.Cluster)
+	next := table.NextID()
 	for i, p := range peers {
 		owner := table.IDByURL(p.URL)
 		other, _ := table.Get(p.ID)
@@ -112,12 +115,14 @@ func (n *Joiner) refuse(why string) error {
 
 // CheckRejoin returns an error unless a retired member may take the place that it had in table. It does no I/O.
 func (n *Joiner) CheckRejoin(table *membership.Table) error {
-	id, own := n.Retired.MemberID, n.Cfg.PeerURL()
+	id := n.Retired.MemberID
+	own := n.Cfg.PeerURL()
 	current, ok := table.Current(id)
+	inCluster := ok && table.ClusterID == n.Retired.ClusterID
 	switch {
-	case table.WasRemoved(n.Retired.ClusterID, id) && (!ok || table.ClusterID != n.Retired.ClusterID):
+	case !inCluster && table.WasRemoved(n.Retired.ClusterID, id):
 		return n.refuse("it was removed from the cluster; to use this machine again, start it with --replace and an empty --data-dir")
-	case table.ClusterID != n.Retired.ClusterID || !ok:
+	case !inCluster:
 		return fmt.Errorf("member %d is not in the cluster of %s; check --cluster", id, describeMembers(&n.Cfg, table))
 	case !slices.Contains(current.PeerURLs, own):
 		return fmt.Errorf("member %d is at %s in the cluster but at %s in --cluster; fix --cluster, or move the member (%s)",
@@ -166,8 +171,9 @@ func (n *Joiner) NextChange(table *membership.Table) *membership.TableChange {
 	own := n.Cfg.PeerURL()
 	owner, taken := table.Get(table.IDByURL(own))
 	retired := n.Retired != nil && owner.ID == n.Retired.MemberID
+	usedByOther := owner.InstanceID != 0 && owner.InstanceID != n.Number
 	switch {
-	case taken && !retired && (owner.InstanceID == 0 || owner.InstanceID == n.Number):
+	case taken && !retired && !usedByOther:
 		n.rename(owner)
 	case taken:
 		return new(table.Replacement(owner, n.Number))

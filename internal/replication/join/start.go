@@ -50,6 +50,7 @@ func (m *Starter) Start(ctx context.Context) (*storage.Loaded, *membership.Table
 		return nil, nil, fmt.Errorf("data directory: %w", err)
 	}
 	m.keepEtcdOut()
+
 	switch {
 	case r.Snap.Index > 0:
 		entered := table != nil
@@ -58,10 +59,12 @@ func (m *Starter) Start(ctx context.Context) (*storage.Loaded, *membership.Table
 			return nil, nil, err
 		}
 		// The last change may be committed even if this log does not contain the commit index yet.
-		if last := r.TableAt(math.MaxUint64); !m.Cfg.AsEtcd || m.Cfg.Moved {
+		last := r.TableAt(math.MaxUint64)
+		if !m.Cfg.AsEtcd || m.Cfg.Moved {
 			err = m.checkCluster(ctx, table, last)
 		} else if !entered {
-			m.serveWaiting(nil, func() string { return "the member is starting" })() // closes the ports
+			closePorts := m.serveWaiting(nil, func() string { return "the member is starting" })
+			closePorts()
 			err = m.reopen(last)
 		}
 		if err == nil {
@@ -139,7 +142,9 @@ func (m *Starter) initialize(ctx context.Context, n *Joiner) (*membership.Table,
 	if err != nil {
 		return nil, err
 	}
-	n.Cfg.ClusterToken, n.MayBootstrap, n.FindID = token, !m.Cfg.Join, m.Cfg.AsEtcd
+	n.Cfg.ClusterToken = token
+	n.MayBootstrap = !m.Cfg.Join
+	n.FindID = m.Cfg.AsEtcd
 	table, err := m.enter(ctx, n)
 	if err != nil {
 		return nil, err
