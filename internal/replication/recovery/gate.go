@@ -93,10 +93,14 @@ func (g *Gate) Receive(m *raftpb.Message) (admit bool, reply *raftpb.Message, er
 	if !ok || g.err != nil {
 		return false, nil, g.err
 	}
-	p, history := g.peer(h.member), g.history()
+	p := g.peer(h.member)
+	history := g.history()
 	if h.position.Incarnation != p.incarnation {
-		p.incarnation, p.offered, p.accepted = h.position.Incarnation, p.offered+1, 0
+		p.incarnation = h.position.Incarnation
+		p.offered = p.offered + 1
+		p.accepted = 0
 	}
+
 	// An offer to an earlier incarnation proves nothing, because that incarnation may have sent more messages
 	// afterward.
 	if h.receiver != history.Position().Incarnation {
@@ -107,9 +111,11 @@ func (g *Gate) Receive(m *raftpb.Message) (admit bool, reply *raftpb.Message, er
 			ErrRolledBack, h.seen.Writes, h.seen.Incarnation, h.member)
 		return false, nil, g.err
 	}
+
 	current := h.accepted == p.offered
 	if h.offered > p.accepted || !current {
-		p.accepted, reply = max(p.accepted, h.offered), g.hello(h.member)
+		p.accepted = max(p.accepted, h.offered)
+		reply = g.hello(h.member)
 	}
 	if current && h.position.after(p.seen) {
 		p.seen = h.position
@@ -132,7 +138,9 @@ func (g *Gate) hello(to uint64) *raftpb.Message {
 func (g *Gate) Tick(tick uint64, members []uint64) (hellos []*raftpb.Message) {
 	now := g.history().Position()
 	for _, id := range members {
-		if p := g.peer(id); id != g.id && (p.accepted == 0 || p.sent != now || tick%helloTicks == 0) {
+		p := g.peer(id)
+		due := p.accepted == 0 || p.sent != now || tick%helloTicks == 0
+		if due && id != g.id {
 			hellos = append(hellos, g.hello(id))
 		}
 	}

@@ -52,7 +52,8 @@ func headerOf(m *raftpb.Message) (h header, ok bool) {
 		if n < 0 || !ok {
 			return header{}, false
 		}
-		*v, b = value, b[n:]
+		*v = value
+		b = b[n:]
 	}
 	h.seen.Incarnation ^= h.receiver
 	return h, len(b) == 0
