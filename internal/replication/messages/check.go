@@ -21,12 +21,13 @@ const maxTermJump = 1 << 32
 func Check(m *raftpb.Message, to, term uint64) error {
 	rule, known := rules[m.GetType()]
 	from := m.GetFrom()
+	fromSelf := from == to && !Forwarded(m.GetType())
 	switch {
 	case !known:
 		return fmt.Errorf("message of type %v", m.GetType())
 	case m.GetTo() != to:
 		return fmt.Errorf("message for member %d reached member %d", m.GetTo(), to)
-	case from == 0 || from == to && !Forwarded(m.GetType()) || raft.IsLocalMsgTarget(from):
+	case from == 0 || fromSelf || raft.IsLocalMsgTarget(from):
 		return fmt.Errorf("message from %d", from)
 	case rule.local != (m.GetTerm() == 0) || m.GetTerm() > term+maxTermJump:
 		return fmt.Errorf("%v of term %d", m.GetType(), m.GetTerm())
@@ -111,7 +112,9 @@ func checkRead(m *raftpb.Message) error {
 		return errors.New("read index without a short context")
 	}
 	for _, lease := range e[1:] {
-		if id := int64(lease.GetIndex()); id <= 0 && id != leaseclock.NoLease || m.GetType() != raftpb.MsgReadIndex {
+		id := int64(lease.GetIndex())
+		validID := id > 0 || id == leaseclock.NoLease
+		if !validID || m.GetType() != raftpb.MsgReadIndex {
 			return errors.New("read index with an invalid lease renewal")
 		}
 	}

@@ -14,7 +14,9 @@ func Merge(ms []*raftpb.Message, m *raftpb.Message, maxBytes int64) []*raftpb.Me
 	if i < 0 {
 		return append(ms, m)
 	}
-	before, covered := ms[i], false
+
+	before := ms[i]
+	covered := false // m makes before redundant
 	switch m.GetType() {
 	case raftpb.MsgAppResp: // acknowledging a later entry covers the earlier ones
 		covered = !m.GetReject() && !before.GetReject() && before.GetIndex() <= m.GetIndex()
@@ -24,8 +26,11 @@ func Merge(ms []*raftpb.Message, m *raftpb.Message, maxBytes int64) []*raftpb.Me
 	case raftpb.MsgApp:
 		ents := before.GetEntries()
 		contiguous := before.GetIndex()+uint64(len(ents)) == m.GetIndex()
-		if !contiguous || len(ents) > 0 && len(m.GetEntries()) > 0 &&
-			EntryBytes(ents...)+EntryBytes(m.GetEntries()...) > maxBytes {
+		if !contiguous {
+			break
+		}
+		bothHaveEntries := len(ents) > 0 && len(m.GetEntries()) > 0
+		if bothHaveEntries && EntryBytes(ents...)+EntryBytes(m.GetEntries()...) > maxBytes {
 			break
 		}
 		if len(ents) > 0 {
@@ -35,6 +40,7 @@ func Merge(ms []*raftpb.Message, m *raftpb.Message, maxBytes int64) []*raftpb.Me
 		}
 		covered = true
 	}
+
 	if !covered {
 		return append(ms, m)
 	}
