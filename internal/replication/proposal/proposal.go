@@ -55,7 +55,8 @@ func New(c *kv.Command) *Proposal {
 
 // Finish passes the outcome to the handler. Call it once.
 func (p *Proposal) Finish(r kv.Result, err error) {
-	p.result, p.err = r, err
+	p.result = r
+	p.err = err
 	p.done <- struct{}{}
 }
 
@@ -66,7 +67,8 @@ func (p *Proposal) Done() <-chan struct{} { return p.done }
 // afterwards.
 func (p *Proposal) Outcome() (kv.Result, error) {
 	r, err := p.result, p.err
-	p.result, p.err = kv.Result{}, nil
+	p.result = kv.Result{}
+	p.err = nil
 	pool.Put(p)
 	return r, err
 }

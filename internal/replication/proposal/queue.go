@@ -202,7 +202,8 @@ func (q *Queue) CanOpen(limited bool) bool {
 	defer q.mu.Unlock()
 	limit := maxOpen
 	if limited {
-		if limit = 1; q.appended {
+		limit = 1
+		if q.appended {
 			limit = maxForwarded
 		}
 	}
@@ -230,7 +231,8 @@ func (q *Queue) Applied(b *kv.Batch, data []byte) *OpenBatch {
 	}
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	if q.mu.unanswered = q.Clock(); len(q.mu.open) == 0 {
+	q.mu.unanswered = q.Clock()
+	if len(q.mu.open) == 0 {
 		q.mu.unanswered = time.Time{}
 	}
 	return own
@@ -257,14 +259,18 @@ const retryTicks = 10
 // A batch that this member has proposed as the leader of the current term is never overdue: it is in the leader's log,
 // from which it cannot disappear in that term. A forwarded batch can be lost on the way without any error.
 func (q *Queue) Overdue(now Attempt) (again []*OpenBatch) {
+	awaited := func(p *Proposal) bool { return p.state.Load() == proposed && p != q.probe }
 	for _, b := range q.Open() {
 		sameLeader := b.Tried.Leader == now.Leader && b.Tried.Term == now.Term
-		switch {
-		case sameLeader && (now.Leader == q.member || now.Tick-b.Tried.Tick < retryTicks):
-		case !slices.ContainsFunc(b.Proposals, func(p *Proposal) bool { return p.state.Load() == proposed && p != q.probe }):
-			q.removeOpen(b.seq)
-		default:
+		inOwnLog := sameLeader && now.Leader == q.member
+		recent := sameLeader && now.Tick-b.Tried.Tick < retryTicks
+		if inOwnLog || recent {
+			continue
+		}
+		if slices.ContainsFunc(b.Proposals, awaited) {
 			again = append(again, b)
+		} else {
+			q.removeOpen(b.seq)
 		}
 	}
 	q.addProbe(now.Tick)
@@ -280,7 +286,8 @@ func (q *Queue) addProbe(tick uint64) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	idle := len(q.waiting)+len(q.mu.open) == 0
-	if q.mu.unanswered.IsZero() || !idle || q.probe != nil && tick-q.probe.addedAt < probeTicks {
+	tooSoon := q.probe != nil && tick-q.probe.addedAt < probeTicks
+	if q.mu.unanswered.IsZero() || !idle || tooSoon {
 		return
 	}
 	q.probe = New(&kv.Command{Op: kv.OpCompact})
@@ -314,7 +321,10 @@ func (q *Queue) Problem(limit time.Duration) error {
 // reverted together with its memory.
 func (q *Queue) Superseded(latest kv.BatchID) bool {
 	own := q.incarnation.Load()
-	return latest.Incarnation > own || latest.Incarnation == own && latest.Seq > q.seq.Load()
+	if latest.Incarnation != own {
+		return latest.Incarnation > own
+	}
+	return latest.Seq > q.seq.Load()
 }
 
 // SnapshotLoaded records that the state machine has loaded a snapshot, which may contain any of the open batches.
