@@ -82,11 +82,19 @@ func (c *Checker) Checkpoint(leader kv.Checksum, now Checkpoint, t *membership.T
 	if c.status == Consistent && c.compared.Index > 0 {
 		c.good = c.compared.Index
 	}
+
 	before := c.newest
-	c.newest, c.compared, c.claims = now, Checkpoint{}, nil
-	c.pending, c.changed = c.changed || c.pending && !before.Comparable, false
+	c.newest = now
+	c.compared = Checkpoint{}
+	c.claims = nil
+
+	stillPending := c.pending && !before.Comparable
+	c.pending = c.changed || stillPending
+	c.changed = false
+
 	if before.Comparable && leader.Index == before.Index {
-		c.compared, c.claims = before, map[uint64]uint64{}
+		c.compared = before
+		c.claims = map[uint64]uint64{}
 	}
 	return c.compare(leader, t)
 }
@@ -111,9 +119,12 @@ func (c *Checker) compare(claim kv.Checksum, t *membership.Table) Comparison {
 	majority, found := majority(t.Voters(), c.claims)
 	switch {
 	case found && majority != c.compared.Checksum:
-		c.status, v.Majority = Diverged, majority
+		c.status = Diverged
+		v.Majority = majority
 	case found:
-		c.status, v.Majority, v.Minority = Consistent, majority, c.updateMinority()
+		c.status = Consistent
+		v.Majority = majority
+		v.Minority = c.updateMinority()
 	case c.contradicted():
 		c.status = Suspect
 	}
