@@ -71,7 +71,10 @@ type Reading struct {
 func (r *Reading) Now(now time.Time) int64 { return r.Clock + now.Sub(r.At).Milliseconds() }
 
 // Overdue reports whether the last tick has left work for the next one.
-func (r *Reading) Overdue() bool { return r.Unfinished || r.Next != 0 && r.Next <= r.Clock }
+func (r *Reading) Overdue() bool {
+	expiryDue := r.Next != 0 && r.Next <= r.Clock
+	return r.Unfinished || expiryDue
+}
 
 // MaxAhead returns how far unapplied ticks can advance the clock, in addition to kv.MaxLag.
 func MaxAhead(interval time.Duration) time.Duration { return maxAhead * interval }
@@ -103,7 +106,9 @@ func (t *Ticker) Note(r *Reading, now time.Time) {
 	// Raft's ticks may come early, so a little less than Interval is enough. After a delay, two ticks may come in
 	// quick succession; the second one does not count.
 	if now.Sub(t.notedAt) >= t.Interval*3/4 {
-		t.seen[0], t.seen[1], t.notedAt = t.seen[1], r.Applied, now
+		t.seen[0] = t.seen[1]
+		t.seen[1] = r.Applied
+		t.notedAt = now
 	}
 }
 
@@ -138,7 +143,11 @@ func (t *Ticker) Tick(r *Reading, term uint64, now time.Time) (tick kv.Tick, due
 		return tick, false
 	}
 	if t.term != term {
-		t.term, t.clock, t.since, t.wall, t.elected = term, r.Clock, now, 0, now
+		t.term = term
+		t.clock = r.Clock
+		t.since = now
+		t.wall = 0
+		t.elected = now
 		if r.Inherited { // the owners of these leases have to find the new leader
 			t.since = now.Add(graceTime * t.Interval)
 			t.eagerUntil = t.since.Add(graceTime * t.Interval)
@@ -147,6 +156,7 @@ func (t *Ticker) Tick(r *Reading, term uint64, now time.Time) (tick kv.Tick, due
 	if !r.Active {
 		return tick, false
 	}
+
 	every, ahead := t.pace(r, now)
 	passed := max(0, now.Sub(t.since))
 	clock := max(t.clock, min(t.clock+passed.Milliseconds(), r.Clock+ahead.Milliseconds()))
@@ -162,7 +172,9 @@ func (t *Ticker) Tick(r *Reading, term uint64, now time.Time) (tick kv.Tick, due
 	default:
 		return tick, false
 	}
-	t.clock, t.wall = clock, now.UnixMilli()
+
+	t.clock = clock
+	t.wall = now.UnixMilli()
 	if passed > 0 {
 		t.since = now
 	}
@@ -174,9 +186,11 @@ func (t *Ticker) Tick(r *Reading, term uint64, now time.Time) (tick kv.Tick, due
 
 // pace returns the longest pause between two ticks, and how far the next one may be ahead of the applied clock.
 func (t *Ticker) pace(r *Reading, now time.Time) (every, ahead time.Duration) {
-	every, ahead = tickEvery*t.Interval, MaxAhead(t.Interval)
+	every = tickEvery * t.Interval
+	ahead = MaxAhead(t.Interval)
 	suspended := max(0, now.Sub(t.called)-ahead)
 	t.called = now
+
 	lag := time.Duration(kv.MaxLag(r.Next-r.Clock)) * time.Millisecond
 	// A tick that is not applied yet could start a short lease, which Reading does not show.
 	if lag == 0 || t.wall == 0 || t.wall != r.Wall || t.clock != r.Clock {
