@@ -78,7 +78,8 @@ func (r *Monitor) SetCluster(c Cluster) { r.cluster.Store(c) }
 // counts immediately, before the next poll. However, the result is DiskFull only if SetCluster has reported it, because
 // the lease clock does not stop until then.
 func (r *Monitor) clusterShortage() api.Shortage {
-	c, own := r.cluster.Load(), r.Shortage()
+	c := r.cluster.Load()
+	own := r.Shortage()
 	if own == api.DiskFull {
 		own = api.DiskLow
 	}
@@ -124,9 +125,11 @@ func (r *Monitor) Check(c *kv.Command) error {
 // for deletes. Most renewals need no log entry. A rejected renewal does not cause the lease to expire, because the
 // lease clock is stopped.
 func (r *Monitor) checkWhileFull(c *kv.Command) error {
-	used, most := &r.deletes, int64(maxDeleteBytes)
+	used := &r.deletes
+	most := int64(maxDeleteBytes)
 	if c.Op == kv.OpKeepAlive {
-		used, most = &r.renewals, maxRenewalBytes
+		used = &r.renewals
+		most = maxRenewalBytes
 	}
 	switch {
 	case c.Grows():
@@ -199,20 +202,24 @@ const (
 // space.
 func (r *Monitor) Watch(ctx context.Context, free func() (int64, error), log *zap.Logger) {
 	var collected time.Time
-	memoryWasLow, pause := false, lookEvery
+	memoryWasLow := false
+	pause := lookEvery
 	for {
 		r.CheckDisk(free, log)
+
 		r.heap.Store(host.LiveHeap())
 		if !exceeds(r.heap.Load(), r.MaxHeap) {
 			pause = lookEvery
 		} else if time.Since(collected) >= pause {
 			runtime.GC()
 			r.heap.Store(host.LiveHeap())
-			collected, pause = time.Now(), min(2*pause, collectEvery)
+			collected = time.Now()
+			pause = min(2*pause, collectEvery)
 		}
-		if is := r.MemoryLow(); is != memoryWasLow {
-			memoryWasLow = is
-			if is {
+
+		if low := r.MemoryLow(); low != memoryWasLow {
+			memoryWasLow = low
+			if low {
 				log.Error("memory is nearly full: rejecting writes that add data; "+
 					"delete keys, or give all members more memory",
 					zap.Int64("data_bytes", r.Data()),
@@ -238,7 +245,13 @@ const (
 // data: those of a snapshot that is being written, a scrub, a backup or an export. If they do, and a second copy would
 // not fit, Reclaim waits for them, until maxReclaim has passed or stop is closed.
 func (r *Monitor) Reclaim(stop <-chan struct{}, log *zap.Logger) {
-	for start, size := time.Now(), r.Data(); size >= minReclaim; {
+	start := time.Now()
+	size := r.Data()
+	if size < minReclaim {
+		return
+	}
+
+	for {
 		runtime.GC()
 		live := host.LiveHeap()
 		if live < size/2 || !exceeds(live+size, r.MaxHeap) {
