@@ -46,7 +46,8 @@ func (p *pastViews) add(origin *kv.State, v *kv.View) {
 	if p.mu.origin != origin || len(p.mu.views) == maxPast {
 		p.mu.views = nil
 	}
-	p.mu.origin, p.mu.views = origin, append(p.mu.views, v)
+	p.mu.origin = origin
+	p.mu.views = append(p.mu.views, v)
 	if p.mu.expiry == nil {
 		p.mu.expiry = time.AfterFunc(keepFor, p.clear)
 	} else {
@@ -68,5 +69,6 @@ func (r *Replica) ReleaseCompacted() { r.past.dropBefore(r.History().Compacted()
 func (p *pastViews) clear() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.mu.origin, p.mu.views = nil, nil
+	p.mu.origin = nil
+	p.mu.views = nil
 }

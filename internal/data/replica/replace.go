@@ -39,7 +39,8 @@ func (r *Replica) Replace(load func() (*kv.State, error)) error {
 func (r *Replica) setOutline(state *kv.State, summary Summary) {
 	r.outline.Lock()
 	defer r.outline.Unlock()
-	r.outline.state, r.outline.summary = state, summary
+	r.outline.state = state
+	r.outline.summary = summary
 }
 
 // Peek calls f with a state. f may use only its tokens and replay windows. Peek does not wait for Replace: until the
@@ -59,7 +60,9 @@ func (r *Replica) Peek(f func(*kv.State)) {
 // Summary returns the statistics of the state. During Replace, it returns those of the old state.
 func (r *Replica) Summary() (s Summary) {
 	r.Peek(func(st *kv.State) {
-		if s = r.outline.summary; st != r.outline.state {
+		if st == r.outline.state {
+			s = r.outline.summary
+		} else {
 			s = summarize(st)
 		}
 	})

@@ -157,7 +157,8 @@ func (r *Replica) Read(ctx context.Context, revision int64, whole bool, f func(*
 // viewOfClone returns a prepared view of a clone.
 func (r *Replica) viewOfClone(ctx context.Context, revision int64) (*kv.View, error) {
 	r.Lock() // Clone modifies the state
-	origin, clone := r.State, r.State.Clone()
+	origin := r.State
+	clone := r.State.Clone()
 	r.Unlock()
 	v, err := viewAt(clone, revision)
 	if err != nil || v.Revision() == clone.Revision() {
