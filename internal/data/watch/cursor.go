@@ -66,7 +66,10 @@ func (c *Cursor) Next() int64 { return max(c.start, c.delivered+1) }
 func (c *Cursor) Following() bool { return c.watcher != nil }
 
 // Follow moves a new cursor, whose start is zero, to the revision at which w has subscribed, and makes it follow w.
-func (c *Cursor) Follow(w *Watcher) { c.watcher, c.delivered = w, w.after }
+func (c *Cursor) Follow(w *Watcher) {
+	c.watcher = w
+	c.delivered = w.after
+}
 
 // Unsubscribe closes the watcher, if there is one. The cursor keeps its position, and is replaying afterwards.
 func (c *Cursor) Unsubscribe() {
@@ -97,9 +100,11 @@ func (c *Cursor) Replay(h kv.History, w *Watcher, visit func(e *kv.Event, matche
 		c.Unsubscribe()
 		return nil, err
 	}
+
 	first, last := c.Next(), h.Revision()
 	expand := func(e kv.Event, size int) (next, prev bool) {
-		if e.Revision > last || e.Deleted && !c.Prev || !c.filter.Wants(&e) {
+		needsValue := !e.Deleted || c.Prev
+		if e.Revision > last || !needsValue || !c.filter.Wants(&e) {
 			return false, false
 		}
 		if c.Prev {

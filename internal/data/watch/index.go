@@ -68,12 +68,15 @@ func (x *index) add(w *Watcher, f *Filter) {
 
 // join adds w to the term for these keys.
 func (x *index) join(w *Watcher, keys kv.Span) {
-	kind, id := termSpan, keys
+	kind := termSpan
+	id := keys
 	switch keys { // match checks every span, so use a key or a prefix if it means the same
 	case kv.SingleKey(keys.Start):
-		kind, id.End = termKey, ""
+		kind = termKey
+		id.End = ""
 	case kv.Prefix(keys.Start):
-		kind, id.End = termPrefix, ""
+		kind = termPrefix
+		id.End = ""
 	}
 	t := x.terms[kind][id]
 	if t == nil {
@@ -102,7 +105,8 @@ func (x *index) countPrefix(t *term, n int) {
 // remove removes w from all its terms, and terms that have no watchers left.
 func (x *index) remove(w *Watcher) {
 	for _, t := range w.terms {
-		if delete(t.watchers, w); len(t.watchers) == 0 {
+		delete(t.watchers, w)
+		if len(t.watchers) == 0 {
 			delete(x.terms[t.kind], t.id)
 			x.countPrefix(t, -1)
 		}
@@ -150,7 +154,8 @@ func (x *index) touch(t *term, from, to int) {
 		return
 	}
 	if !t.touched {
-		t.touched, t.from = true, from
+		t.touched = true
+		t.from = from
 		x.touched = append(x.touched, t)
 	}
 	t.to = to
@@ -159,7 +164,8 @@ func (x *index) touch(t *term, from, to int) {
 // messageFor returns the message for w. It may have no events.
 func (x *index) messageFor(w *Watcher, revision int64) Message {
 	var m Message
-	if t := w.matched[0]; len(w.matched) == 1 {
+	if len(w.matched) == 1 {
+		t := w.matched[0]
 		if t.message.events == nil {
 			t.message = newMessage(revision, x.eventRange(t.from, t.to))
 		}
@@ -173,10 +179,16 @@ func (x *index) messageFor(w *Watcher, revision int64) Message {
 		}
 		m = newMessage(revision, events)
 	}
+
 	if !w.noPuts && !w.noDeletes {
 		return m
 	}
-	unwanted := func(e kv.Event) bool { return e.Deleted && w.noDeletes || !e.Deleted && w.noPuts }
+	unwanted := func(e kv.Event) bool {
+		if e.Deleted {
+			return w.noDeletes
+		}
+		return w.noPuts
+	}
 	if !slices.ContainsFunc(m.events, unwanted) {
 		return m
 	}
@@ -204,12 +216,15 @@ func (x *index) eventRange(from, to int) []kv.Event {
 // reset prepares the index for the next revision.
 func (x *index) reset() {
 	for _, t := range x.touched {
-		t.touched, t.message = false, Message{}
+		t.touched = false
+		t.message = Message{}
 	}
 	for _, w := range x.watchers {
 		w.matched = w.matched[:0]
 	}
 	clear(x.touched)
 	clear(x.watchers)
-	x.touched, x.watchers, x.events = x.touched[:0], x.watchers[:0], nil
+	x.touched = x.touched[:0]
+	x.watchers = x.watchers[:0]
+	x.events = nil
 }

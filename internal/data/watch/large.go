@@ -69,7 +69,8 @@ func (h *Hub) isLarge(c kv.Changes) bool {
 
 // publishLarge is Publish for a revision that exceeds the limit of a queue.
 func (h *Hub) publishLarge(c kv.Changes) {
-	revision, fits := c.Revision(), c.Bytes() <= cmp.Or(h.limits.largest, MaxLargeBytes)
+	revision := c.Revision()
+	fits := c.Bytes() <= cmp.Or(h.limits.largest, MaxLargeBytes)
 	if fits {
 		c = c.Clone()
 	}

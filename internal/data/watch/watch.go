@@ -64,7 +64,10 @@ type Filter struct {
 // Wants reports whether e matches. It is for reading old events from the history. A Hub does not use it, because its
 // index is faster with many watchers.
 func (f *Filter) Wants(e *kv.Event) bool {
-	if e.Deleted && f.NoDeletes || !e.Deleted && f.NoPuts {
+	if e.Deleted && f.NoDeletes {
+		return false
+	}
+	if !e.Deleted && f.NoPuts {
 		return false
 	}
 	return slices.ContainsFunc(f.Spans, func(s kv.Span) bool { return s.Contains(e.Entry.Key) })
@@ -126,7 +129,8 @@ func (h *Hub) SetLimit(watchers int) { h.limits.watchers = watchers }
 // SetQueue limits the queue of each watcher: the number of messages, and their size in bytes. A single message may be
 // larger. Call it before the first Add.
 func (h *Hub) SetQueue(messages int, bytes int64) {
-	h.limits.messages, h.limits.bytes = messages, bytes
+	h.limits.messages = messages
+	h.limits.bytes = bytes
 }
 
 func (h *Hub) queueLimits() (messages int, bytes int64) {

@@ -64,9 +64,11 @@ func (w *Watcher) Take(dst []Message) (int, Status) {
 		q.delivered = dst[i].Revision
 	}
 	clear(q.queue[:n])
-	if q.queue = q.queue[n:]; len(q.queue) > 0 {
+	q.queue = q.queue[n:]
+	if len(q.queue) > 0 {
 		return n, Status{Delivered: q.delivered, More: true}
 	}
+
 	q.queue = nil // free the memory: most watchers now wait for a long time
 	if q.cut {
 		q.delivered = max(q.delivered, q.resume)
@@ -108,8 +110,10 @@ func (w *Watcher) OnWake(f func()) {
 func (w *Watcher) Close() {
 	w.mu.Lock()
 	removed := w.mu.removed
-	w.mu.removed, w.mu.onEnd = true, nil
-	w.mu.queue, w.mu.bytes = nil, 0
+	w.mu.removed = true
+	w.mu.onEnd = nil
+	w.mu.queue = nil
+	w.mu.bytes = 0
 	w.mu.Unlock()
 	if removed {
 		return
@@ -132,7 +136,8 @@ func (w *Watcher) enqueue(m Message) bool {
 	case q.removed:
 		return true
 	case len(q.queue) >= messages, q.bytes > 0 && q.bytes+m.size > bytes, m.large != nil && q.large == maxLarge:
-		q.cut, q.resume = true, m.Revision-1
+		q.cut = true
+		q.resume = m.Revision - 1
 		w.signal()
 		return false
 	}
@@ -153,7 +158,8 @@ func (w *Watcher) end(closing bool, resume int64) {
 	if closing {
 		w.mu.closed = true
 	} else {
-		w.mu.cut, w.mu.resume = true, resume
+		w.mu.cut = true
+		w.mu.resume = resume
 	}
 	w.signal()
 }
