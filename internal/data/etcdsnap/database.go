@@ -1,7 +1,6 @@
 package etcdsnap
 
 import (
-	"cmp"
 	"encoding/binary"
 	"hash/fnv"
 	"io"
@@ -71,12 +70,14 @@ func (d *database) add(key, value []byte) {
 	if len(d.leaf) >= 2 && size > padding(headerSize+d.leafSize) {
 		d.endLeaf()
 	}
-	d.leaf, d.leafSize = append(d.leaf, element{key: key, value: value}), d.leafSize+size
+	d.leaf = append(d.leaf, element{key: key, value: value})
+	d.leafSize = d.leafSize + size
 }
 
 func (d *database) endLeaf() {
 	d.leaves = append(d.leaves, d.writePage(leafPage, d.leaf))
-	d.leaf, d.leafSize = d.leaf[:0], 0
+	d.leaf = d.leaf[:0]
+	d.leafSize = 0
 }
 
 // endBucket writes the branches above the leaves. It distributes children evenly, because bbolt panics if it deletes a
@@ -92,12 +93,14 @@ func (d *database) endBucket(name []byte) {
 		level = above
 	}
 	value := native.AppendUint64(native.AppendUint64(nil, level[0].child), 0) // the root, and a sequence number
-	d.buckets, d.leaves = append(d.buckets, element{key: name, value: value, bucket: 1}), nil
+	d.buckets = append(d.buckets, element{key: name, value: value, bucket: 1})
+	d.leaves = nil
 }
 
 // writePage writes a page, and returns the element for its parent.
 func (d *database) writePage(kind uint16, elements []element) element {
-	b, parent := d.header(kind, len(elements)), element{child: d.pages}
+	b := d.header(kind, len(elements))
+	parent := element{child: d.pages}
 	distance := headerSize * len(elements)
 	for _, e := range elements {
 		if kind == leafPage {
@@ -110,7 +113,11 @@ func (d *database) writePage(kind uint16, elements []element) element {
 		distance += len(e.key) + len(e.value) - headerSize
 	}
 	for _, e := range elements {
-		b, parent.key = append(append(b, e.key...), e.value...), elements[0].key
+		b = append(b, e.key...)
+		b = append(b, e.value...)
+	}
+	if len(elements) > 0 {
+		parent.key = elements[0].key
 	}
 	d.write(b)
 	return parent
@@ -128,7 +135,11 @@ func (d *database) write(b []byte) {
 	n := len(d.buffer) / pageSize
 	native.PutUint32(d.buffer[12:], uint32(n-1))
 	d.pages += uint64(n)
-	if d.err = cmp.Or(d.err, d.stop()); d.err == nil {
+
+	if d.err == nil {
+		d.err = d.stop()
+	}
+	if d.err == nil {
 		_, d.err = d.out.Write(d.buffer)
 	}
 }

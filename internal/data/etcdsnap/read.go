@@ -75,7 +75,8 @@ func verify(path string) error {
 			"etcdctl snapshot save, because a copy of member/snap/db lacks changes that are only in etcd's log; as a last "+
 			"resort, add the checksum: (cat %[1]s; openssl dgst -sha256 -binary %[1]s) > snapshot.db", path)
 	}
-	sum, want := sha256.New(), make([]byte, sha256.Size)
+	sum := sha256.New()
+	want := make([]byte, sha256.Size)
 	if _, err := io.CopyN(sum, f, info.Size()-sha256.Size); err != nil {
 		return err
 	}
@@ -98,7 +99,8 @@ func readData(tx *bbolt.Tx, l Limits) (*kv.State, error) {
 			}
 		}
 	}
-	loader, revision := kv.NewLoader(compacted), max(compacted, 1)
+	loader := kv.NewLoader(compacted)
+	revision := max(compacted, 1)
 	if err := readUsers(tx, loader, l); err != nil {
 		return nil, err
 	}

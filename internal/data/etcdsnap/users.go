@@ -91,7 +91,8 @@ func decodeUser(value []byte) (kv.Token, error) {
 	t := kv.Token{Name: string(user.Name), User: true, Roles: slices.Sorted(slices.Values(user.Roles))}
 	if len(user.Password) > 0 && !user.GetOptions().GetNoPassword() {
 		salt := sha256.Sum256(user.Password)
-		t.Salt, t.Bcrypt = string(salt[:16]), string(user.Password)
+		t.Salt = string(salt[:16])
+		t.Bcrypt = string(user.Password)
 	}
 	if t.Name == kv.AnonymousName || strings.HasPrefix(t.Name, kv.RolePrefix) {
 		err = errors.New("the name is reserved")

@@ -89,7 +89,8 @@ type writer struct {
 }
 
 func (f *File) writeDatabase(out io.Writer) (pages uint64, err error) {
-	s, start := f.start.State(), f.start.Revision()
+	s := f.start.State()
+	start := f.start.Revision()
 	w := writer{database: database{out: out, stop: f.stop}}
 	w.begin(f.pages)
 	w.addUsers(s) // buckets are sorted by name
@@ -127,7 +128,8 @@ func (f *File) writeDatabase(out io.Writer) (pages uint64, err error) {
 func (w *writer) addChange(e *kv.Entry, deleted bool) {
 	w.change++
 	if e.ModRevision != w.revision {
-		w.revision, w.change = e.ModRevision, 0
+		w.revision = e.ModRevision
+		w.change = 0
 	}
 	key := revisionKey(w.revision, w.change)
 	if deleted {
@@ -138,6 +140,8 @@ func (w *writer) addChange(e *kv.Entry, deleted bool) {
 
 func (w *writer) addMessage(key []byte, m proto.Message) {
 	value, err := proto.Marshal(m)
-	w.err = cmp.Or(w.err, err)
+	if w.err == nil {
+		w.err = err
+	}
 	w.add(key, value)
 }
