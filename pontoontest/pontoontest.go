@@ -100,7 +100,8 @@ func New(t T, options ...Option) *Cluster {
 	}
 	scheme := "http://"
 	if c.secretFile != "" {
-		scheme, c.Flags = "https://", append(c.Flags, "--secret-file", c.secretFile)
+		scheme = "https://"
+		c.Flags = append(c.Flags, "--secret-file", c.secretFile)
 	}
 	newURL := func() string { return scheme + FreeAddress(t) }
 	o := client.Options{SecretFile: c.secretFile, Timeout: poll.Timeout}
@@ -170,7 +171,8 @@ func (m *Member) Command(flags ...string) *exec.Cmd {
 	cmd := exec.Command(c.Binary, "--id", strconv.Itoa(m.ID), "--listen-client", address, "--listen-etcd", etcdAddress)
 	cmd.Args = slices.Concat(cmd.Args, peerFlags, c.Flags, flags)
 	isFlag := func(variable string) bool { return strings.HasPrefix(variable, "PONTOON_") }
-	cmd.Dir, cmd.Env = c.Dir, append(slices.DeleteFunc(os.Environ(), isFlag), c.Env...)
+	cmd.Dir = c.Dir
+	cmd.Env = append(slices.DeleteFunc(os.Environ(), isFlag), c.Env...)
 	return cmd
 }
 
