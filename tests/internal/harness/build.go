@@ -34,11 +34,13 @@ type Edit struct{ File, Before, After string }
 // reads the edited ones through an overlay.
 func EditedBinary(t *testing.T, edits ...Edit) string {
 	t.Helper()
-	dir, replace := t.TempDir(), map[string]string{}
+	dir := t.TempDir()
+	replace := map[string]string{}
 	for i, e := range edits {
 		file, err := filepath.Abs(e.File)
 		Must(t, err)
-		source, before := ReadFile(t, cmp.Or(replace[file], file)), regexp.MustCompile(e.Before)
+		source := ReadFile(t, cmp.Or(replace[file], file))
+		before := regexp.MustCompile(e.Before)
 		if n := len(before.FindAllString(source, -1)); n != 1 {
 			t.Fatalf("%s has %d matches for %s, want 1: update the edit", e.File, n, e.Before)
 		}

@@ -100,7 +100,9 @@ func (s *Cluster) Run(id int, cmd *exec.Cmd) (p *Process) {
 	} else {
 		p = Run(s.T, cmd)
 	}
-	p.Name, p.URL, p.HTTP = fmt.Sprint("member ", id), s.ClientURL(id), s.HTTP
+	p.Name = fmt.Sprint("member ", id)
+	p.URL = s.ClientURL(id)
+	p.HTTP = s.HTTP
 	s.Procs[id] = p
 	return p
 }
@@ -111,7 +113,8 @@ func (s *Cluster) Spawn(id int, flags ...string) *Process { return s.Run(id, s.C
 // SpawnInShell is like Spawn, but runs a shell script, which must end with exec "$@" and optional redirections.
 func (s *Cluster) SpawnInShell(id int, script string, flags ...string) *Process {
 	cmd := s.Command(id, flags...)
-	cmd.Path, cmd.Args = "/bin/sh", append([]string{"sh", "-c", script, "sh"}, cmd.Args...)
+	cmd.Path = "/bin/sh"
+	cmd.Args = append([]string{"sh", "-c", script, "sh"}, cmd.Args...)
 	return s.Run(id, cmd)
 }
 
@@ -155,7 +158,10 @@ func (s *Cluster) Leader() (leader int) {
 func (s *Cluster) CommonLeader(ids []int) (leader int) {
 	for i, id := range ids {
 		st, err := s.Procs[id].TryStatus()
-		if err != nil || i > 0 && int(st.Leader) != leader {
+		if err != nil {
+			return 0
+		}
+		if i > 0 && int(st.Leader) != leader {
 			return 0
 		}
 		leader = int(st.Leader)

@@ -99,7 +99,10 @@ func NewSmallDisks(t *testing.T) *SmallDisks {
 // Do runs f on the thread that sees the mounts.
 func (d *SmallDisks) Do(f func()) {
 	done := make(chan struct{})
-	d.tasks <- func() { defer close(done); f() }
+	d.tasks <- func() {
+		defer close(done)
+		f()
+	}
 	<-done
 }
 

@@ -134,7 +134,8 @@ func (l *Load) AddLibraryWriters(secretFile string) {
 // which is empty if there was no response.
 func (l *Load) runWriter(writer int, put func(key, value string) (ok bool, failure string)) {
 	l.writers.Go(func() {
-		for n, pace := 0, time.Tick(loadPause); l.ctx.Err() == nil; n++ {
+		pace := time.Tick(loadPause)
+		for n := 0; l.ctx.Err() == nil; n++ {
 			<-pace
 			key := fmt.Sprintf("%s%d-%d", l.prefix, writer, n)
 			ok, failure := put(key, "value of "+key)

@@ -1,7 +1,6 @@
 package harness
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -113,20 +112,26 @@ func NewNetClusterAt(hub Netns, n int, flags ...string) *NetCluster {
 		}
 		ns.IP("link set lo up")
 		host := fmt.Sprint("http://10.2.0.", m.ID)
-		m.URL, m.EtcdURL, m.PeerURL = host+":2379", host+":2381", "http://"+PeerAddr(m.ID)+":2380"
+		m.URL = host + ":2379"
+		m.EtcdURL = host + ":2381"
+		m.PeerURL = "http://" + PeerAddr(m.ID) + ":2380"
 	}
 	s.Web = &http.Client{
 		Timeout:   1500 * time.Millisecond,
 		Transport: &http.Transport{MaxIdleConnsPerHost: 64, DialContext: s.Dial},
 	}
-	s.HTTP, s.Enter = s.Web, func(id int, start func()) { s.Namespaces[id-1].Do(start) }
+	s.HTTP = s.Web
+	s.Enter = func(id int, start func()) { s.Namespaces[id-1].Do(start) }
 	return s
 }
 
 // Dial opens a connection from the hub.
 func (s *NetCluster) Dial(ctx context.Context, network, address string) (c net.Conn, err error) {
 	enterErr := inNamespace(s.Hub.enter, func() { c, err = (&net.Dialer{}).DialContext(ctx, network, address) })
-	return c, cmp.Or(enterErr, err)
+	if enterErr != nil {
+		return c, enterErr
+	}
+	return c, err
 }
 
 // macAddress returns the fixed MAC address of a member's interface, from which Restore restores a route.

@@ -40,7 +40,8 @@ func Launch(t *testing.T, dir string, env []string, args ...string) *Process {
 func Command(dir string, env []string, program string, args ...string) *exec.Cmd {
 	cmd := exec.Command(program, args...)
 	isFlag := func(variable string) bool { return strings.HasPrefix(variable, "PONTOON_") }
-	cmd.Dir, cmd.Env = dir, append(slices.DeleteFunc(os.Environ(), isFlag), env...)
+	cmd.Dir = dir
+	cmd.Env = append(slices.DeleteFunc(os.Environ(), isFlag), env...)
 	return cmd
 }
 

@@ -29,9 +29,11 @@ func (s *Cluster) RootToken(file string) string {
 
 // SetClient sets the client for all further requests, which use TLS. If it is nil, they use Web without TLS.
 func (s *Cluster) SetClient(c *http.Client) {
-	s.HTTP, s.TLS = c, c != nil
+	s.HTTP = c
+	s.TLS = c != nil
 	for id, p := range s.Procs {
-		p.URL, p.HTTP = s.ClientURL(id), c
+		p.URL = s.ClientURL(id)
+		p.HTTP = c
 	}
 }
 
