@@ -32,7 +32,8 @@ func RunClient(h *history.History, id int, retry bool, pick func() Store, stop <
 		}
 		name := fmt.Sprintf("%d-%d", id, i)
 		in := draw(random, name, h.Latest("").Mod)
-		cmd, idempotent := command(in), retry && in.Kind != history.Get
+		cmd := command(in)
+		idempotent := retry && in.Kind != history.Get
 		if idempotent {
 			cmd.IdempotencyKey = &kv.IdempotencyKey{Key: name, Fingerprint: [16]byte{byte(i), byte(i >> 8)}}
 		}
@@ -61,11 +62,13 @@ func draw(random *rand.Rand, value string, latest int64) history.Request {
 		}
 		return in
 	case 5:
-		in.Kind, in.Value = history.Delete, ""
+		in.Kind = history.Delete
+		in.Value = ""
 	case 6:
 		in.Value = "seed"
 	}
-	in.If, in.IfRevision = kv.Check(random.IntN(5)), max(1, latest-random.Int64N(2))
+	in.If = kv.Check(random.IntN(5))
+	in.IfRevision = max(1, latest-random.Int64N(2))
 	return in
 }
 
@@ -86,7 +89,8 @@ func command(in history.Request) *kv.Command {
 	}
 	c := &kv.Command{Op: kv.OpPut, Key: key, Value: []byte(in.Value)}
 	if in.Kind == history.Delete {
-		c.Op, c.Value = kv.OpDelete, nil
+		c.Op = kv.OpDelete
+		c.Value = nil
 	}
 	c.If.Kind = in.If
 	if in.If == kv.CheckAnyOf || in.If == kv.CheckNoneOf {
@@ -113,7 +117,9 @@ func request(s Store, in history.Request, cmd *kv.Command, timeout time.Duration
 		out.Succeeded = r.Txn.Succeeded
 		return out, nil
 	}
-	out.Existed = r.Existed || out.Refused && r.Entry.ModRevision != 0 || in.Kind == history.Delete && r.Deleted == 1
+	refusedWithEntry := out.Refused && r.Entry.ModRevision != 0
+	deleted := in.Kind == history.Delete && r.Deleted == 1
+	out.Existed = r.Existed || refusedWithEntry || deleted
 	out.Entry = entry(r.Entry)
 	return out, nil
 }

@@ -79,7 +79,9 @@ func NewRecorder(t testing.TB, id uint64, d *storage.Store, r *storage.Loaded) *
 		t.Fatal(err)
 	}
 	rec := &Recorder{Store: d, t: t, id: id}
-	rec.mu.hard, rec.mu.last, rec.mu.snapshots = r.Hard, r.Snap.Index+uint64(len(r.Entries)), map[uint64]bool{}
+	rec.mu.hard = r.Hard
+	rec.mu.last = r.Snap.Index + uint64(len(r.Entries))
+	rec.mu.snapshots = map[uint64]bool{}
 	for _, i := range files {
 		rec.mu.snapshots[i] = true
 	}
@@ -141,7 +143,8 @@ func (r *Recorder) Install(m *raftpb.SnapshotMetadata, hs *raftpb.HardState, ent
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.mu.hard, r.mu.last = hs, index+uint64(len(ents))
+	r.mu.hard = hs
+	r.mu.last = index + uint64(len(ents))
 	r.mu.snapshots[index] = true
 	r.mu.counts.Installs++
 	return nil
@@ -175,13 +178,17 @@ func (r *Recorder) Release(index uint64) error {
 func (r *Recorder) CheckMessage(m *raftpb.Message) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	saved, term, promise := r.mu.hard, m.GetTerm(), !m.GetReject()
+	saved := r.mu.hard
+	term := m.GetTerm()
+	promise := !m.GetReject()
 	var early bool
 	switch m.GetType() {
 	case raftpb.MsgAppResp:
-		early = term > saved.GetTerm() || promise && m.GetIndex() > r.mu.last
+		entrySaved := m.GetIndex() <= r.mu.last
+		early = term > saved.GetTerm() || (promise && !entrySaved)
 	case raftpb.MsgVoteResp:
-		early = term > saved.GetTerm() || promise && (term != saved.GetTerm() || m.GetTo() != saved.GetVote())
+		voteSaved := term == saved.GetTerm() && m.GetTo() == saved.GetVote()
+		early = term > saved.GetTerm() || (promise && !voteSaved)
 	case raftpb.MsgPreVoteResp: // granting one promises nothing
 		early = !promise && term > saved.GetTerm()
 	default:

@@ -37,7 +37,8 @@ type Network struct {
 // NewNetwork returns a network without members.
 func NewNetwork() *Network {
 	n := &Network{}
-	n.mu.ports, n.mu.cut = map[uint64]*Port{}, map[[2]uint64]bool{}
+	n.mu.ports = map[uint64]*Port{}
+	n.mu.cut = map[[2]uint64]bool{}
 	return n
 }
 
@@ -75,7 +76,8 @@ func (n *Network) Detach(id uint64) {
 func (n *Network) Partition(a, b uint64, cut bool) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.mu.cut[[2]uint64{a, b}], n.mu.cut[[2]uint64{b, a}] = cut, cut
+	n.mu.cut[[2]uint64{a, b}] = cut
+	n.mu.cut[[2]uint64{b, a}] = cut
 }
 
 // Drop drops every message for which f returns true, unless f is nil. f runs on the sender's raft loop, and may
@@ -90,7 +92,10 @@ func (n *Network) Drop(f func(*raftpb.Message) bool) {
 func (n *Network) route(from, to uint64, m *raftpb.Message) *Port {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	if n.mu.cut[[2]uint64{from, to}] || n.mu.drop != nil && n.mu.drop(m) {
+	if n.mu.cut[[2]uint64{from, to}] {
+		return nil
+	}
+	if n.mu.drop != nil && n.mu.drop(m) {
 		return nil
 	}
 	return n.mu.ports[to]
