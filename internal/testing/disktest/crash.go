@@ -148,7 +148,8 @@ func (n *inode) sync() {
 
 // view returns what running processes see.
 func (n *inode) view() (data []byte, names map[string]*inode) {
-	data, names = slices.Clone(n.data), maps.Clone(n.names)
+	data = slices.Clone(n.data)
+	names = maps.Clone(n.names)
 	for _, c := range n.pending {
 		data = c.apply(n.dir, data, names)
 	}
@@ -199,7 +200,8 @@ func (n *inode) only(dir bool) []diskOp {
 // keepSome selects sectors, sizes and names at random, or a random number of operations from the
 // start.
 func keepSome(rng *rand.Rand) func(n *inode) []diskOp {
-	half, prefix := rng.IntN(2) == 0, rng.IntN(3) == 0
+	half := rng.IntN(2) == 0
+	prefix := rng.IntN(3) == 0
 	moved := map[*inode]bool{}
 	return func(n *inode) (kept []diskOp) {
 		pending := n.pending
@@ -227,7 +229,8 @@ func keepSome(rng *rand.Rand) func(n *inode) []diskOp {
 				if !half || rng.IntN(2) == 0 {
 					kept = append(kept, diskOp{at: c.at, data: c.data[:size]})
 				}
-				c.at, c.data = c.at+int64(size), c.data[size:]
+				c.at = c.at + int64(size)
+				c.data = c.data[size:]
 			}
 			if c.data == nil && rng.IntN(2) == 0 {
 				kept = append(kept, c)
@@ -296,14 +299,16 @@ func (k *disk) step(line string) bool {
 	if m == nil || strings.HasPrefix(m[3], "-") {
 		return false
 	}
-	call, args := m[1], strings.Split(m[2], ", ") // strings are in hexadecimal, so they contain no comma
+	call := m[1]
+	args := strings.Split(m[2], ", ") // strings are in hexadecimal, so they contain no comma
 	result, err := strconv.ParseInt(m[3], 10, 64)
 	if err != nil {
 		k.t.Fatal(err)
 	}
 	var fd, path string
 	if g := traceFD.FindStringSubmatch(args[0]); g != nil {
-		fd, path = g[1], unhex(g[2])
+		fd = g[1]
+		path = unhex(g[2])
 	}
 	number := func(i int) int64 {
 		n, err := strconv.ParseInt(args[i], 0, 64)
@@ -407,7 +412,8 @@ func (k *disk) step(line string) bool {
 			return true
 		}
 	case "copy_file_range", "sendfile", "writev", "pwritev", "link", "linkat", "truncate":
-		if strings.Contains(line, "promises") || path != "" && k.inode(path) != nil {
+		modeled := path != "" && k.inode(path) != nil
+		if modeled || strings.Contains(line, "promises") {
 			k.t.Fatalf("the model does not support %.200s", line)
 		}
 	}
