@@ -27,7 +27,8 @@ type History struct {
 // New returns an empty history.
 func New(mode Mode) *History {
 	h := &History{mode: mode, start: time.Now()}
-	h.mu.groups, h.mu.latest = map[string][]porcupine.Operation{}, map[string]Entry{}
+	h.mu.groups = map[string][]porcupine.Operation{}
+	h.mu.latest = map[string]Entry{}
 	return h
 }
 
@@ -47,7 +48,8 @@ func (h *History) Call(
 		out, noEffect = send(attempt)
 		notApplied = notApplied && noEffect
 	}
-	op.Output, op.Return = out, int64(time.Since(h.start))
+	op.Output = out
+	op.Return = int64(time.Since(h.start))
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	switch {
@@ -95,7 +97,8 @@ func (h *History) Check(t testing.TB) {
 		total += len(ops)
 		// The single history of a whole store can take too long if it has many unknown outcomes.
 		result := porcupine.CheckOperationsTimeout(h.mode.model(), ops, 30*time.Second)
-		if result == porcupine.Illegal || result == porcupine.Unknown && h.mode == SharedStore {
+		undecided := result == porcupine.Unknown && h.mode == SharedStore
+		if result == porcupine.Illegal || undecided {
 			t.Errorf("the linearizability of %q with %d operations is %s; the last ones are:", group, len(ops), result)
 			for _, op := range ops[max(0, len(ops)-60):] {
 				t.Logf("%v to %v: %+v → %+v", time.Duration(op.Call), time.Duration(op.Return), op.Input, op.Output)

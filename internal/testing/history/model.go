@@ -138,7 +138,8 @@ func (s state) step(in Request) (state, Response) {
 		*e = Entry{}
 	}
 	if in.Kind == Txn {
-		out.Entry, out.Existed = Entry{}, false
+		out.Entry = Entry{}
+		out.Existed = false
 	}
 	out.Revision = s.revision
 	return s, out
@@ -146,7 +147,8 @@ func (s state) step(in Request) (state, Response) {
 
 // refused reports whether the condition of a write is not met.
 func (in Request) refused(e *Entry) bool {
-	matches := e.Mod == in.IfRevision || e.Mod == unknownRevision && e.Value == in.IfValue
+	matchesByValue := e.Mod == unknownRevision && e.Value == in.IfValue
+	matches := e.Mod == in.IfRevision || matchesByValue
 	switch in.If {
 	case kv.CheckExists:
 		return e.Mod == 0
