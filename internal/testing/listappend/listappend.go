@@ -134,7 +134,8 @@ func (g *graph) relate() error {
 	var applied []int
 	unread := map[string][]int{} // transactions that have appended a number which nobody read
 	for i, t := range g.txns {
-		if t.Failed || t.End == 0 && !seen[i] {
+		unconfirmed := t.End == 0 && !seen[i]
+		if t.Failed || unconfirmed {
 			continue
 		}
 		applied = append(applied, i)
@@ -150,7 +151,8 @@ func (g *graph) relate() error {
 	}
 	for _, i := range applied {
 		for list, read := range g.txns[i].Read {
-			values, n := order[list], len(read)
+			values := order[list]
+			n := len(read)
 			if !slices.Equal(read, values[:n]) {
 				return fmt.Errorf("incompatible order: %s is %v, but elsewhere %v: %v", list, read, values, &g.txns[i])
 			}
@@ -207,13 +209,16 @@ func (g *graph) cycle(first, rest relation) []edge {
 // (Tarjan's algorithm for strongly connected components).
 func (g *graph) components(allowed relation) []int {
 	n := len(g.edges)
-	component, order, lowest := make([]int, n), make([]int, n), make([]int, n)
+	component := make([]int, n)
+	order := make([]int, n)
+	lowest := make([]int, n)
 	visited := 0
 	var stack []int
 	var visit func(int)
 	visit = func(v int) {
 		visited++
-		order[v], lowest[v] = visited, visited
+		order[v] = visited
+		lowest[v] = visited
 		stack = append(stack, v)
 		for _, e := range g.edges[v] {
 			switch {
