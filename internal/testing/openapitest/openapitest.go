@@ -203,11 +203,12 @@ func (d *Document) Find(method, path string) *Operation {
 	for _, op := range d.Operations {
 		before, after, isPattern := strings.Cut(op.Path, "{")
 		_, after, _ = strings.Cut(after, "}")
-		if isPattern {
-			isPattern = len(path) > len(before)+len(after) &&
+		matches := op.Path == path
+		if isPattern && !matches {
+			matches = len(path) > len(before)+len(after) &&
 				strings.HasPrefix(path, before) && strings.HasSuffix(path, after)
 		}
-		if op.Method != method || !isPattern && op.Path != path {
+		if op.Method != method || !matches {
 			continue
 		}
 		if found == nil || len(op.Path) > len(found.Path) {
