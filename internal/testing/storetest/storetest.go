@@ -2,7 +2,6 @@
 package storetest
 
 import (
-	"cmp"
 	"context"
 	"sync"
 	"sync/atomic"
@@ -39,7 +38,8 @@ type Store struct {
 // New returns a store that owns the state.
 func New(state *kv.State) *Store {
 	s := &Store{OnSync: func() {}, OnSubscribe: func() error { return nil }}
-	s.State, s.PastReads = state, make(chan struct{}, 4)
+	s.State = state
+	s.PastReads = make(chan struct{}, 4)
 	state.BeforeDrop(func(h kv.History, to int64) { s.Hub.Keep(h, to) })
 	s.revision.Advance(uint64(state.Revision()))
 	return s
@@ -91,8 +91,13 @@ func (s *Store) Propose(ctx context.Context, c *kv.Command) (kv.Result, error) {
 
 // await returns when the data is as new as o requires.
 func (s *Store) await(ctx context.Context, o frontend.ReadOptions) error {
-	if err := cmp.Or(s.Unconfirmed, s.Trouble.Load()); err != nil && !o.Stale {
-		return err
+	if !o.Stale {
+		if s.Unconfirmed != nil {
+			return s.Unconfirmed
+		}
+		if err := s.Trouble.Load(); err != nil {
+			return err
+		}
 	}
 	if s.Loading.Load() {
 		return errs.ReadTimeout
@@ -162,7 +167,8 @@ func (s *Store) Subscribe(f watch.Filter, initial bool) (*watch.Watcher, kv.Hist
 	}
 	s.writing.Lock()
 	defer s.writing.Unlock()
-	h, clone := s.Changes(), (*kv.State)(nil)
+	h := s.Changes()
+	var clone *kv.State
 	if initial {
 		clone = s.Clone()
 		h = clone.History()
