@@ -109,7 +109,10 @@ func (l *PipeListener) Accept() (net.Conn, error) {
 	}
 }
 
-func (l *PipeListener) Close() error { l.once.Do(func() { close(l.done) }); return nil }
+func (l *PipeListener) Close() error {
+	l.once.Do(func() { close(l.done) })
+	return nil
+}
 
 func (l *PipeListener) Addr() net.Addr { return &net.UnixAddr{Name: "pipe"} }
 
