@@ -85,7 +85,7 @@ func (h *history) checkEvents(t *timeline) {
 	// Deletions have no unique value, so only their number can be checked.
 	deletes := map[string]int{}
 	for _, op := range h.ops {
-		mayHaveDeleted := op.outcome == outcomeUnknown || op.outcome == outcomeDone && op.changed
+		mayHaveDeleted := op.outcome == outcomeUnknown || (op.outcome == outcomeDone && op.changed)
 		if op.cmd != nil && op.cmd.Op == kv.OpDelete && mayHaveDeleted {
 			deletes[op.key]++
 		}
@@ -162,12 +162,12 @@ func (h *history) checkAnswer(op *request, t *timeline) {
 			fail("its condition did not hold of %+v", t.get(c.Key, before))
 		}
 	case c.Op == kv.OpPut && r.Refused == kv.RefusedCondition:
-		if e := t.get(c.Key, op.revision); h.meets(c, e) || !same(e, r.Entry) && r.Entry.Value != nil {
+		if e := t.get(c.Key, op.revision); h.meets(c, e) || (!same(e, r.Entry) && r.Entry.Value != nil) {
 			fail("refused over %+v, there was %+v", r.Entry, e)
 		}
 	case c.Op == kv.OpDelete:
 		was, is := t.get(c.Key, before), t.get(c.Key, op.revision)
-		if (was.ModRevision != 0) != (r.Deleted == 1) || r.Deleted == 1 && is.ModRevision != 0 {
+		if (was.ModRevision != 0) != (r.Deleted == 1) || (r.Deleted == 1 && is.ModRevision != 0) {
 			fail("deleted %d, there was %+v", r.Deleted, was)
 		}
 	case c.Op == kv.OpDeleteRange:
@@ -252,7 +252,7 @@ func (h *history) checkOrder(t *timeline) {
 				newest, by = rets[i].revision, rets[i]
 			}
 		}
-		if op.revision < newest || op.changed && op.revision == newest {
+		if op.revision < newest || (op.changed && op.revision == newest) {
 			h.w.failf("%s by client %d at %v has revision %d; the response to %s at %v had revision %d",
 				op.kind, op.client, op.call, op.revision, by.kind, by.ret, newest)
 		}
@@ -309,7 +309,9 @@ func (h *history) checkRegisters() {
 				out = string(op.entries[0].Value)
 			}
 		case "put", "delete":
-			in.key, in.write, in.value = op.key, true, string(op.cmd.Value)
+			in.key = op.key
+			in.write = true
+			in.value = string(op.cmd.Value)
 		default:
 			continue
 		}

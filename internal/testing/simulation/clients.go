@@ -392,7 +392,9 @@ func (h *history) settle(op *request, r kv.Result, err error) {
 		if r.Duplicate {
 			h.w.failf("%s: the response is that of a duplicate, which was not applied", op.kind)
 		}
-		op.outcome, op.res, op.revision = outcomeDone, r, r.Revision
+		op.outcome = outcomeDone
+		op.res = r
+		op.revision = r.Revision
 		op.changed = r.Refused == kv.NotRefused && (op.cmd.Op == kv.OpPut || op.cmd.Op == kv.OpTxn || r.Deleted > 0)
 		h.lastRev = max(h.lastRev, r.Revision)
 		h.w.cover.Hit("write/done")
@@ -494,7 +496,9 @@ func (h *history) putTTL(p *process, client int, timeout time.Duration, done fun
 	op := h.write(client, "put with ttl", l.key, &kv.Command{Op: kv.OpPut, Key: l.key, Value: value, TTL: l.ttl})
 	h.propose(p, op, timeout, func(err error) {
 		if err == nil {
-			l.from, l.rev, l.known = h.shown[op.revision], op.revision, true
+			l.from = h.shown[op.revision]
+			l.rev = op.revision
+			l.known = true
 			h.leases = append(h.leases, l)
 		}
 		done(err)
@@ -540,7 +544,9 @@ func (h *history) keepAlive(l *lease, id int64, client, times int) {
 			switch {
 			case err != nil:
 			case op.res.Refused == kv.NotRefused:
-				l.from, l.kept, l.uncertain = max(l.from, op.call), op.ret, uncertain
+				l.from = max(l.from, op.call)
+				l.kept = op.ret
+				l.uncertain = uncertain
 				h.w.cover.Hit("lease/kept alive")
 			case h.tooEarly(l):
 				h.w.failf("lease %d with TTL %v has expired %v after it was last kept alive", id, l.ttl, h.w.q.Now()-l.from)
@@ -685,7 +691,9 @@ func (x *watcher) begin() {
 		}
 		switch {
 		case !x.started:
-			x.started, x.first, x.delivered = true, hist.Revision(), hist.Revision()
+			x.started = true
+			x.first = hist.Revision()
+			x.delivered = hist.Revision()
 		case hist.Revision() < x.delivered:
 			h.w.failf("member %d has revision %d after a linearizable read; a watch had received %d before",
 				p.member.id, hist.Revision(), x.delivered)

@@ -447,7 +447,8 @@ func (d *Disk) History() recovery.History { return d.history }
 // Retire records that the member has lost data. It always returns an error.
 func (d *Disk) Retire(reason error) error {
 	d.use("retire")
-	w, cause, justified := d.m.w, "rollback", d.m.w.hasLostWrites(d)
+	w := d.m.w
+	cause, justified := "rollback", w.hasLostWrites(d)
 	if errors.Is(reason, join.ErrReplaced) { // the image may be complete, if an older one has caused the replacement
 		cause, justified = "old ID", d.m.restored
 	}
@@ -515,7 +516,10 @@ func (d *Disk) spoil(r *engine.Rand, which []uint64) {
 
 // crash ends the use of the disk by a process. With power, unsynced records may be lost; it returns how many were.
 func (d *Disk) crash(r *engine.Rand, power bool) (lost int) {
-	d.failed, d.fileFailed, d.failNext, d.stall = false, false, false, false
+	d.failed = false
+	d.fileFailed = false
+	d.failNext = false
+	d.stall = false
 	if power {
 		lost = d.log.Crash(r)
 	}

@@ -255,7 +255,9 @@ func (w *world) moveLeader(m *member) {
 func (w *world) heal() {
 	w.healed, w.healAt = true, w.q.Now()
 	w.net.Heal()
-	w.prof.applyLag, w.prof.sluggish, w.prof.slowDisk = min(w.prof.applyLag, 3*ms), 0, 0
+	w.prof.applyLag = min(w.prof.applyLag, 3*ms)
+	w.prof.sluggish = 0
+	w.prof.slowDisk = 0
 	w.line(0, "heal", 0, 0, 0, "")
 	for _, m := range w.members {
 		w.setFull(m, false)

@@ -52,7 +52,7 @@ func (w *world) breachf(format string, a ...any) {
 type lineage []uint64
 
 func (l lineage) contains(o lineage) bool {
-	return len(o) == 0 || len(o) <= len(l) && l[len(o)-1] == o[len(o)-1]
+	return len(o) == 0 || (len(o) <= len(l) && l[len(o)-1] == o[len(o)-1])
 }
 
 // later returns the one of two states that contains the other. It returns false if neither does.
@@ -162,14 +162,16 @@ func (w *world) lacksMajority() bool {
 		return false
 	}
 	return !slices.ContainsFunc(w.up(), func(m *member) bool {
-		voters, own, votes := m.process.table().Voters(), w.invariants.synced(m).lastEntry(), 0
+		voters := m.process.table().Voters()
+		own := w.invariants.synced(m).lastEntry()
+		votes := 0
 		for _, id := range voters {
 			o := w.owners[id]
 			if o == nil || w.hasFailed(id) || o.gone {
 				continue
 			}
 			last := w.invariants.synced(o).lastEntry()
-			if last.term < own.term || last.term == own.term && last.index <= own.index {
+			if last.term < own.term || (last.term == own.term && last.index <= own.index) {
 				votes++
 			}
 		}

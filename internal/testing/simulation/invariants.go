@@ -78,7 +78,7 @@ func entryAt(m *member, index uint64) entryID { return entryID{index, m.process.
 
 // has reports whether a committed entry is in the log or covered by its snapshot.
 func (s *syncedLog) has(e entryID) bool {
-	return e.index < s.first || e.index <= s.last() && s.terms[e.index-s.first] == e.term
+	return e.index < s.first || (e.index <= s.last() && s.terms[e.index-s.first] == e.term)
 }
 
 // started is called with what a member has loaded from its disk.
@@ -96,7 +96,9 @@ func (v *invariants) replaced(m *member, index, term uint64) {
 // saved is called when a hard state and entries are on disk.
 func (v *invariants) saved(m *member, hs *raftpb.HardState, ents []*raftpb.Entry) {
 	s := v.synced(m)
-	s.term, s.vote, s.commit = hs.GetTerm(), hs.GetVote(), hs.GetCommit()
+	s.term = hs.GetTerm()
+	s.vote = hs.GetVote()
+	s.commit = hs.GetCommit()
 	if s.vote != 0 {
 		v.voted(m, s.term, s.vote)
 	}
@@ -132,7 +134,9 @@ func (v *invariants) saved(m *member, hs *raftpb.HardState, ents []*raftpb.Entry
 
 // published checks that a member publishes the end of the log on its disk.
 func (v *invariants) published(p *process) {
-	s, index, term := v.synced(p.member), p.view.Last.Load(), p.view.LastTerm.Load()
+	s := v.synced(p.member)
+	index := p.view.Last.Load()
+	term := p.view.LastTerm.Load()
 	if index != s.last() || term != s.terms[len(s.terms)-1] {
 		v.w.failf("member %d publishes entry %d of term %d as its last one; its disk ends at entry %d of term %d",
 			p.member.id, index, term, s.last(), s.terms[len(s.terms)-1])
@@ -150,20 +154,25 @@ func (v *invariants) voted(m *member, term, candidate uint64) {
 
 // sent is called before a message leaves a member.
 func (v *invariants) sent(m *member, msg *raftpb.Message) {
-	s, term, to, index := v.synced(m), msg.GetTerm(), msg.GetTo(), msg.GetIndex()
+	s := v.synced(m)
+	term := msg.GetTerm()
+	to := msg.GetTo()
+	index := msg.GetIndex()
 	switch msg.GetType() {
 	case raftpb.MsgVoteResp:
 		if msg.GetReject() {
 			return
 		}
 		v.voted(m, term, to)
-		if s.term < term || s.term == term && s.vote != to { // with a later term on disk, it never votes in this one again
+		// With a later term on disk, the member never votes in this one again.
+		if s.term < term || (s.term == term && s.vote != to) {
 			v.w.failf("member %d sent a vote for member %d in term %d; its disk has a vote for member %d in term %d",
 				m.id, to, term, s.vote, s.term)
 		}
 	case raftpb.MsgAppResp:
 		// A later leader may replace the entry before it is saved, which is equivalent to replacing it just afterward.
-		if !msg.GetReject() && (s.term < term || s.term == term && s.last() < index) {
+		unsaved := s.term < term || (s.term == term && s.last() < index)
+		if !msg.GetReject() && unsaved {
 			v.w.failf("member %d acknowledged entry %d in term %d; its disk has entry %d and term %d",
 				m.id, index, term, s.last(), s.term)
 		}

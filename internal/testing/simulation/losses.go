@@ -125,7 +125,10 @@ func (w *world) rollBack(m *member) {
 	if m.process != nil {
 		w.crash(m.process, true)
 	}
-	m.id, m.disk, m.gone, m.restored = from.disk.meta.MemberID, from.disk.copy(), false, true
+	m.id = from.disk.meta.MemberID
+	m.disk = from.disk.copy()
+	m.gone = false
+	m.restored = true
 	if w.hasLostWrites(m.disk) {
 		w.lost = "rollback"
 	}

@@ -38,7 +38,9 @@ type member struct {
 
 // bootstrap gives the member an ID and a new data directory.
 func (m *member) bootstrap(id uint64, table *membership.Table, joined bool) {
-	m.id, m.disk, m.w.owners[id] = id, newDisk(m), m
+	m.disk = newDisk(m)
+	m.id = id
+	m.w.owners[id] = m
 	m.disk.bootstrap(id, table, joined)
 }
 
@@ -260,7 +262,8 @@ func (w *world) run(p *process, f func() error) {
 		if w.stopIfOutdated(p, err) {
 			return
 		}
-		if !errors.Is(err, storage.ErrDisk) || !p.diskEnded() && !p.member.disk.fileFailed {
+		injected := errors.Is(err, storage.ErrDisk) && (p.diskEnded() || p.member.disk.fileFailed)
+		if !injected {
 			w.failf("member %d ends: %v", p.member.id, err)
 		}
 		w.line(p.member.id, "ends, its disk fails", 0, 0, 0, "")
@@ -367,7 +370,8 @@ func (p *process) applyCommit(c *fsm.Commit) bool {
 		return false
 	}
 	if err := p.machine.Process(c); err != nil {
-		if p.applyFailed = c.Snapshot != nil && p.member.disk.spoiled[c.Snapshot.Index]; p.applyFailed {
+		p.applyFailed = c.Snapshot != nil && p.member.disk.spoiled[c.Snapshot.Index]
+		if p.applyFailed {
 			return false
 		}
 		p.member.w.failf("member %d: apply: %v", p.member.id, err)

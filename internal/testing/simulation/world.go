@@ -80,7 +80,9 @@ func newWorld(seed uint64, start Start, all io.Writer) *world {
 	w.history = newHistory(w, r.Fork())
 	w.versions = r.Fork()
 	w.invariants = newInvariants(w)
-	w.net.Drop, w.net.Duplicate, w.net.Reorder = w.prof.drop, w.prof.duplicate, w.prof.reorder
+	w.net.Drop = w.prof.drop
+	w.net.Duplicate = w.prof.duplicate
+	w.net.Reorder = w.prof.reorder
 	w.net.Max = w.prof.delay
 	for i := range w.prof.members {
 		w.founded = append(w.founded, membership.ClusterEntry{ID: uint64(i + 1), URL: peerURL(uint64(i + 1))})
@@ -236,7 +238,8 @@ func (w *world) simulate() {
 	w.runUntil(w.prof.faulty)
 	w.heal()
 	w.runUntil(w.q.Now() + healthyFor)
-	if w.majorityLost = w.lacksMajority(); !w.majorityLost {
+	w.majorityLost = w.lacksMajority()
+	if !w.majorityLost {
 		w.history.checkExpired()
 		w.stallAllDisks()
 		w.killLeader()

@@ -21,7 +21,9 @@ func (w *world) startWrite(p *process) {
 	w.q.After(took, func() {
 		w.run(p, func() error {
 			report := p.node.Write(write)
-			p.writing, write.Took, p.unreported = nil, took, true
+			p.writing = nil
+			write.Took = took
+			p.unreported = true
 			round := func() error { p.unreported = false; report(); return p.node.Round() }
 			if p.diskEnded() || w.faults.Chance(0.7) {
 				return round()

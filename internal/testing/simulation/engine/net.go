@@ -31,7 +31,9 @@ func (n *Net) IsCut(from, to uint64) bool { return n.cut[link{from, to}] }
 // Heal restores all connections and ends all faults.
 func (n *Net) Heal() {
 	clear(n.cut)
-	n.Drop, n.Duplicate, n.Reorder = 0, 0, 0
+	n.Drop = 0
+	n.Duplicate = 0
+	n.Reorder = 0
 	n.Min, n.Max = 200*time.Microsecond, 2*time.Millisecond
 }
 
@@ -45,19 +47,23 @@ type Fate struct {
 // Route decides the fate of a message that is sent at the given time.
 func (n *Net) Route(at time.Duration, from, to uint64) (f Fate) {
 	l := link{from, to}
-	if f.Separate = n.cut[l]; f.Separate {
+	f.Separate = n.cut[l]
+	if f.Separate {
 		return f
 	}
-	if f.Dropped = n.rand.Chance(n.Drop); f.Dropped {
+	f.Dropped = n.rand.Chance(n.Drop)
+	if f.Dropped {
 		return f
 	}
 	arrive := at + n.rand.Between(n.Min, n.Max)
-	if f.Overtakes = n.rand.Chance(n.Reorder); !f.Overtakes {
+	f.Overtakes = n.rand.Chance(n.Reorder)
+	if !f.Overtakes {
 		arrive = max(arrive, n.last[l])
 		n.last[l] = arrive
 	}
 	f.Arrivals = append(f.Arrivals, arrive)
-	if f.Duplicated = n.rand.Chance(n.Duplicate); f.Duplicated {
+	f.Duplicated = n.rand.Chance(n.Duplicate)
+	if f.Duplicated {
 		f.Arrivals = append(f.Arrivals, arrive+n.rand.Between(0, 20*n.Max))
 	}
 	return f
