@@ -29,6 +29,7 @@ import (
 	"pontoon/internal/base/metrics"
 	"pontoon/internal/base/secret"
 	"pontoon/internal/data/kv"
+	"pontoon/internal/data/replica"
 	"pontoon/internal/data/watch"
 	"pontoon/internal/frontend"
 	"pontoon/internal/frontend/access"
@@ -553,10 +554,10 @@ func TestLeasePages(t *testing.T) {
 	virtual(t, func(t *testing.T) {
 		n := newCluster(t, 1, nil).leader()
 		// A page has this number of leases if each has the maximum number of keys.
-		const full = frontend.MaxListedKeys/frontend.MaxLeaseKeys + 1
+		const full = replica.MaxListedKeys/replica.MaxLeaseKeys + 1
 		for id := int64(1); id <= full+1; id++ {
 			txn := &kv.Txn{}
-			for i := range frontend.MaxLeaseKeys {
+			for i := range replica.MaxLeaseKeys {
 				txn.Then = append(txn.Then, kv.TxnOp{Op: kv.OpPut, Key: fmt.Sprint(id, "/", i), Lease: id})
 			}
 			for _, c := range []*kv.Command{{Op: kv.OpGrant, Lease: id, TTL: time.Hour}, {Op: kv.OpTxn, Txn: txn}} {
@@ -575,7 +576,7 @@ func TestLeasePages(t *testing.T) {
 				t.Fatalf("%+v: %d leases, more: %v, %v", row, len(page), more, err)
 			}
 			l := page[0]
-			if l.ID != row.from || len(l.Keys) != frontend.MaxLeaseKeys || l.Remaining.Round(time.Hour) != time.Hour {
+			if l.ID != row.from || len(l.Keys) != replica.MaxLeaseKeys || l.Remaining.Round(time.Hour) != time.Hour {
 				t.Errorf("%+v: the first lease is %d, with %d keys and %v left", row, l.ID, len(l.Keys), l.Remaining)
 			}
 		}

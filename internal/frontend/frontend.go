@@ -36,7 +36,7 @@ type Store interface {
 	Read(ctx context.Context, o ReadOptions, whole bool, f func(*kv.View) error) error
 	History(ctx context.Context, o ReadOptions) (kv.History, error)
 	// Leases returns up to limit leases, ordered by ID and starting at from, and whether there are more.
-	Leases(ctx context.Context, from int64, limit int, o ReadOptions) (page []LeaseInfo, more bool, err error)
+	Leases(ctx context.Context, from int64, limit int, o ReadOptions) (page []replica.LeaseInfo, more bool, err error)
 	// Subscribe starts a watch at the current local state: the watcher receives all revisions after that of the
 	// history. The view is nil unless initial is set. It stays valid for as long as the caller needs it.
 	Subscribe(f watch.Filter, initial bool) (*watch.Watcher, kv.History, *kv.View, error)
@@ -71,14 +71,6 @@ type ReadOptions struct {
 	MinRevision int64 // wait until the local state has this revision
 	Revision    int64 // zero means the current revision
 }
-
-// LeaseInfo is the state of a lease at one point in time.
-type LeaseInfo = replica.LeaseInfo
-
-const (
-	MaxLeaseKeys  = replica.MaxLeaseKeys
-	MaxListedKeys = replica.MaxListedKeys
-)
 
 // Limits are the limits for a single client and for all clients of a member. See docs/decisions/limits.md for the
 // rationale.

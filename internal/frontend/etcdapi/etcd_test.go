@@ -24,7 +24,7 @@ import (
 
 	"pontoon/internal/base/errs"
 	"pontoon/internal/data/kv"
-	"pontoon/internal/frontend"
+	"pontoon/internal/data/replica"
 	"pontoon/internal/frontend/conns"
 	"pontoon/internal/testing/effort"
 )
@@ -299,14 +299,14 @@ func TestLeases(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for i := range frontend.MaxLeaseKeys + 1 {
+	for i := range replica.MaxLeaseKeys + 1 {
 		if _, err := c.Put(ctx, fmt.Sprint("k", i), "", clientv3.WithLease(l.ID)); err != nil {
 			t.Fatal(err)
 		}
 	}
 	n.pass(4 * time.Second)
 	r, err := c.TimeToLive(ctx, l.ID, clientv3.WithAttachedKeys())
-	if err != nil || r.TTL != 5 || r.GrantedTTL != 10 || len(r.Keys) != frontend.MaxLeaseKeys+1 {
+	if err != nil || r.TTL != 5 || r.GrantedTTL != 10 || len(r.Keys) != replica.MaxLeaseKeys+1 {
 		t.Errorf("%d keys, %v", len(r.Keys), err)
 	}
 	if r, err := c.KeepAliveOnce(ctx, l.ID); err != nil || r.TTL != 10 {

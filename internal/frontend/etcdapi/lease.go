@@ -210,7 +210,7 @@ func (s *Server) LeaseTimeToLive(ctx context.Context, r *pb.LeaseTimeToLiveReque
 	return resp, err
 }
 
-// allKeys returns the keys of a lease that has more than frontend.MaxLeaseKeys.
+// allKeys returns the keys of a lease that has more than replica.MaxLeaseKeys.
 func (s *Server) allKeys(ctx context.Context, lease int64) (keys []string, err error) {
 	err = s.node.Read(ctx, frontend.ReadOptions{Stale: true}, true, func(v *kv.View) error {
 		v.Ascend(kv.Span{}, func(e kv.Entry) bool {

@@ -14,7 +14,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"pontoon/internal/data/kv"
-	"pontoon/internal/frontend"
+	"pontoon/internal/data/replica"
 )
 
 func (n *testNode) grant(t *testing.T, id int64) {
@@ -106,7 +106,7 @@ func TestTimeToLiveIgnoresOtherLeases(t *testing.T) {
 	n.grant(t, 2)
 	n.grant(t, 3)
 	n.do(t, kv.Command{Op: kv.OpPut, Key: "other", Lease: 3})
-	const many = frontend.MaxLeaseKeys + 1
+	const many = replica.MaxLeaseKeys + 1
 	for i := range many {
 		n.do(t, kv.Command{Op: kv.OpPut, Key: fmt.Sprint(i), Lease: 2})
 	}

@@ -19,6 +19,7 @@ import (
 	"pontoon/api"
 	"pontoon/internal/base/errs"
 	"pontoon/internal/data/kv"
+	"pontoon/internal/data/replica"
 	"pontoon/internal/data/watch"
 	"pontoon/internal/frontend"
 	"pontoon/internal/frontend/access"
@@ -171,12 +172,12 @@ func (f *fakeBackend) History(_ context.Context, o frontend.ReadOptions) (kv.His
 	return kv.History{}, f.err
 }
 
-func (f *fakeBackend) Leases(_ context.Context, from int64, limit int, o frontend.ReadOptions) ([]frontend.LeaseInfo, bool, error) {
+func (f *fakeBackend) Leases(_ context.Context, from int64, limit int, o frontend.ReadOptions) ([]replica.LeaseInfo, bool, error) {
 	f.note("leases %d %d%v", from, limit, readText(o))
 	if f.err != nil {
 		return nil, false, f.err
 	}
-	return []frontend.LeaseInfo{{Lease: kv.Lease{ID: from, TTL: 30 * time.Second, Keys: 1}, Remaining: 29 * time.Second,
+	return []replica.LeaseInfo{{Lease: kv.Lease{ID: from, TTL: 30 * time.Second, Keys: 1}, Remaining: 29 * time.Second,
 		Keys: []string{"k"}}}, false, nil
 }
 

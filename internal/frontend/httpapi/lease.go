@@ -12,6 +12,7 @@ import (
 	"pontoon/api"
 	"pontoon/internal/base/errs"
 	"pontoon/internal/data/kv"
+	"pontoon/internal/data/replica"
 	"pontoon/internal/frontend"
 )
 
@@ -44,7 +45,7 @@ func (c *Call) grantLease() error {
 		return err
 	}
 	c.w.Header()["Location"] = []string{"/v1/leases/" + strconv.FormatInt(res.Lease.ID, 10)}
-	return c.writeJSON(http.StatusCreated, apiLease(&frontend.LeaseInfo{Lease: *res.Lease, Remaining: res.Lease.TTL}))
+	return c.writeJSON(http.StatusCreated, apiLease(&replica.LeaseInfo{Lease: *res.Lease, Remaining: res.Lease.TTL}))
 }
 
 func (c *Call) getLease() error {
@@ -53,7 +54,7 @@ func (c *Call) getLease() error {
 		return err
 	}
 
-	var info frontend.LeaseInfo
+	var info replica.LeaseInfo
 	err = c.req.Read(func(ctx context.Context) (err error) {
 		info, err = c.lease(ctx, id, c.read)
 		return err
@@ -75,13 +76,13 @@ func (c *Call) getLease() error {
 	return c.writeJSON(http.StatusOK, apiLease(&info))
 }
 
-func (c *Call) lease(ctx context.Context, id int64, o frontend.ReadOptions) (frontend.LeaseInfo, error) {
+func (c *Call) lease(ctx context.Context, id int64, o frontend.ReadOptions) (replica.LeaseInfo, error) {
 	page, _, err := c.api.b.Leases(ctx, id, 1, o)
 	if err != nil {
-		return frontend.LeaseInfo{}, err
+		return replica.LeaseInfo{}, err
 	}
 	if len(page) == 0 || page[0].ID != id {
-		return frontend.LeaseInfo{}, errs.LeaseNotFound
+		return replica.LeaseInfo{}, errs.LeaseNotFound
 	}
 	return page[0], nil
 }
@@ -97,7 +98,7 @@ func (c *Call) listLeases() error {
 		}
 	}
 
-	var page []frontend.LeaseInfo
+	var page []replica.LeaseInfo
 	var more bool
 	err := c.req.Read(func(ctx context.Context) (err error) {
 		page, more, err = c.api.b.Leases(ctx, after+1, cmp.Or(c.opt.limit, defaultLimit), c.read)
@@ -147,7 +148,7 @@ func (c *Call) keepLeaseAlive() error {
 		return err
 	}
 
-	info := frontend.LeaseInfo{Lease: *res.Lease, Remaining: res.Lease.TTL}
+	info := replica.LeaseInfo{Lease: *res.Lease, Remaining: res.Lease.TTL}
 	// The command has been applied on this member, so a local read is up to date. An error means that the lease has
 	// ended since, together with its keys.
 	ctx, cancel := c.req.WithDeadline()
@@ -172,7 +173,7 @@ func (c *Call) revokeLease() error {
 	return nil
 }
 
-func apiLease(l *frontend.LeaseInfo) api.Lease {
+func apiLease(l *replica.LeaseInfo) api.Lease {
 	a := api.Lease{
 		ID:        strconv.FormatInt(l.ID, 10),
 		TTL:       l.TTL.String(),

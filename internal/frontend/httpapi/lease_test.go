@@ -10,7 +10,7 @@ import (
 
 	"pontoon/api"
 	"pontoon/internal/data/kv"
-	"pontoon/internal/frontend"
+	"pontoon/internal/data/replica"
 	"pontoon/internal/testing/rawhttp"
 )
 
@@ -181,7 +181,7 @@ func TestLongestTTL(t *testing.T) {
 func TestLeaseWithManyKeys(t *testing.T) {
 	h, ref := newReferenceAPI(t, testLimits())
 	ref.do(kv.Command{Op: kv.OpGrant, TTL: time.Minute})
-	for i := range frontend.MaxLeaseKeys + 5 {
+	for i := range replica.MaxLeaseKeys + 5 {
 		ref.do(kv.Command{Op: kv.OpPut, Key: strconv.Itoa(10_000 + i), Lease: 1})
 	}
 	addr := serveTest(t, h)
@@ -191,7 +191,7 @@ func TestLeaseWithManyKeys(t *testing.T) {
 		if err := json.Unmarshal([]byte(a.Body), &l); err != nil {
 			t.Fatal(err)
 		}
-		if len(l.Keys) != frontend.MaxLeaseKeys || l.Keys[0] != "10000" || l.KeyCount != frontend.MaxLeaseKeys+5 {
+		if len(l.Keys) != replica.MaxLeaseKeys || l.Keys[0] != "10000" || l.KeyCount != replica.MaxLeaseKeys+5 {
 			t.Errorf("%s: %d keys from %q, count %d", method, len(l.Keys), l.Keys[0], l.KeyCount)
 		}
 	}

@@ -9,6 +9,7 @@ import (
 
 	"pontoon/api"
 	"pontoon/internal/data/kv"
+	"pontoon/internal/data/replica"
 	"pontoon/internal/frontend"
 	"pontoon/internal/testing/rawhttp"
 	"pontoon/internal/testing/storetest"
@@ -49,7 +50,7 @@ func (b *referenceBackend) Get(ctx context.Context, key string, o frontend.ReadO
 	return b.Store.Get(ctx, key, o)
 }
 
-func (b *referenceBackend) Leases(ctx context.Context, from int64, limit int, o frontend.ReadOptions) ([]frontend.LeaseInfo, bool, error) {
+func (b *referenceBackend) Leases(ctx context.Context, from int64, limit int, o frontend.ReadOptions) ([]replica.LeaseInfo, bool, error) {
 	b.fake.note("leases %d %d%v", from, limit, readText(o))
 	return b.Store.Leases(ctx, from, limit, o)
 }

@@ -152,7 +152,7 @@ func TestDocsLimits(t *testing.T) {
 			"`" + period("minTTL").String() + "` to `" + strconv.Itoa(int(period("maxTTL").Hours())) + "h` (" +
 				strconv.Itoa(int(period("maxTTL").Hours()/24)) + " days)",
 		},
-		{"keys listed in a lease", docCount(docConstant(t, "internal/frontend", "MaxLeaseKeys")) + "; `key_count` counts all"},
+		{"keys listed in a lease", docCount(docConstant(t, "internal/data/replica", "MaxLeaseKeys")) + "; `key_count` counts all"},
 		{"`Idempotency-Key`", docCount(state("MaxIdempotencyKey")) + " characters"},
 		{
 			"stored results of requests with an `Idempotency-Key`",

@@ -122,7 +122,7 @@ var mutants = []mutant{
 	{
 		name:   "a committed removal can be lost in a crash",
 		file:   "internal/replication/consensus/writes.go",
-		before: "q.barrier, w.due = e.GetIndex(), true",
+		before: "q.barrier = e.GetIndex()\n\t\t\tw.due = true",
 		after:  "_ = e",
 		test:   "TestSim$",
 		in:     ".",

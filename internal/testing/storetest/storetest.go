@@ -145,15 +145,15 @@ func (s *Store) Read(ctx context.Context, o frontend.ReadOptions, whole bool, f 
 // Leases implements frontend.Store. The remaining times are those of the latest Tick.
 func (s *Store) Leases(
 	ctx context.Context, from int64, limit int, o frontend.ReadOptions,
-) (page []frontend.LeaseInfo, more bool, err error) {
+) (page []replica.LeaseInfo, more bool, err error) {
 	if err := s.await(ctx, o); err != nil {
 		return nil, false, err
 	}
 	s.RLock()
 	defer s.RUnlock()
-	s.State.AscendLeases(from, frontend.MaxLeaseKeys, func(l kv.Lease, keys []string) bool {
+	s.State.AscendLeases(from, replica.MaxLeaseKeys, func(l kv.Lease, keys []string) bool {
 		if more = len(page) == limit; !more {
-			page = append(page, frontend.LeaseInfo{Lease: l, Remaining: l.Remaining(s.State.Clock()), Keys: keys})
+			page = append(page, replica.LeaseInfo{Lease: l, Remaining: l.Remaining(s.State.Clock()), Keys: keys})
 		}
 		return !more
 	})
