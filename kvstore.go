@@ -221,7 +221,7 @@ func (s *kvstore) notProposed() error {
 
 // Reads.
 
-// Sync returns when the data is as new as o requires.
+// Sync returns when the data is as fresh as o requires.
 func (s *kvstore) Sync(ctx context.Context, o frontend.ReadOptions) error {
 	if !o.Stale {
 		if _, err := s.Unavailable(); err != nil {
@@ -238,7 +238,7 @@ func (s *kvstore) Sync(ctx context.Context, o frontend.ReadOptions) error {
 		return errs.NoState
 	}
 
-	// Even a stale read must not see older data than before a restart, and cannot read while a snapshot is loading.
+	// Even a stale read must not see older data than before a restart, and cannot run while a snapshot is loading.
 	minApplied := max(s.committedAtStart, s.node.view.Snapshot.Load())
 	if err := s.waitForIndex(ctx, &s.state.Applied, minApplied); err != nil {
 		return err
@@ -272,7 +272,7 @@ func (s *kvstore) Read(ctx context.Context, o frontend.ReadOptions, whole bool, 
 	return s.data.Read(ctx, o.Revision, whole, f)
 }
 
-// History returns the changes that are still known.
+// History returns the changes that are still retained.
 func (s *kvstore) History(ctx context.Context, o frontend.ReadOptions) (kv.History, error) {
 	if err := s.Sync(ctx, o); err != nil {
 		return kv.History{}, err

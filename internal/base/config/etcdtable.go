@@ -11,7 +11,7 @@ type etcdSetting struct {
 	name string // of the flag
 	kind string // the type of the value, for the help
 
-	// defaultValue applies if the setting is empty. It is only given where Pontoon uses it. A refused setting is
+	// defaultValue applies if the setting is empty. It is set only where Pontoon uses it. A refused setting is
 	// accepted with this value.
 	defaultValue string
 
@@ -56,8 +56,8 @@ const (
 	obsolete       = "etcd ignores it too"
 )
 
-// experimentalPrefix starts the names of the only settings that share a row. They differ even between etcd's patch
-// releases, so a list would reject real ones.
+// experimentalPrefix is the prefix of the only settings that share a row. These settings differ even between etcd's
+// patch releases, so a fixed list would reject valid ones.
 const experimentalPrefix = "experimental-"
 
 // etcdTable lists the settings of etcd 3.4 to 3.7, in the order of the help.

@@ -690,7 +690,7 @@ func (s *State) SaveTokens(r *Rights, now int64, add func(name string, data []by
 	s.leases.byID.Scan(func(id int64, l lease) bool {
 		if l.keys > 0 && strings.Contains(l.by, "@") { // a backup has no leases without keys
 			leases[l.by] = append(leases[l.by], id)
-			n = n + 1
+			n++
 		}
 		return n < maxSavedLeases
 	})

@@ -12,7 +12,7 @@ import (
 // subscribeAttempts is the number of times that Subscribe tries to start a watch that has missed no changes.
 const subscribeAttempts = 10
 
-// Dispatcher delivers the changes that the state machine has applied to the watchers. It reads them from the history in
+// Dispatcher sends watchers the changes that the state machine has applied. It reads them from the history in
 // the data, so the state machine never waits for it. Changes that do not fit into the history are handed to the hub
 // instead (watch.Hub.Keep).
 type Dispatcher struct {
@@ -52,7 +52,7 @@ func (d Dispatcher) FanOut(next uint64) uint64 {
 	return uint64(history.Revision()) + 1
 }
 
-// Subscribe starts a watch at the current data of this member. The watcher receives all revisions after that of the
+// Subscribe starts a watch from this member's current state. The watcher receives all revisions after that of the
 // returned history. With initial, Subscribe also returns a view of the data at that revision.
 //
 // Subscribe does not hold the data's lock, because the hub may be busy with a large revision. If the watcher misses

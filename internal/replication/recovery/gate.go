@@ -97,7 +97,7 @@ func (g *Gate) Receive(m *raftpb.Message) (admit bool, reply *raftpb.Message, er
 	history := g.history()
 	if h.position.Incarnation != p.incarnation {
 		p.incarnation = h.position.Incarnation
-		p.offered = p.offered + 1
+		p.offered++
 		p.accepted = 0
 	}
 

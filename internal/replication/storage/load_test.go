@@ -132,7 +132,7 @@ func TestPaddingIsDamaged(t *testing.T) {
 // A term that could not be written must not be in "synced": the next start would consider the log
 // damaged.
 func TestFailedWriteLeavesNoMark(t *testing.T) {
-	w := writeWAL(t, 10, 5)
+	w := writeLog(t, 10, 5)
 	d := openTestDir(t, w.dir)
 	d.mustLoad(t)
 	if err := d.wal.Close(); err != nil { // all further writes fail
@@ -150,7 +150,7 @@ func TestFailedWriteLeavesNoMark(t *testing.T) {
 // After a crash, the log may contain the entries of a write without its hard state. They were not
 // acknowledged, and their term would be higher than that of the log.
 func TestWriteWithoutHardStateIsDropped(t *testing.T) {
-	w := writeWAL(t, 10, 5)
+	w := writeLog(t, 10, 5)
 	mark, err := os.ReadFile(filepath.Join(w.dir, "synced"))
 	must(t, err)
 	d := openTestDir(t, w.dir)
@@ -173,8 +173,8 @@ func TestWriteWithoutHardStateIsDropped(t *testing.T) {
 // A client has stored the log of another member as a value. If that write is incomplete, the rest
 // of the value must not look like later writes.
 func TestForgedEntries(t *testing.T) {
-	other := writeWAL(t, 40, 20)
-	w := writeWAL(t, 10, 5)
+	other := writeLog(t, 40, 20)
+	w := writeLog(t, 10, 5)
 	mark, err := os.ReadFile(filepath.Join(w.dir, "synced"))
 	must(t, err)
 	d := openTestDir(t, w.dir)
@@ -198,7 +198,7 @@ func TestForgedEntries(t *testing.T) {
 func TestDirectoryNamedLikeAPattern(t *testing.T) {
 	base := t.TempDir()
 	mine, other := filepath.Join(base, "node[1]"), filepath.Join(base, "node1")
-	w := writeWAL(t, 10, 5)
+	w := writeLog(t, 10, 5)
 	must(t, os.Rename(w.dir, mine))
 	files := []string{"wal.old/x", "wal.new/x", "snap/spare.tmp", "starts.tmp"}
 	for _, f := range files {
@@ -332,7 +332,7 @@ func TestEitherSnapshotIsEnough(t *testing.T) {
 // A start does not read the segments that only older snapshots need. They stay for as long as those snapshots do.
 func TestOldSegmentsAreSkipped(t *testing.T) {
 	disktest.SmallSegments(t, 4096)
-	w := writeWAL(t, 100, 40, 80)
+	w := writeLog(t, 100, 40, 80)
 	disktest.Rewrite(t, disktest.Segments(t, w.dir)[0], func(b []byte) []byte { return b[:100] })
 	d := openTestDir(t, w.dir)
 	if r, err := d.Salvage(); err != nil || r.Last() != 100 {
@@ -350,7 +350,7 @@ func TestOldSegmentsAreSkipped(t *testing.T) {
 
 // A snapshot that has arrived is reported as sent, although its file is closed twice.
 func TestSentSnapshotIsReportedSent(t *testing.T) {
-	d := openTestDir(t, writeWAL(t, 10, 5).dir)
+	d := openTestDir(t, writeLog(t, 10, 5).dir)
 	f, err := d.OpenSnapshot(5)
 	must(t, err)
 	m := snap.NewMessage(&raftpb.Message{Type: raftpb.MsgSnap.Enum()}, f, f.Size)

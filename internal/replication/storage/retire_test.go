@@ -45,7 +45,7 @@ func TestRetire(t *testing.T) {
 
 // A process with the wrong --id must not retire or salvage another member.
 func TestRetireChecksOwner(t *testing.T) {
-	d, err := Open(writeWAL(t, 3).dir, 2, 2, quietLog)
+	d, err := Open(writeLog(t, 3).dir, 2, 2, quietLog)
 	must(t, err)
 	defer d.mustClose(t)
 	for _, err := range []error{d.Retire(errLost), second(d.Salvage())} {

@@ -31,9 +31,9 @@ type written struct {
 	hash []uint64
 }
 
-// writeWAL creates a member whose log contains the entries 2 to last, each written and synced
+// writeLog creates a member whose log contains the entries 2 to last, each written and synced
 // separately, and writes snapshots after the entries in snaps.
-func writeWAL(t *testing.T, last uint64, snaps ...uint64) written {
+func writeLog(t *testing.T, last uint64, snaps ...uint64) written {
 	t.Helper()
 	w := written{dir: t.TempDir(), hash: make([]uint64, last+1)}
 	d, r := newTestDir(t, w.dir)
@@ -134,7 +134,7 @@ func TestLeftoversAreCleared(t *testing.T) {
 }
 
 func TestRemovedMemberNeverStarts(t *testing.T) {
-	w := writeWAL(t, 3)
+	w := writeLog(t, 3)
 	d := openTestDir(t, w.dir)
 	must(t, d.MarkRemoved("member 1 was removed"))
 	d.mustClose(t)
@@ -155,7 +155,7 @@ func TestRemovedMemberNeverStarts(t *testing.T) {
 
 // If the newest snapshot is damaged, the previous one and the log yield the same data.
 func TestDamagedSnapshotFallsBack(t *testing.T) {
-	w := writeWAL(t, 60, 20, 40)
+	w := writeLog(t, 60, 20, 40)
 	file := func(dir string, i int) string { return filepath.Join(dir, "snap", fmt.Sprintf("%016x.snap.db", i)) }
 	for name, damage := range map[string]func([]byte) []byte{
 		"truncated": func(b []byte) []byte { return b[:len(b)/2] },
@@ -192,7 +192,7 @@ func TestDamagedSnapshotFallsBack(t *testing.T) {
 func TestTruncatedLog(t *testing.T) {
 	effort.SkipIfShort(t)
 	disktest.SmallSegments(t, 1<<13)
-	w := writeWAL(t, 40, 20)
+	w := writeLog(t, 40, 20)
 	whole := disktest.Used(t, disktest.Segments(t, w.dir)[0])
 	before, starts := uint64(41), 0
 	for at := len(whole); at > 0; at -= 131 {
@@ -225,7 +225,7 @@ func TestTruncatedLog(t *testing.T) {
 
 // An incomplete last write is removed, and the log can be continued.
 func TestIncompleteWriteIsRepaired(t *testing.T) {
-	w := writeWAL(t, 30)
+	w := writeLog(t, 30)
 	d := openTestDir(t, w.dir)
 	d.mustLoad(t)
 	seg := disktest.Segments(t, w.dir)[0]
@@ -278,7 +278,7 @@ func TestLogWithMissingEntriesIsRefused(t *testing.T) {
 		}
 	}
 	add := func(commit uint64, ents ...*raftpb.Entry) string {
-		w := writeWAL(t, 5)
+		w := writeLog(t, 5)
 		d := openTestDir(t, w.dir)
 		d.mustLoad(t)
 		d.mustSave(t, hardState(1, 1, commit), ents...)
@@ -289,7 +289,7 @@ func TestLogWithMissingEntriesIsRefused(t *testing.T) {
 	refused("a gap", add(5, entry(8, 1)))
 
 	disktest.SmallSegments(t, 4096) // several segments
-	w := writeWAL(t, 100, 40, 80)
+	w := writeLog(t, 100, 40, 80)
 	for i := range disktest.Segments(t, w.dir) {
 		dir := disktest.Copy(t, w.dir)
 		names := disktest.Segments(t, dir)
@@ -313,7 +313,7 @@ func TestLogWithMissingEntriesIsRefused(t *testing.T) {
 
 // Damage to the first records of a log, which say whose it is, is damage like any other.
 func TestDamagedStartOfLog(t *testing.T) {
-	w := writeWAL(t, 3)
+	w := writeLog(t, 3)
 	for name, damage := range map[string]func([]byte) []byte{
 		"the first record looks like metadata": func(b []byte) []byte { b[9] = byte(wal.MetadataType); return b },
 		"the log ends before its metadata":     func(b []byte) []byte { return b[:framesOf(b)[0].end] },
@@ -390,7 +390,7 @@ func TestDamagedInstalledSnapshotIsRefused(t *testing.T) {
 // not a fallback, so it must not replace one that is.
 func TestUnrecordedSnapshotDoesNotCount(t *testing.T) {
 	disktest.SmallSegments(t, 4096)
-	w := writeWAL(t, 100, 40)
+	w := writeLog(t, 100, 40)
 	d := openTestDir(t, w.dir)
 	r := d.mustLoad(t)
 	for i, e := range r.Entries {
@@ -419,7 +419,7 @@ func TestUnrecordedSnapshotDoesNotCount(t *testing.T) {
 // A snapshot that was found to be damaged does not count as one of those to keep either.
 func TestDamagedSnapshotDoesNotCount(t *testing.T) {
 	disktest.SmallSegments(t, 4096)
-	w := writeWAL(t, 100, 40, 60)
+	w := writeLog(t, 100, 40, 60)
 	d := openTestDir(t, w.dir)
 	disktest.Rewrite(t, d.SnapshotPath(60), func(b []byte) []byte { return b[:10] })
 	r, err := d.Load()
@@ -440,7 +440,7 @@ func TestDamagedSnapshotDoesNotCount(t *testing.T) {
 // After Close, another process may use the directory, so a late Purge must not change anything.
 func TestPurgeAfterCloseChangesNothing(t *testing.T) {
 	disktest.SmallSegments(t, 4096)
-	w := writeWAL(t, 100, 40, 80)
+	w := writeLog(t, 100, 40, 80)
 	d := openTestDir(t, w.dir)
 	d.mustLoad(t)
 	d.mustClose(t)

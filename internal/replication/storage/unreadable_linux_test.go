@@ -72,7 +72,7 @@ func wantUnreadable(t *testing.T, what string, err error) {
 
 // An I/O error is not a reason to retire, and the member starts once the error has gone away.
 func TestReadErrorsAreNotDamage(t *testing.T) {
-	w := writeWAL(t, 500)
+	w := writeLog(t, 500)
 	segments := disktest.Segments(t, w.dir)
 	if len(segments) < 2 { // Load syncs the newest segment before it reads, which fails with another error.
 		t.Fatalf("the log has only the segments %q", segments)
@@ -101,7 +101,7 @@ func TestUnreadableSnapshotAndOlderDamage(t *testing.T) {
 		"older segment":   func(d *Store) error { return os.Truncate(disktest.Segments(t, d.Dir)[0], 1000) },
 		"missing segment": func(d *Store) error { return os.Remove(disktest.Segments(t, d.Dir)[0]) },
 	} {
-		d := openTestDir(t, writeWAL(t, 500, 490).dir)
+		d := openTestDir(t, writeLog(t, 500, 490).dir)
 		restore := failReads(t, d.SnapshotPath(490))
 		want := uint64(1)
 		if damage != nil {
@@ -118,7 +118,7 @@ func TestUnreadableSnapshotAndOlderDamage(t *testing.T) {
 
 // A member that cannot check for the file "retired" does not conclude that it has retired.
 func TestUnknownRetirement(t *testing.T) {
-	d := openTestDir(t, writeWAL(t, 3).dir)
+	d := openTestDir(t, writeLog(t, 3).dir)
 	must(t, os.Chmod(d.Dir, 0))
 	err := withoutPrivileges(func() error { return second(d.Load()) })
 	must(t, os.Chmod(d.Dir, 0o700))
@@ -129,7 +129,7 @@ func TestUnknownRetirement(t *testing.T) {
 
 // After a crash between the two renames of Install, the new log survives even if the old one cannot be examined.
 func TestInstallWithUnreadableOldLog(t *testing.T) {
-	d := &Store{Dir: writeWAL(t, 3).dir}
+	d := &Store{Dir: writeLog(t, 3).dir}
 	must(t, os.Rename(d.LogDir(), d.freshWAL()))
 	must(t, os.Symlink(d.oldWAL(), d.oldWAL())) // Following this link fails with ELOOP.
 	if last := openTestDir(t, d.Dir).mustLoad(t).Last(); last != 3 {
