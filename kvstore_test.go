@@ -397,7 +397,9 @@ func TestHealthWithoutWrites(t *testing.T) {
 
 // idleStore returns a store without a raft loop.
 func idleStore() *kvstore {
-	return &kvstore{node: &raftNode{}, state: fsm.NewApplyStatus(nil), data: &replica.Replica{State: kv.NewState()}}
+	state := fsm.NewApplyStatus(nil)
+	data := &replica.Replica{State: kv.NewState()}
+	return &kvstore{node: &raftNode{}, state: state, data: data, Dispatcher: fsm.NewDispatcher(state, data)}
 }
 
 func put(key, value string) kv.Command {

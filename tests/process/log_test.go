@@ -38,16 +38,16 @@ func TestProcessLogReaderRestarts(t *testing.T) {
 	harness.Must(t, r.Close())
 	p.Signal(syscall.SIGHUP)
 	added := 1
-	writeWAL := func() { // a membership change is logged
+	writeLog := func() { // a membership change is logged
 		added++
 		learner := fmt.Sprintf(`{"peer_url":"http://127.0.0.1:%d","learner":true}`, added)
 		p.Want(http.StatusCreated, http.MethodPost, "/v1/members", learner)
 	}
-	writeWAL()
+	writeLog()
 	poll.Until(t, "lines to be dropped", func() bool { return p.Metric("pontoon_log_lines_dropped_total") > 0 })
 	r = openPipe(t, pipe)
 	harness.Must(t, r.SetReadDeadline(time.Now().Add(20*time.Second)))
-	writeWAL()
+	writeLog()
 	var log strings.Builder
 	read := func(until string) {
 		t.Helper()
