@@ -568,7 +568,7 @@ func (n *testNode) onLoop(f func()) {
 
 // stamped attaches this member's header to m, so that the receiver's gate admits it.
 func (n *testNode) stamped(m *raftpb.Message) *raftpb.Message {
-	n.onLoop(func() { n.node.gate.Stamp(m) })
+	n.onLoop(func() { n.node.handshake.Stamp(m) })
 	return m
 }
 

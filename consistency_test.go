@@ -194,7 +194,7 @@ func TestDivergedMemberStopsServing(t *testing.T) {
 					fault.inject(bad, others)
 					bad.waitForStatus(consistency.Diverged)
 					bad.checkRejects(errs.Diverged)
-					c.wait("the watch to be closed", func() bool { _, st := w.Take(make([]watch.Message, 8)); return st.Cut })
+					c.wait("the watch to be closed", func() bool { _, st := w.Take(make([]watch.Message, 8)); return st.Dropped })
 					c.wait("another leader", func() bool { l := others[0].store.Leader(); return l != 0 && l != bad.id })
 					for _, n := range others {
 						n.mustPut("after", "2")
@@ -515,7 +515,7 @@ func TestRenewalInMemory(t *testing.T) {
 		if _, err := n.store.Propose(c.ctx(), renew); err != nil {
 			t.Fatal(err)
 		}
-		pending := data().Clock() + n.store.data.TickAhead.Milliseconds() // the latest tick that may have been proposed
+		pending := data().Clock() + n.store.data.MaxClockAhead.Milliseconds() // the latest tick that may have been proposed
 		c.wait("the next tick", func() bool { return data().Clock() > pending })
 		if after := deadline(); after <= before {
 			t.Errorf("the deadline was %d before the renewal, and is now %d", before, after)
@@ -699,7 +699,7 @@ func TestServerConnectsItsParts(t *testing.T) {
 		defer w.Close()
 		synctest.Wait()
 		(&testNode{c: &testCluster{t: t}, store: s.store}).flip("k")
-		if time.Sleep(2 * time.Second); !w.IsCut() {
+		if time.Sleep(2 * time.Second); !w.IsDropped() {
 			t.Error("a watch continues although the data in memory is damaged")
 		}
 		s.drain()
@@ -741,8 +741,8 @@ func TestLittleMemoryLimitsBuffers(t *testing.T) {
 		size := n.store.quota.Data()
 		_, err = n.store.Propose(c.ctx(), &kv.Command{Op: kv.OpDeleteRange})
 		must(t, err)
-		if synctest.Wait(); !w.IsCut() || size < 6<<20 {
-			t.Errorf("%d bytes were deleted, want 6 MiB; the watch is cut: %v", size, w.IsCut())
+		if synctest.Wait(); !w.IsDropped() || size < 6<<20 {
+			t.Errorf("%d bytes were deleted, want 6 MiB; the watch is cut: %v", size, w.IsDropped())
 		}
 		for range 16384 {
 			_, _, _, err = n.store.Subscribe(watch.Filter{}, false)

@@ -438,7 +438,7 @@ func (s *kvstore) newStateMachine(loaded *storage.Loaded, disk fsm.Disk) *fsm.FS
 		Now:              n.now,
 		RecordSnapshot:   s.recordSnapshot,
 		WithdrawSnapshot: func() { n.tasks.Add(n.rules.WithdrawSnapshot) },
-		TickDue:          func() { n.tasks.Add(n.rules.ProposeTick) },
+		AdvanceDue:       func() { n.tasks.Add(n.rules.AdvanceClock) },
 		CheckpointDue:    func() { n.tasks.Add(n.rules.ProposeCheckpoint) },
 		Superseded:       func(latest kv.BatchID) { n.tasks.Add(func() { n.renewIncarnation(latest) }) },
 	}, n.Table(), loaded)

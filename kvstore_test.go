@@ -434,7 +434,7 @@ func TestDispatcherFallsBehind(t *testing.T) {
 	if n != 1 || got[0].Revision != 1 {
 		t.Errorf("before the gap: %+v", got[:n])
 	}
-	if n, status = w.Take(got); n != 0 || !status.Cut || status.Delivered != 1 {
+	if n, status = w.Take(got); n != 0 || !status.Dropped || status.Delivered != 1 {
 		t.Errorf("at the gap: %d messages, %+v; want none, cut after revision 1", n, status)
 	}
 	w.Close()
@@ -442,7 +442,7 @@ func TestDispatcherFallsBehind(t *testing.T) {
 	w = subscribe()
 	apply("after")
 	s.FanOut(next)
-	if n, status = w.Take(got); n != 1 || got[0].Revision != s.data.State.Revision() || status.Cut {
+	if n, status = w.Take(got); n != 1 || got[0].Revision != s.data.State.Revision() || status.Dropped {
 		t.Errorf("a watcher after the gap got %+v, %+v", got[:n], status)
 	}
 	w.Close()
@@ -525,7 +525,7 @@ func TestSubscribeWhileHubIsBusy(t *testing.T) {
 			got := make([]watch.Message, 8)
 			n, status := w.Take(got)
 			if h.Revision() != start || initial != (v != nil) || initial && v.Revision() != start ||
-				signaled == skipped || int64(n) != 2-start || status.Delivered != 2 || status.Cut {
+				signaled == skipped || int64(n) != 2-start || status.Delivered != 2 || status.Dropped {
 				t.Errorf("skipped %v, initial %v: starts at revision %d, view %v, signaled %v, then %d messages, %+v",
 					skipped, initial, h.Revision(), v, signaled, n, status)
 			}
@@ -548,7 +548,7 @@ func TestSubscribeBehindDispatcher(t *testing.T) {
 		w, err := s.state.Watches.Add(watch.Filter{Spans: []kv.Span{kv.SingleKey("k")}}, 1)
 		must(t, err)
 		defer w.Close()
-		if !w.IsCut() {
+		if !w.IsDropped() {
 			t.Errorf("%s: a watcher that knows revision 1 is not closed at revision %d", what, s.data.State.Revision())
 		}
 	}
@@ -564,9 +564,9 @@ func TestSubscribeBehindDispatcher(t *testing.T) {
 		write(strings.Repeat("x", 1<<20))
 	}
 	s.FanOut(next)
-	if !w.IsCut() || s.state.Watches.Published() != s.data.State.Revision() {
+	if !w.IsDropped() || s.state.Watches.Published() != s.data.State.Revision() {
 		t.Errorf("after a gap: closed %v, published %d, want %d",
-			w.IsCut(), s.state.Watches.Published(), s.data.State.Revision())
+			w.IsDropped(), s.state.Watches.Published(), s.data.State.Revision())
 	}
 }
 
@@ -588,7 +588,7 @@ func (w *ttlWitness) check(t *testing.T) {
 	if lived := w.gone.Sub(w.sent); lived < w.ttl {
 		t.Errorf("%s: expired %v after the request, its TTL is %v", w.key, lived, w.ttl)
 	}
-	// A lease waits only 3/4 of a tick for the response (leaseclock.Ticker.Note), which may take longer in an election.
+	// A lease waits only 3/4 of a tick for the response (leaseclock.Advancer.Note), which may take longer in an election.
 	if lived := w.gone.Sub(w.answered); lived < w.ttl && w.answered.Sub(w.sent) <= testTick*3/4 {
 		t.Errorf("%s: expired %v after the response, its TTL is %v", w.key, lived, w.ttl)
 	}

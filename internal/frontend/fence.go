@@ -13,7 +13,7 @@ import (
 // fenceTimeout limits one attempt to propose a fence, and is also the time between two attempts.
 const fenceTimeout = 5 * time.Second
 
-// ProposeFences proposes a fence (see kv.Proof) whenever the count of trustChanges grows, until ctx ends. It repeats
+// ProposeFences proposes a fence (see kv.CheckedCredentials) whenever the count of trustChanges grows, until ctx ends. It repeats
 // the proposal until it succeeds. An unnecessary fence only makes the writes in progress take twice as long.
 func ProposeFences(ctx context.Context, trustChanges *wait.Value[int], propose Proposer, log *zap.Logger) {
 	for fenced := 0; ctx.Err() == nil; {

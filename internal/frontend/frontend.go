@@ -4,7 +4,7 @@
 //	frontend.go  the interfaces to the member, and the limits
 //	request.go   the steps of every request: admit, set a deadline, execute, audit
 //	execute.go   read-only transactions, and the memory that a transaction needs
-//	hold.go      the limit on old data that waiting requests keep in memory
+//	pin.go       the limit on old data that waiting requests keep in memory
 //	fence.go     how the state machine learns that the secret or the certificate authorities have changed
 //	health.go    health checks
 package frontend
@@ -83,7 +83,7 @@ type Limits struct {
 	MaxConns       int           // connections with active requests; also HTTP/2 requests, on any number of connections
 	MaxExports     int           // concurrent exports; more get 429
 	MaxTxnBytes    int64         // of a transaction, and of an import that is atomic or has an idempotency key
-	MaxHeap        int64         // live heap at which the member rejects writes (see Hold); zero means no limit
-	AbortLog       *zap.Logger   // logs the requests that a Hold aborts; required if MaxHeap is set
+	MaxHeap        int64         // live heap at which the member rejects writes (see Pin); zero means no limit
+	AbortLog       *zap.Logger   // logs the requests that a Pin aborts; required if MaxHeap is set
 	Memory         *access.Memory
 }

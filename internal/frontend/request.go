@@ -162,7 +162,7 @@ func (r *Request) Execute(propose Proposer, command *kv.Command) (res kv.Result,
 }
 
 // proposeSigned proposes a command with the client's credentials. If the command is refused because of a fence,
-// proposeSigned checks the credentials again and repeats the proposal (see kv.Proof).
+// proposeSigned checks the credentials again and repeats the proposal (see kv.CheckedCredentials).
 func (r *Request) proposeSigned(ctx context.Context, propose Proposer, command *kv.Command) (kv.Result, error) {
 	for {
 		r.Sign(command)

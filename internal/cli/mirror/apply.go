@@ -145,15 +145,15 @@ func (m *mirror) write(ctx context.Context, first revision, ops ...*pb.RequestOp
 	method := applyMethod
 	req := &pb.TxnRequest{Success: ops}
 	resp := &pb.TxnResponse{}
-	witness := first[max(0, slices.IndexFunc(first, existed))]
+	sentinel := first[max(0, slices.IndexFunc(first, existed))]
 	if m.oneByOne {
 		method = pb.KV_Txn_FullMethodName
-		req.Compare = notApplied(witness)
+		req.Compare = notApplied(sentinel)
 		req.Success = append(ops, notCompacted(m.revision))
 	}
 
 	err := m.target.Invoke(m.ifUnchanged(ctx), method, req, resp)
-	if m.oneByOne && !existed(witness) && isUnanswered(err) {
+	if m.oneByOne && !existed(sentinel) && isUnanswered(err) {
 		m.unanswered = first.number()
 	}
 	switch {
@@ -164,7 +164,7 @@ func (m *mirror) write(ctx context.Context, first revision, ops ...*pb.RequestOp
 	case resp.Header.Revision != m.revision:
 		return errTargetMoved
 	}
-	return fmt.Errorf("key %.200q differs at revision %d; %s", witness.Kv.Key, m.revision, whyDiffer)
+	return fmt.Errorf("key %.200q differs at revision %d; %s", sentinel.Kv.Key, m.revision, whyDiffer)
 }
 
 // advance records that n revisions were written, and checks that the target has given them the right numbers.

@@ -49,7 +49,7 @@ func randomState(r *rand.Rand) *kv.State {
 		case 3:
 			c = kv.Command{Op: kv.OpCompact, Revision: r.Int64N(s.Revision() + 1)}
 			if r.IntN(10) == 0 {
-				c = kv.Command{Op: kv.OpRaise, Revision: s.Revision() + 5}
+				c = kv.Command{Op: kv.OpBumpRevision, Revision: s.Revision() + 5}
 			}
 		case 4, 5, 6:
 			c = kv.Command{Op: kv.OpDelete, Key: key()}
@@ -190,7 +190,7 @@ func TestLongHistory(t *testing.T) {
 // etcdutl determines the revision from the last record, even if the last revisions have no changes.
 func TestLastRecord(t *testing.T) {
 	s := kv.NewStore()
-	for _, c := range []kv.Command{{Op: kv.OpHistory}, {Op: kv.OpPut, Key: "key"}, {Op: kv.OpRaise, Revision: 10}} {
+	for _, c := range []kv.Command{{Op: kv.OpHistory}, {Op: kv.OpPut, Key: "key"}, {Op: kv.OpBumpRevision, Revision: 10}} {
 		s.Apply(1, &kv.Batch{Commands: []kv.Command{c}}, nil)
 		db, err := bbolt.Open(write(t, s), 0, &bbolt.Options{ReadOnly: true})
 		if err != nil {

@@ -86,20 +86,20 @@ func sameEvent(a, b Event) bool {
 	return reflect.DeepEqual(a, b)
 }
 
-func TestSegmentIsComplete(t *testing.T) {
-	a := archive{minEvents: minSegment, maxSize: 80 << 20}
+func TestBlockIsComplete(t *testing.T) {
+	a := archive{minEvents: minBlock, maxSize: 80 << 20}
 	for _, tt := range []struct {
 		name                    string
 		events, baseBytes, keys int64
 		want                    bool
 	}{
-		{"few events", minSegment - 1, 0, 1, false},
-		{"enough events", minSegment, minSegment, 1, true},
+		{"few events", minBlock - 1, 0, 1, false},
+		{"enough events", minBlock, minBlock, 1, true},
 		{"larger base records", 2 << 20, 2<<20 + 1, 1, false},
 		{"an eighth of the archive", 4 << 20, 6 << 20, 1, true},
 		{"many new keys", 0, 0, maxKeys, true},
 	} {
-		s := segment{eventBytes: tt.events, bases: make([]record, tt.keys)}
+		s := block{eventBytes: tt.events, bases: make([]record, tt.keys)}
 		if s.baseBytes = tt.baseBytes; a.isComplete(&s) != tt.want {
 			t.Errorf("%s: %v, want %v", tt.name, !tt.want, tt.want)
 		}
@@ -154,8 +154,8 @@ func BenchmarkHistoryMemory(b *testing.B) {
 				write(changes)
 				parts := map[string]int64{"heap": int64(heapInUse() - before), "recent": s.history.size + s.history.trimmedSize}
 				for i := range s.history.archive.len() {
-					parts["bases"] += s.history.archive.segment(i).baseBytes
-					parts["differences"] += s.history.archive.segment(i).eventBytes
+					parts["bases"] += s.history.archive.block(i).baseBytes
+					parts["differences"] += s.history.archive.block(i).eventBytes
 				}
 				for name, bytes := range parts {
 					b.ReportMetric(float64(bytes)/float64(changes), name+"/change")
@@ -178,7 +178,7 @@ func BenchmarkArchive(b *testing.B) {
 	}
 	b.Run("add", func(b *testing.B) {
 		for range b.N {
-			a := archive{minEvents: minSegment, maxSize: 1 << 30}
+			a := archive{minEvents: minBlock, maxSize: 1 << 30}
 			for i := range events {
 				a.add(&events[i])
 			}
@@ -186,7 +186,7 @@ func BenchmarkArchive(b *testing.B) {
 		}
 	})
 	b.Run("read", func(b *testing.B) {
-		a := archive{minEvents: minSegment, maxSize: 1 << 30}
+		a := archive{minEvents: minBlock, maxSize: 1 << 30}
 		for i := range events {
 			a.add(&events[i])
 		}

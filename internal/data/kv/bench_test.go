@@ -249,11 +249,11 @@ func BenchmarkMemory(b *testing.B) {
 	b.Run("leases", func(b *testing.B) {
 		measure(b, func() *State {
 			s := benchState(n)
-			batch := Batch{Commands: []Command{{Op: OpPut, TTL: time.Hour}, {Op: OpTick}}}
+			batch := Batch{Commands: []Command{{Op: OpPut, TTL: time.Hour}, {Op: OpAdvanceClock}}}
 			var results []Result
 			for i := range n {
 				batch.Commands[0].Key = benchKey(i)
-				batch.Commands[1].Tick = Tick{Clock: int64(i), Seen: s.Applied()}
+				batch.Commands[1].Advance = ClockAdvance{Clock: int64(i), Seen: s.Applied()}
 				results = s.Apply(s.Applied()+1, &batch, results[:0])
 			}
 			return s
@@ -290,7 +290,7 @@ func BenchmarkApplyLease(b *testing.B) {
 				i++
 				results = s.Apply(s.Applied()+1, &batch, results[:0])
 				if i%100 == 0 {
-					ticks.Commands[0] = Command{Op: OpTick, Tick: Tick{Clock: int64(i), Seen: s.Applied()}}
+					ticks.Commands[0] = Command{Op: OpAdvanceClock, Advance: ClockAdvance{Clock: int64(i), Seen: s.Applied()}}
 					results = s.Apply(s.Applied()+1, &ticks, results[:0])
 				}
 			}
@@ -451,9 +451,9 @@ func BenchmarkLongestEntry1M(b *testing.B) {
 	ticks("", 1, 1, 0)
 	run("", n, func(i int) Command { return putTTL(benchKey(i), time.Minute, 0) })
 	run("", n, func(i int) Command { return renew(int64(i + 1)) })
-	ticks("start", n/maxTickKeys, 1, 0)
+	ticks("start", n/maxAdvanceKeys, 1, 0)
 	ticks("new-leader", 1, 2, 1)
-	ticks("extend", n/maxTickKeys, 2, 60_000)
+	ticks("extend", n/maxAdvanceKeys, 2, 60_000)
 	start := time.Now()
 	s.Clone().Checkpoint(s.Applied())
 	b.ReportMetric(time.Since(start).Seconds()*1000, "ms/checkpoint")
@@ -461,7 +461,7 @@ func BenchmarkLongestEntry1M(b *testing.B) {
 	once("limit-token", limit("t", Limits{Keys: 1}))
 	once("delete-token", Command{Op: OpDeleteToken, Key: "t"})
 	once("compact", Command{Op: OpCompact, Revision: s.Revision()})
-	ticks("expire", n/maxTickKeys, 2, 70_000)
+	ticks("expire", n/maxAdvanceKeys, 2, 70_000)
 	run("", maxResults, func(i int) Command {
 		return Command{Op: OpDelete, Key: "none", IdempotencyKey: &IdempotencyKey{Key: benchKey(i)}}
 	})

@@ -56,9 +56,9 @@ func TestCheckDetectsDamage(t *testing.T) {
 		"timer without result":        func(s *State) { s.idempotency.due.add("x", 0, 3) },
 		"tombstone hash":              func(s *State) { s.idempotency.tombstoneSum++ },
 		"tombstone not in the set":    func(s *State) { s.idempotency.tombstoneSet = new(btree.Set[uint64]) },
-		"segment hash":                func(s *State) { s.history.archive.sum++ },
+		"block hash":                  func(s *State) { s.history.archive.sum++ },
 		"archive size":                func(s *State) { s.history.archive.size++ },
-		"segment size":                func(s *State) { s.history.archive.last.eventBytes++ },
+		"block size":                  func(s *State) { s.history.archive.last.eventBytes++ },
 		"extra tombstone in the set":  func(s *State) { s.idempotency.tombstoneSet.Insert(3) },
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -100,9 +100,9 @@ func TestHashCoversAllParts(t *testing.T) {
 		"loaded":                func(s *State) { s.history.loaded = true },
 		"compacted":             func(s *State) { s.history.compacted++ },
 		"size of the archive":   func(s *State) { s.history.archive.maxSize++ },
-		"base record":           func(s *State) { s.history.archive.segment(0).sum++ },
-		"totals of a segment":   func(s *State) { s.history.archive.last.baseBytes++ },
-		"event in a segment":    func(s *State) { _, _ = s.history.archive.last.tailSum.Write([]byte{0}) },
+		"base record":           func(s *State) { s.history.archive.block(0).sum++ },
+		"totals of a block":     func(s *State) { s.history.archive.last.baseBytes++ },
+		"event in a block":      func(s *State) { _, _ = s.history.archive.last.tailSum.Write([]byte{0}) },
 	} {
 		s := full(t)
 		change(s)

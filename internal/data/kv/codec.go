@@ -308,16 +308,16 @@ func (m *Command) code(c *coder) {
 		number(c, &m.Lease)
 	case OpRevoke:
 		number(c, &m.Lease)
-	case OpTick:
-		m.Tick.code(c)
-	case OpRenew:
-		m.Tick.code(c)
-		m.Tick.codeRenewed(c)
+	case OpAdvanceClock:
+		m.Advance.code(c)
+	case OpAdvanceAndRenew:
+		m.Advance.code(c)
+		m.Advance.codeRenewed(c)
 	case OpChecksum:
 		if present(c, &m.Checksum) {
 			m.Checksum.code(c)
 		}
-	case OpRaise, OpCompact:
+	case OpBumpRevision, OpCompact:
 		number(c, &m.Revision)
 	case OpHistory, OpLongHistory:
 		number(c, &m.Bytes)
@@ -344,10 +344,10 @@ func (m *Command) code(c *coder) {
 	default:
 		c.fail(fmt.Errorf("op %d: %w", m.Op, ErrUnknownVersion))
 	}
-	if m.Op != OpTick && m.Op != OpRenew && m.Op != OpChecksum {
+	if m.Op != OpAdvanceClock && m.Op != OpAdvanceAndRenew && m.Op != OpChecksum {
 		c.string(&m.By)
-		number(c, &m.Proof.Secret)
-		number(c, &m.Proof.NextFence)
+		number(c, &m.Credentials.Secret)
+		number(c, &m.Credentials.NextFence)
 		number(c, &m.Wall)
 		number(c, &m.IfRevision)
 		if present(c, &m.IdempotencyKey) {
@@ -368,7 +368,7 @@ func (p *Precondition) code(c *coder) {
 	}
 }
 
-func (t *Tick) code(c *coder) {
+func (t *ClockAdvance) code(c *coder) {
 	number(c, &t.Clock)
 	number(c, &t.Wall)
 	number(c, &t.Seen)
@@ -376,7 +376,7 @@ func (t *Tick) code(c *coder) {
 }
 
 // codeRenewed codes the distances between the IDs, which take fewer bytes.
-func (t *Tick) codeRenewed(c *coder) {
+func (t *ClockAdvance) codeRenewed(c *coder) {
 	last := int64(0)
 	list(c, &t.Renewed, func(id *int64) {
 		distance := *id - last

@@ -118,8 +118,8 @@ func goldenOps() Batch {
 		{Op: OpKeepAlive, Lease: 1<<63 - 1, TTL: time.Minute, Wall: wall, IdempotencyKey: once("keep", 5)},
 		{Op: OpRevoke, Lease: 300, Wall: wall, IdempotencyKey: once("revoke", 6)},
 		{Op: OpRevoke, Lease: 1},
-		{Op: OpTick},
-		{Op: OpTick, Tick: Tick{Clock: 300, Wall: wall, Seen: 1<<64 - 1, Term: 1<<64 - 1}},
+		{Op: OpAdvanceClock},
+		{Op: OpAdvanceClock, Advance: ClockAdvance{Clock: 300, Wall: wall, Seen: 1<<64 - 1, Term: 1<<64 - 1}},
 		{Op: OpPut, Key: "a", Value: []byte{}, By: "app"},
 		{Op: OpCreateToken, By: "root-2@7", Token: &Token{
 			Name: "app", Hash: [32]byte{31: 0xff}, TTL: time.Hour, Limits: Limits{Bytes: 300, Keys: 3},
@@ -143,7 +143,7 @@ func encode(b Batch) []byte {
 func TestGoldenBatch(t *testing.T) {
 	for name, want := range map[string]Batch{
 		"batch-v1.hex": goldenBatch(), "batch-v1-ops.hex": goldenOps(),
-		"batch-v1-raise.hex":        {Commands: []Command{{Op: OpRaise, Revision: 1 << 60}}},
+		"batch-v1-raise.hex":        {Commands: []Command{{Op: OpBumpRevision, Revision: 1 << 60}}},
 		"batch-v1-history.hex":      {Commands: []Command{{Op: OpHistory, Bytes: MaxHistory}}},
 		"batch-v1-long-history.hex": {Commands: []Command{{Op: OpLongHistory, Bytes: MinLongHistory}}},
 		"batch-v1-update.hex": {Commands: []Command{
@@ -162,9 +162,9 @@ func TestGoldenBatch(t *testing.T) {
 			{Op: OpAuth, Auth: &AuthChange{GrantPermission, "u", "r", Grant{"a", true, "c", false}, "s", [32]byte{1}, "b", true}},
 		}},
 		"batch-v1-renew.hex": {Commands: []Command{
-			{Op: OpRenew, Tick: Tick{Clock: 300, Wall: 1, Seen: 2, Term: 3, Renewed: []int64{7, 300, 1<<63 - 1}}},
-			{Op: OpRenew},
-			{Op: OpFence, Proof: Proof{Secret: 1<<64 - 1, NextFence: 300}},
+			{Op: OpAdvanceAndRenew, Advance: ClockAdvance{Clock: 300, Wall: 1, Seen: 2, Term: 3, Renewed: []int64{7, 300, 1<<63 - 1}}},
+			{Op: OpAdvanceAndRenew},
+			{Op: OpFence, Credentials: CheckedCredentials{Secret: 1<<64 - 1, NextFence: 300}},
 		}},
 		"batch-v1-checksum.hex": {Commands: []Command{
 			{Op: OpChecksum, Checksum: &Checksum{Member: 3, Checkpoint: true, Index: 300, Sum: 1<<64 - 1}},
@@ -398,8 +398,8 @@ func checkDecodeBatch(t *testing.T, data []byte) {
 // drawAnyCommand draws a valid command of any kind, with few different keys and leases.
 func drawAnyCommand(t *rapid.T) Command {
 	c := Command{Op: Op(rapid.IntRange(1, 8).Draw(t, "op"))}
-	if c.Op == OpTick {
-		c.Tick = Tick{
+	if c.Op == OpAdvanceClock {
+		c.Advance = ClockAdvance{
 			Clock: rapid.Int64Range(0, 1<<20).Draw(t, "clock"), Wall: rapid.Int64Range(0, 1<<41).Draw(t, "wall"),
 			Seen: rapid.Uint64Range(0, 200).Draw(t, "seen"), Term: rapid.Uint64().Draw(t, "term"),
 		}
@@ -539,17 +539,17 @@ func TestAppendCommandOmitsUnusedFields(t *testing.T) {
 		Span: Prefix("p"), Txn: &Txn{Then: []TxnOp{{
 			Op: OpDeleteRange, Key: "k", Value: []byte("v"), TTL: time.Second, Lease: 7,
 			CreateOnly: true, Limit: 3, KeysOnly: true,
-		}}}, Tick: Tick{1, 2, 3, 4, []int64{5}},
+		}}}, Advance: ClockAdvance{1, 2, 3, 4, []int64{5}},
 	}
 	for op, want := range map[Op]Command{
-		OpDelete:      {Op: OpDelete, Key: "k", If: full.If, Wall: 8},
-		OpDeleteRange: {Op: OpDeleteRange, Span: full.Span, Wall: 8},
-		OpTxn:         {Op: OpTxn, Wall: 8, Txn: &Txn{Then: []TxnOp{{Op: OpDeleteRange}}}},
-		OpGrant:       {Op: OpGrant, TTL: full.TTL, Lease: 7, Wall: 8},
-		OpKeepAlive:   {Op: OpKeepAlive, TTL: full.TTL, Lease: 7, Wall: 8},
-		OpRevoke:      {Op: OpRevoke, Lease: 7, Wall: 8},
-		OpTick:        {Op: OpTick, Tick: Tick{Clock: 1, Wall: 2, Seen: 3, Term: 4}},
-		OpRenew:       {Op: OpRenew, Tick: full.Tick},
+		OpDelete:          {Op: OpDelete, Key: "k", If: full.If, Wall: 8},
+		OpDeleteRange:     {Op: OpDeleteRange, Span: full.Span, Wall: 8},
+		OpTxn:             {Op: OpTxn, Wall: 8, Txn: &Txn{Then: []TxnOp{{Op: OpDeleteRange}}}},
+		OpGrant:           {Op: OpGrant, TTL: full.TTL, Lease: 7, Wall: 8},
+		OpKeepAlive:       {Op: OpKeepAlive, TTL: full.TTL, Lease: 7, Wall: 8},
+		OpRevoke:          {Op: OpRevoke, Lease: 7, Wall: 8},
+		OpAdvanceClock:    {Op: OpAdvanceClock, Advance: ClockAdvance{Clock: 1, Wall: 2, Seen: 3, Term: 4}},
+		OpAdvanceAndRenew: {Op: OpAdvanceAndRenew, Advance: full.Advance},
 	} {
 		full.Op = op
 		var got Batch

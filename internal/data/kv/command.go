@@ -11,24 +11,24 @@ type Op uint8
 
 // The numbers are part of the log format: never reuse one.
 const (
-	OpPut         Op = 1  // write Value to Key
-	OpDelete      Op = 2  // delete Key
-	OpDeleteRange Op = 3  // delete all keys in Span, at one revision
-	OpTxn         Op = 4  // execute Txn
-	OpGrant       Op = 5  // create a lease with the given TTL
-	OpKeepAlive   Op = 6  // renew Lease, and change its TTL unless the given one is 0
-	OpRevoke      Op = 7  // end Lease and delete its keys, at one revision
-	OpTick        Op = 8  // advance the clock by Tick
-	OpChecksum    Op = 10 // compare replicas by Checksum; not for Apply (see digest.go)
-	OpRaise       Op = 11 // raise the store revision to Revision, if it is lower, and drop all history
-	OpCreateToken Op = 12 // create Token
-	OpDeleteToken Op = 13 // delete the token with the name in Key
-	OpHistory     Op = 14 // limit the history to Bytes, without an archive
-	OpCompact     Op = 15 // drop the history before Revision
-	OpUpdateToken Op = 16 // change the token with the name in Key by Update
-	OpLongHistory Op = 17 // limit the history to Bytes, with an archive
-	OpRenew       Op = 18 // like OpTick, but renew leases first
-	OpFence       Op = 19 // refuse the commands whose credentials were checked earlier (see Proof)
+	OpPut             Op = 1  // write Value to Key
+	OpDelete          Op = 2  // delete Key
+	OpDeleteRange     Op = 3  // delete all keys in Span, at one revision
+	OpTxn             Op = 4  // execute Txn
+	OpGrant           Op = 5  // create a lease with the given TTL
+	OpKeepAlive       Op = 6  // renew Lease, and change its TTL unless the given one is 0
+	OpRevoke          Op = 7  // end Lease and delete its keys, at one revision
+	OpAdvanceClock    Op = 8  // advance the clock by ClockAdvance
+	OpChecksum        Op = 10 // compare replicas by Checksum; not for Apply (see digest.go)
+	OpBumpRevision    Op = 11 // raise the store revision to Revision, if it is lower, and drop all history
+	OpCreateToken     Op = 12 // create Token
+	OpDeleteToken     Op = 13 // delete the token with the name in Key
+	OpHistory         Op = 14 // limit the history to Bytes, without an archive
+	OpCompact         Op = 15 // drop the history before Revision
+	OpUpdateToken     Op = 16 // change the token with the name in Key by Update
+	OpLongHistory     Op = 17 // limit the history to Bytes, with an archive
+	OpAdvanceAndRenew Op = 18 // like OpAdvanceClock, but renew leases first
+	OpFence           Op = 19 // refuse the commands whose credentials were checked earlier (see CheckedCredentials)
 
 	OpRestoreTokens Op = 20 // create the tokens in Saved; with CheckAbsent in If, only if there never was a token
 	OpAuth          Op = 21 // change users or roles as specified in Auth
@@ -71,11 +71,11 @@ type Command struct {
 	Lease int64
 	// Wall is the proposer's wall clock in Unix milliseconds, from 0 to 2^60. It gives the new revision its time,
 	// shows when a new lease expires (until the first tick), and determines how long restored tokens remain valid.
-	Wall int64
-	Span Span // OpDeleteRange
-	Txn  *Txn // OpTxn
-	Tick Tick // OpTick, OpRenew
-	// IdempotencyKey, if set, makes the command idempotent. It is valid for every op except OpTick and OpRenew.
+	Wall    int64
+	Span    Span         // OpDeleteRange
+	Txn     *Txn         // OpTxn
+	Advance ClockAdvance // OpAdvanceClock, OpAdvanceAndRenew
+	// IdempotencyKey, if set, makes the command idempotent. It is valid for every op except OpAdvanceClock and OpAdvanceAndRenew.
 	// Tokens do not share keys.
 	IdempotencyKey *IdempotencyKey
 	// IfRevision, unless it is 0, is the store revision that the command requires. At any other revision, the result is
@@ -83,7 +83,7 @@ type Command struct {
 	IfRevision int64
 
 	Checksum *Checksum   // OpChecksum
-	Revision int64       // OpRaise, OpCompact: from 0 to 2^60
+	Revision int64       // OpBumpRevision, OpCompact: from 0 to 2^60
 	Bytes    int64       // OpHistory: from 0 to MaxHistory; OpLongHistory: from 1 to 2^60
 	Token    *Token      // OpCreateToken
 	Update   *Update     // OpUpdateToken
@@ -91,11 +91,11 @@ type Command struct {
 
 	Saved []SavedToken // OpRestoreTokens
 
-	// By identifies who sent the command: Token.Holder, Anonymous, or "" for a client with all
+	// By identifies who sent the command: Token.Principal, Anonymous, or "" for a client with all
 	// rights.
 	By string
-	// Proof lets the state machine refuse the command if the sender's credentials were revoked in the meantime.
-	Proof Proof
+	// CheckedCredentials lets the state machine refuse the command if the sender's credentials were revoked in the meantime.
+	Credentials CheckedCredentials
 }
 
 // Grows reports whether the state may need more memory after the command: because it puts a key,
@@ -286,16 +286,16 @@ const (
 	AllTxnItems = MaxTxnItems + 1
 )
 
-// Tick advances the state's clock, which counts milliseconds from an arbitrary start. A lease
+// ClockAdvance advances the state's clock, which counts milliseconds from an arbitrary start. A lease
 // starts to run at the first tick whose Seen includes its grant, and ends at the first tick whose
 // Clock has reached the start plus the TTL. The proposer ensures that no lease ends early.
-type Tick struct {
+type ClockAdvance struct {
 	Clock int64  // in milliseconds, from 0 to 2^60; a lower value than the current one has no effect
 	Wall  int64  // the proposer's wall clock in Unix milliseconds, from 0 to 2^60; only for display
 	Seen  uint64 // index of the last entry that the proposer had applied
 	Term  uint64 // the proposer's raft term; the caller must not Apply the tick if its log entry has another term
 
-	Renewed []int64 // only for OpRenew: leases that the leader has renewed in memory, ascending
+	Renewed []int64 // only for OpAdvanceAndRenew: leases that the leader has renewed in memory, ascending
 }
 
 // IdempotencyKey makes a command idempotent. Only the first command with a Key is executed; later ones return
@@ -324,7 +324,7 @@ const (
 	RefusedTooManyTokens  Refusal = 9  // there are already MaxTokens tokens
 	RefusedLastToken      Refusal = 10 // otherwise nobody could create tokens any more
 	RefusedQuota          Refusal = 11 // the command would exceed the Limits of its sender
-	RefusedFenced         Refusal = 12 // an OpFence was applied after the sender's credentials were checked (see Proof)
+	RefusedFenced         Refusal = 12 // an OpFence was applied after the sender's credentials were checked (see CheckedCredentials)
 	RefusedNoUser         Refusal = 13 // the user does not exist
 	RefusedNoRole         Refusal = 14 // the role does not exist
 	RefusedTooManyGrants  Refusal = 15 // the user already has MaxRoles roles, or the role MaxRoleGrants grants
@@ -351,7 +351,7 @@ type Result struct {
 	// Window is how long the result of an idempotent command is still stored, at least. It is 0 for
 	// other commands.
 	Window  time.Duration
-	Deleted int64      // number of deleted keys: OpDelete, OpDeleteRange, OpRevoke, OpTick
+	Deleted int64      // number of deleted keys: OpDelete, OpDeleteRange, OpRevoke, OpAdvanceClock
 	Lease   *Lease     // OpGrant, OpKeepAlive
 	Txn     *TxnResult // OpTxn
 

@@ -162,9 +162,9 @@ func detectFlippedBits(t *testing.T, s *State) {
 		memory = append(memory, e.prev.bytes())
 	}
 	for i := range s.history.archive.len() {
-		segment := s.history.archive.segment(i)
-		memory = append(memory, segment.tail.events)
-		for _, r := range segment.bases {
+		block := s.history.archive.block(i)
+		memory = append(memory, block.tail.events)
+		for _, r := range block.bases {
 			memory = append(memory, r.bytes())
 		}
 	}

@@ -133,8 +133,8 @@ func (s *State) trimHistory() {
 		s.dropHistory(excess)
 	}
 
-	for h.archive.bytes() > h.archive.maxSize && h.canDropSegment() {
-		s.dropHistory(h.archive.segment(0).last)
+	for h.archive.bytes() > h.archive.maxSize && h.canDropBlock() {
+		s.dropHistory(h.archive.block(0).last)
 	}
 	h.releaseTrimmed()
 }
@@ -152,15 +152,15 @@ func (s *State) dropHistory(to int64) {
 // the state do not call it.
 func (s *State) BeforeDrop(f func(h History, to int64)) { s.beforeDrop = f }
 
-// canDropSegment reports whether the history is at least as long without its oldest segment as it would be without an
+// canDropBlock reports whether the history is at least as long without its oldest block as it would be without an
 // archive.
-func (h *history) canDropSegment() bool {
+func (h *history) canDropBlock() bool {
 	a := &h.archive
 	events := len(h.events)
 	size := h.size
 	for i := 1; i < a.len(); i++ {
-		events += a.segment(i).events
-		size += a.segment(i).listBytes
+		events += a.block(i).events
+		size += a.block(i).listBytes
 	}
 	enoughRemains := events >= maxEvents || size >= maxEventSize
 	return a.len() > 0 && (a.maxSize == 0 || enoughRemains)
@@ -188,14 +188,14 @@ func (s *State) LimitHistory(bytes int64) *Command {
 	return c
 }
 
-// CompactHistory returns the command that drops the oldest segment of the archive if it only has revisions up to the
+// CompactHistory returns the command that drops the oldest block of the archive if it only has revisions up to the
 // given one, otherwise nil.
 func (s *State) CompactHistory(to int64) *Command {
 	h := &s.history
-	if !h.canDropSegment() || h.archive.segment(0).last > to {
+	if !h.canDropBlock() || h.archive.block(0).last > to {
 		return nil
 	}
-	return &Command{Op: OpCompact, Revision: h.archive.segment(0).last + 1}
+	return &Command{Op: OpCompact, Revision: h.archive.block(0).last + 1}
 }
 
 // History is a snapshot of the events in a state. It is not affected by later changes of the state,
@@ -241,7 +241,7 @@ func (h *History) recent(from int64) []event {
 }
 
 // archived returns the events in the archive from a revision on.
-func (h *History) archived(from int64) iter.Seq2[*segment, packedEvent] {
+func (h *History) archived(from int64) iter.Seq2[*block, packedEvent] {
 	return h.archive.from(max(from, h.compacted+1))
 }
 
@@ -390,7 +390,7 @@ func (h History) KeyEvents(key string, f func(Event) bool) {
 		}
 	}
 	for i := h.archive.len() - 1; i >= 0; i-- {
-		s := h.archive.segment(i)
+		s := h.archive.block(i)
 		first, last, ok := s.ofKey(key, h.compacted+1)
 		if !ok {
 			continue
@@ -410,7 +410,7 @@ func (h History) KeyEvents(key string, f func(Event) bool) {
 // least Compacted. Before reads all events after revision.
 func (h History) Before(key string, revision int64) (Entry, bool) {
 	for i := h.archive.find(revision + 1); i < h.archive.len(); i++ {
-		s := h.archive.segment(i)
+		s := h.archive.block(i)
 		if first, _, ok := s.ofKey(key, revision+1); ok {
 			e, _ := s.read(first)
 			prev := s.recordAfter(e.key, e.prev)

@@ -180,7 +180,7 @@ func TestBeforeDrop(t *testing.T) {
 	apply(t, s, put("a", ""), put("b", ""), put("c", ""), put("d", ""), put("e", "")) // revisions 1 to 5
 	apply(t, s, Command{Op: OpDeleteRange}, put("a", ""))                             // 6 exceeds the limit alone
 	apply(t, s, put("b", ""), Command{Op: OpCompact, Revision: 8})
-	apply(t, s, put("c", ""), Command{Op: OpRaise, Revision: 20}, put("d", ""))
+	apply(t, s, put("c", ""), Command{Op: OpBumpRevision, Revision: 20}, put("d", ""))
 	apply(t, s, Command{Op: OpHistory, Bytes: 0}, put("e", ""), put("e", ""))
 	apply(t, s.Clone(), put("clone", ""))
 	read(s.History(), s.Revision())
@@ -189,8 +189,8 @@ func TestBeforeDrop(t *testing.T) {
 	}
 }
 
-// A full archive drops a segment only after the function that was passed to BeforeDrop could read it.
-func TestBeforeDropOfSegment(t *testing.T) {
+// A full archive drops a block only after the function that was passed to BeforeDrop could read it.
+func TestBeforeDropOfBlock(t *testing.T) {
 	s := NewState()
 	s.history.limit(1<<20, true)
 	var announced int64
@@ -207,7 +207,7 @@ func TestBeforeDropOfSegment(t *testing.T) {
 	}
 	h := s.History()
 	if h.Compacted() == 0 || h.archive.len() == 0 {
-		t.Fatalf("the test needs a full archive, but has %d segments after revision %d", h.archive.len(), h.Compacted())
+		t.Fatalf("the test needs a full archive, but has %d blocks after revision %d", h.archive.len(), h.Compacted())
 	}
 	if announced != h.Compacted() {
 		t.Errorf("revisions up to %d are gone, but only those up to %d were announced", h.Compacted(), announced)
@@ -438,7 +438,7 @@ func TestArchiveStartsAndEnds(t *testing.T) {
 	}
 }
 
-// archivedAndListed returns a state with its older events in several segments, and one with the same events in a list.
+// archivedAndListed returns a state with its older events in several blocks, and one with the same events in a list.
 func archivedAndListed(t *testing.T) (archived, listed *State) {
 	archived, listed = NewState(), NewState()
 	apply(t, archived, Command{Op: OpLongHistory, Bytes: MinLongHistory})
@@ -450,7 +450,7 @@ func archivedAndListed(t *testing.T) (archived, listed *State) {
 		apply(t, listed, commands[:1+i%3]...)
 	}
 	if n := archived.history.archive.len(); n < 3 {
-		t.Fatalf("only %d segments", n)
+		t.Fatalf("only %d blocks", n)
 	}
 	return archived, listed
 }
@@ -485,11 +485,11 @@ func TestArchiveReadsLikeList(t *testing.T) {
 	}
 }
 
-// A segment is dropped only if all of its revisions are old enough.
-func TestCompactHistoryDropsWholeSegments(t *testing.T) {
+// A block is dropped only if all of its revisions are old enough.
+func TestCompactHistoryDropsWholeBlocks(t *testing.T) {
 	s, _ := archivedAndListed(t)
-	s.history.archive.segment(1).events += maxEvents // the rest of the history is long enough
-	last := s.history.archive.segment(0).last
+	s.history.archive.block(1).events += maxEvents // the rest of the history is long enough
+	last := s.history.archive.block(0).last
 	if c := s.CompactHistory(last - 1); c != nil {
 		t.Errorf("%+v drops revision %d, which is not old enough", c, last)
 	}

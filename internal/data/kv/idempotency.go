@@ -12,10 +12,10 @@ import (
 
 // Limits of what is stored for idempotency keys.
 const (
-	maxResults     = 262_144   // number of results
-	maxResultBytes = 32 << 20  // size of their keys and encodings
-	maxTombstones  = 1_048_576 // number of keys whose result was dropped
-	maxTickResults = 10_000    // results that one tick can drop, because the state is locked during a tick
+	maxResults        = 262_144   // number of results
+	maxResultBytes    = 32 << 20  // size of their keys and encodings
+	maxTombstones     = 1_048_576 // number of keys whose result was dropped
+	maxAdvanceResults = 10_000    // results that one tick can drop, because the state is locked during a tick
 )
 
 // minRetention is how long a result is stored, at least, by class. The fuller the table is, the
@@ -44,13 +44,13 @@ func (k *storedResult) code(c *coder) {
 // size returns the number of bytes that the result adds to idempotencyTable.bytes.
 func (k *storedResult) size() int64 { return int64(len(k.id.Key)) + int64(len(k.result)) }
 
-// holder returns the token whose command had this result (see idempotencyTable.key).
-func (k *storedResult) holder() string {
-	holder, _, ok := strings.Cut(k.id.Key, " ")
+// principal returns the token whose command had this result (see idempotencyTable.key).
+func (k *storedResult) principal() string {
+	principal, _, ok := strings.Cut(k.id.Key, " ")
 	if !ok {
 		return ""
 	}
-	return holder
+	return principal
 }
 
 // idempotencyTable stores the results of idempotent commands.
@@ -62,7 +62,7 @@ type idempotencyTable struct {
 	results *btree.Map[string, storedResult]
 	due     timers[string]
 	bytes   int64 // sum of storedResult.size
-	held    usageByHolder
+	held    usageByPrincipal
 	sum     uint64 // sum of hashOf over results, modulo 2^64
 
 	// tombstones are hashes of keys, in the order in which their results were dropped. The slice is
@@ -73,20 +73,20 @@ type idempotencyTable struct {
 	tombstoneSum uint64 // sum of tombstones, modulo 2^64
 
 	// These limits are the constants above, except in tests.
-	maxResults, maxTombstones, maxTickResults int
-	maxBytes                                  int64
+	maxResults, maxTombstones, maxAdvanceResults int
+	maxBytes                                     int64
 }
 
 func newIdempotencyTable() idempotencyTable {
 	return idempotencyTable{
-		results:        new(btree.Map[string, storedResult]),
-		due:            newTimers[string](),
-		tombstoneSet:   new(btree.Set[uint64]),
-		held:           usageByHolder{new(btree.Map[string, Usage])},
-		maxResults:     maxResults,
-		maxTombstones:  maxTombstones,
-		maxTickResults: maxTickResults,
-		maxBytes:       maxResultBytes,
+		results:           new(btree.Map[string, storedResult]),
+		due:               newTimers[string](),
+		tombstoneSet:      new(btree.Set[uint64]),
+		held:              usageByPrincipal{new(btree.Map[string, Usage])},
+		maxResults:        maxResults,
+		maxTombstones:     maxTombstones,
+		maxAdvanceResults: maxAdvanceResults,
+		maxBytes:          maxResultBytes,
 	}
 }
 
@@ -112,7 +112,7 @@ func (o *idempotencyTable) add(k storedResult) {
 	o.results.Set(k.id.Key, k)
 	o.due.add(k.id.Key, k.deadline, k.index)
 	o.bytes += k.size()
-	o.held.add(k.holder(), Usage{k.size(), 1})
+	o.held.add(k.principal(), Usage{k.size(), 1})
 	o.sum += hashOf(&k)
 }
 
@@ -121,7 +121,7 @@ func (o *idempotencyTable) remove(key string) storedResult {
 	k, _ := o.results.Delete(key)
 	o.due.remove(key, k.deadline, k.index)
 	o.bytes -= k.size()
-	o.held.add(k.holder(), Usage{-k.size(), -1})
+	o.held.add(k.principal(), Usage{-k.size(), -1})
 	o.sum -= hashOf(&k)
 	return k
 }
@@ -215,9 +215,9 @@ func (o *idempotencyTable) chooseClass() (uint8, bool) {
 }
 
 // start sets the deadlines of results that the proposer of the tick had applied. If there are more
-// than maxTickResults, a later tick starts the others.
-func (o *idempotencyTable) start(tick *Tick, clock int64) {
-	for range o.maxTickResults {
+// than maxAdvanceResults, a later tick starts the others.
+func (o *idempotencyTable) start(tick *ClockAdvance, clock int64) {
+	for range o.maxAdvanceResults {
 		key, ok := o.due.nextWaiting(tick)
 		if !ok {
 			return
@@ -229,9 +229,9 @@ func (o *idempotencyTable) start(tick *Tick, clock int64) {
 }
 
 // expire replaces results that have reached their deadline with tombstones. If there are more than
-// maxTickResults, the others remain overdue, which Pending reports.
+// maxAdvanceResults, the others remain overdue, which Pending reports.
 func (o *idempotencyTable) expire(clock int64) {
-	for range o.maxTickResults {
+	for range o.maxAdvanceResults {
 		key, ok := o.due.nextDue(clock)
 		if !ok {
 			return

@@ -134,7 +134,7 @@ func TestIdempotencyClasses(t *testing.T) {
 // One tick must start and drop a limited number of results, the oldest first.
 func TestTickResultLimit(t *testing.T) {
 	s := NewState()
-	s.idempotency.maxTickResults = 2
+	s.idempotency.maxAdvanceResults = 2
 	for i := range 5 {
 		apply(t, s, idempotent(fmt.Sprint("id", i), put("a", "1")))
 	}

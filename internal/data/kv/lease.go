@@ -8,9 +8,9 @@ import (
 	"github.com/tidwall/btree"
 )
 
-// maxTickKeys limits how many leases one tick starts, and how many keys it deletes, so that the log is not blocked when
+// maxAdvanceKeys limits how many leases one tick starts, and how many keys it deletes, so that the log is not blocked when
 // many leases start or end at the same time. A lease without keys counts as one key, and so does one that is extended.
-const maxTickKeys = 10_000
+const maxAdvanceKeys = 10_000
 
 // lease is a lease in the state.
 type lease struct {
@@ -48,11 +48,11 @@ type leases struct {
 	keys   *btree.BTreeG[attachment] // one for each entry that has a lease
 	sum    uint64                    // sum of hashOf over byID, modulo 2^64
 	bytes  int64                     // size of the keys in keys
-	held   usageByHolder
+	held   usageByPrincipal
 	epochs epochs
 
-	// maxTickKeys is the constant above, except in tests.
-	maxTickKeys int
+	// maxAdvanceKeys is the constant above, except in tests.
+	maxAdvanceKeys int
 	// orphans are implicit leases that have lost their last key in the current command. A later
 	// operation of the same command can attach a key again.
 	orphans []int64
@@ -73,8 +73,8 @@ func newLeases() leases {
 			}
 			return a.key < b.key
 		}),
-		held:        usageByHolder{new(btree.Map[string, Usage])},
-		maxTickKeys: maxTickKeys,
+		held:           usageByPrincipal{new(btree.Map[string, Usage])},
+		maxAdvanceKeys: maxAdvanceKeys,
 	}
 }
 
@@ -256,11 +256,11 @@ func (s *State) endLease(id int64) int {
 }
 
 // tick renews leases, starts everything that waits and that the proposer had applied, then ends
-// everything that is due. It leaves work beyond its limits to later ticks; see LastTick.
-func (s *State) tick(t *Tick) Result {
+// everything that is due. It leaves work beyond its limits to later ticks; see LastAdvance.
+func (s *State) tick(t *ClockAdvance) Result {
 	s.leases.epochs.advance(t.Term, s.clock)
 	s.clock = max(s.clock, t.Clock)
-	s.lastTick = Tick{Wall: t.Wall, Seen: t.Seen}
+	s.lastAdvance = ClockAdvance{Wall: t.Wall, Seen: t.Seen}
 
 	s.leases.renew(t, s.clock)
 	s.leases.start(t, s.clock)
@@ -275,7 +275,7 @@ func (s *State) tick(t *Tick) Result {
 
 // expireLeases ends or extends the leases that are due, and returns the number of deleted keys.
 func (s *State) expireLeases() (deleted int) {
-	for load := 0; load < s.leases.maxTickKeys; {
+	for load := 0; load < s.leases.maxAdvanceKeys; {
 		id, ok := s.leases.due.nextDue(s.clock)
 		if !ok {
 			break
@@ -289,7 +289,7 @@ func (s *State) expireLeases() (deleted int) {
 		}
 
 		// The first lease ends however many keys it has, so that every tick makes progress.
-		if load > 0 && load+l.keys > s.leases.maxTickKeys {
+		if load > 0 && load+l.keys > s.leases.maxAdvanceKeys {
 			break
 		}
 		load += max(l.keys, 1)
@@ -299,7 +299,7 @@ func (s *State) expireLeases() (deleted int) {
 }
 
 // renew gives leases their full TTL. Those that wait for their start get it then.
-func (t *leases) renew(tick *Tick, clock int64) {
+func (t *leases) renew(tick *ClockAdvance, clock int64) {
 	for _, id := range tick.Renewed {
 		if l, ok := t.byID.Get(id); ok && l.deadline != 0 {
 			l.deadline = clock + responseTime + l.ttl
@@ -311,8 +311,8 @@ func (t *leases) renew(tick *Tick, clock int64) {
 
 // start sets the deadlines of leases that were granted or renewed by an entry that the proposer had
 // applied.
-func (t *leases) start(tick *Tick, clock int64) {
-	for range t.maxTickKeys {
+func (t *leases) start(tick *ClockAdvance, clock int64) {
+	for range t.maxAdvanceKeys {
 		id, ok := t.due.nextWaiting(tick)
 		if !ok {
 			return
@@ -328,7 +328,7 @@ func (t *leases) start(tick *Tick, clock int64) {
 	}
 }
 
-// Clock returns the state's clock in milliseconds; see Tick.
+// Clock returns the state's clock in milliseconds; see ClockAdvance.
 func (s *State) Clock() int64 { return s.clock }
 
 // Pending reports when the state needs a tick. unstarted means that something waits for its first
@@ -345,12 +345,12 @@ func (s *State) Pending() (unstarted bool, next int64) {
 	return unstarted, next
 }
 
-// LastTick returns Tick.Wall of the last applied tick, and reports whether that tick's limits kept it from starting
+// LastAdvance returns ClockAdvance.Wall of the last applied tick, and reports whether that tick's limits kept it from starting
 // some leases or stored results.
-func (s *State) LastTick() (wall int64, unfinished bool) {
-	_, leases := s.leases.due.nextWaiting(&s.lastTick)
-	_, results := s.idempotency.due.nextWaiting(&s.lastTick)
-	return s.lastTick.Wall, leases || results
+func (s *State) LastAdvance() (wall int64, unfinished bool) {
+	_, leases := s.leases.due.nextWaiting(&s.lastAdvance)
+	_, results := s.idempotency.due.nextWaiting(&s.lastAdvance)
+	return s.lastAdvance.Wall, leases || results
 }
 
 // Lease returns the lease with the ID, and whether it exists.

@@ -19,11 +19,11 @@ func grant(ttl time.Duration, wall int64) Command {
 }
 
 func tick(clock, wall int64, seen uint64) Command {
-	return Command{Op: OpTick, Tick: Tick{Clock: clock, Wall: wall, Seen: seen}}
+	return Command{Op: OpAdvanceClock, Advance: ClockAdvance{Clock: clock, Wall: wall, Seen: seen}}
 }
 
 func termTick(term uint64, clock int64, seen uint64) Command {
-	return Command{Op: OpTick, Tick: Tick{Clock: clock, Seen: seen, Term: term}}
+	return Command{Op: OpAdvanceClock, Advance: ClockAdvance{Clock: clock, Seen: seen, Term: term}}
 }
 
 func renew(id int64) Command { return Command{Op: OpKeepAlive, Lease: id} }
@@ -137,7 +137,7 @@ func TestKeepAliveInMemory(t *testing.T) {
 		"no lease":                          {Command{Lease: 3}, false},
 		"with an idempotency key":           {Command{Lease: 1, IdempotencyKey: &IdempotencyKey{Key: "k"}}, false},
 		"from a deleted token":              {Command{Lease: 1, By: old.By}, false},
-		"from before a fence":               {Command{Lease: 1, Proof: Proof{NextFence: 1}}, false},
+		"from before a fence":               {Command{Lease: 1, Credentials: CheckedCredentials{NextFence: 1}}, false},
 	} {
 		x.c.Op = OpKeepAlive
 		got, ok := s.KeepAliveInMemory(&x.c, 1, ahead)
@@ -187,7 +187,7 @@ func TestKeepAliveInMemory(t *testing.T) {
 // A tick changes a limited number of leases, whether they start, are extended after a change of leader, or end.
 func TestTickChangesFewLeases(t *testing.T) {
 	s := NewState()
-	s.leases.maxTickKeys = 2
+	s.leases.maxAdvanceKeys = 2
 	apply(t, s, termTick(1, 0, 0))
 	for id := range int64(5) {
 		apply(t, s, grant(10*time.Second, 0), renew(id+1))
@@ -209,7 +209,7 @@ func TestTickChangesFewLeases(t *testing.T) {
 			before := s.leases.byID.Values()
 			apply(t, s, termTick(phase.term, phase.clock, s.Applied()))
 			changed := slices.DeleteFunc(before, func(l lease) bool { now, _ := s.leases.byID.Get(l.id); return now == l })
-			_, unfinished := s.LastTick()
+			_, unfinished := s.LastAdvance()
 			_, next := s.Pending()
 			more := unfinished || next != 0 && next <= phase.clock
 			if len(changed) != want || more != (i < len(phase.changed)-1) {
@@ -237,7 +237,7 @@ func TestOldEpochs(t *testing.T) {
 func TestRenewalInMemoryDuringAnother(t *testing.T) {
 	s := NewState()
 	apply(t, s, grant(10*time.Second, 0))
-	apply(t, s, Command{Op: OpRenew, Tick: Tick{Clock: 1000, Renewed: []int64{1}}})
+	apply(t, s, Command{Op: OpAdvanceAndRenew, Advance: ClockAdvance{Clock: 1000, Renewed: []int64{1}}})
 	wantLease(t, s, Lease{ID: 1, TTL: 10 * time.Second, Expires: 10_000})
 }
 
@@ -328,7 +328,7 @@ func TestExpiryOrderAndLimit(t *testing.T) {
 		apply(t, s, putLease(fmt.Sprint("k", key), id))
 	}
 	apply(t, s, tick(0, 0, s.Applied()))
-	s.leases.maxTickKeys = 3
+	s.leases.maxAdvanceKeys = 3
 	step := func(wantDeleted int64, wantEvents string, wantNext int64) {
 		t.Helper()
 		from := s.Revision() + 1
@@ -351,7 +351,7 @@ func TestExpiryLimitCountsEmptyLeases(t *testing.T) {
 	s := NewState()
 	apply(t, s, grant(time.Second, 0), grant(time.Second, 0), grant(time.Second, 0), putLease("k", 3))
 	apply(t, s, tick(0, 0, s.Applied()))
-	s.leases.maxTickKeys = 2
+	s.leases.maxAdvanceKeys = 2
 	for _, want := range []int{1, 0} {
 		apply(t, s, tick(1000, 0, s.Applied()))
 		if s.Leases() != want {

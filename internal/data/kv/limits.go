@@ -122,17 +122,17 @@ func (s *State) usageOf(t *Token) (sum Usage) {
 	return sum
 }
 
-// usageByHolder is what each token has of something other than keys, by Command.By. It is not encoded, because it
+// usageByPrincipal is what each token has of something other than keys, by Command.By. It is not encoded, because it
 // follows from the rest of the state.
-type usageByHolder struct{ of *btree.Map[string, Usage] }
+type usageByPrincipal struct{ of *btree.Map[string, Usage] }
 
-func (h usageByHolder) add(holder string, change Usage) {
-	u, _ := h.of.Get(holder)
+func (h usageByPrincipal) add(principal string, change Usage) {
+	u, _ := h.of.Get(principal)
 	u = u.plus(change)
 	if u.Keys == 0 {
-		h.of.Delete(holder)
+		h.of.Delete(principal)
 	} else {
-		h.of.Set(holder, u)
+		h.of.Set(principal, u)
 	}
 }
 
@@ -157,7 +157,7 @@ func (s *State) executeWithinLimits(c *Command, index uint64) Result {
 		return s.execute(c, index)
 	}
 	most := s.estimate(c)
-	held, _ := s.leases.held.of.Get(t.Holder)
+	held, _ := s.leases.held.of.Get(t.Principal)
 	fits := func(data, leases Usage) bool {
 		return !t.Limits.exceeded(t.Usage, data, most.margin) && !t.Limits.exceeded(held, leases, 0)
 	}
@@ -168,7 +168,7 @@ func (s *State) executeWithinLimits(c *Command, index uint64) Result {
 	undo := s.savepoint()
 	r := s.execute(c, index)
 	s.leases.dropOrphans()
-	leases, _ := s.leases.held.of.Get(t.Holder)
+	leases, _ := s.leases.held.of.Get(t.Principal)
 	if fits(s.usageOf(&t), leases) {
 		return r
 	}
@@ -189,7 +189,7 @@ func (s *State) ExceedsLimits(c *Command) bool {
 	}
 
 	most := s.estimate(c)
-	held, _ := s.leases.held.of.Get(t.Holder)
+	held, _ := s.leases.held.of.Get(t.Principal)
 	tooMuchData := most.exact && t.Limits.exceeded(t.Usage, t.Usage.plus(most.data), most.margin)
 	tooManyLeases := c.Op == OpGrant && t.Limits.exceeded(held, held.plus(most.leases), 0)
 	return tooMuchData || tooManyLeases

@@ -35,7 +35,7 @@ func (m *machine) quota(t *rapid.T) {
 			}
 		}
 		for _, l := range s.leases.byID.Values() {
-			if l.by == token.Holder {
+			if l.by == token.Principal {
 				leases = leases.plus(Usage{leaseMemory, 1})
 			}
 		}
@@ -186,12 +186,12 @@ func TestUpdateToken(t *testing.T) {
 	apply(t, s, first)
 	old, _ := s.Token("app")
 	tick := func(clock int64) {
-		apply(t, s, Command{Op: OpTick, Tick: Tick{Clock: clock, Seen: s.Applied()}})
+		apply(t, s, Command{Op: OpAdvanceClock, Advance: ClockAdvance{Clock: clock, Seen: s.Applied()}})
 	}
 	tick(1000)
 	apply(t, s, Command{Op: OpUpdateToken, Key: "app", Update: &Update{Hash: [32]byte{7}, Overlap: time.Minute}})
 	now, _ := s.Token("app")
-	if now.Hash != [32]byte{7} || now.Previous != old.Hash || now.Holder != old.Holder {
+	if now.Hash != [32]byte{7} || now.Previous != old.Hash || now.Principal != old.Principal {
 		t.Errorf("after the update: %+v", now)
 	}
 	for _, x := range []struct {

@@ -35,10 +35,10 @@ func (m *machine) next() uint64 { return m.model.applied + 1 }
 
 // setBounds sets the limits of the model, which are low enough to be reached.
 func (m *machine) setBounds(s *State) {
-	s.history.maxEvents, s.history.maxSize, s.leases.maxTickKeys = m.model.maxEvents, m.model.maxSize, m.model.maxTickKeys
+	s.history.maxEvents, s.history.maxSize, s.leases.maxAdvanceKeys = m.model.maxEvents, m.model.maxSize, m.model.maxAdvanceKeys
 	s.history.archive.minEvents = 1000
 	s.idempotency.maxResults, s.idempotency.maxTombstones = m.model.maxResults, m.model.maxTombstones
-	s.idempotency.maxBytes, s.idempotency.maxTickResults = m.model.maxBytes, m.model.maxTickResults
+	s.idempotency.maxBytes, s.idempotency.maxAdvanceResults = m.model.maxBytes, m.model.maxAdvanceResults
 }
 
 func newMachine(t *rapid.T) *machine {
@@ -46,10 +46,10 @@ func newMachine(t *rapid.T) *machine {
 	m.model = newModel(m.state)
 	m.model.maxEvents = rapid.SampledFrom([]int{20, 300, 1000, maxEvents}).Draw(t, "max events")
 	m.model.maxSize = rapid.SampledFrom([]int64{5000, maxEventSize}).Draw(t, "max event size")
-	m.model.maxTickKeys = rapid.IntRange(1, 8).Draw(t, "max tick keys")
+	m.model.maxAdvanceKeys = rapid.IntRange(1, 8).Draw(t, "max tick keys")
 	m.model.maxResults = rapid.IntRange(1, 12).Draw(t, "max kept")
 	m.model.maxBytes = rapid.SampledFrom([]int64{100, 400, maxResultBytes}).Draw(t, "max kept bytes")
-	m.model.maxTickResults = rapid.IntRange(1, 6).Draw(t, "max tick kept")
+	m.model.maxAdvanceResults = rapid.IntRange(1, 6).Draw(t, "max tick kept")
 	m.model.maxTombstones = rapid.IntRange(0, 5).Draw(t, "max tombstones")
 	m.setBounds(m.state)
 	return m
@@ -120,7 +120,7 @@ func (m *machine) drawIf(t *rapid.T, key string) (p Precondition) {
 func (m *machine) drawCommand(t *rapid.T) Command {
 	c := Command{Op: rapid.SampledFrom([]Op{
 		OpPut, OpPut, OpPut, OpPut, OpDelete, OpDelete, OpDeleteRange, OpTxn, OpTxn,
-		OpGrant, OpKeepAlive, OpRevoke, OpTick, OpTick, OpRenew, OpRaise, OpHistory, OpCompact, OpLongHistory,
+		OpGrant, OpKeepAlive, OpRevoke, OpAdvanceClock, OpAdvanceClock, OpAdvanceAndRenew, OpBumpRevision, OpHistory, OpCompact, OpLongHistory,
 	}).Draw(t, "op")}
 	switch c.Op {
 	case OpPut:
@@ -152,14 +152,14 @@ func (m *machine) drawCommand(t *rapid.T) Command {
 		c.Bytes = rapid.SampledFrom([]int64{5000, 1 << 40}).Draw(t, "long history")
 	case OpCompact:
 		c.Revision = max(0, m.model.revision+rapid.SampledFrom([]int64{-100, -5, -1, 0, 1}).Draw(t, "compact"))
-	case OpRaise:
+	case OpBumpRevision:
 		c.Revision = max(0, m.model.revision+rapid.SampledFrom([]int64{-1, 0, 1, 1000}).Draw(t, "raise"))
-	case OpTick, OpRenew:
-		c.Tick = m.drawTick(t)
-		if c.Op == OpRenew {
+	case OpAdvanceClock, OpAdvanceAndRenew:
+		c.Advance = m.drawTick(t)
+		if c.Op == OpAdvanceAndRenew {
 			for id := range int64(8) {
 				if rapid.IntRange(0, 3).Draw(t, "renewed") == 0 {
-					c.Tick.Renewed = append(c.Tick.Renewed, id+1)
+					c.Advance.Renewed = append(c.Advance.Renewed, id+1)
 				}
 			}
 		}
@@ -175,9 +175,9 @@ func (m *machine) drawCommand(t *rapid.T) Command {
 	return c
 }
 
-func (m *machine) drawTick(t *rapid.T) Tick {
+func (m *machine) drawTick(t *rapid.T) ClockAdvance {
 	step := rapid.SampledFrom([]int64{-1000, 0, 1, 999, 1000, 5000, 10_000, 60_000, 600_000}).Draw(t, "step")
-	return Tick{
+	return ClockAdvance{
 		Clock: max(0, m.model.clock+step),
 		Wall:  rapid.Int64Range(0, 1000).Draw(t, "wall"),
 		Seen:  uint64(max(0, int64(m.model.applied)-rapid.SampledFrom([]int64{0, 0, 1, 3}).Draw(t, "unseen"))),

@@ -29,8 +29,8 @@ type model struct {
 	kept       map[string]modelResult
 	tombstones []string // keys, oldest first
 
-	maxEvents, maxResults, maxTombstones, maxTickKeys, maxTickResults int
-	maxSize, maxBytes                                                 int64
+	maxEvents, maxResults, maxTombstones, maxAdvanceKeys, maxAdvanceResults int
+	maxSize, maxBytes                                                       int64
 
 	archive  bool  // it has all other events since compacted, because there are too few to drop any
 	archived int64 // the latest revision that would have been dropped without an archive
@@ -63,9 +63,9 @@ func newModel(s *State) *model {
 	return &model{
 		entries: map[string]Entry{}, members: map[uint64]modelMember{},
 		leases: map[int64]modelLease{}, kept: map[string]modelResult{},
-		maxEvents: s.history.maxEvents, maxSize: s.history.maxSize, maxTickKeys: s.leases.maxTickKeys,
+		maxEvents: s.history.maxEvents, maxSize: s.history.maxSize, maxAdvanceKeys: s.leases.maxAdvanceKeys,
 		maxResults: s.idempotency.maxResults, maxTombstones: s.idempotency.maxTombstones,
-		maxTickResults: s.idempotency.maxTickResults, maxBytes: s.idempotency.maxBytes,
+		maxAdvanceResults: s.idempotency.maxAdvanceResults, maxBytes: s.idempotency.maxBytes,
 	}
 }
 
@@ -198,15 +198,15 @@ func (m *model) run(c *Command) Result {
 		r := Result{Revision: m.revision, AlreadyCompacted: m.compacted > 0 && m.compacted >= c.Revision-1}
 		m.compacted = max(m.compacted, min(c.Revision, m.revision)-1)
 		return r
-	case OpTick, OpRenew:
-		return m.tick(&c.Tick)
+	case OpAdvanceClock, OpAdvanceAndRenew:
+		return m.tick(&c.Advance)
 	case OpHistory:
 		m.maxSize, m.archive = c.Bytes, false
 		return Result{Revision: m.revision}
 	case OpLongHistory:
 		m.maxSize, m.archive = min(c.Bytes/8, maxRecent), true
 		return Result{Revision: m.revision}
-	case OpRaise:
+	case OpBumpRevision:
 		if c.Revision > m.revision {
 			m.revision, m.compacted = c.Revision, c.Revision
 		}
@@ -362,7 +362,7 @@ func (m *model) forget() {
 	slices.SortFunc(over, func(a, b string) int {
 		return cmp.Or(cmp.Compare(m.kept[a].deadline, m.kept[b].deadline), cmp.Compare(a, b))
 	})
-	over = over[:min(len(over), m.maxTickResults)]
+	over = over[:min(len(over), m.maxAdvanceResults)]
 	for _, key := range over {
 		delete(m.kept, key)
 		m.tombstones = append(m.tombstones, key)

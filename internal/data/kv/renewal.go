@@ -67,7 +67,7 @@ func (l *lease) renewableInMemory(clock int64) bool {
 }
 
 // KeepAliveInMemory returns the result of an OpKeepAlive if it needs no log entry of its own. The leader must remember
-// the renewal, and write it with its next tick (Tick.Renewed); see epochs for what happens if the leader fails first.
+// the renewal, and write it with its next tick (ClockAdvance.Renewed); see epochs for what happens if the leader fails first.
 // term is the term of the last applied entry. Ticks not yet applied here may advance the clock by ahead plus MaxLag.
 func (s *State) KeepAliveInMemory(c *Command, term uint64, ahead time.Duration) (r Result, ok bool) {
 	if c.Op != OpKeepAlive || c.IdempotencyKey != nil {

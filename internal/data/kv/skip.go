@@ -20,7 +20,7 @@ func SkipTo(revision int64, now time.Time) int64 {
 // They create and delete a key, which must not exist before.
 //
 // The only command that raises the counter of lease IDs is a put that restores a lease. It comes
-// first, because OpRaise then drops its events from the history.
+// first, because OpBumpRevision then drops its events from the history.
 func Skip(to int64, key string) []Command {
 	lease := min(to, MaxRestored)
 	return []Command{
@@ -36,6 +36,6 @@ func Skip(to int64, key string) []Command {
 			},
 		},
 		{Op: OpRevoke, Lease: lease},
-		{Op: OpRaise, Revision: to},
+		{Op: OpBumpRevision, Revision: to},
 	}
 }

@@ -12,7 +12,7 @@ func TestSkip(t *testing.T) {
 	skip := func(revision int64, now time.Time) (next, lease int64) {
 		s := NewStore()
 		put := Command{Op: OpPut, Key: "k", TTL: time.Minute, Wall: 1}
-		s.Apply(1, &Batch{Commands: []Command{put, {Op: OpRaise, Revision: revision}}}, nil)
+		s.Apply(1, &Batch{Commands: []Command{put, {Op: OpBumpRevision, Revision: revision}}}, nil)
 		commands := Skip(SkipTo(revision, now), "temporary")
 		for i := range commands {
 			if err := commands[i].Validate(); err != nil {

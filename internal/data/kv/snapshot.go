@@ -97,21 +97,21 @@ func (e *savedEvent) code(c *coder) {
 	}
 }
 
-// savedArchive describes the archive. The base records of all segments, and then all pages, follow in parts of their own.
+// savedArchive describes the archive. The base records of all blocks, and then all pages, follow in parts of their own.
 type savedArchive struct {
-	maxSize  int64
-	segments []savedSegment
+	maxSize int64
+	blocks  []savedBlock
 }
 
-// savedSegment describes a segment.
-type savedSegment struct {
-	segmentTotals
+// savedBlock describes a block.
+type savedBlock struct {
+	blockTotals
 	bases, pages int // their numbers
 }
 
 func (a *savedArchive) code(c *coder) {
 	number(c, &a.maxSize)
-	list(c, &a.segments, func(s *savedSegment) {
+	list(c, &a.blocks, func(s *savedBlock) {
 		number(c, &s.last)
 		number(c, &s.events)
 		number(c, &s.listBytes)
@@ -258,12 +258,12 @@ func (w *snapshotWriter) writeArchive(s *State) (sum uint64) {
 	a := &s.history.archive
 	saved := savedArchive{maxSize: a.maxSize}
 	for i := range a.len() {
-		s := a.segment(i)
-		saved.segments = append(saved.segments, savedSegment{s.segmentTotals, len(s.bases), len(s.pages) + 1})
+		s := a.block(i)
+		saved.blocks = append(saved.blocks, savedBlock{s.blockTotals, len(s.bases), len(s.pages) + 1})
 	}
 	w.encode(partArchive, saved.code)
 	for i := range a.len() {
-		for _, r := range a.segment(i).bases {
+		for _, r := range a.block(i).bases {
 			base := savedBase{bytes: r.bytes()}
 			if s.isCurrent(r) {
 				base = savedBase{current: true, bytes: []byte(r.key())}
@@ -273,12 +273,12 @@ func (w *snapshotWriter) writeArchive(s *State) (sum uint64) {
 		}
 	}
 	for i := range a.len() {
-		for j := range saved.segments[i].pages {
-			p := a.segment(i).page(j)
+		for j := range saved.blocks[i].pages {
+			p := a.block(i).page(j)
 			w.encode(partPage, p.code)
 			sum += p.hash()
 		}
-		sum += saved.segments[i].hash()
+		sum += saved.blocks[i].hash()
 	}
 	return sum
 }
@@ -408,17 +408,17 @@ func (s *State) readBase(b savedBase) (r record, err error) {
 // restore creates the archive from its parts.
 func (a *archive) restore(saved *savedArchive, bases []record, pages []page) error {
 	a.maxSize = saved.maxSize
-	for _, n := range saved.segments {
+	for _, n := range saved.blocks {
 		if n.bases < 1 || n.bases > len(bases) || n.pages < 1 || n.pages > len(pages) {
-			return fmt.Errorf("segment with %d keys and %d pages: %w", n.bases, n.pages, ErrCorrupt)
+			return fmt.Errorf("block with %d keys and %d pages: %w", n.bases, n.pages, ErrCorrupt)
 		}
-		// The copies free the memory of a segment when it is dropped, even if others remain.
-		a.append(newSegment(n.segmentTotals, slices.Clone(bases[:n.bases]), slices.Clone(pages[:n.pages])))
+		// The copies free the memory of a block when it is dropped, even if others remain.
+		a.append(newBlock(n.blockTotals, slices.Clone(bases[:n.bases]), slices.Clone(pages[:n.pages])))
 		bases = bases[n.bases:]
 		pages = pages[n.pages:]
 	}
 	if len(bases)+len(pages) > 0 {
-		return fmt.Errorf("%d keys and %d pages without a segment: %w", len(bases), len(pages), ErrCorrupt)
+		return fmt.Errorf("%d keys and %d pages without a block: %w", len(bases), len(pages), ErrCorrupt)
 	}
 	return nil
 }

@@ -97,7 +97,7 @@ func fullState(t testing.TB) *State {
 	}
 	const wall = 1_790_000_000_000
 	tick := func(clock int64) Command {
-		return Command{Op: OpTick, Tick: Tick{Clock: clock, Wall: wall + clock, Seen: s.Applied(), Term: uint64(clock)}}
+		return Command{Op: OpAdvanceClock, Advance: ClockAdvance{Clock: clock, Wall: wall + clock, Seen: s.Applied(), Term: uint64(clock)}}
 	}
 	grant := Command{Op: OpGrant, TTL: time.Hour, Wall: wall}
 	leased := func(key string, id int64) Command {
@@ -138,7 +138,7 @@ func fullState(t testing.TB) *State {
 	return s
 }
 
-// archivedState has one small segment.
+// archivedState has one small block.
 func archivedState(t testing.TB) *State {
 	s := NewState()
 	s.history.maxEvents = 1
@@ -147,8 +147,8 @@ func archivedState(t testing.TB) *State {
 	return s
 }
 
-// segmentsState has segments with several pages, in which keys were created, replaced, deleted and created again.
-func segmentsState(t testing.TB) *State {
+// blocksState has blocks with several pages, in which keys were created, replaced, deleted and created again.
+func blocksState(t testing.TB) *State {
 	s := goldenState()
 	s.history.maxEvents, s.history.archive.minEvents = 3, 100_000
 	apply(t, s, Command{Op: OpLongHistory, Bytes: MinLongHistory})
@@ -206,7 +206,7 @@ func TestSnapshotRoundTrip(t *testing.T) {
 
 	states := map[string]*State{
 		"new": NewState(), "emptied": emptied, "golden": goldenState(), "many": many, "large": large,
-		"full": fullState(t), "archived": archivedState(t), "segments": segmentsState(t),
+		"full": fullState(t), "archived": archivedState(t), "blocks": blocksState(t),
 	}
 	headers := map[string][]byte{"none": nil, "short": []byte("h"), "full": bytes.Repeat([]byte("m"), MaxHeaderSize)}
 	for name, s := range states {
@@ -443,7 +443,7 @@ func TestReadSnapshotErrors(t *testing.T) {
 		{"two hashes", forge(head, totals, a, b, event1, event2, hash, hash), ErrCorrupt, true},
 		{"an unknown part", forge(head, totals, a, b, part(partMark+1, 1), hash), ErrUnknownVersion, true},
 		{"an archive without a limit", forge(head, totals, a, b, event1, event2, part(partArchive, 0, 0), hash), ErrCorrupt, false},
-		{"a page without a segment", forge(head, totals, a, b, event1, event2, part(partPage, 1, 0), hash), ErrCorrupt, false},
+		{"a page without a block", forge(head, totals, a, b, event1, event2, part(partPage, 1, 0), hash), ErrCorrupt, false},
 		{"header twice", forge(head, head, totals, a, b, event1, event2, hash), ErrCorrupt, true},
 		{"events before entries", forge(head, totals, event1, event2, a, b, hash), ErrCorrupt, true},
 		{"a missing entry", forge(head, totals, a, event1, event2, hash), ErrCorrupt, false},

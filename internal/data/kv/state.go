@@ -58,10 +58,10 @@ type State struct {
 	usage usages
 
 	// The remaining fields are not replicated.
-	trace      uint64                    // digest of the results since the last checkpoint; see digest.go
-	checked    bool                      // whether there was a checkpoint since this state was created or read
-	lastTick   Tick                      // only Wall and Seen; see LastTick
-	beforeDrop func(h History, to int64) // see BeforeDrop
+	trace       uint64                    // digest of the results since the last checkpoint; see digest.go
+	checked     bool                      // whether there was a checkpoint since this state was created or read
+	lastAdvance ClockAdvance              // only Wall and Seen; see LastAdvance
+	beforeDrop  func(h History, to int64) // see BeforeDrop
 }
 
 // NewStore returns the initial state of a new cluster. It is empty and at revision 1, because many
@@ -82,7 +82,7 @@ func NewState() *State {
 		history: history{
 			maxEvents: maxEvents,
 			maxSize:   maxEventSize,
-			archive:   archive{minEvents: minSegment},
+			archive:   archive{minEvents: minBlock},
 		},
 	}
 }
@@ -185,7 +185,7 @@ func (s *State) execute(c *Command, index uint64) Result {
 		return s.keepAlive(c, index)
 	case OpRevoke:
 		return s.revoke(c.Lease)
-	case OpRaise:
+	case OpBumpRevision:
 		return s.raise(c.Revision)
 	case OpCompact:
 		r := Result{Revision: s.revision, AlreadyCompacted: s.history.compacted > 0 && c.Revision <= s.History().Oldest()}
@@ -207,8 +207,8 @@ func (s *State) execute(c *Command, index uint64) Result {
 	case OpFence:
 		s.tokens.fences++
 		return Result{Revision: s.revision}
-	default: // OpTick or OpRenew, because DecodeBatch validates the command
-		return s.tick(&c.Tick)
+	default: // OpAdvanceClock or OpAdvanceAndRenew, because DecodeBatch validates the command
+		return s.tick(&c.Advance)
 	}
 }
 

@@ -66,7 +66,7 @@ func (t *timers[ID]) remove(id ID, deadline int64, index uint64) {
 
 // nextWaiting returns the first item that waits for a tick and that the proposer of this tick had
 // applied.
-func (t *timers[ID]) nextWaiting(tick *Tick) (id ID, ok bool) {
+func (t *timers[ID]) nextWaiting(tick *ClockAdvance) (id ID, ok bool) {
 	first, ok := t.waiting.Min()
 	return first.id, ok && uint64(first.at) <= tick.Seen
 }

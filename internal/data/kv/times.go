@@ -47,7 +47,7 @@ func (t *timeline) add(m mark) {
 // describe revisions before the oldest one that can be read.
 func (s *State) recordTime(c *Command, before int64) {
 	t := &s.timeline
-	second := max(c.Wall, c.Tick.Wall) / 1000
+	second := max(c.Wall, c.Advance.Wall) / 1000
 	if s.revision > before && second > 0 && t.needsMark(second) {
 		t.add(mark{revision: before + 1, second: second})
 	}

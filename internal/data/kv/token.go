@@ -25,9 +25,9 @@ type Token struct {
 	Hash   [32]byte // SHA-256 of the secret
 	Rights Rights
 	TTL    time.Duration // counts from its creation; zero means that it does not expire
-	// Holder identifies this token, but not a later one with the same name. It is the name with the
+	// Principal identifies this token, but not a later one with the same name. It is the name with the
 	// index of the log entry that created the token, and the value for Command.By.
-	Holder string
+	Principal string
 
 	// Previous is the hash of the previous secret, which remains valid until the state's clock
 	// reaches PreviousUntil, in milliseconds. Both are 0 if there is no overlap. The clock may be
@@ -175,7 +175,7 @@ func (s *State) Allowed(c *Command) bool {
 		return s.mayUseLease(r, c.By, c.Lease) && (c.TTL == 0 || s.mayEndLease(r, c.Lease))
 	case OpRevoke:
 		return s.mayUseLease(r, c.By, c.Lease) && s.mayEndLease(r, c.Lease)
-	case OpRaise, OpCompact:
+	case OpBumpRevision, OpCompact:
 		return r.Allows(Span{}, true)
 	case OpCreateToken, OpRestoreTokens:
 		// A token that expires must not create tokens, because those could outlive it. Neither must a token with limits:
@@ -206,9 +206,9 @@ func (s *State) mayManage(t *Token, name string) bool {
 	return t.Rights.Tokens && t.Rights.Includes(&old.Rights)
 }
 
-// holderOf returns the Token.Holder for a token that the log entry with this index creates. A holder has no
+// principalOf returns the Token.Principal for a token that the log entry with this index creates. A principal has no
 // spaces (see idempotencyTable.key), and a name has no NUL.
-func holderOf(name string, index uint64) string {
+func principalOf(name string, index uint64) string {
 	return strings.ReplaceAll(name, " ", "\x00") + "@" + strconv.FormatUint(index, 10)
 }
 
@@ -217,7 +217,7 @@ func holderOf(name string, index uint64) string {
 func (s *State) sender(c *Command) (Token, bool) {
 	name := c.By[:max(strings.LastIndexByte(c.By, '@'), 0)]
 	t, ok := s.Token(strings.ReplaceAll(name, "\x00", " "))
-	return t, ok && t.Holder == c.By && c.Proof.matches(&t)
+	return t, ok && t.Principal == c.By && c.Credentials.matches(&t)
 }
 
 // HideLeases returns a copy of the command in which the leases that its sender may not use are replaced by missing, the
@@ -359,7 +359,7 @@ func (t *Token) code(c *coder) {
 	c.bool(&t.Rights.Cluster)
 	c.bool(&t.Rights.Tokens)
 	c.duration(&t.TTL)
-	c.string(&t.Holder)
+	c.string(&t.Principal)
 }
 
 // tokens are all tokens of a state.
@@ -465,7 +465,7 @@ func (s *State) addToken(t Token, index uint64) Refusal {
 	if s.tokens.byName.Len() >= MaxTokens {
 		return RefusedTooManyTokens
 	}
-	t.Holder = holderOf(t.Name, index)
+	t.Principal = principalOf(t.Name, index)
 	s.tokens.set(token{Token: t, index: index})
 	return NotRefused
 }
@@ -544,7 +544,7 @@ func (s *State) deleteToken(c *Command) Result {
 }
 
 // start sets the deadlines of tokens whose new secret the tick's proposer had applied.
-func (t *tokens) start(tick *Tick, clock int64) {
+func (t *tokens) start(tick *ClockAdvance, clock int64) {
 	for {
 		name, ok := t.due.nextWaiting(tick)
 		if !ok {
@@ -714,7 +714,7 @@ func (s *State) SaveTokens(r *Rights, now int64, add func(name string, data []by
 		saved := SavedToken{
 			Token:    t.Token,
 			Expires:  wall(deadline),
-			Leases:   leases[t.Holder],
+			Leases:   leases[t.Principal],
 			Disabled: !s.tokens.required,
 		}
 		saved.PreviousUntil = wall(t.PreviousUntil)
@@ -768,7 +768,7 @@ func (s *State) restoreToken(saved *SavedToken, c *Command, index uint64) {
 
 	// Negative times start to run at the next tick.
 	k := token{Token: saved.Token, deadline: -left, index: index}
-	k.Holder = holderOf(saved.Name, index)
+	k.Principal = principalOf(saved.Name, index)
 	k.PreviousUntil = -overlap
 	if overlap == 0 || k.Previous == [32]byte{} {
 		k.dropPrevious()
@@ -780,7 +780,7 @@ func (s *State) restoreToken(saved *SavedToken, c *Command, index uint64) {
 
 	for _, id := range saved.Leases {
 		if l, ok := s.leases.byID.Get(id); ok && l.by == c.By {
-			l.by = k.Holder
+			l.by = k.Principal
 			s.leases.set(l)
 		}
 	}

@@ -18,7 +18,7 @@ func createToken(name string, ttl time.Duration, r Rights) Command {
 // by returns c as sent by the holder of a token.
 func by(s *State, name string, c Command) Command {
 	t, _ := s.Token(name)
-	c.By = cmp.Or(t.Holder, name+"@0")
+	c.By = cmp.Or(t.Principal, name+"@0")
 	return c
 }
 
@@ -105,7 +105,7 @@ func TestTokenIsBoundToItsPrefix(t *testing.T) {
 		{"revoke its own lease, which has a key outside of its prefixes", Command{Op: OpRevoke, Lease: 3}, false},
 		{"renew this lease", Command{Op: OpKeepAlive, Lease: 3}, true},
 		{"renew this lease with a shorter TTL", Command{Op: OpKeepAlive, Lease: 3, TTL: time.Second}, false},
-		{"raise the revision", Command{Op: OpRaise, Revision: 1}, false},
+		{"raise the revision", Command{Op: OpBumpRevision, Revision: 1}, false},
 		{"compact the history", Command{Op: OpCompact, Revision: 2}, false},
 		{"limit the history", Command{Op: OpHistory, Bytes: 1}, false},
 		{"create a token", createToken("mine", 0, Rights{}), false},
@@ -238,7 +238,7 @@ func TestResultsBelongToTheirToken(t *testing.T) {
 func (m *machine) revocation(t *rapid.T) {
 	type credentials struct {
 		by    string
-		proof Proof
+		proof CheckedCredentials
 		until int64 // by the state's clock
 	}
 	s, sent := m.state.Clone(), []credentials{{until: math.MaxInt64}}
@@ -262,13 +262,13 @@ func (m *machine) revocation(t *rapid.T) {
 		case event == 1:
 			run(Command{Op: OpUpdateToken, Key: "app", Update: &Update{Hash: hash, Overlap: time.Duration(overlap) * time.Millisecond}})
 			revoke(0, func(c credentials) bool { return c.proof.Secret != 0 && c.proof.Secret != SecretID(old.Hash) })
-			run(Command{Op: OpTick, Tick: Tick{Clock: s.clock, Seen: s.applied}}) // starts the overlap
+			run(Command{Op: OpAdvanceClock, Advance: ClockAdvance{Clock: s.clock, Seen: s.applied}}) // starts the overlap
 			revoke(s.clock+overlap, func(c credentials) bool { return c.proof.Secret != 0 })
 		case event == 2:
 			run(Command{Op: OpFence})
 			revoke(0, func(c credentials) bool { return c.proof.NextFence != 0 })
 		case event == 3:
-			run(Command{Op: OpTick, Tick: Tick{Clock: s.clock + 1000}})
+			run(Command{Op: OpAdvanceClock, Advance: ClockAdvance{Clock: s.clock + 1000}})
 		case event == 4:
 			var file bytes.Buffer
 			err := WriteSnapshot(&file, nil, s)
@@ -280,15 +280,15 @@ func (m *machine) revocation(t *rapid.T) {
 			}
 		}
 		if now, ok := s.Token("app"); ok { // a secret, a certificate, and the root token
-			fence := Proof{NextFence: s.NextFence()}
-			sent = append(sent, credentials{now.Holder, Proof{Secret: SecretID(now.Hash)}, math.MaxInt64},
-				credentials{now.Holder, fence, math.MaxInt64}, credentials{"", fence, math.MaxInt64})
+			fence := CheckedCredentials{NextFence: s.NextFence()}
+			sent = append(sent, credentials{now.Principal, CheckedCredentials{Secret: SecretID(now.Hash)}, math.MaxInt64},
+				credentials{now.Principal, fence, math.MaxInt64}, credentials{"", fence, math.MaxInt64})
 		}
 		c, with, before := m.drawCommand(t), rapid.SampledFrom(sent).Draw(t, "credentials"), s.Hash()
-		if c.Op == OpTick || c.Op == OpRenew || c.Op == OpHistory || c.Op == OpLongHistory {
+		if c.Op == OpAdvanceClock || c.Op == OpAdvanceAndRenew || c.Op == OpHistory || c.Op == OpLongHistory {
 			continue // clients do not send these
 		}
-		c.By, c.Proof = with.by, with.proof
+		c.By, c.Credentials = with.by, with.proof
 		r := run(c)
 		refused := r.Refused == RefusedForbidden || r.Refused == RefusedFenced
 		if refused != (s.clock >= with.until) || refused && s.Hash() != before {

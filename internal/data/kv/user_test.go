@@ -142,7 +142,7 @@ func TestBackupContainsUsers(t *testing.T) {
 		apply(t, restored, restore)
 		got, want := restored.Tokens(), s.Tokens()
 		for i := range got {
-			got[i].Holder = want[i].Holder
+			got[i].Principal = want[i].Principal
 		}
 		if !reflect.DeepEqual(got, want) || restored.NeedsToken() != (op == AuthEnable) {
 			t.Errorf("requires tokens: %v; restored %+v, want %+v", restored.NeedsToken(), got, want)

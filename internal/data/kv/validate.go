@@ -67,14 +67,14 @@ func (c *Command) Validate() error {
 		return checkLease(c.Lease)
 	case OpRevoke:
 		return checkLease(c.Lease)
-	case OpTick, OpRenew:
-		return c.Tick.validate()
+	case OpAdvanceClock, OpAdvanceAndRenew:
+		return c.Advance.validate()
 	case OpChecksum:
 		if c.Checksum == nil {
 			return errors.New("the checksum is missing")
 		}
 		return nil
-	case OpRaise, OpCompact:
+	case OpBumpRevision, OpCompact:
 		if c.Revision < 0 || c.Revision > maxMillis {
 			return fmt.Errorf("invalid revision %d", c.Revision)
 		}
@@ -109,7 +109,7 @@ func (c *Command) Validate() error {
 	return fmt.Errorf("unknown op %d", c.Op)
 }
 
-func (t *Tick) validate() error {
+func (t *ClockAdvance) validate() error {
 	switch {
 	case t.Clock < 0 || t.Clock > maxMillis:
 		return fmt.Errorf("invalid clock %d", t.Clock)

@@ -58,7 +58,7 @@ func (v *View) Get(key string) (Entry, bool) {
 func (v *View) prepare() { _ = v.Prepare(func() error { return nil }) }
 
 // Prepare computes the entries at an older revision: it copies the current ones, undoes the later events that are not in
-// the archive, and restores each key that has changed in a later segment of the archive. All reads call it if necessary.
+// the archive, and restores each key that has changed in a later block of the archive. All reads call it if necessary.
 // It counts as a write to the State. It calls stop regularly; if stop returns an error, Prepare returns it, and the View
 // remains unprepared.
 func (v *View) Prepare(stop func() error) error {
@@ -90,7 +90,7 @@ func (v *View) Prepare(stop func() error) error {
 	}
 
 	for i := history.archive.len() - 1; i >= history.archive.find(v.revision+1); i-- {
-		s := history.archive.segment(i)
+		s := history.archive.block(i)
 		for number, at := range s.latest(v.revision) {
 			r := s.recordAfter(number, at)
 			if r != s.bases[number] {
@@ -108,8 +108,8 @@ func (v *View) Prepare(stop func() error) error {
 }
 
 // Rebuilt returns an upper bound on the memory that n entries of a prepared view do not share with the state. Only the
-// segment that contains the view's revision is unpacked, with one version of each key, so the result never exceeds the
-// size of a segment by much.
+// block that contains the view's revision is unpacked, with one version of each key, so the result never exceeds the
+// size of a block by much.
 func (v *View) Rebuilt(n int) int64 { return int64(min(v.rebuilt.total, n*v.rebuilt.largest)) }
 
 // Detach returns a copy of a prepared view for Reuse. It does not keep the State in memory, and cannot be read itself.

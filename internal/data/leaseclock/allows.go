@@ -6,7 +6,7 @@ import "pontoon/internal/data/kv"
 // it was proposed. All members decide this in the same way.
 func Allows(b *kv.Batch, term uint64) bool {
 	for i := range b.Commands {
-		if c := &b.Commands[i]; (c.Op == kv.OpTick || c.Op == kv.OpRenew) && c.Tick.Term != term {
+		if c := &b.Commands[i]; (c.Op == kv.OpAdvanceClock || c.Op == kv.OpAdvanceAndRenew) && c.Advance.Term != term {
 			return false
 		}
 	}

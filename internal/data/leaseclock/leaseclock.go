@@ -24,7 +24,7 @@
 //     leader could be ahead.
 //
 // A lease starts to run at the first tick that was proposed some time after the leader had applied its grant
-// (kv.Tick.Seen). So it never expires early, counted from when the client sent the request. Nor does it expire early
+// (kv.ClockAdvance.Seen). So it never expires early, counted from when the client sent the request. Nor does it expire early
 // counted from the response, if a follower's response took no longer than that time.
 //
 // The leader also collects renewals of leases in memory, and writes them with the next tick. Members respond to their
@@ -45,15 +45,15 @@ import (
 	"pontoon/internal/data/kv"
 )
 
-// Times in units of Ticker.Interval.
+// Times in units of Advancer.Interval.
 const (
 	tickEvery = 5 // unless ticks are rare
 	maxAhead  = 7 // longer than tickEvery, because ticks may be late
 	graceTime = 10
 )
 
-// Reading is the part of the replicated state that a Ticker needs. The goroutine that applies the log publishes it.
-type Reading struct {
+// ClockState is the part of the replicated state that a Advancer needs. The goroutine that applies the log publishes it.
+type ClockState struct {
 	Term      uint64    // of the last applied entry
 	Applied   uint64    // index of the last applied entry
 	Clock     int64     // in milliseconds
@@ -63,15 +63,15 @@ type Reading struct {
 	Inherited bool      // there were leases when Term began
 	Next      int64     // the earliest deadline, on the same clock, or 0 if there is none
 
-	Wall       int64 // kv.Tick.Wall of the last applied tick
+	Wall       int64 // kv.ClockAdvance.Wall of the last applied tick
 	Unfinished bool  // that tick left some leases waiting to start
 }
 
 // Now returns the approximate time of the clock, in milliseconds, to show how much of a TTL remains.
-func (r *Reading) Now(now time.Time) int64 { return r.Clock + now.Sub(r.At).Milliseconds() }
+func (r *ClockState) Now(now time.Time) int64 { return r.Clock + now.Sub(r.At).Milliseconds() }
 
 // Overdue reports whether the last tick has left work for the next one.
-func (r *Reading) Overdue() bool {
+func (r *ClockState) Overdue() bool {
 	expiryDue := r.Next != 0 && r.Next <= r.Clock
 	return r.Unfinished || expiryDue
 }
@@ -79,9 +79,9 @@ func (r *Reading) Overdue() bool {
 // MaxAhead returns how far unapplied ticks can advance the clock, in addition to kv.MaxLag.
 func MaxAhead(interval time.Duration) time.Duration { return maxAhead * interval }
 
-// Ticker decides when the leader proposes a tick, and computes its time. Only the raft loop may use it.
-type Ticker struct {
-	Interval time.Duration // between raft's ticks; call Note and Tick at each of them
+// Advancer decides when the leader proposes a tick, and computes its time. Only the raft loop may use it.
+type Advancer struct {
+	Interval time.Duration // between raft's ticks; call Note and NextAdvance at each of them
 
 	// The last tick that this member has proposed. After an election, since is in the future: the clock stands still
 	// until then.
@@ -90,19 +90,19 @@ type Ticker struct {
 	since time.Time
 	wall  int64 // zero if raft dropped that tick, or if term has had no tick yet
 
-	elected time.Time // first call of Tick in term
-	called  time.Time // last call of Tick
+	elected time.Time // first call of NextAdvance in term
+	called  time.Time // last call of NextAdvance
 
 	eagerUntil time.Time          // until this time, a tick is due every Interval
 	renewed    map[int64]struct{} // leases to renew with the next tick
 
-	seen    [2]uint64 // Reading.Applied at the last two calls of Note that counted, oldest first
+	seen    [2]uint64 // ClockState.Applied at the last two calls of Note that counted, oldest first
 	notedAt time.Time // last call of Note that counted
 }
 
 // Note records the index that is applied now. The next tick uses the one that was recorded about one Interval earlier
-// (kv.Tick.Seen): by then, followers have normally applied it too, and responded to their clients.
-func (t *Ticker) Note(r *Reading, now time.Time) {
+// (kv.ClockAdvance.Seen): by then, followers have normally applied it too, and responded to their clients.
+func (t *Advancer) Note(r *ClockState, now time.Time) {
 	// Raft's ticks may come early, so a little less than Interval is enough. After a delay, two ticks may come in
 	// quick succession; the second one does not count.
 	if now.Sub(t.notedAt) >= t.Interval*3/4 {
@@ -116,7 +116,7 @@ func (t *Ticker) Note(r *Reading, now time.Time) {
 const NoLease = -1
 
 // Renew renews leases with the next tick. Only the leader may call it.
-func (t *Ticker) Renew(leases ...int64) {
+func (t *Advancer) Renew(leases ...int64) {
 	if t.renewed == nil {
 		t.renewed = map[int64]struct{}{}
 	}
@@ -126,19 +126,19 @@ func (t *Ticker) Renew(leases ...int64) {
 }
 
 // Dropped records that raft has dropped the last tick. The next tick takes over its renewals and does not wait for it.
-func (t *Ticker) Dropped(tick kv.Tick) {
+func (t *Advancer) Dropped(tick kv.ClockAdvance) {
 	t.Renew(tick.Renewed...)
 	t.wall = 0
 }
 
-// Ticked reports whether this member has proposed a tick in the given term.
-func (t *Ticker) Ticked(term uint64) bool { return t.term == term && t.wall != 0 }
+// HasAdvanced reports whether this member has proposed a tick in the given term.
+func (t *Advancer) HasAdvanced(term uint64) bool { return t.term == term && t.wall != 0 }
 
 // Forget drops all renewals, because the term in which this member led has ended.
-func (t *Ticker) Forget() { t.renewed = nil }
+func (t *Advancer) Forget() { t.renewed = nil }
 
-// Tick returns the tick that the leader of term must propose now, if one is due. If raft drops it, call Dropped.
-func (t *Ticker) Tick(r *Reading, term uint64, now time.Time) (tick kv.Tick, due bool) {
+// NextAdvance returns the tick that the leader of term must propose now, if one is due. If raft drops it, call Dropped.
+func (t *Advancer) NextAdvance(r *ClockState, term uint64, now time.Time) (tick kv.ClockAdvance, due bool) {
 	if r.Term != term {
 		return tick, false
 	}
@@ -179,20 +179,20 @@ func (t *Ticker) Tick(r *Reading, term uint64, now time.Time) (tick kv.Tick, due
 		t.since = now
 	}
 	delete(t.renewed, NoLease)
-	tick = kv.Tick{Clock: clock, Wall: t.wall, Seen: t.seen[0], Term: term, Renewed: slices.Sorted(maps.Keys(t.renewed))}
+	tick = kv.ClockAdvance{Clock: clock, Wall: t.wall, Seen: t.seen[0], Term: term, Renewed: slices.Sorted(maps.Keys(t.renewed))}
 	t.renewed = nil
 	return tick, true
 }
 
 // pace returns the longest pause between two ticks, and how far the next one may be ahead of the applied clock.
-func (t *Ticker) pace(r *Reading, now time.Time) (every, ahead time.Duration) {
+func (t *Advancer) pace(r *ClockState, now time.Time) (every, ahead time.Duration) {
 	every = tickEvery * t.Interval
 	ahead = MaxAhead(t.Interval)
 	suspended := max(0, now.Sub(t.called)-ahead)
 	t.called = now
 
 	lag := time.Duration(kv.MaxLag(r.Next-r.Clock)) * time.Millisecond
-	// A tick that is not applied yet could start a short lease, which Reading does not show.
+	// A tick that is not applied yet could start a short lease, which ClockState does not show.
 	if lag == 0 || t.wall == 0 || t.wall != r.Wall || t.clock != r.Clock {
 		return every, ahead
 	}

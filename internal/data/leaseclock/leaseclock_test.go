@@ -12,15 +12,15 @@ const ms = time.Millisecond
 
 // store is a replicated clock, with a lease that never ends.
 type store struct {
-	Ticker
-	Reading
+	Advancer
+	ClockState
 	now     time.Time
-	pending []kv.Tick // proposed, but not committed yet
+	pending []kv.ClockAdvance // proposed, but not committed yet
 }
 
 func newStore() *store {
 	return &store{
-		Ticker: Ticker{Interval: 100 * ms}, Reading: Reading{Term: 7, Clock: 5000, Active: true, Next: 1 << 40},
+		Advancer: Advancer{Interval: 100 * ms}, ClockState: ClockState{Term: 7, Clock: 5000, Active: true, Next: 1 << 40},
 		now: time.Unix(1000, 0),
 	}
 }
@@ -29,7 +29,7 @@ func newStore() *store {
 func (s *store) run(d, latency time.Duration) {
 	for end := s.now.Add(d); s.now.Before(end); s.now = s.now.Add(s.Interval) {
 		s.commit(s.now.Add(-latency))
-		if tick, due := s.Tick(&s.Reading, s.Term, s.now); due {
+		if tick, due := s.NextAdvance(&s.ClockState, s.Term, s.now); due {
 			s.pending = append(s.pending, tick)
 		}
 	}
@@ -47,7 +47,7 @@ func (s *store) elect() {
 	s.commit(s.now)
 	s.Term++
 	s.Inherited = true
-	s.Ticker = Ticker{Interval: s.Interval}
+	s.Advancer = Advancer{Interval: s.Interval}
 }
 
 // A lease that is created right after an election ends on time, if there were none before.
@@ -118,23 +118,23 @@ func TestSlowCommits(t *testing.T) {
 func TestWhenTicksAreDue(t *testing.T) {
 	now := time.Now()
 	for name, x := range map[string]struct {
-		reading Reading
+		reading ClockState
 		since   time.Duration // since the last tick
 		want    bool
 	}{
-		"nothing can expire":               {Reading{Term: 7, Clock: 50, Next: 1}, time.Hour, false},
-		"no entry of this term applied":    {Reading{Term: 6, Active: true, Clock: 50, Next: 1}, time.Hour, false},
-		"overdue":                          {Reading{Term: 7, Active: true, Clock: 50, Next: 1}, 0, true},
-		"overdue after an election":        {Reading{Term: 7, Active: true, Clock: 50, Next: 1}, -time.Second, true},
-		"deadline passed":                  {Reading{Term: 7, Active: true, Clock: 50, Next: 51}, 100 * ms, true},
-		"deadline passed, last tick new":   {Reading{Term: 7, Active: true, Clock: 50, Next: 51}, 90 * ms, false},
-		"lease not started":                {Reading{Term: 7, Active: true, Clock: 50, Unstarted: true}, 200 * ms, true},
-		"lease not started, last tick new": {Reading{Term: 7, Active: true, Clock: 50, Unstarted: true}, 190 * ms, false},
-		"no deadline near":                 {Reading{Term: 7, Active: true, Clock: 50, Next: 1 << 40}, 490 * ms, false},
-		"no deadline near, last tick old":  {Reading{Term: 7, Active: true, Clock: 50, Next: 1 << 40}, 500 * ms, true},
+		"nothing can expire":               {ClockState{Term: 7, Clock: 50, Next: 1}, time.Hour, false},
+		"no entry of this term applied":    {ClockState{Term: 6, Active: true, Clock: 50, Next: 1}, time.Hour, false},
+		"overdue":                          {ClockState{Term: 7, Active: true, Clock: 50, Next: 1}, 0, true},
+		"overdue after an election":        {ClockState{Term: 7, Active: true, Clock: 50, Next: 1}, -time.Second, true},
+		"deadline passed":                  {ClockState{Term: 7, Active: true, Clock: 50, Next: 51}, 100 * ms, true},
+		"deadline passed, last tick new":   {ClockState{Term: 7, Active: true, Clock: 50, Next: 51}, 90 * ms, false},
+		"lease not started":                {ClockState{Term: 7, Active: true, Clock: 50, Unstarted: true}, 200 * ms, true},
+		"lease not started, last tick new": {ClockState{Term: 7, Active: true, Clock: 50, Unstarted: true}, 190 * ms, false},
+		"no deadline near":                 {ClockState{Term: 7, Active: true, Clock: 50, Next: 1 << 40}, 490 * ms, false},
+		"no deadline near, last tick old":  {ClockState{Term: 7, Active: true, Clock: 50, Next: 1 << 40}, 500 * ms, true},
 	} {
-		ticker := Ticker{Interval: 100 * ms, term: 7, clock: 50, since: now.Add(-x.since)}
-		if _, due := ticker.Tick(&x.reading, 7, now); due != x.want {
+		ticker := Advancer{Interval: 100 * ms, term: 7, clock: 50, since: now.Add(-x.since)}
+		if _, due := ticker.NextAdvance(&x.reading, 7, now); due != x.want {
 			t.Errorf("%s: due: %v, want %v", name, due, x.want)
 		}
 	}
@@ -173,7 +173,7 @@ func TestRareTicks(t *testing.T) {
 // After a delay, the raft loop calls Note twice in quick succession. Followers must still get the full time.
 func TestSeenLagsBehind(t *testing.T) {
 	now := time.Unix(1000, 0)
-	ticker := Ticker{Interval: 100 * ms}
+	ticker := Advancer{Interval: 100 * ms}
 	applied := uint64(10)
 	for _, x := range []struct {
 		after time.Duration
@@ -181,7 +181,7 @@ func TestSeenLagsBehind(t *testing.T) {
 	}{{100 * ms, 0}, {100 * ms, 11}, {0, 11}, {12 * ms, 11}, {88 * ms, 12}, {90 * ms, 15}} {
 		now = now.Add(x.after)
 		applied++
-		if ticker.Note(&Reading{Applied: applied}, now); ticker.seen[0] != x.want {
+		if ticker.Note(&ClockState{Applied: applied}, now); ticker.seen[0] != x.want {
 			t.Errorf("%v later, with %d applied: seen is %d, want %d", x.after, applied, ticker.seen[0], x.want)
 		}
 	}
@@ -199,10 +199,10 @@ func TestRenewals(t *testing.T) {
 
 // While work remains, a tick is due when the last one is applied. Other commits must not add ticks to the queue.
 func TestOneOverdueTickAtATime(t *testing.T) {
-	for _, r := range []Reading{{Next: 1}, {Unstarted: true, Unfinished: true}} {
+	for _, r := range []ClockState{{Next: 1}, {Unstarted: true, Unfinished: true}} {
 		r.Term, r.Active, r.Clock = 7, true, 50
-		ticker, now := Ticker{Interval: 100 * ms}, time.Unix(1000, 0)
-		var last kv.Tick
+		ticker, now := Advancer{Interval: 100 * ms}, time.Unix(1000, 0)
+		var last kv.ClockAdvance
 		for i, x := range []struct {
 			after        time.Duration
 			applied, due bool
@@ -213,7 +213,7 @@ func TestOneOverdueTickAtATime(t *testing.T) {
 			if now = now.Add(x.after); x.applied {
 				r.Wall = last.Wall
 			}
-			tick, due := ticker.Tick(&r, 7, now)
+			tick, due := ticker.NextAdvance(&r, 7, now)
 			if due != x.due {
 				t.Errorf("%+v, step %d: due: %v", r, i, due)
 			}

@@ -18,11 +18,11 @@ type owner struct {
 	clock     int64         // the state's clock at its response
 }
 
-// cluster is a real state and a real Ticker, with a log whose uncommitted end is lost with the leader.
+// cluster is a real state and a real Advancer, with a log whose uncommitted end is lost with the leader.
 type cluster struct {
 	t       *testing.T
 	state   *kv.State
-	ticker  Ticker
+	ticker  Advancer
 	term    uint64
 	now     time.Time
 	served  time.Duration // the time with a leader, except the first second of each
@@ -52,12 +52,12 @@ func (c *cluster) renew(id int64, o *owner) bool {
 }
 
 func (c *cluster) proposeTick() {
-	r := Reading{Term: c.term, Applied: c.state.Applied(), Clock: c.state.Clock(), Active: true, Inherited: true}
+	r := ClockState{Term: c.term, Applied: c.state.Applied(), Clock: c.state.Clock(), Active: true, Inherited: true}
 	r.Unstarted, r.Next = c.state.Pending()
-	r.Wall, r.Unfinished = c.state.LastTick()
+	r.Wall, r.Unfinished = c.state.LastAdvance()
 	c.ticker.Note(&r, c.now)
-	if tick, due := c.ticker.Tick(&r, c.term, c.now); due {
-		c.pending = append(c.pending, func() { c.apply(kv.Command{Op: kv.OpRenew, Tick: tick}) })
+	if tick, due := c.ticker.NextAdvance(&r, c.term, c.now); due {
+		c.pending = append(c.pending, func() { c.apply(kv.Command{Op: kv.OpAdvanceAndRenew, Advance: tick}) })
 	}
 }
 
@@ -90,7 +90,7 @@ func TestLeasesAgainstModel(t *testing.T) {
 		t.Log("seed", seed)
 		slow := 1 + int(seed%2)*19 // with longer TTLs and terms, ticks are often rare
 		for range 40 {
-			c.term, c.ticker, c.pending = c.term+1, Ticker{Interval: 100 * ms}, nil
+			c.term, c.ticker, c.pending = c.term+1, Advancer{Interval: 100 * ms}, nil
 			c.now = c.now.Add(time.Duration(random.IntN(5000)) * ms)
 			for beat := range 5 + random.IntN(slow*20<<random.IntN(3)) {
 				if c.now = c.now.Add(100 * ms); beat > 10 {

@@ -19,10 +19,10 @@ func summarize(st *kv.State) Summary {
 // state. This wait has no deadline, so requests should first wait until the snapshot is applied. Callers that must not
 // wait at all use Peek or Summary. If load fails, the lock is never released, and the member has to stop.
 func (r *Replica) Replace(load func() (*kv.State, error)) error {
-	outline := r.Clone()
-	summary := summarize(outline)
-	outline.DropData()
-	r.setOutline(outline, summary)
+	metadata := r.Clone()
+	summary := summarize(metadata)
+	metadata.DropData()
+	r.setMetadata(metadata, summary)
 	r.Lock()
 	r.State = nil
 	r.past.clear()
@@ -31,25 +31,25 @@ func (r *Replica) Replace(load func() (*kv.State, error)) error {
 		return err
 	}
 	r.State = state
-	r.setOutline(nil, Summary{}) // before unlocking, so that old tokens cannot be used to read the new data
+	r.setMetadata(nil, Summary{}) // before unlocking, so that old tokens cannot be used to read the new data
 	r.Unlock()
 	return nil
 }
 
-func (r *Replica) setOutline(state *kv.State, summary Summary) {
-	r.outline.Lock()
-	defer r.outline.Unlock()
-	r.outline.state = state
-	r.outline.summary = summary
+func (r *Replica) setMetadata(state *kv.State, summary Summary) {
+	r.metadata.Lock()
+	defer r.metadata.Unlock()
+	r.metadata.state = state
+	r.metadata.summary = summary
 }
 
 // Peek calls f with a state. f may use only its tokens and replay windows. Peek does not wait for Replace: until the
 // new state is complete, f sees the old tokens and windows, as it would on any lagging member.
 func (r *Replica) Peek(f func(*kv.State)) {
-	r.outline.RLock()
-	defer r.outline.RUnlock()
-	if r.outline.state != nil {
-		f(r.outline.state)
+	r.metadata.RLock()
+	defer r.metadata.RUnlock()
+	if r.metadata.state != nil {
+		f(r.metadata.state)
 		return
 	}
 	r.RLock()
@@ -60,8 +60,8 @@ func (r *Replica) Peek(f func(*kv.State)) {
 // Summary returns the statistics of the state. During Replace, it returns those of the old state.
 func (r *Replica) Summary() (s Summary) {
 	r.Peek(func(st *kv.State) {
-		if st == r.outline.state {
-			s = r.outline.summary
+		if st == r.metadata.state {
+			s = r.metadata.summary
 		} else {
 			s = summarize(st)
 		}

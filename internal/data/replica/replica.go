@@ -25,14 +25,14 @@ type Replica struct {
 	sync.RWMutex
 	State *kv.State
 
-	TickAhead time.Duration // by how much ticks that are not applied yet can advance the clock of leases
-	Term      atomic.Uint64 // of the last applied entry; set before linearizable reads can see that entry
+	MaxClockAhead time.Duration // by how much ticks that are not applied yet can advance the clock of leases
+	Term          atomic.Uint64 // of the last applied entry; set before linearizable reads can see that entry
 
 	PastReads chan struct{}   // semaphore for reads of older revisions, which undo changes; its capacity is the limit
 	Stopped   <-chan struct{} // closed when the member stops; ends all waits
 
-	past    pastViews
-	outline struct { // what remains of the old state during Replace; lock it before the Replica
+	past     pastViews
+	metadata struct { // what remains of the old state during Replace; lock it before the Replica
 		sync.RWMutex
 		state   *kv.State // nil at other times
 		summary Summary
@@ -47,7 +47,7 @@ func (r *Replica) KeepAliveInMemory(c *kv.Command) (kv.Result, bool) {
 	}
 	r.RLock()
 	defer r.RUnlock()
-	return r.State.KeepAliveInMemory(c, r.Term.Load(), r.TickAhead)
+	return r.State.KeepAliveInMemory(c, r.Term.Load(), r.MaxClockAhead)
 }
 
 // Get returns the entry of key at revision, or the current one if revision is 0, and the revision that was read.

@@ -166,7 +166,7 @@ func TestKeepAliveInMemory(t *testing.T) {
 	r := &Replica{State: kv.NewState()}
 	r.Term.Store(3)
 	for i, c := range []kv.Command{
-		{Op: kv.OpGrant, TTL: time.Minute}, {Op: kv.OpTick, Tick: kv.Tick{Clock: 1, Seen: 1, Term: 3}},
+		{Op: kv.OpGrant, TTL: time.Minute}, {Op: kv.OpAdvanceClock, Advance: kv.ClockAdvance{Clock: 1, Seen: 1, Term: 3}},
 		{Op: kv.OpKeepAlive, Lease: 1},
 	} {
 		r.State.Apply(uint64(i+1), &kv.Batch{Commands: []kv.Command{c}}, nil)
@@ -175,7 +175,7 @@ func TestKeepAliveInMemory(t *testing.T) {
 		ahead time.Duration
 		want  bool
 	}{{time.Second, true}, {time.Minute, false}} {
-		r.TickAhead = row.ahead
+		r.MaxClockAhead = row.ahead
 		if _, got := r.KeepAliveInMemory(&kv.Command{Op: kv.OpKeepAlive, Lease: 1}); got != row.want {
 			t.Errorf("%+v: got %v", row, got)
 		}

@@ -26,7 +26,7 @@ func (r *Replica) NeedsToken() (needs bool) {
 	return needs
 }
 
-// NextFence returns the number of the next fence (see kv.Proof).
+// NextFence returns the number of the next fence (see kv.CheckedCredentials).
 func (r *Replica) NextFence() (n uint64) {
 	r.Peek(func(st *kv.State) { n = st.NextFence() })
 	return n

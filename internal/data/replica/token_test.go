@@ -12,7 +12,7 @@ import (
 
 // newTokenReplica returns a replica with lease 7, which has the key b/1, and the holder of a token that may write one
 // key under a/.
-func newTokenReplica(t *testing.T) (r *Replica, holder string) {
+func newTokenReplica(t *testing.T) (r *Replica, principal string) {
 	r = &Replica{State: kv.NewStore()}
 	app := kv.Token{Name: "app", Rights: kv.Rights{Grants: []kv.Grant{{Prefix: "a/", Write: true}}}}
 	for _, result := range r.State.Apply(1, &kv.Batch{Commands: []kv.Command{
@@ -27,7 +27,7 @@ func newTokenReplica(t *testing.T) (r *Replica, holder string) {
 		}
 	}
 	app, _ = r.Token("app")
-	return r, app.Holder
+	return r, app.Principal
 }
 
 // A token can write only its own keys, and cannot find out which leases other clients have.

@@ -47,7 +47,7 @@ func (m *cursorModel) drop(t *rapid.T) {
 		m.apply(kv.Command{Op: kv.OpCompact, Revision: rapid.Int64Range(1, before).Draw(t, "compact")})
 		return
 	}
-	m.apply(kv.Command{Op: kv.OpRaise, Revision: before + 4})
+	m.apply(kv.Command{Op: kv.OpBumpRevision, Revision: before + 4})
 	m.skipped = m.skipped || before+1 < m.start && m.start <= m.state.History().Compacted()
 }
 
@@ -58,7 +58,7 @@ func (m *cursorModel) read(t *rapid.T, limit int, subscribe bool, meanwhile func
 		for e := range Events(messages...) {
 			m.got = append(m.got, eventText(e))
 		}
-		if st.Cut {
+		if st.Dropped {
 			m.cursor.Unsubscribe()
 		}
 		return

@@ -80,7 +80,7 @@ func (h *Hub) publishLarge(c kv.Changes) {
 		h.mu.Unlock()
 		return
 	}
-	var cut []*Watcher
+	var dropped []*Watcher
 	for w := range h.mu.all {
 		wanted := c
 		switch {
@@ -96,12 +96,12 @@ func (h *Hub) publishLarge(c kv.Changes) {
 		case m.large == nil:
 		case !fits:
 			w.end(false, revision-1)
-			cut = append(cut, w)
+			dropped = append(dropped, w)
 		case !w.enqueue(m):
-			cut = append(cut, w)
+			dropped = append(dropped, w)
 		}
 	}
-	h.finish(revision, cut)
+	h.finish(revision, dropped)
 }
 
 // matching returns the changes that match the terms of w, without duplicates.

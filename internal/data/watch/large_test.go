@@ -76,7 +76,7 @@ func TestLargeRevision(t *testing.T) {
 	s.apply(atomically("b/1"), atomically("-a/1", "-a/2", "-a/3", "b/2"), atomically("b/1"))
 	s.publish()
 	for _, row := range watchers {
-		if got, st := takeAll(row.w, 2); got != row.want || st.Cut || st.Delivered != 4 {
+		if got, st := takeAll(row.w, 2); got != row.want || st.Dropped || st.Delivered != 4 {
 			t.Errorf("%+v:\ngot  %q, %+v\nwant %q", row.f, got, st, row.want)
 		}
 		row.w.Close()
@@ -84,7 +84,7 @@ func TestLargeRevision(t *testing.T) {
 	checkEmpty(t, h)
 }
 
-// A reader that does not take large revisions is cut after maxLarge of them.
+// A reader that does not take large revisions is dropped after maxLarge of them.
 func TestLargeRevisionsAreBounded(t *testing.T) {
 	h := &Hub{}
 	h.SetQueue(100, 1)
@@ -94,15 +94,15 @@ func TestLargeRevisionsAreBounded(t *testing.T) {
 		s.apply(atomically("a1", "a2"))
 		s.publish()
 	}
-	if got, st := takeAll(slow, 1); got != "1:a1,a2 2:a1,a2" || !st.Cut || st.Delivered != maxLarge {
+	if got, st := takeAll(slow, 1); got != "1:a1,a2 2:a1,a2" || !st.Dropped || st.Delivered != maxLarge {
 		t.Errorf("got %q, %+v", got, st)
 	}
-	if _, st := takeAll(other, 1); st.Cut {
-		t.Error("a watcher of other keys was cut")
+	if _, st := takeAll(other, 1); st.Dropped {
+		t.Error("a watcher of other keys was dropped")
 	}
 }
 
-// A revision that exceeds the limit of the memory cuts only watchers that want a part of it.
+// A revision that exceeds the limit of the memory drops only watchers that want a part of it.
 func TestTooLargeRevision(t *testing.T) {
 	h := &Hub{}
 	h.SetQueue(100, 1)
@@ -114,15 +114,15 @@ func TestTooLargeRevision(t *testing.T) {
 	s.apply(atomically("a1"), atomically("a1", "a2", "a3", "a4", "a5", "a6", "a7", "a8", "a9"), atomically("b"))
 	s.apply(atomically("a1")) // must not be delivered after the gap
 	s.publish()
-	if got, st := takeAll(a, 1); got != "1:a1" || !st.Cut || st.Delivered != 1 || !ended {
+	if got, st := takeAll(a, 1); got != "1:a1" || !st.Dropped || st.Delivered != 1 || !ended {
 		t.Errorf("got %q, %+v, ended: %v", got, st, ended)
 	}
-	if got, st := takeAll(b, 1); got != "3:b" || st.Cut {
+	if got, st := takeAll(b, 1); got != "3:b" || st.Dropped {
 		t.Errorf("other keys: got %q, %+v", got, st)
 	}
 }
 
-// If the publisher does not keep up, the oldest changes are discarded, and watchers are cut before them.
+// If the publisher does not keep up, the oldest changes are discarded, and watchers are dropped before them.
 func TestKeepIsBounded(t *testing.T) {
 	h := &Hub{}
 	s := newStore(t, h)
@@ -135,7 +135,7 @@ func TestKeepIsBounded(t *testing.T) {
 		t.Errorf("%d histories are waiting", n)
 	}
 	s.publish()
-	if got, st := takeAll(w, 1); got != "" || !st.Cut || st.Delivered != 1 || h.Published() != s.state.Revision() {
+	if got, st := takeAll(w, 1); got != "" || !st.Dropped || st.Delivered != 1 || h.Published() != s.state.Revision() {
 		t.Errorf("got %q, %+v, published %d", got, st, h.Published())
 	}
 	w.Close()
@@ -154,7 +154,7 @@ func TestDiscard(t *testing.T) {
 	s.apply(atomically("wrong"))
 	h.Discard()
 	s.publish()
-	if got, st := takeAll(w, 1); got != "" || !st.Cut || st.Delivered != 0 {
+	if got, st := takeAll(w, 1); got != "" || !st.Dropped || st.Delivered != 0 {
 		t.Errorf("got %q, %+v", got, st)
 	}
 }
@@ -164,14 +164,14 @@ func TestSkippedRevisions(t *testing.T) {
 	h := &Hub{}
 	s := newStore(t, h)
 	w := add(t, h, Filter{Spans: []kv.Span{kv.Prefix("")}}, 0)
-	s.apply(atomically("a"), kv.Command{Op: kv.OpRaise, Revision: 1000})
+	s.apply(atomically("a"), kv.Command{Op: kv.OpBumpRevision, Revision: 1000})
 	s.publish()
-	if got, st := takeAll(w, 1); got != "1:a" || st.Cut || st.Delivered != 1000 {
+	if got, st := takeAll(w, 1); got != "1:a" || st.Dropped || st.Delivered != 1000 {
 		t.Errorf("got %q, %+v", got, st)
 	}
 	s.apply(atomically("b"))
 	s.publish()
-	if got, st := takeAll(w, 1); got != "1001:b" || st.Cut {
+	if got, st := takeAll(w, 1); got != "1001:b" || st.Dropped {
 		t.Errorf("got %q, %+v", got, st)
 	}
 }
@@ -213,7 +213,7 @@ func TestManyLargeRevisions(t *testing.T) {
 	for range maxLarge + 1 {
 		s.apply(atomically("a1", "a2"))
 		s.publish()
-		if got, st := takeAll(w, 1); !strings.HasSuffix(got, ":a1,a2") || st.Cut {
+		if got, st := takeAll(w, 1); !strings.HasSuffix(got, ":a1,a2") || st.Dropped {
 			t.Fatalf("got %q, %+v", got, st)
 		}
 	}
@@ -228,7 +228,7 @@ func TestLargeRevisionBeforeStart(t *testing.T) {
 	s.apply(atomically("a1", "a2"))
 	late := add(t, h, Filter{Spans: []kv.Span{kv.Prefix("a")}}, 1)
 	s.publish()
-	if got, st := takeAll(late, 1); got != "" || st.Cut {
+	if got, st := takeAll(late, 1); got != "" || st.Dropped {
 		t.Errorf("got %q, %+v", got, st)
 	}
 }
@@ -242,7 +242,7 @@ func TestSmallRevisionAfterLargeOnes(t *testing.T) {
 	s.apply(slices.Repeat([]kv.Command{atomically("a", "b", "c", "d")}, maxLarge)...)
 	s.apply(atomically("a"))
 	s.publish()
-	if got, st := takeAll(w, 1); got != "1:a 2:a 3:a" || st.Cut {
+	if got, st := takeAll(w, 1); got != "1:a 2:a 3:a" || st.Dropped {
 		t.Errorf("got %q, %+v", got, st)
 	}
 }

@@ -33,7 +33,7 @@ func TestDeliveredIsNotAhead(t *testing.T) {
 	}
 }
 
-// If a compaction removes only the next revision, watchers are cut before it, and do not continue without it.
+// If a compaction removes only the next revision, watchers are dropped before it, and do not continue without it.
 func TestOneRevisionIsCompacted(t *testing.T) {
 	s := kv.NewStore()
 	apply := func(c kv.Command) {
@@ -54,7 +54,7 @@ func TestOneRevisionIsCompacted(t *testing.T) {
 		t.Fatalf("the history has revisions after %d to %d", changes.Compacted(), changes.Revision())
 	}
 	h.PublishHistory(changes, 3)
-	if got, st := takeAll(w, 1); got != "" || !st.Cut || st.Delivered != 2 {
+	if got, st := takeAll(w, 1); got != "" || !st.Dropped || st.Delivered != 2 {
 		t.Errorf("got %q, %+v", got, st)
 	}
 }

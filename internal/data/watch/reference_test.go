@@ -23,7 +23,7 @@ type referenceWatcher struct {
 	after     int64
 	queue     []string // "7:a,-b"
 	large     []bool   // for each element of queue
-	cut       bool
+	dropped   bool
 	resume    int64
 	delivered int64
 }
@@ -31,8 +31,8 @@ type referenceWatcher struct {
 func (n *referenceHub) add(f Filter, after int64) {
 	w := &referenceWatcher{f: f, after: after, delivered: after}
 	if after < n.published {
-		w.cut, w.resume = true, after
-	} else if !slices.ContainsFunc(n.watchers, func(w *referenceWatcher) bool { return !w.cut }) {
+		w.dropped, w.resume = true, after
+	} else if !slices.ContainsFunc(n.watchers, func(w *referenceWatcher) bool { return !w.dropped }) {
 		n.published = after
 	}
 	n.watchers = append(n.watchers, w)
@@ -40,7 +40,7 @@ func (n *referenceHub) add(f Filter, after int64) {
 
 // skip is the equivalent of Hub.Skip.
 func (n *referenceHub) skip(revision int64) bool {
-	if slices.ContainsFunc(n.watchers, func(w *referenceWatcher) bool { return !w.cut }) {
+	if slices.ContainsFunc(n.watchers, func(w *referenceWatcher) bool { return !w.dropped }) {
 		return false
 	}
 	n.published = max(n.published, revision)
@@ -67,7 +67,7 @@ func (n *referenceHub) publish(revision int64, events []kv.Event, large bool) {
 				keys = append(keys, key)
 			}
 		}
-		if len(keys) == 0 || w.cut || revision <= w.after {
+		if len(keys) == 0 || w.dropped || revision <= w.after {
 			continue
 		}
 		count := 0
@@ -77,7 +77,7 @@ func (n *referenceHub) publish(revision int64, events []kv.Event, large bool) {
 			}
 		}
 		if len(w.queue) == n.messages || large && count == maxLarge {
-			w.cut, w.resume = true, revision-1
+			w.dropped, w.resume = true, revision-1
 			continue
 		}
 		w.queue = append(w.queue, fmt.Sprintf("%d:%s", revision, strings.Join(keys, ",")))
@@ -96,12 +96,12 @@ func (n *referenceHub) take(w *referenceWatcher, count int) (got []string, st St
 	switch {
 	case len(w.queue) > 0:
 		return got, Status{Delivered: w.delivered, More: true}
-	case w.cut:
+	case w.dropped:
 		w.delivered = max(w.delivered, w.resume)
 	default:
 		w.delivered = max(w.delivered, n.published)
 	}
-	return got, Status{Delivered: w.delivered, Cut: w.cut}
+	return got, Status{Delivered: w.delivered, Dropped: w.dropped}
 }
 
 // genKey uses only two letters, so that keys often match prefixes and spans.
@@ -151,7 +151,7 @@ func changesOf(t *rapid.T, revision int64, events []kv.Event) (c kv.Changes) {
 		}
 	}
 	s := newStore(t, &Hub{})
-	s.apply(atomically(before...), kv.Command{Op: kv.OpRaise, Revision: revision - 1}, atomically(keys...))
+	s.apply(atomically(before...), kv.Command{Op: kv.OpBumpRevision, Revision: revision - 1}, atomically(keys...))
 	for c = range s.state.History().Revisions(revision) {
 	}
 	return c
@@ -212,8 +212,8 @@ func TestHubMatchesReference(t *testing.T) {
 				}
 				h.Lost()
 				for _, w := range n.watchers {
-					if !w.cut {
-						w.cut, w.resume = true, max(n.published, w.after)
+					if !w.dropped {
+						w.dropped, w.resume = true, max(n.published, w.after)
 					}
 				}
 			},

@@ -1,7 +1,7 @@
 // Package watch delivers the changes of the store to watchers.
 //
 // A watcher receives every event that matches its filter exactly once, in order, with all events of a revision
-// together. A slow watcher does not delay others: when its queue is full, it is cut, which means that it receives no
+// together. A slow watcher does not delay others: when its queue is full, it is dropped, which means that it receives no
 // further events, and its reader learns from which revision it can resume.
 //
 // A [Hub] has all watchers. A [Filter] selects keys. A [Message] contains the matching events of one revision. A
@@ -19,7 +19,7 @@
 //		}
 //		switch {
 //		case st.More:
-//		case st.Cut, st.Closed:
+//		case st.Dropped, st.Closed:
 //			return st.Delivered // resume after this revision
 //		default:
 //			<-w.Wake()
@@ -141,11 +141,11 @@ func (h *Hub) queueLimits() (messages int, bytes int64) {
 // need no Publish.
 func (h *Hub) Published() int64 { return h.published.Load() }
 
-// Len returns the number of watchers that are not closed, including those that were cut.
+// Len returns the number of watchers that are not closed, including those that were dropped.
 func (h *Hub) Len() int { return int(h.open.Load()) }
 
 // Add registers a watcher for revisions greater than after. Normally the publisher has not reached that revision yet;
-// the watcher then ignores earlier ones. If the publisher is ahead, the watcher has missed events, so it is cut
+// the watcher then ignores earlier ones. If the publisher is ahead, the watcher has missed events, so it is dropped
 // immediately.
 //
 // The error is errs.TooManyWatches or, if the hub is closed, errs.Stopping.
@@ -163,7 +163,7 @@ func (h *Hub) Add(f Filter, after int64) (*Watcher, error) {
 	h.open.Add(1)
 	switch published := h.published.Load(); {
 	case after < published:
-		w.mu.cut = true
+		w.mu.dropped = true
 		w.signal()
 		return w, nil
 	case len(h.mu.all) == 0:
@@ -176,41 +176,41 @@ func (h *Hub) Add(f Filter, after int64) (*Watcher, error) {
 
 // Publish delivers the events of one revision. They must be sorted by key, with at most one event per key, and the
 // caller must not modify them afterwards. Revisions must ascend; those up to Published are ignored. Publish does not
-// wait for readers: watchers whose queues are full are cut.
+// wait for readers: watchers whose queues are full are dropped.
 func (h *Hub) Publish(revision int64, events []kv.Event) {
 	h.mu.Lock()
 	if h.mu.closed || revision <= h.published.Load() { // after Close, published must not advance: nothing is delivered
 		h.mu.Unlock()
 		return
 	}
-	var cut []*Watcher
+	var dropped []*Watcher
 	for _, w := range h.mu.match(events) {
 		if revision <= w.after {
 			continue
 		}
 		m := h.mu.messageFor(w, revision)
 		if len(m.events) > 0 && !w.enqueue(m) {
-			cut = append(cut, w)
+			dropped = append(dropped, w)
 		}
 	}
 	h.mu.reset()
-	h.finish(revision, cut)
+	h.finish(revision, dropped)
 }
 
-// finish ends the publication of a revision, and releases the lock. cut are the watchers whose queues were full.
-func (h *Hub) finish(revision int64, cut []*Watcher) {
-	for _, w := range cut {
+// finish ends the publication of a revision, and releases the lock. dropped are the watchers whose queues were full.
+func (h *Hub) finish(revision int64, dropped []*Watcher) {
+	for _, w := range dropped {
 		h.mu.remove(w)
 	}
 	h.published.Store(revision)
 	h.mu.Unlock()
-	for _, w := range cut {
+	for _, w := range dropped {
 		w.notifyOwner()
 	}
 }
 
 // PublishHistory publishes the changes from revision next on, first those that were kept for it (see Keep). If some of
-// them are missing, all watchers are cut.
+// them are missing, all watchers are dropped.
 func (h *Hub) PublishHistory(changes kv.History, next int64) {
 	for _, kept := range h.kept.take() {
 		h.publishHistory(kept, next)
@@ -260,7 +260,7 @@ func (h *Hub) publishHistory(changes kv.History, next int64) {
 }
 
 // Skip marks all revisions up to the given one as published if there are no watchers, and reports whether it did. If
-// a watcher is added later for an older revision, it is cut.
+// a watcher is added later for an older revision, it is dropped.
 func (h *Hub) Skip(revision int64) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -274,7 +274,7 @@ func (h *Hub) Skip(revision int64) bool {
 	return true
 }
 
-// Lost cuts all watchers after the newest published revision, because later ones cannot be published.
+// Lost drops all watchers after the newest published revision, because later ones cannot be published.
 func (h *Hub) Lost() { h.endAll(false) }
 
 // Close ends all watchers. Add returns errs.Stopping afterwards.

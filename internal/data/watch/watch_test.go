@@ -122,7 +122,7 @@ func TestFilter(t *testing.T) {
 			feed()
 		}
 		for i, row := range rows {
-			if got, st := takeAll(watchers[i], 1+i%3); got != row.want || st.Delivered != 3 || st.Cut || st.Closed {
+			if got, st := takeAll(watchers[i], 1+i%3); got != row.want || st.Delivered != 3 || st.Dropped || st.Closed {
 				t.Errorf("%s (together: %v): got %q, %+v, want %q", row.name, together, got, st, row.want)
 			}
 			for _, e := range []kv.Event{event(1, "a"), event(2, "-b"), event(3, "-ab"), event(3, "b/x")} {
@@ -174,7 +174,7 @@ func TestAfter(t *testing.T) {
 	}
 	late := add(t, h, all, 5) // revision 6 was already published
 	publish(h, 7, "a")
-	if got, st := takeAll(late, 1); got != "" || st.Delivered != 5 || !st.Cut {
+	if got, st := takeAll(late, 1); got != "" || st.Delivered != 5 || !st.Dropped {
 		t.Errorf("got %q, %+v", got, st)
 	}
 	late.Close()
@@ -208,13 +208,13 @@ func TestPublished(t *testing.T) {
 	publish(h, 150, "a")
 	publish(h, 201, "b")
 	publish(h, 201, "b") // each revision is delivered once
-	if got, st := takeAll(third, 1); got != "201:b" || st.Delivered != 201 || st.Cut {
+	if got, st := takeAll(third, 1); got != "201:b" || st.Delivered != 201 || st.Dropped {
 		t.Errorf("got %q, %+v", got, st)
 	}
 	h.Lost()
 	fourth := add(t, h, all, 300)
 	want(300)
-	if _, st := takeAll(fourth, 1); st.Cut || st.Delivered != 300 {
+	if _, st := takeAll(fourth, 1); st.Dropped || st.Delivered != 300 {
 		t.Errorf("after Lost: %+v", st)
 	}
 }
@@ -291,7 +291,7 @@ func TestOnWake(t *testing.T) {
 	}
 }
 
-func TestFullQueueCuts(t *testing.T) {
+func TestFullQueueDrops(t *testing.T) {
 	h := &Hub{}
 	h.SetQueue(3, 1<<20)
 	w := add(t, h, Filter{Spans: []kv.Span{kv.SingleKey("a")}}, 0)
@@ -314,18 +314,18 @@ func TestFullQueueCuts(t *testing.T) {
 	publish(h, 6, "a")
 	takeAll(other, 4)
 	publish(h, 8, "a")
-	if got, st := takeAll(w, 2); got != "1:a 3:a 4:a" || !st.Cut || st.Delivered != 5 || ended != 1 {
+	if got, st := takeAll(w, 2); got != "1:a 3:a 4:a" || !st.Dropped || st.Delivered != 5 || ended != 1 {
 		t.Errorf("got %q, %+v, %d calls", got, st, ended)
 	}
-	if got, st := takeAll(other, 2); got != "8:a" || st.Cut {
+	if got, st := takeAll(other, 2); got != "8:a" || st.Dropped {
 		t.Errorf("the other watcher got %q, %+v", got, st)
 	}
 	w.OnEnd(func() { ended++ })
 	if ended != 2 {
-		t.Error("OnEnd did not call the function for a watcher that was already cut")
+		t.Error("OnEnd did not call the function for a watcher that was already dropped")
 	}
 	if h.Len() != 2 {
-		t.Errorf("Len() = %d, want 2: a watcher that was cut counts until it is closed", h.Len())
+		t.Errorf("Len() = %d, want 2: a watcher that was dropped counts until it is closed", h.Len())
 	}
 	w.Close()
 	w.Close()
@@ -343,7 +343,7 @@ func TestQueueCountsBytes(t *testing.T) {
 	h.SetQueue(100, 10_000)
 	w := add(t, h, Filter{Spans: []kv.Span{kv.SingleKey("a")}}, 0)
 	h.Publish(1, large(1, 50_000)) // a single message may exceed the limit
-	if got, st := takeAll(w, 1); got != "1:a" || st.Cut {
+	if got, st := takeAll(w, 1); got != "1:a" || st.Dropped {
 		t.Errorf("got %q, %+v", got, st)
 	}
 	h.Publish(2, large(2, 4000))
@@ -352,7 +352,7 @@ func TestQueueCountsBytes(t *testing.T) {
 	h.Publish(4, large(4, 4000))
 	h.Publish(5, large(5, 4000))
 	h.Publish(6, large(6, 4000))
-	if got, st := takeAll(w, 1); got != "4:a 5:a" || !st.Cut || st.Delivered != 5 {
+	if got, st := takeAll(w, 1); got != "4:a 5:a" || !st.Dropped || st.Delivered != 5 {
 		t.Errorf("got %q, %+v", got, st)
 	}
 }
@@ -370,10 +370,10 @@ func TestLostAndClose(t *testing.T) {
 	publish(h, 4, "a")
 	h.Lost()
 	publish(h, 10, "a")
-	if got, st := takeAll(behind, 1); got != "4:a" || !st.Cut || st.Delivered != 4 || ended != 1 {
+	if got, st := takeAll(behind, 1); got != "4:a" || !st.Dropped || st.Delivered != 4 || ended != 1 {
 		t.Errorf("got %q, %+v, %d calls", got, st, ended)
 	}
-	if got, st := takeAll(ahead, 1); got != "" || !st.Cut || st.Delivered != 9 {
+	if got, st := takeAll(ahead, 1); got != "" || !st.Dropped || st.Delivered != 9 {
 		t.Errorf("got %q, %+v", got, st)
 	}
 	behind.Close()
@@ -385,11 +385,11 @@ func TestLostAndClose(t *testing.T) {
 		t.Errorf("after Close: %v", err)
 	}
 	publish(h, 12, "a")
-	if got, st := takeAll(w, 1); got != "11:a" || !st.Closed || st.Cut || ended != 2 {
+	if got, st := takeAll(w, 1); got != "11:a" || !st.Closed || st.Dropped || ended != 2 {
 		t.Errorf("got %q, %+v, %d calls", got, st, ended)
 	}
-	if _, st := takeAll(ahead, 1); !st.Cut || st.Closed {
-		t.Errorf("watcher that was cut earlier: %+v", st)
+	if _, st := takeAll(ahead, 1); !st.Dropped || st.Closed {
+		t.Errorf("watcher that was dropped earlier: %+v", st)
 	}
 	w.Close()
 	ahead.Close()
@@ -492,7 +492,7 @@ func TestConcurrent(t *testing.T) {
 						}
 						at = m.Revision
 					}
-					if st.Delivered < at || st.Cut || at == last {
+					if st.Delivered < at || st.Dropped || at == last {
 						break
 					}
 					if n == 0 {

@@ -9,7 +9,7 @@ import (
 // Watcher is a bounded queue of messages for one reader. Only the reader may call Take; the other methods are safe
 // for concurrent use.
 //
-// A watcher ends when it is cut, because its queue was full or revisions were lost, or when the hub closes. In both
+// A watcher ends when it is dropped, because its queue was full or revisions were lost, or when the hub closes. In both
 // cases the reader can still take the queued messages.
 type Watcher struct {
 	hub               *Hub
@@ -26,8 +26,8 @@ type Watcher struct {
 		bytes     int64 // the size of the queue, without large revisions
 		large     int   // number of large revisions in the queue
 		delivered int64 // see Status.Delivered
-		resume    int64 // if the watcher is cut, events after this revision are missing
-		cut       bool
+		resume    int64 // if the watcher is dropped, events after this revision are missing
+		dropped   bool
 		closed    bool // the hub is closed
 		removed   bool // Close was called
 		announce  bool // see Status.Announce
@@ -40,7 +40,7 @@ type Watcher struct {
 type Status struct {
 	Delivered int64 // the reader has received all its events up to this revision; it never decreases
 	More      bool  // the queue has more messages
-	Cut       bool  // the queue is empty, and events after Delivered are missing
+	Dropped   bool  // the queue is empty, and events after Delivered are missing
 	Closed    bool  // the queue is empty, and the hub is closed
 	Announce  bool  // the client should learn Delivered now: it could not resume from an earlier revision
 }
@@ -70,24 +70,24 @@ func (w *Watcher) Take(dst []Message) (int, Status) {
 	}
 
 	q.queue = nil // free the memory: most watchers now wait for a long time
-	if q.cut {
+	if q.dropped {
 		q.delivered = max(q.delivered, q.resume)
 	} else {
 		q.delivered = max(q.delivered, published)
 	}
 	announce := q.announce
 	q.announce = false
-	return n, Status{Delivered: q.delivered, Cut: q.cut, Closed: q.closed && !q.cut, Announce: announce}
+	return n, Status{Delivered: q.delivered, Dropped: q.dropped, Closed: q.closed && !q.dropped, Announce: announce}
 }
 
-// IsCut reports whether the watcher is cut, even if its queue is not empty.
-func (w *Watcher) IsCut() bool {
+// IsDropped reports whether the watcher is dropped, even if its queue is not empty.
+func (w *Watcher) IsDropped() bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return w.mu.cut
+	return w.mu.dropped
 }
 
-// OnEnd registers a function that is called once when the watcher is cut or the hub closes, or immediately if that
+// OnEnd registers a function that is called once when the watcher is dropped or the hub closes, or immediately if that
 // has already happened. f runs on the publisher's goroutine and must not block. It may still run during Close and
 // shortly afterwards.
 func (w *Watcher) OnEnd(f func()) {
@@ -125,7 +125,7 @@ func (w *Watcher) Close() {
 	h.mu.Unlock()
 }
 
-// enqueue adds a message to the queue. If the queue is full, it cuts the watcher and returns false; the caller must
+// enqueue adds a message to the queue. If the queue is full, it drops the watcher and returns false; the caller must
 // then call notifyOwner after releasing the hub's lock.
 func (w *Watcher) enqueue(m Message) bool {
 	messages, bytes := w.hub.queueLimits()
@@ -136,7 +136,7 @@ func (w *Watcher) enqueue(m Message) bool {
 	case q.removed:
 		return true
 	case len(q.queue) >= messages, q.bytes > 0 && q.bytes+m.size > bytes, m.large != nil && q.large == maxLarge:
-		q.cut = true
+		q.dropped = true
 		q.resume = m.Revision - 1
 		w.signal()
 		return false
@@ -158,7 +158,7 @@ func (w *Watcher) end(closing bool, resume int64) {
 	if closing {
 		w.mu.closed = true
 	} else {
-		w.mu.cut = true
+		w.mu.dropped = true
 		w.mu.resume = resume
 	}
 	w.signal()
@@ -176,7 +176,7 @@ func (w *Watcher) signal() {
 func (w *Watcher) notifyOwner() {
 	w.mu.Lock()
 	var f func()
-	if w.mu.cut || w.mu.closed {
+	if w.mu.dropped || w.mu.closed {
 		f, w.mu.onEnd = w.mu.onEnd, nil
 	}
 	w.mu.Unlock()

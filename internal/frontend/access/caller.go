@@ -41,7 +41,7 @@ const (
 // Tokens with all rights: the one that is derived from the secret, and the one that applies until a token is created.
 var (
 	root     = &kv.Token{Name: secret.TokenName, Rights: kv.AllRights}
-	everyone = &kv.Token{Name: Anonymous, Rights: kv.AllRights, Holder: kv.Anonymous}
+	everyone = &kv.Token{Name: Anonymous, Rights: kv.AllRights, Principal: kv.Anonymous}
 )
 
 // ErrUnknownToken also ends a request whose token was deleted, or whose secret was replaced.
@@ -131,10 +131,10 @@ func (c *Caller) checkRight(have *kv.Rights, right Right) error {
 }
 
 // Known reports whether this member can identify the client without asking the other members. It also returns what
-// Holder will return after Authorize.
-func (c *Caller) Known() (holder string, ok bool) {
+// Principal will return after Authorize.
+func (c *Caller) Known() (principal string, ok bool) {
 	token, err := c.lookupToken()
-	return (&Caller{Token: token}).Holder(), err == nil
+	return (&Caller{Token: token}).Principal(), err == nil
 }
 
 // HasAllRights reports whether no right has to be checked.
@@ -165,7 +165,7 @@ func allowsReading(t *kv.Token, spans []kv.Span) bool {
 
 // OwnsLease reports whether the client may use a lease, as decided by kv.State.Allowed.
 func (c *Caller) OwnsLease(l *kv.Lease) bool {
-	return c.HasAllRights() || l.By == c.Token.Holder || c.Token.Rights.Allows(kv.Span{}, true)
+	return c.HasAllRights() || l.By == c.Token.Principal || c.Token.Rights.Allows(kv.Span{}, true)
 }
 
 // ReadLease returns those of a lease's keys that the client may read. For the lease of another client, it returns

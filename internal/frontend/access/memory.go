@@ -37,12 +37,12 @@ func NewMemory(limit int64) *Memory {
 }
 
 // Budget is a number of bytes, which tokens share as described for Slots. Reserve memory before you allocate it, and
-// release it when it is free. holder is Caller.Holder, and must be the same for both.
+// release it when it is free. principal is Caller.Principal, and must be the same for both.
 type Budget struct {
 	Limit int64 // must not change once the budget is in use
-	// Reclaim, if it is not nil, is called when a holder cannot reserve n bytes. It takes memory back from a client
+	// Reclaim, if it is not nil, is called when a principal cannot reserve n bytes. It takes memory back from a client
 	// that is not reading, and reports whether it found such a client. Set it before the budget is in use.
-	Reclaim func(holder string, n int64) bool
+	Reclaim func(principal string, n int64) bool
 
 	bytes   Slots
 	waiting atomic.Int32
@@ -51,9 +51,9 @@ type Budget struct {
 
 // TryReserve reserves n bytes, and reports whether this was possible. If nothing else is reserved, it accepts any
 // number, so that a large response does not fail forever.
-func (b *Budget) TryReserve(holder string, n int64) bool {
-	for !b.bytes.acquire(holder, n, b.Limit) {
-		if b.Reclaim == nil || !b.Reclaim(holder, n) {
+func (b *Budget) TryReserve(principal string, n int64) bool {
+	for !b.bytes.acquire(principal, n, b.Limit) {
+		if b.Reclaim == nil || !b.Reclaim(principal, n) {
 			return false
 		}
 	}
@@ -65,9 +65,9 @@ const ReclaimEvery = 50 * time.Millisecond
 
 // CheckGrowth returns errs.ExceedsMemory if a request that already holds held bytes could not reserve n more even if it
 // were the only request. In that case, waiting or retrying cannot help.
-func (b *Budget) CheckGrowth(holder string, held, n int64) error {
+func (b *Budget) CheckGrowth(principal string, held, n int64) error {
 	most := b.Limit
-	if holder != "" {
+	if principal != "" {
 		most /= 2
 	}
 	if held > 0 && held+n > most {
@@ -78,12 +78,12 @@ func (b *Budget) CheckGrowth(holder string, held, n int64) error {
 
 // Reserve is TryReserve, but waits until ctx ends. If the caller has reserved something else, ctx must have a deadline,
 // so that callers cannot wait for each other forever.
-func (b *Budget) Reserve(ctx context.Context, holder string, n int64) error {
+func (b *Budget) Reserve(ctx context.Context, principal string, n int64) error {
 	b.waiting.Add(1)
 	defer b.waiting.Add(-1)
 	for {
 		freed := b.freed.Changed()
-		if b.TryReserve(holder, n) {
+		if b.TryReserve(principal, n) {
 			return nil
 		}
 		select {
@@ -96,11 +96,11 @@ func (b *Budget) Reserve(ctx context.Context, holder string, n int64) error {
 }
 
 // Force reserves n bytes in any case, for memory that is already in use.
-func (b *Budget) Force(holder string, n int64) { b.bytes.add(holder, n) }
+func (b *Budget) Force(principal string, n int64) { b.bytes.add(principal, n) }
 
 // Release returns n reserved bytes.
-func (b *Budget) Release(holder string, n int64) {
-	b.bytes.add(holder, -n)
+func (b *Budget) Release(principal string, n int64) {
+	b.bytes.add(principal, -n)
 	if b.waiting.Load() != 0 {
 		b.freed.Store(struct{}{})
 	}

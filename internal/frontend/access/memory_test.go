@@ -8,13 +8,13 @@ import (
 
 // A request is rejected permanently if and only if it could not grow even with nothing else reserved.
 func TestCheckGrowth(t *testing.T) {
-	for _, holder := range []string{"", "token"} {
+	for _, principal := range []string{"", "token"} {
 		for _, held := range []int64{0, 1, 400} {
 			for n := int64(1); n < 1100; n++ {
 				b := Budget{Limit: 1000}
-				b.Force(holder, held)
-				if err := b.CheckGrowth(holder, held, n); (err == nil) != b.TryReserve(holder, n) {
-					t.Fatalf("%q with %d bytes and %d more: %v", holder, held, n, err)
+				b.Force(principal, held)
+				if err := b.CheckGrowth(principal, held, n); (err == nil) != b.TryReserve(principal, n) {
+					t.Fatalf("%q with %d bytes and %d more: %v", principal, held, n, err)
 				}
 			}
 		}

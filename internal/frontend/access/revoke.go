@@ -46,7 +46,7 @@ func (c *Caller) StillAllowed() error {
 	switch {
 	case err != nil || now == everyone:
 		return err
-	case now.Holder != c.Token.Holder:
+	case now.Principal != c.Token.Principal:
 		return ErrUnknownToken
 	case c.used == nil:
 		return nil
@@ -59,14 +59,14 @@ func (c *Caller) StillAllowed() error {
 // Sign records in a command who sends it, and with which credentials. The caller must check StillAllowed afterward, not
 // before, so that a fence that is applied between the two steps still affects the command.
 func (c *Caller) Sign(command *kv.Command) {
-	command.By = c.Token.Holder
-	command.Proof = kv.Proof{}
+	command.By = c.Token.Principal
+	command.Credentials = kv.CheckedCredentials{}
 	if c.Access.Root != nil || c.Access.Trusts != nil {
-		command.Proof.NextFence = c.Access.Tokens.NextFence()
+		command.Credentials.NextFence = c.Access.Tokens.NextFence()
 	}
 	if !c.HasAllRights() && len(c.Authorization) > 0 {
 		_, hash := parseToken(c.bearerToken())
-		command.Proof.Secret = kv.SecretID(hash)
+		command.Credentials.Secret = kv.SecretID(hash)
 	}
 }
 

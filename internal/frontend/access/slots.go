@@ -31,27 +31,29 @@ const MaxWatches = 1 << 14
 
 var slotSeed = maphash.MakeSeed()
 
-// Acquire reserves one of limit slots, and reports whether this was possible. holder is Caller.Holder. The caller
+// Acquire reserves one of limit slots, and reports whether this was possible. principal is Caller.Principal. The caller
 // returns the slot with Release.
-func (s *Slots) Acquire(holder string, limit int) bool { return s.acquire(holder, 1, int64(limit)) }
+func (s *Slots) Acquire(principal string, limit int) bool {
+	return s.acquire(principal, 1, int64(limit))
+}
 
 // Release returns a slot.
-func (s *Slots) Release(holder string) { s.add(holder, -1) }
+func (s *Slots) Release(principal string) { s.add(principal, -1) }
 
 // acquire reserves n of limit slots at once. It always succeeds if nobody else has one.
-func (s *Slots) acquire(holder string, n, limit int64) bool {
-	used, held := s.add(holder, n)
+func (s *Slots) acquire(principal string, n, limit int64) bool {
+	used, held := s.add(principal, n)
 	alone := used == n && limit > 0
 	if alone {
 		return true
 	}
 
 	ok := used <= limit
-	if holder != "" {
+	if principal != "" {
 		ok = withinShare(n, held, limit-used, limit)
 	}
 	if !ok {
-		s.add(holder, -n)
+		s.add(principal, -n)
 	}
 	return ok
 }
@@ -71,11 +73,11 @@ func withinShare(n, held, free, limit int64) bool {
 	return first || held <= free
 }
 
-// add changes the number of slots that a holder has. It returns the number of all that are in use, and of those that the
-// holder has.
-func (s *Slots) add(holder string, n int64) (used, held int64) {
-	if holder != "" {
-		hash := maphash.String(slotSeed, holder)
+// add changes the number of slots that a principal has. It returns the number of all that are in use, and of those that the
+// principal has.
+func (s *Slots) add(principal string, n int64) (used, held int64) {
+	if principal != "" {
+		hash := maphash.String(slotSeed, principal)
 		a := &s.held[0][hash>>(64-slotBits)]
 		b := &s.held[1][hash%(1<<slotBits)]
 		held = min(a.Add(n), b.Add(n))
@@ -83,21 +85,21 @@ func (s *Slots) add(holder string, n int64) (used, held int64) {
 	return s.Used.Add(n), held
 }
 
-// Holder identifies the client for Slots. It is empty for clients that may use all slots.
-func (c *Caller) Holder() string {
+// Principal identifies the client for Slots. It is empty for clients that may use all slots.
+func (c *Caller) Principal() string {
 	if c.Token == nil || c.HasAllRights() {
 		return ""
 	}
-	return c.Token.Holder
+	return c.Token.Principal
 }
 
 // Acquire reserves one of the slots for requests that wait on the store. The caller returns it with Release.
 func (c *Caller) Acquire(limit int) error {
-	if !c.Access.InFlight.Acquire(c.Holder(), limit) {
+	if !c.Access.InFlight.Acquire(c.Principal(), limit) {
 		return errs.Overloaded
 	}
 	return nil
 }
 
 // Release returns a slot.
-func (c *Caller) Release() { c.Access.InFlight.Release(c.Holder()) }
+func (c *Caller) Release() { c.Access.InFlight.Release(c.Principal()) }

@@ -7,9 +7,9 @@ import (
 	"testing"
 )
 
-// acquireAll returns how many slots a holder gets.
-func acquireAll(s *Slots, holder string, limit int) (n int) {
-	for s.Acquire(holder, limit) {
+// acquireAll returns how many slots a principal gets.
+func acquireAll(s *Slots, principal string, limit int) (n int) {
+	for s.Acquire(principal, limit) {
 		n++
 	}
 	return n
@@ -50,8 +50,8 @@ func TestSlotsAreReturned(t *testing.T) {
 	for i := range 20 {
 		clients.Go(func() {
 			for range 1000 {
-				if holder := strconv.Itoa(i % 5); s.Acquire(holder, limit) {
-					s.Release(holder)
+				if principal := strconv.Itoa(i % 5); s.Acquire(principal, limit) {
+					s.Release(principal)
 				}
 			}
 		})
@@ -63,14 +63,14 @@ func TestSlotsAreReturned(t *testing.T) {
 }
 
 func BenchmarkSlots(b *testing.B) {
-	for _, holder := range []string{"", "app@123"} {
-		b.Run("holder="+holder, func(b *testing.B) {
+	for _, principal := range []string{"", "app@123"} {
+		b.Run("principal="+principal, func(b *testing.B) {
 			var s Slots
 			b.ReportAllocs()
 			b.RunParallel(func(pb *testing.PB) {
 				for pb.Next() {
-					s.Acquire(holder, 8192)
-					s.Release(holder)
+					s.Acquire(principal, 8192)
+					s.Release(principal)
 				}
 			})
 		})

@@ -151,7 +151,7 @@ func (n *twoAPIs) write() {
 // tick starts the leases that wait. The wall clock is an hour ahead, so that none expires during the test.
 func (n *twoAPIs) tick() {
 	n.Wall = time.Now().Add(time.Hour).UnixMilli()
-	n.Tick(0)
+	n.AdvanceClock(0)
 }
 
 // content returns the entries, without their revisions, and the leases that have keys.

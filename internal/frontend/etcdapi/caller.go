@@ -20,7 +20,7 @@ import (
 type call struct {
 	access.Credentials
 	path           string
-	holder         string       // see access.Caller.Holder; empty if the message was read before the sender was identified
+	principal      string       // see access.Caller.Principal; empty if the message was read before the sender was identified
 	bodyBytes      int64        // reserved in Memory.Requests for the body of a JSON call
 	resultBytes    atomic.Int64 // reserved in Memory.Results
 	logsIn         atomic.Bool  // Authenticate has started

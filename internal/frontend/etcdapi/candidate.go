@@ -159,10 +159,10 @@ func (c *candidate) waitForChange(ctx context.Context, ahead *mvccpb.KeyValue) e
 	if err != nil {
 		return c.s.fail(ctx, err)
 	}
-	if !c.s.access.Watches.Acquire(sender.Holder(), access.MaxWatches) {
+	if !c.s.access.Watches.Acquire(sender.Principal(), access.MaxWatches) {
 		return c.s.fail(ctx, errs.TooManyWatches)
 	}
-	defer c.s.access.Watches.Release(sender.Holder())
+	defer c.s.access.Watches.Release(sender.Principal())
 	keys := []kv.Span{kv.SingleKey(c.key), kv.SingleKey(string(ahead.Key))}
 	watcher, _, _, err := c.s.node.Subscribe(watch.Filter{Spans: keys}, false)
 	if err != nil {

@@ -37,17 +37,17 @@ type rpcConn struct {
 	in, out conns.Frames
 	mu      struct {
 		sync.Mutex
-		calls    map[uint32]arrived // by stream
-		size     int64              // memory for calls
-		reserved int64              // part of size reserved in budget
-		budget   share
-		held     map[share]int64 // by responses that have not been sent
-		progress int64           // tick at which the client last read something, or had nothing to read
-		working  int             // running unary handlers
-		worked   int64           // tick at which a call last began, or a unary handler returned
-		closed   bool
-		active   int    // calls of tokens that a handler serves
-		holder   string // that has the slot for this connection while active is not 0
+		calls     map[uint32]arrived // by stream
+		size      int64              // memory for calls
+		reserved  int64              // part of size reserved in budget
+		budget    share
+		held      map[share]int64 // by responses that have not been sent
+		progress  int64           // tick at which the client last read something, or had nothing to read
+		working   int             // running unary handlers
+		worked    int64           // tick at which a call last began, or a unary handler returned
+		closed    bool
+		active    int    // calls of tokens that a handler serves
+		principal string // that has the slot for this connection while active is not 0
 	}
 }
 
@@ -62,7 +62,7 @@ func (a arrived) memory() int64 { return a.bytes + a.frames*frameBytes }
 // share is what a token may use of a budget.
 type share struct {
 	*access.Budget
-	holder string
+	principal string
 }
 
 // exhausted reports whether the budget has less than n bytes left. Otherwise, only the share of this token is used up.
@@ -191,7 +191,7 @@ func (c *rpcConn) endCall(stream uint32, data arrived) {
 func (c *rpcConn) releaseSurplus() {
 	if surplus := c.mu.reserved - c.mu.size; surplus > 0 {
 		c.mu.reserved -= surplus
-		c.mu.budget.Release(c.mu.budget.holder, surplus)
+		c.mu.budget.Release(c.mu.budget.principal, surplus)
 	}
 }
 
@@ -223,7 +223,7 @@ func (c *rpcConn) reserve(ctx context.Context, most int64) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.mu.closed {
-		budget.Release(budget.holder, n)
+		budget.Release(budget.principal, n)
 		return net.ErrClosed
 	}
 	c.mu.reserved += n
@@ -232,12 +232,12 @@ func (c *rpcConn) reserve(ctx context.Context, most int64) error {
 }
 
 // identify charges all calls of this connection to a token, unless another token is already charged.
-func (c *rpcConn) identify(holder string) {
+func (c *rpcConn) identify(principal string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if calls := &c.s.limits.Memory.Calls; c.mu.budget.Budget != calls {
-		c.mu.budget.Release(c.mu.budget.holder, c.mu.reserved)
-		c.mu.budget = share{calls, holder}
+		c.mu.budget.Release(c.mu.budget.principal, c.mu.reserved)
+		c.mu.budget = share{calls, principal}
 		c.mu.reserved = 0
 	}
 }
@@ -261,9 +261,9 @@ func (s *Server) tap(ctx context.Context, i *tap.Info) (context.Context, error) 
 
 	first := func(name string) []string { return i.Header[name][:min(len(i.Header[name]), 1)] }
 	ctx = context.WithValue(ctx, callKey{}, newCall(i.FullMethodName, c.addr, c.tls, first))
-	if holder, ok := s.request(ctx).Known(); ok {
-		callOf(ctx).holder = holder
-		c.identify(holder)
+	if principal, ok := s.request(ctx).Known(); ok {
+		callOf(ctx).principal = principal
+		c.identify(principal)
 	} else {
 		ctx = s.addUnidentified(ctx)
 	}

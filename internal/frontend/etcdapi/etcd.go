@@ -140,7 +140,7 @@ func New(id uint64, node Node, who *access.Access, l frontend.Limits, m Monitori
 		replays:       make(chan struct{}, maxReplays),
 	}
 	for _, b := range []*access.Budget{&l.Memory.Responses, &l.Memory.Calls, &l.Memory.Public} {
-		b.Reclaim = func(holder string, n int64) bool { return s.closeStuck(share{b, holder}, n) }
+		b.Reclaim = func(principal string, n int64) bool { return s.closeStuck(share{b, principal}, n) }
 	}
 
 	s.http = conns.NewHTTP1Server(s, log)
@@ -163,7 +163,7 @@ func New(id uint64, node Node, who *access.Access, l frontend.Limits, m Monitori
 		grpc.UnaryInterceptor(s.unary),
 		grpc.StreamInterceptor(func(srv any, ss grpc.ServerStream, i *grpc.StreamServerInfo, h grpc.StreamHandler) error {
 			return s.runCall(ss.Context(), streamMethod(i.FullMethod, i.IsClientStream), func() error {
-				return s.stream(&rpcStream{ServerStream: ss, s: s, hold: s.newHold(ss.Context())}, srv, h)
+				return s.stream(&rpcStream{ServerStream: ss, s: s, pin: s.newPin(ss.Context())}, srv, h)
 			})
 		}),
 	)
@@ -249,7 +249,7 @@ func (s *Server) unary(ctx context.Context, req any, _ *grpc.UnaryServerInfo, ha
 	}
 	limited, cancel := context.WithTimeout(ctx, s.limits.DefaultTimeout)
 	defer cancel()
-	defer s.newHold(limited).Begin().Release()
+	defer s.newPin(limited).Begin().Release()
 	reserved, err := s.newReply(limited, message, size)
 	if err != nil {
 		return nil, s.fail(ctx, err)

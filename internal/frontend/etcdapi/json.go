@@ -143,19 +143,19 @@ func (j *jsonStream) run(call jsonCall, body io.ReadCloser) error {
 		if err != nil {
 			return j.s.fail(j.ctx, err)
 		}
-		holder := sender.Holder()
-		callOf(j.ctx).holder = holder
-		in.from.holder = holder
+		principal := sender.Principal()
+		callOf(j.ctx).principal = principal
+		in.from.principal = principal
 		limit = maxMessage * 4 / 3 // base64 adds a third
-		if holder != "" {
-			if !j.s.active.Acquire(holder, j.s.limits.MaxConns) {
+		if principal != "" {
+			if !j.s.active.Acquire(principal, j.s.limits.MaxConns) {
 				return rpctypes.ErrGRPCRequestTooManyRequests
 			}
-			defer j.s.active.Release(holder)
+			defer j.s.active.Release(principal)
 		}
 	}
 
-	defer func() { in.from.Release(in.from.holder, in.reserved) }()
+	defer func() { in.from.Release(in.from.principal, in.reserved) }()
 	j.readUntil(time.Now().Add(j.s.limits.DefaultTimeout))
 	in.Reader = http.MaxBytesReader(j.w, body, limit)
 	if call.needNoToken { // anyone can send a slow body, so the connection may be closed meanwhile
@@ -192,8 +192,8 @@ func (b *jsonBody) Read(p []byte) (int, error) {
 	n, err := b.Reader.Read(p)
 	b.size += int64(n)
 	if more := textFactor*(b.size-freeBody) - b.reserved; more > 0 {
-		if !b.from.TryReserve(b.from.holder, more) {
-			if err := b.from.CheckGrowth(b.from.holder, b.reserved, more); err != nil {
+		if !b.from.TryReserve(b.from.principal, more) {
+			if err := b.from.CheckGrowth(b.from.principal, b.reserved, more); err != nil {
 				return 0, err
 			}
 			return 0, errs.Overloaded
@@ -275,16 +275,16 @@ func (j *jsonStream) SendMsg(m any) error { return j.write(m.(proto.Message), "r
 
 // write sends a message, in a field with the given name if it is not empty.
 func (j *jsonStream) write(m proto.Message, name string) error {
-	defer j.s.newHold(j.ctx).Begin().Release()
+	defer j.s.newPin(j.ctx).Begin().Release()
 	defer j.s.releaseResults(j.ctx)                   // this reservation also covers each entry's field names
 	if n := 4 * int64(sizeOf(m)); n > smallResponse { // the text, and copies of it
 		ctx, cancel := context.WithTimeout(j.ctx, j.s.limits.DefaultTimeout)
 		defer cancel()
-		from := share{&j.s.limits.Memory.Responses, callOf(ctx).holder}
+		from := share{&j.s.limits.Memory.Responses, callOf(ctx).principal}
 		if err := j.s.reserve(ctx, from, n); err != nil {
 			return j.s.fail(ctx, err)
 		}
-		defer from.Release(from.holder, n)
+		defer from.Release(from.principal, n)
 	}
 
 	if events, ok := m.(*eventMessage); ok {

@@ -232,7 +232,7 @@ func TestLimitsAreNotRetryable(t *testing.T) {
 func TestRangeWithoutHistory(t *testing.T) {
 	n := serve(t)
 	n.put(t, "a", "2")
-	n.do(t, kv.Command{Op: kv.OpRaise, Revision: 100})
+	n.do(t, kv.Command{Op: kv.OpBumpRevision, Revision: 100})
 	r, err := n.server.Range(directCall(t), &pb.RangeRequest{Key: []byte("a"), Revision: 100})
 	if err != nil || r.Count != 1 {
 		t.Errorf("%v, %v", r, err)

@@ -98,12 +98,12 @@ func (s *Server) LeaseKeepAlive(stream pb.Lease_LeaseKeepAliveServer) error {
 func (s *Server) renewAndRespond(stream pb.Lease_LeaseKeepAliveServer, first int64, waiting <-chan int64) error {
 	ids := []int64{first}
 	memory := &s.limits.Memory.Renewals
-	holder := callOf(stream.Context()).holder
-	for len(waiting) > 0 && len(ids) < maxRenewals && memory.TryReserve(holder, callBytes) {
+	principal := callOf(stream.Context()).principal
+	for len(waiting) > 0 && len(ids) < maxRenewals && memory.TryReserve(principal, callBytes) {
 		ids = append(ids, <-waiting)
 	}
 	responses, err := s.renew(stream.Context(), ids)
-	memory.Release(holder, int64(len(ids)-1)*callBytes)
+	memory.Release(principal, int64(len(ids)-1)*callBytes)
 	for _, r := range responses {
 		if err := stream.Send(r); err != nil {
 			return err

@@ -39,15 +39,15 @@ func viaClient[T any](
 	}
 
 	maxCalls := min(maxSelfCalls, int(2*s.limits.Memory.Calls.Limit/selfCallBytes))
-	if !s.selfCalls.Acquire(sender.Holder(), maxCalls) {
+	if !s.selfCalls.Acquire(sender.Principal(), maxCalls) {
 		return none, rpctypes.ErrGRPCRequestTooManyRequests
 	}
-	defer s.selfCalls.Release(sender.Holder())
+	defer s.selfCalls.Release(sender.Principal())
 	copies := requestCopies * int64(proto.Size(r))
-	if !s.limits.Memory.Streams.TryReserve(sender.Holder(), copies) {
+	if !s.limits.Memory.Streams.TryReserve(sender.Principal(), copies) {
 		return none, rpctypes.ErrGRPCRequestTooManyRequests
 	}
-	defer s.limits.Memory.Streams.Release(sender.Holder(), copies)
+	defer s.limits.Memory.Streams.Release(sender.Principal(), copies)
 
 	dial := func(context.Context, string) (net.Conn, error) {
 		near, far := net.Pipe()

@@ -85,8 +85,8 @@ func (r *request) reserve(parts, size int) bool {
 	}
 	ctx, cancel := context.WithTimeout(r.ctx, r.s.limits.DefaultTimeout)
 	defer cancel()
-	from := share{&r.s.limits.Memory.Requests, callOf(ctx).holder}
-	r.err = from.CheckGrowth(from.holder, callOf(ctx).bodyBytes, n)
+	from := share{&r.s.limits.Memory.Requests, callOf(ctx).principal}
+	r.err = from.CheckGrowth(from.principal, callOf(ctx).bodyBytes, n)
 	if r.err != nil {
 		return false
 	}
@@ -100,19 +100,19 @@ func (r *request) reserve(parts, size int) bool {
 
 func (r *request) release() {
 	if r.reserved > 0 {
-		r.s.limits.Memory.Requests.Release(callOf(r.ctx).holder, r.reserved)
+		r.s.limits.Memory.Requests.Release(callOf(r.ctx).principal, r.reserved)
 	}
 }
 
 // begin starts a call, unless it needs a token and its sender is not identified. Until end is called, its connection is
 // not closed to make room for another one. The sender is nil if the call needs no token.
 func (s *Server) begin(ctx context.Context, needsNoToken bool) (sender *frontend.Request, end func(), err error) {
-	holder := ""
+	principal := ""
 	if !needsNoToken {
 		if sender, err = s.caller(ctx); err != nil {
 			return nil, nil, err
 		}
-		holder = sender.Holder()
+		principal = sender.Principal()
 	}
 
 	c := connOf(ctx)
@@ -122,10 +122,10 @@ func (s *Server) begin(ctx context.Context, needsNoToken bool) (sender *frontend
 	if !c.client.Begin() {
 		return nil, nil, errs.Stopping
 	}
-	if holder == "" {
+	if principal == "" {
 		return sender, c.client.End, nil
 	}
-	if !c.activate(holder) {
+	if !c.activate(principal) {
 		c.client.End()
 		return nil, nil, errs.Overloaded
 	}
@@ -138,14 +138,14 @@ func (s *Server) begin(ctx context.Context, needsNoToken bool) (sender *frontend
 
 // activate counts a call of a token. If there is no other on the connection, it reserves one of the slots for active
 // connections, and reports whether this was possible.
-func (c *rpcConn) activate(holder string) bool {
+func (c *rpcConn) activate(principal string) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.mu.active == 0 {
-		if !c.s.active.Acquire(holder, c.s.limits.MaxConns) {
+		if !c.s.active.Acquire(principal, c.s.limits.MaxConns) {
 			return false
 		}
-		c.mu.holder = holder
+		c.mu.principal = principal
 	}
 	c.mu.active++
 	return true
@@ -156,7 +156,7 @@ func (c *rpcConn) deactivate() {
 	defer c.mu.Unlock()
 	c.mu.active--
 	if c.mu.active == 0 {
-		c.s.active.Release(c.mu.holder)
+		c.s.active.Release(c.mu.principal)
 	}
 }
 

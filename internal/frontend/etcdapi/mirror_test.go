@@ -421,7 +421,7 @@ func TestMirrorErrors(t *testing.T) {
 		"sent revision 1001 instead of 103": func(m *mirrorTest) {
 			m.source.put(m.T, "x", "")
 			m.target.before = func(*kv.Command) error {
-				m.do(m.source, kv.Command{Op: kv.OpRaise, Revision: 1000}, putCommand("y", "", 0))
+				m.do(m.source, kv.Command{Op: kv.OpBumpRevision, Revision: 1000}, putCommand("y", "", 0))
 				return nil
 			}
 		},

@@ -62,8 +62,8 @@ func (n *testNode) Propose(ctx context.Context, c *kv.Command) (kv.Result, error
 
 // pass advances the clock for leases.
 func (n *testNode) pass(d time.Duration) {
-	n.Tick(time.Millisecond) // starts the leases that wait for a tick
-	n.Tick(d)
+	n.AdvanceClock(time.Millisecond) // starts the leases that wait for a tick
+	n.AdvanceClock(d)
 }
 
 func (n *testNode) Members() []api.Member {

@@ -53,10 +53,10 @@ func (s *Server) Observe(r *epb.LeaderRequest, out epb.Election_ObserveServer) e
 	if err != nil {
 		return err
 	}
-	if !s.access.Watches.Acquire(c.Holder(), access.MaxWatches) {
+	if !s.access.Watches.Acquire(c.Principal(), access.MaxWatches) {
 		return errs.TooManyWatches
 	}
-	defer s.access.Watches.Release(c.Holder())
+	defer s.access.Watches.Release(c.Principal())
 
 	ctx, stop := c.UntilRevoked(ctx, nil)
 	defer stop()
@@ -89,7 +89,7 @@ func (s *Server) observeLeader(ctx context.Context, candidates kv.Span, out func
 
 	leader := "" // its key; empty until there is one
 	after := oldest.Header.Revision
-	behind := s.newHold(ctx)
+	behind := s.newPin(ctx)
 	defer behind.Release()
 	send := func(revision int64, e *mvccpb.KeyValue) error {
 		leader = string(e.Key)
@@ -118,7 +118,7 @@ func (s *Server) observeLeader(ctx context.Context, candidates kv.Span, out func
 		switch {
 		case st.Closed:
 			return errs.Stopping
-		case st.Cut:
+		case st.Dropped:
 			return err
 		case n == 0:
 			behind.Release()

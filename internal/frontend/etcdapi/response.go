@@ -47,7 +47,7 @@ type reply struct {
 func (s *Server) newReply(ctx context.Context, m proto.Message, n int) (*reply, error) {
 	call := callOf(ctx)
 	memory := s.limits.Memory
-	r := &reply{message: m, conn: connOf(ctx), from: share{&memory.Calls, call.holder}, size: int64(n) + messageBytes}
+	r := &reply{message: m, conn: connOf(ctx), from: share{&memory.Calls, call.principal}, size: int64(n) + messageBytes}
 	switch {
 	case slices.Contains(needNoToken, path.Base(call.path)):
 		r.from = share{&memory.Public, ""}
@@ -68,7 +68,7 @@ func (s *Server) reserveResult(ctx context.Context, n int64) error {
 	if n <= smallResponse {
 		return nil
 	}
-	err := s.reserve(ctx, share{&s.limits.Memory.Results, callOf(ctx).holder}, n)
+	err := s.reserve(ctx, share{&s.limits.Memory.Results, callOf(ctx).principal}, n)
 	if err == nil {
 		callOf(ctx).resultBytes.Add(n)
 	}
@@ -79,16 +79,16 @@ func (s *Server) reserveResult(ctx context.Context, n int64) error {
 // reservation, and when the call ends.
 func (s *Server) releaseResults(ctx context.Context) {
 	if n := callOf(ctx).resultBytes.Swap(0); n > 0 {
-		s.limits.Memory.Results.Release(callOf(ctx).holder, n)
+		s.limits.Memory.Results.Release(callOf(ctx).principal, n)
 	}
 }
 
 // reserve reserves n bytes. It waits until ctx ends, unless too many others are waiting.
 func (s *Server) reserve(ctx context.Context, from share, n int64) error {
-	if from.TryReserve(from.holder, n) {
+	if from.TryReserve(from.principal, n) {
 		return nil
 	}
-	waiter := from.holder
+	waiter := from.principal
 	if from.Budget == &s.limits.Memory.Public {
 		waiter = "public" // together, clients without a token get as many slots as one token
 	}
@@ -96,12 +96,12 @@ func (s *Server) reserve(ctx context.Context, from share, n int64) error {
 		return errs.Overloaded
 	}
 	defer s.waiting.Release(waiter)
-	return from.Reserve(ctx, from.holder, n)
+	return from.Reserve(ctx, from.principal, n)
 }
 
-// newHold returns a hold that aborts a call by closing its connection.
-func (s *Server) newHold(ctx context.Context) *frontend.Hold {
-	return frontend.NewHold(s.node, &s.limits, func() { disconnect(ctx) })
+// newPin returns a pin that aborts a call by closing its connection.
+func (s *Server) newPin(ctx context.Context) *frontend.Pin {
+	return frontend.NewPin(s.node, &s.limits, func() { disconnect(ctx) })
 }
 
 // disconnect closes the connection of a call. gRPC has no other way to end a blocked send.
@@ -201,7 +201,7 @@ func (c *rpcConn) hold(from share, n int64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.mu.closed {
-		from.Release(from.holder, n)
+		from.Release(from.principal, n)
 		return
 	}
 	if len(c.mu.held) == 0 {
@@ -217,7 +217,7 @@ func (c *rpcConn) unhold(from share, n int64) {
 	if c.mu.closed {
 		return
 	}
-	from.Release(from.holder, n)
+	from.Release(from.principal, n)
 	c.mu.progress = c.now()
 	c.mu.held[from] -= n
 	if c.mu.held[from] == 0 {
@@ -251,7 +251,7 @@ func (c *rpcConn) stuck(of share, all bool) (n int64) {
 		if s.Budget != of.Budget {
 			return false
 		}
-		return all || s.holder == of.holder
+		return all || s.principal == of.principal
 	}
 	handlersIdle := c.mu.working == 0 && c.now()-c.mu.worked >= stuckTicks
 	if counts(c.mu.budget) && handlersIdle {
@@ -270,9 +270,9 @@ func (c *rpcConn) releaseAll() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for from, n := range c.mu.held { // order: any
-		from.Release(from.holder, n)
+		from.Release(from.principal, n)
 	}
-	c.mu.budget.Release(c.mu.budget.holder, c.mu.reserved)
+	c.mu.budget.Release(c.mu.budget.principal, c.mu.reserved)
 	c.mu.closed = true
 	c.mu.held = nil
 	c.mu.reserved = 0

@@ -123,7 +123,7 @@ func (l *rpcListener) Addr() net.Addr { return l.addr }
 type rpcStream struct {
 	grpc.ServerStream
 	s    *Server
-	hold *frontend.Hold // active while a message waits
+	pin  *frontend.Pin // active while a message waits
 	last streamMessage
 }
 
@@ -145,7 +145,7 @@ func (s *rpcStream) RecvMsg(m any) error {
 
 // SendMsg waits until there is memory for the message.
 func (s *rpcStream) SendMsg(m any) error {
-	defer s.hold.Begin().Release()
+	defer s.pin.Begin().Release()
 	r, err := s.s.newReply(s.Context(), m.(proto.Message), sizeOf(m.(proto.Message)))
 	if err != nil {
 		return err

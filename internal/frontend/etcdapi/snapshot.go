@@ -49,7 +49,7 @@ func (s *Server) Snapshot(_ *pb.SnapshotRequest, out pb.Maintenance_SnapshotServ
 		return errs.Forbidden
 	}
 
-	defer s.newHold(ctx).Begin().Release()
+	defer s.newPin(ctx).Begin().Release()
 	file, err := etcdsnap.New(state, ctx.Err)
 	if err != nil {
 		return err

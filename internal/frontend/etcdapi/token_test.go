@@ -139,18 +139,18 @@ func TestBusyTokenLeavesSlots(t *testing.T) {
 	slots := func(s *access.Slots, limit int) func(take bool) bool {
 		return func(take bool) bool {
 			if take {
-				return s.Acquire(token.Holder, limit)
+				return s.Acquire(token.Principal, limit)
 			}
-			s.Release(token.Holder)
+			s.Release(token.Principal)
 			return false
 		}
 	}
 	memory := func(take bool) bool {
 		calls := &n.server.limits.Memory.Calls
 		if take {
-			return calls.TryReserve(token.Holder, callBytes)
+			return calls.TryReserve(token.Principal, callBytes)
 		}
-		calls.Release(token.Holder, callBytes)
+		calls.Release(token.Principal, callBytes)
 		return false
 	}
 	for _, x := range []struct {

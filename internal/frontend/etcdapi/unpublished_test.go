@@ -106,7 +106,7 @@ func TestWatchOutlivesHistory(t *testing.T) {
 	n.do(t, kv.Command{Op: kv.OpCompact, Revision: 4})
 	n.do(t, kv.Command{Op: kv.OpHistory})
 	n.do(t, kv.Command{Op: kv.OpDeleteRange})
-	n.do(t, kv.Command{Op: kv.OpRaise, Revision: 100})
+	n.do(t, kv.Command{Op: kv.OpBumpRevision, Revision: 100})
 	n.Publish()
 	const events = " put a/1=x:2 put a/2=x:3 delete a/1=:5 was x delete a/2=:5 was x"
 	got := ""

@@ -223,12 +223,12 @@ func (ws *watchStream) create(r *pb.WatchCreateRequest) {
 func (ws *watchStream) acquire(w *oneWatch) bool {
 	watches := &ws.s.access.Watches
 	memory := &ws.s.limits.Memory.Streams
-	holder := ws.c.Holder()
-	if !watches.Acquire(holder, access.MaxWatches) {
+	principal := ws.c.Principal()
+	if !watches.Acquire(principal, access.MaxWatches) {
 		return false
 	}
-	if !memory.TryReserve(holder, w.memory) {
-		watches.Release(holder)
+	if !memory.TryReserve(principal, w.memory) {
+		watches.Release(principal)
 		return false
 	}
 	return true
@@ -251,8 +251,8 @@ func (ws *watchStream) release(w *oneWatch) {
 		ws.ready.watches.Remove(w.ready)
 	}
 	ws.ready.Unlock()
-	ws.s.limits.Memory.Streams.Release(ws.c.Holder(), w.memory)
-	ws.s.access.Watches.Release(ws.c.Holder())
+	ws.s.limits.Memory.Streams.Release(ws.c.Principal(), w.memory)
+	ws.s.access.Watches.Release(ws.c.Principal())
 }
 
 // isOpen reports whether a watch has not ended. Its ID may since have been given to another watch.
@@ -267,7 +267,7 @@ func (ws *watchStream) sendEvents() {
 		recheck = time.Tick(time.Second)
 	}
 	// The queues hold data as long as any watch is behind, even if the client reads each message quickly.
-	behind := ws.s.newHold(ws.ctx)
+	behind := ws.s.newPin(ws.ctx)
 	defer behind.Release()
 	for {
 		select {
@@ -367,10 +367,10 @@ func (ws *watchStream) sendQueued(w *oneWatch) (more bool) {
 	switch {
 	case st.Closed:
 		ws.fail(rpctypes.ErrGRPCStopped)
-	case st.Cut:
+	case st.Dropped:
 		w.cursor.Unsubscribe()
 	}
-	return st.More || st.Cut
+	return st.More || st.Dropped
 }
 
 // replay sends part of the history. When it has sent everything, later changes are queued.

@@ -113,16 +113,16 @@ type Call struct {
 	req           frontend.Request // Target is the path's {key} or {id}, percent-encoded, or the member in the body
 	route         *route
 	start         time.Time
-	readUntil     time.Time      // the current read deadline, if any
-	bodyPending   bool           // part of the body may still arrive
-	bodyBegun     bool           // the handler has read from the body
-	audited       bool           // a line is in the audit log
-	status        int            // of the response, or 0 until it is written
-	counted       int            // the status in the metrics, if it differs from status
-	bodyBytes     int64          // reserved in Memory.Requests
-	responseBytes int64          // reserved in Memory.Responses
-	hold          *frontend.Hold // nil until holdData is called
-	headerTime    time.Duration  // latency of a watch, until the header; zero means that the whole call is measured
+	readUntil     time.Time     // the current read deadline, if any
+	bodyPending   bool          // part of the body may still arrive
+	bodyBegun     bool          // the handler has read from the body
+	audited       bool          // a line is in the audit log
+	status        int           // of the response, or 0 until it is written
+	counted       int           // the status in the metrics, if it differs from status
+	bodyBytes     int64         // reserved in Memory.Requests
+	responseBytes int64         // reserved in Memory.Responses
+	pin           *frontend.Pin // nil until pinData is called
+	headerTime    time.Duration // latency of a watch, until the header; zero means that the whole call is measured
 
 	read frontend.ReadOptions
 	opt  callOptions
@@ -161,7 +161,7 @@ func (a *httpAPI) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 
 	if stream != nil {
-		defer c.holdStream()()
+		defer c.reserveStream()()
 	}
 	defer c.finish()
 
@@ -187,7 +187,7 @@ func (c *Call) finish() {
 		c.api.putBuffer(c.value)
 	}
 	if c.bodyBytes > 0 {
-		c.api.l.Memory.Requests.Release(c.req.Holder(), c.bodyBytes)
+		c.api.l.Memory.Requests.Release(c.req.Principal(), c.bodyBytes)
 	}
 	c.releaseResponse()
 }
@@ -252,8 +252,8 @@ func (c *Call) serveRoute(rt *route) error {
 		defer c.endWhenRevoked()()
 	}
 
-	if holder := c.req.Holder(); holder != "" && c.busy {
-		if !c.api.active.Acquire(holder, c.api.l.MaxConns) {
+	if principal := c.req.Principal(); principal != "" && c.busy {
+		if !c.api.active.Acquire(principal, c.api.l.MaxConns) {
 			return c.tooManyActive()
 		}
 		c.active = true
@@ -284,7 +284,7 @@ func (c *Call) tooManyActive() error {
 // limitReached returns the error for a request that needs one of a limited number of slots.
 func (c *Call) limitReached(limit int, what, hint string) error {
 	detail := "this member has reached its limit of " + strconv.Itoa(limit) + " " + what
-	if c.req.Token != nil && c.req.Holder() != "" {
+	if c.req.Token != nil && c.req.Principal() != "" {
 		detail += ", of which a token can use at most half"
 	}
 	return &httpError{err: errs.Overloaded, detail: detail, hint: hint}
@@ -292,7 +292,7 @@ func (c *Call) limitReached(limit int, what, hint string) error {
 
 func (c *Call) endOnConn() {
 	if c.active {
-		c.api.active.Release(c.req.Holder())
+		c.api.active.Release(c.req.Principal())
 	}
 	c.endBusy()
 }

@@ -267,7 +267,7 @@ func TestBusyTokenLeavesSlots(t *testing.T) {
 		{&a.imports, max(min(maxImports, l.MaxInFlight/2), 1), "POST", "/v1/kv", ""},
 	} {
 		held := 0
-		for x.slots.Acquire(app.Holder, x.limit) {
+		for x.slots.Acquire(app.Principal, x.limit) {
 			held++
 		}
 		if held != x.limit/2 {
@@ -284,7 +284,7 @@ func TestBusyTokenLeavesSlots(t *testing.T) {
 			poll.Until(t, "the slot of this request", func() bool { return x.slots.Used.Load() == int64(held) })
 		}
 		for range held {
-			x.slots.Release(app.Holder)
+			x.slots.Release(app.Principal)
 		}
 	}
 }

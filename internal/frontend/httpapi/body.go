@@ -45,8 +45,8 @@ func (c *Call) reserveBody(n int) error {
 	if n <= 0 {
 		return nil
 	}
-	if budget := &c.api.l.Memory.Requests; !budget.TryReserve(c.req.Holder(), int64(n)) {
-		if err := budget.CheckGrowth(c.req.Holder(), c.bodyBytes, int64(n)); err != nil {
+	if budget := &c.api.l.Memory.Requests; !budget.TryReserve(c.req.Principal(), int64(n)) {
+		if err := budget.CheckGrowth(c.req.Principal(), c.bodyBytes, int64(n)); err != nil {
 			return err
 		}
 		return &httpError{
@@ -62,7 +62,7 @@ func (c *Call) reserveBody(n int) error {
 // resizeBody is reserveBody for a buffer that can also shrink.
 func (c *Call) resizeBody(n int) error {
 	if n < 0 {
-		c.api.l.Memory.Requests.Release(c.req.Holder(), -int64(n))
+		c.api.l.Memory.Requests.Release(c.req.Principal(), -int64(n))
 		c.bodyBytes += int64(n)
 	}
 	return c.reserveBody(n)
@@ -81,11 +81,11 @@ func (c *Call) readBody(buf []byte, limit int64) ([]byte, error) {
 	}
 
 	if c.r.ProtoMajor > 1 {
-		holder := c.req.Holder()
-		if !c.api.bodyStreams.Acquire(holder, c.api.l.MaxInFlight) {
+		principal := c.req.Principal()
+		if !c.api.bodyStreams.Acquire(principal, c.api.l.MaxInFlight) {
 			return buf, errs.Overloaded
 		}
-		defer c.api.bodyStreams.Release(holder)
+		defer c.api.bodyStreams.Release(principal)
 	}
 	if c.reserveBody(cap(buf)-minBodyBuffer) != nil {
 		buf = nil // start with a smaller buffer

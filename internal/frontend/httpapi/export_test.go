@@ -67,8 +67,8 @@ func TestExportWithoutEndedLeases(t *testing.T) {
 	h, b := newReferenceAPI(t, testLimits())
 	b.do(kv.Command{Op: kv.OpPut, Key: "a", Value: []byte("1"), TTL: 2 * time.Second, Wall: 1_900_000_000_000},
 		kv.Command{Op: kv.OpPut, Key: "b", Value: []byte("2"), TTL: time.Hour, Wall: 1_900_000_000_000})
-	b.Tick(time.Second)
-	b.Tick(10 * time.Second)
+	b.AdvanceClock(time.Second)
+	b.AdvanceClock(10 * time.Second)
 	got := ask(t, h, "GET", "/v1/kv?revision=2", "", acceptNDJSON)
 	const want = `{"key":"a","value":"1","create_revision":1,"mod_revision":1,"version":1}` + "\n" +
 		`{"key":"b","value":"2","create_revision":2,"mod_revision":2,"version":1,"lease":"2","expires":"2026-01-02T04:04:06Z","ttl":"1h0m0s"}` +

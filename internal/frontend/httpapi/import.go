@@ -156,11 +156,11 @@ func (im *importer) renewDeadline() {
 func (im *importer) streamed() error {
 	a := im.c.api
 	most := max(min(maxImports, a.l.MaxInFlight/2), 1)
-	holder := im.c.req.Holder()
-	if !a.imports.Acquire(holder, most) {
+	principal := im.c.req.Principal()
+	if !a.imports.Acquire(principal, most) {
 		return im.c.limitReached(most, "concurrent imports", "retry when another import has finished, or on another member")
 	}
-	defer a.imports.Release(holder)
+	defer a.imports.Release(principal)
 	return im.inSlot(im.stream)
 }
 

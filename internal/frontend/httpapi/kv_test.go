@@ -304,7 +304,7 @@ func TestKeyTTL(t *testing.T) {
 	if calls := ref.fake.takeCalls(); len(calls) != 1 || calls[0] != `put "k"="v" ttl 30s` {
 		t.Errorf("calls %q", calls)
 	}
-	ref.Tick(0)
+	ref.AdvanceClock(0)
 	started := time.UnixMilli(ref.Wall).Add(30 * time.Second).UTC().Format(time.RFC3339Nano)
 	runStory(t, addr, []httpStep{
 		{call: "GET /k", status: 200, text: "v", want: []string{"Kv-Expires: " + started}},
@@ -313,9 +313,9 @@ func TestKeyTTL(t *testing.T) {
 		{call: "PUT /v1/kv/l?lease=99", body: "v", status: 404, code: api.CodeLeaseNotFound, want: []string{"Etag:"}},
 		{call: "PUT /v1/kv/l?lease=1", body: "v", status: 201, want: []string{"Kv-Expires: " + started}},
 	})
-	ref.Tick(29 * time.Second)
+	ref.AdvanceClock(29 * time.Second)
 	runStory(t, addr, []httpStep{{call: "GET /k", status: 200, text: "v"}})
-	ref.Tick(time.Second)
+	ref.AdvanceClock(time.Second)
 	runStory(t, addr, []httpStep{
 		{call: "GET /k", status: 404},
 		{call: "GET /k?revision=2", status: 200, text: "v"},
@@ -403,11 +403,11 @@ func TestIdempotentKeyCalls(t *testing.T) {
 	if n := ref.Changes().Revision(); n != 5 {
 		t.Errorf("revision %d, want 5", n)
 	}
-	ref.Tick(0)
-	ref.Tick(90500 * time.Millisecond)
+	ref.AdvanceClock(0)
+	ref.AdvanceClock(90500 * time.Millisecond)
 	runStory(t, addr, []httpStep{{call: "PUT /v1/kv/k", headers: key("a"), body: "v1", status: 201,
 		want: []string{"Kv-Idempotency-Window: 8m19s"}}})
-	ref.Tick(10 * time.Minute)
+	ref.AdvanceClock(10 * time.Minute)
 	runStory(t, addr, []httpStep{
 		{
 			call: "PUT /v1/kv/k", headers: key("a"), body: "v1", status: 409, code: api.CodeIdempotencyExpired,

@@ -43,8 +43,8 @@ func TestLeaseScenarios(t *testing.T) {
 		{call: "GET /v1/leases/1?consistency=stale&min_revision=3", status: 200},
 		{call: "DELETE /v1/kv/%FF", status: 204},
 	})
-	ref.Tick(0)
-	ref.Tick(10500 * time.Millisecond)
+	ref.AdvanceClock(0)
+	ref.AdvanceClock(10500 * time.Millisecond)
 	runStory(t, addr, []httpStep{
 		{call: "GET /v1/leases/1", status: 200, text: lease("1", "30s", "19.5s", `"a","b"`, "2")},
 		{call: "PUT /v1/leases/1", status: 200, text: lease("1", "30s", "30s", `"a","b"`, "2")},
@@ -58,8 +58,8 @@ func TestLeaseScenarios(t *testing.T) {
 			text: lease("1", "1h0m0s", "1h0m0s", `"a","b"`, "2"), want: []string{"Kv-Idempotent-Replay: true"},
 		},
 	})
-	ref.Tick(0)
-	ref.Tick(59 * time.Minute)
+	ref.AdvanceClock(0)
+	ref.AdvanceClock(59 * time.Minute)
 	runStory(t, addr, []httpStep{
 		{call: "GET /v1/leases/1", status: 200, text: `~"remaining":"1m0s"`},
 		{call: "GET /v1/leases/2", status: 404, code: api.CodeLeaseNotFound},

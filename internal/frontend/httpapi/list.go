@@ -318,7 +318,7 @@ func (c *Call) startPieces(contentType []string) *pieces {
 // next sends the buffer if it is large enough. It reports false if the client has left.
 func (p *pieces) next() bool {
 	if len(p.buf) >= pieceBytes {
-		p.c.holdData()
+		p.c.pinData()
 		p.send()
 	}
 	return p.err == nil

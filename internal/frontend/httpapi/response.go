@@ -24,13 +24,13 @@ func (c *Call) reserveResponse(n int64, waits bool) error {
 	}
 
 	budget := &c.api.l.Memory.Responses
-	holder := c.req.Holder()
-	if !budget.TryReserve(holder, n) {
+	principal := c.req.Principal()
+	if !budget.TryReserve(principal, n) {
 		ctx, cancel := c.req.WithDeadline()
 		defer cancel()
-		hold := frontend.NewHold(c.api.b, &c.api.l, cancel).Begin()
-		defer hold.Release()
-		if !waits || budget.Reserve(ctx, holder, n) != nil {
+		pin := frontend.NewPin(c.api.b, &c.api.l, cancel).Begin()
+		defer pin.Release()
+		if !waits || budget.Reserve(ctx, principal, n) != nil {
 			return c.responseLimitError()
 		}
 	}
@@ -38,22 +38,22 @@ func (c *Call) reserveResponse(n int64, waits bool) error {
 	return nil
 }
 
-// holdData must be called before a response waits for the client while it refers to the store's data.
-func (c *Call) holdData() {
-	if c.hold == nil {
-		c.hold = frontend.NewHold(c.api.b, &c.api.l, func() {
+// pinData must be called before a response waits for the client while it refers to the store's data.
+func (c *Call) pinData() {
+	if c.pin == nil {
+		c.pin = frontend.NewPin(c.api.b, &c.api.l, func() {
 			// A deadline in the past ends a write that is stuck. This fails only in tests.
 			_ = http.NewResponseController(c.w).SetWriteDeadline(time.Unix(1, 0))
 		})
 	}
-	c.hold.Begin()
+	c.pin.Begin()
 }
 
-// releaseResponse undoes reserveResponse and holdData.
+// releaseResponse undoes reserveResponse and pinData.
 func (c *Call) releaseResponse() {
-	c.hold.Release()
+	c.pin.Release()
 	if c.responseBytes > 0 {
-		c.api.l.Memory.Responses.Release(c.req.Holder(), c.responseBytes)
+		c.api.l.Memory.Responses.Release(c.req.Principal(), c.responseBytes)
 		c.responseBytes = 0
 	}
 }
@@ -70,7 +70,7 @@ func (c *Call) responseLimitError() error {
 // that the budget has room before the command is proposed.
 func (c *Call) countResponse(n int64) {
 	if n > smallResponse {
-		c.api.l.Memory.Responses.Force(c.req.Holder(), n)
+		c.api.l.Memory.Responses.Force(c.req.Principal(), n)
 		c.responseBytes += n
 	}
 }

@@ -29,12 +29,12 @@ func backup(t *testing.T) string {
 	for range 6 {
 		ref.do(kv.Command{Op: kv.OpGrant, TTL: time.Second})
 	}
-	ref.do(kv.Command{Op: kv.OpGrant, TTL: time.Minute, Wall: wall}, kv.Command{Op: kv.OpRaise, Revision: 80},
+	ref.do(kv.Command{Op: kv.OpGrant, TTL: time.Minute, Wall: wall}, kv.Command{Op: kv.OpBumpRevision, Revision: 80},
 		kv.Command{Op: kv.OpPut, Key: "b", Lease: 7}, kv.Command{Op: kv.OpPut, Key: "a", Lease: 7, Value: []byte("1")},
 		kv.Command{Op: kv.OpPut, Key: "c", TTL: time.Hour, Wall: wall}, kv.Command{Op: kv.OpPut, Key: "d"},
-		kv.Command{Op: kv.OpRaise, Revision: 90})
+		kv.Command{Op: kv.OpBumpRevision, Revision: 90})
 	ref.Wall -= 10_000 // the leases started 10 s ago
-	ref.Tick(0)
+	ref.AdvanceClock(0)
 	a := rawhttp.Exchange(t, serveTest(t, h), "GET", "/v1/kv", "Accept: application/x-ndjson\r\n", "")
 	if a.Status != 200 || !strings.HasSuffix(a.Body, `{"end":true,"items":4,"revision":90}`+"\n") ||
 		!strings.Contains(a.Body, `"lease":"7","expires":"`) {
@@ -56,7 +56,7 @@ func TestRestore(t *testing.T) {
 			{call: "GET /v1/watch?from=91", status: 410, code: api.CodeRevisionCompacted}, // a later one of the old cluster
 			{call: "GET /v1/watch?from=1000000090", status: 410, code: api.CodeRevisionCompacted},
 		})
-		ref.Tick(0)
+		ref.AdvanceClock(0)
 		ref.RLock()
 		for _, id := range []int64{7, 8} {
 			l, _ := ref.State.Lease(id)
@@ -214,7 +214,7 @@ func TestRestorePreparation(t *testing.T) {
 		status int
 		hint   string
 	}{
-		{kv.OpRaise, errs.NoLeader, 503, "send the whole backup again: "},
+		{kv.OpBumpRevision, errs.NoLeader, 503, "send the whole backup again: "},
 		{kv.OpGrant, errs.CommitTimeout, 504, "send the whole backup again\n"},
 		{kv.OpRevoke, errs.LeaseNotFound, 200, ""}, // the temporary lease has expired
 	} {

@@ -184,20 +184,20 @@ func TestRestoredTokensExpire(t *testing.T) {
 		old := newTokenStore(t, true, kv.Token{Name: "short", TTL: 20 * time.Minute},
 			kv.Token{Name: "long", TTL: time.Hour}, kv.Token{Name: "rotated"})
 		old.do(kv.Command{Op: kv.OpUpdateToken, Key: "rotated", Update: &kv.Update{Hash: [32]byte{1}, Overlap: 45 * time.Minute}})
-		old.Tick(0)
-		old.Tick(10 * time.Minute)
+		old.AdvanceClock(0)
+		old.AdvanceClock(10 * time.Minute)
 		backup := old.as(t, "root", 200, "GET /v1/kv?tokens=true", "")
 		time.Sleep(20 * time.Minute)
 		s := newTokenStore(t, true)
 		s.as(t, "root", 200, "POST /v1/kv?restore", backup)
 		s.as(t, "short", 401, "GET /v1/whoami", "")
-		s.Tick(0)
+		s.AdvanceClock(0)
 		for _, name := range []string{"rotated", "long"} {
-			s.Tick(14 * time.Minute)
+			s.AdvanceClock(14 * time.Minute)
 			if got := s.as(t, name, 200, "GET /v1/whoami", ""); name == "long" && !strings.Contains(got, `"ttl":"1h0m0s"`) {
 				t.Errorf("a new secret would not get the full TTL: %s", got)
 			}
-			s.Tick(time.Minute)
+			s.AdvanceClock(time.Minute)
 			s.as(t, name, 401, "GET /v1/whoami", "")
 		}
 		if s.names() != "rotated" {

@@ -47,7 +47,7 @@ func (s *changeStream) begin(event string, id, revision int64) {
 		s.buf = s.c.api.buffers.Get().(*[]byte)
 		*s.buf = (*s.buf)[:0]
 	}
-	s.c.holdData()
+	s.c.pinData()
 	if err := s.c.req.StillAllowed(); err != nil && s.err == nil {
 		s.write() // ends with a complete message
 		s.err = err
@@ -146,5 +146,5 @@ func (s *changeStream) flush() {
 		s.err = s.flusher.Flush()
 	}
 	s.unsent = false
-	s.c.hold.Release()
+	s.c.pin.Release()
 }

@@ -16,14 +16,14 @@ const (
 	streamBytes     = 24 << 10 // memory for an HTTP/2 request, in addition to its headers
 )
 
-// holdStream reserves the memory for an HTTP/2 request, until the caller calls release. Above the limit, it resets the
+// reserveStream reserves the memory for an HTTP/2 request, until the caller calls release. Above the limit, it resets the
 // stream, because a response would need memory as well.
 //
 // Unidentified clients have their own limit. If they exceed it, the connection with the oldest of their requests is
 // closed: it belongs to a client that does not read.
-func (c *Call) holdStream() (release func()) {
+func (c *Call) reserveStream() (release func()) {
 	a := c.api
-	if holder, ok := c.req.Known(); ok {
+	if principal, ok := c.req.Known(); ok {
 		n := streamBytes + 2*int64(len(c.r.RequestURI)) // the options are decoded
 		for name, values := range c.r.Header {          // order: a sum
 			n += int64(len(name))
@@ -31,12 +31,12 @@ func (c *Call) holdStream() (release func()) {
 				n += int64(len(v)) + 32
 			}
 		}
-		if !a.l.Memory.Streams.TryReserve(holder, n) {
+		if !a.l.Memory.Streams.TryReserve(principal, n) {
 			panic(http.ErrAbortHandler) // panic: net/http resets the stream; nothing was done
 		}
 		a.streams.Add(1)
 		return func() {
-			a.l.Memory.Streams.Release(holder, n)
+			a.l.Memory.Streams.Release(principal, n)
 			a.streams.Add(-1)
 		}
 	}

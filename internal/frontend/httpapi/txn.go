@@ -63,7 +63,7 @@ func (c *Call) reserveResult(txn *kv.Txn) error {
 	if !slices.ContainsFunc(txn.Then, isGet) && !slices.ContainsFunc(txn.Else, isGet) {
 		return nil
 	}
-	if !c.api.l.Memory.Responses.TryReserve(c.req.Holder(), 0) { // see countResponse
+	if !c.api.l.Memory.Responses.TryReserve(c.req.Principal(), 0) { // see countResponse
 		return c.responseLimitError()
 	}
 

@@ -151,8 +151,8 @@ func TestTxnTTL(t *testing.T) {
 			t.Errorf("%s: expires %v", branch, expires)
 		}
 	}
-	ref.Tick(0)
-	ref.Tick(30 * time.Second)
+	ref.AdvanceClock(0)
+	ref.AdvanceClock(30 * time.Second)
 	runStory(t, addr, []httpStep{{call: "GET /k", status: 404}})
 }
 

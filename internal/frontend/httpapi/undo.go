@@ -67,12 +67,12 @@ func beyondHistory(h kv.History) error {
 
 // longRead runs a call that may read all keys or the entire history. Such calls share semaphore slots with exports.
 func (c *Call) longRead(run func() error) error {
-	holder := c.req.Holder()
-	if !c.api.exports.Acquire(holder, c.api.l.MaxExports) {
+	principal := c.req.Principal()
+	if !c.api.exports.Acquire(principal, c.api.l.MaxExports) {
 		return c.limitReached(c.api.l.MaxExports, "concurrent exports",
 			"retry when another export has finished, or on another member")
 	}
-	defer c.api.exports.Release(holder)
+	defer c.api.exports.Release(principal)
 	return run()
 }
 

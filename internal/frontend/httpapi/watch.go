@@ -136,12 +136,12 @@ func (c *Call) unavailable() (changed <-chan struct{}, why error) {
 // subscribe starts a watcher, which the caller returns to unsubscribe.
 func (c *Call) subscribe(f watch.Filter, initial bool) (*watch.Watcher, kv.History, *kv.View, error) {
 	slots := &c.api.access.Watches
-	if !slots.Acquire(c.req.Holder(), access.MaxWatches) {
+	if !slots.Acquire(c.req.Principal(), access.MaxWatches) {
 		return nil, kv.History{}, nil, errs.TooManyWatches
 	}
 	w, h, view, err := c.api.b.Subscribe(f, initial)
 	if err != nil {
-		slots.Release(c.req.Holder())
+		slots.Release(c.req.Principal())
 		return nil, h, nil, err
 	}
 	c.api.m.watchers.Add(1)
@@ -151,7 +151,7 @@ func (c *Call) subscribe(f watch.Filter, initial bool) (*watch.Watcher, kv.Histo
 func (c *Call) unsubscribe(w *watch.Watcher) {
 	w.Close()
 	c.api.m.watchers.Add(-1)
-	c.api.access.Watches.Release(c.req.Holder())
+	c.api.access.Watches.Release(c.req.Principal())
 }
 
 // subscribe creates the stream's watcher, which receives the revisions after the history. The view is nil without
@@ -213,12 +213,12 @@ func (s *watchStream) sendInitial(view *kv.View) error {
 	}
 	entries, more := list.next(nil)
 	if more { // the view, a clone of the state, is held for longer
-		holder := s.c.req.Holder()
-		if !s.c.api.exports.Acquire(holder, s.c.api.l.MaxExports) {
+		principal := s.c.req.Principal()
+		if !s.c.api.exports.Acquire(principal, s.c.api.l.MaxExports) {
 			return s.c.limitReached(s.c.api.l.MaxExports, "concurrent exports and long lists of initial=true",
 				"retry later, or on another member")
 		}
-		defer s.c.api.exports.Release(holder)
+		defer s.c.api.exports.Release(principal)
 	}
 
 	revision := view.Revision()
@@ -414,14 +414,14 @@ func (s *watchStream) live() {
 		switch {
 		case st.More:
 			continue
-		case st.Cut:
+		case st.Dropped:
 			s.note(sseOverflow, st.Delivered, st.Delivered, `,"overflow":true`)
 			s.c.api.m.watchesCut.Inc()
 		case !st.Closed && (stillIdle || announce):
 			s.note(sseProgress, st.Delivered, st.Delivered, `,"progress":true`)
 		}
 		s.flush()
-		if s.err != nil || st.Cut || st.Closed {
+		if s.err != nil || st.Dropped || st.Closed {
 			return
 		}
 
@@ -516,7 +516,7 @@ func (c *Call) longPoll(get Getter, key string) (kv.Entry, int64, error) {
 		case <-w.Wake():
 			var batch [1]watch.Message
 			_, st := w.Take(batch[:])
-			waits = !st.Cut && !st.Closed // the client retries, here or on another member
+			waits = !st.Dropped && !st.Closed // the client retries, here or on another member
 		case <-timer.C:
 			waits = false
 		case <-ctx.Done():

@@ -18,7 +18,7 @@ import (
 // This file decides whether a member is unavailable, which means that its clients should use another member. Health
 // checks, requests and watches in both APIs follow this decision. A member is unavailable in three cases:
 //
-//   - The member cannot confirm that its data is current. It keeps probing with linearizable reads, so it does not
+//   - The member cannot confirm that its data is current. It keeps checking with linearizable reads, so it does not
 //     matter what is wrong: the network, the leader, the raft loop, or the data itself.
 //   - Its disk is hung, but a majority works without it. The leader soon stops sending entries to a member that
 //     acknowledges none.
@@ -26,11 +26,11 @@ import (
 //
 // The goroutine that decides never waits for the raft loop, the disk or the data lock.
 
-// probesPerTimeout is the number of probes within contactTimeout. The monitor counts intervals instead of measuring
+// checksPerTimeout is the number of read checks within contactTimeout. The monitor counts intervals instead of measuring
 // time, so a process that was suspended gets a chance to reach the leader before it ends its watches.
-const probesPerTimeout = 6
+const checksPerTimeout = 6
 
-// contactTimeout returns how long a member serves clients without a successful probe. It is long enough for an election
+// contactTimeout returns how long a member serves clients without a successful read check. It is long enough for an election
 // with a split vote.
 func (r *Reporter) contactTimeout() time.Duration {
 	return max(3*time.Second, 3*r.o.Config.ElectionTimeout())
@@ -41,16 +41,16 @@ func (r *Reporter) Unavailable() (changed <-chan struct{}, why error) { return r
 
 // MonitorAvailability keeps Unavailable and Options.Outdated up to date until ctx ends.
 func (r *Reporter) MonitorAvailability(ctx context.Context) {
-	ticks := time.Tick(r.contactTimeout() / probesPerTimeout)
+	ticks := time.Tick(r.contactTimeout() / checksPerTimeout)
 	reads := r.o.Raft.Reads
-	probe := reads.Join()
-	missed := 0    // intervals since the last probe that succeeded
-	behind := true // this member has just started, or has missed a probe
-	for done := probe.Done(); ; {
+	readCheck := reads.Join()
+	missed := 0    // intervals since the last read check that succeeded
+	behind := true // this member has just started, or has missed a read check
+	for done := readCheck.Done(); ; {
 		select {
 		case <-done: // so the member is available again as soon as possible
 			done = nil
-			if r.isCurrent(probe) {
+			if r.isCurrent(readCheck) {
 				// Remaining TTLs are counted from when the last tick was applied. A member that has just started or
 				// caught up has applied it late, and needs a new one.
 				if behind {
@@ -58,39 +58,39 @@ func (r *Reporter) MonitorAvailability(ctx context.Context) {
 				}
 				missed = 0
 				behind = false
-			} else if errors.Is(probe.Err(), errs.NoLeader) { // the probe has already waited for an election
-				probe = reads.Join()
-				done = probe.Done()
+			} else if errors.Is(readCheck.Err(), errs.NoLeader) { // the read check has already waited for an election
+				readCheck = reads.Join()
+				done = readCheck.Done()
 			}
 		case <-ticks:
-			if done != nil && r.isCurrent(probe) {
+			if done != nil && r.isCurrent(readCheck) {
 				done = nil
 				missed = 0
 			}
 			missed++
 			if done == nil {
-				probe = reads.Join()
-				done = probe.Done()
+				readCheck = reads.Join()
+				done = readCheck.Done()
 			}
 		case <-ctx.Done():
 			return
 		}
 		behind = behind || missed > 1
-		r.decide(missed >= probesPerTimeout)
+		r.decide(missed >= checksPerTimeout)
 	}
 }
 
-// isCurrent reports whether this member has everything that was committed before the probe began. It need not have
+// isCurrent reports whether this member has everything that was committed before the read check began. It need not have
 // applied the entries yet: a large command keeps all members busy at once, so their clients gain nothing by failing
 // over.
-func (r *Reporter) isCurrent(probe *consensus.ReadBatch) bool {
+func (r *Reporter) isCurrent(readCheck *consensus.ReadBatch) bool {
 	view := r.o.Raft.Status
-	index, confirmed := probe.Index()
+	index, confirmed := readCheck.Index()
 	loading := r.o.State.Applied.At() < view.Snapshot.Load()
 	return confirmed && index <= view.Committed.Load() && !loading && r.o.State.CheckConsistent() == nil
 }
 
-// decide publishes and logs whether this member is unavailable. timedOut means that no probe has succeeded within
+// decide publishes and logs whether this member is unavailable. timedOut means that no read check has succeeded within
 // contactTimeout.
 func (r *Reporter) decide(timedOut bool) {
 	var outdated, full error

@@ -75,7 +75,7 @@ type Reporter struct {
 	getPeer  PeerGetter
 	self     membership.Member // what this member announces
 
-	alerts      chan struct{} // capacity 1: another member has sent an urgent poll
+	alerts      chan struct{} // capacity 1: another member has sent an immediate poll
 	unavailable wait.Value[error]
 	fullPolls   atomic.Int64 // consecutive polls in which this member was out of space but a majority was not
 }
@@ -92,7 +92,7 @@ func (r *Reporter) Connect(get PeerGetter) { r.getPeer = get }
 func (r *Reporter) SetSelf(m membership.Member) { r.self = m }
 
 // SetStopping records that this member is shutting down. The readiness check then fails, and a leader prefers other
-// members when it hands over.
+// members when it transfers leadership.
 func (r *Reporter) SetStopping() {
 	r.stopping.Store(true)
 	r.o.Raft.SetUnavailable(true)

@@ -21,15 +21,15 @@ const (
 	// minFullPolls is the number of consecutive polls that must show that only a minority is out of space. Disks of
 	// equal size fill up together, and a single poll may reach the others just before they do.
 	minFullPolls = 2
-	// calmSeconds is the time between polls while there is nothing to decide. The peer port would close a connection
+	// routineSeconds is the time between polls while there is nothing to decide. The peer port would close a connection
 	// that is idle for longer.
-	calmSeconds = 4
+	routineSeconds = 4
 )
 
 // Queries for Path. Both return only the fields that this file uses.
 const (
-	calmPoll   = "calm"
-	urgentPoll = "urgent" // also makes the receiver poll, if it is pausing
+	routinePoll   = "routine"
+	immediatePoll = "immediate" // also makes the receiver poll, if it is pausing
 )
 
 // report is the latest status of a voter.
@@ -40,26 +40,26 @@ type report struct {
 
 // MonitorVoters asks the voters for their status once a second, and acts on the responses, until ctx ends.
 //
-// While all voters are calm, they poll only every calmSeconds. This delays no decision: each voter still checks itself
-// once a second, and polls urgently if it is not calm, which makes the others poll at once.
+// While all voters are settled, they poll only every routineSeconds. This delays no decision: each voter still checks itself
+// once a second, and sends an immediate poll if it is not settled, which makes the others poll at once.
 func (r *Reporter) MonitorVoters(ctx context.Context) {
 	ticker := time.NewTicker(time.Second)
 	defer ticker.Stop()
 	var known map[uint64]report
-	var alerts <-chan struct{} // nil unless all voters were calm at the last poll
+	var alerts <-chan struct{} // nil unless all voters were settled at the last poll
 	for pause := 0; ; pause-- {
-		query, view := calmPoll, r.o.Raft.Status
-		if known == nil || !isCalm(r.o.Quota.Shortage(), view.Committed.Load(), view.Last.Load()) {
-			query = urgentPoll
+		query, view := routinePoll, r.o.Raft.Status
+		if known == nil || !isSettled(r.o.Quota.Shortage(), view.Committed.Load(), view.Last.Load()) {
+			query = immediatePoll
 		}
-		if query == urgentPoll || pause <= 0 || len(known) != len(r.table().Voters()) {
+		if query == immediatePoll || pause <= 0 || len(known) != len(r.table().Voters()) {
 			before := known
 			known = r.pollVoters(ctx, Path+"?"+query, before)
 			r.detectStuckLeader(known, before)
 			r.shareDataLimit(known)
 			r.shareShortage(known)
 			if r.mayPause(known) {
-				pause = calmSeconds
+				pause = routineSeconds
 				alerts = r.alerts
 			} else {
 				pause = 0
@@ -77,18 +77,18 @@ func (r *Reporter) MonitorVoters(ctx context.Context) {
 	}
 }
 
-// isCalm reports whether a member has enough space and no uncommitted entries.
-func isCalm(shortage api.Shortage, committed, last uint64) bool {
+// isSettled reports whether a member has enough space and no uncommitted entries.
+func isSettled(shortage api.Shortage, committed, last uint64) bool {
 	return shortage == api.NoShortage && committed >= last
 }
 
-// mayPause reports whether all voters are calm, and this member is one of them. No one polls a learner.
+// mayPause reports whether all voters are settled, and this member is one of them. No one polls a learner.
 func (r *Reporter) mayPause(known map[uint64]report) bool {
-	_, calm := known[r.o.Config.ID]
+	_, settled := known[r.o.Config.ID]
 	for voter := range maps.Values(known) {
-		calm = calm && isCalm(voter.Shortage, voter.CommittedIndex, voter.LastIndex)
+		settled = settled && isSettled(voter.Shortage, voter.CommittedIndex, voter.LastIndex)
 	}
-	return calm
+	return settled
 }
 
 // answerPoll returns the fields of st that this file uses, with their names in JSON, or all of st if
@@ -97,7 +97,7 @@ func (r *Reporter) answerPoll(query string, st api.Status) any {
 	if query == "" {
 		return st
 	}
-	if query == urgentPoll {
+	if query == immediatePoll {
 		wait.Signal(r.alerts)
 	}
 	type object = map[string]any
@@ -142,7 +142,7 @@ func (r *Reporter) pollVoters(ctx context.Context, path string, before map[uint6
 func (r *Reporter) detectStuckLeader(now, before map[uint64]report) {
 	leader, earlier := now[r.Leader()], before[r.Leader()]
 	if leader.at != earlier.at && leader.CommittedIndex < leader.LastIndex && leader.CommittedIndex == earlier.CommittedIndex {
-		r.o.Raft.Proposals.RequestProbe()
+		r.o.Raft.Proposals.RequestNoopWrite()
 	}
 }
 

@@ -113,7 +113,7 @@ func TestWhoIsOutOfSpace(t *testing.T) {
 }
 
 // Calm voters poll rarely, and still learn within a second that a majority is out of space.
-func TestCalmVotersPause(t *testing.T) {
+func TestSettledVotersPause(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		members, start := []membership.Member{{ID: 1}, {ID: 2}}, time.Now()
 		r, other, polls := newReporter(t, members, nil), newReporter(t, members, nil), [3]int{}

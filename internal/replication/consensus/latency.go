@@ -70,7 +70,7 @@ func (s *samples) spread() time.Duration {
 type peerReport struct {
 	roundTrip, syncTime time.Duration
 	priority            uint64
-	unfit               bool
+	cannotLead          bool
 }
 
 // latency is the part of core that holds the measurements.
@@ -138,7 +138,7 @@ func (c *core) ownReport() peerReport {
 	return peerReport{
 		syncTime: c.syncTime(),
 		priority: uint64(c.Config.LeaderPriority),
-		unfit: c.diverged() || c.Applied.At() < c.Status.Snapshot.Load() ||
+		cannotLead: c.diverged() || c.Applied.At() < c.Status.Snapshot.Load() ||
 			c.Status.Stall.Load() != nil || c.unavailable.Load(),
 	}
 }
@@ -157,7 +157,7 @@ func (t *tracker) attachTimes(m *raftpb.Message) {
 		m.Index = new(t.heartbeat.GetIndex())
 		m.RejectHint = micros(own.syncTime)
 		m.Vote = &own.priority
-		if own.unfit {
+		if own.cannotLead {
 			m.Reject = new(true)
 		}
 	}
@@ -172,10 +172,10 @@ func (c *core) noteHeartbeat(m *raftpb.Message) {
 // noteResponse records the measurements in a response to this leader's heartbeat.
 func (c *core) noteResponse(m *raftpb.Message) {
 	c.reports[m.GetFrom()] = peerReport{
-		roundTrip: max(0, c.Now().Sub(c.started)-fromMicros(m.GetIndex())),
-		syncTime:  fromMicros(m.GetRejectHint()),
-		priority:  m.GetVote(),
-		unfit:     m.GetReject(),
+		roundTrip:  max(0, c.Now().Sub(c.started)-fromMicros(m.GetIndex())),
+		syncTime:   fromMicros(m.GetRejectHint()),
+		priority:   m.GetVote(),
+		cannotLead: m.GetReject(),
 	}
 }
 

@@ -85,8 +85,8 @@ func restoreTestNode(t testing.TB, change func(*storage.Loaded)) *testNode {
 		Metrics:         metrics.New(prometheus.NewRegistry()),
 		Now:             now,
 		Applied:         &wait.Index{},
-		Clock:           &atomic.Pointer[leaseclock.Reading]{},
-		Report:          &atomic.Pointer[consistency.Report]{},
+		Clock:           &atomic.Pointer[leaseclock.ClockState]{},
+		Report:          &atomic.Pointer[consistency.Summary]{},
 		Consistency:     &wait.Value[consistency.Status]{},
 	}
 	o.Proposals.Clock = now
@@ -226,7 +226,7 @@ func change(op membership.Op, m membership.Member) membership.TableChange {
 	return membership.TableChange{Version: membership.ChangeVersion, Op: op, Member: m}
 }
 
-// peerTypes are the types of messages that raft receives from other members. A hello is only for recovery.Gate.
+// peerTypes are the types of messages that raft receives from other members. A hello is only for recovery.Handshake.
 var peerTypes = func() map[raftpb.MessageType]bool {
 	types := map[raftpb.MessageType]bool{}
 	for typ := range raftpb.MessageType(30) {

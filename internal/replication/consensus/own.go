@@ -10,53 +10,53 @@ import (
 
 // ownProposals decides when a member proposes something that no client has requested.
 type ownProposals struct {
-	ticks  leaseclock.Ticker // the time that leases run by
-	checks consistency.Pace  // comparisons of the data
+	clock  leaseclock.Advancer // the time that leases run by
+	checks consistency.Pace    // comparisons of the data
 }
 
-// ProposeTick advances the clock of the state machine, if this member is the leader and something can expire. No one
+// AdvanceClock advances the clock of the state machine, if this member is the leader and something can expire. No one
 // waits for the result.
-func (r *Rules) ProposeTick() {
+func (r *Rules) AdvanceClock() {
 	clock := r.Clock.Load()
 	// The first tick of a term is proposed even while leases are paused. Without it, every renewal needs a log entry.
-	paused := r.leasesPaused && r.own.ticks.Ticked(r.leadership.Term)
+	paused := r.leasesPaused && r.own.clock.HasAdvanced(r.leadership.Term)
 	if clock == nil || paused || r.Consistency.Load() != consistency.Consistent ||
 		!r.proposer.canPropose() || !r.isLeader() {
 		return
 	}
-	tick, due := r.own.ticks.Tick(clock, r.leadership.Term, r.Now())
+	tick, due := r.own.clock.NextAdvance(clock, r.leadership.Term, r.Now())
 	if !due {
 		return
 	}
-	command := kv.Command{Op: kv.OpRenew, Tick: tick}
+	command := kv.Command{Op: kv.OpAdvanceAndRenew, Advance: tick}
 	if len(tick.Renewed) == 0 {
-		command.Op = kv.OpTick
+		command.Op = kv.OpAdvanceClock
 	}
 	// Without a batch ID: it is never proposed again, and takes effect immediately.
 	if !r.proposeOwn(kv.AppendBatch(nil, 0, 0, 0, kv.AppendCommand(nil, &command))) {
-		r.own.ticks.Dropped(tick)
+		r.own.clock.Dropped(tick)
 	}
 }
 
 // ProposeCheckpoint proposes the comparisons of data that the state machine's report asks for, if they are due.
 func (r *Rules) ProposeCheckpoint() {
-	report := r.Report.Load()
-	if report == nil || report.Status == consistency.Diverged || !r.proposer.canPropose() {
+	summary := r.Report.Load()
+	if summary == nil || summary.Status == consistency.Diverged || !r.proposer.canPropose() {
 		return
 	}
-	if r.own.checks.ClaimDue(*report, r.ticks) {
-		claim := kv.Checksum{Member: r.Config.ID, Index: report.Compared.Index, Sum: report.Compared.Checksum}
-		r.proposeOwn(kv.AppendChecksum(nil, claim))
+	if r.own.checks.ReportDue(*summary, r.ticks) {
+		report := kv.Checksum{Member: r.Config.ID, Index: summary.Compared.Index, Sum: summary.Compared.Checksum}
+		r.proposeOwn(kv.AppendChecksum(nil, report))
 	}
-	alone := len(r.Status.Members.Load().Members) < 2 && report.Status == consistency.Consistent
+	alone := len(r.Status.Members.Load().Members) < 2 && summary.Status == consistency.Consistent
 	if alone || r.leadership.committedTerm != r.leadership.Term || !r.isLeader() ||
-		!r.own.checks.CheckpointDue(*report, r.ticks) {
+		!r.own.checks.CheckpointDue(*summary, r.ticks) {
 		return
 	}
 	c := kv.Checksum{Member: r.Config.ID, Checkpoint: true}
-	if report.Newest.Comparable {
-		c.Index = report.Newest.Index
-		c.Sum = report.Newest.Checksum
+	if summary.Newest.Comparable {
+		c.Index = summary.Newest.Index
+		c.Sum = summary.Newest.Checksum
 	}
 	r.proposeOwn(kv.AppendChecksum(nil, c))
 }

@@ -11,15 +11,15 @@ import (
 	"pontoon/internal/replication/proposal"
 )
 
-// maxParked is the maximum number of forwarded proposals that wait while leadership changes.
-const maxParked = 1024
+// maxPendingProposals is the maximum number of forwarded proposals that wait while leadership changes.
+const maxPendingProposals = 1024
 
 // proposer gives proposals to raft: those of this member's clients, which package proposal has combined into batches,
 // and those that followers forward. It proposes a batch again if leadership changes before its outcome is known.
 type proposer struct {
 	*core
-	parked      []*raftpb.Message // from followers, until raft can take them
-	parkedBytes int64             // of their entries, at most maxUncommitted
+	pendingProposals []*raftpb.Message // from followers, until raft can take them
+	pendingBytes     int64             // of their entries, at most maxUncommitted
 
 	// dropped is set when raft has dropped a proposal, for example during a leadership transfer, or because too many
 	// entries are uncommitted. Proposing again immediately would fail in the same way, and the raft loop would spin. So
@@ -60,7 +60,7 @@ func (p *proposer) canOpenBatch() bool {
 
 // hasWaiting reports whether propose would find a forwarded proposal, or commands for which it may open a batch.
 func (p *proposer) hasWaiting() bool {
-	if len(p.parked) > 0 {
+	if len(p.pendingProposals) > 0 {
 		return true
 	}
 	return p.Proposals.Waiting() > 0 && p.canOpenBatch()
@@ -72,11 +72,11 @@ func (p *proposer) propose() {
 	if !p.readyToPropose() {
 		return
 	}
-	for len(p.parked) > 0 && p.canPropose() {
+	for len(p.pendingProposals) > 0 && p.canPropose() {
 		p.lastProposed = p.ticks
-		m := p.parked[0]
-		p.parked = p.parked[1:]
-		p.parkedBytes -= messages.EntryBytes(m.GetEntries()...)
+		m := p.pendingProposals[0]
+		p.pendingProposals = p.pendingProposals[1:]
+		p.pendingBytes -= messages.EntryBytes(m.GetEntries()...)
 		p.step(m)
 	}
 	for p.Proposals.Waiting() > 0 && p.canPropose() && p.canOpenBatch() {
@@ -126,21 +126,21 @@ func (p *proposer) step(m *raftpb.Message) {
 	case err == nil:
 	case errors.Is(err, raft.ErrProposalDropped):
 		p.dropped = true
-		p.park(m)
+		p.keepPending(m)
 	default:
 		p.Logger.Debug("raft rejected a message",
 			zap.Stringer("type", m.GetType()), zap.Uint64("from", m.GetFrom()), zap.Error(err))
 	}
 }
 
-// park keeps a forwarded proposal, because its proposer would not learn that it was dropped. Above the limit it is
+// keepPending keeps a forwarded proposal, because its proposer would not learn that it was dropped. Above the limit it is
 // dropped, and the proposer proposes it again after ten ticks.
-func (p *proposer) park(m *raftpb.Message) {
+func (p *proposer) keepPending(m *raftpb.Message) {
 	size := messages.EntryBytes(m.GetEntries()...)
-	if len(p.parked) >= maxParked || p.parkedBytes+size > p.Config.CapBuffer(maxUncommitted) {
+	if len(p.pendingProposals) >= maxPendingProposals || p.pendingBytes+size > p.Config.CapBuffer(maxUncommitted) {
 		p.Metrics.DroppedMessages.Inc()
 		return
 	}
-	p.parked = append(p.parked, m)
-	p.parkedBytes += size
+	p.pendingProposals = append(p.pendingProposals, m)
+	p.pendingBytes += size
 }

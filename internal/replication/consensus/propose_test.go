@@ -37,16 +37,16 @@ func TestLeaderDelaysBatch(t *testing.T) {
 		forwarded.Entries = []*raftpb.Entry{{Data: testBatch("k", "v")}}
 		n.Step(forwarded)
 		n.settle(t)
-		if n.last() != first || n.Proposals.Waiting() != 2 || len(n.proposer.parked) != 1 {
+		if n.last() != first || n.Proposals.Waiting() != 2 || len(n.proposer.pendingProposals) != 1 {
 			t.Fatalf("with one entry in flight: %d more entries; %d own and %d forwarded proposals are waiting",
-				n.last()-first, n.Proposals.Waiting(), len(n.proposer.parked))
+				n.last()-first, n.Proposals.Waiting(), len(n.proposer.pendingProposals))
 		}
 		if commits {
 			ackAll()
 		} else {
 			n.Tick()
 			n.settle(t)
-			if n.Proposals.Waiting() != 2 || len(n.proposer.parked) != 1 {
+			if n.Proposals.Waiting() != 2 || len(n.proposer.pendingProposals) != 1 {
 				t.Error("the proposals waited for less than two ticks")
 			}
 			must(t, n.node.Propose(testBatch("tick", "of the leader")))
@@ -55,9 +55,9 @@ func TestLeaderDelaysBatch(t *testing.T) {
 			n.Tick()
 			n.settle(t)
 		}
-		if n.last() < first+2 || commits && n.last() != first+2 || n.Proposals.Waiting() != 0 || len(n.proposer.parked) != 0 {
+		if n.last() < first+2 || commits && n.last() != first+2 || n.Proposals.Waiting() != 0 || len(n.proposer.pendingProposals) != 0 {
 			t.Errorf("committed %v: %d more entries, want 2; %d own and %d forwarded proposals are waiting",
-				commits, n.last()-first, n.Proposals.Waiting(), len(n.proposer.parked))
+				commits, n.last()-first, n.Proposals.Waiting(), len(n.proposer.pendingProposals))
 		}
 	}
 }
@@ -139,16 +139,16 @@ func TestNoDuplicateAcks(t *testing.T) {
 }
 
 // The total size of parked proposals is limited.
-func TestParkedBytesAreBounded(t *testing.T) {
+func TestPendingProposalBytesAreBounded(t *testing.T) {
 	n := newTestNode(t)
 	prop := message(raftpb.MsgProp, 2, 0)
 	prop.Entries = []*raftpb.Entry{{Data: make([]byte, 16<<10)}}
-	n.proposer.parkedBytes = maxUncommitted - 4*messages.EntryBytes(prop.Entries...)
+	n.proposer.pendingBytes = maxUncommitted - 4*messages.EntryBytes(prop.Entries...)
 	for range 8 {
-		n.proposer.park(prop)
+		n.proposer.keepPending(prop)
 	}
-	if len(n.proposer.parked) != 4 {
-		t.Fatalf("%d proposals were parked, although there is space for 4", len(n.proposer.parked))
+	if len(n.proposer.pendingProposals) != 4 {
+		t.Fatalf("%d proposals were parked, although there is space for 4", len(n.proposer.pendingProposals))
 	}
 }
 
@@ -175,7 +175,7 @@ func TestUncommittedBytesAreBounded(t *testing.T) {
 
 // Followers forward checksums and client commands, but only a leader proposes checkpoints and ticks.
 func TestForwardedProposals(t *testing.T) {
-	tick := kv.AppendCommand(nil, &kv.Command{Op: kv.OpTick, Tick: kv.Tick{Clock: 1 << 40, Seen: 1 << 40, Term: 7}})
+	tick := kv.AppendCommand(nil, &kv.Command{Op: kv.OpAdvanceClock, Advance: kv.ClockAdvance{Clock: 1 << 40, Seen: 1 << 40, Term: 7}})
 	for what, x := range map[string]struct {
 		data     []byte
 		accepted bool
@@ -196,27 +196,27 @@ func TestForwardedProposals(t *testing.T) {
 func TestTickWaitsForTheTerm(t *testing.T) {
 	n := newTestNode(t)
 	n.lead(t)
-	overdue := leaseclock.Reading{
+	overdue := leaseclock.ClockState{
 		Term: n.leadership.Term, Applied: n.last(), At: time.Now(), Active: true, Next: 1, Clock: 2,
 	}
 	former := overdue
 	former.Term--
 	n.Clock.Store(&former)
-	if n.ProposeTick(); n.node.HasReady() {
+	if n.AdvanceClock(); n.node.HasReady() {
 		t.Error("a tick was proposed before an entry of the leader's own term was applied")
 	}
 	n.Clock.Store(&overdue)
 	n.leasesPaused = true
-	if n.ProposeTick(); !n.node.HasReady() {
+	if n.AdvanceClock(); !n.node.HasReady() {
 		t.Error("the first tick of a term was not proposed while leases are paused")
 	}
 	n.settle(t)
 	n.Now = func() time.Time { return time.Now().Add(time.Minute) }
-	if n.ProposeTick(); n.node.HasReady() {
+	if n.AdvanceClock(); n.node.HasReady() {
 		t.Error("a second tick was proposed while leases are paused")
 	}
 	n.leasesPaused = false
-	if n.ProposeTick(); !n.node.HasReady() {
+	if n.AdvanceClock(); !n.node.HasReady() {
 		t.Error("no tick was proposed, although a deadline has passed")
 	}
 }
@@ -226,9 +226,9 @@ func TestInvalidTickIsNotProposed(t *testing.T) {
 	for year, proposed := range map[int]bool{1969: false, 1971: true} {
 		n := newLeader(t)
 		n.now = time.Date(year, 1, 1, 0, 0, 0, 0, time.UTC)
-		n.Clock.Store(&leaseclock.Reading{Term: n.leadership.Term, Active: true, Unfinished: true})
+		n.Clock.Store(&leaseclock.ClockState{Term: n.leadership.Term, Active: true, Unfinished: true})
 		before := n.last()
-		n.ProposeTick()
+		n.AdvanceClock()
 		n.settle(t)
 		if got := n.last() > before; got != proposed {
 			t.Errorf("in %d, the leader has proposed a tick: %v", year, got)

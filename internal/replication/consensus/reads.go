@@ -20,7 +20,7 @@ import (
 // the leader. So it writes them before any later tick that could expire the leases.
 type reader struct {
 	*core
-	leases *leaseclock.Ticker
+	leases *leaseclock.Advancer
 }
 
 // request sends a ReadIndex request for the waiting reads, if it can succeed.

@@ -121,13 +121,13 @@ func TestRenewalsAreWrittenWithTheTick(t *testing.T) {
 	}
 	n.Reads.Join(60) // its own
 	n.settle(t)
-	n.Clock.Store(&leaseclock.Reading{Term: n.leadership.Term, Active: true, Clock: 2, Next: 1})
+	n.Clock.Store(&leaseclock.ClockState{Term: n.leadership.Term, Active: true, Clock: 2, Next: 1})
 	n.node.TransferLeader(2)
-	n.ProposeTick()          // raft drops it
+	n.AdvanceClock()         // raft drops it
 	n.node.TransferLeader(1) // ends the transfer
-	n.ProposeTick()
+	n.AdvanceClock()
 	var b kv.Batch
-	if err := kv.DecodeBatch(n.node.Ready().Entries[0].Data, &b); err != nil || !slices.Equal(b.Commands[0].Tick.Renewed, []int64{60, 70}) {
+	if err := kv.DecodeBatch(n.node.Ready().Entries[0].Data, &b); err != nil || !slices.Equal(b.Commands[0].Advance.Renewed, []int64{60, 70}) {
 		t.Errorf("proposed %+v, %v", b, err)
 	}
 }

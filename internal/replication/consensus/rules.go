@@ -88,8 +88,8 @@ type Options struct {
 
 	// Published by the state machine:
 	Applied     *wait.Index // last entry that the data shows: reads wait for it
-	Clock       *atomic.Pointer[leaseclock.Reading]
-	Report      *atomic.Pointer[consistency.Report]
+	Clock       *atomic.Pointer[leaseclock.ClockState]
+	Report      *atomic.Pointer[consistency.Summary]
 	Consistency *wait.Value[consistency.Status]
 }
 
@@ -174,9 +174,9 @@ type Rules struct {
 	snapshots    snapshots
 	own          ownProposals
 
-	outbox   []*raftpb.Message // for the next Ready
-	lastAck  sent
-	deferred []*raftpb.Message // received messages held back from raft
+	outbox          []*raftpb.Message // for the next Ready
+	lastAck         sent
+	pendingMessages []*raftpb.Message // received messages held back from raft
 
 	// minLastIndex is an index that raft's log certainly reaches now. Appends and snapshots that were stepped since the
 	// last Ready may have made that log shorter than the one in memory.
@@ -193,12 +193,12 @@ func New(o Options, disk *storage.Loaded) (*Rules, error) {
 	c.latency = latency{started: o.Now(), reports: map[uint64]peerReport{}}
 	r := &Rules{core: c, tracker: newTracker(c), minLastIndex: disk.Last(), lastAtStart: disk.Last()}
 	r.proposer = proposer{core: c}
-	r.reader = reader{core: c, leases: &r.own.ticks}
+	r.reader = reader{core: c, leases: &r.own.clock}
 	r.changer = changer{core: c, tracker: r.tracker, nextLeader: r.TransferTarget}
 	r.stalls = stallDetector{core: c, tracker: r.tracker, followers: map[uint64]*follower{}}
 	r.snapshots.sending = map[uint64]uint64{}
 	r.snapshots.delivered = map[uint64]uint64{}
-	r.own.ticks.Interval = cfg.TickInterval
+	r.own.clock.Interval = cfg.TickInterval
 	r.leadership.Term = disk.Hard.GetTerm()
 	r.leadership.Vote = disk.Hard.GetVote()
 	r.leadership.committedTerm = disk.Snap.Term
@@ -286,9 +286,9 @@ func (r *Rules) Tick() {
 	r.proposer.repropose()
 	r.reader.retry(false)
 	if clock := r.Clock.Load(); clock != nil {
-		r.own.ticks.Note(clock, r.Now())
+		r.own.clock.Note(clock, r.Now())
 	}
-	r.ProposeTick()
+	r.AdvanceClock()
 	r.ProposeCheckpoint()
 	r.watchVoters()
 	r.stalls.tick()
@@ -431,7 +431,7 @@ func (r *Rules) updateLeadership(rd raft.Ready) {
 			l.Term = t
 			r.newTerm()
 			r.election = election{since: r.ticks}
-			r.own.ticks.Forget()
+			r.own.clock.Forget()
 			clear(r.snapshots.delivered)
 		}
 		l.Vote = rd.HardState.GetVote()
@@ -471,7 +471,7 @@ func (r *Rules) Advance(work Work) {
 		r.leadership.committedTerm = work.Committed[n-1].GetTerm()
 		r.proposer.dropped = false
 		r.markApplied(work.Committed)
-		r.stepDeferred()
+		r.stepPendingMessages()
 	}
 	if r.leadership.Lead == raft.None {
 		r.campaignIfSoleVoter()

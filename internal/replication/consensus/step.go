@@ -10,10 +10,10 @@ import (
 	"go.uber.org/zap"
 )
 
-// maxDeferred is the maximum number of messages held back from raft. More are dropped.
-const maxDeferred = 64
+// maxPendingMessages is the maximum number of messages held back from raft. More are dropped.
+const maxPendingMessages = 64
 
-// Step gives raft a peer's message after it has passed Check and recovery.Gate. The rules here need raft's own state.
+// Step gives raft a peer's message after it has passed Check and recovery.Handshake. The rules here need raft's own state.
 func (r *Rules) Step(m *raftpb.Message) {
 	if m.GetFrom() == r.election.ignored {
 		return
@@ -26,16 +26,16 @@ func (r *Rules) Step(m *raftpb.Message) {
 
 // acceptUnless defers m while a condition holds. Saved and Advance then try again.
 func (r *Rules) acceptUnless(wait bool, m *raftpb.Message) bool {
-	if wait && len(r.deferred) < maxDeferred {
-		r.deferred = append(r.deferred, m)
+	if wait && len(r.pendingMessages) < maxPendingMessages {
+		r.pendingMessages = append(r.pendingMessages, m)
 	}
 	return !wait
 }
 
-func (r *Rules) stepDeferred() {
-	deferred := r.deferred
-	r.deferred = nil
-	for _, m := range deferred {
+func (r *Rules) stepPendingMessages() {
+	pendingMessages := r.pendingMessages
+	r.pendingMessages = nil
+	for _, m := range pendingMessages {
 		r.Step(m)
 	}
 }
@@ -74,7 +74,7 @@ func (r *Rules) acceptProposal(m *raftpb.Message) bool {
 	if r.proposer.readyToPropose() {
 		return true
 	}
-	r.proposer.park(m)
+	r.proposer.keepPending(m)
 	return false
 }
 

@@ -190,7 +190,7 @@ func (r *Rules) bestTransferee() (best transferee) {
 			id:        id,
 			diskWorks: working[id],
 			progress:  min(pr.Match, r.caughtUpIndex()),
-			fit:       !r.reports[id].unfit,
+			fit:       !r.reports[id].cannotLead,
 			priority:  r.reports[id].priority,
 			match:     pr.Match,
 			notRecent: id != r.transfer.recent,

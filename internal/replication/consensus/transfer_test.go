@@ -41,11 +41,11 @@ func TestTransfer(t *testing.T) {
 		"a hung disk, and a member is down":  {hungDisk, []peerReport{fast}, 0},
 		"two disks hang":                     {hungDisk, []peerReport{hung, fast}, 0},
 		"all disks hang":                     {hungDisk, []peerReport{hung, hung}, 0},
-		"the best of the fit voters":         {hungDisk, []peerReport{{priority: 99, unfit: true}, witness}, 2 * time.Second},
+		"the best of the fit voters":         {hungDisk, []peerReport{{priority: 99, cannotLead: true}, witness}, 2 * time.Second},
 		"diverged data":                      {diverged, []peerReport{hung, witness}, 100 * ms},
 		"diverged data, and no other disk":   {diverged, []peerReport{hung, hung}, 0},
 		"a higher priority":                  {healthy, []peerReport{fast, preferred}, preferredFor},
-		"a higher priority, but unfit":       {healthy, []peerReport{hung, {priority: 51, unfit: true}}, 0},
+		"a higher priority, but cannotLead":  {healthy, []peerReport{hung, {priority: 51, cannotLead: true}}, 0},
 		"a higher priority, during a change": {changing, []peerReport{fast, preferred}, 0},
 		"a higher priority, but hung":        {healthy, []peerReport{fast, {priority: 51, syncTime: time.Hour}}, 0},
 	} {

@@ -233,7 +233,7 @@ func (r *Rules) Saved() {
 	for _, m := range w.responses {
 		r.respond(m)
 	}
-	r.stepDeferred()
+	r.stepPendingMessages()
 	if blocked && !r.writes.atBarrier() && r.isLeader() {
 		r.Reads.Join() // its heartbeats tell the followers the commit index
 	}

@@ -158,7 +158,7 @@ func (n *testNode) work(t *testing.T, d time.Duration, reports ...peerReport) {
 		for i, r := range reports {
 			m := message(raftpb.MsgHeartbeatResp, uint64(i+2), n.leadership.Term)
 			m.Index, m.RejectHint = micros(n.now.Sub(n.started)-r.roundTrip), micros(r.syncTime)
-			m.Vote, m.Reject = &r.priority, &r.unfit
+			m.Vote, m.Reject = &r.priority, &r.cannotLead
 			n.take(t, m)
 			n.acknowledge(t, m.GetFrom(), n.last())
 		}

@@ -6,10 +6,10 @@
 //
 //	… checkpoint 1 … checkpoint 2 (leader's checksum at 1: c1) … checkpoint 3 (leader's checksum at 2: c2) …
 //
-// A replica with a different checksum cannot know which of the two is wrong. It proposes its own checksum (a claim),
+// A replica with a different checksum cannot know which of the two is wrong. It proposes its own checksum (a checksum report),
 // and then all others do the same. Each replica follows this rule:
 //
-//	Serve requests while no claim differs from its own checksum, or while a majority of the voters has the same one.
+//	Serve requests while no report differs from its own checksum, or while a majority of the voters has the same one.
 //
 // A replica whose checksum is contradicted is suspect: reads and responses wait until a majority agrees with it,
 // which takes one round through the log. Without a majority (two voters, or two of three that are up) the replicas
@@ -30,8 +30,8 @@ import (
 type Status int32
 
 const (
-	Consistent Status = iota // no claim differs, or a majority of the voters has the same checksum
-	Suspect                  // a claim differs, and there is no majority yet
+	Consistent Status = iota // no report differs, or a majority of the voters has the same checksum
+	Suspect                  // a checksum report differs, and there is no majority yet
 	Diverged                 // the majority has another checksum, or the replica has found damage in its own memory
 )
 
@@ -48,7 +48,7 @@ type Checker struct {
 	status   Status
 	newest   Checkpoint
 	compared Checkpoint        // the previous one, which is being compared; its Index is 0 if there is none
-	claims   map[uint64]uint64 // checksums at compared, by member
+	reports  map[uint64]uint64 // checksums at compared, by member
 	good     uint64
 	changed  bool            // the state may have changed since the newest checkpoint
 	pending  bool            // at the newest checkpoint, the state had changes that were not compared yet
@@ -67,11 +67,11 @@ func (c *Checker) Changed() { c.changed = true }
 // Diverge records that this replica has found damage in its own state.
 func (c *Checker) Diverge() { c.status = Diverged }
 
-// Comparison is the result of applying a claim.
+// Comparison is the result of applying a checksum report.
 type Comparison struct {
 	Status   Status
 	About    Checkpoint        // the checkpoint that was compared, with this replica's checksum
-	Claims   map[uint64]uint64 // all checksums so far, by member
+	Reports  map[uint64]uint64 // all checksums so far, by member
 	Majority uint64            // checksum of the majority, or 0 if there is none
 	Minority []uint64          // members that differ from the majority, each reported only once
 }
@@ -86,7 +86,7 @@ func (c *Checker) Checkpoint(leader kv.Checksum, now Checkpoint, t *membership.T
 	before := c.newest
 	c.newest = now
 	c.compared = Checkpoint{}
-	c.claims = nil
+	c.reports = nil
 
 	stillPending := c.pending && !before.Comparable
 	c.pending = c.changed || stillPending
@@ -94,29 +94,29 @@ func (c *Checker) Checkpoint(leader kv.Checksum, now Checkpoint, t *membership.T
 
 	if before.Comparable && leader.Index == before.Index {
 		c.compared = before
-		c.claims = map[uint64]uint64{}
+		c.reports = map[uint64]uint64{}
 	}
 	return c.compare(leader, t)
 }
 
-// AddClaim applies a claim that was proposed separately, not in a checkpoint.
-func (c *Checker) AddClaim(claim kv.Checksum, t *membership.Table) Comparison {
+// AddReport applies a checksum report that was proposed separately, not in a checkpoint.
+func (c *Checker) AddReport(report kv.Checksum, t *membership.Table) Comparison {
 	c.pending = true // the leader continues to propose checkpoints until there is a result
-	return c.compare(claim, t)
+	return c.compare(report, t)
 }
 
-// compare adds a claim and applies the rule. It does not run again when the set of voters changes; the next checkpoint
+// compare adds a checksum report and applies the rule. It does not run again when the set of voters changes; the next checkpoint
 // does that.
-func (c *Checker) compare(claim kv.Checksum, t *membership.Table) Comparison {
-	if c.compared.Index == 0 || claim.Index != c.compared.Index || t == nil || t.Index(claim.Member) < 0 {
+func (c *Checker) compare(report kv.Checksum, t *membership.Table) Comparison {
+	if c.compared.Index == 0 || report.Index != c.compared.Index || t == nil || t.Index(report.Member) < 0 {
 		return Comparison{Status: c.status}
 	}
-	c.claims[claim.Member] = claim.Sum
+	c.reports[report.Member] = report.Sum
 	if c.status == Diverged {
 		return Comparison{Status: Diverged}
 	}
-	v := Comparison{About: c.compared, Claims: c.claims}
-	majority, found := majority(t.Voters(), c.claims)
+	v := Comparison{About: c.compared, Reports: c.reports}
+	majority, found := majority(t.Voters(), c.reports)
 	switch {
 	case found && majority != c.compared.Checksum:
 		c.status = Diverged
@@ -133,10 +133,10 @@ func (c *Checker) compare(claim kv.Checksum, t *membership.Table) Comparison {
 }
 
 // majority returns the checksum that more than half of the voters have, if there is one.
-func majority(voters []uint64, claims map[uint64]uint64) (checksum uint64, found bool) {
+func majority(voters []uint64, reports map[uint64]uint64) (checksum uint64, found bool) {
 	count := map[uint64]int{}
 	for _, id := range voters {
-		if sum, ok := claims[id]; ok {
+		if sum, ok := reports[id]; ok {
 			if count[sum]++; count[sum] > len(voters)/2 {
 				return sum, true
 			}
@@ -145,9 +145,9 @@ func majority(voters []uint64, claims map[uint64]uint64) (checksum uint64, found
 	return 0, false
 }
 
-// contradicted reports whether a claim differs from this replica's checksum.
+// contradicted reports whether a checksum report differs from this replica's checksum.
 func (c *Checker) contradicted() bool {
-	for _, sum := range c.claims {
+	for _, sum := range c.reports {
 		if sum != c.compared.Checksum {
 			return true
 		}
@@ -157,7 +157,7 @@ func (c *Checker) contradicted() bool {
 
 // updateMinority returns the members that differ from this replica and were not returned before.
 func (c *Checker) updateMinority() (ids []uint64) {
-	for id, sum := range c.claims {
+	for id, sum := range c.reports {
 		if sum == c.compared.Checksum {
 			delete(c.minority, id)
 		} else if !c.minority[id] {
@@ -171,22 +171,22 @@ func (c *Checker) updateMinority() (ids []uint64) {
 	return ids
 }
 
-// Report tells the raft loop which entries this member should propose; see Pace.
-type Report struct {
+// Summary tells the raft loop which entries this member should propose; see Pace.
+type Summary struct {
 	Status           Status
 	Newest, Compared Checkpoint
 	Wanted           bool // the leader should propose a checkpoint
-	Claimed          bool // this member's checksum at Compared is already in the log
+	Reported         bool // this member's checksum at Compared is already in the log
 }
 
-// Report returns the current report. self is this member's ID.
-func (c *Checker) Report(self uint64) Report {
-	sum, said := c.claims[self]
-	return Report{
+// Summary returns the current report. self is this member's ID.
+func (c *Checker) Summary(self uint64) Summary {
+	sum, said := c.reports[self]
+	return Summary{
 		Status:   c.status,
 		Newest:   c.newest,
 		Compared: c.compared,
 		Wanted:   c.changed || c.pending || c.status == Suspect,
-		Claimed:  said && sum == c.compared.Checksum,
+		Reported: said && sum == c.compared.Checksum,
 	}
 }

@@ -37,18 +37,18 @@ func newReplicas(t *testing.T, ids ...uint64) *replicas {
 func (r *replicas) checkpoint(leader uint64, checksums map[uint64]uint64) {
 	r.index++
 	newest := r.checkers[leader].newest
-	claim := kv.Checksum{Member: leader, Index: newest.Index, Sum: newest.Checksum}
+	report := kv.Checksum{Member: leader, Index: newest.Index, Sum: newest.Checksum}
 	for id, c := range r.checkers {
 		c.Changed()
-		c.Checkpoint(claim, Checkpoint{r.index, checksums[id], true}, r.table)
+		c.Checkpoint(report, Checkpoint{r.index, checksums[id], true}, r.table)
 	}
 }
 
-// claim applies a claim of member about the checkpoint that is being compared.
-func (r *replicas) claim(member uint64) {
+// report applies a checksum report of member about the checkpoint that is being compared.
+func (r *replicas) report(member uint64) {
 	about := r.checkers[member].compared
 	for _, c := range r.checkers {
-		c.AddClaim(kv.Checksum{Member: member, Index: about.Index, Sum: about.Checksum}, r.table)
+		c.AddReport(kv.Checksum{Member: member, Index: about.Index, Sum: about.Checksum}, r.table)
 	}
 }
 
@@ -69,9 +69,9 @@ func TestMajorityWins(t *testing.T) {
 	r.want(Consistent, Consistent, Consistent)
 	r.checkpoint(1, map[uint64]uint64{1: 9, 2: 7, 3: 9})
 	r.want(Consistent, Suspect, Consistent)
-	r.claim(2)
+	r.report(2)
 	r.want(Suspect, Suspect, Suspect)
-	r.claim(3)
+	r.report(3)
 	r.want(Consistent, Diverged, Consistent)
 	if got := r.checkers[2].Good(); got != good {
 		t.Errorf("the snapshots of replica 2 are trusted up to index %d, want %d", got, good)
@@ -83,28 +83,28 @@ func TestTieNeedsThirdVoter(t *testing.T) {
 	for range 2 {
 		r.checkpoint(1, map[uint64]uint64{1: 9, 2: 7})
 	}
-	r.claim(2)
-	r.claim(1)
+	r.report(2)
+	r.report(1)
 	r.want(Suspect, Suspect)
 	r.table = table(1, 2, 3)
 	r.checkers[3] = &Checker{}
 	r.checkpoint(1, map[uint64]uint64{1: 9, 2: 7, 3: 9})
 	r.checkpoint(1, map[uint64]uint64{1: 9, 2: 7, 3: 9})
-	r.claim(3)
+	r.report(3)
 	r.want(Consistent, Diverged, Consistent)
 }
 
-// A learner does not break a tie, and the claim of a removed member is ignored.
+// A learner does not break a tie, and the report of a removed member is ignored.
 func TestOnlyVotersDecide(t *testing.T) {
 	r := newReplicas(t, 1, 2, 3, 4)
 	r.table.Members = []membership.Member{{ID: 1}, {ID: 2}, {ID: 3, Learner: true}}
 	for range 2 {
 		r.checkpoint(1, map[uint64]uint64{1: 9, 2: 7, 3: 9, 4: 8})
 	}
-	r.claim(4)
+	r.report(4)
 	r.want(Consistent, Suspect, Consistent)
-	r.claim(2)
-	r.claim(3)
+	r.report(2)
+	r.report(3)
 	r.want(Suspect, Suspect, Suspect)
 }
 
@@ -113,8 +113,8 @@ func TestDissentersAreReportedOnce(t *testing.T) {
 	members := table(1, 2, 3)
 	for index := uint64(1); index < 4; index++ {
 		c.Checkpoint(kv.Checksum{Member: 1, Index: index - 1, Sum: 9}, Checkpoint{index, 9, true}, members)
-		c.AddClaim(kv.Checksum{Member: 2, Index: index - 1, Sum: 9}, members)
-		v := c.AddClaim(kv.Checksum{Member: 3, Index: index - 1, Sum: 7}, members)
+		c.AddReport(kv.Checksum{Member: 2, Index: index - 1, Sum: 9}, members)
+		v := c.AddReport(kv.Checksum{Member: 3, Index: index - 1, Sum: 7}, members)
 		if want := index == 2; slices.Contains(v.Minority, 3) != want {
 			t.Errorf("at checkpoint %d: %v", index-1, v.Minority)
 		}
@@ -123,9 +123,9 @@ func TestDissentersAreReportedOnce(t *testing.T) {
 
 func TestMajority(t *testing.T) {
 	for _, tt := range []struct {
-		voters []uint64
-		claims map[uint64]uint64
-		want   uint64 // 0 if there is none
+		voters  []uint64
+		reports map[uint64]uint64
+		want    uint64 // 0 if there is none
 	}{
 		{[]uint64{1}, map[uint64]uint64{1: 9}, 9},
 		{[]uint64{1, 2}, map[uint64]uint64{1: 9}, 0},
@@ -137,8 +137,8 @@ func TestMajority(t *testing.T) {
 		{[]uint64{1, 2, 3, 4}, map[uint64]uint64{1: 9, 2: 9, 3: 8, 4: 8}, 0},
 		{nil, map[uint64]uint64{1: 9}, 0},
 	} {
-		if got, found := majority(tt.voters, tt.claims); got != tt.want || found != (tt.want != 0) {
-			t.Errorf("%v of %v: %d, %v", tt.claims, tt.voters, got, found)
+		if got, found := majority(tt.voters, tt.reports); got != tt.want || found != (tt.want != 0) {
+			t.Errorf("%v of %v: %d, %v", tt.reports, tt.voters, got, found)
 		}
 	}
 }
@@ -146,7 +146,7 @@ func TestMajority(t *testing.T) {
 // There are no checkpoints while the store is idle, and one every few ticks otherwise. Lost proposals are repeated.
 func TestPace(t *testing.T) {
 	var p Pace
-	due := func(r Report, from, to uint64) (ticks []uint64) {
+	due := func(r Summary, from, to uint64) (ticks []uint64) {
 		for tick := from; tick < to; tick++ {
 			if p.CheckpointDue(r, tick) {
 				ticks = append(ticks, tick)
@@ -154,10 +154,10 @@ func TestPace(t *testing.T) {
 		}
 		return ticks
 	}
-	if got := due(Report{}, 100, 200); got != nil {
+	if got := due(Summary{}, 100, 200); got != nil {
 		t.Errorf("idle: checkpoints at %v", got)
 	}
-	r := Report{Wanted: true, Newest: Checkpoint{Index: 7}}
+	r := Summary{Wanted: true, Newest: Checkpoint{Index: 7}}
 	if got := due(r, 200, 260); !slices.Equal(got, []uint64{200, 250}) {
 		t.Errorf("first one lost: checkpoints at %v", got)
 	}
@@ -166,14 +166,14 @@ func TestPace(t *testing.T) {
 		t.Errorf("next one: checkpoints at %v", got)
 	}
 
-	doubt := Report{Status: Suspect, Compared: Checkpoint{Index: 8}}
-	var claims []uint64
+	doubt := Summary{Status: Suspect, Compared: Checkpoint{Index: 8}}
+	var reports []uint64
 	for tick := uint64(300); tick < 330; tick++ {
-		if p.ClaimDue(doubt, tick) {
-			claims = append(claims, tick)
+		if p.ReportDue(doubt, tick) {
+			reports = append(reports, tick)
 		}
 	}
-	if !slices.Equal(claims, []uint64{300, 320}) {
-		t.Errorf("claims at %v", claims)
+	if !slices.Equal(reports, []uint64{300, 320}) {
+		t.Errorf("reports at %v", reports)
 	}
 }

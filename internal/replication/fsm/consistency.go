@@ -27,11 +27,11 @@ const (
 	scrubRatio = 200
 )
 
-// applyChecksum applies a checkpoint, or the claim of a member about one.
+// applyChecksum applies a checkpoint, or the report of a member about one.
 func (f *FSM) applyChecksum(index uint64, c kv.Checksum) {
 	if !c.Checkpoint {
 		f.skip(index)
-		f.applyComparison(f.checker.AddClaim(c, f.members))
+		f.applyComparison(f.checker.AddReport(c, f.members))
 		return
 	}
 	f.Data.Lock()
@@ -59,7 +59,7 @@ func (f *FSM) applyComparison(v consistency.Comparison) {
 		f.Status.Consistency.Store(consistency.Suspect)
 		f.Log.Warn("members disagree about the data: "+
 			"reads and writes on this member wait until a majority of the voters agrees",
-			zap.Uint64("at_entry", v.About.Index), zap.Any("checksums", v.Claims))
+			zap.Uint64("at_entry", v.About.Index), zap.Any("checksums", v.Reports))
 	case consistency.Consistent:
 		f.setConsistency(consistency.Consistent, nil)
 		f.Log.Warn("a majority of the voters confirmed this member's data: serving clients again",
@@ -127,7 +127,7 @@ func (f *FSM) resetConsistency(index uint64) {
 // publishReport publishes which comparisons to propose. It runs after each commit.
 func (f *FSM) publishReport() {
 	before := f.Status.Report.Load()
-	now := f.checker.Report(f.Config.ID)
+	now := f.checker.Summary(f.Config.ID)
 	if before != nil && *before == now {
 		return
 	}

@@ -69,7 +69,7 @@ func (d Dispatcher) Subscribe(f watch.Filter, initial bool) (*watch.Watcher, kv.
 		}
 
 		now := d.data.History()
-		missedChanges := now.Compacted() > start.Revision() || watcher.IsCut()
+		missedChanges := now.Compacted() > start.Revision() || watcher.IsDropped()
 		if missedChanges && attempt < subscribeAttempts {
 			watcher.Close()
 			continue

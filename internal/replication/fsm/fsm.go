@@ -50,7 +50,7 @@ type Options struct {
 	// RecordSnapshot records a snapshot in the log, and returns the oldest snapshot to keep, or 0 to keep all.
 	RecordSnapshot   func(Snapshot) (oldest uint64, ok bool)
 	WithdrawSnapshot func()                  // do not send the newest snapshot to followers
-	TickDue          func()                  // the last tick has left work for the next one
+	AdvanceDue       func()                  // the last tick has left work for the next one
 	CheckpointDue    func()                  // clients wait for a comparison of the data
 	Superseded       func(latest kv.BatchID) // latest supersedes this process's batches
 }
@@ -98,7 +98,7 @@ func New(o Options, members *membership.Table, disk *storage.Loaded) *FSM {
 		snapshotted: disk.State.Bytes(),
 		checker:     consistency.New(disk.Snap.Index),
 	}
-	f.Data.TickAhead = leaseclock.MaxAhead(o.Config.TickInterval)
+	f.Data.MaxClockAhead = leaseclock.MaxAhead(o.Config.TickInterval)
 	f.since.data = disk.State.Memory()
 	f.Quota.SetData(f.since.data)
 	f.Status.Applied.Advance(disk.State.Applied())
@@ -197,7 +197,7 @@ func (f *FSM) applyEntry(e *raftpb.Entry, changes []membership.Applied) error {
 	f.results = f.Data.State.Apply(index, &f.batch, f.results[:0])
 	f.Data.Unlock()
 	// Comparing the data takes two more entries, which is too costly for a tick that changes no keys.
-	if len(f.results) != 1 || f.batch.Commands[0].Op != kv.OpTick || f.results[0].Deleted > 0 {
+	if len(f.results) != 1 || f.batch.Commands[0].Op != kv.OpAdvanceClock || f.results[0].Deleted > 0 {
 		f.checker.Changed()
 	}
 	if b := f.Proposals.Applied(&f.batch, e.GetData()); b != nil {
@@ -246,11 +246,11 @@ func (f *FSM) reply(b *proposal.OpenBatch) {
 func (f *FSM) publishClock() {
 	f.Data.RLock()
 	st := f.Data.State
-	r := leaseclock.Reading{Term: f.term, Applied: st.Applied(), Clock: st.Clock()}
+	r := leaseclock.ClockState{Term: f.term, Applied: st.Applied(), Clock: st.Clock()}
 	r.Unstarted, r.Next = st.Pending()
 	r.Active = r.Unstarted || r.Next != 0
 	if r.Active {
-		r.Wall, r.Unfinished = st.LastTick()
+		r.Wall, r.Unfinished = st.LastAdvance()
 	}
 	f.Data.RUnlock()
 	f.Data.Term.Store(f.term)
@@ -268,6 +268,6 @@ func (f *FSM) publishClock() {
 	}
 	f.Status.Clock.Store(&r)
 	if r.Overdue() {
-		f.TickDue()
+		f.AdvanceDue()
 	}
 }

@@ -105,8 +105,8 @@ func TestTickOfAnotherTerm(t *testing.T) {
 		}
 	}
 	apply(kv.Command{Op: kv.OpPut, Key: "k", TTL: time.Hour})
-	apply(kv.Command{Op: kv.OpTick, Tick: kv.Tick{Clock: 1000, Seen: 1, Term: 1}})
-	apply(kv.Command{Op: kv.OpTick, Tick: kv.Tick{Clock: 1 << 40, Seen: 1 << 40, Term: 7}})
+	apply(kv.Command{Op: kv.OpAdvanceClock, Advance: kv.ClockAdvance{Clock: 1000, Seen: 1, Term: 1}})
+	apply(kv.Command{Op: kv.OpAdvanceClock, Advance: kv.ClockAdvance{Clock: 1 << 40, Seen: 1 << 40, Term: 7}})
 	if at := f.Data.State.Clock(); at != 1000 {
 		t.Errorf("the clock is at %d, want 1000", at)
 	}
@@ -126,7 +126,7 @@ func TestRenewalAllowsForUnappliedTicks(t *testing.T) {
 	} {
 		f, _ := newTestFSM()
 		tick := func(clock int64) kv.Command {
-			return kv.Command{Op: kv.OpTick, Tick: kv.Tick{Clock: clock, Seen: f.Status.Applied.At(), Term: 1}}
+			return kv.Command{Op: kv.OpAdvanceClock, Advance: kv.ClockAdvance{Clock: clock, Seen: f.Status.Applied.At(), Term: 1}}
 		}
 		apply := func(c kv.Command) { f.commit(t, kv.AppendBatch(nil, 0, 0, 0, kv.AppendCommand(nil, &c))) }
 		renewal := kv.Command{Op: kv.OpKeepAlive, Lease: 1}
@@ -148,8 +148,8 @@ func TestLoadedDataIsPublished(t *testing.T) {
 	old.Data.State.Apply(9, &kv.Batch{Commands: []kv.Command{{Op: kv.OpPut, Key: "k", Value: make([]byte, 1000)}}}, nil)
 	f := New(old.Options, old.members, &storage.Loaded{State: old.Data.State})
 	at, rev, size := f.Status.Applied.At(), f.Status.Revision.At(), f.Quota.Data()
-	if at != 9 || rev != 1 || size < 1000 || f.Data.TickAhead < 100*time.Millisecond {
-		t.Errorf("revision %d at entry %d, with %d bytes; ticks can be %v ahead", rev, at, size, f.Data.TickAhead)
+	if at != 9 || rev != 1 || size < 1000 || f.Data.MaxClockAhead < 100*time.Millisecond {
+		t.Errorf("revision %d at entry %d, with %d bytes; ticks can be %v ahead", rev, at, size, f.Data.MaxClockAhead)
 	}
 }
 
@@ -282,7 +282,7 @@ func TestWatchesOutliveHistory(t *testing.T) {
 			keys += e.Entry.Key
 		}
 	}
-	if keys != "1234" || st.Cut {
+	if keys != "1234" || st.Dropped {
 		t.Errorf("got %q, %+v", keys, st)
 	}
 }
@@ -300,7 +300,7 @@ func TestWrongChangesAreNotKept(t *testing.T) {
 	f.Status.Watches.PublishHistory(kv.NewState().History(), 1)
 	f.Data.State.Apply(2, &kv.Batch{Commands: []kv.Command{{Op: kv.OpPut, Key: "k"}}}, nil)
 	f.Status.Watches.PublishHistory(kv.NewState().History(), 1)
-	if n, st := w.Take(make([]watch.Message, 2)); n != 0 || st.Cut {
+	if n, st := w.Take(make([]watch.Message, 2)); n != 0 || st.Dropped {
 		t.Errorf("%d wrong changes were delivered: %+v", n, st)
 	}
 }
@@ -539,7 +539,7 @@ func TestClockRunsForIdempotencyKeys(t *testing.T) {
 func TestUnfinishedTick(t *testing.T) {
 	f, _ := newTestFSM()
 	due, index := 0, uint64(0)
-	f.TickDue = func() { due++ }
+	f.AdvanceDue = func() { due++ }
 	apply := func(c kv.Command, times int) {
 		index++
 		data := kv.AppendBatch(nil, 0, 0, 0, slices.Repeat([][]byte{kv.AppendCommand(nil, &c)}, times)...)
@@ -552,7 +552,7 @@ func TestUnfinishedTick(t *testing.T) {
 		apply(kv.Command{Op: kv.OpGrant, TTL: time.Hour}, 1000)
 	}
 	for _, wall := range []int64{5, 6} {
-		apply(kv.Command{Op: kv.OpTick, Tick: kv.Tick{Wall: wall, Seen: index, Term: 4}}, 1)
+		apply(kv.Command{Op: kv.OpAdvanceClock, Advance: kv.ClockAdvance{Wall: wall, Seen: index, Term: 4}}, 1)
 		if r := f.Status.Clock.Load(); due != 1 || r.Wall != wall || r.Unfinished != (wall == 5) {
 			t.Errorf("%d ticks were requested; reading %+v", due, r)
 		}

@@ -16,8 +16,8 @@ import (
 type ApplyStatus struct {
 	Applied     wait.Index // last log entry that the data shows
 	Revision    wait.Index // of the data
-	Clock       atomic.Pointer[leaseclock.Reading]
-	Report      atomic.Pointer[consistency.Report] // comparisons of the data that the raft loop should propose
+	Clock       atomic.Pointer[leaseclock.ClockState]
+	Report      atomic.Pointer[consistency.Summary] // comparisons of the data that the raft loop should propose
 	Consistency wait.Value[consistency.Status]
 
 	Watches watch.Hub

@@ -177,7 +177,7 @@ func (m *Starter) initialData() (data *kv.State, token string, err error) {
 		NoUsers: cfg.Secure() && cfg.Insecure,
 	})
 	if err == nil && cfg.BumpRevision > 0 {
-		raise := kv.Command{Op: kv.OpRaise, Revision: data.Revision() + int64(cfg.BumpRevision)}
+		raise := kv.Command{Op: kv.OpBumpRevision, Revision: data.Revision() + int64(cfg.BumpRevision)}
 		if err = raise.Validate(); err == nil {
 			data.Apply(1, &kv.Batch{Commands: []kv.Command{raise}}, nil)
 		}

@@ -46,9 +46,9 @@ type Queue struct {
 	maxOffered int64        // bytes
 	offered    atomic.Int64 // bytes offered but not added yet, even if their handlers have given up
 
-	waiting  []*Proposal
-	probe    *Proposal // the latest probe, if any; see addProbe
-	appended bool      // a leader has appended to this log since the last batch was forwarded
+	waiting   []*Proposal
+	noopWrite *Proposal // the latest no-op write, if any; see addNoopWrite
+	appended  bool      // a leader has appended to this log since the last batch was forwarded
 
 	mu struct {
 		sync.Mutex
@@ -60,7 +60,7 @@ type Queue struct {
 
 		// unanswered is the time since which this member has been waiting for any of its batches to be applied, or zero
 		// if it is not waiting. Only Applied resets it. It stays set when a batch is closed because its handlers gave
-		// up, so that Problem keeps reporting the failure until a write or a probe succeeds.
+		// up, so that Problem keeps reporting the failure until a write or a no-op write succeeds.
 		unanswered time.Time
 	}
 
@@ -259,7 +259,7 @@ const retryTicks = 10
 // A batch that this member has proposed as the leader of the current term is never overdue: it is in the leader's log,
 // from which it cannot disappear in that term. A forwarded batch can be lost on the way without any error.
 func (q *Queue) Overdue(now Attempt) (again []*OpenBatch) {
-	awaited := func(p *Proposal) bool { return p.state.Load() == proposed && p != q.probe }
+	awaited := func(p *Proposal) bool { return p.state.Load() == proposed && p != q.noopWrite }
 	for _, b := range q.Open() {
 		sameLeader := b.Tried.Leader == now.Leader && b.Tried.Term == now.Term
 		inOwnLog := sameLeader && now.Leader == q.member
@@ -273,31 +273,31 @@ func (q *Queue) Overdue(now Attempt) (again []*OpenBatch) {
 			q.removeOpen(b.seq)
 		}
 	}
-	q.addProbe(now.Tick)
+	q.addNoopWrite(now.Tick)
 	return again
 }
 
-// probeTicks is the pause between two probes.
-const probeTicks = 50
+// noopWriteTicks is the pause between two no-op writes.
+const noopWriteTicks = 50
 
-// addProbe queues a command without effect if it is unknown whether writes work again and no other command will show
+// addNoopWrite queues a command without effect if it is unknown whether writes work again and no other command will show
 // it. No handler waits for the result.
-func (q *Queue) addProbe(tick uint64) {
+func (q *Queue) addNoopWrite(tick uint64) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	idle := len(q.waiting)+len(q.mu.open) == 0
-	tooSoon := q.probe != nil && tick-q.probe.addedAt < probeTicks
+	tooSoon := q.noopWrite != nil && tick-q.noopWrite.addedAt < noopWriteTicks
 	if q.mu.unanswered.IsZero() || !idle || tooSoon {
 		return
 	}
-	q.probe = New(&kv.Command{Op: kv.OpCompact})
-	q.probe.addedAt = tick
-	q.waiting = append(q.waiting, q.probe)
+	q.noopWrite = New(&kv.Command{Op: kv.OpCompact})
+	q.noopWrite.addedAt = tick
+	q.waiting = append(q.waiting, q.noopWrite)
 }
 
-// RequestProbe records that writes may not work. The queue then proposes a command without effect to find out, unless a
+// RequestNoopWrite records that writes may not work. The queue then proposes a command without effect to find out, unless a
 // batch is open already.
-func (q *Queue) RequestProbe() {
+func (q *Queue) RequestNoopWrite() {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if q.mu.unanswered.IsZero() {

@@ -95,7 +95,7 @@ const (
 
 // cluster is a search of a cluster in which member B may lose data once.
 //
-// All messages to and from B pass two real Gates. The other members lose nothing, so they need no Gates among
+// All messages to and from B pass two real Handshakes. The other members lose nothing, so they need no Handshakes among
 // themselves. At first, all members have completed their handshakes, and have the first entry of the first leader.
 type cluster struct {
 	voters, learners int // the voters come first in the alphabet
@@ -325,7 +325,7 @@ func (m *clusterModel) canReach(from, to int) bool {
 		!m.configuration(from).removed.has(to) && !m.configuration(to).removed.has(from)
 }
 
-// send sends a message of raft, and reports whether the receiver admits it. The Gate's reply is lost.
+// send sends a message of raft, and reports whether the receiver admits it. The Handshake's reply is lost.
 func (m *clusterModel) send(from, to int) bool {
 	if from != b && to != b {
 		return true

@@ -9,15 +9,15 @@ import (
 
 // A defect disables part of the package's rule without changing its code. The zero value disables nothing.
 type defect struct {
-	history func(History) History // changes what the Gate learns about its disk
-	receive receiveFunc           // replaces Gate.Receive
+	startLog func(StartLog) StartLog // changes what the Handshake learns about its disk
+	receive  receiveFunc             // replaces Handshake.Receive
 }
 
-type receiveFunc func(*Gate, *raftpb.Message) (admit bool, reply *raftpb.Message, err error)
+type receiveFunc func(*Handshake, *raftpb.Message) (admit bool, reply *raftpb.Message, err error)
 
-// beforeReceive returns a defect that changes a header or the Gate before Gate.Receive runs.
-func beforeReceive(tamper func(g *Gate, p *peer, h *header)) defect {
-	return defect{receive: func(g *Gate, m *raftpb.Message) (bool, *raftpb.Message, error) {
+// beforeReceive returns a defect that changes a header or the Handshake before Handshake.Receive runs.
+func beforeReceive(tamper func(g *Handshake, p *peer, h *header)) defect {
+	return defect{receive: func(g *Handshake, m *raftpb.Message) (bool, *raftpb.Message, error) {
 		h, _ := headerOf(m)
 		tamper(g, g.peer(h.member), &h)
 		h.attach(m)
@@ -25,7 +25,7 @@ func beforeReceive(tamper func(g *Gate, p *peer, h *header)) defect {
 	}}
 }
 
-// received is a call of Gate.Receive that has returned.
+// received is a call of Handshake.Receive that has returned.
 type received struct {
 	header header
 	peer   *peer
@@ -33,9 +33,9 @@ type received struct {
 	reply  *raftpb.Message
 }
 
-// afterReceive returns a defect that changes the results of Gate.Receive, or what it has recorded.
-func afterReceive(tamper func(g *Gate, r *received)) defect {
-	return defect{receive: func(g *Gate, m *raftpb.Message) (bool, *raftpb.Message, error) {
+// afterReceive returns a defect that changes the results of Handshake.Receive, or what it has recorded.
+func afterReceive(tamper func(g *Handshake, r *received)) defect {
+	return defect{receive: func(g *Handshake, m *raftpb.Message) (bool, *raftpb.Message, error) {
 		h, _ := headerOf(m)
 		admit, reply, err := g.Receive(m)
 		r := received{h, g.peer(h.member), admit, reply}
@@ -45,9 +45,9 @@ func afterReceive(tamper func(g *Gate, r *received)) defect {
 }
 
 // withWrites returns a defect that sets the current count of writes, and the count at each start, to count(history).
-func withWrites(count func(History) uint64) defect {
-	return defect{history: func(h History) History {
-		h = History{slices.Clone(h.Starts), count(h)}
+func withWrites(count func(StartLog) uint64) defect {
+	return defect{startLog: func(h StartLog) StartLog {
+		h = StartLog{slices.Clone(h.Starts), count(h)}
 		for i := range h.Starts {
 			h.Starts[i].Writes = h.Writes
 		}
@@ -56,52 +56,52 @@ func withWrites(count func(History) uint64) defect {
 }
 
 var (
-	noWriteCount = withWrites(func(History) uint64 { return 0 })
-	noEndOfStart = withWrites(func(h History) uint64 { return h.Writes })
-	noStarts     = defect{history: func(h History) History { return History{h.Starts[len(h.Starts)-1:], h.Writes} }}
-	noCheck      = beforeReceive(func(_ *Gate, _ *peer, h *header) { h.seen = Position{} })
-	admitAll     = afterReceive(func(_ *Gate, r *received) { r.admit = true })
+	noWriteCount = withWrites(func(StartLog) uint64 { return 0 })
+	noEndOfStart = withWrites(func(h StartLog) uint64 { return h.Writes })
+	noStarts     = defect{startLog: func(h StartLog) StartLog { return StartLog{h.Starts[len(h.Starts)-1:], h.Writes} }}
+	noCheck      = beforeReceive(func(_ *Handshake, _ *peer, h *header) { h.seen = Position{} })
+	admitAll     = afterReceive(func(_ *Handshake, r *received) { r.admit = true })
 
 	// Any session will do, if the sender has passed the check once.
-	noSessions = beforeReceive(func(_ *Gate, p *peer, h *header) {
+	noSessions = beforeReceive(func(_ *Handshake, p *peer, h *header) {
 		if h.accepted != 0 {
 			p.incarnation, h.accepted = h.position.Incarnation, p.offered
 		}
 	})
 	// The peer ignores incarnations that are lower than the one it knows.
-	onlyHigherIncarnations = defect{receive: func(g *Gate, m *raftpb.Message) (bool, *raftpb.Message, error) {
+	onlyHigherIncarnations = defect{receive: func(g *Handshake, m *raftpb.Message) (bool, *raftpb.Message, error) {
 		if h, _ := headerOf(m); h.position.Incarnation < g.peer(h.member).incarnation {
 			return false, nil, nil
 		}
 		return g.Receive(m)
 	}}
-	noReceiver = beforeReceive(func(g *Gate, _ *peer, h *header) { h.receiver = g.history().Position().Incarnation })
+	noReceiver = beforeReceive(func(g *Handshake, _ *peer, h *header) { h.receiver = g.startLog().Position().Incarnation })
 
-	seenInAnyMessage = afterReceive(func(_ *Gate, r *received) {
+	seenInAnyMessage = afterReceive(func(_ *Handshake, r *received) {
 		if r.header.position.after(r.peer.seen) {
 			r.peer.seen = r.header.position
 		}
 	})
-	seenInLastMessage = afterReceive(func(_ *Gate, r *received) {
+	seenInLastMessage = afterReceive(func(_ *Handshake, r *received) {
 		if r.admit {
 			r.peer.seen = r.header.position
 		}
 	})
-	errorIsForgotten = beforeReceive(func(g *Gate, _ *peer, _ *header) { g.err = nil })
+	errorIsForgotten = beforeReceive(func(g *Handshake, _ *peer, _ *header) { g.err = nil })
 
-	neverReply  = afterReceive(func(_ *Gate, r *received) { r.reply = nil })
-	alwaysReply = afterReceive(func(g *Gate, r *received) { r.reply = g.hello(r.header.member) })
+	neverReply  = afterReceive(func(_ *Handshake, r *received) { r.reply = nil })
+	alwaysReply = afterReceive(func(g *Handshake, r *received) { r.reply = g.hello(r.header.member) })
 )
 
 // TestDefectsAreFound shows that each part of the rule is necessary, and that the searches can fail. With -v, it prints
 // a shortest counterexample for each.
 func TestDefectsAreFound(t *testing.T) {
 	var (
-		simple       = handshake{b: budget{writes: 2, rollbacks: 1}, delayed: 1, sessions: 4, safetyOnly: true}
-		peerRestarts = handshake{
+		simple       = handshakeSearch{b: budget{writes: 2, rollbacks: 1}, delayed: 1, sessions: 4, safetyOnly: true}
+		peerRestarts = handshakeSearch{
 			a: budget{restarts: 1}, b: budget{writes: 1, rollbacks: 1}, delayed: 1, sessions: 3, safetyOnly: true,
 		}
-		wrongClock = handshake{b: budget{writes: 1, restarts: 1, rollbacks: 1}, wrongClock: true, sessions: 4}
+		wrongClock = handshakeSearch{b: budget{writes: 1, restarts: 1, rollbacks: 1}, wrongClock: true, sessions: 4}
 		withRaft   = cluster{voters: 3, fault: rollback, terms: 2, writes: 1}
 	)
 	missedRollback := []violation{twoHistories, admittedUnchecked}

@@ -1,180 +1,175 @@
 package recovery
 
 import (
-	"fmt"
+	"errors"
 	"slices"
+	"strings"
 	"testing"
+
+	"go.etcd.io/raft/v3/raftpb"
+	"google.golang.org/protobuf/proto"
 )
 
-// TestHandshake checks the invariants in machine_test.go with an unreliable network. It also checks that every state
-// leads to a complete handshake or to a retirement once the network is reliable.
-func TestHandshake(t *testing.T) {
-	runSearches(t, []passingSearch{
-		{
-			"a rollback",
-			handshake{b: budget{writes: 2, rollbacks: 1}, delayed: 1, sessions: 4},
-			[]milestone{retired, missed, lateMessage},
-		},
-		{
-			"a renewal, and a restart of the peer",
-			handshake{a: budget{restarts: 1}, b: budget{renewals: 1}, delayed: 1, sessions: 4},
-			[]milestone{lateMessage, admittedAfterRenewal},
-		},
-		{
-			"a restart of the peer",
-			handshake{a: budget{restarts: 1}, b: budget{writes: 1, rollbacks: 1}, delayed: 1, sessions: 3},
-			[]milestone{retired, missed, lateMessage},
-		},
-		{
-			"a restart and a wrong clock",
-			handshake{b: budget{writes: 2, restarts: 1, rollbacks: 1}, wrongClock: true, sessions: 4},
-			[]milestone{retired, missed, lowerIncarnation},
-		},
-	})
+// pair holds the handshakes and disks of members A and B. Unlike in the searches, the handshakes keep their own state, and
+// messages are encoded.
+type pair struct {
+	t          *testing.T
+	handshakes [2]*Handshake
+	disks      [2]StartLog
 }
 
-const (
-	retired              milestone = "a member detects a rollback"
-	missed               milestone = "a peer admits a message from a member that has lost a write"
-	lateMessage          milestone = "a message arrives after one from a later start"
-	lowerIncarnation     milestone = "a peer that knows a lost incarnation receives a message from a lower one"
-	admittedAfterRenewal milestone = "a peer admits a message from a renewed incarnation"
-
-	stuck      violation = "the handshake does not complete on a reliable network"
-	undetected violation = "a member does not learn on a reliable network that its peer has seen a lost write"
-)
-
-// handshake is a search over the states of two members, A and B, without raft.
-//
-// At any time, a member may send a message, which arrives immediately or is delayed. A delayed message may arrive any
-// number of times, or not at all. Replies need no steps of their own: a member may send the same header at any time
-// anyway. A member that has failed the check keeps running, and may restart, as if it had crashed before it could
-// retire.
-type handshake struct {
-	a, b       budget
-	wrongClock bool   // the clock may be wrong at a rollback
-	delayed    int    // the number of messages that may be delayed at the same time
-	sessions   uint64 // the highest session number; duplicates could raise it forever
-	safetyOnly bool   // checkProgress is skipped
-}
-
-// budget is how often each event may happen to a member.
-type budget struct{ writes, restarts, renewals, rollbacks uint8 }
-
-type handshakeState struct {
-	members [2]*machine
-	network [3]*packet // the delayed messages
-	left    [2]budget
-}
-
-func (s handshakeState) String() string {
-	ofB, ofA := s.members[a].peers[b], s.members[b].peers[a]
-	return fmt.Sprintf("A: %v has seen %v, session %d; B: %v has seen %v, session %d",
-		s.members[a], ofB.seen, ofB.offered, s.members[b], ofA.seen, ofA.offered)
-}
-
-type handshakeModel struct {
-	handshake
-	handshakeState
-	*lab
-	settled map[[2]*machine]bool
-}
-
-func (h handshake) run(d defect) *result {
-	m := &handshakeModel{handshake: h, lab: newLab(d), settled: map[[2]*machine]bool{}}
-	m.members, m.left = [2]*machine{m.newMachine(a), m.newMachine(b)}, [2]budget{h.a, h.b}
-	actions := slices.Concat(m.actionsOf(a, b), m.actionsOf(b, a))
-	for slot := range h.delayed {
-		actions = append(actions, action{fmt.Sprintf("delayed message %d arrives", slot+1), func() bool {
-			return m.network[slot] != nil && m.arrive(m.network[slot])
-		}})
+func newPair(t *testing.T) *pair {
+	p := &pair{t: t}
+	for i := range p.handshakes {
+		p.start(i, StartLog{Starts: []Position{{}, {10, 0}}})
 	}
-	explore(m.result, &m.handshakeState, actions, m.checkProgress)
-	return m.result
+	return p
 }
 
-func (m *handshakeModel) actionsOf(i, other int) []action {
-	name, self, left := nameOf(i), &m.members[i], &m.left[i]
-	spend := func(count *uint8, what event) bool {
-		if *count == 0 {
-			return false
-		}
-		*count--
-		*self = m.after(*self, what)
-		return true
-	}
-	actions := []action{
-		{name + " writes", func() bool { return spend(&left.writes, write) }},
-		{name + " restarts", func() bool { return spend(&left.restarts, restart) }},
-		{name + " renews its incarnation", func() bool { return spend(&left.renewals, renew) }},
-		{"an image of " + name + " is made", func() bool {
-			return left.rollbacks > 0 && !(*self).hasImage() && spend(new(uint8(1)), makeImage)
-		}},
-		{name + " is rolled back", func() bool { return (*self).hasImage() && spend(&left.rollbacks, rollBack) }},
-		{name + " is rolled back, and its clock is wrong", func() bool {
-			return m.wrongClock && (*self).hasImage() && spend(&left.rollbacks, rollBackWrongClock)
-		}},
-		{name + " sends a message", func() bool { return m.arrive(m.stamp(*self, other, false)) }},
-		{name + " sends a hello", func() bool { return m.arrive(m.stamp(*self, other, true)) }},
-	}
-	for slot := range m.delayed {
-		actions = append(actions, action{fmt.Sprintf("%s sends delayed message %d", name, slot+1), func() bool {
-			m.network[slot] = m.stamp(*self, other, false) // the previous one never arrives again
-			return true
-		}})
-	}
-	return actions
+func (p *pair) start(i int, disk StartLog) {
+	p.disks[i], p.handshakes[i] = disk, NewHandshake(idOf(i), func() StartLog { return p.disks[i] })
 }
 
-// arrive delivers a packet, and reports whether the new state is within the bounds.
-func (m *handshakeModel) arrive(p *packet) bool {
-	from := indexOf(p.header.member)
-	sender, known := m.members[from], m.members[p.to].peers[from].incarnation
-	current := sender.disk.history().Position().Incarnation
-	out := m.deliver(m.members[p.to], p)
-	m.members[p.to] = out.receiver
-
-	isCurrent := p.header.position.Incarnation == current
-	hasRenewed := m.left[from].renewals < [...]budget{m.a, m.b}[from].renewals
-	m.result.reachIf(out.receiver.failed, retired)
-	m.result.reachIf(out.admitted && isCurrent && sender.lost.write, missed)
-	m.result.reachIf(!isCurrent && known == current, lateMessage)
-	m.result.reachIf(isCurrent && known > current, lowerIncarnation)
-	m.result.reachIf(out.admitted && isCurrent && hasRenewed, admittedAfterRenewal)
-	return out.receiver.peers[from].offered <= m.sessions
+// send stamps a message of member from, and gives the other member a copy.
+func (p *pair) send(from int, m *raftpb.Message) (admit bool, reply *raftpb.Message, err error) {
+	p.handshakes[from].Stamp(m)
+	received := &raftpb.Message{}
+	encoded, err := proto.Marshal(m)
+	if err = errors.Join(err, proto.Unmarshal(encoded, received)); err != nil {
+		p.t.Fatal(err)
+	}
+	return p.handshakes[indexOf(m.GetTo())].Receive(received)
 }
 
-// checkProgress checks what happens if there are no more faults: the delayed messages arrive, and both members tick.
-func (m *handshakeModel) checkProgress() {
-	if m.safetyOnly {
-		return
-	}
-	members, inFlight := m.members, make([]*packet, 0, 16)
-	for _, p := range m.network {
-		if p != nil {
-			inFlight = append(inFlight, p)
+// greet sends a hello from B to A, and all replies. It returns the number of messages.
+func (p *pair) greet() (messages int, err error) {
+	for m := p.handshakes[b].hello(idOf(a)); m != nil && messages < 10; messages++ {
+		var admit bool
+		if admit, m, err = p.send(indexOf(m.GetFrom()), m); admit {
+			p.t.Error("raft gets a hello")
 		}
 	}
-	m.drain(members[:], inFlight...)
-	if m.settled[members] {
-		return
-	}
-	m.settled[members] = true
+	return messages, err
+}
 
-	// One member's ticks must be enough, because the other one may not have it in its member table yet.
-	for i, other := range [...]int{a: b, b: a} {
-		after := members
-		for tick := range uint64(helloTicks) {
-			m.drain(after[:], m.tick(after[i], tick+1, other)...)
+func (p *pair) mustGreet() {
+	p.t.Helper()
+	if messages, err := p.greet(); err != nil || messages != 4 {
+		p.t.Fatalf("the handshake has taken %d messages, want 4; error: %v", messages, err)
+	}
+}
+
+func TestEstablishedSessionNeedsNoReplies(t *testing.T) {
+	p := newPair(t)
+	p.mustGreet()
+	for from, to := range [...]int{a: b, b: a} {
+		p.disks[from].Writes++
+		if admit, reply, err := p.send(from, newMessage(to, false)); !admit || reply != nil || err != nil {
+			t.Errorf("from %s: admitted: %v, reply: %v, error: %v", nameOf(from), admit, reply, err)
 		}
-		self, peer := after[i], after[other]
-		switch {
-		case self.failed || peer.failed:
-		case self.admitted[other].proves(peer.rollbacks) || peer.admitted[i].proves(self.rollbacks):
-			m.result.violate(undetected)
-		case !m.deliver(peer, m.stamp(self, other, false)).admitted,
-			!m.deliver(self, m.stamp(peer, i, false)).admitted:
-			m.result.violate(stuck)
+	}
+}
+
+// Otherwise, one delayed message would cause all others to be dropped for a round trip.
+func TestDelayedOfferIsIgnored(t *testing.T) {
+	p := newPair(t)
+	// A offers session 1 to B. A message from an earlier start of B then ends that session.
+	_, delayed, _ := p.send(b, newMessage(a, true))
+	p.handshakes[a].Stamp(delayed)
+	old := newMessage(a, true)
+	header{member: idOf(b), position: Position{Incarnation: 5}}.attach(old)
+	if _, _, err := p.handshakes[a].Receive(old); err != nil {
+		t.Fatal(err)
+	}
+	p.mustGreet()
+	if _, _, err := p.handshakes[b].Receive(delayed); err != nil {
+		t.Fatal(err)
+	}
+	if admit, _, err := p.send(b, newMessage(a, false)); !admit || err != nil {
+		t.Errorf("admitted: %v, error: %v", admit, err)
+	}
+}
+
+// Followers exchange only hellos, and must still detect each other's rollbacks.
+func TestHelloRevealsRollback(t *testing.T) {
+	p := newPair(t)
+	p.disks[b].Writes = 7
+	p.mustGreet()
+	p.start(b, StartLog{Starts: []Position{{}, {10, 0}, {20, 6}}, Writes: 6})
+	const want = "it lacks write 7 of incarnation 10, which member 1 has seen"
+	if _, err := p.greet(); !errors.Is(err, ErrRolledBack) || !strings.Contains(err.Error(), want) {
+		t.Errorf("error %v, want %q", err, want)
+	}
+}
+
+func TestTick(t *testing.T) {
+	for _, tc := range []struct {
+		name    string
+		prepare func(*pair)
+		tick    uint64
+		want    []uint64 // the members to which B sends a hello; there is never a handshake with C
+	}{
+		{"before the handshake", func(*pair) {}, 1, []uint64{1, 3}},
+		{"after a lost hello", func(p *pair) { p.handshakes[b].Stamp(newMessage(a, true)) }, 1, []uint64{1, 3}},
+		{"after the handshake", (*pair).mustGreet, 1, []uint64{3}},
+		{"periodically", (*pair).mustGreet, 2 * helloTicks, []uint64{1, 3}},
+		{"after a write", func(p *pair) { p.mustGreet(); p.disks[b].Writes++ }, 1, []uint64{1, 3}},
+		{"after a write and a message", func(p *pair) {
+			p.mustGreet()
+			p.disks[b].Writes++
+			p.handshakes[b].Stamp(newMessage(a, false))
+		}, 1, []uint64{3}},
+	} {
+		t.Run(tc.name, func(t *testing.T) {
+			p := newPair(t)
+			tc.prepare(p)
+			var got []uint64
+			for _, m := range p.handshakes[b].Tick(tc.tick, []uint64{1, 2, 3}) {
+				if got = append(got, m.GetTo()); m.GetType() != Hello || m.GetFrom() != 2 {
+					t.Errorf("%v is not a hello from member 2", m)
+				}
+			}
+			if !slices.Equal(got, tc.want) {
+				t.Errorf("hellos to %v, want %v", got, tc.want)
+			}
+		})
+	}
+}
+
+// A follower forwards a proposal with the From and the header of the member that has made it.
+func TestForwardedMessage(t *testing.T) {
+	p := newPair(t)
+	p.mustGreet()
+	m := &raftpb.Message{Type: raftpb.MsgProp.Enum(), From: new(idOf(c)), To: new(idOf(a))}
+	header{member: idOf(c)}.attach(m)
+	admit, _, err := p.send(b, m)
+	if sender, ok := Sender(m); !admit || err != nil || !ok || sender != idOf(b) {
+		t.Errorf("admitted: %v, error: %v, sender: %d, %v", admit, err, sender, ok)
+	}
+}
+
+func TestMalformedHeader(t *testing.T) {
+	p := newPair(t)
+	p.mustGreet()
+	m := newMessage(a, false)
+	p.handshakes[b].Stamp(m)
+	valid := m.ProtoReflect().GetUnknown()
+	for _, tc := range []struct {
+		name    string
+		unknown []byte
+		want    bool
+	}{
+		{"valid", valid, true},
+		{"followed by another field", append(slices.Clone(valid), 0xa8, 0x06, 1), true},
+		{"missing", nil, false},
+		{"truncated", valid[:len(valid)-1], false},
+		{"another field", slices.Concat([]byte{0xaa}, valid[1:]), false},
+		{"another length", slices.Concat(valid[:2], []byte{valid[2] + 1}, valid[3:], []byte{0}), false},
+	} {
+		m.ProtoReflect().SetUnknown(tc.unknown)
+		admit, reply, err := p.handshakes[a].Receive(m)
+		if _, ok := Sender(m); ok != tc.want || admit != tc.want || reply != nil || err != nil {
+			t.Errorf("%s: has a sender: %v, admitted: %v, reply: %v, error: %v", tc.name, ok, admit, reply, err)
 		}
 	}
 }

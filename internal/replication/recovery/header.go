@@ -8,7 +8,7 @@ import (
 	"google.golang.org/protobuf/encoding/protowire"
 )
 
-// header is what Gate adds to a message. See peer for the meaning of its fields.
+// header is what Handshake adds to a message. See peer for the meaning of its fields.
 type header struct {
 	// About the sender:
 	member   uint64 // differs from the message's From if the message is forwarded
@@ -59,7 +59,7 @@ func headerOf(m *raftpb.Message) (h header, ok bool) {
 	return h, len(b) == 0
 }
 
-// Sender returns the member that stamped m, according to its header. ok is false if m has no valid header; a Gate
+// Sender returns the member that stamped m, according to its header. ok is false if m has no valid header; a Handshake
 // never admits such a message.
 func Sender(m *raftpb.Message) (id uint64, ok bool) {
 	h, ok := headerOf(m)

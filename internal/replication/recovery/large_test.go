@@ -10,38 +10,38 @@ func TestLargeHandshake(t *testing.T) {
 	runSearches(t, []passingSearch{
 		{
 			"no rollback",
-			handshake{a: budget{restarts: 1}, b: budget{writes: 1, restarts: 1, renewals: 1}, delayed: 1, sessions: 4},
+			handshakeSearch{a: budget{restarts: 1}, b: budget{writes: 1, restarts: 1, renewals: 1}, delayed: 1, sessions: 4},
 			[]milestone{lateMessage, admittedAfterRenewal},
 		},
 		{
 			"a restart and a wrong clock",
-			handshake{b: budget{writes: 2, restarts: 1, rollbacks: 1}, wrongClock: true, delayed: 1, sessions: 4},
+			handshakeSearch{b: budget{writes: 2, restarts: 1, rollbacks: 1}, wrongClock: true, delayed: 1, sessions: 4},
 			append(all, lowerIncarnation),
 		},
 		{
 			"restarts of both",
-			handshake{a: budget{restarts: 1}, b: budget{writes: 1, restarts: 1, rollbacks: 1}, delayed: 1, sessions: 3},
+			handshakeSearch{a: budget{restarts: 1}, b: budget{writes: 1, restarts: 1, rollbacks: 1}, delayed: 1, sessions: 3},
 			all,
 		},
 		{
 			"renewals of both",
-			handshake{a: budget{renewals: 1}, b: budget{writes: 1, renewals: 1, rollbacks: 1}, delayed: 1, sessions: 3},
+			handshakeSearch{a: budget{renewals: 1}, b: budget{writes: 1, renewals: 1, rollbacks: 1}, delayed: 1, sessions: 3},
 			append(all, admittedAfterRenewal),
 		},
 		{
 			"two delayed messages",
-			handshake{a: budget{restarts: 1}, b: budget{writes: 1, rollbacks: 1}, delayed: 2, sessions: 3},
+			handshakeSearch{a: budget{restarts: 1}, b: budget{writes: 1, rollbacks: 1}, delayed: 2, sessions: 3},
 			all,
 		},
-		{"three delayed messages", handshake{b: budget{writes: 1, rollbacks: 1}, delayed: 3, sessions: 3}, all},
+		{"three delayed messages", handshakeSearch{b: budget{writes: 1, rollbacks: 1}, delayed: 3, sessions: 3}, all},
 		{
 			"two rollbacks",
-			handshake{b: budget{writes: 2, rollbacks: 2}, wrongClock: true, delayed: 1, sessions: 3},
+			handshakeSearch{b: budget{writes: 2, rollbacks: 2}, wrongClock: true, delayed: 1, sessions: 3},
 			all,
 		},
 		{
 			"rollbacks of both",
-			handshake{a: budget{writes: 1, rollbacks: 1}, b: budget{writes: 1, rollbacks: 1}, delayed: 1, sessions: 3},
+			handshakeSearch{a: budget{writes: 1, rollbacks: 1}, b: budget{writes: 1, rollbacks: 1}, delayed: 1, sessions: 3},
 			all,
 		},
 	})

@@ -21,21 +21,21 @@ const (
 	falseAlarm         violation = "a member has failed the check although it has lost nothing"
 )
 
-// machine is the state of one member, apart from raft: its disk, its Gate, and what the checker knows about it.
+// machine is the state of one member, apart from raft: its disk, its Handshake, and what the checker knows about it.
 //
 // Machines are immutable, and equal machines have the same address (see lab). A model's state therefore needs only a
 // pointer to each, and can be copied and compared cheaply.
 type machine struct {
 	index int
-	disk  storedHistory
+	disk  storedLog
 
-	// The fields of the Gate.
+	// The fields of the Handshake.
 	peers  [maxMembers]peer
 	failed bool
 
 	// The invariants rely only on the following fields, which do not depend on positions or headers.
-	image      storedHistory // is restored by every rollback
-	starts     uint8         // counted across rollbacks, like the time
+	image      storedLog // is restored by every rollback
+	starts     uint8     // counted across rollbacks, like the time
 	rollbacks  uint8
 	sinceImage changes // what a rollback would lose now
 	lost       changes // what rollbacks have lost
@@ -63,17 +63,17 @@ func (e *evidence) add(other evidence) {
 	e.rollbacks = max(e.rollbacks, other.rollbacks)
 }
 
-// storedHistory is a History in a form that can be compared.
-type storedHistory struct {
+// storedLog is a StartLog in a form that can be compared.
+type storedLog struct {
 	starts [7]Position
 	length int
 	writes uint64
 }
 
-func (s *storedHistory) history() History { return History{s.starts[:s.length], s.writes} }
+func (s *storedLog) startLog() StartLog { return StartLog{s.starts[:s.length], s.writes} }
 
-func store(h History) storedHistory {
-	s := storedHistory{length: len(h.Starts), writes: h.Writes}
+func store(h StartLog) storedLog {
+	s := storedLog{length: len(h.Starts), writes: h.Writes}
 	copy(s.starts[:s.length], h.Starts)
 	return s
 }
@@ -84,7 +84,7 @@ func (m *machine) String() string {
 	if m.failed {
 		return "failed"
 	}
-	return fmt.Sprint(m.disk.history().Position())
+	return fmt.Sprint(m.disk.startLog().Position())
 }
 
 // packet is a stamped message. Like machines, packets are immutable and unique.
@@ -163,7 +163,7 @@ func unique[T comparable](all map[T]*T, value T) *T {
 
 // newMachine returns a member after its first start.
 func (l *lab) newMachine(index int) *machine {
-	return l.after(&machine{index: index, disk: store(NewHistory())}, restart)
+	return l.after(&machine{index: index, disk: store(NewStartLog())}, restart)
 }
 
 // after returns the machine after an event.
@@ -199,23 +199,23 @@ func (m *machine) beginIncarnation(wrongClock bool) {
 	if wrongClock {
 		now, random = time.UnixMilli(0), uint64(m.starts)
 	}
-	m.disk = store(m.disk.history().Restart(0, now, random))
+	m.disk = store(m.disk.startLog().Restart(0, now, random))
 	m.sinceImage.start = m.hasImage()
 }
 
-// gate returns a real Gate in the state of m.
+// handshake returns a real Handshake in the state of m.
 //
 // Machines do not record peer.sent, because it would multiply the states and affects only Tick. It gets the value with
 // which Tick sends the fewest hellos.
-func (l *lab) gate(m *machine) *Gate {
-	history := m.disk.history()
-	if l.defect.history != nil {
-		history = l.defect.history(history)
+func (l *lab) handshake(m *machine) *Handshake {
+	startLog := m.disk.startLog()
+	if l.defect.startLog != nil {
+		startLog = l.defect.startLog(startLog)
 	}
-	// The literal has no keys, so that it does not compile if Gate gains a field that machine lacks.
-	g := &Gate{idOf(m.index), func() History { return history }, map[uint64]*peer{}, nil}
+	// The literal has no keys, so that it does not compile if Handshake gains a field that machine lacks.
+	g := &Handshake{idOf(m.index), func() StartLog { return startLog }, map[uint64]*peer{}, nil}
 	for i, p := range m.peers {
-		p.sent = history.Position()
+		p.sent = startLog.Position()
 		g.peers[idOf(i)] = &p
 	}
 	if m.failed {
@@ -235,7 +235,7 @@ func newMessage(to int, hello bool) *raftpb.Message {
 func (l *lab) stamp(m *machine, to int, hello bool) *packet {
 	return cached(l.stamps, stampKey{m, to, hello}, func() *packet {
 		message := newMessage(to, hello)
-		l.gate(m).Stamp(message)
+		l.handshake(m).Stamp(message)
 		p := packet{to: to, hello: hello, evidence: evidence{rollbacks: m.rollbacks}, aboutReceiver: m.admitted[to]}
 		p.header, _ = headerOf(message) // no search reaches its milestones if this fails
 		if m.sinceImage.write {
@@ -247,13 +247,13 @@ func (l *lab) stamp(m *machine, to int, hello bool) *packet {
 
 // tick returns the hellos that m sends to a peer at a tick.
 func (l *lab) tick(m *machine, tick uint64, to int) (hellos []*packet) {
-	for _, hello := range l.gate(m).Tick(tick, []uint64{idOf(m.index), idOf(to)}) {
+	for _, hello := range l.handshake(m).Tick(tick, []uint64{idOf(m.index), idOf(to)}) {
 		hellos = append(hellos, l.stamp(m, indexOf(hello.GetTo()), hello.GetType() == Hello))
 	}
 	return hellos
 }
 
-// delivery is the outcome of Gate.Receive.
+// delivery is the outcome of Handshake.Receive.
 type delivery struct {
 	receiver  *machine // afterward
 	admitted  bool
@@ -271,9 +271,9 @@ func (l *lab) deliver(m *machine, p *packet) delivery {
 func (l *lab) receive(before *machine, p *packet) (out delivery) {
 	receive := l.defect.receive
 	if receive == nil {
-		receive = (*Gate).Receive
+		receive = (*Handshake).Receive
 	}
-	g, message := l.gate(before), newMessage(p.to, p.hello)
+	g, message := l.handshake(before), newMessage(p.to, p.hello)
 	p.header.attach(message)
 	admit, reply, err := receive(g, message)
 	if p.hello && !admit {

@@ -1,6 +1,6 @@
 package recovery
 
-// Two exhaustive searches check this package. Both run the real Gate and History (machine_test.go):
+// Two exhaustive searches check this package. Both run the real Handshake and StartLog (machine_test.go):
 //
 //   - handshake_test.go has two members without raft, and a network that delays, duplicates and loses messages.
 //   - cluster_test.go has up to five members with a model of raft (raft_test.go), and a simpler network.

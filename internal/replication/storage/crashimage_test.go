@@ -30,7 +30,7 @@ type promise struct {
 	Commit   uint64            `json:"commit"`  // highest index that was acknowledged as committed
 	Term     uint64            `json:"term"`
 	Vote     uint64            `json:"vote"`
-	Position recovery.Position `json:"position"`         // the latest one that History has returned
+	Position recovery.Position `json:"position"`         // the latest one that StartLog has returned
 	Member   uint64            `json:"member"`           // the lowest ID that may be loaded
 	Retiring bool              `json:"retiring"`         // Load may return ErrRetired
 	Salvage  uint64            `json:"salvage"`          // Salvage must return the log up to this entry
@@ -60,7 +60,7 @@ func (l *crashLife) must(errs ...error) {
 func (l *crashLife) promise(change func(p *promise)) {
 	l.t.Helper()
 	if l.d.wal != nil {
-		l.p.Position = l.d.History().Position()
+		l.p.Position = l.d.StartLog().Position()
 	}
 	change(&l.p)
 	b, err := json.Marshal(l.p)
@@ -286,8 +286,8 @@ func (p *promise) broken(t *testing.T, dir string) (broken string) {
 		return err.Error()
 	case id < p.Member:
 		return fmt.Sprintf("member %d has retired, but is loaded again", id)
-	case !d.History().Contains(p.Position):
-		return fmt.Sprintf("the history %v lacks %v", d.History(), p.Position)
+	case !d.StartLog().Contains(p.Position):
+		return fmt.Sprintf("the history %v lacks %v", d.StartLog(), p.Position)
 	}
 	if incarnation, err := d.NextIncarnation(0); err != nil || incarnation <= p.Position.Incarnation {
 		return fmt.Sprintf("incarnation %d after %v, %v", incarnation, p.Position, err)

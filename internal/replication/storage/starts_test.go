@@ -19,16 +19,16 @@ func TestStartsAreRecorded(t *testing.T) {
 	if incarnation, err := d.NextIncarnation(ahead); err != nil || incarnation <= ahead {
 		t.Fatal(incarnation, err)
 	}
-	kept, image := d.History().Position(), disktest.Copy(t, d.Dir)
+	kept, image := d.StartLog().Position(), disktest.Copy(t, d.Dir)
 	d.mustSave(t, hardState(2, 1, 1))
-	lost := d.History().Position()
+	lost := d.StartLog().Position()
 
 	d = openTestDir(t, image)
 	d.mustLoad(t)
 	must(t, second(d.NextIncarnation(0)))
 	d.mustSave(t, hardState(2, 2, 1))
 	d.mustSave(t, hardState(3, 2, 1))
-	if h := d.History(); !h.Contains(kept) || h.Contains(lost) || h.Position().Incarnation <= kept.Incarnation {
+	if h := d.StartLog(); !h.Contains(kept) || h.Contains(lost) || h.Position().Incarnation <= kept.Incarnation {
 		t.Errorf("%v must contain %v, but not %v", h, kept, lost)
 	}
 }
@@ -38,7 +38,7 @@ func TestStartsAreRecorded(t *testing.T) {
 func TestWriteCountSurvivesRestarts(t *testing.T) {
 	disktest.SmallSegments(t, 512)
 	d, r := newTestDir(t, t.TempDir())
-	term, last, state, want := uint64(1), uint64(1), r.State, d.History().Writes
+	term, last, state, want := uint64(1), uint64(1), r.State, d.StartLog().Writes
 	vote := func() { term++; d.mustSave(t, hardState(term, 1, last)) }
 	header := func() SnapshotHeader { return SnapshotHeader{Index: last, Term: term, Members: singleMember()} }
 	steps := map[rune]struct {
@@ -63,9 +63,9 @@ func TestWriteCountSurvivesRestarts(t *testing.T) {
 		want += steps[c].writes
 		killed := openTestDir(t, disktest.Copy(t, d.Dir))
 		killed.mustLoad(t)
-		if d.History().Writes != want || killed.History().Writes != want {
+		if d.StartLog().Writes != want || killed.StartLog().Writes != want {
 			t.Fatalf("after %s: %d writes, and %d after a restart; want %d",
-				script[:i+1], d.History().Writes, killed.History().Writes, want)
+				script[:i+1], d.StartLog().Writes, killed.StartLog().Writes, want)
 		}
 		killed.mustClose(t)
 	}
@@ -79,7 +79,7 @@ func TestIncompleteWriteDoesNotCount(t *testing.T) {
 	d := openTestDir(t, t.TempDir())
 	must(t, d.Bootstrap(1, threeMembers(), nil))
 	d.mustLoad(t)
-	if h := d.History(); h.Writes != 0 || !slices.Equal(h.Starts, recovery.NewHistory().Starts) {
+	if h := d.StartLog(); h.Writes != 0 || !slices.Equal(h.Starts, recovery.NewStartLog().Starts) {
 		t.Errorf("a new member has the history %v", h)
 	}
 	d.mustSave(t, hardState(1, 1, 0))
@@ -92,7 +92,7 @@ func TestIncompleteWriteDoesNotCount(t *testing.T) {
 	})
 	must(t, os.Remove(filepath.Join(dir, "synced")))
 	d = openTestDir(t, dir)
-	if r := d.mustLoad(t); d.History().Writes != 1 || r.Last() != 0 {
-		t.Errorf("%d writes, and entry %d", d.History().Writes, r.Last())
+	if r := d.mustLoad(t); d.StartLog().Writes != 1 || r.Last() != 0 {
+		t.Errorf("%d writes, and entry %d", d.StartLog().Writes, r.Last())
 	}
 }

@@ -292,7 +292,7 @@ func (d *Store) Bootstrap(id uint64, m *membership.Table, data *kv.State) error 
 // createSmallFiles creates the files that Load expects next to a new log.
 func (d *Store) createSmallFiles() error {
 	return errors.Join(
-		writeJSON(filepath.Join(d.Dir, formatFile), format), writeJSON(d.startsPath(), recovery.NewHistory().Starts))
+		writeJSON(filepath.Join(d.Dir, formatFile), format), writeJSON(d.startsPath(), recovery.NewStartLog().Starts))
 }
 
 // second drops the first of two results, so that the error can be passed on.

@@ -105,7 +105,7 @@ func newFixture(t *testing.T) *fixture {
 	for i := r.State.Applied() + 1; i < uint64(len(f.entries)); i++ {
 		f.apply(t, r, i)
 	}
-	f.position = d.History().Position()
+	f.position = d.StartLog().Position()
 	d.mustClose(t)
 	f.keepVersions(t)
 	f.files = f.read(t)
@@ -207,8 +207,8 @@ func (f *fixture) start(t *testing.T) (wrong string, refusal error) {
 		r.Meta.ClusterID != singleMember().ClusterID:
 		return "wrong member or cluster", nil
 	}
-	if !d.History().Contains(f.position) {
-		return fmt.Sprintf("the history %v lacks %v", d.History(), f.position), nil
+	if !d.StartLog().Contains(f.position) {
+		return fmt.Sprintf("the history %v lacks %v", d.StartLog(), f.position), nil
 	}
 	return "", nil
 }

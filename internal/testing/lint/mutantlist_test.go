@@ -203,35 +203,35 @@ var mutants = []mutant{
 	// Members that have lost data.
 	{
 		name:   "a rollback is missed once the disk has repeated as many writes",
-		file:   "internal/replication/recovery/history.go",
+		file:   "internal/replication/recovery/startlog.go",
 		before: "		end = start.Writes\n",
 		after:  "",
 		test:   "TestHandshake",
 	},
 	{
 		name:   "a delayed message from before a rollback counts after the check",
-		file:   "internal/replication/recovery/gate.go",
+		file:   "internal/replication/recovery/handshake.go",
 		before: "current := h.accepted == p.offered",
 		after:  "current := h.accepted != 0",
 		test:   "TestHandshake",
 	},
 	{
 		name:   "a session from before a restart counts after it",
-		file:   "internal/replication/recovery/gate.go",
-		before: "if h.receiver != history.Position().Incarnation {",
+		file:   "internal/replication/recovery/handshake.go",
+		before: "if h.receiver != startLog.Position().Incarnation {",
 		after:  "if h.receiver == 0 {",
 		test:   "TestHandshake",
 	},
 	{
 		name:   "a member that was rolled back erases the evidence on its peers",
-		file:   "internal/replication/recovery/gate.go",
+		file:   "internal/replication/recovery/handshake.go",
 		before: "if current && h.position.after(p.seen) {",
 		after:  "if h.position.after(p.seen) {",
 		test:   "TestHandshake",
 	},
 	{
 		name:   "raft gets messages before the handshake is complete",
-		file:   "internal/replication/recovery/gate.go",
+		file:   "internal/replication/recovery/handshake.go",
 		before: "return current && m.GetType() != Hello, reply, nil",
 		after:  "return m.GetType() != Hello, reply, nil",
 		test:   "TestGuarantee",
@@ -401,8 +401,8 @@ var mutants = []mutant{
 	{
 		name:   "a learner decides whose data is correct",
 		file:   "internal/replication/consistency/consistency.go",
-		before: "majority(t.Voters(), c.claims)",
-		after:  "majority(t.IDs(), c.claims)",
+		before: "majority(t.Voters(), c.reports)",
+		after:  "majority(t.IDs(), c.reports)",
 		test:   "TestOnlyVotersDecide",
 	},
 
@@ -434,8 +434,8 @@ var mutants = []mutant{
 	{
 		name:   "a revision counts as published before its events are queued",
 		file:   "internal/data/watch/watch.go",
-		before: "	var cut []*Watcher\n",
-		after:  "	h.published.Store(revision)\n	var cut []*Watcher\n",
+		before: "	var dropped []*Watcher\n",
+		after:  "	h.published.Store(revision)\n	var dropped []*Watcher\n",
 		test:   "TestDeliveredIsNotAhead",
 	},
 	{

@@ -765,7 +765,7 @@ func (x *watcher) take() bool {
 		x.delivered = st.Delivered
 		switch {
 		case st.More:
-		case st.Cut || st.Closed:
+		case st.Dropped || st.Closed:
 			x.h.w.cover.Hit("watch/cut")
 			x.leave()
 			return true

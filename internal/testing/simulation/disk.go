@@ -33,7 +33,7 @@ type Disk struct {
 	meta      storage.Metadata
 	log       engine.Log
 	snaps     map[uint64][]byte // index → complete file
-	history   recovery.History
+	history   recovery.StartLog
 	retired   *storage.Retirement
 	number    uint64  // instance ID of the successor, once the member has retired
 	lineage   lineage // only for the checks
@@ -53,7 +53,7 @@ type Disk struct {
 }
 
 func newDisk(m *member) *Disk {
-	return &Disk{m: m, keep: 2, snaps: map[uint64][]byte{}, spoiled: map[uint64]bool{}, history: recovery.NewHistory()}
+	return &Disk{m: m, keep: 2, snaps: map[uint64][]byte{}, spoiled: map[uint64]bool{}, history: recovery.NewStartLog()}
 }
 
 const (
@@ -441,8 +441,8 @@ func (d *Disk) FreeBytes() (int64, error) {
 	return 1 << 40, nil
 }
 
-// History returns the starts and the number of synced writes.
-func (d *Disk) History() recovery.History { return d.history }
+// StartLog returns the starts and the number of synced writes.
+func (d *Disk) StartLog() recovery.StartLog { return d.history }
 
 // Retire records that the member has lost data. It always returns an error.
 func (d *Disk) Retire(reason error) error {

@@ -156,7 +156,7 @@ func (w *world) injectFaults() {
 	})
 	one(p.stop, func(m *member) {
 		w.mark("stop", m)
-		w.handOver(m.process)
+		w.transferLeadership(m.process)
 		w.q.After(r.Between(ms, 500*ms), func() {
 			if m.process != nil {
 				w.stop(m.process)
@@ -233,8 +233,8 @@ func (w *world) setFull(m *member, full bool) {
 	}
 }
 
-// handOver transfers leadership away from a member that is about to stop.
-func (w *world) handOver(p *process) {
+// transferLeadership transfers leadership away from a member that is about to stop.
+func (w *world) transferLeadership(p *process) {
 	p.node.TransferLeader(raft.None)
 	w.wake(p)
 }

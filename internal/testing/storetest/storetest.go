@@ -23,7 +23,7 @@ type Store struct {
 	replica.Replica
 	Hub watch.Hub
 
-	Wall        int64             // The time of the latest Tick, in Unix milliseconds.
+	Wall        int64             // The time of the latest AdvanceClock, in Unix milliseconds.
 	Unconfirmed error             // If it is not nil, all linearizable reads return it.
 	Trouble     wait.Value[error] // Unavailable and all linearizable reads return it.
 	Lagging     atomic.Bool       // While it is set, changes reach the watchers only through Publish.
@@ -67,14 +67,14 @@ func (s *Store) Changes() kv.History {
 	return s.Replica.History()
 }
 
-// Tick advances the clock for leases. The first tick after a grant starts the lease, so a test that needs an expired
+// AdvanceClock advances the clock for leases. The first tick after a grant starts the lease, so a test that needs an expired
 // lease ticks twice.
-func (s *Store) Tick(d time.Duration) {
+func (s *Store) AdvanceClock(d time.Duration) {
 	s.Lock()
 	s.Wall += d.Milliseconds()
-	tick := kv.Tick{Clock: max(s.State.Clock()+d.Milliseconds(), 1), Wall: s.Wall, Seen: s.State.Applied()}
+	tick := kv.ClockAdvance{Clock: max(s.State.Clock()+d.Milliseconds(), 1), Wall: s.Wall, Seen: s.State.Applied()}
 	s.Unlock()
-	s.Apply(kv.Command{Op: kv.OpTick, Tick: tick})
+	s.Apply(kv.Command{Op: kv.OpAdvanceClock, Advance: tick})
 }
 
 // Propose encodes and decodes the command as a member does, and applies it. It panics if the command is invalid.
@@ -142,7 +142,7 @@ func (s *Store) Read(ctx context.Context, o frontend.ReadOptions, whole bool, f 
 	return s.Replica.Read(ctx, o.Revision, whole, f)
 }
 
-// Leases implements frontend.Store. The remaining times are those of the latest Tick.
+// Leases implements frontend.Store. The remaining times are those of the latest AdvanceClock.
 func (s *Store) Leases(
 	ctx context.Context, from int64, limit int, o frontend.ReadOptions,
 ) (page []replica.LeaseInfo, more bool, err error) {

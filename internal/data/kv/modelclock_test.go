@@ -30,7 +30,7 @@ func (m *model) changeTerm(term uint64) {
 	m.term = term
 }
 
-func (m *model) tick(t *Tick) Result {
+func (m *model) tick(t *ClockAdvance) Result {
 	m.changeTerm(t.Term)
 	m.clock = max(m.clock, t.Clock)
 	started, ids := 0, slices.Sorted(maps.Keys(m.leases))
@@ -40,7 +40,7 @@ func (m *model) tick(t *Tick) Result {
 		if slices.Contains(t.Renewed, id) && l.deadline != 0 {
 			l.deadline, l.expires = m.clock+100+l.ttl, t.Wall+l.ttl
 		}
-		if l.deadline <= 0 && l.index <= t.Seen && started < m.maxTickKeys {
+		if l.deadline <= 0 && l.index <= t.Seen && started < m.maxAdvanceKeys {
 			left := cmp.Or(-l.deadline, l.ttl)
 			l.deadline, l.expires = m.clock+left, t.Wall+left
 			started++
@@ -56,7 +56,7 @@ func (m *model) tick(t *Tick) Result {
 	slices.SortFunc(seen, func(a, b string) int {
 		return cmp.Or(cmp.Compare(m.kept[a].index, m.kept[b].index), cmp.Compare(a, b))
 	})
-	for _, key := range seen[:min(len(seen), m.maxTickResults)] {
+	for _, key := range seen[:min(len(seen), m.maxAdvanceResults)] {
 		k := m.kept[key]
 		k.deadline = m.clock + k.window.Milliseconds()
 		m.kept[key] = k
@@ -64,12 +64,12 @@ func (m *model) tick(t *Tick) Result {
 	deleted, load := int64(0), 0
 	for _, id := range m.due() {
 		n, l := max(1, len(m.attached(id))), m.leases[id].extended()
-		if l.deadline > m.clock && load < m.maxTickKeys {
+		if l.deadline > m.clock && load < m.maxAdvanceKeys {
 			m.leases[id] = l
 			load++
 			continue
 		}
-		if load > 0 && load+n > m.maxTickKeys {
+		if load > 0 && load+n > m.maxAdvanceKeys {
 			break
 		}
 		load += n

@@ -8,15 +8,15 @@ import (
 	"testing"
 )
 
-// readSegment writes and reads a snapshot with correct checksums, whose archive has one page with two events for
+// readBlock writes and reads a snapshot with correct checksums, whose archive has one page with two events for
 // revisions 2 and 3. Its only key was written at revision 1, with a value of five bytes.
-func readSegment(t *testing.T, events []byte) (*State, error) {
+func readBlock(t *testing.T, events []byte) (*State, error) {
 	t.Helper()
 	s := NewState()
 	s.revision = 3
 	s.history.limit(MinLongHistory, true)
 	base := newRecord(&Entry{Key: "k", Value: []byte("value"), CreateRevision: 1, ModRevision: 1, Version: 1})
-	s.history.archive.append(newSegment(segmentTotals{last: 3, events: 2}, []record{base}, []page{{2, events}}))
+	s.history.archive.append(newBlock(blockTotals{last: 3, events: 2}, []record{base}, []page{{2, events}}))
 	_, s, err := ReadSnapshot(bytes.NewReader(snapshot(t, nil, s)))
 	return s, err
 }
@@ -24,8 +24,8 @@ func readSegment(t *testing.T, events []byte) (*State, error) {
 // validEvents change "value" to "vXue", and then delete the key.
 var validEvents = []byte{0, 0, 0, 8, 0, 1, 0, 1, 2, 1, 'X', 1, 0, 11, 0}
 
-func TestInvalidSegments(t *testing.T) {
-	if _, err := readSegment(t, validEvents); err != nil {
+func TestInvalidBlocks(t *testing.T) {
+	if _, err := readBlock(t, validEvents); err != nil {
 		t.Fatal(err)
 	}
 	with := func(at int, b byte) []byte { return slices.Replace(slices.Clone(validEvents), at, at+1, b) }
@@ -42,17 +42,17 @@ func TestInvalidSegments(t *testing.T) {
 		"link into the previous event": with(13, 3),
 		"deleted twice":                {0, 0, 0, 0, 1, 0, 4, 0},
 	} {
-		if _, err := readSegment(t, events); !errors.Is(err, ErrCorrupt) {
+		if _, err := readBlock(t, events); !errors.Is(err, ErrCorrupt) {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
 }
 
-// Each segment is either rejected, or can be read.
-func FuzzSegment(f *testing.F) {
+// Each block is either rejected, or can be read.
+func FuzzBlock(f *testing.F) {
 	f.Add(validEvents)
 	f.Fuzz(func(t *testing.T, events []byte) {
-		s, err := readSegment(t, events)
+		s, err := readBlock(t, events)
 		if err != nil {
 			return
 		}
@@ -75,7 +75,7 @@ func TestEventOfUnknownKey(t *testing.T) {
 }
 
 // fillPages adds an event for each key, which fills a page.
-func fillPages(s *segment, revision int64, keys ...string) {
+func fillPages(s *block, revision int64, keys ...string) {
 	for _, key := range keys {
 		e := Entry{Key: key, CreateRevision: 1, ModRevision: 1, Version: 1}
 		prev := newRecord(&e)
@@ -85,7 +85,7 @@ func fillPages(s *segment, revision int64, keys ...string) {
 }
 
 // keysFrom returns the keys of the events from a revision on.
-func keysFrom(s *segment, revision int64) string {
+func keysFrom(s *block, revision int64) string {
 	var keys strings.Builder
 	for e := range s.from(revision) {
 		keys.WriteString(s.unpack(e).key())
@@ -94,7 +94,7 @@ func keysFrom(s *segment, revision int64) string {
 }
 
 func TestRevisionOnSeveralPages(t *testing.T) {
-	var s segment
+	var s block
 	fillPages(&s, 2, "a")
 	fillPages(&s, 3, "b", "c", "d")
 	if got := keysFrom(&s, 3); got != "bcd" {
@@ -102,8 +102,8 @@ func TestRevisionOnSeveralPages(t *testing.T) {
 	}
 }
 
-func TestSegmentClonesHaveTheirOwnPages(t *testing.T) {
-	s := segment{pages: make([]page, 0, 10)}
+func TestBlockClonesHaveTheirOwnPages(t *testing.T) {
+	s := block{pages: make([]page, 0, 10)}
 	fillPages(&s, 2, "a")
 	clone := s.clone()
 	fillPages(&s, 4, "b", "c")
@@ -127,8 +127,8 @@ func TestVersionsAreUnpackedOnDemand(t *testing.T) {
 	}
 }
 
-// A segment stays until all of its revisions are compacted, but its compacted revisions must not be returned.
-func TestCompactionWithinSegment(t *testing.T) {
+// A block stays until all of its revisions are compacted, but its compacted revisions must not be returned.
+func TestCompactionWithinBlock(t *testing.T) {
 	s := NewState()
 	s.history.maxEvents = 1
 	apply(t, s, Command{Op: OpLongHistory, Bytes: MinLongHistory})

@@ -9,17 +9,17 @@ import (
 	"github.com/cespare/xxhash/v2"
 )
 
-// Most changes modify only a few bytes of a large value. So the older part of a long history is stored in segments,
+// Most changes modify only a few bytes of a large value. So the older part of a long history is stored in blocks,
 // which contain
 //
-//   - a base record for each key that has changed in the segment: the record before the first change, or the first record
+//   - a base record for each key that has changed in the block: the record before the first change, or the first record
 //     of a key that did not exist
 //   - the events, each with the difference between the base record of its key and the new record.
 //
-// So reading any version takes the same time, and a segment can be dropped without changing the others. Events are stored
+// So reading any version takes the same time, and a block can be dropped without changing the others. Events are stored
 // in pages without pointers, which cost the garbage collector nothing.
 //
-// Members compare checksums of their segments, and drop them by their size. So changes to the format, or to how
+// Members compare checksums of their blocks, and drop them by their size. So changes to the format, or to how
 // differences are computed, require a new feature level.
 
 const (
@@ -28,18 +28,18 @@ const (
 	baseOverhead = 32               // bytes of memory for a base record, in addition to its length
 )
 
-// segmentTotals describes the events of a segment. Snapshots contain them.
-type segmentTotals struct {
+// blockTotals describes the events of a block. Snapshots contain them.
+type blockTotals struct {
 	last      int64 // the revision of the last event
 	events    int
 	listBytes int64 // sum of event.size
 	baseBytes int64 // size of the base records; their values count only when an event has replaced them
 }
 
-// segment has the events of the revisions from first to last. It only grows: a copy of the struct can be read while
+// block has the events of the revisions from first to last. It only grows: a copy of the struct can be read while
 // events are added to the original.
-type segment struct {
-	segmentTotals
+type block struct {
+	blockTotals
 	first      int64         // revision
 	bases      []record      // by the number of their key
 	pages      []page        // complete ones
@@ -47,14 +47,14 @@ type segment struct {
 	eventBytes int64         // size of all pages
 	sum        uint64        // sum of the hashes of base records and complete pages, modulo 2^64
 	tailSum    xxhash.Digest // of tail.events, computed when they were added
-	keys       *segmentKeys
+	keys       *blockKeys
 }
 
 // page has consecutive events. The format of an event:
 //
 //	uvarint  its revision minus that of the page
 //	uvarint  the number of its key
-//	uvarint  distance to the position of the key's previous event in the segment, or 0 if there is none
+//	uvarint  distance to the position of the key's previous event in the block, or 0 if there is none
 //	uvarint  0 if the key was deleted, otherwise 1 plus the length of the rest
 //	         the difference between base record and new record, by appendDifference
 //
@@ -64,27 +64,27 @@ type page struct {
 	events   []byte
 }
 
-// segmentKeys is only needed to add events. It can be derived from the rest of the segment.
-type segmentKeys struct {
+// blockKeys is only needed to add events. It can be derived from the rest of the block.
+type blockKeys struct {
 	numbers map[string]int
 	latest  []int  // by number: position of the latest event, or -1
 	buffer  []byte // reused for differences
 }
 
-// packedEvent is an event in a segment.
+// packedEvent is an event in a block.
 type packedEvent struct {
 	revision   int64
 	key        int // number
 	at         int // position
-	prev       int // position of the key's previous event in the segment, or -1
+	prev       int // position of the key's previous event in the block, or -1
 	deleted    bool
 	difference []byte
 }
 
-// newSegment returns a segment with these base records and pages, at least one of each.
-func newSegment(totals segmentTotals, bases []record, pages []page) segment {
+// newBlock returns a block with these base records and pages, at least one of each.
+func newBlock(totals blockTotals, bases []record, pages []page) block {
 	n := len(pages) - 1
-	s := segment{segmentTotals: totals, first: pages[0].revision, bases: bases, pages: pages[:n:n], tail: pages[n]}
+	s := block{blockTotals: totals, first: pages[0].revision, bases: bases, pages: pages[:n:n], tail: pages[n]}
 	for _, r := range bases {
 		s.sum += r.hash()
 	}
@@ -100,7 +100,7 @@ func newSegment(totals segmentTotals, bases []record, pages []page) segment {
 }
 
 // clone returns a copy to which events can be added independently.
-func (s *segment) clone() segment {
+func (s *block) clone() block {
 	c := *s
 	c.bases = slices.Clip(s.bases)
 	c.pages = slices.Clip(s.pages)
@@ -109,30 +109,30 @@ func (s *segment) clone() segment {
 	return c
 }
 
-func (s *segment) isEmpty() bool { return len(s.bases) == 0 }
+func (s *block) isEmpty() bool { return len(s.bases) == 0 }
 
-// size returns how many bytes of memory the segment occupies.
-func (s *segment) size() int64 { return s.baseBytes + s.eventBytes }
+// size returns how many bytes of memory the block occupies.
+func (s *block) size() int64 { return s.baseBytes + s.eventBytes }
 
-// hash returns a digest of the segment.
-func (s *segment) hash() uint64 {
+// hash returns a digest of the block.
+func (s *block) hash() uint64 {
 	if s.isEmpty() {
 		return 0
 	}
-	return s.sum + s.tailHash() + s.segmentTotals.hash()
+	return s.sum + s.tailHash() + s.blockTotals.hash()
 }
 
 // tailHash returns the hash of the tail as it was written, even if a memory error has changed it since.
-func (s *segment) tailHash() uint64 { return fold(s.tailSum.Sum64(), uint64(s.tail.revision)) }
+func (s *block) tailHash() uint64 { return fold(s.tailSum.Sum64(), uint64(s.tail.revision)) }
 
-func (t *segmentTotals) hash() uint64 {
+func (t *blockTotals) hash() uint64 {
 	return fold(0, uint64(t.last), uint64(t.events), uint64(t.listBytes), uint64(t.baseBytes))
 }
 
 func (p *page) hash() uint64 { return fold(xxhash.Sum64(p.events), uint64(p.revision)) }
 
 // page returns a page by number. The last one is the tail.
-func (s *segment) page(i int) *page {
+func (s *block) page(i int) *page {
 	if i < len(s.pages) {
 		return &s.pages[i]
 	}
@@ -140,7 +140,7 @@ func (s *segment) page(i int) *page {
 }
 
 // add adds an event. Its revision is at least that of the last one.
-func (s *segment) add(e *event) {
+func (s *block) add(e *event) {
 	if s.isEmpty() {
 		s.first = e.revision
 		s.tail.revision = e.revision
@@ -183,9 +183,9 @@ func (s *segment) add(e *event) {
 }
 
 // keyNumber returns the number of a key. If the key has none yet, r becomes its base record.
-func (s *segment) keyNumber(r record) int {
+func (s *block) keyNumber(r record) int {
 	if s.keys == nil {
-		s.keys = &segmentKeys{numbers: make(map[string]int, len(s.bases)), latest: s.latest(s.last)}
+		s.keys = &blockKeys{numbers: make(map[string]int, len(s.bases)), latest: s.latest(s.last)}
 		for i, base := range s.bases {
 			s.keys.numbers[base.key()] = i
 		}
@@ -203,7 +203,7 @@ func (s *segment) keyNumber(r record) int {
 }
 
 // read decodes the event at a position, and returns the offset of the next one in the page.
-func (s *segment) read(at int) (e packedEvent, next int) {
+func (s *block) read(at int) (e packedEvent, next int) {
 	p := s.page(at / pageSize)
 	var n [4]int
 	b := readNumbers(p.events[at%pageSize:], n[:])
@@ -216,7 +216,7 @@ func (s *segment) read(at int) (e packedEvent, next int) {
 }
 
 // from returns the events from a revision on.
-func (s *segment) from(revision int64) iter.Seq[packedEvent] {
+func (s *block) from(revision int64) iter.Seq[packedEvent] {
 	return func(yield func(packedEvent) bool) {
 		// Events of the revision can be at the end of the page before the first one that starts with it.
 		page := sort.Search(len(s.pages), func(i int) bool { return s.pages[i].revision >= revision }) - 1
@@ -233,7 +233,7 @@ func (s *segment) from(revision int64) iter.Seq[packedEvent] {
 }
 
 // latest returns the position of the latest event of each key up to a revision, or -1 if there is none.
-func (s *segment) latest(to int64) []int {
+func (s *block) latest(to int64) []int {
 	all := slices.Repeat([]int{-1}, len(s.bases))
 	for e := range s.from(0) {
 		if e.revision > to {
@@ -245,8 +245,8 @@ func (s *segment) latest(to int64) []int {
 }
 
 // ofKey returns the positions of the first and the last event of a key from a revision on, and whether there are any.
-// The events remain packed, because a segment can have thousands of versions of a large value.
-func (s *segment) ofKey(key string, from int64) (first, last int, ok bool) {
+// The events remain packed, because a block can have thousands of versions of a large value.
+func (s *block) ofKey(key string, from int64) (first, last int, ok bool) {
 	number := slices.IndexFunc(s.bases, func(r record) bool { return r.key() == key })
 	if number < 0 {
 		return 0, 0, false
@@ -265,13 +265,13 @@ func (s *segment) ofKey(key string, from int64) (first, last int, ok bool) {
 }
 
 // unpack returns an event with its records.
-func (s *segment) unpack(e packedEvent) *event {
+func (s *block) unpack(e packedEvent) *event {
 	return &event{revision: e.revision, prev: s.recordAfter(e.key, e.prev), next: s.recordAfter(e.key, e.at)}
 }
 
 // version returns the event of a key at a position. For position -1, it returns an event that describes the key's
-// state before the segment.
-func (s *segment) version(key, at int) packedEvent {
+// state before the block.
+func (s *block) version(key, at int) packedEvent {
 	if at < 0 {
 		return packedEvent{key: key, deleted: s.bases[key].entry().ModRevision >= s.first}
 	}
@@ -279,8 +279,8 @@ func (s *segment) version(key, at int) packedEvent {
 	return e
 }
 
-// recordAfter returns the record of a key after its event at a position, or before the segment if the position is -1.
-func (s *segment) recordAfter(key, at int) record {
+// recordAfter returns the record of a key after its event at a position, or before the block if the position is -1.
+func (s *block) recordAfter(key, at int) record {
 	e := s.version(key, at)
 	base := s.bases[key]
 	switch {
@@ -294,7 +294,7 @@ func (s *segment) recordAfter(key, at int) record {
 }
 
 // entryAfter returns the entry after an event that is not a deletion. Its value is valid only until buffer is reused.
-func (s *segment) entryAfter(e packedEvent, buffer *[]byte) Entry {
+func (s *block) entryAfter(e packedEvent, buffer *[]byte) Entry {
 	entry := patchedEntry((*buffer)[:0], s.bases[e.key], e.revision, e.difference)
 	*buffer = entry.Value
 	return entry

@@ -9,7 +9,7 @@ import (
 
 func TestContains(t *testing.T) {
 	// Incarnation 10 has written 5 times, 20 has written nothing, and 30 has written 3 times so far.
-	h := History{Starts: []Position{{}, {10, 0}, {20, 5}, {30, 5}}, Writes: 8}
+	h := StartLog{Starts: []Position{{}, {10, 0}, {20, 5}, {30, 5}}, Writes: 8}
 	for _, tc := range []struct {
 		name     string
 		position Position
@@ -35,7 +35,7 @@ func TestContains(t *testing.T) {
 // A member that restarts very often forgets its oldest starts. That must not look like a rollback to a peer that has
 // not heard from it since.
 func TestOldStartsAreForgotten(t *testing.T) {
-	h, ends := NewHistory(), []Position{}
+	h, ends := NewStartLog(), []Position{}
 	for range maxStarts + 2 {
 		h = h.Restart(0, time.UnixMilli(0), 9)
 		h.Writes++
@@ -61,11 +61,11 @@ func TestRestart(t *testing.T) {
 	}{
 		{"the clock is ahead", 7, 3, time.UnixMilli(1000), 1003},
 		{"the data is ahead", 2000, 3, time.UnixMilli(1000), 2004},
-		{"the history is ahead", 0, 0, time.UnixMilli(2), 6},
+		{"the start log is ahead", 0, 0, time.UnixMilli(2), 6},
 		{"the random number is large", 0, 1<<16 + 3, time.UnixMilli(1000), 1003},
 	} {
 		starts := []Position{{}, {5, 0}, {}} // Restart must not append to the slice that it was given
-		got := History{starts[:2], 4}.Restart(tc.seen, tc.now, tc.random)
+		got := StartLog{starts[:2], 4}.Restart(tc.seen, tc.now, tc.random)
 		want := []Position{{}, {5, 0}, {tc.want, 4}}
 		if !slices.Equal(got.Starts, want) || got.Writes != 4 || starts[2] != (Position{}) {
 			t.Errorf("%s: %v, want incarnation %d; the old starts are %v", tc.name, got, tc.want, starts)
@@ -78,7 +78,7 @@ func TestRestart(t *testing.T) {
 func TestIncarnationsAreUnique(t *testing.T) {
 	boot := time.Date(2024, 1, 1, 0, 0, 20, 0, time.UTC)
 	rnd := rand.New(rand.NewPCG(1, 2))
-	image := NewHistory().Restart(0, boot, 0)
+	image := NewStartLog().Restart(0, boot, 0)
 	used := map[uint64]bool{image.Position().Incarnation: true}
 	for range 100 {
 		h := image
@@ -96,7 +96,7 @@ func TestIncarnationsAreUnique(t *testing.T) {
 // A clock that shows an impossible time is ignored: other members would reject the writes of this one.
 func TestIncarnationOfWrongClock(t *testing.T) {
 	for _, now := range []time.Time{time.Unix(-1, 0), time.Date(2200, 1, 1, 0, 0, 0, 0, time.UTC)} {
-		if next := (History{Starts: []Position{{5, 0}}}).Restart(7, now, 3).Position().Incarnation; next != 11 {
+		if next := (StartLog{Starts: []Position{{5, 0}}}).Restart(7, now, 3).Position().Incarnation; next != 11 {
 			t.Errorf("%v: incarnation %d", now, next)
 		}
 	}

@@ -10,7 +10,7 @@ import (
 func (a *archive) check(revision int64) error {
 	last := int64(0)
 	for i := range a.len() {
-		s := a.segment(i)
+		s := a.block(i)
 		if s.first <= last || s.last > revision || !s.isValid() {
 			return fmt.Errorf("invalid history for revisions %d to %d: %w", s.first, s.last, ErrCorrupt)
 		}
@@ -20,7 +20,7 @@ func (a *archive) check(revision int64) error {
 }
 
 // isValid reports whether all events can be read, are in order, and match the totals. It does not unpack their values.
-func (s *segment) isValid() bool {
+func (s *block) isValid() bool {
 	latest := slices.Repeat([]int{-1}, len(s.bases)) // by key: position of its latest event so far
 	revision := s.first
 	events := 0
@@ -54,7 +54,7 @@ func startsWithEvent(b []byte) bool {
 }
 
 // canUnpack reports whether an event deletes a key that exists, or has a valid difference.
-func (s *segment) canUnpack(e *packedEvent) bool {
+func (s *block) canUnpack(e *packedEvent) bool {
 	switch {
 	case !e.deleted:
 		return len(e.difference) == 0 || isDifference(s.bases[e.key], e.difference)

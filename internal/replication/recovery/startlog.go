@@ -6,23 +6,23 @@ import (
 	"time"
 )
 
-// Position is a point in the history of a member's disk. The zero value precedes everything.
+// Position is a point in the startLog of a member's disk. The zero value precedes everything.
 type Position struct {
 	Incarnation uint64 // identifies one start of the member
 	Writes      uint64 // number of synced writes to the log, counted across all starts
 }
 
-// after reports whether p is later than q. Both must belong to one history, in which neither field ever decreases.
+// after reports whether p is later than q. Both must belong to one startLog, in which neither field ever decreases.
 func (p Position) after(q Position) bool {
 	return cmp.Or(cmp.Compare(p.Incarnation, q.Incarnation), cmp.Compare(p.Writes, q.Writes)) > 0
 }
 
-// History lists the positions that a disk has passed through.
+// StartLog lists the positions that a disk has passed through.
 //
 // A write count alone would not be enough. A disk that was rolled back continues to count, and soon passes the numbers
 // of the writes that it has lost. But it does so in a new incarnation, which records where the previous one ended on
 // this disk.
-type History struct {
+type StartLog struct {
 	// Starts contains the position at which each incarnation began, which is also where the previous one ended. It is
 	// in ascending order and never empty. Its first element is the zero Position until there are more than maxStarts.
 	Starts []Position
@@ -31,17 +31,17 @@ type History struct {
 
 const maxStarts = 1000
 
-// NewHistory returns the history of a new disk.
-func NewHistory() History { return History{Starts: []Position{{}}} }
+// NewStartLog returns the startLog of a new disk.
+func NewStartLog() StartLog { return StartLog{Starts: []Position{{}}} }
 
 // Position returns the current position.
-func (h History) Position() Position {
+func (h StartLog) Position() Position {
 	return Position{h.Starts[len(h.Starts)-1].Incarnation, h.Writes}
 }
 
 // Contains reports whether the disk has every write that the member had synced at position p. A position that is older
 // than all recorded starts counts as contained.
-func (h History) Contains(p Position) bool {
+func (h StartLog) Contains(p Position) bool {
 	end := h.Writes
 	for _, start := range slices.Backward(h.Starts) {
 		if start.Incarnation <= p.Incarnation {
@@ -55,7 +55,7 @@ func (h History) Contains(p Position) bool {
 // maxClock is the latest plausible time: members reject incarnations that are a century ahead of their own clocks.
 var maxClock = time.Date(2100, 1, 1, 0, 0, 0, 0, time.UTC)
 
-// Restart returns the history with one more start. It does not change h. The result must be on disk before the member
+// Restart returns the startLog with one more start. It does not change h. The result must be on disk before the member
 // sends a message.
 //
 // An incarnation must never be used twice: a lost position would look like a contained one, and members would mistake
@@ -63,12 +63,12 @@ var maxClock = time.Date(2100, 1, 1, 0, 0, 0, 0, time.UTC)
 // the member's latest incarnation in the replicated data. Because the disk may have been rolled back, it is also at
 // least the current Unix time in milliseconds. A wrong clock may show the same time at two starts, so a random number
 // below 2^16 is added.
-func (h History) Restart(seen uint64, now time.Time, random uint64) History {
+func (h StartLog) Restart(seen uint64, now time.Time, random uint64) StartLog {
 	next := max(h.Position().Incarnation, seen) + 1
 	if now.Before(maxClock) {
 		next = max(next, uint64(max(now.UnixMilli(), 0)))
 	}
 	next += random % (1 << 16) // at most about a minute ahead of the clock
 	kept := h.Starts[max(0, len(h.Starts)+1-maxStarts):]
-	return History{append(slices.Clone(kept), Position{next, h.Writes}), h.Writes}
+	return StartLog{append(slices.Clone(kept), Position{next, h.Writes}), h.Writes}
 }

@@ -7,7 +7,7 @@
 //	shown that its disk contains the latest position that the peer has seen from it. A member that fails this check
 //	retires: it never uses its ID again.
 //
-// All messages that a peer accepts between two of its own starts therefore belong to one history of the member's disk.
+// All messages that a peer accepts between two of its own starts therefore belong to one startLog of the member's disk.
 // To this peer, a rollback is either an ordinary restart or a permanent failure, and raft tolerates both.
 //
 // Package storage records a retirement, and package join replaces the member. docs/decisions/recovering.md explains the
@@ -27,14 +27,14 @@ var ErrRolledBack = errors.New("the data directory was rolled back to an older c
 // helloTicks is the longest interval between two messages to a peer. It limits the delay that a lost Hello causes.
 const helloTicks = 10
 
-// Gate stands between raft and the transport. It attaches a header to each outgoing message, and admits an incoming
+// Handshake stands between raft and the transport. It attaches a header to each outgoing message, and admits an incoming
 // message only if both members have passed the check. The headers are the whole handshake, so it needs no connections
-// of its own, and nothing can overtake it. Only one goroutine may use a Gate.
-type Gate struct {
-	id      uint64
-	history func() History
-	peers   map[uint64]*peer // the transport limits the number of senders
-	err     error            // once set, no message is admitted
+// of its own, and nothing can overtake it. Only one goroutine may use a Handshake.
+type Handshake struct {
+	id       uint64
+	startLog func() StartLog
+	peers    map[uint64]*peer // the transport limits the number of senders
+	err      error            // once set, no message is admitted
 }
 
 // peer is what this member knows about another member. It is not stored on disk, because that would take a sync for
@@ -59,12 +59,12 @@ type peer struct {
 	sent Position // this member's position in its last message to the peer
 }
 
-// NewGate returns the gate of member id. history returns what is synced to its disk, including the current start.
-func NewGate(id uint64, history func() History) *Gate {
-	return &Gate{id: id, history: history, peers: map[uint64]*peer{}}
+// NewHandshake returns the handshake of member id. startLog returns what is synced to its disk, including the current start.
+func NewHandshake(id uint64, startLog func() StartLog) *Handshake {
+	return &Handshake{id: id, startLog: startLog, peers: map[uint64]*peer{}}
 }
 
-func (g *Gate) peer(id uint64) *peer {
+func (g *Handshake) peer(id uint64) *peer {
 	if g.peers[id] == nil {
 		g.peers[id] = &peer{}
 	}
@@ -73,9 +73,9 @@ func (g *Gate) peer(id uint64) *peer {
 
 // Stamp attaches a header to m. Call it just before m is sent: a vote or an acknowledgment is sent after its write was
 // synced, so the position then includes that write.
-func (g *Gate) Stamp(m *raftpb.Message) {
+func (g *Handshake) Stamp(m *raftpb.Message) {
 	p := g.peer(m.GetTo())
-	p.sent = g.history().Position()
+	p.sent = g.startLog().Position()
 	header{
 		member:   g.id,
 		position: p.sent,
@@ -88,13 +88,13 @@ func (g *Gate) Stamp(m *raftpb.Message) {
 
 // Receive reports whether m may be passed to raft. If reply is not nil, the caller stamps and sends it to continue the
 // handshake. After an error, which wraps ErrRolledBack, the member must retire.
-func (g *Gate) Receive(m *raftpb.Message) (admit bool, reply *raftpb.Message, err error) {
+func (g *Handshake) Receive(m *raftpb.Message) (admit bool, reply *raftpb.Message, err error) {
 	h, ok := headerOf(m)
 	if !ok || g.err != nil {
 		return false, nil, g.err
 	}
 	p := g.peer(h.member)
-	history := g.history()
+	startLog := g.startLog()
 	if h.position.Incarnation != p.incarnation {
 		p.incarnation = h.position.Incarnation
 		p.offered++
@@ -103,10 +103,10 @@ func (g *Gate) Receive(m *raftpb.Message) (admit bool, reply *raftpb.Message, er
 
 	// An offer to an earlier incarnation proves nothing, because that incarnation may have sent more messages
 	// afterward.
-	if h.receiver != history.Position().Incarnation {
+	if h.receiver != startLog.Position().Incarnation {
 		return false, g.hello(h.member), nil
 	}
-	if !history.Contains(h.seen) {
+	if !startLog.Contains(h.seen) {
 		g.err = fmt.Errorf("%w: it lacks write %d of incarnation %d, which member %d has seen",
 			ErrRolledBack, h.seen.Writes, h.seen.Incarnation, h.member)
 		return false, nil, g.err
@@ -126,7 +126,7 @@ func (g *Gate) Receive(m *raftpb.Message) (admit bool, reply *raftpb.Message, er
 // Hello is the type of a message that consists only of a header. Raft never sends messages of this type.
 const Hello = raftpb.MsgBeat
 
-func (g *Gate) hello(to uint64) *raftpb.Message {
+func (g *Handshake) hello(to uint64) *raftpb.Message {
 	return &raftpb.Message{Type: Hello.Enum(), From: new(g.id), To: new(to)}
 }
 
@@ -135,8 +135,8 @@ func (g *Gate) hello(to uint64) *raftpb.Message {
 // Raft sends nothing between followers until there is an election. Hellos complete their handshake before then, so that
 // the election is not delayed. Hellos also keep followers informed of each other's positions, so that they can detect a
 // rollback while the leader is down.
-func (g *Gate) Tick(tick uint64, members []uint64) (hellos []*raftpb.Message) {
-	now := g.history().Position()
+func (g *Handshake) Tick(tick uint64, members []uint64) (hellos []*raftpb.Message) {
+	now := g.startLog().Position()
 	for _, id := range members {
 		p := g.peer(id)
 		due := p.accepted == 0 || p.sent != now || tick%helloTicks == 0

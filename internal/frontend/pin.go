@@ -1,0 +1,105 @@
+package frontend
+
+import (
+	"context"
+	"errors"
+	"sync"
+	"time"
+
+	"pontoon/internal/base/errs"
+	"pontoon/internal/base/host"
+)
+
+// pinCheckInterval is the interval at which a Pin is checked. Most pins are released before their first check.
+const pinCheckInterval = 100 * time.Millisecond
+
+// Pin limits the old data that a request keeps in memory while it waits for its client, or for a budget.
+//
+// A view, a history, a watcher's queue or an entry costs nothing when it is read, because it shares the memory of the
+// store. But each later write can leave the request as the only owner of the data that the write replaced, which can
+// add up to a second copy of all data. Reserving that much in advance would rule out exports of large stores, and
+// counting it would slow down every write. Instead, the memory is reclaimed by aborting the request if both of these
+// conditions hold:
+//
+//   - The next garbage collection could find the live heap above Limits.MaxHeap, at which the member rejects writes.
+//   - The store has released records that were current while the request was waiting (kv.History.Released). Otherwise,
+//     aborting the request would free next to nothing.
+//
+// A snapshot from the leader replaces all data at once. While it is being loaded, a request is aborted unless two
+// copies of the data fit in memory.
+type Pin struct {
+	store  Store
+	limits *Limits
+	abort  func()
+
+	mu struct {
+		sync.Mutex
+		timer  *time.Timer
+		active bool
+		since  int64 // The revision of the store at the first check. Zero means that there has been no check yet.
+	}
+}
+
+// NewPin returns an inactive pin. abort must make the request return. It is called only between Begin and Release.
+func NewPin(s Store, l *Limits, abort func()) *Pin {
+	return &Pin{store: s, limits: l, abort: abort}
+}
+
+// Begin activates the pin, unless it is already active, and returns it. It may be called again after Release.
+func (p *Pin) Begin() *Pin {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.mu.active || p.limits.MaxHeap == 0 {
+		return p
+	}
+	p.mu.active = true
+	p.mu.since = 0
+	if p.mu.timer == nil {
+		p.mu.timer = time.AfterFunc(pinCheckInterval, p.check)
+	} else {
+		p.mu.timer.Reset(pinCheckInterval)
+	}
+	return p
+}
+
+// Release deactivates the pin. It has no effect on a nil or inactive pin.
+func (p *Pin) Release() {
+	if p == nil {
+		return
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.mu.active {
+		p.mu.active = false
+		p.mu.timer.Stop()
+	}
+}
+
+func (p *Pin) check() {
+	ctx, cancel := context.WithTimeout(context.Background(), pinCheckInterval)
+	defer cancel()
+	now, err := p.store.History(ctx, ReadOptions{Stale: true})
+
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	switch {
+	case !p.mu.active:
+		return
+	case errors.Is(err, errs.ReadTimeout) && 2*host.LiveHeap() > p.limits.MaxHeap: // a snapshot is being loaded
+		p.abortRequest()
+		return
+	case err != nil: // the member's data is suspect; the next check tries again
+	case p.mu.since == 0:
+		p.mu.since = now.Revision()
+	case p.mu.since < now.Released() && host.NextLiveHeap() > p.limits.MaxHeap:
+		p.abortRequest()
+		return
+	}
+	p.mu.timer.Reset(pinCheckInterval)
+}
+
+func (p *Pin) abortRequest() {
+	p.limits.AbortLog.Warn("slow response aborted: memory is low; if it was a backup, retry it when there are fewer " +
+		"writes, or give the member more memory")
+	p.abort()
+}
