@@ -33,8 +33,10 @@ import (
 	"pontoon/internal/base/errs"
 	"pontoon/internal/base/membership"
 	"pontoon/internal/base/metrics"
+	"pontoon/internal/base/wait"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/frontend"
+	"pontoon/internal/replication/consensus"
 	"pontoon/internal/replication/consistency"
 	"pontoon/internal/replication/fsm"
 	"pontoon/internal/replication/storage"
@@ -118,10 +120,8 @@ type testNode struct {
 	store *kvstore
 	fsm   *fsm.FSM
 	port  *cluster.Port
-	loop  chan error    // what serveChannels returned
-	apply chan struct{} // closed when readCommits returned
 
-	stopWatches func()
+	core, background *wait.Group
 }
 
 // newCluster starts a new cluster of n members. change modifies their configuration; it may be nil.
@@ -197,7 +197,7 @@ func (c *testCluster) startWith(id uint64, wrap wrapDisk) *testNode {
 }
 
 func (c *testCluster) tryStart(id uint64, wrap wrapDisk) (*testNode, error) {
-	n := &testNode{id: id, c: c, cfg: c.config(id), loop: make(chan error, 1), apply: make(chan struct{})}
+	n := &testNode{id: id, c: c, cfg: c.config(id), core: wait.NewGroup(), background: wait.NewGroup()}
 	disk, err := storage.Open(n.cfg.DataDir, id, n.cfg.KeepSnapshots, c.logger)
 	if err != nil {
 		return nil, err
@@ -227,12 +227,9 @@ func (c *testCluster) tryStart(id uint64, wrap wrapDisk) (*testNode, error) {
 			n.port.AddPeer(types.ID(m.ID), m.PeerURLs)
 		}
 	}
-	go func() { n.loop <- n.node.serveChannels() }()
-	go func() { n.store.readCommits(c.commits(n), n.fsm); close(n.apply) }()
-	ctx, cancel := context.WithCancel(context.Background())
-	n.stopWatches = cancel
-	go n.store.Dispatch(ctx)
-	go n.fsm.Scrub(ctx)
+	n.store.startCore(n.core, c.commits(n), n.fsm)
+	n.background.Go("watch dispatcher", n.store.Dispatch)
+	n.background.Go("scrubber", n.fsm.Scrub)
 	c.nodes[id] = n
 	return n, nil
 }
@@ -274,7 +271,7 @@ func loadDisk(t *testing.T, id uint64, dir string) *storage.Loaded {
 	return r
 }
 
-// stop stops a member, and returns the error that ended its raft loop.
+// stop stops a member, and returns the error that ended its raft loop or its state machine.
 func (c *testCluster) stop(id uint64) error {
 	n := c.nodes[id]
 	if n == nil {
@@ -282,13 +279,16 @@ func (c *testCluster) stop(id uint64) error {
 	}
 	delete(c.nodes, id)
 	c.net.Detach(id)
-	n.stopWatches()
+	n.background.Stop(context.Background())
 	n.node.stop()
-	<-n.apply
-	if st := n.store.state.Consistency.Load(); st != consistency.Consistent && !c.differ {
+	n.core.Stop(context.Background())
+	if st := n.store.state.Consistency(); st != consistency.Consistent && !c.differ {
 		c.t.Errorf("member %d has wrong data: %v", id, st)
 	}
-	err := <-n.loop
+	var err error
+	if len(n.store.failC) > 0 {
+		err = <-n.store.failC
+	}
 	if cerr := n.disk.Close(); cerr != nil && err == nil {
 		err = cerr
 	}
@@ -379,13 +379,13 @@ func (c *testCluster) follower() *testNode {
 func (c *testCluster) quiet() {
 	c.t.Helper()
 	c.wait("the log to stop growing", func() bool {
-		at := c.leader().node.view.Committed.Load()
+		at := c.leader().node.status.Load().Committed
 		for _, n := range c.nodes {
 			// In this order, because n publishes what it will propose before what it has applied.
 			if n.store.state.Applied.At() != at {
 				return false
 			}
-			if t := n.node.state.Report.Load(); t != nil && t.Wanted {
+			if n.store.state.Status.Load().Consistency.Wanted {
 				return false
 			}
 		}
@@ -566,7 +566,7 @@ func (n *testNode) onLoop(f func()) {
 	must(n.c.t, n.node.runOnLoop(n.c.ctx(), f))
 }
 
-// stamped attaches this member's header to m, so that the receiver's gate admits it.
+// stamped attaches this member's header to m, so that the receiver's handshake admits it.
 func (n *testNode) stamped(m *raftpb.Message) *raftpb.Message {
 	n.onLoop(func() { n.node.handshake.Stamp(m) })
 	return m
@@ -790,4 +790,24 @@ func recordPeerMessages(t *testing.T, c *testCluster) {
 	if *recordMessages {
 		must(t, os.WriteFile(recordedPath, out, 0o644))
 	}
+}
+
+// pretendConsistency changes the published status of a state machine that is not applying anything.
+func (s *kvstore) pretendConsistency(c consistency.Status) {
+	status := s.state.Status.Load()
+	status.Consistency.Status = c
+	s.state.Status.Store(status)
+}
+
+// withStatus runs f while the raft loop is blocked, and a changed status is published.
+func (n *testNode) withStatus(change func(*consensus.RaftStatus), f func()) {
+	resume := n.hang()
+	defer resume()
+	real := n.node.status.Load()
+	defer n.node.status.Store(real)
+
+	changed := real
+	change(&changed)
+	n.node.status.Store(changed)
+	f()
 }

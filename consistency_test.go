@@ -101,7 +101,7 @@ func (c *testCluster) waitForCheckpoint() {
 	c.t.Helper()
 	c.wait("the last checkpoint", func() bool {
 		for _, n := range c.nodes {
-			if r := n.node.state.Report.Load(); r == nil || !r.Newest.Comparable || r.Wanted {
+			if r := n.store.state.Status.Load().Consistency; !r.Newest.Comparable || r.Wanted {
 				return false
 			}
 		}
@@ -111,7 +111,7 @@ func (c *testCluster) waitForCheckpoint() {
 
 func (n *testNode) waitForStatus(want consistency.Status) {
 	n.c.t.Helper()
-	n.c.wait(fmt.Sprintf("member %d: %v", n.id, want), func() bool { return n.store.state.Consistency.Load() == want })
+	n.c.wait(fmt.Sprintf("member %d: %v", n.id, want), func() bool { return n.store.state.Consistency() == want })
 }
 
 // checkRejects checks that all requests to the member fail with this error.
@@ -200,7 +200,7 @@ func TestDivergedMemberStopsServing(t *testing.T) {
 						n.mustPut("after", "2")
 						n.mustGet("good", "1")
 						n.mustGet("after", "2")
-						if st := n.store.state.Consistency.Load(); st != consistency.Consistent {
+						if st := n.store.state.Consistency(); st != consistency.Consistent {
 							t.Errorf("member %d %v", n.id, st)
 						}
 					}
@@ -240,8 +240,8 @@ func TestDivergenceIsReportedInTime(t *testing.T) {
 		l.mustPut("wrong", "right")
 		<-bad.store.state.Applied.Wait(l.store.state.Applied.At())
 		bad.node.requestSnapshot()
-		c.wait("a snapshot with wrong data", func() bool { return bad.node.view.Snapshot.Load() > 1 })
-		snapshot := bad.node.view.Snapshot.Load()
+		c.wait("a snapshot with wrong data", func() bool { return bad.node.status.Load().Snapshot > 1 })
+		snapshot := bad.node.status.Load().Snapshot
 		bad.waitForStatus(consistency.Diverged)
 		took := time.Since(begin)
 		t.Logf("detected after %v", took)
@@ -264,11 +264,11 @@ func TestDivergenceIsReportedInTime(t *testing.T) {
 		<-bad.store.state.Applied.Wait(l.store.state.Applied.At())
 		faulty.Store(0)
 		c.stop(bad.id)
-		if got := bad.node.view.Snapshot.Load(); got != snapshot {
+		if got := bad.node.status.Load().Snapshot; got != snapshot {
 			t.Errorf("wrote another snapshot, of entry %d", got)
 		}
 		n := c.start(bad.id)
-		if got := n.node.view.Snapshot.Load(); got != 1 {
+		if got := n.node.status.Load().Snapshot; got != 1 {
 			t.Errorf("started from the snapshot of entry %d", got)
 		}
 		n.mustGet("wrong", "right")
@@ -381,8 +381,8 @@ func TestNoSnapshotOfDamagedData(t *testing.T) {
 		n := c.leader()
 		n.mustPut("good", "1")
 		n.node.requestSnapshot()
-		c.wait("a snapshot", func() bool { return n.node.view.Snapshot.Load() > 1 })
-		good := n.node.view.Snapshot.Load()
+		c.wait("a snapshot", func() bool { return n.node.status.Load().Snapshot > 1 })
+		good := n.node.status.Load().Snapshot
 		n.flip("good")
 		n.store.data.Lock()
 		state := n.store.data.State.Clone()
@@ -393,7 +393,7 @@ func TestNoSnapshotOfDamagedData(t *testing.T) {
 		}
 		n.node.requestSnapshot()
 		n.waitForStatus(consistency.Diverged)
-		if got := n.node.view.Snapshot.Load(); got != good {
+		if got := n.node.status.Load().Snapshot; got != good {
 			t.Errorf("the member wrote a snapshot of entry %d", got)
 		}
 		n.onLoop(func() {})
@@ -403,7 +403,7 @@ func TestNoSnapshotOfDamagedData(t *testing.T) {
 		c.stop(1)
 		n = c.start(1)
 		n.mustGet("good", "1")
-		if got := n.node.view.Snapshot.Load(); got != good {
+		if got := n.node.status.Load().Snapshot; got != good {
 			t.Errorf("the member started from the snapshot of entry %d, want %d", got, good)
 		}
 	})
@@ -416,9 +416,9 @@ func TestIdleClusterWritesNoCheckpoints(t *testing.T) {
 		l.mustPut("a", "1")
 		c.waitForCheckpoint()
 		c.quiet()
-		at, tick := l.node.view.Last.Load(), l.tick()
+		at, tick := l.node.status.Load().Last, l.tick()
 		c.wait("some more ticks", func() bool { return l.tick() > tick+4*consistency.CheckpointTicks })
-		if got := l.node.view.Last.Load(); got != at {
+		if got := l.node.status.Load().Last; got != at {
 			t.Errorf("the log grew from entry %d to %d", at, got)
 		}
 	})
@@ -539,7 +539,7 @@ func TestWatchesWaitForAgreement(t *testing.T) {
 		must(t, err)
 		s.data.State.Apply(1, &kv.Batch{Commands: []kv.Command{put("k", "v")}}, nil)
 		for _, status := range []consistency.Status{consistency.Suspect, consistency.Consistent} {
-			s.state.Consistency.Store(status)
+			s.pretendConsistency(status)
 			s.state.SignalChanges()
 			synctest.Wait()
 			if n, _ := w.Take(make([]watch.Message, 1)); (n > 0) != (status == consistency.Consistent) {
@@ -592,7 +592,7 @@ func (n *testNode) httpAPI() func(method, path, body string) (status int, respon
 		MaxKeyBytes: 64, MaxValueBytes: 64, MaxInFlight: 16, DefaultTimeout: time.Minute, MaxTimeout: time.Minute,
 		MaxConns: 16, Memory: access.NewMemory(1 << 20),
 	}
-	api := httpapi.New(n.store, n.store.handlers(), limits, who, httpapi.NewMetrics(reg, who), reg, n.c.logger)
+	api := httpapi.New(n.store, n.store.routes(), limits, who, httpapi.NewMetrics(reg, who), reg, n.c.logger)
 	return func(method, path, body string) (int, string) {
 		w, r := httptest.NewRecorder(), httptest.NewRequest(method, path, strings.NewReader(body))
 		r.Header.Set("Accept", "application/json")
@@ -643,15 +643,14 @@ func (p drainedPort) Shutdown(context.Context) error { p.shutdown(); return nil 
 // A stopping member waits longer for its writes only if a majority of the voters can commit them.
 func TestDrainNeedsMajority(t *testing.T) {
 	members := []membership.Member{{ID: 1}, {ID: 2}, {ID: 3}, {ID: 4}, {ID: 5, Learner: true}, {ID: 6, Learner: true}}
-	for _, x := range []struct{ writes, alive, rounds int64 }{{0, 4, 1}, {1, 3, 4}, {1, 2, 1}} {
-		n := &raftNode{view: &consensus.RaftStatus{}, proposals: proposal.NewQueue(1, 1, 1<<20, func() {})}
-		n.view.Members.Store(&membership.Table{Members: members})
-		n.view.AliveVoters.Store(x.alive)
+	for _, x := range []struct{ writes, alive, rounds int }{{0, 4, 1}, {1, 3, 4}, {1, 2, 1}} {
+		n := &raftNode{proposals: proposal.NewQueue(1, 1, 1<<20, func() {})}
+		n.status.Store(consensus.RaftStatus{Members: &membership.Table{Members: members}, AliveVoters: x.alive})
 		for range x.writes {
 			n.proposals.Add(proposal.New(new(put("k", "v"))), 0)
 			n.proposals.Next()
 		}
-		rounds := int64(0)
+		rounds := 0
 		(&server{node: n, ports: []port{{drainedPort{shutdown: func() { rounds++ }}, nil, true}}}).drainClients()
 		if rounds != x.rounds {
 			t.Errorf("%+v: waited %d times", x, rounds)
@@ -666,7 +665,7 @@ func TestServerConnectsItsParts(t *testing.T) {
 			"--listen-etcd=127.0.0.1:0", "--disk-reserve=130MiB", "--max-data-bytes=40MiB"}, nil)
 		must(t, err)
 		cfg.ApplyMemoryLimit(64 << 30)
-		s := &server{cfg: cfg, log: zap.NewNop()}
+		s := newServer(cfg, zap.NewNop())
 		ctx, stop := context.WithCancel(t.Context())
 		must(t, s.open(ctx))
 		q := s.store.quota
@@ -717,7 +716,7 @@ func TestAccessDuringMigration(t *testing.T) {
 	must(t, os.WriteFile(file, []byte(secret.New()), 0o600))
 	cfg, err := config.Parse([]string{"--secret-file", file, "--insecure", "--data-dir", t.TempDir()}, nil)
 	must(t, err)
-	s := &server{cfg: cfg, log: zap.NewNop()}
+	s := newServer(cfg, zap.NewNop())
 	s.clientID, _, err = identity.OfMember(&cfg, s.log)
 	must(t, err)
 	if a := access.New(&cfg, s.clientID, nil, s.log); !a.Open || a.CheckHost("page.example") == nil || a.Trusts(&tls.ConnectionState{}) {

@@ -94,7 +94,7 @@ func TestStallWithoutWorkingMajority(t *testing.T) {
 			withCluster(t, x.members, defaultTick, func(t *testing.T, c *testCluster) {
 				disks := c.controlDisks()
 				l := c.leader()
-				term := l.node.view.Soft.Load().Term
+				term := l.node.status.Load().Term
 				if x.down {
 					must(t, c.stop(c.follower().id))
 				}
@@ -114,7 +114,7 @@ func TestStallWithoutWorkingMajority(t *testing.T) {
 					disk.stalled.Store(false)
 				}
 				must(t, <-written)
-				if now := l.node.view.Soft.Load().Term; now != term {
+				if now := l.node.status.Load().Term; now != term {
 					t.Errorf("the term has risen from %d to %d", term, now)
 				}
 			})

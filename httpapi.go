@@ -2,65 +2,91 @@ package main
 
 import (
 	"context"
+	"net/http"
 
+	"pontoon/internal/data/kv"
+	"pontoon/internal/frontend"
 	"pontoon/internal/frontend/httpapi"
 )
 
-// This file contains the handlers for raftexample's four requests.
+// This file has raftexample's four routes and their handlers.
 //
-// Package httpapi routes a request, checks its token and parses its options before it calls a handler. If the handler
-// returns an error, package httpapi sends it as the response. It also has the handlers for all other requests, such as
-// those below /v1, which consist of the same steps.
+// Before package httpapi calls a handler, it checks the request's token and parses its options. If the handler returns
+// an error, package httpapi sends it as the response. A handler calls the store inside Execute, Lookup or ChangeCluster,
+// which limit the number of concurrent requests, set the deadline, check the client's rights and write the audit log.
+//
+// Package httpapi also has all other routes, such as those below /v1. Their handlers consist of the same steps.
 
-// handlers returns the handlers for raftexample's requests.
-func (s *kvstore) handlers() httpapi.Handlers {
-	return httpapi.Handlers{PutKey: s.putKey, GetKey: s.getKey, AddMember: s.addMember, RemoveMember: s.removeMember}
+// routes returns the handlers by method and path.
+func (s *kvstore) routes() httpapi.Routes {
+	return httpapi.Routes{
+		"PUT /{key}":   s.putKey,
+		"GET /{key}":   s.getKey,
+		"POST /{id}":   s.addMember,
+		"DELETE /{id}": s.removeMember,
+	}
 }
 
-// putKey serves PUT /{key}. Propose sends the command to proposeC, and returns when it is committed and applied.
+// putKey sets a key to the body of the request.
 func (s *kvstore) putKey(c *httpapi.Call) error {
 	put, err := c.ParsePut()
 	if err != nil {
 		return err
 	}
-	result, err := c.Execute(s.Propose, put)
+	result, err := c.Execute(put, func(ctx context.Context, put *kv.Command) (kv.Result, error) {
+		return s.Propose(ctx, put) // sends it to proposeC, and returns when it is committed and applied
+	})
 	if err != nil {
 		return err
 	}
-	c.WritePutResult(&put, &result)
+	c.WritePutResult(http.StatusNoContent, &put, &result)
 	return nil
 }
 
-// getKey serves GET /{key}. Get waits until this member has applied every write that was acknowledged earlier.
+// getKey responds with the value of a key. For a missing key, Get returns errs.KeyNotFound, which has status 404.
 func (s *kvstore) getKey(c *httpapi.Call) error {
 	key, err := c.ParseGet()
 	if err != nil {
 		return err
 	}
-	entry, revision, err := c.Lookup(s.Get, key)
+	entry, revision, err := c.Lookup(key, func(ctx context.Context, o frontend.ReadOptions) (kv.Entry, int64, error) {
+		return s.Get(ctx, key, o) // first waits until this member has applied every write that was acknowledged earlier
+	})
 	if err != nil {
 		return err
 	}
-	return c.WriteEntry(&entry, revision)
+	return c.WriteEntry(http.StatusOK, &entry, revision)
 }
 
-// addMember serves POST /{id}, whose body is the peer URL. AddMember has the leader send the change to its confChangeC.
+// addMember adds a member. The body of the request is its peer URL.
 func (s *kvstore) addMember(c *httpapi.Call) error {
 	member, err := c.ParseNewMember()
 	if err != nil {
 		return err
 	}
-	return c.ChangeCluster(func(ctx context.Context) error {
-		_, _, err := s.AddMember(ctx, member)
+	err = c.ChangeCluster(func(ctx context.Context) error {
+		_, _, err := s.AddMember(ctx, member) // has the leader send the change to its confChangeC
 		return err
 	})
+	if err != nil {
+		return err
+	}
+	c.WriteHeader(http.StatusNoContent)
+	return nil
 }
 
-// removeMember serves DELETE /{id}. RemoveMember has the leader send the change to its confChangeC.
+// removeMember removes a member.
 func (s *kvstore) removeMember(c *httpapi.Call) error {
 	id, force, err := c.ParseRemoval()
 	if err != nil {
 		return err
 	}
-	return c.ChangeCluster(func(ctx context.Context) error { return s.RemoveMember(ctx, id, force) })
+	err = c.ChangeCluster(func(ctx context.Context) error {
+		return s.RemoveMember(ctx, id, force) // has the leader send the change to its confChangeC
+	})
+	if err != nil {
+		return err
+	}
+	c.WriteHeader(http.StatusNoContent)
+	return nil
 }

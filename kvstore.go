@@ -34,14 +34,14 @@ import (
 // Values are never modified, so what a handler has read stays valid after the lock is released.
 type kvstore struct {
 	data  *replica.Replica // the kv.State and its lock
-	state *fsm.ApplyStatus // how far the log has been applied to data
+	state *fsm.Shared      // how far the log has been applied to data
 	node  *raftNode
 	quota *quota.Monitor
 	cfg   config.Config
 	log   *zap.Logger
 
 	committedAtStart uint64     // reads wait until this entry is applied
-	failC            chan error // capacity 1: why no further entry can be applied
+	failC            chan error // why the member cannot continue; has space for the raft loop and the state machine
 
 	*status.Reporter // status, health checks and availability
 	fsm.Dispatcher   // watches
@@ -51,11 +51,11 @@ type kvstore struct {
 // the members, committed, and applied here. Any error other than errs.CommitTimeout means that the command did not take
 // effect and never will.
 func (s *kvstore) Propose(ctx context.Context, c *kv.Command) (kv.Result, error) {
-	becameOutdated, err := s.node.outdated.Watch()
-	if err != nil {
-		return kv.Result{}, err
+	health := s.node.health.Load()
+	if health.Outdated != nil {
+		return kv.Result{}, health.Outdated
 	}
-	c, err = s.check(ctx, c)
+	c, err := s.check(ctx, c)
 	if err != nil {
 		return kv.Result{}, err
 	}
@@ -69,9 +69,9 @@ func (s *kvstore) Propose(ctx context.Context, c *kv.Command) (kv.Result, error)
 
 	select {
 	case s.node.proposeC <- p:
-		return s.awaitResult(ctx, p, becameOutdated)
+		return s.awaitResult(ctx, p, health.BecameOutdated)
 	case <-ctx.Done():
-	case <-becameOutdated:
+	case <-health.BecameOutdated:
 	case <-s.node.doneC:
 	}
 	s.node.proposals.Withdraw(p)
@@ -139,7 +139,7 @@ func (s *kvstore) recordSnapshot(written fsm.Snapshot) (oldest uint64, ok bool) 
 // check returns the command to propose, or an error if it must not be executed now.
 func (s *kvstore) check(ctx context.Context, c *kv.Command) (*kv.Command, error) {
 	// While a snapshot from the leader is being loaded, there is no data to check against.
-	if err := s.waitForIndex(ctx, &s.state.Applied, s.node.view.Snapshot.Load()); err != nil {
+	if err := s.waitForIndex(ctx, &s.state.Applied, s.node.status.Load().Snapshot); err != nil {
 		return nil, s.notProposed()
 	}
 	if err := s.state.WaitUntilConsistent(ctx); err != nil {
@@ -213,7 +213,7 @@ func (s *kvstore) notProposed() error {
 	if s.Leader() == raft.None {
 		return errs.NoLeader
 	}
-	if err := s.node.outdated.Load(); err != nil {
+	if err := s.node.health.Load().Outdated; err != nil {
 		return err
 	}
 	return errs.NotProposed
@@ -239,7 +239,7 @@ func (s *kvstore) Sync(ctx context.Context, o frontend.ReadOptions) error {
 	}
 
 	// Even a stale read must not see older data than before a restart, and cannot run while a snapshot is loading.
-	minApplied := max(s.committedAtStart, s.node.view.Snapshot.Load())
+	minApplied := max(s.committedAtStart, s.node.status.Load().Snapshot)
 	if err := s.waitForIndex(ctx, &s.state.Applied, minApplied); err != nil {
 		return err
 	}
@@ -287,7 +287,8 @@ func (s *kvstore) Leases(
 	if err := s.Sync(ctx, o); err != nil {
 		return nil, false, err
 	}
-	page, more = s.data.Leases(from, limit, s.state.Clock.Load().Now(s.node.now()))
+	clock := s.state.Status.Load().Clock
+	page, more = s.data.Leases(from, limit, clock.Now(s.node.now()))
 	return page, more, nil
 }
 
@@ -395,7 +396,7 @@ func newKVStore(n *raftNode, loaded *storage.Loaded, disk dataDir) (*kvstore, *f
 		cfg:              n.cfg,
 		log:              n.log,
 		committedAtStart: loaded.Hard.GetCommit(),
-		failC:            make(chan error, 1),
+		failC:            make(chan error, 2),
 		Dispatcher:       fsm.NewDispatcher(n.state, data),
 	}
 	s.Reporter = s.newReporter(disk)
@@ -408,42 +409,51 @@ func newKVStore(n *raftNode, loaded *storage.Loaded, disk dataDir) (*kvstore, *f
 func (s *kvstore) newReporter(disk status.Disk) *status.Reporter {
 	n := s.node
 	return status.New(status.Options{
-		Config:      &s.cfg,
-		Version:     version,
-		Raft:        n.rules,
-		State:       s.state,
-		Data:        s.data,
-		Quota:       s.quota,
-		Disk:        disk,
-		Log:         n.log,
-		Outdated:    &n.outdated,
-		RunOnLoop:   n.runOnLoop,
-		Read:        func(ctx context.Context) error { return s.Sync(ctx, frontend.ReadOptions{}) },
-		Queued:      func() int { return len(n.proposeC) },
-		PauseLeases: func(paused bool) { n.tasks.Add(func() { n.rules.PauseLeases(paused) }) },
+		Config:    &s.cfg,
+		Version:   version,
+		Log:       n.log,
+		Raft:      &n.status,
+		State:     n.state,
+		Health:    &n.health,
+		Loop:      n,
+		Reads:     n.reads,
+		Proposals: n.proposals,
+		Read:      func(ctx context.Context) error { return s.Sync(ctx, frontend.ReadOptions{}) },
+		Data:      s.data,
+		Quota:     s.quota,
+		Disk:      disk,
 	})
 }
 
 func (s *kvstore) newStateMachine(loaded *storage.Loaded, disk fsm.Disk) *fsm.FSM {
 	n := s.node
-	machine := fsm.New(fsm.Options{
-		Config:           n.cfg,
-		Disk:             disk,
-		Status:           n.state,
-		Data:             s.data,
-		Quota:            s.quota,
-		Proposals:        n.proposals,
-		Log:              n.log,
-		Metrics:          n.metrics,
-		Now:              n.now,
-		RecordSnapshot:   s.recordSnapshot,
-		WithdrawSnapshot: func() { n.tasks.Add(n.rules.WithdrawSnapshot) },
-		AdvanceDue:       func() { n.tasks.Add(n.rules.AdvanceClock) },
-		CheckpointDue:    func() { n.tasks.Add(n.rules.ProposeCheckpoint) },
-		Superseded:       func(latest kv.BatchID) { n.tasks.Add(func() { n.renewIncarnation(latest) }) },
+	return fsm.New(fsm.Options{
+		Config:         n.cfg,
+		Disk:           disk,
+		Shared:         n.state,
+		Data:           s.data,
+		Quota:          s.quota,
+		Proposals:      n.proposals,
+		Log:            n.log,
+		Metrics:        n.metrics,
+		Now:            n.now,
+		RecordSnapshot: s.recordSnapshot,
+		WakeRaftLoop:   n.tasks.Wake,
 	}, n.Table(), loaded)
-	machine.StartWriter = func(h storage.SnapshotHeader, state *kv.State) { go machine.WriteSnapshot(h, state) }
-	return machine
+}
+
+// startCore starts the raft loop and the state machine in a group. They run until raftNode.stop is called. If one of
+// them cannot continue, failC receives the reason.
+func (s *kvstore) startCore(g *wait.Group, commitC <-chan *fsm.Commit, machine *fsm.FSM) {
+	machine.StartWriter = func(h storage.SnapshotHeader, state *kv.State) {
+		g.Go("snapshot writer", func(context.Context) { machine.WriteSnapshot(h, state) })
+	}
+	g.Go("raft loop", func(context.Context) {
+		if err := s.node.serveChannels(); err != nil {
+			s.failC <- err
+		}
+	})
+	g.Go("state machine", func(context.Context) { s.readCommits(commitC, machine) })
 }
 
 // limitHistory keeps the history within its limits until ctx ends. Only the leader proposes the commands for that.

@@ -26,6 +26,7 @@ import (
 	"pontoon/internal/data/replica"
 	"pontoon/internal/data/watch"
 	"pontoon/internal/frontend"
+	"pontoon/internal/replication/consensus"
 	"pontoon/internal/replication/fsm"
 	"pontoon/internal/replication/proposal"
 	"pontoon/internal/testing/cluster"
@@ -33,6 +34,23 @@ import (
 	"pontoon/internal/testing/history"
 	"pontoon/internal/testing/poll"
 )
+
+// What Propose has written, Get returns, also after a restart.
+func TestProposeAndGet(t *testing.T) {
+	withCluster(t, 1, nil, func(t *testing.T, c *testCluster) {
+		n := c.leader()
+		_, err := n.store.Propose(c.ctx(), &kv.Command{Op: kv.OpPut, Key: "my-key", Value: []byte("hello")})
+		must(t, err)
+
+		entry, _, err := n.store.Get(c.ctx(), "my-key", frontend.ReadOptions{})
+		if err != nil || string(entry.Value) != "hello" {
+			t.Fatalf("Get returned %q, %v; want hello", entry.Value, err)
+		}
+
+		must(t, c.stop(n.id))
+		c.start(n.id).mustGet("my-key", "hello")
+	})
+}
 
 // Reads return the revision that they show, for single keys and lists.
 func TestReadsReturnTheirRevision(t *testing.T) {
@@ -228,10 +246,11 @@ func TestUnsupportedCommandIsRejected(t *testing.T) {
 		for level, want := range map[int]error{0: errs.NewCluster, membership.Level: errs.Unsupported} {
 			table := *n.node.Table()
 			table.ClusterLevel = level
-			n.node.view.Members.Store(&table)
-			if _, err := n.store.Propose(n.c.ctx(), newer); !errors.Is(err, want) {
-				t.Errorf("a command of level %d at level %d: %v, want %v", newer.Level(), level, err, want)
-			}
+			n.withStatus(func(s *consensus.RaftStatus) { s.Members = &table }, func() {
+				if _, err := n.store.Propose(n.c.ctx(), newer); !errors.Is(err, want) {
+					t.Errorf("a command of level %d at level %d: %v, want %v", newer.Level(), level, err, want)
+				}
+			})
 		}
 		n.mustPut("a", "1")
 	})
@@ -303,7 +322,7 @@ func TestDeletesFreeDiskSpace(t *testing.T) {
 		for i := range 8 {
 			n.mustPut(fmt.Sprint("k", i), strings.Repeat("v", 100_000))
 		}
-		index := func() uint64 { return n.node.view.Snapshot.Load() }
+		index := func() uint64 { return n.node.status.Load().Snapshot }
 		before := index()
 		n.node.requestSnapshot()
 		c.wait("a snapshot", func() bool { return index() > before })
@@ -397,7 +416,7 @@ func TestHealthWithoutWrites(t *testing.T) {
 
 // idleStore returns a store without a raft loop.
 func idleStore() *kvstore {
-	state := fsm.NewApplyStatus(nil)
+	state := fsm.NewShared(nil)
 	data := &replica.Replica{State: kv.NewState()}
 	return &kvstore{node: &raftNode{}, state: state, data: data, Dispatcher: fsm.NewDispatcher(state, data)}
 }
@@ -701,9 +720,9 @@ func TestTTLQuietCluster(t *testing.T) {
 		l := c.leader()
 		// Nothing can expire any more, so the log stops growing.
 		poll.Until(t, "the log to stop growing", func() bool {
-			at := l.node.view.Last.Load()
+			at := l.node.status.Load().Last
 			<-time.After(20 * testTick)
-			return l.node.view.Last.Load() == at
+			return l.node.status.Load().Last == at
 		})
 	})
 }
@@ -717,9 +736,9 @@ func TestLongLease(t *testing.T) {
 		_, err := n.store.Propose(c.ctx(), &kv.Command{Op: kv.OpGrant, TTL: time.Hour})
 		must(t, err)
 		time.Sleep(30 * time.Second)
-		before := leader.node.view.Last.Load()
+		before := leader.node.status.Load().Last
 		c.isolate(n.id, true)
-		c.wait("two ticks", func() bool { return leader.node.view.Last.Load() >= before+2 })
+		c.wait("two ticks", func() bool { return leader.node.status.Load().Last >= before+2 })
 		time.Sleep(4 * time.Second)
 		c.isolate(n.id, false)
 		time.Sleep(3 * time.Second)

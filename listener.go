@@ -11,19 +11,18 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"pontoon/internal/frontend"
-	"pontoon/internal/frontend/etcdapi"
-	"pontoon/internal/frontend/httpapi"
-	"pontoon/internal/frontend/status"
-	"pontoon/internal/replication/join"
-
 	"pontoon/internal/base/config"
 	"pontoon/internal/base/identity"
 	"pontoon/internal/base/logging"
 	"pontoon/internal/base/membership"
 	"pontoon/internal/base/metrics"
+	"pontoon/internal/frontend"
 	"pontoon/internal/frontend/access"
 	"pontoon/internal/frontend/conns"
+	"pontoon/internal/frontend/etcdapi"
+	"pontoon/internal/frontend/httpapi"
+	"pontoon/internal/frontend/status"
+	"pontoon/internal/replication/join"
 	"pontoon/internal/replication/transport"
 )
 
@@ -33,6 +32,9 @@ const (
 	maxTxnBytes    = 4 << 20   // body of a transaction
 	maxClientBytes = 256 << 20 // for requests in progress, and again for unread responses; more get 429
 )
+
+// maxPeerRequestBytes limits the body of a request to join or to compare logs.
+const maxPeerRequestBytes = 1 << 10
 
 // port is an address and the server that responds there.
 type port struct {
@@ -48,43 +50,58 @@ type portServer interface {
 	Close() error
 }
 
-// listen opens the ports for clients and peers.
-func (s *server) listen() (err error) {
-	if s.cfg.ListenClient != "" {
-		all, err := conns.ListenAll([]config.Endpoint{s.cfg.HTTPPort()}, s.clientConns, s.clientID.ClientPortTLS(), s.cfg.Insecure, s.log)
-		if err != nil {
-			return err
-		}
-		s.clientListener = all[0]
-	}
-	if s.peerListener, err = listenPeer(s.cfg.ListenPeer, s.cfg.PeerFlag, s.peerConns); err != nil || s.peerID == nil {
+// listen opens the ports for the HTTP API and for peers.
+func (s *server) listen() error {
+	if err := s.listenClient(); err != nil {
 		return err
 	}
+	return s.listenPeer()
+}
+
+// listenClient opens the port of the HTTP API, if it is enabled.
+func (s *server) listenClient() error {
+	if s.cfg.ListenClient == "" {
+		return nil
+	}
+	endpoints := []config.Endpoint{s.cfg.HTTPPort()}
+	listeners, err := conns.ListenAll(endpoints, s.clientConns, s.clientID.ClientPortTLS(), s.cfg.Insecure, s.log)
+	if err != nil {
+		return err
+	}
+	s.clientListener = listeners[0]
+	return nil
+}
+
+// listenPeer opens the peer port. Its connections time out when they make no progress. Only the handlers limit the
+// total duration of a request, because a snapshot may take a long time.
+func (s *server) listenPeer() error {
+	l, err := transport.Listen(s.cfg.ListenPeer)
+	if err != nil {
+		return conns.ListenError(err, s.cfg.ListenPeer, s.cfg.PeerFlag)
+	}
+	bounded := conns.NewBoundedListener(l, s.peerConns)
+	bounded.Wrap = func(c net.Conn, release func()) net.Conn {
+		return transport.Conn(&conns.SlotConn{Conn: c, Release: release})
+	}
+	if s.peerID == nil {
+		s.peerListener = bounded
+		return nil
+	}
+
 	s.members = identity.NewMembers(&s.cfg, s.table)
-	peers := identity.Listen(s.peerListener, s.peerID.PeerPortTLS(s.members.Check),
-		s.cfg.Insecure, s.peerConns/4, logging.RateLimited(s.log))
-	s.peerListener = peers
-	s.peerTLS.Store(peers)
+	tlsConfig := s.peerID.PeerPortTLS(s.members.Check)
+	maxHandshakes := s.peerConns / 4
+	secured := identity.Listen(bounded, tlsConfig, s.cfg.Insecure, maxHandshakes, logging.RateLimited(s.log))
+	s.peerListener = secured
+	s.peerTLS.Store(secured)
 	return nil
 }
 
 // listenHealth opens the ports for health checks and metrics.
 func (s *server) listenHealth() ([]net.Listener, error) {
-	return conns.ListenAll(s.cfg.HealthPorts(), conns.HealthSlots, etcdapi.TLS(s.clientID.ClientPortTLS()), false, s.log)
-}
-
-// listenPeer opens the peer port. Its connections time out when they make no progress. Only the handlers limit the
-// total duration of a request, because a snapshot may take a long time.
-func listenPeer(addr, flag string, maxConns int) (net.Listener, error) {
-	l, err := transport.Listen(addr)
-	if err != nil {
-		return nil, conns.ListenError(err, addr, flag)
-	}
-	b := conns.NewBoundedListener(l, maxConns)
-	b.Wrap = func(c net.Conn, release func()) net.Conn {
-		return transport.Conn(&conns.SlotConn{Conn: c, Release: release})
-	}
-	return b, nil
+	const allowPlain = false // on a port with TLS
+	tlsConfig := etcdapi.TLS(s.clientID.ClientPortTLS())
+	return conns.ListenAll(s.cfg.HealthPorts(), conns.HealthSlots, tlsConfig, allowPlain, s.log)
 }
 
 // listenDebug opens the port for Go profiles. They expose all data and cost time, so neither clients nor peers get
@@ -104,67 +121,101 @@ func (s *server) listenDebug() error {
 // addPort adds a port other than those of the two APIs, and keeps web pages from using it.
 func (s *server) addPort(h *http.Server, l net.Listener, rules *access.Access) {
 	h.Handler = rules.Guard(h.Handler)
-	s.ports = append(s.ports, port{h, l, false})
+	s.ports = append(s.ports, port{portServer: h, listener: l})
 }
 
-// addServers sets up what is served on each port: the HTTP API, etcd's API, health checks, and requests from peers.
-func (s *server) addServers(reg *prometheus.Registry) (err error) {
-	cfg := &s.cfg
-	log := s.log
-	limits := frontend.Limits{
-		MaxKeyBytes:    cfg.MaxKeyBytes,
-		MaxValueBytes:  cfg.MaxValueBytes,
-		MaxTxnBytes:    maxTxnBytes,
-		DefaultTimeout: cfg.DefaultTimeout,
-		MaxTimeout:     cfg.MaxTimeout,
-		MaxConns:       s.clientConns,
-		MaxInFlight:    cfg.MaxInFlight,
-		MaxExports:     maxExports,
-		Memory:         access.NewMemory(cfg.CapBuffer(maxClientBytes)),
-		MaxHeap:        cfg.MaxHeap(),
-		AbortLog:       logging.Sampled(log),
-	}
-	rules := access.New(cfg, s.clientID, s.store, log)
-	if cfg.AuditLog != "" {
-		if s.audit, err = os.OpenFile(cfg.AuditLog, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600); err != nil {
-			return fmt.Errorf("audit log: %w; fix --audit-log", err)
-		}
-		rules.Audit = s.disk.KeepReserve(s.audit)
+// addServers sets up what is served on each port: requests from peers, the HTTP API, health checks, and etcd's API.
+func (s *server) addServers(reg *prometheus.Registry) error {
+	limits := s.apiLimits()
+	rules, err := s.accessRules()
+	if err != nil {
+		return err
 	}
 	counts := httpapi.NewMetrics(reg, rules)
-	gathered := prometheus.Gatherers{s.tr, reg}
-	if cfg.ListenEtcd != "" {
-		gathered[1] = metrics.WithEtcdNames(reg)
-	}
-	s.addPort(transport.NewServer(s.peerHandler(), log), s.peerListener, rules)
+	allMetrics := s.gatherer(reg)
+
+	s.addPort(transport.NewServer(s.peerHandler(), s.log), s.peerListener, rules)
 	if s.clientListener != nil {
-		handler := httpapi.New(s.store, s.store.handlers(), limits, rules, counts, gathered, log)
-		s.ports = append(s.ports, port{conns.NewServer(handler, log), s.clientListener, true})
+		handler := httpapi.New(s.store, s.store.routes(), limits, rules, counts, allMetrics, s.log)
+		s.ports = append(s.ports, port{portServer: conns.NewServer(handler, s.log), listener: s.clientListener, clients: true})
 	}
-	health, err := s.listenHealth()
+	if err := s.addHealthServers(allMetrics); err != nil {
+		return err
+	}
+	monitoring := etcdapi.Monitoring{Registry: reg, Handler: metrics.Handler(allMetrics), Public: s.cfg.AsEtcd}
+	return s.addEtcdServer(rules, limits, monitoring)
+}
+
+// apiLimits returns the limits that both APIs share.
+func (s *server) apiLimits() frontend.Limits {
+	return frontend.Limits{
+		MaxKeyBytes:    s.cfg.MaxKeyBytes,
+		MaxValueBytes:  s.cfg.MaxValueBytes,
+		MaxTxnBytes:    maxTxnBytes,
+		DefaultTimeout: s.cfg.DefaultTimeout,
+		MaxTimeout:     s.cfg.MaxTimeout,
+		MaxConns:       s.clientConns,
+		MaxInFlight:    s.cfg.MaxInFlight,
+		MaxExports:     maxExports,
+		Memory:         access.NewMemory(s.cfg.CapBuffer(maxClientBytes)),
+		MaxHeap:        s.cfg.MaxHeap(),
+		AbortLog:       logging.Sampled(s.log),
+	}
+}
+
+// accessRules returns the rules that decide which clients both APIs accept. It opens the audit log, if there is one.
+func (s *server) accessRules() (*access.Access, error) {
+	rules := access.New(&s.cfg, s.clientID, s.store, s.log)
+	if s.cfg.AuditLog == "" {
+		return rules, nil
+	}
+	audit, err := os.OpenFile(s.cfg.AuditLog, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
+	if err != nil {
+		return nil, fmt.Errorf("audit log: %w; fix --audit-log", err)
+	}
+	s.audit = audit
+	rules.Audit = s.disk.KeepReserve(audit)
+	return rules, nil
+}
+
+// gatherer returns the contents of /metrics. If etcd's API is enabled, some metrics also appear under etcd's names.
+func (s *server) gatherer(reg *prometheus.Registry) prometheus.Gatherer {
+	if s.cfg.ListenEtcd != "" {
+		return prometheus.Gatherers{s.tr, metrics.WithEtcdNames(reg)}
+	}
+	return prometheus.Gatherers{s.tr, reg}
+}
+
+// addHealthServers opens the ports for health checks and metrics.
+func (s *server) addHealthServers(allMetrics prometheus.Gatherer) error {
+	listeners, err := s.listenHealth()
 	if err != nil {
 		return err
 	}
 	probes := frontend.Probes{Live: s.store.Live, Ready: s.store.Checks, Full: s.store.Full}
-	for i, e := range cfg.HealthPorts() {
-		s.addPort(httpapi.NewHealthServer(probes, metrics.Handler(gathered), log), health[i], access.OpenPort(e.Addr, cfg.KnownHosts()))
+	for i, endpoint := range s.cfg.HealthPorts() {
+		health := httpapi.NewHealthServer(probes, metrics.Handler(allMetrics), s.log)
+		s.addPort(health, listeners[i], access.OpenPort(endpoint.Addr, s.cfg.KnownHosts()))
 	}
-	return s.addEtcdServer(rules, limits, etcdapi.Monitoring{Registry: reg, Handler: metrics.Handler(gathered), Public: cfg.AsEtcd})
+	return nil
 }
 
 // addEtcdServer opens the ports of etcd's API. They are opened last, so this member then knows all its URLs.
-func (s *server) addEtcdServer(rules *access.Access, limits frontend.Limits, m etcdapi.Monitoring) error {
-	all, err := conns.ListenAll(s.cfg.EtcdPorts(), s.clientConns, etcdapi.TLS(s.clientID.ClientPortTLS()), s.cfg.Insecure, s.log)
+func (s *server) addEtcdServer(rules *access.Access, limits frontend.Limits, monitoring etcdapi.Monitoring) error {
+	tlsConfig := etcdapi.TLS(s.clientID.ClientPortTLS())
+	listeners, err := conns.ListenAll(s.cfg.EtcdPorts(), s.clientConns, tlsConfig, s.cfg.Insecure, s.log)
 	if err != nil {
 		return err
 	}
-	s.self = s.cfg.Announcement(s.clientListener, all)
+	s.self = s.cfg.Announcement(s.clientListener, listeners)
 	s.store.SetSelf(s.self)
-	if len(all) > 0 {
-		api := etcdapi.New(s.cfg.ID, s.store, rules, limits, m, s.log)
-		for _, l := range all {
-			s.ports = append(s.ports, port{api, l, true})
-		}
+	if len(listeners) == 0 {
+		return nil
+	}
+
+	api := etcdapi.New(s.cfg.ID, s.store, rules, limits, monitoring, s.log)
+	for _, l := range listeners {
+		s.ports = append(s.ports, port{portServer: api, listener: l, clients: true})
 	}
 	return nil
 }
@@ -181,7 +232,7 @@ func (s *server) peerHandler() http.Handler {
 // serveLogEnd compares the log of a sole voter that is starting with this member's, and responds with the commit index.
 func (s *server) serveLogEnd(w http.ResponseWriter, r *http.Request) {
 	var end join.LogEnd
-	if err := json.NewDecoder(http.MaxBytesReader(w, r.Body, 1<<10)).Decode(&end); err != nil {
+	if err := json.NewDecoder(http.MaxBytesReader(w, r.Body, maxPeerRequestBytes)).Decode(&end); err != nil {
 		http.Error(w, err.Error(), http.StatusBadRequest)
 		return
 	}
@@ -195,7 +246,7 @@ func (s *server) serveLogEnd(w http.ResponseWriter, r *http.Request) {
 // serveJoin adds a new member to the member table if necessary, and responds with the table.
 func (s *server) serveJoin(w http.ResponseWriter, r *http.Request) {
 	var req join.Request
-	err := json.NewDecoder(http.MaxBytesReader(w, r.Body, 1<<10)).Decode(&req)
+	err := json.NewDecoder(http.MaxBytesReader(w, r.Body, maxPeerRequestBytes)).Decode(&req)
 	if err == nil {
 		_, err = s.node.changeMembers(r.Context(), req.Change())
 	}
@@ -214,4 +265,5 @@ func (s *server) table() *membership.Table {
 	return &membership.Table{}
 }
 
+// trimAddr returns the address of a listener, with * for all interfaces.
 func trimAddr(l net.Listener) string { return strings.Replace(l.Addr().String(), "[::]", "*", 1) }

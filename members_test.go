@@ -215,9 +215,10 @@ func peerPort(t *testing.T, n *testNode) (url string) {
 		ID: types.ID(n.id), ClusterID: types.ID(n.node.Table().ClusterID), URL: testURL(n.id),
 		Node: n.node, Log: zap.NewNop(),
 	})
-	l, err := listenPeer("127.0.0.1:0", "--listen-peer", 64)
-	must(t, err)
-	srv := &http.Server{Handler: (&server{node: n.node, store: n.store, tr: tr}).peerHandler()}
+	s := &server{cfg: config.Config{ListenPeer: "127.0.0.1:0"}, peerConns: 64, node: n.node, store: n.store, tr: tr}
+	must(t, s.listenPeer())
+	l := s.peerListener
+	srv := &http.Server{Handler: s.peerHandler()}
 	go func() { _ = srv.Serve(l) }()             // until it is closed
 	t.Cleanup(func() { tr.Stop(); srv.Close() }) // in this order: streams end with the transport
 	return "http://" + l.Addr().String()
@@ -420,7 +421,7 @@ func TestRemovalNeedsResponsiveQuorum(t *testing.T) {
 			l.mustGet("k", "v")
 			return confirmed.Load()
 		})
-		term := l.node.view.Soft.Load().Term
+		term := l.node.status.Load().Term
 		c.net.Drop(func(m *raftpb.Message) bool { return m.GetFrom() == hung })
 		ctx := c.ctx()
 		var all sync.WaitGroup
@@ -435,7 +436,7 @@ func TestRemovalNeedsResponsiveQuorum(t *testing.T) {
 			})
 		}
 		all.Wait()
-		if s := l.node.view.Soft.Load(); s.Lead != l.id || s.Term != term || len(l.node.Table().Members) != 3 {
+		if s := l.node.status.Load().SoftState; s.Lead != l.id || s.Term != term || len(l.node.Table().Members) != 3 {
 			t.Fatalf("rejected, but leader %d of term %d became leader %d of term %d; members %v",
 				l.id, term, s.Lead, s.Term, l.node.Table())
 		}
@@ -616,7 +617,7 @@ func TestMembershipChangeWhileLeaderFails(t *testing.T) {
 			withCluster(t, 5, nil, func(t *testing.T, c *testCluster) {
 				c.level()
 				old := c.leader()
-				before := old.node.view.Last.Load()
+				before := old.node.status.Load().Last
 				asked := c.follower()
 				victim := uint64(0)
 				for id := range c.nodes {
@@ -674,7 +675,7 @@ func TestProposedMembershipChangeIsUnknown(t *testing.T) {
 			withCluster(t, 3, nil, func(t *testing.T, c *testCluster) {
 				l := c.leader()
 				c.check()
-				before := l.node.view.Last.Load()
+				before := l.node.status.Load().Last
 				c.net.Drop(func(m *raftpb.Message) bool { return m.GetType() == raftpb.MsgAppResp && m.GetTo() == l.id })
 				ctx, giveUp := context.WithCancel(c.ctx())
 				defer giveUp()

@@ -437,7 +437,7 @@ func TestLargeMessagesOfLeaderAreLost(t *testing.T) {
 			t.Errorf("the large write: %v", err)
 		}
 		l.mustPut("small", "w")
-		c.wait("a report", func() bool { return l.node.view.Stall.Load().Problem() != nil })
+		c.wait("a report", func() bool { return l.node.status.Load().Stall.Problem() != nil })
 		c.net.Drop(nil)
 		c.check()
 	})
@@ -467,7 +467,7 @@ func TestBusySingleVoterIsNotBlocked(t *testing.T) {
 		}
 		defer wg.Wait()
 		defer close(stop)
-		c.wait("snapshots under load", func() bool { return n.node.view.Snapshot.Load() > 100 })
+		c.wait("snapshots under load", func() bool { return n.node.status.Load().Snapshot > 100 })
 		for i := range 3 {
 			if err := n.store.UpdateMember(c.ctx(), 1, fmt.Sprintf("http://127.0.0.1:%d", 20000+i)); err != nil {
 				t.Errorf("membership change under load: %v", err)
@@ -553,7 +553,7 @@ func TestSlowApplyKeepsQuorum(t *testing.T) {
 		c.startAll(3)
 		l, f := c.leader(), c.follower()
 		c.quiet()
-		term := l.node.view.Soft.Load().Term
+		term := l.node.status.Load().Term
 		slow.Store(f.id)
 		goOn := sync.OnceFunc(func() { close(resume) })
 		defer goOn()
@@ -564,7 +564,7 @@ func TestSlowApplyKeepsQuorum(t *testing.T) {
 		for i := range 2 * commitQueue {
 			l.mustPut(fmt.Sprint(i), "y")
 		}
-		if s := l.node.view.Soft.Load(); s.Lead != l.id || s.Term != term {
+		if s := l.node.status.Load().SoftState; s.Lead != l.id || s.Term != term {
 			t.Errorf("the leader of term %d was member %d; now it is term %d, member %d", term, l.id, s.Term, s.Lead)
 		}
 		goOn()
@@ -583,7 +583,7 @@ func (n *testNode) checkUnchanged(t *testing.T, f func()) {
 	}
 	look := func() (v view) {
 		if err := n.node.runOnLoop(n.c.ctx(), func() {
-			v = view{n.node.view.Soft.Load(), n.node.Table(), n.node.raw.BasicStatus().GetCommit()}
+			v = view{n.node.status.Load().SoftState, n.node.Table(), n.node.raw.BasicStatus().GetCommit()}
 		}); err != nil {
 			t.Fatalf("the loop has ended: %v", err)
 		}
@@ -602,7 +602,7 @@ func (n *testNode) checkUnchanged(t *testing.T, f func()) {
 func TestExtremeMessages(t *testing.T) {
 	withCluster(t, 3, nil, func(t *testing.T, c *testCluster) {
 		l, f := c.leader(), c.follower()
-		term := l.node.view.Soft.Load().Term
+		term := l.node.status.Load().Term
 		number := func(x uint64) []byte { return binary.BigEndian.AppendUint64(nil, x) }
 		set := map[string]func(*raftpb.Message, uint64){
 			"from":     func(m *raftpb.Message, x uint64) { m.From = new(x) },
@@ -677,11 +677,13 @@ func TestFullQueueDrops(t *testing.T) {
 func TestRequestsWhileLoading(t *testing.T) {
 	withCluster(t, 1, small, func(t *testing.T, c *testCluster) {
 		n := c.leader()
-		n.node.view.Snapshot.Store(1 << 40)
-		_, _, read := n.store.Get(c.ctx(), "k", frontend.ReadOptions{Stale: true})
-		if _, write := n.store.put(c.ctx(), "k", nil); !errors.Is(read, errs.ReadTimeout) || !errors.Is(write, errs.NotProposed) {
-			t.Errorf("a stale read returned %v, and a write %v", read, write)
-		}
+		n.withStatus(func(s *consensus.RaftStatus) { s.Snapshot = 1 << 40 }, func() {
+			_, _, read := n.store.Get(c.ctx(), "k", frontend.ReadOptions{Stale: true})
+			_, write := n.store.put(c.ctx(), "k", nil)
+			if !errors.Is(read, errs.ReadTimeout) || !errors.Is(write, errs.NotProposed) || len(n.node.proposeC) > 0 {
+				t.Errorf("a stale read returned %v, and a write %v; %d in proposeC", read, write, len(n.node.proposeC))
+			}
+		})
 	})
 }
 
@@ -691,9 +693,9 @@ func TestPortsRejectWebPages(t *testing.T) {
 	cfg, err := config.Parse([]string{"--data-dir", t.TempDir(), "--port=0", "--listen-peer=127.0.0.1:0", "--disk-reserve=0",
 		"--listen-etcd=127.0.0.1:0", "--listen-health=127.0.0.1:0", "--listen-debug=127.0.0.1:0"}, nil)
 	must(t, err)
-	s := &server{cfg: cfg, log: zap.NewNop()}
+	s := newServer(cfg, zap.NewNop())
 	must(t, s.open(t.Context()))
-	defer func() { must(t, s.close()) }()
+	defer func() { must(t, errors.Join(s.closePorts(), s.close())) }()
 	for i, p := range s.ports {
 		go p.Serve(p.listener)
 		for _, request := range []string{"GET /livez HTTP/1.1\r\nHost: evil.example", "PRI / HTTP/1.1\r\nHost: evil.example",

@@ -687,8 +687,8 @@ func TestFullMemberIsUnavailable(t *testing.T) {
 		c.wantStillAvailable()
 		want(n, errs.DiskLow, nil)
 		c.quiet()
-		before := n.node.view.Last.Load()
-		if want(n, errs.DiskLow, nil); n.node.view.Last.Load() != before {
+		before := n.node.status.Load().Last
+		if want(n, errs.DiskLow, nil); n.node.status.Load().Last != before {
 			t.Error("a renewal was logged")
 		}
 	})
@@ -703,12 +703,23 @@ func TestDivergedMemberIsUnavailable(t *testing.T) {
 		consistency.Suspect:  {errs.StateSuspect, 3100 * time.Millisecond},
 	} {
 		t.Run(fmt.Sprint(status), func(t *testing.T) {
-			withCluster(t, 1, defaultTick, func(t *testing.T, c *testCluster) {
+			virtual(t, func(t *testing.T) {
+				c := makeCluster(t, defaultTick)
 				c.differ = true
+				var frozen atomic.Bool // the next commit would publish the real status
+				c.tamper = func(_ uint64, e *raftpb.Entry) *raftpb.Entry {
+					if frozen.Load() {
+						<-t.Context().Done()
+					}
+					return e
+				}
+				c.startAll(1)
 				c.level()
 				c.monitor()
 				n := c.leader()
-				n.store.state.Consistency.Store(status)
+				synctest.Wait()
+				frozen.Store(true)
+				n.store.pretendConsistency(status)
 				n.wantVerdict(tt.want, tt.within)
 			})
 		})

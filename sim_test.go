@@ -268,11 +268,11 @@ func (n *simNode) TransferLeader(to uint64) {
 		if to == raft.None {
 			to = n.rules.TransferTarget()
 		}
-		isLeader := n.view.Soft.Load().State == raft.StateLeader
+		isLeader := n.status.Load().State == raft.StateLeader
 		if to != raft.None && (!isLeader || to == n.cfg.ID || n.rules.Peer(to).Alive) {
 			n.raw.TransferLeader(to) // a follower passes this on to the leader
 		}
 	})
 }
 
-func (n *simNode) View() *consensus.RaftStatus { return n.view }
+func (n *simNode) Status() consensus.RaftStatus { return n.status.Load() }

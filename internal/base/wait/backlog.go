@@ -10,7 +10,7 @@ type Backlog[T any] struct {
 	maxBytes int64
 	items    []sized[T]
 	bytes    int64
-	stopped  bool // an item was dropped: so must be all later ones
+	stopped  bool // an item was dropped, so all later ones are dropped too
 }
 
 type sized[T any] struct {
@@ -45,7 +45,8 @@ func (b *Backlog[T]) Send(item T, bytes int64, stop <-chan struct{}) {
 		case b.c <- b.items[0].item:
 			b.Sent()
 		case <-stop:
-			b.items, b.stopped = nil, true
+			b.items = nil
+			b.stopped = true
 		}
 	}
 }

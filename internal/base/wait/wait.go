@@ -4,6 +4,7 @@
 //	Value      a value that one goroutine publishes, and others read or watch for changes
 //	TaskQueue  functions to run on the goroutine that owns some data
 //	Backlog    a queue in front of a channel, so that the sender does not block
+//	Group      goroutines that stop together
 //
 // For example, to wait until entry 42 is applied:
 //

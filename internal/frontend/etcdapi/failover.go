@@ -98,10 +98,14 @@ func (h healthService) Check(_ context.Context, r *healthpb.HealthCheckRequest) 
 
 // Watch sends the current status, and then every change.
 func (h healthService) Watch(r *healthpb.HealthCheckRequest, out healthpb.Health_WatchServer) error {
+	sent := healthpb.HealthCheckResponse_UNKNOWN
 	for {
 		changed, response := h.status(r)
-		if err := out.Send(response); err != nil {
-			return err
+		if response.Status != sent {
+			if err := out.Send(response); err != nil {
+				return err
+			}
+			sent = response.Status
 		}
 		select {
 		case <-changed:

@@ -1,5 +1,5 @@
 // Package httpapi serves the HTTP API: it decodes requests, calls a Backend, and encodes the results. See docs/api.md
-// for the API itself. The handlers for raftexample's four requests are in the root package (see Handlers).
+// for the API itself. The handlers for raftexample's four requests are in the root package (see Routes).
 //
 //	routes.go    the table of all calls
 //	api.go       the Backend, and how a request reaches its call
@@ -90,7 +90,7 @@ type httpAPI struct {
 // New returns the handler of the HTTP API. who decides which clients it accepts, and gather returns the metrics for
 // /metrics.
 func New(
-	b Backend, classic Handlers, l frontend.Limits, who *access.Access, m *httpMetrics, gather prometheus.Gatherer, log *zap.Logger,
+	b Backend, classic Routes, l frontend.Limits, who *access.Access, m *httpMetrics, gather prometheus.Gatherer, log *zap.Logger,
 ) http.Handler {
 	a := &httpAPI{b: b, routes: newRoutes(classic), l: l, access: who, m: m, console: console.Handler(), log: log}
 	a.unidentified.Most = maxUnidentified
@@ -222,7 +222,7 @@ func (c *Call) serve() error {
 		if !unknown {
 			c.w.Header()["Allow"] = []string{rt.allow}
 		}
-		c.writeHeader(http.StatusOK)
+		c.WriteHeader(http.StatusOK)
 		return nil
 	case unknown:
 		return c.noSuchPath(path)

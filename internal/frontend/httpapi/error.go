@@ -108,7 +108,7 @@ func (c *Call) writeProblem(p *api.Error, ref *httpError) {
 		body = append(body, '\n')
 	}
 	h["Content-Length"] = []string{strconv.Itoa(len(body))}
-	c.writeHeader(p.Status)
+	c.WriteHeader(p.Status)
 	_, _ = c.w.Write(body) // an error means that the client has left
 }
 

@@ -35,7 +35,7 @@ func (c *Call) serveExport() error {
 	if err := c.readView(c.exportHeaders); err != nil {
 		return err
 	}
-	c.writeHeader(http.StatusOK)
+	c.WriteHeader(http.StatusOK)
 	return nil
 }
 

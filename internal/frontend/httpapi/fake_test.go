@@ -343,14 +343,27 @@ func pipeServer(t *testing.T, h http.Handler) *rawhttp.Conn {
 }
 
 // testHandlers stand in for those of the root package, which cannot be imported.
-var testHandlers = Handlers{
-	PutKey: (*Call).putKey, GetKey: (*Call).getKey, RemoveMember: (*Call).removeMember,
-	AddMember: func(c *Call) error {
+var testHandlers = Routes{
+	"GET /{key}":   (*Call).getKey,
+	"DELETE /{id}": (*Call).removeMember,
+	"PUT /{key}": func(c *Call) error {
+		put, err := c.ParsePut()
+		if err != nil {
+			return err
+		}
+		res, err := c.execute(put)
+		if err != nil {
+			return err
+		}
+		c.WritePutResult(http.StatusNoContent, &put, &res)
+		return nil
+	},
+	"POST /{id}": func(c *Call) error {
 		m, err := c.ParseNewMember()
 		if err != nil {
 			return err
 		}
-		return c.ChangeCluster(func(ctx context.Context) error {
+		return c.respondToChange(func(ctx context.Context) error {
 			_, _, err := c.api.b.AddMember(ctx, m)
 			return err
 		})

@@ -65,7 +65,7 @@ func (c *Call) writeChecks(checks func(context.Context) []frontend.Check) error 
 	status, text := frontend.ReportChecks(checks(ctx), c.opt.isOn(optVerbose))
 	c.w.Header().Set("Content-Type", plainText)
 	c.safetyHeaders()
-	c.writeHeader(status)
+	c.WriteHeader(status)
 	_, _ = io.WriteString(c.w, text) // an error means that the client has left
 	return nil
 }

@@ -24,11 +24,13 @@ func (c *Call) getKey() error {
 	if c.opt.has(optHistory) {
 		return c.keyHistory(key)
 	}
-	e, revision, err := c.Lookup(c.api.b.Get, key)
+	e, revision, err := c.Lookup(key, func(ctx context.Context, o frontend.ReadOptions) (kv.Entry, int64, error) {
+		return c.api.b.Get(ctx, key, o)
+	})
 	if err != nil {
 		return err
 	}
-	return c.WriteEntry(&e, revision)
+	return c.WriteEntry(http.StatusOK, &e, revision)
 }
 
 // ParseGet returns the key that a GET request asks for.
@@ -43,15 +45,15 @@ func (c *Call) ParseGet() (string, error) {
 	return key, c.checkRead()
 }
 
-// Getter reads one key, as frontend.Store.Get does.
-type Getter func(ctx context.Context, key string, o frontend.ReadOptions) (e kv.Entry, revision int64, err error)
+// Getter reads the key of a request, as frontend.Store.Get does.
+type Getter func(ctx context.Context, o frontend.ReadOptions) (e kv.Entry, revision int64, err error)
 
 // Lookup calls get within the limits, with the options of the request. A long poll calls it until the key has changed.
-func (c *Call) Lookup(get Getter, key string) (e kv.Entry, revision int64, err error) {
+func (c *Call) Lookup(key string, get Getter) (e kv.Entry, revision int64, err error) {
 	if c.opt.has(optPreferWait) {
 		e, revision, err = c.longPoll(get, key)
 	} else {
-		e, revision, err = c.lookupOnce(get, key)
+		e, revision, err = c.lookupOnce(get)
 	}
 	if c.route.isClassic() && errors.Is(err, errs.KeyNotFound) {
 		err = &httpError{err: err, firstLine: "Failed to GET", hint: "the key does not exist; GET /v1/kv lists all keys"}
@@ -59,9 +61,9 @@ func (c *Call) Lookup(get Getter, key string) (e kv.Entry, revision int64, err e
 	return e, revision, err
 }
 
-func (c *Call) lookupOnce(get Getter, key string) (e kv.Entry, revision int64, err error) {
+func (c *Call) lookupOnce(get Getter) (e kv.Entry, revision int64, err error) {
 	err = c.req.Read(func(ctx context.Context) (err error) {
-		e, revision, err = get(ctx, key, c.read)
+		e, revision, err = get(ctx, c.read)
 		return err
 	})
 	return e, revision, err
@@ -69,10 +71,10 @@ func (c *Call) lookupOnce(get Getter, key string) (e kv.Entry, revision int64, e
 
 // WriteEntry responds with an entry that was read at the given revision of the store, or with 304 if the client already
 // has it. It returns errs.Overloaded if there is no memory for a large response.
-func (c *Call) WriteEntry(e *kv.Entry, revision int64) error {
+func (c *Call) WriteEntry(status int, e *kv.Entry, revision int64) error {
 	if c.opt.has(optIfNoneMatch) && matchesTag(&c.opt.check, e.ModRevision) {
 		setRevisions(c.w.Header(), e.ModRevision, revision)
-		c.writeHeader(http.StatusNotModified)
+		c.WriteHeader(http.StatusNotModified)
 		return nil
 	}
 	if len(e.Value) > smallResponse {
@@ -85,9 +87,9 @@ func (c *Call) WriteEntry(e *kv.Entry, revision int64) error {
 	if !c.route.isClassic() && c.prefersJSON() {
 		setNumbers(c.w.Header(), entryNumbers, e.ModRevision, revision, e.CreateRevision, e.Version)
 		setExpires(c.w.Header(), e.Expires)
-		c.writeJSONEntry(http.StatusOK, e)
+		c.writeJSONEntry(status, e)
 	} else {
-		c.writeValue(e, revision)
+		c.writeValue(status, e, revision)
 	}
 	return nil
 }
@@ -129,7 +131,11 @@ func (c *Call) putKey() error {
 	if err != nil {
 		return err
 	}
-	c.WritePutResult(&put, &res)
+	status := http.StatusNoContent
+	if !res.Existed {
+		status = http.StatusCreated
+	}
+	c.WritePutResult(status, &put, &res)
 	return nil
 }
 
@@ -158,8 +164,9 @@ func (c *Call) ParsePut() (kv.Command, error) {
 	}, nil
 }
 
-// WritePutResult responds to a PUT request whose command has succeeded. raftexample's PUT never returns 201.
-func (c *Call) WritePutResult(put *kv.Command, res *kv.Result) {
+// WritePutResult responds to a PUT request whose command has succeeded. If the client has asked for the entry in the
+// response, status 204 becomes 200.
+func (c *Call) WritePutResult(status int, put *kv.Command, res *kv.Result) {
 	h := c.w.Header()
 	if c.route.isClassic() {
 		if _, ok := parseMemberID(put.Key); ok {
@@ -171,15 +178,12 @@ func (c *Call) WritePutResult(put *kv.Command, res *kv.Result) {
 	if res.Entry.Lease != 0 {
 		h["Kv-Lease"] = []string{strconv.FormatInt(res.Entry.Lease, 10)}
 	}
-	status := http.StatusNoContent
-	if !c.route.isClassic() && !res.Existed {
-		status = http.StatusCreated
-	}
+
 	if !c.opt.echo {
 		if status == http.StatusCreated {
 			h.Set("Content-Length", "0")
 		}
-		c.writeHeader(status)
+		c.WriteHeader(status)
 		return
 	}
 	if status == http.StatusNoContent {
@@ -211,18 +215,19 @@ func (c *Call) deleteKey() error {
 func (c *Call) writeDeleted(res *kv.Result) {
 	c.setRevision(res.Revision)
 	c.w.Header().Set("Kv-Deleted", strconv.FormatInt(res.Deleted, 10))
-	c.writeHeader(http.StatusNoContent)
+	c.WriteHeader(http.StatusNoContent)
 }
 
 // execute is Execute on the backend.
 func (c *Call) execute(command kv.Command) (kv.Result, error) {
-	return c.Execute(frontend.ProposeOrRead(c.api.b), command)
+	return c.Execute(command, frontend.ProposeOrRead(c.api.b))
 }
 
 // Execute passes a command to propose, within the limits and with the client's rights (see frontend.Request). It sets
 // the headers that every response to the command has.
-func (c *Call) Execute(propose frontend.Proposer, command kv.Command) (kv.Result, error) {
-	c.command, c.audited = command, true // avoids an allocation, because c is on the heap
+func (c *Call) Execute(command kv.Command, propose frontend.Proposer) (kv.Result, error) {
+	c.command = command // avoids an allocation, because c is on the heap
+	c.audited = true
 	res, err := c.req.Execute(propose, &c.command)
 	c.setIdempotencyHeaders(&res)
 	if res.Refused == kv.RefusedCondition {
@@ -334,6 +339,6 @@ func (c *Call) writeJSONBytes(status int, body []byte) {
 	h["Content-Type"] = headerJSON
 	h["Content-Length"] = []string{strconv.Itoa(len(body))}
 	c.safetyHeaders()
-	c.writeHeader(status)
+	c.WriteHeader(status)
 	_, _ = c.w.Write(body) // an error means that the client has left
 }

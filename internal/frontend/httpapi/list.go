@@ -362,7 +362,7 @@ func (p *pieces) send() {
 			p.err = p.c.req.StillAllowed()
 		} else {
 			p.begun = true
-			p.c.writeHeader(p.status)
+			p.c.WriteHeader(p.status)
 		}
 	}
 

@@ -100,23 +100,27 @@ func (c *Call) removeMember() error {
 	if err != nil {
 		return err
 	}
-	return c.ChangeCluster(func(ctx context.Context) error { return c.api.b.RemoveMember(ctx, id, force) })
+	return c.respondToChange(func(ctx context.Context) error { return c.api.b.RemoveMember(ctx, id, force) })
 }
 
-// ChangeCluster calls change within the limits, and responds with 204 if it succeeds. For raftexample's calls, it
-// returns errs.AmbiguousPath instead if the member's ID is also the name of a key.
+// ChangeCluster calls change within the limits. For raftexample's calls, it returns errs.AmbiguousPath instead if the
+// member's ID is also the name of a key.
 func (c *Call) ChangeCluster(change func(context.Context) error) error {
 	c.audited = true
-	err := c.req.ChangeCluster(func(ctx context.Context) error {
+	return c.req.ChangeCluster(func(ctx context.Context) error {
 		if err := c.checkNoKey(ctx); err != nil {
 			return err
 		}
 		return change(ctx)
 	})
-	if err != nil {
+}
+
+// respondToChange calls ChangeCluster, and responds with 204 if it succeeds.
+func (c *Call) respondToChange(change func(context.Context) error) error {
+	if err := c.ChangeCluster(change); err != nil {
 		return err
 	}
-	c.writeHeader(http.StatusNoContent)
+	c.WriteHeader(http.StatusNoContent)
 	return nil
 }
 
@@ -172,8 +176,7 @@ func (c *Call) addMember() error {
 	}
 
 	var added api.Member
-	c.audited = true
-	err = c.req.ChangeCluster(func(ctx context.Context) (err error) {
+	err = c.ChangeCluster(func(ctx context.Context) (err error) {
 		var created bool
 		if added, created, err = c.api.b.AddMember(ctx, m); err != nil {
 			return err
@@ -207,7 +210,7 @@ func (c *Call) updateMember() error {
 	if err := frontend.CheckPeerURL(peerURL); err != nil {
 		return err
 	}
-	return c.ChangeCluster(func(ctx context.Context) error { return c.api.b.UpdateMember(ctx, id, peerURL) })
+	return c.respondToChange(func(ctx context.Context) error { return c.api.b.UpdateMember(ctx, id, peerURL) })
 }
 
 func (c *Call) promoteMember() error {
@@ -222,7 +225,7 @@ func (c *Call) promoteMember() error {
 	if len(bytes.TrimSpace(body)) != 0 {
 		return badRequest("the body must be empty")
 	}
-	return c.ChangeCluster(func(ctx context.Context) error { return c.api.b.PromoteMember(ctx, id) })
+	return c.respondToChange(func(ctx context.Context) error { return c.api.b.PromoteMember(ctx, id) })
 }
 
 func (c *Call) transferLeader() error {
@@ -231,5 +234,5 @@ func (c *Call) transferLeader() error {
 		return err
 	}
 	c.req.Target = strconv.FormatUint(to, 10)
-	return c.ChangeCluster(func(ctx context.Context) error { return c.api.b.TransferLeader(ctx, to) })
+	return c.respondToChange(func(ctx context.Context) error { return c.api.b.TransferLeader(ctx, to) })
 }

@@ -93,8 +93,8 @@ func entriesBytes(items []kv.Entry) (n int64) {
 	return n
 }
 
-// writeHeader sends the status. If the body was not read, it limits how long net/http waits for the rest of it.
-func (c *Call) writeHeader(status int) {
+// WriteHeader sends the status. If the body was not read, it limits how long net/http waits for the rest of it.
+func (c *Call) WriteHeader(status int) {
 	if c.bodyPending {
 		// A client that sent Expect holds back its body until the first read.
 		sending := c.bodyBegun || c.r.Header["Expect"] == nil
@@ -161,12 +161,12 @@ func (c *Call) setRevision(revision int64) {
 func setRevisions(h http.Header, mod, store int64) { setNumbers(h, entryNumbers, mod, store) }
 
 // writeValue sends the value. For HEAD, net/http omits it.
-func (c *Call) writeValue(e *kv.Entry, revision int64) {
+func (c *Call) writeValue(status int, e *kv.Entry, revision int64) {
 	h := c.w.Header()
 	setNumbers(h, entryNumbers, e.ModRevision, revision, e.CreateRevision, e.Version, int64(len(e.Value)))
 	setExpires(h, e.Expires)
 	h["Content-Type"] = headerOctets
 	c.safetyHeaders()
-	c.writeHeader(http.StatusOK)
+	c.WriteHeader(status)
 	_, _ = c.w.Write(e.Value) // an error means that the client has left
 }

@@ -23,17 +23,16 @@ type route struct {
 	allow         string // the methods of all calls with this path
 }
 
-// Handlers serve raftexample's four calls. They are in httpapi.go, in the root package. A handler either writes the
-// response, or returns an error without having written anything.
-type Handlers struct {
-	PutKey, GetKey, AddMember, RemoveMember func(*Call) error
-}
+// Routes has the handlers for raftexample's four calls, by method and path, such as "PUT /{key}". They are in
+// httpapi.go, in the root package. A handler either writes the response, or returns an error without having written
+// anything.
+type Routes map[string]func(*Call) error
 
 // newRoutes returns the table of calls. It is the only source for dispatching, the header Allow, metrics, and the tests
 // for reserved names and the OpenAPI document.
 //
 // http.ServeMux cannot be used, because it cleans paths and redirects, and `//`, `.` and `..` are valid in keys.
-func newRoutes(classic Handlers) []route {
+func newRoutes(classic Routes) []route {
 	read := optRead | optRevision | optIfNoneMatch | optPreferWait
 	list := optRead | optRevision | optSpan | optLimit | optAfter | optReverse | optKeys | optCount | optDelimiter
 	watch := optRead | optWatchKey | optWatchPrefix | optStart | optEnd |
@@ -83,10 +82,10 @@ func newRoutes(classic Handlers) []route {
 		{methods: "GET, HEAD", path: "/ui/{file}", needs: needNothing, serve: (*Call).getConsole},
 
 		// These are raftexample's calls. They come last, because any path can be a key.
-		{methods: "GET, HEAD", path: "/{key}", takes: read, serve: classic.GetKey},
-		{methods: "PUT", path: "/{key}", takes: write, serve: classic.PutKey},
-		{methods: "POST", path: "/{id}", needs: needCluster, serve: classic.AddMember},
-		{methods: "DELETE", path: "/{id}", needs: needCluster, takes: optForce, serve: classic.RemoveMember},
+		{methods: "GET, HEAD", path: "/{key}", takes: read, serve: classic["GET /{key}"]},
+		{methods: "PUT", path: "/{key}", takes: write, serve: classic["PUT /{key}"]},
+		{methods: "POST", path: "/{id}", needs: needCluster, serve: classic["POST /{id}"]},
+		{methods: "DELETE", path: "/{id}", needs: needCluster, takes: optForce, serve: classic["DELETE /{id}"]},
 	}
 	methods := map[string]string{}
 	for i := range routes {

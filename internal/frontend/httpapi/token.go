@@ -191,7 +191,7 @@ func (c *Call) deleteToken() error {
 	if _, err := c.execute(kv.Command{Op: kv.OpDeleteToken, Key: c.req.Target}); err != nil {
 		return err
 	}
-	c.writeHeader(http.StatusNoContent)
+	c.WriteHeader(http.StatusNoContent)
 	return nil
 }
 

@@ -184,7 +184,7 @@ func (s *watchStream) sendHeader(revision int64) {
 	h.Set("X-Accel-Buffering", "no") // otherwise a proxy would buffer the stream
 	s.c.setRevision(revision)
 	s.c.safetyHeaders()
-	s.c.writeHeader(http.StatusOK)
+	s.c.WriteHeader(http.StatusOK)
 	s.c.headerTime = time.Since(s.c.start)
 	s.begun = true
 	s.unsent = true
@@ -496,7 +496,7 @@ func (c *Call) longPoll(get Getter, key string) (kv.Entry, int64, error) {
 		return kv.Entry{}, 0, err
 	}
 	defer c.unsubscribe(w)
-	e, revision, err := c.lookupOnce(get, key)
+	e, revision, err := c.lookupOnce(get)
 
 	readCtx, cancel := context.WithDeadline(ctx, c.req.Deadline)
 	defer cancel()
@@ -524,7 +524,7 @@ func (c *Call) longPoll(get Getter, key string) (kv.Entry, int64, error) {
 		}
 
 		// A read of the local state does not wait, unless the member's data is suspect.
-		e, revision, err = get(readCtx, key, frontend.ReadOptions{Stale: true})
+		e, revision, err = get(readCtx, frontend.ReadOptions{Stale: true})
 		if revoked := c.req.StillAllowed(); revoked != nil {
 			err = revoked
 		}

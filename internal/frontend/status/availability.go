@@ -1,7 +1,6 @@
 package status
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"time"
@@ -10,9 +9,9 @@ import (
 	"go.uber.org/zap"
 
 	"pontoon/internal/base/errs"
-	"pontoon/internal/base/wait"
 	"pontoon/internal/data/leaseclock"
 	"pontoon/internal/replication/consensus"
+	"pontoon/internal/replication/consistency"
 )
 
 // This file decides whether a member is unavailable, which means that its clients should use another member. Health
@@ -37,90 +36,121 @@ func (r *Reporter) contactTimeout() time.Duration {
 }
 
 // Unavailable implements frontend.Store.
-func (r *Reporter) Unavailable() (changed <-chan struct{}, why error) { return r.unavailable.Watch() }
+func (r *Reporter) Unavailable() (changed <-chan struct{}, why error) {
+	changed, health := r.o.Health.Watch()
+	return changed, health.Unavailable
+}
 
-// MonitorAvailability keeps Unavailable and Options.Outdated up to date until ctx ends.
+// MonitorAvailability keeps Health.Unavailable and Health.Outdated up to date until ctx ends.
 func (r *Reporter) MonitorAvailability(ctx context.Context) {
-	ticks := time.Tick(r.contactTimeout() / checksPerTimeout)
-	reads := r.o.Raft.Reads
-	readCheck := reads.Join()
-	missed := 0    // intervals since the last read check that succeeded
-	behind := true // this member has just started, or has missed a read check
-	for done := readCheck.Done(); ; {
+	intervals := time.Tick(r.contactTimeout() / checksPerTimeout)
+	m := availabilityMonitor{Reporter: r, behind: true}
+	m.startCheck()
+	for {
 		select {
-		case <-done: // so the member is available again as soon as possible
-			done = nil
-			if r.isCurrent(readCheck) {
-				// Remaining TTLs are counted from when the last tick was applied. A member that has just started or
-				// caught up has applied it late, and needs a new one.
-				if behind {
-					reads.Join(leaseclock.NoLease)
-				}
-				missed = 0
-				behind = false
-			} else if errors.Is(readCheck.Err(), errs.NoLeader) { // the read check has already waited for an election
-				readCheck = reads.Join()
-				done = readCheck.Done()
-			}
-		case <-ticks:
-			if done != nil && r.isCurrent(readCheck) {
-				done = nil
-				missed = 0
-			}
-			missed++
-			if done == nil {
-				readCheck = reads.Join()
-				done = readCheck.Done()
-			}
+		case <-m.checkDone: // so the member is available again as soon as possible
+			m.checkEnded()
+		case <-intervals:
+			m.intervalEnded()
 		case <-ctx.Done():
 			return
 		}
-		behind = behind || missed > 1
-		r.decide(missed >= checksPerTimeout)
+		r.decide(m.missed >= checksPerTimeout)
 	}
 }
 
-// isCurrent reports whether this member has everything that was committed before the read check began. It need not have
+// availabilityMonitor is the state of MonitorAvailability. It has at most one read check in progress.
+type availabilityMonitor struct {
+	*Reporter
+	check     *consensus.ReadBatch // the latest read check
+	checkDone <-chan struct{}      // check.Done(), or nil if its result has been handled
+	missed    int                  // intervals since the last read check that succeeded
+	behind    bool                 // this member has just started, or has missed a read check
+}
+
+func (m *availabilityMonitor) startCheck() {
+	m.check = m.o.Reads.Join()
+	m.checkDone = m.check.Done()
+}
+
+func (m *availabilityMonitor) checkEnded() {
+	m.checkDone = nil
+	switch {
+	case m.isCurrent(m.check):
+		// Remaining TTLs are counted from when the last clock advance was applied. A member that has just started or
+		// caught up has applied it late, and needs a new one.
+		if m.behind {
+			m.o.Reads.Join(leaseclock.NoLease)
+		}
+		m.missed = 0
+		m.behind = false
+	case errors.Is(m.check.Err(), errs.NoLeader): // the check has already waited for an election
+		m.startCheck()
+	}
+}
+
+func (m *availabilityMonitor) intervalEnded() {
+	if m.checkDone != nil && m.isCurrent(m.check) { // it is only waiting for the state machine
+		m.checkDone = nil
+		m.missed = 0
+	}
+	m.missed++
+	if m.missed > 1 {
+		m.behind = true
+	}
+	if m.checkDone == nil {
+		m.startCheck()
+	}
+}
+
+// isCurrent reports whether this member has everything that was committed before a read check began. It need not have
 // applied the entries yet: a large command keeps all members busy at once, so their clients gain nothing by failing
 // over.
-func (r *Reporter) isCurrent(readCheck *consensus.ReadBatch) bool {
-	view := r.o.Raft.Status
-	index, confirmed := readCheck.Index()
-	loading := r.o.State.Applied.At() < view.Snapshot.Load()
-	return confirmed && index <= view.Committed.Load() && !loading && r.o.State.CheckConsistent() == nil
+func (r *Reporter) isCurrent(check *consensus.ReadBatch) bool {
+	index, confirmed := check.Index()
+	now := r.o.Raft.Load()
+	applied := r.o.State.Status.Load()
+	loading := applied.Applied < now.Snapshot
+	return confirmed && index <= now.Committed && !loading && applied.CheckConsistent() == nil
 }
 
 // decide publishes and logs whether this member is unavailable. timedOut means that no read check has succeeded within
 // contactTimeout.
 func (r *Reporter) decide(timedOut bool) {
-	var outdated, full error
-	switch inconsistent := r.o.State.CheckConsistent(); {
-	case errors.Is(inconsistent, errs.Diverged), timedOut && inconsistent != nil:
-		outdated = inconsistent
-	case timedOut && r.Leader() == raft.None:
-		outdated = errs.NoLeader
-	case r.diskHangs():
-		outdated = errs.DiskHangs
-	case timedOut:
-		outdated = errs.Outdated
+	outdated := r.whyOutdated(timedOut)
+	unavailable := outdated
+	if unavailable == nil && r.fullPolls.Load() >= minFullPolls {
+		unavailable = errs.MemberFull
 	}
-	if r.fullPolls.Load() >= minFullPolls {
-		full = errs.MemberFull
-	}
-	why, before := cmp.Or(outdated, full), r.unavailable.Load()
-	storeIfChanged(&r.unavailable, why) // first, so that the requests that fail next find the reason here
-	storeIfChanged(r.o.Outdated, outdated)
-	r.o.Raft.SetUnavailable(why != nil || r.stopping.Load())
+
+	before := r.o.Health.Load().Unavailable
+	r.updateHealth(func(h *consensus.Health) {
+		h.Outdated = outdated
+		h.Unavailable = unavailable
+	})
 	switch {
-	case why != nil && before == nil:
-		r.o.Log.Warn("unavailable: sending clients to other members", zap.Error(why))
-	case why == nil && before != nil:
+	case unavailable != nil && before == nil:
+		r.o.Log.Warn("unavailable: sending clients to other members", zap.Error(unavailable))
+	case unavailable == nil && before != nil:
 		r.o.Log.Info("available again: serving clients")
 	}
 }
 
-func storeIfChanged(v *wait.Value[error], err error) {
-	if v.Load() != err {
-		v.Store(err)
+// whyOutdated returns the most specific reason why this member cannot confirm that its data is current, or nil.
+func (r *Reporter) whyOutdated(timedOut bool) error {
+	now := r.o.Raft.Load()
+	consistent := r.o.State.Consistency()
+	switch {
+	case consistent == consistency.Diverged:
+		return errs.Diverged
+	case timedOut && consistent == consistency.Suspect:
+		return errs.StateSuspect
+	case timedOut && now.Lead == raft.None:
+		return errs.NoLeader
+	case now.HangsAloneFor >= r.contactTimeout():
+		return errs.DiskHangs
+	case timedOut:
+		return errs.Outdated
 	}
+	return nil
 }

@@ -8,31 +8,29 @@ import (
 
 // Gauges returns the current values for /metrics.
 func (r *Reporter) Gauges() metrics.State {
-	view := r.o.Raft.Status
-	table := r.table()
+	applied := r.o.State.Status.Load() // first, so that it is not ahead of the commit index
+	now := r.o.Raft.Load()
+	table := now.Members
 	quota := r.o.Quota
-	soft := view.Soft.Load()
-	committed := view.Committed.Load()
-	applied := r.o.State.Applied.At()
 	self, known := table.Get(r.o.Config.ID)
 	data := r.o.Data.Summary()
 	return metrics.State{
-		HasLeader:       soft.Lead != raft.None,
-		IsLeader:        soft.Lead == r.o.Config.ID,
-		Term:            soft.Term,
+		HasLeader:       now.Lead != raft.None,
+		IsLeader:        now.Lead == r.o.Config.ID,
+		Term:            now.Term,
 		Level:           table.Level(),
 		Voters:          len(table.Voters()),
-		ConnectedVoters: view.AliveVoters.Load(),
-		StalledMembers:  view.Stall.Load().Len(),
-		CommittedIndex:  committed,
-		AppliedIndex:    applied,
-		ApplyLag:        max(0, int64(committed-applied)),
-		ProposalsQueued: r.o.Queued(),
+		ConnectedVoters: int64(now.AliveVoters),
+		StalledMembers:  now.Stall.Len(),
+		CommittedIndex:  now.Committed,
+		AppliedIndex:    applied.Applied,
+		ApplyLag:        max(0, int64(now.Committed-applied.Applied)),
+		ProposalsQueued: r.o.Loop.QueuedProposals(),
 		Recovering:      !known || self.Promote,
-		Diverged:        r.diverged(),
-		Unavailable:     r.unavailable.Load() != nil,
+		Diverged:        applied.Diverged(),
+		Unavailable:     r.o.Health.Load().Unavailable != nil,
 
-		SyncSeconds:      r.syncTime().Seconds(),
+		SyncSeconds:      now.SyncTime.Seconds(),
 		DiskLow:          quota.DiskLow(),
 		DiskFreeBytes:    quota.DiskFree(),
 		DiskReserveBytes: quota.DiskReserve,

@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
-	"go.etcd.io/raft/v3/raftpb"
 	"go.uber.org/zap"
 
 	"pontoon/api"
@@ -16,6 +15,7 @@ import (
 	"pontoon/internal/base/errs"
 	"pontoon/internal/base/membership"
 	"pontoon/internal/base/metrics"
+	"pontoon/internal/base/wait"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/data/quota"
 	"pontoon/internal/data/replica"
@@ -23,7 +23,6 @@ import (
 	"pontoon/internal/replication/consensus"
 	"pontoon/internal/replication/fsm"
 	"pontoon/internal/replication/proposal"
-	"pontoon/internal/replication/storage"
 )
 
 type fixedDisk struct{}
@@ -31,39 +30,57 @@ type fixedDisk struct{}
 func (fixedDisk) Sizes() (walBytes, snapBytes int64) { return 7000, 8000 }
 func (fixedDisk) FreeBytes() (int64, error)          { return 9000, nil }
 
+// stoppedLoop is a raft loop that does not respond.
+type stoppedLoop struct{}
+
+func (stoppedLoop) QueuedProposals() int { return 17 }
+
+func (stoppedLoop) PeerStatuses(context.Context) (map[uint64]consensus.PeerStatus, error) {
+	return nil, errs.Stopping
+}
+
 // idleReporter returns the reporter of member 1, whose raft loop does not run.
-func idleReporter(t *testing.T) *Reporter {
-	cfg := config.Default()
-	raft, err := consensus.New(consensus.Options{
-		Config: cfg, Reads: consensus.NewReadQueue(), Proposals: proposal.NewQueue(1, 1, 1, func() {}),
-		Logger: zap.NewNop(), Now: time.Now,
-	}, &storage.Loaded{Hard: &raftpb.HardState{}})
-	if err != nil {
-		t.Fatal(err)
-	}
-	return New(Options{
-		Config: &cfg, Version: "v", Raft: raft, State: fsm.NewApplyStatus(nil),
-		Data: &replica.Replica{State: kv.NewState()}, Quota: &quota.Monitor{}, Disk: fixedDisk{},
-		Queued:    func() int { return 17 },
-		RunOnLoop: func(context.Context, func()) error { return errs.Stopping },
+func idleReporter() *Reporter {
+	r := New(Options{
+		Config:    new(config.Default()),
+		Version:   "v",
+		Log:       zap.NewNop(),
+		Raft:      &wait.Value[consensus.RaftStatus]{},
+		State:     fsm.NewShared(nil),
+		Health:    &wait.Value[consensus.Health]{},
+		Loop:      stoppedLoop{},
+		Reads:     consensus.NewReadQueue(),
+		Proposals: proposal.NewQueue(1, 1, 1, func() {}),
+		Data:      &replica.Replica{State: kv.NewState()},
+		Quota:     &quota.Monitor{},
+		Disk:      fixedDisk{},
 	})
+	r.setMembers(nil, 0)
+	return r
+}
+
+// setMembers publishes the members and the leader, as the raft loop would.
+func (r *Reporter) setMembers(members []membership.Member, leader uint64) {
+	r.o.Raft.Store(consensus.RaftStatus{SoftState: consensus.SoftState{Lead: leader}, Members: &membership.Table{Members: members}})
 }
 
 // distinctReporter returns the reporter of a learner for which no two numbers are the same by accident.
 func distinctReporter(t *testing.T) *Reporter {
-	r := idleReporter(t)
-	view, quota := r.o.Raft.Status, r.o.Quota
-	view.Members.Store(&membership.Table{ClusterID: 0xabc, ClusterLevel: 6,
-		Members: []membership.Member{{ID: 1, Learner: true}, {ID: 2}, {ID: 3}, {ID: 4}}})
-	view.Soft.Store(consensus.SoftState{Lead: 2, Vote: 3, Term: 12})
-	view.LastTerm.Store(11)
-	view.Snapshot.Store(50)
-	r.o.State.Applied.Advance(60)
-	view.Committed.Store(75)
-	view.Last.Store(80)
-	view.AliveVoters.Store(2)
-	view.SyncTime.Store(int64(250 * time.Millisecond))
-	view.Stall.Store(&consensus.Stall{Members: []uint64{4}})
+	r := idleReporter()
+	members := []membership.Member{{ID: 1, Learner: true}, {ID: 2}, {ID: 3}, {ID: 4}}
+	r.o.Raft.Store(consensus.RaftStatus{
+		SoftState:   consensus.SoftState{Lead: 2, Vote: 3, Term: 12},
+		Members:     &membership.Table{ClusterID: 0xabc, ClusterLevel: 6, Members: members},
+		Committed:   75,
+		Last:        80,
+		LastTerm:    11,
+		Snapshot:    50,
+		AliveVoters: 2,
+		SyncTime:    250 * time.Millisecond,
+		Stall:       &consensus.Stall{Members: []uint64{4}},
+	})
+	r.o.State.Status.Store(fsm.ApplyStatus{Applied: 60})
+	quota := r.o.Quota
 	r.o.Config.MaxDataBytes, quota.DiskReserve = 500, 1000
 	quota.SetMaxData(300)
 	quota.SetData(400)
@@ -130,8 +147,8 @@ func TestGaugeValues(t *testing.T) {
 
 // A member is recovering from its start without data until it has its final role.
 func TestRecoveringGauge(t *testing.T) {
-	r := idleReporter(t)
-	cfg, raft := r.o.Config, r.o.Raft
+	r := idleReporter()
+	cfg := r.o.Config
 	for _, x := range []struct {
 		name    string
 		members []membership.Member
@@ -142,9 +159,39 @@ func TestRecoveringGauge(t *testing.T) {
 		{"a permanent learner", []membership.Member{{ID: cfg.ID, Learner: true}}, false},
 		{"a voter", []membership.Member{{ID: cfg.ID}, {ID: cfg.ID + 1, Learner: true, Promote: true}}, false},
 	} {
-		raft.Status.Members.Store(&membership.Table{Members: x.members})
+		r.setMembers(x.members, 0)
 		if got := r.Gauges().Recovering; got != x.want {
 			t.Errorf("%s: %v", x.name, got)
 		}
+	}
+}
+
+// Requests that are waiting end each time the member becomes outdated, and for no other change of its health.
+func TestBecameOutdated(t *testing.T) {
+	r := idleReporter()
+	isClosed := func(c <-chan struct{}) bool {
+		select {
+		case <-c:
+			return true
+		default:
+			return false
+		}
+	}
+	for range 2 {
+		waiting := r.o.Health.Load().BecameOutdated
+		r.SetStopping()
+		r.fullPolls.Store(minFullPolls)
+		r.decide(false)
+		if isClosed(waiting) {
+			t.Fatal("requests have ended although the member is not outdated")
+		}
+
+		r.decide(true)
+		r.setMembers(nil, 2) // changes the reason
+		r.decide(true)
+		if !isClosed(waiting) {
+			t.Fatal("requests keep waiting although the member is outdated")
+		}
+		r.decide(false)
 	}
 }

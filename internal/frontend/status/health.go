@@ -10,7 +10,6 @@ import (
 	"go.etcd.io/raft/v3"
 
 	"pontoon/internal/base/errs"
-	"pontoon/internal/data/kv"
 	"pontoon/internal/frontend"
 	"pontoon/internal/replication/consensus"
 )
@@ -20,17 +19,10 @@ var ErrDuplicateMember = errors.New("another process is using this member's ID: 
 
 const checkMajority = "check that a majority of the members is running and connected"
 
-func (r *Reporter) syncTime() time.Duration { return time.Duration(r.o.Raft.Status.SyncTime.Load()) }
-
-// diskHangs reports whether a log write is taking so long that clients are better off with another member.
-func (r *Reporter) diskHangs() bool {
-	return time.Duration(r.o.Raft.Status.HangsAloneFor.Load()) >= r.contactTimeout()
-}
-
 // diskCheck is never fatal. A restart does not repair a disk, and availabilityCheck fails if clients should leave.
 func (r *Reporter) diskCheck() frontend.Check {
 	c := frontend.Check{Name: "disk speed", NonFatal: true, Hint: "check the disk's load and the system log"}
-	if took := r.syncTime(); took >= consensus.SlowSync {
+	if took := r.o.Raft.Load().SyncTime; took >= consensus.SlowSync {
 		c.Err = fmt.Errorf("the disk is slow: a write to the log takes %v", took.Round(time.Millisecond))
 	}
 	return c
@@ -38,15 +30,14 @@ func (r *Reporter) diskCheck() frontend.Check {
 
 // processChecks returns the checks that do not wait, and that a restart of this process could fix.
 func (r *Reporter) processChecks() []frontend.Check {
+	applied := r.o.State.Status.Load()
 	var state, id error
-	if r.diverged() {
+	if applied.Diverged() {
 		state = errs.Diverged
 	}
-	r.o.Data.Peek(func(st *kv.State) {
-		if r.o.Raft.Proposals.Superseded(st.LatestBatch(r.o.Config.ID)) {
-			id = ErrDuplicateMember
-		}
-	})
+	if r.o.Proposals.Superseded(applied.LatestBatch) {
+		id = ErrDuplicateMember
+	}
 	return []frontend.Check{
 		{Name: frontend.ConsistencyCheck, Err: state, Hint: r.divergenceHint()},
 		{Name: "unique member ID", Err: id},
@@ -67,8 +58,9 @@ func (r *Reporter) divergenceHint() string {
 
 // clusterChecks returns the other checks that do not wait.
 func (r *Reporter) clusterChecks() []frontend.Check {
-	stall := r.o.Raft.Status.Stall.Load()
-	if loss := r.o.Raft.Status.Loss.Load(); loss != nil && !stall.BlocksWrites() {
+	now := r.o.Raft.Load()
+	stall := now.Stall
+	if now.Loss != nil && !stall.BlocksWrites() {
 		stall = nil // a member that has lost entries cannot replicate, whatever the state of the network
 	}
 	return []frontend.Check{
@@ -84,14 +76,14 @@ func (r *Reporter) clusterChecks() []frontend.Check {
 func (r *Reporter) writesCheck() frontend.Check {
 	return frontend.Check{
 		Name:     "writes succeed",
-		Err:      r.o.Raft.Proposals.Problem(r.o.Config.DefaultTimeout),
-		NonFatal: r.o.Raft.Status.CommitStalled.Load(),
+		Err:      r.o.Proposals.Problem(r.o.Config.DefaultTimeout),
+		NonFatal: r.o.Raft.Load().CommitStalled,
 	}
 }
 
 // availabilityCheck fails while this member is unavailable.
 func (r *Reporter) availabilityCheck() frontend.Check {
-	why := r.unavailable.Load()
+	why := r.o.Health.Load().Unavailable
 	hint := map[error]string{
 		errs.NoLeader:     checkMajority,
 		errs.StateSuspect: checkMajority,
@@ -122,24 +114,27 @@ func (r *Reporter) problems() (out []string) {
 func (r *Reporter) Live(ctx context.Context) []frontend.Check {
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()
-	loop := frontend.Check{Name: "raft loop", Err: r.o.RunOnLoop(ctx, func() {}), Hint: "check whether the machine is overloaded"}
+	_, err := r.o.Loop.PeerStatuses(ctx) // any response shows that the loop is running
+	loop := frontend.Check{Name: "raft loop", Err: err, Hint: "check whether the machine is overloaded"}
 	return append([]frontend.Check{loop}, r.processChecks()...)
 }
 
 // Checks returns the checks that decide whether this member should receive traffic.
 func (r *Reporter) Checks(ctx context.Context) []frontend.Check {
 	var stopping, behind error
-	if r.stopping.Load() {
+	if r.o.Health.Load().Stopping {
 		stopping = errs.Stopping
 	}
 	// A read takes as long as a round of replication, and the leader promotes a learner by the same rule.
 	timeout := r.o.Config.ElectionTimeout()
-	switch m, ok := r.table().Get(r.o.Config.ID); {
-	case !ok, m.Learner && m.Promote:
+	self, known := r.table().Get(r.o.Config.ID)
+	switch {
+	case !known, self.Learner && self.Promote:
 		behind = errors.New("this member has not caught up yet, and does not vote")
-	case !m.Learner:
+	case !self.Learner:
 		timeout += time.Second // there may be an election
 	}
+
 	available := r.availabilityCheck()
 	out := append(r.clusterChecks(), available,
 		frontend.Check{Name: "not shutting down", Err: stopping},

@@ -11,7 +11,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"net/http"
-	"slices"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -29,31 +29,40 @@ import (
 	"pontoon/internal/data/quota"
 	"pontoon/internal/data/replica"
 	"pontoon/internal/replication/consensus"
-	"pontoon/internal/replication/consistency"
 	"pontoon/internal/replication/fsm"
+	"pontoon/internal/replication/proposal"
 )
 
 // Path is where members get each other's status. It is on the peer port, because a member may be unable to reach
 // another member's client port.
 const Path = "/pontoon/status"
 
-// Options are the parts of the member that a Reporter reads.
+// Options are the parts of the member that a Reporter uses.
 type Options struct {
 	Config  *config.Config
 	Version string
-	Raft    *consensus.Rules
-	State   *fsm.ApplyStatus
-	Data    *replica.Replica
-	Quota   *quota.Monitor
-	Disk    Disk
 	Log     *zap.Logger
-	// Outdated is set to an error while the member cannot confirm that its data is current, so that requests stop waiting.
-	Outdated *wait.Value[error]
 
-	RunOnLoop   func(context.Context, func()) error // runs a function on the raft loop, and waits for it
-	Read        func(context.Context) error         // performs a linearizable read
-	Queued      func() int                          // returns the number of commands in proposeC
-	PauseLeases func(paused bool)                   // stops or restarts the lease clock
+	Raft   *wait.Value[consensus.RaftStatus] // published by the raft loop
+	State  *fsm.Shared                       // published by the state machine
+	Health *wait.Value[consensus.Health]     // published by the Reporter
+
+	Loop      Loop
+	Reads     *consensus.ReadQueue
+	Proposals *proposal.Queue
+	Read      func(context.Context) error // performs a linearizable read, as a client would
+
+	Data  *replica.Replica
+	Quota *quota.Monitor
+	Disk  Disk
+}
+
+// Loop is the raft loop.
+type Loop interface {
+	// PeerStatuses returns what the loop knows about each member, by ID. It fails if ctx ends before the loop responds.
+	PeerStatuses(ctx context.Context) (map[uint64]consensus.PeerStatus, error)
+	// QueuedProposals returns the number of commands that are waiting for the loop.
+	QueuedProposals() int
 }
 
 // Disk reports the sizes of the data directory, in bytes.
@@ -69,20 +78,41 @@ type PeerGetter func(ctx context.Context, id types.ID, path string, response any
 // Reporter implements frontend.Health. Its methods may be called concurrently, except for Connect and SetSelf, which
 // are called before the member serves requests.
 type Reporter struct {
-	o        Options
-	started  time.Time
-	stopping atomic.Bool
-	getPeer  PeerGetter
-	self     membership.Member // what this member announces
+	o       Options
+	started time.Time
+	getPeer PeerGetter
+	self    membership.Member // what this member announces
 
-	alerts      chan struct{} // capacity 1: another member has sent an immediate poll
-	unavailable wait.Value[error]
-	fullPolls   atomic.Int64 // consecutive polls in which this member was out of space but a majority was not
+	healthMu  sync.Mutex    // serializes changes to Options.Health
+	alerts    chan struct{} // capacity 1: another member has sent an immediate poll
+	fullPolls atomic.Int64  // consecutive polls in which this member was out of space but a majority was not
 }
 
 // New returns the Reporter of a member that starts now.
 func New(o Options) *Reporter {
+	o.Health.Store(consensus.Health{BecameOutdated: make(chan struct{})})
 	return &Reporter{o: o, started: time.Now(), alerts: make(chan struct{}, 1)}
+}
+
+// updateHealth applies a change to Options.Health, and publishes the result if it differs.
+func (r *Reporter) updateHealth(change func(*consensus.Health)) {
+	r.healthMu.Lock()
+	defer r.healthMu.Unlock()
+
+	before := r.o.Health.Load()
+	now := before
+	change(&now)
+	if now == before {
+		return
+	}
+
+	if before.Outdated != nil && now.Outdated == nil {
+		now.BecameOutdated = make(chan struct{})
+	}
+	r.o.Health.Store(now)
+	if before.Outdated == nil && now.Outdated != nil {
+		close(now.BecameOutdated) // after Store, so that the requests that it ends find the reason
+	}
 }
 
 // Connect sets how to reach the other members.
@@ -94,23 +124,24 @@ func (r *Reporter) SetSelf(m membership.Member) { r.self = m }
 // SetStopping records that this member is shutting down. The readiness check then fails, and a leader prefers other
 // members when it transfers leadership.
 func (r *Reporter) SetStopping() {
-	r.stopping.Store(true)
-	r.o.Raft.SetUnavailable(true)
+	r.updateHealth(func(h *consensus.Health) { h.Stopping = true })
 }
 
 // ServePeer responds to another member's request for Path.
 func (r *Reporter) ServePeer(w http.ResponseWriter, req *http.Request) {
-	w.Header()["Content-Type"], w.Header()["Date"] = nil, nil // an idle cluster would keep sending them
+	// Omit the default headers, which an idle cluster would keep sending.
+	w.Header()["Content-Type"] = nil
+	w.Header()["Date"] = nil
 	response := r.answerPoll(req.URL.RawQuery, r.Status(req.Context()))
 	_ = json.NewEncoder(w).Encode(response) // fails only if the peer has disconnected
 }
 
-func (r *Reporter) table() *membership.Table { return r.o.Raft.Status.Members.Load() }
+func (r *Reporter) table() *membership.Table { return r.o.Raft.Load().Members }
 
-func (r *Reporter) diverged() bool { return r.o.State.Consistency.Load() == consistency.Diverged }
+func (r *Reporter) diverged() bool { return r.o.State.Status.Load().Diverged() }
 
 // Leader returns the ID of the leader, or zero if none is known.
-func (r *Reporter) Leader() uint64 { return r.o.Raft.Status.Soft.Load().Lead }
+func (r *Reporter) Leader() uint64 { return r.o.Raft.Load().Lead }
 
 // Describe returns a member as clients see it.
 func (r *Reporter) Describe(m membership.Member) api.Member {
@@ -119,7 +150,8 @@ func (r *Reporter) Describe(m membership.Member) api.Member {
 		role = api.RoleLearner
 	}
 	if m.ID == r.self.ID {
-		m.Name, m.EtcdURLs = r.self.Name, r.self.EtcdURLs
+		m.Name = r.self.Name
+		m.EtcdURLs = r.self.EtcdURLs
 	}
 	return api.Member{
 		ID:        m.ID,
@@ -145,9 +177,10 @@ var roles = map[raft.StateType]string{raft.StateLeader: api.RoleLeader, raft.Sta
 
 // Status returns what this member knows about itself and its peers.
 func (r *Reporter) Status(ctx context.Context) api.Status {
-	members, view := r.table(), r.o.Raft.Status
-	soft := view.Soft.Load()
-	role := cmp.Or(roles[soft.State], api.RoleCandidate)
+	applied := r.o.State.Status.Load() // first, so that it is not ahead of the commit index
+	now := r.o.Raft.Load()
+	members := now.Members
+	role := cmp.Or(roles[now.State], api.RoleCandidate)
 	if m, ok := members.Get(r.o.Config.ID); !ok || m.Learner {
 		role = api.RoleLearner
 	}
@@ -158,15 +191,15 @@ func (r *Reporter) Status(ctx context.Context) api.Status {
 		ID:              r.o.Config.ID,
 		ClusterID:       fmt.Sprintf("%016x", members.ClusterID),
 		Role:            role,
-		Leader:          soft.Lead,
-		LeaderSince:     soft.Since.UTC().Truncate(time.Millisecond),
-		Term:            soft.Term,
-		Vote:            soft.Vote,
-		CommittedIndex:  view.Committed.Load(),
-		AppliedIndex:    r.o.State.Applied.At(),
-		LastIndex:       view.Last.Load(),
-		LastTerm:        view.LastTerm.Load(),
-		SnapshotIndex:   view.Snapshot.Load(),
+		Leader:          now.Lead,
+		LeaderSince:     now.Since.UTC().Truncate(time.Millisecond),
+		Term:            now.Term,
+		Vote:            now.Vote,
+		CommittedIndex:  now.Committed,
+		AppliedIndex:    applied.Applied,
+		LastIndex:       now.Last,
+		LastTerm:        now.LastTerm,
+		SnapshotIndex:   now.Snapshot,
 		Revision:        data.Revision,
 		CompactRevision: data.Compacted,
 		Keys:            int64(data.Keys),
@@ -180,7 +213,7 @@ func (r *Reporter) Status(ctx context.Context) api.Status {
 		},
 		MemoryBytes:    host.UsedMemory(),
 		DiskFreeBytes:  diskFree,
-		SyncSeconds:    r.syncTime().Seconds(),
+		SyncSeconds:    now.SyncTime.Seconds(),
 		LeaderPriority: r.o.Config.LeaderPriority,
 		Shortage:       r.o.Quota.Shortage(),
 		Version:        r.o.Version,
@@ -188,37 +221,32 @@ func (r *Reporter) Status(ctx context.Context) api.Status {
 		Level:          members.Level(),
 		Flags:          r.o.Config.CommonFlags(),
 		EtcdURL:        cmp.Or(r.self.EtcdURLs...),
-		Diverged:       r.diverged(),
+		Diverged:       applied.Diverged(),
 		Problems:       r.problems(),
 		UptimeSeconds:  time.Since(r.started).Seconds(),
 		Peers:          r.peers(ctx, members),
 	}
 }
 
-// peers returns the status of the other members.
+// peers returns the status of the other members. It has only their IDs and roles if the raft loop does not respond.
 func (r *Reporter) peers(ctx context.Context, members *membership.Table) []api.Peer {
 	ctx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
-	out := []api.Peer{}
+	statuses, _ := r.o.Loop.PeerStatuses(ctx) // Live reports a loop that does not respond
+
+	peers := []api.Peer{} // never null in JSON
 	for _, m := range members.Members {
-		if m.ID != r.o.Config.ID {
-			out = append(out, api.Peer{ID: m.ID, Role: r.Describe(m).Role})
+		if m.ID == r.o.Config.ID {
+			continue
 		}
-	}
-	complete := slices.Clone(out) // belongs to the loop, which may be late
-	if err := r.o.RunOnLoop(ctx, func() {
-		for i := range complete {
-			p := &complete[i]
-			known := r.o.Raft.Peer(p.ID)
-			p.MatchIndex, p.Active = known.Match, known.Alive
-			if known.LastContact >= 0 {
-				p.LastContact = time.Now().Add(-known.LastContact).UTC().Truncate(time.Millisecond)
-			}
+		status, known := statuses[m.ID]
+		peer := api.Peer{ID: m.ID, Role: r.Describe(m).Role, MatchIndex: status.Match, Active: status.Alive}
+		if known && status.LastContact >= 0 {
+			peer.LastContact = time.Now().Add(-status.LastContact).UTC().Truncate(time.Millisecond)
 		}
-	}); err != nil {
-		return out
+		peers = append(peers, peer)
 	}
-	return complete
+	return peers
 }
 
 // MemberStatus returns the status of any member. It returns errs.MemberNotFound for an unknown ID, and
@@ -242,11 +270,12 @@ func (r *Reporter) getStatus(ctx context.Context, id uint64, path string) (st ap
 
 // Raft returns the cluster ID and the current term.
 func (r *Reporter) Raft() (cluster, term uint64) {
-	return r.table().ClusterID, r.o.Raft.Status.Soft.Load().Term
+	now := r.o.Raft.Load()
+	return now.Members.ClusterID, now.Term
 }
 
 // DataLoss returns an error that names a member that has lost committed entries, or nil if none is known.
-func (r *Reporter) DataLoss() error { return r.o.Raft.Status.Loss.Load().Problem() }
+func (r *Reporter) DataLoss() error { return r.o.Raft.Load().Loss.Problem() }
 
 // Full reports whether the cluster rejects writes for lack of disk space or memory.
 func (r *Reporter) Full() bool { return r.o.Quota.Full() }

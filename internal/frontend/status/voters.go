@@ -10,6 +10,7 @@ import (
 	"pontoon/api"
 	"pontoon/internal/base/wait"
 	"pontoon/internal/data/quota"
+	"pontoon/internal/replication/consensus"
 )
 
 // This file makes the decisions that depend on the status of several voters.
@@ -48,8 +49,9 @@ func (r *Reporter) MonitorVoters(ctx context.Context) {
 	var known map[uint64]report
 	var alerts <-chan struct{} // nil unless all voters were settled at the last poll
 	for pause := 0; ; pause-- {
-		query, view := routinePoll, r.o.Raft.Status
-		if known == nil || !isSettled(r.o.Quota.Shortage(), view.Committed.Load(), view.Last.Load()) {
+		query := routinePoll
+		now := r.o.Raft.Load()
+		if known == nil || !isSettled(r.o.Quota.Shortage(), now.Committed, now.Last) {
 			query = immediatePoll
 		}
 		if query == immediatePoll || pause <= 0 || len(known) != len(r.table().Voters()) {
@@ -142,7 +144,7 @@ func (r *Reporter) pollVoters(ctx context.Context, path string, before map[uint6
 func (r *Reporter) detectStuckLeader(now, before map[uint64]report) {
 	leader, earlier := now[r.Leader()], before[r.Leader()]
 	if leader.at != earlier.at && leader.CommittedIndex < leader.LastIndex && leader.CommittedIndex == earlier.CommittedIndex {
-		r.o.Raft.Proposals.RequestNoopWrite()
+		r.o.Proposals.RequestNoopWrite()
 	}
 }
 
@@ -161,7 +163,7 @@ func (r *Reporter) shareDataLimit(known map[uint64]report) {
 // shareShortage decides whether the cluster is full, or only this member. Every write needs space on a majority, so the
 // cluster has the worst shortage within the majority that has the most space.
 //
-// While the cluster's disks are full, the lease clock stops, because its ticks would keep filling the log.
+// While the cluster's disks are full, the lease clock stops, because its advances would keep filling the log.
 func (r *Reporter) shareShortage(known map[uint64]report) {
 	var all []api.Shortage
 	othersWithSpace := 0
@@ -182,7 +184,7 @@ func (r *Reporter) shareShortage(known map[uint64]report) {
 		cluster.Shortage = all[majority-1]
 	}
 	r.o.Quota.SetCluster(cluster)
-	r.o.PauseLeases(cluster.Shortage == api.DiskFull)
+	r.updateHealth(func(h *consensus.Health) { h.LeasesPaused = cluster.Shortage == api.DiskFull })
 	if cluster.OthersHaveSpace && r.o.Quota.Shortage() != api.NoShortage {
 		r.fullPolls.Add(1)
 	} else {

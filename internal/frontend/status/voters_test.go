@@ -16,22 +16,21 @@ import (
 	"pontoon/internal/base/errs"
 	"pontoon/internal/base/membership"
 	"pontoon/internal/data/kv"
-	"pontoon/internal/replication/consensus"
 )
 
 // newReporter returns the Reporter of member 1, whose raft loop is not running. peer returns another member's status,
 // or nil if it does not respond.
-func newReporter(t *testing.T, members []membership.Member, peer func(id uint64) *api.Status) *Reporter {
-	r := idleReporter(t)
-	r.o.Raft.Proposals.Clock, r.o.Quota.DiskReserve, r.o.PauseLeases = time.Now, 100, func(bool) {}
-	r.o.Raft.Status.Members.Store(&membership.Table{Members: members})
+func newReporter(members []membership.Member, peer func(id uint64) *api.Status) *Reporter {
+	r := idleReporter()
+	r.o.Quota.DiskReserve = 100
+	r.setMembers(members, 2)
 	r.Connect(func(_ context.Context, id types.ID, path string, response any) error {
 		st := peer(uint64(id))
 		if st == nil {
 			return errors.New("no response")
 		}
 		_, query, _ := strings.Cut(path, "?")
-		encoded, err := json.Marshal(New(Options{}).answerPoll(query, *st))
+		encoded, err := json.Marshal(idleReporter().answerPoll(query, *st))
 		return errors.Join(err, json.Unmarshal(encoded, response))
 	})
 	return r
@@ -89,8 +88,8 @@ func TestWhoIsOutOfSpace(t *testing.T) {
 			for i, c := range tt.members {
 				members = append(members, membership.Member{ID: uint64(i + 1), Learner: c == '+' || c == 'F'})
 			}
-			start, paused := time.Now(), !tt.paused
-			r := newReporter(t, members, func(id uint64) *api.Status {
+			start := time.Now()
+			r := newReporter(members, func(id uint64) *api.Status {
 				c := tt.members[id-1]
 				if c == '-' || c == '~' || c == 'x' && time.Since(start) > 0 {
 					return nil
@@ -100,10 +99,9 @@ func TestWhoIsOutOfSpace(t *testing.T) {
 					Peers:    []api.Peer{{ID: 1, Active: true}, {ID: 3, Active: strings.HasSuffix(tt.members, "~")}},
 				}
 			})
-			r.o.Raft.Status.Soft.Store(consensus.SoftState{Lead: 2})
-			r.o.PauseLeases = func(p bool) { paused = p }
 			r.o.Quota.SetDisk(map[byte]int64{'.': 100, 'l': 50}[tt.members[0]])
 			monitorVoters(r, tt.after)
+			paused := r.o.Health.Load().LeasesPaused
 			put, leaves := r.o.Quota.Check(&kv.Command{Op: kv.OpPut}), r.fullPolls.Load() >= minFullPolls
 			if !errors.Is(put, tt.put) || leaves != tt.leaves || paused != tt.paused {
 				t.Errorf("%s after %v: put: %v; unavailable: %v; leases paused: %v", tt.members, tt.after, put, leaves, paused)
@@ -112,11 +110,11 @@ func TestWhoIsOutOfSpace(t *testing.T) {
 	}
 }
 
-// Calm voters poll rarely, and still learn within a second that a majority is out of space.
+// Settled voters poll rarely, and still learn within a second that a majority is out of space.
 func TestSettledVotersPause(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		members, start := []membership.Member{{ID: 1}, {ID: 2}}, time.Now()
-		r, other, polls := newReporter(t, members, nil), newReporter(t, members, nil), [3]int{}
+		r, other, polls := newReporter(members, nil), newReporter(members, nil), [3]int{}
 		other.o.Config.ID = 2
 		for _, m := range []*Reporter{r, other} {
 			m.o.Quota.SetDisk(100)
@@ -147,7 +145,7 @@ func TestSmallestDataLimitApplies(t *testing.T) {
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			start := time.Now()
-			r := newReporter(t, []membership.Member{{ID: 1}, {ID: 2}, {ID: 3}, {ID: 4, Learner: true}}, func(id uint64) *api.Status {
+			r := newReporter([]membership.Member{{ID: 1}, {ID: 2}, {ID: 3}, {ID: 4, Learner: true}}, func(id uint64) *api.Status {
 				if time.Since(start) > 0 {
 					return nil
 				}
@@ -176,15 +174,14 @@ func TestStuckLeaderIsDetected(t *testing.T) {
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			start := time.Now()
-			r := newReporter(t, []membership.Member{{ID: 1}, {ID: 2}, {ID: 3}}, func(id uint64) *api.Status {
+			r := newReporter([]membership.Member{{ID: 1}, {ID: 2}, {ID: 3}}, func(id uint64) *api.Status {
 				if id == 3 {
 					return &api.Status{CommittedIndex: 1, LastIndex: 2}
 				}
 				return tt.leader(uint64(time.Since(start).Seconds()))
 			})
-			r.o.Raft.Status.Soft.Store(consensus.SoftState{Lead: 2})
 			monitorVoters(r, 3500*time.Millisecond)
-			if err := r.o.Raft.Proposals.Problem(time.Second); (err != nil) != tt.stuck {
+			if err := r.o.Proposals.Problem(time.Second); (err != nil) != tt.stuck {
 				t.Errorf("%s: %v", name, err)
 			}
 		})

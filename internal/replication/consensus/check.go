@@ -24,11 +24,12 @@ var batches = sync.Pool{New: func() any { return new(kv.Batch) }}
 // Check returns an error for a message that no healthy member sends. It may be called by any goroutine. Step has the
 // checks that need raft's state. header reads the header of the snapshot file that a message refers to.
 func (c *core) Check(m *raftpb.Message, header func(index uint64) (storage.SnapshotHeader, error)) error {
-	if err := messages.Check(m, c.Config.ID, c.Status.Soft.Load().Term); err != nil {
+	status := c.RaftStatus.Load()
+	if err := messages.Check(m, c.Config.ID, status.Term); err != nil {
 		return err
 	}
 	switch {
-	case c.Status.Members.Load().IsRemoved(m.GetFrom()):
+	case status.Members.IsRemoved(m.GetFrom()):
 		return fmt.Errorf("message from member %d, which was removed", m.GetFrom())
 	case m.GetType() == raftpb.MsgProp:
 		return checkProposal(m.GetEntries(), c.Now())
@@ -68,7 +69,8 @@ func checkBatch(data []byte, now time.Time) error {
 	if err := kv.DecodeBatch(data, b); err != nil {
 		return err
 	}
-	if b.Member == 0 || !leaseclock.Allows(b, 0) {
+	advancesClock := !leaseclock.Allows(b, 0) // no clock advance is valid in term 0
+	if b.Member == 0 || advancesClock {
 		return errors.New("a proposal that only a leader makes")
 	}
 	if b.Incarnation > uint64(now.Add(maxClockError).UnixMilli()) {
@@ -80,15 +82,18 @@ func checkBatch(data []byte, now time.Time) error {
 // CheckSnapshot compares the message of a snapshot with the header of its file. It may be called by any goroutine. The
 // file itself is verified while it is received.
 func (c *core) CheckSnapshot(m *raftpb.Message, h storage.SnapshotHeader) error {
-	if err := c.checkKeepsLostEntries(m.GetFrom()); err != nil {
-		return err
+	status := c.RaftStatus.Load()
+	if loss := status.Loss; loss != nil && loss.Leader == m.GetFrom() && loss.Holder == c.Config.ID {
+		return loss // the snapshot would replace entries of which this member may have the only copy
 	}
-	meta := m.GetSnapshot().GetMetadata()
-	switch {
-	case h.Members.ClusterID != c.Status.Members.Load().ClusterID:
+	if h.Members.ClusterID != status.Members.ClusterID {
 		return errors.New("snapshot file of another cluster")
-	case h.Index != meta.GetIndex() || h.Term != meta.GetTerm(),
-		!membership.SameConfState(membership.ConfState(h.Members), meta.GetConfState()):
+	}
+
+	meta := m.GetSnapshot().GetMetadata()
+	sameEntry := h.Index == meta.GetIndex() && h.Term == meta.GetTerm()
+	sameMembers := membership.SameConfState(membership.ConfState(h.Members), meta.GetConfState())
+	if !sameEntry || !sameMembers {
 		return errors.New("snapshot file and message disagree")
 	}
 	return nil

@@ -43,9 +43,9 @@ func (c *core) recordLoss(leader, holder uint64) *DataLoss {
 	loss := &DataLoss{
 		Leader:    leader,
 		Holder:    holder,
-		SoleVoter: slices.Equal(c.Status.Members.Load().Voters(), []uint64{leader}),
+		SoleVoter: slices.Equal(c.status.Members.Voters(), []uint64{leader}),
 	}
-	c.Status.Loss.Store(loss)
+	c.status.Loss = loss
 	return loss
 }
 
@@ -64,26 +64,17 @@ func (r *Rules) notifyLeaderOfLoss(m *raftpb.Message) {
 	})
 }
 
-// checkKeepsLostEntries returns an error if a snapshot from leader would replace entries that it has lost. This member
-// may have their only copy.
-func (c *core) checkKeepsLostEntries(leader uint64) error {
-	if loss := c.Status.Loss.Load(); loss != nil && loss.Leader == leader && loss.Holder == c.Config.ID {
-		return loss
-	}
-	return nil
-}
-
 // forgetLoss removes a report that concerns member id.
 func (c *core) forgetLoss(id uint64) {
-	if loss := c.Status.Loss.Load(); loss != nil && (loss.Leader == id || loss.Holder == id) {
-		c.Status.Loss.Store(nil)
+	if loss := c.status.Loss; loss != nil && (loss.Leader == id || loss.Holder == id) {
+		c.status.Loss = nil
 	}
 }
 
 // CompareLog is called when the sole voter id is starting with a log that ends at index last. Nothing is committed
 // without that member's disk, so its log must reach this member's commit index.
 func (r *Rules) CompareLog(id, last uint64) {
-	if last >= r.Status.Committed.Load() {
+	if last >= r.status.Committed {
 		r.forgetLoss(id) // the operator may have found a newer copy of its disk
 		return
 	}

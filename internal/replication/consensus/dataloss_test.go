@@ -18,12 +18,12 @@ func TestCompareLog(t *testing.T) {
 	})
 	n.take(t, appendAfterFirst(entry(2, 2)))
 	n.CompareLog(2, 1)
-	err := n.Status.Loss.Load().Problem()
+	err := n.status.Loss.Problem()
 	if err == nil || !strings.HasPrefix(err.Error(), "member 2 has lost data") || !strings.Contains(err.Error(), "recover on member 1") {
 		t.Errorf("with a short log: %v", err)
 	}
 	n.CompareLog(2, 2)
-	if err := n.Status.Loss.Load().Problem(); err != nil {
+	if err := n.status.Loss.Problem(); err != nil {
 		t.Errorf("with a complete log: %v", err)
 	}
 }
@@ -32,11 +32,11 @@ func TestCompareLog(t *testing.T) {
 func TestLeaderReportsLoss(t *testing.T) {
 	n := newLeader(t)
 	n.acknowledge(t, 3, n.last()+1)
-	if got := n.Status.Loss.Load(); got == nil || *got != (DataLoss{Leader: 1, Holder: 3}) {
+	if got := n.status.Loss; got == nil || *got != (DataLoss{Leader: 1, Holder: 3}) {
 		t.Errorf("reported %+v", got)
 	}
 	n.ApplyChange(&raftpb.Entry{Type: raftpb.EntryConfChangeV2.Enum(), Data: marshal(t, removalOf3(t))})
-	if got := n.Status.Loss.Load(); got != nil {
+	if got := n.status.Loss; got != nil {
 		t.Errorf("still reported after the removal: %v", got)
 	}
 }
@@ -49,10 +49,11 @@ func TestFollowerReportsLoss(t *testing.T) {
 	other.From = new(uint64(3))
 	other.Term = new(uint64(3))
 	n.take(t, other)
-	if got := n.Status.Loss.Load(); got == nil || *got != (DataLoss{Leader: 3, Holder: 1}) {
+	if got := n.status.Loss; got == nil || *got != (DataLoss{Leader: 3, Holder: 1}) {
 		t.Errorf("reported %+v", got)
 	}
 	snapshot := &raftpb.Message{Type: raftpb.MsgSnap.Enum(), From: other.From}
+	n.Publish()
 	if _, ok := errors.AsType[*DataLoss](n.CheckSnapshot(snapshot, storage.SnapshotHeader{})); !ok {
 		t.Error("a snapshot from that leader may replace the entries that it has lost")
 	}

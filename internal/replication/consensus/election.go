@@ -71,7 +71,7 @@ func (r *Rules) repeatVoteRequests() {
 // noteAnswer records that a voter has granted or refused its vote, or that it is trying to start another election. In
 // both cases, it is not syncing a vote for this member.
 func (r *Rules) noteAnswer(id uint64) {
-	if slices.Contains(r.Status.Members.Load().Voters(), id) && !slices.Contains(r.election.answered, id) {
+	if slices.Contains(r.status.Members.Voters(), id) && !slices.Contains(r.election.answered, id) {
 		r.election.answered = append(r.election.answered, id)
 	}
 }
@@ -85,7 +85,7 @@ func (r *Rules) acceptPreVote(m *raftpb.Message) bool {
 	return saved.GetTerm() == st.GetTerm() && saved.GetVote() == st.GetVote()
 }
 
-// acceptVote defers a vote for this member until its term is on disk. Raft would let it win with only the votes of the
+// acceptVote holds back a vote for this member until its term is on disk. Raft would let it win with only the votes of the
 // others. If it then crashed and forgot the term, it could win the same term again, and append different entries at the
 // same indexes.
 func (r *Rules) acceptVote(m *raftpb.Message) bool {
@@ -93,7 +93,11 @@ func (r *Rules) acceptVote(m *raftpb.Message) bool {
 	if m.GetTerm() == st.GetTerm() {
 		r.noteAnswer(m.GetFrom())
 	}
-	return r.acceptUnless(st.RaftState == raft.StateCandidate && r.writes.saved.GetTerm() < st.GetTerm(), m)
+	if st.RaftState == raft.StateCandidate && r.writes.saved.GetTerm() < st.GetTerm() {
+		r.holdBack(m)
+		return false
+	}
+	return true
 }
 
 // ReportDown is called when the process of a peer seems to have died. If that peer is the leader, this member forgets
@@ -124,7 +128,7 @@ func (r *Rules) ReportDown(id uint64) {
 // IDs. Each has two turns, because at its first one the others may not have noticed yet. After that, the election
 // timeout applies. A member with a slow disk starts late, because it cannot win before it has synced its own vote.
 func (r *Rules) turns(leader uint64) []time.Duration {
-	voters := slices.DeleteFunc(r.Status.Members.Load().Voters(), func(id uint64) bool {
+	voters := slices.DeleteFunc(r.status.Members.Voters(), func(id uint64) bool {
 		return id == leader || !r.alive(id)
 	})
 	rank := slices.Index(voters, r.Config.ID)
@@ -150,7 +154,7 @@ func (r *Rules) campaignInTerm(term uint64) {
 // while a committed membership change is not applied yet. A sole voter can serve clients without a message from a peer,
 // so no handshake checks its disk for a rollback first; package join asks its learners instead.
 func (r *Rules) campaignIfSoleVoter() {
-	isSoleVoter := slices.Equal(r.Status.Members.Load().Voters(), []uint64{r.Config.ID})
+	isSoleVoter := slices.Equal(r.status.Members.Voters(), []uint64{r.Config.ID})
 	if isSoleVoter && r.node.BasicStatus().RaftState == raft.StateFollower {
 		r.warn("campaign", r.node.Campaign())
 	}

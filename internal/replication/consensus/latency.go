@@ -2,7 +2,6 @@ package consensus
 
 import (
 	"slices"
-	"sync/atomic"
 	"time"
 
 	"go.etcd.io/raft/v3/raftpb"
@@ -68,9 +67,10 @@ func (s *samples) spread() time.Duration {
 
 // peerReport is what a leader has learned from the latest response of a follower.
 type peerReport struct {
-	roundTrip, syncTime time.Duration
-	priority            uint64
-	cannotLead          bool
+	roundTrip  time.Duration
+	syncTime   time.Duration
+	priority   uint64
+	cannotLead bool
 }
 
 // latency is the part of core that holds the measurements.
@@ -85,8 +85,6 @@ type latency struct {
 
 	commit   uint64 // commit index at the latest tick
 	commitAt uint64 // latest tick at which the commit index had advanced, or had reached the end of the log
-
-	unavailable atomic.Bool
 }
 
 // hangsFor returns the age of the write in progress, or 0 if that is less than hangTime. It counts ticks, which do not
@@ -106,7 +104,7 @@ func (c *core) hangsFor() time.Duration {
 // together never count, and a disk that is merely slow counts after a while.
 func (t *tracker) workingVoters(hang time.Duration) map[uint64]bool {
 	working := map[uint64]bool{}
-	for _, id := range t.Status.Members.Load().Voters() {
+	for _, id := range t.status.Members.Voters() {
 		report, known := t.report(id)
 		if known && t.alive(id) && report.syncTime < max(hangTime, hang/2) {
 			working[id] = true
@@ -129,18 +127,18 @@ func (t *tracker) hangsAlone(id uint64) bool {
 // syncTime returns how long this member's disk currently takes for a write.
 func (c *core) syncTime() time.Duration { return max(c.hangsFor(), c.syncs.min()) }
 
-// SetUnavailable records whether this member sends its clients to other members. It is safe for concurrent use.
-func (r *Rules) SetUnavailable(unavailable bool) { r.unavailable.Store(unavailable) }
-
-// ownReport returns what this member reports to a leader. A member should not lead if its data is wrong or is still
-// being loaded, if its log entries did not reach the others when it last led, or if it is unavailable.
+// ownReport returns what this member reports to a leader.
 func (c *core) ownReport() peerReport {
-	return peerReport{
-		syncTime: c.syncTime(),
-		priority: uint64(c.Config.LeaderPriority),
-		cannotLead: c.diverged() || c.Applied.At() < c.Status.Snapshot.Load() ||
-			c.Status.Stall.Load() != nil || c.unavailable.Load(),
-	}
+	return peerReport{syncTime: c.syncTime(), priority: uint64(c.Config.LeaderPriority), cannotLead: c.cannotLead()}
+}
+
+// cannotLead reports whether this member would be a bad leader.
+func (c *core) cannotLead() bool {
+	applied := c.ApplyStatus.Load()
+	health := c.Health.Load()
+	loading := applied.Applied < c.status.Snapshot
+	lostEntries := c.status.Stall != nil // they did not reach the others when this member last led
+	return applied.Diverged() || loading || lostEntries || health.Unavailable != nil || health.Stopping
 }
 
 // attachTimes adds the measurements to a heartbeat or its response.
@@ -187,7 +185,7 @@ func fromMicros(n uint64) time.Duration { return time.Duration(min(n, 1<<52)) * 
 // majorityRoundTrip returns this leader's round-trip time to the nearest majority, or 0 if no majority has reported.
 func (t *tracker) majorityRoundTrip() time.Duration {
 	var all []time.Duration
-	for _, id := range t.Status.Members.Load().Voters() {
+	for _, id := range t.status.Members.Voters() {
 		if report, known := t.report(id); known && t.alive(id) {
 			all = append(all, report.roundTrip)
 		}
@@ -199,6 +197,7 @@ func (t *tracker) majorityRoundTrip() time.Duration {
 	return all[t.quorum()-1]
 }
 
+// report returns the latest report of a member, which may be this one.
 func (c *core) report(id uint64) (_ peerReport, known bool) {
 	if id == c.Config.ID {
 		return c.ownReport(), true
@@ -207,11 +206,9 @@ func (c *core) report(id uint64) (_ peerReport, known bool) {
 	return report, known
 }
 
-func (c *core) quorum() int { return len(c.Status.Members.Load().Voters())/2 + 1 }
-
 // commitStalled is called at each tick. It reports whether entries have been waiting for hangTime without any commit.
 func (c *core) commitStalled() bool {
-	commit := c.Status.Committed.Load()
+	commit := c.status.Committed
 	if commit != c.commit || commit >= c.lastIndex() {
 		c.commit = commit
 		c.commitAt = c.ticks
@@ -219,26 +216,39 @@ func (c *core) commitStalled() bool {
 	return c.ticks-c.commitAt >= c.ticksIn(hangTime)
 }
 
-// measure is called at each tick. It decides whether a batch of reads or writes waits for the previous one (group
-// commit), or overlaps it. Waiting makes batches larger, which saves CPU time. That pays off only while work waits
-// longer for a CPU than for the network and the disk. See docs/decisions/group-commit.md.
+// measure is called at each tick. It updates the measurements, and what follows from them.
 func (r *Rules) measure() {
 	if r.isLeader() {
 		r.roundTrip = r.majorityRoundTrip()
 	}
 	r.roundTrips.add(r.roundTrip)
-	network := r.roundTrips.min()
-	busy := max(minOverlap, r.roundTrips.spread())
-	r.Reads.overlap = network > busy
-	r.proposer.overlap = network+r.syncs.min()/2 > busy                 // a write waits for half a sync anyway
-	r.Status.SyncTime.Store(int64(max(r.hangsFor(), r.syncs.median()))) // also reveals intermittent slowness
-	r.Status.CommitStalled.Store(r.commitStalled())
+	r.decideOverlap()
+	r.recheckSlowDisk()
+
+	r.status.SyncTime = max(r.hangsFor(), r.syncs.median()) // unlike the minimum, the median shows intermittent slowness
+	r.status.CommitStalled = r.commitStalled()
+	r.status.HangsAloneFor = 0
 	if r.hangsAlone(r.Config.ID) {
-		r.Status.HangsAloneFor.Store(int64(r.hangsFor()))
-	} else {
-		r.Status.HangsAloneFor.Store(0)
+		r.status.HangsAloneFor = r.hangsFor()
 	}
-	if q := &r.writes; r.syncs.median() >= SlowSync && q.current == nil && r.ticks-q.startedAt > r.ticksIn(recheckAfter) {
-		q.next.due = true // otherwise an idle member would never notice that its disk has recovered
+}
+
+// decideOverlap decides whether a batch of reads or writes waits for the previous one (group commit), or overlaps it.
+// Waiting makes batches larger, which saves CPU time. That pays off only while work waits longer for a CPU than for the
+// network and the disk. See docs/decisions/group-commit.md.
+func (r *Rules) decideOverlap() {
+	cpuWait := max(minOverlap, r.roundTrips.spread())
+	readWait := r.roundTrips.min()
+	writeWait := readWait + r.syncs.min()/2 // a write waits for half a sync even if batches overlap
+	r.Reads.overlap = readWait > cpuWait
+	r.proposer.overlap = writeWait > cpuWait
+}
+
+// recheckSlowDisk writes to a slow disk from time to time. Otherwise an idle member would never notice that its disk
+// has recovered.
+func (r *Rules) recheckSlowDisk() {
+	idle := r.writes.current == nil && r.ticks-r.writes.startedAt > r.ticksIn(recheckAfter)
+	if idle && r.syncs.median() >= SlowSync {
+		r.writes.next.due = true
 	}
 }

@@ -44,6 +44,8 @@ func NewChangeRequest(ctx context.Context, c membership.TableChange) *ChangeRequ
 // happen, and any other error if it never will.
 func (c *ChangeRequest) Done() <-chan error { return c.done }
 
+func (c *ChangeRequest) proposed() bool { return c.lastAttempt != 0 }
+
 // changer makes membership changes on the leader. Package membership has the rules.
 //
 // It works on one change at a time, and a change adds or removes at most one voter. So every majority of the old voters
@@ -76,51 +78,60 @@ func (r *changer) propose() {
 	case !r.isLeader():
 		r.abort()
 		return
-	case c.lastAttempt == 0 && c.ctx.Err() != nil:
+	case !c.proposed() && c.ctx.Err() != nil:
 		r.current = nil
 		return
 	case !r.canRead(): // the table may lack a change that the previous leader has committed
 		return
 	}
+
 	if c.since.IsZero() {
 		c.since = r.Now()
 		c.readSentBefore = r.tracker.readSent
-		c.change = r.Status.Members.Load().AssignID(c.change)
+		c.change = r.status.Members.AssignID(c.change)
 	}
+	r.advance(c)
+}
+
+// advance takes the next step of a change: it waits for responses, proposes the change, or reports the result.
+func (r *changer) advance(c *ChangeRequest) {
 	// A member that takes longer to respond would not follow this leader either. The minimum is for tests: their short
 	// ticks do not make a busy machine faster.
 	timeout := max(r.Config.ElectionTimeout(), 500*time.Millisecond)
 	took := r.Now().Sub(c.since)
-	switch err := r.check(c); {
-	case c.lastAttempt != 0 && errors.Is(err, membership.ErrNoChange):
+
+	err := r.check(c)
+	needsResponses := errors.Is(err, errs.QuorumAtRisk) || errors.Is(err, errs.LearnerBehind)
+	switch {
+	case c.proposed() && errors.Is(err, membership.ErrNoChange): // the table shows the change
 		r.finish(nil)
-	case took < timeout && (errors.Is(err, errs.QuorumAtRisk) || errors.Is(err, errs.LearnerBehind)):
+	case needsResponses && took < timeout:
 		if c.queried != r.ticks {
 			c.queried = r.ticks
-			r.Reads.Join() // its heartbeats show who is alive
+			r.Reads.Join() // a read causes heartbeats, whose responses show who is alive
 		}
 	case err != nil:
 		r.finish(err)
 	case c.change.Op == membership.OpTransferLeader && took > 2*timeout:
 		r.finish(errs.TransferTimeout)
-	case c.lastAttempt == 0 || r.ticks-c.lastAttempt >= changeRetryTicks:
+	case !c.proposed() || r.ticks-c.lastAttempt >= changeRetryTicks:
 		r.attempt(c)
-		c.lastAttempt = max(r.ticks, 1)
+		c.lastAttempt = max(r.ticks, 1) // zero would mean that there was no attempt
 	}
 }
 
 // check applies the rules of package membership; after the first proposal, only those of the table. Only voters that
 // have answered a heartbeat sent after the request count as alive, and only if their disks are not hung.
 func (r *changer) check(c *ChangeRequest) (err error) {
-	table := r.Status.Members.Load()
+	table := r.status.Members
 	switch {
-	case c.lastAttempt == 0:
+	case !c.proposed():
 		err = table.CheckChange(c.change, membership.Leader{
 			ID:       r.Config.ID,
 			Alive:    r.tracker.alive,
 			CaughtUp: r.tracker.caughtUp,
 			Answered: func(id uint64) bool {
-				return r.tracker.answered[id] > c.readSentBefore && r.reports[id].syncTime < r.Config.ElectionTimeout()
+				return r.tracker.confirmedReads[id] > c.readSentBefore && r.reports[id].syncTime < r.Config.ElectionTimeout()
 			},
 		})
 	case c.change.Op != membership.OpTransferLeader:
@@ -139,7 +150,7 @@ func (r *changer) attempt(c *ChangeRequest) {
 		to = c.change.Member.ID
 	case r.leadsAtBarrier():
 		return
-	case c.change.Op == membership.OpRemove && c.change.Member.ID == r.Config.ID && c.lastAttempt == 0:
+	case c.change.Op == membership.OpRemove && c.change.Member.ID == r.Config.ID && !c.proposed():
 		to = r.nextLeader() // the next leader removes this member, which avoids an election
 	}
 	if to != raft.None {
@@ -164,7 +175,7 @@ func (r *changer) finish(err error) {
 func (r *changer) abort() {
 	switch c := r.current; {
 	case c == nil:
-	case c.lastAttempt == 0:
+	case !c.proposed():
 		r.finish(errs.NoLeader)
 	default:
 		r.finish(errs.CommitTimeout)
@@ -172,12 +183,12 @@ func (r *changer) abort() {
 }
 
 // promoteLearners makes learners voters when they have caught up, one at a time. A voter that is far behind would raise
-// the quorum without helping to reach it (the Raft thesis, 4.2.1).
+// the quorum without helping to reach it (the thesis, 4.2.1).
 func (r *changer) promoteLearners() {
 	if r.current != nil || !r.isLeader() {
 		return
 	}
-	for _, m := range r.Status.Members.Load().Members {
+	for _, m := range r.status.Members.Members {
 		if m.Learner && m.Promote && r.tracker.caughtUp(m.ID) {
 			r.current = NewChangeRequest(context.Background(), membership.TableChange{
 				Version: membership.ChangeVersion,
@@ -193,7 +204,7 @@ func (r *changer) promoteLearners() {
 // member. Raft learns only about changes that the table has accepted, so its configuration always equals the table.
 // Raft applies a replacement in two steps, but receives no message between them, and only the first changes the voters.
 func (r *Rules) ApplyChange(e *raftpb.Entry) membership.Applied {
-	before := r.Status.Members.Load()
+	before := r.status.Members
 	change, confChange, err := decodeChange(e)
 	var after *membership.Table
 	if err == nil {
@@ -206,7 +217,7 @@ func (r *Rules) ApplyChange(e *raftpb.Entry) membership.Applied {
 	for _, step := range membership.RaftChanges(change, confChange) {
 		r.node.ApplyConfChange(step)
 	}
-	r.Status.Members.Store(after)
+	r.status.Members = after
 	if id := change.Member.ID; change.Op == membership.OpRemove && id != r.Config.ID {
 		r.forget(id)
 		r.forgetLoss(id)

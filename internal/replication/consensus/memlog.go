@@ -26,8 +26,8 @@ type MemLog struct {
 
 	members         func() *membership.Table
 	requestSnapshot func() // called when a follower needs a snapshot and the newest file is not suitable
-	grownBytes      int64  // since the last Trim
-	recheckAt       uint64 // tick at which to call Trim again, if any
+	grownBytes      int64  // since the last trim
+	recheckAt       uint64 // tick at which to call trim again, if any
 }
 
 // Append adds entries, like MemoryStorage.Append, and counts their size.
@@ -42,11 +42,11 @@ func (l *MemLog) Append(ents []*raftpb.Entry) error {
 // A snapshot is not suitable if there is a gap between it and the log. Nor is one from before the last membership
 // change, because a member that it does not list would reject it (etcd#12473).
 func (l *MemLog) Snapshot() (*raftpb.Snapshot, error) {
-	first, err := l.FirstIndex()
-	m := l.newest.GetMetadata()
-	if err == nil && m.GetIndex() > 0 && m.GetIndex()+1 >= first &&
-		membership.SameConfState(m.GetConfState(), membership.ConfState(l.members())) {
-		return proto.Clone(l.newest).(*raftpb.Snapshot), nil
+	first, _ := l.FirstIndex() // never returns an error
+	meta := l.newest.GetMetadata()
+	reachesLog := meta.GetIndex() > 0 && meta.GetIndex()+1 >= first
+	if reachesLog && membership.SameConfState(meta.GetConfState(), membership.ConfState(l.members())) {
+		return proto.CloneOf(l.newest), nil
 	}
 	l.requestSnapshot()
 	return nil, raft.ErrSnapshotTemporarilyUnavailable
@@ -56,7 +56,7 @@ const (
 	// TrimEvery is the number of bytes by which the log must grow before it is trimmed again.
 	TrimEvery = 4 << 20
 
-	recheckTicks = 10 // pause before the next Trim, if followers needed entries that could otherwise go
+	recheckTicks = 10 // pause before the next trim, if followers needed entries that could otherwise go
 )
 
 // logNeeds determines which entries stay in memory. The last three fields are log indexes.
@@ -70,7 +70,7 @@ type logNeeds struct {
 // noFollower as the value of Snapshot or Lag means that no follower needs entries.
 const noFollower = math.MaxUint64
 
-// TrimDue reports whether Trim should be called. The raft loop asks at every tick.
+// TrimDue reports whether trim should be called. The raft loop asks at every tick.
 func (l *MemLog) TrimDue(tick uint64) bool {
 	recheckDue := l.recheckAt > 0 && tick >= l.recheckAt
 	return l.grownBytes >= TrimEvery || recheckDue

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"encoding/json"
 	"strings"
-	"sync/atomic"
 	"testing"
 	"time"
 
@@ -22,6 +21,7 @@ import (
 	"pontoon/internal/data/kv"
 	"pontoon/internal/data/leaseclock"
 	"pontoon/internal/replication/consistency"
+	"pontoon/internal/replication/fsm"
 	"pontoon/internal/replication/messages"
 	"pontoon/internal/replication/proposal"
 	"pontoon/internal/replication/recovery"
@@ -85,9 +85,9 @@ func restoreTestNode(t testing.TB, change func(*storage.Loaded)) *testNode {
 		Metrics:         metrics.New(prometheus.NewRegistry()),
 		Now:             now,
 		Applied:         &wait.Index{},
-		Clock:           &atomic.Pointer[leaseclock.ClockState]{},
-		Report:          &atomic.Pointer[consistency.Summary]{},
-		Consistency:     &wait.Value[consistency.Status]{},
+		RaftStatus:      &wait.Value[RaftStatus]{},
+		ApplyStatus:     &wait.Value[fsm.ApplyStatus]{},
+		Health:          &wait.Value[Health]{},
 	}
 	o.Proposals.Clock = now
 	o.After = func(d time.Duration, f func()) { n.timers[n.elapsed+d] = append(n.timers[n.elapsed+d], f) }
@@ -108,13 +108,28 @@ func restoreTestNode(t testing.TB, change func(*storage.Loaded)) *testNode {
 	}
 	r.Attach(node)
 	n.Rules = r
+	o.ApplyStatus.Store(fsm.ApplyStatus{Applied: disk.Snap.Index})
 	o.Applied.Advance(disk.Snap.Index)
 	n.Begin()
 	return n
 }
 
-func (n *testNode) table() *membership.Table { return n.Status.Members.Load() }
+func (n *testNode) table() *membership.Table { return n.status.Members }
 func (n *testNode) last() uint64             { return n.lastIndex() }
+
+// setClock publishes a state of the lease clock, as the state machine would.
+func (n *testNode) setClock(clock leaseclock.ClockState) {
+	applied := n.ApplyStatus.Load()
+	applied.Clock = clock
+	n.ApplyStatus.Store(applied)
+}
+
+// diverge publishes that the data is wrong, as the state machine would.
+func (n *testNode) diverge() {
+	applied := n.ApplyStatus.Load()
+	applied.Consistency.Status = consistency.Diverged
+	n.ApplyStatus.Store(applied)
+}
 
 // settle runs rounds until there is nothing left to do.
 func (n *testNode) settle(t testing.TB) {
@@ -166,6 +181,7 @@ func (n *testNode) header(i uint64) (storage.SnapshotHeader, error) {
 
 // receive does what the raft loop does with a message.
 func (n *testNode) receive(m *raftpb.Message) error {
+	n.Publish()
 	if err := n.Check(m, n.header); err != nil {
 		return err
 	}

@@ -10,55 +10,67 @@ import (
 
 // ownProposals decides when a member proposes something that no client has requested.
 type ownProposals struct {
-	clock  leaseclock.Advancer // the time that leases run by
+	clock  leaseclock.Advancer // the lease clock
 	checks consistency.Pace    // comparisons of the data
 }
 
-// AdvanceClock advances the clock of the state machine, if this member is the leader and something can expire. No one
-// waits for the result.
-func (r *Rules) AdvanceClock() {
-	clock := r.Clock.Load()
-	// The first tick of a term is proposed even while leases are paused. Without it, every renewal needs a log entry.
-	paused := r.leasesPaused && r.own.clock.HasAdvanced(r.leadership.Term)
-	if clock == nil || paused || r.Consistency.Load() != consistency.Consistent ||
-		!r.proposer.canPropose() || !r.isLeader() {
+// advanceClock advances the lease clock of the state machine, if this member is the leader and something can expire. No
+// one waits for the result.
+func (r *Rules) advanceClock() {
+	applied := r.ApplyStatus.Load()
+	if applied.CheckConsistent() != nil || !r.proposer.canPropose() || !r.isLeader() {
 		return
 	}
-	tick, due := r.own.clock.NextAdvance(clock, r.leadership.Term, r.Now())
+	// The first advance of a term is proposed even while leases are paused. Without it, every renewal needs a log entry.
+	if r.Health.Load().LeasesPaused && r.own.clock.HasAdvanced(r.leadership.Term) {
+		return
+	}
+	advance, due := r.own.clock.NextAdvance(&applied.Clock, r.leadership.Term, r.Now())
 	if !due {
 		return
 	}
-	command := kv.Command{Op: kv.OpAdvanceAndRenew, Advance: tick}
-	if len(tick.Renewed) == 0 {
-		command.Op = kv.OpAdvanceClock
+
+	command := kv.Command{Op: kv.OpAdvanceClock, Advance: advance}
+	if len(advance.Renewed) > 0 {
+		command.Op = kv.OpAdvanceAndRenew
 	}
-	// Without a batch ID: it is never proposed again, and takes effect immediately.
-	if !r.proposeOwn(kv.AppendBatch(nil, 0, 0, 0, kv.AppendCommand(nil, &command))) {
-		r.own.clock.Dropped(tick)
+	// The entry is never proposed again, so it needs no batch ID: member, incarnation and seq are zero.
+	entry := kv.AppendBatch(nil, 0, 0, 0, kv.AppendCommand(nil, &command))
+	if !r.proposeOwn(entry) {
+		r.own.clock.Dropped(advance)
 	}
 }
 
-// ProposeCheckpoint proposes the comparisons of data that the state machine's report asks for, if they are due.
-func (r *Rules) ProposeCheckpoint() {
-	summary := r.Report.Load()
-	if summary == nil || summary.Status == consistency.Diverged || !r.proposer.canPropose() {
+// proposeChecksums proposes the entries with which members compare their data, if they are due. See package consistency.
+func (r *Rules) proposeChecksums() {
+	summary := r.ApplyStatus.Load().Consistency
+	if summary.Status == consistency.Diverged || !r.proposer.canPropose() {
 		return
 	}
-	if r.own.checks.ReportDue(*summary, r.ticks) {
+	if r.own.checks.ReportDue(summary, r.ticks) {
 		report := kv.Checksum{Member: r.Config.ID, Index: summary.Compared.Index, Sum: summary.Compared.Checksum}
 		r.proposeOwn(kv.AppendChecksum(nil, report))
 	}
-	alone := len(r.Status.Members.Load().Members) < 2 && summary.Status == consistency.Consistent
-	if alone || r.leadership.committedTerm != r.leadership.Term || !r.isLeader() ||
-		!r.own.checks.CheckpointDue(*summary, r.ticks) {
+	r.proposeCheckpoint(summary)
+}
+
+// proposeCheckpoint makes all members compute a checksum, if this member is the leader and a checkpoint is due.
+func (r *Rules) proposeCheckpoint(summary consistency.Summary) {
+	nothingToCompare := len(r.status.Members.Members) < 2 && summary.Status == consistency.Consistent
+	committedInTerm := r.leadership.committedTerm == r.leadership.Term
+	if nothingToCompare || !committedInTerm || !r.isLeader() {
 		return
 	}
-	c := kv.Checksum{Member: r.Config.ID, Checkpoint: true}
-	if summary.Newest.Comparable {
-		c.Index = summary.Newest.Index
-		c.Sum = summary.Newest.Checksum
+	if !r.own.checks.CheckpointDue(summary, r.ticks) {
+		return
 	}
-	r.proposeOwn(kv.AppendChecksum(nil, c))
+
+	checkpoint := kv.Checksum{Member: r.Config.ID, Checkpoint: true}
+	if summary.Newest.Comparable {
+		checkpoint.Index = summary.Newest.Index
+		checkpoint.Sum = summary.Newest.Checksum
+	}
+	r.proposeOwn(kv.AppendChecksum(nil, checkpoint))
 }
 
 // proposeOwn proposes a log entry once, and reports whether raft has taken it. Like the commands of clients
@@ -69,7 +81,7 @@ func (r *Rules) proposeOwn(entry []byte) bool {
 		return false
 	}
 	if err := r.node.Propose(entry); err != nil {
-		r.Logger.Debug("raft dropped a tick or a checksum", zap.Error(err))
+		r.Logger.Debug("raft dropped a clock advance or a checksum", zap.Error(err))
 		return false
 	}
 	return true

@@ -21,17 +21,17 @@ type tracker struct {
 
 	// Raft numbers the ReadIndex requests of a term consecutively. While any of them is unconfirmed, heartbeats carry
 	// the highest number as their context, and followers return it. readSent is the highest number that this leader has
-	// sent in this term, and answered has the highest one that each peer has returned.
+	// sent in this term, and confirmedReads has the highest one that each peer has returned.
 	//
-	// No value in answered exceeds readSent, because acceptHeartbeatResp rejects such a response. So a value that
-	// exceeds an earlier reading of readSent proves that the peer was alive after that reading. lastSeen cannot prove
+	// No value in confirmedReads exceeds readSent, because acceptHeartbeatResp rejects such a response. So a value that
+	// exceeds an earlier value of readSent proves that the peer was alive after that moment. lastSeen cannot prove
 	// this, because a message may have been delayed. Both fields start over in each term, as raft's numbers do.
-	readSent uint64
-	answered map[uint64]uint64
+	readSent       uint64
+	confirmedReads map[uint64]uint64
 
-	// past has the last index of the log at each recent tick, oldest first, for up to one election timeout. A follower
-	// that has reached past[0] has caught up.
-	past []uint64
+	// recentEnds has the last index of the log at each recent tick, oldest first, for up to one election timeout. A
+	// follower that has reached the first of them has caught up.
+	recentEnds []uint64
 
 	appended map[uint64]sent // peer -> the last append with entries; see repeatsAppend
 
@@ -39,27 +39,27 @@ type tracker struct {
 }
 
 func newTracker(c *core) *tracker {
-	return &tracker{core: c, lastSeen: map[uint64]uint64{}, answered: map[uint64]uint64{}, appended: map[uint64]sent{}}
-}
-
-func (t *tracker) newTerm() {
-	t.readSent = 0
-	clear(t.answered)
-	clear(t.reports)
+	return &tracker{
+		core:           c,
+		lastSeen:       map[uint64]uint64{},
+		confirmedReads: map[uint64]uint64{},
+		appended:       map[uint64]sent{},
+	}
 }
 
 // seen records a message from a member. Other senders are ignored, so that they cannot make lastSeen grow. Hellos (see
 // recovery.Hello) never reach this method, so a leader does not count a member as alive until both have completed the
 // handshake.
 func (t *tracker) seen(id uint64) {
-	if _, known := t.lastSeen[id]; known || t.Status.Members.Load().Index(id) >= 0 {
+	if _, known := t.lastSeen[id]; known || t.status.Members.Index(id) >= 0 {
 		t.lastSeen[id] = t.ticks
 	}
 }
 
+// forget is called when a member has been removed.
 func (t *tracker) forget(id uint64) {
 	delete(t.lastSeen, id)
-	delete(t.answered, id)
+	delete(t.confirmedReads, id)
 	delete(t.reports, id)
 	delete(t.appended, id)
 }
@@ -73,7 +73,9 @@ func (t *tracker) repeatsAppend(m *raftpb.Message) bool {
 	}
 	last := t.appended[m.GetTo()]
 	now := sentAt(m, t.ticks)
-	if last.term == now.term && last.index == now.index && now.tick-last.tick <= t.ticksIn(t.reports[m.GetTo()].syncTime) {
+	sameEntries := last.term == now.term && last.index == now.index
+	stillSyncing := now.tick-last.tick <= t.ticksIn(t.reports[m.GetTo()].syncTime)
+	if sameEntries && stillSyncing {
 		return true
 	}
 	t.appended[m.GetTo()] = now
@@ -86,7 +88,9 @@ func (t *tracker) alive(id uint64) bool {
 	if id == t.Config.ID {
 		return true
 	}
-	if at, ok := t.lastSeen[id]; t.leaderIsSettled() && (!ok || t.ticks-at > uint64(2*t.Config.ElectionTicks)) {
+	seenAt, seen := t.lastSeen[id]
+	seenRecently := seen && t.ticks-seenAt <= t.electionTimeoutTicks()
+	if t.leaderIsSettled() && !seenRecently { // only a leader can expect messages from everyone
 		return false
 	}
 	return t.Peers.Connected(id)
@@ -95,38 +99,47 @@ func (t *tracker) alive(id uint64) bool {
 // caughtUp reports whether a follower has all entries that were in this leader's log one election timeout ago. Then a
 // round of replication takes no longer than that (the thesis, 4.2.1). The number of missing entries would
 // not show it: under load, and over long distances, there are always some.
-func (t *tracker) caughtUp(id uint64) (ok bool) {
-	t.node.WithProgress(func(p uint64, _ raft.ProgressType, pr progress.Progress) {
-		if p == id {
-			ok = pr.State == progress.StateReplicate && pr.Match >= t.caughtUpIndex() && t.alive(id)
+func (t *tracker) caughtUp(id uint64) bool {
+	pr := t.progressOf(id)
+	return pr.State == progress.StateReplicate && pr.Match >= t.caughtUpIndex() && t.alive(id)
+}
+
+// progressOf returns what raft knows about the log of a member, or the zero value if the member is unknown.
+func (t *tracker) progressOf(member uint64) (found progress.Progress) {
+	t.node.WithProgress(func(id uint64, _ raft.ProgressType, pr progress.Progress) {
+		if id == member {
+			found = pr
 		}
 	})
-	return ok
+	return found
 }
 
 // caughtUpIndex returns the entry that a follower must have to count as caught up.
 func (t *tracker) caughtUpIndex() uint64 {
-	if len(t.past) == 0 { // before the first tick
+	if len(t.recentEnds) == 0 { // before the first tick
 		return t.lastIndex()
 	}
-	return t.past[0]
+	return t.recentEnds[0]
 }
 
 // watchVoters counts the voters that are alive. A leader also logs which are missing when that changes, and how many
 // more may fail.
 func (t *tracker) watchVoters() {
-	t.past = append(t.past, t.lastIndex())
-	if len(t.past) > 2*t.Config.ElectionTicks {
-		t.past = t.past[1:]
+	t.recentEnds = append(t.recentEnds, t.lastIndex())
+	if uint64(len(t.recentEnds)) > t.electionTimeoutTicks() {
+		t.recentEnds = t.recentEnds[1:]
 	}
-	voters := t.Status.Members.Load().Voters()
+
+	voters := t.status.Members.Voters()
 	missing := slices.DeleteFunc(slices.Clone(voters), t.alive)
-	t.Status.AliveVoters.Store(int64(len(voters) - len(missing)))
+	t.status.AliveVoters = len(voters) - len(missing)
 	if !t.leaderIsSettled() || slices.Equal(missing, t.missing) {
 		return
 	}
+
 	t.missing = missing
-	switch spare := (len(voters)-1)/2 - len(missing); {
+	spare := t.status.AliveVoters - t.quorum()
+	switch {
 	case len(missing) == 0:
 		t.Logger.Info("all voters are connected")
 	case spare == 0:
@@ -138,12 +151,13 @@ func (t *tracker) watchVoters() {
 
 // logNoLeader logs at long intervals that there is no leader, and which members are missing.
 func (t *tracker) logNoLeader() {
-	silent := t.ticks - t.leadership.since
-	if t.leadership.Lead != raft.None || silent%noLeaderLogTicks != uint64(4*t.Config.ElectionTicks) {
+	silent := t.ticks - t.leadership.sinceTick
+	due := silent%noLeaderLogTicks == 2*t.electionTimeoutTicks() // an ordinary election is over by then
+	if t.leadership.Lead != raft.None || !due {
 		return
 	}
 	var missing []string
-	for _, m := range t.Status.Members.Load().Members {
+	for _, m := range t.status.Members.Members {
 		if m.ID != t.Config.ID && !t.Peers.Connected(m.ID) {
 			missing = append(missing, fmt.Sprintf("%d at %s", m.ID, m.PeerURLs[0]))
 		}
@@ -161,12 +175,7 @@ type PeerStatus struct {
 
 // Peer returns what this member knows about another one.
 func (t *tracker) Peer(id uint64) PeerStatus {
-	p := PeerStatus{Alive: t.alive(id), LastContact: -1}
-	t.node.WithProgress(func(of uint64, _ raft.ProgressType, pr progress.Progress) {
-		if of == id {
-			p.Match = pr.Match
-		}
-	})
+	p := PeerStatus{Match: t.progressOf(id).Match, Alive: t.alive(id), LastContact: -1}
 	if at, ok := t.lastSeen[id]; ok {
 		p.LastContact = time.Duration(t.ticks-at) * t.Config.TickInterval
 	}

@@ -32,13 +32,13 @@ func TestHeartbeatResponsesOfOtherTerms(t *testing.T) {
 		m.Context = binary.LittleEndian.AppendUint64(nil, x.read)
 		n.Step(m)
 	}
-	if want := map[uint64]uint64{2: 5}; !maps.Equal(n.answered, want) {
-		t.Fatalf("answered %v, want %v", n.answered, want)
+	if want := map[uint64]uint64{2: 5}; !maps.Equal(n.confirmedReads, want) {
+		t.Fatalf("answered %v, want %v", n.confirmedReads, want)
 	}
 	n.Step(message(raftpb.MsgHeartbeat, 3, term+1))
 	n.settle(t)
-	if len(n.answered) != 0 {
-		t.Fatalf("responses %v of term %d still count in term %d", n.answered, term, n.leadership.Term)
+	if len(n.confirmedReads) != 0 {
+		t.Fatalf("responses %v of term %d still count in term %d", n.confirmedReads, term, n.leadership.Term)
 	}
 }
 
@@ -107,14 +107,14 @@ func TestUnreachableVotersAreLogged(t *testing.T) {
 		{&five, []uint64{2, 3, 4}, "voters unreachable"},
 		{&five, []uint64{2, 3}, "one more failure will stop all writes"},
 	} {
-		n.Status.Members.Store(x.table)
+		n.status.Members = x.table
 		respond(x.alive...)
 		logged := logs.TakeAll()
 		if x.logged == "" && len(logged) > 0 ||
 			x.logged != "" && (len(logged) != 1 || !strings.Contains(logged[0].Message, x.logged)) {
 			t.Errorf("%d voters, responses from %v: logged %v, want %q", len(x.table.Members), x.alive, logged, x.logged)
 		}
-		if got := n.Status.AliveVoters.Load(); got != int64(len(x.alive)+1) {
+		if got := n.status.AliveVoters; got != len(x.alive)+1 {
 			t.Errorf("%d voters count as alive, with responses from %v", got, x.alive)
 		}
 	}
@@ -161,7 +161,7 @@ func TestDecisionsWithFourVoters(t *testing.T) {
 	} {
 		n, logs := leadFourVoters(t, x.behind)
 		got := decisions{
-			n.Status.AliveVoters.Load(), n.TransferTarget(), n.Status.Stall.Load().BlocksWrites(),
+			int64(n.status.AliveVoters), n.TransferTarget(), n.status.Stall.BlocksWrites(),
 			logs.FilterMessageSnippet("one more failure").Len() > 0, fmt.Sprint(n.campaigns()),
 		}
 		if got != x.want || n.Changing() {

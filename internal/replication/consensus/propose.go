@@ -26,20 +26,24 @@ type proposer struct {
 	// nothing is proposed until the cause may be gone: at the next tick, commit, or change of the soft state.
 	dropped bool
 
-	overlap      bool   // batches do not wait for earlier ones; see Rules.measure
+	overlap      bool   // batches do not wait for earlier ones; see Rules.decideOverlap
 	lastProposed uint64 // tick
 }
 
 // readyToPropose reports whether proposals may be given to raft now.
 func (p *proposer) readyToPropose() bool {
-	return p.canPropose() && !p.delayForBatch() && p.writes.next.bytes < p.Config.CapBuffer(maxUnsaved)
+	diskKeepsUp := p.writes.next.bytes < p.Config.CapBuffer(maxUnsaved)
+	return p.canPropose() && !p.delayForBatch() && diskKeepsUp
 }
 
 // delayForBatch reports whether proposals wait for the append in flight, so that they are combined into a larger one
 // (group commit). They wait for at most two ticks; otherwise the leader's own proposals could delay them forever.
 func (p *proposer) delayForBatch() bool {
-	return p.leadership.State == raft.StateLeader && !p.overlap && p.ticks-p.lastProposed < 2 &&
-		p.lastIndex() > p.node.BasicStatus().GetCommit()
+	if p.leadership.State != raft.StateLeader || p.overlap {
+		return false
+	}
+	appendInFlight := p.lastIndex() > p.node.BasicStatus().GetCommit()
+	return appendInFlight && p.ticks-p.lastProposed < 2
 }
 
 // canPropose reports whether raft can take a proposal now. Without a leader, raft drops proposals. They wait here
@@ -52,7 +56,8 @@ func (p *proposer) canPropose() bool {
 // writing forwards its batch together with the acknowledgment, or at the next tick if the write takes that long.
 func (p *proposer) canOpenBatch() bool {
 	limited := !p.overlap && p.leadership.State != raft.StateLeader
-	if limited && p.writes.current != nil && p.writes.startedAt == p.ticks {
+	justBeganWriting := p.writes.current != nil && p.writes.startedAt == p.ticks
+	if limited && justBeganWriting {
 		return false
 	}
 	return p.Proposals.CanOpen(limited)
@@ -119,7 +124,7 @@ func (p *proposer) repropose() {
 	}
 }
 
-// step gives raft a message that has passed all checks, and parks it if raft drops it.
+// step gives raft a message that has passed all checks, and keeps it for later if raft drops it.
 func (p *proposer) step(m *raftpb.Message) {
 	err := p.node.Step(m)
 	switch {

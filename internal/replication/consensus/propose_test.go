@@ -104,7 +104,7 @@ func TestFollowerForwards(t *testing.T) {
 	}
 }
 
-// An acknowledgement is not repeated within a tick, but it is in the next one, because the first may have been lost.
+// An acknowledgement is not repeated within a clock advance, but it is in the next one, because the first may have been lost.
 func TestNoDuplicateAcks(t *testing.T) {
 	n := newTestNode(t)
 	last := n.last()
@@ -180,10 +180,10 @@ func TestForwardedProposals(t *testing.T) {
 		data     []byte
 		accepted bool
 	}{
-		"a checksum":           {kv.AppendChecksum(nil, kv.Checksum{Member: 2, Index: 7, Sum: 8}), true},
-		"a checkpoint":         {kv.AppendChecksum(nil, kv.Checksum{Member: 2, Checkpoint: true, Index: 7, Sum: 8}), false},
-		"a tick":               {kv.AppendBatch(nil, 2, 1, 1, tick), false},
-		"a tick without an ID": {kv.AppendBatch(nil, 0, 0, 0, tick), false},
+		"a checksum":                    {kv.AppendChecksum(nil, kv.Checksum{Member: 2, Index: 7, Sum: 8}), true},
+		"a checkpoint":                  {kv.AppendChecksum(nil, kv.Checksum{Member: 2, Checkpoint: true, Index: 7, Sum: 8}), false},
+		"a clock advance":               {kv.AppendBatch(nil, 2, 1, 1, tick), false},
+		"a clock advance without an ID": {kv.AppendBatch(nil, 0, 0, 0, tick), false},
 	} {
 		err := checkProposal([]*raftpb.Entry{{Type: raftpb.EntryNormal.Enum(), Data: x.data}}, time.Now())
 		if (err == nil) != x.accepted {
@@ -193,7 +193,7 @@ func TestForwardedProposals(t *testing.T) {
 }
 
 // A leader advances the clock of leases only after an entry of its own term is applied.
-func TestTickWaitsForTheTerm(t *testing.T) {
+func TestClockWaitsForTheTerm(t *testing.T) {
 	n := newTestNode(t)
 	n.lead(t)
 	overdue := leaseclock.ClockState{
@@ -201,37 +201,37 @@ func TestTickWaitsForTheTerm(t *testing.T) {
 	}
 	former := overdue
 	former.Term--
-	n.Clock.Store(&former)
-	if n.AdvanceClock(); n.node.HasReady() {
-		t.Error("a tick was proposed before an entry of the leader's own term was applied")
+	n.setClock(former)
+	if n.advanceClock(); n.node.HasReady() {
+		t.Error("a clock advance was proposed before an entry of the leader's own term was applied")
 	}
-	n.Clock.Store(&overdue)
-	n.leasesPaused = true
-	if n.AdvanceClock(); !n.node.HasReady() {
-		t.Error("the first tick of a term was not proposed while leases are paused")
+	n.setClock(overdue)
+	n.Health.Store(Health{LeasesPaused: true})
+	if n.advanceClock(); !n.node.HasReady() {
+		t.Error("the first clock advance of a term was not proposed while leases are paused")
 	}
 	n.settle(t)
 	n.Now = func() time.Time { return time.Now().Add(time.Minute) }
-	if n.AdvanceClock(); n.node.HasReady() {
-		t.Error("a second tick was proposed while leases are paused")
+	if n.advanceClock(); n.node.HasReady() {
+		t.Error("a second clock advance was proposed while leases are paused")
 	}
-	n.leasesPaused = false
-	if n.AdvanceClock(); !n.node.HasReady() {
-		t.Error("no tick was proposed, although a deadline has passed")
+	n.Health.Store(Health{LeasesPaused: false})
+	if n.advanceClock(); !n.node.HasReady() {
+		t.Error("no clock advance was proposed, although a deadline has passed")
 	}
 }
 
-// A leader does not propose a tick that members could not decode, such as one with a time before 1970.
-func TestInvalidTickIsNotProposed(t *testing.T) {
+// A leader does not propose a clock advance that members could not decode, such as one with a time before 1970.
+func TestInvalidAdvanceIsNotProposed(t *testing.T) {
 	for year, proposed := range map[int]bool{1969: false, 1971: true} {
 		n := newLeader(t)
 		n.now = time.Date(year, 1, 1, 0, 0, 0, 0, time.UTC)
-		n.Clock.Store(&leaseclock.ClockState{Term: n.leadership.Term, Active: true, Unfinished: true})
+		n.setClock(leaseclock.ClockState{Term: n.leadership.Term, Active: true, Unfinished: true})
 		before := n.last()
-		n.AdvanceClock()
+		n.advanceClock()
 		n.settle(t)
 		if got := n.last() > before; got != proposed {
-			t.Errorf("in %d, the leader has proposed a tick: %v", year, got)
+			t.Errorf("in %d, the leader has proposed a clock advance: %v", year, got)
 		}
 	}
 }

@@ -84,7 +84,7 @@ type ReadQueue struct {
 	waiting      []*ReadBatch          // closed, but not requested yet
 	inFlight     map[string]*ReadBatch // by context
 	lastRequest  uint64                // tick
-	overlap      bool                  // requests do not wait for earlier ones; see Rules.measure
+	overlap      bool                  // requests do not wait for earlier ones; see Rules.decideOverlap
 	tick         uint64                // of the last Retry
 	timeoutTicks uint64                // doubles after each timeout, because the leader may be far away
 	seq          uint64                // number of the last request
@@ -205,8 +205,8 @@ func (q *ReadQueue) Retry(now uint64, all bool) int {
 	return len(lost)
 }
 
-// Refuse fails the waiting batches that were closed at an old tick.
-func (q *ReadQueue) Refuse(old func(since uint64) bool, err error) {
+// FailOlder fails the waiting batches that were closed at an old tick.
+func (q *ReadQueue) FailOlder(old func(since uint64) bool, err error) {
 	q.waiting = slices.DeleteFunc(q.waiting, func(b *ReadBatch) bool {
 		if !old(b.closedAt) {
 			return false
@@ -223,5 +223,5 @@ func (q *ReadQueue) Close(err error) {
 	q.mu.Unlock()
 	q.CloseBatch(0)
 	q.Retry(0, true)
-	q.Refuse(func(uint64) bool { return true }, err)
+	q.FailOlder(func(uint64) bool { return true }, err)
 }

@@ -20,7 +20,7 @@ func TestReadsShareRequest(t *testing.T) {
 		t.Fatal("a read after the request shares it, or is not delayed")
 	}
 	if q.Next(2, 7) == nil {
-		t.Error("a slow request delays the next one by more than a tick")
+		t.Error("a slow request delays the next one by more than a clock advance")
 	}
 	if b := q.Answer(ctx); b != first || b.Committed != 7 || q.Answer(ctx) != nil {
 		t.Errorf("got batch %+v, or the same batch twice", b)
@@ -80,7 +80,7 @@ func TestRefuseAndClose(t *testing.T) {
 	q.CloseBatch(1)
 	young := q.Join()
 	q.CloseBatch(2)
-	q.Refuse(func(since uint64) bool { return since < 2 }, errTest)
+	q.FailOlder(func(since uint64) bool { return since < 2 }, errTest)
 	if <-old.Done(); old.Err() != errTest || young.Err() != nil {
 		t.Errorf("the old batch has error %v, the new one %v; want %v and none", old.Err(), young.Err(), errTest)
 	}

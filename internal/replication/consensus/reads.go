@@ -17,7 +17,7 @@ import (
 // that are waiting at the same time share one such request (readindex.go).
 //
 // A request can also renew leases. The leader then records the renewals in memory, before it confirms that it is still
-// the leader. So it writes them before any later tick that could expire the leases.
+// the leader. So it writes them before any later clock advance that could expire the leases.
 type reader struct {
 	*core
 	leases *leaseclock.Advancer
@@ -31,11 +31,13 @@ func (r *reader) request() {
 	if !r.canRead() {
 		return
 	}
-	ctx := r.Reads.Next(r.ticks, r.Status.Committed.Load())
+	ctx := r.Reads.Next(r.ticks, r.status.Committed)
 	if ctx == nil {
 		return
 	}
 	r.Metrics.ReadIndexes.Inc()
+
+	// The first entry has the context, as raft requires. Each further entry has the ID of a lease to renew.
 	m := &raftpb.Message{Type: raftpb.MsgReadIndex.Enum(), Entries: []*raftpb.Entry{{Data: ctx}}}
 	for _, id := range r.Reads.Leases(ctx) {
 		m.Entries = append(m.Entries, &raftpb.Entry{Index: new(uint64(id))})
@@ -76,5 +78,8 @@ func (r *reader) finish(states []raft.ReadState) {
 	}
 }
 
-// retry repeats the requests that raft has lost: the old ones, or all after a change of leader.
-func (r *reader) retry(all bool) { r.Metrics.ReadRetries.Add(float64(r.Reads.Retry(r.ticks, all))) }
+// retryOverdue repeats the requests that have timed out. Raft may have dropped them.
+func (r *reader) retryOverdue() { r.Metrics.ReadRetries.Add(float64(r.Reads.Retry(r.ticks, false))) }
+
+// retryAll repeats all requests after a change of leader.
+func (r *reader) retryAll() { r.Metrics.ReadRetries.Add(float64(r.Reads.Retry(r.ticks, true))) }

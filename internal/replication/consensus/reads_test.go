@@ -70,7 +70,7 @@ func TestReadsWithoutHeartbeats(t *testing.T) {
 				m := membership.Member{ID: id + 1, Learner: id >= uint64(row.voters)}
 				table.Members = append(table.Members[:id:id], m)
 			}
-			n.Status.Members.Store(&table)
+			n.status.Members = &table
 			n.sent = nil
 			read := message(raftpb.MsgReadIndex, row.from, 0)
 			read.Term, read.Entries = nil, []*raftpb.Entry{{Data: []byte("context")}}
@@ -121,11 +121,11 @@ func TestRenewalsAreWrittenWithTheTick(t *testing.T) {
 	}
 	n.Reads.Join(60) // its own
 	n.settle(t)
-	n.Clock.Store(&leaseclock.ClockState{Term: n.leadership.Term, Active: true, Clock: 2, Next: 1})
+	n.setClock(leaseclock.ClockState{Term: n.leadership.Term, Active: true, Clock: 2, Next: 1})
 	n.node.TransferLeader(2)
-	n.AdvanceClock()         // raft drops it
+	n.advanceClock()         // raft drops it
 	n.node.TransferLeader(1) // ends the transfer
-	n.AdvanceClock()
+	n.advanceClock()
 	var b kv.Batch
 	if err := kv.DecodeBatch(n.node.Ready().Entries[0].Data, &b); err != nil || !slices.Equal(b.Commands[0].Advance.Renewed, []int64{60, 70}) {
 		t.Errorf("proposed %+v, %v", b, err)

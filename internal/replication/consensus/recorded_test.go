@@ -245,7 +245,7 @@ func FuzzMemberChange(f *testing.F) {
 		table := *n.table()
 		table.Members = slices.Clone(table.Members)
 		table.Members[2].Learner = true
-		n.Status.Members.Store(&table)
+		n.status.Members = &table
 		for i := range uint64(2) { // raft may commit a change twice
 			e := entry(2+i, 1)
 			e.Type, e.Data = raftpb.EntryConfChangeV2.Enum(), data

@@ -6,15 +6,18 @@
 //
 //	rules.Tick()                            // at a fixed interval
 //	rules.Step(m)                           // a message from a peer, after Check
+//	rules.Observe(applyStatus)              // what the state machine has done
 //	rules.Propose()                         // what is waiting: commands, reads, a membership change
 //	work, err := rules.Schedule(raw.Ready())
 //	…                                       // start work.Write, send work.Messages, and publish work.Committed
 //	rules.Advance(work)
+//	rules.Publish()                         // tell other goroutines what has changed
 //	rules.Saved()                           // any time later, when the write is durable
 //
-// All methods of Rules belong to the raft loop, except Check and CheckSnapshot. Other goroutines read Status.
+// All methods of Rules belong to the raft loop, except Check and CheckSnapshot. Other goroutines read RaftStatus.
 //
 //	rules.go      Rules, the state that its parts share (core), and the cycle from Schedule to Advance
+//	status.go     what the raft loop and the other goroutines publish for each other
 //	check.go      checks of a message that do not need the raft loop
 //	step.go       which messages raft may see
 //	writes.go     what is written to the log, and what waits for that
@@ -33,10 +36,7 @@
 package consensus
 
 import (
-	"encoding/binary"
-	"errors"
 	"fmt"
-	"sync/atomic"
 	"time"
 
 	"go.etcd.io/raft/v3"
@@ -50,8 +50,7 @@ import (
 	"pontoon/internal/base/membership"
 	"pontoon/internal/base/metrics"
 	"pontoon/internal/base/wait"
-	"pontoon/internal/data/leaseclock"
-	"pontoon/internal/replication/consistency"
+	"pontoon/internal/replication/fsm"
 	"pontoon/internal/replication/messages"
 	"pontoon/internal/replication/proposal"
 	"pontoon/internal/replication/storage"
@@ -59,6 +58,7 @@ import (
 
 const (
 	maxUncommitted     = 64 << 20 // bytes of proposals that raft holds before it drops new ones
+	maxLogForSnapshot  = 1 << 30  // bytes of the log that stay in memory while a follower receives a snapshot
 	maxInflightAppends = 256      // append messages in flight to one follower
 )
 
@@ -86,55 +86,19 @@ type Options struct {
 	// After runs f on the loop once the delay has passed. It is for delays that are shorter than a tick.
 	After func(delay time.Duration, f func())
 
-	// Published by the state machine:
-	Applied     *wait.Index // last entry that the data shows: reads wait for it
-	Clock       *atomic.Pointer[leaseclock.ClockState]
-	Report      *atomic.Pointer[consistency.Summary]
-	Consistency *wait.Value[consistency.Status]
-}
+	// See status.go for these three values.
+	RaftStatus  *wait.Value[RaftStatus] // set by New and Publish
+	ApplyStatus *wait.Value[fsm.ApplyStatus]
+	Health      *wait.Value[Health]
 
-// RaftStatus is what the raft loop publishes for other goroutines. Each field is atomic, but they are not updated
-// together, so two fields may be from different moments.
-//
-// Committed is updated by Ready, and Last only by Saved. So Committed, and even the applied index, can exceed Last
-// while entries that a majority already has are being written to this disk. Last can decrease, when a new leader
-// replaces uncommitted entries.
-type RaftStatus struct {
-	Soft        wait.Value[SoftState]
-	Members     atomic.Pointer[membership.Table] // as of the last committed change
-	Committed   atomic.Uint64                    // last committed entry
-	Last        atomic.Uint64                    // last entry on this disk
-	LastTerm    atomic.Uint64                    // its term
-	Snapshot    atomic.Uint64                    // last entry in the newest snapshot
-	SyncTime    atomic.Int64                     // time.Duration of recent log writes, or of a hung one
-	AliveVoters atomic.Int64
-	Stall       atomic.Pointer[Stall]    // followers that receive no log entries, or nil
-	Loss        atomic.Pointer[DataLoss] // a leader that lacks committed entries, or nil
-
-	// HangsAloneFor is the time.Duration of a hung write so far, if a majority works without this disk. Otherwise it is 0.
-	HangsAloneFor atomic.Int64
-
-	// CommitStalled is set while the log has uncommitted entries, and none has been committed for hangTime.
-	CommitStalled atomic.Bool
-}
-
-func (v *RaftStatus) setLast(index, term uint64) {
-	v.Last.Store(index)
-	v.LastTerm.Store(term)
-}
-
-// SoftState is what raft calls soft state, with its term.
-type SoftState struct {
-	Lead, Term, Vote uint64 // Vote is the member that this one voted for in Term, if any
-	State            raft.StateType
-	Since            time.Time // when Lead last changed on this member
+	Applied *wait.Index // last entry that the data shows; reads wait for it
 }
 
 // leadership is the soft state as of the last Ready. A message that raft has stepped since then may have changed the
 // real state, so rules that need the present role or term ask raft itself (see isLeader).
 type leadership struct {
 	SoftState
-	since uint64 // tick of the last change of leader
+	sinceTick uint64 // tick of the last change of leader
 
 	// committedTerm is the term of the last entry that was published to the state machine, or installed with a
 	// snapshot.
@@ -149,7 +113,7 @@ type leadership struct {
 // core is the state that the parts of Rules share.
 type core struct {
 	Options
-	Status *RaftStatus
+	status RaftStatus // other goroutines see it after Publish
 	node   *raft.RawNode
 	memLog *MemLog // the log in memory, from which followers are sent entries
 
@@ -159,7 +123,7 @@ type core struct {
 	latency
 }
 
-// Rules drives a RawNode according to the rules of this package.
+// Rules drives a RawNode according to the rules of this package. Each of its parts has a file of its own.
 type Rules struct {
 	*core
 	*tracker
@@ -168,14 +132,14 @@ type Rules struct {
 	changer  changer
 	stalls   stallDetector
 
-	leasesPaused bool
-	election     election
-	transfer     transfer
-	snapshots    snapshots
-	own          ownProposals
+	observed  fsm.ApplyStatus // at the last call of Observe
+	election  election
+	transfer  transfer
+	snapshots snapshots
+	own       ownProposals
 
-	outbox          []*raftpb.Message // for the next Ready
-	lastAck         sent
+	outbox          []*raftpb.Message // for the next Work
+	lastAck         sent              // see repeatsAck
 	pendingMessages []*raftpb.Message // received messages held back from raft
 
 	// minLastIndex is an index that raft's log certainly reaches now. Appends and snapshots that were stepped since the
@@ -187,37 +151,45 @@ type Rules struct {
 
 // New restores raft from the data on disk. Nothing is sent before Begin.
 func New(o Options, disk *storage.Loaded) (*Rules, error) {
-	cfg := &o.Config
-	c := &core{Options: o, Status: &RaftStatus{}}
-	c.writes = writeQueue{saved: disk.Hard, next: &write{Write: storage.Write{HardState: disk.Hard}}}
-	c.latency = latency{started: o.Now(), reports: map[uint64]peerReport{}}
+	c := &core{
+		Options: o,
+		status:  statusAtStart(disk),
+		writes:  newWriteQueue(disk.Hard),
+		latency: latency{started: o.Now(), reports: map[uint64]peerReport{}},
+	}
+	c.leadership = leadership{SoftState: c.status.SoftState, committedTerm: disk.Snap.Term}
+
 	r := &Rules{core: c, tracker: newTracker(c), minLastIndex: disk.Last(), lastAtStart: disk.Last()}
 	r.proposer = proposer{core: c}
 	r.reader = reader{core: c, leases: &r.own.clock}
 	r.changer = changer{core: c, tracker: r.tracker, nextLeader: r.TransferTarget}
 	r.stalls = stallDetector{core: c, tracker: r.tracker, followers: map[uint64]*follower{}}
-	r.snapshots.sending = map[uint64]uint64{}
-	r.snapshots.delivered = map[uint64]uint64{}
-	r.own.clock.Interval = cfg.TickInterval
-	r.leadership.Term = disk.Hard.GetTerm()
-	r.leadership.Vote = disk.Hard.GetVote()
-	r.leadership.committedTerm = disk.Snap.Term
+	r.snapshots = snapshots{sending: map[uint64]uint64{}, delivered: map[uint64]uint64{}}
 	if disk.State != nil {
 		r.snapshots.stateBytes = disk.State.Bytes()
 	}
-	members := disk.Snap.Members
-	if members == nil { // a joining member that waits for its first snapshot
-		members = &membership.Table{ClusterID: disk.Meta.ClusterID}
-	}
-	r.Status.Members.Store(members)
-	r.Status.Soft.Store(r.leadership.SoftState)
-	r.Status.Snapshot.Store(disk.Snap.Index)
-	r.Status.setLast(disk.Last(), disk.LastTerm())
-	r.Status.Committed.Store(disk.Hard.GetCommit())
+	r.own.clock.Interval = o.Config.TickInterval
+
 	if err := r.restoreLog(disk); err != nil {
 		return nil, err
 	}
+	r.Publish()
 	return r, nil
+}
+
+func statusAtStart(disk *storage.Loaded) RaftStatus {
+	members := disk.Snap.Members
+	if members == nil { // a joining member that is waiting for its first snapshot
+		members = &membership.Table{ClusterID: disk.Meta.ClusterID}
+	}
+	return RaftStatus{
+		SoftState: SoftState{Term: disk.Hard.GetTerm(), Vote: disk.Hard.GetVote()},
+		Members:   members,
+		Committed: disk.Hard.GetCommit(),
+		Last:      disk.Last(),
+		LastTerm:  disk.LastTerm(),
+		Snapshot:  disk.Snap.Index,
+	}
 }
 
 // RaftConfig returns the settings for the RawNode. The rules of this package depend on them.
@@ -228,7 +200,7 @@ func (r *Rules) RaftConfig() *raft.Config {
 		ElectionTick:              cfg.ElectionTicks,
 		HeartbeatTick:             1,
 		Storage:                   r.memLog,
-		Applied:                   r.Status.Snapshot.Load(),
+		Applied:                   r.status.Snapshot,
 		MaxSizePerMsg:             uint64(cfg.MaxAppendBytes),
 		MaxCommittedSizePerReady:  uint64(cfg.CapBuffer(16 * cfg.MaxAppendBytes)),
 		MaxUncommittedEntriesSize: uint64(cfg.CapBuffer(maxUncommitted)),
@@ -248,9 +220,9 @@ func (r *Rules) Attach(node *raft.RawNode) { r.node = node }
 func (r *Rules) restoreLog(disk *storage.Loaded) error {
 	r.memLog = &MemLog{
 		MemoryStorage:   raft.NewMemoryStorage(),
-		maxHeld:         min(1<<30, r.Config.MaxReplay()),
-		members:         r.Status.Members.Load,
-		requestSnapshot: r.WantSnapshot,
+		maxHeld:         min(maxLogForSnapshot, r.Config.MaxReplay()),
+		members:         func() *membership.Table { return r.status.Members },
+		requestSnapshot: r.wantSnapshot,
 	}
 	if disk.Snap.Index > 0 {
 		r.memLog.newest = disk.Snap.Raft()
@@ -258,7 +230,10 @@ func (r *Rules) restoreLog(disk *storage.Loaded) error {
 			return fmt.Errorf("restore snapshot: %w", err)
 		}
 	}
-	if err := errors.Join(r.memLog.SetHardState(disk.Hard), r.memLog.Append(disk.Entries)); err != nil {
+	if err := r.memLog.SetHardState(disk.Hard); err != nil {
+		return fmt.Errorf("restore hard state: %w", err)
+	}
+	if err := r.memLog.Append(disk.Entries); err != nil {
 		return fmt.Errorf("restore log: %w", err)
 	}
 	return nil
@@ -273,23 +248,31 @@ func (r *Rules) Begin() { r.campaignIfSoleVoter() }
 // Tick is called every Config.TickInterval.
 func (r *Rules) Tick() {
 	r.ticks++
-	r.proposer.dropped = false
+
+	// Elections.
 	if r.timerRuns() {
 		r.node.Tick()
 	}
 	r.repeatVoteRequests()
+
+	// The disk, the network and the log in memory.
 	r.measure()
 	if r.memLog.TrimDue(r.ticks) {
 		r.trimLog()
 	}
+
+	// Requests that are waiting.
+	r.proposer.dropped = false
 	r.failWithoutLeader()
 	r.proposer.repropose()
-	r.reader.retry(false)
-	if clock := r.Clock.Load(); clock != nil {
-		r.own.clock.Note(clock, r.Now())
-	}
-	r.AdvanceClock()
-	r.ProposeCheckpoint()
+	r.reader.retryOverdue()
+
+	// Proposals that no client has requested.
+	r.own.clock.Note(new(r.ApplyStatus.Load().Clock), r.Now())
+	r.advanceClock()
+	r.proposeChecksums()
+
+	// The other members.
 	r.watchVoters()
 	r.stalls.tick()
 	r.considerTransfer()
@@ -297,10 +280,7 @@ func (r *Rules) Tick() {
 	r.logNoLeader()
 }
 
-// PauseLeases stops or restarts the lease clock. It has an effect only while this member is the leader.
-func (r *Rules) PauseLeases(paused bool) { r.leasesPaused = paused }
-
-// Ticks is the number of ticks since the start.
+// Ticks returns the number of ticks since the start.
 func (r *Rules) Ticks() uint64 { return r.ticks }
 
 // Propose gives raft everything that is waiting.
@@ -331,11 +311,11 @@ func (r *Rules) Busy() bool {
 
 // failWithoutLeader returns an error for requests that have waited for a leader for an election timeout.
 func (r *Rules) failWithoutLeader() {
-	old := func(since uint64) bool {
-		return r.leadership.Lead == raft.None && r.ticks-since > uint64(2*r.Config.ElectionTicks)
+	waitedTooLong := func(since uint64) bool {
+		return r.leadership.Lead == raft.None && r.ticks-since > r.electionTimeoutTicks()
 	}
-	r.Proposals.FailOlder(old, errs.NoLeader)
-	r.Reads.Refuse(old, errs.NoLeader)
+	r.Proposals.FailOlder(waitedTooLong, errs.NoLeader)
+	r.Reads.FailOlder(waitedTooLong, errs.NoLeader)
 }
 
 // Close returns an error for everything that is still waiting. It returns the last write, if there is one, which
@@ -403,16 +383,16 @@ func (r *Rules) route(m *raftpb.Message) {
 	}
 }
 
-// send adds a message for a peer to the next Ready.
+// send adds a message for a peer to the next Work.
 func (r *Rules) send(m *raftpb.Message) {
 	if r.repeatsAppend(m) {
 		return
 	}
-	if c := m.GetContext(); m.GetType() == raftpb.MsgHeartbeat && len(c) == 8 {
-		r.readSent = max(r.readSent, binary.LittleEndian.Uint64(c))
+	if read, ok := readNumber(m); ok && m.GetType() == raftpb.MsgHeartbeat {
+		r.readSent = max(r.readSent, read)
 	}
 	if saved := r.writes.saved.GetCommit(); r.writes.atBarrier() && m.GetCommit() > saved {
-		m.Commit = &saved
+		m.Commit = new(saved) // followers must not learn of a commit that this member could still forget
 	}
 	r.attachTimes(m)
 	r.outbox = messages.Merge(r.outbox, m, r.Config.MaxAppendBytes)
@@ -420,49 +400,59 @@ func (r *Rules) send(m *raftpb.Message) {
 
 // updateLeadership records who leads. After a change, everything that waits for a leader is sent.
 func (r *Rules) updateLeadership(rd raft.Ready) {
-	l := &r.leadership
-	before := l.SoftState
+	now := &r.leadership
+	before := now.SoftState
 	if rd.SoftState != nil {
-		l.Lead = rd.SoftState.Lead
-		l.State = rd.SoftState.RaftState
+		now.Lead = rd.SoftState.Lead
+		now.State = rd.SoftState.RaftState
 	}
 	if !raft.IsEmptyHardState(rd.HardState) {
-		if t := rd.HardState.GetTerm(); t != l.Term {
-			l.Term = t
-			r.newTerm()
-			r.election = election{since: r.ticks}
-			r.own.clock.Forget()
-			clear(r.snapshots.delivered)
-		}
-		l.Vote = rd.HardState.GetVote()
-		r.Status.Committed.Store(rd.HardState.GetCommit())
+		now.Term = rd.HardState.GetTerm()
+		now.Vote = rd.HardState.GetVote()
+		r.status.Committed = rd.HardState.GetCommit()
 	}
-	if l.SoftState == before {
+	if now.SoftState == before {
 		return
 	}
-	if l.Lead != before.Lead {
-		l.Since = r.Now()
-		l.since = r.ticks
+
+	if now.Term != before.Term {
+		r.beginTerm()
+	}
+	if now.Lead != before.Lead {
+		now.Since = r.Now()
+		now.sinceTick = r.ticks
 		r.logLeader(before.Lead)
 	}
-	r.Status.Soft.Store(l.SoftState)
+	r.status.SoftState = now.SoftState
+
 	r.proposer.dropped = false
-	if l.Lead != raft.None {
-		r.Tasks.Add(func() { // after this Ready
+	if now.Lead != raft.None {
+		r.Tasks.Add(func() { // raft accepts no input until Advance has been called
 			r.proposer.repropose()
-			r.reader.retry(true)
+			r.reader.retryAll()
 		})
 	}
 }
 
+// beginTerm forgets everything that was valid only in the previous term.
+func (r *Rules) beginTerm() {
+	r.readSent = 0
+	clear(r.confirmedReads)
+	clear(r.reports)
+	clear(r.snapshots.delivered)
+	r.election = election{since: r.ticks}
+	r.own.clock.Forget()
+}
+
 func (r *Rules) logLeader(before uint64) {
-	if l := &r.leadership; l.Lead == raft.None {
+	now := r.leadership
+	if now.Lead == raft.None {
 		r.Logger.Info("lost the leader; writes are waiting for a new one",
-			zap.Uint64("was", before), zap.Uint64("term", l.Term))
-	} else {
-		r.Metrics.LeaderChanges.Inc()
-		r.Logger.Info("leader changed", zap.Uint64("leader", l.Lead), zap.Uint64("term", l.Term))
+			zap.Uint64("was", before), zap.Uint64("term", now.Term))
+		return
 	}
+	r.Metrics.LeaderChanges.Inc()
+	r.Logger.Info("leader changed", zap.Uint64("leader", now.Lead), zap.Uint64("term", now.Term))
 }
 
 // Advance is called after the committed entries of work have been given to the state machine.
@@ -488,7 +478,7 @@ func (c *core) isLeader() bool {
 // leaderIsSettled reports whether this member has led for an election timeout. A leader receives messages from all
 // members, but a new one has not yet.
 func (c *core) leaderIsSettled() bool {
-	return c.leadership.State == raft.StateLeader && c.ticks-c.leadership.since > uint64(2*c.Config.ElectionTicks)
+	return c.leadership.State == raft.StateLeader && c.ticks-c.leadership.sinceTick > c.electionTimeoutTicks()
 }
 
 // canRead reports whether there is a leader which, if it is this member, has committed an entry in its term. Before
@@ -503,8 +493,11 @@ func (c *core) canRead() bool {
 	return true
 }
 
-// diverged reports whether this member's data differs from that of the majority.
-func (c *core) diverged() bool { return c.Consistency.Load() == consistency.Diverged }
+// voters returns the IDs of the voters in ascending order. The caller may modify the slice.
+func (c *core) voters() []uint64 { return c.status.Members.Voters() }
+
+// quorum returns the size of a majority of the voters.
+func (c *core) quorum() int { return len(c.voters())/2 + 1 }
 
 // lastIndex returns the last entry of the log as of the last Ready. It may not be on disk yet.
 func (c *core) lastIndex() uint64 {
@@ -512,9 +505,13 @@ func (c *core) lastIndex() uint64 {
 	return last
 }
 
+// electionTimeoutTicks returns the longest election timeout. Raft chooses a random one between half of this and this.
+func (c *core) electionTimeoutTicks() uint64 { return uint64(2 * c.Config.ElectionTicks) }
+
 // ticksIn returns the number of ticks in t.
 func (c *core) ticksIn(t time.Duration) uint64 { return uint64(t / c.Config.TickInterval) }
 
+// warn logs the error of an operation, if any.
 func (c *core) warn(operation string, err error) {
 	if err != nil {
 		c.Logger.Warn(operation, zap.Error(err))

@@ -24,9 +24,9 @@ type snapshots struct {
 func (r *Rules) snapshotInstalled(h storage.SnapshotHeader) {
 	r.memLog.newest = h.Raft()
 	r.leadership.committedTerm = h.Term
-	r.Status.setLast(h.Index, h.Term)
-	r.Status.Snapshot.Store(h.Index)
-	r.Status.Members.Store(h.Members)
+	r.status.setLast(h.Index, h.Term)
+	r.status.Snapshot = h.Index
+	r.status.Members = h.Members
 }
 
 // SendingSnapshot keeps the log after a snapshot until SnapshotSent.
@@ -43,8 +43,8 @@ func (r *Rules) SnapshotSent(to uint64, ok bool) {
 	delete(r.snapshots.sending, to)
 }
 
-// WithdrawSnapshot stops sending the newest snapshot to followers.
-func (r *Rules) WithdrawSnapshot() { r.memLog.newest = nil }
+// withdrawSnapshot stops sending the newest snapshot to followers.
+func (r *Rules) withdrawSnapshot() { r.memLog.newest = nil }
 
 // SnapshotLost is called when the file of the snapshot at index cannot be read. newest is the index of the newest
 // snapshot that remains. It reports whether followers were being sent the lost one; if so, it requests a new snapshot.
@@ -52,14 +52,14 @@ func (r *Rules) SnapshotLost(index, newest uint64) bool {
 	if r.memLog.newest.GetMetadata().GetIndex() != index {
 		return false // it may just have been deleted
 	}
-	r.WithdrawSnapshot()
-	r.Status.Snapshot.Store(newest)
-	r.WantSnapshot()
+	r.withdrawSnapshot()
+	r.status.Snapshot = newest
+	r.wantSnapshot()
 	return true
 }
 
-// WantSnapshot is called when a follower needs a snapshot that does not exist.
-func (r *Rules) WantSnapshot() {
+// wantSnapshot is called when a follower needs a snapshot that does not exist.
+func (r *Rules) wantSnapshot() {
 	r.snapshots.wanted = r.ticks
 	r.RequestSnapshot()
 }
@@ -81,9 +81,12 @@ func (r *Rules) trimLog() {
 	}
 	if r.leadership.State == raft.StateLeader {
 		r.node.WithProgress(func(id uint64, _ raft.ProgressType, p progress.Progress) {
-			// Not p.RecentActive: raft resets it at each of its own checks.
-			switch seen, ok := r.lastSeen[id]; {
-			case !ok || r.ticks-seen > followerTicks: // this member itself is never seen
+			// p.RecentActive cannot be used, because raft resets it at each of its own checks.
+			seenAt, seen := r.lastSeen[id]
+			if !seen || r.ticks-seenAt > followerTicks { // this member itself is never seen
+				return
+			}
+			switch {
 			case p.State == progress.StateSnapshot:
 				needs.Snapshot = min(needs.Snapshot, p.PendingSnapshot)
 			case p.Match < r.snapshots.delivered[id]:

@@ -53,11 +53,7 @@ func (s *Stall) Len() int {
 
 // Error describes the problem, and what to do.
 func (s *Stall) Error() string {
-	who := "member " + fmt.Sprint(s.Members[0])
-	if last := len(s.Members) - 1; last > 0 {
-		who = strings.Trim(strings.ReplaceAll(fmt.Sprint(s.Members[:last]), " ", ", "), "[]")
-		who = fmt.Sprintf("members %s and %d", who, s.Members[last])
-	}
+	who := nameMembers(s.Members)
 	text := "heartbeats reach " + who + ", but log entries do not"
 	switch {
 	case s.Former:
@@ -68,13 +64,26 @@ func (s *Stall) Error() string {
 	return text + ": check their logs, the MTU, firewalls and proxies between them"
 }
 
+// nameMembers returns "member 2" or "members 2, 3 and 4".
+func nameMembers(ids []uint64) string {
+	var names []string
+	for _, id := range ids {
+		names = append(names, fmt.Sprint(id))
+	}
+	last := len(names) - 1
+	if last == 0 {
+		return "member " + names[0]
+	}
+	return "members " + strings.Join(names[:last], ", ") + " and " + names[last]
+}
+
 // stallDetector runs on every member, and is active on the leader.
 type stallDetector struct {
 	*core
 	tracker   *tracker
 	followers map[uint64]*follower
 
-	until uint64 // tick at which a former leader removes its report from Status.Stall
+	until uint64 // tick at which a former leader removes its report from RaftStatus.Stall
 }
 
 // follower is what a leader knows about the progress of a follower.
@@ -109,19 +118,19 @@ func (d *stallDetector) tick() {
 	} else {
 		d.tickFollower()
 	}
-	if s := d.Status.Stall.Load(); s != nil && s.Former && d.ticks >= d.until {
-		d.Status.Stall.Store(nil)
+	if s := d.status.Stall; s != nil && s.Former && d.ticks >= d.until {
+		d.status.Stall = nil
 	}
 }
 
 // tickLeader reports stalled followers. considerTransfer reacts if nothing can be committed without them.
 func (d *stallDetector) tickLeader() {
-	before := d.Status.Stall.Load()
-	now := d.look()
+	before := d.status.Stall
+	now := d.findStall()
 	if now == nil {
 		if before != nil && !before.Former {
 			d.Logger.Info("all members receive log entries again")
-			d.Status.Stall.Store(nil)
+			d.status.Stall = nil
 		}
 		return
 	}
@@ -129,20 +138,20 @@ func (d *stallDetector) tickLeader() {
 		d.Logger.Warn("members answer heartbeats but do not receive log entries; check their logs, the MTU, firewalls "+
 			"and proxies between them", zap.Uint64s("members", now.Members), zap.Bool("writes_blocked", now.Blocked))
 	}
-	d.Status.Stall.Store(now)
+	d.status.Stall = now
 }
 
 // tickFollower turns the report of a leader into that of a former leader, which expires after keepReport.
 func (d *stallDetector) tickFollower() {
 	clear(d.followers)
-	if s := d.Status.Stall.Load(); s != nil && !s.Former {
+	if s := d.status.Stall; s != nil && !s.Former {
 		d.until = d.ticks + d.ticksIn(keepReport)
-		d.Status.Stall.Store(&Stall{Members: s.Members, Former: true})
+		d.status.Stall = &Stall{Members: s.Members, Former: true}
 	}
 }
 
-// look returns the followers that have stalled, or nil.
-func (d *stallDetector) look() *Stall {
+// findStall returns the followers that have stalled, or nil.
+func (d *stallDetector) findStall() *Stall {
 	s := &Stall{}
 	d.node.WithProgress(func(id uint64, _ raft.ProgressType, pr progress.Progress) {
 		if id != d.Config.ID && d.hasStalled(id, pr) {
@@ -152,7 +161,7 @@ func (d *stallDetector) look() *Stall {
 	if len(s.Members) == 0 {
 		return nil
 	}
-	voters := d.Status.Members.Load().Voters()
+	voters := d.status.Members.Voters()
 	useful := slices.DeleteFunc(slices.Clone(voters), func(id uint64) bool {
 		return slices.Contains(s.Members, id) || !d.tracker.alive(id)
 	})
@@ -170,17 +179,14 @@ func (d *stallDetector) hasStalled(id uint64, pr progress.Progress) bool {
 	}
 	first, _ := d.memLog.FirstIndex() // never returns an error
 	needsSnapshot := pr.State == progress.StateSnapshot || pr.Next < first
-	switch {
-	case pr.Match > f.match || pr.Match >= d.lastIndex():
+
+	madeProgress := pr.Match > f.match || pr.Match >= d.lastIndex()
+	if madeProgress {
 		*f = follower{match: pr.Match, since: d.ticks, answered: f.answered}
-	case f.stalled:
-	case d.ticks-f.answered > uint64(d.Config.ElectionTicks), d.reports[id].syncTime >= hangTime,
-		needsSnapshot && f.failed < snapshotTries:
-		f.since = d.ticks
-	default:
-		f.stalled = d.ticks-f.since >= d.ackTimeout(pr.Match)
-		f.reconnect = d.ticks + uint64(d.Config.ElectionTicks)
-		f.pause = d.ticks - f.since
+		return false
+	}
+	if !f.stalled {
+		d.checkDeadline(id, f, pr.Match, needsSnapshot)
 	}
 	if f.stalled && !needsSnapshot && d.ticks >= f.reconnect {
 		d.Peers.Reconnect(id) // perhaps only the connection for entries is broken
@@ -188,6 +194,25 @@ func (d *stallDetector) hasStalled(id uint64, pr progress.Progress) bool {
 		f.pause = 2 * f.pause
 	}
 	return f.stalled
+}
+
+// checkDeadline marks a follower as stalled if it has had enough time to acknowledge an entry after match. The time
+// starts over while there is another explanation for the delay.
+func (d *stallDetector) checkDeadline(id uint64, f *follower, match uint64, needsSnapshot bool) {
+	silent := d.ticks-f.answered > uint64(d.Config.ElectionTicks)
+	diskHangs := d.reports[id].syncTime >= hangTime
+	awaitsSnapshot := needsSnapshot && f.failed < snapshotTries
+	if silent || diskHangs || awaitsSnapshot {
+		f.since = d.ticks
+		return
+	}
+
+	waited := d.ticks - f.since
+	if waited >= d.ackTimeout(match) {
+		f.stalled = true
+		f.reconnect = d.ticks + uint64(d.Config.ElectionTicks)
+		f.pause = waited
+	}
 }
 
 // ackTimeout returns the number of ticks that a follower has to acknowledge an entry after match. It depends on the

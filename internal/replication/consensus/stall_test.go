@@ -71,7 +71,7 @@ func TestStalledFollowers(t *testing.T) {
 	n := newLeader(t)
 	n.append(t, 10)
 	n.follow(t, n.stallTicks()+1, 2)
-	if s := n.Status.Stall.Load(); s == nil || !slices.Equal(s.Members, []uint64{3}) || s.Blocked {
+	if s := n.status.Stall; s == nil || !slices.Equal(s.Members, []uint64{3}) || s.Blocked {
 		t.Errorf("one follower receives no entries: reported %+v", s)
 	}
 	n.follow(t, n.Config.ElectionTicks, 2)
@@ -84,14 +84,14 @@ func TestStalledFollowers(t *testing.T) {
 		t.Errorf("asked %v to campaign too early", asked)
 	}
 	n.follow(t, 2)
-	if s := n.Status.Stall.Load(); s == nil || !slices.Equal(s.Members, []uint64{2, 3}) || !s.Blocked {
+	if s := n.status.Stall; s == nil || !slices.Equal(s.Members, []uint64{2, 3}) || !s.Blocked {
 		t.Errorf("no follower receives entries: reported %+v", s)
 	}
 	if asked := n.campaigns(); !slices.Equal(asked, []uint64{2}) {
 		t.Errorf("asked %v to campaign, want only member 2, which has more entries", asked)
 	}
 	n.follow(t, 2, 2, 3)
-	if s := n.Status.Stall.Load(); s != nil {
+	if s := n.status.Stall; s != nil {
 		t.Errorf("all followers receive entries again: reported %v", s)
 	}
 }
@@ -132,13 +132,13 @@ func TestFormerLeaderReportsStall(t *testing.T) {
 	for tick := range n.stalls.ticksIn(keepReport) {
 		n.take(t, beat)
 		n.Tick()
-		if s := n.Status.Stall.Load(); s == nil || !s.Former || s.Blocked {
+		if s := n.status.Stall; s == nil || !s.Former || s.Blocked {
 			t.Fatalf("%d ticks later: reported %+v", tick, s)
 		}
 	}
 	n.take(t, beat)
 	n.Tick()
-	if s := n.Status.Stall.Load(); s != nil {
+	if s := n.status.Stall; s != nil {
 		t.Errorf("still reported: %v", s)
 	}
 }
@@ -177,7 +177,7 @@ func TestSlowFollowersHaveNotStalled(t *testing.T) {
 	} {
 		n := newLeader(t)
 		pass(t, n)
-		if s := n.Status.Stall.Load(); s != nil || len(n.campaigns()) > 0 {
+		if s := n.status.Stall; s != nil || len(n.campaigns()) > 0 {
 			t.Errorf("%s: reported %v", name, s)
 		}
 	}
@@ -201,7 +201,7 @@ func TestFailedSnapshots(t *testing.T) {
 		n.SnapshotSent(2, false)
 	}
 	n.follow(t, n.stallTicks()+1)
-	if s := n.Status.Stall.Load(); s == nil || !slices.Equal(s.Members, []uint64{2}) {
+	if s := n.status.Stall; s == nil || !slices.Equal(s.Members, []uint64{2}) {
 		t.Errorf("reported %+v", s)
 	}
 }

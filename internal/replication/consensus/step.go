@@ -24,18 +24,17 @@ func (r *Rules) Step(m *raftpb.Message) {
 	}
 }
 
-// acceptUnless defers m while a condition holds. Saved and Advance then try again.
-func (r *Rules) acceptUnless(wait bool, m *raftpb.Message) bool {
-	if wait && len(r.pendingMessages) < maxPendingMessages {
+// holdBack keeps a message that raft must not see yet. Saved and Advance then call Step with it again.
+func (r *Rules) holdBack(m *raftpb.Message) {
+	if len(r.pendingMessages) < maxPendingMessages {
 		r.pendingMessages = append(r.pendingMessages, m)
 	}
-	return !wait
 }
 
 func (r *Rules) stepPendingMessages() {
-	pendingMessages := r.pendingMessages
+	pending := r.pendingMessages
 	r.pendingMessages = nil
-	for _, m := range pendingMessages {
+	for _, m := range pending {
 		r.Step(m)
 	}
 }
@@ -70,6 +69,7 @@ func (r *Rules) accept(m *raftpb.Message) bool {
 	return true
 }
 
+// acceptProposal keeps a forwarded proposal for later if raft cannot take it now.
 func (r *Rules) acceptProposal(m *raftpb.Message) bool {
 	if r.proposer.readyToPropose() {
 		return true
@@ -86,8 +86,10 @@ func (r *Rules) acceptReadIndex(m *raftpb.Message) bool {
 	case st.RaftState != raft.StateLeader: // raft forwards it
 		return true
 	case r.leadership.committedTerm != st.GetTerm(): // raft omits this check for a single voter, see canRead
-		return r.acceptUnless(true, m)
+		r.holdBack(m)
+		return false
 	}
+
 	r.reader.takeRenewals(m)
 	if !r.isMajorityWith(m.GetFrom()) {
 		return true
@@ -104,46 +106,67 @@ func (r *Rules) acceptReadIndex(m *raftpb.Message) bool {
 }
 
 // isMajorityWith reports whether this leader and member id are a majority of the voters. Then a read of that member
-// needs no round of heartbeats. The purpose of the round is to confirm that no later leader had been elected when the
-// request arrived, which could have committed newer writes. Its election would have needed the vote of this member or of
-// id, also if the voters are changing: one voter changes at a time, so majorities before and after it overlap. This
-// member leads, so it has not voted in a later term. Nor has id, if it accepts the response: raft ignores responses from
-// earlier terms than its own. Like a round of heartbeats, this assumes that neither member has forgotten a vote.
+// needs no round of heartbeats.
+//
+// The purpose of the round is to confirm that no later leader, which could have committed newer writes, had been
+// elected when the request arrived. Such an election would have needed the vote of this member or of id. That also
+// holds while the voters are changing: one voter changes at a time, so the majorities before and after overlap.
+//
+//   - This member leads, so it has not voted in a later term.
+//   - Nor has id, if it accepts the response: raft ignores responses from earlier terms than its own.
+//
+// Like a round of heartbeats, this assumes that neither member has forgotten a vote.
 func (r *Rules) isMajorityWith(id uint64) bool {
-	voters := r.Status.Members.Load().Voters()
+	voters := r.status.Members.Voters()
 	return len(voters) <= 3 && id != r.Config.ID && slices.Contains(voters, id)
 }
 
-// acceptTimeoutNow defers a request to campaign until all committed entries are applied. Before that, raft would ignore
+// acceptTimeoutNow holds back a request to campaign until all committed entries are applied. Before that, raft would ignore
 // it if there are membership changes among them.
 func (r *Rules) acceptTimeoutNow(m *raftpb.Message) bool {
 	st := r.node.BasicStatus()
-	return r.acceptUnless(st.Applied < st.GetCommit(), m)
+	if st.Applied < st.GetCommit() {
+		r.holdBack(m)
+		return false
+	}
+	return true
 }
 
 // acceptAppend rejects a log that differs from what is committed here: raft would assume that they are equal, and
 // acknowledge it to the leader. Every leader has all committed entries, so this happens only after a rollback that none
-// of the leader's voters could detect. It is enough to compare the last entry that both logs have, because two logs
-// that share an entry share all entries before it.
+// of the leader's voters could detect.
 func (r *Rules) acceptAppend(m *raftpb.Message) bool {
-	index := m.GetIndex()
-	term := m.GetLogTerm()
-	committed := r.Status.Committed.Load()
-	if last := min(committed, index+uint64(len(m.GetEntries()))); last > index {
-		index, term = last, m.GetEntries()[last-index-1].GetTerm()
-	}
-	if index <= committed && m.GetTerm() >= r.leadership.Term {
-		if t, err := r.memLog.Term(index); err == nil && t != term {
-			loss := r.recordLoss(m.GetFrom(), r.Config.ID)
-			r.reject(m, fmt.Sprintf("its log has term %d where entry %d, of term %d, is committed here: %v", term, index, t, loss))
-			r.notifyLeaderOfLoss(m)
-			return false
-		}
+	if conflict := r.conflictWithCommitted(m); conflict != "" {
+		loss := r.recordLoss(m.GetFrom(), r.Config.ID)
+		r.reject(m, conflict+": "+loss.Error())
+		r.notifyLeaderOfLoss(m)
+		return false
 	}
 	if n := uint64(len(m.GetEntries())); n > 0 {
 		r.minLastIndex = min(r.minLastIndex, m.GetIndex()+n)
 	}
 	return true
+}
+
+// conflictWithCommitted describes how an append contradicts the entries that are committed here, or returns "". It is
+// enough to compare the last committed entry that the append mentions, because two logs that share an entry share all
+// entries before it.
+func (r *Rules) conflictWithCommitted(m *raftpb.Message) string {
+	previous := m.GetIndex() // the entry before those in m
+	if previous > r.status.Committed || m.GetTerm() < r.leadership.Term {
+		return ""
+	}
+
+	index := min(r.status.Committed, previous+uint64(len(m.GetEntries())))
+	theirTerm := m.GetLogTerm()
+	if index > previous {
+		theirTerm = m.GetEntries()[index-previous-1].GetTerm()
+	}
+	ownTerm, err := r.memLog.Term(index)
+	if err != nil || ownTerm == theirTerm { // an error means that the entry is no longer in memory
+		return ""
+	}
+	return fmt.Sprintf("its log has term %d where entry %d, of term %d, is committed here", theirTerm, index, ownTerm)
 }
 
 // acceptHeartbeat rejects a commit index beyond this log, over which raft would panic. A heartbeat never commits more
@@ -174,26 +197,36 @@ func (r *Rules) acceptAppendResp(m *raftpb.Message) bool {
 	return true
 }
 
-// acceptHeartbeatResp records which reads a follower has confirmed. Raft would also count those that were never sent.
+// acceptHeartbeatResp records which reads a follower has confirmed. It rejects the confirmation of a read that was never
+// sent, which raft would count.
 func (r *Rules) acceptHeartbeatResp(m *raftpb.Message) bool {
-	_, known := r.lastSeen[m.GetFrom()]
-	if known && r.isReplyToLeader(m) {
-		r.stalls.answered(m.GetFrom())
+	from := m.GetFrom()
+	_, isMember := r.lastSeen[from]
+	if isMember && r.isReplyToLeader(m) {
+		r.stalls.answered(from)
 		r.noteResponse(m)
 	}
-	c := m.GetContext()
-	if len(c) != 8 {
+
+	read, ok := readNumber(m)
+	if !ok {
 		return true
 	}
-	read := binary.LittleEndian.Uint64(c)
 	if read > r.readSent && r.isReplyToLeader(m) {
 		r.reject(m, "it confirms a read that was never sent")
 		return false
 	}
-	if known && r.leadership.State == raft.StateLeader && r.leadership.Term == m.GetTerm() {
-		r.answered[m.GetFrom()] = max(r.answered[m.GetFrom()], read)
+	if isMember && r.leadership.State == raft.StateLeader && r.leadership.Term == m.GetTerm() {
+		r.confirmedReads[from] = max(r.confirmedReads[from], read)
 	}
 	return true
+}
+
+// readNumber returns the number of the ReadIndex request in a heartbeat or its response, if any. See tracker.readSent.
+func readNumber(m *raftpb.Message) (n uint64, ok bool) {
+	if len(m.GetContext()) != 8 {
+		return 0, false
+	}
+	return binary.LittleEndian.Uint64(m.GetContext()), true
 }
 
 // isReplyToLeader reports whether m responds to this leader. Raft ignores other responses: a leader that was restarted

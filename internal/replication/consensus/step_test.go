@@ -23,7 +23,8 @@ func TestRejectedMessages(t *testing.T) {
 	n := newTestNode(t)
 	removed := *n.table()
 	removed.Removed = []uint64{8}
-	n.Status.Members.Store(&removed)
+	n.status.Members = &removed
+	n.Publish()
 	learner := membership.Member{ID: 4, PeerURLs: []string{testURL(4)}, Learner: true}
 	cc, err := membership.EncodeChange(change(membership.OpAdd, learner))
 	must(t, err)

@@ -63,7 +63,7 @@ func (r *Rules) considerTransfer() {
 	}
 	// Backoff does not apply to a hung disk. The cluster could be blocked meanwhile, and leadership cannot keep
 	// circulating, because the next leader has a working disk.
-	if reason != diskHung && !t.backoff.try(r.core, reason) {
+	if reason != diskHung && !t.backoff.allows(r.core, reason) {
 		return
 	}
 	t.since = r.ticks
@@ -80,11 +80,11 @@ func (r *Rules) reasonToTransfer(next transferee) (_ transferReason, delay time.
 	case r.hangsFor() > 0:
 		// If the disks share their storage, the followers report a hang as well within this time.
 		return diskHung, r.Config.ElectionTimeout()
-	case r.Status.Stall.Load().BlocksWrites():
+	case r.status.Stall.BlocksWrites():
 		return entriesLost, 0
 	case r.diverged():
 		return dataDiverged, 0
-	case next.priority > uint64(r.Config.LeaderPriority) && next.fit && r.caughtUp(next.id) && !r.Changing():
+	case next.priority > uint64(r.Config.LeaderPriority) && next.canLead && r.caughtUp(next.id) && !r.Changing():
 		return higherPriority, preferredFor
 	}
 	return "", 0
@@ -96,7 +96,7 @@ func (r *Rules) canBeElected(next transferee) bool {
 		return false
 	}
 	voters := r.workingVoters(r.hangsFor())
-	if r.Status.Stall.Load().BlocksWrites() && next.match < r.lastIndex() {
+	if r.status.Stall.BlocksWrites() && next.match < r.lastIndex() {
 		delete(voters, r.Config.ID) // next cannot get the missing entries, so this member votes against it
 	}
 	return len(voters) >= r.quorum()
@@ -110,7 +110,7 @@ func (r *Rules) transferTo(id uint64, reason transferReason) {
 	}
 	r.Logger.Log(level, "transferring leadership: "+string(reason), zap.Uint64("to", id))
 
-	if !r.Status.Stall.Load().BlocksWrites() {
+	if !r.status.Stall.BlocksWrites() {
 		r.node.TransferLeader(id)
 		return
 	}
@@ -130,9 +130,10 @@ type backoff struct {
 	next   uint64         // tick at which it ends
 }
 
-// try reports whether the pause has ended. If so, it starts a longer one.
-func (b *backoff) try(c *core, reason transferReason) bool {
-	if reason != b.reason || c.ticks > b.next+c.ticksIn(maxPause) {
+// allows reports whether the pause has ended. If so, it starts a longer one.
+func (b *backoff) allows(c *core, reason transferReason) bool {
+	longAgo := c.ticks > b.next+c.ticksIn(maxPause)
+	if reason != b.reason || longAgo {
 		*b = backoff{reason: reason}
 	}
 	if c.ticks < b.next {
@@ -148,7 +149,7 @@ type transferee struct {
 	id        uint64
 	diskWorks bool   // otherwise it cannot sync its own vote
 	progress  uint64 // like match, but the same for all followers that have caught up
-	fit       bool   // it has not reported that it should not lead; see ownReport
+	canLead   bool   // see core.cannotLead
 	priority  uint64
 	match     uint64 // last entry that it has acknowledged
 	notRecent bool   // see transfer.recent
@@ -158,7 +159,7 @@ func (t transferee) betterThan(o transferee) bool {
 	return cmp.Or(
 		compareBools(t.diskWorks, o.diskWorks),
 		cmp.Compare(t.progress, o.progress),
-		compareBools(t.fit, o.fit),
+		compareBools(t.canLead, o.canLead),
 		cmp.Compare(t.priority, o.priority),
 		cmp.Compare(t.match, o.match),
 		compareBools(t.notRecent, o.notRecent),
@@ -190,7 +191,7 @@ func (r *Rules) bestTransferee() (best transferee) {
 			id:        id,
 			diskWorks: working[id],
 			progress:  min(pr.Match, r.caughtUpIndex()),
-			fit:       !r.reports[id].cannotLead,
+			canLead:   !r.reports[id].cannotLead,
 			priority:  r.reports[id].priority,
 			match:     pr.Match,
 			notRecent: id != r.transfer.recent,

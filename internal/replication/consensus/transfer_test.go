@@ -8,7 +8,6 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 
 	"pontoon/internal/base/membership"
-	"pontoon/internal/replication/consistency"
 )
 
 // Reports of followers.
@@ -24,7 +23,7 @@ func TestTransfer(t *testing.T) {
 	healthy := func(*testNode) {}
 	slowDisk := func(n *testNode) { n.syncTime = 900 * ms }
 	hungDisk := func(n *testNode) { n.hung = true }
-	diverged := func(n *testNode) { n.Consistency.Store(consistency.Diverged) }
+	diverged := (*testNode).diverge
 	changing := func(n *testNode) { // the change is never proposed, because no follower confirms that it is alive
 		n.Change(NewChangeRequest(t.Context(), change(membership.OpRemove, membership.Member{ID: 2})))
 	}
@@ -34,20 +33,20 @@ func TestTransfer(t *testing.T) {
 		others []peerReport  // of members 2 and 3; a member without a report is down
 		after  time.Duration // until the transfer to member 3; zero if there is none
 	}{
-		"equal members":                      {healthy, []peerReport{fast, fast}, 0},
-		"a slow disk":                        {slowDisk, []peerReport{fast, fast}, 0},
-		"a hung disk":                        {hungDisk, []peerReport{witness, slow}, 2 * time.Second},
-		"a hung disk, and very slow others":  {hungDisk, []peerReport{witness, slowest}, 5 * time.Second},
-		"a hung disk, and a member is down":  {hungDisk, []peerReport{fast}, 0},
-		"two disks hang":                     {hungDisk, []peerReport{hung, fast}, 0},
-		"all disks hang":                     {hungDisk, []peerReport{hung, hung}, 0},
-		"the best of the fit voters":         {hungDisk, []peerReport{{priority: 99, cannotLead: true}, witness}, 2 * time.Second},
-		"diverged data":                      {diverged, []peerReport{hung, witness}, 100 * ms},
-		"diverged data, and no other disk":   {diverged, []peerReport{hung, hung}, 0},
-		"a higher priority":                  {healthy, []peerReport{fast, preferred}, preferredFor},
-		"a higher priority, but cannotLead":  {healthy, []peerReport{hung, {priority: 51, cannotLead: true}}, 0},
-		"a higher priority, during a change": {changing, []peerReport{fast, preferred}, 0},
-		"a higher priority, but hung":        {healthy, []peerReport{fast, {priority: 51, syncTime: time.Hour}}, 0},
+		"equal members":                         {healthy, []peerReport{fast, fast}, 0},
+		"a slow disk":                           {slowDisk, []peerReport{fast, fast}, 0},
+		"a hung disk":                           {hungDisk, []peerReport{witness, slow}, 2 * time.Second},
+		"a hung disk, and very slow others":     {hungDisk, []peerReport{witness, slowest}, 5 * time.Second},
+		"a hung disk, and a member is down":     {hungDisk, []peerReport{fast}, 0},
+		"two disks hang":                        {hungDisk, []peerReport{hung, fast}, 0},
+		"all disks hang":                        {hungDisk, []peerReport{hung, hung}, 0},
+		"the best of the fit voters":            {hungDisk, []peerReport{{priority: 99, cannotLead: true}, witness}, 2 * time.Second},
+		"diverged data":                         {diverged, []peerReport{hung, witness}, 100 * ms},
+		"diverged data, and no other disk":      {diverged, []peerReport{hung, hung}, 0},
+		"a higher priority":                     {healthy, []peerReport{fast, preferred}, preferredFor},
+		"a higher priority, but unable to lead": {healthy, []peerReport{hung, {priority: 51, cannotLead: true}}, 0},
+		"a higher priority, during a change":    {changing, []peerReport{fast, preferred}, 0},
+		"a higher priority, but hung":           {healthy, []peerReport{fast, {priority: 51, syncTime: time.Hour}}, 0},
 	} {
 		n := newLeader(t)
 		n.now = n.started.Add(time.Hour)
@@ -82,13 +81,13 @@ func TestNoTransferIfAllDisksStall(t *testing.T) {
 			report.syncTime = stalled
 		}
 		n.work(t, 100*ms, report, report)
-		if len(n.campaigns()) > 0 || stalled > 2*time.Second && n.Status.HangsAloneFor.Load() > 0 {
+		if len(n.campaigns()) > 0 || stalled > 2*time.Second && n.status.HangsAloneFor > 0 {
 			t.Fatalf("the leader gives up its leadership or its clients after %v", stalled)
 		}
 	}
 }
 
-// A write that spans a tick is not hung, however long a tick is.
+// A write that spans a clock advance is not hung, however long a clock advance is.
 func TestLongTickIsNotAHang(t *testing.T) {
 	n := newLeader(t)
 	n.Config.TickInterval = 10 * time.Second
@@ -150,7 +149,7 @@ func TestBackoff(t *testing.T) {
 		{minPause, entriesLost, true},
 	} {
 		n.ticks += n.ticksIn(x.after)
-		if got := b.try(n.core, x.reason); got != x.want {
+		if got := b.allows(n.core, x.reason); got != x.want {
 			t.Errorf("attempt %d: %v, want %v", i, got, x.want)
 		}
 	}
@@ -181,12 +180,12 @@ func TestFollowerHangsAlone(t *testing.T) {
 		follower.hung = true
 		follower.take(t, beat)
 		follower.wait(t, 4*time.Second)
-		if got := follower.Status.HangsAloneFor.Load() > 0; got != x.want {
+		if got := follower.status.HangsAloneFor > 0; got != x.want {
 			t.Errorf("%s: the follower's disk hangs alone: %v", name, got)
 		}
 		follower.ReportDown(2)
 		follower.wait(t, 200*ms)
-		if follower.Status.HangsAloneFor.Load() > 0 {
+		if follower.status.HangsAloneFor > 0 {
 			t.Errorf("%s: the follower still relies on the report of a former leader", name)
 		}
 	}

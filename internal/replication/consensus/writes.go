@@ -52,6 +52,11 @@ type writeQueue struct {
 	committed []*raftpb.Entry // not published yet; raft limits their size
 }
 
+func newWriteQueue(saved *raftpb.HardState) writeQueue {
+	return writeQueue{saved: saved, next: &write{Write: storage.Write{HardState: saved}}}
+}
+
+// atBarrier reports whether the disk has yet to reach the barrier.
 func (q *writeQueue) atBarrier() bool { return q.saved.GetCommit() < q.barrier }
 
 // canStart reports whether the disk is idle, and the next write is due.
@@ -70,40 +75,57 @@ func (c *core) leadsAtBarrier() bool {
 // stage adds the log changes of a Ready to the log in memory and to the next write.
 func (r *Rules) stage(rd raft.Ready) error {
 	q := &r.writes
-	w := r.writes.next
-	committed := r.writes.next.HardState.GetCommit()
+	committedBefore := q.next.HardState.GetCommit()
 	if !raft.IsEmptySnap(rd.Snapshot) {
-		if err := r.memLog.ApplySnapshot(rd.Snapshot); err != nil {
+		if err := r.stageSnapshot(rd.Snapshot); err != nil {
 			return err
 		}
-		committed = rd.Snapshot.GetMetadata().GetIndex()
-		w.Install = rd.Snapshot.Metadata
-		w.Entries = nil // the snapshot replaces them
-		w.bytes = 0
-		w.due = true
-		q.barrier = committed // publish nothing until the snapshot is on disk
-
-		// Raft has already taken its members from the snapshot, so earlier changes must not be applied anymore.
-		r.markApplied(q.committed)
-		q.committed = nil
+		committedBefore = rd.Snapshot.GetMetadata().GetIndex()
 	}
+
 	if err := r.memLog.Append(rd.Entries); err != nil {
 		return err
 	}
-	w.add(rd)
+	q.next.add(rd)
 	q.committed = append(q.committed, rd.CommittedEntries...)
-	if w.HardState.GetCommit() <= committed {
+	return r.raiseBarrier(committedBefore, q.next.HardState.GetCommit())
+}
+
+// stageSnapshot replaces the log in memory, and the entries of the next write, with a snapshot from the leader.
+func (r *Rules) stageSnapshot(snapshot *raftpb.Snapshot) error {
+	if err := r.memLog.ApplySnapshot(snapshot); err != nil {
+		return err
+	}
+	q := &r.writes
+	q.next.Install = snapshot.Metadata
+	q.next.Entries = nil
+	q.next.bytes = 0
+	q.next.due = true
+	q.barrier = snapshot.Metadata.GetIndex() // publish nothing until the snapshot is on disk
+
+	// Raft has already taken its members from the snapshot, so earlier changes must not be applied anymore.
+	r.markApplied(q.committed)
+	q.committed = nil
+	return nil
+}
+
+// raiseBarrier is called when the commit index has moved from before to now. It moves the barrier to the last
+// membership change in between. It cannot use Ready.CommittedEntries, which may be only the first of these entries.
+func (r *Rules) raiseBarrier(before, now uint64) error {
+	if now <= before {
 		return nil
 	}
-	// Not rd.CommittedEntries, which may be only the first part.
-	ents, err := r.memLog.Entries(committed+1, w.HardState.GetCommit()+1, math.MaxUint64)
-	for _, e := range ents {
+	entries, err := r.memLog.Entries(before+1, now+1, math.MaxUint64)
+	if err != nil {
+		return err
+	}
+	for _, e := range entries {
 		if membership.IsChange(e) {
-			q.barrier = e.GetIndex()
-			w.due = true
+			r.writes.barrier = e.GetIndex()
+			r.writes.next.due = true
 		}
 	}
-	return err
+	return nil
 }
 
 // add adds the hard state and the entries of a Ready. They replace any entries with the same or later indexes.
@@ -127,6 +149,7 @@ func (w *write) add(rd raft.Ready) {
 
 // respondAfterWrite delivers one of raft's responses when everything before it is on disk.
 func (r *Rules) respondAfterWrite(m *raftpb.Message) {
+	// w is the last write that m has to wait for. It is nil if everything is on disk.
 	w := r.writes.next
 	if !w.due {
 		w = r.writes.current
@@ -141,6 +164,7 @@ func (r *Rules) respondAfterWrite(m *raftpb.Message) {
 	}
 }
 
+// respond delivers one of raft's responses: to a peer, or to raft itself.
 func (r *Rules) respond(m *raftpb.Message) {
 	if m.GetTo() == r.Config.ID {
 		r.proposer.step(m)
@@ -184,15 +208,15 @@ func (r *Rules) markApplied(ents []*raftpb.Entry) {
 // durable. Saved then calls done with the oldest snapshot to keep, or with 0 to keep all. Calls must not overlap.
 func (r *Rules) RecordSnapshot(h storage.SnapshotHeader, bytes int64, done func(oldest uint64)) {
 	w := r.writes.next
-	s := h.Raft()
-	w.Record = s.Metadata
+	snapshot := h.Raft()
+	w.Record = snapshot.Metadata
 	w.due = true
 	w.recorded = func() {
-		if w.Record != nil {
-			r.Status.Snapshot.Store(h.Index)
+		if w.Record != nil { // startWrite may have dropped it
+			r.status.Snapshot = h.Index
 			r.snapshots.stateBytes = bytes
 			if !r.diverged() {
-				r.memLog.newest = s
+				r.memLog.newest = snapshot
 			}
 			r.trimLog()
 		}
@@ -203,7 +227,7 @@ func (r *Rules) RecordSnapshot(h storage.SnapshotHeader, bytes int64, done func(
 // startWrite returns the next write, and makes it the current one.
 func (r *Rules) startWrite() *storage.Write {
 	w := r.writes.next
-	if w.Install != nil || w.Record.GetIndex() <= r.Status.Snapshot.Load() {
+	if w.Install != nil || w.Record.GetIndex() <= r.status.Snapshot {
 		w.Record = nil // a snapshot from a leader is newer
 	}
 	r.writes.startedAt = r.ticks
@@ -212,30 +236,32 @@ func (r *Rules) startWrite() *storage.Write {
 	return &w.Write
 }
 
-// Saved is called when the Write of a Ready is durable. The next Ready has the messages that were waiting for it.
+// Saved is called when the Write of a Work is durable. The next Work has the messages that were waiting for it.
 func (r *Rules) Saved() {
 	w := r.writes.current
-	blocked := r.writes.atBarrier()
+	wasAtBarrier := r.writes.atBarrier()
 	r.writes.current = nil
 	r.writes.saved = w.HardState
 	r.syncs.add(w.Took)
+
 	if w.Install != nil {
 		r.snapshotInstalled(w.Installed)
 	}
 	if len(w.Entries) > 0 {
 		last := w.Entries[len(w.Entries)-1]
-		r.Status.setLast(last.GetIndex(), last.GetTerm())
+		r.status.setLast(last.GetIndex(), last.GetTerm())
 		r.Proposals.Appended()
 	}
 	if w.recorded != nil {
 		w.recorded()
 	}
+
 	for _, m := range w.responses {
 		r.respond(m)
 	}
 	r.stepPendingMessages()
-	if blocked && !r.writes.atBarrier() && r.isLeader() {
-		r.Reads.Join() // its heartbeats tell the followers the commit index
+	if wasAtBarrier && !r.writes.atBarrier() && r.isLeader() {
+		r.Reads.Join() // a read causes heartbeats, which tell the followers the commit index
 	}
 }
 

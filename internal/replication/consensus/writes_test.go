@@ -124,8 +124,8 @@ func TestSnapshotOvertakesChange(t *testing.T) {
 	m := message(raftpb.MsgSnap, 2, 2)
 	m.Snapshot = snapshotOf(7, 2, membership.ConfState(n.table()))
 	n.take(t, m)
-	if n.resumeDisk(t); n.applied != 0 || n.Status.Last.Load() != 7 || n.lastSent(raftpb.MsgAppResp).GetIndex() != 7 {
-		t.Errorf("applied entry %d; the disk has entry %d; sent %v", n.applied, n.Status.Last.Load(), n.sent)
+	if n.resumeDisk(t); n.applied != 0 || n.status.Last != 7 || n.lastSent(raftpb.MsgAppResp).GetIndex() != 7 {
+		t.Errorf("applied entry %d; the disk has entry %d; sent %v", n.applied, n.status.Last, n.sent)
 	}
 }
 
@@ -217,7 +217,7 @@ func TestLeaderWithHungFollower(t *testing.T) {
 		n.wait(t, 100*ms)
 	}
 	appends := slices.DeleteFunc(n.sent, func(m *raftpb.Message) bool { return len(m.GetEntries()) == 0 })
-	if s := n.Status.Stall.Load(); s != nil || len(appends) != 1 {
+	if s := n.status.Stall; s != nil || len(appends) != 1 {
 		t.Errorf("reported %v, and repeated the entry %d times, want once, after the hang", s, len(appends))
 	}
 }
@@ -229,12 +229,12 @@ func TestSlowDiskIsMeasuredAgain(t *testing.T) {
 		n.syncTime = time.Duration(i%2) * 5 * time.Second
 		n.work(t, 100*ms, peerReport{syncTime: time.Hour}, peerReport{syncTime: time.Hour})
 	}
-	if n.Status.SyncTime.Load() != int64(n.syncTime) || n.hangsFor() != 0 {
-		t.Errorf("the sync time is %d, and a write hangs for %v", n.Status.SyncTime.Load(), n.hangsFor())
+	if n.status.SyncTime != n.syncTime || n.hangsFor() != 0 {
+		t.Errorf("the sync time is %d, and a write hangs for %v", n.status.SyncTime, n.hangsFor())
 	}
 	n.syncTime = ms
-	if n.follow(t, 2*int(n.ticksIn(recheckAfter))+4, 2, 3); n.Status.SyncTime.Load() != int64(ms) {
-		t.Errorf("the sync time is still %d", n.Status.SyncTime.Load())
+	if n.follow(t, 2*int(n.ticksIn(recheckAfter))+4, 2, 3); n.status.SyncTime != ms {
+		t.Errorf("the sync time is still %d", n.status.SyncTime)
 	}
 }
 
@@ -302,7 +302,7 @@ func TestOutdatedSnapshotIsNotRecorded(t *testing.T) {
 	done := false
 	n.RecordSnapshot(storage.SnapshotHeader{Index: 5, Term: 2, Members: n.table()}, 100, func(uint64) { done = true })
 	n.settle(t)
-	if got := n.Status.Snapshot.Load(); got != 7 || !done {
+	if got := n.status.Snapshot; got != 7 || !done {
 		t.Errorf("the newest snapshot is %d; the state machine was notified: %v", got, done)
 	}
 }

@@ -35,7 +35,7 @@ const (
 	Diverged                 // the majority has another checksum, or the replica has found damage in its own memory
 )
 
-func (s Status) String() string { return [...]string{"agrees", "doubts", "diverged"}[s] }
+func (s Status) String() string { return [...]string{"consistent", "suspect", "diverged"}[s] }
 
 // Checkpoint is a log entry with the checksum of this replica's state after it.
 type Checkpoint struct {
@@ -49,10 +49,10 @@ type Checker struct {
 	newest   Checkpoint
 	compared Checkpoint        // the previous one, which is being compared; its Index is 0 if there is none
 	reports  map[uint64]uint64 // checksums at compared, by member
-	good     uint64
-	changed  bool            // the state may have changed since the newest checkpoint
-	pending  bool            // at the newest checkpoint, the state had changes that were not compared yet
-	minority map[uint64]bool // members known to differ from the majority
+	good     uint64            // see Good
+	changed  bool              // the state may have changed since the newest checkpoint
+	pending  bool              // at the newest checkpoint, the state had changes that were not compared yet
+	minority map[uint64]bool   // members known to differ from the majority
 }
 
 // New returns a Checker for a state that was loaded from the snapshot at index.
@@ -137,7 +137,8 @@ func majority(voters []uint64, reports map[uint64]uint64) (checksum uint64, foun
 	count := map[uint64]int{}
 	for _, id := range voters {
 		if sum, ok := reports[id]; ok {
-			if count[sum]++; count[sum] > len(voters)/2 {
+			count[sum]++
+			if count[sum] > len(voters)/2 {
 				return sum, true
 			}
 		}
@@ -179,14 +180,14 @@ type Summary struct {
 	Reported         bool // this member's checksum at Compared is already in the log
 }
 
-// Summary returns the current report. self is this member's ID.
+// Summary returns the current state of the comparison. self is this member's ID.
 func (c *Checker) Summary(self uint64) Summary {
-	sum, said := c.reports[self]
+	sum, reported := c.reports[self]
 	return Summary{
 		Status:   c.status,
 		Newest:   c.newest,
 		Compared: c.compared,
 		Wanted:   c.changed || c.pending || c.status == Suspect,
-		Reported: said && sum == c.compared.Checksum,
+		Reported: reported && sum == c.compared.Checksum,
 	}
 }

@@ -3,7 +3,6 @@ package fsm
 import (
 	"context"
 	"fmt"
-	"io"
 	"strings"
 	"time"
 
@@ -27,7 +26,7 @@ const (
 	scrubRatio = 200
 )
 
-// applyChecksum applies a checkpoint, or the report of a member about one.
+// applyChecksum applies a checkpoint, or the checksum report of a member about one.
 func (f *FSM) applyChecksum(index uint64, c kv.Checksum) {
 	if !c.Checkpoint {
 		f.skip(index)
@@ -41,13 +40,14 @@ func (f *FSM) applyChecksum(index uint64, c kv.Checksum) {
 	f.applyComparison(f.checker.Checkpoint(c, own, f.members))
 }
 
+// applyComparison acts on the result of a comparison.
 func (f *FSM) applyComparison(v consistency.Comparison) {
 	for _, id := range v.Minority {
 		f.Log.Error(fmt.Sprintf("the data of member %d differs from the majority's; it stops serving clients; restart it, "+
 			"and replace it if this happens again (pontoon members remove %d, then add a new one)", id, id),
 			zap.Uint64("differs", id), zap.Uint64("at_entry", v.About.Index))
 	}
-	if v.Status == f.Status.Consistency.Load() {
+	if v.Status == f.Shared.Consistency() {
 		return
 	}
 	switch v.Status {
@@ -56,36 +56,42 @@ func (f *FSM) applyComparison(v consistency.Comparison) {
 			v.About.Index, v.Majority, v.About.Checksum))
 		f.quarantineSnapshots()
 	case consistency.Suspect:
-		f.Status.Consistency.Store(consistency.Suspect)
+		f.publishConsistency()
 		f.Log.Warn("members disagree about the data: "+
 			"reads and writes on this member wait until a majority of the voters agrees",
 			zap.Uint64("at_entry", v.About.Index), zap.Any("checksums", v.Reports))
 	case consistency.Consistent:
-		f.setConsistency(consistency.Consistent, nil)
+		f.endDisagreement(nil)
 		f.Log.Warn("a majority of the voters confirmed this member's data: serving clients again",
 			zap.Uint64("at_entry", v.About.Index))
 	}
 }
 
-// setConsistency ends a disagreement: waiting requests continue, and writes that were applied meanwhile return err.
-func (f *FSM) setConsistency(s consistency.Status, err error) {
-	f.Status.Consistency.Store(s)
+// publishConsistency publishes the checker's status, without waiting for the end of the commit.
+func (f *FSM) publishConsistency() {
+	f.status.Consistency = f.checker.Summary(f.Config.ID)
+	f.publishStatus()
+}
+
+// endDisagreement is called when the data is no longer suspect. Waiting requests continue, and the writes that were
+// applied in the meantime return err.
+func (f *FSM) endDisagreement(err error) {
+	f.publishConsistency()
 	for _, reply := range f.heldReplies {
 		reply(err)
 	}
 	f.heldReplies = nil
-	f.Status.SignalChanges()
+	f.Shared.SignalChanges()
 }
 
 // markDiverged stops serving clients until the data is replaced by a snapshot or a restart.
 func (f *FSM) markDiverged(why string) {
-	if f.Status.Consistency.Load() == consistency.Diverged {
+	if f.Shared.Consistency() == consistency.Diverged {
 		return
 	}
 	f.checker.Diverge()
-	f.setConsistency(consistency.Diverged, errs.CommitTimeout) // the results of the writes are not known here
-	f.Status.Watches.Discard()
-	f.WithdrawSnapshot()
+	f.endDisagreement(errs.CommitTimeout) // the results of the writes are not known here
+	f.Shared.Watches.Discard()
 	f.Log.Error(fmt.Sprintf("the data of this member is wrong: %s. It no longer serves clients, but still votes and stores "+
 		"the log. Restart it: it then rebuilds its data from the last good snapshot and the log. If this happens again, check "+
 		"the machine's memory and replace the member (pontoon members remove %d, then add a new one with an empty data "+
@@ -97,14 +103,13 @@ func (f *FSM) markDiverged(why string) {
 func (f *FSM) MarkBroken(s Snapshot) {
 	if s.Header.Index >= f.loaded {
 		f.markDiverged(s.Err.Error())
-		f.publishReport()
 	}
 }
 
 // quarantineSnapshots keeps the next start from loading snapshots that contradict the majority. Those of a member with
 // damaged memory are good: each was verified when it was written.
 func (f *FSM) quarantineSnapshots() {
-	files, err := f.Disk.QuarantineSnapshots(f.checker.Good(), f.Status.Applied.At())
+	files, err := f.Disk.QuarantineSnapshots(f.checker.Good(), f.Shared.Applied.At())
 	if err != nil {
 		f.Log.Error("could not quarantine snapshots with wrong data; delete them before the next start: "+
 			strings.Join(files, ", "), zap.Error(err))
@@ -116,41 +121,44 @@ func (f *FSM) quarantineSnapshots() {
 
 // resetConsistency starts to compare the data of an installed snapshot.
 func (f *FSM) resetConsistency(index uint64) {
-	if f.Status.Consistency.Load() != consistency.Consistent {
-		f.Status.Watches.Discard() // changes of the old data may be wrong
+	if f.Shared.Consistency() != consistency.Consistent {
+		f.Shared.Watches.Discard() // changes of the old data may be wrong
 		f.Log.Warn("installed another member's data: serving clients again", zap.Uint64("index", index))
 	}
 	f.checker = consistency.New(index)
-	f.setConsistency(consistency.Consistent, errs.CommitTimeout)
-}
-
-// publishReport publishes which comparisons to propose. It runs after each commit.
-func (f *FSM) publishReport() {
-	before := f.Status.Report.Load()
-	now := f.checker.Summary(f.Config.ID)
-	if before != nil && *before == now {
-		return
-	}
-	f.Status.Report.Store(&now)
-	if now.Status != consistency.Consistent &&
-		(before == nil || now.Status != before.Status || now.Compared != before.Compared) {
-		f.CheckpointDue()
-	}
+	f.endDisagreement(errs.CommitTimeout)
 }
 
 // Scrub repeatedly reads all data in memory until ctx ends, to detect flipped bits. Writing a snapshot verifies the
 // data, so Scrub writes one and discards it.
 func (f *FSM) Scrub(ctx context.Context) {
-	for pause := scrubPause; wait.Sleep(ctx, pause) == nil; {
+	pause := scrubPause
+	for wait.Sleep(ctx, pause) == nil {
 		start := time.Now()
 		state := f.Data.Clone()
-		if err := kv.WriteSnapshot(io.Discard, nil, state); err != nil && f.Status.Consistency.Load() != consistency.Diverged {
-			select {
-			case f.Broken <- Snapshot{Header: storage.SnapshotHeader{Index: state.Applied()}, Err: err}:
-			case <-ctx.Done():
-				return
-			}
+		err := kv.WriteSnapshot(discardUntilDone{ctx}, nil, state)
+		if err != nil && ctx.Err() == nil {
+			f.reportBroken(Snapshot{Header: storage.SnapshotHeader{Index: state.Applied()}, Err: err})
 		}
 		pause = max(scrubPause, scrubRatio*time.Since(start))
 	}
+}
+
+// reportBroken sends a snapshot to Broken, unless another one is waiting there. If that one turns out to be about
+// replaced data, the next scrub finds the damage again.
+func (f *FSM) reportBroken(s Snapshot) {
+	select {
+	case f.Broken <- s:
+	default:
+	}
+}
+
+// discardUntilDone is like io.Discard, but fails when its context has ended.
+type discardUntilDone struct{ ctx context.Context }
+
+func (w discardUntilDone) Write(p []byte) (int, error) {
+	if err := w.ctx.Err(); err != nil {
+		return 0, err
+	}
+	return len(p), nil
 }

@@ -16,31 +16,31 @@ const subscribeAttempts = 10
 // the data, so the state machine never waits for it. Changes that do not fit into the history are handed to the hub
 // instead (watch.Hub.Keep).
 type Dispatcher struct {
-	status *ApplyStatus
+	shared *Shared
 	data   *replica.Replica
 }
 
-// NewDispatcher returns a dispatcher for the state machine that publishes status and writes data.
-func NewDispatcher(status *ApplyStatus, data *replica.Replica) Dispatcher {
-	return Dispatcher{status: status, data: data}
+// NewDispatcher returns a dispatcher for the state machine that owns shared and data.
+func NewDispatcher(shared *Shared, data *replica.Replica) Dispatcher {
+	return Dispatcher{shared: shared, data: data}
 }
 
 // Dispatch delivers every change, in order, until ctx ends. Then it ends all watches.
 func (d Dispatcher) Dispatch(ctx context.Context) {
-	defer d.status.Watches.Close()
-	next := d.status.Revision.At() + 1
+	defer d.shared.Watches.Close()
+	next := d.shared.Revision.At() + 1
 	for {
 		select {
-		case <-d.status.Changes:
+		case <-d.shared.Changes:
 		case <-ctx.Done():
 			return
 		}
-		switch d.status.Consistency.Load() {
+		switch d.shared.Consistency() {
 		case consistency.Consistent:
 			next = d.FanOut(next)
 		case consistency.Suspect: // there is another signal when it is resolved
 		case consistency.Diverged:
-			d.status.Watches.Lost()
+			d.shared.Watches.Lost()
 		}
 	}
 }
@@ -48,7 +48,7 @@ func (d Dispatcher) Dispatch(ctx context.Context) {
 // FanOut is one step of Dispatch. It delivers the changes from revision next, and returns the revision to continue from.
 func (d Dispatcher) FanOut(next uint64) uint64 {
 	history := d.data.History()
-	d.status.Watches.PublishHistory(history, int64(next))
+	d.shared.Watches.PublishHistory(history, int64(next))
 	return uint64(history.Revision()) + 1
 }
 
@@ -58,12 +58,12 @@ func (d Dispatcher) FanOut(next uint64) uint64 {
 // Subscribe does not hold the data's lock, because the hub may be busy with a large revision. If the watcher misses
 // changes as a result, Subscribe tries again. The last attempt may return a closed watcher, and the client starts over.
 func (d Dispatcher) Subscribe(f watch.Filter, initial bool) (*watch.Watcher, kv.History, *kv.View, error) {
-	if err := d.status.CheckConsistent(); err != nil {
+	if err := d.shared.Status.Load().CheckConsistent(); err != nil {
 		return nil, kv.History{}, nil, err
 	}
 	for attempt := 1; ; attempt++ {
 		start, state := d.startingPoint(initial)
-		watcher, err := d.status.Watches.Add(f, start.Revision())
+		watcher, err := d.shared.Watches.Add(f, start.Revision())
 		if err != nil {
 			return nil, start, nil, err
 		}
@@ -75,7 +75,7 @@ func (d Dispatcher) Subscribe(f watch.Filter, initial bool) (*watch.Watcher, kv.
 			continue
 		}
 		if now.Revision() > start.Revision() {
-			d.status.SignalChanges() // the state machine has not seen this watcher
+			d.shared.SignalChanges() // the state machine has not seen this watcher
 		}
 
 		if !initial {

@@ -1,7 +1,7 @@
 // Package fsm is the replicated state machine of a member. It applies committed log entries to the data (package kv),
 // returns results to the proposers, compares the data with that of other members, and writes snapshots.
 //
-// All methods of FSM belong to one goroutine, except WriteSnapshot and Scrub. Others read Status.
+// All methods of FSM belong to one goroutine, except WriteSnapshot and Scrub. Other goroutines use Shared.
 package fsm
 
 import (
@@ -37,7 +37,7 @@ type Commit struct {
 type Options struct {
 	Config    config.Config
 	Disk      Disk
-	Status    *ApplyStatus
+	Shared    *Shared
 	Data      *replica.Replica
 	Quota     *quota.Monitor
 	Proposals *proposal.Queue // proposers wait there for results
@@ -45,14 +45,12 @@ type Options struct {
 	Metrics   *metrics.Events
 	Now       func() time.Time
 
-	// Implemented by the raft loop. None of these waits, except RecordSnapshot.
+	// RecordSnapshot has the raft loop record a snapshot in the log, and returns the oldest snapshot to keep, or 0 to keep
+	// all. ok is false if the loop has ended.
+	RecordSnapshot func(Snapshot) (oldest uint64, ok bool)
 
-	// RecordSnapshot records a snapshot in the log, and returns the oldest snapshot to keep, or 0 to keep all.
-	RecordSnapshot   func(Snapshot) (oldest uint64, ok bool)
-	WithdrawSnapshot func()                  // do not send the newest snapshot to followers
-	AdvanceDue       func()                  // the last tick has left work for the next one
-	CheckpointDue    func()                  // clients wait for a comparison of the data
-	Superseded       func(latest kv.BatchID) // latest supersedes this process's batches
+	// WakeRaftLoop makes the raft loop read the status now, instead of at its next tick. It does not wait.
+	WakeRaftLoop func()
 }
 
 // FSM applies commits.
@@ -65,6 +63,7 @@ type FSM struct {
 	// Broken receives a snapshot that failed because the data in memory is damaged, for MarkBroken; capacity 1.
 	Broken chan Snapshot
 
+	status  ApplyStatus       // as last published
 	failed  bool              // a commit could not be applied: all later ones are ignored
 	members *membership.Table // as of the last applied entry
 	term    uint64            // of the last applied entry
@@ -76,8 +75,8 @@ type FSM struct {
 		bytes   int64
 		data    int64 // memory that the data used then
 	}
-	loaded      uint64 // last entry in the snapshot that the data was loaded from
-	writing     bool
+	loaded      uint64    // last entry in the snapshot that the data was loaded from
+	writing     bool      // a snapshot is being written
 	postponed   bool      // the last snapshot did not fit on the disk, so it is still due
 	snapshotted int64     // size of the last snapshot in bytes
 	notBefore   time.Time // earliest time of the next snapshot
@@ -100,18 +99,15 @@ func New(o Options, members *membership.Table, disk *storage.Loaded) *FSM {
 	}
 	f.Data.MaxClockAhead = leaseclock.MaxAhead(o.Config.TickInterval)
 	f.since.data = disk.State.Memory()
-	f.Quota.SetData(f.since.data)
-	f.Status.Applied.Advance(disk.State.Applied())
-	f.Status.Revision.Advance(uint64(disk.State.Revision()))
-	f.publishClock()
+	f.publish()
 	disk.State.BeforeDrop(f.keepChanges)
 	return f
 }
 
 // keepChanges passes changes to the watches before the history of the data drops all revisions up to to.
 func (f *FSM) keepChanges(changes kv.History, to int64) {
-	if f.Status.Consistency.Load() != consistency.Diverged && f.Status.Watches.Keep(changes, to) {
-		f.Status.SignalChanges()
+	if f.Shared.Consistency() != consistency.Diverged && f.Shared.Watches.Keep(changes, to) {
+		f.Shared.SignalChanges()
 	}
 }
 
@@ -147,25 +143,14 @@ func (f *FSM) apply(c *Commit) error {
 		f.since.bytes += max(messages.EntryBytes(e), minEntryBytes)
 		f.term = e.GetTerm()
 	}
-	f.Data.RLock()
-	index := f.Data.State.Applied()
-	revision := f.Data.State.Revision()
-	latest := f.Data.State.LatestBatch(f.Config.ID)
-	f.Quota.SetData(f.Data.State.Memory())
-	f.Data.RUnlock()
-	if f.Proposals.Superseded(latest) {
-		f.Superseded(latest)
-	}
-	f.publishClock()
-	f.publishReport()
-	f.Status.Applied.Advance(index)
-	f.Status.Revision.Advance(uint64(revision))
-	if f.Status.Watches.Len() > 0 {
-		f.Status.SignalChanges()
+	f.publish()
+	if f.Shared.Watches.Len() > 0 {
+		f.Shared.SignalChanges()
 	}
 	return nil
 }
 
+// applyEntry applies one log entry. changes are the membership changes of its commit.
 func (f *FSM) applyEntry(e *raftpb.Entry, changes []membership.Applied) error {
 	index := e.GetIndex()
 	if e.GetType() != raftpb.EntryNormal || len(e.GetData()) == 0 {
@@ -177,34 +162,46 @@ func (f *FSM) applyEntry(e *raftpb.Entry, changes []membership.Applied) error {
 		}
 		return nil
 	}
-	if err := kv.DecodeBatch(e.GetData(), &f.batch); errors.Is(err, kv.ErrUnknownVersion) {
+
+	err := kv.DecodeBatch(e.GetData(), &f.batch)
+	if errors.Is(err, kv.ErrUnknownVersion) {
 		return fmt.Errorf("log entry %d: %w", index, err) // not a fault of the disk
-	} else if err != nil {
+	}
+	if err != nil {
 		return fmt.Errorf("%w: log entry %d: %w", storage.ErrDisk, index, err)
 	}
+
 	if sum, ok := f.batch.Checksum(); ok {
 		f.applyChecksum(index, sum)
-		return nil
+	} else {
+		f.applyBatch(e)
 	}
+	return nil
+}
+
+// applyBatch applies the commands in f.batch, which was decoded from e, and replies to their proposers.
+func (f *FSM) applyBatch(e *raftpb.Entry) {
+	// The replay window of a removed member is gone (ForgetMember), so a batch that it proposed twice could be applied
+	// twice. No one is waiting for it anymore.
 	fromRemovedMember := f.members != nil && f.members.IsRemoved(f.batch.Member)
 	if fromRemovedMember || !leaseclock.Allows(&f.batch, e.GetTerm()) {
-		// The replay window of a removed member is gone (ForgetMember), so a batch that it proposed twice could be
-		// applied twice. No one is waiting for it anymore.
-		f.skip(index)
-		return nil
+		f.skip(e.GetIndex())
+		return
 	}
+
 	f.Data.Lock()
-	f.results = f.Data.State.Apply(index, &f.batch, f.results[:0])
+	f.results = f.Data.State.Apply(e.GetIndex(), &f.batch, f.results[:0])
 	f.Data.Unlock()
-	// Comparing the data takes two more entries, which is too costly for a tick that changes no keys.
-	if len(f.results) != 1 || f.batch.Commands[0].Op != kv.OpAdvanceClock || f.results[0].Deleted > 0 {
+
+	// Comparing the data takes two more entries, which is too costly for a clock advance that deletes no keys.
+	onlyClockChanged := len(f.results) == 1 && f.batch.Commands[0].Op == kv.OpAdvanceClock && f.results[0].Deleted == 0
+	if !onlyClockChanged {
 		f.checker.Changed()
 	}
-	if b := f.Proposals.Applied(&f.batch, e.GetData()); b != nil {
-		f.reply(b)
+	if own := f.Proposals.Applied(&f.batch, e.GetData()); own != nil {
+		f.reply(own)
 	}
 	clear(f.results) // releases the values
-	return nil
 }
 
 // skip records an entry as applied that does not change the data.
@@ -227,47 +224,71 @@ func (f *FSM) applyChange(c membership.Applied) {
 
 // reply returns the results of a batch to its proposers.
 func (f *FSM) reply(b *proposal.OpenBatch) {
+	status := f.status.Consistency.Status
 	for i, p := range b.Proposals {
-		r := f.results[i]
-		switch status := f.Status.Consistency.Load(); {
-		case r.Duplicate, status == consistency.Diverged:
+		result := f.results[i]
+		switch {
+		case result.Duplicate, status == consistency.Diverged:
 			// The result is not known here. A duplicate was applied as part of an installed snapshot.
 			p.Finish(kv.Result{}, errs.CommitTimeout)
 		case status == consistency.Suspect:
-			f.heldReplies = append(f.heldReplies, func(err error) { p.Finish(r, err) })
+			f.heldReplies = append(f.heldReplies, func(err error) { p.Finish(result, err) })
 		default:
-			p.Finish(r, nil)
+			p.Finish(result, nil)
 		}
 	}
 }
 
-// publishClock publishes what the raft loop needs to propose lease ticks. It runs before anyone learns that the entries
-// are applied.
-func (f *FSM) publishClock() {
+// publish tells the other goroutines what has been applied. The status comes first, so a request that has waited for an
+// index finds a status that is at least as new.
+func (f *FSM) publish() {
 	f.Data.RLock()
-	st := f.Data.State
-	r := leaseclock.ClockState{Term: f.term, Applied: st.Applied(), Clock: st.Clock()}
-	r.Unstarted, r.Next = st.Pending()
-	r.Active = r.Unstarted || r.Next != 0
-	if r.Active {
-		r.Wall, r.Unfinished = st.LastAdvance()
+	state := f.Data.State
+	revision := state.Revision()
+	f.Quota.SetData(state.Memory())
+	f.status = ApplyStatus{
+		Applied:     state.Applied(),
+		Clock:       f.clockState(state),
+		Consistency: f.checker.Summary(f.Config.ID),
+		LatestBatch: state.LatestBatch(f.Config.ID),
 	}
 	f.Data.RUnlock()
+
 	f.Data.Term.Store(f.term)
-	old := f.Status.Clock.Load()
-	r.Inherited = r.Active
-	if old != nil && old.Term == r.Term {
-		r.Inherited = old.Inherited
+	f.publishStatus()
+	f.Shared.Applied.Advance(f.status.Applied)
+	f.Shared.Revision.Advance(uint64(revision))
+}
+
+// publishStatus publishes f.status. It wakes the raft loop only if the loop has to act on it, because waking it after
+// every commit would cost CPU time.
+func (f *FSM) publishStatus() {
+	f.Shared.Status.Store(f.status)
+
+	inconsistent := f.status.Consistency.Status != consistency.Consistent
+	if inconsistent || f.status.Clock.Overdue() || f.Proposals.Superseded(f.status.LatestBatch) {
+		f.WakeRaftLoop()
 	}
-	if old != nil && !old.Active && !r.Active && old.Term == r.Term && old.Clock == r.Clock {
-		return // a store without leases has no extra cost
+}
+
+// clockState returns what the raft loop needs to advance the lease clock.
+func (f *FSM) clockState(state *kv.State) leaseclock.ClockState {
+	now := leaseclock.ClockState{Term: f.term, Applied: state.Applied(), Clock: state.Clock()}
+	now.Unstarted, now.Next = state.Pending()
+	now.Active = now.Unstarted || now.Next != 0
+	if now.Active {
+		now.Wall, now.Unfinished = state.LastAdvance()
 	}
-	r.At = f.Now()
-	if old != nil && old.Clock == r.Clock {
-		r.At = old.At
+
+	before := f.status.Clock
+	isFirst := before.At.IsZero()
+	now.Inherited = before.Inherited
+	if isFirst || now.Term != before.Term {
+		now.Inherited = now.Active
 	}
-	f.Status.Clock.Store(&r)
-	if r.Overdue() {
-		f.AdvanceDue()
+	now.At = before.At
+	if isFirst || now.Clock != before.Clock {
+		now.At = f.Now()
 	}
+	return now
 }

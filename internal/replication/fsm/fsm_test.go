@@ -35,13 +35,17 @@ func newTestFSM() (f *FSM, snapshots *int) {
 	members := membership.New("x", peers, nil)
 	state := kv.NewState()
 	f = New(Options{
-		Config: config.Default(), Status: NewApplyStatus(nil), Data: &replica.Replica{State: state}, Quota: &quota.Monitor{},
+		Config: config.Default(), Shared: NewShared(nil), Data: &replica.Replica{State: state}, Quota: &quota.Monitor{},
 		Proposals: proposal.NewQueue(1, 1, 1<<20, func() {}), Log: zap.NewNop(),
-		Metrics: metrics.New(prometheus.NewRegistry()), Now: time.Now,
+		Metrics: metrics.New(prometheus.NewRegistry()), Now: time.Now, WakeRaftLoop: func() {},
 	}, members, &storage.Loaded{State: state})
 	snapshots = new(int)
 	f.StartWriter = func(storage.SnapshotHeader, *kv.State) { *snapshots++ }
-	f.Superseded = func(latest kv.BatchID) { f.Proposals.Renew(latest.Incarnation+1, latest) }
+	f.WakeRaftLoop = func() { // does what the raft loop would do
+		if latest := f.Shared.Status.Load().LatestBatch; f.Proposals.Superseded(latest) {
+			f.Proposals.Renew(latest.Incarnation+1, latest)
+		}
+	}
 	return f, snapshots
 }
 
@@ -67,7 +71,7 @@ func TestBatchOfARemovedMember(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if at, rev := f.Status.Applied.At(), f.Data.State.Revision(); at != 4 || rev != 1 {
+	if at, rev := f.Shared.Applied.At(), f.Data.State.Revision(); at != 4 || rev != 1 {
 		t.Errorf("after a write that was proposed twice: revision %d at entry %d", rev, at)
 	}
 }
@@ -84,7 +88,7 @@ func TestNoSnapshotAfterAFailure(t *testing.T) {
 	if err := f.Process(bad); err == nil {
 		t.Error("garbage was applied")
 	}
-	if f.commit(t, nil); f.Status.Applied.At() != 0 {
+	if f.commit(t, nil); f.Shared.Applied.At() != 0 {
 		t.Error("a later entry was applied")
 	}
 	if f.Snapshot(); *snapshots != 1 {
@@ -92,8 +96,8 @@ func TestNoSnapshotAfterAFailure(t *testing.T) {
 	}
 }
 
-// A tick counts only in the term in which it was proposed.
-func TestTickOfAnotherTerm(t *testing.T) {
+// A clock advance counts only in the term in which it was proposed.
+func TestAdvanceOfAnotherTerm(t *testing.T) {
 	f, _ := newTestFSM()
 	index := uint64(0)
 	apply := func(c kv.Command) {
@@ -112,9 +116,9 @@ func TestTickOfAnotherTerm(t *testing.T) {
 	}
 }
 
-// A renewal needs a log entry if the ticks that are not applied yet could use up half of the TTL. A new leader extends
+// A renewal needs a log entry if the clock advances that are not applied yet could use up half of the TTL. A new leader extends
 // only leases that have more time left, so the lease could expire early if the renewal were only in memory.
-func TestRenewalAllowsForUnappliedTicks(t *testing.T) {
+func TestRenewalAllowsForUnappliedAdvances(t *testing.T) {
 	const ttl = 10 * time.Second
 	ahead := leaseclock.MaxAhead(config.Default().TickInterval)
 	for _, row := range []struct {
@@ -125,16 +129,16 @@ func TestRenewalAllowsForUnappliedTicks(t *testing.T) {
 		{ttl/2 + ahead, false},
 	} {
 		f, _ := newTestFSM()
-		tick := func(clock int64) kv.Command {
-			return kv.Command{Op: kv.OpAdvanceClock, Advance: kv.ClockAdvance{Clock: clock, Seen: f.Status.Applied.At(), Term: 1}}
+		advance := func(clock int64) kv.Command {
+			return kv.Command{Op: kv.OpAdvanceClock, Advance: kv.ClockAdvance{Clock: clock, Seen: f.Shared.Applied.At(), Term: 1}}
 		}
 		apply := func(c kv.Command) { f.commit(t, kv.AppendBatch(nil, 0, 0, 0, kv.AppendCommand(nil, &c))) }
 		renewal := kv.Command{Op: kv.OpKeepAlive, Lease: 1}
 		apply(kv.Command{Op: kv.OpGrant, TTL: ttl})
-		apply(tick(1000))
+		apply(advance(1000))
 		apply(renewal)
-		apply(tick(2000)) // The TTL starts here.
-		apply(tick(2000 + (ttl - row.left).Milliseconds()))
+		apply(advance(2000)) // The TTL starts here.
+		apply(advance(2000 + (ttl - row.left).Milliseconds()))
 		_, inMemory := f.Data.KeepAliveInMemory(&renewal)
 		if inMemory != row.inMemory {
 			t.Errorf("with %v left: renewed in memory: %v, want %v", row.left, inMemory, row.inMemory)
@@ -147,9 +151,9 @@ func TestLoadedDataIsPublished(t *testing.T) {
 	old, _ := newTestFSM()
 	old.Data.State.Apply(9, &kv.Batch{Commands: []kv.Command{{Op: kv.OpPut, Key: "k", Value: make([]byte, 1000)}}}, nil)
 	f := New(old.Options, old.members, &storage.Loaded{State: old.Data.State})
-	at, rev, size := f.Status.Applied.At(), f.Status.Revision.At(), f.Quota.Data()
+	at, rev, size := f.Shared.Applied.At(), f.Shared.Revision.At(), f.Quota.Data()
 	if at != 9 || rev != 1 || size < 1000 || f.Data.MaxClockAhead < 100*time.Millisecond {
-		t.Errorf("revision %d at entry %d, with %d bytes; ticks can be %v ahead", rev, at, size, f.Data.MaxClockAhead)
+		t.Errorf("revision %d at entry %d, with %d bytes; clock advances can be %v ahead", rev, at, size, f.Data.MaxClockAhead)
 	}
 }
 
@@ -178,7 +182,7 @@ func TestErrorInReplacedData(t *testing.T) {
 	f, _ := newTestFSM()
 	f.loaded = 5
 	f.MarkBroken(Snapshot{Header: storage.SnapshotHeader{Index: 4}, Err: kv.ErrBroken})
-	if st := f.Status.Consistency.Load(); st != consistency.Consistent {
+	if st := f.Shared.Consistency(); st != consistency.Consistent {
 		t.Errorf("consistency: %v", st)
 	}
 }
@@ -252,7 +256,7 @@ func TestWatchesOutliveHistory(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	w, err := f.Status.Watches.Add(watch.Filter{Spans: []kv.Span{kv.Prefix("")}}, 0)
+	w, err := f.Shared.Watches.Add(watch.Filter{Spans: []kv.Span{kv.Prefix("")}}, 0)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -269,11 +273,11 @@ func TestWatchesOutliveHistory(t *testing.T) {
 		entry(kv.Command{Op: kv.OpHistory}), entry(kv.Command{Op: kv.OpPut, Key: "4"}),
 	}})
 	select {
-	case <-f.Status.Changes:
+	case <-f.Shared.Changes:
 	default:
 		t.Error("the dispatcher was not notified")
 	}
-	f.Status.Watches.PublishHistory(f.Data.State.History(), 1)
+	f.Shared.Watches.PublishHistory(f.Data.State.History(), 1)
 	got := make([]watch.Message, 4)
 	n, st := w.Take(got)
 	keys := ""
@@ -290,16 +294,15 @@ func TestWatchesOutliveHistory(t *testing.T) {
 // A change that leaves the history wakes the dispatcher before the commit ends. Wrong changes are not kept for it.
 func TestWrongChangesAreNotKept(t *testing.T) {
 	f, _ := newTestFSM()
-	f.WithdrawSnapshot = func() {}
-	w, err := f.Status.Watches.Add(watch.Filter{Spans: []kv.Span{kv.SingleKey("k")}}, 0)
+	w, err := f.Shared.Watches.Add(watch.Filter{Spans: []kv.Span{kv.SingleKey("k")}}, 0)
 	f.Data.State.Apply(1, &kv.Batch{Commands: []kv.Command{{Op: kv.OpPut, Key: "k"}, {Op: kv.OpHistory}}}, nil)
-	if err != nil || len(f.Status.Changes) == 0 {
+	if err != nil || len(f.Shared.Changes) == 0 {
 		t.Fatalf("the dispatcher was not notified: %v", err)
 	}
 	f.markDiverged("")
-	f.Status.Watches.PublishHistory(kv.NewState().History(), 1)
+	f.Shared.Watches.PublishHistory(kv.NewState().History(), 1)
 	f.Data.State.Apply(2, &kv.Batch{Commands: []kv.Command{{Op: kv.OpPut, Key: "k"}}}, nil)
-	f.Status.Watches.PublishHistory(kv.NewState().History(), 1)
+	f.Shared.Watches.PublishHistory(kv.NewState().History(), 1)
 	if n, st := w.Take(make([]watch.Message, 2)); n != 0 || st.Dropped {
 		t.Errorf("%d wrong changes were delivered: %+v", n, st)
 	}
@@ -321,7 +324,7 @@ func (q *quarantine) QuarantineSnapshots(good, applied uint64) ([]string, error)
 func TestSnapshotsOfWrongDataAreQuarantined(t *testing.T) {
 	f, _ := newTestFSM()
 	disk := &quarantine{}
-	f.Disk, f.CheckpointDue, f.WithdrawSnapshot = disk, func() {}, func() {}
+	f.Disk = disk
 	index := uint64(0)
 	process := func(data []byte) {
 		t.Helper()
@@ -333,7 +336,7 @@ func TestSnapshotsOfWrongDataAreQuarantined(t *testing.T) {
 	// checkpoint is proposed by member 2, whose checksum at the last checkpoint differs from this member's by diff.
 	checkpoint := func(diff uint64) {
 		c := kv.Checksum{Member: 2, Checkpoint: true}
-		if r := f.Status.Report.Load(); r != nil && r.Newest.Comparable {
+		if r := f.Shared.Status.Load().Consistency; r.Newest.Comparable {
 			c.Index, c.Sum = r.Newest.Index, r.Newest.Checksum^diff
 		}
 		process(kv.AppendChecksum(nil, c))
@@ -346,12 +349,12 @@ func TestSnapshotsOfWrongDataAreQuarantined(t *testing.T) {
 	checkpoint(0)
 	checkpoint(1)
 	checkpoint(1)
-	if s := f.Status.Consistency.Load(); s != consistency.Suspect {
+	if s := f.Shared.Consistency(); s != consistency.Suspect {
 		t.Fatalf("with one member that disagrees: %v", s)
 	}
-	compared := f.Status.Report.Load().Compared
+	compared := f.Shared.Status.Load().Consistency.Compared
 	process(kv.AppendChecksum(nil, kv.Checksum{Member: 3, Index: compared.Index, Sum: compared.Checksum ^ 1}))
-	if s := f.Status.Consistency.Load(); s != consistency.Diverged {
+	if s := f.Shared.Consistency(); s != consistency.Diverged {
 		t.Fatalf("with two members that disagree: %v", s)
 	}
 	if disk.good == 0 || disk.good >= wrong || disk.applied == 0 {
@@ -362,9 +365,21 @@ func TestSnapshotsOfWrongDataAreQuarantined(t *testing.T) {
 // commit applies the next log entry.
 func (f *FSM) commit(t *testing.T, data []byte) {
 	t.Helper()
-	e := &raftpb.Entry{Index: new(f.Status.Applied.At() + 1), Term: new(uint64(1)), Data: data}
+	e := &raftpb.Entry{Index: new(f.Shared.Applied.At() + 1), Term: new(uint64(1)), Data: data}
 	if err := f.Process(&Commit{Entries: []*raftpb.Entry{e}}); err != nil {
 		t.Fatal(err)
+	}
+}
+
+// becomeSuspect applies checkpoints of member 2 until one of them contradicts this member's checksum.
+func (f *FSM) becomeSuspect(t *testing.T) {
+	t.Helper()
+	for range 3 {
+		newest := f.Shared.Status.Load().Consistency.Newest
+		f.commit(t, kv.AppendChecksum(nil, kv.Checksum{Member: 2, Checkpoint: true, Index: newest.Index, Sum: newest.Checksum ^ 1}))
+	}
+	if s := f.Shared.Consistency(); s != consistency.Suspect {
+		t.Fatalf("the data is %v", s)
 	}
 }
 
@@ -400,7 +415,7 @@ func wantUnknown(t *testing.T, p *proposal.Proposal) {
 func TestNoResultsFromWrongData(t *testing.T) {
 	f, _ := newTestFSM()
 	p, entry := f.propose(kv.Command{Op: kv.OpPut, Key: "k"})
-	f.Status.Consistency.Store(consistency.Diverged)
+	f.markDiverged("test")
 	f.commit(t, entry)
 	wantUnknown(t, p)
 }
@@ -453,13 +468,13 @@ func TestSupersededWriteInSnapshot(t *testing.T) {
 // Data that is replaced before a majority has confirmed it reaches neither writers, nor watchers, nor snapshots.
 func TestSuspectDataIsReplaced(t *testing.T) {
 	f, snapshots := newTestFSM()
-	w, err := f.Status.Watches.Add(watch.Filter{Spans: []kv.Span{kv.SingleKey("wrong")}}, 0)
+	w, err := f.Shared.Watches.Add(watch.Filter{Spans: []kv.Span{kv.SingleKey("wrong")}}, 0)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer w.Close()
 	p, entry := f.propose(kv.Command{Op: kv.OpPut, Key: "wrong"})
-	f.Status.Consistency.Store(consistency.Suspect)
+	f.becomeSuspect(t)
 	f.commit(t, entry)
 	if f.Snapshot(); *snapshots != 0 {
 		t.Error("a snapshot was started")
@@ -468,7 +483,7 @@ func TestSuspectDataIsReplaced(t *testing.T) {
 	right.Apply(9, &kv.Batch{Commands: []kv.Command{{Op: kv.OpPut, Key: "right"}}}, nil)
 	f.install(t, right)
 	wantUnknown(t, p)
-	f.Status.Watches.PublishHistory(right.History(), 1)
+	f.Shared.Watches.PublishHistory(right.History(), 1)
 	if n, _ := w.Take(make([]watch.Message, 1)); n != 0 {
 		t.Error("a watcher received the wrong change")
 	}
@@ -482,17 +497,16 @@ type writingDisk struct {
 
 func (d writingDisk) WriteSnapshot(storage.SnapshotHeader, *kv.State) (int64, error) { return 0, d.err }
 
-// When the data turns out to be wrong, its last snapshot is withdrawn, and one that is being written is not recorded.
+// When the data turns out to be wrong, a snapshot that is being written is not recorded.
 func TestDivergenceDuringSnapshot(t *testing.T) {
 	f, _ := newTestFSM()
-	withdrawn, recorded := false, false
+	recorded := false
 	f.Disk = writingDisk{}
-	f.WithdrawSnapshot = func() { withdrawn = true }
 	f.RecordSnapshot = func(Snapshot) (uint64, bool) { recorded = true; return 0, true }
 	f.markDiverged("test")
 	f.WriteSnapshot(storage.SnapshotHeader{Index: 1}, f.Data.State)
-	if !withdrawn || recorded {
-		t.Errorf("withdrawn: %v, recorded: %v", withdrawn, recorded)
+	if recorded {
+		t.Error("the snapshot was recorded")
 	}
 }
 
@@ -530,16 +544,16 @@ func TestPostponedSnapshotIsRetried(t *testing.T) {
 func TestClockRunsForIdempotencyKeys(t *testing.T) {
 	f, _ := newTestFSM()
 	_, entry := f.propose(kv.Command{Op: kv.OpPut, Key: "k", IdempotencyKey: &kv.IdempotencyKey{Key: "once"}})
-	if f.commit(t, entry); !f.Status.Clock.Load().Active {
+	if f.commit(t, entry); !f.Shared.Status.Load().Clock.Active {
 		t.Error("the clock is stopped")
 	}
 }
 
-// The raft loop learns that a tick has started only some leases, and the data learns the term.
-func TestUnfinishedTick(t *testing.T) {
+// The raft loop learns that a clock advance has started only some leases, and the data learns the term.
+func TestUnfinishedAdvance(t *testing.T) {
 	f, _ := newTestFSM()
 	due, index := 0, uint64(0)
-	f.AdvanceDue = func() { due++ }
+	f.WakeRaftLoop = func() { due++ }
 	apply := func(c kv.Command, times int) {
 		index++
 		data := kv.AppendBatch(nil, 0, 0, 0, slices.Repeat([][]byte{kv.AppendCommand(nil, &c)}, times)...)
@@ -553,8 +567,8 @@ func TestUnfinishedTick(t *testing.T) {
 	}
 	for _, wall := range []int64{5, 6} {
 		apply(kv.Command{Op: kv.OpAdvanceClock, Advance: kv.ClockAdvance{Wall: wall, Seen: index, Term: 4}}, 1)
-		if r := f.Status.Clock.Load(); due != 1 || r.Wall != wall || r.Unfinished != (wall == 5) {
-			t.Errorf("%d ticks were requested; reading %+v", due, r)
+		if r := f.Shared.Status.Load().Clock; due != 1 || r.Wall != wall || r.Unfinished != (wall == 5) {
+			t.Errorf("the raft loop was woken %d times; clock state %+v", due, r)
 		}
 	}
 	if term := f.Data.Term.Load(); term != 4 {

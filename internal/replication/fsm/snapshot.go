@@ -56,10 +56,15 @@ func (f *FSM) snapshotDue() bool {
 
 // Snapshot starts to write the current data to a file, unless another snapshot is being written.
 func (f *FSM) Snapshot() {
-	if f.failed || f.writing || f.Status.Consistency.Load() != consistency.Consistent || time.Now().Before(f.notBefore) ||
-		f.members == nil || len(f.members.Members) == 0 {
+	if f.writing || time.Now().Before(f.notBefore) {
 		return
 	}
+	dataIsGood := !f.failed && f.Shared.Consistency() == consistency.Consistent
+	hasMembers := f.members != nil && len(f.members.Members) > 0
+	if !dataIsGood || !hasMembers {
+		return
+	}
+
 	state := f.Data.Clone()
 	h := storage.SnapshotHeader{Index: state.Applied(), Term: f.term, Members: f.members}
 	if h.Index == 0 {
@@ -85,10 +90,10 @@ func (f *FSM) WriteSnapshot(h storage.SnapshotHeader, state *kv.State) {
 		f.Written <- Snapshot{Postponed: true}
 		return
 	case errors.Is(err, kv.ErrBroken):
-		f.Broken <- s
+		f.reportBroken(s)
 		f.Written <- Snapshot{}
 		return
-	case err == nil && f.Status.Consistency.Load() == consistency.Diverged:
+	case err == nil && f.Shared.Consistency() == consistency.Diverged:
 		f.Written <- Snapshot{} // a file that is not recorded in the log is never loaded
 		return
 	}
@@ -131,18 +136,22 @@ func (f *FSM) SnapshotEnded(s Snapshot) {
 func (f *FSM) restore(h *storage.SnapshotHeader) error {
 	old := f.Data.History()
 	f.keepChanges(old, old.Revision())
+
 	var got storage.SnapshotHeader
 	var state *kv.State
 	err := f.Data.Replace(func() (_ *kv.State, err error) {
-		f.Quota.Reclaim(f.Status.Stopped, f.Log)
-		if got, state, err = f.Disk.ReadSnapshot(h.Index); err == nil {
-			state.BeforeDrop(f.keepChanges)
+		f.Quota.Reclaim(f.Shared.Stopped, f.Log)
+		got, state, err = f.Disk.ReadSnapshot(h.Index)
+		if err != nil {
+			return nil, err
 		}
-		return state, err
+		state.BeforeDrop(f.keepChanges)
+		return state, nil
 	})
 	if err != nil {
 		return fmt.Errorf("%w: load snapshot: %w", storage.ErrDisk, err)
 	}
+
 	f.members = got.Members
 	f.term = got.Term
 	f.loaded = h.Index

@@ -187,8 +187,7 @@ func NoRoom(err error) bool {
 }
 
 // syncWriter syncs after every 4 MiB, because one large sync at the end would delay the log's syncs
-// on the same disk. It fails as soon as the store is closed, which therefore does not have to wait
-// for a whole snapshot.
+// on the same disk. It fails after Store.Interrupt.
 type syncWriter struct {
 	reserveWriter
 	written, unsaved int64
@@ -197,7 +196,7 @@ type syncWriter struct {
 const syncEvery = 4 << 20
 
 func (w *syncWriter) Write(p []byte) (int, error) {
-	if w.d.closed.Load() {
+	if w.d.interrupted.Load() {
 		return 0, errs.Stopping
 	}
 	n, err := w.reserveWriter.Write(p)

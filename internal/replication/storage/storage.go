@@ -73,8 +73,9 @@ type Store struct {
 
 	noInodesSince atomic.Int64 // when the file system ran out of inodes, as UnixNano, or 0 while it has some
 
-	closed atomic.Bool
-	mu     struct {
+	closed      atomic.Bool
+	interrupted atomic.Bool // see Interrupt
+	mu          struct {
 		sync.Mutex
 		sent     int            // number of snapshot files that are open for sending
 		fileWork sync.WaitGroup // see beginFileWork
@@ -326,9 +327,14 @@ func (d *Store) Sizes() (walBytes, snapBytes int64) {
 	return sum(d.LogDir()), sum(d.SnapshotDir())
 }
 
-// Close waits for work on snapshots to end, closes the log and releases the lock.
-// It may be called more than once.
+// Interrupt makes all writes of snapshot files fail with errs.Stopping, including those in progress, so that a member
+// that is stopping does not have to wait for a whole snapshot. It may be called by any goroutine.
+func (d *Store) Interrupt() { d.interrupted.Store(true) }
+
+// Close interrupts work on snapshots and waits for it to end. Then it closes the log and releases the lock. It may be
+// called more than once.
 func (d *Store) Close() error {
+	d.Interrupt()
 	d.mu.Lock()
 	closed := d.closed.Swap(true)
 	d.mu.Unlock()

@@ -122,7 +122,7 @@ var mutants = []mutant{
 	{
 		name:   "a committed removal can be lost in a crash",
 		file:   "internal/replication/consensus/writes.go",
-		before: "q.barrier = e.GetIndex()\n\t\t\tw.due = true",
+		before: "r.writes.barrier = e.GetIndex()\n\t\t\tr.writes.next.due = true",
 		after:  "_ = e",
 		test:   "TestSim$",
 		in:     ".",
@@ -156,7 +156,7 @@ var mutants = []mutant{
 	{
 		name:   "a removal counts connected members that do not respond",
 		file:   "internal/replication/consensus/members.go",
-		before: "return r.tracker.answered[id] > c.readSentBefore",
+		before: "return r.tracker.confirmedReads[id] > c.readSentBefore",
 		after:  "return r.tracker.alive(id)",
 		test:   "TestRemovalNeedsResponsiveQuorum",
 		in:     ".",
@@ -172,7 +172,7 @@ var mutants = []mutant{
 	{
 		name:   "a leader whose log entries are lost stays the leader",
 		file:   "internal/replication/consensus/transfer.go",
-		before: "	case r.Status.Stall.Load().BlocksWrites():",
+		before: "	case r.status.Stall.BlocksWrites():",
 		after:  "	case false:",
 		test:   "TestStalledFollowers",
 	},
@@ -357,7 +357,7 @@ var mutants = []mutant{
 	{
 		name:   "a member does not check its data in memory",
 		file:   "main.go",
-		before: "	go s.fsm.Scrub(watch)\n",
+		before: `	g.Go("scrubber", s.fsm.Scrub)`,
 		after:  "",
 		test:   "TestServerConnectsItsParts",
 	},
@@ -372,7 +372,7 @@ var mutants = []mutant{
 	{
 		name:   "--max-value-bytes is ignored",
 		file:   "listener.go",
-		before: "MaxValueBytes:  cfg.MaxValueBytes",
+		before: "MaxValueBytes:  s.cfg.MaxValueBytes",
 		after:  "MaxValueBytes: 1 << 20",
 		test:   "TestFlagsTakeEffect",
 		in:     "./tests/process",
@@ -410,7 +410,7 @@ var mutants = []mutant{
 	{
 		name:   "a member that gets no entries stays available",
 		file:   "internal/frontend/status/availability.go",
-		before: "index <= view.Committed.Load() &&",
+		before: "index <= now.Committed &&",
 		after:  "index > 0 &&",
 		test:   "TestMemberWithoutEntriesIsUnavailable",
 		in:     ".",

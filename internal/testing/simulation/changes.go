@@ -83,7 +83,7 @@ func (w *world) proposeChange(p *process, c membership.TableChange) (ended *bool
 			end()
 			return true
 		}
-		if now := p.view.Soft.Load(); pending == nil || now != asked {
+		if now := p.status().SoftState; pending == nil || now != asked {
 			if self, ok := p.table().Get(c.Member.ID); ok && c.Op == membership.OpUpdate {
 				c.Was = &self
 			}

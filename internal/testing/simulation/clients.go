@@ -155,7 +155,7 @@ func (h *history) unsettled() string {
 	if len(up) == 0 {
 		return "no member is running"
 	}
-	top := up[0].process.machine.Status.Revision.At()
+	top := up[0].process.machine.Shared.Revision.At()
 	for _, x := range h.watchers {
 		if x.delivered < int64(top) {
 			return fmt.Sprintf("watch %d has come to revision %d of %d", x.id, x.delivered, top)
@@ -419,7 +419,7 @@ func (h *history) linearize(p *process, timeout time.Duration, done func(error),
 			return
 		}
 		over = true
-		if at := p.machine.Status.Applied.At(); err == nil && at < committed {
+		if at := p.machine.Shared.Applied.At(); err == nil && at < committed {
 			h.w.failf("a linearizable read on member %d sees entry %d; entry %d was committed before", p.member.id, at, committed)
 		}
 		done(err)
@@ -444,7 +444,7 @@ func (h *history) read(p *process, client int, kind string, span kv.Span, o fron
 	timeout time.Duration, done func(error)) {
 	op := &request{client: client, kind: kind, call: h.w.q.Now(), span: span, stale: o.Stale || o.Revision > 0}
 	look := func(err error) {
-		if p.machine.Status.Applied.At() < max(p.atStart, p.view.Snapshot.Load()) { // the real read would wait
+		if p.machine.Shared.Applied.At() < max(p.atStart, p.status().Snapshot) { // the real read would wait
 			err = errs.ReadTimeout
 		}
 		if err == nil {
@@ -637,12 +637,12 @@ func (h *history) checkExpired() {
 
 // checkLeases checks the leases in the data of a process after it has applied entries.
 func (h *history) checkLeases(p *process) {
-	for top := int64(p.machine.Status.Revision.At()); h.newest < top; {
+	for top := int64(p.machine.Shared.Revision.At()); h.newest < top; {
 		h.newest++
 		h.shown[h.newest] = h.w.q.Now()
 	}
 	for _, l := range h.leases {
-		if l.gone || int64(p.machine.Status.Revision.At()) < l.rev {
+		if l.gone || int64(p.machine.Shared.Revision.At()) < l.rev {
 			continue
 		}
 		if _, there := p.machine.Data.State.Get(l.key); there {
@@ -751,8 +751,8 @@ func (x *watcher) take() bool {
 			switch {
 			case m.Revision <= x.delivered:
 				x.h.w.failf("watch %d: revision %d after %d", x.id, m.Revision, x.delivered)
-			case m.Revision > int64(x.process.machine.Status.Revision.At()):
-				x.h.w.failf("watch %d: revision %d, the store is at %d", x.id, m.Revision, x.process.machine.Status.Revision.At())
+			case m.Revision > int64(x.process.machine.Shared.Revision.At()):
+				x.h.w.failf("watch %d: revision %d, the store is at %d", x.id, m.Revision, x.process.machine.Shared.Revision.At())
 			}
 			for e := range watch.Events(m) {
 				x.got = append(x.got, *e)

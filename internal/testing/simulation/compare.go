@@ -15,7 +15,7 @@ import (
 
 // checkLeader checks that each term has only one leader.
 func (w *world) checkLeader(p *process) {
-	now := p.view.Soft.Load()
+	now := p.status().SoftState
 	if now.State != raft.StateLeader {
 		return
 	}

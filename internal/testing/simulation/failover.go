@@ -71,7 +71,7 @@ func (w *world) followers(l *member) (shuffled []*member) {
 // reports whether that has happened.
 func (w *world) commitsInNewTerm(term uint64, limit time.Duration) bool {
 	for deadline := w.q.Now() + limit; w.q.Now() < deadline && w.q.Step(); {
-		if l := w.leader(); l != nil && l.process.node.Term(l.process.view.Committed.Load()) > term {
+		if l := w.leader(); l != nil && l.process.node.Term(l.process.status().Committed) > term {
 			return true
 		}
 	}
@@ -86,7 +86,7 @@ func (w *world) killLeader() {
 	if !w.prof.killLeader || l == nil {
 		return
 	}
-	term := l.process.view.Soft.Load().Term
+	term := l.process.status().Term
 	w.reportFalsely(w.followers(l)[0])
 	if w.commitsInNewTerm(term, time.Second) {
 		if !w.prof.priorities {
@@ -114,11 +114,11 @@ func (w *world) stallAllDisks() {
 		return
 	}
 	w.mark("all disks stall", l)
-	term := l.process.view.Soft.Load().Term
+	term := l.process.status().Term
 	w.stalledUntil = w.q.Now() + 6*time.Second
 	w.runUntil(w.stalledUntil - time.Second)
 	for _, m := range append(w.followers(l), l) {
-		if m.process.view.HangsAloneFor.Load() > 0 {
+		if m.process.status().HangsAloneFor > 0 {
 			w.failf("member %d assumes that a majority works without its disk, although all disks have stalled", m.id)
 		}
 		w.history.linearize(m.process, 500*ms, func(err error) {
@@ -128,7 +128,7 @@ func (w *world) stallAllDisks() {
 		})
 	}
 	w.runUntil(w.stalledUntil + time.Second)
-	if now := l.process.view.Soft.Load().Term; now != term {
+	if now := l.process.status().Term; now != term {
 		w.failf("a stall of all disks has raised the term from %d to %d", term, now)
 	}
 }
@@ -148,7 +148,7 @@ func (w *world) needSlowVoter() {
 		return
 	}
 	w.mark("slow voter needed", l)
-	term := l.process.view.Soft.Load().Term
+	term := l.process.status().Term
 	for _, m := range failing {
 		w.crash(m.process, engine.Pick(w.faults, []bool{false, true}))
 	}

@@ -312,7 +312,7 @@ func (w *world) loseEntries() {
 	}
 	committed := func() (index uint64) {
 		for _, m := range w.up() {
-			index = max(index, m.process.view.Committed.Load())
+			index = max(index, m.process.status().Committed)
 		}
 		return index
 	}
@@ -324,7 +324,7 @@ func (w *world) loseEntries() {
 	if committed() == before {
 		w.failf("nothing is committed, because the log entries from member %d are lost", l.id)
 	}
-	if l.process == nil || l.process.view.Stall.Load() == nil {
+	if l.process == nil || l.process.status().Stall == nil {
 		w.failf("member %d does not report that its log entries were lost", l.id)
 	}
 	w.loses = nil

@@ -79,7 +79,7 @@ func (w *world) recordWrite(d *Disk) {
 	d.lineage = append(d.lineage, w.writes)
 	// A leader counts its own copy of an entry without a message, and a sole voter also its own vote.
 	if p := d.m.process; p != nil && d.retired == nil &&
-		(p.view.Soft.Load().State == raft.StateLeader || slices.Equal(p.table().Voters(), []uint64{id})) {
+		(p.status().State == raft.StateLeader || slices.Equal(p.table().Voters(), []uint64{id})) {
 		w.relyOn(id, d.lineage)
 	}
 }

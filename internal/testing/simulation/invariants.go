@@ -135,8 +135,8 @@ func (v *invariants) saved(m *member, hs *raftpb.HardState, ents []*raftpb.Entry
 // published checks that a member publishes the end of the log on its disk.
 func (v *invariants) published(p *process) {
 	s := v.synced(p.member)
-	index := p.view.Last.Load()
-	term := p.view.LastTerm.Load()
+	index := p.status().Last
+	term := p.status().LastTerm
 	if index != s.last() || term != s.terms[len(s.terms)-1] {
 		v.w.failf("member %d publishes entry %d of term %d as its last one; its disk ends at entry %d of term %d",
 			p.member.id, index, term, s.last(), s.terms[len(s.terms)-1])

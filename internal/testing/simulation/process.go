@@ -50,7 +50,6 @@ type process struct {
 	cfg     config.Config
 	node    Node
 	machine *fsm.FSM
-	view    *consensus.RaftStatus // published by node
 
 	appliedTable *membership.Table // as of the last applied entry
 	atStart      uint64            // last entry that was known to be committed at the start
@@ -153,13 +152,12 @@ func (w *world) boot(m *member) {
 	if err != nil {
 		w.failf("member %d: %v", m.id, err)
 	}
-	p.view = p.node.View()
 	p.appliedTable = p.table()
 	p.machine.StartWriter = func(h storage.SnapshotHeader, state *kv.State) { w.writeSnapshot(p, h, state) }
 	if w.prof.watchQueue > 0 {
-		p.machine.Status.Watches.SetQueue(w.prof.watchQueue, 1<<20)
+		p.machine.Shared.Watches.SetQueue(w.prof.watchQueue, 1<<20)
 	}
-	p.next = p.machine.Status.Revision.At() + 1
+	p.next = p.machine.Shared.Revision.At() + 1
 	w.line(m.id, "start", r.Snap.Index, r.Hard.GetCommit(), incarnation, "")
 	w.checkHash(p)
 	if r.Snap.Index > 0 {
@@ -277,7 +275,7 @@ func (w *world) run(p *process, f func() error) {
 		w.failf("member %d continues after its disk has failed", p.member.id)
 	}
 	w.checkLeader(p)
-	w.invariants.committed(p.member, p.view.Committed.Load(), p.view.Soft.Load().Term)
+	w.invariants.committed(p.member, p.status().Committed, p.status().Term)
 	if !p.unreported {
 		w.invariants.published(p)
 	}
@@ -290,7 +288,8 @@ func (w *world) run(p *process, f func() error) {
 }
 
 // table is the member table as of the last committed entry.
-func (p *process) table() *membership.Table { return p.view.Members.Load() }
+func (p *process) status() consensus.RaftStatus { return p.node.Status() }
+func (p *process) table() *membership.Table     { return p.status().Members }
 
 func (p *process) diskEnded() bool { return p.member.disk.failed }
 
@@ -342,7 +341,7 @@ func (w *world) apply(p *process) {
 		w.checkTable(p, c.Snapshot)
 		w.line(p.member.id, "load snapshot", c.Snapshot.Index, c.Snapshot.Term, 0, "")
 	}
-	before := p.machine.Status.Applied.At()
+	before := p.machine.Shared.Applied.At()
 	for _, e := range c.Entries {
 		w.checkEntry(p, e, before)
 		w.checkLevel(p, e)
@@ -352,8 +351,8 @@ func (w *world) apply(p *process) {
 		w.q.After(0, func() { w.crash(p, false); w.restartSoon(p.member) })
 		return
 	}
-	w.line(p.member.id, "apply", p.machine.Status.Applied.At(), p.machine.Status.Revision.At(), uint64(len(c.Entries)), "")
-	if p.machine.Status.Applied.At() > p.view.Last.Load() {
+	w.line(p.member.id, "apply", p.machine.Shared.Applied.At(), p.machine.Shared.Revision.At(), uint64(len(c.Entries)), "")
+	if p.machine.Shared.Applied.At() > p.status().Last {
 		w.cover.Hit("disk/behind the data")
 	}
 	w.checkHash(p)
@@ -406,7 +405,7 @@ func (w *world) splitCommit(c *fsm.Commit) []*fsm.Commit {
 
 // deliverChanges schedules a delivery of new changes to the watchers, as kvstore.dispatch does.
 func (w *world) deliverChanges(p *process) {
-	if p.deliveryDue || len(p.machine.Status.Changes) == 0 {
+	if p.deliveryDue || len(p.machine.Shared.Changes) == 0 {
 		return
 	}
 	p.deliveryDue = true
@@ -416,7 +415,7 @@ func (w *world) deliverChanges(p *process) {
 			return
 		}
 		select {
-		case <-p.machine.Status.Changes:
+		case <-p.machine.Shared.Changes:
 			p.next = p.node.FanOut(p.next)
 		default:
 		}
@@ -476,7 +475,7 @@ func (w *world) crash(p *process, power bool) {
 	}
 	p.member.process = nil
 	lost := p.member.disk.crash(w.faults, power)
-	w.line(p.member.id, "crash", uint64(lost), p.view.Last.Load(), p.view.Soft.Load().Term, "")
+	w.line(p.member.id, "crash", uint64(lost), p.status().Last, p.status().Term, "")
 	if lost > 0 {
 		w.cover.Hit("crash/loses records")
 	}
@@ -542,7 +541,7 @@ func (w *world) stop(p *process) {
 		}
 	}
 	w.history.recordEvents(p)
-	w.line(p.member.id, "stop", p.machine.Status.Applied.At(), p.view.Last.Load(), p.view.Soft.Load().Term, "")
+	w.line(p.member.id, "stop", p.machine.Shared.Applied.At(), p.status().Last, p.status().Term, "")
 	p.paused = 0
 	p.poll() // deliver the results that exist
 	p.endWaits()

@@ -62,7 +62,7 @@ var ErrRemoved = errors.New("removed from the cluster")
 // waiting one return what to wait for, or leave the work to the next Round.
 type Node interface {
 	// View returns what the raft loop publishes: its role, its term, and the member table.
-	View() *consensus.RaftStatus
+	Status() consensus.RaftStatus
 
 	// The raft loop. After an error, the process ends.
 

@@ -182,7 +182,7 @@ func (w *world) up() (up []*member) {
 // leader returns a member that considers itself the leader, or nil if there is none.
 func (w *world) leader() *member {
 	for _, m := range w.members {
-		if m.process != nil && m.process.view.Soft.Load().State == raft.StateLeader {
+		if m.process != nil && m.process.status().State == raft.StateLeader {
 			return m
 		}
 	}
@@ -193,7 +193,7 @@ func (w *world) leader() *member {
 func (w *world) mark(fault string, m *member) {
 	role := "down"
 	if m.process != nil {
-		switch now := m.process.view.Soft.Load(); {
+		switch now := m.process.status().SoftState; {
 		case now.State == raft.StateLeader:
 			role = "leader"
 		case now.State != raft.StateFollower:
@@ -301,7 +301,7 @@ func (w *world) unsettled() string {
 		return "there is no leader"
 	}
 	table := l.process.table()
-	at, hash := l.process.machine.Status.Applied.At(), l.process.machine.Data.State.Hash()
+	at, hash := l.process.machine.Shared.Applied.At(), l.process.machine.Data.State.Hash()
 	for _, m := range table.Members {
 		x := w.at(m)
 		switch {
@@ -311,8 +311,8 @@ func (w *world) unsettled() string {
 			return fmt.Sprintf("member %d is not running", m.ID)
 		case m.Learner && m.Promote:
 			return fmt.Sprintf("member %d is still a learner", m.ID)
-		case x.process.machine.Status.Applied.At() != at:
-			return fmt.Sprintf("member %d has applied entry %d, the leader %d", m.ID, x.process.machine.Status.Applied.At(), at)
+		case x.process.machine.Shared.Applied.At() != at:
+			return fmt.Sprintf("member %d has applied entry %d, the leader %d", m.ID, x.process.machine.Shared.Applied.At(), at)
 		case x.process.machine.Data.State.Hash() != hash:
 			return fmt.Sprintf("member %d differs from the leader at entry %d", m.ID, at)
 		}
