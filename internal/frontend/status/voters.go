@@ -41,35 +41,34 @@ type report struct {
 
 // MonitorVoters asks the voters for their status once a second, and acts on the responses, until ctx ends.
 //
-// While all voters are settled, they poll only every routineSeconds. This delays no decision: each voter still checks itself
-// once a second, and sends an immediate poll if it is not settled, which makes the others poll at once.
+// While all voters have enough space, they poll only every routineSeconds. This delays no decision: each voter still
+// checks itself once a second. If it is out of space, it sends an immediate poll, which makes the others poll at once.
 func (r *Reporter) MonitorVoters(ctx context.Context) {
 	ticker := time.NewTicker(time.Second)
 	defer ticker.Stop()
+
 	var known map[uint64]report
-	var alerts <-chan struct{} // nil unless all voters were settled at the last poll
-	for pause := 0; ; pause-- {
+	pause := 0 // seconds until the next poll
+	for {
 		query := routinePoll
-		now := r.o.Raft.Load()
-		if known == nil || !isSettled(r.o.Quota.Shortage(), now.Committed, now.Last) {
+		if known == nil || r.o.Quota.Shortage() != api.NoShortage {
 			query = immediatePoll
 		}
-		if query == immediatePoll || pause <= 0 || len(known) != len(r.table().Voters()) {
-			before := known
-			known = r.pollVoters(ctx, Path+"?"+query, before)
-			r.detectStuckLeader(known, before)
+		votersChanged := len(known) != len(r.table().Voters())
+		if query == immediatePoll || pause == 0 || votersChanged {
+			known = r.pollVoters(ctx, Path+"?"+query, known)
 			r.shareDataLimit(known)
 			r.shareShortage(known)
-			if r.mayPause(known) {
-				pause = routineSeconds
-				alerts = r.alerts
-			} else {
-				pause = 0
-				alerts = nil
-			}
+			pause = r.pauseAfter(known)
+		}
+
+		var alerts <-chan struct{} // nil while this member polls every second anyway
+		if r.mayPause(known) {
+			alerts = r.alerts
 		}
 		select {
 		case <-ticker.C:
+			pause--
 		case <-alerts:
 			pause = 0
 			ticker.Reset(time.Second) // minFullPolls relies on the time between polls
@@ -79,18 +78,24 @@ func (r *Reporter) MonitorVoters(ctx context.Context) {
 	}
 }
 
-// isSettled reports whether a member has enough space and no uncommitted entries.
-func isSettled(shortage api.Shortage, committed, last uint64) bool {
-	return shortage == api.NoShortage && committed >= last
+// pauseAfter returns the number of seconds until the next poll.
+func (r *Reporter) pauseAfter(known map[uint64]report) int {
+	if r.mayPause(known) {
+		return routineSeconds
+	}
+	return 1
 }
 
-// mayPause reports whether all voters are settled, and this member is one of them. No one polls a learner.
+// mayPause reports whether all voters have enough space, and this member is one of them. No one polls a learner, so a
+// learner would not get an immediate poll.
 func (r *Reporter) mayPause(known map[uint64]report) bool {
-	_, settled := known[r.o.Config.ID]
 	for voter := range maps.Values(known) {
-		settled = settled && isSettled(voter.Shortage, voter.CommittedIndex, voter.LastIndex)
+		if voter.Shortage != api.NoShortage {
+			return false
+		}
 	}
-	return settled
+	_, isVoter := known[r.o.Config.ID]
+	return isVoter
 }
 
 // answerPoll returns the fields of st that this file uses, with their names in JSON, or all of st if
@@ -108,11 +113,9 @@ func (r *Reporter) answerPoll(query string, st api.Status) any {
 		peers = append(peers, object{"id": p.ID, "active": p.Active})
 	}
 	return object{
-		"committed_index": st.CommittedIndex,
-		"last_index":      st.LastIndex,
-		"shortage":        st.Shortage,
-		"peers":           peers,
-		"sizes":           object{"max_data_bytes": st.Sizes.MaxDataBytes},
+		"shortage": st.Shortage,
+		"peers":    peers,
+		"sizes":    object{"max_data_bytes": st.Sizes.MaxDataBytes},
 	}
 }
 
@@ -137,15 +140,6 @@ func (r *Reporter) pollVoters(ctx context.Context, path string, before map[uint6
 		known[id] = reports[i]
 	}
 	return known
-}
-
-// detectStuckLeader tests whether writes work if the leader has uncommitted entries, and has committed none since its
-// previous response. The health checks report the result.
-func (r *Reporter) detectStuckLeader(now, before map[uint64]report) {
-	leader, earlier := now[r.Leader()], before[r.Leader()]
-	if leader.at != earlier.at && leader.CommittedIndex < leader.LastIndex && leader.CommittedIndex == earlier.CommittedIndex {
-		r.o.Proposals.RequestNoopWrite()
-	}
 }
 
 // shareDataLimit applies the lowest --max-data-bytes of all voters to this member. Each member stores what any of them

@@ -110,8 +110,8 @@ func TestWhoIsOutOfSpace(t *testing.T) {
 	}
 }
 
-// Settled voters poll rarely, and still learn within a second that a majority is out of space.
-func TestSettledVotersPause(t *testing.T) {
+// Voters with enough space poll rarely, and still learn within a second that a majority is out of space.
+func TestVotersWithSpacePause(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		members, start := []membership.Member{{ID: 1}, {ID: 2}}, time.Now()
 		r, other, polls := newReporter(members, nil), newReporter(members, nil), [3]int{}
@@ -154,35 +154,6 @@ func TestSmallestDataLimitApplies(t *testing.T) {
 			r.o.Config.MaxDataBytes = tt.limits[0]
 			if monitorVoters(r, time.Minute); r.o.Quota.MaxData() != tt.want {
 				t.Errorf("%v: the limit is %d, want %d", tt.limits, r.o.Quota.MaxData(), tt.want)
-			}
-		})
-	}
-}
-
-// Writes are in doubt only if the leader itself reports that it commits nothing although entries are waiting.
-func TestStuckLeaderIsDetected(t *testing.T) {
-	for name, tt := range map[string]struct {
-		leader func(second uint64) *api.Status
-		stuck  bool
-	}{
-		"idle":  {func(uint64) *api.Status { return &api.Status{CommittedIndex: 5, LastIndex: 5} }, false},
-		"busy":  {func(s uint64) *api.Status { return &api.Status{CommittedIndex: 5 + s, LastIndex: 9 + s} }, false},
-		"stuck": {func(s uint64) *api.Status { return &api.Status{CommittedIndex: 5, LastIndex: 6 + s} }, true},
-		"silent": {func(s uint64) *api.Status {
-			return map[uint64]*api.Status{0: {CommittedIndex: 5, LastIndex: 6}}[s]
-		}, false},
-	} {
-		synctest.Test(t, func(t *testing.T) {
-			start := time.Now()
-			r := newReporter([]membership.Member{{ID: 1}, {ID: 2}, {ID: 3}}, func(id uint64) *api.Status {
-				if id == 3 {
-					return &api.Status{CommittedIndex: 1, LastIndex: 2}
-				}
-				return tt.leader(uint64(time.Since(start).Seconds()))
-			})
-			monitorVoters(r, 3500*time.Millisecond)
-			if err := r.o.Proposals.Problem(time.Second); (err != nil) != tt.stuck {
-				t.Errorf("%s: %v", name, err)
 			}
 		})
 	}

@@ -295,16 +295,6 @@ func (q *Queue) addNoopWrite(tick uint64) {
 	q.waiting = append(q.waiting, q.noopWrite)
 }
 
-// RequestNoopWrite records that writes may not work. The queue then proposes a command without effect to find out, unless a
-// batch is open already.
-func (q *Queue) RequestNoopWrite() {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	if q.mu.unanswered.IsZero() {
-		q.mu.unanswered = q.Clock()
-	}
-}
-
 // Problem returns an error if the writes of this member have not succeeded for longer than limit.
 func (q *Queue) Problem(limit time.Duration) error {
 	q.mu.Lock()
