@@ -7,7 +7,7 @@
 //	shown that its disk contains the latest position that the peer has seen from it. A member that fails this check
 //	retires: it never uses its ID again.
 //
-// All messages that a peer accepts between two of its own starts therefore belong to one startLog of the member's disk.
+// All messages that a peer accepts between two of its own starts therefore belong to one history of the member's disk.
 // To this peer, a rollback is either an ordinary restart or a permanent failure, and raft tolerates both.
 //
 // Package storage records a retirement, and package join replaces the member. docs/decisions/recovering.md explains the

@@ -6,13 +6,13 @@ import (
 	"time"
 )
 
-// Position is a point in the startLog of a member's disk. The zero value precedes everything.
+// Position is a point in the history of a member's disk. The zero value precedes everything.
 type Position struct {
 	Incarnation uint64 // identifies one start of the member
 	Writes      uint64 // number of synced writes to the log, counted across all starts
 }
 
-// after reports whether p is later than q. Both must belong to one startLog, in which neither field ever decreases.
+// after reports whether p is later than q. Both must belong to one history, in which neither field ever decreases.
 func (p Position) after(q Position) bool {
 	return cmp.Or(cmp.Compare(p.Incarnation, q.Incarnation), cmp.Compare(p.Writes, q.Writes)) > 0
 }
@@ -31,7 +31,7 @@ type StartLog struct {
 
 const maxStarts = 1000
 
-// NewStartLog returns the startLog of a new disk.
+// NewStartLog returns the start log of a new disk.
 func NewStartLog() StartLog { return StartLog{Starts: []Position{{}}} }
 
 // Position returns the current position.
@@ -55,7 +55,7 @@ func (h StartLog) Contains(p Position) bool {
 // maxClock is the latest plausible time: members reject incarnations that are a century ahead of their own clocks.
 var maxClock = time.Date(2100, 1, 1, 0, 0, 0, 0, time.UTC)
 
-// Restart returns the startLog with one more start. It does not change h. The result must be on disk before the member
+// Restart returns the start log with one more start. It does not change h. The result must be on disk before the member
 // sends a message.
 //
 // An incarnation must never be used twice: a lost position would look like a contained one, and members would mistake
