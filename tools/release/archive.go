@@ -4,7 +4,6 @@ import (
 	"archive/tar"
 	"archive/zip"
 	"bytes"
-	"cmp"
 	"compress/flate"
 	"compress/gzip"
 	"debug/buildinfo"
@@ -95,14 +94,18 @@ func (r *release) licenses(program string) ([]byte, error) {
 		if err != nil {
 			return nil, err
 		}
-		dirs[m.Path], names = dir, append(names, m.Path)
+		dirs[m.Path] = dir
+		names = append(names, m.Path)
 	}
 	var texts []string
 	owners := map[string][]string{} // of each text
 	for _, name := range names {
 		files, err := filepath.Glob(filepath.Join(dirs[name], "L[Ii][Cc][Ee][Nn][Ss][Ee]*"))
-		if err != nil || len(files) == 0 {
-			return nil, cmp.Or(err, fmt.Errorf("%s has no license file", name))
+		if err != nil {
+			return nil, err
+		}
+		if len(files) == 0 {
+			return nil, fmt.Errorf("%s has no license file", name)
 		}
 		text, err := os.ReadFile(files[0])
 		if err != nil {

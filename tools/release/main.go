@@ -17,7 +17,6 @@ package main
 
 import (
 	"bytes"
-	"cmp"
 	"errors"
 	"flag"
 	"fmt"
@@ -101,7 +100,9 @@ func (r *release) open() error {
 	if err != nil {
 		return err
 	}
-	r.commit, r.time, r.author = fields[0], time.Unix(seconds, 0).UTC(), fields[2]
+	r.commit = fields[0]
+	r.time = time.Unix(seconds, 0).UTC()
+	r.author = fields[2]
 	return nil
 }
 
@@ -150,7 +151,19 @@ func (r *release) build() error {
 			}
 		}
 	}
-	return cmp.Or(r.checkSizes(), r.writeBOM(programs), r.writeProvenance(), r.writeSums(), r.sign())
+	if err := r.checkSizes(); err != nil {
+		return err
+	}
+	if err := r.writeBOM(programs); err != nil {
+		return err
+	}
+	if err := r.writeProvenance(); err != nil {
+		return err
+	}
+	if err := r.writeSums(); err != nil {
+		return err
+	}
+	return r.sign()
 }
 
 // checkTools returns an error now rather than after minutes of compilation.
@@ -181,7 +194,9 @@ func (r *release) compile(sources, program, system string, env ...string) error 
 	goos, goarch, _ := strings.Cut(system, "/")
 	cmd := exec.Command("go", "build", "-o", program,
 		"-ldflags=-s -w -X github.com/prometheus/common/version.Revision="+r.commit, ".")
-	cmd.Dir, cmd.Stdout, cmd.Stderr = sources, os.Stderr, os.Stderr
+	cmd.Dir = sources
+	cmd.Stdout = os.Stderr
+	cmd.Stderr = os.Stderr
 	cmd.Env = append(os.Environ(),
 		"GOOS="+goos, "GOARCH="+goarch, "GOAMD64=v1", "GOARM64=v8.0",
 		"CGO_ENABLED=0", "GOFIPS140=off", "GOEXPERIMENT=", "GOWORK=off",
