@@ -71,7 +71,7 @@ release-data: ## save a data directory of this version, which all later versions
 	go test -count=1 -run '^TestReleasedData$$' ./tests/process -release.keep
 
 generate: ## update docs/*.gen.md, and deploy/kubernetes.yaml, which needs helm
-	go test -count=1 -tags long -run '^TestGenerated' ./tests/docs ./tests/deploy -update
+	go test -count=1 -tags long -run '^TestGenerated' ./tests/docs ./tests/deploy ./internal/frontend/httpapi -update
 
 etcd: ## run the tests that were written for etcd: SUITE=differences, for example; tests/etcd/README.md lists the suites
 	go run -C tests/etcd . $(SUITE)

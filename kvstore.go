@@ -375,9 +375,6 @@ func (s *kvstore) TransferLeader(ctx context.Context, to uint64) error {
 
 // Creating the store.
 
-// maxPastReads is the number of concurrent reads of older revisions. More wait until their deadline.
-const maxPastReads = 4
-
 // dataDir is what the store and its state machine need from the data directory.
 type dataDir interface {
 	fsm.Disk
@@ -386,7 +383,7 @@ type dataDir interface {
 
 // newKVStore returns the store for handlers and, separately, the state machine that applies commits.
 func newKVStore(n *raftNode, loaded *storage.Loaded, disk dataDir) (*kvstore, *fsm.FSM) {
-	data := &replica.Replica{State: loaded.State, PastReads: make(chan struct{}, maxPastReads), Stopped: n.doneC}
+	data := &replica.Replica{State: loaded.State, PastReads: make(chan struct{}, config.MaxPastReads), Stopped: n.doneC}
 	s := &kvstore{
 		data:             data,
 		state:            n.state,

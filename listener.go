@@ -27,13 +27,6 @@ import (
 	"pontoon/internal/replication/transport"
 )
 
-// Limits of the APIs.
-const (
-	maxExports     = 8         // concurrent exports, each of which holds a clone of the data; more get 429
-	maxTxnBytes    = 4 << 20   // body of a transaction
-	maxClientBytes = 256 << 20 // for requests in progress, and again for unread responses; more get 429
-)
-
 // port is an address and the server that responds there.
 type port struct {
 	portServer
@@ -114,13 +107,13 @@ func (s *server) addServers(reg *prometheus.Registry) (err error) {
 	limits := frontend.Limits{
 		MaxKeyBytes:    cfg.MaxKeyBytes,
 		MaxValueBytes:  cfg.MaxValueBytes,
-		MaxTxnBytes:    maxTxnBytes,
+		MaxTxnBytes:    config.MaxTxnBytes,
 		DefaultTimeout: cfg.DefaultTimeout,
 		MaxTimeout:     cfg.MaxTimeout,
 		MaxConns:       s.clientConns,
 		MaxInFlight:    cfg.MaxInFlight,
-		MaxExports:     maxExports,
-		Memory:         access.NewMemory(cfg.CapBuffer(maxClientBytes)),
+		MaxExports:     config.MaxExports,
+		Memory:         access.NewMemory(cfg.CapBuffer(config.MaxClientBytes)),
 		MaxHeap:        cfg.MaxHeap(),
 		AbortLog:       logging.Sampled(log),
 	}

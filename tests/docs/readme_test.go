@@ -204,7 +204,7 @@ func readmeMatches(got, want string) bool {
 	return regexp.MustCompile(`(?s)^` + strings.Join(parts, ".*") + `$`).MatchString(got)
 }
 
-// readmeKey matches the maximum length of a key in docs/api.md.
+// readmeKey matches the maximum length of a key in docs/limits.gen.md.
 var readmeKey = regexp.MustCompile(`\| key \| ([\d,]+) bytes`)
 
 func TestReadmeCommands(t *testing.T) {
@@ -226,7 +226,7 @@ func TestReadmeCommands(t *testing.T) {
 	r.procs["pontoon3"].WantExit(0)
 	r.procs["pontoon3"].WantLog("removed from the cluster")
 
-	limit := readmeKey.FindStringSubmatch(harness.ReadFile(t, "../../docs/api.md"))[1]
+	limit := readmeKey.FindStringSubmatch(harness.ReadFile(t, "../../docs/limits.gen.md"))[1]
 	longest, err := strconv.Atoi(strings.ReplaceAll(limit, ",", ""))
 	harness.Must(t, err)
 	r.procs["pontoon1"].Put(strings.Repeat("k", longest), "hello")

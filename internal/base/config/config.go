@@ -91,6 +91,14 @@ type Config struct {
 	Warnings []string // about the flags and the environment; the caller logs them
 }
 
+// Limits of the APIs that have no flags.
+const (
+	MaxTxnBytes    = 4 << 20   // body of a transaction
+	MaxExports     = 8         // concurrent exports, each of which holds a clone of the data; more get 429
+	MaxPastReads   = 4         // concurrent reads of older revisions; more wait until their deadline
+	MaxClientBytes = 256 << 20 // for requests in progress, and again for unread responses; more get 429
+)
+
 // minDiskReserve is the size of one segment of the log, plus what else can be written between two checks of the
 // free space.
 const minDiskReserve = 128 << 20
@@ -460,7 +468,7 @@ func (c *Config) ApplyMemoryLimit(total int64) {
 	c.SnapshotBytes = c.CapBuffer(c.SnapshotBytes)
 	c.CatchUpBytes = c.CapBuffer(c.CatchUpBytes)
 	if total > 0 {
-		connsPerPort := max(total/memoryPerConn/int64(c.ClientPorts()), minConns)
+		connsPerPort := max(total/MemoryPerConn/int64(c.ClientPorts()), minConns)
 		c.MaxConns = int(min(int64(c.MaxConns), connsPerPort))
 	}
 }
@@ -468,7 +476,7 @@ func (c *Config) ApplyMemoryLimit(total int64) {
 // An idle connection takes up to 32 KiB. All of them may use an eighth of the memory, because clients can open them
 // without a token.
 const (
-	memoryPerConn = 256 << 10 // of the member, for each client connection
+	MemoryPerConn = 256 << 10 // of the member, for each client connection
 	minConns      = 64        // for each port, even if there is little memory
 )
 
@@ -484,15 +492,15 @@ func (c *Config) CapBuffer(most int64) int64 {
 // maxPeerConns is the maximum number of connections from peers, which need ten each. More wait to be accepted.
 const maxPeerConns = 256
 
-// fileReserve is the number of file descriptors that clients cannot use up: for the log, whose next segment must always
+// FileReserve is the number of file descriptors that clients cannot use up: for the log, whose next segment must always
 // be created, for snapshots, and for peers, which accept up to maxPeerConns connections and open fewer.
-const fileReserve = 2 * maxPeerConns
+const FileReserve = 2 * maxPeerConns
 
 // SplitFileLimit returns how many connections clients and peers may open, if a process may have this number of open
 // files, and clients should get the wanted number.
 func SplitFileLimit(wanted int, files uint64) (clients, peers int) {
 	n := int(min(files, 1<<30))
-	reserve := min(fileReserve, n/2)
+	reserve := min(FileReserve, n/2)
 	return max(min(wanted, n-reserve), 1), max(reserve/2, 1)
 }
 

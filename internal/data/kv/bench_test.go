@@ -462,7 +462,7 @@ func BenchmarkLongestEntry1M(b *testing.B) {
 	once("delete-token", Command{Op: OpDeleteToken, Key: "t"})
 	once("compact", Command{Op: OpCompact, Revision: s.Revision()})
 	ticks("expire", n/maxAdvanceKeys, 2, 70_000)
-	run("", maxResults, func(i int) Command {
+	run("", MaxResults, func(i int) Command {
 		return Command{Op: OpDelete, Key: "none", IdempotencyKey: &IdempotencyKey{Key: benchKey(i)}}
 	})
 	ticks("start-results", 27, 2, 70_000)

@@ -11,7 +11,7 @@ import (
 // Limits of the list of events. After each command, the oldest revisions are dropped until the list meets both. In a
 // long history (OpLongHistory), they are moved to the archive instead.
 const (
-	maxEvents    = 100_000
+	MaxEvents    = 100_000
 	maxEventSize = 32 << 20 // sum of event.size, in bytes; lower if a member has little memory (OpHistory)
 	maxRecent    = 8 << 20  // replaces maxEventSize in a long history, unless an eighth of its size is less
 )
@@ -53,7 +53,7 @@ type history struct {
 	sum         uint64 // of event.hash, modulo 2^64
 	loaded      bool   // a Loader has set compacted, and there has been no compaction since; see History.Oldest
 
-	maxEvents int   // the constant above, except in tests
+	maxEvents int   // MaxEvents, except in tests
 	maxSize   int64 // at most maxEventSize
 }
 
@@ -162,7 +162,7 @@ func (h *history) canDropBlock() bool {
 		events += a.block(i).events
 		size += a.block(i).listBytes
 	}
-	enoughRemains := events >= maxEvents || size >= maxEventSize
+	enoughRemains := events >= MaxEvents || size >= maxEventSize
 	return a.len() > 0 && (a.maxSize == 0 || enoughRemains)
 }
 

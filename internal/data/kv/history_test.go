@@ -488,7 +488,7 @@ func TestArchiveReadsLikeList(t *testing.T) {
 // A block is dropped only if all of its revisions are old enough.
 func TestCompactHistoryDropsWholeBlocks(t *testing.T) {
 	s, _ := archivedAndListed(t)
-	s.history.archive.block(1).events += maxEvents // the rest of the history is long enough
+	s.history.archive.block(1).events += MaxEvents // the rest of the history is long enough
 	last := s.history.archive.block(0).last
 	if c := s.CompactHistory(last - 1); c != nil {
 		t.Errorf("%+v drops revision %d, which is not old enough", c, last)

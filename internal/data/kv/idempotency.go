@@ -12,22 +12,22 @@ import (
 
 // Limits of what is stored for idempotency keys.
 const (
-	maxResults        = 262_144   // number of results
-	maxResultBytes    = 32 << 20  // size of their keys and encodings
+	MaxResults        = 262_144   // number of results
+	MaxResultBytes    = 32 << 20  // size of their keys and encodings
 	maxTombstones     = 1_048_576 // number of keys whose result was dropped
 	maxAdvanceResults = 10_000    // results that one tick can drop, because the state is locked during a tick
 )
 
-// minRetention is how long a result is stored, at least, by class. The fuller the table is, the
+// MinRetention is how long a result is stored, at least, by class. The fuller the table is, the
 // shorter is the time for a new result, so that a burst of commands does not use up the space for
 // the next one.
-var minRetention = [...]time.Duration{10 * time.Minute, time.Minute, 10 * time.Second}
+var MinRetention = [...]time.Duration{10 * time.Minute, time.Minute, 10 * time.Second}
 
 // storedResult is the result of an idempotent command. See docs/decisions/retries.md for the
 // rationale.
 type storedResult struct {
 	id       IdempotencyKey
-	class    uint8  // index in minRetention
+	class    uint8  // index in MinRetention
 	deadline int64  // by the state's clock, or 0 while the result is waiting for a tick
 	index    uint64 // of the log entry with the command
 	result   string // encoded by Result.code, to have a single allocation of known size
@@ -83,10 +83,10 @@ func newIdempotencyTable() idempotencyTable {
 		due:               newTimers[string](),
 		tombstoneSet:      new(btree.Set[uint64]),
 		held:              usageByPrincipal{new(btree.Map[string, Usage])},
-		maxResults:        maxResults,
+		maxResults:        MaxResults,
 		maxTombstones:     maxTombstones,
 		maxAdvanceResults: maxAdvanceResults,
-		maxBytes:          maxResultBytes,
+		maxBytes:          MaxResultBytes,
 	}
 }
 
@@ -180,7 +180,7 @@ func (s *State) runIdempotent(c *Command, index uint64) Result {
 	var out coder
 	r.code(&out)
 	o.add(storedResult{id: id, class: class, index: index, result: string(out.b)})
-	r.Window = minRetention[class]
+	r.Window = MinRetention[class]
 	return r
 }
 
@@ -199,7 +199,7 @@ func (s *State) replay(c *Command, k *storedResult) Result {
 	}
 
 	r.Replayed = true
-	r.Window = minRetention[k.class]
+	r.Window = MinRetention[k.class]
 	if k.deadline != 0 {
 		left := max(k.deadline-s.clock, 0)
 		r.Window = time.Duration(left-MaxLag(left)) * time.Millisecond
@@ -223,7 +223,7 @@ func (o *idempotencyTable) start(tick *ClockAdvance, clock int64) {
 			return
 		}
 		k := o.remove(key)
-		k.deadline = clock + minRetention[k.class].Milliseconds()
+		k.deadline = clock + MinRetention[k.class].Milliseconds()
 		o.add(k)
 	}
 }

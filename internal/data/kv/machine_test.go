@@ -44,11 +44,11 @@ func (m *machine) setBounds(s *State) {
 func newMachine(t *rapid.T) *machine {
 	m := &machine{state: NewState()}
 	m.model = newModel(m.state)
-	m.model.maxEvents = rapid.SampledFrom([]int{20, 300, 1000, maxEvents}).Draw(t, "max events")
+	m.model.maxEvents = rapid.SampledFrom([]int{20, 300, 1000, MaxEvents}).Draw(t, "max events")
 	m.model.maxSize = rapid.SampledFrom([]int64{5000, maxEventSize}).Draw(t, "max event size")
 	m.model.maxAdvanceKeys = rapid.IntRange(1, 8).Draw(t, "max tick keys")
 	m.model.maxResults = rapid.IntRange(1, 12).Draw(t, "max kept")
-	m.model.maxBytes = rapid.SampledFrom([]int64{100, 400, maxResultBytes}).Draw(t, "max kept bytes")
+	m.model.maxBytes = rapid.SampledFrom([]int64{100, 400, MaxResultBytes}).Draw(t, "max kept bytes")
 	m.model.maxAdvanceResults = rapid.IntRange(1, 6).Draw(t, "max tick kept")
 	m.model.maxTombstones = rapid.IntRange(0, 5).Draw(t, "max tombstones")
 	m.setBounds(m.state)

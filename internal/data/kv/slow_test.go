@@ -30,11 +30,11 @@ func TestHistoryBounds(t *testing.T) {
 	for i := range 1000 {
 		b.Commands = append(b.Commands, put(fmt.Sprint(i), ""))
 	}
-	for range maxEvents/1000 + 1 {
+	for range MaxEvents/1000 + 1 {
 		s.Apply(s.Applied()+1, &b, nil)
 	}
 	check(t, s)
-	if n := len(s.history.events); n != maxEvents {
+	if n := len(s.history.events); n != MaxEvents {
 		t.Errorf("%d events", n)
 	}
 }

@@ -80,7 +80,7 @@ func NewState() *State {
 		idempotency: newIdempotencyTable(),
 		tokens:      newTokens(),
 		history: history{
-			maxEvents: maxEvents,
+			maxEvents: MaxEvents,
 			maxSize:   maxEventSize,
 			archive:   archive{minEvents: minBlock},
 		},

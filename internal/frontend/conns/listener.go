@@ -37,7 +37,7 @@ const (
 	maxHeaderBytes    = 64 << 10         // a key of 4096 bytes takes 12 KiB when it is percent-encoded
 	WriteTimeout      = 30 * time.Second // longest pause while a response is sent
 	WritePiece        = 256 << 10        // must be sent within WriteTimeout
-	maxStreams        = 250              // per HTTP/2 connection
+	MaxStreams        = 250              // per HTTP/2 connection
 	maxHeaderFields   = 256              // each takes more memory than its text
 )
 

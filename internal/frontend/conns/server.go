@@ -47,7 +47,7 @@ func NewHTTP1Server(h http.Handler, log *zap.Logger) *http.Server {
 		Protocols:         &protocols,
 		ConnContext:       connContext,
 		HTTP2: &http.HTTP2Config{
-			MaxConcurrentStreams:          maxStreams,
+			MaxConcurrentStreams:          MaxStreams,
 			MaxReadFrameSize:              16 << 10, // each connection keeps a buffer of this size
 			MaxReceiveBufferPerConnection: connWindow,
 		},
