@@ -126,6 +126,9 @@ func TestEtcdLeniency(t *testing.T) {
 	if err != nil || c.ListenEtcd != "http://a:1" || !slices.Equal(c.AllowedHosts, []string{"a", "b"}) {
 		t.Errorf("%+v, %v", c, err)
 	}
+	if _, err := parseAsEtcd("--next-cluster-version-compatible --snapshot -vv"); err != nil {
+		t.Errorf("a flag of etcd 3.4, and obsolete ones: %v", err)
+	}
 	if c, err := parseAsEtcd("--quota-backend-bytes=5120"); err != nil || c.MaxDataBytes != 1<<20 || yamlText(8e9) != "8000000000" {
 		t.Errorf("a quota of %d bytes, %v; 8e9 in YAML is %s", c.MaxDataBytes, err, yamlText(8e9))
 	}
@@ -142,6 +145,7 @@ func TestEtcdRefusals(t *testing.T) {
 		"--peer-cert-allowed-cn=etcd":                                         "cannot honor",
 		"--client-cert-allowed-hostname=a":                                    "cannot honor",
 		"--client-crl-file=crl":                                               "cannot honor",
+		"--config=etcd.yaml":                                                  "cannot honor --config",
 		"--force-new-cluster":                                                 "cannot honor",
 		"--discovery-srv=example.com":                                         "cannot honor",
 		"--auth-token=jwt,ttl=10m":                                            "cannot honor",

@@ -51,6 +51,7 @@ const (
 	ownConnections = "Pontoon has its own settings for connections"
 	ownRaft        = "Pontoon has its own settings for raft"
 	ownLog         = "Pontoon has its own logging"
+	ownLevels      = "Pontoon uses feature levels instead"
 	noTracing      = "there is no distributed tracing"
 	oneClientCert  = "only --cert-file and --key-file are used"
 	obsolete       = "etcd ignores it too"
@@ -60,7 +61,8 @@ const (
 // patch releases, so a fixed list would reject valid ones.
 const experimentalPrefix = "experimental-"
 
-// etcdTable lists the settings of etcd 3.4 to 3.7, in the order of the help.
+// etcdTable lists the settings of etcd 3.4 to 3.7, in the order of the help. It omits only --version and --help, which
+// readEtcdSettings handles, and the flags that etcd accepts for its own coverage tests.
 var etcdTable = []etcdSetting{
 	{"name", "string", "default", translated, "the member's name"},
 	{"data-dir", "path", "", translated, "the data directory (default NAME.etcd)"},
@@ -110,6 +112,7 @@ var etcdTable = []etcdSetting{
 	{"discovery-token", "string", "", refused, noDiscovery},
 	{"discovery-endpoints", "list", "", refused, noDiscovery},
 	{"proxy", "string", "", refused, noProxy},
+	{"config", "path", "", refused, "use --config-file"}, // etcd ignores it, and starts without the file's settings
 
 	{"auto-compaction-mode", "string", "", ignored, ownHistory},
 	{"auto-compaction-retention", "string", "", ignored, ownHistory},
@@ -166,7 +169,8 @@ var etcdTable = []etcdSetting{
 	{"distributed-tracing-instance-id", "string", "", ignored, noTracing},
 	{"distributed-tracing-sampling-rate", "number", "", ignored, noTracing},
 	{"distributed-tracing-service-name", "string", "", ignored, noTracing},
-	{"downgrade-check-time", "duration", "", ignored, "Pontoon uses feature levels instead"},
+	{"downgrade-check-time", "duration", "", ignored, ownLevels},
+	{"next-cluster-version-compatible", "bool", "", ignored, ownLevels},
 	{"discovery-cacert", "path", "", ignored, noDiscovery},
 	{"discovery-cert", "path", "", ignored, noDiscovery},
 	{"discovery-dial-timeout", "duration", "", ignored, noDiscovery},
@@ -188,8 +192,18 @@ var etcdTable = []etcdSetting{
 	{"proxy-write-timeout", "number", "", ignored, noProxy},
 	{"enable-v2", "bool", "", ignored, noV2},
 	{"v2-deprecation", "string", "", ignored, noV2},
+	{"cluster-active-size", "number", "", ignored, obsolete},
+	{"cluster-remove-delay", "number", "", ignored, obsolete},
+	{"cluster-sync-interval", "number", "", ignored, obsolete},
+	{"force", "bool", "", ignored, obsolete},
 	{"max-result-buffer", "number", "", ignored, obsolete},
 	{"max-retry-attempts", "number", "", ignored, obsolete},
+	{"peer-election-timeout", "number", "", ignored, obsolete},
+	{"peer-heartbeat-interval", "number", "", ignored, obsolete},
+	{"retry-interval", "number", "", ignored, obsolete},
+	{"snapshot", "bool", "", ignored, obsolete},
+	{"v", "bool", "", ignored, obsolete},
+	{"vv", "bool", "", ignored, obsolete},
 	{"feature-gates", "list", "", ignored, "Pontoon has no feature gates"},
 	{experimentalPrefix + "*", "", "", ignored, "applies to every name with this prefix"},
 }
