@@ -44,8 +44,8 @@ func (c *Config) ClientPorts() int {
 // endpoints splits a list of addresses. With AsEtcd, they are URLs, and each has its own scheme.
 func (c *Config) endpoints(list, flag, etcdFlag string, secure bool) (all []Endpoint) {
 	for _, addr := range splitList(list) {
-		if scheme, rest, isURL := strings.Cut(addr, "://"); c.AsEtcd && isURL {
-			addr = rest
+		if scheme, hostPort, isURL := strings.Cut(addr, "://"); c.AsEtcd && isURL {
+			addr = hostPort
 			flag = etcdFlag
 			secure = scheme == "https"
 		}
@@ -67,7 +67,7 @@ func (c *Config) completeAddresses() error {
 	if c.ListenClient == "" && !c.AsEtcd {
 		host := "127.0.0.1"
 		if c.Secure() || c.Insecure {
-			host = ""
+			host = "" // all interfaces
 		}
 		c.ClientFlag = "--port"
 		c.ListenClient = net.JoinHostPort(host, strconv.Itoa(c.Port))
@@ -82,7 +82,9 @@ func (c *Config) completeAddresses() error {
 		}
 		host := u.Hostname()
 		if _, err := netip.ParseAddr(host); err != nil && host != "localhost" {
-			host = "" // the name may resolve to another address here: on Debian a machine's own name is 127.0.1.1
+			// Listen on all interfaces, because this machine may resolve the name differently from its peers. On Debian,
+			// a machine's own name resolves to 127.0.1.1.
+			host = ""
 		}
 		c.ListenPeer = net.JoinHostPort(host, u.Port())
 	}
@@ -95,16 +97,20 @@ func (c *Config) completeAddresses() error {
 
 // checkPorts rejects invalid addresses, and those that other machines can reach without credentials.
 func (c *Config) checkPorts() error {
-	protected := append([]Endpoint{{Addr: c.ListenPeer, Flag: c.PeerFlag}, c.HTTPPort()}, c.EtcdPorts()...)
-	unprotected := append(c.HealthPorts(), Endpoint{Addr: c.ListenDebug, Flag: "--listen-debug"})
-	for i, e := range slices.Concat(protected, unprotected) {
-		if e.Addr == "" { // off by default
-			continue
+	peer := Endpoint{Addr: c.ListenPeer, Flag: c.PeerFlag}
+	for _, e := range append([]Endpoint{peer, c.HTTPPort()}, c.EtcdPorts()...) {
+		if err := e.checkSyntax(); err != nil {
+			return err
 		}
-		if _, _, err := net.SplitHostPort(e.Addr); err != nil {
-			return usageError("%s %q is not host:port, such as 127.0.0.1:9121 or :9121", e.Flag, e.Addr)
+		if err := c.checkExposed(e); err != nil {
+			return err
 		}
-		if err := c.checkExposed(e.Addr, e.Flag); err != nil && i < len(protected) {
+	}
+
+	// Credentials do not apply to these ports.
+	debug := Endpoint{Addr: c.ListenDebug, Flag: "--listen-debug"}
+	for _, e := range append(c.HealthPorts(), debug) {
+		if err := e.checkSyntax(); err != nil {
 			return err
 		}
 	}
@@ -115,9 +121,23 @@ func (c *Config) checkPorts() error {
 	return nil
 }
 
+// checkSyntax returns an error unless the address is host:port, or empty because the port is disabled.
+func (e Endpoint) checkSyntax() error {
+	if e.Addr == "" {
+		return nil
+	}
+	if _, _, err := net.SplitHostPort(e.Addr); err != nil {
+		return usageError("%s %q is not host:port, such as 127.0.0.1:9121 or :9121", e.Flag, e.Addr)
+	}
+	return nil
+}
+
+// checkAdvertised rejects invalid URLs for clients, and warns if etcd's clients would get one that they cannot reach.
 func (c *Config) checkAdvertised() error {
-	if _, err := membership.ParseClientURL(c.AdvertiseClient); err != nil && c.AdvertiseClient != "" {
-		return usageError("--advertise-client: %v", err)
+	if c.AdvertiseClient != "" {
+		if _, err := membership.ParseClientURL(c.AdvertiseClient); err != nil {
+			return usageError("--advertise-client: %v", err)
+		}
 	}
 	for _, u := range c.AdvertiseEtcd {
 		if _, err := membership.ParseClientURL(u); err != nil {
@@ -128,8 +148,8 @@ func (c *Config) checkAdvertised() error {
 		return usageError("--advertise-etcd requires --listen-etcd")
 	}
 	for _, e := range c.EtcdPorts() {
-		host := cmp.Or(membership.Host(c.AdvertiseClient), c.reachableHost(e))
-		if len(c.AdvertiseEtcd) == 0 && !IsLoopback(e.Addr) && IsLoopback(net.JoinHostPort(host, "0")) {
+		host := c.etcdHost(e)
+		if len(c.AdvertiseEtcd) == 0 && !IsLoopback(e.Addr) && isLoopbackHost(host) {
 			c.Warnings = append(c.Warnings, "etcd's member list sends clients to "+host+
 				", which other machines cannot reach; set --advertise-etcd")
 		}
@@ -147,7 +167,8 @@ func (c *Config) Announcement(client net.Listener, etcd []net.Listener) membersh
 		EtcdURLs: c.AdvertiseEtcd,
 	}
 	if client != nil {
-		m.ClientURL = cmp.Or(c.AdvertiseClient, c.HTTPPort().url(c.reachableHost(c.HTTPPort()), client))
+		port := c.HTTPPort()
+		m.ClientURL = cmp.Or(c.AdvertiseClient, port.url(c.reachableHost(port), client))
 	}
 
 	ports := c.EtcdPorts()
@@ -155,8 +176,7 @@ func (c *Config) Announcement(client net.Listener, etcd []net.Listener) membersh
 	for i, e := range ports {
 		isBestAddress := !hasExposed || !IsLoopback(e.Addr) // a loopback address is only a last resort
 		if len(c.AdvertiseEtcd) == 0 && isBestAddress {
-			host := cmp.Or(membership.Host(c.AdvertiseClient), c.reachableHost(e))
-			m.EtcdURLs = append(m.EtcdURLs, e.url(host, etcd[i]))
+			m.EtcdURLs = append(m.EtcdURLs, e.url(c.etcdHost(e), etcd[i]))
 		}
 	}
 	m.EtcdURLs = slices.Compact(m.EtcdURLs)
@@ -165,6 +185,11 @@ func (c *Config) Announcement(client net.Listener, etcd []net.Listener) membersh
 		m.PeerURLs = []string{c.PeerURL()}
 	}
 	return m
+}
+
+// etcdHost returns the host that etcd's member list shows for e, unless --advertise-etcd is set.
+func (c *Config) etcdHost(e Endpoint) string {
+	return cmp.Or(membership.Host(c.AdvertiseClient), c.reachableHost(e))
 }
 
 // reachableHost returns the host of e or, if e listens on all interfaces, that of the peer URL.

@@ -313,7 +313,8 @@ func (c Config) parse(args, environ []string) (Config, error) {
 	if c.wantsTLS && !c.PeerTLS() && !c.Insecure {
 		return c, usageError("--cluster has https URLs, which require --secret-file, or --cert, --key and --ca")
 	}
-	return c, c.complete()
+	err = c.complete()
+	return c, err
 }
 
 func usageError(format string, a ...any) error {
@@ -333,13 +334,17 @@ var otherVariable = regexp.MustCompile(`^(TIMER_SLACK|ENDPOINTS|TOKEN|TIMEOUT|EV
 func (c *Config) readEnvironment(fs *pflag.FlagSet, environ []string) error {
 	const prefix = "PONTOON_"
 	flagNames := map[string]string{} // by variable, without the prefix
-	fs.VisitAll(func(f *pflag.Flag) { flagNames[strings.TrimPrefix(Variable(f.Name), prefix)] = f.Name })
+	fs.VisitAll(func(f *pflag.Flag) {
+		variable := strings.TrimPrefix(Variable(f.Name), prefix)
+		flagNames[variable] = f.Name
+	})
+
 	for _, e := range environ {
 		if strings.HasPrefix(e, "\ufeff"+prefix) {
 			return usageError("a variable name starts with a byte order mark; remove it from the environment file")
 		}
-		variable, ours := strings.CutPrefix(e, prefix)
-		variable, value, _ := strings.Cut(variable, "=")
+		assignment, ours := strings.CutPrefix(e, prefix)
+		variable, value, _ := strings.Cut(assignment, "=")
 		if !ours || kubernetesVariable.MatchString(e) || otherVariable.MatchString(variable) {
 			continue
 		}
@@ -351,7 +356,9 @@ func (c *Config) readEnvironment(fs *pflag.FlagSet, environ []string) error {
 				warning += "; did you mean " + prefix + closest + "?"
 			}
 			c.Warnings = append(c.Warnings, warning)
-		} else if err := SetFromVariable(fs, name, value); err != nil {
+			continue
+		}
+		if err := SetFromVariable(fs, name, value); err != nil {
 			return usageError("%v", err)
 		}
 	}
@@ -473,44 +480,49 @@ func (c *Config) ApplyMemoryLimit(total int64) {
 	}
 }
 
-// An idle connection takes up to 32 KiB. All of them may use an eighth of the memory, because clients can open them
-// without a token.
+// An idle connection takes up to 32 KiB. Together, they may use only an eighth of the memory, because clients can open
+// them without a token.
 const (
-	MemoryPerConn = 256 << 10 // of the member, for each client connection
+	MemoryPerConn = 256 << 10 // a member allows one client connection for this much of its memory
 	minConns      = 64        // for each port, even if there is little memory
 )
 
-// CapBuffer returns the maximum size of a queue or buffer in bytes: most, but at most 1/16 of the memory. It is never
-// too small for one transaction.
-func (c *Config) CapBuffer(most int64) int64 {
+// minBuffer is the size in bytes below which limits for buffers never drop. It is enough for one transaction.
+const minBuffer = 5 << 20
+
+// CapBuffer returns the maximum size of a queue or buffer in bytes. This is the wanted size, reduced to 1/16 of the
+// memory if that is less, but not reduced below minBuffer.
+func (c *Config) CapBuffer(wanted int64) int64 {
 	if c.memory == 0 {
-		return most
+		return wanted
 	}
-	return min(most, max(c.memory/16, 5<<20))
+	return min(wanted, max(c.memory/16, minBuffer))
 }
 
-// maxPeerConns is the maximum number of connections from peers, which need ten each. More wait to be accepted.
+// maxPeerConns is the maximum number of connections from peers. Each peer needs ten. More wait to be accepted.
 const maxPeerConns = 256
 
-// FileReserve is the number of file descriptors that clients cannot use up: for the log, whose next segment must always
-// be created, for snapshots, and for peers, which accept up to maxPeerConns connections and open fewer.
+// FileReserve is the number of file descriptors that clients cannot use. They are for the log, which must always be able
+// to create its next segment, for snapshots, and for the connections from and to peers.
 const FileReserve = 2 * maxPeerConns
 
-// SplitFileLimit returns how many connections clients and peers may open, if a process may have this number of open
-// files, and clients should get the wanted number.
+// SplitFileLimit divides the open-file limit, and returns how many connections clients and peers may open. Clients get
+// the wanted number if the limit allows it.
 func SplitFileLimit(wanted int, files uint64) (clients, peers int) {
-	n := int(min(files, 1<<30))
-	reserve := min(FileReserve, n/2)
-	return max(min(wanted, n-reserve), 1), max(reserve/2, 1)
+	limit := int(min(files, 1<<30)) // "unlimited" does not fit into an int
+	reserve := min(FileReserve, limit/2)
+	clients = min(wanted, limit-reserve)
+	peers = reserve / 2
+	return max(clients, 1), max(peers, 1)
 }
 
-// MaxReplay returns how many bytes of log a start may have to read back. A start must not need more memory than the
-// process used before.
+// MaxReplay returns how many bytes of the log a member may have to replay when it starts. The limit keeps a restart from
+// needing more memory than the previous process used.
 func (c *Config) MaxReplay() int64 {
 	if c.memory == 0 {
 		return math.MaxInt64
 	}
-	return max(c.memory/8, 5<<20)
+	return max(c.memory/8, minBuffer)
 }
 
 // MaxHeap returns the size of the live heap, in bytes, above which requests that add data are rejected; 0 if there
@@ -527,8 +539,8 @@ func (c *Config) PeerURL() string {
 	return ""
 }
 
-// Rename changes the ID of this member. Its URL stays the same. If another member in --cluster has this ID, it gets the
-// former one, which is no longer in use.
+// Rename changes the ID of this member. Its URL stays the same. If another entry of --cluster has the new ID, that entry
+// gets this member's former ID, which is no longer in use.
 func (c *Config) Rename(id uint64) {
 	c.Cluster = slices.Clone(c.Cluster)
 	for i, p := range c.Cluster {

@@ -37,24 +37,35 @@ const CommonName = "cn"
 
 var certAuthValue = regexp.MustCompile(`^[a-z0-9][a-z0-9-]*$`)
 
+// isValidCertAuth reports whether s is CommonName or can be the name of a token. It rejects true and false, which are
+// the values of etcd's flag with the same name.
+func isValidCertAuth(s string) bool {
+	return certAuthValue.MatchString(s) && s != "true" && s != "false"
+}
+
 // Certificate has the names of three PEM files, which were not issued from the cluster secret.
 type Certificate struct{ Cert, Key, CA string }
+
+// checkComplete returns an error if some of the files are named, but not all. prefix is that of their flags.
+func (c Certificate) checkComplete(prefix string) error {
+	complete := c.Cert != "" && c.Key != "" && c.CA != ""
+	if complete || c == (Certificate{}) {
+		return nil
+	}
+	return usageError("--%[1]scert, --%[1]skey and --%[1]sca must be used together "+
+		"(also if set as environment variables, such as PONTOON_CA)", prefix)
+}
 
 func (c *Credentials) flags(fs *pflag.FlagSet) {
 	fs.StringVar(&c.SecretFile, "secret-file", "",
 		"`file` with the cluster secret, as printed by pontoon secret: enables TLS and tokens on all ports")
-	for _, x := range []struct {
-		prefix, of, alone string
-		to                *Certificate
-	}{
-		{"", "your own certificate, for clients and peers", "", &c.Clients},
-		{"peer-", "your own certificate for peers, if it differs",
-			"; without --peer-cert, they are trusted in addition to the secret", &c.Peers},
-	} {
-		fs.StringVar(&x.to.Cert, x.prefix+"cert", "", "PEM `file` with "+x.of)
-		fs.StringVar(&x.to.Key, x.prefix+"key", "", "PEM `file` with its key")
-		fs.StringVar(&x.to.CA, x.prefix+"ca", "", "PEM `file` with the certificate authorities to trust"+x.alone)
-	}
+	fs.StringVar(&c.Clients.Cert, "cert", "", "PEM `file` with your own certificate, for clients and peers")
+	fs.StringVar(&c.Clients.Key, "key", "", "PEM `file` with its key")
+	fs.StringVar(&c.Clients.CA, "ca", "", "PEM `file` with the certificate authorities to trust")
+	fs.StringVar(&c.Peers.Cert, "peer-cert", "", "PEM `file` with your own certificate for peers, if it differs")
+	fs.StringVar(&c.Peers.Key, "peer-key", "", "PEM `file` with its key")
+	fs.StringVar(&c.Peers.CA, "peer-ca", "",
+		"PEM `file` with the certificate authorities to trust; without --peer-cert, they are trusted in addition to the secret")
 	fs.StringVar(&c.CertAuth, "client-cert-auth", c.CertAuth,
 		"`token` whose rights apply to any client certificate from --ca, or cn to use the certificate's common name (default off)")
 	fs.BoolVar(&c.Insecure, "insecure", false,
@@ -116,21 +127,20 @@ func (c *Credentials) check() error {
 		return usageError("PONTOON_SECRET_FILE and PONTOON_INSECURE cannot be combined with etcd's flags")
 	case c.CertAuth != "" && c.Clients.CA == "":
 		return usageError("--client-cert-auth requires --cert, --key and --ca")
-	case c.CertAuth == "true", c.CertAuth == "false", c.CertAuth != "" && !certAuthValue.MatchString(c.CertAuth):
+	case c.CertAuth != "" && !isValidCertAuth(c.CertAuth):
 		return usageError("--client-cert-auth must be cn or the name of a token, such as root, not %q", c.CertAuth)
 	case c.AsEtcd:
 		return nil // etcdSettings.certificate has checked the files
 	}
-	for _, x := range []struct {
-		prefix string
-		Certificate
-	}{{"", c.Clients}, {"peer-", c.Peers}} {
-		files := []string{x.Cert, x.Key, x.CA}
-		onlyCA := x.prefix != "" && x.Cert+x.Key == "" && c.SecretFile != "" // while members change to other certificates
-		incomplete := slices.Contains(files, "") && strings.Join(files, "") != ""
-		if incomplete && !onlyCA {
-			return usageError("--%[1]scert, --%[1]skey and --%[1]sca must be used together "+
-				"(also if set as environment variables, such as PONTOON_CA)", x.prefix)
+
+	if err := c.Clients.checkComplete(""); err != nil {
+		return err
+	}
+	// With a secret, --peer-ca may be used alone while the members change to other certificates.
+	onlyPeerCA := c.SecretFile != "" && c.Peers.Cert == "" && c.Peers.Key == ""
+	if !onlyPeerCA {
+		if err := c.Peers.checkComplete("peer-"); err != nil {
+			return err
 		}
 	}
 	if c.Peers.Cert != "" && !c.Secure() {
@@ -139,23 +149,27 @@ func (c *Credentials) check() error {
 	return nil
 }
 
-// checkExposed returns an error if other machines can reach addr without credentials. flag is where addr comes from.
-func (c *Config) checkExposed(addr, flag string) error {
-	if c.Secure() || c.Insecure || c.AsEtcd || IsLoopback(addr) {
+// checkExposed returns an error if other machines can reach e without credentials.
+func (c *Config) checkExposed(e Endpoint) error {
+	if e.Addr == "" || IsLoopback(e.Addr) {
+		return nil
+	}
+	if c.Secure() || c.Insecure || c.AsEtcd {
 		return nil
 	}
 	return usageError(`%s (%s) is reachable from other machines but not protected; use one of
   --secret-file FILE        one secret for all members, created by pontoon secret: TLS and tokens
   --cert, --key, --ca FILE  the same with your own certificates
-  --insecure                no protection: anyone who can reach the ports can read and change all data`, addr, flag)
+  --insecure                no protection: anyone who can reach the ports can read and change all data`, e.Addr, e.Flag)
 }
 
 // IsLoopback reports whether addr is an address that only this machine can reach.
 func IsLoopback(addr string) bool {
 	host, _, err := net.SplitHostPort(addr)
-	if err != nil {
-		return false
-	}
+	return err == nil && isLoopbackHost(host)
+}
+
+func isLoopbackHost(host string) bool {
 	if host == "localhost" {
 		return true
 	}
@@ -175,7 +189,8 @@ func (c *Config) KnownHosts() []string {
 	}
 	names := slices.Clone(c.AllowedHosts)
 	for _, host := range hosts {
-		if host := strings.ToLower(host); host != "" && !slices.Contains(names, host) {
+		host = strings.ToLower(host)
+		if host != "" && !slices.Contains(names, host) {
 			names = append(names, host)
 		}
 	}

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"net"
 	"os"
 	"regexp"
 	"slices"
@@ -67,11 +66,11 @@ func readEtcdSettings(args, environ []string) (etcdSettings, error) {
 			return nil, ErrVersion
 		case !isEtcdSetting(name):
 			return nil, fmt.Errorf("unknown flag --%s", name)
-		case hasValue:
-		case i+1 < len(args) && !strings.HasPrefix(args[i+1], "-"):
+		case hasValue: // --name=value
+		case i+1 < len(args) && !strings.HasPrefix(args[i+1], "-"): // --name value
 			i++
 			value = args[i]
-		default:
+		default: // --name
 			value = "true"
 		}
 		s[name] = value
@@ -137,7 +136,7 @@ func readEtcdFile(path string) (etcdSettings, error) {
 func etcdFlagInSection(section, field string) string {
 	side, isTLS := strings.CutSuffix(section, "-transport-security")
 	switch {
-	case !isTLS:
+	case !isTLS: // such as discovery-config, in which only some fields have the prefix "discovery-"
 		return strings.TrimSuffix(section, "-config") + "-" + strings.TrimPrefix(field, "discovery-")
 	case strings.HasPrefix(field, "allowed-"):
 		return side + "-cert-" + field
@@ -296,7 +295,9 @@ func (s etcdSettings) cluster(c *Config, flags map[string]string) error {
 		if _, err := membership.ParseURL(url); err != nil {
 			return fmt.Errorf("--initial-cluster: %q is not NAME=URL: %w", entry, err)
 		}
-		byName[name] = cmp.Or(byName[name], url)
+		if byName[name] == "" { // a member with several URLs is listed once for each; use the first
+			byName[name] = url
+		}
 	}
 	names := slices.Sorted(maps.Keys(byName))
 	var urls []string
@@ -325,29 +326,34 @@ func (s etcdSettings) cluster(c *Config, flags map[string]string) error {
 	return s.peerPort(c, flags, urls[self])
 }
 
-// peerPort selects the listen address that corresponds to own, this member's peer URL.
+// peerPort selects one of the URLs in --listen-peer-urls: own, which is this member's peer URL, if it is listed;
+// otherwise the first that other machines can reach; otherwise the first.
 func (s etcdSettings) peerPort(c *Config, flags map[string]string, own string) error {
 	all, err := s.urls("listen-peer-urls")
 	if err != nil {
 		return err
 	}
-	reachable := func(u string) bool { return !IsLoopback(net.JoinHostPort(membership.Host(u), "0")) }
-	i := slices.Index(all, own)
-	if i < 0 {
-		i = max(slices.IndexFunc(all, reachable), 0)
+	reachable := func(u string) bool { return !isLoopbackHost(membership.Host(u)) }
+	listen := all[0]
+	if slices.Contains(all, own) {
+		listen = own
+	} else if i := slices.IndexFunc(all, reachable); i >= 0 {
+		listen = all[i]
 	}
+
 	if len(all) > 1 {
-		c.Warnings = append(c.Warnings, "--listen-peer-urls has several addresses; only "+all[i]+" is used")
+		c.Warnings = append(c.Warnings, "--listen-peer-urls has several addresses; only "+listen+" is used")
 	}
-	if isHTTPS(own) && !isHTTPS(all[i]) {
+	if isHTTPS(own) && !isHTTPS(listen) {
 		return fmt.Errorf("--listen-peer-urls must have an https URL, because the peer URL is %s", own)
 	}
-	if isHTTPS(all[i]) && s["peer-trusted-ca-file"] == "" {
+	if isHTTPS(listen) && s["peer-trusted-ca-file"] == "" {
 		return errors.New("https for peers requires --peer-trusted-ca-file, because members always verify each other")
 	}
 
-	_, flags["listen-peer"], _ = strings.Cut(all[i], "://")
-	return s.certificate(c, flags, "peer-", all[i:i+1])
+	_, hostPort, _ := strings.Cut(listen, "://")
+	flags["listen-peer"] = hostPort
+	return s.certificate(c, flags, "peer-", []string{listen})
 }
 
 // clientPorts translates the ports for clients and for metrics.
@@ -420,7 +426,8 @@ func (s etcdSettings) timing(flags map[string]string) error {
 		return errors.New("--heartbeat-interval and --election-timeout must be whole numbers of milliseconds")
 	}
 
-	heartbeat = max(heartbeat, 10, (election+99)/100) // an election takes at most 100 ticks
+	// Pontoon requires a heartbeat of at least 10 ms, and an election timeout of 3 to 100 heartbeats.
+	heartbeat = max(heartbeat, 10, (election+99)/100)
 	flags["heartbeat"] = fmt.Sprint(heartbeat, "ms")
 	flags["election-ticks"] = fmt.Sprint(max(election/heartbeat, 3))
 	return nil

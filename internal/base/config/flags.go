@@ -27,14 +27,16 @@ func ParseFlags(fs *pflag.FlagSet, args []string) error {
 	if err := fs.Parse(DoubleDash(fs, args)); err != nil {
 		return ExplainFlagError(fs, err)
 	}
-	switch fs.NArg() {
-	case 0:
+	if fs.NArg() == 0 {
 		return nil
-	case len(args):
+	}
+
+	unexpected := len(args) - fs.NArg() // the index at which parsing stopped
+	if unexpected == 0 {
 		return fmt.Errorf("unexpected argument %q: only flags are allowed", args[0])
 	}
 	return fmt.Errorf("unexpected argument %q after %q: quote values that contain spaces, "+
-		"and pass no value to a boolean flag", fs.Arg(0), args[len(args)-fs.NArg()-1])
+		"and pass no value to a boolean flag", fs.Arg(0), args[unexpected-1])
 }
 
 // DoubleDash returns args with two dashes before each long flag. With one, pflag would read -id as -i -d.
@@ -52,16 +54,17 @@ func DoubleDash(fs *pflag.FlagSet, args []string) []string {
 		if f != nil || looksLong {
 			args[i] = "--" + flag
 		}
-		if f != nil && !hasValue && f.NoOptDefVal == "" {
+		needsValue := f != nil && f.NoOptDefVal == "" // boolean flags do not
+		if needsValue && !hasValue {
 			i++ // the next argument is its value, which may start with a dash
 		}
 	}
 	return args
 }
 
-// ExplainFlagError returns a better text for errors of pflag: it includes what would be valid. Other errors are not changed.
+// ExplainFlagError rewrites an error of pflag to say what would be valid. It returns other errors unchanged.
 func ExplainFlagError(fs *pflag.FlagSet, err error) error {
-	if unknown, is := errors.AsType[*pflag.NotExistError](err); is {
+	if unknown, ok := errors.AsType[*pflag.NotExistError](err); ok {
 		var names []string
 		fs.VisitAll(func(f *pflag.Flag) { names = append(names, f.Name) })
 		text := "unknown flag --" + unknown.GetSpecifiedName()
@@ -70,16 +73,17 @@ func ExplainFlagError(fs *pflag.FlagSet, err error) error {
 		}
 		return errors.New(text)
 	}
-	if invalid, is := errors.AsType[*pflag.InvalidValueError](err); is {
+	if invalid, ok := errors.AsType[*pflag.InvalidValueError](err); ok {
 		f := invalid.GetFlag()
 		cause := invalid.Unwrap()
-		switch number, is := errors.AsType[*strconv.NumError](cause); {
+		numberErr, isNumberErr := errors.AsType[*strconv.NumError](cause)
+		switch {
 		case f.Value.Type() == "bool":
 			cause = errors.New("must be true or false")
 		case f.Value.Type() == "duration":
 			cause = errors.New("must be a duration such as 100ms or 5s")
-		case is:
-			cause = number.Err
+		case isNumberErr:
+			cause = numberErr.Err // without the name of the function in strconv
 		}
 		return fmt.Errorf("invalid value %q for --%s: %w", invalid.GetValue(), f.Name, cause)
 	}
@@ -120,10 +124,8 @@ func SetFromVariable(fs *pflag.FlagSet, flag, value string) error {
 func Closest(name string, words []string) string {
 	distance := func(word string) int {
 		d := levenshtein.ComputeDistance(name, word)
-		for _, contains := range []func(string, string) bool{strings.HasPrefix, strings.HasSuffix} {
-			if contains(word, name) || contains(name, word) { // such as data for data-dir
-				d = min(d, 1)
-			}
+		if extends(word, name) || extends(name, word) { // such as data for data-dir
+			return min(d, 1)
 		}
 		return d
 	}
@@ -135,3 +137,6 @@ func Closest(name string, words []string) string {
 	}
 	return closest
 }
+
+// extends reports whether s starts or ends with part.
+func extends(s, part string) bool { return strings.HasPrefix(s, part) || strings.HasSuffix(s, part) }

@@ -15,7 +15,8 @@ import (
 type logLevel struct{ *zapcore.Level }
 
 func (l logLevel) Set(s string) error {
-	if err := l.Level.Set(s); err != nil || *l.Level < zapcore.DebugLevel || *l.Level > zapcore.ErrorLevel {
+	err := l.Level.Set(s)
+	if err != nil || *l.Level < zapcore.DebugLevel || *l.Level > zapcore.ErrorLevel {
 		return errors.New("must be debug, info, warn or error")
 	}
 	return nil
@@ -32,7 +33,9 @@ func (decimal[T]) Type() string { return "number" }
 
 func (d decimal[T]) Set(s string) error {
 	n, err := strconv.ParseUint(s, 10, 64)
-	if err != nil || strconv.FormatUint(n, 10) != s || T(n) < 0 {
+	hasLeadingZeros := strconv.FormatUint(n, 10) != s
+	overflows := T(n) < 0
+	if err != nil || hasLeadingZeros || overflows {
 		return errors.New("must be a decimal number without a sign or leading zeros")
 	}
 	*d.to = T(n)
@@ -42,7 +45,11 @@ func (d decimal[T]) Set(s string) error {
 // byteSize is a flag value: a number of bytes, with an optional suffix KiB, MiB or GiB.
 type byteSize int64
 
-var sizeUnits = []string{"", "KiB", "MiB", "GiB"}
+var sizeUnits = []string{"", "KiB", "MiB", "GiB"} // each is 1024 times the previous one
+
+const maxByteSize = 1 << 62
+
+var errInvalidSize = errors.New("must be a size such as 65536, 512KiB or 64MiB")
 
 func (b *byteSize) String() string {
 	n := int64(*b)
@@ -58,11 +65,16 @@ func (*byteSize) Type() string { return "size" }
 
 func (b *byteSize) Set(s string) error {
 	number := strings.TrimRightFunc(s, unicode.IsLetter)
-	shift := 10 * slices.Index(sizeUnits, s[len(number):])
+	unit := slices.Index(sizeUnits, s[len(number):])
 	n, err := strconv.ParseInt(number, 10, 64)
-	if err != nil || shift < 0 || n < 0 || n > 1<<62>>shift {
-		return errors.New("must be a size such as 65536, 512KiB or 64MiB")
+	if err != nil || unit < 0 || n < 0 {
+		return errInvalidSize
 	}
-	*b = byteSize(n << shift)
+
+	bytesPerUnit := int64(1) << (10 * unit)
+	if n > maxByteSize/bytesPerUnit {
+		return errInvalidSize
+	}
+	*b = byteSize(n * bytesPerUnit)
 	return nil
 }

@@ -18,28 +18,32 @@ import (
 	"pontoon/internal/base/wait"
 )
 
-// The limits of what may be allocated between two garbage collections: minGrowth, or a share of the live heap if that
-// is more. Go's default is a share of 1: a store of 200 MB would use 400 MB, and a store of 2 MB would be collected
+// Between two garbage collections, the heap may grow by a share of the live heap, but at least by minGrowth. Go's default
+// is a share of 1 without such a minimum: a store of 200 MB would use 400 MB, and a store of 2 MB would be collected
 // every 2 MB. See docs/decisions/runtime.md for the rationale.
 const (
 	minGrowth    = 40 << 20 // bytes
 	shareLoading = 1.0      // nearly everything that is allocated during a start stays alive
 	shareServing = 0.25
-	every        = 200 * time.Millisecond
 )
 
+const tuneInterval = 200 * time.Millisecond
+
 // Tuner adjusts Go's GC percentage to the size of the live heap. GOGC in the environment turns it off. In addition, the
-// runtime collects garbage before the process exceeds GOMEMLIMIT, or else seven eighths of the available memory.
+// runtime collects garbage before the process exceeds GOMEMLIMIT, which defaults to 7/8 of the available memory.
 type Tuner struct {
-	alive   func() int64 // LiveHeap
-	set     func(percent int)
-	serving atomic.Bool // the loading phase has ended
-	percent int         // the last value passed to set; owned by run
+	liveHeap   func() int64      // LiveHeap, except in tests
+	setPercent func(percent int) // debug.SetGCPercent, except in tests
+	serving    atomic.Bool       // the loading phase has ended
+	percent    int               // the last value passed to setPercent; owned by run
 }
 
 // StartTuner starts a tuner for this process, in the loading phase. total is the result of TotalMemory.
 func StartTuner(ctx context.Context, total int64) *Tuner {
-	g := &Tuner{alive: LiveHeap, set: func(percent int) { debug.SetGCPercent(percent) }}
+	g := &Tuner{
+		liveHeap:   LiveHeap,
+		setPercent: func(percent int) { debug.SetGCPercent(percent) },
+	}
 	if os.Getenv("GOMEMLIMIT") == "" && total > 0 {
 		debug.SetMemoryLimit(total - total/8) // the kernel needs the rest for connections and files
 	}
@@ -50,10 +54,10 @@ func StartTuner(ctx context.Context, total int64) *Tuner {
 	return g
 }
 
-// run adjusts the percentage at regular intervals. Rejected: a cleanup that the runtime calls after each collection. A
-// busy machine delays the cleanup until the heap has grown by the old percentage of its new size.
+// run adjusts the percentage at regular intervals. A cleanup function that the runtime calls after each collection
+// would not work: a busy machine delays it until the heap has grown by the old percentage of its new size.
 func (g *Tuner) run(ctx context.Context) {
-	for wait.Sleep(ctx, every) == nil {
+	for wait.Sleep(ctx, tuneInterval) == nil {
 		g.tune()
 	}
 }
@@ -67,9 +71,10 @@ func (g *Tuner) tune() {
 	if g.serving.Load() {
 		share = shareServing
 	}
-	want := percentFor(g.alive(), share)
-	if off := want - g.percent; off*10 > g.percent || -off*10 > g.percent {
-		g.set(want)
+	want := percentFor(g.liveHeap(), share)
+	difference := max(want-g.percent, g.percent-want)
+	if difference*10 > g.percent {
+		g.setPercent(want)
 		g.percent = want
 	}
 }
@@ -77,14 +82,17 @@ func (g *Tuner) tune() {
 // percentFor returns the GC percentage for a live heap of this size. The runtime treats any heap below 4 MiB as 4 MiB.
 func percentFor(alive int64, share float64) int {
 	alive = max(alive, 4<<20)
-	return int(max(minGrowth, float64(alive)*share) * 100 / float64(alive))
+	growth := max(minGrowth, float64(alive)*share)
+	return int(growth * 100 / float64(alive))
 }
 
 // UsedMemory returns how many bytes of memory the Go runtime has obtained from the system and not returned.
 func UsedMemory() int64 {
 	samples := []metrics.Sample{{Name: "/memory/classes/total:bytes"}, {Name: "/memory/classes/heap/released:bytes"}}
 	metrics.Read(samples)
-	return int64(samples[0].Value.Uint64() - samples[1].Value.Uint64())
+	obtained := samples[0].Value.Uint64()
+	returned := samples[1].Value.Uint64()
+	return int64(obtained - returned)
 }
 
 // NextLiveHeap returns an upper bound on LiveHeap after the next collection, given the settings of Tuner.

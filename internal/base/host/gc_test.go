@@ -33,7 +33,7 @@ func TestPercent(t *testing.T) {
 func TestTuner(t *testing.T) {
 	var alive int64
 	var sets []int
-	g := &Tuner{alive: func() int64 { return alive }, set: func(percent int) { sets = append(sets, percent) }}
+	g := &Tuner{liveHeap: func() int64 { return alive }, setPercent: func(percent int) { sets = append(sets, percent) }}
 	for _, mib := range []int64{1, 1, 128, 130, 400} {
 		alive = mib << 20
 		g.tune()
@@ -53,9 +53,9 @@ func TestTunerRuns(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		alive, sets := int64(128<<20), 0
-		g := &Tuner{alive: func() int64 { alive *= 2; return alive }, set: func(int) { sets++ }}
+		g := &Tuner{liveHeap: func() int64 { alive *= 2; return alive }, setPercent: func(int) { sets++ }}
 		go g.run(ctx)
-		time.Sleep(3*every + every/2)
+		time.Sleep(3*tuneInterval + tuneInterval/2)
 		synctest.Wait()
 		if alive != 128<<23 || sets != 1 {
 			t.Errorf("%d bytes alive, set %d times", alive, sets)

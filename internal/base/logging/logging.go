@@ -61,40 +61,33 @@ func (e memberEncoder) EncodeEntry(entry zapcore.Entry, fields []zap.Field) (*bu
 func New(out *os.File, format string, level zapcore.Level, member uint64) *Log {
 	signal.Ignore(syscall.SIGPIPE)
 
-	var e zapcore.Encoder
 	id := new(atomic.Uint64)
 	id.Store(member)
+	var encoder zapcore.Encoder
 	if format == "console" || (format == "auto" && Terminal(out)) {
-		enc := zap.NewDevelopmentEncoderConfig()
-		enc.EncodeTime = zapcore.TimeEncoderOfLayout("15:04:05.000")
-		e = zapcore.NewConsoleEncoder(enc)
+		cfg := zap.NewDevelopmentEncoderConfig()
+		cfg.EncodeTime = zapcore.TimeEncoderOfLayout("15:04:05.000")
+		encoder = zapcore.NewConsoleEncoder(cfg)
 	} else {
-		enc := zap.NewProductionEncoderConfig()
-		enc.EncodeTime = zapcore.RFC3339NanoTimeEncoder
-		e = memberEncoder{zapcore.NewJSONEncoder(enc), id}
+		cfg := zap.NewProductionEncoderConfig()
+		cfg.EncodeTime = zapcore.RFC3339NanoTimeEncoder
+		encoder = memberEncoder{zapcore.NewJSONEncoder(cfg), id}
 	}
 
-	l := &lines{out: out, wakeC: make(chan struct{}, 1)}
-	go l.write(func(dropped int64) []byte {
-		entry := zapcore.Entry{
-			Level:   zap.WarnLevel,
-			Time:    time.Now(),
-			Message: "log lines are missing: standard error was blocked for too long",
-		}
-		line, err := e.EncodeEntry(entry, []zap.Field{zap.Int64("dropped", dropped)})
-		if err != nil {
-			return nil
-		}
-		return line.Bytes()
-	})
-	return &Log{zap.New(zapcore.NewCore(e, l, level), zap.ErrorOutput(l)), l, id}
+	output := &lines{out: out, wakeC: make(chan struct{}, 1)}
+	go output.run(func(dropped int64) []byte { return droppedNotice(encoder, dropped) })
+	logger := zap.New(zapcore.NewCore(encoder, output, level), zap.ErrorOutput(output))
+	return &Log{Logger: logger, lines: output, member: id}
 }
 
 // Terminal reports whether f is a terminal.
 func Terminal(f *os.File) bool {
 	info, err := f.Stat()
-	null, nerr := os.Stat(os.DevNull) // also a character device
-	return err == nil && nerr == nil && info.Mode()&os.ModeCharDevice != 0 && !os.SameFile(info, null)
+	if err != nil || info.Mode()&os.ModeCharDevice == 0 {
+		return false
+	}
+	null, err := os.Stat(os.DevNull) // also a character device
+	return err == nil && !os.SameFile(info, null)
 }
 
 // Last writes a line as it is, even if the buffer is full. It is for the reason why this process ends.
@@ -106,8 +99,8 @@ func (l *Log) Dropped() int64 { return l.lines.dropped.Load() }
 // lines is a zapcore.WriteSyncer that never blocks on out.
 type lines struct {
 	out     io.Writer
-	cut     bool          // the last write ended within a line; owned by write
-	wakeC   chan struct{} // capacity 1: signals that write has work
+	midLine bool          // the last write ended within a line; owned by run
+	wakeC   chan struct{} // capacity 1: signals that run has work
 	dropped atomic.Int64
 	syncs   atomic.Uint64 // counts the calls of Sync
 	synced  wait.Index    // the number of those calls whose lines have been written
@@ -122,10 +115,11 @@ func (l *lines) Write(line []byte) (int, error) {
 	return len(line), nil
 }
 
-func (l *lines) add(line []byte, most int) {
+// add queues a line, or drops it if more than limit bytes would be waiting.
+func (l *lines) add(line []byte, limit int) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if len(l.mu.waiting)+len(line) > most {
+	if len(l.mu.waiting)+len(line) > limit {
 		l.dropped.Add(1)
 		return
 	}
@@ -145,14 +139,14 @@ func (l *lines) Sync() error {
 	}
 }
 
-// write runs forever and writes the waiting lines. notice returns the line that reports how many are missing.
-func (l *lines) write(notice func(dropped int64) []byte) {
+// run writes the waiting lines, and never returns. notice returns the line that reports how many are missing.
+func (l *lines) run(notice func(dropped int64) []byte) {
 	var buf []byte
-	var reported int64 // how many of the dropped lines
+	var reported int64 // the number of dropped lines that the log has reported so far
 	for range l.wakeC {
 		l.mu.Lock()
-		buf, l.mu.waiting = l.mu.waiting, buf[:0]
-		syncs := l.syncs.Load() // under the lock, so that buf has the lines of these syncs
+		buf, l.mu.waiting = l.mu.waiting, buf[:0] // the two buffers take turns
+		syncs := l.syncs.Load()                   // under the lock, so that buf has the lines of these syncs
 		dropped := l.dropped.Load()
 		l.mu.Unlock()
 
@@ -161,9 +155,24 @@ func (l *lines) write(notice func(dropped int64) []byte) {
 				reported = dropped
 			}
 		}
-		l.dropped.Add(int64(l.put(buf)))
+		lost := l.put(buf)
+		l.dropped.Add(int64(lost))
 		l.synced.Advance(syncs)
 	}
+}
+
+// droppedNotice returns the line that reports how many lines are missing.
+func droppedNotice(encoder zapcore.Encoder, dropped int64) []byte {
+	entry := zapcore.Entry{
+		Level:   zap.WarnLevel,
+		Time:    time.Now(),
+		Message: "log lines are missing: standard error was blocked for too long",
+	}
+	line, err := encoder.EncodeEntry(entry, []zap.Field{zap.Int64("dropped", dropped)})
+	if err != nil {
+		return nil
+	}
+	return line.Bytes()
 }
 
 // put writes lines and returns how many were lost, because the reader has exited or the disk is full.
@@ -172,12 +181,12 @@ func (l *lines) put(b []byte) (lost int) {
 		return 0
 	}
 	newline := []byte("\n")
-	if l.cut {
+	if l.midLine {
 		if _, err := l.out.Write(newline); err != nil {
 			return bytes.Count(b, newline)
 		}
 	}
 	n, _ := l.out.Write(b) // after an error, n shows what was lost
-	l.cut = n > 0 && b[n-1] != '\n'
+	l.midLine = n > 0 && b[n-1] != '\n'
 	return bytes.Count(b[n:], newline)
 }

@@ -126,7 +126,7 @@ func (d *brokenDisk) Write(b []byte) (int, error) {
 func TestFullDisk(t *testing.T) {
 	disk := &brokenDisk{room: 8}
 	l := &lines{out: disk, wakeC: make(chan struct{}, 1)}
-	go l.write(func(n int64) []byte { return fmt.Appendf(nil, "%d missing\n", n) })
+	go l.run(func(n int64) []byte { return fmt.Appendf(nil, "%d missing\n", n) })
 	say := func(line string) {
 		t.Helper()
 		_, _ = l.Write([]byte(line + "\n")) // it never fails

@@ -25,7 +25,7 @@ func Sampled(log *zap.Logger) *zap.Logger {
 	}))
 }
 
-// Raft implements raft.Logger. Raft's information and warnings are logged at debug level, because they do not help
+// Raft implements raft.Logger. Raft's info and warning messages are logged at debug level, because they do not help
 // operators. A fatal error means that an invariant is violated, so it is a panic.
 type Raft struct{ *zap.Logger }
 

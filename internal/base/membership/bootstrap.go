@@ -29,40 +29,40 @@ func Bootstrap(token string, peers []ClusterEntry, first, second map[uint64]uint
 }
 
 // New returns the first table of a cluster. All initial members calculate the same table, because
-// the cluster ID is a hash of the arguments. numbers contains the instance IDs by member ID.
-func New(token string, peers []ClusterEntry, numbers map[uint64]uint64) *Table {
-	m := &Table{}
+// the cluster ID is a hash of the arguments. instanceIDs is keyed by member ID.
+func New(token string, peers []ClusterEntry, instanceIDs map[uint64]uint64) *Table {
+	t := &Table{}
 	for _, p := range peers {
-		m.Members = append(m.Members, Member{ID: p.ID, PeerURLs: []string{p.URL}, InstanceID: numbers[p.ID]})
+		t.Members = append(t.Members, Member{ID: p.ID, PeerURLs: []string{p.URL}, InstanceID: instanceIDs[p.ID]})
 	}
-	slices.SortFunc(m.Members, func(a, b Member) int { return cmp.Compare(a.ID, b.ID) })
+	slices.SortFunc(t.Members, func(a, b Member) int { return cmp.Compare(a.ID, b.ID) })
 
 	h := sha256.New()
 	fmt.Fprintf(h, "pontoon cluster\n%q\n", token)
-	for _, x := range m.Members {
-		fmt.Fprintf(h, "%d %q %d\n", x.ID, x.PeerURLs, x.InstanceID)
+	for _, m := range t.Members {
+		fmt.Fprintf(h, "%d %q %d\n", m.ID, m.PeerURLs, m.InstanceID)
 	}
-	m.ClusterID = binary.BigEndian.Uint64(h.Sum(nil)) | 1 // never 0, which means "not known yet"
-	return m
+	t.ClusterID = binary.BigEndian.Uint64(h.Sum(nil)) | 1 // never 0, which means "not known yet"
+	return t
 }
 
-// Continued returns m as the table of a new cluster, which continues with the data of the current
+// Continued returns t as the table of a new cluster, which continues with the data of the current
 // one.
-func (m *Table) Continued(clusterID uint64) *Table {
-	next := *m
+func (t *Table) Continued(clusterID uint64) *Table {
+	next := *t
 	next.ClusterID = clusterID
-	next.Continues = append(slices.Clone(m.Continues), m.ClusterID)
+	next.Continues = append(slices.Clone(t.Continues), t.ClusterID)
 	return &next
 }
 
 // InitialTable returns the first table of the cluster if it was created from token and peers,
 // otherwise nil.
-func (m *Table) InitialTable(token string, peers []ClusterEntry) *Table {
-	numbers := map[uint64]uint64{}
-	for _, x := range m.Members {
-		numbers[x.ID] = x.InstanceID
+func (t *Table) InitialTable(token string, peers []ClusterEntry) *Table {
+	instanceIDs := map[uint64]uint64{}
+	for _, m := range t.Members {
+		instanceIDs[m.ID] = m.InstanceID
 	}
-	if first := New(token, peers, numbers); first.ClusterID == m.ClusterID {
+	if first := New(token, peers, instanceIDs); first.ClusterID == t.ClusterID {
 		return first
 	}
 	return nil

@@ -15,32 +15,32 @@ type Leader struct {
 	CaughtUp func(uint64) bool // whether it has all entries that were in the log one election timeout ago
 }
 
-// CheckChange returns why the leader must not propose c, or nil. m must be the leader's table after
+// CheckChange returns why the leader must not propose c, or nil. t must be the leader's table after
 // all committed entries. Once c is committed, only Apply decides.
-func (m *Table) CheckChange(c TableChange, l Leader) error {
-	x, ok := m.Get(c.Member.ID)
+func (t *Table) CheckChange(c TableChange, l Leader) error {
+	m, ok := t.Get(c.Member.ID)
 	if c.Op == OpTransferLeader {
 		switch {
-		case x.ID == l.ID:
+		case m.ID == l.ID:
 			return ErrNoChange
-		case !ok || x.Learner:
+		case !ok || m.Learner:
 			return fmt.Errorf("%w: member %d is not a voter", errs.TransferRefused, c.Member.ID)
-		case !l.Alive(x.ID):
-			return fmt.Errorf("%w: member %d has not responded recently", errs.TransferRefused, x.ID)
+		case !l.Alive(m.ID):
+			return fmt.Errorf("%w: member %d has not responded recently", errs.TransferRefused, m.ID)
 		}
 		return nil
 	}
 
-	if _, err := m.Apply(c); err != nil {
+	if _, err := t.Apply(c); err != nil {
 		return err
 	}
 	switch {
-	case c.Op == OpPromote && !l.CaughtUp(x.ID):
-		return fmt.Errorf("%w: member %d", errs.LearnerBehind, x.ID)
-	case c.Successor != nil && l.Alive(x.ID):
-		return fmt.Errorf("%w: member %d is still running; stop it first", errs.MemberExists, x.ID)
-	case c.Op == OpRemove && !x.Learner && !c.Force:
-		return m.checkQuorumWithout(x.ID, l)
+	case c.Op == OpPromote && !l.CaughtUp(m.ID):
+		return fmt.Errorf("%w: member %d", errs.LearnerBehind, m.ID)
+	case c.Successor != nil && l.Alive(m.ID):
+		return fmt.Errorf("%w: member %d is still running; stop it first", errs.MemberExists, m.ID)
+	case c.Op == OpRemove && !m.Learner && !c.Force:
+		return t.checkQuorumWithout(m.ID, l)
 	}
 	return nil
 }
@@ -48,29 +48,29 @@ func (m *Table) CheckChange(c TableChange, l Leader) error {
 // checkQuorumWithout returns an error if the available voters could not commit anything without
 // member id. Only a voter that responds is available: if a process hangs, its connections stay
 // open, and it may have sent messages a moment ago.
-func (m *Table) checkQuorumWithout(id uint64, l Leader) error {
-	left, up := 0, 0
-	for _, v := range m.Voters() {
+func (t *Table) checkQuorumWithout(id uint64, l Leader) error {
+	var remaining, available int
+	for _, v := range t.Voters() {
 		if v == id {
 			continue
 		}
-		left++
+		remaining++
 		if v == l.ID || l.Answered(v) {
-			up++
+			available++
 		}
 	}
-	if need := left/2 + 1; up < need {
+	if quorum := remaining/2 + 1; available < quorum {
 		return fmt.Errorf("%w: without member %d, only %d of %d voters would be available, but %d are required",
-			errs.QuorumAtRisk, id, up, left, need)
+			errs.QuorumAtRisk, id, available, remaining, quorum)
 	}
 	return nil
 }
 
 // AssignID returns c with an ID for the added member, if the request does not contain one.
-func (m *Table) AssignID(c TableChange) TableChange {
+func (t *Table) AssignID(c TableChange) TableChange {
 	urls := c.Member.PeerURLs
 	if c.Op == OpAdd && c.Member.ID == 0 && len(urls) > 0 {
-		c.Member.ID = cmp.Or(m.IDByURL(urls[0]), m.NextID())
+		c.Member.ID = cmp.Or(t.IDByURL(urls[0]), t.NextID())
 	}
 	return c
 }

@@ -16,23 +16,23 @@ import (
 // EncodeChange returns the raft configuration change for c. Only one member changes at a time, so joint
 // consensus is not needed (Ongaro's thesis on raft, section 4.1).
 func EncodeChange(c TableChange) (*raftpb.ConfChangeV2, error) {
-	t := raftpb.ConfChangeUpdateNode
+	kind := raftpb.ConfChangeUpdateNode
 	switch {
 	case c.Op == OpAdd && c.Member.Learner:
-		t = raftpb.ConfChangeAddLearnerNode
+		kind = raftpb.ConfChangeAddLearnerNode
 	case c.Op == OpAdd, c.Op == OpPromote:
-		t = raftpb.ConfChangeAddNode
+		kind = raftpb.ConfChangeAddNode
 	case c.Op == OpRemove:
-		t = raftpb.ConfChangeRemoveNode
+		kind = raftpb.ConfChangeRemoveNode
 	}
-	ctx, err := json.Marshal(c)
+	encoded, err := json.Marshal(c)
 	if err != nil {
 		return nil, fmt.Errorf("encode membership change: %w", err)
 	}
 	return &raftpb.ConfChangeV2{
 		Transition: raftpb.ConfChangeTransitionAuto.Enum(),
-		Changes:    []*raftpb.ConfChangeSingle{{Type: t.Enum(), NodeId: new(c.Member.ID)}},
-		Context:    ctx,
+		Changes:    []*raftpb.ConfChangeSingle{{Type: kind.Enum(), NodeId: new(c.Member.ID)}},
+		Context:    encoded,
 	}, nil
 }
 
@@ -73,13 +73,13 @@ func isSameChange(cc *raftpb.ConfChangeV2, want *raftpb.ConfChangeSingle) bool {
 }
 
 // ConfState returns raft's configuration for the table.
-func ConfState(m *Table) *raftpb.ConfState {
+func ConfState(t *Table) *raftpb.ConfState {
 	cs := &raftpb.ConfState{AutoLeave: new(false)}
-	for _, x := range m.Members {
-		if x.Learner {
-			cs.Learners = append(cs.Learners, x.ID)
+	for _, m := range t.Members {
+		if m.Learner {
+			cs.Learners = append(cs.Learners, m.ID)
 		} else {
-			cs.Voters = append(cs.Voters, x.ID)
+			cs.Voters = append(cs.Voters, m.ID)
 		}
 	}
 	return cs
@@ -88,14 +88,19 @@ func ConfState(m *Table) *raftpb.ConfState {
 // SameConfState reports whether two configurations have the same voters and learners, and neither uses joint
 // consensus.
 func SameConfState(a, b *raftpb.ConfState) bool {
-	set := func(ids []uint64) []uint64 { return slices.Sorted(slices.Values(ids)) }
-	return slices.Equal(set(a.GetVoters()), set(b.GetVoters())) &&
-		slices.Equal(set(a.GetLearners()), set(b.GetLearners())) && simpleConf(a) && simpleConf(b)
+	return sameIDs(a.GetVoters(), b.GetVoters()) &&
+		sameIDs(a.GetLearners(), b.GetLearners()) &&
+		!isJoint(a) && !isJoint(b)
 }
 
-// simpleConf reports whether c does not use joint consensus, as always in this program.
-func simpleConf(c *raftpb.ConfState) bool {
-	return len(c.GetVotersOutgoing()) == 0 && len(c.GetLearnersNext()) == 0 && !c.GetAutoLeave()
+// sameIDs reports whether a and b contain the same IDs, in any order.
+func sameIDs(a, b []uint64) bool {
+	return slices.Equal(slices.Sorted(slices.Values(a)), slices.Sorted(slices.Values(b)))
+}
+
+// isJoint reports whether c uses joint consensus, which this program never does.
+func isJoint(c *raftpb.ConfState) bool {
+	return len(c.GetVotersOutgoing()) > 0 || len(c.GetLearnersNext()) > 0 || c.GetAutoLeave()
 }
 
 // IsChange reports whether e is a membership change.

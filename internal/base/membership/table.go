@@ -62,7 +62,7 @@ type Member struct {
 	Replaces []uint64 `json:"replaces,omitempty"`
 }
 
-// Op is the kind of a Change.
+// Op is the kind of a TableChange.
 type Op string
 
 const (
@@ -92,7 +92,7 @@ type TableChange struct {
 
 // Level is the highest feature level that this program supports. Increase it when something is
 // added to the log or to messages that programs of the previous level would ignore: a command
-// (kv.Command.Level), a field or version of a Change, or a request between members.
+// (kv.Command.Level), a field or version of a TableChange, or a request between members.
 const Level = 1
 
 // ChangeVersion is the only version of changes that this program creates and accepts.
@@ -116,9 +116,9 @@ var (
 )
 
 // Get returns the member with this ID, and whether there is one.
-func (m *Table) Get(id uint64) (Member, bool) {
-	if i := m.Index(id); i >= 0 {
-		return m.Members[i], true
+func (t *Table) Get(id uint64) (Member, bool) {
+	if i := t.Index(id); i >= 0 {
+		return t.Members[i], true
 	}
 	return Member{}, false
 }
@@ -127,18 +127,18 @@ func (m *Table) Get(id uint64) (Member, bool) {
 // rises automatically when all members support a higher one, and never falls, because data in newer
 // formats remains. It depends only on the table, so it is valid for everything after a change in
 // the log. See docs/decisions/levels.md for the rationale.
-func (m *Table) Level() int { return max(m.ClusterLevel, 1) }
+func (t *Table) Level() int { return max(t.ClusterLevel, 1) }
 
 // Index returns the index of a member in Members, or -1.
-func (m *Table) Index(id uint64) int {
-	return slices.IndexFunc(m.Members, func(x Member) bool { return x.ID == id })
+func (t *Table) Index(id uint64) int {
+	return slices.IndexFunc(t.Members, func(m Member) bool { return m.ID == id })
 }
 
 // IDByURL returns the ID of the member with this peer URL, or 0.
-func (m *Table) IDByURL(url string) uint64 {
-	for _, x := range m.Members {
-		if slices.Contains(x.PeerURLs, url) {
-			return x.ID
+func (t *Table) IDByURL(url string) uint64 {
+	for _, m := range t.Members {
+		if slices.Contains(m.PeerURLs, url) {
+			return m.ID
 		}
 	}
 	return 0
@@ -146,10 +146,10 @@ func (m *Table) IDByURL(url string) uint64 {
 
 // Current returns the member with this ID, or its successor. There is no such member if the ID is unknown, or if an
 // operator has removed the member or its successor.
-func (m *Table) Current(id uint64) (Member, bool) {
-	for _, x := range m.Members {
-		if x.ID == id || slices.Contains(x.Replaces, id) {
-			return x, true
+func (t *Table) Current(id uint64) (Member, bool) {
+	for _, m := range t.Members {
+		if m.ID == id || slices.Contains(m.Replaces, id) {
+			return m, true
 		}
 	}
 	return Member{}, false
@@ -159,13 +159,13 @@ func (m *Table) Current(id uint64) (Member, bool) {
 // instanceID is that of the new member's data directory.
 //
 // A replacement is a single change, so only an operator can remove a member without adding a successor.
-func (m *Table) Replacement(old Member, instanceID uint64) TableChange {
+func (t *Table) Replacement(old Member, instanceID uint64) TableChange {
 	return TableChange{
 		Version: ChangeVersion,
 		Op:      OpRemove,
 		Member:  Member{ID: old.ID},
 		Successor: &Member{
-			ID:         m.NextID(),
+			ID:         t.NextID(),
 			PeerURLs:   old.PeerURLs,
 			Learner:    true,
 			Promote:    !old.Learner || old.Promote,
@@ -175,27 +175,28 @@ func (m *Table) Replacement(old Member, instanceID uint64) TableChange {
 }
 
 // IsRemoved reports whether this ID was removed, which is permanent.
-func (m *Table) IsRemoved(id uint64) bool { return slices.Contains(m.Removed, id) }
+func (t *Table) IsRemoved(id uint64) bool { return slices.Contains(t.Removed, id) }
 
 // WasRemoved reports whether a member was removed from cluster, which is this cluster or one that
 // it continues.
-func (m *Table) WasRemoved(cluster, id uint64) bool {
-	return (m.ClusterID == cluster || slices.Contains(m.Continues, cluster)) && m.IsRemoved(id)
+func (t *Table) WasRemoved(cluster, id uint64) bool {
+	isThisCluster := t.ClusterID == cluster || slices.Contains(t.Continues, cluster)
+	return isThisCluster && t.IsRemoved(id)
 }
 
 // IDs returns the IDs of all members in ascending order.
-func (m *Table) IDs() (ids []uint64) {
-	for _, x := range m.Members {
-		ids = append(ids, x.ID)
+func (t *Table) IDs() (ids []uint64) {
+	for _, m := range t.Members {
+		ids = append(ids, m.ID)
 	}
 	return ids
 }
 
 // Voters returns the IDs of the voters in ascending order.
-func (m *Table) Voters() (ids []uint64) {
-	for _, x := range m.Members {
-		if !x.Learner {
-			ids = append(ids, x.ID)
+func (t *Table) Voters() (ids []uint64) {
+	for _, m := range t.Members {
+		if !m.Learner {
+			ids = append(ids, m.ID)
 		}
 	}
 	return ids
@@ -204,14 +205,19 @@ func (m *Table) Voters() (ids []uint64) {
 // maxMemberID is the highest valid ID. Raft uses the two higher numbers for local storage threads.
 const maxMemberID = 1<<64 - 3
 
-// NextID returns an ID for a new member: one more than the highest ID that was ever used, or, if
-// there is none, the lowest unused ID.
-func (m *Table) NextID() uint64 {
-	if top := slices.Max(slices.Concat(m.IDs(), m.Removed, []uint64{0})); top < maxMemberID {
-		return top + 1
+// NextID returns an ID for a new member: one more than the highest ID that was ever used or, if that would exceed
+// maxMemberID, the lowest unused ID.
+func (t *Table) NextID() uint64 {
+	var highest uint64
+	for _, id := range slices.Concat(t.IDs(), t.Removed) {
+		highest = max(highest, id)
 	}
+	if highest < maxMemberID {
+		return highest + 1
+	}
+
 	free := uint64(1)
-	for m.Index(free) >= 0 || m.IsRemoved(free) {
+	for t.Index(free) >= 0 || t.IsRemoved(free) {
 		free++
 	}
 	return free
@@ -220,15 +226,15 @@ func (m *Table) NextID() uint64 {
 // Apply returns the table after c, or an error if c is invalid. Call it before proposing a change.
 // Every member calls it again when the change is committed, because the table may have changed in
 // between, and raft panics on an invalid change.
-func (m *Table) Apply(c TableChange) (*Table, error) {
+func (t *Table) Apply(c TableChange) (*Table, error) {
 	if c.Version != ChangeVersion {
 		return nil, fmt.Errorf("%w: membership change of version %d; upgrade this member", errs.Unsupported, c.Version)
 	}
 
-	next := new(*m)
-	next.Members = slices.Clone(m.Members)
-	next.Removed = slices.Clone(m.Removed)
-	i := m.Index(c.Member.ID)
+	next := new(*t)
+	next.Members = slices.Clone(t.Members)
+	next.Removed = slices.Clone(t.Removed)
+	i := t.Index(c.Member.ID)
 	needsMember := c.Op == OpPromote || c.Op == OpUpdate || c.Op == OpJoin
 	if i < 0 && needsMember {
 		return nil, fmt.Errorf("%w: %d", errs.MemberNotFound, c.Member.ID)
@@ -236,7 +242,7 @@ func (m *Table) Apply(c TableChange) (*Table, error) {
 
 	switch c.Op {
 	case OpAdd:
-		if err := m.checkAdd(c.Member); err != nil {
+		if err := t.checkAdd(c.Member); err != nil {
 			return nil, err
 		}
 		next.Members = append(next.Members, c.Member)
@@ -245,7 +251,7 @@ func (m *Table) Apply(c TableChange) (*Table, error) {
 		switch {
 		case i < 0:
 			return nil, ErrNoChange
-		case !m.Members[i].Learner && len(m.Voters()) == 1:
+		case !t.Members[i].Learner && len(t.Voters()) == 1:
 			return nil, fmt.Errorf("%w: member %d", errs.LastVoter, c.Member.ID)
 		}
 		next.Members = slices.Delete(next.Members, i, i+1)
@@ -254,25 +260,25 @@ func (m *Table) Apply(c TableChange) (*Table, error) {
 		if c.Successor != nil {
 			successor := *c.Successor
 			successor.Learner = true
-			successor.Replaces = append(slices.Clone(m.Members[i].Replaces), c.Member.ID)
+			successor.Replaces = append(slices.Clone(t.Members[i].Replaces), c.Member.ID)
 			return next.Apply(TableChange{Version: c.Version, Op: OpAdd, Member: successor})
 		}
 	case OpPromote:
-		if !m.Members[i].Learner {
+		if !t.Members[i].Learner {
 			return nil, ErrNoChange
 		}
 		next.Members[i].Learner = false
 		next.Members[i].Promote = false
 	case OpUpdate:
-		if err := m.checkUpdate(i, c.Member, c.Was); err != nil {
+		if err := t.checkUpdate(i, c.Member, c.Was); err != nil {
 			return nil, err
 		}
-		next.Members[i] = m.Members[i].Updated(c.Member)
+		next.Members[i] = t.Members[i].Updated(c.Member)
 	case OpJoin:
 		switch {
-		case m.Members[i].InstanceID == c.Member.InstanceID:
+		case t.Members[i].InstanceID == c.Member.InstanceID:
 			return nil, ErrNoChange
-		case m.Members[i].InstanceID != 0:
+		case t.Members[i].InstanceID != 0:
 			return nil, fmt.Errorf("%w: member %d has already joined", errs.MemberExists, c.Member.ID)
 		}
 		next.Members[i].InstanceID = c.Member.InstanceID
@@ -280,8 +286,9 @@ func (m *Table) Apply(c TableChange) (*Table, error) {
 		return nil, fmt.Errorf("%w: membership operation %q", errs.Unsupported, c.Op)
 	}
 
+	// The cluster's level rises to the highest one that all members support.
 	lowest := slices.MinFunc(next.Members, func(a, b Member) int { return cmp.Compare(a.Level, b.Level) })
-	next.ClusterLevel = max(m.ClusterLevel, lowest.Level)
+	next.ClusterLevel = max(t.ClusterLevel, lowest.Level)
 	if c.Op == OpAdd || c.Op == OpUpdate { // other changes add at most a few bytes per member
 		if err := next.checkSize(); err != nil {
 			return nil, err
@@ -291,87 +298,92 @@ func (m *Table) Apply(c TableChange) (*Table, error) {
 }
 
 // checkSize returns an error if the table exceeds its limits.
-func (m *Table) checkSize() error {
-	if len(m.Members) > MaxMembers {
-		return fmt.Errorf("%w: %d members; the limit is %d, so remove one first", errs.BadRequest, len(m.Members), MaxMembers)
+func (t *Table) checkSize() error {
+	if len(t.Members) > MaxMembers {
+		return fmt.Errorf("%w: %d members; the limit is %d, so remove one first", errs.BadRequest, len(t.Members), MaxMembers)
 	}
-	b, err := json.Marshal(m)
+	b, err := json.Marshal(t)
 	if err != nil {
 		return fmt.Errorf("encode member table: %w", err)
 	}
 	if len(b) > maxTableBytes {
 		return fmt.Errorf("%w: the table of %d members and %d removed IDs would have %d bytes, but the limit is %d: "+
 			"use shorter URLs, or remove members; removed IDs are kept forever",
-			errs.BadRequest, len(m.Members), len(m.Removed), len(b), maxTableBytes)
+			errs.BadRequest, len(t.Members), len(t.Removed), len(b), maxTableBytes)
 	}
 	return nil
 }
 
-func (m *Table) checkAdd(x Member) error {
-	if x.ID == 0 || x.ID > maxMemberID {
-		return fmt.Errorf("%w: invalid member ID %d", errs.BadRequest, x.ID)
+// checkAdd returns why m cannot be added, or ErrNoChange if it is already a member.
+func (t *Table) checkAdd(m Member) error {
+	if m.ID == 0 || m.ID > maxMemberID {
+		return fmt.Errorf("%w: invalid member ID %d", errs.BadRequest, m.ID)
 	}
-	if m.IsRemoved(x.ID) {
-		return fmt.Errorf("%w: ID %d was removed; choose another, for example %d", errs.MemberExists, x.ID, m.NextID())
+	if t.IsRemoved(m.ID) {
+		return fmt.Errorf("%w: ID %d was removed; choose another, for example %d", errs.MemberExists, m.ID, t.NextID())
 	}
-	if err := errors.Join(checkPeerURLs(x.PeerURLs), x.checkAnnouncement()); err != nil {
+	if err := errors.Join(checkPeerURLs(m.PeerURLs), m.checkAnnouncement()); err != nil {
 		return err
 	}
-	if old, ok := m.Get(x.ID); ok {
-		if slices.Equal(old.PeerURLs, x.PeerURLs) {
+	if old, ok := t.Get(m.ID); ok {
+		if slices.Equal(old.PeerURLs, m.PeerURLs) {
 			return ErrNoChange
 		}
-		return fmt.Errorf("%w: member %d is at %s", errs.MemberExists, x.ID, old.PeerURLs[0])
+		return fmt.Errorf("%w: member %d is at %s", errs.MemberExists, m.ID, old.PeerURLs[0])
 	}
-	return m.checkURLsFree(x)
+	return t.checkURLsFree(m)
 }
 
-func (m *Table) checkUpdate(i int, x Member, was *Member) error {
-	if err := x.checkAnnouncement(); err != nil {
+// checkUpdate returns why the member at index i cannot be updated with m. For was, see TableChange.Was.
+func (t *Table) checkUpdate(i int, m Member, was *Member) error {
+	if err := m.checkAnnouncement(); err != nil {
 		return err
 	}
-	if len(x.PeerURLs) > 0 {
-		if err := checkPeerURLs(x.PeerURLs); err != nil {
+	if len(m.PeerURLs) > 0 {
+		if err := checkPeerURLs(m.PeerURLs); err != nil {
 			return err
 		}
-		if err := m.checkURLsFree(x); err != nil {
+		if err := t.checkURLsFree(m); err != nil {
 			return err
 		}
 	}
 
-	old := m.Members[i]
-	if old.sameUpdates(old.Updated(x)) {
+	old := t.Members[i]
+	if old.sameUpdatableFields(old.Updated(m)) {
 		return ErrNoChange
 	}
-	if was != nil && !old.sameUpdates(*was) {
+	if was != nil && !old.sameUpdatableFields(*was) {
 		return ErrConflict
 	}
 	return nil
 }
 
-// Updated returns m after an OpUpdate with x. An update with a level is the member's own announcement, which also
-// clears the URLs of an API that it no longer serves.
-func (m Member) Updated(x Member) Member {
-	if len(x.PeerURLs) > 0 {
-		m.PeerURLs = x.PeerURLs
+// Updated returns m after an OpUpdate. An update with a level or a client URL is the member's own announcement, which
+// also clears the URLs of an API that the member no longer serves.
+func (m Member) Updated(update Member) Member {
+	if len(update.PeerURLs) > 0 {
+		m.PeerURLs = update.PeerURLs
 	}
-	if x.Level != 0 || x.ClientURL != "" {
-		m.ClientURL = x.ClientURL
-		m.EtcdURLs = x.EtcdURLs
-		m.Name = x.Name
-		m.Level = cmp.Or(x.Level, m.Level)
+	if update.Level != 0 || update.ClientURL != "" {
+		m.ClientURL = update.ClientURL
+		m.EtcdURLs = update.EtcdURLs
+		m.Name = update.Name
+		m.Level = cmp.Or(update.Level, m.Level)
 	}
 	return m
 }
 
-// sameUpdates reports whether m and x are equal in all fields that an OpUpdate can change.
-func (m Member) sameUpdates(x Member) bool {
-	return slices.Equal(m.PeerURLs, x.PeerURLs) && slices.Equal(m.EtcdURLs, x.EtcdURLs) &&
-		m.ClientURL == x.ClientURL && m.Name == x.Name && m.Level == x.Level
+// sameUpdatableFields reports whether m and other are equal in all fields that an OpUpdate can change.
+func (m Member) sameUpdatableFields(other Member) bool {
+	return slices.Equal(m.PeerURLs, other.PeerURLs) &&
+		slices.Equal(m.EtcdURLs, other.EtcdURLs) &&
+		m.ClientURL == other.ClientURL &&
+		m.Name == other.Name &&
+		m.Level == other.Level
 }
 
-// checkPeerURLs is also needed when a change is applied, because rafthttp panics on a URL that it
-// cannot parse.
+// checkPeerURLs returns an error unless all URLs are valid and in canonical form. This must also be checked when a
+// change is applied, because rafthttp panics on a URL that it cannot parse.
 func checkPeerURLs(urls []string) error {
 	if len(urls) == 0 || len(urls) > maxURLs {
 		return fmt.Errorf("%w: %d peer URLs; a member must have 1 to %d", errs.BadRequest, len(urls), maxURLs)
@@ -421,10 +433,10 @@ func checkClientURL(u string) error {
 	return nil
 }
 
-// checkURLsFree returns an error if another member has one of the peer URLs of x.
-func (m *Table) checkURLsFree(x Member) error {
-	for _, u := range x.PeerURLs {
-		if owner := m.IDByURL(u); owner != 0 && owner != x.ID {
+// checkURLsFree returns an error if another member has one of the peer URLs of m.
+func (t *Table) checkURLsFree(m Member) error {
+	for _, u := range m.PeerURLs {
+		if owner := t.IDByURL(u); owner != 0 && owner != m.ID {
 			return fmt.Errorf("%w: %s belongs to member %d", errs.MemberExists, u, owner)
 		}
 	}
@@ -433,30 +445,31 @@ func (m *Table) checkURLsFree(x Member) error {
 
 // Check verifies the invariants of a table from a file or a peer. Results of Apply always satisfy
 // them.
-func (m *Table) Check() error {
-	if m == nil || m.ClusterID == 0 {
+func (t *Table) Check() error {
+	if t == nil || t.ClusterID == 0 {
 		return errors.New("member table: missing cluster ID")
 	}
 	last := uint64(0)
-	for _, x := range m.Members {
-		if x.ID <= last || x.ID > maxMemberID || m.IsRemoved(x.ID) {
-			return fmt.Errorf("member table: ID %d is out of order, removed or invalid", x.ID)
+	for _, m := range t.Members {
+		if m.ID <= last || m.ID > maxMemberID || t.IsRemoved(m.ID) {
+			return fmt.Errorf("member table: ID %d is out of order, removed or invalid", m.ID)
 		}
-		last = x.ID
-		if err := errors.Join(checkPeerURLs(x.PeerURLs), x.checkAnnouncement(), m.checkURLsFree(x)); err != nil {
-			return fmt.Errorf("member table: member %d: %w", x.ID, err)
+		last = m.ID
+		if err := errors.Join(checkPeerURLs(m.PeerURLs), m.checkAnnouncement(), t.checkURLsFree(m)); err != nil {
+			return fmt.Errorf("member table: member %d: %w", m.ID, err)
 		}
 	}
-	if len(m.Voters()) == 0 {
+	if len(t.Voters()) == 0 {
 		return errors.New("member table: no voters")
 	}
 	return nil
 }
 
 // MajorityWithout reports whether the voters other than member id are a majority.
-func (m *Table) MajorityWithout(id uint64) bool {
-	voters := m.Voters()
-	return !slices.Contains(voters, id) || len(voters) > 2
+func (t *Table) MajorityWithout(id uint64) bool {
+	voters := t.Voters()
+	isVoter := slices.Contains(voters, id)
+	return !isVoter || len(voters) > 2 // n-1 of n voters are a majority if n is at least 3
 }
 
 // PeerHeader is set on every request from one member to another. It is not a credential, but it shows that the sender

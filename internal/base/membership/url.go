@@ -22,45 +22,56 @@ var idPrefix = regexp.MustCompile(`^([1-9][0-9]*)=`)
 
 // ParsePeers parses "URL,URL" or "ID=URL,ID=URL". URLs and IDs must be unique.
 func ParsePeers(s string) ([]ClusterEntry, error) {
-	var out []ClusterEntry
-	for i, part := range strings.Split(s, ",") {
-		m := ClusterEntry{ID: uint64(i + 1), URL: strings.TrimSpace(part)}
-		if g := idPrefix.FindStringSubmatch(m.URL); g != nil {
-			id, err := strconv.ParseUint(g[1], 10, 64)
-			if err != nil || id > maxMemberID {
-				return nil, fmt.Errorf("entry %d: invalid member ID %q (must be a decimal number from 1, without leading zeros)",
-					i+1, g[1])
-			}
-			m.ID = id
-			m.URL = m.URL[len(g[0]):]
-		}
-		if m.URL == "" || strings.Contains(m.URL, " ") {
-			return nil, fmt.Errorf("entry %d is %q; expected URL,URL without spaces", i+1, m.URL)
-		}
-		if name, _, ok := strings.Cut(m.URL, "="); ok {
-			return nil, fmt.Errorf("entry %d: invalid member ID %q; it must be a number", i+1, name)
-		}
-		u, err := ParseURL(m.URL)
+	var entries []ClusterEntry
+	for i, text := range strings.Split(s, ",") {
+		position := uint64(i + 1)
+		entry, err := parseEntry(text, position)
 		if err != nil {
-			return nil, fmt.Errorf("entry %d: %v", i+1, err)
+			return nil, err
 		}
-		m.URL = u
-		for _, o := range out {
-			if o.ID == m.ID || o.URL == m.URL {
-				return nil, fmt.Errorf("entry %d: duplicate %s", i+1, part)
+		for _, earlier := range entries {
+			if earlier.ID == entry.ID || earlier.URL == entry.URL {
+				return nil, fmt.Errorf("entry %d: duplicate %s", position, text)
 			}
 		}
-		out = append(out, m)
+		entries = append(entries, entry)
 	}
-	return out, nil
+	return entries, nil
+}
+
+// parseEntry parses "URL" or "ID=URL", which is at this position in the list.
+func parseEntry(text string, position uint64) (ClusterEntry, error) {
+	id := position
+	text = strings.TrimSpace(text)
+	if match := idPrefix.FindStringSubmatch(text); match != nil {
+		var err error
+		id, err = strconv.ParseUint(match[1], 10, 64)
+		if err != nil || id > maxMemberID {
+			return ClusterEntry{}, fmt.Errorf(
+				"entry %d: invalid member ID %q (must be a decimal number from 1, without leading zeros)", position, match[1])
+		}
+		text = strings.TrimPrefix(text, match[0])
+	}
+
+	if text == "" || strings.Contains(text, " ") {
+		return ClusterEntry{}, fmt.Errorf("entry %d is %q; expected URL,URL without spaces", position, text)
+	}
+	if name, _, ok := strings.Cut(text, "="); ok {
+		return ClusterEntry{}, fmt.Errorf("entry %d: invalid member ID %q; it must be a number", position, name)
+	}
+	canonical, err := ParseURL(text)
+	if err != nil {
+		return ClusterEntry{}, fmt.Errorf("entry %d: %v", position, err)
+	}
+	return ClusterEntry{ID: id, URL: canonical}, nil
 }
 
 // ParseURL parses a peer URL, which has the form http://host:port or https://host:port, and returns
 // it in a canonical form. The result always starts with http://, because a member may enable or
 // disable TLS without changing its URL in the member table.
 func ParseURL(s string) (string, error) {
-	url, err := ParseClientURL(s)
-	return strings.Replace(url, "https://", "http://", 1), err
+	canonical, err := ParseClientURL(s)
+	return strings.Replace(canonical, "https://", "http://", 1), err
 }
 
 // ParseClientURL is like ParseURL, but preserves the scheme, because clients need it.
@@ -81,13 +92,13 @@ func ParseClientURL(s string) (string, error) {
 	}
 	host := u.Hostname()
 	port := u.Port()
-	n, err := strconv.ParseUint(port, 10, 16)
+	portNumber, portErr := strconv.ParseUint(port, 10, 16)
 	switch {
 	case host == "" || port == "":
 		return "", fmt.Errorf("%q must contain host:port", s)
 	case strings.Trim(u.Path, "/") != "" || u.RawQuery != "" || u.Fragment != "" || u.User != nil:
 		return "", fmt.Errorf("%q must contain only http://host:port", s)
-	case err != nil || n == 0:
+	case portErr != nil || portNumber == 0:
 		return "", fmt.Errorf("%q has an invalid port", s)
 	}
 
@@ -96,17 +107,17 @@ func ParseClientURL(s string) (string, error) {
 	} else {
 		host = strings.ToLower(host)
 	}
-	u = &url.URL{Scheme: scheme, Host: net.JoinHostPort(host, strconv.FormatUint(n, 10))}
+	u = &url.URL{Scheme: scheme, Host: net.JoinHostPort(host, strconv.FormatUint(portNumber, 10))}
 	return u.String(), nil
 }
 
 // DescribePeers returns the IDs and URLs of peers for log messages and errors.
-func DescribePeers(c []ClusterEntry) string {
-	var b []string
-	for _, m := range c {
-		b = append(b, fmt.Sprintf("%d (%s)", m.ID, m.URL))
+func DescribePeers(peers []ClusterEntry) string {
+	var texts []string
+	for _, p := range peers {
+		texts = append(texts, fmt.Sprintf("%d (%s)", p.ID, p.URL))
 	}
-	return strings.Join(b, ", ")
+	return strings.Join(texts, ", ")
 }
 
 // Host returns the host name or IP address in a URL, or "" if it has none.

@@ -193,7 +193,7 @@ var mutants = []mutant{
 	{
 		name: "the ID of a removed member can be reused",
 		file: "internal/base/membership/table.go",
-		before: `	if m.IsRemoved(x.ID) {
+		before: `	if t.IsRemoved(m.ID) {
 		return fmt.Errorf("%w: ID %d was removed; choose`,
 		after: `	if false {
 		return fmt.Errorf("%w: ID %d was removed; choose`,
