@@ -39,14 +39,14 @@ func TestMain(m *testing.M) {
 	}
 	if os.Getenv("SYSMON_TEST_GARBAGE") != "" {
 		go func() {
-			for range 2000 { // limited, because setAll turns off the garbage collector
+			for range 2000 { // limited, because restoreSlack turns off the garbage collector
 				garbage = make([]byte, 64<<10)
 				runtime.Gosched()
 			}
 		}()
 	}
 	r := report{Err: fmt.Sprint(ReduceWakeups()), PID: os.Getpid(), Processors: runtime.GOMAXPROCS(0), Args: os.Args[1:]}
-	_, r.Marked = os.LookupEnv(had)
+	_, r.Marked = os.LookupEnv(slackVariable)
 	r.Slack, _ = unix.PrctlRetInt(unix.PR_GET_TIMERSLACK, 0, 0, 0, 0)
 	var files unix.Rlimit
 	if err := unix.Getrlimit(unix.RLIMIT_NOFILE, &files); err == nil {
@@ -111,7 +111,7 @@ func TestReduceWakeups(t *testing.T) {
 	}
 }
 
-// The goroutines of setAll do not wait for each other forever, even if other work and the garbage collector compete.
+// The goroutines of restoreSlack do not wait for each other forever, even if other work and the garbage collector compete.
 func TestReduceWakeupsWithGarbage(t *testing.T) {
 	for range 10 {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
@@ -128,8 +128,8 @@ func TestReduceWakeupsKeepsSettings(t *testing.T) {
 	if r := relaxed(t, "GOMAXPROCS=5"); r.Processors != 5 {
 		t.Errorf("with five processors: %+v", r)
 	}
-	if r := relaxed(t, had+"=off"); r.Slow != 0 || !r.Marked {
-		t.Errorf("with %s=off: %+v", had, r)
+	if r := relaxed(t, slackVariable+"=off"); r.Slow != 0 || !r.Marked {
+		t.Errorf("with %s=off: %+v", slackVariable, r)
 	}
 }
 
