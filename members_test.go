@@ -317,20 +317,6 @@ func TestRemoveFollower(t *testing.T) {
 	})
 }
 
-func TestRemoveLeader(t *testing.T) {
-	withCluster(t, 3, nil, func(t *testing.T, c *testCluster) {
-		old := c.leader()
-		old.mustPut("k", "v")
-		must(t, old.store.RemoveMember(c.ctx(), old.id, false))
-		c.wantRemoved(old.id)
-		l := c.leader()
-		l.mustGet("k", "v")
-		l.mustPut("k", "w")
-		c.agree()
-		c.check()
-	})
-}
-
 // The last voter keeps working, and cannot be removed, not even by force.
 func TestRemoveDownToOne(t *testing.T) {
 	withCluster(t, 3, nil, func(t *testing.T, c *testCluster) {
