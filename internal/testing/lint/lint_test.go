@@ -40,6 +40,8 @@ var lintRules = []lintRule{
 	{"if headers", "readers overlook a side effect in an if header", lintIfHeaders},
 	{"assignments", "readers should not have to count positions to match values with their variables", lintAssignments},
 	{"literals", "fields are easier to find, and to compare in a diff, if each has its own line", lintLiterals},
+	{"conditions", "readers should not have to recall the precedence of && and ||", lintConditions},
+	{"cmp.Or", "it seems to stop at the first error, but Go evaluates all of its arguments", lintCmpOr},
 }
 
 // root is the module's root directory, to which all paths are relative. Each test changes to it. If TestMain did that,
@@ -357,6 +359,16 @@ func TestLintFindsErrors(t *testing.T) {
 		{"literals", "a.go", "package a; var v = T{\nA: 1, B: 2,\nC: 3, D: 4,\n}", "several fields"},
 		{"literals", "a.go", "package a; var v = T{\nA: 1,\nB: T{C: 3, D: 4},\n}", ""},
 		{"literals", "a.go", "package a; var v = []int{\n1, 2,\n3, 4,\n}", ""},
+
+		{"conditions", "a.go", `package a; var v = a && b || c`, "without parentheses"},
+		{"conditions", "a.go", `package a; var v = a || b || c && d`, "without parentheses"},
+		{"conditions", "a.go", `package a; var v = (a && b) || c || !(d && (e || f))`, ""},
+
+		{"cmp.Or", "a.go", `package a; func f() { err = cmp.Or(err, stop()) }`, "cmp.Or on errors"},
+		{"cmp.Or", "a.go", `package a; func f() { g(cmp.Or(ctx.Err(), stop())) }`, "cmp.Or on errors"},
+		{"cmp.Or", "a.go", `package a; func f() error { return cmp.Or(setGroup(), setUser()) }`, "cmp.Or on errors"},
+		{"cmp.Or", "a.go", `package a; func f() string { return cmp.Or(name, "default") }`, ""},
+		{"cmp.Or", "a.go", `package a; func f() error { return g(func() int { return cmp.Or(a(), b()) }) }`, ""},
 	}
 	caught := map[string]bool{}
 	for i, tt := range tests {

@@ -4,6 +4,7 @@ import (
 	"go/ast"
 	"go/token"
 	"go/types"
+	"regexp"
 	"slices"
 	"strings"
 )
@@ -89,6 +90,48 @@ func lintLiterals(p *lintPackage, report lintReport) {
 				report(field.Pos(), "several fields on one line of a literal that spans lines: write one per line")
 				return
 			}
+		}
+	})
+}
+
+func lintConditions(p *lintPackage, report lintReport) {
+	isAnd := func(operand ast.Expr) bool {
+		expr, ok := operand.(*ast.BinaryExpr)
+		return ok && expr.Op == token.LAND
+	}
+	forEach(p, func(expr *ast.BinaryExpr) {
+		if expr.Op == token.LOR && (isAnd(expr.X) || isAnd(expr.Y)) {
+			report(expr.OpPos, "&& and || without parentheses: name the parts of the condition, or add parentheses")
+		}
+	})
+}
+
+// errorName matches expressions such as err, stopErr and ctx.Err().
+var errorName = regexp.MustCompile(`(?i)^err|err(\(\))?$`)
+
+// lintCmpOr finds calls of cmp.Or that choose among errors. It has no types, so it recognizes an error only by its name,
+// or because a function declaration returns it as its only result.
+func lintCmpOr(p *lintPackage, report lintReport) {
+	isCmpOr := func(call *ast.CallExpr) bool { return types.ExprString(call.Fun) == "cmp.Or" }
+	namesError := func(arg ast.Expr) bool { return errorName.MatchString(types.ExprString(arg)) }
+
+	returnedAsError := map[ast.Expr]bool{}
+	forEach(p, func(function *ast.FuncDecl) {
+		results := function.Type.Results
+		if results.NumFields() != 1 || types.ExprString(results.List[0].Type) != "error" {
+			return
+		}
+		ast.Inspect(function, func(node ast.Node) bool {
+			if stmt, ok := node.(*ast.ReturnStmt); ok && len(stmt.Results) == 1 {
+				returnedAsError[stmt.Results[0]] = true
+			}
+			_, isNested := node.(*ast.FuncLit)
+			return !isNested
+		})
+	})
+	forEach(p, func(call *ast.CallExpr) {
+		if isCmpOr(call) && (returnedAsError[call] || slices.ContainsFunc(call.Args, namesError)) {
+			report(call.Pos(), "cmp.Or on errors: check each with if err != nil, or use errors.Join")
 		}
 	})
 }
