@@ -26,13 +26,6 @@ import (
 	"pontoon/internal/replication/transport"
 )
 
-// Limits of the APIs.
-const (
-	maxExports     = 8         // concurrent exports, each of which holds a clone of the data; more get 429
-	maxTxnBytes    = 4 << 20   // body of a transaction
-	maxClientBytes = 256 << 20 // for requests in progress, and again for unread responses; more get 429
-)
-
 // maxPeerRequestBytes limits the body of a request to join or to compare logs.
 const maxPeerRequestBytes = 1 << 10
 
@@ -151,13 +144,13 @@ func (s *server) apiLimits() frontend.Limits {
 	return frontend.Limits{
 		MaxKeyBytes:    s.cfg.MaxKeyBytes,
 		MaxValueBytes:  s.cfg.MaxValueBytes,
-		MaxTxnBytes:    maxTxnBytes,
+		MaxTxnBytes:    config.MaxTxnBytes,
 		DefaultTimeout: s.cfg.DefaultTimeout,
 		MaxTimeout:     s.cfg.MaxTimeout,
 		MaxConns:       s.clientConns,
 		MaxInFlight:    s.cfg.MaxInFlight,
-		MaxExports:     maxExports,
-		Memory:         access.NewMemory(s.cfg.CapBuffer(maxClientBytes)),
+		MaxExports:     config.MaxExports,
+		Memory:         access.NewMemory(s.cfg.CapBuffer(config.MaxClientBytes)),
 		MaxHeap:        s.cfg.MaxHeap(),
 		AbortLog:       logging.Sampled(s.log),
 	}
