@@ -313,8 +313,13 @@ func run(ctx context.Context, command, key string, args []string) error {
 		return c.lock(ctx, key, func(ctx context.Context, fence string) error {
 			cmd := exec.CommandContext(ctx, args[0], args[1:]...)
 			cmd.Env = append(os.Environ(), "PONTOON_FENCE="+fence)
-			cmd.Stdin, cmd.Stdout, cmd.Stderr = os.Stdin, os.Stdout, os.Stderr
-			return cmp.Or(cmd.Run(), context.Cause(ctx))
+			cmd.Stdin = os.Stdin
+			cmd.Stdout = os.Stdout
+			cmd.Stderr = os.Stderr
+			if err := cmd.Run(); err != nil {
+				return err
+			}
+			return context.Cause(ctx)
 		})
 	}
 	return fmt.Errorf("unknown command %s", command)

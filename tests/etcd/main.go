@@ -106,7 +106,7 @@ func readKnown() (all []*known, err error) {
 			continue
 		}
 		f := strings.Fields(line)
-		if len(f) < 4 || f[1] != "fails" && f[1] != "skip" {
+		if len(f) < 4 || (f[1] != "fails" && f[1] != "skip") {
 			return nil, fmt.Errorf("known.txt: expected SUITE fails|skip TEST REASON, not %s", line)
 		}
 		test, err := regexp.Compile("^" + f[2] + "(/|$)")
@@ -329,7 +329,8 @@ func (r results) test(run string, args []string, list []*known, verbose bool) er
 		return err
 	}
 	err = r.read(out, list, verbose)
-	if exit := cmd.Wait(); err == nil && len(r) == 0 {
+	exit := cmd.Wait()
+	if err == nil && len(r) == 0 {
 		err = errors.Join(errors.New("no test ran"), exit)
 	}
 	return err
@@ -382,7 +383,8 @@ func (r results) read(out io.Reader, list []*known, verbose bool) error {
 			if e.Action == "skip" && strings.HasPrefix(e.Package, "pontoon/") { // a program is not installed
 				fmt.Print(output[test])
 			}
-			if delete(r, test); e.Test != "" && !hasResults[test] {
+			delete(r, test)
+			if e.Test != "" && !hasResults[test] {
 				r[test] = e.Action
 			}
 		default:
