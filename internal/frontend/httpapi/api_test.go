@@ -507,7 +507,7 @@ func badBodyRows() []contractRow {
 		`{"peer_url":"http://h:1"} {}`:                        "unexpected data after",
 		`{"peer_url":"http://h:1"}x`:                          "unexpected data after",
 		`{"peer_url":"http://h:1"`:                            "unexpected end of JSON",
-		`{"peer_url":"http://h:1",}`:                          "expected a field name",
+		`{"peer_url":"http://h:1",}`:                          "invalid character ','",
 		`{"peer_url":7}`:                                      "peer_url: expected a string",
 		`{"peer_url":null}`:                                   "peer_url: expected a string",
 		`{"id":0,"peer_url":"http://h:1"}`:                    "id: expected a member ID",

@@ -160,7 +160,7 @@ func (c *Call) readObject(fields map[string]any, required string) ([]byte, error
 		return body, nil
 	}
 
-	r := jsonReader{data: body}
+	r := newJSONReader(body)
 	seen, err := r.object(slices.Sorted(maps.Keys(fields)), func(name string) (err error) {
 		switch into := fields[name].(type) {
 		case *uint64:

@@ -164,7 +164,7 @@ func TestImportBadLines(t *testing.T) {
 	l := testLimits()
 	l.MaxKeyBytes, l.MaxValueBytes = 10, 20
 	for _, row := range []struct{ line, detail string }{
-		{`x`, "line 3: expected an object"},
+		{`x`, "line 3: invalid character 'x'"},
 		{`[]`, "line 3: expected an object"},
 		{`{}`, "line 3: expected exactly one of the fields key, key_b64"},
 		{`null`, "line 3: expected an object"},
@@ -186,7 +186,7 @@ func TestImportBadLines(t *testing.T) {
 		{`{"key":"k","value_b64":"dg"}`, "line 3: value_b64: expected base64"},
 		{`{"key":"k","value":"\ud800"}`, "line 3: value: invalid surrogate pair"},
 		{"{\"key\":\"k\",\"value\":\"\xff\"}", "line 3: value: the string is not valid UTF-8"},
-		{"{\"key\":\"k\",\"value\":\"\t\"}", "line 3: value: the string contains an unescaped control character"},
+		{"{\"key\":\"k\",\"value\":\"\t\"}", `line 3: value: invalid character '\t' in string`},
 		{`{"key":"k","value":"v"`, "line 3: unexpected end of JSON"},
 		{`{"key":"k","value":"v"} x`, "line 3: unexpected data after the JSON value"},
 		{`{"key":"k","value":"v"}{"key":"k","value":"v"}`, "line 3: unexpected data after the JSON value"},

@@ -53,7 +53,7 @@ func (r *entryReader) next() (e importEntry, err error) {
 			return e, err
 		}
 		r.line++
-		r.json = jsonReader{data: line, line: r.line, path: r.json.path[:0]}
+		r.json.reset(line, r.line)
 		switch {
 		case errors.Is(err, errLineTooLong):
 			return e, &httpError{
@@ -84,7 +84,7 @@ func (r *entryReader) next() (e importEntry, err error) {
 			return e, nil
 		} else if !e.end {
 			r.items++
-			if !e.timeToLive(time.Now(), r.restore) {
+			if !e.timeToLive(r.restore) {
 				return e, r.json.bad("expires must be within " + maxTTL.String() + ", the maximum TTL of a lease")
 			}
 			return e, nil
@@ -204,11 +204,11 @@ const clockSkew = 24 * time.Hour
 // timeToLive converts expires to the remaining TTL. It ignores the lease of the entry, which belongs to the cluster of
 // the export. A restore keeps the lease, because the backup is from this cluster, or the new cluster replaces the old
 // one. timeToLive returns false if the remaining TTL of an ordinary import is longer than a lease can last.
-func (e *importEntry) timeToLive(now time.Time, restore bool) bool {
+func (e *importEntry) timeToLive(restore bool) bool {
 	if e.expires.IsZero() {
 		return true
 	}
-	left := e.expires.Sub(now)
+	left := time.Until(e.expires)
 	longest := maxTTL
 	if restore { // the clock of the old cluster may have been ahead
 		longest = cmp.Or(e.ttl, kv.MaxTTL)
@@ -248,8 +248,7 @@ func (r *jsonReader) time() (time.Time, error) {
 	}
 	t, err := time.Parse(time.RFC3339Nano, string(s))
 	if err != nil || t.IsZero() {
-		return time.Time{}, r.bad(`expected an RFC 3339 time such as "2030-01-02T15:04:05Z", not ` +
-			errs.Quote(string(s)))
+		return time.Time{}, r.wrong(`an RFC 3339 time such as "2030-01-02T15:04:05Z"`, string(s))
 	}
 	return t, nil
 }

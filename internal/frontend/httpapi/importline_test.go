@@ -96,7 +96,9 @@ func FuzzImportLine(f *testing.F) {
 	}
 	l := entryLimits{30, 60, minTTL, maxTTL}
 	f.Fuzz(func(t *testing.T, line []byte) {
-		e, err := parseImportLine(&jsonReader{data: line, line: 1}, &l)
+		var r jsonReader
+		r.reset(line, 1)
+		e, err := parseImportLine(&r, &l)
 		if err != nil {
 			if !errors.Is(err, errs.BadRequest) && !errors.Is(err, errs.KeyTooLong) && !errors.Is(err, errs.TooLarge) ||
 				!strings.HasPrefix(err.Error(), "line 1") {

@@ -1,39 +1,55 @@
 package httpapi
 
 import (
+	"bytes"
 	"cmp"
 	"encoding/base64"
 	"errors"
 	"fmt"
+	"io"
+	"math/bits"
 	"slices"
 	"strconv"
 	"strings"
 	"time"
-	"unicode/utf8"
 
 	"github.com/go-json-experiment/json/jsontext"
 
 	"pontoon/internal/base/errs"
 )
 
-// jsonReader parses a JSON text (RFC 8259) with a known structure. It rejects everything else, and names the place,
-// such as `then[2].put.vaule`: unknown and duplicate fields, null, values of another type, invalid UTF-8, unpaired
-// surrogates, and data after the text.
+// jsonReader reads a JSON text (RFC 8259) with a known structure. It rejects everything else, and names the place,
+// such as `then[2].put.vaule`. The decoder rejects bad syntax, invalid UTF-8 and unpaired surrogates; jsonReader adds
+// unknown and duplicate fields, null, values of another type, and data after the text.
 //
-// The caller requests the values in the order in which they appear. So the nesting is limited by the caller's code, and
-// nothing is parsed that is not needed.
+// The caller requests the values in the order in which they appear, and the decoder only reads a value of the requested
+// kind. So the nesting is limited by the caller's code, and a hostile text cannot make the decoder allocate memory.
 //
-// Rejected alternatives: encoding/json accepts most of the above, and its token reader allocates memory for each token,
-// of which an import can have millions. jsontext.Decoder is as fast as this parser, but its errors name the wrong
-// character and not the expected value, and translating them would take as much code as it saves. So only escape
-// sequences are left to jsontext.
+// Rejected alternatives: encoding/json accepts most of the above. Unmarshaling into structs with json/v2 would copy
+// every value, and check the limits only afterwards.
 //
-// A jsonReader with only data set is ready for use. After an error, it must not be used any more.
+// After an error, a jsonReader must be reset before it is used again.
 type jsonReader struct {
-	data []byte
-	pos  int
-	path []jsonStep // path to pos; no deeper than the nesting of the caller's code
-	line int64      // line number in NDJSON, starting at 1, for errors; 0 for plain JSON
+	data    []byte
+	source  bytes.Buffer // wraps data; the decoder reads a bytes.Buffer in place, but copies from any other reader
+	decoder jsontext.Decoder
+	path    []jsonStep // leads to the current value
+	line    int64      // line number in NDJSON, starting at 1, for errors; 0 for plain JSON
+}
+
+func newJSONReader(data []byte) *jsonReader {
+	r := new(jsonReader)
+	r.reset(data, 0)
+	return r
+}
+
+// reset starts to read another text, which has the given line number.
+func (r *jsonReader) reset(data []byte, line int64) {
+	r.data = data
+	r.source = *bytes.NewBuffer(data)
+	r.path = r.path[:0]
+	r.line = line
+	r.decoder.Reset(&r.source, jsontext.AllowDuplicateNames(true)) // object detects them without copying the names
 }
 
 // jsonStep is one step of a path: a field, or an array element if name is empty.
@@ -69,48 +85,79 @@ func (r *jsonReader) bad(what string) error {
 	return badRequest(cmp.Or(r.place(), "the body") + ": " + what)
 }
 
-// wrong returns the error for a value of the wrong type.
-func (r *jsonReader) wrong(want string) error {
-	r.peek() // skips white space
-	if r.pos == len(r.data) {
-		return r.cut()
-	}
-	end := r.pos
-	for end < len(r.data) && end < r.pos+24 && !strings.ContainsRune(" \t\r\n,]}", rune(r.data[end])) {
-		end++
-	}
-	return r.bad("expected " + want + ", not " + errs.Quote(string(r.data[r.pos:max(end, r.pos+1)])))
+// wrong returns the error for a value of the right kind, but with the wrong content.
+func (r *jsonReader) wrong(want, got string) error {
+	return r.bad("expected " + want + ", not " + errs.Quote(got))
 }
 
-func (r *jsonReader) cut() error { return r.bad("unexpected end of JSON") }
-
-// peek skips white space and returns the next byte without consuming it, or 0 at the end.
-func (r *jsonReader) peek() byte {
-	for ; r.pos < len(r.data); r.pos++ {
-		switch c := r.data[r.pos]; c {
-		case ' ', '\t', '\r', '\n':
-		default:
-			return c
-		}
-	}
-	return 0
+var jsonKindNames = map[jsontext.Kind]string{
+	jsontext.KindNull:        "null",
+	jsontext.KindFalse:       "false",
+	jsontext.KindTrue:        "true",
+	jsontext.KindString:      "a string",
+	jsontext.KindNumber:      "a number",
+	jsontext.KindBeginObject: "an object",
+	jsontext.KindBeginArray:  "an array",
 }
 
-// take consumes the next byte if it is c.
-func (r *jsonReader) take(c byte) bool {
-	if r.peek() != c {
-		return false
+// unexpected returns the error if the next token does not start a value of the wanted kind.
+func (r *jsonReader) unexpected(want string) error {
+	token, err := r.decoder.ReadToken()
+	if err != nil {
+		return r.malformed(err)
 	}
-	r.pos++
-	return true
+	return r.bad("expected " + want + ", not " + jsonKindNames[token.Kind()])
 }
+
+// malformed translates an error of the decoder.
+func (r *jsonReader) malformed(err error) error {
+	if errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
+		return r.bad("unexpected end of JSON")
+	}
+	if syntax, ok := errors.AsType[*jsontext.SyntacticError](err); ok {
+		err = syntax.Err // without the decoder's notation for the place
+	}
+	if err.Error() == "invalid UTF-8" { // the decoder does not export this error
+		return r.bad("the string is not valid UTF-8; send such bytes as base64 in key_b64 or value_b64")
+	}
+	return r.bad(err.Error())
+}
+
+// token consumes the next token, which must be of the given kind.
+func (r *jsonReader) token(kind jsontext.Kind, want string) error {
+	if r.decoder.PeekKind() != kind {
+		return r.unexpected(want)
+	}
+	if _, err := r.decoder.ReadToken(); err != nil {
+		return r.malformed(err)
+	}
+	return nil
+}
+
+// raw reads a string or a number as it appears in data.
+func (r *jsonReader) raw(kind jsontext.Kind, want string) ([]byte, error) {
+	if r.decoder.PeekKind() != kind {
+		return nil, r.unexpected(want)
+	}
+	value, err := r.decoder.ReadValue()
+	if err != nil {
+		return nil, r.malformed(err)
+	}
+	return value, nil
+}
+
+// maxExcerpt is how many bytes of a number or of trailing data an error shows. Every valid number is shorter.
+const maxExcerpt = 24
+
+func excerpt(b []byte) string { return string(b[:min(len(b), maxExcerpt)]) }
 
 // end checks that nothing follows the outermost value.
 func (r *jsonReader) end() error {
-	r.peek() // skips white space
-	if len(r.path) == 0 && r.pos < len(r.data) {
-		rest := r.data[r.pos:min(len(r.data), r.pos+24)]
-		return r.bad("unexpected data after the JSON value: " + errs.Quote(string(rest)))
+	if len(r.path) > 0 {
+		return nil
+	}
+	if rest := bytes.TrimLeft(r.data[r.decoder.InputOffset():], " \t\r\n"); len(rest) > 0 {
+		return r.bad("unexpected data after the JSON value: " + errs.Quote(excerpt(rest)))
 	}
 	return nil
 }
@@ -121,60 +168,49 @@ type jsonFields []string
 // jsonSeen is the set of fields that an object had.
 type jsonSeen struct {
 	fields jsonFields
-	bits   uint64
+	bits   uint64 // bit i stands for fields[i]
 }
 
 // count returns how many of the given fields the object had.
 func (s jsonSeen) count(names ...string) (n int) {
-	for _, name := range names {
-		if i := slices.Index(s.fields, name); i >= 0 && s.bits&(1<<i) != 0 {
+	for i, field := range s.fields[:bits.Len64(s.bits)] {
+		if s.bits&(1<<i) != 0 && slices.Contains(names, field) {
 			n++
 		}
 	}
 	return n
 }
 
-// object reads an object. It calls f with the name of each field, and f reads the value.
-func (r *jsonReader) object(fields jsonFields, f func(name string) error) (jsonSeen, error) {
+// object reads an object. It calls read with the name of each field, and read consumes the value.
+func (r *jsonReader) object(fields jsonFields, read func(name string) error) (jsonSeen, error) {
 	seen := jsonSeen{fields: fields}
-	if !r.take('{') {
-		return seen, r.wrong("an object")
+	if err := r.token(jsontext.KindBeginObject, "an object"); err != nil {
+		return seen, err
 	}
-	if r.take('}') {
-		return seen, r.end()
-	}
-	for {
-		if r.peek() != '"' {
-			return seen, r.wrong("a field name in double quotes")
-		}
+	for r.decoder.PeekKind() != jsontext.KindEndObject {
 		name, err := r.text()
 		if err != nil {
 			return seen, err
 		}
-		i := slices.IndexFunc(fields, func(f string) bool { return f == string(name) })
+		i := slices.IndexFunc(fields, func(field string) bool { return field == string(name) })
 		if i < 0 {
 			return seen, r.unknown(name, fields)
 		}
+
 		r.path = append(r.path, jsonStep{name: fields[i]})
 		if seen.bits&(1<<i) != 0 {
 			return seen, r.bad("duplicate field")
 		}
 		seen.bits |= 1 << i
-		if !r.take(':') {
-			return seen, r.wrong("a colon")
-		}
-		if err := f(fields[i]); err != nil {
+		if err := read(fields[i]); err != nil {
 			return seen, err
 		}
 		r.path = r.path[:len(r.path)-1]
-		switch {
-		case r.take(','):
-		case r.take('}'):
-			return seen, r.end()
-		default:
-			return seen, r.wrong("a comma or }")
-		}
 	}
+	if err := r.token(jsontext.KindEndObject, "}"); err != nil {
+		return seen, err
+	}
+	return seen, r.end()
 }
 
 // oneOf checks that the object had exactly one of the given fields.
@@ -185,141 +221,111 @@ func (r *jsonReader) oneOf(seen jsonSeen, names ...string) error {
 	return r.bad("expected exactly one of the fields " + strings.Join(names, ", "))
 }
 
-// unknown returns the error for an unknown field, with its whole path unless that is too long.
+// unknown returns the error for an unknown field. Its name becomes part of the path, unless it is long or needs quotes.
 func (r *jsonReader) unknown(name []byte, fields jsonFields) error {
+	const maxShownName = 64
 	known := "; known fields: " + strings.Join(fields, ", ")
-	shown := string(name)
-	if len(shown) > 64 || strconv.Quote(shown) != `"`+shown+`"` || shown == "" {
+	shown := string(name[:min(len(name), maxShownName+1)])
+	if len(shown) > maxShownName || strconv.Quote(shown) != `"`+shown+`"` || shown == "" {
 		return r.bad("unknown field " + errs.Quote(shown) + known)
 	}
 	r.path = append(r.path, jsonStep{name: shown})
 	return badRequest(r.place() + ": unknown field" + known)
 }
 
-// array reads an array. It calls f for each element, and f reads the element.
-func (r *jsonReader) array(f func(i int) error) error {
-	if !r.take('[') {
-		return r.wrong("an array")
+// array reads an array. It calls read for each element, and read consumes the element.
+func (r *jsonReader) array(read func(i int) error) error {
+	if err := r.token(jsontext.KindBeginArray, "an array"); err != nil {
+		return err
 	}
-	if r.take(']') {
-		return nil
-	}
-	for i := 0; ; i++ {
+	for i := 0; r.decoder.PeekKind() != jsontext.KindEndArray; i++ {
 		r.path = append(r.path, jsonStep{index: i})
-		if err := f(i); err != nil {
+		if err := read(i); err != nil {
 			return err
 		}
 		r.path = r.path[:len(r.path)-1]
-		switch {
-		case r.take(','):
-		case r.take(']'):
-			return nil
-		default:
-			return r.wrong("a comma or ]")
-		}
 	}
+	return r.token(jsontext.KindEndArray, "]")
 }
 
 // text reads a string. The result may be part of data.
 func (r *jsonReader) text() ([]byte, error) {
-	if !r.take('"') {
-		return nil, r.wrong("a string")
+	quoted, err := r.raw(jsontext.KindString, "a string")
+	if err != nil {
+		return nil, err
 	}
-	start := r.pos
-	escaped := false
-	for ; ; r.pos++ {
-		if r.pos >= len(r.data) {
-			return nil, r.cut()
-		}
-		c := r.data[r.pos]
-		if c == '"' {
-			break
-		}
-		if c < ' ' {
-			return nil, r.bad("the string contains an unescaped control character")
-		}
-		if c == '\\' {
-			escaped = true
-			r.pos++ // the next character may be a quote
-		}
+	if bytes.IndexByte(quoted, '\\') < 0 {
+		return quoted[1 : len(quoted)-1], nil
 	}
-	s := r.data[start:r.pos]
-	r.pos++
-	if !utf8.Valid(s) {
-		return nil, r.bad("the string is not valid UTF-8; send such bytes as base64 in key_b64 or value_b64")
-	}
-	if !escaped {
-		return s, nil
-	}
-	text, err := jsontext.AppendUnquote(nil, r.data[start-1:r.pos])
-	if err != nil { // encoding/json would replace unpaired surrogates, and so change a key
-		return nil, r.bad(errors.Unwrap(err).Error())
-	}
-	return text, nil
+	return jsontext.AppendUnquote(nil, quoted) // cannot fail, because the decoder has checked the string
 }
 
 // base64 decodes a string that was just read (RFC 4648, section 4): padded, without line breaks.
 func (r *jsonReader) base64(s []byte) ([]byte, error) {
 	b, err := base64.StdEncoding.Strict().AppendDecode([]byte{}, s)
 	if err != nil || slices.Contains(s, '\n') || slices.Contains(s, '\r') {
-		return nil, r.bad("expected base64 with + and /, padding and no line breaks, not " + errs.Quote(string(s)))
+		return nil, r.wrong("base64 with + and /, padding and no line breaks", string(s))
 	}
 	return b, nil
 }
 
 // integer reads a whole number between least and most.
 func (r *jsonReader) integer(least, most int64) (int64, error) {
-	want := "a whole number from " + strconv.FormatInt(least, 10)
-	s := r.number()
+	s, err := r.number("a whole number")
+	if err != nil {
+		return 0, err
+	}
 	n, err := strconv.ParseInt(s, 10, 64)
-	if err != nil || strconv.FormatInt(n, 10) != s || n < least { // formatting it again detects leading zeros and -0
-		return 0, r.wrong(want)
+	if err != nil || s == "-0" || n < least {
+		return 0, r.wrong(fmt.Sprintf("a whole number from %d", least), s)
 	}
 	if n > most {
-		return 0, r.wrong(want + " to " + strconv.FormatInt(most, 10))
+		return 0, r.wrong(fmt.Sprintf("a whole number from %d to %d", least, most), s)
 	}
-	r.pos += len(s)
 	return n, nil
 }
 
 // memberID reads a positive number of up to 64 bits.
 func (r *jsonReader) memberID() (uint64, error) {
-	s := r.number()
-	id, err := strconv.ParseUint(s, 10, 64)
-	if err != nil || s[0] == '0' {
-		return 0, r.wrong("a member ID, which is a whole number from 1")
+	const want = "a member ID, which is a whole number from 1"
+	s, err := r.number(want)
+	if err != nil {
+		return 0, err
 	}
-	r.pos += len(s)
+	id, err := strconv.ParseUint(s, 10, 64)
+	if err != nil || id == 0 {
+		return 0, r.wrong(want, s)
+	}
 	return id, nil
 }
 
-// number returns the next number without consuming it.
-func (r *jsonReader) number() string {
-	r.peek()
-	end := r.pos
-	for end < len(r.data) && strings.IndexByte("+-.eE0123456789", r.data[end]) >= 0 {
-		end++
+// number reads a number as text. It shortens a number that is too long for 64 bits, which then is still too long.
+func (r *jsonReader) number(want string) (string, error) {
+	digits, err := r.raw(jsontext.KindNumber, want)
+	if err != nil {
+		return "", err
 	}
-	return string(r.data[r.pos:end])
+	// The decoder takes 07 for two numbers, and would report the second one outside of this field.
+	if rest := r.decoder.UnreadBuffer(); len(rest) > 0 && '0' <= rest[0] && rest[0] <= '9' {
+		return "", r.bad("expected " + want + ", without leading zeros")
+	}
+	return excerpt(digits), nil
 }
 
 func (r *jsonReader) boolean() (bool, error) {
-	r.peek()
-	for _, word := range [...]string{"true", "false"} {
-		if end := r.pos + len(word); end <= len(r.data) && string(r.data[r.pos:end]) == word {
-			r.pos = end
-			return word == "true", nil
-		}
+	const want = "true or false"
+	if r.decoder.PeekKind() == jsontext.KindTrue {
+		return true, r.token(jsontext.KindTrue, want)
 	}
-	return false, r.wrong("true or false")
+	return false, r.token(jsontext.KindFalse, want)
 }
 
 // lease reads the ID of a lease. It is a string, because programs that parse numbers as floating point would lose
 // digits.
 func (r *jsonReader) lease() (int64, error) {
 	const want = `a lease ID as a string of decimal digits, such as "7"`
-	if r.peek() != '"' {
-		return 0, r.wrong(want)
+	if r.decoder.PeekKind() != jsontext.KindString {
+		return 0, r.unexpected(want)
 	}
 	s, err := r.text()
 	if err != nil {
@@ -327,7 +333,7 @@ func (r *jsonReader) lease() (int64, error) {
 	}
 	id, ok := parseLeaseID(string(s))
 	if !ok {
-		return 0, r.bad("expected " + want + ", not " + errs.Quote(string(s)))
+		return 0, r.wrong(want, string(s))
 	}
 	return id, nil
 }
@@ -343,7 +349,7 @@ func (r *jsonReader) duration(least, most time.Duration) (time.Duration, error) 
 	}
 	d, err := time.ParseDuration(string(s))
 	if err != nil || d < least || d > most || d%time.Millisecond != 0 {
-		return 0, r.bad("expected " + wantTTL + ", not " + errs.Quote(string(s)))
+		return 0, r.wrong(wantTTL, string(s))
 	}
 	return d, nil
 }
@@ -369,7 +375,8 @@ func (r *jsonReader) bytes(asBase64 bool, limit int64, noun string, tooLong erro
 		b, err = r.base64(b)
 	}
 	if err == nil && int64(len(b)) > limit {
-		return nil, &httpError{err: tooLong, detail: fmt.Sprintf("%s: the %s has %d bytes; the limit is %d", r.place(), noun, len(b), limit)}
+		detail := fmt.Sprintf("%s: the %s has %d bytes; the limit is %d", r.place(), noun, len(b), limit)
+		return nil, &httpError{err: tooLong, detail: detail}
 	}
 	return b, err
 }

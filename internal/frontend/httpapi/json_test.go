@@ -10,15 +10,15 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"reflect"
+	"runtime"
 	"strings"
 	"testing"
 	"time"
 	"unicode/utf8"
 
-	"pontoon/internal/testing/effort"
-
 	"pontoon/internal/base/errs"
 	"pontoon/internal/data/kv"
+	"pontoon/internal/testing/effort"
 )
 
 // anyJSON reads a value of any type, which only tests need. Objects may have the fields a and b.
@@ -26,7 +26,7 @@ func (r *jsonReader) anyJSON(depth int) (v any, err error) {
 	if depth > 100 {
 		return nil, r.bad("too deep for this test")
 	}
-	switch c := r.peek(); {
+	switch c := r.decoder.PeekKind(); {
 	case c == '{':
 		object := map[string]any{}
 		_, err = r.object(jsonFields{"a", "b"}, func(name string) (err error) {
@@ -71,7 +71,7 @@ func FuzzJSONReader(f *testing.F) {
 		f.Add([]byte(s))
 	}
 	f.Fuzz(func(t *testing.T, data []byte) {
-		r := jsonReader{data: data}
+		r := newJSONReader(data)
 		got, err := r.anyJSON(0)
 		if err == nil {
 			err = r.end()
@@ -135,25 +135,25 @@ func TestJSONErrorPositions(t *testing.T) {
 	}
 	for body, want := range map[string]string{
 		``: "the body: unexpected end of JSON", ` `: "the body: unexpected end of JSON",
-		`[]`: `the body: expected an object, not "["`, `null`: `the body: expected an object, not "null"`,
+		`[]`: `the body: expected an object, not an array`, `null`: `the body: expected an object, not null`,
 		`{"list":[{"key":"a"},{"kee":1}]}`:      "list[1].kee: unknown field; known fields: key",
 		`{"list":[{"key":"a"},{"a b\n":1}]}`:    `list[1]: unknown field "a b\n"; known fields: key`,
 		`{"Key":1}`:                             "Key: unknown field",
 		`{"":1}`:                                `the body: unknown field ""`,
 		`{"list":[{"key":"a","key":"a"}]}`:      "list[0].key: duplicate field",
 		`{"n":1,"\u006e":2}`:                    "n: duplicate field",
-		`{"list":[{"key":null}]}`:               `list[0].key: expected a string, not "null"`,
+		`{"list":[{"key":null}]}`:               `list[0].key: expected a string, not null`,
 		`{"list":[{"key":""}]}`:                 "list[0].key: the key is empty",
 		`{"list":[{"key":"123456789"}]}`:        "list[0].key: the key has 9 bytes; the limit is 8",
-		`{"list":[{"key":"a"}`:                  "list: unexpected end of JSON",
-		`{"list":[{"key":"a"},]}`:               `list[1]: expected an object, not "]"`,
-		`{"list":{}}`:                           `list: expected an array, not "{"`,
-		`{"s":17}`:                              `s: expected a string, not "17"`,
+		`{"list":[{"key":"a"}`:                  "list[1]: unexpected end of JSON",
+		`{"list":[{"key":"a"},]}`:               `list[1]: invalid character ',' at start of value`,
+		`{"list":{}}`:                           `list: expected an array, not an object`,
+		`{"s":17}`:                              `s: expected a string, not a number`,
 		`{"s":"123456789"}`:                     "s: the value has 9 bytes; the limit is 8",
 		"{\"s\":\"\xff\"}":                      "s: the string is not valid UTF-8",
 		"{\"s\":\"\\n\xff\"}":                   "s: the string is not valid UTF-8",
-		"{\"s\":\"a\nb\"}":                      "s: the string contains an unescaped control character",
-		"{\"s\":\"\\ta\nb\"}":                   "s: the string contains an unescaped control character",
+		"{\"s\":\"a\nb\"}":                      `s: invalid character '\n' in string`,
+		"{\"s\":\"\\ta\nb\"}":                   `s: invalid character '\n' in string`,
 		`{"s":"\ud800"}`:                        "s: invalid surrogate pair",
 		`{"s":"\ud800\n"}`:                      "s: invalid surrogate pair",
 		`{"s":"\udc00\ud800"}`:                  "s: invalid surrogate pair",
@@ -163,6 +163,7 @@ func TestJSONErrorPositions(t *testing.T) {
 		`{"n":11}`:                              `n: expected a whole number from 1 to 10, not "11"`,
 		`{"n":1.0}`:                             `n: expected a whole number from 1, not "1.0"`,
 		`{"n":"1"}`:                             "n: expected a whole number",
+		`{"n":-0}`:                              "n: expected a whole number",
 		`{"n":01}`:                              "n: expected a whole number",
 		`{"n":99999999999999999999999999999}`:   "n: expected a whole number",
 		`{"b":"true"}`:                          "b: expected true or false",
@@ -176,7 +177,7 @@ func TestJSONErrorPositions(t *testing.T) {
 		`{"ttl":"8760h1ms"}`:                    "ttl: expected a duration",
 		`{"ttl":"1.005s"}`:                      "",
 		`{"ttl":"1.00005s"}`:                    "ttl: expected a duration",
-		`{"ttl":30}`:                            `ttl: expected a string, not "30"`,
+		`{"ttl":30}`:                            `ttl: expected a string, not a number`,
 		`{"lease":7}`:                           "lease: expected a lease ID as a string",
 		`{"lease":"07"}`:                        "lease: expected a lease ID as a string",
 		`{"lease":"9223372036854775808"}`:       "lease: expected a lease ID as a string",
@@ -185,12 +186,12 @@ func TestJSONErrorPositions(t *testing.T) {
 		"{}\x00":                                "the body: unexpected data after",
 		`{"n":1,"s":"a","b":true,"raw":"/w=="}`: "",
 		"{\"n\"\t:\r\n1}\n":                     "",
-		`{"n" 1}`:                               `n: expected a colon`,
-		`{"n":1 "s":"a"}`:                       `the body: expected a comma or }`,
-		`{n:1}`:                                 `the body: expected a field name in double quotes`,
-		`{` + strings.Repeat("x", 100):          `the body: expected a field name in double quotes, not "xxxxxxxxxxxxxxxxxxxxxxxx"`,
+		`{"n" 1}`:                               `n: invalid character '1' after object name (expecting ':')`,
+		`{"n":1 "s":"a"}`:                       `the body: invalid character '"' after object value (expecting ',' or '}')`,
+		`{n:1}`:                                 `the body: invalid character ':' in literal null`,
+		`{` + strings.Repeat("x", 100):          `the body: invalid character 'x' at start of value`,
 	} {
-		err := read(&jsonReader{data: []byte(body)})
+		err := read(newJSONReader([]byte(body)))
 		switch {
 		case want == "" && err != nil:
 			t.Errorf("%s: %v", body, err)
@@ -199,11 +200,40 @@ func TestJSONErrorPositions(t *testing.T) {
 		}
 	}
 	// The limits are those of keys in paths, and so are the codes.
-	if err := read(&jsonReader{data: []byte(`{"list":[{"key":"123456789"}]}`)}); !errors.Is(err, errs.KeyTooLong) {
+	if err := read(newJSONReader([]byte(`{"list":[{"key":"123456789"}]}`))); !errors.Is(err, errs.KeyTooLong) {
 		t.Error(err)
 	}
-	if err := read(&jsonReader{data: []byte(`{"s":"123456789"}`)}); !errors.Is(err, errs.TooLarge) {
+	if err := read(newJSONReader([]byte(`{"s":"123456789"}`))); !errors.Is(err, errs.TooLarge) {
 		t.Error(err)
+	}
+}
+
+// Only the body counts toward the memory limit, so rejecting it must not take much more memory.
+func TestHostileJSONNeedsLittleMemory(t *testing.T) {
+	const size = 1 << 20
+	limits := testLimits()
+	limits.MaxValueBytes = 100
+	long := strings.Repeat("7", size)
+	for name, body := range map[string]string{
+		"nested arrays":       `{"then":` + strings.Repeat("[", size),
+		"nested objects":      `{"then":[{"put":{"value":` + strings.Repeat(`{"a":`, size/5),
+		"duplicate fields":    `{` + strings.Repeat(`"then":[],`, size/10),
+		"a long name":         `{"` + long + `":1}`,
+		"a long value":        `{"then":[{"put":{"value":"` + long + `"}}]}`,
+		"a long number":       `{"if":[{"version":` + long + `}]}`,
+		"a misplaced string":  `{"then":"` + long + `"}`,
+		"an unclosed string":  `{"then":[{"put":{"value":"` + long,
+		"white space":         `{"then"` + strings.Repeat(" ", size),
+		"data after the text": `{}"` + long + `"`,
+	} {
+		data := []byte(body)
+		var before, after runtime.MemStats
+		runtime.ReadMemStats(&before)
+		_, err := decodeTxn(data, &limits)
+		runtime.ReadMemStats(&after)
+		if allocated := after.TotalAlloc - before.TotalAlloc; err == nil || allocated > size/4 {
+			t.Errorf("%s: %d bytes allocated for a body of %d; error %v", name, allocated, len(data), err)
+		}
 	}
 }
 
@@ -212,23 +242,23 @@ func TestJSONTextsAndBytes(t *testing.T) {
 	for i := range every {
 		every[i] = byte(i)
 	}
-	r := jsonReader{data: []byte(`"` + base64.StdEncoding.EncodeToString(every) + `"`)}
+	r := newJSONReader([]byte(`"` + base64.StdEncoding.EncodeToString(every) + `"`))
 	if got, err := r.value(true, 1<<30); err != nil || !bytes.Equal(got, every) {
 		t.Errorf("%q, %v", got, err)
 	}
 	for _, text := range []string{"", "plain", "é\u2028😀", "\x00\x1f\x7f\"\\/\b\f\n\r\t", strings.Repeat("x\n", 1000)} {
 		for _, encoded := range []string{jsonText(text), string(appendASCII(text))} {
-			r := jsonReader{data: []byte(encoded)}
+			r := newJSONReader([]byte(encoded))
 			if got, err := r.value(false, 1<<20); err != nil || string(got) != text || got == nil || r.end() != nil {
 				t.Errorf("%s: %q, %v", encoded, got, err)
 			}
 		}
 	}
-	r = jsonReader{data: []byte(`"366h"`)}
+	r = newJSONReader([]byte(`"366h"`))
 	if d, err := r.ttl(); err != nil || d != 366*time.Hour {
 		t.Errorf("%v, %v", d, err)
 	}
-	r = jsonReader{data: []byte(`"9223372036854775807"`)}
+	r = newJSONReader([]byte(`"9223372036854775807"`))
 	if id, err := r.lease(); err != nil || id != math.MaxInt64 {
 		t.Errorf("%v, %v", id, err)
 	}

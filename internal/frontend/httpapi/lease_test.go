@@ -168,10 +168,10 @@ func TestLongestTTL(t *testing.T) {
 		if named == nil {
 			t.Fatalf("no maximum TTL in %.100q", text)
 		}
-		if _, err := (&jsonReader{data: []byte(`"` + named[1] + `"`)}).ttl(); err != nil {
+		if _, err := newJSONReader([]byte(`"` + named[1] + `"`)).ttl(); err != nil {
 			t.Error(err)
 		}
-		if _, err := (&jsonReader{data: []byte(`"` + named[1] + `1ms"`)}).ttl(); err == nil {
+		if _, err := newJSONReader([]byte(`"` + named[1] + `1ms"`)).ttl(); err == nil {
 			t.Errorf("a TTL above %s was accepted", named[1])
 		}
 	}

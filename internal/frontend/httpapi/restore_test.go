@@ -148,7 +148,7 @@ func TestVerifyBackup(t *testing.T) {
 		end(0, 1):         "",
 		a + end(2, 9):     "says 2 items, but there are 1",
 		a + end(1, 9) + b: "line 3: unexpected line",
-		a + "hello\n":     "line 2: expected an object",
+		a + "hello\n":     "line 2: invalid character 'h'",
 		a + `{"key":"b","valuf":"1"}` + "\n" + end(2, 9):                                "line 2: valuf: unknown field",
 		a + `{"key":"` + strings.Repeat("k", kv.MaxKeySize+1) + `","value":"1"}` + "\n": "the limit is 65535",
 		// No revision would be left for later changes.

@@ -80,14 +80,14 @@ func (c *Call) reserveResult(txn *kv.Txn) error {
 
 // txnReader parses a transaction. The values are parts of the body, and become invalid with its buffer.
 type txnReader struct {
-	jsonReader
+	*jsonReader
 	l   *frontend.Limits
 	ops int // in both branches
 }
 
 // decodeTxn parses the body of a transaction.
 func decodeTxn(body []byte, l *frontend.Limits) (*kv.Txn, error) {
-	r := txnReader{jsonReader: jsonReader{data: body}, l: l}
+	r := txnReader{jsonReader: newJSONReader(body), l: l}
 	txn := &kv.Txn{}
 	_, err := r.object(txnFields, func(name string) (err error) {
 		switch name {
@@ -191,7 +191,7 @@ func (r *txnReader) operator() (kv.CompareOp, error) {
 	if op, ok := operators[string(s)]; ok {
 		return op, nil
 	}
-	return 0, r.bad(`expected "=", "!=", "<" or ">", not ` + errs.Quote(string(s)))
+	return 0, r.wrong(`"=", "!=", "<" or ">"`, string(s))
 }
 
 // branch parses the operations in `then` or `else`. It rejects an operation that would undo an earlier one, because a
