@@ -25,13 +25,25 @@ type cursorModel struct {
 	failed    bool  // Replay has returned an error
 }
 
-func eventText(e *kv.Event) string {
-	return fmt.Sprintf("%d:%q:%v", e.Revision, e.Entry.Key, e.Deleted)
+// text returns what the cursor must preserve of an event.
+func (m *cursorModel) text(e *kv.Event) string {
+	text := fmt.Sprintf("%d:%q=%q:%v", e.Revision, e.Entry.Key, e.Entry.Value, e.Deleted)
+	if m.cursor.Prev {
+		text += fmt.Sprintf(" was %q", e.Prev.Value)
+	}
+	return text
 }
 
 func (m *cursorModel) write(t *rapid.T) {
 	next := m.state.Revision() + 1
-	m.apply(atomically(rapid.SampledFrom([][]string{{"a"}, {"b"}, {"-a"}, {"a", "ab", "b"}, {"ab", "-b"}}).Draw(t, "keys")...))
+	keys := rapid.SampledFrom([][]string{{"a"}, {"b"}, {"-a"}, {"a", "ab", "b"}, {"ab", "-b"}}).Draw(t, "keys")
+	command := atomically(keys...)
+	for i := range command.Txn.Then {
+		if op := &command.Txn.Then[i]; op.Op == kv.OpPut {
+			op.Value = fmt.Append(nil, next)
+		}
+	}
+	m.apply(command)
 	m.state.History().Events(next, func(e kv.Event) bool {
 		if m.filter.Wants(&e) {
 			m.reference = append(m.reference, e)
@@ -56,7 +68,7 @@ func (m *cursorModel) read(t *rapid.T, limit int, subscribe bool, meanwhile func
 	if m.cursor.Following() {
 		messages, st := m.cursor.Take(make([]Message, limit))
 		for e := range Events(messages...) {
-			m.got = append(m.got, eventText(e))
+			m.got = append(m.got, m.text(e))
 		}
 		if st.Dropped {
 			m.cursor.Unsubscribe()
@@ -72,7 +84,7 @@ func (m *cursorModel) read(t *rapid.T, limit int, subscribe bool, meanwhile func
 	var visited, returned []string
 	events, err := m.cursor.Replay(h, w, func(e *kv.Event, matches bool) bool {
 		if limit--; matches {
-			visited = append(visited, eventText(e))
+			visited = append(visited, m.text(e))
 		}
 		return limit > 0
 	})
@@ -84,7 +96,7 @@ func (m *cursorModel) read(t *rapid.T, limit int, subscribe bool, meanwhile func
 		return
 	}
 	for e := range events {
-		returned = append(returned, eventText(e))
+		returned = append(returned, m.text(e))
 	}
 	if !slices.Equal(visited, returned) || limit < -2 { // a revision has at most three events
 		t.Fatalf("visited %v, returned %v, %d events beyond the limit", visited, returned, -limit)
@@ -97,7 +109,7 @@ func (m *cursorModel) check(t *rapid.T) {
 	var want []string
 	for _, e := range m.reference {
 		if m.start <= e.Revision && e.Revision <= m.cursor.Delivered() {
-			want = append(want, eventText(&e))
+			want = append(want, m.text(&e))
 		}
 	}
 	if !slices.Equal(m.got, want) || m.cursor.Delivered() < m.delivered {
@@ -126,6 +138,7 @@ func checkCursor(t *rapid.T) {
 	now := m.state.Revision()
 	m.start = rapid.Int64Range(0, now+4).Draw(t, "start")
 	m.cursor = NewCursor(m.filter, m.start, now)
+	m.cursor.Prev = rapid.Bool().Draw(t, "prev")
 	if m.start == 0 {
 		m.write(t)
 		m.cursor.Follow(add(t, m.hub, m.filter, m.state.Revision()))

@@ -459,9 +459,11 @@ func TestHostIsChecked(t *testing.T) {
 		"evil.example.com": 421, "127.0.0.1.evil.com:12380": 421, "local.evil.com": 421, "example.com": 421,
 	} {
 		reg := prometheus.NewRegistry()
-		who := anybody(&fakeBackend{})
+		b := newReference(t)
+		b.do(put("my-key", "value"))
+		who := anybody(b)
 		who.Hosts = []string{"kv.example.com"}
-		h := New(&fakeBackend{}, testHandlers, testLimits(), who, NewMetrics(reg, who), reg, zap.NewNop())
+		h := New(b, testHandlers, testLimits(), who, NewMetrics(reg, who), reg, zap.NewNop())
 		r := httptest.NewRequest(http.MethodGet, "/my-key", nil)
 		r.Host = host
 		w := httptest.NewRecorder()
@@ -475,9 +477,9 @@ func TestHostIsChecked(t *testing.T) {
 func TestRenewalHidesOtherKeys(t *testing.T) {
 	h, b := newSecured(t, zap.NewNop())
 	addr := serveTest(t, h)
-	runStory(t, addr, []httpStep{{call: "POST /v1/leases", headers: asApp, body: `{"ttl":"1m"}`, status: 201}})
+	runSteps(t, addr, b.referenceBackend, []httpStep{{call: "POST /v1/leases", headers: asApp, body: `{"ttl":"1m"}`, status: 201}})
 	b.do(kv.Command{Op: kv.OpPut, Key: "a/2", Lease: 2}, kv.Command{Op: kv.OpPut, Key: "b/2", Lease: 2})
-	runStory(t, addr, []httpStep{{call: "PUT /v1/leases/2", headers: asApp, status: 200, text: `~"keys":["a/2"]`}})
+	runSteps(t, addr, b.referenceBackend, []httpStep{{call: "PUT /v1/leases/2", headers: asApp, status: 200, text: `~"keys":["a/2"]`}})
 }
 
 // An import treats another client's lease like one that does not exist, and reports the line that uses it.

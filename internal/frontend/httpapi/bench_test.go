@@ -21,7 +21,7 @@ import (
 
 // benchBackend does nothing, so that only this package is measured.
 type benchBackend struct {
-	fakeBackend
+	*referenceBackend
 	entry kv.Entry
 }
 
@@ -47,7 +47,10 @@ func doNothing(value []byte) http.Handler {
 func benchHandlers() map[string]http.Handler {
 	value := bytes.Repeat([]byte("v"), 256)
 	reg := prometheus.NewRegistry()
-	b := &benchBackend{entry: kv.Entry{Value: value, CreateRevision: 1234, ModRevision: 123456, Version: 12}}
+	b := &benchBackend{
+		referenceBackend: newFaultyReference(&fakeBackend{}),
+		entry:            kv.Entry{Value: value, CreateRevision: 1234, ModRevision: 123456, Version: 12},
+	}
 	who := anybody(b)
 	return map[string]http.Handler{
 		"api":     New(b, testHandlers, testLimits(), who, NewMetrics(reg, who), reg, zap.NewNop()),

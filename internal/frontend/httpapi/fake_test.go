@@ -17,10 +17,7 @@ import (
 	"go.uber.org/zap"
 
 	"pontoon/api"
-	"pontoon/internal/base/errs"
 	"pontoon/internal/data/kv"
-	"pontoon/internal/data/replica"
-	"pontoon/internal/data/watch"
 	"pontoon/internal/frontend"
 	"pontoon/internal/frontend/access"
 	"pontoon/internal/frontend/conns"
@@ -30,20 +27,18 @@ import (
 
 func TestMain(m *testing.M) { effort.Main(m) }
 
-// fakeBackend returns what it is told to, and records the calls. The zero value has every key, with the value "value",
-// mod revision 7 and store revision 9, except those that are numbers.
+// fakeBackend is the part of a referenceBackend that is not real: the errors and delays that a test injects, the
+// members, and the health checks. It also records the calls. The zero value is a healthy member.
 type fakeBackend struct {
-	err     error                                               // returned by all calls
-	existed bool                                                // whether a put or delete finds the key
-	there   bool                                                // whether AddMember finds the member
-	value   []byte                                              // returned by Get instead of "value"
-	result  *kv.Result                                          // returned by Propose instead
-	onPut   func(ctx context.Context, key string, value []byte) // called before a put returns
-	onGet   func(ctx context.Context) error                     // called before Get returns
-	sick    []frontend.Check
-	numbers bool // it has numeric keys, too
+	err    error                                               // returned by all reads and writes
+	result *kv.Result                                          // returned by Propose instead of applying the command
+	onPut  func(ctx context.Context, key string, value []byte) // called before a put is applied
+	onGet  func(ctx context.Context) error                     // called before Get reads
 
-	leaderless bool
+	clusterErr   error // returned by all calls about members
+	memberExists bool  // whether AddMember finds the member
+	leaderless   bool
+	sick         []frontend.Check
 
 	mu struct {
 		sync.Mutex
@@ -64,22 +59,6 @@ func (f *fakeBackend) takeCalls() []string {
 	calls := f.mu.calls
 	f.mu.calls = nil
 	return calls
-}
-
-func (f *fakeBackend) Propose(ctx context.Context, c *kv.Command) (kv.Result, error) {
-	f.note("%s", commandText(c))
-	if f.onPut != nil && c.Op == kv.OpPut {
-		f.onPut(ctx, c.Key, c.Value)
-	}
-	switch {
-	case f.err != nil:
-		return kv.Result{}, f.err
-	case f.result != nil:
-		return *f.result, nil
-	case c.Op == kv.OpPut:
-		return kv.Result{Revision: 9, Existed: f.existed, Entry: kv.Entry{ModRevision: 9}}, ctx.Err()
-	}
-	return kv.Result{Revision: 9, Existed: f.existed}, ctx.Err()
 }
 
 // commandText returns a command as text, without its zero fields.
@@ -129,68 +108,6 @@ func readText(o frontend.ReadOptions) string {
 	return text
 }
 
-func (f *fakeBackend) Sync(_ context.Context, o frontend.ReadOptions) error {
-	f.note("sync%v", readText(o))
-	return f.err
-}
-
-func (f *fakeBackend) Get(ctx context.Context, key string, o frontend.ReadOptions) (kv.Entry, int64, error) {
-	if _, isNumber := parseMemberID(key); isNumber && !f.numbers {
-		return kv.Entry{}, 0, errs.KeyNotFound
-	}
-	f.note("get %q%v", key, readText(o))
-	if f.onGet != nil {
-		if err := f.onGet(ctx); err != nil {
-			return kv.Entry{}, 0, err
-		}
-	}
-	if f.err != nil {
-		return kv.Entry{}, 0, f.err
-	}
-	value := f.value
-	if value == nil {
-		value = []byte("value")
-	}
-	return kv.Entry{Key: key, Value: value, CreateRevision: 3, ModRevision: 7, Version: 2}, 9, nil
-}
-
-// Read reads an empty store.
-func (f *fakeBackend) Read(_ context.Context, o frontend.ReadOptions, whole bool, do func(*kv.View) error) error {
-	f.note("read%v whole=%v", readText(o), whole)
-	if f.err != nil {
-		return f.err
-	}
-	v, err := kv.NewState().View(0)
-	if err != nil {
-		return err
-	}
-	return do(v)
-}
-
-func (f *fakeBackend) History(_ context.Context, o frontend.ReadOptions) (kv.History, error) {
-	f.note("history%v", readText(o))
-	return kv.History{}, f.err
-}
-
-func (f *fakeBackend) Leases(_ context.Context, from int64, limit int, o frontend.ReadOptions) ([]replica.LeaseInfo, bool, error) {
-	f.note("leases %d %d%v", from, limit, readText(o))
-	if f.err != nil {
-		return nil, false, f.err
-	}
-	return []replica.LeaseInfo{{Lease: kv.Lease{ID: from, TTL: 30 * time.Second, Keys: 1}, Remaining: 29 * time.Second,
-		Keys: []string{"k"}}}, false, nil
-}
-
-// Subscribe starts a watch that never receives an event.
-func (f *fakeBackend) Subscribe(filter watch.Filter, initial bool) (*watch.Watcher, kv.History, *kv.View, error) {
-	f.note("subscribe %+v initial=%v", filter, initial)
-	if f.err != nil {
-		return nil, kv.History{}, nil, f.err
-	}
-	w, err := new(watch.Hub).Add(filter, 9)
-	return w, kv.History{}, nil, err
-}
-
 func (f *fakeBackend) Members() []api.Member {
 	return []api.Member{{ID: 1, PeerURLs: []string{"http://h:1"}, ClientURL: "http://h:2", Role: api.RoleVoter,
 		Leader: !f.leaderless}}
@@ -201,27 +118,27 @@ func (f *fakeBackend) AddMember(_ context.Context, m api.MemberAdd) (api.Member,
 	if m.ID == 0 {
 		m.ID = 77
 	}
-	return api.Member{ID: m.ID, PeerURLs: []string{m.PeerURL}, Role: api.RoleLearner}, !f.there, f.err
+	return api.Member{ID: m.ID, PeerURLs: []string{m.PeerURL}, Role: api.RoleLearner}, !f.memberExists, f.clusterErr
 }
 
 func (f *fakeBackend) RemoveMember(_ context.Context, id uint64, force bool) error {
 	f.note("remove %d %v", id, force)
-	return f.err
+	return f.clusterErr
 }
 
 func (f *fakeBackend) UpdateMember(_ context.Context, id uint64, peerURL string) error {
 	f.note("update %d %s", id, peerURL)
-	return f.err
+	return f.clusterErr
 }
 
 func (f *fakeBackend) PromoteMember(_ context.Context, id uint64) error {
 	f.note("promote %d", id)
-	return f.err
+	return f.clusterErr
 }
 
 func (f *fakeBackend) TransferLeader(_ context.Context, to uint64) error {
 	f.note("lead %d", to)
-	return f.err
+	return f.clusterErr
 }
 
 func (f *fakeBackend) Leader() uint64 { return 2 }
@@ -232,7 +149,7 @@ func (f *fakeBackend) Status(context.Context) api.Status {
 
 func (f *fakeBackend) MemberStatus(_ context.Context, id uint64) (api.Status, error) {
 	f.note("status %d", id)
-	return api.Status{ID: id}, f.err
+	return api.Status{ID: id}, f.clusterErr
 }
 
 func (f *fakeBackend) Checks(context.Context) []frontend.Check {
@@ -266,9 +183,14 @@ type testAPI struct {
 // anybody accepts all clients until a token is created.
 func anybody(b Backend) *access.Access { return &access.Access{Tokens: b, Log: zap.NewNop()} }
 
-func newTestAPI(f *fakeBackend, l frontend.Limits) *testAPI { return newTestAPIOver(f, f, l) }
+// newTestAPI returns a handler for a referenceBackend with f, whose store has the key k.
+func newTestAPI(f *fakeBackend, l frontend.Limits) *testAPI {
+	b := newFaultyReference(f)
+	b.do(put("k", "value"))
+	return newTestAPIOver(b, f, l)
+}
 
-// newTestAPIOver serves b, which is f or contains it.
+// newTestAPIOver serves b, which contains f.
 func newTestAPIOver(b Backend, f *fakeBackend, l frontend.Limits) *testAPI {
 	reg := prometheus.NewRegistry()
 	who := anybody(b)
@@ -325,14 +247,6 @@ func requestTo(t testing.TB, method, addr, target string, body io.Reader) *http.
 	r.URL.RawPath, r.URL.RawQuery = path, query
 	return r
 }
-
-func (f *fakeBackend) Token(string) (kv.Token, bool)         { return kv.Token{}, false }
-func (f *fakeBackend) Tokens() []kv.Token                    { return nil }
-func (f *fakeBackend) NextFence() uint64                     { return 1 }
-func (f *fakeBackend) NeedsToken() bool                      { return false }
-func (f *fakeBackend) Unavailable() (<-chan struct{}, error) { return nil, nil }
-
-func (f *fakeBackend) FreshTokens(context.Context) error { return nil }
 
 // pipeServer serves h on one in-memory connection, inside a synctest bubble.
 func pipeServer(t *testing.T, h http.Handler) *rawhttp.Conn {

@@ -6,7 +6,6 @@ import (
 	"io"
 	"net/http"
 	"net/http/httptest"
-	"runtime"
 	"strconv"
 	"strings"
 	"testing"
@@ -20,159 +19,7 @@ import (
 	"pontoon/internal/testing/rawhttp"
 )
 
-// This file tests the calls for single keys with a real state: preconditions, old revisions, JSON entries and TTLs.
-func TestKeyScenarios(t *testing.T) {
-	entry := func(create, mod, version string) string {
-		return `{"key":"k","value":"v` + mod + `","create_revision":` + create + `,"mod_revision":` + mod + `,"version":` +
-			version + `}`
-	}
-	for name, steps := range map[string][]httpStep{
-		"If-Match": {
-			{
-				call: "PUT /v1/kv/k", headers: `If-Match: "1"`, body: "v", status: 412, code: api.CodePreconditionFailed,
-				want: []string{"Etag:", "Kv-Revision:"}, text: "~does not exist",
-			},
-			{call: "PUT /v1/kv/k", headers: `If-Match: *`, body: "v", status: 412, code: api.CodePreconditionFailed},
-			{call: "GET /v1/kv/k", status: 404, code: api.CodeKeyNotFound},
-			{
-				call: "PUT /v1/kv/k", body: "v1", status: 201,
-				want: []string{`Etag: "1"`, "Kv-Revision: 1", "Kv-Idempotency-Window:", "Kv-Expires:", "Preference-Applied:"},
-			},
-			{call: "PUT /v1/kv/other", body: "x", status: 201},
-			{
-				call: "PUT /v1/kv/k", headers: `If-Match: "1"`, body: "v3", status: 204,
-				want: []string{`Etag: "3"`, "Kv-Revision: 3"},
-			},
-			{
-				call: "PUT /v1/kv/k", headers: `If-Match: "1"`, body: "v4", status: 412, code: api.CodePreconditionFailed,
-				want: []string{`Etag: "3"`, "Kv-Revision: 3"}, text: `~"current_revision":3`,
-			},
-			{
-				call: "PUT /k", headers: `If-Match: "2"`, body: "v4", status: 412, code: api.CodePreconditionFailed,
-				want: []string{`Etag: "3"`},
-			},
-			{call: "PUT /k", headers: `If-Match: "1", "3"`, body: "v4", status: 204, want: []string{`Etag: "4"`}},
-			{call: "PUT /k", headers: "If-Match: \"1\"\nIf-Match: \"4\"", body: "v5", status: 204, want: []string{`Etag: "5"`}},
-			{call: "PUT /k", headers: `If-Match: *`, body: "v6", status: 204, want: []string{`Etag: "6"`}},
-			{
-				call: "DELETE /v1/kv/k", headers: `If-Match: "5"`, status: 412, code: api.CodePreconditionFailed,
-				want: []string{`Etag: "6"`}, text: `~"current_revision":6`,
-			},
-			{
-				call: "DELETE /v1/kv/k", headers: `If-Match: "6"`, status: 204,
-				want: []string{"Kv-Deleted: 1", "Kv-Revision: 7", "Etag:"},
-			},
-			{
-				call: "DELETE /v1/kv/k", headers: `If-Match: "6"`, status: 412, code: api.CodePreconditionFailed,
-				want: []string{"Etag:"},
-			},
-			{call: "DELETE /v1/kv/k", status: 204, want: []string{"Kv-Deleted: 0", "Kv-Revision: 7"}},
-		},
-		"If-None-Match of a write": {
-			{call: "PUT /k", headers: `If-None-Match: *`, body: "v1", status: 204, want: []string{`Etag: "1"`}},
-			{
-				call: "PUT /k", headers: `If-None-Match: *`, body: "v2", status: 412, code: api.CodePreconditionFailed,
-				want: []string{`Etag: "1"`},
-			},
-			{call: "PUT /v1/kv/new", headers: `If-None-Match: *`, body: "v2", status: 201, want: []string{`Etag: "2"`}},
-			{call: "PUT /v1/kv/k", headers: `If-None-Match: "1"`, body: "v3", status: 412, code: api.CodePreconditionFailed},
-			{call: "PUT /v1/kv/k", headers: `If-None-Match: "7"`, body: "v3", status: 204, want: []string{`Etag: "3"`}},
-			{call: "DELETE /v1/kv/k", headers: `If-None-Match: "3"`, status: 412, code: api.CodePreconditionFailed},
-			{call: "DELETE /v1/kv/k", headers: `If-None-Match: *`, status: 412, code: api.CodePreconditionFailed},
-			{call: "DELETE /v1/kv/k", headers: `If-None-Match: "1"`, status: 204, want: []string{"Kv-Deleted: 1"}},
-			{call: "DELETE /v1/kv/k", headers: `If-None-Match: *`, status: 204, want: []string{"Kv-Deleted: 0"}},
-		},
-		"If-None-Match of a read": {
-			{call: "GET /v1/kv/k", headers: `If-None-Match: "0"`, status: 404, code: api.CodeKeyNotFound},
-			{call: "GET /v1/kv/k", headers: `If-None-Match: *`, status: 404, code: api.CodeKeyNotFound},
-			{call: "PUT /v1/kv/k", body: "v1", status: 201},
-			{call: "PUT /v1/kv/l", body: "l", status: 201},
-			{
-				call: "GET /v1/kv/k", headers: `If-None-Match: "1"`, status: 304,
-				want: []string{`Etag: "1"`, "Kv-Revision: 2", "Vary: Accept", "Content-Type:"}, text: "",
-			},
-			{call: "HEAD /v1/kv/k", headers: `If-None-Match: W/"1"`, status: 304, want: []string{`Etag: "1"`}},
-			{call: "GET /k", headers: `If-None-Match: *`, status: 304, want: []string{`Etag: "1"`, "Vary:"}},
-			{call: "GET /v1/kv/k", headers: `If-None-Match: "2", "3"`, status: 200, text: "v1"},
-			{call: "GET /k", headers: `If-None-Match: "0"`, status: 200, text: "v1"},
-			{call: "GET /k", headers: `If-None-Match: ""`, status: 200, text: "v1"},
-			{call: "GET /v1/kv/k", headers: "If-None-Match: \"1\"\nAccept: application/json", status: 304},
-			{call: "GET /v1/kv/k?revision=1", headers: `If-None-Match: "1"`, status: 304, want: []string{`Etag: "1"`}},
-		},
-		"revision": {
-			{call: "PUT /v1/kv/k", body: "v1", status: 201},
-			{call: "PUT /v1/kv/k", body: "v2", status: 204},
-			{call: "DELETE /v1/kv/k", status: 204},
-			{call: "PUT /v1/kv/k", body: "v4", status: 201},
-			{
-				call: "GET /v1/kv/k?revision=1", status: 200, text: "v1",
-				want: []string{`Etag: "1"`, "Kv-Revision: 1", "Kv-Version: 1"},
-			},
-			{
-				call: "GET /k?revision=2", status: 200, text: "v2",
-				want: []string{`Etag: "2"`, "Kv-Create-Revision: 1", "Kv-Version: 2"},
-			},
-			{call: "GET /v1/kv/k?revision=2", headers: "Accept: application/json", status: 200, text: entry("1", "2", "2")},
-			{call: "GET /v1/kv/k?revision=3", status: 404, code: api.CodeKeyNotFound},
-			{call: "GET /k?revision=3", status: 404, text: "~Failed to GET\nhint: the key does not exist;"},
-			{call: "GET /v1/kv/k?revision=4", headers: "Accept: application/json", status: 200, text: entry("4", "4", "1")},
-			{call: "GET /v1/kv/k?revision=5", status: 400, code: api.CodeFutureRevision},
-			{call: "GET /v1/kv/k?revision=0", status: 400, code: api.CodeBadRequest, text: "~revision"},
-			{call: "GET /v1/kv/k?revision=-1", status: 400, code: api.CodeBadRequest, text: "~revision"},
-			{call: "GET /v1/kv/k?revision=9223372036854775808", status: 400, code: api.CodeBadRequest, text: "~revision"},
-			{call: "GET /v1/kv/k?revision=3&min_revision=4", status: 400, code: api.CodeBadRequest, text: "~min_revision"},
-			{call: "GET /v1/kv/k?revision=3&history=4", status: 400, code: api.CodeBadRequest, text: "~history"},
-			{
-				call: "GET /v1/kv/k?history=4", headers: `If-None-Match: "1"`, status: 400, code: api.CodeBadRequest,
-				text: "~If-None-Match",
-			},
-			{call: "GET /v1/kv/k?history=0", status: 400, code: api.CodeBadRequest, text: "~history"},
-		},
-		"representations": {
-			{call: "PUT /v1/kv/k", headers: "Prefer: return=representation", body: "v1", status: 201, text: entry("1", "1", "1"),
-				want: []string{"Preference-Applied: return=representation", "Content-Type: application/json", `Etag: "1"`,
-					"Kv-Revision: 1", "X-Content-Type-Options: nosniff"}},
-			{
-				call: "PUT /v1/kv/k", headers: `Prefer: return="representation"`, body: "v2", status: 200,
-				text: entry("1", "2", "2"), want: []string{`Etag: "2"`},
-			},
-			{
-				call: "PUT /k", headers: "Prefer: return=representation", body: "v3", status: 200, text: entry("1", "3", "3"),
-				want: []string{"Content-Type: application/json"},
-			},
-			{call: "PUT /k", headers: "Prefer: return=minimal", body: "v4", status: 204, want: []string{"Preference-Applied:"}},
-			{call: "PUT /7", headers: "Prefer: return=representation", body: "", status: 200,
-				text: `{"key":"7","value":"","create_revision":5,"mod_revision":5,"version":1}`,
-				want: []string{"Kv-Notice: numeric key; delete it with DELETE /v1/kv/7"}},
-			{
-				call: "PUT /%FF", headers: "Prefer: return=representation", body: "\xfe", status: 200,
-				text: `{"key_b64":"/w==","value_b64":"/g==","create_revision":6,"mod_revision":6,"version":1}`,
-			},
-			{
-				call: "GET /v1/kv/%FF", headers: "Accept: application/json", status: 200,
-				text: `{"key_b64":"/w==","value_b64":"/g==","create_revision":6,"mod_revision":6,"version":1}`,
-				want: []string{"Kv-Expires:", "Content-Length: 87"},
-			},
-			{
-				call: "GET /v1/kv/7", headers: "Accept: application/json", status: 200,
-				text: `{"key":"7","value":"","create_revision":5,"mod_revision":5,"version":1}`,
-			},
-			{
-				call: "HEAD /v1/kv/k", headers: "Accept: application/json", status: 200,
-				want: []string{"Content-Type: application/json", `Etag: "4"`, "Kv-Version: 4"},
-			},
-			{
-				call: "GET /k", headers: "Accept: application/json", status: 200, text: "v4",
-				want: []string{"Content-Type: application/octet-stream", "Vary:"},
-			},
-		},
-	} {
-		t.Run(name, func(t *testing.T) {
-			h, _ := newReferenceAPI(t, testLimits())
-			runStory(t, serveTest(t, h), steps)
-		})
-	}
-}
+// This file tests the calls for single keys, as far as the scenarios in testdata cannot.
 
 func TestInvalidKeyOptions(t *testing.T) {
 	h, ref := newReferenceAPI(t, testLimits())
@@ -290,159 +137,15 @@ func TestMatchesTag(t *testing.T) {
 	}
 }
 
-// A key with a TTL shows when it expires, and then does.
-func TestKeyTTL(t *testing.T) {
-	h, ref := newReferenceAPI(t, testLimits())
-	addr := serveTest(t, h)
+// Until its lease has started, the expiry time of a key is an estimate from the member's clock.
+func TestPutEstimatesExpiry(t *testing.T) {
+	_, _, addr := serveReference(t)
 	before := time.Now().Truncate(time.Millisecond)
 	a := rawhttp.Exchange(t, addr, "PUT", "/k?ttl=30s", "", "v")
 	expires, err := time.Parse(time.RFC3339, a.Header.Get("Kv-Expires"))
 	if err != nil || a.Status != 204 || expires.Before(before.Add(30*time.Second)) ||
 		expires.After(time.Now().Add(30*time.Second)) || !strings.HasSuffix(a.Header.Get("Kv-Expires"), "Z") {
 		t.Errorf("PUT: %d, Kv-Expires %q, %v", a.Status, a.Header.Get("Kv-Expires"), err)
-	}
-	if calls := ref.fake.takeCalls(); len(calls) != 1 || calls[0] != `put "k"="v" ttl 30s` {
-		t.Errorf("calls %q", calls)
-	}
-	ref.AdvanceClock(0)
-	started := time.UnixMilli(ref.Wall).Add(30 * time.Second).UTC().Format(time.RFC3339Nano)
-	runStory(t, addr, []httpStep{
-		{call: "GET /k", status: 200, text: "v", want: []string{"Kv-Expires: " + started}},
-		{call: "GET /v1/kv/k", headers: "Accept: application/json", status: 200, want: []string{"Kv-Expires: " + started},
-			text: `{"key":"k","value":"v","create_revision":1,"mod_revision":1,"version":1,"lease":"1","expires":"` + started + `"}`},
-		{call: "PUT /v1/kv/l?lease=99", body: "v", status: 404, code: api.CodeLeaseNotFound, want: []string{"Etag:"}},
-		{call: "PUT /v1/kv/l?lease=1", body: "v", status: 201, want: []string{"Kv-Expires: " + started}},
-	})
-	ref.AdvanceClock(29 * time.Second)
-	runStory(t, addr, []httpStep{{call: "GET /k", status: 200, text: "v"}})
-	ref.AdvanceClock(time.Second)
-	runStory(t, addr, []httpStep{
-		{call: "GET /k", status: 404},
-		{call: "GET /k?revision=2", status: 200, text: "v"},
-		{call: "PUT /k?ttl=1h", body: "w", status: 204},
-		{call: "PUT /k", body: "x", status: 204, want: []string{"Kv-Expires:"}},
-		{call: "GET /k", status: 200, text: "x", want: []string{"Kv-Expires:"}},
-	})
-}
-
-// A retry with the same idempotency key gets the first response, whatever has happened since. Another request with this
-// key is rejected.
-func TestIdempotentKeyCalls(t *testing.T) {
-	const window = "Kv-Idempotency-Window: 10m0s"
-	h, ref := newReferenceAPI(t, testLimits())
-	addr := serveTest(t, h)
-	key := func(k string) string { return "Idempotency-Key: " + k + "\n" }
-	runStory(t, addr, []httpStep{
-		{
-			call: "PUT /v1/kv/k", headers: key("a"), body: "v1", status: 201,
-			want: []string{`Etag: "1"`, "Kv-Revision: 1", window, "Kv-Idempotent-Replay:"},
-		},
-		{
-			call: "PUT /v1/kv/k", headers: key("b") + "Prefer: return=representation", body: "v2", status: 200,
-			want: []string{window},
-		},
-		{
-			call: "PUT /v1/kv/k", headers: key("c") + `If-Match: "1"`, body: "v2", status: 412, code: api.CodePreconditionFailed,
-			want: []string{`Etag: "2"`, window},
-		},
-		{
-			call: "PUT /v1/kv/k?lease=99", headers: key("d"), body: "v2", status: 404, code: api.CodeLeaseNotFound,
-			want: []string{window},
-		},
-		{call: "DELETE /v1/kv/k", headers: key("e"), status: 204, want: []string{"Kv-Deleted: 1", "Kv-Revision: 3", window}},
-		{call: "PUT /v1/kv/k?ttl=30s", headers: key("f"), body: "v4", status: 201, want: []string{`Etag: "4"`, window}},
-		{call: "PUT /v1/kv/other", body: "v5", status: 201},
-
-		// Retry all of them: a with another timeout, and f with a different spelling of its query.
-		{
-			call: "PUT /v1/kv/k?timeout=7s", headers: key("a"), body: "v1", status: 201,
-			want: []string{`Etag: "1"`, "Kv-Revision: 1", window, "Kv-Idempotent-Replay: true"},
-		},
-		{call: "PUT /v1/kv/k", headers: key("b") + "Prefer: return=representation", body: "v2", status: 200,
-			want: []string{"Kv-Idempotent-Replay: true", `Etag: "2"`},
-			text: `{"key":"k","value":"v2","create_revision":1,"mod_revision":2,"version":2}`},
-		{
-			call: "PUT /v1/kv/k", headers: key("c") + `If-Match: "1"`, body: "v2", status: 412, code: api.CodePreconditionFailed,
-			want: []string{`Etag: "2"`, window, "Kv-Idempotent-Replay: true"}, text: `~"current_revision":2`,
-		},
-		{
-			call: "PUT /v1/kv/k?lease=99", headers: key("d"), body: "v2", status: 404, code: api.CodeLeaseNotFound,
-			want: []string{"Kv-Idempotent-Replay: true"},
-		},
-		{
-			call: "DELETE /v1/kv/k", headers: key("e"), status: 204,
-			want: []string{"Kv-Deleted: 1", "Kv-Revision: 3", "Kv-Idempotent-Replay: true"},
-		},
-		{
-			call: "PUT /v1/kv/k?ttl=30s", headers: key("f"), body: "v4", status: 201,
-			want: []string{`Etag: "4"`, "Kv-Idempotent-Replay: true"},
-		},
-		{call: "GET /v1/kv/k", status: 200, text: "v4"},
-
-		// These requests are different.
-		{
-			call: "PUT /v1/kv/k", headers: key("a"), body: "v9", status: 422, code: api.CodeIdempotencyMismatch,
-			want: []string{"Kv-Idempotent-Replay:"},
-		},
-		{call: "PUT /v1/kv/l", headers: key("a"), body: "v1", status: 422, code: api.CodeIdempotencyMismatch},
-		{call: "PUT /k", headers: key("a"), body: "v1", status: 422, code: api.CodeIdempotencyMismatch},
-		{call: "PUT /v1/kv/k?ttl=30s", headers: key("a"), body: "v1", status: 422, code: api.CodeIdempotencyMismatch},
-		{
-			call: "PUT /v1/kv/k", headers: key("a") + "If-None-Match: *", body: "v1", status: 422,
-			code: api.CodeIdempotencyMismatch,
-		},
-		{
-			call: "PUT /v1/kv/k", headers: key("c") + `If-Match: "2"`, body: "v2", status: 422,
-			code: api.CodeIdempotencyMismatch,
-		},
-		{call: "PUT /v1/kv/k", headers: key("b"), body: "v2", status: 422, code: api.CodeIdempotencyMismatch},
-		{call: "PUT /v1/kv/k", headers: key("e"), status: 422, code: api.CodeIdempotencyMismatch},
-		{call: "DELETE /v1/kv/other", headers: key("e"), status: 422, code: api.CodeIdempotencyMismatch},
-		{call: "GET /v1/kv/k", status: 200, text: "v4"},
-	})
-	if n := ref.Changes().Revision(); n != 5 {
-		t.Errorf("revision %d, want 5", n)
-	}
-	ref.AdvanceClock(0)
-	ref.AdvanceClock(90500 * time.Millisecond)
-	runStory(t, addr, []httpStep{{call: "PUT /v1/kv/k", headers: key("a"), body: "v1", status: 201,
-		want: []string{"Kv-Idempotency-Window: 8m19s"}}})
-	ref.AdvanceClock(10 * time.Minute)
-	runStory(t, addr, []httpStep{
-		{
-			call: "PUT /v1/kv/k", headers: key("a"), body: "v1", status: 409, code: api.CodeIdempotencyExpired,
-			want: []string{"Kv-Idempotency-Window:"},
-		},
-		{call: "GET /v1/kv/k", status: 404},
-	})
-}
-
-// A long poll returns the same as a normal read, only later.
-func TestKeyLongPoll(t *testing.T) {
-	h, ref := newReferenceAPI(t, testLimits())
-	addr := serveTest(t, h)
-	runStory(t, addr, []httpStep{
-		{call: "GET /v1/kv/k", headers: "If-None-Match: \"0\"\nPrefer: wait=0", status: 404, code: api.CodeKeyNotFound},
-		{call: "PUT /v1/kv/k", body: "v1", status: 201},
-		{
-			call: "GET /v1/kv/k", headers: "If-None-Match: \"0\"\nPrefer: wait=60", status: 200, text: "v1",
-			want: []string{`Etag: "1"`},
-		},
-		{
-			call: "GET /k", headers: "If-None-Match: \"1\"\nPrefer: wait=0", status: 304,
-			want: []string{`Etag: "1"`, "Kv-Revision: 1"},
-		},
-	})
-	c := rawhttp.Dial(t, addr)
-	c.Send("GET /v1/kv/k HTTP/1.1\r\nHost: h\r\nAccept: application/json\r\nIf-None-Match: \"1\"\r\nPrefer: wait=60\r\n\r\n")
-	answered := make(chan rawhttp.Response)
-	go func() { answered <- c.Response("GET") }()
-	for h.m.watchers.Load() == 0 {
-		runtime.Gosched()
-	}
-	ref.do(kv.Command{Op: kv.OpPut, Key: "other", Value: []byte("x")}, kv.Command{Op: kv.OpPut, Key: "k", Value: []byte("v3")})
-	if a := <-answered; a.Status != 200 || a.Header.Get("Etag") != `"3"` || !strings.Contains(a.Body, `"value":"v3"`) {
-		t.Errorf("%d %v %s", a.Status, a.Header, a.Body)
 	}
 }
 
@@ -558,11 +261,12 @@ func TestSlotsBoundDataCalls(t *testing.T) {
 		case "POST /v1/txn": // the slot is taken after the body was read and parsed
 			body = `{"then":[{"get":{"key":"k"}}]}`
 		}
-		runStory(t, addr, []httpStep{{call: call, body: body, status: http.StatusTooManyRequests, code: api.CodeOverloaded,
-			want: []string{"Retry-After: 1"}}})
+		step := httpStep{call: call, body: body, status: 429, code: api.CodeOverloaded, calls: "none"}
+		step.want = []string{"Retry-After: 1"}
+		step.run(t, addr, ref)
 	}
-	if calls := ref.fake.takeCalls(); len(calls) != 0 || h.inFlight.Load() != 0 {
-		t.Errorf("calls %q, %d in flight", calls, h.inFlight.Load())
+	if n := h.inFlight.Load(); n != 0 {
+		t.Errorf("%d in flight", n)
 	}
 }
 
@@ -648,7 +352,7 @@ func TestReadsAreLinearizable(t *testing.T) {
 	h, b := newReferenceAPI(t, testLimits())
 	b.do(put("a", "1"))
 	b.Unconfirmed = errs.NoLeader
-	runStory(t, serveTest(t, h), []httpStep{
+	runSteps(t, serveTest(t, h), b, []httpStep{
 		{call: "GET /v1/kv/a?consistency=stale", status: 200},
 		{call: "GET /a", status: 503},
 		{call: "GET /v1/kv/a", status: 503},

@@ -83,11 +83,12 @@ func TestLongPollForCreation(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h, b := newReferenceAPI(t, testLimits())
 		c := pipeServer(t, h)
-		c.Send("GET /v1/kv/k HTTP/1.1\r\nHost: h\r\nIf-None-Match: \"0\"\r\nPrefer: wait=5\r\n\r\n")
+		c.Send("GET /v1/kv/k HTTP/1.1\r\nHost: h\r\nAccept: application/json\r\nIf-None-Match: \"0\"\r\nPrefer: wait=5\r\n\r\n")
 		<-time.After(time.Second)
 		b.do(put("k", "here"))
-		if a := c.Response("GET"); a.Status != 200 || a.Body != "here" {
-			t.Errorf("%d %s", a.Status, a.Body)
+		a := c.Response("GET")
+		if a.Status != 200 || a.Header.Get("ETag") != `"1"` || !strings.Contains(a.Body, `"value":"here"`) {
+			t.Errorf("%d %v %s", a.Status, a.Header, a.Body)
 		}
 		b.do(del("k"))
 		start := time.Now()

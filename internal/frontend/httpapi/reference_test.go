@@ -2,20 +2,18 @@ package httpapi
 
 import (
 	"context"
-	"fmt"
-	"strings"
 	"testing"
 	"time"
 
-	"pontoon/api"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/data/replica"
+	"pontoon/internal/data/watch"
 	"pontoon/internal/frontend"
-	"pontoon/internal/testing/rawhttp"
 	"pontoon/internal/testing/storetest"
 )
 
-// referenceBackend is a member without raft. Its members and health come from a fakeBackend, which also records calls.
+// referenceBackend is a member with a real store, but without raft. Its members and health come from a fakeBackend,
+// which also records calls and injects errors.
 type referenceBackend struct {
 	*storetest.Store
 	frontend.Cluster
@@ -24,10 +22,14 @@ type referenceBackend struct {
 }
 
 func newReference(t testing.TB) *referenceBackend {
-	fake := &fakeBackend{}
+	b := newFaultyReference(&fakeBackend{})
+	t.Cleanup(b.Hub.Close)
+	return b
+}
+
+func newFaultyReference(fake *fakeBackend) *referenceBackend {
 	b := &referenceBackend{Store: storetest.New(kv.NewState()), Cluster: fake, Health: fake, fake: fake}
 	b.Wall = time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC).UnixMilli()
-	t.Cleanup(b.Hub.Close)
 	return b
 }
 
@@ -42,64 +44,71 @@ func (b *referenceBackend) do(commands ...kv.Command) []kv.Result { return b.App
 
 func (b *referenceBackend) Propose(ctx context.Context, c *kv.Command) (kv.Result, error) {
 	b.fake.note("%s", commandText(c))
+	if b.fake.onPut != nil && c.Op == kv.OpPut {
+		b.fake.onPut(ctx, c.Key, c.Value)
+		if err := ctx.Err(); err != nil {
+			return kv.Result{}, err
+		}
+	}
+	if b.fake.err != nil {
+		return kv.Result{}, b.fake.err
+	}
+	if b.fake.result != nil {
+		return *b.fake.result, nil
+	}
 	return b.Store.Propose(ctx, c)
 }
 
 func (b *referenceBackend) Get(ctx context.Context, key string, o frontend.ReadOptions) (kv.Entry, int64, error) {
 	b.fake.note("get %q%v", key, readText(o))
+	if b.fake.onGet != nil {
+		if err := b.fake.onGet(ctx); err != nil {
+			return kv.Entry{}, 0, err
+		}
+	}
+	if b.fake.err != nil {
+		return kv.Entry{}, 0, b.fake.err
+	}
 	return b.Store.Get(ctx, key, o)
 }
 
-func (b *referenceBackend) Leases(ctx context.Context, from int64, limit int, o frontend.ReadOptions) ([]replica.LeaseInfo, bool, error) {
+func (b *referenceBackend) Sync(ctx context.Context, o frontend.ReadOptions) error {
+	b.fake.note("sync%v", readText(o))
+	if b.fake.err != nil {
+		return b.fake.err
+	}
+	return b.Store.Sync(ctx, o)
+}
+
+func (b *referenceBackend) Read(ctx context.Context, o frontend.ReadOptions, whole bool, f func(*kv.View) error) error {
+	b.fake.note("read%v whole=%v", readText(o), whole)
+	if b.fake.err != nil {
+		return b.fake.err
+	}
+	return b.Store.Read(ctx, o, whole, f)
+}
+
+func (b *referenceBackend) History(ctx context.Context, o frontend.ReadOptions) (kv.History, error) {
+	b.fake.note("history%v", readText(o))
+	if b.fake.err != nil {
+		return kv.History{}, b.fake.err
+	}
+	return b.Store.History(ctx, o)
+}
+
+func (b *referenceBackend) Leases(
+	ctx context.Context, from int64, limit int, o frontend.ReadOptions,
+) ([]replica.LeaseInfo, bool, error) {
 	b.fake.note("leases %d %d%v", from, limit, readText(o))
+	if b.fake.err != nil {
+		return nil, false, b.fake.err
+	}
 	return b.Store.Leases(ctx, from, limit, o)
 }
 
-// httpStep is one request of a story, with the expected response.
-type httpStep struct {
-	call    string // "METHOD target"
-	headers string // "Name: value", one per line
-	body    string
-	status  int
-	want    []string // "Name: value" of the response; "Name:" means that it is absent
-	// text is the whole body without its last line break or, with a leading ~, a part of it. If it is empty, any body
-	// matches.
-	text string
-	code api.Code // of the error; requested with an Accept that allows JSON
-}
-
-// runStory sends the requests in order and checks all responses.
-func runStory(t *testing.T, addr string, steps []httpStep) {
-	t.Helper()
-	for i, s := range steps {
-		method, target, _ := strings.Cut(s.call, " ")
-		headers := ""
-		for line := range strings.Lines(s.headers) {
-			headers += strings.TrimSpace(line) + "\r\n"
-		}
-		if s.code != "" && !strings.Contains(headers, "Accept:") {
-			headers += "Accept: application/json\r\n"
-		}
-		a := rawhttp.Exchange(t, addr, method, target, headers, s.body)
-		at := fmt.Sprintf("step %d, %s %s", i, short([]byte(s.call)), strings.TrimSpace(s.headers))
-		if a.Status != s.status {
-			t.Errorf("%s: status %d, want %d; body %.300s", at, a.Status, s.status, a.Body)
-		}
-		for _, line := range s.want {
-			name, value, _ := strings.Cut(line, ":")
-			if got := a.Header.Get(name); got != strings.TrimSpace(value) {
-				t.Errorf("%s: header %s: %q, want %q", at, name, got, value)
-			}
-		}
-		part, isPart := strings.CutPrefix(s.text, "~")
-		if isPart && !strings.Contains(a.Body, part) || !isPart && s.text != "" && strings.TrimSuffix(a.Body, "\n") != s.text {
-			t.Errorf("%s: body %.500q, want %q", at, a.Body, s.text)
-		}
-		if s.code == "" || method == "HEAD" {
-			continue
-		}
-		if p := problemOf(t, a); p.Code != s.code || p.Outcome != api.OutcomeNotApplied {
-			t.Errorf("%s: code %s, outcome %s, want %s, not_applied", at, p.Code, p.Outcome, s.code)
-		}
+func (b *referenceBackend) Subscribe(f watch.Filter, initial bool) (*watch.Watcher, kv.History, *kv.View, error) {
+	if b.fake.err != nil {
+		return nil, kv.History{}, nil, b.fake.err
 	}
+	return b.Store.Subscribe(f, initial)
 }

@@ -49,7 +49,7 @@ func TestRestore(t *testing.T) {
 		h, ref := newReferenceAPI(t, testLimits())
 		addr := serveTest(t, h)
 		ref.do(kv.Command{Op: kv.OpPut, Key: "x"})
-		runStory(t, addr, []httpStep{
+		runSteps(t, addr, ref, []httpStep{
 			{call: "POST /v1/kv?" + query, body: file, status: 200, text: `~{"put":4,"deleted":0,"skipped":0,"revision":`},
 			{call: "GET /v1/leases/7", status: 200, text: `~"keys":["a","b"]`},
 			{call: "GET /v1/watch?from=90", status: 410, code: api.CodeRevisionCompacted}, // the revision of the backup

@@ -20,122 +20,6 @@ import (
 	"pontoon/internal/testing/rawhttp"
 )
 
-func TestTxnScenarios(t *testing.T) {
-	txn := func(body string, status int, text string, want ...string) httpStep {
-		return httpStep{call: "POST /v1/txn", body: body, status: status, text: text, want: want}
-	}
-	for name, steps := range map[string][]httpStep{
-		"compare and swap": {
-			txn(`{"if":[{"key":"k","exists":false}],"then":[{"put":{"key":"k","value":"v1"}}],"else":[{"get":{"key":"k"}}]}`, 200,
-				`{"succeeded":true,"revision":1,"results":[{"put":{"key":"k","create_revision":1,"mod_revision":1,"version":1}}]}`,
-				"Kv-Revision: 1", "Content-Type: application/json"),
-			txn(`{"if":[{"key":"k","exists":false}],"then":[{"put":{"key":"k","value":"v1"}}],"else":[{"get":{"key":"k"}}]}`, 200,
-				`{"succeeded":false,"revision":1,"results":[{"get":{"count":1,"items":[`+
-					`{"key":"k","value":"v1","create_revision":1,"mod_revision":1,"version":1}]}}]}`,
-				"Kv-Revision: 1"),
-			txn(`{"if":[{"key":"k","mod_revision":1},{"key":"k","value":"v1"}],"then":[{"put":{"key":"k","value":"v2"}},`+
-				`{"put":{"key":"l","value_b64":"/w=="}}]}`, 200,
-				`{"succeeded":true,"revision":2,"results":[{"put":{"key":"k","create_revision":1,"mod_revision":2,"version":2}},`+
-					`{"put":{"key":"l","create_revision":2,"mod_revision":2,"version":1}}]}`),
-			{call: "GET /v1/kv/l", status: 200, text: "\xff", want: []string{`Etag: "2"`}},
-			txn(`{"then":[{"delete":{"prefix":"k"}},{"put":{"key":"k","value":"v3"}},{"get":{"start":"k","end":"m"}}]}`, 200,
-				`{"succeeded":true,"revision":3,"results":[{"delete":{"deleted":1}},`+
-					`{"put":{"key":"k","create_revision":3,"mod_revision":3,"version":1}},`+
-					`{"get":{"count":2,"items":[{"key":"k","value":"v3","create_revision":3,"mod_revision":3,"version":1},`+
-					`{"key":"l","value_b64":"/w==","create_revision":2,"mod_revision":2,"version":1}]}}]}`),
-			txn(`{"then":[{"get":{"all":true,"keys":true,"limit":1}}]}`, 200,
-				`{"succeeded":true,"revision":3,"results":[{"get":{"count":2,"items":[`+
-					`{"key":"k","create_revision":3,"mod_revision":3,"version":1}]}}]}`),
-			txn(
-				`{"then":[{"delete":{"all":true}},{"get":{"all":true}}]}`, 200,
-				`{"succeeded":true,"revision":4,"results":[{"delete":{"deleted":2}},{"get":{"count":0,"items":[]}}]}`,
-			),
-			txn(`{}`, 200, `{"succeeded":true,"revision":4,"results":[]}`),
-			txn(`{"if":[{"key":"k","exists":true}]}`, 200, `{"succeeded":false,"revision":4,"results":[]}`),
-		},
-		"every comparison": {
-			{call: "PUT /v1/kv/k", body: "b", status: 201}, {call: "PUT /v1/kv/k", body: "b", status: 204},
-			{call: "PUT /v1/kv/e", body: "", status: 201},
-			txn(`{"if":[{"key":"k","mod_revision":2},{"key":"k","op":"=","create_revision":1},{"key":"k","version":2},`+
-				`{"key":"k","value":"b"},{"key":"k","value_b64":"Yg=="},{"key_b64":"aw==","exists":true},
-				{"key":"k","op":"!=","mod_revision":1},{"key":"k","op":">","mod_revision":1},
-				{"key":"k","op":"<","mod_revision":3},{"key":"k","op":">","value":"a"},{"key":"k","op":"<","value":"c"},
-				{"key":"k","op":"!=","value":"c"},
-				{"key":"k","op":"!=","exists":false},{"key":"none","exists":false},{"key":"none","version":0},
-				{"key":"none","mod_revision":0},{"key":"none","op":"!=","value":"b"},{"key":"e","value":""},
-				{"key":"k","op":"<","version":9223372036854775807}]}`, 200, `~"succeeded":true`),
-			txn(`{"if":[{"key":"k","mod_revision":1}]}`, 200, `~"succeeded":false`),
-			txn(`{"if":[{"key":"k","op":"<","mod_revision":2}]}`, 200, `~"succeeded":false`),
-			txn(`{"if":[{"prefix":"k","op":"<","mod_revision":2}]}`, 200, `~"succeeded":false`),
-			txn(`{"if":[{"prefix":"k","op":"<","mod_revision":3},{"prefix_b64":"aw==","version":2}]}`, 200, `~"succeeded":true`),
-			txn(`{"if":[{"key":"k","op":">","version":2}]}`, 200, `~"succeeded":false`),
-			txn(`{"if":[{"key":"none","value":""}]}`, 200, `~"succeeded":false`),
-			txn(`{"if":[{"key":"k","op":"!=","exists":true}]}`, 200, `~"succeeded":false`),
-			txn(`{"if":[{"key":"k","create_revision":2}]}`, 200, `~"succeeded":false`),
-			txn(`{"if":[{"key":"k","exists":true},{"key":"k","value":"x"}]}`, 200, `~"succeeded":false`),
-		},
-		"binary keys": {
-			txn(
-				`{"then":[{"put":{"key_b64":"/wA=","value":""}}]}`, 200,
-				`{"succeeded":true,"revision":1,"results":[{"put":{"key_b64":"/wA=","create_revision":1,"mod_revision":1,"version":1}}]}`,
-			),
-			txn(`{"then":[{"get":{"prefix_b64":"/w=="}},{"get":{"start_b64":"/w==","end_b64":"/wE="}},`+
-				`{"get":{"key_b64":"/wA="}},{"get":{"start":"a"}},{"get":{"end_b64":"/wA="}},{"get":{"start":"","end":"z"}}]}`, 200,
-				`{"succeeded":true,"revision":1,"results":[`+
-					strings.Repeat(`{"get":{"count":1,"items":[`+
-						`{"key_b64":"/wA=","value":"","create_revision":1,"mod_revision":1,"version":1}]}},`, 4)+
-					`{"get":{"count":0,"items":[]}},{"get":{"count":0,"items":[]}}]}`),
-		},
-		"leases": {
-			txn(`{"then":[{"put":{"key":"k","value":"v","lease":"7"}},{"put":{"key":"l","value":"v"}}]}`, 404, ""),
-			{
-				call: "POST /v1/txn",
-				body: `{"then":[{"put":{"key":"l","value":"v"}},{"put":{"key":"k","value":"v","lease":"7"}}]}`, status: 404,
-				code: api.CodeLeaseNotFound,
-			},
-			{call: "GET /v1/kv/l", status: 404},
-			{call: "POST /v1/leases", body: `{"ttl":"30s"}`, status: 201},
-			txn(
-				`{"then":[{"put":{"key":"k","value":"v","lease":"1"}},{"put":{"key":"l","value":"v","ttl":"30s"}}]}`, 200,
-				`~"lease":"1"`,
-			),
-			{call: "GET /v1/leases/1", status: 200, text: `~"keys":["k"],"key_count":1`},
-			// An entry can be sent back as it was read.
-			txn(
-				`{"then":[{"put":{"key":"k","value":"w","create_revision":9,"mod_revision":9,`+
-					`"version":9,"lease":"1","expires":"2030-01-02T03:04:05Z"}}]}`,
-				200, `~"create_revision":1,"mod_revision":2,"version":2,"lease":"1"`,
-			),
-		},
-		"idempotency": {
-			{call: "PUT /v1/kv/k", body: "v", status: 201},
-			{
-				call: "POST /v1/txn", headers: "Idempotency-Key: a",
-				body: `{"then":[{"get":{"key":"k"}},{"put":{"key":"k","value":"w"}}]}`, status: 200,
-				want: []string{"Kv-Idempotency-Window: 10m0s", "Kv-Revision: 2"},
-			},
-			{call: "PUT /v1/kv/k", body: "x", status: 204},
-			{call: "POST /v1/txn", headers: "Idempotency-Key: a",
-				body: `{"then":[{"get":{"key":"k"}},{"put":{"key":"k","value":"w"}}]}`, status: 200,
-				want: []string{"Kv-Idempotent-Replay: true", "Kv-Revision: 2"},
-				text: `{"succeeded":true,"revision":2,"results":[{"get":{"count":1,"items":[` +
-					`{"key":"k","value":"v","create_revision":1,"mod_revision":1,"version":1}]}},` +
-					`{"put":{"key":"k","create_revision":1,"mod_revision":2,"version":2}}]}`},
-			{
-				call: "POST /v1/txn", headers: "Idempotency-Key: a",
-				body: `{"then":[{"get":{"key":"k"}},{"put":{"key":"k","value":"W"}}]}`, status: 422,
-				code: api.CodeIdempotencyMismatch,
-			},
-			{call: "GET /v1/kv/k", status: 200, text: "x"},
-		},
-	} {
-		t.Run(name, func(t *testing.T) {
-			h, _ := newReferenceAPI(t, testLimits())
-			runStory(t, serveTest(t, h), steps)
-		})
-	}
-}
-
 func TestTxnTTL(t *testing.T) {
 	h, ref := newReferenceAPI(t, testLimits())
 	addr := serveTest(t, h)
@@ -153,7 +37,7 @@ func TestTxnTTL(t *testing.T) {
 	}
 	ref.AdvanceClock(0)
 	ref.AdvanceClock(30 * time.Second)
-	runStory(t, addr, []httpStep{{call: "GET /k", status: 404}})
+	runSteps(t, addr, ref, []httpStep{{call: "GET /k", status: 404}})
 }
 
 func TestInvalidTxns(t *testing.T) {
@@ -236,57 +120,44 @@ func TestInvalidTxns(t *testing.T) {
 		`{"then":[{"put":{"key":"k","value":""}},` +
 			`{"delete":{"all":true}}]}`: `then[1]: delete of key "k" after its put in then[0]`,
 	} {
-		a := rawhttp.Exchange(t, addr, "POST", "/v1/txn", "Accept: application/json\r\n", body)
-		if p := problemOf(t, a); a.Status != 400 || p.Code != api.CodeBadRequest || !strings.Contains(p.Detail, named) {
-			t.Errorf("%.200s: %d %s; want a 400 with %q", body, a.Status, p.Detail, named)
-		}
+		step := httpStep{call: "POST /v1/txn", body: body, status: 400, code: api.CodeBadRequest, text: "~" + named}
+		step.run(t, addr, ref)
 	}
-	runStory(t, addr, []httpStep{
-		{call: "GET /v1/txn", status: 405, code: api.CodeMethodNotAllowed, want: []string{"Allow: POST"}},
-		{
-			call: "POST /v1/txn", body: `{"then":[{"get":{"key":"123456789"}}]}`, status: 414, code: api.CodeKeyTooLong,
-			text: "~then[0].get.key",
-		},
-		{
-			call: "POST /v1/txn", body: `{"then":[{"get":{"prefix":"123456789"}}]}`, status: 414, code: api.CodeKeyTooLong,
-			text: "~then[0].get.prefix",
-		},
-		{
-			call: "POST /v1/txn", body: `{"then":[{"put":{"key":"k","value":"12345678901234567"}}]}`, status: 413,
-			code: api.CodeTooLarge, text: "~then[0].put.value",
-		},
-		{
-			call: "POST /v1/txn", body: `{"if":[{"key":"k","value":"12345678901234567"}]}`, status: 413, code: api.CodeTooLarge,
-			text: "~if[0].value",
-		},
-		{call: "POST /v1/txn", body: `{` + strings.Repeat(" ", 100_000) + `}`, status: 413, code: api.CodeTooLarge},
-	})
-	if calls := ref.fake.takeCalls(); len(calls) != 0 {
-		t.Errorf("a rejected transaction reached the store: %q", calls)
-	}
+	runScenario(t, addr, ref, `
+		GET /v1/txn
+		405 method_not_allowed
+		  Allow: POST
+
+		POST /v1/txn {"then":[{"get":{"key":"123456789"}}]}
+		414 key_too_long ~ then[0].get.key
+
+		POST /v1/txn {"then":[{"get":{"prefix":"123456789"}}]}
+		414 key_too_long ~ then[0].get.prefix
+
+		POST /v1/txn {"then":[{"put":{"key":"k","value":"12345678901234567"}}]}
+		413 too_large ~ then[0].put.value
+		  calls none
+
+		POST /v1/txn {"if":[{"key":"k","value":"12345678901234567"}]}
+		413 too_large ~ if[0].value
+		  calls none
+
+		POST /v1/txn {`+strings.Repeat(" ", 100_000)+`}
+		413 too_large
+		  calls none
+	`)
+
 	// Transactions at the limits and with unusual spelling are valid, and the branches may write the same key.
-	runStory(t, addr, []httpStep{
-		{
-			call:   "POST /v1/txn",
-			body:   `{"if":[` + ops(maxTxnCompares, exists) + `],"then":[` + ops(maxTxnOps-1, get) + `],"else":[` + get + `]}`,
-			status: 200,
-		},
-		{
-			call:   "POST /v1/txn",
-			body:   `{"then":[{"put":{"key":"12345678","value":"1234567890123456"}},{"get":{"key":"12345678","limit":10000}}]}`,
-			status: 200,
-		},
-		{
-			call: "POST /v1/txn", body: `{"then":[{"put":{"key":"k","value":""}}],"else":[{"put":{"key":"k","value":""}}]}`,
-			status: 200,
-		},
-		{
-			call:   "POST /v1/txn",
-			body:   `{"then":[{"delete":{"key":"k"}},{"put":{"key":"k","value":""}},{"delete":{"start":"l"}},{"get":{"key":"k"}}]}`,
-			status: 200,
-		},
-		{call: "POST /v1/txn", body: " {\"\\u0074hen\"\n:\t[ ] } \n", status: 200},
-	})
+	for _, body := range []string{
+		`{"if":[` + ops(maxTxnCompares, exists) + `],"then":[` + ops(maxTxnOps-1, get) + `],"else":[` + get + `]}`,
+		`{"then":[{"put":{"key":"12345678","value":"1234567890123456"}},{"get":{"key":"12345678","limit":10000}}]}`,
+		`{"then":[{"put":{"key":"k","value":""}}],"else":[{"put":{"key":"k","value":""}}]}`,
+		`{"then":[{"delete":{"key":"k"}},{"put":{"key":"k","value":""}},{"delete":{"start":"l"}},{"get":{"key":"k"}}]}`,
+		" {\"\\u0074hen\"\n:\t[ ] } \n",
+	} {
+		step := httpStep{call: "POST /v1/txn", body: body, status: 200}
+		step.run(t, addr, ref)
+	}
 }
 
 // Gets that could return more than a member can hold are rejected.
@@ -297,7 +168,7 @@ func TestTxnReadsTooMuch(t *testing.T) {
 	for i := range 5 {
 		ref.do(kv.Command{Op: kv.OpPut, Key: fmt.Sprint("k", i), Value: make([]byte, 1<<20)})
 	}
-	runStory(t, addr, []httpStep{
+	runSteps(t, addr, ref, []httpStep{
 		{
 			call: "POST /v1/txn", body: `{"then":[{"put":{"key":"a","value":""}},{"get":{"prefix":"k"}}]}`, status: 413,
 			code: api.CodeTooLarge,
@@ -313,7 +184,7 @@ func TestTxnReadsTooMuch(t *testing.T) {
 	for i := range kv.MaxTxnItems + 1 {
 		ref.do(kv.Command{Op: kv.OpPut, Key: fmt.Sprint("n", i)})
 	}
-	runStory(t, addr, []httpStep{ // never a partial result that looks complete
+	runSteps(t, addr, ref, []httpStep{ // never a partial result that looks complete
 		{call: "POST /v1/txn", body: `{"then":[{"get":{"prefix":"n"}}]}`, status: 413, code: api.CodeTooLarge},
 		{call: "POST /v1/txn", body: `{"then":[{"get":{"prefix":"n","limit":10000}}]}`, status: 200, text: `~"count":10001`},
 	})
@@ -373,7 +244,7 @@ func TestTxnReservesResult(t *testing.T) {
 				}
 				b.Unconfirmed = errs.NoLeader // the estimate uses local data
 				if row.readErr != nil {
-					store.Backend = &fakeBackend{err: row.readErr}
+					store.Backend = newFaultyReference(&fakeBackend{err: row.readErr})
 				}
 				h := newTestAPIOver(store, b.fake, l)
 				start, done := time.Now(), make(chan rawhttp.Response, 1)
@@ -402,19 +273,6 @@ func TestTxnReservesResult(t *testing.T) {
 				}
 			})
 		})
-	}
-}
-
-// A transaction that only reads is a linearizable read, without an entry in the log.
-func TestTxnThatOnlyReads(t *testing.T) {
-	b := &fakeBackend{}
-	addr := serveTest(t, newTestAPI(b, testLimits()))
-	runStory(t, addr, []httpStep{{call: "POST /v1/txn",
-		body: `{"if":[{"key":"a","exists":true}],"then":[],"else":[{"get":{"prefix":"b"}}]}`, status: 200,
-		text: `~"count":0`}})
-	// The first read estimates the memory for the result.
-	if calls := b.takeCalls(); !slices.Equal(calls, []string{"read stale whole=false", "read whole=false"}) {
-		t.Errorf("calls %q", calls)
 	}
 }
 

@@ -33,61 +33,122 @@ func newMistake(t *testing.T) (string, *referenceBackend) {
 
 func TestRevisionTimes(t *testing.T) {
 	addr, b := newMistake(t)
-	runStory(t, addr, []httpStep{
-		{call: "GET /v1/kv/a/changed?at=2026-01-02T14:00:11Z", status: 200, text: "1", want: []string{"Kv-Revision: 6"}},
-		{call: "GET /a/changed?at=2026-01-02T15:00:12%2B01:00", status: 200, text: "2"},
-		{call: "GET /v1/kv?count&at=2026-01-02T14:00:09Z", status: 200, text: `~"revision":5,"count":5`},
-		{call: "GET /v1/kv?at=2026-01-02T14:00:00Z", status: 410, text: "~revision 1, and its times to 2026-01-02T14:00:01Z"},
-		{call: "GET /v1/kv?at=2999-01-02T14:00:00Z", status: 400, code: api.CodeFutureRevision},
-		{call: "GET /v1/kv/a/gone?history=1", status: 200, text: `~"deleted":true,"time":"2026-01-02T14:00:10Z"}]`},
-		{call: "GET /v1/kv?prefix=a/&history=2", status: 200, text: `~[{"key":"a/new","mod_revision":9,` +
-			`"time":"2026-01-02T14:00:12Z"},{"key":"a/same","mod_revision":8,"time":"2026-01-02T14:00:11Z"}]`},
-		{call: "GET /v1/kv?prefix=a/s&history=9&events=delete", status: 200, text: `~[{"key":"a/same","mod_revision":6,"deleted":true,` +
-			`"time":"2026-01-02T14:00:10Z"}]`},
-		{call: "GET /v1/kv?history=1&revision=6&events=put", status: 200, text: `~[{"key":"a/lock","mod_revision":5,`},
-		{call: "GET /v1/kv?events=put", status: 400},
-	})
+	runScenario(t, addr, b, `
+		GET /v1/kv/a/changed?at=2026-01-02T14:00:11Z
+		200 = 1
+		  Kv-Revision: 6
+
+		GET /a/changed?at=2026-01-02T15:00:12%2B01:00
+		200 = 2
+
+		GET /v1/kv?count&at=2026-01-02T14:00:09Z
+		200 ~ "revision":5,"count":5
+
+		GET /v1/kv?at=2026-01-02T14:00:00Z
+		410 ~ revision 1, and its times to 2026-01-02T14:00:01Z
+
+		GET /v1/kv?at=2999-01-02T14:00:00Z
+		400 future_revision
+
+		GET /v1/kv/a/gone?history=1
+		200 ~ "deleted":true,"time":"2026-01-02T14:00:10Z"}]
+
+		GET /v1/kv?prefix=a/&history=2
+		200 ~ [{"key":"a/new","mod_revision":9,"time":"2026-01-02T14:00:12Z"},
+		  ... {"key":"a/same","mod_revision":8,"time":"2026-01-02T14:00:11Z"}]
+
+		GET /v1/kv?prefix=a/s&history=9&events=delete
+		200 ~ [{"key":"a/same","mod_revision":6,"deleted":true,"time":"2026-01-02T14:00:10Z"}]
+
+		GET /v1/kv?history=1&revision=6&events=put
+		200 ~ [{"key":"a/lock","mod_revision":5,
+
+		GET /v1/kv?events=put
+		400
+	`)
 	b.do(kv.Command{Op: kv.OpCompact, Revision: 7})
-	runStory(t, addr, []httpStep{
-		{call: "GET /v1/undo?match=*&revision=5", status: 410, text: "~back to revision 6, and its times to 2026-01-02T14:00:11Z"},
-		{call: "GET /v1/undo?match=*&at=2026-01-02T14:00:09Z", status: 410, text: "~pontoon restore"},
-		{call: "GET /v1/undo?match=*&at=2026-01-02T14:00:11Z", status: 200, text: `~{"revision":6,`},
-	})
+	runScenario(t, addr, b, `
+		GET /v1/undo?match=*&revision=5
+		410 ~ back to revision 6, and its times to 2026-01-02T14:00:11Z
+
+		GET /v1/undo?match=*&at=2026-01-02T14:00:09Z
+		410 ~ pontoon restore
+
+		GET /v1/undo?match=*&at=2026-01-02T14:00:11Z
+		200 ~ {"revision":6,
+	`)
 }
 
 func TestUndo(t *testing.T) {
-	addr, _ := newMistake(t)
-	const undo = "/v1/undo?prefix=a/&match=*gone&revision=5"
-	runStory(t, addr, []httpStep{
-		{call: "GET " + undo, status: 200, text: `{"revision":5,"time":"2026-01-02T14:00:02Z","base":9,` +
-			`"create":{"count":1,"items":[{"key":"a/gone","mod_revision":1}]},"overwrite":{"count":0},"delete":{"count":0},` +
-			`"keep":{"count":1,"items":[{"key":"a/changed","mod_revision":2}]},` +
-			`"leased":{"count":1,"items":[{"key":"a/lock","mod_revision":5}]}}`},
-		{call: "GET /v1/undo?revision=5", status: 400},
-		{call: "POST /v1/undo?revision=5&prefix=", status: 400},
-		{call: "POST /v1/undo?key=b", status: 400},
-		{call: "POST " + undo + "&base=99", status: 400, code: api.CodeFutureRevision},
+	addr, b := newMistake(t)
+	runScenario(t, addr, b, `
+		GET /v1/undo?prefix=a/&match=*gone&revision=5
+		200 = {"revision":5,"time":"2026-01-02T14:00:02Z","base":9,"create":{"count":1,"items":[
+		  ... {"key":"a/gone","mod_revision":1}]},"overwrite":{"count":0},"delete":{"count":0},"keep":{"count":1,"items":[
+		  ... {"key":"a/changed","mod_revision":2}]},"leased":{"count":1,"items":[{"key":"a/lock","mod_revision":5}]}}
 
-		// A change made after planning aborts the whole undo, unless the plan does not touch that key.
-		{call: "PUT /a/changed", body: "3", status: 204},
-		{call: "POST " + undo + "&base=9&overwrite", status: 412, code: api.CodePreconditionFailed},
-		{call: "GET /a/gone", status: 404},
-		{call: "DELETE /v1/kv/a/same", status: 204},
-		{call: "POST " + undo + "&base=9", headers: "Idempotency-Key: k", status: 200, text: `{"put":1,"deleted":0,"skipped":1,"revision":12}`},
-		{call: "POST " + undo + "&base=9", headers: "Idempotency-Key: k", status: 200, want: []string{"Kv-Idempotent-Replay: true"}},
-		{call: "POST " + undo + "&base=9", status: 412},
-		{call: "GET /a/same", status: 404},
+		GET /v1/undo?revision=5
+		400
 
-		{call: "POST " + undo + "&overwrite&delete", status: 200, text: `{"put":2,"deleted":1,"skipped":1,"revision":13}`},
-		{call: "GET /a/changed", status: 200, text: "1"},
-		{call: "GET /b", status: 404},
-		{call: "POST /v1/undo?prefix=a/&revision=12&overwrite&delete", status: 200, text: `~"put":2,"deleted":1`},
-		{call: "GET /a/changed", status: 200, text: "3"},
+		POST /v1/undo?revision=5&prefix=
+		400
 
-		// The current holder of a lease keeps its key.
-		{call: "PUT /a/changed?ttl=1h", body: "4", status: 204},
-		{call: "POST /v1/undo?key=a/changed&revision=5&overwrite", status: 200, text: `~"put":0,"deleted":0,"skipped":1`},
-	})
+		POST /v1/undo?key=b
+		400
+
+		POST /v1/undo?prefix=a/&match=*gone&revision=5&base=99
+		400 future_revision
+
+		# A change made after planning aborts the whole undo, unless the plan does not touch that key.
+		PUT /a/changed 3
+		204
+
+		POST /v1/undo?prefix=a/&match=*gone&revision=5&base=9&overwrite
+		412 precondition_failed
+
+		GET /a/gone
+		404
+
+		DELETE /v1/kv/a/same
+		204
+
+		POST /v1/undo?prefix=a/&match=*gone&revision=5&base=9
+		  Idempotency-Key: k
+		200 = {"put":1,"deleted":0,"skipped":1,"revision":12}
+
+		POST /v1/undo?prefix=a/&match=*gone&revision=5&base=9
+		  Idempotency-Key: k
+		200
+		  Kv-Idempotent-Replay: true
+
+		POST /v1/undo?prefix=a/&match=*gone&revision=5&base=9
+		412
+
+		GET /a/same
+		404
+
+		POST /v1/undo?prefix=a/&match=*gone&revision=5&overwrite&delete
+		200 = {"put":2,"deleted":1,"skipped":1,"revision":13}
+
+		GET /a/changed
+		200 = 1
+
+		GET /b
+		404
+
+		POST /v1/undo?prefix=a/&revision=12&overwrite&delete
+		200 ~ "put":2,"deleted":1
+
+		GET /a/changed
+		200 = 3
+
+		# The current holder of a lease keeps its key.
+		PUT /a/changed?ttl=1h 4
+		204
+
+		POST /v1/undo?key=a/changed&revision=5&overwrite
+		200 ~ "put":0,"deleted":0,"skipped":1
+	`)
 }
 
 func TestUndoInParts(t *testing.T) {
@@ -96,7 +157,7 @@ func TestUndoInParts(t *testing.T) {
 	h, b := newReferenceAPI(t, l)
 	value := strings.Repeat("x", 80)
 	b.do(put("a", value), put("b", value), put("c", value+value+value), kv.Command{Op: kv.OpDeleteRange})
-	runStory(t, serveTest(t, h), []httpStep{
+	runSteps(t, serveTest(t, h), b, []httpStep{
 		{call: "POST /v1/undo?match=*&revision=3", status: 413, code: api.CodeTooLarge},
 		{call: "GET /v1/undo?match=*&revision=3&partial", status: 200, text: `~"more":true`},
 		{call: "POST /v1/undo?match=*&revision=3&partial", status: 200, text: `~"put":2,`},

@@ -199,7 +199,7 @@ func TestHalfClosedClientGetsResponse(t *testing.T) {
 
 // healthBackend records the deadline of each health call.
 type healthBackend struct {
-	*fakeBackend
+	*referenceBackend
 	left []time.Duration
 }
 
@@ -210,7 +210,7 @@ func (b *healthBackend) may(ctx context.Context) {
 
 func (b *healthBackend) Status(ctx context.Context) api.Status {
 	b.may(ctx)
-	return b.fakeBackend.Status(ctx)
+	return b.referenceBackend.Status(ctx)
 }
 func (b *healthBackend) Checks(ctx context.Context) []frontend.Check {
 	b.may(ctx)
@@ -226,8 +226,8 @@ func TestHealthKeepsItsTimeout(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		for _, path := range []string{"/livez", "/readyz", "/v1/status"} {
 			for query, want := range map[string]time.Duration{"": 5 * time.Second, "?timeout=100ms": 100 * time.Millisecond} {
-				b := &healthBackend{fakeBackend: &fakeBackend{}}
-				h := newTestAPIOver(b, b.fakeBackend, testLimits())
+				b := &healthBackend{referenceBackend: newReference(t)}
+				h := newTestAPIOver(b, b.fake, testLimits())
 				w := httptest.NewRecorder()
 				h.ServeHTTP(w, httptest.NewRequestWithContext(t.Context(), "GET", path+query, nil))
 				if w.Code != 200 || len(b.left) != 1 || b.left[0] != want {

@@ -9,7 +9,6 @@ import (
 	"io"
 	"net"
 	"net/http"
-	"strconv"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -23,55 +22,28 @@ import (
 	"pontoon/internal/testing/rawhttp"
 )
 
-// A watch that is too slow gets its queued messages and the ID from which it can resume, so nothing is lost.
+// A client that is too slow gets its queued changes, and then a message with the revision after which it can resume.
 func TestWatchOverflow(t *testing.T) {
 	for _, headers := range []string{"", asSSE} {
 		synctest.Test(t, func(t *testing.T) {
 			h, b := newReferenceAPI(t, testLimits())
-			b.Hub.SetQueue(3, 1<<30)
+			b.Hub.SetQueue(2, 1<<30)
 			w, finished := watchPipe(t, h, "?prefix=a", headers)
-			large := strings.Repeat("x", 2*streamPiece)
-			for i := range 12 {
-				b.do(put("a", large), put("b", ""))
-				synctest.Wait() // the handler is stuck in the first write, or done
-				if i == 0 && h.inFlight.Load() != 0 {
-					t.Error("a stream uses a slot")
-				}
+			for range 4 {
+				b.do(put("a", "v"), put("b", ""))
+				synctest.Wait() // the first message is stuck in the pipe, so the others are queued
 			}
-			var got []int64
-			resume := int64(0)
-			for resume == 0 {
-				f, ok := w.next()
-				switch {
-				case !ok:
-					t.Fatal("no overflow message")
-				case f.Overflow:
-					resume = f.Revision
-				default:
-					got = append(got, f.Revision)
-				}
-			}
+			w.want("1: put a=v", "3: put a=v", "5: put a=v", "6:  [overflow]")
 			w.wantEnd()
 			<-finished
-			if len(got) < 3 || resume < got[len(got)-1] {
-				t.Errorf("got %v, then resume %d", got, resume)
-			}
-			w, _ = watchPipe(t, h, "?prefix=a", headers+"Last-Event-ID: "+strconv.FormatInt(resume, 10)+"\r\n")
-			for len(got) < 12 {
-				f, ok := w.next()
-				if !ok || f.Overflow {
-					t.Fatalf("after %v: %v %.60q", got, ok, f.data)
+
+			w, _ = watchPipe(t, h, "?prefix=a", headers+"Last-Event-ID: 6\r\n")
+			w.want("7: put a=v")
+			text := metricsText(t, h)
+			for _, line := range []string{"watches_cut_total 1", "watchers 1", "watch_events_total 4"} {
+				if !strings.Contains(text, "\npontoon_"+line+"\n") {
+					t.Errorf("the metrics lack %s", line)
 				}
-				got = append(got, f.Revision)
-			}
-			for i, r := range got {
-				if r != int64(2*i+1) {
-					t.Fatalf("revisions %v", got)
-				}
-			}
-			if text := metricsText(t, h); !strings.Contains(text, "pontoon_watches_cut_total 1\n") ||
-				!strings.Contains(text, "pontoon_watchers 1\n") || !strings.Contains(text, "pontoon_watch_events_total ") {
-				t.Error("metrics of watches are missing")
 			}
 			b.Hub.Close()
 			w.wantEnd()
