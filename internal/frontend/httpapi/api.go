@@ -68,16 +68,16 @@ var (
 
 // httpAPI is the handler of the HTTP API. It starts no goroutines, and holds no lock while it waits.
 type httpAPI struct {
-	b       Backend
-	routes  []route
-	l       frontend.Limits
-	access  *access.Access
-	m       *httpMetrics
-	log     *zap.Logger
-	metrics http.Handler
-	console http.Handler
-	origins http.CrossOriginProtection
-	buffers sync.Pool // of *[]byte, for bodies
+	b              Backend
+	routes         []route
+	l              frontend.Limits
+	access         *access.Access
+	m              *httpMetrics
+	log            *zap.Logger
+	metricsHandler http.Handler
+	console        http.Handler
+	origins        http.CrossOriginProtection
+	buffers        sync.Pool // of *[]byte, for bodies
 
 	exports, imports access.Slots // in progress
 	active           access.Slots // connections on which tokens have active requests; with HTTP/2, each request counts
@@ -92,9 +92,17 @@ type httpAPI struct {
 func New(
 	b Backend, classic Handlers, l frontend.Limits, who *access.Access, m *httpMetrics, gather prometheus.Gatherer, log *zap.Logger,
 ) http.Handler {
-	a := &httpAPI{b: b, routes: newRoutes(classic), l: l, access: who, m: m, console: console.Handler(), log: log}
+	a := &httpAPI{
+		b:              b,
+		routes:         newRoutes(classic),
+		l:              l,
+		access:         who,
+		m:              m,
+		log:            log,
+		metricsHandler: metrics.Handler(gather),
+		console:        console.Handler(),
+	}
 	a.unidentified.Most = maxUnidentified
-	a.metrics = metrics.Handler(gather)
 	a.buffers.New = func() any {
 		buf := make([]byte, 0, minBodyBuffer)
 		return &buf

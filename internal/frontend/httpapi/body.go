@@ -17,6 +17,7 @@ import (
 
 // This file reads request bodies, and limits their size and duration.
 
+// putBuffer returns a buffer to the pool, unless it is large.
 func (a *httpAPI) putBuffer(buf *[]byte) {
 	if cap(*buf) <= maxPooledBuffer {
 		a.buffers.Put(buf)
@@ -26,17 +27,17 @@ func (a *httpAPI) putBuffer(buf *[]byte) {
 // bodyTooLarge returns the error for a body that exceeds the limit, with the flag that raises it.
 func (c *Call) bodyTooLarge(limit int64) error {
 	detail := "the body exceeds the limit of " + strconv.FormatInt(limit, 10) + " bytes"
-	ref := &httpError{err: errs.TooLarge, detail: detail}
+	failure := &httpError{err: errs.TooLarge, detail: detail}
 	if limit == c.api.l.MaxValueBytes {
-		ref.detail += " for a value (--max-value-bytes)"
+		failure.detail += " for a value (--max-value-bytes)"
 	} else {
-		ref.hint = "send a smaller body"
+		failure.hint = "send a smaller body"
 	}
-	return ref
+	return failure
 }
 
 // reserveBody reserves memory for a buffer that grows by n bytes, until the request ends: from the arrival of the body
-// until the command has been applied. A request waits for its body without a slot (acquire), because otherwise a few
+// until the command has been applied. A request waits for its body without a slot, because otherwise a few
 // slow clients could occupy all slots.
 //
 // The first minBodyBuffer bytes of each body are not counted, so that clients with small values are always served. Their
@@ -120,6 +121,7 @@ func (c *Call) readBody(buf []byte, limit int64) ([]byte, error) {
 	}
 }
 
+// growBody returns a larger copy of buf. Its one extra byte lets a read detect the end of the body, or an excess.
 func growBody(buf []byte, announced, limit int64) []byte {
 	size := min(max(4*int64(cap(buf)), minBodyBuffer), limit+1)
 	if announced >= int64(len(buf)) {
@@ -176,8 +178,9 @@ func (c *Call) readObject(fields map[string]any, required string) ([]byte, error
 		case *int64:
 			*into, err = r.integer(0, math.MaxInt64)
 		case **int64: // stays nil if the field is missing
-			*into = new(int64)
-			**into, err = r.integer(0, math.MaxInt64)
+			var n int64
+			n, err = r.integer(0, math.MaxInt64)
+			*into = &n
 		case *[]kv.Grant:
 			err = r.array(func(int) error { return r.grant(into) })
 		}

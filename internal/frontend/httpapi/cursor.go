@@ -12,20 +12,20 @@ import (
 // listCursor is the position in a list of keys from which the next page continues. It has all that the next page needs,
 // so members store nothing about it, and any member can return the next page:
 //
-//	version  1 byte   cursorVersion
-//	rolled   1 byte   1 if last is a common prefix (delimiter=), otherwise 0
-//	revision 8 bytes  of all pages, big-endian, at least 1
-//	query    8 bytes  hash of the query (walkHash)
-//	last     1 byte or more
-//	checksum 4 bytes  CRC-32C of the above, big-endian
+//	version       1 byte   cursorVersion
+//	lastIsPrefix  1 byte   1 if last is a common prefix (delimiter=), otherwise 0
+//	revision      8 bytes  of all pages, big-endian, at least 1
+//	query         8 bytes  hash of the query (queryHash)
+//	last          1 byte or more
+//	checksum      4 bytes  CRC-32C of the above, big-endian
 //
 // It is encoded as base64url without padding. The checksum detects accidental changes. It need not prevent forgery,
 // because a forged cursor gives access only to what its creator can read anyway.
 type listCursor struct {
-	revision int64
-	query    [8]byte
-	last     string
-	rolled   bool
+	revision     int64
+	query        [8]byte
+	last         string
+	lastIsPrefix bool
 }
 
 const (
@@ -39,7 +39,7 @@ var cursorEncoding = base64.RawURLEncoding.Strict()
 func (k *listCursor) encode() string {
 	b := make([]byte, 0, cursorHeader+len(k.last)+cursorChecksum)
 	b = append(b, cursorVersion, 0)
-	if k.rolled {
+	if k.lastIsPrefix {
 		b[1] = 1
 	}
 	b = binary.BigEndian.AppendUint64(b, uint64(k.revision))
@@ -57,7 +57,7 @@ func decodeCursor(text string) (k listCursor, wrong string) {
 		return k, "invalid cursor, or one from another version of the server; start again from the first page"
 	}
 	if len(b) > cursorHeader+cursorChecksum {
-		k.rolled = b[1] == 1
+		k.lastIsPrefix = b[1] == 1
 		k.revision = int64(binary.BigEndian.Uint64(b[2:]))
 		k.query = [8]byte(b[10:])
 		k.last = string(b[cursorHeader : len(b)-cursorChecksum])
@@ -68,9 +68,9 @@ func decodeCursor(text string) (k listCursor, wrong string) {
 	return k, ""
 }
 
-// walkHash identifies a query. It leaves out the options that may change from page to page: limit, timeout and
+// queryHash identifies a query. It leaves out the options that may change from page to page: limit, timeout and
 // consistency.
-func walkHash(q *kv.Query) [8]byte {
+func queryHash(q *kv.Query) [8]byte {
 	var b []byte
 	for _, s := range []string{q.Span.Start, q.Span.End, q.Prefix, q.Delimiter} {
 		b = append(binary.AppendUvarint(b, uint64(len(s))), s...)

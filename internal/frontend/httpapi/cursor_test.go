@@ -11,7 +11,7 @@ func testCursors() []listCursor {
 	return []listCursor{
 		{revision: 1, last: "k"},
 		{revision: 1<<63 - 1, query: [8]byte{1, 2, 3, 4, 5, 6, 7, 8}, last: "\x00\xff"},
-		{revision: 42, query: walkHash(&kv.Query{Delimiter: "/"}), last: "dir/", rolled: true},
+		{revision: 42, query: queryHash(&kv.Query{Delimiter: "/"}), last: "dir/", lastIsPrefix: true},
 		{revision: 7, last: strings.Repeat("k", 4096)},
 	}
 }
@@ -69,13 +69,13 @@ func TestWalkHash(t *testing.T) {
 	}
 	seen := map[[8]byte]int{}
 	for i := range queries {
-		h := walkHash(&queries[i])
+		h := queryHash(&queries[i])
 		if j, known := seen[h]; known {
 			t.Errorf("queries %+v and %+v have the same hash", queries[i], queries[j])
 		}
 		seen[h] = i
 		queries[i].Limit, queries[i].MaxBytes, queries[i].After, queries[i].AfterIsPrefix = 9, 9, "x", true
-		if walkHash(&queries[i]) != h {
+		if queryHash(&queries[i]) != h {
 			t.Errorf("%+v: the position or the page size changes the hash", queries[i])
 		}
 	}

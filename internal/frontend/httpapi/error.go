@@ -47,23 +47,23 @@ func badRequest(detail string) error {
 // fail sends the response for an error. No part of a response may have been written before.
 func (c *Call) fail(err error) {
 	p := errs.Find(err)
-	ref, ok := errors.AsType[*httpError](err)
+	failure, ok := errors.AsType[*httpError](err)
 	if !ok {
-		ref = &httpError{err: err}
+		failure = &httpError{err: err}
 		if denied, ok := errors.AsType[*access.Error](err); ok {
-			ref.hint = denied.Hint
+			failure.hint = denied.Hint
 		}
 	}
 
-	if ref.hint != "" {
-		p.Hint = ref.hint
+	if failure.hint != "" {
+		p.Hint = failure.hint
 	} else if p.Code == api.CodeUnauthenticated && c.api.access.Root == nil {
 		p.Hint = "use a token that was created in this cluster; if you have none, restart all members with --secret-file"
 	}
-	p.Outcome = cmp.Or(ref.outcome, p.Outcome)
-	p.CurrentRevision = ref.current
-	p.Line = ref.line
-	p.Applied = ref.applied
+	p.Outcome = cmp.Or(failure.outcome, p.Outcome)
+	p.CurrentRevision = failure.current
+	p.Line = failure.line
+	p.Applied = failure.applied
 	if gone, ok := errors.AsType[*errs.CompactedError](err); ok {
 		p.CompactRevision = gone.Compact
 	}
@@ -80,10 +80,10 @@ func (c *Call) fail(err error) {
 		c.api.log.Debug("the client left before the response",
 			zap.String("route", c.route.path), zap.String("method", c.r.Method))
 	}
-	c.writeProblem(&p, ref)
+	c.writeProblem(&p, failure)
 }
 
-func (c *Call) writeProblem(p *api.Error, ref *httpError) {
+func (c *Call) writeProblem(p *api.Error, failure *httpError) {
 	h := c.w.Header()
 	switch p.Status {
 	case http.StatusTooManyRequests, http.StatusServiceUnavailable:
@@ -91,7 +91,7 @@ func (c *Call) writeProblem(p *api.Error, ref *httpError) {
 	case http.StatusUnauthorized:
 		h["WWW-Authenticate"] = []string{"Bearer"} // spelled as in its standard
 	case http.StatusMethodNotAllowed:
-		h["Allow"] = []string{ref.allow}
+		h["Allow"] = []string{failure.allow}
 	}
 	switch p.Code {
 	case api.CodeNoLeader, api.CodeCommitTimeout, api.CodeTransferRefused, api.CodeTransferTimeout:
@@ -101,7 +101,7 @@ func (c *Call) writeProblem(p *api.Error, ref *httpError) {
 	c.safetyHeaders()
 	h["Vary"] = headerAccept
 	h.Set("Content-Type", plainText)
-	body := []byte(plainProblem(p, ref.firstLine))
+	body := []byte(plainProblem(p, failure.firstLine))
 	if c.acceptsJSON() {
 		h.Set("Content-Type", api.ProblemType)
 		body, _ = json.Marshal(p) // cannot fail, because it contains only strings and numbers

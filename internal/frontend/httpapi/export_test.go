@@ -332,7 +332,7 @@ func BenchmarkExport(b *testing.B) {
 	}
 }
 
-// A lease from --initial-data has no expiry time until the first tick. Its keys can still be backed up.
+// A lease from --initial-data has no expiry time until the lease clock advances. It can still be backed up.
 func TestExportBeforeFirstTick(t *testing.T) {
 	l := kv.NewLoader(0)
 	e := kv.Event{Revision: 2, Entry: kv.Entry{Key: "k", CreateRevision: 2, ModRevision: 2, Version: 1, Lease: 7}}

@@ -46,7 +46,7 @@ func (c *Call) getOpenAPI() error {
 	return nil
 }
 
-func (c *Call) getMetrics() error { return c.delegate(c.api.metrics) }
+func (c *Call) getMetrics() error { return c.delegate(c.api.metricsHandler) }
 func (c *Call) getConsole() error { return c.delegate(c.api.console) }
 
 // delegate lets another handler write the whole response.

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"io"
 	"net/http"
+	"slices"
 	"strconv"
 	"time"
 
@@ -30,12 +31,12 @@ import (
 // take long. An explicit timeout= applies to the whole import.
 type importer struct {
 	entryReader
-	c       *Call
-	streams bool // the import is streamed
-	timeout time.Duration
-	chunk   importChunk
-	done    api.Imported
-	floor   int64 // with restore=true: what raiseFloor has reserved so far
+	c         *Call
+	streaming bool // false for an import in one piece
+	timeout   time.Duration
+	chunk     importChunk
+	done      api.Imported
+	floor     int64 // with restore=true: what bumpFloor has reserved so far
 
 	saved      []kv.SavedToken // the tokens to restore
 	tokenNames []string
@@ -43,18 +44,18 @@ type importer struct {
 
 // importChunk is the content of one command.
 type importChunk struct {
-	ops    []kv.TxnOp
-	refs   []importRef // one for each op
-	first  int64       // number of its first line
-	last   int64
-	puts   int64  // lines with puts, including expired ones, which have no op
-	bytes  int    // of keys and values
-	values []byte // memory for the values of ops
-	leases bool   // an op has a TTL or a lease
+	ops     []kv.TxnOp
+	origins []opOrigin // one for each op
+	first   int64      // number of its first line
+	last    int64
+	puts    int64  // lines with puts, including expired ones, which have no op
+	bytes   int    // of keys and values
+	values  []byte // memory for the values of ops
+	leases  bool   // an op has a TTL or a lease
 }
 
-// importRef is the origin of an operation.
-type importRef struct{ line, putsBefore int64 }
+// opOrigin is the line of an operation, with the number of puts before it in its chunk.
+type opOrigin struct{ line, putsBefore int64 }
 
 const (
 	maxChunkLines = 1_000
@@ -69,12 +70,12 @@ func (c *Call) importKeys() error {
 	}
 
 	im := importer{
-		c:       c,
-		timeout: c.req.Deadline.Sub(c.start),
-		streams: !c.opt.isOn(optAtomic | optIdempotency),
+		c:         c,
+		timeout:   c.req.Deadline.Sub(c.start),
+		streaming: !c.opt.isOn(optAtomic | optIdempotency),
 	}
 	run := im.onePiece
-	if im.streams {
+	if im.streaming {
 		run = im.streamed
 	}
 	if err := run(); err != nil {
@@ -146,7 +147,7 @@ func (im *importer) withRevision(run func() error) error {
 
 // renewDeadline sets the deadline for the next wait of a streamed import.
 func (im *importer) renewDeadline() {
-	if im.streams && !im.c.opt.has(optTimeout) {
+	if im.streaming && !im.c.opt.has(optTimeout) {
 		im.c.req.Deadline = time.Now().Add(im.timeout)
 	}
 }
@@ -174,7 +175,7 @@ func (im *importer) stream() error {
 		case errors.Is(err, errBodyStopped):
 			// HTTP/1 has canceled the request's context together with the body, so the current chunk cannot be
 			// proposed.
-			return im.cut(err)
+			return im.bodyStopped(err)
 		case err != nil:
 			// The previous lines are valid, so they are applied.
 			if err := im.flush(nil); err != nil {
@@ -239,41 +240,44 @@ func (im *importer) proposePiece(body []byte) error {
 
 // add adds an entry to the chunk. The caller has checked the chunk's size.
 func (im *importer) add(e *importEntry) {
-	k := &im.chunk
-	if k.first == 0 {
-		k.first = im.line
+	chunk := &im.chunk
+	if chunk.first == 0 {
+		chunk.first = im.line
 	}
-	k.last = im.line
+	chunk.last = im.line
 
-	ref := importRef{im.line, k.puts}
+	origin := opOrigin{im.line, chunk.puts}
 	if !e.delete {
-		k.puts++
+		chunk.puts++
 		if e.expired {
 			return
 		}
-		k.leases = k.leases || e.ttl != 0 || e.lease != 0
-		k.values = append(k.values, e.value...)
-		e.value = k.values[len(k.values)-len(e.value) : len(k.values) : len(k.values)]
+		chunk.leases = chunk.leases || e.ttl != 0 || e.lease != 0
+
+		// The value may be part of the line, whose memory is reused for the next one.
+		start := len(chunk.values)
+		chunk.values = append(chunk.values, e.value...)
+		e.value = slices.Clip(chunk.values[start:])
 	}
 
-	k.bytes += e.size()
-	k.ops = append(k.ops, e.op(im.c.opt.create))
-	k.refs = append(k.refs, ref)
+	chunk.bytes += e.size()
+	chunk.ops = append(chunk.ops, e.op(im.c.opt.create))
+	chunk.origins = append(chunk.origins, origin)
 }
 
 // flush proposes the chunk and starts the next one.
 func (im *importer) flush(id *kv.IdempotencyKey) error {
-	k := &im.chunk
-	looksLikeBackup := len(k.ops) > 0 || im.ended
+	chunk := &im.chunk
+	looksLikeBackup := len(chunk.ops) > 0 || im.ended
 	if im.restore && looksLikeBackup {
 		if err := im.prepareRestore(); err != nil {
 			return im.failed(err)
 		}
 	}
 
-	var did kv.TxnResult
-	if len(k.ops) > 0 || id != nil {
-		txn := &kv.Txn{Then: k.ops, SeparateRevisions: !im.c.opt.isOn(optAtomic), CountsOnly: true}
+	var counts kv.TxnResult
+	if len(chunk.ops) > 0 || id != nil {
+		txn := &kv.Txn{Then: chunk.ops, SeparateRevisions: !im.c.opt.isOn(optAtomic), CountsOnly: true}
 		res, err := im.propose(kv.Command{Op: kv.OpTxn, IdempotencyKey: id, Txn: txn})
 		if errors.Is(err, errs.LeaseNotFound) && id == nil {
 			return im.withoutLease(err)
@@ -281,24 +285,24 @@ func (im *importer) flush(id *kv.IdempotencyKey) error {
 		if err != nil {
 			return im.failed(err)
 		}
-		did = *res.Txn
+		counts = *res.Txn
 		im.done.Revision = res.Revision
 	}
 
-	im.done.Put += did.Put
-	im.done.Deleted += did.Deleted
+	im.done.Put += counts.Put
+	im.done.Deleted += counts.Deleted
 	// Calculated this way, a retry with the same idempotency key returns the same numbers, even if more lines have
 	// expired since.
-	im.done.Skipped += k.puts - did.Put
+	im.done.Skipped += chunk.puts - counts.Put
 
-	clear(k.ops) // so that the keys can be freed
-	*k = importChunk{ops: k.ops[:0], refs: k.refs[:0], values: k.values[:0]}
+	clear(chunk.ops) // so that the keys can be freed
+	*chunk = importChunk{ops: chunk.ops[:0], origins: chunk.origins[:0], values: chunk.values[:0]}
 	return nil
 }
 
 func (im *importer) propose(command kv.Command) (kv.Result, error) {
 	c := im.c
-	if im.streams {
+	if im.streaming {
 		im.renewDeadline()
 		if c.bodyPending {
 			// If the read deadline passes, HTTP/2 aborts the body, even while nothing is being read.
@@ -311,7 +315,7 @@ func (im *importer) propose(command kv.Command) (kv.Result, error) {
 // failed returns the error if a chunk was not applied, or may not have been. An import in one piece fails as a whole,
 // so no line is named.
 func (im *importer) failed(err error) error {
-	if !im.streams {
+	if !im.streaming {
 		return err
 	}
 	first := cmp.Or(im.chunk.first, im.line) // no chunk has the trailer
@@ -322,8 +326,8 @@ func (im *importer) failed(err error) error {
 	return im.stopped(first, &httpError{err: err, detail: what + ": " + err.Error()})
 }
 
-// cut returns the error if the body stopped.
-func (im *importer) cut(err error) error {
+// bodyStopped returns the error for a body that ended early.
+func (im *importer) bodyStopped(err error) error {
 	first := cmp.Or(im.chunk.first, im.line)
 	return im.stopped(first, im.broken(lineText(im.line)+": "+err.Error()+"; nothing was applied from "+
 		lineText(first)+" on"))
@@ -331,25 +335,25 @@ func (im *importer) cut(err error) error {
 
 // stopped returns the error if the lines before the given one were applied and that one was not.
 func (im *importer) stopped(line int64, err error) error {
-	p := errs.Find(err)
-	ref := &httpError{err: err, line: int(line), applied: &im.done}
+	problem := errs.Find(err)
+	failure := &httpError{err: err, line: int(line), applied: &im.done}
 	if im.tokens > 0 && errors.Is(err, errs.ExceedsMemory) {
-		ref.hint = "restore the backup without its tokens, or on a member with more memory"
+		failure.hint = "restore the backup without its tokens, or on a member with more memory"
 	} else if im.restore {
-		ref.hint = restoreHint(&p)
+		failure.hint = restoreHint(&problem)
 	} else if !errors.Is(err, errs.Incomplete) {
-		ref.hint = "continue from " + lineText(line) + ": " + p.Hint
+		failure.hint = "continue from " + lineText(line) + ": " + problem.Hint
 	}
-	if im.done.Put+im.done.Deleted > 0 && p.Outcome != api.OutcomeUnknown {
-		ref.outcome = api.OutcomeApplied
+	if im.done.Put+im.done.Deleted > 0 && problem.Outcome != api.OutcomeUnknown {
+		failure.outcome = api.OutcomeApplied
 	}
-	return ref
+	return failure
 }
 
 // withoutLease finds the line whose lease does not exist, for which the whole chunk was rejected. In a streamed import,
 // the lines before it are applied.
 func (im *importer) withoutLease(refused error) error {
-	k := &im.chunk
+	chunk := &im.chunk
 	i, err := im.missingLease()
 	switch {
 	case err != nil:
@@ -358,25 +362,25 @@ func (im *importer) withoutLease(refused error) error {
 		return im.failed(refused)
 	}
 
-	ref := k.refs[i]
+	origin := chunk.origins[i]
 	bad := &httpError{
 		err:    refused,
-		line:   int(ref.line),
-		detail: lineText(ref.line) + ": the lease " + strconv.FormatInt(k.ops[i].Lease, 10) + " does not exist",
+		line:   int(origin.line),
+		detail: lineText(origin.line) + ": the lease " + strconv.FormatInt(chunk.ops[i].Lease, 10) + " does not exist",
 	}
-	if !im.streams {
+	if !im.streaming {
 		return bad
 	}
 
 	// Shorten the chunk to the lines before that one.
-	k.ops = k.ops[:i]
-	k.refs = k.refs[:i]
-	k.puts = ref.putsBefore
-	k.last = ref.line - 1
+	chunk.ops = chunk.ops[:i]
+	chunk.origins = chunk.origins[:i]
+	chunk.puts = origin.putsBefore
+	chunk.last = origin.line - 1
 	if err := im.flush(nil); err != nil { // if another lease has ended meanwhile, the error is about an earlier line
 		return err
 	}
-	return im.stopped(ref.line, bad)
+	return im.stopped(origin.line, bad)
 }
 
 // missingLease returns the index of the first operation whose lease does not exist, and -1 if there is none.

@@ -70,7 +70,7 @@ func (r *entryReader) next() (e importEntry, err error) {
 		}
 		e, err = parseImportLine(&r.json, &r.limits)
 		switch {
-		case err != nil && r.lines.open && r.restore:
+		case err != nil && r.lines.unterminated && r.restore:
 			return e, r.broken(lineText(r.line) + " is truncated")
 		case err == nil && r.restore && e.revision > maxBackupRevision:
 			err = r.json.bad("revisions of a backup must not exceed " + strconv.Itoa(maxBackupRevision))
@@ -79,24 +79,34 @@ func (r *entryReader) next() (e importEntry, err error) {
 			return e, err
 		}
 		r.highest = max(r.highest, e.revision)
-		if e.token != "" {
+		switch {
+		case e.token != "":
 			r.tokens++
 			return e, nil
-		} else if !e.end {
+		case !e.end:
 			r.items++
 			if !e.timeToLive(r.restore) {
 				return e, r.json.bad("expires must be within " + maxTTL.String() + ", the maximum TTL of a lease")
 			}
 			return e, nil
 		}
-		const incomplete = "line %d: the last line says %d %s, but there are %d; the export is incomplete"
-		if e.items != r.items {
-			return e, r.broken(fmt.Sprintf(incomplete, r.line, e.items, "items", r.items))
-		} else if e.tokens != r.tokens {
-			return e, r.broken(fmt.Sprintf(incomplete, r.line, e.tokens, "tokens", r.tokens))
+		if err := r.checkTrailer(&e); err != nil {
+			return e, err
 		}
-		r.ended = true
+		r.ended = true // only blank lines may follow
 	}
+}
+
+// checkTrailer compares the numbers in the last line of an export with the lines that were read.
+func (r *entryReader) checkTrailer(trailer *importEntry) error {
+	const incomplete = "line %d: the last line says %d %s, but there are %d; the export is incomplete"
+	if trailer.items != r.items {
+		return r.broken(fmt.Sprintf(incomplete, r.line, trailer.items, "items", r.items))
+	}
+	if trailer.tokens != r.tokens {
+		return r.broken(fmt.Sprintf(incomplete, r.line, trailer.tokens, "tokens", r.tokens))
+	}
+	return nil
 }
 
 // broken returns the error for an incomplete export.
@@ -171,17 +181,20 @@ func parseImportLine(r *jsonReader, l *entryLimits) (e importEntry, err error) {
 
 // check rejects fields that cannot be combined.
 func (e *importEntry) check(r *jsonReader, seen jsonSeen) error {
-	if trailer := seen.count("end", "items", "revision", "tokens"); trailer > 0 {
-		if trailer-seen.count("tokens") != 3 || seen.count(lineFields...) != trailer {
+	if trailerFields := seen.count("end", "items", "revision", "tokens"); trailerFields > 0 {
+		complete := seen.count("end", "items", "revision") == 3
+		hasOthers := seen.count(lineFields...) > trailerFields
+		if !complete || hasOthers {
 			return r.bad("the last line of an export has exactly the fields end, items and revision, " +
 				"and optionally tokens; other lines have none of them")
 		}
 		return nil
 	}
-	if e.token != "" && seen.count(lineFields...) == 2 && seen.count("value_b64") == 1 {
+	if e.token != "" {
+		if seen.count("value_b64") == 0 || seen.count(lineFields...) != 2 {
+			return r.bad("a token has exactly the fields token and value_b64")
+		}
 		return nil
-	} else if e.token != "" {
-		return r.bad("a token has exactly the fields token and value_b64")
 	}
 	if err := r.oneOf(seen, "key", "key_b64"); err != nil {
 		return err
@@ -263,12 +276,12 @@ func (r *jsonReader) onlyTrue() error {
 
 // lineReader splits the data of src into lines. It holds one line at a time.
 type lineReader struct {
-	src     *bufio.Reader
-	limit   int               // maximum bytes per line
-	reserve func(n int) error // called when buf grows or shrinks by n bytes
-	buf     []byte            // the last line, if it did not fit into the buffer of src
-	open    bool              // the last line did not end with a line break
-	err     error
+	src          *bufio.Reader
+	limit        int               // maximum bytes per line
+	reserve      func(n int) error // called when buf grows or shrinks by n bytes
+	buf          []byte            // the last line, if it did not fit into the buffer of src
+	unterminated bool              // the last line did not end with a line break
+	err          error
 }
 
 const lineBuffer = 32 << 10
@@ -290,8 +303,8 @@ func (l *lineReader) next() (line []byte, err error) {
 	if len(line) > l.limit {
 		l.err = errLineTooLong
 	}
-	l.open = l.err == io.EOF && len(line) > 0
-	if l.open {
+	l.unterminated = l.err == io.EOF && len(line) > 0
+	if l.unterminated {
 		return line, nil
 	}
 	return line, l.err
@@ -329,9 +342,9 @@ func (l *lineReader) read() ([]byte, error) {
 // The client must also send at a minimum rate, not counting the time that raft takes. Otherwise a client that sends a
 // byte now and then could occupy one of the few slots for imports forever. An explicit timeout= also ends the body.
 type bodyReader struct {
-	c      *Call
-	waited time.Duration // time spent waiting for the client
-	came   int           // bytes that arrived in this time
+	c        *Call
+	waited   time.Duration // time spent waiting for the client
+	received int           // bytes that arrived in this time
 }
 
 const (
@@ -355,10 +368,10 @@ func (b *bodyReader) Read(p []byte) (int, error) {
 	c.setReadDeadline(until)
 	n, err := c.r.Body.Read(p)
 	b.waited += time.Since(start)
-	b.came += n
-	if b.came >= importPiece {
+	b.received += n
+	if b.received >= importPiece {
 		b.waited = 0
-		b.came = 0
+		b.received = 0
 	}
 	late := errors.Is(err, os.ErrDeadlineExceeded)
 	switch {
@@ -368,7 +381,7 @@ func (b *bodyReader) Read(p []byte) (int, error) {
 	case late && until.Equal(c.req.Deadline):
 		err = errors.New("the timeout has expired")
 	case b.waited >= importProgress:
-		err = fmt.Errorf("received only %d bytes in %v; the minimum is %d", b.came, importProgress, importPiece)
+		err = fmt.Errorf("received only %d bytes in %v; the minimum is %d", b.received, importProgress, importPiece)
 	case late:
 		err = fmt.Errorf("received nothing for %v", bodyIdleTimeout)
 	case err == nil:

@@ -42,8 +42,8 @@ func (c *Call) listKeys() error {
 // servePage returns one page of a list, with a cursor if more pages follow.
 func (c *Call) servePage() error {
 	q := c.listQuery()
-	walk := walkHash(&q)
-	if err := c.continueWalk(&q, walk); err != nil {
+	hash := queryHash(&q)
+	if err := c.applyCursor(&q, hash); err != nil {
 		return err
 	}
 
@@ -64,8 +64,8 @@ func (c *Call) servePage() error {
 
 	next := ""
 	if page.More {
-		k := listCursor{revision: page.Revision, query: walk, last: page.Last, rolled: page.LastIsPrefix}
-		next = k.encode()
+		cursor := listCursor{revision: page.Revision, query: hash, last: page.Last, lastIsPrefix: page.LastIsPrefix}
+		next = cursor.encode()
 		c.w.Header()["Link"] = []string{c.nextLink(next)}
 	}
 	c.writePage(&page, next)
@@ -95,31 +95,33 @@ func (c *Call) listQuery() kv.Query {
 	}
 }
 
-// continueWalk applies the position and the revision of the cursor in after=.
-func (c *Call) continueWalk(q *kv.Query, walk [8]byte) error {
+// applyCursor applies the position and the revision of the cursor in after=.
+func (c *Call) applyCursor(q *kv.Query, hash [8]byte) error {
 	if !c.opt.has(optAfter) {
 		return nil
 	}
 	bad := func(what string) error { return badRequest("query option after: " + what) }
-	k, wrong := decodeCursor(c.opt.after)
+	cursor, wrong := decodeCursor(c.opt.after)
 	switch {
 	case wrong != "":
 		return bad(wrong)
-	case k.query != walk:
+	case cursor.query != hash:
 		return bad("the cursor is from another query; keep range, delimiter, reverse and keys the same for all pages")
-	case c.opt.has(optRevision) && c.read.Revision != k.revision:
-		return bad("a cursor of revision " + strconv.FormatInt(k.revision, 10) + " and another revision cannot be combined")
-	case c.read.MinRevision > k.revision:
-		return bad("a cursor of revision " + strconv.FormatInt(k.revision, 10) + " and a later min_revision cannot be combined")
+	case c.opt.has(optRevision) && c.read.Revision != cursor.revision:
+		return bad("a cursor of revision " + strconv.FormatInt(cursor.revision, 10) +
+			" and another revision cannot be combined")
+	case c.read.MinRevision > cursor.revision:
+		return bad("a cursor of revision " + strconv.FormatInt(cursor.revision, 10) +
+			" and a later min_revision cannot be combined")
 	}
 
-	c.read.Revision = k.revision
+	c.read.Revision = cursor.revision
 	if c.read.Stale {
 		// The previous page may have come from a member that is ahead of this one.
-		c.read.MinRevision = k.revision
+		c.read.MinRevision = cursor.revision
 	}
-	q.After = k.last
-	q.AfterIsPrefix = k.rolled
+	q.After = cursor.last
+	q.AfterIsPrefix = cursor.lastIsPrefix
 	return nil
 }
 

@@ -163,7 +163,7 @@ func TestListErrors(t *testing.T) {
 	var page api.List
 	askJSON(t, h, "GET", "/v1/kv?limit=1&prefix=", "", 200, &page)
 	next := page.Next
-	future := (&listCursor{revision: 99, query: walkHash(&kv.Query{}), last: "a"}).encode()
+	future := (&listCursor{revision: 99, query: queryHash(&kv.Query{}), last: "a"}).encode()
 	for _, row := range []struct {
 		query, detail string
 		status        int
@@ -222,7 +222,7 @@ func TestCursorOfMemberAhead(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h, b := newReferenceAPI(t, testLimits())
 		fill(b, "a", "b")
-		ahead := (&listCursor{revision: 3, query: walkHash(&kv.Query{}), last: "a"}).encode()
+		ahead := (&listCursor{revision: 3, query: queryHash(&kv.Query{}), last: "a"}).encode()
 		done := make(chan rawhttp.Response, 1)
 		go func() { done <- ask(t, h, "GET", "/v1/kv?consistency=stale&after="+ahead, "") }()
 		synctest.Wait()

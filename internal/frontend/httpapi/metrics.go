@@ -15,9 +15,9 @@ import (
 
 // httpMetrics are the metrics of the HTTP API. They can be used concurrently.
 type httpMetrics struct {
-	watchers    atomic.Int64 // open watches and long polls
-	watchEvents prometheus.Counter
-	watchesCut  prometheus.Counter
+	watchers       atomic.Int64 // open watches and long polls
+	watchEvents    prometheus.Counter
+	watchesDropped prometheus.Counter
 
 	durations *prometheus.HistogramVec
 	requests  *prometheus.CounterVec
@@ -37,8 +37,8 @@ func NewMetrics(reg prometheus.Registerer, who *access.Access) *httpMetrics {
 			Name: "pontoon_http_requests_total",
 			Help: "Requests by route and status code; 499 if the client left before the response.",
 		}, []string{"route", "code"}),
-		watchEvents: metrics.Counter(reg, "watch_events_total", "Events sent, counted per watch."),
-		watchesCut:  metrics.Counter(reg, "watches_cut_total", "Watches closed because the client was too slow."),
+		watchEvents:    metrics.Counter(reg, "watch_events_total", "Events sent, counted per watch."),
+		watchesDropped: metrics.Counter(reg, "watches_cut_total", "Watches closed because the client was too slow."),
 	}
 	metrics.Func(reg, "watchers", m.watchers.Load,
 		"Open watches and long polls; if it stays below pontoon_watches, watchers leak.")

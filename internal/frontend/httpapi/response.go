@@ -16,9 +16,9 @@ const smallResponse = 64 << 10
 
 // reserveResponse reserves n bytes for a large response, until the request ends: for values, which a later write would
 // free, and for the entries of pages. It does not count the encoded data, of which each response holds only one piece.
-// With waits, it waits for free memory until the request's deadline. Meanwhile the request holds little itself: one
-// value, and no slot.
-func (c *Call) reserveResponse(n int64, waits bool) error {
+// If mayWait is set, it waits for free memory until the request's deadline. Meanwhile the request holds little itself:
+// one value, and no slot.
+func (c *Call) reserveResponse(n int64, mayWait bool) error {
 	if n <= 0 || c.responseBytes+n <= smallResponse {
 		return nil
 	}
@@ -30,7 +30,7 @@ func (c *Call) reserveResponse(n int64, waits bool) error {
 		defer cancel()
 		pin := frontend.NewPin(c.api.b, &c.api.l, cancel).Begin()
 		defer pin.Release()
-		if !waits || budget.Reserve(ctx, principal, n) != nil {
+		if !mayWait || budget.Reserve(ctx, principal, n) != nil {
 			return c.responseLimitError()
 		}
 	}

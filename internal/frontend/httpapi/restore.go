@@ -88,19 +88,19 @@ func (r *entryReader) visitNext(visit func(BackupLine) error) error {
 // prepareRestore makes the store ready for the entries of the chunk.
 func (im *importer) prepareRestore() error {
 	if im.highest+kv.SpareRevisions > im.floor {
-		if err := im.raiseFloor(); err != nil {
+		if err := im.bumpFloor(); err != nil {
 			return err
 		}
 	}
 	if im.chunk.leases {
-		return im.grantChosen()
+		return im.grantChosenLeases()
 	}
 	return nil
 }
 
-// raiseFloor makes new revisions and lease IDs higher than any that clients may have seen. It skips more than
-// necessary, so that later chunks with slightly higher revisions do not have to raise the floor again.
-func (im *importer) raiseFloor() error {
+// bumpFloor makes new revisions and lease IDs higher than any that clients may have seen. It skips more than
+// necessary, so that later chunks with slightly higher revisions do not have to bump the floor again.
+func (im *importer) bumpFloor() error {
 	floor := kv.SkipTo(im.highest+kv.SpareRevisions, time.Now())
 	for _, command := range kv.Skip(floor, "pontoon/restore/"+rand.Text()) {
 		res, err := im.propose(command)
@@ -113,10 +113,10 @@ func (im *importer) raiseFloor() error {
 	return nil
 }
 
-// grantChosen creates the leases of the chunk whose IDs are above the floor: clients have chosen these IDs, as etcd's
-// API permits. A put cannot restore them, because it would raise the counter of lease IDs to the same number, or would
-// be invalid. These leases start over with their full TTL.
-func (im *importer) grantChosen() error {
+// grantChosenLeases creates the leases of the chunk whose IDs are above the floor: clients have chosen these IDs, as
+// etcd's API permits. A put cannot restore them, because it would raise the counter of lease IDs to the same number, or
+// would be invalid. These leases start over with their full TTL.
+func (im *importer) grantChosenLeases() error {
 	granted := map[int64]bool{}
 	for i := range im.chunk.ops {
 		o := &im.chunk.ops[i]

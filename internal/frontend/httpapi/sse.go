@@ -56,11 +56,16 @@ func (s *changeStream) begin(event string, id, revision int64) {
 	b := *s.buf
 	if s.sse {
 		if id != noID {
-			b = append(strconv.AppendInt(append(b, "id: "...), id, 10), '\n')
+			b = append(b, "id: "...)
+			b = strconv.AppendInt(b, id, 10)
+			b = append(b, '\n')
 		}
-		b = append(append(append(b, "event: "...), event...), "\ndata: "...)
+		b = append(b, "event: "...)
+		b = append(b, event...)
+		b = append(b, "\ndata: "...)
 	}
-	*s.buf = strconv.AppendInt(append(b, `{"revision":`...), revision, 10)
+	b = append(b, `{"revision":`...)
+	*s.buf = strconv.AppendInt(b, revision, 10)
 	s.first = true
 }
 
@@ -105,7 +110,8 @@ func (s *changeStream) end(flags string) {
 	if !s.first {
 		b = append(b, ']')
 	}
-	b = append(append(b, flags...), "}\n"...)
+	b = append(b, flags...)
+	b = append(b, "}\n"...)
 	if s.sse {
 		b = append(b, '\n') // an empty line ends an event
 	}

@@ -55,7 +55,7 @@ func (c *Call) reserveStream() (release func()) {
 // streamWriter aborts an HTTP/2 stream whose client does not read, as conns.Conn does for a connection. Each stream
 // needs its own deadline, because other streams on the connection may make progress.
 //
-// Only one goroutine writes. Others, such as streamCutter, set only deadlines in the past, and later ones have no
+// Only one goroutine writes. Others, such as streamAborter, set only deadlines in the past, and later ones have no
 // effect after that.
 type streamWriter struct {
 	http.ResponseWriter

@@ -81,13 +81,13 @@ func (c *Call) reserveResult(txn *kv.Txn) error {
 // txnReader parses a transaction. The values are parts of the body, and become invalid with its buffer.
 type txnReader struct {
 	*jsonReader
-	l   *frontend.Limits
-	ops int // in both branches
+	limits *frontend.Limits
+	ops    int // in both branches
 }
 
 // decodeTxn parses the body of a transaction.
-func decodeTxn(body []byte, l *frontend.Limits) (*kv.Txn, error) {
-	r := txnReader{jsonReader: newJSONReader(body), l: l}
+func decodeTxn(body []byte, limits *frontend.Limits) (*kv.Txn, error) {
+	r := txnReader{jsonReader: newJSONReader(body), limits: limits}
 	txn := &kv.Txn{}
 	_, err := r.object(txnFields, func(name string) (err error) {
 		switch name {
@@ -114,7 +114,7 @@ var (
 		"key", "key_b64", "value", "value_b64", "ttl", "lease", "expires", "create_revision", "mod_revision", "version",
 	}
 	deleteFields = jsonFields{"key", "key_b64", "prefix", "prefix_b64", "start", "start_b64", "end", "end_b64", "all"}
-	getFields    = append(deleteFields[:len(deleteFields):len(deleteFields)], "limit", "keys")
+	getFields    = slices.Concat(deleteFields, jsonFields{"limit", "keys"})
 )
 
 var operators = map[string]kv.CompareOp{"=": kv.Equal, "!=": kv.NotEqual, "<": kv.Less, ">": kv.Greater}
@@ -141,7 +141,7 @@ func (r *txnReader) compare() (kv.Compare, error) {
 	seen, err := r.object(compareFields, func(name string) (err error) {
 		switch name {
 		case "key", "key_b64":
-			c.Key, err = r.key(name == "key_b64", r.l.MaxKeyBytes)
+			c.Key, err = r.key(name == "key_b64", r.limits.MaxKeyBytes)
 		case "prefix", "prefix_b64":
 			var prefix string
 			prefix, err = r.bound(name == "prefix_b64")
@@ -156,7 +156,7 @@ func (r *txnReader) compare() (kv.Compare, error) {
 			err = number(kv.TargetVersion)
 		case "value", "value_b64":
 			c.Target = kv.TargetValue
-			c.Value, err = r.value(name == "value_b64", r.l.MaxValueBytes)
+			c.Value, err = r.value(name == "value_b64", r.limits.MaxValueBytes)
 		case "exists":
 			c.Target = kv.TargetExists
 			var exists bool
@@ -249,9 +249,9 @@ func (r *txnReader) put() (kv.TxnOp, error) {
 	seen, err := r.object(putFields, func(name string) (err error) {
 		switch name {
 		case "key", "key_b64":
-			op.Key, err = r.key(name == "key_b64", r.l.MaxKeyBytes)
+			op.Key, err = r.key(name == "key_b64", r.limits.MaxKeyBytes)
 		case "value", "value_b64":
-			op.Value, err = r.value(name == "value_b64", r.l.MaxValueBytes)
+			op.Value, err = r.value(name == "value_b64", r.limits.MaxValueBytes)
 		case "ttl":
 			op.TTL, err = r.ttl()
 		case "lease":
@@ -276,7 +276,7 @@ func (r *txnReader) put() (kv.TxnOp, error) {
 	if seen.count("ttl", "lease") == 2 {
 		return op, r.bad("ttl and lease cannot be combined")
 	}
-	if seen.count("expires") > seen.count("lease") {
+	if seen.count("expires") == 1 && seen.count("lease") == 0 {
 		return op, r.bad("expires requires a lease; use ttl")
 	}
 	return op, nil
@@ -294,13 +294,13 @@ func (r *txnReader) spanOp(kind kv.Op, fields jsonFields) (kv.TxnOp, error) {
 	seen, err := r.object(fields, func(name string) (err error) {
 		switch name {
 		case "key", "key_b64":
-			key, err = r.key(name == "key_b64", r.l.MaxKeyBytes)
+			key, err = r.key(name == "key_b64", r.limits.MaxKeyBytes)
 		case "prefix", "prefix_b64":
 			prefix, err = r.bound(name == "prefix_b64")
 		case "start", "start_b64":
 			start, err = r.bound(name == "start_b64")
 		case "end", "end_b64":
-			end, err = r.key(name == "end_b64", r.l.MaxKeyBytes)
+			end, err = r.key(name == "end_b64", r.limits.MaxKeyBytes)
 		case "all":
 			all, err = r.boolean()
 		case "limit":
@@ -329,7 +329,7 @@ func (r *txnReader) spanOp(kind kv.Op, fields jsonFields) (kv.TxnOp, error) {
 
 // bound parses a prefix or the start of a range, which may be empty.
 func (r *txnReader) bound(asBase64 bool) (string, error) {
-	b, err := r.bytes(asBase64, int64(r.l.MaxKeyBytes), "key", errs.KeyTooLong)
+	b, err := r.bytes(asBase64, int64(r.limits.MaxKeyBytes), "key", errs.KeyTooLong)
 	return string(b), err
 }
 

@@ -31,7 +31,7 @@ import (
 // replay there is no watcher, because its queue would overflow. It subscribes when so little is left that the queue can
 // hold the changes that happen meanwhile.
 //
-// All of this runs in the handler's goroutine, which holds no slot (acquire) while it streams. Its cost is limited by
+// All of this runs in the handler's goroutine, which holds no slot while it streams. Its cost is limited by
 // the number of watchers, by the watcher's queue, and by the write timeout (conns.Conn, streamWriter). A long replay
 // does not count as a watcher. It holds only the history of one piece, and the number of connections limits the number
 // of replays.
@@ -45,20 +45,20 @@ const (
 	initialEntries = 1_000     // the maximum number of entries in a message of initial=true
 	initialBytes   = 1 << 20   // the same, in bytes of keys and values
 
-	// cutTimeout is how long a client can still read its queue after its watcher was cut or the member has begun to
+	// abortDelay is how long a client can still read its queue after its watcher was dropped or the member has begun to
 	// stop. It is enough for a slow connection, but a stuck client must not hold memory for long.
-	cutTimeout = 5 * time.Second
+	abortDelay = 5 * time.Second
 )
 
 // watchStream is a request for GET /v1/watch.
 type watchStream struct {
 	changeStream
-	filter watch.Filter
-	cursor *watch.Cursor
-	w      *watch.Watcher // It is nil during a long replay.
-	begun  bool           // The header has been sent, so errors become messages.
-	open   int64          // The revision of the change that is being encoded. Zero means that there is none.
-	cutter *streamCutter
+	filter   watch.Filter
+	cursor   *watch.Cursor
+	watcher  *watch.Watcher // It is nil during a long replay.
+	begun    bool           // The header has been sent, so errors become messages.
+	encoding int64          // The revision of the change that is being encoded. Zero means that there is none.
+	aborter  *streamAborter
 }
 
 func (c *Call) serveWatch() error {
@@ -72,14 +72,14 @@ func (c *Call) serveWatch() error {
 	}
 
 	s := watchStream{filter: c.watchFilter()}
-	s.cursor = watch.NewCursor(s.filter, c.opt.from, c.opt.from-1) // check rejects a revision in the future
+	s.cursor = watch.NewCursor(s.filter, c.opt.from, c.opt.from-1) // s.check rejects a revision in the future
 	s.cursor.Prev = c.opt.isOn(optPrev)
 	s.cursor.Reserve = s.reserve
 	s.c = c
 	s.sse = c.acceptsSSE()
 	s.prev = c.opt.isOn(optPrev)
 	s.flusher = http.NewResponseController(c.w)
-	s.cutter = &streamCutter{conn: s.flusher}
+	s.aborter = &streamAborter{conn: s.flusher}
 	defer s.close()
 
 	if c.opt.from == 0 {
@@ -133,7 +133,7 @@ func (c *Call) unavailable() (changed <-chan struct{}, why error) {
 	return c.api.b.Unavailable()
 }
 
-// subscribe starts a watcher, which the caller returns to unsubscribe.
+// subscribe starts a watcher, which the caller must pass to unsubscribe.
 func (c *Call) subscribe(f watch.Filter, initial bool) (*watch.Watcher, kv.History, *kv.View, error) {
 	slots := &c.api.access.Watches
 	if !slots.Acquire(c.req.Principal(), access.MaxWatches) {
@@ -157,21 +157,21 @@ func (c *Call) unsubscribe(w *watch.Watcher) {
 // subscribe creates the stream's watcher, which receives the revisions after the history. The view is nil without
 // initial=true.
 func (s *watchStream) subscribe() (h kv.History, view *kv.View, err error) {
-	s.w, h, view, err = s.c.subscribe(s.filter, s.c.opt.isOn(optInitial))
+	s.watcher, h, view, err = s.c.subscribe(s.filter, s.c.opt.isOn(optInitial))
 	if err != nil {
 		return h, nil, err
 	}
-	s.w.OnEnd(s.cutter.start)
+	s.watcher.OnEnd(s.aborter.start)
 	return h, view, nil
 }
 
 // close releases all resources. The response must not be used after it.
 func (s *watchStream) close() {
-	if s.w != nil {
-		s.c.unsubscribe(s.w)
+	if s.watcher != nil {
+		s.c.unsubscribe(s.watcher)
 	}
 	s.flush()
-	s.cutter.stop()
+	s.aborter.stop()
 }
 
 // sendHeader starts the response immediately. Changes after revision will be live.
@@ -197,7 +197,7 @@ func (s *watchStream) startNow() error {
 	if err != nil {
 		return err
 	}
-	s.cursor.Follow(s.w)
+	s.cursor.Follow(s.watcher)
 	if !s.c.opt.isOn(optInitial) {
 		s.sendHeader(h.Revision())
 		return nil
@@ -306,12 +306,12 @@ func (s *watchStream) replay() error {
 	defer s.c.releaseResponse()
 	examined := 0
 	start := s.written
-	_, err = s.cursor.Replay(h, s.w, func(e *kv.Event, matches bool) bool {
+	_, err = s.cursor.Replay(h, s.watcher, func(e *kv.Event, matches bool) bool {
 		examined++
 		if matches {
 			s.send(e)
 		}
-		subscribed := s.w != nil // then this piece is the last one, and has no limit
+		subscribed := s.watcher != nil // then this piece is the last one, and has no limit
 		pieceHasRoom := s.written < start+replayPiece && examined < replayEvents
 		return s.err == nil && (subscribed || pieceHasRoom)
 	})
@@ -372,18 +372,18 @@ func (s *watchStream) nearEnd(h kv.History) bool {
 
 // send encodes an event. The events of one revision form one change, which the next revision or endChange completes.
 func (s *watchStream) send(e *kv.Event) {
-	if e.Revision != s.open {
+	if e.Revision != s.encoding {
 		s.endChange()
 		s.begin(sseChange, e.Revision, e.Revision)
-		s.open = e.Revision
+		s.encoding = e.Revision
 	}
 	s.event(e)
 }
 
 func (s *watchStream) endChange() {
-	if s.open != 0 {
+	if s.encoding != 0 {
 		s.end("")
-		s.open = 0
+		s.encoding = 0
 	}
 }
 
@@ -401,8 +401,8 @@ func (s *watchStream) reportFailure(err error) {
 	s.flush()
 }
 
-// live sends new changes until the client leaves, the watcher is cut, or the member stops or becomes unavailable. It
-// writes all available changes together.
+// live sends new changes until the client leaves, the watcher is dropped, or the member stops or becomes unavailable.
+// It writes all available changes together.
 func (s *watchStream) live() {
 	var due <-chan time.Time // without progress=, it is nil and never ready
 	idle := false            // whether the timer has expired without a change
@@ -416,7 +416,7 @@ func (s *watchStream) live() {
 			continue
 		case st.Dropped:
 			s.note(sseOverflow, st.Delivered, st.Delivered, `,"overflow":true`)
-			s.c.api.m.watchesCut.Inc()
+			s.c.api.m.watchesDropped.Inc()
 		case !st.Closed && (stillIdle || announce):
 			s.note(sseProgress, st.Delivered, st.Delivered, `,"progress":true`)
 		}
@@ -431,7 +431,7 @@ func (s *watchStream) live() {
 		}
 		idle = false
 		select {
-		case <-s.w.Wake():
+		case <-s.watcher.Wake():
 		case <-due:
 			idle = true
 		case <-changed:
@@ -459,23 +459,23 @@ func (s *watchStream) takeBatch() (int, watch.Status) {
 	return len(messages), st
 }
 
-// streamCutter ends a stream whose client does not read the rest of its changes. It uses a timer, because the publisher
+// streamAborter ends a stream whose client does not read the rest of its changes. It uses a timer, because the publisher
 // that starts it cannot wait, and the handler may be stuck in a write.
-type streamCutter struct {
+type streamAborter struct {
 	conn *http.ResponseController
-	once sync.Once // either cuts the stream, or marks conn as no longer usable, whichever comes first
+	once sync.Once // either aborts the stream, or marks conn as no longer usable, whichever comes first
 }
 
 // start is called at most once.
-func (k *streamCutter) start() {
-	time.AfterFunc(cutTimeout, func() {
+func (a *streamAborter) start() {
+	time.AfterFunc(abortDelay, func() {
 		// A deadline in the past ends a write that is stuck. This fails only in tests.
-		k.once.Do(func() { _ = k.conn.SetWriteDeadline(time.Unix(1, 0)) })
+		a.once.Do(func() { _ = a.conn.SetWriteDeadline(time.Unix(1, 0)) })
 	})
 }
 
 // stop must be called before the handler returns. Afterward, the timer keeps nothing of the request in memory.
-func (k *streamCutter) stop() { k.once.Do(func() { k.conn = nil }) }
+func (a *streamAborter) stop() { a.once.Do(func() { a.conn = nil }) }
 
 // longPoll waits until the key no longer matches c.opt.check or the wait (c.opt.wait) is over, and returns the key.
 // A missing key is errs.KeyNotFound, and matches as revision 0.
@@ -506,7 +506,7 @@ func (c *Call) longPoll(get Getter, key string) (kv.Entry, int64, error) {
 		wasRead := err == nil || errors.Is(err, errs.KeyNotFound)
 		return wasRead && matchesTag(&c.opt.check, e.ModRevision)
 	}
-	for waits := true; waits && unchanged(); {
+	for waiting := true; waiting && unchanged(); {
 		changed, why := c.unavailable()
 		if why != nil {
 			return e, revision, why
@@ -516,9 +516,9 @@ func (c *Call) longPoll(get Getter, key string) (kv.Entry, int64, error) {
 		case <-w.Wake():
 			var batch [1]watch.Message
 			_, st := w.Take(batch[:])
-			waits = !st.Dropped && !st.Closed // the client retries, here or on another member
+			waiting = !st.Dropped && !st.Closed // the client retries, here or on another member
 		case <-timer.C:
-			waits = false
+			waiting = false
 		case <-ctx.Done():
 			return e, revision, context.Cause(ctx)
 		}

@@ -103,7 +103,7 @@ func (b bufferedConn) Write(p []byte) (int, error) {
 	}
 }
 
-// A client that never reads is disconnected cutTimeout after its queue was full or the member began to stop, and not
+// A client that never reads is disconnected abortDelay after its queue was full or the member began to stop, and not
 // only after conns.WriteTimeout.
 func TestStalledWatchEnds(t *testing.T) {
 	effort.SkipIfShort(t)
@@ -147,8 +147,8 @@ func TestStalledWatchEnds(t *testing.T) {
 						}
 					}
 					<-finished
-					if took := time.Since(start); took != cutTimeout {
-						t.Errorf("ended after %v, want %v", took, cutTimeout)
+					if took := time.Since(start); took != abortDelay {
+						t.Errorf("ended after %v, want %v", took, abortDelay)
 					}
 					if n := h.m.watchers.Load() + int64(b.Hub.Len()); n != 0 {
 						t.Errorf("%d watchers are left", n)
@@ -302,7 +302,7 @@ func TestStreamDeadlineEndsWithStream(t *testing.T) {
 		b.Hub.Lost()
 		w.want("0:  [overflow]")
 		w.wantEnd()
-		<-time.After(2 * cutTimeout)
+		<-time.After(2 * abortDelay)
 		c.Send("GET /livez HTTP/1.1\r\nHost: h\r\n\r\n")
 		if a := c.Response("GET"); a.Status != 200 {
 			t.Errorf("status %d", a.Status)
