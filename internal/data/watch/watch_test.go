@@ -333,6 +333,15 @@ func TestFullQueueDrops(t *testing.T) {
 	checkEmpty(t, h)
 }
 
+// Close removes a watcher from the hub last, so a publisher can still find it. The message must not stay in memory.
+func TestClosedWatcherQueuesNothing(t *testing.T) {
+	w := add(t, &Hub{}, Filter{Spans: []kv.Span{{}}}, 0)
+	w.Close()
+	if ok := w.enqueue(Message{Revision: 1}); !ok || len(w.mu.queue) > 0 {
+		t.Errorf("enqueue returned %v, and the queue has %d messages", ok, len(w.mu.queue))
+	}
+}
+
 func TestQueueCountsBytes(t *testing.T) {
 	large := func(revision int64, bytes int) []kv.Event {
 		e := event(revision, "a")

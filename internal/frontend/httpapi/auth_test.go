@@ -477,9 +477,11 @@ func TestHostIsChecked(t *testing.T) {
 func TestRenewalHidesOtherKeys(t *testing.T) {
 	h, b := newSecured(t, zap.NewNop())
 	addr := serveTest(t, h)
-	runSteps(t, addr, b.referenceBackend, []httpStep{{call: "POST /v1/leases", headers: asApp, body: `{"ttl":"1m"}`, status: 201}})
+	grant := httpStep{call: "POST /v1/leases", headers: asApp, body: `{"ttl":"1m"}`, status: 201}
+	grant.run(t, addr, b.referenceBackend)
 	b.do(kv.Command{Op: kv.OpPut, Key: "a/2", Lease: 2}, kv.Command{Op: kv.OpPut, Key: "b/2", Lease: 2})
-	runSteps(t, addr, b.referenceBackend, []httpStep{{call: "PUT /v1/leases/2", headers: asApp, status: 200, text: `~"keys":["a/2"]`}})
+	renew := httpStep{call: "PUT /v1/leases/2", headers: asApp, status: 200, text: `~"keys":["a/2"]`}
+	renew.run(t, addr, b.referenceBackend)
 }
 
 // An import treats another client's lease like one that does not exist, and reports the line that uses it.

@@ -195,7 +195,10 @@ func (c *Call) parseQuery(takes optionSet) error {
 		case opt == 0:
 			return badRequest("unknown query option " + errs.Quote(name) + "; this call accepts " + takes.String())
 		case !o.read(c, value):
-			limits := strings.NewReplacer("KEY", strconv.Itoa(c.api.l.MaxKeyBytes), "TIMEOUT", c.api.l.MaxTimeout.String())
+			limits := strings.NewReplacer(
+				"KEY", strconv.Itoa(c.api.l.MaxKeyBytes),
+				"TIMEOUT", c.api.l.MaxTimeout.String(),
+			)
 			return badRequest("query option " + name + "=" + errs.Quote(value) + ": must be " + limits.Replace(o.want))
 		case c.opt.has(opt) && !repeatable:
 			return badRequest("duplicate query option " + name)

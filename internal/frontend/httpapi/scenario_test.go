@@ -26,8 +26,8 @@ import (
 //	clock 30s                             advances the lease clock
 //	... more                              continues the previous line
 //
-// The outcome of an error must be not_applied, unless "unknown" follows its code. In bodies, \n is a line break, and \xff
-// is a byte. In the files in testdata/scenarios, "=== name" starts a scenario with an empty store.
+// The outcome of an error must be not_applied, unless "unknown" follows its code. In bodies, \n is a line break, and
+// \xff is a byte. In the files in testdata/scenarios, "=== name" starts a scenario with an empty store.
 func TestScenarios(t *testing.T) {
 	files, err := filepath.Glob("testdata/scenarios/*.txt")
 	if err != nil || len(files) == 0 {

@@ -459,8 +459,8 @@ func (s *watchStream) takeBatch() (int, watch.Status) {
 	return len(messages), st
 }
 
-// streamAborter ends a stream whose client does not read the rest of its changes. It uses a timer, because the publisher
-// that starts it cannot wait, and the handler may be stuck in a write.
+// streamAborter ends a stream whose client does not read the rest of its changes. It uses a timer, because the
+// publisher that starts it cannot wait, and the handler may be stuck in a write.
 type streamAborter struct {
 	conn *http.ResponseController
 	once sync.Once // either aborts the stream, or marks conn as no longer usable, whichever comes first
