@@ -49,7 +49,7 @@ func TestRestore(t *testing.T) {
 		h, ref := newReferenceAPI(t, testLimits())
 		addr := serveTest(t, h)
 		ref.do(kv.Command{Op: kv.OpPut, Key: "x"})
-		runStory(t, addr, []httpStep{
+		runSteps(t, addr, ref, []httpStep{
 			{call: "POST /v1/kv?" + query, body: file, status: 200, text: `~{"put":4,"deleted":0,"skipped":0,"revision":`},
 			{call: "GET /v1/leases/7", status: 200, text: `~"keys":["a","b"]`},
 			{call: "GET /v1/watch?from=90", status: 410, code: api.CodeRevisionCompacted}, // the revision of the backup
@@ -148,7 +148,7 @@ func TestVerifyBackup(t *testing.T) {
 		end(0, 1):         "",
 		a + end(2, 9):     "says 2 items, but there are 1",
 		a + end(1, 9) + b: "line 3: unexpected line",
-		a + "hello\n":     "line 2: expected an object",
+		a + "hello\n":     "line 2: invalid character 'h'",
 		a + `{"key":"b","valuf":"1"}` + "\n" + end(2, 9):                                "line 2: valuf: unknown field",
 		a + `{"key":"` + strings.Repeat("k", kv.MaxKeySize+1) + `","value":"1"}` + "\n": "the limit is 65535",
 		// No revision would be left for later changes.
