@@ -68,11 +68,11 @@ var (
 
 // httpAPI is the handler of the HTTP API. It starts no goroutines, and holds no lock while it waits.
 type httpAPI struct {
-	b              Backend
+	backend        Backend
 	routes         []route
-	l              frontend.Limits
+	limits         frontend.Limits
 	access         *access.Access
-	m              *httpMetrics
+	metrics        *httpMetrics
 	log            *zap.Logger
 	metricsHandler http.Handler
 	console        http.Handler
@@ -93,11 +93,11 @@ func New(
 	b Backend, classic Routes, l frontend.Limits, who *access.Access, m *httpMetrics, gather prometheus.Gatherer, log *zap.Logger,
 ) http.Handler {
 	a := &httpAPI{
-		b:              b,
+		backend:        b,
 		routes:         newRoutes(classic),
-		l:              l,
+		limits:         l,
 		access:         who,
-		m:              m,
+		metrics:        m,
 		log:            log,
 		metricsHandler: metrics.Handler(gather),
 		console:        console.Handler(),
@@ -162,9 +162,9 @@ func (a *httpAPI) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 	c.req = frontend.Request{
 		Caller:   access.Caller{Credentials: credentials, Access: a.access},
-		Limits:   &a.l,
+		Limits:   &a.limits,
 		Context:  r.Context(),
-		Deadline: c.start.Add(a.l.DefaultTimeout),
+		Deadline: c.start.Add(a.limits.DefaultTimeout),
 		Method:   r.Method,
 	}
 
@@ -189,13 +189,13 @@ func (a *httpAPI) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 // finish records a call in the metrics, and releases its memory. A panic in the handler counts as status 500.
 func (c *Call) finish() {
 	status := cmp.Or(c.counted, c.status, http.StatusInternalServerError) // a handler that panics has none
-	c.api.m.observe(c.route, c.r.Method, status, cmp.Or(c.headerTime, time.Since(c.start)))
+	c.api.metrics.observe(c.route, c.r.Method, status, cmp.Or(c.headerTime, time.Since(c.start)))
 
 	if c.value != nil {
 		c.api.putBuffer(c.value)
 	}
 	if c.bodyBytes > 0 {
-		c.api.l.Memory.Requests.Release(c.req.Principal(), c.bodyBytes)
+		c.api.limits.Memory.Requests.Release(c.req.Principal(), c.bodyBytes)
 	}
 	c.releaseResponse()
 }
@@ -245,7 +245,7 @@ func (c *Call) serveRoute(rt *route) error {
 	if c.conn != nil && !rt.health {
 		c.busy = true
 		firstOnConn := c.conn.AddBusy(1) == 1
-		if firstOnConn && c.api.busy.Add(1) > int64(c.api.l.MaxConns) {
+		if firstOnConn && c.api.busy.Add(1) > int64(c.api.limits.MaxConns) {
 			return c.tooManyActive()
 		}
 	}
@@ -261,13 +261,13 @@ func (c *Call) serveRoute(rt *route) error {
 	}
 
 	if principal := c.req.Principal(); principal != "" && c.busy {
-		if !c.api.active.Acquire(principal, c.api.l.MaxConns) {
+		if !c.api.active.Acquire(principal, c.api.limits.MaxConns) {
 			return c.tooManyActive()
 		}
 		c.active = true
 	}
-	if c.r.ProtoMajor > 1 && !rt.health && c.api.streams.Load() > int64(c.api.l.MaxConns) {
-		return c.limitReached(c.api.l.MaxConns, "concurrent HTTP/2 requests", "")
+	if c.r.ProtoMajor > 1 && !rt.health && c.api.streams.Load() > int64(c.api.limits.MaxConns) {
+		return c.limitReached(c.api.limits.MaxConns, "concurrent HTTP/2 requests", "")
 	}
 
 	if !c.opt.at.IsZero() {
@@ -286,7 +286,7 @@ func (c *Call) tooManyActive() error {
 		c.setReadDeadline(time.Now().Add(drainTime))
 		c.bodyPending = false
 	}
-	return c.limitReached(c.api.l.MaxConns, "active connections (--max-connections)", "")
+	return c.limitReached(c.api.limits.MaxConns, "active connections (--max-connections)", "")
 }
 
 // limitReached returns the error for a request that needs one of a limited number of slots.

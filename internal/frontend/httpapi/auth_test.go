@@ -487,7 +487,7 @@ func TestRenewalHidesOtherKeys(t *testing.T) {
 // An import treats another client's lease like one that does not exist, and reports the line that uses it.
 func TestImportWithForeignLease(t *testing.T) {
 	h, b := newSecured(t, zap.NewNop())
-	h.(*httpAPI).b = &hooked{Backend: b, onPropose: func(ctx context.Context, c *kv.Command) (kv.Result, error) {
+	h.(*httpAPI).backend = &hooked{Backend: b, onPropose: func(ctx context.Context, c *kv.Command) (kv.Result, error) {
 		return b.Propose(ctx, b.State.HideLeases(c, 99)) // as a node does
 	}}
 	body := `{"key":"a/2","value":""}` + "\n" + `{"key":"a/3","value":"","lease":"1"}`

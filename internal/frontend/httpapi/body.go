@@ -28,7 +28,7 @@ func (a *httpAPI) putBuffer(buf *[]byte) {
 func (c *Call) bodyTooLarge(limit int64) error {
 	detail := "the body exceeds the limit of " + strconv.FormatInt(limit, 10) + " bytes"
 	failure := &httpError{err: errs.TooLarge, detail: detail}
-	if limit == c.api.l.MaxValueBytes {
+	if limit == c.api.limits.MaxValueBytes {
 		failure.detail += " for a value (--max-value-bytes)"
 	} else {
 		failure.hint = "send a smaller body"
@@ -46,7 +46,7 @@ func (c *Call) reserveBody(n int) error {
 	if n <= 0 {
 		return nil
 	}
-	if budget := &c.api.l.Memory.Requests; !budget.TryReserve(c.req.Principal(), int64(n)) {
+	if budget := &c.api.limits.Memory.Requests; !budget.TryReserve(c.req.Principal(), int64(n)) {
 		if err := budget.CheckGrowth(c.req.Principal(), c.bodyBytes, int64(n)); err != nil {
 			return err
 		}
@@ -63,7 +63,7 @@ func (c *Call) reserveBody(n int) error {
 // resizeBody is reserveBody for a buffer that can also shrink.
 func (c *Call) resizeBody(n int) error {
 	if n < 0 {
-		c.api.l.Memory.Requests.Release(c.req.Principal(), -int64(n))
+		c.api.limits.Memory.Requests.Release(c.req.Principal(), -int64(n))
 		c.bodyBytes += int64(n)
 	}
 	return c.reserveBody(n)
@@ -83,7 +83,7 @@ func (c *Call) readBody(buf []byte, limit int64) ([]byte, error) {
 
 	if c.r.ProtoMajor > 1 {
 		principal := c.req.Principal()
-		if !c.api.bodyStreams.Acquire(principal, c.api.l.MaxInFlight) {
+		if !c.api.bodyStreams.Acquire(principal, c.api.limits.MaxInFlight) {
 			return buf, errs.Overloaded
 		}
 		defer c.api.bodyStreams.Release(principal)

@@ -95,7 +95,7 @@ func (c *Call) writeProblem(p *api.Error, failure *httpError) {
 	}
 	switch p.Code {
 	case api.CodeNoLeader, api.CodeCommitTimeout, api.CodeTransferRefused, api.CodeTransferTimeout:
-		p.Leader = c.api.b.Leader()
+		p.Leader = c.api.backend.Leader()
 	}
 
 	c.safetyHeaders()

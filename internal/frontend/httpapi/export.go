@@ -46,7 +46,7 @@ func (c *Call) exportHeaders(v *kv.View) {
 }
 
 func (c *Call) export() error {
-	if err := c.req.Acquire(c.api.l.MaxInFlight); err != nil {
+	if err := c.req.Acquire(c.api.limits.MaxInFlight); err != nil {
 		return err
 	}
 	release := sync.OnceFunc(c.req.Release) // only the wait on the store needs a slot
@@ -59,7 +59,7 @@ func (c *Call) export() error {
 	p := c.startPieces(headerNDJSON)
 	flush := http.NewResponseController(c.w)
 	var end api.Trailer
-	err := c.api.b.Read(ctx, c.read, true, func(v *kv.View) (err error) {
+	err := c.api.backend.Read(ctx, c.read, true, func(v *kv.View) (err error) {
 		if err := c.req.StillAllowed(); err != nil {
 			return err
 		}

@@ -175,7 +175,7 @@ func testLimits() frontend.Limits {
 type testAPI struct {
 	http.Handler
 	*fakeBackend
-	m        *httpMetrics
+	metrics  *httpMetrics
 	reg      *prometheus.Registry
 	inFlight *atomic.Int64 // requests that wait on the store
 }
@@ -278,7 +278,7 @@ var testHandlers = Routes{
 			return err
 		}
 		return c.respondToChange(func(ctx context.Context) error {
-			_, _, err := c.api.b.AddMember(ctx, m)
+			_, _, err := c.api.backend.AddMember(ctx, m)
 			return err
 		})
 	},

@@ -28,12 +28,12 @@ func (c *Call) getStatus() error {
 	var st api.Status
 	if c.opt.has(optMember) {
 		var err error
-		st, err = c.api.b.MemberStatus(ctx, c.opt.member)
+		st, err = c.api.backend.MemberStatus(ctx, c.opt.member)
 		if err != nil {
 			return err
 		}
 	} else {
-		st = c.api.b.Status(ctx)
+		st = c.api.backend.Status(ctx)
 	}
 	if st.Peers == nil {
 		st.Peers = []api.Peer{}
@@ -55,8 +55,8 @@ func (c *Call) delegate(h http.Handler) error {
 	return nil
 }
 
-func (c *Call) getLive() error  { return c.writeChecks(c.api.b.Live) }
-func (c *Call) getReady() error { return c.writeChecks(c.api.b.Checks) }
+func (c *Call) getLive() error  { return c.writeChecks(c.api.backend.Live) }
+func (c *Call) getReady() error { return c.writeChecks(c.api.backend.Checks) }
 
 // writeChecks responds with a report of the checks.
 func (c *Call) writeChecks(checks func(context.Context) []frontend.Check) error {

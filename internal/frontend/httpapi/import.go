@@ -88,7 +88,7 @@ func (c *Call) importKeys() error {
 // readFrom sets the source of the lines.
 func (im *importer) readFrom(src io.Reader) {
 	c := im.c
-	limits := entryLimits{c.api.l.MaxKeyBytes, c.api.l.MaxValueBytes, minTTL, maxTTL}
+	limits := entryLimits{c.api.limits.MaxKeyBytes, c.api.limits.MaxValueBytes, minTTL, maxTTL}
 	if c.opt.isOn(optRestore) {
 		limits = storedLimits
 	}
@@ -139,7 +139,7 @@ func (im *importer) withRevision(run func() error) error {
 	im.renewDeadline()
 	ctx, cancel := im.c.req.WithDeadline()
 	defer cancel()
-	return im.c.api.b.Read(ctx, frontend.ReadOptions{}, false, func(v *kv.View) error {
+	return im.c.api.backend.Read(ctx, frontend.ReadOptions{}, false, func(v *kv.View) error {
 		im.done.Revision = v.Revision()
 		return nil
 	})
@@ -156,7 +156,7 @@ func (im *importer) renewDeadline() {
 // while other requests wait for a slot.
 func (im *importer) streamed() error {
 	a := im.c.api
-	most := max(min(maxImports, a.l.MaxInFlight/2), 1)
+	most := max(min(maxImports, a.limits.MaxInFlight/2), 1)
 	principal := im.c.req.Principal()
 	if !a.imports.Acquire(principal, most) {
 		return im.c.limitReached(most, "concurrent imports", "retry when another import has finished, or on another member")
@@ -197,7 +197,7 @@ func (im *importer) stream() error {
 
 // onePiece reads all lines before it proposes them.
 func (im *importer) onePiece() error {
-	limit := im.c.api.l.MaxTxnBytes
+	limit := im.c.api.limits.MaxTxnBytes
 	body, err := im.c.readBody(nil, limit)
 	if errors.Is(err, errs.TooLarge) {
 		return &httpError{

@@ -25,7 +25,7 @@ func (c *Call) getKey() error {
 		return c.keyHistory(key)
 	}
 	e, revision, err := c.Lookup(key, func(ctx context.Context, o frontend.ReadOptions) (kv.Entry, int64, error) {
-		return c.api.b.Get(ctx, key, o)
+		return c.api.backend.Get(ctx, key, o)
 	})
 	if err != nil {
 		return err
@@ -150,7 +150,7 @@ func (c *Call) ParsePut() (kv.Command, error) {
 		return kv.Command{}, badRequest("header Content-Range: partial writes are not supported")
 	}
 	c.value = c.api.buffers.Get().(*[]byte)
-	if *c.value, err = c.readBody((*c.value)[:0], c.api.l.MaxValueBytes); err != nil {
+	if *c.value, err = c.readBody((*c.value)[:0], c.api.limits.MaxValueBytes); err != nil {
 		return kv.Command{}, err
 	}
 	return kv.Command{
@@ -220,7 +220,7 @@ func (c *Call) writeDeleted(res *kv.Result) {
 
 // execute is Execute on the backend.
 func (c *Call) execute(command kv.Command) (kv.Result, error) {
-	return c.Execute(command, frontend.ProposeOrRead(c.api.b))
+	return c.Execute(command, frontend.ProposeOrRead(c.api.backend))
 }
 
 // Execute passes a command to propose, within the limits and with the client's rights (see frontend.Request). It sets

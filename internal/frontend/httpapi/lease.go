@@ -77,7 +77,7 @@ func (c *Call) getLease() error {
 }
 
 func (c *Call) lease(ctx context.Context, id int64, o frontend.ReadOptions) (replica.LeaseInfo, error) {
-	page, _, err := c.api.b.Leases(ctx, id, 1, o)
+	page, _, err := c.api.backend.Leases(ctx, id, 1, o)
 	if err != nil {
 		return replica.LeaseInfo{}, err
 	}
@@ -101,7 +101,7 @@ func (c *Call) listLeases() error {
 	var page []replica.LeaseInfo
 	var more bool
 	err := c.req.Read(func(ctx context.Context) (err error) {
-		page, more, err = c.api.b.Leases(ctx, after+1, cmp.Or(c.opt.limit, defaultLimit), c.read)
+		page, more, err = c.api.backend.Leases(ctx, after+1, cmp.Or(c.opt.limit, defaultLimit), c.read)
 		return err
 	})
 	if err != nil {

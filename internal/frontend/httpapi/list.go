@@ -75,7 +75,7 @@ func (c *Call) servePage() error {
 // readView calls f with the selected state. It returns its slot before anything is sent to the client.
 func (c *Call) readView(f func(*kv.View)) error {
 	return c.req.Read(func(ctx context.Context) error {
-		return c.api.b.Read(ctx, c.read, false, func(v *kv.View) error {
+		return c.api.backend.Read(ctx, c.read, false, func(v *kv.View) error {
 			f(v)
 			return nil
 		})
@@ -221,7 +221,7 @@ func (c *Call) keyHistory(key string) error {
 	var h kv.History
 	var only kv.Entry // the current version, if the key has not changed since the oldest event
 	err := c.req.Read(func(ctx context.Context) (err error) {
-		if h, err = c.api.b.History(ctx, c.read); err != nil {
+		if h, err = c.api.backend.History(ctx, c.read); err != nil {
 			return err
 		}
 		changed := false
@@ -230,7 +230,7 @@ func (c *Call) keyHistory(key string) error {
 			return false
 		})
 		if !changed {
-			only, _, err = c.api.b.Get(ctx, key, frontend.ReadOptions{Stale: true, Revision: h.Revision()})
+			only, _, err = c.api.backend.Get(ctx, key, frontend.ReadOptions{Stale: true, Revision: h.Revision()})
 		}
 		return err
 	})

@@ -57,7 +57,7 @@ func TestLongPoll(t *testing.T) {
 				if n := h.inFlight.Load(); n != 0 {
 					t.Errorf("the long poll holds %d slots while it is waiting", n)
 				}
-				if row.took > 0 && (h.m.watchers.Load() != 1 || b.Hub.Len() != 1) {
+				if row.took > 0 && (h.metrics.watchers.Load() != 1 || b.Hub.Len() != 1) {
 					t.Error("the long poll does not count as a watcher")
 				}
 				if row.do != nil {
@@ -70,7 +70,7 @@ func TestLongPoll(t *testing.T) {
 					t.Errorf("%d after %v at revision %s, want %d after %v at %s", a.Status, took, a.Header.Get("Kv-Revision"),
 						row.status, row.took, row.revised)
 				}
-				if n := int64(b.Hub.Len()) + h.m.watchers.Load(); n != 0 {
+				if n := int64(b.Hub.Len()) + h.metrics.watchers.Load(); n != 0 {
 					t.Errorf("%d watchers are left", n)
 				}
 			})

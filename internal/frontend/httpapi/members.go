@@ -100,7 +100,7 @@ func (c *Call) removeMember() error {
 	if err != nil {
 		return err
 	}
-	return c.respondToChange(func(ctx context.Context) error { return c.api.b.RemoveMember(ctx, id, force) })
+	return c.respondToChange(func(ctx context.Context) error { return c.api.backend.RemoveMember(ctx, id, force) })
 }
 
 // ChangeCluster calls change within the limits. For raftexample's calls, it returns errs.AmbiguousPath instead if the
@@ -138,7 +138,7 @@ func (c *Call) checkNoKey(ctx context.Context) error {
 		return nil
 	}
 
-	_, _, err = c.api.b.Get(ctx, key, frontend.ReadOptions{})
+	_, _, err = c.api.backend.Get(ctx, key, frontend.ReadOptions{})
 	switch {
 	case errors.Is(err, errs.KeyNotFound):
 		return nil
@@ -153,11 +153,11 @@ func (c *Call) checkNoKey(ctx context.Context) error {
 }
 
 func (c *Call) listMembers() error {
-	return c.writeJSON(http.StatusOK, api.MemberList{Members: c.api.b.Members()})
+	return c.writeJSON(http.StatusOK, api.MemberList{Members: c.api.backend.Members()})
 }
 
 func (c *Call) getLeader() error {
-	for _, m := range c.api.b.Members() {
+	for _, m := range c.api.backend.Members() {
 		if m.Leader {
 			return c.writeJSON(http.StatusOK, api.Leader{ID: m.ID, PeerURLs: m.PeerURLs, ClientURL: m.ClientURL})
 		}
@@ -178,7 +178,7 @@ func (c *Call) addMember() error {
 	var added api.Member
 	err = c.ChangeCluster(func(ctx context.Context) (err error) {
 		var created bool
-		if added, created, err = c.api.b.AddMember(ctx, m); err != nil {
+		if added, created, err = c.api.backend.AddMember(ctx, m); err != nil {
 			return err
 		}
 		c.req.Target = strconv.FormatUint(added.ID, 10)
@@ -210,7 +210,7 @@ func (c *Call) updateMember() error {
 	if err := frontend.CheckPeerURL(peerURL); err != nil {
 		return err
 	}
-	return c.respondToChange(func(ctx context.Context) error { return c.api.b.UpdateMember(ctx, id, peerURL) })
+	return c.respondToChange(func(ctx context.Context) error { return c.api.backend.UpdateMember(ctx, id, peerURL) })
 }
 
 func (c *Call) promoteMember() error {
@@ -225,7 +225,7 @@ func (c *Call) promoteMember() error {
 	if len(bytes.TrimSpace(body)) != 0 {
 		return badRequest("the body must be empty")
 	}
-	return c.respondToChange(func(ctx context.Context) error { return c.api.b.PromoteMember(ctx, id) })
+	return c.respondToChange(func(ctx context.Context) error { return c.api.backend.PromoteMember(ctx, id) })
 }
 
 func (c *Call) transferLeader() error {
@@ -234,5 +234,5 @@ func (c *Call) transferLeader() error {
 		return err
 	}
 	c.req.Target = strconv.FormatUint(to, 10)
-	return c.respondToChange(func(ctx context.Context) error { return c.api.b.TransferLeader(ctx, to) })
+	return c.respondToChange(func(ctx context.Context) error { return c.api.backend.TransferLeader(ctx, to) })
 }

@@ -196,8 +196,8 @@ func (c *Call) parseQuery(takes optionSet) error {
 			return badRequest("unknown query option " + errs.Quote(name) + "; this call accepts " + takes.String())
 		case !o.read(c, value):
 			limits := strings.NewReplacer(
-				"KEY", strconv.Itoa(c.api.l.MaxKeyBytes),
-				"TIMEOUT", c.api.l.MaxTimeout.String(),
+				"KEY", strconv.Itoa(c.api.limits.MaxKeyBytes),
+				"TIMEOUT", c.api.limits.MaxTimeout.String(),
 			)
 			return badRequest("query option " + name + "=" + errs.Quote(value) + ": must be " + limits.Replace(o.want))
 		case c.opt.has(opt) && !repeatable:
@@ -273,7 +273,7 @@ var queryOptions = map[string]queryOption{
 	"timeout": {optTimeout, "a duration such as 5s, above 0 and at most TIMEOUT", func(c *Call, v string) bool {
 		d, err := time.ParseDuration(v)
 		c.req.Deadline = c.start.Add(d)
-		return err == nil && d > 0 && d <= c.api.l.MaxTimeout
+		return err == nil && d > 0 && d <= c.api.limits.MaxTimeout
 	}},
 	"consistency": {optConsistency, "linearizable or stale", func(c *Call, v string) bool {
 		c.read.Stale = v == "stale"
@@ -307,24 +307,24 @@ var queryOptions = map[string]queryOption{
 		if isUndo && v == "" {
 			return false
 		}
-		return len(v) <= c.api.l.MaxKeyBytes
+		return len(v) <= c.api.limits.MaxKeyBytes
 	}},
 	"key": {optWatchKey, "1 to KEY bytes", func(c *Call, v string) bool {
 		c.opt.watchKeys = append(c.opt.watchKeys, v)
-		return v != "" && len(v) <= c.api.l.MaxKeyBytes
+		return v != "" && len(v) <= c.api.limits.MaxKeyBytes
 	}},
 	"start": {optStart, wantKey, func(c *Call, v string) bool {
 		c.opt.span.Start = v
-		return len(v) <= c.api.l.MaxKeyBytes
+		return len(v) <= c.api.limits.MaxKeyBytes
 	}},
 	"end": {optEnd, "the first key after the range, " + wantKey, func(c *Call, v string) bool {
 		c.opt.span.End = v
-		return v != "" && len(v) <= c.api.l.MaxKeyBytes
+		return v != "" && len(v) <= c.api.limits.MaxKeyBytes
 	}},
 	"limit": countOption(optLimit, maxListLimit, "", func(c *Call) *int { return &c.opt.limit }),
 	"after": {optAfter, "the value of `next` in the previous response", func(c *Call, v string) bool {
 		c.opt.after = v
-		return v != "" && len(v) <= 4*c.api.l.MaxKeyBytes
+		return v != "" && len(v) <= 4*c.api.limits.MaxKeyBytes
 	}},
 	"reverse": flagOption(optReverse),
 	"keys":    flagOption(optKeys),
@@ -344,7 +344,7 @@ var queryOptions = map[string]queryOption{
 
 	"match": {optMatch, "1 to KEY bytes", func(c *Call, v string) bool {
 		c.opt.patterns = append(c.opt.patterns, v)
-		return v != "" && len(v) <= c.api.l.MaxKeyBytes
+		return v != "" && len(v) <= c.api.limits.MaxKeyBytes
 	}},
 	"overwrite": flagOption(optOverwrite),
 	"delete":    flagOption(optDelete),

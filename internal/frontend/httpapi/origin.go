@@ -15,7 +15,7 @@ import (
 func (c *Call) checkOrigin() error {
 	origin := c.r.Header["Origin"]
 	fromMember := len(origin) == 1 &&
-		slices.ContainsFunc(c.api.b.Members(), func(m api.Member) bool { return serves(m, origin[0]) })
+		slices.ContainsFunc(c.api.backend.Members(), func(m api.Member) bool { return serves(m, origin[0]) })
 	if !fromMember {
 		if err := c.api.origins.Check(c.r); err != nil {
 			return &httpError{err: errs.CrossOrigin, detail: err.Error()}

@@ -23,12 +23,12 @@ func (c *Call) reserveResponse(n int64, mayWait bool) error {
 		return nil
 	}
 
-	budget := &c.api.l.Memory.Responses
+	budget := &c.api.limits.Memory.Responses
 	principal := c.req.Principal()
 	if !budget.TryReserve(principal, n) {
 		ctx, cancel := c.req.WithDeadline()
 		defer cancel()
-		pin := frontend.NewPin(c.api.b, &c.api.l, cancel).Begin()
+		pin := frontend.NewPin(c.api.backend, &c.api.limits, cancel).Begin()
 		defer pin.Release()
 		if !mayWait || budget.Reserve(ctx, principal, n) != nil {
 			return c.responseLimitError()
@@ -41,7 +41,7 @@ func (c *Call) reserveResponse(n int64, mayWait bool) error {
 // pinData must be called before a response waits for the client while it refers to the store's data.
 func (c *Call) pinData() {
 	if c.pin == nil {
-		c.pin = frontend.NewPin(c.api.b, &c.api.l, func() {
+		c.pin = frontend.NewPin(c.api.backend, &c.api.limits, func() {
 			// A deadline in the past ends a write that is stuck. This fails only in tests.
 			_ = http.NewResponseController(c.w).SetWriteDeadline(time.Unix(1, 0))
 		})
@@ -53,7 +53,7 @@ func (c *Call) pinData() {
 func (c *Call) releaseResponse() {
 	c.pin.Release()
 	if c.responseBytes > 0 {
-		c.api.l.Memory.Responses.Release(c.req.Principal(), c.responseBytes)
+		c.api.limits.Memory.Responses.Release(c.req.Principal(), c.responseBytes)
 		c.responseBytes = 0
 	}
 }
@@ -62,7 +62,7 @@ func (c *Call) responseLimitError() error {
 	return &httpError{
 		err: errs.Overloaded,
 		detail: "responses on this member have reached the limit of " +
-			strconv.FormatInt(c.api.l.Memory.Responses.Limit, 10) + " bytes",
+			strconv.FormatInt(c.api.limits.Memory.Responses.Limit, 10) + " bytes",
 	}
 }
 
@@ -70,7 +70,7 @@ func (c *Call) responseLimitError() error {
 // that the budget has room before the command is proposed.
 func (c *Call) countResponse(n int64) {
 	if n > smallResponse {
-		c.api.l.Memory.Responses.Force(c.req.Principal(), n)
+		c.api.limits.Memory.Responses.Force(c.req.Principal(), n)
 		c.responseBytes += n
 	}
 }

@@ -157,7 +157,7 @@ func (im *importer) addToken(e *importEntry) error {
 	}
 
 	t, err := im.decodeToken(e)
-	_, exists := im.c.api.b.Token(t.Name)
+	_, exists := im.c.api.backend.Token(t.Name)
 	knownToExist := exists && im.c.req.Token.Rights.Tokens
 	if !e.expired && !knownToExist {
 		im.saved = append(im.saved, t)

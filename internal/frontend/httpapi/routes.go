@@ -291,11 +291,11 @@ func (c *Call) key() (string, error) {
 		return "", err
 	case key == "":
 		return "", errs.EmptyKey
-	case len(key) > c.api.l.MaxKeyBytes:
+	case len(key) > c.api.limits.MaxKeyBytes:
 		return "", &httpError{
 			err: errs.KeyTooLong,
 			detail: "the key has " + strconv.Itoa(len(key)) +
-				" bytes; the limit is " + strconv.Itoa(c.api.l.MaxKeyBytes),
+				" bytes; the limit is " + strconv.Itoa(c.api.limits.MaxKeyBytes),
 		}
 	}
 	return key, nil

@@ -150,7 +150,7 @@ func TestStalledWatchEnds(t *testing.T) {
 					if took := time.Since(start); took != abortDelay {
 						t.Errorf("ended after %v, want %v", took, abortDelay)
 					}
-					if n := h.m.watchers.Load() + int64(b.Hub.Len()); n != 0 {
+					if n := h.metrics.watchers.Load() + int64(b.Hub.Len()); n != 0 {
 						t.Errorf("%d watchers are left", n)
 					}
 				})
@@ -211,7 +211,7 @@ func TestStalledStreamEnds(t *testing.T) {
 					t.Errorf("after %v: reset %v; want a reset within %v", after, reset, conns.WriteTimeout)
 				}
 				synctest.Wait()
-				if n := h.m.watchers.Load() + h.inFlight.Load() + int64(b.Hub.Len()); n != 0 {
+				if n := h.metrics.watchers.Load() + h.inFlight.Load() + int64(b.Hub.Len()); n != 0 {
 					t.Errorf("%d watchers or slots are left", n)
 				}
 			})
@@ -333,7 +333,7 @@ func TestWatchClientLeaves(t *testing.T) {
 				c.Close()
 			}
 			<-finished
-			if n := b.Hub.Len(); n != 0 || h.m.watchers.Load() != 0 || h.inFlight.Load() != 0 {
+			if n := b.Hub.Len(); n != 0 || h.metrics.watchers.Load() != 0 || h.inFlight.Load() != 0 {
 				t.Errorf("%d watchers are left", n)
 			}
 		}

@@ -145,7 +145,7 @@ func (s *changeStream) flush() {
 		s.buf = nil
 	}
 	if s.events > 0 {
-		s.c.api.m.watchEvents.Add(float64(s.events))
+		s.c.api.metrics.watchEvents.Add(float64(s.events))
 		s.events = 0
 	}
 	if s.unsent && s.err == nil {

@@ -31,12 +31,12 @@ func (c *Call) reserveStream() (release func()) {
 				n += int64(len(v)) + 32
 			}
 		}
-		if !a.l.Memory.Streams.TryReserve(principal, n) {
+		if !a.limits.Memory.Streams.TryReserve(principal, n) {
 			panic(http.ErrAbortHandler) // panic: net/http resets the stream; nothing was done
 		}
 		a.streams.Add(1)
 		return func() {
-			a.l.Memory.Streams.Release(principal, n)
+			a.limits.Memory.Streams.Release(principal, n)
 			a.streams.Add(-1)
 		}
 	}

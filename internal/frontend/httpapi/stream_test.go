@@ -73,12 +73,12 @@ func TestUnreadStreamsAreBounded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h, _ := newSecured(t, zap.NewNop())
 		a := h.(*httpAPI)
-		a.unidentified.Most, a.l.Memory.Streams.Limit = 3, 5*streamBytes
+		a.unidentified.Most, a.limits.Memory.Streams.Limit = 3, 5*streamBytes
 		outsider, app := newUnread(pipeServer(t, h)), newUnread(pipeServer(t, h))
 		for range 2 {
 			app.request(asApp)
 		}
-		if used := a.l.Memory.Streams.Used(); used < 2*streamBytes || app.resets.Load() > 0 {
+		if used := a.limits.Memory.Streams.Used(); used < 2*streamBytes || app.resets.Load() > 0 {
 			t.Errorf("two requests reserve %d bytes; %d were reset", used, app.resets.Load())
 		}
 		if app.request(asApp); app.resets.Load() != 1 {
@@ -101,7 +101,7 @@ func TestUnreadStreamsAreBounded(t *testing.T) {
 		}
 		<-time.After(conns.WriteTimeout) // the remaining streams are reset
 		synctest.Wait()
-		if n := a.l.Memory.Streams.Used() + a.streams.Load(); n != 0 {
+		if n := a.limits.Memory.Streams.Used() + a.streams.Load(); n != 0 {
 			t.Errorf("%d bytes and streams are left", n)
 		}
 	})

@@ -121,7 +121,7 @@ func apiToken(t *kv.Token) api.Token {
 
 // changedToken returns the response to a change of t. The usage is known only after a quota has been set.
 func (c *Call) changedToken(t *kv.Token, secret string) api.Token {
-	if now, ok := c.api.b.Token(t.Name); ok {
+	if now, ok := c.api.backend.Token(t.Name); ok {
 		t = &now
 	}
 	shown := apiToken(t)
@@ -131,14 +131,14 @@ func (c *Call) changedToken(t *kv.Token, secret string) api.Token {
 
 func (c *Call) listTokens() error {
 	list := api.TokenList{Tokens: []api.Token{}}
-	for _, t := range c.api.b.Tokens() {
+	for _, t := range c.api.backend.Tokens() {
 		list.Tokens = append(list.Tokens, apiToken(&t))
 	}
 	return c.writeJSON(http.StatusOK, list)
 }
 
 func (c *Call) getToken() error {
-	t, ok := c.api.b.Token(c.req.Target)
+	t, ok := c.api.backend.Token(c.req.Target)
 	if !ok {
 		return errs.TokenNotFound
 	}
@@ -147,7 +147,7 @@ func (c *Call) getToken() error {
 
 // updateToken changes the secret or the quota of a token.
 func (c *Call) updateToken() error {
-	t, ok := c.api.b.Token(c.req.Target)
+	t, ok := c.api.backend.Token(c.req.Target)
 	if !ok {
 		return errs.TokenNotFound
 	}
@@ -184,7 +184,7 @@ func (c *Call) updateToken() error {
 }
 
 func (c *Call) deleteToken() error {
-	_, exists := c.api.b.Token(c.req.Target) // user names allow more characters than token names
+	_, exists := c.api.backend.Token(c.req.Target) // user names allow more characters than token names
 	if wrong := (&kv.Token{Name: c.req.Target}).Validate(); wrong != nil && !exists {
 		return badRequest(wrong.Error())
 	}

@@ -43,10 +43,10 @@ func (c *Call) runTxn() (*kv.Txn, kv.Result, error) {
 	buf := c.api.buffers.Get().(*[]byte)
 	defer c.api.putBuffer(buf)
 	var err error
-	if *buf, err = c.readBody((*buf)[:0], c.api.l.MaxTxnBytes); err != nil {
+	if *buf, err = c.readBody((*buf)[:0], c.api.limits.MaxTxnBytes); err != nil {
 		return nil, kv.Result{}, err
 	}
-	txn, err := decodeTxn(*buf, &c.api.l)
+	txn, err := decodeTxn(*buf, &c.api.limits)
 	if err != nil {
 		return nil, kv.Result{}, err
 	}
@@ -63,7 +63,7 @@ func (c *Call) reserveResult(txn *kv.Txn) error {
 	if !slices.ContainsFunc(txn.Then, isGet) && !slices.ContainsFunc(txn.Else, isGet) {
 		return nil
 	}
-	if !c.api.l.Memory.Responses.TryReserve(c.req.Principal(), 0) { // see countResponse
+	if !c.api.limits.Memory.Responses.TryReserve(c.req.Principal(), 0) { // see countResponse
 		return c.responseLimitError()
 	}
 
@@ -71,7 +71,7 @@ func (c *Call) reserveResult(txn *kv.Txn) error {
 	if cost.Low() {
 		return nil
 	}
-	n, err := c.req.TxnMemory(c.api.b, cost)
+	n, err := c.req.TxnMemory(c.api.backend, cost)
 	if err != nil {
 		return err
 	}

@@ -26,7 +26,7 @@ const maxUndoTerms = 16 // keys, prefixes and patterns of an undo; each may have
 // readHistory returns the history, as recent as the request requires.
 func (c *Call) readHistory() (h kv.History, err error) {
 	err = c.req.Read(func(ctx context.Context) (err error) {
-		h, err = c.api.b.History(ctx, c.read)
+		h, err = c.api.backend.History(ctx, c.read)
 		return err
 	})
 	return h, err
@@ -68,8 +68,8 @@ func beyondHistory(h kv.History) error {
 // longRead runs a call that may read all keys or the entire history. Such calls share semaphore slots with exports.
 func (c *Call) longRead(run func() error) error {
 	principal := c.req.Principal()
-	if !c.api.exports.Acquire(principal, c.api.l.MaxExports) {
-		return c.limitReached(c.api.l.MaxExports, "concurrent exports",
+	if !c.api.exports.Acquire(principal, c.api.limits.MaxExports) {
+		return c.limitReached(c.api.limits.MaxExports, "concurrent exports",
 			"retry when another export has finished, or on another member")
 	}
 	defer c.api.exports.Release(principal)
@@ -203,7 +203,7 @@ func (c *Call) planUndo() (*undo, error) {
 	}
 
 	err = c.req.Read(func(ctx context.Context) error {
-		return c.api.b.Read(ctx, c.read, true, func(old *kv.View) error { return u.compare(ctx, old) })
+		return c.api.backend.Read(ctx, c.read, true, func(old *kv.View) error { return u.compare(ctx, old) })
 	})
 	u.Plan.More = errors.Is(err, errPlanTooLarge)
 	if u.Plan.More && o.isOn(optPartial) {
@@ -276,7 +276,7 @@ func (u *undo) add(old, now *kv.Entry) error {
 	key := cmp.Or(old.Key, now.Key)
 	size := 2*len(key) + len(old.Value) + 32 // the comparison has the key too
 	u.bytes += int64(size)
-	if u.bytes > u.c.api.l.MaxTxnBytes && before.Changes() > 0 { // one key always fits
+	if u.bytes > u.c.api.limits.MaxTxnBytes && before.Changes() > 0 { // one key always fits
 		u.Plan = before
 		return errPlanTooLarge
 	}

@@ -66,7 +66,7 @@ func (c *Call) serveWatch() error {
 	if err := c.checkWatch(); err != nil {
 		return err
 	}
-	err := c.req.Read(func(ctx context.Context) error { return c.api.b.Sync(ctx, c.read) })
+	err := c.req.Read(func(ctx context.Context) error { return c.api.backend.Sync(ctx, c.read) })
 	if err != nil {
 		return err
 	}
@@ -130,7 +130,7 @@ func (c *Call) unavailable() (changed <-chan struct{}, why error) {
 	if c.read.Stale {
 		return nil, nil
 	}
-	return c.api.b.Unavailable()
+	return c.api.backend.Unavailable()
 }
 
 // subscribe starts a watcher, which the caller must pass to unsubscribe.
@@ -139,18 +139,18 @@ func (c *Call) subscribe(f watch.Filter, initial bool) (*watch.Watcher, kv.Histo
 	if !slots.Acquire(c.req.Principal(), access.MaxWatches) {
 		return nil, kv.History{}, nil, errs.TooManyWatches
 	}
-	w, h, view, err := c.api.b.Subscribe(f, initial)
+	w, h, view, err := c.api.backend.Subscribe(f, initial)
 	if err != nil {
 		slots.Release(c.req.Principal())
 		return nil, h, nil, err
 	}
-	c.api.m.watchers.Add(1)
+	c.api.metrics.watchers.Add(1)
 	return w, h, view, nil
 }
 
 func (c *Call) unsubscribe(w *watch.Watcher) {
 	w.Close()
-	c.api.m.watchers.Add(-1)
+	c.api.metrics.watchers.Add(-1)
 	c.api.access.Watches.Release(c.req.Principal())
 }
 
@@ -214,8 +214,8 @@ func (s *watchStream) sendInitial(view *kv.View) error {
 	entries, more := list.next(nil)
 	if more { // the view, a clone of the state, is held for longer
 		principal := s.c.req.Principal()
-		if !s.c.api.exports.Acquire(principal, s.c.api.l.MaxExports) {
-			return s.c.limitReached(s.c.api.l.MaxExports, "concurrent exports and long lists of initial=true",
+		if !s.c.api.exports.Acquire(principal, s.c.api.limits.MaxExports) {
+			return s.c.limitReached(s.c.api.limits.MaxExports, "concurrent exports and long lists of initial=true",
 				"retry later, or on another member")
 		}
 		defer s.c.api.exports.Release(principal)
@@ -343,7 +343,7 @@ func (s *watchStream) history() (kv.History, error) {
 		ctx, cancel = context.WithDeadline(ctx, s.c.req.Deadline)
 		defer cancel()
 	}
-	return s.c.api.b.History(ctx, frontend.ReadOptions{Stale: true})
+	return s.c.api.backend.History(ctx, frontend.ReadOptions{Stale: true})
 }
 
 // check returns an error if the replay cannot continue in h.
@@ -416,7 +416,7 @@ func (s *watchStream) live() {
 			continue
 		case st.Dropped:
 			s.note(sseOverflow, st.Delivered, st.Delivered, `,"overflow":true`)
-			s.c.api.m.watchesDropped.Inc()
+			s.c.api.metrics.watchesDropped.Inc()
 		case !st.Closed && (stillIdle || announce):
 			s.note(sseProgress, st.Delivered, st.Delivered, `,"progress":true`)
 		}
@@ -484,7 +484,7 @@ func (a *streamAborter) stop() { a.once.Do(func() { a.conn = nil }) }
 func (c *Call) longPoll(get Getter, key string) (kv.Entry, int64, error) {
 	ctx := c.req.Context
 	if !c.opt.has(optTimeout) {
-		c.req.Deadline = c.start.Add(c.opt.wait + c.api.l.DefaultTimeout)
+		c.req.Deadline = c.start.Add(c.opt.wait + c.api.limits.DefaultTimeout)
 	}
 	waitEnd := c.start.Add(c.opt.wait)
 	if c.req.Deadline.Before(waitEnd) {

@@ -302,8 +302,8 @@ var mutants = []mutant{
 	{
 		name:   "an export lacks acknowledged writes",
 		file:   "internal/frontend/httpapi/export.go",
-		before: "	err := c.api.b.Read(ctx, c.read, true",
-		after:  "	c.read.Stale = true\n	err := c.api.b.Read(ctx, c.read, true",
+		before: "	err := c.api.backend.Read(ctx, c.read, true",
+		after:  "	c.read.Stale = true\n	err := c.api.backend.Read(ctx, c.read, true",
 		test:   "TestReadsAreLinearizable",
 	},
 
