@@ -4,11 +4,11 @@ import (
 	"errors"
 	"fmt"
 
-	"pontoon/internal/data/leaseclock"
-	"pontoon/internal/replication/recovery"
-
 	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/raftpb"
+
+	"pontoon/internal/data/leaseclock"
+	"pontoon/internal/replication/recovery"
 )
 
 // maxTermJump limits how far a message's term may be ahead. Elections cannot add more while a member is away, and a
@@ -22,6 +22,8 @@ func Check(m *raftpb.Message, to, term uint64) error {
 	rule, known := rules[m.GetType()]
 	from := m.GetFrom()
 	fromSelf := from == to && !Forwarded(m.GetType())
+	hasTerm := m.GetTerm() != 0
+	needsTerm := !rule.noTerm
 	switch {
 	case !known:
 		return fmt.Errorf("message of type %v", m.GetType())
@@ -29,9 +31,9 @@ func Check(m *raftpb.Message, to, term uint64) error {
 		return fmt.Errorf("message for member %d reached member %d", m.GetTo(), to)
 	case from == 0 || fromSelf || raft.IsLocalMsgTarget(from):
 		return fmt.Errorf("message from %d", from)
-	case rule.local != (m.GetTerm() == 0) || m.GetTerm() > term+maxTermJump:
+	case hasTerm != needsTerm || m.GetTerm() > term+maxTermJump:
 		return fmt.Errorf("%v of term %d", m.GetType(), m.GetTerm())
-	case !rule.context(m.GetContext()):
+	case !rule.validContext(m.GetContext()):
 		return fmt.Errorf("%v with a context of %d bytes", m.GetType(), len(m.GetContext()))
 	case m.Snapshot != nil && m.GetType() != raftpb.MsgSnap:
 		return fmt.Errorf("%v with a snapshot", m.GetType())
@@ -43,39 +45,39 @@ func Check(m *raftpb.Message, to, term uint64) error {
 	return nil
 }
 
-// Forwarded reports whether followers forward messages of this type to the leader in the name of their sender.
+// Forwarded reports whether followers forward messages of this type to the leader on behalf of their sender.
 func Forwarded(t raftpb.MessageType) bool {
 	return t == raftpb.MsgProp || t == raftpb.MsgReadIndex || t == raftpb.MsgTransferLeader
 }
 
 // rule describes valid messages of one type.
 type rule struct {
-	local   bool                        // has no term; raft panics when it forwards one that has
-	context func([]byte) bool           // reports whether the context is valid: raft decodes a heartbeat's as a number
-	more    func(*raftpb.Message) error // further checks, if any
+	noTerm       bool                        // the term must be 0; raft panics when it forwards a message with a term
+	validContext func([]byte) bool           // needed because raft decodes the context of a heartbeat as a number
+	more         func(*raftpb.Message) error // further checks, if any
 }
 
 var rules = map[raftpb.MessageType]rule{
-	raftpb.MsgProp:           {true, none, nil}, // its entries are checked by package consensus
-	raftpb.MsgApp:            {false, none, checkAppend},
-	raftpb.MsgAppResp:        {false, none, nil},
-	raftpb.MsgVote:           {false, campaign, nil},
-	raftpb.MsgVoteResp:       {false, none, nil},
-	raftpb.MsgPreVote:        {false, campaign, nil},
-	raftpb.MsgPreVoteResp:    {false, none, nil},
-	raftpb.MsgSnap:           {false, none, checkSnapshot},
-	raftpb.MsgHeartbeat:      {false, number, nil},
-	raftpb.MsgHeartbeatResp:  {false, number, nil},
-	raftpb.MsgTransferLeader: {false, none, nil},
-	raftpb.MsgTimeoutNow:     {false, none, nil},
-	raftpb.MsgReadIndex:      {true, none, checkRead},
-	raftpb.MsgReadIndexResp:  {false, none, checkRead},
-	recovery.Hello:           {true, none, nil},
+	raftpb.MsgProp:           {validContext: empty, noTerm: true}, // its entries are checked by package consensus
+	raftpb.MsgApp:            {validContext: empty, more: checkAppend},
+	raftpb.MsgAppResp:        {validContext: empty},
+	raftpb.MsgVote:           {validContext: emptyOrTransfer},
+	raftpb.MsgVoteResp:       {validContext: empty},
+	raftpb.MsgPreVote:        {validContext: emptyOrTransfer},
+	raftpb.MsgPreVoteResp:    {validContext: empty},
+	raftpb.MsgSnap:           {validContext: empty, more: checkSnapshot},
+	raftpb.MsgHeartbeat:      {validContext: emptyOrNumber},
+	raftpb.MsgHeartbeatResp:  {validContext: emptyOrNumber},
+	raftpb.MsgTransferLeader: {validContext: empty},
+	raftpb.MsgTimeoutNow:     {validContext: empty},
+	raftpb.MsgReadIndex:      {validContext: empty, noTerm: true, more: checkRead},
+	raftpb.MsgReadIndexResp:  {validContext: empty, more: checkRead},
+	recovery.Hello:           {validContext: empty, noTerm: true},
 }
 
-func none(c []byte) bool     { return len(c) == 0 }
-func number(c []byte) bool   { return len(c) == 0 || len(c) == 8 }
-func campaign(c []byte) bool { return len(c) == 0 || string(c) == "CampaignTransfer" }
+func empty(c []byte) bool           { return len(c) == 0 }
+func emptyOrNumber(c []byte) bool   { return len(c) == 0 || len(c) == 8 }
+func emptyOrTransfer(c []byte) bool { return len(c) == 0 || string(c) == "CampaignTransfer" }
 
 // checkAppend requires entries that follow the message's index without a gap, and terms that neither decrease nor
 // exceed the message's.
@@ -99,19 +101,27 @@ func checkAppend(m *raftpb.Message) error {
 
 func checkSnapshot(m *raftpb.Message) error {
 	meta := m.GetSnapshot().GetMetadata()
-	if i := meta.GetIndex(); i == 0 || i >= 1<<63 || meta.GetTerm() == 0 || meta.GetTerm() > m.GetTerm() {
-		return fmt.Errorf("snapshot of index %d and term %d", i, meta.GetTerm())
+	validIndex := 0 < meta.GetIndex() && meta.GetIndex() < 1<<63
+	validTerm := 0 < meta.GetTerm() && meta.GetTerm() <= m.GetTerm()
+	if !validIndex || !validTerm {
+		return fmt.Errorf("snapshot of index %d and term %d", meta.GetIndex(), meta.GetTerm())
 	}
 	return nil
 }
 
 // checkRead requires a short context in the first entry. Each further entry of a request renews a lease.
 func checkRead(m *raftpb.Message) error {
-	e := m.GetEntries()
-	if len(e) == 0 || e[0] == nil || len(e[0].GetData()) == 0 || len(e[0].GetData()) > 64 {
+	const maxContextBytes = 64
+	entries := m.GetEntries()
+	var context []byte
+	if len(entries) > 0 {
+		context = entries[0].GetData()
+	}
+	if len(context) == 0 || len(context) > maxContextBytes {
 		return errors.New("read index without a short context")
 	}
-	for _, lease := range e[1:] {
+
+	for _, lease := range entries[1:] {
 		id := int64(lease.GetIndex())
 		validID := id > 0 || id == leaseclock.NoLease
 		if !validID || m.GetType() != raftpb.MsgReadIndex {

@@ -1,3 +1,3 @@
 // Package messages has the rules for messages between members that need neither a network nor raft's state: which are
-// invalid (Check), which can be merged (Merge), and what members ask each other when they start (Start, Progress).
+// invalid (Check), which can be merged (Merge), and how much memory their entries take (EntryBytes).
 package messages

@@ -6,8 +6,8 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 )
 
-// Merge adds m to ms, which are sent together. Where one message can replace two, it does: each message costs one or
-// two system calls at both ends, and raft creates one for every proposal, commit and read. Merged appends stay below
+// Merge adds m to ms, which are sent together. It combines two messages where possible: each costs one or two
+// system calls at both ends, and raft creates one for every proposal, commit and read. Merged appends stay below
 // maxBytes.
 func Merge(ms []*raftpb.Message, m *raftpb.Message, maxBytes int64) []*raftpb.Message {
 	i := lastTo(ms, m)
@@ -38,7 +38,7 @@ func Merge(ms []*raftpb.Message, m *raftpb.Message, maxBytes int64) []*raftpb.Me
 			before.Commit = m.Commit
 			return ms
 		}
-		covered = true
+		covered = true // before has no entries, so it only announces a commit index, as m does
 	}
 
 	if !covered {

@@ -29,7 +29,7 @@ import (
 // proposed.
 type Proposal struct {
 	command []byte
-	addedAt uint64 // tick
+	addedAt uint64 // the tick at which it was queued
 	state   atomic.Int32
 	result  kv.Result
 	err     error
@@ -84,6 +84,8 @@ func (p *Proposal) Abandon() (kv.Result, error) {
 		<-p.done
 		return p.result, p.err
 	}
+
+	// The command was proposed.
 	select {
 	case <-p.done: // applied in the meantime
 		return p.result, p.err

@@ -15,10 +15,10 @@ import (
 )
 
 const (
-	maxBatchBytes    = 1 << 20 // of the commands in one log entry; a larger command gets its own entry
-	maxBatchCommands = 4096    // in one log entry
+	maxBatchBytes    = 1 << 20 // total size of the commands in one log entry; a larger command gets its own entry
+	maxBatchCommands = 4096    // commands in one log entry
 	maxOpen          = 256     // batches that are not applied yet; far below kv.ReplayWindow
-	maxForwarded     = 2       // the same on a follower, see CanOpen
+	maxForwarded     = 2       // replaces maxOpen on a follower; see CanOpen
 )
 
 // Queue holds the commands that this member has yet to propose, and its open batches: those that are proposed but not
@@ -33,9 +33,9 @@ type Queue struct {
 	Clock func() time.Time // used only to measure durations
 
 	member      uint64
-	incarnation atomic.Uint64 // of the batches that are opened now; see Renew
+	incarnation atomic.Uint64 // the incarnation that new batches get; see Renew
 	appliedIn   atomic.Uint64 // the last incarnation in which a batch was applied
-	seq         atomic.Uint64 // of the last batch; it never decreases, even in Renew
+	seq         atomic.Uint64 // the sequence number of the last batch; it never decreases, even in Renew
 
 	// seqAtSnapshot is the value of seq when the state machine last loaded a snapshot. Normally, a batch that is still
 	// open has not been applied here. That does not hold up to this number: the snapshot may contain the batch's
@@ -43,7 +43,7 @@ type Queue struct {
 	seqAtSnapshot atomic.Uint64
 
 	wake       func()
-	maxOffered int64        // bytes
+	maxOffered int64        // the limit for offered
 	offered    atomic.Int64 // bytes offered but not added yet, even if their handlers have given up
 
 	waiting   []*Proposal
@@ -80,7 +80,7 @@ func NewQueue(member, incarnation uint64, maxOffered int64, wake func()) *Queue 
 
 // OpenBatch is a log entry of this member that is not applied yet.
 type OpenBatch struct {
-	Data      []byte // of the log entry
+	Data      []byte // the data of the log entry
 	Proposals []*Proposal
 	Tried     Attempt // the caller sets it when raft has accepted the batch
 	seq       uint64
@@ -128,32 +128,39 @@ func (q *Queue) Waiting() int { return len(q.waiting) }
 func (q *Queue) Next() *OpenBatch {
 	b := &OpenBatch{}
 	var commands [][]byte
-	size, i := 0, 0
-	for ; i < len(q.waiting) && len(commands) < maxBatchCommands; i++ {
-		p := q.waiting[i]
-		if len(commands) > 0 && size+len(p.command) > maxBatchBytes {
+	var size, taken int
+	for _, p := range q.waiting {
+		tooLarge := len(commands) > 0 && size+len(p.command) > maxBatchBytes
+		if tooLarge || len(commands) == maxBatchCommands {
 			break
 		}
+		taken++
 		if p.state.CompareAndSwap(queued, proposed) {
 			commands = append(commands, p.command)
 			b.Proposals = append(b.Proposals, p)
 			size += len(p.command)
 		}
 	}
-	q.waiting = slices.Delete(q.waiting, 0, i)
+	q.waiting = slices.Delete(q.waiting, 0, taken)
 	if len(commands) == 0 {
 		return nil
 	}
+
+	const headerBytes = 64 // an estimate
 	b.seq = q.seq.Add(1)
-	b.Data = kv.AppendBatch(make([]byte, 0, size+64), q.member, q.incarnation.Load(), b.seq, commands...)
+	b.Data = kv.AppendBatch(make([]byte, 0, headerBytes+size), q.member, q.incarnation.Load(), b.seq, commands...)
 	q.appended = false
+	q.addOpen(b)
+	return b
+}
+
+func (q *Queue) addOpen(b *OpenBatch) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.mu.open[b.seq] = b
 	if q.mu.unanswered.IsZero() {
 		q.mu.unanswered = q.Clock()
 	}
-	return b
 }
 
 // Requeue puts the commands of b back at the front of the queue. They will get a new identity, so the caller must know
@@ -207,14 +214,24 @@ func (q *Queue) CanOpen(limited bool) bool {
 			limit = maxForwarded
 		}
 	}
-	ok := len(q.mu.open) < limit
-	if next := q.seq.Load() + 1; ok && next > kv.ReplayWindow/2 {
-		for seq := range q.mu.open { // order: irrelevant, any old batch is enough
-			ok = ok && seq > next-kv.ReplayWindow/2
-		}
-	}
+	ok := len(q.mu.open) < limit && !q.hasOldBatchLocked()
 	q.full.Store(!ok)
 	return ok
+}
+
+// hasOldBatchLocked reports whether an open batch is at least half of kv.ReplayWindow behind the next one.
+func (q *Queue) hasOldBatchLocked() bool {
+	const maxAge = kv.ReplayWindow / 2
+	next := q.seq.Load() + 1
+	if next <= maxAge {
+		return false
+	}
+	for seq := range q.mu.open {
+		if seq <= next-maxAge {
+			return true
+		}
+	}
+	return false
 }
 
 // Applied removes b from the open batches, after the state machine has applied it, and returns it. data is the encoding
@@ -229,15 +246,17 @@ func (q *Queue) Applied(b *kv.Batch, data []byte) *OpenBatch {
 		own.fail()
 		return nil
 	}
+
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	q.mu.unanswered = q.Clock()
+	q.mu.unanswered = q.Clock() // the wait for the remaining batches starts now
 	if len(q.mu.open) == 0 {
 		q.mu.unanswered = time.Time{}
 	}
 	return own
 }
 
+// removeOpen removes an open batch and returns it, or nil if it was already removed.
 func (q *Queue) removeOpen(seq uint64) *OpenBatch {
 	q.mu.Lock()
 	b := q.mu.open[seq]
@@ -285,7 +304,7 @@ const noopWriteTicks = 50
 func (q *Queue) addNoopWrite(tick uint64) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	idle := len(q.waiting)+len(q.mu.open) == 0
+	idle := len(q.waiting) == 0 && len(q.mu.open) == 0
 	tooSoon := q.noopWrite != nil && tick-q.noopWrite.addedAt < noopWriteTicks
 	if q.mu.unanswered.IsZero() || !idle || tooSoon {
 		return
@@ -299,9 +318,10 @@ func (q *Queue) addNoopWrite(tick uint64) {
 func (q *Queue) Problem(limit time.Duration) error {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	if d := q.Clock().Sub(q.mu.unanswered); !q.mu.unanswered.IsZero() && d > limit {
+	waited := q.Clock().Sub(q.mu.unanswered)
+	if !q.mu.unanswered.IsZero() && waited > limit {
 		return fmt.Errorf("no write through this member has succeeded for %v; pontoon status shows the problems of the leader",
-			d.Truncate(time.Second))
+			waited.Truncate(time.Second))
 	}
 	return nil
 }
@@ -329,8 +349,10 @@ func (q *Queue) IncarnationUsed() bool { return q.appliedIn.Load() == q.incarnat
 // still open, and cannot be part of a loaded snapshot, therefore never takes effect, and its commands are requeued. In
 // all other cases a batch may have been applied, or may still be, and its commands fail with an unknown outcome.
 func (q *Queue) Renew(incarnation uint64, latest kv.BatchID) {
-	for _, b := range slices.Backward(q.Open()) {
-		if latest.Incarnation > q.incarnation.Load() && b.seq > q.seqAtSnapshot.Load() {
+	for _, b := range slices.Backward(q.Open()) { // Requeue prepends, so this keeps the order of the commands
+		refused := latest.Incarnation > q.incarnation.Load()
+		maybeInSnapshot := b.seq <= q.seqAtSnapshot.Load()
+		if refused && !maybeInSnapshot {
 			q.Requeue(b)
 		} else if q.removeOpen(b.seq) != nil {
 			b.fail()

@@ -13,7 +13,7 @@ type Addresses struct {
 		AddPeer(types.ID, []string)
 		RemovePeer(types.ID)
 	}
-	moved map[uint64]movedURL // until the table has a newer URL
+	moved map[uint64]movedURL // by member ID; kept until the table has a newer URL
 }
 
 // movedURL is the URL of a member according to --moved, and the one that it replaces.
@@ -24,7 +24,7 @@ func (a *Addresses) Move(id uint64, from, to string) {
 	if a.moved == nil {
 		a.moved = map[uint64]movedURL{}
 	}
-	a.moved[id] = movedURL{from, to}
+	a.moved[id] = movedURL{from: from, to: to}
 }
 
 // Updated is called when a change has given a member a new URL, which replaces that of Move.
@@ -51,7 +51,8 @@ func (a *Addresses) ConnectAll(t *membership.Table) {
 	}
 }
 
-// Replace connects to the members of a table from a snapshot, which is newer than Move where their URLs differ.
+// Replace connects to the members of a table from a snapshot. If a member's URL in that table is not the one that Move
+// replaced, the table is newer, and takes precedence.
 func (a *Addresses) Replace(t *membership.Table) {
 	for _, m := range t.Members {
 		if a.moved[m.ID].from != m.PeerURLs[0] {

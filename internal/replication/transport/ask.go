@@ -37,9 +37,13 @@ type ClusterInfo struct {
 // InfoPath is the only path on the peer port that does not require the cluster ID.
 const InfoPath = "/pontoon/cluster"
 
-// QueryTimeout is the timeout for requests to a peer, and getTimeout is the timeout for Get. Neither includes the DNS
-// lookup.
-const QueryTimeout, getTimeout = 2 * time.Second, time.Second
+// These timeouts do not include the DNS lookup.
+const (
+	// QueryTimeout is the timeout for Query and Post.
+	QueryTimeout = 2 * time.Second
+	// getTimeout is the timeout for Get.
+	getTimeout = time.Second
+)
 
 // version is sent as the server version where rafthttp does not set it.
 const version = "3.7.0"
@@ -87,6 +91,7 @@ func (t *Transport) call(ctx context.Context, id types.ID, r call, answer any) e
 	if r.pool.Transport == nil {
 		return errUnknownPeer
 	}
+
 	data, err := t.Call.request(ctx, r)
 	if err != nil {
 		r.pool.CloseIdleConnections()
@@ -128,7 +133,7 @@ func askAll(ctx context.Context, urls []string, ask func(context.Context, string
 		for _, url := range urls {
 			go func() {
 				info, err := ask(ctx, url)
-				answers <- QueryResult{url, info, err}
+				answers <- QueryResult{URL: url, Info: info, Err: err}
 			}()
 		}
 		for range urls {
@@ -140,12 +145,13 @@ func askAll(ctx context.Context, urls []string, ask func(context.Context, string
 }
 
 func (c PeerClient) query(ctx context.Context, r call) (*ClusterInfo, error) {
-	r.pool = c.pool(false)
+	r.pool = c.newPoolWithoutReuse()
 	r.timeout = QueryTimeout
 	data, err := c.request(ctx, r)
 	if err != nil {
 		return nil, err
 	}
+
 	info, err := DecodeInfo(bytes.NewReader(data))
 	if errors.Is(err, ErrNoData) {
 		return info, fmt.Errorf("%s: %w", r.url, err)
@@ -160,10 +166,10 @@ var errNoResponse = errors.New("the machine is off, a firewall drops the packets
 
 // connectionError returns why a connection failed, without the address.
 func connectionError(err error) error {
-	switch op, isOp := errors.AsType[*net.OpError](err); {
-	case errors.Is(err, context.DeadlineExceeded), errors.Is(err, syscall.EHOSTUNREACH): // both occur if a machine is off
+	if errors.Is(err, context.DeadlineExceeded) || errors.Is(err, syscall.EHOSTUNREACH) { // both occur if a machine is off
 		return errNoResponse
-	case isOp:
+	}
+	if op, ok := errors.AsType[*net.OpError](err); ok {
 		return op.Err
 	}
 	return err
@@ -191,13 +197,18 @@ func (c PeerClient) request(ctx context.Context, r call) ([]byte, error) {
 		req.Header.Set("X-Server-From", r.from.ID.String())
 		req.Header.Set("X-PeerURLs", ownURL(r.from.URL).String())
 	}
-	url := req.URL.Scheme + "://" + req.URL.Host
+
+	// Waiting for the first lookup here keeps it out of the timeout. Its error matters only if the request fails.
 	dns := cmp.Or(c.resolver, systemResolver)
-	_, _ = dns.resolve(ctx, req.URL.Hostname(), false) // only waits; an error matters if the request fails
-	resp, err := (&http.Client{Transport: r.pool, Timeout: r.timeout}).Do(req)
+	_, _ = dns.lastKnown(ctx, req.URL.Hostname())
+
+	url := req.URL.Scheme + "://" + req.URL.Host
+	client := &http.Client{Transport: r.pool, Timeout: r.timeout}
+	resp, err := client.Do(req)
 	if err != nil {
 		err = explainTLSError(connectionError(err))
-		if addrs, lookupErr := dns.resolve(ctx, req.URL.Hostname(), false); addrs == nil {
+		addrs, lookupErr := dns.lastKnown(ctx, req.URL.Hostname())
+		if addrs == nil {
 			err = lookupErr
 		} else if lookupErr != nil {
 			err = fmt.Errorf("%w; the address may be outdated: %w", err, lookupErr)
@@ -205,10 +216,13 @@ func (c PeerClient) request(ctx context.Context, r call) ([]byte, error) {
 		return nil, fmt.Errorf("%w from %s: %w", ErrNoAnswer, url, err)
 	}
 	defer resp.Body.Close()
+
 	if resp.StatusCode != http.StatusOK {
 		return nil, statusError(resp, r.from, url)
 	}
-	if id := resp.Header.Get("X-Server-From"); r.to != 0 && id != "" && id != r.to.String() {
+	responder := resp.Header.Get("X-Server-From")
+	bothKnown := r.to != 0 && responder != ""
+	if bothKnown && responder != r.to.String() {
 		return nil, fmt.Errorf("a member other than %d is responding at %s", uint64(r.to), url)
 	}
 	return io.ReadAll(io.LimitReader(resp.Body, 1<<20))
@@ -226,7 +240,9 @@ func statusError(resp *http.Response, from *Config, url string) error {
 			"--cluster needs the peer URLs of members, not their client URLs",
 			url, resp.Status)
 	}
-	if theirs := resp.Header.Get("X-Etcd-Cluster-ID"); from != nil && theirs != "" && theirs != from.ClusterID.String() {
+	theirs := resp.Header.Get("X-Etcd-Cluster-ID")
+	bothKnown := from != nil && theirs != ""
+	if bothKnown && theirs != from.ClusterID.String() {
 		return fmt.Errorf("%s is a member of cluster %s, but this member is in cluster %s", url, theirs, from.ClusterID)
 	}
 	return fmt.Errorf("%s returned %s: %s", url, resp.Status, strings.TrimSpace(string(text)))

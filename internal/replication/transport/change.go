@@ -72,16 +72,17 @@ func newChangeResponse(err error) changeResponse {
 	return changeResponse{Detail: err.Error()}
 }
 
-func (v changeResponse) err() error {
-	if v == (changeResponse{}) {
+// err reverses newChangeResponse.
+func (r changeResponse) err() error {
+	if r == (changeResponse{}) {
 		return nil
 	}
-	for _, r := range refusals {
-		if v.Code == r.code {
-			return fmt.Errorf("%w%s", r.err, v.Detail)
+	for _, refusal := range refusals {
+		if r.Code == refusal.code {
+			return fmt.Errorf("%w%s", refusal.err, r.Detail)
 		}
 	}
-	return errors.New(v.Code + v.Detail)
+	return errors.New(r.Code + r.Detail)
 }
 
 // Change calls Node.Change on a peer. Without a response, the outcome is unknown, and the error is
@@ -91,20 +92,22 @@ func (t *Transport) Change(ctx context.Context, id types.ID, c membership.TableC
 	if err != nil {
 		return err
 	}
-	var v changeResponse
-	if err := t.call(ctx, id, call{method: http.MethodPost, url: changePath, body: body}, &v); err != nil {
+	var response changeResponse
+	request := call{method: http.MethodPost, url: changePath, body: body}
+	if err := t.call(ctx, id, request, &response); err != nil {
 		return fmt.Errorf("%w: %w", errs.CommitTimeout, err)
 	}
-	return v.err()
+	return response.err()
 }
 
-func (t *Transport) change(w http.ResponseWriter, r *http.Request) {
+// serveChange handles the request that Change sends.
+func (t *Transport) serveChange(w http.ResponseWriter, r *http.Request) {
 	var c membership.TableChange
 	if err := json.NewDecoder(http.MaxBytesReader(w, r.Body, maxChangeBytes)).Decode(&c); err != nil {
 		http.Error(w, "no change of members: "+err.Error(), http.StatusBadRequest)
 		return
 	}
-	v := newChangeResponse(t.Node.Change(r.Context(), c))
+	response := newChangeResponse(t.Node.Change(r.Context(), c))
 	w.Header().Set("Content-Type", "application/json")
-	_ = json.NewEncoder(w).Encode(v) // an error means that the caller has left
+	_ = json.NewEncoder(w).Encode(response) // an error means that the caller has left
 }

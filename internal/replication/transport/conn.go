@@ -13,9 +13,13 @@ import (
 	"go.etcd.io/etcd/server/v3/etcdserver/api/rafthttp"
 )
 
-// RequestTimeout is the timeout for receiving a request from a peer, except for snapshot files. It is
-// extended by one second for each MinBytesPerSecond bytes that arrive. Only tests change these values.
-var RequestTimeout, MinBytesPerSecond = 10 * time.Second, 64 << 10
+// Only tests change these values.
+var (
+	// RequestTimeout is the timeout for receiving a request from a peer, except for snapshot files.
+	RequestTimeout = 10 * time.Second
+	// MinBytesPerSecond is the number of received bytes that extend RequestTimeout by one second.
+	MinBytesPerSecond = 64 << 10
+)
 
 // body is a request body that must arrive completely before a deadline, which each received byte
 // extends. The deadline also applies after the request was rejected, because net/http reads the
@@ -43,7 +47,7 @@ func readUntil(conn *http.ResponseController, t time.Time) { _ = conn.SetReadDea
 // lost without a trace.
 const maxSegment = 1220
 
-// Listen opens the peer port. The limit applies to both directions of its connections, and so to
+// Listen opens the peer port. maxSegment applies to both directions of its connections, and so to
 // everything that peers exchange.
 func Listen(addr string) (net.Listener, error) {
 	c := net.ListenConfig{Control: func(_, _ string, raw syscall.RawConn) error {
@@ -51,7 +55,7 @@ func Listen(addr string) (net.Listener, error) {
 			_ = limitSegments(fd) // if the system does not support this, packets are as large as usual
 		})
 	}}
-	c.SetMultipathTCP(false) // which does not support the option
+	c.SetMultipathTCP(false) // Multipath TCP does not support the limit
 	return c.Listen(context.Background(), "tcp", addr)
 }
 
@@ -101,21 +105,21 @@ type deadline struct {
 	until time.Time // explicit deadline, if any
 }
 
-func (d *deadline) set(t time.Time, on func(time.Time) error, timeout time.Duration) error {
+func (d *deadline) set(t time.Time, apply func(time.Time) error, timeout time.Duration) error {
 	d.Lock()
 	d.until = t
 	d.Unlock()
-	return d.arm(on, timeout)
+	return d.arm(apply, timeout)
 }
 
 // arm sets the deadline of the connection to the end of timeout, or to the explicit deadline if
 // that is earlier.
-func (d *deadline) arm(on func(time.Time) error, timeout time.Duration) error {
+func (d *deadline) arm(apply func(time.Time) error, timeout time.Duration) error {
 	d.Lock()
 	defer d.Unlock()
 	until := time.Now().Add(timeout)
 	if !d.until.IsZero() && d.until.Before(until) {
 		until = d.until
 	}
-	return on(until)
+	return apply(until)
 }

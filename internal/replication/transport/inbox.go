@@ -23,29 +23,29 @@ type Received struct {
 	bytes int64
 }
 
-// NewInbox returns an inbox for a limited number of messages with a total size of maxBytes, as
+// NewInbox returns an inbox for up to maxMessages messages with a total size of maxBytes, as
 // calculated by MessageBytes.
-func NewInbox(messages int, maxBytes int64) *Inbox {
-	return &Inbox{C: make(chan Received, messages), maxBytes: maxBytes}
+func NewInbox(maxMessages int, maxBytes int64) *Inbox {
+	return &Inbox{C: make(chan Received, maxMessages), maxBytes: maxBytes}
 }
 
 // Put reports whether there was space for m. It never blocks.
-func (b *Inbox) Put(m *raftpb.Message) bool {
-	r := Received{m, MessageBytes(m)}
-	if b.bytes.Add(r.bytes) <= b.maxBytes {
+func (in *Inbox) Put(m *raftpb.Message) bool {
+	r := Received{m: m, bytes: MessageBytes(m)}
+	if in.bytes.Add(r.bytes) <= in.maxBytes {
 		select {
-		case b.C <- r:
+		case in.C <- r:
 			return true
 		default:
 		}
 	}
-	b.bytes.Add(-r.bytes)
+	in.bytes.Add(-r.bytes)
 	return false
 }
 
 // Take releases the space of r, which was received from C, and returns its message.
-func (b *Inbox) Take(r Received) *raftpb.Message {
-	b.bytes.Add(-r.bytes)
+func (in *Inbox) Take(r Received) *raftpb.Message {
+	in.bytes.Add(-r.bytes)
 	return r.m
 }
 

@@ -14,13 +14,15 @@ func (t *Transport) Gather() ([]*dto.MetricFamily, error) {
 	all, err := prometheus.DefaultGatherer.Gather()
 	for _, f := range all {
 		f.Metric = slices.DeleteFunc(f.Metric, func(m *dto.Metric) bool {
-			return slices.ContainsFunc(m.Label, t.isOfRemoved)
+			return slices.ContainsFunc(m.Label, t.namesRemovedMember)
 		})
 	}
-	return slices.DeleteFunc(all, func(f *dto.MetricFamily) bool { return len(f.Metric) == 0 }), err
+	all = slices.DeleteFunc(all, func(f *dto.MetricFamily) bool { return len(f.Metric) == 0 })
+	return all, err
 }
 
-func (t *Transport) isOfRemoved(l *dto.LabelPair) bool {
+// namesRemovedMember reports whether l is a label of rafthttp whose value is the ID of a removed member.
+func (t *Transport) namesRemovedMember(l *dto.LabelPair) bool {
 	if !slices.Contains([]string{"Remote", "To", "From"}, l.GetName()) {
 		return false
 	}

@@ -34,11 +34,11 @@ import (
 const (
 	maxMessageBytes     = 64 << 20  // one message, encoded
 	maxFields           = 1 << 20   // fields of one message, which are mostly entries
-	largeMessageBytes   = 64 << 10  // larger messages count for maxLargeMessages
-	maxLargeMessages    = 8         // concurrent; more get 503, and raft sends them again
+	largeMessageBytes   = 64 << 10  // larger messages count toward maxLargeMessages
+	maxLargeMessages    = 8         // received at once; further ones get status 503, and raft sends them again
 	maxSnapMessageBytes = 1 << 20   // the message before a snapshot: metadata and members
-	maxSnapshots        = 4         // concurrent; a leader sends one at a time
-	minSnapshotBytes    = 256 << 10 // of a snapshot, in each SnapshotTimeout
+	maxSnapshots        = 4         // received at once; a leader sends one at a time
+	minSnapshotBytes    = 256 << 10 // how much of a snapshot must arrive in each SnapshotTimeout
 )
 
 // errBusy results in status 503. rafthttp reports it to raft, which tries again.
@@ -61,18 +61,19 @@ func NewServer(h http.Handler, log *zap.Logger) *http.Server {
 // members may call them.
 func (t *Transport) Handler(own map[string]http.HandlerFunc) http.Handler {
 	mux := http.NewServeMux()
-	mux.HandleFunc("GET "+rafthttp.RaftStreamPrefix+"/{kind}/{from}", t.forMembers(t.stream))
-	mux.HandleFunc("POST "+rafthttp.RaftPrefix, t.forMembers(t.post(t.message)))
-	mux.HandleFunc("POST "+rafthttp.RaftSnapshotPrefix, t.forMembers(t.post(t.snapshot)))
+	mux.HandleFunc("GET "+rafthttp.RaftStreamPrefix+"/{kind}/{from}", t.forMembers(t.serveStream))
+	mux.HandleFunc("POST "+rafthttp.RaftPrefix, t.forMembers(t.servePost(t.receiveMessage)))
+	mux.HandleFunc("POST "+rafthttp.RaftSnapshotPrefix, t.forMembers(t.servePost(t.receiveSnapshot)))
 	mux.Handle(rafthttp.ProbingPrefix, probing.NewHandler())
 	mux.HandleFunc(InfoPath, t.WriteInfo)
-	mux.HandleFunc("POST "+changePath, t.forMembers(t.change))
+	mux.HandleFunc("POST "+changePath, t.forMembers(t.serveChange))
 	for pattern, h := range own {
 		mux.HandleFunc(pattern, t.forMembers(h))
 	}
 	mux.HandleFunc("/", func(w http.ResponseWriter, _ *http.Request) {
 		http.Error(w, "this port is for members; the log shows the port for clients", http.StatusNotFound)
 	})
+
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.Context().Err() != nil { // a read timed out during an earlier request, which cancels all later ones
 			w.Header().Set("Connection", "close")
@@ -88,6 +89,7 @@ func (t *Transport) forMembers(h http.HandlerFunc) http.HandlerFunc {
 		w.Header().Set("X-Etcd-Cluster-ID", t.ClusterID.String())
 		w.Header().Set("X-Server-From", t.ID.String())
 		w.Header().Set("X-Server-Version", version) // otherwise rafthttp ignores the status of a stream
+
 		status, err := t.checkHeaders(r.Header)
 		if err == nil {
 			status, err = t.checkCertificate(r)
@@ -105,41 +107,51 @@ func (t *Transport) forMembers(h http.HandlerFunc) http.HandlerFunc {
 // checkHeaders returns the HTTP status and the error for a request that is not from a member of
 // this cluster.
 func (t *Transport) checkHeaders(h http.Header) (status int, err error) {
-	major := int64(0)
-	for _, name := range []string{"X-Min-Cluster-Version", "X-Server-Version"} { // rafthttp panics if they are invalid
-		if v := h.Get(name); v != "" {
-			parsed, err := semver.NewVersion(v)
-			if err != nil {
-				return http.StatusBadRequest, fmt.Errorf("%s is malformed: %.40q", name, v)
-			}
-			major = parsed.Major
+	// Both versions are parsed, because rafthttp panics if one is invalid. X-Server-Version takes precedence.
+	var major int64
+	for _, name := range []string{"X-Min-Cluster-Version", "X-Server-Version"} {
+		value := h.Get(name)
+		if value == "" {
+			continue
 		}
+		parsed, err := semver.NewVersion(value)
+		if err != nil {
+			return http.StatusBadRequest, fmt.Errorf("%s is malformed: %.40q", name, value)
+		}
+		major = parsed.Major
 	}
-	switch {
-	case h.Get("X-Etcd-Cluster-ID") != t.ClusterID.String():
-		// Invalid IDs are 0, which is not in any table.
-		cluster, _ := types.IDFromString(h.Get("X-Etcd-Cluster-ID"))
-		id, _ := types.IDFromString(h.Get("X-Server-From"))
-		if t.Node.Table().WasRemoved(uint64(cluster), uint64(id)) {
-			// For rafthttp, 410 means "you were removed".
-			return http.StatusGone, errors.New("that member was removed from the cluster")
-		}
-		hint := "one of the two has a wrong --cluster or --data-dir: " +
-			"compare cluster_id in /v1/status and the members in /v1/members of both"
-		if len(t.Node.Table().Members) == 1 { // A member of a larger cluster must not be advised to give up its data.
-			hint = "its members expect this member at its URL: " + membership.SecondClusterHint + "; otherwise, " + hint
-		}
-		t.Log.Error("rejected a peer of another cluster; "+hint,
-			zap.Uint64("peer", uint64(id)), zap.String("url", h.Get("X-PeerURLs")),
-			zap.Stringer("its_cluster", cluster), zap.Stringer("this_cluster", t.ClusterID))
-		return http.StatusPreconditionFailed, rafthttp.ErrClusterIDMismatch
-	case major != 3:
+
+	if h.Get("X-Etcd-Cluster-ID") != t.ClusterID.String() {
+		return t.rejectOtherCluster(h)
+	}
+	if major != 3 {
 		return http.StatusPreconditionFailed, errors.New("incompatible version") // rafthttp compares this text
 	}
 	return 0, nil
 }
 
-// checkCertificate returns the HTTP status and the error if a request claims to be from another member than the owner of
+// rejectOtherCluster returns the HTTP status and the error for a request with a different cluster ID.
+func (t *Transport) rejectOtherCluster(h http.Header) (status int, err error) {
+	// Invalid IDs are 0, which is not in any table.
+	cluster, _ := types.IDFromString(h.Get("X-Etcd-Cluster-ID"))
+	id, _ := types.IDFromString(h.Get("X-Server-From"))
+	if t.Node.Table().WasRemoved(uint64(cluster), uint64(id)) {
+		// For rafthttp, 410 means "you were removed".
+		return http.StatusGone, errors.New("that member was removed from the cluster")
+	}
+
+	hint := "one of the two has a wrong --cluster or --data-dir: " +
+		"compare cluster_id in /v1/status and the members in /v1/members of both"
+	if len(t.Node.Table().Members) == 1 { // A member of a larger cluster must not be advised to give up its data.
+		hint = "its members expect this member at its URL: " + membership.SecondClusterHint + "; otherwise, " + hint
+	}
+	t.Log.Error("rejected a peer of another cluster; "+hint,
+		zap.Uint64("peer", uint64(id)), zap.String("url", h.Get("X-PeerURLs")),
+		zap.Stringer("its_cluster", cluster), zap.Stringer("this_cluster", t.ClusterID))
+	return http.StatusPreconditionFailed, rafthttp.ErrClusterIDMismatch
+}
+
+// checkCertificate returns the HTTP status and the error if a request claims to be from a member other than the owner of
 // its certificate, or from a removed one. It runs for each request, because connections can be older than a removal.
 func (t *Transport) checkCertificate(r *http.Request) (status int, err error) {
 	if r.TLS == nil {
@@ -150,11 +162,12 @@ func (t *Transport) checkCertificate(r *http.Request) (status int, err error) {
 	if t.Node.IsIDRemoved(uint64(id)) {
 		return removedStatus(r), fmt.Errorf("member %d was removed from the cluster", uint64(id))
 	}
-	if err = t.CheckID(r.TLS.PeerCertificates[0], uint64(id)); err != nil {
+	if err := t.CheckID(r.TLS.PeerCertificates[0], uint64(id)); err != nil {
 		t.Log.Error("rejected a request from a peer: its certificate belongs to another member",
 			zap.Uint64("peer", uint64(id)), zap.String("from", r.RemoteAddr), zap.Error(err))
+		return http.StatusUnauthorized, err // not 403: for rafthttp, that means "you were removed"
 	}
-	return http.StatusUnauthorized, err // not 403: for rafthttp, that means "you were removed"
+	return 0, nil
 }
 
 // removedStatus returns the status by which rafthttp learns that its member was removed.
@@ -171,17 +184,20 @@ func removedStatus(r *http.Request) int {
 // responses, a leader that was added later could not send it the changes.
 func (t *Transport) linkFrom(r *http.Request, hexID string) (*link, int) {
 	id, err := types.IDFromString(hexID)
-	if err != nil || id == 0 || id == t.ID || raft.IsLocalMsgTarget(uint64(id)) {
+	reserved := id == 0 || raft.IsLocalMsgTarget(uint64(id))
+	if err != nil || reserved || id == t.ID {
 		return nil, http.StatusNotFound
 	}
 	if t.Node.IsIDRemoved(uint64(id)) {
 		return nil, removedStatus(r)
 	}
+
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if p := t.mu.peers[id]; p != nil {
 		return p.link, 0
 	}
+
 	unknown := 0
 	for _, p := range t.mu.peers {
 		if p.urls == nil {
@@ -196,7 +212,8 @@ func (t *Transport) linkFrom(r *http.Request, hexID string) (*link, int) {
 	return p.link, 0
 }
 
-func (t *Transport) stream(w http.ResponseWriter, r *http.Request) {
+// serveStream passes a request for a stream to the rafthttp.Transport of its sender.
+func (t *Transport) serveStream(w http.ResponseWriter, r *http.Request) {
 	l, status := t.linkFrom(r, r.PathValue("from"))
 	if l == nil {
 		http.Error(w, errUnknownPeer.Error(), status)
@@ -205,15 +222,17 @@ func (t *Transport) stream(w http.ResponseWriter, r *http.Request) {
 	l.handler.ServeHTTP(w, r)
 }
 
-// post returns a handler that calls receive, and converts its error to an HTTP status.
-func (t *Transport) post(receive func(*http.Request, *link, *body) error) http.HandlerFunc {
+// servePost returns a handler that calls receive, and converts its error to an HTTP status.
+func (t *Transport) servePost(receive func(*http.Request, *link, *body) error) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		l, status := t.linkFrom(r, r.Header.Get("X-Server-From"))
 		if l == nil {
 			http.Error(w, errUnknownPeer.Error(), status)
 			return
 		}
-		err := receive(r, l, &body{r.Body, http.NewResponseController(w), time.Now().Add(RequestTimeout)})
+
+		b := &body{Reader: r.Body, conn: http.NewResponseController(w), until: time.Now().Add(RequestTimeout)}
+		err := receive(r, l, b)
 		switch {
 		case err == nil:
 			w.WriteHeader(http.StatusNoContent)
@@ -230,8 +249,8 @@ func (t *Transport) post(receive func(*http.Request, *link, *body) error) http.H
 	}
 }
 
-// message receives one message.
-func (t *Transport) message(r *http.Request, l *link, b *body) error {
+// receiveMessage receives one message.
+func (t *Transport) receiveMessage(r *http.Request, l *link, b *body) error {
 	data, err := io.ReadAll(io.LimitReader(b, largeMessageBytes))
 	if err == nil && len(data) == largeMessageBytes {
 		select {
@@ -250,6 +269,7 @@ func (t *Transport) message(r *http.Request, l *link, b *body) error {
 	case len(data) > maxMessageBytes:
 		return fmt.Errorf("the message has more than %d bytes", maxMessageBytes)
 	}
+
 	m, err := decode(data)
 	if err != nil {
 		return err
@@ -260,13 +280,15 @@ func (t *Transport) message(r *http.Request, l *link, b *body) error {
 	return l.accept(r.Context(), m)
 }
 
-// decode rejects messages that would need far more memory than their encoded size.
+// responsesField is the number of the field Message.Responses. Its nested messages are only for local storage threads.
+const responsesField = 14
+
+// decode decodes a message. It rejects messages that would need far more memory than their encoded size.
 func decode(data []byte) (*raftpb.Message, error) {
 	fields := 0
 	for rest := data; len(rest) > 0; fields++ {
 		field, _, n := protowire.ConsumeField(rest)
-		// Field 14 contains nested messages, which are only for local storage threads.
-		if n < 0 || fields == maxFields || field == 14 {
+		if n < 0 || fields == maxFields || field == responsesField {
 			return nil, errors.New("invalid message")
 		}
 		rest = rest[n:]
@@ -275,26 +297,28 @@ func decode(data []byte) (*raftpb.Message, error) {
 	return m, proto.Unmarshal(data, m)
 }
 
-// snapshot receives the length of a message (8 bytes, big-endian), the message, and the snapshot
+// receiveSnapshot receives the length of a message (8 bytes, big-endian), the message, and the snapshot
 // file.
-func (t *Transport) snapshot(r *http.Request, l *link, b *body) error {
+func (t *Transport) receiveSnapshot(r *http.Request, l *link, b *body) error {
 	select {
 	case t.snapshots <- struct{}{}:
 		defer func() { <-t.snapshots }()
 	default:
 		return errBusy
 	}
-	var n uint64
-	if err := binary.Read(b, binary.BigEndian, &n); err != nil {
+
+	var length uint64
+	if err := binary.Read(b, binary.BigEndian, &length); err != nil {
 		return fmt.Errorf("the message is incomplete: %w", err)
 	}
-	if n > maxSnapMessageBytes {
+	if length > maxSnapMessageBytes {
 		return fmt.Errorf("the message before the snapshot has more than %d bytes", maxSnapMessageBytes)
 	}
 	var data bytes.Buffer
-	if _, err := io.CopyN(&data, b, int64(n)); err != nil {
+	if _, err := io.CopyN(&data, b, int64(length)); err != nil {
 		return fmt.Errorf("the message is incomplete: %w", err)
 	}
+
 	m, err := decode(data.Bytes())
 	if err != nil {
 		return err
@@ -305,6 +329,7 @@ func (t *Transport) snapshot(r *http.Request, l *link, b *body) error {
 	if err := l.checkSender(m); err != nil {
 		return err
 	}
+
 	readUntil(b.conn, time.Time{}) // snapshotFile checks the speed instead
 	// If the snapshot was rejected, do not read the rest for long.
 	defer func() { readUntil(b.conn, time.Now().Add(RequestTimeout/10)) }()
@@ -314,7 +339,7 @@ func (t *Transport) snapshot(r *http.Request, l *link, b *body) error {
 }
 
 // snapshotFile is a snapshot that is being received. Reading fails if less than minSnapshotBytes
-// arrive in SnapshotTimeout. There is no other deadline, because a large snapshot takes long on a
+// arrive in SnapshotTimeout. There is no other deadline, because a large snapshot takes a long time on a
 // slow connection.
 type snapshotFile struct {
 	io.Reader

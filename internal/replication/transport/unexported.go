@@ -19,13 +19,13 @@ import (
 // TestRafthttpFields fails if an upgrade of rafthttp changes these fields.
 func (l *link) usePools(c PeerClient) {
 	// Each periodic request has its own pool. Otherwise, two simultaneous requests would open another connection.
-	l.posts = c.pool(true)
-	l.calls = c.pool(true)
+	l.posts = c.newPool()
+	l.calls = c.newPool()
 
 	// Both of rafthttp's probers would send the same request, so one prober is shared. It keeps a POST connection open.
 	prober := probing.NewProber(l.posts)
 
-	setUnexported(&l.Transport, "streamRt", streamDialer{c.pool(false), l})
+	setUnexported(&l.Transport, "streamRt", streamDialer{pool: c.newPoolWithoutReuse(), link: l})
 	setUnexported(&l.Transport, "streamProber", prober)
 	setUnexported(&l.Transport, "pipelineRt", l)
 	setUnexported(&l.Transport, "pipelineProber", prober)
