@@ -12,9 +12,12 @@ import (
 	"pontoon/internal/replication/transport"
 )
 
+// startingReason is what clients are told while the member is briefly checking its peers.
+func startingReason() string { return "the member is starting" }
+
 // serveWaiting serves both ports of a member that is not in a cluster yet, until stop is called.
-// Peers receive info, unless it is nil, and clients receive an error with the result of waits.
-func (m *Starter) serveWaiting(info *transport.ClusterInfo, waits func() string) (stop func()) {
+// Peers receive info, unless it is nil, and clients receive an error with the result of reason.
+func (s *Starter) serveWaiting(info *transport.ClusterInfo, reason func() string) (stop func()) {
 	peers := func(w http.ResponseWriter, r *http.Request) {
 		if info == nil || r.URL.Path != transport.InfoPath || r.Method != http.MethodGet {
 			http.Error(w, "it is waiting to join or rejoin the cluster; see its log", http.StatusServiceUnavailable)
@@ -23,29 +26,33 @@ func (m *Starter) serveWaiting(info *transport.ClusterInfo, waits func() string)
 		w.Header().Set("Content-Type", "application/json")
 		_ = json.NewEncoder(w).Encode(info) // an error means that the caller has left
 	}
-	return m.servePorts(peers, waits)
+	return s.servePorts(peers, reason)
 }
 
 // servePorts is like serveWaiting, but with any handler for the peer port.
-func (m *Starter) servePorts(peers http.HandlerFunc, waits func() string) (stop func()) {
-	serve := func(l net.Listener, h http.HandlerFunc) (stop func()) {
-		if l == nil {
-			return func() {}
-		}
-		s := transport.NewServer(m.Guard(h), m.Log)
-		s.HTTP2 = &http.HTTP2Config{MaxConcurrentStreams: 8} // clients may not read the responses
-		var serving sync.WaitGroup
-		serving.Go(func() { _ = s.Serve(l) }) // fails if it is stopped, or if peers cannot connect
-		return func() {
-			_ = s.Close()
-			serving.Wait() // Serve closes l, even if it starts only now; the port is free once it has returned
-		}
-	}
-	stopPeers := serve(m.Peers, peers)
-	stopClients := serve(m.Clients, func(w http.ResponseWriter, r *http.Request) { serveClient(w, r, waits()) })
+func (s *Starter) servePorts(peers http.HandlerFunc, reason func() string) (stop func()) {
+	clients := func(w http.ResponseWriter, r *http.Request) { serveClient(w, r, reason()) }
+	stopPeers := s.servePort(s.Peers, peers)
+	stopClients := s.servePort(s.Clients, clients)
 	return func() {
 		stopPeers()
 		stopClients()
+	}
+}
+
+// servePort serves l, which may be nil, until stop is called. stop closes l.
+func (s *Starter) servePort(l net.Listener, h http.HandlerFunc) (stop func()) {
+	if l == nil {
+		return func() {}
+	}
+	server := transport.NewServer(s.Guard(h), s.Log)
+	server.HTTP2 = &http.HTTP2Config{MaxConcurrentStreams: 8} // clients might never read their responses
+
+	var serving sync.WaitGroup
+	serving.Go(func() { _ = server.Serve(l) }) // fails if it is stopped, or if peers cannot connect
+	return func() {
+		_ = server.Close()
+		serving.Wait() // Serve closes l, even if it starts only now; the port is free once it has returned
 	}
 }
 
@@ -56,14 +63,15 @@ func serveClient(w http.ResponseWriter, r *http.Request, why string) {
 		_, _ = io.WriteString(w, "ok\n") // an error here means that the client left
 		return
 	}
-	p := errs.Find(errs.NoCluster)
-	p.Detail = why
+
+	problem := errs.Find(errs.NoCluster)
+	problem.Detail = why
 	w.Header().Set("Retry-After", "1")
 	if strings.Contains(r.Header.Get("Accept"), "json") {
 		w.Header().Set("Content-Type", "application/problem+json")
-		w.WriteHeader(p.Status)
-		_ = json.NewEncoder(w).Encode(p)
+		w.WriteHeader(problem.Status)
+		_ = json.NewEncoder(w).Encode(problem)
 		return
 	}
-	http.Error(w, p.Title+": "+p.Detail+"\nhint: "+p.Hint, p.Status)
+	http.Error(w, problem.Title+": "+problem.Detail+"\nhint: "+problem.Hint, problem.Status)
 }

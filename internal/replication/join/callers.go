@@ -26,46 +26,49 @@ const peerWait = time.Second
 // maxCallers limits the number of peer URLs that are collected. Further callers are ignored.
 const maxCallers = 16
 
-// findCallers adds the members that call this one to n.Known. If there are any, n may not create a cluster. It applies
+// findCallers adds the members that call this one to j.Known. If there are any, j may not create a cluster. It applies
 // to a member that has no member table and knows of no other member.
-func (m *Starter) findCallers(ctx context.Context, n *Joiner) error {
-	hasJoined := m.Disk.Exists() // It was stopped before it received its first snapshot.
-	mayBeCalled := n.MayBootstrap && m.Cfg.HasPeerURL
+func (s *Starter) findCallers(ctx context.Context, j *Joiner) error {
+	hasJoined := s.Disk.Exists() // It was stopped before it received its first snapshot.
+	mayBeCalled := j.MayBootstrap && s.Cfg.HasPeerURL
 	if !hasJoined && !mayBeCalled {
 		return nil
 	}
-	callers := &callerList{own: m.Cfg.PeerURL()}
-	stop := m.servePorts(callers.serve, func() string { return "the member is starting" })
+
+	callers := &callerList{own: s.Cfg.PeerURL()}
+	stop := s.servePorts(callers.serve, startingReason)
 	err := wait.Sleep(ctx, peerWait)
 	if hasJoined && err == nil {
-		err = m.awaitCaller(ctx, callers)
+		err = s.awaitCaller(ctx, callers)
 	}
 	stop()
 	if err != nil {
 		return err
 	}
+
 	if urls := callers.urls(); len(urls) > 0 {
-		m.Log.Info("members of an existing cluster are calling this peer URL; querying them instead of creating a cluster",
-			zap.Strings("urls", m.Cfg.Schemes(urls)))
-		n.MayBootstrap = false
+		s.Log.Info("members of an existing cluster are calling this peer URL; querying them instead of creating a cluster",
+			zap.Strings("urls", s.Cfg.Schemes(urls)))
+		j.MayBootstrap = false
 		for _, url := range urls {
-			n.Known = append(n.Known, membership.Member{PeerURLs: []string{url}})
+			j.Known = append(j.Known, membership.Member{PeerURLs: []string{url}})
 		}
 	}
-	return m.Reopen()
+	return s.Reopen()
 }
 
 // awaitCaller waits up to --join-timeout until there is a caller.
-func (m *Starter) awaitCaller(ctx context.Context, callers *callerList) error {
+func (s *Starter) awaitCaller(ctx context.Context, callers *callerList) error {
 	if len(callers.urls()) > 0 {
 		return nil
 	}
-	m.Log.Info("waiting for another member to call; this member has joined a cluster, but has no member table yet")
-	deadline := time.Now().Add(m.Cfg.JoinTimeout)
+	s.Log.Info("waiting for another member to call; this member has joined a cluster, but has no member table yet")
+
+	deadline := time.Now().Add(s.Cfg.JoinTimeout)
 	for len(callers.urls()) == 0 {
 		if time.Now().After(deadline) {
 			return fmt.Errorf("join: gave up after %v: no other member has called; check that the members are running",
-				m.Cfg.JoinTimeout)
+				s.Cfg.JoinTimeout)
 		}
 		if err := wait.Sleep(ctx, pollInterval); err != nil {
 			return err

@@ -1,7 +1,6 @@
 package join
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -35,18 +34,23 @@ var ErrReplaced = errors.New("the data directory was rolled back to a copy from 
 // table. It queries the members of table, and also those in --cluster: a member that has not
 // received its first snapshot has an empty table.
 func CheckRemoved(ctx context.Context, call transport.PeerClient, cfg config.Config, table *membership.Table) error {
-	for a := range call.QueryAll(ctx, otherURLs(&cfg, table.Members)) {
-		switch {
-		case a.Err != nil || !a.Info.Members.WasRemoved(table.ClusterID, cfg.ID):
-		case a.Info.Members.ClusterID != table.ClusterID:
-			return fmt.Errorf("cluster %016x continues as %016x without member %d, according to %s",
-				table.ClusterID, a.Info.Members.ClusterID, cfg.ID, a.URL)
-		default:
-			if successor, ok := a.Info.Members.Current(cfg.ID); ok {
-				return fmt.Errorf("%w by member %d", ErrReplaced, successor.ID)
-			}
-			return fmt.Errorf("member %d was removed from cluster %016x, according to %s", cfg.ID, table.ClusterID, a.URL)
+	for peer := range call.QueryAll(ctx, otherURLs(&cfg, table.Members)) {
+		if peer.Err != nil {
+			continue
 		}
+		theirs := peer.Info.Members
+		if !theirs.WasRemoved(table.ClusterID, cfg.ID) {
+			continue
+		}
+
+		if theirs.ClusterID != table.ClusterID {
+			return fmt.Errorf("cluster %016x continues as %016x without member %d, according to %s",
+				table.ClusterID, theirs.ClusterID, cfg.ID, peer.URL)
+		}
+		if successor, ok := theirs.Current(cfg.ID); ok {
+			return fmt.Errorf("%w by member %d", ErrReplaced, successor.ID)
+		}
+		return fmt.Errorf("member %d was removed from cluster %016x, according to %s", cfg.ID, table.ClusterID, peer.URL)
 	}
 	return nil
 }
@@ -57,37 +61,29 @@ func CheckRemoved(ctx context.Context, call transport.PeerClient, cfg config.Con
 // checkCluster first queries the peers in the list, because members may have moved while this one
 // was down, and then returns an error. last is the table after all changes in the log, committed or
 // not.
-func (m *Starter) checkCluster(ctx context.Context, table, last *membership.Table) error {
-	cfg := m.Cfg
+func (s *Starter) checkCluster(ctx context.Context, table, last *membership.Table) error {
+	cfg := s.Cfg
 	if cfg.Replace || cfg.AsEtcd {
 		cfg.Cluster = withCurrentIDs(cfg, last)
 	} else {
 		cfg.Cluster = withSuccessors(cfg, last)
 	}
 	if cfg.Join {
-		for a := range m.Call.QueryAll(ctx, cfg.OtherURLs()) {
-			if a.Err == nil && a.Info.Members.ClusterID != table.ClusterID {
-				return fmt.Errorf("%w: %s has data of cluster %016x, but %s is in cluster %016x; "+
-					"to join that one, choose another --data-dir",
-					storage.ErrRefused, cfg.DataDir, table.ClusterID, a.URL, a.Info.Members.ClusterID)
-			}
+		if err := s.checkJoinTarget(ctx, table); err != nil {
+			return err
 		}
 	}
-	moved, ok := matchesTable(cfg, table)
-	_, okLast := matchesTable(cfg, last)
+
+	moved, matchesCommitted := matchesTable(cfg, table)
+	_, matchesLast := matchesTable(cfg, last)
 	if moved && len(table.Members) == 1 { // no other member needs to know the new address
 		cfg.Moved = true
 	}
-	if ok || okLast || cfg.Moved {
-		return m.compareMembers(ctx, last)
+	if matchesCommitted || matchesLast || cfg.Moved {
+		return s.compareMembers(ctx, last)
 	}
-	for a := range m.Call.QueryAll(ctx, cfg.OtherURLs()) {
-		if a.Err != nil || a.Info.Members.ClusterID != table.ClusterID {
-			continue
-		}
-		if self, ok := a.Info.Members.Current(cfg.ID); ok && slices.Contains(self.PeerURLs, cfg.PeerURL()) {
-			return nil
-		}
+	if s.peerConfirmsURL(ctx, table) {
+		return nil
 	}
 
 	if moved {
@@ -98,112 +94,148 @@ func (m *Starter) checkCluster(ctx context.Context, table, last *membership.Tabl
 	}
 	return fmt.Errorf("%w: %s belongs to the cluster of %s, but --cluster lists %s; fix --cluster or --data-dir; "+
 		"or, if all members have new addresses, start each with --moved",
-		storage.ErrRefused, cfg.DataDir, describeMembers(m.Cfg, table), membership.DescribePeers(cfg.Cluster))
+		storage.ErrRefused, cfg.DataDir, describeMembers(s.Cfg, table), membership.DescribePeers(cfg.Cluster))
 }
 
-// matchesTable reports whether --cluster can describe the cluster of table, and whether it contains
-// another address for this member.
-func matchesTable(c *config.Config, table *membership.Table) (moved, ok bool) {
-	known, same := 0, 0
-	for _, x := range c.Cluster {
-		m, ok := table.Get(x.ID)
-		switch {
-		case !ok:
-		case x.ID == c.ID:
-			moved = !slices.Contains(m.PeerURLs, x.URL)
-		default:
-			known++
-			if slices.Contains(m.PeerURLs, x.URL) {
-				same++
-			}
+// checkJoinTarget returns an error if a member in --cluster is in a cluster other than that of table.
+func (s *Starter) checkJoinTarget(ctx context.Context, table *membership.Table) error {
+	for peer := range s.Call.QueryAll(ctx, s.Cfg.OtherURLs()) {
+		if peer.Err == nil && peer.Info.Members.ClusterID != table.ClusterID {
+			return fmt.Errorf("%w: %s has data of cluster %016x, but %s is in cluster %016x; "+
+				"to join that one, choose another --data-dir",
+				storage.ErrRefused, s.Cfg.DataDir, table.ClusterID, peer.URL, peer.Info.Members.ClusterID)
 		}
 	}
-	othersMatch := known == 0 || same > 0
+	return nil
+}
+
+// peerConfirmsURL reports whether another member of the cluster of table knows this member by its URL in --cluster.
+func (s *Starter) peerConfirmsURL(ctx context.Context, table *membership.Table) bool {
+	for peer := range s.Call.QueryAll(ctx, s.Cfg.OtherURLs()) {
+		if peer.Err != nil || peer.Info.Members.ClusterID != table.ClusterID {
+			continue
+		}
+		self, ok := peer.Info.Members.Current(s.Cfg.ID)
+		if ok && slices.Contains(self.PeerURLs, s.Cfg.PeerURL()) {
+			return true
+		}
+	}
+	return false
+}
+
+// matchesTable compares --cluster with table. moved reports whether they have different URLs for this member, and ok
+// reports whether --cluster can describe the cluster of table.
+func matchesTable(cfg *config.Config, table *membership.Table) (moved, ok bool) {
+	var othersInTable, othersAtSameURL int
+	for _, entry := range cfg.Cluster {
+		member, inTable := table.Get(entry.ID)
+		if !inTable {
+			continue
+		}
+		sameURL := slices.Contains(member.PeerURLs, entry.URL)
+		if entry.ID == cfg.ID {
+			moved = !sameURL
+			continue
+		}
+		othersInTable++
+		if sameURL {
+			othersAtSameURL++
+		}
+	}
+	othersMatch := othersInTable == 0 || othersAtSameURL > 0
 	return moved, !moved && othersMatch
 }
 
 // compareMembers logs the differences between --cluster and the table, with the commands that add
 // missing members. Members that are only in --cluster may have data of another cluster, so it then
 // calls checkOtherCluster.
-func (m *Starter) compareMembers(ctx context.Context, table *membership.Table) error {
-	var differs, others []string
-	for _, p := range m.Cfg.Cluster {
-		x, known := table.Get(p.ID)
+func (s *Starter) compareMembers(ctx context.Context, table *membership.Table) error {
+	var differences, unknownURLs []string
+	for _, entry := range s.Cfg.Cluster {
+		if table.IsRemoved(entry.ID) {
+			continue
+		}
+		member, known := table.Get(entry.ID)
 		switch {
-		case table.IsRemoved(p.ID):
 		case !known:
-			others = append(others, p.URL)
-			add := addCommand(m.Cfg, table, p.ID, p.URL)
-			differs = append(differs, fmt.Sprintf("member %d is not in the cluster; to add it: %s", p.ID, add))
-		case !slices.Contains(x.PeerURLs, p.URL) && !m.Cfg.Moved:
-			differs = append(differs, fmt.Sprintf("member %d is at %s, not at %s", p.ID, x.PeerURLs[0], p.URL))
+			unknownURLs = append(unknownURLs, entry.URL)
+			add := addCommand(s.Cfg, table, entry.ID, entry.URL)
+			differences = append(differences, fmt.Sprintf("member %d is not in the cluster; to add it: %s", entry.ID, add))
+		case !slices.Contains(member.PeerURLs, entry.URL) && !s.Cfg.Moved:
+			differences = append(differences,
+				fmt.Sprintf("member %d is at %s, not at %s", entry.ID, member.PeerURLs[0], entry.URL))
 		}
 	}
-	for _, x := range table.Members {
-		if !slices.ContainsFunc(m.Cfg.Cluster, func(p membership.ClusterEntry) bool { return p.ID == x.ID }) {
-			differs = append(differs, fmt.Sprintf("member %d at %s is not in --cluster", x.ID, x.PeerURLs[0]))
+	for _, member := range table.Members {
+		if !slices.ContainsFunc(s.Cfg.Cluster, func(entry membership.ClusterEntry) bool { return entry.ID == member.ID }) {
+			differences = append(differences, fmt.Sprintf("member %d at %s is not in --cluster", member.ID, member.PeerURLs[0]))
 		}
 	}
-	if len(differs) > 0 {
-		m.Log.Warn("--cluster does not match the cluster's member list, which takes precedence: " +
-			strings.Join(differs, "; "))
+
+	if len(differences) > 0 {
+		s.Log.Warn("--cluster does not match the cluster's member list, which takes precedence: " +
+			strings.Join(differences, "; "))
 	}
-	if len(others) == 0 {
+
+	if len(unknownURLs) == 0 {
 		return nil
 	}
-	return m.checkOtherCluster(ctx, table, others)
+	return s.checkOtherCluster(ctx, table, unknownURLs)
 }
 
 // checkOtherCluster returns an error if a member that is only in --cluster has data of another
 // cluster. Otherwise, clients with this list would use two clusters. A cluster that is already
 // running takes precedence, so that nothing in use is stopped. If both are starting,
 // takesPrecedence decides.
-func (m *Starter) checkOtherCluster(ctx context.Context, table *membership.Table, others []string) error {
-	return m.whileStarting(table, func() error { return m.findOtherCluster(ctx, table, others) })
+func (s *Starter) checkOtherCluster(ctx context.Context, table *membership.Table, others []string) error {
+	return s.whileStarting(table, func() error { return s.findOtherCluster(ctx, table, others) })
 }
 
 // whileStarting runs a check that queries other members. It answers their queries meanwhile, because they may be
 // starting at the same time.
-func (m *Starter) whileStarting(table *membership.Table, check func() error) error {
-	info := &transport.ClusterInfo{Member: m.Cfg.ID, Members: table, Cluster: describeCluster(m.Cfg)}
-	stop := m.serveWaiting(info, func() string { return "the member is starting" })
+func (s *Starter) whileStarting(table *membership.Table, check func() error) error {
+	info := &transport.ClusterInfo{Member: s.Cfg.ID, Members: table, Cluster: describeCluster(s.Cfg)}
+	stop := s.serveWaiting(info, startingReason)
 	err := check()
 	stop()
 	if err != nil {
 		return err
 	}
-	return m.Reopen()
+	return s.Reopen()
 }
 
 // findOtherCluster queries the peers for checkOtherCluster.
-func (m *Starter) findOtherCluster(ctx context.Context, table *membership.Table, others []string) error {
+func (s *Starter) findOtherCluster(ctx context.Context, table *membership.Table, others []string) error {
 	for range 2 { // a member that is starting closes its port for a moment
 		var other *transport.QueryResult
-		for a := range m.Call.QueryAll(ctx, m.Cfg.OtherURLs()) {
-			switch {
-			case a.Err != nil:
-			case a.Info.Members.ClusterID == table.ClusterID:
-				// A sole voter would elect itself before any handshake. Nothing is committed without it, so its log
-				// contains the addition of every member, unless it was rolled back.
-				isOnlyVoter := slices.Equal(table.Voters(), []uint64{m.Cfg.ID})
-				if id := a.Info.Member; isOnlyVoter && table.Index(id) < 0 && !table.IsRemoved(id) {
-					return m.Disk.Retire(fmt.Errorf("%w: it lacks the addition of member %d", recovery.ErrRolledBack, id))
+		for peer := range s.Call.QueryAll(ctx, s.Cfg.OtherURLs()) {
+			if peer.Err != nil {
+				continue
+			}
+			running := peer.Info.Cluster == "" // only a member that is starting describes its --cluster
+			if peer.Info.Members.ClusterID == table.ClusterID {
+				if err := s.checkKnowsPeer(table, peer.Info.Member); err != nil {
+					return err
 				}
-				if a.Info.Cluster == "" {
-					return nil // this cluster is already running
+				if running {
+					return nil
 				}
-			case slices.Contains(others, a.URL) && (a.Info.Cluster == "" || takesPrecedence(a.Info.Members, table)):
-				other = &a
+				continue
+			}
+			theirsWins := running || takesPrecedence(peer.Info.Members, table)
+			if theirsWins && slices.Contains(others, peer.URL) {
+				other = &peer
 			}
 		}
+
 		if other != nil {
 			theirs := other.Info.Members
 			return fmt.Errorf("%w: --cluster contains %s, which has data of another cluster than %s: "+
 				"that of %s, not of %s. Only one can serve. Compare /v1/status of both "+
 				"(to do that, start this member with only its own cluster in --cluster). "+
 				"To move this member to the other cluster, give it a new --data-dir and add it: %s",
-				storage.ErrRefused, other.URL, m.Cfg.DataDir, describeMembers(m.Cfg, theirs), describeMembers(m.Cfg, table),
-				addCommand(m.Cfg, theirs, m.Cfg.ID, m.Cfg.PeerURL()))
+				storage.ErrRefused, other.URL, s.Cfg.DataDir, describeMembers(s.Cfg, theirs), describeMembers(s.Cfg, table),
+				addCommand(s.Cfg, theirs, s.Cfg.ID, s.Cfg.PeerURL()))
 		}
 		if err := wait.Sleep(ctx, pollInterval); err != nil {
 			return err
@@ -212,17 +244,32 @@ func (m *Starter) findOtherCluster(ctx context.Context, table *membership.Table,
 	return nil
 }
 
-// takesPrecedence defines an order of clusters on which all members agree: the one with more
-// members is first.
+// checkKnowsPeer retires this member if it is the only voter in table, and has never heard of member id of its own
+// cluster. A sole voter would elect itself before any handshake. Nothing is committed without it, so its log contains
+// the addition of every member, unless it was rolled back.
+func (s *Starter) checkKnowsPeer(table *membership.Table, id uint64) error {
+	isOnlyVoter := slices.Equal(table.Voters(), []uint64{s.Cfg.ID})
+	known := table.Index(id) >= 0 || table.IsRemoved(id)
+	if isOnlyVoter && !known {
+		return s.Disk.Retire(fmt.Errorf("%w: it lacks the addition of member %d", recovery.ErrRolledBack, id))
+	}
+	return nil
+}
+
+// takesPrecedence reports whether a precedes b in an order of clusters on which all members agree: the one with more
+// members is first, and then the one with the lower ID.
 func takesPrecedence(a, b *membership.Table) bool {
-	return cmp.Or(cmp.Compare(len(a.Members), len(b.Members)), cmp.Compare(b.ClusterID, a.ClusterID)) > 0
+	if len(a.Members) != len(b.Members) {
+		return len(a.Members) > len(b.Members)
+	}
+	return a.ClusterID < b.ClusterID
 }
 
 // describeMembers returns the IDs and URLs of the members for log messages and errors.
-func describeMembers(cfg *config.Config, m *membership.Table) string {
-	var c []membership.ClusterEntry
-	for _, x := range m.Members {
-		c = append(c, membership.ClusterEntry{ID: x.ID, URL: cfg.Schemes(x.PeerURLs)[0]})
+func describeMembers(cfg *config.Config, table *membership.Table) string {
+	var entries []membership.ClusterEntry
+	for _, member := range table.Members {
+		entries = append(entries, membership.ClusterEntry{ID: member.ID, URL: cfg.Schemes(member.PeerURLs)[0]})
 	}
-	return membership.DescribePeers(c)
+	return membership.DescribePeers(entries)
 }

@@ -19,9 +19,9 @@ import (
 
 // ForcedCluster is the result of ForceNewCluster.
 type ForcedCluster struct {
-	ID        uint64            // of the member
-	Table     *membership.Table // of the new cluster; nil after a dry run
-	Committed uint64            // the member's commit index before
+	ID        uint64            // the member's ID
+	Table     *membership.Table // the new cluster's table; nil after a dry run
+	Committed uint64            // the member's previous commit index
 	Last      uint64            // index of the last entry in its log, now the commit index
 	LastTerm  uint64            // term of that entry
 }
@@ -32,27 +32,29 @@ type ForcedCluster struct {
 // whether it is possible.
 func ForceNewCluster(
 	ctx context.Context, dir string, id uint64, dryRun bool, log *zap.Logger,
-) (a *ForcedCluster, err error) {
+) (forced *ForcedCluster, err error) {
 	if _, err := os.Stat(filepath.Join(dir, "LOCK")); err != nil {
 		return nil, fmt.Errorf("%w: %s is not the data directory of a member: %w", storage.ErrRefused, dir, err)
 	}
 	if owner := storage.ReadOwner(dir); id == 0 || id == owner.FlagID {
 		id = owner.MemberID
 	}
-	d, err := storage.Open(dir, id, 2, log)
+
+	const keepSnapshots = 2
+	disk, err := storage.Open(dir, id, keepSnapshots, log)
 	if err != nil {
 		return nil, err
 	}
-	defer func() { err = errors.Join(err, d.Close()) }()
-	if !d.Exists() {
+	defer func() { err = errors.Join(err, disk.Close()) }()
+	if !disk.Exists() {
 		return nil, fmt.Errorf("%w: %s is empty", storage.ErrRefused, dir)
 	}
 
-	r, err := d.Load()
+	loaded, err := disk.Load()
 	lostData := errors.Is(err, storage.ErrRetired) || errors.Is(err, storage.ErrDamaged)
-	noSnapshot := err == nil && r.Snap.Index == 0
+	noSnapshot := err == nil && loaded.Snap.Index == 0
 	if lostData || noSnapshot {
-		r, err = d.Salvage()
+		loaded, err = disk.Salvage()
 	}
 	if err != nil {
 		return nil, err
@@ -63,18 +65,20 @@ func ForceNewCluster(
 		return nil, fmt.Errorf("%w: could not query the other members: %w; if none of them is running, delete %s",
 			storage.ErrRefused, err, filepath.Join(dir, "tls"))
 	}
-	a = &ForcedCluster{ID: r.Meta.MemberID, Committed: r.Hard.GetCommit(), Last: r.Last(), LastTerm: r.LastTerm()}
-	table := r.TableAt(math.MaxUint64)
+	table := loaded.TableAt(math.MaxUint64)
 	if err := CheckLevel(membership.Level, table); err != nil {
 		return nil, err
 	}
-	if err := checkUnavailable(ctx, transport.PeerClient{Identity: self, Plain: true}, table, a.ID, lostData); err != nil {
+	call := transport.PeerClient{Identity: self, Plain: true}
+	if err := checkUnavailable(ctx, call, table, loaded.Meta.MemberID, lostData); err != nil {
 		return nil, err
 	}
+
+	forced = &ForcedCluster{ID: loaded.Meta.MemberID, Committed: loaded.Hard.GetCommit(), Last: loaded.Last(), LastTerm: loaded.LastTerm()}
 	if !dryRun {
-		a.Table, err = d.ForceNewCluster(r)
+		forced.Table, err = disk.ForceNewCluster(loaded)
 	}
-	return a, err
+	return forced, err
 }
 
 // checkUnavailable returns an error if starting member id is enough to make the cluster available. A member that has
@@ -91,9 +95,10 @@ func checkUnavailable(ctx context.Context, call transport.PeerClient, table *mem
 		}
 		running[id] = table
 	}
-	for _, t := range running {
-		alive := slices.DeleteFunc(t.Voters(), func(voter uint64) bool { return running[voter] == nil })
-		if len(alive) > len(t.Voters())/2 {
+
+	for _, view := range running {
+		alive := slices.DeleteFunc(view.Voters(), func(voter uint64) bool { return running[voter] == nil })
+		if len(alive) > len(view.Voters())/2 {
 			return fmt.Errorf("%w: members %v form a majority and can continue without data loss; "+
 				"to force a new cluster anyway, stop them first", storage.ErrRefused, alive)
 		}
@@ -107,17 +112,18 @@ func runningMembers(ctx context.Context, call transport.PeerClient, table *membe
 	asked := map[string]bool{}
 	for known := table.Members; len(known) > 0; {
 		var urls []string
-		for _, x := range known {
-			if url := x.PeerURLs[0]; !asked[url] {
+		for _, member := range known {
+			if url := member.PeerURLs[0]; !asked[url] {
 				urls = append(urls, url)
 				asked[url] = true
 			}
 		}
+
 		known = nil
-		for a := range call.QueryAll(ctx, urls) {
-			if a.Err == nil && a.Info.Members.ClusterID == table.ClusterID {
-				running[a.Info.Member] = a.Info.Members
-				known = append(known, a.Info.Members.Members...)
+		for peer := range call.QueryAll(ctx, urls) {
+			if peer.Err == nil && peer.Info.Members.ClusterID == table.ClusterID {
+				running[peer.Info.Member] = peer.Info.Members
+				known = append(known, peer.Info.Members.Members...)
 			}
 		}
 	}

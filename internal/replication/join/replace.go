@@ -46,8 +46,10 @@ func tablePeers(cfg *config.Config, table *membership.Table) (peers []membership
 func withSuccessors(cfg *config.Config, table *membership.Table) []membership.ClusterEntry {
 	peers := slices.Clone(cfg.Cluster)
 	for i, p := range peers {
-		if now, ok := table.Current(p.ID); ok && p.ID != cfg.ID && now.ID != cfg.ID {
-			peers[i].ID = now.ID
+		current, ok := table.Current(p.ID)
+		isSelf := p.ID == cfg.ID || current.ID == cfg.ID
+		if ok && !isSelf {
+			peers[i].ID = current.ID
 		}
 	}
 	return peers
@@ -61,12 +63,19 @@ func withCurrentIDs(cfg *config.Config, table *membership.Table) []membership.Cl
 	next := table.NextID()
 	for i, p := range peers {
 		owner := table.IDByURL(p.URL)
-		other, _ := table.Get(p.ID)
-		switch {
-		case p.ID == cfg.ID || owner == cfg.ID:
-		case owner != 0:
+		if p.ID == cfg.ID || owner == cfg.ID {
+			continue
+		}
+		if owner != 0 {
 			peers[i].ID = owner
-		case slices.ContainsFunc(cfg.Cluster, func(p membership.ClusterEntry) bool { return slices.Contains(other.PeerURLs, p.URL) }):
+			continue
+		}
+
+		sameID, _ := table.Get(p.ID)
+		idIsTaken := slices.ContainsFunc(cfg.Cluster, func(other membership.ClusterEntry) bool {
+			return slices.Contains(sameID.PeerURLs, other.URL)
+		})
+		if idIsTaken {
 			peers[i].ID = next
 			next++
 		}
@@ -76,90 +85,93 @@ func withCurrentIDs(cfg *config.Config, table *membership.Table) []membership.Cl
 
 // retire retires a member whose files are damaged. If there is no other member, no peer relies on its ID or could
 // replace it. In that case, nothing is recorded, and the member can start again once the files are repaired.
-func (m *Starter) retire(damage error) error {
-	if len(m.newJoiner(0).others()) == 0 {
+func (s *Starter) retire(damage error) error {
+	if len(otherURLs(s.Cfg, s.Disk.SalvageTable().Members)) == 0 {
 		return fmt.Errorf("%w: %w; the cluster has no other member, so restore a backup, or salvage the intact data: "+
 			"see pontoon recover --help", storage.ErrRefused, damage)
 	}
-	return m.Disk.Retire(damage)
+	return s.Disk.Retire(damage)
 }
 
 // rejoin replaces a member that has retired, and returns the member table with its successor. It waits until a majority
 // is available.
-func (m *Starter) rejoin(ctx context.Context, n *Joiner) (*membership.Table, error) {
-	retired, err := m.Disk.Retired()
+func (s *Starter) rejoin(ctx context.Context, j *Joiner) (*membership.Table, error) {
+	retired, err := s.Disk.Retired()
 	if err != nil {
 		return nil, err
 	}
-	m.Log.Error("this member has lost data and has retired its ID; it will rejoin as a new member if the others form a majority",
+	s.Log.Error("this member has lost data and has retired its ID; it will rejoin as a new member if the others form a majority",
 		zap.Uint64("retired", retired.MemberID), zap.String("reason", retired.Reason))
-	n.Retired = retired
-	if len(n.others()) == 0 {
-		return nil, n.refuse("it knows of no other members; add them to --cluster; if there are none, " + recoverHint)
+
+	j.Retired = retired
+	if len(j.others()) == 0 {
+		return nil, j.refuse("it knows of no other members; add them to --cluster; if there are none, " + recoverHint)
 	}
-	table, err := m.enter(ctx, n)
+	table, err := s.enter(ctx, j)
 	if err != nil {
 		return nil, err
 	}
-	return table, m.Disk.Succeed(m.Cfg.ID, table)
+	return table, s.Disk.Succeed(s.Cfg.ID, table)
 }
 
 // recoverHint says what to do if a retired member cannot rejoin because the others do not form a majority.
 const recoverHint = "its files are kept: stop all members and see pontoon recover --help, or restore a backup"
 
 // refuse returns the error with which a retired member stops.
-func (n *Joiner) refuse(why string) error {
+func (j *Joiner) refuse(why string) error {
 	return fmt.Errorf("%w: member %d has lost data (%s) and cannot rejoin: %s",
-		storage.ErrRefused, n.Retired.MemberID, n.Retired.Reason, why)
+		storage.ErrRefused, j.Retired.MemberID, j.Retired.Reason, why)
 }
 
 // CheckRejoin returns an error unless a retired member may take the place that it had in table. It does no I/O.
-func (n *Joiner) CheckRejoin(table *membership.Table) error {
-	id := n.Retired.MemberID
-	own := n.Cfg.PeerURL()
+func (j *Joiner) CheckRejoin(table *membership.Table) error {
+	id := j.Retired.MemberID
+	ownURL := j.Cfg.PeerURL()
 	current, ok := table.Current(id)
-	inCluster := ok && table.ClusterID == n.Retired.ClusterID
+	inCluster := ok && table.ClusterID == j.Retired.ClusterID
 	switch {
-	case !inCluster && table.WasRemoved(n.Retired.ClusterID, id):
-		return n.refuse("it was removed from the cluster; to use this machine again, start it with --replace and an empty --data-dir")
+	case !inCluster && table.WasRemoved(j.Retired.ClusterID, id):
+		return j.refuse("it was removed from the cluster; to use this machine again, start it with --replace and an empty --data-dir")
 	case !inCluster:
-		return fmt.Errorf("member %d is not in the cluster of %s; check --cluster", id, describeMembers(&n.Cfg, table))
-	case !slices.Contains(current.PeerURLs, own):
+		return fmt.Errorf("member %d is not in the cluster of %s; check --cluster", id, describeMembers(&j.Cfg, table))
+	case !slices.Contains(current.PeerURLs, ownURL):
 		return fmt.Errorf("member %d is at %s in the cluster but at %s in --cluster; fix --cluster, or move the member (%s)",
-			current.ID, current.PeerURLs[0], own, command(&n.Cfg, table, "move %d %s", current.ID, own))
+			current.ID, current.PeerURLs[0], ownURL, command(&j.Cfg, table, "move %d %s", current.ID, ownURL))
 	case !table.MajorityWithout(current.ID):
-		return n.refuse(fmt.Sprintf("that requires 3 voters, but the cluster has %d; %s", len(table.Voters()), recoverHint))
+		return j.refuse(fmt.Sprintf("that requires 3 voters, but the cluster has %d; %s", len(table.Voters()), recoverHint))
 	}
 	return nil
 }
 
 // checkSuccession is like CheckRejoin, but first checks that no other process is running in this member's place. This
 // process does not respond to queries while it waits.
-func (n *Joiner) checkSuccession(ctx context.Context, table *membership.Table) error {
-	if current, ok := table.Current(n.Retired.MemberID); ok {
+func (j *Joiner) checkSuccession(ctx context.Context, table *membership.Table) error {
+	if current, ok := table.Current(j.Retired.MemberID); ok {
 		// If table is outdated, the process may be a successor, which has a higher ID.
-		if info, err := n.Call.Query(ctx, current.PeerURLs[0]); err == nil && info.Member >= current.ID {
-			return n.refuse(fmt.Sprintf("member %d is running at %s, so %s is an outdated copy; do not start it",
-				info.Member, current.PeerURLs[0], n.Cfg.DataDir))
+		info, err := j.Call.Query(ctx, current.PeerURLs[0])
+		if err == nil && info.Member >= current.ID {
+			return j.refuse(fmt.Sprintf("member %d is running at %s, so %s is an outdated copy; do not start it",
+				info.Member, current.PeerURLs[0], j.Cfg.DataDir))
 		}
 	}
-	return n.CheckRejoin(table)
+	return j.CheckRejoin(table)
 }
 
 // replace gives this member a new ID at its URL, and returns the resulting table. If there is nothing to replace, it
 // returns table. If the response is lost, the next call finds the new member by its instance ID.
-func (n *Joiner) replace(ctx context.Context, url string, table *membership.Table) (_ *membership.Table, err error) {
+func (j *Joiner) replace(ctx context.Context, url string, table *membership.Table) (_ *membership.Table, err error) {
 	for {
-		if n.Retired != nil { // in each round, because the first table may be outdated
-			if err := n.checkSuccession(ctx, table); err != nil {
+		if j.Retired != nil { // in each round, because the first table may be outdated
+			if err := j.checkSuccession(ctx, table); err != nil {
 				return nil, err
 			}
 		}
-		c := n.NextChange(table)
-		if c == nil {
+		change := j.NextChange(table)
+		if change == nil {
 			return table, nil
 		}
-		if table, err = n.changeTable(ctx, url, table, Request{First: c}); err != nil {
+		table, err = j.changeTable(ctx, url, table, Request{First: change})
+		if err != nil {
 			return nil, fmt.Errorf("could not replace this member, which has lost its data: %w", err)
 		}
 	}
@@ -167,32 +179,34 @@ func (n *Joiner) replace(ctx context.Context, url string, table *membership.Tabl
 
 // NextChange returns the change that replace must request, or nil if there is none. If table already has a new ID for
 // this member, NextChange adopts it. It does no I/O.
-func (n *Joiner) NextChange(table *membership.Table) *membership.TableChange {
-	own := n.Cfg.PeerURL()
-	owner, taken := table.Get(table.IDByURL(own))
-	retired := n.Retired != nil && owner.ID == n.Retired.MemberID
-	usedByOther := owner.InstanceID != 0 && owner.InstanceID != n.Number
+func (j *Joiner) NextChange(table *membership.Table) *membership.TableChange {
+	ownURL := j.Cfg.PeerURL()
+	owner, taken := table.Get(table.IDByURL(ownURL))
+	retired := j.Retired != nil && owner.ID == j.Retired.MemberID
+	usedByOther := hasOtherInstance(owner, j.Number)
 	switch {
 	case taken && !retired && !usedByOther:
-		n.rename(owner)
+		j.rename(owner)
 	case taken:
-		return new(table.Replacement(owner, n.Number))
-	case n.Retired == nil && table.IsRemoved(n.Cfg.ID):
-		return &membership.TableChange{Op: membership.OpAdd,
-			Member: membership.Member{PeerURLs: []string{own}, Learner: true, Promote: true}}
+		return new(table.Replacement(owner, j.Number))
+	case j.Retired == nil && table.IsRemoved(j.Cfg.ID):
+		return &membership.TableChange{
+			Op:     membership.OpAdd,
+			Member: membership.Member{PeerURLs: []string{ownURL}, Learner: true, Promote: true},
+		}
 	}
 	return nil
 }
 
 // rename adopts the ID that the cluster has for this member's URL.
-func (n *Joiner) rename(self membership.Member) {
+func (j *Joiner) rename(self membership.Member) {
+	changed := self.ID != j.Cfg.ID
 	switch {
-	case self.ID == n.Cfg.ID:
-	case len(self.Replaces) > 0:
-		n.Log.Warn("this member has lost its data and is being replaced by a new one",
+	case changed && len(self.Replaces) > 0:
+		j.Log.Warn("this member has lost its data and is being replaced by a new one",
 			zap.Uint64("old", slices.Max(self.Replaces)), zap.Uint64("new", self.ID))
-	default:
-		n.Log.Info("this member was added with a different ID", zap.Uint64("new", self.ID))
+	case changed:
+		j.Log.Info("this member was added with a different ID", zap.Uint64("new", self.ID))
 	}
-	n.Cfg.Rename(self.ID)
+	j.Cfg.Rename(self.ID)
 }

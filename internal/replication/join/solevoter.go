@@ -33,47 +33,48 @@ type LogEnd struct {
 }
 
 // checkSoleVoter retires this member if it is the only voter, and a learner shows that it has lost data.
-func (m *Starter) checkSoleVoter(ctx context.Context, r *storage.Loaded) error {
-	table := r.TableAt(math.MaxUint64)
-	if !slices.Equal(r.Table().Voters(), []uint64{m.Cfg.ID}) || len(table.Members) == 1 {
+func (s *Starter) checkSoleVoter(ctx context.Context, loaded *storage.Loaded) error {
+	table := loaded.TableAt(math.MaxUint64)
+	isOnlyVoter := slices.Equal(loaded.Table().Voters(), []uint64{s.Cfg.ID})
+	if !isOnlyVoter || len(table.Members) == 1 {
 		return nil
 	}
-	skipTerms(r)
-	return m.whileStarting(table, func() error { return m.askLearners(ctx, table, r.Last()) })
+	skipTerms(loaded)
+	return s.whileStarting(table, func() error { return s.askLearners(ctx, table, loaded.Last()) })
 }
 
 // askLearners asks until all learners have answered, but only briefly: the cluster must not depend on its learners.
-func (m *Starter) askLearners(ctx context.Context, table *membership.Table, last uint64) error {
-	body, err := json.Marshal(LogEnd{Member: m.Cfg.ID, Last: last})
+func (s *Starter) askLearners(ctx context.Context, table *membership.Table, last uint64) error {
+	body, err := json.Marshal(LogEnd{Member: s.Cfg.ID, Last: last})
 	if err != nil {
 		return err
 	}
 	self := transport.Config{
-		ID:        types.ID(m.Cfg.ID),
+		ID:        types.ID(s.Cfg.ID),
 		ClusterID: types.ID(table.ClusterID),
-		URL:       m.Cfg.PeerURL(),
-		Call:      m.Call,
+		URL:       s.Cfg.PeerURL(),
+		Call:      s.Call,
 	}
 	brief, cancel := context.WithTimeout(ctx, peerWait)
 	defer cancel()
 
-	silent := slices.DeleteFunc(table.IDs(), func(id uint64) bool { return id == m.Cfg.ID })
+	silent := slices.DeleteFunc(table.IDs(), func(id uint64) bool { return id == s.Cfg.ID })
 	for {
-		for a := range self.PostAll(brief, m.peerURLs(table, silent), LogEndPath, body) {
-			if a.Err != nil {
+		for peer := range self.PostAll(brief, s.peerURLs(table, silent), LogEndPath, body) {
+			if peer.Err != nil {
 				continue
 			}
-			if a.Info.Committed > last {
-				return m.Disk.Retire(fmt.Errorf("%w: its log ends at entry %d, but member %d has committed entry %d, "+
-					"so recover the cluster from that member", recovery.ErrRolledBack, last, a.Info.Member, a.Info.Committed))
+			if peer.Info.Committed > last {
+				return s.Disk.Retire(fmt.Errorf("%w: its log ends at entry %d, but member %d has committed entry %d, "+
+					"so recover the cluster from that member", recovery.ErrRolledBack, last, peer.Info.Member, peer.Info.Committed))
 			}
-			silent = slices.DeleteFunc(silent, func(id uint64) bool { return id == a.Info.Member })
+			silent = slices.DeleteFunc(silent, func(id uint64) bool { return id == peer.Info.Member })
 		}
 		if len(silent) == 0 {
 			return nil
 		}
 		if wait.Sleep(brief, pollInterval) != nil {
-			m.Log.Warn("learners did not answer: serving without checking this member's log against theirs",
+			s.Log.Warn("learners did not answer: serving without checking this member's log against theirs",
 				zap.Uint64s("learners", silent))
 			return ctx.Err()
 		}
@@ -83,19 +84,19 @@ func (m *Starter) askLearners(ctx context.Context, table *membership.Table, last
 // skipTerms advances the term by a large random number, which is always safe in Raft. A voter whose disk was rolled back
 // would otherwise reuse the terms of its lost entries. A learner that has those entries could not tell them from the new
 // ones, and would append the new history to the old one instead of reporting the loss.
-func skipTerms(r *storage.Loaded) {
+func skipTerms(loaded *storage.Loaded) {
 	const minSkip, maxSkip = 1000, 10_000
-	term := r.Hard.GetTerm() + minSkip + rand.Uint64N(maxSkip-minSkip)
-	r.Hard = &raftpb.HardState{Term: &term, Commit: r.Hard.Commit}
+	term := loaded.Hard.GetTerm() + minSkip + rand.Uint64N(maxSkip-minSkip)
+	loaded.Hard = &raftpb.HardState{Term: &term, Commit: loaded.Hard.Commit}
 }
 
 // peerURLs returns a URL for each of these members of table.
-func (m *Starter) peerURLs(table *membership.Table, ids []uint64) (urls []string) {
+func (s *Starter) peerURLs(table *membership.Table, ids []uint64) (urls []string) {
 	for _, id := range ids {
 		member, _ := table.Get(id)
 		url := member.PeerURLs[0]
-		for _, listed := range m.Cfg.Cluster {
-			if m.Cfg.Moved && listed.ID == id {
+		for _, listed := range s.Cfg.Cluster {
+			if s.Cfg.Moved && listed.ID == id {
 				url = listed.URL
 			}
 		}

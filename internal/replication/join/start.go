@@ -1,7 +1,6 @@
 package join
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -38,154 +37,167 @@ type Starter struct {
 // Start loads the data directory. If the directory is empty, the member first joins or creates a cluster. If the member
 // has lost data, it first rejoins under a new ID. The returned member table contains the peers to connect to until the
 // log has been applied.
-func (m *Starter) Start(ctx context.Context) (*storage.Loaded, *membership.Table, error) {
-	m.Disk.FlagID = m.Cfg.FlagID
-	r, table, err := m.load(ctx)
+func (s *Starter) Start(ctx context.Context) (*storage.Loaded, *membership.Table, error) {
+	s.Disk.FlagID = s.Cfg.FlagID
+	loaded, table, err := s.load(ctx)
 	if err != nil {
 		return nil, nil, err
 	}
+
 	// The log contains the instance ID now. If the log were lost later, this file would make the
 	// member look like a new one.
-	if err := os.Remove(m.Disk.NumberPath()); err != nil && !errors.Is(err, fs.ErrNotExist) {
+	if err := os.Remove(s.Disk.NumberPath()); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, nil, fmt.Errorf("data directory: %w", err)
 	}
-	m.keepEtcdOut()
+	s.keepEtcdOut()
 
+	entered := table != nil // the member has just joined or created a cluster
 	switch {
-	case r.Snap.Index > 0:
-		entered := table != nil
-		table = r.Table()
-		if err := CheckLevel(m.Cfg.Level, table); err != nil {
-			return nil, nil, err
-		}
-		// The last change may be committed even if this log does not contain the commit index yet.
-		last := r.TableAt(math.MaxUint64)
-		if !m.Cfg.AsEtcd || m.Cfg.Moved {
-			err = m.checkCluster(ctx, table, last)
-		} else if !entered {
-			closePorts := m.serveWaiting(nil, func() string { return "the member is starting" })
-			closePorts()
-			err = m.reopen(last)
-		}
-		if err == nil {
-			err = m.checkSoleVoter(ctx, r)
-		}
-	case table == nil: // the member has joined, but was stopped before it received its first snapshot
-		table, err = m.resume(ctx, r.Meta)
+	case loaded.Snap.Index > 0:
+		table = loaded.Table()
+		err = s.checkLoaded(ctx, loaded, entered)
+	case !entered: // the member joined earlier, but was stopped before it received its first snapshot
+		table, err = s.resume(ctx, loaded.Meta)
 	}
-	if err == nil && table.ClusterID != r.Meta.ClusterID {
-		err = fmt.Errorf("%w: %s belongs to cluster %016x, but --cluster describes cluster %016x; "+
+	if err != nil {
+		return nil, nil, err
+	}
+
+	if table.ClusterID != loaded.Meta.ClusterID {
+		return nil, nil, fmt.Errorf("%w: %s belongs to cluster %016x, but --cluster describes cluster %016x; "+
 			"choose another --data-dir or fix --cluster",
-			storage.ErrRefused, m.Cfg.DataDir, r.Meta.ClusterID, table.ClusterID)
+			storage.ErrRefused, s.Cfg.DataDir, loaded.Meta.ClusterID, table.ClusterID)
 	}
-	return r, table, err
+	return loaded, table, nil
+}
+
+// checkLoaded returns an error if a member that has a snapshot must not start with these flags, this version or this
+// log. entered is set if the member has just joined or created its cluster.
+func (s *Starter) checkLoaded(ctx context.Context, loaded *storage.Loaded, entered bool) error {
+	table := loaded.Table()
+	if err := CheckLevel(s.Cfg.Level, table); err != nil {
+		return err
+	}
+
+	// The last change may be committed even if this log does not contain the commit index yet.
+	last := loaded.TableAt(math.MaxUint64)
+	if !s.Cfg.AsEtcd || s.Cfg.Moved {
+		if err := s.checkCluster(ctx, table, last); err != nil {
+			return err
+		}
+	} else if !entered {
+		// etcd's flags describe only the initial cluster, so the ports are opened again for the members in the table.
+		closePorts := s.serveWaiting(nil, startingReason)
+		closePorts()
+		if err := s.reopen(last); err != nil {
+			return err
+		}
+	}
+	return s.checkSoleVoter(ctx, loaded)
 }
 
 // keepEtcdOut creates a file where etcd needs a directory. If etcd's binary returns, for example with a package upgrade,
 // it then fails instead of serving an empty store without authentication.
-func (m *Starter) keepEtcdOut() {
-	if m.Cfg.AsEtcd {
-		if err := os.WriteFile(filepath.Join(m.Cfg.DataDir, "member"), nil, 0o600); err != nil {
-			m.Log.Warn("could not protect the data directory from being used by etcd", zap.Error(err))
-		}
+func (s *Starter) keepEtcdOut() {
+	if !s.Cfg.AsEtcd {
+		return
+	}
+	if err := os.WriteFile(filepath.Join(s.Cfg.DataDir, "member"), nil, 0o600); err != nil {
+		s.Log.Warn("could not protect the data directory from being used by etcd", zap.Error(err))
 	}
 }
 
 // load loads the data directory. If the member had to join a cluster first, it also returns the member table.
-func (m *Starter) load(ctx context.Context) (r *storage.Loaded, table *membership.Table, err error) {
-	prepare := m.initialize
-	if m.Disk.Exists() {
-		m.ignoreInitialData("this member already has data")
-		if r, err = m.Disk.Load(); errors.Is(err, storage.ErrDamaged) {
-			err = m.retire(err)
+func (s *Starter) load(ctx context.Context) (*storage.Loaded, *membership.Table, error) {
+	createFiles := s.initialize
+	if s.Disk.Exists() {
+		s.ignoreInitialData("this member already has data")
+		loaded, err := s.Disk.Load()
+		if errors.Is(err, storage.ErrDamaged) {
+			err = s.retire(err)
 		}
 		if !errors.Is(err, storage.ErrRetired) {
-			return r, nil, err
+			return loaded, nil, err
 		}
-		prepare = m.rejoin
+		createFiles = s.rejoin
 	}
-	number, err := m.Disk.MemberNumber()
+
+	instanceID, err := s.Disk.MemberNumber()
 	if err != nil {
 		return nil, nil, fmt.Errorf("data directory: %w", err)
 	}
-	if table, err = prepare(ctx, m.newJoiner(number)); err != nil {
+	table, err := createFiles(ctx, s.newJoiner(instanceID))
+	if err != nil {
 		return nil, nil, err
 	}
-	r, err = m.Disk.Load()
-	return r, table, err
+	loaded, err := s.Disk.Load()
+	return loaded, table, err
 }
 
 // resume returns the member table for a member that has joined but has no snapshot. Its files belong to its current ID,
 // so it can get a new ID only by retiring.
-func (m *Starter) resume(ctx context.Context, meta storage.Metadata) (*membership.Table, error) {
-	n := m.newJoiner(meta.Number)
-	n.Cfg.Replace = false
-	table, err := m.enter(ctx, n)
+func (s *Starter) resume(ctx context.Context, meta storage.Metadata) (*membership.Table, error) {
+	j := s.newJoiner(meta.Number)
+	j.Cfg.Replace = false
+	table, err := s.enter(ctx, j)
 	if errors.Is(err, storage.ErrRefused) {
-		known := &membership.Table{ClusterID: meta.ClusterID, Members: n.Known}
-		if why := CheckRemoved(ctx, m.Call, n.Cfg, known); errors.Is(why, ErrReplaced) {
-			return nil, m.Disk.Retire(why)
+		known := &membership.Table{ClusterID: meta.ClusterID, Members: j.Known}
+		if why := CheckRemoved(ctx, s.Call, j.Cfg, known); errors.Is(why, ErrReplaced) {
+			return nil, s.Disk.Retire(why)
 		}
 	}
 	return table, err
 }
 
 // newJoiner returns a joiner for a data directory with this instance ID.
-func (m *Starter) newJoiner(number uint64) *Joiner {
-	return &Joiner{Cfg: *m.Cfg, Number: number, Known: m.Disk.SalvageTable().Members, Call: m.Call, Log: m.Log}
+func (s *Starter) newJoiner(instanceID uint64) *Joiner {
+	return &Joiner{Cfg: *s.Cfg, Number: instanceID, Known: s.Disk.SalvageTable().Members, Call: s.Call, Log: s.Log}
 }
 
 // initialize creates the files of a member without data after it has joined or created a cluster,
 // and returns the member table.
-func (m *Starter) initialize(ctx context.Context, n *Joiner) (*membership.Table, error) {
-	data, token, err := m.initialData()
+func (s *Starter) initialize(ctx context.Context, j *Joiner) (*membership.Table, error) {
+	data, token, err := s.initialData()
 	if err != nil {
 		return nil, err
 	}
-	n.Cfg.ClusterToken = token
-	n.MayBootstrap = !m.Cfg.Join
-	n.FindID = m.Cfg.AsEtcd
-	table, err := m.enter(ctx, n)
+
+	j.Cfg.ClusterToken = token
+	j.MayBootstrap = !s.Cfg.Join
+	j.FindID = s.Cfg.AsEtcd
+	table, err := s.enter(ctx, j)
 	if err != nil {
 		return nil, err
 	}
-	first := table.InitialTable(token, m.Cfg.Cluster)
+
+	first := table.InitialTable(token, s.Cfg.Cluster)
 	if first == nil { // the member joins a cluster, and receives its data
-		m.ignoreInitialData("the cluster already exists")
-		data = nil
+		s.ignoreInitialData("the cluster already exists")
+		return table, s.Disk.Bootstrap(s.Cfg.ID, table, nil)
 	}
-	return table, m.Disk.Bootstrap(m.Cfg.ID, cmp.Or(first, table), data)
+	return table, s.Disk.Bootstrap(s.Cfg.ID, first, data)
 }
 
 // ignoreInitialData logs why --initial-data has no effect, if it is set.
-func (m *Starter) ignoreInitialData(why string) {
-	if m.Cfg.InitialData != "" {
-		m.Log.Warn("--initial-data is ignored because " + why +
+func (s *Starter) ignoreInitialData(why string) {
+	if s.Cfg.InitialData != "" {
+		s.Log.Warn("--initial-data is ignored because " + why +
 			"; remove the flag or, to load the file, start all members with empty data directories")
 	}
 }
 
 // initialData returns the data of a new cluster, and its cluster token. With --initial-data, the token contains the hash of
 // the data, so that members with different data never form a cluster.
-func (m *Starter) initialData() (data *kv.State, token string, err error) {
-	cfg := m.Cfg
+func (s *Starter) initialData() (data *kv.State, token string, err error) {
+	cfg := s.Cfg
 	if cfg.InitialData == "" {
 		return kv.NewStore(), cfg.ClusterToken, nil
 	}
-	data, err = etcdsnap.Read(cfg.InitialData, etcdsnap.Limits{
-		Memory:  cfg.MaxDataBytes,
-		NoUsers: cfg.Secure() && cfg.Insecure,
-	})
-	if err == nil && cfg.BumpRevision > 0 {
-		raise := kv.Command{Op: kv.OpBumpRevision, Revision: data.Revision() + int64(cfg.BumpRevision)}
-		if err = raise.Validate(); err == nil {
-			data.Apply(1, &kv.Batch{Commands: []kv.Command{raise}}, nil)
-		}
-	}
+	data, err = readInitialData(cfg)
 	if err != nil {
 		return nil, "", fmt.Errorf("%w: --initial-data: %w", storage.ErrRefused, err)
 	}
-	m.Log.Info("read initial data",
+	s.Log.Info("read initial data",
 		zap.Int64("revision", data.Revision()),
 		zap.Int64("compacted", data.History().Compacted()),
 		zap.Int("keys", data.Len()),
@@ -195,50 +207,72 @@ func (m *Starter) initialData() (data *kv.State, token string, err error) {
 	return data, fmt.Sprintf("%s with data %016x", cfg.ClusterToken, data.Hash()), nil
 }
 
-// enter serves both ports while it waits for n.Enter, and then adopts the ID that the member has in the cluster.
-func (m *Starter) enter(ctx context.Context, n *Joiner) (*membership.Table, error) {
-	if len(n.others()) == 0 {
-		if err := m.findCallers(ctx, n); err != nil {
+// readInitialData reads the file of --initial-data, and raises its revision by cfg.BumpRevision.
+func readInitialData(cfg *config.Config) (*kv.State, error) {
+	data, err := etcdsnap.Read(cfg.InitialData, etcdsnap.Limits{
+		Memory:  cfg.MaxDataBytes,
+		NoUsers: cfg.Secure() && cfg.Insecure,
+	})
+	if err != nil {
+		return nil, err
+	}
+	if cfg.BumpRevision > 0 {
+		bump := kv.Command{Op: kv.OpBumpRevision, Revision: data.Revision() + int64(cfg.BumpRevision)}
+		if err := bump.Validate(); err != nil {
+			return nil, err
+		}
+		data.Apply(1, &kv.Batch{Commands: []kv.Command{bump}}, nil)
+	}
+	return data, nil
+}
+
+// enter serves both ports while it waits for j.Enter, and then adopts the ID that the member has in the cluster.
+func (s *Starter) enter(ctx context.Context, j *Joiner) (*membership.Table, error) {
+	if len(j.others()) == 0 {
+		if err := s.findCallers(ctx, j); err != nil {
 			return nil, err
 		}
 	}
-	if len(n.others()) == 0 {
-		return n.Enter(ctx)
+	if len(j.others()) == 0 { // no member has called, so there is nothing to wait for
+		return j.Enter(ctx)
 	}
-	if !n.MayBootstrap && n.Retired == nil {
+
+	if !j.MayBootstrap && j.Retired == nil {
 		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeout(ctx, m.Cfg.JoinTimeout)
+		ctx, cancel = context.WithTimeout(ctx, s.Cfg.JoinTimeout)
 		defer cancel()
 	}
+
 	var info *transport.ClusterInfo
-	if !m.Disk.Exists() { // otherwise it has been in a cluster, and must not help to create another one
-		info = n.info()
+	if !s.Disk.Exists() { // otherwise it has been in a cluster, and must not help to create another one
+		info = j.info()
 	}
-	waits := n.clientReason
-	if m.Cfg.Secure() { // clients are not authenticated here
-		waits = func() string { return "see this member's log for what it is waiting for" }
+	reason := j.clientReason
+	if s.Cfg.Secure() { // clients are not authenticated here
+		reason = func() string { return "see this member's log for what it is waiting for" }
 	}
-	stop := m.serveWaiting(info, waits)
-	table, err := n.Enter(ctx)
+	stop := s.serveWaiting(info, reason)
+	table, err := j.Enter(ctx)
 	stop()
 	if err != nil {
 		return nil, err
 	}
-	if n.Cfg.ID != m.Cfg.ID {
-		if err := m.Call.Identity.SetMember(n.Cfg.ID); err != nil {
+
+	if j.Cfg.ID != s.Cfg.ID {
+		if err := s.Call.Identity.SetMember(j.Cfg.ID); err != nil {
 			return nil, err
 		}
-		m.Cfg.Rename(n.Cfg.ID)
-		m.Renamed(n.Cfg.ID)
+		s.Cfg.Rename(j.Cfg.ID)
+		s.Renamed(j.Cfg.ID)
 	}
-	return table, m.reopen(table)
+	return table, s.reopen(table)
 }
 
 // reopen opens the ports again. With etcd's flags, or if --cluster lists no other member, the peer port then accepts
 // the certificates of the members in table.
-func (m *Starter) reopen(table *membership.Table) error {
-	if m.Cfg.AsEtcd || len(m.Cfg.OtherURLs()) == 0 {
-		m.Cfg.Cluster = tablePeers(m.Cfg, table)
+func (s *Starter) reopen(table *membership.Table) error {
+	if s.Cfg.AsEtcd || len(s.Cfg.OtherURLs()) == 0 {
+		s.Cfg.Cluster = tablePeers(s.Cfg, table)
 	}
-	return m.Reopen()
+	return s.Reopen()
 }

@@ -64,70 +64,76 @@ func NewHandshake(id uint64, startLog func() StartLog) *Handshake {
 	return &Handshake{id: id, startLog: startLog, peers: map[uint64]*peer{}}
 }
 
-func (g *Handshake) peer(id uint64) *peer {
-	if g.peers[id] == nil {
-		g.peers[id] = &peer{}
+func (h *Handshake) peer(id uint64) *peer {
+	if h.peers[id] == nil {
+		h.peers[id] = &peer{}
 	}
-	return g.peers[id]
+	return h.peers[id]
 }
 
 // Stamp attaches a header to m. Call it just before m is sent: a vote or an acknowledgment is sent after its write was
 // synced, so the position then includes that write.
-func (g *Handshake) Stamp(m *raftpb.Message) {
-	p := g.peer(m.GetTo())
-	p.sent = g.startLog().Position()
-	header{
-		member:   g.id,
+func (h *Handshake) Stamp(m *raftpb.Message) {
+	p := h.peer(m.GetTo())
+	p.sent = h.startLog().Position()
+	out := header{
+		member:   h.id,
 		position: p.sent,
 		accepted: p.accepted,
 		receiver: p.incarnation,
 		seen:     p.seen,
 		offered:  p.offered,
-	}.attach(m)
+	}
+	out.attach(m)
 }
 
 // Receive reports whether m may be passed to raft. If reply is not nil, the caller stamps and sends it to continue the
 // handshake. After an error, which wraps ErrRolledBack, the member must retire.
-func (g *Handshake) Receive(m *raftpb.Message) (admit bool, reply *raftpb.Message, err error) {
-	h, ok := headerOf(m)
-	if !ok || g.err != nil {
-		return false, nil, g.err
+func (h *Handshake) Receive(m *raftpb.Message) (admit bool, reply *raftpb.Message, err error) {
+	in, ok := headerOf(m)
+	if !ok || h.err != nil {
+		return false, nil, h.err
 	}
-	p := g.peer(h.member)
-	startLog := g.startLog()
-	if h.position.Incarnation != p.incarnation {
-		p.incarnation = h.position.Incarnation
+
+	p := h.peer(in.member)
+	startLog := h.startLog()
+	if in.position.Incarnation != p.incarnation { // begin a new session
+		p.incarnation = in.position.Incarnation
 		p.offered++
 		p.accepted = 0
 	}
 
 	// An offer to an earlier incarnation proves nothing, because that incarnation may have sent more messages
 	// afterward.
-	if h.receiver != startLog.Position().Incarnation {
-		return false, g.hello(h.member), nil
+	if in.receiver != startLog.Position().Incarnation {
+		return false, h.hello(in.member), nil
 	}
-	if !startLog.Contains(h.seen) {
-		g.err = fmt.Errorf("%w: it lacks write %d of incarnation %d, which member %d has seen",
-			ErrRolledBack, h.seen.Writes, h.seen.Incarnation, h.member)
-		return false, nil, g.err
+	if !startLog.Contains(in.seen) {
+		h.err = fmt.Errorf("%w: it lacks write %d of incarnation %d, which member %d has seen",
+			ErrRolledBack, in.seen.Writes, in.seen.Incarnation, in.member)
+		return false, nil, h.err
 	}
 
-	current := h.accepted == p.offered
-	if h.offered > p.accepted || !current {
-		p.accepted = max(p.accepted, h.offered)
-		reply = g.hello(h.member)
+	// This member has passed the check. The peer has passed it too if it has accepted the current session. A reply is
+	// needed to accept a new offer, or to repeat this member's own offer.
+	current := in.accepted == p.offered
+	newOffer := in.offered > p.accepted
+	if newOffer || !current {
+		p.accepted = max(p.accepted, in.offered)
+		reply = h.hello(in.member)
 	}
-	if current && h.position.after(p.seen) {
-		p.seen = h.position
+	if current && in.position.after(p.seen) {
+		p.seen = in.position
 	}
-	return current && m.GetType() != Hello, reply, nil
+	admit = current && m.GetType() != Hello
+	return admit, reply, nil
 }
 
 // Hello is the type of a message that consists only of a header. Raft never sends messages of this type.
 const Hello = raftpb.MsgBeat
 
-func (g *Handshake) hello(to uint64) *raftpb.Message {
-	return &raftpb.Message{Type: Hello.Enum(), From: new(g.id), To: new(to)}
+func (h *Handshake) hello(to uint64) *raftpb.Message {
+	return &raftpb.Message{Type: Hello.Enum(), From: new(h.id), To: new(to)}
 }
 
 // Tick returns the hellos that the caller stamps and sends to members at this tick.
@@ -135,13 +141,15 @@ func (g *Handshake) hello(to uint64) *raftpb.Message {
 // Raft sends nothing between followers until there is an election. Hellos complete their handshake before then, so that
 // the election is not delayed. Hellos also keep followers informed of each other's positions, so that they can detect a
 // rollback while the leader is down.
-func (g *Handshake) Tick(tick uint64, members []uint64) (hellos []*raftpb.Message) {
-	now := g.startLog().Position()
+func (h *Handshake) Tick(tick uint64, members []uint64) (hellos []*raftpb.Message) {
+	now := h.startLog().Position()
 	for _, id := range members {
-		p := g.peer(id)
-		due := p.accepted == 0 || p.sent != now || tick%helloTicks == 0
-		if due && id != g.id {
-			hellos = append(hellos, g.hello(id))
+		p := h.peer(id)
+		unchecked := p.accepted == 0
+		advanced := p.sent != now
+		due := unchecked || advanced || tick%helloTicks == 0
+		if due && id != h.id {
+			hellos = append(hellos, h.hello(id))
 		}
 	}
 	return hellos

@@ -22,7 +22,8 @@ type header struct {
 }
 
 // A header is a protobuf field of the message, with a number that raft does not use. It contains the values that
-// header.fields lists, as varints. The incarnation in seen usually equals receiver, so the two are XORed.
+// header.fields lists, as varints. The incarnation in seen usually equals receiver, so the two are XORed, which
+// usually leaves a single byte.
 const headerField = 100
 
 var headerTag = protowire.AppendTag(nil, headerField, protowire.BytesType)
@@ -37,19 +38,27 @@ func (h *header) fields() [8]*uint64 {
 // attach replaces the header of m, if it has one.
 func (h header) attach(m *raftpb.Message) {
 	h.seen.Incarnation ^= h.receiver
-	b := make([]byte, 0, 8*binary.MaxVarintLen64)
+	values := make([]byte, 0, 8*binary.MaxVarintLen64)
 	for _, v := range h.fields() {
-		b = protowire.AppendVarint(b, *v)
+		values = protowire.AppendVarint(values, *v)
 	}
-	m.ProtoReflect().SetUnknown(protowire.AppendBytes(append(make([]byte, 0, len(headerTag)+1+len(b)), headerTag...), b))
+
+	field := make([]byte, 0, len(headerTag)+1+len(values)) // the length takes one byte
+	field = append(field, headerTag...)
+	field = protowire.AppendBytes(field, values)
+	m.ProtoReflect().SetUnknown(field)
 }
 
+// headerOf decodes the header of m. ok is false if it is missing or invalid.
 func headerOf(m *raftpb.Message) (h header, ok bool) {
 	b, ok := bytes.CutPrefix(m.ProtoReflect().GetUnknown(), headerTag)
+	if !ok {
+		return header{}, false
+	}
 	b, _ = protowire.ConsumeBytes(b) // b is empty after an error
 	for _, v := range h.fields() {
 		value, n := protowire.ConsumeVarint(b)
-		if n < 0 || !ok {
+		if n < 0 {
 			return header{}, false
 		}
 		*v = value

@@ -1,7 +1,6 @@
 package recovery
 
 import (
-	"cmp"
 	"slices"
 	"time"
 )
@@ -14,7 +13,10 @@ type Position struct {
 
 // after reports whether p is later than q. Both must belong to one history, in which neither field ever decreases.
 func (p Position) after(q Position) bool {
-	return cmp.Or(cmp.Compare(p.Incarnation, q.Incarnation), cmp.Compare(p.Writes, q.Writes)) > 0
+	if p.Incarnation != q.Incarnation {
+		return p.Incarnation > q.Incarnation
+	}
+	return p.Writes > q.Writes
 }
 
 // StartLog lists the positions that a disk has passed through.
@@ -35,15 +37,16 @@ const maxStarts = 1000
 func NewStartLog() StartLog { return StartLog{Starts: []Position{{}}} }
 
 // Position returns the current position.
-func (h StartLog) Position() Position {
-	return Position{h.Starts[len(h.Starts)-1].Incarnation, h.Writes}
+func (l StartLog) Position() Position {
+	latest := l.Starts[len(l.Starts)-1]
+	return Position{Incarnation: latest.Incarnation, Writes: l.Writes}
 }
 
 // Contains reports whether the disk has every write that the member had synced at position p. A position that is older
 // than all recorded starts counts as contained.
-func (h StartLog) Contains(p Position) bool {
-	end := h.Writes
-	for _, start := range slices.Backward(h.Starts) {
+func (l StartLog) Contains(p Position) bool {
+	end := l.Writes // where the incarnation of start ended on this disk
+	for _, start := range slices.Backward(l.Starts) {
 		if start.Incarnation <= p.Incarnation {
 			return start.Incarnation == p.Incarnation && p.Writes <= end
 		}
@@ -55,20 +58,23 @@ func (h StartLog) Contains(p Position) bool {
 // maxClock is the latest plausible time: members reject incarnations that are a century ahead of their own clocks.
 var maxClock = time.Date(2100, 1, 1, 0, 0, 0, 0, time.UTC)
 
-// Restart returns the start log with one more start. It does not change h. The result must be on disk before the member
+// Restart returns the start log with one more start. It does not change l. The result must be on disk before the member
 // sends a message.
 //
 // An incarnation must never be used twice: a lost position would look like a contained one, and members would mistake
-// new batches of commands for old ones. The new incarnation is therefore higher than all in h, and higher than seen,
+// new batches of commands for old ones. The new incarnation is therefore higher than all in l, and higher than seen,
 // the member's latest incarnation in the replicated data. Because the disk may have been rolled back, it is also at
 // least the current Unix time in milliseconds. A wrong clock may show the same time at two starts, so a random number
 // below 2^16 is added.
-func (h StartLog) Restart(seen uint64, now time.Time, random uint64) StartLog {
-	next := max(h.Position().Incarnation, seen) + 1
+func (l StartLog) Restart(seen uint64, now time.Time, random uint64) StartLog {
+	next := max(l.Position().Incarnation, seen) + 1
 	if now.Before(maxClock) {
 		next = max(next, uint64(max(now.UnixMilli(), 0)))
 	}
 	next += random % (1 << 16) // at most about a minute ahead of the clock
-	kept := h.Starts[max(0, len(h.Starts)+1-maxStarts):]
-	return StartLog{append(slices.Clone(kept), Position{next, h.Writes}), h.Writes}
+
+	dropped := max(0, len(l.Starts)+1-maxStarts)
+	starts := slices.Clone(l.Starts[dropped:])
+	starts = append(starts, Position{Incarnation: next, Writes: l.Writes})
+	return StartLog{Starts: starts, Writes: l.Writes}
 }

@@ -17,16 +17,20 @@ const (
 
 // FreeBytes returns the number of bytes that this process can still write to the file system. It
 // returns 0 if inodes have been missing for longer than noInodesGrace.
-func (d *Store) FreeBytes() (int64, error) {
+func (s *Store) FreeBytes() (int64, error) {
 	var st syscall.Statfs_t
-	if err := syscall.Statfs(d.Dir, &st); err != nil {
+	if err := syscall.Statfs(s.Dir, &st); err != nil {
 		return 0, err
 	}
-	now := time.Now().UnixNano()
-	if st.Files == 0 || st.Ffree >= minFreeInodes { // some file systems do not count inodes
-		d.noInodesSince.Store(0)
-	} else if !d.noInodesSince.CompareAndSwap(0, now) && now-d.noInodesSince.Load() > int64(noInodesGrace) {
-		return 0, nil
+	hasInodes := st.Files == 0 || st.Ffree >= minFreeInodes // some file systems do not count inodes
+	if hasInodes {
+		s.noInodesSince.Store(0)
+	} else {
+		now := time.Now().UnixNano()
+		justRanOut := s.noInodesSince.CompareAndSwap(0, now)
+		if !justRanOut && now-s.noInodesSince.Load() > int64(noInodesGrace) {
+			return 0, nil
+		}
 	}
 	return int64(st.Bavail) * int64(st.Bsize), nil
 }
@@ -35,7 +39,10 @@ func (d *Store) FreeBytes() (int64, error) {
 // network file systems report no size.
 func hasLessThan(f *os.File, n int64) bool {
 	var st syscall.Statfs_t
-	return syscall.Fstatfs(int(f.Fd()), &st) == nil && st.Blocks > 0 && int64(st.Bavail)*int64(st.Bsize) < n
+	if err := syscall.Fstatfs(int(f.Fd()), &st); err != nil || st.Blocks == 0 {
+		return false
+	}
+	return int64(st.Bavail)*int64(st.Bsize) < n
 }
 
 // syncAll syncs all file systems.

@@ -31,124 +31,148 @@ import (
 //	replaced   the old files
 
 // ForceNewCluster makes this member the only member of a new cluster, and returns the cluster's
-// member table. r is the result of the preceding call to Load or Salvage. Afterward, only Close may be
-// called.
-func (d *Store) ForceNewCluster(r *Loaded) (*membership.Table, error) {
-	next, err := r.forcedCluster()
+// member table. loaded is the result of the preceding call to Load or Salvage. Afterward, only Close
+// may be called.
+func (s *Store) ForceNewCluster(loaded *Loaded) (*membership.Table, error) {
+	next, err := loaded.forcedCluster()
 	if err != nil {
-		return nil, fmt.Errorf("%w: %s: %w", ErrRefused, d.LogDir(), err)
+		return nil, fmt.Errorf("%w: %s: %w", ErrRefused, s.LogDir(), err)
 	}
-	if err := d.writeForced(next); err != nil {
+	if err := s.writeForced(next); err != nil {
 		return nil, fmt.Errorf("%w: force a new cluster: %w", ErrDisk, err)
 	}
-	if err := errors.Join(d.closeLog(), d.finishForceNew()); err != nil {
+
+	closeErr := s.closeLog() // the old log is being replaced, so a failure is no reason to stop
+	if err := errors.Join(closeErr, s.finishForceNew()); err != nil {
 		return nil, fmt.Errorf("%w: force a new cluster: %w; the next start finishes it", ErrDisk, err)
 	}
 	return next.TableAt(math.MaxUint64), nil
 }
 
-// forcedCluster returns the new content of the log and the snapshot. It does not change r.
-func (r *Loaded) forcedCluster() (*Loaded, error) {
-	next := r.withoutOwnRemoval()
+// forcedCluster returns the new content of the log and the snapshot. It does not change l.
+func (l *Loaded) forcedCluster() (*Loaded, error) {
+	next := l.withoutOwnRemoval()
 	table := next.TableAt(math.MaxUint64)
-	self, ok := table.Get(r.Meta.MemberID)
+	self, ok := table.Get(l.Meta.MemberID)
 	if !ok {
-		return nil, fmt.Errorf("member %d was removed from the cluster", r.Meta.MemberID)
+		return nil, fmt.Errorf("member %d was removed from the cluster", l.Meta.MemberID)
 	}
-	var changes []membership.TableChange
-	change := func(op membership.Op, id uint64) {
-		changes = append(changes, membership.TableChange{
-			Version: membership.ChangeVersion,
-			Op:      op,
-			Member:  membership.Member{ID: id},
-		})
-	}
-	if self.Learner { // first, because there must always be a voter
-		change(membership.OpPromote, self.ID)
-	}
-	for _, x := range table.Members {
-		if x.ID != self.ID {
-			change(membership.OpRemove, x.ID)
-		}
-	}
-	next.Snap.Members = r.Snap.Members.Continued(rand.Uint64() | 1)
+	next.Snap.Members = l.Snap.Members.Continued(rand.Uint64() | 1) // a cluster ID is never 0
 	next.Meta.ClusterID = next.Snap.Members.ClusterID
-	for _, c := range changes {
-		cc, err := membership.EncodeChange(c)
-		if err != nil {
+
+	if self.Learner { // first, because there must always be a voter
+		if err := next.addChange(membership.OpPromote, self.ID); err != nil {
 			return nil, err
 		}
-		data, err := proto.Marshal(cc)
-		if err != nil {
-			return nil, err
-		}
-		next.add(raftpb.EntryConfChangeV2, data)
 	}
-	// The lost members may have acknowledged changes that this log does not contain.
+	for _, member := range table.Members {
+		if member.ID == self.ID {
+			continue
+		}
+		if err := next.addChange(membership.OpRemove, member.ID); err != nil {
+			return nil, err
+		}
+	}
+
+	// The lost members may have acknowledged changes that this log does not contain, so their revisions are skipped.
+	revision := kv.SkipTo(l.State.Revision(), time.Now())
 	var skip [][]byte
-	for _, c := range kv.Skip(kv.SkipTo(r.State.Revision(), time.Now()), "pontoon/recover/"+crand.Text()) {
+	for _, c := range kv.Skip(revision, "pontoon/recover/"+crand.Text()) {
 		skip = append(skip, kv.AppendCommand(nil, &c))
 	}
-	next.add(raftpb.EntryNormal, kv.AppendBatch(nil, 0, 0, 0, skip...))
-	next.Hard = &raftpb.HardState{Term: r.Hard.Term, Vote: r.Hard.Vote, Commit: new(next.Last())}
+	next.add(raftpb.EntryNormal, kv.AppendBatch(nil, 0, 0, 0, skip...)) // a batch that belongs to no member
+
+	next.Hard = &raftpb.HardState{Term: l.Hard.Term, Vote: l.Hard.Vote, Commit: new(next.Last())}
 	return next, nil
 }
 
-// withoutOwnRemoval returns a copy of r in which this member's removal is replaced by an empty
+// withoutOwnRemoval returns a copy of l in which this member's removal is replaced by an empty
 // entry, unless the removal is known to be committed. This lets the member form a new cluster: it
 // may have the only remaining copy of some writes.
-func (r *Loaded) withoutOwnRemoval() *Loaded {
-	next := *r
-	next.Entries = slices.Clone(r.Entries)
+func (l *Loaded) withoutOwnRemoval() *Loaded {
+	next := *l
+	next.Entries = slices.Clone(l.Entries)
 	for i, e := range next.Entries {
-		if index := e.GetIndex(); index > r.Hard.GetCommit() && membership.IsChange(e) &&
-			next.TableAt(index).IsRemoved(r.Meta.MemberID) {
+		uncommittedChange := e.GetIndex() > l.Hard.GetCommit() && membership.IsChange(e)
+		if uncommittedChange && next.TableAt(e.GetIndex()).IsRemoved(l.Meta.MemberID) {
 			next.Entries[i] = &raftpb.Entry{Type: raftpb.EntryNormal.Enum(), Index: e.Index, Term: e.Term}
 		}
 	}
 	return &next
 }
 
-func (r *Loaded) add(t raftpb.EntryType, data []byte) {
-	r.Entries = append(r.Entries, &raftpb.Entry{
+// addChange appends an entry that applies op to member id.
+func (l *Loaded) addChange(op membership.Op, id uint64) error {
+	cc, err := membership.EncodeChange(membership.TableChange{
+		Version: membership.ChangeVersion,
+		Op:      op,
+		Member:  membership.Member{ID: id},
+	})
+	if err != nil {
+		return err
+	}
+	data, err := proto.Marshal(cc)
+	if err != nil {
+		return err
+	}
+	l.add(raftpb.EntryConfChangeV2, data)
+	return nil
+}
+
+// add appends an entry in the current term.
+func (l *Loaded) add(t raftpb.EntryType, data []byte) {
+	l.Entries = append(l.Entries, &raftpb.Entry{
 		Type:  t.Enum(),
-		Index: new(r.Last() + 1),
-		Term:  new(r.Hard.GetTerm()),
+		Index: new(l.Last() + 1),
+		Term:  new(l.Hard.GetTerm()),
 		Data:  data,
 	})
 }
 
 // Last returns the index of the last entry.
-func (r *Loaded) Last() uint64 { return r.Snap.Index + uint64(len(r.Entries)) }
+func (l *Loaded) Last() uint64 { return l.Snap.Index + uint64(len(l.Entries)) }
 
-// writeForced writes the new files from r, and returns when they are complete and in effect.
-func (d *Store) writeForced(r *Loaded) error {
-	next := &Store{Dir: filepath.Join(d.Dir, "alone.tmp"), id: d.id, keep: d.keep, log: d.log}
-	// Remove the files that an earlier exchange replaced: forceNewSteps would mistake them for those
-	// of this one.
-	if err := errors.Join(os.RemoveAll(next.Dir), os.RemoveAll(d.replacedDir()),
-		makeDir(next.SnapshotDir()), syncDir(d.Dir)); err != nil {
+// writeForced writes the new files from loaded, and returns when they are complete and in effect.
+func (s *Store) writeForced(loaded *Loaded) error {
+	next := &Store{Dir: filepath.Join(s.Dir, "alone.tmp"), id: s.id, keep: s.keep, log: s.log}
+	if err := os.RemoveAll(next.Dir); err != nil {
 		return err
 	}
-	err := next.createLog(r.Meta, func(l *raftLog) error {
-		atSnapshot := &raftpb.HardState{Term: r.Hard.Term, Vote: r.Hard.Vote, Commit: new(r.Snap.Index)}
-		return errors.Join(second(next.WriteSnapshot(r.Snap, r.State)),
-			l.SaveSnapshot(r.Snap.Raft().Metadata, atSnapshot), l.Save(r.Hard, r.Entries))
+	// forceNewSteps would mistake the files that an earlier exchange replaced for those of this one.
+	if err := os.RemoveAll(s.replacedDir()); err != nil {
+		return err
+	}
+	if err := makeDir(next.SnapshotDir()); err != nil {
+		return err
+	}
+	if err := syncDir(s.Dir); err != nil {
+		return err
+	}
+
+	err := next.createLog(loaded.Meta, func(l *raftLog) error {
+		if _, err := next.WriteSnapshot(loaded.Snap, loaded.State); err != nil {
+			return err
+		}
+		atSnapshot := &raftpb.HardState{Term: loaded.Hard.Term, Vote: loaded.Hard.Vote, Commit: new(loaded.Snap.Index)}
+		if err := l.SaveSnapshot(loaded.Snap.Raft().Metadata, atSnapshot); err != nil {
+			return err
+		}
+		return l.Save(loaded.Hard, loaded.Entries)
 	})
 	if err != nil {
 		return errors.Join(err, os.RemoveAll(next.Dir))
 	}
-	return errors.Join(os.Rename(next.Dir, d.forcedDir()), syncDir(d.Dir))
+	return renameSync(next.Dir, s.forcedDir())
 }
 
-func (d *Store) forcedDir() string   { return filepath.Join(d.Dir, "alone") }
-func (d *Store) replacedDir() string { return filepath.Join(d.Dir, "replaced") }
+func (s *Store) forcedDir() string   { return filepath.Join(s.Dir, "alone") }
+func (s *Store) replacedDir() string { return filepath.Join(s.Dir, "replaced") }
 
 // finishForceNew exchanges the old files with those of writeForced, if there are any. It can be
 // interrupted by a crash at any point.
-func (d *Store) finishForceNew() error {
-	for _, step := range d.forceNewSteps() {
-		if pending, err := exists(d.forcedDir()); err != nil || !pending {
+func (s *Store) finishForceNew() error {
+	for _, step := range s.forceNewSteps() {
+		if pending, err := exists(s.forcedDir()); err != nil || !pending {
 			return err
 		}
 		if err := step(); err != nil {
@@ -159,25 +183,42 @@ func (d *Store) finishForceNew() error {
 }
 
 // forceNewSteps returns the steps of the exchange. Each can be repeated.
-func (d *Store) forceNewSteps() (steps []func() error) {
-	steps = append(steps, func() error { return makeDir(d.replacedDir()) }, d.createSmallFiles)
-	for _, name := range []string{"synced", "retired", "old"} {
-		steps = append(steps, func() error { return move(name, d.Dir, d.replacedDir()) })
+func (s *Store) forceNewSteps() []func() error {
+	return []func() error{
+		func() error { return makeDir(s.replacedDir()) },
+		s.createSmallFiles,
+		func() error { return move("synced", s.Dir, s.replacedDir()) },
+		func() error { return move("retired", s.Dir, s.replacedDir()) },
+		func() error { return move("old", s.Dir, s.replacedDir()) },
+		func() error { return s.moveReplacedOut("snap") },
+		func() error { return s.moveForcedIn("snap") },
+		func() error { return s.moveReplacedOut("wal") },
+		func() error { return s.moveForcedIn("wal") },
+		s.removeForcedDir,
 	}
-	for _, name := range []string{"snap", "wal"} {
-		steps = append(steps, func() error {
-			// An earlier attempt may have moved the new one, or only the old one.
-			if pending, err := exists(filepath.Join(d.forcedDir(), name)); err != nil || !pending {
-				return err
-			}
-			if moved, err := exists(filepath.Join(d.replacedDir(), name)); err != nil || moved {
-				return err
-			}
-			return move(name, d.Dir, d.replacedDir())
-		}, func() error {
-			_ = os.Remove(filepath.Join(d.Dir, name)) // at most an empty snap, created by Open
-			return move(name, d.forcedDir(), d.Dir)
-		})
+}
+
+// moveReplacedOut moves the old directory with this name to "replaced". It does nothing if an earlier attempt has
+// already moved the new directory or the old one, because the name no longer refers to the old directory then.
+func (s *Store) moveReplacedOut(name string) error {
+	if pending, err := exists(filepath.Join(s.forcedDir(), name)); err != nil || !pending {
+		return err
 	}
-	return append(steps, func() error { return errors.Join(os.RemoveAll(d.forcedDir()), syncDir(d.Dir)) })
+	if moved, err := exists(filepath.Join(s.replacedDir(), name)); err != nil || moved {
+		return err
+	}
+	return move(name, s.Dir, s.replacedDir())
+}
+
+// moveForcedIn moves the new directory with this name into place.
+func (s *Store) moveForcedIn(name string) error {
+	_ = os.Remove(filepath.Join(s.Dir, name)) // removes at most an empty "snap" that Open has created
+	return move(name, s.forcedDir(), s.Dir)
+}
+
+func (s *Store) removeForcedDir() error {
+	if err := os.RemoveAll(s.forcedDir()); err != nil {
+		return err
+	}
+	return syncDir(s.Dir)
 }

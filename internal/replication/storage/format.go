@@ -19,7 +19,8 @@ const formatFile = "format"
 // whether the directory has neither a format nor data yet.
 func checkFormat(dir string) (isNew bool, err error) {
 	found, err := readFormat(dir)
-	switch etcd := hasEtcdData(dir); {
+	etcd := hasEtcdData(dir)
+	switch {
 	case etcd && err == nil:
 		return false, fmt.Errorf("%w: etcd was started on Pontoon's data in %s, and has created a separate store; "+
 			"to continue with Pontoon's data, move %s away", ErrRefused, dir, filepath.Join(dir, "member"))
@@ -69,12 +70,12 @@ func readFormat(dir string) (found int, err error) {
 
 // recordFormat writes the format file of a new directory. The caller holds the lock. The format is checked again,
 // because the previous holder of the lock may have been another version.
-func (d *Store) recordFormat() error {
-	if isNew, err := checkFormat(d.Dir); !isNew {
+func (s *Store) recordFormat() error {
+	if isNew, err := checkFormat(s.Dir); err != nil || !isNew {
 		return err
 	}
-	if err := writeJSON(filepath.Join(d.Dir, formatFile), format); err != nil {
-		return dataDirError(d.Dir, err)
+	if err := writeJSON(filepath.Join(s.Dir, formatFile), format); err != nil {
+		return dataDirError(s.Dir, err)
 	}
 	return nil
 }

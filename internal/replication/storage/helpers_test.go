@@ -31,6 +31,9 @@ func must(t *testing.T, err error) {
 	}
 }
 
+// second drops the first of two results, so that the error can be passed on.
+func second[T any](_ T, err error) error { return err }
+
 var quietLog = zap.NewNop()
 
 func testURL(id uint64) string { return fmt.Sprintf("http://10.0.0.1:%d", 1000+id) }
@@ -80,43 +83,43 @@ func newTestDir(t *testing.T, dir string) (*Store, *Loaded) {
 	return d, d.mustLoad(t)
 }
 
-func (d *Store) mustLoad(t *testing.T) *Loaded {
+func (s *Store) mustLoad(t *testing.T) *Loaded {
 	t.Helper()
-	r, err := d.Load()
+	r, err := s.Load()
 	must(t, err)
 	return r
 }
 
-func (d *Store) mustSave(t *testing.T, hs *raftpb.HardState, ents ...*raftpb.Entry) {
+func (s *Store) mustSave(t *testing.T, hs *raftpb.HardState, ents ...*raftpb.Entry) {
 	t.Helper()
-	must(t, d.Save(hs, ents))
+	must(t, s.Save(hs, ents))
 }
 
 // mustSnapshot writes a snapshot and records it in the log.
-func (d *Store) mustSnapshot(t *testing.T, h SnapshotHeader, state *kv.State) {
+func (s *Store) mustSnapshot(t *testing.T, h SnapshotHeader, state *kv.State) {
 	t.Helper()
-	must(t, errors.Join(second(d.WriteSnapshot(h, state)), d.SaveSnapshot(h.Raft().Metadata)))
+	must(t, errors.Join(second(s.WriteSnapshot(h, state)), s.SaveSnapshot(h.Raft().Metadata)))
 }
 
 // mustPurge deletes old snapshots and the released part of the log, as a member does after each
 // snapshot.
-func (d *Store) mustPurge(t *testing.T) {
+func (s *Store) mustPurge(t *testing.T) {
 	t.Helper()
-	if oldest := d.OldestSnapshot(); oldest > 0 {
-		must(t, errors.Join(d.Release(oldest), d.Purge(oldest)))
+	if oldest := s.OldestSnapshot(); oldest > 0 {
+		must(t, errors.Join(s.Release(oldest), s.Purge(oldest)))
 	}
 }
 
-func (d *Store) mustClose(t *testing.T) {
+func (s *Store) mustClose(t *testing.T) {
 	t.Helper()
-	must(t, d.Close())
+	must(t, s.Close())
 }
 
 var errLost = errors.New("lost")
 
-func (d *Store) mustRetire(t *testing.T) {
+func (s *Store) mustRetire(t *testing.T) {
 	t.Helper()
-	if err := d.Retire(errLost); !errors.Is(err, ErrRetired) || errors.Is(err, ErrRefused) {
+	if err := s.Retire(errLost); !errors.Is(err, ErrRetired) || errors.Is(err, ErrRefused) {
 		t.Fatal(err)
 	}
 }

@@ -27,12 +27,12 @@ type Loaded struct {
 
 // Table returns the member table after all entries that are known to be committed. It is only for
 // decisions at start, because raft applies the same changes again.
-func (r *Loaded) Table() *membership.Table { return r.TableAt(r.Hard.GetCommit()) }
+func (l *Loaded) Table() *membership.Table { return l.TableAt(l.Hard.GetCommit()) }
 
 // TableAt returns the member table after the entries up to index last, whether committed or not.
-func (r *Loaded) TableAt(last uint64) *membership.Table {
-	table := r.Snap.Members
-	for _, e := range r.Entries {
+func (l *Loaded) TableAt(last uint64) *membership.Table {
+	table := l.Snap.Members
+	for _, e := range l.Entries {
 		if e.GetIndex() > last || e.GetType() != raftpb.EntryConfChangeV2 {
 			continue
 		}
@@ -40,113 +40,122 @@ func (r *Loaded) TableAt(last uint64) *membership.Table {
 		if proto.Unmarshal(e.GetData(), &cc) != nil {
 			continue // apply ignores it, too
 		}
-		if c, err := membership.DecodeChange(&cc); err == nil {
-			if next, err := table.Apply(c); err == nil {
-				table = next
-			}
+		change, err := membership.DecodeChange(&cc)
+		if err != nil {
+			continue
+		}
+		if next, err := table.Apply(change); err == nil {
+			table = next
 		}
 	}
 	return table
 }
 
 // SeenIncarnation returns the latest incarnation of this member that its data and log contain.
-func (r *Loaded) SeenIncarnation() uint64 {
-	seen := r.State.LatestBatch(r.Meta.MemberID).Incarnation
-	for _, e := range r.Entries {
+func (l *Loaded) SeenIncarnation() uint64 {
+	seen := l.State.LatestBatch(l.Meta.MemberID).Incarnation
+	for _, e := range l.Entries {
 		if e.GetType() == raftpb.EntryNormal {
-			seen = max(seen, kv.BatchIncarnation(e.GetData(), r.Meta.MemberID))
+			seen = max(seen, kv.BatchIncarnation(e.GetData(), l.Meta.MemberID))
 		}
 	}
 	return seen
 }
 
 // LastTerm returns the term of the last entry, or of the snapshot if no entry follows it.
-func (r *Loaded) LastTerm() uint64 {
-	if n := len(r.Entries); n > 0 {
-		return r.Entries[n-1].GetTerm()
+func (l *Loaded) LastTerm() uint64 {
+	if n := len(l.Entries); n > 0 {
+		return l.Entries[n-1].GetTerm()
 	}
-	return r.Snap.Term
+	return l.Snap.Term
 }
 
 // Load reads the newest intact snapshot that is recorded in the log, and the entries after it. It
 // removes an incomplete last write, and opens the log for appending. If data is missing or
 // corrupted, the error wraps ErrDamaged. If the member has retired, the error wraps ErrRetired.
 // If any read has failed, the error wraps neither.
-func (d *Store) Load() (*Loaded, error) {
+func (s *Store) Load() (*Loaded, error) {
 	var unusable []error
-	r, err := d.load(&unusable)
-	// With a snapshot that could not be read, the member might not need the files that are damaged.
-	if cause := errors.Join(unusable...); errors.Is(err, ErrDamaged) && isEnvironmentError(cause) {
+	loaded, err := s.load(&unusable)
+
+	// If a snapshot could not be read, damage is no reason to retire: that snapshot might make the damaged files
+	// unnecessary.
+	cause := errors.Join(unusable...)
+	if errors.Is(err, ErrDamaged) && isEnvironmentError(cause) {
 		return nil, unreadable(cause)
 	}
-	return r, err
+	return loaded, err
 }
 
 // load does the work of Load. It adds the error of each snapshot that it skips to unusable.
-func (d *Store) load(unusable *[]error) (*Loaded, error) {
-	if err := d.loadSmallFiles(); err != nil {
+func (s *Store) load(unusable *[]error) (*Loaded, error) {
+	if err := s.loadSmallFiles(); err != nil {
 		return nil, err
 	}
-	if err := d.flushLog(); err != nil {
+	if err := s.flushLog(); err != nil {
 		return nil, fmt.Errorf("%w: sync log: %w; %s", ErrDisk, err, unreadableHint)
 	}
 
-	r, c, err := d.readNewest(unusable)
+	loaded, content, err := s.readNewest(unusable)
 	if err != nil {
 		return nil, err
 	}
-	if err := r.Check(d.LogDir()); err != nil {
+	if err := loaded.Check(s.LogDir()); err != nil {
 		return nil, err
 	}
-	if c.newestSnapshot() > r.Snap.Index {
-		d.log.Error("the newest snapshot is missing or unusable; using an older one", zap.Uint64("index", r.Snap.Index))
+	if content.newestSnapshot() > loaded.Snap.Index {
+		s.log.Error("the newest snapshot is missing or unusable; using an older one", zap.Uint64("index", loaded.Snap.Index))
 	}
 
-	if err := c.clearTornTail(); err != nil {
+	if err := content.clearTornTail(); err != nil {
 		return nil, fmt.Errorf("%w: open log: %w; %s", ErrDisk, err, unreadableHint)
 	}
-	if c.incomplete {
-		d.log.Warn("removed an incomplete write from the end of the log, left by a crash", zap.String("dir", d.LogDir()))
+	if content.incomplete {
+		s.log.Warn("removed an incomplete write from the end of the log, left by a crash", zap.String("dir", s.LogDir()))
 	}
 
-	if err := d.openLog(&walpb.Snapshot{Index: new(r.Last()), Term: new(r.LastTerm())}, c); err != nil {
-		return nil, damaged("the log in %s cannot be opened after entry %d: %w", d.LogDir(), r.Last(), err)
+	last := &walpb.Snapshot{Index: new(loaded.Last()), Term: new(loaded.LastTerm())}
+	if err := s.openLog(last, content); err != nil {
+		return nil, damaged("the log in %s cannot be opened after entry %d: %w", s.LogDir(), loaded.Last(), err)
 	}
-	d.meta = c.meta
-	return r, d.openMark(syncMark{c.writes, c.hard.GetTerm()})
+	s.meta = content.meta
+	return loaded, s.openMark(syncMark{writes: content.writes, term: content.hard.GetTerm()})
 }
 
-func (d *Store) loadSmallFiles() error {
-	retired, err := exists(d.retiredPath())
+func (s *Store) loadSmallFiles() error {
+	retired, err := exists(s.retiredPath())
 	if err != nil {
 		return unreadable(err)
 	}
 	if retired {
 		return fmt.Errorf("%w: %w", ErrRefused, ErrRetired)
 	}
-	if _, err := readFormat(d.Dir); err != nil {
-		return damaged("%s is damaged: %w", filepath.Join(d.Dir, formatFile), err)
+
+	if _, err := readFormat(s.Dir); err != nil {
+		return damaged("%s is damaged: %w", filepath.Join(s.Dir, formatFile), err)
 	}
-	if err := readJSON(d.startsPath(), &d.starts); err != nil {
-		return damaged("%s is damaged: %w", d.startsPath(), err)
+	if err := readJSON(s.startsPath(), &s.starts); err != nil {
+		return damaged("%s is damaged: %w", s.startsPath(), err)
 	}
-	if d.mark, _, err = d.readMark(); err != nil {
-		return damaged("%s is damaged: %w", d.markPath(), err)
+	s.mark, _, err = s.readMark()
+	if err != nil {
+		return damaged("%s is damaged: %w", s.markPath(), err)
 	}
 	return nil
 }
 
 // readNewest reads the newest intact snapshot that is recorded in the log, and the log after it. It changes no file.
 // Segments that only older snapshots need are read only if the newer ones turn out to be unusable.
-func (d *Store) readNewest(unusable *[]error) (*Loaded, *logContent, error) {
-	files, err := d.Snapshots()
+func (s *Store) readNewest(unusable *[]error) (*Loaded, *logContent, error) {
+	files, err := s.Snapshots()
 	if err != nil {
-		return nil, nil, damaged("%s is damaged: %w", d.SnapshotDir(), err)
+		return nil, nil, damaged("%s is damaged: %w", s.SnapshotDir(), err)
 	}
+
 	for n, index := range slices.Backward(files) {
-		r, c, err := d.readLogAfter(index)
-		at := c.record(index)
-		committed := at >= 0 && index > 0 && index <= c.hard.GetCommit()
+		loaded, content, err := s.readLogAfter(index)
+		at := content.record(index)
+		committed := at >= 0 && index > 0 && index <= content.hard.GetCommit()
 		if !committed && !isEnvironmentError(err) {
 			continue // err proves nothing: without entries, the writes in the newest segment cannot be counted
 		}
@@ -154,38 +163,48 @@ func (d *Store) readNewest(unusable *[]error) (*Loaded, *logContent, error) {
 			return nil, nil, err
 		}
 
-		r.Snap, r.State, err = d.ReadSnapshot(index)
-		if term := c.snapshots[at].GetTerm(); err == nil && r.Snap.Term != term {
-			err = fmt.Errorf("%s has term %d, but the log records term %d", d.SnapshotPath(index), r.Snap.Term, term)
-		}
+		loaded.Snap, loaded.State, err = s.readRecordedSnapshot(content.snapshots[at])
 		if errors.Is(err, kv.ErrUnknownVersion) {
 			return nil, nil, fmt.Errorf("%w: %w", ErrRefused, err)
 		}
-		if err == nil {
-			// Older files are kept as fallbacks. Some of them are recorded in skipped segments.
-			d.recorded = slices.DeleteFunc(files[:n+1], func(i uint64) bool { return i >= c.from && c.record(i) < 0 })
-			return r, c, nil
+		if err != nil {
+			*unusable = append(*unusable, err)
+			s.log.Error("could not use the snapshot; trying the previous one", zap.Uint64("index", index), zap.Error(err))
+			continue
 		}
-		*unusable = append(*unusable, err)
-		d.log.Error("could not use the snapshot; trying the previous one", zap.Uint64("index", index), zap.Error(err))
+
+		// Older files are kept as fallbacks. Those before content.from may be recorded in segments that were skipped.
+		unrecorded := func(file uint64) bool { return file >= content.from && content.record(file) < 0 }
+		s.recorded = slices.DeleteFunc(files[:n+1], unrecorded)
+		return loaded, content, nil
 	}
 
 	// Only a member that has never had a snapshot can start without one.
-	r, c, err := d.readLogAfter(0)
-	if err == nil && c.newestSnapshot() > 0 {
+	loaded, content, err := s.readLogAfter(0)
+	if err == nil && content.newestSnapshot() > 0 {
 		cause := errors.Join(*unusable...)
 		if cause == nil {
 			cause = fs.ErrNotExist
 		}
-		err = damaged("no usable snapshot in %s: %w", d.SnapshotDir(), cause)
+		err = damaged("no usable snapshot in %s: %w", s.SnapshotDir(), cause)
 	}
-	return r, c, err
+	return loaded, content, err
+}
+
+// readRecordedSnapshot reads the snapshot that a record of the log refers to.
+func (s *Store) readRecordedSnapshot(record *walpb.Snapshot) (SnapshotHeader, *kv.State, error) {
+	header, state, err := s.ReadSnapshot(record.GetIndex())
+	if err == nil && header.Term != record.GetTerm() {
+		err = fmt.Errorf("%s has term %d, but the log records term %d",
+			s.SnapshotPath(record.GetIndex()), header.Term, record.GetTerm())
+	}
+	return header, state, err
 }
 
 // readLogAfter returns the hard state, and the entries after the snapshot at index. The logContent is never nil.
-func (d *Store) readLogAfter(index uint64) (*Loaded, *logContent, error) {
+func (s *Store) readLogAfter(index uint64) (*Loaded, *logContent, error) {
 	var ents []*raftpb.Entry
-	c, err := scanLog(d.LogDir(), index, func(e *raftpb.Entry) {
+	content, err := scanLog(s.LogDir(), index, func(e *raftpb.Entry) {
 		for len(ents) > 0 && ents[len(ents)-1].GetIndex() >= e.GetIndex() { // e replaces them
 			ents = ents[:len(ents)-1]
 		}
@@ -194,16 +213,16 @@ func (d *Store) readLogAfter(index uint64) (*Loaded, *logContent, error) {
 		}
 	})
 	if err == nil {
-		err = d.mark.check(c)
+		err = s.mark.check(content)
 	}
 
 	if err != nil {
-		err = damaged("the log in %s is damaged: %w", d.LogDir(), err)
-	} else if c.meta.MemberID != d.id {
+		err = damaged("the log in %s is damaged: %w", s.LogDir(), err)
+	} else if content.meta.MemberID != s.id {
 		err = fmt.Errorf("%w: %s belongs to member %d, but --id is %d; fix --data-dir or --id",
-			ErrRefused, d.Dir, c.meta.MemberID, d.id)
+			ErrRefused, s.Dir, content.meta.MemberID, s.id)
 	}
-	return &Loaded{Meta: c.meta, Hard: c.hard, Entries: ents, State: kv.NewState()}, c, err
+	return &Loaded{Meta: content.meta, Hard: content.hard, Entries: ents, State: kv.NewState()}, content, err
 }
 
 // record returns the position in c.snapshots of the record of the snapshot at index, or -1 if there is none.
@@ -226,26 +245,26 @@ const replaceHint = "if a majority of the members is running, start this one wit
 	"otherwise see pontoon recover --help"
 
 // Check returns an error if the log would make raft panic. dir is the log's directory, for the
-// text.
-func (r *Loaded) Check(dir string) error {
-	last := r.Snap.Index
-	term := r.Snap.Term
-	for _, e := range r.Entries {
+// error message.
+func (l *Loaded) Check(dir string) error {
+	last := l.Snap.Index
+	term := l.Snap.Term
+	for _, e := range l.Entries {
 		switch {
 		case e.GetIndex() != last+1:
 			return damaged("entry %d is missing from the log in %s", last+1, dir)
-		case e.GetTerm() < term || e.GetTerm() > r.Hard.GetTerm():
+		case e.GetTerm() < term || e.GetTerm() > l.Hard.GetTerm():
 			return damaged("the log in %s has entry %d with term %d after an entry with term %d; its current term is %d",
-				dir, e.GetIndex(), e.GetTerm(), term, r.Hard.GetTerm())
+				dir, e.GetIndex(), e.GetTerm(), term, l.Hard.GetTerm())
 		}
 		last = e.GetIndex()
 		term = e.GetTerm()
 	}
 
-	if c := r.Hard.GetCommit(); c > last || c < r.Snap.Index {
-		return damaged("the log in %s ends at entry %d, but entry %d was committed", dir, last, c)
+	if commit := l.Hard.GetCommit(); commit > last || commit < l.Snap.Index {
+		return damaged("the log in %s ends at entry %d, but entry %d was committed", dir, last, commit)
 	}
-	if r.Snap.Index == 0 && !r.Meta.Joined {
+	if l.Snap.Index == 0 && !l.Meta.Joined {
 		return damaged("the log in %s has no snapshot to start from", dir)
 	}
 	return nil

@@ -28,8 +28,8 @@ import (
 //
 // Therefore, the writes are counted. Each write ends with the hard state. The data of each entry
 // is preceded by the number of writes that were on disk before it, and the file "synced" contains
-// the latest number. The log is damaged if it contains fewer writes than "synced", or than an
-// entry after its apparent end, says. See docs/decisions/log.md for the rationale.
+// the latest number. The log is damaged if it contains fewer writes than the number in "synced", or
+// than the number in an entry after its apparent end. See docs/decisions/log.md for the rationale.
 
 // entryHeader returns the header that precedes the data of an entry: the log's salt, the number of
 // earlier writes (each 8 bytes, little-endian), and a CRC-32C of both. The salt is random, so that
@@ -42,6 +42,7 @@ func entryHeader(salt, writes uint64) []byte {
 
 const entryHeaderSize = 20
 
+// decodeEntryHeader returns the number of earlier writes. ok is false unless b starts with a valid header with this salt.
 func decodeEntryHeader(b []byte, salt uint64) (writes uint64, ok bool) {
 	if len(b) < entryHeaderSize {
 		return 0, false
@@ -57,8 +58,8 @@ type Metadata struct {
 	// Joined is set if the member was added to an existing cluster. Its log may then start without a
 	// snapshot, because the leader sends the first one.
 	Joined bool   `json:"joined,omitempty"`
-	Number uint64 `json:"number,string,omitempty"` // random ID of the data directory, see membership.Member
-	Salt   uint64 `json:"salt,string"`             // of the entry headers in this log
+	Number uint64 `json:"number,string,omitempty"` // instance ID of the data directory, see membership.Member
+	Salt   uint64 `json:"salt,string"`             // the salt of the entry headers in this log
 	Writes uint64 `json:"writes,omitempty"`        // write count of the logs that this one replaced; never reset
 }
 
@@ -82,51 +83,71 @@ func (l *raftLog) Save(hs *raftpb.HardState, ents []*raftpb.Entry) error {
 	walSyncs := len(ents) > 0
 	if hs.GetTerm() > 0 {
 		l.writes++
-		walSyncs = walSyncs || hs.GetTerm() != l.term || hs.GetVote() != l.vote
+		if hs.GetTerm() != l.term || hs.GetVote() != l.vote {
+			walSyncs = true
+		}
 		l.term = hs.GetTerm()
 		l.vote = hs.GetVote()
 	}
 
-	err := l.WAL.Save(hs, stored)
-	if err == nil && !walSyncs {
-		err = l.Sync() // the wal does not sync if only the commit index has changed
+	if err := l.WAL.Save(hs, stored); err != nil {
+		return err
 	}
-	return err
+	if !walSyncs { // the wal does not sync if only the commit index has changed
+		return l.Sync()
+	}
+	return nil
 }
 
 // SaveSnapshot records that the snapshot m is complete. A start uses it only if hs, or a later hard
 // state, commits its index.
 func (l *raftLog) SaveSnapshot(m *raftpb.SnapshotMetadata, hs *raftpb.HardState) error {
 	record := &walpb.Snapshot{Index: m.Index, Term: m.Term, ConfState: m.ConfState}
-	return errors.Join(l.WAL.SaveSnapshot(record), l.Save(hs, nil))
+	if err := l.WAL.SaveSnapshot(record); err != nil {
+		return err
+	}
+	return l.Save(hs, nil)
 }
 
 // buildLog creates a complete log in the directory wal.new. fill writes its first records.
-func (d *Store) buildLog(meta Metadata, fill func(*raftLog) error) error {
+func (s *Store) buildLog(meta Metadata, fill func(*raftLog) error) error {
 	meta.Salt = rand.Uint64()
 	b, err := json.Marshal(meta)
 	if err != nil {
 		return err
 	}
-	w, err := wal.Create(d.log.WithOptions(zap.IncreaseLevel(zap.ErrorLevel)), d.freshWAL(), b)
+	w, err := wal.Create(s.log.WithOptions(zap.IncreaseLevel(zap.ErrorLevel)), s.freshWAL(), b)
 	if err != nil {
 		return err
 	}
+
 	l := &raftLog{WAL: w, salt: meta.Salt, writes: meta.Writes}
+	fillErr := fill(l)
+	if err := errors.Join(fillErr, l.Close()); err != nil {
+		return err
+	}
+
 	// The wal syncs its first file, but not the name of that file.
-	return errors.Join(fill(l), l.Close(), syncDir(d.freshWAL()), syncDir(d.Dir))
+	if err := syncDir(s.freshWAL()); err != nil {
+		return err
+	}
+	return syncDir(s.Dir)
 }
 
 // createLog creates the log. fill writes its first records. After a crash there is either a
 // complete log or none.
-func (d *Store) createLog(meta Metadata, fill func(*raftLog) error) error {
-	if err := d.buildLog(meta, fill); err != nil {
-		return fmt.Errorf("%w: create log in %s: %w", ErrDisk, d.Dir, err)
+func (s *Store) createLog(meta Metadata, fill func(*raftLog) error) error {
+	if err := s.buildLog(meta, fill); err != nil {
+		return s.createLogError(err)
 	}
-	if err := errors.Join(os.Rename(d.freshWAL(), d.LogDir()), syncDir(d.Dir)); err != nil {
-		return fmt.Errorf("%w: create log in %s: %w", ErrDisk, d.Dir, err)
+	if err := renameSync(s.freshWAL(), s.LogDir()); err != nil {
+		return s.createLogError(err)
 	}
 	return nil
+}
+
+func (s *Store) createLogError(cause error) error {
+	return fmt.Errorf("%w: create log in %s: %w", ErrDisk, s.Dir, cause)
 }
 
 // logContent is the result of reading the log, from the start of a segment to its end.
@@ -138,12 +159,12 @@ type logContent struct {
 	unfinished []*raftpb.Entry   // entries of a write whose end has not been read
 	from       uint64            // index in the name of the first segment that was read, or 0 if it is the oldest
 	last       *raftpb.Entry     // last entry, without its data
-	writes     uint64
-	segments   int    // number of segments that reading has reached
-	afterHead  bool   // the latest record was the metadata at the start of a segment
-	newest     string // path of the newest segment
-	end        int64  // offset in newest after the last complete write
-	incomplete bool   // an incomplete write follows, left by a crash
+	writes     uint64            // number of complete writes
+	segments   int               // number of segments that reading has reached
+	afterHead  bool              // the latest record was the metadata at the start of a segment
+	newest     string            // path of the newest segment
+	end        int64             // offset in newest after the last complete write
+	incomplete bool              // an incomplete write follows, left by a crash
 }
 
 // readLog reads all records without changing any file. On an error, it also returns what it has
@@ -154,10 +175,14 @@ func readLog(dir string) (*logContent, error) { return scanLog(dir, 0, func(*raf
 // the index in its name. A segment is named after the entry that followed the last one written before it, so the entry
 // at index and everything after it are in this segment or later ones. The name 1 is ambiguous: the wal also uses it
 // while a log that starts with a snapshot has no entries. If no segment can be skipped, both results are 0.
-func firstNeeded(names []string, index uint64) (i int, from uint64) {
-	for i = len(names) - 1; i > 0; i-- {
-		if _, err := fmt.Sscanf(names[i], "%x-%x.wal", new(uint64), &from); err == nil && 1 < from && from <= index {
-			return i, from
+func firstNeeded(names []string, index uint64) (position int, from uint64) {
+	for i := len(names) - 1; i > 0; i-- {
+		var sequence, first uint64
+		if _, err := fmt.Sscanf(names[i], "%x-%x.wal", &sequence, &first); err != nil {
+			continue
+		}
+		if 1 < first && first <= index {
+			return i, first
 		}
 	}
 	return 0, 0
@@ -176,8 +201,8 @@ func scanLog(dir string, index uint64, visit func(*raftpb.Entry)) (*logContent, 
 	c.from = from
 
 	var readers []fileutil.FileReader
-	for _, n := range names {
-		c.newest = filepath.Join(dir, n)
+	for _, name := range names {
+		c.newest = filepath.Join(dir, name)
 		f, err := os.Open(c.newest)
 		if err != nil {
 			return c, err
@@ -186,16 +211,33 @@ func scanLog(dir string, index uint64, visit func(*raftpb.Entry)) (*logContent, 
 		readers = append(readers, fileutil.NewFileReader(f))
 	}
 
-	dec := wal.NewDecoder(readers...)
+	if err := c.readRecords(wal.NewDecoder(readers...), visit); err != nil {
+		return c, err
+	}
+	return c, c.checkEnd(len(names))
+}
+
+// readRecords adds records to c until they end, either cleanly or with an incomplete one. visit is as in scanLog.
+func (c *logContent) readRecords(dec wal.Decoder, visit func(*raftpb.Entry)) error {
 	var rec walpb.Record
-	for err = dec.Decode(&rec); err == nil; err = dec.Decode(&rec) {
+	for {
+		err := dec.Decode(&rec)
+		torn := errors.Is(err, io.ErrUnexpectedEOF)
+		if torn || errors.Is(err, io.EOF) {
+			c.incomplete = torn || dec.LastOffset() > c.end
+			return nil
+		}
+		if err != nil {
+			return err
+		}
+
 		if err := c.add(dec, &rec); err != nil {
-			return c, err
+			return err
 		}
 		if dec.LastOffset()%8 != 0 { // the wal pads all records, but no checksum covers the size of the padding
-			return c, fmt.Errorf("segment %d has a damaged record before byte %d", c.segments, dec.LastOffset())
+			return fmt.Errorf("segment %d has a damaged record before byte %d", c.segments, dec.LastOffset())
 		}
-		if rec.GetType() != wal.EntryType {
+		if rec.GetType() != wal.EntryType { // any other record completes the entries before it
 			for _, e := range c.unfinished {
 				visit(e)
 			}
@@ -203,25 +245,28 @@ func scanLog(dir string, index uint64, visit func(*raftpb.Entry)) (*logContent, 
 			c.unfinished = nil
 		}
 	}
-
-	if !errors.Is(err, io.EOF) && !errors.Is(err, io.ErrUnexpectedEOF) {
-		return c, err
-	}
-	if c.segments < len(names) {
-		return c, fmt.Errorf("only %d of its %d segments can be read", c.segments, len(names))
-	}
-	if c.head == nil {
-		return c, errors.New("it is empty")
-	}
-
-	c.incomplete = errors.Is(err, io.ErrUnexpectedEOF) || dec.LastOffset() > c.end
-	later, err := c.findLaterEntry()
-	if err == nil && later > 0 {
-		err = fmt.Errorf("%s has an unreadable write at byte %d, followed by a later one at byte %d", c.newest, c.end, later)
-	}
-	return c, err
 }
 
+// checkEnd returns an error if reading has stopped at damage instead of at the end of the last of the segments.
+func (c *logContent) checkEnd(segments int) error {
+	if c.segments < segments {
+		return fmt.Errorf("only %d of its %d segments can be read", c.segments, segments)
+	}
+	if c.head == nil {
+		return errors.New("it is empty")
+	}
+
+	later, err := c.findLaterEntry()
+	if err != nil {
+		return err
+	}
+	if later > 0 {
+		return fmt.Errorf("%s has an unreadable write at byte %d, followed by a later one at byte %d", c.newest, c.end, later)
+	}
+	return nil
+}
+
+// add updates c with the record that dec has just decoded.
 func (c *logContent) add(dec wal.Decoder, rec *walpb.Record) error {
 	afterHead := c.afterHead
 	c.afterHead = false
@@ -251,9 +296,9 @@ func (c *logContent) add(dec wal.Decoder, rec *walpb.Record) error {
 		c.hard = &raftpb.HardState{}
 		return unmarshalAll(rec.Data, c.hard)
 	case wal.SnapshotType:
-		s := &walpb.Snapshot{}
-		c.snapshots = append(c.snapshots, s)
-		return unmarshalAll(rec.Data, s)
+		snapshot := &walpb.Snapshot{}
+		c.snapshots = append(c.snapshots, snapshot)
+		return unmarshalAll(rec.Data, snapshot)
 	default:
 		return fmt.Errorf("unknown record type %d", rec.GetType())
 	}
@@ -306,46 +351,64 @@ func (c *logContent) findLaterEntry() (int64, error) {
 	}
 	defer f.Close()
 
-	salt := binary.LittleEndian.AppendUint64(nil, c.meta.Salt)
 	window := make([]byte, 1<<20)
-	end := dataEnd(f) // most of a new segment is only preallocated; reading that part would dominate the startup time
-	for from := c.end; err == nil && from < end; from += int64(len(window) - entryHeaderSize + 1) {
-		var n int
-		n, err = f.ReadAt(window, from)
+	step := int64(len(window) - entryHeaderSize + 1) // windows overlap, so that each header is entirely in one of them
+
+	// Most of a new segment is only preallocated. Reading that part would dominate the startup time.
+	end := dataEnd(f)
+	for from := c.end; from < end; from += step {
+		n, err := f.ReadAt(window, from)
 		if isEnvironmentError(err) {
 			return 0, err
 		}
-		for at := 0; ; at++ {
-			i := bytes.Index(window[at:n], salt)
-			if i < 0 {
-				break
-			}
-			at += i
-			if writes, ok := decodeEntryHeader(window[at:n], c.meta.Salt); ok && writes > c.writes {
-				return from + int64(at), nil
-			}
+		if at := c.indexOfLaterEntry(window[:n]); at >= 0 {
+			return from + int64(at), nil
+		}
+		if errors.Is(err, io.EOF) {
+			break
+		}
+		if err != nil {
+			return 0, err
 		}
 	}
-	if errors.Is(err, io.EOF) {
-		err = nil
+	return 0, nil
+}
+
+// indexOfLaterEntry returns the offset in b of the first entry header that counts more writes than c, or -1.
+func (c *logContent) indexOfLaterEntry(b []byte) int {
+	salt := binary.LittleEndian.AppendUint64(nil, c.meta.Salt)
+	for at := 0; ; at++ {
+		skip := bytes.Index(b[at:], salt)
+		if skip < 0 {
+			return -1
+		}
+		at += skip
+		if writes, ok := decodeEntryHeader(b[at:], c.meta.Salt); ok && writes > c.writes {
+			return at
+		}
 	}
-	return 0, err
 }
 
 // flushLog makes sure that the next reads return what is on disk, however the previous process
 // ended. It syncs data that was written but not synced. It also evicts the file from the page
 // cache: if a sync has failed, the kernel marks the pages as clean, and every reader sees data that
 // is not on disk. Both can affect only the newest segment.
-func (d *Store) flushLog() error {
-	names, err := listSegments(d.LogDir())
+func (s *Store) flushLog() error {
+	names, err := listSegments(s.LogDir())
 	if err != nil || len(names) == 0 { // readLog reports a missing log.
 		return err
 	}
-	f, err := os.OpenFile(filepath.Join(d.LogDir(), names[len(names)-1]), os.O_RDWR, 0)
+	f, err := os.OpenFile(filepath.Join(s.LogDir(), names[len(names)-1]), os.O_RDWR, 0)
 	if err != nil {
 		return err
 	}
-	return errors.Join(fileutil.Fdatasync(f), EvictPageCache(f), f.Close(), syncDir(d.LogDir()))
+
+	// The pages are evicted even if this sync fails, because that is when they differ from the disk.
+	syncErr := fileutil.Fdatasync(f)
+	if err := errors.Join(syncErr, EvictPageCache(f), f.Close()); err != nil {
+		return err
+	}
+	return syncDir(s.LogDir()) // the name of the newest segment may not be on disk yet
 }
 
 // clearTornTail overwrites everything after c.end with zeros, and returns when that is on disk.
@@ -359,104 +422,148 @@ func (c *logContent) clearTornTail() error {
 		return errors.Join(err, f.Close())
 	}
 	size -= size % 8 // the wal would mistake a few bytes after its last record for an incomplete one
-	return errors.Join(f.Truncate(c.end), f.Truncate(size), f.Sync(), f.Close())
+
+	// Shrinking the file and growing it again leaves zeros.
+	if err := f.Truncate(c.end); err != nil {
+		return errors.Join(err, f.Close())
+	}
+	if err := f.Truncate(size); err != nil {
+		return errors.Join(err, f.Close())
+	}
+	return syncAndClose(f)
 }
 
 // openLog opens the log for appending. last is its last entry, or the snapshot if no entry follows that. The wal
 // cannot append until it has read the segment that it opens and all later ones, so that part is read a second time.
 // Starting at last limits this to the newest segment, or two if that has no entries yet.
-func (d *Store) openLog(last *walpb.Snapshot, c *logContent) error {
-	w, err := wal.Open(d.log.WithOptions(zap.IncreaseLevel(zap.ErrorLevel)), d.LogDir(), last)
+func (s *Store) openLog(last *walpb.Snapshot, c *logContent) error {
+	w, err := wal.Open(s.log.WithOptions(zap.IncreaseLevel(zap.ErrorLevel)), s.LogDir(), last)
 	if err != nil {
 		return err
 	}
 	if _, _, _, err := w.ReadAll(); err != nil { // for writing, the wal does not require a snapshot record at last
 		return errors.Join(err, w.Close())
 	}
-	d.wal = &raftLog{WAL: w, salt: c.meta.Salt, writes: c.writes}
-	d.hard = c.hard
+	s.wal = &raftLog{WAL: w, salt: c.meta.Salt, writes: c.writes}
+	s.hard = c.hard
 	return nil
 }
 
 // Save writes the hard state and the entries, and returns when they are on disk. An empty hard state keeps the previous
 // one. An error wraps ErrDisk; the store must then not be used again.
-func (d *Store) Save(hs *raftpb.HardState, ents []*raftpb.Entry) error {
-	before := d.hard
+func (s *Store) Save(hs *raftpb.HardState, ents []*raftpb.Entry) error {
+	before := s.hard
 	if hs.GetTerm() > 0 {
-		d.hard = hs
+		s.hard = hs
 	}
-	newVote := d.hard.GetTerm() != before.GetTerm() || d.hard.GetVote() != before.GetVote()
+	newVote := s.hard.GetTerm() != before.GetTerm() || s.hard.GetVote() != before.GetVote()
+
 	start := time.Now()
-	err := d.wal.Save(d.hard, ents)
-	if d.OnSync != nil {
-		d.OnSync(time.Since(start))
+	err := s.wal.Save(s.hard, ents)
+	if s.OnSync != nil {
+		s.OnSync(time.Since(start))
 	}
-	return d.saved(err, newVote)
+	if err != nil {
+		return s.writeFailed(err)
+	}
+
+	if err := s.markSaved(); err != nil {
+		return s.writeFailed(err)
+	}
+	if newVote { // see synced.go
+		if err := s.markFile.Sync(); err != nil {
+			return s.writeFailed(err)
+		}
+	}
+	return nil
 }
 
 // SaveSnapshot records in the log that the snapshot m, which WriteSnapshot has written, is
 // complete. An error wraps ErrDisk.
-func (d *Store) SaveSnapshot(m *raftpb.SnapshotMetadata) error {
-	d.mu.Lock()
-	d.recorded = append(d.recorded, m.GetIndex())
-	d.mu.Unlock()
-	return d.saved(d.wal.SaveSnapshot(m, d.hard), false)
-}
+func (s *Store) SaveSnapshot(m *raftpb.SnapshotMetadata) error {
+	s.mu.Lock()
+	s.recorded = append(s.recorded, m.GetIndex())
+	s.mu.Unlock()
 
-// saved updates the file "synced" after a successful write. After an error it marks the store as
-// broken: a second sync could succeed although data of the first one is lost.
-func (d *Store) saved(err error, newVote bool) error {
-	if err == nil {
-		err = d.setMark(syncMark{d.wal.writes, d.hard.GetTerm()}, newVote)
+	if err := s.wal.SaveSnapshot(m, s.hard); err != nil {
+		return s.writeFailed(err)
 	}
-	if err != nil {
-		d.broken = true
-		return fmt.Errorf("%w: write log: %w", ErrDisk, err)
+	if err := s.markSaved(); err != nil {
+		return s.writeFailed(err)
 	}
 	return nil
+}
+
+// markSaved updates the file "synced" after a successful write to the log.
+func (s *Store) markSaved() error {
+	return s.setMark(syncMark{writes: s.wal.writes, term: s.hard.GetTerm()})
+}
+
+// writeFailed marks the store as broken, and returns the error for a failed write. The write must not be retried: a
+// second sync could succeed although data of the first one is lost.
+func (s *Store) writeFailed(cause error) error {
+	s.broken = true
+	return fmt.Errorf("%w: write log: %w", ErrDisk, cause)
 }
 
 // Install replaces the log with a new one that starts with the snapshot m, followed by ents. The
 // new log is completely on disk before it is renamed. The old log cannot be continued: after a
 // restart, its entries beyond the snapshot would be back, although they were never committed. An
 // error wraps ErrDisk.
-func (d *Store) Install(m *raftpb.SnapshotMetadata, hs *raftpb.HardState, ents []*raftpb.Entry) error {
-	if err := d.replaceLog(m, hs, ents); err != nil {
-		d.broken = true
+func (s *Store) Install(m *raftpb.SnapshotMetadata, hs *raftpb.HardState, ents []*raftpb.Entry) error {
+	if err := s.replaceLog(m, hs, ents); err != nil {
+		s.broken = true
 		return fmt.Errorf("%w: create a new log after snapshot %d: %w", ErrDisk, m.GetIndex(), err)
 	}
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	d.recorded = []uint64{m.GetIndex()}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.recorded = []uint64{m.GetIndex()}
 	return nil
 }
 
-func (d *Store) replaceLog(m *raftpb.SnapshotMetadata, hs *raftpb.HardState, ents []*raftpb.Entry) error {
-	fill := func(l *raftLog) error { return errors.Join(l.SaveSnapshot(m, hs), l.Save(hs, ents)) }
-	d.meta.Writes = d.wal.writes
-	if err := errors.Join(d.buildLog(d.meta, fill), d.wal.Close()); err != nil {
+// replaceLog does the work of Install.
+func (s *Store) replaceLog(m *raftpb.SnapshotMetadata, hs *raftpb.HardState, ents []*raftpb.Entry) error {
+	s.meta.Writes = s.wal.writes
+	buildErr := s.buildLog(s.meta, func(l *raftLog) error {
+		if err := l.SaveSnapshot(m, hs); err != nil {
+			return err
+		}
+		return l.Save(hs, ents)
+	})
+	closeErr := s.wal.Close() // also after an error, because Close skips the log of a broken store
+	if err := errors.Join(buildErr, closeErr); err != nil {
 		return err
 	}
-	d.segments.Lock() // Purge deletes segments that are not locked
-	defer d.segments.Unlock()
-	err := errors.Join(os.Rename(d.LogDir(), d.oldWAL()), os.Rename(d.freshWAL(), d.LogDir()), syncDir(d.Dir))
+
+	s.segmentsMu.Lock() // Purge deletes segments that are not locked
+	defer s.segmentsMu.Unlock()
+	if err := os.Rename(s.LogDir(), s.oldWAL()); err != nil {
+		return err
+	}
+	if err := renameSync(s.freshWAL(), s.LogDir()); err != nil { // after a crash, finishInstall does this
+		return err
+	}
+
+	content, err := readLog(s.LogDir())
 	if err != nil {
 		return err
 	}
-	c, err := readLog(d.LogDir())
-	if err != nil {
+	if err := s.openLog(&walpb.Snapshot{Index: m.Index, Term: m.Term}, content); err != nil {
 		return err
 	}
-	if err := d.openLog(&walpb.Snapshot{Index: m.Index, Term: m.Term}, c); err != nil {
+	if err := s.setMark(syncMark{writes: content.writes, term: hs.GetTerm()}); err != nil {
 		return err
 	}
-	return errors.Join(d.setMark(syncMark{c.writes, hs.GetTerm()}, true), os.RemoveAll(d.oldWAL()))
+	if err := s.markFile.Sync(); err != nil {
+		return err
+	}
+	return os.RemoveAll(s.oldWAL())
 }
 
 // Release unlocks the segments that are not needed after a start from the snapshot at index, so
 // that Purge can delete them.
-func (d *Store) Release(index uint64) error {
-	if err := d.wal.ReleaseLockTo(index); err != nil {
+func (s *Store) Release(index uint64) error {
+	if err := s.wal.ReleaseLockTo(index); err != nil {
 		return fmt.Errorf("%w: release log: %w", ErrDisk, err)
 	}
 	return nil
@@ -464,24 +571,29 @@ func (d *Store) Release(index uint64) error {
 
 // purgeLog deletes the segments that a start from the snapshot oldest does not need, unless the wal still holds their
 // locks. It deletes the oldest first, and syncs after each deletion, so that a power loss cannot leave a gap.
-func (d *Store) purgeLog(oldest uint64) error {
-	d.segments.Lock()
-	defer d.segments.Unlock()
-	names, err := fileutil.ReadDir(d.LogDir(), fileutil.WithExt(".wal"))
+func (s *Store) purgeLog(oldest uint64) error {
+	s.segmentsMu.Lock()
+	defer s.segmentsMu.Unlock()
+	names, err := fileutil.ReadDir(s.LogDir(), fileutil.WithExt(".wal"))
 	if err != nil {
 		return err
 	}
 	needed, _ := firstNeeded(names, oldest)
-	for _, n := range names[:needed] {
-		path := filepath.Join(d.LogDir(), n)
-		l, err := fileutil.TryLockFile(path, os.O_WRONLY, 0)
+	for _, name := range names[:needed] {
+		path := filepath.Join(s.LogDir(), name)
+		lock, err := fileutil.TryLockFile(path, os.O_WRONLY, 0)
 		if errors.Is(err, fileutil.ErrLocked) {
 			return nil
 		}
-		if err == nil {
-			err = errors.Join(os.Remove(path), l.Close(), syncDir(d.LogDir()))
-		}
 		if err != nil {
+			return err
+		}
+
+		removeErr := os.Remove(path)
+		if err := errors.Join(removeErr, lock.Close()); err != nil {
+			return err
+		}
+		if err := syncDir(s.LogDir()); err != nil {
 			return err
 		}
 	}

@@ -13,17 +13,17 @@ import (
 // KeepReserve returns a writer for a nonessential file, such as a backup. A write fails with errs.DiskLow, and writes
 // nothing, unless it leaves Reserve bytes plus one log segment free. Without the extra segment, the member would reject
 // writes as soon as its log grows. The writer is safe for concurrent use.
-func (d *Store) KeepReserve(f *os.File) io.Writer {
-	if d.Reserve == 0 {
+func (s *Store) KeepReserve(f *os.File) io.Writer {
+	if s.Reserve == 0 {
 		return f
 	}
-	return reserveWriter{d, f, d.Reserve + wal.SegmentSizeBytes}
+	return reserveWriter{store: s, file: f, reserve: s.Reserve + wal.SegmentSizeBytes}
 }
 
 // reserveWriter checks the free space before each write, because other writers use the disk at the same time.
 type reserveWriter struct {
-	d       *Store
-	f       *os.File
+	store   *Store
+	file    *os.File
 	reserve int64 // bytes that must stay free; zero disables the check
 }
 
@@ -31,11 +31,11 @@ type reserveWriter struct {
 // different, and the file takes nothing from the log. Comparing devices would miss volumes that share their free space.
 func (w reserveWriter) Write(p []byte) (int, error) {
 	need := w.reserve + int64(len(p))
-	if w.reserve > 0 && hasLessThan(w.f, need) {
-		if free, err := w.d.FreeBytes(); err == nil && free < need {
+	if w.reserve > 0 && hasLessThan(w.file, need) {
+		if free, err := w.store.FreeBytes(); err == nil && free < need {
 			return 0, fmt.Errorf("%w: writing %s would leave less than %d MiB for the log (see --disk-reserve); "+
-				"free some space", errs.DiskLow, w.f.Name(), w.reserve>>20)
+				"free some space", errs.DiskLow, w.file.Name(), w.reserve>>20)
 		}
 	}
-	return w.f.Write(p)
+	return w.file.Write(p)
 }

@@ -28,29 +28,30 @@ type Retirement struct {
 	Reason string `json:"reason"`
 }
 
-func (d *Store) retiredPath() string { return filepath.Join(d.Dir, "retired") }
-func (d *Store) oldDir() string      { return filepath.Join(d.Dir, "old") }
+func (s *Store) retiredPath() string { return filepath.Join(s.Dir, "retired") }
+func (s *Store) oldDir() string      { return filepath.Join(s.Dir, "old") }
 
 // Retired returns why the member has retired, or nil if it has not.
-func (d *Store) Retired() (*Retirement, error) {
-	r := &Retirement{}
-	switch err := readJSON(d.retiredPath(), r); {
+func (s *Store) Retired() (*Retirement, error) {
+	retirement := &Retirement{}
+	err := readJSON(s.retiredPath(), retirement)
+	switch {
 	case errors.Is(err, fs.ErrNotExist):
 		return nil, nil
 	case err != nil:
-		return nil, fmt.Errorf("%w: %w, but %s cannot be read: %w; %s", ErrRefused, ErrRetired, d.retiredPath(), err, replaceHint)
+		return nil, fmt.Errorf("%w: %w, but %s cannot be read: %w; %s", ErrRefused, ErrRetired, s.retiredPath(), err, replaceHint)
 	}
-	return r, nil
+	return retirement, nil
 }
 
 // Retire durably records that the member has lost data. It always returns an error, which wraps ErrRetired on success.
-func (d *Store) Retire(reason error) error {
-	owner := ReadOwner(d.Dir)
-	if owner.MemberID != d.id { // the damage prevents Load from checking this
+func (s *Store) Retire(reason error) error {
+	owner := ReadOwner(s.Dir)
+	if owner.MemberID != s.id { // the damage prevents Load from checking this
 		return fmt.Errorf("%w: %w; nothing in %s shows that it belongs to member %d, so check --id and --data-dir; %s",
-			ErrRefused, reason, d.Dir, d.id, replaceHint)
+			ErrRefused, reason, s.Dir, s.id, replaceHint)
 	}
-	if err := writeJSON(d.retiredPath(), Retirement{owner, reason.Error()}); err != nil {
+	if err := writeJSON(s.retiredPath(), Retirement{Owner: owner, Reason: reason.Error()}); err != nil {
 		return fmt.Errorf("%w: %w; could not record the retirement: %w", ErrDisk, reason, err)
 	}
 	return fmt.Errorf("%w: %v", ErrRetired, reason)
@@ -58,30 +59,41 @@ func (d *Store) Retire(reason error) error {
 
 // Succeed replaces the files of a retired member with those of member id, which has joined the cluster of table. An
 // error wraps ErrDisk.
-func (d *Store) Succeed(id uint64, table *membership.Table) error {
-	err := errors.Join(d.closeLog(), makeDir(d.oldDir()+".tmp"))
-	if err == nil {
-		err = d.moveOldFiles()
-	}
-	if err == nil {
-		err = d.Bootstrap(id, table, nil)
-	}
-	if err == nil {
-		err = errors.Join(os.Remove(d.retiredPath()), syncDir(d.Dir))
-	}
-	if err != nil {
+func (s *Store) Succeed(id uint64, table *membership.Table) error {
+	if err := s.succeed(id, table); err != nil {
 		return fmt.Errorf("%w: could not replace the retired member's files: %w", ErrDisk, err)
 	}
 	return nil
 }
 
+func (s *Store) succeed(id uint64, table *membership.Table) error {
+	if err := s.closeLog(); err != nil {
+		return err
+	}
+	if err := makeDir(s.oldDir() + ".tmp"); err != nil { // from now on, each start finishes moving the files
+		return err
+	}
+	if err := s.moveOldFiles(); err != nil {
+		return err
+	}
+
+	if err := s.Bootstrap(id, table, nil); err != nil {
+		return err
+	}
+	if err := os.Remove(s.retiredPath()); err != nil {
+		return err
+	}
+	return syncDir(s.Dir)
+}
+
 // moveOldFiles moves the member's files to "old.tmp", if that directory exists, and then renames it to "old". If "old"
 // already exists, the current files belong to a successor that never caught up, so the older files are kept instead.
-func (d *Store) moveOldFiles() error {
-	tmp := d.oldDir() + ".tmp"
+func (s *Store) moveOldFiles() error {
+	tmp := s.oldDir() + ".tmp"
 	if begun, err := exists(tmp); err != nil || !begun {
 		return err
 	}
+
 	for _, name := range []string{"synced", "starts", "wal", "snap"} {
 		moved, err := exists(filepath.Join(tmp, name))
 		if err != nil {
@@ -90,34 +102,43 @@ func (d *Store) moveOldFiles() error {
 		if moved {
 			continue // all that can remain is an empty "snap" that Open created
 		}
-		if err := move(name, d.Dir, tmp); err != nil {
+		if err := move(name, s.Dir, tmp); err != nil {
 			return err
 		}
 	}
-	hasOlder, err := exists(d.oldDir())
+
+	hasOlder, err := exists(s.oldDir())
 	if err != nil {
 		return err
 	}
-	finish := func() error { return os.Rename(tmp, d.oldDir()) }
 	if hasOlder {
-		finish = func() error { return os.RemoveAll(tmp) }
+		err = os.RemoveAll(tmp)
+	} else {
+		err = os.Rename(tmp, s.oldDir())
 	}
-	return errors.Join(finish(), syncDir(d.Dir), makeDir(d.SnapshotDir()))
+	if err != nil {
+		return err
+	}
+	if err := syncDir(s.Dir); err != nil {
+		return err
+	}
+	return makeDir(s.SnapshotDir())
 }
 
 // DeleteOldFiles deletes the files of this member's predecessor, if there are any. Any goroutine may call it.
-func (d *Store) DeleteOldFiles() error {
-	done, err := d.beginFileWork()
+func (s *Store) DeleteOldFiles() error {
+	done, err := s.beginFileWork()
 	if err != nil {
 		return err
 	}
 	defer done()
-	if found, err := exists(d.oldDir()); err != nil || !found {
+	if found, err := exists(s.oldDir()); err != nil || !found {
 		return err
 	}
+
 	// A crash must not leave an incomplete "old", which moveOldFiles would keep instead of newer files.
-	deleted := d.oldDir() + ".deleted"
-	if err := errors.Join(os.Rename(d.oldDir(), deleted), syncDir(d.Dir)); err != nil {
+	deleted := s.oldDir() + ".deleted"
+	if err := renameSync(s.oldDir(), deleted); err != nil {
 		return err
 	}
 	return os.RemoveAll(deleted)

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"math"
+	"slices"
 
 	"go.etcd.io/raft/v3/raftpb"
 	"go.uber.org/zap"
@@ -16,89 +17,96 @@ import (
 // intact snapshot, and the log after it up to the first damaged record. If the member has no snapshot, Salvage uses the
 // files of its predecessor. It changes nothing. The result may lack acknowledged writes, so a member must not start
 // from it.
-func (d *Store) Salvage() (*Loaded, error) {
-	r, incomplete := d.salvage((*Store).ReadSnapshot)
+func (s *Store) Salvage() (*Loaded, error) {
+	loaded, incomplete := s.salvage((*Store).ReadSnapshot)
 	if isEnvironmentError(incomplete) { // the files may be intact, and must not be skipped
 		return nil, damaged("%w", incomplete)
 	}
-	if owner := ReadOwner(d.Dir).MemberID; owner != d.id || owner == 0 {
-		return nil, fmt.Errorf("%w: nothing in %s shows that it belongs to member %d; check --id", ErrRefused, d.Dir, d.id)
+	if owner := ReadOwner(s.Dir).MemberID; owner != s.id || owner == 0 {
+		return nil, fmt.Errorf("%w: nothing in %s shows that it belongs to member %d; check --id", ErrRefused, s.Dir, s.id)
 	}
-	if r == nil {
-		return nil, fmt.Errorf("%w: %s has no usable snapshot; use another member, or restore a backup", ErrRefused, d.Dir)
+	if loaded == nil {
+		return nil, fmt.Errorf("%w: %s has no usable snapshot; use another member, or restore a backup", ErrRefused, s.Dir)
 	}
 	if incomplete != nil {
-		d.log.Warn("the log is damaged: later entries are lost", zap.Uint64("last", r.Last()), zap.Error(incomplete))
+		s.log.Warn("the log is damaged: later entries are lost", zap.Uint64("last", loaded.Last()), zap.Error(incomplete))
 	}
-	return r, nil
+	return loaded, nil
 }
 
 // SalvageTable returns the member table that Salvage would find, without reading the data. The table may be outdated,
 // and is empty if none is found.
-func (d *Store) SalvageTable() *membership.Table {
-	r, _ := d.salvage(func(from *Store, index uint64) (SnapshotHeader, *kv.State, error) {
+func (s *Store) SalvageTable() *membership.Table {
+	loaded, _ := s.salvage(func(from *Store, index uint64) (SnapshotHeader, *kv.State, error) {
 		h, err := from.SnapshotHeader(index)
 		return h, nil, err
 	})
-	if r == nil {
+	if loaded == nil {
 		return &membership.Table{}
 	}
-	return r.TableAt(math.MaxUint64)
+	return loaded.TableAt(math.MaxUint64)
 }
+
+// snapshotReader reads the snapshot of the entry at index.
+type snapshotReader func(from *Store, index uint64) (SnapshotHeader, *kv.State, error)
 
 // salvage returns nil if read accepts no snapshot. Unlike Load, it also uses snapshots that the log does not record,
 // because that record may be lost. Every snapshot contains only committed entries.
-func (d *Store) salvage(read func(*Store, uint64) (SnapshotHeader, *kv.State, error)) (r *Loaded, incomplete error) {
-	for _, dir := range []string{d.Dir, d.oldDir()} {
-		from := &Store{Dir: dir, log: d.log}
+func (s *Store) salvage(read snapshotReader) (loaded *Loaded, incomplete error) {
+	for _, dir := range []string{s.Dir, s.oldDir()} {
+		from := &Store{Dir: dir, log: s.log}
 		files, err := from.Snapshots()
-		for i := len(files) - 1; i >= 0 && !isEnvironmentError(err); i-- {
-			r = &Loaded{}
-			if r.Snap, r.State, err = read(from, files[i]); err == nil {
-				return r, from.salvageLog(r)
-			}
-		}
 		if isEnvironmentError(err) {
 			return nil, err
+		}
+		for _, index := range slices.Backward(files) {
+			header, state, err := read(from, index)
+			if isEnvironmentError(err) {
+				return nil, err
+			}
+			if err == nil {
+				loaded = &Loaded{Snap: header, State: state}
+				return loaded, from.salvageLog(loaded)
+			}
 		}
 	}
 	return nil, nil
 }
 
-// salvageLog adds the readable part of the log to r, and returns an error if the log is incomplete.
-func (d *Store) salvageLog(r *Loaded) error {
+// salvageLog adds the readable part of the log to loaded, and returns an error if the log is incomplete.
+func (s *Store) salvageLog(loaded *Loaded) error {
 	continues := true // the log starts after the snapshot, or contains its last entry
 	add := func(e *raftpb.Entry) {
 		index := e.GetIndex()
-		if index > r.Last()+1 {
-			return
-		}
-		// e replaces the entries from its index on.
-		r.Entries = r.Entries[:max(index, r.Snap.Index+1)-r.Snap.Index-1]
-		if index <= r.Snap.Index {
-			continues = index == r.Snap.Index && e.GetTerm() == r.Snap.Term
-		} else if continues {
-			r.Entries = append(r.Entries, e)
+		switch {
+		case index <= loaded.Snap.Index: // e replaces all entries after the snapshot
+			loaded.Entries = loaded.Entries[:0]
+			continues = index == loaded.Snap.Index && e.GetTerm() == loaded.Snap.Term
+		case index <= loaded.Last()+1: // e replaces the entries from its index on; a later entry would leave a gap
+			loaded.Entries = loaded.Entries[:index-loaded.Snap.Index-1]
+			if continues {
+				loaded.Entries = append(loaded.Entries, e)
+			}
 		}
 	}
-	c, err := scanLog(d.LogDir(), r.Snap.Index, add)
-	for _, e := range c.unfinished {
+	content, err := scanLog(s.LogDir(), loaded.Snap.Index, add)
+	for _, e := range content.unfinished {
 		add(e)
 	}
 
-	r.Meta = Metadata{Version: 1, Owner: ReadOwner(d.Dir), Number: c.meta.Number}
-	r.Hard = &raftpb.HardState{
-		Term:   new(max(c.hard.GetTerm(), r.LastTerm())),
-		Commit: new(min(max(c.hard.GetCommit(), r.Snap.Index), r.Last())),
-	}
+	loaded.Meta = Metadata{Version: 1, Owner: ReadOwner(s.Dir), Number: content.meta.Number}
+	term := max(content.hard.GetTerm(), loaded.LastTerm())
+	commit := max(content.hard.GetCommit(), loaded.Snap.Index)
+	commit = min(commit, loaded.Last())
+	loaded.Hard = &raftpb.HardState{Term: &term, Commit: &commit}
 
-	// r is complete at this point. The rest only determines whether anything was lost.
+	// The result is complete at this point. The rest only determines whether anything was lost.
 	if err != nil {
 		return err
 	}
-	if r.Last() < c.last.GetIndex() {
+	if loaded.Last() < content.last.GetIndex() {
 		return errors.New("the log does not continue the newest intact snapshot")
 	}
-	mark, _, _ := d.readMark() // zero if it cannot be read
-	return mark.check(c)
+	mark, _, _ := s.readMark() // zero if it cannot be read
+	return mark.check(content)
 }

@@ -49,10 +49,23 @@ func exists(path string) (bool, error) {
 
 // move durably moves a file or directory from one directory to another, if it exists.
 func move(name, from, to string) error {
-	if err := os.Rename(filepath.Join(from, name), filepath.Join(to, name)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+	err := os.Rename(filepath.Join(from, name), filepath.Join(to, name))
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
-	return errors.Join(syncDir(to), syncDir(from))
+	// The new name must be durable before the removal of the old one is.
+	if err := syncDir(to); err != nil {
+		return err
+	}
+	return syncDir(from)
+}
+
+// renameSync durably renames a file or directory within its directory.
+func renameSync(oldPath, newPath string) error {
+	if err := os.Rename(oldPath, newPath); err != nil {
+		return err
+	}
+	return syncDir(filepath.Dir(newPath))
 }
 
 // addChecksum appends a CRC-32C and a newline to the only line of a small file.
@@ -62,16 +75,21 @@ func addChecksum(line string) string {
 
 // verifyChecksum returns the line that was passed to addChecksum.
 func verifyChecksum(b []byte) (string, error) {
-	if at := bytes.LastIndexByte(b, ' '); at >= 0 && addChecksum(string(b[:at])) == string(b) {
-		return string(b[:at]), nil
+	space := bytes.LastIndexByte(b, ' ')
+	if space < 0 {
+		return "", errBadFormat
 	}
-	return "", errBadFormat
+	line := string(b[:space])
+	if addChecksum(line) != string(b) {
+		return "", errBadFormat
+	}
+	return line, nil
 }
 
 // MarkRemoved makes sure that a removed member never starts again with this directory, because IDs
 // are never reused. Open returns reason as an error.
-func (d *Store) MarkRemoved(reason string) error {
-	return writeFileSync(filepath.Join(d.Dir, "removed"), reason+"\n")
+func (s *Store) MarkRemoved(reason string) error {
+	return writeFileSync(filepath.Join(s.Dir, "removed"), reason+"\n")
 }
 
 // writeFileSync replaces a small file. After a crash, the file has either the old or the new
@@ -81,15 +99,17 @@ func writeFileSync(path, content string) error {
 	if err != nil {
 		return err
 	}
-	_, werr := f.WriteString(content)
-	if err := errors.Join(werr, f.Sync(), f.Close()); err != nil {
+	if _, err := f.WriteString(content); err != nil {
+		return errors.Join(err, f.Close())
+	}
+	if err := syncAndClose(f); err != nil {
 		return err
 	}
-	if err := os.Rename(path+".tmp", path); err != nil {
-		return err
-	}
-	return syncDir(filepath.Dir(path))
+	return renameSync(path+".tmp", path)
 }
+
+// syncAndClose syncs f, and closes it even if that fails.
+func syncAndClose(f *os.File) error { return errors.Join(f.Sync(), f.Close()) }
 
 // syncDir makes changes of the names in dir durable.
 func syncDir(dir string) error {
@@ -97,7 +117,7 @@ func syncDir(dir string) error {
 	if err != nil {
 		return err
 	}
-	return errors.Join(f.Sync(), f.Close())
+	return syncAndClose(f)
 }
 
 // SyncName makes the name of a file or directory durable. If this process has no access to the parent
@@ -116,14 +136,16 @@ func SyncName(path string) error {
 
 // MemberNumber returns the random instance ID of a member without data, and creates it if it does
 // not exist or is damaged. See membership.Member.
-func (d *Store) MemberNumber() (uint64, error) {
+func (s *Store) MemberNumber() (uint64, error) {
 	var number uint64
-	if err := readJSON(d.NumberPath(), &number); !errors.Is(err, fs.ErrNotExist) && !errors.Is(err, errBadFormat) {
+	err := readJSON(s.NumberPath(), &number)
+	needsNew := errors.Is(err, fs.ErrNotExist) || errors.Is(err, errBadFormat)
+	if !needsNew {
 		return number, err
 	}
-	number = rand.Uint64() | 1
-	return number, writeJSON(d.NumberPath(), number)
+	number = rand.Uint64() | 1 // never 0, which means that a member has not started yet
+	return number, writeJSON(s.NumberPath(), number)
 }
 
 // NumberPath returns the path of the file that contains the instance ID.
-func (d *Store) NumberPath() string { return filepath.Join(d.Dir, "number") }
+func (s *Store) NumberPath() string { return filepath.Join(s.Dir, "number") }

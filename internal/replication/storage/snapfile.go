@@ -33,18 +33,18 @@ type SnapshotHeader struct {
 
 // SnapshotPath returns the name of the snapshot file for the entry at index: 16 hexadecimal digits,
 // as in etcd's snap.SaveDBFrom.
-func (d *Store) SnapshotPath(index uint64) string {
-	return filepath.Join(d.SnapshotDir(), fmt.Sprintf("%016x.snap.db", index))
+func (s *Store) SnapshotPath(index uint64) string {
+	return filepath.Join(s.SnapshotDir(), fmt.Sprintf("%016x.snap.db", index))
 }
 
 // spareSnapshot returns the name of a purged snapshot file, which the next snapshot overwrites. Its
 // blocks are allocated and its pages are in memory, so writing it is four times cheaper than
 // writing a new file (measured), and the sync does not have to wait for the file system's journal.
-func (d *Store) spareSnapshot() string { return filepath.Join(d.SnapshotDir(), "spare.tmp") }
+func (s *Store) spareSnapshot() string { return filepath.Join(s.SnapshotDir(), "spare.tmp") }
 
 // readSnapshot opens a snapshot file and decodes the header that read returns.
-func (d *Store) readSnapshot(index uint64, read func(io.Reader) ([]byte, error)) (h SnapshotHeader, err error) {
-	f, err := os.Open(d.SnapshotPath(index))
+func (s *Store) readSnapshot(index uint64, read func(io.Reader) ([]byte, error)) (h SnapshotHeader, err error) {
+	f, err := os.Open(s.SnapshotPath(index))
 	if err != nil {
 		return h, err
 	}
@@ -63,25 +63,25 @@ func (d *Store) readSnapshot(index uint64, read func(io.Reader) ([]byte, error))
 }
 
 // ReadSnapshot reads the snapshot of the entry at index, and verifies its checksum.
-func (d *Store) ReadSnapshot(index uint64) (h SnapshotHeader, state *kv.State, err error) {
-	h, err = d.readSnapshot(index, func(f io.Reader) (b []byte, err error) {
+func (s *Store) ReadSnapshot(index uint64) (h SnapshotHeader, state *kv.State, err error) {
+	h, err = s.readSnapshot(index, func(f io.Reader) (b []byte, err error) {
 		b, state, err = kv.ReadSnapshot(bufio.NewReaderSize(f, 1<<20))
 		return b, err
 	})
 	if err == nil && state.Applied() != index {
-		err = fmt.Errorf("%s: the data is from entry %d", d.SnapshotPath(index), state.Applied())
+		err = fmt.Errorf("%s: the data is from entry %d", s.SnapshotPath(index), state.Applied())
 	}
 	return h, state, err
 }
 
 // SnapshotHeader reads only the header of a snapshot file. It does not verify the file.
-func (d *Store) SnapshotHeader(index uint64) (SnapshotHeader, error) {
-	return d.readSnapshot(index, kv.ReadSnapshotHeader)
+func (s *Store) SnapshotHeader(index uint64) (SnapshotHeader, error) {
+	return s.readSnapshot(index, kv.ReadSnapshotHeader)
 }
 
 // VerifySnapshot reads a whole snapshot file in constant memory and verifies its checksum.
-func (d *Store) VerifySnapshot(index uint64) (SnapshotHeader, error) {
-	return d.readSnapshot(index, func(f io.Reader) ([]byte, error) {
+func (s *Store) VerifySnapshot(index uint64) (SnapshotHeader, error) {
+	return s.readSnapshot(index, func(f io.Reader) ([]byte, error) {
 		return kv.VerifySnapshot(bufio.NewReaderSize(f, 1<<20))
 	})
 }
@@ -94,10 +94,10 @@ type SnapshotFile struct {
 
 // OpenSnapshot opens the snapshot of the entry at index for sending. Until the result is closed,
 // Purge does not reuse any snapshot file.
-func (d *Store) OpenSnapshot(index uint64) (SnapshotFile, error) {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	f, err := os.Open(d.SnapshotPath(index))
+func (s *Store) OpenSnapshot(index uint64) (SnapshotFile, error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	f, err := os.Open(s.SnapshotPath(index))
 	if err != nil {
 		return SnapshotFile{}, err
 	}
@@ -105,13 +105,15 @@ func (d *Store) OpenSnapshot(index uint64) (SnapshotFile, error) {
 	if err != nil {
 		return SnapshotFile{}, errors.Join(err, f.Close())
 	}
-	d.mu.sent++
-	return SnapshotFile{sentFile{f, sync.OnceValue(func() error {
-		d.mu.Lock()
-		d.mu.sent--
-		d.mu.Unlock()
+
+	s.mu.sent++
+	closeOnce := sync.OnceValue(func() error {
+		s.mu.Lock()
+		s.mu.sent--
+		s.mu.Unlock()
 		return f.Close()
-	})}, info.Size()}, nil
+	})
+	return SnapshotFile{ReadCloser: sentFile{File: f, close: closeOnce}, Size: info.Size()}, nil
 }
 
 // sentFile can be closed twice: net/http closes it, and then rafthttp, which would treat an error
@@ -139,46 +141,64 @@ func DecodeHeader(b []byte) (SnapshotHeader, error) {
 }
 
 // WriteSnapshot writes the snapshot of state, and returns the size of the file in bytes. It syncs
-// the file before and the directory after renaming it. Nobody may change state meanwhile. An error
+// the file before and the directory after renaming it. state must not change meanwhile. An error
 // wraps ErrDisk. The file may use the disk reserve, because the log cannot shrink without it.
-func (d *Store) WriteSnapshot(h SnapshotHeader, state *kv.State) (size int64, err error) {
-	return d.writeSnapshot(h, state, 0)
+func (s *Store) WriteSnapshot(h SnapshotHeader, state *kv.State) (size int64, err error) {
+	return s.writeSnapshot(h, state, 0)
 }
 
 // writeSnapshot is like WriteSnapshot, but leaves reserve bytes free.
-func (d *Store) writeSnapshot(h SnapshotHeader, state *kv.State, reserve int64) (size int64, err error) {
+func (s *Store) writeSnapshot(h SnapshotHeader, state *kv.State, reserve int64) (size int64, err error) {
 	defer func() {
 		if err != nil {
 			err = fmt.Errorf("%w: write snapshot %d: %w", ErrDisk, h.Index, err)
 		}
 	}()
-	done, err := d.beginFileWork()
+	done, err := s.beginFileWork()
 	if err != nil {
 		return 0, err
 	}
 	defer done()
+
 	head, err := json.Marshal(h)
 	if err != nil {
 		return 0, err
 	}
-	path := d.SnapshotPath(h.Index)
-	if err := os.Rename(d.spareSnapshot(), path+".tmp"); err != nil && !errors.Is(err, os.ErrNotExist) {
+
+	path := s.SnapshotPath(h.Index)
+	tmp := path + ".tmp"
+	if err := os.Rename(s.spareSnapshot(), tmp); err != nil && !errors.Is(err, os.ErrNotExist) {
 		return 0, err
 	}
-	f, err := os.OpenFile(path+".tmp", os.O_WRONLY|os.O_CREATE, 0o600)
+	f, err := os.OpenFile(tmp, os.O_WRONLY|os.O_CREATE, 0o600)
 	if err != nil {
 		return 0, err
 	}
-	w := &syncWriter{reserveWriter: reserveWriter{d, f, reserve}}
-	b := bufio.NewWriterSize(w, 256<<10)
-	err = errors.Join(kv.WriteSnapshot(b, head, state), b.Flush())
-	if err = errors.Join(err, f.Truncate(w.written), f.Sync(), f.Close()); err != nil {
-		return 0, errors.Join(err, os.Remove(path+".tmp"))
+	size, err = s.fillSnapshot(f, head, state, reserve)
+	if err := errors.Join(err, f.Close()); err != nil {
+		return 0, errors.Join(err, os.Remove(tmp))
 	}
-	if err = os.Rename(path+".tmp", path); err != nil {
-		return 0, errors.Join(err, os.Remove(path+".tmp"))
+
+	if err := os.Rename(tmp, path); err != nil {
+		return 0, errors.Join(err, os.Remove(tmp))
 	}
-	return w.written, syncDir(d.SnapshotDir())
+	return size, syncDir(s.SnapshotDir())
+}
+
+// fillSnapshot replaces the content of f with a snapshot, and syncs f.
+func (s *Store) fillSnapshot(f *os.File, head []byte, state *kv.State, reserve int64) (size int64, err error) {
+	w := s.newSyncWriter(f, reserve)
+	buffered := bufio.NewWriterSize(w, 256<<10)
+	if err := kv.WriteSnapshot(buffered, head, state); err != nil {
+		return 0, err
+	}
+	if err := buffered.Flush(); err != nil {
+		return 0, err
+	}
+	if err := f.Truncate(w.written); err != nil { // f may be the spare file, which can be longer
+		return 0, err
+	}
+	return w.written, f.Sync()
 }
 
 // NoRoom reports whether a write failed only because the disk or the quota is full.
@@ -190,93 +210,102 @@ func NoRoom(err error) bool {
 // on the same disk. It fails after Store.Interrupt.
 type syncWriter struct {
 	reserveWriter
-	written, unsaved int64
+	written, unsynced int64 // bytes
 }
 
 const syncEvery = 4 << 20
 
+func (s *Store) newSyncWriter(f *os.File, reserve int64) *syncWriter {
+	return &syncWriter{reserveWriter: reserveWriter{store: s, file: f, reserve: reserve}}
+}
+
 func (w *syncWriter) Write(p []byte) (int, error) {
-	if w.d.interrupted.Load() {
+	if w.store.interrupted.Load() {
 		return 0, errs.Stopping
 	}
 	n, err := w.reserveWriter.Write(p)
 	w.written += int64(n)
-	w.unsaved += int64(n)
-	if err == nil && w.unsaved >= syncEvery {
-		w.unsaved = 0
-		err = fileutil.Fdatasync(w.f)
+	w.unsynced += int64(n)
+	if err == nil && w.unsynced >= syncEvery {
+		w.unsynced = 0
+		err = fileutil.Fdatasync(w.file)
 	}
 	return n, err
 }
 
 // Snapshots returns the indexes of the snapshot files, oldest first.
-func (d *Store) Snapshots() ([]uint64, error) {
-	names, err := os.ReadDir(d.SnapshotDir())
+func (s *Store) Snapshots() ([]uint64, error) {
+	files, err := os.ReadDir(s.SnapshotDir())
 	if err != nil {
 		return nil, err
 	}
-	var out []uint64
-	for _, n := range names {
-		if hex, ok := strings.CutSuffix(n.Name(), ".snap.db"); ok && len(hex) == 16 {
-			if i, err := strconv.ParseUint(hex, 16, 64); err == nil {
-				out = append(out, i)
-			}
+	var indexes []uint64
+	for _, file := range files {
+		hex, ok := strings.CutSuffix(file.Name(), ".snap.db")
+		if !ok || len(hex) != 16 {
+			continue
+		}
+		if index, err := strconv.ParseUint(hex, 16, 64); err == nil {
+			indexes = append(indexes, index)
 		}
 	}
-	slices.Sort(out)
-	return out, nil
+	slices.Sort(indexes)
+	return indexes, nil
 }
 
 // ForgetSnapshot excludes a damaged snapshot from those that are recorded in the log, so that it
 // does not count as one of those to keep. The result is the newest of the others, or 0 if there is
 // none.
-func (d *Store) ForgetSnapshot(index uint64) (newest uint64) {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	d.recorded = slices.DeleteFunc(d.recorded, func(i uint64) bool { return i == index })
-	if len(d.recorded) > 0 {
-		newest = slices.Max(d.recorded)
+func (s *Store) ForgetSnapshot(index uint64) (newest uint64) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.recorded = slices.DeleteFunc(s.recorded, func(i uint64) bool { return i == index })
+	if len(s.recorded) > 0 {
+		newest = slices.Max(s.recorded)
 	}
 	return newest
 }
 
-// OldestSnapshot returns the index of the oldest snapshot to keep, or 0 if there are no more than that.
+// OldestSnapshot returns the index of the oldest snapshot to keep, or 0 if all are to be kept.
 // Only snapshots that are recorded in the log count, because a member does not start from others.
-func (d *Store) OldestSnapshot() uint64 {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	if len(d.recorded) <= d.keep {
+func (s *Store) OldestSnapshot() uint64 {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if len(s.recorded) <= s.keep {
 		return 0
 	}
-	d.recorded = slices.Clone(d.recorded[len(d.recorded)-d.keep:])
-	return d.recorded[0]
+	s.recorded = slices.Clone(s.recorded[len(s.recorded)-s.keep:])
+	return s.recorded[0]
 }
 
 // Purge deletes the snapshots before oldest, and the released part of the log. It may be called
 // outside the raft loop.
-func (d *Store) Purge(oldest uint64) error {
-	done, err := d.beginFileWork()
+func (s *Store) Purge(oldest uint64) error {
+	done, err := s.beginFileWork()
 	if err != nil {
 		return nil // the store is closed, and another process may own the directory now
 	}
 	defer done()
-	return errors.Join(d.purgeSnapshots(oldest), d.purgeLog(oldest))
+
+	// The log is purged even if a snapshot cannot be deleted, because no start needs that snapshot.
+	return errors.Join(s.purgeSnapshots(oldest), s.purgeLog(oldest))
 }
 
-func (d *Store) purgeSnapshots(oldest uint64) error {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	files, err := d.Snapshots()
+func (s *Store) purgeSnapshots(oldest uint64) error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	files, err := s.Snapshots()
 	if err != nil {
 		return err
 	}
-	for _, i := range files {
-		switch {
-		case i >= oldest:
-		case d.mu.sent > 0: // a file that is being sent must not be overwritten
-			err = errors.Join(err, os.Remove(d.SnapshotPath(i)))
-		default:
-			err = errors.Join(err, os.Rename(d.SnapshotPath(i), d.spareSnapshot()))
+	for _, index := range files {
+		if index >= oldest {
+			break
+		}
+		if s.mu.sent > 0 { // a file that is being sent must not be overwritten
+			err = errors.Join(err, os.Remove(s.SnapshotPath(index)))
+		} else {
+			err = errors.Join(err, os.Rename(s.SnapshotPath(index), s.spareSnapshot()))
 		}
 	}
 	return err
@@ -286,13 +315,14 @@ func (d *Store) purgeSnapshots(oldest uint64) error {
 // intact one exists. It verifies the checksum and calls fits with the header; only then does the
 // file get its name. The error is errs.DiskLow if less than Reserve bytes would be free, and
 // errs.MemoryLow if the snapshot is larger than MaxState.
-func (d *Store) ReceiveSnapshot(index uint64, body io.Reader, fits func(SnapshotHeader) error) (err error) {
-	done, err := d.beginFileWork()
+func (s *Store) ReceiveSnapshot(index uint64, body io.Reader, fits func(SnapshotHeader) error) (err error) {
+	done, err := s.beginFileWork()
 	if err != nil {
 		return err
 	}
 	defer done()
-	f, err := os.CreateTemp(d.SnapshotDir(), "tmp") // after a crash, the next start deletes it
+
+	f, err := os.CreateTemp(s.SnapshotDir(), "tmp") // after a crash, the next start deletes it
 	if err != nil {
 		return err
 	}
@@ -301,36 +331,49 @@ func (d *Store) ReceiveSnapshot(index uint64, body io.Reader, fits func(Snapshot
 			err = errors.Join(err, os.Remove(f.Name()))
 		}
 	}()
-	var h SnapshotHeader
-	w := &syncWriter{reserveWriter: reserveWriter{d, f, d.Reserve}}
-	if d.MaxState > 0 { // otherwise, a member that runs out of memory would do so again at each start
-		body = io.LimitReader(body, d.MaxState+1)
-	}
-	b, err := kv.VerifySnapshot(bufio.NewReaderSize(io.TeeReader(body, w), 256<<10))
-	if d.MaxState > 0 && w.written > d.MaxState {
-		err = fmt.Errorf("%w: this member can load snapshots of up to %d MiB; give it more memory",
-			errs.MemoryLow, d.MaxState>>20)
-	}
-	if err == nil {
-		h, err = DecodeHeader(b)
-	}
-	if err == nil {
-		err = fits(h)
-	}
-	if err == nil {
-		err = f.Sync()
-	}
-	if err = errors.Join(err, f.Close()); err != nil {
+	receiveErr := s.receiveInto(f, body, fits)
+	if err := errors.Join(receiveErr, f.Close()); err != nil {
 		return err
 	}
+
 	// If an intact file exists, keep it: raft may be about to load it.
-	if old, verr := d.VerifySnapshot(index); verr == nil && fits(old) == nil {
+	existing, verifyErr := s.VerifySnapshot(index)
+	if verifyErr == nil && fits(existing) == nil {
 		err = os.Remove(f.Name())
 	} else {
-		err = os.Rename(f.Name(), d.SnapshotPath(index))
+		err = os.Rename(f.Name(), s.SnapshotPath(index))
 	}
-	// The name of the existing file may not be on disk yet, if a crash followed its renaming.
-	return errors.Join(err, syncDir(d.SnapshotDir()))
+	if err != nil {
+		return err
+	}
+	// Even the name of an existing file may not be on disk yet, if a crash followed its renaming.
+	return syncDir(s.SnapshotDir())
+}
+
+// receiveInto copies a snapshot from body to f, checks it as described at ReceiveSnapshot, and syncs f.
+func (s *Store) receiveInto(f *os.File, body io.Reader, fits func(SnapshotHeader) error) error {
+	limited := s.MaxState > 0
+	if limited { // without a limit, a member that runs out of memory would do so again at each start
+		body = io.LimitReader(body, s.MaxState+1)
+	}
+	w := s.newSyncWriter(f, s.Reserve)
+	head, err := kv.VerifySnapshot(bufio.NewReaderSize(io.TeeReader(body, w), 256<<10))
+	if limited && w.written > s.MaxState { // before err, which would only say that the snapshot is incomplete
+		return fmt.Errorf("%w: this member can load snapshots of up to %d MiB; give it more memory",
+			errs.MemoryLow, s.MaxState>>20)
+	}
+	if err != nil {
+		return err
+	}
+
+	header, err := DecodeHeader(head)
+	if err != nil {
+		return err
+	}
+	if err := fits(header); err != nil {
+		return err
+	}
+	return f.Sync()
 }
 
 // DivergedSuffix is appended to the name of a snapshot file with wrong data. The file is never
@@ -339,26 +382,28 @@ const DivergedSuffix = ".diverged"
 
 // QuarantineSnapshots renames the snapshots of the entries after good, up to applied, because they
 // contain wrong data. A later snapshot was received from another member, to repair this one. At the
-// next start, the member uses the snapshot before. Files that an earlier call has renamed are
+// next start, the member uses an earlier snapshot. Files that an earlier call has renamed are
 // deleted. The result lists the affected files by their old names; after an error, some may not
 // have been renamed.
-func (d *Store) QuarantineSnapshots(good, applied uint64) (files []string, err error) {
-	indexes, err := d.Snapshots()
+func (s *Store) QuarantineSnapshots(good, applied uint64) (files []string, err error) {
+	indexes, err := s.Snapshots()
 	if err != nil {
 		return nil, err
 	}
-	old, err := fs.Glob(os.DirFS(d.SnapshotDir()), "*"+DivergedSuffix)
+
+	// Errors do not stop the work, so that as few wrong snapshots as possible remain usable.
+	old, err := fs.Glob(os.DirFS(s.SnapshotDir()), "*"+DivergedSuffix)
 	for _, name := range old {
-		err = errors.Join(err, os.Remove(filepath.Join(d.SnapshotDir(), name))) // keep only the latest set
+		err = errors.Join(err, os.Remove(filepath.Join(s.SnapshotDir(), name))) // keep only the latest set
 	}
 	for _, index := range indexes {
 		if good < index && index <= applied {
-			name := d.SnapshotPath(index)
+			name := s.SnapshotPath(index)
 			files = append(files, name)
 			err = errors.Join(err, os.Rename(name, name+DivergedSuffix))
 		}
 	}
-	return files, errors.Join(err, syncDir(d.SnapshotDir()))
+	return files, errors.Join(err, syncDir(s.SnapshotDir()))
 }
 
 // Raft returns the snapshot without data, in the form that raft needs.

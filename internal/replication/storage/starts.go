@@ -11,21 +11,21 @@ import (
 
 // The file "starts" contains recovery.StartLog.Starts.
 
-func (d *Store) startsPath() string { return filepath.Join(d.Dir, "starts") }
+func (s *Store) startsPath() string { return filepath.Join(s.Dir, "starts") }
 
 // StartLog returns this member's starts and its count of synced writes. Call it after Load, on the goroutine that calls
 // NextIncarnation. Another goroutine may be writing the log.
-func (d *Store) StartLog() recovery.StartLog {
-	return recovery.StartLog{Starts: d.starts, Writes: d.writes.Load()}
+func (s *Store) StartLog() recovery.StartLog {
+	return recovery.StartLog{Starts: s.starts, Writes: s.writes.Load()}
 }
 
 // NextIncarnation records a start on disk, and returns its incarnation. The incarnation is higher than seen, the
 // member's latest one in the replicated data. Call it after Load. An error wraps ErrDisk.
-func (d *Store) NextIncarnation(seen uint64) (uint64, error) {
-	next := d.StartLog().Restart(seen, time.Now(), rand.Uint64())
-	if err := writeJSON(d.startsPath(), next.Starts); err != nil {
+func (s *Store) NextIncarnation(seen uint64) (uint64, error) {
+	next := s.StartLog().Restart(seen, time.Now(), rand.Uint64())
+	if err := writeJSON(s.startsPath(), next.Starts); err != nil {
 		return 0, fmt.Errorf("%w: %w", ErrDisk, err)
 	}
-	d.starts = next.Starts
+	s.starts = next.Starts
 	return next.Position().Incarnation, nil
 }

@@ -1,10 +1,10 @@
 // Package storage keeps one member's files: raft's log, which is etcd's wal, and snapshots
 // of the data.
 //
-//	d, err := storage.Open(dir, id, keep, log) // locks the directory
-//	if !d.Exists() { err = d.Bootstrap(id, table, kv.NewStore()) }
-//	r, err := d.Load()                         // snapshot, entries and hard state after a restart
-//	err = d.Save(hardState, entries)           // returns when they are on disk
+//	s, err := storage.Open(dir, id, keep, log) // locks the directory
+//	if !s.Exists() { err = s.Bootstrap(id, table, kv.NewStore()) }
+//	loaded, err := s.Load()                    // snapshot, entries and hard state after a restart
+//	err = s.Save(hardState, entries)           // returns when they are on disk
 //
 // The package defines the order in which files become durable: first a snapshot's file, then
 // its record in the log, and only then are the files that it replaces released. Data that was
@@ -51,13 +51,13 @@ type Store struct {
 	log  *zap.Logger
 	lock *fileutil.LockedFile
 
-	wal      *raftLog
-	broken   bool // a write has failed
-	meta     Metadata
-	hard     *raftpb.HardState
-	writes   atomic.Uint64       // the count in mark, for other goroutines
-	segments sync.Mutex          // held while log segments are deleted or replaced
-	OnSync   func(time.Duration) // called with the duration of each sync of the log; may be nil
+	wal        *raftLog
+	broken     bool // a write has failed
+	meta       Metadata
+	hard       *raftpb.HardState
+	writes     atomic.Uint64       // the count in mark, for other goroutines
+	segmentsMu sync.Mutex          // held while log segments are deleted or replaced
+	OnSync     func(time.Duration) // called with the duration of each sync of the log; may be nil
 
 	FlagID uint64 // Bootstrap records it in the Owner
 
@@ -68,7 +68,7 @@ type Store struct {
 
 	markFile *os.File            // the file "synced"
 	mark     syncMark            // its content
-	starts   []recovery.Position // the file "starts"
+	starts   []recovery.Position // the content of the file "starts"
 	recorded []uint64            // indexes of the snapshots that are recorded in the log, oldest first; protected by mu
 
 	noInodesSince atomic.Int64 // when the file system ran out of inodes, as UnixNano, or 0 while it has some
@@ -94,14 +94,26 @@ func Open(dir string, id uint64, keep int, log *zap.Logger) (*Store, error) {
 	if err := makeDir(filepath.Join(dir, "snap")); err != nil {
 		return nil, dataDirError(dir, err)
 	}
-	d := &Store{Dir: dir, id: id, keep: keep, log: log}
+	lock, err := lockDir(dir)
+	if err != nil {
+		return nil, err
+	}
+
+	s := &Store{Dir: dir, id: id, keep: keep, log: log, lock: lock}
+	if err := s.prepare(); err != nil {
+		return nil, errors.Join(err, s.Close())
+	}
+	return s, nil
+}
+
+// lockDir locks a data directory, and waits briefly if another process holds the lock.
+func lockDir(dir string) (*fileutil.LockedFile, error) {
 	path := filepath.Join(dir, "LOCK")
 	deadline := time.Now().Add(3 * time.Second)
 	for {
-		l, err := fileutil.TryLockFile(path, os.O_RDWR|os.O_CREATE, 0o600)
+		lock, err := fileutil.TryLockFile(path, os.O_RDWR|os.O_CREATE, 0o600)
 		if err == nil {
-			d.lock = l
-			break
+			return lock, nil
 		}
 		if !errors.Is(err, fileutil.ErrLocked) {
 			return nil, dataDirError(dir, err)
@@ -113,38 +125,72 @@ func Open(dir string, id uint64, keep int, log *zap.Logger) (*Store, error) {
 		}
 		time.Sleep(20 * time.Millisecond)
 	}
-	holder := fmt.Sprintf("process %d (member %d)\n", os.Getpid(), id)
-	if err := errors.Join(d.lock.Truncate(0), second(d.lock.WriteAt([]byte(holder), 0))); err != nil {
-		return nil, errors.Join(dataDirError(dir, err), d.Close())
+}
+
+// prepare does the part of Open that needs the lock.
+func (s *Store) prepare() error {
+	if err := s.recordLockHolder(); err != nil {
+		return dataDirError(s.Dir, err)
 	}
-	if err := d.recordFormat(); err != nil {
-		return nil, errors.Join(err, d.Close())
+	if err := s.recordFormat(); err != nil {
+		return err
 	}
-	// A file "removed" that exists but cannot be read also prevents the start.
-	if reason, err := os.ReadFile(filepath.Join(dir, "removed")); err == nil {
-		return nil, errors.Join(fmt.Errorf("%w: %s", ErrRefused, strings.TrimSpace(string(reason))), d.Close())
-	} else if !errors.Is(err, fs.ErrNotExist) {
-		err = fmt.Errorf("%w: this member may have been removed: %w; repair the disk or choose another --data-dir",
+	if err := s.checkNotRemoved(); err != nil {
+		return err
+	}
+	if err := s.finishInterruptedWork(); err != nil {
+		return fmt.Errorf("data directory %s: %w; %s", s.Dir, err, unreadableHint)
+	}
+	return nil
+}
+
+// recordLockHolder describes this process in the lock file, for the error of a process that cannot get the lock.
+func (s *Store) recordLockHolder() error {
+	if err := s.lock.Truncate(0); err != nil {
+		return err
+	}
+	holder := fmt.Sprintf("process %d (member %d)\n", os.Getpid(), s.id)
+	_, err := s.lock.WriteAt([]byte(holder), 0)
+	return err
+}
+
+// checkNotRemoved returns an error if MarkRemoved was called for this directory, or if that cannot be determined.
+func (s *Store) checkNotRemoved() error {
+	reason, err := os.ReadFile(filepath.Join(s.Dir, "removed"))
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	if err != nil {
+		return fmt.Errorf("%w: this member may have been removed: %w; repair the disk or choose another --data-dir",
 			ErrRefused, err)
-		return nil, errors.Join(err, d.Close())
 	}
-	for _, step := range []func() error{d.finishForceNew, d.clean, d.moveOldFiles} {
-		if err := step(); err != nil {
-			return nil, errors.Join(fmt.Errorf("data directory %s: %w; %s", dir, err, unreadableHint), d.Close())
-		}
+	return fmt.Errorf("%w: %s", ErrRefused, strings.TrimSpace(string(reason)))
+}
+
+// finishInterruptedWork completes or undoes each change of several files that a crash may have interrupted.
+func (s *Store) finishInterruptedWork() error {
+	if err := s.finishForceNew(); err != nil {
+		return err
 	}
-	return d, nil
+	if err := s.finishInstall(); err != nil { // before clean, which would delete both logs
+		return err
+	}
+	if err := s.clean(); err != nil {
+		return err
+	}
+	return s.moveOldFiles()
 }
 
 // dataDirError adds what to do about a data directory that cannot be used. For a permission error, a full disk or an
 // I/O error, it does not start by suggesting another directory, where the member would have no data.
 func dataDirError(dir string, err error) error {
 	hint := "choose another with --data-dir"
-	if errors.Is(err, fs.ErrPermission) {
+	switch {
+	case errors.Is(err, fs.ErrPermission):
 		hint = "start this as the user that owns it, or, if it is new, " + hint
-	} else if NoRoom(err) {
+	case NoRoom(err):
 		hint = "free some space on its disk (bytes or inodes; see df and df -i)"
-	} else if errors.Is(err, syscall.EIO) || errors.Is(err, syscall.EBADMSG) {
+	case errors.Is(err, syscall.EIO), errors.Is(err, syscall.EBADMSG):
 		hint = unreadableHint
 	}
 	return fmt.Errorf("data directory %s: %w; %s", dir, err, hint)
@@ -170,13 +216,10 @@ func makeDir(dir string) error {
 
 // clean removes temporary files: snapshots that were being written or received (CreateTemp
 // names them tmp*), and logs that were being created.
-func (d *Store) clean() error {
-	if err := d.finishInstall(); err != nil {
-		return err
-	}
+func (s *Store) clean() error {
 	// Without this sync, a power loss could bring back an old file under the name of the new one,
 	// after the new one has been deleted here.
-	if err := syncDir(d.Dir); err != nil {
+	if err := syncDir(s.Dir); err != nil {
 		return err
 	}
 	for _, pattern := range []string{
@@ -184,7 +227,7 @@ func (d *Store) clean() error {
 		"starts.tmp", "number.tmp", "removed.tmp", "synced.tmp", "retired.tmp", "old.deleted",
 		"wal/*.tmp", // the wal would reuse such a file without truncating it
 	} {
-		if err := d.removeMatching(pattern); err != nil {
+		if err := s.removeMatching(pattern); err != nil {
 			return err
 		}
 	}
@@ -192,22 +235,22 @@ func (d *Store) clean() error {
 }
 
 // finishInstall puts the new log in place after a crash between the two renames of Install. That log is complete.
-func (d *Store) finishInstall() error {
-	begun, err := exists(d.oldWAL())
+func (s *Store) finishInstall() error {
+	begun, err := exists(s.oldWAL())
 	if err != nil || !begun {
 		return err
 	}
-	segments, err := listSegments(d.LogDir())
+	segments, err := listSegments(s.LogDir())
 	if err != nil || len(segments) > 0 {
 		return err
 	}
-	return errors.Join(os.Rename(d.freshWAL(), d.LogDir()), syncDir(d.Dir))
+	return renameSync(s.freshWAL(), s.LogDir())
 }
 
 // removeMatching removes the files and directories that match pattern, which is relative to the data directory. It does
 // not use fs.Glob, because that ignores I/O errors.
-func (d *Store) removeMatching(pattern string) error {
-	dir := filepath.Join(d.Dir, filepath.Dir(pattern))
+func (s *Store) removeMatching(pattern string) error {
+	dir := filepath.Join(s.Dir, filepath.Dir(pattern))
 	names, err := fileutil.ReadDir(dir)
 	if isEnvironmentError(err) { // Load reports a missing directory.
 		return err
@@ -235,24 +278,24 @@ func listSegments(dir string) ([]string, error) {
 }
 
 // LogDir returns the directory of the log.
-func (d *Store) LogDir() string { return filepath.Join(d.Dir, "wal") }
+func (s *Store) LogDir() string { return filepath.Join(s.Dir, "wal") }
 
-func (d *Store) freshWAL() string { return filepath.Join(d.Dir, "wal.new") }
-func (d *Store) oldWAL() string   { return filepath.Join(d.Dir, "wal.old") }
+func (s *Store) freshWAL() string { return filepath.Join(s.Dir, "wal.new") }
+func (s *Store) oldWAL() string   { return filepath.Join(s.Dir, "wal.old") }
 
 // SnapshotDir returns the directory of the snapshots.
-func (d *Store) SnapshotDir() string { return filepath.Join(d.Dir, "snap") }
+func (s *Store) SnapshotDir() string { return filepath.Join(s.Dir, "snap") }
 
 // Exists reports whether the directory already contains a member's data: a log, a log that is being
 // replaced, or a file that proves that there was one. A member that has lost its log must not start as
 // a new one, because it may have voted. For the same reason, Exists reports true if it cannot find out.
-func (d *Store) Exists() bool {
-	for _, dir := range []string{d.LogDir(), d.oldWAL()} {
+func (s *Store) Exists() bool {
+	for _, dir := range []string{s.LogDir(), s.oldWAL()} {
 		if segments, err := listSegments(dir); err != nil || len(segments) > 0 {
 			return true
 		}
 	}
-	for _, path := range []string{d.markPath(), d.retiredPath()} {
+	for _, path := range []string{s.markPath(), s.retiredPath()} {
 		if found, err := exists(path); err != nil || found {
 			return true
 		}
@@ -267,54 +310,71 @@ func (d *Store) Exists() bool {
 // Artificial log entries would do as well, but this way, first starts and restarts use the same
 // code, and all members receive the table in the same way. data is the data in this snapshot. If it
 // is nil, the member joins a cluster: the log starts empty, and the leader sends the first snapshot.
-func (d *Store) Bootstrap(id uint64, m *membership.Table, data *kv.State) error {
-	self, _ := m.Get(id)
+func (s *Store) Bootstrap(id uint64, table *membership.Table, data *kv.State) error {
+	self, _ := table.Get(id)
 	joined := data == nil
-	meta := Metadata{Version: 1, Owner: Owner{m.ClusterID, id, d.FlagID}, Joined: joined, Number: self.InstanceID}
-	d.id = id
-	if err := errors.Join(SyncName(d.Dir), d.createSmallFiles()); err != nil {
-		return fmt.Errorf("%w: create log in %s: %w", ErrDisk, d.Dir, err)
+	meta := Metadata{
+		Version: 1,
+		Owner:   Owner{ClusterID: table.ClusterID, MemberID: id, FlagID: s.FlagID},
+		Joined:  joined,
+		Number:  self.InstanceID,
 	}
-	return d.createLog(meta, func(l *raftLog) error {
+	s.id = id
+
+	if err := SyncName(s.Dir); err != nil {
+		return s.createLogError(err)
+	}
+	if err := s.createSmallFiles(); err != nil {
+		return s.createLogError(err)
+	}
+	return s.createLog(meta, func(l *raftLog) error {
 		if joined {
 			return nil
 		}
-		data.SetApplied(1)
-		h := SnapshotHeader{Index: 1, Term: 1, Members: m}
-		hs := &raftpb.HardState{Term: new(uint64(1)), Vote: new(uint64(0)), Commit: new(uint64(1))}
-		reserve := d.Reserve
-		if data.Len() == 0 { // an empty member can start on a disk that is nearly full
-			reserve = 0
-		}
-		return errors.Join(second(d.writeSnapshot(h, data, reserve)), l.SaveSnapshot(h.Raft().Metadata, hs))
+		return s.writeFirstSnapshot(l, table, data)
 	})
 }
 
-// createSmallFiles creates the files that Load expects next to a new log.
-func (d *Store) createSmallFiles() error {
-	return errors.Join(
-		writeJSON(filepath.Join(d.Dir, formatFile), format), writeJSON(d.startsPath(), recovery.NewStartLog().Starts))
+// writeFirstSnapshot writes the snapshot at index 1 with which a new cluster starts, and records it in l as committed.
+func (s *Store) writeFirstSnapshot(l *raftLog, table *membership.Table, data *kv.State) error {
+	data.SetApplied(1)
+	header := SnapshotHeader{Index: 1, Term: 1, Members: table}
+	reserve := s.Reserve
+	if data.Len() == 0 { // an empty member can start on a disk that is nearly full
+		reserve = 0
+	}
+	if _, err := s.writeSnapshot(header, data, reserve); err != nil {
+		return err
+	}
+
+	hs := &raftpb.HardState{Term: new(uint64(1)), Vote: new(uint64(0)), Commit: new(uint64(1))}
+	return l.SaveSnapshot(header.Raft().Metadata, hs)
 }
 
-// second drops the first of two results, so that the error can be passed on.
-func second[T any](_ T, err error) error { return err }
+// createSmallFiles creates the files that Load expects next to a new log.
+func (s *Store) createSmallFiles() error {
+	if err := writeJSON(filepath.Join(s.Dir, formatFile), format); err != nil {
+		return err
+	}
+	return writeJSON(s.startsPath(), recovery.NewStartLog().Starts)
+}
 
 // beginFileWork must be called before files in snap/ are changed outside the raft loop, and done
 // afterwards. Close waits for this work, because another process may own the directory after it.
 // The error is errs.Stopping if the store is closed.
-func (d *Store) beginFileWork() (done func(), err error) {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	if d.closed.Load() {
+func (s *Store) beginFileWork() (done func(), err error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.closed.Load() {
 		return nil, errs.Stopping
 	}
-	d.mu.fileWork.Add(1)
-	return d.mu.fileWork.Done, nil
+	s.mu.fileWork.Add(1)
+	return s.mu.fileWork.Done, nil
 }
 
 // Sizes returns the total sizes in bytes of the log segments, including preallocated space, and
 // of the snapshots.
-func (d *Store) Sizes() (walBytes, snapBytes int64) {
+func (s *Store) Sizes() (walBytes, snapBytes int64) {
 	sum := func(dir string) (n int64) {
 		names, _ := os.ReadDir(dir) // the sizes are only for the status
 		for _, e := range names {
@@ -324,36 +384,36 @@ func (d *Store) Sizes() (walBytes, snapBytes int64) {
 		}
 		return n
 	}
-	return sum(d.LogDir()), sum(d.SnapshotDir())
+	return sum(s.LogDir()), sum(s.SnapshotDir())
 }
 
 // Interrupt makes all writes of snapshot files fail with errs.Stopping, including those in progress, so that a member
 // that is stopping does not have to wait for a whole snapshot. It may be called by any goroutine.
-func (d *Store) Interrupt() { d.interrupted.Store(true) }
+func (s *Store) Interrupt() { s.interrupted.Store(true) }
 
 // Close interrupts work on snapshots and waits for it to end. Then it closes the log and releases the lock. It may be
 // called more than once.
-func (d *Store) Close() error {
-	d.Interrupt()
-	d.mu.Lock()
-	closed := d.closed.Swap(true)
-	d.mu.Unlock()
-	if closed {
+func (s *Store) Close() error {
+	s.Interrupt()
+	s.mu.Lock()
+	wasClosed := s.closed.Swap(true)
+	s.mu.Unlock()
+	if wasClosed {
 		return nil
 	}
-	d.mu.fileWork.Wait()
-	return errors.Join(d.closeLog(), d.lock.Close())
+	s.mu.fileWork.Wait()
+	return errors.Join(s.closeLog(), s.lock.Close()) // the lock is released even if closing the log fails
 }
 
 // closeLog closes the log if it is open.
-func (d *Store) closeLog() (err error) {
-	if d.wal != nil && !d.broken {
-		err = d.wal.Close()
+func (s *Store) closeLog() (err error) {
+	if s.wal != nil && !s.broken { // closing syncs the wal, which must not happen after a failed write
+		err = s.wal.Close()
 	}
-	if d.markFile != nil {
-		err = errors.Join(err, d.markFile.Close())
+	if s.markFile != nil {
+		err = errors.Join(err, s.markFile.Close())
 	}
-	d.wal = nil
-	d.markFile = nil
+	s.wal = nil
+	s.markFile = nil
 	return err
 }

@@ -38,15 +38,15 @@ type Owner struct {
 // ReadOwner returns the owner of the data in dir, or the zero value if there is none or it cannot be read. Load reports
 // the errors.
 func ReadOwner(dir string) Owner {
-	d := &Store{Dir: dir}
-	if r, _ := d.Retired(); r != nil {
-		return r.Owner
+	s := &Store{Dir: dir}
+	if retired, _ := s.Retired(); retired != nil {
+		return retired.Owner
 	}
-	if _, o, _ := d.readMark(); o.MemberID != 0 {
-		return o
+	if _, owner, _ := s.readMark(); owner.MemberID != 0 {
+		return owner
 	}
-	c, _ := readLog(d.LogDir()) // "synced" is written only when the log is loaded
-	return c.meta.Owner
+	content, _ := readLog(s.LogDir()) // "synced" is written only when the log is loaded
+	return content.meta.Owner
 }
 
 const (
@@ -72,9 +72,9 @@ func decodeSyncMark(b []byte) (m syncMark, o Owner, err error) {
 		return m, o, errBadFormat
 	}
 	for i, v := range []*uint64{&m.writes, &m.term, &o.ClusterID, &o.MemberID, &o.FlagID} {
-		*v = binary.LittleEndian.Uint64(b[8+8*i:])
+		*v = binary.LittleEndian.Uint64(b[len(syncMarkMagic)+8*i:])
 	}
-	if !bytes.Equal(m.encode(o), b) {
+	if !bytes.Equal(m.encode(o), b) { // this checks the magic and the checksum
 		return syncMark{}, Owner{}, errBadFormat
 	}
 	return m, o, nil
@@ -94,11 +94,11 @@ func (m syncMark) check(c *logContent) error {
 	return nil
 }
 
-func (d *Store) markPath() string { return filepath.Join(d.Dir, "synced") }
+func (s *Store) markPath() string { return filepath.Join(s.Dir, "synced") }
 
 // readMark returns the content of the file, or zero values if it has not been written yet.
-func (d *Store) readMark() (syncMark, Owner, error) {
-	b, err := os.ReadFile(d.markPath())
+func (s *Store) readMark() (syncMark, Owner, error) {
+	b, err := os.ReadFile(s.markPath())
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
 		return syncMark{}, Owner{}, nil
@@ -109,25 +109,23 @@ func (d *Store) readMark() (syncMark, Owner, error) {
 }
 
 // openMark replaces the file with one that contains m, and opens it for setMark.
-func (d *Store) openMark(m syncMark) error {
-	d.mark = m
-	d.writes.Store(m.writes)
-	err := writeFileSync(d.markPath(), string(m.encode(d.meta.Owner)))
+func (s *Store) openMark(m syncMark) error {
+	s.mark = m
+	s.writes.Store(m.writes)
+	err := writeFileSync(s.markPath(), string(m.encode(s.meta.Owner)))
 	if err == nil {
-		d.markFile, err = os.OpenFile(d.markPath(), os.O_RDWR, 0)
+		s.markFile, err = os.OpenFile(s.markPath(), os.O_RDWR, 0)
 	}
 	if err != nil {
-		return fmt.Errorf("%w: write %s: %w", ErrDisk, d.markPath(), err)
+		return fmt.Errorf("%w: write %s: %w", ErrDisk, s.markPath(), err)
 	}
 	return nil
 }
 
-// setMark writes m to the file, and syncs the file if sync is set.
-func (d *Store) setMark(m syncMark, sync bool) error {
-	d.mark = m
-	d.writes.Store(m.writes)
-	if _, err := d.markFile.WriteAt(m.encode(d.meta.Owner), 0); err != nil || !sync {
-		return err
-	}
-	return d.markFile.Sync()
+// setMark writes m to the file, without syncing it.
+func (s *Store) setMark(m syncMark) error {
+	s.mark = m
+	s.writes.Store(m.writes)
+	_, err := s.markFile.WriteAt(m.encode(s.meta.Owner), 0)
+	return err
 }

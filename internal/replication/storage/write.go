@@ -23,7 +23,7 @@ type Write struct {
 	Install   *raftpb.SnapshotMetadata // a snapshot from a leader, which replaces the log before Entries
 	Record    *raftpb.SnapshotMetadata // a snapshot of this member's own data, whose file is durable
 
-	// Results:
+	// The remaining fields are set when the write is complete.
 	Installed SnapshotHeader // the header of Install's file
 	Oldest    uint64         // after Record: the oldest snapshot to keep, or 0 to keep all
 	Took      time.Duration  // how long the write took

@@ -94,8 +94,8 @@ var mutants = []mutant{
 	{
 		name:   "a vote is not synced to disk",
 		file:   "internal/replication/storage/log.go",
-		before: "	err := d.wal.Save(d.hard, ents)",
-		after:  "	if len(ents) == 0 {\nreturn nil\n}\n	err := d.wal.Save(d.hard, ents)",
+		before: "	err := s.wal.Save(s.hard, ents)",
+		after:  "	if len(ents) == 0 {\nreturn nil\n}\n	err := s.wal.Save(s.hard, ents)",
 		test:   "TestCrashImages|TestSyncMark",
 	},
 	{
@@ -115,8 +115,8 @@ var mutants = []mutant{
 	{
 		name:   "after a start, the names of log files are not synced",
 		file:   "internal/replication/storage/log.go",
-		before: `EvictPageCache(f), f.Close(), syncDir(d.LogDir()))`,
-		after:  `EvictPageCache(f), f.Close())`,
+		before: `return syncDir(s.LogDir())`,
+		after:  `return nil`,
 		test:   "TestCrashImages",
 	},
 	{
@@ -128,14 +128,11 @@ var mutants = []mutant{
 		in:     ".",
 	},
 	{
-		name: "a received snapshot is not synced to disk",
-		file: "internal/replication/storage/snapfile.go",
-		before: `	if err == nil {
-		err = f.Sync()
-	}
-`,
-		after: "",
-		test:  "TestCrashImages",
+		name:   "a received snapshot is not synced to disk",
+		file:   "internal/replication/storage/snapfile.go",
+		before: "return f.Sync()",
+		after:  "return nil",
+		test:   "TestCrashImages",
 	},
 	{
 		name:   "a log that lacks synced entries is treated as an interrupted write",
@@ -186,8 +183,8 @@ var mutants = []mutant{
 	{
 		name:   "a member with an empty data directory reuses its old ID",
 		file:   "internal/replication/join/join.go",
-		before: "self.InstanceID != 0 && self.InstanceID != number:",
-		after:  "false:",
+		before: "case lostData:",
+		after:  "case false:",
 		test:   "TestJoinerIsRejected",
 	},
 	{
@@ -211,29 +208,29 @@ var mutants = []mutant{
 	{
 		name:   "a delayed message from before a rollback counts after the check",
 		file:   "internal/replication/recovery/handshake.go",
-		before: "current := h.accepted == p.offered",
-		after:  "current := h.accepted != 0",
+		before: "current := in.accepted == p.offered",
+		after:  "current := in.accepted != 0",
 		test:   "TestHandshake",
 	},
 	{
 		name:   "a session from before a restart counts after it",
 		file:   "internal/replication/recovery/handshake.go",
-		before: "if h.receiver != startLog.Position().Incarnation {",
-		after:  "if h.receiver == 0 {",
+		before: "if in.receiver != startLog.Position().Incarnation {",
+		after:  "if in.receiver == 0 {",
 		test:   "TestHandshake",
 	},
 	{
 		name:   "a member that was rolled back erases the evidence on its peers",
 		file:   "internal/replication/recovery/handshake.go",
-		before: "if current && h.position.after(p.seen) {",
-		after:  "if h.position.after(p.seen) {",
+		before: "if current && in.position.after(p.seen) {",
+		after:  "if in.position.after(p.seen) {",
 		test:   "TestHandshake",
 	},
 	{
 		name:   "raft gets messages before the handshake is complete",
 		file:   "internal/replication/recovery/handshake.go",
-		before: "return current && m.GetType() != Hello, reply, nil",
-		after:  "return m.GetType() != Hello, reply, nil",
+		before: "admit = current && m.GetType() != Hello",
+		after:  "admit = m.GetType() != Hello",
 		test:   "TestGuarantee",
 	},
 
