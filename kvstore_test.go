@@ -222,7 +222,7 @@ func TestUnsupportedCommandIsRejected(t *testing.T) {
 		n := newCluster(t, 1, nil).leader()
 		newer := &kv.Command{Op: 255}
 		if newer.Level() != membership.Level+1 {
-			t.Fatalf("the command requires level %d; newest in kv/command.go must have an op for each of the %d levels",
+			t.Fatalf("the command requires level %d; the newest row in kv/operations.go must have level %d",
 				newer.Level(), membership.Level)
 		}
 		for level, want := range map[int]error{0: errs.NewCluster, membership.Level: errs.Unsupported} {

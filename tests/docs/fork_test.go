@@ -13,7 +13,7 @@ import (
 	"pontoon/tests/internal/harness"
 )
 
-// The diffs in docs/build-on-raft.md add a command that is replicated, checks rights, and survives a restart.
+// The diffs in docs/build-on-raft.md add a command that is replicated, checks rights and quotas, and survives a restart.
 func TestBuildOnRaft(t *testing.T) {
 	t.Parallel()
 	var edits []harness.Edit
@@ -39,6 +39,12 @@ func TestBuildOnRaft(t *testing.T) {
 	}
 	reader := s.Procs[1].CreateToken("reader", `{"prefix":"","access":"read"}`)
 	s.Procs[1].As(reader).Want(http.StatusForbidden, http.MethodPost, "/v1/toggle/light", "")
+	limited := s.Procs[1].As(s.Procs[1].CreateToken("limited", `{"prefix":"a/","access":"write"}`))
+	s.Procs[1].Want(http.StatusOK, http.MethodPost, "/v1/tokens/limited", `{"max_keys":1}`)
+	limited.Want(http.StatusOK, http.MethodPost, "/v1/toggle/a/1", "")
+	if got := limited.Want(http.StatusInsufficientStorage, http.MethodPost, "/v1/toggle/a/2", "").Body; !strings.Contains(got, "quota") {
+		t.Errorf("a toggle beyond the quota returned %q", got)
+	}
 	s.KillAll()
 	s.Start(1, 2, 3)
 	s.Procs[2].Get("light", "on")

@@ -73,11 +73,14 @@ const nextWrites = "writes the new command"
 // nextEdits turn the current source into the next version, which has another number for puts.
 var nextEdits = []harness.Edit{
 	{File: "../../internal/base/membership/table.go", Before: `(?m)^(const Level = \d+)$`, After: `$1 + 1`},
-	{File: "../../internal/data/kv/command.go", Before: `(?m)^(var newestOps = .*)\}$`, After: `$1, 99}`},
-	{File: "../../internal/data/kv/codec.go", Before: `(?m)^func \(m \*Command\) code\(c \*coder\) \{\n\tnumber\(c, &m.Op\)$`, After: `${0}
-	if m.Op == 99 {
-		m.Op = OpPut
-	}`},
+	{File: "../../internal/data/kv/operations.go", Before: `(?m)^var operations = .*\{$`, After: `
+func init() {
+	operations[99] = operations[OpPut]
+	operations[99].level = newestLevel() + 1
+}
+
+${0}
+	99: {},`},
 	{File: "../../kvstore.go", Before: `(?m)^\tp := proposal.New\(c\)$`, After: `
 	if c.Op == kv.OpPut && s.node.Table().Level() >= (&kv.Command{Op: 99}).Level() {
 		c.Op = 99

@@ -153,6 +153,16 @@ func BenchmarkEncodeCommand(b *testing.B) {
 	}
 }
 
+func BenchmarkCheckCommand(b *testing.B) {
+	encoded := benchCommands(1)[0]
+	b.ReportAllocs()
+	for b.Loop() {
+		if err := CheckCommand(encoded); err != nil {
+			b.Fatal(err)
+		}
+	}
+}
+
 func benchCommands(n int) [][]byte {
 	commands := make([][]byte, n)
 	for i := range commands {

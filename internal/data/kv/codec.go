@@ -287,72 +287,101 @@ func (b *Batch) code(c *coder) {
 
 func (m *Command) code(c *coder) {
 	number(c, &m.Op)
-	switch m.Op {
-	case OpPut:
+	if !m.Op.known() {
+		c.fail(fmt.Errorf("op %d: %w", m.Op, ErrUnknownVersion))
+		return
+	}
+
+	op := m.operation()
+	for _, f := range op.fields {
+		m.codeField(c, f)
+	}
+	if !op.noSender {
+		m.codeRequest(c)
+	}
+}
+
+// field identifies a field of Command in operation.fields. The numbers are not part of the log format.
+type field uint8
+
+const (
+	fieldKey field = iota
+	fieldValue
+	fieldIf
+	fieldTTL
+	fieldLease
+	fieldSpan
+	fieldTxn
+	fieldAdvance // without Advance.Renewed
+	fieldRenewed
+	fieldChecksum
+	fieldRevision
+	fieldBytes
+	fieldToken
+	fieldUpdate
+	fieldSaved
+	fieldAuth
+)
+
+func (m *Command) codeField(c *coder, f field) {
+	switch f {
+	case fieldKey:
 		c.string(&m.Key)
+	case fieldValue:
 		c.bytes(&m.Value)
+	case fieldIf:
 		m.If.code(c)
+	case fieldTTL:
 		c.duration(&m.TTL)
+	case fieldLease:
 		number(c, &m.Lease)
-	case OpDelete:
-		c.string(&m.Key)
-		m.If.code(c)
-	case OpDeleteRange:
+	case fieldSpan:
 		m.Span.code(c)
-	case OpTxn:
+	case fieldTxn:
 		if present(c, &m.Txn) {
 			m.Txn.code(c)
 		}
-	case OpGrant, OpKeepAlive:
-		c.duration(&m.TTL)
-		number(c, &m.Lease)
-	case OpRevoke:
-		number(c, &m.Lease)
-	case OpAdvanceClock:
+	case fieldAdvance:
 		m.Advance.code(c)
-	case OpAdvanceAndRenew:
-		m.Advance.code(c)
+	case fieldRenewed:
 		m.Advance.codeRenewed(c)
-	case OpChecksum:
+	case fieldChecksum:
 		if present(c, &m.Checksum) {
 			m.Checksum.code(c)
 		}
-	case OpBumpRevision, OpCompact:
+	case fieldRevision:
 		number(c, &m.Revision)
-	case OpHistory, OpLongHistory:
+	case fieldBytes:
 		number(c, &m.Bytes)
-	case OpCreateToken:
+	case fieldToken:
 		if present(c, &m.Token) {
 			m.Token.code(c)
 			m.Token.Limits.code(c)
 		}
-	case OpDeleteToken:
-		c.string(&m.Key)
-	case OpUpdateToken:
-		c.string(&m.Key)
+	case fieldUpdate:
 		if present(c, &m.Update) {
 			m.Update.code(c)
 		}
-	case OpRestoreTokens:
-		m.If.code(c)
+	case fieldSaved:
 		list(c, &m.Saved, func(t *SavedToken) { t.code(c) })
-	case OpAuth:
+	case fieldAuth:
 		if present(c, &m.Auth) {
 			m.Auth.code(c)
 		}
-	case OpFence:
 	default:
-		c.fail(fmt.Errorf("op %d: %w", m.Op, ErrUnknownVersion))
+		c.fail(fmt.Errorf("field %d has no encoding", f))
 	}
-	if m.Op != OpAdvanceClock && m.Op != OpAdvanceAndRenew && m.Op != OpChecksum {
-		c.string(&m.By)
-		number(c, &m.Credentials.Secret)
-		number(c, &m.Credentials.NextFence)
-		number(c, &m.Wall)
-		number(c, &m.IfRevision)
-		if present(c, &m.IdempotencyKey) {
-			m.IdempotencyKey.code(c)
-		}
+}
+
+// codeRequest codes the fields that a client's request can have with any operation.
+func (m *Command) codeRequest(c *coder) {
+	c.string(&m.By)
+	number(c, &m.Credentials.Secret)
+	number(c, &m.Credentials.NextFence)
+	number(c, &m.Wall)
+	number(c, &m.IfRevision)
+	if present(c, &m.IdempotencyKey) {
+		m.IdempotencyKey.code(c)
 	}
 }
 

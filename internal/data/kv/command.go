@@ -6,46 +6,6 @@ import (
 	"time"
 )
 
-// Op is the kind of a Command.
-type Op uint8
-
-// The numbers are part of the log format: never reuse one.
-const (
-	OpPut             Op = 1  // write Value to Key
-	OpDelete          Op = 2  // delete Key
-	OpDeleteRange     Op = 3  // delete all keys in Span, at one revision
-	OpTxn             Op = 4  // execute Txn
-	OpGrant           Op = 5  // create a lease with the given TTL
-	OpKeepAlive       Op = 6  // renew Lease, and change its TTL unless the given one is 0
-	OpRevoke          Op = 7  // end Lease and delete its keys, at one revision
-	OpAdvanceClock    Op = 8  // advance the clock by ClockAdvance
-	OpChecksum        Op = 10 // compare replicas by Checksum; not for Apply (see digest.go)
-	OpBumpRevision    Op = 11 // raise the store revision to Revision, if it is lower, and drop all history
-	OpCreateToken     Op = 12 // create Token
-	OpDeleteToken     Op = 13 // delete the token with the name in Key
-	OpHistory         Op = 14 // limit the history to Bytes, without an archive
-	OpCompact         Op = 15 // drop the history before Revision
-	OpUpdateToken     Op = 16 // change the token with the name in Key by Update
-	OpLongHistory     Op = 17 // limit the history to Bytes, with an archive
-	OpAdvanceAndRenew Op = 18 // like OpAdvanceClock, but renew leases first
-	OpFence           Op = 19 // refuse the commands whose credentials were checked earlier (see CheckedCredentials)
-
-	OpRestoreTokens Op = 20 // create the tokens in Saved; with CheckAbsent in If, only if there never was a token
-	OpAuth          Op = 21 // change users or roles as specified in Auth
-)
-
-// newestOps has, for each feature level from 1, the highest Op that members at this level support.
-var newestOps = [...]Op{OpAuth}
-
-// Level returns the feature level that the cluster must have reached before the command is
-// proposed. At a lower level, it may have members that cannot decode the command and would stop. To
-// introduce a new Op, add it to newestOps; until then, its level is higher than any that a cluster
-// reaches.
-func (c *Command) Level() int {
-	before, _ := slices.BinarySearch(newestOps[:], c.Op)
-	return before + 1
-}
-
 // Limits of the formats. Those of the API are lower or equal.
 const (
 	MaxKeySize        = 64<<10 - 1           // bytes; VerifySnapshot relies on it to run in constant memory
@@ -96,15 +56,6 @@ type Command struct {
 	By string
 	// CheckedCredentials lets the state machine refuse the command if the sender's credentials were revoked in the meantime.
 	Credentials CheckedCredentials
-}
-
-// Grows reports whether the state may need more memory after the command: because it puts a key,
-// creates a lease or a token, or has a result that is stored for its idempotency key.
-func (c *Command) Grows() bool {
-	puts := func(o Op) bool { return o == OpPut }
-	return c.IdempotencyKey != nil || c.Op == OpPut || c.Op == OpGrant || c.Op == OpCreateToken ||
-		c.Op == OpRestoreTokens || c.Op == OpTxn && c.Txn.has(puts) ||
-		c.Op == OpAuth && slices.Contains([]AuthOp{AddUser, AddRole, GrantPermission}, c.Auth.Op)
 }
 
 // ReadOnly reports whether the command is a transaction that cannot change anything, so that a View
@@ -266,9 +217,6 @@ type TxnOp struct {
 	nested   bool // it belongs to a nested transaction; set by State.plan
 	Txn      *Txn // OpTxn: without SeparateRevisions and CountsOnly
 }
-
-// OpGet reads keys. It only exists in transactions.
-const OpGet Op = 9
 
 // SingleKey returns the span that contains only key.
 func SingleKey(key string) Span { return Span{key, key + "\x00"} }

@@ -28,6 +28,11 @@ func (p CheckedCredentials) matches(t *Token) bool {
 // NextFence returns the number of the next OpFence. The first one is 1.
 func (s *State) NextFence() uint64 { return s.tokens.fences + 1 }
 
+func (s *State) countFence(*Command, uint64) Result {
+	s.tokens.fences++
+	return Result{Revision: s.revision}
+}
+
 // fenced reports whether an OpFence was applied after the command's credentials were checked.
 func (s *State) fenced(c *Command) bool {
 	return c.Credentials.NextFence != 0 && c.Credentials.NextFence < s.NextFence()

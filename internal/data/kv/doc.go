@@ -26,12 +26,23 @@
 //
 // # Files
 //
-// command.go defines the commands, and state.go executes them. record.go has the format of an entry
-// in memory, history.go the events, and times.go their times.
-// txn.go, lease.go, token.go, user.go, idempotency.go and replay.go each
-// implement one feature, renewal.go in-memory lease renewals, timers.go what leases, tokens and stored results have in
-// common, and view.go the reads. codec.go defines the format of log entries, snapshot.go that of snapshots, and
-// digest.go how replicas compare their states. load.go creates a state from the data of another store.
+//	operations.go   the table that defines each kind of command; start here
+//	command.go      the types of commands and results
+//	state.go        the state, and how a command is applied
+//	codec.go        the format of log entries
+//	validate.go     which commands are valid
+//	rights.go       which commands a token may send
+//	limits.go       the quotas of tokens
+//	subject.go      what the audit log records about a command
+//	record.go       the format of an entry in memory
+//	history.go      the events; times.go has their times, and archive.go and block.go compress them
+//	view.go         reads
+//	timers.go       the deadlines of leases, tokens and stored results
+//	snapshot.go     the format of snapshots
+//	digest.go       how replicas compare their states
+//	load.go         creates a state from the data of another store
+//
+// txn.go, lease.go, renewal.go, token.go, user.go, idempotency.go and replay.go each implement one feature.
 //
 // # Example
 //

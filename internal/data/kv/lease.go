@@ -236,12 +236,12 @@ func (s *State) keepAlive(c *Command, index uint64) Result {
 	return s.leaseResult(c.Lease)
 }
 
-func (s *State) revoke(id int64) Result {
-	if !s.leases.has(id) {
+func (s *State) revoke(c *Command, _ uint64) Result {
+	if !s.leases.has(c.Lease) {
 		return s.refuse(RefusedNoLease)
 	}
-	n := s.endLease(id)
-	return Result{Revision: s.revision, Deleted: int64(n)}
+	deleted := s.endLease(c.Lease)
+	return Result{Revision: s.revision, Deleted: int64(deleted)}
 }
 
 // endLease ends a lease, deletes its keys at one revision, and returns their number.
@@ -255,17 +255,18 @@ func (s *State) endLease(id int64) int {
 	return len(keys)
 }
 
-// tick renews leases, starts everything that waits and that the proposer had applied, then ends
-// everything that is due. It leaves work beyond its limits to later ticks; see LastAdvance.
-func (s *State) tick(t *ClockAdvance) Result {
-	s.leases.epochs.advance(t.Term, s.clock)
-	s.clock = max(s.clock, t.Clock)
-	s.lastAdvance = ClockAdvance{Wall: t.Wall, Seen: t.Seen}
+// advanceClock renews leases, starts everything that is waiting and that the proposer had applied, and then ends
+// everything that is due. It leaves work beyond its limits to later advances; see LastAdvance.
+func (s *State) advanceClock(c *Command, _ uint64) Result {
+	advance := &c.Advance
+	s.leases.epochs.advance(advance.Term, s.clock)
+	s.clock = max(s.clock, advance.Clock)
+	s.lastAdvance = ClockAdvance{Wall: advance.Wall, Seen: advance.Seen}
 
-	s.leases.renew(t, s.clock)
-	s.leases.start(t, s.clock)
-	s.idempotency.start(t, s.clock)
-	s.tokens.start(t, s.clock)
+	s.leases.renew(advance, s.clock)
+	s.leases.start(advance, s.clock)
+	s.idempotency.start(advance, s.clock)
+	s.tokens.start(advance, s.clock)
 
 	deleted := s.expireLeases()
 	s.idempotency.expire(s.clock)

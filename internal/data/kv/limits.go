@@ -156,7 +156,7 @@ func (s *State) executeWithinLimits(c *Command, index uint64) Result {
 	if !limited {
 		return s.execute(c, index)
 	}
-	most := s.estimate(c)
+	most := c.operation().estimate(s, c)
 	held, _ := s.leases.held.of.Get(t.Principal)
 	fits := func(data, leases Usage) bool {
 		return !t.Limits.exceeded(t.Usage, data, most.margin) && !t.Limits.exceeded(held, leases, 0)
@@ -188,50 +188,58 @@ func (s *State) ExceedsLimits(c *Command) bool {
 		return false // the command will not be executed again
 	}
 
-	most := s.estimate(c)
+	most := c.operation().estimate(s, c)
 	held, _ := s.leases.held.of.Get(t.Principal)
-	tooMuchData := most.exact && t.Limits.exceeded(t.Usage, t.Usage.plus(most.data), most.margin)
-	tooManyLeases := c.Op == OpGrant && t.Limits.exceeded(held, held.plus(most.leases), 0)
+	tooMuchData := most.exactData && t.Limits.exceeded(t.Usage, t.Usage.plus(most.data), most.margin)
+	tooManyLeases := most.exactLeases && t.Limits.exceeded(held, held.plus(most.leases), 0)
 	return tooMuchData || tooManyLeases
 }
 
-// limitedSender returns the token that sent the command, if it has limits and the command can add keys or leases.
-func (s *State) limitedSender(c *Command) (t Token, ok bool) {
-	// If no prefix is counted, no limited token may write.
-	if len(s.usage.of) > 0 && (c.Op == OpPut || c.Op == OpTxn || c.Op == OpGrant) {
-		t, ok = s.sender(c)
+// limitedSender returns the token that sent the command, if that token has limits.
+func (s *State) limitedSender(c *Command) (Token, bool) {
+	if len(s.usage.of) == 0 { // no token with limits may write, so the lookup is unnecessary
+		return Token{}, false
 	}
-	return t, ok && t.Limits != Limits{}
+	t, ok := s.sender(c)
+	return t, ok && t.hasLimits()
 }
 
-// estimate is an upper bound on what a command adds to its sender's usage.
+// estimate is an upper bound on what a command adds to its sender's usage if it is executed in the current state.
 type estimate struct {
 	data, leases Usage
-	exact        bool  // the command adds exactly data, unless it is refused
-	margin       int64 // UpdateMargin if the command puts only existing keys, otherwise 0
+	// exactData and exactLeases report that the command adds exactly that much, unless it is refused.
+	exactData, exactLeases bool
+	// margin is UpdateMargin if the command puts only existing keys, and otherwise zero.
+	margin int64
 }
 
-// estimate returns the most that a put, grant or transaction adds if it is executed in this state.
-func (s *State) estimate(c *Command) (e estimate) {
-	ops := []TxnOp{{Op: c.Op, Key: c.Key, Value: c.Value, TTL: c.TTL}}
-	repeatsKeys := false
-	if c.Op == OpTxn {
-		if s.countCompared(c.Txn) > MaxTxnItems {
-			return e // State.txn refuses it
-		}
-		_, ops = s.plan(c.Txn)
-		repeatsKeys = c.Txn.SeparateRevisions
-	}
+func (s *State) estimatePut(c *Command) estimate {
+	return s.estimateOps([]TxnOp{{Op: OpPut, Key: c.Key, Value: c.Value, TTL: c.TTL}}, false)
+}
 
-	e.exact = !repeatsKeys
+func (s *State) estimateGrant(*Command) estimate {
+	return estimate{leases: Usage{Bytes: leaseMemory, Keys: 1}, exactLeases: true}
+}
+
+func (s *State) estimateTxn(c *Command) estimate {
+	if s.countCompared(c.Txn) > MaxTxnItems {
+		return estimate{} // State.txn refuses it
+	}
+	_, ops := s.plan(c.Txn)
+	return s.estimateOps(ops, c.Txn.SeparateRevisions)
+}
+
+// estimateOps returns the estimate for executing all of ops. repeatsKeys is set if they can put a key several times.
+func (s *State) estimateOps(ops []TxnOp, repeatsKeys bool) estimate {
+	e := estimate{exactData: !repeatsKeys}
 	for i := range ops {
 		o := &ops[i]
 		e.data = e.data.plus(s.addedByPut(o, repeatsKeys))
 		if o.Op == OpDeleteRange || o.CreateOnly {
-			e.exact = false
+			e.exactData = false
 		}
 		if o.TTL != 0 {
-			e.leases = e.leases.plus(Usage{leaseMemory, 1})
+			e.leases = e.leases.plus(Usage{Bytes: leaseMemory, Keys: 1})
 		}
 	}
 	if e.data.Keys == 0 {
@@ -242,13 +250,10 @@ func (s *State) estimate(c *Command) (e estimate) {
 
 // Growth returns the most that a command would add to the keys and values, whichever comparisons hold.
 func (s *State) Growth(c *Command) Usage {
-	switch c.Op {
-	case OpPut:
-		return s.addedByPut(&TxnOp{Op: OpPut, Key: c.Key, Value: c.Value}, false)
-	case OpTxn:
+	if c.Op == OpTxn { // its estimate covers only the branch that would be executed now
 		return s.addedByTxn(c.Txn, c.Txn.SeparateRevisions)
 	}
-	return Usage{}
+	return c.operation().estimate(s, c).data
 }
 
 // addedByPut returns the most that an operation adds to the usage, which is nothing unless it is a put. Bytes is

@@ -168,48 +168,7 @@ func (s *State) execute(c *Command, index uint64) Result {
 	if c.IfRevision != 0 && c.IfRevision != s.revision {
 		return s.refuse(RefusedCondition)
 	}
-	switch c.Op {
-	case OpPut:
-		return s.put(c, index)
-	case OpDelete:
-		return s.delete(c)
-	case OpDeleteRange:
-		n := s.deleteSpan(c.Span)
-		s.commit()
-		return Result{Revision: s.revision, Deleted: n}
-	case OpTxn:
-		return s.txn(c, index)
-	case OpGrant:
-		return s.grant(c, index)
-	case OpKeepAlive:
-		return s.keepAlive(c, index)
-	case OpRevoke:
-		return s.revoke(c.Lease)
-	case OpBumpRevision:
-		return s.raise(c.Revision)
-	case OpCompact:
-		r := Result{Revision: s.revision, AlreadyCompacted: s.history.compacted > 0 && c.Revision <= s.History().Oldest()}
-		s.dropHistory(min(c.Revision, s.revision) - 1)
-		return r
-	case OpHistory, OpLongHistory:
-		s.history.limit(c.Bytes, c.Op == OpLongHistory) // Apply then trims the history
-		return Result{Revision: s.revision}
-	case OpCreateToken:
-		return s.createToken(c, index)
-	case OpDeleteToken:
-		return s.deleteToken(c)
-	case OpUpdateToken:
-		return s.updateToken(c, index)
-	case OpAuth:
-		return s.changeAuth(c, index)
-	case OpRestoreTokens:
-		return s.restoreTokens(c, index)
-	case OpFence:
-		s.tokens.fences++
-		return Result{Revision: s.revision}
-	default: // OpAdvanceClock or OpAdvanceAndRenew, because DecodeBatch validates the command
-		return s.tick(&c.Advance)
-	}
+	return c.operation().execute(s, c, index)
 }
 
 // put writes a key. It creates a revision even if the value stays the same, because watchers and preconditions treat
@@ -233,7 +192,7 @@ func (s *State) put(c *Command, index uint64) Result {
 }
 
 // delete deletes a key. It does not create a revision if the key does not exist.
-func (s *State) delete(c *Command) Result {
+func (s *State) delete(c *Command, _ uint64) Result {
 	old, existed := s.Get(c.Key)
 	if !c.If.holds(&old) {
 		return Result{Revision: s.revision, Refused: RefusedCondition, Entry: old, Existed: existed}
@@ -245,6 +204,38 @@ func (s *State) delete(c *Command) Result {
 	s.deleteKey(c.Key)
 	s.commit()
 	return Result{Revision: s.revision, Entry: old, Existed: true, Deleted: 1}
+}
+
+// deleteRange deletes all keys of a span at one revision.
+func (s *State) deleteRange(c *Command, _ uint64) Result {
+	deleted := s.deleteSpan(c.Span)
+	s.commit()
+	return Result{Revision: s.revision, Deleted: deleted}
+}
+
+// compact drops the history before c.Revision. The current revision always remains readable.
+func (s *State) compact(c *Command, _ uint64) Result {
+	alreadyCompacted := s.history.compacted > 0 && c.Revision <= s.History().Oldest()
+	s.dropHistory(min(c.Revision, s.revision) - 1)
+	return Result{Revision: s.revision, AlreadyCompacted: alreadyCompacted}
+}
+
+// limitHistory sets the size limit of the history, to which applyCommand then trims it.
+func (s *State) limitHistory(c *Command, _ uint64) Result {
+	withArchive := c.Op == OpLongHistory
+	s.history.limit(c.Bytes, withArchive)
+	return Result{Revision: s.revision}
+}
+
+// bumpRevision skips to c.Revision, unless the state has already reached it. After a loss of data, clients may have
+// seen the skipped revisions, with changes that this state does not have. bumpRevision therefore drops the history, so
+// that reads of earlier revisions fail with ErrCompacted instead of returning wrong data.
+func (s *State) bumpRevision(c *Command, _ uint64) Result {
+	if c.Revision > s.revision {
+		s.revision = c.Revision // first, so that the BeforeDrop hook sees that the skipped revisions have no changes
+		s.dropHistory(c.Revision)
+	}
+	return Result{Revision: s.revision}
 }
 
 // refuse returns the result of a command that changes nothing.
@@ -383,17 +374,6 @@ func mergeFirstKey(changes []event) (merged event, rest []event) {
 		rest = rest[1:]
 	}
 	return merged, rest
-}
-
-// raise skips to the given revision, unless the state has already reached it. After a loss of data, clients may have
-// seen the skipped revisions, with changes that this state does not have. raise therefore drops the history, so that
-// reads of earlier revisions fail with ErrCompacted instead of returning wrong data.
-func (s *State) raise(to int64) Result {
-	if to > s.revision {
-		s.revision = to // first, so that the BeforeDrop hook sees that the skipped revisions have no changes
-		s.dropHistory(to)
-	}
-	return Result{Revision: s.revision}
 }
 
 // SetApplied records that the log entry at index was applied, if it contains no batch: an empty

@@ -54,6 +54,11 @@ func (s *State) txn(c *Command, index uint64) Result {
 	return Result{Revision: s.revision, Txn: run.out}
 }
 
+// txnGrows reports whether any branch of the transaction puts a key.
+func txnGrows(c *Command) bool {
+	return c.Txn.has(func(op Op) bool { return op == OpPut })
+}
+
 // countCompared returns the number of keys in the spans of all comparisons.
 func (s *State) countCompared(t *Txn) (n int) {
 	for i := range t.If {

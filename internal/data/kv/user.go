@@ -166,6 +166,12 @@ func (s *State) Roles() (names []string) {
 // AuthRevision returns a number that grows with each change to users or roles.
 func (s *State) AuthRevision() uint64 { return s.tokens.revision }
 
+// authGrows reports whether an OpAuth adds a user, a role or a permission.
+func authGrows(c *Command) bool {
+	op := c.Auth.Op
+	return op == AddUser || op == AddRole || op == GrantPermission
+}
+
 // changeAuth executes an OpAuth.
 func (s *State) changeAuth(c *Command, index uint64) Result {
 	var why Refusal

@@ -1,7 +1,6 @@
 package kv
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"slices"
@@ -22,7 +21,7 @@ func (b *Batch) validate() error {
 	for i := range b.Commands {
 		c := &b.Commands[i]
 		if err := c.Validate(); err != nil {
-			return fmt.Errorf("command %d: %w", i, err)
+			return fmt.Errorf("command %d (%s): %w", i, c.operation().name, err)
 		}
 		if c.Op == OpChecksum && len(b.Commands) > 1 {
 			return errors.New("a checksum must be the only command of a batch")
@@ -37,87 +36,71 @@ func (c *Command) Validate() error {
 	if c.Wall < 0 || c.Wall > maxMillis {
 		return fmt.Errorf("invalid wall clock %d", c.Wall)
 	}
-	if c.IdempotencyKey != nil && (len(c.IdempotencyKey.Key) < 1 || len(c.IdempotencyKey.Key) > MaxIdempotencyKey) {
-		return fmt.Errorf("an idempotency key must have 1 to %d bytes, not %d", MaxIdempotencyKey, len(c.IdempotencyKey.Key))
+	if c.IdempotencyKey != nil {
+		if err := checkSize("an idempotency key", int64(len(c.IdempotencyKey.Key)), 1, MaxIdempotencyKey); err != nil {
+			return err
+		}
 	}
-	switch c.Op {
-	case OpPut:
-		return cmp.Or(checkPut(c.Key, c.TTL, c.Lease), c.If.validate())
-	case OpDelete:
-		return cmp.Or(checkKey(c.Key), c.If.validate())
-	case OpDeleteRange:
-		return c.Span.validate()
-	case OpTxn:
-		if c.Txn == nil {
-			return errors.New("the transaction is missing")
-		}
-		if c.Txn.depth() > MaxTxnDepth {
-			return errors.New("too many levels of nested transactions")
-		}
-		return c.Txn.validate()
-	case OpGrant:
-		if c.Lease != 0 {
-			return cmp.Or(checkLease(c.Lease), checkTTL(c.TTL))
-		}
-		return checkTTL(c.TTL)
-	case OpKeepAlive:
-		if c.TTL != 0 {
-			return cmp.Or(checkTTL(c.TTL), checkLease(c.Lease))
-		}
-		return checkLease(c.Lease)
-	case OpRevoke:
-		return checkLease(c.Lease)
-	case OpAdvanceClock, OpAdvanceAndRenew:
-		return c.Advance.validate()
-	case OpChecksum:
-		if c.Checksum == nil {
-			return errors.New("the checksum is missing")
-		}
-		return nil
-	case OpBumpRevision, OpCompact:
-		if c.Revision < 0 || c.Revision > maxMillis {
-			return fmt.Errorf("invalid revision %d", c.Revision)
-		}
-		return nil
-	case OpHistory:
-		return checkSize("the history", c.Bytes, 0, MaxHistory)
-	case OpLongHistory:
-		return checkSize("a long history", c.Bytes, 1, maxMillis)
-	case OpCreateToken:
-		if c.Token == nil {
-			return errors.New("the token is missing")
-		}
-		return c.Token.Validate()
-	case OpRestoreTokens:
-		if slices.ContainsFunc(c.Saved, func(t SavedToken) bool { return t.Validate() != nil }) {
-			return errors.New("a saved token is invalid")
-		}
-		return c.If.validate()
-	case OpFence:
-		return nil
-	case OpAuth:
-		return c.Auth.validate()
-	case OpDeleteToken:
-		return checkUserName(c.Key)
-	case OpUpdateToken:
-		if c.Update == nil {
-			return errors.New("the update is missing")
-		}
-		limits := c.Update.applyTo(Limits{})
-		return errors.Join(checkUserName(c.Key), limits.validate())
-	}
-	return fmt.Errorf("unknown op %d", c.Op)
+	return c.operation().validate(*c)
 }
 
-func (t *ClockAdvance) validate() error {
-	switch {
-	case t.Clock < 0 || t.Clock > maxMillis:
-		return fmt.Errorf("invalid clock %d", t.Clock)
-	case t.Wall < 0 || t.Wall > maxMillis:
-		return fmt.Errorf("invalid wall clock %d", t.Wall)
+func validatePut(c Command) error {
+	if err := checkPut(c.Key, c.TTL, c.Lease); err != nil {
+		return err
 	}
+	return c.If.validate()
+}
+
+func validateDelete(c Command) error {
+	if err := checkKey(c.Key); err != nil {
+		return err
+	}
+	return c.If.validate()
+}
+
+func validateDeleteRange(c Command) error { return c.Span.validate() }
+
+func validateTxn(c Command) error {
+	if c.Txn == nil {
+		return errors.New("the transaction is missing")
+	}
+	if c.Txn.depth() > MaxTxnDepth {
+		return errors.New("too many levels of nested transactions")
+	}
+	return c.Txn.validate()
+}
+
+func validateGrant(c Command) error {
+	if c.Lease != 0 { // the client has chosen the ID
+		if err := checkLease(c.Lease); err != nil {
+			return err
+		}
+	}
+	return checkTTL(c.TTL)
+}
+
+func validateKeepAlive(c Command) error {
+	if c.TTL != 0 { // the TTL changes
+		if err := checkTTL(c.TTL); err != nil {
+			return err
+		}
+	}
+	return checkLease(c.Lease)
+}
+
+func validateRevoke(c Command) error { return checkLease(c.Lease) }
+
+func validateAdvance(c Command) error {
+	advance := &c.Advance
+	if advance.Clock < 0 || advance.Clock > maxMillis {
+		return fmt.Errorf("invalid clock %d", advance.Clock)
+	}
+	if advance.Wall < 0 || advance.Wall > maxMillis {
+		return fmt.Errorf("invalid wall clock %d", advance.Wall)
+	}
+
 	last := int64(0)
-	for _, id := range t.Renewed {
+	for _, id := range advance.Renewed {
 		if id <= last {
 			return fmt.Errorf("renewed lease %d follows %d", id, last)
 		}
@@ -125,6 +108,50 @@ func (t *ClockAdvance) validate() error {
 	}
 	return nil
 }
+
+func validateChecksum(c Command) error {
+	if c.Checksum == nil {
+		return errors.New("the checksum is missing")
+	}
+	return nil
+}
+
+func validateRevision(c Command) error {
+	if c.Revision < 0 || c.Revision > maxMillis {
+		return fmt.Errorf("invalid revision %d", c.Revision)
+	}
+	return nil
+}
+
+func validateHistory(c Command) error { return checkSize("the history", c.Bytes, 0, MaxHistory) }
+
+func validateLongHistory(c Command) error { return checkSize("a long history", c.Bytes, 1, maxMillis) }
+
+func validateCreateToken(c Command) error {
+	if c.Token == nil {
+		return errors.New("the token is missing")
+	}
+	return c.Token.Validate()
+}
+
+func validateUpdateToken(c Command) error {
+	if c.Update == nil {
+		return errors.New("the update is missing")
+	}
+	limits := c.Update.applyTo(Limits{})
+	return errors.Join(checkUserName(c.Key), limits.validate())
+}
+
+func validateDeleteToken(c Command) error { return checkUserName(c.Key) }
+
+func validateRestoreTokens(c Command) error {
+	if slices.ContainsFunc(c.Saved, func(t SavedToken) bool { return t.Validate() != nil }) {
+		return errors.New("a saved token is invalid")
+	}
+	return c.If.validate()
+}
+
+func validateAuth(c Command) error { return c.Auth.validate() }
 
 func checkSize(what string, bytes, least, most int64) error {
 	if bytes < least || bytes > most {

@@ -4,8 +4,6 @@ import (
 	"encoding/json"
 	"errors"
 	"net/url"
-	"slices"
-	"strconv"
 	"strings"
 	"sync"
 	"time"
@@ -119,7 +117,7 @@ func (c *Caller) Audit(call, target string, command *kv.Command, res *kv.Result,
 	}
 	line.Omitted = omitted
 	if command != nil {
-		line.describe(command, res)
+		line.describe(command.Subject(res))
 	}
 	a.writeAudit(&line)
 }
@@ -144,70 +142,21 @@ func (a *Access) writeAudit(line *auditLine) {
 	}
 }
 
-func (l *auditLine) describe(c *kv.Command, res *kv.Result) {
-	switch c.Op {
-	case kv.OpPut, kv.OpDelete:
-		l.addKey(c.Key)
-	case kv.OpDeleteRange:
-		l.addRange(c.Span)
-	case kv.OpCreateToken:
-		l.Target = c.Token.Name
-	case kv.OpRestoreTokens:
-		l.Target = strconv.Itoa(len(c.Saved)) + " tokens"
-	case kv.OpAuth:
-		l.Target = shorten(strings.TrimSpace(c.Auth.User + " " + c.Auth.Role))
-		if c.Auth.Op == kv.GrantPermission || c.Auth.Op == kv.RevokePermission {
-			l.addRange(c.Auth.Grant.Span())
-		}
-	case kv.OpUpdateToken:
-		l.Target = c.Key
-	case kv.OpGrant:
-		if res.Lease != nil {
-			l.Target = strconv.FormatInt(res.Lease.ID, 10)
-		}
-	case kv.OpTxn:
-		ops := slices.Concat(c.Txn.Then, c.Txn.Else) // one of the branches, if the outcome is unknown
-		if res.Txn != nil && res.Txn.Succeeded {
-			ops = c.Txn.Then
-		} else if res.Txn != nil {
-			ops = c.Txn.Else
-		}
-		l.addOps(ops)
+// describe adds the subject of a command to the line.
+func (l *auditLine) describe(subject kv.Subject) {
+	if subject.Name != "" {
+		l.Target = shorten(subject.Name)
 	}
-}
 
-func (l *auditLine) addOps(ops []kv.TxnOp) {
-	for _, o := range ops {
-		switch o.Op {
-		case kv.OpPut:
-			l.addKey(o.Key)
-		case kv.OpDeleteRange:
-			l.addRange(o.Span)
-		case kv.OpTxn: // either branch
-			l.addOps(slices.Concat(o.Txn.Then, o.Txn.Else))
+	listed := subject.Keys[:min(len(subject.Keys), maxAuditNames)]
+	l.More = len(subject.Keys) - len(listed)
+	for _, k := range listed {
+		if k.Key != "" {
+			l.Keys = append(l.Keys, auditName(k.Key))
+		} else {
+			l.Ranges = append(l.Ranges, [2]string{auditName(k.Span.Start), auditName(k.Span.End)})
 		}
 	}
-}
-
-func (l *auditLine) addKey(key string) {
-	if l.hasSpace() {
-		l.Keys = append(l.Keys, auditName(key))
-	}
-}
-
-func (l *auditLine) addRange(s kv.Span) {
-	if l.hasSpace() {
-		l.Ranges = append(l.Ranges, [2]string{auditName(s.Start), auditName(s.End)})
-	}
-}
-
-// hasSpace reports whether the line can contain another name. If not, it counts the name in More.
-func (l *auditLine) hasSpace() bool {
-	ok := len(l.Keys)+len(l.Ranges) < maxAuditNames
-	if !ok {
-		l.More++
-	}
-	return ok
 }
 
 func auditName(key string) string {

@@ -1,0 +1,108 @@
+package kv
+
+import (
+	"go/ast"
+	"go/parser"
+	gotoken "go/token"
+	"reflect"
+	"strconv"
+	"testing"
+)
+
+// declaredOps returns the constants of type Op in operations.go, by name.
+func declaredOps(t *testing.T) map[string]Op {
+	t.Helper()
+	file, err := parser.ParseFile(gotoken.NewFileSet(), "operations.go", nil, 0)
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	ops := map[string]Op{}
+	for node := range ast.Preorder(file) {
+		spec, ok := node.(*ast.ValueSpec)
+		if !ok {
+			continue
+		}
+		if typ, ok := spec.Type.(*ast.Ident); !ok || typ.Name != "Op" {
+			continue
+		}
+		n, err := strconv.ParseUint(spec.Values[0].(*ast.BasicLit).Value, 10, 8)
+		if err != nil {
+			t.Fatal(err)
+		}
+		ops[spec.Names[0].Name] = Op(n)
+	}
+	return ops
+}
+
+func TestEveryOpHasACompleteRow(t *testing.T) {
+	ops := declaredOps(t)
+	delete(ops, "OpGet") // it is not a command
+
+	rows := 0
+	for i := range operations {
+		if !reflect.ValueOf(operations[i]).IsZero() {
+			rows++
+		}
+	}
+	if rows != len(ops) {
+		t.Errorf("there are %d rows for %d constants", rows, len(ops))
+	}
+
+	for name, op := range ops {
+		if !op.known() {
+			t.Errorf("%s has no row, or its row has no name", name)
+			continue
+		}
+		for column, value := range reflect.ValueOf(operations[op]).Fields() {
+			if value.IsZero() && column.Name != "noSender" {
+				t.Errorf("the column %s of %s is empty", column.Name, name)
+			}
+		}
+	}
+}
+
+// A command without a sender has all rights when it is applied, so no token may be able to propose one.
+func TestOpsWithoutSenderAreNotForTokens(t *testing.T) {
+	admin := Token{Name: "admin", Rights: AllRights}
+	for i := range operations {
+		if op := &operations[i]; op.noSender && op.allowed(NewStore(), admin, &Command{Op: Op(i)}) {
+			t.Errorf("a token may send %q", op.name)
+		}
+	}
+}
+
+func TestUnknownOp(t *testing.T) {
+	for _, op := range []Op{0, OpGet, Op(len(operations)), 255} {
+		c := &Command{Op: op}
+		if c.Level() <= newestLevel() {
+			t.Errorf("op %d has level %d", op, c.Level())
+		}
+		if c.Validate() == nil || CheckCommand(AppendCommand(nil, c)) == nil {
+			t.Errorf("op %d is valid", op)
+		}
+	}
+}
+
+// Calling the functions of a row must not move the command, the coder or the sender to the heap.
+func TestPutAllocations(t *testing.T) {
+	s := NewStore()
+	apply(t, s, Command{Op: OpCreateToken, Token: &Token{Name: "app", Rights: AllRights, Limits: Limits{Keys: 10}}})
+	app, _ := s.Token("app")
+	c := &Command{Op: OpPut, Key: "key", Value: []byte("value"), By: app.Principal}
+	encoded := AppendCommand(make([]byte, 0, 200), c)
+
+	for _, step := range []struct {
+		name string
+		most float64
+		run  func()
+	}{
+		{"AppendCommand", 0, func() { encoded = AppendCommand(encoded[:0], c) }},
+		{"CheckCommand", 2, func() { _ = CheckCommand(encoded) }}, // Key and By
+		{"Allowed", 1, func() { s.Allowed(c) }},                   // the prefixes that the quota covers
+	} {
+		if got := testing.AllocsPerRun(100, step.run); got > step.most {
+			t.Errorf("%s allocates %v times, want at most %v", step.name, got, step.most)
+		}
+	}
+}

@@ -1,0 +1,300 @@
+package kv
+
+import (
+	"slices"
+	"strconv"
+	"strings"
+)
+
+// Rights are what a client may do. The zero Rights permit nothing.
+type Rights struct {
+	Grants  []Grant
+	Cluster bool // change members and transfer leadership
+	Tokens  bool // create and delete tokens that have no more rights than these
+}
+
+// Grant permits reading the keys that start with Prefix and, if Write is set, also changing them.
+type Grant struct {
+	Prefix string
+	Write  bool
+
+	// Only the grants of roles have these fields.
+	End       string // if set, the grant covers the keys from Prefix to End, exclusive; see also NoEnd
+	WriteOnly bool   // with Write: reading is not permitted
+}
+
+// NoEnd is the Grant.End of a range without an upper limit.
+const NoEnd = "\x00"
+
+// Span returns the keys of the grant.
+func (g *Grant) Span() Span {
+	switch g.End {
+	case "":
+		return Prefix(g.Prefix)
+	case NoEnd:
+		return Span{Start: g.Prefix}
+	}
+	return Span{g.Prefix, g.End}
+}
+
+// permits reports whether the grant permits reading, or writing, its keys.
+func (g *Grant) permits(write bool) bool {
+	if write {
+		return g.Write
+	}
+	return !g.WriteOnly
+}
+
+// AllRights are the rights of clients that need no token.
+var AllRights = Rights{Grants: []Grant{{Write: true}}, Cluster: true, Tokens: true}
+
+// Allows reports whether the grants together permit reading, or writing, all keys in the span.
+func (r *Rights) Allows(span Span, write bool) bool {
+	for from := span.Start; ; {
+		end, ok := r.grantEnd(from, write)
+		if !ok {
+			return false
+		}
+		coversRest := end == "" || (span.End != "" && span.End <= end)
+		if coversRest {
+			return true
+		}
+		from = end
+	}
+}
+
+// grantEnd returns the Span.End of a grant that permits reading, or writing, the key, and whether there is one.
+func (r *Rights) grantEnd(key string, write bool) (end string, ok bool) {
+	for i := range r.Grants {
+		g := &r.Grants[i]
+		if !g.permits(write) {
+			continue
+		}
+		if g.End == "" && !strings.HasPrefix(key, g.Prefix) {
+			continue // without computing the span, which allocates
+		}
+		if span := g.Span(); span.Contains(key) {
+			return span.End, true
+		}
+	}
+	return "", false
+}
+
+// Includes reports whether r permits everything that other permits.
+func (r *Rights) Includes(other *Rights) bool {
+	if other.Cluster && !r.Cluster {
+		return false
+	}
+	if other.Tokens && !r.Tokens {
+		return false
+	}
+	for _, g := range other.Grants {
+		if g.Write && !r.Allows(g.Span(), true) {
+			return false
+		}
+		if !g.WriteOnly && !r.Allows(g.Span(), false) {
+			return false
+		}
+	}
+	return true
+}
+
+// Allowed reports whether the sender of the command, Command.By, has the required rights. This is
+// the only place that checks the rights for changes. It is called before a command is proposed, to
+// refuse it early, and again when it is applied, because the token may have been deleted, or its
+// secret replaced, in the meantime.
+func (s *State) Allowed(c *Command) bool {
+	switch c.By {
+	case "":
+		return true
+	case Anonymous:
+		return !s.tokens.required
+	}
+	sender, ok := s.sender(c)
+	return ok && c.operation().allowed(s, sender, c)
+}
+
+func (s *State) mayWriteKey(sender Token, c *Command) bool {
+	key := SingleKey(c.Key)
+	if !sender.Rights.Allows(key, true) {
+		return false
+	}
+	revealsEntry := c.If.Kind != CheckNothing // the result of a precondition contains the current entry
+	if revealsEntry && !sender.Rights.Allows(key, false) {
+		return false
+	}
+	return s.mayUseLease(&sender.Rights, c.By, c.Lease)
+}
+
+func (s *State) mayWriteSpan(sender Token, c *Command) bool {
+	return sender.Rights.Allows(c.Span, true)
+}
+
+func (s *State) mayWriteAllKeys(sender Token, _ *Command) bool {
+	return sender.Rights.Allows(Span{}, true)
+}
+
+func (s *State) mayRunTxn(sender Token, c *Command) bool {
+	return s.allowedTxn(&sender.Rights, c.By, c.Txn)
+}
+
+// mayGrant reports whether the sender may write any key, because a lease is useless otherwise.
+func (s *State) mayGrant(sender Token, _ *Command) bool {
+	return slices.ContainsFunc(sender.Rights.Grants, func(g Grant) bool { return g.Write })
+}
+
+func (s *State) mayKeepAlive(sender Token, c *Command) bool {
+	if c.TTL != 0 { // a new TTL can end the lease earlier
+		return s.mayRevoke(sender, c)
+	}
+	return s.mayUseLease(&sender.Rights, c.By, c.Lease)
+}
+
+func (s *State) mayRevoke(sender Token, c *Command) bool {
+	return s.mayUseLease(&sender.Rights, c.By, c.Lease) && s.mayEndLease(&sender.Rights, c.Lease)
+}
+
+func (s *State) mayCreateToken(sender Token, c *Command) bool {
+	if sender.IsAdmin() {
+		return true
+	}
+	if sender.TTL != 0 { // the new token could outlive the sender
+		return false
+	}
+	if sender.hasLimits() { // the new token takes space itself, and has a quota of its own
+		return false
+	}
+	return sender.Rights.Tokens && sender.Rights.Includes(&c.Token.Rights)
+}
+
+// mayUpdateToken has the restrictions of mayCreateToken, because a new secret for another token is equivalent to a new
+// token. However, a token with limits may replace its own secret.
+func (s *State) mayUpdateToken(sender Token, c *Command) bool {
+	if sender.TTL != 0 {
+		return false
+	}
+	keepsOwnQuota := c.Key == sender.Name && c.Update.applyTo(sender.Limits) == sender.Limits
+	if sender.hasLimits() && !keepsOwnQuota {
+		return false
+	}
+	return s.mayManage(&sender, c.Key)
+}
+
+func (s *State) mayDeleteToken(sender Token, c *Command) bool { return s.mayManage(&sender, c.Key) }
+
+// mayManage reports whether t may change or delete the named token. Only an admin may manage a user, because a user may
+// be granted any right later.
+func (s *State) mayManage(t *Token, name string) bool {
+	old, _ := s.Token(name)
+	if old.User && !t.IsAdmin() {
+		return false
+	}
+	return t.Rights.Tokens && t.Rights.Includes(&old.Rights)
+}
+
+// principalOf returns the Token.Principal for a token that the log entry with this index creates. A principal has no
+// spaces (see idempotencyTable.key), and a name has no NUL.
+func principalOf(name string, index uint64) string {
+	return strings.ReplaceAll(name, " ", "\x00") + "@" + strconv.FormatUint(index, 10)
+}
+
+// sender returns the token that sent the command, unless the token was deleted or no longer accepts the secret that was
+// used.
+func (s *State) sender(c *Command) (Token, bool) {
+	name := c.By[:max(strings.LastIndexByte(c.By, '@'), 0)]
+	t, ok := s.Token(strings.ReplaceAll(name, "\x00", " "))
+	return t, ok && t.Principal == c.By && c.Credentials.matches(&t)
+}
+
+// HideLeases returns a copy of the command in which the leases that its sender may not use are replaced by missing, the
+// ID of a lease that does not exist. Its result therefore does not reveal which leases exist.
+func (s *State) HideLeases(c *Command, missing int64) *Command {
+	t, _ := s.sender(c)
+	hidden := *c
+	if !s.mayUseLease(&t.Rights, c.By, c.Lease) && c.Op != OpGrant { // the ID of a new lease must be free
+		hidden.Lease = missing
+	}
+	if c.Txn != nil {
+		hidden.Txn = s.hideTxnLeases(&t.Rights, c.By, c.Txn, missing)
+	}
+	return &hidden
+}
+
+func (s *State) hideTxnLeases(r *Rights, by string, t *Txn, missing int64) *Txn {
+	hidden := *t
+	for _, branch := range []*[]TxnOp{&hidden.Then, &hidden.Else} {
+		*branch = slices.Clone(*branch)
+		for i := range *branch {
+			o := &(*branch)[i]
+			if o.Op == OpTxn {
+				o.Txn = s.hideTxnLeases(r, by, o.Txn, missing)
+			} else if o.TTL == 0 && !s.mayUseLease(r, by, o.Lease) { // with a TTL, it would create the missing lease
+				o.Lease = missing
+			}
+		}
+	}
+	return &hidden
+}
+
+// allowedTxn checks both branches, not only the one that will be executed: otherwise the result
+// would reveal values that the comparisons have read.
+func (s *State) allowedTxn(r *Rights, by string, t *Txn) bool {
+	for i := range t.If {
+		if !r.Allows(t.If[i].span(), false) {
+			return false
+		}
+	}
+	for _, branch := range [...][]TxnOp{t.Then, t.Else} {
+		for i := range branch {
+			if !s.allowedTxnOp(r, by, &branch[i]) {
+				return false
+			}
+		}
+	}
+	return true
+}
+
+func (s *State) allowedTxnOp(r *Rights, by string, o *TxnOp) bool {
+	switch o.Op {
+	case OpPut:
+		return r.Allows(SingleKey(o.Key), true) && s.mayUseLease(r, by, o.Lease)
+	case OpDeleteRange:
+		return r.Allows(o.Span, true)
+	case OpTxn:
+		return s.allowedTxn(r, by, o.Txn)
+	default: // OpGet, because the command is valid
+		return r.Allows(o.Span, false)
+	}
+}
+
+// mayUseLease reports whether the client may attach keys to a lease, or renew it. Because a lease
+// determines how long its keys exist, it is reserved for the token that created it, and for clients
+// that may write all keys. A lease from before tokens were required has no such owner, so it is
+// available to any client that may write its keys. 0 means no lease.
+func (s *State) mayUseLease(r *Rights, by string, lease int64) bool {
+	l, ok := s.leases.byID.Get(lease)
+	if !ok || l.by == by || r.Allows(Span{}, true) {
+		return true
+	}
+	return l.by == Anonymous && s.mayEndLease(r, lease)
+}
+
+// mayEndLease reports whether the client may delete all keys of a lease. A client that may write
+// all keys can have attached keys that the creator of the lease may not delete. The check looks at
+// one key per grant at most, regardless of how many there are.
+func (s *State) mayEndLease(r *Rights, lease int64) bool {
+	for from := ""; ; {
+		keys := s.leases.keysOf(lease, from, 1)
+		if len(keys) == 0 {
+			return true
+		}
+		end, ok := r.grantEnd(keys[0], true)
+		if !ok {
+			return false
+		}
+		if end == "" {
+			return true
+		}
+		from = end
+	}
+}

@@ -1,0 +1,148 @@
+package kv
+
+import (
+	"cmp"
+	"slices"
+	"strings"
+)
+
+// SavedToken is a token in a backup. The state's clock has no meaning in another cluster, so Expires and PreviousUntil
+// are wall-clock times in Unix milliseconds. Expires applies only with a TTL.
+type SavedToken struct {
+	Token
+	Expires  int64
+	Leases   []int64 // the leases that it has created
+	Disabled bool    // the cluster did not require tokens
+}
+
+// maxSavedLeases limits the leases of all saved tokens together, because one command restores them. The lowest IDs are
+// kept: these are the oldest leases, which are the most likely ones to be renewed.
+const maxSavedLeases = 100_000
+
+// code also defines the format in backups, which all later versions must be able to read.
+func (t *SavedToken) code(c *coder) {
+	t.Token.code(c)
+	t.Limits.code(c)
+	c.hash(t.Previous[:])
+	number(c, &t.PreviousUntil)
+	number(c, &t.Expires)
+	list(c, &t.Leases, func(id *int64) { number(c, id) })
+	if !c.reading || len(c.b) > 0 { // older backups end here
+		t.codeUser(c)
+		c.bool(&t.Disabled)
+	}
+}
+
+// DecodeToken decodes and validates a token from SaveTokens.
+func DecodeToken(data []byte) (t SavedToken, err error) {
+	in := coder{b: data, reading: true}
+	t.code(&in)
+	if err := in.end(); err != nil {
+		return t, err
+	}
+	return t, t.Validate()
+}
+
+// SaveTokens calls add with each token whose rights are included in r, encoded as a SavedToken. Users and roles require
+// all rights. now is the wall clock.
+func (s *State) SaveTokens(r *Rights, now int64, add func(name string, data []byte)) {
+	leases := map[string][]int64{}
+	n := 0
+	s.leases.byID.Scan(func(id int64, l lease) bool {
+		if l.keys > 0 && strings.Contains(l.by, "@") { // a backup has no leases without keys
+			leases[l.by] = append(leases[l.by], id)
+			n++
+		}
+		return n < maxSavedLeases
+	})
+
+	wall := func(deadline int64) int64 {
+		if deadline <= 0 { // it is waiting for a tick, or there is none
+			return now - deadline
+		}
+		return now + deadline - s.clock - MaxLag(deadline-s.clock) // early rather than late
+	}
+
+	for _, t := range s.tokens.byName.Values() {
+		if !r.Includes(&t.Rights) {
+			continue
+		}
+		if t.User && !r.Includes(&AllRights) {
+			continue
+		}
+
+		deadline := cmp.Or(t.deadline, -t.TTL.Milliseconds()) // a token that has not started has its whole TTL left
+		saved := SavedToken{
+			Token:    t.Token,
+			Expires:  wall(deadline),
+			Leases:   leases[t.Principal],
+			Disabled: !s.tokens.required,
+		}
+		saved.PreviousUntil = wall(t.PreviousUntil)
+
+		var out coder
+		saved.code(&out)
+		add(t.Name, out.b)
+	}
+}
+
+// restoreTokens creates the tokens of a backup whose names are not in use. They cannot be created one by one, because
+// the first one would lock out an anonymous sender.
+//
+// A token gets back only the leases that the sender owns, because the sender restored them with their keys. Another
+// client's lease has the same ID only by coincidence.
+func (s *State) restoreTokens(c *Command, index uint64) Result {
+	isNewAdmin := func(t SavedToken) bool {
+		_, exists := s.Token(t.Name)
+		return !exists && t.IsAdmin()
+	}
+	enables := slices.ContainsFunc(c.Saved, func(t SavedToken) bool { return !t.Disabled })
+	hadTokens := s.tokens.required || s.tokens.revision > 0
+	switch {
+	case c.If.Kind == CheckAbsent && hadTokens:
+		return s.refuse(RefusedCondition)
+	case c.By == Anonymous && enables && !slices.ContainsFunc(c.Saved, isNewAdmin):
+		return s.refuse(RefusedLastToken)
+	case s.tokens.byName.Len()+len(c.Saved) > MaxTokens:
+		return s.refuse(RefusedTooManyTokens)
+	}
+
+	for i := range c.Saved {
+		saved := &c.Saved[i]
+		if _, exists := s.tokens.byName.Get(saved.Name); exists {
+			continue
+		}
+		s.restoreToken(saved, c, index)
+		if enables {
+			s.tokens.required = true
+		}
+	}
+	s.countUsage()
+	return Result{Revision: s.revision}
+}
+
+// restoreToken creates one token of the command c, and gives it back its leases.
+func (s *State) restoreToken(saved *SavedToken, c *Command, index uint64) {
+	// The upper limits matter if the clock of the old cluster was ahead. An expired token is removed by the next ticks.
+	left := min(max(saved.Expires-c.Wall, 1), saved.TTL.Milliseconds())
+	overlap := min(max(saved.PreviousUntil-c.Wall, 0), MaxTTL.Milliseconds())
+
+	// Negative times start to run at the next tick.
+	k := token{Token: saved.Token, deadline: -left, index: index}
+	k.Principal = principalOf(saved.Name, index)
+	k.PreviousUntil = -overlap
+	if overlap == 0 || k.Previous == [32]byte{} {
+		k.dropPrevious()
+	}
+	if k.User {
+		s.tokens.revision++
+	}
+	s.tokens.set(k)
+
+	for _, id := range saved.Leases {
+		if l, ok := s.leases.byID.Get(id); ok && l.by == c.By {
+			l.by = k.Principal
+			s.leases.set(l)
+		}
+	}
+}
