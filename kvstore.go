@@ -310,7 +310,7 @@ func (s *kvstore) export(ctx context.Context, w io.Writer) error {
 func (s *kvstore) Token(name string) (kv.Token, bool) { return s.data.Token(name) }
 func (s *kvstore) Tokens() []kv.Token                 { return s.data.Tokens() }
 func (s *kvstore) NeedsToken() bool                   { return s.data.NeedsToken() }
-func (s *kvstore) NextFence() uint64                  { return s.data.NextFence() }
+func (s *kvstore) CredentialsVersion() uint64         { return s.data.CredentialsVersion() }
 
 // FreshTokens returns when this member knows all tokens that were created before the call.
 func (s *kvstore) FreshTokens(ctx context.Context) error { return s.node.linearize(ctx) }

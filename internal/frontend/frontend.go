@@ -1,12 +1,12 @@
 // Package frontend contains what the HTTP API and etcd's API share: the interface to the member that serves the
 // requests, the limits for clients, and the way in which a request is executed. Neither API imports the other.
 //
-//	frontend.go  the interfaces to the member, and the limits
-//	request.go   the steps of every request: admit, set a deadline, execute, audit
-//	execute.go   read-only transactions, and the memory that a transaction needs
-//	pin.go       the limit on old data that waiting requests keep in memory
-//	fence.go     how the state machine learns that the secret or the certificate authorities have changed
-//	health.go    health checks
+//	frontend.go     the interfaces to the member, and the limits
+//	request.go      the steps of every request: admit, set a deadline, execute, audit
+//	execute.go      read-only transactions, and the memory that a transaction needs
+//	pin.go          the limit on old data that waiting requests keep in memory
+//	credentials.go  how the state machine learns that the secret or the certificate authorities have changed
+//	health.go       health checks
 package frontend
 
 import (
@@ -40,9 +40,9 @@ type Store interface {
 	// Subscribe starts a watch at the current local state: the watcher receives all revisions after that of the
 	// history. The view is nil unless initial is set. It stays valid for as long as the caller needs it.
 	Subscribe(f watch.Filter, initial bool) (*watch.Watcher, kv.History, *kv.View, error)
-	// Unavailable returns why clients should use another member, or nil, and a channel that is closed when that changes.
-	// The other methods check this themselves, but the caller must end its watches unless the client accepts stale
-	// data.
+	// Unavailable returns why clients should use another member, or nil, and a channel that is closed when that
+	// changes. The other methods check this themselves, but the caller must end its watches unless the client accepts
+	// stale data.
 	Unavailable() (changed <-chan struct{}, why error)
 }
 

@@ -161,8 +161,8 @@ func (r *Request) Execute(propose Proposer, command *kv.Command) (res kv.Result,
 	return res, err
 }
 
-// proposeSigned proposes a command with the client's credentials. If the command is refused because of a fence,
-// proposeSigned checks the credentials again and repeats the proposal (see kv.CheckedCredentials).
+// proposeSigned proposes a command with the client's credentials. If the state machine refuses them as stale,
+// proposeSigned checks them again and repeats the proposal (see kv.CheckedCredentials).
 func (r *Request) proposeSigned(ctx context.Context, propose Proposer, command *kv.Command) (kv.Result, error) {
 	for {
 		r.Sign(command)
@@ -173,7 +173,7 @@ func (r *Request) proposeSigned(ctx context.Context, propose Proposer, command *
 		if err == nil && command.ReadOnly() {
 			err = r.StillAllowed() // as in Read
 		}
-		if err != nil || res.Refused != kv.RefusedFenced {
+		if err != nil || res.Refused != kv.RefusedStaleCredentials {
 			return res, err
 		}
 	}

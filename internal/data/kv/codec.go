@@ -377,7 +377,7 @@ func (m *Command) codeField(c *coder, f field) {
 func (m *Command) codeRequest(c *coder) {
 	c.string(&m.By)
 	number(c, &m.Credentials.Secret)
-	number(c, &m.Credentials.NextFence)
+	number(c, &m.Credentials.Version)
 	number(c, &m.Wall)
 	number(c, &m.IfRevision)
 	if present(c, &m.IdempotencyKey) {

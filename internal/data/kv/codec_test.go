@@ -164,7 +164,7 @@ func TestGoldenBatch(t *testing.T) {
 		"batch-v1-renew.hex": {Commands: []Command{
 			{Op: OpAdvanceAndRenew, Advance: ClockAdvance{Clock: 300, Wall: 1, Seen: 2, Term: 3, Renewed: []int64{7, 300, 1<<63 - 1}}},
 			{Op: OpAdvanceAndRenew},
-			{Op: OpFence, Credentials: CheckedCredentials{Secret: 1<<64 - 1, NextFence: 300}},
+			{Op: OpCredentialsChanged, Credentials: CheckedCredentials{Secret: 1<<64 - 1, Version: 300}},
 		}},
 		"batch-v1-checksum.hex": {Commands: []Command{
 			{Op: OpChecksum, Checksum: &Checksum{Member: 3, Checkpoint: true, Index: 300, Sum: 1<<64 - 1}},

@@ -54,7 +54,7 @@ type Command struct {
 	// By identifies who sent the command: Token.Principal, Anonymous, or "" for a client with all
 	// rights.
 	By string
-	// CheckedCredentials lets the state machine refuse the command if the sender's credentials were revoked in the meantime.
+	// Credentials lets the state machine refuse the command if the sender's credentials were revoked in the meantime.
 	Credentials CheckedCredentials
 }
 
@@ -260,23 +260,23 @@ type Refusal uint8
 
 // Reasons. The numbers are part of the snapshot format, because results are stored.
 const (
-	NotRefused            Refusal = 0
-	RefusedCondition      Refusal = 1  // If or IfRevision is not met, or a put should keep parts of an absent key
-	RefusedNoLease        Refusal = 2  // the lease does not exist
-	RefusedTooLarge       Refusal = 3  // the transaction would read too much
-	RefusedMismatch       Refusal = 4  // the idempotency key was used for a different command
-	RefusedExpired        Refusal = 5  // the idempotency key was used, but the result is no longer stored
-	RefusedTooManyResults Refusal = 6  // no space to store another result for an idempotency key
-	RefusedForbidden      Refusal = 7  // the token lacks a right, or no longer exists (State.Allowed)
-	RefusedExists         Refusal = 8  // a token with this name or a lease with this ID already exists
-	RefusedTooManyTokens  Refusal = 9  // there are already MaxTokens tokens
-	RefusedLastToken      Refusal = 10 // otherwise nobody could create tokens any more
-	RefusedQuota          Refusal = 11 // the command would exceed the Limits of its sender
-	RefusedFenced         Refusal = 12 // an OpFence was applied after the sender's credentials were checked (see CheckedCredentials)
-	RefusedNoUser         Refusal = 13 // the user does not exist
-	RefusedNoRole         Refusal = 14 // the role does not exist
-	RefusedTooManyGrants  Refusal = 15 // the user already has MaxRoles roles, or the role MaxRoleGrants grants
-	RefusedUserQuota      Refusal = 16 // a token cannot both be a user and have Limits
+	NotRefused              Refusal = 0
+	RefusedCondition        Refusal = 1  // If or IfRevision is not met, or a put should keep parts of an absent key
+	RefusedNoLease          Refusal = 2  // the lease does not exist
+	RefusedTooLarge         Refusal = 3  // the transaction would read too much
+	RefusedMismatch         Refusal = 4  // the idempotency key was used for a different command
+	RefusedExpired          Refusal = 5  // the idempotency key was used, but the result is no longer stored
+	RefusedTooManyResults   Refusal = 6  // no space to store another result for an idempotency key
+	RefusedForbidden        Refusal = 7  // the token lacks a right, or no longer exists (State.Allowed)
+	RefusedExists           Refusal = 8  // a token with this name or a lease with this ID already exists
+	RefusedTooManyTokens    Refusal = 9  // there are already MaxTokens tokens
+	RefusedLastToken        Refusal = 10 // otherwise nobody could create tokens any more
+	RefusedQuota            Refusal = 11 // the command would exceed the Limits of its sender
+	RefusedStaleCredentials Refusal = 12 // the credentials must be checked again; see CheckedCredentials
+	RefusedNoUser           Refusal = 13 // the user does not exist
+	RefusedNoRole           Refusal = 14 // the role does not exist
+	RefusedTooManyGrants    Refusal = 15 // the user already has MaxRoles roles, or the role MaxRoleGrants grants
+	RefusedUserQuota        Refusal = 16 // a token cannot both be a user and have Limits
 )
 
 // Result is the result of one Command.

@@ -124,7 +124,7 @@ func TestKeepAliveInMemory(t *testing.T) {
 	apply(t, s, Command{Op: OpGrant, Lease: 4, TTL: 10 * time.Second}, termTick(1, 0, 0), renew(1), renew(2))
 	apply(t, s, Command{Op: OpGrant, Lease: 5, TTL: 200 * time.Second}, renew(5))
 	apply(t, s, termTick(1, 1000, s.Applied()))
-	apply(t, s, termTick(1, 4999, 0), Command{Op: OpFence}) // 6.001 s remain
+	apply(t, s, termTick(1, 4999, 0), Command{Op: OpCredentialsChanged}) // 6.001 s remain
 	for name, x := range map[string]struct {
 		c    Command
 		want bool
@@ -137,7 +137,7 @@ func TestKeepAliveInMemory(t *testing.T) {
 		"no lease":                          {Command{Lease: 3}, false},
 		"with an idempotency key":           {Command{Lease: 1, IdempotencyKey: &IdempotencyKey{Key: "k"}}, false},
 		"from a deleted token":              {Command{Lease: 1, By: old.By}, false},
-		"from before a fence":               {Command{Lease: 1, Credentials: CheckedCredentials{NextFence: 1}}, false},
+		"with stale credentials":            {Command{Lease: 1, Credentials: CheckedCredentials{Version: 1}}, false},
 	} {
 		x.c.Op = OpKeepAlive
 		got, ok := s.KeepAliveInMemory(&x.c, 1, ahead)

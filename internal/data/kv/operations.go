@@ -7,27 +7,26 @@ type Op uint8
 
 // The numbers are part of the log format: never reuse one.
 const (
-	OpPut             Op = 1  // write Value to Key
-	OpDelete          Op = 2  // delete Key
-	OpDeleteRange     Op = 3  // delete all keys in Span, at one revision
-	OpTxn             Op = 4  // execute Txn
-	OpGrant           Op = 5  // create a lease with the given TTL
-	OpKeepAlive       Op = 6  // renew Lease, and change its TTL unless the given one is 0
-	OpRevoke          Op = 7  // end Lease and delete its keys, at one revision
-	OpAdvanceClock    Op = 8  // advance the clock by ClockAdvance
-	OpChecksum        Op = 10 // compare replicas by Checksum; not for Apply (see digest.go)
-	OpBumpRevision    Op = 11 // raise the store revision to Revision, if it is lower, and drop all history
-	OpCreateToken     Op = 12 // create Token
-	OpDeleteToken     Op = 13 // delete the token with the name in Key
-	OpHistory         Op = 14 // limit the history to Bytes, without an archive
-	OpCompact         Op = 15 // drop the history before Revision
-	OpUpdateToken     Op = 16 // change the token with the name in Key by Update
-	OpLongHistory     Op = 17 // limit the history to Bytes, with an archive
-	OpAdvanceAndRenew Op = 18 // like OpAdvanceClock, but renew leases first
-	OpFence           Op = 19 // refuse the commands whose credentials were checked earlier (see CheckedCredentials)
-
-	OpRestoreTokens Op = 20 // create the tokens in Saved; with CheckAbsent in If, only if there never was a token
-	OpAuth          Op = 21 // change users or roles as specified in Auth
+	OpPut                Op = 1  // write Value to Key
+	OpDelete             Op = 2  // delete Key
+	OpDeleteRange        Op = 3  // delete all keys in Span, at one revision
+	OpTxn                Op = 4  // execute Txn
+	OpGrant              Op = 5  // create a lease with the given TTL
+	OpKeepAlive          Op = 6  // renew Lease, and change its TTL unless the given one is 0
+	OpRevoke             Op = 7  // end Lease and delete its keys, at one revision
+	OpAdvanceClock       Op = 8  // advance the clock by ClockAdvance
+	OpChecksum           Op = 10 // compare replicas by Checksum; not for Apply (see digest.go)
+	OpBumpRevision       Op = 11 // raise the store revision to Revision, if it is lower, and drop all history
+	OpCreateToken        Op = 12 // create Token
+	OpDeleteToken        Op = 13 // delete the token with the name in Key
+	OpHistory            Op = 14 // limit the history to Bytes, without an archive
+	OpCompact            Op = 15 // drop the history before Revision
+	OpUpdateToken        Op = 16 // change the token with the name in Key by Update
+	OpLongHistory        Op = 17 // limit the history to Bytes, with an archive
+	OpAdvanceAndRenew    Op = 18 // like OpAdvanceClock, but renew leases first
+	OpCredentialsChanged Op = 19 // refuse the commands whose credentials were checked earlier
+	OpRestoreTokens      Op = 20 // create the tokens in Saved; with CheckAbsent in If, only if there never was a token
+	OpAuth               Op = 21 // change users or roles as specified in Auth
 )
 
 // OpGet reads keys. It exists only in transactions, so it has no row in operations.
@@ -255,15 +254,15 @@ var operations = [...]operation{
 		execute:  (*State).advanceClock,
 		subject:  noSubject,
 	},
-	OpFence: {
-		name:     "fence",
+	OpCredentialsChanged: {
+		name:     "credentials changed",
 		level:    1,
 		fields:   []field{},
 		validate: alwaysValid,
 		allowed:  noTokenMay,
 		grows:    never,
 		estimate: noKeysOrLeases,
-		execute:  (*State).countFence,
+		execute:  (*State).countCredentialChange,
 		subject:  noSubject,
 	},
 	OpRestoreTokens: {

@@ -85,7 +85,7 @@ func (s *State) KeepAliveInMemory(c *Command, term uint64, ahead time.Duration) 
 	if !sameEpoch || changesTTL || !l.renewableInMemory(latest) {
 		return Result{}, false
 	}
-	if !s.Allowed(c) || s.fenced(c) {
+	if !s.Allowed(c) || s.hasStaleCredentials(c) {
 		return Result{}, false
 	}
 

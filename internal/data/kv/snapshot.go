@@ -67,7 +67,7 @@ func (s *State) codeTotals(c *coder) {
 	number(c, &s.leases.lastID)
 	number(c, &s.applied)
 	c.bool(&s.tokens.required)
-	number(c, &s.tokens.fences)
+	number(c, &s.tokens.credentialChanges)
 	c.bool(&s.history.loaded)
 	s.leases.epochs.code(c)
 	number(c, &s.history.maxSize)

@@ -154,8 +154,8 @@ func (s *State) run(c *Command, index uint64) Result {
 	if !s.Allowed(c) {
 		return s.refuse(RefusedForbidden)
 	}
-	if s.fenced(c) {
-		return s.refuse(RefusedFenced)
+	if s.hasStaleCredentials(c) {
+		return s.refuse(RefusedStaleCredentials)
 	}
 	if c.IdempotencyKey != nil {
 		return s.runIdempotent(c, index)
@@ -509,7 +509,7 @@ func (s *State) Hash() uint64 {
 		s.idempotency.tombstoneSum,
 		s.tokens.sum,
 		hashOf(&s.leases.epochs),
-		s.tokens.fences+s.timeline.sum+(s.tokens.revision<<32),
+		s.tokens.credentialChanges+s.timeline.sum+(s.tokens.revision<<32),
 	)
 
 	// Each flag has an arbitrary number of its own.

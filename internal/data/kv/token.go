@@ -106,7 +106,8 @@ type tokens struct {
 	bytes    int64  // sum of token.size
 	required bool   // every client needs a token: since the first OpCreateToken, or since AuthEnable
 	revision uint64 // number of changes by OpAuth
-	fences   uint64 // number of applied OpFence commands
+
+	credentialChanges uint64 // number of applied OpCredentialsChanged commands
 }
 
 func newTokens() tokens {

@@ -237,9 +237,9 @@ func TestResultsBelongToTheirToken(t *testing.T) {
 // revoked.
 func (m *machine) revocation(t *rapid.T) {
 	type credentials struct {
-		by    string
-		proof CheckedCredentials
-		until int64 // by the state's clock
+		by      string
+		checked CheckedCredentials
+		until   int64 // by the state's clock
 	}
 	s, sent := m.state.Clone(), []credentials{{until: math.MaxInt64}}
 	run := func(c Command) Result { return s.Apply(s.applied+1, &Batch{Commands: []Command{c}}, nil)[0] }
@@ -261,12 +261,12 @@ func (m *machine) revocation(t *rapid.T) {
 			revoke(0, func(c credentials) bool { return c.by != "" })
 		case event == 1:
 			run(Command{Op: OpUpdateToken, Key: "app", Update: &Update{Hash: hash, Overlap: time.Duration(overlap) * time.Millisecond}})
-			revoke(0, func(c credentials) bool { return c.proof.Secret != 0 && c.proof.Secret != SecretID(old.Hash) })
+			revoke(0, func(c credentials) bool { return c.checked.Secret != 0 && c.checked.Secret != SecretID(old.Hash) })
 			run(Command{Op: OpAdvanceClock, Advance: ClockAdvance{Clock: s.clock, Seen: s.applied}}) // starts the overlap
-			revoke(s.clock+overlap, func(c credentials) bool { return c.proof.Secret != 0 })
+			revoke(s.clock+overlap, func(c credentials) bool { return c.checked.Secret != 0 })
 		case event == 2:
-			run(Command{Op: OpFence})
-			revoke(0, func(c credentials) bool { return c.proof.NextFence != 0 })
+			run(Command{Op: OpCredentialsChanged})
+			revoke(0, func(c credentials) bool { return c.checked.Version != 0 })
 		case event == 3:
 			run(Command{Op: OpAdvanceClock, Advance: ClockAdvance{Clock: s.clock + 1000}})
 		case event == 4:
@@ -280,17 +280,17 @@ func (m *machine) revocation(t *rapid.T) {
 			}
 		}
 		if now, ok := s.Token("app"); ok { // a secret, a certificate, and the root token
-			fence := CheckedCredentials{NextFence: s.NextFence()}
+			byFile := CheckedCredentials{Version: s.CredentialsVersion()}
 			sent = append(sent, credentials{now.Principal, CheckedCredentials{Secret: SecretID(now.Hash)}, math.MaxInt64},
-				credentials{now.Principal, fence, math.MaxInt64}, credentials{"", fence, math.MaxInt64})
+				credentials{now.Principal, byFile, math.MaxInt64}, credentials{"", byFile, math.MaxInt64})
 		}
 		c, with, before := m.drawCommand(t), rapid.SampledFrom(sent).Draw(t, "credentials"), s.Hash()
 		if c.Op == OpAdvanceClock || c.Op == OpAdvanceAndRenew || c.Op == OpHistory || c.Op == OpLongHistory {
 			continue // clients do not send these
 		}
-		c.By, c.Credentials = with.by, with.proof
+		c.By, c.Credentials = with.by, with.checked
 		r := run(c)
-		refused := r.Refused == RefusedForbidden || r.Refused == RefusedFenced
+		refused := r.Refused == RefusedForbidden || r.Refused == RefusedStaleCredentials
 		if refused != (s.clock >= with.until) || refused && s.Hash() != before {
 			t.Fatalf("%+v, valid until %d, at %d: %+v", c, with.until, s.clock, r)
 		}

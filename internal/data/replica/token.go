@@ -26,9 +26,9 @@ func (r *Replica) NeedsToken() (needs bool) {
 	return needs
 }
 
-// NextFence returns the number of the next fence (see kv.CheckedCredentials).
-func (r *Replica) NextFence() (n uint64) {
-	r.Peek(func(st *kv.State) { n = st.NextFence() })
+// CredentialsVersion returns the version to record in kv.CheckedCredentials.
+func (r *Replica) CredentialsVersion() (n uint64) {
+	r.Peek(func(st *kv.State) { n = st.CredentialsVersion() })
 	return n
 }
 

@@ -99,7 +99,7 @@ type Tokens interface {
 	Token(name string) (kv.Token, bool)
 	Tokens() []kv.Token
 	NeedsToken() bool                      // see kv.State.NeedsToken
-	NextFence() uint64                     // see kv.CheckedCredentials
+	CredentialsVersion() uint64            // see kv.CheckedCredentials
 	FreshTokens(ctx context.Context) error // waits until the local state has all tokens, on the leader too
 }
 

@@ -57,12 +57,12 @@ func (c *Caller) StillAllowed() error {
 }
 
 // Sign records in a command who sends it, and with which credentials. The caller must check StillAllowed afterward, not
-// before, so that a fence that is applied between the two steps still affects the command.
+// before, so that a kv.OpCredentialsChanged that is applied between the two steps still affects the command.
 func (c *Caller) Sign(command *kv.Command) {
 	command.By = c.Token.Principal
 	command.Credentials = kv.CheckedCredentials{}
 	if c.Access.Root != nil || c.Access.Trusts != nil {
-		command.Credentials.NextFence = c.Access.Tokens.NextFence()
+		command.Credentials.Version = c.Access.Tokens.CredentialsVersion()
 	}
 	if !c.HasAllRights() && len(c.Authorization) > 0 {
 		_, hash := parseToken(c.bearerToken())

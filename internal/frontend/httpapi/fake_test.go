@@ -328,7 +328,7 @@ func requestTo(t testing.TB, method, addr, target string, body io.Reader) *http.
 
 func (f *fakeBackend) Token(string) (kv.Token, bool)         { return kv.Token{}, false }
 func (f *fakeBackend) Tokens() []kv.Token                    { return nil }
-func (f *fakeBackend) NextFence() uint64                     { return 1 }
+func (f *fakeBackend) CredentialsVersion() uint64            { return 1 }
 func (f *fakeBackend) NeedsToken() bool                      { return false }
 func (f *fakeBackend) Unavailable() (<-chan struct{}, error) { return nil, nil }
 

@@ -34,7 +34,11 @@ func eachRevocation(
 				case "new secret":
 					revoke = func() { b.do(kv.Command{Op: kv.OpUpdateToken, Key: "ops", Update: &kv.Update{Hash: [32]byte{1}}}) }
 				case "new cluster secret":
-					header, revoke = asRoot, func() { b.root.Store(nil); b.do(kv.Command{Op: kv.OpFence}) }
+					header = asRoot
+					revoke = func() {
+						b.root.Store(nil)
+						b.do(kv.Command{Op: kv.OpCredentialsChanged})
+					}
 				}
 				test(t, h, b, header, revoke)
 			})
@@ -83,10 +87,10 @@ func TestRevokedCredentialsChangeNothing(t *testing.T) {
 	}
 }
 
-// A fence does not affect a write whose credentials are still valid.
-func TestFencedWriteIsRepeated(t *testing.T) {
+// A change of credentials does not affect a write whose credentials are still valid.
+func TestWriteWithStaleCredentialsIsRepeated(t *testing.T) {
 	h, b := newSecured(t, zap.NewNop())
-	b.delayed = func() { b.do(kv.Command{Op: kv.OpFence}) }
+	b.delayed = func() { b.do(kv.Command{Op: kv.OpCredentialsChanged}) }
 	a := rawhttp.Exchange(t, serveTest(t, h), "PUT", "/new", asRoot, "1")
 	if e, _ := b.State.Get("new"); a.Status >= 300 || e.Version != 1 {
 		t.Errorf("%d %s; version %d", a.Status, a.Body, e.Version)

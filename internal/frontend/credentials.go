@@ -1,0 +1,44 @@
+package frontend
+
+import (
+	"context"
+	"time"
+
+	"go.uber.org/zap"
+
+	"pontoon/internal/base/wait"
+	"pontoon/internal/data/kv"
+)
+
+// announceTimeout limits one attempt to announce a change, and is also the time between two attempts.
+const announceTimeout = 5 * time.Second
+
+// AnnounceCredentialChanges proposes a kv.OpCredentialsChanged whenever the count of trustChanges grows, until ctx
+// ends. It repeats the proposal until it succeeds. An unnecessary one only makes the writes in progress take twice as
+// long.
+//
+// Operators wait for its log message when they rotate the secret: no write that was checked before the change can be
+// applied after it.
+func AnnounceCredentialChanges(ctx context.Context, trustChanges *wait.Value[int], propose Proposer, log *zap.Logger) {
+	announced := 0
+	for ctx.Err() == nil {
+		changed, count := trustChanges.Watch()
+		if count == announced {
+			select {
+			case <-changed:
+			case <-ctx.Done():
+			}
+			continue
+		}
+
+		attempt, cancel := context.WithTimeout(ctx, announceTimeout)
+		if _, err := propose(attempt, &kv.Command{Op: kv.OpCredentialsChanged}); err != nil {
+			log.Debug("could not announce that credentials have changed", zap.Error(err))
+			<-attempt.Done()
+		} else {
+			announced = count
+			log.Info("credentials have changed: pending writes are applied only if their credentials are still valid")
+		}
+		cancel()
+	}
+}
