@@ -13,8 +13,8 @@
 //
 // The buckets authUsers and authRoles contain an authpb.User or authpb.Role for each name.
 //
-// Changes before the compacted revision are present only if the key still had this value then. A change of the empty key
-// has no effect, but its revision counts.
+// Changes before the compacted revision are present only if the key still had this value then. A change of the empty
+// key has no effect, but its revision counts.
 package etcdsnap
 
 import (

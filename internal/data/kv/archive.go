@@ -50,8 +50,8 @@ func (a *archive) clone() archive {
 func (a *archive) derived() []int64 {
 	all := []int64{a.size}
 	for i := range a.len() {
-		s := a.block(i)
-		all = append(all, s.first, s.eventBytes)
+		b := a.block(i)
+		all = append(all, b.first, b.eventBytes)
 	}
 	return all
 }
@@ -73,19 +73,19 @@ func (a *archive) add(e *event) {
 // isComplete reports whether the next revision belongs in a new block. Base records take at most half of a complete
 // block, whatever clients write, unless it reaches a limit first. Only whole blocks can be dropped, so each takes
 // at most about an eighth of the archive.
-func (a *archive) isComplete(s *block) bool {
-	return s.eventBytes >= max(s.baseBytes, a.minEvents) || s.size() >= a.maxSize/8 || len(s.bases) >= maxKeys
+func (a *archive) isComplete(b *block) bool {
+	return b.eventBytes >= max(b.baseBytes, a.minEvents) || b.size() >= a.maxSize/8 || len(b.bases) >= maxKeys
 }
 
 // append adds a block. From then on, events are added to it instead of the previous one.
-func (a *archive) append(s block) {
+func (a *archive) append(b block) {
 	if !a.last.isEmpty() {
 		a.size += a.last.size()
 		a.sum += a.last.hash()
 		a.last.keys = nil
 		a.blocks = append(slices.Clip(a.blocks), a.last)
 	}
-	a.last = s
+	a.last = b
 }
 
 // compact drops the blocks that only have revisions up to the given one.
@@ -112,9 +112,9 @@ func (a *archive) find(from int64) int {
 func (a *archive) from(revision int64) iter.Seq2[*block, packedEvent] {
 	return func(yield func(*block, packedEvent) bool) {
 		for i := a.find(revision); i < a.len(); i++ {
-			s := a.block(i)
-			for e := range s.from(revision) {
-				if !yield(s, e) {
+			b := a.block(i)
+			for e := range b.from(revision) {
+				if !yield(b, e) {
 					return
 				}
 			}

@@ -285,13 +285,13 @@ func BenchmarkMemory(b *testing.B) {
 }
 
 // BenchmarkApplyLease overwrites keys with a TTL, which creates a lease each time, and applies the
-// ticks that start these leases.
+// clock advances that start these leases.
 func BenchmarkApplyLease(b *testing.B) {
 	for _, n := range benchSizes {
 		b.Run(strconv.Itoa(n), func(b *testing.B) {
 			s, keys := benchState(n), benchKeys(n)
 			batch := Batch{Commands: []Command{{Op: OpPut, Value: bytes.Repeat([]byte{'w'}, 128), TTL: time.Hour}}}
-			ticks := Batch{Commands: make([]Command, 1)}
+			advances := Batch{Commands: make([]Command, 1)}
 			var results []Result
 			b.ReportAllocs()
 			i := 0
@@ -300,8 +300,8 @@ func BenchmarkApplyLease(b *testing.B) {
 				i++
 				results = s.Apply(s.Applied()+1, &batch, results[:0])
 				if i%100 == 0 {
-					ticks.Commands[0] = Command{Op: OpAdvanceClock, Advance: ClockAdvance{Clock: int64(i), Seen: s.Applied()}}
-					results = s.Apply(s.Applied()+1, &ticks, results[:0])
+					advances.Commands[0] = Command{Op: OpAdvanceClock, Advance: ClockAdvance{Clock: int64(i), Seen: s.Applied()}}
+					results = s.Apply(s.Applied()+1, &advances, results[:0])
 				}
 			}
 		})
@@ -455,15 +455,15 @@ func BenchmarkLongestEntry1M(b *testing.B) {
 		}
 	}
 	once := func(unit string, c Command) { run(unit, 1, func(int) Command { return c }) }
-	ticks := func(unit string, times int, term uint64, clock int64) {
-		run(unit, times, func(int) Command { return termTick(term, clock, s.Applied()) })
+	advances := func(unit string, times int, term uint64, clock int64) {
+		run(unit, times, func(int) Command { return advanceInTerm(term, clock, s.Applied()) })
 	}
-	ticks("", 1, 1, 0)
+	advances("", 1, 1, 0)
 	run("", n, func(i int) Command { return putTTL(benchKey(i), time.Minute, 0) })
 	run("", n, func(i int) Command { return renew(int64(i + 1)) })
-	ticks("start", n/maxAdvanceKeys, 1, 0)
-	ticks("new-leader", 1, 2, 1)
-	ticks("extend", n/maxAdvanceKeys, 2, 60_000)
+	advances("start", n/maxAdvanceKeys, 1, 0)
+	advances("new-leader", 1, 2, 1)
+	advances("extend", n/maxAdvanceKeys, 2, 60_000)
 	start := time.Now()
 	s.Clone().Checkpoint(s.Applied())
 	b.ReportMetric(time.Since(start).Seconds()*1000, "ms/checkpoint")
@@ -471,12 +471,12 @@ func BenchmarkLongestEntry1M(b *testing.B) {
 	once("limit-token", limit("t", Limits{Keys: 1}))
 	once("delete-token", Command{Op: OpDeleteToken, Key: "t"})
 	once("compact", Command{Op: OpCompact, Revision: s.Revision()})
-	ticks("expire", n/maxAdvanceKeys, 2, 70_000)
+	advances("expire", n/maxAdvanceKeys, 2, 70_000)
 	run("", maxResults, func(i int) Command {
 		return Command{Op: OpDelete, Key: "none", IdempotencyKey: &IdempotencyKey{Key: benchKey(i)}}
 	})
-	ticks("start-results", 27, 2, 70_000)
-	ticks("expire-results", 27, 2, 700_000)
+	advances("start-results", 27, 2, 70_000)
+	advances("expire-results", 27, 2, 700_000)
 	once("", Command{Op: OpGrant, Lease: 1, TTL: time.Hour})
 	run("", n, func(i int) Command { return putLease(benchKey(i), 1) })
 	full := s.Clone()

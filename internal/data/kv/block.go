@@ -84,46 +84,46 @@ type packedEvent struct {
 // newBlock returns a block with these base records and pages, at least one of each.
 func newBlock(totals blockTotals, bases []record, pages []page) block {
 	n := len(pages) - 1
-	s := block{blockTotals: totals, first: pages[0].revision, bases: bases, pages: pages[:n:n], tail: pages[n]}
+	b := block{blockTotals: totals, first: pages[0].revision, bases: bases, pages: pages[:n:n], tail: pages[n]}
 	for _, r := range bases {
-		s.sum += r.hash()
+		b.sum += r.hash()
 	}
-	for i := range s.pages {
-		s.sum += s.pages[i].hash()
+	for i := range b.pages {
+		b.sum += b.pages[i].hash()
 	}
 	for i := range pages {
-		s.eventBytes += int64(len(pages[i].events))
+		b.eventBytes += int64(len(pages[i].events))
 	}
-	s.tailSum.Reset()
-	_, _ = s.tailSum.Write(s.tail.events)
-	return s
+	b.tailSum.Reset()
+	_, _ = b.tailSum.Write(b.tail.events)
+	return b
 }
 
 // clone returns a copy to which events can be added independently.
-func (s *block) clone() block {
-	c := *s
-	c.bases = slices.Clip(s.bases)
-	c.pages = slices.Clip(s.pages)
-	c.tail.events = slices.Clip(s.tail.events)
+func (b *block) clone() block {
+	c := *b
+	c.bases = slices.Clip(b.bases)
+	c.pages = slices.Clip(b.pages)
+	c.tail.events = slices.Clip(b.tail.events)
 	c.keys = nil
 	return c
 }
 
-func (s *block) isEmpty() bool { return len(s.bases) == 0 }
+func (b *block) isEmpty() bool { return len(b.bases) == 0 }
 
 // size returns how many bytes of memory the block occupies.
-func (s *block) size() int64 { return s.baseBytes + s.eventBytes }
+func (b *block) size() int64 { return b.baseBytes + b.eventBytes }
 
 // hash returns a digest of the block.
-func (s *block) hash() uint64 {
-	if s.isEmpty() {
+func (b *block) hash() uint64 {
+	if b.isEmpty() {
 		return 0
 	}
-	return s.sum + s.tailHash() + s.blockTotals.hash()
+	return b.sum + b.tailHash() + b.blockTotals.hash()
 }
 
 // tailHash returns the hash of the tail as it was written, even if a memory error has changed it since.
-func (s *block) tailHash() uint64 { return fold(s.tailSum.Sum64(), uint64(s.tail.revision)) }
+func (b *block) tailHash() uint64 { return fold(b.tailSum.Sum64(), uint64(b.tail.revision)) }
 
 func (t *blockTotals) hash() uint64 {
 	return fold(0, uint64(t.last), uint64(t.events), uint64(t.listBytes), uint64(t.baseBytes))
@@ -132,97 +132,106 @@ func (t *blockTotals) hash() uint64 {
 func (p *page) hash() uint64 { return fold(xxhash.Sum64(p.events), uint64(p.revision)) }
 
 // page returns a page by number. The last one is the tail.
-func (s *block) page(i int) *page {
-	if i < len(s.pages) {
-		return &s.pages[i]
+func (b *block) page(i int) *page {
+	if i < len(b.pages) {
+		return &b.pages[i]
 	}
-	return &s.tail
+	return &b.tail
 }
 
 // add adds an event. Its revision is at least that of the last one.
-func (s *block) add(e *event) {
-	if s.isEmpty() {
-		s.first = e.revision
-		s.tail.revision = e.revision
-		s.tailSum.Reset()
-	} else if len(s.tail.events) >= fullPage {
-		s.sum += s.tailHash()
-		s.pages = append(s.pages, s.tail)
-		s.tail = page{revision: e.revision, events: make([]byte, 0, pageSize)}
-		s.tailSum.Reset()
+func (b *block) add(e *event) {
+	if b.isEmpty() {
+		b.first = e.revision
+		b.tail.revision = e.revision
+		b.tailSum.Reset()
+	} else if len(b.tail.events) >= fullPage {
+		b.sum += b.tailHash()
+		b.pages = append(b.pages, b.tail)
+		b.tail = page{revision: e.revision, events: make([]byte, 0, pageSize)}
+		b.tailSum.Reset()
 	}
 
-	key := s.keyNumber(cmp.Or(e.prev, e.next))
-	difference := s.keys.buffer[:0]
+	key := b.keyNumber(cmp.Or(e.prev, e.next))
+	difference := b.keys.buffer[:0]
 	length := 0
 	if e.next != noRecord {
-		difference = appendDifference(difference, s.bases[key], e.next)
+		difference = appendDifference(difference, b.bases[key], e.next)
 		length = 1 + len(difference)
 	}
-	at := len(s.pages)*pageSize + len(s.tail.events)
+	at := len(b.pages)*pageSize + len(b.tail.events)
 	distance := 0
-	if latest := s.keys.latest[key]; latest >= 0 {
+	if latest := b.keys.latest[key]; latest >= 0 {
 		distance = at - latest
 	}
 
-	b := appendNumbers(s.tail.events, int(e.revision-s.tail.revision), key, distance, length)
-	b = append(b, difference...)
-	added := b[len(s.tail.events):]
-	s.eventBytes += int64(len(added))
-	_, _ = s.tailSum.Write(added)
-	s.tail.events = b
-	s.keys.latest[key] = at
-	s.keys.buffer = difference
+	start := len(b.tail.events)
+	b.tail.events = appendNumbers(b.tail.events, int(e.revision-b.tail.revision), key, distance, length)
+	b.tail.events = append(b.tail.events, difference...)
+	added := b.tail.events[start:]
+	b.eventBytes += int64(len(added))
+	_, _ = b.tailSum.Write(added)
+	b.keys.latest[key] = at
+	b.keys.buffer = difference
 
-	s.last = e.revision
-	s.events++
-	s.listBytes += e.size()
-	if e.prev == s.bases[key] { // until now, it was in memory anyway, as the current entry or in a later event
-		s.baseBytes += int64(len(e.prev))
+	b.last = e.revision
+	b.events++
+	b.listBytes += e.size()
+	if e.prev == b.bases[key] { // until now, it was in memory anyway, as the current entry or in a later event
+		b.baseBytes += int64(len(e.prev))
 	}
 }
 
 // keyNumber returns the number of a key. If the key has none yet, r becomes its base record.
-func (s *block) keyNumber(r record) int {
-	if s.keys == nil {
-		s.keys = &blockKeys{numbers: make(map[string]int, len(s.bases)), latest: s.latest(s.last)}
-		for i, base := range s.bases {
-			s.keys.numbers[base.key()] = i
+func (b *block) keyNumber(r record) int {
+	if b.keys == nil {
+		b.keys = &blockKeys{numbers: make(map[string]int, len(b.bases)), latest: b.latest(b.last)}
+		for i, base := range b.bases {
+			b.keys.numbers[base.key()] = i
 		}
 	}
-	number, ok := s.keys.numbers[r.key()]
+	number, ok := b.keys.numbers[r.key()]
 	if !ok {
-		number = len(s.bases)
-		s.bases = append(s.bases, r)
-		s.baseBytes += baseOverhead
-		s.sum += r.hash()
-		s.keys.numbers[r.key()] = number
-		s.keys.latest = append(s.keys.latest, -1)
+		number = len(b.bases)
+		b.bases = append(b.bases, r)
+		b.baseBytes += baseOverhead
+		b.sum += r.hash()
+		b.keys.numbers[r.key()] = number
+		b.keys.latest = append(b.keys.latest, -1)
 	}
 	return number
 }
 
 // read decodes the event at a position, and returns the offset of the next one in the page.
-func (s *block) read(at int) (e packedEvent, next int) {
-	p := s.page(at / pageSize)
-	var n [4]int
-	b := readNumbers(p.events[at%pageSize:], n[:])
-	e = packedEvent{revision: p.revision + int64(n[0]), key: n[1], at: at, prev: at - n[2], deleted: n[3] == 0}
-	if n[2] == 0 {
-		e.prev = -1
+func (b *block) read(at int) (e packedEvent, next int) {
+	p := b.page(at / pageSize)
+	var header [4]int // see page for the format
+	rest := readNumbers(p.events[at%pageSize:], header[:])
+	distance := header[2]
+	length := header[3]
+
+	e = packedEvent{
+		revision:   p.revision + int64(header[0]),
+		key:        header[1],
+		at:         at,
+		prev:       -1,
+		deleted:    length == 0,
+		difference: rest[:max(length-1, 0)],
 	}
-	e.difference = b[:max(n[3]-1, 0)]
-	return e, len(p.events) - len(b) + len(e.difference)
+	if distance != 0 {
+		e.prev = at - distance
+	}
+	return e, len(p.events) - len(rest) + len(e.difference)
 }
 
 // from returns the events from a revision on.
-func (s *block) from(revision int64) iter.Seq[packedEvent] {
+func (b *block) from(revision int64) iter.Seq[packedEvent] {
 	return func(yield func(packedEvent) bool) {
 		// Events of the revision can be at the end of the page before the first one that starts with it.
-		page := sort.Search(len(s.pages), func(i int) bool { return s.pages[i].revision >= revision }) - 1
-		for page = max(page, 0); page <= len(s.pages); page++ {
-			for offset := 0; offset < len(s.page(page).events); {
-				e, next := s.read(page*pageSize + offset)
+		page := sort.Search(len(b.pages), func(i int) bool { return b.pages[i].revision >= revision }) - 1
+		for page = max(page, 0); page <= len(b.pages); page++ {
+			for offset := 0; offset < len(b.page(page).events); {
+				e, next := b.read(page*pageSize + offset)
 				if e.revision >= revision && !yield(e) {
 					return
 				}
@@ -233,9 +242,9 @@ func (s *block) from(revision int64) iter.Seq[packedEvent] {
 }
 
 // latest returns the position of the latest event of each key up to a revision, or -1 if there is none.
-func (s *block) latest(to int64) []int {
-	all := slices.Repeat([]int{-1}, len(s.bases))
-	for e := range s.from(0) {
+func (b *block) latest(to int64) []int {
+	all := slices.Repeat([]int{-1}, len(b.bases))
+	for e := range b.from(0) {
 		if e.revision > to {
 			break
 		}
@@ -246,12 +255,12 @@ func (s *block) latest(to int64) []int {
 
 // ofKey returns the positions of the first and the last event of a key from a revision on, and whether there are any.
 // The events remain packed, because a block can have thousands of versions of a large value.
-func (s *block) ofKey(key string, from int64) (first, last int, ok bool) {
-	number := slices.IndexFunc(s.bases, func(r record) bool { return r.key() == key })
+func (b *block) ofKey(key string, from int64) (first, last int, ok bool) {
+	number := slices.IndexFunc(b.bases, func(r record) bool { return r.key() == key })
 	if number < 0 {
 		return 0, 0, false
 	}
-	for e := range s.from(from) {
+	for e := range b.from(from) {
 		if e.key != number {
 			continue
 		}
@@ -265,24 +274,24 @@ func (s *block) ofKey(key string, from int64) (first, last int, ok bool) {
 }
 
 // unpack returns an event with its records.
-func (s *block) unpack(e packedEvent) *event {
-	return &event{revision: e.revision, prev: s.recordAfter(e.key, e.prev), next: s.recordAfter(e.key, e.at)}
+func (b *block) unpack(e packedEvent) *event {
+	return &event{revision: e.revision, prev: b.recordAfter(e.key, e.prev), next: b.recordAfter(e.key, e.at)}
 }
 
 // version returns the event of a key at a position. For position -1, it returns an event that describes the key's
 // state before the block.
-func (s *block) version(key, at int) packedEvent {
+func (b *block) version(key, at int) packedEvent {
 	if at < 0 {
-		return packedEvent{key: key, deleted: s.bases[key].entry().ModRevision >= s.first}
+		return packedEvent{key: key, deleted: b.bases[key].entry().ModRevision >= b.first}
 	}
-	e, _ := s.read(at)
+	e, _ := b.read(at)
 	return e
 }
 
 // recordAfter returns the record of a key after its event at a position, or before the block if the position is -1.
-func (s *block) recordAfter(key, at int) record {
-	e := s.version(key, at)
-	base := s.bases[key]
+func (b *block) recordAfter(key, at int) record {
+	e := b.version(key, at)
+	base := b.bases[key]
 	switch {
 	case e.deleted:
 		return ""
@@ -294,8 +303,8 @@ func (s *block) recordAfter(key, at int) record {
 }
 
 // entryAfter returns the entry after an event that is not a deletion. Its value is valid only until buffer is reused.
-func (s *block) entryAfter(e packedEvent, buffer *[]byte) Entry {
-	entry := patchedEntry((*buffer)[:0], s.bases[e.key], e.revision, e.difference)
+func (b *block) entryAfter(e packedEvent, buffer *[]byte) Entry {
+	entry := patchedEntry((*buffer)[:0], b.bases[e.key], e.revision, e.difference)
 	*buffer = entry.Value
 	return entry
 }
@@ -310,20 +319,20 @@ func appendDifference(dst []byte, base, next record) []byte {
 	if base == next {
 		return dst
 	}
-	b := base.entry()
-	n := next.entry()
+	before := base.entry()
+	after := next.entry()
 
 	var age, lease int64
-	version := n.Version - b.Version
-	if n.CreateRevision != b.CreateRevision {
-		age = 1 + n.ModRevision - n.CreateRevision
-		version = n.Version
+	version := after.Version - before.Version
+	if after.CreateRevision != before.CreateRevision {
+		age = 1 + after.ModRevision - after.CreateRevision
+		version = after.Version
 	}
-	if n.Lease != b.Lease {
-		lease = 1 + n.Lease
+	if after.Lease != before.Lease {
+		lease = 1 + after.Lease
 	}
 	dst = appendNumbers(dst, age, version, lease)
-	return appendPatch(dst, b.Value, n.Value)
+	return appendPatch(dst, before.Value, after.Value)
 }
 
 // patchedEntry returns the entry of a revision, from its difference to base. It appends the value to buffer, which must

@@ -10,29 +10,29 @@ import (
 func (a *archive) check(revision int64) error {
 	last := int64(0)
 	for i := range a.len() {
-		s := a.block(i)
-		if s.first <= last || s.last > revision || !s.isValid() {
-			return fmt.Errorf("invalid history for revisions %d to %d: %w", s.first, s.last, ErrCorrupt)
+		b := a.block(i)
+		if b.first <= last || b.last > revision || !b.isValid() {
+			return fmt.Errorf("invalid history for revisions %d to %d: %w", b.first, b.last, ErrCorrupt)
 		}
-		last = s.last
+		last = b.last
 	}
 	return nil
 }
 
 // isValid reports whether all events can be read, are in order, and match the totals. It does not unpack their values.
-func (s *block) isValid() bool {
-	latest := slices.Repeat([]int{-1}, len(s.bases)) // by key: position of its latest event so far
-	revision := s.first
+func (b *block) isValid() bool {
+	latest := slices.Repeat([]int{-1}, len(b.bases)) // by key: position of its latest event so far
+	revision := b.first
 	events := 0
-	for i := range len(s.pages) + 1 {
-		p := s.page(i)
+	for i := range len(b.pages) + 1 {
+		p := b.page(i)
 		for offset := 0; offset < len(p.events); events++ {
 			if offset >= pageSize || !startsWithEvent(p.events[offset:]) {
 				return false
 			}
-			e, next := s.read(i*pageSize + offset)
+			e, next := b.read(i*pageSize + offset)
 			knownKey := e.key >= 0 && e.key < len(latest)
-			if e.revision < revision || !knownKey || e.prev != latest[e.key] || !s.canUnpack(&e) {
+			if e.revision < revision || !knownKey || e.prev != latest[e.key] || !b.canUnpack(&e) {
 				return false
 			}
 			revision = e.revision
@@ -40,7 +40,7 @@ func (s *block) isValid() bool {
 			offset = next
 		}
 	}
-	return revision == s.last && events == s.events
+	return revision == b.last && events == b.events
 }
 
 // startsWithEvent reports whether b starts with a complete event, in the format of a page.
@@ -54,14 +54,14 @@ func startsWithEvent(b []byte) bool {
 }
 
 // canUnpack reports whether an event deletes a key that exists, or has a valid difference.
-func (s *block) canUnpack(e *packedEvent) bool {
+func (b *block) canUnpack(e *packedEvent) bool {
 	switch {
 	case !e.deleted:
-		return len(e.difference) == 0 || isDifference(s.bases[e.key], e.difference)
+		return len(e.difference) == 0 || isDifference(b.bases[e.key], e.difference)
 	case e.prev < 0:
-		return s.recordAfter(e.key, e.prev) != noRecord
+		return b.recordAfter(e.key, e.prev) != noRecord
 	}
-	prev, _ := s.read(e.prev)
+	prev, _ := b.read(e.prev)
 	return !prev.deleted
 }
 

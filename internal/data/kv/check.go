@@ -40,7 +40,7 @@ func (s *State) Check() error {
 		{"waiting tokens", func(s *State) any { return s.tokens.due.waiting.Items() }},
 		{"running tokens", func(s *State) any { return s.tokens.due.running.Items() }},
 		{"usage of tokens", func(s *State) any { return s.Tokens() }},
-		{"leases of tokens", func(s *State) any { return s.leases.held.of.Values() }},
+		{"leases of tokens", func(s *State) any { return s.leases.byPrincipal.of.Values() }},
 		{"bytes of history", func(s *State) any { return s.history.size }},
 		{"archive", func(s *State) any { return s.history.archive.derived() }},
 	} {

@@ -12,12 +12,12 @@ func full(t testing.TB) *State {
 	s := NewState()
 	s.idempotency.maxResults = 8
 	apply(t, s, idempotent("gone", put("a", "1")))
-	apply(t, s, tick(0, 0, 1))
-	apply(t, s, tick(600_000, 0, 1))
+	apply(t, s, advanceClock(0, 0, 1))
+	apply(t, s, advanceClock(600_000, 0, 1))
 	apply(t, s, grant(time.Minute, 5), put("b", "2"), put("a", "3"), putLease("l", 1), del("b"),
 		putTTL("own", time.Hour, 6))
 	apply(t, s, idempotent("result", put("c", "4")))
-	apply(t, s, tick(600_001, 7, 5))
+	apply(t, s, advanceClock(600_001, 7, 5))
 	apply(t, s, idempotent("waits", put("c", "5")), putTTL("own2", time.Hour, 6))
 	apply(t, s, Command{Op: OpLongHistory, Bytes: MinLongHistory})
 	s.history.pack(3)
@@ -126,8 +126,8 @@ func TestHashAfterCleanup(t *testing.T) {
 	apply(t, s, grant(time.Second, 0), idempotent("id", del("none")))
 	apply(t, s, Command{Op: OpRevoke, Lease: 1})
 	s.idempotency.maxTombstones = 0
-	apply(t, s, tick(0, 0, 9))
-	apply(t, s, tick(600_000, 0, 9))
+	apply(t, s, advanceClock(0, 0, 9))
+	apply(t, s, advanceClock(600_000, 0, 9))
 	s.clock, s.leases.lastID = 0, 0
 	if s.Hash() != plain {
 		t.Error("a sum still contains something that was removed")

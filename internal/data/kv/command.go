@@ -30,13 +30,14 @@ type Command struct {
 	// (OpRevoke). For OpGrant it is the ID that the client has chosen, or 0.
 	Lease int64
 	// Wall is the proposer's wall clock in Unix milliseconds, from 0 to 2^60. It gives the new revision its time,
-	// shows when a new lease expires (until the first tick), and determines how long restored tokens remain valid.
+	// shows when a new lease expires (until the first clock advance), and determines how long restored tokens remain
+	// valid.
 	Wall    int64
 	Span    Span         // OpDeleteRange
 	Txn     *Txn         // OpTxn
 	Advance ClockAdvance // OpAdvanceClock, OpAdvanceAndRenew
-	// IdempotencyKey, if set, makes the command idempotent. It is valid for every op except OpAdvanceClock and OpAdvanceAndRenew.
-	// Tokens do not share keys.
+	// IdempotencyKey, if set, makes the command idempotent. It is valid for every op that has a sender (see
+	// operation.noSender). Tokens do not share keys.
 	IdempotencyKey *IdempotencyKey
 	// IfRevision, unless it is 0, is the store revision that the command requires. At any other revision, the result is
 	// RefusedCondition. It is valid for the same ops as IdempotencyKey.
@@ -234,14 +235,14 @@ const (
 	AllTxnItems = MaxTxnItems + 1
 )
 
-// ClockAdvance advances the state's clock, which counts milliseconds from an arbitrary start. A lease
-// starts to run at the first tick whose Seen includes its grant, and ends at the first tick whose
-// Clock has reached the start plus the TTL. The proposer ensures that no lease ends early.
+// ClockAdvance moves the state's clock forward, which counts milliseconds from an arbitrary start. A lease starts to
+// run at the first advance whose Seen includes its grant, and ends at the first advance whose Clock has reached the
+// start plus the TTL. The proposer ensures that no lease ends early.
 type ClockAdvance struct {
 	Clock int64  // in milliseconds, from 0 to 2^60; a lower value than the current one has no effect
 	Wall  int64  // the proposer's wall clock in Unix milliseconds, from 0 to 2^60; only for display
 	Seen  uint64 // index of the last entry that the proposer had applied
-	Term  uint64 // the proposer's raft term; the caller must not Apply the tick if its log entry has another term
+	Term  uint64 // the proposer's raft term; the caller must not Apply the advance in an entry of another term
 
 	Renewed []int64 // only for OpAdvanceAndRenew: leases that the leader has renewed in memory, ascending
 }
@@ -334,7 +335,7 @@ type Lease struct {
 	ID  int64
 	TTL time.Duration
 	// Deadline is when the lease ends, in milliseconds of the state's clock. If it is 0 or
-	// negative, the lease starts to run at the next tick: with its full TTL if it is 0, otherwise
+	// negative, the lease starts to run at the next clock advance: with its full TTL if it is 0, otherwise
 	// with -Deadline.
 	Deadline int64
 	Expires  int64 // the deadline as a wall-clock time in Unix milliseconds, only for display

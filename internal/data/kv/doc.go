@@ -18,8 +18,8 @@
 // revision. The History has the latest events, within limits. A View is the store at one revision
 // that the history still covers.
 //
-// Keys can be attached to a Lease, and are deleted when it ends. Only ticks bring time into the
-// state: these commands advance its clock, start new leases, and end those that are due.
+// Keys can be attached to a Lease, and are deleted when it ends. Only clock advances bring time into the
+// state: these commands move its clock forward, start new leases, and end those that are due.
 //
 // The result of a command with an idempotency key (IdempotencyKey) is stored, and returned if the command is
 // repeated. When it expires, a tombstone remains for some time.

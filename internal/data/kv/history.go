@@ -249,8 +249,8 @@ func (h *History) archived(from int64) iter.Seq2[*block, packedEvent] {
 // returns false. It skips events up to Compacted without an error, so the caller must check this
 // first.
 func (h History) Events(from int64, f func(Event) bool) {
-	for s, e := range h.archived(from) {
-		if !f(s.unpack(e).event()) {
+	for b, e := range h.archived(from) {
+		if !f(b.unpack(e).event()) {
 			return
 		}
 	}
@@ -266,19 +266,19 @@ type Expand func(e Event, size int) (next, prev bool)
 // until f returns. It allocates one buffer for the new values, and one for the previous ones.
 func (h History) Scan(from int64, expand Expand, f func(Event) bool) {
 	var nextBuffer, prevBuffer []byte
-	for s, packed := range h.archived(from) {
-		base := s.bases[packed.key]
+	for b, packed := range h.archived(from) {
+		base := b.bases[packed.key]
 		e := Event{Revision: packed.revision, Deleted: packed.deleted}
 		e.Entry.Key = base.key()
 		e.Entry.ModRevision = packed.revision
 
-		before := s.version(packed.key, packed.prev)
+		before := b.version(packed.key, packed.prev)
 		next, prev := expand(e, len(base)+max(len(packed.difference), len(before.difference)))
 		if next && !packed.deleted {
-			e.Entry = s.entryAfter(packed, &nextBuffer)
+			e.Entry = b.entryAfter(packed, &nextBuffer)
 		}
 		if prev && !before.deleted {
-			e.Prev = s.entryAfter(before, &prevBuffer)
+			e.Prev = b.entryAfter(before, &prevBuffer)
 		}
 		if !f(e) {
 			return
@@ -304,14 +304,14 @@ type Changes struct{ events []event }
 func (h History) Revisions(from int64) iter.Seq[Changes] {
 	return func(yield func(Changes) bool) {
 		var last Changes
-		for s, e := range h.archived(from) {
+		for b, e := range h.archived(from) {
 			if last.Len() > 0 && last.Revision() < e.revision {
 				if !yield(last) {
 					return
 				}
 				last = Changes{}
 			}
-			last.events = append(last.events, *s.unpack(e))
+			last.events = append(last.events, *b.unpack(e))
 		}
 		if last.Len() > 0 && !yield(last) {
 			return
@@ -390,14 +390,14 @@ func (h History) KeyEvents(key string, f func(Event) bool) {
 		}
 	}
 	for i := h.archive.len() - 1; i >= 0; i-- {
-		s := h.archive.block(i)
-		first, last, ok := s.ofKey(key, h.compacted+1)
+		b := h.archive.block(i)
+		first, last, ok := b.ofKey(key, h.compacted+1)
 		if !ok {
 			continue
 		}
 		for at := last; at >= first; {
-			e, _ := s.read(at)
-			if !f(s.unpack(e).event()) {
+			e, _ := b.read(at)
+			if !f(b.unpack(e).event()) {
 				return
 			}
 			at = e.prev
@@ -410,10 +410,10 @@ func (h History) KeyEvents(key string, f func(Event) bool) {
 // least Compacted. Before reads all events after revision.
 func (h History) Before(key string, revision int64) (Entry, bool) {
 	for i := h.archive.find(revision + 1); i < h.archive.len(); i++ {
-		s := h.archive.block(i)
-		if first, _, ok := s.ofKey(key, revision+1); ok {
-			e, _ := s.read(first)
-			prev := s.recordAfter(e.key, e.prev)
+		b := h.archive.block(i)
+		if first, _, ok := b.ofKey(key, revision+1); ok {
+			e, _ := b.read(first)
+			prev := b.recordAfter(e.key, e.prev)
 			return prev.entry(), prev != noRecord
 		}
 	}

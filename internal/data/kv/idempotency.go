@@ -15,7 +15,7 @@ const (
 	maxResults        = 262_144   // number of results
 	maxResultBytes    = 32 << 20  // size of their keys and encodings
 	maxTombstones     = 1_048_576 // number of keys whose result was dropped
-	maxAdvanceResults = 10_000    // results that one tick can drop, because the state is locked during a tick
+	maxAdvanceResults = 10_000    // results that one clock advance can drop, because the state is locked during a clock advance
 )
 
 // minRetention is how long a result is stored, at least, by class. The fuller the table is, the
@@ -28,7 +28,7 @@ var minRetention = [...]time.Duration{10 * time.Minute, time.Minute, 10 * time.S
 type storedResult struct {
 	id       IdempotencyKey
 	class    uint8  // index in minRetention
-	deadline int64  // by the state's clock, or 0 while the result is waiting for a tick
+	deadline int64  // by the state's clock, or 0 while the result is waiting for a clock advance
 	index    uint64 // of the log entry with the command
 	result   string // encoded by Result.code, to have a single allocation of known size
 }
@@ -59,11 +59,11 @@ func (k *storedResult) principal() string {
 // the original result. After that, a hash of the key remains for some time as a tombstone: it
 // refuses a late retry, which would otherwise execute the command again.
 type idempotencyTable struct {
-	results *btree.Map[string, storedResult]
-	due     timers[string]
-	bytes   int64 // sum of storedResult.size
-	held    usageByPrincipal
-	sum     uint64 // sum of hashOf over results, modulo 2^64
+	results     *btree.Map[string, storedResult]
+	due         timers[string]
+	bytes       int64 // sum of storedResult.size
+	byPrincipal usageByPrincipal
+	sum         uint64 // sum of hashOf over results, modulo 2^64
 
 	// tombstones are hashes of keys, in the order in which their results were dropped. The slice is
 	// only appended to, and elements never change, so clones can share it. tombstoneSet has the
@@ -82,7 +82,7 @@ func newIdempotencyTable() idempotencyTable {
 		results:           new(btree.Map[string, storedResult]),
 		due:               newTimers[string](),
 		tombstoneSet:      new(btree.Set[uint64]),
-		held:              usageByPrincipal{new(btree.Map[string, Usage])},
+		byPrincipal:       usageByPrincipal{new(btree.Map[string, Usage])},
 		maxResults:        maxResults,
 		maxTombstones:     maxTombstones,
 		maxAdvanceResults: maxAdvanceResults,
@@ -94,7 +94,7 @@ func (o *idempotencyTable) clone() idempotencyTable {
 	c := *o
 	c.results = o.results.Copy()
 	c.due = o.due.clone()
-	c.held.of = o.held.of.Copy()
+	c.byPrincipal.of = o.byPrincipal.of.Copy()
 	c.tombstones = slices.Clip(o.tombstones)
 	c.tombstoneSet = o.tombstoneSet.Copy()
 	return c
@@ -112,7 +112,7 @@ func (o *idempotencyTable) add(k storedResult) {
 	o.results.Set(k.id.Key, k)
 	o.due.add(k.id.Key, k.deadline, k.index)
 	o.bytes += k.size()
-	o.held.add(k.principal(), Usage{k.size(), 1})
+	o.byPrincipal.add(k.principal(), Usage{k.size(), 1})
 	o.sum += hashOf(&k)
 }
 
@@ -121,7 +121,7 @@ func (o *idempotencyTable) remove(key string) storedResult {
 	k, _ := o.results.Delete(key)
 	o.due.remove(key, k.deadline, k.index)
 	o.bytes -= k.size()
-	o.held.add(k.principal(), Usage{-k.size(), -1})
+	o.byPrincipal.add(k.principal(), Usage{-k.size(), -1})
 	o.sum -= hashOf(&k)
 	return k
 }
@@ -214,11 +214,11 @@ func (o *idempotencyTable) chooseClass() (uint8, bool) {
 	return uint8(max(full-1, 0)), full < 4
 }
 
-// start sets the deadlines of results that the proposer of the tick had applied. If there are more
-// than maxAdvanceResults, a later tick starts the others.
-func (o *idempotencyTable) start(tick *ClockAdvance, clock int64) {
+// start sets the deadlines of results that the proposer of the clock advance had applied. If there are more
+// than maxAdvanceResults, a later clock advance starts the others.
+func (o *idempotencyTable) start(advance *ClockAdvance, clock int64) {
 	for range o.maxAdvanceResults {
-		key, ok := o.due.nextWaiting(tick)
+		key, ok := o.due.nextWaiting(advance)
 		if !ok {
 			return
 		}

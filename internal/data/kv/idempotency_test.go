@@ -61,7 +61,7 @@ func TestIdempotencyReplays(t *testing.T) {
 	}
 }
 
-// The time to keep a result starts at the first tick whose proposer had applied it.
+// The time to keep a result starts at the first clock advance whose proposer had applied it.
 func TestIdempotencyWindow(t *testing.T) {
 	s := NewState()
 	c := idempotent("id", put("a", "1"))
@@ -71,17 +71,17 @@ func TestIdempotencyWindow(t *testing.T) {
 			t.Errorf("window %v, replayed %v; want %v", r.Window, r.Replayed, want)
 		}
 	}
-	apply(t, s, tick(5000, 0, 0))
+	apply(t, s, advanceClock(5000, 0, 0))
 	apply(t, s, c) // index 2
 	pending(t, s, true, 0)
-	apply(t, s, tick(6000, 0, 1))
+	apply(t, s, advanceClock(6000, 0, 1))
 	window(10 * time.Minute)
-	apply(t, s, tick(7000, 0, 2))
+	apply(t, s, advanceClock(7000, 0, 2))
 	pending(t, s, false, 607_000)
-	window(590 * time.Second) // ticks are rare, so up to 10 s may have passed
-	apply(t, s, tick(606_999, 0, 9))
+	window(590 * time.Second) // clock advances are rare, so up to 10 s may have passed
+	apply(t, s, advanceClock(606_999, 0, 9))
 	window(time.Millisecond)
-	apply(t, s, tick(607_000, 0, 9))
+	apply(t, s, advanceClock(607_000, 0, 9))
 	pending(t, s, false, 0)
 	r := apply(t, s, c)[0]
 	if !reflect.DeepEqual(r, Result{Revision: 1, Refused: RefusedExpired}) || s.StoredResults() != 0 {
@@ -107,8 +107,8 @@ func TestIdempotencyClasses(t *testing.T) {
 		t.Errorf("limit for results: %s", got)
 	}
 	// The results with the shortest time are dropped first, and make space for new ones.
-	apply(t, s, tick(0, 0, s.Applied()))
-	apply(t, s, tick(10_000, 0, s.Applied()))
+	apply(t, s, advanceClock(0, 0, s.Applied()))
+	apply(t, s, advanceClock(10_000, 0, s.Applied()))
 	if r := apply(t, s, idempotent("new", del("none")))[0]; s.StoredResults() != 7 || r.Window != 10*time.Second {
 		t.Errorf("%d results, %+v", s.StoredResults(), r)
 	}
@@ -131,8 +131,8 @@ func TestIdempotencyClasses(t *testing.T) {
 	}
 }
 
-// One tick must start and drop a limited number of results, the oldest first.
-func TestTickResultLimit(t *testing.T) {
+// One clock advance must start and drop a limited number of results, the oldest first.
+func TestAdvanceResultLimit(t *testing.T) {
 	s := NewState()
 	s.idempotency.maxAdvanceResults = 2
 	for i := range 5 {
@@ -140,11 +140,11 @@ func TestTickResultLimit(t *testing.T) {
 	}
 	seen := s.Applied()
 	for _, want := range []bool{true, true, false} {
-		apply(t, s, tick(1000, 0, seen))
+		apply(t, s, advanceClock(1000, 0, seen))
 		pending(t, s, want, 601_000)
 	}
 	for i, next := range []int64{601_000, 601_000, 0} {
-		apply(t, s, tick(601_000, 0, seen))
+		apply(t, s, advanceClock(601_000, 0, seen))
 		if want := max(0, 3-2*i); s.StoredResults() != want {
 			t.Errorf("%d results, want %d", s.StoredResults(), want)
 		}
@@ -160,9 +160,9 @@ func TestTombstonesAreBounded(t *testing.T) {
 	s.idempotency.maxTombstones = 2
 	for i := range 3 {
 		apply(t, s, idempotent(fmt.Sprint("id", i), put("a", "1")))
-		apply(t, s, tick(int64(i)*1e6, 0, s.Applied()))
+		apply(t, s, advanceClock(int64(i)*1e6, 0, s.Applied()))
 	}
-	apply(t, s, tick(1e9, 0, s.Applied()))
+	apply(t, s, advanceClock(1e9, 0, s.Applied()))
 	for i, want := range []Refusal{NotRefused, RefusedExpired, RefusedExpired} {
 		if r := apply(t, s.Clone(), idempotent(fmt.Sprint("id", i), put("a", "1")))[0]; r.Refused != want {
 			t.Errorf("id%d: %+v", i, r)

@@ -8,16 +8,17 @@ import (
 	"github.com/tidwall/btree"
 )
 
-// maxAdvanceKeys limits how many leases one tick starts, and how many keys it deletes, so that the log is not blocked when
-// many leases start or end at the same time. A lease without keys counts as one key, and so does one that is extended.
+// maxAdvanceKeys limits how many leases one clock advance starts, and how many keys it deletes, so that the log is not
+// blocked when many leases start or end at the same time. A lease without keys counts as one key, and so does one that
+// is extended.
 const maxAdvanceKeys = 10_000
 
 // lease is a lease in the state.
 type lease struct {
 	id  int64
 	ttl int64 // in milliseconds
-	// deadline is when the lease expires, by the state's clock. It is 0 while the lease is waiting for a tick to start
-	// its TTL. A negative value also waits for a tick, but then the lease has only -deadline left.
+	// deadline is when the lease expires, by the state's clock. It is 0 while the lease is waiting for a clock advance
+	// to start its TTL. A negative value also waits for a clock advance, but then the lease has only -deadline left.
 	deadline int64
 	index    uint64 // of the log entry that granted or last renewed it
 	expires  int64  // the deadline as a wall-clock time in Unix milliseconds, only for display
@@ -42,14 +43,14 @@ func (l *lease) code(c *coder) {
 
 // leases are all leases of a state.
 type leases struct {
-	lastID int64 // the highest ID that was assigned; IDs are never reused, except those that clients choose
-	byID   *btree.Map[int64, lease]
-	due    timers[int64]
-	keys   *btree.BTreeG[attachment] // one for each entry that has a lease
-	sum    uint64                    // sum of hashOf over byID, modulo 2^64
-	bytes  int64                     // size of the keys in keys
-	held   usageByPrincipal
-	epochs epochs
+	lastID      int64 // the highest ID that was assigned; IDs are never reused, except those that clients choose
+	byID        *btree.Map[int64, lease]
+	due         timers[int64]
+	keys        *btree.BTreeG[attachment] // one for each entry that has a lease
+	sum         uint64                    // sum of hashOf over byID, modulo 2^64
+	bytes       int64                     // size of the keys in keys
+	byPrincipal usageByPrincipal
+	epochs      epochs
 
 	// maxAdvanceKeys is the constant above, except in tests.
 	maxAdvanceKeys int
@@ -73,7 +74,7 @@ func newLeases() leases {
 			}
 			return a.key < b.key
 		}),
-		held:           usageByPrincipal{new(btree.Map[string, Usage])},
+		byPrincipal:    usageByPrincipal{new(btree.Map[string, Usage])},
 		maxAdvanceKeys: maxAdvanceKeys,
 	}
 }
@@ -84,7 +85,7 @@ func (t *leases) clone() leases {
 	c.due = t.due.clone()
 	c.keys = t.keys.Copy()
 	c.orphans = nil
-	c.held.of = t.held.of.Copy()
+	c.byPrincipal.of = t.byPrincipal.of.Copy()
 	c.epochs.ends = slices.Clip(t.epochs.ends)
 	return c
 }
@@ -94,7 +95,7 @@ func (t *leases) set(l lease) {
 	t.drop(l.id)
 	t.byID.Set(l.id, l)
 	t.due.add(l.id, l.deadline, l.index)
-	t.held.add(l.by, Usage{leaseMemory, 1})
+	t.byPrincipal.add(l.by, Usage{leaseMemory, 1})
 	t.sum += hashOf(&l)
 }
 
@@ -102,7 +103,7 @@ func (t *leases) set(l lease) {
 func (t *leases) drop(id int64) {
 	if l, ok := t.byID.Delete(id); ok {
 		t.due.remove(id, l.deadline, l.index)
-		t.held.add(l.by, Usage{-leaseMemory, -1})
+		t.byPrincipal.add(l.by, Usage{-leaseMemory, -1})
 		t.sum -= hashOf(&l)
 	}
 }
@@ -218,7 +219,7 @@ func (s *State) grant(c *Command, index uint64) Result {
 	return s.leaseResult(s.leases.grant(c.Lease, c.TTL, c, index, false))
 }
 
-// keepAlive stops the lease. It starts again with its full TTL at the next tick whose proposer has
+// keepAlive stops the lease. It starts again with its full TTL at the next clock advance whose proposer has
 // applied this.
 func (s *State) keepAlive(c *Command, index uint64) Result {
 	l, ok := s.leases.byID.Get(c.Lease)
@@ -289,7 +290,7 @@ func (s *State) expireLeases() (deleted int) {
 			continue
 		}
 
-		// The first lease ends however many keys it has, so that every tick makes progress.
+		// The first lease ends however many keys it has, so that every clock advance makes progress.
 		if load > 0 && load+l.keys > s.leases.maxAdvanceKeys {
 			break
 		}
@@ -300,11 +301,11 @@ func (s *State) expireLeases() (deleted int) {
 }
 
 // renew gives leases their full TTL. Those that wait for their start get it then.
-func (t *leases) renew(tick *ClockAdvance, clock int64) {
-	for _, id := range tick.Renewed {
+func (t *leases) renew(advance *ClockAdvance, clock int64) {
+	for _, id := range advance.Renewed {
 		if l, ok := t.byID.Get(id); ok && l.deadline != 0 {
 			l.deadline = clock + responseTime + l.ttl
-			l.expires = tick.Wall + l.ttl
+			l.expires = advance.Wall + l.ttl
 			t.set(l)
 		}
 	}
@@ -312,9 +313,9 @@ func (t *leases) renew(tick *ClockAdvance, clock int64) {
 
 // start sets the deadlines of leases that were granted or renewed by an entry that the proposer had
 // applied.
-func (t *leases) start(tick *ClockAdvance, clock int64) {
+func (t *leases) start(advance *ClockAdvance, clock int64) {
 	for range t.maxAdvanceKeys {
-		id, ok := t.due.nextWaiting(tick)
+		id, ok := t.due.nextWaiting(advance)
 		if !ok {
 			return
 		}
@@ -324,7 +325,7 @@ func (t *leases) start(tick *ClockAdvance, clock int64) {
 			left = -l.deadline
 		}
 		l.deadline = clock + left
-		l.expires = tick.Wall + left
+		l.expires = advance.Wall + left
 		t.set(l)
 	}
 }
@@ -332,9 +333,9 @@ func (t *leases) start(tick *ClockAdvance, clock int64) {
 // Clock returns the state's clock in milliseconds; see ClockAdvance.
 func (s *State) Clock() int64 { return s.clock }
 
-// Pending reports when the state needs a tick. unstarted means that something waits for its first
-// tick. next is the earliest deadline by the state's clock, or 0 if there is none. If the clock has
-// already passed it, the last tick has left work for the next one.
+// Pending reports when the state needs a clock advance. unstarted means that something waits for its first
+// clock advance. next is the earliest deadline by the state's clock, or 0 if there is none. If the clock has
+// already passed it, the last clock advance has left work for the next one.
 func (s *State) Pending() (unstarted bool, next int64) {
 	for _, t := range [...]interface{ pending() (bool, int64) }{&s.leases.due, &s.idempotency.due, &s.tokens.due} {
 		waits, first := t.pending()
@@ -346,8 +347,8 @@ func (s *State) Pending() (unstarted bool, next int64) {
 	return unstarted, next
 }
 
-// LastAdvance returns ClockAdvance.Wall of the last applied tick, and reports whether that tick's limits kept it from starting
-// some leases or stored results.
+// LastAdvance returns ClockAdvance.Wall of the last applied clock advance, and reports whether that clock advance's
+// limits kept it from starting some leases or stored results.
 func (s *State) LastAdvance() (wall int64, unfinished bool) {
 	_, leases := s.leases.due.nextWaiting(&s.lastAdvance)
 	_, results := s.idempotency.due.nextWaiting(&s.lastAdvance)

@@ -18,11 +18,11 @@ func grant(ttl time.Duration, wall int64) Command {
 	return Command{Op: OpGrant, TTL: ttl, Wall: wall}
 }
 
-func tick(clock, wall int64, seen uint64) Command {
+func advanceClock(clock, wall int64, seen uint64) Command {
 	return Command{Op: OpAdvanceClock, Advance: ClockAdvance{Clock: clock, Wall: wall, Seen: seen}}
 }
 
-func termTick(term uint64, clock int64, seen uint64) Command {
+func advanceInTerm(term uint64, clock int64, seen uint64) Command {
 	return Command{Op: OpAdvanceClock, Advance: ClockAdvance{Clock: clock, Seen: seen, Term: term}}
 }
 
@@ -57,11 +57,11 @@ func TestLeaseLifecycle(t *testing.T) {
 	wantLease(t, s, want)
 	pending(t, s, true, 0)
 
-	apply(t, s, tick(100, 2000, 0)) // proposed before its proposer had applied index 1
+	apply(t, s, advanceClock(100, 2000, 0)) // proposed before its proposer had applied index 1
 	wantLease(t, s, want)
 	pending(t, s, true, 0)
 
-	apply(t, s, tick(700, 3000, 1))
+	apply(t, s, advanceClock(700, 3000, 1))
 	want.Deadline, want.Expires = 5700, 8000
 	wantLease(t, s, want)
 	pending(t, s, false, 5700)
@@ -74,16 +74,16 @@ func TestLeaseLifecycle(t *testing.T) {
 	if r.Revision != 2 || !reflect.DeepEqual(r.Lease, &want) {
 		t.Errorf("renewed %+v", r.Lease)
 	}
-	apply(t, s, tick(5700, 5000, 4)) // too late for the old deadline, but proposed before the renewal was applied
+	apply(t, s, advanceClock(5700, 5000, 4)) // too late for the old deadline, but proposed before the renewal was applied
 	wantLease(t, s, want)
-	apply(t, s, tick(6000, 6000, 5))
+	apply(t, s, advanceClock(6000, 6000, 5))
 	want.Deadline, want.Expires = 11_000, 11_000
 	wantLease(t, s, want)
 
-	if r := apply(t, s, tick(10_999, 0, 9))[0]; r.Deleted != 0 || r.Revision != 2 {
+	if r := apply(t, s, advanceClock(10_999, 0, 9))[0]; r.Deleted != 0 || r.Revision != 2 {
 		t.Errorf("too early: %+v", r)
 	}
-	if r := apply(t, s, tick(11_000, 0, 9))[0]; r.Deleted != 2 || r.Revision != 3 {
+	if r := apply(t, s, advanceClock(11_000, 0, 9))[0]; r.Deleted != 2 || r.Revision != 3 {
 		t.Errorf("ended: %+v", r)
 	}
 	if got := fmt.Sprint(events(s, 3)); got != "[3 delete a was  of 2 3 delete b was  of 1]" {
@@ -105,12 +105,12 @@ func TestLeaseLifecycle(t *testing.T) {
 
 func TestKeepAliveWithAnotherTTL(t *testing.T) {
 	s := NewState()
-	apply(t, s, grant(5*time.Second, 0), tick(1, 0, 1))
+	apply(t, s, grant(5*time.Second, 0), advanceClock(1, 0, 1))
 	apply(t, s, Command{Op: OpKeepAlive, Lease: 1, TTL: time.Minute, Wall: 7}) // index 2
 	wantLease(t, s, Lease{ID: 1, TTL: time.Minute, Expires: 60_007})
 	apply(t, s, Command{Op: OpKeepAlive, Lease: 1, Wall: 8})
 	wantLease(t, s, Lease{ID: 1, TTL: time.Minute, Expires: 60_008})
-	apply(t, s, tick(10, 0, 3))
+	apply(t, s, advanceClock(10, 0, 3))
 	wantLease(t, s, Lease{ID: 1, TTL: time.Minute, Deadline: 60_010, Expires: 60_000})
 }
 
@@ -121,10 +121,10 @@ func TestKeepAliveInMemory(t *testing.T) {
 	apply(t, s, createToken("old", 0, Rights{Grants: []Grant{{Write: true}}}))
 	old := by(s, "old", Command{})
 	apply(t, s, Command{Op: OpDeleteToken, Key: "old"}, grant(10*time.Second, 0), grant(time.Hour, 0))
-	apply(t, s, Command{Op: OpGrant, Lease: 4, TTL: 10 * time.Second}, termTick(1, 0, 0), renew(1), renew(2))
+	apply(t, s, Command{Op: OpGrant, Lease: 4, TTL: 10 * time.Second}, advanceInTerm(1, 0, 0), renew(1), renew(2))
 	apply(t, s, Command{Op: OpGrant, Lease: 5, TTL: 200 * time.Second}, renew(5))
-	apply(t, s, termTick(1, 1000, s.Applied()))
-	apply(t, s, termTick(1, 4999, 0), Command{Op: OpCredentialsChanged}) // 6.001 s remain
+	apply(t, s, advanceInTerm(1, 1000, s.Applied()))
+	apply(t, s, advanceInTerm(1, 4999, 0), Command{Op: OpCredentialsChanged}) // 6.001 s remain
 	for name, x := range map[string]struct {
 		c    Command
 		want bool
@@ -148,9 +148,9 @@ func TestKeepAliveInMemory(t *testing.T) {
 			t.Errorf("%s: %+v, want %+v", name, got, want)
 		}
 	}
-	for clock, want := range map[int64]bool{89_999: true, 90_000: false} { // a rare tick may be in flight
+	for clock, want := range map[int64]bool{89_999: true, 90_000: false} { // a rare clock advance may be in flight
 		later := s.Clone()
-		apply(t, later, termTick(1, clock, 0))
+		apply(t, later, advanceInTerm(1, clock, 0))
 		if _, ok := later.KeepAliveInMemory(&Command{Op: OpKeepAlive, Lease: 5}, 1, ahead); ok != want {
 			t.Errorf("a TTL of 200 s, at %d ms: %v", clock, ok)
 		}
@@ -163,32 +163,33 @@ func TestKeepAliveInMemory(t *testing.T) {
 		t.Error("a revocation was treated as a renewal")
 	}
 	if inMemory(s, OpKeepAlive, 2) {
-		t.Error("a new leader has renewed in memory before its first tick")
+		t.Error("a new leader has renewed in memory before its first advance")
 	}
 	next := s.Clone()
-	apply(t, next, termTick(1, 4999+ahead.Milliseconds(), 0)) // was in flight
-	apply(t, next, termTick(2, 6100, 0))
+	apply(t, next, advanceInTerm(1, 4999+ahead.Milliseconds(), 0)) // was in flight
+	apply(t, next, advanceInTerm(2, 6100, 0))
 	want := Lease{ID: 1, TTL: 10 * time.Second, Deadline: 16_099, Expires: 15_099} // 100 ms for the response
 	wantLease(t, next, want)
 	if inMemory(next, OpKeepAlive, 2) {
 		t.Error("the first renewal with a new leader was in memory")
 	}
-	apply(t, next, termTick(3, 7000, 0), termTick(4, 8000, 0))
+	apply(t, next, advanceInTerm(3, 7000, 0), advanceInTerm(4, 8000, 0))
 	wantLease(t, next, want)
 	wantLease(t, next, Lease{ID: 4, TTL: 10 * time.Second, Deadline: 11_000, Expires: 10_000})
 	if apply(t, next, renew(1)); !inMemory(next, OpKeepAlive, 4) {
 		t.Error("the second renewal with a new leader was not in memory")
 	}
-	if apply(t, s, termTick(1, 5000, 0)); inMemory(s, OpKeepAlive, 1) {
+	if apply(t, s, advanceInTerm(1, 5000, 0)); inMemory(s, OpKeepAlive, 1) {
 		t.Error("a new leader may not repeat the renewal")
 	}
 }
 
-// A tick changes a limited number of leases, whether they start, are extended after a change of leader, or end.
-func TestTickChangesFewLeases(t *testing.T) {
+// A clock advance changes a limited number of leases, whether they start, are extended after a change of leader, or
+// end.
+func TestAdvanceChangesFewLeases(t *testing.T) {
 	s := NewState()
 	s.leases.maxAdvanceKeys = 2
-	apply(t, s, termTick(1, 0, 0))
+	apply(t, s, advanceInTerm(1, 0, 0))
 	for id := range int64(5) {
 		apply(t, s, grant(10*time.Second, 0), renew(id+1))
 	}
@@ -196,7 +197,7 @@ func TestTickChangesFewLeases(t *testing.T) {
 		name    string
 		term    uint64
 		clock   int64
-		changed []int // by each tick
+		changed []int // by each clock advance
 	}{
 		{"start", 1, 0, []int{2, 2, 1}},
 		{"run", 1, 4000, []int{0}},
@@ -207,13 +208,13 @@ func TestTickChangesFewLeases(t *testing.T) {
 	} {
 		for i, want := range phase.changed {
 			before := s.leases.byID.Values()
-			apply(t, s, termTick(phase.term, phase.clock, s.Applied()))
+			apply(t, s, advanceInTerm(phase.term, phase.clock, s.Applied()))
 			changed := slices.DeleteFunc(before, func(l lease) bool { now, _ := s.leases.byID.Get(l.id); return now == l })
 			_, unfinished := s.LastAdvance()
 			_, next := s.Pending()
 			more := unfinished || next != 0 && next <= phase.clock
 			if len(changed) != want || more != (i < len(phase.changed)-1) {
-				t.Errorf("%s: tick %d has changed %d leases, want %d; work remains: %v", phase.name, i, len(changed), want, more)
+				t.Errorf("%s: advance %d has changed %d leases, want %d; work remains: %v", phase.name, i, len(changed), want, more)
 			}
 		}
 	}
@@ -222,9 +223,9 @@ func TestTickChangesFewLeases(t *testing.T) {
 // The longest extension survives until it ends, and old changes of leader are then forgotten.
 func TestOldEpochs(t *testing.T) {
 	s := NewState()
-	apply(t, s, termTick(1, 0, 0), grant(10*time.Minute, 0), renew(1), termTick(1, 0, 1))
+	apply(t, s, advanceInTerm(1, 0, 0), grant(10*time.Minute, 0), renew(1), advanceInTerm(1, 0, 1))
 	for i, clock := range []int64{0, 600_099, 600_099, 600_100, 1_300_000, 1_300_000} {
-		if apply(t, s, termTick(uint64(i+2), clock, 0)); (s.Leases() == 1) != (clock < 600_100) {
+		if apply(t, s, advanceInTerm(uint64(i+2), clock, 0)); (s.Leases() == 1) != (clock < 600_100) {
 			t.Errorf("%d leases at %d ms", s.Leases(), clock)
 		}
 	}
@@ -233,7 +234,7 @@ func TestOldEpochs(t *testing.T) {
 	}
 }
 
-// A tick that was proposed before the last renewal in the log was applied must not start the lease.
+// A clock advance that was proposed before the last renewal in the log was applied must not start the lease.
 func TestRenewalInMemoryDuringAnother(t *testing.T) {
 	s := NewState()
 	apply(t, s, grant(10*time.Second, 0))
@@ -243,30 +244,30 @@ func TestRenewalInMemoryDuringAnother(t *testing.T) {
 
 func TestClockNeverGoesBack(t *testing.T) {
 	s := NewState()
-	apply(t, s, tick(1000, 0, 0), tick(400, 0, 0))
+	apply(t, s, advanceClock(1000, 0, 0), advanceClock(400, 0, 0))
 	if s.Clock() != 1000 {
 		t.Errorf("clock %d", s.Clock())
 	}
 	apply(t, s, grant(time.Second, 0))
-	apply(t, s, tick(400, 50, 2)) // the lease starts at the state's clock, which is later
+	apply(t, s, advanceClock(400, 50, 2)) // the lease starts at the state's clock, which is later
 	wantLease(t, s, Lease{ID: 1, TTL: time.Second, Deadline: 2000, Expires: 1050})
-	apply(t, s, tick(500, 0, 2))
+	apply(t, s, advanceClock(500, 0, 2))
 	if s.Leases() != 1 {
-		t.Error("a tick with an earlier clock ended the lease")
+		t.Error("an advance with an earlier clock ended the lease")
 	}
 }
 
-// A tick at clock 0 starts a lease, which must not then be treated as waiting.
-func TestTickAtClockZero(t *testing.T) {
+// A clock advance at clock 0 starts a lease, which must not then be treated as waiting.
+func TestAdvanceAtClockZero(t *testing.T) {
 	s := NewState()
 	apply(t, s, grant(time.Millisecond, 0))
-	apply(t, s, tick(0, 0, 1))
+	apply(t, s, advanceClock(0, 0, 1))
 	pending(t, s, false, 1)
-	apply(t, s, tick(0, 0, 1))
+	apply(t, s, advanceClock(0, 0, 1))
 	if s.Leases() != 1 {
 		t.Error("the lease ended too early")
 	}
-	apply(t, s, tick(1, 0, 1))
+	apply(t, s, advanceClock(1, 0, 1))
 	if s.Leases() != 0 {
 		t.Error("the lease did not end")
 	}
@@ -318,7 +319,7 @@ func TestRevoke(t *testing.T) {
 	}
 }
 
-// Leases must end in the order of deadline and ID, each at its own revision. A tick must stop
+// Leases must end in the order of deadline and ID, each at its own revision. A clock advance must stop
 // before it deletes too many keys.
 func TestExpiryOrderAndLimit(t *testing.T) {
 	s := NewState()
@@ -327,12 +328,12 @@ func TestExpiryOrderAndLimit(t *testing.T) {
 	for key, id := range []int64{1, 2, 2, 3, 4, 4, 4, 4, 5} {
 		apply(t, s, putLease(fmt.Sprint("k", key), id))
 	}
-	apply(t, s, tick(0, 0, s.Applied()))
+	apply(t, s, advanceClock(0, 0, s.Applied()))
 	s.leases.maxAdvanceKeys = 3
 	step := func(wantDeleted int64, wantEvents string, wantNext int64) {
 		t.Helper()
 		from := s.Revision() + 1
-		if r := apply(t, s, tick(5000, 0, s.Applied()))[0]; r.Deleted != wantDeleted || r.Revision != s.Revision() {
+		if r := apply(t, s, advanceClock(5000, 0, s.Applied()))[0]; r.Deleted != wantDeleted || r.Revision != s.Revision() {
 			t.Errorf("%+v", r)
 		}
 		if got := fmt.Sprint(events(s, from)); got != wantEvents {
@@ -346,14 +347,14 @@ func TestExpiryOrderAndLimit(t *testing.T) {
 	step(1, "[14 delete k8 was  of 9]", 0)
 }
 
-// A lease without keys counts as one key; otherwise a tick could end any number of them.
+// A lease without keys counts as one key; otherwise a clock advance could end any number of them.
 func TestExpiryLimitCountsEmptyLeases(t *testing.T) {
 	s := NewState()
 	apply(t, s, grant(time.Second, 0), grant(time.Second, 0), grant(time.Second, 0), putLease("k", 3))
-	apply(t, s, tick(0, 0, s.Applied()))
+	apply(t, s, advanceClock(0, 0, s.Applied()))
 	s.leases.maxAdvanceKeys = 2
 	for _, want := range []int{1, 0} {
-		apply(t, s, tick(1000, 0, s.Applied()))
+		apply(t, s, advanceClock(1000, 0, s.Applied()))
 		if s.Leases() != want {
 			t.Errorf("%d leases, want %d", s.Leases(), want)
 		}
@@ -374,7 +375,7 @@ func TestRestoredLease(t *testing.T) {
 		t.Errorf("remaining time %v", left)
 	}
 	wantLease(t, s, Lease{ID: 1, TTL: time.Second, Expires: 1000, Keys: 1}) // this lease existed
-	apply(t, s, tick(300, 2000, s.Applied()))
+	apply(t, s, advanceClock(300, 2000, s.Applied()))
 	want.Deadline, want.Expires = 5300, 7000
 	wantLease(t, s, want)
 	if left := want.Remaining(1300); left != 4*time.Second {

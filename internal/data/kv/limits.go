@@ -143,7 +143,7 @@ func (s *State) ExceedsResults(c *Command) bool {
 	if c.IdempotencyKey == nil || c.By == "" || c.By == Anonymous || o.hasResult(c) {
 		return false
 	}
-	u, _ := o.held.of.Get(c.By)
+	u, _ := o.byPrincipal.of.Get(c.By)
 	return u.Keys >= int64(o.maxResults-o.results.Len()) || u.Bytes >= o.maxBytes-o.bytes
 }
 
@@ -157,7 +157,7 @@ func (s *State) executeWithinLimits(c *Command, index uint64) Result {
 		return s.execute(c, index)
 	}
 	most := c.operation().estimate(s, c)
-	held, _ := s.leases.held.of.Get(t.Principal)
+	held, _ := s.leases.byPrincipal.of.Get(t.Principal)
 	fits := func(data, leases Usage) bool {
 		return !t.Limits.exceeded(t.Usage, data, most.margin) && !t.Limits.exceeded(held, leases, 0)
 	}
@@ -168,7 +168,7 @@ func (s *State) executeWithinLimits(c *Command, index uint64) Result {
 	undo := s.savepoint()
 	r := s.execute(c, index)
 	s.leases.dropOrphans()
-	leases, _ := s.leases.held.of.Get(t.Principal)
+	leases, _ := s.leases.byPrincipal.of.Get(t.Principal)
 	if fits(s.usageOf(&t), leases) {
 		return r
 	}
@@ -189,7 +189,7 @@ func (s *State) ExceedsLimits(c *Command) bool {
 	}
 
 	most := c.operation().estimate(s, c)
-	held, _ := s.leases.held.of.Get(t.Principal)
+	held, _ := s.leases.byPrincipal.of.Get(t.Principal)
 	tooMuchData := most.exactData && t.Limits.exceeded(t.Usage, t.Usage.plus(most.data), most.margin)
 	tooManyLeases := most.exactLeases && t.Limits.exceeded(held, held.plus(most.leases), 0)
 	return tooMuchData || tooManyLeases

@@ -185,10 +185,10 @@ func TestUpdateToken(t *testing.T) {
 	first.Token.Hash = [32]byte{5}
 	apply(t, s, first)
 	old, _ := s.Token("app")
-	tick := func(clock int64) {
+	advance := func(clock int64) {
 		apply(t, s, Command{Op: OpAdvanceClock, Advance: ClockAdvance{Clock: clock, Seen: s.Applied()}})
 	}
-	tick(1000)
+	advance(1000)
 	apply(t, s, Command{Op: OpUpdateToken, Key: "app", Update: &Update{Hash: [32]byte{7}, Overlap: time.Minute}})
 	now, _ := s.Token("app")
 	if now.Hash != [32]byte{7} || now.Previous != old.Hash || now.Principal != old.Principal {
@@ -197,10 +197,10 @@ func TestUpdateToken(t *testing.T) {
 	for _, x := range []struct {
 		clock        int64
 		valid, there bool
-	}{ // the overlap and the TTL start at the first of these ticks
+	}{ // the overlap and the TTL start at the first of these clock advances
 		{9000, true, true}, {68_999, true, true}, {69_000, false, true}, {608_999, false, true}, {609_000, false, false},
 	} {
-		tick(x.clock)
+		advance(x.clock)
 		now, there := s.Token("app")
 		if now.Previous == old.Hash != x.valid || there != x.there {
 			t.Errorf("at %d ms: %+v", x.clock, now)

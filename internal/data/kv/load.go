@@ -9,8 +9,8 @@ import (
 // Loader creates a state from the leases and changes of another store.
 type Loader struct{ state *State }
 
-// loadedHistory is the size of the history in bytes that a loader keeps. It does not depend on the memory of the member,
-// because all members must load the same state. The cluster then adjusts it.
+// loadedHistory is the size of the history in bytes that a loader keeps. It does not depend on the memory of the
+// member, because all members must load the same state. The cluster then adjusts it.
 const loadedHistory = 256 << 20
 
 // NewLoader returns a loader for a state whose history begins after the revision compacted.
@@ -21,7 +21,7 @@ func NewLoader(compacted int64) *Loader {
 	return &Loader{s}
 }
 
-// AddLease adds a lease, which starts to run at the next tick. Leases must be added before their keys.
+// AddLease adds a lease, which starts to run at the next clock advance. Leases must be added before their keys.
 func (l *Loader) AddLease(id int64, ttl time.Duration) error {
 	if err := errors.Join(checkLease(id), checkTTL(ttl)); err != nil {
 		return err
@@ -45,8 +45,8 @@ func (l *Loader) AddUser(t Token) error {
 // EnableAuth makes the state require tokens.
 func (l *Loader) EnableAuth() { l.state.tokens.required = true }
 
-// Add adds a change. Revisions must not decrease. Up to the revision compacted, changes can be missing if later ones have
-// replaced them. Prev is not used.
+// Add adds a change. Revisions must not decrease. Up to the revision compacted, changes can be missing if later ones
+// have replaced them. Prev is not used.
 func (l *Loader) Add(e *Event) error {
 	s := l.state
 	if e.Revision > s.revision+1 {

@@ -46,10 +46,10 @@ func newMachine(t *rapid.T) *machine {
 	m.model = newModel(m.state)
 	m.model.maxEvents = rapid.SampledFrom([]int{20, 300, 1000, maxEvents}).Draw(t, "max events")
 	m.model.maxSize = rapid.SampledFrom([]int64{5000, maxEventSize}).Draw(t, "max event size")
-	m.model.maxAdvanceKeys = rapid.IntRange(1, 8).Draw(t, "max tick keys")
+	m.model.maxAdvanceKeys = rapid.IntRange(1, 8).Draw(t, "max advance keys")
 	m.model.maxResults = rapid.IntRange(1, 12).Draw(t, "max kept")
 	m.model.maxBytes = rapid.SampledFrom([]int64{100, 400, maxResultBytes}).Draw(t, "max kept bytes")
-	m.model.maxAdvanceResults = rapid.IntRange(1, 6).Draw(t, "max tick kept")
+	m.model.maxAdvanceResults = rapid.IntRange(1, 6).Draw(t, "max advance kept")
 	m.model.maxTombstones = rapid.IntRange(0, 5).Draw(t, "max tombstones")
 	m.setBounds(m.state)
 	return m
@@ -120,7 +120,8 @@ func (m *machine) drawIf(t *rapid.T, key string) (p Precondition) {
 func (m *machine) drawCommand(t *rapid.T) Command {
 	c := Command{Op: rapid.SampledFrom([]Op{
 		OpPut, OpPut, OpPut, OpPut, OpDelete, OpDelete, OpDeleteRange, OpTxn, OpTxn,
-		OpGrant, OpKeepAlive, OpRevoke, OpAdvanceClock, OpAdvanceClock, OpAdvanceAndRenew, OpBumpRevision, OpHistory, OpCompact, OpLongHistory,
+		OpGrant, OpKeepAlive, OpRevoke, OpAdvanceClock, OpAdvanceClock, OpAdvanceAndRenew,
+		OpBumpRevision, OpHistory, OpCompact, OpLongHistory,
 	}).Draw(t, "op")}
 	switch c.Op {
 	case OpPut:
@@ -155,7 +156,7 @@ func (m *machine) drawCommand(t *rapid.T) Command {
 	case OpBumpRevision:
 		c.Revision = max(0, m.model.revision+rapid.SampledFrom([]int64{-1, 0, 1, 1000}).Draw(t, "raise"))
 	case OpAdvanceClock, OpAdvanceAndRenew:
-		c.Advance = m.drawTick(t)
+		c.Advance = m.drawAdvance(t)
 		if c.Op == OpAdvanceAndRenew {
 			for id := range int64(8) {
 				if rapid.IntRange(0, 3).Draw(t, "renewed") == 0 {
@@ -175,7 +176,7 @@ func (m *machine) drawCommand(t *rapid.T) Command {
 	return c
 }
 
-func (m *machine) drawTick(t *rapid.T) ClockAdvance {
+func (m *machine) drawAdvance(t *rapid.T) ClockAdvance {
 	step := rapid.SampledFrom([]int64{-1000, 0, 1, 999, 1000, 5000, 10_000, 60_000, 600_000}).Draw(t, "step")
 	return ClockAdvance{
 		Clock: max(0, m.model.clock+step),

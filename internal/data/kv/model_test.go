@@ -199,7 +199,7 @@ func (m *model) run(c *Command) Result {
 		m.compacted = max(m.compacted, min(c.Revision, m.revision)-1)
 		return r
 	case OpAdvanceClock, OpAdvanceAndRenew:
-		return m.tick(&c.Advance)
+		return m.advanceClock(&c.Advance)
 	case OpHistory:
 		m.maxSize, m.archive = c.Bytes, false
 		return Result{Revision: m.revision}

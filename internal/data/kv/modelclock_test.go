@@ -30,7 +30,7 @@ func (m *model) changeTerm(term uint64) {
 	m.term = term
 }
 
-func (m *model) tick(t *ClockAdvance) Result {
+func (m *model) advanceClock(t *ClockAdvance) Result {
 	m.changeTerm(t.Term)
 	m.clock = max(m.clock, t.Clock)
 	started, ids := 0, slices.Sorted(maps.Keys(m.leases))

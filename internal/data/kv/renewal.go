@@ -9,19 +9,20 @@ const maxMemoryTTL = 10 * 60 * 1000
 const responseTime = 100
 
 // epochs records leader changes, each of which loses the renewals that were only in the old leader's memory. An epoch
-// begins with the first tick of a raft term. Epochs are counted from 1, because terms restart in a restored cluster.
+// begins with the first clock advance of a raft term. Epochs are counted from 1, because terms restart in a restored
+// cluster.
 //
 // Invariant: a renewal can be lost only when the epoch of the lease's last OpKeepAlive ends, and only if more than half
 // of the TTL remains at that time. KeepAliveInMemory ensures this: it accepts a renewal only in that epoch, and only if
-// more than half remains after all ticks that the leader may have proposed. Any later tick of that leader contains the
-// renewal.
+// more than half remains after all clock advances that the leader may have proposed. Any later clock advance of that
+// leader contains the renewal.
 //
 // Giving such leases their full TTL from the end of that epoch therefore ensures that none expires early, because later
 // leaders count only time after that point. The new deadlines all derive from one number, so a leader change takes
 // constant time. However often the leader changes, a lease is extended at most once after its last renewal, and not at
 // all if it was never renewed.
 type epochs struct {
-	term    uint64 // of the last tick
+	term    uint64 // of the last clock advance
 	current uint32
 	// ends holds the clock at the end of each earlier epoch, for as long as that epoch can still extend a lease.
 	// Elements never change, so clones can share them.
@@ -34,7 +35,7 @@ func (e *epochs) code(c *coder) {
 	list(c, &e.ends, func(end *int64) { number(c, end) })
 }
 
-// advance records the term of a tick. clock is the time before the tick.
+// advance records the term of a clock advance. clock is the time before the clock advance.
 func (e *epochs) advance(term uint64, clock int64) {
 	if term != e.term {
 		e.term = term
@@ -67,8 +68,9 @@ func (l *lease) renewableInMemory(clock int64) bool {
 }
 
 // KeepAliveInMemory returns the result of an OpKeepAlive if it needs no log entry of its own. The leader must remember
-// the renewal, and write it with its next tick (ClockAdvance.Renewed); see epochs for what happens if the leader fails first.
-// term is the term of the last applied entry. Ticks not yet applied here may advance the clock by ahead plus MaxLag.
+// the renewal, and write it with its next clock advance (ClockAdvance.Renewed); see epochs for what happens if the
+// leader fails first. term is the term of the last applied entry. Clock advances that are not applied here yet may move
+// the clock by ahead plus MaxLag.
 func (s *State) KeepAliveInMemory(c *Command, term uint64, ahead time.Duration) (r Result, ok bool) {
 	if c.Op != OpKeepAlive || c.IdempotencyKey != nil {
 		return Result{}, false

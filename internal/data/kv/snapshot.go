@@ -111,18 +111,18 @@ type savedBlock struct {
 
 func (a *savedArchive) code(c *coder) {
 	number(c, &a.maxSize)
-	list(c, &a.blocks, func(s *savedBlock) {
-		number(c, &s.last)
-		number(c, &s.events)
-		number(c, &s.listBytes)
-		number(c, &s.baseBytes)
-		number(c, &s.bases)
-		number(c, &s.pages)
+	list(c, &a.blocks, func(b *savedBlock) {
+		number(c, &b.last)
+		number(c, &b.events)
+		number(c, &b.listBytes)
+		number(c, &b.baseBytes)
+		number(c, &b.bases)
+		number(c, &b.pages)
 	})
 }
 
-// savedBase is a base record, or only its key if it is still the current entry. The two then share memory again when the
-// snapshot is read.
+// savedBase is a base record, or only its key if it is still the current entry. The two then share memory again when
+// the snapshot is read.
 type savedBase struct {
 	current bool
 	bytes   []byte
@@ -258,10 +258,12 @@ func (w *snapshotWriter) writeArchive(s *State) (sum uint64) {
 	a := &s.history.archive
 	saved := savedArchive{maxSize: a.maxSize}
 	for i := range a.len() {
-		s := a.block(i)
-		saved.blocks = append(saved.blocks, savedBlock{s.blockTotals, len(s.bases), len(s.pages) + 1})
+		b := a.block(i)
+		pages := len(b.pages) + 1 // including the tail
+		saved.blocks = append(saved.blocks, savedBlock{blockTotals: b.blockTotals, bases: len(b.bases), pages: pages})
 	}
 	w.encode(partArchive, saved.code)
+
 	for i := range a.len() {
 		for _, r := range a.block(i).bases {
 			base := savedBase{bytes: r.bytes()}

@@ -96,7 +96,7 @@ func fullState(t testing.TB) *State {
 		return c
 	}
 	const wall = 1_790_000_000_000
-	tick := func(clock int64) Command {
+	advance := func(clock int64) Command {
 		return Command{Op: OpAdvanceClock, Advance: ClockAdvance{Clock: clock, Wall: wall + clock, Seen: s.Applied(), Term: uint64(clock)}}
 	}
 	grant := Command{Op: OpGrant, TTL: time.Hour, Wall: wall}
@@ -111,13 +111,13 @@ func fullState(t testing.TB) *State {
 		return c
 	}
 	apply(t, s, once(put("once", "1"), "early"), once(del("nothing"), "early too"))
-	apply(t, s, tick(1000))
-	apply(t, s, tick(1000+10*60*1000)) // both results expire
+	apply(t, s, advance(1000))
+	apply(t, s, advance(1000+10*60*1000)) // both results expire
 	apply(t, s, grant, grant, once(grant, "grant"),
 		leased("l/1", 1), leased("l/2", 1), leased("l/3", 2), own("o/1", time.Minute))
 	apply(t, s, own("o/ends", time.Millisecond))
-	apply(t, s, tick(1000+11*60*1000))
-	apply(t, s, tick(1001+11*60*1000)) // the key "o/ends" expires
+	apply(t, s, advance(1000+11*60*1000))
+	apply(t, s, advance(1001+11*60*1000)) // the key "o/ends" expires
 	apply(t, s, own("o/2", MaxTTL), Command{Op: OpKeepAlive, Lease: 2, TTL: time.Minute, Wall: wall})
 	apply(t, s, put("c", "1"), put("c", "2"), put("d", "1"), put("d", ""), del("d"), put("e", strings.Repeat("e", 200)))
 	refused := once(put("c", "3"), "refused")

@@ -45,7 +45,7 @@ type State struct {
 	history  history
 	timeline timeline // when the revisions in history were created
 
-	clock       int64 // in milliseconds; only ticks move it, and never back
+	clock       int64 // in milliseconds; only clock advances move it, and never back
 	leases      leases
 	idempotency idempotencyTable
 	tokens      tokens

@@ -7,8 +7,8 @@ import (
 )
 
 // MaxLag returns how far the state's clock may lag the leader's, beyond the usual few heartbeats, given the time left
-// until a deadline. Both are in milliseconds. While all deadlines are distant, ticks are rare, and each may advance the
-// clock by that much more. Even then, every deadline is still about a minute away.
+// until a deadline. Both are in milliseconds. Code that promises how much time is left must subtract it. See "Rare
+// advances" in docs/decisions/time.md for the rule.
 func MaxLag(left int64) int64 {
 	const lag, distant = 10_000, 70_000
 	if left > distant {
@@ -18,7 +18,7 @@ func MaxLag(left int64) int64 {
 }
 
 // timer is the time when something ends. If it has not started yet, at is the log index since which
-// it waits for a tick.
+// it waits for a clock advance.
 type timer[ID cmp.Ordered] struct {
 	at int64
 	id ID
@@ -27,7 +27,7 @@ type timer[ID cmp.Ordered] struct {
 // timers sorts the timers of leases, results or tokens by time. Each timer is in one of the two
 // trees.
 type timers[ID cmp.Ordered] struct {
-	waiting *btree.BTreeG[timer[ID]] // for a tick; at is a log index
+	waiting *btree.BTreeG[timer[ID]] // for a clock advance; at is a log index
 	running *btree.BTreeG[timer[ID]] // at is a deadline in the state's clock
 }
 
@@ -64,11 +64,11 @@ func (t *timers[ID]) remove(id ID, deadline int64, index uint64) {
 	tree.Delete(at)
 }
 
-// nextWaiting returns the first item that waits for a tick and that the proposer of this tick had
+// nextWaiting returns the first item that waits for a clock advance and that the proposer of this clock advance had
 // applied.
-func (t *timers[ID]) nextWaiting(tick *ClockAdvance) (id ID, ok bool) {
+func (t *timers[ID]) nextWaiting(advance *ClockAdvance) (id ID, ok bool) {
 	first, ok := t.waiting.Min()
-	return first.id, ok && uint64(first.at) <= tick.Seen
+	return first.id, ok && uint64(first.at) <= advance.Seen
 }
 
 // nextDue returns the first item whose deadline has been reached.
@@ -77,7 +77,7 @@ func (t *timers[ID]) nextDue(clock int64) (id ID, ok bool) {
 	return first.id, ok && first.at <= clock
 }
 
-// pending reports whether something waits for a tick, and returns the earliest deadline, or 0 if
+// pending reports whether something waits for a clock advance, and returns the earliest deadline, or 0 if
 // there is none.
 func (t *timers[ID]) pending() (waits bool, next int64) {
 	first, _ := t.running.Min()

@@ -29,7 +29,7 @@ type Token struct {
 
 	// Previous is the hash of the previous secret, which remains valid until the state's clock
 	// reaches PreviousUntil, in milliseconds. Both are 0 if there is no overlap. The clock may be
-	// behind, so an overlap starts at a tick, like a TTL. Until then, PreviousUntil is the negated length.
+	// behind, so an overlap starts at a clock advance, like a TTL. Until then, PreviousUntil is the negated length.
 	Previous      [32]byte
 	PreviousUntil int64
 	Limits        Limits
@@ -53,13 +53,13 @@ const AnonymousName = "anonymous"
 type token struct {
 	Token
 	// deadline is when the token expires, by the state's clock. It is 0 if the token has no TTL or is waiting for a
-	// tick. While a restored token is waiting, deadline is its negated remaining time.
+	// clock advance. While a restored token is waiting, deadline is its negated remaining time.
 	deadline int64
 	index    uint64 // of the log entry that set its secret
 }
 
 // timer returns when the token or its previous secret expires, whichever is first, and false if neither does. Both
-// start at the same tick; until then, the time is not positive.
+// start at the same clock advance; until then, the time is not positive.
 func (t *token) timer() (at int64, ok bool) {
 	overlapEndsFirst := t.TTL == 0 || t.PreviousUntil < t.deadline
 	if t.PreviousUntil != 0 && overlapEndsFirst {
@@ -207,7 +207,7 @@ func (s *State) addToken(t Token, index uint64) Refusal {
 	return NotRefused
 }
 
-// Update changes a token. Its holder keeps its leases.
+// Update changes a token. Its principal stays the same, so it keeps its leases.
 type Update struct {
 	// Hash is the hash of a new secret, or zero to keep the current one. With a new secret, the TTL
 	// of the token starts over, and the previous secret remains valid for Overlap.
@@ -263,7 +263,7 @@ func (s *State) updateToken(c *Command, index uint64) Result {
 		t.Hash = u.Hash
 		t.Salt = ""
 		t.Bcrypt = ""
-		t.deadline = 0 // the TTL starts over at the next tick
+		t.deadline = 0 // the TTL starts over at the next clock advance
 		t.index = index
 	}
 	t.Limits = u.applyTo(t.Limits)
@@ -280,10 +280,10 @@ func (s *State) deleteToken(c *Command, _ uint64) Result {
 	return Result{Revision: s.revision, Existed: existed}
 }
 
-// start sets the deadlines of tokens whose new secret the tick's proposer had applied.
-func (t *tokens) start(tick *ClockAdvance, clock int64) {
+// start sets the deadlines of tokens whose new secret the clock advance's proposer had applied.
+func (t *tokens) start(advance *ClockAdvance, clock int64) {
 	for {
-		name, ok := t.due.nextWaiting(tick)
+		name, ok := t.due.nextWaiting(advance)
 		if !ok {
 			return
 		}

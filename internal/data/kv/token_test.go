@@ -15,7 +15,7 @@ func createToken(name string, ttl time.Duration, r Rights) Command {
 	return Command{Op: OpCreateToken, Token: &Token{Name: name, Rights: r, TTL: ttl}}
 }
 
-// by returns c as sent by the holder of a token.
+// by returns c as sent by a client with this token.
 func by(s *State, name string, c Command) Command {
 	t, _ := s.Token(name)
 	c.By = cmp.Or(t.Principal, name+"@0")
@@ -105,7 +105,7 @@ func TestTokenIsBoundToItsPrefix(t *testing.T) {
 		{"revoke its own lease, which has a key outside of its prefixes", Command{Op: OpRevoke, Lease: 3}, false},
 		{"renew this lease", Command{Op: OpKeepAlive, Lease: 3}, true},
 		{"renew this lease with a shorter TTL", Command{Op: OpKeepAlive, Lease: 3, TTL: time.Second}, false},
-		{"raise the revision", Command{Op: OpBumpRevision, Revision: 1}, false},
+		{"bump the revision", Command{Op: OpBumpRevision, Revision: 1}, false},
 		{"compact the history", Command{Op: OpCompact, Revision: 2}, false},
 		{"limit the history", Command{Op: OpHistory, Bytes: 1}, false},
 		{"create a token", createToken("mine", 0, Rights{}), false},
@@ -156,7 +156,7 @@ func TestTokenCannotExceedItsRights(t *testing.T) {
 }
 
 // An anonymous client can create the first token, which must be able to create all others forever.
-// The holder of a deleted token must not get the rights of a new token with the same name.
+// The principal of a deleted token must not get the rights of a new token with the same name.
 func TestFirstAndLastToken(t *testing.T) {
 	s := NewState()
 	anonymous := func(c Command) Command { c.By = Anonymous; return c }
@@ -198,16 +198,16 @@ func TestTokenExpires(t *testing.T) {
 	s := NewState()
 	apply(t, s, createToken("short", time.Second, AllRights), createToken("long", 0, AllRights))
 	if waits, _ := s.Pending(); !waits {
-		t.Error("Pending does not request the tick that starts the TTL")
+		t.Error("Pending does not request the advance that starts the TTL")
 	}
-	apply(t, s, tick(1, 0, s.Applied()))
+	apply(t, s, advanceClock(1, 0, s.Applied()))
 	if _, next := s.Pending(); next != 1001 {
 		t.Errorf("the token expires at %d, want 1001", next)
 	}
-	if r := apply(t, s, tick(1000, 0, s.Applied()), by(s, "short", put("k", "")))[1]; r.Refused != NotRefused {
+	if r := apply(t, s, advanceClock(1000, 0, s.Applied()), by(s, "short", put("k", "")))[1]; r.Refused != NotRefused {
 		t.Error("the token expired too early")
 	}
-	r := apply(t, s, tick(1001, 0, s.Applied()), by(s, "short", put("k", "")), by(s, "long", put("k", "")))
+	r := apply(t, s, advanceClock(1001, 0, s.Applied()), by(s, "short", put("k", "")), by(s, "long", put("k", "")))
 	if r[1].Refused != RefusedForbidden || r[2].Refused != NotRefused {
 		t.Errorf("with the expired token: refused %d; with the other one: refused %d", r[1].Refused, r[2].Refused)
 	}

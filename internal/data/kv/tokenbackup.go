@@ -57,7 +57,7 @@ func (s *State) SaveTokens(r *Rights, now int64, add func(name string, data []by
 	})
 
 	wall := func(deadline int64) int64 {
-		if deadline <= 0 { // it is waiting for a tick, or there is none
+		if deadline <= 0 { // it is waiting for a clock advance, or there is none
 			return now - deadline
 		}
 		return now + deadline - s.clock - MaxLag(deadline-s.clock) // early rather than late
@@ -123,11 +123,12 @@ func (s *State) restoreTokens(c *Command, index uint64) Result {
 
 // restoreToken creates one token of the command c, and gives it back its leases.
 func (s *State) restoreToken(saved *SavedToken, c *Command, index uint64) {
-	// The upper limits matter if the clock of the old cluster was ahead. An expired token is removed by the next ticks.
+	// The upper limits matter if the clock of the old cluster was ahead. An expired token is removed by the next clock
+	// advances.
 	left := min(max(saved.Expires-c.Wall, 1), saved.TTL.Milliseconds())
 	overlap := min(max(saved.PreviousUntil-c.Wall, 0), MaxTTL.Milliseconds())
 
-	// Negative times start to run at the next tick.
+	// Negative times start to run at the next clock advance.
 	k := token{Token: saved.Token, deadline: -left, index: index}
 	k.Principal = principalOf(saved.Name, index)
 	k.PreviousUntil = -overlap

@@ -57,10 +57,10 @@ func (v *View) Get(key string) (Entry, bool) {
 // prepare is Prepare without interruption.
 func (v *View) prepare() { _ = v.Prepare(func() error { return nil }) }
 
-// Prepare computes the entries at an older revision: it copies the current ones, undoes the later events that are not in
-// the archive, and restores each key that has changed in a later block of the archive. All reads call it if necessary.
-// It counts as a write to the State. It calls stop regularly; if stop returns an error, Prepare returns it, and the View
-// remains unprepared.
+// Prepare computes the entries at an older revision: it copies the current ones, undoes the later events that are not
+// in the archive, and restores each key that has changed in a later block of the archive. All reads call it if
+// necessary. It counts as a write to the State. It calls stop regularly; if stop returns an error, Prepare returns it,
+// and the View remains unprepared.
 func (v *View) Prepare(stop func() error) error {
 	if v.ready {
 		return nil
@@ -90,18 +90,19 @@ func (v *View) Prepare(stop func() error) error {
 	}
 
 	for i := history.archive.len() - 1; i >= history.archive.find(v.revision+1); i-- {
-		s := history.archive.block(i)
-		for number, at := range s.latest(v.revision) {
-			r := s.recordAfter(number, at)
-			if r != s.bases[number] {
-				v.rebuilt.total = v.rebuilt.total + len(r)
+		b := history.archive.block(i)
+		for key, at := range b.latest(v.revision) {
+			r := b.recordAfter(key, at)
+			if r != b.bases[key] {
+				v.rebuilt.total += len(r)
 				v.rebuilt.largest = max(v.rebuilt.largest, len(r))
 			}
-			if err := restore(s.bases[number], r); err != nil {
+			if err := restore(b.bases[key], r); err != nil {
 				return err
 			}
 		}
 	}
+
 	v.items = items
 	v.ready = true
 	return nil

@@ -25,24 +25,24 @@ func newStore() *store {
 	}
 }
 
-// run lets the leader run for d. It commits each tick after latency.
+// run lets the leader run for d. It commits each advance after latency.
 func (s *store) run(d, latency time.Duration) {
 	for end := s.now.Add(d); s.now.Before(end); s.now = s.now.Add(s.Interval) {
 		s.commit(s.now.Add(-latency))
-		if tick, due := s.NextAdvance(&s.ClockState, s.Term, s.now); due {
-			s.pending = append(s.pending, tick)
+		if advance, due := s.NextAdvance(&s.ClockState, s.Term, s.now); due {
+			s.pending = append(s.pending, advance)
 		}
 	}
 }
 
-// commit applies the ticks that were proposed until then.
+// commit applies the advances that were proposed until then.
 func (s *store) commit(until time.Time) {
 	for len(s.pending) > 0 && s.pending[0].Wall <= until.UnixMilli() {
 		s.Clock, s.pending = max(s.Clock, s.pending[0].Clock), s.pending[1:]
 	}
 }
 
-// elect makes another member the leader. It commits the ticks of the previous one first.
+// elect makes another member the leader. It commits the advances of the previous one first.
 func (s *store) elect() {
 	s.commit(s.now)
 	s.Term++
@@ -115,44 +115,44 @@ func TestSlowCommits(t *testing.T) {
 	}
 }
 
-func TestWhenTicksAreDue(t *testing.T) {
+func TestWhenAdvancesAreDue(t *testing.T) {
 	now := time.Now()
 	for name, x := range map[string]struct {
 		reading ClockState
-		since   time.Duration // since the last tick
+		since   time.Duration // since the last advance
 		want    bool
 	}{
-		"nothing can expire":               {ClockState{Term: 7, Clock: 50, Next: 1}, time.Hour, false},
-		"no entry of this term applied":    {ClockState{Term: 6, Active: true, Clock: 50, Next: 1}, time.Hour, false},
-		"overdue":                          {ClockState{Term: 7, Active: true, Clock: 50, Next: 1}, 0, true},
-		"overdue after an election":        {ClockState{Term: 7, Active: true, Clock: 50, Next: 1}, -time.Second, true},
-		"deadline passed":                  {ClockState{Term: 7, Active: true, Clock: 50, Next: 51}, 100 * ms, true},
-		"deadline passed, last tick new":   {ClockState{Term: 7, Active: true, Clock: 50, Next: 51}, 90 * ms, false},
-		"lease not started":                {ClockState{Term: 7, Active: true, Clock: 50, Unstarted: true}, 200 * ms, true},
-		"lease not started, last tick new": {ClockState{Term: 7, Active: true, Clock: 50, Unstarted: true}, 190 * ms, false},
-		"no deadline near":                 {ClockState{Term: 7, Active: true, Clock: 50, Next: 1 << 40}, 490 * ms, false},
-		"no deadline near, last tick old":  {ClockState{Term: 7, Active: true, Clock: 50, Next: 1 << 40}, 500 * ms, true},
+		"nothing can expire":                  {ClockState{Term: 7, Clock: 50, Next: 1}, time.Hour, false},
+		"no entry of this term applied":       {ClockState{Term: 6, Active: true, Clock: 50, Next: 1}, time.Hour, false},
+		"overdue":                             {ClockState{Term: 7, Active: true, Clock: 50, Next: 1}, 0, true},
+		"overdue after an election":           {ClockState{Term: 7, Active: true, Clock: 50, Next: 1}, -time.Second, true},
+		"deadline passed":                     {ClockState{Term: 7, Active: true, Clock: 50, Next: 51}, 100 * ms, true},
+		"deadline passed, last advance new":   {ClockState{Term: 7, Active: true, Clock: 50, Next: 51}, 90 * ms, false},
+		"lease not started":                   {ClockState{Term: 7, Active: true, Clock: 50, Unstarted: true}, 200 * ms, true},
+		"lease not started, last advance new": {ClockState{Term: 7, Active: true, Clock: 50, Unstarted: true}, 190 * ms, false},
+		"no deadline near":                    {ClockState{Term: 7, Active: true, Clock: 50, Next: 1 << 40}, 490 * ms, false},
+		"no deadline near, last advance old":  {ClockState{Term: 7, Active: true, Clock: 50, Next: 1 << 40}, 500 * ms, true},
 	} {
-		ticker := Advancer{Interval: 100 * ms, term: 7, clock: 50, since: now.Add(-x.since)}
-		if _, due := ticker.NextAdvance(&x.reading, 7, now); due != x.want {
+		advancer := Advancer{Interval: 100 * ms, term: 7, clock: 50, since: now.Add(-x.since)}
+		if _, due := advancer.NextAdvance(&x.reading, 7, now); due != x.want {
 			t.Errorf("%s: due: %v, want %v", name, due, x.want)
 		}
 	}
 }
 
-// While deadlines are distant, ticks are rare. The next one includes the time since the last one.
-func TestRareTicks(t *testing.T) {
+// While deadlines are distant, advances are rare. The next one includes the time since the last one.
+func TestRareAdvances(t *testing.T) {
 	for name, x := range map[string]struct {
 		happen func(*store)
-		want   int64 // milliseconds that the next tick adds
+		want   int64 // milliseconds that the next advance adds
 	}{
-		"idle":                        {func(*store) {}, 10_000},
-		"a grant":                     {func(s *store) { s.run(6*time.Second, 0); s.Unstarted = true }, 6100},
-		"a request for a tick":        {func(s *store) { s.run(6*time.Second, 0); s.Renew(NoLease) }, 6100},
-		"a near deadline":             {func(s *store) { s.Next = s.Clock + 70_000 }, 500},
-		"a young term":                {func(s *store) { s.elected = s.now.Add(-4100 * ms) }, 2000},
-		"a suspended leader":          {func(s *store) { s.now = s.now.Add(time.Hour); s.Unstarted = true }, 700},
-		"the last tick is still open": {func(s *store) { s.Wall-- }, 500},
+		"idle":                           {func(*store) {}, 10_000},
+		"a grant":                        {func(s *store) { s.run(6*time.Second, 0); s.Unstarted = true }, 6100},
+		"a request for an advance":       {func(s *store) { s.run(6*time.Second, 0); s.Renew(NoLease) }, 6100},
+		"a near deadline":                {func(s *store) { s.Next = s.Clock + 70_000 }, 500},
+		"a young term":                   {func(s *store) { s.elected = s.now.Add(-4100 * ms) }, 2000},
+		"a suspended leader":             {func(s *store) { s.now = s.now.Add(time.Hour); s.Unstarted = true }, 700},
+		"the last advance is still open": {func(s *store) { s.Wall-- }, 500},
 	} {
 		s := newStore()
 		s.run(time.Minute, 0)
@@ -164,8 +164,8 @@ func TestRareTicks(t *testing.T) {
 		for x.happen(s); len(s.pending) == 0; {
 			s.run(s.Interval, 0)
 		}
-		if tick := s.pending[0]; tick.Clock-s.Clock != x.want || len(tick.Renewed) > 0 {
-			t.Errorf("%s: tick %+v at %d ms, want %d ms more", name, tick, s.Clock, x.want)
+		if advance := s.pending[0]; advance.Clock-s.Clock != x.want || len(advance.Renewed) > 0 {
+			t.Errorf("%s: advance %+v at %d ms, want %d ms more", name, advance, s.Clock, x.want)
 		}
 	}
 }
@@ -173,7 +173,7 @@ func TestRareTicks(t *testing.T) {
 // After a delay, the raft loop calls Note twice in quick succession. Followers must still get the full time.
 func TestSeenLagsBehind(t *testing.T) {
 	now := time.Unix(1000, 0)
-	ticker := Advancer{Interval: 100 * ms}
+	advancer := Advancer{Interval: 100 * ms}
 	applied := uint64(10)
 	for _, x := range []struct {
 		after time.Duration
@@ -181,27 +181,27 @@ func TestSeenLagsBehind(t *testing.T) {
 	}{{100 * ms, 0}, {100 * ms, 11}, {0, 11}, {12 * ms, 11}, {88 * ms, 12}, {90 * ms, 15}} {
 		now = now.Add(x.after)
 		applied++
-		if ticker.Note(&ClockState{Applied: applied}, now); ticker.seen[0] != x.want {
-			t.Errorf("%v later, with %d applied: seen is %d, want %d", x.after, applied, ticker.seen[0], x.want)
+		if advancer.Note(&ClockState{Applied: applied}, now); advancer.seen[0] != x.want {
+			t.Errorf("%v later, with %d applied: seen is %d, want %d", x.after, applied, advancer.seen[0], x.want)
 		}
 	}
 }
 
-// Each renewal is part of the next tick only.
+// Each renewal is part of the next advance only.
 func TestRenewals(t *testing.T) {
 	s := newStore()
 	s.Renew(5, 3, 5)
 	s.run(1100*ms, time.Hour)
 	if p := s.pending; len(p) != 2 || !slices.Equal(p[0].Renewed, []int64{3, 5}) || len(p[1].Renewed) != 0 {
-		t.Errorf("ticks: %+v", p)
+		t.Errorf("advances: %+v", p)
 	}
 }
 
-// While work remains, a tick is due when the last one is applied. Other commits must not add ticks to the queue.
-func TestOneOverdueTickAtATime(t *testing.T) {
+// While work remains, an advance is due when the last one is applied. Other commits must not add advances to the queue.
+func TestOneOverdueAdvanceAtATime(t *testing.T) {
 	for _, r := range []ClockState{{Next: 1}, {Unstarted: true, Unfinished: true}} {
 		r.Term, r.Active, r.Clock = 7, true, 50
-		ticker, now := Advancer{Interval: 100 * ms}, time.Unix(1000, 0)
+		advancer, now := Advancer{Interval: 100 * ms}, time.Unix(1000, 0)
 		var last kv.ClockAdvance
 		for i, x := range []struct {
 			after        time.Duration
@@ -213,12 +213,12 @@ func TestOneOverdueTickAtATime(t *testing.T) {
 			if now = now.Add(x.after); x.applied {
 				r.Wall = last.Wall
 			}
-			tick, due := ticker.NextAdvance(&r, 7, now)
+			advance, due := advancer.NextAdvance(&r, 7, now)
 			if due != x.due {
 				t.Errorf("%+v, step %d: due: %v", r, i, due)
 			}
 			if due {
-				last = tick
+				last = advance
 			}
 		}
 	}

@@ -20,14 +20,14 @@ type owner struct {
 
 // cluster is a real state and a real Advancer, with a log whose uncommitted end is lost with the leader.
 type cluster struct {
-	t       *testing.T
-	state   *kv.State
-	ticker  Advancer
-	term    uint64
-	now     time.Time
-	served  time.Duration // the time with a leader, except the first second of each
-	pending []func()      // each applies an entry
-	owners  map[int64]*owner
+	t        *testing.T
+	state    *kv.State
+	advancer Advancer
+	term     uint64
+	now      time.Time
+	served   time.Duration // the time with a leader, except the first second of each
+	pending  []func()      // each applies an entry
+	owners   map[int64]*owner
 }
 
 func (c *cluster) apply(command kv.Command) kv.Result {
@@ -38,8 +38,8 @@ func (c *cluster) apply(command kv.Command) kv.Result {
 func (c *cluster) renew(id int64, o *owner) bool {
 	command, requested := kv.Command{Op: kv.OpKeepAlive, Lease: id}, c.served
 	respond := func() { o.renewed, o.requested, o.clock = true, max(o.requested, requested), c.state.Clock() }
-	if _, ok := c.state.KeepAliveInMemory(&command, c.term, MaxAhead(c.ticker.Interval)); ok {
-		c.ticker.Renew(id)
+	if _, ok := c.state.KeepAliveInMemory(&command, c.term, MaxAhead(c.advancer.Interval)); ok {
+		c.advancer.Renew(id)
 		respond()
 		return true
 	}
@@ -51,13 +51,13 @@ func (c *cluster) renew(id int64, o *owner) bool {
 	return false
 }
 
-func (c *cluster) proposeTick() {
+func (c *cluster) proposeAdvance() {
 	r := ClockState{Term: c.term, Applied: c.state.Applied(), Clock: c.state.Clock(), Active: true, Inherited: true}
 	r.Unstarted, r.Next = c.state.Pending()
 	r.Wall, r.Unfinished = c.state.LastAdvance()
-	c.ticker.Note(&r, c.now)
-	if tick, due := c.ticker.NextAdvance(&r, c.term, c.now); due {
-		c.pending = append(c.pending, func() { c.apply(kv.Command{Op: kv.OpAdvanceAndRenew, Advance: tick}) })
+	c.advancer.Note(&r, c.now)
+	if advance, due := c.advancer.NextAdvance(&r, c.term, c.now); due {
+		c.pending = append(c.pending, func() { c.apply(kv.Command{Op: kv.OpAdvanceAndRenew, Advance: advance}) })
 	}
 }
 
@@ -67,7 +67,7 @@ func (c *cluster) check(id int64, o *owner) bool {
 	if lived := c.served - o.requested; !exists && lived < o.ttl {
 		c.t.Fatalf("lease %d with TTL %v has expired %v after its last renewal", id, o.ttl, lived)
 	}
-	most := o.ttl + 2*time.Second // ticks in flight and the tick that starts the lease
+	most := o.ttl + 2*time.Second // advances in flight and the advance that starts the lease
 	if o.ttl > time.Minute {
 		most += 10 * time.Second // the clock was that far behind at the response
 	}
@@ -88,15 +88,15 @@ func TestLeasesAgainstModel(t *testing.T) {
 		random := rand.New(rand.NewPCG(seed, 0))
 		c := &cluster{t: t, state: kv.NewStore(), now: time.Unix(1000, 0), owners: map[int64]*owner{}}
 		t.Log("seed", seed)
-		slow := 1 + int(seed%2)*19 // with longer TTLs and terms, ticks are often rare
+		slow := 1 + int(seed%2)*19 // with longer TTLs and terms, advances are often rare
 		for range 40 {
-			c.term, c.ticker, c.pending = c.term+1, Advancer{Interval: 100 * ms}, nil
+			c.term, c.advancer, c.pending = c.term+1, Advancer{Interval: 100 * ms}, nil
 			c.now = c.now.Add(time.Duration(random.IntN(5000)) * ms)
 			for beat := range 5 + random.IntN(slow*20<<random.IntN(3)) {
 				if c.now = c.now.Add(100 * ms); beat > 10 {
 					c.served += 100 * ms
 				}
-				for c.proposeTick(); len(c.pending) > 0 && random.IntN(4) > 0; c.pending = c.pending[1:] {
+				for c.proposeAdvance(); len(c.pending) > 0 && random.IntN(4) > 0; c.pending = c.pending[1:] {
 					c.pending[0]()
 				}
 				for id := range int64(max(10/slow, 2)) {

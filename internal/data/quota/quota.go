@@ -48,8 +48,8 @@ type Cluster struct {
 }
 
 const (
-	// These limit the commands that a member accepts while the disks are full; maxDeleteBytes is about 50,000 deletes of
-	// single keys. The allowances of five members fit in the next log segment, which is preallocated.
+	// These limit the commands that a member accepts while the disks are full; maxDeleteBytes is about 50,000 deletes
+	// of single keys. The allowances of five members fit in the next log segment, which is preallocated.
 	maxDeleteBytes  = 8 << 20
 	maxRenewalBytes = 4 << 20
 	entryOverhead   = 128 // bytes in the log for a command, in addition to its encoding

@@ -57,8 +57,8 @@ func (p *Retention) Next(now time.Time, s *kv.State, maxData int64) *kv.Command 
 	return s.CompactHistory(old)
 }
 
-// record stores the current revision, and returns the latest one that the store had reached ten minutes ago, or 0 if that
-// is unknown.
+// record stores the current revision, and returns the latest one that the store had reached ten minutes ago, or 0 if
+// that is unknown.
 func (p *Retention) record(now time.Time, revision int64) (old int64) {
 	if n := len(p.samples); n == 0 || now.Sub(p.samples[n-1].at) >= sampleEvery {
 		p.samples = append(p.samples, sample{now, revision})

@@ -25,7 +25,7 @@ type Replica struct {
 	sync.RWMutex
 	State *kv.State
 
-	MaxClockAhead time.Duration // by how much ticks that are not applied yet can advance the clock of leases
+	MaxClockAhead time.Duration // how far advances that are not applied yet can move the lease clock
 	Term          atomic.Uint64 // of the last applied entry; set before linearizable reads can see that entry
 
 	PastReads chan struct{}   // semaphore for reads of older revisions, which undo changes; its capacity is the limit

@@ -161,7 +161,7 @@ func TestPagesShareTheirView(t *testing.T) {
 	})
 }
 
-// A renewal needs a log entry if pending ticks may end the lease first.
+// A renewal needs a log entry if pending clock advances may end the lease first.
 func TestKeepAliveInMemory(t *testing.T) {
 	r := &Replica{State: kv.NewState()}
 	r.Term.Store(3)

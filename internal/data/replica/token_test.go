@@ -10,8 +10,8 @@ import (
 	"pontoon/internal/data/kv"
 )
 
-// newTokenReplica returns a replica with lease 7, which has the key b/1, and the holder of a token that may write one
-// key under a/.
+// newTokenReplica returns a replica with lease 7, which has the key b/1, and the principal of a token that may write
+// one key under a/.
 func newTokenReplica(t *testing.T) (r *Replica, principal string) {
 	r = &Replica{State: kv.NewStore()}
 	app := kv.Token{Name: "app", Rights: kv.Rights{Grants: []kv.Grant{{Prefix: "a/", Write: true}}}}

@@ -14,7 +14,7 @@ import (
 //	                  Replay reaches the end of the history
 //	NewCursor ─► replaying ───────────────────────────────► following ◄─ Follow
 //	                  ▲                                         │
-//	                  └───── Take reports Dropped; Unsubscribe ─────┘
+//	                  └───── Take reports Dropped; Unsubscribe ─┘
 //
 // The invariant is that the caller has been given each matching event from the start revision up to Delivered exactly
 // once, in order, and no later event. Delivered never decreases, and a revision is never split. The invariant survives
@@ -27,9 +27,9 @@ import (
 //   - At a compaction. A history is an immutable snapshot, so nothing disappears while Replay reads it. Between two
 //     calls, the store may drop revisions that the cursor still needs. Replay therefore checks every history, and
 //     returns an error instead of skipping them. A queue holds its own events, so a compaction does not affect it.
-//   - When a slow watcher is dropped. The hub stops queuing at the first revision that does not fit, and Take reports the
-//     dropped only when the queue is empty. Delivered is then just before the first missing event, and a replay from there,
-//     by this cursor or by a client that reconnects, continues the sequence.
+//   - When a slow watcher is dropped. The hub stops queuing at the first revision that does not fit, and Take reports
+//     Dropped only when the queue is empty. Delivered is then just before the first missing event, and a replay from
+//     there, by this cursor or by a client that reconnects, continues the sequence.
 //
 // The caller decides when to subscribe and how much to replay at a time, because the two APIs limit these differently.
 // A Cursor is not safe for concurrent use.
@@ -140,8 +140,8 @@ func (c *Cursor) Replay(h kv.History, w *Watcher, visit func(e *kv.Event, matche
 // Take advances a following cursor by the messages in its queue, as many as fit into buffer, and returns them. After
 // Status.Dropped, the caller either ends the watch, or calls Unsubscribe and continues with Replay.
 //
-// Take also reports a dropped when the store reaches a start revision that was in the future. A restore skips revisions, so
-// the start may be a revision of the old cluster, whose changes the client would miss. Only the history shows this.
+// Take also reports Dropped when the store reaches a start revision that was in the future. A restore skips revisions,
+// so the start may be a revision of the old cluster, whose changes the client would miss. Only the history shows this.
 func (c *Cursor) Take(buffer []Message) ([]Message, Status) {
 	n, st := c.watcher.Take(buffer)
 	next := c.Next()

@@ -20,7 +20,7 @@ const (
 	MaxLargeBytes = 128 << 20
 )
 
-// SetLargest limits the size of a revision in bytes. Watchers that want any part of a larger one are disconnected. Call
+// SetLargest limits the size of a revision in bytes. Watchers that want any part of a larger one are dropped. Call
 // it before the first Add.
 func (h *Hub) SetLargest(bytes int64) { h.limits.largest = bytes }
 
@@ -32,7 +32,7 @@ type kept struct {
 
 // Keep is called before the state drops all revisions up to to. It stores changes for PublishHistory if some of these
 // revisions have not been published, and reports whether it did. It never waits for the publisher. If the publisher is
-// too far behind, Keep discards the oldest changes, and the watchers are disconnected.
+// too far behind, Keep discards the oldest changes, and the watchers are dropped.
 func (h *Hub) Keep(changes kv.History, to int64) bool {
 	if h.Len() == 0 || to <= h.Published() {
 		return false

@@ -1,8 +1,8 @@
 // Package watch delivers the changes of the store to watchers.
 //
 // A watcher receives every event that matches its filter exactly once, in order, with all events of a revision
-// together. A slow watcher does not delay others: when its queue is full, it is dropped, which means that it receives no
-// further events, and its reader learns from which revision it can resume.
+// together. A slow watcher does not delay others: when its queue is full, it is dropped, which means that it receives
+// no further events, and its reader learns from which revision it can resume.
 //
 // A [Hub] has all watchers. A [Filter] selects keys. A [Message] contains the matching events of one revision. A
 // [Watcher] is a bounded queue of messages, with a channel that wakes its reader:

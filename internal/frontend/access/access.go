@@ -3,7 +3,7 @@
 // and limits.
 //
 //	access.go    the settings, and allowed hosts
-//	caller.go    tokens and certificates, and what their holders may do
+//	caller.go    tokens and certificates, and what their principals may do
 //	password.go  passwords, and the limits on guessing them
 //	revoke.go    how requests in progress learn that their credentials were revoked
 //	slots.go     limits on concurrent requests, shared between tokens
