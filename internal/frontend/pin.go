@@ -8,6 +8,7 @@ import (
 
 	"pontoon/internal/base/errs"
 	"pontoon/internal/base/host"
+	"pontoon/internal/data/kv"
 )
 
 // pinCheckInterval is the interval at which a Pin is checked. Most pins are released before their first check.
@@ -82,20 +83,29 @@ func (p *Pin) check() {
 
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	switch {
-	case !p.mu.active:
+	if !p.mu.active {
 		return
-	case errors.Is(err, errs.ReadTimeout) && 2*host.LiveHeap() > p.limits.MaxHeap: // a snapshot is being loaded
-		p.abortRequest()
-		return
-	case err != nil: // the member's data is suspect; the next check tries again
-	case p.mu.since == 0:
-		p.mu.since = now.Revision()
-	case p.mu.since < now.Released() && host.NextLiveHeap() > p.limits.MaxHeap:
+	}
+	if p.mustAbort(now, err) {
 		p.abortRequest()
 		return
 	}
+	if err == nil && p.mu.since == 0 {
+		p.mu.since = now.Revision()
+	}
 	p.mu.timer.Reset(pinCheckInterval)
+}
+
+// mustAbort applies the rules described at Pin to the result of Store.History. The caller holds the lock.
+func (p *Pin) mustAbort(now kv.History, err error) bool {
+	if errors.Is(err, errs.ReadTimeout) { // a snapshot is being loaded
+		return 2*host.LiveHeap() > p.limits.MaxHeap
+	}
+	if err != nil { // the member's data is suspect; the next check tries again
+		return false
+	}
+	keepsOldData := p.mu.since != 0 && p.mu.since < now.Released()
+	return keepsOldData && host.NextLiveHeap() > p.limits.MaxHeap
 }
 
 func (p *Pin) abortRequest() {

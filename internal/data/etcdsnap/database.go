@@ -22,7 +22,14 @@ const (
 	headerSize = 16  // of a page, and of an element
 	fanOut     = 100 // children of a branch; their keys fit into one page
 
-	branchPage, leafPage, metaPage, freelistPage = 1, 2, 4, 16
+)
+
+// Types of pages.
+const (
+	branchPage   = 1
+	leafPage     = 2
+	metaPage     = 4
+	freelistPage = 16
 )
 
 var native = binary.NativeEndian
@@ -71,7 +78,7 @@ func (d *database) add(key, value []byte) {
 		d.endLeaf()
 	}
 	d.leaf = append(d.leaf, element{key: key, value: value})
-	d.leafSize = d.leafSize + size
+	d.leafSize += size
 }
 
 func (d *database) endLeaf() {
@@ -88,11 +95,15 @@ func (d *database) endBucket(name []byte) {
 	for len(level) > 1 {
 		above := make([]element, (len(level)+fanOut-1)/fanOut)
 		for i := range above {
-			above[i] = d.writePage(branchPage, level[i*len(level)/len(above):(i+1)*len(level)/len(above)])
+			from := i * len(level) / len(above)
+			to := (i + 1) * len(level) / len(above)
+			above[i] = d.writePage(branchPage, level[from:to])
 		}
 		level = above
 	}
-	value := native.AppendUint64(native.AppendUint64(nil, level[0].child), 0) // the root, and a sequence number
+
+	value := native.AppendUint64(nil, level[0].child) // the root
+	value = native.AppendUint64(value, 0)             // the sequence number
 	d.buckets = append(d.buckets, element{key: name, value: value, bucket: 1})
 	d.leaves = nil
 }
@@ -104,14 +115,18 @@ func (d *database) writePage(kind uint16, elements []element) element {
 	distance := headerSize * len(elements)
 	for _, e := range elements {
 		if kind == leafPage {
-			b = native.AppendUint32(native.AppendUint32(b, e.bucket), uint32(distance))
-			b = native.AppendUint32(native.AppendUint32(b, uint32(len(e.key))), uint32(len(e.value)))
+			b = native.AppendUint32(b, e.bucket)
+			b = native.AppendUint32(b, uint32(distance))
+			b = native.AppendUint32(b, uint32(len(e.key)))
+			b = native.AppendUint32(b, uint32(len(e.value)))
 		} else {
-			b = native.AppendUint32(native.AppendUint32(b, uint32(distance)), uint32(len(e.key)))
+			b = native.AppendUint32(b, uint32(distance))
+			b = native.AppendUint32(b, uint32(len(e.key)))
 			b = native.AppendUint64(b, e.child)
 		}
-		distance += len(e.key) + len(e.value) - headerSize
+		distance += len(e.key) + len(e.value) - headerSize // it is relative to the element
 	}
+
 	for _, e := range elements {
 		b = append(b, e.key...)
 		b = append(b, e.value...)
@@ -125,15 +140,17 @@ func (d *database) writePage(kind uint16, elements []element) element {
 
 // header begins the next page.
 func (d *database) header(kind uint16, elements int) []byte {
-	b := native.AppendUint16(native.AppendUint64(d.buffer[:0], d.pages), kind)
-	return native.AppendUint32(native.AppendUint16(b, uint16(elements)), 0)
+	b := native.AppendUint64(d.buffer[:0], d.pages)
+	b = native.AppendUint16(b, kind)
+	b = native.AppendUint16(b, uint16(elements))
+	return native.AppendUint32(b, 0) // write sets the number of overflow pages
 }
 
 // write completes the header of a page, pads the page, and writes it.
 func (d *database) write(b []byte) {
 	d.buffer = append(b, make([]byte, padding(len(b)))...)
 	n := len(d.buffer) / pageSize
-	native.PutUint32(d.buffer[12:], uint32(n-1))
+	native.PutUint32(d.buffer[12:], uint32(n-1)) // the number of overflow pages
 	d.pages += uint64(n)
 
 	if d.err == nil {

@@ -25,20 +25,23 @@ type Limits struct {
 }
 
 // Read returns the data in a file, with as much of its history as the state can have.
-func Read(path string, l Limits) (s *kv.State, err error) {
+func Read(path string, limits Limits) (s *kv.State, err error) {
 	if err := verify(path); err != nil {
 		return nil, err
 	}
+
 	db, err := bbolt.Open(path, 0, &bbolt.Options{ReadOnly: true, Timeout: time.Second}) // another program may lock it
 	if err != nil {
 		return nil, fmt.Errorf("%s is not a snapshot of etcd: %w; create one with etcdctl snapshot save", path, err)
 	}
 	defer func() { err = errors.Join(err, db.Close()) }()
+
 	err = db.View(func(tx *bbolt.Tx) error {
 		if info, err := os.Stat(path); err == nil && info.Size() < tx.Size() { // bbolt would crash
 			return fmt.Errorf("%s is incomplete; copy it again", path)
 		}
-		if s, err = readData(tx, l); err != nil {
+		s, err = readData(tx, limits)
+		if err != nil {
 			return fmt.Errorf("%s: %w", path, err)
 		}
 		return nil
@@ -65,6 +68,7 @@ func verify(path string) error {
 	if err != nil {
 		return err
 	}
+
 	var start [2]byte
 	_, _ = f.ReadAt(start[:], 0) // a file that cannot be read is refused below
 	if hint := otherFormats[string(start[:])]; hint != "" {
@@ -75,6 +79,7 @@ func verify(path string) error {
 			"etcdctl snapshot save, because a copy of member/snap/db lacks changes that are only in etcd's log; as a last "+
 			"resort, add the checksum: (cat %[1]s; openssl dgst -sha256 -binary %[1]s) > snapshot.db", path)
 	}
+
 	sum := sha256.New()
 	want := make([]byte, sha256.Size)
 	if _, err := io.CopyN(sum, f, info.Size()-sha256.Size); err != nil {
@@ -89,7 +94,7 @@ func verify(path string) error {
 	return nil
 }
 
-func readData(tx *bbolt.Tx, l Limits) (*kv.State, error) {
+func readData(tx *bbolt.Tx, limits Limits) (*kv.State, error) {
 	compacted := int64(0)
 	if b := tx.Bucket(metaBucket); b != nil {
 		// They differ during a compaction, when some changes are already missing.
@@ -99,14 +104,16 @@ func readData(tx *bbolt.Tx, l Limits) (*kv.State, error) {
 			}
 		}
 	}
+
 	loader := kv.NewLoader(compacted)
-	revision := max(compacted, 1)
-	if err := readUsers(tx, loader, l); err != nil {
+	if err := readUsers(tx, loader, limits); err != nil {
 		return nil, err
 	}
 	if err := forEach(tx, leaseBucket, func(_, value []byte) error { return readLease(loader, value) }); err != nil {
 		return nil, err
 	}
+
+	revision := max(compacted, 1)
 	err := forEach(tx, keyBucket, func(key, value []byte) error {
 		if len(key) < revisionSize || binary.BigEndian.Uint64(key) > kv.MaxRestored {
 			return fmt.Errorf("invalid revision %x", key)
@@ -115,15 +122,16 @@ func readData(tx *bbolt.Tx, l Limits) (*kv.State, error) {
 		if err := readChange(loader, revision, key, value); err != nil {
 			return err
 		}
-		if l.Memory > 0 && loader.Memory() > l.Memory {
+		if limits.Memory > 0 && loader.Memory() > limits.Memory {
 			return fmt.Errorf("the data needs more than %d MiB of memory (--max-data-bytes); "+
-				"give all members more memory", l.Memory>>20)
+				"give all members more memory", limits.Memory>>20)
 		}
 		return nil
 	})
 	if err != nil {
 		return nil, err
 	}
+
 	s := loader.State(revision)
 	return s, checkLeases(s)
 }
@@ -168,6 +176,7 @@ func readChange(loader *kv.Loader, revision int64, key, value []byte) error {
 	if len(e.Key) == 0 {
 		return nil // added by etcdutl snapshot restore --bump-revision
 	}
+
 	deleted := len(key) > revisionSize
 	if !deleted && e.ModRevision != int64(binary.BigEndian.Uint64(key)) {
 		return fmt.Errorf("key %.100q is damaged; create a snapshot on another member", e.Key)

@@ -27,7 +27,8 @@ func Grant(p *authpb.Permission) kv.Grant {
 	case g.End == "":
 		g.End = kv.SingleKey(g.Prefix).End
 	case g.Prefix == "\x00" && g.End == kv.NoEnd: // all keys
-		g.Prefix, g.End = "", ""
+		g.Prefix = ""
+		g.End = ""
 	case g.Span() == kv.Prefix(g.Prefix):
 		g.End = ""
 	}
@@ -37,7 +38,10 @@ func Grant(p *authpb.Permission) kv.Grant {
 // Permission is the inverse of Grant.
 func Permission(g kv.Grant) *authpb.Permission {
 	span := g.Span()
-	p := &authpb.Permission{Key: []byte(max(span.Start, "\x00")), RangeEnd: []byte(max(span.End, kv.NoEnd))}
+	p := &authpb.Permission{ // etcd writes a missing bound as "\x00"
+		Key:      []byte(max(span.Start, "\x00")),
+		RangeEnd: []byte(max(span.End, kv.NoEnd)),
+	}
 	if span == kv.SingleKey(g.Prefix) {
 		p.RangeEnd = nil
 	}
@@ -50,14 +54,15 @@ func Permission(g kv.Grant) *authpb.Permission {
 }
 
 // readUsers adds the users and roles, and enables authentication if it was enabled.
-func readUsers(tx *bbolt.Tx, loader *kv.Loader, l Limits) error {
+func readUsers(tx *bbolt.Tx, loader *kv.Loader, limits Limits) error {
 	if b := tx.Bucket(authBucket); b != nil && bytes.Equal(b.Get(authEnabled), []byte{1}) {
-		if l.NoUsers {
+		if limits.NoUsers {
 			return errors.New("the snapshot has authentication enabled, but --insecure accepts clients without a password; " +
 				"remove the flag, or run etcdctl auth disable and create a new snapshot")
 		}
 		loader.EnableAuth()
 	}
+
 	read := func(bucket []byte, decode func([]byte) (kv.Token, error)) error {
 		return forEach(tx, bucket, func(name, value []byte) error {
 			t, err := decode(value)
@@ -106,10 +111,12 @@ func (w *writer) addUsers(s *kv.State) {
 	if s.AuthRevision() == 0 {
 		return
 	}
+
 	if root, _ := s.Token(kv.Root); s.NeedsToken() && slices.Contains(root.Roles, kv.Root) {
 		w.add(authEnabled, []byte{1})
 	}
 	w.endBucket(authBucket)
+
 	for _, name := range s.Roles() {
 		role := &authpb.Role{Name: []byte(name)}
 		grants, _ := s.Role(name)
@@ -119,10 +126,15 @@ func (w *writer) addUsers(s *kv.State) {
 		w.addMessage(role.Name, role)
 	}
 	w.endBucket(roleBucket)
+
 	for _, t := range s.Tokens() {
 		if t.User && t.Name != kv.AnonymousName {
-			options := &authpb.UserAddOptions{NoPassword: t.Bcrypt == ""}
-			w.addMessage([]byte(t.Name), &authpb.User{Name: []byte(t.Name), Password: []byte(t.Bcrypt), Roles: t.Roles, Options: options})
+			w.addMessage([]byte(t.Name), &authpb.User{
+				Name:     []byte(t.Name),
+				Password: []byte(t.Bcrypt),
+				Roles:    t.Roles,
+				Options:  &authpb.UserAddOptions{NoPassword: t.Bcrypt == ""},
+			})
 		}
 	}
 	w.endBucket(userBucket)

@@ -36,18 +36,20 @@ func New(s *kv.State, stop func() error) (*File, error) {
 		return nil, err
 	}
 	v, err := s.View(start)
-	if err == nil {
-		err = v.Prepare(stop)
-	}
 	if err != nil {
 		return nil, err
 	}
+	if err := v.Prepare(stop); err != nil {
+		return nil, err
+	}
+
 	f := &File{start: v, stop: stop}
 	v.Ascend(kv.Span{}, func(e kv.Entry) bool {
 		f.order = append(f.order, change{e.ModRevision, e.Key})
 		return true
 	})
 	slices.SortStableFunc(f.order, func(a, b change) int { return cmp.Compare(a.revision, b.revision) })
+
 	f.pages, err = f.writeDatabase(io.Discard) // the first page contains the number of pages
 	return f, err
 }
@@ -60,7 +62,8 @@ func New(s *kv.State, stop func() error) (*File, error) {
 func startOf(h kv.History, stop func() error) (start int64, err error) {
 	start = max(h.Compacted(), 1) // revision 1 is the first one, and has no keys
 	h.Events(start+1, func(e kv.Event) bool {
-		if e.Entry.Version == 1 && e.Prev.ModRevision != 0 {
+		recreated := e.Entry.Version == 1 && e.Prev.ModRevision != 0
+		if recreated {
 			start = e.Revision
 		}
 		err = stop()
@@ -75,10 +78,10 @@ func (f *File) Size() int64 { return int64(f.pages)*pageSize + sha256.Size }
 // Write writes the file to out.
 func (f *File) Write(out io.Writer) error {
 	sum := sha256.New()
-	_, err := f.writeDatabase(io.MultiWriter(out, sum))
-	if err == nil {
-		_, err = out.Write(sum.Sum(nil))
+	if _, err := f.writeDatabase(io.MultiWriter(out, sum)); err != nil {
+		return err
 	}
+	_, err := out.Write(sum.Sum(nil))
 	return err
 }
 
@@ -93,7 +96,9 @@ func (f *File) writeDatabase(out io.Writer) (pages uint64, err error) {
 	start := f.start.Revision()
 	w := writer{database: database{out: out, stop: f.stop}}
 	w.begin(f.pages)
+
 	w.addUsers(s) // buckets are sorted by name
+
 	for i := 0; i < len(f.order) && w.err == nil; i++ {
 		e, _ := f.start.Get(f.order[i].key)
 		w.addChange(&e, false)
@@ -107,12 +112,14 @@ func (f *File) writeDatabase(out io.Writer) (pages uint64, err error) {
 		w.addChange(&kv.Entry{ModRevision: s.Revision()}, true)
 	}
 	w.endBucket(keyBucket)
+
 	s.AscendLeases(1, 0, func(l kv.Lease, _ []string) bool {
 		seconds := (l.TTL + time.Second - 1) / time.Second
 		w.addMessage(binary.BigEndian.AppendUint64(nil, uint64(l.ID)), &leasepb.Lease{ID: l.ID, TTL: int64(seconds)})
 		return w.err == nil
 	})
 	w.endBucket(leaseBucket)
+
 	if start > 1 || s.History().Compacted() > 0 {
 		// In etcd, the compacted revision is the oldest one with all changes.
 		compacted := revisionKey(min(start+1, s.Revision()), 0)
@@ -120,6 +127,7 @@ func (f *File) writeDatabase(out io.Writer) (pages uint64, err error) {
 		w.add(scheduledCompaction, compacted)
 	}
 	w.endBucket(metaBucket)
+
 	w.writePage(leafPage, w.buckets)
 	return w.pages, w.err
 }

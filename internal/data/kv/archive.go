@@ -74,7 +74,9 @@ func (a *archive) add(e *event) {
 // block, whatever clients write, unless it reaches a limit first. Only whole blocks can be dropped, so each takes
 // at most about an eighth of the archive.
 func (a *archive) isComplete(b *block) bool {
-	return b.eventBytes >= max(b.baseBytes, a.minEvents) || b.size() >= a.maxSize/8 || len(b.bases) >= maxKeys
+	enoughEvents := b.eventBytes >= max(b.baseBytes, a.minEvents)
+	atLimit := b.size() >= a.maxSize/8 || len(b.bases) >= maxKeys
+	return enoughEvents || atLimit
 }
 
 // append adds a block. From then on, events are added to it instead of the previous one.

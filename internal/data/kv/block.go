@@ -40,7 +40,7 @@ type blockTotals struct {
 // events are added to the original.
 type block struct {
 	blockTotals
-	first      int64         // revision
+	first      int64         // the revision of the first event
 	bases      []record      // by the number of their key
 	pages      []page        // complete ones
 	tail       page          // the one that grows
@@ -74,8 +74,8 @@ type blockKeys struct {
 // packedEvent is an event in a block.
 type packedEvent struct {
 	revision   int64
-	key        int // number
-	at         int // position
+	key        int // the index of its base record
+	at         int // its position; see page
 	prev       int // position of the key's previous event in the block, or -1
 	deleted    bool
 	difference []byte
@@ -282,7 +282,8 @@ func (b *block) unpack(e packedEvent) *event {
 // state before the block.
 func (b *block) version(key, at int) packedEvent {
 	if at < 0 {
-		return packedEvent{key: key, deleted: b.bases[key].entry().ModRevision >= b.first}
+		createdInBlock := b.bases[key].entry().ModRevision >= b.first
+		return packedEvent{key: key, deleted: createdInBlock}
 	}
 	e, _ := b.read(at)
 	return e
@@ -294,7 +295,7 @@ func (b *block) recordAfter(key, at int) record {
 	base := b.bases[key]
 	switch {
 	case e.deleted:
-		return ""
+		return noRecord
 	case len(e.difference) == 0:
 		return base
 	}

@@ -32,7 +32,10 @@ func (b *block) isValid() bool {
 			}
 			e, next := b.read(i*pageSize + offset)
 			knownKey := e.key >= 0 && e.key < len(latest)
-			if e.revision < revision || !knownKey || e.prev != latest[e.key] || !b.canUnpack(&e) {
+			if e.revision < revision || !knownKey {
+				return false
+			}
+			if e.prev != latest[e.key] || !b.canUnpack(&e) {
 				return false
 			}
 			revision = e.revision

@@ -285,19 +285,19 @@ func (b *Batch) code(c *coder) {
 	list(c, &b.Commands, func(m *Command) { m.code(c) })
 }
 
-func (m *Command) code(c *coder) {
-	number(c, &m.Op)
-	if !m.Op.known() {
-		c.fail(fmt.Errorf("op %d: %w", m.Op, ErrUnknownVersion))
+func (cmd *Command) code(c *coder) {
+	number(c, &cmd.Op)
+	if !cmd.Op.known() {
+		c.fail(fmt.Errorf("op %d: %w", cmd.Op, ErrUnknownVersion))
 		return
 	}
 
-	op := m.operation()
+	op := cmd.operation()
 	for _, f := range op.fields {
-		m.codeField(c, f)
+		cmd.codeField(c, f)
 	}
 	if !op.noSender {
-		m.codeRequest(c)
+		cmd.codeRequest(c)
 	}
 }
 
@@ -323,50 +323,50 @@ const (
 	fieldAuth
 )
 
-func (m *Command) codeField(c *coder, f field) {
+func (cmd *Command) codeField(c *coder, f field) {
 	switch f {
 	case fieldKey:
-		c.string(&m.Key)
+		c.string(&cmd.Key)
 	case fieldValue:
-		c.bytes(&m.Value)
+		c.bytes(&cmd.Value)
 	case fieldIf:
-		m.If.code(c)
+		cmd.If.code(c)
 	case fieldTTL:
-		c.duration(&m.TTL)
+		c.duration(&cmd.TTL)
 	case fieldLease:
-		number(c, &m.Lease)
+		number(c, &cmd.Lease)
 	case fieldSpan:
-		m.Span.code(c)
+		cmd.Span.code(c)
 	case fieldTxn:
-		if present(c, &m.Txn) {
-			m.Txn.code(c)
+		if present(c, &cmd.Txn) {
+			cmd.Txn.code(c)
 		}
 	case fieldAdvance:
-		m.Advance.code(c)
+		cmd.Advance.code(c)
 	case fieldRenewed:
-		m.Advance.codeRenewed(c)
+		cmd.Advance.codeRenewed(c)
 	case fieldChecksum:
-		if present(c, &m.Checksum) {
-			m.Checksum.code(c)
+		if present(c, &cmd.Checksum) {
+			cmd.Checksum.code(c)
 		}
 	case fieldRevision:
-		number(c, &m.Revision)
+		number(c, &cmd.Revision)
 	case fieldBytes:
-		number(c, &m.Bytes)
+		number(c, &cmd.Bytes)
 	case fieldToken:
-		if present(c, &m.Token) {
-			m.Token.code(c)
-			m.Token.Limits.code(c)
+		if present(c, &cmd.Token) {
+			cmd.Token.code(c)
+			cmd.Token.Limits.code(c)
 		}
 	case fieldUpdate:
-		if present(c, &m.Update) {
-			m.Update.code(c)
+		if present(c, &cmd.Update) {
+			cmd.Update.code(c)
 		}
 	case fieldSaved:
-		list(c, &m.Saved, func(t *SavedToken) { t.code(c) })
+		list(c, &cmd.Saved, func(t *SavedToken) { t.code(c) })
 	case fieldAuth:
-		if present(c, &m.Auth) {
-			m.Auth.code(c)
+		if present(c, &cmd.Auth) {
+			cmd.Auth.code(c)
 		}
 	default:
 		c.fail(fmt.Errorf("field %d has no encoding", f))
@@ -374,14 +374,14 @@ func (m *Command) codeField(c *coder, f field) {
 }
 
 // codeRequest codes the fields that a client's request can have with any operation.
-func (m *Command) codeRequest(c *coder) {
-	c.string(&m.By)
-	number(c, &m.Credentials.Secret)
-	number(c, &m.Credentials.Version)
-	number(c, &m.Wall)
-	number(c, &m.IfRevision)
-	if present(c, &m.IdempotencyKey) {
-		m.IdempotencyKey.code(c)
+func (cmd *Command) codeRequest(c *coder) {
+	c.string(&cmd.By)
+	number(c, &cmd.Credentials.Secret)
+	number(c, &cmd.Credentials.Version)
+	number(c, &cmd.Wall)
+	number(c, &cmd.IfRevision)
+	if present(c, &cmd.IdempotencyKey) {
+		cmd.IdempotencyKey.code(c)
 	}
 }
 
@@ -397,17 +397,17 @@ func (p *Precondition) code(c *coder) {
 	}
 }
 
-func (t *ClockAdvance) code(c *coder) {
-	number(c, &t.Clock)
-	number(c, &t.Wall)
-	number(c, &t.Seen)
-	number(c, &t.Term)
+func (a *ClockAdvance) code(c *coder) {
+	number(c, &a.Clock)
+	number(c, &a.Wall)
+	number(c, &a.Seen)
+	number(c, &a.Term)
 }
 
 // codeRenewed codes the distances between the IDs, which take fewer bytes.
-func (t *ClockAdvance) codeRenewed(c *coder) {
+func (a *ClockAdvance) codeRenewed(c *coder) {
 	last := int64(0)
-	list(c, &t.Renewed, func(id *int64) {
+	list(c, &a.Renewed, func(id *int64) {
 		distance := *id - last
 		number(c, &distance)
 		last += distance
@@ -415,16 +415,16 @@ func (t *ClockAdvance) codeRenewed(c *coder) {
 	})
 }
 
-func (w *Checksum) code(c *coder) {
-	number(c, &w.Member)
-	c.bool(&w.Checkpoint)
-	number(c, &w.Index)
-	number(c, &w.Sum)
+func (s *Checksum) code(c *coder) {
+	number(c, &s.Member)
+	c.bool(&s.Checkpoint)
+	number(c, &s.Index)
+	number(c, &s.Sum)
 }
 
-func (o *IdempotencyKey) code(c *coder) {
-	c.string(&o.Key)
-	c.hash(o.Fingerprint[:])
+func (k *IdempotencyKey) code(c *coder) {
+	c.string(&k.Key)
+	c.hash(k.Fingerprint[:])
 }
 
 func (t *Txn) code(c *coder) {

@@ -62,19 +62,22 @@ type Command struct {
 // ReadOnly reports whether the command is a transaction that cannot change anything, so that a View
 // can execute it.
 func (c *Command) ReadOnly() bool {
-	writes := func(o Op) bool { return o != OpGet && o != OpTxn }
-	return c.Op == OpTxn && c.IdempotencyKey == nil && c.IfRevision == 0 && !c.Txn.has(writes)
+	if c.Op != OpTxn || c.IdempotencyKey != nil || c.IfRevision != 0 {
+		return false
+	}
+	isWrite := func(op Op) bool { return op != OpGet && op != OpTxn }
+	return !c.Txn.has(isWrite)
 }
 
-// has reports whether a branch of the transaction, or of a nested one, contains such an operation.
-func (t *Txn) has(such func(Op) bool) bool {
-	is := func(o TxnOp) bool {
-		if such(o.Op) {
+// has reports whether match is true for any operation in a branch of the transaction, or of a nested one.
+func (t *Txn) has(match func(Op) bool) bool {
+	contains := func(o TxnOp) bool {
+		if match(o.Op) {
 			return true
 		}
-		return o.Op == OpTxn && o.Txn.has(such)
+		return o.Op == OpTxn && o.Txn.has(match)
 	}
-	return slices.ContainsFunc(t.Then, is) || slices.ContainsFunc(t.Else, is)
+	return slices.ContainsFunc(t.Then, contains) || slices.ContainsFunc(t.Else, contains)
 }
 
 // Precondition is what must be true of the current entry for a put or a delete to take effect. The
@@ -129,11 +132,14 @@ func MergeSpans(spans []Span) []Span {
 			merged = append(merged, span)
 			continue
 		}
-		switch last := &merged[len(merged)-1]; {
-		case last.End == "": // it already contains all later keys
-		case last.End < span.Start:
+
+		last := &merged[len(merged)-1]
+		if last.End == "" {
+			break // it already contains all later keys
+		}
+		if last.End < span.Start {
 			merged = append(merged, span)
-		case span.End == "" || span.End > last.End:
+		} else if span.End == "" || span.End > last.End {
 			last.End = span.End
 		}
 	}
@@ -214,9 +220,11 @@ type TxnOp struct {
 	Span     Span // OpDeleteRange, OpGet
 	Limit    int  // OpGet: maximum number of entries, less than 2^31; zero means MaxTxnItems
 	KeysOnly bool // OpGet: omit the values
-	holds    bool // OpTxn: whether its comparisons hold; set by State.plan
-	nested   bool // it belongs to a nested transaction; set by State.plan
 	Txn      *Txn // OpTxn: without SeparateRevisions and CountsOnly
+
+	// State.plan sets these fields.
+	holds  bool // OpTxn: whether its comparisons hold
+	nested bool // the operation belongs to a nested transaction
 }
 
 // SingleKey returns the span that contains only key.
@@ -353,7 +361,8 @@ func (l *Lease) Remaining(now int64) time.Duration {
 	case l.Deadline < 0:
 		return time.Duration(-l.Deadline) * time.Millisecond
 	}
-	return min(max(0, time.Duration(l.Deadline-now)*time.Millisecond), l.TTL)
+	left := time.Duration(l.Deadline-now) * time.Millisecond
+	return min(max(left, 0), l.TTL)
 }
 
 // Event is one change of one key. A revision has at most one event per key.

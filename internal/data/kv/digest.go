@@ -29,19 +29,19 @@ type Checksum struct {
 
 // AppendChecksum appends a log entry with a checksum to dst. A checkpoint has no batch identity,
 // because only the leader proposes it.
-func AppendChecksum(dst []byte, w Checksum) []byte {
-	c := AppendCommand(nil, &Command{Op: OpChecksum, Checksum: &w})
-	if w.Checkpoint {
+func AppendChecksum(dst []byte, sum Checksum) []byte {
+	c := AppendCommand(nil, &Command{Op: OpChecksum, Checksum: &sum})
+	if sum.Checkpoint {
 		return AppendBatch(dst, 0, 0, 0, c)
 	}
-	return AppendBatch(dst, w.Member, 0, 1, c)
+	return AppendBatch(dst, sum.Member, 0, 1, c)
 }
 
 // Checksum returns the checksum in a batch from AppendChecksum, and whether there is one. Do not
 // Apply such a batch.
-func (b *Batch) Checksum() (w Checksum, ok bool) {
+func (b *Batch) Checksum() (sum Checksum, ok bool) {
 	if len(b.Commands) != 1 || b.Commands[0].Op != OpChecksum {
-		return w, false
+		return sum, false
 	}
 	return *b.Commands[0].Checksum, true
 }
@@ -52,10 +52,10 @@ func (b *Batch) Checksum() (w Checksum, ok bool) {
 // checksum, and it must not be compared.
 func (s *State) Checkpoint(index uint64) (sum uint64, whole bool) {
 	sum = fold(s.Hash(), s.trace)
-	whole = s.checked
+	whole = s.hadCheckpoint
 	s.applied = index
 	s.trace = 0
-	s.checked = true
+	s.hadCheckpoint = true
 	return sum, whole
 }
 

@@ -125,12 +125,14 @@ func (h *history) releaseTrimmed() {
 // trimHistory shortens the list of events and the archive until they meet their limits.
 func (s *State) trimHistory() {
 	h := &s.history
-	switch excess := h.excess(); {
-	case excess == 0:
-	case h.archive.maxSize > 0 && h.size-h.maxSize <= maxEventSize:
-		h.pack(excess)
-	default: // there is no archive, or a command has changed so much that packing it would take too long
-		s.dropHistory(excess)
+	if excess := h.excess(); excess != 0 {
+		hasArchive := h.archive.maxSize > 0
+		tooMuchToPack := h.size-h.maxSize > maxEventSize // a command has changed so much that it would take too long
+		if hasArchive && !tooMuchToPack {
+			h.pack(excess)
+		} else {
+			s.dropHistory(excess)
+		}
 	}
 
 	for h.archive.bytes() > h.archive.maxSize && h.canDropBlock() {
@@ -273,7 +275,8 @@ func (h History) Scan(from int64, expand Expand, f func(Event) bool) {
 		e.Entry.ModRevision = packed.revision
 
 		before := b.version(packed.key, packed.prev)
-		next, prev := expand(e, len(base)+max(len(packed.difference), len(before.difference)))
+		maxSize := len(base) + max(len(packed.difference), len(before.difference))
+		next, prev := expand(e, maxSize)
 		if next && !packed.deleted {
 			e.Entry = b.entryAfter(packed, &nextBuffer)
 		}
@@ -365,7 +368,8 @@ func (c Changes) Split() (puts, deletes Changes) {
 	case c.Len():
 		return c, deletes
 	}
-	return puts, Changes{slices.DeleteFunc(slices.Clone(c.events), func(e event) bool { return e.next != noRecord })}
+	isPut := func(e event) bool { return e.next != noRecord }
+	return puts, Changes{slices.DeleteFunc(slices.Clone(c.events), isPut)}
 }
 
 // Clone returns a copy that does not keep other revisions in memory.

@@ -15,7 +15,7 @@ const (
 	maxResults        = 262_144   // number of results
 	maxResultBytes    = 32 << 20  // size of their keys and encodings
 	maxTombstones     = 1_048_576 // number of keys whose result was dropped
-	maxAdvanceResults = 10_000    // results that one clock advance can drop, because the state is locked during a clock advance
+	maxAdvanceResults = 10_000    // results that one clock advance can drop, because the state is locked meanwhile
 )
 
 // minRetention is how long a result is stored, at least, by class. The fuller the table is, the
@@ -33,20 +33,20 @@ type storedResult struct {
 	result   string // encoded by Result.code, to have a single allocation of known size
 }
 
-func (k *storedResult) code(c *coder) {
-	k.id.code(c)
-	number(c, &k.class)
-	number(c, &k.deadline)
-	number(c, &k.index)
-	c.string(&k.result)
+func (r *storedResult) code(c *coder) {
+	r.id.code(c)
+	number(c, &r.class)
+	number(c, &r.deadline)
+	number(c, &r.index)
+	c.string(&r.result)
 }
 
 // size returns the number of bytes that the result adds to idempotencyTable.bytes.
-func (k *storedResult) size() int64 { return int64(len(k.id.Key)) + int64(len(k.result)) }
+func (r *storedResult) size() int64 { return int64(len(r.id.Key)) + int64(len(r.result)) }
 
 // principal returns the token whose command had this result (see idempotencyTable.key).
-func (k *storedResult) principal() string {
-	principal, _, ok := strings.Cut(k.id.Key, " ")
+func (r *storedResult) principal() string {
+	principal, _, ok := strings.Cut(r.id.Key, " ")
 	if !ok {
 		return ""
 	}
@@ -90,13 +90,13 @@ func newIdempotencyTable() idempotencyTable {
 	}
 }
 
-func (o *idempotencyTable) clone() idempotencyTable {
-	c := *o
-	c.results = o.results.Copy()
-	c.due = o.due.clone()
-	c.byPrincipal.of = o.byPrincipal.of.Copy()
-	c.tombstones = slices.Clip(o.tombstones)
-	c.tombstoneSet = o.tombstoneSet.Copy()
+func (t *idempotencyTable) clone() idempotencyTable {
+	c := *t
+	c.results = t.results.Copy()
+	c.due = t.due.clone()
+	c.byPrincipal.of = t.byPrincipal.of.Copy()
+	c.tombstones = slices.Clip(t.tombstones)
+	c.tombstoneSet = t.tombstoneSet.Copy()
 	return c
 }
 
@@ -108,41 +108,41 @@ func tombstoneHash(key string) uint64 {
 }
 
 // add stores a result.
-func (o *idempotencyTable) add(k storedResult) {
-	o.results.Set(k.id.Key, k)
-	o.due.add(k.id.Key, k.deadline, k.index)
-	o.bytes += k.size()
-	o.byPrincipal.add(k.principal(), Usage{k.size(), 1})
-	o.sum += hashOf(&k)
+func (t *idempotencyTable) add(stored storedResult) {
+	t.results.Set(stored.id.Key, stored)
+	t.due.add(stored.id.Key, stored.deadline, stored.index)
+	t.bytes += stored.size()
+	t.byPrincipal.add(stored.principal(), Usage{stored.size(), 1})
+	t.sum += hashOf(&stored)
 }
 
 // remove removes a result and returns it.
-func (o *idempotencyTable) remove(key string) storedResult {
-	k, _ := o.results.Delete(key)
-	o.due.remove(key, k.deadline, k.index)
-	o.bytes -= k.size()
-	o.byPrincipal.add(k.principal(), Usage{-k.size(), -1})
-	o.sum -= hashOf(&k)
-	return k
+func (t *idempotencyTable) remove(key string) storedResult {
+	stored, _ := t.results.Delete(key)
+	t.due.remove(key, stored.deadline, stored.index)
+	t.bytes -= stored.size()
+	t.byPrincipal.add(stored.principal(), Usage{-stored.size(), -1})
+	t.sum -= hashOf(&stored)
+	return stored
 }
 
 // addTombstone adds a tombstone unless it exists, and drops the oldest if there are too many.
-func (o *idempotencyTable) addTombstone(hash uint64) {
-	if o.tombstoneSet.Contains(hash) {
+func (t *idempotencyTable) addTombstone(hash uint64) {
+	if t.tombstoneSet.Contains(hash) {
 		return
 	}
-	o.tombstones = append(o.tombstones, hash)
-	o.tombstoneSet.Insert(hash)
-	o.tombstoneSum += hash
-	for len(o.tombstones) > o.maxTombstones {
-		o.tombstoneSet.Delete(o.tombstones[0])
-		o.tombstoneSum -= o.tombstones[0]
-		o.tombstones = o.tombstones[1:]
+	t.tombstones = append(t.tombstones, hash)
+	t.tombstoneSet.Insert(hash)
+	t.tombstoneSum += hash
+	for len(t.tombstones) > t.maxTombstones {
+		t.tombstoneSet.Delete(t.tombstones[0])
+		t.tombstoneSum -= t.tombstones[0]
+		t.tombstones = t.tombstones[1:]
 	}
 }
 
 // key returns the idempotency key of a command with the name of its token, so that no other token can read the result.
-func (o *idempotencyTable) key(c *Command) string {
+func (t *idempotencyTable) key(c *Command) string {
 	if c.By == "" || c.By == Anonymous {
 		return c.IdempotencyKey.Key
 	}
@@ -150,24 +150,24 @@ func (o *idempotencyTable) key(c *Command) string {
 }
 
 // hasResult reports whether a result is stored for the idempotency key of a command.
-func (o *idempotencyTable) hasResult(c *Command) bool {
-	_, ok := o.results.Get(o.key(c))
+func (t *idempotencyTable) hasResult(c *Command) bool {
+	_, ok := t.results.Get(t.key(c))
 	return ok
 }
 
 // runIdempotent executes the command, unless its idempotency key was used before.
 func (s *State) runIdempotent(c *Command, index uint64) Result {
-	o := &s.idempotency
+	table := &s.idempotency
 	id := *c.IdempotencyKey
-	id.Key = o.key(c)
+	id.Key = table.key(c)
 
-	if k, ok := o.results.Get(id.Key); ok {
-		return s.replay(c, &k)
+	if stored, ok := table.results.Get(id.Key); ok {
+		return s.replay(c, &stored)
 	}
-	if o.tombstoneSet.Contains(tombstoneHash(id.Key)) {
+	if table.tombstoneSet.Contains(tombstoneHash(id.Key)) {
 		return s.refuse(RefusedExpired)
 	}
-	class, ok := o.chooseClass()
+	class, ok := table.chooseClass()
 	if !ok || s.ExceedsResults(c) {
 		return s.refuse(RefusedTooManyResults)
 	}
@@ -179,19 +179,19 @@ func (s *State) runIdempotent(c *Command, index uint64) Result {
 
 	var out coder
 	r.code(&out)
-	o.add(storedResult{id: id, class: class, index: index, result: string(out.b)})
+	table.add(storedResult{id: id, class: class, index: index, result: string(out.b)})
 	r.Window = minRetention[class]
 	return r
 }
 
 // replay returns the stored result for a command whose key was used before.
-func (s *State) replay(c *Command, k *storedResult) Result {
-	if k.id.Fingerprint != c.IdempotencyKey.Fingerprint {
+func (s *State) replay(c *Command, stored *storedResult) Result {
+	if stored.id.Fingerprint != c.IdempotencyKey.Fingerprint {
 		return s.refuse(RefusedMismatch)
 	}
 
 	var r Result
-	in := coder{b: []byte(k.result), reading: true}
+	in := coder{b: []byte(stored.result), reading: true}
 	r.code(&in)
 	if err := in.end(); err != nil {
 		// panic: memory that only this package writes is corrupt, so any result could be wrong.
@@ -199,45 +199,45 @@ func (s *State) replay(c *Command, k *storedResult) Result {
 	}
 
 	r.Replayed = true
-	r.Window = minRetention[k.class]
-	if k.deadline != 0 {
-		left := max(k.deadline-s.clock, 0)
+	r.Window = minRetention[stored.class]
+	if stored.deadline != 0 {
+		left := max(stored.deadline-s.clock, 0)
 		r.Window = time.Duration(left-MaxLag(left)) * time.Millisecond
 	}
 	return r
 }
 
 // chooseClass returns the class for a new result, or false if there is no space for one.
-func (o *idempotencyTable) chooseClass() (uint8, bool) {
+func (t *idempotencyTable) chooseClass() (uint8, bool) {
 	// full is the number of full quarters, by either limit. Four times the bytes cannot overflow.
-	full := max(4*int64(o.results.Len())/int64(o.maxResults), 4*o.bytes/o.maxBytes)
+	full := max(4*int64(t.results.Len())/int64(t.maxResults), 4*t.bytes/t.maxBytes)
 	return uint8(max(full-1, 0)), full < 4
 }
 
 // start sets the deadlines of results that the proposer of the clock advance had applied. If there are more
 // than maxAdvanceResults, a later clock advance starts the others.
-func (o *idempotencyTable) start(advance *ClockAdvance, clock int64) {
-	for range o.maxAdvanceResults {
-		key, ok := o.due.nextWaiting(advance)
+func (t *idempotencyTable) start(advance *ClockAdvance, clock int64) {
+	for range t.maxAdvanceResults {
+		key, ok := t.due.nextWaiting(advance)
 		if !ok {
 			return
 		}
-		k := o.remove(key)
-		k.deadline = clock + minRetention[k.class].Milliseconds()
-		o.add(k)
+		stored := t.remove(key)
+		stored.deadline = clock + minRetention[stored.class].Milliseconds()
+		t.add(stored)
 	}
 }
 
 // expire replaces results that have reached their deadline with tombstones. If there are more than
 // maxAdvanceResults, the others remain overdue, which Pending reports.
-func (o *idempotencyTable) expire(clock int64) {
-	for range o.maxAdvanceResults {
-		key, ok := o.due.nextDue(clock)
+func (t *idempotencyTable) expire(clock int64) {
+	for range t.maxAdvanceResults {
+		key, ok := t.due.nextDue(clock)
 		if !ok {
 			return
 		}
-		o.remove(key)
-		o.addTombstone(tombstoneHash(key))
+		t.remove(key)
+		t.addTombstone(tombstoneHash(key))
 	}
 }
 

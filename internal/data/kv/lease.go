@@ -79,65 +79,65 @@ func newLeases() leases {
 	}
 }
 
-func (t *leases) clone() leases {
-	c := *t
-	c.byID = t.byID.Copy()
-	c.due = t.due.clone()
-	c.keys = t.keys.Copy()
+func (ls *leases) clone() leases {
+	c := *ls
+	c.byID = ls.byID.Copy()
+	c.due = ls.due.clone()
+	c.keys = ls.keys.Copy()
 	c.orphans = nil
-	c.byPrincipal.of = t.byPrincipal.of.Copy()
-	c.epochs.ends = slices.Clip(t.epochs.ends)
+	c.byPrincipal.of = ls.byPrincipal.of.Copy()
+	c.epochs.ends = slices.Clip(ls.epochs.ends)
 	return c
 }
 
 // set adds or replaces a lease.
-func (t *leases) set(l lease) {
-	t.drop(l.id)
-	t.byID.Set(l.id, l)
-	t.due.add(l.id, l.deadline, l.index)
-	t.byPrincipal.add(l.by, Usage{leaseMemory, 1})
-	t.sum += hashOf(&l)
+func (ls *leases) set(l lease) {
+	ls.drop(l.id)
+	ls.byID.Set(l.id, l)
+	ls.due.add(l.id, l.deadline, l.index)
+	ls.byPrincipal.add(l.by, Usage{leaseMemory, 1})
+	ls.sum += hashOf(&l)
 }
 
 // drop removes a lease, if it exists.
-func (t *leases) drop(id int64) {
-	if l, ok := t.byID.Delete(id); ok {
-		t.due.remove(id, l.deadline, l.index)
-		t.byPrincipal.add(l.by, Usage{-leaseMemory, -1})
-		t.sum -= hashOf(&l)
+func (ls *leases) drop(id int64) {
+	if l, ok := ls.byID.Delete(id); ok {
+		ls.due.remove(id, l.deadline, l.index)
+		ls.byPrincipal.add(l.by, Usage{-leaseMemory, -1})
+		ls.sum -= hashOf(&l)
 	}
 }
 
-func (t *leases) has(id int64) bool {
-	_, ok := t.byID.Get(id)
+func (ls *leases) has(id int64) bool {
+	_, ok := ls.byID.Get(id)
 	return ok
 }
 
 // grant creates a lease and returns its ID. If id is 0, it assigns a new one.
-func (t *leases) grant(id int64, ttl time.Duration, c *Command, index uint64, implicit bool) int64 {
+func (ls *leases) grant(id int64, ttl time.Duration, c *Command, index uint64, implicit bool) int64 {
 	if id == 0 {
-		t.lastID++
-		for t.has(t.lastID) { // a client has chosen this ID
-			t.lastID++
+		ls.lastID++
+		for ls.has(ls.lastID) { // a client has chosen this ID
+			ls.lastID++
 		}
-		id = t.lastID
+		id = ls.lastID
 	}
 	ms := ttl.Milliseconds()
-	t.set(lease{id: id, ttl: ms, index: index, expires: c.Wall + ms, implicit: implicit, by: c.By})
+	ls.set(lease{id: id, ttl: ms, index: index, expires: c.Wall + ms, implicit: implicit, by: c.By})
 	return id
 }
 
 // grantImplicit creates the lease for a put with a TTL, and returns its ID.
-func (t *leases) grantImplicit(ttl time.Duration, c *Command, index uint64) int64 {
-	return t.grant(0, ttl, c, index, true)
+func (ls *leases) grantImplicit(ttl time.Duration, c *Command, index uint64) int64 {
+	return ls.grant(0, ttl, c, index, true)
 }
 
 // restore creates a lease from a backup, unless it exists.
-func (t *leases) restore(o *TxnOp, c *Command, index uint64) {
-	if !t.has(o.Lease) {
-		t.lastID = max(t.lastID, o.Lease)
+func (ls *leases) restore(o *TxnOp, c *Command, index uint64) {
+	if !ls.has(o.Lease) {
+		ls.lastID = max(ls.lastID, o.Lease)
 		left := o.Remaining.Milliseconds()
-		t.set(lease{
+		ls.set(lease{
 			id:       o.Lease,
 			ttl:      o.TTL.Milliseconds(),
 			deadline: -left,
@@ -149,38 +149,38 @@ func (t *leases) restore(o *TxnOp, c *Command, index uint64) {
 }
 
 // move moves a key from one lease to another. 0 means no lease.
-func (t *leases) move(key string, from, to int64) {
-	if l, ok := t.byID.Get(from); ok {
-		t.keys.Delete(attachment{from, key})
-		t.bytes -= int64(len(key))
+func (ls *leases) move(key string, from, to int64) {
+	if l, ok := ls.byID.Get(from); ok {
+		ls.keys.Delete(attachment{from, key})
+		ls.bytes -= int64(len(key))
 		l.keys--
-		t.byID.Set(from, l)
+		ls.byID.Set(from, l)
 		if l.implicit && l.keys == 0 {
-			t.orphans = append(t.orphans, from)
+			ls.orphans = append(ls.orphans, from)
 		}
 	}
-	if l, ok := t.byID.Get(to); ok {
-		t.keys.Set(attachment{to, strings.Clone(key)}) // without Clone, the key would keep its record in memory
-		t.bytes += int64(len(key))
+	if l, ok := ls.byID.Get(to); ok {
+		ls.keys.Set(attachment{to, strings.Clone(key)}) // without Clone, the key would keep its record in memory
+		ls.bytes += int64(len(key))
 		l.keys++
-		t.byID.Set(to, l)
+		ls.byID.Set(to, l)
 	}
 }
 
 // dropOrphans ends the implicit leases that have no key after a command.
-func (t *leases) dropOrphans() {
-	for _, id := range t.orphans {
-		if l, ok := t.byID.Get(id); ok && l.keys == 0 {
-			t.drop(id)
+func (ls *leases) dropOrphans() {
+	for _, id := range ls.orphans {
+		if l, ok := ls.byID.Get(id); ok && l.keys == 0 {
+			ls.drop(id)
 		}
 	}
-	t.orphans = t.orphans[:0]
+	ls.orphans = ls.orphans[:0]
 }
 
 // keysOf returns up to limit keys of a lease in ascending order, starting at from. A limit of -1
 // means all.
-func (t *leases) keysOf(id int64, from string, limit int) (keys []string) {
-	t.keys.Ascend(attachment{id, from}, func(a attachment) bool {
+func (ls *leases) keysOf(id int64, from string, limit int) (keys []string) {
+	ls.keys.Ascend(attachment{id, from}, func(a attachment) bool {
 		if a.lease != id || len(keys) == limit {
 			return false
 		}
@@ -190,12 +190,12 @@ func (t *leases) keysOf(id int64, from string, limit int) (keys []string) {
 	return keys
 }
 
-func (t *leases) get(id int64) (Lease, bool) {
-	l, ok := t.byID.Get(id)
+func (ls *leases) get(id int64) (Lease, bool) {
+	l, ok := ls.byID.Get(id)
 	if !ok {
 		return Lease{}, false
 	}
-	t.epochs.extend(&l)
+	ls.epochs.extend(&l)
 	return Lease{
 		ID:       id,
 		TTL:      time.Duration(l.ttl) * time.Millisecond,
@@ -277,7 +277,7 @@ func (s *State) advanceClock(c *Command, _ uint64) Result {
 
 // expireLeases ends or extends the leases that are due, and returns the number of deleted keys.
 func (s *State) expireLeases() (deleted int) {
-	for load := 0; load < s.leases.maxAdvanceKeys; {
+	for work := 0; work < s.leases.maxAdvanceKeys; {
 		id, ok := s.leases.due.nextDue(s.clock)
 		if !ok {
 			break
@@ -286,47 +286,47 @@ func (s *State) expireLeases() (deleted int) {
 		s.leases.epochs.extend(&l)
 		if l.deadline > s.clock {
 			s.leases.set(l)
-			load++
+			work++
 			continue
 		}
 
 		// The first lease ends however many keys it has, so that every clock advance makes progress.
-		if load > 0 && load+l.keys > s.leases.maxAdvanceKeys {
+		if work > 0 && work+l.keys > s.leases.maxAdvanceKeys {
 			break
 		}
-		load += max(l.keys, 1)
+		work += max(l.keys, 1)
 		deleted += s.endLease(id)
 	}
 	return deleted
 }
 
 // renew gives leases their full TTL. Those that wait for their start get it then.
-func (t *leases) renew(advance *ClockAdvance, clock int64) {
+func (ls *leases) renew(advance *ClockAdvance, clock int64) {
 	for _, id := range advance.Renewed {
-		if l, ok := t.byID.Get(id); ok && l.deadline != 0 {
+		if l, ok := ls.byID.Get(id); ok && l.deadline != 0 {
 			l.deadline = clock + responseTime + l.ttl
 			l.expires = advance.Wall + l.ttl
-			t.set(l)
+			ls.set(l)
 		}
 	}
 }
 
 // start sets the deadlines of leases that were granted or renewed by an entry that the proposer had
 // applied.
-func (t *leases) start(advance *ClockAdvance, clock int64) {
-	for range t.maxAdvanceKeys {
-		id, ok := t.due.nextWaiting(advance)
+func (ls *leases) start(advance *ClockAdvance, clock int64) {
+	for range ls.maxAdvanceKeys {
+		id, ok := ls.due.nextWaiting(advance)
 		if !ok {
 			return
 		}
-		l, _ := t.byID.Get(id)
+		l, _ := ls.byID.Get(id)
 		left := l.ttl
 		if l.deadline < 0 {
 			left = -l.deadline
 		}
 		l.deadline = clock + left
 		l.expires = advance.Wall + left
-		t.set(l)
+		ls.set(l)
 	}
 }
 
@@ -337,18 +337,20 @@ func (s *State) Clock() int64 { return s.clock }
 // clock advance. next is the earliest deadline by the state's clock, or 0 if there is none. If the clock has
 // already passed it, the last clock advance has left work for the next one.
 func (s *State) Pending() (unstarted bool, next int64) {
-	for _, t := range [...]interface{ pending() (bool, int64) }{&s.leases.due, &s.idempotency.due, &s.tokens.due} {
-		waits, first := t.pending()
-		unstarted = unstarted || waits
-		if first != 0 && (next == 0 || first < next) {
-			next = first
+	leaseWaits, nextLease := s.leases.due.pending()
+	resultWaits, nextResult := s.idempotency.due.pending()
+	tokenWaits, nextToken := s.tokens.due.pending()
+
+	for _, deadline := range [...]int64{nextLease, nextResult, nextToken} {
+		if deadline != 0 && (next == 0 || deadline < next) {
+			next = deadline
 		}
 	}
-	return unstarted, next
+	return leaseWaits || resultWaits || tokenWaits, next
 }
 
-// LastAdvance returns ClockAdvance.Wall of the last applied clock advance, and reports whether that clock advance's
-// limits kept it from starting some leases or stored results.
+// LastAdvance returns ClockAdvance.Wall of the last applied clock advance, and reports whether its limits
+// kept it from starting some leases or stored results.
 func (s *State) LastAdvance() (wall int64, unfinished bool) {
 	_, leases := s.leases.due.nextWaiting(&s.lastAdvance)
 	_, results := s.idempotency.due.nextWaiting(&s.lastAdvance)

@@ -68,13 +68,13 @@ func (u *usages) update(key string, change Usage) {
 // countUsage updates which prefixes are counted, after the limits of a token have changed. It scans
 // only the prefixes that were not counted before.
 func (s *State) countUsage() {
-	now := usages{of: map[string]Usage{}}
+	next := usages{of: map[string]Usage{}}
 	for _, t := range s.tokens.byName.Scan {
-		if t.Limits == (Limits{}) {
+		if !t.hasLimits() {
 			continue
 		}
 		for _, prefix := range t.Rights.writable() {
-			if _, counted := now.of[prefix]; counted {
+			if _, counted := next.of[prefix]; counted {
 				continue
 			}
 			u, counted := s.usage.of[prefix]
@@ -85,13 +85,13 @@ func (s *State) countUsage() {
 					return true
 				})
 			}
-			now.of[prefix] = u
-			now.lengths = append(now.lengths, len(prefix))
+			next.of[prefix] = u
+			next.lengths = append(next.lengths, len(prefix))
 		}
 	}
-	slices.Sort(now.lengths)
-	now.lengths = slices.Compact(now.lengths)
-	s.usage = now
+	slices.Sort(next.lengths)
+	next.lengths = slices.Compact(next.lengths)
+	s.usage = next
 }
 
 // writable returns the prefixes with write access, except those that another one includes.
@@ -114,7 +114,7 @@ func (r *Rights) writable() (prefixes []string) {
 
 // usageOf returns the usage of the prefixes that a token may write, or 0 if the token has no limits.
 func (s *State) usageOf(t *Token) (sum Usage) {
-	if t.Limits != (Limits{}) {
+	if t.hasLimits() {
 		for _, prefix := range t.Rights.writable() {
 			sum = sum.plus(s.usage.of[prefix])
 		}
@@ -126,25 +126,29 @@ func (s *State) usageOf(t *Token) (sum Usage) {
 // follows from the rest of the state.
 type usageByPrincipal struct{ of *btree.Map[string, Usage] }
 
-func (h usageByPrincipal) add(principal string, change Usage) {
-	u, _ := h.of.Get(principal)
+func (p usageByPrincipal) add(principal string, change Usage) {
+	u, _ := p.of.Get(principal)
 	u = u.plus(change)
 	if u.Keys == 0 {
-		h.of.Delete(principal)
+		p.of.Delete(principal)
 	} else {
-		h.of.Set(principal, u)
+		p.of.Set(principal, u)
 	}
 }
 
 // ExceedsResults reports whether no result can be stored for the idempotency key of the command, because its sender has
 // at least as many as there is space for. So a token uses at most half of the space.
 func (s *State) ExceedsResults(c *Command) bool {
-	o := &s.idempotency
-	if c.IdempotencyKey == nil || c.By == "" || c.By == Anonymous || o.hasResult(c) {
+	table := &s.idempotency
+	hasToken := c.By != "" && c.By != Anonymous
+	if c.IdempotencyKey == nil || !hasToken || table.hasResult(c) {
 		return false
 	}
-	u, _ := o.byPrincipal.of.Get(c.By)
-	return u.Keys >= int64(o.maxResults-o.results.Len()) || u.Bytes >= o.maxBytes-o.bytes
+
+	used, _ := table.byPrincipal.of.Get(c.By)
+	freeResults := int64(table.maxResults - table.results.Len())
+	freeBytes := table.maxBytes - table.bytes
+	return used.Keys >= freeResults || used.Bytes >= freeBytes
 }
 
 // executeWithinLimits executes a command, unless it would take its sender's usage above the sender's limits.
@@ -152,24 +156,27 @@ func (s *State) ExceedsResults(c *Command) bool {
 // Most commands fit even in the worst case, and are simply executed. Any other command is executed and measured, and
 // undone if it does not fit. An estimate therefore never causes a refusal here, and only has to be an upper bound.
 func (s *State) executeWithinLimits(c *Command, index uint64) Result {
-	t, limited := s.limitedSender(c)
+	sender, limited := s.limitedSender(c)
 	if !limited {
 		return s.execute(c, index)
 	}
+
 	most := c.operation().estimate(s, c)
-	held, _ := s.leases.byPrincipal.of.Get(t.Principal)
+	leasesBefore, _ := s.leases.byPrincipal.of.Get(sender.Principal)
 	fits := func(data, leases Usage) bool {
-		return !t.Limits.exceeded(t.Usage, data, most.margin) && !t.Limits.exceeded(held, leases, 0)
+		tooMuchData := sender.Limits.exceeded(sender.Usage, data, most.margin)
+		tooManyLeases := sender.Limits.exceeded(leasesBefore, leases, 0)
+		return !tooMuchData && !tooManyLeases
 	}
-	if fits(t.Usage.plus(most.data), held.plus(most.leases)) {
+	if fits(sender.Usage.plus(most.data), leasesBefore.plus(most.leases)) {
 		return s.execute(c, index)
 	}
 
 	undo := s.savepoint()
 	r := s.execute(c, index)
 	s.leases.dropOrphans()
-	leases, _ := s.leases.byPrincipal.of.Get(t.Principal)
-	if fits(s.usageOf(&t), leases) {
+	leases, _ := s.leases.byPrincipal.of.Get(sender.Principal)
+	if fits(s.usageOf(&sender), leases) {
 		return r
 	}
 	undo()
@@ -180,7 +187,7 @@ func (s *State) executeWithinLimits(c *Command, index uint64) Result {
 // limits. This check keeps such commands out of the log. It returns false if only executing the command would give the
 // answer.
 func (s *State) ExceedsLimits(c *Command) bool {
-	t, limited := s.limitedSender(c)
+	sender, limited := s.limitedSender(c)
 	if !limited {
 		return false
 	}
@@ -189,9 +196,9 @@ func (s *State) ExceedsLimits(c *Command) bool {
 	}
 
 	most := c.operation().estimate(s, c)
-	held, _ := s.leases.byPrincipal.of.Get(t.Principal)
-	tooMuchData := most.exactData && t.Limits.exceeded(t.Usage, t.Usage.plus(most.data), most.margin)
-	tooManyLeases := most.exactLeases && t.Limits.exceeded(held, held.plus(most.leases), 0)
+	leasesBefore, _ := s.leases.byPrincipal.of.Get(sender.Principal)
+	tooMuchData := most.exactData && sender.Limits.exceeded(sender.Usage, sender.Usage.plus(most.data), most.margin)
+	tooManyLeases := most.exactLeases && sender.Limits.exceeded(leasesBefore, leasesBefore.plus(most.leases), 0)
 	return tooMuchData || tooManyLeases
 }
 

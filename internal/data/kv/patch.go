@@ -17,14 +17,16 @@ const minMatch = 8
 func appendPatch(dst, old, next []byte) []byte {
 	for {
 		same := commonPrefix(old, next)
-		old, next = old[same:], next[same:]
+		old = old[same:]
+		next = next[same:]
 		if len(old)+len(next) == 0 {
 			return dst
 		}
 		skip, add := nextMatch(old, next)
 		dst = appendNumbers(dst, same, skip, add)
 		dst = append(dst, next[:add]...)
-		old, next = old[skip:], next[add:]
+		old = old[skip:]
+		next = next[add:]
 	}
 }
 
@@ -58,7 +60,8 @@ func matchAt(old, next []byte, i, j int) bool {
 // commonPrefix returns the number of equal bytes at the start of a and b.
 func commonPrefix(a, b []byte) (n int) {
 	for ; len(a)-n >= 8 && len(b)-n >= 8; n += 8 {
-		if differ := binary.LittleEndian.Uint64(a[n:]) ^ binary.LittleEndian.Uint64(b[n:]); differ != 0 {
+		differ := binary.LittleEndian.Uint64(a[n:]) ^ binary.LittleEndian.Uint64(b[n:])
+		if differ != 0 {
 			return n + bits.TrailingZeros64(differ)/8
 		}
 	}

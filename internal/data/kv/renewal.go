@@ -35,11 +35,11 @@ func (e *epochs) code(c *coder) {
 	list(c, &e.ends, func(end *int64) { number(c, end) })
 }
 
-// advance records the term of a clock advance. clock is the time before the clock advance.
+// advance records the term of a clock advance. clock is the time before it.
 func (e *epochs) advance(term uint64, clock int64) {
 	if term != e.term {
 		e.term = term
-		e.current = e.current + 1
+		e.current++
 		e.ends = append(e.ends, clock)
 	}
 	for len(e.ends) > 0 && e.ends[0]+responseTime+maxMemoryTTL <= clock {
@@ -50,14 +50,17 @@ func (e *epochs) advance(term uint64, clock int64) {
 // extend moves the deadline of a lease whose last renewal may have been lost. Readers call it on their copy; the stored
 // lease changes only when its old deadline is reached. A second call has no effect.
 func (e *epochs) extend(l *lease) {
-	age := int(e.current - l.epoch)
+	age := int(e.current - l.epoch) // the number of leader changes since the last OpKeepAlive
 	if l.epoch == 0 || age <= 0 || age > len(e.ends) {
 		return
 	}
-	if end := e.ends[len(e.ends)-age]; l.deadline > 0 && l.renewableInMemory(end) {
+
+	end := e.ends[len(e.ends)-age]
+	running := l.deadline > 0
+	if running && l.renewableInMemory(end) {
 		more := max(0, end+responseTime+l.ttl-l.deadline)
-		l.deadline = l.deadline + more
-		l.expires = l.expires + more
+		l.deadline += more
+		l.expires += more
 	}
 }
 
@@ -77,9 +80,10 @@ func (s *State) KeepAliveInMemory(c *Command, term uint64, ahead time.Duration) 
 	}
 
 	l, _ := s.leases.byID.Get(c.Lease)
-	if l.deadline == 0 { // the earliest deadline that it can get
+	if l.deadline == 0 { // the lease has not started, so assume the earliest deadline that it can get
 		l.deadline = s.clock + l.ttl
 	}
+
 	e := &s.leases.epochs
 	latest := s.clock + ahead.Milliseconds() + MaxLag(l.deadline-s.clock)
 	sameEpoch := l.epoch != 0 && l.epoch == e.current && term == e.term

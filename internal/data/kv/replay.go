@@ -62,9 +62,11 @@ func (w *window) admit(seq uint64) bool {
 		}
 		w.high = seq
 	}
+
 	word, bit := w.locate(seq)
-	// This cannot overflow, because seq is at most high here.
-	if w.high-seq >= ReplayWindow || *word&bit != 0 {
+	tooOld := w.high-seq >= ReplayWindow // no overflow, because seq is at most high here
+	alreadySeen := *word&bit != 0
+	if tooOld || alreadySeen {
 		return false
 	}
 	*word |= bit

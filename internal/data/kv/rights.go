@@ -198,11 +198,19 @@ func principalOf(name string, index uint64) string {
 	return strings.ReplaceAll(name, " ", "\x00") + "@" + strconv.FormatUint(index, 10)
 }
 
+// nameOf is the inverse of principalOf. It returns an empty string if principal does not belong to a token.
+func nameOf(principal string) string {
+	at := strings.LastIndexByte(principal, '@')
+	if at < 0 {
+		return ""
+	}
+	return strings.ReplaceAll(principal[:at], "\x00", " ")
+}
+
 // sender returns the token that sent the command, unless the token was deleted or no longer accepts the secret that was
 // used.
 func (s *State) sender(c *Command) (Token, bool) {
-	name := c.By[:max(strings.LastIndexByte(c.By, '@'), 0)]
-	t, ok := s.Token(strings.ReplaceAll(name, "\x00", " "))
+	t, ok := s.Token(nameOf(c.By))
 	return t, ok && t.Principal == c.By && c.Credentials.matches(&t)
 }
 

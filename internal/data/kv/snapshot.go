@@ -106,7 +106,7 @@ type savedArchive struct {
 // savedBlock describes a block.
 type savedBlock struct {
 	blockTotals
-	bases, pages int // their numbers
+	bases, pages int // how many the block has
 }
 
 func (a *savedArchive) code(c *coder) {
@@ -161,7 +161,8 @@ func (w *snapshotWriter) write(b []byte) {
 func (w *snapshotWriter) writeChecksum() { w.write(binary.LittleEndian.AppendUint32(nil, w.sum)) }
 
 func (w *snapshotWriter) writePart(part byte, b []byte) {
-	w.front = binary.LittleEndian.AppendUint32(append(w.front[:0], part), uint32(len(b)))
+	w.front = append(w.front[:0], part)
+	w.front = binary.LittleEndian.AppendUint32(w.front, uint32(len(b)))
 	w.write(w.front)
 	w.write(b)
 }
@@ -274,6 +275,7 @@ func (w *snapshotWriter) writeArchive(s *State) (sum uint64) {
 			sum += r.hash()
 		}
 	}
+
 	for i := range a.len() {
 		for j := range saved.blocks[i].pages {
 			p := a.block(i).page(j)
@@ -398,11 +400,11 @@ func (s *State) readBase(b savedBase) (r record, err error) {
 	} else {
 		r, err = readRecord(b.bytes)
 		if err != nil {
-			return "", err
+			return noRecord, err
 		}
 	}
 	if r == noRecord || s.isCurrent(r) != b.current {
-		return "", fmt.Errorf("invalid base record %q: %w", b.bytes, ErrCorrupt)
+		return noRecord, fmt.Errorf("invalid base record %q: %w", b.bytes, ErrCorrupt)
 	}
 	return r, nil
 }
@@ -428,9 +430,9 @@ func (a *archive) restore(saved *savedArchive, bases []record, pages []page) err
 // linkHistory creates the history from its saved events. All entries must have been read before.
 func (s *State) linkHistory(saved []savedEvent) error {
 	events := make([]event, len(saved))
-	present := map[string]record{} // by key: the record after the event, if the key has a later one
+	after := map[string]record{} // by key: the record after the event, if the key has a later one
 	for i, e := range slices.Backward(saved) {
-		next, ok := present[e.key]
+		next, ok := after[e.key]
 		if !ok {
 			next, _ = s.items.Get(pivot(e.key))
 		}
@@ -438,7 +440,7 @@ func (s *State) linkHistory(saved []savedEvent) error {
 			return fmt.Errorf("revision %d changes key %q, which does not exist: %w", e.revision, e.key, ErrCorrupt)
 		}
 		events[i] = event{revision: e.revision, prev: e.prev, next: next}
-		present[e.key] = e.prev
+		after[e.key] = e.prev
 	}
 	s.history.events = events[:0] // add overwrites each event with itself and its hash
 	for _, e := range events {
@@ -579,9 +581,12 @@ func readParts(r io.Reader, f func(part byte, content []byte) error) (header []b
 	if err := in.verifyChecksum(); err != nil {
 		return nil, err
 	}
-	if _, err := in.r.ReadByte(); err == nil {
+
+	_, err = in.r.ReadByte()
+	if err == nil {
 		return nil, fmt.Errorf("unexpected data at the end of the file: %w", ErrCorrupt)
-	} else if err != io.EOF {
+	}
+	if err != io.EOF {
 		return nil, err
 	}
 	return header, nil

@@ -58,10 +58,10 @@ type State struct {
 	usage usages
 
 	// The remaining fields are not replicated.
-	trace       uint64                    // digest of the results since the last checkpoint; see digest.go
-	checked     bool                      // whether there was a checkpoint since this state was created or read
-	lastAdvance ClockAdvance              // only Wall and Seen; see LastAdvance
-	beforeDrop  func(h History, to int64) // see BeforeDrop
+	trace         uint64                    // digest of the results since the last checkpoint; see digest.go
+	hadCheckpoint bool                      // whether there was a checkpoint since this state was created or read
+	lastAdvance   ClockAdvance              // only Wall and Seen are set; see LastAdvance
+	beforeDrop    func(h History, to int64) // see BeforeDrop
 }
 
 // NewStore returns the initial state of a new cluster. It is empty and at revision 1, because many
@@ -130,7 +130,7 @@ type footprint struct {
 	revision  int64
 	compacted int64
 	tokens    uint64 // differs after any change to tokens, users or roles
-	leases    int    // their number
+	leases    int    // the number of leases
 	leaseTTL  int64  // of the lease that an OpKeepAlive renews
 }
 
@@ -355,7 +355,7 @@ func (s *State) commit() {
 	for rest := s.changes; len(rest) > 0; {
 		var e event
 		e, rest = mergeFirstKey(rest)
-		// Both are absent if the key was created and deleted in one revision, which etcd can do; see Loader.
+		// Both records are absent if the key was created and deleted in one revision, which etcd can do; see Loader.
 		if e.prev != noRecord || e.next != noRecord {
 			s.history.add(e)
 		}
@@ -417,18 +417,18 @@ func (s *State) Memory() int64 {
 	leases := int64(s.leases.byID.Len()) * leaseMemory
 	attachedKeys := s.leases.bytes + int64(s.leases.keys.Len())*attachedMemory
 	results := s.idempotency.bytes + int64(s.idempotency.results.Len())*resultMemory
-	tombstones := int64(len(s.idempotency.tombstones)) * tombMemory
+	tombstones := int64(len(s.idempotency.tombstones)) * tombstoneMemory
 	return entries + leases + attachedKeys + results + tombstones + s.tokens.bytes
 }
 
 // Memory overhead per item in bytes, in addition to the sizes that are counted: its share of the
 // tree nodes, which are two thirds full, and rounding by the allocator. Measured by TestMemory.
 const (
-	entryMemory    = 36
-	leaseMemory    = 170
-	attachedMemory = 45
-	resultMemory   = 200
-	tombMemory     = 20
+	entryMemory     = 36
+	leaseMemory     = 170
+	attachedMemory  = 45
+	resultMemory    = 200
+	tombstoneMemory = 20
 )
 
 // Ascend calls f for each entry whose key is at least from, in ascending order, until f returns
@@ -519,8 +519,9 @@ func (s *State) Hash() uint64 {
 	if s.history.loaded {
 		h = fold(h, 2)
 	}
-	if a := &s.history.archive; a.maxSize > 0 {
-		h = fold(h, uint64(a.maxSize), a.hash())
+
+	if archive := &s.history.archive; archive.maxSize > 0 {
+		h = fold(h, uint64(archive.maxSize), archive.hash())
 	}
 	for i := range s.windows {
 		h = fold(h, hashOf(&s.windows[i]))

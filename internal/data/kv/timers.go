@@ -10,7 +10,8 @@ import (
 // until a deadline. Both are in milliseconds. Code that promises how much time is left must subtract it. See "Rare
 // advances" in docs/decisions/time.md for the rule.
 func MaxLag(left int64) int64 {
-	const lag, distant = 10_000, 70_000
+	const lag = 10_000
+	const distant = 70_000
 	if left > distant {
 		return lag
 	}
@@ -64,7 +65,7 @@ func (t *timers[ID]) remove(id ID, deadline int64, index uint64) {
 	tree.Delete(at)
 }
 
-// nextWaiting returns the first item that waits for a clock advance and that the proposer of this clock advance had
+// nextWaiting returns the first item that waits for a clock advance and that the proposer of this one had
 // applied.
 func (t *timers[ID]) nextWaiting(advance *ClockAdvance) (id ID, ok bool) {
 	first, ok := t.waiting.Min()

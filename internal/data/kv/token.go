@@ -80,9 +80,9 @@ func (t *token) code(c *coder) {
 
 // HasSecret reports whether sum is the hash of a valid secret of the token.
 func (t *Token) HasSecret(sum [32]byte) bool {
-	now := subtle.ConstantTimeCompare(t.Hash[:], sum[:])
-	before := subtle.ConstantTimeCompare(t.Previous[:], sum[:])
-	return now|before == 1
+	isCurrent := subtle.ConstantTimeCompare(t.Hash[:], sum[:])
+	isPrevious := subtle.ConstantTimeCompare(t.Previous[:], sum[:])
+	return isCurrent|isPrevious == 1 // without a branch, so that it takes constant time
 }
 
 func (t *Token) code(c *coder) {
@@ -114,10 +114,10 @@ func newTokens() tokens {
 	return tokens{byName: new(btree.Map[string, token]), due: newTimers[string]()}
 }
 
-func (t *tokens) clone() tokens {
-	c := *t
-	c.byName = t.byName.Copy()
-	c.due = t.due.clone()
+func (ts *tokens) clone() tokens {
+	c := *ts
+	c.byName = ts.byName.Copy()
+	c.due = ts.due.clone()
 	return c
 }
 
@@ -130,24 +130,24 @@ func (t *token) size() int64 {
 	return n
 }
 
-func (t *tokens) set(k token) {
-	t.bytes += k.size()
-	t.byName.Set(k.Name, k)
-	if at, ok := k.timer(); ok {
-		t.due.add(k.Name, at, k.index)
+func (ts *tokens) set(t token) {
+	ts.bytes += t.size()
+	ts.byName.Set(t.Name, t)
+	if at, ok := t.timer(); ok {
+		ts.due.add(t.Name, at, t.index)
 	}
-	t.sum += hashOf(&k)
+	ts.sum += hashOf(&t)
 }
 
-func (t *tokens) drop(name string) (k token, ok bool) {
-	k, ok = t.byName.Delete(name)
+func (ts *tokens) drop(name string) (t token, ok bool) {
+	t, ok = ts.byName.Delete(name)
 	if ok {
-		at, _ := k.timer()
-		t.due.remove(name, at, k.index)
-		t.bytes -= k.size()
-		t.sum -= hashOf(&k)
+		at, _ := t.timer()
+		ts.due.remove(name, at, t.index)
+		ts.bytes -= t.size()
+		ts.sum -= hashOf(&t)
 	}
-	return k, ok
+	return t, ok
 }
 
 // IsAdmin reports whether the token has all rights and no limits, and never expires.
@@ -188,7 +188,7 @@ func (s *State) createToken(c *Command, index uint64) Result {
 		return s.refuse(why)
 	}
 	s.tokens.required = true
-	if t.Limits != (Limits{}) {
+	if t.hasLimits() {
 		s.countUsage()
 	}
 	return Result{Revision: s.revision}
@@ -281,37 +281,38 @@ func (s *State) deleteToken(c *Command, _ uint64) Result {
 }
 
 // start sets the deadlines of tokens whose new secret the clock advance's proposer had applied.
-func (t *tokens) start(advance *ClockAdvance, clock int64) {
+func (ts *tokens) start(advance *ClockAdvance, clock int64) {
 	for {
-		name, ok := t.due.nextWaiting(advance)
+		name, ok := ts.due.nextWaiting(advance)
 		if !ok {
 			return
 		}
-		k, _ := t.drop(name)
-		if k.TTL != 0 {
-			left := k.TTL.Milliseconds()
-			if k.deadline != 0 { // the token was restored
-				left = -k.deadline
+		t, _ := ts.drop(name)
+		if t.TTL != 0 {
+			left := t.TTL.Milliseconds()
+			if t.deadline != 0 { // the token was restored
+				left = -t.deadline
 			}
-			k.deadline = clock + left
+			t.deadline = clock + left
 		}
-		if k.PreviousUntil < 0 {
-			k.PreviousUntil = clock - k.PreviousUntil
+		if t.PreviousUntil < 0 {
+			overlap := -t.PreviousUntil
+			t.PreviousUntil = clock + overlap
 		}
-		t.set(k)
+		ts.set(t)
 	}
 }
 
-func (t *tokens) expire(clock int64) {
+func (ts *tokens) expire(clock int64) {
 	for {
-		name, ok := t.due.nextDue(clock)
+		name, ok := ts.due.nextDue(clock)
 		if !ok {
 			return
 		}
-		k, _ := t.drop(name)
-		if k.TTL == 0 || k.deadline > clock { // only the overlap has ended
-			k.dropPrevious()
-			t.set(k)
+		t, _ := ts.drop(name)
+		if t.TTL == 0 || t.deadline > clock { // only the overlap has ended
+			t.dropPrevious()
+			ts.set(t)
 		}
 	}
 }
@@ -375,7 +376,7 @@ func (t *Token) Validate() error {
 }
 
 func checkTokenName(name string) error {
-	invalid := func(c rune) bool { return (c < 'a' || c > 'z') && (c < '0' || c > '9') && c != '-' }
+	invalid := func(c rune) bool { return !strings.ContainsRune("abcdefghijklmnopqrstuvwxyz0123456789-", c) }
 	if name == "" || len(name) > MaxTokenName || strings.ContainsFunc(name, invalid) {
 		return fmt.Errorf("invalid token name %.80q: it must have 1 to %d characters of a-z, 0-9 and -", name, MaxTokenName)
 	}

@@ -47,13 +47,13 @@ func DecodeToken(data []byte) (t SavedToken, err error) {
 // all rights. now is the wall clock.
 func (s *State) SaveTokens(r *Rights, now int64, add func(name string, data []byte)) {
 	leases := map[string][]int64{}
-	n := 0
+	count := 0
 	s.leases.byID.Scan(func(id int64, l lease) bool {
 		if l.keys > 0 && strings.Contains(l.by, "@") { // a backup has no leases without keys
 			leases[l.by] = append(leases[l.by], id)
-			n++
+			count++
 		}
-		return n < maxSavedLeases
+		return count < maxSavedLeases
 	})
 
 	wall := func(deadline int64) int64 {
@@ -129,20 +129,20 @@ func (s *State) restoreToken(saved *SavedToken, c *Command, index uint64) {
 	overlap := min(max(saved.PreviousUntil-c.Wall, 0), MaxTTL.Milliseconds())
 
 	// Negative times start to run at the next clock advance.
-	k := token{Token: saved.Token, deadline: -left, index: index}
-	k.Principal = principalOf(saved.Name, index)
-	k.PreviousUntil = -overlap
-	if overlap == 0 || k.Previous == [32]byte{} {
-		k.dropPrevious()
+	t := token{Token: saved.Token, deadline: -left, index: index}
+	t.Principal = principalOf(saved.Name, index)
+	t.PreviousUntil = -overlap
+	if overlap == 0 || t.Previous == [32]byte{} {
+		t.dropPrevious()
 	}
-	if k.User {
+	if t.User {
 		s.tokens.revision++
 	}
-	s.tokens.set(k)
+	s.tokens.set(t)
 
 	for _, id := range saved.Leases {
 		if l, ok := s.leases.byID.Get(id); ok && l.by == c.By {
-			l.by = k.Principal
+			l.by = t.Principal
 			s.leases.set(l)
 		}
 	}

@@ -32,8 +32,11 @@ func (s *State) txn(c *Command, index uint64) Result {
 	if c.IdempotencyKey != nil {
 		run.limit = MaxStoredResultBytes
 	}
-	undo := func() {} // in case the gets return too much
-	if !c.ReadOnly() && slices.ContainsFunc(ops, func(o TxnOp) bool { return o.Op == OpGet }) {
+
+	// If the gets return too much, the writes before them must be undone.
+	undo := func() {}
+	hasGets := slices.ContainsFunc(ops, func(o TxnOp) bool { return o.Op == OpGet })
+	if hasGets && !c.ReadOnly() {
 		undo = s.savepoint()
 	}
 
@@ -106,7 +109,12 @@ func (s *State) plan(t *Txn) (holds bool, ops []TxnOp) {
 
 // holds reports whether all comparisons hold.
 func (s *State) holds(compares []Compare) bool {
-	return !slices.ContainsFunc(compares, func(c Compare) bool { return !s.comparisonHolds(&c) })
+	for i := range compares {
+		if !s.comparisonHolds(&compares[i]) {
+			return false
+		}
+	}
+	return true
 }
 
 // span returns the keys that the comparison reads.
@@ -151,16 +159,18 @@ func (c *Compare) holds(e *Entry) bool {
 	case TargetLease:
 		order = cmp.Compare(e.Lease, c.Number)
 	case TargetExists:
+		actual := int64(0)
 		if exists {
-			order = 1
+			actual = 1
 		}
-		order -= int(c.Number)
+		order = cmp.Compare(actual, c.Number)
 	case TargetValue:
 		if !exists {
 			return c.Op == NotEqual
 		}
 		order = bytes.Compare(e.Value, c.Value)
 	}
+
 	switch c.Op {
 	case Equal:
 		return order == 0
@@ -206,6 +216,7 @@ func (r *txnRun) put(o *TxnOp) OpResult {
 		r.out.Skipped++
 		return OpResult{Op: o.Op, Existed: true, Skipped: true}
 	}
+
 	value := o.Value
 	lease := o.Lease
 	if o.KeepValue {
@@ -214,11 +225,13 @@ func (r *txnRun) put(o *TxnOp) OpResult {
 	if o.KeepLease {
 		lease = old.Lease
 	}
+
 	if lease != 0 && o.TTL != 0 {
 		s.leases.restore(o, r.c, r.index)
 	} else if o.TTL != 0 {
 		lease = s.leases.grantImplicit(o.TTL, r.c, r.index)
 	}
+
 	r.out.Put++
 	return OpResult{Op: o.Op, Entry: s.store(&old, o.Key, value, lease), Existed: existed}
 }

@@ -52,7 +52,10 @@ func (s Span) isSingleKey() bool {
 }
 
 // Low reports whether the transaction needs at most 64 KiB, regardless of the data.
-func (c *TxnCost) Low() bool { return len(c.ranges)+len(c.Kept) == 0 && c.ops*opMemory <= 64<<10 }
+func (c *TxnCost) Low() bool {
+	dependsOnData := len(c.ranges) > 0 || len(c.Kept) > 0
+	return !dependsOnData && c.ops*opMemory <= 64<<10
+}
 
 // KeptBytes returns the size of the values that the transaction may keep.
 func (c *TxnCost) KeptBytes(v *View) (n int64) {

@@ -85,10 +85,13 @@ func (t *Token) codeUser(c *coder) {
 }
 
 func (a *AuthChange) validate() error {
-	switch {
-	case a == nil || a.Op < AuthEnable || a.Op > RevokePermission:
+	if a == nil || a.Op < AuthEnable || a.Op > RevokePermission {
 		return errors.New("the user or role change is missing or unknown")
-	case a.User == AnonymousName && a.Op != GrantRole && a.Op != RevokeRole && a.Op != DeleteUser:
+	}
+
+	appliesToAnonymous := a.Op == GrantRole || a.Op == RevokeRole || a.Op == DeleteUser
+	switch {
+	case a.User == AnonymousName && !appliesToAnonymous:
 		return errors.New("the user name " + AnonymousName + " is reserved for clients without a token")
 	case a.Op == AddUser:
 		return checkUserName(a.User)
@@ -133,7 +136,9 @@ func checkUserName(name string) error {
 }
 
 func checkName(name string) error {
-	if name == "" || len(name) > MaxUserName || !utf8.ValidString(name) || strings.ContainsFunc(name, unicode.IsControl) {
+	validLength := name != "" && len(name) <= MaxUserName
+	validText := utf8.ValidString(name) && !strings.ContainsFunc(name, unicode.IsControl)
+	if !validLength || !validText {
 		return fmt.Errorf("invalid name %.80q: it must have 1 to %d bytes of UTF-8, without control characters", name, MaxUserName)
 	}
 	return nil
@@ -203,11 +208,15 @@ func (s *State) changeAuth(c *Command, index uint64) Result {
 }
 
 func (s *State) enableAuth() Refusal {
-	switch root, exists := s.Token(Root); {
-	case s.tokens.required:
-	case !exists:
+	if s.tokens.required {
+		return NotRefused
+	}
+
+	root, exists := s.Token(Root)
+	if !exists {
 		return RefusedNoUser
-	case !root.IsAdmin():
+	}
+	if !root.IsAdmin() {
 		return RefusedCondition
 	}
 	s.tokens.required = true
@@ -215,62 +224,62 @@ func (s *State) enableAuth() Refusal {
 }
 
 // replace stores a changed user or role. Clones share the slices of the old one, so those must not have been modified.
-func (t *tokens) replace(k token) {
-	t.drop(k.Name)
-	k.User = true
-	t.set(k)
+func (ts *tokens) replace(t token) {
+	ts.drop(t.Name)
+	t.User = true
+	ts.set(t)
 }
 
 // changeUser deletes a user, or changes its roles or its password.
 func (s *State) changeUser(c *Command) Refusal {
-	a := c.Auth
-	revokesRoot := a.Op == RevokeRole && a.Role == Root
-	if a.Op == DeleteUser || revokesRoot {
-		isRequiredRoot := s.tokens.required && a.User == Root
-		if isRequiredRoot || s.isLastAdmin(c.By, a.User) {
+	change := c.Auth
+	revokesRoot := change.Op == RevokeRole && change.Role == Root
+	if change.Op == DeleteUser || revokesRoot {
+		isRequiredRoot := s.tokens.required && change.User == Root
+		if isRequiredRoot || s.isLastAdmin(c.By, change.User) {
 			return RefusedLastToken
 		}
 	}
 
-	t, exists := s.tokens.byName.Get(a.User)
-	if !exists || t.isRole() {
+	user, exists := s.tokens.byName.Get(change.User)
+	if !exists || user.isRole() {
 		return RefusedNoUser
 	}
-	if a.Op == DeleteUser {
-		s.tokens.drop(a.User)
+	if change.Op == DeleteUser {
+		s.tokens.drop(change.User)
 		return NotRefused
 	}
-	if t.hasLimits() {
+	if user.hasLimits() {
 		return RefusedUserQuota
 	}
 
-	i, hasRole := slices.BinarySearch(t.Roles, a.Role)
-	switch a.Op {
+	i, hasRole := slices.BinarySearch(user.Roles, change.Role)
+	switch change.Op {
 	case GrantRole:
-		if _, exists := s.Role(a.Role); !exists && a.Role != Root {
+		if _, exists := s.Role(change.Role); !exists && change.Role != Root {
 			return RefusedNoRole
 		}
 		if !hasRole {
-			if len(t.Roles) == MaxRoles {
+			if len(user.Roles) == MaxRoles {
 				return RefusedTooManyGrants
 			}
-			t.Roles = slices.Concat(t.Roles[:i], []string{a.Role}, t.Roles[i:])
+			user.Roles = slices.Concat(user.Roles[:i], []string{change.Role}, user.Roles[i:])
 		}
 	case RevokeRole:
 		if !hasRole {
 			return RefusedCondition
 		}
-		t.Roles = slices.Concat(t.Roles[:i], t.Roles[i+1:])
+		user.Roles = slices.Concat(user.Roles[:i], user.Roles[i+1:])
 	default: // SetPassword or ConvertPassword
-		if a.Op == ConvertPassword && t.Salt != a.Salt {
+		if change.Op == ConvertPassword && user.Salt != change.Salt {
 			return RefusedCondition
 		}
-		t.Salt = a.Salt
-		t.Hash = a.Hash
-		t.Bcrypt = a.Bcrypt
-		t.Previous = [32]byte{}
+		user.Salt = change.Salt
+		user.Hash = change.Hash
+		user.Bcrypt = change.Bcrypt
+		user.Previous = [32]byte{}
 	}
-	s.tokens.replace(t)
+	s.tokens.replace(user)
 	return NotRefused
 }
 
@@ -293,12 +302,15 @@ func (s *State) deleteRole(c *Command) Refusal {
 
 // changeRole grants or revokes a permission. The grants of a role are sorted by their first key.
 func (s *State) changeRole(a *AuthChange) Refusal {
-	t, exists := s.tokens.byName.Get(RolePrefix + a.Role)
-	others := slices.DeleteFunc(slices.Clone(t.Rights.Grants), func(g Grant) bool { return g.Span() == a.Grant.Span() })
-	switch {
-	case !exists:
+	role, exists := s.tokens.byName.Get(RolePrefix + a.Role)
+	if !exists {
 		return RefusedNoRole
-	case a.Op == RevokePermission && len(others) == len(t.Rights.Grants):
+	}
+
+	sameKeys := func(g Grant) bool { return g.Span() == a.Grant.Span() }
+	others := slices.DeleteFunc(slices.Clone(role.Rights.Grants), sameKeys)
+	switch {
+	case a.Op == RevokePermission && len(others) == len(role.Rights.Grants):
 		return RefusedCondition
 	case a.Op == GrantPermission && len(others) == MaxRoleGrants:
 		return RefusedTooManyGrants
@@ -306,7 +318,7 @@ func (s *State) changeRole(a *AuthChange) Refusal {
 		others = append(others, a.Grant)
 		slices.SortStableFunc(others, func(a, b Grant) int { return cmp.Compare(a.Prefix, b.Prefix) })
 	}
-	t.Rights.Grants = others
-	s.tokens.replace(t)
+	role.Rights.Grants = others
+	s.tokens.replace(role)
 	return NotRefused
 }

@@ -200,14 +200,18 @@ func (s Span) validate() error {
 }
 
 func (p *Precondition) validate() error {
-	switch {
-	case p.Kind == CheckNothing, p.Kind == CheckExists, p.Kind == CheckAbsent:
-	case p.Kind != CheckAnyOf && p.Kind != CheckNoneOf:
+	if p.Kind > CheckNoneOf {
 		return fmt.Errorf("unknown precondition %d", p.Kind)
-	case len(p.Revisions) < 1 || len(p.Revisions) > MaxRevisions:
+	}
+	if p.Kind != CheckAnyOf && p.Kind != CheckNoneOf {
+		return nil // only these have revisions
+	}
+
+	if len(p.Revisions) < 1 || len(p.Revisions) > MaxRevisions {
 		return fmt.Errorf("a precondition must have 1 to %d revisions, not %d", MaxRevisions, len(p.Revisions))
-	case slices.Min(p.Revisions) < 0:
-		return fmt.Errorf("invalid revision %d in a precondition", slices.Min(p.Revisions))
+	}
+	if lowest := slices.Min(p.Revisions); lowest < 0 {
+		return fmt.Errorf("invalid revision %d in a precondition", lowest)
 	}
 	return nil
 }

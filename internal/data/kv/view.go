@@ -65,9 +65,11 @@ func (v *View) Prepare(stop func() error) error {
 	if v.ready {
 		return nil
 	}
+
 	items := v.state.items.clone()
 	history := v.state.History()
 	restored := 0
+	// restore gives a key the record r, or deletes the key if there is none. key is any record with that key.
 	restore := func(key, r record) error {
 		restored++
 		if restored%stopEvery == 1 {
@@ -89,7 +91,8 @@ func (v *View) Prepare(stop func() error) error {
 		}
 	}
 
-	for i := history.archive.len() - 1; i >= history.archive.find(v.revision+1); i-- {
+	oldest := history.archive.find(v.revision + 1)
+	for i := history.archive.len() - 1; i >= oldest; i-- {
 		b := history.archive.block(i)
 		for key, at := range b.latest(v.revision) {
 			r := b.recordAfter(key, at)
@@ -183,7 +186,8 @@ type Page struct {
 // List returns one page.
 func (v *View) List(q Query) Page {
 	p := Page{Revision: v.revision, Count: v.Count(q.Span)}
-	(&lister{v: v, q: &q, p: &p}).run()
+	l := lister{v: v, q: &q, p: &p}
+	l.run()
 	return p
 }
 

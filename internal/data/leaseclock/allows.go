@@ -6,7 +6,9 @@ import "pontoon/internal/data/kv"
 // which it was proposed. All members decide this in the same way.
 func Allows(b *kv.Batch, term uint64) bool {
 	for i := range b.Commands {
-		if c := &b.Commands[i]; (c.Op == kv.OpAdvanceClock || c.Op == kv.OpAdvanceAndRenew) && c.Advance.Term != term {
+		c := &b.Commands[i]
+		isAdvance := c.Op == kv.OpAdvanceClock || c.Op == kv.OpAdvanceAndRenew
+		if isAdvance && c.Advance.Term != term {
 			return false
 		}
 	}

@@ -7,20 +7,20 @@
 //
 // Time should count only while owners can renew their leases. Therefore:
 //
-//   - The first advance of a leader does not add the time since the last advance of the previous one. The clock also stands
-//     still for another graceTime, so that clients can find the new leader before anything expires.
-//   - No advance is further than maxAhead from the last one that the leader has applied. So hardly any time counts while
-//     commits are stalled or the leader is suspended.
+//   - The first advance of a leader does not add the time since the last advance of the previous one. The clock also
+//     stands still for another graceTime, so that clients can find the new leader before anything expires.
+//   - No advance is further than maxAhead from the last one that the leader has applied. So hardly any time counts
+//     while commits are stalled or the leader is suspended.
 //
 // While all deadlines are distant, advances are rare, so that an idle cluster hardly writes. The replicated clock may
 // then lag by another kv.MaxLag, which the next advance makes up for.
 //
 // The caller must ensure two more things:
 //
-//   - A leader proposes advances only after it has applied an entry of its own term. By then it has applied all advances of
-//     previous terms.
-//   - An advance is applied only if its log entry has the term in which it was proposed. A delayed advance of a previous
-//     leader could be ahead.
+//   - A leader proposes advances only after it has applied an entry of its own term. By then it has applied all
+//     advances of previous terms.
+//   - An advance is applied only if its log entry has the term in which it was proposed. A delayed advance of a
+//     previous leader could be ahead.
 //
 // A lease starts to run at the first advance that was proposed some time after the leader had applied its grant
 // (kv.ClockAdvance.Seen). So it never expires early, counted from when the client sent the request. Nor does it expire
@@ -68,12 +68,12 @@ type ClockState struct {
 }
 
 // Now returns the approximate time of the clock, in milliseconds, to show how much of a TTL remains.
-func (r *ClockState) Now(now time.Time) int64 { return r.Clock + now.Sub(r.At).Milliseconds() }
+func (s *ClockState) Now(now time.Time) int64 { return s.Clock + now.Sub(s.At).Milliseconds() }
 
 // Overdue reports whether the last advance has left work for the next one.
-func (r *ClockState) Overdue() bool {
-	expiryDue := r.Next != 0 && r.Next <= r.Clock
-	return r.Unfinished || expiryDue
+func (s *ClockState) Overdue() bool {
+	expiryDue := s.Next != 0 && s.Next <= s.Clock
+	return s.Unfinished || expiryDue
 }
 
 // MaxAhead returns how far unapplied advances can move the clock, in addition to kv.MaxLag.
@@ -102,13 +102,13 @@ type Advancer struct {
 
 // Note records the index that is applied now. The next advance uses the one that was recorded about one Interval
 // earlier (kv.ClockAdvance.Seen): by then, followers have normally applied it too, and responded to their clients.
-func (t *Advancer) Note(r *ClockState, now time.Time) {
+func (a *Advancer) Note(state *ClockState, now time.Time) {
 	// Raft's ticks may come early, so a little less than Interval is enough. After a delay, two ticks may come in
 	// quick succession; the second one does not count.
-	if now.Sub(t.notedAt) >= t.Interval*3/4 {
-		t.seen[0] = t.seen[1]
-		t.seen[1] = r.Applied
-		t.notedAt = now
+	if now.Sub(a.notedAt) >= a.Interval*3/4 {
+		a.seen[0] = a.seen[1]
+		a.seen[1] = state.Applied
+		a.notedAt = now
 	}
 }
 
@@ -116,91 +116,110 @@ func (t *Advancer) Note(r *ClockState, now time.Time) {
 const NoLease = -1
 
 // Renew renews leases with the next advance. Only the leader may call it.
-func (t *Advancer) Renew(leases ...int64) {
-	if t.renewed == nil {
-		t.renewed = map[int64]struct{}{}
+func (a *Advancer) Renew(leases ...int64) {
+	if a.renewed == nil {
+		a.renewed = map[int64]struct{}{}
 	}
 	for _, id := range leases {
-		t.renewed[id] = struct{}{}
+		a.renewed[id] = struct{}{}
 	}
 }
 
 // Dropped records that raft has dropped the last advance. The next advance takes over its renewals and does not wait
 // for it.
-func (t *Advancer) Dropped(advance kv.ClockAdvance) {
-	t.Renew(advance.Renewed...)
-	t.wall = 0
+func (a *Advancer) Dropped(advance kv.ClockAdvance) {
+	a.Renew(advance.Renewed...)
+	a.wall = 0
 }
 
 // HasAdvanced reports whether this member has proposed an advance in the given term.
-func (t *Advancer) HasAdvanced(term uint64) bool { return t.term == term && t.wall != 0 }
+func (a *Advancer) HasAdvanced(term uint64) bool { return a.term == term && a.wall != 0 }
 
 // Forget drops all renewals, because the term in which this member led has ended.
-func (t *Advancer) Forget() { t.renewed = nil }
+func (a *Advancer) Forget() { a.renewed = nil }
 
 // NextAdvance returns the advance that the leader of term must propose now, if one is due. If raft drops it, call
 // Dropped.
-func (t *Advancer) NextAdvance(r *ClockState, term uint64, now time.Time) (advance kv.ClockAdvance, due bool) {
-	if r.Term != term {
-		return advance, false
+func (a *Advancer) NextAdvance(state *ClockState, term uint64, now time.Time) (advance kv.ClockAdvance, due bool) {
+	if state.Term != term { // the leader has not applied an entry of its own term yet
+		return kv.ClockAdvance{}, false
 	}
-	if t.term != term {
-		t.term = term
-		t.clock = r.Clock
-		t.since = now
-		t.wall = 0
-		t.elected = now
-		if r.Inherited { // the owners of these leases have to find the new leader
-			t.since = now.Add(graceTime * t.Interval)
-			t.eagerUntil = t.since.Add(graceTime * t.Interval)
-		}
+	if a.term != term {
+		a.beginTerm(state, now)
 	}
-	if !r.Active {
-		return advance, false
+	if !state.Active {
+		return kv.ClockAdvance{}, false
 	}
 
-	every, ahead := t.pace(r, now)
-	passed := max(0, now.Sub(t.since))
-	clock := max(t.clock, min(t.clock+passed.Milliseconds(), r.Clock+ahead.Milliseconds()))
-	switch {
-	case passed >= every:
-	case r.Overdue():
-		if t.wall != 0 && t.wall != r.Wall { // the last advance is not applied yet
-			return advance, false
-		}
-	case passed > 0 && now.Before(t.eagerUntil): // the time since the last advance is lost if the leader changes again
-	case r.Next != 0 && r.Next <= clock && passed >= t.Interval:
-	case r.Unstarted && passed >= 2*t.Interval:
-	default:
-		return advance, false
+	every, ahead := a.pace(state, now)
+	passed := max(0, now.Sub(a.since))
+	clock := min(a.clock+passed.Milliseconds(), state.Clock+ahead.Milliseconds())
+	clock = max(clock, a.clock) // it never goes back
+	if passed < every && !a.dueEarly(state, clock, passed, now) {
+		return kv.ClockAdvance{}, false
 	}
 
-	t.clock = clock
-	t.wall = now.UnixMilli()
-	if passed > 0 {
-		t.since = now
+	a.clock = clock
+	a.wall = now.UnixMilli()
+	if passed > 0 { // otherwise the clock is still stopped after an election
+		a.since = now
 	}
-	delete(t.renewed, NoLease)
-	advance = kv.ClockAdvance{Clock: clock, Wall: t.wall, Seen: t.seen[0], Term: term, Renewed: slices.Sorted(maps.Keys(t.renewed))}
-	t.renewed = nil
-	return advance, true
+
+	delete(a.renewed, NoLease)
+	renewed := slices.Sorted(maps.Keys(a.renewed))
+	a.renewed = nil
+	return kv.ClockAdvance{Clock: clock, Wall: a.wall, Seen: a.seen[0], Term: term, Renewed: renewed}, true
+}
+
+// beginTerm makes a new leader continue from the applied clock.
+func (a *Advancer) beginTerm(state *ClockState, now time.Time) {
+	a.term = state.Term
+	a.clock = state.Clock
+	a.since = now
+	a.wall = 0
+	a.elected = now
+	if state.Inherited { // the owners of these leases have to find the new leader
+		a.since = now.Add(graceTime * a.Interval)
+		a.eagerUntil = a.since.Add(graceTime * a.Interval)
+	}
+}
+
+// dueEarly reports whether an advance to clock is due before the usual pause has ended. passed is the time since the
+// last advance.
+func (a *Advancer) dueEarly(state *ClockState, clock int64, passed time.Duration, now time.Time) bool {
+	if state.Overdue() {
+		lastIsPending := a.wall != 0 && a.wall != state.Wall
+		return !lastIsPending
+	}
+
+	// Soon after an election, the leader may change again, and the time since the last advance would be lost.
+	newLeader := passed > 0 && now.Before(a.eagerUntil)
+	deadlineReached := state.Next != 0 && state.Next <= clock && passed >= a.Interval
+	waitingToStart := state.Unstarted && passed >= 2*a.Interval
+	return newLeader || deadlineReached || waitingToStart
 }
 
 // pace returns the longest pause between two advances, and how far the next one may be ahead of the applied clock.
-func (t *Advancer) pace(r *ClockState, now time.Time) (every, ahead time.Duration) {
-	every = advanceEvery * t.Interval
-	ahead = MaxAhead(t.Interval)
-	suspended := max(0, now.Sub(t.called)-ahead)
-	t.called = now
+// While advances are rare, it also excludes the time for which this process was suspended.
+func (a *Advancer) pace(state *ClockState, now time.Time) (every, ahead time.Duration) {
+	every = advanceEvery * a.Interval
+	ahead = MaxAhead(a.Interval)
+	suspended := max(0, now.Sub(a.called)-ahead)
+	a.called = now
 
-	lag := time.Duration(kv.MaxLag(r.Next-r.Clock)) * time.Millisecond
 	// An advance that is not applied yet could start a short lease, which ClockState does not show.
-	if lag == 0 || t.wall == 0 || t.wall != r.Wall || t.clock != r.Clock {
+	lastIsApplied := a.wall != 0 && a.wall == state.Wall && a.clock == state.Clock
+	lag := time.Duration(kv.MaxLag(state.Next-state.Clock)) * time.Millisecond
+	if lag == 0 || !lastIsApplied {
 		return every, ahead
 	}
-	t.since = t.since.Add(suspended)
-	if len(t.renewed) == 0 { // the pauses grow gradually, so that most of each term counts even if terms are short
-		every = max(every, min(lag, t.since.Sub(t.elected)/2))
+
+	// Advances are rare.
+	a.since = a.since.Add(suspended)
+	if len(a.renewed) == 0 {
+		// The pauses grow gradually, so that most of each term counts even if terms are short.
+		termAge := a.since.Sub(a.elected)
+		every = max(every, min(lag, termAge/2))
 	}
 	return every, ahead + lag
 }

@@ -11,17 +11,18 @@ import (
 // InMargin reports whether to accept a command even though Check returned err: the data has reached its limit, but the
 // command creates no key and keeps the data within kv.UpdateMargin of the limit. There is no margin for disk or heap
 // shortages. growth is kv.State.Growth.
-func (r *Monitor) InMargin(err error, c *kv.Command, growth func(*kv.Command) kv.Usage) bool {
+func (m *Monitor) InMargin(err error, c *kv.Command, growth func(*kv.Command) kv.Usage) bool {
 	if !errors.Is(err, errs.MemoryLow) {
 		return false
 	}
 	if c.Op != kv.OpPut && c.Op != kv.OpTxn {
 		return false
 	}
-	if r.clusterShortage() != api.NoShortage || r.Shortage() != api.NoShortage {
+	if m.clusterShortage() != api.NoShortage || m.Shortage() != api.NoShortage {
 		return false
 	}
 
 	more := growth(c)
-	return more.Keys == 0 && !exceeds(r.Data()+more.Bytes-kv.UpdateMargin, r.MaxData())
+	beyondMargin := exceeds(m.Data()+more.Bytes-kv.UpdateMargin, m.MaxData())
+	return more.Keys == 0 && !beyondMargin
 }

@@ -28,10 +28,11 @@ import (
 
 // Monitor tracks the usage of disk and memory, in bytes. Watch keeps it up to date.
 type Monitor struct {
-	DiskReserve int64 // disk space that must stay free; 0 for none
-	MaxHeap     int64 // limit of the live heap, including data that exports and watches still hold; 0 for none
+	DiskReserve int64 // disk space that must stay free
+	// MaxHeap limits the live heap, including data that exports and watches still hold. Zero means no limit.
+	MaxHeap int64
 
-	maxData atomic.Int64 // limit of data; 0 for none
+	maxData atomic.Int64 // limit of data; zero means no limit
 	data    atomic.Int64 // memory used by the data (kv.State.Memory)
 	heap    atomic.Int64 // live heap
 	free    atomic.Int64 // free disk space
@@ -63,23 +64,23 @@ func CompareShortages(a, b api.Shortage) int {
 }
 
 // Shortage returns what this member is low on. The data limit does not count, because it applies to all members.
-func (r *Monitor) Shortage() api.Shortage {
-	disk := r.disk.Load()
-	if disk == api.NoShortage && exceeds(r.heap.Load(), r.MaxHeap) {
+func (m *Monitor) Shortage() api.Shortage {
+	disk := m.disk.Load()
+	if disk == api.NoShortage && exceeds(m.heap.Load(), m.MaxHeap) {
 		return api.MemoryLow
 	}
 	return disk
 }
 
 // SetCluster records the voters' free space.
-func (r *Monitor) SetCluster(c Cluster) { r.cluster.Store(c) }
+func (m *Monitor) SetCluster(c Cluster) { m.cluster.Store(c) }
 
 // clusterShortage returns what the cluster is low on. If the majority depends on this member, the member's own shortage
 // counts immediately, before the next poll. However, the result is DiskFull only if SetCluster has reported it, because
 // the lease clock does not stop until then.
-func (r *Monitor) clusterShortage() api.Shortage {
-	c := r.cluster.Load()
-	own := r.Shortage()
+func (m *Monitor) clusterShortage() api.Shortage {
+	c := m.cluster.Load()
+	own := m.Shortage()
 	if own == api.DiskFull {
 		own = api.DiskLow
 	}
@@ -90,32 +91,33 @@ func (r *Monitor) clusterShortage() api.Shortage {
 }
 
 // Full reports whether the whole cluster rejects commands that add data.
-func (r *Monitor) Full() bool {
-	return r.clusterShortage() != api.NoShortage || exceeds(r.data.Load(), r.maxData.Load())
+func (m *Monitor) Full() bool {
+	return m.clusterShortage() != api.NoShortage || exceeds(m.data.Load(), m.maxData.Load())
 }
 
 // Check returns an error if a command must not be proposed now: errs.DiskLow or errs.MemoryLow if the cluster is full,
 // and errs.MemberFull if only this member is.
-func (r *Monitor) Check(c *kv.Command) error {
-	cluster := r.clusterShortage()
-	if cluster != api.DiskFull && r.deletes.Load()+r.renewals.Load() != 0 {
-		r.deletes.Store(0)
-		r.renewals.Store(0)
+func (m *Monitor) Check(c *kv.Command) error {
+	cluster := m.clusterShortage()
+	if cluster != api.DiskFull && m.deletes.Load()+m.renewals.Load() != 0 {
+		m.deletes.Store(0)
+		m.renewals.Store(0)
 	}
+
 	switch {
 	case cluster == api.DiskFull:
-		return r.checkWhileFull(c)
+		return m.checkWhileFull(c)
 	case !c.Grows():
 		return nil
 	case cluster == api.DiskLow:
 		return errs.DiskLow
-	case exceeds(r.data.Load(), r.maxData.Load()):
+	case exceeds(m.data.Load(), m.maxData.Load()):
 		return fmt.Errorf("%w: the data uses %d MiB; the limit is %d MiB",
-			errs.MemoryLow, r.data.Load()>>20, r.maxData.Load()>>20)
+			errs.MemoryLow, m.data.Load()>>20, m.maxData.Load()>>20)
 	case cluster == api.MemoryLow:
 		return fmt.Errorf("%w: too few members have free memory; this one uses %d of %d MiB, including requests in progress",
-			errs.MemoryLow, r.heap.Load()>>20, r.MaxHeap>>20)
-	case r.Shortage() != api.NoShortage && c.Op != kv.OpKeepAlive:
+			errs.MemoryLow, m.heap.Load()>>20, m.MaxHeap>>20)
+	case m.Shortage() != api.NoShortage && c.Op != kv.OpKeepAlive:
 		return errs.MemberFull
 	}
 	return nil
@@ -124,28 +126,31 @@ func (r *Monitor) Check(c *kv.Command) error {
 // checkWhileFull is Check for a cluster whose disks are full. Renewals have their own limit, so that they leave space
 // for deletes. Most renewals need no log entry. A rejected renewal does not cause the lease to expire, because the
 // lease clock is stopped.
-func (r *Monitor) checkWhileFull(c *kv.Command) error {
-	used := &r.deletes
+func (m *Monitor) checkWhileFull(c *kv.Command) error {
+	if c.Grows() {
+		return errs.DiskLow
+	}
+
+	used := &m.deletes
 	most := int64(maxDeleteBytes)
 	if c.Op == kv.OpKeepAlive {
-		used = &r.renewals
+		used = &m.renewals
 		most = maxRenewalBytes
 	}
-	switch {
-	case c.Grows():
-		return errs.DiskLow
-	case used.Add(int64(len(kv.AppendCommand(nil, c)))+entryOverhead) > most:
+
+	size := int64(len(kv.AppendCommand(nil, c))) + entryOverhead
+	if used.Add(size) > most {
 		return fmt.Errorf("%w, and the log has no space left even for deletes and renewals", errs.DiskLow)
 	}
 	return nil
 }
 
 // Problem returns an error that tells operators how to free disk space or memory, or nil if neither is low.
-func (r *Monitor) Problem() error {
+func (m *Monitor) Problem() error {
 	switch {
-	case r.DiskLow():
+	case m.DiskLow():
 		return errors.New("the disk of this member is nearly full (bytes or inodes; see df and df -i); free some space")
-	case r.MemoryLow():
+	case m.MemoryLow():
 		return fmt.Errorf("%w, and writes that add data are rejected; delete keys, or give all members more memory",
 			errs.MemoryLow)
 	}
@@ -155,39 +160,40 @@ func (r *Monitor) Problem() error {
 func exceeds(n, limit int64) bool { return limit > 0 && n > limit }
 
 // MemoryLow reports whether commands that add data are rejected because memory is low.
-func (r *Monitor) MemoryLow() bool {
-	return exceeds(r.data.Load(), r.maxData.Load()) || exceeds(r.heap.Load(), r.MaxHeap)
+func (m *Monitor) MemoryLow() bool {
+	return exceeds(m.data.Load(), m.maxData.Load()) || exceeds(m.heap.Load(), m.MaxHeap)
 }
 
 // DiskLow reports whether this member's disk space is low.
-func (r *Monitor) DiskLow() bool { return r.disk.Load() != api.NoShortage }
+func (m *Monitor) DiskLow() bool { return m.disk.Load() != api.NoShortage }
 
 // DiskFree returns the free disk space when it was last checked.
-func (r *Monitor) DiskFree() int64 { return r.free.Load() }
+func (m *Monitor) DiskFree() int64 { return m.free.Load() }
 
-// MaxData returns the limit of the memory used by the data; 0 for none.
-func (r *Monitor) MaxData() int64 { return r.maxData.Load() }
+// MaxData returns the limit of the memory used by the data. Zero means no limit.
+func (m *Monitor) MaxData() int64 { return m.maxData.Load() }
 
 // SetMaxData changes the limit that MaxData returns.
-func (r *Monitor) SetMaxData(n int64) { r.maxData.Store(n) }
+func (m *Monitor) SetMaxData(n int64) { m.maxData.Store(n) }
 
 // Data returns the memory used by the data.
-func (r *Monitor) Data() int64 { return r.data.Load() }
+func (m *Monitor) Data() int64 { return m.data.Load() }
 
 // SetData must be called after each change of the data.
-func (r *Monitor) SetData(n int64) { r.data.Store(n) }
+func (m *Monitor) SetData(n int64) { m.data.Store(n) }
 
 // SetDisk records the free disk space. Once disk space is low, it stays low until a sixteenth more than the reserve is
 // free, so that writes are not rejected and accepted in turn.
-func (r *Monitor) SetDisk(free int64) {
-	r.free.Store(free)
+func (m *Monitor) SetDisk(free int64) {
+	m.free.Store(free)
+	stillLow := m.DiskLow() && free <= m.DiskReserve+m.DiskReserve/16
 	switch {
-	case free < r.DiskReserve/2:
-		r.disk.Store(api.DiskFull)
-	case free < r.DiskReserve, r.DiskLow() && free <= r.DiskReserve+r.DiskReserve/16:
-		r.disk.Store(api.DiskLow)
+	case free < m.DiskReserve/2:
+		m.disk.Store(api.DiskFull)
+	case free < m.DiskReserve || stillLow:
+		m.disk.Store(api.DiskLow)
 	default:
-		r.disk.Store(api.NoShortage)
+		m.disk.Store(api.NoShortage)
 	}
 }
 
@@ -200,34 +206,34 @@ const (
 
 // Watch checks disk and memory at regular intervals until ctx is done, and logs changes. free returns the free disk
 // space.
-func (r *Monitor) Watch(ctx context.Context, free func() (int64, error), log *zap.Logger) {
+func (m *Monitor) Watch(ctx context.Context, free func() (int64, error), log *zap.Logger) {
 	var collected time.Time
 	memoryWasLow := false
 	pause := lookEvery
 	for {
-		r.CheckDisk(free, log)
+		m.CheckDisk(free, log)
 
-		r.heap.Store(host.LiveHeap())
-		if !exceeds(r.heap.Load(), r.MaxHeap) {
+		m.heap.Store(host.LiveHeap())
+		if !exceeds(m.heap.Load(), m.MaxHeap) {
 			pause = lookEvery
 		} else if time.Since(collected) >= pause {
 			runtime.GC()
-			r.heap.Store(host.LiveHeap())
+			m.heap.Store(host.LiveHeap())
 			collected = time.Now()
 			pause = min(2*pause, collectEvery)
 		}
 
-		if low := r.MemoryLow(); low != memoryWasLow {
+		if low := m.MemoryLow(); low != memoryWasLow {
 			memoryWasLow = low
 			if low {
 				log.Error("memory is nearly full: rejecting writes that add data; "+
 					"delete keys, or give all members more memory",
-					zap.Int64("data_bytes", r.Data()),
-					zap.Int64("max_data_bytes", r.MaxData()),
-					zap.Int64("heap_bytes", r.heap.Load()),
-					zap.Int64("max_heap_bytes", r.MaxHeap))
+					zap.Int64("data_bytes", m.Data()),
+					zap.Int64("max_data_bytes", m.MaxData()),
+					zap.Int64("heap_bytes", m.heap.Load()),
+					zap.Int64("max_heap_bytes", m.MaxHeap))
 			} else {
-				log.Info("memory is no longer low: accepting all writes", zap.Int64("data_bytes", r.Data()))
+				log.Info("memory is no longer low: accepting all writes", zap.Int64("data_bytes", m.Data()))
 			}
 		}
 		if wait.Sleep(ctx, lookEvery) != nil {
@@ -244,9 +250,9 @@ const (
 // Reclaim frees the memory of data that was dropped, so that the new data can reuse it. Clones may still hold the old
 // data: those of a snapshot that is being written, a scrub, a backup or an export. If they do, and a second copy would
 // not fit, Reclaim waits for them, until maxReclaim has passed or stop is closed.
-func (r *Monitor) Reclaim(stop <-chan struct{}, log *zap.Logger) {
+func (m *Monitor) Reclaim(stop <-chan struct{}, log *zap.Logger) {
 	start := time.Now()
-	size := r.Data()
+	size := m.Data()
 	if size < minReclaim {
 		return
 	}
@@ -254,7 +260,9 @@ func (r *Monitor) Reclaim(stop <-chan struct{}, log *zap.Logger) {
 	for {
 		runtime.GC()
 		live := host.LiveHeap()
-		if live < size/2 || !exceeds(live+size, r.MaxHeap) {
+		freed := live < size/2
+		bothFit := !exceeds(live+size, m.MaxHeap)
+		if freed || bothFit {
 			return
 		}
 		if time.Since(start) >= maxReclaim {
@@ -271,20 +279,22 @@ func (r *Monitor) Reclaim(stop <-chan struct{}, log *zap.Logger) {
 }
 
 // CheckDisk checks the free disk space once, and logs whether it has become low or is no longer low.
-func (r *Monitor) CheckDisk(free func() (int64, error), log *zap.Logger) {
+func (m *Monitor) CheckDisk(free func() (int64, error), log *zap.Logger) {
 	n, err := free()
 	if err != nil {
 		log.Warn("could not determine the free disk space", zap.Error(err))
 		return
 	}
-	before := r.DiskLow()
-	r.SetDisk(n)
-	switch now := r.DiskLow(); {
-	case now && !before:
+
+	wasLow := m.DiskLow()
+	m.SetDisk(n)
+	isLow := m.DiskLow()
+	switch {
+	case isLow && !wasLow:
 		log.Error("the disk is nearly full (bytes or inodes; see df and df -i): rejecting writes that add data; free some space",
 			zap.Int64("free_bytes", n),
-			zap.Int64("reserve_bytes", r.DiskReserve))
-	case before && !now:
+			zap.Int64("reserve_bytes", m.DiskReserve))
+	case wasLow && !isLow:
 		log.Info("disk space is no longer low: accepting writes", zap.Int64("free_bytes", n))
 	}
 }

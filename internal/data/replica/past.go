@@ -9,15 +9,15 @@ import (
 )
 
 const (
-	maxPast = 4                // views
-	keepFor = 10 * time.Second // after the last use of any
+	maxPast = 4                // the number of views that are kept
+	keepFor = 10 * time.Second // all views are dropped when none has been used for this long
 )
 
 // pastViews keeps views of older revisions for a short time, because all pages of a list read the same revision.
 type pastViews struct {
 	mu struct {
 		sync.Mutex
-		origin *kv.State // of all views; a snapshot that is installed replaces the state of the member
+		origin *kv.State // the state that all views come from; installing a snapshot replaces it
 		views  []*kv.View
 		expiry *time.Timer
 	}

@@ -9,7 +9,14 @@ type Summary struct {
 }
 
 func summarize(st *kv.State) Summary {
-	return Summary{st.Revision(), st.History().Compacted(), st.Bytes(), st.Len(), st.Leases(), st.StoredResults()}
+	return Summary{
+		Revision:      st.Revision(),
+		Compacted:     st.History().Compacted(),
+		Bytes:         st.Bytes(),
+		Keys:          st.Len(),
+		Leases:        st.Leases(),
+		StoredResults: st.StoredResults(),
+	}
 }
 
 // Replace drops the state and then calls load for the next one, so that the two are never in memory together. Only the
@@ -23,6 +30,7 @@ func (r *Replica) Replace(load func() (*kv.State, error)) error {
 	summary := summarize(metadata)
 	metadata.DropData()
 	r.setMetadata(metadata, summary)
+
 	r.Lock()
 	r.State = nil
 	r.past.clear()
@@ -30,6 +38,7 @@ func (r *Replica) Replace(load func() (*kv.State, error)) error {
 	if err != nil {
 		return err
 	}
+
 	r.State = state
 	r.setMetadata(nil, Summary{}) // before unlocking, so that old tokens cannot be used to read the new data
 	r.Unlock()

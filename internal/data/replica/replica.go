@@ -57,6 +57,7 @@ func (r *Replica) Get(ctx context.Context, key string, revision int64) (kv.Entry
 		e, err := r.getAt(ctx, key, revision)
 		return e, revision, err
 	}
+
 	r.RLock()
 	defer r.RUnlock()
 	e, ok := r.State.Get(key)
@@ -69,23 +70,27 @@ func (r *Replica) Get(ctx context.Context, key string, revision int64) (kv.Entry
 // getAt returns the entry of key at revision. If the key has changed since, it searches the history: without the
 // lock, and with a slot of PastReads.
 func (r *Replica) getAt(ctx context.Context, key string, revision int64) (kv.Entry, error) {
-	e, _, ok, err := r.getUnchanged(key, revision)
-	if ok || err != nil {
+	e, _, unchanged, err := r.getUnchanged(key, revision)
+	if unchanged || err != nil {
 		return e, err
 	}
+
 	done, err := r.acquireUndoSlot(ctx, revision)
 	if err != nil {
 		return kv.Entry{}, err
 	}
 	defer done()
-	// Get the history again: holding one while waiting would keep memory that the state has released.
-	e, h, ok, err := r.getUnchanged(key, revision)
-	if ok || err != nil {
+
+	// Get the history only now: holding one while waiting would keep memory that the state has released.
+	e, history, unchanged, err := r.getUnchanged(key, revision)
+	if unchanged || err != nil {
 		return e, err
 	}
-	if e, ok = h.Before(key, revision); !ok {
+	e, existed := history.Before(key, revision)
+	if !existed {
 		return kv.Entry{}, errs.KeyNotFound
 	}
+
 	if e.Lease != 0 {
 		r.RLock()
 		l, _ := r.State.Lease(e.Lease) // if the lease has ended, Expires stays 0
@@ -145,6 +150,7 @@ func (r *Replica) Read(ctx context.Context, revision int64, whole bool, f func(*
 		}
 		return f(v)
 	}
+
 	r.RLock()
 	defer r.RUnlock()
 	v, err := viewAt(r.State, 0)
@@ -160,10 +166,12 @@ func (r *Replica) viewOfClone(ctx context.Context, revision int64) (*kv.View, er
 	origin := r.State
 	clone := r.State.Clone()
 	r.Unlock()
+
 	v, err := viewAt(clone, revision)
 	if err != nil || v.Revision() == clone.Revision() {
 		return v, err
 	}
+
 	if ctx.Err() != nil {
 		return nil, errs.ReadTimeout
 	}

@@ -43,7 +43,9 @@ func (r *Replica) Authorize(c *kv.Command) (*kv.Command, bool) {
 	if r.State.Allowed(c) {
 		return c, true
 	}
-	c = r.State.HideLeases(c, rand.Int64()|1<<62) // random, so that no client can create it
+
+	missingLease := rand.Int64() | 1<<62 // random, so that no client can create it
+	c = r.State.HideLeases(c, missingLease)
 	return c, r.State.Allowed(c)
 }
 
@@ -58,9 +60,14 @@ func (r *Replica) Growth(c *kv.Command) kv.Usage {
 // client may have freed space through another member, so CheckLimits calls catchUp and checks again before it returns
 // such an error.
 func (r *Replica) CheckLimits(ctx context.Context, c *kv.Command, catchUp func(context.Context) error) error {
-	if c.By == "" || c.By == kv.Anonymous || !c.Grows() || r.checkLimits(c) == nil {
+	hasToken := c.By != "" && c.By != kv.Anonymous
+	if !hasToken || !c.Grows() {
 		return nil
 	}
+	if err := r.checkLimits(c); err == nil {
+		return nil
+	}
+
 	if err := catchUp(ctx); err != nil {
 		return err
 	}

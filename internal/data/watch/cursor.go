@@ -101,7 +101,8 @@ func (c *Cursor) Replay(h kv.History, w *Watcher, visit func(e *kv.Event, matche
 		return nil, err
 	}
 
-	first, last := c.Next(), h.Revision()
+	first := c.Next()
+	last := h.Revision() // lowered below if visit stops the replay
 	expand := func(e kv.Event, size int) (next, prev bool) {
 		needsValue := !e.Deleted || c.Prev
 		if e.Revision > last || !needsValue || !c.filter.Wants(&e) {
@@ -122,6 +123,7 @@ func (c *Cursor) Replay(h kv.History, w *Watcher, visit func(e *kv.Event, matche
 			return e.Revision <= last && f(&current, c.filter.Wants(&current))
 		})
 	}
+
 	scan(func(e *kv.Event, matches bool) bool {
 		if !visit(e, matches) {
 			last = e.Revision
@@ -132,6 +134,7 @@ func (c *Cursor) Replay(h kv.History, w *Watcher, visit func(e *kv.Event, matche
 		c.Unsubscribe()
 	}
 	c.delivered = max(c.delivered, last)
+
 	return func(yield func(*kv.Event) bool) {
 		scan(func(e *kv.Event, matches bool) bool { return !matches || yield(e) })
 	}, nil
@@ -145,9 +148,11 @@ func (c *Cursor) Replay(h kv.History, w *Watcher, visit func(e *kv.Event, matche
 func (c *Cursor) Take(buffer []Message) ([]Message, Status) {
 	n, st := c.watcher.Take(buffer)
 	next := c.Next()
-	if next > c.delivered+1 && next <= st.Delivered {
+	startWasInFuture := next > c.delivered+1
+	if startWasInFuture && next <= st.Delivered {
 		return nil, Status{Delivered: c.delivered, Dropped: true}
 	}
+
 	c.delivered = max(c.delivered, st.Delivered)
 	return slices.DeleteFunc(buffer[:n], func(m Message) bool { return m.Revision < next }), st
 }

@@ -78,6 +78,7 @@ func (x *index) join(w *Watcher, keys kv.Span) {
 		kind = termPrefix
 		id.End = ""
 	}
+
 	t := x.terms[kind][id]
 	if t == nil {
 		t = &term{kind: kind, keys: keys, id: id, watchers: map[*Watcher]bool{}}
@@ -120,23 +121,28 @@ func (x *index) match(events []kv.Event) []*Watcher {
 	if len(x.all) == 0 {
 		return nil
 	}
+
 	x.events = events
 	for i := range events {
 		key := events[i].Entry.Key
 		x.touch(x.terms[termKey][kv.Span{Start: key}], i, i+1)
-		for n, count := range x.prefixes[:min(len(key)+1, len(x.prefixes))] {
+		longest := min(len(key), len(x.prefixes)-1)
+		for n, count := range x.prefixes[:longest+1] {
 			if count > 0 {
 				x.touch(x.terms[termPrefix][kv.Span{Start: key[:n]}], i, i+1)
 			}
 		}
 	}
+
 	for _, t := range x.terms[termSpan] {
 		from := sort.Search(len(events), func(i int) bool { return events[i].Entry.Key >= t.keys.Start })
-		to := from + sort.Search(len(events)-from, func(i int) bool { return !t.keys.Contains(events[from+i].Entry.Key) })
-		if from < to {
-			x.touch(t, from, to)
+		rest := events[from:]
+		count := sort.Search(len(rest), func(i int) bool { return !t.keys.Contains(rest[i].Entry.Key) })
+		if count > 0 {
+			x.touch(t, from, from+count)
 		}
 	}
+
 	for _, t := range x.touched {
 		for w := range t.watchers {
 			if len(w.matched) == 0 {

@@ -37,16 +37,17 @@ func (h *Hub) Keep(changes kv.History, to int64) bool {
 	if h.Len() == 0 || to <= h.Published() {
 		return false
 	}
+
 	h.kept.Lock()
 	defer h.kept.Unlock()
-	k := h.kept.histories
-	if len(k) > 0 && to <= k[len(k)-1].Revision() {
+	histories := h.kept.histories
+	if len(histories) > 0 && to <= histories[len(histories)-1].Revision() { // it is already kept
 		return false
 	}
-	if len(k) == maxKept {
-		k = append(k[:0], k[1:]...)
+	if len(histories) == maxKept {
+		histories = append(histories[:0], histories[1:]...)
 	}
-	h.kept.histories = append(k, changes)
+	h.kept.histories = append(histories, changes)
 	return true
 }
 
@@ -75,29 +76,38 @@ func (h *Hub) publishLarge(c kv.Changes) {
 		c = c.Clone()
 	}
 	puts, deletes := c.Split()
+
 	h.mu.Lock()
 	if h.mu.closed || revision <= h.published.Load() {
 		h.mu.Unlock()
 		return
 	}
+
 	var dropped []*Watcher
 	for w := range h.mu.all {
-		wanted := c
+		if revision <= w.after {
+			continue
+		}
+		var wanted kv.Changes
 		switch {
-		case revision <= w.after, w.noPuts && w.noDeletes:
+		case w.noPuts && w.noDeletes:
 			continue
 		case w.noPuts:
 			wanted = deletes
 		case w.noDeletes:
 			wanted = puts
+		default:
+			wanted = c
 		}
-		m := Message{Revision: revision, large: w.matching(wanted)}
-		switch {
-		case m.large == nil:
-		case !fits:
+		parts := w.matching(wanted)
+		if parts == nil {
+			continue
+		}
+
+		if !fits {
 			w.end(false, revision-1)
 			dropped = append(dropped, w)
-		case !w.enqueue(m):
+		} else if !w.enqueue(Message{Revision: revision, large: parts}) {
 			dropped = append(dropped, w)
 		}
 	}

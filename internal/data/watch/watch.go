@@ -17,11 +17,10 @@
 //		for e := range watch.Events(batch[:n]...) {
 //			fmt.Println(e.Revision, e.Entry.Key)
 //		}
-//		switch {
-//		case st.More:
-//		case st.Dropped, st.Closed:
+//		if st.Dropped || st.Closed {
 //			return st.Delivered // resume after this revision
-//		default:
+//		}
+//		if !st.More {
 //			<-w.Wake()
 //		}
 //	}
@@ -158,15 +157,17 @@ func (h *Hub) Add(f Filter, after int64) (*Watcher, error) {
 	case h.limits.watchers > 0 && h.Len() >= h.limits.watchers:
 		return nil, errs.TooManyWatches
 	}
+
 	w := &Watcher{hub: h, after: after, noPuts: f.NoPuts, noDeletes: f.NoDeletes, wake: make(chan struct{}, 1)}
 	w.mu.delivered = after
 	h.open.Add(1)
-	switch published := h.published.Load(); {
-	case after < published:
+
+	if after < h.published.Load() {
 		w.mu.dropped = true
 		w.signal()
 		return w, nil
-	case len(h.mu.all) == 0:
+	}
+	if len(h.mu.all) == 0 {
 		h.published.Store(after) // so that the publisher can skip earlier revisions
 		h.mu.announced = after
 	}
@@ -183,6 +184,7 @@ func (h *Hub) Publish(revision int64, events []kv.Event) {
 		h.mu.Unlock()
 		return
 	}
+
 	var dropped []*Watcher
 	for _, w := range h.mu.match(events) {
 		if revision <= w.after {
@@ -204,6 +206,7 @@ func (h *Hub) finish(revision int64, dropped []*Watcher) {
 	}
 	h.published.Store(revision)
 	h.mu.Unlock()
+
 	for _, w := range dropped {
 		w.notifyOwner()
 	}
@@ -219,8 +222,8 @@ func (h *Hub) PublishHistory(changes kv.History, next int64) {
 	h.announce(changes.Compacted())
 }
 
-// announce asks all readers to tell their clients how far they are, if the history no longer reaches back to the last
-// time. Otherwise, idle clients that reconnect could not resume, although they have missed nothing.
+// announce asks all readers to tell their clients how far they are, if the revision of the last announcement has been
+// compacted. Otherwise, idle clients that reconnect could not resume, although they have missed nothing.
 func (h *Hub) announce(compacted int64) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -247,6 +250,7 @@ func (h *Hub) publishHistory(changes kv.History, next int64) {
 		}
 		return
 	}
+
 	for c := range changes.Revisions(next) {
 		if h.isLarge(c) {
 			h.publishLarge(c)
@@ -285,7 +289,9 @@ func (h *Hub) Close() { h.endAll(true) }
 // missed.
 func (h *Hub) endAll(closing bool) {
 	h.mu.Lock()
-	h.mu.closed = h.mu.closed || closing
+	if closing {
+		h.mu.closed = true
+	}
 	published := h.published.Load()
 	all := h.mu.all
 	for w := range all {
@@ -294,6 +300,7 @@ func (h *Hub) endAll(closing bool) {
 	}
 	h.mu.index = index{}
 	h.mu.Unlock()
+
 	for w := range all {
 		w.notifyOwner()
 	}

@@ -54,6 +54,7 @@ func (w *Watcher) Take(dst []Message) (int, Status) {
 	published := w.hub.published.Load() // must be read before the queue: see Hub.published
 	w.mu.Lock()
 	defer w.mu.Unlock()
+
 	q := &w.mu
 	n := copy(dst, q.queue)
 	for i := range dst[:n] {
@@ -118,6 +119,7 @@ func (w *Watcher) Close() {
 	if removed {
 		return
 	}
+
 	h := w.hub
 	h.mu.Lock()
 	h.mu.remove(w)
@@ -128,19 +130,24 @@ func (w *Watcher) Close() {
 // enqueue adds a message to the queue. If the queue is full, it drops the watcher and returns false; the caller must
 // then call notifyOwner after releasing the hub's lock.
 func (w *Watcher) enqueue(m Message) bool {
-	messages, bytes := w.hub.queueLimits()
+	maxMessages, maxBytes := w.hub.queueLimits()
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	q := &w.mu
-	switch {
-	case q.removed:
+	if q.removed {
 		return true
-	case len(q.queue) >= messages, q.bytes > 0 && q.bytes+m.size > bytes, m.large != nil && q.large == maxLarge:
+	}
+
+	tooMany := len(q.queue) >= maxMessages
+	tooManyBytes := q.bytes > 0 && q.bytes+m.size > maxBytes // a single message may be larger
+	tooManyLarge := m.large != nil && q.large == maxLarge
+	if tooMany || tooManyBytes || tooManyLarge {
 		q.dropped = true
 		q.resume = m.Revision - 1
 		w.signal()
 		return false
 	}
+
 	q.queue = append(q.queue, m)
 	q.bytes += m.size
 	if m.large != nil {
@@ -177,7 +184,8 @@ func (w *Watcher) notifyOwner() {
 	w.mu.Lock()
 	var f func()
 	if w.mu.dropped || w.mu.closed {
-		f, w.mu.onEnd = w.mu.onEnd, nil
+		f = w.mu.onEnd
+		w.mu.onEnd = nil
 	}
 	w.mu.Unlock()
 	if f != nil {

@@ -287,8 +287,8 @@ var mutants = []mutant{
 	{
 		name:   "leases run while there is no leader",
 		file:   "internal/data/leaseclock/leaseclock.go",
-		before: `t.since = now.Add(graceTime * t.Interval)`,
-		after:  `t.since = now.Add(-graceTime * t.Interval)`,
+		before: `a.since = now.Add(graceTime * a.Interval)`,
+		after:  `a.since = now.Add(-graceTime * a.Interval)`,
 		test:   "TestSim$",
 		in:     ".",
 	},
