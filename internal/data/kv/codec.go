@@ -285,74 +285,103 @@ func (b *Batch) code(c *coder) {
 	list(c, &b.Commands, func(m *Command) { m.code(c) })
 }
 
-func (m *Command) code(c *coder) {
-	number(c, &m.Op)
-	switch m.Op {
-	case OpPut:
-		c.string(&m.Key)
-		c.bytes(&m.Value)
-		m.If.code(c)
-		c.duration(&m.TTL)
-		number(c, &m.Lease)
-	case OpDelete:
-		c.string(&m.Key)
-		m.If.code(c)
-	case OpDeleteRange:
-		m.Span.code(c)
-	case OpTxn:
-		if present(c, &m.Txn) {
-			m.Txn.code(c)
-		}
-	case OpGrant, OpKeepAlive:
-		c.duration(&m.TTL)
-		number(c, &m.Lease)
-	case OpRevoke:
-		number(c, &m.Lease)
-	case OpAdvanceClock:
-		m.Advance.code(c)
-	case OpAdvanceAndRenew:
-		m.Advance.code(c)
-		m.Advance.codeRenewed(c)
-	case OpChecksum:
-		if present(c, &m.Checksum) {
-			m.Checksum.code(c)
-		}
-	case OpBumpRevision, OpCompact:
-		number(c, &m.Revision)
-	case OpHistory, OpLongHistory:
-		number(c, &m.Bytes)
-	case OpCreateToken:
-		if present(c, &m.Token) {
-			m.Token.code(c)
-			m.Token.Limits.code(c)
-		}
-	case OpDeleteToken:
-		c.string(&m.Key)
-	case OpUpdateToken:
-		c.string(&m.Key)
-		if present(c, &m.Update) {
-			m.Update.code(c)
-		}
-	case OpRestoreTokens:
-		m.If.code(c)
-		list(c, &m.Saved, func(t *SavedToken) { t.code(c) })
-	case OpAuth:
-		if present(c, &m.Auth) {
-			m.Auth.code(c)
-		}
-	case OpFence:
-	default:
-		c.fail(fmt.Errorf("op %d: %w", m.Op, ErrUnknownVersion))
+func (cmd *Command) code(c *coder) {
+	number(c, &cmd.Op)
+	if !cmd.Op.known() {
+		c.fail(fmt.Errorf("op %d: %w", cmd.Op, ErrUnknownVersion))
+		return
 	}
-	if m.Op != OpAdvanceClock && m.Op != OpAdvanceAndRenew && m.Op != OpChecksum {
-		c.string(&m.By)
-		number(c, &m.Credentials.Secret)
-		number(c, &m.Credentials.NextFence)
-		number(c, &m.Wall)
-		number(c, &m.IfRevision)
-		if present(c, &m.IdempotencyKey) {
-			m.IdempotencyKey.code(c)
+
+	op := cmd.operation()
+	for _, f := range op.fields {
+		cmd.codeField(c, f)
+	}
+	if !op.noSender {
+		cmd.codeRequest(c)
+	}
+}
+
+// field identifies a field of Command in operation.fields. The numbers are not part of the log format.
+type field uint8
+
+const (
+	fieldKey field = iota
+	fieldValue
+	fieldIf
+	fieldTTL
+	fieldLease
+	fieldSpan
+	fieldTxn
+	fieldAdvance // without Advance.Renewed
+	fieldRenewed
+	fieldChecksum
+	fieldRevision
+	fieldBytes
+	fieldToken
+	fieldUpdate
+	fieldSaved
+	fieldAuth
+)
+
+func (cmd *Command) codeField(c *coder, f field) {
+	switch f {
+	case fieldKey:
+		c.string(&cmd.Key)
+	case fieldValue:
+		c.bytes(&cmd.Value)
+	case fieldIf:
+		cmd.If.code(c)
+	case fieldTTL:
+		c.duration(&cmd.TTL)
+	case fieldLease:
+		number(c, &cmd.Lease)
+	case fieldSpan:
+		cmd.Span.code(c)
+	case fieldTxn:
+		if present(c, &cmd.Txn) {
+			cmd.Txn.code(c)
 		}
+	case fieldAdvance:
+		cmd.Advance.code(c)
+	case fieldRenewed:
+		cmd.Advance.codeRenewed(c)
+	case fieldChecksum:
+		if present(c, &cmd.Checksum) {
+			cmd.Checksum.code(c)
+		}
+	case fieldRevision:
+		number(c, &cmd.Revision)
+	case fieldBytes:
+		number(c, &cmd.Bytes)
+	case fieldToken:
+		if present(c, &cmd.Token) {
+			cmd.Token.code(c)
+			cmd.Token.Limits.code(c)
+		}
+	case fieldUpdate:
+		if present(c, &cmd.Update) {
+			cmd.Update.code(c)
+		}
+	case fieldSaved:
+		list(c, &cmd.Saved, func(t *SavedToken) { t.code(c) })
+	case fieldAuth:
+		if present(c, &cmd.Auth) {
+			cmd.Auth.code(c)
+		}
+	default:
+		c.fail(fmt.Errorf("field %d has no encoding", f))
+	}
+}
+
+// codeRequest codes the fields that a client's request can have with any operation.
+func (cmd *Command) codeRequest(c *coder) {
+	c.string(&cmd.By)
+	number(c, &cmd.Credentials.Secret)
+	number(c, &cmd.Credentials.Version)
+	number(c, &cmd.Wall)
+	number(c, &cmd.IfRevision)
+	if present(c, &cmd.IdempotencyKey) {
+		cmd.IdempotencyKey.code(c)
 	}
 }
 
@@ -368,17 +397,17 @@ func (p *Precondition) code(c *coder) {
 	}
 }
 
-func (t *ClockAdvance) code(c *coder) {
-	number(c, &t.Clock)
-	number(c, &t.Wall)
-	number(c, &t.Seen)
-	number(c, &t.Term)
+func (a *ClockAdvance) code(c *coder) {
+	number(c, &a.Clock)
+	number(c, &a.Wall)
+	number(c, &a.Seen)
+	number(c, &a.Term)
 }
 
 // codeRenewed codes the distances between the IDs, which take fewer bytes.
-func (t *ClockAdvance) codeRenewed(c *coder) {
+func (a *ClockAdvance) codeRenewed(c *coder) {
 	last := int64(0)
-	list(c, &t.Renewed, func(id *int64) {
+	list(c, &a.Renewed, func(id *int64) {
 		distance := *id - last
 		number(c, &distance)
 		last += distance
@@ -386,16 +415,16 @@ func (t *ClockAdvance) codeRenewed(c *coder) {
 	})
 }
 
-func (w *Checksum) code(c *coder) {
-	number(c, &w.Member)
-	c.bool(&w.Checkpoint)
-	number(c, &w.Index)
-	number(c, &w.Sum)
+func (s *Checksum) code(c *coder) {
+	number(c, &s.Member)
+	c.bool(&s.Checkpoint)
+	number(c, &s.Index)
+	number(c, &s.Sum)
 }
 
-func (o *IdempotencyKey) code(c *coder) {
-	c.string(&o.Key)
-	c.hash(o.Fingerprint[:])
+func (k *IdempotencyKey) code(c *coder) {
+	c.string(&k.Key)
+	c.hash(k.Fingerprint[:])
 }
 
 func (t *Txn) code(c *coder) {

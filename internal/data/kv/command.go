@@ -6,46 +6,6 @@ import (
 	"time"
 )
 
-// Op is the kind of a Command.
-type Op uint8
-
-// The numbers are part of the log format: never reuse one.
-const (
-	OpPut             Op = 1  // write Value to Key
-	OpDelete          Op = 2  // delete Key
-	OpDeleteRange     Op = 3  // delete all keys in Span, at one revision
-	OpTxn             Op = 4  // execute Txn
-	OpGrant           Op = 5  // create a lease with the given TTL
-	OpKeepAlive       Op = 6  // renew Lease, and change its TTL unless the given one is 0
-	OpRevoke          Op = 7  // end Lease and delete its keys, at one revision
-	OpAdvanceClock    Op = 8  // advance the clock by ClockAdvance
-	OpChecksum        Op = 10 // compare replicas by Checksum; not for Apply (see digest.go)
-	OpBumpRevision    Op = 11 // raise the store revision to Revision, if it is lower, and drop all history
-	OpCreateToken     Op = 12 // create Token
-	OpDeleteToken     Op = 13 // delete the token with the name in Key
-	OpHistory         Op = 14 // limit the history to Bytes, without an archive
-	OpCompact         Op = 15 // drop the history before Revision
-	OpUpdateToken     Op = 16 // change the token with the name in Key by Update
-	OpLongHistory     Op = 17 // limit the history to Bytes, with an archive
-	OpAdvanceAndRenew Op = 18 // like OpAdvanceClock, but renew leases first
-	OpFence           Op = 19 // refuse the commands whose credentials were checked earlier (see CheckedCredentials)
-
-	OpRestoreTokens Op = 20 // create the tokens in Saved; with CheckAbsent in If, only if there never was a token
-	OpAuth          Op = 21 // change users or roles as specified in Auth
-)
-
-// newestOps has, for each feature level from 1, the highest Op that members at this level support.
-var newestOps = [...]Op{OpAuth}
-
-// Level returns the feature level that the cluster must have reached before the command is
-// proposed. At a lower level, it may have members that cannot decode the command and would stop. To
-// introduce a new Op, add it to newestOps; until then, its level is higher than any that a cluster
-// reaches.
-func (c *Command) Level() int {
-	before, _ := slices.BinarySearch(newestOps[:], c.Op)
-	return before + 1
-}
-
 // Limits of the formats. Those of the API are lower or equal.
 const (
 	MaxKeySize        = 64<<10 - 1           // bytes; VerifySnapshot relies on it to run in constant memory
@@ -70,13 +30,14 @@ type Command struct {
 	// (OpRevoke). For OpGrant it is the ID that the client has chosen, or 0.
 	Lease int64
 	// Wall is the proposer's wall clock in Unix milliseconds, from 0 to 2^60. It gives the new revision its time,
-	// shows when a new lease expires (until the first tick), and determines how long restored tokens remain valid.
+	// shows when a new lease expires (until the first clock advance), and determines how long restored tokens remain
+	// valid.
 	Wall    int64
 	Span    Span         // OpDeleteRange
 	Txn     *Txn         // OpTxn
 	Advance ClockAdvance // OpAdvanceClock, OpAdvanceAndRenew
-	// IdempotencyKey, if set, makes the command idempotent. It is valid for every op except OpAdvanceClock and OpAdvanceAndRenew.
-	// Tokens do not share keys.
+	// IdempotencyKey, if set, makes the command idempotent. It is valid for every op that has a sender (see
+	// operation.noSender). Tokens do not share keys.
 	IdempotencyKey *IdempotencyKey
 	// IfRevision, unless it is 0, is the store revision that the command requires. At any other revision, the result is
 	// RefusedCondition. It is valid for the same ops as IdempotencyKey.
@@ -94,35 +55,29 @@ type Command struct {
 	// By identifies who sent the command: Token.Principal, Anonymous, or "" for a client with all
 	// rights.
 	By string
-	// CheckedCredentials lets the state machine refuse the command if the sender's credentials were revoked in the meantime.
+	// Credentials lets the state machine refuse the command if the sender's credentials were revoked in the meantime.
 	Credentials CheckedCredentials
-}
-
-// Grows reports whether the state may need more memory after the command: because it puts a key,
-// creates a lease or a token, or has a result that is stored for its idempotency key.
-func (c *Command) Grows() bool {
-	puts := func(o Op) bool { return o == OpPut }
-	return c.IdempotencyKey != nil || c.Op == OpPut || c.Op == OpGrant || c.Op == OpCreateToken ||
-		c.Op == OpRestoreTokens || c.Op == OpTxn && c.Txn.has(puts) ||
-		c.Op == OpAuth && slices.Contains([]AuthOp{AddUser, AddRole, GrantPermission}, c.Auth.Op)
 }
 
 // ReadOnly reports whether the command is a transaction that cannot change anything, so that a View
 // can execute it.
 func (c *Command) ReadOnly() bool {
-	writes := func(o Op) bool { return o != OpGet && o != OpTxn }
-	return c.Op == OpTxn && c.IdempotencyKey == nil && c.IfRevision == 0 && !c.Txn.has(writes)
+	if c.Op != OpTxn || c.IdempotencyKey != nil || c.IfRevision != 0 {
+		return false
+	}
+	isWrite := func(op Op) bool { return op != OpGet && op != OpTxn }
+	return !c.Txn.has(isWrite)
 }
 
-// has reports whether a branch of the transaction, or of a nested one, contains such an operation.
-func (t *Txn) has(such func(Op) bool) bool {
-	is := func(o TxnOp) bool {
-		if such(o.Op) {
+// has reports whether match is true for any operation in a branch of the transaction, or of a nested one.
+func (t *Txn) has(match func(Op) bool) bool {
+	contains := func(o TxnOp) bool {
+		if match(o.Op) {
 			return true
 		}
-		return o.Op == OpTxn && o.Txn.has(such)
+		return o.Op == OpTxn && o.Txn.has(match)
 	}
-	return slices.ContainsFunc(t.Then, is) || slices.ContainsFunc(t.Else, is)
+	return slices.ContainsFunc(t.Then, contains) || slices.ContainsFunc(t.Else, contains)
 }
 
 // Precondition is what must be true of the current entry for a put or a delete to take effect. The
@@ -177,11 +132,14 @@ func MergeSpans(spans []Span) []Span {
 			merged = append(merged, span)
 			continue
 		}
-		switch last := &merged[len(merged)-1]; {
-		case last.End == "": // it already contains all later keys
-		case last.End < span.Start:
+
+		last := &merged[len(merged)-1]
+		if last.End == "" {
+			break // it already contains all later keys
+		}
+		if last.End < span.Start {
 			merged = append(merged, span)
-		case span.End == "" || span.End > last.End:
+		} else if span.End == "" || span.End > last.End {
 			last.End = span.End
 		}
 	}
@@ -262,13 +220,12 @@ type TxnOp struct {
 	Span     Span // OpDeleteRange, OpGet
 	Limit    int  // OpGet: maximum number of entries, less than 2^31; zero means MaxTxnItems
 	KeysOnly bool // OpGet: omit the values
-	holds    bool // OpTxn: whether its comparisons hold; set by State.plan
-	nested   bool // it belongs to a nested transaction; set by State.plan
 	Txn      *Txn // OpTxn: without SeparateRevisions and CountsOnly
-}
 
-// OpGet reads keys. It only exists in transactions.
-const OpGet Op = 9
+	// State.plan sets these fields.
+	holds  bool // OpTxn: whether its comparisons hold
+	nested bool // the operation belongs to a nested transaction
+}
 
 // SingleKey returns the span that contains only key.
 func SingleKey(key string) Span { return Span{key, key + "\x00"} }
@@ -286,14 +243,14 @@ const (
 	AllTxnItems = MaxTxnItems + 1
 )
 
-// ClockAdvance advances the state's clock, which counts milliseconds from an arbitrary start. A lease
-// starts to run at the first tick whose Seen includes its grant, and ends at the first tick whose
-// Clock has reached the start plus the TTL. The proposer ensures that no lease ends early.
+// ClockAdvance moves the state's clock forward, which counts milliseconds from an arbitrary start. A lease starts to
+// run at the first advance whose Seen includes its grant, and ends at the first advance whose Clock has reached the
+// start plus the TTL. The proposer ensures that no lease ends early.
 type ClockAdvance struct {
 	Clock int64  // in milliseconds, from 0 to 2^60; a lower value than the current one has no effect
 	Wall  int64  // the proposer's wall clock in Unix milliseconds, from 0 to 2^60; only for display
 	Seen  uint64 // index of the last entry that the proposer had applied
-	Term  uint64 // the proposer's raft term; the caller must not Apply the tick if its log entry has another term
+	Term  uint64 // the proposer's raft term; the caller must not Apply the advance in an entry of another term
 
 	Renewed []int64 // only for OpAdvanceAndRenew: leases that the leader has renewed in memory, ascending
 }
@@ -312,23 +269,23 @@ type Refusal uint8
 
 // Reasons. The numbers are part of the snapshot format, because results are stored.
 const (
-	NotRefused            Refusal = 0
-	RefusedCondition      Refusal = 1  // If or IfRevision is not met, or a put should keep parts of an absent key
-	RefusedNoLease        Refusal = 2  // the lease does not exist
-	RefusedTooLarge       Refusal = 3  // the transaction would read too much
-	RefusedMismatch       Refusal = 4  // the idempotency key was used for a different command
-	RefusedExpired        Refusal = 5  // the idempotency key was used, but the result is no longer stored
-	RefusedTooManyResults Refusal = 6  // no space to store another result for an idempotency key
-	RefusedForbidden      Refusal = 7  // the token lacks a right, or no longer exists (State.Allowed)
-	RefusedExists         Refusal = 8  // a token with this name or a lease with this ID already exists
-	RefusedTooManyTokens  Refusal = 9  // there are already MaxTokens tokens
-	RefusedLastToken      Refusal = 10 // otherwise nobody could create tokens any more
-	RefusedQuota          Refusal = 11 // the command would exceed the Limits of its sender
-	RefusedFenced         Refusal = 12 // an OpFence was applied after the sender's credentials were checked (see CheckedCredentials)
-	RefusedNoUser         Refusal = 13 // the user does not exist
-	RefusedNoRole         Refusal = 14 // the role does not exist
-	RefusedTooManyGrants  Refusal = 15 // the user already has MaxRoles roles, or the role MaxRoleGrants grants
-	RefusedUserQuota      Refusal = 16 // a token cannot both be a user and have Limits
+	NotRefused              Refusal = 0
+	RefusedCondition        Refusal = 1  // If or IfRevision is not met, or a put should keep parts of an absent key
+	RefusedNoLease          Refusal = 2  // the lease does not exist
+	RefusedTooLarge         Refusal = 3  // the transaction would read too much
+	RefusedMismatch         Refusal = 4  // the idempotency key was used for a different command
+	RefusedExpired          Refusal = 5  // the idempotency key was used, but the result is no longer stored
+	RefusedTooManyResults   Refusal = 6  // no space to store another result for an idempotency key
+	RefusedForbidden        Refusal = 7  // the token lacks a right, or no longer exists (State.Allowed)
+	RefusedExists           Refusal = 8  // a token with this name or a lease with this ID already exists
+	RefusedTooManyTokens    Refusal = 9  // there are already MaxTokens tokens
+	RefusedLastToken        Refusal = 10 // otherwise nobody could create tokens any more
+	RefusedQuota            Refusal = 11 // the command would exceed the Limits of its sender
+	RefusedStaleCredentials Refusal = 12 // the credentials must be checked again; see CheckedCredentials
+	RefusedNoUser           Refusal = 13 // the user does not exist
+	RefusedNoRole           Refusal = 14 // the role does not exist
+	RefusedTooManyGrants    Refusal = 15 // the user already has MaxRoles roles, or the role MaxRoleGrants grants
+	RefusedUserQuota        Refusal = 16 // a token cannot both be a user and have Limits
 )
 
 // Result is the result of one Command.
@@ -386,7 +343,7 @@ type Lease struct {
 	ID  int64
 	TTL time.Duration
 	// Deadline is when the lease ends, in milliseconds of the state's clock. If it is 0 or
-	// negative, the lease starts to run at the next tick: with its full TTL if it is 0, otherwise
+	// negative, the lease starts to run at the next clock advance: with its full TTL if it is 0, otherwise
 	// with -Deadline.
 	Deadline int64
 	Expires  int64 // the deadline as a wall-clock time in Unix milliseconds, only for display
@@ -404,7 +361,8 @@ func (l *Lease) Remaining(now int64) time.Duration {
 	case l.Deadline < 0:
 		return time.Duration(-l.Deadline) * time.Millisecond
 	}
-	return min(max(0, time.Duration(l.Deadline-now)*time.Millisecond), l.TTL)
+	left := time.Duration(l.Deadline-now) * time.Millisecond
+	return min(max(left, 0), l.TTL)
 }
 
 // Event is one change of one key. A revision has at most one event per key.

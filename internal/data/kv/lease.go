@@ -8,16 +8,17 @@ import (
 	"github.com/tidwall/btree"
 )
 
-// maxAdvanceKeys limits how many leases one tick starts, and how many keys it deletes, so that the log is not blocked when
-// many leases start or end at the same time. A lease without keys counts as one key, and so does one that is extended.
+// maxAdvanceKeys limits how many leases one clock advance starts, and how many keys it deletes, so that the log is not
+// blocked when many leases start or end at the same time. A lease without keys counts as one key, and so does one that
+// is extended.
 const maxAdvanceKeys = 10_000
 
 // lease is a lease in the state.
 type lease struct {
 	id  int64
 	ttl int64 // in milliseconds
-	// deadline is when the lease expires, by the state's clock. It is 0 while the lease is waiting for a tick to start
-	// its TTL. A negative value also waits for a tick, but then the lease has only -deadline left.
+	// deadline is when the lease expires, by the state's clock. It is 0 while the lease is waiting for a clock advance
+	// to start its TTL. A negative value also waits for a clock advance, but then the lease has only -deadline left.
 	deadline int64
 	index    uint64 // of the log entry that granted or last renewed it
 	expires  int64  // the deadline as a wall-clock time in Unix milliseconds, only for display
@@ -42,14 +43,14 @@ func (l *lease) code(c *coder) {
 
 // leases are all leases of a state.
 type leases struct {
-	lastID int64 // the highest ID that was assigned; IDs are never reused, except those that clients choose
-	byID   *btree.Map[int64, lease]
-	due    timers[int64]
-	keys   *btree.BTreeG[attachment] // one for each entry that has a lease
-	sum    uint64                    // sum of hashOf over byID, modulo 2^64
-	bytes  int64                     // size of the keys in keys
-	held   usageByPrincipal
-	epochs epochs
+	lastID      int64 // the highest ID that was assigned; IDs are never reused, except those that clients choose
+	byID        *btree.Map[int64, lease]
+	due         timers[int64]
+	keys        *btree.BTreeG[attachment] // one for each entry that has a lease
+	sum         uint64                    // sum of hashOf over byID, modulo 2^64
+	bytes       int64                     // size of the keys in keys
+	byPrincipal usageByPrincipal
+	epochs      epochs
 
 	// maxAdvanceKeys is the constant above, except in tests.
 	maxAdvanceKeys int
@@ -73,70 +74,70 @@ func newLeases() leases {
 			}
 			return a.key < b.key
 		}),
-		held:           usageByPrincipal{new(btree.Map[string, Usage])},
+		byPrincipal:    usageByPrincipal{new(btree.Map[string, Usage])},
 		maxAdvanceKeys: maxAdvanceKeys,
 	}
 }
 
-func (t *leases) clone() leases {
-	c := *t
-	c.byID = t.byID.Copy()
-	c.due = t.due.clone()
-	c.keys = t.keys.Copy()
+func (ls *leases) clone() leases {
+	c := *ls
+	c.byID = ls.byID.Copy()
+	c.due = ls.due.clone()
+	c.keys = ls.keys.Copy()
 	c.orphans = nil
-	c.held.of = t.held.of.Copy()
-	c.epochs.ends = slices.Clip(t.epochs.ends)
+	c.byPrincipal.of = ls.byPrincipal.of.Copy()
+	c.epochs.ends = slices.Clip(ls.epochs.ends)
 	return c
 }
 
 // set adds or replaces a lease.
-func (t *leases) set(l lease) {
-	t.drop(l.id)
-	t.byID.Set(l.id, l)
-	t.due.add(l.id, l.deadline, l.index)
-	t.held.add(l.by, Usage{leaseMemory, 1})
-	t.sum += hashOf(&l)
+func (ls *leases) set(l lease) {
+	ls.drop(l.id)
+	ls.byID.Set(l.id, l)
+	ls.due.add(l.id, l.deadline, l.index)
+	ls.byPrincipal.add(l.by, Usage{leaseMemory, 1})
+	ls.sum += hashOf(&l)
 }
 
 // drop removes a lease, if it exists.
-func (t *leases) drop(id int64) {
-	if l, ok := t.byID.Delete(id); ok {
-		t.due.remove(id, l.deadline, l.index)
-		t.held.add(l.by, Usage{-leaseMemory, -1})
-		t.sum -= hashOf(&l)
+func (ls *leases) drop(id int64) {
+	if l, ok := ls.byID.Delete(id); ok {
+		ls.due.remove(id, l.deadline, l.index)
+		ls.byPrincipal.add(l.by, Usage{-leaseMemory, -1})
+		ls.sum -= hashOf(&l)
 	}
 }
 
-func (t *leases) has(id int64) bool {
-	_, ok := t.byID.Get(id)
+func (ls *leases) has(id int64) bool {
+	_, ok := ls.byID.Get(id)
 	return ok
 }
 
 // grant creates a lease and returns its ID. If id is 0, it assigns a new one.
-func (t *leases) grant(id int64, ttl time.Duration, c *Command, index uint64, implicit bool) int64 {
+func (ls *leases) grant(id int64, ttl time.Duration, c *Command, index uint64, implicit bool) int64 {
 	if id == 0 {
-		t.lastID++
-		for t.has(t.lastID) { // a client has chosen this ID
-			t.lastID++
+		ls.lastID++
+		for ls.has(ls.lastID) { // a client has chosen this ID
+			ls.lastID++
 		}
-		id = t.lastID
+		id = ls.lastID
 	}
 	ms := ttl.Milliseconds()
-	t.set(lease{id: id, ttl: ms, index: index, expires: c.Wall + ms, implicit: implicit, by: c.By})
+	ls.set(lease{id: id, ttl: ms, index: index, expires: c.Wall + ms, implicit: implicit, by: c.By})
 	return id
 }
 
 // grantImplicit creates the lease for a put with a TTL, and returns its ID.
-func (t *leases) grantImplicit(ttl time.Duration, c *Command, index uint64) int64 {
-	return t.grant(0, ttl, c, index, true)
+func (ls *leases) grantImplicit(ttl time.Duration, c *Command, index uint64) int64 {
+	return ls.grant(0, ttl, c, index, true)
 }
 
 // restore creates a lease from a backup, unless it exists.
-func (t *leases) restore(o *TxnOp, c *Command, index uint64) {
-	if !t.has(o.Lease) {
-		t.lastID = max(t.lastID, o.Lease)
+func (ls *leases) restore(o *TxnOp, c *Command, index uint64) {
+	if !ls.has(o.Lease) {
+		ls.lastID = max(ls.lastID, o.Lease)
 		left := o.Remaining.Milliseconds()
-		t.set(lease{
+		ls.set(lease{
 			id:       o.Lease,
 			ttl:      o.TTL.Milliseconds(),
 			deadline: -left,
@@ -148,38 +149,38 @@ func (t *leases) restore(o *TxnOp, c *Command, index uint64) {
 }
 
 // move moves a key from one lease to another. 0 means no lease.
-func (t *leases) move(key string, from, to int64) {
-	if l, ok := t.byID.Get(from); ok {
-		t.keys.Delete(attachment{from, key})
-		t.bytes -= int64(len(key))
+func (ls *leases) move(key string, from, to int64) {
+	if l, ok := ls.byID.Get(from); ok {
+		ls.keys.Delete(attachment{from, key})
+		ls.bytes -= int64(len(key))
 		l.keys--
-		t.byID.Set(from, l)
+		ls.byID.Set(from, l)
 		if l.implicit && l.keys == 0 {
-			t.orphans = append(t.orphans, from)
+			ls.orphans = append(ls.orphans, from)
 		}
 	}
-	if l, ok := t.byID.Get(to); ok {
-		t.keys.Set(attachment{to, strings.Clone(key)}) // without Clone, the key would keep its record in memory
-		t.bytes += int64(len(key))
+	if l, ok := ls.byID.Get(to); ok {
+		ls.keys.Set(attachment{to, strings.Clone(key)}) // without Clone, the key would keep its record in memory
+		ls.bytes += int64(len(key))
 		l.keys++
-		t.byID.Set(to, l)
+		ls.byID.Set(to, l)
 	}
 }
 
 // dropOrphans ends the implicit leases that have no key after a command.
-func (t *leases) dropOrphans() {
-	for _, id := range t.orphans {
-		if l, ok := t.byID.Get(id); ok && l.keys == 0 {
-			t.drop(id)
+func (ls *leases) dropOrphans() {
+	for _, id := range ls.orphans {
+		if l, ok := ls.byID.Get(id); ok && l.keys == 0 {
+			ls.drop(id)
 		}
 	}
-	t.orphans = t.orphans[:0]
+	ls.orphans = ls.orphans[:0]
 }
 
 // keysOf returns up to limit keys of a lease in ascending order, starting at from. A limit of -1
 // means all.
-func (t *leases) keysOf(id int64, from string, limit int) (keys []string) {
-	t.keys.Ascend(attachment{id, from}, func(a attachment) bool {
+func (ls *leases) keysOf(id int64, from string, limit int) (keys []string) {
+	ls.keys.Ascend(attachment{id, from}, func(a attachment) bool {
 		if a.lease != id || len(keys) == limit {
 			return false
 		}
@@ -189,12 +190,12 @@ func (t *leases) keysOf(id int64, from string, limit int) (keys []string) {
 	return keys
 }
 
-func (t *leases) get(id int64) (Lease, bool) {
-	l, ok := t.byID.Get(id)
+func (ls *leases) get(id int64) (Lease, bool) {
+	l, ok := ls.byID.Get(id)
 	if !ok {
 		return Lease{}, false
 	}
-	t.epochs.extend(&l)
+	ls.epochs.extend(&l)
 	return Lease{
 		ID:       id,
 		TTL:      time.Duration(l.ttl) * time.Millisecond,
@@ -218,7 +219,7 @@ func (s *State) grant(c *Command, index uint64) Result {
 	return s.leaseResult(s.leases.grant(c.Lease, c.TTL, c, index, false))
 }
 
-// keepAlive stops the lease. It starts again with its full TTL at the next tick whose proposer has
+// keepAlive stops the lease. It starts again with its full TTL at the next clock advance whose proposer has
 // applied this.
 func (s *State) keepAlive(c *Command, index uint64) Result {
 	l, ok := s.leases.byID.Get(c.Lease)
@@ -236,12 +237,12 @@ func (s *State) keepAlive(c *Command, index uint64) Result {
 	return s.leaseResult(c.Lease)
 }
 
-func (s *State) revoke(id int64) Result {
-	if !s.leases.has(id) {
+func (s *State) revoke(c *Command, _ uint64) Result {
+	if !s.leases.has(c.Lease) {
 		return s.refuse(RefusedNoLease)
 	}
-	n := s.endLease(id)
-	return Result{Revision: s.revision, Deleted: int64(n)}
+	deleted := s.endLease(c.Lease)
+	return Result{Revision: s.revision, Deleted: int64(deleted)}
 }
 
 // endLease ends a lease, deletes its keys at one revision, and returns their number.
@@ -255,17 +256,18 @@ func (s *State) endLease(id int64) int {
 	return len(keys)
 }
 
-// tick renews leases, starts everything that waits and that the proposer had applied, then ends
-// everything that is due. It leaves work beyond its limits to later ticks; see LastAdvance.
-func (s *State) tick(t *ClockAdvance) Result {
-	s.leases.epochs.advance(t.Term, s.clock)
-	s.clock = max(s.clock, t.Clock)
-	s.lastAdvance = ClockAdvance{Wall: t.Wall, Seen: t.Seen}
+// advanceClock renews leases, starts everything that is waiting and that the proposer had applied, and then ends
+// everything that is due. It leaves work beyond its limits to later advances; see LastAdvance.
+func (s *State) advanceClock(c *Command, _ uint64) Result {
+	advance := &c.Advance
+	s.leases.epochs.advance(advance.Term, s.clock)
+	s.clock = max(s.clock, advance.Clock)
+	s.lastAdvance = ClockAdvance{Wall: advance.Wall, Seen: advance.Seen}
 
-	s.leases.renew(t, s.clock)
-	s.leases.start(t, s.clock)
-	s.idempotency.start(t, s.clock)
-	s.tokens.start(t, s.clock)
+	s.leases.renew(advance, s.clock)
+	s.leases.start(advance, s.clock)
+	s.idempotency.start(advance, s.clock)
+	s.tokens.start(advance, s.clock)
 
 	deleted := s.expireLeases()
 	s.idempotency.expire(s.clock)
@@ -275,7 +277,7 @@ func (s *State) tick(t *ClockAdvance) Result {
 
 // expireLeases ends or extends the leases that are due, and returns the number of deleted keys.
 func (s *State) expireLeases() (deleted int) {
-	for load := 0; load < s.leases.maxAdvanceKeys; {
+	for work := 0; work < s.leases.maxAdvanceKeys; {
 		id, ok := s.leases.due.nextDue(s.clock)
 		if !ok {
 			break
@@ -284,69 +286,71 @@ func (s *State) expireLeases() (deleted int) {
 		s.leases.epochs.extend(&l)
 		if l.deadline > s.clock {
 			s.leases.set(l)
-			load++
+			work++
 			continue
 		}
 
-		// The first lease ends however many keys it has, so that every tick makes progress.
-		if load > 0 && load+l.keys > s.leases.maxAdvanceKeys {
+		// The first lease ends however many keys it has, so that every clock advance makes progress.
+		if work > 0 && work+l.keys > s.leases.maxAdvanceKeys {
 			break
 		}
-		load += max(l.keys, 1)
+		work += max(l.keys, 1)
 		deleted += s.endLease(id)
 	}
 	return deleted
 }
 
 // renew gives leases their full TTL. Those that wait for their start get it then.
-func (t *leases) renew(tick *ClockAdvance, clock int64) {
-	for _, id := range tick.Renewed {
-		if l, ok := t.byID.Get(id); ok && l.deadline != 0 {
+func (ls *leases) renew(advance *ClockAdvance, clock int64) {
+	for _, id := range advance.Renewed {
+		if l, ok := ls.byID.Get(id); ok && l.deadline != 0 {
 			l.deadline = clock + responseTime + l.ttl
-			l.expires = tick.Wall + l.ttl
-			t.set(l)
+			l.expires = advance.Wall + l.ttl
+			ls.set(l)
 		}
 	}
 }
 
 // start sets the deadlines of leases that were granted or renewed by an entry that the proposer had
 // applied.
-func (t *leases) start(tick *ClockAdvance, clock int64) {
-	for range t.maxAdvanceKeys {
-		id, ok := t.due.nextWaiting(tick)
+func (ls *leases) start(advance *ClockAdvance, clock int64) {
+	for range ls.maxAdvanceKeys {
+		id, ok := ls.due.nextWaiting(advance)
 		if !ok {
 			return
 		}
-		l, _ := t.byID.Get(id)
+		l, _ := ls.byID.Get(id)
 		left := l.ttl
 		if l.deadline < 0 {
 			left = -l.deadline
 		}
 		l.deadline = clock + left
-		l.expires = tick.Wall + left
-		t.set(l)
+		l.expires = advance.Wall + left
+		ls.set(l)
 	}
 }
 
 // Clock returns the state's clock in milliseconds; see ClockAdvance.
 func (s *State) Clock() int64 { return s.clock }
 
-// Pending reports when the state needs a tick. unstarted means that something waits for its first
-// tick. next is the earliest deadline by the state's clock, or 0 if there is none. If the clock has
-// already passed it, the last tick has left work for the next one.
+// Pending reports when the state needs a clock advance. unstarted means that something waits for its first
+// clock advance. next is the earliest deadline by the state's clock, or 0 if there is none. If the clock has
+// already passed it, the last clock advance has left work for the next one.
 func (s *State) Pending() (unstarted bool, next int64) {
-	for _, t := range [...]interface{ pending() (bool, int64) }{&s.leases.due, &s.idempotency.due, &s.tokens.due} {
-		waits, first := t.pending()
-		unstarted = unstarted || waits
-		if first != 0 && (next == 0 || first < next) {
-			next = first
+	leaseWaits, nextLease := s.leases.due.pending()
+	resultWaits, nextResult := s.idempotency.due.pending()
+	tokenWaits, nextToken := s.tokens.due.pending()
+
+	for _, deadline := range [...]int64{nextLease, nextResult, nextToken} {
+		if deadline != 0 && (next == 0 || deadline < next) {
+			next = deadline
 		}
 	}
-	return unstarted, next
+	return leaseWaits || resultWaits || tokenWaits, next
 }
 
-// LastAdvance returns ClockAdvance.Wall of the last applied tick, and reports whether that tick's limits kept it from starting
-// some leases or stored results.
+// LastAdvance returns ClockAdvance.Wall of the last applied clock advance, and reports whether its limits
+// kept it from starting some leases or stored results.
 func (s *State) LastAdvance() (wall int64, unfinished bool) {
 	_, leases := s.leases.due.nextWaiting(&s.lastAdvance)
 	_, results := s.idempotency.due.nextWaiting(&s.lastAdvance)

@@ -68,13 +68,13 @@ func (u *usages) update(key string, change Usage) {
 // countUsage updates which prefixes are counted, after the limits of a token have changed. It scans
 // only the prefixes that were not counted before.
 func (s *State) countUsage() {
-	now := usages{of: map[string]Usage{}}
+	next := usages{of: map[string]Usage{}}
 	for _, t := range s.tokens.byName.Scan {
-		if t.Limits == (Limits{}) {
+		if !t.hasLimits() {
 			continue
 		}
 		for _, prefix := range t.Rights.writable() {
-			if _, counted := now.of[prefix]; counted {
+			if _, counted := next.of[prefix]; counted {
 				continue
 			}
 			u, counted := s.usage.of[prefix]
@@ -85,13 +85,13 @@ func (s *State) countUsage() {
 					return true
 				})
 			}
-			now.of[prefix] = u
-			now.lengths = append(now.lengths, len(prefix))
+			next.of[prefix] = u
+			next.lengths = append(next.lengths, len(prefix))
 		}
 	}
-	slices.Sort(now.lengths)
-	now.lengths = slices.Compact(now.lengths)
-	s.usage = now
+	slices.Sort(next.lengths)
+	next.lengths = slices.Compact(next.lengths)
+	s.usage = next
 }
 
 // writable returns the prefixes with write access, except those that another one includes.
@@ -114,7 +114,7 @@ func (r *Rights) writable() (prefixes []string) {
 
 // usageOf returns the usage of the prefixes that a token may write, or 0 if the token has no limits.
 func (s *State) usageOf(t *Token) (sum Usage) {
-	if t.Limits != (Limits{}) {
+	if t.hasLimits() {
 		for _, prefix := range t.Rights.writable() {
 			sum = sum.plus(s.usage.of[prefix])
 		}
@@ -126,25 +126,29 @@ func (s *State) usageOf(t *Token) (sum Usage) {
 // follows from the rest of the state.
 type usageByPrincipal struct{ of *btree.Map[string, Usage] }
 
-func (h usageByPrincipal) add(principal string, change Usage) {
-	u, _ := h.of.Get(principal)
+func (p usageByPrincipal) add(principal string, change Usage) {
+	u, _ := p.of.Get(principal)
 	u = u.plus(change)
 	if u.Keys == 0 {
-		h.of.Delete(principal)
+		p.of.Delete(principal)
 	} else {
-		h.of.Set(principal, u)
+		p.of.Set(principal, u)
 	}
 }
 
 // ExceedsResults reports whether no result can be stored for the idempotency key of the command, because its sender has
 // at least as many as there is space for. So a token uses at most half of the space.
 func (s *State) ExceedsResults(c *Command) bool {
-	o := &s.idempotency
-	if c.IdempotencyKey == nil || c.By == "" || c.By == Anonymous || o.hasResult(c) {
+	table := &s.idempotency
+	hasToken := c.By != "" && c.By != Anonymous
+	if c.IdempotencyKey == nil || !hasToken || table.hasResult(c) {
 		return false
 	}
-	u, _ := o.held.of.Get(c.By)
-	return u.Keys >= int64(o.maxResults-o.results.Len()) || u.Bytes >= o.maxBytes-o.bytes
+
+	used, _ := table.byPrincipal.of.Get(c.By)
+	freeResults := int64(table.maxResults - table.results.Len())
+	freeBytes := table.maxBytes - table.bytes
+	return used.Keys >= freeResults || used.Bytes >= freeBytes
 }
 
 // executeWithinLimits executes a command, unless it would take its sender's usage above the sender's limits.
@@ -152,24 +156,27 @@ func (s *State) ExceedsResults(c *Command) bool {
 // Most commands fit even in the worst case, and are simply executed. Any other command is executed and measured, and
 // undone if it does not fit. An estimate therefore never causes a refusal here, and only has to be an upper bound.
 func (s *State) executeWithinLimits(c *Command, index uint64) Result {
-	t, limited := s.limitedSender(c)
+	sender, limited := s.limitedSender(c)
 	if !limited {
 		return s.execute(c, index)
 	}
-	most := s.estimate(c)
-	held, _ := s.leases.held.of.Get(t.Principal)
+
+	most := c.operation().estimate(s, c)
+	leasesBefore, _ := s.leases.byPrincipal.of.Get(sender.Principal)
 	fits := func(data, leases Usage) bool {
-		return !t.Limits.exceeded(t.Usage, data, most.margin) && !t.Limits.exceeded(held, leases, 0)
+		tooMuchData := sender.Limits.exceeded(sender.Usage, data, most.margin)
+		tooManyLeases := sender.Limits.exceeded(leasesBefore, leases, 0)
+		return !tooMuchData && !tooManyLeases
 	}
-	if fits(t.Usage.plus(most.data), held.plus(most.leases)) {
+	if fits(sender.Usage.plus(most.data), leasesBefore.plus(most.leases)) {
 		return s.execute(c, index)
 	}
 
 	undo := s.savepoint()
 	r := s.execute(c, index)
 	s.leases.dropOrphans()
-	leases, _ := s.leases.held.of.Get(t.Principal)
-	if fits(s.usageOf(&t), leases) {
+	leases, _ := s.leases.byPrincipal.of.Get(sender.Principal)
+	if fits(s.usageOf(&sender), leases) {
 		return r
 	}
 	undo()
@@ -180,7 +187,7 @@ func (s *State) executeWithinLimits(c *Command, index uint64) Result {
 // limits. This check keeps such commands out of the log. It returns false if only executing the command would give the
 // answer.
 func (s *State) ExceedsLimits(c *Command) bool {
-	t, limited := s.limitedSender(c)
+	sender, limited := s.limitedSender(c)
 	if !limited {
 		return false
 	}
@@ -188,50 +195,58 @@ func (s *State) ExceedsLimits(c *Command) bool {
 		return false // the command will not be executed again
 	}
 
-	most := s.estimate(c)
-	held, _ := s.leases.held.of.Get(t.Principal)
-	tooMuchData := most.exact && t.Limits.exceeded(t.Usage, t.Usage.plus(most.data), most.margin)
-	tooManyLeases := c.Op == OpGrant && t.Limits.exceeded(held, held.plus(most.leases), 0)
+	most := c.operation().estimate(s, c)
+	leasesBefore, _ := s.leases.byPrincipal.of.Get(sender.Principal)
+	tooMuchData := most.exactData && sender.Limits.exceeded(sender.Usage, sender.Usage.plus(most.data), most.margin)
+	tooManyLeases := most.exactLeases && sender.Limits.exceeded(leasesBefore, leasesBefore.plus(most.leases), 0)
 	return tooMuchData || tooManyLeases
 }
 
-// limitedSender returns the token that sent the command, if it has limits and the command can add keys or leases.
-func (s *State) limitedSender(c *Command) (t Token, ok bool) {
-	// If no prefix is counted, no limited token may write.
-	if len(s.usage.of) > 0 && (c.Op == OpPut || c.Op == OpTxn || c.Op == OpGrant) {
-		t, ok = s.sender(c)
+// limitedSender returns the token that sent the command, if that token has limits.
+func (s *State) limitedSender(c *Command) (Token, bool) {
+	if len(s.usage.of) == 0 { // no token with limits may write, so the lookup is unnecessary
+		return Token{}, false
 	}
-	return t, ok && t.Limits != Limits{}
+	t, ok := s.sender(c)
+	return t, ok && t.hasLimits()
 }
 
-// estimate is an upper bound on what a command adds to its sender's usage.
+// estimate is an upper bound on what a command adds to its sender's usage if it is executed in the current state.
 type estimate struct {
 	data, leases Usage
-	exact        bool  // the command adds exactly data, unless it is refused
-	margin       int64 // UpdateMargin if the command puts only existing keys, otherwise 0
+	// exactData and exactLeases report that the command adds exactly that much, unless it is refused.
+	exactData, exactLeases bool
+	// margin is UpdateMargin if the command puts only existing keys, and otherwise zero.
+	margin int64
 }
 
-// estimate returns the most that a put, grant or transaction adds if it is executed in this state.
-func (s *State) estimate(c *Command) (e estimate) {
-	ops := []TxnOp{{Op: c.Op, Key: c.Key, Value: c.Value, TTL: c.TTL}}
-	repeatsKeys := false
-	if c.Op == OpTxn {
-		if s.countCompared(c.Txn) > MaxTxnItems {
-			return e // State.txn refuses it
-		}
-		_, ops = s.plan(c.Txn)
-		repeatsKeys = c.Txn.SeparateRevisions
-	}
+func (s *State) estimatePut(c *Command) estimate {
+	return s.estimateOps([]TxnOp{{Op: OpPut, Key: c.Key, Value: c.Value, TTL: c.TTL}}, false)
+}
 
-	e.exact = !repeatsKeys
+func (s *State) estimateGrant(*Command) estimate {
+	return estimate{leases: Usage{Bytes: leaseMemory, Keys: 1}, exactLeases: true}
+}
+
+func (s *State) estimateTxn(c *Command) estimate {
+	if s.countCompared(c.Txn) > MaxTxnItems {
+		return estimate{} // State.txn refuses it
+	}
+	_, ops := s.plan(c.Txn)
+	return s.estimateOps(ops, c.Txn.SeparateRevisions)
+}
+
+// estimateOps returns the estimate for executing all of ops. repeatsKeys is set if they can put a key several times.
+func (s *State) estimateOps(ops []TxnOp, repeatsKeys bool) estimate {
+	e := estimate{exactData: !repeatsKeys}
 	for i := range ops {
 		o := &ops[i]
 		e.data = e.data.plus(s.addedByPut(o, repeatsKeys))
 		if o.Op == OpDeleteRange || o.CreateOnly {
-			e.exact = false
+			e.exactData = false
 		}
 		if o.TTL != 0 {
-			e.leases = e.leases.plus(Usage{leaseMemory, 1})
+			e.leases = e.leases.plus(Usage{Bytes: leaseMemory, Keys: 1})
 		}
 	}
 	if e.data.Keys == 0 {
@@ -242,13 +257,10 @@ func (s *State) estimate(c *Command) (e estimate) {
 
 // Growth returns the most that a command would add to the keys and values, whichever comparisons hold.
 func (s *State) Growth(c *Command) Usage {
-	switch c.Op {
-	case OpPut:
-		return s.addedByPut(&TxnOp{Op: OpPut, Key: c.Key, Value: c.Value}, false)
-	case OpTxn:
+	if c.Op == OpTxn { // its estimate covers only the branch that would be executed now
 		return s.addedByTxn(c.Txn, c.Txn.SeparateRevisions)
 	}
-	return Usage{}
+	return c.operation().estimate(s, c).data
 }
 
 // addedByPut returns the most that an operation adds to the usage, which is nothing unless it is a put. Bytes is

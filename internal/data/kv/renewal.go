@@ -9,19 +9,20 @@ const maxMemoryTTL = 10 * 60 * 1000
 const responseTime = 100
 
 // epochs records leader changes, each of which loses the renewals that were only in the old leader's memory. An epoch
-// begins with the first tick of a raft term. Epochs are counted from 1, because terms restart in a restored cluster.
+// begins with the first clock advance of a raft term. Epochs are counted from 1, because terms restart in a restored
+// cluster.
 //
 // Invariant: a renewal can be lost only when the epoch of the lease's last OpKeepAlive ends, and only if more than half
 // of the TTL remains at that time. KeepAliveInMemory ensures this: it accepts a renewal only in that epoch, and only if
-// more than half remains after all ticks that the leader may have proposed. Any later tick of that leader contains the
-// renewal.
+// more than half remains after all clock advances that the leader may have proposed. Any later clock advance of that
+// leader contains the renewal.
 //
 // Giving such leases their full TTL from the end of that epoch therefore ensures that none expires early, because later
 // leaders count only time after that point. The new deadlines all derive from one number, so a leader change takes
 // constant time. However often the leader changes, a lease is extended at most once after its last renewal, and not at
 // all if it was never renewed.
 type epochs struct {
-	term    uint64 // of the last tick
+	term    uint64 // of the last clock advance
 	current uint32
 	// ends holds the clock at the end of each earlier epoch, for as long as that epoch can still extend a lease.
 	// Elements never change, so clones can share them.
@@ -34,11 +35,11 @@ func (e *epochs) code(c *coder) {
 	list(c, &e.ends, func(end *int64) { number(c, end) })
 }
 
-// advance records the term of a tick. clock is the time before the tick.
+// advance records the term of a clock advance. clock is the time before it.
 func (e *epochs) advance(term uint64, clock int64) {
 	if term != e.term {
 		e.term = term
-		e.current = e.current + 1
+		e.current++
 		e.ends = append(e.ends, clock)
 	}
 	for len(e.ends) > 0 && e.ends[0]+responseTime+maxMemoryTTL <= clock {
@@ -49,14 +50,17 @@ func (e *epochs) advance(term uint64, clock int64) {
 // extend moves the deadline of a lease whose last renewal may have been lost. Readers call it on their copy; the stored
 // lease changes only when its old deadline is reached. A second call has no effect.
 func (e *epochs) extend(l *lease) {
-	age := int(e.current - l.epoch)
+	age := int(e.current - l.epoch) // the number of leader changes since the last OpKeepAlive
 	if l.epoch == 0 || age <= 0 || age > len(e.ends) {
 		return
 	}
-	if end := e.ends[len(e.ends)-age]; l.deadline > 0 && l.renewableInMemory(end) {
+
+	end := e.ends[len(e.ends)-age]
+	running := l.deadline > 0
+	if running && l.renewableInMemory(end) {
 		more := max(0, end+responseTime+l.ttl-l.deadline)
-		l.deadline = l.deadline + more
-		l.expires = l.expires + more
+		l.deadline += more
+		l.expires += more
 	}
 }
 
@@ -67,17 +71,19 @@ func (l *lease) renewableInMemory(clock int64) bool {
 }
 
 // KeepAliveInMemory returns the result of an OpKeepAlive if it needs no log entry of its own. The leader must remember
-// the renewal, and write it with its next tick (ClockAdvance.Renewed); see epochs for what happens if the leader fails first.
-// term is the term of the last applied entry. Ticks not yet applied here may advance the clock by ahead plus MaxLag.
+// the renewal, and write it with its next clock advance (ClockAdvance.Renewed); see epochs for what happens if the
+// leader fails first. term is the term of the last applied entry. Clock advances that are not applied here yet may move
+// the clock by ahead plus MaxLag.
 func (s *State) KeepAliveInMemory(c *Command, term uint64, ahead time.Duration) (r Result, ok bool) {
 	if c.Op != OpKeepAlive || c.IdempotencyKey != nil {
 		return Result{}, false
 	}
 
 	l, _ := s.leases.byID.Get(c.Lease)
-	if l.deadline == 0 { // the earliest deadline that it can get
+	if l.deadline == 0 { // the lease has not started, so assume the earliest deadline that it can get
 		l.deadline = s.clock + l.ttl
 	}
+
 	e := &s.leases.epochs
 	latest := s.clock + ahead.Milliseconds() + MaxLag(l.deadline-s.clock)
 	sameEpoch := l.epoch != 0 && l.epoch == e.current && term == e.term
@@ -85,7 +91,7 @@ func (s *State) KeepAliveInMemory(c *Command, term uint64, ahead time.Duration) 
 	if !sameEpoch || changesTTL || !l.renewableInMemory(latest) {
 		return Result{}, false
 	}
-	if !s.Allowed(c) || s.fenced(c) {
+	if !s.Allowed(c) || s.hasStaleCredentials(c) {
 		return Result{}, false
 	}
 

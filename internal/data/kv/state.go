@@ -45,7 +45,7 @@ type State struct {
 	history  history
 	timeline timeline // when the revisions in history were created
 
-	clock       int64 // in milliseconds; only ticks move it, and never back
+	clock       int64 // in milliseconds; only clock advances move it, and never back
 	leases      leases
 	idempotency idempotencyTable
 	tokens      tokens
@@ -58,10 +58,10 @@ type State struct {
 	usage usages
 
 	// The remaining fields are not replicated.
-	trace       uint64                    // digest of the results since the last checkpoint; see digest.go
-	checked     bool                      // whether there was a checkpoint since this state was created or read
-	lastAdvance ClockAdvance              // only Wall and Seen; see LastAdvance
-	beforeDrop  func(h History, to int64) // see BeforeDrop
+	trace         uint64                    // digest of the results since the last checkpoint; see digest.go
+	hadCheckpoint bool                      // whether there was a checkpoint since this state was created or read
+	lastAdvance   ClockAdvance              // only Wall and Seen are set; see LastAdvance
+	beforeDrop    func(h History, to int64) // see BeforeDrop
 }
 
 // NewStore returns the initial state of a new cluster. It is empty and at revision 1, because many
@@ -130,7 +130,7 @@ type footprint struct {
 	revision  int64
 	compacted int64
 	tokens    uint64 // differs after any change to tokens, users or roles
-	leases    int    // their number
+	leases    int    // the number of leases
 	leaseTTL  int64  // of the lease that an OpKeepAlive renews
 }
 
@@ -154,8 +154,8 @@ func (s *State) run(c *Command, index uint64) Result {
 	if !s.Allowed(c) {
 		return s.refuse(RefusedForbidden)
 	}
-	if s.fenced(c) {
-		return s.refuse(RefusedFenced)
+	if s.hasStaleCredentials(c) {
+		return s.refuse(RefusedStaleCredentials)
 	}
 	if c.IdempotencyKey != nil {
 		return s.runIdempotent(c, index)
@@ -168,48 +168,7 @@ func (s *State) execute(c *Command, index uint64) Result {
 	if c.IfRevision != 0 && c.IfRevision != s.revision {
 		return s.refuse(RefusedCondition)
 	}
-	switch c.Op {
-	case OpPut:
-		return s.put(c, index)
-	case OpDelete:
-		return s.delete(c)
-	case OpDeleteRange:
-		n := s.deleteSpan(c.Span)
-		s.commit()
-		return Result{Revision: s.revision, Deleted: n}
-	case OpTxn:
-		return s.txn(c, index)
-	case OpGrant:
-		return s.grant(c, index)
-	case OpKeepAlive:
-		return s.keepAlive(c, index)
-	case OpRevoke:
-		return s.revoke(c.Lease)
-	case OpBumpRevision:
-		return s.raise(c.Revision)
-	case OpCompact:
-		r := Result{Revision: s.revision, AlreadyCompacted: s.history.compacted > 0 && c.Revision <= s.History().Oldest()}
-		s.dropHistory(min(c.Revision, s.revision) - 1)
-		return r
-	case OpHistory, OpLongHistory:
-		s.history.limit(c.Bytes, c.Op == OpLongHistory) // Apply then trims the history
-		return Result{Revision: s.revision}
-	case OpCreateToken:
-		return s.createToken(c, index)
-	case OpDeleteToken:
-		return s.deleteToken(c)
-	case OpUpdateToken:
-		return s.updateToken(c, index)
-	case OpAuth:
-		return s.changeAuth(c, index)
-	case OpRestoreTokens:
-		return s.restoreTokens(c, index)
-	case OpFence:
-		s.tokens.fences++
-		return Result{Revision: s.revision}
-	default: // OpAdvanceClock or OpAdvanceAndRenew, because DecodeBatch validates the command
-		return s.tick(&c.Advance)
-	}
+	return c.operation().execute(s, c, index)
 }
 
 // put writes a key. It creates a revision even if the value stays the same, because watchers and preconditions treat
@@ -233,7 +192,7 @@ func (s *State) put(c *Command, index uint64) Result {
 }
 
 // delete deletes a key. It does not create a revision if the key does not exist.
-func (s *State) delete(c *Command) Result {
+func (s *State) delete(c *Command, _ uint64) Result {
 	old, existed := s.Get(c.Key)
 	if !c.If.holds(&old) {
 		return Result{Revision: s.revision, Refused: RefusedCondition, Entry: old, Existed: existed}
@@ -245,6 +204,38 @@ func (s *State) delete(c *Command) Result {
 	s.deleteKey(c.Key)
 	s.commit()
 	return Result{Revision: s.revision, Entry: old, Existed: true, Deleted: 1}
+}
+
+// deleteRange deletes all keys of a span at one revision.
+func (s *State) deleteRange(c *Command, _ uint64) Result {
+	deleted := s.deleteSpan(c.Span)
+	s.commit()
+	return Result{Revision: s.revision, Deleted: deleted}
+}
+
+// compact drops the history before c.Revision. The current revision always remains readable.
+func (s *State) compact(c *Command, _ uint64) Result {
+	alreadyCompacted := s.history.compacted > 0 && c.Revision <= s.History().Oldest()
+	s.dropHistory(min(c.Revision, s.revision) - 1)
+	return Result{Revision: s.revision, AlreadyCompacted: alreadyCompacted}
+}
+
+// limitHistory sets the size limit of the history, to which applyCommand then trims it.
+func (s *State) limitHistory(c *Command, _ uint64) Result {
+	withArchive := c.Op == OpLongHistory
+	s.history.limit(c.Bytes, withArchive)
+	return Result{Revision: s.revision}
+}
+
+// bumpRevision skips to c.Revision, unless the state has already reached it. After a loss of data, clients may have
+// seen the skipped revisions, with changes that this state does not have. bumpRevision therefore drops the history, so
+// that reads of earlier revisions fail with ErrCompacted instead of returning wrong data.
+func (s *State) bumpRevision(c *Command, _ uint64) Result {
+	if c.Revision > s.revision {
+		s.revision = c.Revision // first, so that the BeforeDrop hook sees that the skipped revisions have no changes
+		s.dropHistory(c.Revision)
+	}
+	return Result{Revision: s.revision}
 }
 
 // refuse returns the result of a command that changes nothing.
@@ -364,7 +355,7 @@ func (s *State) commit() {
 	for rest := s.changes; len(rest) > 0; {
 		var e event
 		e, rest = mergeFirstKey(rest)
-		// Both are absent if the key was created and deleted in one revision, which etcd can do; see Loader.
+		// Both records are absent if the key was created and deleted in one revision, which etcd can do; see Loader.
 		if e.prev != noRecord || e.next != noRecord {
 			s.history.add(e)
 		}
@@ -383,17 +374,6 @@ func mergeFirstKey(changes []event) (merged event, rest []event) {
 		rest = rest[1:]
 	}
 	return merged, rest
-}
-
-// raise skips to the given revision, unless the state has already reached it. After a loss of data, clients may have
-// seen the skipped revisions, with changes that this state does not have. raise therefore drops the history, so that
-// reads of earlier revisions fail with ErrCompacted instead of returning wrong data.
-func (s *State) raise(to int64) Result {
-	if to > s.revision {
-		s.revision = to // first, so that the BeforeDrop hook sees that the skipped revisions have no changes
-		s.dropHistory(to)
-	}
-	return Result{Revision: s.revision}
 }
 
 // SetApplied records that the log entry at index was applied, if it contains no batch: an empty
@@ -437,18 +417,18 @@ func (s *State) Memory() int64 {
 	leases := int64(s.leases.byID.Len()) * leaseMemory
 	attachedKeys := s.leases.bytes + int64(s.leases.keys.Len())*attachedMemory
 	results := s.idempotency.bytes + int64(s.idempotency.results.Len())*resultMemory
-	tombstones := int64(len(s.idempotency.tombstones)) * tombMemory
+	tombstones := int64(len(s.idempotency.tombstones)) * tombstoneMemory
 	return entries + leases + attachedKeys + results + tombstones + s.tokens.bytes
 }
 
 // Memory overhead per item in bytes, in addition to the sizes that are counted: its share of the
 // tree nodes, which are two thirds full, and rounding by the allocator. Measured by TestMemory.
 const (
-	entryMemory    = 36
-	leaseMemory    = 170
-	attachedMemory = 45
-	resultMemory   = 200
-	tombMemory     = 20
+	entryMemory     = 36
+	leaseMemory     = 170
+	attachedMemory  = 45
+	resultMemory    = 200
+	tombstoneMemory = 20
 )
 
 // Ascend calls f for each entry whose key is at least from, in ascending order, until f returns
@@ -529,7 +509,7 @@ func (s *State) Hash() uint64 {
 		s.idempotency.tombstoneSum,
 		s.tokens.sum,
 		hashOf(&s.leases.epochs),
-		s.tokens.fences+s.timeline.sum+(s.tokens.revision<<32),
+		s.tokens.credentialChanges+s.timeline.sum+(s.tokens.revision<<32),
 	)
 
 	// Each flag has an arbitrary number of its own.
@@ -539,8 +519,9 @@ func (s *State) Hash() uint64 {
 	if s.history.loaded {
 		h = fold(h, 2)
 	}
-	if a := &s.history.archive; a.maxSize > 0 {
-		h = fold(h, uint64(a.maxSize), a.hash())
+
+	if archive := &s.history.archive; archive.maxSize > 0 {
+		h = fold(h, uint64(archive.maxSize), archive.hash())
 	}
 	for i := range s.windows {
 		h = fold(h, hashOf(&s.windows[i]))

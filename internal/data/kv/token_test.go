@@ -15,7 +15,7 @@ func createToken(name string, ttl time.Duration, r Rights) Command {
 	return Command{Op: OpCreateToken, Token: &Token{Name: name, Rights: r, TTL: ttl}}
 }
 
-// by returns c as sent by the holder of a token.
+// by returns c as sent by a client with this token.
 func by(s *State, name string, c Command) Command {
 	t, _ := s.Token(name)
 	c.By = cmp.Or(t.Principal, name+"@0")
@@ -105,7 +105,7 @@ func TestTokenIsBoundToItsPrefix(t *testing.T) {
 		{"revoke its own lease, which has a key outside of its prefixes", Command{Op: OpRevoke, Lease: 3}, false},
 		{"renew this lease", Command{Op: OpKeepAlive, Lease: 3}, true},
 		{"renew this lease with a shorter TTL", Command{Op: OpKeepAlive, Lease: 3, TTL: time.Second}, false},
-		{"raise the revision", Command{Op: OpBumpRevision, Revision: 1}, false},
+		{"bump the revision", Command{Op: OpBumpRevision, Revision: 1}, false},
 		{"compact the history", Command{Op: OpCompact, Revision: 2}, false},
 		{"limit the history", Command{Op: OpHistory, Bytes: 1}, false},
 		{"create a token", createToken("mine", 0, Rights{}), false},
@@ -156,7 +156,7 @@ func TestTokenCannotExceedItsRights(t *testing.T) {
 }
 
 // An anonymous client can create the first token, which must be able to create all others forever.
-// The holder of a deleted token must not get the rights of a new token with the same name.
+// The principal of a deleted token must not get the rights of a new token with the same name.
 func TestFirstAndLastToken(t *testing.T) {
 	s := NewState()
 	anonymous := func(c Command) Command { c.By = Anonymous; return c }
@@ -198,16 +198,16 @@ func TestTokenExpires(t *testing.T) {
 	s := NewState()
 	apply(t, s, createToken("short", time.Second, AllRights), createToken("long", 0, AllRights))
 	if waits, _ := s.Pending(); !waits {
-		t.Error("Pending does not request the tick that starts the TTL")
+		t.Error("Pending does not request the advance that starts the TTL")
 	}
-	apply(t, s, tick(1, 0, s.Applied()))
+	apply(t, s, advanceClock(1, 0, s.Applied()))
 	if _, next := s.Pending(); next != 1001 {
 		t.Errorf("the token expires at %d, want 1001", next)
 	}
-	if r := apply(t, s, tick(1000, 0, s.Applied()), by(s, "short", put("k", "")))[1]; r.Refused != NotRefused {
+	if r := apply(t, s, advanceClock(1000, 0, s.Applied()), by(s, "short", put("k", "")))[1]; r.Refused != NotRefused {
 		t.Error("the token expired too early")
 	}
-	r := apply(t, s, tick(1001, 0, s.Applied()), by(s, "short", put("k", "")), by(s, "long", put("k", "")))
+	r := apply(t, s, advanceClock(1001, 0, s.Applied()), by(s, "short", put("k", "")), by(s, "long", put("k", "")))
 	if r[1].Refused != RefusedForbidden || r[2].Refused != NotRefused {
 		t.Errorf("with the expired token: refused %d; with the other one: refused %d", r[1].Refused, r[2].Refused)
 	}
@@ -237,9 +237,9 @@ func TestResultsBelongToTheirToken(t *testing.T) {
 // revoked.
 func (m *machine) revocation(t *rapid.T) {
 	type credentials struct {
-		by    string
-		proof CheckedCredentials
-		until int64 // by the state's clock
+		by      string
+		checked CheckedCredentials
+		until   int64 // by the state's clock
 	}
 	s, sent := m.state.Clone(), []credentials{{until: math.MaxInt64}}
 	run := func(c Command) Result { return s.Apply(s.applied+1, &Batch{Commands: []Command{c}}, nil)[0] }
@@ -261,12 +261,12 @@ func (m *machine) revocation(t *rapid.T) {
 			revoke(0, func(c credentials) bool { return c.by != "" })
 		case event == 1:
 			run(Command{Op: OpUpdateToken, Key: "app", Update: &Update{Hash: hash, Overlap: time.Duration(overlap) * time.Millisecond}})
-			revoke(0, func(c credentials) bool { return c.proof.Secret != 0 && c.proof.Secret != SecretID(old.Hash) })
+			revoke(0, func(c credentials) bool { return c.checked.Secret != 0 && c.checked.Secret != SecretID(old.Hash) })
 			run(Command{Op: OpAdvanceClock, Advance: ClockAdvance{Clock: s.clock, Seen: s.applied}}) // starts the overlap
-			revoke(s.clock+overlap, func(c credentials) bool { return c.proof.Secret != 0 })
+			revoke(s.clock+overlap, func(c credentials) bool { return c.checked.Secret != 0 })
 		case event == 2:
-			run(Command{Op: OpFence})
-			revoke(0, func(c credentials) bool { return c.proof.NextFence != 0 })
+			run(Command{Op: OpCredentialsChanged})
+			revoke(0, func(c credentials) bool { return c.checked.Version != 0 })
 		case event == 3:
 			run(Command{Op: OpAdvanceClock, Advance: ClockAdvance{Clock: s.clock + 1000}})
 		case event == 4:
@@ -280,17 +280,17 @@ func (m *machine) revocation(t *rapid.T) {
 			}
 		}
 		if now, ok := s.Token("app"); ok { // a secret, a certificate, and the root token
-			fence := CheckedCredentials{NextFence: s.NextFence()}
+			byFile := CheckedCredentials{Version: s.CredentialsVersion()}
 			sent = append(sent, credentials{now.Principal, CheckedCredentials{Secret: SecretID(now.Hash)}, math.MaxInt64},
-				credentials{now.Principal, fence, math.MaxInt64}, credentials{"", fence, math.MaxInt64})
+				credentials{now.Principal, byFile, math.MaxInt64}, credentials{"", byFile, math.MaxInt64})
 		}
 		c, with, before := m.drawCommand(t), rapid.SampledFrom(sent).Draw(t, "credentials"), s.Hash()
 		if c.Op == OpAdvanceClock || c.Op == OpAdvanceAndRenew || c.Op == OpHistory || c.Op == OpLongHistory {
 			continue // clients do not send these
 		}
-		c.By, c.Credentials = with.by, with.proof
+		c.By, c.Credentials = with.by, with.checked
 		r := run(c)
-		refused := r.Refused == RefusedForbidden || r.Refused == RefusedFenced
+		refused := r.Refused == RefusedForbidden || r.Refused == RefusedStaleCredentials
 		if refused != (s.clock >= with.until) || refused && s.Hash() != before {
 			t.Fatalf("%+v, valid until %d, at %d: %+v", c, with.until, s.clock, r)
 		}

@@ -20,7 +20,7 @@ const (
 	MaxLargeBytes = 128 << 20
 )
 
-// SetLargest limits the size of a revision in bytes. Watchers that want any part of a larger one are disconnected. Call
+// SetLargest limits the size of a revision in bytes. Watchers that want any part of a larger one are dropped. Call
 // it before the first Add.
 func (h *Hub) SetLargest(bytes int64) { h.limits.largest = bytes }
 
@@ -32,21 +32,22 @@ type kept struct {
 
 // Keep is called before the state drops all revisions up to to. It stores changes for PublishHistory if some of these
 // revisions have not been published, and reports whether it did. It never waits for the publisher. If the publisher is
-// too far behind, Keep discards the oldest changes, and the watchers are disconnected.
+// too far behind, Keep discards the oldest changes, and the watchers are dropped.
 func (h *Hub) Keep(changes kv.History, to int64) bool {
 	if h.Len() == 0 || to <= h.Published() {
 		return false
 	}
+
 	h.kept.Lock()
 	defer h.kept.Unlock()
-	k := h.kept.histories
-	if len(k) > 0 && to <= k[len(k)-1].Revision() {
+	histories := h.kept.histories
+	if len(histories) > 0 && to <= histories[len(histories)-1].Revision() { // it is already kept
 		return false
 	}
-	if len(k) == maxKept {
-		k = append(k[:0], k[1:]...)
+	if len(histories) == maxKept {
+		histories = append(histories[:0], histories[1:]...)
 	}
-	h.kept.histories = append(k, changes)
+	h.kept.histories = append(histories, changes)
 	return true
 }
 
@@ -75,29 +76,38 @@ func (h *Hub) publishLarge(c kv.Changes) {
 		c = c.Clone()
 	}
 	puts, deletes := c.Split()
+
 	h.mu.Lock()
 	if h.mu.closed || revision <= h.published.Load() {
 		h.mu.Unlock()
 		return
 	}
+
 	var dropped []*Watcher
 	for w := range h.mu.all {
-		wanted := c
+		if revision <= w.after {
+			continue
+		}
+		var wanted kv.Changes
 		switch {
-		case revision <= w.after, w.noPuts && w.noDeletes:
+		case w.noPuts && w.noDeletes:
 			continue
 		case w.noPuts:
 			wanted = deletes
 		case w.noDeletes:
 			wanted = puts
+		default:
+			wanted = c
 		}
-		m := Message{Revision: revision, large: w.matching(wanted)}
-		switch {
-		case m.large == nil:
-		case !fits:
+		parts := w.matching(wanted)
+		if parts == nil {
+			continue
+		}
+
+		if !fits {
 			w.end(false, revision-1)
 			dropped = append(dropped, w)
-		case !w.enqueue(m):
+		} else if !w.enqueue(Message{Revision: revision, large: parts}) {
 			dropped = append(dropped, w)
 		}
 	}

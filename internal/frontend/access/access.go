@@ -3,7 +3,7 @@
 // and limits.
 //
 //	access.go    the settings, and allowed hosts
-//	caller.go    tokens and certificates, and what their holders may do
+//	caller.go    tokens and certificates, and what their principals may do
 //	password.go  passwords, and the limits on guessing them
 //	revoke.go    how requests in progress learn that their credentials were revoked
 //	slots.go     limits on concurrent requests, shared between tokens
@@ -99,7 +99,7 @@ type Tokens interface {
 	Token(name string) (kv.Token, bool)
 	Tokens() []kv.Token
 	NeedsToken() bool                      // see kv.State.NeedsToken
-	NextFence() uint64                     // see kv.CheckedCredentials
+	CredentialsVersion() uint64            // see kv.CheckedCredentials
 	FreshTokens(ctx context.Context) error // waits until the local state has all tokens, on the leader too
 }
 

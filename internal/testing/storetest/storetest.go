@@ -67,14 +67,14 @@ func (s *Store) Changes() kv.History {
 	return s.Replica.History()
 }
 
-// AdvanceClock advances the clock for leases. The first tick after a grant starts the lease, so a test that needs an expired
-// lease ticks twice.
+// AdvanceClock advances the clock for leases. The first advance after a grant starts the lease, so a test that needs an expired
+// lease advances it twice.
 func (s *Store) AdvanceClock(d time.Duration) {
 	s.Lock()
 	s.Wall += d.Milliseconds()
-	tick := kv.ClockAdvance{Clock: max(s.State.Clock()+d.Milliseconds(), 1), Wall: s.Wall, Seen: s.State.Applied()}
+	advance := kv.ClockAdvance{Clock: max(s.State.Clock()+d.Milliseconds(), 1), Wall: s.Wall, Seen: s.State.Applied()}
 	s.Unlock()
-	s.Apply(kv.Command{Op: kv.OpAdvanceClock, Advance: tick})
+	s.Apply(kv.Command{Op: kv.OpAdvanceClock, Advance: advance})
 }
 
 // Propose encodes and decodes the command as a member does, and applies it. It panics if the command is invalid.
