@@ -48,7 +48,7 @@ func (h *http2Conn) CloseWrite() error { return closeWrite(h.Conn) }
 func (h *http2Conn) Read(p []byte) (int, error) {
 	n, err := h.Conn.Read(p)
 	if err := h.inspect(p[:n]); err != nil {
-		return n, err
+		return 0, err // not n: net/http uses io.ReadFull, which ignores an error that comes with enough data
 	}
 	return n, err
 }

@@ -136,3 +136,31 @@ func TestUnfinishedHTTP2HeadersAreBounded(t *testing.T) {
 		t.Error("the memory remains reserved when the connection is closed")
 	}
 }
+
+// A connection is closed if there is no memory for its incomplete HTTP/2 header.
+func TestUnfinishedHTTP2HeaderWithoutMemory(t *testing.T) {
+	for _, exhausted := range []bool{false, true} {
+		synctest.Test(t, func(t *testing.T) {
+			pipes := rawhttp.NewPipeListener()
+			l := NewBoundedListener(pipes, 1)
+			if exhausted {
+				l.open.headers.Force("another client", headersPerPort)
+			}
+			srv := NewServer(http.NotFoundHandler(), zap.NewNop())
+			go srv.Serve(l)
+			defer srv.Close()
+
+			c := pipes.Dial(t)
+			var closed atomic.Bool
+			go func() {
+				io.Copy(io.Discard, c.Reader)
+				closed.Store(true)
+			}()
+			go io.WriteString(c, rawhttp.HTTP2NoWindow+rawhttp.HTTP2Frame(FrameHeaders, 0, 1, "\x82\x86\x84"))
+			synctest.Wait()
+			if closed.Load() != exhausted {
+				t.Errorf("the budget is exhausted: %t; the connection was closed: %t", exhausted, closed.Load())
+			}
+		})
+	}
+}
