@@ -21,6 +21,7 @@ type call struct {
 	access.Credentials
 	path           string
 	principal      string       // see access.Caller.Principal; empty if the message was read before the sender was identified
+	stream         uint32       // ID of the HTTP/2 stream; zero for JSON
 	bodyBytes      int64        // reserved in Memory.Requests for the body of a JSON call
 	resultBytes    atomic.Int64 // reserved in Memory.Results
 	logsIn         atomic.Bool  // Authenticate has started

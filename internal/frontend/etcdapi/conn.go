@@ -1,6 +1,7 @@
 package etcdapi
 
 import (
+	"bufio"
 	"context"
 	"crypto/tls"
 	"io"
@@ -29,12 +30,13 @@ import (
 type rpcConn struct {
 	plainConn
 	s       *Server
-	r       io.Reader
+	input   *bufio.Reader        // reads from a throttledReader
 	tls     *tls.ConnectionState // nil without TLS
 	addr    string               // of the client
 	client  *conns.Conn          // of the request that started this connection, or nil if this member opened it
 	caller  context.Context      // of the call on whose behalf this connection is used, if any
 	in, out conns.Frames
+	opening uint32 // the stream of the last header that gRPC has read; only the goroutine that reads uses it
 	mu      struct {
 		sync.Mutex
 		calls     map[uint32]arrived // by stream
@@ -70,7 +72,8 @@ func (s share) exhausted(n int64) bool { return s.Used()+n > s.Limit }
 
 // newConn returns a connection that closeStuck considers until it is closed.
 func (s *Server) newConn(c net.Conn, r io.Reader) *rpcConn {
-	conn := &rpcConn{plainConn: plainConn{c}, s: s, r: r, in: conns.Frames{Skip: len(conns.HTTP2Preface)}}
+	conn := &rpcConn{plainConn: plainConn{c}, s: s, in: conns.Frames{Skip: len(conns.HTTP2Preface)}}
+	conn.input = bufio.NewReaderSize(throttledReader{conn, r}, readBuffer)
 	conn.mu.calls = map[uint32]arrived{}
 	conn.mu.held = map[share]int64{}
 	conn.mu.budget = share{&s.limits.Memory.Public, ""}
@@ -94,8 +97,28 @@ func connOf(ctx context.Context) *rpcConn {
 	return nil
 }
 
-// Read waits until there is memory for what has arrived before.
+// Read counts the frames as gRPC reads them.
+//
+// gRPC does not tell handlers the ID of their stream, by which the frames refer to a call. But it calls Server.tap on
+// the goroutine that reads, right after the call's header. So the call belongs to the last header that Read has
+// returned, provided that gRPC does not read ahead. That is why the read buffer is here, and gRPC's own is disabled.
+// TestCallsKnowTheirStreams fails if an upgrade of gRPC breaks this.
 func (c *rpcConn) Read(p []byte) (int, error) {
+	n, err := c.input.Read(p)
+	if c.caller == nil {
+		c.in.Scan(p[:n], c.received)
+	}
+	return n, err
+}
+
+// throttledReader reads from the network only when there is memory for what has arrived before.
+type throttledReader struct {
+	conn    *rpcConn
+	network io.Reader
+}
+
+func (r throttledReader) Read(p []byte) (int, error) {
+	c := r.conn
 	if c.unreserved() > 0 {
 		ctx, cancel := context.WithTimeout(context.Background(), c.s.limits.DefaultTimeout)
 		err := c.reserve(ctx, math.MaxInt64)
@@ -105,12 +128,11 @@ func (c *rpcConn) Read(p []byte) (int, error) {
 		}
 	}
 
-	n, err := c.r.Read(p)
-	if n >= 4<<10 { // there may be more data, so let other clients continue
+	n, err := r.network.Read(p)
+	if n >= readBuffer { // there may be more data, so let other clients continue
 		runtime.Gosched()
 	}
 	if c.caller == nil {
-		c.in.Scan(p[:n], c.received)
 		c.s.calls.received.Add(float64(n))
 	}
 	return n, err
@@ -138,6 +160,10 @@ func (c *rpcConn) Close() error {
 
 // received counts what a frame from the client adds.
 func (c *rpcConn) received(f conns.Frame) {
+	if f.Kind == conns.FrameHeaders {
+		c.opening = f.Stream
+	}
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	data, open := c.mu.calls[f.Stream]
@@ -260,9 +286,11 @@ func (s *Server) tap(ctx context.Context, i *tap.Info) (context.Context, error) 
 	}
 
 	first := func(name string) []string { return i.Header[name][:min(len(i.Header[name]), 1)] }
-	ctx = context.WithValue(ctx, callKey{}, newCall(i.FullMethodName, c.addr, c.tls, first))
+	call := newCall(i.FullMethodName, c.addr, c.tls, first)
+	call.stream = c.opening
+	ctx = context.WithValue(ctx, callKey{}, call)
 	if principal, ok := s.request(ctx).Known(); ok {
-		callOf(ctx).principal = principal
+		call.principal = principal
 		c.identify(principal)
 	} else {
 		ctx = s.addUnidentified(ctx)

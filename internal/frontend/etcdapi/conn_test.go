@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"encoding/binary"
 	"io"
+	"maps"
 	"net"
 	"strings"
 	"testing"
@@ -66,6 +67,40 @@ func TestUnfinishedCallsAreBounded(t *testing.T) {
 	}
 	conn.Close()
 	poll.Until(t, "the memory is released", func() bool { return calls.Used() == 0 })
+}
+
+const upgradeAdvice = `Server.tap assumes that its call belongs to the last header that rpcConn.Read has returned.
+This requires that gRPC does not read ahead with ReadBufferSize(0), and that it calls the tap handle before it reads the
+next frame. If an upgrade of gRPC has changed that, do one of the following:
+  - If gRPC now exports the ID of a stream, use that in rpcStream.RecvMsg, and remove rpcConn.opening.
+  - Otherwise, keep the previous version of google.golang.org/grpc in go.mod.`
+
+// A message is subtracted from the stream that carried it, even if several calls start in the same packet.
+func TestCallsKnowTheirStreams(t *testing.T) {
+	n := serve(t)
+	const keepAlive = "/etcdserverpb.Lease/LeaseKeepAlive"
+	const message = "\x00\x00\x00\x00\x02\x08\x01"
+	const incomplete = "\x00\x00\x00\x01\x00" + "ten bytes."
+	conn := rawhttp.Dial(t, strings.TrimPrefix(n.url, "http://"))
+	conn.Send(conns.HTTP2Preface + rawhttp.HTTP2Frame(4, 0, 0, "") +
+		http2Call(1, keepAlive, "") + http2Call(3, keepAlive, "") + http2Call(5, keepAlive, "") +
+		rawhttp.HTTP2Frame(conns.FrameData, 0, 1, message) +
+		rawhttp.HTTP2Frame(conns.FrameData, 0, 3, message+message) +
+		rawhttp.HTTP2Frame(conns.FrameData, 0, 5, incomplete))
+
+	want := map[uint32]arrived{1: {}, 3: {}, 5: {bytes: int64(len(incomplete)), frames: 1}}
+	poll.Until(t, "only the incomplete message to be counted.\n"+upgradeAdvice, func() bool {
+		for key := range n.server.conns.Range {
+			c := key.(*rpcConn)
+			c.mu.Lock()
+			found := maps.Equal(c.mu.calls, want)
+			c.mu.Unlock()
+			if found {
+				return true
+			}
+		}
+		return false
+	})
 }
 
 // A distant client can send the largest message, and several at once, without waiting for more window.

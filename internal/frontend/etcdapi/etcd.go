@@ -73,6 +73,7 @@ const (
 	maxMessage      = 2 << 20   // bytes; a larger message is rejected before it is read
 	maxStreams      = 10_000    // concurrent calls per connection
 	connWindow      = 8 << 20   // bytes in transit on a connection; they take no memory before rpcConn reserves it
+	readBuffer      = 4 << 10   // bytes per connection; larger messages do not need a buffer
 	workers         = 128       // goroutines that are reused for calls, because their stacks have already grown
 	maxUnidentified = 64        // calls of clients that this member cannot identify
 	maxTxnOps       = 128       // comparisons, and operations in each branch
@@ -157,7 +158,7 @@ func New(id uint64, node Node, who *access.Access, l frontend.Limits, m Monitori
 		grpc.StaticStreamWindowSize(maxMessage), // a message needs one round trip
 		grpc.StaticConnWindowSize(connWindow),
 		grpc.NumStreamWorkers(workers),
-		grpc.ReadBufferSize(4<<10), // per connection; larger messages do not need it
+		grpc.ReadBufferSize(0), // rpcConn has the buffer; see rpcConn.Read
 		// Kubernetes sends a keepalive every 30 s, which is more often than gRPC allows by default.
 		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: 5 * time.Second, PermitWithoutStream: true}),
 		grpc.UnaryInterceptor(s.unary),

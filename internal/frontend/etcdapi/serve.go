@@ -7,7 +7,6 @@ import (
 	"io"
 	"net"
 	"net/http"
-	"reflect"
 	"slices"
 	"strings"
 
@@ -136,9 +135,8 @@ type streamMessage struct {
 // RecvMsg releases the memory of the previous message, and waits for the next one. A handler that keeps more than a few
 // bytes of the previous message must reserve memory for them.
 func (s *rpcStream) RecvMsg(m any) error {
-	// gRPC does not export the ID by which the frames refer to the stream.
-	id := reflect.ValueOf(grpc.ServerTransportStreamFromContext(s.Context())).Elem().FieldByName("id").Uint()
-	connOf(s.Context()).consumed(uint32(id), s.last.bytes)
+	ctx := s.Context()
+	connOf(ctx).consumed(callOf(ctx).stream, s.last.bytes)
 	s.last = streamMessage{message: m}
 	return s.ServerStream.RecvMsg(&s.last)
 }
