@@ -23,16 +23,16 @@ type Conn struct {
 	busy       atomic.Int32 // requests in progress, except health checks
 	used       atomic.Int64 // when the last request ended, or the connection was accepted
 	writeUntil time.Time
-	http2      atomic.Bool   // there may be many requests at once
-	writing    chan struct{} // capacity 1: full while an HTTP/2 connection sends data (see Read)
-	header     atomic.Int64  // bytes of the next request's header that have arrived
-	headers    *access.Budget
-	bodies     *access.Budget
-	bodiesRead chan struct{} // capacity 1: mu.unread has decreased
+	http2      atomic.Bool    // there may be many requests at once
+	writing    chan struct{}  // capacity 1: full while an HTTP/2 connection sends data (see Read)
+	header     atomic.Int64   // bytes of the next request's header that have arrived
+	headers    *access.Budget // for incomplete headers; the port's connections share it
+	bodies     *access.Budget // likewise, for HTTP/2 bodies that no handler has read
+	bodiesRead chan struct{}  // capacity 1; signals that mu.unread has decreased
 	mu         struct {
 		sync.Mutex
 		until    time.Time // the deadline that a handler has set, if any
-		reserved int64     // in headers
+		reserved int64     // bytes reserved in headers
 		unread   int64     // bytes of HTTP/2 bodies; what exceeds freeBodies is reserved in bodies
 	}
 }
@@ -107,7 +107,7 @@ func (c *Conn) End() {
 // any number of requests, whose responses would wait in memory.
 func (c *Conn) Read(p []byte) (int, error) {
 	if c.http2.Load() {
-		c.writing <- struct{}{}
+		c.writing <- struct{}{} // blocks while writePiece is running
 		<-c.writing
 		return c.Conn.Read(p)
 	}
@@ -124,15 +124,18 @@ func (c *Conn) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// reserveHeader reserves size bytes for the header that is arriving, and reports whether this was possible.
+// reserveHeader raises the reservation for the header that is arriving to size bytes, and reports whether this was
+// possible.
 func (c *Conn) reserveHeader(size int64) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	n := size - c.mu.reserved
-	if n > 0 && !c.headers.TryReserve(c.client(), n) {
+	if size <= c.mu.reserved {
+		return true
+	}
+	if !c.headers.TryReserve(c.client(), size-c.mu.reserved) {
 		return false
 	}
-	c.mu.reserved += max(n, 0)
+	c.mu.reserved = size
 	return true
 }
 

@@ -8,51 +8,71 @@ import (
 // HTTP2Preface starts each HTTP/2 connection (RFC 9113, section 3.4).
 const HTTP2Preface = "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 
-// Frame is a frame of HTTP/2 (RFC 9113, section 4.1).
+// Frame describes an HTTP/2 frame (RFC 9113, section 4.1).
 type Frame struct {
 	Kind, Flags byte
 	Stream      uint32
-	N           int64 // bytes of its payload; for FrameWindow: the additional bytes that the other side may send
+	N           int64 // bytes of its payload; for FrameWindow, the additional bytes that the other side may send
 }
 
+// Values of Frame.Kind.
 const (
 	FrameData         = 0
 	FrameHeaders      = 1
 	FrameReset        = 3
 	FrameWindow       = 8
-	FrameContinuation = 9 // of a header
+	FrameContinuation = 9 // the next part of a header
+)
 
-	EndStream  = 1 // flag
-	EndHeaders = 4 // flag; without it, FrameContinuation follows
+// Bits of Frame.Flags.
+const (
+	EndStream  = 1
+	EndHeaders = 4 // without it, a FrameContinuation follows
+)
+
+const (
+	headBytes      = 9 // the length (3 bytes), the kind, the flags and the stream (4 bytes)
+	incrementBytes = 4 // the payload of a FrameWindow
 )
 
 // Frames finds the frames in one direction of a connection.
 type Frames struct {
-	Skip int // bytes to skip until the next frame
-	head []byte
+	Skip int    // bytes to skip until the next frame
+	head []byte // the part of the next frame that has arrived
 }
 
-// Scan calls found for each frame whose head is complete.
+// Scan takes the next bytes of the connection. It calls found for each frame as soon as the frame's head is complete,
+// which is before its payload arrives. Only for a FrameWindow, it waits for the payload.
 func (f *Frames) Scan(data []byte, found func(Frame)) {
 	for len(data) > 0 {
 		if f.Skip > 0 {
 			n := min(f.Skip, len(data))
-			f.Skip, data = f.Skip-n, data[n:]
+			f.Skip -= n
+			data = data[n:]
 			continue
 		}
-		f.head, data = append(f.head, data[0]), data[1:]
-		if len(f.head) < 9 {
+
+		f.head = append(f.head, data[0])
+		data = data[1:]
+		if len(f.head) < headBytes {
 			continue
 		}
-		n := int(f.head[0])<<16 | int(f.head[1])<<8 | int(f.head[2])
-		x := Frame{f.head[3], f.head[4], binary.BigEndian.Uint32(f.head[5:]) & math.MaxInt32, int64(n)}
-		if x.Kind == FrameWindow && n == 4 {
-			if len(f.head) < 13 {
+		length := int(f.head[0])<<16 | int(f.head[1])<<8 | int(f.head[2])
+		frame := Frame{
+			Kind:   f.head[3],
+			Flags:  f.head[4],
+			Stream: binary.BigEndian.Uint32(f.head[5:]) & math.MaxInt32, // the first bit is reserved
+			N:      int64(length),
+		}
+		if frame.Kind == FrameWindow && length == incrementBytes {
+			if len(f.head) < headBytes+incrementBytes {
 				continue
 			}
-			x.N, n = int64(binary.BigEndian.Uint32(f.head[9:])), 0
+			frame.N = int64(binary.BigEndian.Uint32(f.head[headBytes:]))
+		} else {
+			f.Skip = length
 		}
-		f.head, f.Skip = f.head[:0], n
-		found(x)
+		f.head = f.head[:0]
+		found(frame)
 	}
 }

@@ -13,7 +13,7 @@ import (
 )
 
 const (
-	readsPerTurn     = 16        // of an HTTP/2 connection; each frame needs up to two
+	readsPerTurn     = 16        // reads after which a connection yields the CPU; each frame needs up to two
 	http2HeaderBytes = 128 << 10 // maximum memory for a header of maxHeaderBytes, which may compress to almost nothing
 )
 
@@ -28,13 +28,12 @@ const (
 // preface, as on a connection without TLS.
 type http2Conn struct {
 	net.Conn
-	conn    *Conn
-	preface string // the part of HTTP2Preface that has not arrived yet
-	other   bool   // the connection uses HTTP/1.1
-	frames  Frames
-	reads   int
-	last    bool // the last frame of a header is arriving
-	sent    Frames
+	conn           *Conn
+	preface        string // the part of HTTP2Preface that has not arrived yet
+	http1          bool   // the connection did not start with the preface
+	received, sent Frames
+	reads          int
+	headerEnding   bool // the last frame of a header with several frames is arriving
 }
 
 // limitHTTP2 wraps a connection of a BoundedListener.
@@ -53,6 +52,7 @@ func (h *http2Conn) Read(p []byte) (int, error) {
 	return n, err
 }
 
+// Write releases the memory for bodies when net/http returns their window to the client.
 func (h *http2Conn) Write(p []byte) (int, error) {
 	if h.conn.http2.Load() {
 		h.sent.Scan(p, func(f Frame) {
@@ -67,52 +67,79 @@ func (h *http2Conn) Write(p []byte) (int, error) {
 
 // inspect is called with everything that net/http reads. Its error ends the connection.
 func (h *http2Conn) inspect(data []byte) (err error) {
-	n := min(len(h.preface), len(data))
-	if h.other || string(data[:n]) != h.preface[:n] {
-		h.other = true
+	data = h.skipPreface(data)
+	if h.http1 {
 		return nil
 	}
-	h.preface = h.preface[n:]
-	if n > 0 && h.preface == "" {
-		h.conn.UseHTTP2()
-		h.conn.header.Store(0)
-		h.conn.releaseHeader()
-	}
-	if h.reads++; h.reads%readsPerTurn == 0 { // there may be any number of frames, so let other clients continue
+
+	h.reads++
+	if h.reads%readsPerTurn == 0 { // there may be any number of frames, so let other clients continue
 		runtime.Gosched()
 	}
-	h.frames.Scan(data[n:], func(f Frame) {
-		h.finish()
-		switch isHeader := f.Kind == FrameHeaders || f.Kind == FrameContinuation; {
-		case isHeader && f.Flags&EndHeaders == 0:
-			if !h.conn.reserveHeader(http2HeaderBytes) {
-				err = errs.Overloaded
-			}
-		case f.Kind == FrameContinuation:
-			h.last = true
-		case f.Kind == FrameData && err == nil:
-			err = h.conn.reserveBodies(f.N)
+
+	h.received.Scan(data, func(f Frame) {
+		h.endFrame() // the previous one
+		if err == nil {
+			err = h.beginFrame(f)
 		}
 	})
-	if h.frames.Skip == 0 {
-		h.finish()
+	if h.received.Skip == 0 {
+		h.endFrame()
 	}
 	return err
 }
 
-// finish is called when a frame is complete.
-func (h *http2Conn) finish() {
-	if h.last {
+// skipPreface determines the protocol from the first bytes of the connection, and returns the data after the preface.
+func (h *http2Conn) skipPreface(data []byte) []byte {
+	if h.http1 || h.preface == "" {
+		return data
+	}
+	n := min(len(h.preface), len(data))
+	if string(data[:n]) != h.preface[:n] {
+		h.http1 = true
+		return data
+	}
+
+	h.preface = h.preface[n:]
+	if h.preface == "" {
+		h.conn.UseHTTP2()
+		// Until now, Conn.Read has counted all input as an HTTP/1.1 header.
+		h.conn.header.Store(0)
 		h.conn.releaseHeader()
 	}
-	h.last = false
+	return data[n:]
+}
+
+// beginFrame reserves memory for a frame whose payload is about to arrive.
+func (h *http2Conn) beginFrame(f Frame) error {
+	isHeader := f.Kind == FrameHeaders || f.Kind == FrameContinuation
+	switch {
+	case isHeader && f.Flags&EndHeaders == 0:
+		if !h.conn.reserveHeader(http2HeaderBytes) {
+			return errs.Overloaded
+		}
+	case f.Kind == FrameContinuation:
+		h.headerEnding = true
+	case f.Kind == FrameData:
+		return h.conn.reserveBodies(f.N)
+	}
+	return nil
+}
+
+// endFrame releases the memory for a header if the frame that has just arrived was its last one.
+func (h *http2Conn) endFrame() {
+	if h.headerEnding {
+		h.conn.releaseHeader()
+		h.headerEnding = false
+	}
 }
 
 // reserveBodies counts n more bytes of unread bodies. If there is no memory for them, it waits until the handlers have
 // read enough, and the connection is not read meanwhile. So an exhausted budget only slows down uploads, unless their
 // handlers read nothing for WriteTimeout.
 func (c *Conn) reserveBodies(n int64) error {
-	for start := time.Now(); !c.addUnread(n); {
+	start := time.Now()
+	for !c.addUnread(n) {
 		if time.Since(start) > WriteTimeout {
 			return errs.Overloaded
 		}
@@ -134,7 +161,10 @@ func (c *Conn) releaseBodies(n int64) {
 func (c *Conn) addUnread(n int64) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	switch more := max(c.mu.unread+n, freeBodies) - max(c.mu.unread, freeBodies); {
+	reserved := max(c.mu.unread-freeBodies, 0)
+	needed := max(c.mu.unread+n-freeBodies, 0)
+	more := needed - reserved
+	switch {
 	case more < 0:
 		c.bodies.Release(c.client(), -more)
 	case more > 0 && !c.bodies.TryReserve(c.client(), more):
@@ -154,8 +184,11 @@ type http2Body struct {
 
 func (b http2Body) Read(p []byte) (int, error) {
 	n, err := b.ReadCloser.Read(p)
-	if c := Of(b.stream); b.stream.Err() != nil && c.reserveBodies(int64(n)) != nil {
-		_ = c.Close() // as for any other data without memory
+	if wasReset := b.stream.Err() != nil; wasReset {
+		c := Of(b.stream)
+		if c.reserveBodies(int64(n)) != nil {
+			_ = c.Close() // as for any other data without memory
+		}
 	}
 	return n, err
 }

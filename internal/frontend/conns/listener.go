@@ -66,12 +66,12 @@ func WaitForDNS(ctx context.Context, addr string, log *zap.Logger) error {
 	if err != nil || host == "" {
 		return nil // Listen returns a better error
 	}
-	for told := false; ; told = true {
+	for warned := false; ; warned = true {
 		_, err := lookupHost(ctx, host)
 		if err == nil || ctx.Err() != nil {
 			return ctx.Err()
 		}
-		if !told {
+		if !warned {
 			log.Warn("waiting for the host name to resolve; is it spelled correctly?",
 				zap.String("name", host), zap.Error(err))
 		}
@@ -210,7 +210,7 @@ func (o *openConns) wrap(conn net.Conn, release func()) net.Conn {
 	c.used.Store(time.Now().UnixNano())
 	c.Release = func() {
 		c.releaseHeader()
-		c.releaseBodies(math.MaxInt64 / 2) // including those still arriving
+		c.releaseBodies(math.MaxInt64 / 2) // all of them; the count becomes so negative that later data reserves nothing
 		o.all.Delete(c)
 		release()
 	}

@@ -148,8 +148,9 @@ func (n *twoAPIs) write() {
 	})
 }
 
-// tick starts the leases that wait. The wall clock is an hour ahead, so that none expires during the test.
-func (n *twoAPIs) tick() {
+// startLeases starts the leases that wait for the clock. The wall clock is an hour ahead, so that none expires
+// during the test.
+func (n *twoAPIs) startLeases() {
 	n.Wall = time.Now().Add(time.Hour).UnixMilli()
 	n.AdvanceClock(0)
 }
@@ -176,7 +177,7 @@ func TestRestoreAnything(t *testing.T) {
 			for range 60 {
 				old.write()
 			}
-			old.tick()
+			old.startLeases()
 			entries, leases := old.content()
 			backup := old.call("GET", "/v1/kv", "").Body.String()
 			for range 20 {
@@ -191,7 +192,7 @@ func TestRestoreAnything(t *testing.T) {
 			for range 2 { // a restore can be repeated
 				restored.call("POST", "/v1/kv?restore=true", backup)
 			}
-			restored.tick()
+			restored.startLeases()
 			gotEntries, gotLeases := restored.content()
 			same := func(a, b kv.Entry) bool { return string(a.Value) == string(b.Value) && a.Lease == b.Lease }
 			if !maps.EqualFunc(gotEntries, entries, same) {

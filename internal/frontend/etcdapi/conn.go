@@ -20,11 +20,15 @@ import (
 	"pontoon/internal/frontend/conns"
 )
 
-// gRPC accepts any number of calls and messages before it calls a handler. To know how much memory they take, a
-// connection follows the frames of HTTP/2 in both directions. It counts each call with the data that has arrived for it,
-// until the member has sent the last byte of the response, and reserves as much. Only the messages of a stream are
-// subtracted earlier, when its handler is done with them. While the memory cannot be reserved, the connection is not
-// read. So the budgets limit what a client can make the member store, and the flow-control windows do not have to.
+// gRPC stores whatever arrives for a call, up to 2 MiB, before a handler sees any of it. To know how much memory this
+// takes, a connection follows the HTTP/2 frames in both directions:
+//
+//   - A header from the client starts a call, which counts as callBytes. Each data frame adds its size.
+//   - A message of a stream is subtracted when the handler asks for the next one.
+//   - The rest is subtracted when the member sends the call's status, or either side resets the call.
+//
+// The connection reserves the sum in a budget, and is not read while it cannot do so. So the budgets limit what a client
+// can make the member store. docs/decisions/limits.md explains why fixed limits on streams and windows are not enough.
 
 // rpcConn is a gRPC connection.
 type rpcConn struct {
@@ -32,24 +36,28 @@ type rpcConn struct {
 	s       *Server
 	input   *bufio.Reader        // reads from a throttledReader
 	tls     *tls.ConnectionState // nil without TLS
-	addr    string               // of the client
-	client  *conns.Conn          // of the request that started this connection, or nil if this member opened it
-	caller  context.Context      // of the call on whose behalf this connection is used, if any
+	addr    string               // the client's address
+	client  *conns.Conn          // the connection below; nil if viaClient opened this one
+	caller  context.Context      // the call for which viaClient opened this connection; its frames are then not counted
 	in, out conns.Frames
 	opening uint32 // the stream of the last header that gRPC has read; only the goroutine that reads uses it
 	mu      struct {
 		sync.Mutex
-		calls     map[uint32]arrived // by stream
-		size      int64              // memory for calls
-		reserved  int64              // part of size reserved in budget
-		budget    share
-		held      map[share]int64 // by responses that have not been sent
-		progress  int64           // tick at which the client last read something, or had nothing to read
-		working   int             // running unary handlers
-		worked    int64           // tick at which a call last began, or a unary handler returned
-		closed    bool
-		active    int    // calls of tokens that a handler serves
-		principal string // that has the slot for this connection while active is not 0
+		closed bool
+
+		calls    map[uint32]arrived // by stream
+		used     int64              // bytes of memory that the calls use
+		reserved int64              // the part of used that is reserved in budget
+		budget   share              // only the goroutine that reads changes it, so that one can read it without the lock
+		unsent   map[share]int64    // bytes that are reserved for encoded responses
+
+		// These fields tell whether the client is stuck. Times are values of Server.clock.
+		progressAt int64 // when the client last read something, or had nothing to read
+		workedAt   int64 // when a call last began, or a unary handler returned
+		working    int   // running unary handlers
+
+		active    int    // calls with a token that are being served
+		slotOwner string // the principal whose slot in Server.active this connection uses while active is not zero
 	}
 }
 
@@ -61,13 +69,13 @@ const frameBytes = 64
 
 func (a arrived) memory() int64 { return a.bytes + a.frames*frameBytes }
 
-// share is what a token may use of a budget.
+// share is the part that a principal may use of a budget.
 type share struct {
 	*access.Budget
 	principal string
 }
 
-// exhausted reports whether the budget has less than n bytes left. Otherwise, only the share of this token is used up.
+// exhausted reports whether the whole budget, and not only this share, has less than n bytes left.
 func (s share) exhausted(n int64) bool { return s.Used()+n > s.Limit }
 
 // newConn returns a connection that closeStuck considers until it is closed.
@@ -75,7 +83,7 @@ func (s *Server) newConn(c net.Conn, r io.Reader) *rpcConn {
 	conn := &rpcConn{plainConn: plainConn{c}, s: s, in: conns.Frames{Skip: len(conns.HTTP2Preface)}}
 	conn.input = bufio.NewReaderSize(throttledReader{conn, r}, readBuffer)
 	conn.mu.calls = map[uint32]arrived{}
-	conn.mu.held = map[share]int64{}
+	conn.mu.unsent = map[share]int64{}
 	conn.mu.budget = share{&s.limits.Memory.Public, ""}
 	s.conns.Store(conn, nil)
 	return conn
@@ -89,7 +97,7 @@ type connAddr struct {
 
 func (c *rpcConn) LocalAddr() net.Addr { return connAddr{c.Conn.LocalAddr(), c} }
 
-// connOf returns the connection of a call by gRPC, and nil if it uses JSON.
+// connOf returns the connection of a gRPC call, or nil for a JSON call.
 func connOf(ctx context.Context) *rpcConn {
 	if p, ok := peer.FromContext(ctx); ok {
 		return p.LocalAddr.(connAddr).conn
@@ -146,7 +154,7 @@ func (c *rpcConn) Write(p []byte) (int, error) {
 	}
 	if n >= 4<<10 { // part of a response, not only a few control frames
 		c.mu.Lock()
-		c.mu.progress = c.now()
+		c.mu.progressAt = c.now()
 		c.mu.Unlock()
 	}
 	return n, err
@@ -170,11 +178,11 @@ func (c *rpcConn) received(f conns.Frame) {
 	switch {
 	case f.Kind == conns.FrameHeaders && !open:
 		c.mu.calls[f.Stream] = arrived{}
-		c.mu.worked = c.now()
-		c.mu.size += callBytes
+		c.mu.workedAt = c.now()
+		c.mu.used += callBytes
 	case f.Kind == conns.FrameData && open:
-		c.mu.calls[f.Stream] = arrived{data.bytes + f.N, data.frames + 1}
-		c.mu.size += f.N + frameBytes
+		c.mu.calls[f.Stream] = arrived{bytes: data.bytes + f.N, frames: data.frames + 1}
+		c.mu.used += f.N + frameBytes
 	case f.Kind == conns.FrameReset && open:
 		c.endCall(f.Stream, data)
 	}
@@ -200,41 +208,44 @@ func (c *rpcConn) consumed(stream uint32, n int64) {
 	defer c.mu.Unlock()
 	if data, open := c.mu.calls[stream]; open {
 		left := max(data.bytes-n, 0)
-		rest := arrived{left, min(data.frames, left)}
+		rest := arrived{bytes: left, frames: min(data.frames, left)}
 		c.mu.calls[stream] = rest
-		c.mu.size -= data.memory() - rest.memory()
+		c.mu.used -= data.memory() - rest.memory()
 		c.releaseSurplus()
 	}
 }
 
+// endCall subtracts all that is left of a call. The caller holds c.mu.
 func (c *rpcConn) endCall(stream uint32, data arrived) {
 	delete(c.mu.calls, stream)
-	c.mu.size -= callBytes + data.memory()
-	c.mu.progress = c.now()
+	c.mu.used -= callBytes + data.memory()
+	c.mu.progressAt = c.now()
 	c.releaseSurplus()
 }
 
+// releaseSurplus releases what is reserved but no longer used. The caller holds c.mu.
 func (c *rpcConn) releaseSurplus() {
-	if surplus := c.mu.reserved - c.mu.size; surplus > 0 {
+	if surplus := c.mu.reserved - c.mu.used; surplus > 0 {
 		c.mu.reserved -= surplus
 		c.mu.budget.Release(c.mu.budget.principal, surplus)
 	}
 }
 
-// unreserved returns how much less is reserved than the calls use.
+// unreserved returns the number of bytes that the calls use beyond the reservation.
 func (c *rpcConn) unreserved() int64 {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.mu.size - c.mu.reserved
+	return c.mu.used - c.mu.reserved
 }
 
-// reserve reserves the memory that the calls use, or some of it. It waits until ctx ends. Only the goroutine that reads
-// calls it.
-func (c *rpcConn) reserve(ctx context.Context, most int64) error {
+// reserve reserves the memory that the calls use beyond the reservation, but at most maxBytes. It waits until ctx ends.
+// Only the goroutine that reads calls it.
+func (c *rpcConn) reserve(ctx context.Context, maxBytes int64) error {
 	c.mu.Lock()
 	budget := c.mu.budget
-	n := min(c.mu.size-c.mu.reserved, most)
-	if budget.Budget == &c.s.limits.Memory.Public && c.mu.size > budget.Limit/16 {
+	n := min(c.mu.used-c.mu.reserved, maxBytes)
+	hasNoToken := budget.Budget == &c.s.limits.Memory.Public
+	if hasNoToken && c.mu.used > budget.Limit/16 {
 		ctx = expired // no legitimate client needs this much without a token, so it must not make logins wait
 	}
 	c.mu.Unlock()
@@ -257,15 +268,18 @@ func (c *rpcConn) reserve(ctx context.Context, most int64) error {
 	return nil
 }
 
-// identify charges all calls of this connection to a token, unless another token is already charged.
+// identify charges all calls of this connection to a principal, unless another one is already charged. The reservation
+// in the public budget ends, and the next call of reserve replaces it.
 func (c *rpcConn) identify(principal string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if calls := &c.s.limits.Memory.Calls; c.mu.budget.Budget != calls {
-		c.mu.budget.Release(c.mu.budget.principal, c.mu.reserved)
-		c.mu.budget = share{calls, principal}
-		c.mu.reserved = 0
+	calls := &c.s.limits.Memory.Calls
+	if c.mu.budget.Budget == calls {
+		return
 	}
+	c.mu.budget.Release(c.mu.budget.principal, c.mu.reserved)
+	c.mu.budget = share{calls, principal}
+	c.mu.reserved = 0
 }
 
 // maxUnreserved is the number of bytes for which a connection can start calls before it waits for memory.
@@ -278,15 +292,19 @@ var expired = func() context.Context {
 	return ctx
 }()
 
-// tap is called for each gRPC call before its message is read.
+// tap is called for each gRPC call before its message is read. It identifies the sender if it can, and rejects the call
+// if there is no memory for it. It must not wait, because gRPC calls it on the goroutine that reads.
 func (s *Server) tap(ctx context.Context, i *tap.Info) (context.Context, error) {
 	c := connOf(ctx)
 	if c.caller != nil {
 		return onBehalfOf{ctx, c.caller}, nil
 	}
 
-	first := func(name string) []string { return i.Header[name][:min(len(i.Header[name]), 1)] }
-	call := newCall(i.FullMethodName, c.addr, c.tls, first)
+	firstValue := func(name string) []string {
+		values := i.Header[name]
+		return values[:min(len(values), 1)]
+	}
+	call := newCall(i.FullMethodName, c.addr, c.tls, firstValue)
 	call.stream = c.opening
 	ctx = context.WithValue(ctx, callKey{}, call)
 	if principal, ok := s.request(ctx).Known(); ok {

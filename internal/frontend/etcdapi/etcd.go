@@ -111,8 +111,8 @@ type Server struct {
 	sendTimeout   time.Duration       // for each part of a snapshot
 
 	replays   chan struct{} // semaphore; see watchStream.readHistory
-	waiting   access.Slots  // for memory
-	noneStuck atomic.Int64  // until when closeStuck finds nothing; in UnixNano
+	waiting   access.Slots  // calls and connections that wait for memory
+	noneStuck atomic.Int64  // closeStuck does not search again before this time, in UnixNano
 	active    access.Slots  // connections with calls of tokens
 	selfCalls access.Slots  // calls that this member serves through a client of its own (see lock.go)
 	conns     sync.Map      // the keys are the open connections, of type *rpcConn
@@ -121,7 +121,7 @@ type Server struct {
 	rpc      *grpc.Server
 	incoming *rpcListener
 	start    sync.Once
-	ticks    atomic.Int64 // see tick
+	clock    atomic.Int64 // see runClock
 }
 
 // New returns the server for the ports of etcd's API. id is the ID of this member.

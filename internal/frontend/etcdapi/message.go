@@ -145,7 +145,7 @@ func (c *rpcConn) activate(principal string) bool {
 		if !c.s.active.Acquire(principal, c.s.limits.MaxConns) {
 			return false
 		}
-		c.mu.principal = principal
+		c.mu.slotOwner = principal
 	}
 	c.mu.active++
 	return true
@@ -156,7 +156,7 @@ func (c *rpcConn) deactivate() {
 	defer c.mu.Unlock()
 	c.mu.active--
 	if c.mu.active == 0 {
-		c.s.active.Release(c.mu.principal)
+		c.s.active.Release(c.mu.slotOwner)
 	}
 }
 

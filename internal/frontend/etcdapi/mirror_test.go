@@ -214,11 +214,11 @@ func TestMirrorKeepsRunning(t *testing.T) {
 	m := newMirrorTest(t, false)
 	m.options.Tick = 100 * time.Microsecond
 	m.do(m.target.testNode, grantCommand(1, time.Hour))
-	var reads atomic.Int64 // the mirror reads the target's revision at each tick
+	var reads atomic.Int64 // the mirror reads the target's revision once per interval
 	m.target.onRead = func(frontend.ReadOptions) { reads.Add(1) }
 	finish := m.start()
 	poll.Until(t, "the lease ends", func() bool { return m.target.Clone().Leases() == 0 })
-	poll.Until(t, "the mirror has been idle for 100 ticks", func() bool { return reads.Load() > 100 })
+	poll.Until(t, "the mirror has been idle for 100 intervals", func() bool { return reads.Load() > 100 })
 	m.source.put(t, "a", "")
 	poll.Until(t, "a later change is copied", func() bool { return m.target.txns.Load() > 0 })
 	m.wantEqual(finish())

@@ -62,7 +62,7 @@ func (n *testNode) Propose(ctx context.Context, c *kv.Command) (kv.Result, error
 
 // pass advances the clock for leases.
 func (n *testNode) pass(d time.Duration) {
-	n.AdvanceClock(time.Millisecond) // starts the leases that wait for a tick
+	n.AdvanceClock(time.Millisecond) // starts the leases that wait for the clock to advance
 	n.AdvanceClock(d)
 }
 

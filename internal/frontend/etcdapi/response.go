@@ -22,7 +22,7 @@ import (
 // the most are closed, provided that their clients do not read.
 //
 // The member's own delays must not count against a client. So a response counts only once it is encoded, calls count
-// only while no handler is working on one, and time is measured in ticks, which a member misses while it gets no CPU.
+// only while no handler is working on one, and time is measured by a clock that stops while the member gets no CPU.
 
 const (
 	callBytes     = 16 << 10 // memory for a call, with its first or only response if that is tiny
@@ -30,12 +30,13 @@ const (
 	smallResponse = 64 << 10 // bytes; small responses and large ones have separate budgets
 	messageBytes  = 2 << 10  // memory for a response, in addition to its size
 	entryBytes    = 160      // memory for an entry of a range, in addition to its value
-	stuckTicks    = 10       // without progress, after which a client counts as not reading
-	tickEvery     = 100 * time.Millisecond
+	stuckSteps    = 10       // clock steps without progress, after which a client counts as not reading
+	clockStep     = 100 * time.Millisecond
 	maxWaiting    = 256 // calls and connections that wait for memory
 )
 
-// reply is a response by gRPC. limitedCodec encodes it, and gRPC calls Put when it has been sent.
+// reply is a gRPC response with its reservation. limitedCodec encodes it. The reply also acts as the buffer pool for the
+// encoded bytes, because returning a buffer to its pool is the only way in which gRPC reports that it has been sent.
 type reply struct {
 	message proto.Message
 	conn    *rpcConn
@@ -113,12 +114,12 @@ func disconnect(ctx context.Context) {
 	}
 }
 
-// closeStuck makes room for n bytes: it closes the connection that holds the most of a budget, of those whose clients do
-// not read. If the budget is not exhausted, but only the share of a token, it considers only the connections of this
-// token. It reports false if there is none.
+// closeStuck makes room for n bytes in a share, and reports whether it has closed a connection for that. Of the
+// connections whose clients do not read, it closes the one that holds the most. If only the share is used up, and not the
+// whole budget, it considers only the connections of the same principal.
 func (s *Server) closeStuck(from share, n int64) bool {
 	now := time.Now()
-	full := from.exhausted(n)
+	anyPrincipal := from.exhausted(n)
 	if now.UnixNano() < s.noneStuck.Load() {
 		return false
 	}
@@ -127,9 +128,9 @@ func (s *Server) closeStuck(from share, n int64) bool {
 	most := int64(0)
 	for key := range s.conns.Range {
 		c := key.(*rpcConn)
-		if n := c.stuck(from, full); n > most {
+		if size := c.stuckBytes(from, anyPrincipal); size > most {
 			worst = c
-			most = n
+			most = size
 		}
 	}
 	if worst == nil {
@@ -140,15 +141,16 @@ func (s *Server) closeStuck(from share, n int64) bool {
 	return true
 }
 
-// tick advances the clock for closeStuck until the server is closed.
-func (s *Server) tick() {
-	for wait.Sleep(s.incoming.closed, tickEvery) == nil {
-		s.ticks.Add(1)
+// runClock advances Server.clock by one for each clockStep, until the server is closed. Unlike real time, this clock does
+// not catch up after the member has had no CPU.
+func (s *Server) runClock() {
+	for wait.Sleep(s.incoming.closed, clockStep) == nil {
+		s.clock.Add(1)
 	}
 }
 
 // Put is called by gRPC when the response has been sent, or its call has ended.
-func (r *reply) Put(*[]byte) { r.conn.unhold(r.from, r.size) }
+func (r *reply) Put(*[]byte) { r.conn.releaseUnsent(r.from, r.size) }
 
 // Get completes gRPC's interface of buffer pools. Nothing calls it.
 func (r *reply) Get(n int) *[]byte { return bufferPool.Get(n) }
@@ -159,7 +161,7 @@ var bufferPool mem.NopBufferPool
 // gRPC's codec and the clients of viaClient use the default pool, which only init may replace.
 func init() { experimental.SetDefaultBufferPool(bufferPool) }
 
-// minCounted is the size in bytes up to which gRPC does not call Put.
+// minCounted is the smallest capacity of a buffer for which gRPC calls Put.
 const minCounted = 1<<10 + 1
 
 // Marshal encodes a response.
@@ -169,7 +171,7 @@ func (c codec) Marshal(v any) (mem.BufferSlice, error) {
 		return c.CodecV2.Marshal(v)
 	}
 	data, err := appendMessage(make([]byte, 0, max(r.size-messageBytes, minCounted)), r.message)
-	r.conn.hold(r.from, r.size)
+	r.conn.addUnsent(r.from, r.size)
 	if err != nil {
 		r.Put(nil)
 		return nil, err
@@ -195,55 +197,56 @@ func appendMessage(data []byte, m proto.Message) ([]byte, error) {
 	return data, err
 }
 
-// hold counts what an encoded response on this connection has reserved. Closing the connection releases it all, because
-// gRPC drops the responses without calling Put.
-func (c *rpcConn) hold(from share, n int64) {
+// addUnsent hands the reservation of an encoded response over to the connection. Closing the connection releases all such
+// reservations, because gRPC then drops the responses without calling Put.
+func (c *rpcConn) addUnsent(from share, n int64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.mu.closed {
 		from.Release(from.principal, n)
 		return
 	}
-	if len(c.mu.held) == 0 {
-		c.mu.progress = c.now()
+	if len(c.mu.unsent) == 0 {
+		c.mu.progressAt = c.now()
 	}
-	c.mu.held[from] += n
+	c.mu.unsent[from] += n
 }
 
-// unhold releases what a response has reserved.
-func (c *rpcConn) unhold(from share, n int64) {
+// releaseUnsent releases the reservation of a response that has been sent or dropped.
+func (c *rpcConn) releaseUnsent(from share, n int64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.mu.closed {
 		return
 	}
 	from.Release(from.principal, n)
-	c.mu.progress = c.now()
-	c.mu.held[from] -= n
-	if c.mu.held[from] == 0 {
-		delete(c.mu.held, from)
+	c.mu.progressAt = c.now()
+	c.mu.unsent[from] -= n
+	if c.mu.unsent[from] == 0 {
+		delete(c.mu.unsent, from)
 	}
 }
 
-// now returns the current tick.
-func (c *rpcConn) now() int64 { return c.s.ticks.Load() }
+// now returns the current value of Server.clock.
+func (c *rpcConn) now() int64 { return c.s.clock.Load() }
 
 // addWorking changes the number of unary handlers that are running. It does nothing for a JSON call.
 func (c *rpcConn) addWorking(n int) {
-	if c != nil {
-		c.mu.Lock()
-		defer c.mu.Unlock()
-		c.mu.working += n
-		c.mu.worked = c.now()
+	if c == nil {
+		return
 	}
-}
-
-// stuck returns how much of a budget the connection holds, if its client does not read. Without all, only what the same
-// token holds counts.
-func (c *rpcConn) stuck(of share, all bool) (n int64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.now()-c.mu.progress < stuckTicks {
+	c.mu.working += n
+	c.mu.workedAt = c.now()
+}
+
+// stuckBytes returns how much of a budget the connection holds, or zero if its client is reading. Unless anyPrincipal is
+// set, only the given share counts.
+func (c *rpcConn) stuckBytes(of share, anyPrincipal bool) (n int64) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.now()-c.mu.progressAt < stuckSteps {
 		return 0
 	}
 
@@ -251,15 +254,15 @@ func (c *rpcConn) stuck(of share, all bool) (n int64) {
 		if s.Budget != of.Budget {
 			return false
 		}
-		return all || s.principal == of.principal
+		return anyPrincipal || s.principal == of.principal
 	}
-	handlersIdle := c.mu.working == 0 && c.now()-c.mu.worked >= stuckTicks
+	handlersIdle := c.mu.working == 0 && c.now()-c.mu.workedAt >= stuckSteps
 	if counts(c.mu.budget) && handlersIdle {
 		n = c.mu.reserved
 	}
-	for s, held := range c.mu.held { // order: a sum
+	for s, size := range c.mu.unsent { // order: a sum
 		if counts(s) {
-			n += held
+			n += size
 		}
 	}
 	return n
@@ -269,13 +272,13 @@ func (c *rpcConn) stuck(of share, all bool) (n int64) {
 func (c *rpcConn) releaseAll() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	for from, n := range c.mu.held { // order: any
+	for from, n := range c.mu.unsent { // order: any
 		from.Release(from.principal, n)
 	}
 	c.mu.budget.Release(c.mu.budget.principal, c.mu.reserved)
 	c.mu.closed = true
-	c.mu.held = nil
+	c.mu.unsent = nil
 	c.mu.reserved = 0
-	c.mu.size = 0
+	c.mu.used = 0
 	clear(c.mu.calls)
 }

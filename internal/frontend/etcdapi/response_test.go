@@ -13,12 +13,11 @@ import (
 	"testing/synctest"
 	"time"
 
-	"go.uber.org/zap"
-	"google.golang.org/grpc/peer"
-
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.uber.org/zap"
+	"google.golang.org/grpc/peer"
 
 	"pontoon/internal/data/kv"
 	"pontoon/internal/frontend"
@@ -27,7 +26,7 @@ import (
 	"pontoon/internal/testing/poll"
 )
 
-// Watches that wait for memory do not keep encoded events. They end if they hold old data and memory is low.
+// Watches that wait for memory do not keep encoded events. They end if they pin old data and memory is low.
 func TestWaitingWatches(t *testing.T) {
 	const watches, size = 60, 1 << 20
 	n := serve(t)
@@ -80,7 +79,7 @@ func TestBudgetReclaimsMemory(t *testing.T) {
 			defer s.incoming.Close()
 			c := s.newConn(pipe, pipe)
 			check := func(when string, want bool) {
-				<-time.After(2 * stuckTicks * tickEvery)
+				<-time.After(2 * stuckSteps * clockStep)
 				if budget(limits.Memory).TryReserve("", 1) != want || c.mu.closed != want {
 					t.Errorf("%s: closed is %t", when, c.mu.closed)
 				}
@@ -93,7 +92,7 @@ func TestBudgetReclaimsMemory(t *testing.T) {
 				t.Fatal(err, replyErr)
 			}
 			check("while the member gets no CPU", false)
-			go s.tick()
+			go s.runClock()
 			_, _ = s.unary(ctx, nil, nil, func(context.Context, any) (any, error) {
 				check("while the member is working or encoding", false)
 				return &pb.PutResponse{}, nil

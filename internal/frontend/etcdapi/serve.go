@@ -26,7 +26,7 @@ func (s *Server) Serve(l net.Listener) error {
 	s.start.Do(func() {
 		s.incoming.addr = l.Addr()
 		go func() { _ = s.rpc.Serve(s.incoming) }() // it ends together with the HTTP server, which returns the reason
-		go s.tick()
+		go s.runClock()
 	})
 	return s.http.Serve(&conns.WrappingListener{Listener: l, Wrap: func(c net.Conn) net.Conn { return plainConn{c} }})
 }

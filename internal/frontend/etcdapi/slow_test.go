@@ -10,15 +10,14 @@ import (
 	"sync/atomic"
 	"testing"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	clientv3 "go.etcd.io/etcd/client/v3"
 	epb "go.etcd.io/etcd/server/v3/etcdserver/api/v3election/v3electionpb"
 	"go.uber.org/zap"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/peer"
 	"google.golang.org/protobuf/proto"
-
-	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-	clientv3 "go.etcd.io/etcd/client/v3"
-	"google.golang.org/grpc/credentials/insecure"
 
 	"pontoon/internal/data/kv"
 	"pontoon/internal/frontend/access"
@@ -86,7 +85,8 @@ func TestUnreadResponses(t *testing.T) {
 			n.put(t, "a", strings.Repeat("v", smallResponse/2))
 			n.put(t, "large", strings.Repeat("v", 1<<20))
 			budget := c.budget(n.server.limits.Memory)
-			budget.Limit, n.server.limits.DefaultTimeout = 4<<20, poll.Timeout // ticks are slow on a busy machine
+			budget.Limit = 4 << 20
+			n.server.limits.DefaultTimeout = poll.Timeout // Server.clock is slow on a busy machine
 			conn, err := grpc.NewClient(strings.TrimPrefix(n.url, "http://"), grpc.WithStaticStreamWindowSize(64<<10),
 				grpc.WithStaticConnWindowSize(64<<10), grpc.WithTransportCredentials(insecure.NewCredentials()))
 			if err != nil {

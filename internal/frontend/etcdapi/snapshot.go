@@ -15,7 +15,7 @@ import (
 )
 
 // Snapshot sends all data and its history in the format of etcd's snapshots. It needs neither a majority nor the disk,
-// because operators use it to save data before a repair. It holds a clone of the data, so only one snapshot runs at a
+// because operators use it to save data before a repair. It pins a clone of the data, so only one snapshot runs at a
 // time.
 func (s *Server) Snapshot(_ *pb.SnapshotRequest, out pb.Maintenance_SnapshotServer) error {
 	ctx := out.Context()

@@ -26,7 +26,7 @@ import (
 // empty, and sends them while it holds the lock of the stream. So messages are never mixed, and a client that does not
 // read costs no more than the queues of its watches. Watches of all streams share the encoded events (eventCache).
 //
-// etcd never disconnects slow watchers. If the hub cuts a watcher, the watch reads the history from there until it has
+// etcd never disconnects slow watchers. If the hub drops a watcher, the watch reads the history from there until it has
 // caught up. It is canceled only if that part of the history has been compacted, and then returns the oldest revision
 // from which the client can resume. watch.Cursor explains why no event is lost or repeated on the way.
 
@@ -266,7 +266,7 @@ func (ws *watchStream) sendEvents() {
 	if ws.c.Token.User {
 		recheck = time.Tick(time.Second)
 	}
-	// The queues hold data as long as any watch is behind, even if the client reads each message quickly.
+	// The queues pin old data as long as any watch is behind, even if the client reads each message quickly.
 	behind := ws.s.newPin(ws.ctx)
 	defer behind.Release()
 	for {

@@ -14,36 +14,47 @@ import (
 const (
 	maxUnidentified = 256      // HTTP/2 requests of unidentified clients
 	streamBytes     = 24 << 10 // memory for an HTTP/2 request, in addition to its headers
+	fieldBytes      = 32       // memory for a header field, in addition to its text
 )
 
 // reserveStream reserves the memory for an HTTP/2 request, until the caller calls release. Above the limit, it resets the
 // stream, because a response would need memory as well.
-//
-// Unidentified clients have their own limit. If they exceed it, the connection with the oldest of their requests is
-// closed: it belongs to a client that does not read.
 func (c *Call) reserveStream() (release func()) {
-	a := c.api
-	if principal, ok := c.req.Known(); ok {
-		n := streamBytes + 2*int64(len(c.r.RequestURI)) // the options are decoded
-		for name, values := range c.r.Header {          // order: a sum
-			n += int64(len(name))
-			for _, v := range values {
-				n += int64(len(v)) + 32
-			}
-		}
-		if !a.l.Memory.Streams.TryReserve(principal, n) {
-			panic(http.ErrAbortHandler) // panic: net/http resets the stream; nothing was done
-		}
-		a.streams.Add(1)
-		return func() {
-			a.l.Memory.Streams.Release(principal, n)
-			a.streams.Add(-1)
-		}
+	principal, ok := c.req.Known()
+	if !ok {
+		return c.addUnidentified()
 	}
 
+	a := c.api
+	size := streamSize(c.r)
+	if !a.l.Memory.Streams.TryReserve(principal, size) {
+		panic(http.ErrAbortHandler) // panic: net/http resets the stream; nothing was done
+	}
+	a.streams.Add(1)
+	return func() {
+		a.l.Memory.Streams.Release(principal, size)
+		a.streams.Add(-1)
+	}
+}
+
+// streamSize returns the memory for an HTTP/2 request with its headers, in bytes.
+func streamSize(r *http.Request) int64 {
+	size := streamBytes + 2*len(r.RequestURI) // once as text, and once as decoded options
+	for name, values := range r.Header {      // order: a sum
+		size += len(name)
+		for _, v := range values {
+			size += len(v) + fieldBytes
+		}
+	}
+	return int64(size)
+}
+
+// addUnidentified counts an HTTP/2 request of an unidentified client, until the caller calls release. Above
+// maxUnidentified, the connection with the oldest such request is closed: it belongs to a client that does not read.
+func (c *Call) addUnidentified() (release func()) {
 	ended := new(atomic.Bool)
 	if conn := c.conn; conn != nil {
-		a.unidentified.Add(func() {
+		c.api.unidentified.Add(func() {
 			if !ended.Load() {
 				_ = conn.Close() // the client has not read its response
 			}
@@ -55,13 +66,13 @@ func (c *Call) reserveStream() (release func()) {
 // streamWriter aborts an HTTP/2 stream whose client does not read, as conns.Conn does for a connection. Each stream
 // needs its own deadline, because other streams on the connection may make progress.
 //
-// Only one goroutine writes. Others, such as streamCutter, set only deadlines in the past, and later ones have no
-// effect after that.
+// Only one goroutine writes. Other goroutines only abort the stream, by setting a deadline in the past. Later
+// deadlines have no effect after that.
 type streamWriter struct {
 	http.ResponseWriter
 	deadlines *http.ResponseController // of the stream
 	until     time.Time                // the current write deadline, if any
-	wrote     bool                     // part of a body
+	wrote     bool                     // the handler has written at least part of a body
 }
 
 // Unwrap is called by http.ResponseController.
