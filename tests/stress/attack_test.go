@@ -6,10 +6,8 @@ import (
 	"cmp"
 	"context"
 	"crypto/tls"
-	"encoding/binary"
 	"flag"
 	"fmt"
-	"io"
 	"maps"
 	"math/rand/v2"
 	"net"
@@ -35,7 +33,7 @@ var (
 	attackSeed     = flag.Uint64("attack.seed", 0, "TestAttack: seed for the attacks; zero selects a random one")
 )
 
-// intruder is a malicious client of a secured member. See overload_test.go for attacks on members without credentials.
+// intruder is a malicious client of a secured member.
 type intruder struct {
 	*catalog
 	ports  []string   // addresses: the client port, and that of etcd's API
@@ -53,133 +51,67 @@ func newIntruder(admin *harness.Process) intruder {
 
 const derived = "requests derived from the descriptions of the APIs"
 
-// intrusions are the attacks of a single intruder, by name. Each keeps its connections open for up to five seconds.
-// The handwritten ones attack the protocols. Calls and options need no entry: see requests_test.go.
-var intrusions = map[string]func(*intruder){
-	derived: (*intruder).sendDerived,
-	"connections that send nothing": func(a *intruder) {
-		for range 100 {
-			if c, err := net.DialTimeout("tcp", a.port(), time.Second); err == nil {
-				defer c.Close()
-			}
-		}
-		a.hold()
-	},
-	"HTTP/2 connections that send nothing": func(a *intruder) {
-		a.sendAndHold(20, "h2", http2Start)
-	},
-	"HTTP/2 responses that nobody reads": func(a *intruder) {
-		// GET https://x/v1/kv. The cookie stays in the table of the connection, where one byte refers to it.
-		get := "\x82\x87\x04\x06/v1/kv\x01\x01x"
-		cookie := "\x40\x06cookie\x7f" + string([]byte{(3900-127)&127 | 128, (3900 - 127) >> 7}) + strings.Repeat("~", 3900)
-		text := http2Start + http2Frame(1, 5, 1, get+cookie)
-		for stream := uint32(3); stream < 480; stream += 2 {
-			text += http2Frame(1, 5, stream, get+strings.Repeat("\xbe", 14))
-		}
-		a.sendAndHold(40, "h2", text)
-	},
-	"messages that grow when they are decoded": func(a *intruder) {
-		r := pick(a.rand, []request{
-			{protocol: "h2", target: "/etcdserverpb.KV/Txn", body: grpcMessage(strings.Repeat("\x0a\x00", 1<<20-100))},
-			{protocol: "http/1.1", target: "/v3/kv/txn", body: `{"compare":[{}` + strings.Repeat(",{}", 900_000) + `]}`},
-		})
-		r.method, r.addr = http.MethodPost, a.ports[1]
-		r.header = http.Header{"Content-Type": {"application/grpc"}, "Authorization": {pick(a.rand, a.tokens)}}
-		a.volley(func(int) request { return r })
-	},
-	"HTTP/2 headers that never end": func(a *intruder) {
-		fields := "\x40\x01a\x00" + strings.Repeat("\xbe", 1900) // the same one again and again
-		a.sendAndHold(40, "h2", http2Start+http2Frame(1, 0, 1, "\x82\x87\x84\x01\x01x"+fields))
-	},
-	"headers with many fields": func(a *intruder) {
-		head := "POST /v1/txn HTTP/1.1\r\nHost: x\r\nContent-Length: 9\r\n"
-		a.sendAndHold(40, "http/1.1", head+strings.Repeat("a:\r\n", 12_000)+"\r\n")
-	},
-	"floods of HTTP/2 frames": func(a *intruder) {
-		request := "\x82\x87\x84\x01\x01x"
-		a.flood("h2", "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"+http2Frame(4, 0, 0, ""), pick(a.rand, []func(i uint32) string{
-			func(uint32) string { return http2Frame(6, 0, 0, "12345678") }, // ping
-			func(uint32) string { return http2Frame(4, 0, 0, "") },         // settings
-			func(i uint32) string {
-				return http2Frame(1, 5, 2*i+1, request) + http2Frame(3, 0, 2*i+1, "\x00\x00\x00\x08")
-			},
-		}))
-	},
-	"floods of requests without a token": func(a *intruder) {
-		path := pick(a.rand, []string{"/v1/kv", "/version", "/health", "/livez", "/readyz"})
-		a.flood("http/1.1", "", func(uint32) string { return "GET " + path + " HTTP/1.1\r\nHost: x\r\n\r\n" })
-	},
-}
-
-// http2Start opens an HTTP/2 connection on which the server cannot send any data, because the client's window is 0
-// bytes.
-var http2Start = "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + http2Frame(4, 0, 0, "\x00\x04\x00\x00\x00\x00") + http2Frame(4, 1, 0, "")
-
-func http2Frame(kind, flags byte, stream uint32, data string) string {
-	n := len(data)
-	head := []byte{byte(n >> 16), byte(n >> 8), byte(n), kind, flags}
-	return string(binary.BigEndian.AppendUint32(head, stream)) + data
-}
-
-// sendAndHold opens n connections, sends the text on each, and keeps them open without reading.
-func (a *intruder) sendAndHold(n int, protocol, text string) {
-	for range n {
-		if c := a.connect(a.port(), protocol); c != nil {
-			defer c.Close()
-			_ = c.SetWriteDeadline(time.Now().Add(5 * time.Second))
-			_, _ = io.WriteString(c, text)
-		}
+// intrusions returns everything that an intruder can do, by name: each of the attacks on the protocols, and two kinds of
+// volleys. Each takes up to five seconds.
+func intrusions() map[string]func(*intruder) {
+	all := map[string]func(*intruder){
+		derived: (*intruder).sendDerived,
+		"messages that grow when they are decoded": (*intruder).sendGrowingMessages,
 	}
-	a.hold()
+	for _, x := range attacks {
+		all[x.name] = func(a *intruder) { a.runAttack(x) }
+	}
+	return all
 }
 
-// grpcMessage adds the length to an encoded message.
-func grpcMessage(m string) string {
-	return string(binary.BigEndian.AppendUint32([]byte{0}, uint32(len(m)))) + m
+// runAttack runs an attack on the protocols for one to five seconds. Each connection goes to a random port.
+func (a *intruder) runAttack(x attack) {
+	lasts := time.Duration(1000+a.rand.IntN(4000)) * time.Millisecond
+	ctx, cancel := context.WithTimeout(context.Background(), min(lasts, time.Until(a.until)))
+	defer cancel()
+
+	ports := a.ports
+	if x.etcdOnly {
+		ports = ports[1:]
+	}
+	addrs := make([]string, x.intruderConns)
+	for i := range addrs {
+		addrs[i] = pick(a.rand, ports)
+	}
+	clients := &attackers{
+		n:              x.intruderConns,
+		ctx:            ctx,
+		dial:           func(i int) (net.Conn, error) { return dialTLS(ctx, addrs[i], x.protocol) },
+		token:          pick(a.rand, a.tokens),
+		firstVariant:   a.rand.IntN(1000),
+		stepsPerSecond: 500,
+	}
+	clients.start(x.run)
+	clients.wg.Wait()
+}
+
+// dialTLS opens a TLS connection for a protocol. If protocol is empty, it does not start the handshake.
+func dialTLS(ctx context.Context, addr, protocol string) (net.Conn, error) {
+	if protocol == "" {
+		return new(net.Dialer).DialContext(ctx, "tcp", addr)
+	}
+	d := tls.Dialer{Config: &tls.Config{InsecureSkipVerify: true, NextProtos: []string{protocol}}}
+	return d.DialContext(ctx, "tcp", addr)
+}
+
+// sendGrowingMessages sends a volley of transactions that have about a million empty comparisons each.
+func (a *intruder) sendGrowingMessages() {
+	r := pick(a.rand, []request{
+		{protocol: "h2", target: "/etcdserverpb.KV/Txn", body: grpcMessage(strings.Repeat("\x0a\x00", 1<<20-100))},
+		{protocol: "http/1.1", target: "/v3/kv/txn", body: `{"compare":[{}` + strings.Repeat(",{}", 900_000) + `]}`},
+	})
+	r.method = http.MethodPost
+	r.addr = a.ports[1]
+	r.header = http.Header{"Content-Type": {"application/grpc"}, "Authorization": {pick(a.rand, a.tokens)}}
+	a.volley(func(int) request { return r })
 }
 
 func pick[T any](r *rand.Rand, from []T) T { return from[r.IntN(len(from))] }
-
-func (a *intruder) port() string { return pick(a.rand, a.ports) }
-
-// hold waits, so that the open connections use memory for a while.
-func (a *intruder) hold() {
-	<-time.After(min(time.Until(a.until), time.Duration(a.rand.IntN(5000))*time.Millisecond))
-}
-
-// connect opens a TLS connection. It returns nil if the member does not accept it: there may be too many.
-func (a *intruder) connect(addr, protocol string) net.Conn {
-	d := tls.Dialer{
-		NetDialer: &net.Dialer{Timeout: time.Second},
-		Config:    &tls.Config{InsecureSkipVerify: true, NextProtos: []string{protocol}},
-	}
-	c, err := d.Dial("tcp", addr)
-	if err != nil {
-		return nil
-	}
-	return c
-}
-
-// flood sends messages for up to five seconds, on several connections, and discards the responses.
-func (a *intruder) flood(protocol, start string, message func(i uint32) string) {
-	var text strings.Builder
-	for i := range uint32(10_000) {
-		text.WriteString(message(i))
-	}
-	addr, until := a.port(), time.Now().Add(5*time.Second)
-	together(2, func(int) {
-		for time.Now().Before(until) && time.Now().Before(a.until) {
-			c := a.connect(addr, protocol)
-			if c == nil {
-				return
-			}
-			_ = c.SetDeadline(until)
-			go func() { _, _ = io.Copy(io.Discard, c) }()
-			_, _ = io.WriteString(c, start+text.String())
-			_ = c.Close()
-		}
-	})
-}
 
 // together runs f several times concurrently.
 func together(times int, f func(i int)) {
@@ -252,14 +184,17 @@ func TestAttack(t *testing.T) {
 	running := func() bool { return p.Running() && time.Now().Before(a.until) }
 	var wg sync.WaitGroup
 	defer wg.Wait() // after t.Fatal
+	all := intrusions()
 	for i := range 8 {
-		one, names := a, []string{derived}
-		if one.rand = rand.New(rand.NewPCG(seed, uint64(i))); i < 2 {
-			names = slices.Sorted(maps.Keys(intrusions))
+		one := a
+		one.rand = rand.New(rand.NewPCG(seed, uint64(i)))
+		names := []string{derived}
+		if i < 2 {
+			names = slices.Sorted(maps.Keys(all))
 		}
 		wg.Go(func() {
 			for running() {
-				intrusions[pick(one.rand, names)](&one)
+				all[pick(one.rand, names)](&one)
 			}
 		})
 	}

@@ -3,12 +3,9 @@
 package stress
 
 import (
-	"bufio"
 	"context"
-	"errors"
 	"flag"
 	"fmt"
-	"io"
 	"net"
 	"net/http"
 	"os"
@@ -16,8 +13,6 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"sync"
-	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
@@ -26,9 +21,9 @@ import (
 	"pontoon/tests/internal/harness"
 )
 
-// These tests attack a real process with malicious or excessive requests. During each attack, an honest client must get
-// its responses, and memory must stay below the limit for this attack. When the attack has ended, its connections and
-// goroutines must be gone.
+// These tests run the attacks of attacklist_test.go against a real process without credentials. During each attack, an
+// honest client must get its responses, and memory must stay below the limit for this attack. When the attack has ended,
+// its connections and goroutines must be gone.
 //
 // By default, the attacks are small. To run them in full and print the measurements, use make overload.
 
@@ -120,228 +115,10 @@ func (h *honestClient) runWhile(running func() bool) (p99 time.Duration) {
 	return h.latencies[len(h.latencies)*99/100]
 }
 
-// attack is a kind of attack, run by many concurrent clients.
-type attack struct {
-	name         string
-	conns        int    // with -overload.full
-	bytesPerConn int64  // memory that each connection may cost
-	wantStatus   string // a status that at least one attacker must get, unless it is empty
-	allow429     bool   // honest clients may get 429
-	run          func(a *attackers)
-}
-
-// attackers are the clients of one attack. They run until ctx is done.
-type attackers struct {
-	v     *victim
-	n     int
-	ctx   context.Context
-	wg    sync.WaitGroup
-	ready atomic.Int64 // number of attackers that have started
-	mu    struct {
-		sync.Mutex
-		seen map[string]int // number of responses and errors by kind
-	}
-}
-
-// countResult counts a response or an error.
-func (a *attackers) countResult(what string) {
-	a.mu.Lock()
-	a.mu.seen[what]++
-	a.mu.Unlock()
-}
-
-// resultCount returns how often countResult was called with what.
-func (a *attackers) resultCount(what string) int {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	return a.mu.seen[what]
-}
-
-// each runs f in a loop for every attacker, until the attack ends. f gets a new connection each time, which is closed
-// when f returns or the attack ends.
-func (a *attackers) each(f func(i int, c net.Conn) error) {
-	for i := range a.n {
-		a.wg.Go(func() {
-			begun := false
-			for a.ctx.Err() == nil {
-				c, err := (&net.Dialer{}).DialContext(a.ctx, "tcp", harness.Address(a.v.URL))
-				if err != nil {
-					a.countResult("dial: " + errorKind(err))
-				} else {
-					stop := context.AfterFunc(a.ctx, func() { c.Close() })
-					if !begun {
-						begun = true
-						a.ready.Add(1)
-					}
-					if err := f(i, c); err != nil {
-						a.countResult(errorKind(err))
-					}
-					stop()
-					c.Close()
-				}
-				a.pause(2 * a.pace())
-			}
-		})
-	}
-}
-
-// pace returns the time between two steps of an attacker. All attackers together take 5,000 steps per second, so that
-// the machine has enough time for the victim.
-func (a *attackers) pace() time.Duration { return time.Duration(a.n) * time.Second / 5000 }
-
-// errorKind describes an error without addresses, so that similar errors are counted together.
-func errorKind(err error) string {
-	var no syscall.Errno
-	switch {
-	case errors.Is(err, net.ErrClosed), errors.Is(err, context.Canceled):
-		return "open until the end"
-	case errors.As(err, &no):
-		return no.Error()
-	case errors.Is(err, io.EOF), errors.Is(err, io.ErrUnexpectedEOF):
-		return "closed"
-	}
-	return err.Error()
-}
-
-// pause waits for d, or until the attack ends.
-func (a *attackers) pause(d time.Duration) {
-	select {
-	case <-time.After(d):
-	case <-a.ctx.Done():
-	}
-}
-
-// writeSlowly writes s byte by byte, and then repeats the last byte until the attack ends.
-func (a *attackers) writeSlowly(c net.Conn, s string) error {
-	for i := 0; a.ctx.Err() == nil; i++ {
-		if _, err := c.Write([]byte{s[min(i, len(s)-1)]}); err != nil {
-			return err
-		}
-		a.pause(a.pace())
-	}
-	return nil
-}
-
-// countResponse reads one response and counts its status.
-func (a *attackers) countResponse(c net.Conn) {
-	resp, err := http.ReadResponse(bufio.NewReader(c), nil)
-	if err != nil {
-		a.countResult(errorKind(err))
-		return
-	}
-	retry := ""
-	if resp.Header.Get("Retry-After") != "" {
-		retry = ", Retry-After"
-	}
-	a.countResult(strconv.Itoa(resp.StatusCode) + retry)
-	_, _ = io.CopyN(io.Discard, resp.Body, 1<<20) // only the status matters
-	resp.Body.Close()
-}
-
-// writeForever writes head, and then repeats piece until there is a response, the attack ends, or maxBytes are written.
-func (a *attackers) writeForever(c net.Conn, head, piece string, maxBytes int) error {
-	var answered atomic.Bool
-	done := make(chan struct{})
-	a.wg.Go(func() { a.countResponse(c); answered.Store(true); c.Close(); close(done) })
-	wait := a.pace()
-	if *overloadFull {
-		wait *= 4 // limits the total to 80 MB/s, because attackers and victim share the machine
-	}
-	n, err := io.WriteString(c, head)
-	for n < maxBytes && err == nil && a.ctx.Err() == nil && !answered.Load() {
-		var k int
-		k, err = io.WriteString(c, piece)
-		n += k
-		a.pause(wait)
-	}
-	<-done
-	return nil // only the response matters
-}
-
-const mib = 1 << 20
-
-func attacks() []attack {
-	chunk := func(s string) string { return strconv.FormatInt(int64(len(s)), 16) + "\r\n" + s + "\r\n" }
-	large := strings.Repeat("x", 64<<10)
-	put := func(path, more string) string {
-		return "PUT " + path + " HTTP/1.1\r\nHost: x\r\n" + more + "\r\n"
-	}
-	return []attack{
-		{name: "headers byte by byte", conns: 5000, bytesPerConn: 40 << 10, run: func(a *attackers) {
-			a.each(func(i int, c net.Conn) error {
-				heads := []string{"GET /k HTTP/1.1\r\nHost: x\r\nUser-Agent: ", "POST /v1/txn HTTP/1.1\r\nX: "}
-				return a.writeSlowly(c, heads[i%2])
-			})
-		}},
-		{name: "bodies byte by byte", conns: 5000, bytesPerConn: 60 << 10, run: func(a *attackers) {
-			a.each(func(i int, c net.Conn) error {
-				heads := []string{
-					put("/slow", "Content-Length: 60000\r\n"),
-					put("/v1/kv/slow?timeout=60s", "Content-Length: 1000000\r\n"),
-					put("/v1/kv/slow", "Transfer-Encoding: chunked\r\n") + "fffff\r\n",
-					"POST /v1/txn HTTP/1.1\r\nHost: x\r\nContent-Length: 100000\r\n\r\n",
-				}
-				if _, err := io.WriteString(c, heads[i%4]); err != nil {
-					return err
-				}
-				return a.writeSlowly(c, " ")
-			})
-		}},
-		{name: "idle", conns: 10000, bytesPerConn: 40 << 10, run: func(a *attackers) {
-			a.each(func(i int, c net.Conn) error {
-				if i%2 == 0 {
-					if _, err := io.WriteString(c, "GET /honest?consistency=stale HTTP/1.1\r\nHost: x\r\n\r\n"); err != nil {
-						return err
-					}
-				}
-				_, err := io.Copy(io.Discard, c)
-				return err
-			})
-		}},
-		{name: "bodies of 1 GiB", conns: 640, wantStatus: "413", bytesPerConn: 1 << 20, run: func(a *attackers) {
-			const chunked = " HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n"
-			a.each(func(i int, c net.Conn) error {
-				switch i % 4 {
-				case 0:
-					return a.writeForever(c, put("/large", "Content-Length: 1073741824\r\n"), large, 1<<30)
-				case 1:
-					return a.writeForever(c, put("/v1/kv/large", "Transfer-Encoding: chunked\r\n"), chunk(large), 1<<30)
-				case 2: // a line that never ends
-					return a.writeForever(c, "POST /v1/kv"+chunked, chunk(large), 1<<30)
-				}
-				return a.writeForever(c, "POST /v1/txn"+chunked, chunk(large), 1<<30)
-			})
-		}},
-		{name: "headers of 1 MiB", conns: 2000, wantStatus: "431", bytesPerConn: 160 << 10, run: func(a *attackers) {
-			a.each(func(i int, c net.Conn) error {
-				headers := strings.Repeat("X-"+strconv.Itoa(i)+": "+large[:8000]+"\r\n", 8)
-				return a.writeForever(c, "GET /k HTTP/1.1\r\nHost: x\r\n", headers, mib)
-			})
-		}},
-		{name: "too many writes", conns: 5120, bytesPerConn: 100 << 10, wantStatus: "429", allow429: true, run: func(a *attackers) {
-			a.each(func(i int, c net.Conn) error {
-				r := bufio.NewReader(c)
-				for a.ctx.Err() == nil {
-					head := put("/flood-"+strconv.Itoa(i%1000), "Content-Length: 1000\r\n")
-					if _, err := io.WriteString(c, head+large[:1000]); err != nil {
-						return err
-					}
-					resp, err := http.ReadResponse(r, nil)
-					if err != nil {
-						return err
-					}
-					if resp.StatusCode == 429 && resp.Header.Get("Retry-After") == "" {
-						a.countResult("429 without Retry-After")
-					}
-					a.countResult(strconv.Itoa(resp.StatusCode))
-					if _, err := io.Copy(io.Discard, resp.Body); err != nil {
-						return err
-					}
-				}
-				return nil
-			})
-		}},
-	}
+// plainAttackers returns n attackers that connect to a URL without TLS.
+func plainAttackers(ctx context.Context, n int, url string) *attackers {
+	dial := func(int) (net.Conn, error) { return new(net.Dialer).DialContext(ctx, "tcp", harness.Address(url)) }
+	return &attackers{n: n, ctx: ctx, dial: dial, stepsPerSecond: 5000}
 }
 
 // forbiddenResults must not occur in any attack.
@@ -360,25 +137,29 @@ func TestOverload(t *testing.T) {
 		lasts = 8 * time.Second
 	}
 	h.run(lasts / 2)
-	calm := h.run(lasts)
+	quiet := h.run(lasts)
 	goroutines := v.Metric("go_goroutines")
 	base := v.rss()
-	t.Logf("before: p99 %v, %d MiB, %.0f goroutines; --max-in-flight %d", calm, base>>20, goroutines, inFlight)
-	for _, x := range attacks() {
+	t.Logf("before: p99 %v, %d MiB, %.0f goroutines; --max-in-flight %d", quiet, base>>20, goroutines, inFlight)
+	for _, x := range attacks {
 		t.Run(x.name, func(t *testing.T) {
 			ctx, end := context.WithCancel(context.Background())
-			a := &attackers{v: v, n: scale(t, x.conns), ctx: ctx}
-			a.mu.seen = map[string]int{}
+			url := v.URL
+			if x.etcdOnly {
+				url = s.Members[0].EtcdURL
+			}
+			a := plainAttackers(ctx, scale(t, x.overloadConns), url)
 			defer func() { end(); a.wg.Wait() }()
 			v.resetPeak()
 			before := v.rss()
-			x.run(a)
+			a.start(x.run)
 			poll.Until(t, "all attackers to start", func() bool { return a.ready.Load() >= int64(a.n) })
 			h.run(lasts / 3)
 			p99 := h.run(lasts)
 			failed := 0
 			for what, n := range h.errors {
-				if failed += n; !x.allow429 || !strings.HasSuffix(what, ": 429") {
+				failed += n
+				if !x.allow429 || !strings.HasSuffix(what, ": 429") {
 					t.Errorf("an honest client got %q for %d of %d requests", what, n, len(h.latencies))
 				}
 			}
@@ -392,11 +173,11 @@ func TestOverload(t *testing.T) {
 			a.wg.Wait()
 			after := h.run(lasts / 3)
 			// 96 MiB are for the honest client and the garbage collector.
-			maxBytes := int64(a.n)*x.bytesPerConn + 96*mib
+			maxBytes := int64(a.n)*x.bytesPerConn + x.sharedBytes + 96*mib
 			t.Logf("%d attackers: honest p99 %v (before %v, after %v), %d of %d requests failed, %d MiB more (limit %d); %v",
-				a.n, p99, calm, after, failed, len(h.latencies), (peak-before)>>20, maxBytes>>20, a.mu.seen)
+				a.n, p99, quiet, after, failed, len(h.latencies), (peak-before)>>20, maxBytes>>20, a.mu.seen)
 			// The limit is loose, because attackers and victim share the machine's cores.
-			limit := max(20*calm, 4*time.Second)
+			limit := max(20*quiet, 4*time.Second)
 			if p99 > limit {
 				t.Errorf("an honest client waited %v", p99)
 			}
@@ -429,15 +210,8 @@ func TestDescriptors(t *testing.T) {
 	h := newHonestClient(v)
 	h.run(100 * time.Millisecond) // opens its connection
 	ctx, end := context.WithCancel(context.Background())
-	a := &attackers{v: v, n: 2 * limit, ctx: ctx}
-	a.mu.seen = map[string]int{}
-	a.each(func(i int, c net.Conn) error {
-		if _, err := io.WriteString(c, "GET /honest?consistency=stale HTTP/1.1\r\nHost: x\r\n\r\n"); err != nil {
-			return err
-		}
-		_, err := io.Copy(io.Discard, c)
-		return err
-	})
+	a := plainAttackers(ctx, 2*limit, v.URL)
+	a.start(func(_ *attackers, _ int, c net.Conn) error { return sendAndDiscard(c, smallRequest) })
 	defer func() { end(); a.wg.Wait() }()
 	poll.Until(t, "the attackers", func() bool { return a.ready.Load() == int64(a.n) })
 	open := func() int {

@@ -114,11 +114,13 @@ func (s *soak) writeClock(machine, hours int) string {
 
 // nextAttack returns a random attack on the survivor.
 func (s *soak) nextAttack() func() {
-	a, name := s.intruder, pick(s.r, slices.Sorted(maps.Keys(intrusions)))
+	all := intrusions()
+	name := pick(s.r, slices.Sorted(maps.Keys(all)))
+	a := s.intruder
 	a.ports = []string{soakAddr(survivor, 2379), soakAddr(survivor, 2381)}
 	a.until, a.rand = time.Now().Add(2*time.Second), rand.New(rand.NewPCG(s.r.Uint64(), 0))
 	s.announce("attack with " + name)
-	return func() { intrusions[name](&a) }
+	return func() { all[name](&a) }
 }
 
 // upgrade moves all members to the current version, back to the old version, and forward again.
