@@ -4,14 +4,18 @@ package stress
 
 import (
 	"cmp"
+	"encoding/json"
 	"flag"
 	"fmt"
 	"math/rand/v2"
+	"net/http"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
 	"time"
 
+	"pontoon/api"
 	"pontoon/internal/testing/poll"
 	"pontoon/tests/internal/harness"
 )
@@ -37,35 +41,41 @@ func routes(from, to []int) (out [][2]int) {
 // chaos injects faults into a cluster that has clients.
 type chaos struct {
 	*harness.NetCluster
-	c      *clients
-	r      *rand.Rand
-	maxGap time.Duration // longest acceptable time without a write
+	c        *clients
+	r        *rand.Rand
+	maxGap   time.Duration // longest acceptable time without a write
+	survivor int           // a member that only the faults with notInSoak may kill; zero means none
+	restart  func(id int, flags ...string) *harness.Process
 }
 
 // fault is a kind of failure. inject causes it, checks that the cluster makes progress, and repairs everything.
 type fault struct {
 	name   string
 	inject func(x *chaos)
+	// notInSoak is set if the fault kills the survivor, or if its checks need a fast machine and no other faults. The
+	// soak test guarantees neither.
+	notInSoak bool
 }
 
+// faults are the faults of TestProcessChaos and TestSoak.
 var faults = []fault{
-	{"kill the leader", func(x *chaos) { x.kill(x.Leader()) }},
-	{"freeze the leader", func(x *chaos) { x.freeze(x.Leader()) }},
-	{"the leader receives nothing", (*chaos).deafLeader},
-	{"freeze a follower", func(x *chaos) { x.freeze(x.follower()) }},
-	{"the leader sends nothing", (*chaos).muteLeader},
-	{"kill a follower", func(x *chaos) { x.kill(x.follower()) }},
-	{"disconnect one follower from the leader", (*chaos).partialPartition},
-	{"take down the leader's link", (*chaos).unplugLeader},
-	{"disconnect a minority with the leader", (*chaos).minority},
-	{"kill the leader while new connections fail", (*chaos).killWithoutNewConnections},
-	{"kill all members", (*chaos).killAllMembers},
+	{name: "kill the leader", inject: (*chaos).killLeader},
+	{name: "freeze the leader", inject: func(x *chaos) { x.freeze(x.Leader()) }},
+	{name: "the leader receives nothing", inject: (*chaos).deafLeader},
+	{name: "freeze a follower", inject: func(x *chaos) { x.freeze(x.follower()) }},
+	{name: "the leader sends nothing", inject: (*chaos).muteLeader},
+	{name: "kill a follower", inject: (*chaos).killFollower},
+	{name: "disconnect one follower from the leader", inject: (*chaos).partialPartition, notInSoak: true},
+	{name: "take down the leader's link", inject: (*chaos).unplugLeader},
+	{name: "disconnect a minority with the leader", inject: (*chaos).minority},
+	{name: "kill the leader while new connections fail", inject: (*chaos).killWithoutNewConnections, notInSoak: true},
+	{name: "kill a majority", inject: (*chaos).killMajority},
+	{name: "kill all members", inject: (*chaos).killAllMembers, notInSoak: true},
 }
 
 // follower returns a random follower.
 func (x *chaos) follower() int {
-	others := x.Others(x.Leader())
-	return others[x.r.IntN(len(others))]
+	return pick(x.r, x.Others(x.Leader()))
 }
 
 // longerThanElection is a time after which a follower without a leader has started an election.
@@ -98,11 +108,74 @@ func (x *chaos) waitUntilHealthy() {
 	x.T.Logf("  all members are ready %v after the fault ended", time.Since(at).Round(time.Millisecond))
 }
 
-func (x *chaos) kill(id int) {
+// kill kills members at the same time, and restarts them. If it kills only one, the others must accept writes in between.
+func (x *chaos) kill(ids ...int) {
 	at := time.Now()
-	x.Kill(id)
-	x.waitForWrites(at, 30)
-	x.Spawn(id)
+	x.Kill(ids...)
+	if len(ids) == 1 {
+		x.waitForWrites(at, 30)
+	}
+	for _, id := range ids {
+		x.restart(id)
+	}
+}
+
+// killable returns all members except the survivor.
+func (x *chaos) killable() []int {
+	return slices.DeleteFunc(x.IDs(), func(id int) bool { return id == x.survivor })
+}
+
+// killLeader kills the leader. If that is the survivor, it transfers leadership first.
+func (x *chaos) killLeader() {
+	transferee := pick(x.r, x.killable()) // even if it is not needed, so that later choices depend only on the seed
+	leader := x.Leader()
+	if leader == x.survivor {
+		x.lead(transferee)
+		leader = transferee
+	}
+	x.kill(leader)
+}
+
+func (x *chaos) killFollower() {
+	leader := x.Leader()
+	followers := slices.DeleteFunc(x.killable(), func(id int) bool { return id == leader })
+	x.kill(pick(x.r, followers))
+}
+
+func (x *chaos) killMajority() {
+	majority := len(x.IDs())/2 + 1
+	x.kill(x.killable()[:majority]...)
+	x.c.WaitForWrites(30)
+}
+
+func (x *chaos) killAllMembers() {
+	x.kill(x.IDs()...)
+	x.c.WaitForWrites(30)
+}
+
+// lead asks the survivor to transfer leadership to a member.
+func (x *chaos) lead(id int) {
+	x.insist(x.survivor, http.MethodPost, "/v1/leader", fmt.Sprintf(`{"to":%d}`, id), http.StatusNoContent)
+}
+
+// insist repeats a request to a member until the response has the status, or the error code which shows that an
+// earlier attempt has taken effect.
+func (x *chaos) insist(id int, method, target, body string, status int, done ...api.Code) (a harness.Reply) {
+	logged := ""
+	poll.Until(x.T, fmt.Sprintf("%s %s to return %v", method, target, status), func() bool {
+		var err error
+		var e api.Error
+		a, err = x.Procs[id].Send(x.T.Context(), method, target, body, "Accept", "application/json")
+		if a.Status == status || json.Unmarshal([]byte(a.Body), &e) == nil && slices.Contains(done, e.Code) {
+			return true
+		}
+		if result := fmt.Sprintf("%d %s (%v)", a.Status, e.Detail, err); result != logged {
+			x.T.Logf("  repeating %s %s: %s", method, target, result)
+			logged = result
+		}
+		return false
+	})
+	return a
 }
 
 // killWithoutNewConnections checks that an election needs only the connections that are open.
@@ -116,15 +189,7 @@ func (x *chaos) killWithoutNewConnections() {
 	waitForNewLeader(x.Cluster, leader, x.Others(leader))
 	x.waitForWrites(at, 30)
 	x.AllowNewConnections(true)
-	x.Spawn(leader)
-}
-
-func (x *chaos) killAllMembers() {
-	x.KillAll()
-	for _, id := range x.IDs() {
-		x.Spawn(id)
-	}
-	x.c.WaitForWrites(30)
+	x.restart(leader)
 }
 
 // freeze stops a process for longer than an election takes.
@@ -266,7 +331,7 @@ func TestProcessChaos(t *testing.T) {
 	injected := int64(0) // number of faults; each uses new keys, because a history starts without them
 	for done := false; !done; done = *chaosDuration == 0 || time.Since(began) > *chaosDuration || t.Failed() {
 		c := newClients(s.Cluster, r.Uint64(), injected, historyPause)
-		x := &chaos{NetCluster: s, c: c, r: r, maxGap: harness.MaxWriteGap}
+		x := &chaos{NetCluster: s, c: c, r: r, maxGap: harness.MaxWriteGap, restart: s.Spawn}
 		x.c.WaitForWrites(30)
 		for _, f := range faults {
 			if *chaosDuration > 0 {

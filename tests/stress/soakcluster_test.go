@@ -54,7 +54,11 @@ func newSoak(t *testing.T) *soak {
 	harness.Must(t, err)
 	s := &soak{progress: loadProgress(t, *soakDir), saved: time.Now(), usage: map[string][]int{}}
 	s.NetCluster = harness.NewNetClusterAt(harness.Netns{T: t, File: hub}, spareMachine, soakFlags...)
-	s.Dir, s.Listed, s.maxGap = ".", 3, poll.Timeout
+	s.Dir = "."
+	s.Listed = 3
+	s.maxGap = poll.Timeout
+	s.survivor = survivor
+	s.restart = s.boot
 	secret := s.NewSecret()
 	root := s.RootToken(secret)
 	trust := s.HTTP.Transport.(*http.Transport).TLSClientConfig

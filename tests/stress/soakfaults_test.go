@@ -3,7 +3,6 @@
 package stress
 
 import (
-	"encoding/json"
 	"errors"
 	"fmt"
 	"maps"
@@ -13,7 +12,6 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
-	"syscall"
 	"time"
 
 	"pontoon/api"
@@ -23,18 +21,11 @@ import (
 	"pontoon/tests/internal/harness"
 )
 
-// soakFaults are like the faults of TestProcessChaos, but never kill the survivor, and allow elections at any time.
-var soakFaults = map[string]func(*soak){
-	"kill the leader":             func(s *soak) { s.kill(s.lead(2 + s.r.IntN(2))) },
-	"kill a member":               func(s *soak) { s.kill(2 + s.r.IntN(2)) },
-	"kill a majority":             func(s *soak) { s.kill(2, 3) },
-	"freeze the leader":           func(s *soak) { s.freeze(s.Leader()) },
-	"freeze a follower":           func(s *soak) { s.freeze(s.follower()) },
-	"the leader receives nothing": (*soak).deafLeader,
-	"the leader sends nothing":    (*soak).muteLeader,
-	"take down the leader's link": (*soak).unplugLeader,
-	"disconnect the leader":       (*soak).minority,
-	"add and remove a member":     (*soak).addAndRemoveMember,
+// randomFault returns one of the faults that suit this test, or a membership change, which needs the spare machine.
+func (s *soak) randomFault() fault {
+	choices := slices.DeleteFunc(slices.Clone(faults), func(f fault) bool { return f.notInSoak })
+	choices = append(choices, fault{name: "add and remove a member", inject: func(*chaos) { s.addAndRemoveMember() }})
+	return pick(s.r, choices)
 }
 
 // injectFaults injects four faults while the clocks are wrong. During the first one, an intruder attacks. During the
@@ -91,14 +82,14 @@ func (s *soak) watch() (finish func()) {
 func (s *soak) injectFault() {
 	// Certificates allow clocks to differ by less than two days.
 	id, hours := pick(s.r, s.IDs()), s.r.IntN(47)-23
-	name := pick(s.r, slices.Sorted(maps.Keys(soakFaults)))
-	s.announce(fmt.Sprintf("set the clock of member %d to %+d h; %s", id, hours, name))
+	f := s.randomFault()
+	s.announce(fmt.Sprintf("set the clock of member %d to %+d h; %s", id, hours, f.name))
 	s.writeClock(id, hours)
 	date, err := http.ParseTime(s.insist(id, http.MethodGet, "/v1/status", "", http.StatusOK).Header.Get("Date"))
 	if err != nil || time.Until(date).Round(time.Hour) != time.Duration(hours)*time.Hour {
 		s.T.Fatalf("could not set the clock: member %d reports %v (%v)", id, date, err)
 	}
-	soakFaults[name](s)
+	f.inject(&s.chaos)
 	s.waitUntilHealthy()
 	s.c.WaitForWrites(30)
 }
@@ -141,26 +132,6 @@ func (s *soak) upgrade() {
 	move(pontoontest.Binary(s.T))
 }
 
-// kill kills members at the same time, and restarts them. If a majority is left, it must accept writes in between.
-func (s *soak) kill(ids ...int) {
-	for _, id := range ids {
-		s.Procs[id].Signal(syscall.SIGKILL)
-	}
-	if len(ids) == 1 {
-		s.c.WaitForWrites(30)
-	}
-	for _, id := range ids {
-		s.Procs[id].Wait()
-		s.boot(id)
-	}
-}
-
-// lead transfers leadership to a member, and returns its ID.
-func (s *soak) lead(id int) int {
-	s.insist(survivor, http.MethodPost, "/v1/leader", fmt.Sprintf(`{"to":%d}`, id), http.StatusNoContent)
-	return id
-}
-
 // addAndRemoveMember adds a member while another one is killed. The new member becomes the leader, and is removed.
 func (s *soak) addAndRemoveMember() {
 	id, peer := 10+s.r.IntN(1<<30), s.Peer(spareMachine)
@@ -168,7 +139,7 @@ func (s *soak) addAndRemoveMember() {
 		http.StatusCreated, api.CodeMemberExists)
 	peers := fmt.Sprintf("1=%s,2=%s,3=%s,%d=%s", s.Peer(1), s.Peer(2), s.Peer(3), id, peer)
 	p := s.boot(spareMachine, "--join", "--id", fmt.Sprint(id), "--cluster", peers, "--backup-dir=")
-	s.kill(2 + s.r.IntN(2))
+	s.kill(pick(s.r, s.killable()))
 	p.WaitReady()
 	s.lead(id)
 	s.c.WaitForWrites(30)
@@ -179,24 +150,4 @@ func (s *soak) addAndRemoveMember() {
 	}
 	delete(s.Procs, spareMachine)
 	s.DeleteData(id)
-}
-
-// insist repeats a request to a member until the response has the status, or the error code which shows that an
-// earlier attempt has taken effect.
-func (s *soak) insist(id int, method, target, body string, status int, done ...api.Code) (a harness.Reply) {
-	logged := ""
-	poll.Until(s.T, fmt.Sprintf("%s %s to return %v", method, target, status), func() bool {
-		var err error
-		var e api.Error
-		a, err = s.Procs[id].Send(s.T.Context(), method, target, body, "Accept", "application/json")
-		if a.Status == status || json.Unmarshal([]byte(a.Body), &e) == nil && slices.Contains(done, e.Code) {
-			return true
-		}
-		if result := fmt.Sprintf("%d %s (%v)", a.Status, e.Detail, err); result != logged {
-			s.T.Logf("  repeating %s %s: %s", method, target, result)
-			logged = result
-		}
-		return false
-	})
-	return a
 }
