@@ -23,7 +23,7 @@ type attackers struct {
 	ctx            context.Context
 	dial           func(i int) (net.Conn, error) // connects attacker i
 	token          string                        // value of the Authorization header, for attacks that need one
-	firstVariant   int                           // the variant of attacker 0, so that a few attackers can cover all in turn
+	firstVariant   int                           // the variant of attacker 0
 	stepsPerSecond int                           // of all attackers together; they share the machine with the victim
 
 	wg    sync.WaitGroup

@@ -155,9 +155,9 @@ var attacks = []attack{
 		run:           (*attackers).unreadHTTP2Responses,
 		protocol:      "h2",
 		intruderConns: 40,
-		overloadConns: 200,
+		overloadConns: 60,
 		bytesPerConn:  512 << 10,
-		sharedBytes:   768 * mib,
+		sharedBytes:   512 * mib,
 		allow429:      true,
 	},
 	{
@@ -295,8 +295,12 @@ func hpackString(s string) string {
 // http2Start opens a connection on which the server cannot send any data, because the client's window is 0 bytes.
 var http2Start = rawhttp.HTTP2NoWindow + rawhttp.HTTP2Frame(frameSettings, flagAck, 0, "")
 
-// writeData sends a part of a request's body.
-func writeData(c net.Conn, stream uint32, data string) error {
+// startRequest sends a request's header and some data, but does not end the request.
+func startRequest(c net.Conn, stream uint32, header, data string) error {
+	_, err := io.WriteString(c, rawhttp.HTTP2Frame(conns.FrameHeaders, conns.EndHeaders, stream, header))
+	if err != nil {
+		return err
+	}
 	for data != "" {
 		n := min(len(data), maxFrame)
 		if _, err := io.WriteString(c, rawhttp.HTTP2Frame(conns.FrameData, 0, stream, data[:n])); err != nil {
@@ -332,10 +336,7 @@ func (a *attackers) unreadHTTP2Bodies(_ int, c net.Conn) error {
 	}
 	getStatus := "\x82\x87\x04\x0a/v1/status\x01\x01x"
 	for stream := uint32(1); stream <= 7; stream += 2 {
-		if _, err := io.WriteString(c, rawhttp.HTTP2Frame(conns.FrameHeaders, conns.EndHeaders, stream, getStatus)); err != nil {
-			return err
-		}
-		if err := writeData(c, stream, largeValue[:mib-maxFrame]); err != nil {
+		if err := startRequest(c, stream, getStatus, largeValue[:mib-maxFrame]); err != nil {
 			return err
 		}
 	}
@@ -353,10 +354,7 @@ func (a *attackers) unfinishedGRPCMessages(_ int, c net.Conn) error {
 		headerField("authorization", a.token)
 	message := grpcMessage(largeValue + largeValue[:950_000])
 	for stream := uint32(1); stream < 1000; stream += 2 {
-		if _, err := io.WriteString(c, rawhttp.HTTP2Frame(conns.FrameHeaders, conns.EndHeaders, stream, header)); err != nil {
-			return err
-		}
-		if err := writeData(c, stream, message[:len(message)-1]); err != nil {
+		if err := startRequest(c, stream, header, message[:len(message)-1]); err != nil {
 			return err
 		}
 		a.pause(4 * a.pace())

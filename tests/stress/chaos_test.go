@@ -108,7 +108,8 @@ func (x *chaos) waitUntilHealthy() {
 	x.T.Logf("  all members are ready %v after the fault ended", time.Since(at).Round(time.Millisecond))
 }
 
-// kill kills members at the same time, and restarts them. If it kills only one, the others must accept writes in between.
+// kill kills members at the same time, and restarts them. If it kills only one, the others must accept writes
+// in between.
 func (x *chaos) kill(ids ...int) {
 	at := time.Now()
 	x.Kill(ids...)

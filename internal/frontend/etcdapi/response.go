@@ -115,8 +115,8 @@ func disconnect(ctx context.Context) {
 }
 
 // closeStuck makes room for n bytes in a share, and reports whether it has closed a connection for that. Of the
-// connections whose clients do not read, it closes the one that holds the most. If only the share is used up, and not the
-// whole budget, it considers only the connections of the same principal.
+// connections whose clients do not read, it closes the one that holds the most. If only the share is used up, and not
+// the whole budget, it considers only the connections of the same principal.
 func (s *Server) closeStuck(from share, n int64) bool {
 	now := time.Now()
 	anyPrincipal := from.exhausted(n)
@@ -141,8 +141,8 @@ func (s *Server) closeStuck(from share, n int64) bool {
 	return true
 }
 
-// runClock advances Server.clock by one for each clockStep, until the server is closed. Unlike real time, this clock does
-// not catch up after the member has had no CPU.
+// runClock advances Server.clock by one for each clockStep, until the server is closed. Unlike real time, this clock
+// does not catch up after the member has had no CPU.
 func (s *Server) runClock() {
 	for wait.Sleep(s.incoming.closed, clockStep) == nil {
 		s.clock.Add(1)
@@ -197,8 +197,8 @@ func appendMessage(data []byte, m proto.Message) ([]byte, error) {
 	return data, err
 }
 
-// addUnsent hands the reservation of an encoded response over to the connection. Closing the connection releases all such
-// reservations, because gRPC then drops the responses without calling Put.
+// addUnsent hands the reservation of an encoded response over to the connection. Closing the connection releases all
+// such reservations, because gRPC then drops the responses without calling Put.
 func (c *rpcConn) addUnsent(from share, n int64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
