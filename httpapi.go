@@ -9,13 +9,14 @@ import (
 	"pontoon/internal/frontend/httpapi"
 )
 
-// This file has raftexample's four routes and their handlers.
+// This file contains raftexample's four routes and their handlers.
 //
 // Before package httpapi calls a handler, it checks the request's token and parses its options. If the handler returns
-// an error, package httpapi sends it as the response. A handler calls the store inside Execute, Lookup or ChangeCluster,
-// which limit the number of concurrent requests, set the deadline, check the client's rights and write the audit log.
+// an error, package httpapi sends it as the response. A handler calls the store inside Execute, Lookup or
+// ChangeCluster, which limit the number of concurrent requests, set the deadline, check the client's rights and write
+// the audit log.
 //
-// Package httpapi also has all other routes, such as those below /v1. Their handlers consist of the same steps.
+// All other routes, such as those under /v1, are in package httpapi. Their handlers follow the same steps.
 
 // routes returns the handlers by method and path.
 func (s *kvstore) routes() httpapi.Routes {
@@ -34,7 +35,7 @@ func (s *kvstore) putKey(c *httpapi.Call) error {
 		return err
 	}
 	result, err := c.Execute(put, func(ctx context.Context, put *kv.Command) (kv.Result, error) {
-		return s.Propose(ctx, put) // sends it to proposeC, and returns when it is committed and applied
+		return s.Propose(ctx, put) // sends the command to proposeC, and returns when it is committed and applied
 	})
 	if err != nil {
 		return err
@@ -65,7 +66,7 @@ func (s *kvstore) addMember(c *httpapi.Call) error {
 		return err
 	}
 	err = c.ChangeCluster(func(ctx context.Context) error {
-		_, _, err := s.AddMember(ctx, member) // has the leader send the change to its confChangeC
+		_, _, err := s.AddMember(ctx, member) // the change goes to the leader's confChangeC
 		return err
 	})
 	if err != nil {
@@ -82,7 +83,7 @@ func (s *kvstore) removeMember(c *httpapi.Call) error {
 		return err
 	}
 	err = c.ChangeCluster(func(ctx context.Context) error {
-		return s.RemoveMember(ctx, id, force) // has the leader send the change to its confChangeC
+		return s.RemoveMember(ctx, id, force) // the change goes to the leader's confChangeC
 	})
 	if err != nil {
 		return err

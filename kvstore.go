@@ -121,7 +121,7 @@ func (s *kvstore) readCommits(commitC <-chan *fsm.Commit, machine *fsm.FSM) {
 	}
 }
 
-// recordSnapshot has the raft loop record a snapshot file in the WAL, and returns the oldest snapshot to keep. It
+// recordSnapshot asks the raft loop to record a snapshot file in the WAL, and returns the oldest snapshot to keep. It
 // returns false if the loop has ended, which also happens if the snapshot cannot be recorded.
 func (s *kvstore) recordSnapshot(written fsm.Snapshot) (oldest uint64, ok bool) {
 	done := make(chan uint64, 1)
@@ -258,7 +258,7 @@ func (s *kvstore) waitForIndex(ctx context.Context, index *wait.Index, target ui
 	case <-reached:
 		return nil
 	case <-ctx.Done():
-		return fmt.Errorf("%w: this member has applied no more than revision %d yet", errs.ReadTimeout, s.state.Revision.At())
+		return fmt.Errorf("%w: this member has only reached revision %d", errs.ReadTimeout, s.state.Revision.At())
 	case <-s.node.doneC:
 		return errs.Stopping
 	}
@@ -439,7 +439,7 @@ func (s *kvstore) newStateMachine(loaded *storage.Loaded, disk fsm.Disk) *fsm.FS
 	}, n.Table(), loaded)
 }
 
-// startCore starts the raft loop and the state machine in a group. They run until raftNode.stop is called. If one of
+// startCore starts the raft loop and the state machine in g. They run until raftNode.stop is called. If one of
 // them cannot continue, failC receives the reason.
 func (s *kvstore) startCore(g *wait.Group, commitC <-chan *fsm.Commit, machine *fsm.FSM) {
 	machine.StartWriter = func(h storage.SnapshotHeader, state *kv.State) {

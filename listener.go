@@ -97,8 +97,8 @@ func (s *server) listenHealth() ([]net.Listener, error) {
 	return conns.ListenAll(s.cfg.HealthPorts(), conns.HealthSlots, tlsConfig, allowPlain, s.log)
 }
 
-// listenDebug opens the port for Go profiles. They expose all data and cost time, so neither clients nor peers get
-// them.
+// listenDebug opens the port for Go profiles. Profiles expose all data and use CPU time, so they are not served on the
+// client or peer ports.
 func (s *server) listenDebug() error {
 	if s.cfg.ListenDebug == "" {
 		return nil

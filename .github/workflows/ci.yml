@@ -1,5 +1,6 @@
-# The checks are defined in .ci/run, so that they are the same on every machine. It runs as root, because it installs
-# packages, and because some tests need network namespaces and loop devices. It gets other programs with micromamba.
+# The checks are defined in .ci/run, so that they are the same on every machine. The script runs as root, because it
+# installs packages, and because some tests need network namespaces and loop devices. It also uses micromamba to install
+# programs.
 name: CI
 
 on:
@@ -24,7 +25,7 @@ jobs:
       - uses: actions/setup-go@v6
         with:
           go-version-file: go.mod
-          cache: false # it would save the caches of the runner's user, not those of root
+          cache: false # the action would save the runner user's caches, not root's
       - uses: mamba-org/setup-micromamba@v3
         with:
           init-shell: none

@@ -14,11 +14,11 @@ import (
 const announceTimeout = 5 * time.Second
 
 // AnnounceCredentialChanges proposes a kv.OpCredentialsChanged whenever the count of trustChanges grows, until ctx
-// ends. It repeats the proposal until it succeeds. An unnecessary one only makes the writes in progress take twice as
-// long.
+// ends. It repeats the proposal until it succeeds. An unnecessary proposal only makes the writes in progress take twice
+// as long.
 //
-// Operators wait for its log message when they rotate the secret: no write that was checked before the change can be
-// applied after it.
+// Operators wait for this function's log message when they rotate the secret: no write that was checked before the
+// change can be applied after that message.
 func AnnounceCredentialChanges(ctx context.Context, trustChanges *wait.Value[int], propose Proposer, log *zap.Logger) {
 	announced := 0
 	for ctx.Err() == nil {

@@ -96,7 +96,7 @@ func (p *Pin) check() {
 	p.mu.timer.Reset(pinCheckInterval)
 }
 
-// mustAbort applies the rules described at Pin to the result of Store.History. The caller holds the lock.
+// mustAbort applies the rules in the documentation of Pin to the result of Store.History. The caller holds the lock.
 func (p *Pin) mustAbort(now kv.History, err error) bool {
 	if errors.Is(err, errs.ReadTimeout) { // a snapshot is being loaded
 		return 2*host.LiveHeap() > p.limits.MaxHeap

@@ -132,7 +132,7 @@ func (e Endpoint) checkSyntax() error {
 	return nil
 }
 
-// checkAdvertised rejects invalid URLs for clients, and warns if etcd's clients would get one that they cannot reach.
+// checkAdvertised rejects invalid URLs for clients, and warns if etcd's clients would get a URL that they cannot reach.
 func (c *Config) checkAdvertised() error {
 	if c.AdvertiseClient != "" {
 		if _, err := membership.ParseClientURL(c.AdvertiseClient); err != nil {

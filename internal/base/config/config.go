@@ -91,10 +91,10 @@ type Config struct {
 	Warnings []string // about the flags and the environment; the caller logs them
 }
 
-// Limits of the APIs that have no flags.
+// API limits that have no flags.
 const (
 	MaxTxnBytes    = 4 << 20   // body of a transaction
-	MaxExports     = 8         // concurrent exports, each of which holds a clone of the data; more get 429
+	MaxExports     = 8         // concurrent exports, each of which pins a clone of the data; more get 429
 	MaxPastReads   = 4         // concurrent reads of older revisions; more wait until their deadline
 	MaxClientBytes = 256 << 20 // for requests in progress, and again for unread responses; more get 429
 )
@@ -480,10 +480,10 @@ func (c *Config) ApplyMemoryLimit(total int64) {
 	}
 }
 
-// An idle connection takes up to 32 KiB. Together, they may use only an eighth of the memory, because clients can open
-// them without a token.
+// An idle connection takes up to 32 KiB. Together, idle connections may use only an eighth of the memory, because
+// clients can open them without a token.
 const (
-	MemoryPerConn = 256 << 10 // a member allows one client connection for this much of its memory
+	MemoryPerConn = 256 << 10 // a member allows one client connection per this many bytes of memory
 	minConns      = 64        // for each port, even if there is little memory
 )
 
@@ -502,8 +502,8 @@ func (c *Config) CapBuffer(wanted int64) int64 {
 // maxPeerConns is the maximum number of connections from peers. Each peer needs ten. More wait to be accepted.
 const maxPeerConns = 256
 
-// FileReserve is the number of file descriptors that clients cannot use. They are for the log, which must always be able
-// to create its next segment, for snapshots, and for the connections from and to peers.
+// FileReserve is the number of file descriptors that clients cannot use. They are for the log, which must always be
+// able to create its next segment, for snapshots, and for the connections from and to peers.
 const FileReserve = 2 * maxPeerConns
 
 // SplitFileLimit divides the open-file limit, and returns how many connections clients and peers may open. Clients get
@@ -516,8 +516,8 @@ func SplitFileLimit(wanted int, files uint64) (clients, peers int) {
 	return max(clients, 1), max(peers, 1)
 }
 
-// MaxReplay returns how many bytes of the log a member may have to replay when it starts. The limit keeps a restart from
-// needing more memory than the previous process used.
+// MaxReplay returns how many bytes of the log a member may have to replay when it starts. The limit keeps a restart
+// from needing more memory than the previous process used.
 func (c *Config) MaxReplay() int64 {
 	if c.memory == 0 {
 		return math.MaxInt64
@@ -539,8 +539,8 @@ func (c *Config) PeerURL() string {
 	return ""
 }
 
-// Rename changes the ID of this member. Its URL stays the same. If another entry of --cluster has the new ID, that entry
-// gets this member's former ID, which is no longer in use.
+// Rename changes the ID of this member. Its URL stays the same. If another entry of --cluster has the new ID, that
+// entry gets this member's former ID, which is no longer in use.
 func (c *Config) Rename(id uint64) {
 	c.Cluster = slices.Clone(c.Cluster)
 	for i, p := range c.Cluster {

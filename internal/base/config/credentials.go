@@ -46,7 +46,7 @@ func isValidCertAuth(s string) bool {
 // Certificate has the names of three PEM files, which were not issued from the cluster secret.
 type Certificate struct{ Cert, Key, CA string }
 
-// checkComplete returns an error if some of the files are named, but not all. prefix is that of their flags.
+// checkComplete returns an error if only some of the files are specified. prefix is the prefix of their flags.
 func (c Certificate) checkComplete(prefix string) error {
 	complete := c.Cert != "" && c.Key != "" && c.CA != ""
 	if complete || c == (Certificate{}) {

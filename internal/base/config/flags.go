@@ -62,7 +62,7 @@ func DoubleDash(fs *pflag.FlagSet, args []string) []string {
 	return args
 }
 
-// ExplainFlagError rewrites an error of pflag to say what would be valid. It returns other errors unchanged.
+// ExplainFlagError rewrites a pflag error to say what would be valid. It returns other errors unchanged.
 func ExplainFlagError(fs *pflag.FlagSet, err error) error {
 	if unknown, ok := errors.AsType[*pflag.NotExistError](err); ok {
 		var names []string
@@ -83,7 +83,7 @@ func ExplainFlagError(fs *pflag.FlagSet, err error) error {
 		case f.Value.Type() == "duration":
 			cause = errors.New("must be a duration such as 100ms or 5s")
 		case isNumberErr:
-			cause = numberErr.Err // without the name of the function in strconv
+			cause = numberErr.Err // omits the name of the strconv function
 		}
 		return fmt.Errorf("invalid value %q for --%s: %w", invalid.GetValue(), f.Name, cause)
 	}

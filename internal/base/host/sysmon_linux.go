@@ -20,8 +20,8 @@ import (
 // 5 ms, and 10 ms has no additional effect.
 const slack = 5 * time.Millisecond
 
-// slackVariable is the environment variable with the previous slack in nanoseconds. It is set for the second execution,
-// which restores this slack.
+// slackVariable is the environment variable with the previous slack in nanoseconds. It is set for the re-executed
+// binary, which restores this slack.
 const slackVariable = "PONTOON_TIMER_SLACK"
 
 // ReduceWakeups reduces the wake-ups of the runtime's monitor thread. An error is harmless: it only costs CPU time.
@@ -95,8 +95,8 @@ const maxYields = 100_000
 // than there are threads, and keeps each one busy until all of them have set the slack of their thread. For this it
 // increases GOMAXPROCS, which the caller must restore.
 //
-// Rejected: goroutines locked to their threads would need no more processors, but then the runtime starts new threads
-// from a template thread, which cannot be reached.
+// Rejected alternative: goroutines locked to their threads would need no additional processors, but then the runtime
+// starts new threads from a template thread, which cannot be reached.
 func restoreSlack(nanoseconds int) error {
 	// The runtime cannot preempt the loop below. A garbage collection would stop the goroutines that have not arrived
 	// yet, and wait for the others. This call also waits for a collection that is in progress.

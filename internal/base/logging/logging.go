@@ -99,7 +99,7 @@ func (l *Log) Dropped() int64 { return l.lines.dropped.Load() }
 // lines is a zapcore.WriteSyncer that never blocks on out.
 type lines struct {
 	out     io.Writer
-	midLine bool          // the last write ended within a line; owned by run
+	midLine bool          // the last write ended in the middle of a line; owned by run
 	wakeC   chan struct{} // capacity 1: signals that run has work
 	dropped atomic.Int64
 	syncs   atomic.Uint64 // counts the calls of Sync
@@ -145,7 +145,7 @@ func (l *lines) run(notice func(dropped int64) []byte) {
 	var reported int64 // the number of dropped lines that the log has reported so far
 	for range l.wakeC {
 		l.mu.Lock()
-		buf, l.mu.waiting = l.mu.waiting, buf[:0] // the two buffers take turns
+		buf, l.mu.waiting = l.mu.waiting, buf[:0] // swap the two buffers
 		syncs := l.syncs.Load()                   // under the lock, so that buf has the lines of these syncs
 		dropped := l.dropped.Load()
 		l.mu.Unlock()

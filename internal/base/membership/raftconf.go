@@ -98,7 +98,7 @@ func sameIDs(a, b []uint64) bool {
 	return slices.Equal(slices.Sorted(slices.Values(a)), slices.Sorted(slices.Values(b)))
 }
 
-// isJoint reports whether c uses joint consensus, which this program never does.
+// isJoint reports whether c uses joint consensus, which Pontoon never does.
 func isJoint(c *raftpb.ConfState) bool {
 	return len(c.GetVotersOutgoing()) > 0 || len(c.GetLearnersNext()) > 0 || c.GetAutoLeave()
 }

@@ -90,9 +90,9 @@ type TableChange struct {
 	Was *Member `json:"was,omitempty"`
 }
 
-// Level is the highest feature level that this program supports. Increase it when something is
-// added to the log or to messages that programs of the previous level would ignore: a command
-// (kv.Command.Level), a field or version of a TableChange, or a request between members.
+// Level is the highest feature level that this binary supports. Increase it when something is added to the log or to
+// messages that binaries of the previous level would ignore: a command (kv.Command.Level), a field or version of a
+// TableChange, or a request between members.
 const Level = 1
 
 // ChangeVersion is the only version of changes that this program creates and accepts.

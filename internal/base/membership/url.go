@@ -39,7 +39,7 @@ func ParsePeers(s string) ([]ClusterEntry, error) {
 	return entries, nil
 }
 
-// parseEntry parses "URL" or "ID=URL", which is at this position in the list.
+// parseEntry parses the entry at the given position in the list. The entry is "URL" or "ID=URL".
 func parseEntry(text string, position uint64) (ClusterEntry, error) {
 	id := position
 	text = strings.TrimSpace(text)

@@ -24,7 +24,7 @@ func NewGroup() *Group {
 	return &Group{ctx: ctx, cancel: cancel, ended: make(chan struct{}, 1)}
 }
 
-// Go runs f in a new goroutine. The context of f ends when Stop is called.
+// Go runs f in a new goroutine. The context passed to f is canceled when Stop is called.
 func (g *Group) Go(name string, f func(context.Context)) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -43,8 +43,8 @@ func (g *Group) remove(name string) {
 	Signal(g.ended)
 }
 
-// Stop ends the context of the goroutines, and waits until all of them have returned. If ctx ends first, it returns the
-// names of those that are still running. Calls of Stop must not overlap.
+// Stop cancels the goroutines' context, and waits until all of them have returned. If ctx ends first, it returns the
+// names of those that are still running. Calls to Stop must not overlap.
 func (g *Group) Stop(ctx context.Context) (running []string) {
 	g.cancel()
 	for len(g.names()) > 0 {

@@ -24,7 +24,7 @@ const (
 
 )
 
-// Types of pages.
+// Page types.
 const (
 	branchPage   = 1
 	leafPage     = 2

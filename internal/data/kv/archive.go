@@ -7,7 +7,7 @@ import (
 )
 
 const (
-	// minBlock is how many bytes of events a complete block has, unless it would then be too large.
+	// minBlock is the minimum size in bytes of a complete block's events, unless the block would then be too large.
 	minBlock = 1 << 20
 	// maxKeys limits the memory for the keys of the last block, and the time to find them again after a restart.
 	maxKeys = 1 << 18
@@ -31,7 +31,7 @@ func (a *archive) len() int {
 	return len(a.blocks) + 1
 }
 
-// block returns a block by number, from the oldest one.
+// block returns a block by number, counting from the oldest.
 func (a *archive) block(i int) *block {
 	if i < len(a.blocks) {
 		return &a.blocks[i]
@@ -71,8 +71,8 @@ func (a *archive) add(e *event) {
 }
 
 // isComplete reports whether the next revision belongs in a new block. Base records take at most half of a complete
-// block, whatever clients write, unless it reaches a limit first. Only whole blocks can be dropped, so each takes
-// at most about an eighth of the archive.
+// block, whatever clients write, unless the block reaches a limit first. Only whole blocks can be dropped, so each
+// takes at most about an eighth of the archive.
 func (a *archive) isComplete(b *block) bool {
 	enoughEvents := b.eventBytes >= max(b.baseBytes, a.minEvents)
 	atLimit := b.size() >= a.maxSize/8 || len(b.bases) >= maxKeys

@@ -28,7 +28,7 @@ const (
 	baseOverhead = 32               // bytes of memory for a base record, in addition to its length
 )
 
-// blockTotals describes the events of a block. Snapshots contain them.
+// blockTotals describes the events of a block. Snapshots contain these totals.
 type blockTotals struct {
 	last      int64 // the revision of the last event
 	events    int
@@ -36,21 +36,21 @@ type blockTotals struct {
 	baseBytes int64 // size of the base records; their values count only when an event has replaced them
 }
 
-// block has the events of the revisions from first to last. It only grows: a copy of the struct can be read while
+// block contains the events of the revisions from first to last. It only grows: a copy of the struct can be read while
 // events are added to the original.
 type block struct {
 	blockTotals
 	first      int64         // the revision of the first event
-	bases      []record      // by the number of their key
-	pages      []page        // complete ones
-	tail       page          // the one that grows
+	bases      []record      // indexed by key number
+	pages      []page        // complete pages
+	tail       page          // the page that is still growing
 	eventBytes int64         // size of all pages
 	sum        uint64        // sum of the hashes of base records and complete pages, modulo 2^64
 	tailSum    xxhash.Digest // of tail.events, computed when they were added
 	keys       *blockKeys
 }
 
-// page has consecutive events. The format of an event:
+// page contains consecutive events. The format of an event:
 //
 //	uvarint  its revision minus that of the page
 //	uvarint  the number of its key
@@ -177,7 +177,7 @@ func (b *block) add(e *event) {
 	b.last = e.revision
 	b.events++
 	b.listBytes += e.size()
-	if e.prev == b.bases[key] { // until now, it was in memory anyway, as the current entry or in a later event
+	if e.prev == b.bases[key] { // until now, the record was in memory anyway, as the current entry or in a later event
 		b.baseBytes += int64(len(e.prev))
 	}
 }
@@ -227,7 +227,7 @@ func (b *block) read(at int) (e packedEvent, next int) {
 // from returns the events from a revision on.
 func (b *block) from(revision int64) iter.Seq[packedEvent] {
 	return func(yield func(packedEvent) bool) {
-		// Events of the revision can be at the end of the page before the first one that starts with it.
+		// The revision may begin on the page before the first page that starts with this revision or a later one.
 		page := sort.Search(len(b.pages), func(i int) bool { return b.pages[i].revision >= revision }) - 1
 		for page = max(page, 0); page <= len(b.pages); page++ {
 			for offset := 0; offset < len(b.page(page).events); {

@@ -373,7 +373,7 @@ func (cmd *Command) codeField(c *coder, f field) {
 	}
 }
 
-// codeRequest codes the fields that a client's request can have with any operation.
+// codeRequest encodes or decodes the fields that a client's request can have with any operation.
 func (cmd *Command) codeRequest(c *coder) {
 	c.string(&cmd.By)
 	number(c, &cmd.Credentials.Secret)

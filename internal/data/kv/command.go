@@ -243,8 +243,8 @@ const (
 	AllTxnItems = MaxTxnItems + 1
 )
 
-// ClockAdvance moves the state's clock forward, which counts milliseconds from an arbitrary start. A lease starts to
-// run at the first advance whose Seen includes its grant, and ends at the first advance whose Clock has reached the
+// ClockAdvance moves the state's clock forward. The clock counts milliseconds from an arbitrary start. A lease starts
+// to run at the first advance whose Seen includes its grant, and ends at the first advance whose Clock has reached the
 // start plus the TTL. The proposer ensures that no lease ends early.
 type ClockAdvance struct {
 	Clock int64  // in milliseconds, from 0 to 2^60; a lower value than the current one has no effect

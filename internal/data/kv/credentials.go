@@ -9,14 +9,14 @@ import "encoding/binary"
 // The state contains the secrets of tokens, so it checks those itself. It does not contain the cluster's secret or the
 // trusted certificate authorities, which each member reads from its files. A member therefore proposes an
 // OpCredentialsChanged after these files have changed. From then on, the state machine refuses all commands that were
-// checked earlier, on any member. The members that proposed them check the credentials again and, if these are still
-// valid, repeat the proposals. See docs/decisions/limits.md for the rationale.
+// checked earlier, on any member. The members that proposed them check the credentials again and, if the credentials
+// are still valid, repeat the proposals. See docs/decisions/limits.md for the rationale.
 type CheckedCredentials struct {
 	// Secret is the SecretID of the token's secret. It is zero if the client used a certificate, the root token or no
 	// token.
 	Secret uint64
-	// Version is the State.CredentialsVersion from before the credentials were checked. It is zero if no file can
-	// revoke them.
+	// Version is the value of State.CredentialsVersion before the credentials were checked. It is zero if no change to
+	// those files can revoke them.
 	Version uint64
 }
 

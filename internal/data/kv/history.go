@@ -127,7 +127,7 @@ func (s *State) trimHistory() {
 	h := &s.history
 	if excess := h.excess(); excess != 0 {
 		hasArchive := h.archive.maxSize > 0
-		tooMuchToPack := h.size-h.maxSize > maxEventSize // a command has changed so much that it would take too long
+		tooMuchToPack := h.size-h.maxSize > maxEventSize // packing so many changes would take too long
 		if hasArchive && !tooMuchToPack {
 			h.pack(excess)
 		} else {
@@ -190,8 +190,8 @@ func (s *State) LimitHistory(bytes int64) *Command {
 	return c
 }
 
-// CompactHistory returns the command that drops the oldest block of the archive if it only has revisions up to the
-// given one, otherwise nil.
+// CompactHistory returns the command that drops the oldest block of the archive, or nil if that block has revisions
+// after the given one.
 func (s *State) CompactHistory(to int64) *Command {
 	h := &s.history
 	if !h.canDropBlock() || h.archive.block(0).last > to {

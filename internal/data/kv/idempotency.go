@@ -18,9 +18,8 @@ const (
 	maxAdvanceResults = 10_000    // results that one clock advance can drop, because the state is locked meanwhile
 )
 
-// MinRetention is how long a result is stored, at least, by class. The fuller the table is, the
-// shorter is the time for a new result, so that a burst of commands does not use up the space for
-// the next one.
+// MinRetention is the minimum time for which a result is stored, by class. The fuller the table, the shorter the time
+// for a new result, so that one burst of commands does not use up the space for the next burst.
 var MinRetention = [...]time.Duration{10 * time.Minute, time.Minute, 10 * time.Second}
 
 // storedResult is the result of an idempotent command. See docs/decisions/retries.md for the
@@ -214,8 +213,8 @@ func (t *idempotencyTable) chooseClass() (uint8, bool) {
 	return uint8(max(full-1, 0)), full < 4
 }
 
-// start sets the deadlines of results that the proposer of the clock advance had applied. If there are more
-// than maxAdvanceResults, a later clock advance starts the others.
+// start sets the deadlines of the results whose commands had been applied by the member that proposed the advance. If
+// there are more than maxAdvanceResults, a later clock advance starts the others.
 func (t *idempotencyTable) start(advance *ClockAdvance, clock int64) {
 	for range t.maxAdvanceResults {
 		key, ok := t.due.nextWaiting(advance)

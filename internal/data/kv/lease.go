@@ -18,7 +18,7 @@ type lease struct {
 	id  int64
 	ttl int64 // in milliseconds
 	// deadline is when the lease expires, by the state's clock. It is 0 while the lease is waiting for a clock advance
-	// to start its TTL. A negative value also waits for a clock advance, but then the lease has only -deadline left.
+	// to start its TTL. If it is negative, the lease is also waiting for a clock advance, but has only -deadline left.
 	deadline int64
 	index    uint64 // of the log entry that granted or last renewed it
 	expires  int64  // the deadline as a wall-clock time in Unix milliseconds, only for display
@@ -219,8 +219,8 @@ func (s *State) grant(c *Command, index uint64) Result {
 	return s.leaseResult(s.leases.grant(c.Lease, c.TTL, c, index, false))
 }
 
-// keepAlive stops the lease. It starts again with its full TTL at the next clock advance whose proposer has
-// applied this.
+// keepAlive stops the lease's timer. The timer restarts with the full TTL at the next clock advance whose proposer has
+// applied this command.
 func (s *State) keepAlive(c *Command, index uint64) Result {
 	l, ok := s.leases.byID.Get(c.Lease)
 	if !ok {
@@ -333,9 +333,9 @@ func (ls *leases) start(advance *ClockAdvance, clock int64) {
 // Clock returns the state's clock in milliseconds; see ClockAdvance.
 func (s *State) Clock() int64 { return s.clock }
 
-// Pending reports when the state needs a clock advance. unstarted means that something waits for its first
-// clock advance. next is the earliest deadline by the state's clock, or 0 if there is none. If the clock has
-// already passed it, the last clock advance has left work for the next one.
+// Pending reports when the state needs a clock advance. unstarted means that something is waiting for its first clock
+// advance. next is the earliest deadline by the state's clock, or 0 if there is none. If the clock has already passed
+// it, the last clock advance has left work for the next one.
 func (s *State) Pending() (unstarted bool, next int64) {
 	leaseWaits, nextLease := s.leases.due.pending()
 	resultWaits, nextResult := s.idempotency.due.pending()

@@ -122,8 +122,8 @@ func (s *State) usageOf(t *Token) (sum Usage) {
 	return sum
 }
 
-// usageByPrincipal is what each token has of something other than keys, by Command.By. It is not encoded, because it
-// follows from the rest of the state.
+// usageByPrincipal is each token's usage of a resource other than keys, indexed by Command.By. It is not encoded,
+// because it follows from the rest of the state.
 type usageByPrincipal struct{ of *btree.Map[string, Usage] }
 
 func (p usageByPrincipal) add(principal string, change Usage) {

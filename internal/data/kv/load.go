@@ -9,7 +9,7 @@ import (
 // Loader creates a state from the leases and changes of another store.
 type Loader struct{ state *State }
 
-// loadedHistory is the size of the history in bytes that a loader keeps. It does not depend on the memory of the
+// loadedHistory is how many bytes of history a loader keeps. It does not depend on the memory of the
 // member, because all members must load the same state. The cluster then adjusts it.
 const loadedHistory = 256 << 20
 

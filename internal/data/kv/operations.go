@@ -14,7 +14,7 @@ const (
 	OpGrant              Op = 5  // create a lease with the given TTL
 	OpKeepAlive          Op = 6  // renew Lease, and change its TTL unless the given one is 0
 	OpRevoke             Op = 7  // end Lease and delete its keys, at one revision
-	OpAdvanceClock       Op = 8  // advance the clock by ClockAdvance
+	OpAdvanceClock       Op = 8  // move the lease clock forward as specified in Advance
 	OpChecksum           Op = 10 // compare replicas by Checksum; not for Apply (see digest.go)
 	OpBumpRevision       Op = 11 // raise the store revision to Revision, if it is lower, and drop all history
 	OpCreateToken        Op = 12 // create Token
@@ -33,10 +33,11 @@ const (
 const OpGet Op = 9
 
 // operation defines one kind of command. To add an operation, add its Op above and its row to operations; see
-// docs/build-on-raft.md for an example. No column has a default, so that none can be forgotten.
+// docs/build-on-raft.md for an example. Every column except noSender is required, so that none can be forgotten.
 //
-// The compiler moves a variable to the heap if its address is passed to a function value. So the functions take by
-// value what their callers have on the stack, and the encoding is a list of fields rather than a function of a coder.
+// The compiler moves a variable to the heap if its address is passed to a function value. To avoid such allocations,
+// these functions take arguments by value if their callers keep them on the stack, and the encoding is a list of fields
+// rather than a function that takes a coder.
 type operation struct {
 	name  string // for error messages
 	level int    // the feature level that introduced the operation; see Command.Level
@@ -53,10 +54,10 @@ type operation struct {
 	allowed func(s *State, sender Token, c *Command) bool
 	// grows reports whether the state may need more memory afterward; see Command.Grows.
 	grows func(c *Command) bool
-	// estimate returns the most that the command adds to the keys and leases, which the quotas of tokens limit. If it
-	// adds any, State.savepoint must be able to undo it.
+	// estimate returns an upper bound on what the command adds to the keys and leases, which token quotas limit. If the
+	// command adds anything, State.savepoint must be able to undo it.
 	estimate func(s *State, c *Command) estimate
-	// execute applies a command that has passed all checks. index is that of its log entry.
+	// execute applies a command that has passed all checks. index is the index of its log entry.
 	execute func(s *State, c *Command, index uint64) Result
 	// subject returns what the command acts on, for the audit log.
 	subject func(c *Command, result Result) Subject
@@ -322,7 +323,8 @@ func newestLevel() (level int) {
 }
 
 // Level returns the feature level that the cluster must have reached before the command is proposed. At a lower level,
-// it may have members that cannot decode the command and would stop. An unknown Op has a higher level than all others.
+// the cluster may have members that cannot decode the command and would stop. An unknown Op has a higher level than all
+// others.
 func (c *Command) Level() int { return c.operation().level }
 
 // Grows reports whether the state may need more memory after the command: because it puts a key, creates a lease or a
@@ -330,7 +332,7 @@ func (c *Command) Level() int { return c.operation().level }
 // such commands.
 func (c *Command) Grows() bool { return c.IdempotencyKey != nil || c.operation().grows(c) }
 
-// These functions are for the rows in which a column needs no logic.
+// These functions fill the columns that need no operation-specific logic.
 
 func alwaysValid(Command) error                             { return nil }
 func noTokenMay(*State, Token, *Command) bool               { return false }

@@ -35,7 +35,7 @@ func (e *epochs) code(c *coder) {
 	list(c, &e.ends, func(end *int64) { number(c, end) })
 }
 
-// advance records the term of a clock advance. clock is the time before it.
+// advance records the term of a clock advance. clock is the time before the advance.
 func (e *epochs) advance(term uint64, clock int64) {
 	if term != e.term {
 		e.term = term

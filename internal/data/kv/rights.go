@@ -138,7 +138,7 @@ func (s *State) mayRunTxn(sender Token, c *Command) bool {
 	return s.allowedTxn(&sender.Rights, c.By, c.Txn)
 }
 
-// mayGrant reports whether the sender may write any key, because a lease is useless otherwise.
+// mayGrant reports whether the sender may write at least one key, because a lease is useless otherwise.
 func (s *State) mayGrant(sender Token, _ *Command) bool {
 	return slices.ContainsFunc(sender.Rights.Grants, func(g Grant) bool { return g.Write })
 }
@@ -182,8 +182,8 @@ func (s *State) mayUpdateToken(sender Token, c *Command) bool {
 
 func (s *State) mayDeleteToken(sender Token, c *Command) bool { return s.mayManage(&sender, c.Key) }
 
-// mayManage reports whether t may change or delete the named token. Only an admin may manage a user, because a user may
-// be granted any right later.
+// mayManage reports whether t may change or delete the named token. Only an admin may manage a user, because the user
+// may be granted any right later.
 func (s *State) mayManage(t *Token, name string) bool {
 	old, _ := s.Token(name)
 	if old.User && !t.IsAdmin() {
@@ -214,8 +214,9 @@ func (s *State) sender(c *Command) (Token, bool) {
 	return t, ok && t.Principal == c.By && c.Credentials.matches(&t)
 }
 
-// HideLeases returns a copy of the command in which the leases that its sender may not use are replaced by missing, the
-// ID of a lease that does not exist. Its result therefore does not reveal which leases exist.
+// HideLeases returns a copy of the command in which each lease that the sender may not use is replaced by the argument
+// missing, which is the ID of a lease that does not exist. The command's result therefore does not reveal which leases
+// exist.
 func (s *State) HideLeases(c *Command, missing int64) *Command {
 	t, _ := s.sender(c)
 	hidden := *c
@@ -236,7 +237,7 @@ func (s *State) hideTxnLeases(r *Rights, by string, t *Txn, missing int64) *Txn 
 			o := &(*branch)[i]
 			if o.Op == OpTxn {
 				o.Txn = s.hideTxnLeases(r, by, o.Txn, missing)
-			} else if o.TTL == 0 && !s.mayUseLease(r, by, o.Lease) { // with a TTL, it would create the missing lease
+			} else if o.TTL == 0 && !s.mayUseLease(r, by, o.Lease) { // a TTL would create the missing lease
 				o.Lease = missing
 			}
 		}

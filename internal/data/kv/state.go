@@ -220,7 +220,7 @@ func (s *State) compact(c *Command, _ uint64) Result {
 	return Result{Revision: s.revision, AlreadyCompacted: alreadyCompacted}
 }
 
-// limitHistory sets the size limit of the history, to which applyCommand then trims it.
+// limitHistory sets the size limit of the history. applyCommand then trims the history to that size.
 func (s *State) limitHistory(c *Command, _ uint64) Result {
 	withArchive := c.Op == OpLongHistory
 	s.history.limit(c.Bytes, withArchive)

@@ -18,8 +18,8 @@ func MaxLag(left int64) int64 {
 	return 0
 }
 
-// timer is the time when something ends. If it has not started yet, at is the log index since which
-// it waits for a clock advance.
+// timer is the time when something ends. If it has not started yet, at is the log index since which it has been waiting
+// for a clock advance.
 type timer[ID cmp.Ordered] struct {
 	at int64
 	id ID
@@ -65,7 +65,7 @@ func (t *timers[ID]) remove(id ID, deadline int64, index uint64) {
 	tree.Delete(at)
 }
 
-// nextWaiting returns the first item that waits for a clock advance and that the proposer of this one had
+// nextWaiting returns the first item that is waiting for a clock advance and that the proposer of the given advance had
 // applied.
 func (t *timers[ID]) nextWaiting(advance *ClockAdvance) (id ID, ok bool) {
 	first, ok := t.waiting.Min()
@@ -78,7 +78,7 @@ func (t *timers[ID]) nextDue(clock int64) (id ID, ok bool) {
 	return first.id, ok && first.at <= clock
 }
 
-// pending reports whether something waits for a clock advance, and returns the earliest deadline, or 0 if
+// pending reports whether anything is waiting for a clock advance, and returns the earliest deadline, or 0 if
 // there is none.
 func (t *timers[ID]) pending() (waits bool, next int64) {
 	first, _ := t.running.Min()

@@ -23,13 +23,13 @@ type Token struct {
 	Hash   [32]byte // SHA-256 of the secret
 	Rights Rights
 	TTL    time.Duration // counts from its creation; zero means that it does not expire
-	// Principal identifies this token, but not a later one with the same name. It is the name with the
-	// index of the log entry that created the token, and the value for Command.By.
+	// Principal identifies this token, but not a later one with the same name. It consists of the name and the index of
+	// the log entry that created the token, and is the value for Command.By.
 	Principal string
 
-	// Previous is the hash of the previous secret, which remains valid until the state's clock
-	// reaches PreviousUntil, in milliseconds. Both are 0 if there is no overlap. The clock may be
-	// behind, so an overlap starts at a clock advance, like a TTL. Until then, PreviousUntil is the negated length.
+	// Previous is the hash of the previous secret, which remains valid until the state's clock reaches PreviousUntil,
+	// in milliseconds. Both are 0 if there is no overlap. The clock may be behind, so an overlap starts at a clock
+	// advance, like a TTL. Until then, PreviousUntil is the negated length of the overlap.
 	Previous      [32]byte
 	PreviousUntil int64
 	Limits        Limits
@@ -207,7 +207,7 @@ func (s *State) addToken(t Token, index uint64) Refusal {
 	return NotRefused
 }
 
-// Update changes a token. Its principal stays the same, so it keeps its leases.
+// Update changes a token. The token's principal stays the same, so it keeps its leases.
 type Update struct {
 	// Hash is the hash of a new secret, or zero to keep the current one. With a new secret, the TTL
 	// of the token starts over, and the previous secret remains valid for Overlap.

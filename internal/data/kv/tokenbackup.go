@@ -44,7 +44,7 @@ func DecodeToken(data []byte) (t SavedToken, err error) {
 }
 
 // SaveTokens calls add with each token whose rights are included in r, encoded as a SavedToken. Users and roles require
-// all rights. now is the wall clock.
+// all rights. now is the wall-clock time.
 func (s *State) SaveTokens(r *Rights, now int64, add func(name string, data []byte)) {
 	leases := map[string][]int64{}
 	count := 0
@@ -128,7 +128,7 @@ func (s *State) restoreToken(saved *SavedToken, c *Command, index uint64) {
 	left := min(max(saved.Expires-c.Wall, 1), saved.TTL.Milliseconds())
 	overlap := min(max(saved.PreviousUntil-c.Wall, 0), MaxTTL.Milliseconds())
 
-	// Negative times start to run at the next clock advance.
+	// A negative deadline is a remaining time, which starts to run at the next clock advance.
 	t := token{Token: saved.Token, deadline: -left, index: index}
 	t.Principal = principalOf(saved.Name, index)
 	t.PreviousUntil = -overlap

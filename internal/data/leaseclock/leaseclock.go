@@ -12,8 +12,8 @@
 //   - No advance is further than maxAhead from the last one that the leader has applied. So hardly any time counts
 //     while commits are stalled or the leader is suspended.
 //
-// While all deadlines are distant, advances are rare, so that an idle cluster hardly writes. The replicated clock may
-// then lag by another kv.MaxLag, which the next advance makes up for.
+// While all deadlines are distant, advances are rare, so that an idle cluster writes very little. The replicated clock
+// may then lag by another kv.MaxLag, which the next advance makes up for.
 //
 // The caller must ensure two more things:
 //
@@ -59,7 +59,7 @@ type ClockState struct {
 	Clock     int64     // in milliseconds
 	At        time.Time // when Clock was applied
 	Active    bool      // something can expire
-	Unstarted bool      // a lease waits for its first advance
+	Unstarted bool      // a lease is waiting for its first advance
 	Inherited bool      // there were leases when Term began
 	Next      int64     // the earliest deadline, on the same clock, or 0 if there is none
 
@@ -100,7 +100,7 @@ type Advancer struct {
 	notedAt time.Time // last call of Note that counted
 }
 
-// Note records the index that is applied now. The next advance uses the one that was recorded about one Interval
+// Note records the index that is applied now. The next advance uses the index that was recorded about one Interval
 // earlier (kv.ClockAdvance.Seen): by then, followers have normally applied it too, and responded to their clients.
 func (a *Advancer) Note(state *ClockState, now time.Time) {
 	// Raft's ticks may come early, so a little less than Interval is enough. After a delay, two ticks may come in
@@ -112,7 +112,7 @@ func (a *Advancer) Note(state *ClockState, now time.Time) {
 	}
 }
 
-// NoLease can be renewed to get an advance soon, even if advances are rare.
+// NoLease is a placeholder for a lease ID. Renewing it causes an advance soon, even while advances are rare.
 const NoLease = -1
 
 // Renew renews leases with the next advance. Only the leader may call it.
@@ -125,8 +125,8 @@ func (a *Advancer) Renew(leases ...int64) {
 	}
 }
 
-// Dropped records that raft has dropped the last advance. The next advance takes over its renewals and does not wait
-// for it.
+// Dropped records that raft has dropped the last advance. The next advance takes over its renewals, and does not wait
+// for the dropped advance to be applied.
 func (a *Advancer) Dropped(advance kv.ClockAdvance) {
 	a.Renew(advance.Renewed...)
 	a.wall = 0
@@ -184,8 +184,8 @@ func (a *Advancer) beginTerm(state *ClockState, now time.Time) {
 	}
 }
 
-// dueEarly reports whether an advance to clock is due before the usual pause has ended. passed is the time since the
-// last advance.
+// dueEarly reports whether an advance to the given clock value is due before the usual pause has ended. passed is the
+// time since the last advance.
 func (a *Advancer) dueEarly(state *ClockState, clock int64, passed time.Duration, now time.Time) bool {
 	if state.Overdue() {
 		lastIsPending := a.wall != 0 && a.wall != state.Wall

@@ -29,10 +29,10 @@ import (
 // Monitor tracks the usage of disk and memory, in bytes. Watch keeps it up to date.
 type Monitor struct {
 	DiskReserve int64 // disk space that must stay free
-	// MaxHeap limits the live heap, including data that exports and watches still hold. Zero means no limit.
+	// MaxHeap limits the live heap, including data that exports and watches still pin. Zero means no limit.
 	MaxHeap int64
 
-	maxData atomic.Int64 // limit of data; zero means no limit
+	maxData atomic.Int64 // memory limit for the data; zero means no limit
 	data    atomic.Int64 // memory used by the data (kv.State.Memory)
 	heap    atomic.Int64 // live heap
 	free    atomic.Int64 // free disk space
@@ -170,7 +170,7 @@ func (m *Monitor) DiskLow() bool { return m.disk.Load() != api.NoShortage }
 // DiskFree returns the free disk space when it was last checked.
 func (m *Monitor) DiskFree() int64 { return m.free.Load() }
 
-// MaxData returns the limit of the memory used by the data. Zero means no limit.
+// MaxData returns the memory limit for the data. Zero means no limit.
 func (m *Monitor) MaxData() int64 { return m.maxData.Load() }
 
 // SetMaxData changes the limit that MaxData returns.

@@ -81,7 +81,7 @@ func (r *Replica) getAt(ctx context.Context, key string, revision int64) (kv.Ent
 	}
 	defer done()
 
-	// Get the history only now: holding one while waiting would keep memory that the state has released.
+	// Get the history only now: holding it while waiting would pin memory that the state has released.
 	e, history, unchanged, err := r.getUnchanged(key, revision)
 	if unchanged || err != nil {
 		return e, err

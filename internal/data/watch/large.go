@@ -20,8 +20,8 @@ const (
 	MaxLargeBytes = 128 << 20
 )
 
-// SetLargest limits the size of a revision in bytes. Watchers that want any part of a larger one are dropped. Call
-// it before the first Add.
+// SetLargest limits the size of a revision in bytes. Watchers that want any part of a larger revision are dropped. Call
+// SetLargest before the first Add.
 func (h *Hub) SetLargest(bytes int64) { h.limits.largest = bytes }
 
 // kept has histories that the state has dropped before they were published.
@@ -30,9 +30,9 @@ type kept struct {
 	histories []kv.History // in ascending order of revision
 }
 
-// Keep is called before the state drops all revisions up to to. It stores changes for PublishHistory if some of these
-// revisions have not been published, and reports whether it did. It never waits for the publisher. If the publisher is
-// too far behind, Keep discards the oldest changes, and the watchers are dropped.
+// Keep is called before the state compacts the history through revision to. It stores changes for PublishHistory if
+// some of these revisions have not been published, and reports whether it did. It never waits for the publisher. If the
+// publisher is too far behind, Keep discards the oldest changes, and the watchers are dropped.
 func (h *Hub) Keep(changes kv.History, to int64) bool {
 	if h.Len() == 0 || to <= h.Published() {
 		return false

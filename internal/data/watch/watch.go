@@ -199,7 +199,7 @@ func (h *Hub) Publish(revision int64, events []kv.Event) {
 	h.finish(revision, dropped)
 }
 
-// finish ends the publication of a revision, and releases the lock. dropped are the watchers whose queues were full.
+// finish ends the publication of a revision, and releases the lock. dropped lists the watchers whose queues were full.
 func (h *Hub) finish(revision int64, dropped []*Watcher) {
 	for _, w := range dropped {
 		h.mu.remove(w)
@@ -263,8 +263,8 @@ func (h *Hub) publishHistory(changes kv.History, next int64) {
 	}
 }
 
-// Skip marks all revisions up to the given one as published if there are no watchers, and reports whether it did. If
-// a watcher is added later for an older revision, it is dropped.
+// Skip marks all revisions up to the given one as published if there are no watchers, and reports whether it did. A
+// watcher that is added later for an older revision is dropped.
 func (h *Hub) Skip(revision int64) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()

@@ -81,7 +81,7 @@ func (w *Watcher) Take(dst []Message) (int, Status) {
 	return n, Status{Delivered: q.delivered, Dropped: q.dropped, Closed: q.closed && !q.dropped, Announce: announce}
 }
 
-// IsDropped reports whether the watcher is dropped, even if its queue is not empty.
+// IsDropped reports whether the watcher has been dropped, even if its queue is not empty.
 func (w *Watcher) IsDropped() bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()

@@ -130,7 +130,7 @@ func (c *Caller) checkRight(have *kv.Rights, right Right) error {
 	return nil
 }
 
-// Known reports whether this member can identify the client without asking the other members. It also returns what
+// Known reports whether this member can identify the client without asking the other members. If so, principal is what
 // Principal will return after Authorize.
 func (c *Caller) Known() (principal string, ok bool) {
 	token, err := c.lookupToken()

@@ -37,7 +37,8 @@ func NewMemory(limit int64) *Memory {
 }
 
 // Budget is a number of bytes, which tokens share as described for Slots. Reserve memory before you allocate it, and
-// release it when it is free. principal is Caller.Principal, and must be the same for both.
+// release the reservation when you no longer use the memory. principal is Caller.Principal, and must be the same in
+// both calls.
 type Budget struct {
 	Limit int64 // must not change once the budget is in use
 	// Reclaim, if it is not nil, is called when a principal cannot reserve n bytes. It takes memory back from a client

@@ -73,8 +73,8 @@ func withinShare(n, held, free, limit int64) bool {
 	return first || held <= free
 }
 
-// add changes the number of slots that a principal has. It returns the number of all that are in use, and of those that the
-// principal has.
+// add changes the number of slots that a principal has. It returns how many slots are in use in total, and how many of
+// them the principal has.
 func (s *Slots) add(principal string, n int64) (used, held int64) {
 	if principal != "" {
 		hash := maphash.String(slotSeed, principal)

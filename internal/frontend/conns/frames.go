@@ -42,7 +42,7 @@ type Frames struct {
 }
 
 // Scan takes the next bytes of the connection. It calls found for each frame as soon as the frame's head is complete,
-// which is before its payload arrives. Only for a FrameWindow, it waits for the payload.
+// which is before its payload arrives. The exception is a FrameWindow, for which Scan waits for the payload.
 func (f *Frames) Scan(data []byte, found func(Frame)) {
 	for len(data) > 0 {
 		if f.Skip > 0 {

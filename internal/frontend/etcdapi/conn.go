@@ -21,14 +21,15 @@ import (
 )
 
 // gRPC stores whatever arrives for a call, up to 2 MiB, before a handler sees any of it. To know how much memory this
-// takes, a connection follows the HTTP/2 frames in both directions:
+// takes, a connection tracks the HTTP/2 frames in both directions:
 //
 //   - A header from the client starts a call, which counts as callBytes. Each data frame adds its size.
 //   - A message of a stream is subtracted when the handler asks for the next one.
 //   - The rest is subtracted when the member sends the call's status, or either side resets the call.
 //
-// The connection reserves the sum in a budget, and is not read while it cannot do so. So the budgets limit what a client
-// can make the member store. docs/decisions/limits.md explains why fixed limits on streams and windows are not enough.
+// The connection reserves the sum in a budget, and stops reading while it cannot do so. So the budgets limit what a
+// client can make the member store. docs/decisions/limits.md explains why fixed limits on streams and windows are not
+// enough.
 
 // rpcConn is a gRPC connection.
 type rpcConn struct {
@@ -40,7 +41,7 @@ type rpcConn struct {
 	client  *conns.Conn          // the connection below; nil if viaClient opened this one
 	caller  context.Context      // the call for which viaClient opened this connection; its frames are then not counted
 	in, out conns.Frames
-	opening uint32 // the stream of the last header that gRPC has read; only the goroutine that reads uses it
+	opening uint32 // the stream of the last header that gRPC has read; only the reading goroutine uses it
 	mu      struct {
 		sync.Mutex
 		closed bool
@@ -48,7 +49,7 @@ type rpcConn struct {
 		calls    map[uint32]arrived // by stream
 		used     int64              // bytes of memory that the calls use
 		reserved int64              // the part of used that is reserved in budget
-		budget   share              // only the goroutine that reads changes it, so that one can read it without the lock
+		budget   share              // only the reading goroutine changes it, so that goroutine needs no lock to read it
 		unsent   map[share]int64    // bytes that are reserved for encoded responses
 
 		// These fields tell whether the client is stuck. Times are values of Server.clock.
@@ -69,7 +70,7 @@ const frameBytes = 64
 
 func (a arrived) memory() int64 { return a.bytes + a.frames*frameBytes }
 
-// share is the part that a principal may use of a budget.
+// share is the part of a budget that a principal may use.
 type share struct {
 	*access.Budget
 	principal string
@@ -108,8 +109,8 @@ func connOf(ctx context.Context) *rpcConn {
 // Read counts the frames as gRPC reads them.
 //
 // gRPC does not tell handlers the ID of their stream, by which the frames refer to a call. But it calls Server.tap on
-// the goroutine that reads, right after the call's header. So the call belongs to the last header that Read has
-// returned, provided that gRPC does not read ahead. That is why the read buffer is here, and gRPC's own is disabled.
+// the reading goroutine, right after the call's header. So the call belongs to the last header that Read has returned,
+// provided that gRPC does not read ahead. That is why the read buffer is here, and gRPC's own is disabled.
 // TestCallsKnowTheirStreams fails if an upgrade of gRPC breaks this.
 func (c *rpcConn) Read(p []byte) (int, error) {
 	n, err := c.input.Read(p)
@@ -239,7 +240,7 @@ func (c *rpcConn) unreserved() int64 {
 }
 
 // reserve reserves the memory that the calls use beyond the reservation, but at most maxBytes. It waits until ctx ends.
-// Only the goroutine that reads calls it.
+// Only the reading goroutine calls it.
 func (c *rpcConn) reserve(ctx context.Context, maxBytes int64) error {
 	c.mu.Lock()
 	budget := c.mu.budget
@@ -268,8 +269,8 @@ func (c *rpcConn) reserve(ctx context.Context, maxBytes int64) error {
 	return nil
 }
 
-// identify charges all calls of this connection to a principal, unless another one is already charged. The reservation
-// in the public budget ends, and the next call of reserve replaces it.
+// identify charges all calls of this connection to a principal, unless another principal is already charged. The
+// reservation in the public budget ends, and the next call of reserve replaces it.
 func (c *rpcConn) identify(principal string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -293,7 +294,7 @@ var expired = func() context.Context {
 }()
 
 // tap is called for each gRPC call before its message is read. It identifies the sender if it can, and rejects the call
-// if there is no memory for it. It must not wait, because gRPC calls it on the goroutine that reads.
+// if there is no memory for it. It must not wait, because gRPC calls it on the reading goroutine.
 func (s *Server) tap(ctx context.Context, i *tap.Info) (context.Context, error) {
 	c := connOf(ctx)
 	if c.caller != nil {

@@ -18,8 +18,8 @@ import (
 )
 
 // gRPC accepts responses of any number and size, and keeps them until the clients read them. So the memory of each
-// response is reserved before it is encoded, until it has been sent. If there is not enough, the connections that hold
-// the most are closed, provided that their clients do not read.
+// response is reserved from before the response is encoded until it has been sent. If there is not enough, the
+// connections that hold the most are closed, provided that their clients are not reading.
 //
 // The member's own delays must not count against a client. So a response counts only once it is encoded, calls count
 // only while no handler is working on one, and time is measured by a clock that stops while the member gets no CPU.
@@ -35,8 +35,9 @@ const (
 	maxWaiting    = 256 // calls and connections that wait for memory
 )
 
-// reply is a gRPC response with its reservation. limitedCodec encodes it. The reply also acts as the buffer pool for the
-// encoded bytes, because returning a buffer to its pool is the only way in which gRPC reports that it has been sent.
+// reply is a gRPC response with its reservation. limitedCodec encodes it. The reply also acts as the buffer pool for
+// the encoded bytes, because returning a buffer to its pool is the only way in which gRPC reports that it has been
+// sent.
 type reply struct {
 	message proto.Message
 	conn    *rpcConn
@@ -241,8 +242,8 @@ func (c *rpcConn) addWorking(n int) {
 	c.mu.workedAt = c.now()
 }
 
-// stuckBytes returns how much of a budget the connection holds, or zero if its client is reading. Unless anyPrincipal is
-// set, only the given share counts.
+// stuckBytes returns how much of a budget the connection holds, or zero if its client is reading. Unless anyPrincipal
+// is set, only the given share counts.
 func (c *rpcConn) stuckBytes(of share, anyPrincipal bool) (n int64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

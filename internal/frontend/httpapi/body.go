@@ -121,7 +121,8 @@ func (c *Call) readBody(buf []byte, limit int64) ([]byte, error) {
 	}
 }
 
-// growBody returns a larger copy of buf. Its one extra byte lets a read detect the end of the body, or an excess.
+// growBody returns a larger copy of buf. Its one extra byte lets a read detect the end of the body, or that the body is
+// too long.
 func growBody(buf []byte, announced, limit int64) []byte {
 	size := min(max(4*int64(cap(buf)), minBodyBuffer), limit+1)
 	if announced >= int64(len(buf)) {

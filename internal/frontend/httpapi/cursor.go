@@ -9,8 +9,8 @@ import (
 	"pontoon/internal/data/kv"
 )
 
-// listCursor is the position in a list of keys from which the next page continues. It has all that the next page needs,
-// so members store nothing about it, and any member can return the next page:
+// listCursor is the position in a list of keys from which the next page continues. It contains everything that the next
+// page needs, so members store nothing about it, and any member can return the next page:
 //
 //	version       1 byte   cursorVersion
 //	lastIsPrefix  1 byte   1 if last is a common prefix (delimiter=), otherwise 0

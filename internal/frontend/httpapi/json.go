@@ -18,7 +18,7 @@ import (
 	"pontoon/internal/base/errs"
 )
 
-// jsonReader reads a JSON text (RFC 8259) with a known structure. It rejects everything else, and names the place,
+// jsonReader reads a JSON text (RFC 8259) with a known structure. It rejects everything else, and reports the location,
 // such as `then[2].put.vaule`. The decoder rejects bad syntax, invalid UTF-8 and unpaired surrogates; jsonReader adds
 // unknown and duplicate fields, null, values of another type, and data after the text.
 //
@@ -43,7 +43,7 @@ func newJSONReader(data []byte) *jsonReader {
 	return r
 }
 
-// reset starts to read another text, which has the given line number.
+// reset starts reading another text, which has the given line number.
 func (r *jsonReader) reset(data []byte, line int64) {
 	r.data = data
 	r.source = *bytes.NewBuffer(data)
@@ -109,13 +109,13 @@ func (r *jsonReader) unexpected(want string) error {
 	return r.bad("expected " + want + ", not " + jsonKindNames[token.Kind()])
 }
 
-// malformed translates an error of the decoder.
+// malformed translates a decoder error.
 func (r *jsonReader) malformed(err error) error {
 	if errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
 		return r.bad("unexpected end of JSON")
 	}
 	if syntax, ok := errors.AsType[*jsontext.SyntacticError](err); ok {
-		err = syntax.Err // without the decoder's notation for the place
+		err = syntax.Err // without the decoder's notation for the location
 	}
 	if err.Error() == "invalid UTF-8" { // the decoder does not export this error
 		return r.bad("the string is not valid UTF-8; send such bytes as base64 in key_b64 or value_b64")
@@ -299,13 +299,13 @@ func (r *jsonReader) memberID() (uint64, error) {
 	return id, nil
 }
 
-// number reads a number as text. It shortens a number that is too long for 64 bits, which then is still too long.
+// number reads a number as text. It truncates a very long number, but the result is still too long for 64 bits.
 func (r *jsonReader) number(want string) (string, error) {
 	digits, err := r.raw(jsontext.KindNumber, want)
 	if err != nil {
 		return "", err
 	}
-	// The decoder takes 07 for two numbers, and would report the second one outside of this field.
+	// The decoder reads 07 as two numbers, and would report the second one outside this field.
 	if rest := r.decoder.UnreadBuffer(); len(rest) > 0 && '0' <= rest[0] && rest[0] <= '9' {
 		return "", r.bad("expected " + want + ", without leading zeros")
 	}

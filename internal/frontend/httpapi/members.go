@@ -103,8 +103,8 @@ func (c *Call) removeMember() error {
 	return c.respondToChange(func(ctx context.Context) error { return c.api.backend.RemoveMember(ctx, id, force) })
 }
 
-// ChangeCluster calls change within the limits. For raftexample's calls, it returns errs.AmbiguousPath instead if the
-// member's ID is also the name of a key.
+// ChangeCluster calls change, subject to the request limits. For raftexample's calls, it returns errs.AmbiguousPath
+// instead if the member's ID is also the name of a key.
 func (c *Call) ChangeCluster(change func(context.Context) error) error {
 	c.audited = true
 	return c.req.ChangeCluster(func(ctx context.Context) error {

@@ -23,7 +23,7 @@ type route struct {
 	allow         string // the methods of all calls with this path
 }
 
-// Routes has the handlers for raftexample's four calls, by method and path, such as "PUT /{key}". They are in
+// Routes has the handlers for raftexample's four calls, by method and path, such as "PUT /{key}". The handlers are in
 // httpapi.go, in the root package. A handler either writes the response, or returns an error without having written
 // anything.
 type Routes map[string]func(*Call) error

@@ -17,8 +17,8 @@ const (
 	fieldBytes      = 32       // memory for a header field, in addition to its text
 )
 
-// reserveStream reserves the memory for an HTTP/2 request, until the caller calls release. Above the limit, it resets the
-// stream, because a response would need memory as well.
+// reserveStream reserves the memory for an HTTP/2 request, until the caller calls release. Above the limit, it resets
+// the stream, because a response would need memory as well.
 func (c *Call) reserveStream() (release func()) {
 	principal, ok := c.req.Known()
 	if !ok {

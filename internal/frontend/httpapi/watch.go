@@ -33,7 +33,7 @@ import (
 //
 // All of this runs in the handler's goroutine, which holds no slot while it streams. Its cost is limited by
 // the number of watchers, by the watcher's queue, and by the write timeout (conns.Conn, streamWriter). A long replay
-// does not count as a watcher. It holds only the history of one piece, and the number of connections limits the number
+// does not count as a watcher. It pins only the history of one piece, and the number of connections limits the number
 // of replays.
 
 const (
@@ -45,8 +45,8 @@ const (
 	initialEntries = 1_000     // the maximum number of entries in a message of initial=true
 	initialBytes   = 1 << 20   // the same, in bytes of keys and values
 
-	// abortDelay is how long a client can still read its queue after its watcher was dropped or the member has begun to
-	// stop. It is enough for a slow connection, but a stuck client must not hold memory for long.
+	// abortDelay is how long a client can still read its queue after its watcher has been dropped or the member has
+	// begun to stop. It is enough for a slow connection, but a stuck client must not pin memory for long.
 	abortDelay = 5 * time.Second
 )
 

@@ -25,12 +25,12 @@ import (
 //
 // The goroutine that decides never waits for the raft loop, the disk or the data lock.
 
-// checksPerTimeout is the number of read checks within contactTimeout. The monitor counts intervals instead of measuring
-// time, so a process that was suspended gets a chance to reach the leader before it ends its watches.
+// checksPerTimeout is the number of read checks within contactTimeout. The monitor counts intervals instead of
+// measuring time, so a process that was suspended gets a chance to reach the leader before it ends its watches.
 const checksPerTimeout = 6
 
-// contactTimeout returns how long a member serves clients without a successful read check. It is long enough for an election
-// with a split vote.
+// contactTimeout returns how long a member serves clients without a successful read check. It is long enough for an
+// election with a split vote.
 func (r *Reporter) contactTimeout() time.Duration {
 	return max(3*time.Second, 3*r.o.Config.ElectionTimeout())
 }
@@ -78,7 +78,7 @@ func (m *availabilityMonitor) checkEnded() {
 	switch {
 	case m.isCurrent(m.check):
 		// Remaining TTLs are counted from when the last clock advance was applied. A member that has just started or
-		// caught up has applied it late, and needs a new one.
+		// caught up has applied that advance late, and needs a new one.
 		if m.behind {
 			m.o.Reads.Join(leaseclock.NoLease)
 		}
@@ -90,7 +90,7 @@ func (m *availabilityMonitor) checkEnded() {
 }
 
 func (m *availabilityMonitor) intervalEnded() {
-	if m.checkDone != nil && m.isCurrent(m.check) { // it is only waiting for the state machine
+	if m.checkDone != nil && m.isCurrent(m.check) { // the check is only waiting for the state machine
 		m.checkDone = nil
 		m.missed = 0
 	}

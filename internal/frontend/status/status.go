@@ -111,7 +111,7 @@ func (r *Reporter) updateHealth(change func(*consensus.Health)) {
 	}
 	r.o.Health.Store(now)
 	if before.Outdated == nil && now.Outdated != nil {
-		close(now.BecameOutdated) // after Store, so that the requests that it ends find the reason
+		close(now.BecameOutdated) // after Store, so that the requests that this ends can see the reason
 	}
 }
 
@@ -228,7 +228,8 @@ func (r *Reporter) Status(ctx context.Context) api.Status {
 	}
 }
 
-// peers returns the status of the other members. It has only their IDs and roles if the raft loop does not respond.
+// peers returns the status of the other members. The result has only their IDs and roles if the raft loop does not
+// respond.
 func (r *Reporter) peers(ctx context.Context, members *membership.Table) []api.Peer {
 	ctx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()

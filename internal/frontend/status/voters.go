@@ -41,7 +41,7 @@ type report struct {
 
 // MonitorVoters asks the voters for their status once a second, and acts on the responses, until ctx ends.
 //
-// While all voters have enough space, they poll only every routineSeconds. This delays no decision: each voter still
+// While all voters have enough space, each polls only every routineSeconds. This delays no decision: each voter still
 // checks itself once a second. If it is out of space, it sends an immediate poll, which makes the others poll at once.
 func (r *Reporter) MonitorVoters(ctx context.Context) {
 	ticker := time.NewTicker(time.Second)

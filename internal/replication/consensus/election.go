@@ -85,9 +85,9 @@ func (r *Rules) acceptPreVote(m *raftpb.Message) bool {
 	return saved.GetTerm() == st.GetTerm() && saved.GetVote() == st.GetVote()
 }
 
-// acceptVote holds back a vote for this member until its term is on disk. Raft would let it win with only the votes of the
-// others. If it then crashed and forgot the term, it could win the same term again, and append different entries at the
-// same indexes.
+// acceptVote holds back a vote for this member until its term is on disk. Otherwise, raft would let the member win with
+// only the votes of the others. If it then crashed and forgot the term, it could win the same term again, and append
+// different entries at the same indexes.
 func (r *Rules) acceptVote(m *raftpb.Message) bool {
 	st := r.node.BasicStatus()
 	if m.GetTerm() == st.GetTerm() {

@@ -137,7 +137,7 @@ func (c *core) cannotLead() bool {
 	applied := c.ApplyStatus.Load()
 	health := c.Health.Load()
 	loading := applied.Applied < c.status.Snapshot
-	lostEntries := c.status.Stall != nil // they did not reach the others when this member last led
+	lostEntries := c.status.Stall != nil // entries did not reach the followers when this member last led
 	return applied.Diverged() || loading || lostEntries || health.Unavailable != nil || health.Stopping
 }
 
@@ -216,7 +216,7 @@ func (c *core) commitStalled() bool {
 	return c.ticks-c.commitAt >= c.ticksIn(hangTime)
 }
 
-// measure is called at each tick. It updates the measurements, and what follows from them.
+// measure is called at each tick. It updates the measurements and the values derived from them.
 func (r *Rules) measure() {
 	if r.isLeader() {
 		r.roundTrip = r.majorityRoundTrip()

@@ -182,8 +182,8 @@ func (r *changer) abort() {
 	}
 }
 
-// promoteLearners makes learners voters when they have caught up, one at a time. A voter that is far behind would raise
-// the quorum without helping to reach it (the thesis, 4.2.1).
+// promoteLearners promotes learners to voters when they have caught up, one at a time. A voter that is far behind would
+// raise the quorum without helping to reach it (the thesis, 4.2.1).
 func (r *changer) promoteLearners() {
 	if r.current != nil || !r.isLeader() {
 		return

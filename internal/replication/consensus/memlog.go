@@ -56,7 +56,7 @@ const (
 	// TrimEvery is the number of bytes by which the log must grow before it is trimmed again.
 	TrimEvery = 4 << 20
 
-	recheckTicks = 10 // pause before the next trim, if followers needed entries that could otherwise go
+	recheckTicks = 10 // pause before the next trim, if followers needed entries that could otherwise be dropped
 )
 
 // logNeeds determines which entries stay in memory. The last three fields are log indexes.

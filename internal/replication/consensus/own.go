@@ -41,7 +41,8 @@ func (r *Rules) advanceClock() {
 	}
 }
 
-// proposeChecksums proposes the entries with which members compare their data, if they are due. See package consistency.
+// proposeChecksums proposes the entries with which members compare their data, if they are due. See package
+// consistency.
 func (r *Rules) proposeChecksums() {
 	summary := r.ApplyStatus.Load().Consistency
 	if summary.Status == consistency.Diverged || !r.proposer.canPropose() {

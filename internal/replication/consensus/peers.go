@@ -29,7 +29,7 @@ type tracker struct {
 	readSent       uint64
 	confirmedReads map[uint64]uint64
 
-	// recentEnds has the last index of the log at each recent tick, oldest first, for up to one election timeout. A
+	// recentEnds contains the last log index at each recent tick, oldest first, for up to one election timeout. A
 	// follower that has reached the first of them has caught up.
 	recentEnds []uint64
 

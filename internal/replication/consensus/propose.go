@@ -138,8 +138,8 @@ func (p *proposer) step(m *raftpb.Message) {
 	}
 }
 
-// keepPending keeps a forwarded proposal, because its proposer would not learn that it was dropped. Above the limit it is
-// dropped, and the proposer proposes it again after ten ticks.
+// keepPending keeps a forwarded proposal, because its proposer would not learn that raft has dropped it. If too many
+// are pending, the proposal is discarded, and its proposer retries after ten ticks.
 func (p *proposer) keepPending(m *raftpb.Message) {
 	size := messages.EntryBytes(m.GetEntries()...)
 	if len(p.pendingProposals) >= maxPendingProposals || p.pendingBytes+size > p.Config.CapBuffer(maxUncommitted) {

@@ -205,7 +205,7 @@ func (q *ReadQueue) Retry(now uint64, all bool) int {
 	return len(lost)
 }
 
-// FailOlder fails the waiting batches that were closed at an old tick.
+// FailOlder fails each waiting batch for which old returns true, given the tick at which the batch was closed.
 func (q *ReadQueue) FailOlder(old func(since uint64) bool, err error) {
 	q.waiting = slices.DeleteFunc(q.waiting, func(b *ReadBatch) bool {
 		if !old(b.closedAt) {

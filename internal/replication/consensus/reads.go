@@ -17,7 +17,7 @@ import (
 // that are waiting at the same time share one such request (readindex.go).
 //
 // A request can also renew leases. The leader then records the renewals in memory, before it confirms that it is still
-// the leader. So it writes them before any later clock advance that could expire the leases.
+// the leader. So it writes them to the log before any later clock advance can expire the leases.
 type reader struct {
 	*core
 	leases *leaseclock.Advancer

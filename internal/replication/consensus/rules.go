@@ -1,13 +1,13 @@
-// Package consensus has the rules that Pontoon adds to etcd's raft library: which messages raft may see, when proposals
-// and reads are given to it, what waits for the disk, and how members are changed. It does no I/O. It assumes, as raft
-// does, that no member forgets what it has synced; package recovery ensures this.
+// Package consensus implements the rules that Pontoon adds to etcd's raft library: which messages raft may see, when
+// proposals and reads are given to it, what waits for the disk, and how members are changed. It does no I/O. It
+// assumes, as raft does, that no member forgets what it has synced; package recovery ensures this.
 //
 // The raft loop creates a RawNode with Rules.RaftConfig, attaches it, and then gives it all input through the rules:
 //
 //	rules.Tick()                            // at a fixed interval
 //	rules.Step(m)                           // a message from a peer, after Check
 //	rules.Observe(applyStatus)              // what the state machine has done
-//	rules.Propose()                         // what is waiting: commands, reads, a membership change
+//	rules.Propose()                         // pending commands, reads, a membership change
 //	work, err := rules.Schedule(raw.Ready())
 //	…                                       // start work.Write, send work.Messages, and publish work.Committed
 //	rules.Advance(work)
@@ -24,7 +24,7 @@
 //	latency.go    sync times and round-trip times, and whose disks work
 //	election.go   when an election starts: later with slow disks, and sooner after a crash
 //	transfer.go   when a leader gives up leadership, and to which member
-//	propose.go    proposals of clients; own.go has those that a member makes on its own
+//	propose.go    proposals from clients; own.go has those that a member makes itself
 //	reads.go      linearizable reads; readindex.go combines them into batches
 //	members.go    membership changes, and leadership transfers that an operator requests
 //	peers.go      which members are alive, and how much of the log they have
@@ -91,7 +91,7 @@ type Options struct {
 	ApplyStatus *wait.Value[fsm.ApplyStatus]
 	Health      *wait.Value[Health]
 
-	Applied *wait.Index // last entry that the data shows; reads wait for it
+	Applied *wait.Index // last entry applied to the data; reads wait for it
 }
 
 // leadership is the soft state as of the last Ready. A message that raft has stepped since then may have changed the
@@ -280,7 +280,7 @@ func (r *Rules) Tick() {
 	r.logNoLeader()
 }
 
-// Ticks returns the number of ticks since the start.
+// Ticks returns the number of ticks since this member started.
 func (r *Rules) Ticks() uint64 { return r.ticks }
 
 // Propose gives raft everything that is waiting.
@@ -505,7 +505,8 @@ func (c *core) lastIndex() uint64 {
 	return last
 }
 
-// electionTimeoutTicks returns the longest election timeout. Raft chooses a random one between half of this and this.
+// electionTimeoutTicks returns the longest election timeout. Raft chooses a random timeout between half this value and
+// the full value.
 func (c *core) electionTimeoutTicks() uint64 { return uint64(2 * c.Config.ElectionTicks) }
 
 // ticksIn returns the number of ticks in t.

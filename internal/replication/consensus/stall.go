@@ -196,8 +196,8 @@ func (d *stallDetector) hasStalled(id uint64, pr progress.Progress) bool {
 	return f.stalled
 }
 
-// checkDeadline marks a follower as stalled if it has had enough time to acknowledge an entry after match. The time
-// starts over while there is another explanation for the delay.
+// checkDeadline marks a follower as stalled if it has had enough time to acknowledge an entry after match. The deadline
+// is reset as long as there is another explanation for the delay.
 func (d *stallDetector) checkDeadline(id uint64, f *follower, match uint64, needsSnapshot bool) {
 	silent := d.ticks-f.answered > uint64(d.Config.ElectionTicks)
 	diskHangs := d.reports[id].syncTime >= hangTime

@@ -16,18 +16,18 @@ import (
 //	fsm.ApplyStatus  the state machine
 //	Health           package status
 //
-// All fields of a value are from the same moment, and reading it never waits for its publisher.
+// All fields of a value are from the same moment, and reading a value never waits for its publisher.
 
 // RaftStatus is what the raft loop publishes.
 type RaftStatus struct {
 	SoftState
 	Members *membership.Table // as of the last committed change
 
-	// Committed is the last committed entry. It can exceed Last, and so can the applied index, while entries that a
-	// majority already has are being written to this disk.
+	// Committed is the index of the last committed entry. It can exceed Last, and so can the applied index, while
+	// entries that a majority already has are being written to this disk.
 	Committed uint64
 
-	// Last is the last entry on this disk. It can decrease when a new leader replaces uncommitted entries.
+	// Last is the index of the last entry on this disk. It can decrease when a new leader replaces uncommitted entries.
 	Last     uint64
 	LastTerm uint64 // of that entry
 	Snapshot uint64 // last entry in the newest snapshot
@@ -67,9 +67,9 @@ type Health struct {
 	LeasesPaused bool // a leader does not advance the lease clock, because the cluster's disks are full
 }
 
-// Publish stores the status in Options.RaftStatus if it has changed. The raft loop calls it after each round. It also
-// calls it before it passes a commit to the state machine, so a request that has waited for an entry finds the member
-// table of that entry.
+// Publish stores the status in Options.RaftStatus if it has changed. The raft loop calls it after each round. The loop
+// also calls it before passing a commit to the state machine, so a request that has waited for an entry sees the member
+// table as of that entry.
 func (r *Rules) Publish() {
 	if r.status != r.RaftStatus.Load() {
 		r.RaftStatus.Store(r.status)

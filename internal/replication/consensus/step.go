@@ -13,7 +13,7 @@ import (
 // maxPendingMessages is the maximum number of messages held back from raft. More are dropped.
 const maxPendingMessages = 64
 
-// Step gives raft a peer's message after it has passed Check and recovery.Handshake. The rules here need raft's own state.
+// Step gives raft a peer's message that has passed Check and recovery.Handshake. The rules here need raft's own state.
 func (r *Rules) Step(m *raftpb.Message) {
 	if m.GetFrom() == r.election.ignored {
 		return
@@ -105,7 +105,7 @@ func (r *Rules) acceptReadIndex(m *raftpb.Message) bool {
 	return false
 }
 
-// isMajorityWith reports whether this leader and member id are a majority of the voters. Then a read of that member
+// isMajorityWith reports whether this leader and member id form a majority of the voters. If so, a read on that member
 // needs no round of heartbeats.
 //
 // The purpose of the round is to confirm that no later leader, which could have committed newer writes, had been
@@ -121,8 +121,8 @@ func (r *Rules) isMajorityWith(id uint64) bool {
 	return len(voters) <= 3 && id != r.Config.ID && slices.Contains(voters, id)
 }
 
-// acceptTimeoutNow holds back a request to campaign until all committed entries are applied. Before that, raft would ignore
-// it if there are membership changes among them.
+// acceptTimeoutNow holds back a request to campaign until all committed entries are applied. Until then, raft would
+// ignore the request if those entries include a membership change.
 func (r *Rules) acceptTimeoutNow(m *raftpb.Message) bool {
 	st := r.node.BasicStatus()
 	if st.Applied < st.GetCommit() {
@@ -132,9 +132,9 @@ func (r *Rules) acceptTimeoutNow(m *raftpb.Message) bool {
 	return true
 }
 
-// acceptAppend rejects a log that differs from what is committed here: raft would assume that they are equal, and
-// acknowledge it to the leader. Every leader has all committed entries, so this happens only after a rollback that none
-// of the leader's voters could detect.
+// acceptAppend rejects an append that contradicts the entries committed here: raft would assume that the logs match,
+// and acknowledge the append to the leader. Every leader has all committed entries, so this happens only after a
+// rollback that none of the leader's voters could detect.
 func (r *Rules) acceptAppend(m *raftpb.Message) bool {
 	if conflict := r.conflictWithCommitted(m); conflict != "" {
 		loss := r.recordLoss(m.GetFrom(), r.Config.ID)
@@ -197,8 +197,8 @@ func (r *Rules) acceptAppendResp(m *raftpb.Message) bool {
 	return true
 }
 
-// acceptHeartbeatResp records which reads a follower has confirmed. It rejects the confirmation of a read that was never
-// sent, which raft would count.
+// acceptHeartbeatResp records which reads a follower has confirmed. It rejects the confirmation of a read that was
+// never sent, which raft would count.
 func (r *Rules) acceptHeartbeatResp(m *raftpb.Message) bool {
 	from := m.GetFrom()
 	_, isMember := r.lastSeen[from]

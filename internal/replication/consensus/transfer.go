@@ -130,7 +130,7 @@ type backoff struct {
 	next   uint64         // tick at which it ends
 }
 
-// allows reports whether the pause has ended. If so, it starts a longer one.
+// allows reports whether the pause has ended. If so, it starts a longer pause.
 func (b *backoff) allows(c *core, reason transferReason) bool {
 	longAgo := c.ticks > b.next+c.ticksIn(maxPause)
 	if reason != b.reason || longAgo {

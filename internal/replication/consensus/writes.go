@@ -103,14 +103,15 @@ func (r *Rules) stageSnapshot(snapshot *raftpb.Snapshot) error {
 	q.next.due = true
 	q.barrier = snapshot.Metadata.GetIndex() // publish nothing until the snapshot is on disk
 
-	// Raft has already taken its members from the snapshot, so earlier changes must not be applied anymore.
+	// Raft has already taken its members from the snapshot, so earlier membership changes must no longer be applied.
 	r.markApplied(q.committed)
 	q.committed = nil
 	return nil
 }
 
-// raiseBarrier is called when the commit index has moved from before to now. It moves the barrier to the last
-// membership change in between. It cannot use Ready.CommittedEntries, which may be only the first of these entries.
+// raiseBarrier is called when the commit index has moved from index before to index now. It moves the barrier to the
+// last membership change in between. It cannot use Ready.CommittedEntries, which may contain only the first few of
+// these entries.
 func (r *Rules) raiseBarrier(before, now uint64) error {
 	if now <= before {
 		return nil

@@ -6,10 +6,10 @@
 //
 //	… checkpoint 1 … checkpoint 2 (leader's checksum at 1: c1) … checkpoint 3 (leader's checksum at 2: c2) …
 //
-// A replica with a different checksum cannot know which of the two is wrong. It proposes its own checksum (a checksum report),
-// and then all others do the same. Each replica follows this rule:
+// A replica with a different checksum cannot know which of the two is wrong. It proposes its own checksum (a checksum
+// report), and then all others do the same. Each replica follows this rule:
 //
-//	Serve requests while no report differs from its own checksum, or while a majority of the voters has the same one.
+//	Serve requests while no report differs from the local checksum, or while a majority of the voters agrees with it.
 //
 // A replica whose checksum is contradicted is suspect: reads and responses wait until a majority agrees with it,
 // which takes one round through the log. Without a majority (two voters, or two of three that are up) the replicas
@@ -31,7 +31,7 @@ type Status int32
 
 const (
 	Consistent Status = iota // no report differs, or a majority of the voters has the same checksum
-	Suspect                  // a checksum report differs, and there is no majority yet
+	Suspect                  // a report differs, and there is no majority yet
 	Diverged                 // the majority has another checksum, or the replica has found damage in its own memory
 )
 
@@ -67,7 +67,7 @@ func (c *Checker) Changed() { c.changed = true }
 // Diverge records that this replica has found damage in its own state.
 func (c *Checker) Diverge() { c.status = Diverged }
 
-// Comparison is the result of applying a checksum report.
+// Comparison is the result of comparing a checksum report with this replica's checksum.
 type Comparison struct {
 	Status   Status
 	About    Checkpoint        // the checkpoint that was compared, with this replica's checksum
@@ -105,8 +105,8 @@ func (c *Checker) AddReport(report kv.Checksum, t *membership.Table) Comparison 
 	return c.compare(report, t)
 }
 
-// compare adds a checksum report and applies the rule. It does not run again when the set of voters changes; the next checkpoint
-// does that.
+// compare adds a checksum report and applies the rule. It does not run again when the set of voters changes; the next
+// checkpoint does that.
 func (c *Checker) compare(report kv.Checksum, t *membership.Table) Comparison {
 	if c.compared.Index == 0 || report.Index != c.compared.Index || t == nil || t.Index(report.Member) < 0 {
 		return Comparison{Status: c.status}

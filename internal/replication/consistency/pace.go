@@ -7,8 +7,8 @@ const (
 	checkpointTimeout = 10 * CheckpointTicks // until a checkpoint that was not applied is proposed again
 )
 
-// Pace decides when to propose reports and checkpoints. Only the raft loop may use it. It needs no confirmation:
-// proposals that raft drops become due again.
+// Pace decides when to propose checksum reports and checkpoints. Only the raft loop may use it. It needs no
+// confirmation: proposals that raft drops become due again.
 type Pace struct {
 	report, checkpoint lastProposal
 }

@@ -26,7 +26,7 @@ const (
 	scrubRatio = 200
 )
 
-// applyChecksum applies a checkpoint, or the checksum report of a member about one.
+// applyChecksum applies a checkpoint, or a member's checksum report for a checkpoint.
 func (f *FSM) applyChecksum(index uint64, c kv.Checksum) {
 	if !c.Checkpoint {
 		f.skip(index)
@@ -144,8 +144,8 @@ func (f *FSM) Scrub(ctx context.Context) {
 	}
 }
 
-// reportBroken sends a snapshot to Broken, unless another one is waiting there. If that one turns out to be about
-// replaced data, the next scrub finds the damage again.
+// reportBroken sends a snapshot to Broken, unless another one is waiting there. If that snapshot turns out to be of
+// data that has since been replaced, the next scrub finds the damage again.
 func (f *FSM) reportBroken(s Snapshot) {
 	select {
 	case f.Broken <- s:

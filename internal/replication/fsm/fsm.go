@@ -45,8 +45,8 @@ type Options struct {
 	Metrics   *metrics.Events
 	Now       func() time.Time
 
-	// RecordSnapshot has the raft loop record a snapshot in the log, and returns the oldest snapshot to keep, or 0 to keep
-	// all. ok is false if the loop has ended.
+	// RecordSnapshot asks the raft loop to record a snapshot in the log, and returns the oldest snapshot to keep, or 0
+	// to keep all. ok is false if the loop has ended.
 	RecordSnapshot func(Snapshot) (oldest uint64, ok bool)
 
 	// WakeRaftLoop makes the raft loop read the status now, instead of at its next tick. It does not wait.
@@ -240,7 +240,7 @@ func (f *FSM) reply(b *proposal.OpenBatch) {
 }
 
 // publish tells the other goroutines what has been applied. The status comes first, so a request that has waited for an
-// index finds a status that is at least as new.
+// index sees a status that is at least as new.
 func (f *FSM) publish() {
 	f.Data.RLock()
 	state := f.Data.State
@@ -260,8 +260,8 @@ func (f *FSM) publish() {
 	f.Shared.Revision.Advance(uint64(revision))
 }
 
-// publishStatus publishes f.status. It wakes the raft loop only if the loop has to act on it, because waking it after
-// every commit would cost CPU time.
+// publishStatus publishes f.status. It wakes the raft loop only if the loop has to act on the new status, because
+// waking the loop after every commit would cost CPU time.
 func (f *FSM) publishStatus() {
 	f.Shared.Status.Store(f.status)
 

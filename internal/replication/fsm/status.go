@@ -14,10 +14,10 @@ import (
 
 // ApplyStatus is what the state machine publishes: after each commit, and as soon as Consistency.Status changes.
 type ApplyStatus struct {
-	Applied     uint64 // last log entry that the data shows
+	Applied     uint64 // last log entry applied to the data
 	Clock       leaseclock.ClockState
 	Consistency consistency.Summary // the comparison of the data with that of other members
-	LatestBatch kv.BatchID          // of those that were proposed with this member's ID
+	LatestBatch kv.BatchID          // the latest batch proposed with this member's ID
 }
 
 // Diverged reports whether the data is known to be wrong.
@@ -40,7 +40,7 @@ type Shared struct {
 	Status wait.Value[ApplyStatus]
 
 	// Requests wait for these. They advance after Status has been published.
-	Applied  wait.Index // last log entry that the data shows
+	Applied  wait.Index // last log entry applied to the data
 	Revision wait.Index // of the data
 
 	Watches watch.Hub

@@ -29,7 +29,7 @@ const maxCallers = 16
 // findCallers adds the members that call this one to j.Known. If there are any, j may not create a cluster. It applies
 // to a member that has no member table and knows of no other member.
 func (s *Starter) findCallers(ctx context.Context, j *Joiner) error {
-	hasJoined := s.Disk.Exists() // It was stopped before it received its first snapshot.
+	hasJoined := s.Disk.Exists() // the member was stopped before it received its first snapshot
 	mayBeCalled := j.MayBootstrap && s.Cfg.HasPeerURL
 	if !hasJoined && !mayBeCalled {
 		return nil

@@ -97,7 +97,8 @@ func (s *Starter) checkCluster(ctx context.Context, table, last *membership.Tabl
 		storage.ErrRefused, cfg.DataDir, describeMembers(s.Cfg, table), membership.DescribePeers(cfg.Cluster))
 }
 
-// checkJoinTarget returns an error if a member in --cluster is in a cluster other than that of table.
+// checkJoinTarget returns an error if a member in --cluster is in a different cluster from the one that table
+// describes.
 func (s *Starter) checkJoinTarget(ctx context.Context, table *membership.Table) error {
 	for peer := range s.Call.QueryAll(ctx, s.Cfg.OtherURLs()) {
 		if peer.Err == nil && peer.Info.Members.ClusterID != table.ClusterID {
@@ -244,9 +245,9 @@ func (s *Starter) findOtherCluster(ctx context.Context, table *membership.Table,
 	return nil
 }
 
-// checkKnowsPeer retires this member if it is the only voter in table, and has never heard of member id of its own
-// cluster. A sole voter would elect itself before any handshake. Nothing is committed without it, so its log contains
-// the addition of every member, unless it was rolled back.
+// checkKnowsPeer retires this member if it is the only voter in table, and table has no record of member id, which
+// belongs to the same cluster. A sole voter would elect itself before any handshake. Nothing is committed without that
+// voter, so its log contains the addition of every member, unless the log was rolled back.
 func (s *Starter) checkKnowsPeer(table *membership.Table, id uint64) error {
 	isOnlyVoter := slices.Equal(table.Voters(), []uint64{s.Cfg.ID})
 	known := table.Index(id) >= 0 || table.IsRemoved(id)

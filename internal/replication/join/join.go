@@ -300,7 +300,7 @@ func (j *Joiner) checkDuplicate(ctx context.Context, table *membership.Table) er
 	return fmt.Errorf("%w: %w", storage.ErrRefused, err)
 }
 
-// hasOtherInstance reports whether member has already started with a data directory other than that of instanceID.
+// hasOtherInstance reports whether member has already started with a data directory whose ID is not instanceID.
 func hasOtherInstance(member membership.Member, instanceID uint64) bool {
 	return member.InstanceID != 0 && member.InstanceID != instanceID
 }
@@ -337,10 +337,9 @@ func (j *Joiner) changeTable(
 	return info.Members, nil
 }
 
-// CheckJoin returns an error if a member without data cannot join the cluster of table as member cfg.ID.
-// instanceID is that of its data directory, and peer is the URL from which table was received. If
-// the error does not wrap storage.ErrRefused, the member may be able to join later, after it has
-// been added.
+// CheckJoin returns an error if a member without data cannot join the cluster of table as member cfg.ID. instanceID
+// identifies its data directory, and peer is the URL from which table was received. If the error does not wrap
+// storage.ErrRefused, the member may be able to join later, after it has been added.
 func CheckJoin(table *membership.Table, cfg config.Config, instanceID uint64, peer string) error {
 	if err := CheckLevel(cfg.Level, table); err != nil {
 		return err

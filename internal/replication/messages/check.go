@@ -45,7 +45,7 @@ func Check(m *raftpb.Message, to, term uint64) error {
 	return nil
 }
 
-// Forwarded reports whether followers forward messages of this type to the leader on behalf of their sender.
+// Forwarded reports whether followers forward messages of this type to the leader on behalf of the original sender.
 func Forwarded(t raftpb.MessageType) bool {
 	return t == raftpb.MsgProp || t == raftpb.MsgReadIndex || t == raftpb.MsgTransferLeader
 }

@@ -60,7 +60,7 @@ type Queue struct {
 
 		// unanswered is the time since which this member has been waiting for any of its batches to be applied, or zero
 		// if it is not waiting. Only Applied resets it. It stays set when a batch is closed because its handlers gave
-		// up, so that Problem keeps reporting the failure until a write or a no-op write succeeds.
+		// up, so that Problem keeps reporting the failure until a client's write or a no-op write succeeds.
 		unanswered time.Time
 	}
 
@@ -299,8 +299,8 @@ func (q *Queue) Overdue(now Attempt) (again []*OpenBatch) {
 // noopWriteTicks is the pause between two no-op writes.
 const noopWriteTicks = 50
 
-// addNoopWrite queues a command without effect if it is unknown whether writes work again and no other command will show
-// it. No handler waits for the result.
+// addNoopWrite queues a command that has no effect, to find out whether writes work again when no other command will
+// show this. No handler waits for the result.
 func (q *Queue) addNoopWrite(tick uint64) {
 	q.mu.Lock()
 	defer q.mu.Unlock()

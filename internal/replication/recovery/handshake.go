@@ -27,9 +27,9 @@ var ErrRolledBack = errors.New("the data directory was rolled back to an older c
 // helloTicks is the longest interval between two messages to a peer. It limits the delay that a lost Hello causes.
 const helloTicks = 10
 
-// Handshake stands between raft and the transport. It attaches a header to each outgoing message, and admits an incoming
-// message only if both members have passed the check. The headers are the whole handshake, so it needs no connections
-// of its own, and nothing can overtake it. Only one goroutine may use a Handshake.
+// Handshake stands between raft and the transport. It attaches a header to each outgoing message, and admits an
+// incoming message only if both members have passed the check. The handshake consists only of these headers, so it
+// needs no connections of its own, and no message can overtake it. Only one goroutine may use a Handshake.
 type Handshake struct {
 	id       uint64
 	startLog func() StartLog
@@ -59,7 +59,8 @@ type peer struct {
 	sent Position // this member's position in its last message to the peer
 }
 
-// NewHandshake returns the handshake of member id. startLog returns what is synced to its disk, including the current start.
+// NewHandshake returns the handshake of member id. startLog returns what is synced to its disk, including the current
+// start.
 func NewHandshake(id uint64, startLog func() StartLog) *Handshake {
 	return &Handshake{id: id, startLog: startLog, peers: map[uint64]*peer{}}
 }

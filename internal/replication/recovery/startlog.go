@@ -19,7 +19,7 @@ func (p Position) after(q Position) bool {
 	return p.Writes > q.Writes
 }
 
-// StartLog lists the positions that a disk has passed through.
+// StartLog records a member's starts, and thus the positions that its disk has passed through.
 //
 // A write count alone would not be enough. A disk that was rolled back continues to count, and soon passes the numbers
 // of the writes that it has lost. But it does so in a new incarnation, which records where the previous one ended on

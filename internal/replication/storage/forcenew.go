@@ -138,7 +138,7 @@ func (s *Store) writeForced(loaded *Loaded) error {
 	if err := os.RemoveAll(next.Dir); err != nil {
 		return err
 	}
-	// forceNewSteps would mistake the files that an earlier exchange replaced for those of this one.
+	// forceNewSteps would mistake files that were replaced by an earlier run for files replaced by this one.
 	if err := os.RemoveAll(s.replacedDir()); err != nil {
 		return err
 	}

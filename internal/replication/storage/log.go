@@ -42,7 +42,8 @@ func entryHeader(salt, writes uint64) []byte {
 
 const entryHeaderSize = 20
 
-// decodeEntryHeader returns the number of earlier writes. ok is false unless b starts with a valid header with this salt.
+// decodeEntryHeader returns the number of earlier writes. ok is false unless b starts with a valid header with this
+// salt.
 func decodeEntryHeader(b []byte, salt uint64) (writes uint64, ok bool) {
 	if len(b) < entryHeaderSize {
 		return 0, false

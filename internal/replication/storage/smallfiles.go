@@ -53,7 +53,7 @@ func move(name, from, to string) error {
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
-	// The new name must be durable before the removal of the old one is.
+	// The new name must be durable before the removal of the old name becomes durable.
 	if err := syncDir(to); err != nil {
 		return err
 	}

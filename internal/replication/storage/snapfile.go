@@ -346,11 +346,11 @@ func (s *Store) ReceiveSnapshot(index uint64, body io.Reader, fits func(Snapshot
 	if err != nil {
 		return err
 	}
-	// Even the name of an existing file may not be on disk yet, if a crash followed its renaming.
+	// Even the name of an existing file may not be on disk yet, if the process crashed right after renaming the file.
 	return syncDir(s.SnapshotDir())
 }
 
-// receiveInto copies a snapshot from body to f, checks it as described at ReceiveSnapshot, and syncs f.
+// receiveInto copies a snapshot from body to f, checks it as described for ReceiveSnapshot, and syncs f.
 func (s *Store) receiveInto(f *os.File, body io.Reader, fits func(SnapshotHeader) error) error {
 	limited := s.MaxState > 0
 	if limited { // without a limit, a member that runs out of memory would do so again at each start

@@ -167,7 +167,7 @@ func (s *Store) checkNotRemoved() error {
 	return fmt.Errorf("%w: %s", ErrRefused, strings.TrimSpace(string(reason)))
 }
 
-// finishInterruptedWork completes or undoes each change of several files that a crash may have interrupted.
+// finishInterruptedWork completes or undoes each multi-file change that a crash may have interrupted.
 func (s *Store) finishInterruptedWork() error {
 	if err := s.finishForceNew(); err != nil {
 		return err

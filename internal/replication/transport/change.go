@@ -72,7 +72,7 @@ func newChangeResponse(err error) changeResponse {
 	return changeResponse{Detail: err.Error()}
 }
 
-// err reverses newChangeResponse.
+// err is the inverse of newChangeResponse.
 func (r changeResponse) err() error {
 	if r == (changeResponse{}) {
 		return nil

@@ -151,8 +151,8 @@ func (t *Transport) rejectOtherCluster(h http.Header) (status int, err error) {
 	return http.StatusPreconditionFailed, rafthttp.ErrClusterIDMismatch
 }
 
-// checkCertificate returns the HTTP status and the error if a request claims to be from a member other than the owner of
-// its certificate, or from a removed one. It runs for each request, because connections can be older than a removal.
+// checkCertificate returns the HTTP status and the error if a request claims to be from a member other than the owner
+// of its certificate, or from a removed one. It runs for each request, because connections can be older than a removal.
 func (t *Transport) checkCertificate(r *http.Request) (status int, err error) {
 	if r.TLS == nil {
 		return 0, nil

@@ -17,8 +17,8 @@ import (
 //	voters and during any membership change. A peer misses a rollback only if, since its own start, it has admitted no
 //	message that the member sent after the first lost write.
 //
-// It uses neither positions nor the state of a handshake, only what disks have written and which messages raft received.
-// Hellos never reach raft, so the simulation does not require a peer to detect a rollback from hellos alone.
+// It uses neither positions nor the state of a handshake, only what disks have written and which messages raft
+// received. Hellos never reach raft, so the simulation does not require a peer to detect a rollback from hellos alone.
 //
 // Two kinds of checks can be waived, each only when the guarantee itself no longer applies: see forked and
 // majorityLost.

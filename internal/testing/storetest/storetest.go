@@ -67,8 +67,8 @@ func (s *Store) Changes() kv.History {
 	return s.Replica.History()
 }
 
-// AdvanceClock advances the clock for leases. The first advance after a grant starts the lease, so a test that needs an expired
-// lease advances it twice.
+// AdvanceClock advances the lease clock. The first advance after a grant starts the lease, so a test that needs an
+// expired lease calls AdvanceClock twice.
 func (s *Store) AdvanceClock(d time.Duration) {
 	s.Lock()
 	s.Wall += d.Milliseconds()
