@@ -280,7 +280,6 @@ func (c *testCluster) stop(id uint64) error {
 	delete(c.nodes, id)
 	c.net.Detach(id)
 	n.background.Stop(context.Background())
-	n.node.stop()
 	n.core.Stop(context.Background())
 	if st := n.store.state.Consistency(); st != consistency.Consistent && !c.differ {
 		c.t.Errorf("member %d has wrong data: %v", id, st)

@@ -41,7 +41,7 @@ type kvstore struct {
 	log   *zap.Logger
 
 	committedAtStart uint64     // reads wait until this entry is applied
-	failC            chan error // why the member cannot continue; has space for the raft loop and the state machine
+	failC            chan error // why the member cannot continue; has space for each goroutine of startCore
 
 	*status.Reporter // status, health checks and availability
 	fsm.Dispatcher   // watches
@@ -108,9 +108,9 @@ func (s *kvstore) readCommits(commitC <-chan *fsm.Commit, machine *fsm.FSM) {
 			if !ok {
 				return
 			}
-			if err := machine.Process(commit); err != nil {
-				s.failC <- err // happens once: machine ignores all later commits
-			}
+			// Process applies the entries. For this member's own commands, it calls Proposal.Finish, which wakes
+			// awaitResult. After an error, it ignores all later commits.
+			s.reportFailure(machine.Process(commit))
 		case <-s.node.snapReqC:
 			machine.Snapshot()
 		case written := <-machine.Written:
@@ -393,7 +393,7 @@ func newKVStore(n *raftNode, loaded *storage.Loaded, disk dataDir) (*kvstore, *f
 		cfg:              n.cfg,
 		log:              n.log,
 		committedAtStart: loaded.Hard.GetCommit(),
-		failC:            make(chan error, 2),
+		failC:            make(chan error, 3),
 		Dispatcher:       fsm.NewDispatcher(n.state, data),
 	}
 	s.Reporter = s.newReporter(disk)
@@ -439,18 +439,22 @@ func (s *kvstore) newStateMachine(loaded *storage.Loaded, disk fsm.Disk) *fsm.FS
 	}, n.Table(), loaded)
 }
 
-// startCore starts the raft loop and the state machine in g. They run until raftNode.stop is called. If one of
-// them cannot continue, failC receives the reason.
+// startCore starts the raft loop, the WAL writer and the state machine in g. When g is stopped, the loop ends, and the
+// other two finish its work. If one of them cannot continue, failC receives the reason.
 func (s *kvstore) startCore(g *wait.Group, commitC <-chan *fsm.Commit, machine *fsm.FSM) {
 	machine.StartWriter = func(h storage.SnapshotHeader, state *kv.State) {
 		g.Go("snapshot writer", func(context.Context) { machine.WriteSnapshot(h, state) })
 	}
-	g.Go("raft loop", func(context.Context) {
-		if err := s.node.serveChannels(); err != nil {
-			s.failC <- err
-		}
-	})
+	g.Go("raft loop", func(ctx context.Context) { s.reportFailure(s.node.serveChannels(ctx)) })
+	g.Go("WAL writer", func(context.Context) { s.reportFailure(s.node.writeWAL()) })
 	g.Go("state machine", func(context.Context) { s.readCommits(commitC, machine) })
+}
+
+// reportFailure sends err to failC, unless it is nil. Each goroutine reports at most one failure.
+func (s *kvstore) reportFailure(err error) {
+	if err != nil {
+		s.failC <- err
+	}
 }
 
 // limitHistory keeps the history within its limits until ctx ends. Only the leader proposes the commands for that.

@@ -7,6 +7,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"pontoon/internal/base/errs"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/replication/consistency"
 	"pontoon/internal/replication/storage"
@@ -88,6 +89,8 @@ func (f *FSM) WriteSnapshot(h storage.SnapshotHeader, state *kv.State) {
 		f.Log.Error("snapshot postponed: not enough disk space; the log keeps growing until you free some",
 			zap.Uint64("index", h.Index), zap.Error(err))
 		f.Written <- Snapshot{Postponed: true}
+		return
+	case errors.Is(err, errs.Stopping): // the log has the same data
 		return
 	case errors.Is(err, kv.ErrBroken):
 		f.reportBroken(s)

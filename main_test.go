@@ -1,0 +1,110 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"testing"
+	"time"
+
+	"go.uber.org/zap"
+
+	"pontoon/internal/base/config"
+	"pontoon/internal/base/errs"
+	"pontoon/internal/base/wait"
+	"pontoon/internal/replication/storage"
+)
+
+// openServer returns a server that is ready to run. It has no ports, because virtual time would not pass while a real
+// port is served.
+func openServer(t *testing.T) *server {
+	t.Helper()
+	cfg, err := config.Parse([]string{"--data-dir", t.TempDir(), "--port=0", "--listen-peer=127.0.0.1:0", "--disk-reserve=0"}, nil)
+	must(t, err)
+	s := newServer(cfg, zap.NewNop())
+	must(t, s.open(t.Context()))
+	for _, p := range s.ports {
+		must(t, errors.Join(p.listener.Close(), p.Close()))
+	}
+	s.ports = nil
+	return s
+}
+
+// runFor runs a server, and stops it after a while as a signal would.
+func (s *server) runFor(d time.Duration) error {
+	ctx, cancel := context.WithTimeout(context.Background(), d)
+	defer cancel()
+	return s.run(ctx)
+}
+
+func (s *server) diskIsClosed() bool { return errors.Is(s.disk.DeleteOldFiles(), errs.Stopping) }
+
+// The disk is closed only after all goroutines have ended. One that hangs delays the exit, but does not prevent it.
+// However, a member that has retired waits as long as necessary, because its successor runs in the same process.
+func TestStopWaitsForGoroutines(t *testing.T) {
+	groups := map[string]func(*server) *wait.Group{
+		"background": func(s *server) *wait.Group { return s.background },
+		"core":       func(s *server) *wait.Group { return s.core },
+	}
+	for _, tt := range []struct {
+		name   string
+		reason error
+		takes  time.Duration // until the task has stopped
+		waits  bool
+	}{
+		{"slow", nil, stopTimeout / 2, true},
+		{"hung", nil, time.Minute, false},
+		{"retired", storage.ErrRetired, time.Minute, true},
+	} {
+		for groupName, group := range groups {
+			t.Run(tt.name+"/"+groupName, func(t *testing.T) {
+				virtual(t, func(t *testing.T) {
+					s := openServer(t)
+					closedEarly := make(chan bool, 1)
+					group(s).Go("task", func(ctx context.Context) {
+						<-ctx.Done()
+						time.Sleep(tt.takes)
+						closedEarly <- s.diskIsClosed()
+					})
+					time.AfterFunc(time.Second, func() { s.store.reportFailure(tt.reason) })
+
+					runtime := 2 * time.Second
+					if tt.reason != nil {
+						runtime = time.Hour
+					}
+					if err := s.runFor(runtime); !errors.Is(err, tt.reason) {
+						t.Errorf("run returned %v", err)
+					}
+					if waited := len(closedEarly) > 0; waited != tt.waits || s.diskIsClosed() != tt.waits {
+						t.Errorf("waited for the task: %v; closed the disk: %v", waited, s.diskIsClosed())
+					}
+					if <-closedEarly {
+						t.Error("the disk was closed while the task was running")
+					}
+					if !tt.waits {
+						must(t, s.close())
+					}
+				})
+			})
+		}
+	}
+}
+
+// A disk error determines the exit code, even if the member was already stopping for another reason.
+func TestDiskErrorWhileStopping(t *testing.T) {
+	for _, reason := range []error{nil, errRemoved, storage.ErrRetired} {
+		t.Run(fmt.Sprint(reason), func(t *testing.T) {
+			virtual(t, func(t *testing.T) {
+				s := openServer(t)
+				s.core.Go("last write", func(ctx context.Context) {
+					<-ctx.Done()
+					s.store.reportFailure(storage.ErrDisk)
+				})
+				time.AfterFunc(time.Second, func() { s.store.reportFailure(reason) })
+				if err := s.runFor(2 * time.Second); !errors.Is(err, storage.ErrDisk) || startsAgain(err) {
+					t.Errorf("run returned %v", err)
+				}
+			})
+		})
+	}
+}
