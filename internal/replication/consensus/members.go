@@ -29,10 +29,13 @@ type ChangeRequest struct {
 	readSentBefore uint64    // tracker.readSent at that time
 	queried        uint64    // tick at which it last asked which members are alive
 
-	// lastAttempt is the tick of the last proposal, or 0 before the first. Until the first proposal, the change can be
-	// canceled or rejected without any effect. After it, the entry may be in some log, and even a later leader can
-	// commit it. From then on ctx is ignored, and a loss of leadership is reported as an unknown outcome.
-	lastAttempt uint64
+	nextAttempt     uint64 // earliest tick of the next attempt
+	transferStarted bool   // this leader has tried to transfer leadership before removing itself
+
+	// proposed is set once raft has been given the change. Until then, the change can be canceled or rejected without any
+	// effect. Afterward, the entry may be in some log, and even a later leader can commit it. From then on ctx is ignored,
+	// and a loss of leadership is reported as an unknown outcome.
+	proposed bool
 }
 
 // NewChangeRequest returns a change for Rules.Change. ctx can cancel it only before it is proposed.
@@ -41,10 +44,8 @@ func NewChangeRequest(ctx context.Context, c membership.TableChange) *ChangeRequ
 }
 
 // Done returns a channel that receives the result once: nil if the change was made, errs.CommitTimeout if it may still
-// happen, and any other error if it never will.
+// happen, and any other error if it never will. A request that is canceled gets no result.
 func (c *ChangeRequest) Done() <-chan error { return c.done }
-
-func (c *ChangeRequest) proposed() bool { return c.lastAttempt != 0 }
 
 // changer makes membership changes on the leader. Package membership has the rules.
 //
@@ -76,12 +77,15 @@ func (r *changer) propose() {
 	case c == nil:
 		return
 	case !r.isLeader():
+		// A transfer that succeeds ends here too. The caller then asks the new leader, which has nothing to change.
 		r.abort()
 		return
-	case !c.proposed() && c.ctx.Err() != nil:
+	case !c.proposed && c.ctx.Err() != nil:
 		r.current = nil
 		return
 	case !r.canRead(): // the table may lack a change that the previous leader has committed
+		return
+	case !c.proposed && r.ticks < c.nextAttempt:
 		return
 	}
 
@@ -103,7 +107,7 @@ func (r *changer) advance(c *ChangeRequest) {
 	err := r.check(c)
 	needsResponses := errors.Is(err, errs.QuorumAtRisk) || errors.Is(err, errs.LearnerBehind)
 	switch {
-	case c.proposed() && errors.Is(err, membership.ErrNoChange): // the table shows the change
+	case c.proposed && errors.Is(err, membership.ErrNoChange): // the table shows the change
 		r.finish(nil)
 	case needsResponses && took < timeout:
 		if c.queried != r.ticks {
@@ -114,9 +118,12 @@ func (r *changer) advance(c *ChangeRequest) {
 		r.finish(err)
 	case c.change.Op == membership.OpTransferLeader && took > 2*timeout:
 		r.finish(errs.TransferTimeout)
-	case !c.proposed() || r.ticks-c.lastAttempt >= changeRetryTicks:
+	case r.ticks >= c.nextAttempt:
+		c.nextAttempt = r.ticks + changeRetryTicks
 		r.attempt(c)
-		c.lastAttempt = max(r.ticks, 1) // zero would mean that there was no attempt
+		if !c.proposed {
+			c.since = time.Time{} // members may fail in the meantime, so the next attempt needs new responses
+		}
 	}
 }
 
@@ -125,7 +132,7 @@ func (r *changer) advance(c *ChangeRequest) {
 func (r *changer) check(c *ChangeRequest) (err error) {
 	table := r.status.Members
 	switch {
-	case !c.proposed():
+	case !c.proposed:
 		err = table.CheckChange(c.change, membership.Leader{
 			ID:       r.Config.ID,
 			Alive:    r.tracker.alive,
@@ -144,19 +151,24 @@ func (r *changer) check(c *ChangeRequest) (err error) {
 // target that does not respond delays writes by an election timeout. The target gets a second request, because it
 // cannot campaign before it has applied all membership changes.
 func (r *changer) attempt(c *ChangeRequest) {
-	to := raft.None
-	switch {
-	case c.change.Op == membership.OpTransferLeader:
-		to = c.change.Member.ID
-	case r.leadsAtBarrier():
+	if c.change.Op == membership.OpTransferLeader {
+		c.proposed = true
+		r.node.TransferLeader(c.change.Member.ID)
 		return
-	case c.change.Op == membership.OpRemove && c.change.Member.ID == r.Config.ID && !c.proposed():
-		to = r.nextLeader() // the next leader removes this member, which avoids an election
 	}
-	if to != raft.None {
+	if r.leadsAtBarrier() {
+		return
+	}
+
+	// It is better if the next leader removes this member, because that avoids an election.
+	removesSelf := c.change.Op == membership.OpRemove && c.change.Member.ID == r.Config.ID
+	if to := r.nextLeader(); removesSelf && !c.transferStarted && to != raft.None {
+		c.transferStarted = true
 		r.node.TransferLeader(to)
 		return
 	}
+
+	c.proposed = true
 	cc, err := membership.EncodeChange(c.change)
 	if err == nil {
 		err = r.node.ProposeConfChange(cc)
@@ -175,7 +187,7 @@ func (r *changer) finish(err error) {
 func (r *changer) abort() {
 	switch c := r.current; {
 	case c == nil:
-	case !c.proposed():
+	case !c.proposed:
 		r.finish(errs.NoLeader)
 	default:
 		r.finish(errs.CommitTimeout)

@@ -235,3 +235,23 @@ func TestInvalidAdvanceIsNotProposed(t *testing.T) {
 		}
 	}
 }
+
+// A command that has waited for another reason still gets a whole election timeout to wait for a leader.
+func TestOldCommandWaitsForElection(t *testing.T) {
+	n := newLeader(t)
+	p := proposal.New(&kv.Command{Op: kv.OpPut, Key: "k"})
+	n.Proposals.Add(p, 0)
+	n.Step(message(raftpb.MsgAppResp, 2, n.leadership.Term+1)) // the leader steps down
+	n.round(t)
+
+	for tick := range n.electionTimeoutTicks() + 1 {
+		if len(p.Done()) > 0 {
+			t.Fatalf("the command has failed after %d ticks without a leader", tick)
+		}
+		n.Tick()
+		n.settle(t)
+	}
+	if len(p.Done()) == 0 {
+		t.Error("the command is still waiting")
+	}
+}

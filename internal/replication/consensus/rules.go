@@ -312,7 +312,7 @@ func (r *Rules) Busy() bool {
 // failWithoutLeader returns an error for requests that have waited for a leader for an election timeout.
 func (r *Rules) failWithoutLeader() {
 	waitedTooLong := func(since uint64) bool {
-		return r.leadership.Lead == raft.None && r.ticks-since > r.electionTimeoutTicks()
+		return r.leadership.Lead == raft.None && r.ticks-max(since, r.leadership.sinceTick) > r.electionTimeoutTicks()
 	}
 	r.Proposals.FailOlder(waitedTooLong, errs.NoLeader)
 	r.Reads.FailOlder(waitedTooLong, errs.NoLeader)
