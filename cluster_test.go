@@ -237,7 +237,7 @@ func (c *testCluster) tryStart(id uint64, wrap wrapDisk) (*testNode, error) {
 // load loads the data directory of a member, which it creates first if necessary.
 func (c *testCluster) load(n *testNode) (*storage.Loaded, error) {
 	if !n.disk.Exists() {
-		table, data := c.firstTable(), kv.NewStore()
+		table, data := c.firstTable(), kv.NewClusterState()
 		if now := c.currentTable(); now.Index(n.id) >= 0 && table.Index(n.id) < 0 {
 			table, data = now, nil
 		}

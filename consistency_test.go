@@ -240,8 +240,8 @@ func TestDivergenceIsReportedInTime(t *testing.T) {
 		l.mustPut("wrong", "right")
 		<-bad.store.state.Applied.Wait(l.store.state.Applied.At())
 		bad.node.requestSnapshot()
-		c.wait("a snapshot with wrong data", func() bool { return bad.node.status.Load().Snapshot > 1 })
-		snapshot := bad.node.status.Load().Snapshot
+		c.wait("a snapshot with wrong data", func() bool { return bad.node.status.Load().SnapshotIndex > 1 })
+		snapshot := bad.node.status.Load().SnapshotIndex
 		bad.waitForStatus(consistency.Diverged)
 		took := time.Since(begin)
 		t.Logf("detected after %v", took)
@@ -264,11 +264,11 @@ func TestDivergenceIsReportedInTime(t *testing.T) {
 		<-bad.store.state.Applied.Wait(l.store.state.Applied.At())
 		faulty.Store(0)
 		c.stop(bad.id)
-		if got := bad.node.status.Load().Snapshot; got != snapshot {
+		if got := bad.node.status.Load().SnapshotIndex; got != snapshot {
 			t.Errorf("wrote another snapshot, of entry %d", got)
 		}
 		n := c.start(bad.id)
-		if got := n.node.status.Load().Snapshot; got != 1 {
+		if got := n.node.status.Load().SnapshotIndex; got != 1 {
 			t.Errorf("started from the snapshot of entry %d", got)
 		}
 		n.mustGet("wrong", "right")
@@ -381,8 +381,8 @@ func TestNoSnapshotOfDamagedData(t *testing.T) {
 		n := c.leader()
 		n.mustPut("good", "1")
 		n.node.requestSnapshot()
-		c.wait("a snapshot", func() bool { return n.node.status.Load().Snapshot > 1 })
-		good := n.node.status.Load().Snapshot
+		c.wait("a snapshot", func() bool { return n.node.status.Load().SnapshotIndex > 1 })
+		good := n.node.status.Load().SnapshotIndex
 		n.flip("good")
 		n.store.data.Lock()
 		state := n.store.data.State.Clone()
@@ -393,7 +393,7 @@ func TestNoSnapshotOfDamagedData(t *testing.T) {
 		}
 		n.node.requestSnapshot()
 		n.waitForStatus(consistency.Diverged)
-		if got := n.node.status.Load().Snapshot; got != good {
+		if got := n.node.status.Load().SnapshotIndex; got != good {
 			t.Errorf("the member wrote a snapshot of entry %d", got)
 		}
 		n.onLoop(func() {})
@@ -403,7 +403,7 @@ func TestNoSnapshotOfDamagedData(t *testing.T) {
 		c.stop(1)
 		n = c.start(1)
 		n.mustGet("good", "1")
-		if got := n.node.status.Load().Snapshot; got != good {
+		if got := n.node.status.Load().SnapshotIndex; got != good {
 			t.Errorf("the member started from the snapshot of entry %d, want %d", got, good)
 		}
 	})

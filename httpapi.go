@@ -34,8 +34,8 @@ func (s *kvstore) putKey(c *httpapi.Call) error {
 	if err != nil {
 		return err
 	}
-	result, err := c.Execute(put, func(ctx context.Context, put *kv.Command) (kv.Result, error) {
-		return s.Propose(ctx, put) // sends the command to proposeC, and returns when it is committed and applied
+	result, err := c.Execute(put, func(ctx context.Context, command *kv.Command) (kv.Result, error) {
+		return s.Propose(ctx, command) // sends the command to proposeC, and returns when it is committed and applied
 	})
 	if err != nil {
 		return err

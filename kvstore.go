@@ -55,7 +55,7 @@ func (s *kvstore) Propose(ctx context.Context, c *kv.Command) (kv.Result, error)
 	if health.Outdated != nil {
 		return kv.Result{}, health.Outdated
 	}
-	c, err := s.check(ctx, c)
+	c, err := s.prepare(ctx, c)
 	if err != nil {
 		return kv.Result{}, err
 	}
@@ -74,7 +74,7 @@ func (s *kvstore) Propose(ctx context.Context, c *kv.Command) (kv.Result, error)
 	case <-health.BecameOutdated:
 	case <-s.node.doneC:
 	}
-	s.node.proposals.Withdraw(p)
+	s.node.proposals.Release(p)
 	s.node.metrics.Failed.Inc()
 	return kv.Result{}, s.notProposed()
 }
@@ -136,10 +136,11 @@ func (s *kvstore) recordSnapshot(written fsm.Snapshot) (oldest uint64, ok bool) 
 
 // The steps of Propose.
 
-// check returns the command to propose, or an error if it must not be executed now.
-func (s *kvstore) check(ctx context.Context, c *kv.Command) (*kv.Command, error) {
-	// While a snapshot from the leader is being loaded, there is no data to check against.
-	if err := s.waitForIndex(ctx, &s.state.Applied, s.node.status.Load().Snapshot); err != nil {
+// prepare returns the command to propose, or an error if it must not be executed now.
+func (s *kvstore) prepare(ctx context.Context, c *kv.Command) (*kv.Command, error) {
+	// SnapshotIndex is ahead of Applied only while a snapshot from the leader is being loaded. Until then, there is no
+	// data to check against.
+	if err := s.waitForIndex(ctx, &s.state.Applied, s.node.status.Load().SnapshotIndex); err != nil {
 		return nil, s.notProposed()
 	}
 	if err := s.state.WaitUntilConsistent(ctx); err != nil {
@@ -148,7 +149,7 @@ func (s *kvstore) check(ctx context.Context, c *kv.Command) (*kv.Command, error)
 	if err := checkCommandLevel(c, s.node.Table()); err != nil {
 		return nil, err
 	}
-	c, ok := s.data.Authorize(c)
+	c, ok := s.data.Authorize(c) // may return a copy that hides the leases of other tokens
 	if !ok {
 		return nil, errs.Forbidden
 	}
@@ -170,9 +171,10 @@ func checkCommandLevel(c *kv.Command, members *membership.Table) error {
 // keepAliveInMemory renews a lease in the leader's memory, which needs a round trip but no log entry. done is false if c
 // is not such a renewal, and has to be proposed.
 func (s *kvstore) keepAliveInMemory(ctx context.Context, c *kv.Command) (result kv.Result, done bool, err error) {
-	if _, ok := s.data.KeepAliveInMemory(c); !ok {
+	if _, ok := s.data.KeepAliveInMemory(c); !ok { // only reads the data
 		return kv.Result{}, false, nil
 	}
+	// This renews the lease. After an error, the leader may still have done so.
 	if err := s.node.linearize(ctx, c.Lease); err != nil {
 		return kv.Result{}, true, fmt.Errorf("%w: %w", errs.CommitTimeout, err)
 	}
@@ -182,12 +184,13 @@ func (s *kvstore) keepAliveInMemory(ctx context.Context, c *kv.Command) (result 
 
 // newProposal encodes a command, if there is space for it both in the data and in proposeC.
 func (s *kvstore) newProposal(c *kv.Command) (*proposal.Proposal, error) {
+	// At the data limit, there is still a margin for updates of existing keys.
 	if err := s.quota.Check(c); err != nil && !s.quota.InMargin(err, c, s.data.Growth) {
 		return nil, err
 	}
 	s.node.metrics.Proposals.Inc()
 	p := proposal.New(c)
-	if err := s.node.proposals.Offer(p); err != nil {
+	if err := s.node.proposals.Reserve(p); err != nil {
 		return nil, err
 	}
 	return p, nil
@@ -239,7 +242,7 @@ func (s *kvstore) Sync(ctx context.Context, o frontend.ReadOptions) error {
 	}
 
 	// Even a stale read must not see older data than before a restart, and cannot run while a snapshot is loading.
-	minApplied := max(s.committedAtStart, s.node.status.Load().Snapshot)
+	minApplied := max(s.committedAtStart, s.node.status.Load().SnapshotIndex)
 	if err := s.waitForIndex(ctx, &s.state.Applied, minApplied); err != nil {
 		return err
 	}

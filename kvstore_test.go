@@ -200,7 +200,7 @@ func TestWaitingCommandsAreBounded(t *testing.T) {
 		})
 		n := c.leader()
 		n.mustPut("k", "v")
-		limit := int(n.cfg.CapBuffer(maxOffered))
+		limit := int(n.cfg.CapBuffer(maxProposeBytes))
 		resume := n.hang()
 		defer resume()
 		gone, cancel := context.WithCancel(context.Background())
@@ -227,7 +227,7 @@ func TestWaitingCommandsAreBounded(t *testing.T) {
 		c.wait("the queue to be empty", func() bool { return len(n.node.proposeC) == 0 })
 		n.onLoop(func() {})
 		large := proposal.New(&kv.Command{Op: kv.OpPut, Key: "k", Value: make([]byte, limit-100)})
-		if err := n.node.proposals.Offer(large); err != nil {
+		if err := n.node.proposals.Reserve(large); err != nil {
 			t.Errorf("commands count that are no longer in the queue: %v", err)
 		}
 	})
@@ -322,7 +322,7 @@ func TestDeletesFreeDiskSpace(t *testing.T) {
 		for i := range 8 {
 			n.mustPut(fmt.Sprint("k", i), strings.Repeat("v", 100_000))
 		}
-		index := func() uint64 { return n.node.status.Load().Snapshot }
+		index := func() uint64 { return n.node.status.Load().SnapshotIndex }
 		before := index()
 		n.node.requestSnapshot()
 		c.wait("a snapshot", func() bool { return index() > before })

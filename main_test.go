@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"go.uber.org/zap"
@@ -58,7 +59,7 @@ func TestStopWaitsForGoroutines(t *testing.T) {
 	} {
 		for groupName, group := range groups {
 			t.Run(tt.name+"/"+groupName, func(t *testing.T) {
-				virtual(t, func(t *testing.T) {
+				synctest.Test(t, func(t *testing.T) {
 					s := openServer(t)
 					closedEarly := make(chan bool, 1)
 					group(s).Go("task", func(ctx context.Context) {
@@ -94,7 +95,7 @@ func TestStopWaitsForGoroutines(t *testing.T) {
 func TestDiskErrorWhileStopping(t *testing.T) {
 	for _, reason := range []error{nil, errRemoved, storage.ErrRetired} {
 		t.Run(fmt.Sprint(reason), func(t *testing.T) {
-			virtual(t, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
 				s := openServer(t)
 				s.core.Go("last write", func(ctx context.Context) {
 					<-ctx.Done()

@@ -467,7 +467,7 @@ func TestBusySingleVoterIsNotBlocked(t *testing.T) {
 		}
 		defer wg.Wait()
 		defer close(stop)
-		c.wait("snapshots under load", func() bool { return n.node.status.Load().Snapshot > 100 })
+		c.wait("snapshots under load", func() bool { return n.node.status.Load().SnapshotIndex > 100 })
 		for i := range 3 {
 			if err := n.store.UpdateMember(c.ctx(), 1, fmt.Sprintf("http://127.0.0.1:%d", 20000+i)); err != nil {
 				t.Errorf("membership change under load: %v", err)
@@ -677,7 +677,7 @@ func TestFullQueueDrops(t *testing.T) {
 func TestRequestsWhileLoading(t *testing.T) {
 	withCluster(t, 1, small, func(t *testing.T, c *testCluster) {
 		n := c.leader()
-		n.withStatus(func(s *consensus.RaftStatus) { s.Snapshot = 1 << 40 }, func() {
+		n.withStatus(func(s *consensus.RaftStatus) { s.SnapshotIndex = 1 << 40 }, func() {
 			_, _, read := n.store.Get(c.ctx(), "k", frontend.ReadOptions{Stale: true})
 			_, write := n.store.put(c.ctx(), "k", nil)
 			if !errors.Is(read, errs.ReadTimeout) || !errors.Is(write, errs.NotProposed) || len(n.node.proposeC) > 0 {

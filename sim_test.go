@@ -225,14 +225,14 @@ func (n *simNode) CheckSnapshot(m *raftpb.Message, h storage.SnapshotHeader) err
 // Propose does what kvstore.Propose does after its checks and before it waits.
 func (n *simNode) Propose(c *kv.Command) (*proposal.Proposal, error) {
 	p := proposal.New(c)
-	if err := n.proposals.Offer(p); err != nil {
+	if err := n.proposals.Reserve(p); err != nil {
 		return nil, err
 	}
 	select {
 	case n.proposeC <- p:
 		return p, nil
 	default:
-		n.proposals.Withdraw(p)
+		n.proposals.Release(p)
 		return nil, n.store.notProposed()
 	}
 }

@@ -38,7 +38,7 @@ func TestSnapshotAndRestart(t *testing.T) {
 		binary := "\x00\xff\xfe/\xc3\xa9"
 		n.mustPut(binary, binary)
 		n.fill("k", many())
-		c.wait("a snapshot", func() bool { return n.node.status.Load().Snapshot > 100 })
+		c.wait("a snapshot", func() bool { return n.node.status.Load().SnapshotIndex > 100 })
 		c.stop(1)
 		n = c.start(1)
 		n.mustGet(binary, binary)
@@ -81,7 +81,7 @@ func TestSnapshotsAreConsistent(t *testing.T) {
 	withCluster(t, 1, small, func(t *testing.T, c *testCluster) {
 		n := c.leader()
 		n.fill("k", 2*many())
-		c.wait("snapshots", func() bool { return n.node.status.Load().Snapshot > 200 })
+		c.wait("snapshots", func() bool { return n.node.status.Load().SnapshotIndex > 200 })
 		files, err := n.disk.Snapshots()
 		if err != nil || len(files) == 0 {
 			t.Fatal(files, err)
@@ -106,9 +106,9 @@ func TestServesAfterStartFromSnapshot(t *testing.T) {
 	withCluster(t, 1, small, func(t *testing.T, c *testCluster) {
 		n := c.leader()
 		n.mustPut("k", "v")
-		before := n.node.status.Load().Snapshot
+		before := n.node.status.Load().SnapshotIndex
 		n.node.requestSnapshot()
-		c.wait("the snapshot", func() bool { return n.node.status.Load().Snapshot > before })
+		c.wait("the snapshot", func() bool { return n.node.status.Load().SnapshotIndex > before })
 		c.stop(1)
 		n = c.start(1)
 		if at := n.store.state.Applied.At(); at < 2 {
@@ -329,8 +329,8 @@ func TestDamagedSnapshotIsReplaced(t *testing.T) {
 				l.fill("k", 300)
 				at := l.store.state.Applied.At()
 				l.node.requestSnapshot()
-				c.wait("a snapshot of the last entry", func() bool { return l.node.status.Load().Snapshot >= at })
-				index := l.node.status.Load().Snapshot
+				c.wait("a snapshot of the last entry", func() bool { return l.node.status.Load().SnapshotIndex >= at })
+				index := l.node.status.Load().SnapshotIndex
 				l.onLoop(func() {
 					if err := l.node.rules.MemLog().Compact(index); err != nil && !errors.Is(err, raft.ErrCompacted) {
 						t.Error(err)
@@ -339,7 +339,7 @@ func TestDamagedSnapshotIsReplaced(t *testing.T) {
 				harm(t, l.disk.SnapshotPath(index))
 				c.isolate(f.id, false)
 				c.wait("the follower", func() bool { return f.store.state.Applied.At() >= at })
-				if _, err := l.disk.VerifySnapshot(l.node.status.Load().Snapshot); err != nil {
+				if _, err := l.disk.VerifySnapshot(l.node.status.Load().SnapshotIndex); err != nil {
 					t.Errorf("the newest snapshot: %v", err)
 				}
 				c.check()
@@ -447,7 +447,7 @@ func TestOldLeaderInstallsSnapshot(t *testing.T) {
 			return sent && m.GetType() == raftpb.MsgApp && m.GetTo() == old.id && len(m.GetEntries()) > 0
 		})
 		c.isolate(old.id, false)
-		c.wait("the snapshot", func() bool { return old.node.status.Load().Snapshot > 10 })
+		c.wait("the snapshot", func() bool { return old.node.status.Load().SnapshotIndex > 10 })
 		c.stop(old.id)
 		r := loadDisk(t, old.id, old.cfg.DataDir)
 		if n := len(r.Entries); n > 0 {
@@ -581,11 +581,11 @@ func TestMemoryLogIsBounded(t *testing.T) {
 		for _, n := range c.nodes {                          // each member trims its log when it has time
 			c.wait("a short log", func() bool { _, held := n.memoryLog(); return held <= limit })
 		}
-		if got := l.node.status.Load().Snapshot; got != 1 {
+		if got := l.node.status.Load().SnapshotIndex; got != 1 {
 			t.Fatalf("the leader wrote a snapshot at entry %d, although none was due", got)
 		}
 		c.isolate(f.id, false)
-		c.wait("the snapshot for the follower", func() bool { return f.node.status.Load().Snapshot > 1 })
+		c.wait("the snapshot for the follower", func() bool { return f.node.status.Load().SnapshotIndex > 1 })
 		f.mustGet("k9", large)
 		l.mustPut("after", "1")
 		f.mustGet("after", "1")
@@ -620,7 +620,7 @@ func TestMemoryLogWaitsForConnectedFollower(t *testing.T) {
 		}
 		c.net.Drop(nil)
 		f.mustGet("k9", large)
-		if got := f.node.status.Load().Snapshot; got != 1 {
+		if got := f.node.status.Load().SnapshotIndex; got != 1 {
 			t.Errorf("the follower got a snapshot of entry %d", got)
 		}
 		c.check()

@@ -30,7 +30,7 @@ import (
 
 // randomState returns the state after some random commands.
 func randomState(r *rand.Rand) *kv.State {
-	s := kv.NewStore()
+	s := kv.NewClusterState()
 	lease := int64(0)
 	key := func() string { return fmt.Sprint("key", r.IntN(10)) }
 	if r.IntN(2) == 0 { // so short that most changes are in the archive
@@ -173,7 +173,7 @@ func TestRoundTrip(t *testing.T) {
 // A file can have a longer history than new clusters keep by default. It is not compacted if the original is not.
 func TestLongHistory(t *testing.T) {
 	effort.SkipIfShort(t)
-	old := kv.NewStore()
+	old := kv.NewClusterState()
 	old.Apply(1, &kv.Batch{Commands: []kv.Command{{Op: kv.OpLongHistory, Bytes: 1 << 30}}}, nil)
 	for range 120_000 {
 		old.Apply(1, &kv.Batch{Commands: []kv.Command{{Op: kv.OpPut, Key: "key"}}}, nil)
@@ -189,7 +189,7 @@ func TestLongHistory(t *testing.T) {
 
 // etcdutl determines the revision from the last record, even if the last revisions have no changes.
 func TestLastRecord(t *testing.T) {
-	s := kv.NewStore()
+	s := kv.NewClusterState()
 	for _, c := range []kv.Command{{Op: kv.OpHistory}, {Op: kv.OpPut, Key: "key"}, {Op: kv.OpBumpRevision, Revision: 10}} {
 		s.Apply(1, &kv.Batch{Commands: []kv.Command{c}}, nil)
 		db, err := bbolt.Open(write(t, s), 0, &bbolt.Options{ReadOnly: true})
@@ -216,7 +216,7 @@ func TestDatabaseIsValid(t *testing.T) {
 		shapes = append(shapes, struct{ keys, size int }{20_001, 1950}) // three levels of branches
 	}
 	for _, shape := range shapes {
-		s := kv.NewStore()
+		s := kv.NewClusterState()
 		for i := range shape.keys {
 			put := kv.Command{Op: kv.OpPut, Key: fmt.Sprint(i), Value: make([]byte, shape.size)}
 			s.Apply(1, &kv.Batch{Commands: []kv.Command{put, {Op: kv.OpGrant, Lease: int64(i + 1), TTL: time.Hour}}}, nil)
@@ -254,7 +254,7 @@ func TestDatabaseIsValid(t *testing.T) {
 // The caller can stop a long write.
 func TestStop(t *testing.T) {
 	var stop error
-	f, err := New(kv.NewStore(), func() error { return stop })
+	f, err := New(kv.NewClusterState(), func() error { return stop })
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -439,7 +439,7 @@ func FuzzRecord(f *testing.F) {
 
 // TTLs in etcd are whole seconds, and can be longer than in Pontoon.
 func TestTTLsAreConverted(t *testing.T) {
-	short := kv.NewStore()
+	short := kv.NewClusterState()
 	short.Apply(1, &kv.Batch{Commands: []kv.Command{{Op: kv.OpGrant, Lease: 1, TTL: 1001 * time.Millisecond}}}, nil)
 	long := create(t, func(w *fixture) { w.add(leaseBucket, []byte("12345678"), &leasepb.Lease{ID: 1, TTL: 9e9}) })
 	for path, want := range map[string]time.Duration{write(t, short): 2 * time.Second, long: kv.MaxTTL} {

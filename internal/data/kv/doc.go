@@ -53,7 +53,7 @@
 //	if err := kv.DecodeBatch(entry, &batch); err != nil { // when it is committed
 //		return err
 //	}
-//	state := kv.NewStore()
+//	state := kv.NewClusterState()
 //	results := state.Apply(7, &batch, nil)
 //	e, ok := state.Get("sky") // e.Value is "blue", e.ModRevision is results[0].Revision
 //

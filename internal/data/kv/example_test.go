@@ -14,7 +14,7 @@ func ExampleState_Apply() {
 	del := kv.AppendCommand(nil, &kv.Command{Op: kv.OpDelete, Key: "moon"})
 	entry := kv.AppendBatch(nil, 1, 1, 1, put, del)
 
-	state := kv.NewStore()
+	state := kv.NewClusterState()
 	for index := range uint64(2) {
 		var batch kv.Batch
 		if err := kv.DecodeBatch(entry, &batch); err != nil {
@@ -37,7 +37,7 @@ func ExampleState_Apply() {
 
 // To write a snapshot without blocking writes, use a clone.
 func ExampleWriteSnapshot() {
-	state := kv.NewStore()
+	state := kv.NewClusterState()
 	state.Apply(1, &kv.Batch{Commands: []kv.Command{{Op: kv.OpPut, Key: "sky", Value: []byte("blue")}}}, nil)
 
 	clone := state.Clone()

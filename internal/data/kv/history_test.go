@@ -410,7 +410,7 @@ func TestHistoryCompacts(t *testing.T) {
 // The archive starts at the same revision on all members, even if one of them was restored from a snapshot, and ends
 // when one of them has too little memory.
 func TestArchiveStartsAndEnds(t *testing.T) {
-	s := NewStore()
+	s := NewClusterState()
 	s.history.maxEvents = 4
 	for i := range 10 {
 		apply(t, s, put(fmt.Sprint("k", i%3), fmt.Sprint(i)))

@@ -251,7 +251,7 @@ func (s *State) endLease(id int64) int {
 	for _, key := range keys {
 		s.deleteKey(key)
 	}
-	s.commit()
+	s.finishRevision()
 	s.leases.drop(id)
 	return len(keys)
 }

@@ -92,7 +92,7 @@ func (m *machine) quota(t *rapid.T) {
 // A command that takes its sender's usage above the limits is refused. If that is certain in advance, it is refused
 // early.
 func TestLimits(t *testing.T) {
-	s := NewStore()
+	s := NewClusterState()
 	create := createToken("app", 0, Rights{Grants: []Grant{{Prefix: "a/", Write: true}}})
 	create.Token.Limits = Limits{Bytes: leaseMemory, Keys: 2}
 	apply(t, s, put("a/1", "12345"), put("b/1", strings.Repeat("x", 200)), create)
@@ -155,7 +155,7 @@ func TestExceedsResults(t *testing.T) {
 		maxResults int
 		maxBytes   int64
 	}{{"number", 8, math.MaxInt64}, {"size", math.MaxInt, 8 * 100}} {
-		s := NewStore()
+		s := NewClusterState()
 		s.idempotency.maxResults, s.idempotency.maxBytes = x.maxResults, x.maxBytes
 		apply(t, s, createToken("first", 0, AllRights), createToken("second", 0, AllRights))
 		request := func(token string, i int) Command {
@@ -179,7 +179,7 @@ func TestExceedsResults(t *testing.T) {
 // After an update, the former secret is valid for the overlap, and leases still belong to the token. Its TTL starts
 // again.
 func TestUpdateToken(t *testing.T) {
-	s := NewStore()
+	s := NewClusterState()
 	rights := Rights{Grants: []Grant{{Prefix: "a/", Write: true}}}
 	first := createToken("app", 10*time.Minute, rights)
 	first.Token.Hash = [32]byte{5}

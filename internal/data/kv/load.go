@@ -15,7 +15,7 @@ const loadedHistory = 256 << 20
 
 // NewLoader returns a loader for a state whose history begins after the revision compacted.
 func NewLoader(compacted int64) *Loader {
-	s := NewStore()
+	s := NewClusterState()
 	s.history.limit(loadedHistory, true)
 	s.history.compacted = compacted
 	return &Loader{s}
@@ -50,7 +50,7 @@ func (l *Loader) EnableAuth() { l.state.tokens.required = true }
 func (l *Loader) Add(e *Event) error {
 	s := l.state
 	if e.Revision > s.revision+1 {
-		l.commit()
+		l.finishRevision()
 		s.revision = e.Revision - 1
 	}
 	if e.Deleted {
@@ -73,10 +73,10 @@ func (l *Loader) Add(e *Event) error {
 // Memory returns the memory that the state needs so far; see State.Memory.
 func (l *Loader) Memory() int64 { return l.state.Memory() }
 
-// commit completes the current revision.
-func (l *Loader) commit() {
+// finishRevision completes the current revision.
+func (l *Loader) finishRevision() {
 	s := l.state
-	s.commit()
+	s.finishRevision()
 	s.history.compact(s.history.compacted) // events that are older than the history
 	s.trimHistory()
 }
@@ -87,7 +87,7 @@ func (l *Loader) commit() {
 // the same state, so new IDs cannot start at the current time, as they do after a restore. Instead, the hash of the
 // data selects one of about 2^50 starting points, all of which are lower than the results of SkipTo.
 func (l *Loader) State(revision int64) *State {
-	l.commit()
+	l.finishRevision()
 	s := l.state
 	s.revision = revision
 	s.history.loaded = s.history.compacted > 0

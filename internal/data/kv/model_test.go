@@ -277,7 +277,7 @@ func (m *model) keys(span Span) (keys []string) {
 	return keys
 }
 
-// commit compares the entries with those before, and creates the events of one revision.
+// finishRevision compares the entries with those before, and creates the events of one revision.
 func (m *model) commit(before map[string]Entry) {
 	all := maps.Clone(before)
 	maps.Copy(all, m.entries)

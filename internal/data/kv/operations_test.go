@@ -66,7 +66,7 @@ func TestEveryOpHasACompleteRow(t *testing.T) {
 func TestOpsWithoutSenderAreNotForTokens(t *testing.T) {
 	admin := Token{Name: "admin", Rights: AllRights}
 	for i := range operations {
-		if op := &operations[i]; op.noSender && op.allowed(NewStore(), admin, &Command{Op: Op(i)}) {
+		if op := &operations[i]; op.noSender && op.allowed(NewClusterState(), admin, &Command{Op: Op(i)}) {
 			t.Errorf("a token may send %q", op.name)
 		}
 	}
@@ -86,7 +86,7 @@ func TestUnknownOp(t *testing.T) {
 
 // Calling the functions of a row must not move the command, the coder or the sender to the heap.
 func TestPutAllocations(t *testing.T) {
-	s := NewStore()
+	s := NewClusterState()
 	apply(t, s, Command{Op: OpCreateToken, Token: &Token{Name: "app", Rights: AllRights, Limits: Limits{Keys: 10}}})
 	app, _ := s.Token("app")
 	c := &Command{Op: OpPut, Key: "key", Value: []byte("value"), By: app.Principal}

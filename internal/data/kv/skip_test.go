@@ -10,7 +10,7 @@ import (
 func TestSkip(t *testing.T) {
 	now := time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)
 	skip := func(revision int64, now time.Time) (next, lease int64) {
-		s := NewStore()
+		s := NewClusterState()
 		put := Command{Op: OpPut, Key: "k", TTL: time.Minute, Wall: 1}
 		s.Apply(1, &Batch{Commands: []Command{put, {Op: OpBumpRevision, Revision: revision}}}, nil)
 		commands := Skip(SkipTo(revision, now), "temporary")

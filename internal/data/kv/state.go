@@ -31,7 +31,7 @@ type Entry struct {
 	Expires int64
 }
 
-// State is the replicated state at one position of the log. Create it with NewStore, NewState or
+// State is the replicated state at one position of the log. Create it with NewClusterState, NewState or
 // ReadSnapshot; the zero State is not usable. See docs/decisions/state.md for the rationale.
 type State struct {
 	items    records // the current entries, sorted by key
@@ -40,7 +40,7 @@ type State struct {
 	bytes    int64   // sum of len(key)+len(value)
 	sum      uint64  // sum of record.hash over items, modulo 2^64
 
-	// changes are the events of the next revision. commit moves them to history.
+	// changes are the events of the next revision. finishRevision moves them to history.
 	changes  []event
 	history  history
 	timeline timeline // when the revisions in history were created
@@ -64,9 +64,9 @@ type State struct {
 	beforeDrop    func(h History, to int64) // see BeforeDrop
 }
 
-// NewStore returns the initial state of a new cluster. It is empty and at revision 1, because many
+// NewClusterState returns the initial state of a new cluster. It is empty and at revision 1, because many
 // clients take revision 0 to mean "absent".
-func NewStore() *State {
+func NewClusterState() *State {
 	s := NewState()
 	s.revision = 1
 	return s
@@ -96,7 +96,8 @@ func (s *State) Apply(index uint64, b *Batch, results []Result) []Result {
 	s.applied = index
 	results = slices.Grow(results, len(b.Commands))
 
-	// A member proposes a batch again if it does not know whether the first attempt was committed.
+	// A member proposes a batch again if it does not know whether the first attempt was committed. admit records
+	// the batch, so that it recognizes the second attempt.
 	duplicate := b.Member != 0 && !s.admit(b.Member, b.Incarnation, b.Seq)
 
 	for i := range b.Commands {
@@ -187,7 +188,7 @@ func (s *State) put(c *Command, index uint64) Result {
 	}
 
 	stored := s.store(&old, c.Key, c.Value, leaseID)
-	s.commit()
+	s.finishRevision()
 	return Result{Revision: s.revision, Entry: stored, Existed: existed}
 }
 
@@ -202,14 +203,14 @@ func (s *State) delete(c *Command, _ uint64) Result {
 	}
 
 	s.deleteKey(c.Key)
-	s.commit()
+	s.finishRevision()
 	return Result{Revision: s.revision, Entry: old, Existed: true, Deleted: 1}
 }
 
 // deleteRange deletes all keys of a span at one revision.
 func (s *State) deleteRange(c *Command, _ uint64) Result {
 	deleted := s.deleteSpan(c.Span)
-	s.commit()
+	s.finishRevision()
 	return Result{Revision: s.revision, Deleted: deleted}
 }
 
@@ -306,7 +307,7 @@ func (s *State) deleteKey(key string) {
 	s.noteChange(prev, noRecord)
 }
 
-// noteChange updates the sums after next has replaced prev in items, and keeps the event for commit.
+// noteChange updates the sums after next has replaced prev in items, and keeps the event for finishRevision.
 func (s *State) noteChange(prev, next record) {
 	s.updateSums(prev, next)
 	s.changes = append(s.changes, event{revision: s.revision + 1, prev: prev, next: next})
@@ -339,10 +340,10 @@ func (s *State) updateSums(prev, next record) {
 // size returns the number of bytes that the entry adds to State.Bytes.
 func (e *Entry) size() int64 { return int64(len(e.Key)) + int64(len(e.Value)) }
 
-// commit creates a revision from changes, if there are any, with at most one event per key, in
+// finishRevision creates a revision from changes, if there are any, with at most one event per key, in
 // ascending order of keys. If a transaction deletes a key and then puts it, the two changes become
 // one event.
-func (s *State) commit() {
+func (s *State) finishRevision() {
 	if len(s.changes) == 0 {
 		return
 	}

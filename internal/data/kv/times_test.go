@@ -8,7 +8,7 @@ import (
 
 // Times survive a snapshot, are dropped with the history, and recover from a clock that was wrong.
 func TestTimes(t *testing.T) {
-	s := NewStore()
+	s := NewClusterState()
 	for i, second := range []int64{1000, 1000, 1005, 1003, 90000, 1010} { // revisions 2 to 7
 		s.Apply(uint64(i+1), &Batch{Commands: []Command{{Op: OpPut, Key: "k", Wall: second * 1000}}}, nil)
 	}

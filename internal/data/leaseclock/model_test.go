@@ -86,7 +86,7 @@ func TestLeasesAgainstModel(t *testing.T) {
 	inMemory, expired := 0, 0
 	for seed := range uint64(effort.Pick(5, 10, 500)) {
 		random := rand.New(rand.NewPCG(seed, 0))
-		c := &cluster{t: t, state: kv.NewStore(), now: time.Unix(1000, 0), owners: map[int64]*owner{}}
+		c := &cluster{t: t, state: kv.NewClusterState(), now: time.Unix(1000, 0), owners: map[int64]*owner{}}
 		t.Log("seed", seed)
 		slow := 1 + int(seed%2)*19 // with longer TTLs and terms, advances are often rare
 		for range 40 {

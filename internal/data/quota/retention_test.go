@@ -13,7 +13,7 @@ import (
 func TestRetention(t *testing.T) {
 	effort.SkipIfShort(t)
 	var p Retention
-	s, start := kv.NewStore(), time.Now()
+	s, start := kv.NewClusterState(), time.Now()
 	apply := func(c *kv.Command) { s.Apply(s.Applied()+1, &kv.Batch{Commands: []kv.Command{*c}}, nil) }
 	next := func(after time.Duration, maxData int64) kv.Command {
 		if c := p.Next(start.Add(after), s, maxData); c != nil {

@@ -13,7 +13,7 @@ import (
 // newTokenReplica returns a replica with lease 7, which has the key b/1, and the principal of a token that may write
 // one key under a/.
 func newTokenReplica(t *testing.T) (r *Replica, principal string) {
-	r = &Replica{State: kv.NewStore()}
+	r = &Replica{State: kv.NewClusterState()}
 	app := kv.Token{Name: "app", Rights: kv.Rights{Grants: []kv.Grant{{Prefix: "a/", Write: true}}}}
 	for _, result := range r.State.Apply(1, &kv.Batch{Commands: []kv.Command{
 		{Op: kv.OpCreateToken, Token: &app},

@@ -35,7 +35,7 @@ func TestDeliveredIsNotAhead(t *testing.T) {
 
 // If a compaction removes only the next revision, watchers are dropped before it, and do not continue without it.
 func TestOneRevisionIsCompacted(t *testing.T) {
-	s := kv.NewStore()
+	s := kv.NewClusterState()
 	apply := func(c kv.Command) {
 		var b kv.Batch
 		if err := kv.DecodeBatch(kv.AppendBatch(nil, 0, 0, 0, kv.AppendCommand(nil, &c)), &b); err != nil {

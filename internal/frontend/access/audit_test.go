@@ -49,7 +49,7 @@ func TestAuditIsLimited(t *testing.T) {
 // Once a token has used up its lines, a command gets a line if it changes something, but not if it merely succeeds.
 func TestAuditRecordsChanges(t *testing.T) {
 	var log bytes.Buffer
-	c, state := &Caller{Access: &Access{Audit: &log}, Token: root}, kv.NewStore()
+	c, state := &Caller{Access: &Access{Audit: &log}, Token: root}, kv.NewClusterState()
 	for range maxAuditRejected {
 		c.Audit("OPTIONS /", "", nil, &kv.Result{}, nil)
 	}

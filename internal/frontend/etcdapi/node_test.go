@@ -41,7 +41,7 @@ type testNode struct {
 }
 
 func newTestNode() *testNode {
-	n := &testNode{Store: storetest.New(kv.NewStore())}
+	n := &testNode{Store: storetest.New(kv.NewClusterState())}
 	n.mu.leader = 1
 	n.mu.members = []api.Member{{ID: 1, PeerURLs: []string{"http://127.0.0.1:9021"}, Role: api.RoleVoter}}
 	return n

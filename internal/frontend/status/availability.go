@@ -110,7 +110,7 @@ func (r *Reporter) isCurrent(check *consensus.ReadBatch) bool {
 	index, confirmed := check.Index()
 	now := r.o.Raft.Load()
 	applied := r.o.State.Status.Load()
-	loading := applied.Applied < now.Snapshot
+	loading := applied.Applied < now.SnapshotIndex
 	return confirmed && index <= now.Committed && !loading && applied.CheckConsistent() == nil
 }
 

@@ -69,15 +69,15 @@ func distinctReporter(t *testing.T) *Reporter {
 	r := idleReporter()
 	members := []membership.Member{{ID: 1, Learner: true}, {ID: 2}, {ID: 3}, {ID: 4}}
 	r.o.Raft.Store(consensus.RaftStatus{
-		SoftState:   consensus.SoftState{Lead: 2, Vote: 3, Term: 12},
-		Members:     &membership.Table{ClusterID: 0xabc, ClusterLevel: 6, Members: members},
-		Committed:   75,
-		Last:        80,
-		LastTerm:    11,
-		Snapshot:    50,
-		AliveVoters: 2,
-		SyncTime:    250 * time.Millisecond,
-		Stall:       &consensus.Stall{Members: []uint64{4}},
+		SoftState:     consensus.SoftState{Lead: 2, Vote: 3, Term: 12},
+		Members:       &membership.Table{ClusterID: 0xabc, ClusterLevel: 6, Members: members},
+		Committed:     75,
+		Last:          80,
+		LastTerm:      11,
+		SnapshotIndex: 50,
+		AliveVoters:   2,
+		SyncTime:      250 * time.Millisecond,
+		Stall:         &consensus.Stall{Members: []uint64{4}},
 	})
 	r.o.State.Status.Store(fsm.ApplyStatus{Applied: 60})
 	quota := r.o.Quota

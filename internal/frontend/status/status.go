@@ -199,7 +199,7 @@ func (r *Reporter) Status(ctx context.Context) api.Status {
 		AppliedIndex:    applied.Applied,
 		LastIndex:       now.Last,
 		LastTerm:        now.LastTerm,
-		SnapshotIndex:   now.Snapshot,
+		SnapshotIndex:   now.SnapshotIndex,
 		Revision:        data.Revision,
 		CompactRevision: data.Compacted,
 		Keys:            int64(data.Keys),

@@ -45,7 +45,7 @@ func (r *Rules) timerRuns() bool {
 	switch {
 	case r.isLeader():
 		return true
-	case r.writes.current != nil:
+	case r.writes.current != nil: // any write, because a vote could not be synced before it ends
 		return false
 	case r.leadership.State == raft.StateCandidate:
 		majorityAnswered := 1+len(r.election.answered) >= r.quorum() // including this member
@@ -129,13 +129,13 @@ func (r *Rules) ReportDown(id uint64) {
 // timeout applies. A member with a slow disk starts late, because it cannot win before it has synced its own vote.
 func (r *Rules) turns(leader uint64) []time.Duration {
 	voters := slices.DeleteFunc(r.status.Members.Voters(), func(id uint64) bool {
-		return id == leader || !r.alive(id)
+		return id == leader || !r.tracker.alive(id)
 	})
 	rank := slices.Index(voters, r.Config.ID)
 	if rank < 0 {
 		return nil // a learner
 	}
-	turn := minTurn + 2*(r.roundTrip+r.syncTime())
+	turn := minTurn + 2*(r.latency.roundTrip+r.syncTime())
 	first := noticeTime + r.syncTime() + time.Duration(rank)*turn
 	return []time.Duration{first, first + time.Duration(len(voters))*turn}
 }

@@ -181,9 +181,9 @@ func TestTurns(t *testing.T) {
 		n := restoreTestNode(t, withMembers(6, 5))
 		n.Config.ID = x.id
 		n.connected = x.connected
-		n.roundTrip = x.roundTrip
+		n.latency.roundTrip = x.roundTrip
 		for range 3 {
-			n.syncs.add(x.sync)
+			n.latency.syncs.add(x.sync)
 		}
 		if got := n.turns(2); !slices.Equal(got, x.want) {
 			t.Errorf("%s: %v, want %v", name, got, x.want)

@@ -117,15 +117,15 @@ func (t *tracker) workingVoters(hang time.Duration) map[uint64]bool {
 // that member gives up its clients. The leader decides this, and tells the followers with its heartbeats.
 func (t *tracker) hangsAlone(id uint64) bool {
 	if !t.isLeader() {
-		fromLeader := t.heartbeat.GetFrom() == t.leadership.Lead
-		return id == t.Config.ID && fromLeader && t.heartbeat.GetReject()
+		fromLeader := t.latency.heartbeat.GetFrom() == t.leadership.Lead
+		return id == t.Config.ID && fromLeader && t.latency.heartbeat.GetReject()
 	}
 	report, _ := t.report(id)
 	return report.syncTime >= hangTime && len(t.workingVoters(report.syncTime)) >= t.quorum()
 }
 
 // syncTime returns how long this member's disk currently takes for a write.
-func (c *core) syncTime() time.Duration { return max(c.hangsFor(), c.syncs.min()) }
+func (c *core) syncTime() time.Duration { return max(c.hangsFor(), c.latency.syncs.min()) }
 
 // ownReport returns what this member reports to a leader.
 func (c *core) ownReport() peerReport {
@@ -136,7 +136,7 @@ func (c *core) ownReport() peerReport {
 func (c *core) cannotLead() bool {
 	applied := c.ApplyStatus.Load()
 	health := c.Health.Load()
-	loading := applied.Applied < c.status.Snapshot
+	loading := applied.Applied < c.status.SnapshotIndex
 	lostEntries := c.status.Stall != nil // entries did not reach the followers when this member last led
 	return applied.Diverged() || loading || lostEntries || health.Unavailable != nil || health.Stopping
 }
@@ -145,14 +145,14 @@ func (c *core) cannotLead() bool {
 func (t *tracker) attachTimes(m *raftpb.Message) {
 	switch m.GetType() {
 	case raftpb.MsgHeartbeat:
-		m.Index = micros(t.Now().Sub(t.started))
-		m.RejectHint = micros(max(t.roundTrip, t.reports[m.GetTo()].roundTrip))
+		m.Index = micros(t.Now().Sub(t.latency.started))
+		m.RejectHint = micros(max(t.latency.roundTrip, t.latency.reports[m.GetTo()].roundTrip))
 		if t.hangsAlone(m.GetTo()) {
 			m.Reject = new(true)
 		}
 	case raftpb.MsgHeartbeatResp:
 		own := t.ownReport()
-		m.Index = new(t.heartbeat.GetIndex())
+		m.Index = new(t.latency.heartbeat.GetIndex())
 		m.RejectHint = micros(own.syncTime)
 		m.Vote = &own.priority
 		if own.cannotLead {
@@ -163,14 +163,14 @@ func (t *tracker) attachTimes(m *raftpb.Message) {
 
 // noteHeartbeat records the measurements in a heartbeat from the leader.
 func (c *core) noteHeartbeat(m *raftpb.Message) {
-	c.heartbeat = m
-	c.roundTrip = fromMicros(m.GetRejectHint())
+	c.latency.heartbeat = m
+	c.latency.roundTrip = fromMicros(m.GetRejectHint())
 }
 
 // noteResponse records the measurements in a response to this leader's heartbeat.
 func (c *core) noteResponse(m *raftpb.Message) {
-	c.reports[m.GetFrom()] = peerReport{
-		roundTrip:  max(0, c.Now().Sub(c.started)-fromMicros(m.GetIndex())),
+	c.latency.reports[m.GetFrom()] = peerReport{
+		roundTrip:  max(0, c.Now().Sub(c.latency.started)-fromMicros(m.GetIndex())),
 		syncTime:   fromMicros(m.GetRejectHint()),
 		priority:   m.GetVote(),
 		cannotLead: m.GetReject(),
@@ -202,33 +202,34 @@ func (c *core) report(id uint64) (_ peerReport, known bool) {
 	if id == c.Config.ID {
 		return c.ownReport(), true
 	}
-	report, known := c.reports[id]
+	report, known := c.latency.reports[id]
 	return report, known
 }
 
 // commitStalled is called at each tick. It reports whether entries have been waiting for hangTime without any commit.
 func (c *core) commitStalled() bool {
 	commit := c.status.Committed
-	if commit != c.commit || commit >= c.lastIndex() {
-		c.commit = commit
-		c.commitAt = c.ticks
+	if commit != c.latency.commit || commit >= c.lastIndex() {
+		c.latency.commit = commit
+		c.latency.commitAt = c.ticks
 	}
-	return c.ticks-c.commitAt >= c.ticksIn(hangTime)
+	return c.ticks-c.latency.commitAt >= c.ticksIn(hangTime)
 }
 
 // measure is called at each tick. It updates the measurements and the values derived from them.
 func (r *Rules) measure() {
 	if r.isLeader() {
-		r.roundTrip = r.majorityRoundTrip()
+		r.latency.roundTrip = r.tracker.majorityRoundTrip()
 	}
-	r.roundTrips.add(r.roundTrip)
+	r.latency.roundTrips.add(r.latency.roundTrip)
 	r.decideOverlap()
 	r.recheckSlowDisk()
 
-	r.status.SyncTime = max(r.hangsFor(), r.syncs.median()) // unlike the minimum, the median shows intermittent slowness
+	// Unlike the minimum, the median shows intermittent slowness.
+	r.status.SyncTime = max(r.hangsFor(), r.latency.syncs.median())
 	r.status.CommitStalled = r.commitStalled()
 	r.status.HangsAloneFor = 0
-	if r.hangsAlone(r.Config.ID) {
+	if r.tracker.hangsAlone(r.Config.ID) {
 		r.status.HangsAloneFor = r.hangsFor()
 	}
 }
@@ -237,9 +238,9 @@ func (r *Rules) measure() {
 // Waiting makes batches larger, which saves CPU time. That pays off only while work waits longer for a CPU than for the
 // network and the disk. See docs/decisions/group-commit.md.
 func (r *Rules) decideOverlap() {
-	cpuWait := max(minOverlap, r.roundTrips.spread())
-	readWait := r.roundTrips.min()
-	writeWait := readWait + r.syncs.min()/2 // a write waits for half a sync even if batches overlap
+	cpuWait := max(minOverlap, r.latency.roundTrips.spread())
+	readWait := r.latency.roundTrips.min()
+	writeWait := readWait + r.latency.syncs.min()/2 // a write waits for half a sync even if batches overlap
 	r.Reads.overlap = readWait > cpuWait
 	r.proposer.overlap = writeWait > cpuWait
 }
@@ -248,7 +249,7 @@ func (r *Rules) decideOverlap() {
 // has recovered.
 func (r *Rules) recheckSlowDisk() {
 	idle := r.writes.current == nil && r.ticks-r.writes.startedAt > r.ticksIn(recheckAfter)
-	if idle && r.syncs.median() >= SlowSync {
+	if idle && r.latency.syncs.median() >= SlowSync {
 		r.writes.next.due = true
 	}
 }

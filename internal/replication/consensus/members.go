@@ -138,7 +138,8 @@ func (r *changer) check(c *ChangeRequest) (err error) {
 			Alive:    r.tracker.alive,
 			CaughtUp: r.tracker.caughtUp,
 			Answered: func(id uint64) bool {
-				return r.tracker.confirmedReads[id] > c.readSentBefore && r.reports[id].syncTime < r.Config.ElectionTimeout()
+				diskWorks := r.latency.reports[id].syncTime < r.Config.ElectionTimeout()
+				return r.tracker.confirmedReads[id] > c.readSentBefore && diskWorks
 			},
 		})
 	case c.change.Op != membership.OpTransferLeader:
@@ -156,7 +157,7 @@ func (r *changer) attempt(c *ChangeRequest) {
 		r.node.TransferLeader(c.change.Member.ID)
 		return
 	}
-	if r.leadsAtBarrier() {
+	if r.leadsBehindBarrier() {
 		return
 	}
 
@@ -231,7 +232,7 @@ func (r *Rules) ApplyChange(e *raftpb.Entry) membership.Applied {
 	}
 	r.status.Members = after
 	if id := change.Member.ID; change.Op == membership.OpRemove && id != r.Config.ID {
-		r.forget(id)
+		r.tracker.forget(id)
 		r.forgetLoss(id)
 	}
 	if !r.IsReplayed(e.GetIndex()) {

@@ -139,7 +139,7 @@ func (n *testNode) settle(t testing.TB) {
 			task()
 		}
 		n.finishWrite()
-		if n.Propose(); !n.HasWork() {
+		if n.SubmitWaiting(); !n.HasWork() {
 			return
 		}
 		n.round(t)

@@ -18,7 +18,7 @@ type ownProposals struct {
 // one waits for the result.
 func (r *Rules) advanceClock() {
 	applied := r.ApplyStatus.Load()
-	if applied.CheckConsistent() != nil || !r.proposer.canPropose() || !r.isLeader() {
+	if applied.CheckConsistent() != nil || !r.proposer.raftAccepts() || !r.isLeader() {
 		return
 	}
 	// The first advance of a term is proposed even while leases are paused. Without it, every renewal needs a log entry.
@@ -45,7 +45,7 @@ func (r *Rules) advanceClock() {
 // consistency.
 func (r *Rules) proposeChecksums() {
 	summary := r.ApplyStatus.Load().Consistency
-	if summary.Status == consistency.Diverged || !r.proposer.canPropose() {
+	if summary.Status == consistency.Diverged || !r.proposer.raftAccepts() {
 		return
 	}
 	if r.own.checks.ReportDue(summary, r.ticks) {
@@ -75,7 +75,7 @@ func (r *Rules) proposeCheckpoint(summary consistency.Summary) {
 }
 
 // proposeOwn proposes a log entry once, and reports whether raft has taken it. Like the commands of clients
-// (proposal.Queue.Offer) and forwarded entries (checkBatch), the entry must first pass the decoder.
+// (proposal.Queue.Reserve) and forwarded entries (checkBatch), the entry must first pass the decoder.
 func (r *Rules) proposeOwn(entry []byte) bool {
 	if err := kv.DecodeBatch(entry, &kv.Batch{}); err != nil {
 		r.Limited.Error("did not propose an invalid log entry; check this machine's clock", zap.Error(err))

@@ -60,7 +60,7 @@ func (t *tracker) seen(id uint64) {
 func (t *tracker) forget(id uint64) {
 	delete(t.lastSeen, id)
 	delete(t.confirmedReads, id)
-	delete(t.reports, id)
+	delete(t.latency.reports, id)
 	delete(t.appended, id)
 }
 
@@ -74,7 +74,7 @@ func (t *tracker) repeatsAppend(m *raftpb.Message) bool {
 	last := t.appended[m.GetTo()]
 	now := sentAt(m, t.ticks)
 	sameEntries := last.term == now.term && last.index == now.index
-	stillSyncing := now.tick-last.tick <= t.ticksIn(t.reports[m.GetTo()].syncTime)
+	stillSyncing := now.tick-last.tick <= t.ticksIn(t.latency.reports[m.GetTo()].syncTime)
 	if sameEntries && stillSyncing {
 		return true
 	}
@@ -174,7 +174,8 @@ type PeerStatus struct {
 }
 
 // Peer returns what this member knows about another one.
-func (t *tracker) Peer(id uint64) PeerStatus {
+func (r *Rules) Peer(id uint64) PeerStatus {
+	t := r.tracker
 	p := PeerStatus{Match: t.progressOf(id).Match, Alive: t.alive(id), LastContact: -1}
 	if at, ok := t.lastSeen[id]; ok {
 		p.LastContact = time.Duration(t.ticks-at) * t.Config.TickInterval

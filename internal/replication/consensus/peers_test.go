@@ -26,19 +26,19 @@ func TestHeartbeatResponsesOfOtherTerms(t *testing.T) {
 	n := newTestNode(t)
 	n.lead(t)
 	term := n.leadership.Term
-	n.readSent = 9
+	n.tracker.readSent = 9
 	for _, x := range []struct{ from, term, read uint64 }{{2, term, 5}, {2, term, 3}, {3, term - 1, 7}, {77, term, 7}} {
 		m := message(raftpb.MsgHeartbeatResp, x.from, x.term)
 		m.Context = binary.LittleEndian.AppendUint64(nil, x.read)
 		n.Step(m)
 	}
-	if want := map[uint64]uint64{2: 5}; !maps.Equal(n.confirmedReads, want) {
-		t.Fatalf("answered %v, want %v", n.confirmedReads, want)
+	if want := map[uint64]uint64{2: 5}; !maps.Equal(n.tracker.confirmedReads, want) {
+		t.Fatalf("answered %v, want %v", n.tracker.confirmedReads, want)
 	}
 	n.Step(message(raftpb.MsgHeartbeat, 3, term+1))
 	n.settle(t)
-	if len(n.confirmedReads) != 0 {
-		t.Fatalf("responses %v of term %d still count in term %d", n.confirmedReads, term, n.leadership.Term)
+	if len(n.tracker.confirmedReads) != 0 {
+		t.Fatalf("responses %v of term %d still count in term %d", n.tracker.confirmedReads, term, n.leadership.Term)
 	}
 }
 
@@ -68,7 +68,7 @@ func TestCaughtUp(t *testing.T) {
 			}
 			n.Tick()
 		}
-		if got := n.caughtUp(3); got != want {
+		if got := n.tracker.caughtUp(3); got != want {
 			t.Errorf("%d ticks and %d entries behind: caught up is %v", behind, 50*behind, got)
 		}
 	}

@@ -5,7 +5,6 @@ import (
 
 	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/raftpb"
-	"go.uber.org/zap"
 
 	"pontoon/internal/replication/messages"
 	"pontoon/internal/replication/proposal"
@@ -30,14 +29,15 @@ type proposer struct {
 	lastProposed uint64 // tick
 }
 
-// readyToPropose reports whether proposals may be given to raft now.
-func (p *proposer) readyToPropose() bool {
+// shouldProposeNow reports whether raft accepts proposals, and there is no reason to let them wait.
+func (p *proposer) shouldProposeNow() bool {
 	diskKeepsUp := p.writes.next.bytes < p.Config.CapBuffer(maxUnsaved)
-	return p.canPropose() && !p.delayForBatch() && diskKeepsUp
+	return p.raftAccepts() && !p.delayForBatch() && diskKeepsUp
 }
 
 // delayForBatch reports whether proposals wait for the append in flight, so that they are combined into a larger one
-// (group commit). They wait for at most two ticks; otherwise the leader's own proposals could delay them forever.
+// (group commit). They wait for at most two ticks; otherwise clock advances and checksums (own.go), which
+// do not wait, could keep an append in flight forever.
 func (p *proposer) delayForBatch() bool {
 	if p.leadership.State != raft.StateLeader || p.overlap {
 		return false
@@ -46,21 +46,22 @@ func (p *proposer) delayForBatch() bool {
 	return appendInFlight && p.ticks-p.lastProposed < 2
 }
 
-// canPropose reports whether raft can take a proposal now. Without a leader, raft drops proposals. They wait here
+// raftAccepts reports whether raft can take a proposal now. Without a leader, raft drops proposals. They wait here
 // instead, because a new leader is usually elected within milliseconds.
-func (p *proposer) canPropose() bool {
-	return p.leadership.Lead != raft.None && !p.dropped && !p.leadsAtBarrier()
+func (p *proposer) raftAccepts() bool {
+	return p.leadership.Lead != raft.None && !p.dropped && !p.leadsBehindBarrier()
 }
 
-// canOpenBatch reports whether another batch of this member may be in flight. Unless batches overlap, a follower that is
-// writing forwards its batch together with the acknowledgment, or at the next tick if the write takes that long.
+// canOpenBatch reports whether this member may propose another batch. Unless batches overlap, a follower has only one or
+// two in flight (see proposal.Queue.CanOpen). It also waits if it has begun a write in this tick, so that its batch
+// leaves together with the acknowledgment of that write.
 func (p *proposer) canOpenBatch() bool {
-	limited := !p.overlap && p.leadership.State != raft.StateLeader
+	waitsForLeader := !p.overlap && p.leadership.State != raft.StateLeader
 	justBeganWriting := p.writes.current != nil && p.writes.startedAt == p.ticks
-	if limited && justBeganWriting {
+	if waitsForLeader && justBeganWriting {
 		return false
 	}
-	return p.Proposals.CanOpen(limited)
+	return p.Proposals.CanOpen(waitsForLeader)
 }
 
 // hasWaiting reports whether propose would find a forwarded proposal, or commands for which it may open a batch.
@@ -74,17 +75,17 @@ func (p *proposer) hasWaiting() bool {
 // propose gives raft everything that is waiting, usually as one log entry. On a follower, raft forwards it to the
 // leader.
 func (p *proposer) propose() {
-	if !p.readyToPropose() {
+	if !p.shouldProposeNow() {
 		return
 	}
-	for len(p.pendingProposals) > 0 && p.canPropose() {
+	for len(p.pendingProposals) > 0 && p.raftAccepts() {
 		p.lastProposed = p.ticks
 		m := p.pendingProposals[0]
 		p.pendingProposals = p.pendingProposals[1:]
 		p.pendingBytes -= messages.EntryBytes(m.GetEntries()...)
-		p.step(m)
+		p.proposeForwarded(m)
 	}
-	for p.Proposals.Waiting() > 0 && p.canPropose() && p.canOpenBatch() {
+	for p.Proposals.Waiting() > 0 && p.raftAccepts() && p.canOpenBatch() {
 		b := p.Proposals.Next()
 		if b == nil {
 			return
@@ -113,7 +114,7 @@ func (p *proposer) attempt() proposal.Attempt {
 
 // repropose retries the batches that the previous leader may have lost.
 func (p *proposer) repropose() {
-	if !p.canPropose() {
+	if !p.raftAccepts() {
 		return
 	}
 	for _, b := range p.Proposals.Overdue(p.attempt()) {
@@ -124,17 +125,23 @@ func (p *proposer) repropose() {
 	}
 }
 
-// step gives raft a message that has passed all checks, and keeps it for later if raft drops it.
-func (p *proposer) step(m *raftpb.Message) {
+// receive handles a proposal that a follower has forwarded.
+func (p *proposer) receive(m *raftpb.Message) {
+	if p.shouldProposeNow() {
+		p.proposeForwarded(m)
+	} else {
+		p.keepPending(m)
+	}
+}
+
+// proposeForwarded gives raft a follower's proposal, and keeps it for later if raft drops it.
+func (p *proposer) proposeForwarded(m *raftpb.Message) {
 	err := p.node.Step(m)
-	switch {
-	case err == nil:
-	case errors.Is(err, raft.ErrProposalDropped):
+	if errors.Is(err, raft.ErrProposalDropped) {
 		p.dropped = true
 		p.keepPending(m)
-	default:
-		p.Logger.Debug("raft rejected a message",
-			zap.Stringer("type", m.GetType()), zap.Uint64("from", m.GetFrom()), zap.Error(err))
+	} else if err != nil {
+		p.logRejected(m, err)
 	}
 }
 

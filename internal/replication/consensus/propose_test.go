@@ -163,7 +163,7 @@ func TestUncommittedBytesAreBounded(t *testing.T) {
 		put := kv.AppendCommand(nil, &kv.Command{Op: kv.OpPut, Key: "k", Value: value})
 		m := message(raftpb.MsgProp, 2, 0)
 		m.Entries = []*raftpb.Entry{{Data: kv.AppendBatch(nil, 2, 1, seq, put)}}
-		n.proposer.step(m)
+		n.proposer.proposeForwarded(m)
 	}
 	for n.node.HasReady() {
 		n.round(t)

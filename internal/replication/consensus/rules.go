@@ -2,12 +2,12 @@
 // proposals and reads are given to it, what waits for the disk, and how members are changed. It does no I/O. It
 // assumes, as raft does, that no member forgets what it has synced; package recovery ensures this.
 //
-// The raft loop creates a RawNode with Rules.RaftConfig, attaches it, and then gives it all input through the rules:
+// The raft loop creates a RawNode with Rules.RaftConfig, attaches it, and then gives it its input through the rules:
 //
 //	rules.Tick()                            // at a fixed interval
 //	rules.Step(m)                           // a message from a peer, after Check
 //	rules.Observe(applyStatus)              // what the state machine has done
-//	rules.Propose()                         // pending commands, reads, a membership change
+//	rules.SubmitWaiting()                   // pending commands, reads, a membership change
 //	work, err := rules.Schedule(raw.Ready())
 //	…                                       // start work.Write, send work.Messages, and publish work.Committed
 //	rules.Advance(work)
@@ -120,13 +120,13 @@ type core struct {
 	ticks      uint64
 	leadership leadership
 	writes     writeQueue
-	latency
+	latency    latency
 }
 
 // Rules drives a RawNode according to the rules of this package. Each of its parts has a file of its own.
 type Rules struct {
 	*core
-	*tracker
+	tracker  *tracker
 	proposer proposer
 	reader   reader
 	changer  changer
@@ -183,12 +183,12 @@ func statusAtStart(disk *storage.Loaded) RaftStatus {
 		members = &membership.Table{ClusterID: disk.Meta.ClusterID}
 	}
 	return RaftStatus{
-		SoftState: SoftState{Term: disk.Hard.GetTerm(), Vote: disk.Hard.GetVote()},
-		Members:   members,
-		Committed: disk.Hard.GetCommit(),
-		Last:      disk.Last(),
-		LastTerm:  disk.LastTerm(),
-		Snapshot:  disk.Snap.Index,
+		SoftState:     SoftState{Term: disk.Hard.GetTerm(), Vote: disk.Hard.GetVote()},
+		Members:       members,
+		Committed:     disk.Hard.GetCommit(),
+		Last:          disk.Last(),
+		LastTerm:      disk.LastTerm(),
+		SnapshotIndex: disk.Snap.Index,
 	}
 }
 
@@ -200,7 +200,7 @@ func (r *Rules) RaftConfig() *raft.Config {
 		ElectionTick:              cfg.ElectionTicks,
 		HeartbeatTick:             1,
 		Storage:                   r.memLog,
-		Applied:                   r.status.Snapshot,
+		Applied:                   r.status.SnapshotIndex,
 		MaxSizePerMsg:             uint64(cfg.MaxAppendBytes),
 		MaxCommittedSizePerReady:  uint64(cfg.CapBuffer(16 * cfg.MaxAppendBytes)),
 		MaxUncommittedEntriesSize: uint64(cfg.CapBuffer(maxUncommitted)),
@@ -273,26 +273,26 @@ func (r *Rules) Tick() {
 	r.proposeChecksums()
 
 	// The other members.
-	r.watchVoters()
+	r.tracker.watchVoters()
 	r.stalls.tick()
 	r.considerTransfer()
 	r.changer.promoteLearners()
-	r.logNoLeader()
+	r.tracker.logNoLeader()
 }
 
 // Ticks returns the number of ticks since this member started.
 func (r *Rules) Ticks() uint64 { return r.ticks }
 
-// Propose gives raft everything that is waiting.
-func (r *Rules) Propose() {
+// SubmitWaiting gives raft everything that is waiting.
+func (r *Rules) SubmitWaiting() {
 	r.proposer.propose()
 	r.changer.propose()
 	r.reader.request()
 }
 
-// ReadyToPropose reports whether raft can take a command now.
-func (r *Rules) ReadyToPropose() bool {
-	return r.proposer.readyToPropose() && r.proposer.canOpenBatch()
+// WantsCommands reports whether SubmitWaiting would propose a new command.
+func (r *Rules) WantsCommands() bool {
+	return r.proposer.shouldProposeNow() && r.proposer.canOpenBatch()
 }
 
 // ReadyToRead reports whether raft can take a ReadIndex request now.
@@ -303,7 +303,7 @@ func (r *Rules) Busy() bool {
 	if r.HasWork() {
 		return true
 	}
-	if r.proposer.readyToPropose() && r.proposer.hasWaiting() {
+	if r.proposer.shouldProposeNow() && r.proposer.hasWaiting() {
 		return true
 	}
 	return r.canRead() && r.Reads.Pending(r.ticks)
@@ -340,7 +340,7 @@ func (r *Rules) HasWork() bool {
 }
 
 // Schedule takes a Ready from raft, and returns the work that does not have to wait for the disk. The caller must call
-// Advance before any other method, except ApplyChange. An error means that raft's log is inconsistent.
+// Advance before it gives raft more input. An error means that raft's log is inconsistent.
 func (r *Rules) Schedule(rd raft.Ready) (Work, error) {
 	if rd.SoftState != nil || !raft.IsEmptyHardState(rd.HardState) {
 		r.updateLeadership(rd)
@@ -385,16 +385,16 @@ func (r *Rules) route(m *raftpb.Message) {
 
 // send adds a message for a peer to the next Work.
 func (r *Rules) send(m *raftpb.Message) {
-	if r.repeatsAppend(m) {
+	if r.tracker.repeatsAppend(m) {
 		return
 	}
 	if read, ok := readNumber(m); ok && m.GetType() == raftpb.MsgHeartbeat {
-		r.readSent = max(r.readSent, read)
+		r.tracker.readSent = max(r.tracker.readSent, read)
 	}
-	if saved := r.writes.saved.GetCommit(); r.writes.atBarrier() && m.GetCommit() > saved {
+	if saved := r.writes.saved.GetCommit(); r.writes.behindBarrier() && m.GetCommit() > saved {
 		m.Commit = new(saved) // followers must not learn of a commit that this member could still forget
 	}
-	r.attachTimes(m)
+	r.tracker.attachTimes(m)
 	r.outbox = messages.Merge(r.outbox, m, r.Config.MaxAppendBytes)
 }
 
@@ -427,7 +427,7 @@ func (r *Rules) updateLeadership(rd raft.Ready) {
 
 	r.proposer.dropped = false
 	if now.Lead != raft.None {
-		r.Tasks.Add(func() { // raft accepts no input until Advance has been called
+		r.Tasks.Add(func() { // in the next round, when this Ready has been staged
 			r.proposer.repropose()
 			r.reader.retryAll()
 		})
@@ -436,9 +436,9 @@ func (r *Rules) updateLeadership(rd raft.Ready) {
 
 // beginTerm forgets everything that was valid only in the previous term.
 func (r *Rules) beginTerm() {
-	r.readSent = 0
-	clear(r.confirmedReads)
-	clear(r.reports)
+	r.tracker.readSent = 0
+	clear(r.tracker.confirmedReads)
+	clear(r.latency.reports)
 	clear(r.snapshots.delivered)
 	r.election = election{since: r.ticks}
 	r.own.clock.Forget()
@@ -456,6 +456,7 @@ func (r *Rules) logLeader(before uint64) {
 }
 
 // Advance is called after the committed entries of work have been given to the state machine.
+// RawNode.Advance is never called, because AsyncStorageWrites replaces it with messages.
 func (r *Rules) Advance(work Work) {
 	if n := len(work.Committed); n > 0 {
 		r.leadership.committedTerm = work.Committed[n-1].GetTerm()

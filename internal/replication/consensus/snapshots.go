@@ -25,7 +25,7 @@ func (r *Rules) snapshotInstalled(h storage.SnapshotHeader) {
 	r.memLog.newest = h.Raft()
 	r.leadership.committedTerm = h.Term
 	r.status.setLast(h.Index, h.Term)
-	r.status.Snapshot = h.Index
+	r.status.SnapshotIndex = h.Index
 	r.status.Members = h.Members
 }
 
@@ -53,7 +53,7 @@ func (r *Rules) SnapshotLost(index, newest uint64) bool {
 		return false // it may just have been deleted
 	}
 	r.withdrawSnapshot()
-	r.status.Snapshot = newest
+	r.status.SnapshotIndex = newest
 	r.wantSnapshot()
 	return true
 }
@@ -82,7 +82,7 @@ func (r *Rules) trimLog() {
 	if r.leadership.State == raft.StateLeader {
 		r.node.WithProgress(func(id uint64, _ raft.ProgressType, p progress.Progress) {
 			// p.RecentActive cannot be used, because raft resets it at each of its own checks.
-			seenAt, seen := r.lastSeen[id]
+			seenAt, seen := r.tracker.lastSeen[id]
 			if !seen || r.ticks-seenAt > followerTicks { // this member itself is never seen
 				return
 			}

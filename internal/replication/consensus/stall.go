@@ -170,7 +170,8 @@ func (d *stallDetector) findStall() *Stall {
 }
 
 // hasStalled reports whether a follower answers heartbeats, but acknowledges nothing. This is not the case if it does
-// not respond at all, or if it is waiting for its disk or for a snapshot.
+// not respond at all, or if it is waiting for its disk or for a snapshot. Once stalled, it remains so until
+// it acknowledges an entry.
 func (d *stallDetector) hasStalled(id uint64, pr progress.Progress) bool {
 	f := d.followers[id]
 	if f == nil {
@@ -200,7 +201,7 @@ func (d *stallDetector) hasStalled(id uint64, pr progress.Progress) bool {
 // is reset as long as there is another explanation for the delay.
 func (d *stallDetector) checkDeadline(id uint64, f *follower, match uint64, needsSnapshot bool) {
 	silent := d.ticks-f.answered > uint64(d.Config.ElectionTicks)
-	diskHangs := d.reports[id].syncTime >= hangTime
+	diskHangs := d.latency.reports[id].syncTime >= hangTime
 	awaitsSnapshot := needsSnapshot && f.failed < snapshotTries
 	if silent || diskHangs || awaitsSnapshot {
 		f.since = d.ticks

@@ -28,9 +28,9 @@ type RaftStatus struct {
 	Committed uint64
 
 	// Last is the index of the last entry on this disk. It can decrease when a new leader replaces uncommitted entries.
-	Last     uint64
-	LastTerm uint64 // of that entry
-	Snapshot uint64 // last entry in the newest snapshot
+	Last          uint64
+	LastTerm      uint64 // of that entry
+	SnapshotIndex uint64 // last entry in the newest snapshot
 
 	// The following fields are updated at each tick.
 	AliveVoters   int
@@ -42,7 +42,7 @@ type RaftStatus struct {
 	Loss  *DataLoss // a leader that lacks committed entries, or nil
 }
 
-// SoftState is what raft calls soft state, with its term.
+// SoftState is who leads (what raft calls soft state), together with this member's term and vote.
 type SoftState struct {
 	Lead  uint64 // ID of the leader, or raft.None
 	Term  uint64

@@ -18,10 +18,24 @@ func (r *Rules) Step(m *raftpb.Message) {
 	if m.GetFrom() == r.election.ignored {
 		return
 	}
-	r.seen(m.GetFrom())
-	if r.accept(m) {
-		r.proposer.step(m)
+	r.tracker.seen(m.GetFrom())
+	if m.GetType() == raftpb.MsgProp {
+		r.proposer.receive(m)
+	} else if r.accept(m) {
+		r.stepRaft(m)
 	}
+}
+
+// stepRaft gives raft a message that has passed all checks, other than a proposal.
+func (c *core) stepRaft(m *raftpb.Message) {
+	if err := c.node.Step(m); err != nil {
+		c.logRejected(m, err)
+	}
+}
+
+func (c *core) logRejected(m *raftpb.Message, err error) {
+	c.Logger.Debug("raft rejected a message",
+		zap.Stringer("type", m.GetType()), zap.Uint64("from", m.GetFrom()), zap.Error(err))
 }
 
 // holdBack keeps a message that raft must not see yet. Saved and Advance then call Step with it again.
@@ -40,10 +54,9 @@ func (r *Rules) stepPendingMessages() {
 }
 
 // accept reports whether raft may have a message now. If not, it was dropped or is kept for later.
+// It also records what the message tells about its sender, and what it will do to the log.
 func (r *Rules) accept(m *raftpb.Message) bool {
 	switch m.GetType() {
-	case raftpb.MsgProp:
-		return r.acceptProposal(m)
 	case raftpb.MsgReadIndex:
 		return r.acceptReadIndex(m)
 	case raftpb.MsgTransferLeader:
@@ -67,15 +80,6 @@ func (r *Rules) accept(m *raftpb.Message) bool {
 		return r.acceptHeartbeatResp(m)
 	}
 	return true
-}
-
-// acceptProposal keeps a forwarded proposal for later if raft cannot take it now.
-func (r *Rules) acceptProposal(m *raftpb.Message) bool {
-	if r.proposer.readyToPropose() {
-		return true
-	}
-	r.proposer.keepPending(m)
-	return false
 }
 
 // acceptReadIndex answers a follower's read immediately if it can, see isMajorityWith. Otherwise raft answers it after a
@@ -182,7 +186,7 @@ func (r *Rules) acceptHeartbeat(m *raftpb.Message) bool {
 		r.reject(m, "it commits entries that this log does not have")
 		return false
 	}
-	m.Commit = new(min(m.GetCommit(), r.minLastIndex))
+	m.Commit = new(min(m.GetCommit(), r.minLastIndex)) // not an error; see above
 	r.noteHeartbeat(m)
 	return true
 }
@@ -201,7 +205,7 @@ func (r *Rules) acceptAppendResp(m *raftpb.Message) bool {
 // never sent, which raft would count.
 func (r *Rules) acceptHeartbeatResp(m *raftpb.Message) bool {
 	from := m.GetFrom()
-	_, isMember := r.lastSeen[from]
+	_, isMember := r.tracker.lastSeen[from]
 	if isMember && r.isReplyToLeader(m) {
 		r.stalls.answered(from)
 		r.noteResponse(m)
@@ -211,12 +215,12 @@ func (r *Rules) acceptHeartbeatResp(m *raftpb.Message) bool {
 	if !ok {
 		return true
 	}
-	if read > r.readSent && r.isReplyToLeader(m) {
+	if read > r.tracker.readSent && r.isReplyToLeader(m) {
 		r.reject(m, "it confirms a read that was never sent")
 		return false
 	}
 	if isMember && r.leadership.State == raft.StateLeader && r.leadership.Term == m.GetTerm() {
-		r.confirmedReads[from] = max(r.confirmedReads[from], read)
+		r.tracker.confirmedReads[from] = max(r.tracker.confirmedReads[from], read)
 	}
 	return true
 }

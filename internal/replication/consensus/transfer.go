@@ -84,7 +84,7 @@ func (r *Rules) reasonToTransfer(next transferee) (_ transferReason, delay time.
 		return entriesLost, 0
 	case r.diverged():
 		return dataDiverged, 0
-	case next.priority > uint64(r.Config.LeaderPriority) && next.canLead && r.caughtUp(next.id) && !r.Changing():
+	case next.priority > uint64(r.Config.LeaderPriority) && next.canLead && r.tracker.caughtUp(next.id) && !r.Changing():
 		return higherPriority, preferredFor
 	}
 	return "", 0
@@ -95,7 +95,7 @@ func (r *Rules) canBeElected(next transferee) bool {
 	if !next.diskWorks {
 		return false
 	}
-	voters := r.workingVoters(r.hangsFor())
+	voters := r.tracker.workingVoters(r.hangsFor())
 	if r.status.Stall.BlocksWrites() && next.match < r.lastIndex() {
 		delete(voters, r.Config.ID) // next cannot get the missing entries, so this member votes against it
 	}
@@ -182,17 +182,17 @@ func (r *Rules) bestTransferee() (best transferee) {
 	if !r.isLeader() {
 		return best
 	}
-	working := r.workingVoters(r.hangsFor())
+	working := r.tracker.workingVoters(r.hangsFor())
 	r.node.WithProgress(func(id uint64, typ raft.ProgressType, pr progress.Progress) {
-		if id == r.Config.ID || typ != raft.ProgressTypePeer || !r.alive(id) {
+		if id == r.Config.ID || typ != raft.ProgressTypePeer || !r.tracker.alive(id) {
 			return
 		}
 		candidate := transferee{
 			id:        id,
 			diskWorks: working[id],
-			progress:  min(pr.Match, r.caughtUpIndex()),
-			canLead:   !r.reports[id].cannotLead,
-			priority:  r.reports[id].priority,
+			progress:  min(pr.Match, r.tracker.caughtUpIndex()),
+			canLead:   !r.latency.reports[id].cannotLead,
+			priority:  r.latency.reports[id].priority,
 			match:     pr.Match,
 			notRecent: id != r.transfer.recent,
 		}

@@ -49,7 +49,7 @@ func TestTransfer(t *testing.T) {
 		"a higher priority, but hung":           {healthy, []peerReport{fast, {priority: 51, syncTime: time.Hour}}, 0},
 	} {
 		n := newLeader(t)
-		n.now = n.started.Add(time.Hour)
+		n.now = n.latency.started.Add(time.Hour)
 		n.work(t, 100*ms, x.others...)
 		x.leader(n)
 		n.work(t, max(0, x.after-100*ms), x.others...)
@@ -110,7 +110,7 @@ func TestTransfereeHasCaughtUp(t *testing.T) {
 		want  uint64
 	}{{1, 3}, {15, 2}} {
 		n.follow(t, x.ticks, 2)
-		n.reports[3] = peerReport{priority: 99}
+		n.latency.reports[3] = peerReport{priority: 99}
 		if got := n.TransferTarget(); got != x.want {
 			t.Errorf("after %d more ticks, the target is member %d, want %d", x.ticks, got, x.want)
 		}

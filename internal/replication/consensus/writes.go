@@ -28,7 +28,7 @@ const (
 // write is a storage.Write, and what happens when it is durable.
 type write struct {
 	storage.Write
-	due       bool              // has more than a new commit index, which raft can recover after a crash
+	due       bool              // starts as soon as the disk is idle; a new commit index alone usually does not
 	bytes     int64             // of the entries
 	responses []*raftpb.Message // votes and acknowledgments
 	recorded  func()            // called if Record was requested
@@ -43,11 +43,12 @@ type writeQueue struct {
 	startedAt uint64            // tick at which the latest write began
 
 	// barrier is the index of the latest snapshot from a leader or committed membership change. Until the commit index
-	// on disk has reached it, nothing is published, and followers do not learn of a later commit index.
+	// on disk has reached it, no commits are published, followers do not learn of a later commit index, and a leader
+	// appends nothing. The reasons differ:
 	//
-	// A removed member stops as soon as it learns of its removal. If the only remaining member then crashed and forgot
-	// the commit, it would wait forever for the removed member's vote. Entries after a snapshot cannot be applied
-	// before the snapshot itself, which is installed first.
+	//   - Snapshot: the entries after it cannot be applied before the snapshot itself has been installed.
+	//   - Membership change: a removed member stops as soon as it learns of its removal. If the only remaining member
+	//     then crashed and forgot the commit, it would wait forever for the removed member's vote.
 	barrier   uint64
 	committed []*raftpb.Entry // not published yet; raft limits their size
 }
@@ -56,20 +57,23 @@ func newWriteQueue(saved *raftpb.HardState) writeQueue {
 	return writeQueue{saved: saved, next: &write{Write: storage.Write{HardState: saved}}}
 }
 
-// atBarrier reports whether the disk has yet to reach the barrier.
-func (q *writeQueue) atBarrier() bool { return q.saved.GetCommit() < q.barrier }
+// behindBarrier reports whether the disk has yet to reach the barrier.
+func (q *writeQueue) behindBarrier() bool { return q.saved.GetCommit() < q.barrier }
 
 // canStart reports whether the disk is idle, and the next write is due.
 func (q *writeQueue) canStart() bool { return q.current == nil && q.next.due }
 
 // canPublish reports whether there are committed entries that may go to the state machine.
-func (q *writeQueue) canPublish() bool { return len(q.committed) > 0 && !q.atBarrier() }
+func (q *writeQueue) canPublish() bool { return len(q.committed) > 0 && !q.behindBarrier() }
 
-// leadsAtBarrier reports whether this member leads but must not append. Followers would get new entries without the
-// commit index. If the leader then lost those entries in a crash, a learner unaware of its promotion would reject the
-// leader's shorter log, but would not campaign either.
-func (c *core) leadsAtBarrier() bool {
-	return c.leadership.State == raft.StateLeader && c.writes.atBarrier()
+// leadsBehindBarrier reports whether this member leads but must not append, because followers would get the new entries
+// without the commit index.
+//
+// For example, a sole voter commits the promotion of a learner, sends it more entries, and crashes before it has synced
+// those. The other member now refuses its vote, because its own log is longer. But it does not campaign either, because
+// it still considers itself a learner.
+func (c *core) leadsBehindBarrier() bool {
+	return c.leadership.State == raft.StateLeader && c.writes.behindBarrier()
 }
 
 // stage adds the log changes of a Ready to the log in memory and to the next write.
@@ -159,7 +163,9 @@ func (r *Rules) respondAfterWrite(m *raftpb.Message) {
 	case w == nil:
 		r.respond(m)
 	case m.GetType() == raftpb.MsgStorageAppendResp:
-		r.respond(m) // promises nothing: it tells raft that it can read the entries from the log in memory
+		// Raft expects this message after the sync, but uses it only to drop its own copy of the entries, which are in
+		// memLog by now. It promises nothing: only MsgAppResp counts toward a commit.
+		r.respond(m)
 	case len(w.responses) < maxResponses || m.GetTo() == r.Config.ID:
 		w.responses = messages.Merge(w.responses, m, 0)
 	}
@@ -168,7 +174,7 @@ func (r *Rules) respondAfterWrite(m *raftpb.Message) {
 // respond delivers one of raft's responses: to a peer, or to raft itself.
 func (r *Rules) respond(m *raftpb.Message) {
 	if m.GetTo() == r.Config.ID {
-		r.proposer.step(m)
+		r.stepRaft(m) // for a leader, this is where its own disk counts toward the majority
 	} else if !r.repeatsAck(m) {
 		r.send(m)
 	}
@@ -196,7 +202,7 @@ func (r *Rules) repeatsAck(m *raftpb.Message) bool {
 // markApplied tells raft that it need not keep committed entries for the state machine anymore.
 func (r *Rules) markApplied(ents []*raftpb.Entry) {
 	if len(ents) > 0 {
-		r.proposer.step(&raftpb.Message{
+		r.stepRaft(&raftpb.Message{
 			Type:    raftpb.MsgStorageApplyResp.Enum(),
 			From:    new(raft.LocalApplyThread),
 			To:      new(r.Config.ID),
@@ -214,7 +220,7 @@ func (r *Rules) RecordSnapshot(h storage.SnapshotHeader, bytes int64, done func(
 	w.due = true
 	w.recorded = func() {
 		if w.Record != nil { // startWrite may have dropped it
-			r.status.Snapshot = h.Index
+			r.status.SnapshotIndex = h.Index
 			r.snapshots.stateBytes = bytes
 			if !r.diverged() {
 				r.memLog.newest = snapshot
@@ -228,7 +234,7 @@ func (r *Rules) RecordSnapshot(h storage.SnapshotHeader, bytes int64, done func(
 // startWrite returns the next write, and makes it the current one.
 func (r *Rules) startWrite() *storage.Write {
 	w := r.writes.next
-	if w.Install != nil || w.Record.GetIndex() <= r.status.Snapshot {
+	if w.Install != nil || w.Record.GetIndex() <= r.status.SnapshotIndex {
 		w.Record = nil // a snapshot from a leader is newer
 	}
 	r.writes.startedAt = r.ticks
@@ -240,10 +246,10 @@ func (r *Rules) startWrite() *storage.Write {
 // Saved is called when the Write of a Work is durable. The next Work has the messages that were waiting for it.
 func (r *Rules) Saved() {
 	w := r.writes.current
-	wasAtBarrier := r.writes.atBarrier()
+	wasBehindBarrier := r.writes.behindBarrier()
 	r.writes.current = nil
 	r.writes.saved = w.HardState
-	r.syncs.add(w.Took)
+	r.latency.syncs.add(w.Took)
 
 	if w.Install != nil {
 		r.snapshotInstalled(w.Installed)
@@ -261,7 +267,7 @@ func (r *Rules) Saved() {
 		r.respond(m)
 	}
 	r.stepPendingMessages()
-	if wasAtBarrier && !r.writes.atBarrier() && r.isLeader() {
+	if wasBehindBarrier && !r.writes.behindBarrier() && r.isLeader() {
 		r.Reads.Join() // a read causes heartbeats, which tell the followers the commit index
 	}
 }

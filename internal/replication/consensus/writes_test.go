@@ -157,7 +157,7 @@ func (n *testNode) work(t *testing.T, d time.Duration, reports ...peerReport) {
 		n.settle(t)
 		for i, r := range reports {
 			m := message(raftpb.MsgHeartbeatResp, uint64(i+2), n.leadership.Term)
-			m.Index, m.RejectHint = micros(n.now.Sub(n.started)-r.roundTrip), micros(r.syncTime)
+			m.Index, m.RejectHint = micros(n.now.Sub(n.latency.started)-r.roundTrip), micros(r.syncTime)
 			m.Vote, m.Reject = &r.priority, &r.cannotLead
 			n.take(t, m)
 			n.acknowledge(t, m.GetFrom(), n.last())
@@ -181,7 +181,7 @@ func TestOverlap(t *testing.T) {
 		"overload far away": {[2]time.Duration{30 * ms, 40 * ms}, ms, true, true},
 	} {
 		leader, follower := newLeader(t), newTestNode(t)
-		leader.now, leader.syncTime, follower.syncTime = leader.started.Add(time.Hour), x.sync, x.sync
+		leader.now, leader.syncTime, follower.syncTime = leader.latency.started.Add(time.Hour), x.sync, x.sync
 		for i := range 10 {
 			leader.work(t, 100*ms, peerReport{roundTrip: x.roundTrips[i%2]}, peerReport{roundTrip: x.roundTrips[i%2]})
 			beat := message(raftpb.MsgHeartbeat, 2, uint64(2+i)) // a new term, so that the follower syncs
@@ -302,7 +302,7 @@ func TestOutdatedSnapshotIsNotRecorded(t *testing.T) {
 	done := false
 	n.RecordSnapshot(storage.SnapshotHeader{Index: 5, Term: 2, Members: n.table()}, 100, func(uint64) { done = true })
 	n.settle(t)
-	if got := n.status.Snapshot; got != 7 || !done {
+	if got := n.status.SnapshotIndex; got != 7 || !done {
 		t.Errorf("the newest snapshot is %d; the state machine was notified: %v", got, done)
 	}
 }

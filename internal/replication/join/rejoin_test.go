@@ -74,7 +74,7 @@ func newFakeCluster(t *testing.T, members int, learners ...uint64) *fakeCluster 
 	}
 	c.set(func() { c.mu.table = table })
 	d := c.open()
-	must(t, d.Bootstrap(1, table, kv.NewStore()))
+	must(t, d.Bootstrap(1, table, kv.NewClusterState()))
 	_, err := d.Load()
 	must(t, errors.Join(err, d.Close()))
 	return c
@@ -450,7 +450,7 @@ func (c *fakeCluster) restoreImage(others ...membership.Member) {
 	table := membership.New("x", c.cfg.Cluster[:1], map[uint64]uint64{1: 101})
 	table.ClusterID, table.Members = c.table().ClusterID, append(table.Members, others...)
 	d := c.open()
-	must(c.t, errors.Join(d.Bootstrap(1, table, kv.NewStore()), d.Close()))
+	must(c.t, errors.Join(d.Bootstrap(1, table, kv.NewClusterState()), d.Close()))
 }
 
 // A member that is the only voter according to its image would elect itself. It retires first, also if the others no

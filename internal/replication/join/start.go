@@ -191,7 +191,7 @@ func (s *Starter) ignoreInitialData(why string) {
 func (s *Starter) initialData() (data *kv.State, token string, err error) {
 	cfg := s.Cfg
 	if cfg.InitialData == "" {
-		return kv.NewStore(), cfg.ClusterToken, nil
+		return kv.NewClusterState(), cfg.ClusterToken, nil
 	}
 	data, err = readInitialData(cfg)
 	if err != nil {

@@ -337,7 +337,7 @@ func TestTwoClustersAtOnce(t *testing.T) {
 // snapshot writes a snapshot of etcd with one key.
 func snapshot(t *testing.T, key string) (path string) {
 	t.Helper()
-	state := kv.NewStore()
+	state := kv.NewClusterState()
 	state.Apply(1, &kv.Batch{Commands: []kv.Command{{Op: kv.OpPut, Key: key}}}, nil)
 	f, err := os.CreateTemp(t.TempDir(), "")
 	file, newErr := etcdsnap.New(state, func() error { return nil })

@@ -22,7 +22,7 @@ const (
 )
 
 // Queue holds the commands that this member has yet to propose, and its open batches: those that are proposed but not
-// applied. Only the raft loop may call its methods, except Offer, Withdraw, Applied, SnapshotLoaded and Superseded,
+// applied. Only the raft loop may call its methods, except Reserve, Release, Applied, SnapshotLoaded and Superseded,
 // which are safe for concurrent use.
 //
 // A batch is identified by member, incarnation and seq, and the state machine applies each identity at most once. So a
@@ -42,9 +42,9 @@ type Queue struct {
 	// effects, and Applied is not called for them.
 	seqAtSnapshot atomic.Uint64
 
-	wake       func()
-	maxOffered int64        // the limit for offered
-	offered    atomic.Int64 // bytes offered but not added yet, even if their handlers have given up
+	wake        func()
+	maxReserved int64        // the limit for offered
+	reserved    atomic.Int64 // bytes reserved but not added yet, even if their handlers have given up
 
 	waiting   []*Proposal
 	noopWrite *Proposal // the latest no-op write, if any; see addNoopWrite
@@ -69,10 +69,10 @@ type Queue struct {
 	full atomic.Bool
 }
 
-// NewQueue returns an empty queue for one start (incarnation) of a member. Offer accepts up to maxOffered bytes of
+// NewQueue returns an empty queue for one start (incarnation) of a member. Reserve accepts up to maxReserved bytes of
 // commands at a time. wake is called when CanOpen may return true again, by the goroutine that made this happen.
-func NewQueue(member, incarnation uint64, maxOffered int64, wake func()) *Queue {
-	q := &Queue{Clock: time.Now, member: member, maxOffered: maxOffered, wake: wake}
+func NewQueue(member, incarnation uint64, maxReserved int64, wake func()) *Queue {
+	q := &Queue{Clock: time.Now, member: member, maxReserved: maxReserved, wake: wake}
 	q.incarnation.Store(incarnation)
 	q.mu.open = map[uint64]*OpenBatch{}
 	return q
@@ -96,26 +96,26 @@ func (b *OpenBatch) fail() {
 // Attempt records when a batch was proposed, and to which leader.
 type Attempt struct{ Tick, Leader, Term uint64 }
 
-// Offer admits p before it is sent to the raft loop, and reserves space for it. Every command of a client passes through
+// Reserve admits p before it is sent to the raft loop, and reserves space for it. Every command of a client passes through
 // here, so a handler that forgets a check cannot stop the cluster. The error is errs.BadRequest if members could not
 // decode the command, and errs.Overloaded if there is no space.
-func (q *Queue) Offer(p *Proposal) error {
+func (q *Queue) Reserve(p *Proposal) error {
 	if err := kv.CheckCommand(p.command); err != nil {
 		return fmt.Errorf("%w: %w", errs.BadRequest, err)
 	}
-	if q.offered.Add(int64(len(p.command))) > q.maxOffered {
-		q.Withdraw(p)
+	if q.reserved.Add(int64(len(p.command))) > q.maxReserved {
+		q.Release(p)
 		return errs.Overloaded
 	}
 	return nil
 }
 
-// Withdraw releases the space of an offered proposal that was not sent to the raft loop.
-func (q *Queue) Withdraw(p *Proposal) { q.offered.Add(-int64(len(p.command))) }
+// Release releases the space of a reserved proposal that was not sent to the raft loop.
+func (q *Queue) Release(p *Proposal) { q.reserved.Add(-int64(len(p.command))) }
 
-// Add queues an offered proposal.
+// Add queues a reserved proposal.
 func (q *Queue) Add(p *Proposal, tick uint64) {
-	q.Withdraw(p)
+	q.Release(p)
 	p.addedAt = tick
 	q.waiting = append(q.waiting, p)
 }

@@ -164,7 +164,7 @@ func TestRenew(t *testing.T) {
 	for range 3 {
 		p := put(1)
 		all = append(all, p)
-		if err := q.Offer(p); err != nil {
+		if err := q.Reserve(p); err != nil {
 			t.Fatal(err)
 		}
 		q.Add(p, 1)

@@ -73,7 +73,7 @@ func (l *crashLife) open(create bool) *Loaded {
 	l.d, err = Open(l.dir, l.p.Member, 2, quietLog)
 	l.must(err)
 	if create {
-		l.must(l.d.Bootstrap(1, threeMembers(), kv.NewStore()))
+		l.must(l.d.Bootstrap(1, threeMembers(), kv.NewClusterState()))
 	}
 	r, err := l.d.Load()
 	l.must(err)
@@ -169,7 +169,7 @@ func TestCrashLife(t *testing.T) {
 	}
 	disktest.SmallSegments(t, 8<<10)
 	to, err := os.Create(os.Getenv("PONTOON_CRASH_PROMISES"))
-	first := promise{Member: 1, Entries: map[uint64]uint64{}, Hash: map[uint64]uint64{1: kv.NewStore().Hash()}}
+	first := promise{Member: 1, Entries: map[uint64]uint64{}, Hash: map[uint64]uint64{1: kv.NewClusterState().Hash()}}
 	l := &crashLife{t: t, dir: dir, to: to, p: first}
 	l.must(err)
 	l.open(true)

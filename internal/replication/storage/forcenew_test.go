@@ -23,7 +23,7 @@ func writeLagging(t *testing.T, last uint64, learner bool) (dir string, table *m
 	table = threeMembers()
 	table.Members[0].Learner = learner
 	d := openTestDir(t, t.TempDir())
-	must(t, d.Bootstrap(1, table, kv.NewStore()))
+	must(t, d.Bootstrap(1, table, kv.NewClusterState()))
 	d.mustLoad(t)
 	var entries []*raftpb.Entry
 	for i := uint64(2); i <= last; i++ {

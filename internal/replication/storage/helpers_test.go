@@ -79,7 +79,7 @@ func openTestDir(t *testing.T, dir string) *Store {
 func newTestDir(t *testing.T, dir string) (*Store, *Loaded) {
 	t.Helper()
 	d := openTestDir(t, dir)
-	must(t, d.Bootstrap(1, singleMember(), kv.NewStore()))
+	must(t, d.Bootstrap(1, singleMember(), kv.NewClusterState()))
 	return d, d.mustLoad(t)
 }
 

@@ -29,7 +29,7 @@ import (
 func newThreeMembers(t *testing.T) (*Store, *Loaded) {
 	t.Helper()
 	d := openTestDir(t, filepath.Join(t.TempDir(), "data"))
-	must(t, d.Bootstrap(1, threeMembers(), kv.NewStore()))
+	must(t, d.Bootstrap(1, threeMembers(), kv.NewClusterState()))
 	return d, d.mustLoad(t)
 }
 

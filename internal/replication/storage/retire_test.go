@@ -125,7 +125,7 @@ func TestForceNewClusterAfterDataLoss(t *testing.T) {
 func TestSalvageAfterReceivedSnapshot(t *testing.T) {
 	for term, want := range map[uint64]uint64{4: 20, 3: 15, 5: 15} { // the entries have term 4
 		d := openTestDir(t, writeRetired(t))
-		state := kv.NewStore()
+		state := kv.NewClusterState()
 		state.SetApplied(15)
 		must(t, second(d.WriteSnapshot(SnapshotHeader{Index: 15, Term: term, Members: threeMembers()}, state)))
 		r, err := d.Salvage()

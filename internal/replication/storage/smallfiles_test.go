@@ -16,7 +16,7 @@ func TestSmallFilesGolden(t *testing.T) {
 	d.FlagID = 2
 	table := singleMember()
 	table.ClusterID = 0xfedcba9876543211
-	must(t, d.Bootstrap(1, table, kv.NewStore()))
+	must(t, d.Bootstrap(1, table, kv.NewClusterState()))
 	d.mustRetire(t)
 	for name, want := range map[string]string{
 		"format":  `6 443ffd08`,

@@ -141,7 +141,7 @@ func TestBootstrapInterrupted(t *testing.T) {
 			must(t, leave(dir))
 			d := openTestDir(t, dir)
 			if !d.Exists() {
-				must(t, d.Bootstrap(1, singleMember(), kv.NewStore()))
+				must(t, d.Bootstrap(1, singleMember(), kv.NewClusterState()))
 			}
 			r, err := d.Load()
 			must(t, err)
@@ -165,7 +165,7 @@ func TestBootstrapInterrupted(t *testing.T) {
 func TestBootstrapKeepsReserve(t *testing.T) {
 	d := openTestDir(t, t.TempDir())
 	d.Reserve = 1 << 61
-	data := kv.NewStore()
+	data := kv.NewClusterState()
 	data.Apply(1, &kv.Batch{Commands: []kv.Command{{Op: kv.OpPut, Key: "a"}}}, nil)
 	err := d.Bootstrap(1, singleMember(), data)
 	if !errors.Is(err, errs.DiskLow) || !strings.Contains(err.Error(), "create log in "+d.Dir) {
@@ -177,7 +177,7 @@ func TestBootstrapKeepsReserve(t *testing.T) {
 	d.mustClose(t)
 	d = openTestDir(t, d.Dir)
 	d.Reserve = 1 << 61
-	must(t, d.Bootstrap(1, singleMember(), kv.NewStore()))
+	must(t, d.Bootstrap(1, singleMember(), kv.NewClusterState()))
 	must(t, second(d.WriteSnapshot(SnapshotHeader{Index: 2, Term: 1, Members: singleMember()}, data)))
 }
 

@@ -2,7 +2,7 @@
 // of the data.
 //
 //	s, err := storage.Open(dir, id, keep, log) // locks the directory
-//	if !s.Exists() { err = s.Bootstrap(id, table, kv.NewStore()) }
+//	if !s.Exists() { err = s.Bootstrap(id, table, kv.NewClusterState()) }
 //	loaded, err := s.Load()                    // snapshot, entries and hard state after a restart
 //	err = s.Save(hardState, entries)           // returns when they are on disk
 //

@@ -444,7 +444,7 @@ func (h *history) read(p *process, client int, kind string, span kv.Span, o fron
 	timeout time.Duration, done func(error)) {
 	op := &request{client: client, kind: kind, call: h.w.q.Now(), span: span, stale: o.Stale || o.Revision > 0}
 	look := func(err error) {
-		if p.machine.Shared.Applied.At() < max(p.atStart, p.status().Snapshot) { // the real read would wait
+		if p.machine.Shared.Applied.At() < max(p.atStart, p.status().SnapshotIndex) { // the real read would wait
 			err = errs.ReadTimeout
 		}
 		if err == nil {
