@@ -98,7 +98,7 @@ func (s *Schedule) Run(ctx context.Context) {
 // untilDue looks for the newest complete backup, and returns how long to wait before writing the next one.
 func (s *Schedule) untilDue(ctx context.Context, running time.Duration) time.Duration {
 	own, _, err := s.files(ctx)
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+	if err != nil && !errors.Is(err, fs.ErrNotExist) && ctx.Err() == nil {
 		s.Log.Warn("could not list the backups", zap.String("dir", s.Dir), zap.Error(err))
 		if last := s.last.Load(); last != nil && InBucket(s.Dir) {
 			return s.Every - time.Since(*last) // an extra backup after each outage would displace the older ones
@@ -148,6 +148,9 @@ func (s *Schedule) verify(ctx context.Context, f file) bool {
 		info, err = s.verifyOnDisk(ctx, f.name)
 	case f.name != s.verified.name:
 		err = checkUpload(ctx, path)
+	}
+	if ctx.Err() != nil { // the member is stopping, so err says nothing about the backup
+		return false
 	}
 	if err != nil {
 		s.Log.Warn("a backup cannot be used", zap.String("file", path), zap.Error(err))

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"go.uber.org/zap"
+	"go.uber.org/zap/zaptest/observer"
 
 	"pontoon/internal/replication/storage"
 )
@@ -335,6 +336,21 @@ func TestStopIsNotAFailure(t *testing.T) {
 	s.Write = func(context.Context, io.Writer) error { stop(); return ctx.Err() }
 	if s.Run(ctx); s.Failures() != 0 {
 		t.Errorf("%d failures", s.Failures())
+	}
+}
+
+// A member that stops while it is verifying its backups must not report them as unusable.
+func TestStopIsNotDamage(t *testing.T) {
+	s := schedule(t.TempDir())
+	write(t, s.Dir, named(1, "000000"), named(2, "010000"))
+	core, logs := observer.New(zap.WarnLevel)
+	s.Log = zap.New(core)
+
+	ctx, stop := context.WithCancel(t.Context())
+	stop()
+	s.untilDue(ctx, 0)
+	for _, line := range logs.All() {
+		t.Errorf("logged %q: %v", line.Message, line.ContextMap())
 	}
 }
 
