@@ -87,6 +87,9 @@ func etcdVariables(environ []string) map[string]string {
 	found := map[string]string{}
 	for _, e := range environ {
 		variable, value, _ := strings.Cut(e, "=")
+		if variable == "ETCD_CONFIG" {
+			continue // the flag --config is refused as a likely typo, but scripts use this name for their own purposes
+		}
 		if strings.HasPrefix(e, "ETCD_") && value != "" && isEtcdSetting(etcdFlagName(variable)) {
 			found[variable] = value
 		}

@@ -185,6 +185,13 @@ func TestEtcdVariablesCauseWarning(t *testing.T) {
 	}
 }
 
+// Scripts and container images use ETCD_CONFIG for their own purposes, and etcd starts regardless.
+func TestEtcdConfigVariable(t *testing.T) {
+	if _, err := parseAsEtcd("", "ETCD_CONFIG=/etc/etcd/etcd.conf"); err != nil {
+		t.Error(err)
+	}
+}
+
 func TestEtcdURLs(t *testing.T) {
 	for args, want := range map[string]string{
 		"--listen-etcd 127.0.0.1:0":                                      "[http://127.0.0.1:7] 0",
