@@ -41,7 +41,7 @@ func (s *server) runFor(d time.Duration) error {
 func (s *server) diskIsClosed() bool { return errors.Is(s.disk.DeleteOldFiles(), errs.Stopping) }
 
 // The disk is closed only after all goroutines have ended. One that hangs delays the exit, but does not prevent it.
-// However, a member that has retired waits as long as necessary, because its successor runs in the same process.
+// A member that has retired then exits too, because its successor would run in the same process.
 func TestStopWaitsForGoroutines(t *testing.T) {
 	groups := map[string]func(*server) *wait.Group{
 		"background": func(s *server) *wait.Group { return s.background },
@@ -55,7 +55,8 @@ func TestStopWaitsForGoroutines(t *testing.T) {
 	}{
 		{"slow", nil, stopTimeout / 2, true},
 		{"hung", nil, time.Minute, false},
-		{"retired", storage.ErrRetired, time.Minute, true},
+		{"retired and slow", storage.ErrRetired, stopTimeout / 2, true},
+		{"retired and hung", storage.ErrRetired, time.Minute, false},
 	} {
 		for groupName, group := range groups {
 			t.Run(tt.name+"/"+groupName, func(t *testing.T) {
@@ -69,11 +70,8 @@ func TestStopWaitsForGoroutines(t *testing.T) {
 					})
 					time.AfterFunc(time.Second, func() { s.store.reportFailure(tt.reason) })
 
-					runtime := 2 * time.Second
-					if tt.reason != nil {
-						runtime = time.Hour
-					}
-					if err := s.runFor(runtime); !errors.Is(err, tt.reason) {
+					err := s.runFor(2 * time.Second)
+					if !errors.Is(err, tt.reason) || startsAgain(err) != (tt.reason != nil && tt.waits) {
 						t.Errorf("run returned %v", err)
 					}
 					if waited := len(closedEarly) > 0; waited != tt.waits || s.diskIsClosed() != tt.waits {

@@ -24,7 +24,7 @@ func NewGroup() *Group {
 	return &Group{ctx: ctx, cancel: cancel, ended: make(chan struct{}, 1)}
 }
 
-// Go runs f in a new goroutine. The context passed to f is canceled when Stop is called.
+// Go runs f in a new goroutine. The context passed to f is canceled when Cancel or Stop is called.
 func (g *Group) Go(name string, f func(context.Context)) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -42,6 +42,9 @@ func (g *Group) remove(name string) {
 	g.mu.running = slices.Delete(g.mu.running, i, i+1)
 	Signal(g.ended)
 }
+
+// Cancel cancels the context of the goroutines, without waiting for them.
+func (g *Group) Cancel() { g.cancel() }
 
 // Stop cancels the goroutines' context, and waits until all of them have returned. If ctx ends first, it returns the
 // names of those that are still running. Calls to Stop must not overlap.
