@@ -766,7 +766,7 @@ func (x *watcher) take() bool {
 		switch {
 		case st.More:
 		case st.Dropped || st.Closed:
-			x.h.w.cover.Hit("watch/cut")
+			x.h.w.cover.Hit("watch/dropped")
 			x.leave()
 			return true
 		default:

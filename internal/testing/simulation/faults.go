@@ -166,11 +166,7 @@ func (w *world) injectFaults() {
 	})
 	one(p.blackout, func(m *member) {
 		w.mark("blackout", m)
-		for _, m := range up {
-			if m.process != nil {
-				w.crash(m.process, true)
-			}
-		}
+		w.crashAll()
 	})
 	one(p.pause, func(m *member) { w.pause(m, r.Between(50*ms, 4*time.Second)) })
 	one(p.stall, func(m *member) { m.disk.stall = true })
@@ -230,6 +226,13 @@ func (w *world) setFull(m *member, full bool) {
 	m.disk.full = full
 	if m.process != nil {
 		m.process.machine.Quota.CheckDisk(m.disk.FreeBytes, zap.NewNop())
+	}
+}
+
+// crashAll cuts the power of all running members.
+func (w *world) crashAll() {
+	for _, m := range w.up() {
+		w.crash(m.process, true)
 	}
 }
 

@@ -143,6 +143,10 @@ func (w *world) rollBack(m *member) {
 		w.separate(cutFor, m, engine.Pick(r, w.members))
 	case 2: // a peer keeps sending messages that are meant for the previous start
 		w.cutOneWay(m)
+	case 3: // all peers restart too, and forget the positions that would reveal the rollback
+		if w.prof.risk > 0 {
+			w.crashAll()
+		}
 	}
 	// After a quick start, messages from before the rollback are still in the network.
 	w.q.After(r.Between(ms, engine.Pick(r, []time.Duration{10 * ms, w.prof.downFor})), func() { w.restart(m) })

@@ -213,7 +213,7 @@ func Markers() (markers []string) {
 		"crash before an install/follower/installing",
 		"crash/loses records", "rot/leader/steady", "load/older snapshot",
 		"removed", "removed/refused", "removed/asks to come back", "changed/add", "changed/remove",
-		"once/retried", "once/replayed", "lease/ended", "lease/kept alive", "lease/kept alive in memory", "watch/cut", "watch/resumed",
+		"once/retried", "once/replayed", "lease/ended", "lease/kept alive", "lease/kept alive in memory", "watch/dropped", "watch/resumed",
 		"disk/behind the data", "disk/install and more entries", "transfer/hung disk", "transfer/priority",
 		"apply/behind", "write/done", "write/unknown", "read/done", "read/failed",
 		"history/compacted", "read/compacted",
