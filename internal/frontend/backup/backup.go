@@ -124,6 +124,9 @@ func (s *Schedule) untilDue(ctx context.Context, running time.Duration) time.Dur
 			newest = &f.began
 		}
 	}
+	if unusable && ctx.Err() != nil { // verification was interrupted, so nothing is known
+		return interval
+	}
 	s.last.Store(newest)
 
 	switch {
@@ -149,7 +152,7 @@ func (s *Schedule) verify(ctx context.Context, f file) bool {
 	case f.name != s.verified.name:
 		err = checkUpload(ctx, path)
 	}
-	if ctx.Err() != nil { // the member is stopping, so err says nothing about the backup
+	if err != nil && ctx.Err() != nil { // the member is stopping, so err says nothing about the backup
 		return false
 	}
 	if err != nil {

@@ -268,7 +268,8 @@ func (r *Rules) Tick() {
 	r.reader.retryOverdue()
 
 	// Proposals that no client has requested.
-	r.own.clock.Note(new(r.ApplyStatus.Load().Clock), r.Now())
+	applied := r.ApplyStatus.Load()
+	r.own.clock.Note(&applied.Clock, r.Now())
 	r.advanceClock()
 	r.proposeChecksums()
 
