@@ -590,7 +590,7 @@ func (n *testNode) httpAPI() func(method, path, body string) (status int, respon
 	who := &access.Access{Tokens: n.store, Log: n.c.logger}
 	limits := frontend.Limits{
 		MaxKeyBytes: 64, MaxValueBytes: 64, MaxInFlight: 16, DefaultTimeout: time.Minute, MaxTimeout: time.Minute,
-		MaxConns: 16, Memory: access.NewMemory(1 << 20),
+		MaxConns: 16, MaxExports: 4, MaxTxnBytes: config.MaxTxnBytes, Memory: access.NewMemory(16 << 20),
 	}
 	api := httpapi.New(n.store, n.store.routes(), limits, who, httpapi.NewMetrics(reg, who), reg, n.c.logger)
 	return func(method, path, body string) (int, string) {
@@ -687,9 +687,10 @@ func TestServerConnectsItsParts(t *testing.T) {
 
 		q.SetDisk(0) // until the next check
 		time.Sleep(3 * time.Second)
-		level, limited := s.node.Table().Members[0].Level, s.store.data.Clone().LimitHistory(10<<20) == nil
+		level := s.node.Table().Members[0].Level
+		limited := s.store.data.History().Limits().Total == 50<<20
 		if q.DiskLow() || level != 1 || !limited {
-			t.Fatalf("disk low: %v; level %d; the history is limited to 10 MiB: %v", q.DiskLow(), level, limited)
+			t.Fatalf("disk low: %v; level %d; data and history are limited to 50 MiB: %v", q.DiskLow(), level, limited)
 		}
 		_, err = s.store.put(ctx, "k", []byte("v"))
 		must(t, err)

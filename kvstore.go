@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"time"
 
 	"go.etcd.io/raft/v3"
 	"go.uber.org/zap"
@@ -13,6 +14,7 @@ import (
 	"pontoon/api"
 	"pontoon/internal/base/config"
 	"pontoon/internal/base/errs"
+	"pontoon/internal/base/logging"
 	"pontoon/internal/base/membership"
 	"pontoon/internal/base/wait"
 	"pontoon/internal/data/kv"
@@ -21,6 +23,7 @@ import (
 	"pontoon/internal/data/watch"
 	"pontoon/internal/frontend"
 	"pontoon/internal/frontend/access"
+	"pontoon/internal/frontend/backup"
 	"pontoon/internal/frontend/httpapi"
 	"pontoon/internal/frontend/status"
 	"pontoon/internal/replication/fsm"
@@ -39,6 +42,8 @@ type kvstore struct {
 	quota *quota.Monitor
 	cfg   config.Config
 	log   *zap.Logger
+
+	backups *backup.Schedule // nil if backups are turned off; set before the member serves requests
 
 	committedAtStart uint64     // reads wait until this entry is applied
 	failC            chan error // why the member cannot continue; has space for each goroutine of startCore
@@ -295,6 +300,42 @@ func (s *kvstore) Leases(
 	return page, more, nil
 }
 
+// Backups.
+
+// Backups returns the scheduled backups, or nil if they are turned off.
+func (s *kvstore) Backups() frontend.Backups {
+	if s.backups == nil {
+		return nil
+	}
+	return s.backups
+}
+
+func (s *kvstore) backupStatus() *api.BackupStatus {
+	if s.backups == nil {
+		return nil
+	}
+	return s.backups.Status()
+}
+
+// replaces reports whether this member has taken the place of the member with this ID.
+func (s *kvstore) replaces(id uint64) bool {
+	current, ok := s.node.Table().Current(id)
+	return ok && current.ID == s.cfg.ID
+}
+
+// catchUp waits until this member has every write that was acknowledged before the call. Unlike a read, it keeps trying
+// without a leader, so that a backup does not fail merely because the other members start a little later.
+func (s *kvstore) catchUp(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, s.cfg.MaxTimeout)
+	defer cancel()
+	for {
+		err := s.node.linearize(ctx)
+		if err == nil || wait.Sleep(ctx, time.Second) != nil {
+			return err
+		}
+	}
+}
+
 // export writes all keys to w, including every write that was acknowledged before the call. Unlike a linearizable Read,
 // it works on a member that is out of space, because the backup may go to another disk.
 func (s *kvstore) export(ctx context.Context, w io.Writer) error {
@@ -422,6 +463,7 @@ func (s *kvstore) newReporter(disk status.Disk) *status.Reporter {
 		Data:      s.data,
 		Quota:     s.quota,
 		Disk:      disk,
+		Backups:   s.backupStatus,
 	})
 }
 
@@ -460,16 +502,25 @@ func (s *kvstore) reportFailure(err error) {
 	}
 }
 
+var historyTask = logging.Task{
+	Name:    "history limit",
+	Message: "could not limit the history; it keeps growing",
+	Hint:    "check that writes through this member succeed",
+	Grace:   logging.ElectionGrace,
+	Expiry:  time.Minute, // a command that has timed out may still take effect, and is then not repeated
+}
+
 // limitHistory keeps the history within its limits until ctx ends. Only the leader proposes the commands for that.
 func (s *kvstore) limitHistory(ctx context.Context) {
-	quota.LimitHistory(ctx, s.data, s.quota, func(c *kv.Command) {
+	retention := quota.Retention{Allowance: s.cfg.HistoryBytes, Monitor: s.quota}
+	retention.Run(ctx, s.data, func(c *kv.Command) {
 		if s.Leader() != s.cfg.ID {
+			historyTask.Report(s.log, nil)
 			return
 		}
 		ctx, cancel := context.WithTimeout(ctx, s.cfg.DefaultTimeout)
 		defer cancel()
-		if _, err := s.Propose(ctx, c); err != nil {
-			s.log.Debug("could not limit the history", zap.Error(err))
-		}
+		_, err := s.Propose(ctx, c)
+		historyTask.Report(s.log, err)
 	})
 }

@@ -327,6 +327,8 @@ func TestDeletesFreeDiskSpace(t *testing.T) {
 		n.node.requestSnapshot()
 		c.wait("a snapshot", func() bool { return index() > before })
 		n.store.quota.SetDisk(1<<30 - 1)
+		n.background.Go("history limiter", n.store.limitHistory) // it drops the deleted values
+		time.Sleep(2 * time.Second)                              // until it has noticed the shortage
 		before = index()
 		for i := range 8 {
 			if _, err := n.store.delete(c.ctx(), fmt.Sprint("k", i)); err != nil {
@@ -430,10 +432,8 @@ func put(key, value string) kv.Command {
 func TestDispatcherFallsBehind(t *testing.T) {
 	s := idleStore()
 	defer s.state.Watches.Close()
-	index := uint64(0)
 	apply := func(value string) {
-		index++
-		s.data.State.Apply(index, &kv.Batch{Commands: []kv.Command{put("k", value)}}, nil)
+		s.data.State.Apply(s.data.State.Applied()+1, &kv.Batch{Commands: []kv.Command{put("k", value)}}, nil)
 	}
 	subscribe := func() *watch.Watcher {
 		w, err := s.state.Watches.Add(watch.Filter{Spans: []kv.Span{kv.SingleKey("k")}}, s.data.State.Revision())
@@ -445,6 +445,7 @@ func TestDispatcherFallsBehind(t *testing.T) {
 	w, next := subscribe(), uint64(1)
 	apply("seen")
 	next = s.FanOut(next)
+	shortenHistory(s)
 	for s.data.State.History().Compacted() < int64(next) {
 		apply(strings.Repeat("x", 1<<20))
 	}
@@ -465,6 +466,12 @@ func TestDispatcherFallsBehind(t *testing.T) {
 		t.Errorf("a watcher after the gap got %+v, %+v", got[:n], status)
 	}
 	w.Close()
+}
+
+// shortenHistory limits the history of an idleStore, so that a few large values make it drop its oldest changes.
+func shortenHistory(s *kvstore) {
+	limit := kv.Command{Op: kv.OpLimitHistory, Limits: &kv.HistoryLimits{Total: 4 << 20, Recent: 4 << 20}}
+	s.data.State.Apply(s.data.State.Applied()+1, &kv.Batch{Commands: []kv.Command{limit}}, nil)
 }
 
 // lockHub takes the lock of a hub, as Publish does for its whole duration.
@@ -518,7 +525,7 @@ func TestSubscribeWhileHubIsBusy(t *testing.T) {
 				t.Fatalf("skipped %v, initial %v: a write waits for the hub", skipped, initial)
 			}
 			if write(); x.dropped {
-				s.data.State.Apply(3, &kv.Batch{Commands: []kv.Command{{Op: kv.OpHistory}}}, nil)
+				s.data.State.Apply(3, &kv.Batch{Commands: []kv.Command{{Op: kv.OpDropHistory, Revision: 2}}}, nil)
 			}
 			s.data.Unlock()
 			if x.skipped {
@@ -579,6 +586,7 @@ func TestSubscribeBehindDispatcher(t *testing.T) {
 	w, err := s.state.Watches.Add(watch.Filter{Spans: []kv.Span{kv.SingleKey("k")}}, 2)
 	must(t, err)
 	defer w.Close()
+	shortenHistory(s)
 	for s.data.State.History().Compacted() < int64(next) {
 		write(strings.Repeat("x", 1<<20))
 	}

@@ -128,15 +128,27 @@ func (s *server) addServers(reg *prometheus.Registry) error {
 	allMetrics := s.gatherer(reg)
 
 	s.addPort(transport.NewServer(s.peerHandler(), s.log), s.peerListener, rules)
+	handler := httpapi.New(s.store, s.store.routes(), limits, rules, counts, allMetrics, s.log)
 	if s.clientListener != nil {
-		handler := httpapi.New(s.store, s.store.routes(), limits, rules, counts, allMetrics, s.log)
 		s.ports = append(s.ports, port{portServer: conns.NewServer(handler, s.log), listener: s.clientListener, clients: true})
 	}
 	if err := s.addHealthServers(allMetrics); err != nil {
 		return err
 	}
 	monitoring := etcdapi.Monitoring{Registry: reg, Handler: metrics.Handler(allMetrics), Public: s.cfg.AsEtcd}
-	return s.addEtcdServer(rules, limits, monitoring)
+	return s.addEtcdServer(rules, limits, monitoring, s.v1OnEtcdPort(handler))
+}
+
+// v1OnEtcdPort returns the handler for /v1 on the ports of etcd's API. They serve the HTTP API only with etcd's flags,
+// which cannot open a client port.
+func (s *server) v1OnEtcdPort(httpAPI http.Handler) http.Handler {
+	switch {
+	case !s.cfg.AsEtcd:
+		return httpapi.WrongPort
+	case s.cfg.GatewayOff:
+		return httpapi.GatewayOff
+	}
+	return httpapi.OnEtcdPort(httpAPI)
 }
 
 // apiLimits returns the limits that both APIs share.
@@ -144,6 +156,7 @@ func (s *server) apiLimits() frontend.Limits {
 	return frontend.Limits{
 		MaxKeyBytes:    s.cfg.MaxKeyBytes,
 		MaxValueBytes:  s.cfg.MaxValueBytes,
+		ServesEtcd:     s.cfg.ListenEtcd != "",
 		MaxTxnBytes:    config.MaxTxnBytes,
 		DefaultTimeout: s.cfg.DefaultTimeout,
 		MaxTimeout:     s.cfg.MaxTimeout,
@@ -194,7 +207,9 @@ func (s *server) addHealthServers(allMetrics prometheus.Gatherer) error {
 }
 
 // addEtcdServer opens the ports of etcd's API. They are opened last, so this member then knows all its URLs.
-func (s *server) addEtcdServer(rules *access.Access, limits frontend.Limits, monitoring etcdapi.Monitoring) error {
+func (s *server) addEtcdServer(
+	rules *access.Access, limits frontend.Limits, monitoring etcdapi.Monitoring, v1 http.Handler,
+) error {
 	tlsConfig := etcdapi.TLS(s.clientID.ClientPortTLS())
 	listeners, err := conns.ListenAll(s.cfg.EtcdPorts(), s.clientConns, tlsConfig, s.cfg.Insecure, s.log)
 	if err != nil {
@@ -207,6 +222,7 @@ func (s *server) addEtcdServer(rules *access.Access, limits frontend.Limits, mon
 	}
 
 	api := etcdapi.New(s.cfg.ID, s.store, rules, limits, monitoring, s.log)
+	api.V1 = v1
 	for _, l := range listeners {
 		s.ports = append(s.ports, port{portServer: api, listener: l, clients: true})
 	}

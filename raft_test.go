@@ -489,7 +489,7 @@ func TestTransferLeader(t *testing.T) {
 		}
 		var log strings.Builder
 		r := frontend.Request{Limits: &frontend.Limits{MaxInFlight: 9, DefaultTimeout: time.Second}, Context: c.ctx()}
-		r.Access = &access.Access{Tokens: c.leader().store, Audit: &log}
+		r.Access = &access.Access{Tokens: c.leader().store, Log: c.logger, Audit: &log}
 		must(t, r.Authorize(access.ChangeCluster))
 		for i := range 70 { // the first 60 requests get a line, and so does the last, which is the only change
 			to := []*testNode{c.leader(), c.follower()}[i/69]

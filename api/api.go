@@ -95,11 +95,23 @@ type Status struct {
 	Diverged        bool      `json:"diverged,omitempty"` // its data differs from the majority's: it serves no clients
 	EtcdURL         string    `json:"etcd_url,omitempty"` // of etcd's API on this member
 
+	Unavailable   bool `json:"unavailable,omitempty"`    // it is sending its clients to other members
+	CommitStalled bool `json:"commit_stalled,omitempty"` // entries in its log are waiting, but none is being committed
+
+	History HistoryStatus `json:"history"`
+	Backups *BackupStatus `json:"backups,omitempty"` // nil if scheduled backups are turned off
+
 	// Flags holds the flags that should be the same on all members, keyed by name without the leading dashes.
 	Flags map[string]string `json:"flags,omitempty"`
 	Peers []Peer            `json:"peers"` // all other members
 
 	Problems []string `json:"problems,omitempty"` // current problems, and what to do about them
+}
+
+// HistoryStatus describes how far back undo reaches without a backup.
+type HistoryStatus struct {
+	Since time.Time `json:"since,omitzero"` // every later change can be undone; zero if no change has a time yet
+	Bytes int64     `json:"bytes"`          // memory that the history uses
 }
 
 // Shortage names the resource that a member is low on.

@@ -1,6 +1,46 @@
 package api
 
-import "time"
+import (
+	"fmt"
+	"time"
+)
+
+// Action is a single revision, or a series of similar revisions by one client with pauses of at most two seconds. It
+// includes only the keys that the request selects and the client may read.
+type Action struct {
+	FirstRevision int64     `json:"first_revision"`
+	LastRevision  int64     `json:"last_revision"`
+	Time          time.Time `json:"time,omitzero"`      // of FirstRevision, to the second; zero if it is unknown
+	LastTime      time.Time `json:"last_time,omitzero"` // of LastRevision
+
+	// By is the name of the token or user, "root" for the cluster secret, or "anonymous". It is empty for lease expiry
+	// and for changes from an etcd snapshot.
+	By      string `json:"by,omitempty"`
+	Expired bool   `json:"expired,omitempty"` // the keys were deleted because their leases expired
+
+	Written int `json:"written"` // number of keys
+	Deleted int `json:"deleted"` // number of keys
+
+	// Key is set if there is only one key and it has at most 256 bytes; otherwise, Prefix is a common prefix of at most
+	// that length. Both are only for display, because JSON replaces invalid UTF-8.
+	Key    string `json:"key,omitempty"`
+	Prefix string `json:"prefix,omitempty"`
+}
+
+// Change returns the value of the "change" option that selects this action for an undo: 17, or 17-42 for a series.
+func (a *Action) Change() string {
+	if a.FirstRevision == a.LastRevision {
+		return fmt.Sprint(a.FirstRevision)
+	}
+	return fmt.Sprintf("%d-%d", a.FirstRevision, a.LastRevision)
+}
+
+// Actions is the response to GET /v1/changes.
+type Actions struct {
+	Revision int64     `json:"revision"`       // of the store
+	Since    time.Time `json:"since,omitzero"` // where the history starts; zero if no change has a time
+	Items    []Action  `json:"items"`          // in descending order of LastRevision
+}
 
 // Plan is the response to GET /v1/undo: the changes needed to bring keys back to their state at an older revision. Keys
 // that still have their old value are not in any group.
@@ -9,13 +49,25 @@ type Plan struct {
 	Time     time.Time `json:"time,omitzero"` // of Revision, to the second; zero if it is unknown
 	Base     int64     `json:"base"`          // revision of the store that Revision was compared with
 
+	Change *Action   `json:"change,omitempty"` // what is undone, unless the keys go back to a moment
+	Backup *Fallback `json:"backup,omitempty"` // set if the keys come from the scheduled backup taken at Revision
+
 	Create    PlanKeys `json:"create"`    // deleted since Revision
 	Overwrite PlanKeys `json:"overwrite"` // changed since, with overwrite=true
 	Delete    PlanKeys `json:"delete"`    // created since, with delete=true
 	Keep      PlanKeys `json:"keep"`      // changed since, without overwrite=true
 	Leased    PlanKeys `json:"leased"`    // skipped, because they have a lease or had one at Revision
 
-	More bool `json:"more,omitempty"` // with partial=true: there are more keys than fit in one change
+	NotAtomic bool     `json:"not_atomic,omitempty"` // the plan is too large for one transaction
+	Warnings  []string `json:"warnings,omitempty"`   // sentences that the user should read before applying the plan
+}
+
+// Fallback explains why a [Plan] uses a backup. The changes after Plan.Revision and up to the moment that is described
+// here cannot be recovered.
+type Fallback struct {
+	HistorySince      time.Time `json:"history_since,omitzero"`        // where the history starts, if that is known
+	LostUntil         time.Time `json:"lost_until,omitzero"`           // set unless the request named a revision
+	LostUntilRevision int64     `json:"lost_until_revision,omitempty"` // set unless the request named a time
 }
 
 // Changes returns the number of keys that the plan writes or deletes.

@@ -63,9 +63,8 @@ type RestoreOptions struct{ Tokens *bool }
 // store above that of the backup. Keys that are not in the backup are not changed. After an error,
 // restore the entire backup again; [api.Error].Applied has what was already written. o may be nil.
 func (c *Client) Restore(ctx context.Context, backup io.Reader, o *RestoreOptions) (done api.Imported, err error) {
-	// The backup can be sent only once, so first use a read to find an available member.
-	if len(c.endpoints) > 1 {
-		if err := c.Do(ctx, http.MethodGet, "/v1/kv?limit=1", nil, nil); isTemporary(err) {
+	if len(c.endpoints) > 1 { // the backup can be sent only once
+		if err := c.findAvailableMember(ctx); err != nil {
 			return done, err
 		}
 	}

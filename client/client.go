@@ -24,19 +24,21 @@ import (
 // Options specify how to reach and authenticate to the cluster. The zero Options are for a cluster
 // without TLS on this machine.
 type Options struct {
-	// Endpoints are the client ports of members, as HOST:PORT or as URLs. The client starts with
-	// the first one and switches to the next when one fails. The default is 127.0.0.1 with the
-	// ports of a single member (9121) and of the demo's members (12380, 22380 and 32380).
+	// Endpoints are the client ports of members, as HOST:PORT or as URLs. For members that run with
+	// etcd's flags, they can also be etcd's client URLs. The client starts with the first one and
+	// switches to the next when one fails. The default is [DefaultEndpoints].
 	Endpoints []string
 
 	// SecretFile is the file with the cluster's secret. The client then trusts the members'
-	// certificates, and has all rights, unless there is a Token. It reads SecretFile and CAFile
-	// again if members reject its credentials, so that secrets can be rotated.
+	// certificates, and has all rights, unless there is a Token. It reads all files in the options
+	// again if members reject its credentials, so that secrets and certificates can be rotated.
 	SecretFile string
 	Token      string // access token
 
-	CAFile string      // PEM file with the CA certificates of the members
-	TLS    *tls.Config // other TLS settings; SecretFile and CAFile override its RootCAs
+	CAFile   string      // PEM file with the CA certificates of the members
+	CertFile string      // PEM file with a client certificate
+	KeyFile  string      // PEM file with its private key; the default is CertFile
+	TLS      *tls.Config // other TLS settings; the files override its RootCAs and its client certificate
 
 	// Timeout limits each call whose context has no deadline. 0 means 10 seconds.
 	Timeout time.Duration
@@ -60,15 +62,21 @@ type Client struct {
 type credentials struct {
 	secrets   []secret.Secret
 	ca        []byte
+	cert, key []byte
 	token     string
 	transport http.RoundTripper
+}
+
+// DefaultEndpoints returns the addresses of a single member on this machine, and of the demo's members.
+func DefaultEndpoints() []string {
+	return []string{"127.0.0.1:9121", "127.0.0.1:12380", "127.0.0.1:22380", "127.0.0.1:32380"}
 }
 
 // New returns a client. It does not connect to the cluster yet, so an error means that the options
 // are invalid.
 func New(o Options) (*Client, error) {
 	if len(o.Endpoints) == 0 {
-		o.Endpoints = []string{"127.0.0.1:9121", "127.0.0.1:12380", "127.0.0.1:22380", "127.0.0.1:32380"}
+		o.Endpoints = DefaultEndpoints()
 	}
 	c := &Client{options: o}
 	if err := c.readFiles(); err != nil {
@@ -76,7 +84,7 @@ func New(o Options) (*Client, error) {
 	}
 
 	scheme := "http://"
-	if o.SecretFile != "" || o.CAFile != "" || o.TLS != nil {
+	if o.SecretFile != "" || o.CAFile != "" || o.CertFile != "" || o.TLS != nil {
 		scheme = "https://"
 	}
 	for _, endpoint := range o.Endpoints {
@@ -115,31 +123,77 @@ func isValidEndpoint(u *url.URL, hasScheme bool) bool {
 	return isHTTP && u.Host != "" && knowsPort && !hasPath
 }
 
-// readFiles updates c.credentials if the files in the options have changed.
-func (c *Client) readFiles() (err error) {
-	o := &c.options
-	next := &credentials{token: c.options.Token}
-	old := c.credentials.Load()
+// readCredentials reads the files in the options.
+func (o *Options) readCredentials() (c *credentials, err error) {
+	c = &credentials{token: o.Token}
 	if o.SecretFile != "" {
-		if next.secrets, err = secret.Read(o.SecretFile); err != nil {
-			return err
+		if c.secrets, err = secret.Read(o.SecretFile); err != nil {
+			return nil, err
 		}
-		next.token = cmp.Or(o.Token, next.secrets[0].Token())
+		c.token = cmp.Or(o.Token, c.secrets[0].Token())
 	}
 	if o.CAFile != "" {
-		if next.ca, err = os.ReadFile(o.CAFile); err != nil {
-			return err
+		if c.ca, err = os.ReadFile(o.CAFile); err != nil {
+			return nil, err
 		}
 	}
-	if old != nil && slices.Equal(old.secrets, next.secrets) && bytes.Equal(old.ca, next.ca) {
+	if o.KeyFile != "" && o.CertFile == "" {
+		return nil, fmt.Errorf("the private key file %s requires a client certificate", o.KeyFile)
+	}
+	if o.CertFile != "" {
+		if c.cert, err = os.ReadFile(o.CertFile); err != nil {
+			return nil, err
+		}
+		if c.key, err = os.ReadFile(cmp.Or(o.KeyFile, o.CertFile)); err != nil {
+			return nil, err
+		}
+	}
+	return c, nil
+}
+
+// sameFiles reports whether c and other were read from files with the same content.
+func (c *credentials) sameFiles(other *credentials) bool {
+	sameCertificate := bytes.Equal(c.cert, other.cert) && bytes.Equal(c.key, other.key)
+	return slices.Equal(c.secrets, other.secrets) && bytes.Equal(c.ca, other.ca) && sameCertificate
+}
+
+// tlsConfig returns o.TLS with the authorities and the client certificate in c.
+func (o *Options) tlsConfig(c *credentials) (config *tls.Config, err error) {
+	config = o.TLS
+	if o.CAFile != "" || c.secrets != nil {
+		if config, err = secret.Trust(o.TLS, c.ca, c.secrets); err != nil {
+			return nil, fmt.Errorf("%s: %w", o.CAFile, err)
+		}
+	}
+	if o.CertFile == "" {
+		return config, nil
+	}
+
+	pair, err := tls.X509KeyPair(c.cert, c.key)
+	if err != nil {
+		return nil, fmt.Errorf("could not load the certificate in %s with the private key in %s: %w",
+			o.CertFile, cmp.Or(o.KeyFile, o.CertFile), err)
+	}
+	config = cmp.Or(config.Clone(), &tls.Config{})
+	// With Certificates, a certificate from the wrong CA would not be sent, and the error would say that it is missing.
+	config.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return &pair, nil }
+	return config, nil
+}
+
+// readFiles updates c.credentials if the files in the options have changed.
+func (c *Client) readFiles() error {
+	old := c.credentials.Load()
+	next, err := c.options.readCredentials()
+	if err != nil {
+		return err
+	}
+	if old != nil && old.sameFiles(next) {
 		return nil
 	}
 
-	config := o.TLS
-	if o.CAFile != "" || next.secrets != nil {
-		if config, err = secret.Trust(o.TLS, next.ca, next.secrets); err != nil {
-			return fmt.Errorf("%s: %w", o.CAFile, err)
-		}
+	config, err := c.options.tlsConfig(next)
+	if err != nil {
+		return err
 	}
 	next.transport = &http.Transport{
 		TLSClientConfig:     config,
@@ -168,6 +222,9 @@ func (c *Client) readFiles() (err error) {
 // Changes of keys and leases are retried after any failure, because their Idempotency-Key ensures
 // that they take effect only once. Other POST requests, and requests with a reader, are not retried
 // if they may have taken effect.
+//
+// /v1/undo and /v1/changes may read the whole history, or backups. Once a member has responded to a
+// read, they wait for it for up to 10 minutes, or until ctx is done.
 func (c *Client) Do(ctx context.Context, method, target string, in, out any) error {
 	path, query, _ := strings.Cut(target, "?")
 	r := request{
@@ -175,8 +232,15 @@ func (c *Client) Do(ctx context.Context, method, target string, in, out any) err
 		path:         path,
 		query:        query,
 		repeatable:   method != http.MethodPost,
+		long:         path == "/v1/undo" || path == "/v1/changes",
 		readResponse: decode(out),
 	}
+	if r.long {
+		if err := c.findAvailableMember(ctx); err != nil {
+			return err
+		}
+	}
+
 	stream, isStream := in.(io.Reader)
 	switch {
 	case isStream:

@@ -12,8 +12,10 @@ import (
 	"io"
 	"maps"
 	mathrand "math/rand/v2"
+	"net"
 	"net/http"
 	"net/http/httptrace"
+	"strings"
 	"sync/atomic"
 	"time"
 
@@ -25,6 +27,9 @@ import (
 const (
 	minAttemptTimeout = time.Second
 	maxAttemptTimeout = 5 * time.Second
+
+	// longAttemptTimeout is for requests whose duration depends on the size of the store.
+	longAttemptTimeout = 10 * time.Minute
 
 	minRetryDelay = 50 * time.Millisecond // after all members have failed
 	maxRetryDelay = time.Second
@@ -40,6 +45,7 @@ type request struct {
 	body                []byte
 	stream              io.Reader     // instead of body; can be read only once
 	repeatable          bool          // a retry does no harm
+	long                bool          // an attempt may take longAttemptTimeout, even beyond Options.Timeout
 	idleTimeout         time.Duration // maximum pause within the response; the default is maxAttemptTimeout
 	maxTimeout          time.Duration // maximum time for a retryable attempt; the default is maxAttemptTimeout
 
@@ -147,7 +153,7 @@ func (r *request) shouldRetry(e *Error, others bool) bool {
 		return false // the request could take effect twice
 	case e.Status != 0 && r.stream != nil:
 		return false // a part of the stream may have been read
-	case e.Status == http.StatusInternalServerError:
+	case e.Status == http.StatusInternalServerError, e.Title == certificateRejected:
 		return others
 	}
 	return isTemporary(e)
@@ -190,10 +196,7 @@ var errNoResponse = errors.New("the member is not responding")
 // attempt sends the request to one member. It stops waiting when neither side has made progress for
 // some time.
 func (c *Client) attempt(ctx context.Context, r *request, deadline time.Time) error {
-	timeout := time.Until(deadline)
-	if r.repeatable {
-		timeout = min(timeout, max(timeout/3, minAttemptTimeout, r.minTimeout), cmp.Or(r.maxTimeout, maxAttemptTimeout))
-	}
+	timeout := r.attemptTimeout(time.Until(deadline))
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	timer := time.AfterFunc(timeout, func() { cancel(errNoResponse) })
@@ -223,6 +226,26 @@ func (c *Client) attempt(ctx context.Context, r *request, deadline time.Time) er
 		e.Outcome = api.OutcomeUnknown
 	}
 	return e
+}
+
+// attemptTimeout returns how long to wait for one member, given the time that is left for the request.
+func (r *request) attemptTimeout(left time.Duration) time.Duration {
+	switch {
+	case r.long:
+		return longAttemptTimeout
+	case r.repeatable:
+		return min(left, max(left/3, minAttemptTimeout, r.minTimeout), cmp.Or(r.maxTimeout, maxAttemptTimeout))
+	}
+	return left
+}
+
+// findAvailableMember makes the next request go to a member that has just served a read. It is for
+// requests that cannot quickly move on to another member.
+func (c *Client) findAvailableMember(ctx context.Context) error {
+	if err := c.Do(ctx, http.MethodGet, "/v1/kv?limit=1", nil, nil); isTemporary(err) {
+		return err
+	}
+	return nil // any other error, such as a missing right, does not apply to the next request
 }
 
 // noResponseError describes a failed connection. If ctx has ended, its cause is the reason.
@@ -288,7 +311,7 @@ func (c *Client) roundTrip(
 
 	resp, err := creds.transport.RoundTrip(req)
 	if err != nil {
-		return connectionError{err}
+		return transportError(endpoint, err)
 	}
 	defer resp.Body.Close()
 	timer.Stop()
@@ -297,6 +320,26 @@ func (c *Client) roundTrip(
 		return readError(resp, body)
 	}
 	return r.readResponse(resp.Header, body)
+}
+
+const certificateRejected = "Client certificate missing or rejected"
+
+// transportError returns the error for a request without a response. If the member has refused the TLS
+// handshake because of the client's certificate, the error is that of a request without valid
+// credentials: the request was not executed, and waiting does not help.
+func transportError(endpoint string, err error) error {
+	alert, is := errors.AsType[*net.OpError](err) // crypto/tls has no type for the alerts that it receives
+	if !is || alert.Op != "remote error" || !strings.Contains(alert.Err.Error(), "certificate") {
+		return connectionError{err}
+	}
+	return &Error{
+		Title:   certificateRejected,
+		Detail:  endpoint + ": " + alert.Error(),
+		Status:  http.StatusUnauthorized,
+		Code:    api.CodeUnauthenticated,
+		Outcome: api.OutcomeNotApplied,
+		Hint:    "use a valid client certificate from a CA that the members trust",
+	}
 }
 
 // readError reads a response other than 2xx. If it is not in Pontoon's format, it comes from a

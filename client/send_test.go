@@ -137,6 +137,18 @@ func TestRestoreFindsAvailableMember(t *testing.T) {
 	})
 }
 
+// A large undo may take longer than Options.Timeout, but a member that does not respond is still skipped quickly.
+func TestUndoWaitsForAvailableMember(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, f := newFake(t, frozen, then(responds(200, "{}"), after(time.Minute, responds(200, "{}"))))
+		start := time.Now()
+		err := c.Do(t.Context(), "GET", "/v1/undo?prefix=a", nil, nil)
+		if err != nil || len(f.asked()) != 3 || time.Since(start) > time.Minute+maxAttemptTimeout {
+			t.Errorf("%v after %v; requests %q", err, time.Since(start), f.asked())
+		}
+	})
+}
+
 // A truncated backup must be an error, even if a proxy ends the response without one.
 func TestTruncatedBackup(t *testing.T) {
 	const item = `{"key":"a","value":"b"}` + "\n"

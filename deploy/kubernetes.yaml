@@ -108,6 +108,8 @@ spec:
             - --data-dir=/data/member
             - --listen-health=:9122
             - --listen-etcd=:2379
+            - --backup-every=4h
+            - --backup-keep=7
             # Only a lost volume replaces a member. A pod that stops never changes the members.
             - --replace
           env: # the commands in "kubectl exec" use these variables, too

@@ -32,12 +32,13 @@ tls:
 clusterDomain: cluster.local
 
 backup:
-  url: "" # s3://BUCKET/PREFIX; backups are off if this value is empty
+  enabled: true
+  url: "" # s3://BUCKET/PREFIX; default: each member's own volume
   endpoint: "" # URL of the S3 server; default: Amazon S3
   existingSecret: "" # a Secret with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY; default: the pod's IAM role
   recipients: [] # public keys from age-keygen; backups are not encrypted if this list is empty
-  every: 24h
-  keep: 7
+  every: 4h
+  keep: 7 # newest backups, in addition to the first one of each of the last seven days
 
 storage: # the chart cannot change these settings after installation
   size: 10Gi

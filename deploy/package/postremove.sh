@@ -1,5 +1,6 @@
 #!/bin/sh
-# Only "apt purge" deletes the data of this member. It keeps backups, the cluster's secret and the user pontoon.
+# Only "apt purge" deletes the data of this member, and the backups in its data directory. It keeps other backups, the
+# cluster's secret and the user pontoon.
 set -e
 if [ "$1" = purge ] && [ -d /var/lib/pontoon ]; then
 	echo 'Deleting the data of this member in /var/lib/pontoon'

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"filippo.io/age"
+	"github.com/dustin/go-humanize"
 	"github.com/spf13/cobra"
 
 	"pontoon/api"
@@ -53,18 +54,22 @@ func backupCommand() *cobra.Command {
 	command := &cobra.Command{
 		Use:        "backup FILE",
 		SuggestFor: []string{"dump", "export", "save", "snapshot"},
-		Short:      "back up all keys at one revision, without blocking writes",
+		Short:      "back up all keys without blocking writes, or list the scheduled backups",
 		Long: `Back up all keys at one revision, without blocking writes. If FILE is -, write to standard output.
 FILE may also be s3://BUCKET/NAME.
 
 FILE is replaced when the backup is complete, on disk and verified. It has one line of JSON per key,
-and a last line that confirms that nothing is missing. If the cluster has lost its majority, use --stale.`,
+and a last line that confirms that nothing is missing. If the cluster has lost its majority, use --stale.
+
+Members also write backups on a schedule; pontoon backup list shows them.`,
 		Example: "  pontoon backup nightly.ndjson\n  pontoon backup - | gzip > nightly.ndjson.gz",
 	}
 	command.Flags().BoolVar(&o.Stale, "stale", false,
 		"back up from the first member that responds, even without a majority; the latest writes may be missing")
+	command.Flags().Int64Var(&o.Revision, "revision", 0, "back up the keys as they were at revision `N`, which must be in the history")
 	command.Flags().StringArrayVar(&content.Recipients, "recipient", nil,
 		"encrypt the backup for this public `KEY` from age-keygen (repeatable)")
+	command.AddCommand(backupListCommand())
 	return clusterCommand(command, 1, 1, func(c *call) error {
 		var me api.Token
 		if err := c.Do(c.Context(), http.MethodGet, "/v1/whoami", nil, &me); err != nil {
@@ -103,6 +108,48 @@ and a last line that confirms that nothing is missing. If the cluster has lost i
 		}
 		return c.report(end, summarize(end))
 	})
+}
+
+func backupListCommand() *cobra.Command {
+	command := &cobra.Command{
+		Use:     "list [DIR]",
+		Aliases: []string{"ls"},
+		Short:   "list the scheduled backups, oldest first, with their revisions and numbers of keys",
+		Long: `List the scheduled backups, oldest first, with their revisions and numbers of keys.
+
+Without DIR, the first member that responds lists the backups in its --backup-dir; the paths are those on its
+machine. DIR, which may be s3://BUCKET/PREFIX, needs no cluster and no private key. The backups are not verified.`,
+		Example: "  pontoon backup list\n  pontoon backup list s3://backups/pontoon",
+	}
+	return clusterCommand(command, 0, 1, func(c *call) (err error) {
+		var list api.BackupList
+		none := "this member has no backups of this cluster; pontoon status shows whether they are off or failing"
+		if len(c.args) == 0 {
+			err = c.Do(c.Context(), http.MethodGet, "/v1/backups", nil, &list)
+		} else {
+			list.Backups, err = backup.List(c.Context(), c.args[0])
+			none = c.args[0] + " has no scheduled backups; without DIR, this command asks a member"
+		}
+		if err != nil {
+			return err
+		}
+		if len(list.Backups) == 0 {
+			c.PrintErrln(none)
+		}
+		return c.print(list, backupTable(list.Backups, time.Now()))
+	})
+}
+
+func backupTable(backups []api.Backup, now time.Time) string {
+	rows := []string{"TIME\tREVISION\tKEYS\tSIZE\tFILE"}
+	for _, b := range backups {
+		content := fmt.Sprintf("%d\t%s", b.Revision, humanize.Comma(b.Keys))
+		if b.Revision == 0 {
+			content = "-\t-"
+		}
+		rows = append(rows, fmt.Sprintf("%s\t%s\t%s\t%s", formatTime(b.Time, now), content, humanize.Bytes(uint64(b.Bytes)), b.Name))
+	}
+	return table(rows)
 }
 
 // summarize returns a one-line summary of a backup.
@@ -161,18 +208,43 @@ func input(c *cobra.Command, name string) (io.ReadCloser, error) {
 }
 
 // sourceFlags are the flags of the commands that read a backup.
-type sourceFlags struct{ identity, cluster string }
+type sourceFlags struct {
+	identity, cluster string
+	to                time.Time // zero without --to
+}
 
 func addSourceFlags(c *cobra.Command) *sourceFlags {
 	f := &sourceFlags{}
 	c.Flags().StringVar(&f.identity, "identity", "", "decrypt the backup with the private key in `FILE`, from age-keygen")
 	c.Flags().StringVar(&f.cluster, "cluster", "", "in a directory, use only the backups of the cluster with this `ID`")
+	c.Flags().Func("to", "in a directory, use the newest backup up to this `time`:\n"+timeExamples,
+		func(s string) (err error) {
+			f.to, err = parseTime(s, time.Now())
+			return err
+		})
 	return f
 }
 
-// open opens and verifies the backup in a file or a stream, or the newest one with keys in a directory.
+// open opens and verifies a backup, and tells the user what it may lack.
 func (f *sourceFlags) open(c *cobra.Command, name string) (*backup.Source, error) {
-	o := backup.Opener{Cluster: f.cluster, Skipped: func(err error) { fmt.Fprintln(c.ErrOrStderr(), "skipped", err) }}
+	s, err := f.find(c, name)
+	if err != nil {
+		return nil, err
+	}
+	if !f.to.IsZero() {
+		c.PrintErrf("the backup is from %s (revision %d); changes between then and %s cannot be recovered from it\n",
+			localTime(s.Backup.Time), s.End.Revision, localTime(f.to))
+	}
+	if s.NoChecksum {
+		c.PrintErrf("warning: %s has no checksum, so damage may go unnoticed; "+
+			"if it is a copy of etcd's member/snap/db, it may also lack the latest changes\n", s.Name)
+	}
+	return s, nil
+}
+
+// find opens the backup in a file or a stream, or the backup that the flags select from a directory.
+func (f *sourceFlags) find(c *cobra.Command, name string) (*backup.Source, error) {
+	o := backup.Opener{Cluster: f.cluster, To: f.to, Skipped: func(err error) { c.PrintErrln("skipped", err) }}
 	if f.identity != "" {
 		keys, err := os.ReadFile(f.identity)
 		if err != nil {
@@ -196,6 +268,8 @@ func (f *sourceFlags) open(c *cobra.Command, name string) (*backup.Source, error
 		return s, nil
 	case f.cluster != "":
 		return nil, fmt.Errorf("--cluster chooses among the backups in a directory, but %s is not a directory", name)
+	case !f.to.IsZero():
+		return nil, fmt.Errorf("--to chooses among the backups in a directory, but %s is not a directory on this machine", name)
 	case exists && info.Mode().IsRegular():
 		return o.File(c.Context(), name)
 	}
@@ -214,7 +288,7 @@ func (f *sourceFlags) open(c *cobra.Command, name string) (*backup.Source, error
 func verifyCommand() *cobra.Command {
 	c := &cobra.Command{
 		Use:                   "verify FILE|DIR",
-		Short:                 "check that a backup is complete and can be restored (needs no cluster)",
+		Short:                 "check that a backup or an etcd snapshot is complete and can be restored (needs no cluster)",
 		Example:               "  pontoon verify nightly.ndjson\n  gunzip < nightly.ndjson.gz | pontoon verify -",
 		Args:                  oneArg,
 		DisableFlagsInUseLine: true,

@@ -47,3 +47,55 @@ func TestStaleBackup(t *testing.T) {
 		}
 	}
 }
+
+// scheduledBackups returns a directory with two backups, from 01:00 and 02:00.
+func scheduledBackups(t *testing.T) string {
+	dir := t.TempDir()
+	for i := 1; i <= 2; i++ {
+		name := fmt.Sprintf("pontoon-backup-0000000%d-20000101T0%[1]d0000Z-revision-%[1]d0-keys-1-0000000000000abc-3.ndjson", i)
+		content := fmt.Sprintf(`{"key":"k","value":"v"}`+"\n"+`{"end":true,"items":1,"revision":%d0}`+"\n", i)
+		if err := os.WriteFile(filepath.Join(dir, name), []byte(content), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	return dir
+}
+
+func TestBackupList(t *testing.T) {
+	member := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		fmt.Fprintln(w, `{"backups":[{"name":"/f","time":"2000-01-01T00:00:00Z","revision":880950,"keys":51204,"bytes":58000000}]}`)
+	}))
+	defer member.Close()
+	t.Setenv("PONTOON_ENDPOINTS", member.URL)
+	t.Chdir(scheduledBackups(t))
+	for args, want := range map[string]string{
+		"backup list":          "880950 51,204 58 MB /f",
+		"backup ls":            "TIME REVISION KEYS SIZE FILE",
+		"backup --json list":   `"keys":51204`,
+		"backup list .":        "20 1 61 B ./pontoon-backup-00000002-",
+		"backup list . --json": `"time":"2000-01-01T01:00:00Z","revision":10,"keys":1,"bytes":61`,
+		"backup list missing":  "no such file",
+		"backup":               "usage: pontoon backup FILE",
+	} {
+		_, stdout, stderr := runCommand(t, strings.Fields(args)...)
+		if got := strings.Join(strings.Fields(stdout+stderr), " "); !strings.Contains(got, want) {
+			t.Errorf("%s: %q, want %q", args, got, want)
+		}
+	}
+	if files, err := os.ReadDir("."); err != nil || len(files) != 2 {
+		t.Errorf("the files are %v; %v", files, err)
+	}
+}
+
+func TestBackupUpToTime(t *testing.T) {
+	dir := scheduledBackups(t)
+	code, stdout, stderr := runCommand(t, "verify", dir, "--to", "2000-01-01T01:30:00Z")
+	saysWhatIsLost := strings.Contains(stderr, "backup-00000001-") && strings.Contains(stderr, "cannot be recovered")
+	if code != 0 || stdout != "complete: 1 keys at revision 10\n" || !saysWhatIsLost {
+		t.Errorf("exit code %d, %q, %q", code, stdout, stderr)
+	}
+	code, _, stderr = runCommand(t, "restore", "nightly.ndjson", "--to", "1h")
+	if code != 1 || !strings.Contains(stderr, "not a directory") {
+		t.Errorf("a file with --to: exit code %d, %q", code, stderr)
+	}
+}

@@ -6,7 +6,8 @@
 // Each command has a function that returns its cobra.Command, with an example. Errors that cobra finds before it calls
 // RunE, and errors of RunE that are not an *exitError, are usage errors.
 //
-// Exit codes: 0 success, 1 failure, 2 invalid usage, 4 not found or a condition does not hold.
+// Exit codes: 0 success, 1 failure, 2 invalid usage, 3 the cluster is impaired (only status), 4 not found or a
+// condition does not hold.
 package cli
 
 import (
@@ -47,7 +48,7 @@ func Command(args []string) []string {
 	before := pflag.NewFlagSet("", pflag.ContinueOnError)
 	before.SetInterspersed(false)
 	before.Usage = func() {}
-	for _, name := range connectionFlags {
+	for _, name := range slices.Concat(connectionFlags, []string{"cert", "key", "cacert"}) {
 		before.String(name, "", "")
 	}
 	before.Bool("json", false, "")
@@ -202,7 +203,10 @@ func etcdCommand() *cobra.Command {
 
 The member opens only the ports that these settings specify. It logs the settings that it ignores, and does not
 start if it cannot honor one that affects security or data. Use PONTOON_* variables for features that etcd lacks,
-such as PONTOON_INITIAL_DATA, or PONTOON_LISTEN_CLIENT for the HTTP API. See docs/etcd.md for details.
+such as PONTOON_INITIAL_DATA, or PONTOON_LISTEN_CLIENT for the console and the whole HTTP API.
+
+Commands such as pontoon status, history, undo and backup work at the member's client URL, with the
+flags that etcdctl needs there: --endpoints, --cacert, --cert, --key and --user. See docs/etcd.md for details.
 
 ` + config.EtcdHelp(),
 		Example: "  pontoon etcd --listen-client-urls http://127.0.0.1:2379 --data-dir data",
@@ -338,7 +342,7 @@ func endpointURLs(o *client.Options) []string {
 	if len(urls) == 0 {
 		urls = strings.Split(examples.Endpoints, ",")
 	}
-	usesTLS := o.SecretFile != "" || o.CAFile != ""
+	usesTLS := o.SecretFile != "" || o.CAFile != "" || o.CertFile != ""
 	for i, url := range urls {
 		if usesTLS && !strings.Contains(url, "://") {
 			urls[i] = "https://" + url

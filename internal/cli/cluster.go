@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"bufio"
 	"context"
 	"encoding/json"
 	"errors"
@@ -28,6 +29,10 @@ type call struct {
 	args           []string        // before --
 	argv           []string        // after --: the program to run, with its arguments
 	json           bool            // print JSON
+
+	connectionArgs []string       // see commandLine
+	answers        *bufio.Scanner // of standard input; nil until the first question
+	retryNotice    sync.Once
 }
 
 // newCall adds the flag --json to c.
@@ -52,7 +57,7 @@ func clusterCommand(c *cobra.Command, minArgs, maxArgs int, run func(*call) erro
 			x.argv = args[dash:]
 		}
 		if len(x.args) < minArgs || len(x.args) > maxArgs {
-			if c.HasSubCommands() {
+			if c.HasSubCommands() && maxArgs == 0 {
 				return unknownCommand(c, x.args[0])
 			}
 			return usage(c)
@@ -61,6 +66,12 @@ func clusterCommand(c *cobra.Command, minArgs, maxArgs int, run func(*call) erro
 		if err := x.connect(); err != nil {
 			return errors.New(strings.TrimPrefix(err.Error(), "pontoon client: "))
 		}
+		if err := x.logIn(); err != nil {
+			if c.Name() == "status" { // a login needs a majority, so its failure may be the verdict
+				err = x.showUnreachable(err)
+			}
+			return explain(err, context.Cause(c.Context()))
+		}
 		return explain(run(x), context.Cause(c.Context()))
 	}
 	return c
@@ -68,19 +79,32 @@ func clusterCommand(c *cobra.Command, minArgs, maxArgs int, run func(*call) erro
 
 // connect completes c.options from the environment, and sets c.Client.
 func (c *call) connect() (err error) {
+	c.connectionArgs = connectionArgs(c.Flags())
 	if err := fromEnvironment(c.Command, connectionFlags...); err != nil {
 		return err
 	}
 	if err := checkDurations(c.Command); err != nil {
 		return err
 	}
+	certificateFromEnvironment(c.options)
+	if len(c.options.Endpoints) == 0 && onlyListener(etcdEndpoint, client.DefaultEndpoints()) {
+		c.PrintErrln("pontoon: using etcd's default address", etcdEndpoint, "(see --endpoints)")
+		c.options.Endpoints = []string{etcdEndpoint}
+	}
 
-	var once sync.Once
 	c.options.OnRetry = func(err error) {
-		once.Do(func() { fmt.Fprintf(c.ErrOrStderr(), "pontoon: %v; trying again\n", err) })
+		c.retryNotice.Do(func() { fmt.Fprintf(c.ErrOrStderr(), "pontoon: %v; trying again\n", err) })
 	}
 	c.Client, err = client.New(*c.options)
 	return err
+}
+
+// endpoints returns the addresses that the command tries.
+func (c *call) endpoints() []string {
+	if len(c.options.Endpoints) == 0 {
+		return client.DefaultEndpoints()
+	}
+	return c.options.Endpoints
 }
 
 // connectionOptions adds the flags for the connection to c, and returns the options that they set.
@@ -89,17 +113,22 @@ func connectionOptions(c *cobra.Command) *client.Options {
 	f := c.Flags()
 	f.SortFlags = false
 	f.StringSliceVar(&o.Endpoints, "endpoints", nil,
-		"client `addresses` of members (default: ports 9121, 12380, 22380 and 32380 on 127.0.0.1).\n"+
-			"This flag and the next four can also be set as variables: PONTOON_ENDPOINTS, and so on")
+		"client `addresses` of members, or etcd's client URLs if they run with etcd's flags\n"+
+			"(default: ports 9121, 12380, 22380 and 32380 on 127.0.0.1, or 2379 if only that one is open).\n"+
+			"This flag and the next five can also be set as variables: PONTOON_ENDPOINTS, and so on")
 	f.StringVar(&o.SecretFile, "secret-file", "", "`file` with the cluster secret, for full access")
 	f.StringVar(&o.Token, "token", "", "access `token`")
-	f.StringVar(&o.CAFile, "ca", "", "CA certificate `file`, as printed by pontoon ca")
+	f.String("user", "", "`name:password` of an etcd user, to log in at etcd's client URL")
+	f.StringVar(&o.CAFile, "ca", "", "CA certificate `file`, as printed by pontoon ca (also --cacert)")
 	f.DurationVar(&o.Timeout, "timeout", 10*time.Second, "how long to keep trying")
+	f.StringVar(&o.CertFile, "cert", "", "client certificate `file` (variable: PONTOON_CLIENT_CERT)")
+	f.StringVar(&o.KeyFile, "key", "", "`file` with its private key, if not in the same file (variable: PONTOON_CLIENT_KEY)")
+	acceptCacert(f)
 	return o
 }
 
-// connectionFlags are the flags of all commands that access a cluster.
-var connectionFlags = []string{"endpoints", "secret-file", "token", "ca", "timeout"}
+// connectionFlags are the flags for the connection that have a variable of the same name.
+var connectionFlags = []string{"endpoints", "secret-file", "token", "user", "ca", "timeout"}
 
 // fromEnvironment sets the given flags from their variables, skipping flags that c lacks or that are on the command
 // line. The variables are not used as default values, because the help would print them.
@@ -129,7 +158,7 @@ func checkDurations(c *cobra.Command) (err error) {
 	return err
 }
 
-const access = "use the --secret-file of this cluster, or its --ca and a --token"
+const access = "use the --secret-file of this cluster, or its --ca and a --token, a --user, or --cert and --key"
 
 // Members return hints for users of the HTTP API. cliHints replaces requests and options with commands and flags, and
 // httpClause finds clauses that only apply to HTTP.
@@ -142,7 +171,6 @@ var (
 		"GET /v1/tokens", "pontoon token list",
 		"POST /v1/tokens/NAME", "pontoon token update NAME",
 		"POST /v1/tokens", "pontoon token create",
-		"?partial=true", "--partial",
 		"?force=true", "--force",
 		"?timeout=", "--timeout",
 		"send the whole backup again", "run the same command again",
@@ -180,7 +208,9 @@ func explain(err, stopped error) error {
 		hint = "pontoon get --json shows the current version of the key"
 	case e.Status == 0 && strings.Contains(e.Detail, "dial"):
 		hint = "check that the members are running, and that --endpoints has their client ports"
-	case e.Code == api.CodeUnauthenticated && !strings.Contains(hint, "--secret-file"), // the cluster has a secret
+	case e.Code == api.CodeUnauthenticated && strings.Contains(e.Detail, "remote error: tls"):
+		hint = certificateHint
+	case e.Code == api.CodeUnauthenticated && !strings.Contains(hint, "--"), // the member has not named the flags to use
 		strings.Contains(e.Detail, "unknown authority"):
 		hint = access
 	case strings.Contains(e.Detail, "https only"):

@@ -107,7 +107,13 @@ func delCommand() *cobra.Command {
 		if n == 0 {
 			return &exitError{4, "key not found; nothing was deleted"}
 		}
-		return c.print(api.Deleted{Deleted: n, Revision: result.Revision}, "")
+
+		text := ""
+		if prefix != "" {
+			undo := c.commandLine("undo", "--prefix", prefix, "--change", fmt.Sprint(result.Revision))
+			text = fmt.Sprintf("Deleted %s. To undo this, run: %s\n", countKeys(n), undo)
+		}
+		return c.report(api.Deleted{Deleted: n, Revision: result.Revision}, text)
 	})
 }
 

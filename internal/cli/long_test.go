@@ -4,14 +4,10 @@ package cli
 
 import (
 	"fmt"
-	"io"
 	"os"
 	"path/filepath"
-	"regexp"
 	"strings"
 	"testing"
-
-	"pontoon/pontoontest"
 )
 
 // A command that cannot reach the cluster reports the first error early, while it keeps trying.
@@ -25,42 +21,19 @@ func TestUnreachableClusterIsReported(t *testing.T) {
 	}
 }
 
-// answer is a user who answers a question after something else has happened.
-type answer struct {
-	meanwhile func()
-	text      string
-}
-
-func (a answer) Read(b []byte) (int, error) {
-	a.meanwhile()
-	return copy(b, a.text+"\n"), io.EOF
-}
-
 // No command overwrites a value that the user has not agreed to lose.
 func TestConfirmations(t *testing.T) {
 	t.Parallel()
-	member := pontoontest.Start(t, pontoontest.WithMembers(1)).Members[0]
 	file := filepath.Join(t.TempDir(), "backup")
-	run := func(in io.Reader, args, want string) {
-		t.Helper()
-		var out strings.Builder
-		root := commands("", &out)
-		root.SetArgs(append(strings.Fields(args), "--endpoints", member.URL))
-		root.SetErr(&out)
-		root.SetIn(in)
-		err := root.ExecuteContext(t.Context())
-		if got := fmt.Sprint(&out, " ", err); !regexp.MustCompile("(?s)" + want).MatchString(got) {
-			t.Fatalf("%s: %s\nwant %s", args, got, want)
-		}
-	}
-	do := func(args, want string) { t.Helper(); run(nil, args, want) }
-	for i := range 2 * maxBatchKeys {
+	u := newUser(t)
+	run, do := u.runWith, u.run
+	for i := range 256 {
 		do(fmt.Sprintf("put many/%d x", i), "<nil>")
 	}
 	run(strings.NewReader(strings.Repeat("\x01", 1<<20)), "put a", "<nil>")
 	do("backup "+file, "<nil>")
 	do("del a", "<nil>")
-	do("restore "+file+" --prefix a --yes", "1 keys restored")
+	do("restore "+file+" --prefix a --yes", "1 key is back")
 	do("restore "+file+" --tokens", "has no tokens")
 	do("put a old", "<nil>")
 	do("put lock me --ttl 1h", "<nil>")
@@ -68,15 +41,15 @@ func TestConfirmations(t *testing.T) {
 	do("del lock", "<nil>")
 	do("del --prefix many/", "<nil>")
 	do("undo --match * --to 1h", "reaches back to revision 1, .*pontoon restore")
-	do("restore "+file+" --prefix many/ --prefix lock --yes", "skip +lock.*create +and 236 more.*256 keys restored")
+	do("restore "+file+" --prefix many/ --prefix lock --yes", "create +256 keys.*skip +1 key .*: lock.*256 keys are back")
 	do("restore "+file+" --prefix many/ --yes", "nothing to restore")
 	do("undo many/ --revision 262", "nothing to undo")
 
 	// The whole restore is last, because it discards the history.
-	for _, command := range []string{"undo a --revision 262 --overwrite", "restore " + file + " --match a", "restore " + file} {
+	for _, command := range []string{"undo a --revision 262 --overwrite", "restore " + file + " --match a --overwrite", "restore " + file} {
 		do("put a new", "<nil>")
-		run(os.Stdin, command, "overwrite  a\n.*add --yes")
-		do(command+" --dry-run --yes", "1 to overwrite.*<nil>")
+		run(os.Stdin, command, "overwrite  1 key  a\n.*add --yes")
+		do(command+" --dry-run --yes", "overwrite  1 key\n +a\n.*<nil>")
 		for _, no := range []string{"", "n", "yy"} {
 			run(answer{func() {}, no}, command, "not confirmed")
 		}

@@ -1,8 +1,6 @@
 package cli
 
 import (
-	"cmp"
-	"errors"
 	"fmt"
 	"net/http"
 	"net/url"
@@ -14,7 +12,6 @@ import (
 	"github.com/spf13/cobra"
 
 	"pontoon/api"
-	"pontoon/client"
 	"pontoon/internal/base/config"
 	"pontoon/internal/base/membership"
 )
@@ -28,66 +25,6 @@ func table(rows []string) string {
 	}
 	_ = w.Flush() // to memory
 	return b.String()
-}
-
-func statusCommand() *cobra.Command {
-	return clusterCommand(&cobra.Command{
-		Use:        "status",
-		SuggestFor: []string{"health", "info"},
-		Short:      "show the state of each member",
-		Long: `Show the state of each member: its role, its peer URL, the term, the index of the last applied entry and
-how far that is behind, the number of keys, the version, the feature level in use, and its problems,
-including flags that differ between members.
-
-With --json, print one line per member: its status, or the error if it has not responded.`,
-		Example: "  pontoon status --endpoints 10.0.0.1:9121",
-	}, 0, 0, func(c *call) error {
-		members, err := c.Members(c.Context())
-		if err != nil {
-			return err
-		}
-
-		all := make([]api.Status, len(members))
-		failures := make([]*client.Error, len(members)) // of members that have not responded
-		committed := uint64(0)
-		for i, m := range members {
-			s, err := c.Status(c.Context(), m.ID)
-			all[i] = s
-			if err != nil && !errors.As(err, &failures[i]) {
-				return err
-			}
-			committed = max(committed, all[i].CommittedIndex)
-		}
-		compareFlags(members, all)
-		findDataLimit(members, all)
-
-		var objects []any
-		rows := []string{"ID\tROLE\tADDRESS\tTERM\tAPPLIED\tLAG\tKEYS\tVERSION\tLEVEL\tPRIORITY\tSYNC\tPROBLEMS"}
-		for i, m := range members {
-			s := all[i]
-			if failures[i] != nil {
-				problems := strings.Join(append([]string{failures[i].Error()}, s.Problems...), "; ")
-				rows = append(rows, fmt.Sprintf("%d\t%s\t%s\t-\t-\t-\t-\t-\t-\t-\t-\t%s", m.ID, m.Role, m.PeerURLs[0], problems))
-				objects = append(objects, failures[i])
-				continue
-			}
-			lag := committed - min(committed, s.AppliedIndex)
-			problems := cmp.Or(strings.Join(s.Problems, "; "), "-")
-			rows = append(rows, fmt.Sprintf("%d\t%s\t%s\t%d\t%d\t%d\t%d\t%s\t%d\t%d\t%.1fms\t%s", m.ID, s.Role, m.PeerURLs[0],
-				s.Term, s.AppliedIndex, lag, s.Keys, s.Version, s.Level, s.LeaderPriority, 1000*s.SyncSeconds, problems))
-			objects = append(objects, s)
-		}
-
-		if !c.json {
-			return c.print(nil, table(rows))
-		}
-		for _, object := range objects {
-			if err := c.print(object, ""); err != nil {
-				return err
-			}
-		}
-		return nil
-	})
 }
 
 func membersCommand() *cobra.Command {

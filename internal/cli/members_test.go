@@ -168,15 +168,16 @@ func TestStatusTable(t *testing.T) {
 		6: {Term: 3, CommittedIndex: 20, AppliedIndex: 20, Version: "v", Level: 1, Problems: []string{"a", "b"}},
 	}}
 	_, stdout, stderr := f.run(t, "status")
-	lines := strings.Split(stdout, "\n")
+	_, rows, _ := strings.Cut(stdout, "\nID ")
+	lines := strings.Split(rows, "\n")
 	if len(lines) != len(fakeMembers)+2 {
 		t.Fatalf("%q, %s", stdout, stderr)
 	}
 	for i, want := range []string{
-		"1 follower https://10.0.0.1:9021 8 90 10 40 v 1 0 0.0ms -",
-		"2 follower https://[fd00::2]:9021 8 99 1 41 v 1 7 20.0ms -",
-		"5 voter https://10.0.0.11:9021 - - - - - - - - Silent",
-		"6 follower https://10.0.0.11:9022 3 20 80 0 v 1 0 0.0ms a; b",
+		"1 follower https://10.0.0.1:9021 10 40 v 0.0ms -",
+		"2 follower https://[fd00::2]:9021 1 41 v 20.0ms -",
+		"5 voter https://10.0.0.11:9021 - - - - Silent",
+		"6 follower https://10.0.0.11:9022 80 0 v 0.0ms a; b",
 	} {
 		if got := strings.Join(strings.Fields(lines[i+1]), " "); !strings.HasPrefix(got, want) {
 			t.Errorf("got  %s\nwant %s", got, want)
@@ -201,7 +202,7 @@ func TestMembersAreCompared(t *testing.T) {
 		all     []api.Status
 		oneHost bool
 		down    bool   // member 3
-		want    string // the start of the only problem, which is that of member 3
+		want    string // the start of the only advice, which is for member 3
 	}{
 		"heartbeat":         {all: flag("heartbeat", "1s", "1s", "2s"), want: "--heartbeat is 2s, but 1s on member 1"},
 		"unknown":           {all: flag("heartbeat", "1s", "1s", "2s"), down: true},
@@ -215,23 +216,24 @@ func TestMembersAreCompared(t *testing.T) {
 		"similar, reached":  {all: limits(100, 99, 100, 100, 99), want: "--max-data-bytes of member 3 limits"},
 		"same, reached":     {all: limits(101, 100, 100, 100, 100)},
 	} {
-		var members []api.Member
+		var s survey
 		for i := range x.all {
 			x.all[i].ID = uint64(i + 1)
 			url := fmt.Sprintf("http://10.0.0.%d:1", i+1)
 			if x.oneHost {
 				url = fmt.Sprintf("http://10.0.0.1:%d", i+1)
 			}
-			members = append(members, api.Member{ID: uint64(i + 1), Role: api.RoleVoter, PeerURLs: []string{url}})
+			m := api.Member{ID: uint64(i + 1), Role: api.RoleVoter, PeerURLs: []string{url}}
+			s = append(s, memberState{Member: m, status: x.all[i]})
 		}
 		if x.down {
-			x.all[2] = api.Status{}
+			s.stop(3)
 		}
-		compareFlags(members, x.all)
-		findDataLimit(members, x.all)
-		got := strings.Join(x.all[2].Problems, "; ")
-		if !strings.HasPrefix(got, x.want) || (got == "") != (x.want == "") || len(x.all[0].Problems)+len(x.all[1].Problems) > 0 {
-			t.Errorf("%s: %+v", name, x.all)
+		s.compareFlags()
+		s.findDataLimit()
+		got := strings.Join(s[2].advice, "; ")
+		if !strings.HasPrefix(got, x.want) || (got == "") != (x.want == "") || len(s[0].advice)+len(s[1].advice) > 0 {
+			t.Errorf("%s: %+v", name, s)
 		}
 	}
 }

@@ -22,7 +22,7 @@ func recoverCommand() *cobra.Command {
 
 The member whose data is in DIR becomes the only member of a new cluster. It must be stopped. It keeps
 its entire log or, if that is damaged, the part before the damage. Data that only the other members had
-is lost, and they cannot rejoin.
+is lost, and they cannot rejoin. The history is discarded, so earlier changes can no longer be undone.
 
 If several members are left, recover the one with the newest log: stop all of them, and run this
 command with --dry-run for each. Choose the highest last term, even if its last index is lower.
@@ -57,6 +57,7 @@ other members back, start them without their old data and with --replace.`,
 Its commit index was %d and its log ends at %d. Entries in between are now committed,
 even if no client received a reply; later writes may be lost.
 Start it as before. Start the others without their old data, with --replace, and with this member in --cluster.
+pontoon undo cannot reach earlier changes; to get keys from an earlier backup, use pontoon restore DIR --prefix P.
 The old files are in %s; delete them when you are sure that nothing is missing.
 `, a.ID, a.Table.ClusterID, a.Committed, a.Last, filepath.Join(dir, "replaced"))
 		return err

@@ -1,14 +1,16 @@
 package cli
 
 import (
-	"bytes"
+	"bufio"
 	"cmp"
 	"context"
 	"crypto/sha256"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
 	"maps"
+	"net/url"
 	"os"
 	"strings"
 
@@ -18,6 +20,7 @@ import (
 	"pontoon/client"
 	"pontoon/internal/base/logging"
 	"pontoon/internal/data/kv"
+	"pontoon/internal/data/undo"
 	"pontoon/internal/frontend/backup"
 	"pontoon/internal/frontend/httpapi"
 )
@@ -29,13 +32,17 @@ func restoreCommand() *cobra.Command {
 		Short:      "restore the keys in a backup; other keys are not changed",
 		Long: `Restore the keys in a backup, with their remaining TTLs, and its tokens. Other keys are not changed.
 Unless the store is new, the command prints a plan and asks for confirmation. Without a terminal, it also
-skips the confirmation if the store is empty. With --prefix or --match, it writes only the selected keys that
-differ, and skips leases and tokens.
+skips the confirmation if the store is empty.
+
+With --prefix or --match, the command works like pontoon undo: it brings back the selected keys that are
+missing, keeps those that have changed unless you add --overwrite, and skips leases and tokens.
 
 The backup is verified before anything is written. If FILE is -, it is read from standard input. From DIR,
-which may be s3://BUCKET/PREFIX, the newest scheduled backup with keys is used. If a restore is interrupted,
-run the same command again.`,
-		Example: "  pontoon restore nightly.ndjson\n  pontoon restore s3://backups/pontoon --identity key.txt --prefix app/",
+which may be s3://BUCKET/PREFIX, the newest scheduled backup with keys is used, or the newest one up to the
+time in --to; pontoon backup list shows them. FILE may also be a snapshot from etcdctl snapshot save.
+If a restore is interrupted, run the same command again.`,
+		Example: "  pontoon restore nightly.ndjson\n  pontoon restore /var/lib/pontoon/backups --to 16h --prefix app/\n" +
+			"  pontoon restore s3://backups/pontoon --identity key.txt --prefix app/",
 	}
 	from := addSourceFlags(command)
 	f := addPlanFlags(command)
@@ -43,15 +50,22 @@ run the same command again.`,
 		"restore missing tokens, even revoked ones (default: only if the cluster has never had a token)")
 	command.MarkFlagsMutuallyExclusive("tokens", "prefix", "match")
 	return clusterCommand(command, 1, 1, func(c *call) error {
+		if f.delete && !f.selectsKeys() {
+			return &exitError{2, "--delete requires --prefix P or --match PATTERN; --match '*' selects all keys"}
+		}
 		s, err := from.open(c.Command, c.args[0])
 		if err != nil {
 			return err
 		}
 		defer s.Close()
+		if f.selectsKeys() {
+			return c.restoreSelected(f, s)
+		}
+
 		if *tokens && s.End.Tokens == 0 {
 			return fmt.Errorf("%s has no tokens; omit --tokens, or use a backup that was made with all rights", s.Name)
 		}
-		r := restore{call: c, flags: f, source: s, keys: httpapi.Select(nil, f.prefixes, f.patterns)}
+		r := restore{call: c, flags: f, source: s}
 		if c.Flag("tokens").Changed {
 			r.tokens = tokens
 		}
@@ -59,14 +73,67 @@ run the same command again.`,
 	})
 }
 
-// restore is one execution of pontoon restore. The backup may not fit in memory, so it is read once for the plan and
-// again to write it.
+func restoreTitle(s *backup.Source) string {
+	return fmt.Sprintf("Restore from %s (revision %d)", s.Name, s.End.Revision)
+}
+
+// restoreSelected sends the selected part of a backup to a member, as the source of an undo.
+func (c *call) restoreSelected(f *planFlags, s *backup.Source) error {
+	lines := &selectedLines{source: s, keys: undo.Select(nil, f.prefixes, f.patterns)}
+	u := undoRequest{call: c, flags: f, query: url.Values{}, backup: lines}
+	f.addTo(u.query)
+	return u.run()
+}
+
+// selectedLines is a backup that is filtered to the selected keys.
+type selectedLines struct {
+	source *backup.Source
+	keys   undo.Selection
+}
+
+// open returns the content, which the caller must close.
+func (s *selectedLines) open() io.ReadCloser {
+	r, w := io.Pipe()
+	go func() { w.CloseWithError(s.write(w)) }()
+	return r
+}
+
+func (s *selectedLines) write(w io.Writer) error {
+	out := bufio.NewWriter(w)
+	end := api.Trailer{End: true, Revision: s.source.End.Revision}
+	err := readBackup(s.source, func(l httpapi.BackupLine) error {
+		if l.Key == "" || !s.keys.Has(l.Key) {
+			return nil
+		}
+		end.Items++
+		_, err := fmt.Fprintf(out, "%s\n", l.Raw)
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	if err := json.NewEncoder(out).Encode(end); err != nil {
+		return err
+	}
+	return out.Flush()
+}
+
+func readBackup(s *backup.Source, visit func(httpapi.BackupLine) error) error {
+	in, err := s.Reader()
+	if err != nil {
+		return err
+	}
+	_, err = httpapi.ReadBackup(in, visit)
+	return err
+}
+
+// restore is a restore of a whole backup, with its leases and tokens. The backup may not fit in memory, so it is read
+// once for the plan and again to write it.
 type restore struct {
 	*call
 	flags  *planFlags
 	source *backup.Source
-	keys   httpapi.Selection // empty for the whole backup
-	tokens *bool             // nil unless the user has decided
+	tokens *bool // nil unless the user has decided
 }
 
 func (r *restore) run() error {
@@ -79,7 +146,7 @@ func (r *restore) run() error {
 	isNew := all.Revision <= 1
 	interactive := r.canAsk() || logging.Terminal(os.Stderr) // if the backup comes from a pipe, only the latter holds
 	empty := err == nil && all.Count == 0 && (isNew || !interactive)
-	if empty && len(r.keys) == 0 && !r.flags.dryRun {
+	if empty && !r.flags.dryRun {
 		return r.writeAll()
 	}
 
@@ -90,18 +157,11 @@ func (r *restore) run() error {
 	if err := r.showPlan(r.flags, &plan, title); err != nil || r.flags.dryRun {
 		return err
 	}
-	if len(r.keys) > 0 && len(writes) == 0 {
-		return &exitError{4, "nothing to restore; check the cluster and the keys, or use an older backup"}
-	}
 
-	r.flags.yes = r.flags.yes || empty
-	if err := r.confirm(r.flags); err != nil {
+	if err := r.confirm(*r.flags.yes); err != nil {
 		return err
 	}
-	if len(r.keys) > 0 {
-		return r.writeSelected(writes)
-	}
-	if !r.flags.yes { // a whole restore has no conditions, and the user may have been slow to answer
+	if !*r.flags.yes { // a whole restore has no conditions, and the user may have been slow to answer
 		_, now, _, err := r.plan()
 		if err != nil {
 			return err
@@ -116,8 +176,7 @@ func (r *restore) run() error {
 // plan compares the backup with the store. writes has the current revision of each key that differs, which is 0 if the
 // key is missing.
 func (r *restore) plan() (plan api.Plan, writes map[string]int64, title string, err error) {
-	whole := len(r.keys) == 0
-	p := httpapi.Planner{Plan: api.Plan{Revision: r.source.End.Revision}, Overwrite: true, Leases: whole}
+	p := undo.Planner{Plan: api.Plan{Revision: r.source.End.Revision}, Overwrite: true, Leases: true}
 	current, err := r.readStore(&p.Plan)
 	if err != nil {
 		return plan, nil, "", err
@@ -125,132 +184,61 @@ func (r *restore) plan() (plan api.Plan, writes map[string]int64, title string, 
 
 	var tokens []string
 	writes = map[string]int64{}
-	err = r.readBackup(func(l httpapi.BackupLine) error {
+	err = readBackup(r.source, func(l httpapi.BackupLine) error {
 		if l.Token != "" {
 			tokens = append(tokens, l.Token)
 			return nil
 		}
-		selected := whole || r.keys.Has(l.Key)
-		if l.Expired || !selected {
+		if l.Expired {
 			return nil
 		}
 
-		old := kv.Entry{Key: l.Key, Value: digest(l.Value)}
+		old := undo.Version{Key: l.Key, Value: digest(l.Value), Exists: true, Leased: l.Leased}
 		now := current[l.Key]
-		if l.Leased {
-			old.Lease = 1 // the ID does not matter
-		}
 		if p.Add(&old, &now) {
 			writes[l.Key] = now.ModRevision
 		}
 		return nil
 	})
 
-	title = fmt.Sprintf("restore from %s (revision %d)", r.source.Name, r.source.End.Revision)
-	if whole {
-		title = "warning: a whole restore discards the history, so that neither it nor earlier changes can be undone;\n" +
-			"after a mistake, try pontoon undo or select keys with --prefix\n" + title
-	}
-	if whole && len(tokens) > 0 && r.wantsTokens() {
+	return p.Plan, writes, r.title(tokens), err
+}
+
+func (r *restore) title(tokens []string) string {
+	title := "warning: a whole restore discards the history, so neither the restore nor earlier changes can be undone;\n" +
+		"after a mistake, try pontoon undo or select keys with --prefix\n" + restoreTitle(r.source)
+	if len(tokens) > 0 && r.wantsTokens() {
 		title += ", with the tokens " + strings.Join(tokens, ", ")
 		if r.tokens == nil {
 			title += " if the cluster has never had one"
 		}
 	}
-	return p.Plan, writes, title, err
+	return title + ":"
 }
 
-// readStore returns the selected entries, with digests instead of their values, and sets the base of the plan.
+// readStore returns all entries, with digests instead of their values, and sets the base of the plan.
 func (r *restore) readStore(plan *api.Plan) (map[string]kv.Entry, error) {
 	entries := map[string]kv.Entry{}
-	spans := r.keys.Spans()
-	if len(spans) == 0 {
-		spans = []kv.Span{{}}
-	}
-	for _, span := range spans {
-		o := client.ListOptions{Limit: 10_000}
-		for {
-			page, err := r.List(r.Context(), client.Range{Start: span.Start, End: span.End}, &o)
-			if err != nil {
-				return nil, err
-			}
-			for _, e := range page.Items {
-				entries[e.Key] = kv.Entry{Key: e.Key, Value: digest(e.Value), ModRevision: e.ModRevision, Lease: e.Lease}
-			}
-			plan.Base = page.Revision
-			if page.Next == "" {
-				break
-			}
-			o.After = page.Next
+	o := client.ListOptions{Limit: 10_000}
+	for {
+		page, err := r.List(r.Context(), client.Range{}, &o)
+		if err != nil {
+			return nil, err
 		}
+		for _, e := range page.Items {
+			entries[e.Key] = kv.Entry{Key: e.Key, Value: digest(e.Value), ModRevision: e.ModRevision, Lease: e.Lease}
+		}
+		plan.Base = page.Revision
+		if page.Next == "" {
+			return entries, nil
+		}
+		o.After = page.Next
 	}
-	return entries, nil
 }
 
 func digest(value []byte) []byte {
 	sum := sha256.Sum256(value)
 	return sum[:]
-}
-
-func (r *restore) readBackup(visit func(httpapi.BackupLine) error) error {
-	in, err := r.source.Reader()
-	if err != nil {
-		return err
-	}
-	_, err = httpapi.ReadBackup(in, visit)
-	return err
-}
-
-// Limits of the transactions of writeSelected. JSON can make a value six times as long, and a body is limited to 4 MiB.
-const (
-	maxBatchKeys  = 128
-	maxBatchBytes = 256 << 10
-)
-
-// writeSelected writes the keys of a plan as ordinary changes, each only if it is unchanged since the plan.
-func (r *restore) writeSelected(writes map[string]int64) error {
-	var done api.Imported
-	var batch client.Txn
-	size := 0
-	flush := func() error {
-		result, err := r.Txn(r.Context(), batch)
-		if err != nil {
-			return err
-		}
-		if !result.Succeeded {
-			return &exitError{4, "a key has changed since the plan was made"}
-		}
-		done.Put += int64(len(batch.Then))
-		done.Revision = result.Revision
-		batch = client.Txn{}
-		size = 0
-		return nil
-	}
-
-	err := r.readBackup(func(l httpapi.BackupLine) error {
-		revision, planned := writes[l.Key]
-		if !planned {
-			return nil
-		}
-		tooLarge := len(batch.Then) > 0 && size+len(l.Raw) > maxBatchBytes
-		if len(batch.Then) == maxBatchKeys || tooLarge {
-			if err := flush(); err != nil {
-				return err
-			}
-		}
-		size += len(l.Raw)
-		batch.If = append(batch.If, client.Cond{Key: l.Key, ModRevision: revision, Absent: revision == 0})
-		batch.Then = append(batch.Then, client.Op{Put: l.Key, Value: bytes.Clone(l.Value)})
-		return nil
-	})
-	if err == nil {
-		err = flush()
-	}
-	if err != nil {
-		r.PrintErrf("only %d of %d keys were restored; the same command restores the rest\n", done.Put, len(writes))
-		return err
-	}
-	return r.reportRestored(done)
 }
 
 // writeAll restores the whole backup, with its leases and tokens.

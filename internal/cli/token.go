@@ -154,7 +154,7 @@ func tokenDeleteCommand() *cobra.Command {
 	})
 }
 
-const asAdmin = "use --secret-file or a token with all rights"
+const asAdmin = "use --secret-file, --user root, or a token with all rights"
 
 // reportTokens tells the user what a restore did with the backup's tokens; t may be nil. If they were
 // skipped, it also returns an error, which matters only if the user asked for them.

@@ -1,251 +1,310 @@
 package cli
 
 import (
-	"bufio"
 	"errors"
 	"fmt"
+	"io"
+	"maps"
 	"net/http"
 	"net/url"
-	"os"
+	"regexp"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
 
 	"pontoon/api"
-	"pontoon/internal/base/logging"
+	"pontoon/client"
 )
-
-// addMomentFlags adds --revision, and a flag for a time. It returns the query options that they set.
-func addMomentFlags(c *cobra.Command, timeFlag, purpose string) url.Values {
-	q := url.Values{}
-	c.Flags().Func(timeFlag, purpose+" this `time`: 5m (ago), 14:02 (today, local time) or 2030-01-02T14:02:00Z",
-		func(s string) error {
-			t, err := parseTime(s, time.Now())
-			q.Set("at", t.UTC().Format(time.RFC3339))
-			return err
-		})
-	c.Flags().Func("revision", purpose+" revision `N`", func(s string) error {
-		q.Set("revision", s) // the member checks it
-		return nil
-	})
-	c.MarkFlagsMutuallyExclusive(timeFlag, "revision")
-	return q
-}
-
-// parseTime parses a past time: a duration before now, a time of day, or a date and time. The default time zone is
-// now.Location().
-func parseTime(s string, now time.Time) (time.Time, error) {
-	if d, err := time.ParseDuration(s); err == nil && d > 0 {
-		return now.Add(-d), nil
-	}
-	full := strings.Replace(s, " ", "T", 1)
-	if !strings.Contains(full, "T") {
-		full = now.Format(time.DateOnly) + "T" + s
-	}
-	for _, layout := range []string{"15:04", "15:04:05", "15:04Z07:00", "15:04:05Z07:00"} {
-		t, err := time.ParseInLocation(time.DateOnly+"T"+layout, full, now.Location())
-		if err != nil {
-			continue
-		}
-		if t.After(now) {
-			return t, fmt.Errorf("that is in the future: it is now %s; check the time zone, or add the date",
-				now.Format(time.RFC3339))
-		}
-		return t, nil
-	}
-	return time.Time{}, errors.New("must be a duration such as 5m, or a time such as 14:02 or 2030-01-02T14:02:00Z")
-}
-
-func historyCommand() *cobra.Command {
-	command := &cobra.Command{
-		Use:        "history [PREFIX]",
-		SuggestFor: []string{"log", "changes"},
-		Short:      "list the latest changes, oldest first, with their revisions and times",
-		Example:    "  pontoon history app/\n  pontoon history --deleted --before 14:05",
-	}
-	limit := command.Flags().IntP("limit", "n", 30, "list the latest `N` changes, at most 1000")
-	deleted := command.Flags().Bool("deleted", false, "list only deletions")
-	q := addMomentFlags(command, "before", "list changes up to")
-	return clusterCommand(command, 0, 1, func(c *call) error {
-		q.Set("prefix", c.arg(0))
-		q.Set("history", strconv.Itoa(*limit))
-		if *deleted {
-			q.Set("events", api.EventDelete)
-		}
-		var h api.History
-		if err := c.Do(c.Context(), http.MethodGet, "/v1/kv?"+q.Encode(), nil, &h); err != nil {
-			return err
-		}
-
-		var text string
-		for _, e := range slices.Backward(h.Items) {
-			kind := api.EventPut
-			if e.Deleted {
-				kind = api.EventDelete
-			}
-			text += fmt.Sprintf("%d  %s  %-6s  %s\n", e.ModRevision, formatTime(e.Time), kind, oneLine(e.Key))
-		}
-		return c.print(h, text)
-	})
-}
-
-// formatTime includes the offset, so that a wrong time zone is visible.
-func formatTime(t time.Time) string {
-	if t.IsZero() {
-		return "time unknown"
-	}
-	return t.Local().Format(time.RFC3339)
-}
-
-// planFlags are the flags of the commands that bring keys back.
-type planFlags struct {
-	prefixes, patterns []string
-	yes, dryRun        bool
-}
-
-func addPlanFlags(c *cobra.Command) *planFlags {
-	p := &planFlags{}
-	f := c.Flags()
-	add := func(list *[]string) func(string) error {
-		return func(s string) error {
-			*list = append(*list, s)
-			if s == "" { // as in a script with an unset variable
-				return errors.New("must not be empty; --match '*' selects all keys")
-			}
-			return nil
-		}
-	}
-	f.Func("prefix", "select the keys that start with `P` (repeatable)", add(&p.prefixes))
-	f.Func("match", "select the keys that match `PATTERN`, where * matches anything, even slashes (repeatable)", add(&p.patterns))
-	f.BoolVarP(&p.yes, "yes", "y", false, "do not ask for confirmation")
-	f.BoolVar(&p.dryRun, "dry-run", false, "only print the plan")
-	c.MarkFlagsMutuallyExclusive("prefix", "match") // users could expect either the union or the intersection
-	return p
-}
-
-// shownKeys is how many keys of each group a plan shows, except in a dry run.
-const shownKeys = 20
-
-// showPlan prints a plan, and the cluster that it is for. The plan is the output of a dry run; otherwise it goes to
-// standard error with the question.
-func (c *call) showPlan(f *planFlags, p *api.Plan, title string) error {
-	s, err := c.Status(c.Context(), 0)
-	if err != nil {
-		return err
-	}
-
-	text := fmt.Sprintf("cluster %s (keys: %d), now at revision %d\n%s:\n", s.ClusterID, s.Keys, p.Base, title)
-	group := func(keys api.PlanKeys, action, note string) {
-		if !f.dryRun {
-			keys.Items = keys.Items[:min(len(keys.Items), shownKeys)]
-		}
-		for _, e := range keys.Items {
-			text += fmt.Sprintf("  %-9s  %s%s\n", action, oneLine(e.Key), note)
-		}
-		if more := keys.Count - len(keys.Items); more > 0 {
-			text += fmt.Sprintf("  %-9s  and %d more\n", action, more)
-		}
-	}
-	group(p.Leased, "skip", " (it has or had a lease)")
-	group(p.Keep, "keep", " (changed since; --overwrite reverts it)")
-	group(p.Create, "create", "")
-	group(p.Overwrite, "overwrite", "")
-	group(p.Delete, "delete", "")
-	text += fmt.Sprintf("%d to create, %d to overwrite, %d to delete\n", p.Create.Count, p.Overwrite.Count, p.Delete.Count)
-	if f.dryRun {
-		return c.print(p, text)
-	}
-	c.PrintErr(text)
-	return nil
-}
-
-// canAsk reports whether the user can be prompted. A pipe or a file on standard input belongs to the caller (see
-// input).
-func (c *call) canAsk() bool { return c.InOrStdin() != os.Stdin || logging.Terminal(os.Stdin) }
-
-// confirm returns an error unless the user agrees to the plan.
-func (c *call) confirm(f *planFlags) error {
-	if f.yes {
-		return nil
-	}
-	if !c.canAsk() {
-		return errors.New("nothing was changed: standard input is not a terminal; add --yes to apply this plan")
-	}
-	c.PrintErr("Apply this plan? [y/N] ")
-	answer, err := bufio.NewReader(stdin(c.Command)).ReadString('\n')
-	if err != nil || !slices.Contains([]string{"y", "yes"}, strings.ToLower(strings.TrimSpace(answer))) {
-		return &exitError{1, "not confirmed; nothing was changed"}
-	}
-	return nil
-}
 
 func undoCommand() *cobra.Command {
 	command := &cobra.Command{
-		Use:        "undo KEY | --prefix P | --match PATTERN",
+		Use:        "undo [KEY | --prefix P | --match PATTERN]",
 		SuggestFor: []string{"revert", "rollback", "undelete"},
-		Short:      "bring back keys as they were at an earlier time or revision",
-		Long: `Bring back keys as they were at an earlier time or revision; use pontoon history to find it.
+		Short:      "bring back deleted keys, or revert a change",
+		Long: `Bring back deleted keys, or revert a change. The command prints a plan, and asks for confirmation.
 
-The command prints a plan, asks for confirmation, and applies the plan as one atomic change. By default,
-it only recreates deleted keys. Keys with leases are skipped. If a key in the plan changes before the
-plan is applied, nothing is applied.`,
-		Example: "  pontoon undo --prefix app/ --to 5m\n  pontoon undo app/color --revision 41 --overwrite",
+  pontoon undo                      list the latest deletes, and choose one
+  pontoon undo --prefix P           undo the latest delete of keys that start with P
+  pontoon undo --change N           undo a row of pontoon history, whether it wrote or deleted keys
+  pontoon undo --prefix P --to 2h   bring back all keys under P that existed two hours ago
+
+Keys that have since changed again are kept, unless you add --overwrite. Keys with leases are skipped.
+If the history does not reach back far enough, the member uses one of its backups, and the plan says so.
+An undo is an ordinary change, so it can be undone too.`,
+		Example: "  pontoon undo --prefix app/\n  pontoon undo app/color --to 'yesterday 17:00' --overwrite",
 	}
-	q := addMomentFlags(command, "to", "go back to")
 	f := addPlanFlags(command)
-	command.MarkFlagsOneRequired("to", "revision")
-	command.Flags().Bool("overwrite", false, "also revert values that have changed since")
-	command.Flags().Bool("delete", false, "also delete keys that have been created since")
-	command.Flags().Bool("partial", false, "if the plan is too large for one change, apply the part that fits")
+	change := command.Flags().String("change", "", "undo the change with this `REVISION` in pontoon history, such as 17 or 17-42")
+	q := addMomentFlags(command, "to", "go back to")
+	command.MarkFlagsMutuallyExclusive("change", "to", "revision")
 	return clusterCommand(command, 0, 1, func(c *call) error {
-		hasKey := c.arg(0) != ""
-		hasSelection := len(f.prefixes) > 0 || len(f.patterns) > 0
-		if hasKey == hasSelection {
-			return &exitError{2, "select the keys with one of KEY, --prefix P and --match PATTERN"}
+		hasKey := len(c.args) > 0
+		hasSelection := hasKey || f.selectsKeys()
+		hasMoment := q.Has("at") || q.Has("revision")
+		switch {
+		case hasKey && f.selectsKeys(), hasMoment && !hasSelection:
+			return &exitError{2, "select the keys with one of KEY, --prefix P or --match PATTERN; --match '*' selects all"}
+		case c.Flag("change").Changed:
+			q.Set("change", *change)
+		case !hasSelection:
+			if err := c.chooseDelete(f, q); err != nil {
+				return err
+			}
 		}
+
 		q["key"] = c.args
-		q["prefix"] = f.prefixes
-		q["match"] = f.patterns
-		for _, name := range []string{"overwrite", "delete", "partial"} {
-			q.Set(name, c.Flag(name).Value.String())
-		}
-		return c.undo(f, q)
+		f.addTo(q)
+		u := undoRequest{call: c, flags: f, query: q}
+		return u.run()
 	})
 }
 
-// undo gets the plan for the query options of /v1/undo, and applies it after confirmation.
-func (c *call) undo(f *planFlags, q url.Values) error {
-	var p api.Plan
-	if err := c.Do(c.Context(), http.MethodGet, "/v1/undo?"+q.Encode(), nil, &p); err != nil {
+// chooseDelete lists the latest deletes, asks the user for one, and selects it in the query options of /v1/undo.
+func (c *call) chooseDelete(f *planFlags, q url.Values) error {
+	list, err := c.actions(url.Values{"restorable": {"true"}, "limit": {"20"}})
+	if err != nil {
 		return err
 	}
-	err := c.showPlan(f, &p, fmt.Sprintf("back to revision %d (%s)", p.Revision, formatTime(p.Time)))
-	if err != nil || f.dryRun {
+	if len(list.Items) == 0 {
+		return &exitError{4, "the history has no deletes" + since(list) +
+			"\nto look in the backups, add --prefix P; to revert a write, find it with pontoon history"}
+	}
+
+	c.PrintErr(actionTable(list.Items, time.Now()))
+	if *f.yes || !c.canAsk() {
+		return &exitError{2, "choose one of these deletes: " + c.commandLine("undo", "--change", "REVISION")}
+	}
+	answer := c.ask("Enter the revision of the delete to undo:")
+	for _, a := range list.Items {
+		if answer == a.Change() || answer == fmt.Sprint(a.FirstRevision) {
+			q.Set("change", a.Change())
+			q.Set("events", api.EventDelete)
+			return nil
+		}
+	}
+	return &exitError{1, "no delete in the list was chosen; nothing was changed"}
+}
+
+// undoRequest brings keys back through /v1/undo, for pontoon undo and for a restore of selected keys.
+type undoRequest struct {
+	*call
+	flags  *planFlags
+	query  url.Values
+	backup *selectedLines // nil unless the keys come from a backup that this command sends
+}
+
+// run gets the plan, and applies it after confirmation.
+func (u *undoRequest) run() error {
+	plan, err := u.findPlan()
+	if err != nil {
 		return err
 	}
-	if p.Changes() == 0 {
-		return &exitError{4, "nothing to undo; check the cluster, the keys and the time with pontoon history"}
+	if err := u.showPlan(u.flags, plan, u.title(plan)); err != nil {
+		return err
 	}
-	if err := c.confirm(f); err != nil {
+	if err := u.showEarlierDeletes(plan); err != nil || u.flags.dryRun {
+		return err
+	}
+	if plan.Changes() == 0 {
+		return &exitError{4, "nothing to " + u.Name() + "; " + u.whyNoChanges(plan)}
+	}
+	if err := u.confirm(*u.flags.yes); err != nil {
 		return err
 	}
 
-	q.Del("at")
-	q.Set("revision", fmt.Sprint(p.Revision))
+	done, err := u.apply(plan)
+	if err != nil {
+		return err
+	}
+	return u.report(done, describeResult(done)+" "+u.howToReverse(plan, done)+"\n")
+}
+
+// findPlan gets the plan from the current member. Members can have different backups, for example if one has been
+// replaced. So if that member finds nothing, findPlan asks the other endpoints, and stays with the one that has a plan.
+func (u *undoRequest) findPlan() (*api.Plan, error) {
+	plan, err := u.plan()
+	if !errors.Is(err, api.CodeRevisionCompacted) && !errors.Is(err, errNoDelete) {
+		return plan, err
+	}
+
+	endpoints := u.endpoints()
+	for i := 1; i < len(endpoints); i++ {
+		options := *u.options
+		options.Endpoints = slices.Concat(endpoints[i:], endpoints[:i])
+		other, otherErr := client.New(options)
+		if otherErr != nil {
+			return nil, otherErr
+		}
+		u.Client = other
+		if plan, otherErr := u.plan(); otherErr == nil {
+			return plan, nil
+		}
+	}
+	if errors.Is(err, errNoDelete) {
+		return nil, &exitError{4, err.Error() + "\n" + u.noDeleteHint()}
+	}
+	return nil, err // the first member's error, which says what to do
+}
+
+func (u *undoRequest) plan() (plan *api.Plan, err error) {
+	if u.backup == nil {
+		err = u.Do(u.Context(), http.MethodGet, "/v1/undo?"+u.query.Encode(), nil, &plan)
+		if err != nil {
+			return nil, err
+		}
+		return plan, u.checkFound(plan)
+	}
+	body := u.backup.open()
+	defer body.Close()
+	err = u.Do(u.Context(), http.MethodPost, "/v1/undo?restore=true&dry_run=true&"+u.query.Encode(), body, &plan)
+	return plan, err
+}
+
+var errNoDelete = errors.New("nothing to undo: neither the history nor the backups show a delete of these keys")
+
+// wantsLatestDelete reports whether the member is asked to choose what to undo.
+func (u *undoRequest) wantsLatestDelete() bool {
+	return u.backup == nil && !u.query.Has("at") && !u.query.Has("revision") && !u.query.Has("change")
+}
+
+// checkFound returns an error if the member was asked for a change, or for the latest delete, and has found none.
+func (u *undoRequest) checkFound(p *api.Plan) error {
+	switch {
+	case p.Change != nil || p.Backup != nil:
+		return nil
+	case u.query.Has("change"):
+		return &exitError{4, "nothing to undo: that revision changed none of the selected keys that you may read; " +
+			"see pontoon history"}
+	case u.wantsLatestDelete():
+		return errNoDelete
+	}
+	return nil
+}
+
+var revisionRange = regexp.MustCompile(`^\d+(-\d+)?$`)
+
+// noDeleteHint says what to try after errNoDelete.
+func (u *undoRequest) noDeleteHint() string {
+	switch key := u.arg(0); {
+	case strings.HasSuffix(key, "/"):
+		return "did you mean " + u.commandLine("undo", "--prefix", key)
+	case revisionRange.MatchString(key):
+		return "did you mean " + u.commandLine("undo", "--change", key)
+	}
+	return "to revert a write, find it with pontoon history and use --change, or go back to a time with --to\n" +
+		"for the backups of other members, add them to --endpoints; for those from before pontoon recover, " +
+		"use pontoon restore DIR --prefix P"
+}
+
+// showEarlierDeletes lists other deletes of the selected keys, because the latest one may not be the mistake.
+func (u *undoRequest) showEarlierDeletes(p *api.Plan) error {
+	if !u.wantsLatestDelete() || p.Change == nil {
+		return nil
+	}
+	q := url.Values{"restorable": {"true"}, "limit": {"4"}, "revision": {fmt.Sprint(p.Base)}}
+	for _, option := range []string{"key", "prefix", "match"} {
+		q[option] = u.query[option]
+	}
+	list, err := u.actions(q)
+	if err != nil || len(list.Items) < 2 {
+		return err
+	}
+	u.PrintErr("This is the latest delete. To undo an earlier one, add --change REVISION:\n" + actionTable(list.Items[1:], time.Now()))
+	return nil
+}
+
+// whyNoChanges says what to try if a plan changes nothing.
+func (u *undoRequest) whyNoChanges(p *api.Plan) string {
+	switch {
+	case p.Keep.Count > 0:
+		return "to revert the keys that have changed since, add --overwrite"
+	case u.backup != nil:
+		return "check the keys, or choose a backup from before the mistake: see pontoon backup list, and --to"
+	}
+	return "check the cluster, the keys and the time with pontoon history"
+}
+
+// title says what the plan goes back to.
+func (u *undoRequest) title(p *api.Plan) string {
+	switch {
+	case u.backup != nil:
+		return restoreTitle(u.backup.source) + ":"
+	case p.Backup != nil:
+		return describeFallback(p)
+	case p.Change != nil:
+		return fmt.Sprintf("Undo revision %s (%s, by %s):", p.Change.Change(), localTime(p.Change.Time), author(p.Change))
+	}
+	return fmt.Sprintf("Go back to revision %d (%s):", p.Revision, localTime(p.Time))
+}
+
+// describeFallback says why a plan uses a backup, and what the backup lacks.
+func describeFallback(p *api.Plan) string {
+	text := "The history does not reach back far enough."
+	if !p.Backup.HistorySince.IsZero() {
+		text = "The history starts at " + localTime(p.Backup.HistorySince) + "."
+	}
+	text += fmt.Sprintf(" Using the backup of %s (revision %d).", localTime(p.Time), p.Revision)
+
+	switch {
+	case p.Backup.LostUntilRevision == p.Revision: // the backup has exactly the requested state
+		return text
+	case p.Backup.LostUntil.IsZero():
+		return text + fmt.Sprintf("\nChanges between revisions %d and %d cannot be recovered.", p.Revision, p.Backup.LostUntilRevision)
+	}
+	return text + fmt.Sprintf("\nChanges between %s and %s cannot be recovered.", localTime(p.Time), localTime(p.Backup.LostUntil))
+}
+
+// apply applies exactly the plan that the user has seen. The member recomputes it from the same base and source.
+func (u *undoRequest) apply(p *api.Plan) (done api.Imported, err error) {
+	q := maps.Clone(u.query)
 	q.Set("base", fmt.Sprint(p.Base))
-	var done api.Imported
-	if err := c.Do(c.Context(), http.MethodPost, "/v1/undo?"+q.Encode(), nil, &done); err != nil {
-		return err
+	var body io.Reader
+	if p.NotAtomic {
+		body = http.NoBody // prevents a retry, which would fail on the keys that are already back
 	}
 
-	c.PrintErrf("to reverse this and all later changes to the selected keys, run pontoon undo with "+
-		"--revision %d --overwrite --delete\n", done.Revision-1)
-	if p.More {
-		c.PrintErrf("more keys remain: run the command again, with --revision %d\n", p.Revision)
+	switch {
+	case u.backup != nil:
+		lines := u.backup.open()
+		defer lines.Close()
+		body = lines
+		q.Set("restore", "true")
+	case p.Change == nil:
+		q.Del("at")
+		q.Del("change")
+		q.Del("events")
+		q.Set("revision", fmt.Sprint(p.Revision))
+	case !q.Has("change"): // the member has chosen the latest delete
+		q.Set("change", p.Change.Change())
+		q.Set("events", api.EventDelete)
 	}
-	result := map[string]any{"put": done.Put, "deleted": done.Deleted, "revision": done.Revision, "more": p.More}
-	return c.report(result, fmt.Sprintf("revision %d: %d written, %d deleted\n", done.Revision, done.Put, done.Deleted))
+	err = u.Do(u.Context(), http.MethodPost, "/v1/undo?"+q.Encode(), body, &done)
+	return done, err
+}
+
+// describeResult returns a sentence such as "500 keys are back."
+func describeResult(done api.Imported) string {
+	var clauses []string
+	switch {
+	case done.Put == 1:
+		clauses = append(clauses, "1 key is back")
+	case done.Put > 1:
+		clauses = append(clauses, countKeys(done.Put)+" are back")
+	}
+	switch {
+	case done.Deleted == 1:
+		clauses = append(clauses, "1 key was deleted")
+	case done.Deleted > 1:
+		clauses = append(clauses, countKeys(done.Deleted)+" were deleted")
+	}
+	return strings.Join(clauses, ", and ") + "."
+}
+
+func (u *undoRequest) howToReverse(p *api.Plan, done api.Imported) string {
+	if p.NotAtomic {
+		return "To reverse this, undo the resulting rows in pontoon history."
+	}
+	return "To reverse this, run: " + u.commandLine("undo", "--change", fmt.Sprint(done.Revision))
 }

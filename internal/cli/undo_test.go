@@ -1,20 +1,198 @@
 package cli
 
 import (
+	"fmt"
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
+
+	"pontoon/api"
+	"pontoon/pontoontest"
 )
 
-func TestParseTime(t *testing.T) {
-	now := time.Date(2030, 1, 2, 14, 30, 0, 0, time.FixedZone("", 3600))
-	for text, want := range map[string]string{
-		"5m": "02T13:25:00", "14:02": "02T13:02:00", "9:02:03": "02T08:02:03", "13:02Z": "02T13:02:00",
-		"2030-01-01 23:58": "01T22:58:00", "2030-01-02T10:00:01.5-02:00": "02T12:00:01",
-		"14:31": "", "14:02Z": "", "-5m": "", "5": "", "0": "", "2030-01-02": "", "": "",
+// user runs commands against a new member.
+type user struct {
+	*testing.T
+	endpoint string
+}
+
+func newUser(t *testing.T) user {
+	cluster := pontoontest.Start(t, pontoontest.WithMembers(1))
+	return user{t, cluster.Members[0].URL}
+}
+
+// runWith runs a command. Its output, followed by its error, must match the regular expression want.
+func (u user) runWith(in io.Reader, args, want string) {
+	u.Helper()
+	var out strings.Builder
+	root := commands("", &out)
+	root.SetArgs(append(strings.Fields(args), "--endpoints", u.endpoint))
+	root.SetErr(&out)
+	root.SetIn(in)
+	err := root.ExecuteContext(u.Context())
+	if got := fmt.Sprint(&out, " ", err); !regexp.MustCompile("(?s)" + want).MatchString(got) {
+		u.Fatalf("%s: %s\nwant %s", args, got, want)
+	}
+}
+
+func (u user) run(args, want string) {
+	u.Helper()
+	u.runWith(nil, args, want)
+}
+
+// succeed runs commands that must not fail.
+func (u user) succeed(commands ...string) {
+	u.Helper()
+	for _, args := range commands {
+		u.run(args, "<nil>$")
+	}
+}
+
+// answer is a user who answers a question after something else has happened.
+type answer struct {
+	meanwhile func()
+	text      string
+}
+
+func (a answer) Read(b []byte) (int, error) {
+	a.meanwhile()
+	return copy(b, a.text+"\n"), io.EOF
+}
+
+func TestUndoLatestDelete(t *testing.T) {
+	t.Parallel()
+	u := newUser(t)
+	u.run("undo", "the history has no deletes")
+	u.succeed("put app/a 1", "put app/b 2", "put jobs/done 3", "put app/lock me --ttl 1h")
+	u.run("undo --prefix app/ --yes", "nothing to undo: .*pontoon history")
+	u.run("del --prefix app/", `^Deleted 3 keys. To undo this, run: pontoon undo --prefix app/ --change 6 --endpoints \S+\n`)
+	u.succeed("del jobs/done", "put app/b new", "put app/lock you --ttl 1h", "del app/lock")
+
+	u.run("history --deleted", `^REVISION +TIME +BY +CHANGE\n6 +\w+ [\d:]+ +\w+ +deleted 2 keys under app/\n7 .* deleted jobs/done\n <nil>`)
+	u.run("undo --prefix app/ --yes", `Undo revision 6 .*\n  create  1 key  app/a\n  keep    1 key .*: app/b\n  skip    1 key .*: app/lock\n`+
+		`1 key is back. To reverse this, run: pontoon undo --change 11 `)
+	u.run("ls --values", "^app/a\t1\napp/b\tnew\n <nil>")
+	u.run("undo --change 11 --yes", "1 key was deleted")
+	u.run("undo --change 8 --prefix jobs/", "changed none of the selected keys")
+	u.run("undo --revision 5", "select the keys")
+}
+
+// A later, harmless delete must not hide the mistake, and a wrong argument gets the right command as a hint.
+func TestUndoHints(t *testing.T) {
+	t.Parallel()
+	u := newUser(t)
+	u.succeed("put app/a 1", "put app/b 1", "del --prefix app/", "put app/tmp 1", "del app/tmp", "put c 1", "put c 2")
+	u.run("undo --prefix app/ --dry-run", `Undo revision 6 .*add --change REVISION:\nREVISION .*\n4 .* deleted 2 keys under app/\n <nil>`)
+	u.run("undo app/", "did you mean pontoon undo --prefix app/")
+	u.run("undo 4", "did you mean pontoon undo --change 4")
+	u.run("undo c --revision 7", "add --overwrite")
+
+	file := filepath.Join(t.TempDir(), "backup")
+	u.run("backup --revision 3 "+file, "2 keys at revision 3")
+	u.run("restore "+file+" --prefix app/ --yes", "2 keys are back")
+}
+
+// A member that has replaced another one lacks its backups.
+func TestUndoAsksOtherMembers(t *testing.T) {
+	t.Parallel()
+	member := func(plan string, applied *atomic.Bool) string {
+		server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			switch r.Method + " " + r.URL.Path {
+			case "GET /v1/undo":
+				fmt.Fprint(w, plan)
+			case "POST /v1/undo":
+				applied.Store(true)
+				fmt.Fprint(w, `{"put":1}`)
+			default:
+				fmt.Fprint(w, `{}`)
+			}
+		}))
+		t.Cleanup(server.Close)
+		return server.URL
+	}
+	var atNew, atOld atomic.Bool
+	endpoints := member(`{}`, &atNew) + "," + member(`{"backup":{},"create":{"count":1},"warnings":["Read this."]}`, &atOld)
+	user{t, endpoints}.run("undo --prefix app/ --yes", "Using the backup.*Warning: Read this.*1 key is back")
+	if atNew.Load() || !atOld.Load() {
+		t.Error("the plan was not applied by the member that made it")
+	}
+}
+
+func TestChooseDelete(t *testing.T) {
+	t.Parallel()
+	u := newUser(t)
+	u.succeed("put a/1 x", "put b/1 y", "del a/1", "del b/1")
+	u.runWith(os.Stdin, "undo", "4 .* deleted a/1\n5 .* deleted b/1\n choose one .* pontoon undo --change REVISION")
+	u.runWith(strings.NewReader("4\ny\n"), "undo --yes", "choose one")
+	for _, answers := range []string{"", "\ny\n", "3\ny\n", "4\nn\n"} {
+		u.runWith(strings.NewReader(answers), "undo", "nothing was changed")
+	}
+	u.runWith(strings.NewReader("4\ny\n"), "undo", "1 key is back")
+	u.run("ls", "^a/1\n <nil>")
+}
+
+func TestUndoInSeveralTransactions(t *testing.T) {
+	t.Parallel()
+	u := newUser(t)
+	for i := range 6 {
+		u.runWith(strings.NewReader(strings.Repeat("x", 1<<20)), fmt.Sprint("put large/", i), "<nil>")
+	}
+	file := filepath.Join(t.TempDir(), "backup")
+	u.succeed("backup " + file)
+	for _, command := range []string{"undo", "restore " + file} {
+		u.succeed("del --prefix large/")
+		u.run(command+" --prefix large/ --yes", "create  6 keys  large/0, large/1, large/2, …\n.*too large for one .*6 keys are back")
+		u.run("ls", "^(large/.\n){6} <nil>")
+	}
+}
+
+func TestEraseHistory(t *testing.T) {
+	t.Parallel()
+	u := newUser(t)
+	u.succeed("put password leaked", "put password new")
+	u.run("history --erase password --yes", "cannot be limited to a prefix")
+	u.runWith(strings.NewReader("n\n"), "history --erase", "not confirmed")
+	u.run("get password --revision 2", "^leaked")
+	u.run("history --erase --yes", "Copies remain:.*in the backups")
+	u.run("get password --revision 2", "(?i)compacted")
+	u.run("history", "no such changes")
+}
+
+func TestDescribeFallback(t *testing.T) {
+	start := time.Date(2020, 1, 7, 9, 0, 0, 0, time.Local)
+	for want, lost := range map[string]api.Fallback{
+		`^The history starts at 2020-01-07 09:00:00 \S+ Using the backup of 2020-01-06 09:00:00 \S+ \(revision 7\).\n` +
+			`Changes between 2020-01-06 09:00:00 \S+ and 2020-01-06 10:00:00 \S+ cannot be recovered.$`: {
+			HistorySince: start,
+			LostUntil:    start.Add(-23 * time.Hour),
+		},
+		`\nChanges between revisions 7 and 9 cannot be recovered.$`:     {LostUntilRevision: 9},
+		`^The history does not reach back far enough. .*revision 7\).$`: {LostUntilRevision: 7},
 	} {
-		got, err := parseTime(text, now)
-		if (err != nil) != (want == "") || err == nil && got.UTC().Format("02T15:04:05") != want {
-			t.Errorf("%q: %v, %v; want %q", text, got, err, want)
+		got := describeFallback(&api.Plan{Revision: 7, Time: start.AddDate(0, 0, -1), Backup: &lost})
+		if !regexp.MustCompile(want).MatchString(got) {
+			t.Errorf("%+v: %s\nwant %s", lost, got, want)
 		}
+	}
+}
+
+// A suggested command can be pasted into a shell, and contains no credentials.
+func TestCommandLine(t *testing.T) {
+	command := delCommand()
+	err := command.ParseFlags([]string{"--endpoints=a:1,b:2", "--token=secret", "--user=me:secret", "--cacert=my ca.pem"})
+	if err != nil {
+		t.Fatal(err)
+	}
+	c := call{connectionArgs: connectionArgs(command.Flags())}
+	const want = `pontoon undo --prefix 'it'\''s/$HOME' --endpoints a:1,b:2 --ca 'my ca.pem'`
+	if got := c.commandLine("undo", "--prefix", "it's/$HOME"); got != want {
+		t.Errorf("got  %s\nwant %s", got, want)
 	}
 }

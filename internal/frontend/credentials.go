@@ -6,12 +6,20 @@ import (
 
 	"go.uber.org/zap"
 
+	"pontoon/internal/base/logging"
 	"pontoon/internal/base/wait"
 	"pontoon/internal/data/kv"
 )
 
 // announceTimeout limits one attempt to announce a change, and is also the time between two attempts.
 const announceTimeout = 5 * time.Second
+
+var announceTask = logging.Task{
+	Name:    "credential announcement",
+	Message: "could not announce that credentials have changed; will retry",
+	Hint:    "check that writes through this member succeed",
+	Grace:   logging.ElectionGrace,
+}
 
 // AnnounceCredentialChanges proposes a kv.OpCredentialsChanged whenever the count of trustChanges grows, until ctx
 // ends. It repeats the proposal until it succeeds. An unnecessary proposal only makes the writes in progress take twice
@@ -32,8 +40,9 @@ func AnnounceCredentialChanges(ctx context.Context, trustChanges *wait.Value[int
 		}
 
 		attempt, cancel := context.WithTimeout(ctx, announceTimeout)
-		if _, err := propose(attempt, &kv.Command{Op: kv.OpCredentialsChanged}); err != nil {
-			log.Debug("could not announce that credentials have changed", zap.Error(err))
+		_, err := propose(attempt, &kv.Command{Op: kv.OpCredentialsChanged})
+		announceTask.Report(log, err)
+		if err != nil {
 			<-attempt.Done()
 		} else {
 			announced = count

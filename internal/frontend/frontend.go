@@ -11,6 +11,8 @@ package frontend
 
 import (
 	"context"
+	"errors"
+	"io"
 	"time"
 
 	"go.uber.org/zap"
@@ -66,17 +68,33 @@ type Health interface {
 	Live(ctx context.Context) []Check   // the same for /livez
 }
 
+// Backups are the scheduled backups that a member can read.
+type Backups interface {
+	// List returns the backups of this cluster, oldest first.
+	List(ctx context.Context) ([]api.Backup, error)
+	// Open returns the content of a backup from List, which has not been verified. The error wraps ErrEncrypted if the
+	// backup is encrypted.
+	Open(ctx context.Context, b api.Backup) (io.ReadCloser, error)
+}
+
+// ErrEncrypted means that a member cannot read a backup, because it does not have the private key.
+var ErrEncrypted = errors.New("the backup is encrypted")
+
 type ReadOptions struct {
 	Stale       bool  // read the local state without asking the leader
 	MinRevision int64 // wait until the local state has this revision
 	Revision    int64 // zero means the current revision
 }
 
+// MaxEtcdRequest is the size of the largest request to etcd's API, in bytes. It is etcd's default.
+const MaxEtcdRequest = 3 << 19
+
 // Limits are the limits for a single client and for all clients of a member. See docs/decisions/limits.md for the
 // rationale.
 type Limits struct {
 	MaxKeyBytes    int           // after percent-decoding
 	MaxValueBytes  int64         // of a single value
+	ServesEtcd     bool          // clients can also write through etcd's API, where only MaxEtcdRequest limits an entry
 	MaxInFlight    int           // requests that wait on the store; more get 429
 	DefaultTimeout time.Duration // for requests without the timeout option
 	MaxTimeout     time.Duration // largest value of the timeout option

@@ -42,7 +42,7 @@ func TestGeneratedErrors(t *testing.T) {
 
 func TestGeneratedMetrics(t *testing.T) {
 	t.Parallel()
-	s := harness.NewCluster(t, 1, "--backup-dir", ".") // some metrics need backups, or a certificate
+	s := harness.NewCluster(t, 1) // some metrics need a certificate
 	root := s.RootToken(s.NewSecret())
 	s.Start(1)
 	p, etcd := s.Procs[1].As(root), s.Procs[1].As(root)

@@ -49,9 +49,9 @@ func TestRunbook(t *testing.T) {
 		s.awaitBackup(id, "from/etcd")
 	}
 
-	s.do(`before=$(pontoon put --json web/last 1 | sed 's/.*"revision":\([0-9]*\).*/\1/')
-		pontoon del --prefix web/
-		pontoon undo --prefix web/ --revision $before --yes # → …2 written…`)
+	s.do(`pontoon put web/last 1
+		pontoon del --prefix web/ # → Deleted 2 keys…
+		pontoon undo --prefix web/ --yes # → …2 keys are back…`)
 
 	s.run("pontoon members remove")
 	s.Procs[4].WantExit(0)
@@ -112,7 +112,7 @@ func TestStandby(t *testing.T) {
 	s.replace(1, 2, 3)
 	s.run("pontoon status", "token create web")
 	s.join(4, s.operator.run(s.block("members add --learner")))
-	s.do("pontoon put --ttl 1h leased 1; pontoon get leased --endpoints 10.0.0.4:9121; pontoon status # → 1…learner…")
+	s.do("pontoon put --ttl 1h leased 1; pontoon get leased --endpoints 10.0.0.4:9121; pontoon status # → 1…4 of 4 members are up…learner…")
 	s.Procs[4].Stop()
 	s.do("pontoon put missed 1")
 	s.Kill(1, 2, 3)
@@ -258,8 +258,8 @@ func (s *machines) resetDisk(id int) {
 	}
 }
 
-// awaitBackup waits until a machine has a backup that contains a text. A member writes one when it starts. If there is
-// no leader at that moment, which happens on a busy machine, it tries again a minute later, unless it is stopped first.
+// awaitBackup waits until a machine has a backup that contains a text. A member writes one when it starts, or within
+// a minute of the first write.
 func (s *machines) awaitBackup(id int, text string) {
 	s.T.Helper()
 	poll.Within(s.T, 2*time.Minute+poll.Timeout, "a backup", func() bool {

@@ -220,8 +220,8 @@ func TestReadmeNames(t *testing.T) {
 	known := slices.Collect(maps.Keys(flags))
 	const flagName = `--([a-z][a-z-]*)`
 	for _, command := range []string{
-		"backup", "bench", "demo", "ls", "members add", "members remove", "put", "recover", "restore", "verify", "watch",
-		"token create",
+		"backup", "bench", "demo", "history", "ls", "members add", "members remove", "put", "recover", "restore", "verify",
+		"watch", "token create",
 	} {
 		help := harness.RunTool(t, pontoontest.Binary(t), strings.Fields(command+" --help")...)
 		known = append(known, harness.Submatches(flagName, help)...)

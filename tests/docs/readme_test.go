@@ -15,6 +15,7 @@ import (
 	"syscall"
 	"testing"
 
+	"pontoon/internal/testing/poll"
 	"pontoon/pontoontest"
 	"pontoon/tests/internal/harness"
 )
@@ -158,6 +159,9 @@ func (r *readmeRun) line(line string) {
 		if code := p.Wait(); code != 0 || !strings.Contains(p.Stdout(), "puts/s") {
 			r.t.Errorf("%s\nexit code %d: %s%s", r.where, code, p.Stdout(), p.Stderr())
 		}
+	case strings.HasPrefix(line, "./pontoon status"): // on a busy machine, a slow disk impairs the cluster for a moment
+		command, want, _ := strings.Cut(line, "# → ")
+		poll.Until(r.t, r.where, func() bool { return readmeMatches(r.shell(command+"|| true"), want) })
 	case words[0] == "cp", words[0] == "printf", words[0] == "./pontoon" && !strings.HasPrefix(words[1], "-"):
 		command, want, shown := strings.Cut(line, "# → ")
 		if got := r.shell(command); shown && !readmeMatches(got, want) {

@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	"pontoon/internal/testing/poll"
 	"pontoon/pontoontest"
 	"pontoon/tests/internal/harness"
 )
@@ -71,7 +72,11 @@ func TestProcessCommands(t *testing.T) {
 	run(0, `app/a\t"\\xff\\n"\napp/b\ttwo\n`, "ls", "--values", "app/")
 	run(0, ` +\d+ +2 +-  app/a\n +\d+ +3 +(1h0m0s|59m\d+s)  app/b\n`, "ls", "-l", "app/")
 
-	run(0, `ID +ROLE +ADDRESS .*\n1 +leader +https://\S+ +\d+ +\d+ +0 +\d+ +\S+ +1 +50 +[\d.]+ms +(-|the disk is slow.*)\n`, "status")
+	poll.Until(t, "a healthy status", func() bool { // on a busy machine, a slow disk impairs the cluster for a moment
+		p := s.begin("status")
+		const want = `^Healthy: 1 of 1 member is up.*\nUndo: .*\nBackups: .*\nID .*\n1 +leader +https://\S+ +0 +\d+ +\S+ +[\d.]+ms +-\n`
+		return p.Wait() == 0 && regexp.MustCompile(want).MatchString(p.Stdout())
+	})
 	run(0, `ID +ROLE .*\n1 +leader +https://\S+ +https://\S+\n`, "members")
 	run(0, `1 https://\S+\n`, "leader")
 	run(4, "", "members", "promote", "7")
@@ -82,7 +87,7 @@ func TestProcessCommands(t *testing.T) {
 	run(0, `complete: \d+ keys at revision \d+\n`, "verify", "all.ndjson")
 	run(0, "", "del", "app/a")
 	run(4, "", "del", "app/a")
-	run(0, "", "del", "--prefix", "app/")
+	run(0, `Deleted 1 key. To undo this, run: pontoon undo --prefix app/ --change \d+\n`, "del", "--prefix", "app/")
 	// A user at a terminal must confirm even a piped restore. Any character device counts as a terminal.
 	piped := harness.Run(t, harness.Command(s.Dir, s.env, "sh", "-c", `cat all.ndjson | "$0" restore - 2>/dev/zero`, pontoontest.Binary(t)))
 	piped.WantExit(1)

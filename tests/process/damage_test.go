@@ -41,7 +41,7 @@ func TestProcessDiskLow(t *testing.T) {
 	s := harness.StartCluster(t, 1)
 	s.Procs[1].Put("my-key", "hello")
 	s.Procs[1].Stop()
-	s.Spawn(1, "--disk-reserve", "1000000GiB")
+	s.Spawn(1, "--disk-reserve", "1000000GiB", "--backup-dir", "off") // failing backups would be a second problem
 	s.Procs[1].WaitForStatus(http.StatusOK, http.MethodGet, "/my-key", "")
 	s.Procs[1].Want(http.StatusInsufficientStorage, http.MethodPut, "/my-key", "more")
 	s.Procs[1].Get("my-key", "hello")

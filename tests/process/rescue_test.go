@@ -6,7 +6,6 @@ import (
 	"context"
 	"io"
 	"os"
-	"regexp"
 	"strings"
 	"syscall"
 	"testing"
@@ -26,16 +25,11 @@ func TestProcessStatusComparesMembers(t *testing.T) {
 	s := harness.NewCluster(t, 3)
 	s.Spawn(3, "--heartbeat", "150ms", "--listen-etcd=", "--max-data-bytes", "4MiB")
 	s.Start(1, 2)
-	waitFor := func(pattern string) {
-		t.Helper()
-		poll.Until(t, "a status with "+pattern, func() bool {
-			return regexp.MustCompile(`(?m)^3 .*` + pattern).MatchString(s.Output("status", "--endpoints", s.ClientURL(1)))
-		})
-	}
-	waitFor("--heartbeat is 150ms, but .*--listen-etcd is not set.*member 3 limits all members to 4 MiB")
+	waitForVerdict(s, 0, "Advice: +member 3: --heartbeat is 150ms, but .*member 3: --listen-etcd is not set.*"+
+		"member 3 limits all members to 4 MiB")
 	poll.Until(t, "member 1 to know the limit", func() bool { return s.Procs[1].Metric("pontoon_max_data_bytes") == 4<<20 })
 	s.Kill(3)
-	waitFor("member 3 probably limits all members to 4 MiB")
+	waitForVerdict(s, 3, "member 3 probably limits all members to 4 MiB")
 }
 
 // saveSnapshot returns a snapshot of member 1 in etcd's format.

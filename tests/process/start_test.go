@@ -113,9 +113,10 @@ func TestFlagsTakeEffect(t *testing.T) {
 		return len(files) >= 4
 	})
 	cluster := p.Status().ClusterID
-	poll.Until(t, "a later backup to replace the first one", func() bool {
+	poll.Until(t, "a later backup to replace the second one", func() bool {
 		files, _ := filepath.Glob(filepath.Join(s.Dir, "backups", "*-"+cluster+"-7.ndjson")) // the pattern is valid
-		return len(files) == 1 && !strings.Contains(files[0], "backup-00000001-")
+		// The first backup of the day is kept too.
+		return len(files) == 2 && !strings.Contains(files[1], "backup-00000002-")
 	})
 	if got := p.Metric("pontoon_max_data_bytes"); got != 100<<20 {
 		t.Errorf("the data is limited to %v bytes, want half of the memory", got)

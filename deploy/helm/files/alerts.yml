@@ -139,6 +139,13 @@ groups:
         annotations:
           summary: "A certificate on {{ $labels.instance }} expires in {{ $value | humanizeDuration }}."
           runbook_url: docs/runbook.md#a-certificate-is-expiring
+      - alert: PontoonTaskFailing
+        expr: pontoon_failing_tasks > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "Background work on {{ $labels.instance }} is failing; pontoon status says what to do."
+          runbook_url: docs/runbook.md#a-background-task-is-failing
       - alert: PontoonBackupFailing
         # A failed backup is retried every minute. This alert does not depend on the interval between backups.
         expr: increase(pontoon_backup_failures_total[15m]) > 0
@@ -148,8 +155,8 @@ groups:
           summary: "The backups of {{ $labels.instance }} have been failing for an hour."
           runbook_url: docs/runbook.md#backups-fail-or-are-old
       - alert: PontoonBackupOld
-        # For daily backups. Members without --backup-dir do not have this metric. Without abs, a member whose clock is
-        # ahead would hide that the others have no recent backup.
+        # For backups that are at least daily. Members with --backup-dir=off do not have this metric. Without abs, a
+        # member whose clock is ahead would hide that the others have no recent backup.
         expr: min by (job) (abs(time() - pontoon_backup_timestamp_seconds)) > 2 * 86400
         for: 1h
         labels: {severity: warning}

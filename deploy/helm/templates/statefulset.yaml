@@ -70,8 +70,14 @@ spec:
             {{- if not .Values.tls.enabled }}
             - --insecure
             {{- end }}
-            {{- with .Values.backup }}{{ if .url }}
+            {{- with .Values.backup }}
+            {{- /* With --reuse-values, "enabled" may be missing, which must not turn backups off. */}}
+            {{- if eq (toString .enabled) "false" }}
+            - --backup-dir=off
+            {{- else }}
+            {{- if .url }}
             - {{ print "--backup-dir=" .url | quote }}
+            {{- end }}
             - --backup-every={{ .every }}
             - --backup-keep={{ .keep }}
             {{- range .recipients }}

@@ -17,6 +17,7 @@ import (
 	"fmt"
 	"maps"
 	"math"
+	"path/filepath"
 	"regexp"
 	"slices"
 	"strconv"
@@ -51,6 +52,7 @@ type Config struct {
 	ListenDebug     string   // host:port for net/http/pprof; disabled if empty
 	ListenHealth    string   // addresses for health and metrics only, without tokens; see HealthPorts
 	ListenEtcd      string   // addresses for etcd's API; see EtcdPorts
+	GatewayOff      bool     // --enable-grpc-gateway=false: the ports of etcd's API do not serve /v1
 	AdvertiseEtcd   []string // URLs in etcd's member list; Announcement provides the default
 	Name            string   // name in etcd's member list; Announcement provides the default
 	AdvertiseClient string   // URL shown in /v1/members; Announcement provides the default
@@ -58,10 +60,10 @@ type Config struct {
 	Credentials
 
 	Level            int    // highest feature level that this member supports
-	BackupDir        string // directory for scheduled backups, which are disabled if it is empty
+	BackupDir        string // for scheduled backups, which are off if it is empty; set by Parse if the flag is missing
 	BackupEvery      time.Duration
 	BackupRecipients []string // public keys that backups are encrypted for
-	BackupKeep       int      // number of this member's backups to keep
+	BackupKeep       int      // number of this member's newest backups to keep
 
 	TickInterval   time.Duration // one raft tick; the leader sends a heartbeat in each
 	LeaderPriority int           // 0 to 100; a healthy voter with a higher priority takes over as leader
@@ -83,6 +85,8 @@ type Config struct {
 	DiskReserve   int64 // free bytes below which writes get 507
 	// MaxDataBytes limits the memory that the data uses. Above it, requests that add data get 507. Zero means no limit.
 	MaxDataBytes int64
+	// HistoryBytes is the memory for changes older than 10 minutes, in addition to the peak size of the data.
+	HistoryBytes int64
 	memory       int64 // bytes that this process may use, or 0 if unknown
 
 	LogLevel  zapcore.Level
@@ -111,7 +115,7 @@ func Default() Config {
 		ClusterToken:   "pontoon",
 		Port:           9121,
 		Level:          membership.Level,
-		BackupEvery:    24 * time.Hour,
+		BackupEvery:    4 * time.Hour,
 		BackupKeep:     7,
 		TickInterval:   100 * time.Millisecond,
 		ElectionTicks:  5,
@@ -128,6 +132,7 @@ func Default() Config {
 		MaxInFlight:    8192,
 		MaxConns:       16384,
 		DiskReserve:    256 << 20,
+		HistoryBytes:   32 << 20,
 		LogLevel:       zapcore.InfoLevel,
 		LogFormat:      "auto",
 	}
@@ -152,6 +157,7 @@ To add a fourth, add it to the cluster, then start it with --join; pontoon membe
 
 "pontoon help flags" lists the flags of a member, and "pontoon help COMMAND" explains a command.
 Exit codes of a command: 0 success; 1 failure; 2 invalid usage; 4 not found, or a condition does not hold.
+Exit codes of pontoon status: 0 the cluster is healthy; 3 impaired; 1 unavailable.
 `
 
 const flagsText = `The flags of a member can be written with one dash or two, or set as environment variables:
@@ -241,7 +247,7 @@ func (c *Config) addressFlags(fs *pflag.FlagSet) {
 }
 
 func (c *Config) storageFlags(fs *pflag.FlagSet) {
-	fs.StringVar(&c.DataDir, "data-dir", "", "`directory` for the log and snapshots (default pontoon-<id>)")
+	fs.StringVar(&c.DataDir, "data-dir", "", "`directory` for the log, snapshots and backups (default pontoon-<id>)")
 	fs.Var(decimal[uint64]{&c.SnapshotEntries}, "snapshot-entries",
 		"take a snapshot after at most `n` log entries (default no limit)")
 	fs.Var((*byteSize)(&c.SnapshotBytes), "snapshot-bytes",
@@ -251,10 +257,12 @@ func (c *Config) storageFlags(fs *pflag.FlagSet) {
 	fs.Var((*byteSize)(&c.CatchUpBytes), "catch-up-bytes",
 		"log `size` to keep in memory for slow followers, or 1/8 of the size of the data if that is larger")
 	fs.StringVar(&c.BackupDir, "backup-dir", "",
-		"`directory` or s3://BUCKET/PREFIX for a backup of this member's data every --backup-every (default off)")
+		"`directory` or s3://BUCKET/PREFIX for a backup of this member's data every --backup-every, or off "+
+			"(default backups in --data-dir)")
 	fs.StringSliceVar(&c.BackupRecipients, "backup-recipient", nil, "encrypt backups for a public `key` from age-keygen")
 	fs.DurationVar(&c.BackupEvery, "backup-every", c.BackupEvery, "time between backups")
-	fs.Var(decimal[int]{&c.BackupKeep}, "backup-keep", "`n` backups of this member to keep in --backup-dir")
+	fs.Var(decimal[int]{&c.BackupKeep}, "backup-keep",
+		"`n` newest backups of this member to keep, in addition to the first one of each of the last seven days")
 }
 
 func (c *Config) limitFlags(fs *pflag.FlagSet) {
@@ -270,6 +278,9 @@ func (c *Config) limitFlags(fs *pflag.FlagSet) {
 	fs.Var((*byteSize)(&c.MaxDataBytes), "max-data-bytes",
 		"memory `size` of the data above which requests that add data get 507; the smallest value of all voters applies "+
 			"(default half of the container's or machine's memory)")
+	fs.Var((*byteSize)(&c.HistoryBytes), "history-bytes",
+		"memory `size` for changes older than 10 minutes, in addition to the largest size that the data had; "+
+			"with more, undo reaches further back, up to 48 hours. The leader's value applies")
 }
 
 // Parse applies args (without the program's name), then the variables in environ (in the format of os.Environ) for
@@ -313,9 +324,20 @@ func (c Config) parse(args, environ []string) (Config, error) {
 	if c.wantsTLS && !c.PeerTLS() && !c.Insecure {
 		return c, usageError("--cluster has https URLs, which require --secret-file, or --cert, --key and --ca")
 	}
-	err = c.complete()
-	return c, err
+	if err := c.complete(); err != nil {
+		return c, err
+	}
+	switch {
+	case !fs.Changed("backup-dir"):
+		c.BackupDir = c.DefaultBackupDir()
+	case c.BackupDir == "off": // unlike an empty value, this also works in an environment variable
+		c.BackupDir = ""
+	}
+	return c, nil
 }
+
+// DefaultBackupDir returns where backups are written without --backup-dir.
+func (c *Config) DefaultBackupDir() string { return filepath.Join(c.DataDir, "backups") }
 
 func usageError(format string, a ...any) error {
 	return fmt.Errorf("%w: %s", ErrUsage, fmt.Sprintf(format, a...))
@@ -328,7 +350,7 @@ var kubernetesVariable = regexp.MustCompile(
 
 // otherVariable matches variables that package host or the client commands read, or that client commands set for
 // the programs that they run.
-var otherVariable = regexp.MustCompile(`^(TIMER_SLACK|ENDPOINTS|TOKEN|TIMEOUT|EVENT|REVISION|FENCE)$`)
+var otherVariable = regexp.MustCompile(`^(TIMER_SLACK|ENDPOINTS|TOKEN|USER|CLIENT_CERT|CLIENT_KEY|TIMEOUT|EVENT|REVISION|FENCE)$`)
 
 // readEnvironment sets the flags that are missing on the command line from their variables.
 func (c *Config) readEnvironment(fs *pflag.FlagSet, environ []string) error {
@@ -418,8 +440,8 @@ func (c *Config) checkLimits() error {
 		return usageError("--keep-snapshots must be at least 2: if the newest is damaged, the previous one is needed")
 	case c.MaxValueBytes < 1 || c.MaxValueBytes > 16<<20:
 		return usageError("--max-value-bytes must be between 1 and 16MiB")
-	case c.CatchUpBytes < 0, c.DiskReserve < 0:
-		return usageError("--catch-up-bytes and --disk-reserve must not be negative")
+	case c.CatchUpBytes < 0, c.DiskReserve < 0, c.HistoryBytes < 0:
+		return usageError("--catch-up-bytes, --disk-reserve and --history-bytes must not be negative")
 	case c.DiskReserve > 0 && c.DiskReserve < minDiskReserve:
 		return usageError("--disk-reserve %v is too small, because the log grows by 64 MB at a time; "+
 			"use %v or more (with the unit), or 0 to disable it",
@@ -451,6 +473,7 @@ func (c *Config) checkUnits() error {
 	warn("max-value-bytes", c.MaxValueBytes)
 	warn("snapshot-bytes", c.SnapshotBytes)
 	warn("catch-up-bytes", c.CatchUpBytes)
+	warn("history-bytes", c.HistoryBytes)
 	return nil
 }
 
@@ -460,6 +483,7 @@ func (c *Config) CommonFlags() map[string]string {
 		"heartbeat":       c.TickInterval.String(),
 		"election-ticks":  strconv.Itoa(c.ElectionTicks),
 		"max-value-bytes": (*byteSize)(&c.MaxValueBytes).String(),
+		"history-bytes":   (*byteSize)(&c.HistoryBytes).String(),
 		"listen-etcd":     c.ListenEtcd,
 		"listen-health":   c.ListenHealth,
 	}

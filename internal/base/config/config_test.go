@@ -314,3 +314,20 @@ func TestStrayCharactersInVariables(t *testing.T) {
 		t.Errorf("%q, %v", c.DataDir, err)
 	}
 }
+
+func TestBackupDir(t *testing.T) {
+	for _, c := range []struct{ args, environ, want string }{
+		{"", "", "pontoon-1/backups"},
+		{"--data-dir /d", "PONTOON_BACKUP_DIR=", "/d/backups"},
+		{"etcd", "", "default.etcd/backups"},
+		{"--backup-dir /b", "", "/b"},
+		{"--backup-dir=", "", ""},
+		{"--backup-dir off", "", ""},
+		{"etcd", "PONTOON_BACKUP_DIR=off", ""},
+	} {
+		cfg, err := Parse(strings.Fields(c.args), strings.Fields(c.environ))
+		if err != nil || cfg.BackupDir != c.want {
+			t.Errorf("%+v: %q, %v", c, cfg.BackupDir, err)
+		}
+	}
+}

@@ -59,7 +59,8 @@ func readEtcdSettings(args, environ []string) (etcdSettings, error) {
 		name, value, hasValue := strings.Cut(strings.TrimLeft(args[i], "-"), "=")
 		switch {
 		case !strings.HasPrefix(args[i], "-"):
-			return nil, fmt.Errorf("unexpected argument %q: only flags are allowed", args[i])
+			return nil, fmt.Errorf("unexpected argument %q: only flags are allowed; "+
+				"for commands such as status and undo, run this binary under the name pontoon", args[i])
 		case name == "h", name == "help":
 			return nil, ErrHelp
 		case name == "version":
@@ -382,6 +383,12 @@ func (s etcdSettings) clientPorts(c *Config, flags map[string]string) error {
 	flags["listen-etcd"] = strings.Join(clients, ",")
 	flags["listen-health"] = strings.Join(health, ",")
 	flags["advertise-etcd"] = strings.Join(advertised, ",")
+
+	c.GatewayOff = s["enable-grpc-gateway"] != "" && !s.isSet("enable-grpc-gateway")
+	if c.GatewayOff {
+		c.Warnings = append(c.Warnings, "--enable-grpc-gateway=false turns off only /v1, which the pontoon commands use; "+
+			"etcd's JSON calls (/v3) are still served")
+	}
 
 	if err := s.certificate(c, flags, "", slices.Concat(clients, health)); err != nil {
 		return err

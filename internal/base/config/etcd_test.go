@@ -216,3 +216,20 @@ func TestEtcdURLs(t *testing.T) {
 		wantUsageError(t, args, err, want)
 	}
 }
+
+// The warning says that the flag does not turn off all that it does in etcd.
+func TestEtcdGateway(t *testing.T) {
+	for args, off := range map[string]bool{
+		"":                            false,
+		"--enable-grpc-gateway":       false,
+		"--enable-grpc-gateway=true":  false,
+		"--enable-grpc-gateway=false": true,
+		"--enable-grpc-gateway=0":     true,
+	} {
+		c, err := parseAsEtcd(args)
+		warns := strings.Contains(strings.Join(c.Warnings, ""), "(/v3) are still served")
+		if err != nil || c.GatewayOff != off || warns != off {
+			t.Errorf("%s: %v, %q, %v", args, c.GatewayOff, c.Warnings, err)
+		}
+	}
+}

@@ -26,6 +26,7 @@ import (
 	"go.uber.org/zap"
 
 	"pontoon/internal/base/config"
+	"pontoon/internal/base/logging"
 	"pontoon/internal/base/secret"
 	"pontoon/internal/base/wait"
 )
@@ -94,19 +95,46 @@ func Open(c Config) (*Identity, error) {
 // reloadInterval is how often the source is checked for changes.
 const reloadInterval = 2 * time.Second
 
-// Follow reloads the source periodically until ctx is done. If that fails, it logs the error once
-// and keeps the current certificates. Without TLS, id is nil.
+// Follow reloads the source periodically until ctx is done. If that fails, it keeps the current
+// certificates. It reports such failures, and a certificate that is about to expire. Without TLS, id is nil.
 func (id *Identity) Follow(ctx context.Context) {
-	logged := ""
-	for id != nil && wait.Sleep(ctx, reloadInterval) == nil {
-		if err := id.refresh(time.Now()); err == nil {
-			logged = ""
-		} else if err.Error() != logged {
-			logged = err.Error()
-			id.Log.Error("could not renew certificates; the current ones remain in use",
-				zap.Time("until", id.expiry()), zap.Error(err))
-		}
+	if id == nil {
+		return
 	}
+	port := "client"
+	if id.ForPeers {
+		port = "peer"
+	}
+	reloadTask := logging.Task{
+		Name:    port + " certificate reload",
+		Message: "could not renew certificates; the current ones remain in use",
+		Hint:    "fix the secret file or the certificate files, which are reloaded automatically",
+	}
+	expiryTask := logging.Task{
+		Name:    port + " certificate expiry",
+		Message: "a certificate has not been renewed; connections fail once it has expired",
+		Hint:    "replace the certificate, unless the member issues its own",
+	}
+
+	for wait.Sleep(ctx, reloadInterval) == nil {
+		err := id.refresh(time.Now())
+		reloadTask.Report(id.Log, err, zap.Time("until", id.expiry()))
+		expiryTask.Report(id.Log, id.checkExpiry(time.Now()))
+	}
+}
+
+// expiryNotice is how long before its expiry a certificate counts as a problem.
+const expiryNotice = 5 * 24 * time.Hour
+
+// checkExpiry returns an error if the current certificate should have been renewed by now. The notice is shorter for a
+// short-lived certificate, which tools renew when half or a third of its lifetime is left.
+func (id *Identity) checkExpiry(now time.Time) error {
+	leaf := id.current.Load().leaf
+	lifetime := leaf.NotAfter.Sub(leaf.NotBefore)
+	if leaf.NotAfter.Sub(now) >= min(expiryNotice, lifetime/6) {
+		return nil
+	}
+	return fmt.Errorf("%s is valid until %s", cmp.Or(id.Cert, id.pairFile()), leaf.NotAfter.UTC().Format(time.RFC3339))
 }
 
 // SetMember changes the ID of this member. A certificate from a secret is replaced by one for the

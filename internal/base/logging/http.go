@@ -1,8 +1,10 @@
 package logging
 
 import (
+	"errors"
 	stdlog "log"
 	"strings"
+	"time"
 
 	"go.uber.org/zap"
 )
@@ -13,6 +15,13 @@ func ErrorLog(log *zap.Logger) *stdlog.Logger {
 	return stdlog.New(serverLog{log}, "", 0)
 }
 
+var acceptTask = Task{
+	Name:    "accept",
+	Message: "could not accept a connection",
+	Hint:    "raise the open-file limit, or reduce the number of clients",
+	Expiry:  15 * time.Second,
+}
+
 type serverLog struct{ log *zap.Logger }
 
 func (l serverLog) Write(p []byte) (int, error) {
@@ -21,8 +30,8 @@ func (l serverLog) Write(p []byte) (int, error) {
 	case strings.Contains(text, "panic serving"):
 		l.log.Error("a request handler panicked", zap.String("text", text))
 	case strings.Contains(text, "Accept error"):
-		l.log.Warn("could not accept a connection; raise the open-file limit, or reduce the number of clients",
-			zap.String("text", text))
+		cause, _, _ := strings.Cut(text, "; retrying in")
+		acceptTask.Report(l.log, errors.New(cause))
 	default:
 		l.log.Debug("http", zap.String("text", text))
 	}

@@ -8,11 +8,14 @@
 // Up to 1 MiB of lines are buffered in memory. Further lines are dropped and counted; when the output works again, a
 // line reports how many are missing.
 //
+// Background work reports its failures through a Task, which also makes them visible in the member's status.
+//
 // Caveat: the Go runtime writes the stack trace of a panic itself, and may block.
 package logging
 
 import (
 	"bytes"
+	"context"
 	"errors"
 	"io"
 	"os"
@@ -95,6 +98,25 @@ func (l *Log) Last(line string) { l.lines.add([]byte(line+"\n"), 2*maxWaiting) }
 
 // Dropped returns how many lines were lost so far.
 func (l *Log) Dropped() int64 { return l.lines.dropped.Load() }
+
+var outputTask = Task{
+	Name:    "log output",
+	Message: "log lines are being dropped",
+	Hint:    "check the program or the disk that receives the log",
+}
+
+// MonitorDropped reports a failure while the count from dropped keeps growing, until ctx ends.
+func MonitorDropped(ctx context.Context, log *zap.Logger, dropped func() int64) {
+	before := dropped()
+	for wait.Sleep(ctx, 10*time.Second) == nil {
+		var err error
+		if dropped() > before {
+			err = errors.New("standard error is blocked")
+		}
+		before = dropped()
+		outputTask.Report(log, err)
+	}
+}
 
 // lines is a zapcore.WriteSyncer that never blocks on out.
 type lines struct {

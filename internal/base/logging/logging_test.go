@@ -159,7 +159,7 @@ func TestServerLogLevels(t *testing.T) {
 	for _, e := range logs.All() {
 		levels = append(levels, e.Level.String())
 	}
-	if got := strings.Join(levels, " "); got != "error warn debug" {
+	if got := strings.Join(levels, " "); got != "error error debug" {
 		t.Errorf("levels %s", got)
 	}
 }

@@ -15,14 +15,16 @@ func RateLimited(log *zap.Logger) *zap.Logger {
 	if log.Core().Enabled(zap.DebugLevel) {
 		return log
 	}
-	return Sampled(log.WithOptions(zap.IncreaseLevel(zap.ErrorLevel)))
+	errorsOnly := log.WithOptions(zap.IncreaseLevel(zap.ErrorLevel))
+	return withFailures(Sampled(errorsOnly), failuresOf(log))
 }
 
 // Sampled returns a logger that logs each message at most once every ten seconds.
 func Sampled(log *zap.Logger) *zap.Logger {
-	return log.WithOptions(zap.WrapCore(func(c zapcore.Core) zapcore.Core {
+	sampled := log.WithOptions(zap.WrapCore(func(c zapcore.Core) zapcore.Core {
 		return zapcore.NewSamplerWithOptions(c, 10*time.Second, 1, 0)
 	}))
+	return withFailures(sampled, failuresOf(log))
 }
 
 // Raft implements raft.Logger. Raft's info and warning messages are logged at debug level, because they do not help

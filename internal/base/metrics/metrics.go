@@ -70,6 +70,7 @@ type State struct {
 	ApplyLag           int64   `name:"apply_lag_entries" help:"Committed entries that are not applied yet."`
 	ProposalsQueued    int     `name:"proposals_queued" help:"Commands waiting to be proposed."`
 	Unavailable        bool    `name:"unavailable" help:"1 while this member sends its clients to other members."`
+	FailingTasks       int     `name:"failing_tasks" help:"Background tasks that are failing; pontoon status describes them."`
 	SyncSeconds        float64 `name:"disk_sync_seconds" help:"Current duration of a log write; rises while a write is hung."`
 	DiskLow            bool    `name:"disk_low" help:"1 while less than the disk reserve is free."`
 	DiskFreeBytes      int64   `name:"disk_free_bytes" help:"Free space on the disk of the data directory."`
@@ -82,6 +83,8 @@ type State struct {
 	Keys               int     `name:"keys" help:"Keys in the store."`
 	Revision           int64   `name:"revision" help:"Store revision."`
 	CompactRevision    int64   `name:"compact_revision" help:"Revision up to which the history was deleted."`
+	HistoryStart       int64   `name:"history_start_timestamp_seconds" help:"Unix time since which changes can be undone; 0 if none."`
+	HistoryBytes       int64   `name:"history_bytes" help:"Memory used by the history."`
 	StateBytes         int64   `name:"state_bytes" help:"Total size of keys and values."`
 	Leases             int     `name:"leases" help:"Leases, including those of keys with a TTL."`
 	IdempotencyResults int     `name:"idempotency_results" help:"Results stored for idempotency keys."`

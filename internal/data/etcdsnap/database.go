@@ -56,13 +56,16 @@ type database struct {
 	buffer   []byte
 }
 
+// magic follows the header of a database's first page.
+const magic = 0xED0CDAED
+
 // begin writes the first three pages. pages is the final page count of the database.
 func (d *database) begin(pages uint64) {
 	for transaction := range uint64(2) {
 		// The fields are the magic number, version, page size and flags, then the root page and sequence number of the
 		// bucket list, the freelist page, the page count and the transaction ID. A checksum follows.
 		b := d.header(metaPage, 0)
-		b, _ = binary.Append(b, native, []uint32{0xED0CDAED, 2, pageSize, 0}) // fails only for other types
+		b, _ = binary.Append(b, native, []uint32{magic, 2, pageSize, 0}) // fails only for other types
 		b, _ = binary.Append(b, native, []uint64{pages - 1, 0, 2, pages, transaction})
 		sum := fnv.New64a()
 		sum.Write(b[headerSize:])

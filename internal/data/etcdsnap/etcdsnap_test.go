@@ -34,7 +34,8 @@ func randomState(r *rand.Rand) *kv.State {
 	lease := int64(0)
 	key := func() string { return fmt.Sprint("key", r.IntN(10)) }
 	if r.IntN(2) == 0 { // so short that most changes are in the archive
-		s.Apply(1, &kv.Batch{Commands: []kv.Command{{Op: kv.OpLongHistory, Bytes: 5000}}}, nil)
+		limits := &kv.HistoryLimits{Total: 1 << 30, Recent: 600}
+		s.Apply(1, &kv.Batch{Commands: []kv.Command{{Op: kv.OpLimitHistory, Limits: limits}}}, nil)
 	}
 	for i := range r.IntN(600) {
 		var c kv.Command
@@ -170,11 +171,10 @@ func TestRoundTrip(t *testing.T) {
 	}
 }
 
-// A file can have a longer history than new clusters keep by default. It is not compacted if the original is not.
+// A file can have more changes than the list of recent events. It is not compacted if the original is not.
 func TestLongHistory(t *testing.T) {
 	effort.SkipIfShort(t)
 	old := kv.NewClusterState()
-	old.Apply(1, &kv.Batch{Commands: []kv.Command{{Op: kv.OpLongHistory, Bytes: 1 << 30}}}, nil)
 	for range 120_000 {
 		old.Apply(1, &kv.Batch{Commands: []kv.Command{{Op: kv.OpPut, Key: "key"}}}, nil)
 	}
@@ -187,10 +187,28 @@ func TestLongHistory(t *testing.T) {
 	}
 }
 
+// A file omits the archived changes that are more than ten minutes older than the latest one.
+func TestOldChangesAreOmitted(t *testing.T) {
+	old := kv.NewClusterState()
+	commands := []kv.Command{{Op: kv.OpLimitHistory, Limits: &kv.HistoryLimits{Total: 1 << 30, Recent: 100}}}
+	for minute := range int64(30) { // revisions 2 to 31
+		commands = append(commands, kv.Command{Op: kv.OpPut, Key: "key", Wall: (minute + 1) * 60_000})
+	}
+	old.Apply(1, &kv.Batch{Commands: commands}, nil)
+	s, err := Read(write(t, old), Limits{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if h := s.History(); h.Oldest() != 21 || h.Revision() != 31 {
+		t.Errorf("the history has the revisions %d to %d", h.Oldest(), h.Revision())
+	}
+}
+
 // etcdutl determines the revision from the last record, even if the last revisions have no changes.
 func TestLastRecord(t *testing.T) {
 	s := kv.NewClusterState()
-	for _, c := range []kv.Command{{Op: kv.OpHistory}, {Op: kv.OpPut, Key: "key"}, {Op: kv.OpBumpRevision, Revision: 10}} {
+	noHistory := kv.Command{Op: kv.OpLimitHistory, Limits: &kv.HistoryLimits{}}
+	for _, c := range []kv.Command{noHistory, {Op: kv.OpPut, Key: "key"}, {Op: kv.OpBumpRevision, Revision: 10}} {
 		s.Apply(1, &kv.Batch{Commands: []kv.Command{c}}, nil)
 		db, err := bbolt.Open(write(t, s), 0, &bbolt.Options{ReadOnly: true})
 		if err != nil {

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"runtime/debug"
 	"time"
 
 	"go.etcd.io/bbolt"
@@ -25,29 +26,94 @@ type Limits struct {
 }
 
 // Read returns the data in a file, with as much of its history as the state can have.
-func Read(path string, limits Limits) (s *kv.State, err error) {
-	if err := verify(path); err != nil {
+func Read(path string, limits Limits) (*kv.State, error) {
+	f, err := os.Open(path)
+	if err != nil {
 		return nil, err
 	}
-
-	db, err := bbolt.Open(path, 0, &bbolt.Options{ReadOnly: true, Timeout: time.Second}) // another program may lock it
+	hasChecksum, err := verify(path, f)
+	if err == nil && !hasChecksum {
+		err = fmt.Errorf("%s has no checksum; if it is incomplete, copy it again; otherwise, create it with "+
+			"etcdctl snapshot save, because a copy of member/snap/db lacks changes that are only in etcd's log; as a last "+
+			"resort, add the checksum: (cat %[1]s; openssl dgst -sha256 -binary %[1]s) > snapshot.db", path)
+	}
 	if err != nil {
-		return nil, fmt.Errorf("%s is not a snapshot of etcd: %w; create one with etcdctl snapshot save", path, err)
+		return nil, errors.Join(err, f.Close())
+	}
+
+	s, err := readDatabase(path, f, limits)
+	if err != nil {
+		return nil, err
+	}
+	if err := checkLeases(s); err != nil {
+		return nil, fmt.Errorf("%s: %w", path, err)
+	}
+	return s, nil
+}
+
+// ReadBackup returns the data in f, which it closes, for restoring keys from it. The operator cannot create an old
+// snapshot again, so unlike Read, it accepts a file without a checksum, and keys whose leases do not exist.
+func ReadBackup(name string, f *os.File) (s *kv.State, hasChecksum bool, err error) {
+	hasChecksum, err = verify(name, f)
+	if err != nil {
+		return nil, false, errors.Join(err, f.Close())
+	}
+	s, err = readDatabase(name, f, Limits{})
+	return s, hasChecksum, err
+}
+
+// IsSnapshot reports whether a file starts like a snapshot.
+func IsSnapshot(f io.ReaderAt) bool {
+	var start [4]byte
+	_, err := f.ReadAt(start[:], headerSize)
+	return err == nil && native.Uint32(start[:]) == magic
+}
+
+// readDatabase returns the data in f, which it closes.
+func readDatabase(name string, f *os.File, limits Limits) (s *kv.State, err error) {
+	// Without a checksum, damage can reach bbolt, which then panics or reads outside the file's mapping.
+	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
+	defer func() {
+		if cause := recover(); cause != nil {
+			err = fmt.Errorf("%s is damaged: %v; copy it again, or use another snapshot", name, cause)
+		}
+	}()
+
+	info, err := f.Stat()
+	if err != nil {
+		return nil, errors.Join(err, f.Close())
+	}
+	size := info.Size()
+	incomplete := fmt.Errorf("%s is incomplete; copy it again", name)
+	if rest := size % sectorSize; rest != 0 && rest != sha256.Size {
+		return nil, errors.Join(incomplete, f.Close())
+	}
+
+	db, err := bbolt.Open(name, 0, &bbolt.Options{
+		ReadOnly: true,
+		Timeout:  time.Second, // another program may lock it
+		OpenFile: func(string, int, os.FileMode) (*os.File, error) { return f, nil },
+	})
+	if err != nil {
+		return nil, fmt.Errorf("%s is not a snapshot of etcd: %w; create one with etcdctl snapshot save", name, err)
 	}
 	defer func() { err = errors.Join(err, db.Close()) }()
 
 	err = db.View(func(tx *bbolt.Tx) error {
-		if info, err := os.Stat(path); err == nil && info.Size() < tx.Size() { // bbolt would crash
-			return fmt.Errorf("%s is incomplete; copy it again", path)
+		if size < tx.Size() {
+			return incomplete
 		}
 		s, err = readData(tx, limits)
 		if err != nil {
-			return fmt.Errorf("%s: %w", path, err)
+			return fmt.Errorf("%s: %w", name, err)
 		}
 		return nil
 	})
 	return s, err
 }
+
+// sectorSize divides the size of every database, so the remainder shows whether a checksum follows it.
+const sectorSize = 512
 
 // otherFormats maps the first two bytes of other file formats to a hint. A database starts with zeros.
 var otherFormats = map[string]string{
@@ -57,41 +123,35 @@ var otherFormats = map[string]string{
 	`{"`:       "JSON; if it is a Pontoon backup, start without it and run pontoon restore",
 }
 
-// verify checks the checksum at the end of a file.
-func verify(path string) error {
-	f, err := os.Open(path)
-	if err != nil {
-		return err
-	}
-	defer f.Close()
+// verify checks the checksum at the end of a file, if there is one.
+func verify(name string, f *os.File) (hasChecksum bool, err error) {
 	info, err := f.Stat()
 	if err != nil {
-		return err
+		return false, err
 	}
 
 	var start [2]byte
-	_, _ = f.ReadAt(start[:], 0) // a file that cannot be read is refused below
+	_, _ = f.ReadAt(start[:], 0) // a file that cannot be read is refused later
 	if hint := otherFormats[string(start[:])]; hint != "" {
-		return fmt.Errorf("%s is not a snapshot of etcd: it is %s", path, hint)
+		return false, fmt.Errorf("%s is not a snapshot of etcd: it is %s", name, hint)
 	}
-	if info.Size()%512 != sha256.Size { // the size of a database is a multiple of 512
-		return fmt.Errorf("%s has no checksum; if it is incomplete, copy it again; otherwise, create it with "+
-			"etcdctl snapshot save, because a copy of member/snap/db lacks changes that are only in etcd's log; as a last "+
-			"resort, add the checksum: (cat %[1]s; openssl dgst -sha256 -binary %[1]s) > snapshot.db", path)
+	if info.Size()%sectorSize != sha256.Size {
+		return false, nil
 	}
 
+	content := io.NewSectionReader(f, 0, info.Size())
 	sum := sha256.New()
 	want := make([]byte, sha256.Size)
-	if _, err := io.CopyN(sum, f, info.Size()-sha256.Size); err != nil {
-		return err
+	if _, err := io.CopyN(sum, content, info.Size()-sha256.Size); err != nil {
+		return true, err
 	}
-	if _, err := io.ReadFull(f, want); err != nil {
-		return err
+	if _, err := io.ReadFull(content, want); err != nil {
+		return true, err
 	}
 	if !bytes.Equal(sum.Sum(nil), want) {
-		return fmt.Errorf("%s is damaged: its checksum is wrong; copy it again", path)
+		return true, fmt.Errorf("%s is damaged: its checksum is wrong; copy it again", name)
 	}
-	return nil
+	return true, nil
 }
 
 func readData(tx *bbolt.Tx, limits Limits) (*kv.State, error) {
@@ -131,9 +191,7 @@ func readData(tx *bbolt.Tx, limits Limits) (*kv.State, error) {
 	if err != nil {
 		return nil, err
 	}
-
-	s := loader.State(revision)
-	return s, checkLeases(s)
+	return loader.State(revision), nil
 }
 
 // forEach calls f for each record of a bucket, if the bucket exists.

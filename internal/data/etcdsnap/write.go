@@ -31,7 +31,7 @@ type change struct {
 // New returns the snapshot of the data and its history. New and Write call stop regularly, and fail if it returns an
 // error. Nothing else may use s until Write has returned.
 func New(s *kv.State, stop func() error) (*File, error) {
-	start, err := startOf(s.History(), stop)
+	start, err := startOf(s.History().ForEtcd(), stop)
 	if err != nil {
 		return nil, err
 	}
@@ -54,13 +54,18 @@ func New(s *kv.State, stop func() error) (*File, error) {
 	return f, err
 }
 
-// startOf returns the oldest revision from which etcd can represent the history.
+// maxAge limits the archived changes in a snapshot. etcd stores each version in full, so a history of two days could
+// make the file a hundred times as large as the data.
+const maxAge = 10 * time.Minute
+
+// startOf returns the revision at which the snapshot's history starts.
 //
-// This excludes everything before a transaction that deleted and re-created a key. Without a tombstone, etcd would
+// It excludes everything before a transaction that deleted and re-created a key. Without a tombstone, etcd would
 // continue the versions of the deleted key. With a tombstone at the same revision as the put, etcd would lose the put
 // in a compaction to this revision, and crash when the key is read.
 func startOf(h kv.History, stop func() error) (start int64, err error) {
-	start = max(h.Compacted(), 1) // revision 1 is the first one, and has no keys
+	tooOld := min(h.Released(), h.OlderThan(h.Time(h.Revision()).Add(-maxAge)))
+	start = max(h.Compacted(), tooOld, 1) // revision 1 is the first one, and has no keys
 	h.Events(start+1, func(e kv.Event) bool {
 		recreated := e.Entry.Version == 1 && e.Prev.ModRevision != 0
 		if recreated {
@@ -120,7 +125,7 @@ func (f *File) writeDatabase(out io.Writer) (pages uint64, err error) {
 	})
 	w.endBucket(leaseBucket)
 
-	if start > 1 || s.History().Compacted() > 0 {
+	if start > 1 || s.History().ForEtcd().Compacted() > 0 {
 		// In etcd, the compacted revision is the oldest one with all changes.
 		compacted := revisionKey(min(start+1, s.Revision()), 0)
 		w.add(finishedCompaction, compacted)

@@ -13,14 +13,12 @@ const (
 	maxKeys = 1 << 18
 )
 
-// archive contains the older events of a long history, in ascending order.
+// archive contains the older events of the history, in ascending order.
 type archive struct {
-	maxSize   int64   // in bytes; zero disables the archive
-	minEvents int64   // minBlock, except in tests
-	size      int64   // sum of block.size over blocks
-	sum       uint64  // sum of block.hash over blocks, modulo 2^64
-	blocks    []block // complete ones; copied when it changes, because readers share it
-	last      block   // the one that grows
+	size   int64   // sum of block.size over blocks
+	sum    uint64  // sum of block.hash over blocks, modulo 2^64
+	blocks []block // complete ones; only appended to, because readers share it
+	last   block   // the one that grows
 }
 
 // len returns the number of blocks.
@@ -42,6 +40,7 @@ func (a *archive) block(i int) *block {
 // clone returns a copy that can be changed independently.
 func (a *archive) clone() archive {
 	c := *a
+	c.blocks = slices.Clip(a.blocks)
 	c.last = a.last.clone()
 	return c
 }
@@ -62,20 +61,24 @@ func (a *archive) hash() uint64 { return a.sum + a.last.hash() }
 // bytes returns the size of all blocks.
 func (a *archive) bytes() int64 { return a.size + a.last.size() }
 
-// add adds the event that follows the last one. All events of a revision are in one block.
-func (a *archive) add(e *event) {
-	if e.revision > a.last.last && a.isComplete(&a.last) {
+// add adds the event that follows the last one. All events of a revision are in one block. A block is complete once it
+// reaches maxBlock bytes, if not earlier.
+func (a *archive) add(e *event, maxBlock int64) {
+	if e.revision > a.last.last && a.last.isComplete(maxBlock) {
 		a.append(block{})
 	}
 	a.last.add(e)
 }
 
-// isComplete reports whether the next revision belongs in a new block. Base records take at most half of a complete
-// block, whatever clients write, unless the block reaches a limit first. Only whole blocks can be dropped, so each
-// takes at most about an eighth of the archive.
-func (a *archive) isComplete(b *block) bool {
-	enoughEvents := b.eventBytes >= max(b.baseBytes, a.minEvents)
-	atLimit := b.size() >= a.maxSize/8 || len(b.bases) >= maxKeys
+// isComplete reports whether the next revision belongs in a new block.
+//
+// A new block needs another base record for each key that keeps changing, so blocks should be large: these records take
+// at most half of a complete block, unless it reaches a limit first. But only whole blocks can be dropped, so a block
+// should be no larger than that. The base records of deleted keys are not repeated, and therefore count as events.
+func (b *block) isComplete(maxSize int64) bool {
+	repeated := b.baseBytes - b.deletedBytes
+	enoughEvents := b.eventBytes+b.deletedBytes >= max(repeated, minBlock)
+	atLimit := b.size() >= maxSize || len(b.bases) >= maxKeys
 	return enoughEvents || atLimit
 }
 
@@ -85,13 +88,13 @@ func (a *archive) append(b block) {
 		a.size += a.last.size()
 		a.sum += a.last.hash()
 		a.last.keys = nil
-		a.blocks = append(slices.Clip(a.blocks), a.last)
+		a.blocks = append(a.blocks, a.last)
 	}
 	a.last = b
 }
 
-// compact drops the blocks that only have revisions up to the given one.
-func (a *archive) compact(to int64) {
+// drop drops the blocks that only have revisions up to the given one.
+func (a *archive) drop(to int64) {
 	n := a.find(to + 1)
 	for i := range min(n, len(a.blocks)) {
 		a.size -= a.blocks[i].size()
@@ -103,6 +106,27 @@ func (a *archive) compact(to int64) {
 	} else if n > 0 {
 		a.blocks = slices.Clone(a.blocks[n:])
 	}
+}
+
+// erase is like drop, but also removes these revisions from the first block that remains, by adding its other events
+// again. These events may need several blocks, because the new base records can be much less similar to the later
+// versions.
+func (a *archive) erase(to, maxBlock int64) {
+	a.drop(to)
+	if a.len() == 0 || a.block(0).first > to {
+		return
+	}
+
+	old := a.block(0)
+	var result archive
+	for e := range old.from(to + 1) {
+		result.add(old.unpack(e), maxBlock)
+		result.last.peakData = old.peakData
+	}
+	for i := 1; i < a.len(); i++ {
+		result.append(*a.block(i))
+	}
+	*a = result
 }
 
 // find returns the number of the first block with events from the given revision on, or len if there is none.

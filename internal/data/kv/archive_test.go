@@ -13,7 +13,8 @@ import (
 // TestArchive compares an archive with a list of all events.
 func TestArchive(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		a := archive{minEvents: 500, maxSize: rapid.SampledFrom([]int64{100, 10_000, 1_000_000}).Draw(t, "size")}
+		var a archive
+		maxBlock := rapid.SampledFrom([]int64{10, 1000, 200_000}).Draw(t, "size")
 		var all []event
 		present := map[string]record{}
 		revision := int64(0)
@@ -23,18 +24,22 @@ func TestArchive(t *testing.T) {
 				keys := rapid.SliceOfNDistinct(rapid.StringMatching("[a-e]"), 1, 3, rapid.ID).Draw(t, "keys")
 				slices.Sort(keys)
 				for _, key := range keys {
-					e := event{revision: revision, prev: present[key]}
+					e := event{revision: revision, prev: present[key], author: fmt.Sprint("client ", revision%3)}
 					if e.prev == "" || rapid.Bool().Draw(t, "put") {
 						e.next = drawRecord(t, key, revision, e.prev)
 					}
 					present[key] = e.next
 					all = append(all, e)
-					a.add(&e)
+					a.add(&e, maxBlock)
 				}
 			},
-			"compact": func(t *rapid.T) {
+			"drop": func(t *rapid.T) {
 				to := rapid.Int64Range(0, revision).Draw(t, "to")
-				a.compact(to)
+				if rapid.Bool().Draw(t, "erase") {
+					a.erase(to, maxBlock)
+				} else {
+					a.drop(to)
+				}
 				all = slices.DeleteFunc(all, func(e event) bool { return e.revision <= to })
 			},
 			"clone": func(*rapid.T) {
@@ -87,20 +92,22 @@ func sameEvent(a, b Event) bool {
 }
 
 func TestBlockIsComplete(t *testing.T) {
-	a := archive{minEvents: minBlock, maxSize: 80 << 20}
 	for _, tt := range []struct {
-		name                    string
-		events, baseBytes, keys int64
-		want                    bool
+		name                             string
+		events, baseBytes, deleted, keys int64
+		want                             bool
 	}{
-		{"few events", minBlock - 1, 0, 1, false},
-		{"enough events", minBlock, minBlock, 1, true},
-		{"larger base records", 2 << 20, 2<<20 + 1, 1, false},
-		{"an eighth of the archive", 4 << 20, 6 << 20, 1, true},
-		{"many new keys", 0, 0, maxKeys, true},
+		{"few events", minBlock - 1, 0, 0, 1, false},
+		{"enough events", minBlock, minBlock, 0, 1, true},
+		{"larger base records", 2 << 20, 2<<20 + 1, 0, 1, false},
+		{"base records of deleted keys", 0, 4 << 20, 2 << 20, 1, true},
+		{"the maximum size", 4 << 20, 6 << 20, 0, 1, true},
+		{"many new keys", 0, 0, 0, maxKeys, true},
 	} {
-		s := block{eventBytes: tt.events, bases: make([]record, tt.keys)}
-		if s.baseBytes = tt.baseBytes; a.isComplete(&s) != tt.want {
+		b := block{eventBytes: tt.events, bases: make([]record, tt.keys)}
+		b.baseBytes = tt.baseBytes
+		b.deletedBytes = tt.deleted
+		if b.isComplete(10<<20) != tt.want {
 			t.Errorf("%s: %v, want %v", tt.name, !tt.want, tt.want)
 		}
 	}
@@ -142,7 +149,6 @@ func BenchmarkHistoryMemory(b *testing.B) {
 		b.Run(fmt.Sprint(minutes, "m"), func(b *testing.B) {
 			for b.Loop() {
 				s, at := NewState(), time.Date(2026, 12, 24, 8, 0, 0, 0, time.UTC)
-				s.history.limit(256<<20, true)
 				write := func(changes int) {
 					for i := range changes {
 						at = at.Add(10*time.Second/nodes + 7*time.Microsecond) // all digits change
@@ -178,17 +184,17 @@ func BenchmarkArchive(b *testing.B) {
 	}
 	b.Run("add", func(b *testing.B) {
 		for range b.N {
-			a := archive{minEvents: minBlock, maxSize: 1 << 30}
+			var a archive
 			for i := range events {
-				a.add(&events[i])
+				a.add(&events[i], 128<<20)
 			}
 			b.ReportMetric(float64(b.Elapsed().Nanoseconds())/float64(b.N*len(events)), "ns/event")
 		}
 	})
 	b.Run("read", func(b *testing.B) {
-		a := archive{minEvents: minBlock, maxSize: 1 << 30}
+		var a archive
 		for i := range events {
-			a.add(&events[i])
+			a.add(&events[i], 128<<20)
 		}
 		for b.Loop() {
 			for s, e := range a.from(0) {

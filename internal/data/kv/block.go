@@ -9,12 +9,13 @@ import (
 	"github.com/cespare/xxhash/v2"
 )
 
-// Most changes modify only a few bytes of a large value. So the older part of a long history is stored in blocks,
+// Most changes modify only a few bytes of a large value. So the older part of the history is stored in blocks,
 // which contain
 //
 //   - a base record for each key that has changed in the block: the record before the first change, or the first record
 //     of a key that did not exist
-//   - the events, each with the difference between the base record of its key and the new record.
+//   - the events, each with the difference between the base record of its key and the new record
+//   - the names of their authors.
 //
 // So reading any version takes the same time, and a block can be dropped without changing the others. Events are stored
 // in pages without pointers, which cost the garbage collector nothing.
@@ -23,17 +24,21 @@ import (
 // differences are computed, require a new feature level.
 
 const (
-	pageSize     = 64 << 10         // capacity in bytes; only the last event of a page may exceed it
-	fullPage     = pageSize - 2<<10 // size from which a page is complete, so that most pages do not grow beyond pageSize
-	baseOverhead = 32               // bytes of memory for a base record, in addition to its length
+	pageSize = 64 << 10         // capacity in bytes; only the last event of a page may exceed it
+	fullPage = pageSize - 2<<10 // size at which a page is complete, so that most pages do not grow beyond pageSize
+
+	// baseOverhead is the memory for a base record in bytes, in addition to its length: a string header, and rounding
+	// by the allocator. A deleted key must not need more memory here than it did in the data (see entryMemory).
+	baseOverhead = 20
 )
 
 // blockTotals describes the events of a block. Snapshots contain these totals.
 type blockTotals struct {
-	last      int64 // the revision of the last event
-	events    int
-	listBytes int64 // sum of event.size
-	baseBytes int64 // size of the base records; their values count only when an event has replaced them
+	last         int64 // the revision of the last event
+	events       int
+	baseBytes    int64 // size of the authors and base records; a record counts only when an event has replaced it
+	deletedBytes int64 // size of the records that the events have deleted
+	peakData     int64 // the largest State.Memory while events were added
 }
 
 // block contains the events of the revisions from first to last. It only grows: a copy of the struct can be read while
@@ -42,10 +47,11 @@ type block struct {
 	blockTotals
 	first      int64         // the revision of the first event
 	bases      []record      // indexed by key number
+	authors    []string      // indexed by author number
 	pages      []page        // complete pages
 	tail       page          // the page that is still growing
 	eventBytes int64         // size of all pages
-	sum        uint64        // sum of the hashes of base records and complete pages, modulo 2^64
+	sum        uint64        // sum of the hashes of base records, authors and complete pages, modulo 2^64
 	tailSum    xxhash.Digest // of tail.events, computed when they were added
 	keys       *blockKeys
 }
@@ -54,6 +60,7 @@ type block struct {
 //
 //	uvarint  its revision minus that of the page
 //	uvarint  the number of its key
+//	uvarint  the number of its author
 //	uvarint  distance to the position of the key's previous event in the block, or 0 if there is none
 //	uvarint  0 if the key was deleted, otherwise 1 plus the length of the rest
 //	         the difference between base record and new record, by appendDifference
@@ -66,7 +73,8 @@ type page struct {
 
 // blockKeys is only needed to add events. It can be derived from the rest of the block.
 type blockKeys struct {
-	numbers map[string]int
+	numbers map[string]int // by key
+	authors map[string]int
 	latest  []int  // by number: position of the latest event, or -1
 	buffer  []byte // reused for differences
 }
@@ -75,6 +83,7 @@ type blockKeys struct {
 type packedEvent struct {
 	revision   int64
 	key        int // the index of its base record
+	author     int // the index of its author
 	at         int // its position; see page
 	prev       int // position of the key's previous event in the block, or -1
 	deleted    bool
@@ -82,9 +91,17 @@ type packedEvent struct {
 }
 
 // newBlock returns a block with these base records and pages, at least one of each.
-func newBlock(totals blockTotals, bases []record, pages []page) block {
+func newBlock(totals blockTotals, authors []string, bases []record, pages []page) block {
 	n := len(pages) - 1
-	b := block{blockTotals: totals, first: pages[0].revision, bases: bases, pages: pages[:n:n], tail: pages[n]}
+	b := block{
+		blockTotals: totals,
+		first:       pages[0].revision,
+		bases:       bases,
+		authors:     authors,
+		pages:       pages[:n:n],
+		tail:        pages[n],
+		sum:         hashAuthors(authors),
+	}
 	for _, r := range bases {
 		b.sum += r.hash()
 	}
@@ -103,6 +120,7 @@ func newBlock(totals blockTotals, bases []record, pages []page) block {
 func (b *block) clone() block {
 	c := *b
 	c.bases = slices.Clip(b.bases)
+	c.authors = slices.Clip(b.authors)
 	c.pages = slices.Clip(b.pages)
 	c.tail.events = slices.Clip(b.tail.events)
 	c.keys = nil
@@ -126,7 +144,15 @@ func (b *block) hash() uint64 {
 func (b *block) tailHash() uint64 { return fold(b.tailSum.Sum64(), uint64(b.tail.revision)) }
 
 func (t *blockTotals) hash() uint64 {
-	return fold(0, uint64(t.last), uint64(t.events), uint64(t.listBytes), uint64(t.baseBytes))
+	return fold(0, uint64(t.last), uint64(t.events), uint64(t.baseBytes), uint64(t.deletedBytes), uint64(t.peakData))
+}
+
+// hashAuthors returns the sum of the hashes of the names, modulo 2^64.
+func hashAuthors(names []string) (sum uint64) {
+	for _, name := range names {
+		sum += xxhash.Sum64String(name)
+	}
+	return sum
 }
 
 func (p *page) hash() uint64 { return fold(xxhash.Sum64(p.events), uint64(p.revision)) }
@@ -152,7 +178,11 @@ func (b *block) add(e *event) {
 		b.tailSum.Reset()
 	}
 
+	if b.keys == nil {
+		b.indexKeys()
+	}
 	key := b.keyNumber(cmp.Or(e.prev, e.next))
+	author := b.authorNumber(e.author)
 	difference := b.keys.buffer[:0]
 	length := 0
 	if e.next != noRecord {
@@ -166,7 +196,7 @@ func (b *block) add(e *event) {
 	}
 
 	start := len(b.tail.events)
-	b.tail.events = appendNumbers(b.tail.events, int(e.revision-b.tail.revision), key, distance, length)
+	b.tail.events = appendNumbers(b.tail.events, int(e.revision-b.tail.revision), key, author, distance, length)
 	b.tail.events = append(b.tail.events, difference...)
 	added := b.tail.events[start:]
 	b.eventBytes += int64(len(added))
@@ -176,20 +206,44 @@ func (b *block) add(e *event) {
 
 	b.last = e.revision
 	b.events++
-	b.listBytes += e.size()
+	if e.next == noRecord {
+		b.deletedBytes += int64(len(e.prev)) + baseOverhead
+	}
 	if e.prev == b.bases[key] { // until now, the record was in memory anyway, as the current entry or in a later event
 		b.baseBytes += int64(len(e.prev))
 	}
 }
 
+// indexKeys derives b.keys from the rest of the block.
+func (b *block) indexKeys() {
+	b.keys = &blockKeys{
+		numbers: make(map[string]int, len(b.bases)),
+		authors: make(map[string]int, len(b.authors)),
+		latest:  b.latest(b.last),
+	}
+	for i, base := range b.bases {
+		b.keys.numbers[base.key()] = i
+	}
+	for i, name := range b.authors {
+		b.keys.authors[name] = i
+	}
+}
+
+// authorNumber returns the number of an author, and adds the author if necessary.
+func (b *block) authorNumber(name string) int {
+	number, ok := b.keys.authors[name]
+	if !ok {
+		number = len(b.authors)
+		b.authors = append(b.authors, name)
+		b.baseBytes += int64(len(name)) + baseOverhead
+		b.sum += xxhash.Sum64String(name)
+		b.keys.authors[name] = number
+	}
+	return number
+}
+
 // keyNumber returns the number of a key. If the key has none yet, r becomes its base record.
 func (b *block) keyNumber(r record) int {
-	if b.keys == nil {
-		b.keys = &blockKeys{numbers: make(map[string]int, len(b.bases)), latest: b.latest(b.last)}
-		for i, base := range b.bases {
-			b.keys.numbers[base.key()] = i
-		}
-	}
 	number, ok := b.keys.numbers[r.key()]
 	if !ok {
 		number = len(b.bases)
@@ -205,14 +259,15 @@ func (b *block) keyNumber(r record) int {
 // read decodes the event at a position, and returns the offset of the next one in the page.
 func (b *block) read(at int) (e packedEvent, next int) {
 	p := b.page(at / pageSize)
-	var header [4]int // see page for the format
+	var header [5]int // see page for the format
 	rest := readNumbers(p.events[at%pageSize:], header[:])
-	distance := header[2]
-	length := header[3]
+	distance := header[3]
+	length := header[4]
 
 	e = packedEvent{
 		revision:   p.revision + int64(header[0]),
 		key:        header[1],
+		author:     header[2],
 		at:         at,
 		prev:       -1,
 		deleted:    length == 0,
@@ -275,7 +330,12 @@ func (b *block) ofKey(key string, from int64) (first, last int, ok bool) {
 
 // unpack returns an event with its records.
 func (b *block) unpack(e packedEvent) *event {
-	return &event{revision: e.revision, prev: b.recordAfter(e.key, e.prev), next: b.recordAfter(e.key, e.at)}
+	return &event{
+		revision: e.revision,
+		prev:     b.recordAfter(e.key, e.prev),
+		next:     b.recordAfter(e.key, e.at),
+		author:   b.authors[e.author],
+	}
 }
 
 // version returns the event of a key at a position. For position -1, it returns an event that describes the key's

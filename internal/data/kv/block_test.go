@@ -8,21 +8,32 @@ import (
 	"testing"
 )
 
-// readBlock writes and reads a snapshot with correct checksums, whose archive has one page with two events for
-// revisions 2 and 3. Its only key was written at revision 1, with a value of five bytes.
+// readBlock reads a snapshot with correct checksums, whose archive has one page with two events for revisions 2 and 3.
+// Its only key was written at revision 1, with a value of five bytes.
 func readBlock(t *testing.T, events []byte) (*State, error) {
 	t.Helper()
-	s := NewState()
-	s.revision = 3
-	s.history.limit(MinLongHistory, true)
-	base := newRecord(&Entry{Key: "k", Value: []byte("value"), CreateRevision: 1, ModRevision: 1, Version: 1})
-	s.history.archive.append(newBlock(blockTotals{last: 3, events: 2}, []record{base}, []page{{2, events}}))
-	_, s, err := ReadSnapshot(bytes.NewReader(snapshot(t, nil, s)))
+	withEvents := func(events []byte) *State {
+		s := NewState()
+		s.revision = 3
+		base := newRecord(&Entry{Key: "k", Value: []byte("value"), CreateRevision: 1, ModRevision: 1, Version: 1})
+		totals := blockTotals{last: 3, events: 2}
+		s.history.archive.append(newBlock(totals, []string{"app"}, []record{base}, []page{{2, events}}))
+		return s
+	}
+
+	// WriteSnapshot needs valid events, so replace its last two parts afterward.
+	parts := split(snapshot(t, nil, withEvents(validEvents)))
+	var encodedPage, encodedHash coder
+	(&page{2, events}).code(&encodedPage)
+	new(digest(withEvents(events).Hash())).code(&encodedHash)
+	parts = append(parts[:len(parts)-2], part(partPage, encodedPage.b...), part(partHash, encodedHash.b...))
+
+	_, s, err := ReadSnapshot(bytes.NewReader(forge(parts[0], parts[1:]...)))
 	return s, err
 }
 
 // validEvents change "value" to "vXue", and then delete the key.
-var validEvents = []byte{0, 0, 0, 8, 0, 1, 0, 1, 2, 1, 'X', 1, 0, 11, 0}
+var validEvents = []byte{0, 0, 0, 0, 8, 0, 1, 0, 1, 2, 1, 'X', 1, 0, 0, 12, 0}
 
 func TestInvalidBlocks(t *testing.T) {
 	if _, err := readBlock(t, validEvents); err != nil {
@@ -31,16 +42,17 @@ func TestInvalidBlocks(t *testing.T) {
 	with := func(at int, b byte) []byte { return slices.Replace(slices.Clone(validEvents), at, at+1, b) }
 	for name, events := range map[string][]byte{
 		"no events":                    nil,
-		"truncated":                    validEvents[:13],
+		"truncated":                    validEvents[:15],
 		"revisions out of order":       with(0, 2),
 		"unknown key":                  with(1, 1),
-		"event longer than its page":   with(3, 99),
-		"patch keeps too much":         with(7, 6),
-		"patch skips too much":         with(8, 5),
-		"patch lacks bytes":            with(9, 2),
-		"revision after the last one":  with(11, 2),
-		"link into the previous event": with(13, 3),
-		"deleted twice":                {0, 0, 0, 0, 1, 0, 4, 0},
+		"event longer than its page":   with(4, 99),
+		"unknown author":               with(2, 1),
+		"patch keeps too much":         with(8, 6),
+		"patch skips too much":         with(9, 5),
+		"patch lacks bytes":            with(10, 2),
+		"revision after the last one":  with(12, 2),
+		"link into the previous event": with(15, 3),
+		"deleted twice":                {0, 0, 0, 0, 0, 1, 0, 0, 5, 0},
 	} {
 		if _, err := readBlock(t, events); !errors.Is(err, ErrCorrupt) {
 			t.Errorf("%s: %v", name, err)
@@ -116,8 +128,7 @@ func TestBlockClonesHaveTheirOwnPages(t *testing.T) {
 // Reading one version of a key does not unpack the others.
 func TestVersionsAreUnpackedOnDemand(t *testing.T) {
 	s := NewState()
-	s.history.maxEvents = 1
-	apply(t, s, Command{Op: OpLongHistory, Bytes: MinLongHistory})
+	apply(t, s, limitHistory(unlimited, 1000))
 	apply(t, s, slices.Repeat([]Command{put("k", "v")}, 100)...)
 	if n := testing.AllocsPerRun(10, func() {
 		s.History().Before("k", 2)
@@ -127,12 +138,14 @@ func TestVersionsAreUnpackedOnDemand(t *testing.T) {
 	}
 }
 
-// A block stays until all of its revisions are compacted, but its compacted revisions must not be returned.
-func TestCompactionWithinBlock(t *testing.T) {
+// A block stays until all of its revisions are dropped, but its dropped revisions must not be returned.
+func TestDropWithinBlock(t *testing.T) {
 	s := NewState()
-	s.history.maxEvents = 1
-	apply(t, s, Command{Op: OpLongHistory, Bytes: MinLongHistory})
-	apply(t, s, put("k", "1"), put("k", "2"), put("k", "3"), Command{Op: OpCompact, Revision: 2})
+	apply(t, s, limitHistory(unlimited, 100))
+	apply(t, s, put("k", "1"), put("k", "2"), put("k", "3"), dropThrough(1))
+	if b := s.history.archive.block(0); b.first != 1 || b.last != 2 {
+		t.Fatalf("the block has the revisions %d to %d", b.first, b.last)
+	}
 	var got []int64
 	s.History().KeyEvents("k", func(e Event) bool {
 		got = append(got, e.Revision)

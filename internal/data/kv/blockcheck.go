@@ -32,7 +32,8 @@ func (b *block) isValid() bool {
 			}
 			e, next := b.read(i*pageSize + offset)
 			knownKey := e.key >= 0 && e.key < len(latest)
-			if e.revision < revision || !knownKey {
+			knownAuthor := e.author >= 0 && e.author < len(b.authors)
+			if e.revision < revision || !knownKey || !knownAuthor {
 				return false
 			}
 			if e.prev != latest[e.key] || !b.canUnpack(&e) {
@@ -49,8 +50,8 @@ func (b *block) isValid() bool {
 // startsWithEvent reports whether b starts with a complete event, in the format of a page.
 func startsWithEvent(b []byte) bool {
 	in := coder{b: b, reading: true}
-	var length uint64 // the last of four numbers
-	for range 4 {
+	var length uint64 // the last of five numbers
+	for range 5 {
 		number(&in, &length)
 	}
 	return in.err == nil && length <= 1+uint64(len(in.b))

@@ -19,8 +19,7 @@ func full(t testing.TB) *State {
 	apply(t, s, idempotent("result", put("c", "4")))
 	apply(t, s, advanceClock(600_001, 7, 5))
 	apply(t, s, idempotent("waits", put("c", "5")), putTTL("own2", time.Hour, 6))
-	apply(t, s, Command{Op: OpLongHistory, Bytes: MinLongHistory})
-	s.history.pack(3)
+	apply(t, s, limitHistory(unlimited, 400)) // archives the first revisions
 	return s
 }
 
@@ -85,7 +84,7 @@ func TestHashCoversAllParts(t *testing.T) {
 		"wall clock":       func(s *State) { apply(t, s, Command{Op: OpKeepAlive, Lease: 1, Wall: 1}) },
 		"TTL":              func(s *State) { apply(t, s, Command{Op: OpKeepAlive, Lease: 1, TTL: time.Hour}) },
 		"lease":            func(s *State) { apply(t, s, grant(time.Second, 0)) },
-		"history":          func(s *State) { s.history.maxEvents = len(s.history.events) - 1; s.trimHistory() },
+		"history":          func(s *State) { s.history.remove(s.history.events[0].revision) },
 		"result":           func(s *State) { apply(t, s, idempotent("more", del("none"))) },
 		"fingerprint": func(s *State) {
 			c := idempotent("more", del("none"))
@@ -97,9 +96,11 @@ func TestHashCoversAllParts(t *testing.T) {
 		"later result":          func(s *State) { s.SetApplied(9); apply(t, s, idempotent("more", del("none"))) },
 		"tombstone":             func(s *State) { s.idempotency.addTombstone(3) },
 		"revision":              func(s *State) { s.revision++ },
-		"loaded":                func(s *State) { s.history.loaded = true },
+		"oldest":                func(s *State) { s.history.oldest++ },
 		"compacted":             func(s *State) { s.history.compacted++ },
-		"size of the archive":   func(s *State) { s.history.archive.maxSize++ },
+		"total limit":           func(s *State) { s.history.limits.Total++ },
+		"recent limit":          func(s *State) { s.history.limits.Recent++ },
+		"peak of a block":       func(s *State) { s.history.archive.last.peakData++ },
 		"base record":           func(s *State) { s.history.archive.block(0).sum++ },
 		"totals of a block":     func(s *State) { s.history.archive.last.baseBytes++ },
 		"event in a block":      func(s *State) { _, _ = s.history.archive.last.tailSum.Write([]byte{0}) },
@@ -120,7 +121,7 @@ func TestHashCoversAllParts(t *testing.T) {
 // Only values that never decrease are reset by hand.
 func TestHashAfterCleanup(t *testing.T) {
 	s := NewState()
-	s.history.maxEvents = 0
+	s.history.limits = HistoryLimits{}
 	apply(t, s, put("a", "1"))
 	plain := s.Hash()
 	apply(t, s, grant(time.Second, 0), idempotent("id", del("none")))

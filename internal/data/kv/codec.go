@@ -316,7 +316,7 @@ const (
 	fieldRenewed
 	fieldChecksum
 	fieldRevision
-	fieldBytes
+	fieldHistoryLimits
 	fieldToken
 	fieldUpdate
 	fieldSaved
@@ -351,8 +351,10 @@ func (cmd *Command) codeField(c *coder, f field) {
 		}
 	case fieldRevision:
 		number(c, &cmd.Revision)
-	case fieldBytes:
-		number(c, &cmd.Bytes)
+	case fieldHistoryLimits:
+		if present(c, &cmd.Limits) {
+			cmd.Limits.code(c)
+		}
 	case fieldToken:
 		if present(c, &cmd.Token) {
 			cmd.Token.code(c)

@@ -143,9 +143,10 @@ func encode(b Batch) []byte {
 func TestGoldenBatch(t *testing.T) {
 	for name, want := range map[string]Batch{
 		"batch-v1.hex": goldenBatch(), "batch-v1-ops.hex": goldenOps(),
-		"batch-v1-raise.hex":        {Commands: []Command{{Op: OpBumpRevision, Revision: 1 << 60}}},
-		"batch-v1-history.hex":      {Commands: []Command{{Op: OpHistory, Bytes: MaxHistory}}},
-		"batch-v1-long-history.hex": {Commands: []Command{{Op: OpLongHistory, Bytes: MinLongHistory}}},
+		"batch-v1-raise.hex": {Commands: []Command{{Op: OpBumpRevision, Revision: 1 << 60}}},
+		"batch-v1-history.hex": {Commands: []Command{
+			limitHistory(1<<60, MaxRecentBytes), dropThrough(300), {Op: OpEraseHistory, Revision: 300},
+		}},
 		"batch-v1-update.hex": {Commands: []Command{
 			{Op: OpUpdateToken, Key: "app", Update: &Update{
 				Hash: [32]byte{31: 7}, Overlap: time.Hour, MaxBytes: new(int64(1 << 40)), MaxKeys: new(int64(0)),

@@ -13,6 +13,7 @@ const (
 	MaxIdempotencyKey = 255                  // bytes of an idempotency key
 	MaxRevisions      = 16                   // in one Precondition
 	MaxRestored       = 1 << 53              // restored revisions and lease IDs; many JSON parsers lose digits above it
+	MaxRevision       = 1 << 60              // of Command.Revision
 	MaxTxnDepth       = 16                   // levels of nested transactions
 )
 
@@ -43,12 +44,12 @@ type Command struct {
 	// RefusedCondition. It is valid for the same ops as IdempotencyKey.
 	IfRevision int64
 
-	Checksum *Checksum   // OpChecksum
-	Revision int64       // OpBumpRevision, OpCompact: from 0 to 2^60
-	Bytes    int64       // OpHistory: from 0 to MaxHistory; OpLongHistory: from 1 to 2^60
-	Token    *Token      // OpCreateToken
-	Update   *Update     // OpUpdateToken
-	Auth     *AuthChange // OpAuth
+	Checksum *Checksum      // OpChecksum
+	Revision int64          // OpBumpRevision, OpCompact, OpDropHistory, OpEraseHistory: from 0 to 2^60
+	Limits   *HistoryLimits // OpLimitHistory
+	Token    *Token         // OpCreateToken
+	Update   *Update        // OpUpdateToken
+	Auth     *AuthChange    // OpAuth
 
 	Saved []SavedToken // OpRestoreTokens
 
@@ -312,8 +313,8 @@ type Result struct {
 	Lease   *Lease     // OpGrant, OpKeepAlive
 	Txn     *TxnResult // OpTxn
 
-	// AlreadyCompacted reports that an OpCompact had no effect, because the history before its
-	// Revision had been dropped before. It is neither stored nor part of checksums.
+	// AlreadyCompacted reports that an OpCompact or an OpEraseHistory had no effect, because the history was already
+	// compacted that far. It is neither stored nor part of checksums.
 	AlreadyCompacted bool
 	// Changed reports whether the command changed keys, the history, a token, the set of leases or a lease's TTL. It is
 	// neither stored nor part of checksums.

@@ -36,9 +36,11 @@
 //	subject.go      what the audit log records about a command
 //	record.go       the format of an entry in memory
 //	history.go      the events; times.go has their times, and archive.go and block.go compress them
+//	retention.go    how many events are kept
+//	authors.go      who made a change
 //	view.go         reads
 //	timers.go       the deadlines of leases, tokens and stored results
-//	snapshot.go     the format of snapshots
+//	snapshot.go     the format of snapshots; savedarchive.go has the parts for the archive
 //	digest.go       how replicas compare their states
 //	load.go         creates a state from the data of another store
 //

@@ -6,20 +6,8 @@ import (
 	"slices"
 	"sort"
 	"unsafe"
-)
 
-// Limits of the list of events. After each command, the oldest revisions are dropped until the list meets both. In a
-// long history (OpLongHistory), they are moved to the archive instead.
-const (
-	MaxEvents    = 100_000
-	maxEventSize = 32 << 20 // sum of event.size, in bytes; lower if a member has little memory (OpHistory)
-	maxRecent    = 8 << 20  // replaces maxEventSize in a long history, unless an eighth of its size is less
-)
-
-// Sizes of the history in bytes.
-const (
-	MaxHistory     = maxEventSize   // default, and maximum unless the history is long
-	MinLongHistory = 2 * MaxHistory // a long history that is not longer than the default one may need this much
+	"github.com/cespare/xxhash/v2"
 )
 
 // event is one change of one key. At most one of its records is empty. It shares them with the
@@ -27,6 +15,7 @@ const (
 type event struct {
 	revision   int64
 	prev, next record // before and after the change
+	author     string // see Command.author
 	hash       uint64 // result of checksum when the event was created
 }
 
@@ -38,23 +27,23 @@ func (e *event) size() int64 { return 64 + int64(len(e.prev)) }
 
 // checksum excludes next, because that is either prev of the key's following event, or the current
 // entry.
-func (e *event) checksum() uint64 { return fold(e.prev.hash(), uint64(e.revision)) }
+func (e *event) checksum() uint64 {
+	return fold(e.prev.hash(), uint64(e.revision), xxhash.Sum64String(e.author))
+}
 
 // history has the latest events, in ascending order of revision and key. It is complete for all
-// revisions after compacted.
+// revisions after compacted. retention.go decides when events are archived and dropped.
 type history struct {
 	archive archive // the events before the first one of events, and possibly some up to compacted
 	// events is only appended to, and elements never change. So a History or a clone that shares
 	// the slice is not affected by later changes.
 	events      []event
 	compacted   int64  // the latest revision that was dropped
+	oldest      int64  // the revision of the latest compaction by a client of etcd's API; see History.Oldest
 	size        int64  // sum of event.size
 	trimmedSize int64  // the same for dropped events that are still in memory, before events[0]
 	sum         uint64 // of event.hash, modulo 2^64
-	loaded      bool   // a Loader has set compacted, and there has been no compaction since; see History.Oldest
-
-	maxEvents int   // MaxEvents, except in tests
-	maxSize   int64 // at most maxEventSize
+	limits      HistoryLimits
 }
 
 // clone returns a copy that shares all events. An append to either copies them.
@@ -75,21 +64,13 @@ func (h *history) add(e event) {
 	h.sum += e.hash
 }
 
-// compact drops all revisions up to the given one.
-func (h *history) compact(to int64) {
-	if to >= h.compacted {
-		h.compacted = to
-		h.loaded = false
-	}
-	h.archive.compact(to)
-	h.remove(to)
-}
+// bytes returns the memory that the events use, including those in the archive.
+func (h *history) bytes() int64 { return h.size + h.archive.bytes() }
 
-// pack moves all revisions up to the given one to the archive.
-func (h *history) pack(to int64) {
-	for i := 0; i < len(h.events) && h.events[i].revision <= to; i++ {
-		h.archive.add(&h.events[i])
-	}
+// drop drops all revisions up to the given one.
+func (h *history) drop(to int64) {
+	h.compacted = max(h.compacted, to)
+	h.archive.drop(to)
 	h.remove(to)
 }
 
@@ -104,100 +85,10 @@ func (h *history) remove(to int64) {
 	}
 }
 
-// excess returns the latest revision that events must lose to meet the limits, or 0 if there is none.
-func (h *history) excess() (revision int64) {
-	size := h.size
-	for i := 0; len(h.events)-i > h.maxEvents || size > h.maxSize; i++ {
-		size -= h.events[i].size()
-		revision = h.events[i].revision
-	}
-	return revision
-}
-
-// releaseTrimmed frees the memory of dropped events once there are many.
+// releaseTrimmed frees the memory of the events that were removed from the list.
 func (h *history) releaseTrimmed() {
-	if h.trimmedSize > h.maxSize/4 {
-		h.events = slices.Clone(h.events)
-		h.trimmedSize = 0
-	}
-}
-
-// trimHistory shortens the list of events and the archive until they meet their limits.
-func (s *State) trimHistory() {
-	h := &s.history
-	if excess := h.excess(); excess != 0 {
-		hasArchive := h.archive.maxSize > 0
-		tooMuchToPack := h.size-h.maxSize > maxEventSize // packing so many changes would take too long
-		if hasArchive && !tooMuchToPack {
-			h.pack(excess)
-		} else {
-			s.dropHistory(excess)
-		}
-	}
-
-	for h.archive.bytes() > h.archive.maxSize && h.canDropBlock() {
-		s.dropHistory(h.archive.block(0).last)
-	}
-	h.releaseTrimmed()
-}
-
-// dropHistory drops all revisions up to the given one.
-func (s *State) dropHistory(to int64) {
-	if s.beforeDrop != nil {
-		s.beforeDrop(s.History(), to)
-	}
-	s.history.compact(to)
-}
-
-// BeforeDrop makes the state call f before its history drops all revisions up to to. h still has
-// them, so a slow reader can copy those that it has yet to read. f must not use the state. Clones of
-// the state do not call it.
-func (s *State) BeforeDrop(f func(h History, to int64)) { s.beforeDrop = f }
-
-// canDropBlock reports whether the history is at least as long without its oldest block as it would be without an
-// archive.
-func (h *history) canDropBlock() bool {
-	a := &h.archive
-	events := len(h.events)
-	size := h.size
-	for i := 1; i < a.len(); i++ {
-		events += a.block(i).events
-		size += a.block(i).listBytes
-	}
-	enoughRemains := events >= MaxEvents || size >= maxEventSize
-	return a.len() > 0 && (a.maxSize == 0 || enoughRemains)
-}
-
-// limit sets the size of the history in bytes, which includes the archive if there is one.
-func (h *history) limit(bytes int64, archive bool) {
-	h.maxSize = bytes
-	h.archive.maxSize = 0
-	if archive {
-		h.maxSize = min(bytes/8, maxRecent)
-		h.archive.maxSize = bytes - h.maxSize
-	}
-}
-
-// LimitHistory returns the command that limits the history to a size in bytes, or nil if that is the current limit.
-func (s *State) LimitHistory(bytes int64) *Command {
-	c := &Command{Op: OpLongHistory, Bytes: bytes}
-	if bytes < MinLongHistory {
-		c = &Command{Op: OpHistory, Bytes: min(bytes, MaxHistory)}
-	}
-	if c.Bytes == s.history.maxSize+s.history.archive.maxSize {
-		return nil
-	}
-	return c
-}
-
-// CompactHistory returns the command that drops the oldest block of the archive, or nil if that block has revisions
-// after the given one.
-func (s *State) CompactHistory(to int64) *Command {
-	h := &s.history
-	if !h.canDropBlock() || h.archive.block(0).last > to {
-		return nil
-	}
-	return &Command{Op: OpCompact, Revision: h.archive.block(0).last + 1}
+	h.events = slices.Clone(h.events)
+	h.trimmedSize = 0
 }
 
 // History is a snapshot of the events in a state. It is not affected by later changes of the state,
@@ -205,12 +96,13 @@ func (s *State) CompactHistory(to int64) *Command {
 type History struct {
 	history  // a copy that is only read
 	revision int64
+	data     int64 // State.Memory
 	marks    []mark
 }
 
 // History returns the current history in constant time.
 func (s *State) History() History {
-	return History{history: s.history, revision: s.revision, marks: s.timeline.marks}
+	return History{history: s.history, revision: s.revision, data: s.Memory(), marks: s.timeline.marks}
 }
 
 // Revision returns the latest revision.
@@ -220,14 +112,26 @@ func (h History) Revision() int64 { return h.revision }
 // events are available, and so are Views from this revision on.
 func (h History) Compacted() int64 { return h.compacted }
 
+// Bytes returns the memory that the history uses.
+func (h History) Bytes() int64 { return h.bytes() }
+
 // Oldest returns the compacted revision in etcd's sense, which is the oldest one that its API may read, or 0 if there
-// was no compaction. Usually, it is the oldest revision with events. But an etcd snapshot has only the entries at its
-// compacted revision: some versions of etcd omit the deletions, and all omit the previous values.
+// was no compaction. A client's compaction (OpCompact) raises it without dropping any events. Otherwise, it is the
+// oldest revision with events.
+//
+// It equals Compacted if only the entries of that revision are known: after OpEraseHistory, and in a state from an etcd
+// snapshot, where some versions of etcd omit the deletions, and all omit the previous values.
 func (h History) Oldest() int64 {
-	if h.compacted == 0 || h.loaded {
-		return h.compacted
+	if h.oldest >= h.compacted {
+		return h.oldest
 	}
 	return h.compacted + 1
+}
+
+// ForEtcd returns the history as etcd's API shows it, in which Compacted includes what clients have compacted.
+func (h History) ForEtcd() History {
+	h.compacted = max(h.compacted, h.oldest-1)
+	return h
 }
 
 // Released returns the latest revision whose events were dropped or archived. The state no longer keeps the records
@@ -236,7 +140,7 @@ func (h History) Released() int64 { return max(h.compacted, h.archive.last.last)
 
 // recent returns the events from a revision on that are not in the archive.
 func (h *History) recent(from int64) []event {
-	i, _ := slices.BinarySearchFunc(h.events, from, func(e event, from int64) int {
+	i, _ := slices.BinarySearchFunc(h.events, max(from, h.compacted+1), func(e event, from int64) int {
 		return cmp.Compare(e.revision, from)
 	})
 	return h.events[i:]
@@ -388,8 +292,9 @@ func (c Changes) Events() iter.Seq[Event] {
 
 // KeyEvents calls f for each event of one key, newest first, until f returns false.
 func (h History) KeyEvents(key string, f func(Event) bool) {
-	for i := len(h.events) - 1; i >= 0; i-- {
-		if e := &h.events[i]; e.key() == key && !f(e.event()) {
+	recent := h.recent(0)
+	for i := len(recent) - 1; i >= 0; i-- {
+		if e := &recent[i]; e.key() == key && !f(e.event()) {
 			return
 		}
 	}

@@ -14,7 +14,7 @@ import (
 
 func TestHistoryTrimsWholeRevisions(t *testing.T) {
 	s := NewState()
-	s.history.maxEvents = 3
+	apply(t, s, limitHistory(0, 200))                   // three events
 	apply(t, s, put("a", "1"), put("b", "1"))           // revisions 1, 2
 	apply(t, s, then(opPut("a", "2"), opPut("c", "2"))) // revision 3: four events, so revision 1 is dropped
 	apply(t, s, put("d", "1"))                          // revision 4: four events again, revision 2 is dropped
@@ -43,12 +43,12 @@ func TestHistoryTrimsBySize(t *testing.T) {
 	if s.history.size != 64+170 {
 		t.Errorf("%d bytes", s.history.size)
 	}
-	s.history.maxSize = 234
+	s.history.limits.Recent = 234
 	apply(t, s, del("none"))
 	if n := len(s.history.events); n != 2 {
 		t.Errorf("%d events at the limit", n)
 	}
-	s.history.maxSize = 233
+	s.history.limits.Recent = 233
 	apply(t, s, del("none"))
 	if n := len(s.history.events); n != 1 {
 		t.Errorf("%d events above the limit", n)
@@ -78,17 +78,14 @@ func TestHistorySharesMemory(t *testing.T) {
 // This test is for the race detector: it reads histories and clones while the state changes.
 func TestHistoryReadDuringWrites(t *testing.T) {
 	effort.SkipIfShort(t)
-	t.Run("list", func(t *testing.T) { readDuringWrites(t, NewState()) })
-	t.Run("archive", func(t *testing.T) {
-		s := NewState()
-		s.history.archive.minEvents = 10_000
-		apply(t, s, Command{Op: OpLongHistory, Bytes: MinLongHistory})
-		readDuringWrites(t, s)
-	})
+	t.Run("list", func(t *testing.T) { readDuringWrites(t, HistoryLimits{Recent: 50_000}) })
+	t.Run("archive", func(t *testing.T) { readDuringWrites(t, HistoryLimits{Total: unlimited, Recent: 5000}) })
+	t.Run("full archive", func(t *testing.T) { readDuringWrites(t, HistoryLimits{Total: 40_000, Recent: 5000}) })
 }
 
-func readDuringWrites(t *testing.T, s *State) {
-	s.history.maxEvents = 700
+func readDuringWrites(t *testing.T, limits HistoryLimits) {
+	s := NewState()
+	s.history.limits = limits
 	var readers sync.WaitGroup
 	read := func(h History) {
 		want := h.Compacted() + 1
@@ -176,12 +173,12 @@ func TestBeforeDrop(t *testing.T) {
 		next = h.Revision() + 1
 	}
 	s.BeforeDrop(read)
-	s.history.maxEvents = 3
+	apply(t, s, limitHistory(0, 200))                                                 // three events
 	apply(t, s, put("a", ""), put("b", ""), put("c", ""), put("d", ""), put("e", "")) // revisions 1 to 5
 	apply(t, s, Command{Op: OpDeleteRange}, put("a", ""))                             // 6 exceeds the limit alone
-	apply(t, s, put("b", ""), Command{Op: OpCompact, Revision: 8})
+	apply(t, s, put("b", ""), dropThrough(7), Command{Op: OpEraseHistory, Revision: 8})
 	apply(t, s, put("c", ""), Command{Op: OpBumpRevision, Revision: 20}, put("d", ""))
-	apply(t, s, Command{Op: OpHistory, Bytes: 0}, put("e", ""), put("e", ""))
+	apply(t, s, limitHistory(0, 0), put("e", ""), put("e", ""))
 	apply(t, s.Clone(), put("clone", ""))
 	read(s.History(), s.Revision())
 	if want := "[1 2 3 4 5 6 7 8 9 21 22 23]"; fmt.Sprint(got) != want {
@@ -192,7 +189,7 @@ func TestBeforeDrop(t *testing.T) {
 // A full archive drops a block only after the function that was passed to BeforeDrop could read it.
 func TestBeforeDropOfBlock(t *testing.T) {
 	s := NewState()
-	s.history.limit(1<<20, true)
+	apply(t, s, limitHistory(20_000, 1000))
 	var announced int64
 	s.BeforeDrop(func(h History, to int64) {
 		if h.Compacted() != announced {
@@ -200,9 +197,8 @@ func TestBeforeDropOfBlock(t *testing.T) {
 		}
 		announced = to
 	})
-	// The archive keeps at least as much as a history without an archive would.
-	command := put("k", strings.Repeat("v", 1<<20))
-	for range MaxHistory>>20 + 8 {
+	command := put("k", strings.Repeat("v", 1000))
+	for range 100 {
 		s.Apply(s.Applied()+1, &Batch{Commands: []Command{command}}, nil)
 	}
 	h := s.History()
@@ -267,7 +263,7 @@ func TestViewErrors(t *testing.T) {
 	if v, err := s.View(0); err != nil || v.Revision() != 0 || v.Count(Span{}) != 0 {
 		t.Errorf("empty: %v", err)
 	}
-	s.history.maxEvents = 2
+	apply(t, s, limitHistory(0, 150)) // two events
 	apply(t, s, put("a", "1"), put("a", "2"), put("a", "3"), put("a", "4"))
 	for revision, want := range map[int64]error{-1: ErrCompacted, 1: ErrCompacted, 2: nil, 3: nil, 4: nil, 5: ErrFuture} {
 		v, err := s.View(revision)
@@ -389,60 +385,27 @@ func TestViewPrepareStops(t *testing.T) {
 	}
 }
 
-func TestHistoryCompacts(t *testing.T) {
+func TestDropHistory(t *testing.T) {
 	s := NewState()
-	compact := func(revision int64) Command { return Command{Op: OpCompact, Revision: revision} }
 	apply(t, s, put("a", "1"), then(opPut("a", "2"), opPut("b", "2")), put("c", "3"))
-	for _, step := range []struct{ before, compacted, events int64 }{
-		{0, 0, 4}, {2, 1, 3}, {1, 1, 3}, {3, 2, 1}, {100, 2, 1},
+	for _, step := range []struct{ to, compacted, events int64 }{
+		{0, 0, 4}, {1, 1, 3}, {0, 1, 3}, {2, 2, 1}, {100, 3, 0},
 	} {
-		r := apply(t, s, compact(step.before))[0]
+		r := apply(t, s, dropThrough(step.to))[0]
 		compacted, left := s.History().Compacted(), events(s, 0)
 		if r.Revision != 3 || compacted != step.compacted || int64(len(left)) != step.events {
-			t.Errorf("before %d: revision %d, compacted %d, %v", step.before, r.Revision, compacted, left)
+			t.Errorf("through %d: revision %d, compacted %d, %v", step.to, r.Revision, compacted, left)
 		}
 	}
-	if v, err := s.View(2); err != nil || v.Count(Span{}) != 2 {
+	if v, err := s.View(3); err != nil || v.Count(Span{}) != 3 {
 		t.Errorf("at the last dropped revision: %v", err)
-	}
-}
-
-// The archive starts at the same revision on all members, even if one of them was restored from a snapshot, and ends
-// when one of them has too little memory.
-func TestArchiveStartsAndEnds(t *testing.T) {
-	s := NewClusterState()
-	s.history.maxEvents = 4
-	for i := range 10 {
-		apply(t, s, put(fmt.Sprint("k", i%3), fmt.Sprint(i)))
-	}
-	_, other := restore(t, snapshot(t, nil, s))
-	other.history.maxEvents = 4
-	for _, s := range []*State{s, other} {
-		apply(t, s, Command{Op: OpLongHistory, Bytes: MinLongHistory})
-		if s.History().Compacted() != 7 {
-			t.Errorf("compacted %d at the start", s.History().Compacted())
-		}
-		for i := range 10 {
-			apply(t, s, put(fmt.Sprint("k", i%3), fmt.Sprint(i)))
-		}
-		if s.History().Compacted() != 7 || len(events(s, 0)) != 14 {
-			t.Errorf("compacted %d, %d events", s.History().Compacted(), len(events(s, 0)))
-		}
-	}
-	if s.Hash() != other.Hash() {
-		t.Error("the states differ")
-	}
-	apply(t, s, Command{Op: OpHistory, Bytes: MaxHistory})
-	if s.History().Compacted() != 17 || s.history.archive.len() != 0 {
-		t.Errorf("compacted %d at the end", s.History().Compacted())
 	}
 }
 
 // archivedAndListed returns a state with its older events in several blocks, and one with the same events in a list.
 func archivedAndListed(t *testing.T) (archived, listed *State) {
 	archived, listed = NewState(), NewState()
-	apply(t, archived, Command{Op: OpLongHistory, Bytes: MinLongHistory})
-	archived.history.maxEvents, archived.history.archive.minEvents = 3, 1
+	apply(t, archived, limitHistory(unlimited, 250))
 	for i := range 30 {
 		key, value := fmt.Sprint("k", i%2), strings.Repeat(fmt.Sprint(i), 30)
 		commands := []Command{put(key, value), then(opPut("a", value), opPut("b", "")), del(key)}
@@ -470,6 +433,15 @@ func TestArchiveReadsLikeList(t *testing.T) {
 			e, ok := h.Before(key, from)
 			fmt.Fprintln(&text, "before:", e, ok)
 		}
+		for r := range h.Backward(from) {
+			for _, c := range r.Changes {
+				e, ok := c.Before()
+				fmt.Fprintln(&text, r.Number, r.Author, c.Key, c.Deleted, e, ok)
+			}
+			if r.Number <= from-int64(limit) {
+				break
+			}
+		}
 		for c := range h.Revisions(from) {
 			if fmt.Fprintln(&text, slices.Collect(c.Events())); c.Revision() >= from+int64(limit) {
 				break
@@ -482,18 +454,5 @@ func TestArchiveReadsLikeList(t *testing.T) {
 		if got, want := read(archived.History(), from, 6), read(listed.History(), from, 6); got != want {
 			t.Fatalf("from revision %d:\n%s\nwant\n%s", from, got, want)
 		}
-	}
-}
-
-// A block is dropped only if all of its revisions are old enough.
-func TestCompactHistoryDropsWholeBlocks(t *testing.T) {
-	s, _ := archivedAndListed(t)
-	s.history.archive.block(1).events += MaxEvents // the rest of the history is long enough
-	last := s.history.archive.block(0).last
-	if c := s.CompactHistory(last - 1); c != nil {
-		t.Errorf("%+v drops revision %d, which is not old enough", c, last)
-	}
-	if c := s.CompactHistory(last); c == nil || c.Revision != last+1 {
-		t.Errorf("%+v, want a compaction before revision %d", c, last+1)
 	}
 }

@@ -241,17 +241,17 @@ func (s *State) revoke(c *Command, _ uint64) Result {
 	if !s.leases.has(c.Lease) {
 		return s.refuse(RefusedNoLease)
 	}
-	deleted := s.endLease(c.Lease)
+	deleted := s.endLease(c.Lease, c.author())
 	return Result{Revision: s.revision, Deleted: int64(deleted)}
 }
 
 // endLease ends a lease, deletes its keys at one revision, and returns their number.
-func (s *State) endLease(id int64) int {
+func (s *State) endLease(id int64, author string) int {
 	keys := s.leases.keysOf(id, "", -1)
 	for _, key := range keys {
 		s.deleteKey(key)
 	}
-	s.finishRevision()
+	s.finishRevision(author)
 	s.leases.drop(id)
 	return len(keys)
 }
@@ -295,7 +295,7 @@ func (s *State) expireLeases() (deleted int) {
 			break
 		}
 		work += max(l.keys, 1)
-		deleted += s.endLease(id)
+		deleted += s.endLease(id, AuthorExpiry)
 	}
 	return deleted
 }

@@ -16,8 +16,8 @@ const loadedHistory = 256 << 20
 // NewLoader returns a loader for a state whose history begins after the revision compacted.
 func NewLoader(compacted int64) *Loader {
 	s := NewClusterState()
-	s.history.limit(loadedHistory, true)
 	s.history.compacted = compacted
+	s.history.oldest = compacted
 	return &Loader{s}
 }
 
@@ -76,9 +76,10 @@ func (l *Loader) Memory() int64 { return l.state.Memory() }
 // finishRevision completes the current revision.
 func (l *Loader) finishRevision() {
 	s := l.state
-	s.finishRevision()
-	s.history.compact(s.history.compacted) // events that are older than the history
-	s.trimHistory()
+	s.finishRevision(AuthorUnknown)
+	s.history.drop(s.history.compacted) // events that are older than the history
+	s.history.limits.Total = s.Memory() + loadedHistory
+	s.trimHistory(s.Memory())
 }
 
 // State returns the state at a revision, which is at least that of the last change.
@@ -90,7 +91,6 @@ func (l *Loader) State(revision int64) *State {
 	l.finishRevision()
 	s := l.state
 	s.revision = revision
-	s.history.loaded = s.history.compacted > 0
 	s.leases.lastID = 1<<32 + int64(s.Hash()>>14)
 	return s
 }

@@ -4,42 +4,10 @@ package kv
 
 import (
 	"bytes"
-	"fmt"
 	"math/rand/v2"
 	"runtime"
 	"testing"
 )
-
-// A long history is never shorter than the default one, even if differences save nothing.
-func TestLongHistoryIsLonger(t *testing.T) {
-	short, long := NewState(), NewState()
-	apply(t, long, Command{Op: OpLongHistory, Bytes: MinLongHistory})
-	random := rand.NewChaCha8([32]byte{})
-	change := func(c Command) {
-		for _, s := range []*State{short, long} {
-			s.Apply(s.Applied()+1, &Batch{Commands: []Command{c}}, nil)
-		}
-		if a, b := short.History().Compacted(), long.History().Compacted(); a < b {
-			t.Fatalf("compacted %d without an archive, %d with one", a, b)
-		}
-	}
-	for i := range 150 {
-		key, value := fmt.Sprint(i%45), make([]byte, 1<<20)
-		random.Read(value)
-		if i%7 == 0 {
-			change(del(key))
-		}
-		change(Command{Op: OpPut, Key: key, Value: value})
-	}
-	if long.History().Compacted() == 0 {
-		t.Error("the history is not limited")
-	}
-	// Packing the events of a command that changes very much would block the member.
-	change(Command{Op: OpDeleteRange})
-	if h := long.History(); h.Compacted() != h.Revision() {
-		t.Errorf("after a huge command, the history starts at %d of %d", h.Compacted(), h.Revision())
-	}
-}
 
 // The memory per entry with 12 bytes of key and 128 bytes of value must be limited, regardless of
 // how the state was filled. The allocator uses 160 bytes for the record. A tree node that was split
@@ -55,7 +23,7 @@ func TestMemoryPerEntry(t *testing.T) {
 	fill := func(s *State, keys func(i int) int) *State {
 		value := bytes.Repeat([]byte{'v'}, 128)
 		b := Batch{Commands: make([]Command, 1)}
-		s.history.maxEvents = 0
+		s.history.limits = HistoryLimits{}
 		for i := range n {
 			b.Commands[0] = Command{Op: OpPut, Key: benchKey(keys(i)), Value: value}
 			s.Apply(uint64(i+1), &b, nil)

@@ -35,17 +35,15 @@ func (m *machine) next() uint64 { return m.model.applied + 1 }
 
 // setBounds sets the limits of the model, which are low enough to be reached.
 func (m *machine) setBounds(s *State) {
-	s.history.maxEvents, s.history.maxSize, s.leases.maxAdvanceKeys = m.model.maxEvents, m.model.maxSize, m.model.maxAdvanceKeys
-	s.history.archive.minEvents = 1000
+	s.leases.maxAdvanceKeys = m.model.maxAdvanceKeys
 	s.idempotency.maxResults, s.idempotency.maxTombstones = m.model.maxResults, m.model.maxTombstones
 	s.idempotency.maxBytes, s.idempotency.maxAdvanceResults = m.model.maxBytes, m.model.maxAdvanceResults
 }
 
 func newMachine(t *rapid.T) *machine {
 	m := &machine{state: NewState()}
+	m.state.history.limits = *drawHistoryLimits(t)
 	m.model = newModel(m.state)
-	m.model.maxEvents = rapid.SampledFrom([]int{20, 300, 1000, MaxEvents}).Draw(t, "max events")
-	m.model.maxSize = rapid.SampledFrom([]int64{5000, maxEventSize}).Draw(t, "max event size")
 	m.model.maxAdvanceKeys = rapid.IntRange(1, 8).Draw(t, "max advance keys")
 	m.model.maxResults = rapid.IntRange(1, 12).Draw(t, "max kept")
 	m.model.maxBytes = rapid.SampledFrom([]int64{100, 400, MaxResultBytes}).Draw(t, "max kept bytes")
@@ -53,6 +51,15 @@ func newMachine(t *rapid.T) *machine {
 	m.model.maxTombstones = rapid.IntRange(0, 5).Draw(t, "max tombstones")
 	m.setBounds(m.state)
 	return m
+}
+
+// drawHistoryLimits draws limits with which the archive keeps either everything or nothing, because the model does not
+// know its size.
+func drawHistoryLimits(t *rapid.T) *HistoryLimits {
+	return &HistoryLimits{
+		Total:  rapid.SampledFrom([]int64{unlimited, unlimited, 0}).Draw(t, "total"),
+		Recent: rapid.SampledFrom([]int64{0, 1000, 5000, MaxRecentBytes}).Draw(t, "recent"),
+	}
 }
 
 func drawKey(t *rapid.T) string {
@@ -121,7 +128,7 @@ func (m *machine) drawCommand(t *rapid.T) Command {
 	c := Command{Op: rapid.SampledFrom([]Op{
 		OpPut, OpPut, OpPut, OpPut, OpDelete, OpDelete, OpDeleteRange, OpTxn, OpTxn,
 		OpGrant, OpKeepAlive, OpRevoke, OpAdvanceClock, OpAdvanceClock, OpAdvanceAndRenew,
-		OpBumpRevision, OpHistory, OpCompact, OpLongHistory,
+		OpBumpRevision, OpLimitHistory, OpCompact, OpDropHistory, OpEraseHistory,
 	}).Draw(t, "op")}
 	switch c.Op {
 	case OpPut:
@@ -147,11 +154,9 @@ func (m *machine) drawCommand(t *rapid.T) Command {
 		}
 	case OpRevoke:
 		c.Lease = m.lease(t)
-	case OpHistory:
-		c.Bytes = rapid.SampledFrom([]int64{0, 1000, 5000, MaxHistory}).Draw(t, "history")
-	case OpLongHistory:
-		c.Bytes = rapid.SampledFrom([]int64{5000, 1 << 40}).Draw(t, "long history")
-	case OpCompact:
+	case OpLimitHistory:
+		c.Limits = drawHistoryLimits(t)
+	case OpCompact, OpDropHistory, OpEraseHistory:
 		c.Revision = max(0, m.model.revision+rapid.SampledFrom([]int64{-100, -5, -1, 0, 1}).Draw(t, "compact"))
 	case OpBumpRevision:
 		c.Revision = max(0, m.model.revision+rapid.SampledFrom([]int64{-1, 0, 1, 1000}).Draw(t, "raise"))

@@ -45,7 +45,7 @@ func TestMemory(t *testing.T) {
 		t.Run(tt.name, func(t *testing.T) {
 			before := heapInUse()
 			s := NewState()
-			s.history.maxEvents = 0
+			s.history.limits = HistoryLimits{}
 			for i := range tt.n {
 				c := tt.command(i * 7919 % tt.n) // in random order, because sorted insertion would fill the tree nodes
 				s.Apply(uint64(i+1), &Batch{Commands: []Command{c}}, nil)

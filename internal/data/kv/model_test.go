@@ -25,15 +25,16 @@ type model struct {
 
 	events    []Event // all events, including compacted ones
 	compacted int64
+	oldest    int64 // the revision of the latest compaction by a client
 
 	kept       map[string]modelResult
 	tombstones []string // keys, oldest first
 
-	maxEvents, maxResults, maxTombstones, maxAdvanceKeys, maxAdvanceResults int
-	maxSize, maxBytes                                                       int64
+	maxResults, maxTombstones, maxAdvanceKeys, maxAdvanceResults int
+	maxBytes                                                     int64
 
-	archive  bool  // it has all other events since compacted, because there are too few to drop any
-	archived int64 // the latest revision that would have been dropped without an archive
+	limits   HistoryLimits // Total is either 0 or never reached
+	archived int64         // the latest revision that has left the list of recent events
 }
 
 type modelMember struct {
@@ -63,7 +64,7 @@ func newModel(s *State) *model {
 	return &model{
 		entries: map[string]Entry{}, members: map[uint64]modelMember{},
 		leases: map[int64]modelLease{}, kept: map[string]modelResult{},
-		maxEvents: s.history.maxEvents, maxSize: s.history.maxSize, maxAdvanceKeys: s.leases.maxAdvanceKeys,
+		limits: s.history.limits, maxAdvanceKeys: s.leases.maxAdvanceKeys,
 		maxResults: s.idempotency.maxResults, maxTombstones: s.idempotency.maxTombstones,
 		maxAdvanceResults: s.idempotency.maxAdvanceResults, maxBytes: s.idempotency.maxBytes,
 	}
@@ -194,17 +195,12 @@ func (m *model) run(c *Command) Result {
 			return m.leaseResult(m.grantAs(c.Lease, c.TTL, c.Wall, false))
 		}
 		return m.leaseResult(m.grant(c.TTL, c.Wall, false))
-	case OpCompact:
-		r := Result{Revision: m.revision, AlreadyCompacted: m.compacted > 0 && m.compacted >= c.Revision-1}
-		m.compacted = max(m.compacted, min(c.Revision, m.revision)-1)
-		return r
+	case OpCompact, OpDropHistory, OpEraseHistory:
+		return m.shorten(c.Op, min(c.Revision, m.revision))
 	case OpAdvanceClock, OpAdvanceAndRenew:
 		return m.advanceClock(&c.Advance)
-	case OpHistory:
-		m.maxSize, m.archive = c.Bytes, false
-		return Result{Revision: m.revision}
-	case OpLongHistory:
-		m.maxSize, m.archive = min(c.Bytes/8, maxRecent), true
+	case OpLimitHistory:
+		m.limits = *c.Limits
 		return Result{Revision: m.revision}
 	case OpBumpRevision:
 		if c.Revision > m.revision {
@@ -226,6 +222,29 @@ func (m *model) run(c *Command) Result {
 	l.deadline, l.index, l.expires, l.renewed, l.atLeast = 0, m.applied, c.Wall+l.ttl, m.term != 0, 0
 	m.leases[c.Lease] = l
 	return m.leaseResult(c.Lease)
+}
+
+// shorten implements the three operations that shorten the history.
+func (m *model) shorten(op Op, to int64) Result {
+	oldest := m.oldest
+	if m.compacted > m.oldest {
+		oldest = m.compacted + 1
+	}
+	hidden := oldest > 0 && to <= oldest
+
+	r := Result{Revision: m.revision}
+	switch op {
+	case OpCompact:
+		r.AlreadyCompacted = hidden
+		m.oldest = max(m.oldest, to)
+	case OpEraseHistory:
+		r.AlreadyCompacted = hidden && to <= m.compacted
+		m.oldest = max(m.oldest, to)
+		m.compacted = max(m.compacted, to)
+	case OpDropHistory:
+		m.compacted = max(m.compacted, to)
+	}
+	return r
 }
 
 func (m *model) meets(c *Command, e Entry, exists bool) bool {
@@ -370,29 +389,28 @@ func (m *model) forget() {
 	m.tombstones = m.tombstones[max(0, len(m.tombstones)-m.maxTombstones):]
 }
 
-// trim implements the rule: the oldest revisions are dropped as a whole until the history meets
-// both limits.
+// trim implements the rule: the oldest revisions are archived as a whole until the others meet
+// their limit.
 func (m *model) trim() {
 	m.archived = max(m.archived, m.compacted)
 	for {
-		count, size, oldest := 0, 0, int64(0)
+		size, oldest := 0, int64(0)
 		for _, e := range m.events {
 			if e.Revision <= m.archived {
 				continue
 			}
 			oldest = cmp.Or(oldest, e.Revision)
-			count++
 			size += 64
 			if p := e.Prev; p.ModRevision != 0 {
 				size += len(newRecord(&p))
 			}
 		}
-		if count <= m.maxEvents && int64(size) <= m.maxSize {
+		if int64(size) <= m.limits.Recent {
 			break
 		}
 		m.archived = oldest
 	}
-	if !m.archive {
+	if m.limits.Total == 0 {
 		m.compacted = m.archived
 	}
 }
@@ -663,7 +681,7 @@ func (m *model) text() string {
 	}
 	fmt.Fprintf(&b, "clock %d leases %d results %d tombstones %d pending %v %d\n",
 		m.clock, len(m.leases), len(m.kept), len(m.tombstones), unstarted, next)
-	fmt.Fprintf(&b, "compacted %d\n", m.compacted)
+	fmt.Fprintf(&b, "compacted %d oldest %d\n", m.compacted, m.oldest)
 	for _, e := range m.events {
 		if e.Revision > m.compacted {
 			b.WriteString(eventText(e))
@@ -687,7 +705,7 @@ func stateText(s *State) string {
 	fmt.Fprintf(&b, "clock %d leases %d results %d tombstones %d pending %v %d\n",
 		s.Clock(), s.Leases(), s.StoredResults(), len(s.idempotency.tombstones), unstarted, next)
 	h := s.History()
-	fmt.Fprintf(&b, "compacted %d\n", h.Compacted())
+	fmt.Fprintf(&b, "compacted %d oldest %d\n", h.Compacted(), h.oldest)
 	h.Events(0, func(e Event) bool {
 		b.WriteString(eventText(e))
 		return true

@@ -19,14 +19,15 @@ const (
 	OpBumpRevision       Op = 11 // raise the store revision to Revision, if it is lower, and drop all history
 	OpCreateToken        Op = 12 // create Token
 	OpDeleteToken        Op = 13 // delete the token with the name in Key
-	OpHistory            Op = 14 // limit the history to Bytes, without an archive
-	OpCompact            Op = 15 // drop the history before Revision
+	OpLimitHistory       Op = 14 // set the limits of the history to Limits
+	OpCompact            Op = 15 // hide the history before Revision from etcd's API
 	OpUpdateToken        Op = 16 // change the token with the name in Key by Update
-	OpLongHistory        Op = 17 // limit the history to Bytes, with an archive
+	OpDropHistory        Op = 17 // drop the history up to Revision
 	OpAdvanceAndRenew    Op = 18 // like OpAdvanceClock, but renew leases first
 	OpCredentialsChanged Op = 19 // refuse the commands whose credentials were checked earlier
 	OpRestoreTokens      Op = 20 // create the tokens in Saved; with CheckAbsent in If, only if there never was a token
 	OpAuth               Op = 21 // change users or roles as specified in Auth
+	OpEraseHistory       Op = 22 // drop the history up to Revision, and remove its values from memory and snapshots
 )
 
 // OpGet reads keys. It exists only in transactions, so it has no row in operations.
@@ -199,11 +200,11 @@ var operations = [...]operation{
 		execute:  (*State).deleteToken,
 		subject:  noSubject,
 	},
-	OpHistory: {
+	OpLimitHistory: {
 		name:     "limit history",
 		level:    1,
-		fields:   []field{fieldBytes},
-		validate: validateHistory,
+		fields:   []field{fieldHistoryLimits},
+		validate: validateHistoryLimits,
 		allowed:  noTokenMay,
 		grows:    never,
 		estimate: noKeysOrLeases,
@@ -232,15 +233,15 @@ var operations = [...]operation{
 		execute:  (*State).updateToken,
 		subject:  tokenSubject,
 	},
-	OpLongHistory: {
-		name:     "limit long history",
+	OpDropHistory: {
+		name:     "drop history",
 		level:    1,
-		fields:   []field{fieldBytes},
-		validate: validateLongHistory,
+		fields:   []field{fieldRevision},
+		validate: validateRevision,
 		allowed:  noTokenMay,
 		grows:    never,
 		estimate: noKeysOrLeases,
-		execute:  (*State).limitHistory,
+		execute:  (*State).dropHistory,
 		subject:  noSubject,
 	},
 	OpAdvanceAndRenew: {
@@ -287,6 +288,17 @@ var operations = [...]operation{
 		estimate: noKeysOrLeases,
 		execute:  (*State).changeAuth,
 		subject:  authSubject,
+	},
+	OpEraseHistory: {
+		name:     "erase history",
+		level:    1,
+		fields:   []field{fieldRevision},
+		validate: validateRevision,
+		allowed:  (*State).mayWriteAllKeys,
+		grows:    never,
+		estimate: noKeysOrLeases,
+		execute:  (*State).eraseHistory,
+		subject:  noSubject,
 	},
 }
 

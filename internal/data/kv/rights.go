@@ -63,6 +63,16 @@ func (r *Rights) Allows(span Span, write bool) bool {
 	}
 }
 
+// Readable returns the keys that the grants permit reading, as ascending and disjoint spans.
+func (r *Rights) Readable() (spans []Span) {
+	for i := range r.Grants {
+		if g := &r.Grants[i]; g.permits(false) {
+			spans = append(spans, g.Span())
+		}
+	}
+	return MergeSpans(spans)
+}
+
 // grantEnd returns the Span.End of a grant that permits reading, or writing, the key, and whether there is one.
 func (r *Rights) grantEnd(key string, write bool) (end string, ok bool) {
 	for i := range r.Grants {

@@ -18,24 +18,24 @@ func TestHistoryBounds(t *testing.T) {
 	s.history.events = make([]event, 0, 10_000)
 	for range 200 {
 		s.Apply(s.Applied()+1, &Batch{Commands: []Command{{Op: OpPut, Key: "large", Value: value}}}, nil)
-		if s.history.trimmedSize > maxEventSize {
+		if s.history.trimmedSize > MaxRecentBytes {
 			t.Fatalf("%d bytes of dropped events are still in memory", s.history.trimmedSize)
 		}
 	}
 	check(t, s)
-	if len(s.history.events) != 31 || s.history.size > maxEventSize || cap(s.history.events) > 100 {
+	if len(s.history.events) != 7 || s.history.size > MaxRecentBytes || cap(s.history.events) > 100 {
 		t.Errorf("%d events of %d bytes, capacity %d", len(s.history.events), s.history.size, cap(s.history.events))
 	}
 	b := Batch{}
 	for i := range 1000 {
 		b.Commands = append(b.Commands, put(fmt.Sprint(i), ""))
 	}
-	for range MaxEvents/1000 + 1 {
+	for range MaxRecentBytes/64/1000 + 1 {
 		s.Apply(s.Applied()+1, &b, nil)
 	}
 	check(t, s)
-	if n := len(s.history.events); n != MaxEvents {
-		t.Errorf("%d events", n)
+	if h := s.History(); h.size > MaxRecentBytes || h.size < MaxRecentBytes-100 || h.Compacted() != 0 {
+		t.Errorf("%d bytes of recent events, compacted %d", h.size, h.Compacted())
 	}
 }
 

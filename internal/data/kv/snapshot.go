@@ -32,8 +32,6 @@ import (
 // Each checksum is the CRC-32C of all bytes before it. Parts are sorted by type: first the totals,
 // then one part for each replay window, lease, entry and so on, in the order of the state, and
 // finally the hash of the state.
-//
-// Only states with an archive (OpLongHistory) have parts for it.
 const (
 	snapshotMagic   = "PONTSNAP"
 	snapshotVersion = 1
@@ -50,7 +48,7 @@ const (
 	partTombstone                 // digest
 	partToken                     // token
 	partHash                      // digest; always the last part
-	partArchive                   // savedArchive
+	partBlock                     // savedBlock
 	partBase                      // savedBase
 	partPage                      // page
 	partMark                      // mark
@@ -68,9 +66,9 @@ func (s *State) codeTotals(c *coder) {
 	number(c, &s.applied)
 	c.bool(&s.tokens.required)
 	number(c, &s.tokens.credentialChanges)
-	c.bool(&s.history.loaded)
+	number(c, &s.history.oldest)
 	s.leases.epochs.code(c)
-	number(c, &s.history.maxSize)
+	s.history.limits.code(c)
 	number(c, &s.tokens.revision)
 }
 
@@ -80,12 +78,14 @@ func (s *State) codeTotals(c *coder) {
 type savedEvent struct {
 	revision int64
 	key      string
+	author   string
 	prev     record // before the change
 }
 
 func (e *savedEvent) code(c *coder) {
 	number(c, &e.revision)
 	c.string(&e.key)
+	c.string(&e.author)
 	prev := e.prev.bytes()
 	c.bytes(&prev)
 	if c.reading && len(prev) > 0 {
@@ -95,47 +95,6 @@ func (e *savedEvent) code(c *coder) {
 			c.fail(err)
 		}
 	}
-}
-
-// savedArchive describes the archive. The base records of all blocks, and then all pages, follow in parts of their own.
-type savedArchive struct {
-	maxSize int64
-	blocks  []savedBlock
-}
-
-// savedBlock describes a block.
-type savedBlock struct {
-	blockTotals
-	bases, pages int // how many the block has
-}
-
-func (a *savedArchive) code(c *coder) {
-	number(c, &a.maxSize)
-	list(c, &a.blocks, func(b *savedBlock) {
-		number(c, &b.last)
-		number(c, &b.events)
-		number(c, &b.listBytes)
-		number(c, &b.baseBytes)
-		number(c, &b.bases)
-		number(c, &b.pages)
-	})
-}
-
-// savedBase is a base record, or only its key if it is still the current entry. The two then share memory again when
-// the snapshot is read.
-type savedBase struct {
-	current bool
-	bytes   []byte
-}
-
-func (b *savedBase) code(c *coder) {
-	c.bool(&b.current)
-	c.bytes(&b.bytes)
-}
-
-func (p *page) code(c *coder) {
-	number(c, &p.revision)
-	c.bytes(&p.events)
 }
 
 // digest is a hash in a part of its own.
@@ -229,7 +188,7 @@ func (w *snapshotWriter) writeState(s *State) uint64 {
 		return w.err == nil
 	})
 	for _, e := range s.history.events {
-		saved := savedEvent{revision: e.revision, key: e.key(), prev: e.prev}
+		saved := savedEvent{revision: e.revision, key: e.key(), author: e.author, prev: e.prev}
 		w.encode(partEvent, saved.code)
 		seen.history.sum += e.checksum()
 	}
@@ -244,47 +203,12 @@ func (w *snapshotWriter) writeState(s *State) uint64 {
 	for _, t := range s.tokens.byName.Scan {
 		seen.tokens.sum += w.encode(partToken, t.code)
 	}
-	if s.history.archive.maxSize > 0 {
-		seen.history.archive = archive{maxSize: s.history.archive.maxSize, sum: w.writeArchive(s)}
-	}
+	seen.history.archive = archive{sum: w.writeArchive(s)}
 	for _, m := range s.timeline.marks {
 		w.encode(partMark, m.code)
 		seen.timeline.sum += m.hash()
 	}
 	return seen.Hash()
-}
-
-// writeArchive writes the archive, and returns the hash of what it has written.
-func (w *snapshotWriter) writeArchive(s *State) (sum uint64) {
-	a := &s.history.archive
-	saved := savedArchive{maxSize: a.maxSize}
-	for i := range a.len() {
-		b := a.block(i)
-		pages := len(b.pages) + 1 // including the tail
-		saved.blocks = append(saved.blocks, savedBlock{blockTotals: b.blockTotals, bases: len(b.bases), pages: pages})
-	}
-	w.encode(partArchive, saved.code)
-
-	for i := range a.len() {
-		for _, r := range a.block(i).bases {
-			base := savedBase{bytes: r.bytes()}
-			if s.isCurrent(r) {
-				base = savedBase{current: true, bytes: []byte(r.key())}
-			}
-			w.encode(partBase, base.code)
-			sum += r.hash()
-		}
-	}
-
-	for i := range a.len() {
-		for j := range saved.blocks[i].pages {
-			p := a.block(i).page(j)
-			w.encode(partPage, p.code)
-			sum += p.hash()
-		}
-		sum += saved.blocks[i].hash()
-	}
-	return sum
 }
 
 // ReadSnapshot reads a file from WriteSnapshot, up to the end of r. If the file is truncated, too
@@ -309,9 +233,7 @@ type stateBuilder struct {
 
 	// These parts can only be used when all others have been read.
 	events  []savedEvent
-	archive savedArchive
-	bases   []record
-	pages   []page
+	archive archiveParts
 	hash    digest
 }
 
@@ -344,24 +266,16 @@ func (b *stateBuilder) addPart(part byte, content []byte) error {
 		s.idempotency.addTombstone(uint64(decode(in, (*digest).code)))
 	case partToken:
 		s.tokens.set(decode(in, (*token).code))
-	case partArchive:
-		if b.archive.maxSize > 0 {
-			return fmt.Errorf("a second archive: %w", ErrCorrupt)
-		}
-		b.archive.code(in)
-		if b.archive.maxSize < 1 {
-			return fmt.Errorf("archive of %d bytes: %w", b.archive.maxSize, ErrCorrupt)
-		}
+	case partBlock:
+		b.archive.blocks = append(b.archive.blocks, decode(in, (*savedBlock).code))
 	case partBase:
-		r, err := s.readBase(decode(in, (*savedBase).code))
-		if err != nil {
+		if err := b.archive.addBase(s, decode(in, (*savedBase).code)); err != nil {
 			return err
 		}
-		b.bases = append(b.bases, r)
 	case partPage:
 		p := decode(in, (*page).code)
 		p.events = bytes.Clone(p.events)
-		b.pages = append(b.pages, p)
+		b.archive.pages = append(b.archive.pages, p)
 	case partMark:
 		s.timeline.add(decode(in, (*mark).code))
 	case partHash:
@@ -373,7 +287,10 @@ func (b *stateBuilder) addPart(part byte, content []byte) error {
 // finish creates the history, and verifies the hash of the complete state.
 func (b *stateBuilder) finish() error {
 	s := b.state
-	if err := s.history.archive.restore(&b.archive, b.bases, b.pages); err != nil {
+	if err := s.history.limits.validate(); err != nil {
+		return fmt.Errorf("%w: %w", err, ErrCorrupt)
+	}
+	if err := b.archive.restore(&s.history.archive, b.events); err != nil {
 		return err
 	}
 	if err := errors.Join(s.history.archive.check(s.revision), s.linkHistory(b.events)); err != nil {
@@ -383,46 +300,6 @@ func (b *stateBuilder) finish() error {
 
 	if hash := s.Hash(); hash != uint64(b.hash) {
 		return fmt.Errorf("the state has hash %016x instead of %016x: %w", hash, b.hash, ErrCorrupt)
-	}
-	return nil
-}
-
-// isCurrent reports whether r is the current record of its key.
-func (s *State) isCurrent(r record) bool {
-	now, _ := s.items.Get(r)
-	return now == r
-}
-
-// readBase returns a base record. All entries must have been read before.
-func (s *State) readBase(b savedBase) (r record, err error) {
-	if b.current {
-		r, _ = s.items.Get(pivot(string(b.bytes)))
-	} else {
-		r, err = readRecord(b.bytes)
-		if err != nil {
-			return noRecord, err
-		}
-	}
-	if r == noRecord || s.isCurrent(r) != b.current {
-		return noRecord, fmt.Errorf("invalid base record %q: %w", b.bytes, ErrCorrupt)
-	}
-	return r, nil
-}
-
-// restore creates the archive from its parts.
-func (a *archive) restore(saved *savedArchive, bases []record, pages []page) error {
-	a.maxSize = saved.maxSize
-	for _, n := range saved.blocks {
-		if n.bases < 1 || n.bases > len(bases) || n.pages < 1 || n.pages > len(pages) {
-			return fmt.Errorf("block with %d keys and %d pages: %w", n.bases, n.pages, ErrCorrupt)
-		}
-		// The copies free the memory of a block when it is dropped, even if others remain.
-		a.append(newBlock(n.blockTotals, slices.Clone(bases[:n.bases]), slices.Clone(pages[:n.pages])))
-		bases = bases[n.bases:]
-		pages = pages[n.pages:]
-	}
-	if len(bases)+len(pages) > 0 {
-		return fmt.Errorf("%d keys and %d pages without a block: %w", len(bases), len(pages), ErrCorrupt)
 	}
 	return nil
 }
@@ -439,7 +316,7 @@ func (s *State) linkHistory(saved []savedEvent) error {
 		if e.prev == noRecord && next == noRecord {
 			return fmt.Errorf("revision %d changes key %q, which does not exist: %w", e.revision, e.key, ErrCorrupt)
 		}
-		events[i] = event{revision: e.revision, prev: e.prev, next: next}
+		events[i] = event{revision: e.revision, prev: e.prev, next: next, author: intern(e.author)}
 		after[e.key] = e.prev
 	}
 	s.history.events = events[:0] // add overwrites each event with itself and its hash

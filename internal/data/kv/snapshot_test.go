@@ -90,7 +90,7 @@ func dumpAll(s *State) string {
 // fullState has every kind of part, with all combinations of fields.
 func fullState(t testing.TB) *State {
 	s := goldenState()
-	s.history.maxEvents = 12
+	s.history.limits = HistoryLimits{Recent: 1150}
 	once := func(c Command, key string) Command {
 		c.IdempotencyKey = &IdempotencyKey{Key: key, Fingerprint: [16]byte{0: 0xff, 15: byte(len(key))}}
 		return c
@@ -141,17 +141,16 @@ func fullState(t testing.TB) *State {
 // archivedState has one small block.
 func archivedState(t testing.TB) *State {
 	s := NewState()
-	s.history.maxEvents = 1
-	apply(t, s, Command{Op: OpLongHistory, Bytes: MinLongHistory},
-		put("a", "a long value"), put("b", "1"), put("a", "a longer value"), del("b"), put("a", "the last value"))
+	apply(t, s, limitHistory(unlimited, 150),
+		put("a", "a long value"), put("b", "1"), put("c", "stays"), put("d", "is replaced later"),
+		put("a", "a longer value"), del("b"), put("a", "the last value"), put("d", "2"))
 	return s
 }
 
 // blocksState has blocks with several pages, in which keys were created, replaced, deleted and created again.
 func blocksState(t testing.TB) *State {
 	s := goldenState()
-	s.history.maxEvents, s.history.archive.minEvents = 3, 100_000
-	apply(t, s, Command{Op: OpLongHistory, Bytes: MinLongHistory})
+	apply(t, s, limitHistory(unlimited, 60_000))
 	for i := range 9 {
 		large := strings.Repeat(fmt.Sprint(i), 30_000)
 		apply(t, s, put("a", large), put("b", fmt.Sprint(i)), put(fmt.Sprint("new", i), "1"), del("b"), put("b", "again"))
@@ -427,6 +426,8 @@ func TestReadSnapshotErrors(t *testing.T) {
 	head, totals, a, b, event1, event2, hash := all[0], all[1], all[2], all[3], all[4], all[5], all[6]
 	newer := append([]byte("PONTSNAP\x02\x00\x00\x00what only that version knows"), file...)
 	newer = binary.LittleEndian.AppendUint32(newer, crc32.Checksum(newer, castagnoli))
+	invalidLimits := NewState()
+	invalidLimits.history.limits.Recent = MaxRecentBytes + 1
 	entry := func(e Entry) []byte { return part(partEntry, newRecord(&e).bytes()...) }
 	for _, tt := range []struct {
 		name string
@@ -442,7 +443,10 @@ func TestReadSnapshotErrors(t *testing.T) {
 		{"no hash", forge(head, totals, a, b, event1, event2), ErrCorrupt, true},
 		{"two hashes", forge(head, totals, a, b, event1, event2, hash, hash), ErrCorrupt, true},
 		{"an unknown part", forge(head, totals, a, b, part(partMark+1, 1), hash), ErrUnknownVersion, true},
-		{"an archive without a limit", forge(head, totals, a, b, event1, event2, part(partArchive, 0, 0), hash), ErrCorrupt, false},
+		{"invalid limits", snapshot(t, nil, invalidLimits), ErrCorrupt, false},
+		{"a base record that is not an entry", forge(
+			head, totals, a, b, event1, event2, part(partBase, byte(baseCurrent), 1, 'x'), hash,
+		), ErrCorrupt, false},
 		{"a page without a block", forge(head, totals, a, b, event1, event2, part(partPage, 1, 0), hash), ErrCorrupt, false},
 		{"header twice", forge(head, head, totals, a, b, event1, event2, hash), ErrCorrupt, true},
 		{"events before entries", forge(head, totals, event1, event2, a, b, hash), ErrCorrupt, true},
@@ -538,8 +542,9 @@ func checkReadSnapshot(t *testing.T, file []byte) {
 func TestAnySnapshotRoundTrip(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		a := NewState()
+		a.history.limits = HistoryLimits{Total: rapid.Int64Range(0, 20_000).Draw(t, "total"), Recent: 500}
 		bound := func(s *State) {
-			s.history.maxEvents, s.idempotency.maxTombstones, s.idempotency.maxResults = 40, 5, 12
+			s.idempotency.maxTombstones, s.idempotency.maxResults = 5, 12
 		}
 		bound(a)
 		step := func(states ...*State) {

@@ -79,11 +79,7 @@ func NewState() *State {
 		leases:      newLeases(),
 		idempotency: newIdempotencyTable(),
 		tokens:      newTokens(),
-		history: history{
-			maxEvents: MaxEvents,
-			maxSize:   maxEventSize,
-			archive:   archive{minEvents: minBlock},
-		},
+		history:     history{limits: DefaultHistoryLimits},
 	}
 }
 
@@ -116,11 +112,12 @@ func (s *State) Apply(index uint64, b *Batch, results []Result) []Result {
 // applyCommand runs one command, and then does the housekeeping that follows every command.
 func (s *State) applyCommand(c *Command, index uint64) Result {
 	before := s.footprint(c)
+	dataBefore := s.Memory()
 	result := s.run(c, index)
 	result.Changed = s.footprint(c) != before
 
 	s.leases.dropOrphans()
-	s.trimHistory()
+	s.trimHistory(dataBefore)
 	s.recordTime(c, before.revision)
 	return result
 }
@@ -130,6 +127,7 @@ func (s *State) applyCommand(c *Command, index uint64) Result {
 type footprint struct {
 	revision  int64
 	compacted int64
+	oldest    int64
 	tokens    uint64 // differs after any change to tokens, users or roles
 	leases    int    // the number of leases
 	leaseTTL  int64  // of the lease that an OpKeepAlive renews
@@ -139,6 +137,7 @@ func (s *State) footprint(c *Command) footprint {
 	f := footprint{
 		revision:  s.revision,
 		compacted: s.history.compacted,
+		oldest:    s.history.oldest,
 		tokens:    s.tokens.sum + s.tokens.revision,
 		leases:    s.Leases(),
 	}
@@ -188,7 +187,7 @@ func (s *State) put(c *Command, index uint64) Result {
 	}
 
 	stored := s.store(&old, c.Key, c.Value, leaseID)
-	s.finishRevision()
+	s.finishRevision(c.author())
 	return Result{Revision: s.revision, Entry: stored, Existed: existed}
 }
 
@@ -203,29 +202,15 @@ func (s *State) delete(c *Command, _ uint64) Result {
 	}
 
 	s.deleteKey(c.Key)
-	s.finishRevision()
+	s.finishRevision(c.author())
 	return Result{Revision: s.revision, Entry: old, Existed: true, Deleted: 1}
 }
 
 // deleteRange deletes all keys of a span at one revision.
 func (s *State) deleteRange(c *Command, _ uint64) Result {
 	deleted := s.deleteSpan(c.Span)
-	s.finishRevision()
+	s.finishRevision(c.author())
 	return Result{Revision: s.revision, Deleted: deleted}
-}
-
-// compact drops the history before c.Revision. The current revision always remains readable.
-func (s *State) compact(c *Command, _ uint64) Result {
-	alreadyCompacted := s.history.compacted > 0 && c.Revision <= s.History().Oldest()
-	s.dropHistory(min(c.Revision, s.revision) - 1)
-	return Result{Revision: s.revision, AlreadyCompacted: alreadyCompacted}
-}
-
-// limitHistory sets the size limit of the history. applyCommand then trims the history to that size.
-func (s *State) limitHistory(c *Command, _ uint64) Result {
-	withArchive := c.Op == OpLongHistory
-	s.history.limit(c.Bytes, withArchive)
-	return Result{Revision: s.revision}
 }
 
 // bumpRevision skips to c.Revision, unless the state has already reached it. After a loss of data, clients may have
@@ -234,7 +219,7 @@ func (s *State) limitHistory(c *Command, _ uint64) Result {
 func (s *State) bumpRevision(c *Command, _ uint64) Result {
 	if c.Revision > s.revision {
 		s.revision = c.Revision // first, so that the BeforeDrop hook sees that the skipped revisions have no changes
-		s.dropHistory(c.Revision)
+		s.dropThrough(c.Revision)
 	}
 	return Result{Revision: s.revision}
 }
@@ -343,7 +328,7 @@ func (e *Entry) size() int64 { return int64(len(e.Key)) + int64(len(e.Value)) }
 // finishRevision creates a revision from changes, if there are any, with at most one event per key, in
 // ascending order of keys. If a transaction deletes a key and then puts it, the two changes become
 // one event.
-func (s *State) finishRevision() {
+func (s *State) finishRevision(author string) {
 	if len(s.changes) == 0 {
 		return
 	}
@@ -358,13 +343,20 @@ func (s *State) finishRevision() {
 		e, rest = mergeFirstKey(rest)
 		// Both records are absent if the key was created and deleted in one revision, which etcd can do; see Loader.
 		if e.prev != noRecord || e.next != noRecord {
+			e.author = author
 			s.history.add(e)
 		}
 	}
 
 	clear(s.changes) // so that the reused slice does not keep the records in memory
 	s.changes = s.changes[:0]
+	if cap(s.changes) > maxReusedChanges {
+		s.changes = nil
+	}
 }
+
+// maxReusedChanges keeps a huge delete from leaving a huge buffer behind.
+const maxReusedChanges = 1 << 14
 
 // mergeFirstKey merges the changes of the first key into one event, and returns the changes of the other keys.
 func mergeFirstKey(changes []event) (merged event, rest []event) {
@@ -410,9 +402,12 @@ func (s *State) Len() int { return s.items.Len() }
 // Bytes returns the sum of len(key)+len(value) over all entries. See Memory for what they occupy.
 func (s *State) Bytes() int64 { return s.bytes }
 
+// SnapshotBytes estimates the size of a snapshot in bytes.
+func (s *State) SnapshotBytes() int64 { return s.bytes + s.history.bytes() }
+
 // Memory estimates how many bytes of memory the process needs for entries, leases, tokens and the
 // results stored for idempotency keys. Only commands can free this memory. The estimate is the same
-// on every replica, and after a restart. It excludes the history, which has its own limit.
+// on every replica, and after a restart. It excludes the history (see History.Bytes).
 func (s *State) Memory() int64 {
 	entries := s.bytes + s.bytes/32 + int64(s.Len())*entryMemory // the allocator rounds sizes up
 	leases := int64(s.leases.byID.Len()) * leaseMemory
@@ -420,6 +415,15 @@ func (s *State) Memory() int64 {
 	results := s.idempotency.bytes + int64(s.idempotency.results.Len())*resultMemory
 	tombstones := int64(len(s.idempotency.tombstones)) * tombstoneMemory
 	return entries + leases + attachedKeys + results + tombstones + s.tokens.bytes
+}
+
+// memory returns roughly how much a record adds to State.Memory as a current entry.
+func (r record) memory() int64 {
+	if r == noRecord {
+		return 0
+	}
+	e := r.entry()
+	return e.size() + entryMemory
 }
 
 // Memory overhead per item in bytes, in addition to the sizes that are counted: its share of the
@@ -502,7 +506,10 @@ func (s *State) Hash() uint64 {
 		s.sum,
 		uint64(s.revision),
 		uint64(s.history.compacted),
-		s.history.sum+uint64(MaxHistory-s.history.maxSize),
+		uint64(s.history.oldest),
+		s.history.sum,
+		s.history.archive.hash(),
+		hashOf(&s.history.limits),
 		uint64(s.clock),
 		uint64(s.leases.lastID),
 		s.leases.sum,
@@ -512,17 +519,8 @@ func (s *State) Hash() uint64 {
 		hashOf(&s.leases.epochs),
 		s.tokens.credentialChanges+s.timeline.sum+(s.tokens.revision<<32),
 	)
-
-	// Each flag has an arbitrary number of its own.
 	if s.tokens.required {
 		h = fold(h, 1)
-	}
-	if s.history.loaded {
-		h = fold(h, 2)
-	}
-
-	if archive := &s.history.archive; archive.maxSize > 0 {
-		h = fold(h, uint64(archive.maxSize), archive.hash())
 	}
 	for i := range s.windows {
 		h = fold(h, hashOf(&s.windows[i]))

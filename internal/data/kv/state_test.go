@@ -16,6 +16,17 @@ func put(key, value string) Command { return Command{Op: OpPut, Key: key, Value:
 
 func del(key string) Command { return Command{Op: OpDelete, Key: key} }
 
+// unlimited is a HistoryLimits.Total that no test reaches.
+const unlimited = 1 << 40
+
+// limitHistory returns the command that sets the limits of the history. With a total of 0, it keeps only the recent
+// events. An event counts as 64 bytes, plus its previous record.
+func limitHistory(total, recent int64) Command {
+	return Command{Op: OpLimitHistory, Limits: &HistoryLimits{Total: total, Recent: recent}}
+}
+
+func dropThrough(revision int64) Command { return Command{Op: OpDropHistory, Revision: revision} }
+
 // apply applies commands without an identity at the next index, and then checks the entire state.
 func apply(t testing.TB, s *State, commands ...Command) []Result {
 	t.Helper()

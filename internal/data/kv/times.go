@@ -11,7 +11,7 @@ import (
 // outcome of any command. The state records the first revision of each second, and keeps it as long as the history
 // does.
 const (
-	maxMarks = 200_000 // twice the events of a default history; beyond this, the oldest revisions lose their times
+	maxMarks = 200_000 // more than the seconds in two days; beyond this, the oldest revisions lose their times
 
 	// maxClockLag is how many seconds a clock may be behind the latest mark without starting a new one. Members whose
 	// clocks differ a little would otherwise add a mark for each write. A clock that is far ahead, on the other hand,
@@ -90,6 +90,24 @@ func (h History) FirstTime() time.Time {
 		return time.Time{}
 	}
 	return h.Time(h.marks[0].revision)
+}
+
+// OlderThan returns the latest revision up to which all revisions were created before t, or 0 if there is none. Unlike
+// RevisionAt, it is not misled by a single time from a clock that is far behind.
+func (h History) OlderThan(t time.Time) int64 {
+	if len(h.marks) == 0 {
+		return 0
+	}
+	for i, m := range h.marks {
+		if m.second < t.Unix() {
+			continue
+		}
+		if i == 0 {
+			return 0 // the times of earlier revisions are unknown
+		}
+		return m.revision - 1
+	}
+	return h.revision
 }
 
 // RevisionAt returns the revision that the store had at the start of the second that contains t, or 0 if the times do

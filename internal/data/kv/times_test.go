@@ -12,7 +12,7 @@ func TestTimes(t *testing.T) {
 	for i, second := range []int64{1000, 1000, 1005, 1003, 90000, 1010} { // revisions 2 to 7
 		s.Apply(uint64(i+1), &Batch{Commands: []Command{{Op: OpPut, Key: "k", Wall: second * 1000}}}, nil)
 	}
-	s.Apply(7, &Batch{Commands: []Command{{Op: OpCompact, Revision: 6, Wall: 2000_000}}}, nil)
+	s.Apply(7, &Batch{Commands: []Command{{Op: OpDropHistory, Revision: 5, Wall: 2000_000}}}, nil)
 	var file bytes.Buffer
 	if err := WriteSnapshot(&file, nil, s); err != nil {
 		t.Fatal(err)

@@ -107,7 +107,9 @@ func TestTokenIsBoundToItsPrefix(t *testing.T) {
 		{"renew this lease with a shorter TTL", Command{Op: OpKeepAlive, Lease: 3, TTL: time.Second}, false},
 		{"bump the revision", Command{Op: OpBumpRevision, Revision: 1}, false},
 		{"compact the history", Command{Op: OpCompact, Revision: 2}, false},
-		{"limit the history", Command{Op: OpHistory, Bytes: 1}, false},
+		{"erase the history", Command{Op: OpEraseHistory, Revision: 2}, false},
+		{"drop the history", dropThrough(2), false},
+		{"limit the history", limitHistory(1, 1), false},
 		{"create a token", createToken("mine", 0, Rights{}), false},
 		{"delete a token", Command{Op: OpDeleteToken, Key: "app"}, false},
 	} {
@@ -285,7 +287,7 @@ func (m *machine) revocation(t *rapid.T) {
 				credentials{now.Principal, byFile, math.MaxInt64}, credentials{"", byFile, math.MaxInt64})
 		}
 		c, with, before := m.drawCommand(t), rapid.SampledFrom(sent).Draw(t, "credentials"), s.Hash()
-		if c.Op == OpAdvanceClock || c.Op == OpAdvanceAndRenew || c.Op == OpHistory || c.Op == OpLongHistory {
+		if c.Op == OpAdvanceClock || c.Op == OpAdvanceAndRenew || c.Op == OpLimitHistory || c.Op == OpDropHistory {
 			continue // clients do not send these
 		}
 		c.By, c.Credentials = with.by, with.checked

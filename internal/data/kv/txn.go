@@ -42,7 +42,7 @@ func (s *State) txn(c *Command, index uint64) Result {
 
 	for i := range ops {
 		if t.SeparateRevisions && !ops[i].nested {
-			s.finishRevision() // the previous operation
+			s.finishRevision(c.author()) // the previous operation
 		}
 		r := run.op(&ops[i])
 		if run.items > MaxTxnItems || run.size > run.limit {
@@ -53,7 +53,7 @@ func (s *State) txn(c *Command, index uint64) Result {
 			run.out.Ops = append(run.out.Ops, r)
 		}
 	}
-	s.finishRevision()
+	s.finishRevision(c.author())
 	return Result{Revision: s.revision, Txn: run.out}
 }
 

@@ -466,7 +466,7 @@ func TestUndoKeepsBeforeDrop(t *testing.T) {
 	s.BeforeDrop(func(History, int64) { calls++ })
 	ops := []TxnOp{{Op: OpPut, Key: "k", Value: make([]byte, MaxStoredResultBytes)}, {Op: OpGet}}
 	r := apply(t, s, Command{Op: OpTxn, Txn: &Txn{Then: ops}, IdempotencyKey: &IdempotencyKey{Key: "i"}})[0]
-	if apply(t, s, put("k", ""), Command{Op: OpCompact, Revision: 1}); r.Refused != RefusedTooLarge || calls != 1 {
+	if apply(t, s, put("k", ""), dropThrough(1)); r.Refused != RefusedTooLarge || calls != 1 {
 		t.Errorf("refusal %d, %d calls", r.Refused, calls)
 	}
 }

@@ -117,15 +117,18 @@ func validateChecksum(c Command) error {
 }
 
 func validateRevision(c Command) error {
-	if c.Revision < 0 || c.Revision > maxMillis {
+	if c.Revision < 0 || c.Revision > MaxRevision {
 		return fmt.Errorf("invalid revision %d", c.Revision)
 	}
 	return nil
 }
 
-func validateHistory(c Command) error { return checkSize("the history", c.Bytes, 0, MaxHistory) }
-
-func validateLongHistory(c Command) error { return checkSize("a long history", c.Bytes, 1, maxMillis) }
+func validateHistoryLimits(c Command) error {
+	if c.Limits == nil {
+		return errors.New("the limits are missing")
+	}
+	return c.Limits.validate()
+}
 
 func validateCreateToken(c Command) error {
 	if c.Token == nil {

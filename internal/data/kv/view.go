@@ -116,6 +116,16 @@ func (v *View) Prepare(stop func() error) error {
 // size of a block by much.
 func (v *View) Rebuilt(n int) int64 { return int64(min(v.rebuilt.total, n*v.rebuilt.largest)) }
 
+// WithoutHistory returns a copy of a prepared view that does not keep the history in memory. Its State must not be
+// used.
+func (v *View) WithoutHistory() *View {
+	state := *v.state
+	state.history = history{}
+	detached := *v
+	detached.state = &state
+	return &detached
+}
+
 // Detach returns a copy of a prepared view for Reuse. It does not keep the State in memory, and cannot be read itself.
 func (v *View) Detach() *View { return &View{revision: v.revision, items: v.items, rebuilt: v.rebuilt} }
 

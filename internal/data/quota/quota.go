@@ -22,6 +22,7 @@ import (
 	"pontoon/api"
 	"pontoon/internal/base/errs"
 	"pontoon/internal/base/host"
+	"pontoon/internal/base/logging"
 	"pontoon/internal/base/wait"
 	"pontoon/internal/data/kv"
 )
@@ -34,6 +35,7 @@ type Monitor struct {
 
 	maxData atomic.Int64 // memory limit for the data; zero means no limit
 	data    atomic.Int64 // memory used by the data (kv.State.Memory)
+	history atomic.Int64 // memory used by the history (kv.History.Bytes)
 	heap    atomic.Int64 // live heap
 	free    atomic.Int64 // free disk space
 	disk    wait.Value[api.Shortage]
@@ -182,6 +184,12 @@ func (m *Monitor) Data() int64 { return m.data.Load() }
 // SetData must be called after each change of the data.
 func (m *Monitor) SetData(n int64) { m.data.Store(n) }
 
+// SetHistory must be called after each change of the history.
+func (m *Monitor) SetHistory(n int64) { m.history.Store(n) }
+
+// DataAndHistory returns the memory used by the data and the history, which snapshots contain together.
+func (m *Monitor) DataAndHistory() int64 { return m.data.Load() + m.history.Load() }
+
 // SetDisk records the free disk space. Once disk space is low, it stays low until a sixteenth more than the reserve is
 // free, so that writes are not rejected and accepted in turn.
 func (m *Monitor) SetDisk(free int64) {
@@ -252,7 +260,7 @@ const (
 // not fit, Reclaim waits for them, until maxReclaim has passed or stop is closed.
 func (m *Monitor) Reclaim(stop <-chan struct{}, log *zap.Logger) {
 	start := time.Now()
-	size := m.Data()
+	size := m.DataAndHistory()
 	if size < minReclaim {
 		return
 	}
@@ -278,11 +286,17 @@ func (m *Monitor) Reclaim(stop <-chan struct{}, log *zap.Logger) {
 	}
 }
 
+var diskCheckTask = logging.Task{
+	Name:    "disk space check",
+	Message: "could not determine the free disk space; the disk may fill up unnoticed",
+	Hint:    "check that the data directory exists and is mounted",
+}
+
 // CheckDisk checks the free disk space once, and logs whether it has become low or is no longer low.
 func (m *Monitor) CheckDisk(free func() (int64, error), log *zap.Logger) {
 	n, err := free()
+	diskCheckTask.Report(log, err)
 	if err != nil {
-		log.Warn("could not determine the free disk space", zap.Error(err))
 		return
 	}
 

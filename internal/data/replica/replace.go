@@ -1,17 +1,23 @@
 package replica
 
-import "pontoon/internal/data/kv"
+import (
+	"pontoon/api"
+	"pontoon/internal/data/kv"
+)
 
 // Summary holds the statistics of a state, for status reports.
 type Summary struct {
 	Revision, Compacted, Bytes  int64
 	Keys, Leases, StoredResults int
+	History                     api.HistoryStatus
 }
 
 func summarize(st *kv.State) Summary {
+	h := st.History()
 	return Summary{
 		Revision:      st.Revision(),
-		Compacted:     st.History().Compacted(),
+		Compacted:     h.Compacted(),
+		History:       api.HistoryStatus{Since: h.FirstTime(), Bytes: h.Bytes()},
 		Bytes:         st.Bytes(),
 		Keys:          st.Len(),
 		Leases:        st.Leases(),

@@ -142,7 +142,7 @@ func TestPagesShareTheirView(t *testing.T) {
 		read(2, "2", 2)
 		time.Sleep(keepFor - 1)
 		read(2, "2", 2)
-		r.State.Apply(r.State.Applied()+1, &kv.Batch{Commands: []kv.Command{{Op: kv.OpCompact, Revision: 3}}}, nil)
+		r.State.Apply(r.State.Applied()+1, &kv.Batch{Commands: []kv.Command{{Op: kv.OpDropHistory, Revision: 2}}}, nil)
 		r.ReleaseCompacted()
 		read(4, "4", 1) // only the view of revision 2 is left
 		r.State = kv.NewState()

@@ -52,11 +52,11 @@ func (m *cursorModel) write(t *rapid.T) {
 	})
 }
 
-// drop shortens the history, by a compaction or by a restore that skips revisions.
+// drop shortens the history, by the retention or by a restore that skips revisions.
 func (m *cursorModel) drop(t *rapid.T) {
 	before := m.state.Revision()
 	if rapid.IntRange(0, 2).Draw(t, "kind") > 0 {
-		m.apply(kv.Command{Op: kv.OpCompact, Revision: rapid.Int64Range(1, before).Draw(t, "compact")})
+		m.apply(kv.Command{Op: kv.OpDropHistory, Revision: rapid.Int64Range(0, before).Draw(t, "drop")})
 		return
 	}
 	m.apply(kv.Command{Op: kv.OpBumpRevision, Revision: before + 4})

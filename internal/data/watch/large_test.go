@@ -34,6 +34,9 @@ func (s *store) apply(commands ...kv.Command) {
 
 func (s *store) publish() { s.hub.PublishHistory(s.state.History(), s.hub.Published()+1) }
 
+// noHistory makes the state drop each revision at once.
+var noHistory = kv.Command{Op: kv.OpLimitHistory, Limits: &kv.HistoryLimits{}}
+
 // atomically returns a command for one revision with the given keys. A leading minus deletes a key.
 func atomically(keys ...string) kv.Command {
 	txn := &kv.Txn{}
@@ -52,7 +55,7 @@ func TestLargeRevision(t *testing.T) {
 	h := &Hub{}
 	h.SetQueue(5, 3*eventBytes)
 	s := newStore(t, h)
-	s.apply(kv.Command{Op: kv.OpHistory}, atomically("a/1", "a/2", "a/3", "b/1")) // a history of 0 bytes
+	s.apply(noHistory, atomically("a/1", "a/2", "a/3", "b/1"))
 	watchers := []struct {
 		f    Filter
 		want string
@@ -126,7 +129,7 @@ func TestTooLargeRevision(t *testing.T) {
 func TestKeepIsBounded(t *testing.T) {
 	h := &Hub{}
 	s := newStore(t, h)
-	s.apply(kv.Command{Op: kv.OpHistory}, atomically("a"))
+	s.apply(noHistory, atomically("a"))
 	w := add(t, h, Filter{Spans: []kv.Span{kv.Prefix("")}}, 1)
 	for range maxKept + 1 {
 		s.apply(atomically("a"))
@@ -149,7 +152,7 @@ func TestKeepIsBounded(t *testing.T) {
 func TestDiscard(t *testing.T) {
 	h := &Hub{}
 	s := newStore(t, h)
-	s.apply(kv.Command{Op: kv.OpHistory})
+	s.apply(noHistory)
 	w := add(t, h, Filter{Spans: []kv.Span{kv.Prefix("")}}, 0)
 	s.apply(atomically("wrong"))
 	h.Discard()

@@ -48,7 +48,7 @@ func TestOneRevisionIsCompacted(t *testing.T) {
 	}
 	var h Hub
 	w := add(t, &h, Filter{Spans: []kv.Span{kv.SingleKey("a")}}, 2)
-	apply(kv.Command{Op: kv.OpCompact, Revision: 4})
+	apply(kv.Command{Op: kv.OpDropHistory, Revision: 3})
 	changes := s.History()
 	if changes.Compacted() != 3 || changes.Revision() != 4 {
 		t.Fatalf("the history has revisions after %d to %d", changes.Compacted(), changes.Revision())

@@ -219,7 +219,7 @@ func (h *Hub) PublishHistory(changes kv.History, next int64) {
 		h.publishHistory(kept, next)
 	}
 	h.publishHistory(changes, next)
-	h.announce(changes.Compacted())
+	h.announce(changes.ForEtcd().Compacted())
 }
 
 // announce asks all readers to tell their clients how far they are, if the revision of the last announcement has been

@@ -8,9 +8,8 @@ import (
 	"sync"
 	"time"
 
-	"go.uber.org/zap"
-
 	"pontoon/internal/base/errs"
+	"pontoon/internal/base/logging"
 	"pontoon/internal/data/kv"
 )
 
@@ -122,7 +121,13 @@ func (c *Caller) Audit(call, target string, command *kv.Command, res *kv.Result,
 	a.writeAudit(&line)
 }
 
-// writeAudit appends a line to the audit log. It logs only the first of consecutive failures.
+var auditTask = logging.Task{
+	Name:    "audit log",
+	Message: "could not write to the audit log; changes are no longer recorded",
+	Hint:    "check the disk of --audit-log; the next change through this member tries again",
+}
+
+// writeAudit appends a line to the audit log.
 func (a *Access) writeAudit(line *auditLine) {
 	text, err := json.Marshal(line)
 	if a.auditFailed.Load() { // part of the last line may be in the file
@@ -131,15 +136,11 @@ func (a *Access) writeAudit(line *auditLine) {
 	if err == nil {
 		_, err = a.Audit.Write(append(text, '\n'))
 	}
-	if err == nil {
-		a.auditFailed.Store(false)
-		return
+	if err != nil {
+		a.AuditDropped.Add(1)
 	}
-
-	a.AuditDropped.Add(1)
-	if alreadyFailing := a.auditFailed.Swap(true); !alreadyFailing {
-		a.Log.Error("could not write to the audit log; changes are no longer recorded", zap.Error(err))
-	}
+	a.auditFailed.Store(err != nil)
+	auditTask.Report(a.Log, err)
 }
 
 // describe adds the subject of a command to the line.

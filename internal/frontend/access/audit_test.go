@@ -8,6 +8,8 @@ import (
 	"testing"
 	"time"
 
+	"go.uber.org/zap"
+
 	"pontoon/internal/base/errs"
 	"pontoon/internal/data/kv"
 )
@@ -16,7 +18,7 @@ import (
 // requests or names are missing, and changes always get a line.
 func TestAuditIsLimited(t *testing.T) {
 	var log bytes.Buffer
-	c := &Caller{Access: &Access{Audit: &log}, Token: &kv.Token{Name: "app"}}
+	c := &Caller{Access: &Access{Audit: &log, Log: zap.NewNop()}, Token: &kv.Token{Name: "app"}}
 	txn := &kv.Txn{}
 	for range 128 {
 		txn.Then = append(txn.Then, kv.TxnOp{Op: kv.OpPut, Key: strings.Repeat("\xff", 4096)})
@@ -49,7 +51,7 @@ func TestAuditIsLimited(t *testing.T) {
 // Once a token has used up its lines, a command gets a line if it changes something, but not if it merely succeeds.
 func TestAuditRecordsChanges(t *testing.T) {
 	var log bytes.Buffer
-	c, state := &Caller{Access: &Access{Audit: &log}, Token: root}, kv.NewClusterState()
+	c, state := &Caller{Access: &Access{Audit: &log, Log: zap.NewNop()}, Token: root}, kv.NewClusterState()
 	for range maxAuditRejected {
 		c.Audit("OPTIONS /", "", nil, &kv.Result{}, nil)
 	}
@@ -57,7 +59,7 @@ func TestAuditRecordsChanges(t *testing.T) {
 	for i, command := range []kv.Command{ // each is a change only the first time
 		{Op: kv.OpPut, Key: "a", IdempotencyKey: &kv.IdempotencyKey{Key: "once"}}, {Op: kv.OpDelete, Key: "a"},
 		{Op: kv.OpPut, Key: "b", If: kv.Precondition{Kind: kv.CheckAbsent}}, txn(kv.TxnOp{Op: kv.OpDeleteRange}),
-		{Op: kv.OpCompact, Revision: 99}, {Op: kv.OpBumpRevision, Revision: 99},
+		{Op: kv.OpCompact, Revision: 99}, {Op: kv.OpEraseHistory, Revision: 99}, {Op: kv.OpBumpRevision, Revision: 99},
 		{Op: kv.OpGrant, Lease: 7, TTL: time.Hour}, {Op: kv.OpKeepAlive, Lease: 7, TTL: time.Minute}, {Op: kv.OpRevoke, Lease: 7},
 		{Op: kv.OpCreateToken, Token: &kv.Token{Name: "t"}},
 		{Op: kv.OpUpdateToken, Key: "t", Update: &kv.Update{Hash: [32]byte{1}}}, {Op: kv.OpDeleteToken, Key: "t"},

@@ -1,14 +1,14 @@
-// Package backup writes backups of a member's data to a directory or a bucket at regular intervals, and deletes the
-// oldest ones. Each file is an export as returned by GET /v1/kv, optionally encrypted with age. An Opener reads them.
+// Package backup writes backups of a member's data to a directory or a bucket at regular intervals, and deletes old
+// ones. Each file is an export as returned by GET /v1/kv, optionally encrypted with age. An Opener reads them.
 //
-//	s := backup.Schedule{Dir: dir, Every: 24 * time.Hour, Keep: 7, Cluster: id, Member: 3, Write: write, …}
+//	s := backup.Schedule{Dir: dir, Every: 4 * time.Hour, Keep: 7, Cluster: id, Member: 3, Write: write, …}
 //	s.Run(ctx)
 //
-// An older backup is deleted only when the new one is on disk and has been verified. Members and clusters can share a
-// directory, because each deletes only its own files.
+// An older backup is deleted when the new one is on disk and has been verified (retention.go), or when the member needs
+// the space (space.go). Members and clusters can share a directory, because each deletes only its own files.
 //
-// Clocks can be wrong, so they determine only when the first backup after a start is due. The age of a backup relative
-// to others is determined by the number in its file name.
+// Clocks can be wrong, so they determine only when the first backup after a start is due, and which backups are kept in
+// addition to the newest ones. The number in the file name determines which backups are the newest (list.go).
 package backup
 
 import (
@@ -19,15 +19,14 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"regexp"
-	"slices"
-	"strconv"
 	"sync/atomic"
 	"time"
 
 	"go.uber.org/zap"
 
+	"pontoon/api"
 	"pontoon/internal/base/wait"
+	"pontoon/internal/data/replica"
 	"pontoon/internal/replication/storage"
 )
 
@@ -38,16 +37,31 @@ const interval = time.Minute
 
 // Schedule defines what to back up, where and how often.
 type Schedule struct {
-	Dir             string
-	Every           time.Duration
-	Keep            int                                          // number of files to keep; at least 1
-	Cluster, Member uint64                                       // part of the file names
-	Write           func(ctx context.Context, w io.Writer) error // writes an export of one revision
-	Limit           func(*os.File) io.Writer                     // returns a writer that fails before the disk is too full
-	Recipients      []string                                     // public keys to encrypt backups for, if any
-	Staging         string                                       // directory for a backup until it is uploaded
-	Log             *zap.Logger
+	Dir        string
+	DefaultDir string // the directory for backups in the data directory, whether or not it is Dir
+	Staging    string // directory on Disk for a backup until it is uploaded
+	Every      time.Duration
+	Keep       int      // number of the newest files to keep; at least 1
+	Recipients []string // public keys to encrypt backups for, if any
 
+	Cluster, Member uint64                   // part of the file names
+	Replaces        func(member uint64) bool // reports whether Member is the successor of another member
+
+	CatchUp func(ctx context.Context) error              // waits until the member has the current data
+	Summary func() replica.Summary                       // returns the size of the data
+	Write   func(ctx context.Context, w io.Writer) error // writes an export of one revision
+
+	Disk    Disk
+	Reserve int64 // see --disk-reserve
+	// Limit returns a writer that fails before Disk is too full. It covers other file systems that share their free
+	// space with Disk.
+	Limit func(*os.File) io.Writer
+
+	Log *zap.Logger
+
+	local    atomic.Bool // Dir is on Disk
+	writing  atomic.Bool // a backup is being written to Disk
+	status   wait.Value[api.BackupStatus]
 	last     atomic.Pointer[time.Time] // see Last; nil if there is no backup
 	failures atomic.Int64
 
@@ -74,11 +88,22 @@ func (s *Schedule) Last() time.Time {
 // Failures returns how many attempts to write a backup have failed.
 func (s *Schedule) Failures() int64 { return s.failures.Load() }
 
+// Status returns the result of the last check, which is at most a minute old unless a backup is being written.
+func (s *Schedule) Status() *api.BackupStatus {
+	status := s.status.Load()
+	status.Dir = s.Dir
+	status.Local = s.local.Load()
+	return &status
+}
+
 // Run creates backups until ctx is done. Restarts of the member do not change the schedule.
 func (s *Schedule) Run(ctx context.Context) {
 	started := time.Now()
 	var pausedUntil time.Time
+	watchdog := time.AfterFunc(s.Every+hangTime, func() { writeTask.Report(s.Log, errHung) })
+	defer watchdog.Stop()
 	for ctx.Err() == nil {
+		watchdog.Reset(s.Every + hangTime)
 		untilDue := s.untilDue(ctx, time.Since(started))
 		if left := max(untilDue, time.Until(pausedUntil)); left > 0 {
 			wait.Sleep(ctx, min(left, interval))
@@ -86,48 +111,52 @@ func (s *Schedule) Run(ctx context.Context) {
 		}
 
 		err := s.runOnce(ctx)
-		delay := min(interval, s.Every)
-		pausedUntil = time.Now().Add(delay)
-		if err != nil && !errors.Is(err, ErrEmpty) && ctx.Err() == nil {
-			s.failures.Add(1)
-			s.Log.Error("backup failed; will retry", zap.String("dir", s.Dir), zap.Duration("in", delay), zap.Error(err))
-		}
+		pausedUntil = time.Now().Add(min(interval, s.Every))
+		s.reportWrite(ctx, err)
 	}
 }
 
 // untilDue looks for the newest complete backup, and returns how long to wait before writing the next one.
 func (s *Schedule) untilDue(ctx context.Context, running time.Duration) time.Duration {
-	own, _, err := s.files(ctx)
-	if err != nil && !errors.Is(err, fs.ErrNotExist) && ctx.Err() == nil {
-		s.Log.Warn("could not list the backups", zap.String("dir", s.Dir), zap.Error(err))
+	s.locate()
+	inDir, err := listIfExists(ctx, s.Dir)
+	if ctx.Err() != nil { // the member is stopping
+		return interval
+	}
+	listTask.Report(s.Log, err, zap.String("dir", s.Dir))
+	if err != nil {
 		if last := s.last.Load(); last != nil && InBucket(s.Dir) {
 			return s.Every - time.Since(*last) // an extra backup after each outage would displace the older ones
 		}
 	}
 
-	var newest *time.Time
+	own := filter(inDir, s.isOwn)
+	var newest *file
 	var unusable, wrongClock bool
 	s.damaged = map[string]bool{}
 	for i := len(own) - 1; i >= 0 && newest == nil; i-- {
 		f := own[i]
-		if f.name == s.verified.name {
-			f = s.verified.file
+		if f.Name == s.verified.Name {
+			f.Time = s.verified.Time
 		}
 		switch {
-		case time.Since(f.began) < 0:
+		case time.Since(f.Time) < 0:
 			// The clock was ahead when this backup was written, or it is behind now. In both cases, the age of the
 			// backup is unknown, so it must not postpone the next one.
 			wrongClock = true
 		case !s.verify(ctx, f):
 			unusable = true
 		default:
-			newest = &f.began
+			newest = &f
 		}
 	}
 	if unusable && ctx.Err() != nil { // verification was interrupted, so nothing is known
 		return interval
 	}
-	s.last.Store(newest)
+	s.publish(newest, inDir)
+	if !unusable {
+		verifyTask.Report(s.Log, nil)
+	}
 
 	switch {
 	case unusable:
@@ -136,29 +165,62 @@ func (s *Schedule) untilDue(ctx context.Context, running time.Duration) time.Dur
 		return min(interval, s.Every) - running
 	case newest == nil:
 		return 0
+	case s.hasDoubled(own):
+		return min(interval, s.Every) - time.Since(newest.Time)
 	}
-	return s.Every - time.Since(*newest)
+	return s.Every - time.Since(newest.Time)
+}
+
+// locate determines whether Dir is on the data's disk, which changes if a volume is mounted there.
+func (s *Schedule) locate() { s.local.Store(!InBucket(s.Dir) && s.Disk.Contains(s.Dir)) }
+
+// publish sets the results of Last and Status. newest is nil if this member has no complete backup.
+func (s *Schedule) publish(newest *file, inDir []file) {
+	var status api.BackupStatus
+	usable := byTime(filter(inDir, func(f file) bool { return s.isOfCluster(f) && !s.damaged[f.Name] }))
+	if len(usable) > 0 {
+		status.Oldest = usable[0].Time
+	}
+	var last *time.Time
+	if newest != nil {
+		last = &newest.Time
+		status.Latest = newest.Backup
+		status.Latest.Time = newest.Time.UTC().Truncate(time.Second) // as in its name
+	}
+	s.status.Store(status)
+	s.last.Store(last)
+}
+
+// hasDoubled reports whether the store has at least twice as many keys as any of its backups. The next backup is then
+// due early, because the data of a new cluster often arrives shortly after a first test key. A comparison with only the
+// newest backup would cause a series of early backups after a large delete, and these would displace the good ones.
+func (s *Schedule) hasDoubled(own []file) bool {
+	var most int64
+	for _, f := range own {
+		most = max(most, f.Keys)
+	}
+	return most > 0 && int64(s.Summary().Keys) >= 2*most
 }
 
 // verify reports whether a backup exists and is complete. An object in a bucket is downloaded only once. A member
 // cannot read an encrypted file, so it relies on the check before the file got its name, unless the file changes.
 func (s *Schedule) verify(ctx context.Context, f file) bool {
-	path := join(s.Dir, f.name)
+	path := f.Name
 	info := s.verified.info
 	var err error
 	switch {
 	case !InBucket(path):
-		info, err = s.verifyOnDisk(ctx, f.name)
-	case f.name != s.verified.name:
+		info, err = s.verifyOnDisk(ctx, path)
+	case path != s.verified.Name:
 		err = checkUpload(ctx, path)
 	}
 	if err != nil && ctx.Err() != nil { // the member is stopping, so err says nothing about the backup
 		return false
 	}
 	if err != nil {
-		s.Log.Warn("a backup cannot be used", zap.String("file", path), zap.Error(err))
+		verifyTask.Report(s.Log, err, zap.String("file", path))
 		_, unreadable := errors.AsType[*fs.PathError](err)
-		s.damaged[f.name] = !unreadable
+		s.damaged[path] = !unreadable
 		return false
 	}
 	s.verified.file = f
@@ -167,13 +229,12 @@ func (s *Schedule) verify(ctx context.Context, f file) bool {
 }
 
 // verifyOnDisk reads a backup in a directory, unless it has already been verified and has not changed since.
-func (s *Schedule) verifyOnDisk(ctx context.Context, name string) (fs.FileInfo, error) {
-	path := join(s.Dir, name)
+func (s *Schedule) verifyOnDisk(ctx context.Context, path string) (fs.FileInfo, error) {
 	info, err := os.Lstat(path)
 	if err != nil {
 		return nil, err
 	}
-	known := name == s.verified.name
+	known := path == s.verified.Name
 	if known && unchanged(s.verified.info, info) {
 		return info, nil
 	}
@@ -206,105 +267,83 @@ func (s *Schedule) stage(ctx context.Context) (*os.File, error) {
 	}
 	// Only this process uses the name of the temporary file. If the file exists, it is left over from an interrupted
 	// backup, or another user has created it in order to read the new backup.
-	part := filepath.Join(s.Dir, "pontoon-backup"+s.owner()+".part")
+	part := filepath.Join(s.Dir, fmt.Sprintf("pontoon-backup-%016x-%d.part", s.Cluster, s.Member))
 	if err := remove(ctx, part); err != nil {
 		return nil, err
 	}
 	return os.OpenFile(part, os.O_CREATE|os.O_EXCL|os.O_RDWR, 0o600) // it contains all values
 }
 
-// runOnce writes a backup, then deletes damaged ones and the oldest ones beyond Keep. If the store is empty, it does
-// neither, and returns ErrEmpty.
+// runOnce writes a backup, then deletes those that are no longer needed. If the store is empty, it does neither, and
+// returns ErrEmpty.
 func (s *Schedule) runOnce(ctx context.Context) error {
-	began := time.Now()
-	older, next, err := s.files(ctx)
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+	err := s.CatchUp(ctx)
+	if s.Summary().Keys == 0 { // also after an error, because there is nothing to lose
+		return ErrEmpty
+	}
+	if err != nil {
 		return err
 	}
-
-	temp, err := s.stage(ctx)
+	inDir, err := listIfExists(ctx, s.Dir)
 	if err != nil {
 		return err
 	}
-	f := file{name: s.name(next, began), began: began}
-	path := join(s.Dir, f.name)
-	end, err := Save(ctx, temp, s.Limit(temp), path, Content{Write: s.Write, Recipients: s.Recipients, NeedKeys: true})
-	if errors.Is(err, ErrEmpty) {
+
+	f, err := s.write(ctx, nextNumber(inDir))
+	if err != nil {
 		return err
 	}
-	if err != nil {
-		return errors.Join(err, remove(ctx, path)) // it was not checked, or its name could not be synced
-	}
-
 	s.verified.file = f
-	if !InBucket(path) {
-		s.verified.info, err = os.Lstat(path)
+	if !InBucket(f.Name) {
+		s.verified.info, err = os.Lstat(f.Name)
 		if err != nil {
 			return err
 		}
 	}
-	s.last.Store(&began)
+	s.last.Store(&f.Time)
 	s.Log.Info("backup written",
-		zap.String("file", path),
-		zap.Int64("keys", end.Items),
-		zap.Int64("revision", end.Revision),
-		zap.Duration("took", time.Since(began)))
+		zap.String("file", f.Name),
+		zap.Int64("keys", f.Keys),
+		zap.Int64("revision", f.Revision),
+		zap.Duration("took", time.Since(f.Time)))
 
-	s.prune(ctx, older)
+	s.prune(ctx, inDir, f)
 	return nil
 }
 
-// prune deletes older backups, damaged ones first, until Keep remain together with the new one.
-func (s *Schedule) prune(ctx context.Context, older []file) {
-	for len(older) >= s.Keep {
-		i := slices.IndexFunc(older, func(f file) bool { return s.damaged[f.name] })
-		i = max(i, 0) // the oldest one, if none is damaged
-		if err := remove(ctx, join(s.Dir, older[i].name)); err != nil {
-			s.Log.Warn("could not delete an old backup", zap.Error(err))
-		}
-		older = slices.Delete(older, i, i+1)
+// nextNumber returns the number for a new backup in a directory with these files.
+func nextNumber(inDir []file) int {
+	if len(inDir) == 0 {
+		return 1
 	}
+	return min(inDir[len(inDir)-1].number+1, maxNumber)
 }
 
-// file is a backup of this member. Its name is
-//
-//	pontoon-backup-NUMBER-TIME-CLUSTER-MEMBER.ndjson
-//
-// where NUMBER is higher than that of every backup that was already in the directory. So names sort in the order in
-// which the backups were written. Files with other names are never deleted.
-type file struct {
-	name  string
-	began time.Time // has a monotonic time if this process wrote it
-}
-
-const (
-	stamp     = "20060102T150405Z" // layout of TIME
-	maxNumber = 99_999_999
-)
-
-var nameParts = regexp.MustCompile(`^pontoon-backup-(\d{8})-(\w+)(-[0-9a-f]{16}-\d+)\.ndjson$`)
-
-func (s *Schedule) name(number int, began time.Time) string {
-	return fmt.Sprintf("pontoon-backup-%08d-%s%s.ndjson", number, began.UTC().Format(stamp), s.owner())
-}
-
-// owner returns the part of a file name that identifies the backup's owner.
-func (s *Schedule) owner() string { return fmt.Sprintf("-%016x-%d", s.Cluster, s.Member) }
-
-// files returns the backups of this member, oldest first, and the number for the next one.
-func (s *Schedule) files(ctx context.Context) (own []file, next int, err error) {
-	all, err := listFiles(ctx, s.Dir)
-	for _, name := range all {
-		parts := nameParts.FindStringSubmatch(name)
-		if parts == nil {
-			continue
-		}
-		number, _ := strconv.Atoi(parts[1]) // eight digits
-		next = max(next, number)
-		if parts[3] == s.owner() {
-			began, _ := time.Parse(stamp, parts[2]) // if invalid, the backup counts as very old
-			own = append(own, file{name: name, began: began})
-		}
+// write writes and verifies the backup with this number.
+func (s *Schedule) write(ctx context.Context, number int) (file, error) {
+	f := file{number: number, cluster: s.Cluster, member: s.Member}
+	temp, err := s.stage(ctx)
+	if err != nil {
+		return f, err
 	}
-	return own, min(next+1, maxNumber), err
+	s.locate()
+	out := s.Limit(temp)
+	if s.local.Load() || InBucket(s.Dir) {
+		out = &spaceWriter{ctx: ctx, schedule: s, out: out, left: s.leastBackupSize()}
+		s.writing.Store(true)
+		defer s.writing.Store(false)
+	}
+
+	f.Time = time.Now()
+	name := func(end api.Trailer) string {
+		f.Revision = end.Revision
+		f.Keys = end.Items
+		f.Name = join(s.Dir, f.baseName())
+		return f.Name
+	}
+	_, err = saveAs(ctx, temp, out, name, Content{Write: s.Write, Recipients: s.Recipients, NeedKeys: true})
+	if err != nil && !errors.Is(err, ErrEmpty) {
+		return f, errors.Join(err, remove(ctx, f.Name)) // it was not checked, or its name could not be synced
+	}
+	return f, err
 }

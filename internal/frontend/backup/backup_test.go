@@ -17,6 +17,7 @@ import (
 	"go.uber.org/zap"
 	"go.uber.org/zap/zaptest/observer"
 
+	"pontoon/internal/data/replica"
 	"pontoon/internal/replication/storage"
 )
 
@@ -46,9 +47,22 @@ func export(_ context.Context, w io.Writer) error {
 	return err
 }
 
+// schedule returns a schedule for a store with one key, whose data is on another disk than dir.
 func schedule(dir string) *Schedule {
-	return &Schedule{Dir: dir, Every: time.Hour, Keep: 2, Cluster: 0xabc, Member: 3, Write: export, Log: zap.NewNop(),
-		Limit: func(f *os.File) io.Writer { return f }}
+	return &Schedule{
+		Dir:      dir,
+		Every:    time.Hour,
+		Keep:     2,
+		Cluster:  0xabc,
+		Member:   3,
+		Replaces: func(uint64) bool { return false },
+		CatchUp:  func(context.Context) error { return nil },
+		Summary:  func() replica.Summary { return replica.Summary{Keys: 1} },
+		Write:    export,
+		Disk:     &fakeDisk{size: 1 << 40},
+		Limit:    func(f *os.File) io.Writer { return f },
+		Log:      zap.NewNop(),
+	}
 }
 
 // named returns the name of a backup by schedule; at is its time, or the part that differs from midnight of the day on
@@ -57,7 +71,7 @@ func named(number int, at string) string {
 	if len(at) < 8 {
 		at = "20000101T" + at
 	}
-	return fmt.Sprintf("pontoon-backup-%08d-%sZ-0000000000000abc-3.ndjson", number, at)
+	return fmt.Sprintf("pontoon-backup-%08d-%sZ-revision-7-keys-1-0000000000000abc-3.ndjson", number, at)
 }
 
 // write creates files with a complete backup.
@@ -77,7 +91,7 @@ func write(t *testing.T, dir string, names ...string) {
 func TestNewestAreKept(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := schedule(t.TempDir())
-		want := []string{named(3, "020000"), named(4, "030000")}
+		want := []string{named(1, "000000"), named(3, "020000"), named(4, "030000")} // the first is that of its day
 		if got := run(t, s, 3*time.Hour+time.Minute); !slices.Equal(got, want) {
 			t.Errorf("files after three hours: %q, want %q", got, want)
 		}
@@ -88,7 +102,7 @@ func TestNewestAreKept(t *testing.T) {
 		if got := run(t, again, 58*time.Minute); !slices.Equal(got, want) || !again.Last().Equal(s.Last()) {
 			t.Errorf("a restart changed the schedule: %q, the newest of %v", got, again.Last())
 		}
-		if got := run(t, again, 2*time.Minute); got[1] != named(5, "040000") {
+		if got := run(t, again, 2*time.Minute); got[2] != named(5, "040000") {
 			t.Errorf("files after four hours: %q", got)
 		}
 	})
@@ -110,7 +124,7 @@ func TestSharedDirectory(t *testing.T) {
 				t.Errorf("%s was deleted", name)
 			}
 		}
-		if len(got) != len(foreign)+2 || !slices.Contains(got, named(8, "050000")) {
+		if len(got) != len(foreign)+3 || !slices.Contains(got, named(8, "050000")) {
 			t.Errorf("the files are %q", got)
 		}
 	})
@@ -149,6 +163,9 @@ func TestWrongClock(t *testing.T) {
 				}
 				synctest.Wait()
 				want := []string{before[1], named(3, midnight.Add(c.first).Format("150405"))}
+				if strings.HasPrefix(c.before[0], "19991231") { // the first one of yesterday
+					want = slices.Insert(want, 0, before[0])
+				}
 				if got := list(t, s.Dir); !slices.Equal(got, want) || !s.Last().Equal(midnight.Add(c.first)) {
 					t.Errorf("after %v, the files are %q, the newest of %v", c.first, got, s.Last())
 				}
@@ -193,7 +210,8 @@ func TestLostBackup(t *testing.T) {
 				if got := s.Last().UTC().Format("150405"); got != "020200" {
 					t.Errorf("the new backup was started at %s", got)
 				}
-				if name == "truncated" && !slices.Equal(list(t, s.Dir), []string{named(2, "010000"), named(4, "020200")}) {
+				complete := []string{named(1, "000000"), named(2, "010000"), named(4, "020200")}
+				if name == "truncated" && !slices.Equal(list(t, s.Dir), complete) {
 					t.Errorf("the damaged backup was kept instead of a complete one: %q", list(t, s.Dir))
 				}
 			})
@@ -224,12 +242,13 @@ func TestPrecreatedFile(t *testing.T) {
 func TestSameSecond(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := schedule(t.TempDir())
-		for range 3 {
+		for range 4 {
 			if err := s.runOnce(t.Context()); err != nil {
 				t.Fatal(err)
 			}
 		}
-		if got, want := list(t, s.Dir), []string{named(2, "000000"), named(3, "000000")}; !slices.Equal(got, want) {
+		want := []string{named(1, "000000"), named(3, "000000"), named(4, "000000")}
+		if got := list(t, s.Dir); !slices.Equal(got, want) {
 			t.Errorf("the files are %q, want %q", got, want)
 		}
 	})
@@ -257,7 +276,7 @@ func TestFailedBackup(t *testing.T) {
 					t.Errorf("%d attempts, want at least 2; %d failures", tries, s.Failures())
 				}
 				s.Write = export
-				if got := run(t, s, 2*time.Minute); len(got) != 1 || !s.Last().After(before) {
+				if got := run(t, s, 2*time.Minute); len(got) != 2 || !s.Last().After(before) {
 					t.Errorf("files after a successful retry: %q, the newest of %v", got, s.Last())
 				}
 			})
@@ -300,7 +319,7 @@ func TestChangedBackupIsVerified(t *testing.T) {
 		if err := s.runOnce(t.Context()); err != nil {
 			t.Fatal(err)
 		}
-		path, info := filepath.Join(s.Dir, s.verified.name), s.verified.info
+		path, info := s.verified.Name, s.verified.info
 		err := errors.Join(
 			os.WriteFile(path+c.suffix, make([]byte, info.Size()-c.cut), 0o600),
 			os.Rename(path+c.suffix, path),
@@ -352,6 +371,56 @@ func TestStopIsNotDamage(t *testing.T) {
 	for _, line := range logs.All() {
 		t.Errorf("logged %q: %v", line.Message, line.ContextMap())
 	}
+}
+
+// Data that arrives after a first test key is backed up within a minute, also after a restart. Keys that return after a
+// large delete cause no early backups.
+func TestEarlyBackup(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		dir := t.TempDir()
+		for i, step := range []struct {
+			keys    int
+			runs    time.Duration
+			backups int
+		}{
+			{1, 10 * time.Second, 1},
+			{20, 40 * time.Second, 1},
+			{20, 20 * time.Second, 2},
+			{39, 10 * time.Minute, 2},
+			{1, time.Hour, 3},
+			{20, 10 * time.Minute, 3},
+			{40, time.Second, 4},
+		} {
+			s := schedule(dir)
+			s.Keep = 7
+			s.Summary = func() replica.Summary { return replica.Summary{Keys: step.keys} }
+			s.Write = func(_ context.Context, w io.Writer) error {
+				lines := strings.Repeat(`{"key":"k","value":"v"}`+"\n", step.keys)
+				_, err := fmt.Fprintf(w, `%s{"end":true,"items":%d,"revision":7}`+"\n", lines, step.keys)
+				return err
+			}
+			if got := run(t, s, step.runs); len(got) != step.backups {
+				t.Fatalf("step %d: the files are %q, want %d", i, got, step.backups)
+			}
+		}
+	})
+}
+
+// An empty store causes no writes to the disk and no log messages, even without a leader.
+func TestEmptyStoreIsQuiet(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		parent := t.TempDir()
+		s := schedule(filepath.Join(parent, "backups"))
+		core, logs := observer.New(zap.DebugLevel)
+		s.Log = zap.New(core)
+		s.Summary = func() replica.Summary { return replica.Summary{} }
+		s.CatchUp = func(context.Context) error { return errors.New("no leader") }
+		go s.Run(t.Context())
+		time.Sleep(10 * time.Minute)
+		if got := list(t, parent); len(got) > 0 || logs.Len() > 0 {
+			t.Errorf("the files are %q; logged %v", got, logs.All())
+		}
+	})
 }
 
 // A backup that would use the disk reserve fails, and leaves no file.

@@ -81,9 +81,9 @@ func TestCrashImages(t *testing.T) {
 		if err != nil || end.Revision < promised {
 			return fmt.Sprintf("all.ndjson is of revision %d, want %d: %v", end.Revision, promised, err)
 		}
-		own, _, err := schedule(dir).files(t.Context())
+		own, err := listBackups(t.Context(), dir)
 		for _, f := range own {
-			if end, ferr := verifyFile(filepath.Join(dir, f.name)); ferr == nil && end.Revision >= promised-1 {
+			if end, ferr := verifyFile(f.Name); ferr == nil && end.Revision >= promised-1 {
 				return ""
 			} else {
 				err = errors.Join(err, ferr)

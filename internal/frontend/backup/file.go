@@ -15,10 +15,12 @@ import (
 	"os"
 	"slices"
 	"strings"
+	"time"
 
 	"filippo.io/age"
 
 	"pontoon/api"
+	"pontoon/internal/data/etcdsnap"
 	"pontoon/internal/frontend/httpapi"
 	"pontoon/internal/replication/storage"
 )
@@ -87,9 +89,15 @@ func (unencrypted) Close() error { return nil }
 // remains; after any other error, the older one does. All writes go through out, which is temp or wraps it.
 //
 // If path is in a bucket, temp must come from Stage. Save uploads it, and downloads it again to check it.
-func Save(ctx context.Context, temp *os.File, out io.Writer, path string, c Content) (end api.Trailer, err error) {
+func Save(ctx context.Context, temp *os.File, out io.Writer, path string, c Content) (api.Trailer, error) {
+	return saveAs(ctx, temp, out, func(api.Trailer) string { return path }, c)
+}
+
+// saveAs is like Save, for a path that depends on the content. It always calls name, also after an error.
+func saveAs(ctx context.Context, temp *os.File, out io.Writer, name func(api.Trailer) string, c Content) (api.Trailer, error) {
 	written := sha256.New()
-	end, err = c.Copy(ctx, io.MultiWriter(out, written))
+	end, err := c.Copy(ctx, io.MultiWriter(out, written))
+	path := name(end)
 	if err == nil {
 		err = readBack(ctx, temp, path, written.Sum(nil))
 	}
@@ -189,6 +197,10 @@ const ageHeader = "age-encryption.org/"
 type Source struct {
 	Name string
 	End  api.Trailer
+	// Backup describes a scheduled backup that was chosen from a directory. Otherwise it is zero.
+	Backup api.Backup
+	// NoChecksum is set for a copy of etcd's database. It may lack the latest changes, and damage may go unnoticed.
+	NoChecksum bool
 
 	file       *os.File
 	identities []age.Identity
@@ -218,10 +230,11 @@ func (s *Source) Reader() (io.Reader, error) {
 // Close releases the backup.
 func (s *Source) Close() error { return s.file.Close() }
 
-// Opener opens and verifies backups. It rejects those without keys, with ErrEmpty.
+// Opener opens and verifies backups and etcd snapshots. It rejects those without keys, with ErrEmpty.
 type Opener struct {
 	Identities []age.Identity
 	Cluster    string      // whose backup to take from a directory; may be empty if only one cluster has written there
+	To         time.Time   // in a directory, ignore backups that were started later; zero means no limit
 	Skipped    func(error) // called for each backup in a directory that is skipped as damaged or empty
 }
 
@@ -237,7 +250,7 @@ func (o Opener) File(ctx context.Context, path string) (*Source, error) {
 	if err != nil {
 		return nil, err
 	}
-	return o.verified(ctx, path, f)
+	return o.open(ctx, path, f)
 }
 
 // Stream opens the backup that write produces, after copying it unchanged to a private temporary file.
@@ -248,6 +261,14 @@ func (o Opener) Stream(ctx context.Context, name string, write func(io.Writer) e
 	}
 	if err := write(f); err != nil {
 		return nil, errors.Join(err, f.Close())
+	}
+	return o.open(ctx, name, f)
+}
+
+// open returns the source in f, which is closed with it, or after an error.
+func (o Opener) open(ctx context.Context, name string, f *os.File) (*Source, error) {
+	if etcdsnap.IsSnapshot(f) {
+		return o.fromEtcd(ctx, name, f)
 	}
 	return o.verified(ctx, name, f)
 }
@@ -272,25 +293,30 @@ func (o Opener) verified(ctx context.Context, name string, f *os.File) (*Source,
 	return s, nil
 }
 
-// Newest opens the newest scheduled backup in dir that is complete and has keys that have not expired. It does not fall
-// back to an older one if a newer one merely cannot be read or decrypted.
+// Newest opens the newest scheduled backup in dir, up to o.To, that is complete and has keys that have not expired. It
+// does not fall back to an older one if a newer one merely cannot be read or decrypted.
 func (o Opener) Newest(ctx context.Context, dir string) (*Source, error) {
-	names, err := listFiles(ctx, dir)
+	entries, err := listFiles(ctx, dir)
 	if err != nil {
 		return nil, err
 	}
 	hasKey := InBucket(dir) && strings.Count(strings.TrimSuffix(dir, "/"), "/") > 2 // s3://BUCKET/KEY
-	if len(names) == 0 && hasKey {
+	if len(entries) == 0 && hasKey && o.To.IsZero() {
 		return o.File(ctx, dir) // it is not a prefix, so it may be an object
 	}
-	names, err = o.candidates(dir, names)
+	files, err := o.ofCluster(dir, parseFiles(dir, entries))
+	if err != nil {
+		return nil, err
+	}
+	files, err = o.upToTime(dir, files)
 	if err != nil {
 		return nil, err
 	}
 
-	for _, name := range slices.Backward(names) {
-		s, err := o.File(ctx, join(dir, name))
+	for _, f := range slices.Backward(files) {
+		s, err := o.File(ctx, f.Name)
 		if err == nil && s.live {
+			s.Backup = f.Backup
 			return s, nil
 		}
 		if err == nil {
@@ -305,28 +331,39 @@ func (o Opener) Newest(ctx context.Context, dir string) (*Source, error) {
 	return nil, fmt.Errorf("%s has no complete scheduled backup with keys; to use another file, give its name", dir)
 }
 
-// candidates returns the names of the chosen cluster's backups, oldest first.
-func (o Opener) candidates(dir string, all []string) ([]string, error) {
-	clusters := map[string][]string{}
-	for _, name := range all {
-		if parts := nameParts.FindStringSubmatch(name); parts != nil {
-			id := strings.Split(parts[3], "-")[1]
-			clusters[id] = append(clusters[id], name)
-		}
+// ofCluster returns the backups of the chosen cluster.
+func (o Opener) ofCluster(dir string, all []file) ([]file, error) {
+	clusters := map[string][]file{}
+	for _, f := range all {
+		id := fmt.Sprintf("%016x", f.cluster)
+		clusters[id] = append(clusters[id], f)
 	}
 
 	takeOnlyCluster := o.Cluster == "" && len(clusters) == 1
 	list := ""
 	for _, id := range slices.Sorted(maps.Keys(clusters)) {
-		names := clusters[id]
+		files := clusters[id]
 		if takeOnlyCluster || strings.TrimLeft(id, "0") == strings.TrimLeft(o.Cluster, "0") {
-			return names, nil
+			return files, nil
 		}
-		newest := nameParts.FindStringSubmatch(names[len(names)-1])[2]
-		list += fmt.Sprintf("\n%s (backups: %d, newest: %s)", id, len(names), newest)
+		list += fmt.Sprintf("\n%s (backups: %d, newest: %s)", id, len(files), files[len(files)-1].Time.Format(stamp))
 	}
 	if list == "" {
 		return nil, nil
 	}
 	return nil, fmt.Errorf("choose one of the clusters that have backups in %s with --cluster ID%s", dir, list)
+}
+
+// upToTime returns the backups that were started at or before o.To, if that is set. It sorts them by time, so that a
+// later backup from a clock that was far behind is not mistaken for the closest one.
+func (o Opener) upToTime(dir string, files []file) ([]file, error) {
+	if o.To.IsZero() || len(files) == 0 {
+		return files, nil
+	}
+	files = byTime(files)
+	if oldest := files[0].Time; oldest.After(o.To) {
+		return nil, fmt.Errorf("%s has no backup from %s or earlier; the oldest is from %s, so choose a later time",
+			dir, o.To.Format(time.RFC3339), oldest.In(o.To.Location()).Format(time.RFC3339))
+	}
+	return filter(files, func(f file) bool { return !f.Time.After(o.To) }), nil
 }

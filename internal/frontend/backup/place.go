@@ -110,27 +110,47 @@ func s3(ctx context.Context, op, name string, do func(context.Context, *minio.Cl
 	return nil
 }
 
-// listFiles returns the sorted names of the files in dir.
-func listFiles(ctx context.Context, dir string) (names []string, err error) {
+// dirEntry is a regular file in a directory, or an object in a bucket.
+type dirEntry struct {
+	name string // without the directory
+	size int64
+}
+
+// listFiles returns the files in dir, sorted by name.
+func listFiles(ctx context.Context, dir string) (entries []dirEntry, err error) {
 	if !InBucket(dir) {
-		all, err := os.ReadDir(dir)
-		for _, e := range all {
-			if e.Type().IsRegular() {
-				names = append(names, e.Name())
-			}
-		}
-		return names, err
+		return listDirectory(dir)
 	}
 	err = s3(ctx, "list", join(dir, ""), func(ctx context.Context, c *minio.Client, bucket, key string) error {
 		for info := range c.ListObjectsIter(ctx, bucket, minio.ListObjectsOptions{Prefix: key}) {
 			if info.Err != nil {
 				return info.Err
 			}
-			names = append(names, path.Base(info.Key))
+			entries = append(entries, dirEntry{path.Base(info.Key), info.Size})
 		}
 		return ctx.Err()
 	})
-	return names, err
+	return entries, err
+}
+
+func listDirectory(dir string) (entries []dirEntry, err error) {
+	all, err := os.ReadDir(dir)
+	if err != nil {
+		return nil, err
+	}
+	for _, e := range all {
+		info, err := e.Info()
+		if errors.Is(err, fs.ErrNotExist) { // it has just been deleted
+			continue
+		}
+		if err != nil {
+			return nil, err
+		}
+		if info.Mode().IsRegular() {
+			entries = append(entries, dirEntry{e.Name(), info.Size()})
+		}
+	}
+	return entries, nil
 }
 
 // upload stores f together with its checksum. Up to 4 GiB, it uses a single request, which leaves no parts behind if

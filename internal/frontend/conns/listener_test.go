@@ -16,10 +16,10 @@ import (
 	"time"
 
 	"go.uber.org/zap"
-	"go.uber.org/zap/zapcore"
 	"go.uber.org/zap/zaptest/observer"
 
 	"pontoon/internal/base/errs"
+	"pontoon/internal/base/logging"
 	"pontoon/internal/frontend/access"
 	"pontoon/internal/testing/rawhttp"
 )
@@ -86,8 +86,8 @@ func TestListenerSurvivesTooManyOpenFiles(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	core, logs := observer.New(zapcore.DebugLevel)
-	srv := NewHTTP1Server(helloHandler, zap.New(core))
+	log := logging.TrackFailures(zap.NewNop())
+	srv := NewHTTP1Server(helloHandler, log)
 	// There are more failures than slots, because a failed Accept must return its slot.
 	l := NewBoundedListener(&flakyListener{Listener: inner, failures: 3}, 1)
 	done := make(chan error)
@@ -99,8 +99,8 @@ func TestListenerSurvivesTooManyOpenFiles(t *testing.T) {
 	if err := <-done; !errors.Is(err, http.ErrServerClosed) {
 		t.Errorf("Serve: %v", err)
 	}
-	if n := logs.FilterLevelExact(zapcore.WarnLevel).FilterMessageSnippet("open-file limit").Len(); n != 3 {
-		t.Errorf("%d warnings, want 3", n)
+	if got := logging.Failures(log); len(got) != 1 || !strings.Contains(got[0], "open-file limit") {
+		t.Errorf("the failing tasks are %q", got)
 	}
 }
 

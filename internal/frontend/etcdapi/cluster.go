@@ -193,6 +193,9 @@ func (s *Server) HashKV(ctx context.Context, r *pb.HashKVRequest) (*pb.HashKVRes
 		}
 		resp.Header = s.header(h.Revision())
 		resp.CompactRevision = h.Oldest()
+		if r.Revision > 0 && r.Revision < h.ForEtcd().Compacted() {
+			return rpctypes.ErrGRPCCompacted
+		}
 		return s.node.Read(ctx, frontend.ReadOptions{Stale: true, Revision: r.Revision}, true, func(v *kv.View) error {
 			sum := crc32.NewIEEE()
 			v.Ascend(kv.Span{}, func(e kv.Entry) bool {

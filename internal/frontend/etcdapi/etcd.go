@@ -69,7 +69,7 @@ type Node interface {
 
 // Limits on what one client can request.
 const (
-	maxRequest      = 3 << 19   // bytes; etcd's default
+	maxRequest      = frontend.MaxEtcdRequest
 	maxMessage      = 2 << 20   // bytes; a larger message is rejected before it is read
 	maxStreams      = 10_000    // concurrent calls per connection
 	connWindow      = 8 << 20   // bytes in transit on a connection; they take no memory before rpcConn reserves it
@@ -94,6 +94,10 @@ type Server struct {
 	pb.UnimplementedWatchServer
 	lpb.UnimplementedLockServer
 	epb.UnimplementedElectionServer
+
+	// V1 serves the paths below /v1/, which belong to Pontoon's HTTP API. It must check the Host and Origin headers and
+	// the client's rights itself. It is optional, and set before Serve is called.
+	V1 http.Handler
 
 	node          Node
 	snapshot      sync.Mutex // held while a snapshot is created and sent
@@ -217,13 +221,32 @@ func Methods() map[string]string {
 	return methods
 }
 
-// ServeHTTP serves calls by JSON, and passes HTTP/2 connections to the gRPC server.
+// ServeHTTP serves JSON calls and the paths below /v1/, and passes HTTP/2 connections to the gRPC server.
 func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if r.ProtoMajor == 2 { // do not test for the method PRI: a web page can send it with a body of HTTP/2 frames
 		s.hijackToGRPC(w, r)
 		return
 	}
-	s.serveJSON(w, r.WithContext(withJSONCall(r)))
+	r = r.WithContext(withJSONCall(r))
+	if s.V1 != nil && strings.HasPrefix(r.URL.Path, "/v1/") {
+		s.serveV1(w, r)
+		return
+	}
+	s.serveJSON(w, r)
+}
+
+// serveV1 passes a request to V1. Its connection counts toward the same limit as those with etcd's calls. Otherwise, a
+// token could occupy half of the port's connections with each API.
+func (s *Server) serveV1(w http.ResponseWriter, r *http.Request) {
+	if principal, _ := s.request(r.Context()).Known(); principal != "" {
+		if !s.active.Acquire(principal, s.limits.MaxConns) {
+			out := &jsonStream{s: s, ctx: r.Context(), w: w, control: http.NewResponseController(w)}
+			out.end(rpctypes.ErrGRPCRequestTooManyRequests)
+			return
+		}
+		defer s.active.Release(principal)
+	}
+	s.V1.ServeHTTP(w, r)
 }
 
 // unary wraps each call that is not a stream.

@@ -24,7 +24,6 @@ func TestMemoryForResults(t *testing.T) {
 	for id := range int64(smallResponse/entryBytes + 1) {
 		n.grant(t, id+1)
 	}
-	n.Apply(kv.Command{Op: kv.OpLongHistory, Bytes: kv.MinLongHistory})
 	n.Apply(slices.Repeat([]kv.Command{{Op: kv.OpPut, Key: "0", Value: make([]byte, 1<<20)}}, 12)...)
 	archived := fmt.Sprint("revision: ", n.Changes().Released())
 	n.fill(t, smallRange+1, 1)

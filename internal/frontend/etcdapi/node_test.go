@@ -66,6 +66,8 @@ func (n *testNode) pass(d time.Duration) {
 	n.AdvanceClock(d)
 }
 
+func (n *testNode) Backups() frontend.Backups { return nil }
+
 func (n *testNode) Members() []api.Member {
 	n.mu.Lock()
 	defer n.mu.Unlock()

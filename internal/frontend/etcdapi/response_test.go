@@ -49,7 +49,7 @@ func TestWaitingWatches(t *testing.T) {
 		t.Errorf("%d watches that wait for memory use %d bytes", watches, grown)
 	}
 	poll.Until(t, "all watches have ended", func() bool {
-		n.Apply(kv.Command{Op: kv.OpPut, Key: "other"}, kv.Command{Op: kv.OpCompact, Revision: n.Changes().Revision()})
+		n.Apply(kv.Command{Op: kv.OpPut, Key: "other"}, kv.Command{Op: kv.OpDropHistory, Revision: n.Changes().Revision()})
 		return n.server.waiting.Used.Load() == 0
 	})
 }

@@ -52,7 +52,7 @@ func TestSlowStreamsAreDisconnected(t *testing.T) {
 			if out.blocked.Load() && x.maxHeap == 0 {
 				n.Apply(kv.Command{Op: kv.OpDeleteToken, Key: "app"})
 			} else if out.blocked.Load() {
-				n.Apply(kv.Command{Op: kv.OpCompact, Revision: n.Changes().Revision()})
+				n.Apply(kv.Command{Op: kv.OpDropHistory, Revision: n.Changes().Revision()})
 			}
 			return len(ended) > 0
 		})

@@ -103,8 +103,8 @@ func TestWatchOutlivesHistory(t *testing.T) {
 	w.want("0@1 created", "1@1 created")
 	n.Lagging.Store(true)
 	n.put(t, "a/1", "x", "a/2", "x", "b", "x") // revisions 2 to 4
-	n.do(t, kv.Command{Op: kv.OpCompact, Revision: 4})
-	n.do(t, kv.Command{Op: kv.OpHistory})
+	n.do(t, kv.Command{Op: kv.OpEraseHistory, Revision: 3})
+	n.do(t, kv.Command{Op: kv.OpLimitHistory, Limits: &kv.HistoryLimits{}})
 	n.do(t, kv.Command{Op: kv.OpDeleteRange})
 	n.do(t, kv.Command{Op: kv.OpBumpRevision, Revision: 100})
 	n.Publish()

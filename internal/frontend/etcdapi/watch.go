@@ -336,7 +336,7 @@ func (ws *watchStream) subscribe(w *oneWatch) (*watch.Watcher, kv.History, error
 	if err == nil {
 		watcher.OnWake(func() { ws.setReady(w) })
 	}
-	return watcher, h, err
+	return watcher, h.ForEtcd(), err
 }
 
 // sendNext sends all or part of the available events of a watch, and reports whether there are more. sendEvents then

@@ -383,7 +383,6 @@ func TestReplayInParts(t *testing.T) {
 func BenchmarkReplay(b *testing.B) {
 	const nodes, changes = 10_000, 200_000
 	n := serve(b)
-	n.do(b, kv.Command{Op: kv.OpLongHistory, Bytes: 256 << 20})
 	for i := range changes {
 		n.put(b, fmt.Sprint("/registry/leases/node-", i%nodes), fmt.Sprintf("%0870d", i))
 	}

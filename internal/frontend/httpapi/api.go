@@ -4,9 +4,11 @@
 //	routes.go    the table of all calls
 //	api.go       the Backend, and how a request reaches its call
 //	auth.go      what a request needs of its token; origin.go: requests of web pages
+//	etcdport.go  what /v1 serves on the etcd port
 //	kv.go, list.go, export.go, import.go, undo.go, txn.go, watch.go, lease.go, members.go, token.go, health.go
 //	             the calls
-//	plan.go      which keys an undo or a restore brings back
+//	history.go   times, and the list of changes; undosource.go: where an undo finds the old keys
+//	backups.go   the list of scheduled backups
 //	cursor.go    the position in a list; importline.go: one line of an import; restore.go: imports of backups
 //	options.go   query options and headers; mediatype.go: Accept
 //	body.go      request bodies; json.go: their parser
@@ -43,6 +45,7 @@ type Backend interface {
 	access.Tokens
 	frontend.Cluster
 	frontend.Health
+	Backups() frontend.Backups // returns nil if scheduled backups are turned off
 }
 
 const (
@@ -116,6 +119,7 @@ type Call struct {
 	w             http.ResponseWriter
 	r             *http.Request
 	conn          *conns.Conn      // nil in some tests
+	onEtcdPort    bool             // see etcdport.go
 	busy          bool             // counted in conn.busy
 	active        bool             // counted in api.active
 	req           frontend.Request // Target is the path's {key} or {id}, percent-encoded, or the member in the body
@@ -151,6 +155,7 @@ func (a *httpAPI) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 
 	c := &Call{api: a, route: &otherRoute, w: w, r: r, start: time.Now(), bodyPending: r.ContentLength != 0}
+	c.onEtcdPort = r.Context().Value(etcdPortKey{}) != nil
 	c.conn = conns.Of(r.Context())
 	if c.conn != nil {
 		defer c.endOnConn()
@@ -236,6 +241,10 @@ func (c *Call) serve() error {
 		return c.noSuchPath(path)
 	case !ok:
 		return c.badMethod()
+	case c.onEtcdPort:
+		if err := c.checkEtcdPortCall(); err != nil {
+			return err
+		}
 	}
 	return c.serveRoute(rt)
 }
@@ -270,7 +279,7 @@ func (c *Call) serveRoute(rt *route) error {
 		return c.limitReached(c.api.limits.MaxConns, "concurrent HTTP/2 requests", "")
 	}
 
-	if !c.opt.at.IsZero() {
+	if !c.opt.at.IsZero() && !rt.isUndo() { // an undo also accepts times before the history
 		if err := c.resolveTime(); err != nil {
 			return err
 		}

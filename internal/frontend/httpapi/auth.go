@@ -39,6 +39,11 @@ func (c *Call) authorize() error {
 	if err := c.req.Authorize(right); err != nil {
 		return err
 	}
+	if c.onEtcdPort {
+		if err := c.checkEtcdPortRights(); err != nil {
+			return err
+		}
+	}
 	if c.opt.isOn(optTokens) && !c.req.Token.Rights.Tokens { // not by Authorize, because a stale export needs no majority
 		return c.req.MissingRight("tokens")
 	}
@@ -59,13 +64,13 @@ func (c *Call) reads() []kv.Span {
 		}
 		return []kv.Span{kv.SingleKey(key)}
 	case c.route.takes&optMatch != 0:
-		return nil // planUndo checks this, also for POST
+		return nil // the handler checks this, also for POST
 	case c.route.takes&optWatchKey != 0:
 		return c.watchFilter().Spans
 	case c.route.path == "/v1/leases/{id}":
 		return nil // its keys are checked when they are known
 	}
-	return []kv.Span{c.opt.span} // all keys, for the list of leases
+	return []kv.Span{c.opt.span} // all keys, for the lists of leases and backups
 }
 
 // isSingleStep reports whether the request reads or changes one key without a long poll. Such a request ends at its

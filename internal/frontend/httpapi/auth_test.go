@@ -23,6 +23,7 @@ import (
 	"go.uber.org/zap/zaptest/observer"
 
 	"pontoon/api"
+	"pontoon/internal/base/logging"
 	"pontoon/internal/base/wait"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/frontend/access"
@@ -114,6 +115,8 @@ func TestEveryCallChecksRights(t *testing.T) {
 				case rt.needs == needNothing:
 					want = http.StatusOK
 				case who == "app" && rt.needs == needToken:
+					want = http.StatusOK
+				case who == "app" && call == "GET /v1/changes": // it omits the other keys; see TestChangesShowOnlyReadableKeys
 					want = http.StatusOK
 				case who == "app" && method != "PUT" && method != "DELETE" && rt.path == "/v1/leases/{id}":
 					want = http.StatusNotFound // as if the lease did not exist
@@ -426,13 +429,17 @@ func TestUpdateToken(t *testing.T) {
 // If the audit log cannot be written, this is logged once, and changes continue. When it works again, so do its lines.
 func TestAuditFails(t *testing.T) {
 	core, logs := observer.New(zap.InfoLevel)
+	log := logging.TrackFailures(zap.New(core))
 	file := &failing{}
-	h, _ := newSecured(t, zap.New(core), func(a *access.Access) { a.Audit = file })
+	h, _ := newSecured(t, log, func(a *access.Access) { a.Audit = file })
 	addr := serveTest(t, h)
 	for i, full := range []bool{false, true, true, false, true} {
 		file.full.Store(full)
 		if a := rawhttp.Exchange(t, addr, "PUT", "/a/1", asApp, "x"); a.Status != http.StatusNoContent {
 			t.Errorf("change %d: %+v", i, a)
+		}
+		if failures := logging.Failures(log); (len(failures) == 1) != full {
+			t.Errorf("after change %d, the failures are %v", i, failures)
 		}
 	}
 	if a := rawhttp.Exchange(t, addr, "GET", "/metrics", asApp, ""); !strings.Contains(a.Body, "audit_lines_dropped_total 3\n") {

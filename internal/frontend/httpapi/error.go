@@ -57,6 +57,8 @@ func (c *Call) fail(err error) {
 
 	if failure.hint != "" {
 		p.Hint = failure.hint
+	} else if p.Code == api.CodeUnauthenticated && c.onEtcdPort {
+		p.Hint = logInAsUser
 	} else if p.Code == api.CodeUnauthenticated && c.api.access.Root == nil {
 		p.Hint = "use a token that was created in this cluster; if you have none, restart all members with --secret-file"
 	}

@@ -39,6 +39,7 @@ type fakeBackend struct {
 	memberExists bool  // whether AddMember finds the member
 	leaderless   bool
 	sick         []frontend.Check
+	backups      frontend.Backups
 
 	mu struct {
 		sync.Mutex

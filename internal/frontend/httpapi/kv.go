@@ -227,6 +227,11 @@ func (c *Call) execute(command kv.Command) (kv.Result, error) {
 // the headers that every response to the command has.
 func (c *Call) Execute(command kv.Command, propose frontend.Proposer) (kv.Result, error) {
 	c.command = command // avoids an allocation, because c is on the heap
+	if c.onEtcdPort && !c.req.HasAllRights() {
+		if err := c.checkPutsAreReadable(&c.command); err != nil {
+			return kv.Result{}, err
+		}
+	}
 	c.audited = true
 	res, err := c.req.Execute(propose, &c.command)
 	c.setIdempotencyHeaders(&res)

@@ -11,6 +11,7 @@ import (
 
 	"pontoon/internal/base/config"
 	"pontoon/internal/data/kv"
+	"pontoon/internal/data/quota"
 	"pontoon/internal/data/replica"
 	"pontoon/internal/data/watch"
 	"pontoon/internal/frontend/access"
@@ -88,11 +89,12 @@ func requestLimits() []limitRow {
 		{"`delimiter`", countText(maxDelimiter) + " bytes", "400"},
 		{"versions returned by `history=`", countText(maxHistory), "400"},
 		{
-			"history for `revision=`, `history=` and `from=`",
-			fmt.Sprintf("usually 10 minutes; with [little memory](guarantees.md#limits), at most %s changes or %s",
-				countText(kv.MaxEvents), sizeText(kv.MaxHistory)),
-			"410",
+			"history for `revision=`, `history=`, `from=` and undo",
+			fmt.Sprintf("%v hours, as far as [its memory](undo.md) permits (`--history-bytes`)", quota.MaxHistoryAge.Hours()),
+			"410; an undo uses a backup",
 		},
+		{"actions returned by `/v1/changes`", countText(maxHistory), "400"},
+		{"keys, prefixes and patterns for `/v1/changes` or `/v1/undo`", countText(maxTerms), "400"},
 		{"TTL", fmt.Sprintf("`%v` to `%vh` (%v days)", minTTL, maxTTL.Hours(), maxTTL.Hours()/24), "400"},
 		{"keys listed in a lease", countText(replica.MaxLeaseKeys) + "; `key_count` counts all", "the list is truncated"},
 		{"`Idempotency-Key`", countText(kv.MaxIdempotencyKey) + " characters", "400"},
@@ -145,7 +147,7 @@ func memberLimits() []limitRow {
 		{"concurrent HTTP/2 requests on one connection", countText(conns.MaxStreams), "the client has to wait"},
 		{"memory for HTTP/2 requests, with their headers", memory, "the request is reset"},
 		{"open watches and long polls", countText(access.MaxWatches), "429"},
-		{"concurrent exports, undos and range history reads", countText(config.MaxExports), "429"},
+		{"concurrent exports, undos, lists of changes and range history reads", countText(config.MaxExports), "429"},
 		{"concurrent imports in chunks", countText(maxImports) + ", at most half of `--max-in-flight`", "429"},
 		{
 			"concurrent reads of older revisions",

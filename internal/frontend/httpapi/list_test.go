@@ -249,12 +249,8 @@ func TestListCompacted(t *testing.T) {
 
 // compact writes until the first revisions have been compacted.
 func compact(b *referenceBackend) {
-	value := make([]byte, 1<<20)
-	for range 70 { // each event holds the previous value
-		b.do(kv.Command{Op: kv.OpPut, Key: "compact", Value: value})
-	}
-	b.do(kv.Command{Op: kv.OpDelete, Key: "compact"})
-	b.do(kv.Command{Op: kv.OpPut, Key: "compact", Value: nil})
+	compactReference(b)
+	b.do(del("large"))
 }
 
 // linkOf returns the URL in the header Link, or "".

@@ -12,6 +12,7 @@ import (
 
 	"pontoon/internal/base/errs"
 	"pontoon/internal/data/kv"
+	"pontoon/internal/data/undo"
 )
 
 // This file parses the options of a call: the query string, and the headers that affect the call. An unknown, invalid
@@ -55,7 +56,9 @@ const (
 	optMatch // match=, can be repeated
 	optOverwrite
 	optDelete
-	optPartial
+	optChange
+	optDryRun
+	optRestorable
 	optBase
 
 	optIfMatch     // If-Match
@@ -93,6 +96,7 @@ type callOptions struct {
 	progress          time.Duration // zero disables progress messages
 	at                time.Time     // until resolveTime has set the revision
 	base              int64
+	change            undo.Range
 
 	check       kv.Precondition // If-Match or If-None-Match; for a read, revision 0 is a missing key
 	idempotency string          // the Idempotency-Key, if any
@@ -241,6 +245,10 @@ func (c *Call) checkConflicts() error {
 		return both("ttl", "lease")
 	case c.read.Revision > 0 && c.read.MinRevision > c.read.Revision:
 		return both("revision", "a later min_revision")
+	case o.has(optRevision) && o.has(optChange):
+		return both("revision or at", "change")
+	case o.isOn(optRestore) && o.has(optRevision|optChange):
+		return both("restore", "revision, at or change")
 	case o.has(optRevision) && o.has(optHistory) && c.route.path != "/v1/kv":
 		return both("revision", "history")
 	case o.isOn(optTokens) && !o.isOn(optRestore) && !c.isExport():
@@ -303,8 +311,7 @@ var queryOptions = map[string]queryOption{
 		c.opt.watchPrefixes = append(c.opt.watchPrefixes, v)
 		c.opt.span = kv.Prefix(v)
 		// An undo must not select all keys because a script has an empty variable.
-		isUndo := c.route.takes&optMatch != 0
-		if isUndo && v == "" {
+		if c.route.isUndo() && v == "" {
 			return false
 		}
 		return len(v) <= c.api.limits.MaxKeyBytes
@@ -346,10 +353,20 @@ var queryOptions = map[string]queryOption{
 		c.opt.patterns = append(c.opt.patterns, v)
 		return v != "" && len(v) <= c.api.limits.MaxKeyBytes
 	}},
-	"overwrite": flagOption(optOverwrite),
-	"delete":    flagOption(optDelete),
-	"partial":   flagOption(optPartial),
-	"base":      idOption(optBase, "a revision", 1, func(c *Call) *int64 { return &c.opt.base }),
+	"overwrite":  flagOption(optOverwrite),
+	"delete":     flagOption(optDelete),
+	"dry_run":    flagOption(optDryRun),
+	"restorable": flagOption(optRestorable),
+	"base":       idOption(optBase, "a revision", 1, func(c *Call) *int64 { return &c.opt.base }),
+
+	"change": {optChange, "a revision, or a range of revisions such as 17-42", func(c *Call, v string) bool {
+		first, last, isRange := strings.Cut(v, "-")
+		if !isRange {
+			last = first
+		}
+		change := &c.opt.change
+		return readNumber(&change.First, first, 1, math.MaxInt64) && readNumber(&change.Last, last, change.First, math.MaxInt64)
+	}},
 
 	"from": {optFrom, "a revision, a whole number from 1", func(c *Call, v string) bool {
 		from := &c.opt.from

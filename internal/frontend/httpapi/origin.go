@@ -13,6 +13,9 @@ import (
 // pages read responses. The consoles of the other members may do both, because they continue on this member when their
 // own stops. For them, it adds the headers of the CORS protocol.
 func (c *Call) checkOrigin() error {
+	if c.onEtcdPort {
+		return c.checkEtcdPortOrigin()
+	}
 	origin := c.r.Header["Origin"]
 	fromMember := len(origin) == 1 &&
 		slices.ContainsFunc(c.api.backend.Members(), func(m api.Member) bool { return serves(m, origin[0]) })

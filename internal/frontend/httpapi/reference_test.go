@@ -39,6 +39,8 @@ func newReferenceAPI(t testing.TB, l frontend.Limits) (*testAPI, *referenceBacke
 	return newTestAPIOver(b, b.fake, l), b
 }
 
+func (b *referenceBackend) Backups() frontend.Backups { return b.fake.backups }
+
 // do applies commands as one batch, without HTTP.
 func (b *referenceBackend) do(commands ...kv.Command) []kv.Result { return b.Apply(commands...) }
 

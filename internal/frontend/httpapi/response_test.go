@@ -30,7 +30,7 @@ func TestArchivedValues(t *testing.T) {
 	l := testLimits()
 	l.DefaultTimeout = time.Minute
 	h, b := newReferenceAPI(t, l)
-	b.do(kv.Command{Op: kv.OpLongHistory, Bytes: kv.MinLongHistory})
+	b.do(kv.Command{Op: kv.OpLimitHistory, Limits: &kv.HistoryLimits{Total: 256 << 20, Recent: 64 << 10}})
 	for range versions {
 		b.do(put("k", strings.Repeat("v", size)))
 	}
@@ -54,7 +54,7 @@ func TestArchivedValues(t *testing.T) {
 // A response that waits for its client is aborted only if it holds old data and memory is low.
 func TestHeldData(t *testing.T) {
 	for _, target := range []string{"kv", "kv/k?history=1", "watch?initial=true", "watch?from=1"} {
-		for _, tt := range []struct{ maxHeap, compact int64 }{{1, 4}, {1, 3}, {1 << 50, 4}, {1, 0}, {1 << 50, 0}} {
+		for _, tt := range []struct{ maxHeap, drop int64 }{{1, 3}, {1, 2}, {1 << 50, 3}, {1, 0}, {1 << 50, 0}} {
 			synctest.Test(t, func(t *testing.T) {
 				l := testLimits()
 				l.MaxHeap, l.AbortLog = tt.maxHeap, zap.NewNop()
@@ -64,10 +64,10 @@ func TestHeldData(t *testing.T) {
 				w := &hookedWriter{write: func() { <-stuck.Done() }, abort: abort}
 				go h.ServeHTTP(w, httptest.NewRequestWithContext(stuck, "GET", "/v1/"+target, nil))
 				time.Sleep(time.Second)
-				b.do(put("k", ""), put("a", ""), kv.Command{Op: kv.OpCompact, Revision: tt.compact})
-				b.Loading.Store(tt.compact == 0) // instead of a compaction
+				b.do(put("k", ""), put("a", ""), kv.Command{Op: kv.OpDropHistory, Revision: tt.drop})
+				b.Loading.Store(tt.drop == 0) // instead of dropping the history
 				time.Sleep(time.Second)
-				if aborted := stuck.Err() != nil; aborted != (tt.maxHeap == 1 && tt.compact != 3) {
+				if aborted := stuck.Err() != nil; aborted != (tt.maxHeap == 1 && tt.drop != 2) {
 					t.Errorf("%s with %+v: aborted is %v", target, tt, aborted)
 				}
 			})

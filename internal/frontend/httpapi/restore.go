@@ -39,7 +39,9 @@ const maxBackupRevision = 1<<60 - 2*kv.SpareRevisions
 type BackupLine struct {
 	Raw, Value      []byte // Raw has no line break
 	Key, Token      string // one of them is empty; Token is a name
+	ModRevision     int64
 	Leased, Expired bool
+	Delete          bool // the line deletes the key; an export has no such lines
 }
 
 // VerifyBackup reads a backup and checks that it is complete and can be restored. It returns the numbers of keys and
@@ -51,17 +53,25 @@ func VerifyBackup(backup io.Reader) (api.Trailer, error) {
 // ReadBackup is like VerifyBackup, and calls visit for each line. If visit fails, it stops and returns that error.
 func ReadBackup(backup io.Reader, visit func(BackupLine) error) (end api.Trailer, err error) {
 	r := newEntryReader(backup, storedLimits, true)
-	for err == nil {
-		err = r.visitNext(visit)
-	}
-
+	err = r.visitAll(visit)
 	if _, invalid := errors.AsType[*httpError](err); invalid {
 		return end, fmt.Errorf("this backup cannot be restored: %w; use another one", err)
 	}
-	if err != io.EOF || !r.ended {
+	if err != nil {
 		return end, err
 	}
 	return api.Trailer{End: true, Items: r.items, Revision: r.highest, Tokens: r.tokens}, nil
+}
+
+// visitAll calls visit for each line of a backup, until a line is invalid or visit fails.
+func (r *entryReader) visitAll(visit func(BackupLine) error) (err error) {
+	for err == nil {
+		err = r.visitNext(visit)
+	}
+	if err == io.EOF && r.ended {
+		return nil
+	}
+	return err
 }
 
 // visitNext reads the next line of a backup, and calls visit if it is valid.
@@ -76,12 +86,14 @@ func (r *entryReader) visitNext(visit func(BackupLine) error) error {
 		}
 	}
 	return visit(BackupLine{
-		Raw:     r.json.data,
-		Value:   e.value,
-		Key:     e.key,
-		Token:   e.token,
-		Leased:  e.lease != 0 || e.ttl != 0,
-		Expired: e.expired,
+		Raw:         r.json.data,
+		Value:       e.value,
+		Key:         e.key,
+		Token:       e.token,
+		ModRevision: e.revision,
+		Leased:      e.lease != 0 || e.ttl != 0,
+		Expired:     e.expired,
+		Delete:      e.delete,
 	})
 }
 
@@ -175,6 +187,11 @@ func (im *importer) restoreTokens() error {
 	}
 
 	done := &api.RestoredTokens{Names: im.tokenNames}
+	if im.c.onEtcdPort && !hasOnlyUsers(im.saved) {
+		done.Skipped = "some of them are not users or roles, so they need the client port (PONTOON_LISTEN_CLIENT)"
+		im.done.Tokens = done
+		return nil
+	}
 	res, err := im.propose(command)
 	switch {
 	case res.Refused == kv.RefusedCondition:

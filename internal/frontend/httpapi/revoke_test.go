@@ -65,6 +65,8 @@ func TestRevokedCredentialsChangeNothing(t *testing.T) {
 		call, target := method+" "+rt.path, fill.Replace(rt.path)
 		if call == "DELETE /v1/kv" {
 			target += "?prefix=a/"
+		} else if call == "DELETE /v1/changes" {
+			target += "?all=true"
 		} else if call == "POST /v1/undo" {
 			target += "?prefix=b/&revision=1&delete"
 		}

@@ -37,7 +37,9 @@ func newRoutes(classic Routes) []route {
 	list := optRead | optRevision | optSpan | optLimit | optAfter | optReverse | optKeys | optCount | optDelimiter
 	watch := optRead | optWatchKey | optWatchPrefix | optStart | optEnd |
 		optFrom | optLastEventID | optInitial | optPrev | optEvents | optProgress
-	undo := optRevision | optWatchKey | optWatchPrefix | optMatch | optOverwrite | optDelete | optPartial | optBase
+	selection := optWatchKey | optWatchPrefix | optMatch | optEvents
+	changes := selection | optRevision | optLimit | optRestorable
+	undo := selection | optRevision | optChange | optOverwrite | optDelete | optBase
 	write := optCAS | optTTL | optLease | optPreferEcho
 
 	routes := []route{
@@ -47,10 +49,13 @@ func newRoutes(classic Routes) []route {
 		{methods: "GET, HEAD", path: "/v1/kv", takes: list | optHistory | optEvents | optTokens, serve: (*Call).listKeys},
 		{methods: "POST", path: "/v1/kv", takes: optAtomic | optMode | optRestore | optTokens | optIdempotency, serve: (*Call).importKeys},
 		{methods: "DELETE", path: "/v1/kv", takes: optSpan | optAll | optIdempotency, serve: (*Call).deleteRange},
-		{methods: "GET", path: "/v1/undo", takes: undo, serve: (*Call).getUndo},
-		{methods: "POST", path: "/v1/undo", takes: undo | optIdempotency, serve: (*Call).applyUndo},
+		{methods: "GET", path: "/v1/changes", takes: changes, serve: (*Call).listChanges},
+		{methods: "DELETE", path: "/v1/changes", takes: optAll, serve: (*Call).eraseHistory},
+		{methods: "GET", path: "/v1/undo", takes: undo, serve: (*Call).serveUndo},
+		{methods: "POST", path: "/v1/undo", takes: undo | optRestore | optDryRun | optIdempotency, serve: (*Call).serveUndo},
 		{methods: "POST", path: "/v1/txn", takes: optIdempotency, serve: (*Call).serveTxn},
 		{methods: "GET", path: "/v1/watch", takes: watch, serve: (*Call).serveWatch},
+		{methods: "GET", path: "/v1/backups", serve: (*Call).listBackups},
 
 		{methods: "GET, HEAD", path: "/v1/leases", takes: optRead | optLimit | optAfter, serve: (*Call).listLeases},
 		{methods: "POST", path: "/v1/leases", takes: optIdempotency, serve: (*Call).grantLease},
@@ -124,6 +129,9 @@ func (r *route) match(path string) (arg string, ok bool) {
 	}
 	return arg, ok
 }
+
+// isUndo reports whether this is a call of /v1/undo.
+func (r *route) isUndo() bool { return r.takes&optChange != 0 }
 
 // isClassic reports whether this is one of raftexample's calls, where any path is a key or an ID.
 func (r *route) isClassic() bool { return r.before == "/" && r.path != "/" }

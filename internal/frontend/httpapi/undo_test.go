@@ -1,18 +1,18 @@
 package httpapi
 
 import (
+	"crypto/sha256"
 	"encoding/json"
-	"fmt"
-	"regexp"
+	"net/http"
 	"strings"
 	"testing"
 	"time"
 
 	"go.uber.org/zap"
-	"pgregory.net/rapid"
 
 	"pontoon/api"
 	"pontoon/internal/data/kv"
+	"pontoon/internal/frontend/access"
 )
 
 // at gives a command the time 2026-01-02T14:00:00Z plus some seconds.
@@ -45,7 +45,7 @@ func TestRevisionTimes(t *testing.T) {
 		200 ~ "revision":5,"count":5
 
 		GET /v1/kv?at=2026-01-02T14:00:00Z
-		410 ~ revision 1, and its times to 2026-01-02T14:00:01Z
+		410 ~ revision 1, and its timestamps to 2026-01-02T14:00:01Z
 
 		GET /v1/kv?at=2999-01-02T14:00:00Z
 		400 future_revision
@@ -66,10 +66,10 @@ func TestRevisionTimes(t *testing.T) {
 		GET /v1/kv?events=put
 		400
 	`)
-	b.do(kv.Command{Op: kv.OpCompact, Revision: 7})
+	b.do(kv.Command{Op: kv.OpDropHistory, Revision: 6})
 	runScenario(t, addr, b, `
 		GET /v1/undo?match=*&revision=5
-		410 ~ back to revision 6, and its times to 2026-01-02T14:00:11Z
+		410 ~ back to revision 6, and its timestamps to 2026-01-02T14:00:11Z
 
 		GET /v1/undo?match=*&at=2026-01-02T14:00:09Z
 		410 ~ pontoon restore
@@ -93,8 +93,20 @@ func TestUndo(t *testing.T) {
 		POST /v1/undo?revision=5&prefix=
 		400
 
-		POST /v1/undo?key=b
+		POST /v1/undo
 		400
+
+		POST /v1/undo?key=b&events=delete
+		400
+
+		POST /v1/undo?change=6&revision=5
+		400
+
+		POST /v1/undo?change=6&base=5
+		400
+
+		POST /v1/undo?change=99
+		400 future_revision
 
 		POST /v1/undo?prefix=a/&match=*gone&revision=5&base=99
 		400 future_revision
@@ -151,39 +163,212 @@ func TestUndo(t *testing.T) {
 	`)
 }
 
-func TestUndoInParts(t *testing.T) {
+func deletePrefix(prefix string) kv.Command {
+	return kv.Command{Op: kv.OpDeleteRange, Span: kv.Prefix(prefix)}
+}
+
+// A compaction through etcd's API does not limit undo.
+func TestUndoAfterCompaction(t *testing.T) {
+	addr, b := newMistake(t)
+	b.do(kv.Command{Op: kv.OpCompact, Revision: 9})
+	runScenario(t, addr, b, `
+		GET /v1/undo?key=a/gone&revision=5
+		200 ~ "create":{"count":1,
+
+		POST /v1/undo?key=a/gone
+		200 ~ "put":1,
+	`)
+}
+
+func TestUndoLatestDelete(t *testing.T) {
+	_, b, addr := serveReference(t)
+	b.do(at(0, put("a/1", "one")), at(0, put("a/2", "two")), at(0, put("a/old", "")), at(0, put("b", "")),
+		at(10, del("a/old")),
+		at(20, deletePrefix("a/")), // revision 6
+		at(30, put("a/2", "newer")),
+		at(40, del("b")),
+		at(50, kv.Command{Op: kv.OpPut, Key: "a/released", TTL: time.Hour}), at(50, del("a/released")),
+		at(60, kv.Command{Op: kv.OpPut, Key: "a/expired", TTL: time.Second}))
+	runScenario(t, addr, b, `
+		clock 1m
+		clock 1m
+		GET /a/expired
+		404
+
+		GET /v1/undo?prefix=a/
+		200 = {"revision":5,"time":"2026-01-02T14:00:10Z","base":12,"change":{"first_revision":6,"last_revision":6,
+		  ... "time":"2026-01-02T14:00:20Z","last_time":"2026-01-02T14:00:20Z","by":"root","written":0,"deleted":2,
+		  ... "prefix":"a/"},"create":{"count":1,"items":[{"key":"a/1","mod_revision":1}]},"overwrite":{"count":0},
+		  ... "delete":{"count":0},"keep":{"count":1,"items":[{"key":"a/2","mod_revision":2}]},"leased":{"count":0}}
+
+		GET /v1/undo?prefix=c/
+		200 ~ {"revision":12,"base":12,"create":{"count":0},
+
+		# A delete after the plan does not take the place of the one in the plan.
+		DELETE /v1/kv/a/2
+		204
+
+		POST /v1/undo?prefix=a/&base=12
+		200 = {"put":1,"deleted":0,"skipped":0,"revision":14}
+
+		GET /a/1
+		200 = one
+
+		GET /a/2
+		404
+
+		GET /a/old
+		404
+	`)
+}
+
+func TestUndoChange(t *testing.T) {
+	_, b, addr := serveReference(t)
+	b.do(at(0, put("a/1", "good")), at(0, put("a/2", "good")),
+		at(10, put("a/1", "bad")), at(10, put("b/1", "other")), at(11, put("a/2", "bad")), at(11, put("a/3", "bad")),
+		at(20, put("a/2", "fixed")))
+	runScenario(t, addr, b, `
+		POST /v1/undo?change=3-6&dry_run
+		200 ~ "overwrite":{"count":1,"items":[{"key":"a/1","mod_revision":1}]},"delete":{"count":1,"items":[
+		  ... {"key":"a/3","mod_revision":6}]},"keep":{"count":1,"items":[{"key":"a/2","mod_revision":2}]},
+
+		GET /v1/undo?change=3-6&key=a/3
+		200 ~ "overwrite":{"count":0},"delete":{"count":1,
+
+		GET /v1/undo?change=3-6&events=delete
+		200 ~ "base":7,"create":{"count":0},"overwrite":{"count":0},"delete":{"count":0},
+
+		POST /v1/undo?change=3-6&base=7
+		200 = {"put":1,"deleted":1,"skipped":0,"revision":8}
+
+		GET /a/1
+		200 = good
+
+		GET /a/2
+		200 = fixed
+
+		GET /b/1
+		200 = other
+
+		# An undo can be undone.
+		POST /v1/undo?change=8
+		200 ~ "put":2,"deleted":0
+
+		GET /a/3
+		200 = bad
+	`)
+}
+
+// newLargeMistake returns a store whose keys a to e were deleted at revision 6. A transaction holds two of them.
+func newLargeMistake(t *testing.T) (string, *referenceBackend) {
 	l := testLimits()
 	l.MaxTxnBytes = 250
 	h, b := newReferenceAPI(t, l)
-	value := strings.Repeat("x", 80)
-	b.do(put("a", value), put("b", value), put("c", value+value+value), kv.Command{Op: kv.OpDeleteRange})
-	runSteps(t, serveTest(t, h), b, []httpStep{
-		{call: "POST /v1/undo?match=*&revision=3", status: 413, code: api.CodeTooLarge},
-		{call: "GET /v1/undo?match=*&revision=3&partial", status: 200, text: `~"more":true`},
-		{call: "POST /v1/undo?match=*&revision=3&partial", status: 200, text: `~"put":2,`},
-		{call: "POST /v1/undo?match=*&revision=3", status: 200, text: `~"put":1,`},
+	for _, key := range []string{"a", "b", "c", "d", "e"} {
+		b.do(put(key, strings.Repeat(key, 80)))
+	}
+	b.do(deletePrefix(""))
+	t.Cleanup(func() {
+		if used := l.Memory.Requests.Used(); used != 0 {
+			t.Errorf("%d bytes are still reserved", used)
+		}
 	})
+	return serveTest(t, h), b
+}
+
+func TestUndoInSeveralTransactions(t *testing.T) {
+	addr, b := newLargeMistake(t)
+	runScenario(t, addr, b, `
+		GET /v1/undo?change=6
+		200 ~ "not_atomic":true
+
+		POST /v1/undo?change=6&base=6
+		  Idempotency-Key: k
+		200 = {"put":5,"deleted":0,"skipped":0,"revision":9}
+
+		GET /v1/kv/e
+		200 ~ eeee
+
+		POST /v1/undo?change=6&base=6
+		  Idempotency-Key: k
+		412 precondition_failed ~ nothing was applied
+	`)
+}
+
+// A large undo stops at the transaction with a key that has changed since the plan. A new plan completes it.
+func TestUndoStopsAtChangedKey(t *testing.T) {
+	addr, b := newLargeMistake(t)
+	runScenario(t, addr, b, `
+		PUT /d newer
+		204
+
+		POST /v1/undo?change=6&base=6
+		  Accept: application/json
+		412 ~ only the first 2 keys were applied","code":"precondition_failed","outcome":"applied"
+
+		GET /c
+		404
+
+		POST /v1/undo?change=6
+		200 ~ "put":2,
+
+		GET /d
+		200 = newer
+	`)
+}
+
+// An undo needs memory for only one transaction at a time, and a single value may exceed all limits of the HTTP API.
+func TestUndoNeedsLittleMemory(t *testing.T) {
+	l := testLimits()
+	l.Memory = access.NewMemory(1 << 20)
+	l.DefaultTimeout = time.Minute // the reference backend is slow with a value of this size
+	h, b := newReferenceAPI(t, l)
+	fillMany(b, 5_000)
+	longKey := strings.Repeat("l", kv.MaxKeySize)
+	b.do(put(longKey, strings.Repeat("v", 5<<20)), deletePrefix(""))
+
+	var done api.Imported
+	askJSON(t, h, "POST", "/v1/undo?match=*", "", http.StatusOK, &done)
+	if e, _ := b.State.Get(longKey); done.Put != 5_001 || len(e.Value) != 5<<20 || l.Memory.Requests.Used() != 0 {
+		t.Errorf("%+v; the value has %d bytes; %d bytes are still reserved", done, len(e.Value), l.Memory.Requests.Used())
+	}
 }
 
 func TestUndoNeedsOnlyTheKeys(t *testing.T) {
 	h, b := newSecured(t, zap.NewNop())
-	b.do(kv.Command{Op: kv.OpDeleteRange})
+	b.do(deletePrefix(""))
 	for query, want := range map[string]int{"match=a/*1": 200, "key=a/1": 200, "match=*1": 403, "prefix=a/&key=b/secret": 403} {
-		for _, method := range []string{"GET", "POST"} {
-			a := ask(t, h, method, "/v1/undo?revision=2&"+query, "", "Authorization: Bearer ptn_app_s")
-			if a.Status != want || !json.Valid([]byte(a.Body)) && want == 200 {
-				t.Errorf("%s %s: %d %s", method, query, a.Status, a.Body)
+		for _, source := range []string{"", "&revision=2", "&change=4"} {
+			for _, method := range []string{"GET", "POST"} {
+				a := ask(t, h, method, "/v1/undo?"+query+source, "", "Authorization: Bearer ptn_app_s")
+				if a.Status != want || !json.Valid([]byte(a.Body)) && want == 200 {
+					t.Errorf("%s %s%s: %d %s", method, query, source, a.Status, a.Body)
+				}
 			}
 		}
 	}
 }
 
-func TestPatterns(t *testing.T) {
-	rapid.Check(t, func(t *rapid.T) {
-		pattern, key := rapid.StringMatching(`[ab*]{1,6}`).Draw(t, "pattern"), rapid.StringMatching(`[ab/]{1,6}`).Draw(t, "key")
-		want := regexp.MustCompile(fmt.Sprintf("^%s$", strings.ReplaceAll(pattern, "*", ".*"))).MatchString(key)
-		if s := Select(nil, nil, []string{pattern}); s.Has(key) != want || want && !s.Spans()[0].Contains(key) {
-			t.Fatalf("want %v", want)
-		}
+// asReader is valid after addReader. It may read the keys that start with a/.
+const asReader = "Authorization: Bearer ptn_reader_s\r\n"
+
+func addReader(b *securedReference) {
+	rights := kv.Rights{Grants: []kv.Grant{{Prefix: "a/"}}}
+	b.do(kv.Command{Op: kv.OpCreateToken, Token: &kv.Token{Name: "reader", Hash: sha256.Sum256([]byte("s")), Rights: rights}})
+}
+
+// Without a selection, the undo of a change includes only the keys that the client may read.
+func TestUndoChangeWithFewRights(t *testing.T) {
+	h, b := newSecured(t, zap.NewNop())
+	addReader(b)
+	b.do(deletePrefix(""))
+	const onlyA1 = `~"deleted":1,"key":"a/1"},"create":{"count":1,"items":[{"key":"a/1","mod_revision":1}]},` +
+		`"overwrite":{"count":0},"delete":{"count":0},"keep":{"count":0},"leased":{"count":0}}`
+	runSteps(t, serveTest(t, h), b.referenceBackend, []httpStep{
+		{call: "GET /v1/undo?change=2", headers: asReader, status: 200, text: `~"base":4,"create":{"count":0},"overwrite":{"count":0}`},
+		{call: "GET /v1/undo?change=4", headers: asReader, status: 200, text: onlyA1},
+		{call: "POST /v1/undo?change=4", headers: asReader, status: 403, code: api.CodeForbidden},
+		{call: "POST /v1/undo?change=4", headers: asApp, status: 200, text: `{"put":1,"deleted":0,"skipped":0,"revision":5}`},
+		{call: "GET /b/secret", headers: asRoot, status: 404},
 	})
 }

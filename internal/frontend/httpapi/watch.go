@@ -12,6 +12,7 @@ import (
 
 	"pontoon/internal/base/errs"
 	"pontoon/internal/data/kv"
+	"pontoon/internal/data/undo"
 	"pontoon/internal/data/watch"
 	"pontoon/internal/frontend"
 	"pontoon/internal/frontend/access"
@@ -120,7 +121,7 @@ func (c *Call) watchFilter() watch.Filter {
 	o := &c.opt
 	f := watch.Filter{Spans: []kv.Span{o.span}, NoPuts: o.noPuts, NoDeletes: o.noDeletes}
 	if o.has(optWatchKey | optWatchPrefix) {
-		f.Spans = Select(o.watchKeys, o.watchPrefixes, nil).Spans()
+		f.Spans = undo.Select(o.watchKeys, o.watchPrefixes, nil).Spans()
 	}
 	return f
 }

@@ -414,6 +414,7 @@ func TestWatchFrom(t *testing.T) {
 
 // compactReference compacts the history by writing more than is kept.
 func compactReference(b *referenceBackend) int64 {
+	b.do(kv.Command{Op: kv.OpLimitHistory, Limits: &kv.HistoryLimits{Total: 8 << 20, Recent: 4 << 20}})
 	for range 40 {
 		b.do(put("large", strings.Repeat("x", 1<<20)))
 	}
@@ -678,7 +679,7 @@ func TestCompactionWhileSubscribing(t *testing.T) {
 	h, b := newReferenceAPI(t, testLimits())
 	b.do(put("a", "1"), put("a", "2"))
 	b.OnSubscribe = func() error {
-		b.do(kv.Command{Op: kv.OpCompact, Revision: 2})
+		b.do(kv.Command{Op: kv.OpDropHistory, Revision: 1})
 		return nil
 	}
 	ctx, cancel := context.WithCancel(t.Context())
@@ -712,7 +713,7 @@ func TestWatchProgressAfterCompaction(t *testing.T) {
 		w, _ := watchPipe(t, h, "?key=a&progress=10s", asSSE)
 		plain, _ := watchPipe(t, h, "?key=a", asSSE)
 		start := time.Now()
-		b.do(put("b", "1"), put("b", "2"), kv.Command{Op: kv.OpCompact, Revision: 2})
+		b.do(put("b", "1"), put("b", "2"), kv.Command{Op: kv.OpDropHistory, Revision: 1})
 		w.want("2:  [progress]")
 		if took := time.Since(start); took > 0 {
 			t.Errorf("arrived after %v", took)

@@ -3,6 +3,7 @@ package status
 import (
 	"go.etcd.io/raft/v3"
 
+	"pontoon/internal/base/logging"
 	"pontoon/internal/base/metrics"
 )
 
@@ -12,7 +13,6 @@ func (r *Reporter) Gauges() metrics.State {
 	now := r.o.Raft.Load()
 	table := now.Members
 	quota := r.o.Quota
-	self, known := table.Get(r.o.Config.ID)
 	data := r.o.Data.Summary()
 	return metrics.State{
 		HasLeader:       now.Lead != raft.None,
@@ -26,9 +26,10 @@ func (r *Reporter) Gauges() metrics.State {
 		AppliedIndex:    applied.Applied,
 		ApplyLag:        max(0, int64(now.Committed-applied.Applied)),
 		ProposalsQueued: r.o.Loop.QueuedProposals(),
-		Recovering:      !known || self.Promote,
+		Recovering:      r.recovering(),
 		Diverged:        applied.Diverged(),
 		Unavailable:     r.o.Health.Load().Unavailable != nil,
+		FailingTasks:    len(logging.Failures(r.o.Log)),
 
 		SyncSeconds:      now.SyncTime.Seconds(),
 		DiskLow:          quota.DiskLow(),
@@ -41,6 +42,8 @@ func (r *Reporter) Gauges() metrics.State {
 		Keys:               data.Keys,
 		Revision:           data.Revision,
 		CompactRevision:    data.Compacted,
+		HistoryStart:       max(0, data.History.Since.Unix()),
+		HistoryBytes:       data.History.Bytes,
 		StateBytes:         data.Bytes,
 		Leases:             data.Leases,
 		IdempotencyResults: data.StoredResults,

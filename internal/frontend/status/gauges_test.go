@@ -13,6 +13,7 @@ import (
 	"pontoon/api"
 	"pontoon/internal/base/config"
 	"pontoon/internal/base/errs"
+	"pontoon/internal/base/logging"
 	"pontoon/internal/base/membership"
 	"pontoon/internal/base/metrics"
 	"pontoon/internal/base/wait"
@@ -44,7 +45,7 @@ func idleReporter() *Reporter {
 	r := New(Options{
 		Config:    new(config.Default()),
 		Version:   "v",
-		Log:       zap.NewNop(),
+		Log:       logging.TrackFailures(zap.NewNop()),
 		Raft:      &wait.Value[consensus.RaftStatus]{},
 		State:     fsm.NewShared(nil),
 		Health:    &wait.Value[consensus.Health]{},
@@ -54,6 +55,7 @@ func idleReporter() *Reporter {
 		Data:      &replica.Replica{State: kv.NewState()},
 		Quota:     &quota.Monitor{},
 		Disk:      fixedDisk{},
+		Backups:   func() *api.BackupStatus { return nil },
 	})
 	r.setMembers(nil, 0)
 	return r
@@ -76,6 +78,7 @@ func distinctReporter(t *testing.T) *Reporter {
 		LastTerm:      11,
 		SnapshotIndex: 50,
 		AliveVoters:   2,
+		CommitStalled: true,
 		SyncTime:      250 * time.Millisecond,
 		Stall:         &consensus.Stall{Members: []uint64{4}},
 	})
@@ -85,11 +88,12 @@ func distinctReporter(t *testing.T) *Reporter {
 	quota.SetMaxData(300)
 	quota.SetData(400)
 	quota.SetDisk(2000)
+	logging.Task{Message: "a task failed", Hint: "fix it"}.Report(r.o.Log, errs.Stopping)
 	var b kv.Batch
 	for _, key := range strings.Split("abcdaaaaa", "") {
 		b.Commands = append(b.Commands, kv.Command{Op: kv.OpPut, Key: key, Value: []byte("value")})
 	}
-	b.Commands = append(b.Commands, kv.Command{Op: kv.OpCompact, Revision: 8}, kv.Command{Op: kv.OpGrant, TTL: time.Hour})
+	b.Commands = append(b.Commands, kv.Command{Op: kv.OpDropHistory, Revision: 7}, kv.Command{Op: kv.OpGrant, TTL: time.Hour})
 	r.o.Data.State.Apply(60, &b, nil)
 	if _, err := r.o.State.Watches.Add(watch.Filter{}, 9); err != nil {
 		t.Fatal(err)
@@ -107,14 +111,19 @@ func TestStatusValues(t *testing.T) {
 			StateBytes: 24, DataBytes: 400, MaxDataBytes: 500, DataLimitBytes: 300, WALBytes: 7000, SnapshotBytes: 8000,
 		},
 		Flags: map[string]string{
-			"election-ticks": "5", "heartbeat": "100ms", "listen-etcd": "", "listen-health": "", "max-value-bytes": "1MiB",
+			"election-ticks": "5", "heartbeat": "100ms", "history-bytes": "32MiB",
+			"listen-etcd": "", "listen-health": "", "max-value-bytes": "1MiB",
 		},
-		DiskFreeBytes: 9000, SyncSeconds: 0.25, LeaderPriority: 50, Version: "v",
+		DiskFreeBytes: 9000, SyncSeconds: 0.25, LeaderPriority: 50, Version: "v", CommitStalled: true,
+		History:     api.HistoryStatus{Bytes: r.o.Data.State.History().Bytes()},
 		Peers:       []api.Peer{{ID: 2, Role: "voter"}, {ID: 3, Role: "voter"}, {ID: 4, Role: "voter"}},
 		MemoryBytes: got.MemoryBytes, Commit: got.Commit, UptimeSeconds: got.UptimeSeconds, Problems: got.Problems,
 	}
 	if !reflect.DeepEqual(got, want) {
 		t.Errorf("got  %+v\nwant %+v", got, want)
+	}
+	if last := got.Problems[len(got.Problems)-1]; !strings.HasPrefix(last, "a task failed") || got.History.Bytes == 0 {
+		t.Errorf("problems %q, history %+v", got.Problems, got.History)
 	}
 	if cluster, term := r.Raft(); cluster != 0xabc || term != 12 {
 		t.Errorf("cluster %x, term %d", cluster, term)
@@ -126,7 +135,8 @@ func TestStatusValues(t *testing.T) {
 
 func TestGaugeValues(t *testing.T) {
 	reg := prometheus.NewRegistry()
-	metrics.Register(reg, distinctReporter(t).Gauges)
+	r := distinctReporter(t)
+	metrics.Register(reg, r.Gauges)
 	all, err := reg.Gather()
 	got := map[string]float64{}
 	for _, m := range all {
@@ -138,6 +148,7 @@ func TestGaugeValues(t *testing.T) {
 		"disk_low": 0, "disk_free_bytes": 2000, "disk_reserve_bytes": 1000, "disk_sync_seconds": 0.25,
 		"memory_low": 1, "data_bytes": 400, "max_data_bytes": 300, "recovering": 0, "diverged": 0, "watches": 1,
 		"keys": 4, "revision": 9, "compact_revision": 7, "state_bytes": 24, "leases": 1, "idempotency_results": 0,
+		"failing_tasks": 1, "history_start_timestamp_seconds": 0, "history_bytes": float64(r.o.Data.State.History().Bytes()),
 	} {
 		if value, ok := got[name]; !ok || value != want {
 			t.Errorf("%s is %v, want %v; exists: %v, %v", name, value, want, ok, err)
@@ -162,6 +173,9 @@ func TestRecoveringGauge(t *testing.T) {
 		r.setMembers(x.members, 0)
 		if got := r.Gauges().Recovering; got != x.want {
 			t.Errorf("%s: %v", x.name, got)
+		}
+		if problems := r.problems(); strings.Contains(strings.Join(problems, ""), "not caught up") != x.want {
+			t.Errorf("%s: %q", x.name, problems)
 		}
 	}
 }

@@ -10,6 +10,7 @@ import (
 	"go.etcd.io/raft/v3"
 
 	"pontoon/internal/base/errs"
+	"pontoon/internal/base/logging"
 	"pontoon/internal/frontend"
 	"pontoon/internal/replication/consensus"
 )
@@ -93,7 +94,23 @@ func (r *Reporter) availabilityCheck() frontend.Check {
 	return frontend.Check{Name: "available to clients", Err: why, Hint: hint}
 }
 
-// problems returns what an operator should fix, and how.
+// caughtUpCheck fails until a member that is joining has its final role.
+func (r *Reporter) caughtUpCheck() frontend.Check {
+	c := frontend.Check{Name: "caught up"}
+	if r.recovering() {
+		c.Err = errors.New("this member has not caught up yet, and does not vote")
+	}
+	return c
+}
+
+// recovering reports whether this member is catching up after joining or rejoining.
+func (r *Reporter) recovering() bool {
+	self, known := r.table().Get(r.o.Config.ID)
+	return !known || (self.Learner && self.Promote)
+}
+
+// problems returns what an operator should fix, and how. The failures of background tasks appear only here, and not in
+// the health checks: the member can serve clients anyway, and a restart would not help.
 func (r *Reporter) problems() (out []string) {
 	loss := frontend.Check{Err: r.DataLoss()} // first, because it explains other problems
 	checks := slices.Concat([]frontend.Check{loss}, r.processChecks(), r.clusterChecks())
@@ -102,12 +119,14 @@ func (r *Reporter) problems() (out []string) {
 	} else if !r.diverged() { // divergence is already listed
 		checks = append(checks, r.availabilityCheck())
 	}
+	checks = append(checks, r.caughtUpCheck())
+
 	for _, c := range checks {
 		if c.Err != nil {
 			out = append(out, c.Problem())
 		}
 	}
-	return out
+	return append(out, logging.Failures(r.o.Log)...)
 }
 
 // Live returns the checks that a restart of this process could fix.
@@ -121,24 +140,20 @@ func (r *Reporter) Live(ctx context.Context) []frontend.Check {
 
 // Checks returns the checks that decide whether this member should receive traffic.
 func (r *Reporter) Checks(ctx context.Context) []frontend.Check {
-	var stopping, behind error
+	var stopping error
 	if r.o.Health.Load().Stopping {
 		stopping = errs.Stopping
 	}
 	// A read takes as long as a round of replication, and the leader promotes a learner by the same rule.
 	timeout := r.o.Config.ElectionTimeout()
-	self, known := r.table().Get(r.o.Config.ID)
-	switch {
-	case !known, self.Learner && self.Promote:
-		behind = errors.New("this member has not caught up yet, and does not vote")
-	case !self.Learner:
+	if self, known := r.table().Get(r.o.Config.ID); known && !self.Learner {
 		timeout += time.Second // there may be an election
 	}
 
 	available := r.availabilityCheck()
 	out := append(r.clusterChecks(), available,
 		frontend.Check{Name: "not shutting down", Err: stopping},
-		frontend.Check{Name: "caught up", Err: behind},
+		r.caughtUpCheck(),
 	)
 	if available.Err != nil { // do not keep the load balancer waiting for the other checks
 		return append(r.processChecks(), out...)

@@ -55,6 +55,8 @@ type Options struct {
 	Data  *replica.Replica
 	Quota *quota.Monitor
 	Disk  Disk
+
+	Backups func() *api.BackupStatus // returns nil if backups are turned off; does not block
 }
 
 // Loop is the raft loop.
@@ -203,6 +205,7 @@ func (r *Reporter) Status(ctx context.Context) api.Status {
 		Revision:        data.Revision,
 		CompactRevision: data.Compacted,
 		Keys:            int64(data.Keys),
+		History:         data.History,
 		Sizes: api.Sizes{
 			StateBytes:     data.Bytes,
 			DataBytes:      r.o.Quota.Data(),
@@ -221,7 +224,10 @@ func (r *Reporter) Status(ctx context.Context) api.Status {
 		Level:          members.Level(),
 		Flags:          r.o.Config.CommonFlags(),
 		EtcdURL:        cmp.Or(r.self.EtcdURLs...),
+		Backups:        r.o.Backups(),
 		Diverged:       applied.Diverged(),
+		Unavailable:    r.o.Health.Load().Unavailable != nil,
+		CommitStalled:  now.CommitStalled,
 		Problems:       r.problems(),
 		UptimeSeconds:  time.Since(r.started).Seconds(),
 		Peers:          r.peers(ctx, members),

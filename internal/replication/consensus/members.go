@@ -13,6 +13,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"pontoon/internal/base/errs"
+	"pontoon/internal/base/logging"
 	"pontoon/internal/base/membership"
 )
 
@@ -259,12 +260,21 @@ func decodeChange(e *raftpb.Entry) (membership.TableChange, *raftpb.ConfChangeV2
 // such an entry may have been superseded since.
 func (r *Rules) IsReplayed(index uint64) bool { return index <= r.lastAtStart }
 
+var peerURLTask = logging.Task{
+	Name:    "peer URL",
+	Message: "this member was moved",
+	Hint:    "restart it with its new URL in --cluster",
+}
+
 // logChange logs a membership change that has been applied.
 func (r *Rules) logChange(c membership.TableChange, before, after *membership.Table) {
 	setsURL := c.Op == membership.OpUpdate && len(c.Member.PeerURLs) > 0
-	if setsURL && c.Member.ID == r.Config.ID && !slices.Contains(c.Member.PeerURLs, r.Config.PeerURL()) {
-		r.Logger.Warn("this member was moved: restart it with its new URL in --cluster",
-			zap.Strings("url", c.Member.PeerURLs), zap.String("now", r.Config.PeerURL()))
+	if setsURL && c.Member.ID == r.Config.ID {
+		var err error
+		if !slices.Contains(c.Member.PeerURLs, r.Config.PeerURL()) {
+			err = fmt.Errorf("its peer URL is now %s, not %s", c.Member.PeerURLs[0], r.Config.PeerURL())
+		}
+		peerURLTask.Report(r.Logger, err)
 	}
 	isNewCluster := before.ClusterLevel == 0
 	if !isNewCluster && after.Level() > before.ClusterLevel {

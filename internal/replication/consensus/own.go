@@ -1,8 +1,11 @@
 package consensus
 
 import (
+	"time"
+
 	"go.uber.org/zap"
 
+	"pontoon/internal/base/logging"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/data/leaseclock"
 	"pontoon/internal/replication/consistency"
@@ -74,11 +77,18 @@ func (r *Rules) proposeCheckpoint(summary consistency.Summary) {
 	r.proposeOwn(kv.AppendChecksum(nil, checkpoint))
 }
 
+var ownEntryTask = logging.Task{
+	Name:    "lease clock",
+	Message: "could not propose a log entry, because it is invalid",
+	Hint:    "check this machine's clock",
+	Expiry:  15 * time.Second, // only a leader tries again
+}
+
 // proposeOwn proposes a log entry once, and reports whether raft has taken it. Like the commands of clients
 // (proposal.Queue.Reserve) and forwarded entries (checkBatch), the entry must first pass the decoder.
 func (r *Rules) proposeOwn(entry []byte) bool {
 	if err := kv.DecodeBatch(entry, &kv.Batch{}); err != nil {
-		r.Limited.Error("did not propose an invalid log entry; check this machine's clock", zap.Error(err))
+		ownEntryTask.Report(r.Limited, err)
 		return false
 	}
 	if err := r.node.Propose(entry); err != nil {

@@ -166,7 +166,7 @@ func New(o Options, disk *storage.Loaded) (*Rules, error) {
 	r.stalls = stallDetector{core: c, tracker: r.tracker, followers: map[uint64]*follower{}}
 	r.snapshots = snapshots{sending: map[uint64]uint64{}, delivered: map[uint64]uint64{}}
 	if disk.State != nil {
-		r.snapshots.stateBytes = disk.State.Bytes()
+		r.snapshots.stateBytes = disk.State.SnapshotBytes()
 	}
 	r.own.clock.Interval = o.Config.TickInterval
 

@@ -9,6 +9,7 @@ import (
 	"go.uber.org/zap"
 
 	"pontoon/internal/base/errs"
+	"pontoon/internal/base/logging"
 	"pontoon/internal/base/wait"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/replication/consistency"
@@ -106,14 +107,22 @@ func (f *FSM) MarkBroken(s Snapshot) {
 	}
 }
 
+var quarantineTask = logging.Task{
+	Name:    "snapshot quarantine",
+	Message: "could not quarantine snapshots with wrong data",
+	Hint:    "stop the member, delete these files, and start it again",
+}
+
 // quarantineSnapshots keeps the next start from loading snapshots that contradict the majority. Those of a member with
 // damaged memory are good: each was verified when it was written.
 func (f *FSM) quarantineSnapshots() {
 	files, err := f.Disk.QuarantineSnapshots(f.checker.Good(), f.Shared.Applied.At())
 	if err != nil {
-		f.Log.Error("could not quarantine snapshots with wrong data; delete them before the next start: "+
-			strings.Join(files, ", "), zap.Error(err))
-	} else if len(files) > 0 {
+		quarantineTask.Report(f.Log, fmt.Errorf("%s: %w", strings.Join(files, ", "), err))
+		return
+	}
+	quarantineTask.Report(f.Log, nil)
+	if len(files) > 0 {
 		f.Log.Warn("quarantined snapshots with wrong data; they can be deleted",
 			zap.Strings("files", files), zap.Uint64("good_until", f.checker.Good()))
 	}

@@ -73,7 +73,7 @@ type FSM struct {
 	since struct { // applied since the last snapshot
 		entries uint64
 		bytes   int64
-		data    int64 // memory that the data used then
+		data    int64 // memory that the data and the history used then
 	}
 	loaded      uint64    // last entry in the snapshot that the data was loaded from
 	writing     bool      // a snapshot is being written
@@ -94,12 +94,12 @@ func New(o Options, members *membership.Table, disk *storage.Loaded) *FSM {
 		members:     members,
 		term:        disk.Snap.Term,
 		loaded:      disk.Snap.Index,
-		snapshotted: disk.State.Bytes(),
+		snapshotted: disk.State.SnapshotBytes(),
 		checker:     consistency.New(disk.Snap.Index),
 	}
 	f.Data.MaxClockAhead = leaseclock.MaxAhead(o.Config.TickInterval)
-	f.since.data = disk.State.Memory()
 	f.publish()
+	f.since.data = f.Quota.DataAndHistory()
 	disk.State.BeforeDrop(f.keepChanges)
 	return f
 }
@@ -246,6 +246,7 @@ func (f *FSM) publish() {
 	state := f.Data.State
 	revision := state.Revision()
 	f.Quota.SetData(state.Memory())
+	f.Quota.SetHistory(state.History().Bytes())
 	f.status = ApplyStatus{
 		Applied:     state.Applied(),
 		Clock:       f.clockState(state),

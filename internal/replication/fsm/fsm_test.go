@@ -157,11 +157,14 @@ func TestLoadedDataIsPublished(t *testing.T) {
 	}
 }
 
+// noHistory makes the state drop each revision at once.
+var noHistory = kv.Command{Op: kv.OpLimitHistory, Limits: &kv.HistoryLimits{}}
+
 // A cached view does not keep the values of compacted revisions in memory.
 func TestCompactionReleasesViews(t *testing.T) {
 	f, _ := newTestFSM()
 	f.Data.PastReads = make(chan struct{}, 1)
-	put := kv.Command{Op: kv.OpPut, Key: "k", Value: make([]byte, kv.MaxHistory/3)} // so that the history frees it at once
+	put := kv.Command{Op: kv.OpPut, Key: "k", Value: make([]byte, kv.MaxRecentBytes/3)} // so that the history frees it at once
 	f.Data.State.Apply(1, &kv.Batch{Commands: []kv.Command{put, put, put}}, nil)
 	var value weak.Pointer[byte]
 	err := f.Data.Read(t.Context(), 1, false, func(v *kv.View) error {
@@ -169,7 +172,7 @@ func TestCompactionReleasesViews(t *testing.T) {
 		value = weak.Make(&e.Value[0])
 		return nil
 	})
-	f.Data.State.Apply(2, &kv.Batch{Commands: []kv.Command{{Op: kv.OpCompact, Revision: 3}}}, nil)
+	f.Data.State.Apply(2, &kv.Batch{Commands: []kv.Command{{Op: kv.OpDropHistory, Revision: 2}}}, nil)
 	err = errors.Join(err, f.Process(&Commit{Entries: []*raftpb.Entry{{Index: new(uint64(3)), Term: new(uint64(1))}}}))
 	if runtime.GC(); err != nil || value.Value() != nil {
 		t.Errorf("in memory: %v; error: %v", value.Value() != nil, err)
@@ -262,15 +265,15 @@ func TestWatchesOutliveHistory(t *testing.T) {
 	}
 	defer w.Close()
 	process(&Commit{Entries: []*raftpb.Entry{
-		entry(kv.Command{Op: kv.OpPut, Key: "1"}), entry(kv.Command{Op: kv.OpHistory}), // drops revision 1
-		entry(kv.Command{Op: kv.OpHistory, Bytes: kv.MaxHistory}), entry(kv.Command{Op: kv.OpPut, Key: "2"}),
+		entry(kv.Command{Op: kv.OpPut, Key: "1"}), entry(noHistory), // drops revision 1
+		entry(kv.Command{Op: kv.OpLimitHistory, Limits: &kv.DefaultHistoryLimits}), entry(kv.Command{Op: kv.OpPut, Key: "2"}),
 	}})
 	installed.state.Apply(9, &kv.Batch{Commands: []kv.Command{
-		{Op: kv.OpPut, Key: "1"}, {Op: kv.OpPut, Key: "2"}, {Op: kv.OpPut, Key: "3"}, {Op: kv.OpCompact, Revision: 3},
+		{Op: kv.OpPut, Key: "1"}, {Op: kv.OpPut, Key: "2"}, {Op: kv.OpPut, Key: "3"}, {Op: kv.OpDropHistory, Revision: 2},
 	}}, nil)
 	index = 9
 	process(&Commit{Snapshot: &storage.SnapshotHeader{Index: 9}, Entries: []*raftpb.Entry{
-		entry(kv.Command{Op: kv.OpHistory}), entry(kv.Command{Op: kv.OpPut, Key: "4"}),
+		entry(noHistory), entry(kv.Command{Op: kv.OpPut, Key: "4"}),
 	}})
 	select {
 	case <-f.Shared.Changes:
@@ -295,7 +298,7 @@ func TestWatchesOutliveHistory(t *testing.T) {
 func TestWrongChangesAreNotKept(t *testing.T) {
 	f, _ := newTestFSM()
 	w, err := f.Shared.Watches.Add(watch.Filter{Spans: []kv.Span{kv.SingleKey("k")}}, 0)
-	f.Data.State.Apply(1, &kv.Batch{Commands: []kv.Command{{Op: kv.OpPut, Key: "k"}, {Op: kv.OpHistory}}}, nil)
+	f.Data.State.Apply(1, &kv.Batch{Commands: []kv.Command{{Op: kv.OpPut, Key: "k"}, noHistory}}, nil)
 	if err != nil || len(f.Shared.Changes) == 0 {
 		t.Fatalf("the dispatcher was not notified: %v", err)
 	}

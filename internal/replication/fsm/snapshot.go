@@ -8,6 +8,7 @@ import (
 	"go.uber.org/zap"
 
 	"pontoon/internal/base/errs"
+	"pontoon/internal/base/logging"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/replication/consistency"
 	"pontoon/internal/replication/storage"
@@ -47,11 +48,11 @@ const minEntryBytes = 512
 // snapshotDue reports whether to write a snapshot. One is due when the log has grown by the size of the last one. So
 // snapshots cost no more than the log that they replace, and the log takes about as long to replay as a snapshot takes
 // to load. A snapshot is due earlier if a restart would not have enough memory for that much log. If the disk is nearly
-// full, a snapshot is also due when the data has become much smaller, because it frees space.
+// full, a snapshot is also due when data and history have become much smaller, because it frees space.
 func (f *FSM) snapshotDue() bool {
 	manyEntries := f.Config.SnapshotEntries > 0 && f.since.entries >= f.Config.SnapshotEntries
 	maxLogBytes := min(max(f.Config.SnapshotBytes, f.snapshotted), f.Config.MaxReplay())
-	freesSpace := f.Quota.DiskLow() && f.Quota.Data() < f.since.data/2
+	freesSpace := f.Quota.DiskLow() && f.Quota.DataAndHistory() < f.since.data/2
 	return f.postponed || manyEntries || f.since.bytes >= maxLogBytes || freesSpace
 }
 
@@ -75,8 +76,14 @@ func (f *FSM) Snapshot() {
 	f.postponed = false
 	f.since.entries = 0
 	f.since.bytes = 0
-	f.since.data = state.Memory()
+	f.since.data = state.Memory() + state.History().Bytes()
 	f.StartWriter(h, state)
+}
+
+var snapshotTask = logging.Task{
+	Name:    "snapshot",
+	Message: "snapshot postponed: not enough disk space; the log keeps growing",
+	Hint:    "free some space",
 }
 
 // WriteSnapshot writes a snapshot, records it in the log, and deletes what it replaces.
@@ -86,8 +93,7 @@ func (f *FSM) WriteSnapshot(h storage.SnapshotHeader, state *kv.State) {
 	s := Snapshot{Header: h, Bytes: size, Err: err}
 	switch {
 	case storage.NoRoom(err): // no data is lost: it is in the log
-		f.Log.Error("snapshot postponed: not enough disk space; the log keeps growing until you free some",
-			zap.Uint64("index", h.Index), zap.Error(err))
+		snapshotTask.Report(f.Log, err, zap.Uint64("index", h.Index))
 		f.Written <- Snapshot{Postponed: true}
 		return
 	case errors.Is(err, errs.Stopping): // the log has the same data
@@ -104,6 +110,7 @@ func (f *FSM) WriteSnapshot(h storage.SnapshotHeader, state *kv.State) {
 	if !ok {
 		return
 	}
+	snapshotTask.Report(f.Log, nil)
 	f.purge(oldest)
 	took := time.Since(start)
 	f.Metrics.SnapshotWrite.Observe(took.Seconds())
@@ -112,14 +119,18 @@ func (f *FSM) WriteSnapshot(h storage.SnapshotHeader, state *kv.State) {
 	f.Written <- s
 }
 
+var purgeTask = logging.Task{
+	Name:    "snapshot deletion",
+	Message: "could not delete old snapshots and log; will retry after the next snapshot",
+	Hint:    "check that the data directory is writable",
+}
+
 // purge deletes what only snapshots before oldest needed, or nothing if oldest is 0. A failure costs only space.
 func (f *FSM) purge(oldest uint64) {
 	if oldest == 0 {
 		return
 	}
-	if err := f.Disk.Purge(oldest); err != nil {
-		f.Log.Error("could not delete old snapshots and log; is the data directory writable?", zap.Error(err))
-	}
+	purgeTask.Report(f.Log, f.Disk.Purge(oldest))
 }
 
 // SnapshotEnded allows the next snapshot.
@@ -160,8 +171,8 @@ func (f *FSM) restore(h *storage.SnapshotHeader) error {
 	f.loaded = h.Index
 	f.since.entries = 0
 	f.since.bytes = 0
-	f.since.data = state.Memory()
-	f.snapshotted = state.Bytes()
+	f.since.data = state.Memory() + state.History().Bytes()
+	f.snapshotted = state.SnapshotBytes()
 	f.Proposals.SnapshotLoaded()
 	f.resetConsistency(h.Index)
 	f.purge(h.Index) // the log starts here, so older snapshots are useless

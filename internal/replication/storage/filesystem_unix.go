@@ -3,7 +3,10 @@
 package storage
 
 import (
+	"errors"
+	"io/fs"
 	"os"
+	"path/filepath"
 	"syscall"
 	"time"
 )
@@ -33,6 +36,16 @@ func (s *Store) FreeBytes() (int64, error) {
 		}
 	}
 	return int64(st.Bavail) * int64(st.Bsize), nil
+}
+
+// Contains reports whether dir is on the file system of the data directory, or would be if it were created.
+func (s *Store) Contains(dir string) bool {
+	var data, other syscall.Stat_t
+	err := syscall.Stat(dir, &other)
+	if errors.Is(err, fs.ErrNotExist) {
+		err = syscall.Stat(filepath.Dir(filepath.Clean(dir)), &other)
+	}
+	return err == nil && syscall.Stat(s.Dir, &data) == nil && data.Dev == other.Dev
 }
 
 // hasLessThan reports whether the file system of f is known to have less than n bytes free. Pipes, terminals and some

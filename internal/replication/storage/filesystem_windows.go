@@ -9,6 +9,8 @@ import (
 
 func (*Store) FreeBytes() (int64, error) { return 0, errors.ErrUnsupported }
 
+func (*Store) Contains(string) bool { return false }
+
 func hasLessThan(*os.File, int64) bool { return false }
 
 func syncAll() {}

@@ -132,14 +132,17 @@ func (s *Store) DeleteOldFiles() error {
 		return err
 	}
 	defer done()
-	if found, err := exists(s.oldDir()); err != nil || !found {
+	found, err := exists(s.oldDir())
+	if err != nil {
 		return err
 	}
 
 	// A crash must not leave an incomplete "old", which moveOldFiles would keep instead of newer files.
 	deleted := s.oldDir() + ".deleted"
-	if err := renameSync(s.oldDir(), deleted); err != nil {
-		return err
+	if found {
+		if err := renameSync(s.oldDir(), deleted); err != nil {
+			return err
+		}
 	}
-	return os.RemoveAll(deleted)
+	return os.RemoveAll(deleted) // even if it is left from an earlier call
 }

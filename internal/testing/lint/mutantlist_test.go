@@ -92,6 +92,27 @@ var mutants = []mutant{
 		test:   "Replay|Model",
 	},
 	{
+		name:   "a large delete is dropped after ten minutes",
+		file:   "internal/data/kv/retention.go",
+		before: "a.last.peakData = max(a.last.peakData, data)",
+		after:  "a.last.peakData = 0",
+		test:   "TestExcessKeepsLargeDelete",
+	},
+	{
+		name:   "an erased value remains in the archive",
+		file:   "internal/data/kv/retention.go",
+		before: "h.archive.erase(to, h.limits.maxBlock(s.Memory()))",
+		after:  "h.archive.drop(to)",
+		test:   "TestEraseHistory",
+	},
+	{
+		name:   "a wrong clock drops the history",
+		file:   "internal/data/quota/retention.go",
+		before: "tooOld = min(h.OlderThan(deadline), r.samples[0].revision)",
+		after:  "tooOld = h.OlderThan(deadline)",
+		test:   "TestHistoryAge",
+	},
+	{
 		name:   "a vote is not synced to disk",
 		file:   "internal/replication/storage/log.go",
 		before: "	err := s.wal.Save(s.hard, ents)",

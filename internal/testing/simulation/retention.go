@@ -14,9 +14,8 @@ import (
 // The store moves its older events to an archive, and drops them when they are compacted. So the simulation records
 // the events when they first occur, and compares what the members have retained with this record.
 
-// historyBytes is low enough that most reads of older revisions need the archive, and that the archive has many
-// segments.
-const historyBytes = 5000
+// historyLimits move most events to the archive, which then has many blocks, but they never drop any.
+var historyLimits = kv.HistoryLimits{Total: 1 << 40, Recent: 600}
 
 // shorten keeps proposing commands that move events to the archive or drop them.
 func (h *history) shorten() {
@@ -32,9 +31,10 @@ func (h *history) shorten() {
 	if p.paused > h.w.q.Now() {
 		return
 	}
-	command := &kv.Command{Op: kv.OpLongHistory, Bytes: historyBytes}
+	command := &kv.Command{Op: kv.OpLimitHistory, Limits: &historyLimits}
 	if to := h.deliveredToAll() - int64(h.rand.IntN(50)); to > h.compacted && h.rand.Chance(0.2) {
-		command, h.compacted = &kv.Command{Op: kv.OpCompact, Revision: to}, to
+		h.compacted = to
+		command = &kv.Command{Op: engine.Pick(h.rand, []kv.Op{kv.OpDropHistory, kv.OpEraseHistory}), Revision: to - 1}
 	}
 	h.w.proposeAndForget(p, command)
 }

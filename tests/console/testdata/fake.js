@@ -19,6 +19,7 @@
     orders = 18211,
     rate = 25;
   const watchers = new Set();
+  const actions = []; // oldest first
 
   function place(key) {
     // where key is, or would be, in sorted
@@ -58,7 +59,20 @@
     return 1;
   }
 
-  const tell = event => watchers.forEach(send => send({revision, events: [event]}));
+  function tell(event) {
+    const deleted = Number(event.type === 'delete');
+    actions.push({
+      first_revision: revision,
+      last_revision: revision,
+      time: new Date().toISOString(),
+      by: 'shop',
+      key: event.entry.key,
+      written: 1 - deleted,
+      deleted,
+    });
+    watchers.forEach(send => send({revision, events: [event]}));
+  }
+
   const current = key => (store.get(key)?.[0]?.deleted ? undefined : store.get(key)?.[0]);
 
   function seed() {
@@ -192,6 +206,9 @@
   const json = (value, status = 200, headers = {}) => new Response(JSON.stringify(value), {status, headers});
   const refuse = (status, code, detail, more) => json({status, code, detail, outcome: 'not_applied', ...more}, status);
 
+  const minutesAgo = minutes => new Date(Date.now() - minutes * 60e3).toISOString();
+  const oldestBackup = minutesAgo(7 * 24 * 60);
+
   function status(m) {
     const peers = members
       .filter(p => p !== m)
@@ -223,6 +240,13 @@
       version: '0.3.0',
       uptime_seconds: (Date.now() - m.started) / 1000,
       compact_revision: 0,
+      history: {since: minutesAgo(30 * 60), bytes: 4e6},
+      backups: {
+        dir: 's3://backups/pontoon',
+        local: false,
+        latest: {time: minutesAgo(41 + Math.abs(m.id - 2) * 60), keys: 1208 + m.id},
+        oldest: m.id === 2 ? oldestBackup : minutesAgo(2 * 24 * 60),
+      },
       peers,
     };
   }
@@ -286,6 +310,13 @@
       });
     if (method === 'DELETE') return new Response(null, {status: 204, headers: {'Kv-Deleted': remove(name)}});
     return json(put(name, body, query.get('lease') ? 30 : parseInt(query.get('ttl'))), now ? 200 : 201);
+  }
+
+  function changes(query) {
+    // one action for each of the latest revisions
+    const limit = +query.get('limit') || 30;
+    const selected = query.get('restorable') === 'true' ? actions.filter(action => action.deleted) : actions;
+    return json({revision, since: minutesAgo(30 * 60), items: selected.slice(-limit).reverse()});
   }
 
   function watch(query, signal) {
@@ -388,6 +419,7 @@
       });
     if (path === '/v1/watch') return watch(query, options.signal);
     if (!serving() && query.get('consistency') !== 'stale') return refuse(503, 'no_leader', 'no leader is known');
+    if (path === '/v1/changes') return changes(query);
     if (path === '/v1/kv') return list(query);
     if (path.startsWith('/v1/kv/')) return key(path.slice(7), query, method, options.headers, options.body);
     return change(path, method, options.body && JSON.parse(options.body));

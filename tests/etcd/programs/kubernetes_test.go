@@ -1,7 +1,6 @@
 package programs
 
 import (
-	"bytes"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -111,18 +110,30 @@ func TestKubernetes(t *testing.T) {
 	if got != fmt.Sprintf("%0500d", 1) {
 		t.Errorf("after a restart, an object has %q", got)
 	}
-	k.waitFor("the API server to compact", func() bool {
-		read := strings.NewReader(`{"key":"YQ==","revision":"2"}`)
-		resp, err := k.client.Post("https://"+c.etcd[0]+"/v3/kv/range", "application/json", read)
-		harness.Must(t, err)
-		defer resp.Body.Close()
-		answer, err := io.ReadAll(resp.Body)
-		return err == nil && bytes.Contains(answer, []byte("required revision has been compacted"))
-	})
+	k.awaitCompaction(c)
 	k.ctl("delete", "namespace", "many", "--wait=false")
 	k.waitFor("the deletion of the namespace", func() bool {
 		code, _ := c.get(k.url + "/api/v1/namespaces/many")
 		return code == http.StatusNotFound
+	})
+}
+
+// awaitCompaction waits until the API server has compacted the current revision. That takes two compactions, because each
+// one goes up to the revision of the previous one.
+func (k *kubernetes) awaitCompaction(c *cluster) {
+	k.Helper()
+	read := func(revision string) string {
+		request := strings.NewReader(`{"key":"YQ==","revision":"` + revision + `"}`)
+		resp, err := k.client.Post("https://"+c.etcd[0]+"/v3/kv/range", "application/json", request)
+		harness.Must(k.T, err)
+		defer resp.Body.Close()
+		answer, err := io.ReadAll(resp.Body)
+		harness.Must(k.T, err)
+		return string(answer)
+	}
+	current := harness.Submatches(`"revision":"(\d+)"`, read("0"))[0]
+	k.waitFor("the API server to compact", func() bool {
+		return strings.Contains(read(current), "required revision has been compacted")
 	})
 }
 

@@ -1,9 +1,11 @@
 package programs
 
 import (
+	"flag"
 	"fmt"
 	"net/http"
 	"os/exec"
+	"regexp"
 	"strings"
 	"syscall"
 	"testing"
@@ -21,12 +23,15 @@ const volume = `---
  spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}, volumeName: %[1]s}}
 `
 
-// The command in the document brings back a deleted namespace, and keeps later changes.
+var compactionInterval = flag.Duration("undo.compaction", 2*time.Second,
+	"how often the API server compacts in TestUndoNamespace; Kubernetes' default is 5m")
+
+// The command in the document brings back a deleted namespace after two compactions, and keeps later changes.
 func TestUndoNamespace(t *testing.T) {
 	program(t, "kube-apiserver", kubernetesPackage)
 	c := start(t)
 	k := newKubernetes(c.workspace)
-	k.serve(c.store("root"))
+	k.serve(c.store("root"), "--etcd-compaction-interval="+compactionInterval.String())
 	controllers := k.control()
 	k.createShop()
 	k.ctl("create", "configmap", "changed")
@@ -42,6 +47,7 @@ func TestUndoNamespace(t *testing.T) {
 		code, _ := c.get(k.url + "/api/v1/namespaces/shop")
 		return code == http.StatusNotFound
 	})
+	k.awaitCompaction(c)
 	k.ctl("delete", "pv", "temporary") // as its driver would with the reclaim policy Delete
 	k.ctl("create", "configmap", "created")
 	k.ctl("label", "configmap", "changed", "a=b")
@@ -54,8 +60,8 @@ func TestUndoNamespace(t *testing.T) {
 	command := harness.Submatches("(?s)\npontoon (undo .*?)```", harness.ReadFile(t, "../../../docs/kubernetes-datastore.md"))[0]
 	command = strings.NewReplacer("'", "", "\\\n", "", "14:02", moment.Format(time.RFC3339)).Replace(command)
 	plan := strings.Join(strings.Fields(c.pontoon(append(strings.Fields(command), "--dry-run")...)), " ")
-	for _, want := range []string{"create /registry/ipaddresses/10.96.0.80", "skip /registry/events/shop/"} {
-		if !strings.Contains(plan, want) {
+	for _, want := range []string{"create .* /registry/ipaddresses/10.96.0.80 .*skip", "skip .* /registry/events/shop/"} {
+		if !regexp.MustCompile(want).MatchString(plan) {
 			t.Errorf("the plan lacks %q: %s", want, plan)
 		}
 	}

@@ -39,7 +39,7 @@ func TestLeasesAndLongHistory(t *testing.T) {
 	}
 }
 
-// The versions of the key take 40 MiB, and a history without an archive has only 32 MiB.
+// The versions of the key take 40 MiB, so most of them move to the archive.
 const (
 	versionedKey = "versioned"
 	versions     = 320

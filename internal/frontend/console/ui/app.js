@@ -2,25 +2,15 @@
 
 import {$, duration, el, home, keyOfPath, number, pause, setText} from './lib.js';
 import {begin, follow, onListKey, pace, redraw, search, unfollow, valuePane} from './keys.js';
-import {
-  changedShown,
-  closeEditor,
-  create,
-  drawValue,
-  edit,
-  noteChange,
-  show,
-  showAgain,
-  shown,
-  summary,
-  updateExpiry,
-} from './value.js';
+import {changedShown, closeEditor, create, drawValue, edit, show, showAgain, shown, summary, updateExpiry} from './value.js';
 import {isReadOnly, learnRights} from './rights.js';
 import {addresses, learnClients, members, observe, otherMembers, summarise, switchMember, verdict} from './members.js';
 import {changesPerSecond, sample} from './charts.js';
 import {watchElection} from './election.js';
 import {drawCluster, drawMark} from './cluster.js';
 import {openHelp} from './help.js';
+import {interruptLongRead} from './longread.js';
+import {updateRecent} from './recent.js';
 import {drawTimes} from './times.js';
 
 const isOpen = view => !$(`${view}-view`).hidden;
@@ -39,6 +29,7 @@ function drawHeader() {
     if (!shown.edit) drawValue();
   }
   document.body.classList.toggle('outdated', quiet > 3);
+  document.body.classList.toggle('unused', home.status.revision < 2); // nothing was ever written
   document.title = quiet > 3 ? 'No response – Pontoon' : old ? 'Unavailable – Pontoon' : 'Pontoon';
   setText(
     $('source'),
@@ -103,7 +94,7 @@ home.onToken = problem => {
 
 const isLocked = () => !$('locked').hidden;
 
-// ---- Views, from the address: #keys, #keys/config/mail, #cluster.
+// ---- Views, from the address: #keys, #keys/config/mail, #recent, #cluster.
 
 function route() {
   if (isLocked()) return;
@@ -115,13 +106,15 @@ function route() {
   $('to-keys').ariaCurrent = cluster ? null : 'page';
   $('to-cluster').ariaCurrent = cluster ? 'page' : null;
   document.body.classList.toggle('reading', !!key);
-  if (!cluster) $('to-keys').href = location.hash || '#keys'; // returns to the same key
+  document.body.classList.toggle('recent', view === 'recent'); // a narrow screen has no room for the keys next to it
+  if (!cluster) $('to-keys').href = key ? location.hash : '#keys'; // returns to the same key
   if (key !== shown.key) show(key);
   if (cluster) {
     drawCluster();
     beat.wake();
   }
   redraw();
+  updateRecent();
 }
 
 // ---- The keyboard.
@@ -196,6 +189,7 @@ async function leave(reason, probe) {
   const {id} = home;
   if (!(await switchMember(probe))) return;
   unfollow(); // the watch resumes on the new member, even if the old one keeps its connection open
+  interruptLongRead();
   if (!shown.edit) drawValue(); // it contains the member's address
   if (home.id !== id) home.say(`Member ${id} ${reason}. This page now uses member ${home.id}.`);
 }
@@ -204,6 +198,7 @@ async function step() {
   if (!home.status) await learnRights();
   if (home.unavailable) await leave('is unavailable', '/readyz');
   await observe(isOpen('cluster'));
+  updateRecent(); // not awaited, because it may take a long time
   watchElection();
   await sample(isOpen('cluster'));
   if (Date.now() - (beat.learnt || 0) > 30000 || members().some(({id}) => !addresses.has(id))) {
@@ -226,7 +221,7 @@ function wait() {
   return beat.lost && Date.now() - beat.lost < 10000 ? 150 : 1000;
 }
 
-Object.assign(valuePane, {changedShown, noteChange, showAgain, shown, summary});
+Object.assign(valuePane, {changedShown, showAgain, shown, summary});
 $('list').onscroll = redraw;
 $('list').onkeydown = onListKey;
 $('search').oninput = onSearch;
@@ -237,6 +232,9 @@ $('search').onkeydown = event => {
   }
 };
 $('new-key').onclick = create;
+$('to-recent').onclick = () => {
+  if (shown.edit) closeEditor();
+};
 $('help-open').onclick = () => openHelp().catch(home.onRefusal);
 $('token-form').onsubmit = event => {
   event.preventDefault();

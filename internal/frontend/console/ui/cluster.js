@@ -4,6 +4,7 @@ import {$, duration, el, home, number, setText, size} from './lib.js';
 import {addresses, clients, isUp, members, summarise, verdict, views} from './members.js';
 import {drawStrips} from './charts.js';
 import {drawElection} from './election.js';
+import {drawHealth} from './health.js';
 import {drawChanges} from './changes.js';
 
 const cells = 40; // of a log
@@ -15,6 +16,7 @@ export function drawCluster() {
     [head, rest] = verdict(now);
   setText($('verdict'), head);
   setText($('outlook'), rest);
+  drawHealth();
   drawElection();
   drawMembers();
   drawStrips();

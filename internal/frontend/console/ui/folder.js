@@ -3,14 +3,14 @@
 import {call, el, keyText, list, plural, query} from './lib.js';
 import {ask} from './dialog.js';
 import {mayWrite} from './rights.js';
-import {openUndo} from './undo.js';
+import {undoKeys} from './undo.js';
 
 export async function openFolder(prefix) {
   const {count, revision} = await list({prefix, count: true}),
     actions = mayWrite(prefix) ? ['Export', 'Undo changes', 'Delete'] : ['Export'];
   const action = await ask(keyText(prefix), [el('p', {}, plural(count, 'key'))], ...actions);
   if (action === 'Export') await download(prefix, `${keyText(prefix).replace(/[^\w.-]+/g, '-')}export.ndjson`);
-  if (action === 'Undo changes') await openUndo({prefix});
+  if (action === 'Undo changes') await undoKeys({prefix});
   if (action === 'Delete') await remove(prefix, count, revision);
 }
 

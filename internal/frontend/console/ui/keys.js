@@ -21,11 +21,10 @@ import {
   toKey,
   watch,
 } from './lib.js';
-import {noteDeletion, searchDeleted} from './deleted.js';
 import {openFolder} from './folder.js';
 import {exampleKey, mayRead, scopeOf, scopeText, scopes, seesAll} from './rights.js';
 
-// What the tree needs of value.js: changedShown, noteChange, showAgain, shown and summary. app.js fills it in, because
+// What the tree needs of value.js: changedShown, showAgain, shown and summary. app.js fills it in, because
 // value.js imports this module.
 export const valuePane = {};
 
@@ -186,8 +185,6 @@ function apply({type, entry}, revision) {
   else if (tree.found || folders.has(parentOf(key)) || beside.has(key))
     remember(key, {text: valuePane.summary(entry), revision, at});
   if (key === valuePane.shown.key) valuePane.changedShown(type, entry);
-  noteDeletion(key, gone);
-  if (!gone) valuePane.noteChange(key, entry);
   tree.later ||= setTimeout(() => {
     tree.later = 0;
     redraw();
@@ -310,7 +307,6 @@ function draw() {
   $('empty').hidden = rows > 0 || !folder.known;
   box.hidden = !$('empty').hidden;
   if (box.hidden) drawEmpty();
-  $('deleted').hidden = !scopes.length || home.status?.revision < 2; // nothing was ever written
   while (slots.length < Math.ceil(box.clientHeight / height) + 1) slots.push(box.appendChild(newSlot()));
   $('height').style.height = `${rows * height}px`;
   const first = Math.floor(box.scrollTop / height);
@@ -575,7 +571,6 @@ export async function search(text) {
   $('list').scrollTop = 0;
   tree.cursor = '';
   redraw();
-  searchDeleted(found?.matches);
   if (!found) return rewatch();
   const names = await allNames();
   if (tree.found !== found) return;

@@ -116,6 +116,9 @@ export async function call(path, {url = home.url, ...options} = {}) {
 
 export const get = async (path, options) => (await call(path, options)).json().catch(silent);
 
+// explain returns the reason for a failed request, and what to do about it, as the end of a sentence.
+export const explain = error => (error.hint ? `${error.message}; ${error.hint}.` : `${error.message}.`);
+
 // list reads this member's data without asking the leader. Newer changes arrive with the watch.
 export const list = options => get(`/v1/kv?${query({...options, consistency: 'stale'})}`);
 

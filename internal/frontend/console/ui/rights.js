@@ -19,6 +19,7 @@ export const mayRead = key => scopeOf(key) !== undefined;
 
 const writable = () => rights.grants.filter(grant => grant.access === 'write').map(grant => toKey(grant.prefix));
 export const mayWrite = key => writable().some(prefix => key.startsWith(prefix));
+export const mayWriteSome = prefix => mayWrite(prefix) || writable().some(inner => inner.startsWith(prefix));
 export const isReadOnly = () => !writable().length;
 
 // suggestedPrefix returns a prefix for new keys and examples: one that the token can write, or at least read.

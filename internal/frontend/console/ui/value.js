@@ -1,4 +1,4 @@
-// The right pane: the value and history of a key, or the recent changes if no key is selected; and the editor.
+// The right pane: the value and history of the selected key, and the editor.
 
 import {
   $,
@@ -24,40 +24,10 @@ import {ask, copyButton} from './dialog.js';
 import {folderAtCursor, light, ready, reveal, rewatch} from './keys.js';
 import {isReadOnly, mayRead, mayWrite, suggestedPrefix} from './rights.js';
 import {now, timeOf} from './times.js';
-import {openUndo} from './undo.js';
+import {undoKeys} from './undo.js';
 
 // The selected key. entry is null if the key does not exist, and undefined while it is loading.
 export const shown = {key: '', entry: undefined, history: [], late: [], format: 'text', edit: null};
-
-// ---- Recent changes.
-
-const latest = new Map(); // folder → the row of its latest change
-
-export function noteChange(key, entry) {
-  // at most one per second and folder, so that they can be read
-  const folder = key.slice(0, key.lastIndexOf('/') + 1),
-    now = performance.now();
-  const row = latest.get(folder) || el('a', {at: -1e9}, el('span'), el('span', {className: 'quiet'}));
-  if (now - row.at < 1000 || (latest.size >= 20 && !latest.has(folder))) return;
-  Object.assign(row, {at: now, href: `#keys/${keyPath(key)}`});
-  [row.firstChild.textContent, row.lastChild.textContent] = [keyText(key), summary(entry)];
-  light(row);
-  if (latest.has(folder)) return;
-  latest.set(folder, row);
-  if (!shown.key && !shown.edit) drawValue();
-}
-
-const overview = () => [
-  el('h2', {}, 'Recent changes'),
-  el(
-    'p',
-    {className: 'quiet'},
-    latest.size
-      ? 'The latest change in each folder.'
-      : 'Select a key to see its value and history. New changes appear here.',
-  ),
-  el('div', {id: 'latest'}, ...latest.values()),
-];
 
 // ---- One key.
 
@@ -161,7 +131,7 @@ function hex(bytes) {
 }
 
 export function drawValue() {
-  if (!shown.key) return $('value').replaceChildren(...overview());
+  if (!shown.key) return $('value').replaceChildren();
   const parts = [title(shown.key), facts()];
   if (shown.entry)
     parts.push(
@@ -249,7 +219,7 @@ function tools() {
 
 function versions() {
   const list = el('ol', {className: 'history'}),
-    undo = el('button', {id: 'undo', onclick: () => openUndo({key: shown.key})}, 'Undo changes'),
+    undo = el('button', {id: 'undo', onclick: () => undoKeys({key: shown.key})}, 'Undo changes'),
     items = shown.history;
   list.style.setProperty('--widest', `${number(items[0]?.mod_revision ?? 0).length}ch`);
   for (const [i, item] of items.entries()) {

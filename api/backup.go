@@ -1,0 +1,26 @@
+package api
+
+import "time"
+
+// Backup describes a scheduled backup. Revision and Keys are zero if they are unknown, because an earlier version of
+// Pontoon wrote the backup.
+type Backup struct {
+	Name     string    `json:"name"`     // the path of the file, or the s3:// URL of the object
+	Time     time.Time `json:"time"`     // when it was started, to the second, by its member's clock
+	Revision int64     `json:"revision"` // it contains the keys as they were at this revision
+	Keys     int64     `json:"keys"`
+	Bytes    int64     `json:"bytes"` // size of the file
+}
+
+// BackupList is the response to GET /v1/backups.
+type BackupList struct {
+	Backups []Backup `json:"backups"` // oldest first
+}
+
+// BackupStatus describes the scheduled backups of a member.
+type BackupStatus struct {
+	Dir    string    `json:"dir"`             // see --backup-dir
+	Local  bool      `json:"local"`           // they are on the same file system as the data directory
+	Latest Backup    `json:"latest,omitzero"` // the newest complete backup; zero if there is none yet
+	Oldest time.Time `json:"oldest,omitzero"` // the time of the oldest backup
+}

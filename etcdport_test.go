@@ -1,0 +1,496 @@
+package main
+
+import (
+	"bufio"
+	"context"
+	"crypto/ecdsa"
+	"crypto/elliptic"
+	"crypto/rand"
+	"crypto/tls"
+	"crypto/x509"
+	"crypto/x509/pkix"
+	"encoding/base64"
+	"encoding/json"
+	"encoding/pem"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"go.uber.org/zap"
+
+	"pontoon/api"
+	"pontoon/internal/base/config"
+	"pontoon/internal/cli"
+	"pontoon/internal/testing/poll"
+)
+
+// testCA issues certificates as kubeadm does: they identify a client only by their common name.
+type testCA struct {
+	t    *testing.T
+	dir  string // contains NAME.crt and NAME.key
+	pair tls.Certificate
+}
+
+func newTestCA(t *testing.T) *testCA {
+	ca := &testCA{t: t, dir: t.TempDir()}
+	ca.pair = ca.issue("ca")
+	return ca
+}
+
+func (ca *testCA) file(name string) string { return filepath.Join(ca.dir, name) }
+
+// issue creates the files for a name. The first certificate is that of the CA itself.
+func (ca *testCA) issue(name string) tls.Certificate {
+	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
+	must(ca.t, err)
+	template := &x509.Certificate{
+		Subject:               pkix.Name{CommonName: name},
+		NotBefore:             time.Now().Add(-time.Hour),
+		NotAfter:              time.Now().Add(time.Hour),
+		IPAddresses:           []net.IP{net.IPv4(127, 0, 0, 1)},
+		BasicConstraintsValid: true,
+		IsCA:                  ca.pair.Leaf == nil,
+	}
+	issuer := ca.pair
+	if template.IsCA {
+		issuer = tls.Certificate{Leaf: template, PrivateKey: key}
+	}
+	cert, err := x509.CreateCertificate(rand.Reader, template, issuer.Leaf, key.Public(), issuer.PrivateKey)
+	must(ca.t, err)
+	private, err := x509.MarshalPKCS8PrivateKey(key)
+	must(ca.t, err)
+	must(ca.t, os.WriteFile(ca.file(name+".crt"), pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: cert}), 0o600))
+	must(ca.t, os.WriteFile(ca.file(name+".key"), pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: private}), 0o600))
+	pair, err := tls.LoadX509KeyPair(ca.file(name+".crt"), ca.file(name+".key"))
+	must(ca.t, err)
+	return pair
+}
+
+// portClient sends requests to one port of a member.
+type portClient struct {
+	t      *testing.T
+	url    string
+	http   *http.Client
+	header http.Header
+}
+
+// open sends a request. The caller closes the body of the response.
+func (c portClient) open(method, target, body string) *http.Response {
+	c.t.Helper()
+	req, err := http.NewRequestWithContext(c.t.Context(), method, c.url+target, strings.NewReader(body))
+	must(c.t, err)
+	if c.header != nil {
+		req.Header = c.header
+		req.Host = c.header.Get("Host")
+	}
+	if strings.Contains(target, "tokens=true") {
+		req.Header.Set("Accept", "application/x-ndjson")
+	}
+	resp, err := c.http.Do(req)
+	must(c.t, err)
+	return resp
+}
+
+// send returns the status and the first line of a response. request is METHOD TARGET [BODY].
+func (c portClient) send(request string) (status int, line string) {
+	c.t.Helper()
+	method, rest, _ := strings.Cut(request, " ")
+	target, body, _ := strings.Cut(rest, " ")
+	resp := c.open(method, target, body)
+	defer resp.Body.Close()
+	line, err := bufio.NewReader(resp.Body).ReadString('\n')
+	if err == nil && !strings.Contains(target, "/watch") {
+		_, err = io.Copy(io.Discard, resp.Body) // an unfinished snapshot would make the member reject the next one
+	}
+	if err != io.EOF {
+		must(c.t, err)
+	}
+	return resp.StatusCode, line
+}
+
+var inAngleBrackets = regexp.MustCompile(`<[^>]*>`)
+
+// tryEtcd makes a JSON call, and reports whether it succeeded. call is PATH BODY, with <text> for a string in base64.
+func (c portClient) tryEtcd(call string) bool {
+	c.t.Helper()
+	call = inAngleBrackets.ReplaceAllStringFunc(call, func(text string) string {
+		return `"` + base64.StdEncoding.EncodeToString([]byte(strings.Trim(text, "<>"))) + `"`
+	})
+	status, line := c.send("POST /v3/" + call)
+	return status == http.StatusOK && !strings.Contains(line, `"canceled"`)
+}
+
+func (c portClient) etcd(calls ...string) {
+	c.t.Helper()
+	for _, call := range calls {
+		if !c.tryEtcd(call) {
+			c.t.Fatalf("%s failed", call)
+		}
+	}
+}
+
+// startMember runs a member until the test ends, and returns a client for the first port of etcd's API.
+func startMember(t *testing.T, args []string, environ ...string) (*server, portClient) {
+	cfg, err := config.Parse(append(args, "--data-dir", t.TempDir()), append(environ, "PONTOON_DISK_RESERVE=0"))
+	must(t, err)
+	s := newServer(cfg, zap.NewNop())
+	must(t, s.open(t.Context()))
+	ctx, stop := context.WithCancel(context.Background())
+	stopped := make(chan error, 1)
+	go func() { stopped <- s.run(ctx) }()
+	t.Cleanup(func() {
+		stop()
+		must(t, <-stopped)
+	})
+
+	c := portClient{t: t, url: s.self.EtcdURLs[0], http: &http.Client{Transport: &http.Transport{DisableKeepAlives: true}}}
+	poll.Until(t, "the member accepts writes", func() bool { return c.tryEtcd(`kv/put {"key":<app/a>,"value":<one>}`) })
+	return s, c
+}
+
+// etcdMember is a member with etcd's flags, one port without TLS, and one that requires client certificates.
+type etcdMember struct {
+	portClient // for the port without TLS
+	ca         *testCA
+	tlsURL     string
+}
+
+func startEtcdMember(t *testing.T, flags string, environ ...string) *etcdMember {
+	ca := newTestCA(t)
+	ca.issue("member")
+	args := []string{
+		"etcd", "--listen-client-urls=http://127.0.0.1:0,https://127.0.0.1:0", "--listen-peer-urls=http://127.0.0.1:0",
+		"--cert-file", ca.file("member.crt"), "--key-file", ca.file("member.key"), "--trusted-ca-file", ca.file("ca.crt"),
+	}
+	s, plain := startMember(t, append(args, strings.Fields(flags)...), environ...)
+	return &etcdMember{portClient: plain, ca: ca, tlsURL: s.self.EtcdURLs[1]}
+}
+
+// as returns a client with a certificate for the name.
+func (m *etcdMember) as(name string) portClient {
+	settings := &tls.Config{RootCAs: x509.NewCertPool(), Certificates: []tls.Certificate{m.ca.issue(name)}}
+	settings.RootCAs.AddCert(m.ca.pair.Leaf)
+	transport := &http.Transport{TLSClientConfig: settings, ForceAttemptHTTP2: true, DisableKeepAlives: true}
+	return portClient{t: m.t, url: m.tlsURL, http: &http.Client{Transport: transport}}
+}
+
+// flagsFor returns the flags with which a command uses a certificate for the name.
+func (m *etcdMember) flagsFor(name string) string {
+	m.ca.issue(name)
+	return fmt.Sprintf(" --endpoints %s --cacert %s --cert %s --key %s",
+		m.tlsURL, m.ca.file("ca.crt"), m.ca.file(name+".crt"), m.ca.file(name+".key"))
+}
+
+// enableAuth creates the user root, and one user for each kind of permission. They have no passwords.
+func (m *etcdMember) enableAuth() {
+	addUser := func(name string) {
+		m.etcd(
+			fmt.Sprintf(`auth/user/add {"name":%q,"options":{"no_password":true}}`, name),
+			fmt.Sprintf(`auth/role/add {"name":%q}`, name),
+			fmt.Sprintf(`auth/user/grant {"user":%q,"role":%[1]q}`, name))
+	}
+	addUser("root")
+	addUser("idle")
+	for name, permission := range map[string]string{
+		"reader": `"permType":"READ","key":<app/>,"range_end":<app0>`,
+		"writer": `"permType":"WRITE","key":<app/>,"range_end":<app0>`,
+		"app":    `"permType":"READWRITE","key":<app/>,"range_end":<app0>`,
+		"all":    `"permType":"READWRITE","key":"AA==","range_end":"AA=="`,
+	} {
+		addUser(name)
+		m.etcd(fmt.Sprintf(`auth/role/grant {"name":%q,"perm":{%s}}`, name, permission))
+	}
+	m.etcd("auth/enable {}")
+}
+
+// withNewRevision replaces REVISION in a call with a revision that has not been compacted.
+func (m *etcdMember) withNewRevision(call string) string {
+	if !strings.Contains(call, "REVISION") {
+		return call
+	}
+	root := m.as("root")
+	_, line := root.send(`POST /v3/kv/put {"key":"eA=="}`)
+	return strings.ReplaceAll(call, "REVISION", regexp.MustCompile(`"revision":("\d+")`).FindStringSubmatch(line)[1])
+}
+
+const (
+	allUsers = "root all app reader writer idle"
+	etcdGet  = `kv/range {"key":<app/a>}`
+	etcdPut  = `kv/put {"key":<app/a>}`
+	etcdUndo = `kv/txn {"compare":[{"key":<app/a>}],"success":[{"request_put":{"key":<app/a>}}]}`
+
+	backupOfAppA = `{"key":"app/a","value":"old"}` + "\n" + `{"end":true,"items":1,"revision":2}`
+)
+
+// etcdPortRights has requests to /v1, the call of etcd's API that does the same, and the users that may send the
+// request while authentication is enabled.
+var etcdPortRights = []struct{ request, etcd, users string }{
+	{"GET /v1/kv/app/a", etcdGet, "root all app reader"},
+	{"GET /v1/kv/app/a?history=5", `kv/range {"key":<app/a>,"revision":2}`, "root all app reader"},
+	{"GET /v1/kv?prefix=app/", `kv/range {"key":<app/>,"range_end":<app0>}`, "root all app reader"},
+	{"GET /v1/kv?prefix=other/&count=true", `kv/range {"key":<other/>,"range_end":<other0>}`, "root all"},
+	{"GET /v1/kv?tokens=true", "maintenance/snapshot {}", "root"},
+	{"GET /v1/watch?key=app/a&initial=true", `watch {"create_request":{"key":<app/a>}}`, "root all app reader"},
+	{"PUT /v1/kv/app/a two", etcdPut, "root all app"},
+	{"PUT /v1/kv/other two", `kv/put {"key":<other>}`, "root all"},
+	{`POST /v1/txn {"then":[{"put":{"key":"app/a","value":""}}]}`, etcdPut, "root all app"},
+	{`POST /v1/txn {"else":[{"put":{"key":"app/a","value":""}}]}`, etcdPut, "root all app"},
+	{`POST /v1/txn {"then":[{"get":{"key":"app/a"}}]}`, etcdGet, "root all app reader"},
+	{`POST /v1/kv?mode=create {"key":"app/a","value":""}`, etcdUndo, "root all app"},
+	{"DELETE /v1/kv/app/a", `kv/deleterange {"key":<app/a>}`, "root all app writer"},
+	{"DELETE /v1/kv?prefix=other", `kv/deleterange {"key":<other>,"range_end":<othes>}`, "root all"},
+	{"GET /v1/undo?key=app/a&revision=2", `kv/range {"key":<app/a>,"revision":2}`, "root all app reader"},
+	{"POST /v1/undo?key=app/a&revision=2&overwrite=true", etcdUndo, "root all app"},
+	{"GET /v1/undo?prefix=app/", `watch {"create_request":{"key":<app/>,"range_end":<app0>}}`, "root all app reader"},
+	{"POST /v1/undo?key=app/a&overwrite=true&restore=true " + backupOfAppA, etcdUndo, "root all app"},
+	{"POST /v1/undo?key=app/a&restore=true&dry_run=true " + backupOfAppA, etcdGet, "root all app reader"},
+	{"GET /v1/changes", "maintenance/status {}", allUsers}, // with only the readable keys: see TestEtcdPortListsReadableChanges
+	{"GET /v1/backups", `kv/range {"key":"AA==","range_end":"AA==","count_only":true}`, "root all"},
+	{"GET /v1/status", "maintenance/status {}", allUsers},
+	{"GET /v1/leader", "maintenance/status {}", allUsers},
+	{"GET /v1/members", "maintenance/status {}", allUsers}, // MemberList also responds to clients without a token
+	{"GET /v1/whoami", "maintenance/status {}", allUsers},
+	// These come last, because they discard the history.
+	{"DELETE /v1/changes?all=true", `kv/compaction {"revision":REVISION,"physical":true}`, "root all"},
+	{`POST /v1/kv?restore=true {"end":true,"items":0,"revision":9}`, "auth/user/list {}", "root"},
+}
+
+// Through /v1 on the etcd port, no client can do what etcd's API denies it.
+func TestEtcdPortRights(t *testing.T) {
+	for _, tt := range []struct {
+		name, flags string
+		auth        bool
+	}{
+		{"authentication disabled", "--client-cert-auth", false},
+		{"certificates are users", "--client-cert-auth", true},
+		{"certificates are not users", "", true},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			m := startEtcdMember(t, tt.flags)
+			if tt.auth {
+				m.enableAuth()
+			}
+			clients := map[string]portClient{"without TLS": m.portClient}
+			for name := range strings.FieldsSeq(allUsers + " unknown") {
+				clients[name] = m.as(name)
+			}
+			for _, row := range etcdPortRights {
+				for name, c := range clients {
+					isListed := tt.flags != "" && slices.Contains(strings.Fields(row.users), name)
+					status, line := c.send(row.request)
+					allowed := status < 300
+					denied := status == http.StatusUnauthorized || status == http.StatusForbidden
+					if allowed == denied || allowed != (isListed || !tt.auth) {
+						t.Errorf("%s, as %s: %d %s", row.request, name, status, line)
+					}
+					if allowed && !c.tryEtcd(m.withNewRevision(row.etcd)) {
+						t.Errorf("%s may send %s, but not %s", name, row.request, row.etcd)
+					}
+					if !tt.auth || isListed { // so that each undo has something to write
+						m.as("root").etcd(etcdPut)
+					}
+				}
+			}
+		})
+	}
+}
+
+// The list of changes has the keys that etcd's API lets a user watch, and no others.
+func TestEtcdPortListsReadableChanges(t *testing.T) {
+	m := startEtcdMember(t, "--client-cert-auth")
+	m.enableAuth()
+	m.as("all").etcd(`kv/put {"key":<other/b>}`)
+	for name, want := range map[string]string{"all": "other/b app/a", "reader": "app/a", "writer": "", "idle": ""} {
+		status, line := m.as(name).send("GET /v1/changes")
+		var list api.Actions
+		must(t, json.Unmarshal([]byte(line), &list))
+		var keys []string
+		for _, a := range list.Items {
+			keys = append(keys, a.Key)
+		}
+		if status != http.StatusOK || !slices.Equal(keys, strings.Fields(want)) {
+			t.Errorf("%s: %d %s", name, status, line)
+		}
+	}
+}
+
+// A user with the rights for a prefix can bring back the keys and values that only etcd's API accepts.
+func TestUndoOfLargeEtcdEntries(t *testing.T) {
+	m := startEtcdMember(t, "--client-cert-auth")
+	m.enableAuth()
+	app := m.as("app")
+	longKey := "app/" + strings.Repeat("k", 60_000)
+	app.etcd(`kv/put {"key":<app/large>,"value":<`+strings.Repeat("v", 1_500_000)+`>}`, `kv/put {"key":<`+longKey+`>}`)
+	backup := filepath.Join(t.TempDir(), "backup")
+	wantCommand(t, "backup "+backup+m.flagsFor("root"), 0, "3 keys")
+
+	for _, command := range []string{"undo", "restore " + backup} {
+		app.etcd(`kv/deleterange {"key":<app/>,"range_end":<app0>}`)
+		wantCommand(t, command+" --prefix app/ --yes"+m.flagsFor("app"), 0, "3 keys are back")
+		if _, value := app.send("GET /v1/kv/app/large"); len(value) != 1_500_000 {
+			t.Errorf("%s: the value has %d bytes", command, len(value))
+		}
+	}
+}
+
+func TestEtcdPortOmitsCalls(t *testing.T) {
+	m := startEtcdMember(t, "")
+	for _, request := range []string{
+		`POST /v1/tokens {"name":"a","grants":[{"prefix":"","access":"write"}],"cluster":true,"tokens":true}`,
+		"GET /v1/tokens", "DELETE /v1/tokens/a", `POST /v1/leases {"ttl":"1m"}`, "GET /v1/leases",
+		`POST /v1/members {"peer_url":"http://127.0.0.1:1"}`, "DELETE /v1/members/1?force=true", `POST /v1/leader {"to":1}`,
+	} {
+		if status, line := m.send(request); status != http.StatusNotFound || !strings.Contains(line, "the etcd port does not serve") {
+			t.Errorf("%s: %d %s", request, status, line)
+		}
+	}
+	for _, request := range []string{"GET /app/a", "GET /", "GET /ui/app.js", "PUT /%761/a", "GET /v1/../app/a", "POST /v1%2F2"} {
+		if status, line := m.send(request); status != http.StatusNotFound {
+			t.Errorf("%s: %d %s", request, status, line)
+		}
+	}
+}
+
+func TestEtcdPortRejectsWebPages(t *testing.T) {
+	const console = "http://127.0.0.1:9121"
+	m := startEtcdMember(t, "--host-whitelist kv.example.com", "PONTOON_LISTEN_CLIENT=127.0.0.1:0", "PONTOON_ADVERTISE_CLIENT="+console)
+	poll.Until(t, "the member has announced its console", func() bool {
+		_, members := m.send("GET /v1/members")
+		return strings.Contains(members, console)
+	})
+	for _, tt := range []struct {
+		header  http.Header
+		allowed bool
+	}{
+		{http.Header{"Host": {"kv.example.com"}}, true},
+		{http.Header{"Host": {"rebound.example.com"}}, false},
+		{http.Header{"Origin": {"https://example.com"}}, false},
+		{http.Header{"Origin": {console}}, false},
+		{http.Header{"Sec-Fetch-Site": {"cross-site"}}, false},
+	} {
+		c := m.portClient
+		c.header = tt.header
+		if c.tryEtcd(etcdGet) != tt.allowed {
+			t.Errorf("etcd's API differs for %v", tt.header)
+		}
+		for _, request := range []string{"GET /v1/kv/app/a", "PUT /v1/kv/app/a two"} {
+			if status, line := c.send(request); (status < 300) != tt.allowed {
+				t.Errorf("%s with %v: %d %s", request, tt.header, status, line)
+			}
+		}
+	}
+}
+
+// A user's share of the connections applies to both APIs together.
+func TestEtcdPortSharesConnections(t *testing.T) {
+	m := startEtcdMember(t, "--client-cert-auth", "PONTOON_MAX_CONNECTIONS=8")
+	m.enableAuth()
+	app := m.as("app")
+	for range 4 {
+		resp := app.open("POST", "/v3/watch", `{"create_request":{"key":"YXBwL2E="}}`)
+		defer resp.Body.Close()
+	}
+	for name, want := range map[string]int{"app": http.StatusTooManyRequests, "reader": http.StatusOK} {
+		if status, line := m.as(name).send("GET /v1/kv/app/a"); status != want {
+			t.Errorf("%s: %d %s", name, status, line)
+		}
+	}
+}
+
+// wantCommand runs a command, and checks its exit code and that its output contains a text.
+func wantCommand(t *testing.T, args string, code int, text string) {
+	t.Helper()
+	var out strings.Builder
+	got := cli.Main(t.Context(), "", cli.Command(strings.Fields(args)), &out, &out)
+	if got != code || !strings.Contains(out.String(), text) {
+		t.Errorf("%s: exit code %d, want %d and %q:\n%s", args, got, code, text, &out)
+	}
+}
+
+func TestCommandsWithClientCertificate(t *testing.T) {
+	m := startEtcdMember(t, "--client-cert-auth")
+	m.ca.issue("client")
+	server := " --endpoints " + m.tlsURL + " --cacert " + m.ca.file("ca.crt")
+	to := server + " --cert " + m.ca.file("client.crt") + " --key " + m.ca.file("client.key")
+	backup := filepath.Join(t.TempDir(), "backup")
+
+	wantCommand(t, "status"+to, 0, "leader")
+	wantCommand(t, to+" ls", 0, "app/a")
+	wantCommand(t, "backup "+backup+to, 0, "1 keys")
+	wantCommand(t, "del --prefix app/"+to, 0, "--change 3")
+	wantCommand(t, "history"+to, 0, "deleted app/a")
+	wantCommand(t, "undo --prefix app/ --yes"+to, 0, "1 key is back")
+	wantCommand(t, "get app/a"+to, 0, "one")
+	wantCommand(t, "put app/a two"+to, 0, "")
+	wantCommand(t, "restore --yes "+backup+to, 0, "")
+	wantCommand(t, "get app/a"+to, 0, "one")
+	wantCommand(t, "token list"+to, 1, "use etcdctl")
+
+	foreign := newTestCA(t)
+	foreign.issue("client")
+	wantCommand(t, "status"+server, 1, "certificate required; use --cert and --key")
+	wantCommand(t, "status"+server+" --cert "+foreign.file("client.crt")+" --key "+foreign.file("client.key"), 1,
+		"unknown certificate authority; use --cert and --key")
+	wantCommand(t, "status"+server+" --key "+m.ca.file("client.key"), 2, "requires a client certificate")
+
+	t.Setenv("PONTOON_KEY", "app/a") // as in a command that pontoon watch runs
+	t.Setenv("PONTOON_CLIENT_CERT", m.ca.file("client.crt"))
+	t.Setenv("PONTOON_CLIENT_KEY", m.ca.file("client.key"))
+	wantCommand(t, "get app/a"+server, 0, "one")
+}
+
+func TestCommandsWithPassword(t *testing.T) {
+	m := startEtcdMember(t, "--client-cert-auth")
+	to := " --timeout 1m --endpoints " + m.url
+	wantCommand(t, "get app/a --user root:a:b"+to, 0, "one") // as with etcdctl, while authentication is disabled
+	m.enableAuth()
+	m.as("root").etcd(`auth/user/changepw {"name":"root","password":"a:b"}`)
+
+	wantCommand(t, "get app/a"+to, 1, "log in with --user")
+	wantCommand(t, "get app/a --user root"+to, 2, "NAME:PASSWORD")
+	wantCommand(t, "get app/a --user root:a:b"+to, 0, "one")
+	wantCommand(t, "get app/a --user root:wrong"+to, 1, "wrong user name or password")
+
+	// A backup brings the users to a new cluster.
+	t.Setenv("PONTOON_USER", "root:a:b")
+	backup := filepath.Join(t.TempDir(), "backup")
+	wantCommand(t, "backup "+backup+to, 0, "12 tokens")
+	restored := startEtcdMember(t, "--client-cert-auth")
+	wantCommand(t, "restore --yes "+backup+" --endpoints "+restored.url, 0, "tokens restored")
+	if restored.tryEtcd(etcdGet) || !restored.as("reader").tryEtcd(etcdGet) {
+		t.Error("the restored cluster has other rights")
+	}
+}
+
+// The etcd port cannot create tokens other than users, not even by a restore. With Pontoon's flags, it serves no /v1.
+func TestEtcdPortRestoresOnlyUsers(t *testing.T) {
+	s, etcdPort := startMember(t, []string{"--port=0", "--listen-peer=127.0.0.1:0", "--listen-etcd=127.0.0.1:0"})
+	wantCommand(t, "status --endpoints "+etcdPort.url, 1, "use the member's client port")
+	wantCommand(t, "status --user a:b --endpoints "+s.self.ClientURL, 1, "use etcd's client URL")
+
+	clientPort := etcdPort
+	clientPort.url = s.self.ClientURL
+	_, created := clientPort.send(`POST /v1/tokens {"name":"a","grants":[{"prefix":"","access":"write"}],"cluster":true,"tokens":true}`)
+	token := regexp.MustCompile(`ptn_\w+`).FindString(created)
+	backup := filepath.Join(t.TempDir(), "backup")
+	wantCommand(t, "backup "+backup+" --token "+token+" --endpoints "+clientPort.url, 0, "1 tokens")
+
+	m := startEtcdMember(t, "")
+	wantCommand(t, "restore --yes --tokens "+backup+" --endpoints "+m.url, 1, "not users or roles")
+	m.etcd(etcdGet)
+}
+
+func TestGatewayOff(t *testing.T) {
+	m := startEtcdMember(t, "--enable-grpc-gateway=false")
+	for _, command := range []string{"status", "get app/a", "del app/a", "undo app/a --revision 2", "backup -"} {
+		wantCommand(t, command+" --endpoints "+m.url, 1, "--enable-grpc-gateway=false; restart the member with PONTOON_LISTEN_CLIENT")
+	}
+}

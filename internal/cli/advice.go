@@ -1,0 +1,117 @@
+package cli
+
+import (
+	"fmt"
+	"maps"
+	"net"
+	"slices"
+	"strings"
+
+	"pontoon/api"
+	"pontoon/internal/base/membership"
+)
+
+// This file finds what an operator may want to change in the configuration. Such advice does not affect the verdict.
+
+// advice returns the advice that is not about a particular member.
+func (s survey) advice() (all []string) {
+	if advice := s.backupAdvice(); advice != "" {
+		all = append(all, advice)
+	}
+	if versions := s.versions(); len(versions) > 1 {
+		all = append(all, fmt.Sprintf("the members run different versions (%s): finish the upgrade", strings.Join(versions, ", ")))
+	}
+	if n := s.voters(); n > 0 && n%2 == 0 {
+		all = append(all, fmt.Sprintf("%d voters tolerate no more failures than %d: add or remove one", n, n-1))
+	}
+	return all
+}
+
+func (s survey) backupAdvice() string {
+	isElsewhere := func(b api.BackupStatus) bool { return !b.Local }
+	switch {
+	case len(s.statuses()) < len(s): // a member that is down may be the one with the right settings
+		return ""
+	case slices.ContainsFunc(s.backups(), isElsewhere):
+		return ""
+	case len(s.backups()) > 0:
+		return "backups are only on the same disks as the data: set --backup-dir to another disk or to s3://BUCKET/PREFIX"
+	}
+	return "backups are off, so undo reaches no further than the history: see --backup-dir in pontoon help flags"
+}
+
+// versions returns the distinct versions of the members that have responded.
+func (s survey) versions() (all []string) {
+	for _, status := range s.statuses() {
+		all = append(all, status.Version)
+	}
+	slices.Sort(all)
+	return slices.Compact(all)
+}
+
+// compareFlags adds advice for each flag whose value is not shared by a majority of the responding members.
+func (s survey) compareFlags() {
+	hosts := map[string]bool{}
+	for _, m := range s {
+		hosts[membership.Host(m.PeerURLs[0])] = true
+	}
+	value := func(status api.Status, flag string) string {
+		_, port, _ := net.SplitHostPort(status.Flags[flag]) // used only for addresses
+		switch {
+		case !strings.HasPrefix(flag, "listen-"):
+			return status.Flags[flag]
+		case port == "":
+			return "not set"
+		case len(hosts) < len(s): // members on one host need different ports
+			return "set"
+		}
+		return "set to port " + port
+	}
+
+	for i, m := range s {
+		for _, flag := range slices.Sorted(maps.Keys(m.status.Flags)) {
+			own := value(m.status, flag)
+			known := slices.DeleteFunc(s.statuses(), func(o api.Status) bool {
+				_, has := o.Flags[flag]
+				return !has
+			})
+			others := slices.DeleteFunc(slices.Clone(known), func(o api.Status) bool { return value(o, flag) == own })
+			if 2*len(others) >= len(known) {
+				s[i].advice = append(s[i].advice, fmt.Sprintf("--%s is %s, but %s on member %d: set the same value",
+					flag, own, value(others[0], flag), others[0].ID))
+			}
+		}
+	}
+}
+
+// findDataLimit adds advice for the voter whose --max-data-bytes limits the others. Defaults differ slightly between
+// similar machines, so differences of up to 10% are ignored until the limit is reached. A voter's limit still applies
+// while it is down; such a voter is reported if no responding voter has that limit.
+func (s survey) findDataLimit() {
+	all := s.statuses()
+	i := slices.IndexFunc(all, func(status api.Status) bool {
+		limit := status.Sizes.DataLimitBytes
+		own := status.Sizes.MaxDataBytes
+		muchLower := limit < own/10*9
+		lowerAndReached := limit < own && limit < status.Sizes.DataBytes
+		return limit > 0 && (muchLower || lowerAndReached)
+	})
+	if i < 0 {
+		return
+	}
+
+	limit := all[i].Sizes.DataLimitBytes
+	hasLimit := func(status api.Status) bool {
+		return status.Sizes.MaxDataBytes == limit && status.Role != api.RoleLearner
+	}
+	for i, m := range s {
+		verb := "limits"
+		if !m.up() && m.Role == api.RoleVoter && !slices.ContainsFunc(all, hasLimit) {
+			verb = "probably limits"
+		} else if !hasLimit(m.status) {
+			continue
+		}
+		s[i].advice = append(s[i].advice, fmt.Sprintf("--max-data-bytes of member %d %s all members to %d MiB: "+
+			"restart it with a higher value or more memory", m.ID, verb, limit>>20))
+	}
+}

@@ -1,0 +1,109 @@
+package cli
+
+import (
+	"cmp"
+	"net"
+	"os"
+	"regexp"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/spf13/pflag"
+
+	"pontoon/client"
+)
+
+// This file implements the connection options that etcd operators need: etcd's default address, client certificates and
+// passwords. It also repeats the connection flags in suggested commands.
+
+const (
+	etcdEndpoint = "127.0.0.1:2379"
+
+	certificateHint = "use --cert and --key with a valid client certificate from the cluster's CA; " +
+		"kubeadm has healthcheck-client.crt and healthcheck-client.key in /etc/kubernetes/pki/etcd"
+)
+
+// acceptCacert makes --cacert, which is the name in etcdctl and curl, a synonym of --ca.
+func acceptCacert(f *pflag.FlagSet) {
+	f.SetNormalizeFunc(func(_ *pflag.FlagSet, name string) pflag.NormalizedName {
+		if name == "cacert" {
+			return "ca"
+		}
+		return pflag.NormalizedName(name)
+	})
+}
+
+// certificateFromEnvironment completes --cert and --key. Their variables are not named after the flags, because
+// PONTOON_CERT and PONTOON_KEY are a member's own certificate, and pontoon watch sets PONTOON_KEY to the changed key.
+func certificateFromEnvironment(o *client.Options) {
+	o.CertFile = cmp.Or(o.CertFile, os.Getenv("PONTOON_CLIENT_CERT"))
+	o.KeyFile = cmp.Or(o.KeyFile, os.Getenv("PONTOON_CLIENT_KEY"))
+}
+
+// onlyListener reports whether a program listens at addr, and no program listens at the other addresses.
+//
+// etcd's address is not simply one more default endpoint, because a command would then switch to it whenever a member
+// is briefly unavailable. That address may belong to another cluster, or to etcd.
+func onlyListener(addr string, others []string) bool {
+	return listens(addr) && !slices.ContainsFunc(others, listens)
+}
+
+func listens(addr string) bool {
+	conn, err := net.DialTimeout("tcp", addr, 100*time.Millisecond)
+	if err != nil {
+		return false
+	}
+	_ = conn.Close() // nothing was sent
+	return true
+}
+
+// logIn replaces c.Client with one that has the token of --user, if that flag is set.
+func (c *call) logIn() error {
+	credentials := c.Flag("user").Value.String()
+	if credentials == "" {
+		return nil
+	}
+	user, password, hasPassword := strings.Cut(credentials, ":")
+	if !hasPassword {
+		return &exitError{2, "--user must have the form NAME:PASSWORD; set PONTOON_USER to hide it from other users"}
+	}
+
+	token, err := c.Login(c.Context(), user, password)
+	if err != nil {
+		return err
+	}
+	c.options.Token = token
+	c.Client, err = client.New(*c.options)
+	return err
+}
+
+// connectionArgs returns the arguments on the command line that select the cluster. It omits tokens and passwords.
+func connectionArgs(f *pflag.FlagSet) (args []string) {
+	for _, name := range []string{"endpoints", "secret-file", "ca", "cert", "key"} {
+		if !f.Changed(name) {
+			continue
+		}
+		value := f.Lookup(name).Value
+		text := value.String()
+		if list, isList := value.(pflag.SliceValue); isList {
+			text = strings.Join(list.GetSlice(), ",")
+		}
+		args = append(args, "--"+name, text)
+	}
+	return args
+}
+
+// commandLine returns a command that users can paste into a shell. It refers to the same cluster as the running one.
+func (c *call) commandLine(args ...string) string {
+	words := slices.Concat([]string{"pontoon"}, args, c.connectionArgs)
+	for i, word := range words {
+		if !plainWord.MatchString(word) {
+			words[i] = "'" + strings.ReplaceAll(word, "'", `'\''`) + "'"
+		}
+	}
+	return strings.Join(words, " ")
+}
+
+// plainWord matches the arguments that need no quotes in a shell.
+var plainWord = regexp.MustCompile(`^[\w/.,:@%+-]+$`)

@@ -1,0 +1,190 @@
+package cli
+
+import (
+	"bufio"
+	"errors"
+	"fmt"
+	"net/url"
+	"os"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/dustin/go-humanize"
+	"github.com/spf13/cobra"
+
+	"pontoon/api"
+	"pontoon/internal/base/logging"
+)
+
+// This file contains what undo and restore share: their flags, and how they show a plan and ask for confirmation.
+
+// planFlags are the flags of the commands that bring keys back.
+type planFlags struct {
+	prefixes, patterns []string
+	overwrite, delete  bool
+	dryRun             bool
+	yes                *bool
+}
+
+func addPlanFlags(c *cobra.Command) *planFlags {
+	p := &planFlags{}
+	f := c.Flags()
+	add := func(list *[]string) func(string) error {
+		return func(s string) error {
+			*list = append(*list, s)
+			if s == "" { // as in a script with an unset variable
+				return errors.New("must not be empty; --match '*' selects all keys")
+			}
+			return nil
+		}
+	}
+	f.Func("prefix", "select the keys that start with `P` (repeatable)", add(&p.prefixes))
+	f.Func("match", "select the keys that match `PATTERN`, where * matches anything, even slashes (repeatable)", add(&p.patterns))
+	f.BoolVar(&p.overwrite, "overwrite", false, "also revert the keys that have been written since")
+	f.BoolVar(&p.delete, "delete", false, "also delete the keys that have been created since")
+	f.BoolVar(&p.dryRun, "dry-run", false, "only print the plan, with its keys")
+	p.yes = addYesFlag(c)
+	c.MarkFlagsMutuallyExclusive("prefix", "match") // users could expect either the union or the intersection
+	return p
+}
+
+func addYesFlag(c *cobra.Command) *bool {
+	return c.Flags().BoolP("yes", "y", false, "do not ask for confirmation")
+}
+
+func (f *planFlags) selectsKeys() bool { return len(f.prefixes) > 0 || len(f.patterns) > 0 }
+
+// addTo sets the query options of /v1/undo that correspond to the flags.
+func (f *planFlags) addTo(q url.Values) {
+	q["prefix"] = f.prefixes
+	q["match"] = f.patterns
+	q.Set("overwrite", strconv.FormatBool(f.overwrite))
+	q.Set("delete", strconv.FormatBool(f.delete))
+}
+
+// showPlan prints a plan, and the cluster that it is for. The plan is the output of a dry run; otherwise it goes to
+// standard error with the question.
+func (c *call) showPlan(f *planFlags, p *api.Plan, title string) error {
+	cluster, err := c.describeCluster()
+	if err != nil {
+		return err
+	}
+	text := cluster + "\n" + title + "\n" + formatPlan(p, f.dryRun)
+	for _, warning := range p.Warnings {
+		text += "Warning: " + warning + "\n"
+	}
+	if f.dryRun {
+		return c.print(p, text)
+	}
+	c.PrintErr(text)
+	return nil
+}
+
+// describeCluster returns a sentence that helps users notice when they are about to change the wrong cluster.
+func (c *call) describeCluster() (string, error) {
+	s, err := c.Status(c.Context(), 0)
+	return fmt.Sprintf("Cluster %s has %s.", s.ClusterID, countKeys(s.Keys)), err
+}
+
+// planGroup is a group of keys in a plan, as users see it.
+type planGroup struct {
+	api.PlanKeys
+	action, reason string
+}
+
+// formatPlan returns one line for each group of keys, and with allKeys also one for each key.
+func formatPlan(p *api.Plan, allKeys bool) string {
+	groups := []planGroup{
+		{p.Create, "create", ""},
+		{p.Overwrite, "overwrite", ""},
+		{p.Delete, "delete", ""},
+		{p.Keep, "keep", "changed again since (--overwrite reverts them)"},
+		{p.Leased, "skip", "have or had a lease, so their owners must recreate them"},
+	}
+	groups = slices.DeleteFunc(groups, func(g planGroup) bool { return g.Count == 0 })
+	if len(groups) == 0 {
+		return "  no keys differ\n"
+	}
+
+	var actionWidth, countWidth int
+	for _, g := range groups {
+		actionWidth = max(actionWidth, len(g.action))
+		countWidth = max(countWidth, len(countKeys(g.Count)))
+	}
+	var b strings.Builder
+	for _, g := range groups {
+		line := fmt.Sprintf("  %-*s  %*s  %s", actionWidth, g.action, countWidth, countKeys(g.Count), g.summary(allKeys))
+		fmt.Fprintln(&b, strings.TrimRight(line, " "))
+		if allKeys {
+			b.WriteString(g.keyLines())
+		}
+	}
+	if p.NotAtomic {
+		b.WriteString("This plan is too large for one transaction, so clients may see it partly applied.\n")
+	}
+	return b.String()
+}
+
+// shownKeys is how many keys of each group a plan shows, except in a dry run.
+const shownKeys = 3
+
+// summary returns the reason for the group's action and, unless they are listed separately, its first keys.
+func (g *planGroup) summary(keysListed bool) string {
+	if keysListed {
+		return g.reason
+	}
+	var names []string
+	for _, e := range g.Items[:min(len(g.Items), shownKeys)] {
+		names = append(names, oneLine(e.Key))
+	}
+	if len(names) < g.Count {
+		names = append(names, "…")
+	}
+	if g.reason == "" {
+		return strings.Join(names, ", ")
+	}
+	return g.reason + ": " + strings.Join(names, ", ")
+}
+
+func (g *planGroup) keyLines() string {
+	var b strings.Builder
+	for _, e := range g.Items {
+		fmt.Fprintf(&b, "      %s\n", oneLine(e.Key))
+	}
+	if more := g.Count - len(g.Items); more > 0 {
+		fmt.Fprintf(&b, "      and %s more\n", humanize.Comma(int64(more)))
+	}
+	return b.String()
+}
+
+// canAsk reports whether the user can be prompted. A pipe or a file on standard input belongs to the caller (see
+// input).
+func (c *call) canAsk() bool { return c.InOrStdin() != os.Stdin || logging.Terminal(os.Stdin) }
+
+// ask prints a question, and returns the answer, which is empty if standard input ends.
+func (c *call) ask(question string) string {
+	if c.answers == nil {
+		c.answers = bufio.NewScanner(stdin(c.Command))
+	}
+	c.PrintErr(question + " ")
+	if !c.answers.Scan() {
+		return ""
+	}
+	return strings.TrimSpace(c.answers.Text())
+}
+
+// confirm returns an error unless the user agrees to the plan, or has agreed with --yes.
+func (c *call) confirm(yes bool) error {
+	if yes {
+		return nil
+	}
+	if !c.canAsk() {
+		return errors.New("nothing was changed: standard input is not a terminal; add --yes to apply this plan")
+	}
+	answer := strings.ToLower(c.ask("Apply this plan? [y/N]"))
+	if answer != "y" && answer != "yes" {
+		return &exitError{1, "not confirmed; nothing was changed"}
+	}
+	return nil
+}

@@ -1,0 +1,245 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"pontoon/api"
+	"pontoon/client"
+)
+
+func statusCommand() *cobra.Command {
+	return clusterCommand(&cobra.Command{
+		Use:        "status",
+		SuggestFor: []string{"health", "info"},
+		Short:      "show whether the cluster is healthy, how far back undo reaches, and the latest backup",
+		Long: `Show whether the cluster is healthy, how far back undo reaches, the latest backup, and the state of
+each member. The first word is the verdict, which determines the exit code:
+
+  0  Healthy      all members are up, and none has a problem
+  3  Impaired     the cluster works, but a member is down or has a problem, such as failing backups
+  1  Unavailable  the cluster has no working majority, or cannot be reached
+
+LAG is the number of committed log entries that a member has not applied yet, and SYNC is the duration
+of a write to its disk. Advice about the configuration follows the table, and does not affect the verdict.
+
+With --json, print one line per member: the verdict, the advice, and the member's status (including
+its term, feature level and leader priority), or the error if it has not responded.`,
+		Example: "  pontoon status --endpoints 10.0.0.1:9121",
+	}, 0, 0, (*call).showStatus)
+}
+
+func (c *call) showStatus() error {
+	s, err := c.surveyMembers()
+	if err == nil && s.verdict() == unavailable {
+		c.awaitReadyMember()
+		s, err = c.surveyMembers()
+	}
+	if err != nil {
+		return c.showUnreachable(err)
+	}
+
+	if err := c.printSurvey(s); err != nil {
+		return err
+	}
+	if v := s.verdict(); v != healthy {
+		return &exitError{code: verdictCodes[v]}
+	}
+	return nil
+}
+
+// surveyMembers gets the status of all members, through the member that the client is using.
+func (c *call) surveyMembers() (survey, error) {
+	members, err := c.Members(c.Context())
+	if err != nil {
+		return nil, err
+	}
+
+	s := make(survey, len(members))
+	failures := make([]error, len(members))
+	var requests sync.WaitGroup
+	for i, m := range members {
+		requests.Go(func() { s[i], failures[i] = c.surveyMember(m) })
+	}
+	requests.Wait()
+	if err := errors.Join(failures...); err != nil {
+		return nil, err
+	}
+
+	s.compareFlags()
+	s.findDataLimit()
+	return s, nil
+}
+
+func (c *call) surveyMember(m api.Member) (memberState, error) {
+	status, err := c.Status(c.Context(), m.ID)
+	if failure, ok := errors.AsType[*client.Error](err); ok && c.Context().Err() == nil {
+		return memberState{Member: m, failure: failure}, nil
+	}
+	if err == nil && status.ID != m.ID { // it has lost its data, and is being replaced
+		failure := &client.Error{
+			Title:  "No response",
+			Detail: fmt.Sprintf("member %d is responding at its address", status.ID),
+			Code:   api.CodeMemberSilent,
+		}
+		return memberState{Member: m, failure: failure}, nil
+	}
+	return memberState{Member: m, status: status}, err
+}
+
+// electionWait is how long an election may take before the cluster counts as unavailable.
+const electionWait = 3 * time.Second
+
+// awaitReadyMember waits for an election to end. It also moves the client to a member that works, if there is one,
+// because a member that is cut off considers all others down.
+func (c *call) awaitReadyMember() {
+	ctx, cancel := context.WithTimeout(c.Context(), min(electionWait, c.options.Timeout))
+	defer cancel()
+	c.retryNotice.Do(func() {})                        // it would appear before the verdict
+	_ = c.Do(ctx, http.MethodGet, "/readyz", nil, nil) // if it fails, the next survey shows why
+}
+
+// assessment is the start of each line of JSON.
+type assessment struct {
+	Verdict verdict  `json:"verdict"` // of the cluster
+	Advice  []string `json:"advice,omitempty"`
+}
+
+// statusLine is the JSON for a member that has responded.
+type statusLine struct {
+	assessment
+	api.Status
+}
+
+// errorLine is the JSON for a member that has not responded.
+type errorLine struct {
+	assessment
+	ID uint64 `json:"id,omitempty"`
+	*client.Error
+}
+
+// showUnreachable prints the verdict if err means that no member is serving. It returns err, which has the details.
+func (c *call) showUnreachable(err error) error {
+	e, ok := errors.AsType[*client.Error](err)
+	if !ok || c.Context().Err() != nil {
+		return err
+	}
+	if rejected := e.Status/100 == 4; rejected { // this says nothing about the cluster
+		return err
+	}
+	line := errorLine{assessment: assessment{Verdict: unavailable}, Error: e}
+	text := "Unavailable: could not get the status of any member at " + strings.Join(c.endpoints(), ", ") + ".\n"
+	return errors.Join(err, c.print(line, text))
+}
+
+func (c *call) printSurvey(s survey) error {
+	if !c.json {
+		return c.print(nil, s.text(time.Now()))
+	}
+	for _, m := range s {
+		common := assessment{Verdict: s.verdict(), Advice: slices.Concat(m.advice, s.advice())}
+		var line any = statusLine{common, m.status}
+		if !m.up() {
+			line = errorLine{common, m.ID, m.failure}
+		}
+		if err := c.print(line, ""); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// text returns the human-readable output.
+func (s survey) text(now time.Time) string {
+	var b strings.Builder
+	v := string(s.verdict())
+	fmt.Fprintf(&b, "%s%s: %s.\n", strings.ToUpper(v[:1]), v[1:], s.reason())
+	if len(s.statuses()) > 0 {
+		fmt.Fprintf(&b, "Undo:    %s\n", s.describeUndo(now))
+		fmt.Fprintf(&b, "Backups: %s\n", s.describeBackups(now))
+	}
+	b.WriteString(s.table())
+
+	for _, m := range s {
+		for _, advice := range m.advice {
+			fmt.Fprintf(&b, "Advice:  member %d: %s\n", m.ID, advice)
+		}
+	}
+	for _, advice := range s.advice() {
+		fmt.Fprintf(&b, "Advice:  %s\n", advice)
+	}
+	return b.String()
+}
+
+func (s survey) table() string {
+	committed := uint64(0)
+	for _, status := range s.statuses() {
+		committed = max(committed, status.CommittedIndex)
+	}
+
+	rows := []string{"ID\tROLE\tADDRESS\tLAG\tKEYS\tVERSION\tSYNC\tPROBLEMS"}
+	for _, m := range s {
+		if !m.up() {
+			rows = append(rows, fmt.Sprintf("%d\t%s\t%s\t-\t-\t-\t-\t%v", m.ID, m.Role, m.PeerURLs[0], m.failure))
+			continue
+		}
+		status := m.status
+		lag := committed - min(committed, status.AppliedIndex)
+		problems := cmp.Or(strings.Join(status.Problems, "; "), "-")
+		rows = append(rows, fmt.Sprintf("%d\t%s\t%s\t%d\t%d\t%s\t%.1fms\t%s",
+			m.ID, status.Role, m.PeerURLs[0], lag, status.Keys, status.Version, 1000*status.SyncSeconds, problems))
+	}
+	return table(rows)
+}
+
+// describeUndo says how far back undo reaches.
+func (s survey) describeUndo(now time.Time) string {
+	text := "the history is empty"
+	if since := s.historyStart(); !since.IsZero() {
+		text = fmt.Sprintf("every change since %s (%s)", since.In(now.Location()).Format("Mon 15:04"), roughly(now.Sub(since)))
+	}
+	if oldest := s.oldestBackup(); !oldest.IsZero() {
+		text += "; from backups, back to " + oldest.In(now.Location()).Format("Jan 2 15:04")
+	}
+	return text
+}
+
+// describeBackups says when the latest backup of any member was written.
+func (s survey) describeBackups(now time.Time) string {
+	if len(s.backups()) == 0 {
+		return "off"
+	}
+	latest := s.latestBackup()
+	if latest.Time.IsZero() {
+		return "none yet"
+	}
+
+	keys := countKeys(latest.Keys)
+	age := now.Sub(latest.Time)
+	if age < -time.Minute {
+		return fmt.Sprintf("the latest is dated %s in the future, with %s; check the clocks", roughly(-age), keys)
+	}
+	return fmt.Sprintf("the latest was written %s ago, with %s", roughly(age), keys)
+}
+
+// roughly returns a duration in one unit. A negative one, which is due to a difference between clocks, counts as zero.
+func roughly(d time.Duration) string {
+	switch {
+	case d < 2*time.Minute:
+		return fmt.Sprintf("%.0f s", max(d, 0).Seconds())
+	case d < 90*time.Minute:
+		return fmt.Sprintf("%.0f min", d.Minutes())
+	case d < 72*time.Hour:
+		return fmt.Sprintf("%.0f h", d.Hours())
+	}
+	return fmt.Sprintf("%.0f days", d.Hours()/24)
+}

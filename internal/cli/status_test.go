@@ -1,0 +1,257 @@
+package cli
+
+import (
+	"encoding/json"
+	"fmt"
+	"net/http"
+	"net/http/httptest"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"pontoon/api"
+	"pontoon/client"
+)
+
+// healthySurvey has the voters 1 to 3, of which 2 is the leader, and the learner 4.
+func healthySurvey() (s survey) {
+	for i, role := range []string{api.RoleFollower, api.RoleLeader, api.RoleFollower, api.RoleLearner} {
+		id := uint64(i + 1)
+		s = append(s, memberState{
+			Member: api.Member{ID: id, Role: api.RoleVoter, PeerURLs: []string{fmt.Sprintf("http://10.0.0.%d:1", id)}},
+			status: api.Status{ID: id, Role: role, Leader: 2, Term: 5, Version: "v", Backups: &api.BackupStatus{}},
+		})
+	}
+	s[3].Role = api.RoleLearner
+	return s
+}
+
+func (s survey) stop(ids ...int) {
+	for _, id := range ids {
+		s[id-1].status = api.Status{}
+		s[id-1].failure = &client.Error{Title: "Silent", Code: api.CodeMemberSilent, Status: http.StatusGatewayTimeout}
+	}
+}
+
+// change calls f with the status of each of these members.
+func (s survey) change(f func(*api.Status), ids ...int) {
+	for _, id := range ids {
+		f(&s[id-1].status)
+	}
+}
+
+// serveSurvey returns the URL of a member that describes the cluster as current does. /readyz calls ready.
+func serveSurvey(t *testing.T, current func() survey, ready func() bool) string {
+	member := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.URL.Path == "/readyz" && !ready() {
+			w.WriteHeader(http.StatusServiceUnavailable)
+			return
+		}
+		var list api.MemberList
+		var response any = &list
+		for _, m := range current() {
+			list.Members = append(list.Members, m.Member)
+			if r.FormValue("member") != fmt.Sprint(m.ID) {
+				continue
+			}
+			response = m.status
+			if !m.up() {
+				w.WriteHeader(m.failure.Status)
+				response = m.failure
+			}
+		}
+		_ = json.NewEncoder(w).Encode(response) // if it fails, the client reports it
+	}))
+	t.Cleanup(member.Close)
+	return member.URL
+}
+
+func serveFixedSurvey(t *testing.T, s survey, ready bool) string {
+	return serveSurvey(t, func() survey { return s }, func() bool { return ready })
+}
+
+func runStatus(t *testing.T, endpoints string, flags ...string) (code int, stdout, stderr string) {
+	var out, errOut strings.Builder
+	code = Main(t.Context(), "v", append([]string{"status", "--endpoints", endpoints}, flags...), &out, &errOut)
+	return code, out.String(), errOut.String()
+}
+
+func TestStatusVerdict(t *testing.T) {
+	problem := func(s *api.Status) { s.Problems = []string{"a problem"} }
+	leaderless := func(s *api.Status) { s.Leader = 0 }
+	diverged := func(s *api.Status) {
+		problem(s)
+		s.Diverged = true
+	}
+	for name, x := range map[string]struct {
+		change func(survey)
+		code   int
+		want   string // the start of the output
+	}{
+		"healthy": {func(survey) {}, 0, "Healthy: 4 of 4 members are up; member 2 is the leader.\n"},
+		"advice": {func(s survey) {
+			s.change(func(s *api.Status) { s.Backups = nil }, 1, 2, 3, 4)
+			s[0].status.Version = "w"
+		}, 0, "Healthy"},
+
+		"a voter is down":   {func(s survey) { s.stop(1) }, 3, "Impaired: 3 of 4 members are up; member 2 is the leader.\n"},
+		"a learner is down": {func(s survey) { s.stop(4) }, 3, "Impaired: 3 of 4"},
+		"a successor":       {func(s survey) { s[0].status.ID = 9 }, 3, "Impaired: 3 of 4"},
+		"one has diverged": {func(s survey) { s.change(diverged, 3) },
+			3, "Impaired: 4 of 4 members are up; member 2 is the leader; member 3 has a problem.\n"},
+		"all have problems": {func(s survey) { s.change(problem, 1, 2, 3) },
+			3, "Impaired: 4 of 4 members are up; member 2 is the leader; members 1, 2, 3 have problems.\n"},
+		"a former leader": {func(s survey) {
+			s[2].status = api.Status{ID: 3, Role: api.RoleLeader, Leader: 3, Term: 4, Problems: []string{"outdated"}}
+		}, 3, "Impaired: 4 of 4 members are up; member 2 is the leader"},
+
+		"the leader has not noticed": {func(s survey) { s.stop(1, 3) }, 1, "Unavailable: 1 of 3 voters is up, which is not a majority"},
+		"the leader is down":         {func(s survey) { s.stop(2) }, 1, "Unavailable: no leader has a majority"},
+		"only a learner follows":     {func(s survey) { s.change(leaderless, 1, 3) }, 1, "Unavailable: no leader has a majority"},
+		"nothing is committed": {func(s survey) { s[1].status.CommitStalled = true },
+			1, "Unavailable: member 2 is the leader, but cannot commit"},
+		"no member serves": {func(s survey) {
+			s.change(diverged, 1, 2)
+			s.change(func(s *api.Status) { s.Unavailable = true }, 3, 4)
+		}, 1, "Unavailable: no member is serving"},
+	} {
+		s := healthySurvey()
+		x.change(s)
+		url := serveFixedSurvey(t, s, true)
+		code, stdout, stderr := runStatus(t, url)
+		if code != x.code || !strings.HasPrefix(stdout, x.want) || stderr != "" {
+			t.Errorf("%s: exit code %d\n%s%s", name, code, stdout, stderr)
+		}
+
+		code, stdout, _ = runStatus(t, url, "--json")
+		word, _, _ := strings.Cut(strings.ToLower(x.want), ":")
+		lines := slices.Collect(strings.Lines(stdout))
+		if code != x.code || len(lines) != len(s) {
+			t.Fatalf("%s: exit code %d with --json\n%s", name, code, stdout)
+		}
+		for i, line := range lines {
+			if !strings.HasPrefix(line, `{"verdict":"`+word) || !strings.Contains(line, fmt.Sprintf(`"id":%d,`, i+1)) {
+				t.Errorf("%s: %s", name, line)
+			}
+		}
+	}
+}
+
+func TestStatusWaitsForElection(t *testing.T) {
+	electing := healthySurvey()
+	electing[1].status.Role = api.RoleCandidate
+	var checks atomic.Int64
+	url := serveSurvey(t, func() survey {
+		if checks.Load() < 2 {
+			return electing
+		}
+		return healthySurvey()
+	}, func() bool { return checks.Add(1) >= 2 })
+	if code, stdout, stderr := runStatus(t, url); code != 0 {
+		t.Errorf("exit code %d\n%s%s", code, stdout, stderr)
+	}
+}
+
+func TestStatusAvoidsIsolatedMember(t *testing.T) {
+	isolated := healthySurvey()
+	isolated.stop(2, 3, 4)
+	others := healthySurvey()
+	others.stop(1)
+	if code, stdout, stderr := runStatus(t, serveFixedSurvey(t, isolated, false)+","+serveFixedSurvey(t, others, true)); code != 3 {
+		t.Errorf("exit code %d\n%s%s", code, stdout, stderr)
+	}
+}
+
+func TestStatusWithoutMembers(t *testing.T) {
+	stopped := httptest.NewServer(nil)
+	stopped.Close()
+	for flag, want := range map[string]string{"--json=false": "Unavailable: ", "--json": `{"verdict":"unavailable",`} {
+		code, stdout, stderr := runStatus(t, stopped.URL, "--timeout", "200ms", flag)
+		if code != 1 || !strings.HasPrefix(stdout, want) || !strings.Contains(stderr, "check that the members are running") {
+			t.Errorf("%s: exit code %d\n%s%s", flag, code, stdout, stderr)
+		}
+	}
+
+	locked := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		w.WriteHeader(http.StatusUnauthorized)
+	}))
+	defer locked.Close()
+	if code, stdout, stderr := runStatus(t, locked.URL); code != 1 || stdout != "" {
+		t.Errorf("without a token: exit code %d\n%s%s", code, stdout, stderr)
+	}
+}
+
+func TestStatusWithFailedLogin(t *testing.T) {
+	for status, want := range map[int]string{
+		http.StatusServiceUnavailable: "Unavailable: could not get the status of any member at URL.\n",
+		http.StatusBadRequest:         "", // a wrong password says nothing about the cluster
+	} {
+		member := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(status) }))
+		t.Cleanup(member.Close)
+		code, stdout, stderr := runStatus(t, member.URL, "--user", "name:password", "--timeout", "200ms")
+		if code != 1 || stdout != strings.ReplaceAll(want, "URL", member.URL) {
+			t.Errorf("status %d: exit code %d, output %q, want %q\n%s", status, code, stdout, want, stderr)
+		}
+	}
+}
+
+func TestStatusUndoAndBackups(t *testing.T) {
+	now := time.Date(2026, 12, 30, 9, 12, 0, 0, time.UTC)
+	backups := func(local bool, oldest, latest time.Duration, keys int64) *api.BackupStatus {
+		return &api.BackupStatus{Local: local, Oldest: now.Add(-oldest), Latest: api.Backup{Time: now.Add(-latest), Keys: keys}}
+	}
+	const day = 24 * time.Hour
+	for name, x := range map[string]struct {
+		since   time.Time
+		backups [4]*api.BackupStatus
+		want    string
+		advice  string // its start
+	}{
+		"new": {backups: [4]*api.BackupStatus{{}}, want: "Undo:    the history is empty\nBackups: none yet\n"},
+		"off": {
+			since:  now.Add(time.Second),
+			want:   "Undo:    every change since Wed 09:12 (0 s)\nBackups: off\n",
+			advice: "backups are off",
+		},
+		"of several members": {
+			since:   now.Add(-2 * day),
+			backups: [4]*api.BackupStatus{backups(true, 10*day, time.Hour, 5), nil, backups(false, day, 41*time.Minute, 1210), {}},
+			want: "Undo:    every change since Mon 09:12 (48 h); from backups, back to Dec 20 09:12\n" +
+				"Backups: the latest was written 41 min ago, with 1,210 keys\n",
+		},
+		"local, with a wrong clock": {
+			backups: [4]*api.BackupStatus{backups(true, day, -5*day, 1)},
+			want:    "Backups: the latest is dated 5 days in the future, with 1 key; check the clocks\n",
+			advice:  "backups are only on the same disks",
+		},
+	} {
+		s := healthySurvey()
+		s[1].status.AppliedIndex = 1 // the others are behind
+		s[1].status.History.Since = x.since
+		for i, b := range x.backups {
+			s[i].status.Backups = b
+		}
+		got := s.text(now)
+		_, advice, _ := strings.Cut(got, "Advice:  ")
+		if !strings.Contains(got, x.want) || !strings.HasPrefix(advice, x.advice) || (advice == "") != (x.advice == "") {
+			t.Errorf("%s:\n%s", name, got)
+		}
+	}
+}
+
+func TestStatusAdvice(t *testing.T) {
+	s := healthySurvey()
+	s[3].Role = api.RoleVoter
+	s[3].status.Version = "w"
+	for i, heartbeat := range []string{"1s", "1s", "2s", "1s"} {
+		s[i].status.Flags = map[string]string{"heartbeat": heartbeat}
+	}
+	const want = "Advice:  member 3: --heartbeat is 2s, but 1s on member 1: set the same value\n" +
+		"Advice:  the members run different versions (v, w): finish the upgrade\n" +
+		"Advice:  4 voters tolerate no more failures than 3: add or remove one\n"
+	if code, stdout, _ := runStatus(t, serveFixedSurvey(t, s, true)); code != 0 || !strings.HasSuffix(stdout, want) {
+		t.Errorf("exit code %d\n%s", code, stdout)
+	}
+}

@@ -1,0 +1,196 @@
+package cli
+
+import (
+	"fmt"
+	"strconv"
+	"strings"
+	"time"
+
+	"pontoon/api"
+	"pontoon/client"
+)
+
+// survey is the state of all members, from which pontoon status draws its conclusions. The console draws the same ones,
+// in health.js.
+type survey []memberState
+
+type memberState struct {
+	api.Member
+	status  api.Status    // zero if the member has not responded
+	failure *client.Error // why the member has not responded
+	advice  []string      // about its configuration
+}
+
+func (m memberState) up() bool { return m.failure == nil }
+
+type verdict string
+
+const (
+	healthy     verdict = "healthy"
+	impaired    verdict = "impaired"
+	unavailable verdict = "unavailable"
+)
+
+// verdictCodes maps each verdict to its exit code.
+var verdictCodes = map[verdict]int{healthy: 0, impaired: 3, unavailable: 1}
+
+func (s survey) verdict() verdict {
+	switch {
+	case s.outage() != "":
+		return unavailable
+	case len(s.statuses()) < len(s), len(s.withProblems()) > 0:
+		return impaired
+	}
+	return healthy
+}
+
+// reason explains the verdict.
+func (s survey) reason() string {
+	if outage := s.outage(); outage != "" {
+		return outage
+	}
+
+	text := fmt.Sprintf("%s; member %d is the leader", countUp(len(s.statuses()), len(s), "member"), s.leader().ID)
+	switch ids := s.withProblems(); {
+	case len(ids) == 1:
+		text += "; member " + ids[0] + " has a problem"
+	case len(ids) > 1:
+		text += "; members " + strings.Join(ids, ", ") + " have problems"
+	}
+	return text
+}
+
+// outage returns why the cluster does not work, or "" if it does. A leader's own view is not enough: the leader takes a
+// moment to notice that it has lost its majority. So the voters must respond, and confirm that they follow it.
+func (s survey) outage() string {
+	leader := s.leader()
+	var up, following, serving int
+	for _, m := range s {
+		if !m.up() {
+			continue
+		}
+		follows := m.status.Leader == leader.ID
+		if follows && !m.status.Unavailable && !m.status.Diverged {
+			serving++
+		}
+		if m.Role == api.RoleVoter {
+			up++
+			if follows {
+				following++
+			}
+		}
+	}
+
+	quorum := s.voters()/2 + 1
+	switch {
+	case s.voters() == 0:
+		return "the responding member has not joined a cluster yet"
+	case up < quorum:
+		return countUp(up, s.voters(), "voter") + ", which is not a majority; " +
+			"start the others, or check the network; if they are lost, see pontoon recover --help"
+	case leader.ID == 0, following < quorum:
+		return "no leader has a majority; check the network between the members"
+	case leader.CommitStalled:
+		return fmt.Sprintf("member %d is the leader, but cannot commit writes; check the disks and the network", leader.ID)
+	case serving == 0:
+		return "no member is serving clients"
+	}
+	return ""
+}
+
+// countUp returns a text such as "2 of 3 members are up".
+func countUp(up, all int, noun string) string {
+	if all != 1 {
+		noun += "s"
+	}
+	verb := "are"
+	if up == 1 || all == 1 {
+		verb = "is"
+	}
+	return fmt.Sprintf("%d of %d %s %s up", up, all, noun, verb)
+}
+
+// statuses returns the status of each member that has responded.
+func (s survey) statuses() (all []api.Status) {
+	for _, m := range s {
+		if m.up() {
+			all = append(all, m.status)
+		}
+	}
+	return all
+}
+
+// leader returns the status of the leader, or the zero value. A former leader may not have noticed its successor yet,
+// so the highest term wins.
+func (s survey) leader() (leader api.Status) {
+	for _, status := range s.statuses() {
+		if status.Role == api.RoleLeader && status.Term >= leader.Term {
+			leader = status
+		}
+	}
+	return leader
+}
+
+func (s survey) voters() (n int) {
+	for _, m := range s {
+		if m.Role == api.RoleVoter {
+			n++
+		}
+	}
+	return n
+}
+
+// withProblems returns the IDs of the members that report problems.
+func (s survey) withProblems() (ids []string) {
+	for _, status := range s.statuses() {
+		if len(status.Problems) > 0 {
+			ids = append(ids, strconv.FormatUint(status.ID, 10))
+		}
+	}
+	return ids
+}
+
+// historyStart returns the time since which every change can be undone. The history is replicated, so the member that
+// has applied the most entries knows it best.
+func (s survey) historyStart() time.Time {
+	var best api.Status
+	for _, status := range s.statuses() {
+		if !status.Diverged && status.AppliedIndex >= best.AppliedIndex {
+			best = status
+		}
+	}
+	return best.History.Since
+}
+
+// backups returns the state of the backups of each member that has responded and has them turned on.
+func (s survey) backups() (all []api.BackupStatus) {
+	for _, status := range s.statuses() {
+		if status.Backups != nil {
+			all = append(all, *status.Backups)
+		}
+	}
+	return all
+}
+
+// latestBackup returns the newest backup of any member, or the zero value.
+func (s survey) latestBackup() (latest api.Backup) {
+	for _, b := range s.backups() {
+		if b.Latest.Time.After(latest.Time) {
+			latest = b.Latest
+		}
+	}
+	return latest
+}
+
+// oldestBackup returns the time of the oldest backup of any member, or the zero value.
+func (s survey) oldestBackup() (oldest time.Time) {
+	for _, b := range s.backups() {
+		if b.Oldest.IsZero() {
+			continue
+		}
+		if oldest.IsZero() || b.Oldest.Before(oldest) {
+			oldest = b.Oldest
+		}
+	}
+	return oldest
+}

@@ -1,0 +1,123 @@
+package cli
+
+import (
+	"errors"
+	"fmt"
+	"net/url"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+)
+
+// timeExamples shows the forms that parseTime accepts.
+const timeExamples = "5m or 2d (ago), 14:02 (local time), 'yesterday 17:00' or 2030-01-02T14:02:00Z"
+
+// addMomentFlags adds --revision, and a flag for a time. It returns the query options that they set.
+func addMomentFlags(c *cobra.Command, timeFlag, purpose string) url.Values {
+	q := url.Values{}
+	c.Flags().Func(timeFlag, purpose+" this `time`:\n"+timeExamples, func(s string) error {
+		t, err := parseTime(s, time.Now())
+		q.Set("at", t.UTC().Format(time.RFC3339))
+		return err
+	})
+	c.Flags().Func("revision", purpose+" revision `N`", func(s string) error {
+		q.Set("revision", s) // the member checks it
+		return nil
+	})
+	c.MarkFlagsMutuallyExclusive(timeFlag, "revision")
+	return q
+}
+
+// parseTime parses a past time. The default time zone is now.Location().
+//
+//	5m, 1d12h, 2h ago     a duration before now
+//	yesterday             24 hours ago
+//	14:02, 14:02:30Z      the latest such time of day, which may be last night
+//	yesterday 14:02       also with today, or with a date
+//	2030-01-02            the start of that day
+func parseTime(s string, now time.Time) (time.Time, error) {
+	if s == "yesterday" {
+		s = "1d"
+	}
+	if age, ok := parseAge(strings.TrimSuffix(s, " ago")); ok {
+		return now.Add(-age), nil
+	}
+
+	t, ok := parseDayAndTime(s, now)
+	if !ok {
+		return t, errors.New("must be a time such as " + timeExamples)
+	}
+	if t.After(now) {
+		return t, fmt.Errorf("that is in the future: it is now %s; check the time zone", now.Format(time.RFC3339))
+	}
+	return t, nil
+}
+
+// parseAge parses a positive duration, which may start with a number of days.
+func parseAge(s string) (age time.Duration, ok bool) {
+	if number, rest, hasDays := strings.Cut(s, "d"); hasDays {
+		days, err := strconv.ParseUint(number, 10, 16)
+		if err != nil {
+			return 0, false
+		}
+		s = fmt.Sprintf("%dh%s", 24*days, rest)
+	}
+	age, err := time.ParseDuration(s)
+	return age, err == nil && age > 0
+}
+
+// parseDayAndTime parses a day, a time of day, or both.
+func parseDayAndTime(s string, now time.Time) (time.Time, bool) {
+	today := now.Format(time.DateOnly)
+	yesterday := now.AddDate(0, 0, -1).Format(time.DateOnly)
+	s = strings.NewReplacer("today", today, "yesterday", yesterday, " ", "T").Replace(s)
+	if strings.Contains(s, "T") {
+		return parseDateTime(s, now.Location())
+	}
+	if t, isDay := parseDateTime(s+"T00:00", now.Location()); isDay {
+		return t, true
+	}
+
+	t, ok := parseDateTime(today+"T"+s, now.Location())
+	if ok && t.After(now) {
+		return parseDateTime(yesterday+"T"+s, now.Location())
+	}
+	return t, ok
+}
+
+// parseDateTime parses a time as in RFC 3339, except that the seconds and the offset are optional.
+func parseDateTime(s string, zone *time.Location) (time.Time, bool) {
+	for _, clock := range []string{"15:04", "15:04:05", "15:04Z07:00", "15:04:05Z07:00"} {
+		t, err := time.ParseInLocation(time.DateOnly+"T"+clock, s, zone)
+		if err == nil {
+			return t, true
+		}
+	}
+	return time.Time{}, false
+}
+
+// formatTime returns a time in the zone of now, in a form that parseTime accepts.
+func formatTime(t, now time.Time) string {
+	if t.IsZero() {
+		return "unknown"
+	}
+	t = t.In(now.Location())
+	day := t.Format(time.DateOnly)
+	switch day {
+	case now.Format(time.DateOnly):
+		day = "today"
+	case now.AddDate(0, 0, -1).Format(time.DateOnly):
+		day = "yesterday"
+	}
+	return day + " " + t.Format(time.TimeOnly)
+}
+
+// localTime formats a time for a sentence. It names the time zone, so that a wrong one is visible.
+func localTime(t time.Time) string {
+	if t.IsZero() {
+		return "an unknown time"
+	}
+	return formatTime(t, time.Now()) + t.Local().Format(" MST")
+}

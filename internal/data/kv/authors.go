@@ -1,0 +1,123 @@
+package kv
+
+import (
+	"iter"
+	"slices"
+	"unique"
+)
+
+// The history records the author of each revision: the name of a token or a user, AnonymousName, or one of these.
+const (
+	AuthorRoot    = "root" // a client with the cluster secret
+	AuthorExpiry  = "\x00" // a lease has expired; no name contains this byte
+	AuthorUnknown = ""     // the revision was loaded from another store
+)
+
+// author returns the author of the revisions that a client's command creates.
+func (c *Command) author() string {
+	switch c.By {
+	case "":
+		return AuthorRoot
+	case Anonymous:
+		return AnonymousName
+	}
+	return intern(nameOf(c.By))
+}
+
+// intern returns a copy of a name that events can share.
+func intern(name string) string { return unique.Make(name).Value() }
+
+// Revision describes one revision in the history, without rebuilding any values.
+type Revision struct {
+	Number  int64
+	Author  string
+	Changes []KeyChange // at least one, sorted by key
+}
+
+// KeyChange is the change of one key in a Revision.
+type KeyChange struct {
+	Key     string // shares the memory of an entry, so clone it to keep it
+	Deleted bool
+
+	prev        record // for a recent event
+	block       *block // for an archived one
+	key, prevAt int    // packedEvent.key and packedEvent.prev
+}
+
+// Before returns the entry that the change replaced or deleted, without Expires, and whether there was one.
+func (c *KeyChange) Before() (Entry, bool) {
+	prev := c.prev
+	if c.block != nil {
+		prev = c.block.recordAfter(c.key, c.prevAt)
+	}
+	return prev.entry(), prev != noRecord
+}
+
+// Created reports whether the key did not exist before the change. It is cheaper than Before.
+func (c *KeyChange) Created() bool {
+	if c.block != nil {
+		return c.block.version(c.key, c.prevAt).deleted
+	}
+	return c.prev == noRecord
+}
+
+// Backward returns the revisions up to the given one, newest first. A Revision is valid only until the next one is
+// returned.
+func (h History) Backward(to int64) iter.Seq[*Revision] {
+	return func(yield func(*Revision) bool) {
+		var r Revision
+		flush := func() bool {
+			slices.Reverse(r.Changes)
+			more := len(r.Changes) == 0 || yield(&r)
+			r.Changes = r.Changes[:0]
+			return more
+		}
+		add := func(revision int64, author string, change KeyChange) bool {
+			if revision != r.Number && !flush() {
+				return false
+			}
+			if revision <= to {
+				r.Number = revision
+				r.Author = author
+				r.Changes = append(r.Changes, change)
+			}
+			return revision > h.compacted // the first block may still have dropped revisions
+		}
+
+		for _, e := range slices.Backward(h.events) {
+			if !add(e.revision, e.author, KeyChange{Key: e.key(), Deleted: e.next == noRecord, prev: e.prev}) {
+				return
+			}
+		}
+		for i := min(h.archive.find(to), h.archive.len()-1); i >= 0; i-- {
+			b := h.archive.block(i)
+			for e := range b.backward() {
+				change := KeyChange{Key: b.bases[e.key].key(), Deleted: e.deleted, block: b, key: e.key, prevAt: e.prev}
+				if !add(e.revision, b.authors[e.author], change) {
+					return
+				}
+			}
+		}
+		flush()
+	}
+}
+
+// backward returns all events of a block in descending order.
+func (b *block) backward() iter.Seq[packedEvent] {
+	return func(yield func(packedEvent) bool) {
+		var events []packedEvent // of one page, which can only be decoded from its start
+		for page := len(b.pages); page >= 0; page-- {
+			events = events[:0]
+			for offset := 0; offset < len(b.page(page).events); {
+				var e packedEvent
+				e, offset = b.read(page*pageSize + offset)
+				events = append(events, e)
+			}
+			for _, e := range slices.Backward(events) {
+				if !yield(e) {
+					return
+				}
+			}
+		}
+	}
+}

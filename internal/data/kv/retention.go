@@ -1,0 +1,225 @@
+package kv
+
+import (
+	"errors"
+	"iter"
+	"slices"
+)
+
+// This file limits the history. New events are kept in a list. When that is full, the oldest ones move to the archive,
+// which compresses them. When data and history together exceed their limit, the archive drops its oldest blocks.
+//
+// A delete does not change the sum of data and history, because it only moves records from one to the other. So a
+// delete of any size stays in the history until later writes need its memory.
+//
+// The state has no clock, so it cannot drop events by age. The leader does that with OpDropHistory (see package quota).
+
+// HistoryLimits are the limits that the state enforces after each command, in bytes.
+type HistoryLimits struct {
+	// Total limits the sum of State.Memory and History.Bytes, from 0 to 2^60. The recent events are kept even if they
+	// exceed it.
+	Total int64
+	// Recent limits the events that are not archived yet, from 0 to MaxRecentBytes.
+	Recent int64
+}
+
+// MaxRecentBytes is the largest value of HistoryLimits.Recent.
+const MaxRecentBytes = 8 << 20
+
+// DefaultHistoryLimits apply until the first OpLimitHistory.
+var DefaultHistoryLimits = HistoryLimits{Total: 256 << 20, Recent: MaxRecentBytes}
+
+func (l *HistoryLimits) code(c *coder) {
+	number(c, &l.Total)
+	number(c, &l.Recent)
+}
+
+func (l *HistoryLimits) validate() error {
+	return errors.Join(
+		checkSize("data and history", l.Total, 0, maxMillis),
+		checkSize("the recent events", l.Recent, 0, MaxRecentBytes),
+	)
+}
+
+// maxBlock returns the size in bytes at which a block is always complete. Only whole blocks can be dropped, so a
+// block must be small compared with the memory that the history may use. That memory is at least a fifth of Total and,
+// for older events, a few times Recent plus the size of the data.
+func (l *HistoryLimits) maxBlock(data int64) int64 { return min(l.Total/40, 2*l.Recent+data/2) }
+
+// Limits returns the current limits.
+func (h History) Limits() HistoryLimits { return h.limits }
+
+// trimHistory archives and drops events until the history meets its limits. dataBefore is the result of Memory before
+// the command.
+func (s *State) trimHistory(dataBefore int64) {
+	h := &s.history
+	h.archiveExcess(dataBefore)
+	for h.archive.len() > 0 && s.Memory()+h.bytes() > h.limits.Total {
+		s.dropThrough(h.archive.block(0).last)
+	}
+	if h.trimmedSize > h.limits.Recent/4 {
+		h.releaseTrimmed()
+	}
+}
+
+// archiveExcess moves the oldest revisions to the archive until the list of events meets its limit.
+func (h *history) archiveExcess(data int64) {
+	if h.size <= h.limits.Recent {
+		return
+	}
+	a := &h.archive
+	maxBlock := h.limits.maxBlock(data)
+	for h.size > h.limits.Recent {
+		revision := h.events[0].revision
+		for i := 0; i < len(h.events) && h.events[i].revision == revision; i++ {
+			a.add(&h.events[i], maxBlock)
+		}
+		a.last.peakData = max(a.last.peakData, data)
+		h.remove(revision)
+	}
+	if a.last.isComplete(maxBlock) {
+		a.last.keys = nil // after a huge delete, the index is huge too
+	}
+}
+
+// dropThrough drops all revisions up to the given one.
+func (s *State) dropThrough(to int64) {
+	if s.beforeDrop != nil {
+		s.beforeDrop(s.History(), to)
+	}
+	s.history.drop(to)
+}
+
+// BeforeDrop makes the state call f before its history drops all revisions up to to. h still has
+// them, so a slow reader can copy those that it has yet to read. f must not use the state. Clones of
+// the state do not call it.
+func (s *State) BeforeDrop(f func(h History, to int64)) { s.beforeDrop = f }
+
+// limitHistory sets the limits of the history. applyCommand then enforces them.
+func (s *State) limitHistory(c *Command, _ uint64) Result {
+	s.history.limits = *c.Limits
+	return Result{Revision: s.revision}
+}
+
+// dropHistory drops all revisions up to c.Revision. Their events may remain in memory and in snapshots, where nothing
+// reads them, until their whole block is dropped.
+func (s *State) dropHistory(c *Command, _ uint64) Result {
+	s.dropThrough(min(c.Revision, s.revision))
+	return Result{Revision: s.revision}
+}
+
+// compact hides the revisions before c.Revision from etcd's API. Its clients compact to free space, but the history has
+// its own limits, and undo still needs these revisions.
+func (s *State) compact(c *Command, _ uint64) Result {
+	oldest := s.History().Oldest()
+	to := min(c.Revision, s.revision)
+	s.history.oldest = max(s.history.oldest, to)
+	return Result{Revision: s.revision, AlreadyCompacted: oldest > 0 && to <= oldest}
+}
+
+// eraseHistory removes from the history every value that was replaced or deleted at or before c.Revision. Unlike etcd,
+// it also drops the events of c.Revision itself, because they contain the previous values.
+func (s *State) eraseHistory(c *Command, index uint64) Result {
+	h := &s.history
+	to := min(c.Revision, s.revision)
+	result := s.compact(c, index)
+	if to > h.compacted {
+		result.AlreadyCompacted = false
+	}
+
+	s.dropThrough(to)
+	h.archive.erase(to, h.limits.maxBlock(s.Memory()))
+	h.releaseTrimmed()
+	return result
+}
+
+// Excess returns the latest revision that must be dropped to meet the following limit, or 0 if the limit is met: the
+// revisions up to old may use allowance bytes, plus the peak size of the data during the period that the
+// remaining history covers. The result is at most old.
+//
+// Only whole blocks can be dropped, and a large delete may begin in a block that is full of earlier changes. So while
+// more than half of the data is gone, only the deleted records count in the oldest block that is kept.
+func (h History) Excess(old, allowance int64) int64 {
+	// Go back in time, and find the oldest start for which the limit holds. The search cannot stop at the first start
+	// that exceeds it, because the data may have been much larger before that.
+	start := old + 1
+	size := int64(0)
+	peak := h.data
+	for p := range h.periods() {
+		peak = max(peak, p.peakData)
+		if p.first > old {
+			continue
+		}
+
+		needed := p.bytes
+		if p.deletedBytes > 0 && h.data < peak/2 {
+			needed = min(p.bytes, p.deletedBytes)
+		}
+		partlyRecent := p.last > old
+		if partlyRecent || size+needed <= allowance+peak {
+			start = p.first
+		}
+		size += p.bytes
+	}
+
+	if start <= h.first() {
+		return 0
+	}
+	return start - 1
+}
+
+// Room returns by how many bytes the data and the history can grow before a revision is dropped for lack of memory.
+func (h History) Room(revision int64) int64 {
+	room := h.limits.Total - h.data
+	for p := range h.periods() {
+		if p.last < revision {
+			break
+		}
+		room -= p.bytes
+	}
+	return room
+}
+
+// period is a part of the history whose memory can only be freed as a whole: a recent revision, or a block.
+type period struct {
+	first, last  int64 // revisions
+	bytes        int64
+	deletedBytes int64 // see blockTotals; zero for a recent revision
+	peakData     int64 // about the largest State.Memory during the period
+}
+
+// periods returns all periods of the history, newest first.
+func (h *History) periods() iter.Seq[period] {
+	return func(yield func(period) bool) {
+		data := h.data
+		bytes := int64(0) // of the events of one revision
+		for i, e := range slices.Backward(h.events) {
+			data += e.prev.memory() - e.next.memory()
+			bytes += e.size()
+			if i > 0 && h.events[i-1].revision == e.revision {
+				continue
+			}
+			if !yield(period{first: e.revision, last: e.revision, bytes: bytes, peakData: data}) {
+				return
+			}
+			bytes = 0
+		}
+		for i := h.archive.len() - 1; i >= 0; i-- {
+			b := h.archive.block(i)
+			if !yield(period{b.first, b.last, b.size(), b.deletedBytes, b.peakData}) {
+				return
+			}
+		}
+	}
+}
+
+// first returns the revision of the oldest event in memory, or the next revision if there is none.
+func (h *History) first() int64 {
+	switch {
+	case h.archive.len() > 0:
+		return h.archive.block(0).first
+	case len(h.events) > 0:
+		return h.events[0].revision
+	}
+	return h.revision + 1
+}

@@ -1,0 +1,226 @@
+package undo
+
+import (
+	"errors"
+	"fmt"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	"pontoon/internal/data/kv"
+)
+
+// newState returns a state with one revision for each line of a script. A line is SECOND AUTHOR OPERATION..., and an
+// operation is KEY=VALUE, KEY=leased for a key with a lease, or -PREFIX for a delete. Lines are separated by semicolons.
+// With archived, the whole history is in the archive.
+func newState(t *testing.T, script string, archived bool) *kv.State {
+	t.Helper()
+	s := kv.NewState()
+	if archived {
+		apply(t, s, kv.Command{Op: kv.OpLimitHistory, Limits: &kv.HistoryLimits{Total: 1 << 30}})
+	}
+	for line := range strings.SplitSeq(script, ";") {
+		fields := strings.Fields(line)
+		second, err := strconv.ParseInt(fields[0], 10, 64)
+		if err != nil {
+			t.Fatal(err)
+		}
+		txn := &kv.Txn{}
+		for _, text := range fields[2:] {
+			txn.Then = append(txn.Then, parseOp(text))
+		}
+		apply(t, s, kv.Command{Op: kv.OpTxn, Txn: txn, Wall: (1e9 + second) * 1000, By: principal(t, s, fields[1])})
+	}
+	return s
+}
+
+func parseOp(text string) kv.TxnOp {
+	if prefix, isDelete := strings.CutPrefix(text, "-"); isDelete {
+		return kv.TxnOp{Op: kv.OpDeleteRange, Span: kv.Prefix(prefix)}
+	}
+	key, value, _ := strings.Cut(text, "=")
+	op := kv.TxnOp{Op: kv.OpPut, Key: key, Value: []byte(value)}
+	if value == "leased" {
+		op.TTL = time.Hour
+	}
+	return op
+}
+
+// principal returns the principal of a token with all rights, which it creates if necessary.
+func principal(t *testing.T, s *kv.State, name string) string {
+	t.Helper()
+	if _, exists := s.Token(name); !exists {
+		apply(t, s, kv.Command{Op: kv.OpCreateToken, Token: &kv.Token{Name: name, Rights: kv.AllRights}})
+	}
+	token, _ := s.Token(name)
+	return token.Principal
+}
+
+func apply(t *testing.T, s *kv.State, c kv.Command) kv.Result {
+	t.Helper()
+	res := s.Apply(s.Applied()+1, &kv.Batch{Commands: []kv.Command{c}}, nil)[0]
+	if res.Refused != kv.NotRefused {
+		t.Fatalf("%+v was refused: %v", c, res.Refused)
+	}
+	return res
+}
+
+func neverStop() error { return nil }
+
+// newLog returns the log of a client that may read all keys except those that contain "secret".
+func newLog(s *kv.State) *Log {
+	return &Log{
+		History:  s.History(),
+		Readable: func(key string) bool { return !strings.Contains(key, "secret") },
+		Wanted:   func(*kv.KeyChange) bool { return true },
+		Stop:     neverStop,
+	}
+}
+
+// eachLog runs a test with the changes of a script as recent events, and again with the archive.
+func eachLog(t *testing.T, name, script string, test func(*testing.T, *Log)) {
+	for _, archived := range []bool{false, true} {
+		t.Run(fmt.Sprintf("%s/archived=%v", name, archived), func(t *testing.T) { test(t, newLog(newState(t, script, archived))) })
+	}
+}
+
+func actionsText(t *testing.T, l *Log, to int64, limit int) string {
+	t.Helper()
+	actions, err := l.Actions(to, limit)
+	if err != nil {
+		t.Fatal(err)
+	}
+	var rows []string
+	for _, a := range actions {
+		keys := a.Key
+		if keys == "" {
+			keys = a.Prefix + "*"
+		}
+		rows = append(rows, fmt.Sprintf("%s %s +%d -%d %s", a.Change(), a.By, a.Written, a.Deleted, keys))
+	}
+	return strings.Join(rows, "; ")
+}
+
+func TestActions(t *testing.T) {
+	for _, row := range []struct{ name, script, want string }{
+		{"one revision", "0 al a/x/1= a/x/12=", "1 al +2 -0 a/x/*"},
+		{"no folder", "0 al key1= key2=", "1 al +2 -0 key*"},
+		{"puts and deletes", "0 al a/1=; 9 al -a/1 b/1=", "2 al +1 -1 *; 1 al +1 -0 a/1"},
+		{"series", "0 al a/1=; 2 al a/2=; 4 al a/x/3=", "1-3 al +3 -0 a/*"},
+		{"same key", "0 al a/1=1; 1 al a/1=2; 1 al a/1=3", "2-3 al +1 -0 a/1; 1 al +1 -0 a/1"},
+		{"new and existing keys", "0 al a/1=1; 9 al a/1=2; 9 al a/2=2", "2-3 al +2 -0 a/*; 1 al +1 -0 a/1"},
+		{"pause", "0 al a/1=; 3 al a/2=", "2 al +1 -0 a/2; 1 al +1 -0 a/1"},
+		{"other author", "0 al a/1=; 0 bo a/2=", "2 bo +1 -0 a/2; 1 al +1 -0 a/1"},
+		{"other folder", "0 al /a/1=; 0 al /b/1=", "2 al +1 -0 /b/1; 1 al +1 -0 /a/1"},
+		{"put, then delete", "0 al a/1=; 0 al -a/1", "2 al +0 -1 a/1; 1 al +1 -0 a/1"},
+		{
+			"other writers in between", "0 al a/1= a/2= a/3=; 9 al -a/1; 9 bo a/4=; 10 al -a/2; 10 al b/1=; 11 al -a/3; 11 bo a/5=",
+			"3-7 bo +2 -0 a/*; 2-6 al +0 -3 a/*; 5 al +1 -0 b/1; 1 al +3 -0 a/*",
+		},
+		{
+			"key, then prefix", "0 al a/1= a/2= a/3=; 9 al -a/1; 9 al -a/",
+			"3 al +0 -2 a/*; 2 al +0 -1 a/1; 1 al +3 -0 a/*",
+		},
+		{
+			"deleted twice", "0 bo a/1=; 9 al -a/1; 9 bo a/1=; 9 al -a/1",
+			"4 al +0 -1 a/1; 3 bo +1 -0 a/1; 2 al +0 -1 a/1; 1 bo +1 -0 a/1",
+		},
+		{"written again after a delete", "0 al a/1=; 0 bo -a/1; 0 al a/1=", "3 al +1 -0 a/1; 2 bo +0 -1 a/1; 1 al +1 -0 a/1"},
+		{"unreadable keys are not counted", "0 al a/1= secret/1=; 9 al secret/2=", "1 al +1 -0 a/1"},
+		{"unreadable keys do not split a series", "0 al a/1=; 0 al a/2= secret/1=; 0 al a/3=", "1-3 al +3 -0 a/*"},
+		{"unreadable keys do not join a series", "0 al a/1=; 2 al a/secret=; 4 al a/2=", "3 al +1 -0 a/2; 1 al +1 -0 a/1"},
+		{"long key", "0 al " + strings.Repeat("k", 300) + "=", "1 al +1 -0 " + strings.Repeat("k", maxShownBytes) + "*"},
+	} {
+		eachLog(t, row.name, row.script, func(t *testing.T, l *Log) {
+			last := l.History.Revision()
+			if got := actionsText(t, l, last, 100); got != row.want {
+				t.Errorf("got  %s\nwant %s", got, row.want)
+			}
+
+			// A limit omits whole actions, and never shortens a series.
+			rows := strings.Split(row.want, "; ")
+			for limit := 1; limit < len(rows); limit++ {
+				if got, want := actionsText(t, l, last, limit), strings.Join(rows[:limit], "; "); got != want {
+					t.Errorf("limit %d:\ngot  %s\nwant %s", limit, got, want)
+				}
+			}
+		})
+	}
+}
+
+func TestLatestDelete(t *testing.T) {
+	const script = "0 al a/1= a/2= b/1= secret=; 10 al -b/1; 20 al -a/1; 21 al -a/2; " +
+		"30 al a/lock=leased; 40 al -a/lock; 50 al -secret"
+	eachLog(t, "script", script, func(t *testing.T, l *Log) {
+		for to, want := range map[int64]Range{7: {3, 4}, 3: {3, 3}, 2: {2, 2}, 1: {}} {
+			got, found, err := l.LatestDelete(to)
+			if got != want || found != (want != Range{}) || err != nil {
+				t.Errorf("up to %d: %v, %v, %v; want %v", to, got, found, err, want)
+			}
+		}
+	})
+}
+
+// versionsText returns KEY=VALUE, or only KEY if it did not exist, followed by >REVISION if a put replaced it.
+func versionsText(t *testing.T, source Source) string {
+	t.Helper()
+	var all []string
+	err := source(func(v *Version) error {
+		text := v.Key
+		if v.Exists {
+			text += "=" + string(v.Value)
+		}
+		if v.ReplacedBy != 0 {
+			text += fmt.Sprint(">", v.ReplacedBy)
+		}
+		all = append(all, text)
+		return nil
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return strings.Join(all, " ")
+}
+
+func TestBefore(t *testing.T) {
+	for _, row := range []struct {
+		name, script string
+		action       Range
+		want         string
+	}{
+		{"one revision", "0 al a=1 b=2; 9 al -a b=3 c=4; 20 al b=5", Range{2, 2}, "a=1 b=2>2 c>2"},
+		{"series", "0 al a/1=x a/2=y; 9 al -a/2; 9 al -a/1", Range{2, 3}, "a/1=x a/2=y"},
+		{"same key", "0 al a/1=1; 9 al a/1=2; 9 al a/2=; 9 al a/1=3; 9 al a/1=4", Range{2, 5}, "a/1=1>5 a/2>3"},
+		{"other writers in between", "0 al a/1=x a/2=y a/3=z; 9 al -a/1; 9 bo -a/2; 9 al a/4=; 9 al -a/3", Range{2, 5}, "a/1=x a/3=z"},
+		{"unreadable key", "0 al a=1 secret=2; 9 al -", Range{2, 2}, "a=1"},
+		// Otherwise, the result would show that the first revision has the same author and folder as the second.
+		{"unreadable first revision", "0 al a/secret=; 0 al a/1=", Range{1, 2}, ""},
+	} {
+		eachLog(t, row.name, row.script, func(t *testing.T, l *Log) {
+			action, source, err := l.Before(row.action)
+			if err != nil {
+				t.Fatal(err)
+			}
+			if got := versionsText(t, source); got != row.want {
+				t.Errorf("got %q, want %q", got, row.want)
+			}
+			keys := len(strings.Fields(row.want))
+			if (action == nil) != (keys == 0) || action != nil && action.Written+action.Deleted != keys {
+				t.Errorf("the action is %+v", action)
+			}
+		})
+	}
+}
+
+func TestLogStops(t *testing.T) {
+	stopped := errors.New("stopped")
+	l := newLog(newState(t, "0 al a=", false))
+	l.Stop = func() error { return stopped }
+	if _, err := l.Actions(1, 1); err != stopped {
+		t.Errorf("Actions: %v", err)
+	}
+	if _, _, err := l.Before(Range{1, 1}); err != stopped {
+		t.Errorf("Before: %v", err)
+	}
+}

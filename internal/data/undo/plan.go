@@ -1,0 +1,80 @@
+// Package undo finds out what has happened to keys, and brings them back.
+//
+// A Log groups the changes in the history into actions. A Source provides older versions of keys: from before an
+// action, from a revision in the history, or from a backup. An Undo compares these versions with the store, and turns
+// the differences into a plan and into transactions. So undo and restore have the same rules, whatever the source.
+//
+//	actions.go    what has happened
+//	selection.go  which keys are selected
+//	source.go     older versions of keys
+//	plan.go       what happens to each key
+//	undo.go       the transactions
+package undo
+
+import (
+	"bytes"
+	"cmp"
+	"strings"
+
+	"pontoon/api"
+	"pontoon/internal/data/kv"
+)
+
+// Planner builds a plan key by key. With the zero options, it does not touch keys that have changed since the mistake.
+type Planner struct {
+	Plan      api.Plan
+	Overwrite bool // also revert the keys that have changed since
+	Delete    bool // also delete the keys that have been created since
+	// Leases includes keys with leases, for a restore that brings back the leases too. Otherwise, a lock or a service
+	// registration would come back as a permanent key, or would be taken from its current holder.
+	Leases bool
+
+	listed map[*api.PlanKeys]int // bytes
+}
+
+// maxListedBytes limits the keys that a group of a plan lists.
+const maxListedBytes = 256 << 10
+
+// Add compares an old version of a key with its current entry, which is zero if the key is missing. It reports whether
+// the plan changes the key.
+func (p *Planner) Add(old *Version, now *kv.Entry) (changes bool) {
+	exists := now.ModRevision != 0
+	if old.Exists == exists && bytes.Equal(old.Value, now.Value) {
+		return false
+	}
+
+	group := p.groupFor(old, now)
+	p.list(group, old.Key, cmp.Or(old.ModRevision, now.ModRevision))
+	return group != &p.Plan.Leased && group != &p.Plan.Keep
+}
+
+// groupFor decides what happens to a key that differs from its old version.
+func (p *Planner) groupFor(old *Version, now *kv.Entry) *api.PlanKeys {
+	leased := old.Leased || now.Lease != 0
+	changedSince := now.ModRevision != old.ReplacedBy
+	forced := p.Overwrite || (p.Delete && !old.Exists)
+	switch {
+	case leased && !p.Leases:
+		return &p.Plan.Leased
+	case changedSince && !forced:
+		return &p.Plan.Keep
+	case !old.Exists:
+		return &p.Plan.Delete
+	case now.ModRevision == 0:
+		return &p.Plan.Create
+	}
+	return &p.Plan.Overwrite
+}
+
+// list counts a key in a group, and lists it if there is space.
+func (p *Planner) list(group *api.PlanKeys, key string, revision int64) {
+	if p.listed == nil {
+		p.listed = map[*api.PlanKeys]int{}
+	}
+	p.listed[group] += len(key) + 64
+	if p.listed[group] <= maxListedBytes {
+		// A key shares its memory with its value, which the plan must not keep.
+		group.Items = append(group.Items, api.Entry{Key: strings.Clone(key), ModRevision: revision})
+	}
+	group.Count++
+}

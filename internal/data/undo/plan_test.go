@@ -1,0 +1,68 @@
+package undo
+
+import (
+	"strings"
+	"testing"
+
+	"pontoon/api"
+	"pontoon/internal/data/kv"
+)
+
+// groupsOf returns the names of the groups that have keys.
+func groupsOf(p *api.Plan) (names string) {
+	for name, group := range map[string]api.PlanKeys{
+		"create": p.Create, "overwrite": p.Overwrite, "delete": p.Delete, "keep": p.Keep, "leased": p.Leased,
+	} {
+		names += strings.Repeat(name, group.Count)
+	}
+	return names
+}
+
+func TestPlanner(t *testing.T) {
+	const mistake, later = 5, 9
+	deleted := Version{Value: []byte("old"), Exists: true}
+	replaced := Version{Value: []byte("old"), Exists: true, ReplacedBy: mistake}
+	created := Version{ReplacedBy: mistake}
+	leased := Version{Value: []byte("old"), Exists: true, Leased: true}
+	entry := func(value string, revision int64) kv.Entry {
+		return kv.Entry{Value: []byte(value), ModRevision: revision}
+	}
+
+	planners := [4]Planner{{}, {Overwrite: true}, {Delete: true}, {Overwrite: true, Leases: true}}
+	for _, row := range []struct {
+		name string
+		old  Version
+		now  kv.Entry
+		want [4]string // for each of the planners
+	}{
+		{"deleted", deleted, kv.Entry{}, [4]string{"create", "create", "create", "create"}},
+		{"deleted with an empty value", Version{Exists: true}, kv.Entry{}, [4]string{"create", "create", "create", "create"}},
+		{"deleted, and back", deleted, entry("old", later), [4]string{}},
+		{"deleted, and written again", deleted, entry("new", later), [4]string{"keep", "overwrite", "keep", "overwrite"}},
+		{"replaced", replaced, entry("bad", mistake), [4]string{"overwrite", "overwrite", "overwrite", "overwrite"}},
+		{"replaced twice", replaced, entry("new", later), [4]string{"keep", "overwrite", "keep", "overwrite"}},
+		{"replaced, then deleted", replaced, kv.Entry{}, [4]string{"keep", "create", "keep", "create"}},
+		{"created", created, entry("", mistake), [4]string{"delete", "delete", "delete", "delete"}},
+		{"created, and written again", created, entry("new", later), [4]string{"keep", "delete", "delete", "delete"}},
+		{"created, then deleted", created, kv.Entry{}, [4]string{}},
+		{"had a lease", leased, kv.Entry{}, [4]string{"leased", "leased", "leased", "create"}},
+		{"has a lease", deleted, kv.Entry{ModRevision: later, Lease: 1}, [4]string{"leased", "leased", "leased", "overwrite"}},
+	} {
+		for i, p := range planners {
+			changes := p.Add(&row.old, &row.now)
+			if got := groupsOf(&p.Plan); got != row.want[i] || changes != (p.Plan.Changes() == 1) {
+				t.Errorf("%s, planner %d: %q, changes is %v; want %q", row.name, i, got, changes, row.want[i])
+			}
+		}
+	}
+}
+
+func TestPlanCountsMoreKeysThanItLists(t *testing.T) {
+	var p Planner
+	for range 1000 {
+		p.Add(&Version{Key: strings.Repeat("k", 1024-64), Exists: true}, &kv.Entry{})
+	}
+	if group := p.Plan.Create; group.Count != 1000 || len(group.Items) != maxListedBytes/1024 {
+		t.Errorf("%d keys, of which %d are listed", group.Count, len(group.Items))
+	}
+}

@@ -1,0 +1,89 @@
+package undo
+
+import (
+	"regexp"
+	"slices"
+	"strings"
+
+	"pontoon/internal/data/kv"
+)
+
+// Selection is a union of key patterns. Each one is the list of the literal parts between its wildcards.
+type Selection [][]string
+
+// Select returns a Selection of the given keys, prefixes and patterns. In a pattern, * matches any bytes, including
+// slashes, and no other character is special.
+func Select(keys, prefixes, patterns []string) (s Selection) {
+	for _, key := range keys {
+		s = append(s, []string{key})
+	}
+	for _, prefix := range prefixes {
+		s = append(s, []string{prefix, ""})
+	}
+	for _, pattern := range patterns {
+		s = append(s, strings.Split(wildcards.ReplaceAllString(pattern, "*"), "*"))
+	}
+	return s
+}
+
+// wildcards matches consecutive wildcards, which mean the same as one. Without them, each inner part of a pattern
+// consumes a byte of the key, so a long pattern cannot make a short key slow to match.
+var wildcards = regexp.MustCompile(`\*{2,}`)
+
+// Has reports whether the key is selected.
+func (s Selection) Has(key string) bool {
+	return slices.ContainsFunc(s, func(parts []string) bool { return matches(parts, key) })
+}
+
+// matches reports whether the key matches one pattern. Taking the first occurrence of each part leaves the most input
+// for the remaining parts, so there is no need to backtrack.
+func matches(parts []string, key string) bool {
+	rest, ok := strings.CutPrefix(key, parts[0])
+	last := len(parts) - 1
+	if last == 0 {
+		return ok && rest == ""
+	}
+	for i := 1; ok && i < last; i++ {
+		_, rest, ok = strings.Cut(rest, parts[i])
+	}
+	return ok && strings.HasSuffix(rest, parts[last])
+}
+
+// Spans returns, for each pattern, the span that contains its keys. A client needs the right to read all of them.
+func (s Selection) Spans() (spans []kv.Span) {
+	for _, parts := range s {
+		span := kv.Prefix(parts[0])
+		if len(parts) == 1 {
+			span = kv.SingleKey(parts[0])
+		}
+		spans = append(spans, span)
+	}
+	return spans
+}
+
+// ascend calls f for each selected entry of v within a span, in ascending order of keys, until f fails.
+func (s Selection) ascend(v *kv.View, within kv.Span, f func(*kv.Entry) error) (err error) {
+	var current kv.Entry // reused, because it is on the heap
+	for _, span := range kv.MergeSpans(s.Spans()) {
+		v.Ascend(intersect(span, within), func(e kv.Entry) bool {
+			if s.Has(e.Key) {
+				current = e
+				err = f(&current)
+			}
+			return err == nil
+		})
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// intersect returns the keys that are in both spans.
+func intersect(a, b kv.Span) kv.Span {
+	a.Start = max(a.Start, b.Start)
+	if a.End == "" || (b.End != "" && b.End < a.End) {
+		a.End = b.End
+	}
+	return a
+}

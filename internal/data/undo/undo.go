@@ -1,0 +1,97 @@
+package undo
+
+import "pontoon/internal/data/kv"
+
+// Undo plans how to bring back the versions from a source, and applies the plan.
+//
+// The plan depends only on the source, the options and the base revision. So a member stores nothing between showing a
+// plan and applying it: it computes the same plan again. Each transaction has the condition that its keys are still as
+// they were at the base, so it never overwrites a change that the user has not seen.
+type Undo struct {
+	Planner
+	Base *kv.View // the store that the versions are compared with
+
+	// MaxBytes limits the size of a transaction, and MaxMemory what it needs in memory. A single key always fits.
+	MaxBytes, MaxMemory int64
+
+	// Stop is called for each key. If it returns an error, Run fails.
+	Stop func() error
+	// Reserve is called before a transaction needs more memory, in bytes.
+	Reserve func(bytes int) error
+	// Apply executes a transaction. It is nil if only the plan is wanted. Plan.NotAtomic is set before it is called for
+	// the first of several transactions.
+	Apply func(*kv.Txn) error
+
+	// Bytes is the approximate size of all transactions so far.
+	Bytes int64
+
+	txn           kv.Txn
+	bytes, memory int64 // of txn, even if it is not built
+}
+
+const (
+	opBytes  = 32  // size of a comparison and an operation, in addition to their keys and value
+	opMemory = 600 // memory for them, in addition to their size
+)
+
+// Run completes the plan, and applies it if Apply is set. It applies nothing before the source has ended successfully,
+// unless the plan needs several transactions.
+func (u *Undo) Run(source Source) error {
+	u.Plan.Base = u.Base.Revision()
+	if err := source(u.add); err != nil {
+		return err
+	}
+	return u.flush()
+}
+
+// add adds a key to the plan and, if the plan changes it, to the transaction.
+func (u *Undo) add(old *Version) error {
+	if err := u.Stop(); err != nil {
+		return err
+	}
+	now, _ := u.Base.Get(old.Key)
+	if !u.Add(old, &now) {
+		return nil
+	}
+
+	size := int64(2*len(old.Key) + len(old.Value) + opBytes)
+	fits := u.bytes+size <= u.MaxBytes && u.memory+size+opMemory <= u.MaxMemory
+	if !fits && u.bytes > 0 {
+		u.Plan.NotAtomic = true
+		if err := u.flush(); err != nil {
+			return err
+		}
+	}
+	u.Bytes += size
+	u.bytes += size
+	u.memory += size + opMemory
+	if u.Apply == nil {
+		return nil
+	}
+
+	unchanged := kv.Compare{Key: old.Key, Target: kv.TargetModRevision, Op: kv.Equal, Number: now.ModRevision}
+	u.txn.If = append(u.txn.If, unchanged)
+	u.txn.Then = append(u.txn.Then, old.op())
+	return u.Reserve(int(size + opMemory))
+}
+
+// op returns the operation that brings the version back.
+func (v *Version) op() kv.TxnOp {
+	if !v.Exists {
+		return kv.TxnOp{Op: kv.OpDeleteRange, Span: kv.SingleKey(v.Key)}
+	}
+	return kv.TxnOp{Op: kv.OpPut, Key: v.Key, Value: v.Value}
+}
+
+// flush applies the current transaction, and starts the next one.
+func (u *Undo) flush() error {
+	txn := u.txn
+	txn.CountsOnly = true
+	u.txn = kv.Txn{}
+	u.bytes = 0
+	u.memory = 0
+	if u.Apply == nil {
+		return nil
+	}
+	return u.Apply(&txn)
+}

@@ -1,0 +1,40 @@
+package backup
+
+import (
+	"bufio"
+	"context"
+	"errors"
+	"os"
+
+	"pontoon/internal/data/etcdsnap"
+	"pontoon/internal/frontend/httpapi"
+)
+
+// fromEtcd opens the etcd snapshot in f, which it closes, by converting it to a backup in a temporary file. The
+// backup has the users and roles. A snapshot does not record how much time a lease had left, so each has its full TTL.
+func (o Opener) fromEtcd(ctx context.Context, name string, f *os.File) (*Source, error) {
+	state, hasChecksum, err := etcdsnap.ReadBackup(name, f)
+	if err != nil {
+		return nil, err
+	}
+	view, err := state.View(state.Revision())
+	if err != nil {
+		return nil, err
+	}
+
+	converted, err := Stage(os.TempDir())
+	if err != nil {
+		return nil, err
+	}
+	buffer := bufio.NewWriterSize(converted, 1<<20)
+	if err := errors.Join(httpapi.WriteExport(ctx, buffer, view), buffer.Flush()); err != nil {
+		return nil, errors.Join(err, converted.Close())
+	}
+
+	s, err := o.verified(ctx, name, converted)
+	if err != nil {
+		return nil, err
+	}
+	s.NoChecksum = !hasChecksum
+	return s, nil
+}

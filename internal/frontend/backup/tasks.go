@@ -1,0 +1,63 @@
+package backup
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"go.uber.org/zap"
+
+	"pontoon/internal/base/logging"
+)
+
+// This file defines the failures that a Schedule reports.
+
+var writeTask = logging.Task{
+	Name:    "backup",
+	Message: "backup failed; will retry",
+	Hint:    "check that --backup-dir is writable and has space",
+}
+
+var listTask = logging.Task{
+	Name:    "backup listing",
+	Message: "could not list the backups",
+	Hint:    "check that --backup-dir is readable",
+	Grace:   interval, // a bucket may fail to respond once
+}
+
+var verifyTask = logging.Task{
+	Name:    "backup verification",
+	Message: "a backup cannot be used; a new one will be written",
+	Hint:    "check the disk or the bucket of --backup-dir",
+}
+
+var pruneTask = logging.Task{
+	Name:    "backup deletion",
+	Message: "could not delete an old backup; will retry after the next backup",
+	Hint:    "check that the member may delete files in --backup-dir",
+}
+
+var makeRoomTask = logging.Task{
+	Name:    "backup deletion for space",
+	Message: "could not delete old backups to free disk space",
+	Hint:    "check that the member may delete files in --backup-dir",
+}
+
+// hangTime is how long a backup may be overdue before the schedule counts as hung. A file system that does not respond
+// returns no error.
+const hangTime = time.Hour
+
+var errHung = errors.New("the disk or the bucket is not responding")
+
+// reportWrite records the result of an attempt to write a backup.
+func (s *Schedule) reportWrite(ctx context.Context, err error) {
+	switch {
+	case ctx.Err() != nil: // the member is stopping
+		return
+	case errors.Is(err, ErrEmpty):
+		err = nil
+	case err != nil:
+		s.failures.Add(1)
+	}
+	writeTask.Report(s.Log, err, zap.String("dir", s.Dir))
+}

@@ -1,0 +1,37 @@
+// Actions, the items of GET /v1/changes, and their descriptions. The wording is that of pontoon history, in
+// internal/cli/history.go.
+
+import {keyText, plural, query, toKey} from './lib.js';
+import {longRead} from './longread.js';
+
+// listActions returns the response of GET /v1/changes, or null if it is no longer wanted. The items are sorted by their
+// start, newest first, so that an action keeps its place while it continues.
+export async function listActions(options, isWanted) {
+  const list = await longRead(`/v1/changes?${query(options)}`, isWanted);
+  list?.items.sort((a, b) => b.first_revision - a.first_revision);
+  return list;
+}
+
+// changeOf returns the value of the "change" option that selects an action for an undo: 17, or 17-42 for a series.
+export function changeOf({first_revision, last_revision}) {
+  return first_revision === last_revision ? `${first_revision}` : `${first_revision}-${last_revision}`;
+}
+
+const oneLine = text => keyText(toKey(text));
+
+export const authorOf = action => (action.expired ? 'lease expiry' : oneLine(action.by || 'unknown'));
+
+// nameOf returns the key of an action, or the prefix of its keys, for display.
+export const nameOf = action => oneLine(action.key || action.prefix || '');
+
+// effectOf returns what an action did, up to its name, such as "deleted 500 keys under ".
+export function effectOf({key, prefix, written, deleted}) {
+  if (key) return deleted ? 'deleted ' : 'wrote ';
+
+  const effects = [];
+  if (written) effects.push(`wrote ${plural(written, 'key')}`);
+  if (deleted) effects.push(`deleted ${plural(deleted, 'key')}`);
+  const text = effects.join(' and ');
+  if (!prefix) return text;
+  return prefix.endsWith('/') ? `${text} under ` : `${text} starting with `;
+}

@@ -1,0 +1,24 @@
+package httpapi
+
+import (
+	"net/http"
+
+	"pontoon/api"
+)
+
+// listBackups lists the scheduled backups that this member can read. The list reveals the number of keys over time, so
+// the client must be allowed to read all keys (see reads).
+func (c *Call) listBackups() error {
+	backups := c.api.backend.Backups()
+	if backups == nil {
+		return c.writeJSON(http.StatusOK, api.BackupList{Backups: []api.Backup{}})
+	}
+
+	ctx, cancel := c.req.WithDeadline()
+	defer cancel()
+	list, err := backups.List(ctx)
+	if err != nil {
+		return &httpError{err: err, hint: "check that this member can read its --backup-dir, or ask another member"}
+	}
+	return c.writeJSON(http.StatusOK, api.BackupList{Backups: list})
+}

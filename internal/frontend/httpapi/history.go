@@ -1,0 +1,235 @@
+package httpapi
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"net/http"
+	"slices"
+	"sort"
+	"time"
+
+	"pontoon/api"
+	"pontoon/internal/base/errs"
+	"pontoon/internal/data/kv"
+	"pontoon/internal/data/undo"
+)
+
+// This file implements the calls that show what has happened: reads at a time, and lists of the latest changes.
+
+// readHistory returns the history, as recent as the request requires.
+func (c *Call) readHistory() (h kv.History, err error) {
+	err = c.req.Read(func(ctx context.Context) (err error) {
+		h, err = c.api.backend.History(ctx, c.read)
+		return err
+	})
+	return h, err
+}
+
+// resolveTime replaces at= with the revision at that time.
+func (c *Call) resolveTime() error {
+	if err := c.checkTime(); err != nil {
+		return err
+	}
+	h, err := c.readHistory()
+	if err != nil {
+		return err
+	}
+	c.read.Revision = h.RevisionAt(c.opt.at)
+	if c.read.Revision == 0 {
+		return beyondHistory(h)
+	}
+	return nil
+}
+
+// checkTime rejects a value of at= that is in the future.
+func (c *Call) checkTime() error {
+	now := time.Now()
+	if !c.opt.at.After(now) {
+		return nil
+	}
+	return &httpError{
+		err:    errs.FutureRevision,
+		hint:   "check the time zone, and the clocks",
+		detail: "the time is in the future; on this member, it is " + now.UTC().Format(time.RFC3339),
+	}
+}
+
+// beyondHistory returns the error for a time or revision that is older than the history.
+func beyondHistory(h kv.History) *httpError {
+	detail := fmt.Sprintf("the history only reaches back to revision %d", max(h.Compacted(), 1))
+	if t := h.FirstTime(); !t.IsZero() {
+		detail += ", and its timestamps to " + t.Add(time.Second).Format(time.RFC3339)
+	}
+	return &httpError{
+		err:    &errs.CompactedError{Compact: h.Compacted()},
+		detail: detail,
+		hint:   "choose a later moment; to bring back older keys from a backup, use pontoon undo",
+	}
+}
+
+// longRead runs a call that may read all keys or the entire history. Such calls share semaphore slots with exports.
+func (c *Call) longRead(run func() error) error {
+	principal := c.req.Principal()
+	if !c.api.exports.Acquire(principal, c.api.limits.MaxExports) {
+		return c.limitReached(c.api.limits.MaxExports, "concurrent exports",
+			"retry when another export has finished, or on another member")
+	}
+	defer c.api.exports.Release(principal)
+	return run()
+}
+
+// rangeHistory serves GET /v1/kv?history=N: the latest changes in a range, newest first and without values.
+func (c *Call) rangeHistory() error {
+	if err := c.rejectOptions("history", optLimit|optAfter|optCount|optKeys|optReverse|optDelimiter); err != nil {
+		return err
+	}
+	h, err := c.readHistory()
+	if err != nil {
+		return err
+	}
+	if c.read.Revision != 0 && c.read.Revision < h.Compacted() {
+		return beyondHistory(h)
+	}
+
+	latest := c.latestChanges(h)
+	p := c.startHistory(h)
+	p.entries(len(latest), func(i int) api.Entry {
+		latest[i].Time = h.Time(latest[i].ModRevision)
+		return latest[i]
+	})
+	p.buf = append(p.buf, ']', '}', '\n')
+	p.done()
+	return nil
+}
+
+// latestChanges returns the latest changes that the request selects, newest first.
+func (c *Call) latestChanges(h kv.History) []api.Entry {
+	o := &c.opt
+	last := cmp.Or(c.read.Revision, h.Revision())
+	noValues := func(kv.Event, int) (next, prev bool) { return false, false }
+
+	var latest []api.Entry
+	h.Scan(0, noValues, func(e kv.Event) bool {
+		if e.Revision > last {
+			return false
+		}
+		if o.wantsEvent(e.Deleted) && o.span.Contains(e.Entry.Key) {
+			latest = latest[max(0, len(latest)+1-o.history):] // drops the oldest change if the list is full
+			latest = append(latest, api.Entry{Key: e.Entry.Key, ModRevision: e.Revision, Deleted: e.Deleted})
+		}
+		return true
+	})
+	slices.Reverse(latest)
+	return latest
+}
+
+// checkProgress returns an error if a long read should end. Its duration depends on the size of the store, so by
+// default it continues after the deadline, for as long as the client waits.
+func (c *Call) checkProgress() error {
+	if time.Now().Before(c.req.Deadline) {
+		return nil
+	}
+	if c.opt.has(optTimeout) || c.req.Context.Err() != nil {
+		return errs.ReadTimeout
+	}
+	return nil
+}
+
+const (
+	defaultActions = 30
+	maxTerms       = 16 // keys, prefixes and patterns of a selection; each key is compared with all of them
+)
+
+// listChanges serves GET /v1/changes.
+func (c *Call) listChanges() error {
+	limit := cmp.Or(c.opt.limit, defaultActions)
+	if limit > maxHistory {
+		return badRequest(fmt.Sprintf(`query option limit="%d": must be between 1 and %d`, limit, maxHistory))
+	}
+	keys, err := c.selection()
+	if err != nil {
+		return err
+	}
+	return c.longRead(func() error {
+		h, err := c.readHistory()
+		if err != nil {
+			return err
+		}
+		if c.read.Revision != 0 && c.read.Revision < h.Compacted() {
+			return beyondHistory(h)
+		}
+		log, err := c.changeLog(h, keys)
+		if err != nil {
+			return err
+		}
+		if c.opt.isOn(optRestorable) {
+			log = log.Restorable()
+		}
+		actions, err := log.Actions(cmp.Or(c.read.Revision, h.Revision()), limit)
+		if err != nil {
+			return err
+		}
+		if err := c.req.StillAllowed(); err != nil {
+			return err
+		}
+		c.setRevision(h.Revision())
+		return c.writeJSON(http.StatusOK, api.Actions{Revision: h.Revision(), Since: h.FirstTime(), Items: actions})
+	})
+}
+
+// selection returns the keys that the options key, prefix and match select. It is empty if there are no such options.
+func (c *Call) selection() (undo.Selection, error) {
+	keys := undo.Select(c.opt.watchKeys, c.opt.watchPrefixes, c.opt.patterns)
+	if len(keys) > maxTerms {
+		return nil, badRequest(fmt.Sprintf("select at most %d keys, prefixes or patterns", maxTerms))
+	}
+	return keys, nil
+}
+
+// changeLog returns the changes in h that the request selects and that the client may read. An empty selection means
+// all keys.
+func (c *Call) changeLog(h kv.History, keys undo.Selection) (*undo.Log, error) {
+	readable := c.req.Token.Rights.Readable()
+	if err := c.req.CheckRead(readable...); err != nil { // so that the request ends if the client loses a right
+		return nil, err
+	}
+	isReadable := func(key string) bool { return contains(readable, key) }
+	isWanted := func(change *kv.KeyChange) bool {
+		selected := len(keys) == 0 || keys.Has(change.Key)
+		return selected && c.opt.wantsEvent(change.Deleted)
+	}
+	return &undo.Log{History: h, Readable: isReadable, Wanted: isWanted, Stop: c.checkProgress}, nil
+}
+
+// wantsEvent reports whether the "events" option includes a delete, or a put.
+func (o *callOptions) wantsEvent(deleted bool) bool {
+	if deleted {
+		return !o.noDeletes
+	}
+	return !o.noPuts
+}
+
+// contains reports whether a key is in one of the spans, which are ascending and disjoint.
+func contains(spans []kv.Span, key string) bool {
+	next := sort.Search(len(spans), func(i int) bool { return spans[i].Start > key })
+	return next > 0 && spans[next-1].Contains(key)
+}
+
+// eraseHistory serves DELETE /v1/changes, which has the effect of a physical compaction through etcd's API.
+func (c *Call) eraseHistory() error {
+	if !c.opt.isOn(optAll) {
+		return &httpError{
+			err:    errs.BadRequest,
+			detail: "refusing to erase the history: afterward, no earlier change can be undone without a backup",
+			hint:   "use all=true to erase it",
+		}
+	}
+	res, err := c.execute(kv.Command{Op: kv.OpEraseHistory, Revision: kv.MaxRevision})
+	if err != nil {
+		return err
+	}
+	c.setRevision(res.Revision)
+	c.WriteHeader(http.StatusNoContent)
+	return nil
+}

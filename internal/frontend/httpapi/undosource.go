@@ -1,0 +1,375 @@
+package httpapi
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"slices"
+	"time"
+
+	"go.uber.org/zap"
+
+	"pontoon/api"
+	"pontoon/internal/base/errs"
+	"pontoon/internal/data/kv"
+	"pontoon/internal/data/undo"
+	"pontoon/internal/frontend"
+)
+
+// This file finds the old versions of the keys for an undo:
+//
+//	the request has    the versions are those                if the history is too short, those in the newest backup
+//	restore=true       in its body, which is a backup
+//	revision or at     at that moment                        from before that moment
+//	change             before that change                    from before that change
+//	none of these      before the latest delete of the keys  with a key that was gone when the history started
+
+// prepare sets the base, and returns the source. Neither keeps the history in memory.
+func (u *undoCall) prepare() (undo.Source, error) {
+	c := u.c
+	var state *kv.State
+	err := c.req.Read(func(ctx context.Context) error {
+		return c.api.backend.Read(ctx, frontend.ReadOptions{}, true, func(v *kv.View) error {
+			state = v.State() // a clone
+			return nil
+		})
+	})
+	if err != nil {
+		return nil, err
+	}
+	base, err := u.view(state, c.opt.base)
+	if err != nil {
+		return nil, err
+	}
+	u.Base = base.WithoutHistory()
+
+	switch {
+	case c.opt.isOn(optRestore):
+		return u.complete(u.fromBody()), nil
+	case c.opt.has(optRevision):
+		return u.fromMoment(state)
+	case c.opt.has(optChange):
+		return u.fromChange(state.History())
+	}
+	return u.fromLatestDelete(state)
+}
+
+// view returns the store at a revision, or at the current one if revision is 0.
+func (u *undoCall) view(state *kv.State, revision int64) (*kv.View, error) {
+	v, err := state.View(revision)
+	if errors.Is(err, kv.ErrCompacted) {
+		failure := beyondHistory(state.History())
+		failure.hint = "make a new plan" // only the base can be too old; other revisions have been checked
+		return nil, failure
+	}
+	if err != nil {
+		return nil, futureRevision(revision, state.Revision())
+	}
+	return v, v.Prepare(u.Stop)
+}
+
+func futureRevision(revision, current int64) error {
+	return fmt.Errorf("%w: revision %d, the store is at %d", errs.FutureRevision, revision, current)
+}
+
+// complete adds the keys that the undo deletes to a source that has all selected keys of one moment.
+func (u *undoCall) complete(source undo.Source) undo.Source {
+	if !u.Delete {
+		return source
+	}
+	return source.WithAbsent(u.Base, u.keys)
+}
+
+// fromMoment returns the keys at the revision or time in the request.
+func (u *undoCall) fromMoment(state *kv.State) (undo.Source, error) {
+	h := state.History()
+	revision := u.c.read.Revision
+	at := u.c.opt.at
+	if !at.IsZero() {
+		revision = h.RevisionAt(at)
+	}
+
+	inHistory := revision > 0 && revision >= h.Compacted()
+	switch {
+	case !inHistory && at.IsZero():
+		return u.fromBackupAtRevision(h, revision)
+	case !inHistory:
+		isEarlier := func(b api.Backup) bool { return b.Time.Unix() < at.Unix() }
+		return u.fromBackup(h, api.Fallback{LostUntil: at}, isEarlier)
+	}
+
+	old, err := u.view(state, revision)
+	if err != nil {
+		return nil, err
+	}
+	u.Plan.Revision = revision
+	u.Plan.Time = h.Time(revision)
+	u.room = new(h.Room(revision + 1))
+	return u.complete(undo.FromView(old, u.keys)).Changed(u.Base, u.Stop)
+}
+
+// fromChange returns the keys before the change in the request.
+func (u *undoCall) fromChange(h kv.History) (undo.Source, error) {
+	change := u.c.opt.change
+	switch {
+	case change.Last > h.Revision():
+		return nil, futureRevision(change.Last, h.Revision())
+	case change.First > h.Compacted():
+		return u.beforeAction(h, change)
+	case len(u.keys) > 0 && !u.c.opt.has(optBase):
+		return u.fromBackupAtRevision(h, change.First-1)
+	}
+	failure := beyondHistory(h)
+	failure.hint = "the keys of this change are no longer known; select them by prefix, to get them from a backup"
+	return nil, failure
+}
+
+// beforeAction returns the keys before an action that is in the history.
+func (u *undoCall) beforeAction(h kv.History, action undo.Range) (source undo.Source, err error) {
+	log, err := u.c.changeLog(h, u.keys)
+	if err != nil {
+		return nil, err
+	}
+	u.Plan.Revision = action.First - 1
+	u.Plan.Time = h.Time(u.Plan.Revision)
+	u.room = new(h.Room(action.First))
+	u.Plan.Change, source, err = log.Before(action)
+	if u.Plan.Change != nil && log.MayStartEarlier(u.Plan.Change) {
+		u.warn("The history may have dropped the beginning of this change. " +
+			"To get those keys from a backup, use pontoon undo --prefix P --to TIME, with an earlier time.")
+	}
+	return source, err
+}
+
+// fromLatestDelete returns the keys before the latest delete of any selected key. The plan is empty if there was none.
+func (u *undoCall) fromLatestDelete(state *kv.State) (undo.Source, error) {
+	u.c.opt.noPuts = true // a transaction that deleted keys may also have written some
+	h := state.History()
+	log, err := u.c.changeLog(h, u.keys)
+	if err != nil {
+		return nil, err
+	}
+	action, found, err := log.LatestDelete(u.Base.Revision())
+	if err != nil {
+		return nil, err
+	}
+	if found {
+		return u.beforeAction(h, action)
+	}
+
+	if h.Compacted() > 0 {
+		source, err := u.fromDeleteBeforeHistory(state)
+		if !errors.Is(err, errNoBackup) {
+			return source, err
+		}
+	}
+	u.Plan.Revision = u.Base.Revision()
+	return func(func(*undo.Version) error) error { return nil }, nil
+}
+
+// fromDeleteBeforeHistory returns the newest backup with a selected key that was deleted before the history started.
+// Comparing with the start of the history, not with the current keys, makes a repeated undo find the same backup.
+func (u *undoCall) fromDeleteBeforeHistory(state *kv.State) (undo.Source, error) {
+	h := state.History()
+	start, err := u.view(state, h.Compacted())
+	if err != nil {
+		return nil, err
+	}
+	isEarlier := func(b api.Backup) bool { return b.Revision < h.Compacted() }
+	wasDeleted := func(v *undo.Version) bool {
+		_, exists := start.Get(v.Key)
+		return !exists && !v.Leased
+	}
+	b, err := u.findBackup(h, isEarlier, wasDeleted)
+	if err != nil {
+		return nil, err
+	}
+	return u.useBackup(h, b, api.Fallback{LostUntil: h.FirstTime(), LostUntilRevision: h.Compacted()}), nil
+}
+
+// fromBackupAtRevision returns the newest backup up to a revision. A request with a base applies a plan that the user
+// has confirmed, so it must use the same backup as that plan.
+func (u *undoCall) fromBackupAtRevision(h kv.History, revision int64) (undo.Source, error) {
+	return u.fromBackup(h, api.Fallback{LostUntilRevision: revision}, func(b api.Backup) bool {
+		return b.Revision == revision || (b.Revision < revision && !u.c.opt.has(optBase))
+	})
+}
+
+// fromBackup returns the newest complete backup among the suitable ones.
+func (u *undoCall) fromBackup(h kv.History, lost api.Fallback, suitable func(api.Backup) bool) (undo.Source, error) {
+	b, err := u.findBackup(h, suitable, nil)
+	if errors.Is(err, errNoBackup) {
+		failure := beyondHistory(h)
+		failure.detail += "; " + err.Error()
+		failure.hint = "choose a later moment (see pontoon history and pontoon backup list), ask another member, " +
+			"or use a backup from elsewhere: pontoon restore BACKUP --prefix P"
+		return nil, failure
+	}
+	if err != nil {
+		return nil, err
+	}
+	return u.useBackup(h, b, lost), nil
+}
+
+// useBackup records in the plan that the keys come from a backup, and returns them.
+func (u *undoCall) useBackup(h kv.History, b api.Backup, lost api.Fallback) undo.Source {
+	lost.HistorySince = h.FirstTime()
+	u.Plan.Backup = &lost
+	u.Plan.Revision = b.Revision
+	u.Plan.Time = b.Time
+	return u.complete(u.readBackup(b))
+}
+
+var (
+	errNoBackup      = errors.New("this member has no complete backup of this cluster from before that point")
+	errDamagedBackup = errors.New("the backup is damaged")
+)
+
+// findBackup returns the newest suitable backup that is complete, or errNoBackup. Unless wanted is nil, the backup must
+// also have a selected key for which wanted returns true.
+func (u *undoCall) findBackup(h kv.History, suitable func(api.Backup) bool, wanted func(*undo.Version) bool) (api.Backup, error) {
+	backups := u.c.api.backend.Backups()
+	if backups == nil {
+		return api.Backup{}, errNoBackup
+	}
+	all, err := backups.List(u.c.req.Context)
+	if err != nil {
+		return api.Backup{}, u.unreadableBackups(h, err)
+	}
+	if u.c.opt.at.IsZero() { // a clock may have been wrong, so the times matter only if the request names one
+		slices.SortStableFunc(all, func(a, b api.Backup) int { return cmp.Compare(a.Revision, b.Revision) })
+	}
+
+	for _, b := range slices.Backward(all) {
+		if b.Revision == 0 || !suitable(b) { // a plan identifies its backup by the revision, so that must be known
+			continue
+		}
+		found := wanted == nil
+		err := u.readBackup(b)(func(v *undo.Version) error {
+			found = found || wanted(v)
+			return nil
+		})
+		switch {
+		case errors.Is(err, errDamagedBackup):
+			u.c.api.log.Warn("undo skipped a damaged backup", zap.String("file", b.Name), zap.Error(err))
+			u.warn("The backup of revision %d is damaged, and was skipped.", b.Revision)
+		case errors.Is(err, frontend.ErrEncrypted):
+			return b, u.encryptedBackup(h, b)
+		case errors.Is(err, errs.ReadTimeout):
+			return b, err
+		case err != nil:
+			return b, u.unreadableBackups(h, err)
+		case found:
+			return b, nil
+		}
+	}
+	return api.Backup{}, errNoBackup
+}
+
+// mayListBackups reports whether errors may name a backup. Its name contains the total number of keys (see
+// listBackups).
+func (u *undoCall) mayListBackups() bool { return u.c.req.MayRead(kv.Span{}) }
+
+func (u *undoCall) unreadableBackups(h kv.History, err error) error {
+	u.c.api.log.Warn("undo could not read the backups", zap.Error(err))
+	reason := "see this member's log"
+	if u.mayListBackups() {
+		reason = err.Error()
+	}
+	failure := beyondHistory(h)
+	failure.detail += "; could not read the backups: " + reason
+	failure.hint = "retry, ask another member, or use a copy of a backup: pontoon restore BACKUP --prefix P"
+	return failure
+}
+
+func (u *undoCall) encryptedBackup(h kv.History, b api.Backup) error {
+	name := "BACKUP"
+	if u.mayListBackups() {
+		name = b.Name
+	}
+	failure := beyondHistory(h)
+	failure.detail += "; the backup of " + b.Time.Format(time.RFC3339) + " is encrypted, so this member cannot read it"
+	failure.hint = "use its private key, and select the same keys: pontoon restore " + name + " --identity FILE --prefix P"
+	return failure
+}
+
+// readBackup returns the selected keys in a scheduled backup.
+func (u *undoCall) readBackup(b api.Backup) undo.Source {
+	return func(visit func(*undo.Version) error) error {
+		in, err := u.c.api.backend.Backups().Open(u.c.req.Context, b)
+		if err != nil {
+			return err
+		}
+		defer in.Close()
+
+		var stopped error
+		lines := newEntryReader(in, storedLimits, true)
+		err = lines.visitAll(func(l BackupLine) error {
+			stopped = u.visitIfSelected(&l, visit)
+			return stopped
+		})
+		if _, invalid := errors.AsType[*httpError](err); invalid && stopped == nil {
+			// The text can quote keys that the client may not read. Without %w, it reaches only the log.
+			return fmt.Errorf("%w: %v", errDamagedBackup, err)
+		}
+		return err
+	}
+}
+
+// fromBody returns the selected keys of the backup in the request's body.
+func (u *undoCall) fromBody() undo.Source {
+	c := u.c
+	source := undo.Source(func(visit func(*undo.Version) error) error {
+		// The base keeps replaced values in memory for as long as the client takes to send the body.
+		pin := frontend.NewPin(c.api.backend, &c.api.limits, func() {
+			_ = http.NewResponseController(c.w).SetReadDeadline(time.Unix(1, 0)) // fails only in tests
+		})
+		defer pin.Begin().Release()
+
+		lines := newEntryReader(&bodyReader{c: c}, u.bodyLimits(), true)
+		lines.lines.reserve = c.resizeBody
+		err := lines.visitAll(func(l BackupLine) error { return u.visitIfSelected(&l, visit) })
+		if errors.Is(err, errBodyStopped) {
+			return lines.broken(lineText(lines.line) + ": " + err.Error())
+		}
+		return err
+	})
+	return source.InOrder()
+}
+
+// bodyLimits returns the limits for the entries in the request's body. The client can send any body, so the limits are
+// those for its ordinary writes through either API, unless it could restore a whole backup.
+func (u *undoCall) bodyLimits() entryLimits {
+	limits := storedLimits
+	member := &u.c.api.limits
+	switch {
+	case u.c.req.Token.Rights.Allows(kv.Span{}, true):
+	case member.ServesEtcd:
+		limits.value = max(member.MaxValueBytes, frontend.MaxEtcdRequest)
+	default:
+		limits.key = member.MaxKeyBytes
+		limits.value = member.MaxValueBytes
+	}
+	return limits
+}
+
+// visitIfSelected calls visit if a line of a backup has a selected key. A key whose lease has expired since counts as
+// leased, as it does in the history. Otherwise, the plan could change between being shown and being applied.
+func (u *undoCall) visitIfSelected(l *BackupLine, visit func(*undo.Version) error) error {
+	if err := u.Stop(); err != nil {
+		return err
+	}
+	if l.Key == "" || !u.keys.Has(l.Key) {
+		return nil
+	}
+	return visit(&undo.Version{
+		Key:         l.Key,
+		Value:       bytes.Clone(l.Value),
+		ModRevision: l.ModRevision,
+		Exists:      !l.Delete,
+		Leased:      l.Leased || l.Expired,
+	})
+}

@@ -1,0 +1,49 @@
+//go:build long
+
+package console
+
+import (
+	"os"
+	"path/filepath"
+	"testing"
+
+	"pontoon/tests/internal/harness"
+)
+
+func TestConsoleHealth(t *testing.T) {
+	t.Parallel()
+	needChromium(t)
+	s := harness.NewCluster(t, 3)
+	mount := filepath.Join(s.Dir, "mount")
+	s.Spawn(2, "--backup-dir", filepath.Join(mount, "backups"), "--backup-every", "1s")
+	s.Start(1, 3)
+	s.Procs[1].Put("my-key", "hello")
+
+	b := newTab(t, phoneWidth, phoneHeight)
+	b.open(s.Procs[1].URL + "/#cluster")
+	b.waitForText("#problems", "Member 2: backup failed")
+	b.waitForText("#health", "Impaired")
+	b.waitForText("#undo-reach", "every change since")
+	b.checkLegible()
+
+	harness.Must(t, os.Mkdir(mount, 0o700))
+	b.waitForText("#health", "Healthy")
+	b.waitFor("!document.querySelector('#problems li')")
+
+	s.Kill(3)
+	b.waitForText("#problems", "Member 3 is not responding")
+	b.waitForText("#health", "Impaired")
+	s.Kill(2)
+	b.waitForText("#health", "Unavailable")
+}
+
+// The page combines the backups of all members.
+func TestConsoleBackups(t *testing.T) {
+	t.Parallel()
+	b := fakeConsole(t, "small", 1280, 800)
+	b.click("nav a", "Cluster")
+	b.waitForText("#health", "Healthy")
+	b.waitForText("#latest-backup", "the latest was written 41 min ago, with 1,210 keys")
+	oldest := b.eval(`new Date(Date.now() - 7 * 86400e3).toLocaleString('en', {month: 'short', day: 'numeric'})`)
+	b.waitForText("#undo-reach", "(30 h); from backups, back to "+oldest)
+}
