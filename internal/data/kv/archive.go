@@ -108,27 +108,6 @@ func (a *archive) drop(to int64) {
 	}
 }
 
-// erase is like drop, but also removes these revisions from the first block that remains, by adding its other events
-// again. These events may need several blocks, because the new base records can be much less similar to the later
-// versions.
-func (a *archive) erase(to, maxBlock int64) {
-	a.drop(to)
-	if a.len() == 0 || a.block(0).first > to {
-		return
-	}
-
-	old := a.block(0)
-	var result archive
-	for e := range old.from(to + 1) {
-		result.add(old.unpack(e), maxBlock)
-		result.last.peakData = old.peakData
-	}
-	for i := 1; i < a.len(); i++ {
-		result.append(*a.block(i))
-	}
-	*a = result
-}
-
 // find returns the number of the first block with events from the given revision on, or len if there is none.
 func (a *archive) find(from int64) int {
 	return sort.Search(a.len(), func(i int) bool { return a.block(i).last >= from })

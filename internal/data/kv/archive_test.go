@@ -35,11 +35,7 @@ func TestArchive(t *testing.T) {
 			},
 			"drop": func(t *rapid.T) {
 				to := rapid.Int64Range(0, revision).Draw(t, "to")
-				if rapid.Bool().Draw(t, "erase") {
-					a.erase(to, maxBlock)
-				} else {
-					a.drop(to)
-				}
+				a.drop(to)
 				all = slices.DeleteFunc(all, func(e event) bool { return e.revision <= to })
 			},
 			"clone": func(*rapid.T) {

@@ -117,8 +117,9 @@ func (s *State) compact(c *Command, _ uint64) Result {
 	return Result{Revision: s.revision, AlreadyCompacted: oldest > 0 && to <= oldest}
 }
 
-// eraseHistory removes from the history every value that was replaced or deleted at or before c.Revision. Unlike etcd,
-// it also drops the events of c.Revision itself, because they contain the previous values.
+// eraseHistory compacts the history, and also drops its revisions up to c.Revision, so that no client can read them.
+// Unlike etcd, it also drops the events of c.Revision itself, because they contain the previous values. As with
+// dropHistory, a block that also has later revisions stays in memory; with the current revision, there is none.
 func (s *State) eraseHistory(c *Command, index uint64) Result {
 	h := &s.history
 	to := min(c.Revision, s.revision)
@@ -128,7 +129,6 @@ func (s *State) eraseHistory(c *Command, index uint64) Result {
 	}
 
 	s.dropThrough(to)
-	h.archive.erase(to, h.limits.maxBlock(s.Memory()))
 	h.releaseTrimmed()
 	return result
 }

@@ -99,10 +99,10 @@ var mutants = []mutant{
 		test:   "TestExcessKeepsLargeDelete",
 	},
 	{
-		name:   "an erased value remains in the archive",
+		name:   "a physical compaction only hides the history",
 		file:   "internal/data/kv/retention.go",
-		before: "h.archive.erase(to, h.limits.maxBlock(s.Memory()))",
-		after:  "h.archive.drop(to)",
+		before: "s.dropThrough(to)\n\th.releaseTrimmed()",
+		after:  "h.releaseTrimmed()",
 		test:   "TestEraseHistory",
 	},
 	{
