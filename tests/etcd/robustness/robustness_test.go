@@ -52,13 +52,13 @@ func TestRobustness(t *testing.T) {
 					return
 				}
 			}
-			t.Error("in three runs, changes were compacted before a watch returned them")
+			t.Error("the history was incomplete in three runs")
 		})
 	}
 }
 
 // check runs one kind of traffic, and checks the responses. It returns false if the history is incomplete, because the
-// traffic compacted revisions before a watch returned them.
+// traffic compacted revisions before a watch returned them, or because it ends before the last write.
 func check(t *testing.T, kind traffic.Traffic) bool {
 	random := newRandom(t)
 	log := zaptest.NewLogger(t)
@@ -96,6 +96,12 @@ func check(t *testing.T, kind traffic.Traffic) bool {
 	last <- revision
 	h.last.Store(revision)
 	harness.Must(t, listeners.Wait())
+	latest, err := c.client.Get(t.Context(), "end")
+	harness.Must(t, err)
+	if latest.Header.Revision > revision {
+		t.Log("a write without a response took effect after the last request")
+		return false
+	}
 	c.checkSameKeys(revision)
 
 	stats := traffic.CalculateStats(reports, 0, end)
