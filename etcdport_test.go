@@ -152,7 +152,13 @@ func startMember(t *testing.T, args []string, environ ...string) (*server, portC
 	})
 
 	c := portClient{t: t, url: s.self.EtcdURLs[0], http: &http.Client{Transport: &http.Transport{DisableKeepAlives: true}}}
-	poll.Until(t, "the member accepts writes", func() bool { return c.tryEtcd(`kv/put {"key":<app/a>,"value":<one>}`) })
+	poll.Until(t, "the member accepts writes", func() bool {
+		if cfg.GatewayOff {
+			status, _ := c.send("GET /readyz")
+			return status == http.StatusOK
+		}
+		return c.tryEtcd(`kv/put {"key":<app/a>,"value":<one>}`)
+	})
 	return s, c
 }
 
@@ -484,13 +490,69 @@ func TestEtcdPortRestoresOnlyUsers(t *testing.T) {
 	wantCommand(t, "backup "+backup+" --token "+token+" --endpoints "+clientPort.url, 0, "1 tokens")
 
 	m := startEtcdMember(t, "")
-	wantCommand(t, "restore --yes --tokens "+backup+" --endpoints "+m.url, 1, "not users or roles")
+	restore := "restore --yes --tokens " + backup + " --endpoints " + m.url
+	wantCommand(t, restore, 1, "accept this with --allow-anonymous")
+	wantCommand(t, restore+" --allow-anonymous", 1, "not users or roles")
+	wantCommand(t, "restore --yes --match * "+backup+" --endpoints "+m.url, 2, "accept this with --allow-anonymous")
+	wantCommand(t, "restore --yes --match * --allow-anonymous "+backup+" --endpoints "+m.url, 4, "no keys differ")
 	m.etcd(etcdGet)
+}
+
+// A reader can send a transaction with an idempotency key, but the member stores no result for it.
+func TestReaderStoresNoResults(t *testing.T) {
+	m := startEtcdMember(t, "--client-cert-auth")
+	m.enableAuth()
+	reader := m.as("reader")
+	reader.header = http.Header{"Idempotency-Key": {"once"}, "Content-Type": {"application/json"}}
+	for range 2 {
+		resp := reader.open(http.MethodPost, "/v1/txn", `{"then":[{"get":{"key":"app/a"}}]}`)
+		must(t, resp.Body.Close())
+		if resp.StatusCode != http.StatusOK || resp.Header.Get("Kv-Idempotent-Replay") != "" {
+			t.Errorf("%s, %v", resp.Status, resp.Header)
+		}
+	}
 }
 
 func TestGatewayOff(t *testing.T) {
 	m := startEtcdMember(t, "--enable-grpc-gateway=false")
+	for request, want := range map[string]int{
+		`POST /v3/kv/range {"key":"YQ=="}`:     http.StatusNotFound,
+		`POST /v3beta/kv/range {"key":"YQ=="}`: http.StatusNotFound,
+		"GET /version":                         http.StatusOK,
+		"GET /metrics":                         http.StatusOK,
+	} {
+		if status, line := m.as("root").send(request); status != want {
+			t.Errorf("%s: %d %s, want %d", request, status, line, want)
+		}
+	}
+	wantCommand(t, "status --user root:password --endpoints "+m.url, 1, "--enable-grpc-gateway=false")
 	for _, command := range []string{"status", "get app/a", "del app/a", "undo app/a --revision 2", "backup -"} {
 		wantCommand(t, command+" --endpoints "+m.url, 1, "--enable-grpc-gateway=false; restart the member with PONTOON_LISTEN_CLIENT")
 	}
+}
+
+// Once logins are required, the status advises protecting a peer port that other machines can reach. The verdict stays
+// the same.
+func TestUnprotectedPeerPort(t *testing.T) {
+	for host, exposed := range map[string]bool{"127.0.0.1": false, "0.0.0.0": true} {
+		m := startEtcdMember(t, "--client-cert-auth --listen-peer-urls=http://"+host+":0")
+		if _, status := m.send("GET /v1/status"); strings.Contains(status, "peer_port_unprotected") {
+			t.Errorf("on %s without authentication: %s", host, status)
+		}
+		m.enableAuth()
+		if _, status := m.as("root").send("GET /v1/status"); strings.Contains(status, "peer_port_unprotected") != exposed {
+			t.Errorf("on %s: %s", host, status)
+		}
+		if exposed {
+			wantCommand(t, "status"+m.flagsFor("root"), 0, "Advice:  member 1: "+config.PeerPortAdvice)
+		}
+	}
+}
+
+func TestServerCAVariable(t *testing.T) {
+	m := startEtcdMember(t, "")
+	m.ca.issue("app")
+	t.Setenv("PONTOON_SERVER_CA", m.ca.file("ca.crt"))
+	command := fmt.Sprintf("get app/a --endpoints %s --cert %s --key %s", m.tlsURL, m.ca.file("app.crt"), m.ca.file("app.key"))
+	wantCommand(t, command, 0, "one")
 }

@@ -347,7 +347,9 @@ func (s *kvstore) export(ctx context.Context, w io.Writer) error {
 	if err := s.Sync(waitCtx, frontend.ReadOptions{Stale: true}); err != nil {
 		return err
 	}
-	return s.data.Read(ctx, 0, true, func(v *kv.View) error { return httpapi.WriteExport(ctx, w, v) })
+	return s.data.Read(ctx, 0, true, func(v *kv.View) error {
+		return httpapi.WriteExport(ctx, w, v, s.cfg.AlwaysAuthenticates())
+	})
 }
 
 // Tokens, for package access.

@@ -223,6 +223,7 @@ func (s *server) addEtcdServer(
 
 	api := etcdapi.New(s.cfg.ID, s.store, rules, limits, monitoring, s.log)
 	api.V1 = v1
+	api.GatewayOff = s.cfg.GatewayOff
 	for _, l := range listeners {
 		s.ports = append(s.ports, port{portServer: api, listener: l, clients: true})
 	}

@@ -98,6 +98,9 @@ type Status struct {
 	Unavailable   bool `json:"unavailable,omitempty"`    // it is sending its clients to other members
 	CommitStalled bool `json:"commit_stalled,omitempty"` // entries in its log are waiting, but none is being committed
 
+	// PeerPortUnprotected means that clients must authenticate, but other machines can use the peer port without TLS.
+	PeerPortUnprotected bool `json:"peer_port_unprotected,omitempty"`
+
 	History HistoryStatus `json:"history"`
 	Backups *BackupStatus `json:"backups,omitempty"` // nil if scheduled backups are turned off
 

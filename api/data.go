@@ -22,6 +22,7 @@ type Entry struct {
 	Lease          int64         // 0 if the key has no lease; in JSON, decimal digits in a string
 	Expires        time.Time     // zero if the key does not expire; in JSON, RFC 3339 in UTC
 	TTL            time.Duration // in exports: that of the lease; in JSON, a string such as "30s"
+	Protected      bool          // in exports: the cluster required authentication
 	Deleted        bool          // in the history of a key: it was deleted at ModRevision
 	Time           time.Time     // in a history: approximate time of ModRevision, or zero if it is unknown; in JSON, RFC 3339 in UTC
 }
@@ -57,6 +58,9 @@ func (e *Entry) StreamJSON(dst []byte, spill func([]byte) []byte) []byte {
 		dst = append(dst, `,"ttl":"`...)
 		dst = append(dst, e.TTL.String()...)
 		dst = append(dst, '"')
+	}
+	if e.Protected {
+		dst = append(dst, `,"protected":true`...)
 	}
 	if e.Deleted {
 		dst = append(dst, `,"deleted":true`...)
@@ -149,6 +153,7 @@ func (e *Entry) UnmarshalJSON(data []byte) (err error) {
 		Lease          int64     `json:"lease,string"`
 		Expires        time.Time `json:"expires"`
 		TTL            string    `json:"ttl"`
+		Protected      bool      `json:"protected"`
 		Deleted        bool      `json:"deleted"`
 		Time           time.Time `json:"time"`
 	}
@@ -164,6 +169,7 @@ func (e *Entry) UnmarshalJSON(data []byte) (err error) {
 		Version:        raw.Version,
 		Lease:          raw.Lease,
 		Expires:        raw.Expires,
+		Protected:      raw.Protected,
 		Deleted:        raw.Deleted,
 		Time:           raw.Time,
 	}

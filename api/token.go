@@ -3,7 +3,7 @@ package api
 // Token is an access token. Only the response that creates it, or gives it a new secret, contains
 // the secret.
 type Token struct {
-	Name    string   `json:"name"`            // 1 to 64 of a-z, 0-9 and -
+	Name    string   `json:"name"`            // 1 to 255 bytes, without control characters
 	Token   string   `json:"token,omitempty"` // the secret, for the header Authorization: Bearer
 	Grants  []Grant  `json:"grants"`
 	Roles   []string `json:"roles,omitempty"` // of an etcd user; their grants are included in Grants

@@ -57,7 +57,11 @@ func (l *lastLine) Write(p []byte) (int, error) {
 // RestoreOptions are the options of [Client.Restore]. Tokens says whether to restore the backup's tokens, even those
 // that were revoked later; existing tokens are never changed. If it is nil, tokens are restored only if the cluster has
 // never had one. Check [api.Imported].Tokens for the outcome.
-type RestoreOptions struct{ Tokens *bool }
+type RestoreOptions struct {
+	Tokens *bool
+	// AllowAnonymous allows the restore even if the backup's cluster required authentication and this one will not.
+	AllowAnonymous bool
+}
 
 // Restore writes the keys of a backup, with their remaining TTLs, and raises the revision of the
 // store above that of the backup. Keys that are not in the backup are not changed. After an error,
@@ -71,6 +75,9 @@ func (c *Client) Restore(ctx context.Context, backup io.Reader, o *RestoreOption
 	path := "/v1/kv?restore=true"
 	if o != nil && o.Tokens != nil {
 		path += "&tokens=" + strconv.FormatBool(*o.Tokens)
+	}
+	if o != nil && o.AllowAnonymous {
+		path += "&allow_anonymous=true"
 	}
 	err = c.Do(ctx, http.MethodPost, path, backup, &done)
 	return done, err

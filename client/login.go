@@ -40,6 +40,8 @@ func (c *Client) Login(ctx context.Context, user, password string) (token string
 	case strings.Contains(e.Detail, "authentication failed"):
 		e.Detail = "wrong user name or password"
 		e.Hint = "check both; etcdctl user passwd sets a new password"
+	case strings.Contains(e.Detail, "too many requests to log in"):
+		e.Hint = "check the member's log for a client that keeps sending a wrong password"
 	case e.Code == api.CodePathNotFound:
 		e.Detail = "this port does not accept passwords"
 		e.Hint = "use etcd's client URL, or a token"

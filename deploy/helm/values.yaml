@@ -35,6 +35,7 @@ backup:
   enabled: true
   url: "" # s3://BUCKET/PREFIX; default: each member's own volume
   endpoint: "" # URL of the S3 server; default: Amazon S3
+  caConfigMap: "" # a ConfigMap with the S3 server's CA certificate in ca.crt; default: the public CAs
   existingSecret: "" # a Secret with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY; default: the pod's IAM role
   recipients: [] # public keys from age-keygen; backups are not encrypted if this list is empty
   every: 4h

@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"pontoon/api"
+	"pontoon/internal/base/config"
 	"pontoon/internal/base/membership"
 )
 
@@ -47,6 +48,15 @@ func (s survey) versions() (all []string) {
 	}
 	slices.Sort(all)
 	return slices.Compact(all)
+}
+
+// findUnprotectedPeerPorts adds advice for each member whose peer port bypasses authentication.
+func (s survey) findUnprotectedPeerPorts() {
+	for i, m := range s {
+		if m.status.PeerPortUnprotected {
+			s[i].advice = append(s[i].advice, config.PeerPortAdvice)
+		}
+	}
 }
 
 // compareFlags adds advice for each flag whose value is not shared by a majority of the responding members.

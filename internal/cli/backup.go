@@ -18,6 +18,7 @@ import (
 	"pontoon/api"
 	"pontoon/client"
 	"pontoon/internal/base/logging"
+	"pontoon/internal/base/secret"
 	"pontoon/internal/frontend/backup"
 )
 
@@ -211,12 +212,15 @@ func input(c *cobra.Command, name string) (io.ReadCloser, error) {
 type sourceFlags struct {
 	identity, cluster string
 	to                time.Time // zero without --to
+	ignoreSignature   bool
 }
 
 func addSourceFlags(c *cobra.Command) *sourceFlags {
 	f := &sourceFlags{}
 	c.Flags().StringVar(&f.identity, "identity", "", "decrypt the backup with the private key in `FILE`, from age-keygen")
 	c.Flags().StringVar(&f.cluster, "cluster", "", "in a directory, use only the backups of the cluster with this `ID`")
+	c.Flags().BoolVar(&f.ignoreSignature, "ignore-signature", false,
+		"in a directory, also accept backups that are not signed with the cluster secret and could be forged")
 	c.Flags().Func("to", "in a directory, use the newest backup up to this `time`:\n"+timeExamples,
 		func(s string) (err error) {
 			f.to, err = parseTime(s, time.Now())
@@ -235,6 +239,9 @@ func (f *sourceFlags) open(c *cobra.Command, name string) (*backup.Source, error
 		c.PrintErrf("the backup is from %s (revision %d); changes between then and %s cannot be recovered from it\n",
 			localTime(s.Backup.Time), s.End.Revision, localTime(f.to))
 	}
+	if s.NotAuthenticated != nil {
+		c.PrintErrln("warning:", s.NotAuthenticated)
+	}
 	if s.NoChecksum {
 		c.PrintErrf("warning: %s has no checksum, so damage may go unnoticed; "+
 			"if it is a copy of etcd's member/snap/db, it may also lack the latest changes\n", s.Name)
@@ -242,24 +249,46 @@ func (f *sourceFlags) open(c *cobra.Command, name string) (*backup.Source, error
 	return s, nil
 }
 
-// find opens the backup in a file or a stream, or the backup that the flags select from a directory.
-func (f *sourceFlags) find(c *cobra.Command, name string) (*backup.Source, error) {
-	o := backup.Opener{Cluster: f.cluster, To: f.to, Skipped: func(err error) { c.PrintErrln("skipped", err) }}
+// opener returns an Opener with the private keys from --identity.
+func (f *sourceFlags) opener(c *cobra.Command) (o backup.Opener, err error) {
+	o = backup.Opener{
+		Cluster:         f.cluster,
+		To:              f.to,
+		Skipped:         func(err error) { c.PrintErrln("skipped", err) },
+		IgnoreSignature: f.ignoreSignature,
+	}
 	if f.identity != "" {
 		keys, err := os.ReadFile(f.identity)
 		if err != nil {
-			return nil, fmt.Errorf("--identity: %w", err)
+			return o, fmt.Errorf("--identity: %w", err)
 		}
 		o.Identities, err = age.ParseIdentities(bytes.NewReader(keys))
 		if err != nil {
-			return nil, fmt.Errorf("--identity: %w", err)
+			return o, fmt.Errorf("--identity: %w", err)
 		}
+	}
+	return o, nil
+}
+
+// find opens the backup in a file or a stream, or the backup that the flags select from a directory.
+func (f *sourceFlags) find(c *cobra.Command, name string) (*backup.Source, error) {
+	o, err := f.opener(c)
+	if err != nil {
+		return nil, err
 	}
 
 	info, err := os.Stat(name)
 	exists := err == nil && name != "-"
+	isDir := (exists && info.IsDir()) || backup.InBucket(name)
+	if file := c.Flag("secret-file").Value.String(); file != "" && (isDir || backup.IsScheduled(name)) {
+		o.Secrets, err = secret.Read(file)
+		if err != nil {
+			return nil, fmt.Errorf("could not check signatures: %w (restore reads the file twice, so it cannot be a pipe)", err)
+		}
+	}
+
 	switch {
-	case exists && info.IsDir(), backup.InBucket(name):
+	case isDir:
 		s, err := o.Newest(c.Context(), name)
 		if err != nil {
 			return s, err
@@ -271,7 +300,7 @@ func (f *sourceFlags) find(c *cobra.Command, name string) (*backup.Source, error
 	case !f.to.IsZero():
 		return nil, fmt.Errorf("--to chooses among the backups in a directory, but %s is not a directory on this machine", name)
 	case exists && info.Mode().IsRegular():
-		return o.File(c.Context(), name)
+		return o.Named(c.Context(), name)
 	}
 
 	in, err := input(c, name)
@@ -295,7 +324,15 @@ func verifyCommand() *cobra.Command {
 	}
 	x := newCall(c)
 	from := addSourceFlags(c)
+	secretFile := c.Flags().String("secret-file", "",
+		"check the signatures of scheduled backups with the cluster secret in this `file` (variable: PONTOON_SECRET_FILE)")
 	c.RunE = runE(func(c *cobra.Command) error {
+		if err := fromEnvironment(c, "secret-file"); err != nil {
+			return err
+		}
+		if *secretFile == "" { // nothing is written, so a warning is enough
+			from.ignoreSignature = true
+		}
 		s, err := from.open(c, c.Flags().Arg(0))
 		if err != nil {
 			return err

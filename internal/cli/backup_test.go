@@ -99,3 +99,26 @@ func TestBackupUpToTime(t *testing.T) {
 		t.Errorf("a file with --to: exit code %d, %q", code, stderr)
 	}
 }
+
+func TestUnsignedBackups(t *testing.T) {
+	dir := scheduledBackups(t)
+	if code, _, stderr := runCommand(t, "verify", dir); code != 0 || !strings.Contains(stderr, "is not authenticated") {
+		t.Errorf("without a secret: exit code %d, %q", code, stderr)
+	}
+
+	secretFile := filepath.Join(t.TempDir(), "secret")
+	if err := os.WriteFile(secretFile, []byte(strings.Repeat("s", 32)), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	t.Setenv("PONTOON_SECRET_FILE", secretFile)
+	for _, command := range []string{"verify", "restore"} {
+		code, _, stderr := runCommand(t, command, dir)
+		if code != 1 || strings.Count(stderr, "skipped "+dir) != 2 || !strings.Contains(stderr, "--ignore-signature") {
+			t.Errorf("%s: exit code %d, %q", command, code, stderr)
+		}
+	}
+	code, _, stderr := runCommand(t, "verify", dir, "--ignore-signature")
+	if code != 0 || !strings.Contains(stderr, "is not authenticated") {
+		t.Errorf("with --ignore-signature: exit code %d, %q", code, stderr)
+	}
+}

@@ -172,6 +172,7 @@ var (
 		"POST /v1/tokens/NAME", "pontoon token update NAME",
 		"POST /v1/tokens", "pontoon token create",
 		"?force=true", "--force",
+		"allow_anonymous=true", "--allow-anonymous",
 		"?timeout=", "--timeout",
 		"send the whole backup again", "run the same command again",
 	)

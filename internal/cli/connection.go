@@ -34,9 +34,13 @@ func acceptCacert(f *pflag.FlagSet) {
 	})
 }
 
-// certificateFromEnvironment completes --cert and --key. Their variables are not named after the flags, because
+// certificateFromEnvironment fills in --cert and --key. Their variables are not named after the flags, because
 // PONTOON_CERT and PONTOON_KEY are a member's own certificate, and pontoon watch sets PONTOON_KEY to the changed key.
+//
+// It also fills in --ca from PONTOON_SERVER_CA. Unlike PONTOON_CA, that variable does not make a member in the same
+// environment accept the authority's client certificates.
 func certificateFromEnvironment(o *client.Options) {
+	o.CAFile = cmp.Or(o.CAFile, os.Getenv("PONTOON_SERVER_CA"))
 	o.CertFile = cmp.Or(o.CertFile, os.Getenv("PONTOON_CLIENT_CERT"))
 	o.KeyFile = cmp.Or(o.KeyFile, os.Getenv("PONTOON_CLIENT_KEY"))
 }

@@ -40,9 +40,10 @@ them from other users: PONTOON_FROM_USER, PONTOON_TO_TOKEN, and so on.`,
 	c.Flags().SortFlags = false
 	from := newEtcdFlags(c, "from", "source")
 	to := newEtcdFlags(c, "to", "target")
+	allowAnonymous := addAllowAnonymousFlag(c)
 	x := newCall(c)
 	c.RunE = func(c *cobra.Command, _ []string) (err error) {
-		o := mirror.Options{Progress: c.ErrOrStderr(), Tick: mirror.DefaultTick}
+		o := mirror.Options{Progress: c.ErrOrStderr(), Tick: mirror.DefaultTick, AllowAnonymous: *allowAnonymous}
 		if o.Source, err = from.endpoint(); err != nil {
 			return err
 		}

@@ -40,7 +40,10 @@ missing, keeps those that have changed unless you add --overwrite, and skips lea
 The backup is verified before anything is written. If FILE is -, it is read from standard input. From DIR,
 which may be s3://BUCKET/PREFIX, the newest scheduled backup with keys is used, or the newest one up to the
 time in --to; pontoon backup list shows them. FILE may also be a snapshot from etcdctl snapshot save.
-If a restore is interrupted, run the same command again.`,
+If a restore is interrupted, run the same command again.
+
+If the backup's cluster required authentication and this one would end up without it, nothing is
+restored unless you add --allow-anonymous.`,
 		Example: "  pontoon restore nightly.ndjson\n  pontoon restore /var/lib/pontoon/backups --to 16h --prefix app/\n" +
 			"  pontoon restore s3://backups/pontoon --identity key.txt --prefix app/",
 	}
@@ -48,6 +51,7 @@ If a restore is interrupted, run the same command again.`,
 	f := addPlanFlags(command)
 	tokens := command.Flags().Bool("tokens", false,
 		"restore missing tokens, even revoked ones (default: only if the cluster has never had a token)")
+	allowAnonymous := addAllowAnonymousFlag(command)
 	command.MarkFlagsMutuallyExclusive("tokens", "prefix", "match")
 	return clusterCommand(command, 1, 1, func(c *call) error {
 		if f.delete && !f.selectsKeys() {
@@ -59,13 +63,13 @@ If a restore is interrupted, run the same command again.`,
 		}
 		defer s.Close()
 		if f.selectsKeys() {
-			return c.restoreSelected(f, s)
+			return c.restoreSelected(f, s, *allowAnonymous)
 		}
 
 		if *tokens && s.End.Tokens == 0 {
 			return fmt.Errorf("%s has no tokens; omit --tokens, or use a backup that was made with all rights", s.Name)
 		}
-		r := restore{call: c, flags: f, source: s}
+		r := restore{call: c, flags: f, source: s, allowAnonymous: *allowAnonymous}
 		if c.Flag("tokens").Changed {
 			r.tokens = tokens
 		}
@@ -73,15 +77,23 @@ If a restore is interrupted, run the same command again.`,
 	})
 }
 
+func addAllowAnonymousFlag(c *cobra.Command) *bool {
+	return c.Flags().Bool("allow-anonymous", false,
+		"continue even if the source required authentication and the target will serve the keys to everyone")
+}
+
 func restoreTitle(s *backup.Source) string {
 	return fmt.Sprintf("Restore from %s (revision %d)", s.Name, s.End.Revision)
 }
 
 // restoreSelected sends the selected part of a backup to a member, as the source of an undo.
-func (c *call) restoreSelected(f *planFlags, s *backup.Source) error {
+func (c *call) restoreSelected(f *planFlags, s *backup.Source, allowAnonymous bool) error {
 	lines := &selectedLines{source: s, keys: undo.Select(nil, f.prefixes, f.patterns)}
 	u := undoRequest{call: c, flags: f, query: url.Values{}, backup: lines}
 	f.addTo(u.query)
+	if allowAnonymous {
+		u.query.Set("allow_anonymous", "true")
+	}
 	return u.run()
 }
 
@@ -134,6 +146,8 @@ type restore struct {
 	flags  *planFlags
 	source *backup.Source
 	tokens *bool // nil unless the user has decided
+
+	allowAnonymous bool
 }
 
 func (r *restore) run() error {
@@ -248,7 +262,8 @@ func (r *restore) writeAll() error {
 		return err
 	}
 	shown := progressOf(r.Command)
-	done, err := r.Restore(r.Context(), io.TeeReader(in, shown), &client.RestoreOptions{Tokens: r.tokens})
+	options := client.RestoreOptions{Tokens: r.tokens, AllowAnonymous: r.allowAnonymous}
+	done, err := r.Restore(r.Context(), io.TeeReader(in, shown), &options)
 	shown.clear()
 	if err != nil {
 		return unfinished(err, context.Cause(r.Context()))

@@ -10,6 +10,7 @@ import (
 
 	"pontoon/internal/base/config"
 	"pontoon/internal/base/secret"
+	"pontoon/internal/data/kv"
 )
 
 func secretCommand() *cobra.Command {
@@ -96,12 +97,12 @@ again: it replaces FILE.`,
 		switch {
 		case len(args) != 2:
 			return usage(c)
-		case strings.Trim(args[0], "abcdefghijklmnopqrstuvwxyz0123456789-") != "":
-			return fmt.Errorf("%q is not the name of a token", args[0])
+		case strings.HasSuffix(args[0], ".pem"):
+			return fmt.Errorf("%q is not the name of a token; give the name first, and then the file", args[0])
 		case *ttl <= 0 || *ttl > maxClientLifetime:
 			return fmt.Errorf("--ttl must be between 0 and %v, not %v", maxClientLifetime, *ttl)
 		}
-		return nil
+		return kv.CheckTokenName(args[0])
 	}
 	return c
 }

@@ -75,6 +75,7 @@ func (c *call) surveyMembers() (survey, error) {
 		return nil, err
 	}
 
+	s.findUnprotectedPeerPorts()
 	s.compareFlags()
 	s.findDataLimit()
 	return s, nil

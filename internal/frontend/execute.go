@@ -67,8 +67,8 @@ var rejections = map[kv.Refusal]error{
 	kv.RefusedNoRole:        errs.TokenNotFound,
 	kv.RefusedTooManyGrants: &access.Error{
 		Err: errs.BadRequest,
-		Detail: fmt.Sprintf("a user can have at most %d roles, and a role at most %d permissions",
-			kv.MaxRoles, kv.MaxRoleGrants),
+		Detail: fmt.Sprintf("a user can have at most %d roles, and a role at most %d permissions with %d KiB in total",
+			kv.MaxRoles, kv.MaxRoleGrants, kv.MaxTokenSize>>10),
 	},
 	kv.RefusedUserQuota: &access.Error{
 		Err:    errs.BadRequest,

@@ -74,11 +74,17 @@ type Backups interface {
 	List(ctx context.Context) ([]api.Backup, error)
 	// Open returns the content of a backup from List, which has not been verified. The error wraps ErrEncrypted if the
 	// backup is encrypted.
+	//
+	// In a cluster with a secret, the reader returns only bytes that were signed with the secret, even if the file
+	// changes. If the signature is missing or does not match, Open or Read fails with ErrNotAuthenticated.
 	Open(ctx context.Context, b api.Backup) (io.ReadCloser, error)
 }
 
 // ErrEncrypted means that a member cannot read a backup, because it does not have the private key.
 var ErrEncrypted = errors.New("the backup is encrypted")
+
+// ErrNotAuthenticated means that a backup does not have a valid signature from the cluster secret.
+var ErrNotAuthenticated = errors.New("not authenticated")
 
 type ReadOptions struct {
 	Stale       bool  // read the local state without asking the leader
@@ -97,7 +103,7 @@ type Limits struct {
 	ServesEtcd     bool          // clients can also write through etcd's API, where only MaxEtcdRequest limits an entry
 	MaxInFlight    int           // requests that wait on the store; more get 429
 	DefaultTimeout time.Duration // for requests without the timeout option
-	MaxTimeout     time.Duration // largest value of the timeout option
+	MaxTimeout     time.Duration // largest value of the timeout option, and the longest that a login can wait
 	MaxConns       int           // connections with active requests; also HTTP/2 requests, on any number of connections
 	MaxExports     int           // concurrent exports; more get 429
 	MaxTxnBytes    int64         // of a transaction, and of an import that is atomic or has an idempotency key

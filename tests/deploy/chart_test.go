@@ -57,6 +57,15 @@ func TestChartRejectsMistakes(t *testing.T) {
 	}
 }
 
+// The issuer of the server certificate may be shared, so members must not accept its client certificates.
+func TestChartDoesNotTrustIssuer(t *testing.T) {
+	t.Parallel()
+	objects := harness.RunTool(t, "helm", "template", "a", chart, "--values", "testdata/chart/all.yaml")
+	if strings.Contains(objects, "PONTOON_CA") || !strings.Contains(objects, "PONTOON_SERVER_CA") {
+		t.Error("with cert-manager, the pods must have PONTOON_SERVER_CA, and not PONTOON_CA")
+	}
+}
+
 // The alerts of a release fire for its own cluster only, even if that has never had a pod.
 func TestChartAlerts(t *testing.T) {
 	t.Parallel()

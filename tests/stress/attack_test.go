@@ -8,6 +8,7 @@ import (
 	"crypto/tls"
 	"flag"
 	"fmt"
+	"io"
 	"maps"
 	"math/rand/v2"
 	"net"
@@ -25,6 +26,7 @@ import (
 	"pontoon/api"
 	"pontoon/internal/data/kv"
 	"pontoon/internal/testing/poll"
+	"pontoon/pontoontest"
 	"pontoon/tests/internal/harness"
 )
 
@@ -164,7 +166,8 @@ func TestAttack(t *testing.T) {
 	seed := cmp.Or(*attackSeed, rand.Uint64())
 	t.Logf("-attack.seed=%d", seed)
 	audit := filepath.Join(t.TempDir(), "audit")
-	p, admin, etcd := startTarget(t, "--audit-log", audit)
+	debugAddr := pontoontest.FreeAddress(t)
+	p, admin, etcd := startTarget(t, "--audit-log", audit, "--listen-debug", debugAddr)
 	a := newIntruder(admin)
 	a.ports = []string{harness.Address(p.URL), etcd.Endpoints()[0]}
 	writer := harness.Decode[api.Token](t, admin.Want(http.StatusCreated, http.MethodPost, "/v1/tokens", fmt.Sprintf(
@@ -238,7 +241,21 @@ func TestAttack(t *testing.T) {
 	if log := p.Stderr(); strings.Contains(log, `"level":"error"`) || len(log) > 1<<20 {
 		t.Errorf("the member has logged an error, or too much (%d bytes)", len(log))
 	}
+	defer logGoroutinesOnFailure(t, debugAddr)
 	poll.Until(t, "the goroutines of the attack to end", func() bool { return admin.Metric("go_goroutines") <= goroutines+20 })
+}
+
+// logGoroutinesOnFailure logs the goroutines of the member with this debug port, if the test has failed.
+func logGoroutinesOnFailure(t *testing.T, addr string) {
+	if !t.Failed() {
+		return
+	}
+	resp, err := http.Get("http://" + addr + "/debug/pprof/goroutine?debug=1")
+	harness.Must(t, err)
+	defer resp.Body.Close()
+	stacks, err := io.ReadAll(resp.Body)
+	harness.Must(t, err)
+	t.Logf("%s", stacks)
 }
 
 // ageStore fills a/ with what a store accumulates over time: many leases, many small keys, large values, and a history

@@ -6,6 +6,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"net"
 	"net/http"
 	"strings"
 	"sync"
@@ -47,11 +48,11 @@ func (r *request) login(ctx context.Context, t *http.Transport) error {
 	return err
 }
 
-// Clients without a token flood a member with logins. Other clients can still read and write, and another user can log
-// in, even from the same address.
+// Clients without a token flood a member with logins. Other clients can still read and write, and a client at another
+// address can log in without a long wait, even as the user whose password is being guessed.
 func TestPasswordGuessing(t *testing.T) {
 	p, admin, etcd := startTarget(t)
-	for _, name := range []string{"victim", "victim2", "victim3", "alice"} {
+	for _, name := range []string{"victim", "victim2", "victim3"} {
 		addUser(t, etcd, name)
 	}
 	addr, goroutines := etcd.Endpoints()[0], admin.Metric("go_goroutines")
@@ -101,11 +102,13 @@ func TestPasswordGuessing(t *testing.T) {
 	})
 	clients := wellBehaved(admin, etcd)
 	for _, protocol := range []string{"h2", "http/1.1"} {
-		r := loginRequest(addr, protocol, "alice", "alice", "")
+		r := loginRequest(addr, protocol, "victim", "victim", "")
 		clients[protocol+" login"] = func(int) error {
 			ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second) // like etcdctl
 			defer cancel()
-			return r.login(ctx, newTransport(ctx, protocol, 0))
+			transport := newTransport(ctx, protocol, 0)
+			transport.DialContext = dialFrom(ctx, &net.TCPAddr{IP: net.IPv4(127, 0, 0, 2)})
+			return r.login(ctx, transport)
 		}
 	}
 	for name, send := range clients {

@@ -56,18 +56,24 @@ func (a *intruder) probeAll(calls []call) []func(variant int) request {
 // bytes of each response before the client reads them. Zero selects the default. Connections end with ctx.
 func newTransport(ctx context.Context, protocol string, window int) *http.Transport {
 	t := &http.Transport{TLSClientConfig: &tls.Config{InsecureSkipVerify: true}, MaxIdleConnsPerHost: 8}
-	t.DialContext = func(_ context.Context, network, addr string) (net.Conn, error) {
-		c, err := new(net.Dialer).DialContext(ctx, network, addr)
-		if err == nil {
-			context.AfterFunc(ctx, func() { _ = c.Close() })
-		}
-		return c, err
-	}
+	t.DialContext = dialFrom(ctx, nil)
 	if protocol == "h2" { // etcd's port serves gRPC only to clients that do not offer HTTP/1.1
 		t.Protocols, t.MaxConnsPerHost, t.HTTP2 = new(http.Protocols), 1, &http.HTTP2Config{MaxReceiveBufferPerStream: window}
 		t.Protocols.SetHTTP2(true)
 	}
 	return t
+}
+
+// dialFrom returns a function that opens connections from a local address, which may be nil. They are closed when ctx
+// ends.
+func dialFrom(ctx context.Context, local net.Addr) func(context.Context, string, string) (net.Conn, error) {
+	return func(_ context.Context, network, addr string) (net.Conn, error) {
+		c, err := (&net.Dialer{LocalAddr: local}).DialContext(ctx, network, addr)
+		if err == nil {
+			context.AfterFunc(ctx, func() { _ = c.Close() })
+		}
+		return c, err
+	}
 }
 
 // send sends a request with this body. A length of -1 means that it is not announced.

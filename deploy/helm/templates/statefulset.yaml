@@ -100,10 +100,14 @@ spec:
             {{- if .Values.tls.certManager.enabled }}
             - {name: PONTOON_CERT, value: /certificate/tls.crt}
             - {name: PONTOON_KEY, value: /certificate/tls.key}
-            - {name: PONTOON_CA, value: /certificate/ca.crt}
+            # Only commands in the pod trust the issuer. The member does not accept client certificates from it.
+            - {name: PONTOON_SERVER_CA, value: /certificate/ca.crt}
             {{- end }}
             {{- with .Values.backup.endpoint }}
             - {name: AWS_ENDPOINT_URL, value: {{ quote . }}}
+            {{- end }}
+            {{- if .Values.backup.caConfigMap }}
+            - {name: AWS_CA_BUNDLE, value: /backup-ca/ca.crt}
             {{- end }}
             {{- range .Values.extraEnv }}
             - {{ toJson . }}
@@ -142,11 +146,20 @@ spec:
             {{- if .Values.tls.certManager.enabled }}
             - {name: certificate, mountPath: /certificate, readOnly: true}
             {{- end }}
-      {{- if .Values.tls.enabled }}
+            {{- if .Values.backup.caConfigMap }}
+            - {name: backup-ca, mountPath: /backup-ca, readOnly: true}
+            {{- end }}
+      {{- if or .Values.tls.enabled .Values.backup.caConfigMap }}
       volumes: # 288 is the mode 0440
+        {{- with .Values.backup.caConfigMap }}
+        {{- /* If the ConfigMap is missing, backups fail, but the member must still start. */}}
+        - {name: backup-ca, configMap: {name: {{ quote . }}, optional: true}}
+        {{- end }}
+        {{- if .Values.tls.enabled }}
         - {name: secret, secret: {secretName: {{ .Values.tls.existingSecret | default $name | quote }}, defaultMode: 288}}
         {{- if .Values.tls.certManager.enabled }}
         - {name: certificate, secret: {secretName: {{ $name }}-certificate, defaultMode: 288}}
+        {{- end }}
         {{- end }}
       {{- end }}
   volumeClaimTemplates:

@@ -52,7 +52,7 @@ type Config struct {
 	ListenDebug     string   // host:port for net/http/pprof; disabled if empty
 	ListenHealth    string   // addresses for health and metrics only, without tokens; see HealthPorts
 	ListenEtcd      string   // addresses for etcd's API; see EtcdPorts
-	GatewayOff      bool     // --enable-grpc-gateway=false: the ports of etcd's API do not serve /v1
+	GatewayOff      bool     // --enable-grpc-gateway=false: the ports of etcd's API serve neither /v3 nor /v1
 	AdvertiseEtcd   []string // URLs in etcd's member list; Announcement provides the default
 	Name            string   // name in etcd's member list; Announcement provides the default
 	AdvertiseClient string   // URL shown in /v1/members; Announcement provides the default
@@ -350,7 +350,7 @@ var kubernetesVariable = regexp.MustCompile(
 
 // otherVariable matches variables that package host or the client commands read, or that client commands set for
 // the programs that they run.
-var otherVariable = regexp.MustCompile(`^(TIMER_SLACK|ENDPOINTS|TOKEN|USER|CLIENT_CERT|CLIENT_KEY|TIMEOUT|EVENT|REVISION|FENCE)$`)
+var otherVariable = regexp.MustCompile(`^(TIMER_SLACK|ENDPOINTS|TOKEN|USER|CLIENT_(CERT|KEY)|SERVER_CA|TIMEOUT|EVENT|REVISION|FENCE)$`)
 
 // readEnvironment sets the flags that are missing on the command line from their variables.
 func (c *Config) readEnvironment(fs *pflag.FlagSet, environ []string) error {
@@ -592,3 +592,6 @@ func (c *Config) OtherURLs() (urls []string) {
 func (c *Config) ElectionTimeout() time.Duration {
 	return time.Duration(2*c.ElectionTicks) * c.TickInterval
 }
+
+// AlwaysAuthenticates reports whether the flags require client credentials even if the data has no tokens.
+func (c *Config) AlwaysAuthenticates() bool { return c.Secure() && !c.Insecure && !c.AsEtcd }

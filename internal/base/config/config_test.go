@@ -138,6 +138,8 @@ func TestInvalidCommandLines(t *testing.T) {
 		"--listen-client 9121":                   ":9121",
 		"--data-dir=":                            "--data-dir is empty",
 		"--listen-client=":                       "--listen-client is empty",
+		"--cert c --key k":                       "--ca must be used together",
+		"--secret-file s --cert c":               "--ca must be used together",
 		"--cert c":                               "--ca must be used together",
 		"--peer-cert c --peer-key k --peer-ca a": "--secret-file",
 		"--cluster https://127.0.0.1:1":          "--secret-file",
@@ -156,12 +158,13 @@ func TestInvalidCommandLines(t *testing.T) {
 // Without credentials, a node listens only where other machines cannot reach it.
 func TestExposed(t *testing.T) {
 	for args, want := range map[string]string{
-		"":                            "127.0.0.1:9121",
-		"--insecure":                  ":9121",
-		"--secret-file s":             ":9121",
-		"--cert c --key k --ca a":     ":9121",
-		"--listen-client [::1]:1":     "[::1]:1",
-		"--listen-client localhost:1": "localhost:1",
+		"":                                 "127.0.0.1:9121",
+		"--insecure":                       ":9121",
+		"--secret-file s":                  ":9121",
+		"--cert c --key k --ca a":          ":9121",
+		"--secret-file s --cert c --key k": ":9121",
+		"--listen-client [::1]:1":          "[::1]:1",
+		"--listen-client localhost:1":      "localhost:1",
 
 		"--listen-client 0.0.0.0:1":   "", // an error
 		"--listen-client :1":          "",

@@ -61,7 +61,8 @@ func (c *Credentials) flags(fs *pflag.FlagSet) {
 		"`file` with the cluster secret, as printed by pontoon secret: enables TLS and tokens on all ports")
 	fs.StringVar(&c.Clients.Cert, "cert", "", "PEM `file` with your own certificate, for clients and peers")
 	fs.StringVar(&c.Clients.Key, "key", "", "PEM `file` with its key")
-	fs.StringVar(&c.Clients.CA, "ca", "", "PEM `file` with the certificate authorities to trust")
+	fs.StringVar(&c.Clients.CA, "ca", "",
+		"PEM `file` with the certificate authorities to trust; they can grant any rights (optional with --secret-file)")
 	fs.StringVar(&c.Peers.Cert, "peer-cert", "", "PEM `file` with your own certificate for peers, if it differs")
 	fs.StringVar(&c.Peers.Key, "peer-key", "", "PEM `file` with its key")
 	fs.StringVar(&c.Peers.CA, "peer-ca", "",
@@ -133,8 +134,12 @@ func (c *Credentials) check() error {
 		return nil // etcdSettings.certificate has checked the files
 	}
 
-	if err := c.Clients.checkComplete(""); err != nil {
-		return err
+	// With a secret, --cert does not need --ca. Only client certificates issued from the secret are then accepted.
+	onlyServerCert := c.SecretFile != "" && c.Clients.Cert != "" && c.Clients.Key != ""
+	if !onlyServerCert {
+		if err := c.Clients.checkComplete(""); err != nil {
+			return err
+		}
 	}
 	// With a secret, --peer-ca may be used alone while the members change to other certificates.
 	onlyPeerCA := c.SecretFile != "" && c.Peers.Cert == "" && c.Peers.Key == ""
@@ -162,6 +167,16 @@ func (c *Config) checkExposed(e Endpoint) error {
   --cert, --key, --ca FILE  the same with your own certificates
   --insecure                no protection: anyone who can reach the ports can read and change all data`, e.Addr, e.Flag)
 }
+
+// PeerPortExposed reports whether other machines can use the peer port without a certificate.
+func (c *Config) PeerPortExposed() bool {
+	acceptsPlaintext := !c.PeerTLS() || c.Insecure
+	return acceptsPlaintext && !IsLoopback(c.ListenPeer)
+}
+
+// PeerPortAdvice is the warning for a member that requires clients to authenticate but has an exposed peer port.
+const PeerPortAdvice = "the peer port accepts connections without TLS, so anyone who can reach it can bypass " +
+	"authentication and read or change all data: use TLS between the members, or block the port for all other machines"
 
 // IsLoopback reports whether addr is an address that only this machine can reach.
 func IsLoopback(addr string) bool {

@@ -385,10 +385,6 @@ func (s etcdSettings) clientPorts(c *Config, flags map[string]string) error {
 	flags["advertise-etcd"] = strings.Join(advertised, ",")
 
 	c.GatewayOff = s["enable-grpc-gateway"] != "" && !s.isSet("enable-grpc-gateway")
-	if c.GatewayOff {
-		c.Warnings = append(c.Warnings, "--enable-grpc-gateway=false turns off only /v1, which the pontoon commands use; "+
-			"etcd's JSON calls (/v3) are still served")
-	}
 
 	if err := s.certificate(c, flags, "", slices.Concat(clients, health)); err != nil {
 		return err

@@ -217,7 +217,6 @@ func TestEtcdURLs(t *testing.T) {
 	}
 }
 
-// The warning says that the flag does not turn off all that it does in etcd.
 func TestEtcdGateway(t *testing.T) {
 	for args, off := range map[string]bool{
 		"":                            false,
@@ -227,9 +226,8 @@ func TestEtcdGateway(t *testing.T) {
 		"--enable-grpc-gateway=0":     true,
 	} {
 		c, err := parseAsEtcd(args)
-		warns := strings.Contains(strings.Join(c.Warnings, ""), "(/v3) are still served")
-		if err != nil || c.GatewayOff != off || warns != off {
-			t.Errorf("%s: %v, %q, %v", args, c.GatewayOff, c.Warnings, err)
+		if err != nil || c.GatewayOff != off {
+			t.Errorf("%s: %v, %v", args, c.GatewayOff, err)
 		}
 	}
 }

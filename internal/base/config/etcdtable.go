@@ -69,7 +69,7 @@ var etcdTable = []etcdSetting{
 	{"config-file", "path", "", translated, "a YAML or JSON file that replaces all flags and variables"},
 	{"listen-client-urls", "URLs", "http://localhost:2379", translated, "serve etcd's API, and /v1 for commands"},
 	{"listen-client-http-urls", "URLs", "", translated, "additional addresses for etcd's API"},
-	{"enable-grpc-gateway", "bool", "", translated, "false turns off /v1; etcd's JSON calls are always served"},
+	{"enable-grpc-gateway", "bool", "", translated, "false turns off etcd's JSON calls (/v3) and /v1"},
 	{"listen-metrics-urls", "URLs", "", translated, "serve metrics and health checks"},
 	{"listen-peer-urls", "URLs", "http://localhost:2380", translated, "listen for peers at one of these"},
 	{"advertise-client-urls", "URLs", "", translated, "the client URLs in the member list"},

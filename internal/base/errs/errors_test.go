@@ -49,6 +49,7 @@ func TestDeclarations(t *testing.T) {
 		QuotaExceeded:          "507 quota_exceeded not_applied",
 		Unauthenticated:        "401 unauthenticated not_applied",
 		Forbidden:              "403 forbidden not_applied",
+		Unprotected:            "400 bad_request not_applied",
 		TokenExists:            "409 token_exists not_applied",
 		TokenNotFound:          "404 token_not_found not_applied",
 		TooManyTokens:          "400 bad_request not_applied",

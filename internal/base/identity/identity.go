@@ -74,6 +74,14 @@ func Ends(ids ...*Identity) time.Time {
 
 func (id *Identity) expiry() time.Time { return id.current.Load().leaf.NotAfter }
 
+// Secrets returns the current lines of the secret file, if there is one. Without TLS, id is nil.
+func (id *Identity) Secrets() []secret.Secret {
+	if id == nil {
+		return nil
+	}
+	return id.current.Load().secrets
+}
+
 // certificates is immutable.
 type certificates struct {
 	pair, authorities []byte // PEM
@@ -81,6 +89,7 @@ type certificates struct {
 	leaf              *x509.Certificate
 	clients, peers    *tls.Config
 	tokens            []string
+	secrets           []secret.Secret
 }
 
 // Open loads an identity from its source, and creates c.Dir if necessary. Errors say what to do.
@@ -246,6 +255,7 @@ func (id *Identity) read(now time.Time) (next *certificates, err error) {
 		next.clientAuthorities = append(next.clientAuthorities, ca.PEM()...)
 		next.tokens = append(next.tokens, s.Token())
 	}
+	next.secrets = secrets
 	return next, nil
 }
 
@@ -256,7 +266,7 @@ func (id *Identity) ownFiles(now time.Time) (*certificates, error) {
 	for i, name := range []string{id.Cert, id.Key, id.CA} {
 		var err error
 		files[i], err = os.ReadFile(name)
-		if err != nil && name != "" { // pontoon etcd needs no CA
+		if err != nil && name != "" { // the CA is optional with a secret, and for pontoon etcd
 			return nil, err
 		}
 	}
@@ -357,7 +367,7 @@ func (p *certificates) buildTLS(c *Config) error {
 	if c.CipherSuites != nil {
 		p.clients.CipherSuites = c.CipherSuites
 	}
-	if len(p.authorities) == 0 {
+	if len(p.authorities) == 0 && len(p.clientAuthorities) == 0 {
 		p.clients.ClientAuth = tls.NoClientCert
 	} else if c.NeedsClientCert {
 		p.clients.ClientAuth = tls.RequireAndVerifyClientCert

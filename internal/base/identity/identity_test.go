@@ -442,6 +442,37 @@ func TestTrustEndsWithItsAuthority(t *testing.T) {
 	}
 }
 
+// With a secret and no CA, the issuer of the server certificate cannot issue client certificates, but the secret can.
+func TestServerCertificateWithoutCA(t *testing.T) {
+	dir := t.TempDir()
+	s := secret.New()
+	own, err := s.ClientCA()
+	must(t, err)
+	company, err := secret.New().CA()
+	must(t, err)
+	now := time.Now()
+	server, err := company.Issue(secret.MemberURI("test", 1), []string{"127.0.0.1"}, now)
+	must(t, err)
+	file := filepath.Join(dir, "server.pem")
+	c := Config{SecretFile: filepath.Join(dir, "secret"), Certificate: config.Certificate{Cert: file, Key: file}}
+	write(t, c.SecretFile, string(s))
+	write(t, file, string(server))
+	id := open(t, c)
+
+	if got := id.current.Load().clients.ClientAuth; got != tls.VerifyClientCertIfGiven {
+		t.Errorf("the client port uses %v", got)
+	}
+	for issuer, want := range map[*secret.CA]bool{own: true, company: false} {
+		both, err := issuer.IssueClient(secret.TokenURI("test", "root"), now, now.Add(time.Hour))
+		must(t, err)
+		pair, err := tls.X509KeyPair(both, both)
+		must(t, err)
+		if got := id.Trusts(&tls.ConnectionState{VerifiedChains: [][]*x509.Certificate{{pair.Leaf, issuer.Cert}}}); got != want {
+			t.Errorf("trusts a certificate from %s: %v", issuer.Cert.Subject, got)
+		}
+	}
+}
+
 // A secret's client certificates are accepted at the client port only, because another authority issues them.
 func TestClientCertificatesOfTheSecret(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "secret")

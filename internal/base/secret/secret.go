@@ -1,5 +1,5 @@
 // Package secret derives all credentials of a cluster from the secret that its members share: a
-// certificate authority, the members' certificates, and the root token.
+// certificate authority, the members' certificates, the root token, and the key that signs backups.
 //
 // Therefore, only the secret has to be copied to the members: each derives the same authority, byte
 // for byte, and issues its own certificate. Anyone who has the secret can act as any member.
@@ -96,6 +96,9 @@ func (s Secret) derive(purpose string, n int) []byte {
 	}
 	return key
 }
+
+// BackupKey returns the key that signs scheduled backups.
+func (s Secret) BackupKey() []byte { return s.derive("backup signature", 32) }
 
 // TokenName is the name of the token that is derived from the secret.
 const TokenName = "root"

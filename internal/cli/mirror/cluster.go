@@ -84,6 +84,18 @@ func (c *cluster) header(ctx context.Context) (*pb.ResponseHeader, error) {
 	return resp.GetHeader(), err
 }
 
+// requiresAuth reports whether the cluster has authentication enabled.
+func (c *cluster) requiresAuth(ctx context.Context) (bool, error) {
+	resp, err := pb.NewAuthClient(c).AuthStatus(ctx, &pb.AuthStatusRequest{})
+	switch status.Code(err) {
+	case codes.PermissionDenied: // some versions of etcd allow only root to make this call
+		return true, nil
+	case codes.Unimplemented: // before etcd 3.5; a login succeeds only if authentication is enabled
+		return c.login.Load() != nil, nil
+	}
+	return resp.GetEnabled(), err
+}
+
 // probe checks that at least one member responds.
 func (c *cluster) probe(ctx context.Context) (err error) {
 	for range c.members {

@@ -42,6 +42,7 @@ type Options struct {
 	Source, Target Endpoint
 	Progress       io.Writer     // receives lines of text for the user
 	Tick           time.Duration // between retries, and between checks of both clusters; DefaultTick except in tests
+	AllowAnonymous bool          // accept a target without authentication even if the source requires it
 }
 
 // DefaultTick is short enough to renew leases with the minimum TTL, which is 2 seconds.
@@ -143,6 +144,9 @@ func (m *mirror) resume(ctx context.Context) error {
 		return nil
 	}
 
+	if err := m.checkAuth(ctx); err != nil {
+		return err
+	}
 	keys, err := m.compare(ctx, target.Revision)
 	if err != nil {
 		return err
@@ -150,6 +154,23 @@ func (m *mirror) resume(ctx context.Context) error {
 	m.revision = target.Revision
 	m.report("the target has the same %d keys at revision %d", keys, m.revision)
 	return nil
+}
+
+// checkAuth returns an error if the source requires authentication and the target does not.
+func (m *mirror) checkAuth(ctx context.Context) error {
+	if m.AllowAnonymous {
+		return nil
+	}
+	required, err := m.source.requiresAuth(ctx)
+	if err != nil || !required {
+		return err
+	}
+	required, err = m.target.requiresAuth(ctx)
+	if err != nil || required {
+		return err
+	}
+	return errors.New("the source requires authentication, but the target serves its keys to everyone; " +
+		"enable authentication on the target, or accept this with --allow-anonymous")
 }
 
 // follow copies changes until the mirror has finished, or a request fails.

@@ -9,7 +9,7 @@
 //	        followed by "t" if the key was deleted
 //	lease   ID                                                leasepb.Lease
 //	meta    scheduledCompactRev, finishedCompactRev           revision, "_", 0
-//	auth    authEnabled                                       one byte: 1 if clients need a password
+//	auth    authEnabled                                       one byte: 1 if clients must authenticate
 //
 // The buckets authUsers and authRoles contain an authpb.User or authpb.Role for each name.
 //

@@ -72,7 +72,7 @@ func randomState(r *rand.Rand) *kv.State {
 func write(t *testing.T, s *kv.State) (path string) {
 	t.Helper()
 	var content bytes.Buffer
-	f, err := New(s, func() error { return nil })
+	f, err := New(s, false, func() error { return nil })
 	if err == nil {
 		err = f.Write(&content)
 	}
@@ -272,7 +272,7 @@ func TestDatabaseIsValid(t *testing.T) {
 // The caller can stop a long write.
 func TestStop(t *testing.T) {
 	var stop error
-	f, err := New(kv.NewClusterState(), func() error { return stop })
+	f, err := New(kv.NewClusterState(), false, func() error { return stop })
 	if err != nil {
 		t.Fatal(err)
 	}

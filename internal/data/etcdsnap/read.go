@@ -21,8 +21,16 @@ import (
 
 // Limits are what a file may contain.
 type Limits struct {
-	Memory  int64 // bytes that the data may need; zero means no limit
-	NoUsers bool  // refuse data that requires passwords in etcd
+	Memory   int64 // bytes that the data may need; zero means no limit
+	NoUsers  bool  // refuse data that required authentication
+	NoSecret bool  // refuse data that required authentication by means other than its users
+}
+
+// Backup is the content of a file.
+type Backup struct {
+	State        *kv.State
+	AuthRequired bool // the cluster required authentication, even if State does not
+	HasChecksum  bool
 }
 
 // Read returns the data in a file, with as much of its history as the state can have.
@@ -41,25 +49,26 @@ func Read(path string, limits Limits) (*kv.State, error) {
 		return nil, errors.Join(err, f.Close())
 	}
 
-	s, err := readDatabase(path, f, limits)
+	b, err := readDatabase(path, f, limits)
 	if err != nil {
 		return nil, err
 	}
-	if err := checkLeases(s); err != nil {
+	if err := checkLeases(b.State); err != nil {
 		return nil, fmt.Errorf("%s: %w", path, err)
 	}
-	return s, nil
+	return b.State, nil
 }
 
 // ReadBackup returns the data in f, which it closes, for restoring keys from it. The operator cannot create an old
 // snapshot again, so unlike Read, it accepts a file without a checksum, and keys whose leases do not exist.
-func ReadBackup(name string, f *os.File) (s *kv.State, hasChecksum bool, err error) {
-	hasChecksum, err = verify(name, f)
+func ReadBackup(name string, f *os.File) (Backup, error) {
+	hasChecksum, err := verify(name, f)
 	if err != nil {
-		return nil, false, errors.Join(err, f.Close())
+		return Backup{}, errors.Join(err, f.Close())
 	}
-	s, err = readDatabase(name, f, Limits{})
-	return s, hasChecksum, err
+	b, err := readDatabase(name, f, Limits{})
+	b.HasChecksum = hasChecksum
+	return b, err
 }
 
 // IsSnapshot reports whether a file starts like a snapshot.
@@ -70,7 +79,7 @@ func IsSnapshot(f io.ReaderAt) bool {
 }
 
 // readDatabase returns the data in f, which it closes.
-func readDatabase(name string, f *os.File, limits Limits) (s *kv.State, err error) {
+func readDatabase(name string, f *os.File, limits Limits) (b Backup, err error) {
 	// Without a checksum, damage can reach bbolt, which then panics or reads outside the file's mapping.
 	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
 	defer func() {
@@ -81,12 +90,12 @@ func readDatabase(name string, f *os.File, limits Limits) (s *kv.State, err erro
 
 	info, err := f.Stat()
 	if err != nil {
-		return nil, errors.Join(err, f.Close())
+		return b, errors.Join(err, f.Close())
 	}
 	size := info.Size()
 	incomplete := fmt.Errorf("%s is incomplete; copy it again", name)
 	if rest := size % sectorSize; rest != 0 && rest != sha256.Size {
-		return nil, errors.Join(incomplete, f.Close())
+		return b, errors.Join(incomplete, f.Close())
 	}
 
 	db, err := bbolt.Open(name, 0, &bbolt.Options{
@@ -95,7 +104,7 @@ func readDatabase(name string, f *os.File, limits Limits) (s *kv.State, err erro
 		OpenFile: func(string, int, os.FileMode) (*os.File, error) { return f, nil },
 	})
 	if err != nil {
-		return nil, fmt.Errorf("%s is not a snapshot of etcd: %w; create one with etcdctl snapshot save", name, err)
+		return b, fmt.Errorf("%s is not a snapshot of etcd: %w; create one with etcdctl snapshot save", name, err)
 	}
 	defer func() { err = errors.Join(err, db.Close()) }()
 
@@ -103,13 +112,14 @@ func readDatabase(name string, f *os.File, limits Limits) (s *kv.State, err erro
 		if size < tx.Size() {
 			return incomplete
 		}
-		s, err = readData(tx, limits)
+		b.AuthRequired = requiresAuth(tx)
+		b.State, err = readData(tx, limits)
 		if err != nil {
 			return fmt.Errorf("%s: %w", name, err)
 		}
 		return nil
 	})
-	return s, err
+	return b, err
 }
 
 // sectorSize divides the size of every database, so the remainder shows whether a checksum follows it.
@@ -175,7 +185,7 @@ func readData(tx *bbolt.Tx, limits Limits) (*kv.State, error) {
 
 	revision := max(compacted, 1)
 	err := forEach(tx, keyBucket, func(key, value []byte) error {
-		if len(key) < revisionSize || binary.BigEndian.Uint64(key) > kv.MaxRestored {
+		if len(key) < revisionSize || binary.BigEndian.Uint64(key) > kv.MaxStoredRevision {
 			return fmt.Errorf("invalid revision %x", key)
 		}
 		revision = max(revision, int64(binary.BigEndian.Uint64(key)))

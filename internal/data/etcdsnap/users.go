@@ -15,9 +15,17 @@ import (
 	"pontoon/internal/data/kv"
 )
 
-// Grant converts an etcd permission. A range that matches a prefix exactly becomes a prefix grant.
-func Grant(p *authpb.Permission) kv.Grant {
-	g := kv.Grant{
+// Grant converts an etcd permission. A range that matches a prefix exactly becomes a prefix grant. ok is false if the
+// permission has an unknown type, an empty key or an empty range. Such a permission grants nothing in etcd.
+func Grant(p *authpb.Permission) (g kv.Grant, ok bool) {
+	_, knownType := authpb.Permission_Type_name[int32(p.PermType)]
+	hasEnd := len(p.RangeEnd) > 0 && string(p.RangeEnd) != kv.NoEnd
+	emptyRange := hasEnd && bytes.Compare(p.Key, p.RangeEnd) >= 0
+	if !knownType || len(p.Key) == 0 || emptyRange {
+		return kv.Grant{}, false
+	}
+
+	g = kv.Grant{
 		Prefix:    string(p.Key),
 		End:       string(p.RangeEnd),
 		Write:     p.PermType != authpb.Permission_READ,
@@ -32,7 +40,7 @@ func Grant(p *authpb.Permission) kv.Grant {
 	case g.Span() == kv.Prefix(g.Prefix):
 		g.End = ""
 	}
-	return g
+	return g, true
 }
 
 // Permission is the inverse of Grant.
@@ -53,14 +61,47 @@ func Permission(g kv.Grant) *authpb.Permission {
 	return p
 }
 
-// readUsers adds the users and roles, and enables authentication if it was enabled.
-func readUsers(tx *bbolt.Tx, loader *kv.Loader, limits Limits) error {
-	if b := tx.Bucket(authBucket); b != nil && bytes.Equal(b.Get(authEnabled), []byte{1}) {
-		if limits.NoUsers {
-			return errors.New("the snapshot has authentication enabled, but --insecure accepts clients without a password; " +
-				"remove the flag, or run etcdctl auth disable and create a new snapshot")
-		}
+// authOn is the value of authEnabled if the cluster requires authentication.
+const authOn = "\x01"
+
+// requiresAuth reports whether the snapshot's cluster required authentication.
+func requiresAuth(tx *bbolt.Tx) bool {
+	b := tx.Bucket(authBucket)
+	return b != nil && string(b.Get(authEnabled)) == authOn
+}
+
+// hasRoot reports whether the snapshot has the user root with the role root. etcd cannot enable authentication without
+// that user, but Pontoon can, with tokens.
+func hasRoot(tx *bbolt.Tx) bool {
+	b := tx.Bucket(userBucket)
+	if b == nil {
+		return false
+	}
+	root, err := decodeUser(b.Get([]byte(kv.Root)))
+	return err == nil && slices.Contains(root.Roles, kv.Root)
+}
+
+// keepAuth makes sure that the member requires authentication if the snapshot's cluster did.
+func keepAuth(tx *bbolt.Tx, loader *kv.Loader, limits Limits) error {
+	switch {
+	case !requiresAuth(tx):
+	case limits.NoUsers:
+		return errors.New("the snapshot has authentication enabled, but --insecure accepts clients without a password; " +
+			"remove the flag, or run etcdctl auth disable and create a new snapshot")
+	case hasRoot(tx):
 		loader.EnableAuth()
+	case limits.NoSecret:
+		return errors.New("the snapshot's cluster required tokens, which a snapshot does not contain, so this cluster " +
+			"would have no authentication; use Pontoon's flags with --secret-file, or start without the snapshot, " +
+			"enable authentication and run pontoon restore")
+	}
+	return nil
+}
+
+// readUsers adds the users and roles, and enables authentication if the snapshot's cluster required passwords.
+func readUsers(tx *bbolt.Tx, loader *kv.Loader, limits Limits) error {
+	if err := keepAuth(tx, loader, limits); err != nil {
+		return err
 	}
 
 	read := func(bucket []byte, decode func([]byte) (kv.Token, error)) error {
@@ -83,7 +124,9 @@ func decodeRole(value []byte) (kv.Token, error) {
 	err := proto.Unmarshal(value, &role)
 	var grants []kv.Grant
 	for _, p := range role.KeyPermission {
-		grants = append(grants, Grant(p))
+		if g, ok := Grant(p); ok {
+			grants = append(grants, g)
+		}
 	}
 	return kv.NewRole(string(role.Name), grants), err
 }
@@ -93,7 +136,7 @@ func decodeRole(value []byte) (kv.Token, error) {
 func decodeUser(value []byte) (kv.Token, error) {
 	var user authpb.User
 	err := proto.Unmarshal(value, &user)
-	t := kv.Token{Name: string(user.Name), User: true, Roles: slices.Sorted(slices.Values(user.Roles))}
+	t := kv.Token{Name: string(user.Name), User: true, Roles: slices.Compact(slices.Sorted(slices.Values(user.Roles)))}
 	if len(user.Password) > 0 && !user.GetOptions().GetNoPassword() {
 		salt := sha256.Sum256(user.Password)
 		t.Salt = string(salt[:16])
@@ -105,17 +148,26 @@ func decodeUser(value []byte) (kv.Token, error) {
 	return t, err
 }
 
-// addUsers adds the users and roles, if there are any. etcd's format cannot represent other tokens. etcd can require
-// passwords only if the user root has the role root.
+// HasRoot reports whether s has the user root with the role root. Without that user, nobody can administer an etcd that
+// starts from a snapshot of s and requires authentication.
+func HasRoot(s *kv.State) bool {
+	root, _ := s.Token(kv.Root)
+	return slices.Contains(root.Roles, kv.Root)
+}
+
+// addAuthMode records that the cluster requires authentication. It does so even if no user can log in, because etcd
+// would otherwise serve the keys to everyone.
+func (w *writer) addAuthMode() {
+	w.add(authEnabled, []byte(authOn))
+	w.endBucket(authBucket)
+}
+
+// addUsers adds the users and roles, if there are any. etcd's format cannot represent other tokens, or users that
+// expire.
 func (w *writer) addUsers(s *kv.State) {
 	if s.AuthRevision() == 0 {
 		return
 	}
-
-	if root, _ := s.Token(kv.Root); s.NeedsToken() && slices.Contains(root.Roles, kv.Root) {
-		w.add(authEnabled, []byte{1})
-	}
-	w.endBucket(authBucket)
 
 	for _, name := range s.Roles() {
 		role := &authpb.Role{Name: []byte(name)}
@@ -128,7 +180,7 @@ func (w *writer) addUsers(s *kv.State) {
 	w.endBucket(roleBucket)
 
 	for _, t := range s.Tokens() {
-		if t.User && t.Name != kv.AnonymousName {
+		if t.User && t.TTL == 0 && t.Name != kv.AnonymousName {
 			w.addMessage([]byte(t.Name), &authpb.User{
 				Name:     []byte(t.Name),
 				Password: []byte(t.Bcrypt),

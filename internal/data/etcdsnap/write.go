@@ -20,6 +20,8 @@ type File struct {
 	order []change // of the entries in start
 	stop  func() error
 	pages uint64
+
+	authRequired bool
 }
 
 // change identifies an entry, and needs much less memory than the entry itself.
@@ -29,8 +31,9 @@ type change struct {
 }
 
 // New returns the snapshot of the data and its history. New and Write call stop regularly, and fail if it returns an
-// error. Nothing else may use s until Write has returned.
-func New(s *kv.State, stop func() error) (*File, error) {
+// error. Nothing else may use s until Write has returned. authRequired means that clients need credentials even if s
+// does not require tokens.
+func New(s *kv.State, authRequired bool, stop func() error) (*File, error) {
 	start, err := startOf(s.History().ForEtcd(), stop)
 	if err != nil {
 		return nil, err
@@ -43,7 +46,7 @@ func New(s *kv.State, stop func() error) (*File, error) {
 		return nil, err
 	}
 
-	f := &File{start: v, stop: stop}
+	f := &File{start: v, stop: stop, authRequired: authRequired || s.NeedsToken()}
 	v.Ascend(kv.Span{}, func(e kv.Entry) bool {
 		f.order = append(f.order, change{e.ModRevision, e.Key})
 		return true
@@ -102,7 +105,10 @@ func (f *File) writeDatabase(out io.Writer) (pages uint64, err error) {
 	w := writer{database: database{out: out, stop: f.stop}}
 	w.begin(f.pages)
 
-	w.addUsers(s) // buckets are sorted by name
+	if f.authRequired { // buckets are sorted by name
+		w.addAuthMode()
+	}
+	w.addUsers(s)
 
 	for i := 0; i < len(f.order) && w.err == nil; i++ {
 		e, _ := f.start.Get(f.order[i].key)

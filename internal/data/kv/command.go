@@ -9,11 +9,13 @@ import (
 // Limits of the formats. Those of the API are lower or equal.
 const (
 	MaxKeySize        = 64<<10 - 1           // bytes; VerifySnapshot relies on it to run in constant memory
+	MaxValueSize      = 16 << 20             // bytes; flags set lower limits for clients
 	MaxTTL            = 366 * 24 * time.Hour // of a lease
 	MaxIdempotencyKey = 255                  // bytes of an idempotency key
 	MaxRevisions      = 16                   // in one Precondition
 	MaxRestored       = 1 << 53              // restored revisions and lease IDs; many JSON parsers lose digits above it
 	MaxRevision       = 1 << 60              // of Command.Revision
+	MaxStoredRevision = 2 * MaxRevision      // in backups; after a jump to MaxRevision, writes cannot reach it
 	MaxTxnDepth       = 16                   // levels of nested transactions
 )
 
@@ -63,7 +65,7 @@ type Command struct {
 // ReadOnly reports whether the command is a transaction that cannot change anything, so that a View
 // can execute it.
 func (c *Command) ReadOnly() bool {
-	if c.Op != OpTxn || c.IdempotencyKey != nil || c.IfRevision != 0 {
+	if c.Op != OpTxn || c.IdempotencyKey != nil {
 		return false
 	}
 	isWrite := func(op Op) bool { return op != OpGet && op != OpTxn }
@@ -285,7 +287,7 @@ const (
 	RefusedStaleCredentials Refusal = 12 // the credentials must be checked again; see CheckedCredentials
 	RefusedNoUser           Refusal = 13 // the user does not exist
 	RefusedNoRole           Refusal = 14 // the role does not exist
-	RefusedTooManyGrants    Refusal = 15 // the user already has MaxRoles roles, or the role MaxRoleGrants grants
+	RefusedTooManyGrants    Refusal = 15 // the user or role would exceed MaxRoles, MaxRoleGrants or MaxTokenSize
 	RefusedUserQuota        Refusal = 16 // a token cannot both be a user and have Limits
 )
 

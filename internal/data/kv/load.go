@@ -36,7 +36,8 @@ func (l *Loader) AddUser(t Token) error {
 		return err
 	}
 	if l.state.addToken(t, 0) != NotRefused {
-		return fmt.Errorf("there can be at most %d users and roles", MaxTokens)
+		return fmt.Errorf("there can be at most %d users and roles, with a total size of at most %d MiB",
+			MaxTokens, MaxTokenBytes>>20)
 	}
 	l.state.tokens.revision++
 	return nil
@@ -59,7 +60,7 @@ func (l *Loader) Add(e *Event) error {
 		}
 		return nil
 	}
-	if err := checkPut(e.Entry.Key, 0, e.Entry.Lease); err != nil {
+	if err := errors.Join(checkPut(e.Entry.Key, 0, e.Entry.Lease), checkValue(e.Entry.Value)); err != nil {
 		return err
 	}
 	r, err := readRecord(newRecord(&e.Entry).bytes())

@@ -63,6 +63,11 @@ func (r *Rights) Allows(span Span, write bool) bool {
 	}
 }
 
+// CanWrite reports whether the grants permit writing any keys at all.
+func (r *Rights) CanWrite() bool {
+	return slices.ContainsFunc(r.Grants, func(g Grant) bool { return g.Write })
+}
+
 // Readable returns the keys that the grants permit reading, as ascending and disjoint spans.
 func (r *Rights) Readable() (spans []Span) {
 	for i := range r.Grants {
@@ -124,6 +129,16 @@ func (s *State) Allowed(c *Command) bool {
 	return ok && c.operation().allowed(s, sender, c)
 }
 
+// MayPropose reports whether the sender of the command may change any keys or tokens. Other clients must not add
+// entries to the log, because even a command that has no effect uses disk space.
+func (s *State) MayPropose(c *Command) bool {
+	if c.By == "" || c.By == Anonymous {
+		return s.Allowed(c)
+	}
+	sender, ok := s.sender(c)
+	return ok && (sender.Rights.CanWrite() || sender.Rights.Tokens)
+}
+
 func (s *State) mayWriteKey(sender Token, c *Command) bool {
 	key := SingleKey(c.Key)
 	if !sender.Rights.Allows(key, true) {
@@ -150,17 +165,12 @@ func (s *State) mayRunTxn(sender Token, c *Command) bool {
 
 // mayGrant reports whether the sender may write at least one key, because a lease is useless otherwise.
 func (s *State) mayGrant(sender Token, _ *Command) bool {
-	return slices.ContainsFunc(sender.Rights.Grants, func(g Grant) bool { return g.Write })
+	return sender.Rights.CanWrite()
 }
 
-func (s *State) mayKeepAlive(sender Token, c *Command) bool {
-	if c.TTL != 0 { // a new TTL can end the lease earlier
-		return s.mayRevoke(sender, c)
-	}
-	return s.mayUseLease(&sender.Rights, c.By, c.Lease)
-}
-
-func (s *State) mayRevoke(sender Token, c *Command) bool {
+// mayControlLease reports whether the sender may renew or revoke a lease. Both operations determine how long the
+// lease's keys exist, so both require write access to those keys.
+func (s *State) mayControlLease(sender Token, c *Command) bool {
 	return s.mayUseLease(&sender.Rights, c.By, c.Lease) && s.mayEndLease(&sender.Rights, c.Lease)
 }
 
@@ -286,10 +296,10 @@ func (s *State) allowedTxnOp(r *Rights, by string, o *TxnOp) bool {
 	}
 }
 
-// mayUseLease reports whether the client may attach keys to a lease, or renew it. Because a lease
+// mayUseLease reports whether the client may attach keys to a lease, renew it or revoke it. Because a lease
 // determines how long its keys exist, it is reserved for the token that created it, and for clients
 // that may write all keys. A lease from before tokens were required has no such owner, so it is
-// available to any client that may write its keys. 0 means no lease.
+// available to any client that may write its keys. Zero means no lease.
 func (s *State) mayUseLease(r *Rights, by string, lease int64) bool {
 	l, ok := s.leases.byID.Get(lease)
 	if !ok || l.by == by || r.Allows(Span{}, true) {

@@ -12,8 +12,11 @@ const SpareRevisions = 1_000_000_000
 // The Unix time in microseconds is higher than any number that a cluster has reached, because no
 // cluster makes a million changes per second. So the numbers remain unique even if the same data is
 // restored again later. SpareRevisions covers clocks that are wrong.
+//
+// The result is capped at MaxRevision, so that a state can still be restored after an edited backup has pushed it to
+// that revision.
 func SkipTo(revision int64, now time.Time) int64 {
-	return max(revision+SpareRevisions, now.UnixMicro())
+	return min(max(revision+SpareRevisions, now.UnixMicro()), MaxRevision)
 }
 
 // Skip returns the commands that make a state continue after revision to, with higher lease IDs.

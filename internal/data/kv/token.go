@@ -2,19 +2,24 @@ package kv
 
 import (
 	"crypto/subtle"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
 	"time"
+	"unicode"
+	"unicode/utf8"
 
 	"github.com/tidwall/btree"
 )
 
-// Limits of tokens.
+// Token limits. A single command restores all tokens and their leases, and that command must fit in MaxValueSize.
 const (
-	MaxTokens    = 10_000
-	MaxTokenName = 64 // characters: lower-case letters, digits and "-"
-	MaxGrants    = 64 // in one token
+	MaxTokens     = 10_000
+	MaxName       = 255       // bytes in the name of a token, user or role
+	MaxGrants     = 64        // in one token
+	MaxTokenSize  = 512 << 10 // Token.Size of one token, user or role
+	MaxTokenBytes = 12 << 20  // sum of Token.Size
 )
 
 // Token is an access token. The state has a hash of its secret, not the secret.
@@ -103,7 +108,7 @@ type tokens struct {
 	byName   *btree.Map[string, token]
 	due      timers[string]
 	sum      uint64 // sum of hashOf over byName, modulo 2^64
-	bytes    int64  // sum of token.size
+	bytes    int64  // sum of Token.Size
 	required bool   // every client needs a token: since the first OpCreateToken, or since AuthEnable
 	revision uint64 // number of changes by OpAuth
 
@@ -121,17 +126,39 @@ func (ts *tokens) clone() tokens {
 	return c
 }
 
-// size estimates how many bytes of memory the token needs.
-func (t *token) size() int64 {
-	n := int64(400 + len(t.Roles)*(16+MaxUserName))
+// Size estimates how many bytes of memory the token needs. It is also an upper bound on the token's size in a backup,
+// without its leases.
+func (t *Token) Size() int64 {
+	n := int64(400 + 2*len(t.Name)) // Principal contains the name too
+	for _, role := range t.Roles {
+		n += 16 + int64(len(role))
+	}
 	for _, g := range t.Rights.Grants {
 		n += 48 + int64(len(g.Prefix)+len(g.End))
 	}
 	return n
 }
 
+// checkSpace returns a refusal if t does not fit. It assumes that t replaces any token with the same name.
+func (ts *tokens) checkSpace(t *Token) Refusal {
+	count := ts.byName.Len() + 1
+	bytes := ts.bytes + t.Size()
+	if old, exists := ts.byName.Get(t.Name); exists {
+		count--
+		bytes -= old.Size()
+	}
+
+	switch {
+	case t.Size() > MaxTokenSize:
+		return RefusedTooManyGrants
+	case count > MaxTokens || bytes > MaxTokenBytes:
+		return RefusedTooManyTokens
+	}
+	return NotRefused
+}
+
 func (ts *tokens) set(t token) {
-	ts.bytes += t.size()
+	ts.bytes += t.Size()
 	ts.byName.Set(t.Name, t)
 	if at, ok := t.timer(); ok {
 		ts.due.add(t.Name, at, t.index)
@@ -144,7 +171,7 @@ func (ts *tokens) drop(name string) (t token, ok bool) {
 	if ok {
 		at, _ := t.timer()
 		ts.due.remove(name, at, t.index)
-		ts.bytes -= t.size()
+		ts.bytes -= t.Size()
 		ts.sum -= hashOf(&t)
 	}
 	return t, ok
@@ -199,8 +226,8 @@ func (s *State) addToken(t Token, index uint64) Refusal {
 	if _, exists := s.tokens.byName.Get(t.Name); exists {
 		return RefusedExists
 	}
-	if s.tokens.byName.Len() >= MaxTokens {
-		return RefusedTooManyTokens
+	if why := s.tokens.checkSpace(&t); why != NotRefused {
+		return why
 	}
 	t.Principal = principalOf(t.Name, index)
 	s.tokens.set(token{Token: t, index: index})
@@ -345,6 +372,12 @@ func (s *State) present(t token) Token {
 // NeedsToken reports whether clients need a token.
 func (s *State) NeedsToken() bool { return s.tokens.required }
 
+// IsPublic reports whether the token anonymous lets clients without credentials read all keys.
+func (s *State) IsPublic() bool {
+	anonymous, exists := s.Token(AnonymousName)
+	return exists && anonymous.Rights.Allows(Span{}, false)
+}
+
 // Tokens returns all tokens, sorted by name.
 func (s *State) Tokens() []Token {
 	var all []Token
@@ -356,29 +389,60 @@ func (s *State) Tokens() []Token {
 	return all
 }
 
-// Validate checks the name, the size and the limits of the token.
+// Validate checks the name, the size and the limits of a token, user or role.
 func (t *Token) Validate() error {
-	if t.User {
-		return t.validateUser()
-	}
-	if err := checkTokenName(t.Name); err != nil {
+	if err := t.validateName(); err != nil {
 		return err
 	}
-	if len(t.Rights.Grants) > MaxGrants {
-		return fmt.Errorf("a token can have %d grants, not %d", MaxGrants, len(t.Rights.Grants))
+
+	maxGrants := MaxGrants
+	if t.isRole() {
+		maxGrants = MaxRoleGrants
 	}
+	switch {
+	case len(t.Rights.Grants) > maxGrants:
+		return fmt.Errorf("%.80q can have at most %d grants, not %d", t.Name, maxGrants, len(t.Rights.Grants))
+	case len(t.Roles) > MaxRoles:
+		return fmt.Errorf("a user can have at most %d roles, not %d", MaxRoles, len(t.Roles))
+	case t.Size() > MaxTokenSize:
+		return fmt.Errorf("a token, user or role can take at most %d bytes, including its grants, not %d",
+			MaxTokenSize, t.Size())
+	case t.User && t.hasLimits():
+		return errors.New("a user cannot have a quota")
+	case t.Name == AnonymousName && t.Salt != "":
+		return errors.New("the user " + AnonymousName + " cannot have a password")
+	}
+
 	for _, g := range t.Rights.Grants {
-		if len(g.Prefix) > MaxKeySize {
-			return fmt.Errorf("the prefix of a grant can have %d bytes, not %d", MaxKeySize, len(g.Prefix))
+		if err := g.validate(); err != nil {
+			return err
 		}
 	}
-	return t.Limits.validate()
+	return errors.Join(checkPassword(t.Salt, t.Bcrypt), t.Limits.validate())
 }
 
-func checkTokenName(name string) error {
-	invalid := func(c rune) bool { return !strings.ContainsRune("abcdefghijklmnopqrstuvwxyz0123456789-", c) }
-	if name == "" || len(name) > MaxTokenName || strings.ContainsFunc(name, invalid) {
-		return fmt.Errorf("invalid token name %.80q: it must have 1 to %d characters of a-z, 0-9 and -", name, MaxTokenName)
+func (t *Token) validateName() error {
+	if t.User && t.isRole() {
+		return checkName(t.Name[len(RolePrefix):])
+	}
+	return CheckTokenName(t.Name)
+}
+
+// CheckTokenName checks the name of a token or user.
+func CheckTokenName(name string) error {
+	if strings.HasPrefix(name, RolePrefix) {
+		return fmt.Errorf("invalid name %.80q: it must not start with %s", name, RolePrefix)
+	}
+	return checkName(name)
+}
+
+// checkName checks the name of a token, user or role.
+func checkName(name string) error {
+	validLength := name != "" && len(name) <= MaxName
+	validText := utf8.ValidString(name) && !strings.ContainsFunc(name, unicode.IsControl)
+	if !validLength || !validText {
+		return fmt.Errorf("invalid name %.80q: it must be 1 to %d bytes of UTF-8 without control characters",
+			name, MaxName)
 	}
 	return nil
 }

@@ -103,7 +103,7 @@ func TestTokenIsBoundToItsPrefix(t *testing.T) {
 		{"revoke another client's lease", Command{Op: OpRevoke, Lease: 1}, false},
 		{"revoke its own lease", Command{Op: OpRevoke, Lease: 2}, true},
 		{"revoke its own lease, which has a key outside of its prefixes", Command{Op: OpRevoke, Lease: 3}, false},
-		{"renew this lease", Command{Op: OpKeepAlive, Lease: 3}, true},
+		{"renew this lease", Command{Op: OpKeepAlive, Lease: 3}, false},
 		{"renew this lease with a shorter TTL", Command{Op: OpKeepAlive, Lease: 3, TTL: time.Second}, false},
 		{"bump the revision", Command{Op: OpBumpRevision, Revision: 1}, false},
 		{"compact the history", Command{Op: OpCompact, Revision: 2}, false},

@@ -15,6 +15,9 @@ type SavedToken struct {
 	Disabled bool    // the cluster did not require tokens
 }
 
+// MaxSavedName is the maximum length of a name in a backup. Role names are the longest because of their prefix.
+const MaxSavedName = len(RolePrefix) + MaxName
+
 // maxSavedLeases limits the leases of all saved tokens together, because one command restores them. The lowest IDs are
 // kept: these are the oldest leases, which are the most likely ones to be renewed.
 const maxSavedLeases = 100_000
@@ -92,33 +95,84 @@ func (s *State) SaveTokens(r *Rights, now int64, add func(name string, data []by
 // A token gets back only the leases that the sender owns, because the sender restored them with their keys. Another
 // client's lease has the same ID only by coincidence.
 func (s *State) restoreTokens(c *Command, index uint64) Result {
-	isNewAdmin := func(t SavedToken) bool {
-		_, exists := s.Token(t.Name)
-		return !exists && t.IsAdmin()
-	}
-	enables := slices.ContainsFunc(c.Saved, func(t SavedToken) bool { return !t.Disabled })
-	hadTokens := s.tokens.required || s.tokens.revision > 0
-	switch {
-	case c.If.Kind == CheckAbsent && hadTokens:
-		return s.refuse(RefusedCondition)
-	case c.By == Anonymous && enables && !slices.ContainsFunc(c.Saved, isNewAdmin):
-		return s.refuse(RefusedLastToken)
-	case s.tokens.byName.Len()+len(c.Saved) > MaxTokens:
-		return s.refuse(RefusedTooManyTokens)
+	if why := s.checkRestore(c); why != NotRefused {
+		return s.refuse(why)
 	}
 
-	for i := range c.Saved {
-		saved := &c.Saved[i]
-		if _, exists := s.tokens.byName.Get(saved.Name); exists {
+	if s.RestoreEnablesAuth(c) {
+		s.tokens.required = true
+	}
+	widened := s.widenedRoles(c.Saved)
+	for _, saved := range c.Saved {
+		if !s.isMissing(saved) {
 			continue
 		}
-		s.restoreToken(saved, c, index)
-		if enables {
-			s.tokens.required = true
-		}
+		saved.Roles = slices.DeleteFunc(slices.Clone(saved.Roles), func(role string) bool { return widened[role] })
+		s.restoreToken(&saved, c, index)
 	}
 	s.countUsage()
 	return Result{Revision: s.revision}
+}
+
+// checkRestore returns the reason to refuse an OpRestoreTokens, or NotRefused.
+func (s *State) checkRestore(c *Command) Refusal {
+	isNewAdmin := func(t SavedToken) bool { return s.isMissing(t) && t.IsAdmin() }
+	hadTokens := s.tokens.required || s.tokens.revision > 0
+	switch {
+	case c.If.Kind == CheckAbsent && hadTokens:
+		return RefusedCondition
+	case c.By == Anonymous && requiredTokens(c.Saved) && !slices.ContainsFunc(c.Saved, isNewAdmin):
+		return RefusedLastToken
+	case !s.hasSpaceFor(c.Saved):
+		return RefusedTooManyTokens
+	}
+	return NotRefused
+}
+
+// hasSpaceFor reports whether there is space for the saved tokens that do not exist yet.
+func (s *State) hasSpaceFor(saved []SavedToken) bool {
+	count := s.tokens.byName.Len()
+	bytes := s.tokens.bytes
+	for _, t := range saved {
+		if s.isMissing(t) {
+			count++
+			bytes += t.Size()
+		}
+	}
+	return count <= MaxTokens && bytes <= MaxTokenBytes
+}
+
+// RestoreEnablesAuth reports whether an OpRestoreTokens would make this state require tokens.
+func (s *State) RestoreEnablesAuth(c *Command) bool {
+	return s.checkRestore(c) == NotRefused && requiredTokens(c.Saved) && slices.ContainsFunc(c.Saved, s.isMissing)
+}
+
+// requiredTokens reports whether the state of a backup required tokens.
+func requiredTokens(saved []SavedToken) bool {
+	return slices.ContainsFunc(saved, func(t SavedToken) bool { return !t.Disabled })
+}
+
+// isMissing reports whether no existing token has the saved token's name.
+func (s *State) isMissing(t SavedToken) bool {
+	_, exists := s.tokens.byName.Get(t.Name)
+	return !exists
+}
+
+// widenedRoles returns the existing roles that permit more than they did in the backup. A restore never changes a role,
+// so a restored user would gain rights through these roles.
+func (s *State) widenedRoles(saved []SavedToken) map[string]bool {
+	before := map[string]Rights{}
+	for _, t := range saved {
+		before[t.Name] = t.Rights
+	}
+
+	widened := map[string]bool{}
+	for _, name := range s.Roles() {
+		grants, _ := s.Role(name)
+		old := before[RolePrefix+name]
+		widened[name] = name != Root && !old.Includes(&Rights{Grants: grants})
+	}
+	return widened
 }
 
 // restoreToken creates one token of the command c, and gives it back its leases.

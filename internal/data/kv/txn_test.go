@@ -209,6 +209,13 @@ func TestReadOnlyTxn(t *testing.T) {
 	if want := apply(t, s, reads)[0]; !reflect.DeepEqual(got, want) {
 		t.Errorf("\n got %+v\nwant %+v", got, want)
 	}
+	for revision, want := range map[int64]Refusal{v.Revision(): NotRefused, v.Revision() - 1: RefusedCondition} {
+		conditional := reads
+		conditional.IfRevision = revision
+		if got := v.Txn(&conditional); !conditional.ReadOnly() || got.Refused != want {
+			t.Errorf("if the revision is %d: %+v; ReadOnly returns %v", revision, got, conditional.ReadOnly())
+		}
+	}
 	large := Command{Op: OpTxn, Txn: &Txn{}}
 	apply(t, s, put("large", strings.Repeat("v", MaxTxnReadBytes/2+1)))
 	large.Txn.Then = []TxnOp{opGet(SingleKey("large")), opGet(SingleKey("large"))}

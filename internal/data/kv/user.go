@@ -6,8 +6,6 @@ import (
 	"fmt"
 	"slices"
 	"strings"
-	"unicode"
-	"unicode/utf8"
 )
 
 // etcd's users and roles are a view of tokens. A user is a token with roles. A role is stored as a token with grants
@@ -16,9 +14,11 @@ import (
 
 // Limits on users and roles. Each user and role also counts toward MaxTokens.
 const (
-	MaxUserName   = 255 // bytes; also applies to role names
-	MaxRoles      = 64  // per user
+	MaxRoles      = 64 // per user
 	MaxRoleGrants = 512
+
+	maxSalt   = 64 // bytes; together with maxBcrypt, it fits in the fixed part of Token.Size
+	maxBcrypt = 128
 )
 
 // Root is the name of the role with all rights, and of the user that must have it while authentication is enabled.
@@ -84,9 +84,20 @@ func (t *Token) codeUser(c *coder) {
 	}
 }
 
+func checkPassword(salt, bcrypt string) error {
+	if len(salt) > maxSalt || len(bcrypt) > maxBcrypt {
+		return errors.New("the password hash is too long")
+	}
+	return nil
+}
+
 func (a *AuthChange) validate() error {
 	if a == nil || a.Op < AuthEnable || a.Op > RevokePermission {
 		return errors.New("the user or role change is missing or unknown")
+	}
+
+	if err := checkPassword(a.Salt, a.Bcrypt); err != nil {
+		return err
 	}
 
 	appliesToAnonymous := a.Op == GrantRole || a.Op == RevokeRole || a.Op == DeleteUser
@@ -94,11 +105,11 @@ func (a *AuthChange) validate() error {
 	case a.User == AnonymousName && !appliesToAnonymous:
 		return errors.New("the user name " + AnonymousName + " is reserved for clients without a token")
 	case a.Op == AddUser:
-		return checkUserName(a.User)
+		return CheckTokenName(a.User)
 	case a.Op == AddRole:
 		return checkName(a.Role)
-	case len(a.User) > MaxUserName || len(a.Role) > MaxUserName:
-		return fmt.Errorf("a name can have at most %d bytes", MaxUserName)
+	case len(a.User) > MaxName || len(a.Role) > MaxName:
+		return fmt.Errorf("a name can have at most %d bytes", MaxName)
 	}
 	return a.Grant.validate()
 }
@@ -106,40 +117,6 @@ func (a *AuthChange) validate() error {
 func (g *Grant) validate() error {
 	if max(len(g.Prefix), len(g.End)) > MaxKeySize {
 		return fmt.Errorf("the keys of a grant can have at most %d bytes", MaxKeySize)
-	}
-	return nil
-}
-
-// validateUser is Validate for a user or a role.
-func (t *Token) validateUser() error {
-	if len(t.Roles) > MaxRoles || len(t.Rights.Grants) > MaxRoleGrants || t.hasLimits() {
-		return fmt.Errorf("a user can have at most %d roles and no quota, and a role at most %d permissions",
-			MaxRoles, MaxRoleGrants)
-	}
-	if err := checkName(strings.TrimPrefix(t.Name, RolePrefix)); err != nil {
-		return err
-	}
-	for _, g := range t.Rights.Grants {
-		if err := g.validate(); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-// checkUserName checks the name of any token, including that of a user.
-func checkUserName(name string) error {
-	if strings.HasPrefix(name, RolePrefix) {
-		return fmt.Errorf("invalid user name %.80q: it must not start with %s", name, RolePrefix)
-	}
-	return checkName(name)
-}
-
-func checkName(name string) error {
-	validLength := name != "" && len(name) <= MaxUserName
-	validText := utf8.ValidString(name) && !strings.ContainsFunc(name, unicode.IsControl)
-	if !validLength || !validText {
-		return fmt.Errorf("invalid name %.80q: it must have 1 to %d bytes of UTF-8, without control characters", name, MaxUserName)
 	}
 	return nil
 }
@@ -223,11 +200,16 @@ func (s *State) enableAuth() Refusal {
 	return NotRefused
 }
 
-// replace stores a changed user or role. Clones share the slices of the old one, so those must not have been modified.
-func (ts *tokens) replace(t token) {
+// replace stores a changed user or role, if there is space for it. Clones of the state share the old value's slices, so
+// the caller must not modify those slices.
+func (ts *tokens) replace(t token) Refusal {
+	if why := ts.checkSpace(&t.Token); why != NotRefused {
+		return why
+	}
 	ts.drop(t.Name)
 	t.User = true
 	ts.set(t)
+	return NotRefused
 }
 
 // changeUser deletes a user, or changes its roles or its password.
@@ -279,8 +261,7 @@ func (s *State) changeUser(c *Command) Refusal {
 		user.Bcrypt = change.Bcrypt
 		user.Previous = [32]byte{}
 	}
-	s.tokens.replace(user)
-	return NotRefused
+	return s.tokens.replace(user)
 }
 
 func (s *State) deleteRole(c *Command) Refusal {
@@ -294,7 +275,7 @@ func (s *State) deleteRole(c *Command) Refusal {
 	for _, t := range s.tokens.byName.Values() {
 		if i, ok := slices.BinarySearch(t.Roles, name); ok {
 			t.Roles = slices.Concat(t.Roles[:i], t.Roles[i+1:])
-			s.tokens.replace(t)
+			s.tokens.replace(t) // always fits, because t has become smaller
 		}
 	}
 	return NotRefused
@@ -319,6 +300,5 @@ func (s *State) changeRole(a *AuthChange) Refusal {
 		slices.SortStableFunc(others, func(a, b Grant) int { return cmp.Compare(a.Prefix, b.Prefix) })
 	}
 	role.Rights.Grants = others
-	s.tokens.replace(role)
-	return NotRefused
+	return s.tokens.replace(role)
 }

@@ -48,6 +48,9 @@ func validatePut(c Command) error {
 	if err := checkPut(c.Key, c.TTL, c.Lease); err != nil {
 		return err
 	}
+	if err := checkValue(c.Value); err != nil {
+		return err
+	}
 	return c.If.validate()
 }
 
@@ -142,10 +145,10 @@ func validateUpdateToken(c Command) error {
 		return errors.New("the update is missing")
 	}
 	limits := c.Update.applyTo(Limits{})
-	return errors.Join(checkUserName(c.Key), limits.validate())
+	return errors.Join(CheckTokenName(c.Key), limits.validate())
 }
 
-func validateDeleteToken(c Command) error { return checkUserName(c.Key) }
+func validateDeleteToken(c Command) error { return CheckTokenName(c.Key) }
 
 func validateRestoreTokens(c Command) error {
 	if slices.ContainsFunc(c.Saved, func(t SavedToken) bool { return t.Validate() != nil }) {
@@ -164,6 +167,8 @@ func checkSize(what string, bytes, least, most int64) error {
 }
 
 func checkKey(key string) error { return checkSize("a key", int64(len(key)), 1, MaxKeySize) }
+
+func checkValue(value []byte) error { return checkSize("a value", int64(len(value)), 0, MaxValueSize) }
 
 func checkPut(key string, ttl time.Duration, lease int64) error {
 	if err := checkKey(key); err != nil {
@@ -276,6 +281,9 @@ func (c *Compare) validate() error {
 func (o *TxnOp) validate() error {
 	switch o.Op {
 	case OpPut:
+		if err := checkValue(o.Value); err != nil {
+			return err
+		}
 		setsValue := len(o.Value) > 0
 		setsLease := o.TTL != 0 || o.Lease != 0
 		if (o.KeepValue && setsValue) || (o.KeepLease && setsLease) {

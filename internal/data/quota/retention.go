@@ -17,6 +17,8 @@ import (
 //   - Data and history together use at most 1.25 times the limit for the data. The state enforces this itself.
 //   - Changes that are older than recentAge use at most Retention.Allowance, plus the largest size that the data had
 //     during the period that the history covers. So a small store stays small, and yet a delete of all keys fits.
+//   - With the recent changes, the allowance is an eighth of the member's memory, if that is more. Otherwise, a client
+//     that overwrites a single key could fill the memory that requests need.
 //   - No change is older than MaxHistoryAge.
 
 // MaxHistoryAge is the maximum age of a change in the history.
@@ -68,6 +70,7 @@ func (r *Retention) Next(now time.Time, h kv.History) *kv.Command {
 		r.addSample(now, h.Revision())
 		to = r.expired(now, h)
 	}
+	to = max(to, r.exceedsMemory(h))
 	if r.keepsDisksFull(h) {
 		to = h.Revision()
 	}
@@ -92,6 +95,16 @@ func (r *Retention) limits(current kv.HistoryLimits) kv.HistoryLimits {
 	}
 	headroom := max(maxData/4, minHeadroom)
 	return kv.HistoryLimits{Total: maxData + headroom, Recent: min(headroom/8, kv.MaxRecentBytes)}
+}
+
+// exceedsMemory returns the latest revision that must be dropped, however recent it is, to leave enough memory for
+// requests. It returns 0 if there is none.
+func (r *Retention) exceedsMemory(h kv.History) int64 {
+	allowance := max(r.Allowance, r.Monitor.MaxHeap/6) // MaxHeap is three quarters of the memory
+	if r.Monitor.MaxHeap == 0 || h.Bytes() <= allowance {
+		return 0
+	}
+	return min(h.Excess(h.Revision(), allowance), h.Revision()-1)
 }
 
 // keepsDisksFull reports whether the cluster rejects writes for lack of disk space, and half of the data has been

@@ -80,6 +80,26 @@ func TestHistoryLimits(t *testing.T) {
 	}
 }
 
+// A client that keeps overwriting a few keys cannot fill the memory, but a large delete stays in the history.
+func TestRecentChangesLeaveMemoryForRequests(t *testing.T) {
+	const memory = 128 << 20
+	c := newTestCluster(memory / 2)
+	c.monitor.MaxHeap = memory / 4 * 3
+	c.write(60, 4)
+	c.pass(time.Minute)
+	if got := c.state.History().Bytes(); got < memory/16 || got > memory/8+4<<20 {
+		t.Errorf("the history uses %d MiB", got>>20)
+	}
+
+	c.write(40, 160)
+	deleted := c.apply(kv.Command{Op: kv.OpDeleteRange, Span: kv.Prefix("large/")})
+	c.put()
+	c.pass(time.Minute)
+	if c.state.Len() != 1 || !c.has(deleted) {
+		t.Errorf("%d keys are left, and the history begins after revision %d", c.state.Len(), c.state.History().Compacted())
+	}
+}
+
 // Without a limit for the data, a new leader leaves room for the keys that were deleted before it started.
 func TestUnlimitedDataKeepsItsTotal(t *testing.T) {
 	c := newTestCluster(0)

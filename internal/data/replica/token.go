@@ -40,6 +40,9 @@ func (r *Replica) Authorize(c *kv.Command) (*kv.Command, bool) {
 	}
 	r.RLock()
 	defer r.RUnlock()
+	if !r.State.MayPropose(c) {
+		return c, false
+	}
 	if r.State.Allowed(c) {
 		return c, true
 	}

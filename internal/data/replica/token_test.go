@@ -46,6 +46,25 @@ func TestAuthorize(t *testing.T) {
 	}
 }
 
+// A token that may change nothing cannot propose even the commands that need no rights.
+func TestReaderCannotPropose(t *testing.T) {
+	r, _ := newTokenReplica(t)
+	reader := kv.Token{Name: "reader", Rights: kv.Rights{Grants: []kv.Grant{{}}, Cluster: true}}
+	r.State.Apply(2, &kv.Batch{Commands: []kv.Command{{Op: kv.OpCreateToken, Token: &reader}}}, nil)
+	reader, _ = r.Token("reader")
+	for _, c := range []kv.Command{
+		{Op: kv.OpRevoke, Lease: 7},
+		{Op: kv.OpRevoke, Lease: 8},
+		{Op: kv.OpKeepAlive, Lease: 8},
+		{Op: kv.OpTxn, Txn: &kv.Txn{}},
+	} {
+		c.By = reader.Principal
+		if _, ok := r.Authorize(&c); ok {
+			t.Errorf("the reader may propose %+v", c)
+		}
+	}
+}
+
 // A command is rejected only if it still exceeds the quota after the member has caught up.
 func TestCheckLimits(t *testing.T) {
 	for _, row := range []struct {

@@ -4,7 +4,7 @@
 //
 //	access.go    the settings, and allowed hosts
 //	caller.go    tokens and certificates, and what their principals may do
-//	password.go  passwords, and the limits on guessing them
+//	password.go  passwords, and the limit on the work of checking them
 //	revoke.go    how requests in progress learn that their credentials were revoked
 //	slots.go     limits on concurrent requests, shared between tokens
 //	memory.go    limits on memory
@@ -93,6 +93,9 @@ func New(cfg *config.Config, id *identity.Identity, tokens Tokens, log *zap.Logg
 	}
 	return a
 }
+
+// AlwaysAuthenticates reports whether clients need credentials even if the state does not require tokens.
+func (a *Access) AlwaysAuthenticates() bool { return a.Root != nil && !a.Open }
 
 // Tokens are part of the replicated data.
 type Tokens interface {

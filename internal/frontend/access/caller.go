@@ -196,7 +196,7 @@ func (c *Caller) Readable(keys []string) []string {
 
 // CanWrite reports whether the client may write any keys at all.
 func (c *Caller) CanWrite() bool {
-	return c.HasAllRights() || slices.ContainsFunc(c.Token.Rights.Grants, func(g kv.Grant) bool { return g.Write })
+	return c.Token.Rights.CanWrite()
 }
 
 // MissingRight returns the error for a client without a right. A client without a token is asked for one.

@@ -25,25 +25,22 @@ import (
 // The secret of a user's token is derived from its password with PBKDF2 (RFC 8018). A login repeats the derivation, and
 // returns an ordinary token. There are no sessions: every member accepts the token until the password is changed.
 //
-// A derivation is slow on purpose, and anyone can request one, so logins wait in queues:
+// A derivation is deliberately slow, and anyone can request one. Derivations therefore use at most half of the CPUs,
+// and client addresses take turns, so that one address cannot delay all others. The only penalty for a wrong password
+// is the time that the check takes, because a lockout would also affect clients that share the attacker's address or
+// user name.
 //
-//	queue             concurrency    purpose
-//	address and user  1              after a wrong password, the next attempt waits for guessInterval
-//	all guessers      1              all clients that have just sent a wrong password count as one address
-//	address           1              addresses take turns
-//	CPUs              half the CPUs  other requests can still be served
-//
-// Once a user has logged in from an address, its logins from there need no derivation: the member remembers a keyed
-// hash of the password. These logins wait only in a queue that allows knownGuesses wrong passwords per guessInterval. A
-// client that guesses therefore does not lock out others behind the same proxy.
+// The member remembers each user's last correct password, so that many machines can log in with one derivation. The
+// member looks up the password only when it is the login's turn, and a wrong password then holds the turn for
+// guessTime. Otherwise, an attacker could treat any response that is not immediate as a rejection and try the next
+// password without waiting. Unlike a derivation, guessTime does not take longer on a busy machine, where a longer delay
+// would make other clients at the attacker's address time out.
 
 const (
-	maxPassword     = 72 // bytes of a new password; the limit of bcrypt, and so of etcd
-	guessInterval   = time.Second
-	knownGuesses    = 64
-	maxLogins       = 4096   // in progress; one client address can have half of them
-	maxQueuedLogins = 256    // for one client address and user
-	maxKnownLogins  = 16_384 // that the member remembers
+	maxPassword    = 72           // bytes of a new password; the limit of bcrypt, and so of etcd
+	maxKnownLogins = kv.MaxTokens // number of logins that the member remembers
+
+	guessTime = 100 * time.Millisecond // about as long as a derivation on an idle machine
 )
 
 // Errors of Login.
@@ -63,86 +60,73 @@ var knownKey = rand.Text()
 
 // logins are the logins in progress, and those that have succeeded.
 type logins struct {
-	slots  Slots
+	slots  Slots // for each client address
 	failed rateLimit
-	mu     sync.Mutex
-	queues map[queueKey]*queue
-	known  map[queueKey]knownLogin
+	mu     struct {
+		sync.Mutex
+		queues map[string]*queue     // by client address
+		known  map[string]knownLogin // by user
+	}
 }
 
-// queueKey identifies a queue. For an address's queue, user is empty. For the queue of all guessers, host is empty too.
-type queueKey struct {
-	host, user string
-	turns      int // logins that proceed at once; more than one if the user has logged in from this address
-}
-
+// knownLogin is the result of a derivation with a correct password.
 type knownLogin struct {
-	salt, token string
-	sum         [sha256.Size]byte // of knownKey and the password
+	input [sha256.Size]byte // see hashInput
+	token string
+	hash  [sha256.Size]byte // of the token's secret
 }
 
-// queue lets a limited number of logins proceed. It exists only while it contains a login.
+// hashInput returns a hash that identifies the input of a derivation.
+func hashInput(password, salt string) [sha256.Size]byte {
+	return sha256.Sum256([]byte(knownKey + salt + password))
+}
+
+// queue lets the requests from one address proceed one at a time, in order. It exists only while it contains a request.
 type queue struct {
-	turns       chan struct{}   // a semaphore
-	size        int             // guarded by logins.mu
-	guessed     context.Context // ends after the first wrong password
-	markGuessed context.CancelFunc
+	turn *semaphore.Weighted
+	size int // guarded by logins.mu
 }
 
-// enter waits for a turn in a queue. The caller must call leave unless there is an error.
-func (l *logins) enter(ctx context.Context, key queueKey) (_ *queue, leave func(), _ error) {
-	q, size := l.resize(key, 1)
-	var rejected <-chan struct{}
-	if size > 2*cap(q.turns)+3 { // a long queue of guesses would only use up the memory and the slots for other logins
-		rejected = q.guessed.Done()
-	}
-	if key.user == "" || size <= maxQueuedLogins {
-		select {
-		case q.turns <- struct{}{}:
-			return q, func() { <-q.turns; l.resize(key, -1) }, nil
-		case <-rejected:
-		case <-ctx.Done():
-		}
-	}
-	l.resize(key, -1)
-	return nil, nil, errs.Overloaded
-}
-
-// resize changes the size of a queue, and returns the queue with its new size.
-func (l *logins) resize(key queueKey, change int) (*queue, int) {
+// enter adds a request to the queue of an address. The caller must call leave.
+func (l *logins) enter(host string) *queue {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.queues == nil {
-		l.queues, l.known = map[queueKey]*queue{}, map[queueKey]knownLogin{}
+	if l.mu.queues == nil {
+		l.mu.queues = map[string]*queue{}
 	}
-	q := l.queues[key]
+	q := l.mu.queues[host]
 	if q == nil {
-		q = &queue{turns: make(chan struct{}, key.turns)}
-		q.guessed, q.markGuessed = context.WithCancel(context.Background())
-		l.queues[key] = q
+		q = &queue{turn: semaphore.NewWeighted(1)}
+		l.mu.queues[host] = q
 	}
-	q.size += change
+	q.size++
+	return q
+}
+
+func (l *logins) leave(host string) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	q := l.mu.queues[host]
+	q.size--
 	if q.size == 0 {
-		delete(l.queues, key)
+		delete(l.mu.queues, host)
 	}
-	return q, q.size
 }
 
-// recall returns the last login of a user from an address, and whether it used the user's current password.
-func (l *logins) recall(host string, user *kv.Token) (knownLogin, bool) {
+// recall returns the last successful login of a user, or the zero value.
+func (l *logins) recall(user string) knownLogin {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	k, ok := l.known[queueKey{host: host, user: user.Name}]
-	return k, ok && k.salt == user.Salt
+	return l.mu.known[user]
 }
 
-func (l *logins) remember(host, user string, k knownLogin) {
+func (l *logins) remember(user string, login knownLogin) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if len(l.known) == maxKnownLogins {
-		clear(l.known)
+	if l.mu.known == nil || len(l.mu.known) > maxKnownLogins { // some of these users have been deleted
+		l.mu.known = map[string]knownLogin{}
 	}
-	l.known[queueKey{host: host, user: user}] = k
+	l.mu.known[user] = login
 }
 
 // host returns the client's address without the port. All addresses of an IPv6 /64 network count as one, because a
@@ -155,13 +139,16 @@ func (c *Caller) host() string {
 	return cmp.Or(host, "unknown")
 }
 
-// compute runs a slow function once the client's address has its turn and a CPU is available.
+// compute runs a slow function once it is the turn of the client's address and a CPU is available. It returns
+// errs.Overloaded if ctx ends first.
 func (c *Caller) compute(ctx context.Context, f func()) error {
-	_, leave, err := c.Access.logins.enter(ctx, queueKey{host: c.host(), turns: 1})
-	if err != nil {
-		return err
+	host := c.host()
+	q := c.Access.logins.enter(host)
+	defer c.Access.logins.leave(host)
+	if q.turn.Acquire(ctx, 1) != nil {
+		return errs.Overloaded
 	}
-	defer leave()
+	defer q.turn.Release(1)
 	if cpus.Acquire(ctx, 1) != nil {
 		return errs.Overloaded
 	}
@@ -179,24 +166,49 @@ func derive(user, password, salt string) (token string, hash [sha256.Size]byte) 
 	return tokenWithSecret(user, secret)
 }
 
-// HashPassword sets the fields of change for a new password.
+// HashPassword sets the password fields in change. If the user already has this password, it reuses the current values
+// so that the user's token remains valid.
 func (c *Caller) HashPassword(ctx context.Context, change *kv.AuthChange, password string) error {
 	if len(password) > maxPassword {
 		return &Error{Err: errs.BadRequest, Detail: fmt.Sprintf("a password can have at most %d bytes", maxPassword)}
 	}
-	change.Salt = rand.Text()
 	return c.compute(ctx, func() {
+		if user, _ := c.Access.Tokens.Token(change.User); hasPassword(&user, password) {
+			change.Salt = user.Salt
+			change.Hash = user.Hash
+			change.Bcrypt = user.Bcrypt
+			return
+		}
+		change.Salt = rand.Text()
 		_, change.Hash = derive(change.User, password, change.Salt)
 		hash, _ := bcrypt.GenerateFromPassword([]byte(password), bcrypt.DefaultCost) // fails only if it is too long
 		change.Bcrypt = string(hash)
 	})
 }
 
-// Login returns the token for a user and its password. The password may also be the token itself. convert must
-// execute its argument with all rights; it is called at the first login of a user imported from etcd.
+// hasPassword reports whether the user's current token is derived from the password.
+func hasPassword(user *kv.Token, password string) bool {
+	if user.Salt == "" {
+		return false
+	}
+	_, hash := derive(user.Name, password, user.Salt)
+	return hash == user.Hash
+}
+
+// LoginOptions holds the settings that the calling API passes to Login.
+type LoginOptions struct {
+	// MaxLogins limits the logins in progress. One client address can use at most half of the limit.
+	MaxLogins int
+	// StoreDeadline limits the wait for the other members.
+	StoreDeadline Deadline
+	// Convert must execute its argument with all rights. It is called at the first login of a user imported from etcd.
+	Convert func(*kv.AuthChange) error
+}
+
+// Login returns the token for a user and its password. The password may also be the token itself.
 //
-// Login returns errs.Overloaded if too many others are waiting, or if it had to wait until ctx ended.
-func (c *Caller) Login(ctx context.Context, user, password string, convert func(*kv.AuthChange) error) (token string, err error) {
+// Login returns errs.Overloaded if too many logins are waiting, or if ctx ends while this one is waiting.
+func (c *Caller) Login(ctx context.Context, user, password string, o LoginOptions) (token string, err error) {
 	a := c.Access
 	bearer := Caller{Access: a, Credentials: Credentials{Authorization: []string{"Bearer " + password}}}
 	isToken := func() bool {
@@ -206,11 +218,11 @@ func (c *Caller) Login(ctx context.Context, user, password string, convert func(
 	if isToken() { // this needs no majority
 		return password, nil
 	}
-	if !a.logins.slots.Acquire(c.host(), maxLogins) {
+	if !a.logins.slots.Acquire(c.host(), o.MaxLogins) {
 		return "", errs.Overloaded
 	}
 	defer a.logins.slots.Release(c.host())
-	switch err = a.Tokens.FreshTokens(ctx); {
+	switch err = c.refresh(o.StoreDeadline); {
 	case err != nil:
 		return "", err
 	case a.Root == nil && !a.Tokens.NeedsToken():
@@ -218,73 +230,64 @@ func (c *Caller) Login(ctx context.Context, user, password string, convert func(
 	case isToken():
 		return password, nil
 	}
-	if token, err = c.checkPassword(ctx, user, password, convert); err == ErrWrongPassword {
+	if token, err = c.checkPassword(ctx, user, password, o.Convert); err == ErrWrongPassword {
 		a.logins.failed.warn(a.Log, "rejected logins with a wrong user name or password",
 			zap.String("last_from", c.Addr), zap.String("last_user", errs.Quote(user)))
 	}
 	return token, err
 }
 
-// checkPassword is the part of Login that waits in the queues.
-func (c *Caller) checkPassword(ctx context.Context, user, password string, convert func(*kv.AuthChange) error) (token string, err error) {
+// checkPassword is the part of Login that waits for its turn.
+func (c *Caller) checkPassword(ctx context.Context, name, password string, convert func(*kv.AuthChange) error) (string, error) {
 	password = password[:min(len(password), maxPassword)] // older versions of etcd accepted longer ones, but ignored the rest
-	l := &c.Access.logins
-	host := c.host()
-	sum := sha256.Sum256([]byte(knownKey + password))
-	t, _ := c.Access.Tokens.Token(user)
-	if t.Salt == "" {
+	user, _ := c.Access.Tokens.Token(name)
+	if user.Salt == "" {
 		return "", ErrWrongPassword
 	}
-	key := queueKey{host, user, 1}
-	if _, known := l.recall(host, &t); known {
-		key.turns = knownGuesses
-	}
-	q, leave, err := l.enter(ctx, key)
-	if err != nil {
-		return "", err
-	}
-	defer func() {
-		if err != ErrWrongPassword {
-			leave()
-			return
-		}
-		q.markGuessed()
-		time.AfterFunc(guessInterval, leave)
-	}()
-	if k, known := l.recall(host, &t); known && k.sum == sum { // again, because another login may just have succeeded
-		return k.token, nil
-	} else if known {
-		return "", ErrWrongPassword
-	}
-	if q.guessed.Err() != nil {
-		_, leaveGuessers, err := l.enter(ctx, queueKey{turns: 1})
-		if err != nil {
-			return "", err
-		}
-		defer leaveGuessers()
-	}
-	if token, err = c.verify(ctx, &t, password, convert); err == nil {
-		l.remember(host, user, knownLogin{t.Salt, token, sum})
-	}
-	return token, err
-}
 
-// verify returns the token of t if the password is correct.
-func (c *Caller) verify(ctx context.Context, t *kv.Token, password string, convert func(*kv.AuthChange) error) (token string, _ error) {
-	change, matchesEtcd := &kv.AuthChange{Op: kv.ConvertPassword, User: t.Name, Salt: t.Salt, Bcrypt: t.Bcrypt}, false
+	var login knownLogin
+	var correct bool
 	err := c.compute(ctx, func() {
-		token, change.Hash = derive(t.Name, password, t.Salt)
-		// bcrypt also accepts repetitions of the password with NUL in between. Those must not replace it.
-		matchesEtcd = t.Hash == [sha256.Size]byte{} && !strings.Contains(password, "\x00") &&
-			bcrypt.CompareHashAndPassword([]byte(t.Bcrypt), []byte(password)) == nil
+		user, _ = c.Access.Tokens.Token(name) // the password may have changed during the wait
+		login, correct = c.Access.logins.verify(&user, password)
 	})
 	switch {
 	case err != nil:
 		return "", err
-	case matchesEtcd:
-		return token, convert(change)
-	case t.HasSecret(change.Hash):
-		return token, nil
+	case !correct:
+		return "", ErrWrongPassword
+	case !user.HasSecret(login.hash): // only etcd's hash matches
+		err = convert(&kv.AuthChange{Op: kv.ConvertPassword, User: name, Salt: user.Salt, Hash: login.hash, Bcrypt: user.Bcrypt})
 	}
-	return "", ErrWrongPassword
+	return login.token, err
+}
+
+// verify reports whether a password is correct, and returns its token. It is slow, so it must run in Caller.compute.
+func (l *logins) verify(user *kv.Token, password string) (_ knownLogin, correct bool) {
+	login := knownLogin{input: hashInput(password, user.Salt)}
+	if known := l.recall(user.Name); known.token != "" && user.HasSecret(known.hash) {
+		if known.input == login.input {
+			return known, true
+		}
+		<-time.After(guessTime) // even if the client has disconnected
+		return knownLogin{}, false
+	}
+	login.token, login.hash = derive(user.Name, password, user.Salt)
+	if !user.HasSecret(login.hash) && !matchesEtcdHash(user, password) {
+		return knownLogin{}, false
+	}
+	l.remember(user.Name, login)
+	return login, true
+}
+
+// matchesEtcdHash reports whether the user was imported from etcd with this password, and has not logged in since.
+func matchesEtcdHash(user *kv.Token, password string) bool {
+	if user.Hash != [sha256.Size]byte{} {
+		return false
+	}
+	if strings.Contains(password, "\x00") {
+		// bcrypt also accepts NUL-separated repetitions of the password, which must not replace the real password.
+		return false
+	}
+	return bcrypt.CompareHashAndPassword([]byte(user.Bcrypt), []byte(password)) == nil
 }

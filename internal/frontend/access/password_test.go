@@ -8,7 +8,9 @@ import (
 	"errors"
 	"fmt"
 	"net/url"
+	"slices"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -16,6 +18,7 @@ import (
 	"go.uber.org/zap"
 	"go.uber.org/zap/zaptest/observer"
 	"golang.org/x/crypto/bcrypt"
+	"golang.org/x/sync/semaphore"
 
 	"pontoon/internal/base/errs"
 	"pontoon/internal/data/kv"
@@ -38,65 +41,162 @@ func loadUsers(t *testing.T, users ...kv.Token) *Access {
 	return &Access{Tokens: stateTokens{l.State(1)}, Log: zap.NewNop()}
 }
 
-func login(ctx context.Context, a *Access, addr, user, password string) (string, error) {
-	return (&Caller{Access: a, Credentials: Credentials{Addr: addr}}).Login(ctx, user, password, nil)
+const testMaxLogins = 256
+
+func loginOptions(ctx context.Context) LoginOptions {
+	return LoginOptions{
+		MaxLogins:     testMaxLogins,
+		StoreDeadline: func() (context.Context, context.CancelFunc) { return context.WithCancel(ctx) },
+	}
 }
 
-// A client that guesses gets one attempt per second, even with many connections and addresses in one IPv6 network. It
-// delays neither other users nor other machines.
-func TestGuessingIsLimited(t *testing.T) {
-	defer cheapPasswords()()
+func login(ctx context.Context, a *Access, addr, user, password string) (string, error) {
+	return (&Caller{Access: a, Credentials: Credentials{Addr: addr}}).Login(ctx, user, password, loginOptions(ctx))
+}
+
+// withApp returns the rules for the user app with the password "right", and its token. Until the test ends, derivations
+// are fast and have one CPU.
+func withApp(t *testing.T) (_ *Access, token string) {
+	t.Cleanup(cheapPasswords())
+	before := cpus
+	cpus = semaphore.NewWeighted(1)
+	t.Cleanup(func() { cpus = before })
+	token, hash := derive("app", "right", "salt")
+	return loadUsers(t, kv.Token{Name: "app", Salt: "salt", Hash: hash, Bcrypt: "bcrypt"}), token
+}
+
+// occupyCPU makes logins wait until release is called.
+func occupyCPU(t *testing.T) (release func()) {
+	if !cpus.TryAcquire(1) {
+		t.Fatal("the CPU is in use")
+	}
+	return func() { cpus.Release(1) }
+}
+
+// Wrong passwords do not lock out the user or the address, and they delay another address by only one check. All
+// addresses of an IPv6 network count as one.
+func TestAddressesTakeTurns(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		want, hash := derive("app", "right", "salt")
-		_, other := derive("other", "right", "salt")
-		a := loadUsers(t, kv.Token{Name: "app", Salt: "salt", Hash: hash}, kv.Token{Name: "other", Salt: "salt", Hash: other})
-		ctx, cancel := context.WithTimeout(t.Context(), 2500*time.Millisecond)
-		defer cancel()
-		results := make(chan error, 200)
-		var guessers sync.WaitGroup
-		for i := range cap(results) {
-			guessers.Go(func() {
-				_, err := login(ctx, a, fmt.Sprintf("[2001:db8::%x]:1", i), "app", fmt.Sprint(i))
-				results <- err
+		a, want := withApp(t)
+		release := occupyCPU(t)
+		const guesses = 100
+		var rejected atomic.Int64
+		var clients sync.WaitGroup
+		for i := range guesses {
+			clients.Go(func() {
+				if _, err := login(t.Context(), a, fmt.Sprintf("[2001:db8::%x]:1", i), "app", "wrong"); err == ErrWrongPassword {
+					rejected.Add(1)
+				}
 			})
 		}
 		synctest.Wait()
-		start := time.Now()
-		token, err1 := login(ctx, a, "10.0.0.1:1", "app", "right")
-		_, err2 := login(ctx, a, "[2001:db8::1]:1", "other", "right")
-		if token != want || err1 != nil || err2 != nil || time.Since(start) > 0 {
-			t.Errorf("%q, %v, %v after %v", token, err1, err2, time.Since(start))
+		var accepted atomic.Int64
+		for _, addr := range []string{"[2001:db8::1]:1", "10.0.0.1:1"} {
+			clients.Go(func() {
+				if token, err := login(t.Context(), a, addr, "app", "right"); token != want || err != nil {
+					t.Errorf("from %s: %q, %v", addr, token, err)
+				}
+				accepted.Add(1)
+			})
 		}
-		guessers.Wait()
-		close(results)
-		count := map[error]int{}
-		for err := range results {
-			count[err]++
-		}
-		if count[ErrWrongPassword] != 3 || count[errs.Overloaded] != 197 {
-			t.Errorf("results in 2.5 s: %v", count)
-		}
-		<-time.After(guessInterval)
-
-		// From an address where the user has logged in before, it can also do so while another client guesses.
-		for range knownGuesses - 1 {
-			if _, err := login(t.Context(), a, "10.0.0.1:2", "app", "wrong"); err != ErrWrongPassword {
-				t.Fatal(err)
-			}
-		}
-		start = time.Now()
-		for i, wait := range []time.Duration{0, 0, guessInterval} {
-			_, err := login(t.Context(), a, "10.0.0.1:2", "app", []string{"right", "wrong"}[i%2])
-			if (err == nil) != (i%2 == 0) || time.Since(start) != wait {
-				t.Errorf("login %d: %v after %v, want it after %v", i, err, time.Since(start), wait)
-			}
-		}
-		<-time.After(guessInterval)
 		synctest.Wait()
-		if n := len(a.logins.queues); n > 0 {
-			t.Errorf("%d queues remain", n)
+
+		// This takes the CPU after the logins that are already waiting for it.
+		clients.Go(func() { _ = cpus.Acquire(t.Context(), 1) }) // the context does not end
+		synctest.Wait()
+		release()
+		synctest.Wait()
+		if rejected.Load() != 1 || accepted.Load() != 1 {
+			t.Errorf("the first round checked %d wrong and %d right passwords, want 1 each", rejected.Load(), accepted.Load())
+		}
+		release()
+		clients.Wait()
+		if rejected.Load() != guesses || len(a.logins.mu.queues) > 0 {
+			t.Errorf("%d guesses were checked, and %d queues remain", rejected.Load(), len(a.logins.mu.queues))
 		}
 	})
+}
+
+// Logins wait until their deadline, even with a password that the member remembers. One address can fill only half of
+// the queue.
+func TestLoginQueueIsBounded(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		a, _ := withApp(t)
+		if _, err := login(t.Context(), a, "10.0.0.1:1", "app", "right"); err != nil {
+			t.Fatal(err)
+		}
+		defer occupyCPU(t)()
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		var waited atomic.Int64
+		var clients sync.WaitGroup
+		for _, addr := range append(slices.Repeat([]string{"10.0.0.1:1"}, testMaxLogins), "10.0.0.2:1") {
+			clients.Go(func() {
+				if _, err := login(ctx, a, addr, "app", "right"); err != errs.Overloaded {
+					t.Errorf("%v, want %v", err, errs.Overloaded)
+				}
+				if ctx.Err() != nil {
+					waited.Add(1)
+				}
+			})
+			synctest.Wait()
+		}
+		clients.Wait()
+		if want := int64(testMaxLogins/2 + 1); waited.Load() != want {
+			t.Errorf("%d logins waited, want %d", waited.Load(), want)
+		}
+	})
+}
+
+// A remembered password does not speed up guessing, even from many addresses.
+func TestGuessesTakeTime(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		a, _ := withApp(t)
+		if _, err := login(t.Context(), a, "10.0.0.1:1", "app", "right"); err != nil {
+			t.Fatal(err)
+		}
+		const guesses = 20
+		start := time.Now()
+		var clients sync.WaitGroup
+		for i := range guesses {
+			clients.Go(func() {
+				if _, err := login(t.Context(), a, fmt.Sprintf("10.0.0.%d:1", i), "app", "wrong"); err != ErrWrongPassword {
+					t.Error(err)
+				}
+			})
+		}
+		clients.Wait()
+		if took := time.Since(start); took != guesses*guessTime {
+			t.Errorf("%d guesses took %v", guesses, took)
+		}
+	})
+}
+
+// One derivation serves all addresses. The token remains valid until the user gets a different password.
+func TestPasswordIsRememberedUntilItChanges(t *testing.T) {
+	a, want := withApp(t)
+	setPassword := func(password string) {
+		change := &kv.AuthChange{Op: kv.SetPassword, User: "app"}
+		if err := (&Caller{Access: a}).HashPassword(t.Context(), change, password); err != nil {
+			t.Fatal(err)
+		}
+		a.Tokens.(stateTokens).Apply(1, &kv.Batch{Commands: []kv.Command{{Op: kv.OpAuth, Auth: change}}}, nil)
+	}
+	setPassword("right")
+	for _, addr := range []string{"10.0.0.1:1", "10.0.0.2:1"} {
+		if token, err := login(t.Context(), a, addr, "app", "right"); token != want || err != nil {
+			t.Errorf("from %s: %q, %v", addr, token, err)
+		}
+		iterations++ // another derivation would return another token
+	}
+
+	setPassword("new")
+	if _, err := login(t.Context(), a, "10.0.0.1:1", "app", "right"); err != ErrWrongPassword {
+		t.Errorf("the old password: %v", err)
+	}
+	if token, err := login(t.Context(), a, "10.0.0.1:1", "app", "new"); token == want || err != nil {
+		t.Errorf("the new password: %q, %v", token, err)
+	}
 }
 
 // The hash in an etcd snapshot is not a credential; only the password is.
@@ -115,10 +215,12 @@ func TestPasswordFromEtcd(t *testing.T) {
 	if _, err := login(t.Context(), a, "10.0.0.2:1", "a_b c", "right\x00right"); err != ErrWrongPassword {
 		t.Errorf("a repetition of the password: %v", err)
 	}
-	token, err := (&Caller{Access: a}).Login(t.Context(), "a_b c", "right", func(change *kv.AuthChange) error {
+	options := loginOptions(t.Context())
+	options.Convert = func(change *kv.AuthChange) error {
 		a.Tokens.(stateTokens).Apply(1, &kv.Batch{Commands: []kv.Command{{Op: kv.OpAuth, Auth: change}}}, nil)
 		return nil
-	})
+	}
+	token, err := (&Caller{Access: a}).Login(t.Context(), "a_b c", "right", options)
 	user, lookup := (&Caller{Access: a, Credentials: Credentials{Authorization: []string{"Bearer " + token}}}).lookupToken()
 	if err != nil || lookup != nil || user.Name != "a_b c" || user.Bcrypt != string(old) {
 		t.Errorf("%+v, %v, %v", user, err, lookup)

@@ -2,9 +2,11 @@ package access
 
 import (
 	"hash/maphash"
+	"slices"
 	"sync/atomic"
 
 	"pontoon/internal/base/errs"
+	"pontoon/internal/data/kv"
 )
 
 // Slots limits how many requests, streams or connections of one kind a member serves at once, and shares them between
@@ -85,9 +87,10 @@ func (s *Slots) add(principal string, n int64) (used, held int64) {
 	return s.Used.Add(n), held
 }
 
-// Principal identifies the client for Slots. It is empty for clients that may use all slots.
+// Principal identifies the client for Slots. It is empty for clients that may use all slots. These include users with
+// the role root, because a cluster that was started with etcd's flags has no root token.
 func (c *Caller) Principal() string {
-	if c.Token == nil || c.HasAllRights() {
+	if c.Token == nil || c.HasAllRights() || slices.Contains(c.Token.Roles, kv.Root) {
 		return ""
 	}
 	return c.Token.Principal

@@ -19,14 +19,17 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"sync/atomic"
 	"time"
 
 	"go.uber.org/zap"
 
 	"pontoon/api"
+	"pontoon/internal/base/secret"
 	"pontoon/internal/base/wait"
 	"pontoon/internal/data/replica"
+	"pontoon/internal/frontend"
 	"pontoon/internal/replication/storage"
 )
 
@@ -43,6 +46,8 @@ type Schedule struct {
 	Every      time.Duration
 	Keep       int      // number of the newest files to keep; at least 1
 	Recipients []string // public keys to encrypt backups for, if any
+	// Secrets returns the current cluster secrets, if any. The first one signs backups, and all are trusted.
+	Secrets func() []secret.Secret
 
 	Cluster, Member uint64                   // part of the file names
 	Replaces        func(member uint64) bool // reports whether Member is the successor of another member
@@ -66,12 +71,16 @@ type Schedule struct {
 	failures atomic.Int64
 
 	// The result of the last check, which Run owns. verified is the newest complete backup; it is read again only when
-	// it has changed. damaged has the names of newer ones that are incomplete, although they can be read.
+	// it or the secrets have changed. damaged has the names of newer ones that can be read, but are incomplete.
 	verified struct {
 		file
-		info fs.FileInfo
+		info    fs.FileInfo
+		secrets []secret.Secret
 	}
 	damaged map[string]bool
+	// superseded has the names of files that sort after the latest backup, although they existed before it. They cannot
+	// make another backup due. Otherwise, one planted file with the highest number would cause a backup every minute.
+	superseded []string
 }
 
 // Last returns when the newest complete backup was started, or Unix time 0 if there is none. If this process wrote the
@@ -130,7 +139,7 @@ func (s *Schedule) untilDue(ctx context.Context, running time.Duration) time.Dur
 		}
 	}
 
-	own := filter(inDir, s.isOwn)
+	own := filter(inDir, func(f file) bool { return s.isOwn(f) && !slices.Contains(s.superseded, f.Name) })
 	var newest *file
 	var unusable, wrongClock bool
 	s.damaged = map[string]bool{}
@@ -202,8 +211,9 @@ func (s *Schedule) hasDoubled(own []file) bool {
 	return most > 0 && int64(s.Summary().Keys) >= 2*most
 }
 
-// verify reports whether a backup exists and is complete. An object in a bucket is downloaded only once. A member
-// cannot read an encrypted file, so it relies on the check before the file got its name, unless the file changes.
+// verify reports whether a backup exists, is complete and, in a cluster with a secret, is authenticated. An object in a
+// bucket is not checked repeatedly. A member cannot decrypt an encrypted file, so unless the file changes, the member
+// relies on the check that was made before the file got its final name.
 func (s *Schedule) verify(ctx context.Context, f file) bool {
 	path := f.Name
 	info := s.verified.info
@@ -214,18 +224,30 @@ func (s *Schedule) verify(ctx context.Context, f file) bool {
 	case path != s.verified.Name:
 		err = checkUpload(ctx, path)
 	}
+	secrets := s.Secrets()
+	if err == nil && len(secrets) > 0 && !s.wasAuthenticated(path, info, secrets) {
+		_, err = f.authenticate(ctx, io.Discard, secrets)
+	}
 	if err != nil && ctx.Err() != nil { // the member is stopping, so err says nothing about the backup
 		return false
 	}
 	if err != nil {
 		verifyTask.Report(s.Log, err, zap.String("file", path))
 		_, unreadable := errors.AsType[*fs.PathError](err)
-		s.damaged[path] = !unreadable
+		// Authentication must not affect pruning, because a backup signed with an old secret is still good.
+		s.damaged[path] = !unreadable && !errors.Is(err, frontend.ErrNotAuthenticated)
 		return false
 	}
 	s.verified.file = f
 	s.verified.info = info
+	s.verified.secrets = secrets
 	return true
+}
+
+// wasAuthenticated reports whether a backup has been verified with these secrets, and is not known to have changed.
+func (s *Schedule) wasAuthenticated(path string, info fs.FileInfo, secrets []secret.Secret) bool {
+	known := path == s.verified.Name && slices.Equal(secrets, s.verified.secrets)
+	return known && (InBucket(path) || unchanged(s.verified.info, info))
 }
 
 // verifyOnDisk reads a backup in a directory, unless it has already been verified and has not changed since.
@@ -289,11 +311,13 @@ func (s *Schedule) runOnce(ctx context.Context) error {
 		return err
 	}
 
-	f, err := s.write(ctx, nextNumber(inDir))
+	secrets := s.Secrets()
+	f, err := s.write(ctx, nextNumber(inDir), secrets)
 	if err != nil {
 		return err
 	}
 	s.verified.file = f
+	s.verified.secrets = secrets
 	if !InBucket(f.Name) {
 		s.verified.info, err = os.Lstat(f.Name)
 		if err != nil {
@@ -301,6 +325,7 @@ func (s *Schedule) runOnce(ctx context.Context) error {
 		}
 	}
 	s.last.Store(&f.Time)
+	s.superseded = namesAfter(f, inDir)
 	s.Log.Info("backup written",
 		zap.String("file", f.Name),
 		zap.Int64("keys", f.Keys),
@@ -311,6 +336,16 @@ func (s *Schedule) runOnce(ctx context.Context) error {
 	return nil
 }
 
+// namesAfter returns the names of the files that sort after latest.
+func namesAfter(latest file, files []file) (names []string) {
+	for _, f := range files {
+		if f.Name > latest.Name {
+			names = append(names, f.Name)
+		}
+	}
+	return names
+}
+
 // nextNumber returns the number for a new backup in a directory with these files.
 func nextNumber(inDir []file) int {
 	if len(inDir) == 0 {
@@ -319,8 +354,8 @@ func nextNumber(inDir []file) int {
 	return min(inDir[len(inDir)-1].number+1, maxNumber)
 }
 
-// write writes and verifies the backup with this number.
-func (s *Schedule) write(ctx context.Context, number int) (file, error) {
+// write writes and verifies the backup with this number, and signs it with the first secret, if any.
+func (s *Schedule) write(ctx context.Context, number int, secrets []secret.Secret) (file, error) {
 	f := file{number: number, cluster: s.Cluster, member: s.Member}
 	temp, err := s.stage(ctx)
 	if err != nil {
@@ -335,9 +370,12 @@ func (s *Schedule) write(ctx context.Context, number int) (file, error) {
 	}
 
 	f.Time = time.Now()
-	name := func(end api.Trailer) string {
+	name := func(end api.Trailer, sum []byte) string {
 		f.Revision = end.Revision
 		f.Keys = end.Items
+		if len(secrets) > 0 {
+			f.signature = sign(secrets[0], f.baseName(), sum)
+		}
 		f.Name = join(s.Dir, f.baseName())
 		return f.Name
 	}

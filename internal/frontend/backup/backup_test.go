@@ -17,6 +17,7 @@ import (
 	"go.uber.org/zap"
 	"go.uber.org/zap/zaptest/observer"
 
+	"pontoon/internal/base/secret"
 	"pontoon/internal/data/replica"
 	"pontoon/internal/replication/storage"
 )
@@ -53,6 +54,7 @@ func schedule(dir string) *Schedule {
 		Dir:      dir,
 		Every:    time.Hour,
 		Keep:     2,
+		Secrets:  func() []secret.Secret { return nil },
 		Cluster:  0xabc,
 		Member:   3,
 		Replaces: func(uint64) bool { return false },

@@ -13,11 +13,11 @@ import (
 // fromEtcd opens the etcd snapshot in f, which it closes, by converting it to a backup in a temporary file. The
 // backup has the users and roles. A snapshot does not record how much time a lease had left, so each has its full TTL.
 func (o Opener) fromEtcd(ctx context.Context, name string, f *os.File) (*Source, error) {
-	state, hasChecksum, err := etcdsnap.ReadBackup(name, f)
+	snapshot, err := etcdsnap.ReadBackup(name, f)
 	if err != nil {
 		return nil, err
 	}
-	view, err := state.View(state.Revision())
+	view, err := snapshot.State.View(snapshot.State.Revision())
 	if err != nil {
 		return nil, err
 	}
@@ -27,7 +27,7 @@ func (o Opener) fromEtcd(ctx context.Context, name string, f *os.File) (*Source,
 		return nil, err
 	}
 	buffer := bufio.NewWriterSize(converted, 1<<20)
-	if err := errors.Join(httpapi.WriteExport(ctx, buffer, view), buffer.Flush()); err != nil {
+	if err := errors.Join(httpapi.WriteExport(ctx, buffer, view, snapshot.AuthRequired), buffer.Flush()); err != nil {
 		return nil, errors.Join(err, converted.Close())
 	}
 
@@ -35,6 +35,6 @@ func (o Opener) fromEtcd(ctx context.Context, name string, f *os.File) (*Source,
 	if err != nil {
 		return nil, err
 	}
-	s.NoChecksum = !hasChecksum
+	s.NoChecksum = !snapshot.HasChecksum
 	return s, nil
 }

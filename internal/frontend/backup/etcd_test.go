@@ -29,7 +29,7 @@ func etcdSnapshot(t *testing.T) []byte {
 	if err != nil {
 		t.Fatal(err)
 	}
-	f, err := etcdsnap.New(l.State(3), func() error { return nil })
+	f, err := etcdsnap.New(l.State(3), false, func() error { return nil })
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -63,12 +63,19 @@ func TestEtcdSnapshot(t *testing.T) {
 			lines = append(lines, fmt.Sprint(l.Key, l.Token, " ", l.Leased && !l.Expired))
 			return nil
 		})
-		if err := errors.Join(err, s.Close()); err != nil || !slices.Equal(lines, []string{"a false", "b true", "alice false"}) {
+		if err := errors.Join(err, s.Close()); err != nil || !slices.Equal(lines, []string{"alice false", "a false", "b true"}) {
 			t.Errorf("the lines are %q; %v", lines, err)
 		}
 		if s.End.Revision != 3 || s.NoChecksum != (cut > 0) {
 			t.Errorf("without the last %d bytes: %+v", cut, s)
 		}
+	}
+}
+
+// Members read the files in their backup directory, which other users may be able to write.
+func TestScheduledBackupIsNeverASnapshot(t *testing.T) {
+	if _, err := (Opener{}).File(t.Context(), plant(t, t.TempDir(), 1, etcdSnapshot(t))); err == nil {
+		t.Error("the file was opened as a snapshot")
 	}
 }
 

@@ -13,6 +13,7 @@ import (
 	"maps"
 	"math"
 	"os"
+	"path"
 	"slices"
 	"strings"
 	"time"
@@ -20,7 +21,9 @@ import (
 	"filippo.io/age"
 
 	"pontoon/api"
+	"pontoon/internal/base/secret"
 	"pontoon/internal/data/etcdsnap"
+	"pontoon/internal/frontend"
 	"pontoon/internal/frontend/httpapi"
 	"pontoon/internal/replication/storage"
 )
@@ -90,14 +93,17 @@ func (unencrypted) Close() error { return nil }
 //
 // If path is in a bucket, temp must come from Stage. Save uploads it, and downloads it again to check it.
 func Save(ctx context.Context, temp *os.File, out io.Writer, path string, c Content) (api.Trailer, error) {
-	return saveAs(ctx, temp, out, func(api.Trailer) string { return path }, c)
+	return saveAs(ctx, temp, out, func(api.Trailer, []byte) string { return path }, c)
 }
 
+// namer returns the path of a backup, given its last line and the checksum of the stored bytes.
+type namer func(end api.Trailer, sum []byte) string
+
 // saveAs is like Save, for a path that depends on the content. It always calls name, also after an error.
-func saveAs(ctx context.Context, temp *os.File, out io.Writer, name func(api.Trailer) string, c Content) (api.Trailer, error) {
+func saveAs(ctx context.Context, temp *os.File, out io.Writer, name namer, c Content) (api.Trailer, error) {
 	written := sha256.New()
 	end, err := c.Copy(ctx, io.MultiWriter(out, written))
-	path := name(end)
+	path := name(end, written.Sum(nil))
 	if err == nil {
 		err = readBack(ctx, temp, path, written.Sum(nil))
 	}
@@ -201,6 +207,8 @@ type Source struct {
 	Backup api.Backup
 	// NoChecksum is set for a copy of etcd's database. It may lack the latest changes, and damage may go unnoticed.
 	NoChecksum bool
+	// NotAuthenticated says why a scheduled backup was opened without a valid signature. Otherwise it is nil.
+	NotAuthenticated error
 
 	file       *os.File
 	identities []age.Identity
@@ -235,7 +243,12 @@ type Opener struct {
 	Identities []age.Identity
 	Cluster    string      // whose backup to take from a directory; may be empty if only one cluster has written there
 	To         time.Time   // in a directory, ignore backups that were started later; zero means no limit
-	Skipped    func(error) // called for each backup in a directory that is skipped as damaged or empty
+	Skipped    func(error) // called for each backup in a directory that is skipped
+
+	// Secrets are the cluster secrets, if any. From a directory, only a backup signed with one of them is chosen.
+	Secrets []secret.Secret
+	// IgnoreSignature allows any backup to be chosen. Without it, a directory with signed backups requires Secrets.
+	IgnoreSignature bool
 }
 
 // File opens the backup in a regular file, or in an object of a bucket.
@@ -267,7 +280,8 @@ func (o Opener) Stream(ctx context.Context, name string, write func(io.Writer) e
 
 // open returns the source in f, which is closed with it, or after an error.
 func (o Opener) open(ctx context.Context, name string, f *os.File) (*Source, error) {
-	if etcdsnap.IsSnapshot(f) {
+	// A scheduled backup is never a snapshot. bbolt trusts its input, so a planted file could crash the process.
+	if !IsScheduled(name) && etcdsnap.IsSnapshot(f) {
 		return o.fromEtcd(ctx, name, f)
 	}
 	return o.verified(ctx, name, f)
@@ -293,8 +307,52 @@ func (o Opener) verified(ctx context.Context, name string, f *os.File) (*Source,
 	return s, nil
 }
 
-// Newest opens the newest scheduled backup in dir, up to o.To, that is complete and has keys that have not expired. It
-// does not fall back to an older one if a newer one merely cannot be read or decrypted.
+// Named opens a file or an object that the operator has chosen. If it is a scheduled backup, a wrong signature is not
+// an error; it is reported in Source.NotAuthenticated.
+func (o Opener) Named(ctx context.Context, path string) (*Source, error) {
+	f, scheduled := parseFile(path)
+	if !scheduled {
+		return o.File(ctx, path)
+	}
+	o.IgnoreSignature = true
+	return o.scheduled(ctx, f)
+}
+
+// scheduled opens a scheduled backup, and checks its signature if there are secrets.
+func (o Opener) scheduled(ctx context.Context, f file) (*Source, error) {
+	reason := f.notAuthenticated("no cluster secret (--secret-file) was given")
+	if len(o.Secrets) > 0 {
+		// The source reads a private copy, so the content cannot be changed after the check.
+		s, err := o.Stream(ctx, f.Name, func(w io.Writer) error {
+			_, err := f.authenticate(ctx, w, o.Secrets)
+			return err
+		})
+		if !o.IgnoreSignature || !errors.Is(err, frontend.ErrNotAuthenticated) {
+			return s, err
+		}
+		reason = err
+	}
+	s, err := o.File(ctx, f.Name)
+	if err != nil {
+		return nil, err
+	}
+	s.NotAuthenticated = reason
+	return s, nil
+}
+
+// object opens a name in a bucket that has no objects below it. The operator may have meant a prefix, and an attacker
+// may have replaced its backups with a single object. With a secret, the name must therefore look like a file name.
+func (o Opener) object(ctx context.Context, name string) (*Source, error) {
+	isFileName := slices.Contains([]string{".ndjson", ".age", ".db"}, path.Ext(name))
+	if len(o.Secrets) > 0 && !o.IgnoreSignature && !isFileName {
+		return nil, fmt.Errorf("%s has no scheduled backups; to use it as a single, unauthenticated backup, "+
+			"add --ignore-signature", name)
+	}
+	return o.Named(ctx, name)
+}
+
+// Newest opens the newest scheduled backup in dir, up to o.To, that is authenticated (see Opener), is complete and has
+// keys that have not expired. It does not fall back to an older one if a newer one merely cannot be read or decrypted.
 func (o Opener) Newest(ctx context.Context, dir string) (*Source, error) {
 	entries, err := listFiles(ctx, dir)
 	if err != nil {
@@ -302,19 +360,28 @@ func (o Opener) Newest(ctx context.Context, dir string) (*Source, error) {
 	}
 	hasKey := InBucket(dir) && strings.Count(strings.TrimSuffix(dir, "/"), "/") > 2 // s3://BUCKET/KEY
 	if len(entries) == 0 && hasKey && o.To.IsZero() {
-		return o.File(ctx, dir) // it is not a prefix, so it may be an object
+		return o.object(ctx, dir) // it is not a prefix, so it may be an object
 	}
-	files, err := o.ofCluster(dir, parseFiles(dir, entries))
+	files, err := o.ofCluster(dir, o.withoutForeignClusters(ctx, parseFiles(dir, entries)))
 	if err != nil {
 		return nil, err
+	}
+	if len(o.Secrets) == 0 && !o.IgnoreSignature && slices.ContainsFunc(files, file.isSigned) {
+		return nil, fmt.Errorf("the backups in %s are signed and cannot be authenticated without their cluster secret; "+
+			"add --secret-file, or --ignore-signature if you trust everyone who can write there", dir)
 	}
 	files, err = o.upToTime(dir, files)
 	if err != nil {
 		return nil, err
 	}
+	return o.lastUsable(ctx, dir, files)
+}
 
+// lastUsable opens the last of the files that Newest may choose.
+func (o Opener) lastUsable(ctx context.Context, dir string, files []file) (*Source, error) {
+	hint := "to use another file, give its name"
 	for _, f := range slices.Backward(files) {
-		s, err := o.File(ctx, f.Name)
+		s, err := o.scheduled(ctx, f)
 		if err == nil && s.live {
 			s.Backup = f.Backup
 			return s, nil
@@ -326,9 +393,40 @@ func (o Opener) Newest(ctx context.Context, dir string) (*Source, error) {
 		if unreadable || errors.Is(err, errIdentity) || ctx.Err() != nil {
 			return nil, err
 		}
+		if errors.Is(err, frontend.ErrNotAuthenticated) {
+			hint = "add the secret that signed the backups to --secret-file as a second line, " +
+				"or use --ignore-signature if it is lost and you trust everyone who can write there"
+		}
 		o.Skipped(err)
 	}
-	return nil, fmt.Errorf("%s has no complete scheduled backup with keys; to use another file, give its name", dir)
+	return nil, fmt.Errorf("%s has no complete scheduled backup with keys that can be used; %s", dir, hint)
+}
+
+// withoutForeignClusters skips the clusters that have no authenticated backup, if a cluster must be chosen. Otherwise,
+// a single planted file would force the operator to choose, and could look like the best choice.
+func (o Opener) withoutForeignClusters(ctx context.Context, all []file) []file {
+	isOtherCluster := func(f file) bool { return f.cluster != all[0].cluster }
+	mustChoose := o.Cluster == "" && slices.ContainsFunc(all, isOtherCluster)
+	if !mustChoose || len(o.Secrets) == 0 || o.IgnoreSignature {
+		return all
+	}
+
+	keep := map[uint64]bool{} // by cluster
+	for _, f := range slices.Backward(all) {
+		if keep[f.cluster] {
+			continue
+		}
+		_, err := f.authenticate(ctx, io.Discard, o.Secrets)
+		if errors.Is(err, frontend.ErrNotAuthenticated) {
+			o.Skipped(err)
+		} else {
+			keep[f.cluster] = true // a file that cannot be read may be genuine
+		}
+	}
+	if len(keep) == 0 { // the secret is probably wrong, and the operator needs the list of clusters
+		return all
+	}
+	return filter(all, func(f file) bool { return keep[f.cluster] })
 }
 
 // ofCluster returns the backups of the chosen cluster.

@@ -8,9 +8,11 @@ import (
 	"io"
 	"io/fs"
 	"os"
+	"path/filepath"
 	"regexp"
 	"slices"
 	"strconv"
+	"strings"
 	"time"
 
 	"pontoon/api"
@@ -19,15 +21,16 @@ import (
 
 // file is a scheduled backup. Its name is
 //
-//	pontoon-backup-NUMBER-TIME-revision-N-keys-N-CLUSTER-MEMBER.ndjson
+//	pontoon-backup-NUMBER-TIME-revision-N-keys-N-hmac-SIGNATURE-CLUSTER-MEMBER.ndjson
 //
 // so a list needs neither a download nor the private key. NUMBER is higher than that of every backup that was already
 // in the directory, so names sort in the order in which the backups were written. Files with other names are never
-// deleted.
+// deleted. Without a cluster secret, the name has no signature (signature.go).
 type file struct {
 	api.Backup      // Time has a monotonic time if this process wrote the backup
 	number          int
 	cluster, member uint64
+	signature       string
 }
 
 const (
@@ -37,30 +40,49 @@ const (
 
 // nameParts also matches the names that earlier versions used, which lack the revision and the number of keys.
 var nameParts = regexp.MustCompile(
-	`^pontoon-backup-(\d{8})-(\w+)(?:-revision-(\d+)-keys-(\d+))?-([0-9a-f]{16})-(\d+)\.ndjson$`)
+	`^pontoon-backup-(\d{8})-(\w+)(?:-revision-(\d+)-keys-(\d+))?(?:-hmac-([0-9a-f]{32}))?-([0-9a-f]{16})-(\d+)\.ndjson$`)
 
 // baseName returns the name of f without its directory.
 func (f file) baseName() string {
-	return fmt.Sprintf("pontoon-backup-%08d-%s-revision-%d-keys-%d-%016x-%d.ndjson",
-		f.number, f.Time.UTC().Format(stamp), f.Revision, f.Keys, f.cluster, f.member)
+	signature := ""
+	if f.isSigned() {
+		signature = signaturePrefix + f.signature
+	}
+	return fmt.Sprintf("pontoon-backup-%08d-%s-revision-%d-keys-%d%s-%016x-%d.ndjson",
+		f.number, f.Time.UTC().Format(stamp), f.Revision, f.Keys, signature, f.cluster, f.member)
+}
+
+// parseFile returns the scheduled backup at a path, and reports whether the path is named like one.
+func parseFile(path string) (file, bool) {
+	f := file{Backup: api.Backup{Name: path}}
+	parts := nameParts.FindStringSubmatch(filepath.Base(path))
+	if parts == nil || strings.HasSuffix(path, "/") {
+		return f, false
+	}
+	// The numbers consist of digits. A missing one is zero, and a backup with an invalid time counts as very old.
+	f.number, _ = strconv.Atoi(parts[1])
+	f.Time, _ = time.Parse(stamp, parts[2])
+	f.Revision, _ = strconv.ParseInt(parts[3], 10, 64)
+	f.Keys, _ = strconv.ParseInt(parts[4], 10, 64)
+	f.signature = parts[5]
+	f.cluster, _ = strconv.ParseUint(parts[6], 16, 64)
+	f.member, _ = strconv.ParseUint(parts[7], 10, 64)
+	return f, true
+}
+
+// IsScheduled reports whether a path has the name of a scheduled backup.
+func IsScheduled(path string) bool {
+	_, scheduled := parseFile(path)
+	return scheduled
 }
 
 // parseFiles returns the entries of dir that are scheduled backups.
 func parseFiles(dir string, entries []dirEntry) (files []file) {
 	for _, e := range entries {
-		parts := nameParts.FindStringSubmatch(e.name)
-		if parts == nil {
-			continue
+		if f, scheduled := parseFile(join(dir, e.name)); scheduled {
+			f.Bytes = e.size
+			files = append(files, f)
 		}
-		f := file{Backup: api.Backup{Name: join(dir, e.name), Bytes: e.size}}
-		// The numbers consist of digits. A missing one is zero, and a backup with an invalid time counts as very old.
-		f.number, _ = strconv.Atoi(parts[1])
-		f.Time, _ = time.Parse(stamp, parts[2])
-		f.Revision, _ = strconv.ParseInt(parts[3], 10, 64)
-		f.Keys, _ = strconv.ParseInt(parts[4], 10, 64)
-		f.cluster, _ = strconv.ParseUint(parts[5], 16, 64)
-		f.member, _ = strconv.ParseUint(parts[6], 10, 64)
-		files = append(files, f)
 	}
 	return files
 }
@@ -115,10 +137,10 @@ func (s *Schedule) isOfCluster(f file) bool { return f.cluster == s.Cluster }
 
 func (s *Schedule) isOwn(f file) bool { return s.isOfCluster(f) && f.member == s.Member }
 
-// Open returns the content of a backup from List, which has not been verified. The error wraps frontend.ErrEncrypted if
-// the backup is encrypted.
+// Open implements frontend.Backups.
 func (s *Schedule) Open(ctx context.Context, b api.Backup) (io.ReadCloser, error) {
-	stored, err := openStream(ctx, b.Name)
+	f, _ := parseFile(b.Name) // List returns only scheduled backups
+	stored, err := f.openAuthenticated(ctx, s.Secrets())
 	if err != nil {
 		return nil, err
 	}

@@ -4,7 +4,6 @@ package backup
 // s3://. Failures to reach a backup are of type *fs.PathError in both cases, unlike errors in its content.
 
 import (
-	"cmp"
 	"context"
 	"crypto/sha256"
 	"encoding/hex"
@@ -12,17 +11,10 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
-	"net"
-	"net/http"
-	"net/url"
 	"os"
-	"path"
 	"strings"
-	"time"
 
 	"github.com/minio/minio-go/v7"
-	"github.com/minio/minio-go/v7/pkg/credentials"
-	"github.com/minio/minio-go/v7/pkg/s3utils"
 
 	"pontoon/internal/base/config"
 )
@@ -51,68 +43,9 @@ func CheckFlags(ctx context.Context, c *config.Config) error {
 	return nil
 }
 
-// stallLimit is how long a connection to a bucket may stall. A request is attempted three times.
-const stallLimit = 20 * time.Second
-
-// stallConn is a connection that fails if it makes no progress in either direction.
-type stallConn struct{ net.Conn }
-
-func (c stallConn) Read(b []byte) (int, error)  { return c.extended().Read(b) }
-func (c stallConn) Write(b []byte) (int, error) { return c.extended().Write(b) }
-
-func (c stallConn) extended() net.Conn {
-	_ = c.SetDeadline(time.Now().Add(stallLimit)) // fails only if the connection is closed, which the caller notices
-	return c.Conn
-}
-
-var transport = &http.Transport{
-	Proxy:              http.ProxyFromEnvironment,
-	DisableCompression: true,
-	DialContext: func(ctx context.Context, network, address string) (net.Conn, error) {
-		c, err := (&net.Dialer{Timeout: stallLimit}).DialContext(ctx, network, address)
-		return stallConn{c}, err
-	},
-}
-
-// s3 checks name and the endpoint, and calls do, unless it is nil, with the bucket and the key. It creates a new client
-// each time, so that renewed credentials are used.
-func s3(ctx context.Context, op, name string, do func(context.Context, *minio.Client, string, string) error) error {
-	endpoint := cmp.Or(os.Getenv("AWS_ENDPOINT_URL_S3"), os.Getenv("AWS_ENDPOINT_URL"), "https://s3.amazonaws.com")
-	u, err := url.Parse(endpoint)
-	if err != nil || u.Host == "" || strings.Trim(u.Path, "/") != "" {
-		return &fs.PathError{Op: op, Path: name, Err: errors.New("AWS_ENDPOINT_URL must have the form https://HOST")}
-	}
-
-	ctx, cancel := context.WithTimeout(ctx, 6*time.Hour) // for an endpoint that is extremely slow, but never stalls
-	defer cancel()
-	c, err := minio.New(u.Host, &minio.Options{
-		Secure:     u.Scheme != "http",
-		Region:     cmp.Or(os.Getenv("AWS_REGION"), os.Getenv("AWS_DEFAULT_REGION")),
-		Transport:  transport,
-		MaxRetries: 3,
-		Creds: credentials.NewChainCredentials([]credentials.Provider{
-			&credentials.EnvAWS{},
-			&credentials.FileAWSCredentials{},
-			&credentials.IAM{Client: &http.Client{Timeout: 2 * time.Second}},
-		}),
-	})
-
-	bucket, key, _ := strings.Cut(strings.TrimPrefix(name, "s3://"), "/")
-	if err == nil {
-		err = s3utils.CheckValidBucketName(bucket)
-	}
-	if err == nil && do != nil {
-		err = do(ctx, c, bucket, key)
-	}
-	if err != nil {
-		return &fs.PathError{Op: op, Path: name, Err: err}
-	}
-	return nil
-}
-
 // dirEntry is a regular file in a directory, or an object in a bucket.
 type dirEntry struct {
-	name string // without the directory
+	name string // without the directory; in a bucket, the name of a subdirectory ends with a slash
 	size int64
 }
 
@@ -126,7 +59,7 @@ func listFiles(ctx context.Context, dir string) (entries []dirEntry, err error) 
 			if info.Err != nil {
 				return info.Err
 			}
-			entries = append(entries, dirEntry{path.Base(info.Key), info.Size})
+			entries = append(entries, dirEntry{strings.TrimPrefix(info.Key, key), info.Size})
 		}
 		return ctx.Err()
 	})

@@ -57,7 +57,9 @@ func (s *Server) changeAuth(ctx context.Context, change kv.AuthChange, password 
 		return nil, badRequest(err)
 	}
 	if len(password) > 0 {
-		err := c.Wait(func(ctx context.Context) error { return c.HashPassword(ctx, &change, password[0]) })
+		ctx, cancel := context.WithTimeout(ctx, s.limits.MaxTimeout) // it waits in the same queue as logins
+		defer cancel()
+		err := c.InSlot(func() error { return c.HashPassword(ctx, &change, password[0]) })
 		if err != nil {
 			return nil, err
 		}
@@ -141,22 +143,43 @@ func (s *Server) Authenticate(ctx context.Context, r *pb.AuthenticateRequest) (*
 	}
 	callOf(ctx).logsIn.Store(true)
 	c := s.request(ctx)
-	ctx, cancel := c.WithDeadline()
+	ctx, cancel := context.WithTimeout(ctx, s.limits.MaxTimeout)
 	defer cancel()
-	token, err := c.Login(ctx, r.Name, r.Password, func(change *kv.AuthChange) error {
-		res, err := s.node.Propose(ctx, &kv.Command{Op: kv.OpAuth, Auth: change})
-		if err == nil && res.Refused != kv.NotRefused {
-			err = access.ErrWrongPassword // the password was changed in the meantime
-		}
-		return err
+	token, err := c.Login(ctx, r.Name, r.Password, access.LoginOptions{
+		MaxLogins:     s.maxLogins(),
+		StoreDeadline: c.WithDeadline,
+		Convert:       func(change *kv.AuthChange) error { return s.convertPassword(c, change) },
 	})
 	switch {
 	case errors.Is(err, access.ErrNoLogin):
 		return nil, rpctypes.ErrGRPCAuthNotEnabled
 	case errors.Is(err, access.ErrWrongPassword):
 		return nil, rpctypes.ErrGRPCAuthFailed
+	case errors.Is(err, errs.Overloaded):
+		return nil, errRetryLogin
 	}
 	return &pb.AuthenticateResponse{Header: s.header(0), Token: token}, err
+}
+
+// errRetryLogin uses Unavailable, the only code that makes etcd's Go client retry a login.
+var errRetryLogin = status.Error(codes.Unavailable, "etcdserver: too many requests to log in; retry later")
+
+// maxLogins returns how many logins may wait. Each one uses memory and possibly a connection, and a quarter of the
+// memory and of the connections must remain for other calls.
+func (s *Server) maxLogins() int {
+	calls := int(s.limits.Memory.Public.Limit / callBytes)
+	return max(min(calls, s.limits.MaxConns)*3/4, 1)
+}
+
+// convertPassword stores Pontoon's hash for a user that was imported from etcd.
+func (s *Server) convertPassword(c *frontend.Request, change *kv.AuthChange) error {
+	ctx, cancel := c.WithDeadline()
+	defer cancel()
+	res, err := s.node.Propose(ctx, &kv.Command{Op: kv.OpAuth, Auth: change})
+	if err == nil && res.Refused != kv.NotRefused {
+		return access.ErrWrongPassword // the password was changed in the meantime
+	}
+	return err
 }
 
 // AuthEnable makes all calls require a token.
@@ -184,7 +207,7 @@ func (s *Server) UserAdd(ctx context.Context, r *pb.AuthUserAddRequest) (*pb.Aut
 	return &pb.AuthUserAddResponse{Header: h}, err
 }
 
-// UserChangePassword replaces a user's password, which revokes its token.
+// UserChangePassword replaces a user's password, which revokes its token unless the password is the same.
 func (s *Server) UserChangePassword(
 	ctx context.Context, r *pb.AuthUserChangePasswordRequest,
 ) (*pb.AuthUserChangePasswordResponse, error) {
@@ -232,11 +255,11 @@ func (s *Server) RoleGrantPermission(
 	if r.Perm == nil {
 		return nil, rpctypes.ErrGRPCPermissionNotGiven
 	}
-	_, known := authpb.Permission_Type_name[int32(r.Perm.PermType)]
-	if !known || len(r.Perm.Key) == 0 || spanOf(r.Perm.Key, r.Perm.RangeEnd).Empty() {
+	grant, ok := etcdsnap.Grant(r.Perm)
+	if !ok {
 		return nil, rpctypes.ErrGRPCInvalidAuthMgmt
 	}
-	h, err := s.changeAuth(ctx, kv.AuthChange{Op: kv.GrantPermission, Role: r.Name, Grant: etcdsnap.Grant(r.Perm)})
+	h, err := s.changeAuth(ctx, kv.AuthChange{Op: kv.GrantPermission, Role: r.Name, Grant: grant})
 	return &pb.AuthRoleGrantPermissionResponse{Header: h}, err
 }
 
@@ -244,7 +267,10 @@ func (s *Server) RoleGrantPermission(
 func (s *Server) RoleRevokePermission(
 	ctx context.Context, r *pb.AuthRoleRevokePermissionRequest,
 ) (*pb.AuthRoleRevokePermissionResponse, error) {
-	keys := etcdsnap.Grant(&authpb.Permission{Key: r.Key, RangeEnd: r.RangeEnd})
+	keys, ok := etcdsnap.Grant(&authpb.Permission{Key: r.Key, RangeEnd: r.RangeEnd})
+	if !ok { // no role has such a permission, but etcd checks the caller and the role first
+		keys = kv.Grant{Prefix: "a", End: "a"} // an empty range
+	}
 	h, err := s.changeAuth(ctx, kv.AuthChange{Op: kv.RevokePermission, Role: r.Role, Grant: keys})
 	return &pb.AuthRoleRevokePermissionResponse{Header: h}, err
 }

@@ -11,6 +11,8 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	epb "go.etcd.io/etcd/server/v3/etcdserver/api/v3election/v3electionpb"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
 	"pontoon/internal/data/etcdsnap"
@@ -77,6 +79,18 @@ func TestReducedRightEndsWatches(t *testing.T) {
 	}
 }
 
+// A login that does not get its turn in time fails with the code that makes clients retry.
+func TestLoginTimeoutIsRetried(t *testing.T) {
+	n := serve(t)
+	n.token(t, "admin", kv.AllRights)
+	n.changeAuth(t, kv.AuthChange{Op: kv.AddUser, User: "app", Salt: "salt", Hash: [32]byte{1}})
+	n.server.limits.MaxTimeout = 0
+	_, err := n.server.Authenticate(directCall(t), &pb.AuthenticateRequest{Name: "app", Password: "password"})
+	if status.Code(err) != codes.Unavailable {
+		t.Errorf("%v, want the code Unavailable", err)
+	}
+}
+
 func TestUserSeesOnlyItself(t *testing.T) {
 	n := serve(t)
 	c, ctx := n.reader(t, "", "a"), t.Context()
@@ -132,7 +146,7 @@ func TestPermissionsKeepTheirForm(t *testing.T) {
 	} {
 		for kind := range authpb.Permission_READWRITE + 1 {
 			p := &authpb.Permission{PermType: kind, Key: []byte(keys[0]), RangeEnd: []byte(keys[1])}
-			if g := etcdsnap.Grant(p); g.Span() != want || !proto.Equal(etcdsnap.Permission(g), p) {
+			if g, _ := etcdsnap.Grant(p); g.Span() != want || !proto.Equal(etcdsnap.Permission(g), p) {
 				t.Errorf("%v becomes %+v, and then %v", p, g, etcdsnap.Permission(g))
 			}
 		}

@@ -319,6 +319,9 @@ func (s *Server) tap(ctx context.Context, i *tap.Info) (context.Context, error) 
 		// A few calls may start without memory if the whole budget is exhausted, rather than only the token's share. The
 		// next Read then waits for memory.
 		canWait := c.unreserved() <= maxUnreserved && c.mu.budget.exhausted(callBytes)
+		if !canWait && call.path == pb.Auth_Authenticate_FullMethodName {
+			return nil, errRetryLogin
+		}
 		if !canWait {
 			return nil, rpctypes.ErrGRPCRequestTooManyRequests
 		}

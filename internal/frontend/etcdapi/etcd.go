@@ -98,12 +98,15 @@ type Server struct {
 	// V1 serves the paths below /v1/, which belong to Pontoon's HTTP API. It must check the Host and Origin headers and
 	// the client's rights itself. It is optional, and set before Serve is called.
 	V1 http.Handler
+	// GatewayOff turns off the JSON calls, but not /version, /metrics and the health checks. It is set before Serve is
+	// called.
+	GatewayOff bool
 
 	node          Node
 	snapshot      sync.Mutex // held while a snapshot is created and sent
 	access        *access.Access
 	origins       http.CrossOriginProtection
-	limits        frontend.Limits // only MaxInFlight, MaxConns, DefaultTimeout, MaxHeap and Memory apply here
+	limits        frontend.Limits // only MaxInFlight, MaxConns, the timeouts, MaxHeap and Memory apply here
 	id            uint64          // of this member
 	log           *zap.Logger
 	json          map[string]jsonCall

@@ -383,7 +383,7 @@ func TestErrorsAreTranslated(t *testing.T) {
 		errs.Internal, errs.Canceled, errs.NoCluster, errs.KeyNotFound, errs.MemberUnreachable,
 		errs.IdempotencyMismatch, errs.IdempotencyExpired, errs.TooManyIdempotencyKeys,
 		errs.TokenNotFound, errs.TooManyTokens, errs.HostNotAllowed, errs.CrossOrigin,
-		errs.PathNotFound, errs.AmbiguousPath, errs.MethodNotAllowed, errs.Incomplete,
+		errs.PathNotFound, errs.AmbiguousPath, errs.MethodNotAllowed, errs.Incomplete, errs.Unprotected,
 	}
 	n := newTestNode()
 	n.start(t)

@@ -115,6 +115,10 @@ func (s *Server) serveJSON(w http.ResponseWriter, r *http.Request) {
 		return
 	case frontend.Probes{Live: s.node.Live, Ready: s.node.Checks, Full: s.node.Full}.Serve(w, r):
 		return
+	case s.GatewayOff:
+		const message = "this port does not serve JSON because of --enable-grpc-gateway=false"
+		writeError(w, http.StatusNotFound, status.New(codes.NotFound, message))
+		return
 	}
 
 	call := s.json[strings.Replace(r.URL.Path, "/v3beta/", "/v3/", 1)]

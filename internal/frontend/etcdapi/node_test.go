@@ -158,7 +158,13 @@ func (n *testNode) start(t testing.TB) {
 // startAs serves a node that overrides some methods of n.
 func (n *testNode) startAs(t testing.TB, node Node) {
 	t.Helper()
-	limits := frontend.Limits{MaxInFlight: 1000, MaxConns: 100, DefaultTimeout: 5 * time.Second, Memory: access.NewMemory(64 << 20)}
+	limits := frontend.Limits{
+		MaxInFlight:    1000,
+		MaxConns:       100,
+		DefaultTimeout: 5 * time.Second,
+		MaxTimeout:     time.Minute,
+		Memory:         access.NewMemory(64 << 20),
+	}
 	who := &access.Access{Tokens: n, Log: zap.NewNop()}
 	l, err := conns.Listen("127.0.0.1:0", "--listen-etcd", 100)
 	if err != nil {

@@ -49,8 +49,13 @@ func (s *Server) Snapshot(_ *pb.SnapshotRequest, out pb.Maintenance_SnapshotServ
 		return errs.Forbidden
 	}
 
+	if s.authEnabled(state) && !etcdsnap.HasRoot(state) {
+		s.log.Warn("sending a snapshot without the user root: Pontoon can restore it, but in etcd nobody could log in " +
+			"as an administrator; to use snapshots with etcd, add the user root with the role root")
+	}
+
 	defer s.newPin(ctx).Begin().Release()
-	file, err := etcdsnap.New(state, ctx.Err)
+	file, err := etcdsnap.New(state, s.access.AlwaysAuthenticates(), ctx.Err)
 	if err != nil {
 		return err
 	}

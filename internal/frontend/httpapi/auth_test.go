@@ -480,15 +480,24 @@ func TestHostIsChecked(t *testing.T) {
 	}
 }
 
-// Another client may have attached its keys to a lease. A renewal returns only those that the token can read.
+// Another client may attach its keys to a lease during a renewal. The renewal returns only the keys that the token can
+// read. The token then cannot renew the lease again.
 func TestRenewalHidesOtherKeys(t *testing.T) {
 	h, b := newSecured(t, zap.NewNop())
+	h.(*httpAPI).backend = &hooked{Backend: b, onPropose: func(ctx context.Context, c *kv.Command) (kv.Result, error) {
+		res, err := b.Propose(ctx, c)
+		if c.Op == kv.OpKeepAlive {
+			b.do(kv.Command{Op: kv.OpPut, Key: "a/2", Lease: 2}, kv.Command{Op: kv.OpPut, Key: "b/2", Lease: 2})
+		}
+		return res, err
+	}}
 	addr := serveTest(t, h)
 	grant := httpStep{call: "POST /v1/leases", headers: asApp, body: `{"ttl":"1m"}`, status: 201}
 	grant.run(t, addr, b.referenceBackend)
-	b.do(kv.Command{Op: kv.OpPut, Key: "a/2", Lease: 2}, kv.Command{Op: kv.OpPut, Key: "b/2", Lease: 2})
 	renew := httpStep{call: "PUT /v1/leases/2", headers: asApp, status: 200, text: `~"keys":["a/2"]`}
 	renew.run(t, addr, b.referenceBackend)
+	again := httpStep{call: "PUT /v1/leases/2", headers: asApp, status: 403}
+	again.run(t, addr, b.referenceBackend)
 }
 
 // An import treats another client's lease like one that does not exist, and reports the line that uses it.

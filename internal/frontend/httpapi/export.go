@@ -17,7 +17,8 @@ import (
 // An export has all entries of a span at one revision, one per line (application/x-ndjson), and an api.Trailer as the
 // last line. It reads a copy-on-write clone, so it does not block writers, and its own memory does not depend on the
 // size of the store. It does keep entries in memory that are overwritten meanwhile, so Limits.MaxExports limits the
-// number of concurrent exports. With tokens=true, a line for each token follows the entries.
+// number of concurrent exports. With tokens=true, a line for each token precedes the entries, so that a restore knows
+// the tokens before it writes a key (see anonymous.go).
 //
 // The trailer guarantees that the export is complete. It is therefore written only after the read has succeeded. After
 // an error, the connection is aborted, so that clients that ignore the trailer detect the error as well.
@@ -58,7 +59,7 @@ func (c *Call) export() error {
 
 	p := c.startPieces(headerNDJSON)
 	flush := http.NewResponseController(c.w)
-	var end api.Trailer
+	end := api.Trailer{End: true}
 	err := c.api.backend.Read(ctx, c.read, true, func(v *kv.View) (err error) {
 		if err := c.req.StillAllowed(); err != nil {
 			return err
@@ -66,7 +67,12 @@ func (c *Call) export() error {
 		release()
 
 		c.exportHeaders(v)
-		end, err = exportEntries(v, c.opt.span, c.opt.isOn(optKeys), func(e *api.Entry) error {
+		if c.opt.isOn(optTokens) {
+			exportTokens(v, &c.req.Token.Rights, &end, func(line []byte) { p.buf = p.spill(append(p.buf, line...)) })
+		}
+		protected := protectsKeys(v.State(), c.req.Access.AlwaysAuthenticates())
+		err = exportEntries(v, c.opt.span, c.opt.isOn(optKeys), &end, func(e *api.Entry) error {
+			e.Protected = protected
 			p.entry(e)
 			p.buf = append(p.buf, '\n')
 			if len(p.buf) == 1 && p.err == nil { // a piece was sent
@@ -74,11 +80,6 @@ func (c *Call) export() error {
 			}
 			return p.err
 		})
-		if c.opt.isOn(optTokens) {
-			exportTokens(v, &c.req.Token.Rights, &end, func(line []byte) []byte {
-				return p.spill(append(p.buf, line...))
-			})
-		}
 		if err != nil {
 			return err
 		}
@@ -103,9 +104,10 @@ func (c *Call) export() error {
 	panic(http.ErrAbortHandler)
 }
 
-// exportEntries calls add with each entry of the span in the format of an export, until add fails.
-func exportEntries(v *kv.View, span kv.Span, keysOnly bool, add func(*api.Entry) error) (end api.Trailer, err error) {
-	end = api.Trailer{End: true, Revision: v.Revision()}
+// exportEntries calls add with each entry of the span in the format of an export, until add fails. It records
+// their number and revision in end.
+func exportEntries(v *kv.View, span kv.Span, keysOnly bool, end *api.Trailer, add func(*api.Entry) error) (err error) {
+	end.Revision = v.Revision()
 	var shown api.Entry // reused, because it is on the heap
 	v.Ascend(span, func(e kv.Entry) bool {
 		l, ok := v.Lease(e.Lease)
@@ -120,11 +122,11 @@ func exportEntries(v *kv.View, span kv.Span, keysOnly bool, add func(*api.Entry)
 		err = add(&shown)
 		return err == nil
 	})
-	return end, err
+	return err
 }
 
 // exportTokens calls write with a line for each token whose rights are included in r, and counts them in end.
-func exportTokens(v *kv.View, r *kv.Rights, end *api.Trailer, write func([]byte) []byte) {
+func exportTokens(v *kv.View, r *kv.Rights, end *api.Trailer, write func(line []byte)) {
 	v.State().SaveTokens(r, time.Now().UnixMilli(), func(name string, data []byte) {
 		write(appendLine(nil, map[string]any{"token": name, "value_b64": data}))
 		end.Tokens++
@@ -136,8 +138,9 @@ func appendLine(dst []byte, v any) []byte {
 	return append(append(dst, line...), '\n')
 }
 
-// WriteExport writes an export of all keys and tokens to w.
-func WriteExport(ctx context.Context, w io.Writer, v *kv.View) (err error) {
+// WriteExport writes an export of all keys and tokens to w. authRequired means that clients need credentials even if
+// the state does not require tokens.
+func WriteExport(ctx context.Context, w io.Writer, v *kv.View, authRequired bool) (err error) {
 	var buf []byte
 	write := func(b []byte) []byte {
 		if err == nil {
@@ -146,14 +149,18 @@ func WriteExport(ctx context.Context, w io.Writer, v *kv.View) (err error) {
 		return b[:0]
 	}
 
-	end, _ := exportEntries(v, kv.Span{}, false, func(e *api.Entry) error {
+	end := api.Trailer{End: true}
+	exportTokens(v, &kv.AllRights, &end, func(line []byte) { write(line) })
+	protected := protectsKeys(v.State(), authRequired)
+	// The return value can be ignored: err already holds it, as well as any error from writing the tokens.
+	_ = exportEntries(v, kv.Span{}, false, &end, func(e *api.Entry) error {
+		e.Protected = protected
 		buf = write(append(e.StreamJSON(buf, write), '\n'))
 		if err == nil {
 			err = ctx.Err()
 		}
 		return err
 	})
-	exportTokens(v, &kv.AllRights, &end, write)
 	write(appendLine(buf, end))
 	return err
 }

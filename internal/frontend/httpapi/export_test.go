@@ -279,7 +279,7 @@ func TestWriteExport(t *testing.T) {
 		kv.Command{Op: kv.OpPut, Key: "long\xff", Value: make([]byte, 100)})
 	want := ask(t, h, "GET", "/v1/kv", "", acceptNDJSON).Body
 	var w backupWriter
-	err := b.Read(t.Context(), frontend.ReadOptions{}, true, func(v *kv.View) error { return WriteExport(t.Context(), &w, v) })
+	err := b.Read(t.Context(), frontend.ReadOptions{}, true, func(v *kv.View) error { return WriteExport(t.Context(), &w, v, false) })
 	if err != nil || w.String() != want || len(want) < 1_200_000 {
 		t.Errorf("%d bytes, %v; want the %d of an export", w.Len(), err, len(want))
 	}
@@ -289,7 +289,7 @@ func TestWriteExport(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	w.Reset()
-	err = b.Read(t.Context(), frontend.ReadOptions{}, true, func(v *kv.View) error { return WriteExport(ctx, &w, v) })
+	err = b.Read(t.Context(), frontend.ReadOptions{}, true, func(v *kv.View) error { return WriteExport(ctx, &w, v, false) })
 	if !errors.Is(err, context.Canceled) || strings.Contains(w.String(), `"end":true`) {
 		t.Errorf("a canceled backup wrote %d bytes: %v", w.Len(), err)
 	}
@@ -342,7 +342,7 @@ func TestExportBeforeFirstTick(t *testing.T) {
 	var b strings.Builder
 	v, err := l.State(2).View(2)
 	if err == nil {
-		err = WriteExport(t.Context(), &b, v)
+		err = WriteExport(t.Context(), &b, v, false)
 	}
 	if err != nil {
 		t.Fatal(err)

@@ -37,8 +37,10 @@ type importer struct {
 	chunk     importChunk
 	done      api.Imported
 	floor     int64 // with restore=true: what bumpFloor has reserved so far
+	protected bool  // a protected entry has been read (see anonymous.go)
 
 	saved      []kv.SavedToken // the tokens to restore
+	savedBytes int             // of all tokens in the backup
 	tokenNames []string
 }
 
@@ -114,6 +116,9 @@ func (im *importer) inSlot(run func() error) error {
 func (im *importer) next() (e importEntry, err error) {
 	for {
 		e, err = im.entryReader.next()
+		if err == nil && e.protected && !im.protected {
+			err = im.acceptProtected()
+		}
 		if err != nil || e.token == "" {
 			return e, err
 		}
@@ -339,6 +344,8 @@ func (im *importer) stopped(line int64, err error) error {
 	failure := &httpError{err: err, line: int(line), applied: &im.done}
 	if im.tokens > 0 && errors.Is(err, errs.ExceedsMemory) {
 		failure.hint = "restore the backup without its tokens, or on a member with more memory"
+	} else if errors.Is(err, errs.Unprotected) {
+		failure.hint = problem.Hint
 	} else if im.restore {
 		failure.hint = restoreHint(&problem)
 	} else if !errors.Is(err, errs.Incomplete) {

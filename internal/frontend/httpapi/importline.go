@@ -72,8 +72,8 @@ func (r *entryReader) next() (e importEntry, err error) {
 		switch {
 		case err != nil && r.lines.unterminated && r.restore:
 			return e, r.broken(lineText(r.line) + " is truncated")
-		case err == nil && r.restore && e.revision > maxBackupRevision:
-			err = r.json.bad("revisions of a backup must not exceed " + strconv.Itoa(maxBackupRevision))
+		case err == nil && r.restore && e.revision > kv.MaxStoredRevision:
+			err = r.json.bad("revisions of a backup must not exceed " + strconv.Itoa(kv.MaxStoredRevision))
 		}
 		if err != nil {
 			return e, err
@@ -129,6 +129,8 @@ type importEntry struct {
 	expired bool          // expires has passed
 	left    time.Duration // remaining TTL of a restored lease
 
+	protected bool // the exporting cluster required authentication
+
 	revision int64 // of the last change; in a trailer, that of the export
 
 	token string // its name; value is then a kv.SavedToken
@@ -138,7 +140,7 @@ type importEntry struct {
 }
 
 var lineFields = jsonFields{"key", "value", "key_b64", "value_b64", "create_revision", "mod_revision", "version",
-	"ttl", "lease", "expires", "delete", "end", "items", "revision", "token", "tokens"}
+	"ttl", "lease", "expires", "delete", "end", "items", "revision", "token", "tokens", "protected"}
 
 // parseImportLine parses the line in r. The value of the entry may be part of the line.
 func parseImportLine(r *jsonReader, l *entryLimits) (e importEntry, err error) {
@@ -157,6 +159,9 @@ func parseImportLine(r *jsonReader, l *entryLimits) (e importEntry, err error) {
 		case "delete":
 			e.delete = true
 			err = r.onlyTrue()
+		case "protected":
+			e.protected = true
+			err = r.onlyTrue()
 		case "end":
 			e.end = true
 			err = r.onlyTrue()
@@ -165,7 +170,7 @@ func parseImportLine(r *jsonReader, l *entryLimits) (e importEntry, err error) {
 		case "tokens":
 			e.tokens, err = r.integer(0, math.MaxInt64)
 		case "token":
-			e.token, err = r.key(false, kv.MaxTokenName)
+			e.token, err = r.key(false, kv.MaxSavedName)
 		case "mod_revision", "revision":
 			e.revision, err = r.integer(0, math.MaxInt64)
 		default: // revisions from the export are ignored, because a put creates its own

@@ -213,10 +213,10 @@ func retentionText() string {
 
 // A restore accepts the largest value that any flag permits.
 func TestRestoreAcceptsEveryValue(t *testing.T) {
-	for size, ok := range map[int]bool{MaxStoredValue: true, MaxStoredValue + 1: false} {
+	for size, ok := range map[int]bool{kv.MaxValueSize: true, kv.MaxValueSize + 1: false} {
 		_, err := config.Parse([]string{"--max-value-bytes", strconv.Itoa(size)}, nil)
 		if (err == nil) != ok {
-			t.Errorf("--max-value-bytes %d: %v, but a restore accepts up to %d bytes", size, err, MaxStoredValue)
+			t.Errorf("--max-value-bytes %d: %v, but a restore accepts up to %d bytes", size, err, kv.MaxValueSize)
 		}
 	}
 }

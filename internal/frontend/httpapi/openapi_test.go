@@ -145,6 +145,7 @@ var optionProbes = []optionProbe{
 	{optRestorable, "query", "restorable", "true", "yes"},
 	{optBase, "query", "base", "1", "0"},
 	{optTokens, "query", "tokens", "true", "yes"},
+	{optAllowAnonymous, "query", "allow_anonymous", "true", "yes"},
 	{optRestore, "query", "restore", "true", "yes"},
 	{optWatchKey, "query", "key", "k", ""},
 	{optFrom, "query", "from", "1", "0"},
@@ -441,7 +442,7 @@ func TestOpenAPISchemas(t *testing.T) {
 	}
 	fields := map[string]bool{}
 	full := api.Entry{Key: "k", Value: []byte("v"), CreateRevision: 1, ModRevision: 2, Version: 3, Lease: 4,
-		Expires: time.Unix(5, 0), TTL: time.Second, Deleted: true, Time: time.Unix(6, 0)}
+		Expires: time.Unix(5, 0), TTL: time.Second, Protected: true, Deleted: true, Time: time.Unix(6, 0)}
 	for _, e := range []api.Entry{full, {Key: "\xff", Value: []byte{0xff}, ModRevision: 1}} {
 		var raw map[string]any
 		text := e.AppendJSON(nil)

@@ -46,6 +46,7 @@ const (
 	optMode
 	optRestore
 	optTokens
+	optAllowAnonymous
 	optWatchKey    // key=, can be repeated
 	optWatchPrefix // prefix=, can be repeated
 	optFrom
@@ -348,6 +349,8 @@ var queryOptions = map[string]queryOption{
 	}},
 	"restore": flagOption(optRestore),
 	"tokens":  flagOption(optTokens),
+
+	"allow_anonymous": flagOption(optAllowAnonymous),
 
 	"match": {optMatch, "1 to KEY bytes", func(c *Call, v string) bool {
 		c.opt.patterns = append(c.opt.patterns, v)

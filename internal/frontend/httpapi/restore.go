@@ -25,15 +25,8 @@ import (
 // A restore that failed can be repeated from the start. It writes the same entries again, and leaves the leases that
 // exist unchanged.
 
-// MaxStoredValue is the size of the largest value that any API accepts, with any flags.
-const MaxStoredValue = 16 << 20
-
 // storedLimits include every entry that a store can contain.
-var storedLimits = entryLimits{kv.MaxKeySize, MaxStoredValue, time.Millisecond, kv.MaxTTL}
-
-// maxBackupRevision is the highest revision in a backup that leaves enough higher ones to skip to. No cluster reaches
-// it.
-const maxBackupRevision = 1<<60 - 2*kv.SpareRevisions
+var storedLimits = entryLimits{kv.MaxKeySize, kv.MaxValueSize, time.Millisecond, kv.MaxTTL}
 
 // BackupLine is a line of a backup, other than the trailer. Raw and Value are valid only until the next line is read.
 type BackupLine struct {
@@ -42,6 +35,7 @@ type BackupLine struct {
 	ModRevision     int64
 	Leased, Expired bool
 	Delete          bool // the line deletes the key; an export has no such lines
+	Protected       bool // the cluster required authentication
 }
 
 // VerifyBackup reads a backup and checks that it is complete and can be restored. It returns the numbers of keys and
@@ -94,12 +88,13 @@ func (r *entryReader) visitNext(visit func(BackupLine) error) error {
 		Leased:      e.lease != 0 || e.ttl != 0,
 		Expired:     e.expired,
 		Delete:      e.delete,
+		Protected:   e.protected,
 	})
 }
 
 // prepareRestore makes the store ready for the entries of the chunk.
 func (im *importer) prepareRestore() error {
-	if im.highest+kv.SpareRevisions > im.floor {
+	if min(im.highest+kv.SpareRevisions, kv.MaxRevision) > im.floor {
 		if err := im.bumpFloor(); err != nil {
 			return err
 		}
@@ -162,37 +157,60 @@ func (r *entryReader) decodeToken(e *importEntry) (kv.SavedToken, error) {
 // addToken keeps the token in e for restoreTokens, unless it has expired or exists. Only a client that may list the
 // tokens learns which ones exist.
 func (im *importer) addToken(e *importEntry) error {
-	// A grant of 2 bytes needs 24 when it is decoded. The budget is at most 256 MiB, so this also limits the command to
-	// the size of the largest value.
-	if err := im.c.reserveBody(lineBytes + 16*len(e.value)); err != nil {
+	im.savedBytes += len(e.value)
+	if im.savedBytes > kv.MaxValueSize { // no store has that much token data; see kv.MaxTokenBytes
+		return errs.ExceedsMemory
+	}
+	t, err := im.decodeWithinBudget(e)
+	if err != nil {
 		return err
 	}
 
-	t, err := im.decodeToken(e)
 	_, exists := im.c.api.backend.Token(t.Name)
 	knownToExist := exists && im.c.req.Token.Rights.Tokens
 	if !e.expired && !knownToExist {
 		im.saved = append(im.saved, t)
 		im.tokenNames = append(im.tokenNames, t.Name)
 	}
-	return err
+	return nil
 }
 
-// restoreTokens creates the tokens: by default only in a store that has never had one. The keys have been restored, so
-// a refusal is part of the result, not an error.
-func (im *importer) restoreTokens() error {
+// decodeWithinBudget calls decodeToken and counts the token's memory as part of the request.
+func (im *importer) decodeWithinBudget(e *importEntry) (kv.SavedToken, error) {
+	most := 16 * len(e.value) // a grant of a few bytes needs 48 bytes once decoded
+	if err := im.c.reserveBody(most); err != nil {
+		return kv.SavedToken{}, err
+	}
+	t, err := im.decodeToken(e)
+	if err != nil {
+		return t, err
+	}
+	return t, im.c.resizeBody(lineBytes + int(t.Size()) + len(t.Principal) + 8*len(t.Leases) - most)
+}
+
+// tokenCommand returns the command that creates the tokens. By default, the command succeeds only in a store that has
+// never had a token.
+func (im *importer) tokenCommand() kv.Command {
 	command := kv.Command{Op: kv.OpRestoreTokens, Saved: im.saved}
 	if !im.c.opt.isOn(optTokens) {
 		command.If.Kind = kv.CheckAbsent
 	}
+	return command
+}
 
+// portAcceptsTokens reports whether the backup's tokens may be created through the port that received the request.
+func (im *importer) portAcceptsTokens() bool { return !im.c.onEtcdPort || hasOnlyUsers(im.saved) }
+
+// restoreTokens creates the tokens. The keys have already been restored, so a refusal is reported in the result. It is
+// an error only if it leaves protected keys without authentication.
+func (im *importer) restoreTokens() error {
 	done := &api.RestoredTokens{Names: im.tokenNames}
-	if im.c.onEtcdPort && !hasOnlyUsers(im.saved) {
+	if !im.portAcceptsTokens() {
 		done.Skipped = "some of them are not users or roles, so they need the client port (PONTOON_LISTEN_CLIENT)"
 		im.done.Tokens = done
 		return nil
 	}
-	res, err := im.propose(command)
+	res, err := im.propose(im.tokenCommand())
 	switch {
 	case res.Refused == kv.RefusedCondition:
 		done.Skipped = "the cluster has had tokens of its own, so these may have been revoked"
@@ -206,6 +224,12 @@ func (im *importer) restoreTokens() error {
 		return im.stopped(im.line, err)
 	}
 	im.done.Tokens = done
+
+	if im.protected && done.Skipped != "" { // another client may have added a user since acceptProtected
+		if err := im.c.checkProtection(nil); err != nil {
+			return im.stopped(im.line, err)
+		}
+	}
 	return nil
 }
 

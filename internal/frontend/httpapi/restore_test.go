@@ -151,9 +151,9 @@ func TestVerifyBackup(t *testing.T) {
 		a + "hello\n":     "line 2: invalid character 'h'",
 		a + `{"key":"b","valuf":"1"}` + "\n" + end(2, 9):                                "line 2: valuf: unknown field",
 		a + `{"key":"` + strings.Repeat("k", kv.MaxKeySize+1) + `","value":"1"}` + "\n": "the limit is 65535",
-		// No revision would be left for later changes.
-		end(0, maxBackupRevision):   "",
-		end(0, maxBackupRevision+1): "must not exceed",
+		// No store can reach a higher revision.
+		end(0, kv.MaxStoredRevision):   "",
+		end(0, kv.MaxStoredRevision+1): "must not exceed",
 	} {
 		got, err := VerifyBackup(strings.NewReader(backup))
 		if want == "" && (err != nil || !strings.HasSuffix(backup, end(int(got.Items), int(got.Revision)))) ||

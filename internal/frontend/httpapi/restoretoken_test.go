@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"net/http"
+	"net/url"
 	"reflect"
 	"slices"
 	"strings"
@@ -81,7 +82,7 @@ func TestExportTokens(t *testing.T) {
 	s := newTokenStore(t, true, adminToken, appToken, leadToken, writerToken)
 	var scheduled strings.Builder
 	err := s.Read(t.Context(), frontend.ReadOptions{}, true, func(v *kv.View) error {
-		return WriteExport(t.Context(), &scheduled, v)
+		return WriteExport(t.Context(), &scheduled, v, false)
 	})
 	for _, row := range [][2]string{
 		{scheduled.String(), "admin app lead writer"},
@@ -113,9 +114,9 @@ func TestRestoreTokens(t *testing.T) {
 	}{
 		{false, nil, "", "restore", full, "admin app", "&{[admin app] }"},
 		{false, nil, "", "restore&atomic", full, "admin app", "&{[admin app] }"},
-		{false, nil, "", "restore&tokens=false", full, "", "<nil>"},
-		{false, nil, "", "", full, "", "<nil>"},
-		{false, nil, "", "restore&tokens", noAdmin, "", "&{[app] none of them has all rights"},
+		{false, nil, "", "restore&tokens=false&allow_anonymous", full, "", "<nil>"},
+		{false, nil, "", "allow_anonymous", full, "", "<nil>"},
+		{false, nil, "", "restore&tokens&allow_anonymous", noAdmin, "", "&{[app] none of them has all rights"},
 		{true, nil, "root", "restore", noAdmin, "app", "&{[app] }"},
 		{true, []kv.Token{adminToken}, "root", "restore", full, "admin", "&{[app] the cluster has had tokens"},
 		{true, []kv.Token{adminToken}, "admin", "restore&tokens", full, "admin app", "&{[app] }"},
@@ -163,10 +164,10 @@ func TestRestoreTokensOfBadBackup(t *testing.T) {
 	lines := slices.Collect(strings.Lines(backup))
 	s := newTokenStore(t, false)
 	for _, bad := range []string{
-		strings.Join(lines[:3], ""), lines[0] + lines[1] + lines[3], backup + lines[1],
+		strings.Join(lines[:3], ""), lines[0] + lines[2] + lines[3], backup + lines[1],
 		strings.Replace(backup, `"token":"app"`, `"token":"web"`, 1),
 		strings.Replace(backup, `"token":"app"`, `"token":"app","key":"k"`, 1),
-		lines[0] + lines[1] + `{"token":"app","value_b64":"A2FwcA=="}` + "\n" + lines[3],
+		lines[0] + `{"token":"app","value_b64":"A2FwcA=="}` + "\n" + lines[2] + lines[3],
 		tokenBackup(t, adminToken, appToken, kv.Token{Name: "root"}),
 	} {
 		s.as(t, "", 400, "POST /v1/kv?restore", bad)
@@ -209,9 +210,28 @@ func TestRestoredTokensExpire(t *testing.T) {
 func TestRestoreLimitsTokens(t *testing.T) {
 	large := kv.Token{Name: "large", Rights: kv.Rights{Grants: []kv.Grant{{Prefix: strings.Repeat("p", 60_000)}}}}
 	line, _, _ := strings.Cut(newTokenStore(t, true, large).as(t, "root", 200, "GET /v1/kv?tokens=true", ""), "\n")
-	backup := strings.Repeat(line+"\n", 150) + `{"end":true,"items":0,"revision":1,"tokens":150}`
+	backup := strings.Repeat(line+"\n", 300) + `{"end":true,"items":0,"revision":1,"tokens":300}`
 	s := newTokenStore(t, true)
 	if got := s.as(t, "root", 413, "POST /v1/kv?restore", backup); !strings.Contains(got, "without its tokens") {
 		t.Error(got)
+	}
+}
+
+// Tokens can have the same names as users.
+func TestTokenNames(t *testing.T) {
+	s := newTokenStore(t, true)
+	for _, name := range []string{"system:serviceaccount:a/b", "Jürgen M_1?%", strings.Repeat("n", kv.MaxName)} {
+		var created api.Token
+		if err := json.Unmarshal([]byte(s.as(t, "root", 201, "POST /v1/tokens", `{"name":"`+name+`"}`)), &created); err != nil {
+			t.Fatal(err)
+		}
+		if a := ask(t, s, "GET", "/v1/whoami", "", "Authorization: Bearer "+created.Token); a.Status != 200 {
+			t.Errorf("%s: %d %s", name, a.Status, a.Body)
+		}
+		s.as(t, "root", 200, "GET /v1/tokens/"+url.PathEscape(name), "")
+		s.as(t, "root", 204, "DELETE /v1/tokens/"+url.PathEscape(name), "")
+	}
+	for _, name := range []string{"", "role:app", `a\nb`, strings.Repeat("n", kv.MaxName+1)} {
+		s.as(t, "root", 400, "POST /v1/tokens", `{"name":"`+name+`"}`)
 	}
 }

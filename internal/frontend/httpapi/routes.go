@@ -39,6 +39,7 @@ func newRoutes(classic Routes) []route {
 		optFrom | optLastEventID | optInitial | optPrev | optEvents | optProgress
 	selection := optWatchKey | optWatchPrefix | optMatch | optEvents
 	changes := selection | optRevision | optLimit | optRestorable
+	restore := optRestore | optAllowAnonymous
 	undo := selection | optRevision | optChange | optOverwrite | optDelete | optBase
 	write := optCAS | optTTL | optLease | optPreferEcho
 
@@ -47,12 +48,12 @@ func newRoutes(classic Routes) []route {
 		{methods: "PUT", path: "/v1/kv/{key}", takes: write, serve: (*Call).putKey},
 		{methods: "DELETE", path: "/v1/kv/{key}", takes: optCAS, serve: (*Call).deleteKey},
 		{methods: "GET, HEAD", path: "/v1/kv", takes: list | optHistory | optEvents | optTokens, serve: (*Call).listKeys},
-		{methods: "POST", path: "/v1/kv", takes: optAtomic | optMode | optRestore | optTokens | optIdempotency, serve: (*Call).importKeys},
+		{methods: "POST", path: "/v1/kv", takes: optAtomic | optMode | restore | optTokens | optIdempotency, serve: (*Call).importKeys},
 		{methods: "DELETE", path: "/v1/kv", takes: optSpan | optAll | optIdempotency, serve: (*Call).deleteRange},
 		{methods: "GET", path: "/v1/changes", takes: changes, serve: (*Call).listChanges},
 		{methods: "DELETE", path: "/v1/changes", takes: optAll, serve: (*Call).eraseHistory},
 		{methods: "GET", path: "/v1/undo", takes: undo, serve: (*Call).serveUndo},
-		{methods: "POST", path: "/v1/undo", takes: undo | optRestore | optDryRun | optIdempotency, serve: (*Call).serveUndo},
+		{methods: "POST", path: "/v1/undo", takes: undo | restore | optDryRun | optIdempotency, serve: (*Call).serveUndo},
 		{methods: "POST", path: "/v1/txn", takes: optIdempotency, serve: (*Call).serveTxn},
 		{methods: "GET", path: "/v1/watch", takes: watch, serve: (*Call).serveWatch},
 		{methods: "GET", path: "/v1/backups", serve: (*Call).listBackups},

@@ -3,6 +3,7 @@ package httpapi
 import (
 	"errors"
 	"net/http"
+	"net/url"
 
 	"pontoon/api"
 	"pontoon/internal/base/errs"
@@ -27,7 +28,7 @@ func (c *Call) createToken() error {
 	if _, err := c.changeToken(kv.Command{Op: kv.OpCreateToken, Token: t}); err != nil {
 		return err
 	}
-	c.w.Header()["Location"] = []string{"/v1/tokens/" + t.Name}
+	c.w.Header()["Location"] = []string{"/v1/tokens/" + url.PathEscape(t.Name)}
 	return c.writeJSON(http.StatusCreated, c.changedToken(t, token))
 }
 
@@ -138,7 +139,7 @@ func (c *Call) listTokens() error {
 }
 
 func (c *Call) getToken() error {
-	t, ok := c.api.backend.Token(c.req.Target)
+	t, ok := c.api.backend.Token(c.tokenName())
 	if !ok {
 		return errs.TokenNotFound
 	}
@@ -147,7 +148,7 @@ func (c *Call) getToken() error {
 
 // updateToken changes the secret or the quota of a token.
 func (c *Call) updateToken() error {
-	t, ok := c.api.backend.Token(c.req.Target)
+	t, ok := c.api.backend.Token(c.tokenName())
 	if !ok {
 		return errs.TokenNotFound
 	}
@@ -184,11 +185,10 @@ func (c *Call) updateToken() error {
 }
 
 func (c *Call) deleteToken() error {
-	_, exists := c.api.backend.Token(c.req.Target) // user names allow more characters than token names
-	if wrong := (&kv.Token{Name: c.req.Target}).Validate(); wrong != nil && !exists {
-		return badRequest(wrong.Error())
+	if err := kv.CheckTokenName(c.tokenName()); err != nil {
+		return badRequest(err.Error())
 	}
-	if _, err := c.execute(kv.Command{Op: kv.OpDeleteToken, Key: c.req.Target}); err != nil {
+	if _, err := c.execute(kv.Command{Op: kv.OpDeleteToken, Key: c.tokenName()}); err != nil {
 		return err
 	}
 	c.WriteHeader(http.StatusNoContent)
@@ -198,4 +198,10 @@ func (c *Call) deleteToken() error {
 // whoAmI returns the rights of the client, which may have all rights without a token.
 func (c *Call) whoAmI() error {
 	return c.writeJSON(http.StatusOK, apiToken(c.req.Token))
+}
+
+// tokenName returns the name in the path of the request.
+func (c *Call) tokenName() string {
+	name, _ := url.PathUnescape(c.req.Target) // net/http has rejected invalid escapes, and no token has an empty name
+	return name
 }

@@ -53,7 +53,11 @@ func (c *Call) runTxn() (*kv.Txn, kv.Result, error) {
 	if err := c.reserveResult(txn); err != nil {
 		return nil, kv.Result{}, err
 	}
-	res, err := c.execute(kv.Command{Op: kv.OpTxn, Txn: txn, IdempotencyKey: c.idempotencyKey(*buf)})
+	command := kv.Command{Op: kv.OpTxn, Txn: txn}
+	if c.req.CanWrite() { // other clients can only read, and storing their results would add entries to the log
+		command.IdempotencyKey = c.idempotencyKey(*buf)
+	}
+	res, err := c.execute(command)
 	return txn, res, err
 }
 

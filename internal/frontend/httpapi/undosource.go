@@ -8,6 +8,8 @@ import (
 	"fmt"
 	"net/http"
 	"slices"
+	"strings"
+	"sync"
 	"time"
 
 	"go.uber.org/zap"
@@ -204,6 +206,9 @@ func (u *undoCall) fromBackup(h kv.History, lost api.Fallback, suitable func(api
 	if errors.Is(err, errNoBackup) {
 		failure := beyondHistory(h)
 		failure.detail += "; " + err.Error()
+		if len(u.Plan.Warnings) > 0 { // they name the skipped backups
+			failure.detail += ". " + strings.Join(u.Plan.Warnings, " ")
+		}
 		failure.hint = "choose a later moment (see pontoon history and pontoon backup list), ask another member, " +
 			"or use a backup from elsewhere: pontoon restore BACKUP --prefix P"
 		return nil, failure
@@ -253,6 +258,8 @@ func (u *undoCall) findBackup(h kv.History, suitable func(api.Backup) bool, want
 			return nil
 		})
 		switch {
+		case errors.Is(err, frontend.ErrNotAuthenticated):
+			u.skipUnauthenticated(b, err)
 		case errors.Is(err, errDamagedBackup):
 			u.c.api.log.Warn("undo skipped a damaged backup", zap.String("file", b.Name), zap.Error(err))
 			u.warn("The backup of revision %d is damaged, and was skipped.", b.Revision)
@@ -272,6 +279,15 @@ func (u *undoCall) findBackup(h kv.History, suitable func(api.Backup) bool, want
 // mayListBackups reports whether errors may name a backup. Its name contains the total number of keys (see
 // listBackups).
 func (u *undoCall) mayListBackups() bool { return u.c.req.MayRead(kv.Span{}) }
+
+func (u *undoCall) skipUnauthenticated(b api.Backup, err error) {
+	u.c.api.log.Warn("undo skipped a backup that is not authenticated", zap.String("file", b.Name), zap.Error(err))
+	name := fmt.Sprintf("of revision %d", b.Revision)
+	if u.mayListBackups() {
+		name = b.Name
+	}
+	u.warn("The backup %s is not authenticated by the cluster secret and was skipped.", name)
+}
 
 func (u *undoCall) unreadableBackups(h kv.History, err error) error {
 	u.c.api.log.Warn("undo could not read the backups", zap.Error(err))
@@ -331,7 +347,15 @@ func (u *undoCall) fromBody() undo.Source {
 
 		lines := newEntryReader(&bodyReader{c: c}, u.bodyLimits(), true)
 		lines.lines.reserve = c.resizeBody
-		err := lines.visitAll(func(l BackupLine) error { return u.visitIfSelected(&l, visit) })
+		checkProtection := sync.OnceValue(func() error { return c.checkProtection(nil) })
+		err := lines.visitAll(func(l BackupLine) error {
+			if l.Protected {
+				if err := checkProtection(); err != nil {
+					return err
+				}
+			}
+			return u.visitIfSelected(&l, visit)
+		})
 		if errors.Is(err, errBodyStopped) {
 			return lines.broken(lineText(lines.line) + ": " + err.Error())
 		}

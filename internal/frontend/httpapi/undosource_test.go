@@ -286,3 +286,20 @@ func TestPlanWarnsOfShortHistory(t *testing.T) {
 		t.Errorf("without the first delete: warnings %q", got)
 	}
 }
+
+// A backup that is not authenticated is skipped. The warning names it only to a client that may list the backups.
+func TestUndoSkipsUnauthenticatedBackup(t *testing.T) {
+	h, _, backups := newOldMistake(t)
+	backups.all[1].err = frontend.ErrNotAuthenticated
+	for client, want := range map[string]string{asApp: "The backup of revision 4 is not", asRoot: "The backup /hidden/4 is not"} {
+		var p api.Plan
+		askJSON(t, h, "GET", "/v1/undo?prefix=a/&revision=5", "", http.StatusOK, &p, strings.TrimSpace(client))
+		if p.Revision != 3 || len(p.Warnings) != 1 || !strings.HasPrefix(p.Warnings[0], want) {
+			t.Errorf("revision %d, warnings %q, want %q", p.Revision, p.Warnings, want)
+		}
+		a := ask(t, h, "POST", "/v1/undo?prefix=a/&revision=4&base=8", "", strings.TrimSpace(client))
+		if a.Status != http.StatusGone || !strings.Contains(a.Body, want) {
+			t.Errorf("without another backup: %d %s", a.Status, a.Body)
+		}
+	}
+}

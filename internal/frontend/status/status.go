@@ -231,6 +231,8 @@ func (r *Reporter) Status(ctx context.Context) api.Status {
 		Problems:       r.problems(),
 		UptimeSeconds:  time.Since(r.started).Seconds(),
 		Peers:          r.peers(ctx, members),
+
+		PeerPortUnprotected: r.peerPortUnprotected(),
 	}
 }
 

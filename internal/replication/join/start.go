@@ -210,8 +210,9 @@ func (s *Starter) initialData() (data *kv.State, token string, err error) {
 // readInitialData reads the file of --initial-data, and raises its revision by cfg.BumpRevision.
 func readInitialData(cfg *config.Config) (*kv.State, error) {
 	data, err := etcdsnap.Read(cfg.InitialData, etcdsnap.Limits{
-		Memory:  cfg.MaxDataBytes,
-		NoUsers: cfg.Secure() && cfg.Insecure,
+		Memory:   cfg.MaxDataBytes,
+		NoUsers:  cfg.Secure() && cfg.Insecure,
+		NoSecret: !cfg.AlwaysAuthenticates(),
 	})
 	if err != nil {
 		return nil, err

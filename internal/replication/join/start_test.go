@@ -340,7 +340,7 @@ func snapshot(t *testing.T, key string) (path string) {
 	state := kv.NewClusterState()
 	state.Apply(1, &kv.Batch{Commands: []kv.Command{{Op: kv.OpPut, Key: key}}}, nil)
 	f, err := os.CreateTemp(t.TempDir(), "")
-	file, newErr := etcdsnap.New(state, func() error { return nil })
+	file, newErr := etcdsnap.New(state, false, func() error { return nil })
 	if err = errors.Join(err, newErr); err == nil {
 		err = errors.Join(file.Write(f), f.Close())
 	}

@@ -33,13 +33,14 @@ import (
 type side struct {
 	store
 	credentials []string              // flags of pontoon mirror, without --from or --to
+	anonymous   bool                  // it has no users or tokens
 	startFrom   func(snapshot string) // starts all members
 	restart     func(i int)           // kills a member and starts it again
 }
 
 func (e *etcdCluster) side() side {
 	return side{
-		store: e.store(), credentials: []string{"-cert=" + e.pair},
+		store: e.store(), credentials: []string{"-cert=" + e.pair}, anonymous: true,
 		startFrom: func(snapshot string) { e.restore(snapshot); e.start() },
 		restart:   func(i int) { e.killMember(i); e.startMember(i) },
 	}
@@ -62,6 +63,9 @@ type mirror struct {
 func (w *workspace) startMirror(from, to side) mirror {
 	w.Helper()
 	args := []string{"mirror"}
+	if to.anonymous && !from.anonymous {
+		args = append(args, "--allow-anonymous")
+	}
 	for flag, s := range map[string]side{"--from": from, "--to": to} {
 		for _, rest := range append([]string{"=" + s.endpoints(), "-ca=" + s.ca}, s.credentials...) {
 			args = append(args, flag+rest)
@@ -140,6 +144,10 @@ func TestMigrateKubernetes(t *testing.T) {
 	}
 
 	for _, to := range []side{w.newPontoon().side(), w.newEtcd(3).side()} {
+		if !from.anonymous { // etcd will require authentication too, so it needs the user of the client certificate
+			w.etcdctl(from.store, "user", "add", "root", "--no-password")
+			w.etcdctl(from.store, "user", "grant-role", "root", "root")
+		}
 		m := w.beginMigration(from, to)
 		works(8)
 		stopped := time.Now()

@@ -1,9 +1,12 @@
 package snapshots
 
 import (
+	"encoding/json"
 	"errors"
 	"fmt"
+	"net/http"
 	"slices"
+	"strings"
 	"testing"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -59,6 +62,22 @@ func TestUsers(t *testing.T) {
 }
 
 // addUsers creates users and roles with each kind of permission, and enables authentication.
+// etcd must not serve keys that required a token in Pontoon, although a snapshot cannot contain tokens.
+func TestTokensOnly(t *testing.T) {
+	member := pontoontest.Start(t).Members[0]
+	body := strings.NewReader(`{"name":"admin","grants":[{"prefix":"","access":"write"}],"cluster":true,"tokens":true}`)
+	response, err := http.Post(member.URL+"/v1/tokens", "application/json", body)
+	harness.Must(t, err)
+	defer response.Body.Close()
+	var admin struct{ Token string }
+	harness.Must(t, json.NewDecoder(response.Body).Decode(&admin))
+
+	etcd := startEtcd(t, save(t, login(t, member.EtcdURL, "admin", admin.Token)))
+	if _, err := etcd.Get(t.Context(), "key"); !errors.Is(err, rpctypes.ErrUserEmpty) {
+		t.Errorf("get without a password: got %v, want %v", err, rpctypes.ErrUserEmpty)
+	}
+}
+
 func addUsers(t *testing.T, c *clientv3.Client) {
 	t.Helper()
 	ctx, must := t.Context(), func(_ any, err error) { t.Helper(); harness.Must(t, err) }

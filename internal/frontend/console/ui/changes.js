@@ -78,7 +78,7 @@ const changes = {
     home.say(`Restored ${plural((await answer.json()).put, 'key')}.`);
   },
   async token() {
-    const name = el('input', {pattern: '[a-z0-9\\-]{1,64}', placeholder: 'web', required: true}),
+    const name = el('input', {maxLength: 255, placeholder: 'web', required: true}),
       prefix = el('input', {placeholder: 'app/, or nothing for all keys'}),
       access = el(
         'select',

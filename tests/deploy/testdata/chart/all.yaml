@@ -5,7 +5,7 @@ tls:
   extraNames: [kv.example.com]
   certManager: {enabled: true, issuerRef: {name: my-ca, kind: ClusterIssuer}}
 backup: {url: "s3://my-backups/pontoon", endpoint: "https://s3.example.com", existingSecret: s3, recipients: [age1abc],
-  every: 1h30m}
+  every: 1h30m, caConfigMap: s3-ca}
 storage: {size: 20Gi, className: fast}
 spread: {zones: required}
 nodeSelector: {disk: ssd}

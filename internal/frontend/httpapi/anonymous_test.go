@@ -1,0 +1,100 @@
+package httpapi
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"pontoon/internal/data/kv"
+)
+
+func (s *tokenStore) changeAuth(changes ...kv.AuthChange) {
+	for _, change := range changes {
+		s.do(kv.Command{Op: kv.OpAuth, Auth: &change})
+	}
+}
+
+var rootUser = []kv.AuthChange{{Op: kv.AddUser, User: kv.Root}, {Op: kv.GrantRole, User: kv.Root, Role: kv.Root}}
+
+// An import of protected keys fails before it writes any key, unless the target will also require authentication.
+func TestProtectedKeysStayProtected(t *testing.T) {
+	var keys strings.Builder
+	for i := range 2 * maxChunkLines {
+		fmt.Fprintf(&keys, `{"key":"k%04d","value":""}`+"\n", i)
+	}
+	backupOf := func(s *tokenStore, by, query string) string {
+		s.as(t, by, 200, "POST /v1/kv", keys.String())
+		return s.as(t, by, 200, "GET /v1/kv"+query, "")
+	}
+	full := backupOf(newTokenStore(t, false, adminToken), "admin", "?tokens")
+	keysOnly := backupOf(newTokenStore(t, false, adminToken), "admin", "")
+	secretOnly := backupOf(newTokenStore(t, true), "root", "?tokens")
+	noAdmin := backupOf(newTokenStore(t, true, appToken), "root", "?tokens")
+
+	for name, row := range map[string]struct {
+		call, backup string
+		before       []kv.AuthChange
+	}{
+		"declined tokens":     {"/v1/kv?restore&tokens=false", full, nil},
+		"an export of keys":   {"/v1/kv?restore", keysOnly, nil},
+		"only a secret":       {"/v1/kv?restore", secretOnly, nil},
+		"no admin":            {"/v1/kv?restore&tokens", noAdmin, nil},
+		"an existing user":    {"/v1/kv?restore", full, rootUser},
+		"the admin's name":    {"/v1/kv?restore&tokens", full, []kv.AuthChange{{Op: kv.AddUser, User: "admin"}}},
+		"an ordinary import":  {"/v1/kv?mode=create", full, nil},
+		"an atomic restore":   {"/v1/kv?restore&atomic", secretOnly, nil},
+		"a part of the store": {"/v1/undo?restore&prefix=k1", full, nil},
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := newTokenStore(t, false)
+			s.changeAuth(row.before...)
+			revision := s.State.Revision()
+			got := s.as(t, "", 400, "POST "+row.call, row.backup)
+			if !strings.Contains(got, "allow_anonymous=true") || s.State.Revision() != revision {
+				t.Errorf("revision %d after %s", s.State.Revision(), got)
+			}
+			s.as(t, "", 200, "POST "+row.call+"&allow_anonymous", row.backup)
+			s.as(t, "", 200, "GET /v1/kv/k1000", "")
+
+			newTokenStore(t, true).as(t, "root", 200, "POST "+row.call, row.backup)
+			newTokenStore(t, false, adminToken).as(t, "admin", 200, "POST "+row.call, row.backup)
+		})
+	}
+
+	s := newTokenStore(t, false)
+	s.as(t, "", 200, "POST /v1/kv?restore", full)
+	s.as(t, "", 401, "GET /v1/kv/k1000", "")
+}
+
+// A cluster whose token anonymous may read all keys has no authentication worth the name, as a source or as a target.
+func TestPublicCluster(t *testing.T) {
+	const key = `{"key":"k","value":""}` + "\n"
+	public := newTokenStore(t, true)
+	public.as(t, "root", 201, "POST /v1/tokens", `{"name":"anonymous","grants":[{"prefix":"","access":"read"}]}`)
+	private := newTokenStore(t, true)
+	private.as(t, "root", 200, "POST /v1/kv", key)
+	backup := private.as(t, "root", 200, "GET /v1/kv", "")
+
+	public.as(t, "root", 400, "POST /v1/kv?restore", backup)
+	public.as(t, "root", 200, "POST /v1/kv?restore&allow_anonymous", backup)
+	newTokenStore(t, false).as(t, "", 200, "POST /v1/kv?restore", public.as(t, "root", 200, "GET /v1/kv", ""))
+}
+
+// A restored user gains no rights from an existing role with the same name as one of its roles.
+func TestRestoredUserGainsNoRights(t *testing.T) {
+	role := func(name, prefix string) []kv.AuthChange {
+		return []kv.AuthChange{{Op: kv.AddRole, Role: name}, {Op: kv.GrantPermission, Role: name, Grant: kv.Grant{Prefix: prefix}}}
+	}
+	old := newTokenStore(t, true)
+	old.changeAuth(kv.AuthChange{Op: kv.AddUser, User: "u"})
+	for _, name := range []string{"missing", "same", "wider"} {
+		old.changeAuth(append(role(name, "a/"), kv.AuthChange{Op: kv.GrantRole, User: "u", Role: name})...)
+	}
+
+	s := newTokenStore(t, true)
+	s.changeAuth(append(role("same", "a/"), role("wider", "a")...)...)
+	s.as(t, "root", 200, "POST /v1/kv?restore&tokens", old.as(t, "root", 200, "GET /v1/kv?tokens", ""))
+	if user, _ := s.Token("u"); strings.Join(user.Roles, " ") != "missing same" {
+		t.Errorf("the user has the roles %q", user.Roles)
+	}
+}
